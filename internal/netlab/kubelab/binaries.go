@@ -19,8 +19,12 @@ import (
 // They must be statically linked, because they also become images, and of the version that the laboratory runs.
 const BinariesVariable = "KUBE_BIN_DIR"
 
-// goFlags make builds static and repeatable. Two packages at a time are what a small machine can bear.
-var goFlags = []string{"CGO_ENABLED=0", "GOTOOLCHAIN=local", "GOWORK=off", "GOFLAGS=-p=2 -buildvcs=false -trimpath -mod=readonly"}
+// goFlags make builds static and repeatable. Two packages at a time are what a small machine can bear. The compiler
+// makes nothing for debuggers, which the linker would throw away, and collects its garbage seldom.
+var goFlags = []string{
+	"CGO_ENABLED=0", "GOTOOLCHAIN=local", "GOWORK=off", "GOGC=400",
+	"GOFLAGS=-p=2 -buildvcs=false -trimpath -mod=readonly -gcflags=all=-dwarf=false",
+}
 
 // modulePath is that of the module that this package is part of.
 const modulePath = "github.com/planetmesh/planetmesh"
