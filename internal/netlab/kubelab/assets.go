@@ -71,7 +71,7 @@ func prepare(ctx context.Context, c cache, r release) (*Assets, error) {
 }
 
 // storeRevision changes when stores are to be made anew though nothing else in their recipe has changed.
-const storeRevision = "2"
+const storeRevision = "3"
 
 // fillStore makes a containerd import all images once, in a machine where nothing else runs. Every node gets links to what it
 // wrote: containerd changes only its databases afterwards.

@@ -198,6 +198,9 @@ func (i *image) addRules(root string) error {
 			return err
 		}
 	}
+	// Without it nft lists 6 for tcp, and a kube-proxy that starts again deletes every Service as one that it does not know
+	// (readOrReset and cleanupLeftoverKeys, pkg/proxy/nftables/proxier.go).
+	i.files["/etc/protocols"] = filepath.Join(root, "etc/protocols")
 	i.links = map[string]string{"/bin": "usr/bin", "/sbin": "usr/sbin", "/lib": "usr/lib", "/lib64": "usr/lib64", "/usr/bin/sh": "dash"}
 	for _, name := range []string{"iptables", "ip6tables"} {
 		for _, suffix := range []string{"", "-save", "-restore"} {

@@ -30,7 +30,7 @@ const (
 var packages = []string{
 	"systemd", "systemd-sysv", "dbus", "kmod", "mount", "util-linux", "procps", "ca-certificates", "curl", "jq", "openssl",
 	"openssh-server", "iproute2", "iputils-ping", "iptables", "nftables", "conntrack", "ebtables", "ethtool", "socat", "tcpdump",
-	"containerd", "runc", "containernetworking-plugins", "haproxy", "openvpn", "wireguard-tools",
+	"containerd", "runc", "containernetworking-plugins", "haproxy", "openvpn", "wireguard-tools", "netbase",
 }
 
 // masked are the units that would touch the machine below (devices, terminals, its clock), wait for what does not come, or
