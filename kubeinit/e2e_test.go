@@ -63,9 +63,9 @@ func newDesk(t *testing.T) *desk {
 
 // forVersion is the inventory of two hosts for a version of Kubernetes.
 func forVersion(version string) []byte {
-	plugin, minor := "io.containerd.grpc.v1.cri", "1.34"
-	if strings.HasPrefix(version, "v1.37.") {
-		plugin, minor = "io.containerd.cri.v1.runtime", "1.37"
+	plugin, minor := "io.containerd.grpc.v1.cri", version[1:strings.LastIndexByte(version, '.')]
+	if minor == "1.37" {
+		plugin = "io.containerd.cri.v1.runtime"
 	}
 	return fmt.Appendf(nil, twoHosts, minor, plugin)
 }

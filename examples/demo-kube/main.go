@@ -128,6 +128,7 @@ func (d *demo) show(ctx context.Context) error {
 		return err
 	}
 	file := filepath.Join(d.world.Operator().Home(), "cluster.yaml")
+	d.inventory = d.world.Assets().Inventory(d.inventory)
 	if err := d.world.Operator().Net().WriteFile(file, d.inventory, 0o644); err != nil {
 		return err
 	}

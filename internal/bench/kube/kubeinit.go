@@ -28,7 +28,7 @@ func withKubeinit(ctx context.Context, w *kubelab.World, o options) (figure, err
 	}
 	text = bytes.Replace(text, []byte("endpoint: proxy"), []byte("endpoint: haproxy"), 1) // as the script does
 	operator := w.Operator()
-	if err := operator.Net().WriteFile(filepath.Join(operator.Home(), "cluster.yaml"), text, 0o644); err != nil {
+	if err := operator.Net().WriteFile(filepath.Join(operator.Home(), "cluster.yaml"), w.Assets().Inventory(text), 0o644); err != nil {
 		return figure{}, err
 	}
 	before, err := w.Usage()

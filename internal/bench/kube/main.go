@@ -155,7 +155,7 @@ func measureAll(ctx context.Context, o options, out io.Writer) ([]figure, error)
 
 // measure builds one cluster in a fresh laboratory.
 func measure(ctx context.Context, w way, o options) (f figure, err error) {
-	world, err := kubelab.Start(ctx, kubelab.Options{Version: "1.34", Meshd: o.meshd, Containerd: w.containerd})
+	world, err := kubelab.Start(ctx, kubelab.Options{Meshd: o.meshd, Containerd: w.containerd})
 	if err != nil {
 		return figure{}, err
 	}
@@ -166,4 +166,12 @@ func measure(ctx context.Context, w way, o options) (f figure, err error) {
 		return figure{}, err
 	}
 	return w.build(ctx, world, o)
+}
+
+// command is what has to be typed for the same version of Kubernetes.
+func command() string {
+	if v := os.Getenv(kubelab.VersionVariable); v != "" {
+		return target + " " + kubelab.VersionVariable + "=" + v
+	}
+	return target
 }

@@ -3,6 +3,7 @@
 package kubelab
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -36,6 +37,11 @@ const WebImage = "lab.planetmesh/web:1"
 
 // Version is that of Kubernetes, such as v1.34.4.
 func (a *Assets) Version() string { return a.release.version }
+
+// Inventory is one that was written for the default version, for this one.
+func (a *Assets) Inventory(text []byte) []byte {
+	return bytes.Replace(text, []byte(`version: "`+defaultVersion+`"`), []byte(`version: "`+a.release.minor+`"`), 1)
+}
 
 // Program is the path of one of the release's programs on this machine, such as kubeadm, whether or not there is one.
 func (a *Assets) Program(name string) string { return filepath.Join(a.bin, name) }
