@@ -46,7 +46,7 @@ func (p *parts) connect() {
 
 	p.tls.meet = func(ctx context.Context, ways []netip.AddrPort) { introduceEach(ctx, ways, i.introduce) }
 	p.port.Handle(handler{p})
-	p.port.OnLong(p.prover.Measure)
+	p.port.OnUse(link.Users{Any: p.prover.Used, Long: p.prover.Measure})
 	p.api.dial = p.stream(stream.TypeAPI)
 	p.api.ops = map[string]apiOperation{
 		opRow: p.survey.row, opHosts: p.survey.hosts, opRenew: p.courier.answerRenewal, opWidened: p.courier.answerWidened,
@@ -85,7 +85,7 @@ func (p *parts) connectRecords(reapply, restore func()) {
 func (p *parts) connectRoster(reapply, restore, rewrite, newcomer func()) {
 	r := p.roster
 	r.port, r.prover, r.inDevice = p.port, p.prover, p.control.knows
-	r.noRelays, r.lines = p.datapath.kind == DatapathKernel, p.where.lines
+	r.lines = p.where.lines
 	r.changed, r.moved, r.placed, r.met, r.listed = reapply, restore, rewrite, newcomer, p.where.list
 	r.gone = func(id GatewayID) {
 		p.where.forget(id)
@@ -98,6 +98,7 @@ func (p *parts) connectRoster(reapply, restore, rewrite, newcomer func()) {
 		}
 		if !alive {
 			p.news.suspect(id)
+			wake(p.silenced)
 		}
 	}
 	r.restarted = func(id GatewayID, key trust.ExchangeKey) {
@@ -129,7 +130,8 @@ func (p *parts) connectOwn(reapply, rewrite func()) {
 		reapply() // more prefixes may be routed into the mesh now
 	}
 	p.where.mapper, p.overview.mapping = p.where.newMapper(rewrite), p.where.mapping
-	p.siblings.send = p.gossipOut
+	p.where.moved, p.overview.nat = p.prover.Moved, p.where.nat
+	p.siblings.send, p.siblings.tell = p.gossipOut, p.entropy.reconcile
 	p.siblings.left = func() {
 		if h, ok := p.control.host.(*kernelHost); ok {
 			h.own.set(nil) // others lead to this host from now on

@@ -126,6 +126,11 @@ func (c *control) apply(ctx context.Context) error {
 	if err := c.device.Apply(ctx, engine.Diff(had, want)); err != nil {
 		return fmt.Errorf("configure device: %w", err)
 	}
+	wgdev.Share(c.device, senders(want))
+	narrow := c.narrow(want)
+	if stack := c.device.Netstack(); stack != nil {
+		stack.SetNarrow(narrow)
+	}
 	c.openSessions(had, want)
 	c.roster.configured(want.Peers)
 	c.mu.Lock()
@@ -141,10 +146,11 @@ func (c *control) apply(ctx context.Context) error {
 		mtu:       c.mtu,
 		routes:    append(routePrefixes(want.Routes), c.overlayRoutes(want)...),
 		announced: prefixesOf(c.publisher.announces()),
-		narrow:    c.narrow(want),
+		narrow:    narrow,
 		lan:       lan,
 		held:      func() []netip.Prefix { return c.held(want) },
 	})
+	c.where.look()
 	if err != nil {
 		return fmt.Errorf("configure host: %w", err)
 	}
@@ -187,7 +193,7 @@ func (c *control) narrow(d engine.Desired) map[netip.Prefix]int {
 			return
 		}
 		if p.Addr().Is6() {
-			mtu = max(minMTU, mtu) // the rest travels in fragments
+			mtu = max(minMTU, mtu) // the rest travels in pieces
 		}
 		out[p] = mtu
 	}
@@ -305,9 +311,10 @@ func (c *control) announce(had, want engine.Desired) {
 		}
 		path, ok := c.path(p.ID)
 		if r, known := c.registry.book.Get(p.ID); known && ok {
-			cert := r.Chain.Certificate
-			c.log.Info("peer up", "peer", cert.Gateway, "site", cert.Site, "path", c.roster.shown(path), "rtt", path.RTT)
-			c.events.emit(Event{Kind: EventPeerUp, Gateway: cert.Gateway, Site: cert.Site, Path: c.roster.shown(path)})
+			e := c.roster.event(r, path)
+			e.Kind = EventPeerUp
+			c.log.Info("peer up", "peer", e.Gateway, "site", e.Site, "path", e.Path, "rtt", path.RTT)
+			c.events.emit(e)
 		}
 	}
 	old := make(map[netip.Prefix]engine.Route)
@@ -366,8 +373,12 @@ func (c *control) carried() []netip.Prefix {
 func (a *applied) has(id GatewayID) bool { return hasPeer(a.desired, id) }
 
 func hasPeer(d engine.Desired, id GatewayID) bool {
-	_, found := slices.BinarySearchFunc(d.Peers, id, func(p engine.Peer, id GatewayID) int { return compareIDs(p.ID, id) })
+	_, found := findPeer(d, id)
 	return found
+}
+
+func findPeer(d engine.Desired, id GatewayID) (int, bool) {
+	return slices.BinarySearchFunc(d.Peers, id, func(p engine.Peer, id GatewayID) int { return compareIDs(p.ID, id) })
 }
 
 // hostChanged is called when addresses or routes of the host change.

@@ -20,6 +20,10 @@ import (
 const (
 	// detourInterval is the mean time between two looks at who answers.
 	detourInterval = 2 * time.Second
+	// A gateway that fell silent is asked detourAsks times more before another uplink is taken,
+	// which may cost money: with the half second that it took, a hiccup of a second moves nothing.
+	detourAsks     = 3
+	detourAskPause = 250 * time.Millisecond
 	// detourTry is how long a way has to prove itself: until the route is there, and
 	// three probes, a second apart. After each round over all ways it is twice as
 	// long, at most detourRest.
@@ -46,13 +50,15 @@ type detours struct {
 
 	ways   map[netip.Addr]*detour
 	blames blames
+	wary   map[GatewayID]bool // those with several ways, and whether they answered at the last look
 
 	applied map[netip.Addr]hostnet.Way
 }
 
 type detourProber interface {
-	Retry(GatewayID) // asks it at every address
-	Doubt(GatewayID) // asks it at once, and believes only an answer
+	Retry(GatewayID)      // asks it at every address
+	Doubt(GatewayID)      // asks it at once, and believes only an answer
+	Wary(GatewayID, bool) // notices its silence at once while it is sent packets
 }
 
 // detour is the way to one address.
@@ -100,14 +106,36 @@ func newDetours(h *kernelHost, w *whereabouts, prober detourProber) *detours {
 	return &detours{board: w.board, host: h, registry: w.registry, roster: w.roster, where: w, prober: prober, ways: make(map[netip.Addr]*detour), blames: make(blames)}
 }
 
-func (d *detours) run(ctx context.Context) error {
+func (d *detours) run(ctx context.Context, silenced <-chan struct{}) error {
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(detourInterval/2 + rand.N(detourInterval)):
+		case <-silenced:
 		}
+		d.makeSure(ctx)
 		d.look(time.Now())
+	}
+}
+
+// makeSure asks those again that have fallen silent since the last look and have another way.
+func (d *detours) makeSure(ctx context.Context) {
+	for range detourAsks {
+		silent := false
+		for id, answered := range d.wary {
+			if answered && !d.roster.answers(id) {
+				silent = true
+				d.prober.Retry(id)
+			}
+		}
+		if !silent {
+			return
+		}
+		select {
+		case <-ctx.Done():
+		case <-time.After(detourAskPause):
+		}
 	}
 }
 
@@ -120,13 +148,23 @@ func (d *detours) look(now time.Time) {
 		return
 	}
 	facts := h.seen()
-	known := make(map[netip.Addr]bool)
+	known, wary := make(map[netip.Addr]bool), make(map[GatewayID]bool)
 	for addr, at := range d.places(answers) {
 		if ups := facts.WaysTo(single(addr)); len(ups) > 1 && !facts.Alone(addr) {
 			known[addr] = true
 			d.plan(addr, at, ups, now)
+			for _, id := range at.gateways {
+				wary[id] = answers[id]
+				d.prober.Wary(id, true)
+			}
 		}
 	}
+	for id := range d.wary {
+		if _, still := wary[id]; !still {
+			d.prober.Wary(id, false)
+		}
+	}
+	d.wary = wary
 	maps.DeleteFunc(d.ways, func(a netip.Addr, _ *detour) bool { return !known[a] })
 	d.apply(h)
 }

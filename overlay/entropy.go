@@ -114,28 +114,40 @@ func (e *entropy) run(ctx context.Context) error {
 // loop opens exchanges with partners drawn from stored records, for
 // ever, whatever memberlist believes.
 func (e *entropy) loop(ctx context.Context) error {
-	for {
-		partners := 1
+	var partners []GatewayID
+	for left := 0; ; left-- {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(entropyInterval/2 + rand.N(entropyInterval)):
+			if left <= 0 || len(partners) != 1 || !e.answers(partners[0]) {
+				partners, left = e.partners(1), min(e.registry.book.Len()/partnerShare, partnerMost)
+			}
 		case <-e.newcomer:
-			partners = newcomerPartners
 			select {
 			case <-ctx.Done():
 				return nil
 			case <-time.After(newcomerPause):
 			}
+			partners, left = e.partners(newcomerPartners), 0
 		}
-		for _, peer := range e.partners(partners) {
+		for _, peer := range partners {
 			if err := e.reconcile(ctx, peer); err != nil {
+				left = 0
 				e.count("entropy.failed")
 				e.log.Debug("anti-entropy did not succeed", "peer", peer.Short(), "err", err)
 			}
 		}
 	}
 }
+
+// A new partner costs a handshake, many times as much as an exchange that finds nothing; in a
+// small mesh there is mostly a connection already. So a partner stays for one exchange for each
+// partnerShare gateways, and for partnerMost at most: it may be one that keeps news back.
+const (
+	partnerShare = 10
+	partnerMost  = 18
+)
 
 // newcomerPartners is with how many gateways records are exchanged at once when
 // a gateway introduced itself or was reached for the first time: gossip needs

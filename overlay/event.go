@@ -32,9 +32,22 @@ type Event struct {
 	Site    string         `json:"site,omitempty"`
 	Prefix  netip.Prefix   `json:"prefix,omitzero"`
 	Path    netip.AddrPort `json:"path,omitzero"`
-	Text    string         `json:"text,omitempty"` // the reason, for people
+	Relay   string         `json:"relay,omitempty"` // gateway that the path leads through, which is at Path
+	TLS     bool           `json:"tls,omitempty"`   // the path is over TCP
+	Text    string         `json:"text,omitempty"`  // the reason, for people
 }
 
 // StatusVersion is the version of the JSON form of Status: it grows when a
 // field changes its meaning or goes away.
 const StatusVersion = 1
+
+// NATKind is what lies between a gateway and the others; the values are stable.
+type NATKind string
+
+// The kinds of NAT, as far as answers of others tell them apart.
+const (
+	NATNone      NATKind = "none"      // others see its own address
+	NATUnknown   NATKind = "unknown"   // there is one; it takes two others to tell which
+	NATCone      NATKind = "cone"      // others see one and the same address
+	NATSymmetric NATKind = "symmetric" // each sees another one: those behind NATs need a relay
+)

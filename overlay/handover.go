@@ -5,6 +5,7 @@ import (
 	"math"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/gossip"
@@ -37,8 +38,10 @@ type siblings struct {
 	publisher *publisher
 	lans      *lanWatch
 	started   time.Time
+	draining  sync.Mutex // held from the note on disk to the record
 
 	send func(peer GatewayID, packet []byte) error // as gossip does
+	tell func(context.Context, GatewayID) error    // makes sure that one has the own record
 	left func()                                    // others carry what this gateway announces
 }
 
@@ -67,24 +70,30 @@ func (s *siblings) leave() {
 	if err := s.self.store.Save(fileHandedOver, nil); err != nil {
 		s.log.Debug("end not noted", "err", err) // the next start counts as one after a crash
 	}
-	var peers []GatewayID
-	for id, answers := range s.roster.answering() {
-		if answers {
-			peers = append(peers, id)
-		}
-	}
 	packet, err := gossip.Datagram(s.publisher.own().Raw)
 	if err != nil {
 		s.log.Debug("end not announced", "err", err) // the others find out
 		return
 	}
-	slices.SortFunc(peers, compareIDs)
+	peers := s.answering()
 	for range handOverTimes {
 		for _, id := range peers {
 			_ = s.send(id, packet) // counted
 		}
 		<-time.After(handOverPause)
 	}
+}
+
+// answering are the gateways that answer, ascending.
+func (s *siblings) answering() []GatewayID {
+	var peers []GatewayID
+	for id, answers := range s.roster.answering() {
+		if answers {
+			peers = append(peers, id)
+		}
+	}
+	slices.SortFunc(peers, compareIDs)
+	return peers
 }
 
 // handOver announces the prefixes that others can carry with the last priority, and

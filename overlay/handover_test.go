@@ -1,10 +1,12 @@
 package overlay_test
 
 import (
+	"errors"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
@@ -111,5 +113,39 @@ func TestCarrierIsWhoOtherSitesSendTo(t *testing.T) {
 		if got := owner.Mesh().Carrier(prefix); got != owner.Name || differ > 1500*time.Millisecond {
 			t.Errorf("%s carries in the end, and the gateway was wrong for %v", got, differ)
 		}
+	})
+}
+
+func TestDrainedGatewayIsTheLastResortUntilItIsToldOtherwise(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, owner, standby := pair(t, 20*time.Millisecond, 0)
+		defer w.Close()
+		prefix := owner.Prefixes[0]
+		drain := func(g *overlaytest.Gateway, drained bool, want error) {
+			t.Helper()
+			if err := g.Mesh().SetDrained(t.Context(), drained); !errors.Is(err, want) {
+				t.Fatalf("drain %s: %v, want %v", g.Name, err, want)
+			}
+		}
+		drain(w.Gateway(2), true, overlay.ErrNoStandby)
+		drain(w.Gateway(2), false, nil)
+		drain(owner, true, nil)
+		moved(t, w, prefix, standby.Name, 200*time.Millisecond)
+		drain(standby, true, overlay.ErrNoStandby)
+
+		owner.Crash()
+		w.StartAll()
+		time.Sleep(time.Minute) // virtual
+		moved(t, w, prefix, standby.Name, 0)
+		standby.Crash()
+		moved(t, w, prefix, owner.Name, time.Second)
+		time.Sleep(500 * time.Millisecond) // virtual
+		if got := owner.Mesh().Carrier(prefix); got != owner.Name {
+			t.Errorf("it takes %s for the carrier", got)
+		}
+		w.StartAll()
+		moved(t, w, prefix, standby.Name, time.Minute)
+		drain(owner, false, nil)
+		moved(t, w, prefix, owner.Name, 200*time.Millisecond)
 	})
 }

@@ -76,7 +76,7 @@ type reached netip.AddrPort
 func (r reached) Path(GatewayID) (path.Path, bool) {
 	return path.Path{Addr: netip.AddrPort(r), Alive: true}, true
 }
-func (r reached) Interval() time.Duration { return 25 * time.Second }
+func (r reached) Interval(GatewayID) time.Duration { return 25 * time.Second }
 
 func TestOnlyAPeerThatDoesNotAskIsKnockedAt(t *testing.T) {
 	r, two, n := newRoster(t)

@@ -41,7 +41,7 @@ type knocker struct {
 	registry *registry
 	prober   interface {
 		Path(GatewayID) (path.Path, bool)
-		Interval() time.Duration
+		Interval(GatewayID) time.Duration
 	}
 	asked func(GatewayID) time.Time // when a peer last sent a probe
 	dial  func(ctx context.Context, to netip.AddrPort) (GatewayID, error)
@@ -65,10 +65,9 @@ func (k *knocker) run(ctx context.Context) error {
 // deaf returns where to knock now, and plans the next knock of each.
 func (k *knocker) deaf(now time.Time) []netip.AddrPort {
 	var out []netip.AddrPort
-	silence := k.prober.Interval() + askedGrace
 	for _, r := range k.registry.book.All() {
 		path, ok := k.prober.Path(r.ID)
-		if !ok || !path.Alive || now.Sub(k.asked(r.ID)) < silence {
+		if !ok || !path.Alive || now.Sub(k.asked(r.ID)) < k.prober.Interval(r.ID)+askedGrace {
 			delete(k.knocks, r.ID)
 			continue
 		}

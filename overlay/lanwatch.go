@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
@@ -31,6 +32,8 @@ const (
 // lanWatch knows which of the announced prefixes this gateway cannot deliver to.
 // The zero value is ready. It has no clock of its own.
 type lanWatch struct {
+	drained atomic.Bool // it could, and others are to go first
+
 	mu   sync.Mutex // guards all below
 	lans map[netip.Prefix]*lanState
 	next time.Time // when to look again, zero if nothing is under way
@@ -124,6 +127,9 @@ func (w *lanWatch) priority(r Route) uint16 {
 	if w.isLost(r.Prefix) {
 		return lastResort
 	}
+	if w.drained.Load() {
+		return max(r.Priority, lastResort-1) // still better than one without its LAN
+	}
 	return r.Priority
 }
 
@@ -142,6 +148,8 @@ func (w *lanWatch) why(p netip.Prefix) string {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	switch s := w.lans[p]; {
+	case (s == nil || !s.lost) && w.drained.Load():
+		return "announced as a last resort: this gateway is drained"
 	case s == nil || !s.lost:
 		return "announced here"
 	case s.fault == "":

@@ -237,6 +237,19 @@ func (m *Mesh) SetAttachments(list []Attachment) error {
 // seconds after a start that follows a crash. Empty for other prefixes.
 func (m *Mesh) Carrier(prefix netip.Prefix) string { return m.siblings.carrier(prefix) }
 
+// SetDrained lets the other gateways of this site carry all that this one announces, or ends
+// that. It lasts over restarts. This gateway goes on passing what it is given, and carries
+// again if nobody else can. It returns when all gateways that answer were told.
+//
+// Errors: ErrNoStandby, and nothing has changed; ErrNoPath if it is in effect and somebody
+// could not be told, who hears of it from others; what the store reports; ErrClosed.
+func (m *Mesh) SetDrained(ctx context.Context, drained bool) error {
+	if err := m.ended(); err != nil {
+		return err
+	}
+	return m.siblings.setDrained(ctx, drained)
+}
+
 // CloseToRestart is Close for a gateway that starts again at once, as for an
 // update. Until then, packets of this host and its LANs for the other sites are
 // answered with "unreachable" instead of following the default route, in clear;

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/rand"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -31,6 +32,8 @@ type parts struct {
 	boot    trust.BootID
 	started time.Time
 	stopped chan struct{} // closed when the mesh has ended
+
+	silenced chan struct{} // capacity 1: a gateway ceased to answer
 
 	datapath datapath
 
@@ -67,6 +70,7 @@ type parts struct {
 func open(ctx context.Context, cfg Config) (_ *Mesh, err error) {
 	m := &Mesh{parts: parts{
 		board: newBoard(cfg), cfg: cfg, hooks: seam.FromContext(ctx), started: cfg.Now(), stopped: make(chan struct{}),
+		silenced: make(chan struct{}, 1),
 	}}
 	if _, err := rand.Read(m.boot[:]); err != nil {
 		return nil, err
@@ -149,7 +153,7 @@ func (p *parts) build() (err error) {
 	b, s, g, r := p.board, p.self, p.registry, p.roster
 	p.names, p.lans = newNames(b, p.cfg), new(lanWatch)
 	p.prover = path.New(path.Config{
-		Send: p.port,
+		Send: p.port, KeepOpen: p.port.KeepOpen, Seed: binary.BigEndian.Uint64(s.id[8:]),
 		Allowed: func(c path.Candidate) bool {
 			return p.where.rules().usable(c.Addr, c.Source == path.Proven || c.Source == path.Configured)
 		},
@@ -166,11 +170,15 @@ func (p *parts) build() (err error) {
 		},
 		OnObserved: r.observedAt,
 		MTUSizes:   mtuSizes(p.cfg.MTU),
+		MTURelayed: relayedMTU(p.cfg.MTU) + wireGuardOverhead,
 		Long:       p.port.Long,
 		Logger:     p.log,
 	})
 	p.where = &whereabouts{board: b, self: s, registry: g, roster: r, names: p.names, cfg: p.cfg, port: p.port.LocalPort(), prober: p.prover, line: p.port.Line}
 	p.siblings = &siblings{board: b, self: s, registry: g, roster: r, publisher: p.publisher, lans: p.lans, started: p.started}
+	if err := p.siblings.recall(); err != nil {
+		return err
+	}
 	p.control = &control{
 		board: b, self: s, registry: g, roster: r, publisher: p.publisher, where: p.where, lans: p.lans,
 		mtu: p.cfg.MTU, dirty: make(chan struct{}, 1), accept: slices.Clone(p.cfg.Accept),
@@ -278,6 +286,7 @@ func (m *Mesh) start() {
 		{"introduce", m.introducer.run},
 		{"reconsider", m.where.run},
 		{"port mapping", m.where.keepMapped},
+		{"wake", m.wakeUp},
 		{"knock", m.knocker.run},
 		{"take TLS", m.tls.serve},
 		{"introduce over TLS", m.tls.introduce},
@@ -335,7 +344,24 @@ func (p *parts) detour(ctx context.Context) error {
 	if !ok {
 		return nil
 	}
-	return newDetours(h, p.where, p.prover).run(ctx)
+	return newDetours(h, p.where, p.prover).run(ctx, p.silenced)
+}
+
+// wakeUp makes up for the time that this machine has slept.
+func (p *parts) wakeUp(ctx context.Context) error {
+	watchSleep(ctx, func() time.Time { return time.Now().Round(0) }, func(slept time.Duration) {
+		p.log.Info("this machine has slept, or its clock was set", "dur", slept.Round(time.Second))
+		p.prover.Moved()
+		if slept < sessionSleep {
+			return
+		}
+		for key, s := range p.control.device.Stats() {
+			if !s.LastHandshake.IsZero() {
+				_ = p.control.device.Restart(key) // it is gone, or all is over
+			}
+		}
+	})
+	return nil
 }
 
 // upkeepInterval is how often validity is looked at: a certificate's end is

@@ -21,7 +21,7 @@ const (
 	// tlsPort is where a newcomer looks for TLS: a ticket names UDP ports alone.
 	tlsPort = 443
 	// overTLSAfter is how long UDP has before TLS is tried.
-	overTLSAfter = 3 * time.Second
+	overTLSAfter = time.Second
 	// relisten is the pause after a port could not be opened, as one that is in use.
 	relisten = 30 * time.Second
 )
@@ -56,7 +56,7 @@ func (o *overTLS) serve(ctx context.Context) error {
 	case o.listen == 0:
 		return nil
 	case !o.port.HasLines():
-		o.warn("tls", "relayTLS has no effect: the kernel, which carries the packets here, takes none from TLS; cure: datapath: userspace")
+		o.warn("tls", "relayTLS has no effect: this program has a network of its own")
 		return nil
 	case !o.relays():
 		o.warn("tls", "relayTLS has no effect: this gateway may not relay; cure: relay: auto, and a ticket made with --relay")

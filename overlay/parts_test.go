@@ -194,6 +194,8 @@ func (n nobody) SetPath(_ GatewayID, a netip.AddrPort) { n.add("port: path " + a
 func (n nobody) SetBoot(GatewayID, trust.BootID) error { return nil }
 func (n nobody) Kick(GatewayID)                        { n.add("asked soon") }
 func (n nobody) Ask(GatewayID)                         { n.add("asked") }
+func (nobody) SetRests(GatewayID, bool)                {}
+func (nobody) SetFits(GatewayID, int)                  {}
 func (nobody) SetRelay(GatewayID, bool)                {}
 func (nobody) SetLines(GatewayID, []netip.AddrPort)    {}
 

@@ -36,7 +36,7 @@ func (o *roster) set(r *record.Record) {
 		o.forget(r.ID)
 		return
 	}
-	relays := !o.noRelays && relays(r)
+	relays := relays(r)
 	err := o.port.SetPeer(link.PeerKeys{
 		ID:                r.ID,
 		Identity:          r.Chain.Certificate.Identity,
@@ -58,11 +58,14 @@ func (o *roster) set(r *record.Record) {
 		o.peers[r.ID] = state
 	}
 	state.keys = slices.DeleteFunc(state.keys, func(k trust.ExchangeKey) bool { return k != r.WireGuard && k != r.PreviousWireGuard })
+	mtu := state.mtu
 	unproven := state.proven && !slices.Contains(state.keys, r.WireGuard)
 	o.mu.Unlock()
+	o.port.SetFits(r.ID, fits(r, mtu))
 	o.listed(r)
 	o.prover.SetLines(r.ID, o.lines(r))
 	o.prover.SetRelay(r.ID, relays)
+	o.prover.SetRests(r.ID, r.Capabilities&record.Rests != 0)
 	if unproven {
 		o.prover.Kick(r.ID)
 	}
@@ -148,13 +151,14 @@ func (o *roster) pathChanged(id GatewayID, p path.Path, ok bool) {
 	if wasAlive != state.alive {
 		state.since = o.self.now()
 	}
-	alive, shown := state.alive, o.shownLocked(p)
+	alive := state.alive
 	o.mu.Unlock()
 
 	if steadied || narrowed {
 		o.changed()
 	}
 	if ok {
+		o.port.SetFits(id, fits(r, p.MTU))
 		o.port.SetPath(id, p.Addr)
 	}
 	if alive != wasAlive {
@@ -164,7 +168,7 @@ func (o *roster) pathChanged(id GatewayID, p path.Path, ok bool) {
 		// One of the two may have been away: what it missed comes at once.
 		o.met()
 	}
-	e := Event{Gateway: r.Chain.Certificate.Gateway, Site: r.Chain.Certificate.Site, Path: shown}
+	e := o.event(r, p)
 	switch {
 	case alive && !wasAlive:
 		if !o.inDevice(id) {
@@ -174,13 +178,13 @@ func (o *roster) pathChanged(id GatewayID, p path.Path, ok bool) {
 			return
 		}
 		e.Kind = EventPeerUp
-		o.log.Info("peer up", "peer", e.Gateway, "site", e.Site, "path", shown, "rtt", p.RTT)
+		o.log.Info("peer up", "peer", e.Gateway, "site", e.Site, "path", e.Path, "rtt", p.RTT)
 	case !alive && wasAlive:
 		e.Kind = EventPeerDown
-		o.log.Warn("peer does not answer", "peer", e.Gateway, "site", e.Site, "path", shown)
+		o.log.Warn("peer does not answer", "peer", e.Gateway, "site", e.Site, "path", e.Path)
 	case moved:
 		e.Kind = EventPathChanged
-		o.log.Info("path changed", "peer", e.Gateway, "site", e.Site, "path", shown, "relay", o.registry.nameOf(p.Relay), "rtt", p.RTT)
+		o.log.Info("path changed", "peer", e.Gateway, "site", e.Site, "path", e.Path, "relay", e.Relay, "rtt", p.RTT)
 	default:
 		return
 	}
@@ -189,23 +193,28 @@ func (o *roster) pathChanged(id GatewayID, p path.Path, ok bool) {
 	o.moved()
 }
 
-// shownLocked is what people are shown of a path: where the next gateway is, be it the peer
+// event is one about the path to a gateway, without its kind.
+func (o *roster) event(r *record.Record, p path.Path) Event {
+	c := r.Chain.Certificate
+	e := Event{Gateway: c.Gateway, Site: c.Site, Path: o.shown(p), TLS: via.IsLine(p.Addr)}
+	if p.Relay != (GatewayID{}) {
+		e.Relay = o.registry.nameOf(p.Relay)
+	}
+	return e
+}
+
+// shown is what people are shown of a path: where the next gateway is, be it the peer
 // or a relay.
-func (o *roster) shownLocked(p path.Path) netip.AddrPort {
+func (o *roster) shown(p path.Path) netip.AddrPort {
 	switch {
 	case p.Relay != (GatewayID{}):
+		o.mu.Lock()
+		defer o.mu.Unlock()
 		return o.saved[p.Relay]
 	case via.IsLine(p.Addr):
 		return o.port.LineEnd(p.Addr)
 	}
 	return p.Addr
-}
-
-// shown is shownLocked for those who hold no lock.
-func (o *roster) shown(p path.Path) netip.AddrPort {
-	o.mu.Lock()
-	defer o.mu.Unlock()
-	return o.shownLocked(p)
 }
 
 // bootSeen is called with the boot ID that a peer spoke with under its pair key.

@@ -164,6 +164,8 @@ func (p *publisher) draft() record.Record {
 		Endpoints: p.endpoints(),
 		Routes:    p.announced(p.announces()),
 		Software:  p.software,
+
+		Capabilities: record.Joins | record.Rests,
 	}
 	if p.carries {
 		r.Capabilities |= record.CarriesData

@@ -33,9 +33,7 @@ type roster struct {
 	restarted func(GatewayID, trust.ExchangeKey) // a gateway lost its sessions
 	placed    func()                             // others see this gateway elsewhere than before
 
-	// noRelays says that what carries the packets knows addresses alone.
-	noRelays bool
-	lines    func(*record.Record) []netip.AddrPort // the ways over TLS to a gateway
+	lines func(*record.Record) []netip.AddrPort // the ways over TLS to a gateway
 
 	mu       sync.Mutex // guards all below; nothing is called under it
 	peers    map[GatewayID]*peer
@@ -48,6 +46,7 @@ type peerPort interface {
 	SetPeer(link.PeerKeys) error
 	RemovePeer(GatewayID)
 	SetPath(GatewayID, netip.AddrPort)
+	SetFits(GatewayID, int) // longer packets go in pieces
 	SetBoot(GatewayID, trust.BootID) error
 	LineEnd(netip.AddrPort) netip.AddrPort // where a way over TLS leads
 }
@@ -57,6 +56,7 @@ type peerProver interface {
 	RemovePeer(GatewayID)
 	Kick(GatewayID) // asks it soon, at every address
 	Ask(GatewayID)  // asks it at once, where it was last
+	SetRests(GatewayID, bool)
 	SetRelay(GatewayID, bool)
 	SetLines(GatewayID, []netip.AddrPort) // to one that relays, over TLS
 }

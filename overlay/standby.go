@@ -5,6 +5,7 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
 // watchOwners lets the paths be watched whose death moves a route: those to
@@ -22,7 +23,32 @@ func (c *control) watchOwners(d engine.Desired) {
 			owners = append(owners, r.Peer)
 		}
 	}
+	own := prefixesOf(c.publisher.announces())
+	for _, s := range d.Standby {
+		if slices.Contains(own, s.Prefix) { // the LAN's router address follows what this gateway knows of that one
+			owners = append(owners, s.Peer)
+		}
+	}
 	c.watch(owners)
+}
+
+// senders are the gateways that may send from prefixes which several of a site announce. Each
+// holds the grant, and could take the prefix at any time; so nothing is lost while other sites
+// have changed over and the hosts of the LAN have not.
+func senders(d engine.Desired) map[netip.Prefix][]trust.ExchangeKey {
+	out := make(map[netip.Prefix][]trust.ExchangeKey)
+	for _, s := range d.Standby {
+		at, routed := slices.BinarySearchFunc(d.Routes, s.Prefix, func(r engine.Route, p netip.Prefix) int { return r.Prefix.Compare(p) })
+		if !routed { // as those of the own site
+			continue
+		}
+		for _, id := range []GatewayID{d.Routes[at].Peer, s.Peer} { // the owner too: it may cease to be one before the next call
+			if i, ok := findPeer(d, id); ok {
+				out[s.Prefix] = append(out[s.Prefix], d.Peers[i].WireGuard)
+			}
+		}
+	}
+	return out
 }
 
 // preferable says which gateways count as answering when routes are chosen:

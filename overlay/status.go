@@ -54,6 +54,12 @@ type SelfStatus struct {
 	Issuer      bool             `json:"issuer"`   // holds an issuing key
 	Sequence    uint64           `json:"sequence"` // of the own record
 
+	// NAT is missing until somebody has answered over IPv4.
+	NAT NATKind `json:"nat,omitempty"`
+
+	// Drained says that other gateways of the site go first: see Mesh.SetDrained.
+	Drained bool `json:"drained,omitempty"`
+
 	// PortMapping says whether the router forwards the port; missing if it is not asked.
 	PortMapping *PortMappingStatus `json:"portMapping,omitempty"`
 
@@ -151,6 +157,7 @@ type overview struct {
 	control   *control
 	started   time.Time
 	issuing   bool
+	nat       func() NATKind
 	mapping   func() (_ portmap.State, asked bool)
 
 	port    *link.Port
@@ -185,7 +192,7 @@ func (o *overview) status() Status {
 	if m, asked := o.mapping(); asked {
 		s.Self.PortMapping = &PortMappingStatus{Router: m.Gateway, Method: string(m.Method), External: m.External, Until: m.Until, Why: m.Why}
 	}
-	s.Self.Relaying = o.relayed()
+	s.Self.Relaying, s.Self.NAT, s.Self.Drained = o.relayed(), o.nat(), o.control.lans.drained.Load()
 	s.Peers = append(s.Peers, o.peers(s.Time)...)
 	o.routes(&s)
 	s.Warnings = o.report(s.Counters)

@@ -36,6 +36,8 @@ type whereabouts struct {
 	bent    func()                              // packets to some gateways take another way than before
 	mapper  *portmap.Mapper                     // has the router forward the port; nil: it is not asked
 	private path.PrivateLimit
+	moved   func() // this gateway is elsewhere
+	ways    string // out of this host, at the last look
 }
 
 // rules say which addresses may be somebody's endpoint now.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"math/rand/v2"
 	"net"
 	"net/netip"
 	"sync"
@@ -68,7 +69,7 @@ type Config struct {
 type Tuning struct {
 	Gossip      time.Duration // between rounds of broadcasts
 	GossipNodes int           // members told in each round
-	PushPull    time.Duration // between state exchanges of a small mesh; memberlist stretches it beyond 32 members
+	PushPull    time.Duration // between state exchanges of a small mesh; longer beyond smallMesh members
 	Probe       time.Duration // between probes of one member each
 	ProbeWait   time.Duration // for the answer to a probe
 	Retransmit  int           // times log10(members+1): how often a broadcast is sent
@@ -178,6 +179,7 @@ func (g *Gossip) Run(ctx context.Context) error {
 	wg.Go(func() { g.spread(ctx) })
 	wg.Go(func() { g.deliverUsers(ctx) })
 	wg.Go(func() { g.deliverHints(ctx) })
+	wg.Go(func() { g.compare(ctx) })
 	wg.Go(func() { g.joinAll(ctx, list) })
 	<-ctx.Done()
 	g.list.Store(nil)
@@ -202,7 +204,7 @@ func (g *Gossip) settings() *memberlist.Config {
 	c.TCPTimeout = streamTimeout
 	c.DisableTcpPings = true
 	c.GossipInterval, c.GossipNodes = t.Gossip, t.GossipNodes
-	c.PushPullInterval = t.PushPull
+	c.PushPullInterval = 0 // see compare
 	c.ProbeInterval, c.ProbeTimeout = t.Probe, t.ProbeWait
 	c.RetransmitMult, c.SuspicionMult = t.Retransmit, t.Suspicion
 	c.AwarenessMaxMultiplier = 4
@@ -298,6 +300,25 @@ func (g *Gossip) deliverUsers(ctx context.Context) {
 			}
 		case <-ctx.Done():
 			return
+		}
+	}
+}
+
+// smallMesh is the number of members up to which state is exchanged each Tuning.PushPull
+// (pushPullScaleThreshold of memberlist).
+const smallMesh = 32
+
+// compare exchanges state with some member now and then. The state has a line for each member,
+// and memberlist's own pause grows with their logarithm alone; ours grows with the square.
+func (g *Gossip) compare(ctx context.Context) {
+	for pause := g.cfg.Tuning.PushPull; ; {
+		select {
+		case <-ctx.Done():
+			return
+		case <-time.After(pause/2 + rand.N(pause)):
+		}
+		if members := g.Members(); len(members) > 0 && rand.N(len(members)*len(members)) < smallMesh*smallMesh {
+			g.Join([]trust.GatewayID{members[rand.N(len(members))]})
 		}
 	}
 }

@@ -6,6 +6,7 @@
 package line
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -26,6 +27,10 @@ const (
 	// address: a site has few gateways.
 	maxAccepted = 512
 	maxOfOne    = 16
+
+	// maxServers is how many far ends are remembered at least, and half as many as at most: a
+	// relay may name ever new ones. Who needs one names it again.
+	maxServers = 4096
 
 	// greetTime is how long somebody new may take until the first datagram of the mesh.
 	greetTime = 10 * time.Second
@@ -61,6 +66,7 @@ type Lines struct {
 	mu       sync.Mutex // guards the fields below
 	closed   bool
 	servers  map[netip.AddrPort]netip.AddrPort // the far ends that we dial, by their ways
+	older    map[netip.AddrPort]netip.AddrPort // servers, when that was full last
 	open     map[netip.AddrPort]*line          // by their ways
 	accepted map[netip.Addr]int                // by who made them
 	total    int                               // of accepted
@@ -94,6 +100,9 @@ func (l *Lines) To(server netip.AddrPort) netip.AddrPort {
 	way := via.Line(server)
 	l.mu.Lock()
 	defer l.mu.Unlock()
+	if len(l.servers) >= maxServers {
+		l.older, l.servers = l.servers, make(map[netip.AddrPort]netip.AddrPort)
+	}
 	l.servers[way] = server
 	return way
 }
@@ -105,7 +114,7 @@ func (l *Lines) End(way netip.AddrPort) netip.AddrPort {
 	if c := l.open[way]; c != nil {
 		return c.end
 	}
-	return l.servers[way]
+	return cmp.Or(l.servers[way], l.older[way])
 }
 
 // Send sends datagrams, and reports whether there is a way at all. What is too much for the
@@ -130,8 +139,8 @@ func (l *Lines) find(way netip.AddrPort) *line {
 	if c := l.open[way]; c != nil || l.closed {
 		return c
 	}
-	server, ok := l.servers[way]
-	if !ok {
+	server := cmp.Or(l.servers[way], l.older[way])
+	if !server.IsValid() {
 		return nil
 	}
 	c := newLine(l, way, server)

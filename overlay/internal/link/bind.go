@@ -18,28 +18,11 @@ import (
 // Endpoint is the virtual endpoint of a peer: WireGuard keeps it for ever, and
 // where it leads follows SetPath. One per gateway and Port.
 type Endpoint struct {
+	port *Port
 	peer trust.GatewayID
 	path atomic.Pointer[route]
-	long atomic.Uint32 // batches that began with a long packet
-}
-
-// longPacket is the least length of packets for which the MTU of a path matters, in bytes:
-// what every path bears is shorter (RFC 8200, section 5: 1,280, less the headers of IPv6 and UDP).
-const longPacket = 1280 - 40 - 8
-
-// OnLong has f called when the first long packet is sent to a peer, by whoever sends it. f
-// must not block.
-func (p *Port) OnLong(f func(trust.GatewayID)) { p.firstLong.Store(&f) }
-
-// Long counts the long packets, or batches of them, that were sent to a peer. Safe for
-// concurrent use.
-func (p *Port) Long(peer trust.GatewayID) uint32 {
-	p.mu.RLock()
-	defer p.mu.RUnlock()
-	if e := p.endpoints[peer]; e != nil {
-		return e.long.Load()
-	}
-	return 0
+	use  use
+	fits atomic.Int32 // longer packets travel in pieces; 0: none do
 }
 
 // endpointPrefix begins the text of a virtual endpoint.
@@ -97,7 +80,7 @@ func endpointAddr(e conn.Endpoint) netip.AddrPort {
 func (p *Port) endpointLocked(id trust.GatewayID) *Endpoint {
 	e := p.endpoints[id]
 	if e == nil {
-		e = &Endpoint{peer: id}
+		e = &Endpoint{port: p, peer: id}
 		p.endpoints[id] = e
 	}
 	return e
@@ -211,10 +194,13 @@ func (b *bind) Send(bufs [][]byte, to conn.Endpoint) error {
 			p.counters.noPath.Add(uint64(len(bufs)))
 			return nil
 		}
-		if len(bufs) > 0 && len(bufs[0]) > longPacket && e.long.Add(1) == 1 {
-			if first := p.firstLong.Load(); first != nil {
-				(*first)(e.peer)
-			}
+		longest := 0
+		for _, b := range bufs {
+			longest = max(longest, len(b))
+		}
+		e.Sent(longest)
+		if fits := int(e.fits.Load()); fits > 0 && longest > fits {
+			return p.sendPieces(bufs, fits, r.endpoint)
 		}
 		to = r.endpoint
 	}

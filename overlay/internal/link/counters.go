@@ -31,6 +31,8 @@ type Counters struct {
 	NoHandler  uint64 `json:"no_handler"`  // reply or gossip before Handle
 	NoDevice   uint64 `json:"no_device"`   // WireGuard packet while no device is open
 	NoPath     uint64 `json:"no_path"`     // packet or gossip towards a peer without a path
+	NoHop      uint64 `json:"no_hop"`      // packet of the kernel's WireGuard for which there is no socket on loopback
+	Incomplete uint64 `json:"incomplete"`  // packet of which a piece never came
 
 	Relayed      uint64 `json:"relayed"`       // passed on between other gateways
 	RelayRefused uint64 `json:"relay_refused"` // to be passed on, or brought by a gateway, that is no relay
@@ -47,6 +49,7 @@ type counters struct {
 	unknownKey, seal, format, replay   atomic.Uint64
 	challenge, queueFull, noReader     atomic.Uint64
 	noHandler, noDevice, noPath        atomic.Uint64
+	noHop, incomplete                  atomic.Uint64
 	relayed, relayRefused              atomic.Uint64
 	relayLimited, relayNoPath          atomic.Uint64
 }
@@ -62,6 +65,7 @@ func (p *Port) Counters() Counters {
 		UnknownKey: c.unknownKey.Load(), Seal: c.seal.Load(), Format: c.format.Load(), Replay: c.replay.Load(),
 		Challenge: c.challenge.Load(), QueueFull: c.queueFull.Load(), NoReader: c.noReader.Load(),
 		NoHandler: c.noHandler.Load(), NoDevice: c.noDevice.Load(), NoPath: c.noPath.Load(),
+		NoHop: c.noHop.Load(), Incomplete: c.incomplete.Load(),
 		Relayed: c.relayed.Load(), RelayRefused: c.relayRefused.Load(), RelayLimited: c.relayLimited.Load(), RelayNoPath: c.relayNoPath.Load(),
 	}
 }

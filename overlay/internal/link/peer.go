@@ -191,6 +191,7 @@ func (pe *peer) setKeysLocked(agreed []*pairKeys, own trust.BootID) error {
 // RemovePeer forgets the keys and the path of a peer. Its virtual endpoint stays
 // valid and leads nowhere. Safe for concurrent use.
 func (p *Port) RemovePeer(id trust.GatewayID) {
+	defer p.hops.note(id, netip.AddrPort{})
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if e := p.endpoints[id]; e != nil {
@@ -247,11 +248,12 @@ func (p *Port) gossipCounterLocked(id trust.GatewayID) *gossipCounter {
 // because whoever sets a path redirects the traffic of the peer. Safe for
 // concurrent use.
 func (p *Port) SetPath(id trust.GatewayID, to netip.AddrPort) {
+	to = unmap(to)
 	p.reveal(id, to)
+	p.hops.note(id, to)
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	e := p.endpointLocked(id)
-	to = unmap(to)
 	if !to.IsValid() || to.Port() == 0 {
 		e.path.Store(nil)
 		return

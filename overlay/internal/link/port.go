@@ -10,7 +10,6 @@ import (
 	"sync"
 	"sync/atomic"
 	"syscall"
-	"time"
 
 	"golang.zx2c4.com/wireguard/conn"
 
@@ -42,8 +41,7 @@ type Config struct {
 	// Shared says that WireGuard's packets to the port go to the kernel.
 	Shared bool
 
-	// TLS allows ways over TLS, see Line. Not with ListenPacket or Shared, which it would
-	// pass by.
+	// TLS allows ways over TLS, see Line. Not with ListenPacket, which it would pass by.
 	TLS bool
 
 	// Logger may be nil for silence.
@@ -84,11 +82,13 @@ type Port struct {
 
 	handler atomic.Pointer[Handler]
 
-	firstLong atomic.Pointer[func(trust.GatewayID)]
+	users atomic.Pointer[Users]
 
 	ways     ways
 	detours  detours
 	carrier  carrier
+	joiner   joiner
+	hops     *hops       // nil unless Shared
 	lines    *line.Lines // nil: no ways over TLS
 	stream   streamConn
 	counters counters
@@ -131,11 +131,14 @@ func Open(ctx context.Context, cfg Config) (*Port, error) {
 		p.log = slog.New(slog.DiscardHandler)
 	}
 	out := &outlet{socket: sock, of: p}
-	if cfg.TLS && cfg.ListenPacket == nil && !cfg.Shared {
+	if cfg.TLS && cfg.ListenPacket == nil {
 		out.inbox = newInbox(sock.lanes())
 		p.lines = line.New(line.Config{Receive: out.inbox.put, Ours: p.tagged, Logger: p.log})
 	}
 	p.sock = out
+	if cfg.Shared {
+		p.hops = newHops()
+	}
 	close(p.idle)
 	p.bind.port = p
 	p.stream.init(p)
@@ -167,6 +170,7 @@ func (p *Port) Close() error {
 	p.closeOnce.Do(func() {
 		close(p.done)
 		p.closeErr = p.sock.close()
+		p.hops.close()
 	})
 	return p.closeErr
 }
@@ -254,12 +258,17 @@ func (p *Port) sift(bufs [][]byte, sizes []int, eps []conn.Endpoint) {
 		}
 		sizes[i] = 0
 		switch {
-		case size == 0:
+		case size == 0, size == 1 && b[0] == keepalive:
+		case b[0] == typePiece:
+			sizes[i] = p.join(b, bufs[i])
 		case b[0] == typeRelay:
 			if e == nil {
 				e = manyEnvelopes.Get().(*envelopes)
 			}
 			if n, from := p.relay(e, b); n > 0 {
+				if b[0] == typePiece {
+					n = p.join(b[:n], bufs[i])
+				}
 				sizes[i], eps[i] = n, from
 			}
 		default:
@@ -270,6 +279,22 @@ func (p *Port) sift(bufs [][]byte, sizes []int, eps []conn.Endpoint) {
 		p.release(e)
 		e.put()
 	}
+}
+
+// headed reports whether a datagram is ours whose tag covers a header of n bytes alone, and
+// counts it if not.
+func (p *Port) headed(b []byte, n int) bool {
+	switch c := &p.counters; {
+	case len(b) <= n:
+		c.short.Add(1)
+	case !p.tags.holds(b[:n]):
+		c.tag.Add(1)
+	case b[1] != version:
+		c.version.Add(1)
+	default:
+		return true
+	}
+	return false
 }
 
 // divert handles one datagram that is not WireGuard. The tag comes before
@@ -294,204 +319,4 @@ func (p *Port) divert(b []byte, from conn.Endpoint) {
 	default:
 		c.typ.Add(1)
 	}
-}
-
-// lane is the right to read from one of the socket's receive functions. It is
-// held by Run or by a device, never by both.
-type lane struct {
-	turn chan struct{} // holds one token; whoever has taken it has the lane
-	left []leftover    // for the device; guarded by the token
-}
-
-// leftover is a WireGuard packet that Run read after a device had opened.
-type leftover struct {
-	b    []byte
-	from conn.Endpoint
-}
-
-func newLane() *lane {
-	l := &lane{turn: make(chan struct{}, 1)}
-	l.turn <- struct{}{}
-	return l
-}
-
-// keep copies the WireGuard packets of a batch for the device.
-func (l *lane) keep(bufs [][]byte, sizes []int, eps []conn.Endpoint) {
-	for i, size := range sizes {
-		if size > 0 {
-			l.left = append(l.left, leftover{b: append([]byte(nil), bufs[i][:size]...), from: eps[i]})
-		}
-	}
-}
-
-// take moves leftovers into the device's buffers.
-func (l *lane) take(bufs [][]byte, sizes []int, eps []conn.Endpoint) int {
-	n := min(len(l.left), len(bufs))
-	for i := range n {
-		sizes[i] = copy(bufs[i], l.left[i].b)
-		eps[i] = l.left[i].from
-	}
-	l.left = append([]leftover(nil), l.left[n:]...)
-	return n
-}
-
-// Run reads from the socket while no device does: before a device has opened
-// the Bind, after it has closed it, and for good in a gateway without one. The
-// change is without loss: a reader that is waiting when a device opens goes on
-// until its next batch and leaves the WireGuard packets of it to the device. Run
-// ends with nil when ctx is done or the Port is closed, or with the reason why
-// the port could not be opened again. Call it once.
-func (p *Port) Run(ctx context.Context) error {
-	ctx, stop := context.WithCancel(ctx)
-	defer stop()
-	errs := make([]error, len(p.lanes))
-	read := make(chan struct{}) // closed when no lane is read any more
-	var readers, waker sync.WaitGroup
-	waker.Go(func() { // ends with ctx or the readers
-		select {
-		case <-ctx.Done():
-			p.wakeReaders()
-		case <-read:
-		}
-	})
-	for i := range p.lanes {
-		readers.Go(func() { // ends with ctx, Close or an error, which ends the others, too
-			if errs[i] = p.readLane(ctx, i); errs[i] != nil {
-				stop()
-			}
-		})
-	}
-	readers.Wait()
-	close(read)
-	waker.Wait()
-	return errors.Join(errs...)
-}
-
-// wakeReaders gets Run out of the socket. A device that reads meanwhile goes on
-// with the renewed one, so that a packet may be lost; where Run does not read,
-// nothing happens.
-func (p *Port) wakeReaders() {
-	if p.reading.Load() > 0 && !p.isClosed() {
-		_ = p.sock.renew() // its error comes back from the next receiver
-	}
-}
-
-// readLane takes the lane whenever no device is open.
-func (p *Port) readLane(ctx context.Context, number int) error {
-	l := p.lanes[number]
-	batch := newBatch(p.batch)
-	for {
-		select {
-		case <-p.whenIdle():
-		case <-ctx.Done():
-			return nil
-		case <-p.done:
-			return nil
-		}
-		select {
-		case <-l.turn:
-		case <-ctx.Done():
-			return nil
-		case <-p.done:
-			return nil
-		}
-		p.reading.Add(1) // before ctx is looked at: see wakeReaders
-		err := p.readUntilDevice(ctx, number, batch)
-		p.reading.Add(-1)
-		l.turn <- struct{}{}
-		if err != nil {
-			return err
-		}
-	}
-}
-
-// After an error the socket is read again at once, then after pauses that double.
-const (
-	readPause     = 10 * time.Millisecond
-	maxReadPause  = 64 * readPause
-	tellReadError = 5 // in a row
-)
-
-// afterReadError counts the failed-th error in a row and waits before the next
-// try, unless stop or the Port is closed.
-func (p *Port) afterReadError(failed int, err error, stop <-chan struct{}) {
-	p.counters.receiveErrors.Add(1)
-	if failed == tellReadError {
-		p.log.Warn("udp port cannot be read; trying again", "port", p.LocalPort(), "err", err)
-	}
-	if failed == 1 {
-		return
-	}
-	select {
-	case <-time.After(min(readPause<<min(failed-2, 8), maxReadPause)):
-	case <-stop:
-	case <-p.done:
-	}
-}
-
-// readUntilDevice reads until a device opens, ctx ends or the Port is closed.
-func (p *Port) readUntilDevice(ctx context.Context, number int, ba *batch) error {
-	failed := 0
-	raw, generation, err := p.sock.receiver(number)
-	for ctx.Err() == nil && !p.isClosed() && !p.deviceOpen() {
-		if err != nil {
-			return p.unlessClosed(err)
-		}
-		n, readErr := raw(ba.bufs, ba.sizes, ba.eps)
-		if readErr == nil {
-			failed = 0
-			p.sift(ba.bufs, ba.sizes[:n], ba.eps)
-			p.passOn(ba, n, p.lanes[number])
-			continue
-		}
-		if p.isClosed() || ctx.Err() != nil {
-			return nil
-		}
-		before := generation
-		if raw, generation, err = p.sock.receiver(number); err != nil || generation != before {
-			continue
-		}
-		failed++
-		p.afterReadError(failed, readErr, ctx.Done())
-	}
-	return nil
-}
-
-// passOn does what can be done with WireGuard packets that Run read.
-func (p *Port) passOn(ba *batch, n int, l *lane) {
-	if p.deviceOpen() {
-		l.keep(ba.bufs, ba.sizes[:n], ba.eps)
-		return
-	}
-	for _, size := range ba.sizes[:n] {
-		if size > 0 {
-			p.counters.noDevice.Add(1)
-		}
-	}
-}
-
-func (p *Port) unlessClosed(err error) error {
-	if p.isClosed() {
-		return nil
-	}
-	return err
-}
-
-// batch is memory for one call of a receive function.
-type batch struct {
-	bufs  [][]byte
-	sizes []int
-	eps   []conn.Endpoint
-}
-
-// maxControlBatch is how many datagrams Run reads at a time: control packets only.
-const maxControlBatch = 16
-
-func newBatch(n int) *batch {
-	n = min(n, maxControlBatch)
-	ba := &batch{bufs: make([][]byte, n), sizes: make([]int, n), eps: make([]conn.Endpoint, n)}
-	for i := range ba.bufs {
-		ba.bufs[i] = make([]byte, MaxProbe+1) // what is longer is seen to be
-	}
-	return ba
 }

@@ -154,6 +154,7 @@ func (p *Port) SendProbe(peer trust.GatewayID, to netip.AddrPort, challenge [16]
 	}
 	to = unmap(to)
 	p.reveal(peer, to)
+	pe.endpoint.use.any.Store(false)
 	var e conn.Endpoint
 	if size == ProbeSize {
 		e = p.ways.ask(p.sock, to)

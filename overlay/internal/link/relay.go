@@ -191,15 +191,7 @@ func (p *Port) address(e *envelopes, d []byte, l leg, from, to trust.GatewayID) 
 // covers the header alone: the seal has the rest.
 func (p *Port) unseal(e *envelopes, b []byte) *peer {
 	c := &p.counters
-	switch {
-	case len(b) <= relayAt:
-		c.short.Add(1)
-		return nil
-	case !p.tags.holds(b[:relayAt]):
-		c.tag.Add(1)
-		return nil
-	case b[1] != version:
-		c.version.Add(1)
+	if !p.headed(b, relayAt) {
 		return nil
 	}
 	owner, ok := p.lookup(keyID(b[headerLen:counterAt]))
@@ -223,8 +215,8 @@ func (p *Port) unseal(e *envelopes, b []byte) *peer {
 	return owner.peer
 }
 
-// relay handles one relayed datagram. A packet of WireGuard for this gateway is left at
-// the beginning of b, with its size and where it came from.
+// relay handles one relayed datagram. A packet of WireGuard for this gateway, or a piece of
+// one, is left at the beginning of b, with its size and where it came from.
 func (p *Port) relay(e *envelopes, b []byte) (size int, from conn.Endpoint) {
 	c := &p.counters
 	last := p.unseal(e, b)
@@ -243,7 +235,7 @@ func (p *Port) relay(e *envelopes, b []byte) (size int, from conn.Endpoint) {
 		c.relayRefused.Add(1)
 	case p.peer(source) == nil:
 		c.unknownKey.Add(1)
-	case isWireGuard(inner):
+	case isWireGuard(inner), inner[0] == typePiece:
 		return copy(b, inner), p.detours.note(last.id, source)
 	default:
 		p.divert(inner, p.detours.note(last.id, source))

@@ -105,16 +105,7 @@ func (pe *peer) challenge(from netip.AddrPort, now time.Time) {
 }
 
 // forgetProbed forgets where only a probe came from, unless it is the path by now.
-func (pe *peer) forgetProbed() {
-	pe.addresses = slices.DeleteFunc(pe.addresses, func(a *address) bool {
-		if a.source != Probed || a == pe.path {
-			return false
-		}
-		a.gone = true
-		pe.prover.waiters.remove(a)
-		return true
-	})
-}
+func (pe *peer) forgetProbed() { pe.forget(func(a *address) bool { return a.source == Probed }) }
 
 // believe ends a doubt that the answer to a probe refutes. Whoever is at the other
 // address may pass on everything, and be fast: it gets no chance to become the path.
@@ -132,7 +123,7 @@ func (p *Prover) lookOut(at *attempt) {
 	if at.at != pe.path || at.at.waiting != nil || at.at.sought() {
 		return
 	}
-	if l.peer == nil || l.peer.removed || !l.peer.watch.alive || l.answers >= lookoutTurn {
+	if l.peer == nil || l.peer.removed || !l.peer.watch.alive || l.answers >= lookoutTurn && l.peer != pe {
 		l.peer, l.answers = pe, 0
 	}
 	if l.peer == pe {
@@ -202,4 +193,21 @@ func (p *Prover) Doubt(id trust.GatewayID) {
 		p.schedule(pe, now)
 		p.pokeIfEarlier()
 	}
+}
+
+// Moved asks everybody now: this gateway is elsewhere, or has slept. Where the probes come
+// from tells the others, and a path that leads nowhere from here is dead in half a second.
+func (p *Prover) Moved() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now()
+	for _, pe := range p.peers {
+		if a := pe.path; a != nil && a.alive() {
+			pe.watch.doubt.open = true
+			a.waiting, a.burst, a.suspect = nil, 0, time.Time{} // what is missing was sent from the old place
+		}
+	}
+	p.tellAll(now)
+	p.sweep = sweep{due: now}
+	p.poke()
 }

@@ -46,7 +46,7 @@ func (pe *peer) sendsLong() bool {
 	return more
 }
 
-// Measure has the path of a peer measured at once: the first long packet was sent there.
+// Measure has the path of a peer measured unless it is being: a long packet was sent there.
 func (p *Prover) Measure(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -61,13 +61,19 @@ func (p *Prover) Measure(id trust.GatewayID) {
 // measure begins a measurement if one is worth it.
 func (pe *peer) measure(now time.Time) {
 	a, m := pe.path, &pe.mtu
-	if a == nil || a.relay != nil || !a.alive() || m.of == a || !pe.sendsLong() {
+	if a == nil || a.relay != nil && pe.prover.cfg.MTURelayed == 0 || !a.alive() || m.of == a || !pe.sendsLong() {
 		return
 	}
-	*m = mtuSearch{of: a, due: now, since: now, want: pe.prover.longest()}
+	*m = mtuSearch{of: a, due: now, since: now, want: pe.prover.longest(a)}
 }
 
-func (p *Prover) longest() int { return p.cfg.MTUSizes[len(p.cfg.MTUSizes)-1] }
+// longest is the size that a search begins with.
+func (p *Prover) longest(a *address) int {
+	if a.relay != nil {
+		return p.cfg.MTURelayed
+	}
+	return p.cfg.MTUSizes[len(p.cfg.MTUSizes)-1]
+}
 
 // answered notes that a size passed.
 func (m *mtuSearch) answered(at *attempt, now time.Time) {
@@ -128,7 +134,7 @@ func (p *Prover) concluded(pe *peer, now time.Time) []*attempt {
 	}
 	next := mtuSearch{of: m.of, due: now.Add(mtuWatch), since: m.since, want: m.of.mtu}
 	if next.want == 0 || now.Sub(m.since) >= mtuAgain {
-		next.since, next.want = now, p.longest()
+		next.since, next.want = now, p.longest(m.of)
 	}
 	*m = next
 	return nil

@@ -2,6 +2,7 @@ package path
 
 import (
 	"encoding/binary"
+	"math/bits"
 	"net/netip"
 	"slices"
 	"time"
@@ -21,7 +22,10 @@ type peer struct {
 	away      time.Time // since when it does not answer, if it does not
 	heard     time.Time // when Heard last made it due
 
-	watch watch
+	watch   watch
+	mayRest bool
+	wary    bool      // see Prover.Wary
+	used    time.Time // when a packet to it was told of
 
 	wakes  time.Time // when it wants attention; its key in Prover.table
 	slot   int       // in Prover.table
@@ -69,6 +73,7 @@ type address struct {
 	// Once proven.
 	proven   bool
 	last     time.Time // last reply
+	kept     time.Time // when something was sent there last
 	rtt      time.Duration
 	jitter   time.Duration // mean deviation from rtt
 	samples  int           // round trips of ordinary probes
@@ -98,7 +103,7 @@ func (pe *peer) setCandidates(named []Candidate, now time.Time) {
 		pe.addresses = append(pe.addresses, &address{
 			peer: pe, addr: c.Addr, source: c.Source, named: true, due: now, born: now,
 			owed: c.Source == Proven, // of the run before: who starts again tells everybody at once
-			dice: binary.BigEndian.Uint64(pe.id[:8]) ^ uint64(c.Addr.Port()),
+			dice: binary.BigEndian.Uint64(pe.id[:8]) ^ uint64(c.Addr.Port()) ^ pe.prover.cfg.Seed,
 		})
 	}
 	pe.tidy()
@@ -116,8 +121,13 @@ func (pe *peer) find(addr netip.AddrPort) *address {
 // tidy forgets addresses that are not named, unless they answer or are the path, and
 // detours that are not needed any more.
 func (pe *peer) tidy() {
+	pe.forget(func(a *address) bool { return !a.named && !a.alive() || pe.direct() && a.kind() > pe.path.kind() })
+}
+
+// forget gives up some addresses, but never the path.
+func (pe *peer) forget(which func(*address) bool) {
 	pe.addresses = slices.DeleteFunc(pe.addresses, func(a *address) bool {
-		a.gone = a != pe.path && (!a.named && !a.alive() || pe.direct() && a.kind() > pe.path.kind())
+		a.gone = a != pe.path && which(a)
 		if a.gone {
 			pe.prover.waiters.remove(a)
 		}
@@ -158,7 +168,7 @@ func (a *address) attention() time.Time {
 	if a.waiting != nil && a.burst == 0 {
 		return a.waiting.sent.Add(a.patience())
 	}
-	return a.due
+	return earliest(a.due, a.closes())
 }
 
 // asks reports whether it is time for a probe to a proven address.
@@ -188,6 +198,8 @@ func (a *address) tried(now time.Time, b *Budget) {
 	pause := b.pause(a.tries)
 	switch {
 	case a.tries < len(b.Gaps):
+	case a.peer.direct() && !a.peer.path.sought() && a.rested(pathMost, now) > pathMost:
+		pause = max(pause, a.spread(a.peer.restInterval())) // nobody waits for a better way
 	case a.known():
 		pause = a.recall(a.spread(knownFactor*a.deadInterval(now)), now)
 	}
@@ -337,11 +349,11 @@ func (pe *peer) interval(a *address, now time.Time) time.Duration {
 		return learnInterval
 	case a.samples == learnSamples:
 		// After a mass start all would go on in step, and nobody would ask for most of the time.
-		return a.part(pe.prover.pathInterval())
+		return a.part(a.rested(pe.prover.pathInterval(), now))
 	case a == pe.path || pe.path == nil:
-		d = pe.prover.pathInterval()
+		d = a.rested(pe.prover.pathInterval(), now)
 	default:
-		d = min(spareFactor*pe.prover.pathInterval(), pathMost)
+		d = a.rested(min(spareFactor*pe.prover.pathInterval(), pathMost), now)
 	}
 	return a.spread(d)
 }
@@ -372,7 +384,8 @@ func (a *address) spread(d time.Duration) time.Duration { return d - a.part(d/10
 // part is a part of d, another one each time, the same in every run.
 func (a *address) part(d time.Duration) time.Duration {
 	a.dice = a.dice*6364136223846793005 + 1442695040888963407 // MMIX, Knuth
-	return time.Duration(a.dice>>40) * d >> 24
+	part, _ := bits.Mul64(a.dice>>40<<40, uint64(d))          //nolint:gosec // a pause
+	return time.Duration(part)                                //nolint:gosec // less than d
 }
 
 // judge counts the replies that are missing and acts on them.
@@ -410,77 +423,4 @@ func (pe *peer) alarm(path *address, now time.Time, pause time.Duration) {
 			a.due = earliest(a.due, now)
 		}
 	}
-}
-
-// choose picks the path among the addresses that answer, and notes what that
-// means for who watches.
-func (pe *peer) choose(now time.Time) {
-	defer pe.relays(now)
-	was, urgent, answered := pe.path, pe.watch.urgent(), pe.watch.alive
-	pe.pick(now)
-	a := pe.path
-	pe.watch.note(a != nil && a.alive(), now)
-	switch {
-	case answered && !pe.watch.alive:
-		pe.away = now
-	case !answered && pe.watch.alive && now.Sub(pe.away) >= signAfter:
-		pe.prover.sweep.sign(pe.id, now)
-	}
-	if pe.watch.urgent() && (!urgent || a != was) && a.alive() && a.waiting == nil {
-		a.due = earliest(a.due, now)
-	}
-}
-
-func (pe *peer) pick(now time.Time) {
-	var best *address
-	for _, a := range pe.addresses {
-		if a.alive() && pe.eligible(a) && (best == nil || a.beats(best)) {
-			best = a
-		}
-	}
-	if best == nil || best == pe.path {
-		return
-	}
-	if cur := pe.path; cur != nil && cur.alive() && !better(best, cur) {
-		return
-	}
-	pe.move(best, now)
-	pe.tidy()
-}
-
-// eligible reports whether a may replace the path. While the path is dead, an
-// address that has answered since the trouble began; otherwise one that we know
-// well enough to compare.
-func (pe *peer) eligible(a *address) bool {
-	cur := pe.path
-	switch {
-	case cur == nil || a == cur:
-		return true
-	case !cur.alive():
-		return !a.last.Before(cur.suspect)
-	default:
-		return a.samples >= learnSamples
-	}
-}
-
-// better reports whether a is faster than the path by enough to move, or of a better kind.
-func better(a, path *address) bool {
-	if a.kind() != path.kind() {
-		return a.kind() < path.kind()
-	}
-	gain := path.rtt - a.rtt
-	return gain >= betterLeast && float64(gain) >= betterShare*float64(path.rtt)
-}
-
-// current is the path as others see it.
-func (pe *peer) current() (Path, bool) {
-	a := pe.path
-	if a == nil {
-		return Path{}, false
-	}
-	p := Path{Addr: a.addr, RTT: a.rtt, Proven: a.last, Loss: a.loss, Alive: a.alive(), Steady: pe.watch.steady, MTU: a.mtu}
-	if a.relay != nil {
-		p.Relay = a.relay.id
-	}
-	return p, true
 }

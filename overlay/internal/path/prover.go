@@ -26,6 +26,13 @@ type Config struct {
 	// Send is required.
 	Send Sender
 
+	// KeepOpen sends something to a proven address that needs no answer, as Send does; nil:
+	// nothing is sent.
+	KeepOpen func(netip.AddrPort)
+
+	// Seed should be another one in each gateway, so that not all ask a peer at the same time.
+	Seed uint64
+
 	// Allowed says whether an address that is not proven may be asked; nil: all.
 	// It is the place to refuse addresses of the overlay and in granted
 	// prefixes, and broadcast addresses of own networks; for private ones see
@@ -53,6 +60,8 @@ type Config struct {
 	// measurement. Where the system fragments what is too long, sizes above the
 	// path's MTU can count as passing.
 	MTUSizes []int
+	// MTURelayed is the longest size for paths through a relay; 0: they are not measured.
+	MTURelayed int
 	// Long counts the long packets that were sent to a peer: only while it changes is the
 	// path measured. nil: never. It must not call the Prover.
 	Long func(trust.GatewayID) uint32
@@ -158,6 +167,7 @@ func (p *Prover) SetPeer(id trust.GatewayID, candidates []Candidate) {
 	if pe == nil {
 		pe = &peer{id: id, prover: p, away: now, watch: watch{on: p.watched[id]}}
 		p.peers[id] = pe
+		pe.seek(now) // also if it has no address that may be asked
 	}
 	pe.setCandidates(p.accepted(candidates), now)
 	p.publish(pe)
@@ -340,11 +350,14 @@ func (p *Prover) Path(id trust.GatewayID) (Path, bool) {
 	return pe.current()
 }
 
-// Interval is the longest pause between two probes of a path that works. Peers
+// Interval is the longest pause between two probes of the path of a peer. Those
 // that know as many gateways ask as often.
-func (p *Prover) Interval() time.Duration {
+func (p *Prover) Interval(id trust.GatewayID) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
+	if pe := p.peers[id]; pe != nil {
+		return pe.restInterval()
+	}
 	return p.pathInterval()
 }
 

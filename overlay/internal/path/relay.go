@@ -23,18 +23,21 @@ import (
 const (
 	// seekAfter is how long a peer may be silent before relays are tried: longer than the
 	// first answer takes on a long way.
-	seekAfter = time.Second
+	seekAfter = 750 * time.Millisecond
 	// seekPause is the pause after a search that found nothing, and doubles up to seekRest.
 	seekPause = 2 * time.Second
 	seekRest  = 10 * time.Minute
 	// relaysWanted is how many ways through relays a peer without a direct one gets.
 	relaysWanted = 2
+	// relaysCompared is out of how many they are chosen.
+	relaysCompared = 8
 )
 
 // seeks is the search for relays to a peer. Guarded by Prover.mu.
 type seeks struct {
-	due  time.Time // of the next; zero: none is needed
-	done int       // since the peer answered last
+	due      time.Time // of the next; zero: none is needed
+	compared bool      // relays that may be better were asked
+	done     int       // since the peer answered last
 }
 
 // SetRelay says whether a gateway passes on what others send.
@@ -72,7 +75,7 @@ func (p *Prover) SetLines(id trust.GatewayID, lines []netip.AddrPort) {
 func (p *Prover) seekAgain(now time.Time) {
 	for _, pe := range p.peers {
 		if !pe.watch.alive {
-			pe.seeks = seeks{due: now.Add(seekAfter)}
+			pe.seeks = seeks{due: earliest(now.Add(seekAfter), pe.seeks.due)}
 			p.schedule(pe, now)
 		}
 	}
@@ -131,6 +134,9 @@ func (pe *peer) relays(now time.Time) {
 	if pe.near && !near {
 		pe.prover.unrelay(pe, now)
 	}
+	if p := pe.prover; near && !pe.near && p.relays[pe.id] && len(p.relaysTo(pe)) == 0 {
+		p.seekAgain(now) // so far there was nobody to ask
+	}
 	pe.near = near
 }
 
@@ -144,8 +150,15 @@ func (pe *peer) seek(now time.Time) {
 		}
 	}
 	switch {
-	case pe.removed, pe.direct(), have >= relaysWanted, len(pe.prover.relays) == 0:
+	case pe.removed, pe.direct(), len(pe.prover.relays) == 0:
 		*s = seeks{}
+		return
+	case have >= relaysWanted:
+		if !s.compared {
+			pe.compare(now)
+		}
+		*s = seeks{compared: true}
+		pe.keepBest(now)
 		return
 	case s.due.IsZero():
 		s.due = now
@@ -158,6 +171,7 @@ func (pe *peer) seek(now time.Time) {
 	}
 	p := pe.prover
 	pe.forgetSilent()
+	s.compared = false
 	all := p.relaysTo(pe)
 	for i := range min(relaysWanted, len(all)) {
 		pe.through(all[(s.done*relaysWanted+i)%len(all)], s.done, now)
@@ -169,6 +183,31 @@ func (pe *peer) seek(now time.Time) {
 	}
 	s.due = now.Add(min(seekPause<<min(s.done, 10), seekRest))
 	s.done++
+}
+
+// compare asks for a peer through further relays: what counts is the sum of both legs, and the
+// nearest may lie in the wrong direction. One that is farther away than the peer is not better.
+func (pe *peer) compare(now time.Time) {
+	all := pe.prover.relaysTo(pe)
+	for _, r := range all[:min(len(all), relaysCompared)] {
+		if r.path.rtt < pe.path.rtt && pe.find(via.Addr(r.id, pe.id)) == nil {
+			pe.through(r, 0, now)
+		}
+	}
+}
+
+// keepBest gives up the ways through relays but for the path and the fastest other one, once
+// they have had the time to show what they are.
+func (pe *peer) keepBest(now time.Time) {
+	var spare *address
+	for _, a := range pe.addresses {
+		if a.relay != nil && a != pe.path && a.alive() && (spare == nil || a.beats(spare)) {
+			spare = a
+		}
+	}
+	pe.forget(func(a *address) bool {
+		return a.relay != nil && a != spare && !a.dead && now.Sub(a.born) > challengeLife
+	})
 }
 
 // relaysTo returns the gateways that may bring packets to a peer, the nearest first.
@@ -242,14 +281,7 @@ func (pe *peer) ask(addr netip.AddrPort, relay *peer, vain int, now time.Time) {
 
 // forgetSilent forgets ways through relays and over TLS that do not answer.
 func (pe *peer) forgetSilent() {
-	pe.addresses = slices.DeleteFunc(pe.addresses, func(a *address) bool {
-		if !a.sought() || a.alive() || a == pe.path {
-			return false
-		}
-		a.gone = true
-		pe.prover.waiters.remove(a)
-		return true
-	})
+	pe.forget(func(a *address) bool { return a.sought() && !a.alive() })
 }
 
 // cameAround notes that a probe of a peer came through a relay or over TLS. A peer that is

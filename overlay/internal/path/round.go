@@ -3,6 +3,7 @@ package path
 import (
 	"context"
 	"crypto/rand"
+	"net/netip"
 	"time"
 )
 
@@ -43,11 +44,13 @@ func (p *Prover) round() time.Duration {
 	p.expire(now)
 	p.sweepIfDue(now)
 	var probes []*attempt
+	var resting []netip.AddrPort
 	for _, pe := range p.dueNow(now) {
 		p.counters.Misses += pe.judge(now, p.limits.budget.KickPause)
 		pe.choose(now)
 		p.publish(pe)
 		probes = p.ask(pe, now, probes)
+		resting = pe.keepOpen(now, resting)
 		p.schedule(pe, now)
 	}
 	probes, wait := p.askUnproven(now, probes)
@@ -59,6 +62,11 @@ func (p *Prover) round() time.Duration {
 
 	for _, a := range probes {
 		p.send(a)
+	}
+	if p.cfg.KeepOpen != nil {
+		for _, to := range resting {
+			p.cfg.KeepOpen(to)
+		}
 	}
 	for _, f := range events {
 		f()
@@ -240,7 +248,7 @@ func earliestSet(a, b time.Time) time.Time {
 // begin gives an attempt its challenge.
 func (p *Prover) begin(a *attempt, now time.Time) *attempt {
 	_, _ = rand.Read(a.challenge[:]) // never fails (crypto/rand)
-	a.sent = now
+	a.sent, a.at.kept = now, now
 	a.measures = a.at.proven && a.size == probeSize
 	p.outstanding[a.challenge] = a
 	p.sent = append(p.sent, a)

@@ -23,9 +23,10 @@ type watch struct {
 	hold   time.Duration // of the present or last probation
 	damped bool          // the next life begins with a probation
 
-	doubt doubt
-	twin  time.Time // until then two machines are taken to have the peer's identity; zero: one has
-	bears int       // paths that lead through the peer
+	needed bool // it carries packets, and there is another way for them
+	doubt  doubt
+	twin   time.Time // until then two machines are taken to have the peer's identity; zero: one has
+	bears  int       // paths that lead through the peer
 }
 
 // Watched paths. docs/decisions/0004-path-probes.md has the arithmetic.
@@ -58,7 +59,7 @@ const (
 
 // urgent reports whether the path is probed at the pace of watched ones.
 func (w *watch) urgent() bool {
-	return w.on || w.bears > 0 || w.doubt.open || w.alive && !w.steady || !w.twin.IsZero()
+	return w.on || w.needed || w.bears > 0 || w.doubt.open || w.alive && !w.steady || !w.twin.IsZero()
 }
 
 // twins notes that an earlier start of the peer answered again: two machines have its
@@ -127,6 +128,21 @@ func (p *Prover) Watch(peers []trust.GatewayID) {
 	}
 	p.watched = watched
 	p.pokeIfEarlier()
+}
+
+// Wary says whether there is another way to a peer, which somebody takes when the path dies.
+// While it carries packets, it is asked for at the pace of watched ones then.
+func (p *Prover) Wary(id trust.GatewayID, wary bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if pe := p.peers[id]; pe != nil && pe.wary != wary {
+		now := time.Now()
+		pe.wary = wary
+		pe.choose(now)
+		p.publish(pe)
+		p.schedule(pe, now)
+		p.pokeIfEarlier()
+	}
 }
 
 // watchedInterval is the pause between probes of a watched path.

@@ -56,7 +56,9 @@ type Capabilities uint64
 // The capabilities.
 const (
 	CarriesData Capabilities = 1 << 0 // has a device for packets
-	Relays      Capabilities = 1 << 1 // forwards for others; missing: none does yet
+	Relays      Capabilities = 1 << 1 // forwards for others
+	Joins       Capabilities = 1 << 2 // joins packets that come in pieces
+	Rests       Capabilities = 1 << 3 // knows that a path without packets is seldom asked for
 )
 
 // Limits (docs/protocol.md, section 2).

@@ -2,6 +2,7 @@ package wgdev
 
 import (
 	"io"
+	"net/netip"
 
 	"golang.zx2c4.com/wireguard/conn"
 	"golang.zx2c4.com/wireguard/tun"
@@ -77,3 +78,21 @@ func (f *fast) start(key trust.ExchangeKey, afresh bool) bool {
 }
 
 func (f *fast) again(key trust.ExchangeKey) { f.dev.Renew(wgfast.Key(key)) }
+
+// Share lets peers send from prefixes that another one has: all of them, each time. Only our
+// own device can; WireGuard as others make it has one peer for an address in both directions.
+func Share(d Device, senders map[netip.Prefix][]trust.ExchangeKey) {
+	u, ok := d.(*userspace)
+	if !ok {
+		return
+	}
+	if f, ok := u.driver.(*fast); ok {
+		keys := make(map[netip.Prefix][]wgfast.Key, len(senders))
+		for prefix, list := range senders {
+			for _, key := range list {
+				keys[prefix] = append(keys[prefix], wgfast.Key(key))
+			}
+		}
+		f.dev.Share(keys)
+	}
+}

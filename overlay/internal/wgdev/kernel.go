@@ -21,8 +21,8 @@ type KernelDevice interface {
 }
 
 // OpenKernel makes a device out of the kernel's WireGuard. Config is that of a TUN device;
-// of its Bind only ParseEndpoint is used, and where endpoints lead is followed within a
-// second. The private key is part of what root can read with wg(8).
+// of its Bind only ParseEndpoint is used, and where endpoints lead is followed at each Apply
+// and each second. The private key is part of what root can read with wg(8).
 //
 // If an earlier run of the same owner was killed, its interface is taken over with all
 // sessions. Until the first Apply, Stats has the peers that it left; that Apply

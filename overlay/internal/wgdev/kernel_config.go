@@ -84,13 +84,24 @@ func (p *program) requests() [][]wgtypes.PeerConfig {
 	return out
 }
 
+// outside is an endpoint that also serves devices which do not send through its Bind.
+type outside interface {
+	// Address is where to send.
+	Address() netip.AddrPort
+	// Sent notes packets of up to so many bytes.
+	Sent(longest int)
+}
+
 // kernelEndpoint is where a virtual endpoint leads now, nil if nowhere.
 func kernelEndpoint(e conn.Endpoint) *net.UDPAddr {
 	if e == nil {
 		return nil
 	}
-	to, err := netip.ParseAddrPort(e.DstToString())
-	if err != nil || to.Port() == 0 || to.Addr().IsUnspecified() {
+	to, _ := netip.ParseAddrPort(e.DstToString()) // else it has no port
+	if o, ok := e.(outside); ok {
+		to = o.Address()
+	}
+	if to.Port() == 0 || to.Addr().IsUnspecified() {
 		return nil
 	}
 	return net.UDPAddrFromAddrPort(netip.AddrPortFrom(to.Addr().Unmap(), to.Port()))

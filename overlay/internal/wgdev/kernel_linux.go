@@ -47,6 +47,9 @@ type kernel struct {
 	endsMu sync.Mutex // guards ends
 	ends   map[trust.ExchangeKey]conn.Endpoint
 
+	applied wakeup                // endpoints may lead elsewhere
+	sent    map[wgtypes.Key]int64 // bytes at the last look; of run alone
+
 	running sync.WaitGroup // sessions.run and run
 	closing chan struct{}
 	once    sync.Once
@@ -107,7 +110,7 @@ func takeKernel(c Config, k KernelConfig, mtu int, found bool) (_ *kernel, err e
 		bind: c.Bind, endpoint: c.EndpointText, nobody: nobody.PublicKey(), inherits: found,
 		before: make(map[trust.ExchangeKey]PeerStats), doubts: make(map[trust.ExchangeKey]doubt),
 		ends:    make(map[trust.ExchangeKey]conn.Endpoint),
-		closing: make(chan struct{}), done: make(chan struct{}),
+		applied: make(wakeup, 1), closing: make(chan struct{}), done: make(chan struct{}),
 	}
 	d.table.Store(&table{own: trust.ExchangeKey(c.PrivateKey.PublicKey().Bytes())})
 	d.sessions = newSessions(d, d.table.Load().own)
@@ -150,6 +153,7 @@ func (d *kernel) Apply(ctx context.Context, changes engine.Changes) error {
 		return err
 	}
 	d.inherits = false
+	d.applied.WriteNotify()
 	d.table.Store(next)
 	for _, c := range changes {
 		if c.Op == engine.RemovePeer {
@@ -344,6 +348,7 @@ func (d *kernel) run() {
 		case <-d.closing:
 			return
 		case <-tick.C:
+		case <-d.applied:
 		}
 		have, err := d.client.Device(d.name)
 		if errors.Is(err, os.ErrNotExist) {
@@ -357,6 +362,7 @@ func (d *kernel) run() {
 			continue
 		}
 		d.lead(have.Peers)
+		d.tell(have.Peers)
 		d.decide(have.Peers)
 	}
 }

@@ -27,6 +27,22 @@ func (d *kernel) lead(have []wgtypes.Peer) {
 	}
 }
 
+// tell lets endpoints know that packets went there. The kernel counts bytes alone: all of
+// them may have been one packet.
+func (d *kernel) tell(have []wgtypes.Peer) {
+	sent := make(map[wgtypes.Key]int64, len(have))
+	for _, peer := range have {
+		sent[peer.PublicKey] = peer.TransmitBytes
+		d.endsMu.Lock()
+		end, ok := d.ends[trust.ExchangeKey(peer.PublicKey)].(outside)
+		d.endsMu.Unlock()
+		if more := peer.TransmitBytes - d.sent[peer.PublicKey]; ok && more > 0 {
+			end.Sent(int(min(more, maxMTU)))
+		}
+	}
+	d.sent = sent
+}
+
 // decide ends doubts: a session that carried something since is good, another one is made
 // anew.
 func (d *kernel) decide(have []wgtypes.Peer) {

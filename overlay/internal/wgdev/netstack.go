@@ -81,11 +81,26 @@ func newNetstack(mtu int) (*Netstack, error) {
 	if err := s.stack.CreateNIC(nic, s.link); err != nil {
 		return nil, errors.Join(stackError("create interface", err), s.close())
 	}
-	s.stack.SetRouteTable([]tcpip.Route{
-		{Destination: header.IPv4EmptySubnet, NIC: nic},
-		{Destination: header.IPv6EmptySubnet, NIC: nic},
-	})
+	s.SetNarrow(nil)
 	return s, nil
+}
+
+// SetNarrow says towards which prefixes packets have to be shorter than the MTU, and how long
+// they may be. Connections that are there already keep their size.
+func (s *Netstack) SetNarrow(mtus map[netip.Prefix]int) {
+	var routes []tcpip.Route
+	for p, mtu := range mtus {
+		to := tcpip.AddressWithPrefix{Address: tcpip.AddrFromSlice(p.Addr().AsSlice()), PrefixLen: p.Bits()}
+		head := header.IPv6MinimumSize // the MTU of a route is without it (Route.MTU, pkg/tcpip/stack/route.go)
+		if p.Addr().Is4() {
+			head = header.IPv4MinimumSize
+		}
+		routes = append(routes, tcpip.Route{Destination: to.Subnet(), NIC: nic, MTU: uint32(mtu - head)}) //nolint:gosec // an MTU
+	}
+	// The stack puts longer prefixes first.
+	s.stack.SetRouteTable(append(routes,
+		tcpip.Route{Destination: header.IPv4EmptySubnet, NIC: nic},
+		tcpip.Route{Destination: header.IPv6EmptySubnet, NIC: nic}))
 }
 
 // SetAddresses sets the addresses of the stack: the overlay address of the

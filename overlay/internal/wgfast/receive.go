@@ -102,7 +102,7 @@ func (r *receiver) open(b []byte) {
 		return
 	}
 	if from != r.allowed {
-		if r.device.routes.find(from) != s.peer {
+		if !r.device.routes.allows(from, s.peer) {
 			return
 		}
 		r.allowed = from

@@ -14,8 +14,9 @@ import (
 type routes struct {
 	mu     sync.RWMutex // guards the rest
 	owners map[netip.Prefix]*Peer
-	count  [2][129]int // prefixes by family and length
-	sizes  [2][]int    // lengths in use, descending
+	shared map[netip.Prefix][]*Peer // who may send from there too
+	count  [2][129]int              // prefixes by family and length
+	sizes  [2][]int                 // lengths in use, descending
 }
 
 func family(a netip.Addr) int {
@@ -29,14 +30,43 @@ func family(a netip.Addr) int {
 func (r *routes) find(a netip.Addr) *Peer {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
+	_, p := r.findLocked(a)
+	return p
+}
+
+func (r *routes) findLocked(a netip.Addr) (netip.Prefix, *Peer) {
 	for _, bits := range r.sizes[family(a)] {
 		if prefix, err := a.Prefix(bits); err == nil {
 			if p := r.owners[prefix]; p != nil {
-				return p
+				return prefix, p
 			}
 		}
 	}
-	return nil
+	return netip.Prefix{}, nil
+}
+
+// allows reports whether a peer may send from an address.
+func (r *routes) allows(a netip.Addr, p *Peer) bool {
+	r.mu.RLock()
+	defer r.mu.RUnlock()
+	prefix, owner := r.findLocked(a)
+	return owner == p || slices.Contains(r.shared[prefix], p)
+}
+
+// Share says which peers may send from a prefix besides the one that has it: all of them,
+// each time. A longer prefix within it is not shared with it.
+func (d *Device) Share(senders map[netip.Prefix][]Key) {
+	shared := make(map[netip.Prefix][]*Peer, len(senders))
+	for prefix, keys := range senders {
+		for _, key := range keys {
+			if p := d.peer(key); p != nil {
+				shared[prefix] = append(shared[prefix], p)
+			}
+		}
+	}
+	d.routes.mu.Lock()
+	defer d.routes.mu.Unlock()
+	d.routes.shared = shared
 }
 
 // set gives a prefix to a peer, whoever has it.

@@ -1,0 +1,172 @@
+//go:build crowd && linux
+
+package overlay
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/netlab"
+	"github.com/planetmesh/planetmesh/overlay/internal/seam"
+	"github.com/planetmesh/planetmesh/overlay/internal/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
+)
+
+const (
+	crowdSize = 1000
+	// crowdCalm is longer than connections live, and than paths count as used.
+	crowdCalm   = 90 * time.Second
+	crowdWindow = time.Minute
+)
+
+// crowd is one real meshd, and its peers in this process. A thousand whole gateways have a million
+// paths, which no small machine bears. So each peer is one that knows the meshd alone: it probes,
+// answers, and has a session of WireGuard. It finds all records equal and takes no part in
+// memberlist, which the meshd goes on trying every two seconds.
+type crowd struct {
+	b             *testing.B
+	gateway, rest *netlab.Host
+	running       sync.WaitGroup
+}
+
+func (c *crowd) must(err error) {
+	c.b.Helper()
+	if err != nil {
+		c.b.Fatal(err)
+	}
+}
+
+func (c *crowd) meshd(args ...string) string {
+	out, err := c.gateway.Run(c.b.Context(), os.Getenv("MESHD"), args...)
+	c.must(err)
+	return out
+}
+
+// peer joins, and runs until the benchmark ends.
+func (c *crowd) peer(i int) {
+	ctx, store := c.b.Context(), new(MemStore)
+	addr := netip.AddrFrom4([4]byte{198, 18, byte(i / 250), byte(i%250 + 1)})
+	listen := func(ctx context.Context, port uint16) (net.PacketConn, error) {
+		return c.rest.ListenPacket(ctx, "udp4", netip.AddrPortFrom(addr, port).String())
+	}
+	ticket, err := ParseTicket(c.meshd("ticket", "--state", "state", "--site", fmt.Sprint("site", i), "--prefix", fmt.Sprintf("10.%d.%d.0/24", 1+i/250, i%250)))
+	c.must(err)
+	_, err = Join(ctx, store, ticket, JoinOptions{ListenPacket: listen})
+	c.must(err)
+	c.must(store.Delete(fileRecords))
+	m, err := open(seam.NewContext(ctx, &seam.Hooks{
+		GossipIn: func(GatewayID, []byte) [][]byte { return nil },
+		Device: func(cfg wgdev.Config) (wgdev.Device, error) {
+			cfg.Kind, cfg.Device = wgdev.Given, wgdev.NewTap(0, nil)
+			return wgdev.Open(cfg)
+		},
+	}), Config{Store: store, Port: DefaultPort, ListenPacket: listen, LocalAddrs: func() []netip.Addr { return []netip.Addr{addr} }}.withDefaults())
+	c.must(err)
+	streams, err := stream.New(stream.Config{
+		Conn: m.port.StreamConn(), Identity: m.self.keys.identity, Introduce: m.introducer.greeting, Verify: m.introducer.greeted,
+		Addr: m.pathTo, Proven: m.roster.isProven,
+		Handlers: map[byte]stream.Handler{stream.TypeAntiEntropy: func(_ context.Context, peer GatewayID, s stream.Stream) {
+			x := m.entropy.newExchange(peer, s)
+			if theirs, err := x.receive(entropySummary); err == nil {
+				_ = x.send(entropySummary, theirs) // the meshd counts it
+			}
+		}},
+	})
+	c.must(err)
+	// With one peer its prover would ask each second. It ends once the path is proven, and the
+	// peer asks at the pace of one among a thousand.
+	proving, proven := context.WithTimeout(ctx, 3*time.Second)
+	c.running.Go(func() { defer proven(); _ = m.prover.Run(proving) })
+	for _, run := range []func(context.Context) error{m.port.Run, streams.Run, m.control.run} {
+		c.running.Go(func() { _ = run(ctx) }) // a peer that fails is missed in the end
+	}
+	to := netip.AddrPortFrom(c.gateway.Addr(), DefaultPort)
+	id, err := streams.Introduce(ctx, to)
+	c.must(err)
+	c.running.Go(func() {
+		defer m.port.Close()
+		defer m.control.device.Close()
+		for turn := i; ; turn++ {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(25 * time.Second):
+			}
+			if m.port.KeepOpen(to); turn%48 == 0 {
+				_ = m.port.SendProbe(id, to, [16]byte{}, 128)
+			}
+		}
+	})
+}
+
+func BenchmarkCrowd(b *testing.B) {
+	c := &crowd{b: b}
+	wan := func(addr string) []netlab.Iface {
+		return []netlab.Iface{{Net: "wan", Name: "eth0", Addrs: []netip.Prefix{netip.MustParsePrefix(addr)}}}
+	}
+	w, err := netlab.Start(b.Context(), netlab.Topology{
+		Nets: []netlab.Net{{Name: "wan", Prefixes: []netip.Prefix{netip.MustParsePrefix("203.0.113.0/24")}}},
+		Hosts: []netlab.HostSpec{
+			{Name: "gateway", Interfaces: wan("203.0.113.1/24"), Gateways: []netip.Addr{netip.MustParseAddr("203.0.113.2")}},
+			{Name: "rest", Interfaces: wan("203.0.113.2/24")},
+		},
+	})
+	c.must(err)
+	b.Cleanup(func() {
+		c.running.Wait()
+		c.must(w.Close())
+	})
+	c.gateway, c.rest = w.Host("gateway"), w.Host("rest")
+	_, err = c.rest.Run(b.Context(), "ip", "route", "add", "local", "198.18.0.0/16", "dev", "lo")
+	c.must(err)
+	c.meshd("init", "--state", "state", "--mesh", "crowd", "--site", "first", "--prefix", "10.0.0.0/24")
+	daemon, err := c.gateway.Start(b.Context(), os.Getenv("MESHD"), "run", "--state", "state")
+	c.must(err)
+	c.must(daemon.WaitLog(b.Context(), "gateway started"))
+	for i := range crowdSize {
+		c.peer(i)
+	}
+	<-time.After(crowdCalm)
+	before, err := daemon.CPU()
+	c.must(err)
+	most := 0.0
+	for range crowdWindow / time.Second {
+		<-time.After(time.Second)
+		most = max(most, c.resident(daemon))
+	}
+	after, err := daemon.CPU()
+	c.must(err)
+
+	var s Status
+	c.must(json.Unmarshal([]byte(c.meshd("status", "--json")), &s))
+	up := 0
+	for _, p := range s.Peers {
+		if p.State == PeerUp && !p.LastHandshake.IsZero() {
+			up++
+		}
+	}
+	if up != crowdSize {
+		b.Errorf("%d of %d peers are up and had a session", up, crowdSize)
+	}
+	b.ReportMetric(0, "ns/op")
+	b.ReportMetric(most, "MiB-resident")
+	b.ReportMetric(100*(after-before).Seconds()/crowdWindow.Seconds(), "%-of-a-core")
+}
+
+// resident is in MiB.
+func (c *crowd) resident(p *netlab.Process) (size float64) {
+	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.Pid()))
+	c.must(err)
+	_, rest, _ := strings.Cut(string(text), "VmRSS:")
+	_, err = fmt.Sscan(rest, &size)
+	c.must(err)
+	return size / 1024
+}

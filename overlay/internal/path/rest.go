@@ -1,0 +1,96 @@
+package path
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
+)
+
+// In a large mesh most paths carry nothing. Such a path rests: it is asked for seldom, and in
+// between one byte keeps translators and firewalls open. The first packet has it asked at once.
+// A gateway that dies is still missed within seconds, by one of the many who ask it seldom, and
+// that one tells the others.
+
+const (
+	// restAbove is the number of peers up to which no path rests, and restShare the pause
+	// between probes of one that does for each peer more: less than a probe a second in all.
+	restAbove = 32
+	restShare = 1250 * time.Millisecond
+	// busyFor is how long a path counts as used after a packet that it was told of, which is
+	// the first after each probe.
+	busyFor = 2 * pathMost
+)
+
+// SetRests says whether the path of a peer may rest. One that does not know of that takes the
+// silence for trouble.
+func (p *Prover) SetRests(id trust.GatewayID, may bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if pe := p.peers[id]; pe != nil {
+		pe.mayRest = may
+	}
+}
+
+// Used notes that a packet was sent to a peer.
+func (p *Prover) Used(id trust.GatewayID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	pe := p.peers[id]
+	if pe == nil {
+		return
+	}
+	now := time.Now()
+	was := pe.busy(now)
+	pe.used = now
+	if was {
+		return
+	}
+	pe.watch.needed = pe.wary
+	for _, a := range pe.addresses {
+		if a.alive() && a.burst == 0 {
+			a.due = earliest(a.due, a.last.Add(pe.interval(a, now)))
+		}
+	}
+	p.schedule(pe, now)
+	p.pokeIfEarlier()
+}
+
+func (pe *peer) busy(now time.Time) bool { return now.Sub(pe.used) < busyFor }
+
+// restInterval is the longest pause between probes of the path of a peer.
+func (pe *peer) restInterval() time.Duration {
+	p := pe.prover
+	if !pe.mayRest {
+		return p.pathInterval()
+	}
+	return max(p.pathInterval(), time.Duration(len(p.peers)-restAbove)*restShare)
+}
+
+// rested is the pause between probes of an address that has the pause d while packets are sent.
+// A connection over TLS ends if it brings nothing, and a relay has to work when it is needed.
+func (a *address) rested(d time.Duration, now time.Time) time.Duration {
+	if pe := a.peer; !pe.busy(now) && !pe.relayed && !via.IsLine(a.addr) {
+		return max(d, pe.restInterval())
+	}
+	return d
+}
+
+// closes is when the way to an address has to be kept open; the zero time: the next probe will do.
+func (a *address) closes() time.Time {
+	if at := a.kept.Add(pathMost); a.alive() && !a.sought() && a.waiting == nil && at.Before(a.due) {
+		return at
+	}
+	return time.Time{}
+}
+
+// keepOpen adds the addresses of a peer that it is time to keep open.
+func (pe *peer) keepOpen(now time.Time, to []netip.AddrPort) []netip.AddrPort {
+	for _, a := range pe.addresses {
+		if at := a.closes(); !at.IsZero() && !at.After(now) {
+			a.kept, to = now, append(to, a.addr)
+		}
+	}
+	return to
+}
