@@ -54,6 +54,9 @@ func cure(err error, p *places) string {
 		return "on the host: nsenter -t PID -n sysctl -w " + strings.Join(settings.Settings, " ") +
 			", with the PID of a process of this container; for good: docker run --sysctl " + strings.Join(settings.Settings, " --sysctl ")
 	}
+	if errors.Is(err, overlay.ErrNoStandby) {
+		return "meshd status shows whether the other one is up; it must announce the same, have its LAN, and not be drained itself"
+	}
 	for _, c := range []func(error, *places) string{attachmentCure, routeSetCure, socketCure, stateCure, ticketCure, hostCure} {
 		if hint := c(err, p); hint != "" {
 			return hint

@@ -28,8 +28,9 @@ func newHealth() *cobra.Command {
 		Use:   "health",
 		Short: "Say in one line whether this gateway works, for keepalived and load balancers",
 		Long: `Health succeeds while this gateway reaches the mesh: at least one other gateway answers, or there
-is none. With --prefix it succeeds while other sites also send that prefix here, and not to another
-gateway of the site: then the address of the LAN's router belongs here (docs/keepalived.md).`,
+is none, and it is not drained. With --prefix it succeeds while other sites send that prefix here, and
+not to another gateway of the site: then the address of the LAN's router belongs here
+(docs/keepalived.md).`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			prefixes, err := parsePrefixes(words)
@@ -76,6 +77,9 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 	}
 	if len(carried) > 0 {
 		return "carries " + strings.Join(carried, ", "), nil
+	}
+	if s.Self.Drained {
+		return "", errors.New("this gateway is drained")
 	}
 	if up == 0 && len(s.Peers) > 0 {
 		return "", errors.New("no other gateway answers")

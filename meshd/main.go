@@ -50,7 +50,7 @@ Exit codes: 0 done, 1 failed, 2 wrong command line, 3 faults found.`,
 	}
 	root.AddCommand(
 		newInit(), newTicket(), newJoin(), newRun(),
-		newStatus(), newHealth(), newRoutes(), newMatrix(), newPing(), newCheck(), newRouteSet(), newUnit(), newVyOS(), newWireGuard(),
+		newStatus(), newHealth(), newDrain(), newRoutes(), newMatrix(), newPing(), newCheck(), newRouteSet(), newUnit(), newVyOS(), newWireGuard(),
 	)
 	return root
 }

@@ -53,6 +53,7 @@ file changes nothing. Route sets (meshd routeset) stay as they are.`,
 		},
 	}
 	cmd.Flags().StringVar(&flags.datapath, "datapath", "", "auto, kernel, userspace or wireguard-go: who encrypts packets (default userspace)")
+	cmd.Flags().Uint16Var(&flags.relayTLS, "relay-tls", 0, "TCP `PORT` for sites that no UDP leaves, usually 443 (default none)")
 	cmd.Flags().StringVar(&flags.level, "log-level", "", "debug, info, warn or error (default info)")
 	cmd.Flags().StringVar(&flags.format, "log-format", "", "text or json (default text)")
 	p.addState(cmd)
@@ -61,7 +62,10 @@ file changes nothing. Route sets (meshd routeset) stay as they are.`,
 }
 
 // runFlags win over the configuration.
-type runFlags struct{ datapath, level, format string }
+type runFlags struct {
+	datapath, level, format string
+	relayTLS                uint16
+}
 
 func (f runFlags) apply(c *conf.Config) error {
 	switch path := overlay.Datapath(f.datapath); path {
@@ -71,6 +75,7 @@ func (f runFlags) apply(c *conf.Config) error {
 	default:
 		return cli.Usage(fmt.Errorf("--datapath %q; want auto, kernel, userspace or wireguard-go", f.datapath))
 	}
+	c.RelayTLS = cmp.Or(f.relayTLS, c.RelayTLS)
 	l := &c.Log
 	if f.level != "" {
 		level, err := conf.ParseLevel(f.level)
@@ -254,6 +259,7 @@ func (d *daemon) serve(ctx context.Context, socket net.Listener, reload <-chan o
 		Attachments: d.attach.Status,
 		RouteSets:   keeper{d},
 		Origin:      d.origin,
+		Drain:       d.mesh.SetDrained,
 		Warnings:    d.warnings,
 	}
 	serving, stop := context.WithCancel(ctx)

@@ -129,6 +129,9 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 		field("route sets", strings.Join(words, ", "))
 	}
 	field("reached", fmt.Sprintf("udp port %d at %s", self.Port, endpointList(self.Endpoints)))
+	if kind := natWords[self.NAT]; kind != "" {
+		field("behind", kind)
+	}
 	if m := self.PortMapping; m != nil {
 		field("forwarded", forwarded(s.Time, *m))
 	}
@@ -151,6 +154,13 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	if next != "" {
 		fmt.Fprintf(w, "\n%s %s\n", paint("next:", bold, colour), wrapped("next: ", next))
 	}
+}
+
+// natWords say what a NAT means.
+var natWords = map[overlay.NATKind]string{
+	overlay.NATUnknown:   "a NAT",
+	overlay.NATCone:      "a NAT that shows everybody the same port",
+	overlay.NATSymmetric: "a symmetric NAT: most sites behind NATs are reached through a relay",
 }
 
 func role(self overlay.SelfStatus) string {
@@ -235,10 +245,13 @@ func peerTable(s ctl.Status, before *ctl.Status) *table {
 	if before != nil {
 		rx, tx = ">RX/s", ">TX/s"
 	}
-	t.head("SITE", "GATEWAY", "STATE", ">AGE", ">RTT", ">LOSS", rx, tx, "PATH")
+	t.head("SITE", "GATEWAY", "STATE", ">AGE", ">RTT", ">LOSS", ">MTU", rx, tx, "PATH")
 	losses := slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp && p.Loss > 0 })
 	for _, p := range s.Peers {
-		rtt, loss := text(""), text("")
+		rtt, loss, mtu := text(""), text(""), text("")
+		if p.MTU > 0 && p.MTU < s.Self.MTU {
+			mtu = text(strconv.Itoa(p.MTU))
+		}
 		if p.State == overlay.PeerUp {
 			rtt = text(milliseconds(p.RTT) + "ms")
 		}
@@ -246,7 +259,7 @@ func peerTable(s ctl.Status, before *ctl.Status) *table {
 			loss = lossCell(p.Loss)
 		}
 		received, sent := traffic(p, s, before)
-		t.add(text(p.Site), text(p.Gateway), stateCell(p), text(age(s.Time, p.Since)), rtt, loss,
+		t.add(text(p.Site), text(p.Gateway), stateCell(p), text(age(s.Time, p.Since)), rtt, loss, mtu,
 			text(short(received)), text(short(sent)), text(pathOf(p)))
 	}
 	return t
@@ -268,10 +281,10 @@ func stateCell(p overlay.PeerStatus) cell {
 
 func pathOf(p overlay.PeerStatus) string {
 	switch {
-	case !p.Path.IsValid():
-		return ""
 	case p.Relay != "":
 		return "through " + p.Relay
+	case !p.Path.IsValid():
+		return ""
 	case p.Relayed:
 		return p.Path.String() + " relayed"
 	case p.TLS:

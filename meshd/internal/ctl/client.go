@@ -123,6 +123,15 @@ func (c *Client) Grant(ctx context.Context, req GrantRequest) (out Grant, err er
 	return out, c.do(ctx, http.MethodPost, "/v1/grants", req, &out)
 }
 
+// Drain is the daemon's overlay.Mesh.SetDrained.
+func (c *Client) Drain(ctx context.Context, drained bool) (out Status, err error) {
+	method := http.MethodDelete
+	if drained {
+		method = http.MethodPut
+	}
+	return out, c.do(ctx, method, "/v1/drain", nil, &out)
+}
+
 // RouteSets are all route sets of the daemon.
 func (c *Client) RouteSets(ctx context.Context) (out RouteSets, err error) {
 	return out, c.do(ctx, http.MethodGet, "/v1/routesets", nil, &out)

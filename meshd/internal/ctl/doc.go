@@ -9,6 +9,8 @@
 //	POST   /v1/ping             PingRequest   -> Ping, one probe to every gateway meant
 //	POST   /v1/tickets          TicketRequest -> Ticket
 //	POST   /v1/grants           GrantRequest  -> Grant: a member may announce more
+//	PUT    /v1/drain            Status: other gateways of the site take over
+//	DELETE /v1/drain            Status: they do no longer
 //	GET    /v1/routesets        RouteSets
 //	GET    /v1/routesets/NAME   RouteSet
 //	PUT    /v1/routesets/NAME   {"announce": […], "lan": [{"prefix": …, "via": …}]} -> RouteSet

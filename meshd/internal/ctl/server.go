@@ -45,6 +45,8 @@ type Server struct {
 	// Origin says what makes this gateway announce a prefix; nil or an empty
 	// answer means that it is not known.
 	Origin func(netip.Prefix) string
+	// Drain is overlay.Mesh.SetDrained; nil means that there is no such request.
+	Drain func(ctx context.Context, drained bool) error
 	// Warnings is what is degraded beside the mesh; nil means nothing.
 	Warnings func() []string
 }
@@ -113,6 +115,10 @@ func (s *Server) handler(ctx context.Context) http.Handler {
 	answer("POST /v1/ping", s.ping)
 	answer("POST /v1/tickets", s.ticket)
 	answer("POST /v1/grants", s.grant)
+	if s.Drain != nil {
+		answer("PUT /v1/drain", s.drain)
+		answer("DELETE /v1/drain", s.drain)
+	}
 	if s.RouteSets != nil {
 		answer("GET /v1/routesets", s.listSets)
 		answer("GET /v1/routesets/{name}", s.getSet)
@@ -274,6 +280,13 @@ func (s *Server) grant(r *http.Request) (any, error) {
 	return GrantOf(w), nil
 }
 
+func (s *Server) drain(r *http.Request) (any, error) {
+	if err := s.Drain(r.Context(), r.Method == http.MethodPut); err != nil {
+		return nil, err
+	}
+	return s.status(), nil
+}
+
 func (s *Server) listSets(*http.Request) (any, error) {
 	return RouteSets{Version: Version, RouteSets: s.RouteSets.List()}, nil
 }
@@ -400,6 +413,8 @@ func statusOf(err error) int {
 	switch {
 	case errors.Is(err, overlay.ErrUnknownGateway), errors.Is(err, routeset.ErrUnknown):
 		return http.StatusNotFound
+	case errors.Is(err, overlay.ErrNoStandby):
+		return http.StatusConflict
 	case errors.Is(err, overlay.ErrNotIssuer):
 		return http.StatusForbidden
 	case errors.Is(err, overlay.ErrNoPath), errors.Is(err, overlay.ErrClosed):
