@@ -18,7 +18,7 @@ PLATFORMS := linux/arm64 darwin/arm64 windows/amd64
 LINTER   := bin/tools/golangci-lint
 
 .NOTPARALLEL: # two of these at once slow each other down
-.PHONY: check computed help build test tests unit race lint tidy-check cross released integration e2e firewalls kernel openvpn openvpn-table e2e-openvpn-versions bench bench-openvpn bench-engine soak-openvpn sim sim-ci sim-report sim-real fuzz cover demo demo-vyos demo-kube e2e-kube bench-kube e2e-kubelab deps clean
+.PHONY: check computed help build test tests unit race lint tidy-check cross released integration e2e firewalls kernel openvpn openvpn-table e2e-openvpn-versions bench bench-openvpn bench-engine soak-openvpn sim sim-ci sim-idle sim-report sim-real fuzz cover nat-table bench-failover bench-relay bench-crowd demo demo-nat demo-kernel demo-vyos demo-kube e2e-kube bench-kube e2e-kubelab deps clean
 
 check: build tests lint cross released tidy-check sim-ci ## what CI runs without privileges (the default)
 
@@ -92,6 +92,20 @@ bench-openvpn: deps ## our OpenVPN endpoint beside OpenVPN, for docs/performance
 bench-engine: deps ## our WireGuard device beside that of wireguard-go, for docs/performance.md; root, minutes
 	.ci/netadmin go run ./internal/bench -suite engine
 
+bench-crowd: build ## memory and processor time of a meshd with 1,000 idle peers; root, four minutes
+	.ci/deps ip nft && MESHD=$(CURDIR)/bin/meshd .ci/netadmin go test -tags crowd -run '^$$' -bench Crowd -benchtime 1x -timeout 20m ./overlay
+
+PATHS := .ci/deps ip keepalived nft tayga && .ci/netadmin go run ./internal/bench/paths -meshd bin/meshd -doc docs/nat.md
+
+nat-table: build ## every pair of kinds of NATs with real gateways, for docs/nat.md; root, minutes
+	$(PATHS) $@
+
+bench-failover: build ## what a dead relay, gateway, LAN or uplink costs, 100 times each, for docs/nat.md; root, ten minutes
+	$(PATHS) -beside 12 $@
+
+bench-relay: build ## throughput through a relay beside that of its legs, for docs/nat.md; root, a minute
+	$(PATHS) $@
+
 BYTES ?= 1073741824
 soak-openvpn: deps ## overlay/openvpn beside openvpn under loss and reordering, BYTES (1 GiB) per mode; root, minutes
 	.ci/netadmin go test -tags soak -count=1 -v -timeout 60m -run '^TestSoak$$' ./overlay/openvpn -args -soak.bytes $(BYTES)
@@ -105,6 +119,9 @@ sim: ## SEEDS (50) schedules of faults from SEED on (random) in virtual time, me
 
 sim-ci: ## the fifty schedules that CI runs; make sim draws other ones
 	go run ./internal/sim -seeds 50 -seed 1 -gateways 12 -longest 15m -shrink 1m
+
+sim-idle: ## what 400 gateways send while nothing happens, and how soon they know of crashes; 12 GiB, ten minutes
+	go test -tags crowd -count=1 -v -timeout 60m -run LargeMeshIsQuiet ./overlay/overlaytest
 
 sim-report: ## distributions and growth in virtual time beside plain memberlist, for docs/performance.md; two hours, less what docs/sim-figures.jsonl has
 	go run -buildvcs=true ./internal/sim -report docs/performance.md
@@ -121,6 +138,12 @@ cover: ## statement coverage in cover.out and in all
 demo: build ## three sites become one network; root or user namespaces
 	.ci/deps ip ping nft && .ci/netadmin go run ./examples/three-sites
 
+demo-nat: build ## sites behind symmetric NATs and without UDP; the relay dies under a copy of 1 GB; root or user namespaces
+	.ci/deps ip nft && .ci/netadmin go run ./examples/demo-nat -meshd bin/meshd
+
+demo-kernel: build ## three machines in QEMU, two with the kernel's WireGuard; meshd is killed under a copy; root, minutes
+	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && go run ./examples/demo-kernel -meshd bin/meshd
+
 demo-vyos: build ## a VyOS router joins by OpenVPN, one of its two gateways dies; root or user namespaces
 	.ci/deps ip ping nft openvpn && .ci/netadmin go run ./examples/demo-vyos
 
@@ -130,7 +153,7 @@ demo-kube: build ## kubeinit builds a real cluster over three sites (ENDPOINT=ha
 	.ci/deps ip nft $(if $(filter openvpn,$(SITE30)),openvpn) && go run ./examples/demo-kube -endpoint $(ENDPOINT) -site30 $(SITE30)
 
 e2e-kube: build ## kubeinit in the laboratory: killed, failing, growing, losing control planes, reset; KUBE_VERSION=1.37: the newer, in short; root, an hour
-	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(CURDIR)/docs/kubeinit-faults.md go test -tags e2ekube -count=1 -v -timeout 120m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit
+	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(CURDIR)/docs/kubeinit-faults.md go test -tags e2ekube -count=1 -v -timeout 180m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/podnet
 
 bench-kube: build ## kubeinit beside a script of kubeadm commands, for docs/performance.md (EARLIER=PROGRAM: and beside another kubeinit); root, 15 minutes
 	.ci/deps ip nft && go run ./internal/bench/kube -doc docs/performance.md $(if $(EARLIER),-earlier $(EARLIER))

@@ -3,7 +3,6 @@
 package meshlab_test
 
 import (
-	"context"
 	"fmt"
 	"os"
 	"os/exec"
@@ -77,13 +76,6 @@ func newMesh(t *testing.T, topology netlab.Topology) *meshlab.Lab {
 		t.Fatal(err)
 	}
 	return lab
-}
-
-func within(t *testing.T, d time.Duration) context.Context {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), d)
-	t.Cleanup(cancel)
-	return ctx
 }
 
 // mustBeFull waits until every pair of leaves answers.

@@ -119,9 +119,14 @@ func (l *Lab) Join(ctx context.Context, host, ticket string) (string, error) {
 
 // Run starts the daemon on host and returns when its control socket answers.
 func (l *Lab) Run(ctx context.Context, host string, more ...string) error {
-	args := slices.Concat([]string{"run", "--state", l.stateDir(host)}, l.RunArgs, more)
+	return l.RunProgram(ctx, host, l.meshd, more...)
+}
+
+// RunProgram is Run with another meshd, as that of an earlier release.
+func (l *Lab) RunProgram(ctx context.Context, host, meshd string, more ...string) error {
+	args := slices.Concat([]string{"run", "--state", l.stateDir(host)}, datapath(), l.RunArgs, more)
 	// The daemon outlives ctx, which bounds its start: the world ends it.
-	p, err := l.world.Host(host).Start(context.WithoutCancel(ctx), l.meshd, args...)
+	p, err := l.world.Host(host).Start(context.WithoutCancel(ctx), meshd, args...)
 	if err != nil {
 		return err
 	}
@@ -140,6 +145,14 @@ func (l *Lab) Run(ctx context.Context, host string, more ...string) error {
 		case <-time.After(50 * time.Millisecond):
 		}
 	}
+}
+
+// datapath lets the variable DATAPATH say who encrypts, where nobody else does.
+func datapath() []string {
+	if name := os.Getenv("DATAPATH"); name != "" {
+		return []string{"--datapath", name}
+	}
+	return nil
 }
 
 // Process returns the daemon that Run started on host last, or nil.
@@ -174,14 +187,18 @@ func (l *Lab) Status(ctx context.Context, host string) (overlay.Status, error) {
 // Add makes g a gateway of the mesh that the gateway on issuer founded, and
 // starts it. more are flags for its ticket.
 func (l *Lab) Add(ctx context.Context, issuer string, g Gateway, more ...string) error {
-	ticket, err := l.Ticket(ctx, issuer, g, more...)
-	if err != nil {
-		return err
-	}
-	if _, err := l.Join(ctx, g.Host, ticket); err != nil {
+	if err := l.enrol(ctx, issuer, g, more...); err != nil {
 		return err
 	}
 	return l.Run(ctx, g.Host)
+}
+
+func (l *Lab) enrol(ctx context.Context, issuer string, g Gateway, more ...string) error {
+	ticket, err := l.Ticket(ctx, issuer, g, more...)
+	if err == nil {
+		_, err = l.Join(ctx, g.Host, ticket)
+	}
+	return err
 }
 
 // Up founds a mesh on the first gateway, starts it, and adds the others.

@@ -1,0 +1,91 @@
+//go:build kernel && linux
+
+package meshlab_test
+
+import (
+	"context"
+	"os"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/netlab"
+	"github.com/planetmesh/planetmesh/internal/netlab/meshlab"
+)
+
+var inKernel = []string{"--datapath", "kernel"}
+
+func newKernelInternet(t *testing.T, sites ...meshlab.Site) (context.Context, internet) {
+	t.Helper()
+	ctx := within(t, 6*time.Minute)
+	return ctx, newInternet(ctx, t, os.Getenv("MESHD"), sites...)
+}
+
+func TestKernelGoesThroughRelaysAndTLS(t *testing.T) {
+	ctx, w := newKernelInternet(t,
+		meshlab.Site{Name: "one", Relays: true, Args: inKernel}, meshlab.Site{Name: "two", Relays: true, Args: inKernel},
+		meshlab.Site{Name: "a", NATs: meshlab.Symmetric, Args: inKernel}, meshlab.Site{Name: "b", NATs: meshlab.Home, NoUDP: true, Args: inKernel})
+	w.copies(ctx, "b", "one")
+	w.copies(ctx, "a", "b")
+	relay, err := w.Relay(ctx, "a", "b")
+	w.must(err)
+	w.must(w.Kill(relay))
+	w.copies(ctx, "a", "b")
+}
+
+func TestKernelMeasuresANarrowLine(t *testing.T) {
+	ctx, w := newKernelInternet(t, meshlab.Site{Name: "a", Args: inKernel}, meshlab.Site{Name: "b", Line: narrow, Args: inKernel})
+	w.copies(ctx, "a", "b")
+	w.copiesOverIPv6(ctx, "a", "b")
+}
+
+// The prefix of a pair moves at a gateway with our own device, a, and at one with the kernel's, c.
+func TestKernelPairHandsOver(t *testing.T) {
+	ctx, w := newKernelInternet(t, meshlab.Site{Name: "a"}, meshlab.Site{Name: "b", Pair: true, Args: inKernel}, meshlab.Site{Name: "c", Args: inKernel})
+	transfer, err := w.World().StartCopy(ctx, netlab.CopyOptions{From: "c", To: "b", Rate: 100_000})
+	w.must(err)
+	drained := w.drains(ctx)
+	w.must(transfer.Await(ctx, 200_000))
+
+	// The other one loses its power.
+	w.must(w.Run(ctx, drained, inKernel...))
+	other, err := w.Carrier(ctx, "b")
+	w.must(err)
+	w.must(w.Shell(ctx, other, "ip link set wan0 down; ip link set lan0 down"))
+	w.must(w.Kill(other))
+	w.must(transfer.Await(ctx, 200_000))
+	_, err = transfer.Finish()
+	w.must(err)
+	w.copies(ctx, "a", "b")
+}
+
+// Sessions are renewed after two minutes: that with another kernel, and that with our own device.
+func TestKernelRenewsKeysUnderLoad(t *testing.T) {
+	ctx, w := newKernelInternet(t, meshlab.Site{Name: "a", Args: inKernel}, meshlab.Site{Name: "b"}, meshlab.Site{Name: "c", Args: inKernel})
+	w.losesNothing(ctx, "new keys", func() {
+		began, transfers := time.Now(), make(map[string]*netlab.Copy)
+		for _, to := range []string{"b", "c"} {
+			var err error
+			transfers[to], err = w.World().StartCopy(ctx, netlab.CopyOptions{From: "a", To: to, Rate: 200_000})
+			w.must(err)
+		}
+		for to, transfer := range transfers {
+			for renewed := false; !renewed; {
+				way, err := w.Way(ctx, "a", to)
+				w.must(err)
+				renewed = way.LastHandshake.Sub(began) > time.Minute
+				w.must(transfer.Await(ctx, 1_000_000))
+			}
+			_, err := transfer.Finish()
+			w.must(err)
+		}
+	})
+}
+
+func TestKernelSharesAMeshWithTheRelease(t *testing.T) {
+	ctx, w := newKernelInternet(t, meshlab.Site{Name: "a", Args: inKernel}, meshlab.Site{Name: "b"})
+	w.must(w.Stop(ctx, "gw-b"))
+	w.must(w.RunProgram(ctx, "gw-b", os.Getenv("MESHD_RELEASED")))
+	_, _, err := w.WaitFull(ctx, netlab.PingOptions{}, nil)
+	w.must(err)
+	w.copies(ctx, "a", "b")
+}
