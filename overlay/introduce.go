@@ -60,8 +60,22 @@ type introducer struct {
 // again to seeds and others of those that do not answer, less and less often. When
 // the name of a seed leads elsewhere, it begins anew.
 func (i *introducer) run(ctx context.Context) error {
+	var rounds errgroup.Group
+	rounds.SetLimit(2) // new seeds do not wait for those that are silent
+	defer func() { _ = rounds.Wait() }() // no function has an error
 	for wait := firstIntroducePause; ; wait = min(2*wait, lastIntroducePause) {
-		introduceEach(ctx, i.missing(), i.introduce)
+		over := make(chan struct{})
+		rounds.Go(func() error { // ends with ctx
+			defer close(over)
+			introduceEach(ctx, i.missing(), i.introduce)
+			return nil
+		})
+		select {
+		case <-over:
+		case <-i.seeded:
+			wait = firstIntroducePause / 2
+			continue
+		}
 		select {
 		case <-ctx.Done():
 			return nil

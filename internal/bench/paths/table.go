@@ -48,7 +48,10 @@ func punchable(a, b place) bool {
 	}
 	// Each writes to the port at which a third has seen the other one.
 	hears := func(x, y place) bool {
-		return x.filtering == independent || x.mapping == independent && (x.filtering == byAddress || y.mapping == independent)
+		if x.mapping != independent { // its answer comes from yet another port
+			return x.filtering == independent && y.filtering != byPort
+		}
+		return x.filtering != byPort || y.mapping == independent
 	}
 	return a.site.Stack == netlab.IPv6 || hears(a, b) || hears(b, a)
 }

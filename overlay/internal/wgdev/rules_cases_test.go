@@ -435,6 +435,15 @@ func testCollision(w *bubble) {
 	w.hub.release(false)
 	w.mustReach(a, b, time.Minute)
 	w.mustReach(b, a, time.Minute)
+	if one, two := publicKey(1), publicKey(2); string(two[:]) < string(one[:]) {
+		a = b
+	}
+	if u, ok := a.dev.(*userspace); ok {
+		if _, ours := u.driver.(*fast); ours { // with the smaller key it goes on with its own handshake
+			w.mustTake("settling", time.Since(began), 0, 0)
+			return
+		}
+	}
 	w.mustTake("settling", time.Since(began), 900*time.Millisecond, 2*time.Second)
 }
 

@@ -42,8 +42,13 @@ type station struct {
 
 func newStation(t testing.TB, h *hub, n byte, log *slog.Logger) *station {
 	t.Helper()
+	return openStation(t, h, n, log, Open)
+}
+
+func openStation(t testing.TB, h *hub, n byte, log *slog.Logger, open func(Config) (Device, error)) *station {
+	t.Helper()
 	s := &station{n: n, bind: h.bind(testID(n)), tun: tuntest.NewChannelTUN()}
-	d, err := Open(Config{
+	d, err := open(Config{
 		Kind: Given, Device: s.tun.TUN(), Bind: s.bind, PrivateKey: testKey(n), EndpointText: endpointText, Logger: log,
 	})
 	if err != nil {
@@ -239,11 +244,11 @@ func TestSessionsBegunByTheBindDoNotHinderClose(t *testing.T) {
 	}
 }
 
-// Two handshakes that begin at the same time destroy each other: each side
+// In wireguard-go two handshakes that begin at the same time destroy each other: each side
 // answers the other and forgets its own. WireGuard waits 5 s then.
 func TestRestartOnBothSidesIsSettledSoon(t *testing.T) {
 	h := newHub()
-	a, b := newStation(t, h, 1, nil), newStation(t, h, 2, nil)
+	a, b := openStation(t, h, 1, nil, openLibrary), openStation(t, h, 2, nil, openLibrary)
 	know(t, a, b)
 	for _, s := range []*station{a, b} {
 		s.dev.sessions.first, s.dev.sessions.second = 500*time.Millisecond, 850*time.Millisecond

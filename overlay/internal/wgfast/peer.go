@@ -1,6 +1,7 @@
 package wgfast
 
 import (
+	"bytes"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -99,7 +100,11 @@ func (p *Peer) called(c *caller, size int) {
 	}
 	p.latest, p.heard, p.hasHeard = at, now, true
 	p.asked, p.hasAsked = now, true
-	p.forgetLocked()
+	// Of two handshakes that cross, neither ends if each side forgets its own. They have
+	// nothing in common but static keys, so the side with the smaller one goes on with both.
+	if bytes.Compare(d.identity.public[:], p.relation.public[:]) > 0 {
+		p.forgetLocked()
+	}
 	number := d.index.add(p)
 	b, keys, err := c.respond(&p.relation, number)
 	if err != nil {
@@ -175,6 +180,9 @@ func (p *Peer) confirm(s *session) {
 	if p.next != s {
 		p.mu.Unlock()
 		return
+	}
+	if p.opening != nil && p.asked == p.heard { // ours was under way when the peer called
+		p.forgetLocked()
 	}
 	p.dropLocked(p.previous)
 	p.previous, p.next = p.current.Load(), nil

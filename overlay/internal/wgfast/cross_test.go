@@ -1,0 +1,34 @@
+package wgfast
+
+import (
+	"testing"
+	"testing/synctest"
+)
+
+func TestHandshakesThatCrossNeedNoRetry(t *testing.T) {
+	inBubble(t, func(t *testing.T, p *post, a, b *station) {
+		lead := func(to map[place]*box) {
+			synctest.Wait()
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.boxes = to
+		}
+		boxes := p.boxes
+		lead(nil)
+		a.send(b)
+		b.send(a)
+		for range 3 { // initiations, responses, packets: each pair crosses
+			synctest.Wait()
+			for _, l := range p.took() {
+				boxes[l.to].in <- l
+			}
+		}
+		lead(boxes)
+		for _, l := range p.took() {
+			p.deliver(l)
+		}
+		if there, back := b.arrived(), a.arrived(); there != 1 || back != 1 {
+			t.Errorf("%d and %d packets arrived, want one each", there, back)
+		}
+	})
+}
