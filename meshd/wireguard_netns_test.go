@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"fmt"
 	"net/netip"
 	"os/exec"
 	"path/filepath"
@@ -19,16 +20,22 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
 
+// buildWireGuard is for wg-quick: the kernel of a test machine may have no WireGuard.
+func buildWireGuard(t *testing.T) string {
+	t.Helper()
+	path := filepath.Join(t.TempDir(), "wireguard-go")
+	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", path, "golang.zx2c4.com/wireguard").CombinedOutput(); err != nil {
+		t.Fatalf("build wireguard-go: %v\n%s", err, out)
+	}
+	return path
+}
+
 // A laptop and the router of a small office have the real wg-quick and WireGuard, and
 // what meshd prints for them.
 func TestPlainWireGuardPeersAreInTheMesh(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
 	defer cancel()
-	// The kernel of a test machine may have no WireGuard.
-	userspace := filepath.Join(t.TempDir(), "wireguard-go")
-	if out, err := exec.CommandContext(ctx, "go", "build", "-o", userspace, "golang.zx2c4.com/wireguard").CombinedOutput(); err != nil {
-		t.Fatalf("build wireguard-go: %v\n%s", err, out)
-	}
+	userspace := buildWireGuard(t)
 	topology := netlab.Topology{Nets: []netlab.Net{{Name: "underlay", Prefixes: []netip.Prefix{netlab.Underlay4}}}}
 	for _, n := range []int{10, 20, 30} {
 		topology.AddSite(netlab.Site{Number: n, Hosts: []netlab.SiteHost{{Name: "h" + string(rune('0'+n/10)) + "0", Number: 101}}})
@@ -142,4 +149,66 @@ func TestPlainWireGuardPeersAreInTheMesh(t *testing.T) {
 	}
 	// The laptop may speak for itself alone.
 	sh("laptop", "ip address add 192.168.30.77/32 dev lo; ! ping -q -c 2 -i 0.2 -W 1 -I 192.168.30.77 192.168.20.101; ip address del 192.168.30.77/32 dev lo")
+}
+
+// The router has what docs/wireguard.md says for two gateways. The preferred one is killed, and comes back.
+func TestWireGuardRouterChangesBetweenTwoGateways(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	defer cancel()
+	must := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	lab, err := meshlab.Start(ctx, netlab.ReferenceMixed(), program(t))
+	must(err)
+	defer func() {
+		if t.Failed() {
+			t.Log(lab.Logs())
+		}
+		must(lab.Close())
+	}()
+	router, userspace := lab.World().Host("gw30"), buildWireGuard(t)
+	give := func(file, from string, args ...string) {
+		t.Helper()
+		text, err := lab.Meshd(ctx, from, append([]string{"wireguard", "--prefix", "192.168.10.0/24"}, args...)...)
+		must(err)
+		must(router.WriteFile(file, []byte(text), 0o600))
+	}
+	must(lab.Up(ctx, "planet", meshlab.MixedGateways()))
+	for i, host := range netlab.MixedGateways {
+		must(lab.Stop(ctx, host))
+		must(lab.World().Host(host).WriteFile("meshd.yaml", fmt.Appendf(nil, `state: %s
+wireguard:
+  - {name: r30, priority: %[2]d, tunnel: {local: 10.9%[2]d.0.1, peer: 10.9%[2]d.0.2}, prefixes: [192.168.30.0/24]}
+`, lab.StateDir(host), i), 0o600))
+		must(lab.Run(ctx, host, "--config", "meshd.yaml"))
+		device := fmt.Sprint("wg", i)
+		give(device+".conf", host, "r30", "--config", "meshd.yaml", "--show-key", "--interface", device,
+			"--gateway", lab.World().Host(host).Addr().String(), "--pair", []string{"preferred", "standby"}[i])
+		must(lab.Shell(ctx, "gw30", "WG_QUICK_USERSPACE_IMPLEMENTATION="+userspace+" wg-quick up ./"+device+".conf"))
+	}
+	give("check", "gw30a", "--check-script", "--tunnel", "wg0=10.90.0.1", "--tunnel", "wg1=10.91.0.1")
+	_, err = router.Start(ctx, "sh", "check", "-t", "180", "-s", "0")
+	must(err)
+	through := func(host, device string) {
+		t.Helper()
+		gateway, err := lab.Status(ctx, host)
+		must(err)
+		must(meshlab.Await(ctx, func() error {
+			s, err := lab.Status(ctx, "gw10")
+			if got := via(ctl.Status{Status: s}); got != gateway.Self.Gateway {
+				return fmt.Errorf("site 10 sends to %q, not to %s: %w", got, host, err)
+			}
+			return lab.Shell(ctx, "gw30", "ip route get 192.168.10.1 | grep "+device)
+		}))
+		must(lab.World().CheckTCP(ctx, "node03", "master01", netip.Addr{}, 100_000))
+	}
+	through("gw30a", "wg0")
+	must(lab.Kill("gw30a"))
+	through("gw30b", "wg1")
+	must(lab.Run(ctx, "gw30a", "--config", "meshd.yaml"))
+	through("gw30a", "wg0")
 }
