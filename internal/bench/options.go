@@ -23,6 +23,7 @@ type options struct {
 	bind     bool          // compare our Bind with the library's
 	quick    bool          // shortest run that touches everything
 	profiles string        // folder for CPU profiles of our endpoints; empty means none
+	earlier  string        // meshd program of another revision; empty means none
 	args     []string      // as given, for the report
 }
 
@@ -40,6 +41,7 @@ func parse(args []string) (options, error) {
 	flags.BoolVar(&o.quick, "quick", false, "smoke test: one round of 300 ms each; the figures mean nothing")
 	flags.StringVar(&o.out, "out", defaultOut, "file whose generated part is replaced; empty: none; quick and partial runs need it to be given")
 	flags.StringVar(&o.profiles, "profiles", "", "folder for CPU profiles of our OpenVPN endpoints; the last round's stay")
+	flags.StringVar(&o.earlier, "earlier", "", "meshd `program` of another revision to measure beside the others")
 	name := flags.String("suite", gateways.name, "what is measured: "+gateways.name+" or "+endpoints.name)
 	chosen := flags.String("variants", "", "what is compared, comma-separated; empty: all of the suite")
 	if err := flags.Parse(args); err != nil {
@@ -65,6 +67,12 @@ func parse(args []string) (options, error) {
 	var known bool
 	if o.suite, known = suites[*name]; !known {
 		return o, cli.Usage(fmt.Errorf("suite %q is not known", *name))
+	}
+	if o.earlier != "" {
+		if o.suite.name != gateways.name {
+			return o, cli.Usage(fmt.Errorf("-earlier is for the suite %s", gateways.name))
+		}
+		o.suite = withEarlier(o.earlier)
 	}
 	if err := o.choose(*chosen, given["variants"]); err != nil {
 		return o, cli.Usage(err)

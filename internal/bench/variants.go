@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -49,6 +50,19 @@ var gateways = suite{
 		meshd:     {open: openMeshd, processes: 2},
 		openvpn:   {open: plain(upOpenVPN), processes: 2},
 	},
+}
+
+// withEarlier is gateways with one more variant: the meshd of another revision.
+func withEarlier(program string) suite {
+	const earlier = "meshd-earlier"
+	s, g := gateways, gateways.groups[0]
+	g.order = append(slices.Clone(g.order), earlier)
+	s.groups, s.variants = []group{g}, maps.Clone(s.variants)
+	s.variants[earlier] = variant{processes: 2, open: func(ctx context.Context, p programs) (bed, error) {
+		p.meshd = program
+		return openMeshd(ctx, p)
+	}}
+	return s
 }
 
 // upTimeout bounds how long a variant may take to carry the first packet.
