@@ -184,7 +184,7 @@ func printGrant(w io.Writer, g ctl.Grant) {
 		fmt.Fprintln(w, "the gateway has its certificate; nothing is left to do")
 		return
 	}
-	fmt.Fprintf(w, "the gateway does not have its certificate yet: %s\n", g.Pending)
+	fmt.Fprintf(w, "the gateway does not have its certificate yet: %s\n", printable(g.Pending))
 	fmt.Fprintln(w, "it gets it within two minutes after it is reached again, at the latest when it renews; nothing is left to do")
 }
 

@@ -77,7 +77,7 @@ func (a *peerAPI) ask(ctx context.Context, id GatewayID, req apiRequest) (apiRes
 		return apiResponse{}, fmt.Errorf("peer api: %w", err)
 	}
 	if resp.Error != "" {
-		return apiResponse{}, fmt.Errorf("peer api: %s", resp.Error)
+		return apiResponse{}, fmt.Errorf("peer api: %.300q", resp.Error)
 	}
 	return resp, nil
 }

@@ -91,6 +91,7 @@ func (p *parts) connectRoster(reapply, restore, rewrite, newcomer func()) {
 		p.where.forget(id)
 		p.streams.Disconnect(id)
 		p.entropy.forget(id)
+		p.courier.renewals.Delete(id)
 	}
 	r.turned = func(id GatewayID, alive bool) {
 		if p.hooks.Reachable != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
@@ -33,6 +34,8 @@ type courier struct {
 	renewed   func(before []netip.Prefix) error                                           // the own certificate is another, and granted this before
 	path      func(GatewayID) (netip.AddrPort, bool)                                      // where a gateway is reached
 	pass      func(ctx context.Context, to netip.AddrPort, sealed []byte) ([]byte, error) // hands an enrolment request on
+
+	renewals sync.Map // a *rate.Limiter for each member that has asked
 
 	last time.Time // when renewIfDue last did, of that alone
 }

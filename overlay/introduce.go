@@ -61,7 +61,7 @@ type introducer struct {
 // the name of a seed leads elsewhere, it begins anew.
 func (i *introducer) run(ctx context.Context) error {
 	var rounds errgroup.Group
-	rounds.SetLimit(2) // new seeds do not wait for those that are silent
+	rounds.SetLimit(2)                   // new seeds do not wait for those that are silent
 	defer func() { _ = rounds.Wait() }() // no function has an error
 	for wait := firstIntroducePause; ; wait = min(2*wait, lastIntroducePause) {
 		over := make(chan struct{})

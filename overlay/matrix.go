@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
@@ -71,6 +72,8 @@ type survey struct {
 	path   func(GatewayID) (path.Path, bool)
 	routes func() []netip.Prefix                                             // that lead into the mesh
 	echo   func(ctx context.Context, host netip.Addr) (time.Duration, error) // measures the round trip to a host
+
+	echoes atomic.Int32 // under way, each with a socket
 }
 
 func (s *survey) matrix(ctx context.Context) Matrix {
@@ -173,7 +176,13 @@ func (s *survey) hosts(ctx context.Context, _ GatewayID, req apiRequest, resp *a
 		if !s.inMesh(h) {
 			continue
 		}
+		if s.echoes.Add(1) > apiMaxHosts { // all who ask have as many together as one of them
+			s.echoes.Add(-1)
+			s.api.count("api.limited")
+			continue
+		}
 		wg.Go(func() {
+			defer s.echoes.Add(-1)
 			rtt, err := s.echo(ctx, h)
 			switch {
 			case err == nil:

@@ -9,12 +9,18 @@ import (
 	"io/fs"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
 // renewPause is the least time between two renewals for age. A gateway whose clock
 // is ahead finds every certificate old.
 const renewPause = 12 * time.Hour
+
+// renewBurst is how many certificates a member gets at once, each of which costs a signature and
+// a write to disk: one for each prefix that can be granted.
+const renewBurst = 64
 
 // renewIfDue replaces the own certificate when half of its life is over, or no
 // sequence number is left under it: from the own issuing key, or from the
@@ -113,6 +119,11 @@ func (co *courier) answerRenewal(_ context.Context, id GatewayID, _ apiRequest, 
 	r, ok := co.registry.book.Get(id)
 	if !ok || co.registry.revocations.Revoked(r.Chain) {
 		return ErrUnknownGateway
+	}
+	limit, _ := co.renewals.LoadOrStore(id, rate.NewLimiter(rate.Every(time.Minute), renewBurst))
+	if !limit.(*rate.Limiter).Allow() {
+		co.count("api.limited")
+		return errors.New("too many renewals; there is one more each minute")
 	}
 	chain, err := co.issuer.renew(r.Chain, co.self.now())
 	if err != nil {

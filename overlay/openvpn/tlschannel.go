@@ -37,8 +37,7 @@ type tlsChannel struct {
 	active   *session   // guarded by mu, one of sessions
 	retryAt  time.Time  // guarded by mu: when to try again of our own accord
 	failures uint       // guarded by mu: attempts that failed in a row
-	tokens   float64    // guarded by mu: attempts that strangers may start now
-	filled   time.Time  // guarded by mu: when tokens was reckoned
+	door     door       // guarded by mu
 	outbox   []parcel   // guarded by mu: what to send after unlocking
 	wrapID   uint32     // guarded by mu: last id of the configured protection
 	stopped  bool       // guarded by mu
@@ -82,7 +81,7 @@ func newTLSChannel(l *link) (*tlsChannel, error) {
 	}
 	c := &tlsChannel{
 		l: l, t: t, wrap: newWrapping(t, cfg.Digest), tls: tlsConfig(t, cfg.Now), wrapTime: wrapTime,
-		ours: peerInfo{ciphers: t.Ciphers, proto: protoSupported &^ t.protoMask}, tokens: attemptBurst, filled: time.Now(),
+		ours: peerInfo{ciphers: t.Ciphers, proto: protoSupported &^ t.protoMask}, door: newDoor(),
 	}
 	if t.silent {
 		c.ours = peerInfo{}
@@ -158,7 +157,7 @@ func (c *tlsChannel) control(from path, p []byte, now time.Time) (heard bool, er
 		return false, ReasonRole
 	}
 	s := c.find(sid)
-	if s == nil && !reset {
+	if s == nil && !reset && !c.crowded(from, now) {
 		return false, ReasonSession
 	}
 	wrap := c.wrap
@@ -174,7 +173,11 @@ func (c *tlsChannel) control(from path, p []byte, now time.Time) (heard bool, er
 		return false, err
 	}
 	if s == nil {
-		if s, err = c.greet(from, &packet, now); err != nil {
+		admit := c.greet
+		if !reset {
+			admit = c.welcomeBack
+		}
+		if s, err = admit(from, &packet, now); err != nil {
 			return false, err
 		}
 	}
@@ -208,46 +211,21 @@ func (c *tlsChannel) find(remote sessionID) *session {
 	return c.sessions[at]
 }
 
-// greet finds or makes the session for a hard reset of a session id that is new.
-// Locked.
-func (c *tlsChannel) greet(from path, p *controlPacket, now time.Time) (*session, error) {
-	free := func(s *session) bool {
-		return !s.bound && s.path == from && (len(p.acks) == 0 || s.local == p.ackSID)
-	}
-	if at := slices.IndexFunc(c.sessions, free); at >= 0 {
-		c.sessions[at].bind(p.sid, now)
-		return c.sessions[at], nil
-	}
-	if len(p.acks) > 0 {
-		return nil, ReasonSession // it answers a session that is gone
-	}
-	c.tokens = min(attemptBurst, c.tokens+attemptRate*now.Sub(c.filled).Seconds())
-	c.filled = now
-	if c.tokens < 1 {
-		return nil, ReasonLimit
-	}
-	c.tokens--
-	if len(c.sessions) == maxSessions {
-		at := slices.IndexFunc(c.sessions, func(s *session) bool { return s != c.active })
-		c.sessions[at].negotiating.reason = errStartedOver
-		c.dropLocked(c.sessions[at])
-	}
-	s := c.startLocked(from, now)
-	s.bind(p.sid, now)
-	return s, nil
-}
-
 // startLocked begins a session with our hard reset.
 func (c *tlsChannel) startLocked(to path, now time.Time) *session {
 	s := &session{local: newSessionID(), path: to}
 	s.negotiating = s.newKey(c, 0, now)
-	op := uint8(opResetClient)
-	if c.t.Role == TLSServer {
-		op = opResetServer
-	}
-	s.negotiating.rel.push(op, nil, now)
+	s.negotiating.rel.push(c.resetOp(), nil, now)
 	c.sessions = append(c.sessions, s)
 	return s
+}
+
+// resetOp is that of our hard reset.
+func (c *tlsChannel) resetOp() uint8 {
+	if c.t.Role == TLSServer {
+		return opResetServer
+	}
+	return opResetClient
 }
 
 // dropLocked ends a session and its negotiations.

@@ -1,0 +1,141 @@
+package openvpn
+
+import (
+	"crypto/hmac"
+	"crypto/rand"
+	"crypto/sha256"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// door decides who may begin a session. Without tls-auth or tls-crypt anybody can send a first
+// packet, from any address. When there are too many, nothing is kept of them: our session ID in
+// the answer is a cookie, and the session begins when it comes back.
+type door struct {
+	secret   [32]byte
+	attempts allowance      // of whoever sends a first packet
+	sources  [256]allowance // for cookies, by a hash of the address: a flood uses up its own
+	crowded  time.Time      // until then cookies may come back
+}
+
+// cookieLife is how long a cookie is good at least, and half as long as at most.
+const cookieLife = 30 * time.Second
+
+func newDoor() (d door) {
+	_, _ = rand.Read(d.secret[:]) // never fails
+	return d
+}
+
+// allowance is attemptRate a second, and attemptBurst at once. The zero value is full.
+type allowance struct {
+	used float64
+	at   time.Time
+}
+
+func (a *allowance) take(now time.Time) bool {
+	a.used, a.at = max(0, a.used-attemptRate*now.Sub(a.at).Seconds()), now
+	if a.used+1 > attemptBurst {
+		return false
+	}
+	a.used++
+	return true
+}
+
+func (d *door) sum(parts ...any) []byte {
+	mac := hmac.New(sha256.New, d.secret[:])
+	fmt.Fprintln(mac, parts...)
+	return mac.Sum(nil)
+}
+
+func (d *door) cookie(from path, theirs sessionID, at time.Time) sessionID {
+	return sessionID(d.sum(from.addr, theirs, at.Truncate(cookieLife).Unix()))
+}
+
+// origin is whose an address is: in IPv6 one host has a whole /64.
+func origin(p path) netip.Prefix {
+	a := p.addr.Addr().Unmap()
+	return netip.PrefixFrom(a, min(a.BitLen(), 64)).Masked()
+}
+
+func (d *door) takeFor(from path, now time.Time) bool {
+	// Two that share a place do so for a few seconds.
+	return d.sources[d.sum(origin(from), now.Truncate(attemptBurst*time.Second/attemptRate).Unix())[0]].take(now)
+}
+
+// forgeable reports whether a first packet says nothing about its sender.
+func (c *tlsChannel) forgeable(from path) bool { return from.conn == nil && !c.wrapped(c.wrap) }
+
+// crowded reports whether a packet of no session may bring a cookie. Locked.
+func (c *tlsChannel) crowded(from path, now time.Time) bool {
+	return c.forgeable(from) && now.Before(c.door.crowded)
+}
+
+// greet finds or makes the session for a hard reset of a session id that is new.
+// Locked.
+func (c *tlsChannel) greet(from path, p *controlPacket, now time.Time) (*session, error) {
+	free := func(s *session) bool {
+		return !s.bound && s.path == from && (len(p.acks) == 0 || s.local == p.ackSID)
+	}
+	if at := slices.IndexFunc(c.sessions, free); at >= 0 {
+		c.sessions[at].bind(p.sid, now)
+		return c.sessions[at], nil
+	}
+	if len(p.acks) > 0 {
+		return nil, ReasonSession // it answers a session that is gone
+	}
+	d := &c.door
+	switch {
+	case !c.forgeable(from):
+		if d.takeFor(from, now) {
+			return c.admit(from, p.sid, now), nil
+		}
+	case len(c.sessions) < maxSessions && d.attempts.take(now):
+		return c.admit(from, p.sid, now), nil
+	case d.takeFor(from, now):
+		d.crowded = now.Add(cookieLife)
+		answer := controlPacket{op: c.resetOp(), sid: d.cookie(from, p.sid, now), acks: []uint32{0}, ackSID: p.sid}
+		c.outbox = append(c.outbox, parcel{from, c.wrap.seal(answer.first(), answer.sid, 0, 0, answer.body())})
+	}
+	return nil, ReasonLimit
+}
+
+// welcomeBack makes the session of a packet that brings a cookie, as it would be after the two
+// resets. Locked.
+func (c *tlsChannel) welcomeBack(from path, p *controlPacket, now time.Time) (*session, error) {
+	d := &c.door
+	good := func(at time.Time) bool {
+		cookie := d.cookie(from, p.sid, at)
+		return hmac.Equal(cookie[:], p.ackSID[:])
+	}
+	if p.keyID != 0 || p.id > 1 || !slices.Contains(p.acks, 0) || !good(now) && !good(now.Add(-cookieLife)) {
+		return nil, ReasonSession
+	}
+	if !d.takeFor(from, now) {
+		return nil, ReasonLimit
+	}
+	s := c.admit(from, p.sid, now)
+	s.local = p.ackSID
+	s.negotiating.rel.receive(0, nil)
+	return s, nil
+}
+
+// admit begins a session. If there are too many, one of the same source makes room, else one
+// whose peer has never answered, else the oldest. Locked.
+func (c *tlsChannel) admit(from path, theirs sessionID, now time.Time) *session {
+	for _, yields := range []func(*session) bool{
+		func(s *session) bool { return origin(s.path) == origin(from) },
+		func(s *session) bool { return !s.negotiating.started },
+		func(*session) bool { return true },
+	} {
+		at := slices.IndexFunc(c.sessions, func(s *session) bool { return s != c.active && yields(s) })
+		if len(c.sessions) >= maxSessions && at >= 0 {
+			c.sessions[at].negotiating.reason = errStartedOver
+			c.dropLocked(c.sessions[at])
+		}
+	}
+	s := c.startLocked(from, now)
+	s.bind(theirs, now)
+	return s
+}
