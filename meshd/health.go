@@ -12,7 +12,6 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/overlay"
 )
 
 // healthLimit is how long the daemon may take to answer. Whoever asks each second gives
@@ -58,12 +57,7 @@ not to another gateway of the site: then the address of the LAN's router belongs
 
 // health says what works, or what does not.
 func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
-	up := 0
-	for _, peer := range s.Peers {
-		if peer.State == overlay.PeerUp {
-			up++
-		}
-	}
+	up, members := countPeers(s)
 	var carried []string
 	for _, prefix := range prefixes {
 		switch carrier := carrierOf(s, prefix); carrier {
@@ -81,10 +75,10 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 	if s.Self.Drained {
 		return "", errors.New("this gateway is drained")
 	}
-	if up == 0 && len(s.Peers) > 0 {
+	if up == 0 && members > 0 {
 		return "", errors.New("no other gateway answers")
 	}
-	return fmt.Sprintf("%d of %d other gateways up", up, len(s.Peers)), nil
+	return fmt.Sprintf("%d of %d other gateways up", up, members), nil
 }
 
 // carrierOf is the gateway that other sites send a prefix of this one to; empty if this

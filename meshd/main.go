@@ -49,7 +49,7 @@ Exit codes: 0 done, 1 failed, 2 wrong command line, 3 faults found.`,
 		Version: version.String(),
 	}
 	root.AddCommand(
-		newInit(), newTicket(), newJoin(), newRun(),
+		newInit(), newTicket(), newTickets(), newGrants(), newRemove(), newJoin(), newRun(),
 		newStatus(), newHealth(), newDrain(), newRoutes(), newMatrix(), newPing(), newCheck(), newRouteSet(), newUnit(), newVyOS(), newWireGuard(),
 	)
 	return root

@@ -259,6 +259,7 @@ func (d *daemon) serve(ctx context.Context, socket net.Listener, reload <-chan o
 		Attachments: d.attach.Status,
 		RouteSets:   keeper{d},
 		Origin:      d.origin,
+		Issuer:      d.mesh.Issuer,
 		Drain:       d.mesh.SetDrained,
 		Warnings:    d.warnings,
 	}

@@ -108,13 +108,8 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 		fmt.Fprintf(w, "%s%s\n", paint(fmt.Sprintf("%-11s", name), dim, colour), wrapped(strings.Repeat(" ", 11), printable(text)))
 	}
 	self := s.Self
-	up := 0
-	for _, peer := range s.Peers {
-		if peer.State == overlay.PeerUp {
-			up++
-		}
-	}
-	field("mesh", fmt.Sprintf("%s (%.16s)  %d of %d other gateways up", s.Mesh.Name, s.Mesh.ID, up, len(s.Peers)))
+	up, members := countPeers(s)
+	field("mesh", fmt.Sprintf("%s (%.16s)  %d of %d other gateways up", s.Mesh.Name, s.Mesh.ID, up, members))
 	field("gateway", fmt.Sprintf("%s of site %s  up %s%s", self.Gateway, self.Site, age(s.Time, self.Started), role(self)))
 	field("overlay", fmt.Sprintf("%s  %s", self.Overlay, device(self)))
 	if self.Datapath != "" {
@@ -154,6 +149,19 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	if next != "" {
 		fmt.Fprintf(w, "\n%s %s\n", paint("next:", bold, colour), wrapped("next: ", next))
 	}
+}
+
+// countPeers says how many other gateways answer, and how many should.
+func countPeers(s ctl.Status) (up, members int) {
+	for _, peer := range s.Peers {
+		if peer.State == overlay.PeerUp {
+			up++
+		}
+		if peer.State != overlay.PeerRevoked {
+			members++
+		}
+	}
+	return up, members
 }
 
 // natWords say what a NAT means.

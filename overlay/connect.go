@@ -68,12 +68,18 @@ func (p *parts) connectRecords(reapply, restore func()) {
 		restore()
 	}
 	p.registry.ownAhead = p.publisher.ownAhead
+	p.registry.revoked = p.news.revoked
 	p.registry.gone = func(id GatewayID) {
+		if r, kept := p.registry.book.Get(id); kept && p.roster.knows(id) { // the record of one that expired is not
+			c := r.Chain.Certificate
+			p.log.Warn("gateway was removed from the mesh", "peer", c.Gateway, "site", c.Site)
+			p.events.emit(Event{Kind: EventRemoved, Gateway: c.Gateway, Site: c.Site})
+		}
 		p.roster.forget(id)
 		restore()
 	}
 	if p.issuer != nil {
-		p.issuer.records = p.registry.book.All
+		p.issuer.records, p.issuer.revoked = p.registry.book.All, p.registry.revocations.Revoked
 		p.issuer.redeemed = func(gateway, site string) {
 			p.log.Info("ticket redeemed", "peer", gateway, "site", site)
 			p.events.emit(Event{Kind: EventRedeemed, Gateway: gateway, Site: site})

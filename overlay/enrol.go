@@ -29,7 +29,7 @@ func (i *issuer) judge(req *trust.EnrolRequest, now time.Time) trust.EnrolReply 
 	id := hex.EncodeToString(req.TicketID[:])
 	entry, ok := i.ledger.Tickets[id]
 	if !ok {
-		return trust.EnrolReply{Status: trust.EnrolVoid, Reason: "the redeemer does not know this ticket: its ledger began anew, or the ticket is long over"}
+		return trust.EnrolReply{Status: trust.EnrolVoid, Reason: "the redeemer does not know this ticket: its ledger began anew, or the ticket is long over or was cancelled"}
 	}
 	// Only the holder of the ticket's seed and of the identity key gets an answer
 	// that says more.
@@ -85,7 +85,7 @@ func (i *issuer) redeemer(entry *ledgerTicket, id [16]byte) (identity []byte, at
 
 func (i *issuer) granted(certificate []byte) trust.EnrolReply {
 	reply := trust.EnrolReply{Status: trust.EnrolGranted, Delegation: i.delegation.Raw(), Certificate: certificate}
-	for _, r := range i.known() {
+	for _, r := range i.standing() {
 		if len(reply.Records) < enrolRecords {
 			reply.Records = append(reply.Records, r.Raw)
 		}

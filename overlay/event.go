@@ -21,6 +21,7 @@ const (
 	EventRefused      EventKind = "refused"       // something was not believed or not installed
 	EventGranted      EventKind = "granted"       // the own certificate grants other prefixes than before
 	EventRedeemed     EventKind = "redeemed"      // a ticket was redeemed here
+	EventRemoved      EventKind = "removed"       // a gateway was thrown out by its issuer
 	EventDuplicate    EventKind = "duplicate"     // another machine speaks with this gateway's identity
 )
 

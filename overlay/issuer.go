@@ -35,6 +35,7 @@ type issuer struct {
 	key        ed25519.PrivateKey
 	delegation *trust.Delegation
 	records    func() []*record.Record // what the mesh knows; nil: nothing
+	revoked    func(trust.Chain) bool  // nil: nothing is
 	redeemed   func(gateway, site string)
 
 	mu     sync.Mutex // guards ledger
@@ -78,12 +79,22 @@ func (i *issuer) known() []*record.Record {
 	return i.records()
 }
 
+// standing are those of them that were not revoked.
+func (i *issuer) standing() []*record.Record {
+	return slices.DeleteFunc(slices.Clone(i.known()), func(r *record.Record) bool { return i.revoked != nil && i.revoked(r.Chain) })
+}
+
+// isRevoked reports whether no certificate from here would count for an identity.
+func (i *issuer) isRevoked(identity trust.IdentityKey) bool {
+	return i.revoked != nil && i.revoked(trust.Chain{Delegation: i.delegation, Certificate: &trust.Certificate{Identity: identity}})
+}
+
 // overlap refuses what another site holds, by the ledger or by a stored record.
 func (i *issuer) overlap(site string, prefixes []netip.Prefix, now time.Time) error {
 	if e := i.ledger.overlap(site, prefixes, now); e != nil {
 		return e
 	}
-	for _, r := range i.known() {
+	for _, r := range i.standing() {
 		c := r.Chain.Certificate
 		if c.Site == site || !r.ValidAt(now) {
 			continue
@@ -117,9 +128,12 @@ func (i *issuer) certify(req certifyRequest, now time.Time) (trust.Chain, error)
 // certifyLocked signs a certificate of the next generation. The ledger, with
 // what note adds to it, is on disk before the certificate is returned.
 func (i *issuer) certifyLocked(req certifyRequest, now time.Time, note func(*trust.Certificate)) (trust.Chain, error) {
-	generation := uint64(1)
+	if i.isRevoked(req.identity) {
+		return trust.Chain{}, errors.New("these keys were removed from the mesh; join with an empty state directory")
+	}
+	generation := i.ledger.Removed[req.gateway] + 1
 	if g := i.ledger.Gateways[req.gateway]; g != nil {
-		generation = g.Generation + 1
+		generation = max(generation, g.Generation+1)
 	}
 	for _, r := range i.known() {
 		if c := r.Chain.Certificate; c.Gateway == req.gateway {

@@ -21,6 +21,10 @@ type ledger struct {
 	Grants    map[string][]ledgerGrant  `json:"grants"`    // by site
 	Gateways  map[string]*ledgerGateway `json:"gateways"`  // by gateway name
 	Tickets   map[string]*ledgerTicket  `json:"tickets"`   // by ticket ID in hex
+
+	// Removed is the last generation of each name whose gateway was removed. Who gets the name
+	// next needs a higher one, or a record of the old one could put it out.
+	Removed map[string]uint64 `json:"removed,omitempty"`
 }
 
 type ledgerGrant struct {

@@ -144,6 +144,15 @@ func (m *Mesh) Ticket(req TicketRequest) (Ticket, error) {
 	return m.issuer.ticket(req, m.self, m.where.endpoints(), m.self.now())
 }
 
+// Issuer shows and takes back what this gateway has given away. ErrNotIssuer without an issuing
+// key.
+func (m *Mesh) Issuer() (*Issuer, error) {
+	if m.issuer == nil {
+		return nil, ErrNotIssuer
+	}
+	return &Issuer{m.courier, m.stopped}, nil
+}
+
 // WidenGrant lets a member that this gateway certified announce more. The wider
 // grant is on disk before it returns; nothing that was granted is taken away.
 // The member, which may be this gateway, is told and fetches a certificate of

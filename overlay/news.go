@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
 
-// news is what gossip carries beside memberlist's own: records and suspicions.
+// news is what gossip carries beside memberlist's own: records, revocations and suspicions.
 //
 // Suspicions make views after a crash equal within seconds in a mesh of any
 // size: the first who finds that a gateway does not answer says so, and all
@@ -35,11 +35,27 @@ type news struct {
 
 // heard takes what another gateway spreads.
 func (n *news) heard(_ GatewayID, b []byte) {
-	if b[0] == byte(wire.Suspicion) {
+	switch b[0] {
+	case byte(wire.Suspicion):
 		n.heardSuspicion(b)
-		return
+	case byte(wire.Revocation):
+		if err := n.registry.mergeRevocations([][]byte{b}); err != nil {
+			n.log.Debug("revocation not taken", "err", err)
+		}
+	default:
+		_, _ = n.registry.offer(b, "gossip")
 	}
-	_, _ = n.registry.offer(b, "gossip")
+}
+
+// mostRevoked is how many revocations are spread at a time. More are those of a gateway that
+// catches up, and anti-entropy brings them to who lacks them.
+const mostRevoked = 16
+
+// revoked spreads revocations.
+func (n *news) revoked(raws [][]byte) {
+	for _, raw := range raws[:min(len(raws), mostRevoked)] {
+		n.tell(slices.Clone(raw), string(raw))
+	}
 }
 
 // record spreads a record. One that is too large for a datagram travels by

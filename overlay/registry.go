@@ -4,10 +4,12 @@ import (
 	"bytes"
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
@@ -23,11 +25,13 @@ type registry struct {
 	self        *self
 	book        *record.Book
 	revocations *trust.Revocations
-	stored      [][]byte // records of the run before; nil once they are loaded
+	stored      [][]byte   // records of the run before; nil once they are loaded
+	saving      sync.Mutex // an older set of revocations must not be written last
 
 	accepted func(*record.Record) // a record of another gateway counts from now on
 	ownAhead func(*record.Record) // this gateway is spoken for by a record that it has not made
 	gone     func(GatewayID)      // a gateway was revoked or has expired
+	revoked  func([][]byte)       // there are new revocations; may be nil
 }
 
 // openRegistry reads what an earlier run has stored.
@@ -117,34 +121,45 @@ func (g *registry) ripenLoop(ctx context.Context) error {
 	}
 }
 
-// mergeRevocations takes in what others know, on disk before it is acted on.
-func (g *registry) mergeRevocations(raws [][]byte) error {
-	changed := false
+// mergeRevocations takes in what others know, on disk before it is acted on. What is right is
+// acted on also if something else is not, or the disk is full: it is never news again.
+func (g *registry) mergeRevocations(raws [][]byte) (err error) {
+	var fresh [][]byte
 	for _, raw := range raws {
-		fresh, err := g.revocations.Add(raw)
-		if err != nil {
+		news, bad := g.revocations.Add(raw)
+		if bad != nil {
 			g.count("revocation.refused")
-			return fmt.Errorf("revocation: %w", err)
+			err = fmt.Errorf("revocation: %w", bad)
+			break
 		}
-		changed = changed || fresh
+		if news {
+			fresh = append(fresh, raw)
+		}
 	}
-	if !changed {
-		return nil
-	}
-	if err := saveList(g.self.store, fileRevocations, g.revocations.Raw()); err != nil {
+	if len(fresh) == 0 {
 		return err
 	}
+	err = errors.Join(err, g.saveRevocations())
 	for _, r := range g.book.All() {
 		if r.ID != g.self.id && g.revocations.Revoked(r.Chain) {
 			g.gone(r.ID)
 		}
 	}
-	return nil
+	if g.revoked != nil {
+		g.revoked(fresh)
+	}
+	return err
 }
 
-// sortedRecords are the records of all gateways that have not left, by name.
+func (g *registry) saveRevocations() error {
+	g.saving.Lock()
+	defer g.saving.Unlock()
+	return saveList(g.self.store, fileRevocations, g.revocations.Raw())
+}
+
+// sortedRecords are the records of all gateways that have not left and were not removed, by name.
 func (g *registry) sortedRecords() []*record.Record {
-	records := slices.DeleteFunc(g.book.All(), func(r *record.Record) bool { return r.Left })
+	records := slices.DeleteFunc(g.book.All(), func(r *record.Record) bool { return r.Left || g.revocations.Revoked(r.Chain) })
 	slices.SortFunc(records, byName)
 	return records
 }

@@ -30,7 +30,7 @@ type TicketRequest struct {
 	Prefixes []netip.Prefix
 	// TTL is how long the ticket can be redeemed; zero means DefaultTicketTTL.
 	TTL time.Duration
-	// Relay lets the gateway forward packets for two others. Missing: none does yet.
+	// Relay lets the gateway forward packets for two others.
 	Relay bool
 	// For binds the ticket to one identity key, in base64; empty means the
 	// first gateway that comes with it.
@@ -175,7 +175,7 @@ func (i *issuer) ticket(req TicketRequest, self *self, seeds []netip.AddrPort, n
 }
 
 func (i *issuer) nameTaken(name string) bool {
-	return slices.ContainsFunc(i.known(), func(r *record.Record) bool { return r.Chain.Certificate.Gateway == name })
+	return slices.ContainsFunc(i.standing(), func(r *record.Record) bool { return r.Chain.Certificate.Gateway == name })
 }
 
 // boundIdentity reads the identity key that a ticket is bound to.

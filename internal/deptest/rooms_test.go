@@ -26,7 +26,7 @@ type room struct {
 // rooms stand above those that they know: docs/architecture.md draws them.
 var rooms = []room{
 	{"ground", "board clock config doc errors event mtu prefixes relaying route secret self state store watch", ""},
-	{"issuer", "enrol init issuer ledger ticket widen", "ground"},
+	{"issuer", "enrol holdings init issuer ledger ticket widen", "ground"},
 	{"registry", "registry", "ground"},
 	{"roster", "peers roster", "ground registry"},
 	{"host", "attach datapath firewall host interfaces lan lanwatch leaks own source", "ground"},
@@ -36,7 +36,7 @@ var rooms = []room{
 	{"exchange", "entropy exchange news", "ground registry roster"},
 	{"introducer", "introduce knock overtls", "ground registry roster whereabouts"},
 	{"view", "dial relayed status trouble", "ground registry roster host publisher control introducer"},
-	{"api", "api courier echo matrix ping renew", "ground issuer registry"},
+	{"api", "api courier echo matrix members ping renew", "ground issuer registry"},
 	{"mesh", "connect inside join mesh open save", "ground issuer registry roster host whereabouts publisher control exchange introducer view api"},
 }
 

@@ -9,6 +9,11 @@
 //	POST   /v1/ping             PingRequest   -> Ping, one probe to every gateway meant
 //	POST   /v1/tickets          TicketRequest -> Ticket
 //	POST   /v1/grants           GrantRequest  -> Grant: a member may announce more
+//	GET    /v1/tickets          Holdings: those that were made here
+//	DELETE /v1/tickets/ID       Holdings: the one that is void now
+//	GET    /v1/grants           Holdings: the gateways that were certified here
+//	GET    /v1/members/NAME     Holdings: what goes with a gateway or a site
+//	DELETE /v1/members/NAME     Holdings: what went
 //	PUT    /v1/drain            Status: other gateways of the site take over
 //	DELETE /v1/drain            Status: they do no longer
 //	GET    /v1/routesets        RouteSets

@@ -45,6 +45,8 @@ type Server struct {
 	// Origin says what makes this gateway announce a prefix; nil or an empty
 	// answer means that it is not known.
 	Origin func(netip.Prefix) string
+	// Issuer is overlay.Mesh.Issuer; nil means that there are no such requests.
+	Issuer func() (*overlay.Issuer, error)
 	// Drain is overlay.Mesh.SetDrained; nil means that there is no such request.
 	Drain func(ctx context.Context, drained bool) error
 	// Warnings is what is degraded beside the mesh; nil means nothing.
@@ -115,6 +117,11 @@ func (s *Server) handler(ctx context.Context) http.Handler {
 	answer("POST /v1/ping", s.ping)
 	answer("POST /v1/tickets", s.ticket)
 	answer("POST /v1/grants", s.grant)
+	if s.Issuer != nil {
+		for pattern := range issuerRequests {
+			answer(pattern, s.holdings)
+		}
+	}
 	if s.Drain != nil {
 		answer("PUT /v1/drain", s.drain)
 		answer("DELETE /v1/drain", s.drain)
@@ -411,9 +418,9 @@ func statusOf(err error) int {
 		return http.StatusConflict
 	}
 	switch {
-	case errors.Is(err, overlay.ErrUnknownGateway), errors.Is(err, routeset.ErrUnknown):
+	case errors.Is(err, overlay.ErrUnknownGateway), errors.Is(err, overlay.ErrUnknownTicket), errors.Is(err, routeset.ErrUnknown):
 		return http.StatusNotFound
-	case errors.Is(err, overlay.ErrNoStandby):
+	case errors.Is(err, overlay.ErrNoStandby), errors.Is(err, overlay.ErrRemovesItself), errors.Is(err, overlay.ErrTicketUsed):
 		return http.StatusConflict
 	case errors.Is(err, overlay.ErrNotIssuer):
 		return http.StatusForbidden

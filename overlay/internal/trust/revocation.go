@@ -25,8 +25,7 @@ type Revocations struct {
 	digest  *[32]byte                // nil: to be made
 }
 
-// Revocation withdraws one thing. Missing: a command that makes one; those that there
-// are, gateways honour and spread.
+// Revocation withdraws one thing.
 type Revocation struct {
 	Kind       RevocationKind
 	Target     []byte      // 16 bytes, 32 bytes, or a name, by Kind
