@@ -542,6 +542,25 @@ func TestGarbageFromAThousandSourcesBesideRealPeer(t *testing.T) {
 	}
 }
 
+func TestRealPeerComesInByACookie(t *testing.T) {
+	for role, reset := range map[Role]byte{TLSClient: opResetServer, TLSServer: opResetClient} {
+		t.Run(role.String(), func(t *testing.T) {
+			l := newTLSLab(t, role)
+			l.enter("7.3", "the peer comes while forged resets hold every place")
+			l.cfg.Remote = ""
+			l.open()
+			in := l.injection()
+			eventuallyLab(t, "all places are taken", func() bool {
+				sid := newSessionID()
+				in.send(netip.AddrPortFrom(l.outer(2), 666), append(append([]byte{reset << 3}, sid[:]...), 0, 0, 0, 0, 0))
+				return l.e.Status().Counters.Dropped[ReasonLimit] > 0
+			})
+			l.openvpn(append(l.udp(), l.byFingerprint()...)...)
+			l.checkTraffic()
+		})
+	}
+}
+
 // heap is how many bytes are in use.
 func heap() int64 {
 	runtime.GC()

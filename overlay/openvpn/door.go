@@ -16,12 +16,16 @@ import (
 type door struct {
 	secret   [32]byte
 	attempts allowance      // of whoever sends a first packet
+	cookies  allowance      // while there is a tunnel, and less reason to answer to forged addresses
 	sources  [256]allowance // for cookies, by a hash of the address: a flood uses up its own
 	crowded  time.Time      // until then cookies may come back
 }
 
 // cookieLife is how long a cookie is good at least, and half as long as at most.
 const cookieLife = 30 * time.Second
+
+// cookieCost is that of an answer without a session, in attempts: those repeat theirs.
+const cookieCost = 0.2
 
 func newDoor() (d door) {
 	_, _ = rand.Read(d.secret[:]) // never fails
@@ -34,12 +38,12 @@ type allowance struct {
 	at   time.Time
 }
 
-func (a *allowance) take(now time.Time) bool {
+func (a *allowance) take(cost float64, now time.Time) bool {
 	a.used, a.at = max(0, a.used-attemptRate*now.Sub(a.at).Seconds()), now
-	if a.used+1 > attemptBurst {
+	if a.used+cost > attemptBurst {
 		return false
 	}
-	a.used++
+	a.used += cost
 	return true
 }
 
@@ -61,7 +65,7 @@ func origin(p path) netip.Prefix {
 
 func (d *door) takeFor(from path, now time.Time) bool {
 	// Two that share a place do so for a few seconds.
-	return d.sources[d.sum(origin(from), now.Truncate(attemptBurst*time.Second/attemptRate).Unix())[0]].take(now)
+	return d.sources[d.sum(origin(from), now.Truncate(attemptBurst*time.Second/attemptRate).Unix())[0]].take(1, now)
 }
 
 // forgeable reports whether a first packet says nothing about its sender.
@@ -91,9 +95,9 @@ func (c *tlsChannel) greet(from path, p *controlPacket, now time.Time) (*session
 		if d.takeFor(from, now) {
 			return c.admit(from, p.sid, now), nil
 		}
-	case len(c.sessions) < maxSessions && d.attempts.take(now):
+	case len(c.sessions) < maxSessions && d.attempts.take(1, now):
 		return c.admit(from, p.sid, now), nil
-	case d.takeFor(from, now):
+	case d.takeFor(from, now) && (c.active == nil || d.cookies.take(cookieCost, now)):
 		d.crowded = now.Add(cookieLife)
 		answer := controlPacket{op: c.resetOp(), sid: d.cookie(from, p.sid, now), acks: []uint32{0}, ackSID: p.sid}
 		c.outbox = append(c.outbox, parcel{from, c.wrap.seal(answer.first(), answer.sid, 0, 0, answer.body())})
