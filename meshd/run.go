@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"runtime/debug"
 	"sync/atomic"
 	"syscall"
 	"time"
@@ -26,6 +27,10 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
 	"github.com/planetmesh/planetmesh/overlay"
 )
+
+// gcPercent is how much garbage may gather. Most of the heap is room for the longest packets,
+// which is never touched and takes no memory; as much garbage would. Packets make none.
+const gcPercent = 15
 
 func newRun() *cobra.Command {
 	var (
@@ -47,6 +52,9 @@ file changes nothing. Route sets (meshd routeset) stay as they are.`,
 			c, err := loadForRun(&p, flags)
 			if err != nil {
 				return err
+			}
+			if c.Overlay().Device == overlay.DeviceTUN && c.Datapath != overlay.DatapathWireGuardGo && os.Getenv("GOGC") == "" {
+				debug.SetGCPercent(gcPercent)
 			}
 			d := newDaemon(&p, flags, c, cmd.ErrOrStderr())
 			return explain(d.run(cmd.Context()), &p)

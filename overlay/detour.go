@@ -111,12 +111,21 @@ func (d *detours) run(ctx context.Context, silenced <-chan struct{}) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(detourInterval/2 + rand.N(detourInterval)):
+		case <-time.After(d.pause()):
 		case <-silenced:
 		}
 		d.makeSure(ctx)
 		d.look(time.Now())
 	}
+}
+
+// pause is the time until the next look. A host without another way is in no hurry.
+func (d *detours) pause() time.Duration {
+	pause := detourInterval/2 + rand.N(detourInterval)
+	if len(d.wary) == 0 {
+		return d.registry.paced(pause)
+	}
+	return pause
 }
 
 // makeSure asks those again that have fallen silent since the last look and have another way.

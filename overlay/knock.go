@@ -55,7 +55,7 @@ func (k *knocker) run(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(knockInterval/2 + rand.N(knockInterval)):
+		case <-time.After(k.registry.paced(knockInterval/2 + rand.N(knockInterval))):
 		}
 		// After a mass start behind a NAT all others may be deaf, and none should wait for its turn.
 		introduceEach(ctx, k.deaf(time.Now()), k.knock)

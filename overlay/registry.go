@@ -157,6 +157,14 @@ func (g *registry) saveRevocations() error {
 	return saveList(g.self.store, fileRevocations, g.revocations.Raw())
 }
 
+// paceAbove is the number of gateways up to which a look at all of them costs next to nothing.
+const paceAbove = 200
+
+// paced is a pause between such looks, longer in larger meshes, so that they cost the same.
+func (g *registry) paced(d time.Duration) time.Duration {
+	return max(d, d*time.Duration(g.book.Len())/paceAbove)
+}
+
 // sortedRecords are the records of all gateways that have not left and were not removed, by name.
 func (g *registry) sortedRecords() []*record.Record {
 	records := slices.DeleteFunc(g.book.All(), func(r *record.Record) bool { return r.Left || g.revocations.Revoked(r.Chain) })

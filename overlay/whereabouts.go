@@ -126,7 +126,7 @@ func (w *whereabouts) run(ctx context.Context) error {
 			var again <-chan time.Time
 			if steers {
 				w.steer(ctx)
-				again = time.After(steerInterval)
+				again = time.After(w.registry.paced(steerInterval))
 			}
 			select {
 			case <-ctx.Done():

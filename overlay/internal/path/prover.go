@@ -105,8 +105,9 @@ type Counters struct {
 // Prover finds and keeps the path of every peer. Make one with New; it works
 // while Run does. All methods are safe for concurrent use.
 type Prover struct {
-	cfg Config
-	log *slog.Logger
+	cfg   Config
+	log   *slog.Logger
+	began time.Time
 
 	wake chan struct{} // capacity 1: something is due earlier than planned
 
@@ -143,7 +144,7 @@ type attempt struct {
 // New makes a Prover. Nothing happens before Run.
 func New(cfg Config) *Prover {
 	p := &Prover{
-		cfg: cfg, log: cfg.Logger,
+		cfg: cfg, log: cfg.Logger, began: time.Now(),
 		wake:        make(chan struct{}, 1),
 		peers:       make(map[trust.GatewayID]*peer),
 		relays:      make(map[trust.GatewayID]bool),

@@ -18,6 +18,8 @@ const (
 	// between probes of one that does for each peer more: less than a probe a second in all.
 	restAbove = 32
 	restShare = 1250 * time.Millisecond
+	// keepTogether is how often ways are kept open: waking up costs more than sending.
+	keepTogether = time.Second
 	// busyFor is how long a path counts as used after a packet that it was told of, which is
 	// the first after each probe.
 	busyFor = 2 * pathMost
@@ -80,7 +82,7 @@ func (a *address) rested(d time.Duration, now time.Time) time.Duration {
 // closes is when the way to an address has to be kept open; the zero time: the next probe will do.
 func (a *address) closes() time.Time {
 	if at := a.kept.Add(pathMost); a.alive() && !a.sought() && a.waiting == nil && at.Before(a.due) {
-		return at
+		return at.Add(-(at.Sub(a.peer.prover.began) % keepTogether))
 	}
 	return time.Time{}
 }
