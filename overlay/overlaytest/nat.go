@@ -167,32 +167,14 @@ func finds(a, b *Gateway) bool {
 
 // hides is how a chain of NATs looks from outside: what one of them makes
 // dependent on the destination is so for all.
-func hides(nats []NATOptions) (mapping, filtering Dependence) {
-	mapping, filtering = EndpointIndependent, EndpointIndependent
+func hides(nats []NATOptions) natbox.Options {
+	mapping, filtering := EndpointIndependent, EndpointIndependent
 	for _, o := range nats {
 		b := o.box()
 		mapping, filtering = max(mapping, b.Mapping), max(filtering, b.Filtering)
 	}
-	return mapping, filtering
+	return natbox.Options{Mapping: mapping, Filtering: filtering}
 }
 
-// punches reports whether two hosts behind NATs can reach each other if each of
-// them sends to where others see the other one (RFC 5128, section 3.3). For
-// this it is enough that one of them is heard: the other one sees the port to
-// answer to.
-func punches(a, b []NATOptions) bool {
-	return len(a) == 0 || len(b) == 0 || heard(a, b) || heard(b, a)
-}
-
-// heard reports whether what a sends to b gets in.
-func heard(a, b []NATOptions) bool {
-	from, _ := hides(a)
-	mapping, filtering := hides(b)
-	switch {
-	case filtering == EndpointIndependent:
-		return true
-	case mapping != EndpointIndependent:
-		return false // a knows a port of b that is for others
-	}
-	return filtering == AddressDependent || from == EndpointIndependent
-}
+// punches reports whether two hosts behind NATs can reach each other directly.
+func punches(a, b []NATOptions) bool { return natbox.Punchable(hides(a), hides(b)) }

@@ -1,58 +1,48 @@
 package overlaytest
 
 import (
-	"slices"
+	"fmt"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/natbox"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// places are where gateways stand: behind which NATs, the outermost first.
-var places = []struct {
-	name string
-	nats []NATOptions
-}{
-	{"public", nil},
-	{"endpoint-independent", []NATOptions{{Filtering: EndpointIndependent}}},
-	{"address-restricted", []NATOptions{{Filtering: AddressDependent}}},
-	{"port-restricted", []NATOptions{{}}},
-	{"symmetric", []NATOptions{{Mapping: AddressAndPortDependent}}},
-	{"double", []NATOptions{{}, {}}},
+// place is where a gateway stands: behind which NATs, the outermost first, and what these come to.
+type place struct {
+	name               string
+	nats               []NATOptions
+	mapping, filtering Dependence
 }
 
-// impossible are the pairs of places between which no hole can be punched, so that
-// the third gateway relays: each
-// knows only a port of the other one that is for others (RFC 5128, section 3.3;
-// RFC 4787, REQ-8).
-var impossible = [][2]string{
-	{"port-restricted", "symmetric"},
-	{"symmetric", "symmetric"},
-	{"symmetric", "double"},
+func places() []place {
+	all := []place{
+		{"public", nil, EndpointIndependent, EndpointIndependent},
+		{"double", []NATOptions{{}, {}}, EndpointIndependent, AddressAndPortDependent},
+		{"other ports", []NATOptions{{Ports: ChangePorts, Hairpin: true}}, EndpointIndependent, AddressAndPortDependent},
+	}
+	for m := EndpointIndependent; m <= AddressAndPortDependent; m++ {
+		for f := EndpointIndependent; f <= AddressAndPortDependent; f++ {
+			all = append(all, place{fmt.Sprintf("mapping %d, filtering %d", m, f), []NATOptions{{Mapping: m, Filtering: f}}, m, f})
+		}
+	}
+	return all
 }
-
-// missed are the pairs for which it is possible, but which do not find each
-// other today. Who makes them do so takes them out.
-var missed = [][2]string{}
 
 // search is how long two gateways may look for each other.
 const search = 10 * time.Second
 
 func TestGatewaysBehindEachPairOfNATsMeet(t *testing.T) {
-	unused := slices.Concat(impossible, missed)
-	for i, a := range places {
-		for _, b := range places[i:] {
+	all := places()
+	for i, a := range all {
+		for _, b := range all[i:] {
 			t.Run(a.name+" and "+b.name, func(t *testing.T) {
-				pair := [2]string{a.name, b.name}
-				possible := !slices.Contains(impossible, pair)
-				unused = slices.DeleteFunc(unused, func(p [2]string) bool { return p == pair })
-				checkMeeting(t, WorldOptions{Behind: map[int][]NATOptions{1: a.nats, 2: b.nats}}, possible, possible && !slices.Contains(missed, pair))
+				possible := natbox.Punchable(natbox.Options{Mapping: a.mapping, Filtering: a.filtering}, natbox.Options{Mapping: b.mapping, Filtering: b.filtering})
+				checkMeeting(t, WorldOptions{Behind: map[int][]NATOptions{1: a.nats, 2: b.nats}}, possible)
 			})
 		}
-	}
-	for _, p := range unused {
-		t.Errorf("%v is no pair of places in their order", p)
 	}
 }
 
@@ -70,7 +60,7 @@ func (g *Gateway) wayTo(other *Gateway) way {
 
 // checkMeeting lets gateways 1 and 2 look for each other, with a public one to meet at. What is possible is also what
 // worlds demand of their gateways; where there is no direct way, the public one relays.
-func checkMeeting(t *testing.T, o WorldOptions, possible, direct bool) {
+func checkMeeting(t *testing.T, o WorldOptions, possible bool) {
 	t.Helper()
 	o.Gateways, o.Network = 3, wide
 	synctest.Test(t, func(t *testing.T) {
@@ -80,7 +70,7 @@ func checkMeeting(t *testing.T, o WorldOptions, possible, direct bool) {
 		time.Sleep(search)
 		synctest.Wait()
 		x, y := w.Gateway(1), w.Gateway(2)
-		want := way{up: true, relayed: !direct}
+		want := way{up: true, relayed: !possible}
 		if there, back := x.wayTo(y), y.wayTo(x); there != want || back != want {
 			t.Errorf("they reach each other so: %+v and %+v, want %+v", there, back, want)
 		}
@@ -109,7 +99,7 @@ func TestNeighboursMeetInTheirLANOrByHairpin(t *testing.T) {
 			shared := []NATOptions{{Hairpin: c.hairpin}}
 			checkMeeting(t, WorldOptions{
 				Behind: map[int][]NATOptions{1: append(shared, c.a...), 2: append(shared, c.b...)}, Neighbours: []int{1, 2},
-			}, c.want, c.want)
+			}, c.want)
 		})
 	}
 }

@@ -46,14 +46,8 @@ func punchable(a, b place) bool {
 	if a.site.NoUDP || b.site.NoUDP || a.site.Stack != b.site.Stack {
 		return false
 	}
-	// Each writes to the port at which a third has seen the other one.
-	hears := func(x, y place) bool {
-		if x.mapping != independent { // its answer comes from yet another port
-			return x.filtering == independent && y.filtering != byPort
-		}
-		return x.filtering != byPort || y.mapping == independent
-	}
-	return a.site.Stack == netlab.IPv6 || hears(a, b) || hears(b, a)
+	return a.site.Stack == netlab.IPv6 ||
+		natbox.Punchable(natbox.Options{Mapping: a.mapping, Filtering: a.filtering}, natbox.Options{Mapping: b.mapping, Filtering: b.filtering})
 }
 
 // search is how long two may take to find a direct path that there is.
