@@ -154,7 +154,7 @@ func (p *parts) connectOwn(reapply, rewrite func()) {
 
 func (p *parts) hostWires() hostWires {
 	return hostWires{
-		port: p.port.LocalPort(), lans: p.lans, rank: p.siblings.rank,
+		port: p.port.LocalPort(), hopped: p.port.Narrow, lans: p.lans, rank: p.siblings.rank,
 		changed: p.control.hostChanged, shifted: p.control.shifted,
 	}
 }

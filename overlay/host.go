@@ -56,6 +56,7 @@ type hostState struct {
 // hostWires tie a host to the parts above it.
 type hostWires struct {
 	port    uint16                                // of the gateway
+	hopped  func() []netip.AddrPort               // whose packets reach the kernel's WireGuard through a hop
 	lans    *lanWatch                             // which notes what the host lost
 	changed func()                                // addresses or routes of the host are others
 	shifted func()                                // what this gateway has to say of itself may be something else
@@ -206,6 +207,7 @@ func (h *kernelHost) apply(ctx context.Context, want hostState) error {
 	errs = append(errs, h.hold(facts, want), h.net.Apply(ctx, d))
 	h.leaks.mend(slices.Concat(want.routes, want.announced), append(slices.Clone(want.announced), d.Addresses...))
 	rules := fw.Desired{MTU: want.mtu, Restrict: true, Prefixes: want.announced, Address: want.overlay, Attached: rules(attached), Ports: h.joined()}
+	rules.Unjoined = h.wires.hopped()
 	if h.standIn(facts, want.announced) && v4.IsValid() {
 		rules.Source, rules.Guests, rules.Far = v4, guests(facts), firstOf4(want.routes)
 	}

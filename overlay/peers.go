@@ -154,11 +154,11 @@ func (o *roster) pathChanged(id GatewayID, p path.Path, ok bool) {
 	alive := state.alive
 	o.mu.Unlock()
 
+	o.port.SetFits(id, fits(r, p.MTU))
 	if steadied || narrowed {
 		o.changed()
 	}
 	if ok {
-		o.port.SetFits(id, fits(r, p.MTU))
 		o.port.SetPath(id, p.Addr)
 	}
 	if alive != wasAlive {

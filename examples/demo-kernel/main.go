@@ -119,7 +119,7 @@ func (d *demo) join(ctx context.Context) error {
 			}
 			enter = "echo '" + ticket + "' | meshd join -"
 		}
-		text, err := m.run(ctx, enter+" >/dev/null 2>&1; "+start+"; meshd status | grep '^data path'")
+		text, err := m.run(ctx, enter+" >/dev/null 2>&1; "+start+"; meshd status | grep '^data path' | sed 's/:$//'")
 		if err != nil {
 			return err
 		}

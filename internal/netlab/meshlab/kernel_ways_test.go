@@ -8,6 +8,8 @@ import (
 	"testing"
 	"time"
 
+	"golang.zx2c4.com/wireguard/wgctrl"
+
 	"github.com/planetmesh/planetmesh/internal/netlab"
 	"github.com/planetmesh/planetmesh/internal/netlab/meshlab"
 )
@@ -36,6 +38,21 @@ func TestKernelMeasuresANarrowLine(t *testing.T) {
 	ctx, w := newKernelInternet(t, meshlab.Site{Name: "a", Args: inKernel}, meshlab.Site{Name: "b", Line: narrow, Args: inKernel})
 	w.copies(ctx, "a", "b")
 	w.copiesOverIPv6(ctx, "a", "b")
+	// The kernel answers to where the last packet came from, also a short one.
+	_, err := w.World().Host("a").Ping(ctx, w.World().Host("b").Addr())
+	w.must(err)
+	w.must(w.World().Host("gw-a").Do(func() error {
+		client, err := wgctrl.New()
+		if err != nil {
+			return err
+		}
+		defer client.Close()
+		device, err := client.Device("pm0")
+		if err == nil && !device.Peers[0].Endpoint.IP.IsLoopback() {
+			t.Errorf("the kernel sends to %v, past the hop", device.Peers[0].Endpoint)
+		}
+		return err
+	}))
 }
 
 // The prefix of a pair moves at a gateway with our own device, a, and at one with the kernel's, c.

@@ -34,7 +34,7 @@ func comments(d Desired, chains []chainRules) []string {
 func (f *Firewall) chains(d Desired, others translation) []chainRules {
 	all := f.forwarding(d, others)
 	if d.Ports != (Ports{}) {
-		all = append(all, joinPorts(d.Ports)...)
+		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)
 	}
 	return all
 }

@@ -106,6 +106,8 @@ type Desired struct {
 	Attached []Attached
 	// Ports joins the socket of the kernel's WireGuard with the port of the gateway.
 	Ports Ports
+	// Unjoined are senders whose packets all stay at the port of the gateway.
+	Unjoined []netip.AddrPort
 
 	masqueraded []netip.Prefix // those of Guests that somebody masquerades
 }
@@ -166,8 +168,8 @@ const (
 // digest names a desired state. It is part of the comment of every rule of
 // ours, so that a table tells which state it is.
 func (d Desired) digest() string {
-	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %t %v %v %v %v %v %v",
-		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.masqueraded, d.Ports))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %t %v %v %v %v %v %v %v",
+		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.masqueraded, d.Ports, d.Unjoined))
 	return fmt.Sprintf("%x", sum[:6])
 }
 

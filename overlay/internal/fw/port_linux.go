@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 
 	"github.com/google/nftables"
@@ -30,12 +31,16 @@ const (
 )
 
 // joinPorts are the chains that join the ports.
-func joinPorts(p Ports) []chainRules {
+func joinPorts(p Ports, unjoined ...netip.AddrPort) []chainRules {
 	accept := nftables.ChainPolicyAccept
 	chain := func(name string, hook *nftables.ChainHook, priority nftables.ChainPriority) *nftables.Chain {
 		return &nftables.Chain{Name: name, Type: nftables.ChainTypeFilter, Policy: &accept, Hooknum: hook, Priority: &priority}
 	}
 	in := chainRules{chain: chain("port-in", nftables.ChainHookInput, afterFilters)}
+	for _, from := range unjoined {
+		in.rules = append(in.rules, slices.Concat(matchAddress(netip.PrefixFrom(from.Addr(), from.Addr().BitLen()), source),
+			matchPort(udpSource, from.Port()), []expr.Any{&expr.Verdict{Kind: expr.VerdictReturn}}))
+	}
 	for _, sum := range []expr.CmpOp{expr.CmpOpEq, expr.CmpOpNeq} { // a datagram may have none
 		in.rules = append(in.rules, slices.Concat(matchPort(udpTarget, p.Outer), matchWireGuard(),
 			[]expr.Any{

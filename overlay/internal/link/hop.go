@@ -4,6 +4,7 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"slices"
 	"sync"
 
 	"golang.zx2c4.com/wireguard/conn"
@@ -43,17 +44,39 @@ func newHops() *hops {
 // Address is where a device that does not send through the Bind has to send packets for the
 // peer; the zero value if there is no path.
 func (e *Endpoint) Address() netip.AddrPort {
-	r, fits := e.path.Load(), e.fits.Load()
+	r := e.path.Load()
 	switch {
 	case r == nil:
 		return netip.AddrPort{}
-	case via.Placed(r.addr) && (fits == 0 || fits >= wholeIPv6):
+	case via.Placed(r.addr) && !e.narrow():
 		return r.addr
 	}
 	if hop := e.port.hop(e.peer); hop != nil {
 		return unmap(hop.LocalAddr().(*net.UDPAddr).AddrPort())
 	}
 	return netip.AddrPort{}
+}
+
+func (e *Endpoint) narrow() bool {
+	fits := e.fits.Load()
+	return fits > 0 && fits < wholeIPv6
+}
+
+// Narrow are the addresses of peers that have a hop because of their pieces, ascending. What
+// comes from there has to pass it too, or the kernel would answer past it. Safe for concurrent use.
+func (p *Port) Narrow() (out []netip.AddrPort) {
+	if p.hops == nil {
+		return nil
+	}
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	for _, e := range p.endpoints {
+		if r := e.path.Load(); r != nil && via.Placed(r.addr) && e.narrow() {
+			out = append(out, r.addr)
+		}
+	}
+	slices.SortFunc(out, netip.AddrPort.Compare)
+	return out
 }
 
 // hop returns that of a peer, which is made if it has none; nil if it cannot be. It stays for
