@@ -203,8 +203,9 @@ func TestUpgradeOverTwoMinorVersions(t *testing.T) {
 		t.Logf("plan:\n%s", d.mustKubeinit("upgrade", "--dry-run"))
 		if i == 0 {
 			for _, words := range [][]string{
-				{`"step":"control-plane/master01/kubeadm-upgrade"`, `"output"`, "Waiting for the kubelet to restart"},
-				{`"step":"control-plane/master02/kubeadm-upgrade"`, `"done"`},
+				// Which control plane is the first follows from measurements.
+				{`"step":"control-plane/`, `/kubeadm-upgrade"`, `"output"`, "Waiting for the kubelet to restart"},
+				{`"step":"control-plane/`, `/kubeadm-upgrade"`, `"done"`},
 				{`"step":"nodes/node01/drain"`, `"output"`},
 				{`"step":"nodes/node01/kubelet"`, `"done"`},
 			} {
