@@ -26,7 +26,8 @@ help: ## this list
 	@awk -F ':.*## ' '/^[a-z0-9-]+:.*## / { printf "make %-12s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 # What mostly waits runs beside what computes. Both need the packages under the race detector, and two go commands at
-# once would compile them twice.
+# once would compile them twice. Compiler, linter and meshes in virtual time make much garbage: GOGC trades memory for time.
+test: export GOGC ?= 300
 test: deps build ## everything that CI runs; as root, because of the network namespaces
 	go build -race ./...
 	.ci/beside '$(MAKE) --no-print-directory integration' '$(MAKE) --no-print-directory computed'
@@ -63,7 +64,7 @@ released: ## what others wrote against the released API still compiles; flags an
 	.ci/released
 
 integration: ## tests in network namespaces; fails without CAP_NET_ADMIN
-	.ci/netadmin .ci/tagged integration -race -timeout 10m
+	.ci/netadmin .ci/tagged integration -race -parallel 4 -timeout 10m
 
 e2e: deps ## built binaries in whole worlds, each test three times; root, minutes
 	.ci/netadmin go test -tags integration -count=3 -timeout 30m ./internal/netlab/meshlab
