@@ -168,8 +168,8 @@ func measure(ctx context.Context, w way, o options) (f figure, err error) {
 	return w.build(ctx, world, o)
 }
 
-// command is what has to be typed for the same version of Kubernetes.
-func command() string {
+// typed is what has to be typed for the same version of Kubernetes.
+func typed() string {
 	if v := os.Getenv(kubelab.VersionVariable); v != "" {
 		return target + " " + kubelab.VersionVariable + "=" + v
 	}

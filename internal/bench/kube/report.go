@@ -12,7 +12,7 @@ import (
 // markdown is what stands in the document.
 func markdown(all []figure, day time.Time) string {
 	var b strings.Builder
-	fmt.Fprintf(&b, "Command: `%s`, %s.\n\n", command(), day.Format(time.DateOnly))
+	fmt.Fprintf(&b, "Command: `%s`, %s.\n\n", typed(), day.Format(time.DateOnly))
 	b.WriteString("| way | runs | init to seven nodes ready, s: median (smallest to largest) | processor s of the machines | their memory, MiB |\n|---|---:|---:|---:|---:|\n")
 	for _, w := range ways {
 		mine := of(all, w.name)
