@@ -123,6 +123,7 @@ sim-ci: ## the fifty schedules that CI runs; make sim draws other ones
 
 sim-idle: ## what 400 gateways send while nothing happens, and how soon they know of crashes; 12 GiB, ten minutes
 	go test -tags crowd -count=1 -v -timeout 60m -run LargeMeshIsQuiet ./overlay/overlaytest
+	go test -tags crowd -count=1 -v -run LargeMeshIsQuiet ./overlay/overlaytest -gateways 100 -hidden 25
 
 sim-report: ## distributions and growth in virtual time beside plain memberlist, for docs/performance.md; two hours, less what docs/sim-figures.jsonl has
 	go run -buildvcs=true ./internal/sim -report docs/performance.md

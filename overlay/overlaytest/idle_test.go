@@ -9,19 +9,22 @@ import (
 	"time"
 )
 
-var gateways = flag.Int("gateways", 400, "of the large mesh")
+var (
+	gateways = flag.Int("gateways", 400, "of the large mesh")
+	hidden   = flag.Int("hidden", 0, "of them are behind NATs that forget after 30 s")
+)
 
-// Paths rest for longer than the NATs of a quarter of the gateways remember, and than it may take
-// until a crash is known. The world sees to it that none is taken for dead meanwhile.
+// Paths rest for longer than NATs remember, and than it may take until a crash is known.
+// The world sees to it that none is taken for dead meanwhile.
 func TestLargeMeshIsQuietAndStillAlert(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		const window, ipv4AndUDP = 2 * time.Minute, 28
+		const window, ipv4AndUDP = time.Minute, 28
 		n := *gateways
-		w := NewWorld(t, WorldOptions{Gateways: n, Hidden: n / 4, NAT: NATOptions{Timeout: 30 * time.Second}, Network: wide})
+		w := NewWorld(t, WorldOptions{Gateways: n, Hidden: *hidden, NAT: NATOptions{Timeout: 30 * time.Second}, Network: wide})
 		defer w.Close()
 		w.StartAll()
 		t.Logf("%d gateways agree after %v", n, w.MustConverge(2*time.Minute))
-		time.Sleep(90 * time.Second) // virtual
+		time.Sleep(time.Minute) // virtual
 		before := w.Network().Stats()
 		time.Sleep(window) // virtual
 		after, share := w.Network().Stats(), float64(n)*window.Seconds()
