@@ -17,12 +17,13 @@ func (w *whereabouts) look() {
 	if !ok {
 		return
 	}
-	ways := fmt.Sprint(w.outward(h.candidates()))
+	var uplinks []string
 	for _, r := range h.seen().Routes {
 		if r.Prefix.Bits() == 0 {
-			ways += " " + r.String()
+			uplinks = append(uplinks, r.String())
 		}
 	}
+	ways := fmt.Sprint(w.outward(h.candidates()), uplinks)
 	if w.ways != "" && w.ways != ways {
 		w.moved()
 	}
