@@ -310,15 +310,20 @@ const smallMesh = 32
 
 // compare exchanges state with some member now and then. The state has a line for each member,
 // and memberlist's own pause grows with their logarithm alone; ours grows with the square.
+// The first exchange comes within Tuning.PushPull in a mesh of any size: it brings those that
+// joined at the same time, and whose broadcasts missed this member.
 func (g *Gossip) compare(ctx context.Context) {
-	for pause := g.cfg.Tuning.PushPull; ; {
+	least := g.cfg.Tuning.PushPull
+	for pause := least * 2 / 3; ; {
 		select {
 		case <-ctx.Done():
 			return
 		case <-time.After(pause/2 + rand.N(pause)):
 		}
-		if members := g.Members(); len(members) > 0 && rand.N(len(members)*len(members)) < smallMesh*smallMesh {
-			g.Join([]trust.GatewayID{members[rand.N(len(members))]})
+		members := g.Members()
+		if n := len(members); n > 0 {
+			g.Join([]trust.GatewayID{members[rand.N(n)]})
+			pause = max(least, least/(smallMesh*smallMesh)*time.Duration(n*n))
 		}
 	}
 }
