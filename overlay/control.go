@@ -51,6 +51,7 @@ type control struct {
 
 	applied atomic.Pointer[applied]
 	said    sayings // used by apply alone
+	drains  drains  // the same
 	lans    *lanWatch
 
 	mu     sync.Mutex // guards all below; nothing is called under it
@@ -118,7 +119,9 @@ func (c *control) applyPause() time.Duration {
 // apply computes the desired state and puts the difference into effect. Only
 // Open and the control loop call it.
 func (c *control) apply(ctx context.Context) error {
-	want := engine.Compute(c.inputs())
+	in := c.inputs()
+	want := engine.Compute(in)
+	wgdev.Share(c.device, c.drains.senders(in, want, time.Now())) // before the routes move
 	var had engine.Desired
 	if last := c.applied.Load(); last != nil {
 		had = last.desired
@@ -126,7 +129,6 @@ func (c *control) apply(ctx context.Context) error {
 	if err := c.device.Apply(ctx, engine.Diff(had, want)); err != nil {
 		return fmt.Errorf("configure device: %w", err)
 	}
-	wgdev.Share(c.device, senders(want))
 	narrow := c.narrow(want)
 	if stack := c.device.Netstack(); stack != nil {
 		stack.SetNarrow(narrow)

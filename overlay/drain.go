@@ -87,7 +87,7 @@ func (s *siblings) announceDrained(drained bool) (err error) {
 func (s *siblings) alone() []netip.Prefix {
 	var out []netip.Prefix
 	for prefix, mates := range s.mates() {
-		if len(mates) == 0 || mates[0].priority >= lastResort-1 {
+		if len(mates) == 0 || mates[0].priority >= drainedPriority {
 			out = append(out, prefix)
 		}
 	}

@@ -18,6 +18,9 @@ import (
 // packets for it along their default routes.
 const lastResort = ^uint16(0)
 
+// drainedPriority is that of a gateway that is drained: still better than one without its LAN.
+const drainedPriority = lastResort - 1
+
 // A LAN counts as lost after lanGrace, so that an interface that is set up anew
 // moves nothing. It counts as back once it has been there for lanHold, and for
 // twice as long after each further loss within lanForget, up to lanHoldMost: a
@@ -128,7 +131,7 @@ func (w *lanWatch) priority(r Route) uint16 {
 		return lastResort
 	}
 	if w.drained.Load() {
-		return max(r.Priority, lastResort-1) // still better than one without its LAN
+		return max(r.Priority, drainedPriority)
 	}
 	return r.Priority
 }

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
@@ -24,5 +25,29 @@ func TestOnlyWhoStandsByMaySendFromAPrefix(t *testing.T) {
 	}
 	if got := senders(engine.Compute(in)); len(got) != 1 || !slices.Equal(got[lan], []trust.ExchangeKey{{1}, {2}}) {
 		t.Errorf("senders: %v", got)
+	}
+
+	var ds drains
+	now := time.Now()
+	for _, step := range []struct {
+		name     string
+		after    time.Duration
+		gateway  int
+		priority uint16
+		want     int
+	}{
+		{"nobody is drained", 0, 0, 0, 0},
+		{"one without the grant says it is", 0, 2, drainedPriority, 0},
+		{"one of another site says it is", 0, 3, drainedPriority, 0},
+		{"the carrier is drained", 0, 0, drainedPriority, 2},
+		{"undone", time.Hour, 0, 0, 2},
+		{"within the grace", drainGrace - 1, 0, 0, 2},
+		{"after it", 1, 0, 0, 0},
+	} {
+		now = now.Add(step.after)
+		in.Announcements[step.gateway].Routes[0].Priority = step.priority
+		if got := ds.senders(in, engine.Compute(in), now); len(got[lan]) != step.want {
+			t.Errorf("%s: %v, want %d senders", step.name, got, step.want)
+		}
 	}
 }

@@ -1,8 +1,10 @@
 package overlay
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
@@ -32,9 +34,39 @@ func (c *control) watchOwners(d engine.Desired) {
 	c.watch(owners)
 }
 
-// senders are the gateways that may send from prefixes which several of a site announce. Each
-// holds the grant, and could take the prefix at any time; so nothing is lost while other sites
-// have changed over and the hosts of the LAN have not.
+// drainGrace is how long a drain counts at least after its end: the longest probation of a
+// gateway that started anew, and keepalived's move. The next application, within resync, ends it.
+const drainGrace = 30 * time.Second
+
+// drains are the prefixes of gateways that are drained, with the zero time, or were until then.
+type drains map[netip.Prefix]time.Time
+
+// senders are those of the prefixes that a drain moves: other sites and the hosts of the LAN do
+// not change over at the same moment. All other prefixes are believed from their carrier alone.
+func (ds *drains) senders(in engine.Inputs, d engine.Desired, now time.Time) map[netip.Prefix][]trust.ExchangeKey {
+	all, next := senders(d), make(drains)
+	for prefix, ended := range *ds {
+		if ended = cmp.Or(ended, now); now.Sub(ended) < drainGrace {
+			next[prefix] = ended
+		}
+	}
+	for _, a := range in.Announcements {
+		for _, r := range a.Routes {
+			if r.Priority == drainedPriority && slices.Contains(all[r.Prefix], a.WireGuard) {
+				next[r.Prefix] = time.Time{}
+			}
+		}
+	}
+	*ds = next
+	out := make(map[netip.Prefix][]trust.ExchangeKey, len(next))
+	for prefix := range next {
+		out[prefix] = all[prefix]
+	}
+	return out
+}
+
+// senders are the gateways of the prefixes which several of a site announce. Each holds the
+// grant, and could take the prefix at any time.
 func senders(d engine.Desired) map[netip.Prefix][]trust.ExchangeKey {
 	out := make(map[netip.Prefix][]trust.ExchangeKey)
 	for _, s := range d.Standby {
