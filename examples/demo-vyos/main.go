@@ -12,56 +12,25 @@ package main
 import (
 	"context"
 	"errors"
-	"flag"
 	"fmt"
 	"io"
-	"os"
-	"os/signal"
 	"slices"
 	"strings"
-	"syscall"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/netlab"
 	"github.com/planetmesh/planetmesh/internal/netlab/meshlab"
 )
 
-func main() {
-	if err := netlab.Elevate(); err != nil {
-		fmt.Fprintln(os.Stderr, "demo-vyos:", err)
-		os.Exit(1)
-	}
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	if err := run(ctx, os.Args[1:], os.Stdout); err != nil {
-		fmt.Fprintln(os.Stderr, "demo-vyos:", err)
-		stop()
-		os.Exit(1)
-	}
-}
+func main() { meshlab.Main("demo-vyos", run) }
 
 // limit is how long all of it may take; it takes about 40 seconds.
 const limit = 3 * time.Minute
 
-func run(ctx context.Context, args []string, out io.Writer) error {
-	flags := flag.NewFlagSet("demo-vyos", flag.ContinueOnError)
-	meshd := flags.String("meshd", "", "meshd program to run; empty builds one")
-	if err := flags.Parse(args); err != nil {
-		return err
-	}
-	if *meshd == "" {
-		dir, err := os.MkdirTemp("", "demo-vyos-")
-		if err != nil {
-			return err
-		}
-		defer func() { _ = os.RemoveAll(dir) }()
-		if *meshd, err = meshlab.Build(ctx, dir); err != nil {
-			return err
-		}
-	}
+func run(ctx context.Context, meshd string, out io.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	world, err := meshlab.StartMixed(ctx, *meshd)
+	world, err := meshlab.StartMixed(ctx, meshd)
 	if err != nil {
 		return err
 	}
@@ -92,11 +61,6 @@ type demo struct {
 	out                     io.Writer
 	before, after, failover *netlab.Matrix
 	leftovers               []string
-}
-
-// section prints a heading.
-func (d *demo) section(format string, args ...any) {
-	fmt.Fprintf(d.out, "\n== "+format+"\n\n", args...)
 }
 
 // show does everything, in order.
@@ -137,7 +101,7 @@ func (d *demo) snapshots(ctx context.Context) (map[string]string, error) {
 
 // ask pings all pairs before anything is there.
 func (d *demo) ask(ctx context.Context) (err error) {
-	d.section("Before: every host pings every other host (ms, ✗ = no answer)")
+	meshlab.Section(d.out, "Before: every host pings every other host (ms, ✗ = no answer)")
 	d.before, err = d.World().PingAll(ctx, meshlab.Pings())
 	if err == nil {
 		fmt.Fprint(d.out, d.before)
@@ -147,7 +111,7 @@ func (d *demo) ask(ctx context.Context) (err error) {
 
 // connect founds the mesh and starts the four gateways.
 func (d *demo) connect(ctx context.Context) error {
-	d.section("A mesh of gw10, gw20, gw30a and gw30b: meshd init, then ticket and join for each further one")
+	meshlab.Section(d.out, "A mesh of gw10, gw20, gw30a and gw30b: meshd init, then ticket and join for each further one")
 	if err := d.Up(ctx, "planet"); err != nil {
 		return err
 	}
@@ -155,7 +119,7 @@ func (d *demo) connect(ctx context.Context) error {
 		fmt.Fprintf(d.out, "meshd runs on %-5s  site %s  may announce %v\n", g.Host, g.Site, g.Prefixes[0])
 	}
 	for _, host := range netlab.MixedGateways {
-		d.section("%s$ cat meshd.yaml", host)
+		meshlab.Section(d.out, "%s$ cat meshd.yaml", host)
 		fmt.Fprint(d.out, meshlab.AttachmentOf(host).Config())
 	}
 	return nil
@@ -167,7 +131,7 @@ func (d *demo) configure(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	d.section("%s$ meshd %s", setup.Host, strings.Join(setup.Args, " "))
+	meshlab.Section(d.out, "%s$ meshd %s", setup.Host, strings.Join(setup.Args, " "))
 	fmt.Fprint(d.out, withoutKeys(setup.Commands))
 	if err := d.Router.Commit(ctx, setup.Commands); err != nil {
 		return err
@@ -178,10 +142,10 @@ func (d *demo) configure(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		d.section("gw30$ cat /run/openvpn/%s.conf        (what VyOS 1.4 makes of it, read by openvpn)", tunnel)
+		meshlab.Section(d.out, "gw30$ cat /run/openvpn/%s.conf        (what VyOS 1.4 makes of it, read by openvpn)", tunnel)
 		fmt.Fprint(d.out, file)
 	}
-	d.section("gw30: the printed check script runs every %v", checkPause)
+	meshlab.Section(d.out, "gw30: the printed check script runs every %v", checkPause)
 	return d.Router.Schedule(ctx, setup.Script, checkPause)
 }
 
@@ -204,7 +168,7 @@ func withoutKeys(commands string) string {
 
 // complete waits until all pairs answer.
 func (d *demo) complete(ctx context.Context) error {
-	d.section("Converging")
+	meshlab.Section(d.out, "Converging")
 	took, err := d.wait(ctx)
 	if err != nil {
 		return err
@@ -213,7 +177,7 @@ func (d *demo) complete(ctx context.Context) error {
 	if d.after, err = d.World().PingAll(ctx, meshlab.Pings()); err != nil {
 		return err
 	}
-	d.section("After: every host pings every other host (ms), complete %.1f s after the router's commit", took.Seconds())
+	meshlab.Section(d.out, "After: every host pings every other host (ms), complete %.1f s after the router's commit", took.Seconds())
 	fmt.Fprint(d.out, d.after)
 	return nil
 }
@@ -232,7 +196,7 @@ func (d *demo) wait(ctx context.Context) (time.Duration, error) {
 
 // tour shows the mesh and the router as a person would look at them.
 func (d *demo) tour(ctx context.Context) error {
-	d.section("TCP from node03, behind the router, to master01")
+	meshlab.Section(d.out, "TCP from node03, behind the router, to master01")
 	if err := d.World().CheckTCP(ctx, "node03", "master01", d.World().Host("master01").Addr(), 8<<20); err != nil {
 		return err
 	}
@@ -243,14 +207,14 @@ func (d *demo) tour(ctx context.Context) error {
 // look shows one command of meshd, the routes of the mesh and those of the router.
 func (d *demo) look(ctx context.Context, host, command string) error {
 	for _, c := range [][2]string{{host, command}, {"gw10", "routes"}} {
-		d.section("%s$ meshd %s", c[0], c[1])
+		meshlab.Section(d.out, "%s$ meshd %s", c[0], c[1])
 		text, err := d.Meshd(ctx, c[0], c[1])
 		if err != nil {
 			return err
 		}
 		fmt.Fprint(d.out, text)
 	}
-	d.section("gw30$ ip route")
+	meshlab.Section(d.out, "gw30$ ip route")
 	text, err := d.World().Host("gw30").Run(ctx, "ip", "route")
 	fmt.Fprint(d.out, text)
 	return err
@@ -258,7 +222,7 @@ func (d *demo) look(ctx context.Context, host, command string) error {
 
 // kill is the accident.
 func (d *demo) kill(ctx context.Context) error {
-	d.section("gw30a# kill -9 $(pidof meshd)")
+	meshlab.Section(d.out, "gw30a# kill -9 $(pidof meshd)")
 	if err := d.Kill("gw30a"); err != nil {
 		return err
 	}
@@ -269,16 +233,16 @@ func (d *demo) kill(ctx context.Context) error {
 	if d.failover, err = d.World().PingAll(ctx, meshlab.Pings()); err != nil {
 		return err
 	}
-	d.section("After the failover: every host pings every other host (ms), complete again %.1f s after the kill", took.Seconds())
+	meshlab.Section(d.out, "After the failover: every host pings every other host (ms), complete again %.1f s after the kill", took.Seconds())
 	fmt.Fprint(d.out, d.failover)
-	d.section("gw30: what the check script did")
+	meshlab.Section(d.out, "gw30: what the check script did")
 	fmt.Fprint(d.out, d.Router.TaskLog())
 	return d.look(ctx, "gw30b", "status")
 }
 
 // heal starts the killed gateway again: it takes away what it left and takes over.
 func (d *demo) heal(ctx context.Context) error {
-	d.section("gw30a# meshd run &")
+	meshlab.Section(d.out, "gw30a# meshd run &")
 	if err := d.RunAttached(ctx, "gw30a"); err != nil {
 		return err
 	}
@@ -299,7 +263,7 @@ func (d *demo) heal(ctx context.Context) error {
 
 // stop ends everything in order.
 func (d *demo) stop(ctx context.Context) error {
-	d.section("Down")
+	meshlab.Section(d.out, "Down")
 	if err := d.Down(ctx); err != nil {
 		return err
 	}

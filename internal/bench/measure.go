@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/generated"
 	"github.com/planetmesh/planetmesh/internal/netlab"
 )
 
@@ -245,17 +246,7 @@ func roundTrips(ctx context.Context, w *netlab.World, lossy bool) (med, p99 time
 	for len(rtts) < pings {
 		rtts = append(rtts, lostPing)
 	}
-	return percentile(rtts, 50), percentile(rtts, 99), nil
-}
-
-// percentile is the smallest value that at least p percent of all do not
-// exceed; of an empty list it is zero.
-func percentile(v []time.Duration, p int) time.Duration {
-	if len(v) == 0 {
-		return 0
-	}
-	v = slices.Sorted(slices.Values(v))
-	return v[max((len(v)*p+99)/100, 1)-1]
+	return generated.Percentile(rtts, 50), generated.Percentile(rtts, 99), nil
 }
 
 // parsePings reads the round-trip times out of ping's output.

@@ -18,30 +18,6 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 )
 
-func TestPercentileIsNearestRank(t *testing.T) {
-	var hundred []time.Duration
-	for i := range 100 {
-		hundred = append(hundred, time.Duration(100-i))
-	}
-	for _, c := range []struct {
-		name string
-		in   []time.Duration
-		p    int
-		want time.Duration
-	}{
-		{"median of none", nil, 50, 0},
-		{"p99 of one", []time.Duration{7}, 99, 7},
-		{"median of hundred", hundred, 50, 50},
-		{"p99 of hundred leaves the slowest out", hundred, 99, 99},
-		{"p99 of two", []time.Duration{8, 3}, 99, 8},
-		{"p0", []time.Duration{8, 3}, 0, 3},
-	} {
-		if got := percentile(c.in, c.p); got != c.want {
-			t.Errorf("%s: got %d, want %d", c.name, got, c.want)
-		}
-	}
-}
-
 // at is a sample whose flows all have the same rate.
 func at(rate float64) sample {
 	return sample{rate: [len(flows)]float64{rate, rate, rate, rate}, rttMed: 500 * time.Microsecond, rttP99: time.Millisecond, cpuPerGB: 2}

@@ -6,6 +6,7 @@ import (
 	"runtime"
 	"slices"
 	"strings"
+	"time"
 )
 
 // Machine describes processor, kernel and toolchain, for tables of what was
@@ -37,4 +38,14 @@ func Median(v []float64) float64 {
 		return (v[n/2-1] + v[n/2]) / 2
 	}
 	return v[len(v)/2]
+}
+
+// Percentile is the smallest value that at least p percent of all do not
+// exceed; of an empty list it is zero.
+func Percentile(v []time.Duration, p int) time.Duration {
+	if len(v) == 0 {
+		return 0
+	}
+	v = slices.Sorted(slices.Values(v))
+	return v[max((len(v)*p+99)/100, 1)-1]
 }

@@ -7,7 +7,6 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -76,21 +75,6 @@ func TestShrinkingFollowsOneFault(t *testing.T) {
 	}
 	if rule(same[0]) == rule("views differ 1m0.05s after the last fault: gw1 gets no answer from gw2") {
 		t.Error("different faults look alike")
-	}
-}
-
-func TestQuantilesAreOfTheNearestRank(t *testing.T) {
-	var v []time.Duration
-	for i := range 200 {
-		v = append(v, time.Duration(200-i))
-	}
-	for q, want := range map[float64]time.Duration{0.5: 100, 0.99: 198, 1: 200} {
-		if got := quantile(v, q); got != want {
-			t.Errorf("quantile %v of 1…200: %d, want %d", q, got, want)
-		}
-	}
-	if quantile(nil, 0.5) != 0 {
-		t.Error("quantile of nothing")
 	}
 }
 

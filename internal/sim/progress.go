@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/generated"
 )
 
 // progress prints how far it is, at most every two seconds.
@@ -66,21 +68,11 @@ func summarise(results []trial, out io.Writer) {
 		total += v
 	}
 	fmt.Fprintf(out, "\n%v of virtual time, %d packets, at most %d kB per gateway in calm\n", total.Round(time.Second), packets, heap/1000)
-	fmt.Fprintf(out, "mass start until views are equal: median %v, p99 %v, longest %v\n", quantile(massStart, 0.5), quantile(massStart, 0.99), quantile(massStart, 1))
-	fmt.Fprintf(out, "after the last fault until views are equal: median %v, p99 %v, longest %v\n", quantile(calm, 0.5), quantile(calm, 0.99), quantile(calm, 1))
+	fmt.Fprintf(out, "mass start until views are equal: median %v, p99 %v, longest %v\n", generated.Percentile(massStart, 50), generated.Percentile(massStart, 99), generated.Percentile(massStart, 100))
+	fmt.Fprintf(out, "after the last fault until views are equal: median %v, p99 %v, longest %v\n", generated.Percentile(calm, 50), generated.Percentile(calm, 99), generated.Percentile(calm, 100))
 	fmt.Fprint(out, "faults:")
 	for _, kind := range slices.Sorted(maps.Keys(events)) {
 		fmt.Fprintf(out, " %s %d", kind, events[kind])
 	}
 	fmt.Fprintln(out)
-}
-
-// quantile returns the smallest value that at least a share q of all do not exceed.
-func quantile(values []time.Duration, q float64) time.Duration {
-	if len(values) == 0 {
-		return 0
-	}
-	sorted := slices.Sorted(slices.Values(values))
-	i := int(q*float64(len(sorted))+0.999999) - 1
-	return sorted[min(max(i, 0), len(sorted)-1)]
 }

@@ -37,9 +37,9 @@ func (b bench) failover(ctx context.Context) (string, error) {
 		if err != nil {
 			return text.String(), fmt.Errorf("%s: %w", m.Name, err)
 		}
-		p99 := quantile(gaps, 0.99)
+		p99 := seconds(gaps, 99)
 		fmt.Fprintf(&text, "| %s | %d | %.2f s | %.2f s | %.2f s | %.0f s: %s |\n",
-			m.Name, len(gaps), quantile(gaps, 0.5), p99, quantile(gaps, 1), m.Goal.Seconds(), verdict(p99 <= m.Goal.Seconds()))
+			m.Name, len(gaps), seconds(gaps, 50), p99, seconds(gaps, 100), m.Goal.Seconds(), verdict(p99 <= m.Goal.Seconds()))
 	}
 	return text.String(), nil
 }

@@ -8,7 +8,6 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"math"
 	"slices"
 	"time"
 
@@ -87,14 +86,12 @@ func each(ctx context.Context, n int, f func(ctx context.Context, i int) error) 
 	return g.Wait()
 }
 
-// quantile is in seconds, by the nearest rank.
-func quantile(times []time.Duration, q float64) float64 {
-	return slices.Sorted(slices.Values(times))[int(math.Ceil(q*float64(len(times))))-1].Seconds()
-}
-
 func verdict(met bool) string {
 	if met {
 		return "met"
 	}
 	return "missed"
 }
+
+// seconds is a percentile in that unit.
+func seconds(times []time.Duration, p int) float64 { return generated.Percentile(times, p).Seconds() }

@@ -132,5 +132,5 @@ func (b bench) table(ctx context.Context) (string, error) {
 	return fmt.Sprintf("| |%s\n|---|%s\n%s\nAll %d pairs have a path: %d direct (●), %d relayed because there is no direct one (○), %d although there is (✗).\n"+
 		"Time to the first packet: p50 %.2f s, p99 %.2f s, longest %.2f s; goal of 3 s for p99: %s.\n",
 		&head, strings.Repeat(":-:|", len(all)), &rows, len(pairs), count("●"), count("○"), count("✗"),
-		quantile(times, 0.5), quantile(times, 0.99), quantile(times, 1), verdict(quantile(times, 0.99) <= 3)), nil
+		seconds(times, 50), seconds(times, 99), seconds(times, 100), verdict(seconds(times, 99) <= 3)), nil
 }

@@ -194,10 +194,8 @@ func Await(ctx context.Context, wrong func() error) error {
 		case ctx.Err() == nil, last == nil:
 			last = err
 		}
-		select {
-		case <-ctx.Done():
-			return fmt.Errorf("%w: %w", last, ctx.Err())
-		case <-time.After(250 * time.Millisecond):
+		if err := pause(ctx, 250*time.Millisecond); err != nil {
+			return fmt.Errorf("%w: %w", last, err)
 		}
 	}
 }
