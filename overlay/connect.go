@@ -138,7 +138,7 @@ func (p *parts) connectOwn(reapply, rewrite func()) {
 	}
 	p.where.mapper, p.overview.mapping = p.where.newMapper(rewrite), p.where.mapping
 	p.where.moved, p.overview.nat = p.prover.Moved, p.where.nat
-	p.siblings.send, p.siblings.tell = p.gossipOut, p.entropy.reconcile
+	p.siblings.send, p.siblings.tell = p.gossipOut, p.entropy.deliver
 	p.siblings.left = func() {
 		if h, ok := p.control.host.(*kernelHost); ok {
 			h.own.set(nil) // others lead to this host from now on

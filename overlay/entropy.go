@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net"
+	"slices"
 	"sync"
 	"time"
 
@@ -39,16 +40,40 @@ func newEntropy(g *registry) *entropy {
 
 // reconcile opens an exchange with peer and runs it to its end.
 func (e *entropy) reconcile(ctx context.Context, peer GatewayID) error {
+	_, err := e.exchangeWith(ctx, peer)
+	return err
+}
+
+// exchangeWith also says whose records the peer lacked.
+func (e *entropy) exchangeWith(ctx context.Context, peer GatewayID) ([]GatewayID, error) {
 	conn, err := e.dial(ctx, peer)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	defer conn.Close()
-	if err := e.newExchange(peer, conn).open(); err != nil {
-		return fmt.Errorf("anti-entropy with %s: %w", peer.Short(), err)
+	x := e.newExchange(peer, conn)
+	if err := x.open(); err != nil {
+		return nil, fmt.Errorf("anti-entropy with %s: %w", peer.Short(), err)
 	}
 	e.count("entropy.exchanges")
-	return nil
+	return x.wanted, nil
+}
+
+// deliver returns when peer has the newest record of this gateway. An exchange ends when the
+// record is sent, and a record may wait there for a second: only the next exchange tells.
+func (e *entropy) deliver(ctx context.Context, peer GatewayID) error {
+	for try := range time.Duration(5) {
+		wanted, err := e.exchangeWith(ctx, peer)
+		if err != nil || !slices.Contains(wanted, e.registry.self.id) {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(try * 250 * time.Millisecond):
+		}
+	}
+	return fmt.Errorf("%s does not take the record of this gateway", peer.Short())
 }
 
 // serve answers an exchange that peer opened.

@@ -38,6 +38,8 @@ type exchange struct {
 	peer GatewayID
 	conn net.Conn
 	in   io.Reader // conn, bounded
+
+	wanted []GatewayID // whose records the peer asked the opener for
 }
 
 func (e *entropy) newExchange(peer GatewayID, conn net.Conn) *exchange {
@@ -74,12 +76,11 @@ func (x *exchange) open() error {
 	if err != nil {
 		return err
 	}
-	ids, err := decodeWant(want)
-	if err != nil {
+	if x.wanted, err = decodeWant(want); err != nil {
 		return err
 	}
 	var records []*record.Record
-	for _, id := range ids {
+	for _, id := range x.wanted {
 		if r, ok := x.of.registry.book.Get(id); ok {
 			records = append(records, r)
 		}

@@ -130,8 +130,8 @@ func TestDrainedGatewayIsTheLastResortUntilItIsToldOtherwise(t *testing.T) {
 		drain(w.Gateway(2), true, overlay.ErrNoStandby)
 		drain(w.Gateway(2), false, nil)
 		drain(owner, true, nil)
+		drain(standby, true, overlay.ErrNoStandby) // at once: it knows already
 		moved(t, w, prefix, standby.Name, 200*time.Millisecond)
-		drain(standby, true, overlay.ErrNoStandby)
 
 		owner.Crash()
 		w.StartAll()

@@ -248,7 +248,7 @@ func (m *Mesh) Carrier(prefix netip.Prefix) string { return m.siblings.carrier(p
 
 // SetDrained lets the other gateways of this site carry all that this one announces, or ends
 // that. It lasts over restarts. This gateway goes on passing what it is given, and carries
-// again if nobody else can. It returns when all gateways that answer were told.
+// again if nobody else can. It returns when all gateways that answer know it.
 //
 // Errors: ErrNoStandby, and nothing has changed; ErrNoPath if it is in effect and somebody
 // could not be told, who hears of it from others; what the store reports; ErrClosed.
