@@ -49,6 +49,12 @@ func (t *Transport) tryStream(ctx context.Context, peer trust.GatewayID, typ byt
 		}
 	}
 	s, err := t.openStream(ctx, c, typ)
+	if errors.Is(err, net.ErrClosed) { // quic-go ends the streams of a connection a moment before its context
+		select {
+		case <-c.q.Context().Done():
+		case <-ctx.Done():
+		}
+	}
 	if err != nil {
 		return nil, c.q.Context().Err() != nil, err
 	}

@@ -25,6 +25,7 @@ func (t *Transport) awaitSilence(c *conn) {
 	ticker := time.NewTicker(listenEvery)
 	defer ticker.Stop()
 	heard, since := c.q.ConnectionStats(), time.Now()
+	owed := uint64(1) // the acknowledgement of what just came, which nobody answers
 	for {
 		select {
 		case <-ticker.C:
@@ -35,8 +36,10 @@ func (t *Transport) awaitSilence(c *conn) {
 		}
 		now := c.q.ConnectionStats()
 		switch {
-		case now.PacketsReceived != heard.PacketsReceived, now.PacketsSent == heard.PacketsSent:
-			heard, since = now, time.Now()
+		case now.PacketsReceived != heard.PacketsReceived:
+			heard, since, owed = now, time.Now(), 1
+		case now.PacketsSent <= heard.PacketsSent+owed:
+			heard, since, owed = now, time.Now(), 0
 		case time.Since(since) >= max(silentFor, silentTrips*now.SmoothedRTT):
 			t.count.add(silenced)
 			t.drop(c.q, codeClosed, "no answer")
