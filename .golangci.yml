@@ -40,6 +40,7 @@ linters:
           allow:
             - github.com/planetmesh/planetmesh/overlay
             - github.com/planetmesh/planetmesh/examples
+            - github.com/planetmesh/planetmesh/planet$
             - github.com/planetmesh/planetmesh/internal/netlab
         embed:
           list-mode: lax
@@ -54,6 +55,7 @@ linters:
           allow:
             - github.com/planetmesh/planetmesh/overlay
             - github.com/planetmesh/planetmesh/meshd/internal
+            - github.com/planetmesh/planetmesh/planet$
             - github.com/planetmesh/planetmesh/internal
         kubeinit:
           list-mode: lax
@@ -68,10 +70,12 @@ linters:
           list-mode: lax
           files: ["${base-path}/overlay/**", "!${base-path}/overlay/openvpn/**", "!${base-path}/overlay/overlaytest/**", "!$test"]
           deny:
-            - {pkg: github.com/planetmesh/planetmesh, desc: "overlay imports overlay/internal, internal/version and internal/plaintext; openvpn is joined to it by meshd"}
+            - {pkg: github.com/planetmesh/planetmesh, desc: "overlay imports overlay/internal, planet, internal/shaper, internal/version and internal/plaintext; openvpn is joined to it by meshd"}
           allow:
             - github.com/planetmesh/planetmesh/overlay/internal
             - github.com/planetmesh/planetmesh/internal/plaintext$
+            - github.com/planetmesh/planetmesh/internal/shaper$
+            - github.com/planetmesh/planetmesh/planet$
             - github.com/planetmesh/planetmesh/internal/version$
         overlaytest:
           list-mode: lax
@@ -82,6 +86,8 @@ linters:
             - github.com/planetmesh/planetmesh/overlay$
             - github.com/planetmesh/planetmesh/overlay/internal
             - github.com/planetmesh/planetmesh/internal/natbox$
+            - github.com/planetmesh/planetmesh/internal/shaper$
+            - github.com/planetmesh/planetmesh/planet$
             - github.com/planetmesh/planetmesh/internal/version$
         openvpn:
           list-mode: lax
@@ -99,6 +105,7 @@ linters:
             - {pkg: github.com/planetmesh/planetmesh, desc: what everything stands on imports nothing of it}
           allow:
             - github.com/planetmesh/planetmesh/internal
+            - github.com/planetmesh/planetmesh/planet$
         embeddable:
           list-mode: lax
           files: ["${base-path}/overlay/**", "!$test"]
@@ -157,6 +164,7 @@ linters:
             - "!${base-path}/overlay/internal/wgdev/**"
             - "!${base-path}/overlay/internal/wgfast/**"
             - "!${base-path}/overlay/internal/line/**"
+            - "!${base-path}/overlay/internal/impair/**"
             - "!${base-path}/overlay/internal/fw/**"
             - "!${base-path}/overlay/openvpn/**"
             - "!${base-path}/internal/netlab/**"
@@ -165,7 +173,7 @@ linters:
             - "!${base-path}/kubeinit/internal/proof/**"
             - "!$test"
           deny:
-            - {pkg: golang.org/x/sys/unix, desc: "system calls belong to hostnet, fw, line, link, wgdev, wgfast, gossip, openvpn, netlab, cli, preflight and proof"}
+            - {pkg: golang.org/x/sys/unix, desc: "system calls belong to hostnet, fw, impair, line, link, wgdev, wgfast, gossip, openvpn, netlab, cli, preflight and proof"}
 
     errcheck:
       exclude-functions:

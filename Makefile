@@ -18,7 +18,7 @@ PLATFORMS := linux/arm64 darwin/arm64 windows/amd64
 LINTER   := bin/tools/golangci-lint
 
 .NOTPARALLEL: # two of these at once slow each other down
-.PHONY: check computed help build test tests unit race lint tidy-check cross released integration e2e firewalls kernel openvpn openvpn-table e2e-openvpn-versions bench bench-openvpn bench-engine soak-openvpn sim sim-ci sim-idle sim-report sim-real fuzz cover nat-table bench-failover bench-relay bench-crowd demo demo-nat demo-kernel demo-vyos demo-kube e2e-kube bench-kube e2e-kubelab deps clean
+.PHONY: check computed help build test tests unit race lint tidy-check cross released integration e2e firewalls kernel openvpn openvpn-table e2e-openvpn-versions bench bench-openvpn bench-engine soak-openvpn sim sim-ci sim-idle sim-report sim-real fuzz cover nat-table bench-failover bench-relay bench-crowd bench-impair bench-netem bench-replay experiment experiment-blocks demo-planet demo demo-nat demo-kernel demo-vyos demo-kube e2e-kube bench-kube e2e-kubelab deps clean
 
 check: build tests lint cross released tidy-check sim-ci ## what CI runs without privileges (the default)
 
@@ -107,6 +107,32 @@ bench-failover: build ## what a dead relay, gateway, LAN or uplink costs, 100 ti
 bench-relay: build ## throughput through a relay beside that of its legs, for docs/nat.md; root, a minute
 	$(PATHS) $@
 
+TESTBED := .ci/deps ip nft && .ci/netadmin go run ./internal/bench/paths -meshd bin/meshd -doc docs/testbed.md -beside 6
+
+bench-impair: build ## how true delay, loss and rate of an impairment are, for docs/testbed.md; root, a minute
+	$(TESTBED) $@
+
+bench-netem: build ## the same beside tc netem in QEMU; root, two minutes
+	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && $(STATIC) -o bin/tools/ ./internal/bench/paths
+	GUEST_MEMORY=1024 .ci/guest -p ip -p nft -p tc -f bin/meshd -f bin/tools/paths '/paths -meshd /meshd $@'
+
+bench-replay: build bin/tools/etcd ## a recorded world beside its replay, with etcd in both, for docs/testbed.md; root, two minutes
+	$(TESTBED) $@
+
+bin/tools/etcd:
+	CGO_ENABLED=0 go -C internal/netlab/kubelab/mod/kubernetes134 build -trimpath -gcflags=all=-dwarf=false -o $(CURDIR)/$@ go.etcd.io/etcd/server/v3
+
+RUNS     ?= 5
+COUNTS   ?= 4,20,100
+DELAYS   ?= 100ms,300ms,500ms
+MANIFEST ?= examples/experiment/deployment.yaml
+OUT      ?= results
+experiment: build ## how long COUNTS containers take to start at DELAYS in a real cluster, RUNS times, into OUT; root, half an hour
+	.ci/deps ip nft && go run ./examples/experiment -lab -runs $(RUNS) -counts $(COUNTS) -delays $(DELAYS) -manifest $(MANIFEST) -out $(OUT)
+
+experiment-blocks: build ## blocks spread by gossip over a recorded planet, on the mesh and in virtual time; root, two minutes
+	.ci/deps ip nft && MESHD=$(CURDIR)/bin/meshd .ci/netadmin go test -tags crowd -count=1 -v -run OnTheMesh ./examples/blocks
+
 BYTES ?= 1073741824
 soak-openvpn: deps ## overlay/openvpn beside openvpn under loss and reordering, BYTES (1 GiB) per mode; root, minutes
 	.ci/netadmin go test -tags soak -count=1 -v -timeout 60m -run '^TestSoak$$' ./overlay/openvpn -args -soak.bytes $(BYTES)
@@ -142,6 +168,9 @@ demo: build ## three sites become one network; root or user namespaces
 
 demo-nat: build ## sites behind symmetric NATs and without UDP; the relay dies under a copy of 1 GB; root or user namespaces
 	.ci/deps ip nft && .ci/netadmin go run ./examples/demo-nat -meshd bin/meshd
+
+demo-planet: build ## three sites move to Kyoto, Zurich and São Paulo, are recorded and replayed; root or user namespaces
+	.ci/deps ip nft && .ci/netadmin go run ./examples/demo-planet -meshd bin/meshd
 
 demo-kernel: build ## three machines in QEMU, two with the kernel's WireGuard; meshd is killed under a copy; root, minutes
 	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && go run ./examples/demo-kernel -meshd bin/meshd

@@ -47,7 +47,7 @@ func (d *daemon) reread(ctx context.Context) error {
 	// What needs a restart stays what it is, so that the next reload says it again.
 	merged := *now.conf
 	merged.Announce, merged.Accept, merged.Log.Level = next.Announce, next.Accept, next.Log.Level
-	merged.OpenVPN, merged.WireGuard = next.OpenVPN, next.WireGuard
+	merged.OpenVPN, merged.WireGuard, merged.ImpairAllow = next.OpenVPN, next.WireGuard, next.ImpairAllow
 	if err := d.apply(ctx, now, d.plan(&merged, now.sets, "")); err != nil {
 		d.log.Error("configuration was not applied", "err", err)
 		return err
@@ -71,6 +71,7 @@ func (d *daemon) apply(ctx context.Context, now, next *plan) error {
 	if err := d.mesh.SetAccept(next.conf.Accept); err != nil {
 		return errors.Join(err, d.attach.Apply(ctx, now.desired()))
 	}
+	d.mesh.TestBed().SetAllow(next.conf.ImpairAllow)
 	d.level.Set(next.conf.Log.Level)
 	d.now.Store(next)
 	return nil

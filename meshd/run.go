@@ -268,6 +268,7 @@ func (d *daemon) serve(ctx context.Context, socket net.Listener, reload <-chan o
 		RouteSets:   keeper{d},
 		Origin:      d.origin,
 		Issuer:      d.mesh.Issuer,
+		TestBed:     d.mesh.TestBed(),
 		Drain:       d.mesh.SetDrained,
 		Warnings:    d.warnings,
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
+	"github.com/planetmesh/planetmesh/planet"
 )
 
 // Limits of the peer API (docs/protocol.md, section 4).
@@ -22,8 +23,10 @@ const (
 )
 
 type apiRequest struct {
-	Op    string       `json:"op"`
-	Hosts []netip.Addr `json:"hosts,omitempty"`
+	Op     string        `json:"op"`
+	Hosts  []netip.Addr  `json:"hosts,omitempty"`
+	Impair ImpairRequest `json:"impair,omitzero"`
+	Survey planet.Survey `json:"survey,omitzero"`
 }
 
 type apiResponse struct {
@@ -32,6 +35,9 @@ type apiResponse struct {
 	Cells       []apiCell `json:"cells,omitempty"`
 	Delegation  string    `json:"delegation,omitempty"`  // base64
 	Certificate string    `json:"certificate,omitempty"` // base64
+
+	Impairments []ImpairmentStatus `json:"impairments,omitempty"`
+	Series      []planet.Series    `json:"series,omitempty"`
 }
 
 // apiCell is one measurement towards a gateway or a host.
@@ -62,9 +68,13 @@ func (a *peerAPI) ask(ctx context.Context, id GatewayID, req apiRequest) (apiRes
 	if deadline, ok := ctx.Deadline(); ok {
 		_ = conn.SetDeadline(deadline)
 	}
+	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
 	b, err := json.Marshal(req)
 	if err != nil {
 		return apiResponse{}, err
+	}
+	if len(b) > apiMaxRequest {
+		return apiResponse{}, fmt.Errorf("a request of %d bytes: want %d at most", len(b), apiMaxRequest)
 	}
 	if err := wire.WriteFrame(conn, b); err != nil {
 		return apiResponse{}, err
@@ -98,6 +108,7 @@ func (a *peerAPI) serve(ctx context.Context, id GatewayID, conn net.Conn) {
 	} else if err := a.answer(ctx, id, req, &resp); err != nil {
 		resp = apiResponse{V: apiVersion, Error: err.Error()}
 	}
+	_ = conn.SetDeadline(time.Now().Add(2 * apiTimeout)) // a survey takes its time
 	if b, err = json.Marshal(resp); err == nil {
 		err = wire.WriteFrame(conn, b)
 	}

@@ -148,6 +148,9 @@ type Config struct {
 	// Relaying bounds what this gateway passes on between others. Only those whose
 	// certificate says so relay at all, see TicketRequest.Relay.
 	Relaying Relaying
+	// ImpairAllow are the organisations whose gateways may impair what this one sends, or
+	// Everywhere. None may by default, not the own one either. That of the founder has the name of the mesh.
+	ImpairAllow []string
 
 	// LocalAddrs returns the underlay addresses of this host; nil means
 	// those of its interfaces.

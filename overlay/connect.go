@@ -48,8 +48,10 @@ func (p *parts) connect() {
 	p.port.Handle(handler{p})
 	p.port.OnUse(link.Users{Any: p.prover.Used, Long: p.prover.Measure})
 	p.api.dial = p.stream(stream.TypeAPI)
+	measure := &measurer{pings: p.pings, mtu: p.cfg.MTU, path: p.control.path, needMTU: p.port.NeedMTU, permits: p.impairer.permits}
 	p.api.ops = map[string]apiOperation{
 		opRow: p.survey.row, opHosts: p.survey.hosts, opRenew: p.courier.answerRenewal, opWidened: p.courier.answerWidened,
+		opImpair: p.impairer.answer, opMeasure: measure.answer,
 	}
 }
 
@@ -144,8 +146,9 @@ func (p *parts) connectOwn(reapply, rewrite func()) {
 			h.own.set(nil) // others lead to this host from now on
 		}
 	}
-	p.control.path, p.control.watch, p.control.moved, p.control.shifted = p.prover.Path, p.prover.Watch, p.port.ClearSources, rewrite
+	p.control.path, p.control.watch, p.control.moved, p.control.shifted = p.impairer.narrowed(p.prover.Path), p.prover.Watch, p.port.ClearSources, rewrite
 	p.control.done = func(d engine.Desired) {
+		wake(p.impairer.stale)
 		if p.hooks.Applied != nil {
 			p.hooks.Applied(d)
 		}

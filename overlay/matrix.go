@@ -83,16 +83,16 @@ func (s *survey) matrix(ctx context.Context) Matrix {
 	for i, r := range records {
 		column[r.ID.String()] = i
 	}
-	s.askAll(ctx, records, apiRequest{Op: opRow}, func(i int, cells []apiCell, err error) {
+	for i, a := range s.askAll(ctx, apiTimeout, records, always(apiRequest{Op: opRow})) {
 		row := unknown(len(records))
 		row[i] = MatrixCell{State: CellSelf}
-		for _, c := range cells {
-			if j, ok := column[c.Gateway]; ok && j != i && err == nil {
+		for _, c := range a.Cells {
+			if j, ok := column[c.Gateway]; ok && j != i {
 				row[j] = c.MatrixCell
 			}
 		}
 		out.Cells[i] = row
-	})
+	}
 	return out
 }
 
@@ -102,45 +102,43 @@ func (s *survey) hostMatrix(ctx context.Context, hosts []netip.Addr) (HostMatrix
 	}
 	records := s.registry.sortedRecords()
 	out := HostMatrix{Version: StatusVersion, Gateways: heads(records), Hosts: hosts, Cells: make([][]MatrixCell, len(records))}
-	s.askAll(ctx, records, apiRequest{Op: opHosts, Hosts: hosts}, func(i int, cells []apiCell, err error) {
+	for i, a := range s.askAll(ctx, apiTimeout, records, always(apiRequest{Op: opHosts, Hosts: hosts})) {
 		row := unknown(len(hosts))
-		for _, c := range cells {
-			if j := slices.Index(hosts, c.Host); j >= 0 && err == nil {
+		for _, c := range a.Cells {
+			if j := slices.Index(hosts, c.Host); j >= 0 {
 				row[j] = c.MatrixCell
 			}
 		}
 		out.Cells[i] = row
-	})
+	}
 	return out, nil
 }
 
-// askAll sends req to the gateways of all records at the same time; this one
-// answers itself. each is called once per record, not concurrently.
-func (s *survey) askAll(ctx context.Context, records []*record.Record, req apiRequest, each func(i int, cells []apiCell, err error)) {
-	ctx, cancel := context.WithTimeout(ctx, apiTimeout)
+// apiAnswer is empty if there is an error.
+type apiAnswer struct {
+	apiResponse
+	err error
+}
+
+func always(req apiRequest) func(int) apiRequest { return func(int) apiRequest { return req } }
+
+// askAll asks the gateways of all records at the same time; this one answers itself.
+func (s *survey) askAll(ctx context.Context, timeout time.Duration, records []*record.Record, req func(i int) apiRequest) []apiAnswer {
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	type answer struct {
-		cells []apiCell
-		err   error
-	}
-	answers := make([]answer, len(records))
+	answers := make([]apiAnswer, len(records))
 	var wg sync.WaitGroup
 	for i, r := range records {
 		wg.Go(func() {
-			var resp apiResponse
-			var err error
-			if r.ID == s.self.id {
-				err = s.api.answer(ctx, r.ID, req, &resp)
-			} else {
-				resp, err = s.api.ask(ctx, r.ID, req)
+			if a := &answers[i]; r.ID != s.self.id {
+				a.apiResponse, a.err = s.api.ask(ctx, r.ID, req(i))
+			} else if a.err = s.api.answer(ctx, r.ID, req(i), &a.apiResponse); a.err != nil {
+				a.apiResponse = apiResponse{}
 			}
-			answers[i] = answer{resp.Cells, err}
 		})
 	}
 	wg.Wait()
-	for i, a := range answers {
-		each(i, a.cells, a.err)
-	}
+	return answers
 }
 
 // row answers with what this gateway's probes say of every other one.

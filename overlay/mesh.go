@@ -153,6 +153,9 @@ func (m *Mesh) Issuer() (*Issuer, error) {
 	return &Issuer{m.courier, m.stopped}, nil
 }
 
+// TestBed is for experiments that must feel distance.
+func (m *Mesh) TestBed() *TestBed { return &TestBed{m.impairer, m.survey} }
+
 // WidenGrant lets a member that this gateway certified announce more. The wider
 // grant is on disk before it returns; nothing that was granted is taken away.
 // The member, which may be this gateway, is told and fetches a certificate of

@@ -56,6 +56,7 @@ type parts struct {
 	courier    *courier
 	pings      *pings
 	survey     *survey
+	impairer   *impairer
 	overview   *overview
 	dialler    *dialler
 	saver      *saver
@@ -228,6 +229,10 @@ func (p *parts) build() (err error) {
 		p.pings.echo = echo
 	}
 	p.survey = &survey{self: s, registry: g, api: p.api, path: p.prover.Path, echo: p.pings.echo, routes: p.control.carried}
+	p.impairer = &impairer{
+		board: b, registry: g, control: p.control, port: p.port, virtual: p.cfg.ListenPacket != nil,
+		stale: make(chan struct{}, 1), allow: slices.Clone(p.cfg.ImpairAllow),
+	}
 	p.overview = &overview{
 		board: b, cfg: p.cfg, datapath: p.datapath, self: s, registry: g, roster: r, publisher: p.publisher, control: p.control,
 		started: p.started, issuing: p.issuer != nil, port: p.port, prover: p.prover, streams: p.streams, gossip: p.gossip,
@@ -294,6 +299,7 @@ func (m *Mesh) start() {
 		{"leave", m.siblings.run},
 		{"rejoin", m.news.rejoinLoop},
 		{"ripen", m.registry.ripenLoop},
+		{"impair", m.impairer.run},
 		{"upkeep", m.upkeep},
 	} {
 		group.Go(func() error {

@@ -89,6 +89,21 @@ func (p *pings) answered(peer GatewayID, challenge [16]byte) bool {
 	return true
 }
 
+// expect tells when a challenge is answered, until forget.
+func (p *pings) expect(id GatewayID, challenge [16]byte) <-chan time.Time {
+	o := pending{peer: id, answered: make(chan time.Time, 1)}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.open[challenge] = o
+	return o.answered
+}
+
+func (p *pings) forget(challenge [16]byte) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	delete(p.open, challenge)
+}
+
 // probe measures one round trip on the path in use.
 func (p *pings) probe(ctx context.Context, id GatewayID) (time.Duration, error) {
 	way, ok := p.path(id)
@@ -99,21 +114,14 @@ func (p *pings) probe(ctx context.Context, id GatewayID) (time.Duration, error) 
 	if _, err := rand.Read(challenge[:]); err != nil {
 		return 0, err
 	}
-	o := pending{peer: id, answered: make(chan time.Time, 1)}
-	p.mu.Lock()
-	p.open[challenge] = o
-	p.mu.Unlock()
-	defer func() {
-		p.mu.Lock()
-		delete(p.open, challenge)
-		p.mu.Unlock()
-	}()
+	answered := p.expect(id, challenge)
+	defer p.forget(challenge)
 	sent := time.Now()
 	if err := p.send(id, way.Addr, challenge, link.ProbeSize); err != nil {
 		return 0, err
 	}
 	select {
-	case at := <-o.answered:
+	case at := <-answered:
 		return at.Sub(sent), nil
 	case <-ctx.Done():
 		return 0, ctx.Err()

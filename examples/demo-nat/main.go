@@ -41,15 +41,8 @@ func run(ctx context.Context, meshd string, out io.Writer) error {
 	ctx, cancel := context.WithTimeout(ctx, 10*time.Minute)
 	defer cancel()
 	fmt.Fprint(out, story)
-	w, err := meshlab.StartInternet(ctx, meshd, sites...)
-	if err != nil {
-		return err
-	}
 	var result string
-	leftovers, err := w.Tidily(ctx, func() error {
-		if err := w.Connect(ctx); err != nil {
-			return err
-		}
+	leftovers, err := meshlab.Visit(ctx, meshd, sites, func(w *meshlab.Internet) error {
 		copied, gap, err := copyAndKill(ctx, w, out)
 		if err != nil {
 			return err

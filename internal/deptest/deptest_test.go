@@ -45,7 +45,7 @@ var effects = []string{
 
 var pure = []string{
 	"overlay/internal/engine", "overlay/internal/record", "overlay/internal/trust", "overlay/internal/wire",
-	"kubeinit/internal/plan", "kubeinit/internal/etcdtune", "internal/natbox",
+	"kubeinit/internal/plan", "kubeinit/internal/etcdtune", "internal/natbox", "internal/shaper",
 }
 
 // foreign is what a program that embeds overlay must never get with it.
@@ -65,7 +65,7 @@ var rules = []rule{
 	},
 	{
 		name: "examples import overlay, and netlab at most", own: true, scope: []string{"examples/..."},
-		allow: []string{"overlay", "overlay/openvpn", "overlay/overlaytest", "internal/netlab/...", "examples/..."},
+		allow: []string{"overlay", "overlay/openvpn", "overlay/overlaytest", "planet", "internal/netlab/...", "examples/..."},
 	},
 	{
 		name: "examples/embed can be copied out of the module", own: true, scope: []string{"examples/embed/..."},
@@ -73,21 +73,21 @@ var rules = []rule{
 	},
 	{
 		name: "meshd imports overlay and internal", own: true, scope: []string{"meshd/..."},
-		allow: []string{"overlay", "overlay/openvpn", "overlay/wireguard", "overlay/overlaytest", "meshd/internal/...", "internal/..."},
+		allow: []string{"overlay", "overlay/openvpn", "overlay/wireguard", "overlay/overlaytest", "planet", "meshd/internal/...", "internal/..."},
 	},
 	{
 		name: "kubeinit imports internal, and overlay for its types", own: true, scope: []string{"kubeinit/..."},
 		allow: []string{"overlay", "kubeinit/internal/...", "internal/..."},
 	},
 	{
-		name: "overlay imports overlay/internal, internal/version and internal/plaintext", own: true, files: testFiles,
+		name: "overlay imports overlay/internal, planet, internal/shaper, internal/version and internal/plaintext", own: true, files: testFiles,
 		scope: []string{"overlay/..."}, spare: []string{"overlay/openvpn/...", "overlay/overlaytest/..."},
-		allow: []string{"overlay/internal/...", "internal/version", "internal/plaintext"},
+		allow: []string{"overlay/internal/...", "planet", "internal/shaper", "internal/version", "internal/plaintext"},
 	},
 	{
 		name: "overlaytest imports overlay, what overlay may, and natbox", own: true, files: testFiles,
 		scope: []string{"overlay/overlaytest/..."},
-		allow: []string{"overlay", "overlay/internal/...", "internal/version", "internal/natbox"},
+		allow: []string{"overlay", "overlay/internal/...", "planet", "internal/shaper", "internal/version", "internal/natbox"},
 	},
 	{
 		name: "openvpn stands on sockets and interfaces alone", own: true, files: testFiles, scope: []string{"overlay/openvpn/..."},
@@ -98,10 +98,10 @@ var rules = []rule{
 		allow: []string{"overlay/internal/udp", "overlay/internal/wgdev", "overlay/internal/trust"},
 	},
 	{
-		name: "cli, natbox, netlab, plaintext and version stand on nothing of the module", own: true,
-		scope: []string{"internal/cli/...", "internal/natbox/...", "internal/netlab/...", "internal/plaintext/...", "internal/version/..."},
+		name: "cli, natbox, netlab, plaintext, planet, shaper and version stand on nothing of the module", own: true,
+		scope: []string{"planet", "internal/shaper", "internal/cli/...", "internal/natbox/...", "internal/netlab/...", "internal/plaintext/...", "internal/version/..."},
 		spare: []string{"internal/netlab/meshlab"}, // reads what meshd prints into overlay's types
-		allow: []string{"internal/..."},
+		allow: []string{"internal/...", "planet"},
 	},
 	{
 		name: "overlay has no flags, metrics, SSH, YAML or Kubernetes", files: testFiles, scope: []string{"overlay/..."},
@@ -127,7 +127,7 @@ var rules = []rule{
 	{
 		name: "system calls belong to the packages beside the kernel", files: testFiles,
 		spare: []string{
-			"overlay/internal/hostnet/...", "overlay/internal/fw/...", "overlay/internal/gossip/...",
+			"overlay/internal/hostnet/...", "overlay/internal/fw/...", "overlay/internal/gossip/...", "overlay/internal/impair/...",
 			"overlay/internal/udp/...", "overlay/internal/wgdev/...", "overlay/internal/wgfast/...", "overlay/internal/line/...", "overlay/openvpn/...",
 			"internal/netlab/...", "internal/cli/...",
 			"kubeinit/internal/preflight/...",

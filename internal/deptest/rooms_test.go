@@ -25,7 +25,7 @@ type room struct {
 
 // rooms stand above those that they know: docs/architecture.md draws them.
 var rooms = []room{
-	{"ground", "board clock config doc errors event mtu prefixes relaying route secret self state store watch", ""},
+	{"ground", "board clock config doc errors event impairment mtu prefixes relaying route secret self state store watch", ""},
 	{"issuer", "enrol holdings init issuer ledger ticket widen", "ground"},
 	{"registry", "registry", "ground"},
 	{"roster", "peers roster", "ground registry"},
@@ -37,7 +37,8 @@ var rooms = []room{
 	{"introducer", "introduce knock overtls", "ground registry roster whereabouts"},
 	{"view", "dial relayed status trouble", "ground registry roster host publisher control introducer"},
 	{"api", "api courier echo matrix members ping renew", "ground issuer registry"},
-	{"mesh", "connect inside join mesh open save", "ground issuer registry roster host whereabouts publisher control exchange introducer view api"},
+	{"testbed", "impair measure testbed", "ground registry control api"},
+	{"mesh", "connect inside join mesh open save", "ground issuer registry roster host whereabouts publisher control exchange introducer view api testbed"},
 }
 
 // mostMethods is how many a type may have: what one can keep in mind.

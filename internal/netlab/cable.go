@@ -29,6 +29,7 @@ type cable struct {
 	port      string // h
 	net       string // name of the network's bridge
 	out, in   Link
+	far       distances // in place of out, for some destinations
 	stage     stage
 	fromHost  *forwarder
 	towardsIt *forwarder
@@ -98,6 +99,8 @@ func (h *Host) Link(iface string) (out, in Link) {
 func (c *cable) rebuild(base namespaces) error {
 	want := plain
 	switch {
+	case len(c.far) > 0:
+		want = shaping
 	case c.out == Link{} && c.in == Link{}:
 	case c.out.shaped() || c.in.shaped():
 		want = shaping
@@ -128,6 +131,7 @@ func (c *cable) rebuild(base namespaces) error {
 // pass tells the forwarders, if there are any, their links.
 func (c *cable) pass() {
 	if c.stage == shaping {
+		c.fromHost.far.Store(new(c.far))
 		c.fromHost.set(c.out)
 		c.towardsIt.set(c.in)
 	}
@@ -194,6 +198,7 @@ func (c *cable) splice(want stage) error {
 		}
 	}
 	c.stage = want
+	c.pass()
 	return nil
 }
 

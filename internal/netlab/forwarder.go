@@ -7,12 +7,16 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
+	"net/netip"
 	"sync"
 	"sync/atomic"
 	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/shaper"
+	"github.com/planetmesh/planetmesh/planet"
 )
 
 // forwarder carries Ethernet frames from one interface to another and lets a shaper decide when. It does so in
@@ -25,7 +29,11 @@ type forwarder struct {
 	done   sync.WaitGroup
 	stops  atomic.Bool
 
-	shaper shaper
+	far atomic.Pointer[distances]
+
+	shaper *shaper.Shaper
+	line   shaper.Path
+	paths  map[netip.Addr]*shaper.Path // of far
 	in     batch
 	out    batch
 }
@@ -56,7 +64,7 @@ const (
 // startForwarder begins to carry frames from one interface of the calling thread's network namespace to another. The
 // goroutine ends by stop.
 func startForwarder(from, to, mtu int, l Link) (*forwarder, error) {
-	f := &forwarder{rx: -1, tx: -1, wake: -1, shaper: shaper{rand: rand.New(rand.NewPCG(rand.Uint64(), rand.Uint64()))}}
+	f := &forwarder{rx: -1, tx: -1, wake: -1, shaper: shaper.New(rand.Uint64()), paths: make(map[netip.Addr]*shaper.Path)}
 	f.link.Store(&linkChange{now: l, before: l})
 	f.in.allocate(mtu + frameSlack)
 	if err := f.open(from, to); err != nil {
@@ -137,7 +145,7 @@ func (f *forwarder) run() {
 				break
 			}
 		}
-		f.send(link.now)
+		f.send()
 		f.wait()
 	}
 }
@@ -146,7 +154,7 @@ func (f *forwarder) run() {
 func (f *forwarder) wait() {
 	fds := []unix.PollFd{{Fd: int32(f.rx), Events: unix.POLLIN}, {Fd: int32(f.wake), Events: unix.POLLIN}}
 	var timeout *unix.Timespec
-	if at, ok := f.shaper.next(); ok {
+	if at, ok := f.shaper.Next(); ok {
 		t := unix.NsecToTimespec(max(0, int64(at-clock(unix.CLOCK_MONOTONIC))))
 		timeout = &t
 	}
@@ -178,20 +186,37 @@ func (f *forwarder) receive(s *linkChange) bool {
 		if stamp == 0 || age < 0 || age > time.Second { // the wall clock was set
 			age = 0
 		}
-		f.shaper.arrive(s.at(now-age), now-age, data)
+		if p := f.path(s.at(now-age), data); p.Link.MTU == 0 || len(data)-ethernetHeader <= p.Link.MTU {
+			f.shaper.Arrive(p, now-age, shaper.Packet{Data: data})
+		}
 	}
 	return n == batchFrames
 }
 
+// path is that of a frame: the one to its destination, or else the link.
+func (f *forwarder) path(l Link, frame []byte) *shaper.Path {
+	if far := f.far.Load(); far != nil {
+		to := destination(frame)
+		if link, ok := (*far)[to]; ok {
+			if f.paths[to] == nil {
+				f.paths[to] = new(shaper.Path)
+			}
+			f.paths[to].Link = link
+			return f.paths[to]
+		}
+	}
+	f.line.Link = planet.Link{Delay: l.Delay, Jitter: l.Jitter, Reorder: l.Reorder, Rate: l.Rate}
+	return &f.line
+}
+
 // send lets go of the frames whose time has come.
-func (f *forwarder) send(l Link) {
+func (f *forwarder) send() {
 	for {
-		frames := f.shaper.leave(l, clock(unix.CLOCK_MONOTONIC), batchFrames)
+		frames := f.shaper.Leave(clock(unix.CLOCK_MONOTONIC), batchFrames)
 		if len(frames) == 0 {
 			return
 		}
 		f.out.send(f.tx, frames)
-		f.shaper.recycle(len(frames))
 	}
 }
 
@@ -252,11 +277,11 @@ func (b *batch) frame(i int) (data []byte, stamp time.Duration, whole bool) {
 }
 
 // send sends frames. What the kernel refuses (the interface is down, or the frame too long for it) is lost.
-func (b *batch) send(fd int, frames []frame) {
+func (b *batch) send(fd int, frames []shaper.Packet) {
 	for i, f := range frames {
 		h := &b.msgs[i].hdr
-		b.iovs[i].Base = &f.data[0]
-		b.iovs[i].SetLen(len(f.data))
+		b.iovs[i].Base = &f.Data[0]
+		b.iovs[i].SetLen(len(f.Data))
 		h.Iov = &b.iovs[i]
 		h.SetIovlen(1)
 	}

@@ -200,6 +200,9 @@ func (n *Network) usable(from, to netip.Addr) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	l := n.linkLocked(from, to)
+	if p := n.far.paths[pair{from, to}]; p != nil {
+		l = Link{Loss: p.Link.Loss * max(1, p.Link.Burst), Rate: int(p.Link.Rate / 8)}
+	}
 	return n.connectedLocked(from, to) && l.Loss <= maxGoodLoss && l.Rate == 0
 }
 

@@ -29,6 +29,7 @@ type Network struct {
 	earlier chan struct{}      // capacity 1: a datagram arrives before that
 	serial  uint64             // of the latest datagram
 	stats   Stats
+	far     distances
 }
 
 // pair is a direction between two hosts.
@@ -85,6 +86,7 @@ func NewNetwork(o Options) *Network {
 		cut:     make(map[pair]bool),
 		busy:    make(map[pair]time.Time),
 		earlier: make(chan struct{}, 1),
+		far:     newDistances(o.Seed),
 	}
 }
 
@@ -223,6 +225,10 @@ func (n *Network) send(h *Host, from, to netip.AddrPort, b []byte) {
 	s := n.sockets[to]
 	if s == nil || !inside || !n.connectedLocked(h.addr, s.host.addr) {
 		n.loseLocked(h)
+		n.mu.Unlock()
+		return
+	}
+	if n.travelLocked(h, from, s, b) {
 		n.mu.Unlock()
 		return
 	}

@@ -16,8 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Internet is a laboratory of sites that are connected as real ones are. No gateway in it has a
-// configuration file.
+// Internet is a laboratory of sites that are connected as real ones are.
 type Internet struct {
 	*Lab
 	Sites []Site
@@ -41,6 +40,11 @@ func StartInternet(ctx context.Context, meshd string, sites ...Site) (*Internet,
 			err = w.translate(ctx, s, i+1)
 		case s.Backup:
 			err = w.Shell(ctx, s.Gateways()[0], fmt.Sprintf("ip route add default via 192.168.%d.1 metric 2000", i+1+second))
+		}
+		for _, host := range s.Gateways() {
+			if s.Config != "" {
+				err = errors.Join(err, w.world.Host(host).WriteFile("meshd.yaml", []byte(s.Config), 0o644))
+			}
 		}
 		if err != nil {
 			return nil, errors.Join(err, w.Close())
@@ -87,6 +91,9 @@ func (w *Internet) Found(ctx context.Context) error {
 }
 
 func (s Site) args() []string {
+	if s.Config != "" {
+		s.Args = slices.Concat(s.Args, []string{"--config", "meshd.yaml"})
+	}
 	if s.Relays {
 		return slices.Concat(s.Args, []string{"--relay-tls", "443"})
 	}

@@ -106,3 +106,11 @@ func TestKernelSharesAMeshWithTheRelease(t *testing.T) {
 	w.must(err)
 	w.copies(ctx, "a", "b")
 }
+
+func TestKernelIsImpairedUntilMeshdIsKilled(t *testing.T) {
+	ctx, w := newKernelInternet(t, meshlab.TestBed([]string{"a", "b"}, inKernel...)...)
+	w.impairs(ctx)
+	w.must(w.Kill("gw-a"))
+	w.arrive(ctx, 10, 0)
+	w.must(w.Shell(ctx, "gw-a", "! { ip link; nft list tables; } | grep pmimp"))
+}

@@ -32,6 +32,8 @@ type Site struct {
 	Line netlab.Link
 	// Args are further ones of "meshd run".
 	Args []string
+	// Config is the text of meshd.yaml; empty means that there is none.
+	Config string
 }
 
 // Symmetric is a NAT with another port for each destination, Home one with the same for all.

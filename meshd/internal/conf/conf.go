@@ -61,6 +61,8 @@ type Config struct {
 	Relay Relay
 	// RelayTLS is a TCP port where gateways come in that no UDP reaches; 0: none.
 	RelayTLS uint16
+	// ImpairAllow are the organisations that may impair what this gateway sends.
+	ImpairAllow []string
 }
 
 // Log says what is logged and how.
@@ -134,6 +136,7 @@ func (c *Config) Overlay() overlay.Config {
 		Accept:        c.Accept,
 		KeepHost:      c.KeepHost,
 		PortMapping:   c.PortMapping,
+		ImpairAllow:   c.ImpairAllow,
 		Relaying:      overlay.Relaying{Off: c.Relay == RelayOff, TLS: c.RelayTLS},
 	}
 }

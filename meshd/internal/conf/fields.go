@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"regexp"
 	"strings"
 
 	"go.yaml.in/yaml/v3"
@@ -53,6 +54,9 @@ func (p *parser) config(c *Config, root *yaml.Node) {
 		yamldoc.Optional("accept", func(n *yaml.Node, f string) { c.Accept = p.accept(n, f) }),
 		yamldoc.Optional("openvpn", func(n *yaml.Node, f string) { attachments = p.openvpn(n, f) }),
 		yamldoc.Optional("wireguard", func(n *yaml.Node, f string) { peers = p.wireguard(n, f) }),
+		yamldoc.Optional("impair", func(n *yaml.Node, f string) {
+			p.Mapping(n, f, "\"allow:\" below it", yamldoc.Optional("allow", p.organisations(&c.ImpairAllow)))
+		}),
 		yamldoc.Optional("keepHost", p.Bool(&c.KeepHost)),
 		yamldoc.Optional("log", func(n *yaml.Node, f string) {
 			level := func(l slog.Level) string { return strings.ToLower(l.String()) }
@@ -116,6 +120,19 @@ func (p *parser) interfaceName(out *string) yamldoc.Read {
 		})
 		return len(text) <= maxName && !foreign && text != "." && text != ".."
 	})
+}
+
+// organisation is a name as certificates have it, or the sign for all.
+var organisation = regexp.MustCompile(`^(\*|[a-z0-9][a-z0-9.-]{0,62})$`)
+
+func (p *parser) organisations(out *[]string) yamldoc.Read {
+	return func(n *yaml.Node, field string) {
+		p.List(n, field, "a list of organisations", maxAccept, func(n *yaml.Node, field string) {
+			var name string
+			p.Matched(&name, `the name of an organisation in small letters, or "*" for all`, organisation.MatchString)(n, field)
+			*out = append(*out, name)
+		})
+	}
 }
 
 // endpoints reads underlay addresses and host names, each with a port.

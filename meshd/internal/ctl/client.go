@@ -23,8 +23,8 @@ import (
 // ErrNotRunning says that no daemon answers on the socket.
 var ErrNotRunning = errors.New("meshd is not running here")
 
-// clientTimeout is longer than any answer takes.
-const clientTimeout = requestTimeout + 5*time.Second
+// clientGrace is how much longer a client waits than an answer may take.
+const clientGrace = 5 * time.Second
 
 // maxAnswer bounds what is read of an answer: the status of 4,096 gateways
 // with full records, about 4 KiB each, doubled.
@@ -178,7 +178,7 @@ func (c *Client) Events(ctx context.Context, f func(overlay.Event) error) error 
 
 // do sends a request and decodes its answer into out.
 func (c *Client) do(ctx context.Context, method, path string, in, out any) error {
-	ctx, cancel := context.WithTimeout(ctx, clientTimeout)
+	ctx, cancel := context.WithTimeout(ctx, boundsOf(path).time+clientGrace)
 	defer cancel()
 	resp, err := c.send(ctx, method, path, in)
 	if err != nil {

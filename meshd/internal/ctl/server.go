@@ -30,6 +30,19 @@ const (
 	shutdownGrace  = time.Second
 )
 
+// bounds are those of one kind of request.
+type bounds struct {
+	body int64
+	time time.Duration
+}
+
+func boundsOf(path string) bounds {
+	if path == pathImpair || path == pathMeasure { // all pairs of sites, and the time of a survey
+		return bounds{64 << 20, 2 * requestTimeout}
+	}
+	return bounds{maxBody, requestTimeout}
+}
+
 // Server answers requests about one mesh.
 type Server struct {
 	Mesh   Mesh
@@ -47,6 +60,8 @@ type Server struct {
 	Origin func(netip.Prefix) string
 	// Issuer is overlay.Mesh.Issuer; nil means that there are no such requests.
 	Issuer func() (*overlay.Issuer, error)
+	// TestBed is that of the mesh; nil means that there are no such requests.
+	TestBed *overlay.TestBed
 	// Drain is overlay.Mesh.SetDrained; nil means that there is no such request.
 	Drain func(ctx context.Context, drained bool) error
 	// Warnings is what is degraded beside the mesh; nil means nothing.
@@ -94,9 +109,10 @@ func (s *Server) handler(ctx context.Context) http.Handler {
 	mux := http.NewServeMux()
 	answer := func(pattern string, f func(r *http.Request) (any, error)) {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
-			bounded, cancel := context.WithTimeout(r.Context(), requestTimeout)
+			limit := boundsOf(r.URL.Path)
+			bounded, cancel := context.WithTimeout(r.Context(), limit.time)
 			defer cancel()
-			r.Body = http.MaxBytesReader(w, r.Body, maxBody)
+			r.Body = http.MaxBytesReader(w, r.Body, limit.body)
 			v, err := f(r.WithContext(bounded))
 			if err != nil {
 				s.fail(w, err)
@@ -121,6 +137,10 @@ func (s *Server) handler(ctx context.Context) http.Handler {
 		for pattern := range issuerRequests {
 			answer(pattern, s.holdings)
 		}
+	}
+	if s.TestBed != nil {
+		answer("POST "+pathImpair, s.impair)
+		answer("POST "+pathMeasure, s.measure)
 	}
 	if s.Drain != nil {
 		answer("PUT /v1/drain", s.drain)
@@ -422,6 +442,8 @@ func statusOf(err error) int {
 		return http.StatusNotFound
 	case errors.Is(err, overlay.ErrNoStandby), errors.Is(err, overlay.ErrRemovesItself), errors.Is(err, overlay.ErrTicketUsed):
 		return http.StatusConflict
+	case errors.Is(err, overlay.ErrImpairment):
+		return http.StatusBadRequest
 	case errors.Is(err, overlay.ErrNotIssuer):
 		return http.StatusForbidden
 	case errors.Is(err, overlay.ErrNoPath), errors.Is(err, overlay.ErrClosed):

@@ -157,6 +157,9 @@ func (p *Port) SendGossip(peer trust.GatewayID, b []byte) error {
 	nonce := gossipNonce(counter)
 	s.keys.send.Seal(d[gossipAt:gossipAt], nonce[:], b, associated(d[:gossipAt]))
 	p.tags.put(d)
+	if p.held(peer, false, d, to.endpoint, &p.counters.gossipSent) {
+		return nil
+	}
 	return p.write(pk, d, to.endpoint, &p.counters.gossipSent)
 }
 

@@ -82,7 +82,8 @@ type Port struct {
 
 	handler atomic.Pointer[Handler]
 
-	users atomic.Pointer[Users]
+	users  atomic.Pointer[Users]
+	holder atomic.Pointer[Holder]
 
 	ways     ways
 	detours  detours

@@ -156,20 +156,20 @@ func (p *Port) SendProbe(peer trust.GatewayID, to netip.AddrPort, challenge [16]
 	p.reveal(peer, to)
 	pe.endpoint.use.any.Store(false)
 	var e conn.Endpoint
-	if size == ProbeSize {
+	if size == ProbeSize && !measures(challenge) {
 		e = p.ways.ask(p.sock, to)
 	} else { // its silence says nothing about the way
 		e = p.ways.to(p.sock, to)
 	}
 	first, second := pe.probeKeys()
-	err := p.sendProbe(first, e, challenge, size)
+	err := p.sendProbe(peer, first, e, challenge, size)
 	if second != nil {
-		err = errors.Join(err, p.sendProbe(second, e, challenge, size))
+		err = errors.Join(err, p.sendProbe(peer, second, e, challenge, size))
 	}
 	return err
 }
 
-func (p *Port) sendProbe(keys *pairKeys, to conn.Endpoint, challenge [16]byte, size int) error {
+func (p *Port) sendProbe(peer trust.GatewayID, keys *pairKeys, to conn.Endpoint, challenge [16]byte, size int) error {
 	pk := packets.Get().(*packet)
 	defer packets.Put(pk)
 	b := pk.data[:min(size, MaxDatagram)]
@@ -178,6 +178,9 @@ func (p *Port) sendProbe(keys *pairKeys, to conn.Endpoint, challenge [16]byte, s
 	}
 	clear(b)
 	p.sealProbe(b, keys, kindProbe, &Probe{Challenge: challenge, Boot: p.own.Boot})
+	if p.held(peer, measures(challenge), b, to, &p.counters.probesSent) {
+		return nil
+	}
 	if size == ProbeSize {
 		return p.write(pk, b, to, &p.counters.probesSent)
 	}
@@ -208,7 +211,7 @@ func (p *Port) receiveProbe(b []byte, from conn.Endpoint) {
 	case kind == kindProbe:
 		owner.peer.asked.Store(time.Now().UnixNano())
 		p.ways.heard(p.sock, from)
-		p.reply(keys, &pr, from)
+		p.reply(owner.peer.id, keys, &pr, from)
 		if h := p.handler.Load(); h != nil {
 			(*h).Heard(owner.peer.id, pr.Boot)
 			(*h).Came(owner.peer.id, endpointAddr(from))
@@ -222,7 +225,7 @@ func (p *Port) receiveProbe(b []byte, from conn.Endpoint) {
 }
 
 // reply answers a probe to where it came from. The answer has 128 bytes and is never longer than the probe.
-func (p *Port) reply(keys *pairKeys, asked *Probe, from conn.Endpoint) {
+func (p *Port) reply(peer trust.GatewayID, keys *pairKeys, asked *Probe, from conn.Endpoint) {
 	observed := endpointAddr(from)
 	if !observed.IsValid() || observed.Port() == 0 {
 		return
@@ -233,7 +236,9 @@ func (p *Port) reply(keys *pairKeys, asked *Probe, from conn.Endpoint) {
 	b := pk.data[:ProbeSize]
 	clear(b)
 	p.sealProbe(b, keys, kindReply, &Probe{Challenge: asked.Challenge, Boot: p.own.Boot, Observed: observed})
-	_ = p.write(pk, b, from, nil) // counted; a lost answer is asked for again
+	if !p.held(peer, measures(asked.Challenge), b, from, nil) {
+		_ = p.write(pk, b, from, nil) // counted; a lost answer is asked for again
+	}
 }
 
 // receiveReply gives a reply to the handler. If it counts, the peer holds these

@@ -33,6 +33,8 @@ func newFast(c Config, t tun.Device, bind conn.Bind) (driver, error) {
 
 func (f *fast) up() error               { return f.dev.Up() }
 func (f *fast) close()                  { _ = f.dev.Close() } // its interface is a guard, which keeps the error
+func (f *fast) divert(t *taker)         { f.dev.Divert(t) }
+func (f *fast) sender() func([][]byte)  { return f.dev.Sender() }
 func (f *fast) write(w io.Writer) error { return f.dev.WriteState(w) }
 
 func (f *fast) set(changes engine.Changes) error {

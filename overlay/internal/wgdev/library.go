@@ -16,12 +16,14 @@ import (
 // library is the device of wireguard-go.
 type library struct {
 	dev      *device.Device
+	junction *junction
 	endpoint func(trust.GatewayID) string
 	bubble   bool // see Config.Bubble
 }
 
 func newLibrary(c Config, t tun.Device, bind conn.Bind) (driver, error) {
-	l := &library{dev: device.NewDevice(t, bind, newLogger(c.Logger)), endpoint: c.EndpointText, bubble: c.Bubble}
+	j := newJunction(t)
+	l := &library{junction: j, dev: device.NewDevice(j, bind, newLogger(c.Logger)), endpoint: c.EndpointText, bubble: c.Bubble}
 	l.dev.DisableSomeRoamingForBrokenMobileSemantics()
 	if err := l.dev.SetPrivateKey(device.NoisePrivateKey(c.PrivateKey.Bytes())); err != nil {
 		l.dev.Close()
@@ -32,6 +34,8 @@ func newLibrary(c Config, t tun.Device, bind conn.Bind) (driver, error) {
 
 func (l *library) up() error               { return l.dev.Up() }
 func (l *library) close()                  { l.dev.Close() }
+func (l *library) divert(t *taker)         { l.junction.take.Store(t) }
+func (l *library) sender() func([][]byte)  { return l.junction.send }
 func (l *library) write(w io.Writer) error { return l.dev.IpcGetOperation(w) }
 
 func (l *library) set(changes engine.Changes) error {

@@ -19,12 +19,9 @@ const cloneDevice = "/dev/net/tun"
 // a name that is in use, also by a TUN interface that waits for a program:
 // nobody would give it back as it was.
 func openTUN(name string, mtu int) (tun.Device, error) {
-	fd, err := unix.Open(cloneDevice, unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
+	fd, err := cloneTUN(name, unix.IFF_VNET_HDR) // the kernel hands over many segments of a flow as one packet
 	if err != nil {
-		return nil, cloneError(err)
-	}
-	if err := attach(fd, name); err != nil {
-		return nil, errors.Join(err, unix.Close(fd))
+		return nil, err
 	}
 	t, _, err := tun.CreateUnmonitoredTUNFromFD(fd)
 	if err != nil {
@@ -36,14 +33,25 @@ func openTUN(name string, mtu int) (tun.Device, error) {
 	return withEvents(tunif.New(t), name), nil
 }
 
-// attach creates the interface. IFF_VNET_HDR lets the kernel hand over many
-// segments of a flow as one packet.
-func attach(fd int, name string) error {
+// cloneTUN returns the descriptor of a new interface.
+func cloneTUN(name string, flags uint16) (int, error) {
+	fd, err := unix.Open(cloneDevice, unix.O_RDWR|unix.O_CLOEXEC|unix.O_NONBLOCK, 0)
+	if err != nil {
+		return -1, cloneError(err)
+	}
+	if err := attach(fd, name, flags); err != nil {
+		return -1, errors.Join(err, unix.Close(fd))
+	}
+	return fd, nil
+}
+
+// attach creates the interface.
+func attach(fd int, name string, flags uint16) error {
 	request, err := unix.NewIfreq(name)
 	if err != nil {
 		return err
 	}
-	request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI | unix.IFF_VNET_HDR | unix.IFF_TUN_EXCL)
+	request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI | unix.IFF_TUN_EXCL | flags)
 	switch err := unix.IoctlIfreq(fd, unix.TUNSETIFF, request); {
 	case err == nil:
 		return nil

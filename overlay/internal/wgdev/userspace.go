@@ -30,6 +30,9 @@ type driver interface {
 	// start and again are as in starter.
 	start(key trust.ExchangeKey, afresh bool) bool
 	again(key trust.ExchangeKey)
+	// divert and sender are the two ends of a Siding.
+	divert(*taker)
+	sender() func([][]byte)
 	close()
 }
 

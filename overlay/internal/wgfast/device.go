@@ -30,6 +30,8 @@ type Config struct {
 
 // Device is a WireGuard device. Its methods are safe for concurrent use.
 type Device struct {
+	take atomic.Pointer[func([]byte) bool] // see Divert
+
 	identity identity
 	guard    *guard
 	tun      tun.Device

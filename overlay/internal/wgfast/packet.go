@@ -12,8 +12,8 @@ const (
 	maxPacket  = 65535
 )
 
-// destination is where an IP packet goes; not valid if it is none.
-func destination(b []byte) netip.Addr {
+// Destination is where an IP packet goes; not valid if it is none.
+func Destination(b []byte) netip.Addr {
 	switch {
 	case len(b) >= ipv4Header && b[0]>>4 == 4:
 		return netip.AddrFrom4([4]byte(b[16:]))

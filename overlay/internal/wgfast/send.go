@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net/netip"
 	"os"
+	"slices"
 
 	"golang.org/x/crypto/chacha20poly1305"
 	"golang.zx2c4.com/wireguard/tun"
@@ -142,33 +143,62 @@ func (d *Device) readInterface() {
 	)
 	for {
 		n, err := in.Read(bufs, sizes, headerSize)
-		var (
-			to   *Peer
-			last netip.Addr // that to has
-		)
+		take := d.take.Load()
+		batch = batch[:0]
 		for i, size := range sizes[:n] {
-			b := bufs[i][:headerSize+size]
-			if address := destination(b[headerSize:]); address != last {
-				peer := d.routes.find(address)
-				if peer != to && len(batch) > 0 {
-					to.offer(&w, batch)
-					batch = batch[:0]
-				}
-				to, last = peer, address
-			}
-			if to != nil {
+			if b := bufs[i][:headerSize+size]; take == nil || !(*take)(b[headerSize:]) {
 				batch = append(batch, b)
 			}
 		}
-		if len(batch) > 0 {
-			to.offer(&w, batch)
-			batch = batch[:0]
-		}
+		d.route(&w, batch)
 		if err != nil && !errors.Is(err, tun.ErrTooManySegments) {
 			if !errors.Is(err, os.ErrClosed) {
 				d.trouble("read from the interface", err)
 			}
 			return
+		}
+	}
+}
+
+// route offers packets, which have room as for seal, to their peers: neighbours with the same one together.
+func (d *Device) route(w *sealer, packets [][]byte) {
+	var (
+		to    *Peer
+		last  netip.Addr // that to has
+		first int        // of its packets
+	)
+	for i, b := range packets {
+		address := Destination(b[headerSize:])
+		if address == last {
+			continue
+		}
+		last = address
+		if peer := d.routes.find(address); peer != to {
+			if to != nil {
+				to.offer(w, packets[first:i])
+			}
+			to, first = peer, i
+		}
+	}
+	if to != nil {
+		to.offer(w, packets[first:])
+	}
+}
+
+// Divert shows take every packet of the interface; those for which it reports true are not
+// sent. It must not keep them. nil ends that.
+func (d *Device) Divert(take *func(packet []byte) bool) { d.take.Store(take) }
+
+// Sender returns a function, for one goroutine, that sends copies of packets past Divert.
+func (d *Device) Sender() func(packets [][]byte) {
+	var w sealer
+	batch := make([][]byte, min(d.tun.BatchSize(), maxBatch))
+	return func(packets [][]byte) {
+		for part := range slices.Chunk(packets, len(batch)) {
+			for i, b := range part {
+				batch[i] = append(slices.Grow(batch[i][:0], overhead+padding+len(b))[:headerSize], b...)
+			}
+			d.route(&w, batch[:len(part)])
 		}
 	}
 }

@@ -1,14 +1,15 @@
-package netlab
+package shaper
 
 import (
 	"encoding/binary"
-	"math/rand/v2"
+	"math"
 	"slices"
-	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/planetmesh/planetmesh/planet"
 )
 
 // departure is a frame, by its number, and the time at which it left.
@@ -18,20 +19,19 @@ type departure struct {
 }
 
 // shape sends count numbered frames of the given size through a link, one every gap, and returns how they leave.
-func shape(l Link, count, size int, gap time.Duration) []departure {
-	s := shaper{rand: rand.New(rand.NewPCG(1, 2))}
+func shape(l planet.Link, count, size int, gap time.Duration) []departure {
+	s, p := New(1), &Path{Link: l}
 	var left []departure
 	leave := func(now time.Duration) {
 		for {
-			at, ok := s.next()
+			at, ok := s.Next()
 			if !ok || at > now {
 				return
 			}
-			frames := s.leave(l, at, batchMax)
+			frames := s.Leave(at, batchMax)
 			for _, f := range frames {
-				left = append(left, departure{int(binary.BigEndian.Uint32(f.data)), at})
+				left = append(left, departure{int(binary.BigEndian.Uint32(f.Data)), at})
 			}
-			s.recycle(len(frames))
 		}
 	}
 	data := make([]byte, size)
@@ -39,9 +39,9 @@ func shape(l Link, count, size int, gap time.Duration) []departure {
 		now := time.Duration(i) * gap
 		leave(now)
 		binary.BigEndian.PutUint32(data, uint32(i))
-		s.arrive(l, now, data)
+		s.Arrive(p, now, Packet{Data: data})
 	}
-	leave(time.Hour)
+	leave(math.MaxInt64)
 	if s.bytes != 0 {
 		panic("bytes left")
 	}
@@ -52,13 +52,13 @@ const batchMax = 7
 
 func TestShaperWithoutFaultsPassesAtOnce(t *testing.T) {
 	want := []departure{{0, 0}, {1, time.Millisecond}, {2, 2 * time.Millisecond}}
-	if diff := cmp.Diff(want, shape(Link{}, 3, 100, time.Millisecond)); diff != "" {
+	if diff := cmp.Diff(want, shape(planet.Link{}, 3, 100, time.Millisecond)); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }
 
 func TestShaperDelaysEachFrame(t *testing.T) {
-	for _, d := range shape(Link{Delay: 30 * time.Millisecond}, 3000, 1514, 10*time.Microsecond) {
+	for _, d := range shape(planet.Link{Delay: 30 * time.Millisecond}, 3000, 1514, 10*time.Microsecond) {
 		if want := time.Duration(d.Number)*10*time.Microsecond + 30*time.Millisecond; d.At != want {
 			t.Fatalf("frame %d leaves at %v, want %v", d.Number, d.At, want)
 		}
@@ -67,7 +67,7 @@ func TestShaperDelaysEachFrame(t *testing.T) {
 
 func TestShaperJitterStaysInItsBoundsAndKeepsOrder(t *testing.T) {
 	const gap = 100 * time.Millisecond // more than the jitter, so that no frame waits for another
-	left := shape(Link{Delay: 20 * time.Millisecond, Jitter: 10 * time.Millisecond}, 2000, 100, gap)
+	left := shape(planet.Link{Delay: 20 * time.Millisecond, Jitter: 10 * time.Millisecond}, 2000, 100, gap)
 	var delays []time.Duration
 	for i, d := range left {
 		if d.Number != i {
@@ -83,7 +83,7 @@ func TestShaperJitterStaysInItsBoundsAndKeepsOrder(t *testing.T) {
 	if middle < 19*time.Millisecond || middle > 21*time.Millisecond {
 		t.Errorf("median %v, want 20ms", middle)
 	}
-	dense := shape(Link{Delay: 20 * time.Millisecond, Jitter: 30 * time.Millisecond}, 2000, 100, time.Microsecond)
+	dense := shape(planet.Link{Delay: 20 * time.Millisecond, Jitter: 30 * time.Millisecond}, 2000, 100, time.Microsecond)
 	if !slices.IsSortedFunc(dense, func(a, b departure) int { return a.Number - b.Number }) {
 		t.Error("jitter changes the order of a dense stream")
 	}
@@ -91,7 +91,7 @@ func TestShaperJitterStaysInItsBoundsAndKeepsOrder(t *testing.T) {
 
 func TestShaperReordersByThree(t *testing.T) {
 	const count = 100_000
-	left := shape(Link{Reorder: 0.02}, count, 100, time.Microsecond)
+	left := shape(planet.Link{Reorder: 0.02}, count, 100, time.Microsecond)
 	if len(left) != count {
 		t.Fatalf("%d frames leave, want %d", len(left), count)
 	}
@@ -117,7 +117,7 @@ func TestShaperReordersByThree(t *testing.T) {
 }
 
 func TestShaperHoldsALoneFrameBriefly(t *testing.T) {
-	left := shape(Link{Reorder: 1, Delay: time.Millisecond}, 2, 100, time.Second)
+	left := shape(planet.Link{Reorder: 1, Delay: time.Millisecond}, 2, 100, time.Second)
 	want := []departure{{0, 11 * time.Millisecond}, {1, time.Second + 11*time.Millisecond}}
 	if diff := cmp.Diff(want, left); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
@@ -128,7 +128,7 @@ func TestShaperSendsAtItsRate(t *testing.T) {
 	// 1250 bytes at 10 Mbit/s take a millisecond. What comes in twice as fast fills the queue of 100 ms and then
 	// loses every second frame.
 	const count = 2000
-	left := shape(Link{Rate: 10_000_000}, count, 1250, 500*time.Microsecond)
+	left := shape(planet.Link{Rate: 10_000_000}, count, 1250, 500*time.Microsecond)
 	for i := range left {
 		if want := time.Duration(i+1) * time.Millisecond; left[i].At != want {
 			t.Fatalf("frame %d leaves at %v, want %v", left[i].Number, left[i].At, want)
@@ -137,25 +137,25 @@ func TestShaperSendsAtItsRate(t *testing.T) {
 	if len(left) < 1095 || len(left) > 1105 {
 		t.Errorf("%d frames pass, want 1000 and the 100 in the queue", len(left))
 	}
-	if got := len(shape(Link{Rate: 10_000}, 100, fullFrame, 0)); got != rateFrames+1 {
+	if got := len(shape(planet.Link{Rate: 10_000}, 100, fullFrame, 0)); got != rateFrames+1 {
 		t.Errorf("%d frames of a burst pass a slow link, want %d", got, rateFrames+1)
 	}
 }
 
 func TestShaperBoundsItsMemory(t *testing.T) {
-	left := shape(Link{Delay: time.Minute}, 60_000, fullFrame, 0)
-	if want := shaperBytes / fullFrame; len(left) != want {
+	left := shape(planet.Link{Delay: time.Minute}, 60_000, fullFrame, 0)
+	if want := maxBytes / fullFrame; len(left) != want {
 		t.Errorf("%d frames pass, want %d", len(left), want)
 	}
 }
 
 func TestShaperReusesItsBuffers(t *testing.T) {
-	s := shaper{rand: rand.New(rand.NewPCG(1, 2))}
-	l, data, now := Link{Delay: time.Millisecond, Reorder: 0.1}, make([]byte, fullFrame), time.Duration(0)
+	s, p := New(1), &Path{Link: planet.Link{Delay: time.Millisecond, Reorder: 0.1}}
+	data, now := make([]byte, fullFrame), time.Duration(0)
 	step := func() {
 		now += 100 * time.Microsecond
-		s.arrive(l, now, data)
-		s.recycle(len(s.leave(l, now, batchMax)))
+		s.Arrive(p, now, Packet{Data: data})
+		s.Leave(now, batchMax)
 	}
 	for range 5000 {
 		step()
@@ -165,52 +165,60 @@ func TestShaperReusesItsBuffers(t *testing.T) {
 	}
 }
 
-func TestLinkFaultsNameTheField(t *testing.T) {
-	if got := (Link{Delay: time.Second, Jitter: time.Second, Loss: 1, Reorder: 1, Rate: minLinkRate, MTU: 68}).faults(); got != nil {
-		t.Errorf("got %q for a good link", got)
+func TestSmallPacketsCountAsTheMemoryThatTheyTake(t *testing.T) {
+	if got := len(shape(planet.Link{Delay: time.Minute}, 60_000, 40, 0)); got != maxBytes/fullFrame {
+		t.Errorf("%d pass, want %d", got, maxBytes/fullFrame)
 	}
-	bad := Link{Delay: -1, Jitter: time.Hour, Loss: 1.5, Reorder: -0.1, Rate: 10, MTU: 20}
-	got := bad.faults()
-	for i, field := range []string{"Delay", "Jitter", "Loss", "Reorder", "Rate", "MTU"} {
-		if i >= len(got) || !strings.HasPrefix(got[i], field+" ") {
-			t.Errorf("got %q, want a fault of each field", got)
+}
+
+func near(t *testing.T, what string, got, want, within float64) {
+	t.Helper()
+	if math.Abs(got-want) > within {
+		t.Errorf("%s: %v, want %v ± %v", what, got, want, within)
+	}
+}
+
+func TestJitterHasItsDistribution(t *testing.T) {
+	const count, gap = 20_000, 10 * time.Second
+	// The quantiles 0.1, 0.5 and 0.9 of 100 ms ± 10 ms.
+	for name, want := range map[planet.Distribution][3]float64{
+		planet.Uniform: {92, 100, 108}, planet.Normal: {87.18, 100, 112.82}, planet.Pareto: {94.64, 97.23, 107.56},
+	} {
+		var delays []float64
+		for _, d := range shape(planet.Link{Delay: 100 * time.Millisecond, Jitter: 10 * time.Millisecond, Distribution: name}, count, 4, gap) {
+			delays = append(delays, float64(d.At-time.Duration(d.Number)*gap)/1e6)
 		}
-	}
-	topology := Reference()
-	topology.Host("gw10").Interfaces[1].Out.Loss = 2
-	topology.Host("gw20").Interfaces[0].In.MTU = 7
-	err := topology.Validate()
-	for _, want := range []string{"host gw10 interface eth1: Out: Loss 2", "host gw20 interface eth0: In: MTU 7"} {
-		if err == nil || !strings.Contains(err.Error(), want) {
-			t.Errorf("got %v\nwithout %q", err, want)
+		slices.Sort(delays)
+		for i, at := range []int{count / 10, count / 2, count * 9 / 10} {
+			near(t, string(name), delays[at], want[i], 0.5)
 		}
 	}
 }
 
-func TestLinkTellsWhatItDoes(t *testing.T) {
-	for _, c := range []struct {
-		link Link
-		want string
-	}{
-		{Link{}, "no faults"},
-		{Cut, "loss 100%"},
-		{Link{Delay: 20 * time.Millisecond}, "delay 20ms"},
-		{
-			Link{Delay: 20 * time.Millisecond, Jitter: 5 * time.Millisecond, Loss: 0.01, Reorder: 0.002, Rate: 2_500_000, MTU: 1300},
-			"delay 20ms ±5ms, loss 1%, reorder 0.2%, 2.5 Mbit/s, mtu 1300",
-		},
-	} {
-		if got := c.link.String(); got != c.want {
-			t.Errorf("got %q, want %q", got, c.want)
+func TestLossesComeAloneOrInBursts(t *testing.T) {
+	const count = 100_000
+	for burst, want := range map[float64]float64{0: 1 / 0.9, 1: 1, 8: 8} {
+		left, bursts := shape(planet.Link{Loss: 0.1, Burst: burst}, count, 4, 1), 0.0
+		for i := 1; i < len(left); i++ {
+			if left[i].Number > left[i-1].Number+1 {
+				bursts++
+			}
 		}
+		near(t, "loss", float64(count-len(left))/count, 0.1, 0.01)
+		near(t, "length of bursts", float64(count-len(left))/bursts, want, want*0.08)
 	}
-	topology := Reference()
-	topology.Host("gw10").Interfaces[0].Out = Link{Loss: 0.5}
-	lan := &topology.Host("gw10").Interfaces[1]
-	lan.Out, lan.In = Link{MTU: 900}, Link{MTU: 900}
-	for _, want := range []string{"out: loss 50%", "both ways: mtu 900"} {
-		if got := topology.String(); strings.Count(got, want) != 1 {
-			t.Errorf("got\n%s\nwithout %q", got, want)
-		}
+}
+
+func TestDuplicatesAndAQueueOfOnesOwn(t *testing.T) {
+	near(t, "packets", float64(len(shape(planet.Link{Duplicate: 0.25}, 10_000, 4, 1))), 12_500, 150)
+	near(t, "burst", float64(len(shape(planet.Link{Rate: 10_000_000, Queue: 5 * time.Millisecond}, 100, 1250, 0))), 6, 0)
+}
+
+func TestPathsDoNotWaitForEachOther(t *testing.T) {
+	s := New(1)
+	s.Arrive(&Path{Link: planet.Link{Delay: time.Second}}, 0, Packet{Data: []byte("far")})
+	s.Arrive(&Path{Link: planet.Link{Delay: time.Millisecond}}, 0, Packet{Data: []byte("near")})
+	if got := s.Leave(time.Millisecond, 2); len(got) != 1 || string(got[0].Data) != "near" {
+		t.Errorf("got %v", got)
 	}
 }

@@ -1,0 +1,114 @@
+package main
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+// recordSaved is how often a recording is written while it runs.
+const recordSaved = time.Minute
+
+type recording struct {
+	places
+	planet.Recording
+	file, from       string
+	rename           map[string]string
+	anonymise, force bool
+}
+
+func newRecord() *cobra.Command {
+	var r recording
+	cmd := &cobra.Command{
+		Use:   "record FILE",
+		Short: "Record delays, losses and outages between all sites",
+		Long: `Record lets every gateway probe every other site, and writes what changes into a file that
+meshd impair replay plays back. The file is written each minute, and at Ctrl-C.`,
+		Example: `  meshd record --for 24h planet.json
+  meshd record --from planet.json --anonymise public.json`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			r.file = args[0]
+			return r.run(cmd)
+		},
+	}
+	f := cmd.Flags()
+	f.DurationVar(&r.For, "for", time.Minute, "how long")
+	f.DurationVar(&r.Gap, "every", time.Second, "time between two probes of a gateway to another one, 10ms to 10s")
+	f.BoolVar(&r.Bandwidth, "bandwidth", false, "estimate it too, once, with 150 kB from each gateway to each other one")
+	f.StringToStringVar(&r.rename, "rename", nil, "`OLD=NEW`,…: other names for sites")
+	f.BoolVar(&r.anonymise, "anonymise", false, "number the sites at random, and leave out the date")
+	f.StringVar(&r.from, "from", "", "measure nothing: copy this `FILE`, renamed or anonymised")
+	f.BoolVar(&r.force, "force", false, "replace the file if there is one")
+	cmd.MarkFlagsMutuallyExclusive("rename", "anonymise")
+	for _, name := range []string{"for", "every", "bandwidth"} {
+		cmd.MarkFlagsMutuallyExclusive("from", name)
+	}
+	r.addRun(cmd)
+	return cmd
+}
+
+func (r *recording) run(cmd *cobra.Command) error {
+	if _, err := os.Lstat(r.file); err == nil && !r.force {
+		return cli.Hint(fmt.Errorf("%s exists", r.file), "--force replaces it")
+	}
+	p, err := r.obtain(cmd)
+	if p == nil {
+		return err
+	}
+	if err := r.save(p); err != nil {
+		return err
+	}
+	fmt.Fprintf(cmd.OutOrStdout(), "%s: %d sites over %v, %d links and changes\n", r.file, len(p.Sites), p.Duration, len(p.Changes))
+	if errors.Is(err, cmd.Context().Err()) {
+		return nil
+	}
+	return err
+}
+
+func (r *recording) obtain(cmd *cobra.Command) (*planet.Planet, error) {
+	if r.from != "" {
+		return planet.Load(r.from)
+	}
+	var told map[string]string
+	saved := -recordSaved // the first time at once: a file that cannot be written is not found out after a day
+	r.Progress = func(done time.Duration, absent map[string]string, soFar func() *planet.Planet) error {
+		for _, gateway := range slices.Sorted(maps.Keys(absent)) {
+			if told[gateway] != absent[gateway] {
+				fmt.Fprintf(cmd.ErrOrStderr(), "%8v  %s does not measure: %s\n", done, gateway, absent[gateway])
+			}
+		}
+		if told = absent; done-saved < recordSaved || done >= r.For {
+			return nil
+		}
+		p := soFar()
+		if p == nil {
+			return nil
+		}
+		saved = done
+		fmt.Fprintf(cmd.ErrOrStderr(), "%8v  of %v\n", done, r.For)
+		return r.save(p)
+	}
+	p, err := planet.Record(cmd.Context(), r.client().Measure, r.Recording)
+	return p, cmp.Or(cmd.Context().Err(), explain(err, &r.places))
+}
+
+func (r *recording) save(p *planet.Planet) error {
+	p, err := p.Renamed(r.rename)
+	if err != nil {
+		return cli.Usage(fmt.Errorf("--rename: %w", err))
+	}
+	if r.anonymise {
+		p = p.Anonymised()
+	}
+	return p.Save(r.file)
+}

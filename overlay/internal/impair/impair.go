@@ -1,0 +1,208 @@
+// Package impair lets what a gateway sends pass a shaper in real time.
+package impair
+
+import (
+	"errors"
+	"maps"
+	"math"
+	"math/rand/v2"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/shaper"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/wgfast"
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+// Way names packets that share a rate and keep their order.
+type Way struct {
+	Rule string
+	Site string
+}
+
+// Plan says which packets go which way. A Way without a link is not impaired.
+type Plan struct {
+	Links    map[Way]planet.Link
+	Prefixes map[netip.Prefix]Way // the longest counts
+	Peers    map[trust.GatewayID]Peer
+}
+
+// Peer says what becomes of datagrams for a gateway.
+type Peer struct {
+	Way
+	Control bool // all of them, not only those that measure
+}
+
+// Counts are packets.
+type Counts struct{ Packets, Lost, Overflow uint64 }
+
+// batch is how many packets are sent at a time.
+const batch = 64
+
+// Line is the shaper of a gateway. Safe for concurrent use, but for Set and Close.
+type Line struct {
+	siding   wgdev.Siding
+	diverted []netip.Prefix
+	alarm    alarm
+	began    time.Time
+	running  sync.WaitGroup
+
+	mu      sync.Mutex // guards all below
+	plan    Plan
+	lengths []int // of its prefixes, ascending
+	paths   map[Way]*shaper.Path
+	shaper  *shaper.Shaper
+	wakes   time.Duration // when run looks again
+}
+
+// Open returns one that impairs nothing yet. virtual says that time may be that of testing/synctest.
+func Open(device wgdev.Device, virtual bool) (_ *Line, err error) {
+	l := &Line{began: time.Now(), shaper: shaper.New(rand.Uint64()), wakes: math.MaxInt64}
+	if virtual {
+		l.alarm = newTimer()
+	} else if l.alarm, err = newAlarm(); err != nil {
+		return nil, err
+	}
+	if l.siding, err = wgdev.OpenSiding(device, l.take); err != nil {
+		return nil, errors.Join(err, l.alarm.Close())
+	}
+	l.running.Go(func() { // ends with the alarm
+		for l.alarm.wait() {
+			l.send(func() time.Duration { return time.Since(l.began) })
+		}
+	})
+	return l, nil
+}
+
+// Close sends at once what is under way.
+func (l *Line) Close() error {
+	err := l.Set(Plan{})
+	l.adopt(Plan{})
+	err = errors.Join(err, l.alarm.Close())
+	l.running.Wait()
+	l.send(func() time.Duration { return math.MaxInt64 })
+	return errors.Join(err, l.siding.Close())
+}
+
+// Set replaces the plan, unless there is an error. Ways that stay keep their queues and counts.
+func (l *Line) Set(p Plan) error {
+	wanted := slices.DeleteFunc(slices.SortedFunc(maps.Keys(p.Prefixes), netip.Prefix.Compare), func(prefix netip.Prefix) bool {
+		_, impaired := p.Links[p.Prefixes[prefix]]
+		return !impaired
+	})
+	if !slices.Equal(wanted, l.diverted) {
+		if err := l.siding.Divert(wanted); err != nil {
+			return err
+		}
+	}
+	l.diverted = wanted
+	l.adopt(p)
+	return nil
+}
+
+func (l *Line) adopt(p Plan) {
+	var lengths []int
+	for prefix := range p.Prefixes {
+		lengths = append(lengths, prefix.Bits())
+	}
+	slices.Sort(lengths)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	paths := make(map[Way]*shaper.Path, len(p.Links))
+	for way, link := range p.Links {
+		if paths[way] = l.paths[way]; paths[way] == nil {
+			paths[way] = new(shaper.Path)
+		}
+		paths[way].Link = link
+	}
+	l.plan, l.lengths, l.paths = p, slices.Compact(lengths), paths
+}
+
+// Counts are those of each rule.
+func (l *Line) Counts() map[string]Counts {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	out := make(map[string]Counts)
+	for way, p := range l.paths {
+		c := out[way.Rule]
+		out[way.Rule] = Counts{c.Packets + p.Packets, c.Lost + p.Lost, c.Overflow + p.Overflow}
+	}
+	return out
+}
+
+// MTU is that of the link to a gateway.
+func (l *Line) MTU(peer trust.GatewayID) int {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.plan.Links[l.plan.Peers[peer].Way].MTU
+}
+
+// Hold is a link.Holder.
+func (l *Line) Hold(peer trust.GatewayID, measuring bool, datagram []byte, send func([]byte)) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	p := l.plan.Peers[peer]
+	return (measuring || p.Control) && l.arriveLocked(p.Way, shaper.Packet{Data: datagram, Send: send})
+}
+
+func (l *Line) take(packet []byte) bool {
+	to := wgfast.Destination(packet)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for _, bits := range slices.Backward(l.lengths) {
+		if way, ok := l.plan.Prefixes[netip.PrefixFrom(to, bits).Masked()]; ok {
+			return l.arriveLocked(way, shaper.Packet{Data: packet})
+		}
+	}
+	return false
+}
+
+func (l *Line) arriveLocked(way Way, packet shaper.Packet) bool {
+	p := l.paths[way]
+	if p == nil {
+		return false
+	}
+	l.shaper.Arrive(p, time.Since(l.began), packet)
+	l.wakeLocked()
+	return true
+}
+
+func (l *Line) wakeLocked() {
+	if at, ok := l.shaper.Next(); ok && at < l.wakes {
+		l.wakes = at
+		l.alarm.set(at - time.Since(l.began))
+	}
+}
+
+// send sends all that is due.
+func (l *Line) send(now func() time.Duration) {
+	var packets [][]byte
+	for due := l.due(now()); len(due) > 0; due = l.due(now()) {
+		packets = packets[:0]
+		for _, p := range due {
+			if p.Send != nil {
+				p.Send(p.Data)
+			} else {
+				packets = append(packets, p.Data)
+			}
+		}
+		if len(packets) > 0 {
+			l.siding.Send(packets)
+		}
+	}
+}
+
+func (l *Line) due(now time.Duration) []shaper.Packet {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	due := l.shaper.Leave(now, batch)
+	if len(due) == 0 {
+		l.wakes = math.MaxInt64
+		l.wakeLocked()
+	}
+	return due
+}

@@ -1,0 +1,71 @@
+package wgdev
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/fw"
+)
+
+// sidingQueue is how many packets wait for this process: 60 ms at 1 Gbit/s.
+const sidingQueue = 5000
+
+// besideKernel is a TUN interface through which nftables leads packets on their way into another
+// interface. Both end with the process, however that ends, and packets go straight again.
+type besideKernel struct {
+	*fw.Diversion
+	file    *os.File
+	reading sync.WaitGroup
+}
+
+func (k *kernel) siding(take taker) (Siding, error) { return openBeside(k.name, k.mtu, take) }
+
+func openBeside(name string, mtu int, take taker) (Siding, error) {
+	main, err := net.InterfaceByName(name)
+	if err != nil {
+		return nil, err
+	}
+	own := fmt.Sprintf("pmimp%d", main.Index)
+	fd, err := cloneTUN(own, 0) // without offloads: single packets with their checksums
+	if err != nil {
+		return nil, fmt.Errorf("interface %s: %w", own, err)
+	}
+	s := &besideKernel{file: os.NewFile(uintptr(fd), own)}
+	_, queueErr := askInterface(unix.SIOCSIFTXQLEN, own, func(r *unix.Ifreq) { r.SetUint32(sidingQueue) })
+	_, upErr := askInterface(unix.SIOCSIFFLAGS, own, func(r *unix.Ifreq) { r.SetUint16(unix.IFF_UP | unix.IFF_NOARP) })
+	beside, err := net.InterfaceByName(own)
+	if err = errors.Join(err, queueErr, upErr, setMTU(own, mtu)); err == nil {
+		s.Diversion, err = fw.NewDiversion(main, beside)
+	}
+	if err != nil {
+		return nil, errors.Join(err, s.file.Close())
+	}
+	s.reading.Go(func() { // ends with the file
+		buf := make([]byte, 1<<16)
+		for n, err := s.file.Read(buf); err == nil; n, err = s.file.Read(buf) {
+			if !take(buf[:n]) {
+				s.Send([][]byte{buf[:n]})
+			}
+		}
+	})
+	return s, nil
+}
+
+func (s *besideKernel) Divert(to []netip.Prefix) error { return s.Set(to) }
+
+func (s *besideKernel) Send(packets [][]byte) {
+	for _, b := range packets {
+		_, _ = s.file.Write(b) // the interface counts what it drops
+	}
+}
+
+func (s *besideKernel) Close() error {
+	defer s.reading.Wait()
+	return errors.Join(s.Diversion.Close(), s.file.Close())
+}

@@ -1,0 +1,114 @@
+package overlaytest
+
+import (
+	"fmt"
+	"math"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/shaper"
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+// distances are the links of a planet. Network.mu guards them.
+type distances struct {
+	paths  map[pair]*shaper.Path
+	shaper *shaper.Shaper
+	began  time.Time
+	timer  *time.Timer // nil before the first datagram
+	frame  []byte
+
+	arriving sync.Mutex // is taken before Network.mu, and held while what left the shaper is in use
+}
+
+func newDistances(seed uint64) distances {
+	s := shaper.New(seed)
+	s.Memory = math.MaxInt // it stands for all lines of the world
+	return distances{paths: make(map[pair]*shaper.Path), shaper: s, began: time.Now()}
+}
+
+// SetDistances gives the hosts of sites the links of a planet between them. These count in the
+// place of a Link; cuts and partitions count too. Nothing is changed if there is an error.
+// planet.Planet.Play calls it over time.
+func (n *Network) SetDistances(table planet.Table, hosts map[string][]netip.Addr) error {
+	for sites, link := range table {
+		if len(hosts[sites.From]) == 0 || len(hosts[sites.To]) == 0 {
+			return fmt.Errorf("link from %q to %q: want a host at both sites", sites.From, sites.To)
+		}
+		if err := link.Check(); err != nil {
+			return fmt.Errorf("link from %s to %s: %w", sites.From, sites.To, err)
+		}
+	}
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	for sites, link := range table {
+		for _, from := range hosts[sites.From] {
+			for _, to := range hosts[sites.To] {
+				if n.far.paths[pair{from, to}] == nil {
+					n.far.paths[pair{from, to}] = new(shaper.Path)
+				}
+				n.far.paths[pair{from, to}].Link = link
+			}
+		}
+	}
+	return nil
+}
+
+// SetDistances is that of the Network, between the sites of the gateways. planet.Planet.Renamed
+// gives a planet their names.
+func (w *World) SetDistances(table planet.Table) error {
+	hosts := make(map[string][]netip.Addr)
+	for _, g := range w.gateways {
+		hosts[g.Site] = append(hosts[g.Site], g.host.addr)
+	}
+	defer w.law.disturbed()
+	return w.network.SetDistances(table, hosts)
+}
+
+// headers stand for those of IPv4 and UDP, which count for rate and MTU.
+var headers [20 + 8]byte
+
+// travelLocked takes a datagram if its way is a link of a planet.
+func (n *Network) travelLocked(h *Host, from netip.AddrPort, to *socket, b []byte) bool {
+	d := &n.far
+	p := d.paths[pair{h.addr, to.host.addr}]
+	if p == nil {
+		return false
+	}
+	if d.frame = append(append(d.frame[:0], headers[:]...), b...); p.Link.MTU > 0 && len(d.frame) > p.Link.MTU {
+		n.loseLocked(h)
+		return true
+	}
+	before := p.Lost + p.Overflow
+	d.shaper.Arrive(p, time.Since(d.began), shaper.Packet{Data: d.frame, Send: func(b []byte) {
+		n.deliver(datagram{from: from, to: to, b: slices.Clone(b[len(headers):])})
+	}})
+	if p.Lost+p.Overflow > before {
+		n.loseLocked(h)
+	}
+	n.awaitLocked()
+	return true
+}
+
+func (n *Network) awaitLocked() {
+	d := &n.far
+	if at, ok := d.shaper.Next(); ok && d.timer == nil {
+		d.timer = time.AfterFunc(at-time.Since(d.began), n.arrive)
+	} else if ok {
+		d.timer.Reset(at - time.Since(d.began))
+	}
+}
+
+func (n *Network) arrive() {
+	n.far.arriving.Lock()
+	defer n.far.arriving.Unlock()
+	n.mu.Lock()
+	packets := n.far.shaper.Leave(time.Since(n.far.began), math.MaxInt)
+	n.awaitLocked()
+	n.mu.Unlock()
+	for _, p := range packets {
+		p.Send(p.Data)
+	}
+}

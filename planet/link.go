@@ -1,0 +1,209 @@
+package planet
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Link is what one direction between two sites does to packets; the zero value does nothing.
+// Packets meet Loss, Duplicate, Rate, Reorder and Delay in this order. As text it is
+// "delay 150ms jitter 10ms loss 0.5%".
+type Link struct {
+	Delay        time.Duration // one way
+	Jitter       time.Duration // around Delay; packets keep their order
+	Distribution Distribution  // of Jitter; empty means Uniform
+	Loss         float64       // share of the packets, 0 to 1
+	Burst        float64       // mean number of packets that are lost in a row; 0: each by itself
+	Duplicate    float64       // share that arrives twice
+	Reorder      float64       // share that three later ones overtake, or that waits 10 ms for them
+	Rate         int64         // bits per second; 0: unlimited
+	Queue        time.Duration // longest wait for Rate; 0: 100 ms or 16 full packets, whichever is more
+	MTU          int           // longest IP packet between the gateways, the tunnel's headers included; 0: any
+}
+
+// Distribution says how delays scatter. Their mean is Link.Delay with each.
+type Distribution string
+
+// The distributions.
+const (
+	Uniform Distribution = "uniform" // from Delay−Jitter to Delay+Jitter
+	Normal  Distribution = "normal"  // Jitter is the standard deviation
+	Pareto  Distribution = "pareto"  // the same, of shape 3: most a little early, a few very late
+)
+
+// MaxDelay bounds Delay, Jitter and Queue.
+const MaxDelay = time.Minute
+
+// Property is a field of a Link, as files and commands name it.
+type Property struct {
+	Name string
+	Help string
+	Want string // what its value looks like
+
+	set func(*Link, string) bool
+	get func(Link) string // empty: the zero value
+}
+
+// Properties are all of them.
+func Properties() []Property { return slices.Clone(properties) }
+
+var properties = []Property{
+	duration("delay", "time of one way", func(l *Link) *time.Duration { return &l.Delay }),
+	duration("jitter", "how far the delay scatters", func(l *Link) *time.Duration { return &l.Jitter }),
+	property("distribution", "form of the jitter", "uniform, normal or pareto", func(l *Link) *Distribution { return &l.Distribution },
+		func(s string) (Distribution, bool) {
+			d := Distribution(s)
+			return d, d == Uniform || d == Normal || d == Pareto
+		}, func(d Distribution) string { return string(d) }),
+	share("loss", "packets that are lost", func(l *Link) *float64 { return &l.Loss }),
+	property("burst", "mean number of packets lost in a row", "1 to 10000", func(l *Link) *float64 { return &l.Burst },
+		func(s string) (float64, bool) { return number(s, "", 1, 10_000) }, decimal),
+	share("duplicate", "packets that arrive twice", func(l *Link) *float64 { return &l.Duplicate }),
+	share("reorder", "packets that are overtaken", func(l *Link) *float64 { return &l.Reorder }),
+	property("rate", "capacity", "1kbit to 1000gbit, such as 100mbit", func(l *Link) *int64 { return &l.Rate }, parseRate, rateText),
+	duration("queue", "longest wait for the rate", func(l *Link) *time.Duration { return &l.Queue }),
+	// The least is the narrowest path that gateways find: 1,024 bytes in WireGuard, UDP and IPv4.
+	property("mtu", "longest packet between the gateways", "1084 to 65535", func(l *Link) *int { return &l.MTU },
+		func(s string) (int, bool) {
+			n, err := strconv.Atoi(s)
+			return n, err == nil && n >= 1084 && n <= 65535
+		}, strconv.Itoa),
+}
+
+func property[T comparable](name, help, want string, field func(*Link) *T, parse func(string) (T, bool), text func(T) string) Property {
+	return Property{
+		Name: name, Help: help, Want: want,
+		set: func(l *Link, s string) bool {
+			v, ok := parse(s)
+			if ok {
+				*field(l) = v
+			}
+			return ok
+		},
+		get: func(l Link) string {
+			if v := *field(&l); v != *new(T) {
+				return text(v)
+			}
+			return ""
+		},
+	}
+}
+
+func duration(name, help string, field func(*Link) *time.Duration) Property {
+	return property(name, help, "0s to 1m, such as 150ms", field, func(s string) (time.Duration, bool) {
+		d, err := time.ParseDuration(s)
+		return d, err == nil && d >= 0 && d <= MaxDelay
+	}, func(d time.Duration) string { return decimal(float64(d)/1e6) + "ms" })
+}
+
+// A share without its sign is refused: 0.5 is half of all packets to some, and half of one in a hundred to tc.
+func share(name, help string, field func(*Link) *float64) Property {
+	return property(name, help, "0% to 100%, such as 0.5%", field, func(s string) (float64, bool) {
+		v, ok := number(s, "%", 0, 100)
+		return math.Round(v*1e9) / 1e11, ok
+	}, func(v float64) string { return decimal(v*100) + "%" })
+}
+
+func number(s, unit string, low, high float64) (float64, bool) {
+	digits, ok := strings.CutSuffix(s, unit)
+	v, err := strconv.ParseFloat(digits, 64)
+	return v, ok && err == nil && v >= low && v <= high
+}
+
+func decimal(v float64) string { return strconv.FormatFloat(math.Round(v*1e9)/1e9, 'f', -1, 64) }
+
+// rateUnits are those of tc(8), less "mbps" and its kind: they are bytes there, and bits to everybody else.
+var rateUnits = []struct {
+	name string
+	bits float64
+}{{"gbit", 1e9}, {"mbit", 1e6}, {"kbit", 1e3}, {"bit", 1}}
+
+func parseRate(s string) (int64, bool) {
+	for _, u := range rateUnits {
+		if v, ok := number(strings.TrimSuffix(s, "/s"), u.name, 1e3/u.bits, 1e12/u.bits); ok {
+			return int64(math.Round(v * u.bits)), true
+		}
+	}
+	return 0, false
+}
+
+func rateText(rate int64) string {
+	for _, u := range rateUnits {
+		if float64(rate) >= u.bits {
+			return decimal(float64(rate)/u.bits) + u.name
+		}
+	}
+	return strconv.FormatInt(rate, 10)
+}
+
+// Set reads the value of one property. Check says whether all of them go together.
+func (l *Link) Set(name, value string) error {
+	var names []string
+	for _, p := range properties {
+		if p.Name != name {
+			names = append(names, p.Name)
+			continue
+		}
+		if !p.set(l, strings.ToLower(strings.Join(strings.Fields(value), ""))) {
+			return fmt.Errorf("%s %.40q: want %s", name, value, p.Want)
+		}
+		return nil
+	}
+	return fmt.Errorf("%.40q is unknown: want one of %s", name, strings.Join(names, ", "))
+}
+
+// Check says what is wrong with the values.
+func (l Link) Check() error {
+	for _, p := range properties {
+		if value := p.get(l); value != "" && !p.set(new(Link), value) {
+			return fmt.Errorf("%s %.40q: want %s", p.Name, value, p.Want)
+		}
+	}
+	switch {
+	case l.Distribution != "" && l.Jitter == 0:
+		return errors.New("distribution does nothing: want a jitter too")
+	case l.Queue != 0 && l.Rate == 0:
+		return errors.New("queue does nothing: want a rate too")
+	case l.Burst != 0 && l.Loss == 0:
+		return errors.New("burst does nothing: want a loss too")
+	case l.Burst != 0 && l.Loss > l.Burst/(l.Burst+1):
+		return fmt.Errorf("bursts of %v packets lose %.4g%% at most: want longer ones, or less loss", l.Burst, 100*l.Burst/(l.Burst+1))
+	}
+	return nil
+}
+
+// clean is the zero Link as text.
+const clean = "clean"
+
+func (l Link) String() string {
+	var words []string
+	for _, p := range properties {
+		if value := p.get(l); value != "" {
+			words = append(words, p.Name, value)
+		}
+	}
+	return cmp.Or(strings.Join(words, " "), clean)
+}
+
+// MarshalText is String.
+func (l Link) MarshalText() ([]byte, error) { return []byte(l.String()), nil }
+
+// UnmarshalText reads what String writes, and checks it.
+func (l *Link) UnmarshalText(text []byte) error {
+	*l = Link{}
+	if string(text) == clean {
+		return nil
+	}
+	for pair := range slices.Chunk(strings.Fields(string(text)), 2) {
+		if err := l.Set(pair[0], strings.Join(pair[1:], "")); err != nil {
+			return err
+		}
+	}
+	return l.Check()
+}

@@ -1,0 +1,224 @@
+// Package planet describes the network between sites over time: delays, losses, rates and
+// outages. A Planet is recorded in a mesh or written by hand, and replayed in a mesh, in network
+// namespaces or in virtual time. docs/testbed.md describes its file.
+package planet
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"math"
+	"math/rand/v2"
+	"slices"
+	"time"
+)
+
+// Planet is the content of a file.
+type Planet struct {
+	Note     string        // where it comes from
+	Duration time.Duration // 0: it has no end
+	// Stretch says how much longer cables are than the great circle. If it is not 0, sites with
+	// a Place are as far apart as light in glass needs for that, until a Change says otherwise.
+	Stretch float64
+	Sites   []Site
+	Changes []Change // in the order of time
+}
+
+// Site is one end of links.
+type Site struct {
+	Name  string
+	Place *Place // nil: unknown
+}
+
+// Place is a point on the earth, in degrees north and east.
+type Place struct{ Latitude, Longitude float64 }
+
+// Pair is one direction between two sites.
+type Pair struct{ From, To string }
+
+// Change says what a link is from a moment on, in place of all that it was.
+type Change struct {
+	At time.Duration
+	Pair
+	OneWay bool // false: the way back is the same
+	Link   Link
+}
+
+// Table are the links between some sites at one moment: of each to each other one.
+type Table map[Pair]Link
+
+const (
+	earthRadius  = 6371.0088           // km, the mean (IUGG)
+	lightInGlass = 299792.458 / 1.4682 // km/s: group index of single-mode fibre at 1550 nm (Corning SMF-28)
+)
+
+// kilometres is the great-circle distance, by the haversine formula.
+func (a Place) kilometres(b Place) float64 {
+	const degree = math.Pi / 180
+	north, east := math.Sin((b.Latitude-a.Latitude)*degree/2), math.Sin((b.Longitude-a.Longitude)*degree/2)
+	return 2 * earthRadius * math.Asin(math.Sqrt(min(1, north*north+math.Cos(a.Latitude*degree)*math.Cos(b.Latitude*degree)*east*east)))
+}
+
+// Names are those of the sites.
+func (p *Planet) Names() []string {
+	names := make([]string, len(p.Sites))
+	for i, s := range p.Sites {
+		names[i] = s.Name
+	}
+	return names
+}
+
+// At returns the links at a moment.
+func (p *Planet) At(moment time.Duration) Table {
+	t := make(Table, len(p.Sites)*len(p.Sites))
+	for _, a := range p.Sites {
+		for _, b := range p.Sites {
+			if a.Name == b.Name {
+				continue
+			}
+			var l Link
+			if a.Place != nil && b.Place != nil {
+				l.Delay = time.Duration(a.Place.kilometres(*b.Place) * p.Stretch / lightInGlass * 1e9).Round(resolution)
+			}
+			t[Pair{a.Name, b.Name}] = l
+		}
+	}
+	t.advance(p.Changes, moment)
+	return t
+}
+
+// advance makes the changes up to a moment, and returns the others.
+func (t Table) advance(changes []Change, moment time.Duration) []Change {
+	for ; len(changes) > 0 && changes[0].At <= moment; changes = changes[1:] {
+		c := changes[0]
+		if t[c.Pair] = c.Link; !c.OneWay {
+			t[Pair{c.To, c.From}] = c.Link
+		}
+	}
+	return changes
+}
+
+// Play calls apply with all links, at once and whenever one has changed; if again is not 0, at
+// least that often. Changes that come while apply is busy are made together. The table is valid
+// during the call. Play returns nil after Duration, or the error of ctx or of apply.
+func (p *Planet) Play(ctx context.Context, again time.Duration, apply func(at time.Duration, t Table) error) error {
+	table, rest, began := p.At(-1), p.Changes, time.Now()
+	for now := time.Duration(0); p.Duration == 0 || now < p.Duration; now = time.Since(began) {
+		rest = table.advance(rest, now)
+		if err := apply(now, table); err != nil {
+			return err
+		}
+		var moments []time.Duration
+		if len(rest) > 0 {
+			moments = append(moments, rest[0].At)
+		}
+		if p.Duration > 0 {
+			moments = append(moments, p.Duration)
+		}
+		if again > 0 {
+			moments = append(moments, now+again)
+		}
+		var next <-chan time.Time
+		if len(moments) > 0 {
+			next = time.After(slices.Min(moments) - time.Since(began))
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-next:
+		}
+	}
+	return nil
+}
+
+// Only returns the planet without all sites but these.
+func (p *Planet) Only(names ...string) *Planet {
+	kept := make(map[string]bool)
+	for _, name := range names {
+		kept[name] = true
+	}
+	out := *p
+	out.Sites = slices.DeleteFunc(slices.Clone(p.Sites), func(s Site) bool { return !kept[s.Name] })
+	out.Changes = slices.DeleteFunc(slices.Clone(p.Changes), func(c Change) bool { return !kept[c.From] || !kept[c.To] })
+	return &out
+}
+
+// Renamed returns the planet with new names for some sites, by their old ones.
+func (p *Planet) Renamed(names map[string]string) (*Planet, error) {
+	known := p.Names()
+	for _, old := range slices.Sorted(maps.Keys(names)) {
+		if !slices.Contains(known, old) {
+			return nil, fmt.Errorf("the planet has no site %.64q", old)
+		}
+	}
+	out, taken := p.renamed(names), make(map[string]bool)
+	for _, s := range out.Sites {
+		if err := claim(taken, s.Name); err != nil {
+			return nil, err
+		}
+	}
+	return out, nil
+}
+
+func (p *Planet) renamed(names map[string]string) *Planet {
+	rename := func(name *string) {
+		if to, ok := names[*name]; ok {
+			*name = to
+		}
+	}
+	out := *p
+	out.Sites, out.Changes = slices.Clone(p.Sites), slices.Clone(p.Changes)
+	for i := range out.Sites {
+		rename(&out.Sites[i].Name)
+	}
+	for i := range out.Changes {
+		rename(&out.Changes[i].From)
+		rename(&out.Changes[i].To)
+	}
+	return &out
+}
+
+// Anonymised returns the same links without note and places, between sites that are numbered
+// at random. Delays still tell how far apart they are.
+func (p *Planet) Anonymised() *Planet {
+	names, out := make(map[string]string), &Planet{Duration: p.Duration}
+	for i, j := range rand.Perm(len(p.Sites)) {
+		out.Sites = append(out.Sites, Site{Name: fmt.Sprintf("site%d", i+1)})
+		names[p.Sites[j].Name] = out.Sites[i].Name
+	}
+	// The order of changes, and which site of one stands first, would give the old names away.
+	p = p.renamed(names)
+	table, rest := p.At(-1), p.Changes
+	touched := slices.Collect(maps.Keys(table))
+	for at := time.Duration(0); ; at, touched = rest[0].At, nil {
+		later := table.advance(rest, at)
+		for _, c := range rest[:len(rest)-len(later)] {
+			touched = append(touched, c.Pair)
+		}
+		for i, pair := range touched {
+			touched[i] = pair.sorted()
+		}
+		slices.SortFunc(touched, comparePairs)
+		for _, pair := range slices.Compact(touched) {
+			out.Changes = append(out.Changes, bothWays(at, pair, table[pair], table[pair.back()])...)
+		}
+		if rest = later; len(rest) == 0 {
+			return out
+		}
+	}
+}
+
+func (p Pair) back() Pair { return Pair{p.To, p.From} }
+
+func (p Pair) sorted() Pair { return Pair{min(p.From, p.To), max(p.From, p.To)} }
+
+func comparePairs(a, b Pair) int {
+	return slices.Compare([]string{a.From, a.To}, []string{b.From, b.To})
+}
+
+func bothWays(at time.Duration, pair Pair, there, back Link) []Change {
+	if there == back {
+		return []Change{{At: at, Pair: pair, Link: there}}
+	}
+	return []Change{{at, pair, true, there}, {at, pair.back(), true, back}}
+}

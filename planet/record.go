@@ -1,0 +1,190 @@
+package planet
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+)
+
+// Window is the longest time that one Survey covers.
+const Window = 10 * time.Second
+
+// Survey asks every gateway to measure the ways to all other sites. JSON-stable.
+type Survey struct {
+	Probes int           `json:"probes,omitempty"` // to each gateway
+	Gap    time.Duration `json:"gapNanos,omitempty"`
+	// Bandwidth asks for Series.Rate in place of round trips.
+	Bandwidth bool `json:"bandwidth,omitempty"`
+}
+
+// Check says what is wrong with it.
+func (s Survey) Check() error {
+	if s == (Survey{Bandwidth: true}) {
+		return nil
+	}
+	if s.Bandwidth || s.Gap < 10*time.Millisecond || s.Probes < 1 || s.Probes > int(Window/s.Gap) {
+		return fmt.Errorf("%d probes %v apart: want them 10ms or more apart, for up to %v", s.Probes, s.Gap, Window)
+	}
+	return nil
+}
+
+// Series is what one gateway measured towards another one. JSON-stable.
+type Series struct {
+	From string          `json:"from"`               // site
+	To   string          `json:"to"`                 // site
+	RTTs []time.Duration `json:"rttNanos,omitempty"` // of each probe; 0: lost
+	MTU  int             `json:"mtu,omitempty"`      // as in Link
+	Rate int64           `json:"rate,omitempty"`     // the same
+}
+
+// Findings answer a Survey. JSON-stable.
+type Findings struct {
+	Series []Series `json:"series"`
+	// Absent are the gateways that did not measure, each with the reason.
+	Absent map[string]string `json:"absent,omitempty"`
+}
+
+// Recording says what Record does.
+type Recording struct {
+	For       time.Duration
+	Gap       time.Duration // between two probes of a pair of gateways
+	Bandwidth bool          // measure it too, once, before all else
+	// Progress, if not nil, is called after each Survey with the gateways that were absent from it.
+	// soFar makes the planet up to then. An error ends the recording.
+	Progress func(done time.Duration, absent map[string]string, soFar func() *Planet) error
+}
+
+// Record lets gateways measure, with overlay.TestBed.Measure or the like, and makes a planet of
+// it. Beside an error, that of ctx too, it returns what it has: nil if that is nothing.
+func Record(ctx context.Context, measure func(context.Context, Survey) (Findings, error), o Recording) (*Planet, error) {
+	if o.Gap < 10*time.Millisecond || o.Gap > min(o.For, Window) {
+		return nil, fmt.Errorf("a probe every %v for %v: want one every 10ms to %v, and time for one", o.Gap, o.For, Window)
+	}
+	r := recorder{Recording: o, began: time.Now(), pairs: make(map[Pair]*history), rates: make(map[Pair]int64)}
+	if o.Bandwidth {
+		found, err := measure(ctx, Survey{Bandwidth: true})
+		if err := cmp.Or(err, r.tell(found)); err != nil {
+			return nil, err
+		}
+		for _, s := range found.Series {
+			r.rates[Pair{s.From, s.To}] = max(r.rates[Pair{s.From, s.To}], s.Rate)
+		}
+	}
+	err := r.run(ctx, measure)
+	return r.planet(), err
+}
+
+type recorder struct {
+	Recording
+	began time.Time
+	done  time.Duration
+	pairs map[Pair]*history // by the sorted pair
+	rates map[Pair]int64
+}
+
+// round is a Survey under way. The next one begins while this one waits for its last answers.
+type round struct {
+	Survey
+	ended chan struct{}
+	found Findings
+	err   error
+}
+
+func (r *recorder) run(ctx context.Context, measure func(context.Context, Survey) (Findings, error)) error {
+	var running sync.WaitGroup
+	defer running.Wait()
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	var open []*round
+	began, sent, all := time.Now(), 0, int(r.For/r.Gap)
+	for sent < all || len(open) > 0 {
+		var due <-chan time.Time
+		var ended chan struct{}
+		if sent < all && len(open) < 2 {
+			due = time.After(time.Duration(sent)*r.Gap - time.Since(began))
+		}
+		if len(open) > 0 {
+			ended = open[0].ended
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-due:
+			next := &round{Survey: Survey{Probes: min(all-sent, int(Window/r.Gap)), Gap: r.Gap}, ended: make(chan struct{})}
+			open, sent = append(open, next), sent+next.Probes
+			running.Go(func() {
+				defer close(next.ended)
+				next.found, next.err = measure(ctx, next.Survey)
+			})
+		case <-ended:
+			if err := cmp.Or(ctx.Err(), open[0].err); err != nil {
+				return err
+			}
+			if err := r.add(open[0]); err != nil {
+				return err
+			}
+			open = open[1:]
+		}
+	}
+	return nil
+}
+
+func (r *recorder) add(ended *round) error {
+	byPair := make(map[Pair][]Series)
+	for _, s := range ended.found.Series {
+		if len(s.RTTs) != ended.Probes {
+			return fmt.Errorf("%d round trips from %q to %q: want %d", len(s.RTTs), s.From, s.To, ended.Probes)
+		}
+		pair := Pair{s.From, s.To}.sorted()
+		byPair[pair] = append(byPair[pair], s)
+	}
+	for pair, series := range byPair {
+		if r.pairs[pair] == nil {
+			r.pairs[pair] = new(history)
+		}
+		r.pairs[pair].add(r.done, r.Gap, series)
+	}
+	r.done += time.Duration(ended.Probes) * r.Gap
+	if err := r.tell(ended.found); err != nil || len(r.pairs) > 0 {
+		return err
+	}
+	return errors.New("nothing was measured: want a mesh of two sites or more")
+}
+
+func (r *recorder) tell(found Findings) error {
+	if r.Progress == nil {
+		return nil
+	}
+	return r.Progress(r.done, found.Absent, r.planet)
+}
+
+func (r *recorder) planet() *Planet {
+	if len(r.pairs) == 0 {
+		return nil
+	}
+	p := &Planet{Duration: r.done, Note: fmt.Sprintf("recorded from %s on, with a probe every %v each way", r.began.UTC().Format(time.RFC3339), r.Gap)}
+	names := make(map[string]bool)
+	for _, pair := range slices.SortedFunc(maps.Keys(r.pairs), comparePairs) {
+		names[pair.From], names[pair.To] = true, true
+		for _, c := range r.pairs[pair].changes() {
+			there, back := c.Link, c.Link
+			if c.Link != outage {
+				there.Rate, back.Rate = r.rates[pair], r.rates[pair.back()]
+			}
+			p.Changes = append(p.Changes, bothWays(c.At, pair, there, back)...)
+		}
+	}
+	for _, name := range slices.Sorted(maps.Keys(names)) {
+		p.Sites = append(p.Sites, Site{Name: name})
+	}
+	if missing := len(names)*(len(names)-1)/2 - len(r.pairs); missing > 0 {
+		p.Note += fmt.Sprintf("; pairs of sites that nobody measured, and that have no link here: %d", missing)
+	}
+	slices.SortStableFunc(p.Changes, func(a, b Change) int { return cmp.Compare(a.At, b.At) })
+	return p
+}
