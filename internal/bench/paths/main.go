@@ -1,5 +1,6 @@
 // Paths measures with real gateways in network namespaces how sites find each other, what
-// mishaps cost, and what a relay carries. It writes the tables of docs/nat.md.
+// mishaps cost, what a relay carries, and how true impairments are. It writes the tables of
+// docs/nat.md and docs/testbed.md.
 package main
 
 import (
@@ -22,6 +23,7 @@ var (
 	doc    = flag.String("doc", "", "page to write the table into; empty means none")
 	trials = flag.Int("trials", 100, "of each mishap")
 	beside = flag.Int("beside", 4, "worlds at a time")
+	etcd   = flag.String("etcd", "bin/tools/etcd", "program for bench-replay")
 	only   = flag.String("only", "", "a part of the names of the mishaps or places to try; empty means all")
 )
 
@@ -38,9 +40,12 @@ func main() { meshlab.Main("paths", run) }
 
 func run(ctx context.Context, meshd string, out io.Writer) error {
 	b := bench{meshd, out}
-	measure := map[string]func(context.Context) (string, error){"nat-table": b.table, "bench-failover": b.failover, "bench-relay": b.relay}[flag.Arg(0)]
+	measure := map[string]func(context.Context) (string, error){
+		"nat-table": b.table, "bench-failover": b.failover, "bench-relay": b.relay,
+		"bench-impair": b.impair, "bench-netem": b.netem, "bench-replay": b.replay,
+	}[flag.Arg(0)]
 	if measure == nil || *trials < 1 || *beside < 1 {
-		return errors.New("want nat-table, bench-failover or bench-relay after the flags, and at least one trial and one world")
+		return errors.New("want the name of a make target, such as nat-table, after the flags, and at least one trial and one world")
 	}
 	target := "make " + flag.Arg(0)
 	if *doc != "" { // now, not after minutes
