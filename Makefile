@@ -18,7 +18,7 @@ PLATFORMS := linux/arm64 darwin/arm64 windows/amd64
 LINTER   := bin/tools/golangci-lint
 
 .NOTPARALLEL: # two of these at once slow each other down
-.PHONY: check computed help build test tests unit race lint tidy-check cross released integration e2e firewalls kernel openvpn openvpn-table e2e-openvpn-versions bench bench-openvpn bench-engine soak-openvpn sim sim-ci sim-idle sim-report sim-real fuzz cover nat-table bench-failover bench-relay bench-crowd bench-impair bench-netem bench-replay experiment experiment-blocks demo-planet demo demo-nat demo-kernel demo-vyos demo-kube e2e-kube bench-kube e2e-kubelab deps clean
+.PHONY: check computed help build test tests unit race lint tidy-check cross released integration e2e firewalls kernel openvpn openvpn-table e2e-openvpn-versions bench bench-openvpn bench-engine soak-openvpn sim sim-ci sim-idle sim-report sim-real fuzz cover nat-table bench-failover bench-relay bench-crowd bench-impair bench-netem bench-replay experiment experiment-blocks demo-planet demo-trust demo demo-nat demo-kernel demo-vyos demo-kube e2e-kube bench-kube e2e-kubelab deps clean
 
 check: build tests lint cross released tidy-check sim-ci ## what CI runs without privileges (the default)
 
@@ -171,6 +171,9 @@ demo-nat: build ## sites behind symmetric NATs and without UDP; the relay dies u
 
 demo-planet: build ## three sites move to Kyoto, Zurich and São Paulo, are recorded and replayed; root or user namespaces
 	.ci/deps ip nft && .ci/netadmin go run ./examples/demo-planet -meshd bin/meshd
+
+demo-trust: build ## the founder is destroyed, sites join and renew without it, a thief is locked out; root or user namespaces, two minutes
+	.ci/deps ip nft && .ci/netadmin go run ./examples/demo-trust -meshd bin/meshd
 
 demo-kernel: build ## three machines in QEMU, two with the kernel's WireGuard; meshd is killed under a copy; root, minutes
 	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && go run ./examples/demo-kernel -meshd bin/meshd

@@ -143,7 +143,9 @@ func ticketCure(err error, _ *places) string {
 	case errors.Is(err, overlay.ErrTicketExpired), errors.Is(err, overlay.ErrTicketUsed), errors.Is(err, overlay.ErrTicketRefused):
 		return "ask for a new ticket (meshd ticket on the gateway that made this one)"
 	case errors.Is(err, overlay.ErrNotIssuer):
-		return "meshd ticket works on the gateway where meshd init was run"
+		return "type this at an issuer: where meshd init was run, or one that meshd issuer list names"
+	case errors.Is(err, overlay.ErrNoAuthority):
+		return "type this where meshd init or meshd recover ran last, or bring authority.key from there; if it is lost: meshd recover"
 	case errors.Is(err, overlay.ErrUnknownGateway):
 		return "meshd status lists sites and gateways"
 	case errors.Is(err, overlay.ErrNoPath):

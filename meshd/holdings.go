@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net/http"
 	"strings"
 	"time"
@@ -16,7 +17,9 @@ import (
 )
 
 func newGrants() *cobra.Command {
-	return newListing("grants", "Show which gateway was granted which prefixes here", (*ctl.Client).Grants)
+	cmd := newListing("grants", "Show which gateway was granted which prefixes, or take some back", (*ctl.Client).Grants)
+	cmd.AddCommand(newRelease())
+	return cmd
 }
 
 func newTickets() *cobra.Command {
@@ -67,14 +70,14 @@ func newListing(name, short string, ask func(*ctl.Client, context.Context) (ctl.
 
 func newRemove() *cobra.Command {
 	var (
-		p   places
-		yes bool
+		p      places
+		stolen bool
 	)
 	cmd := &cobra.Command{
 		Use:   "remove GATEWAY|SITE",
 		Short: "Throw a gateway or a site out of the mesh",
 		Long: `Remove withdraws the certificates of a gateway, or of all gateways of a site, and cancels the tickets
-for them. It is typed where the tickets were made, says what it will do, and asks.
+for them. It is typed at an issuer, says what it will do, and asks.
 
 Within seconds no gateway takes packets from these keys any more, also not from a thief with a copy of
 them. One that is cut off learns of it when it is back. Names and prefixes are free at once.`,
@@ -86,11 +89,17 @@ them. One that is cut off learns of it when it is back. Names and prefixes are f
 				return explainHolding(err, &p, "meshd grants lists them", "other gateways of this site are removed by their names")
 			}
 			printHoldings(cmd, h)
-			fmt.Fprintln(out, "\nThese go, with their routes. It cannot be undone: the way back is a new ticket and an empty state.")
-			if !yes {
-				if err := confirm(cmd); err != nil {
-					return err
+			for _, m := range h.Members {
+				if m.Issuer && stolen {
+					return cli.Hint(fmt.Errorf("%s is an issuer, whose thief would let himself in again; nothing was changed", m.Gateway),
+						"meshd recover --stolen --without "+m.Gateway)
+				} else if m.Issuer {
+					fmt.Fprintf(out, "\n%s is an issuer: %s.\n", m.Gateway, keepsItsKey)
 				}
+			}
+			fmt.Fprintln(out, "\nThese go, with their routes.", noWayBack)
+			if err := confirm(cmd); err != nil {
+				return err
 			}
 			if _, err := p.client().Remove(cmd.Context(), args[0]); err != nil {
 				return explain(err, &p)
@@ -99,31 +108,53 @@ them. One that is cut off learns of it when it is back. Names and prefixes are f
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&yes, "yes", false, "do not ask")
+	cmd.Flags().BoolVar(&stolen, "stolen", false, "somebody else has its state: refuse if removing it would not lock him out")
+	return consenting(&p, cmd)
+}
+
+const (
+	noWayBack   = "It cannot be undone: the way back is a new ticket and an empty state."
+	keepsItsKey = "its issuing key stays good until meshd recover, so wipe its state"
+)
+
+// consenting gives a command the flags for the daemon and for confirm.
+func consenting(p *places, cmd *cobra.Command) *cobra.Command {
+	cmd.Flags().Bool("yes", false, "do not ask")
 	p.addRun(cmd)
 	return cmd
 }
 
 // confirm asks whether to go on.
 func confirm(cmd *cobra.Command) error {
+	if yes, _ := cmd.Flags().GetBool("yes"); yes {
+		return nil
+	}
 	refused := errors.New("nothing was changed")
 	if !cli.IsTerminal(cmd.InOrStdin()) {
 		return cli.Hint(refused, "nobody can be asked here; --yes goes on")
 	}
 	fmt.Fprint(cmd.ErrOrStderr(), "Go on? [yes/no] ")
+	word, err := awaitInput(cmd, readLine)
+	if word = strings.ToLower(word); err == nil && word != "yes" && word != "y" {
+		return refused
+	}
+	return err
+}
+
+func readLine(in io.Reader) string {
+	line, _ := bufio.NewReader(io.LimitReader(in, maxTicket)).ReadString('\n') // nothing is an answer too
+	return line
+}
+
+// awaitInput lets read have standard input, and gives up at Ctrl-C.
+func awaitInput(cmd *cobra.Command, read func(io.Reader) string) (string, error) {
 	answer := make(chan string, 1)
-	go func() { // ends with the line, or with the program
-		line, _ := bufio.NewReader(cmd.InOrStdin()).ReadString('\n') // nothing is no
-		answer <- strings.ToLower(strings.TrimSpace(line))
-	}()
+	go func() { answer <- read(cmd.InOrStdin()) }() // ends with the input, or with the program
 	select {
 	case <-cmd.Context().Done():
-		return cmd.Context().Err()
-	case word := <-answer:
-		if word != "yes" && word != "y" {
-			return refused
-		}
-		return nil
+		return "", cmd.Context().Err()
+	case text := <-answer:
+		return strings.TrimSpace(text), nil
 	}
 }
 

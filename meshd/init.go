@@ -75,11 +75,12 @@ func printInit(w io.Writer, p *places, dir string, req overlay.InitRequest, resu
   %s
 
 Write it down now and keep it away from this machine. It alone can replace the
-keys of the authority if they are lost or stolen.
+keys of the authority if they are lost or stolen: meshd recover.
 
 `, result.Recovery.Reveal())
 	fmt.Fprintf(w, "next: meshd run%s\n", p.flags())
 	fmt.Fprintf(w, "      meshd ticket%s --site SITE --prefix CIDR   for every further site\n", p.flags())
+	fmt.Fprintln(w, "      meshd issuer add GATEWAY   once one has joined, so that the mesh outlives this machine")
 }
 
 func joinPrefixes(prefixes []netip.Prefix) string {

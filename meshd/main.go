@@ -51,7 +51,7 @@ Exit codes: 0 done, 1 failed, 2 wrong command line, 3 faults found.`,
 	root.AddCommand(
 		newInit(), newTicket(), newTickets(), newGrants(), newRemove(), newJoin(), newRun(),
 		newStatus(), newHealth(), newDrain(), newRoutes(), newMatrix(), newPing(), newCheck(), newRouteSet(), newUnit(), newVyOS(), newWireGuard(),
-		newImpair(), newRecord(),
+		newImpair(), newRecord(), newIssuer(), newRecover(), newLeave(), newReplace(), newKey(), newEvents(),
 	)
 	return root
 }

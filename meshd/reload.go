@@ -95,6 +95,7 @@ func needRestart(now, next *conf.Config) []string {
 		{"relayTLS", now.RelayTLS, next.RelayTLS},
 		{"endpoints", [2]any{now.Endpoints, now.EndpointNames}, [2]any{next.Endpoints, next.EndpointNames}},
 		{"seeds", [2]any{now.Seeds, now.SeedNames}, [2]any{next.Seeds, next.SeedNames}},
+		{"certificateLifetime", now.CertificateLifetime, next.CertificateLifetime},
 		{"keepHost", now.KeepHost, next.KeepHost},
 		{"log.format", now.Log.Format, next.Log.Format},
 	} {

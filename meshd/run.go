@@ -269,6 +269,7 @@ func (d *daemon) serve(ctx context.Context, socket net.Listener, reload <-chan o
 		Origin:      d.origin,
 		Issuer:      d.mesh.Issuer,
 		TestBed:     d.mesh.TestBed(),
+		Trust:       d.mesh.Trust(),
 		Drain:       d.mesh.SetDrained,
 		Warnings:    d.warnings,
 	}

@@ -134,6 +134,9 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 		field("relays", relaying(self.Relaying))
 	}
 	field("certified", fmt.Sprintf("until %s (%s)", self.NotAfter.Local().Format(timeLayout), remaining(s.Time, self.NotAfter)))
+	if len(self.Issuers) > 0 {
+		field("issuers", issuers(s))
+	}
 	if len(s.Peers) > 0 {
 		fmt.Fprintln(w)
 		t := peerTable(s, before)

@@ -31,7 +31,7 @@ func newTicket() *cobra.Command {
 		Use:   "ticket --site SITE --prefix CIDR... | ticket --gateway NAME --prefix CIDR...",
 		Short: "Print a ticket with which another gateway joins, or grant a member more",
 		Long: `Ticket prints a ticket: text with which one other gateway joins the mesh, with exactly this
-site and these prefixes. It is a secret until it was used. It works on the gateway that ran init.
+site and these prefixes. It is a secret until it was used. It works on an issuer.
 
 The running daemon makes it. If none runs, it is made from the state directory, and needs to know
 under which addresses this gateway will be reached: "endpoints" of the configuration, or --endpoint.
@@ -69,7 +69,6 @@ whose use replaces that member.)`,
 				return explain(err, &p)
 			}
 			printTicket(cmd, t)
-			noteIdle(cmd.ErrOrStderr(), req)
 			return nil
 		},
 	}
@@ -79,7 +78,7 @@ whose use replaces that member.)`,
 	flags.StringVar(&req.Gateway, "gateway", "", "`NAME` of the other gateway (default gw-SITE, gw-SITE-2, …), or of a member")
 	flags.DurationVar(&req.TTL, "ttl", 24*time.Hour, "how long the ticket may be used")
 	flags.BoolVar(&req.Relay, "relay", false, "let the other gateway pass packets on between gateways that do not reach each other; it needs a public address")
-	flags.StringVar(&req.For, "for", "", "identity `KEY` (base64) that alone may use the ticket; for programs, since meshd join makes a new one")
+	flags.StringVar(&req.For, "for", "", "identity `KEY` that alone may use the ticket; meshd key prints it on the other gateway")
 	flags.StringArrayVar(&endpoints, "endpoint", nil, "`ADDRESS:PORT` or NAME:PORT of this gateway, if no daemon runs; may be repeated")
 	p.addState(cmd)
 	p.addRun(cmd)
@@ -180,6 +179,10 @@ func printGrant(w io.Writer, g ctl.Grant) {
 		fmt.Fprintf(w, "granted %s to gateway %s of site %s, which has now %s\n",
 			joinPrefixes(g.Added), g.Gateway, g.Site, joinPrefixes(g.Prefixes))
 	}
+	printPending(w, g)
+}
+
+func printPending(w io.Writer, g ctl.Grant) {
 	if g.Pending == "" {
 		fmt.Fprintln(w, "the gateway has its certificate; nothing is left to do")
 		return
@@ -221,13 +224,6 @@ func printTicket(cmd *cobra.Command, t ctl.Ticket) {
 	fmt.Fprintf(w, "ticket for gateway %s of site %s with %s, good until %s, for one use\n",
 		t.Gateway, t.Site, joinPrefixes(t.Prefixes), t.Expiry.Local().Format(timeLayout))
 	fmt.Fprintln(w, "next, on the other gateway: meshd join TICKET && meshd run")
-}
-
-// noteIdle says which flags do not do what somebody may expect of them.
-func noteIdle(w io.Writer, req ctl.TicketRequest) {
-	if req.For != "" {
-		fmt.Fprintln(w, "note: --for makes a ticket that meshd join cannot use, because it makes a new identity; a program that keeps its identity can")
-	}
 }
 
 // timeLayout is how commands show a point in time.

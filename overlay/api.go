@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
@@ -27,6 +28,9 @@ type apiRequest struct {
 	Hosts  []netip.Addr  `json:"hosts,omitempty"`
 	Impair ImpairRequest `json:"impair,omitzero"`
 	Survey planet.Survey `json:"survey,omitzero"`
+
+	Object []byte `json:"object,omitempty"` // a hash or a delegation, by Op
+	Back   bool   `json:"back,omitempty"`   // the one who is asked should ask the same
 }
 
 type apiResponse struct {
@@ -38,6 +42,9 @@ type apiResponse struct {
 
 	Impairments []ImpairmentStatus `json:"impairments,omitempty"`
 	Series      []planet.Series    `json:"series,omitempty"`
+
+	Object []byte          `json:"object,omitempty"` // a public key or a revocation
+	Ledger json.RawMessage `json:"ledger,omitempty"`
 }
 
 // apiCell is one measurement towards a gateway or a host.
@@ -123,4 +130,15 @@ func (a *peerAPI) answer(ctx context.Context, from GatewayID, req apiRequest, re
 	}
 	a.count("api.refused")
 	return fmt.Errorf("unknown operation %q", req.Op)
+}
+
+// excuse says why a gateway did not do what it was asked.
+func excuse(err error) string {
+	switch {
+	case err == nil:
+		return ""
+	case strings.Contains(err.Error(), "unknown operation"):
+		return "its version is too old for this"
+	}
+	return strings.TrimPrefix(err.Error(), "peer api: ")
 }

@@ -617,7 +617,7 @@ func TestOverlappingGrantOfAnotherSiteIsAConflictThatTheLowerNumberWins(t *testi
 		}
 		// A later grant of a part: the route stays with the earlier owner, and the
 		// part is not installed, though it is longer.
-		say("10.1.2.0/24", 1000, 2)
+		say("10.1.2.0/24", 1<<63, 2)
 		for i, mesh := range []*overlay.Mesh{w.meshes[0], w.meshes[2]} {
 			if got := carrier(mesh, "10.1.2.0/24"); got != "" {
 				t.Errorf("observer %d routes the loser's prefix to %s", i, got)

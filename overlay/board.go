@@ -1,10 +1,12 @@
 package overlay
 
 import (
+	"context"
 	"log/slog"
 	"maps"
 	"slices"
 	"sync"
+	"time"
 )
 
 // board is where every part says what people want to know: the log, events, and
@@ -70,3 +72,17 @@ func wake(c chan struct{}) {
 	default:
 	}
 }
+
+// sleep ends early with ctx.
+func sleep(ctx context.Context, d time.Duration) {
+	if d > 0 {
+		select {
+		case <-ctx.Done():
+		case <-time.After(d):
+		}
+	}
+}
+
+// upkeepInterval is how often validity is looked at: a certificate's end is
+// a matter of hours of tolerance.
+const upkeepInterval = time.Minute

@@ -151,6 +151,9 @@ type Config struct {
 	// ImpairAllow are the organisations whose gateways may impair what this one sends, or
 	// Everywhere. None may by default, not the own one either. That of the founder has the name of the mesh.
 	ImpairAllow []string
+	// CertificateLifetime is that of the certificates that this gateway issues, from two minutes
+	// to 30 days; zero means 30 days.
+	CertificateLifetime time.Duration
 
 	// LocalAddrs returns the underlay addresses of this host; nil means
 	// those of its interfaces.
@@ -197,6 +200,9 @@ func (c Config) Validate() error {
 	}
 	if len(c.Interface) > 15 {
 		fault("interface %q: want at most 15 bytes", c.Interface)
+	}
+	if l := c.CertificateLifetime; l != 0 && (l < MinCertificateLifetime || l > MaxCertificateLifetime) {
+		fault("%w", fmt.Errorf("certificate lifetime %v: want %v to %v", l, MinCertificateLifetime, MaxCertificateLifetime))
 	}
 	if err := c.Relaying.check(); err != nil {
 		fault("%w", err)
@@ -335,3 +341,9 @@ func checkHost(host string) error {
 	}
 	return nil
 }
+
+// Bounds of Config.CertificateLifetime.
+const (
+	MinCertificateLifetime = 2 * time.Minute
+	MaxCertificateLifetime = 30 * 24 * time.Hour
+)

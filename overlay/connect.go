@@ -52,6 +52,7 @@ func (p *parts) connect() {
 	p.api.ops = map[string]apiOperation{
 		opRow: p.survey.row, opHosts: p.survey.hosts, opRenew: p.courier.answerRenewal, opWidened: p.courier.answerWidened,
 		opImpair: p.impairer.answer, opMeasure: measure.answer,
+		opLedger: p.fellows.answerLedger, opLeave: p.fellows.answerLeave, opCandidate: p.trust.answerCandidate, opAppoint: p.trust.answerAppoint,
 	}
 }
 
@@ -66,26 +67,29 @@ func (p *parts) connectRecords(reapply, restore func()) {
 		}
 		p.roster.set(r)
 		p.news.record(r)
+		if r.Issues {
+			wake(p.fellows.stale)
+		}
+		if r.Chain.Certificate.Gateway == p.self.certificate().Gateway {
+			p.publisher.lookAtPlace()
+		}
 		reapply()
 		restore()
 	}
 	p.registry.ownAhead = p.publisher.ownAhead
-	p.registry.revoked = p.news.revoked
+	p.registry.revoked = func(raws [][]byte) {
+		p.news.revoked(raws)
+		p.publisher.lookAtPlace()
+		wake(p.fellows.stale)
+	}
 	p.registry.gone = func(id GatewayID) {
 		if r, kept := p.registry.book.Get(id); kept && p.roster.knows(id) { // the record of one that expired is not
 			c := r.Chain.Certificate
 			p.log.Warn("gateway was removed from the mesh", "peer", c.Gateway, "site", c.Site)
-			p.events.emit(Event{Kind: EventRemoved, Gateway: c.Gateway, Site: c.Site})
+			p.events.emit(Event{Kind: EventRemoved, Gateway: c.Gateway, Site: c.Site, Text: "its certificate is revoked"})
 		}
 		p.roster.forget(id)
 		restore()
-	}
-	if p.issuer != nil {
-		p.issuer.records, p.issuer.revoked = p.registry.book.All, p.registry.revocations.Revoked
-		p.issuer.redeemed = func(gateway, site string) {
-			p.log.Info("ticket redeemed", "peer", gateway, "site", site)
-			p.events.emit(Event{Kind: EventRedeemed, Gateway: gateway, Site: site})
-		}
 	}
 }
 
@@ -130,8 +134,10 @@ func (p *parts) connectOwn(reapply, rewrite func()) {
 		return p.control.host.with(out)
 	}
 	p.courier.answers, p.courier.path, p.courier.pass, p.courier.exhausted = p.roster.answers, p.pathTo, p.streams.Enrol, o.exhausted
+	p.courier.consult = p.fellows.pull
 	p.courier.renewed = func(before []netip.Prefix) error {
 		o.regranted(before)
+		o.lookAtPlace()
 		return o.publish()
 	}
 	p.where.bent = func() {

@@ -4,7 +4,9 @@ import (
 	"context"
 	"fmt"
 	"net/netip"
+	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
@@ -26,9 +28,10 @@ type courier struct {
 	*board
 	self     *self
 	registry *registry
-	issuer   *issuer // nil without an issuing key
+	issuing  atomic.Pointer[issuer] // nil without an issuing key
 	api      *peerAPI
 
+	consult   func(context.Context)                                                       // takes in what fellow issuers have given away
 	answers   func(GatewayID) bool                                                        // whether a gateway is there
 	exhausted func() bool                                                                 // no sequence number is left under the own certificate
 	renewed   func(before []netip.Prefix) error                                           // the own certificate is another, and granted this before
@@ -37,8 +40,19 @@ type courier struct {
 
 	renewals sync.Map // a *rate.Limiter for each member that has asked
 
-	last time.Time // when renewIfDue last did, of that alone
+	judging sync.Mutex // held by renewIfDue
+	last    time.Time  // when renewIfDue last did, of that alone
 }
+
+// issuer is nil without an issuing key, or with one whose authority was replaced.
+func (co *courier) issuer() *issuer {
+	if i := co.issuing.Load(); i != nil && i.delegation.Epoch == i.root.Epoch() {
+		return i
+	}
+	return nil
+}
+
+func sameGround(a, b []netip.Prefix) bool { return slices.Equal(normal(a), normal(b)) }
 
 // enrol answers a sealed enrolment request, or passes it on to its redeemer.
 func (co *courier) enrol(ctx context.Context, sealed []byte, _ netip.AddrPort) ([]byte, error) {
@@ -48,12 +62,13 @@ func (co *courier) enrol(ctx context.Context, sealed []byte, _ netip.AddrPort) (
 		return nil, err
 	}
 	if redeemer == co.self.id {
-		if co.issuer == nil {
+		issuer := co.issuer()
+		if issuer == nil {
 			co.count("enrol.no-issuer")
 			return nil, ErrNotIssuer
 		}
 		co.count("enrol.judged")
-		return co.issuer.redeem(sealed, co.self, co.self.now())
+		return issuer.redeem(sealed, co.self, co.self.now())
 	}
 	// One hop, unread: the redeemer takes it only from whom it is for.
 	to, ok := co.path(redeemer)
@@ -66,7 +81,8 @@ func (co *courier) enrol(ctx context.Context, sealed []byte, _ netip.AddrPort) (
 }
 
 func (co *courier) widenGrant(ctx context.Context, req WidenRequest) (Widened, error) {
-	if co.issuer == nil {
+	issuer := co.issuer()
+	if issuer == nil {
 		return Widened{}, ErrNotIssuer
 	}
 	for _, r := range co.registry.book.All() {
@@ -74,12 +90,13 @@ func (co *courier) widenGrant(ctx context.Context, req WidenRequest) (Widened, e
 			return Widened{}, fmt.Errorf("gateway %s: its certificate was withdrawn: %w", req.Gateway, ErrUnknownGateway)
 		}
 	}
-	out, identity, err := co.issuer.widen(req, co.self.now())
+	out, identity, err := issuer.widen(req, co.self.now())
 	if err != nil {
 		return Widened{}, err
 	}
 	if len(out.Added) > 0 {
 		co.log.Info("grant widened", "peer", out.Gateway, "site", out.Site, "routes", out.Added)
+		co.decided(EventCertified, out.Gateway, out.Site, "granted %v", out.Added)
 	}
 	out.Pending = co.deliver(ctx, trust.IDOf(co.self.mesh, identity), out.Prefixes)
 	return out, nil
@@ -89,20 +106,21 @@ func (co *courier) widenGrant(ctx context.Context, req WidenRequest) (Widened, e
 // fetched: wider ones, because they were away or the message was lost, and ones
 // that have begun, because the clock here was ahead when theirs was made.
 func (co *courier) remind(ctx context.Context) {
-	if co.issuer == nil {
+	issuer := co.issuer()
+	if issuer == nil {
 		return
 	}
 	for _, r := range co.registry.book.All() {
 		if ctx.Err() != nil {
 			return
 		}
-		held, c := co.issuer.heldBy(r), r.Chain.Certificate
+		held, c := issuer.heldBy(r), r.Chain.Certificate
 		if !co.answers(r.ID) && r.ID != co.self.id || co.registry.revocations.Revoked(r.Chain) {
 			continue
 		}
 		var err error
 		switch {
-		case len(without(held, grantsOf(c))) > 0:
+		case !sameGround(held, grantsOf(c)):
 			err = co.deliver(ctx, r.ID, held)
 		case r.ID != co.self.id && early(c, co.self.now()):
 			err = co.callIn(ctx, r.ID)
@@ -117,7 +135,7 @@ func (co *courier) remind(ctx context.Context) {
 // error says why it does not have it yet.
 func (co *courier) deliver(ctx context.Context, id GatewayID, prefixes []netip.Prefix) error {
 	if id == co.self.id {
-		if len(without(prefixes, co.self.granted())) == 0 {
+		if sameGround(prefixes, co.self.granted()) {
 			return nil
 		}
 		return co.renew(ctx)
@@ -126,7 +144,7 @@ func (co *courier) deliver(ctx context.Context, id GatewayID, prefixes []netip.P
 	if !ok {
 		return fmt.Errorf("nothing was heard of it: %w", ErrNoPath)
 	}
-	if len(without(prefixes, grantsOf(r.Chain.Certificate))) == 0 {
+	if sameGround(prefixes, grantsOf(r.Chain.Certificate)) {
 		return nil
 	}
 	return co.callIn(ctx, id)

@@ -123,3 +123,25 @@ func (p *publisher) ownAhead(r *record.Record) {
 		wake(p.republish) // which tries again
 	}
 }
+
+// lookAtPlace finds out whether this gateway was removed, or another machine has its name.
+func (p *publisher) lookAtPlace() {
+	own, kind, why := &record.Record{Chain: *p.self.current.Load()}, EventReplaced, ""
+	c := own.Chain.Certificate
+	for _, r := range p.registry.book.All() {
+		if r.ID != p.self.id && r.Chain.Certificate.Gateway == c.Gateway && r.Supersedes(own) {
+			why = "replaced by " + r.ID.Short() + ", another machine with its name"
+		}
+	}
+	if p.registry.revocations.Revoked(own.Chain) {
+		kind, why = EventRemoved, "removed from the mesh"
+	}
+	if ousted := why != ""; p.ousted.Swap(ousted) == ousted {
+		return
+	} else if ousted {
+		p.decided(kind, c.Gateway, c.Site, "this gateway was %s", why)
+		why = "this gateway was " + why + ", and announces nothing: stop it, or join with a new ticket and an empty state"
+	}
+	p.warn("ousted", why)
+	wake(p.republish)
+}

@@ -19,6 +19,9 @@ func (i *issuer) redeem(sealed []byte, self *self, now time.Time) ([]byte, error
 		return nil, err
 	}
 	reply := i.judge(req, now)
+	if reply.Status != trust.EnrolGranted && i.refused != nil {
+		i.refused(fmt.Sprintf("ticket %.4x: %s", req.TicketID[:], reply.Reason))
+	}
 	return trust.SealReply(self.mesh, req, sealed, reply)
 }
 

@@ -25,6 +25,15 @@ const (
 	EventDuplicate    EventKind = "duplicate"     // another machine speaks with this gateway's identity
 )
 
+// What Trust.Events has besides.
+const (
+	EventTicket    EventKind = "ticket"    // a ticket was made or cancelled here
+	EventCertified EventKind = "certified" // a certificate was renewed, or a grant changed here
+	EventIssuer    EventKind = "issuer"    // a gateway became an issuer, or ceased to be one
+	EventRecovered EventKind = "recovered" // the recovery secret has replaced the authority
+	EventReplaced  EventKind = "replaced"  // another machine has the name of this gateway
+)
+
 // Event is one change, as an operator would note it down. JSON-stable.
 type Event struct {
 	Time    time.Time      `json:"time"`

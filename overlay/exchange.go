@@ -159,6 +159,9 @@ func (x *exchange) sendRecords(records []*record.Record) error {
 		x.of.count("entropy.limited")
 		records = records[:n]
 	}
+	if s := x.of.registry.replaced.Load(); s != nil && s.of == x.peer {
+		records = append(records, s.by)
+	}
 	var batch []byte
 	for _, r := range records {
 		if len(batch) > 0 && len(batch)+len(r.Raw) > entropyBatch {
@@ -198,8 +201,15 @@ func (x *exchange) receiveRecords() error {
 	}
 }
 
+// sendRevocations sends what one message holds: of more, another part each time.
 func (x *exchange) sendRevocations() error {
-	return x.send(entropyRevocations, bytes.Join(x.of.registry.revocations.Raw(), nil))
+	b, all := bytes.Join(x.of.registry.self.root.Epochs(), nil), x.of.registry.revocations.Raw()
+	for _, raw := range draw(all, len(all)) {
+		if len(b)+len(raw) < entropyMaxMessage {
+			b = append(b, raw...)
+		}
+	}
+	return x.send(entropyRevocations, b)
 }
 
 func (x *exchange) receiveRevocations() error {

@@ -45,7 +45,8 @@ func TestMemberCannotRenewWithoutEnd(t *testing.T) {
 		o := newOffice(t)
 		g := o.registry(new(notes))
 		greedy, other := o.mustOffer(g, o.newMember("a", "10.71.0.0/24").record()), o.mustOffer(g, o.newMember("b", "10.72.0.0/24").record())
-		co := &courier{board: g.board, self: g.self, registry: g, issuer: o.issuer}
+		co := &courier{board: g.board, self: g.self, registry: g}
+		co.issuing.Store(o.issuer)
 		renewals := func(id GatewayID, asked int) (n int) {
 			for range asked {
 				if co.answerRenewal(t.Context(), id, apiRequest{}, new(apiResponse)) == nil {

@@ -22,6 +22,7 @@ type Member struct {
 	ID       string         `json:"id"`
 	Prefixes []netip.Prefix `json:"prefixes"`
 	Relay    bool           `json:"relay,omitempty"`
+	Issuer   bool           `json:"issuer,omitempty"`
 	// NotAfter is the end of the certificate that it runs with; missing if it never ran, or
 	// not for longer than that lived.
 	NotAfter time.Time `json:"notAfter,omitzero"`
@@ -55,11 +56,14 @@ func (i *issuer) members() []Member {
 		all[identity] = Member{Gateway: name, Site: g.Site, Prefixes: slices.Clone(g.Prefixes), Relay: g.Relay, generation: g.Generation}
 	}
 	for _, r := range i.standing() {
-		if c := r.Chain.Certificate; bytes.Equal(r.Chain.Delegation.Raw(), i.delegation.Raw()) {
+		if c := r.Chain.Certificate; r.Chain.Delegation.Kin(i.delegation) {
 			noted := all[c.Identity]
+			if i.vouchesLocked(r.Chain) {
+				noted.generation = max(noted.generation, c.Generation)
+			}
 			all[c.Identity] = Member{
 				Gateway: c.Gateway, Site: c.Site, Prefixes: normal(slices.Concat(noted.Prefixes, grantsOf(c))),
-				Relay: c.Permissions&trust.MayRelay != 0, NotAfter: c.NotAfter, generation: max(noted.generation, c.Generation),
+				Relay: c.Permissions&trust.MayRelay != 0, NotAfter: c.NotAfter, Issuer: r.Issues, generation: noted.generation,
 			}
 		}
 	}
@@ -109,8 +113,8 @@ func (i *issuer) cancel(id string) (TicketStatus, error) {
 // changeLocked puts entries into the ledger or takes them out, if that gets to the disk.
 func (i *issuer) changeLocked(change func(*ledger)) error {
 	next := *i.ledger
-	next.Gateways, next.Tickets, next.Removed = maps.Clone(next.Gateways), maps.Clone(next.Tickets), make(map[string]uint64)
-	maps.Copy(next.Removed, i.ledger.Removed)
+	next.Gateways, next.Tickets, next.Removed = cloned(next.Gateways), cloned(next.Tickets), cloned(next.Removed)
+	next.Grants, next.Promised, next.Carried = cloned(next.Grants), cloned(next.Promised), cloned(next.Carried)
 	change(&next)
 	if err := next.save(i.store); err != nil {
 		return err
@@ -118,6 +122,9 @@ func (i *issuer) changeLocked(change func(*ledger)) error {
 	i.ledger = &next
 	return nil
 }
+
+// cloned is never nil.
+func cloned[V any](m map[string]V) map[string]V { return maps.Collect(maps.All(m)) }
 
 // revocation withdraws all certificates of a member.
 func (i *issuer) revocation(m Member, now time.Time) ([]byte, error) {
@@ -142,6 +149,7 @@ func (i *issuer) release(members []Member, tickets []TicketStatus) error {
 				m.generation = max(m.generation, g.Generation)
 				delete(l.Gateways, m.Gateway)
 			}
+			delete(l.Promised, trust.IDOf(i.root.ID(), m.identity).String())
 			l.Removed[m.Gateway] = max(l.Removed[m.Gateway], m.generation)
 			maps.DeleteFunc(l.Tickets, func(_ string, t *ledgerTicket) bool { return t.Gateway == m.Gateway })
 		}

@@ -57,6 +57,7 @@ func (m *impairer) askerLocked(from GatewayID) (rule, error) {
 	who := rule{by: r.Chain.Certificate.Gateway, organisation: cmp.Or(r.Chain.Delegation.Organisation, m.registry.self.root.Genesis.Name)}
 	if !m.allowsLocked(who) {
 		m.count("impair.refused")
+		m.refused(who.by, "it may not impair here")
 		return who, fmt.Errorf("not allowed; its meshd.yaml would need: impair: {allow: [%s]}", who.organisation)
 	}
 	return who, nil

@@ -134,13 +134,13 @@ func (i *introducer) greeting() []byte {
 	b, err := trust.Introduction{
 		Record:      own.Raw,
 		Boot:        i.boot,
-		Epochs:      i.self.epochs,
+		Epochs:      i.self.root.Epochs(),
 		Revocations: i.registry.revocations.Raw(),
 	}.Encode()
 	if err != nil {
 		// Too many revocations for one message: anti-entropy brings them.
 		i.count("introduction.too-long")
-		b, _ = trust.Introduction{Record: own.Raw, Boot: i.boot}.Encode()
+		b, _ = trust.Introduction{Record: own.Raw, Boot: i.boot, Epochs: i.self.root.Epochs()}.Encode()
 	}
 	return b
 }
@@ -153,7 +153,7 @@ func (i *introducer) greeted(identity trust.IdentityKey, b []byte, from netip.Ad
 		i.count("introduction.format")
 		return GatewayID{}, err
 	}
-	if err := i.registry.mergeRevocations(intro.Revocations); err != nil {
+	if err := i.registry.mergeRevocations(slices.Concat(intro.Epochs, intro.Revocations)); err != nil {
 		i.count("introduction.revocations")
 		return GatewayID{}, err
 	}
@@ -161,14 +161,17 @@ func (i *introducer) greeted(identity trust.IdentityKey, b []byte, from netip.Ad
 	r, err := i.registry.book.Verify(intro.Record, i.self.now())
 	if err != nil {
 		i.count("introduction.record")
+		i.refused("", "introduction from %v: %v", from.Addr(), err)
 		return GatewayID{}, err
 	}
 	if r.Chain.Certificate.Identity != identity {
 		i.count("introduction.identity")
+		i.refused(r.Chain.Certificate.Gateway, "somebody at %v poses as it", from.Addr())
 		return GatewayID{}, errors.New("introduction with the record of another identity")
 	}
 	if i.registry.revocations.Revoked(r.Chain) {
 		i.count("introduction.revoked")
+		i.refused(r.Chain.Certificate.Gateway, "it was removed, and came back from %v", from.Addr())
 		return GatewayID{}, trust.ErrRevoked
 	}
 	if r.ID == i.self.id {

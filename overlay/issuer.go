@@ -2,6 +2,7 @@ package overlay
 
 import (
 	"bytes"
+	"cmp"
 	"crypto/ed25519"
 	"crypto/rand"
 	"errors"
@@ -21,7 +22,7 @@ const (
 	// certificateLifetime is that of a gateway certificate; gateways renew at half
 	// of it. It bounds how long a gateway that was revoked on the other side of a
 	// partition is still believed on this one.
-	certificateLifetime = 30 * 24 * time.Hour
+	certificateLifetime = MaxCertificateLifetime
 	// certificateLead is how long before its making a certificate begins. An
 	// issuer whose clock is ahead by less, as one that takes local time for UTC,
 	// makes certificates that are believed at once.
@@ -37,6 +38,8 @@ type issuer struct {
 	records    func() []*record.Record // what the mesh knows; nil: nothing
 	revoked    func(trust.Chain) bool  // nil: nothing is
 	redeemed   func(gateway, site string)
+	refused    func(why string) // the holder of a ticket; may be nil
+	lifetime   time.Duration    // of certificates; zero: certificateLifetime
 
 	mu     sync.Mutex // guards ledger
 	ledger *ledger
@@ -62,6 +65,9 @@ func loadIssuer(store Store, root *trust.Root) (*issuer, error) {
 	}
 	if err := root.VerifyDelegation(delegation); err != nil {
 		return nil, fmt.Errorf("%s: %w", fileIssuing, err)
+	}
+	if delegation.Epoch < root.Epoch() {
+		return nil, nil //nolint:nilnil // its authority was replaced
 	}
 	l, err := loadLedger(store)
 	if err != nil {
@@ -136,7 +142,7 @@ func (i *issuer) certifyLocked(req certifyRequest, now time.Time, note func(*tru
 		generation = max(generation, g.Generation+1)
 	}
 	for _, r := range i.known() {
-		if c := r.Chain.Certificate; c.Gateway == req.gateway {
+		if c := r.Chain.Certificate; c.Gateway == req.gateway && (r.Chain.Delegation.Epoch == i.delegation.Epoch || c.Identity == req.identity && i.vouchesLocked(r.Chain)) {
 			generation = max(generation, c.Generation+1)
 		}
 	}
@@ -144,9 +150,11 @@ func (i *issuer) certifyLocked(req certifyRequest, now time.Time, note func(*tru
 	if err != nil {
 		return trust.Chain{}, err
 	}
-	i.ledger.Gateways[req.gateway] = &ledgerGateway{
-		Site: req.site, Identity: req.identity[:], Generation: generation, Prefixes: sorted(req.prefixes), Relay: req.relay,
+	next := entryOf(chain.Certificate)
+	if g := i.ledger.Gateways[req.gateway]; g.is(req.identity) {
+		next.Turns, next.Until = g.Turns, latest(g.Until, next.Until)
 	}
+	i.ledger.Gateways[req.gateway] = next
 	note(chain.Certificate)
 	return chain, i.ledger.save(i.store)
 }
@@ -154,14 +162,15 @@ func (i *issuer) certifyLocked(req certifyRequest, now time.Time, note func(*tru
 // signLocked makes a certificate; the numbers of its grants are taken, but
 // nothing is on disk.
 func (i *issuer) signLocked(req certifyRequest, generation uint64, now time.Time) (trust.Chain, error) {
-	begin := latest(now.Add(-certificateLead), i.delegation.NotBefore)
+	lifetime := cmp.Or(i.lifetime, certificateLifetime)
+	begin := latest(now.Add(-lifetime/(certificateLifetime/certificateLead)), i.delegation.NotBefore)
 	c := trust.Certificate{
 		Gateway:    req.gateway,
 		Site:       req.site,
 		Identity:   req.identity,
 		Generation: generation,
 		NotBefore:  begin.Truncate(time.Second),
-		NotAfter:   now.Add(certificateLifetime).Truncate(time.Second),
+		NotAfter:   now.Add(lifetime).Truncate(time.Second),
 		Ticket:     req.ticket,
 	}
 	if c.NotAfter.After(i.delegation.NotAfter) {
@@ -173,6 +182,14 @@ func (i *issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 	if _, err := rand.Read(c.Serial[:]); err != nil {
 		return trust.Chain{}, err
 	}
+	for _, r := range i.known() { // another issuer may have numbered them, or the ledger have forgotten
+		if r.Chain.Certificate.Site == req.site && i.peers(r.Chain.Delegation) {
+			i.ledger.learn(r.Chain.Certificate)
+		}
+	}
+	// Numbers follow the time, and end in a part of the key: of two issuers that do not hear of each
+	// other the earlier one wins, and a ledger that begins anew gives none twice.
+	i.ledger.NextGrant = max(i.ledger.NextGrant, uint64(now.Unix())<<24|uint64(i.delegation.Key[0])<<16|uint64(i.delegation.Key[1])<<8)
 	for _, g := range i.ledger.grantNumbers(req.site, sorted(req.prefixes)) {
 		c.Grants = append(c.Grants, trust.Grant{Prefix: g.Prefix, Number: g.Number})
 	}
@@ -184,23 +201,34 @@ func (i *issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 	return chain, i.root.VerifyChain(chain, now)
 }
 
+// peers reports whether a delegation is this one, or that of a fellow issuer.
+func (i *issuer) peers(d *trust.Delegation) bool {
+	return d.Kin(i.delegation) && d.Epoch == i.delegation.Epoch && i.root.VerifyDelegation(d) == nil
+}
+
+// vouchesLocked reports whether a chain is renewed here. A replaced key may be a thief's, so
+// what it has signed counts only if the recovery has carried that very certificate over.
+func (i *issuer) vouchesLocked(chain trust.Chain) bool {
+	return i.peers(chain.Delegation) || i.ledger.Carried[fmt.Sprintf("%x", chain.Key())]
+}
+
 // renew gives the holder of a chain that was issued here its next certificate,
 // with the same name, site and permissions, and with its grants and those that
 // were added since.
 func (i *issuer) renew(chain trust.Chain, now time.Time) (trust.Chain, error) {
 	c := chain.Certificate
-	if !bytes.Equal(chain.Delegation.Raw(), i.delegation.Raw()) {
-		return trust.Chain{}, errors.New("certificate was issued by another key")
-	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
+	if !i.vouchesLocked(chain) {
+		return trust.Chain{}, errors.New("certificate was issued by another key")
+	}
 	g := i.ledger.Gateways[c.Gateway]
 	if g != nil && !bytes.Equal(g.Identity, c.Identity[:]) {
 		return trust.Chain{}, fmt.Errorf("gateway %s was enrolled again with another identity", c.Gateway)
 	}
 	prefixes := grantsOf(c)
-	if g != nil && len(without(g.Prefixes, prefixes)) > 0 {
-		prefixes = normal(slices.Concat(prefixes, g.Prefixes))
+	if g != nil {
+		prefixes = g.with(prefixes)
 	}
 	return i.certifyLocked(certifyRequest{
 		gateway: c.Gateway, site: c.Site, prefixes: prefixes, identity: c.Identity,
@@ -215,33 +243,31 @@ func (i *issuer) memberLocked(name string) *ledgerGateway {
 	g := i.ledger.Gateways[name]
 	for _, r := range i.known() {
 		c := r.Chain.Certificate
-		if c.Gateway != name || !bytes.Equal(r.Chain.Delegation.Raw(), i.delegation.Raw()) {
+		if c.Gateway != name || !i.vouchesLocked(r.Chain) {
 			continue
 		}
 		if g == nil {
-			g = &ledgerGateway{
-				Site: c.Site, Identity: c.Identity[:], Generation: c.Generation, Relay: c.Permissions&trust.MayRelay != 0,
-			}
+			g = entryOf(c)
 		}
 		if bytes.Equal(g.Identity, c.Identity[:]) {
 			more := *g
-			more.Prefixes = normal(slices.Concat(g.Prefixes, grantsOf(c)))
+			more.Prefixes = normal(g.with(grantsOf(c)))
 			g = &more
 		}
 	}
 	return g
 }
 
-// heldBy is what the ledger has for the gateway of a record.
+// heldBy is what the next certificate for the gateway of a record would grant.
 func (i *issuer) heldBy(r *record.Record) []netip.Prefix {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	c := r.Chain.Certificate
 	g := i.ledger.Gateways[c.Gateway]
 	if g == nil || !bytes.Equal(g.Identity, c.Identity[:]) {
-		return nil
+		return grantsOf(c)
 	}
-	return g.Prefixes
+	return g.with(grantsOf(c))
 }
 
 // early reports whether others may find that a certificate has not begun yet.

@@ -5,6 +5,7 @@ import (
 	"crypto/ecdh"
 	"crypto/ed25519"
 	"crypto/rand"
+	"encoding/base64"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -91,6 +92,20 @@ func Join(ctx context.Context, store Store, ticket Ticket, opts JoinOptions) (_ 
 		Prefixes:  ticket.Prefixes(),
 		NotAfter:  chain.Certificate.NotAfter,
 	}, nil
+}
+
+// JoinKey returns the public key with which Join will ask from a store, for TicketRequest.For.
+// ErrStateExists if it holds a gateway.
+func JoinKey(store Store) (string, error) {
+	unlock, err := lockEmpty(store)
+	if err != nil {
+		return "", err
+	}
+	k, err := keysForJoin(store)
+	if err := errors.Join(err, unlock()); err != nil {
+		return "", err
+	}
+	return base64.StdEncoding.EncodeToString(k.identity.Public().(ed25519.PublicKey)), nil
 }
 
 // keysForJoin returns the keys of an attempt whose answer got lost, or new

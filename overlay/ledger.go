@@ -7,9 +7,12 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
 // ledger is what an issuing key must never forget: which numbers it gave away
@@ -25,6 +28,10 @@ type ledger struct {
 	// Removed is the last generation of each name whose gateway was removed. Who gets the name
 	// next needs a higher one, or a record of the old one could put it out.
 	Removed map[string]uint64 `json:"removed,omitempty"`
+	// Promised are the open tickets of fellow issuers, by their gateway IDs. Only its maker redeems one.
+	Promised map[string][]TicketStatus `json:"promised,omitempty"`
+	// Carried are the chains of a replaced authority that are renewed, by their keys in hex.
+	Carried map[string]bool `json:"carried,omitempty"`
 }
 
 type ledgerGrant struct {
@@ -38,6 +45,42 @@ type ledgerGateway struct {
 	Generation uint64         `json:"generation"`
 	Prefixes   []netip.Prefix `json:"prefixes"`
 	Relay      bool           `json:"relay,omitempty"`
+	Until      time.Time      `json:"until,omitzero"` // the latest end of a certificate
+	// Turns count how often a prefix was given up, which makes them odd, or granted again. Of two
+	// issuers the one with more is right.
+	Turns map[netip.Prefix]uint32 `json:"turns,omitempty"`
+}
+
+func entryOf(c *trust.Certificate) *ledgerGateway {
+	return &ledgerGateway{
+		Site: c.Site, Identity: c.Identity[:], Generation: c.Generation, Prefixes: grantsOf(c),
+		Relay: c.Permissions&trust.MayRelay != 0, Until: c.NotAfter,
+	}
+}
+
+func (g *ledgerGateway) is(identity trust.IdentityKey) bool {
+	return g != nil && slices.Equal(g.Identity, identity[:])
+}
+
+// with returns prefixes and those of the entry, less what was given up.
+func (g *ledgerGateway) with(prefixes []netip.Prefix) []netip.Prefix {
+	kept := func(list []netip.Prefix) []netip.Prefix {
+		return slices.DeleteFunc(slices.Clone(list), func(p netip.Prefix) bool { return g.Turns[p]%2 == 1 })
+	}
+	if prefixes = kept(prefixes); len(without(kept(g.Prefixes), prefixes)) > 0 {
+		return normal(slices.Concat(prefixes, kept(g.Prefixes)))
+	}
+	return prefixes
+}
+
+// turn notes that prefixes are given up, or granted.
+func (g *ledgerGateway) turn(prefixes []netip.Prefix, givenUp bool) {
+	g.Turns = maps.Collect(maps.All(g.Turns))
+	for _, p := range prefixes {
+		if (g.Turns[p]%2 == 1) != givenUp {
+			g.Turns[p]++
+		}
+	}
 }
 
 type ledgerTicket struct {
@@ -74,18 +117,20 @@ func loadLedger(store Store) (*ledger, error) {
 			return nil, err
 		}
 	}
+	l := newLedger()
+	return l, l.save(store)
+}
+
+func newLedger() *ledger {
 	var epoch [16]byte
-	if _, err := rand.Read(epoch[:]); err != nil {
-		return nil, err
-	}
-	l := &ledger{
+	_, _ = rand.Read(epoch[:]) // never fails (crypto/rand)
+	return &ledger{
 		Epoch:     hex.EncodeToString(epoch[:]),
 		NextGrant: 1,
 		Grants:    make(map[string][]ledgerGrant),
 		Gateways:  make(map[string]*ledgerGateway),
 		Tickets:   make(map[string]*ledgerTicket),
 	}
-	return l, l.save(store)
 }
 
 func (l *ledger) save(store Store) error {
@@ -123,6 +168,11 @@ func (l *ledger) overlap(site string, prefixes []netip.Prefix, now time.Time) *O
 	}
 	for _, g := range l.Gateways {
 		if e := check(g.Site, g.Prefixes); e != nil {
+			return e
+		}
+	}
+	for _, t := range l.promised() {
+		if e := check(t.Site, t.Prefixes); e != nil && now.Before(t.Expiry) {
 			return e
 		}
 	}
@@ -169,7 +219,7 @@ func (l *ledger) named(name string) bool {
 			return true
 		}
 	}
-	return false
+	return slices.ContainsFunc(l.promised(), func(t TicketStatus) bool { return t.Gateway == name })
 }
 
 // prune forgets unredeemed tickets a week after they expired: by then nobody

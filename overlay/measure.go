@@ -82,15 +82,6 @@ func (m *measurer) series(ctx context.Context, r *record.Record, s planet.Survey
 	return out
 }
 
-func sleep(ctx context.Context, d time.Duration) {
-	if d > 0 {
-		select {
-		case <-ctx.Done():
-		case <-time.After(d):
-		}
-	}
-}
-
 // trip is a probe; back is zero if it got no answer.
 type trip struct{ sent, back time.Time }
 

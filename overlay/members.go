@@ -1,15 +1,20 @@
 package overlay
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
 // Issuer is what a gateway with an issuing key has given away, and takes it back. Its methods
 // are safe for concurrent use; those that change something return ErrClosed after the mesh ended.
 type Issuer struct {
-	courier *courier
+	fellows *fellows
+	issuer  *issuer
 	stopped chan struct{}
 }
 
@@ -22,22 +27,50 @@ type Removal struct {
 // ErrRemovesItself says that the issuer is among those to be removed.
 var ErrRemovesItself = errors.New("this gateway renews the certificates of all others, and cannot remove itself")
 
-// Members are the gateways that were certified here, by site and name.
-func (i *Issuer) Members() []Member { return i.courier.issuer.members() }
+var errRemovalQuota = errors.New("this key has removed as many as it may in the life of a certificate")
+
+func (i *Issuer) over() error {
+	if i.fellows.issuer() != i.issuer {
+		return ErrNotIssuer
+	}
+	return ended(i.stopped)
+}
+
+// Narrow takes whole grants from a member, as Mesh.WidenGrant adds some. They are free for others
+// once the member runs with its new certificate; one that will not fetch that must be removed.
+func (i *Issuer) Narrow(ctx context.Context, gateway string, prefixes []netip.Prefix) (Widened, error) {
+	f := i.fellows
+	if err := i.over(); err != nil {
+		return Widened{}, err
+	}
+	out, identity, err := i.issuer.narrow(gateway, prefixes)
+	if err != nil {
+		return Widened{}, err
+	}
+	f.decided(EventCertified, out.Gateway, out.Site, "gives up %v", prefixes)
+	f.changed()
+	out.Pending = f.deliver(ctx, trust.IDOf(f.self.mesh, identity), out.Prefixes)
+	return out, nil
+}
+
+// Members are the gateways that were certified here or by another issuer, by site and name.
+func (i *Issuer) Members() []Member { return i.issuer.members() }
 
 // Tickets are those that were made here, open, over and used, by their end.
-func (i *Issuer) Tickets() []TicketStatus { return i.courier.issuer.tickets() }
+func (i *Issuer) Tickets() []TicketStatus { return i.issuer.tickets() }
 
 // Cancel makes a ticket void, and frees the name and prefixes that it promised. id is its ID, or
 // a beginning that no other one has. Errors: ErrUnknownTicket, ErrTicketUsed, or what the store
 // reports.
 func (i *Issuer) Cancel(id string) (TicketStatus, error) {
-	if err := ended(i.stopped); err != nil {
+	if err := i.over(); err != nil {
 		return TicketStatus{}, err
 	}
-	t, err := i.courier.issuer.cancel(id)
+	t, err := i.issuer.cancel(id)
 	if err == nil {
-		i.courier.log.Info("ticket cancelled", "peer", t.Gateway, "site", t.Site)
+		i.fellows.log.Info("ticket cancelled", "peer", t.Gateway, "site", t.Site)
+		i.fellows.decided(EventTicket, t.Gateway, t.Site, "%.8s cancelled", t.ID)
+		i.fellows.changed()
 	}
 	return t, err
 }
@@ -55,7 +88,7 @@ func (i *Issuer) Removal(name string) (Removal, error) {
 	switch {
 	case len(r.Members)+len(r.Tickets) == 0:
 		return Removal{}, fmt.Errorf("no gateway or site %q was certified here: %w", name, ErrUnknownGateway)
-	case slices.ContainsFunc(r.Members, func(m Member) bool { return m.ID == i.courier.self.id.String() }):
+	case slices.ContainsFunc(r.Members, func(m Member) bool { return m.ID == i.fellows.self.id.String() }):
 		return Removal{}, ErrRemovesItself
 	}
 	return r, nil
@@ -67,13 +100,14 @@ func (i *Issuer) Removal(name string) (Removal, error) {
 //
 // Errors are those of Removal, and what the store reports; another call then does the rest.
 func (i *Issuer) Remove(name string) (Removal, error) {
-	co := i.courier
+	co := i.fellows
+	defer co.changed()
 	r, err := i.Removal(name)
-	if err := errors.Join(err, ended(i.stopped)); err != nil {
+	if err := errors.Join(err, i.over()); err != nil {
 		return Removal{}, err
 	}
 	// Tickets first, and then another look: one may have been used meanwhile.
-	if err := co.issuer.release(nil, r.Tickets); err != nil {
+	if err := i.issuer.release(nil, r.Tickets); err != nil {
 		return Removal{}, err
 	}
 	if again, err := i.Removal(name); err == nil {
@@ -81,7 +115,7 @@ func (i *Issuer) Remove(name string) (Removal, error) {
 	}
 	raws := make([][]byte, len(r.Members))
 	for n, m := range r.Members {
-		if raws[n], err = co.issuer.revocation(m, co.self.now()); err != nil {
+		if raws[n], err = i.issuer.revocation(m, co.self.now()); err != nil {
 			return Removal{}, err
 		}
 	}
@@ -90,9 +124,10 @@ func (i *Issuer) Remove(name string) (Removal, error) {
 		return Removal{}, err
 	}
 	for _, m := range r.Members {
-		if !co.issuer.isRevoked(m.identity) {
-			return Removal{}, fmt.Errorf("gateway %s is not removed: this key has removed as many as it may in the life of a certificate", m.Gateway)
+		if !i.issuer.isRevoked(m.identity) {
+			return Removal{}, fmt.Errorf("gateway %s is not removed: %w", m.Gateway, errRemovalQuota)
 		}
+		co.decided(EventRemoved, m.Gateway, m.Site, "removed here")
 	}
-	return r, co.issuer.release(r.Members, nil)
+	return r, i.issuer.release(r.Members, nil)
 }

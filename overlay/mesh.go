@@ -75,7 +75,7 @@ func (m *Mesh) Done() <-chan struct{} { return m.stopped }
 func (m *Mesh) Watch(ctx context.Context) <-chan Event { return m.events.watch(ctx) }
 
 // ended returns ErrClosed once the mesh has ended.
-func (m *Mesh) ended() error { return ended(m.stopped) }
+func (p *parts) ended() error { return ended(p.stopped) }
 
 // Status returns a snapshot of what this gateway knows.
 func (m *Mesh) Status() Status { return m.overview.status() }
@@ -137,20 +137,33 @@ func (m *Mesh) Ticket(req TicketRequest) (Ticket, error) {
 	if err := m.ended(); err != nil {
 		return Ticket{}, err
 	}
-	if m.issuer == nil {
-		return Ticket{}, ErrNotIssuer
+	i, err := m.Issuer()
+	if err != nil {
+		return Ticket{}, err
 	}
 	m.where.awaitMapping(m.stopped)
-	return m.issuer.ticket(req, m.self, m.where.endpoints(), m.self.now())
+	t, err := i.issuer.ticket(req, m.self, m.where.endpoints(), m.self.now())
+	if err == nil {
+		m.decided(EventTicket, t.Gateway(), t.Site(), "%.4x made, for %v", t.t.ID[:], t.Prefixes())
+		m.fellows.changed()
+	}
+	return t, err
 }
 
+// Trust adds issuers, replaces the authority, and tells what was decided.
+func (m *Mesh) Trust() *Trust { return m.trust }
+
 // Issuer shows and takes back what this gateway has given away. ErrNotIssuer without an issuing
-// key.
+// key. It asks the other issuers first, for up to two seconds.
 func (m *Mesh) Issuer() (*Issuer, error) {
-	if m.issuer == nil {
+	i := m.courier.issuer()
+	if i == nil {
 		return nil, ErrNotIssuer
 	}
-	return &Issuer{m.courier, m.stopped}, nil
+	if m.ended() == nil {
+		m.fellows.pull(context.Background())
+	}
+	return &Issuer{m.fellows, i, m.stopped}, nil
 }
 
 // TestBed is for experiments that must feel distance.
@@ -169,6 +182,8 @@ func (m *Mesh) WidenGrant(ctx context.Context, req WidenRequest) (Widened, error
 	if err := m.ended(); err != nil {
 		return Widened{}, err
 	}
+	m.fellows.pull(ctx)
+	defer m.fellows.changed()
 	return m.courier.widenGrant(ctx, req)
 }
 

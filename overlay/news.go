@@ -38,7 +38,7 @@ func (n *news) heard(_ GatewayID, b []byte) {
 	switch b[0] {
 	case byte(wire.Suspicion):
 		n.heardSuspicion(b)
-	case byte(wire.Revocation):
+	case byte(wire.Revocation), byte(wire.Epoch):
 		if err := n.registry.mergeRevocations([][]byte{b}); err != nil {
 			n.log.Debug("revocation not taken", "err", err)
 		}

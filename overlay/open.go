@@ -38,7 +38,6 @@ type parts struct {
 	datapath datapath
 
 	self       *self
-	issuer     *issuer // nil without an issuing key
 	registry   *registry
 	roster     *roster
 	names      *names
@@ -54,6 +53,8 @@ type parts struct {
 	tls        *overTLS
 	api        *peerAPI
 	courier    *courier
+	fellows    *fellows
+	trust      *Trust
 	pings      *pings
 	survey     *survey
 	impairer   *impairer
@@ -126,6 +127,7 @@ func open(ctx context.Context, cfg Config) (_ *Mesh, err error) {
 		m.hooks.Opened(inside{m})
 	}
 	m.registry.load()
+	m.publisher.lookAtPlace()
 	return m, m.control.applyFirst(ctx)
 }
 
@@ -140,9 +142,6 @@ func (p *parts) load() (err error) {
 		return err
 	}
 	if p.roster, err = openRoster(p.registry); err != nil {
-		return err
-	}
-	if p.issuer, err = loadIssuer(p.cfg.Store, p.self.root); err != nil {
 		return err
 	}
 	p.publisher, err = openPublisher(p.registry, p.cfg)
@@ -187,7 +186,14 @@ func (p *parts) build() (err error) {
 	p.entropy = newEntropy(g)
 	p.introducer = &introducer{board: b, self: s, registry: g, roster: r, boot: p.boot}
 	p.api = &peerAPI{board: b}
-	p.courier = &courier{board: b, self: s, registry: g, issuer: p.issuer, api: p.api}
+	p.courier = &courier{board: b, self: s, registry: g, api: p.api}
+	p.fellows = &fellows{courier: p.courier, lifetime: p.cfg.CertificateLifetime, stale: make(chan struct{}, 1)}
+	p.trust = &Trust{fellows: p.fellows, stopped: p.stopped, tell: p.entropy.deliver}
+	if i, err := loadIssuer(p.cfg.Store, s.root); err != nil {
+		return err
+	} else if i != nil {
+		p.fellows.install(i)
+	}
 	p.streams, err = stream.New(stream.Config{
 		Conn:      p.port.StreamConn(),
 		Identity:  s.keys.identity,
@@ -235,12 +241,13 @@ func (p *parts) build() (err error) {
 	}
 	p.overview = &overview{
 		board: b, cfg: p.cfg, datapath: p.datapath, self: s, registry: g, roster: r, publisher: p.publisher, control: p.control,
-		started: p.started, issuing: p.issuer != nil, port: p.port, prover: p.prover, streams: p.streams, gossip: p.gossip,
+		started: p.started, issuing: func() bool { return p.courier.issuer() != nil }, port: p.port, prover: p.prover, streams: p.streams, gossip: p.gossip,
 	}
 	p.dialler = &dialler{
 		board: b, self: s, registry: g, roster: r, publisher: p.publisher, control: p.control, overview: p.overview, stopped: p.stopped,
 	}
-	p.saver = &saver{board: b, unsaved: make(chan struct{}, 1), stores: []func() error{g.save, r.save, s.saveTime}}
+	p.saver = &saver{board: b, unsaved: make(chan struct{}, 1), stores: []func() error{g.save, r.save, s.saveTime, b.events.audit.save}}
+	b.openAudit(p.cfg.Store, func() { wake(p.saver.unsaved) })
 	return err
 }
 
@@ -300,6 +307,7 @@ func (m *Mesh) start() {
 		{"rejoin", m.news.rejoinLoop},
 		{"ripen", m.registry.ripenLoop},
 		{"impair", m.impairer.run},
+		{"fellows", m.fellows.run},
 		{"upkeep", m.upkeep},
 	} {
 		group.Go(func() error {
@@ -370,10 +378,6 @@ func (p *parts) wakeUp(ctx context.Context) error {
 	return nil
 }
 
-// upkeepInterval is how often validity is looked at: a certificate's end is
-// a matter of hours of tolerance.
-const upkeepInterval = time.Minute
-
 // upkeep drops expired records, renews the own certificate, and reminds others of
 // wider ones.
 func (p *parts) upkeep(ctx context.Context) error {
@@ -384,6 +388,7 @@ func (p *parts) upkeep(ctx context.Context) error {
 		case <-time.After(upkeepInterval):
 		}
 		p.registry.expire()
+		p.publisher.lookAtPlace()
 		wake(p.control.dirty)
 		p.courier.renewIfDue(ctx)
 		p.courier.remind(ctx)

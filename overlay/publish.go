@@ -2,11 +2,13 @@ package overlay
 
 import (
 	"context"
+	"crypto/ed25519"
 	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/link"
@@ -42,7 +44,8 @@ type publisher struct {
 	rerouted  func()                       // other prefixes are behind this gateway
 	relay     func(*link.RelayLimits)      // passes on what others send, within limits; nil: nothing
 
-	publishing sync.Mutex // held from a sequence number to its record in the book
+	ousted     atomic.Bool // replaced or removed: it announces nothing
+	publishing sync.Mutex  // held from a sequence number to its record in the book
 
 	mu     sync.Mutex // guards all below; nothing but the sequence's file is asked under it
 	routes []Route
@@ -121,6 +124,9 @@ func (p *publisher) publish() error {
 		return err
 	}
 	r.Sequence = n
+	if key := p.self.issuing.Load(); key != nil {
+		r.IssuerProof = ed25519.Sign(*key, trust.IssuerProof(p.self.mesh, r.Chain.Certificate.Identity))
+	}
 	p.relay(p.relaying.limits(r.Chain.Certificate))
 	raw, err := r.Sign(p.self.mesh, p.self.keys.identity)
 	if err != nil {
@@ -165,7 +171,7 @@ func (p *publisher) draft() record.Record {
 		Routes:    p.announced(p.announces()),
 		Software:  p.software,
 
-		Capabilities: record.Joins | record.Rests,
+		Capabilities: record.Joins | record.Rests | record.Recovers,
 	}
 	if p.carries {
 		r.Capabilities |= record.CarriesData
@@ -174,6 +180,8 @@ func (p *publisher) draft() record.Record {
 		r.Capabilities |= record.Relays
 		r.TLS = p.tls()
 	}
+	granted, ousted := grantsOf(r.Chain.Certificate), p.ousted.Load()
+	r.Routes = slices.DeleteFunc(r.Routes, func(r record.Route) bool { return ousted || len(without([]netip.Prefix{r.Prefix}, granted)) > 0 })
 	slices.SortFunc(r.Routes, func(a, b record.Route) int { return a.Prefix.Compare(b.Prefix) })
 	return r
 }
@@ -188,10 +196,11 @@ func (p *publisher) regranted(before []netip.Prefix) {
 	if p.announceAll {
 		p.routes = routesTo(granted)
 	}
+	p.routes = slices.DeleteFunc(p.routes, func(r Route) bool { return len(without([]netip.Prefix{r.Prefix}, granted)) > 0 })
 	p.mu.Unlock()
 	c := p.self.certificate()
 	p.log.Info("grant changed", "routes", granted)
-	p.events.emit(Event{Kind: EventGranted, Gateway: c.Gateway, Site: c.Site})
+	p.events.emit(Event{Kind: EventGranted, Gateway: c.Gateway, Site: c.Site, Text: fmt.Sprintf("it has %v now", granted)})
 	p.rerouted()
 	wake(p.republish)
 }

@@ -4,12 +4,12 @@ import (
 	"bytes"
 	"cmp"
 	"context"
-	"errors"
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
@@ -25,8 +25,9 @@ type registry struct {
 	self        *self
 	book        *record.Book
 	revocations *trust.Revocations
-	stored      [][]byte   // records of the run before; nil once they are loaded
-	saving      sync.Mutex // an older set of revocations must not be written last
+	stored      [][]byte                   // records of the run before; nil once they are loaded
+	saving      sync.Mutex                 // an older set of revocations must not be written last
+	replaced    atomic.Pointer[succession] // the last one; another comes again
 
 	accepted func(*record.Record) // a record of another gateway counts from now on
 	ownAhead func(*record.Record) // this gateway is spoken for by a record that it has not made
@@ -80,6 +81,9 @@ func (g *registry) offer(raw []byte, how string) (*record.Record, error) {
 // offerVerified does the same with a record that the book has verified.
 func (g *registry) offerVerified(r *record.Record, how string) error {
 	verdict, stands, err := g.book.OfferVerified(r, time.Now())
+	if stands != nil && stands.ID != r.ID {
+		g.replaced.Store(&succession{r.ID, stands})
+	}
 	g.heed(verdict, stands, err, how)
 	return err
 }
@@ -98,6 +102,7 @@ func (g *registry) heed(verdict record.Verdict, r *record.Record, err error, how
 		g.ownAhead(r)
 	case record.Refused:
 		g.log.Debug("record refused", "from", how, "err", err)
+		g.refused("", "by %s: %v", how, err)
 	}
 }
 
@@ -119,42 +124,6 @@ func (g *registry) ripenLoop(ctx context.Context) error {
 			g.accepted(r)
 		}
 	}
-}
-
-// mergeRevocations takes in what others know, on disk before it is acted on. What is right is
-// acted on also if something else is not, or the disk is full: it is never news again.
-func (g *registry) mergeRevocations(raws [][]byte) (err error) {
-	var fresh [][]byte
-	for _, raw := range raws {
-		news, bad := g.revocations.Add(raw)
-		if bad != nil {
-			g.count("revocation.refused")
-			err = fmt.Errorf("revocation: %w", bad)
-			break
-		}
-		if news {
-			fresh = append(fresh, raw)
-		}
-	}
-	if len(fresh) == 0 {
-		return err
-	}
-	err = errors.Join(err, g.saveRevocations())
-	for _, r := range g.book.All() {
-		if r.ID != g.self.id && g.revocations.Revoked(r.Chain) {
-			g.gone(r.ID)
-		}
-	}
-	if g.revoked != nil {
-		g.revoked(fresh)
-	}
-	return err
-}
-
-func (g *registry) saveRevocations() error {
-	g.saving.Lock()
-	defer g.saving.Unlock()
-	return saveList(g.self.store, fileRevocations, g.revocations.Raw())
 }
 
 // paceAbove is the number of gateways up to which a look at all of them costs next to nothing.

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"slices"
 	"time"
 
 	"golang.org/x/time/rate"
@@ -23,17 +24,18 @@ const renewPause = 12 * time.Hour
 const renewBurst = 64
 
 // renewIfDue replaces the own certificate when half of its life is over, or no
-// sequence number is left under it: from the own issuing key, or from the
-// gateway that issued it.
+// sequence number is left under it: from the own issuing key, or from any issuer.
 func (co *courier) renewIfDue(ctx context.Context) {
+	co.judging.Lock()
+	defer co.judging.Unlock()
 	c := co.self.certificate()
-	exhausted := co.exhausted()
+	exhausted := co.exhausted() || co.outdated()
 	now := co.self.now()
 	if co.self.clock.issuer && early(c, now) {
 		exhausted = true // it was made here while the clock was ahead
 	}
 	old := !now.Before(c.NotBefore.Add(c.NotAfter.Sub(c.NotBefore) / 2))
-	if !exhausted && (!old || time.Since(co.last) < renewPause) {
+	if !exhausted && (!old || time.Since(co.last) < min(renewPause, c.NotAfter.Sub(c.NotBefore)/4)) {
 		co.warn("renew", "") // it may have been renewed for another reason
 		return
 	}
@@ -45,48 +47,99 @@ func (co *courier) renewIfDue(ctx context.Context) {
 	co.warn("renew", "")
 }
 
+// outdated reports whether the own certificate stands on a replaced authority. That of an issuer
+// must be of its own key besides: it is known as one by that.
+func (co *courier) outdated() bool {
+	d, issuer := co.self.current.Load().Delegation, co.issuer()
+	return d.Epoch < co.self.root.Epoch() || issuer != nil && d.Key != issuer.delegation.Key
+}
+
 func (co *courier) renew(ctx context.Context) error {
-	var delegation, certificate []byte
-	if co.issuer != nil {
-		chain, err := co.issuer.renew(*co.self.current.Load(), co.self.now())
+	if issuer := co.issuer(); issuer != nil {
+		chain, err := issuer.renew(*co.self.current.Load(), co.self.now())
 		if err != nil {
 			return err
 		}
-		delegation, certificate = chain.Delegation.Raw(), chain.Certificate.Raw()
-	} else {
-		issuer, err := co.issuedBy()
-		if err != nil {
-			return err
-		}
-		ctx, cancel := context.WithTimeout(ctx, apiTimeout)
-		defer cancel()
-		resp, err := co.api.ask(ctx, issuer, apiRequest{Op: opRenew})
-		if err != nil {
-			return err
-		}
-		if delegation, err = base64.StdEncoding.DecodeString(resp.Delegation); err != nil {
-			return err
-		}
-		if certificate, err = base64.StdEncoding.DecodeString(resp.Certificate); err != nil {
-			return err
+		return co.take(co.self.id, chain.Delegation.Raw(), chain.Certificate.Raw())
+	}
+	return co.atAnIssuer(func(id GatewayID) error { return co.renewAt(ctx, id) })
+}
+
+// atAnIssuer tries the other issuers until one does it, those that answer probes first.
+func (co *courier) atAnIssuer(ask func(GatewayID) error) error {
+	var ids []GatewayID
+	for _, r := range co.registry.issuers() {
+		if r.ID != co.self.id && co.answers(r.ID) {
+			ids = slices.Insert(ids, 0, r.ID)
+		} else if r.ID != co.self.id {
+			ids = append(ids, r.ID)
 		}
 	}
+	if id, err := co.issuedBy(); err == nil && !slices.Contains(ids, id) && co.certifies(id) {
+		ids = append(ids, id)
+	}
+	failed := errors.New("no other issuer is known")
+	for i, id := range ids {
+		switch err := ask(id); {
+		case err == nil:
+			return nil
+		case i == 0:
+			failed = fmt.Errorf("issuer %s: %w", co.registry.nameOf(id), err)
+		default:
+			failed = fmt.Errorf("%w; issuer %s: %w", failed, co.registry.nameOf(id), err)
+		}
+	}
+	return failed
+}
+
+// certifies reports whether a gateway is an issuer of this one. The founder may be of a
+// version whose record does not say so.
+func (co *courier) certifies(id GatewayID) bool {
+	if r, ok := co.registry.book.Get(id); ok && co.registry.issues(r) {
+		return true
+	}
+	redeemer, err := co.issuedBy()
+	return err == nil && id == redeemer && co.self.root.Epoch() == 0
+}
+
+func (co *courier) renewAt(ctx context.Context, issuer GatewayID) error {
+	ctx, cancel := context.WithTimeout(ctx, apiTimeout)
+	defer cancel()
+	resp, err := co.api.ask(ctx, issuer, apiRequest{Op: opRenew})
+	if err != nil {
+		return err
+	}
+	delegation, err := base64.StdEncoding.DecodeString(resp.Delegation)
+	if err != nil {
+		return err
+	}
+	certificate, err := base64.StdEncoding.DecodeString(resp.Certificate)
+	if err != nil {
+		return err
+	}
+	return co.take(issuer, delegation, certificate)
+}
+
+// take puts a renewed certificate into force.
+func (co *courier) take(from GatewayID, delegation, certificate []byte) error {
 	before := co.self.granted()
 	if err := co.self.adopt(delegation, certificate); err != nil {
 		return err
 	}
 	co.log.Info("certificate renewed", "generation", co.self.certificate().Generation)
+	c := co.self.certificate()
+	co.decided(EventCertified, c.Gateway, c.Site, "renewed by %s until %s", co.registry.nameOf(from), c.NotAfter.UTC().Format(time.RFC3339))
 	return co.renewed(before)
 }
 
 // renewEarly replaces a certificate that this gateway made for itself while its
 // clock was ahead. Others would not believe it before that time has come.
 func (co *courier) renewEarly() error {
-	now := co.self.now()
-	if !co.self.clock.issuer || co.issuer == nil || !early(co.self.certificate(), now) {
+	now, issuer := co.self.now(), co.issuer()
+	if !co.self.clock.issuer || issuer == nil || !early(co.self.certificate(), now) {
 		return nil
 	}
-	chain, err := co.issuer.renew(*co.self.current.Load(), now)
+	chain, err := issuer.renew(*co.self.current.Load(), now)
 	if err != nil {
 		return fmt.Errorf("own certificate: %w", err)
 	}
@@ -113,7 +166,8 @@ func (co *courier) issuedBy() (GatewayID, error) {
 
 // answerRenewal gives a gateway that was certified here its next certificate.
 func (co *courier) answerRenewal(_ context.Context, id GatewayID, _ apiRequest, resp *apiResponse) error {
-	if co.issuer == nil {
+	issuer := co.issuer()
+	if issuer == nil {
 		return ErrNotIssuer
 	}
 	r, ok := co.registry.book.Get(id)
@@ -125,10 +179,13 @@ func (co *courier) answerRenewal(_ context.Context, id GatewayID, _ apiRequest, 
 		co.count("api.limited")
 		return errors.New("too many renewals; there is one more each minute")
 	}
-	chain, err := co.issuer.renew(r.Chain, co.self.now())
+	chain, err := issuer.renew(r.Chain, co.self.now())
 	if err != nil {
+		co.refused(r.Chain.Certificate.Gateway, "no renewal: %v", err)
 		return err
 	}
+	c := chain.Certificate
+	co.decided(EventCertified, c.Gateway, c.Site, "renewed here until %s", c.NotAfter.UTC().Format(time.RFC3339))
 	resp.Delegation = base64.StdEncoding.EncodeToString(chain.Delegation.Raw())
 	resp.Certificate = base64.StdEncoding.EncodeToString(chain.Certificate.Raw())
 	return nil
@@ -137,12 +194,15 @@ func (co *courier) answerRenewal(_ context.Context, id GatewayID, _ apiRequest, 
 // answerWidened fetches the certificate that the issuer has. Whatever others
 // say about it is not looked at.
 func (co *courier) answerWidened(ctx context.Context, from GatewayID, _ apiRequest, _ *apiResponse) error {
-	issuer, err := co.issuedBy()
-	if err != nil || from != issuer {
+	if !co.certifies(from) {
 		co.count("api.refused")
 		return errNotItsIssuer
 	}
-	return co.renew(ctx)
+	if co.issuer() != nil {
+		co.consult(ctx)
+		return co.renew(ctx)
+	}
+	return co.renewAt(ctx, from)
 }
 
 var errNotItsIssuer = errors.New("only the gateway that issued the certificate says so")

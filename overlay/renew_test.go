@@ -7,6 +7,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
@@ -17,7 +18,8 @@ func newCourier(t *testing.T) (member, issuing *courier, n *notes) {
 	two := o.newMember("two", "10.2.0.0/16")
 	known := o.registry(new(notes))
 	o.mustOffer(known, two.record())
-	issuing = &courier{board: o.board(), self: o.self, registry: known, issuer: o.issuer, api: &peerAPI{board: o.board()}}
+	issuing = &courier{board: o.board(), self: o.self, registry: known, api: &peerAPI{board: o.board()}}
+	issuing.issuing.Store(o.issuer)
 	issuing.api.ops = map[string]apiOperation{opRenew: issuing.answerRenewal}
 
 	store := new(MemStore)
@@ -34,6 +36,7 @@ func newCourier(t *testing.T) (member, issuing *courier, n *notes) {
 		t.Fatal(err)
 	}
 	member = &courier{board: o.board(), self: self, api: &peerAPI{board: o.board()}}
+	member.registry = &registry{self: member.self, book: record.NewBook(member.self.root, two.id)}
 	member.api.dial = pipe(t, func(c net.Conn) { issuing.api.serve(context.Background(), two.id, c) })
 	member.renewed = func([]netip.Prefix) error { n.add("renewed"); return nil }
 	member.exhausted = func() bool { return false }

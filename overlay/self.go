@@ -22,9 +22,9 @@ type self struct {
 	mesh    trust.MeshID
 	id      trust.GatewayID
 	root    *trust.Root
-	epochs  [][]byte
-	current atomic.Pointer[trust.Chain] // renewals replace it
-	renewal sync.Mutex                  // held while one does
+	issuing atomic.Pointer[ed25519.PrivateKey] // the issuing key; nil: none
+	current atomic.Pointer[trust.Chain]        // renewals replace it
+	renewal sync.Mutex                         // held while one does
 	overlay netip.Addr
 	block   netip.Prefix
 	seeds   []netip.AddrPort
@@ -45,6 +45,9 @@ func (s *self) granted() []netip.Prefix {
 
 // loadSelf reads and verifies the gateway in the store. host reads the clock.
 func loadSelf(store Store, host func() time.Time) (*self, error) {
+	if err := finishPending(store); err != nil {
+		return nil, err
+	}
 	certificate, err := store.Load(fileCertificate)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, ErrNoState
@@ -56,7 +59,7 @@ func loadSelf(store Store, host func() time.Time) (*self, error) {
 	if s.keys, err = loadKeys(store); err != nil {
 		return nil, err
 	}
-	if s.root, s.epochs, err = loadRoot(store); err != nil {
+	if s.root, err = loadRoot(store); err != nil {
 		return nil, err
 	}
 	s.mesh = s.root.ID()
@@ -113,10 +116,15 @@ func (s *self) adopt(delegation, certificate []byte) error {
 		return fmt.Errorf("renewed certificate is for %s generation %d, want %s above %d",
 			chain.Certificate.Gateway, chain.Certificate.Generation, old.Gateway, old.Generation)
 	}
-	if err := s.store.Save(fileDelegation, delegation); err != nil {
-		return err
+	switch before := s.current.Load().Delegation; {
+	case slices.Equal(before.Raw(), delegation):
+		err = s.store.Save(fileCertificate, certificate)
+	case chain.Delegation.Epoch < before.Epoch || !chain.Delegation.Kin(before):
+		err = errors.New("renewed certificate is of a replaced authority, or of another organisation")
+	default:
+		err = saveTogether(s.store, stateFile{fileDelegation, delegation}, stateFile{fileCertificate, certificate})
 	}
-	if err := s.store.Save(fileCertificate, certificate); err != nil {
+	if err != nil {
 		return err
 	}
 	s.current.Store(&chain)
@@ -124,18 +132,18 @@ func (s *self) adopt(delegation, certificate []byte) error {
 }
 
 // loadRoot reads the genesis and the epochs that followed it.
-func loadRoot(store Store) (*trust.Root, [][]byte, error) {
+func loadRoot(store Store) (*trust.Root, error) {
 	genesis, err := store.Load(fileGenesis)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	epochs, err := loadList(store, fileEpochs)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
 	root, err := trust.NewRoot(genesis, epochs)
 	if err != nil {
-		return nil, nil, fmt.Errorf("%s: %w: %w", fileGenesis, err, ErrStateCorrupt)
+		return nil, fmt.Errorf("%s: %w: %w", fileGenesis, err, ErrStateCorrupt)
 	}
-	return root, epochs, nil
+	return root, nil
 }

@@ -51,8 +51,9 @@ type SelfStatus struct {
 	Granted     []netip.Prefix   `json:"granted"`
 	NotAfter    time.Time        `json:"notAfter"` // end of the certificate
 	Started     time.Time        `json:"started"`
-	Issuer      bool             `json:"issuer"`   // holds an issuing key
-	Sequence    uint64           `json:"sequence"` // of the own record
+	Issuer      bool             `json:"issuer"`            // holds an issuing key
+	Issuers     []string         `json:"issuers,omitempty"` // gateways that can renew its certificate
+	Sequence    uint64           `json:"sequence"`          // of the own record
 
 	// NAT is missing until somebody has answered over IPv4.
 	NAT NATKind `json:"nat,omitempty"`
@@ -156,7 +157,7 @@ type overview struct {
 	publisher *publisher
 	control   *control
 	started   time.Time
-	issuing   bool
+	issuing   func() bool
 	nat       func() NATKind
 	mapping   func() (_ portmap.State, asked bool)
 
@@ -175,7 +176,7 @@ func (o *overview) status() Status {
 		Self: SelfStatus{
 			Gateway: c.Gateway, Site: c.Site, ID: o.self.id.String(), Overlay: o.self.overlay,
 			Port: o.port.LocalPort(), MTU: o.cfg.MTU, Granted: o.self.granted(), NotAfter: c.NotAfter,
-			Started: o.started, Issuer: o.issuing,
+			Started: o.started, Issuer: o.issuing(), Issuers: namesOf(o.registry.issuers()),
 		},
 		Peers:    []PeerStatus{},
 		Counters: make(map[string]uint64),

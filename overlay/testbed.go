@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
@@ -99,15 +98,4 @@ func (t *TestBed) Measure(ctx context.Context, s planet.Survey) (planet.Findings
 func plausible(s planet.Survey, found planet.Series) bool {
 	return len(found.RTTs) == s.Probes && planet.Link{MTU: found.MTU, Rate: found.Rate}.Check() == nil &&
 		!slices.ContainsFunc(found.RTTs, func(rtt time.Duration) bool { return rtt < 0 || rtt > measurePatient })
-}
-
-// excuse says why a gateway did not do what it was asked.
-func excuse(err error) string {
-	switch {
-	case err == nil:
-		return ""
-	case strings.Contains(err.Error(), "unknown operation"):
-		return "its version is too old for this"
-	}
-	return strings.TrimPrefix(err.Error(), "peer api: ")
 }

@@ -149,7 +149,7 @@ func (i *issuer) ticket(req TicketRequest, self *self, seeds []netip.AddrPort, n
 		Delegation:       i.delegation,
 		Seeds:            seeds[:min(len(seeds), maxEndpoints)],
 		Bound:            bound,
-		Epochs:           self.epochs,
+		Epochs:           i.root.Epochs(),
 	}
 	if req.Relay {
 		t.Permissions |= trust.MayRelay

@@ -13,7 +13,8 @@ const watchBuffer = 256
 // watchers hands events to everybody who watches. A watcher that does not
 // keep up loses events; nothing waits for it.
 type watchers struct {
-	now func() time.Time
+	now   func() time.Time
+	audit audit
 
 	mu     sync.Mutex // guards all below
 	next   int
@@ -27,6 +28,7 @@ func (w *watchers) emit(e Event) {
 	if e.Time.IsZero() {
 		e.Time = w.now()
 	}
+	w.audit.note(e)
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	for _, c := range w.chans {

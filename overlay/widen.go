@@ -119,6 +119,7 @@ func (i *issuer) widen(req WidenRequest, now time.Time) (Widened, trust.Identity
 	before, known := i.ledger.Gateways[req.Gateway]
 	wider := *g
 	wider.Prefixes = out.Prefixes
+	wider.turn(out.Added, false)
 	i.ledger.Gateways[req.Gateway] = &wider
 	if err := i.ledger.save(i.store); err != nil {
 		delete(i.ledger.Gateways, req.Gateway)
@@ -128,4 +129,24 @@ func (i *issuer) widen(req WidenRequest, now time.Time) (Widened, trust.Identity
 		return Widened{}, nobody, err
 	}
 	return out, identity, nil
+}
+
+// narrow notes in the ledger that a member gives prefixes up.
+func (i *issuer) narrow(gateway string, prefixes []netip.Prefix) (Widened, trust.IdentityKey, error) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	g := i.memberLocked(gateway)
+	if g == nil {
+		return Widened{}, trust.IdentityKey{}, fmt.Errorf("no gateway %q was certified here: %w", gateway, ErrUnknownGateway)
+	}
+	for _, p := range prefixes {
+		if !slices.Contains(g.Prefixes, p) {
+			return Widened{}, trust.IdentityKey{}, fmt.Errorf("gateway %s has no grant %v: want one of %v", gateway, p, g.Prefixes)
+		}
+	}
+	less := *g
+	less.turn(prefixes, true)
+	less.Prefixes = less.with(nil)
+	err := i.changeLocked(func(l *ledger) { l.Gateways[gateway] = &less })
+	return Widened{Gateway: gateway, Site: g.Site, Prefixes: less.Prefixes}, trust.IdentityKey(g.Identity), err
 }

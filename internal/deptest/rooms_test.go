@@ -25,9 +25,9 @@ type room struct {
 
 // rooms stand above those that they know: docs/architecture.md draws them.
 var rooms = []room{
-	{"ground", "board clock config doc errors event impairment mtu prefixes relaying route secret self state store watch", ""},
-	{"issuer", "enrol holdings init issuer ledger ticket widen", "ground"},
-	{"registry", "registry", "ground"},
+	{"ground", "audit board clock config doc errors event impairment mtu prefixes relaying route secret self state store together watch", ""},
+	{"issuer", "enrol extract holdings init issuer ledger ticket widen", "ground"},
+	{"registry", "registry revoke", "ground"},
 	{"roster", "peers roster", "ground registry"},
 	{"host", "attach datapath firewall host interfaces lan lanwatch leaks own source", "ground"},
 	{"whereabouts", "endpoints moves names nat64 portmap ways whereabouts", "ground registry roster host"},
@@ -36,9 +36,10 @@ var rooms = []room{
 	{"exchange", "entropy exchange news", "ground registry roster"},
 	{"introducer", "introduce knock overtls", "ground registry roster whereabouts"},
 	{"view", "dial relayed status trouble", "ground registry roster host publisher control introducer"},
-	{"api", "api courier echo matrix members ping renew", "ground issuer registry"},
+	{"api", "api courier echo matrix ping renew", "ground issuer registry"},
+	{"trust", "appoint fellows members recover", "ground issuer registry api"},
 	{"testbed", "impair measure testbed", "ground registry control api"},
-	{"mesh", "connect inside join mesh open save", "ground issuer registry roster host whereabouts publisher control exchange introducer view api testbed"},
+	{"mesh", "connect inside join mesh open save", "ground issuer registry roster host whereabouts publisher control exchange introducer view api trust testbed"},
 }
 
 // mostMethods is how many a type may have: what one can keep in mind.

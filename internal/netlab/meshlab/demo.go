@@ -106,3 +106,12 @@ func Conclude(out io.Writer, result string, leftovers []string) error {
 	}
 	return nil
 }
+
+// Destroy kills a gateway and deletes its state. Tidily does not look at its machine any more.
+func (l *Lab) Destroy(ctx context.Context, host string) error {
+	err := errors.Join(l.Kill(host), l.Shell(ctx, host, "rm -r state"))
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.procs, host)
+	return err
+}

@@ -11,6 +11,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"os"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -63,6 +64,8 @@ type Config struct {
 	RelayTLS uint16
 	// ImpairAllow are the organisations that may impair what this gateway sends.
 	ImpairAllow []string
+	// CertificateLifetime is that of certificates that are issued here; 0: 30 days.
+	CertificateLifetime time.Duration
 }
 
 // Log says what is logged and how.
@@ -138,5 +141,7 @@ func (c *Config) Overlay() overlay.Config {
 		PortMapping:   c.PortMapping,
 		ImpairAllow:   c.ImpairAllow,
 		Relaying:      overlay.Relaying{Off: c.Relay == RelayOff, TLS: c.RelayTLS},
+
+		CertificateLifetime: c.CertificateLifetime,
 	}
 }

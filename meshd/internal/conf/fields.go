@@ -57,6 +57,7 @@ func (p *parser) config(c *Config, root *yaml.Node) {
 		yamldoc.Optional("impair", func(n *yaml.Node, f string) {
 			p.Mapping(n, f, "\"allow:\" below it", yamldoc.Optional("allow", p.organisations(&c.ImpairAllow)))
 		}),
+		yamldoc.Optional("certificateLifetime", p.duration(&c.CertificateLifetime, overlay.MinCertificateLifetime, overlay.MaxCertificateLifetime)),
 		yamldoc.Optional("keepHost", p.Bool(&c.KeepHost)),
 		yamldoc.Optional("log", func(n *yaml.Node, f string) {
 			level := func(l slog.Level) string { return strings.ToLower(l.String()) }

@@ -64,3 +64,21 @@ func (c *Client) Removal(ctx context.Context, name string) (out Holdings, err er
 func (c *Client) Remove(ctx context.Context, name string) (out Holdings, err error) {
 	return out, c.do(ctx, http.MethodDelete, "/v1/members/"+url.PathEscape(name), nil, &out)
 }
+
+func (s *Server) narrow(r *http.Request) (any, error) {
+	var req GrantRequest
+	if err := readBody(r, &req); err != nil {
+		return nil, err
+	}
+	issuer, err := s.Issuer()
+	if err != nil {
+		return nil, err
+	}
+	w, err := issuer.Narrow(r.Context(), req.Gateway, req.Prefixes)
+	return GrantOf(w), err
+}
+
+// Narrow takes prefixes from a member.
+func (c *Client) Narrow(ctx context.Context, req GrantRequest) (out Grant, err error) {
+	return out, c.do(ctx, http.MethodDelete, "/v1/grants", req, &out)
+}

@@ -11,6 +11,7 @@ import (
 	"net/http"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
@@ -60,6 +61,8 @@ type Server struct {
 	Origin func(netip.Prefix) string
 	// Issuer is overlay.Mesh.Issuer; nil means that there are no such requests.
 	Issuer func() (*overlay.Issuer, error)
+	// Trust is that of the mesh; nil means that there are no such requests.
+	Trust *overlay.Trust
 	// TestBed is that of the mesh; nil means that there are no such requests.
 	TestBed *overlay.TestBed
 	// Drain is overlay.Mesh.SetDrained; nil means that there is no such request.
@@ -134,9 +137,16 @@ func (s *Server) handler(ctx context.Context) http.Handler {
 	answer("POST /v1/tickets", s.ticket)
 	answer("POST /v1/grants", s.grant)
 	if s.Issuer != nil {
+		answer("DELETE /v1/grants", s.narrow)
 		for pattern := range issuerRequests {
 			answer(pattern, s.holdings)
 		}
+	}
+	if s.Trust != nil {
+		answer("PUT /v1/issuers/{name}", s.addIssuer)
+		answer("POST /v1/leave", s.leave)
+		answer("POST /v1/recover", s.recoverMesh)
+		answer("GET /v1/audit", s.audit)
 	}
 	if s.TestBed != nil {
 		answer("POST "+pathImpair, s.impair)
@@ -417,6 +427,11 @@ func (s *Server) fail(w http.ResponseWriter, err error) {
 	if s.Hint != nil {
 		body.Hint = s.Hint(err)
 	}
+	if errors.Is(err, overlay.ErrNotIssuer) {
+		if names := s.Mesh.Status().Self.Issuers; len(names) > 0 {
+			body.Hint = "type this at an issuer: " + strings.Join(names, ", ")
+		}
+	}
 	s.write(w, statusOf(err), body)
 }
 
@@ -444,7 +459,7 @@ func statusOf(err error) int {
 		return http.StatusConflict
 	case errors.Is(err, overlay.ErrImpairment):
 		return http.StatusBadRequest
-	case errors.Is(err, overlay.ErrNotIssuer):
+	case errors.Is(err, overlay.ErrNotIssuer), errors.Is(err, overlay.ErrNoAuthority), errors.Is(err, overlay.ErrRecoverySecret):
 		return http.StatusForbidden
 	case errors.Is(err, overlay.ErrNoPath), errors.Is(err, overlay.ErrClosed):
 		return http.StatusServiceUnavailable

@@ -238,7 +238,7 @@ func (b *Book) takeLocked(r *Record, tick time.Time) (Verdict, *Record, error) {
 	}
 	e := b.entries[r.ID]
 	if e == nil {
-		if len(losers) == 0 && b.fullLocked(r.Chain.Delegation.Number) {
+		if len(losers) == 0 && b.fullLocked(r.Chain.Delegation) {
 			return Refused, nil, fmt.Errorf("record of %s: %w", r.name(), ErrFull)
 		}
 		e = &entry{tokens: changesBurst, refill: tick}
@@ -274,9 +274,9 @@ func (b *Book) rivalsLocked(r *Record) (holder *Record, losers []trust.GatewayID
 	for _, id := range b.names[r.name()] {
 		switch other := b.entries[id].record; {
 		case id == r.ID:
-		case other.supersedes(r):
+		case other.Supersedes(r):
 			return other, nil
-		case id != b.self && r.supersedes(other):
+		case id != b.self && r.Supersedes(other):
 			losers = append(losers, id)
 		}
 	}
@@ -285,15 +285,18 @@ func (b *Book) rivalsLocked(r *Record) (holder *Record, losers []trust.GatewayID
 
 func (r *Record) name() string { return r.Chain.Certificate.Gateway }
 
-// supersedes reports whether r takes the place of another gateway with the same
-// name: by a higher generation, of two equal ones by the smaller identity. Only
+// Supersedes reports whether r takes the place of another gateway with the same
+// name: by a later epoch, then a higher generation, of two equal ones by the smaller identity. Only
 // an issuer that could have certified the other one has a say about it: without
 // that, one organisation could put out the gateways of all others.
-func (r *Record) supersedes(other *Record) bool {
+func (r *Record) Supersedes(other *Record) bool {
 	c, d := r.Chain.Certificate, r.Chain.Delegation
 	oc, od := other.Chain.Certificate, other.Chain.Delegation
 	if d.Number != od.Number && (d.Organisation != od.Organisation || !strings.HasPrefix(oc.Site, d.SitePrefix)) {
 		return false
+	}
+	if d.Epoch != od.Epoch {
+		return d.Epoch > od.Epoch
 	}
 	if c.Generation != oc.Generation {
 		return c.Generation > oc.Generation
@@ -301,10 +304,10 @@ func (r *Record) supersedes(other *Record) bool {
 	return bytes.Compare(c.Identity[:], oc.Identity[:]) < 0
 }
 
-func (b *Book) fullLocked(delegation uint64) bool {
+func (b *Book) fullLocked(d *trust.Delegation) bool {
 	n := 0
 	for _, e := range b.entries {
-		if e.record.Chain.Delegation.Number == delegation {
+		if other := e.record.Chain.Delegation; other.Number == d.Number && other.Epoch == d.Epoch {
 			n++
 		}
 	}

@@ -33,11 +33,13 @@ type Record struct {
 	PreviousLink      trust.ExchangeKey // zero: none
 	Software          string
 	TLS               uint16 // TCP port where it takes other gateways over TLS; 0: none
+	IssuerProof       []byte // signature of trust.IssuerProof by the key of its delegation; nil: none
 
 	// What follows is set by Decode and ignored by Sign.
 
 	ID       trust.GatewayID
 	Overlay  netip.Addr
+	Issues   bool     // IssuerProof holds
 	Raw      []byte   // the whole object
 	BodyHash [32]byte // SHA-256 of the body
 	object   wire.Object
@@ -59,6 +61,7 @@ const (
 	Relays      Capabilities = 1 << 1 // forwards for others
 	Joins       Capabilities = 1 << 2 // joins packets that come in pieces
 	Rests       Capabilities = 1 << 3 // knows that a path without packets is seldom asked for
+	Recovers    Capabilities = 1 << 4 // renews at any issuer, and takes in epochs while it runs
 )
 
 // Limits (docs/protocol.md, section 2).
@@ -124,6 +127,7 @@ func (r Record) Sign(mesh trust.MeshID, identity ed25519.PrivateKey) ([]byte, er
 	if r.TLS != 0 {
 		w.Optional(13, binary.BigEndian.AppendUint16(nil, r.TLS))
 	}
+	w.Optional(14, r.IssuerProof)
 	body, err := w.Bytes()
 	if err != nil {
 		return nil, fmt.Errorf("record: %w", err)
@@ -160,6 +164,7 @@ func Decode(raw []byte) (*Record, error) {
 	if port := r.Optional(13); len(port) == 2 {
 		rec.TLS = binary.BigEndian.Uint16(port)
 	}
+	rec.IssuerProof = r.Optional(14)
 	r.Fail(rec.checkForm(flags))
 	if err := r.Close(); err != nil {
 		return nil, fmt.Errorf("record: %w", err)
@@ -242,6 +247,7 @@ func (r *Record) verify(root *trust.Root, now time.Time) error {
 	}
 	r.ID = trust.IDOf(root.ID(), c.Identity)
 	r.Overlay = trust.OverlayAddr(root.ID(), r.Chain.Delegation.Organisation, c.Identity)
+	r.Issues = len(r.IssuerProof) > 0 && ed25519.Verify(r.Chain.Delegation.Key[:], trust.IssuerProof(root.ID(), r.Chain.Certificate.Identity), r.IssuerProof)
 	return nil
 }
 

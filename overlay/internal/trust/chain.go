@@ -24,8 +24,7 @@ type Chain struct {
 // Permissions are a bit set.
 type Permissions uint32
 
-// MayRelay lets a gateway forward packets for two others. Missing: it is granted and
-// checked, and no gateway forwards yet.
+// MayRelay lets a gateway forward packets for two others.
 const MayRelay Permissions = 1
 
 // Kind says what a delegation is for.
@@ -336,15 +335,30 @@ func (root *Root) VerifyChainForm(ch Chain) error {
 
 // Issue says that this gateway issues certificates under d. One of them that has
 // not begun yet was made here while the clock was ahead: it counts, so that its
-// holder can come and get another. It is called before root is shared.
-func (root *Root) Issue(d *Delegation) { root.issuing = d.hash }
+// holder can come and get another.
+func (root *Root) Issue(d *Delegation) { root.issuing.Store(&d.hash) }
+
+func (root *Root) issues(d *Delegation) bool {
+	own := root.issuing.Load()
+	return own != nil && *own == d.hash
+}
+
+// Kin reports whether two delegations issue for the same gateways: issuers have a key each, and one number.
+func (d *Delegation) Kin(other *Delegation) bool {
+	return d.Number == other.Number && d.Organisation == other.Organisation
+}
+
+// IssuerProof is what the key of a delegation signs to show that the gateway with an identity holds it.
+func IssuerProof(mesh MeshID, identity IdentityKey) []byte {
+	return append(append([]byte("planetmesh/1/issuer\x00"), mesh[:]...), identity[:]...)
+}
 
 // ValidAt checks the validity of a chain at a time, within Tolerance.
 func (root *Root) ValidAt(ch Chain, now time.Time) error {
 	c := ch.Certificate
 	_, until, _ := root.authority(ch.Delegation.Epoch)
 	switch {
-	case now.Before(c.NotBefore.Add(-Tolerance)) && ch.Delegation.hash != root.issuing:
+	case now.Before(c.NotBefore.Add(-Tolerance)) && !root.issues(ch.Delegation):
 		return fmt.Errorf("certificate of %s begins %s: %w", c.Gateway, c.NotBefore.Format(time.RFC3339), ErrNotYetValid)
 	case now.After(c.NotAfter.Add(Tolerance)):
 		return fmt.Errorf("certificate of %s ended %s: %w", c.Gateway, c.NotAfter.Format(time.RFC3339), ErrExpired)

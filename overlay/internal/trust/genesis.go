@@ -4,23 +4,25 @@ import (
 	"bytes"
 	"crypto/ed25519"
 	"crypto/sha256"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
 
 // Root is what everything in a mesh is verified against: its genesis and the
-// authority keys that followed. Nobody changes it; safe for concurrent use.
+// authority keys that followed. It only grows; safe for concurrent use.
 type Root struct {
 	Genesis *Genesis
 	id      MeshID
-	epochs  []*Epoch // ascending, without gaps, from 1
+	chain   atomic.Pointer[[]*Epoch] // ascending, without gaps, from 1
 
-	delegations verified // whose signatures are good
-	issuing     [32]byte // hash of the delegation that this gateway issues under; see Issue
+	delegations verified                 // whose signatures are good
+	issuing     atomic.Pointer[[32]byte] // hash of the delegation that this gateway issues under; see Issue
 }
 
 // Genesis founds a mesh. Its hash is the mesh ID.
@@ -32,8 +34,7 @@ type Genesis struct {
 }
 
 // Epoch replaces the authority key, by the recovery key that the one before
-// committed to. Missing: nothing makes one, and a gateway that runs takes in none; only
-// tickets bring them.
+// committed to.
 type Epoch struct {
 	Number       uint32
 	Key          [32]byte  // the new authority key
@@ -142,25 +143,57 @@ func NewRoot(genesis []byte, epochs [][]byte) (*Root, error) {
 		return nil, err
 	}
 	root := &Root{Genesis: g, id: hash("genesis", g.raw)}
-	recovery := g.RecoveryHash
+	root.chain.Store(new([]*Epoch))
 	for i, raw := range epochs {
-		e, err := decodeEpoch(raw)
-		if err != nil {
-			return nil, wrap("epoch", err)
+		if fresh, err := root.Extend(raw); err != nil {
+			return nil, err
+		} else if !fresh {
+			return nil, fmt.Errorf("an earlier epoch where %d is wanted: %w", i+1, ErrFormat)
 		}
-		if !e.object.Verify(root.id, 0, e.Recovery[:]) || !e.object.Verify(root.id, 1, e.Key[:]) {
-			return nil, wrap("epoch", ErrSignature)
-		}
-		if e.Number != uint32(i)+1 {
-			return nil, fmt.Errorf("epoch %d where %d is wanted: %w", e.Number, i+1, ErrFormat)
-		}
-		if RecoveryHash(e.Recovery[:]) != recovery {
-			return nil, fmt.Errorf("epoch %d: recovery key was not committed to: %w", e.Number, ErrSignature)
-		}
-		recovery = e.NextRecovery
-		root.epochs = append(root.epochs, e)
 	}
 	return root, nil
+}
+
+// ErrFork says that one recovery secret has made two epochs. The first that came stays, or a
+// secret that was used could take the mesh back for ever.
+var ErrFork = errors.New("its recovery secret has made another one before")
+
+// Extend verifies the next epoch and takes it in. One that is there already is not fresh.
+func (root *Root) Extend(raw []byte) (fresh bool, err error) {
+	before := root.chain.Load()
+	if slices.ContainsFunc(*before, func(e *Epoch) bool { return bytes.Equal(e.raw, raw) }) {
+		return false, nil
+	}
+	e, err := decodeEpoch(raw)
+	if err != nil {
+		return false, wrap("epoch", err)
+	}
+	switch next := uint32(len(*before)) + 1; {
+	case !e.object.Verify(root.id, 0, e.Recovery[:]) || !e.object.Verify(root.id, 1, e.Key[:]):
+		return false, wrap("epoch", ErrSignature)
+	case e.Number == 0 || e.Number > next:
+		return false, fmt.Errorf("epoch %d where %d is wanted: %w", e.Number, next, ErrFormat)
+	case !root.Recovers(e.Number-1, e.Recovery[:]):
+		return false, fmt.Errorf("epoch %d: recovery key was not committed to: %w", e.Number, ErrSignature)
+	case e.Number < next:
+		return false, fmt.Errorf("epoch %d: %w", e.Number, ErrFork)
+	case !root.chain.CompareAndSwap(before, new(append(slices.Clip(*before), e))):
+		return root.Extend(raw)
+	}
+	return true, nil
+}
+
+func (root *Root) epochs() []*Epoch { return *root.chain.Load() }
+
+// Epoch is the number of the newest.
+func (root *Root) Epoch() uint32 { return uint32(len(root.epochs())) }
+
+// Recovers reports whether an epoch, which must be known, has committed to a recovery key.
+func (root *Root) Recovers(epoch uint32, key ed25519.PublicKey) bool {
+	if epoch == 0 {
+		return RecoveryHash(key) == root.Genesis.RecoveryHash
+	}
+	return RecoveryHash(key) == root.epochs()[epoch-1].NextRecovery
 }
 
 // ID returns the mesh ID.
@@ -169,7 +202,7 @@ func (root *Root) ID() MeshID { return root.id }
 // Epochs returns the epoch objects, for tickets and introductions.
 func (root *Root) Epochs() [][]byte {
 	var out [][]byte
-	for _, e := range root.epochs {
+	for _, e := range root.epochs() {
 		out = append(out, e.raw)
 	}
 	return out
@@ -179,15 +212,15 @@ func (root *Root) Epochs() [][]byte {
 // time means without end.
 func (root *Root) authority(epoch uint32) (key [32]byte, until time.Time, ok bool) {
 	switch {
-	case uint64(epoch) > uint64(len(root.epochs)):
+	case uint64(epoch) > uint64(len(root.epochs())):
 		return key, until, false
 	case epoch == 0:
 		key = root.Genesis.Authority
 	default:
-		key = root.epochs[epoch-1].Key
+		key = root.epochs()[epoch-1].Key
 	}
-	if uint64(epoch) < uint64(len(root.epochs)) {
-		until = root.epochs[epoch].OverlapUntil
+	if uint64(epoch) < uint64(len(root.epochs())) {
+		until = root.epochs()[epoch].OverlapUntil
 	}
 	return key, until, true
 }

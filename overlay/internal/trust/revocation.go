@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"crypto/ed25519"
 	"crypto/sha256"
+	"encoding/binary"
 	"fmt"
 	"slices"
 	"sync"
@@ -47,6 +48,7 @@ const (
 	RevokeIdentity     RevocationKind = 2
 	RevokeOrganisation RevocationKind = 3
 	RevokeTicket       RevocationKind = 4
+	RevokeEpoch        RevocationKind = 5 // all that stands on a replaced authority key
 )
 
 // revocationQuota bounds how many entries one signer may have, so that a
@@ -191,8 +193,8 @@ func (v *Revocation) verify(root *Root) error {
 	if !v.object.Verify(root.id, 0, d.Key[:]) {
 		return ErrSignature
 	}
-	if v.Kind == RevokeOrganisation {
-		return fmt.Errorf("organisations are revoked by the authority alone: %w", ErrChain)
+	if v.Kind == RevokeOrganisation || v.Kind == RevokeEpoch {
+		return fmt.Errorf("epochs and organisations are revoked by the authority alone: %w", ErrChain)
 	}
 	v.signer = signer{delegation: d.Number, epoch: d.Epoch}
 	return nil
@@ -200,7 +202,7 @@ func (v *Revocation) verify(root *Root) error {
 
 // verifyAuthority finds the epoch whose authority key signed.
 func (v *Revocation) verifyAuthority(root *Root) error {
-	for epoch := range uint32(len(root.epochs)) + 1 {
+	for epoch := range uint32(len(root.epochs())) + 1 {
 		key, _, _ := root.authority(epoch)
 		if v.object.Verify(root.id, 0, key[:]) {
 			v.signer = signer{epoch: epoch}
@@ -211,7 +213,7 @@ func (v *Revocation) verifyAuthority(root *Root) error {
 }
 
 func (v *Revocation) checkTarget() error {
-	want := map[RevocationKind]int{RevokeSerial: 16, RevokeTicket: 16, RevokeIdentity: 32}[v.Kind]
+	want := map[RevocationKind]int{RevokeSerial: 16, RevokeTicket: 16, RevokeIdentity: 32, RevokeEpoch: 4}[v.Kind]
 	switch {
 	case v.Kind == RevokeOrganisation:
 		return wire.CheckName(string(v.Target))
@@ -233,8 +235,23 @@ func (s *Revocations) Revoked(ch Chain) bool {
 	// A lookup with a converted key allocates nothing.
 	return ch.withdrawnBy(s.targets[target{RevokeSerial, string(c.Serial[:])}]) ||
 		ch.withdrawnBy(s.targets[target{RevokeIdentity, string(c.Identity[:])}]) ||
+		ch.withdrawnBy(s.targets[target{RevokeEpoch, string(EpochTarget(ch.Delegation.Epoch))}]) ||
 		c.Ticket != [16]byte{} && ch.withdrawnBy(s.targets[target{RevokeTicket, string(c.Ticket[:])}]) ||
 		ch.Delegation.Organisation != "" && ch.withdrawnBy(s.targets[target{RevokeOrganisation, ch.Delegation.Organisation}])
+}
+
+// EpochTarget is the Target of RevokeEpoch.
+func EpochTarget(epoch uint32) []byte {
+	return binary.BigEndian.AppendUint32(make([]byte, 0, 4), epoch)
+}
+
+// Outlasts reports whether an identity stays revoked under d for as long as a certificate that ends then counts.
+func (s *Revocations) Outlasts(d *Delegation, identity IdentityKey, end time.Time) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(s.targets[target{RevokeIdentity, string(identity[:])}], func(v *Revocation) bool {
+		return v.signer.over(d) && !v.KeepUntil.Before(end.Add(Tolerance))
+	})
 }
 
 // withdrawnBy reports whether one of the entries about a part of the chain counts.

@@ -1,0 +1,61 @@
+package main
+
+import (
+	"cmp"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+)
+
+func newEvents() *cobra.Command {
+	var (
+		p      places
+		since  string
+		asJSON bool
+	)
+	cmd := &cobra.Command{
+		Use: "events", Short: "Show the decisions of trust that this gateway made or heard of", Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			from, err := parseSince(since)
+			if err != nil {
+				return err
+			}
+			audit, err := p.client().Audit(cmd.Context(), from)
+			if err != nil {
+				return explain(err, &p)
+			}
+			if asJSON {
+				return printJSON(cmd.OutOrStdout(), audit)
+			}
+			t := new(table)
+			t.head("WHEN", "WHAT", "GATEWAY", "WHY")
+			for _, e := range audit.Events {
+				if e.Prefix.IsValid() {
+					e.Text = e.Prefix.String() + ": " + e.Text
+				}
+				t.add(text(e.Time.Local().Format(time.DateTime)), text(string(e.Kind)), text(cmp.Or(e.Gateway, "–")), text(printable(e.Text)))
+			}
+			t.print(cmd.OutOrStdout(), coloured(cmd))
+			return nil
+		},
+	}
+	cmd.Flags().StringVar(&since, "since", "", "an age such as 24h, or a `TIME` such as 2026-12-24 (default: all that is kept)")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	p.addRun(cmd)
+	return cmd
+}
+
+func parseSince(word string) (time.Time, error) {
+	if age, err := time.ParseDuration(word); err == nil {
+		return time.Now().Add(-age.Abs()), nil
+	}
+	for _, layout := range []string{time.DateOnly, time.DateTime, time.RFC3339} {
+		if t, err := time.ParseInLocation(layout, word, time.Local); err == nil || word == "" {
+			return t, nil
+		}
+	}
+	return time.Time{}, cli.Usage(fmt.Errorf("--since %q: want an age such as 24h, or a time such as 2026-12-24", word))
+}

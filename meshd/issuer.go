@@ -1,0 +1,71 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func newIssuer() *cobra.Command {
+	var p places
+	list := &cobra.Command{
+		Use: "list", Short: "Show the issuers, and whether they answer", Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			s, err := p.client().Status(cmd.Context())
+			if err == nil {
+				fmt.Fprintln(cmd.OutOrStdout(), issuers(s))
+			}
+			return explain(err, &p)
+		},
+	}
+	p.addRun(list)
+	add := consenting(&p, &cobra.Command{
+		Use: "add GATEWAY", Short: "Make a member an issuer; typed where the key of the authority is", Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			fmt.Fprintf(cmd.OutOrStdout(), "%s will let in, renew and remove any gateway, and grant any prefix.\nOnly meshd recover takes that back.\n", args[0])
+			if err := confirm(cmd); err != nil {
+				return err
+			}
+			s, err := p.client().AddIssuer(cmd.Context(), args[0])
+			if err == nil {
+				fmt.Fprintln(cmd.OutOrStdout(), "issuers:", issuers(s))
+			}
+			return explain(err, &p)
+		},
+	})
+	cmd := &cobra.Command{Use: "issuer", Short: "Show or add the gateways that make tickets and renew certificates"}
+	cmd.AddCommand(list, add)
+	return cmd
+}
+
+// isUp reports whether a gateway is this one, or answers.
+func isUp(s ctl.Status, gateway string) bool {
+	return gateway == s.Self.Gateway ||
+		slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.Gateway == gateway && p.State == overlay.PeerUp })
+}
+
+func issuers(s ctl.Status) string {
+	names, up := slices.Clone(s.Self.Issuers), 0
+	for i, name := range names {
+		if isUp(s, name) {
+			up++
+		} else {
+			names[i] += " (does not answer)"
+		}
+	}
+	switch list := strings.Join(names, ", "); {
+	case len(names) == 0:
+		return "none is known: the founder is of an earlier version, or long gone (meshd recover)"
+	case up == 0:
+		return list + "; if that is for good: meshd recover"
+	case len(names) == 1:
+		return list + " alone: without it no certificate is renewed (meshd issuer add)"
+	default:
+		return list
+	}
+}
