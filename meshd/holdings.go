@@ -141,21 +141,9 @@ func confirm(cmd *cobra.Command) error {
 	return err
 }
 
-func readLine(in io.Reader) string {
+func readLine(in io.Reader) (string, error) {
 	line, _ := bufio.NewReader(io.LimitReader(in, maxTicket)).ReadString('\n') // nothing is an answer too
-	return line
-}
-
-// awaitInput lets read have standard input, and gives up at Ctrl-C.
-func awaitInput(cmd *cobra.Command, read func(io.Reader) string) (string, error) {
-	answer := make(chan string, 1)
-	go func() { answer <- read(cmd.InOrStdin()) }() // ends with the input, or with the program
-	select {
-	case <-cmd.Context().Done():
-		return "", cmd.Context().Err()
-	case text := <-answer:
-		return strings.TrimSpace(text), nil
-	}
+	return strings.TrimSpace(line), nil
 }
 
 // explainHolding is explain with the cures for what is not there, and for what must stay.

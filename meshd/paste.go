@@ -20,25 +20,31 @@ const maxTicket = 32 << 10
 // readTicket reads standard input until there is a whole ticket in it, so that
 // who pastes one need not know how to end the input.
 func readTicket(cmd *cobra.Command) (overlay.Ticket, error) {
-	in := cmd.InOrStdin()
-	asked := cli.IsTerminal(in)
+	asked := cli.IsTerminal(cmd.InOrStdin())
 	if asked {
 		fmt.Fprintln(cmd.ErrOrStderr(), "paste the ticket, from pm1- to its end, and press Enter (three times to give up):")
 	}
+	return awaitInput(cmd, func(in io.Reader) (overlay.Ticket, error) {
+		return findTicket(in, asked, func(missing error) { fmt.Fprintf(cmd.ErrOrStderr(), "not yet: %v\n", missing) })
+	})
+}
+
+// awaitInput lets read have standard input, and gives up at Ctrl-C.
+func awaitInput[T any](cmd *cobra.Command, read func(io.Reader) (T, error)) (none T, _ error) {
 	type answer struct {
-		ticket overlay.Ticket
-		err    error
+		value T
+		err   error
 	}
-	read := make(chan answer, 1)
+	in, answered := cmd.InOrStdin(), make(chan answer, 1)
 	go func() { // ends with the input, or with the process if somebody interrupts it
-		t, err := findTicket(in, asked, func(missing error) { fmt.Fprintf(cmd.ErrOrStderr(), "not yet: %v\n", missing) })
-		read <- answer{t, err}
+		value, err := read(in)
+		answered <- answer{value, err}
 	}()
 	select {
-	case a := <-read:
-		return a.ticket, a.err
+	case a := <-answered:
+		return a.value, a.err
 	case <-cmd.Context().Done():
-		return overlay.Ticket{}, cmd.Context().Err()
+		return none, cmd.Context().Err()
 	}
 }
 

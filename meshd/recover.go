@@ -81,9 +81,9 @@ func recoverMesh(cmd *cobra.Command, p *places, req ctl.RecoverRequest) (err err
 func readSecret(cmd *cobra.Command) (string, error) {
 	terminal, ok := cmd.InOrStdin().(*os.File)
 	if !ok || !cli.IsTerminal(terminal) {
-		text, err := awaitInput(cmd, func(in io.Reader) string {
+		text, err := awaitInput(cmd, func(in io.Reader) (string, error) {
 			text, _ := plaintext.Read(in, maxTicket) // nothing is a wrong secret
-			return string(text)
+			return strings.TrimSpace(string(text)), nil
 		})
 		return text[strings.LastIndex(text, "\n")+1:], err
 	}
@@ -95,8 +95,8 @@ func readSecret(cmd *cobra.Command) (string, error) {
 	defer func() { _ = term.Restore(fd, state) }() // after Ctrl-C
 	fmt.Fprint(cmd.ErrOrStderr(), "recovery secret: ")
 	defer fmt.Fprintln(cmd.ErrOrStderr())
-	return awaitInput(cmd, func(io.Reader) string {
+	return awaitInput(cmd, func(io.Reader) (string, error) {
 		text, _ := term.ReadPassword(fd)
-		return string(text)
+		return strings.TrimSpace(string(text)), nil
 	})
 }

@@ -123,10 +123,11 @@ func (r *replay) run(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if err = r.ask(ctx, p.At(0), false); err == nil {
+	links := p.At(0)
+	if err = r.ask(ctx, links, false); err == nil {
 		r.follow(ctx, p)
 	}
-	if err := cmp.Or(err, r.ask(context.WithoutCancel(ctx), p.At(0), true)); err != nil {
+	if err := cmp.Or(err, r.ask(ctx, links, true)); err != nil {
 		return err
 	}
 	fmt.Fprintln(r.cmd.OutOrStdout(), "the replay has ended")

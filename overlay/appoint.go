@@ -3,7 +3,6 @@ package overlay
 import (
 	"context"
 	"crypto/ed25519"
-	"crypto/rand"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -93,14 +92,6 @@ func (t *Trust) AddIssuer(ctx context.Context, gateway string) error {
 	}
 	return nil
 }
-
-func newSigningKey() ed25519.PrivateKey {
-	var seed [ed25519.SeedSize]byte
-	_, _ = rand.Read(seed[:]) // never fails (crypto/rand)
-	return ed25519.NewKeyFromSeed(seed[:])
-}
-
-func publicOf(key ed25519.PrivateKey) [32]byte { return [32]byte(key.Public().(ed25519.PublicKey)) }
 
 func (t *Trust) answerCandidate(_ context.Context, from GatewayID, req apiRequest, resp *apiResponse) error {
 	if err := t.fellows.fromIssuer(from, req.Op); err != nil {

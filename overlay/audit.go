@@ -10,7 +10,7 @@ import (
 const fileAudit = "audit"
 
 // auditKept is how many events of each kind are kept, so that a flood of one pushes out no
-// other. With auditText that is 2 MiB at most.
+// other.
 const (
 	auditKept = 300
 	auditText = 300 // characters

@@ -202,7 +202,7 @@ func (c Config) Validate() error {
 		fault("interface %q: want at most 15 bytes", c.Interface)
 	}
 	if l := c.CertificateLifetime; l != 0 && (l < MinCertificateLifetime || l > MaxCertificateLifetime) {
-		fault("%w", fmt.Errorf("certificate lifetime %v: want %v to %v", l, MinCertificateLifetime, MaxCertificateLifetime))
+		fault("certificate lifetime %v: want %v to %v", l, MinCertificateLifetime, MaxCertificateLifetime)
 	}
 	if err := c.Relaying.check(); err != nil {
 		fault("%w", err)

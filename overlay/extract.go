@@ -74,7 +74,7 @@ func (i *issuer) merge(from GatewayID, raw []byte) (verdicts []Event, err error)
 // joined is what two entries of one identity say together.
 func (g *ledgerGateway) joined(other *ledgerGateway) *ledgerGateway {
 	out := *g
-	out.Generation, out.Until, out.Turns = max(g.Generation, other.Generation), latest(g.Until, other.Until), maps.Collect(maps.All(g.Turns))
+	out.Generation, out.Until, out.Turns = max(g.Generation, other.Generation), latest(g.Until, other.Until), cloned(g.Turns)
 	for p, n := range other.Turns {
 		out.Turns[p] = max(out.Turns[p], n)
 	}

@@ -1,7 +1,6 @@
 package overlay
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/hex"
 	"errors"
@@ -124,7 +123,7 @@ func (i *issuer) changeLocked(change func(*ledger)) error {
 }
 
 // cloned is never nil.
-func cloned[V any](m map[string]V) map[string]V { return maps.Collect(maps.All(m)) }
+func cloned[K comparable, V any](m map[K]V) map[K]V { return maps.Collect(maps.All(m)) }
 
 // revocation withdraws all certificates of a member.
 func (i *issuer) revocation(m Member, now time.Time) ([]byte, error) {
@@ -145,7 +144,7 @@ func (i *issuer) release(members []Member, tickets []TicketStatus) error {
 			delete(l.Tickets, t.ID)
 		}
 		for _, m := range members {
-			if g := l.Gateways[m.Gateway]; g != nil && bytes.Equal(g.Identity, m.identity[:]) {
+			if g := l.Gateways[m.Gateway]; g.is(m.identity) {
 				m.generation = max(m.generation, g.Generation)
 				delete(l.Gateways, m.Gateway)
 			}

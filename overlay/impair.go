@@ -203,7 +203,7 @@ func impairPlan(rules map[string]rule, d engine.Desired, own string) impair.Plan
 		}
 	}
 	lead := func(p netip.Prefix, peer GatewayID) {
-		if p.IsValid() && !slices.ContainsFunc(named, func(n netip.Prefix) bool { return n.Bits() <= p.Bits() && n.Overlaps(p) }) {
+		if p.IsValid() && !coveredBy(p, named) {
 			plan.Prefixes[p] = plan.Peers[peer].Way
 		}
 	}

@@ -2,7 +2,6 @@ package overlay
 
 import (
 	"crypto/ed25519"
-	"crypto/rand"
 	"encoding/base64"
 	"errors"
 	"io/fs"
@@ -63,26 +62,15 @@ func Init(store Store, req InitRequest) (InitResult, error) {
 
 func initialise(store Store, req InitRequest) (InitResult, error) {
 	now := req.Now()
-	_, authorityKey, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		return InitResult{}, err
-	}
-	recoveryPublic, recoveryKey, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		return InitResult{}, err
-	}
-	_, issuerKey, err := ed25519.GenerateKey(rand.Reader)
-	if err != nil {
-		return InitResult{}, err
-	}
+	authorityKey, recoveryKey, issuerKey := newSigningKey(), newSigningKey(), newSigningKey()
 	k, err := newKeys()
 	if err != nil {
 		return InitResult{}, err
 	}
 	genesis := trust.Genesis{
 		Name:         req.Mesh,
-		Authority:    [32]byte(authorityKey.Public().(ed25519.PublicKey)),
-		RecoveryHash: trust.RecoveryHash(recoveryPublic),
+		Authority:    publicOf(authorityKey),
+		RecoveryHash: trust.RecoveryHash(recoveryKey.Public().(ed25519.PublicKey)),
 	}
 	rawGenesis, err := genesis.Encode()
 	if err != nil {
@@ -95,7 +83,7 @@ func initialise(store Store, req InitRequest) (InitResult, error) {
 	delegation, err := trust.Delegation{
 		Kind:        trust.KindIssuer,
 		Number:      1,
-		Key:         [32]byte(issuerKey.Public().(ed25519.PublicKey)),
+		Key:         publicOf(issuerKey),
 		Ranges:      []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")},
 		NotBefore:   now,
 		NotAfter:    now.Add(delegationLifetime),

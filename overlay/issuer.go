@@ -1,7 +1,6 @@
 package overlay
 
 import (
-	"bytes"
 	"cmp"
 	"crypto/ed25519"
 	"crypto/rand"
@@ -223,7 +222,7 @@ func (i *issuer) renew(chain trust.Chain, now time.Time) (trust.Chain, error) {
 		return trust.Chain{}, errors.New("certificate was issued by another key")
 	}
 	g := i.ledger.Gateways[c.Gateway]
-	if g != nil && !bytes.Equal(g.Identity, c.Identity[:]) {
+	if g != nil && !g.is(c.Identity) {
 		return trust.Chain{}, fmt.Errorf("gateway %s was enrolled again with another identity", c.Gateway)
 	}
 	prefixes := grantsOf(c)
@@ -249,7 +248,7 @@ func (i *issuer) memberLocked(name string) *ledgerGateway {
 		if g == nil {
 			g = entryOf(c)
 		}
-		if bytes.Equal(g.Identity, c.Identity[:]) {
+		if g.is(c.Identity) {
 			more := *g
 			more.Prefixes = normal(g.with(grantsOf(c)))
 			g = &more
@@ -264,7 +263,7 @@ func (i *issuer) heldBy(r *record.Record) []netip.Prefix {
 	defer i.mu.Unlock()
 	c := r.Chain.Certificate
 	g := i.ledger.Gateways[c.Gateway]
-	if g == nil || !bytes.Equal(g.Identity, c.Identity[:]) {
+	if !g.is(c.Identity) {
 		return grantsOf(c)
 	}
 	return g.with(grantsOf(c))

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -75,7 +74,7 @@ func (g *ledgerGateway) with(prefixes []netip.Prefix) []netip.Prefix {
 
 // turn notes that prefixes are given up, or granted.
 func (g *ledgerGateway) turn(prefixes []netip.Prefix, givenUp bool) {
-	g.Turns = maps.Collect(maps.All(g.Turns))
+	g.Turns = cloned(g.Turns)
 	for _, p := range prefixes {
 		if (g.Turns[p]%2 == 1) != givenUp {
 			g.Turns[p]++

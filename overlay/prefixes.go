@@ -33,9 +33,7 @@ func sorted(prefixes []netip.Prefix) []netip.Prefix {
 
 // without returns the prefixes that lie within none of held.
 func without(prefixes, held []netip.Prefix) []netip.Prefix {
-	return slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool {
-		return slices.ContainsFunc(held, func(h netip.Prefix) bool { return covers(h, p) })
-	})
+	return slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool { return coveredBy(p, held) })
 }
 
 func grantsOf(c *trust.Certificate) []netip.Prefix {
@@ -69,4 +67,9 @@ func routePrefixes(routes []engine.Route) []netip.Prefix {
 		out = append(out, r.Prefix)
 	}
 	return out
+}
+
+// coveredBy reports whether p lies within one of held.
+func coveredBy(p netip.Prefix, held []netip.Prefix) bool {
+	return slices.ContainsFunc(held, func(g netip.Prefix) bool { return covers(g, p) })
 }

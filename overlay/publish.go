@@ -181,7 +181,7 @@ func (p *publisher) draft() record.Record {
 		r.TLS = p.tls()
 	}
 	granted, ousted := grantsOf(r.Chain.Certificate), p.ousted.Load()
-	r.Routes = slices.DeleteFunc(r.Routes, func(r record.Route) bool { return ousted || len(without([]netip.Prefix{r.Prefix}, granted)) > 0 })
+	r.Routes = slices.DeleteFunc(r.Routes, func(r record.Route) bool { return ousted || !coveredBy(r.Prefix, granted) })
 	slices.SortFunc(r.Routes, func(a, b record.Route) int { return a.Prefix.Compare(b.Prefix) })
 	return r
 }
@@ -196,7 +196,7 @@ func (p *publisher) regranted(before []netip.Prefix) {
 	if p.announceAll {
 		p.routes = routesTo(granted)
 	}
-	p.routes = slices.DeleteFunc(p.routes, func(r Route) bool { return len(without([]netip.Prefix{r.Prefix}, granted)) > 0 })
+	p.routes = slices.DeleteFunc(p.routes, func(r Route) bool { return !coveredBy(r.Prefix, granted) })
 	p.mu.Unlock()
 	c := p.self.certificate()
 	p.log.Info("grant changed", "routes", granted)
@@ -263,7 +263,7 @@ func (p *publisher) checkRoutes(routes []Route) error {
 	}
 	granted := p.self.granted()
 	for _, r := range routes {
-		if !slices.ContainsFunc(granted, func(g netip.Prefix) bool { return covers(g, r.Prefix) }) {
+		if !coveredBy(r.Prefix, granted) {
 			return &GrantError{Prefix: r.Prefix, Granted: granted}
 		}
 	}

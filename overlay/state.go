@@ -63,6 +63,14 @@ func newKeys() (keys, error) {
 	return keys{identity: identity, link: link, wireguard: wg}, nil
 }
 
+func newSigningKey() ed25519.PrivateKey {
+	var seed [ed25519.SeedSize]byte
+	_, _ = rand.Read(seed[:]) // never fails (crypto/rand)
+	return ed25519.NewKeyFromSeed(seed[:])
+}
+
+func publicOf(key ed25519.PrivateKey) [32]byte { return [32]byte(key.Public().(ed25519.PublicKey)) }
+
 // files are what stores the keys.
 func (k keys) files() []stateFile {
 	return []stateFile{

@@ -67,7 +67,7 @@ func onTheMesh(ctx context.Context, t *testing.T, w *meshlab.Internet, p *planet
 		_, err = conn.Write(Mine(byte(i)))
 		must(t, err)
 		conn.Close()
-		time.Sleep(pause)
+		time.Sleep(pause) // the timetable of virtual time: each block meets the same moment of the planet
 	}
 	must(t, replay.Stop(ctx))
 	var seen []sighting

@@ -60,17 +60,19 @@ func (b bench) netem(ctx context.Context) (string, error) {
 
 // truth compares what was asked for with what datagrams meet.
 func (b bench) truth(ctx context.Context, rate int64, impairers ...impairer) (string, error) {
-	text := fmt.Sprintf("| by | delay 50ms: median above it | loss 5%%: lost (99 %% interval) | %v: off by |\n|---|---:|---:|---:|\n", planet.Link{Rate: rate})
+	var text strings.Builder
+	fmt.Fprintf(&text, "| by | delay 50ms: median above it | loss 5%%: lost (99 %% interval) | %v: off by |\n|---|---:|---:|---:|\n", planet.Link{Rate: rate})
 	_, err := meshlab.Visit(ctx, b.meshd, meshlab.TestBed([]string{"a", "b"}), func(w *meshlab.Internet) error {
 		for _, by := range impairers {
 			row, err := by.row(ctx, w, rate)
-			if text += row; err != nil {
+			if err != nil {
 				return err
 			}
+			text.WriteString(row)
 		}
 		return nil
 	})
-	return text, err
+	return text.String(), err
 }
 
 func (by impairer) row(ctx context.Context, w *meshlab.Internet, rate int64) (_ string, failed error) {

@@ -25,15 +25,14 @@ type taker = func(packet []byte) bool
 
 // OpenSiding opens the one that a device can have. take must not block.
 func OpenSiding(d Device, take func(packet []byte) bool) (Siding, error) {
-	if d, ok := d.(interface{ siding(taker) (Siding, error) }); ok {
+	switch d := d.(type) {
+	case *userspace:
+		d.divert(&take)
+		return inProcess{d.driver, d.sender()}, nil
+	case interface{ siding(taker) (Siding, error) }: // the kernel's, on Linux
 		return d.siding(take)
 	}
 	return nil, errors.New("this gateway carries no packets")
-}
-
-func (d *userspace) siding(take taker) (Siding, error) {
-	d.divert(&take)
-	return inProcess{d.driver, d.sender()}, nil
 }
 
 type inProcess struct {

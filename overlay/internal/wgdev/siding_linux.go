@@ -24,10 +24,8 @@ type besideKernel struct {
 	reading sync.WaitGroup
 }
 
-func (k *kernel) siding(take taker) (Siding, error) { return openBeside(k.name, k.mtu, take) }
-
-func openBeside(name string, mtu int, take taker) (Siding, error) {
-	main, err := net.InterfaceByName(name)
+func (d *kernel) siding(take taker) (Siding, error) {
+	main, err := net.InterfaceByName(d.name)
 	if err != nil {
 		return nil, err
 	}
@@ -40,7 +38,7 @@ func openBeside(name string, mtu int, take taker) (Siding, error) {
 	_, queueErr := askInterface(unix.SIOCSIFTXQLEN, own, func(r *unix.Ifreq) { r.SetUint32(sidingQueue) })
 	_, upErr := askInterface(unix.SIOCSIFFLAGS, own, func(r *unix.Ifreq) { r.SetUint16(unix.IFF_UP | unix.IFF_NOARP) })
 	beside, err := net.InterfaceByName(own)
-	if err = errors.Join(err, queueErr, upErr, setMTU(own, mtu)); err == nil {
+	if err = errors.Join(err, queueErr, upErr, setMTU(own, d.mtu)); err == nil {
 		s.Diversion, err = fw.NewDiversion(main, beside)
 	}
 	if err != nil {
