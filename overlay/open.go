@@ -61,6 +61,7 @@ type parts struct {
 	overview   *overview
 	dialler    *dialler
 	saver      *saver
+	auditSaver *saver // apart: no record may wait for the pause after an event
 
 	port    *link.Port
 	prover  *path.Prover
@@ -246,8 +247,15 @@ func (p *parts) build() (err error) {
 	p.dialler = &dialler{
 		board: b, self: s, registry: g, roster: r, publisher: p.publisher, control: p.control, overview: p.overview, stopped: p.stopped,
 	}
-	p.saver = &saver{board: b, unsaved: make(chan struct{}, 1), stores: []func() error{g.save, r.save, s.saveTime, b.events.audit.save}}
-	b.openAudit(p.cfg.Store, func() { wake(p.saver.unsaved) })
+	p.saver = &saver{
+		board: b, unsaved: make(chan struct{}, 1), stores: []func() error{g.save, r.save, s.saveTime},
+		cause: "save", harm: "records are not stored; after a restart this gateway may not find the others",
+	}
+	p.auditSaver = &saver{
+		board: b, unsaved: make(chan struct{}, 1), stores: []func() error{b.events.audit.save},
+		cause: "save audit", harm: "events are not stored",
+	}
+	b.openAudit(p.cfg.Store, func() { wake(p.auditSaver.unsaved) })
 	return err
 }
 
@@ -293,6 +301,7 @@ func (m *Mesh) start() {
 		{"control", m.control.run},
 		{"publish", m.publisher.run},
 		{"save", m.saver.run},
+		{"save audit", m.auditSaver.run},
 		{"entropy", m.entropy.run},
 		{"names", m.names.run},
 		{"introduce", m.introducer.run},
@@ -331,7 +340,7 @@ func (m *Mesh) finish(cause error) {
 	if cause != nil {
 		m.restarts.Store(true) // whoever runs it starts it again
 	}
-	if err := m.saver.save(); err != nil {
+	if err := errors.Join(m.saver.save(), m.auditSaver.save()); err != nil {
 		errs = append(errs, fmt.Errorf("save state: %w", err))
 	}
 	errs = append(errs, m.control.device.Close(), m.control.host.close(m.restarts.Load()), m.port.Close(), m.unlock())

@@ -18,6 +18,8 @@ type saver struct {
 	*board
 	unsaved chan struct{}  // capacity 1: what is on disk is old
 	stores  []func() error // one of each part
+
+	cause, harm string // of the warning while that fails
 }
 
 func (s *saver) run(ctx context.Context) error {
@@ -36,9 +38,9 @@ func (s *saver) run(ctx context.Context) error {
 		if err := s.save(); err != nil {
 			pause = retryPause
 			wake(s.unsaved)
-			text = fmt.Sprintf("records are not stored; after a restart this gateway may not find the others: %v", err)
+			text = fmt.Sprintf("%s: %v", s.harm, err)
 		}
-		s.warn("save", text)
+		s.warn(s.cause, text)
 		select {
 		case <-ctx.Done():
 			return nil
