@@ -284,10 +284,12 @@ func TestWorldNeedsNoRoot(t *testing.T) {
 	if err := os.WriteFile(binary, program, 0o755); err != nil {
 		t.Fatal(err)
 	}
-	c := exec.CommandContext(t.Context(), binary, "-test.v",
+	// The device as udev leaves it (50-udev-default.rules), for the child alone: without udev it is root's.
+	const asNobody = `mount -t tmpfs -o mode=755 none /dev/net; mknod -m 666 /dev/net/tun c 10 200
+		exec setpriv --reuid 65534 --regid 65534 --clear-groups "$@"`
+	c := exec.CommandContext(t.Context(), "unshare", "--mount", "sh", "-ec", asNobody, "sh", binary, "-test.v",
 		"-test.run=^(TestReferenceHostsReachOnlyTheirLAN|TestNATLetsOutAndNotIn|TestCloseKillsEveryProcess|TestHostHasItsOwnRunNameAndDevices|TestMendedLinkLeavesNothingBehind|TestLinkReordersItsShare)$")
 	c.Dir = dir
-	c.SysProcAttr = &syscall.SysProcAttr{Credential: &syscall.Credential{Uid: 65534, Gid: 65534}} // nobody, nogroup
 	out, err := c.CombinedOutput()
 	if err != nil || strings.Count(string(out), "\n--- PASS: ") != 6 {
 		t.Errorf("as nobody: %v\n%s", err, out)
