@@ -81,8 +81,8 @@ func (x *exchange) run(ctx context.Context) []Fault {
 		if err != nil {
 			return []Fault{{What: WhatEcho, Text: fmt.Sprintf("packets cannot be received: %v", err)}}
 		}
-		if b != nil {
-			x.take(b)
+		for _, single := range apart(b) {
+			x.take(single)
 		}
 	}
 	return x.faults()
