@@ -114,7 +114,7 @@ bench-impair: build ## how true delay, loss and rate of an impairment are, for d
 
 bench-netem: build ## the same beside tc netem in QEMU; root, two minutes
 	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && $(STATIC) -o bin/tools/ ./internal/bench/paths
-	GUEST_MEMORY=1024 .ci/guest -p ip -p nft -p tc -f bin/meshd -f bin/tools/paths '/paths -meshd /meshd $@'
+	GUEST_MEMORY=1024 .ci/guest -p ip -p nft -p tc -f bin/meshd:/meshd -f bin/tools/paths:/paths '/paths -meshd /meshd $@'
 
 bench-replay: build bin/tools/etcd ## a recorded world beside its replay, with etcd in both, for docs/testbed.md; root, two minutes
 	$(TESTBED) $@
