@@ -125,6 +125,7 @@ linters:
           list-mode: lax
           files:
             - "${base-path}/overlay/internal/engine/*.go"
+            - "${base-path}/overlay/internal/policy/*.go"
             - "${base-path}/overlay/internal/record/*.go"
             - "${base-path}/overlay/internal/trust/*.go"
             - "${base-path}/overlay/internal/wire/*.go"

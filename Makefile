@@ -18,7 +18,7 @@ PLATFORMS := linux/arm64 darwin/arm64 windows/amd64
 LINTER   := bin/tools/golangci-lint
 
 .NOTPARALLEL: # two of these at once slow each other down
-.PHONY: check computed help build test tests unit race lint tidy-check cross released integration e2e firewalls kernel openvpn openvpn-table e2e-openvpn-versions bench bench-openvpn bench-engine soak-openvpn sim sim-ci sim-idle sim-report sim-real fuzz cover nat-table bench-failover bench-relay bench-crowd bench-impair bench-netem bench-replay experiment experiment-blocks demo-planet demo-trust demo demo-nat demo-kernel demo-vyos demo-kube e2e-kube bench-kube e2e-kubelab deps clean
+.PHONY: check computed help build test tests unit race lint tidy-check cross released integration e2e firewalls kernel openvpn openvpn-table e2e-openvpn-versions bench bench-openvpn bench-engine soak-openvpn sim sim-ci sim-idle sim-report sim-real fuzz cover nat-table bench-failover bench-relay bench-rollover bench-policy sim-removal bench-crowd bench-impair bench-netem bench-replay experiment experiment-blocks demo-planet demo-trust demo demo-nat demo-kernel demo-vyos demo-kube e2e-kube bench-kube e2e-kubelab deps clean
 
 check: build tests lint cross released tidy-check sim-ci ## what CI runs without privileges (the default)
 
@@ -107,6 +107,12 @@ bench-failover: build ## what a dead relay, gateway, LAN or uplink costs, 100 ti
 bench-relay: build ## throughput through a relay beside that of its legs, for docs/nat.md; root, a minute
 	$(PATHS) $@
 
+bench-rollover: build ## the gap in a transfer while every key is replaced, for docs/trust.md; root, a minute
+	$(PATHS) -doc docs/trust.md $@
+
+bench-policy: build ## what 1,000 rules cost, for docs/policy.md; root, a minute
+	$(PATHS) -doc docs/policy.md $@
+
 TESTBED := .ci/deps ip nft && .ci/netadmin go run ./internal/bench/paths -meshd bin/meshd -doc docs/testbed.md -beside 6
 
 bench-impair: build ## how true delay, loss and rate of an impairment are, for docs/testbed.md; root, a minute
@@ -150,6 +156,9 @@ sim-ci: ## the fifty schedules that CI runs; make sim draws other ones
 sim-idle: ## what 400 gateways send while nothing happens, and how soon they know of crashes; 12 GiB, ten minutes
 	go test -tags crowd -count=1 -v -timeout 60m -run LargeMeshIsQuiet ./overlay/overlaytest
 	go test -tags crowd -count=1 -v -run LargeMeshIsQuiet ./overlay/overlaytest -gateways 100 -hidden 25
+
+sim-removal: ## how soon 100 gateways know of a removal, in 100 meshes; half an hour
+	go test -tags crowd -count=1 -v -timeout 120m -run RemovalReaches ./overlay
 
 sim-report: ## distributions and growth in virtual time beside plain memberlist, for docs/performance.md; two hours, less what docs/sim-figures.jsonl has
 	go run -buildvcs=true ./internal/sim -report docs/performance.md

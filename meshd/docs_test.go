@@ -35,7 +35,7 @@ func TestDocumentedConfigurationHasNoFaults(t *testing.T) {
 func TestDocumentedCommandsAndFlagsExist(t *testing.T) {
 	command := regexp.MustCompile("(?:^|[`$;&] *|    )meshd ([a-z]+)([^\n`|#&]*)")
 	flag := regexp.MustCompile(`--([a-z-]+)`)
-	for _, name := range []string{"configuration.md", "operations.md"} {
+	for _, name := range []string{"configuration.md", "operations.md", "trust.md", "organisations.md", "policy.md"} {
 		matches := command.FindAllStringSubmatch(readDoc(t, name), -1)
 		if len(matches) < 3 {
 			t.Errorf("docs/%s: found %d commands, want more", name, len(matches))

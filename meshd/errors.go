@@ -145,7 +145,7 @@ func ticketCure(err error, _ *places) string {
 	case errors.Is(err, overlay.ErrNotIssuer):
 		return "type this at an issuer: where meshd init was run, or one that meshd issuer list names"
 	case errors.Is(err, overlay.ErrNoAuthority):
-		return "type this where meshd init or meshd recover ran last, or bring authority.key from there; if it is lost: meshd recover"
+		return "type this where meshd init or meshd recover ran last; if it is off-line: meshd certificate request; if it is lost: meshd recover"
 	case errors.Is(err, overlay.ErrUnknownGateway):
 		return "meshd status lists sites and gateways"
 	case errors.Is(err, overlay.ErrNoPath):

@@ -70,8 +70,8 @@ func newListing(name, short string, ask func(*ctl.Client, context.Context) (ctl.
 
 func newRemove() *cobra.Command {
 	var (
-		p      places
-		stolen bool
+		p           places
+		stolen, org bool
 	)
 	cmd := &cobra.Command{
 		Use:   "remove GATEWAY|SITE",
@@ -83,6 +83,9 @@ Within seconds no gateway takes packets from these keys any more, also not from 
 them. One that is cut off learns of it when it is back. Names and prefixes are free at once.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if org {
+				return explain(removeOrganisation(cmd, p.client(), args[0]), &p)
+			}
 			out := cmd.OutOrStdout()
 			h, err := p.client().Removal(cmd.Context(), args[0])
 			if err != nil {
@@ -109,6 +112,7 @@ them. One that is cut off learns of it when it is back. Names and prefixes are f
 		},
 	}
 	cmd.Flags().BoolVar(&stolen, "stolen", false, "somebody else has its state: refuse if removing it would not lock him out")
+	cmd.Flags().BoolVar(&org, "org", false, "the name is that of an organisation; typed where the key of the authority is")
 	return consenting(&p, cmd)
 }
 

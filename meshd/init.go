@@ -14,9 +14,9 @@ import (
 
 func newInit() *cobra.Command {
 	var (
-		p        places
-		req      overlay.InitRequest
-		prefixes []string
+		p                places
+		req              overlay.InitRequest
+		prefixes, ranges []string
 	)
 	cmd := &cobra.Command{
 		Use:   "init --mesh NAME --site SITE --prefix CIDR...",
@@ -32,6 +32,10 @@ Prefixes are those of the LANs behind this gateway.`,
 			if req.Prefixes, err = parsePrefixes(prefixes); err != nil {
 				return cli.Hint(err, "meshd init --help")
 			}
+			if req.Organisation.Ranges, err = parsePrefixes(ranges); err != nil {
+				return cli.Hint(err, "meshd init --help")
+			}
+			req.Organisation.Relay = true
 			c, err := p.load()
 			if err != nil {
 				return err
@@ -50,6 +54,11 @@ Prefixes are those of the LANs behind this gateway.`,
 	flags.StringVar(&req.Site, "site", "", "name of this `SITE`")
 	flags.StringArrayVar(&prefixes, "prefix", nil, "`CIDR` of a LAN of this site; may be repeated")
 	flags.StringVar(&req.Gateway, "gateway", "", "`NAME` of this gateway (default gw-SITE)")
+	flags.StringArrayVar(&req.Authorities, "authority", nil, "for a mesh of equals, three to seven times: `KEY` that meshd authority new printed")
+	flags.StringVar(&req.Organisation.Name, "org", "", "for a mesh of equals: `NAME` of this organisation")
+	flags.StringVar(&req.Organisation.SitePrefix, "site-prefix", "", sitePrefixHelp)
+	flags.StringArrayVar(&ranges, "range", nil, "`CIDR` that the organisation's prefixes lie in; may be repeated")
+	cmd.MarkFlagsRequiredTogether("authority", "org", "site-prefix", "range")
 	p.addState(cmd)
 	require(cmd, "mesh", "site", "prefix")
 	return cmd
@@ -70,6 +79,11 @@ func printInit(w io.Writer, p *places, dir string, req overlay.InitRequest, resu
 	fmt.Fprintf(w, "  mesh ID   %s\n", result.MeshID)
 	fmt.Fprintf(w, "  prefixes  %s\n", joinPrefixes(req.Prefixes))
 	fmt.Fprintf(w, "  state     %s\n\n", dir)
+	if n := len(req.Authorities); n > 0 {
+		fmt.Fprintf(w, "%d of its %d authorities sign for every further organisation and issuer. There is no recovery secret.\n\n", n/2+1, n)
+		fmt.Fprintf(w, "next: meshd run%s\n      meshd certificate request --help\n", p.flags())
+		return
+	}
 	fmt.Fprintf(w, `RECOVERY SECRET, shown this once and stored nowhere:
 
   %s

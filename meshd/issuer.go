@@ -27,7 +27,7 @@ func newIssuer() *cobra.Command {
 	add := consenting(&p, &cobra.Command{
 		Use: "add GATEWAY", Short: "Make a member an issuer; typed where the key of the authority is", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			fmt.Fprintf(cmd.OutOrStdout(), "%s will let in, renew and remove any gateway, and grant any prefix.\nOnly meshd recover takes that back.\n", args[0])
+			fmt.Fprintf(cmd.OutOrStdout(), "%s will let in, renew and remove any gateway of its organisation, and grant its prefixes.\nOnly meshd recover takes that back.\n", args[0])
 			if err := confirm(cmd); err != nil {
 				return err
 			}

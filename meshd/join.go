@@ -23,6 +23,7 @@ func newJoin() *cobra.Command {
 	var (
 		p       places
 		timeout time.Duration
+		first   firstFlags
 	)
 	cmd := &cobra.Command{
 		Use:   "join TICKET|-",
@@ -45,18 +46,23 @@ no history. A ticket that a mail or chat program quoted or broke into lines is r
 			} else {
 				ticket, err = parseTicket(args[0])
 			}
-			if err != nil {
+			if err := cmp.Or(err, first.parse()); err != nil {
 				return err
 			}
-			return join(cmd, &p, ticket, timeout)
+			if ticket.SitePrefix() != "" && first.Site == "" {
+				return cli.Usage(fmt.Errorf("this ticket is for organisation %s: want --site %sNAME, and --prefix within %s",
+					ticket.Site(), printable(ticket.SitePrefix()), joinPrefixes(ticket.Prefixes())))
+			}
+			return join(cmd, &p, ticket, first.FirstGateway, timeout)
 		},
 	}
 	cmd.Flags().DurationVar(&timeout, "timeout", 30*time.Second, "how long to try")
+	first.add(cmd)
 	p.addState(cmd)
 	return cmd
 }
 
-func join(cmd *cobra.Command, p *places, ticket overlay.Ticket, timeout time.Duration) error {
+func join(cmd *cobra.Command, p *places, ticket overlay.Ticket, first overlay.FirstGateway, timeout time.Duration) error {
 	c, err := p.load()
 	if err != nil {
 		return err
@@ -69,7 +75,7 @@ func join(cmd *cobra.Command, p *places, ticket overlay.Ticket, timeout time.Dur
 	}
 	answered := make(chan answer, 1)
 	go func() { // ends with ctx at the latest
-		result, err := overlay.Join(ctx, overlay.OpenDir(c.State), ticket, overlay.JoinOptions{Port: c.Port})
+		result, err := overlay.Join(ctx, overlay.OpenDir(c.State), ticket, overlay.JoinOptions{Port: c.Port, First: first})
 		answered <- answer{result, err}
 	}()
 	var result answer
@@ -84,6 +90,11 @@ func join(cmd *cobra.Command, p *places, ticket overlay.Ticket, timeout time.Dur
 	if result.err != nil {
 		return explainJoin(result.err, p)
 	}
+	printJoined(cmd, p, c, result.JoinResult)
+	return nil
+}
+
+func printJoined(cmd *cobra.Command, p *places, c *conf.Config, result overlay.JoinResult) {
 	w := cmd.OutOrStdout()
 	fmt.Fprintf(w, "joined mesh %s as gateway %s of site %s with %s\n\n", result.Mesh, result.Gateway, result.Site, joinPrefixes(result.Prefixes))
 	fmt.Fprintf(w, "  mesh ID      %s\n", result.MeshID)
@@ -91,7 +102,6 @@ func join(cmd *cobra.Command, p *places, ticket overlay.Ticket, timeout time.Dur
 	fmt.Fprintf(w, "  state        %s\n\n", c.State)
 	fmt.Fprintf(w, "next: meshd run%s\n", p.flags())
 	warnUnplugged(cmd, c, result.Prefixes, result.Gateway)
-	return nil
 }
 
 // warnUnplugged says at once what the status would say later of a prefix that

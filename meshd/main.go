@@ -52,6 +52,7 @@ Exit codes: 0 done, 1 failed, 2 wrong command line, 3 faults found.`,
 		newInit(), newTicket(), newTickets(), newGrants(), newRemove(), newJoin(), newRun(),
 		newStatus(), newHealth(), newDrain(), newRoutes(), newMatrix(), newPing(), newCheck(), newRouteSet(), newUnit(), newVyOS(), newWireGuard(),
 		newImpair(), newRecord(), newIssuer(), newRecover(), newLeave(), newReplace(), newKey(), newEvents(),
+		newAuthority(), newCertificate(), newRotate(), newPolicy(),
 	)
 	return root
 }

@@ -24,8 +24,9 @@ func newRecover() *cobra.Command {
 		Use:   "recover",
 		Short: "Make this gateway the authority, after the loss or theft of the old one",
 		Long: `Recover reads the recovery secret from standard input, shows the members that it will vouch for, and
-asks. Then this gateway is the authority and the only issuer, and those members get new certificates
-while they run. Open tickets are void. It prints the next recovery secret. Type it on one gateway only.`,
+asks. Then this gateway is the authority and the only issuer of its organisation, and those members
+get new certificates while they run. Open tickets are void.
+It prints the next recovery secret. Type it on one gateway only.`,
 		Example: "  meshd recover --without gw-zurich\n  meshd recover --without gw-zurich --stolen",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return recoverMesh(cmd, &p, req) },
@@ -36,7 +37,7 @@ while they run. Open tickets are void. It prints the next recovery secret. Type 
 }
 
 func recoverMesh(cmd *cobra.Command, p *places, req ctl.RecoverRequest) (err error) {
-	if req.Secret, err = readSecret(cmd); err != nil {
+	if req.Secret, err = readSecret(cmd, "recovery secret"); err != nil {
 		return err
 	}
 	plan, err := p.client().Recover(cmd.Context(), req)
@@ -54,7 +55,16 @@ func recoverMesh(cmd *cobra.Command, p *places, req ctl.RecoverRequest) (err err
 		}
 	}
 	printHoldings(cmd, ctl.Holdings{Members: plan.Members})
-	fmt.Fprintln(out, "\nThese stay members, and this gateway becomes the only issuer. It cannot be undone.")
+	for _, o := range plan.Organisations {
+		fmt.Fprintln(out, "organisation", bounds(o))
+	}
+	var issuers []string
+	for _, m := range plan.Members {
+		if m.Issuer {
+			issuers = append(issuers, m.Gateway)
+		}
+	}
+	fmt.Fprintf(out, "\nThese stay members, and open tickets are void. It cannot be undone.\nIssuers afterwards: %s\n", strings.Join(issuers, ", "))
 	if req.Stolen {
 		fmt.Fprintln(out, "A stolen gateway among them, or one that its thief has added, stays too: name it with --without.")
 	}
@@ -73,12 +83,14 @@ func recoverMesh(cmd *cobra.Command, p *places, req ctl.RecoverRequest) (err err
 	}
 	fmt.Fprintf(out, "the authority is here now, and %d of %d members have followed\n", len(done.Members)-len(done.Behind), len(done.Members))
 	behind("not followed", done.Behind)
-	fmt.Fprintln(out, "next: meshd issuer add GATEWAY")
+	if len(issuers) == 1 || len(done.Behind) > 0 {
+		fmt.Fprintln(out, "next: meshd issuer add GATEWAY")
+	}
 	return nil
 }
 
 // readSecret takes the last line of a file, or what is typed, unseen.
-func readSecret(cmd *cobra.Command) (string, error) {
+func readSecret(cmd *cobra.Command, prompt string) (string, error) {
 	terminal, ok := cmd.InOrStdin().(*os.File)
 	if !ok || !cli.IsTerminal(terminal) {
 		text, err := awaitInput(cmd, func(in io.Reader) (string, error) {
@@ -93,7 +105,7 @@ func readSecret(cmd *cobra.Command) (string, error) {
 		return "", err
 	}
 	defer func() { _ = term.Restore(fd, state) }() // after Ctrl-C
-	fmt.Fprint(cmd.ErrOrStderr(), "recovery secret: ")
+	fmt.Fprint(cmd.ErrOrStderr(), prompt, ": ")
 	defer fmt.Fprintln(cmd.ErrOrStderr())
 	return awaitInput(cmd, func(io.Reader) (string, error) {
 		text, _ := term.ReadPassword(fd)

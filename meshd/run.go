@@ -171,7 +171,16 @@ func (d *daemon) run(ctx context.Context) error {
 	defer signal.Stop(reload)
 	ctx, stop := d.restartable(ctx)
 	defer stop()
+	for {
+		if err := d.runOnce(ctx, reload); !errors.Is(err, overlay.ErrRotated) {
+			return err
+		}
+		d.log.Info("gateway starts anew with its new keys")
+		d.conf = d.now.Load().conf // with what reloads have changed
+	}
+}
 
+func (d *daemon) runOnce(ctx context.Context, reload <-chan os.Signal) error {
 	socket, err := ctl.Listen(d.places.run)
 	if err != nil {
 		return err

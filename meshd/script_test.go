@@ -25,6 +25,7 @@ func TestMain(m *testing.M) {
 			os.Exit(1)
 		}
 	}
+	workFactor = 4
 	testscript.Main(m, map[string]func(){"meshd": main})
 }
 

@@ -134,6 +134,12 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 		field("relays", relaying(self.Relaying))
 	}
 	field("certified", fmt.Sprintf("until %s (%s)", self.NotAfter.Local().Format(timeLayout), remaining(s.Time, self.NotAfter)))
+	if line := postQuantum(s.Peers); line != "" {
+		field("secrecy", line)
+	}
+	if self.Organisation != "" {
+		field("belongs to", self.Organisation)
+	}
 	if len(self.Issuers) > 0 {
 		field("issuers", issuers(s))
 	}
@@ -359,4 +365,29 @@ func printLines(w io.Writer, lines []string, colour bool) {
 	for _, line := range lines {
 		fmt.Fprintf(w, "%s %s\n", paint("warning:", poor, colour), wrapped("warning: ", printable(line)))
 	}
+}
+
+// postQuantum says which sessions have that; nothing if there are none at all.
+func postQuantum(peers []overlay.PeerStatus) string {
+	var with, without []string
+	for _, p := range peers {
+		switch {
+		case p.State != overlay.PeerUp || p.LastHandshake.IsZero():
+		case p.PostQuantum:
+			with = append(with, p.Gateway)
+		default:
+			without = append(without, p.Gateway)
+		}
+	}
+	switch {
+	case len(with)+len(without) == 0:
+		return ""
+	case len(without) == 0:
+		return "post-quantum in every session"
+	case len(with) == 0:
+		return "post-quantum in no session yet"
+	case len(with) < len(without):
+		return "post-quantum only with " + strings.Join(with, ", ")
+	}
+	return "post-quantum, but not with " + strings.Join(without, ", ")
 }

@@ -42,12 +42,16 @@ taken away; a prefix that covers others takes their place. It gets its new certi
 without an interruption, or when it is back. (With --site, a name that a member has makes a ticket
 whose use replaces that member.)`,
 		Example: `  meshd ticket --site 20 --prefix 192.168.20.0/24 --ttl 2h
-  meshd ticket --gateway gw-20 --prefix 10.128.64.0/18`,
+  meshd ticket --gateway gw-20 --prefix 10.128.64.0/18
+  meshd ticket --org kyoto-u --site-prefix kyoto- --prefix 10.20.0.0/16`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var err error
 			if req.Prefixes, err = parsePrefixes(prefixes); err != nil {
 				return cli.Hint(err, "meshd ticket --help")
+			}
+			if cmd.Flags().Changed("org") && (req.Site == "" || req.SitePrefix == "") {
+				return cli.Usage(errors.New("--org and --site-prefix must not be empty"))
 			}
 			if req.Site == "" {
 				return widen(cmd, &p, ctl.GrantRequest{Gateway: req.Gateway, Prefixes: req.Prefixes})
@@ -83,7 +87,12 @@ whose use replaces that member.)`,
 	p.addState(cmd)
 	p.addRun(cmd)
 	require(cmd, "prefix")
-	cmd.MarkFlagsOneRequired("site", "gateway")
+	flags.StringVar(&req.Site, "org", "", "`NAME` of an organisation that gets the prefixes as its range, and issues for itself")
+	flags.StringVar(&req.SitePrefix, "site-prefix", "", sitePrefixHelp)
+	cmd.MarkFlagsOneRequired("site", "gateway", "org")
+	cmd.MarkFlagsRequiredTogether("org", "site-prefix")
+	cmd.MarkFlagsMutuallyExclusive("org", "site")
+	cmd.MarkFlagsMutuallyExclusive("org", "gateway")
 	return cmd
 }
 
@@ -221,6 +230,11 @@ func offlineTicket(ctx context.Context, c *conf.Config, req ctl.TicketRequest, s
 func printTicket(cmd *cobra.Command, t ctl.Ticket) {
 	fmt.Fprintln(cmd.OutOrStdout(), t.Text)
 	w := cmd.ErrOrStderr()
+	if prefix, _ := cmd.Flags().GetString("site-prefix"); prefix != "" {
+		fmt.Fprintf(w, "ticket for organisation %s with %s, good until %s, for one use\n", t.Site, joinPrefixes(t.Prefixes), t.Expiry.Local().Format(timeLayout))
+		fmt.Fprintf(w, "next, on its first gateway: meshd join TICKET --site %sNAME --prefix CIDR && meshd run\n", prefix)
+		return
+	}
 	fmt.Fprintf(w, "ticket for gateway %s of site %s with %s, good until %s, for one use\n",
 		t.Gateway, t.Site, joinPrefixes(t.Prefixes), t.Expiry.Local().Format(timeLayout))
 	fmt.Fprintln(w, "next, on the other gateway: meshd join TICKET && meshd run")

@@ -29,8 +29,10 @@ type apiRequest struct {
 	Impair ImpairRequest `json:"impair,omitzero"`
 	Survey planet.Survey `json:"survey,omitzero"`
 
-	Object []byte `json:"object,omitempty"` // a hash or a delegation, by Op
-	Back   bool   `json:"back,omitempty"`   // the one who is asked should ask the same
+	Object  []byte `json:"object,omitempty"` // a hash or a delegation, by Op
+	Back    bool   `json:"back,omitempty"`   // the one who is asked should ask the same
+	Flow    Flow   `json:"flow,omitzero"`
+	Carried []byte `json:"carried,omitempty"` // keys of chains, 32 bytes each
 }
 
 type apiResponse struct {
@@ -43,8 +45,9 @@ type apiResponse struct {
 	Impairments []ImpairmentStatus `json:"impairments,omitempty"`
 	Series      []planet.Series    `json:"series,omitempty"`
 
-	Object []byte          `json:"object,omitempty"` // a public key or a revocation
-	Ledger json.RawMessage `json:"ledger,omitempty"`
+	Object  []byte          `json:"object,omitempty"` // a public key or a revocation
+	Ledger  json.RawMessage `json:"ledger,omitempty"`
+	Verdict Verdict         `json:"verdict,omitzero"`
 }
 
 // apiCell is one measurement towards a gateway or a host.

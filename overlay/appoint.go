@@ -1,12 +1,13 @@
 package overlay
 
 import (
+	"bytes"
 	"context"
 	"crypto/ed25519"
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -21,14 +22,14 @@ const (
 	opAppoint   = "appoint"   // brings the delegation of that
 )
 
-// ErrNoAuthority says that the key of the authority is not in the state of this gateway.
-var ErrNoAuthority = errors.New("the key of the authority is not here")
-
 // Trust is about who vouches for the gateways of a mesh. Safe for concurrent use.
 type Trust struct {
-	fellows *fellows
-	stopped chan struct{}
-	tell    func(context.Context, GatewayID) error // returns when a gateway has the own record
+	fellows   *fellows
+	policies  *policies
+	stopped   chan struct{}
+	tell      func(context.Context, GatewayID) error // returns when a gateway has the own record
+	endpoints func() []netip.AddrPort
+	rotation  *rotation
 
 	mu        sync.Mutex         // guards candidate; one change of keys at a time
 	candidate ed25519.PrivateKey // nil before somebody asks
@@ -47,48 +48,58 @@ func (t *Trust) Leave(ctx context.Context) error {
 	return t.fellows.leave(ctx)
 }
 
-// AddIssuer lets a member do all that this issuer does, for good: only Recover takes that back.
+// AddIssuer makes a member an issuer of its organisation, for good: only Recover takes that back.
 // It returns when the member is one. Errors: ErrNotIssuer, ErrNoAuthority, ErrUnknownGateway, or
 // why the member did not do it.
 func (t *Trust) AddIssuer(ctx context.Context, gateway string) error {
+	ids, err := t.fellows.registry.resolve(gateway)
+	if err != nil {
+		return err
+	}
+	if t.fellows.registry.nameOf(ids[0]) != gateway {
+		return fmt.Errorf("%q: %w", gateway, ErrUnknownGateway)
+	}
+	return t.appoint(ctx, ids[0])
+}
+
+func (t *Trust) appoint(ctx context.Context, id GatewayID) error {
 	f := t.fellows
 	i := f.issuer()
 	if i == nil {
 		return ErrNotIssuer
 	}
-	records := f.registry.sortedRecords()
-	at := slices.IndexFunc(records, func(r *record.Record) bool {
-		return r.Chain.Certificate.Gateway == gateway && i.peers(r.Chain.Delegation)
-	})
-	if at < 0 {
-		return fmt.Errorf("%q: %w", gateway, ErrUnknownGateway)
+	r, ok := f.registry.book.Get(id)
+	if !ok || r.Chain.Delegation.Epoch < i.root.Epoch() && !i.carries(r.Chain) {
+		return fmt.Errorf("the last recovery has not kept it: %w", ErrUnknownGateway)
 	}
-	r := records[at]
-	if r.Issues {
+	if f.registry.issuesAny(r) {
 		return nil
 	}
-	authority, err := loadSigningKey(f.self.store, fileAuthority)
-	if errors.Is(err, fs.ErrNotExist) {
-		return ErrNoAuthority
-	} else if err != nil {
-		return err
-	}
-	resp, err := f.api.ask(ctx, r.ID, apiRequest{Op: opCandidate})
-	if err != nil || len(resp.Object) != ed25519.PublicKeySize {
-		return fmt.Errorf("%s made no key: %s", gateway, excuse(err))
-	}
-	same := *i.delegation
-	same.Key = [32]byte(resp.Object)
-	d, err := same.Sign(f.self.mesh, authority)
+	authority, err := loadAuthority(i.store, i.root)
 	if err != nil {
 		return err
 	}
-	if i.root.VerifyDelegation(d) != nil { // that of an earlier epoch
-		return ErrNoAuthority
+	c, bounds := r.Chain.Certificate, boundsOf(r.Chain.Delegation)
+	resp, err := f.api.ask(ctx, id, apiRequest{Op: opCandidate})
+	if err != nil || len(resp.Object) != ed25519.PublicKeySize {
+		return fmt.Errorf("%s made no key: %s", c.Gateway, excuse(err))
 	}
-	f.decided(EventIssuer, gateway, r.Chain.Certificate.Site, "appointed here")
-	if _, err := f.api.ask(ctx, r.ID, apiRequest{Op: opAppoint, Object: d.Raw()}); err != nil {
-		return fmt.Errorf("%s may not be an issuer yet: %w", gateway, err)
+	if bounds.Name == "" {
+		bounds = unbounded()
+	}
+	d, err := bounds.terms([32]byte(resp.Object), i.root.Epoch(), f.self.now()).Sign(f.self.mesh, authority)
+	if err != nil {
+		return err
+	}
+	req := apiRequest{Op: opAppoint, Object: d.Raw()}
+	for _, member := range f.registry.sortedRecords() {
+		if member.Chain.Delegation.Kin(d) && i.carries(member.Chain) {
+			req.Carried = append(req.Carried, new(member.Chain.Key())[:]...)
+		}
+	}
+	f.decided(EventIssuer, c.Gateway, c.Site, "appointed here")
+	if _, err := f.api.ask(ctx, id, req); err != nil {
+		return fmt.Errorf("%s may not be an issuer yet: %w", c.Gateway, err)
 	}
 	return nil
 }
@@ -99,7 +110,9 @@ func (t *Trust) answerCandidate(_ context.Context, from GatewayID, req apiReques
 	}
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.candidate = newSigningKey()
+	if t.candidate == nil { // else another who asks would spoil an appointment
+		t.candidate = newSigningKey()
+	}
 	resp.Object = t.candidate.Public().(ed25519.PublicKey)
 	return nil
 }
@@ -115,28 +128,45 @@ func (t *Trust) answerAppoint(ctx context.Context, from GatewayID, req apiReques
 	if err != nil {
 		return err
 	}
-	i := &issuer{store: f.self.store, root: f.self.root, key: t.candidate, delegation: d, ledger: newLedger()}
-	if i.key == nil || d.Key != publicOf(i.key) || d.Epoch != i.root.Epoch() || !i.peers(f.self.current.Load().Delegation) || i.root.VerifyDelegation(d) != nil {
+	kept := slices.DeleteFunc(f.registry.book.All(), func(r *record.Record) bool { return !bytes.Contains(req.Carried, new(r.Chain.Key())[:]) })
+	if err := t.become(ctx, t.candidate, d, kept, f.registry.nameOf(from)); err != nil {
 		f.count("api.refused")
-		return errors.New("this is no delegation of the authority for the key that was made here")
-	}
-	if f.issuer() == nil {
-		if err := t.store(i); err != nil {
-			return err
-		}
-		f.install(i)
-		c := f.self.certificate()
-		f.decided(EventIssuer, c.Gateway, c.Site, "appointed by %s", f.registry.nameOf(from))
-	}
-	if err := errors.Join(f.renew(ctx), t.tell(ctx, from)); err != nil {
 		return err
 	}
-	f.pull(ctx)
+	t.candidate = nil
+	defer f.pull(ctx)
+	return t.tell(ctx, from)
+}
+
+// become makes this gateway an issuer with a key. One that is an issuer keeps its ledger.
+func (t *Trust) become(ctx context.Context, key ed25519.PrivateKey, d *trust.Delegation, kept []*record.Record, by string) error {
+	f := t.fellows
+	i := &issuer{store: f.self.store, root: f.self.root, key: key, delegation: d, ledgerHold: &ledgerHold{ledger: newLedger()}}
+	if key == nil || d.Key != publicOf(key) {
+		return fmt.Errorf("this is no delegation for this gateway: %w", errOtherKey)
+	}
+	if i.ledger.carry(d, kept); d.Epoch != i.root.Epoch() || i.root.VerifyDelegation(d) != nil || !i.vouchesLocked(*f.self.current.Load()) {
+		return errors.New("this is no delegation of the authority that has certified this gateway")
+	}
+	if before := f.issuer(); before != nil {
+		i.ledgerHold = before.ledgerHold
+	}
+	if err := t.store(i); err != nil {
+		return err
+	}
+	f.install(i)
+	c := f.self.certificate()
+	f.decided(EventIssuer, c.Gateway, c.Site, "appointed by %s", by)
+	if err := f.renew(ctx); err != nil && f.outdated() { // else the upkeep was faster
+		return err
+	}
 	return nil
 }
 
 // store writes what a new issuer is, and more, in one step.
 func (t *Trust) store(i *issuer, more ...stateFile) error {
+	i.mu.Lock()
+	defer i.mu.Unlock()
 	ledger, err := json.Marshal(i.ledger)
 	if err != nil {
 		return err

@@ -15,6 +15,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -46,6 +47,7 @@ type attacker struct {
 	streams  *stream.Transport
 	enrol    func(ctx context.Context, sealed []byte, from netip.AddrPort) ([]byte, error) // nil: refuses
 	halt     func()
+	answer   atomic.Pointer[[]byte] // to every request of the peer API; nil: none
 
 	mu    sync.Mutex // guards all below
 	intro []byte     // record to introduce itself with
@@ -98,7 +100,8 @@ func (a *attacker) runOn(host *overlaytest.Host, port uint16, listen listener) {
 	a.streams, err = stream.New(stream.Config{
 		Conn: a.port.StreamConn(), Identity: a.identity, Introduce: a.introduction, Verify: a.verify,
 		Addr: a.pathTo, Enrol: a.enrol, Proven: func(netip.AddrPort) bool { return true },
-		Handlers: map[byte]stream.Handler{stream.TypeAntiEntropy: ignore, stream.TypeGossip: ignore},
+		Handlers: map[byte]stream.Handler{
+			stream.TypeAPI: a.serveAPI, stream.TypeAntiEntropy: ignore, stream.TypeGossip: ignore},
 	})
 	if err != nil {
 		a.t.Fatal(err)

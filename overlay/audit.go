@@ -110,3 +110,20 @@ func (b *board) decided(kind EventKind, gateway, site, format string, args ...an
 func (b *board) refused(gateway, format string, args ...any) {
 	b.decided(EventRefused, gateway, "", format, args...)
 }
+
+// floods are counters of streams and gossip, which drop too much to note each.
+var floods = [...]struct{ counter, what string }{
+	{"refused_source", "handshakes from addresses that begin too many"},
+	{"refused_pending", "handshakes while too many were under way"},
+	{"dropped_source", "messages of gossip in the name of another"},
+}
+
+// noteFloods notes by how much they have grown.
+func (b *board) noteFloods(noted, streams, gossip map[string]uint64) {
+	for _, f := range floods {
+		if n := streams[f.counter] + gossip[f.counter]; n > noted[f.counter] {
+			b.refused("", "%d %s", n-noted[f.counter], f.what)
+			noted[f.counter] = n
+		}
+	}
+}

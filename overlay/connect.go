@@ -52,6 +52,8 @@ func (p *parts) connect() {
 	p.api.ops = map[string]apiOperation{
 		opRow: p.survey.row, opHosts: p.survey.hosts, opRenew: p.courier.answerRenewal, opWidened: p.courier.answerWidened,
 		opImpair: p.impairer.answer, opMeasure: measure.answer,
+		opEncapsulate: p.quantum.answerEncapsulate, opPreshare: p.quantum.answerPreshare,
+		opRotate: p.courier.answerRenewal, opPolicy: p.policies.answerPolicy, opVerdict: p.policies.answerVerdict,
 		opLedger: p.fellows.answerLedger, opLeave: p.fellows.answerLeave, opCandidate: p.trust.answerCandidate, opAppoint: p.trust.answerAppoint,
 	}
 }
@@ -69,6 +71,9 @@ func (p *parts) connectRecords(reapply, restore func()) {
 		p.news.record(r)
 		if r.Issues {
 			wake(p.fellows.stale)
+		}
+		if r.Policy != (trust.PolicyStamp{}) {
+			wake(p.policies.stale)
 		}
 		if r.Chain.Certificate.Gateway == p.self.certificate().Gateway {
 			p.publisher.lookAtPlace()
@@ -103,7 +108,7 @@ func (p *parts) connectRoster(reapply, restore, rewrite, newcomer func()) {
 		p.where.forget(id)
 		p.streams.Disconnect(id)
 		p.entropy.forget(id)
-		p.courier.renewals.Delete(id)
+		p.quantum.forget(id)
 	}
 	r.turned = func(id GatewayID, alive bool) {
 		if p.hooks.Reachable != nil {
@@ -115,6 +120,7 @@ func (p *parts) connectRoster(reapply, restore, rewrite, newcomer func()) {
 		}
 	}
 	r.restarted = func(id GatewayID, key trust.ExchangeKey) {
+		p.quantum.forget(id)
 		if err := p.control.device.Restart(key); err != nil && !errors.Is(err, wgdev.ErrNoPeer) {
 			p.log.Debug("session of a restarted peer not renewed", "peer", id.Short(), "err", err)
 		}
@@ -134,10 +140,17 @@ func (p *parts) connectOwn(reapply, rewrite func()) {
 		return p.control.host.with(out)
 	}
 	p.courier.answers, p.courier.path, p.courier.pass, p.courier.exhausted = p.roster.answers, p.pathTo, p.streams.Enrol, o.exhausted
-	p.courier.consult = p.fellows.pull
+	p.overview.protects = p.quantum.protects
+	p.policies.owner = p.control.owner
+	p.policies.changed = func() {
+		reapply()
+		rewrite()
+	}
+	p.courier.consult, p.courier.noted = p.fellows.pull, p.fellows.changed
 	p.courier.renewed = func(before []netip.Prefix) error {
 		o.regranted(before)
 		o.lookAtPlace()
+		wake(p.policies.stale)
 		return o.publish()
 	}
 	p.where.bent = func() {

@@ -11,6 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
@@ -50,8 +51,9 @@ type control struct {
 	shifted func()               // others may have to reach this gateway elsewhere
 
 	applied atomic.Pointer[applied]
-	said    sayings // used by apply alone
-	drains  drains  // the same
+	said    sayings         // used by apply alone
+	drains  drains          // the same
+	senders []policy.Sender // the same
 	lans    *lanWatch
 
 	mu     sync.Mutex // guards all below; nothing is called under it
@@ -126,12 +128,15 @@ func (c *control) apply(ctx context.Context) error {
 	if last := c.applied.Load(); last != nil {
 		had = last.desired
 	}
-	if err := c.device.Apply(ctx, engine.Diff(had, want)); err != nil {
+	changes := engine.Diff(had, want)
+	filter := c.police(in, want, len(changes) > 0)
+	if err := c.device.Apply(ctx, changes); err != nil {
 		return fmt.Errorf("configure device: %w", err)
 	}
 	narrow := c.narrow(want)
 	if stack := c.device.Netstack(); stack != nil {
 		stack.SetNarrow(narrow)
+		stack.SetFilter(filter)
 	}
 	c.openSessions(had, want)
 	c.roster.configured(want.Peers)
@@ -150,6 +155,7 @@ func (c *control) apply(ctx context.Context) error {
 		announced: prefixesOf(c.publisher.announces()),
 		narrow:    narrow,
 		lan:       lan,
+		policy:    filter,
 		held:      func() []netip.Prefix { return c.held(want) },
 	})
 	c.where.look()

@@ -16,6 +16,8 @@ import (
 const (
 	// opRenew asks an issuer for the next certificate.
 	opRenew = "renew"
+	// opRotate asks for it with another identity: that key, and its signature.
+	opRotate = "rotate"
 	// opWidened says to a gateway that its issuer has a better certificate for it.
 	// There is nothing else in it: the gateway fetches the certificate itself.
 	opWidened = "widened"
@@ -31,6 +33,7 @@ type courier struct {
 	issuing  atomic.Pointer[issuer] // nil without an issuing key
 	api      *peerAPI
 
+	noted     func()                                                                      // fellow issuers should look at the ledger
 	consult   func(context.Context)                                                       // takes in what fellow issuers have given away
 	answers   func(GatewayID) bool                                                        // whether a gateway is there
 	exhausted func() bool                                                                 // no sequence number is left under the own certificate
@@ -38,7 +41,7 @@ type courier struct {
 	path      func(GatewayID) (netip.AddrPort, bool)                                      // where a gateway is reached
 	pass      func(ctx context.Context, to netip.AddrPort, sealed []byte) ([]byte, error) // hands an enrolment request on
 
-	renewals sync.Map // a *rate.Limiter for each member that has asked
+	renewals sync.Map // a *rate.Limiter for each name that has asked: new keys get no new one
 
 	judging sync.Mutex // held by renewIfDue
 	last    time.Time  // when renewIfDue last did, of that alone
@@ -86,7 +89,7 @@ func (co *courier) widenGrant(ctx context.Context, req WidenRequest) (Widened, e
 		return Widened{}, ErrNotIssuer
 	}
 	for _, r := range co.registry.book.All() {
-		if r.Chain.Certificate.Gateway == req.Gateway && co.registry.revocations.Revoked(r.Chain) {
+		if r.Chain.Certificate.Gateway == req.Gateway && co.registry.kin(r) && co.registry.revocations.Revoked(r.Chain) {
 			return Widened{}, fmt.Errorf("gateway %s: its certificate was withdrawn: %w", req.Gateway, ErrUnknownGateway)
 		}
 	}

@@ -19,7 +19,7 @@ func (i *issuer) redeem(sealed []byte, self *self, now time.Time) ([]byte, error
 		return nil, err
 	}
 	reply := i.judge(req, now)
-	if reply.Status != trust.EnrolGranted && i.refused != nil {
+	if reply.Delegation == nil && i.refused != nil {
 		i.refused(fmt.Sprintf("ticket %.4x: %s", req.TicketID[:], reply.Reason))
 	}
 	return trust.SealReply(self.mesh, req, sealed, reply)
@@ -53,6 +53,9 @@ func (i *issuer) judge(req *trust.EnrolRequest, now time.Time) trust.EnrolReply 
 	if entry.Certificate == nil && now.After(entry.Expiry) {
 		return trust.EnrolReply{Status: trust.EnrolExpired, Reason: fmt.Sprintf("ended %s, it is %s here",
 			entry.Expiry.UTC().Format(time.DateTime), now.UTC().Format(time.DateTime))}
+	}
+	if entry.SitePrefix != "" {
+		return delegator{i}.judge(entry, req.Identity, now)
 	}
 	if err := i.overlap(entry.Site, entry.Prefixes, now); err != nil {
 		return trust.EnrolReply{Status: trust.EnrolRefused, Reason: err.Error()}

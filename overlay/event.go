@@ -32,6 +32,9 @@ const (
 	EventIssuer    EventKind = "issuer"    // a gateway became an issuer, or ceased to be one
 	EventRecovered EventKind = "recovered" // the recovery secret has replaced the authority
 	EventReplaced  EventKind = "replaced"  // another machine has the name of this gateway
+	EventPolicy    EventKind = "policy"    // another policy counts
+	EventRotated   EventKind = "rotated"   // a gateway has new keys
+	EventAuthority EventKind = "authority" // its key has left or come, or an organisation has
 )
 
 // Event is one change, as an operator would note it down. JSON-stable.

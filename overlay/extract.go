@@ -39,6 +39,7 @@ func (i *issuer) merge(from GatewayID, raw []byte) (verdicts []Event, err error)
 		if g == nil || len(g.Identity) != len(trust.IdentityKey{}) {
 			return nil, fmt.Errorf("gateway %.64q has no identity", name)
 		}
+		g.Issuer = g.Issuer || trust.IDOf(i.root.ID(), trust.IdentityKey(g.Identity)) == from
 	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -62,7 +63,10 @@ func (i *issuer) merge(from GatewayID, raw []byte) (verdicts []Event, err error)
 			case ours == nil:
 				l.Gateways[name] = theirs
 			case cmp.Or(cmp.Compare(theirs.Generation, ours.Generation), bytes.Compare(ours.Identity, theirs.Identity)) > 0: // as records supersede
-				l.Gateways[name] = theirs
+				if l.Gateways[name] = theirs; ours.began(theirs.Origin) { // it has new keys
+					theirs.Issuer = theirs.Issuer || ours.Issuer
+					continue
+				}
 				verdicts = append(verdicts, Event{Kind: EventConflict, Gateway: name, Site: theirs.Site,
 					Text: "another issuer gave the name to " + trust.IDOf(i.root.ID(), identity).Short() + ", which keeps it"})
 			}
@@ -74,6 +78,7 @@ func (i *issuer) merge(from GatewayID, raw []byte) (verdicts []Event, err error)
 // joined is what two entries of one identity say together.
 func (g *ledgerGateway) joined(other *ledgerGateway) *ledgerGateway {
 	out := *g
+	out.Issuer = g.Issuer || other.Issuer
 	out.Generation, out.Until, out.Turns = max(g.Generation, other.Generation), latest(g.Until, other.Until), cloned(g.Turns)
 	for p, n := range other.Turns {
 		out.Turns[p] = max(out.Turns[p], n)
@@ -109,7 +114,7 @@ func (i *issuer) thrownOut() (out []Member) {
 	defer i.mu.Unlock()
 	for name, g := range i.ledger.Gateways {
 		m := Member{Gateway: name, NotAfter: g.Until}
-		if copy(m.identity[:], g.Identity); i.isRevoked(m.identity) {
+		if copy(m.identity[:], g.Identity); i.isRevoked(m.identity) || i.isRevoked(g.Origin) {
 			out = append(out, m)
 		}
 	}

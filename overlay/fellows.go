@@ -152,9 +152,10 @@ func (f *fellows) sweep(i *issuer) error {
 	return i.release(members, nil)
 }
 
-// fromIssuer refuses everybody who has not shown an issuing key.
+// fromIssuer refuses everybody who has not shown an issuing key. The authority may be at another
+// organisation; the ledger is for the own one.
 func (f *fellows) fromIssuer(id GatewayID, op string) error {
-	if r, ok := f.registry.book.Get(id); ok && f.registry.issues(r) {
+	if r, ok := f.registry.book.Get(id); ok && f.registry.issuesAny(r) && (op != opLedger || f.registry.kin(r)) {
 		return nil
 	}
 	f.count("api.refused")

@@ -13,6 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/policy"
 )
 
 // firewall sees to the packet filter of the host: our table, and the rules of
@@ -27,6 +28,8 @@ type firewall struct {
 
 	changed, foreign chan struct{} // wake those who look at our table, and at all others
 	lans             atomic.Pointer[[]netip.Prefix]
+	polices          atomic.Bool // a policy denies something
+	last             *fw.Desired // of the control loop alone
 }
 
 // How long it takes until a change of the rules is looked at after the last
@@ -61,16 +64,38 @@ func openFirewall(b *board, cfg Config, keep bool) (*firewall, error) {
 
 // apply makes our table as wanted. watch keeps it so.
 func (f *firewall) apply(want fw.Desired) {
+	f.last = &want
+	f.polices.Store(want.Policy.Denies())
 	if f.table != nil {
 		f.report(f.table.Apply(want))
+	} else {
+		f.unpoliced(errors.New("it needs nftables, without keepHost"))
 	}
 	f.lans.Store(&want.Prefixes)
 	wake(f.foreign)
 }
 
+// police changes the policy alone.
+func (f *firewall) police(filter policy.Filter) {
+	if f.last != nil && filter.Denies() {
+		want := *f.last
+		want.Policy = filter
+		f.apply(want)
+	}
+}
+
+func (f *firewall) unpoliced(why error) {
+	text := ""
+	if why != nil && f.polices.Load() {
+		text = fmt.Sprintf("the policy of this organisation is NOT enforced here: %v", why)
+	}
+	f.warn("firewall policy", text)
+}
+
 // report says what a gateway lacks without our table, and returns when to look
 // again, or 0.
 func (f *firewall) report(err error) time.Duration {
+	f.unpoliced(err)
 	if err == nil {
 		f.warn("firewall", "")
 		return 0

@@ -70,7 +70,12 @@ func (s *siblings) leave() {
 	if err := s.self.store.Save(fileHandedOver, nil); err != nil {
 		s.log.Debug("end not noted", "err", err) // the next start counts as one after a crash
 	}
-	packet, err := gossip.Datagram(s.publisher.own().Raw)
+	s.tellAll(s.publisher.own().Raw, handOverPause)
+}
+
+// tellAll sends a record to every gateway that answers.
+func (s *siblings) tellAll(record []byte, pause time.Duration) {
+	packet, err := gossip.Datagram(record)
 	if err != nil {
 		s.log.Debug("end not announced", "err", err) // the others find out
 		return
@@ -80,7 +85,7 @@ func (s *siblings) leave() {
 		for _, id := range peers {
 			_ = s.send(id, packet) // counted
 		}
-		<-time.After(handOverPause)
+		<-time.After(pause)
 	}
 }
 

@@ -27,6 +27,7 @@ type Member struct {
 	NotAfter time.Time `json:"notAfter,omitzero"`
 
 	identity   trust.IdentityKey
+	origin     trust.IdentityKey
 	generation uint64
 }
 
@@ -52,7 +53,7 @@ func (i *issuer) members() []Member {
 	for name, g := range i.ledger.Gateways {
 		var identity trust.IdentityKey
 		copy(identity[:], g.Identity)
-		all[identity] = Member{Gateway: name, Site: g.Site, Prefixes: slices.Clone(g.Prefixes), Relay: g.Relay, generation: g.Generation}
+		all[identity] = Member{Gateway: name, Site: g.Site, Prefixes: slices.Clone(g.Prefixes), Relay: g.Relay, generation: g.Generation, origin: g.Origin, Issuer: g.Issuer}
 	}
 	for _, r := range i.standing() {
 		if c := r.Chain.Certificate; r.Chain.Delegation.Kin(i.delegation) {
@@ -62,7 +63,7 @@ func (i *issuer) members() []Member {
 			}
 			all[c.Identity] = Member{
 				Gateway: c.Gateway, Site: c.Site, Prefixes: normal(slices.Concat(noted.Prefixes, grantsOf(c))),
-				Relay: c.Permissions&trust.MayRelay != 0, NotAfter: c.NotAfter, Issuer: r.Issues, generation: noted.generation,
+				Relay: c.Permissions&trust.MayRelay != 0, NotAfter: c.NotAfter, Issuer: r.Issues || noted.Issuer, origin: c.Origin, generation: noted.generation,
 			}
 		}
 	}

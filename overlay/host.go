@@ -11,6 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 )
 
@@ -33,6 +34,8 @@ type host interface {
 	with(announced []record.Route) []record.Route
 	// attach replaces the attached interfaces; apply puts them into effect.
 	attach(list []Attachment) error
+	// police puts a policy into effect ahead of apply.
+	police(policy.Filter)
 	// apply makes the host carry packets as wanted.
 	apply(ctx context.Context, want hostState) error
 	// watch wakes the mesh when addresses or routes of the host change.
@@ -51,6 +54,7 @@ type hostState struct {
 	narrow    map[netip.Prefix]int  // routes that bear shorter packets than the interface
 	held      func() []netip.Prefix // reached through the overlay or not at all
 	lan       []LANRoute            // reached through hosts of the LANs
+	policy    policy.Filter
 }
 
 // hostWires tie a host to the parts above it.
@@ -163,6 +167,8 @@ func (h *kernelHost) collision(p netip.Prefix) (netip.Prefix, string, bool) {
 
 func (h *kernelHost) keeps(addr netip.Addr, p netip.Prefix) bool { return h.seen().Keeps(addr, p) }
 
+func (h *kernelHost) police(f policy.Filter) { h.fw.police(f) }
+
 func (h *kernelHost) apply(ctx context.Context, want hostState) error {
 	if err := h.look(); err != nil {
 		return err
@@ -207,7 +213,7 @@ func (h *kernelHost) apply(ctx context.Context, want hostState) error {
 	errs = append(errs, h.hold(facts, want), h.net.Apply(ctx, d))
 	h.leaks.mend(slices.Concat(want.routes, want.announced), append(slices.Clone(want.announced), d.Addresses...))
 	rules := fw.Desired{MTU: want.mtu, Restrict: true, Prefixes: want.announced, Address: want.overlay, Attached: rules(attached), Ports: h.joined()}
-	rules.Unjoined = h.wires.hopped()
+	rules.Unjoined, rules.Policy = h.wires.hopped(), want.policy
 	if h.standIn(facts, want.announced) && v4.IsValid() {
 		rules.Source, rules.Guests, rules.Far = v4, guests(facts), firstOf4(want.routes)
 	}
@@ -269,6 +275,7 @@ func (h *quietHost) collision(netip.Prefix) (netip.Prefix, string, bool) {
 }
 func (h *quietHost) keeps(netip.Addr, netip.Prefix) bool    { return false }
 func (h *quietHost) with(r []record.Route) []record.Route   { return r }
+func (h *quietHost) police(policy.Filter)                   {}
 func (h *quietHost) apply(context.Context, hostState) error { return nil }
 func (h *quietHost) watch(ctx context.Context) error        { <-ctx.Done(); return nil }
 func (h *quietHost) close(bool) error                       { return nil }

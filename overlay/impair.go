@@ -1,7 +1,6 @@
 package overlay
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -53,8 +52,7 @@ func (m *impairer) askerLocked(from GatewayID) (rule, error) {
 	if !ok {
 		return rule{}, ErrUnknownGateway
 	}
-	// The organisation of the founder has no name in certificates, and goes by that of the mesh.
-	who := rule{by: r.Chain.Certificate.Gateway, organisation: cmp.Or(r.Chain.Delegation.Organisation, m.registry.self.root.Genesis.Name)}
+	who := rule{by: r.Chain.Certificate.Gateway, organisation: m.registry.organisationOf(r)}
 	if !m.allowsLocked(who) {
 		m.count("impair.refused")
 		m.refused(who.by, "it may not impair here")

@@ -1,9 +1,10 @@
 package overlay
 
 import (
+	"cmp"
 	"crypto/ed25519"
-	"encoding/base64"
 	"errors"
+	"fmt"
 	"io/fs"
 	"net/netip"
 	"time"
@@ -28,6 +29,11 @@ type InitRequest struct {
 	Prefixes []netip.Prefix
 	// Now reads the wall clock; nil means time.Now.
 	Now func() time.Time
+	// Authorities are three to seven public keys (see AuthorityKey) of equals, of which more than
+	// half must sign what touches the whole. There is no recovery secret then, and the first gateway
+	// belongs to Organisation.
+	Authorities  []string
+	Organisation Organisation
 }
 
 // InitResult is what Init made.
@@ -49,9 +55,6 @@ func Init(store Store, req InitRequest) (InitResult, error) {
 	if req.Now == nil {
 		req.Now = time.Now
 	}
-	if req.Gateway == "" {
-		req.Gateway = "gw-" + req.Site
-	}
 	unlock, err := lockEmpty(store)
 	if err != nil {
 		return InitResult{}, err
@@ -61,71 +64,87 @@ func Init(store Store, req InitRequest) (InitResult, error) {
 }
 
 func initialise(store Store, req InitRequest) (InitResult, error) {
-	now := req.Now()
-	authorityKey, recoveryKey, issuerKey := newSigningKey(), newSigningKey(), newSigningKey()
+	now, authority, recovery := req.Now(), newSigningKey(), newSigningKey()
+	i := &issuer{store: store, key: newSigningKey()}
+	genesis := trust.Genesis{Name: req.Mesh, Authority: publicOf(authority), RecoveryHash: trust.RecoveryHash(recovery.Public().(ed25519.PublicKey))}
+	bounds, secret, files := unbounded(), secretOf(recovery), []stateFile{keyFile(fileAuthority, authority.Seed())}
+	if len(req.Authorities) > 0 {
+		bounds, secret, files = req.Organisation, Secret{}, nil
+	} else if req.Organisation.Name != "" {
+		return InitResult{}, errors.New("the founder is an organisation among others only where there are several authorities")
+	}
+	terms := bounds.terms(publicOf(i.key), 0, now)
+	terms.NotBefore = now
+	var err error
+	if i.root, err = newRoot(genesis, req.Authorities, terms); err != nil {
+		return InitResult{}, err
+	}
+	if i.delegation, err = terms.Sign(i.root.ID(), authority); err != nil {
+		return InitResult{}, err
+	}
+	c, more, err := FirstGateway{req.Site, req.Gateway, req.Prefixes}.certify(i, now)
+	if err == nil {
+		err = saveFiles(store, append(files, more...)...)
+	}
+	if err != nil {
+		return InitResult{}, err
+	}
+	return InitResult{Mesh: req.Mesh, MeshID: i.root.ID(), Gateway: c.Gateway, Site: c.Site, GatewayID: trust.IDOf(i.root.ID(), c.Identity), Recovery: secret}, nil
+}
+
+func newRoot(genesis trust.Genesis, authorities []string, first trust.Delegation) (*trust.Root, error) {
+	m, err := first.Motion()
+	if err != nil {
+		return nil, err
+	}
+	for n, text := range authorities {
+		key, err := boundIdentity(text)
+		if err != nil || text == "" {
+			return nil, fmt.Errorf("authority %d: want its public key, 32 bytes in base64", n+1)
+		}
+		genesis.Council, genesis.First = append(genesis.Council, key), m.Terms
+	}
+	raw, err := genesis.Encode()
+	if err != nil {
+		return nil, err
+	}
+	root, err := trust.NewRoot(raw, nil)
+	if err != nil {
+		return nil, err
+	}
+	return root, root.CheckTerms(&first)
+}
+
+// FirstGateway is that of an organisation, which certifies itself. The fields are as in InitRequest.
+type FirstGateway struct {
+	Site, Gateway string
+	Prefixes      []netip.Prefix
+}
+
+func (f FirstGateway) name() string { return cmp.Or(f.Gateway, "gw-"+f.Site) }
+
+// certify returns its state, with an issuer that has no ledger yet.
+func (f FirstGateway) certify(i *issuer, now time.Time) (*trust.Certificate, []stateFile, error) {
+	bounds := boundsOf(i.delegation)
 	k, err := newKeys()
+	if err := errors.Join(err, f.check(i.root, bounds)); err != nil {
+		return nil, nil, err
+	}
+	i.ledgerHold = new(ledgerHold)
+	if i.ledger, err = loadLedger(i.store); err != nil {
+		return nil, nil, err
+	}
+	chain, err := i.certify(certifyRequest{gateway: f.name(), site: f.Site, prefixes: f.Prefixes, identity: publicOf(k.identity), relay: bounds.Relay}, now)
 	if err != nil {
-		return InitResult{}, err
+		return nil, nil, err
 	}
-	genesis := trust.Genesis{
-		Name:         req.Mesh,
-		Authority:    publicOf(authorityKey),
-		RecoveryHash: trust.RecoveryHash(recoveryKey.Public().(ed25519.PublicKey)),
-	}
-	rawGenesis, err := genesis.Encode()
-	if err != nil {
-		return InitResult{}, err
-	}
-	root, err := trust.NewRoot(rawGenesis, nil)
-	if err != nil {
-		return InitResult{}, err
-	}
-	delegation, err := trust.Delegation{
-		Kind:        trust.KindIssuer,
-		Number:      1,
-		Key:         publicOf(issuerKey),
-		Ranges:      []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")},
-		NotBefore:   now,
-		NotAfter:    now.Add(delegationLifetime),
-		Permissions: trust.MayRelay,
-	}.Sign(root.ID(), authorityKey)
-	if err != nil {
-		return InitResult{}, err
-	}
-	if err := checkRequest(root, req); err != nil {
-		return InitResult{}, err
-	}
-	l, err := loadLedger(store)
-	if err != nil {
-		return InitResult{}, err
-	}
-	i := &issuer{store: store, root: root, key: issuerKey, delegation: delegation, ledger: l}
-	identity := trust.IdentityKey(k.identity.Public().(ed25519.PublicKey))
-	chain, err := i.certify(certifyRequest{
-		gateway: req.Gateway, site: req.Site, prefixes: req.Prefixes, identity: identity, relay: true,
-	}, now)
-	if err != nil {
-		return InitResult{}, err
-	}
-	err = saveFiles(store, append(k.files(),
-		keyFile(fileAuthority, authorityKey.Seed()),
-		keyFile(fileIssuer, issuerKey.Seed()),
-		stateFile{fileGenesis, rawGenesis},
-		stateFile{fileIssuing, delegation.Raw()},
-		stateFile{fileDelegation, delegation.Raw()},
+	return chain.Certificate, append(k.files(),
+		keyFile(fileIssuer, i.key.Seed()),
+		stateFile{fileGenesis, i.root.Genesis.Raw()},
+		stateFile{fileIssuing, i.delegation.Raw()},
+		stateFile{fileDelegation, i.delegation.Raw()},
 		stateFile{fileCertificate, chain.Certificate.Raw()}, // last: with it the state is a gateway
-	)...)
-	if err != nil {
-		return InitResult{}, err
-	}
-	return InitResult{
-		Mesh:      req.Mesh,
-		MeshID:    root.ID(),
-		Gateway:   req.Gateway,
-		Site:      req.Site,
-		GatewayID: trust.IDOf(root.ID(), identity),
-		Recovery:  Secret{base64.RawURLEncoding.EncodeToString(recoveryKey.Seed())},
-	}, nil
+	), nil
 }
 
 // lockEmpty locks a store that holds no gateway.
@@ -133,7 +152,9 @@ func lockEmpty(store Store) (unlock func() error, err error) {
 	if unlock, err = store.Lock(); err != nil {
 		return nil, err
 	}
-	_, err = store.Load(fileCertificate)
+	if err = finishPending(store); err == nil {
+		_, err = store.Load(fileCertificate)
+	}
 	if errors.Is(err, fs.ErrNotExist) {
 		return unlock, nil
 	}
@@ -143,15 +164,15 @@ func lockEmpty(store Store) (unlock func() error, err error) {
 	return nil, errors.Join(err, unlock())
 }
 
-// checkRequest reports what is wrong with a request before anything is written.
-func checkRequest(root *trust.Root, req InitRequest) error {
-	var errs []error
-	for _, name := range []string{req.Site, req.Gateway} {
+// check reports what is wrong before anything is written.
+func (f FirstGateway) check(root *trust.Root, bounds Organisation) error {
+	errs := []error{bounds.holds(f.Site, f.Prefixes)}
+	for _, name := range []string{f.Site, f.name()} {
 		if err := wire.CheckName(name); err != nil {
 			errs = append(errs, err)
 		}
 	}
-	for _, p := range req.Prefixes {
+	for _, p := range f.Prefixes {
 		if err := trust.CheckGrant(p, trust.OverlayBlock(root.ID())); err != nil {
 			errs = append(errs, err)
 		}

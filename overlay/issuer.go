@@ -40,6 +40,11 @@ type issuer struct {
 	refused    func(why string) // the holder of a ticket; may be nil
 	lifetime   time.Duration    // of certificates; zero: certificateLifetime
 
+	*ledgerHold
+}
+
+// ledgerHold passes from one issuing key of a gateway to the next.
+type ledgerHold struct {
 	mu     sync.Mutex // guards ledger
 	ledger *ledger
 }
@@ -73,7 +78,7 @@ func loadIssuer(store Store, root *trust.Root) (*issuer, error) {
 		return nil, err
 	}
 	root.Issue(delegation)
-	return &issuer{store: store, root: root, key: key, delegation: delegation, ledger: l}, nil
+	return &issuer{store: store, root: root, key: key, delegation: delegation, ledgerHold: &ledgerHold{ledger: l}}, nil
 }
 
 // known returns the records that the mesh has.
@@ -91,11 +96,19 @@ func (i *issuer) standing() []*record.Record {
 
 // isRevoked reports whether no certificate from here would count for an identity.
 func (i *issuer) isRevoked(identity trust.IdentityKey) bool {
-	return i.revoked != nil && i.revoked(trust.Chain{Delegation: i.delegation, Certificate: &trust.Certificate{Identity: identity}})
+	return i.revoked != nil && identity != trust.IdentityKey{} && i.revoked(trust.Chain{Delegation: i.delegation, Certificate: &trust.Certificate{Identity: identity}})
 }
 
 // overlap refuses what another site holds, by the ledger or by a stored record.
 func (i *issuer) overlap(site string, prefixes []netip.Prefix, now time.Time) error {
+	if err := boundsOf(i.delegation).holds(site, prefixes); err != nil {
+		return err
+	}
+	for _, o := range (delegator{i}).othersLocked(nil, now) {
+		if err := o.spares(site, prefixes); err != nil {
+			return err
+		}
+	}
 	if e := i.ledger.overlap(site, prefixes, now); e != nil {
 		return e
 	}
@@ -120,6 +133,7 @@ type certifyRequest struct {
 	gateway, site string
 	prefixes      []netip.Prefix
 	identity      trust.IdentityKey
+	origin        trust.IdentityKey // zero: identity
 	relay         bool
 	ticket        [16]byte // zero: none
 }
@@ -133,7 +147,7 @@ func (i *issuer) certify(req certifyRequest, now time.Time) (trust.Chain, error)
 // certifyLocked signs a certificate of the next generation. The ledger, with
 // what note adds to it, is on disk before the certificate is returned.
 func (i *issuer) certifyLocked(req certifyRequest, now time.Time, note func(*trust.Certificate)) (trust.Chain, error) {
-	if i.isRevoked(req.identity) {
+	if i.isRevoked(req.identity) || i.isRevoked(req.origin) {
 		return trust.Chain{}, errors.New("these keys were removed from the mesh; join with an empty state directory")
 	}
 	generation := i.ledger.Removed[req.gateway] + 1
@@ -141,7 +155,7 @@ func (i *issuer) certifyLocked(req certifyRequest, now time.Time, note func(*tru
 		generation = max(generation, g.Generation+1)
 	}
 	for _, r := range i.known() {
-		if c := r.Chain.Certificate; c.Gateway == req.gateway && (r.Chain.Delegation.Epoch == i.delegation.Epoch || c.Identity == req.identity && i.vouchesLocked(r.Chain)) {
+		if c := r.Chain.Certificate; c.Gateway == req.gateway && (i.peers(r.Chain.Delegation) || c.Identity == req.identity && i.vouchesLocked(r.Chain)) {
 			generation = max(generation, c.Generation+1)
 		}
 	}
@@ -150,8 +164,8 @@ func (i *issuer) certifyLocked(req certifyRequest, now time.Time, note func(*tru
 		return trust.Chain{}, err
 	}
 	next := entryOf(chain.Certificate)
-	if g := i.ledger.Gateways[req.gateway]; g.is(req.identity) {
-		next.Turns, next.Until = g.Turns, latest(g.Until, next.Until)
+	if g := i.ledger.Gateways[req.gateway]; g.is(req.identity) || g.began(req.origin) {
+		next.Issuer, next.Turns, next.Until = g.Issuer, g.Turns, latest(g.Until, next.Until)
 	}
 	i.ledger.Gateways[req.gateway] = next
 	note(chain.Certificate)
@@ -171,6 +185,7 @@ func (i *issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 		NotBefore:  begin.Truncate(time.Second),
 		NotAfter:   now.Add(lifetime).Truncate(time.Second),
 		Ticket:     req.ticket,
+		Origin:     req.origin,
 	}
 	if c.NotAfter.After(i.delegation.NotAfter) {
 		c.NotAfter = i.delegation.NotAfter
@@ -208,21 +223,49 @@ func (i *issuer) peers(d *trust.Delegation) bool {
 // vouchesLocked reports whether a chain is renewed here. A replaced key may be a thief's, so
 // what it has signed counts only if the recovery has carried that very certificate over.
 func (i *issuer) vouchesLocked(chain trust.Chain) bool {
-	return i.peers(chain.Delegation) || i.ledger.Carried[fmt.Sprintf("%x", chain.Key())]
+	return i.peers(chain.Delegation) || chain.Delegation.Kin(i.delegation) && i.ledger.carries(chain)
+}
+
+func (l *ledger) carries(chain trust.Chain) bool { return l.Carried[fmt.Sprintf("%x", chain.Key())] }
+
+func (i *ledgerHold) carries(chain trust.Chain) bool {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.ledger.carries(chain)
+}
+
+// carry fills a new ledger with the members that a recovery keeps.
+func (l *ledger) carry(own *trust.Delegation, kept []*record.Record) {
+	l.Carried = make(map[string]bool)
+	for _, r := range kept {
+		l.Carried[fmt.Sprintf("%x", r.Chain.Key())] = true
+		if c := r.Chain.Certificate; r.Chain.Delegation.Kin(own) {
+			l.Gateways[c.Gateway] = entryOf(c)
+			l.learn(c)
+		}
+	}
 }
 
 // renew gives the holder of a chain that was issued here its next certificate,
 // with the same name, site and permissions, and with its grants and those that
 // were added since.
 func (i *issuer) renew(chain trust.Chain, now time.Time) (trust.Chain, error) {
-	c := chain.Certificate
+	return i.renewAs(chain, chain.Certificate.Identity, now)
+}
+
+// renewAs is renew for the identity that the gateway has from now on.
+func (i *issuer) renewAs(chain trust.Chain, identity trust.IdentityKey, now time.Time) (trust.Chain, error) {
+	c, origin := chain.Certificate, chain.Certificate.Origin
+	if identity != c.Identity {
+		origin = cmp.Or(origin, c.Identity)
+	}
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	if !i.vouchesLocked(chain) {
 		return trust.Chain{}, errors.New("certificate was issued by another key")
 	}
 	g := i.ledger.Gateways[c.Gateway]
-	if g != nil && !g.is(c.Identity) {
+	if g != nil && !g.is(c.Identity) && !g.is(identity) {
 		return trust.Chain{}, fmt.Errorf("gateway %s was enrolled again with another identity", c.Gateway)
 	}
 	prefixes := grantsOf(c)
@@ -230,7 +273,7 @@ func (i *issuer) renew(chain trust.Chain, now time.Time) (trust.Chain, error) {
 		prefixes = g.with(prefixes)
 	}
 	return i.certifyLocked(certifyRequest{
-		gateway: c.Gateway, site: c.Site, prefixes: prefixes, identity: c.Identity,
+		gateway: c.Gateway, site: c.Site, prefixes: prefixes, identity: identity, origin: origin,
 		relay: c.Permissions&trust.MayRelay != 0, ticket: c.Ticket,
 	}, now, func(*trust.Certificate) {})
 }
@@ -258,7 +301,7 @@ func (i *issuer) memberLocked(name string) *ledgerGateway {
 }
 
 // heldBy is what the next certificate for the gateway of a record would grant.
-func (i *issuer) heldBy(r *record.Record) []netip.Prefix {
+func (i *ledgerHold) heldBy(r *record.Record) []netip.Prefix {
 	i.mu.Lock()
 	defer i.mu.Unlock()
 	c := r.Chain.Certificate

@@ -32,6 +32,8 @@ type JoinOptions struct {
 	Logger *slog.Logger
 	// Now reads the wall clock; nil means time.Now.
 	Now func() time.Time
+	// First is required with the ticket of an organisation, and refused with others.
+	First FirstGateway
 }
 
 // JoinResult is what Join got.
@@ -59,6 +61,15 @@ func Join(ctx context.Context, store Store, ticket Ticket, opts JoinOptions) (_ 
 	if ticket.t == nil {
 		return JoinResult{}, errors.New("join: empty ticket")
 	}
+	t := ticket.t
+	if t.SitePrefix != "" {
+		err = opts.First.check(t.Root, Organisation{Name: t.Site, SitePrefix: t.SitePrefix, Ranges: t.Prefixes})
+	} else if opts.First.Site+opts.First.Gateway != "" || len(opts.First.Prefixes) > 0 {
+		err = errors.New("join: this ticket names site, gateway and prefixes itself")
+	}
+	if err != nil {
+		return JoinResult{}, err
+	}
 	unlock, err := lockEmpty(store)
 	if err != nil {
 		return JoinResult{}, err
@@ -72,6 +83,9 @@ func Join(ctx context.Context, store Store, ticket Ticket, opts JoinOptions) (_ 
 	if err != nil {
 		return JoinResult{}, err
 	}
+	if reply.Status == trust.EnrolDelegated && t.SitePrefix != "" {
+		return found(store, t.Root, reply, t.Seeds, opts)
+	}
 	if err := refusal(reply); err != nil {
 		return JoinResult{}, err
 	}
@@ -83,15 +97,14 @@ func Join(ctx context.Context, store Store, ticket Ticket, opts JoinOptions) (_ 
 	if err := storeJoin(store, ticket.t, chain, reply); err != nil {
 		return JoinResult{}, err
 	}
+	return joined(t.Root, chain.Certificate), nil
+}
+
+func joined(root *trust.Root, c *trust.Certificate) JoinResult {
 	return JoinResult{
-		Mesh:      ticket.Mesh(),
-		MeshID:    ticket.MeshID(),
-		Gateway:   chain.Certificate.Gateway,
-		Site:      chain.Certificate.Site,
-		GatewayID: trust.IDOf(ticket.MeshID(), identity),
-		Prefixes:  ticket.Prefixes(),
-		NotAfter:  chain.Certificate.NotAfter,
-	}, nil
+		Mesh: root.Genesis.Name, MeshID: root.ID(), Gateway: c.Gateway, Site: c.Site,
+		GatewayID: trust.IDOf(root.ID(), c.Identity), Prefixes: grantsOf(c), NotAfter: c.NotAfter,
+	}
 }
 
 // JoinKey returns the public key with which Join will ask from a store, for TicketRequest.For.

@@ -47,18 +47,26 @@ type ledgerGateway struct {
 	Until      time.Time      `json:"until,omitzero"` // the latest end of a certificate
 	// Turns count how often a prefix was given up, which makes them odd, or granted again. Of two
 	// issuers the one with more is right.
-	Turns map[netip.Prefix]uint32 `json:"turns,omitempty"`
+	Turns  map[netip.Prefix]uint32 `json:"turns,omitempty"`
+	Origin trust.IdentityKey       `json:"origin,omitzero"` // as in certificates
+	// Issuer says that it has shown an issuing key, whatever it says of itself now.
+	Issuer bool `json:"issuer,omitempty"`
 }
 
 func entryOf(c *trust.Certificate) *ledgerGateway {
 	return &ledgerGateway{
 		Site: c.Site, Identity: c.Identity[:], Generation: c.Generation, Prefixes: grantsOf(c),
-		Relay: c.Permissions&trust.MayRelay != 0, Until: c.NotAfter,
+		Relay: c.Permissions&trust.MayRelay != 0, Until: c.NotAfter, Origin: c.Origin,
 	}
 }
 
 func (g *ledgerGateway) is(identity trust.IdentityKey) bool {
 	return g != nil && slices.Equal(g.Identity, identity[:])
+}
+
+// began reports whether the gateway has joined with an identity, whichever it has now.
+func (g *ledgerGateway) began(origin trust.IdentityKey) bool {
+	return g != nil && origin != trust.IdentityKey{} && (g.Origin == origin || g.is(origin))
 }
 
 // with returns prefixes and those of the entry, less what was given up.
@@ -93,6 +101,7 @@ type ledgerTicket struct {
 	Identity    []byte         `json:"identity,omitempty"` // who redeemed it
 	Redeemed    time.Time      `json:"redeemed,omitzero"`
 	Certificate []byte         `json:"certificate,omitempty"` // what the redeemer was given
+	SitePrefix  string         `json:"sitePrefix,omitempty"`  // of an organisation, whose name is Site
 }
 
 const ledgerFile = "issuer.ledger"

@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -113,10 +114,15 @@ func (i *Issuer) Remove(name string) (Removal, error) {
 	if again, err := i.Removal(name); err == nil {
 		r.Members = again.Members
 	}
-	raws := make([][]byte, len(r.Members))
-	for n, m := range r.Members {
-		if raws[n], err = i.issuer.revocation(m, co.self.now()); err != nil {
-			return Removal{}, err
+	var raws [][]byte
+	for _, m := range r.Members {
+		// The first identity stands for all that it has got elsewhere meanwhile.
+		for _, m.identity = range slices.Compact([]trust.IdentityKey{m.identity, cmp.Or(m.origin, m.identity)}) {
+			raw, err := i.issuer.revocation(m, co.self.now())
+			if err != nil {
+				return Removal{}, err
+			}
+			raws = append(raws, raw)
 		}
 	}
 	// Saved in any case: after a full disk they are no news.

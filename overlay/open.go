@@ -55,6 +55,8 @@ type parts struct {
 	courier    *courier
 	fellows    *fellows
 	trust      *Trust
+	policies   *policies
+	quantum    *quantum
 	pings      *pings
 	survey     *survey
 	impairer   *impairer
@@ -115,6 +117,7 @@ func open(ctx context.Context, cfg Config) (_ *Mesh, err error) {
 	if h, ok := host.(*kernelHost); ok {
 		h.inner.of(m.control.device)
 	}
+	m.quantum.device, m.publisher.preshares = m.control.device.(wgdev.Presharer)
 	if m.datapath.found {
 		m.control.heritage = newHeritage(m.control.device)
 	}
@@ -189,7 +192,9 @@ func (p *parts) build() (err error) {
 	p.api = &peerAPI{board: b}
 	p.courier = &courier{board: b, self: s, registry: g, api: p.api}
 	p.fellows = &fellows{courier: p.courier, lifetime: p.cfg.CertificateLifetime, stale: make(chan struct{}, 1)}
-	p.trust = &Trust{fellows: p.fellows, stopped: p.stopped, tell: p.entropy.deliver}
+	p.quantum = &quantum{board: b, registry: g, api: p.api, answers: r.answers, pacts: make(map[GatewayID]*pact)}
+	p.policies = &policies{courier: p.courier, stale: make(chan struct{}, 1)}
+	p.trust = &Trust{fellows: p.fellows, policies: p.policies, endpoints: p.where.endpoints, rotation: &rotation{done: make(chan struct{}, 1)}, stopped: p.stopped, tell: p.entropy.deliver}
 	if i, err := loadIssuer(p.cfg.Store, s.root); err != nil {
 		return err
 	} else if i != nil {
@@ -317,6 +322,9 @@ func (m *Mesh) start() {
 		{"ripen", m.registry.ripenLoop},
 		{"impair", m.impairer.run},
 		{"fellows", m.fellows.run},
+		{"policy", m.policies.run},
+		{"quantum", m.quantum.run},
+		{"rotate", m.trust.rotation.run},
 		{"upkeep", m.upkeep},
 	} {
 		group.Go(func() error {
@@ -342,6 +350,9 @@ func (m *Mesh) finish(cause error) {
 	}
 	if err := errors.Join(m.saver.save(), m.auditSaver.save()); err != nil {
 		errs = append(errs, fmt.Errorf("save state: %w", err))
+	}
+	if next := m.trust.rotation.record.Load(); next != nil {
+		m.siblings.tellAll(*next, 0)
 	}
 	errs = append(errs, m.control.device.Close(), m.control.host.close(m.restarts.Load()), m.port.Close(), m.unlock())
 	m.events.close()
@@ -390,12 +401,14 @@ func (p *parts) wakeUp(ctx context.Context) error {
 // upkeep drops expired records, renews the own certificate, and reminds others of
 // wider ones.
 func (p *parts) upkeep(ctx context.Context) error {
+	noted := make(map[string]uint64)
 	for {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(upkeepInterval):
 		}
+		p.noteFloods(noted, p.streams.Counters(), p.gossip.Counters())
 		p.registry.expire()
 		p.publisher.lookAtPlace()
 		wake(p.control.dirty)

@@ -239,9 +239,7 @@ func (o *roster) bootSeen(id GatewayID, boot trust.BootID) bool {
 	}
 	// The peer has lost its WireGuard session: without a new handshake packets
 	// would vanish until ours times out (design: boot IDs).
-	if key != (trust.ExchangeKey{}) {
-		o.restarted(id, key)
-	}
+	o.restarted(id, key)
 	o.prover.Kick(id)
 	if r, ok := o.registry.book.Get(id); ok {
 		o.events.emit(Event{Kind: EventPeerRestart, Gateway: r.Chain.Certificate.Gateway, Site: r.Chain.Certificate.Site})

@@ -34,6 +34,7 @@ type publisher struct {
 	registry  *registry
 	software  string
 	carries   bool // data; else only the control plane
+	preshares bool // the device takes preshared keys
 	relaying  Relaying
 	republish chan struct{} // capacity 1: the record is old
 
@@ -106,7 +107,7 @@ func (p *publisher) publishIfChanged() error {
 	last, unanswered := p.published, p.duplicate.due(time.Now())
 	p.mu.Unlock()
 	if last != nil && !unanswered && slices.Equal(last.Endpoints, next.Endpoints) && slices.Equal(last.Routes, next.Routes) && last.TLS == next.TLS &&
-		last.Chain.Certificate.Serial == next.Chain.Certificate.Serial {
+		last.Policy == next.Policy && last.Chain.Certificate.Serial == next.Chain.Certificate.Serial {
 		return nil
 	}
 	return p.publish()
@@ -171,7 +172,11 @@ func (p *publisher) draft() record.Record {
 		Routes:    p.announced(p.announces()),
 		Software:  p.software,
 
-		Capabilities: record.Joins | record.Rests | record.Recovers,
+		Capabilities: record.Joins | record.Rests | record.Recovers | record.Polices,
+		Policy:       p.registry.policy.Load().Stamp,
+	}
+	if p.preshares {
+		r.Capabilities |= record.Preshares
 	}
 	if p.carries {
 		r.Capabilities |= record.CarriesData

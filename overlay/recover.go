@@ -1,13 +1,13 @@
 package overlay
 
 import (
+	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/sha256"
 	"encoding/base64"
 	"errors"
 	"fmt"
-	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -27,7 +27,7 @@ var ErrRecoverySecret = errors.New("wrong recovery secret")
 
 // NewRecoverySecret draws one for RecoverRequest.Next.
 func NewRecoverySecret() Secret {
-	return Secret{base64.RawURLEncoding.EncodeToString(newSigningKey().Seed())}
+	return secretOf(newSigningKey())
 }
 
 // RecoverySecret takes the text of one, also with the spaces and dashes that a copy may have.
@@ -52,6 +52,8 @@ type RecoverRequest struct {
 	// Stolen ends all that the old keys have signed or will sign, after ten seconds at most. Members
 	// that have not followed by then need new tickets. Else they have the life of a certificate.
 	Stolen bool
+	// KeepIssuers gives the other issuers of this organisation new keys, as those of others get.
+	KeepIssuers bool
 
 	// Next takes the place of Secret. Keep it before the call.
 	Next Secret
@@ -65,10 +67,12 @@ type Recovery struct {
 	Plan    string   `json:"plan"`
 	// Behind are those of them that have not followed; before, those that do not answer.
 	Behind []string `json:"behind,omitempty"`
+	// Organisations are the bounds of those members, but for the founder's.
+	Organisations []Organisation `json:"organisations,omitempty"`
 }
 
-// Recover makes this gateway the authority and the only issuer. The members that it knows, and no
-// others, get new certificates while they run. Open tickets are void.
+// Recover makes this gateway the authority and the only issuer of its organisation. The members that it knows,
+// and no others, get new certificates while they run. Open tickets are void.
 //
 // After an error of the store it may take effect at the next start: keep both secrets.
 func (t *Trust) Recover(ctx context.Context, req RecoverRequest) (Recovery, error) {
@@ -82,7 +86,11 @@ func (t *Trust) Recover(ctx context.Context, req RecoverRequest) (Recovery, erro
 	if err := errors.Join(err, ended(t.stopped)); err != nil {
 		return Recovery{}, err
 	}
-	out := t.plan(kept)
+	issuers, err := t.issuersAfter(kept, req)
+	if err != nil {
+		return Recovery{}, err
+	}
+	out := t.plan(kept, issuers)
 	if req.Plan == "" {
 		return out, nil
 	}
@@ -98,13 +106,14 @@ func (t *Trust) Recover(ctx context.Context, req RecoverRequest) (Recovery, erro
 		return out, err
 	}
 	for _, r := range dropped {
-		err = errors.Join(err, e.revoke(trust.RevokeIdentity, r.Chain.Certificate.Identity[:]))
+		c := r.Chain.Certificate
+		err = errors.Join(err, e.revoke(trust.RevokeIdentity, c.Identity[:]), e.revoke(trust.RevokeIdentity, new(cmp.Or(c.Origin, c.Identity))[:]))
 	}
 	ctx = context.WithoutCancel(ctx) // there is no way back, and a thief must not stay
 	if failed := t.fellows.renew(ctx); failed != nil && t.fellows.outdated() {
 		return out, errors.Join(err, failed)
 	}
-	out.Behind = e.await(ctx, kept)
+	out.Behind = e.await(ctx, kept, issuers)
 	for old := uint32(0); old < e.number && req.Stolen; old++ {
 		err = errors.Join(err, e.revoke(trust.RevokeEpoch, trust.EpochTarget(old)))
 	}
@@ -112,6 +121,9 @@ func (t *Trust) Recover(ctx context.Context, req RecoverRequest) (Recovery, erro
 }
 
 func (t *Trust) recoveryKey(s Secret) (ed25519.PrivateKey, error) {
+	if t.fellows.self.root.Genesis.Council != nil {
+		return nil, errors.New("a mesh of equals has no recovery secret: its authorities sign for a new issuer")
+	}
 	key, err := s.signingKey()
 	if err != nil {
 		return nil, err
@@ -135,7 +147,7 @@ func (t *Trust) divide(without []string) (kept, dropped []*record.Record, err er
 	for _, r := range t.fellows.registry.sortedRecords() {
 		switch name := r.Chain.Certificate.Gateway; {
 		case r.ID == self.id:
-		case slices.Contains(without, name), !r.Chain.Delegation.Kin(self.current.Load().Delegation), name == self.certificate().Gateway:
+		case slices.Contains(without, name), t.fellows.registry.kin(r) && name == self.certificate().Gateway:
 			dropped = append(dropped, r)
 		case r.Capabilities&record.Recovers == 0:
 			err = errors.Join(err, fmt.Errorf("the version of %s cannot follow a recovery: upgrade it first, or go on without it", name))
@@ -151,12 +163,34 @@ func (t *Trust) divide(without []string) (kept, dropped []*record.Record, err er
 	return slices.Insert(kept, 0, &record.Record{ID: self.id, Chain: *self.current.Load()}), dropped, err
 }
 
-func (t *Trust) plan(kept []*record.Record) (out Recovery) {
-	sum := sha256.New()
+// issuersAfter are the others that get issuing keys.
+func (t *Trust) issuersAfter(kept []*record.Record, req RecoverRequest) (map[GatewayID]bool, error) {
+	g, issuers := t.fellows.registry, make(map[GatewayID]bool)
+	served := map[string]bool{g.organisationOf(kept[0]): true}
+	for _, r := range kept {
+		if r.Issues && (req.KeepIssuers || !g.kin(r)) {
+			issuers[r.ID], served[g.organisationOf(r)] = true, true
+		}
+	}
+	for _, r := range kept {
+		if name := g.organisationOf(r); req.Stolen && !served[name] {
+			return nil, fmt.Errorf("organisation %s would have no issuer: recover at one of its gateways, or without them", name)
+		}
+	}
+	return issuers, nil
+}
+
+func (t *Trust) plan(kept []*record.Record, issuers map[GatewayID]bool) (out Recovery) {
+	sum, shown := sha256.New(), make(map[string]bool)
 	for _, r := range kept {
 		c := r.Chain.Certificate
 		m := Member{Gateway: c.Gateway, Site: c.Site, ID: r.ID.String(), Prefixes: grantsOf(c), Relay: c.Permissions&trust.MayRelay != 0, NotAfter: c.NotAfter}
-		fmt.Fprintln(sum, m.Gateway, m.Site, m.ID, m.Prefixes, m.Relay)
+		m.Issuer = issuers[r.ID] || r == kept[0]
+		o := boundsOf(r.Chain.Delegation)
+		if o.Name != "" && !shown[fmt.Sprint(o)] {
+			out.Organisations, shown[fmt.Sprint(o)] = append(out.Organisations, o), true
+		}
+		fmt.Fprintln(sum, m.Gateway, m.Site, m.ID, m.Prefixes, m.Relay, m.Issuer, o)
 		if out.Members = append(out.Members, m); r.ID != t.fellows.self.id && !t.fellows.answers(r.ID) {
 			out.Behind = append(out.Behind, m.Gateway)
 		}
@@ -186,19 +220,15 @@ func (e epochMaker) begin(recovery, next ed25519.PrivateKey, kept []*record.Reco
 	if err != nil {
 		return err
 	}
-	i, d := &issuer{store: self.store, root: self.root, key: newSigningKey(), ledger: newLedger()}, *self.current.Load().Delegation
-	d.Key, d.Epoch, d.NotBefore, d.NotAfter = publicOf(i.key), e.number, e.now.Add(-certificateLead), e.now.Add(delegationLifetime)
-	// Not those of the own delegation: a thief of the authority may have written that.
-	d.Ranges, d.SitePrefix, d.Permissions = []netip.Prefix{netip.MustParsePrefix("0.0.0.0/0"), netip.MustParsePrefix("::/0")}, "", trust.MayRelay
-	if i.delegation, err = d.Sign(self.mesh, e.authority); err != nil {
+	i := &issuer{store: self.store, root: self.root, key: newSigningKey(), ledgerHold: &ledgerHold{ledger: newLedger()}}
+	bounds := boundsOf(kept[0].Chain.Delegation)
+	if bounds.Name == "" { // a thief of the authority may have written the own delegation
+		bounds = unbounded()
+	}
+	if i.delegation, err = bounds.terms(publicOf(i.key), e.number, e.now).Sign(self.mesh, e.authority); err != nil {
 		return err
 	}
-	i.ledger.Carried = make(map[string]bool)
-	for _, r := range kept {
-		c := r.Chain.Certificate
-		i.ledger.Gateways[c.Gateway], i.ledger.Carried[fmt.Sprintf("%x", r.Chain.Key())] = entryOf(c), true
-		i.ledger.learn(c)
-	}
+	i.ledger.carry(i.delegation, kept)
 	if err := e.store(i, stateFile{fileEpochs, encodeList(append(self.root.Epochs(), epoch))}, keyFile(fileAuthority, e.authority.Seed())); err != nil {
 		return err
 	}
@@ -221,14 +251,19 @@ func (e epochMaker) revoke(kind trust.RevocationKind, target []byte) error {
 
 // await tells the members until all that answer have followed, and know that of each other.
 // It returns who has not.
-func (e epochMaker) await(ctx context.Context, members []*record.Record) []string {
+func (e epochMaker) await(ctx context.Context, members []*record.Record, issuers map[GatewayID]bool) []string {
 	f := e.fellows
 	tellAll := func(ctx context.Context, records []*record.Record) {
 		var g errgroup.Group
 		g.SetLimit(32)
 		for _, r := range records {
 			if f.answers(r.ID) {
-				g.Go(func() error { return e.tell(ctx, r.ID) })
+				g.Go(func() error {
+					if err := e.tell(ctx, r.ID); err != nil || !issuers[r.ID] {
+						return err
+					}
+					return e.appoint(ctx, r.ID)
+				})
 			}
 		}
 		_ = g.Wait() // its record shows who has heard
@@ -241,7 +276,7 @@ func (e epochMaker) await(ctx context.Context, members []*record.Record) []strin
 		sleep(following, fellowPause)
 		behind = slices.DeleteFunc(behind, func(r *record.Record) bool {
 			now, ok := f.registry.book.Get(r.ID)
-			return ok && now.Chain.Delegation.Epoch == e.number
+			return ok && now.Chain.Delegation.Epoch == e.number && (now.Issues || !issuers[r.ID])
 		})
 	}
 	ctx, cancel = context.WithTimeout(ctx, apiTimeout)

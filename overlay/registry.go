@@ -25,9 +25,11 @@ type registry struct {
 	self        *self
 	book        *record.Book
 	revocations *trust.Revocations
-	stored      [][]byte                   // records of the run before; nil once they are loaded
-	saving      sync.Mutex                 // an older set of revocations must not be written last
-	replaced    atomic.Pointer[succession] // the last one; another comes again
+	stored      [][]byte                       // records of the run before; nil once they are loaded
+	saving      sync.Mutex                     // an older set of revocations must not be written last
+	replaced    atomic.Pointer[succession]     // the last one; another comes again
+	policy      atomic.Pointer[standingPolicy] // of the own organisation; never nil
+	unruled     atomic.Bool                    // issuers were seen without one: the first is to stop nothing on its way here
 
 	accepted func(*record.Record) // a record of another gateway counts from now on
 	ownAhead func(*record.Record) // this gateway is spoken for by a record that it has not made
@@ -46,6 +48,9 @@ func openRegistry(b *board, s *self) (*registry, error) {
 		if _, err := g.revocations.Add(raw); err != nil {
 			return nil, fmt.Errorf("%s: %w: %w", fileRevocations, err, ErrStateCorrupt)
 		}
+	}
+	if err := g.loadPolicy(); err != nil {
+		return nil, err
 	}
 	g.stored, err = loadList(s.store, fileRecords)
 	return g, err
@@ -98,6 +103,8 @@ func (g *registry) heed(verdict record.Verdict, r *record.Record, err error, how
 	case record.Conflict:
 		g.events.emit(Event{Kind: EventRefused, Gateway: r.Chain.Certificate.Gateway, Site: r.Chain.Certificate.Site, Text: "two records of one order"})
 		g.accepted(r)
+	case record.Limited:
+		g.refused(r.Chain.Certificate.Gateway, "its records come too fast; the newest waits")
 	case record.OwnAhead:
 		g.ownAhead(r)
 	case record.Refused:
@@ -141,17 +148,27 @@ func (g *registry) sortedRecords() []*record.Record {
 	return records
 }
 
-// resolve returns the gateways that a name means.
-func (g *registry) resolve(name string) ([]GatewayID, error) {
-	var out []GatewayID
-	for _, r := range g.sortedRecords() {
-		c := r.Chain.Certificate
-		if c.Gateway == name || r.ID.String() == name {
+// resolve returns the gateways that a name means. Each organisation names its own, so none can
+// draw to itself what is meant for another.
+func (g *registry) resolve(name string) (out []GatewayID, _ error) {
+	all := g.sortedRecords()
+	if i := slices.IndexFunc(all, func(r *record.Record) bool { return r.ID.String() == name }); i >= 0 {
+		return []GatewayID{all[i].ID}, nil
+	}
+	meant := slices.DeleteFunc(all, func(r *record.Record) bool {
+		return r.Chain.Certificate.Gateway != name && r.Chain.Certificate.Site != name
+	})
+	if slices.ContainsFunc(meant, g.kin) {
+		meant = slices.DeleteFunc(meant, func(r *record.Record) bool { return !g.kin(r) })
+	}
+	if slices.ContainsFunc(meant, func(r *record.Record) bool { return !r.Chain.Delegation.Kin(meant[0].Chain.Delegation) }) {
+		return nil, fmt.Errorf("%q is a name at several organisations, want an ID: %w", name, ErrUnknownGateway)
+	}
+	for _, r := range meant {
+		if r.Chain.Certificate.Gateway == name {
 			return []GatewayID{r.ID}, nil
 		}
-		if c.Site == name {
-			out = append(out, r.ID)
-		}
+		out = append(out, r.ID)
 	}
 	if len(out) == 0 {
 		return nil, fmt.Errorf("%q: %w", name, ErrUnknownGateway)

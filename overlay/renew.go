@@ -103,21 +103,24 @@ func (co *courier) certifies(id GatewayID) bool {
 }
 
 func (co *courier) renewAt(ctx context.Context, issuer GatewayID) error {
+	chain, err := co.fetch(ctx, issuer, apiRequest{Op: opRenew})
+	if err != nil {
+		return err
+	}
+	return co.take(issuer, chain.Delegation.Raw(), chain.Certificate.Raw())
+}
+
+// fetch asks for a chain, and verifies nothing.
+func (co *courier) fetch(ctx context.Context, issuer GatewayID, req apiRequest) (trust.Chain, error) {
 	ctx, cancel := context.WithTimeout(ctx, apiTimeout)
 	defer cancel()
-	resp, err := co.api.ask(ctx, issuer, apiRequest{Op: opRenew})
-	if err != nil {
-		return err
+	resp, err := co.api.ask(ctx, issuer, req)
+	delegation, badDelegation := base64.StdEncoding.DecodeString(resp.Delegation)
+	certificate, badCertificate := base64.StdEncoding.DecodeString(resp.Certificate)
+	if err := errors.Join(err, badDelegation, badCertificate); err != nil {
+		return trust.Chain{}, err
 	}
-	delegation, err := base64.StdEncoding.DecodeString(resp.Delegation)
-	if err != nil {
-		return err
-	}
-	certificate, err := base64.StdEncoding.DecodeString(resp.Certificate)
-	if err != nil {
-		return err
-	}
-	return co.take(issuer, delegation, certificate)
+	return trust.DecodeChain(delegation, certificate)
 }
 
 // take puts a renewed certificate into force.
@@ -165,27 +168,37 @@ func (co *courier) issuedBy() (GatewayID, error) {
 }
 
 // answerRenewal gives a gateway that was certified here its next certificate.
-func (co *courier) answerRenewal(_ context.Context, id GatewayID, _ apiRequest, resp *apiResponse) error {
+func (co *courier) answerRenewal(_ context.Context, id GatewayID, req apiRequest, resp *apiResponse) error {
 	issuer := co.issuer()
 	if issuer == nil {
 		return ErrNotIssuer
 	}
 	r, ok := co.registry.book.Get(id)
-	if !ok || co.registry.revocations.Revoked(r.Chain) {
+	if !ok || !co.registry.kin(r) || co.registry.revocations.Revoked(r.Chain) {
 		return ErrUnknownGateway
 	}
-	limit, _ := co.renewals.LoadOrStore(id, rate.NewLimiter(rate.Every(time.Minute), renewBurst))
+	limit, _ := co.renewals.LoadOrStore(r.Chain.Certificate.Gateway, rate.NewLimiter(rate.Every(time.Minute), renewBurst))
 	if !limit.(*rate.Limiter).Allow() {
 		co.count("api.limited")
 		return errors.New("too many renewals; there is one more each minute")
 	}
-	chain, err := issuer.renew(r.Chain, co.self.now())
+	identity, kind := r.Chain.Certificate.Identity, EventCertified
+	if n := len(identity); req.Op == opRotate {
+		if len(req.Object) < n || !ed25519.Verify(req.Object[:n], trust.RotationProof(co.self.mesh, identity), req.Object[n:]) {
+			co.count("api.refused")
+			co.refused(r.Chain.Certificate.Gateway, "it asked for a key that it does not have")
+			return trust.ErrSignature
+		}
+		identity, kind = trust.IdentityKey(req.Object), EventRotated
+		defer co.noted()
+	}
+	chain, err := issuer.renewAs(r.Chain, identity, co.self.now())
 	if err != nil {
 		co.refused(r.Chain.Certificate.Gateway, "no renewal: %v", err)
 		return err
 	}
 	c := chain.Certificate
-	co.decided(EventCertified, c.Gateway, c.Site, "renewed here until %s", c.NotAfter.UTC().Format(time.RFC3339))
+	co.decided(kind, c.Gateway, c.Site, "renewed here until %s", c.NotAfter.UTC().Format(time.RFC3339))
 	resp.Delegation = base64.StdEncoding.EncodeToString(chain.Delegation.Raw())
 	resp.Certificate = base64.StdEncoding.EncodeToString(chain.Certificate.Raw())
 	return nil

@@ -80,9 +80,11 @@ func (g *registry) saveRevocations() error {
 }
 
 // issues reports whether a record is of a gateway that can certify this one.
-func (g *registry) issues(r *record.Record) bool {
-	d := r.Chain.Delegation
-	return r.Issues && d.Kin(g.self.current.Load().Delegation) && d.Epoch == g.self.root.Epoch() && !g.revocations.Revoked(r.Chain)
+func (g *registry) issues(r *record.Record) bool { return g.issuesAny(r) && g.kin(r) }
+
+// issuesAny is the same for any organisation.
+func (g *registry) issuesAny(r *record.Record) bool {
+	return r.Issues && r.Chain.Delegation.Epoch == g.self.root.Epoch() && !g.revocations.Revoked(r.Chain)
 }
 
 // issuers are those records, by name.

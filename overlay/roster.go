@@ -30,7 +30,7 @@ type roster struct {
 	gone      func(GatewayID)                    // a gateway left, was revoked or has expired
 	met       func()                             // a gateway was reached for the first time
 	turned    func(id GatewayID, alive bool)     // a gateway began or ceased to answer
-	restarted func(GatewayID, trust.ExchangeKey) // a gateway lost its sessions
+	restarted func(GatewayID, trust.ExchangeKey) // a gateway lost its sessions; the key is zero if the device has none
 	placed    func()                             // others see this gateway elsewhere than before
 
 	lines func(*record.Record) []netip.AddrPort // the ways over TLS to a gateway
@@ -210,7 +210,7 @@ func (o *roster) since(id GatewayID) (proven, alive bool, since time.Time) {
 const suspicionPause = 5 * time.Second
 
 // foundAt is where a gateway was proven last, in this run or the one before, and where
-// it introduced itself froo.
+// it introduced itself from.
 func (o *roster) foundAt(id GatewayID) []netip.AddrPort {
 	o.mu.Lock()
 	defer o.mu.Unlock()

@@ -1,6 +1,8 @@
 package overlay
 
 import (
+	"crypto/ed25519"
+	"encoding/base64"
 	"fmt"
 	"log/slog"
 )
@@ -8,6 +10,10 @@ import (
 // Secret is text that must not end up in a log. Every way to print it gives
 // "[redacted]"; Reveal gives the text. The zero value holds nothing.
 type Secret struct{ text string }
+
+func secretOf(key ed25519.PrivateKey) Secret {
+	return Secret{base64.RawURLEncoding.EncodeToString(key.Seed())}
+}
 
 // Reveal returns the secret itself, for the one place that hands it over.
 func (s Secret) Reveal() string { return s.text }

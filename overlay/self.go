@@ -24,7 +24,8 @@ type self struct {
 	root    *trust.Root
 	issuing atomic.Pointer[ed25519.PrivateKey] // the issuing key; nil: none
 	current atomic.Pointer[trust.Chain]        // renewals replace it
-	renewal sync.Mutex                         // held while one does
+	renewal sync.Mutex                         // held while one does; guards retired
+	retired bool                               // the store has other keys
 	overlay netip.Addr
 	block   netip.Prefix
 	seeds   []netip.AddrPort
@@ -111,6 +112,9 @@ func (s *self) adopt(delegation, certificate []byte) error {
 	}
 	s.renewal.Lock()
 	defer s.renewal.Unlock()
+	if s.retired {
+		return ErrClosed
+	}
 	old := s.certificate()
 	if chain.Certificate.Gateway != old.Gateway || chain.Certificate.Generation <= old.Generation {
 		return fmt.Errorf("renewed certificate is for %s generation %d, want %s above %d",
@@ -129,6 +133,14 @@ func (s *self) adopt(delegation, certificate []byte) error {
 	}
 	s.current.Store(&chain)
 	return nil
+}
+
+// retire stores the keys of the next run with their certificate. No renewal is written over that.
+func (s *self) retire(files []stateFile) error {
+	s.renewal.Lock()
+	defer s.renewal.Unlock()
+	s.retired = true
+	return saveTogether(s.store, files...)
 }
 
 // loadRoot reads the genesis and the epochs that followed it.

@@ -55,6 +55,9 @@ type SelfStatus struct {
 	Issuers     []string         `json:"issuers,omitempty"` // gateways that can renew its certificate
 	Sequence    uint64           `json:"sequence"`          // of the own record
 
+	// Organisation is missing for that of the founder.
+	Organisation string `json:"organisation,omitempty"`
+
 	// NAT is missing until somebody has answered over IPv4.
 	NAT NATKind `json:"nat,omitempty"`
 
@@ -101,6 +104,11 @@ type PeerStatus struct {
 	Generation    uint64           `json:"generation"`
 	Sequence      uint64           `json:"sequence"`
 	NotAfter      time.Time        `json:"notAfter"`
+
+	// PostQuantum says that a secret of ML-KEM-768 is in the keys of the WireGuard session.
+	PostQuantum bool `json:"postQuantum,omitempty"`
+	// Organisation is missing for that of the founder.
+	Organisation string `json:"organisation,omitempty"`
 }
 
 // PeerState is how things stand with a peer; the values are stable.
@@ -158,6 +166,7 @@ type overview struct {
 	control   *control
 	started   time.Time
 	issuing   func() bool
+	protects  func(_ GatewayID, handshake time.Time) bool
 	nat       func() NATKind
 	mapping   func() (_ portmap.State, asked bool)
 
@@ -174,7 +183,7 @@ func (o *overview) status() Status {
 		Time:    o.self.now(),
 		Mesh:    MeshStatus{Name: o.self.root.Genesis.Name, ID: o.self.mesh.String()},
 		Self: SelfStatus{
-			Gateway: c.Gateway, Site: c.Site, ID: o.self.id.String(), Overlay: o.self.overlay,
+			Gateway: c.Gateway, Site: c.Site, ID: o.self.id.String(), Overlay: o.self.overlay, Organisation: o.self.current.Load().Delegation.Organisation,
 			Port: o.port.LocalPort(), MTU: o.cfg.MTU, Granted: o.self.granted(), NotAfter: c.NotAfter,
 			Started: o.started, Issuer: o.issuing(), Issuers: namesOf(o.registry.issuers()),
 		},
@@ -223,7 +232,7 @@ func (o *overview) peers(now time.Time) []PeerStatus {
 		}
 		c := r.Chain.Certificate
 		p := PeerStatus{
-			Gateway: c.Gateway, Site: c.Site, ID: r.ID.String(), Overlay: r.Overlay, State: PeerKnown,
+			Gateway: c.Gateway, Site: c.Site, ID: r.ID.String(), Overlay: r.Overlay, State: PeerKnown, Organisation: r.Chain.Delegation.Organisation,
 			Endpoints: r.Endpoints, Software: r.Software, Generation: c.Generation, Sequence: r.Sequence, NotAfter: c.NotAfter,
 		}
 		if path, ok := o.prover.Path(r.ID); ok {
@@ -254,6 +263,7 @@ func (o *overview) peers(now time.Time) []PeerStatus {
 		}
 		if st, ok := stats[r.WireGuard]; ok {
 			p.RxBytes, p.TxBytes, p.LastHandshake = st.Rx, st.Tx, st.LastHandshake
+			p.PostQuantum = o.protects(r.ID, st.LastHandshake)
 		}
 		out = append(out, p)
 	}

@@ -35,6 +35,10 @@ type TicketRequest struct {
 	// For binds the ticket to one identity key, in base64; empty means the
 	// first gateway that comes with it.
 	For string
+	// SitePrefix makes it a ticket for an organisation: Site is its name, Prefixes are its ranges,
+	// and the names of its sites begin like this. Who joins with it is its first issuer. The key of
+	// the authority must be here until then.
+	SitePrefix string
 }
 
 // Ticket lets one gateway join. Whoever has its text may do so: it prints as
@@ -52,6 +56,9 @@ func (t Ticket) Gateway() string { return t.t.Gateway }
 
 // Site returns the site of that gateway.
 func (t Ticket) Site() string { return t.t.Site }
+
+// SitePrefix is empty unless it is the ticket of an organisation; see TicketRequest.
+func (t Ticket) SitePrefix() string { return t.t.SitePrefix }
 
 // Mesh returns the name of the mesh.
 func (t Ticket) Mesh() string { return t.t.Root.Genesis.Name }
@@ -127,7 +134,14 @@ func (i *issuer) ticket(req TicketRequest, self *self, seeds []netip.AddrPort, n
 
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	if err := i.overlap(req.Site, prefixes, now); err != nil {
+	entry := &ledgerTicket{Site: req.Site, Prefixes: prefixes, Relay: req.Relay, SitePrefix: req.SitePrefix}
+	if req.SitePrefix != "" {
+		req.Gateway = req.Site
+		_, err = delegator{i}.delegateLocked(entry, i.delegation.Key, now) // on trial
+	} else {
+		err = i.overlap(req.Site, prefixes, now)
+	}
+	if err != nil {
 		return Ticket{}, err
 	}
 	if req.Gateway == "" {
@@ -150,6 +164,7 @@ func (i *issuer) ticket(req TicketRequest, self *self, seeds []netip.AddrPort, n
 		Seeds:            seeds[:min(len(seeds), maxEndpoints)],
 		Bound:            bound,
 		Epochs:           i.root.Epochs(),
+		SitePrefix:       req.SitePrefix,
 	}
 	if req.Relay {
 		t.Permissions |= trust.MayRelay
@@ -158,9 +173,7 @@ func (i *issuer) ticket(req TicketRequest, self *self, seeds []netip.AddrPort, n
 	if err != nil {
 		return Ticket{}, err
 	}
-	entry := &ledgerTicket{
-		Gateway: t.Gateway, Site: t.Site, Prefixes: t.Prefixes, Relay: req.Relay, Key: t.Key[:], Expiry: t.Expiry,
-	}
+	entry.Gateway, entry.Key, entry.Expiry = t.Gateway, t.Key[:], t.Expiry
 	if bound != (trust.IdentityKey{}) {
 		entry.Bound = bound[:]
 	}

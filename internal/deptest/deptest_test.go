@@ -44,7 +44,7 @@ var effects = []string{
 }
 
 var pure = []string{
-	"overlay/internal/engine", "overlay/internal/record", "overlay/internal/trust", "overlay/internal/wire",
+	"overlay/internal/engine", "overlay/internal/policy", "overlay/internal/record", "overlay/internal/trust", "overlay/internal/wire",
 	"kubeinit/internal/plan", "kubeinit/internal/etcdtune", "internal/natbox", "internal/shaper",
 }
 

@@ -25,21 +25,21 @@ type room struct {
 
 // rooms stand above those that they know: docs/architecture.md draws them.
 var rooms = []room{
-	{"ground", "audit board clock config doc errors event impairment mtu prefixes relaying route secret self state store together watch", ""},
-	{"issuer", "enrol extract holdings init issuer ledger ticket widen", "ground"},
-	{"registry", "registry revoke", "ground"},
+	{"ground", "audit board clock config doc errors event flow impairment mtu prefixes relaying route secret self state store together watch", ""},
+	{"issuer", "enrol extract holdings init issuer ledger organisation ticket widen", "ground"},
+	{"registry", "registry revoke rules", "ground"},
 	{"roster", "peers roster", "ground registry"},
 	{"host", "attach datapath firewall host interfaces lan lanwatch leaks own source", "ground"},
 	{"whereabouts", "endpoints moves names nat64 portmap ways whereabouts", "ground registry roster host"},
 	{"publisher", "carrier drain duplicate handover publish", "ground registry roster host"},
-	{"control", "blame control detour local site standby", "ground registry roster host whereabouts publisher"},
+	{"control", "blame control detour local police site standby", "ground registry roster host whereabouts publisher"},
 	{"exchange", "entropy exchange news", "ground registry roster"},
 	{"introducer", "introduce knock overtls", "ground registry roster whereabouts"},
 	{"view", "dial relayed status trouble", "ground registry roster host publisher control introducer"},
-	{"api", "api courier echo matrix ping renew", "ground issuer registry"},
-	{"trust", "appoint fellows members recover", "ground issuer registry api"},
+	{"api", "api courier echo matrix ping quantum renew", "ground issuer registry"},
+	{"trust", "appoint authority fellows members paper policies recover rotate", "ground issuer registry api"},
 	{"testbed", "impair measure testbed", "ground registry control api"},
-	{"mesh", "connect inside join mesh open save", "ground issuer registry roster host whereabouts publisher control exchange introducer view api trust testbed"},
+	{"mesh", "connect found inside join mesh open save", "ground issuer registry roster host whereabouts publisher control exchange introducer view api trust testbed"},
 }
 
 // mostMethods is how many a type may have: what one can keep in mind.

@@ -1,6 +1,6 @@
 // Paths measures with real gateways in network namespaces how sites find each other, what
-// mishaps cost, what a relay carries, and how true impairments are. It writes the tables of
-// docs/nat.md and docs/testbed.md.
+// mishaps cost, what a relay carries, how true impairments are, and what new keys and policies
+// cost. It writes its figures into docs/.
 package main
 
 import (
@@ -43,6 +43,7 @@ func run(ctx context.Context, meshd string, out io.Writer) error {
 	measure := map[string]func(context.Context) (string, error){
 		"nat-table": b.table, "bench-failover": b.failover, "bench-relay": b.relay,
 		"bench-impair": b.impair, "bench-netem": b.netem, "bench-replay": b.replay,
+		"bench-rollover": b.rollover, "bench-policy": b.policy,
 	}[flag.Arg(0)]
 	if measure == nil || *trials < 1 || *beside < 1 {
 		return errors.New("want the name of a make target, such as nat-table, after the flags, and at least one trial and one world")

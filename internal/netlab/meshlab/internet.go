@@ -18,6 +18,7 @@ import (
 
 // Internet is a laboratory of sites that are connected as real ones are.
 type Internet struct {
+	founded string // what meshd init said
 	*Lab
 	Sites []Site
 }
@@ -33,7 +34,7 @@ func StartInternet(ctx context.Context, meshd string, sites ...Site) (*Internet,
 	if err != nil {
 		return nil, err
 	}
-	w := &Internet{lab, sites}
+	w := &Internet{Lab: lab, Sites: sites}
 	for i, s := range sites {
 		switch {
 		case s.NAT64:
@@ -79,7 +80,7 @@ func (w *Internet) Found(ctx context.Context) error {
 			var err error
 			if host != founder {
 				err = w.enrol(ctx, founder, g, "--gateway", host, fmt.Sprintf("--relay=%v", s.Relays))
-			} else if _, err = w.Init(ctx, "planet", g); err == nil {
+			} else if w.founded, err = w.Init(ctx, "planet", g); err == nil {
 				err = w.Run(ctx, host, s.args()...)
 			}
 			if err != nil {

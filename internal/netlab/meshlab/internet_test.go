@@ -4,6 +4,7 @@ package meshlab_test
 
 import (
 	"context"
+	"errors"
 	"testing"
 	"time"
 
@@ -91,4 +92,19 @@ func (w internet) drains(ctx context.Context) (host string) {
 		w.must(w.Stop(ctx, host))
 	})
 	return host
+}
+
+// postQuantum waits until a session has that at both ends, and uses it.
+func (w internet) postQuantum(ctx context.Context, a, b string) {
+	w.t.Helper()
+	w.must(meshlab.Await(ctx, func() error {
+		there, err := w.Way(ctx, a, b)
+		back, errBack := w.Way(ctx, b, a)
+		if !there.PostQuantum || !back.PostQuantum {
+			time.Sleep(500 * time.Millisecond)
+			return errors.Join(errors.New(a+" and "+b+" are not post-quantum"), err, errBack)
+		}
+		return nil
+	}))
+	w.copies(ctx, a, b)
 }

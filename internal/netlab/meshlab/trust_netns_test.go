@@ -3,9 +3,11 @@
 package meshlab_test
 
 import (
+	"errors"
 	"net/netip"
 	"regexp"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -54,4 +56,68 @@ func TestDrillAfterTheTheftOfTheFounder(t *testing.T) {
 	says("gw-a", "", "status", "removed from the mesh")
 	says("gw-b", "", "leave --yes", "no other issuer")
 	says("gw-b", "", "events --since 1h", "it has left")
+}
+
+func TestEveryKeyRollsOverUnderACopy(t *testing.T) {
+	t.Parallel()
+	ctx := within(t, 2*time.Minute)
+	w := newInternet(ctx, t, meshd, meshlab.Site{Name: "first"}, meshlab.Site{Name: "a"}, meshlab.Site{Name: "b", NATs: meshlab.Symmetric})
+	gap, err := w.RollOver(ctx, "a", "b")
+	w.must(err)
+	t.Log("longest gap", gap)
+}
+
+func TestSessionsArePostQuantumAgainAfterACrash(t *testing.T) {
+	t.Parallel()
+	ctx := within(t, 2*time.Minute)
+	w := newInternet(ctx, t, meshd, meshlab.Site{Name: "a"}, meshlab.Site{Name: "b", Args: []string{"--datapath", "wireguard-go"}})
+	secret := func() string { // as the device of somebody else has it
+		out, err := w.World().Host("gw-b").Run(ctx, "wg", "show", "pm0", "preshared-keys")
+		if w.must(err); strings.Count(out, "=") != 2 {
+			t.Fatal("no preshared key")
+		}
+		return out
+	}
+	w.losesNothing(ctx, "the agreement", func() { w.postQuantum(ctx, "a", "b") })
+	before := secret()
+	w.must(errors.Join(w.Kill("gw-a"), w.Run(ctx, "gw-a")))
+	if w.postQuantum(ctx, "a", "b"); secret() == before {
+		t.Error("the same secret")
+	}
+}
+
+func TestKernelEnforcesWhatPolicyTestSays(t *testing.T) {
+	t.Parallel()
+	ctx := within(t, 2*time.Minute)
+	w := newInternet(ctx, t, meshd, meshlab.Site{Name: "a"}, meshlab.Site{Name: "b"}, meshlab.Site{Name: "c"})
+	w.must(w.Police(ctx, "b", meshlab.Misses(1990)+`allow from site:a to site:b tcp 22,8000-8080
+allow from 10.0.3.0/24 to 10.0.2.9 tcp 80
+allow from site:c to any icmp
+deny from org:planet to site:b`, 4711))
+	gateway, err := w.Way(ctx, "a", "b")
+	w.must(err)
+	knock := func(from, to string, allowed bool) {
+		t.Helper()
+		wait := map[bool]time.Duration{true: time.Minute, false: 300 * time.Millisecond}[allowed]
+		if _, err := w.World().Host(from).Dial(within(t, wait), "tcp", to); errors.Is(err, syscall.ECONNREFUSED) != allowed {
+			t.Errorf("%s to %s: %v", from, to, err)
+		}
+	}
+	for flow, allowed := range map[string]bool{
+		"a 10.0.2.9 22": true, "a 10.0.2.9 8080": true, "a 10.0.2.9 8081": false, "a 10.0.2.9 80": false,
+		"c 10.0.2.9 80": true, "c 10.0.2.9 22": false, "c 10.0.2.1 80": false, "b 10.0.3.9 1": true,
+	} {
+		f := strings.Fields(flow)
+		knock(f[0], f[1]+":"+f[2], allowed)
+		if said, err := w.Meshd(ctx, "gw-c", "policy", "test", w.World().Host(f[0]).Addr().String(), f[1], "tcp", f[2]); err != nil || strings.HasPrefix(said, "allowed") != allowed {
+			t.Errorf("%s: %s, %v", flow, said, err)
+		}
+	}
+	knock("gw-a", netip.AddrPortFrom(gateway.Overlay, 22).String(), true)
+	knock("gw-c", netip.AddrPortFrom(gateway.Overlay, 22).String(), false)
+	_, err = w.World().Host("gw-c").Ping(ctx, gateway.Overlay)
+	w.must(err)
+	w.copies(ctx, "b", "a")
+	w.must(w.Police(ctx, "b", "", 0))
+	knock("c", "10.0.2.9:22", true)
 }

@@ -150,11 +150,13 @@ type TicketRequest struct {
 	TTL      time.Duration  `json:"ttlNanos,omitempty"` // 0 means the default of overlay
 	Relay    bool           `json:"relay,omitempty"`
 	For      string         `json:"for,omitempty"`
+
+	SitePrefix string `json:"sitePrefix,omitempty"` // Site is an organisation
 }
 
 // Overlay is the request as package overlay has it.
 func (r TicketRequest) Overlay() overlay.TicketRequest {
-	return overlay.TicketRequest{Site: r.Site, Gateway: r.Gateway, Prefixes: r.Prefixes, TTL: r.TTL, Relay: r.Relay, For: r.For}
+	return overlay.TicketRequest{Site: r.Site, Gateway: r.Gateway, Prefixes: r.Prefixes, TTL: r.TTL, Relay: r.Relay, For: r.For, SitePrefix: r.SitePrefix}
 }
 
 // Ticket is a ticket and what it says. Text is a secret.

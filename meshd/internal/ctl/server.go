@@ -41,6 +41,9 @@ func boundsOf(path string) bounds {
 	if path == pathImpair || path == pathMeasure { // all pairs of sites, and the time of a survey
 		return bounds{64 << 20, 2 * requestTimeout}
 	}
+	if path == pathPolicy { // a character is up to six in JSON
+		return bounds{6*overlay.MaxPolicy + maxBody, requestTimeout}
+	}
 	return bounds{maxBody, requestTimeout}
 }
 
@@ -147,6 +150,9 @@ func (s *Server) handler(ctx context.Context) http.Handler {
 		answer("POST /v1/leave", s.leave)
 		answer("POST /v1/recover", s.recoverMesh)
 		answer("GET /v1/audit", s.audit)
+		for _, c := range calls {
+			answer(c.route(s.Trust))
+		}
 	}
 	if s.TestBed != nil {
 		answer("POST "+pathImpair, s.impair)

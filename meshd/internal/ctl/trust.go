@@ -12,11 +12,12 @@ import (
 
 // RecoverRequest is overlay.RecoverRequest with its secrets in the open, for the socket alone.
 type RecoverRequest struct {
-	Secret  string   `json:"secret"`
-	Without []string `json:"without,omitempty"`
-	Stolen  bool     `json:"stolen,omitempty"`
-	Next    string   `json:"next,omitempty"`
-	Plan    string   `json:"plan,omitempty"`
+	Secret      string   `json:"secret"`
+	Without     []string `json:"without,omitempty"`
+	Stolen      bool     `json:"stolen,omitempty"`
+	Next        string   `json:"next,omitempty"`
+	Plan        string   `json:"plan,omitempty"`
+	KeepIssuers bool     `json:"keepIssuers,omitempty"`
 }
 
 // Audit are decisions of trust, the oldest first.
@@ -42,6 +43,7 @@ func (s *Server) recoverMesh(r *http.Request) (any, error) {
 	}
 	return s.Trust.Recover(r.Context(), overlay.RecoverRequest{
 		Secret: overlay.RecoverySecret(req.Secret), Without: req.Without, Stolen: req.Stolen, Next: overlay.RecoverySecret(req.Next), Plan: req.Plan,
+		KeepIssuers: req.KeepIssuers,
 	})
 }
 

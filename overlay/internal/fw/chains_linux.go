@@ -24,8 +24,9 @@ func comments(d Desired, chains []chainRules) []string {
 		of += len(ch.rules)
 	}
 	var all []string
+	digest := d.digest()
 	for n := range of {
-		all = append(all, d.comment(n+1, of))
+		all = append(all, comment(digest, n+1, of))
 	}
 	return all
 }
@@ -35,6 +36,9 @@ func (f *Firewall) chains(d Desired, others translation) []chainRules {
 	all := f.forwarding(d, others)
 	if d.Ports != (Ports{}) {
 		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)
+	}
+	if d.Policy.Denies() {
+		all = append(all, police(f.link, d.Policy)...)
 	}
 	return all
 }

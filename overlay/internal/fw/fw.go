@@ -40,6 +40,8 @@
 // Two more chains, "port-in" and "port-out", join the socket of the kernel's WireGuard
 // with the port of the gateway (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
 //
+// With a policy that denies something there are "arriving", "judged", and one for each name in it.
+//
 // There are no named sets: old programs that list all sets, as in images of
 // kube-proxy, crash on those of newer ones.
 //
@@ -56,6 +58,8 @@ import (
 	"log/slog"
 	"net/netip"
 	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/policy"
 )
 
 // TableName returns the name of our table, of family inet, for an overlay
@@ -108,6 +112,8 @@ type Desired struct {
 	Ports Ports
 	// Unjoined are senders whose packets all stay at the port of the gateway.
 	Unjoined []netip.AddrPort
+	// Policy says who may begin connections out of the overlay, also to this host.
+	Policy policy.Filter
 
 	masqueraded []netip.Prefix // those of Guests that somebody masquerades
 }
@@ -170,6 +176,9 @@ const (
 func (d Desired) digest() string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %t %v %v %v %v %v %v %v",
 		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.masqueraded, d.Ports, d.Unjoined))
+	if d.Policy.Denies() {
+		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy))
+	}
 	return fmt.Sprintf("%x", sum[:6])
 }
 
@@ -180,8 +189,8 @@ const tableVersion = "2"
 const commentPrefix = "planetmesh "
 
 // comment is that of rule n out of the given number.
-func (d Desired) comment(n, of int) string {
-	return fmt.Sprintf("%s%s %d/%d", commentPrefix, d.digest(), n, of)
+func comment(digest string, n, of int) string {
+	return fmt.Sprintf("%s%s %d/%d", commentPrefix, digest, n, of)
 }
 
 // Finding is a foreign firewall chain that drops packets which are forwarded

@@ -50,7 +50,7 @@ func TestCommentTellsDesiredStatesApart(t *testing.T) {
 		{Restrict: true, Prefixes: []netip.Prefix{p("10.0.0.0/8")}}, {Restrict: true, Prefixes: []netip.Prefix{p("10.0.0.0/9")}},
 		{Attached: []Attached{{"ov-a", 1500}}}, {Attached: []Attached{{"ov-b", 1500}}}, {Attached: []Attached{{"ov-a", 1400}}},
 	} {
-		c := d.comment(1, 4)
+		c := comment(d.digest(), 1, 4)
 		if other, ok := seen[c]; ok {
 			t.Errorf("%+v and %+v have the comment %q", d, other, c)
 		}

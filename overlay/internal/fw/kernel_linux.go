@@ -19,11 +19,19 @@ type kernel struct {
 }
 
 func (k kernel) conn() (*nftables.Conn, error) {
-	c, err := nftables.New(nftables.WithTestDial(k.fake))
+	c, err := nftables.New(nftables.WithTestDial(k.fake), nftables.WithSockOptions(roomy))
 	if err != nil {
 		return nil, kernelError(err)
 	}
 	return c, nil
+}
+
+// roomy lets a transaction of thousands of rules be one message, and its answers wait. The kernel
+// takes memory only for what is there.
+func roomy(c *netlink.Conn) error {
+	const size = 64 << 20
+	_, _ = c.SetWriteBuffer(size), c.SetReadBuffer(size) // a long transaction says if it does not fit
+	return nil
 }
 
 // ask sends a request and returns the answers.

@@ -32,8 +32,9 @@ type Record struct {
 	PreviousWireGuard trust.ExchangeKey // zero: none
 	PreviousLink      trust.ExchangeKey // zero: none
 	Software          string
-	TLS               uint16 // TCP port where it takes other gateways over TLS; 0: none
-	IssuerProof       []byte // signature of trust.IssuerProof by the key of its delegation; nil: none
+	TLS               uint16            // TCP port where it takes other gateways over TLS; 0: none
+	IssuerProof       []byte            // signature of trust.IssuerProof by the key of its delegation; nil: none
+	Policy            trust.PolicyStamp // of the policy that it follows; zero: none
 
 	// What follows is set by Decode and ignored by Sign.
 
@@ -62,6 +63,8 @@ const (
 	Joins       Capabilities = 1 << 2 // joins packets that come in pieces
 	Rests       Capabilities = 1 << 3 // knows that a path without packets is seldom asked for
 	Recovers    Capabilities = 1 << 4 // renews at any issuer, and takes in epochs while it runs
+	Preshares   Capabilities = 1 << 5 // agrees on preshared keys by ML-KEM
+	Polices     Capabilities = 1 << 6 // follows the policy of its organisation
 )
 
 // Limits (docs/protocol.md, section 2).
@@ -128,6 +131,9 @@ func (r Record) Sign(mesh trust.MeshID, identity ed25519.PrivateKey) ([]byte, er
 		w.Optional(13, binary.BigEndian.AppendUint16(nil, r.TLS))
 	}
 	w.Optional(14, r.IssuerProof)
+	if r.Policy != (trust.PolicyStamp{}) {
+		w.Optional(15, r.Policy[:])
+	}
 	body, err := w.Bytes()
 	if err != nil {
 		return nil, fmt.Errorf("record: %w", err)
@@ -165,6 +171,9 @@ func Decode(raw []byte) (*Record, error) {
 		rec.TLS = binary.BigEndian.Uint16(port)
 	}
 	rec.IssuerProof = r.Optional(14)
+	if stamp := r.Optional(15); len(stamp) == len(rec.Policy) {
+		rec.Policy = trust.PolicyStamp(stamp)
+	}
 	r.Fail(rec.checkForm(flags))
 	if err := r.Close(); err != nil {
 		return nil, fmt.Errorf("record: %w", err)

@@ -51,6 +51,7 @@ type Delegation struct {
 	raw          []byte
 	hash         [32]byte
 	object       wire.Object
+	motion       Motion
 }
 
 // Grant is the right to announce a prefix and what lies within it.
@@ -70,8 +71,9 @@ type Certificate struct {
 	NotAfter    time.Time
 	Serial      [16]byte
 	Permissions Permissions
-	Delegation  [32]byte // hash of the delegation object
-	Ticket      [16]byte // zero: none
+	Delegation  [32]byte    // hash of the delegation object
+	Ticket      [16]byte    // zero: none
+	Origin      IdentityKey // that it has joined with, and is revoked by; zero: Identity
 	raw         []byte
 	hash        [32]byte
 	object      wire.Object
@@ -87,8 +89,7 @@ const (
 // Tolerance is how far two clocks may differ (docs/security.md, Clocks).
 const Tolerance = 2 * time.Hour
 
-// Sign returns the delegation as signed by the authority.
-func (d Delegation) Sign(mesh MeshID, authority ed25519.PrivateKey) (*Delegation, error) {
+func (d Delegation) terms() *wire.Writer {
 	var w wire.Writer
 	w.Uint8(1, uint8(d.Kind))
 	w.Uint64(2, d.Number)
@@ -100,7 +101,12 @@ func (d Delegation) Sign(mesh MeshID, authority ed25519.PrivateKey) (*Delegation
 	w.Time(8, d.NotAfter)
 	w.Uint32(9, uint32(d.Permissions))
 	w.Uint32(10, d.Epoch)
-	raw, err := encode(wire.Delegation, mesh, &w, authority)
+	return &w
+}
+
+// Sign returns the delegation as signed by the authority.
+func (d Delegation) Sign(mesh MeshID, authority ed25519.PrivateKey) (*Delegation, error) {
+	raw, err := encode(wire.Delegation, mesh, d.terms(), authority)
 	if err != nil {
 		return nil, wrap("delegation", err)
 	}
@@ -126,6 +132,7 @@ func DecodeDelegation(raw []byte) (*Delegation, error) {
 	d.NotBefore, d.NotAfter = r.Time(7), r.Time(8)
 	d.Permissions = Permissions(r.Uint32(9))
 	d.Epoch = r.Uint32(10)
+	d.motion = cutMotion(o, r)
 	r.Fail(d.checkForm())
 	if err := r.Close(); err != nil {
 		return nil, wrap("delegation", err)
@@ -172,6 +179,9 @@ func (c Certificate) Sign(mesh MeshID, d *Delegation, issuer ed25519.PrivateKey)
 	if c.Ticket != [16]byte{} {
 		w.Optional(11, c.Ticket[:])
 	}
+	if c.Origin != (IdentityKey{}) {
+		w.Optional(12, c.Origin[:])
+	}
 	raw, err := encode(wire.Certificate, mesh, &w, issuer)
 	if err != nil {
 		return nil, wrap("certificate", err)
@@ -200,6 +210,7 @@ func DecodeCertificate(raw []byte) (*Certificate, error) {
 	c.Permissions = Permissions(r.Uint32(9))
 	r.RequiredFixed(10, c.Delegation[:])
 	r.OptionalNonZero(11, c.Ticket[:])
+	r.OptionalNonZero(12, c.Origin[:])
 	if err := r.Close(); err != nil {
 		return nil, wrap("certificate", err)
 	}
@@ -251,14 +262,13 @@ func (ch Chain) Key() [32]byte {
 
 // VerifyDelegation checks that the authority signed d.
 func (root *Root) VerifyDelegation(d *Delegation) error {
-	key, _, ok := root.authority(d.Epoch)
-	if !ok {
+	if d.Epoch > root.Epoch() {
 		return fmt.Errorf("delegation: authority epoch %d is not known: %w", d.Epoch, ErrSignature)
 	}
 	if root.delegations.has(d.hash) {
 		return nil
 	}
-	if !d.object.Verify(root.id, 0, key[:]) {
+	if !root.byAuthority(d.Epoch, d.object, d.motion) {
 		return fmt.Errorf("delegation: %w", ErrSignature)
 	}
 	root.delegations.add(d.hash)
@@ -351,6 +361,11 @@ func (d *Delegation) Kin(other *Delegation) bool {
 // IssuerProof is what the key of a delegation signs to show that the gateway with an identity holds it.
 func IssuerProof(mesh MeshID, identity IdentityKey) []byte {
 	return append(append([]byte("planetmesh/1/issuer\x00"), mesh[:]...), identity[:]...)
+}
+
+// RotationProof is what the next identity of a gateway signs to show that the gateway holds it.
+func RotationProof(mesh MeshID, identity IdentityKey) []byte {
+	return append(append([]byte("planetmesh/1/rotation\x00"), mesh[:]...), identity[:]...)
 }
 
 // ValidAt checks the validity of a chain at a time, within Tolerance.

@@ -43,6 +43,8 @@ const (
 	EnrolExpired EnrolStatus = 3
 	EnrolVoid    EnrolStatus = 4
 	EnrolRefused EnrolStatus = 5
+	// EnrolDelegated answers the ticket of an organisation, with a delegation for the key that asked.
+	EnrolDelegated EnrolStatus = 6
 )
 
 // Labels of the sealing (docs/protocol.md, section 2).
@@ -217,9 +219,9 @@ func decodeReply(raw []byte) (*EnrolReply, error) {
 func (reply EnrolReply) checkForm() error {
 	granted := reply.Status == EnrolGranted
 	switch {
-	case reply.Status < EnrolGranted, reply.Status > EnrolRefused:
+	case reply.Status < EnrolGranted, reply.Status > EnrolDelegated:
 		return fmt.Errorf("%w: status %d", ErrFormat, reply.Status)
-	case (reply.Delegation != nil) != granted, (reply.Certificate != nil) != granted:
+	case (reply.Delegation != nil) != (granted || reply.Status == EnrolDelegated), (reply.Certificate != nil) != granted:
 		return fmt.Errorf("%w: status %d with %d bytes of chain", ErrFormat, reply.Status, len(reply.Delegation)+len(reply.Certificate))
 	}
 	return nil

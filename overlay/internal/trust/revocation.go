@@ -36,6 +36,7 @@ type Revocation struct {
 	raw        []byte
 	id         [32]byte // SHA-256 of raw
 	object     wire.Object
+	motion     Motion
 	signer     signer // set by verify
 }
 
@@ -69,9 +70,7 @@ type signer struct {
 	epoch      uint32
 }
 
-// Sign returns the revocation object. The key is the authority's, or that of
-// the delegation.
-func (v Revocation) Sign(mesh MeshID, key ed25519.PrivateKey) ([]byte, error) {
+func (v Revocation) terms() *wire.Writer {
 	var w wire.Writer
 	w.Uint8(1, uint8(v.Kind))
 	w.Field(2, v.Target)
@@ -80,7 +79,13 @@ func (v Revocation) Sign(mesh MeshID, key ed25519.PrivateKey) ([]byte, error) {
 		w.Field(4, v.Delegation.raw)
 	}
 	w.Uint64(5, v.Number)
-	return encode(wire.Revocation, mesh, &w, key)
+	return &w
+}
+
+// Sign returns the revocation object. The key is the authority's, or that of
+// the delegation.
+func (v Revocation) Sign(mesh MeshID, key ed25519.PrivateKey) ([]byte, error) {
+	return encode(wire.Revocation, mesh, v.terms(), key)
 }
 
 // NewRevocations returns an empty set.
@@ -171,6 +176,12 @@ func decodeRevocation(raw []byte) (*Revocation, error) {
 	if v.Number = r.Uint64(5); v.Number == 0 {
 		r.Fail(fmt.Errorf("%w: number 0", ErrFormat))
 	}
+	if delegation == nil {
+		// One of a council could else sign the same again and again, and fill the quota.
+		if v.motion = cutMotion(o, r); v.motion.Endorsements != nil {
+			v.id = sha256.Sum256(v.motion.Terms)
+		}
+	}
 	r.Fail(v.checkTarget())
 	if err := r.Close(); err != nil {
 		return nil, err
@@ -203,8 +214,7 @@ func (v *Revocation) verify(root *Root) error {
 // verifyAuthority finds the epoch whose authority key signed.
 func (v *Revocation) verifyAuthority(root *Root) error {
 	for epoch := range uint32(len(root.epochs())) + 1 {
-		key, _, _ := root.authority(epoch)
-		if v.object.Verify(root.id, 0, key[:]) {
+		if root.byAuthority(epoch, v.object, v.motion) {
 			v.signer = signer{epoch: epoch}
 			return nil
 		}
@@ -236,6 +246,7 @@ func (s *Revocations) Revoked(ch Chain) bool {
 	return ch.withdrawnBy(s.targets[target{RevokeSerial, string(c.Serial[:])}]) ||
 		ch.withdrawnBy(s.targets[target{RevokeIdentity, string(c.Identity[:])}]) ||
 		ch.withdrawnBy(s.targets[target{RevokeEpoch, string(EpochTarget(ch.Delegation.Epoch))}]) ||
+		c.Origin != IdentityKey{} && ch.withdrawnBy(s.targets[target{RevokeIdentity, string(c.Origin[:])}]) ||
 		c.Ticket != [16]byte{} && ch.withdrawnBy(s.targets[target{RevokeTicket, string(c.Ticket[:])}]) ||
 		ch.Delegation.Organisation != "" && ch.withdrawnBy(s.targets[target{RevokeOrganisation, ch.Delegation.Organisation}])
 }

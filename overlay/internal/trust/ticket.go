@@ -32,6 +32,8 @@ type Ticket struct {
 	Bound            IdentityKey // zero: whoever comes first
 	Epochs           [][]byte
 	Permissions      Permissions
+	// SitePrefix makes it one for an organisation, whose name is Site and whose ranges are Prefixes.
+	SitePrefix string
 	// seed is in a function, because package fmt prints what others hold in
 	// unexported fields without asking our methods, but no function's variables.
 	seed func() [32]byte
@@ -98,6 +100,7 @@ func (t *Ticket) encode(issuer ed25519.PrivateKey) ([]byte, error) {
 	}
 	w.Field(14, concat(t.Epochs))
 	w.Uint32(15, uint32(t.Permissions))
+	w.Field(16, []byte(t.SitePrefix))
 	return encode(wire.Ticket, t.Root.id, &w, issuer)
 }
 
@@ -164,6 +167,7 @@ func (t *Ticket) decode(o wire.Object) error {
 	t.Epochs, err = wire.SplitList(wire.Epoch, r.Field(14))
 	r.Fail(err)
 	t.Permissions = Permissions(r.Uint32(15))
+	t.SitePrefix = string(r.Field(16))
 	if err := r.Close(); err != nil {
 		return err
 	}
@@ -183,6 +187,9 @@ func (t *Ticket) verify(o wire.Object) error {
 	}
 	if [32]byte(t.key().Public().(ed25519.PublicKey)) != t.Key {
 		return fmt.Errorf("secret part does not fit: %w", ErrSignature)
+	}
+	if t.SitePrefix != "" { // the authority signs that, not this delegation
+		return nil
 	}
 	block := OverlayBlock(t.Root.id)
 	for _, p := range t.Prefixes {

@@ -18,9 +18,10 @@ import (
 // of them, and a packet in between finds no owner. So the prefix is given to a peer that
 // is nobody, and goes with that one.
 type program struct {
-	nobody wgtypes.Key
-	steps  []wgtypes.PeerConfig
-	taken  bool // nobody has something
+	nobody  wgtypes.Key
+	secrets secrets
+	steps   []wgtypes.PeerConfig
+	taken   bool // nobody has something
 }
 
 func (p *program) add(t *table, changes engine.Changes, endpoints map[trust.GatewayID]conn.Endpoint) {
@@ -28,7 +29,8 @@ func (p *program) add(t *table, changes engine.Changes, endpoints map[trust.Gate
 		key := wgtypes.Key(c.Key)
 		switch c.Op {
 		case engine.AddPeer:
-			p.steps = append(p.steps, wgtypes.PeerConfig{PublicKey: key, Endpoint: kernelEndpoint(endpoints[c.Peer])})
+			// Also if there is none: a peer that an earlier run left has the secret of that run.
+			p.steps = append(p.steps, wgtypes.PeerConfig{PublicKey: key, PresharedKey: new(wgtypes.Key(p.secrets[c.Peer])), Endpoint: kernelEndpoint(endpoints[c.Peer])})
 		case engine.RemovePeer:
 			p.steps = append(p.steps, wgtypes.PeerConfig{PublicKey: key, Remove: true})
 		case engine.AddPrefix:

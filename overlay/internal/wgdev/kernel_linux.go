@@ -43,6 +43,7 @@ type kernel struct {
 	inherits bool       // there may be peers that nobody asked for in this run
 	before   map[trust.ExchangeKey]PeerStats
 	doubts   map[trust.ExchangeKey]doubt
+	secrets  secrets
 
 	endsMu sync.Mutex // guards ends
 	ends   map[trust.ExchangeKey]conn.Endpoint
@@ -107,7 +108,7 @@ func takeKernel(c Config, k KernelConfig, mtu int, found bool) (_ *kernel, err e
 	}
 	d := &kernel{
 		name: c.Name, owner: k.Owner, mtu: mtu, port: uint16(have.ListenPort), log: c.Logger, client: client,
-		bind: c.Bind, endpoint: c.EndpointText, nobody: nobody.PublicKey(), inherits: found,
+		bind: c.Bind, endpoint: c.EndpointText, nobody: nobody.PublicKey(), inherits: found, secrets: make(secrets),
 		before: make(map[trust.ExchangeKey]PeerStats), doubts: make(map[trust.ExchangeKey]doubt),
 		ends:    make(map[trust.ExchangeKey]conn.Endpoint),
 		applied: make(wakeup, 1), closing: make(chan struct{}), done: make(chan struct{}),
@@ -138,7 +139,7 @@ func (d *kernel) Apply(ctx context.Context, changes engine.Changes) error {
 		return err
 	}
 	d.follow(changes, endpoints)
-	p := &program{nobody: d.nobody}
+	p := &program{nobody: d.nobody, secrets: d.secrets}
 	steps, err := now.with(nil)
 	if err != nil {
 		return err

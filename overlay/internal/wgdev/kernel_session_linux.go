@@ -116,7 +116,7 @@ func (d *kernel) renew(key trust.ExchangeKey) {
 	d.endsMu.Lock()
 	end := d.ends[key]
 	d.endsMu.Unlock()
-	p := &program{nobody: d.nobody}
+	p := &program{nobody: d.nobody, secrets: d.secrets}
 	p.add(steps, changes, map[trust.GatewayID]conn.Endpoint{changes[0].Peer: end})
 	if err := d.carryOut(p); err != nil {
 		d.log.Debug("peer not made anew", "err", err)
@@ -132,3 +132,16 @@ func unmapped(p wgtypes.Peer) netip.AddrPort {
 	to := p.Endpoint.AddrPort()
 	return netip.AddrPortFrom(to.Addr().Unmap().WithZone(""), to.Port())
 }
+
+func (d *kernel) Preshare(id trust.GatewayID, secret [32]byte) error {
+	d.applying.Lock()
+	defer d.applying.Unlock()
+	if d.isClosed() {
+		return ErrClosed
+	}
+	return d.secrets.note(d.table.Load(), id, secret, func(key trust.ExchangeKey, secret [32]byte) error {
+		return d.carryOut(&program{steps: []wgtypes.PeerConfig{{PublicKey: wgtypes.Key(key), UpdateOnly: true, PresharedKey: new(wgtypes.Key(secret))}}})
+	})
+}
+
+func (d *kernel) Rekey(trust.ExchangeKey) {}

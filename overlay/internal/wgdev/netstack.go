@@ -45,6 +45,7 @@ type Netstack struct {
 	stack *stack.Stack
 	link  *channel.Endpoint
 	mtu   int
+	gate  gate
 
 	queued wakeup // the stack has something to send
 	closed chan struct{}
@@ -223,6 +224,7 @@ func (d *stackDevice) take(bufs [][]byte, sizes []int, offset int) (n int) {
 		}
 		if pkt.Size() <= len(bufs[n])-offset {
 			sizes[n] = copyPacket(bufs[n][offset:], pkt)
+			d.s.gate.sent(bufs[n][offset:][:sizes[n]])
 			n++
 		}
 		pkt.DecRef()
@@ -246,7 +248,7 @@ func (d *stackDevice) Write(bufs [][]byte, offset int) (int, error) {
 	}
 	for _, b := range bufs {
 		b = b[offset:]
-		if len(b) == 0 {
+		if len(b) == 0 || !d.s.gate.admits(b) {
 			continue
 		}
 		if first := d.probes.acknowledgement(b); first != nil {

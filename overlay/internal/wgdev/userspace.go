@@ -24,6 +24,7 @@ type driver interface {
 	up() error
 	// set makes changes that were found to be right.
 	set(changes engine.Changes) error
+	preshare(key trust.ExchangeKey, secret [32]byte) error
 	states() (map[trust.ExchangeKey]*state, error)
 	// write writes the state as wg(8) reads it.
 	write(w io.Writer) error
@@ -53,7 +54,8 @@ type userspace struct {
 	counting sync.Mutex                      // guards before
 	before   map[trust.ExchangeKey]PeerStats // of peers that were made anew, until then
 
-	applying  sync.Mutex     // one Apply at a time
+	applying  sync.Mutex // one Apply at a time; guards secrets
+	secrets   secrets
 	beginning sync.WaitGroup // sessions.run
 	answering sync.WaitGroup // control.run
 	closing   chan struct{}
@@ -69,6 +71,7 @@ func openUserspace(c Config, t tun.Device, stack *Netstack, mtu int) (*userspace
 		endpoint: c.EndpointText,
 		private:  c.PrivateKey,
 		stack:    stack,
+		secrets:  make(secrets),
 		tun:      newGuard(t),
 		closing:  make(chan struct{}),
 		done:     make(chan struct{}),

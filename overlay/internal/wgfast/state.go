@@ -89,3 +89,13 @@ func (d *Device) with(public Key, f func(*Peer)) bool {
 	}
 	return p != nil
 }
+
+// Preshare sets the preshared key of the handshakes to come; sessions go on. It reports false if
+// there is no such peer.
+func (d *Device) Preshare(public, preshared Key) bool {
+	return d.with(public, func(p *Peer) {
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		p.relation.preshared = preshared
+	})
+}

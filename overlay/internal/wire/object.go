@@ -21,6 +21,7 @@ const (
 	Revocation   Type = 9
 	Introduction Type = 10
 	Suspicion    Type = 11
+	Policy       Type = 12
 )
 
 // Version is the version of every object (docs/protocol.md, section 2).
@@ -48,6 +49,7 @@ var kinds = map[Type]kind{
 	Revocation:   {"revocation", 1, 2 << 10},
 	Introduction: {"introduction", 0, 16 << 10},
 	Suspicion:    {"suspicion", 0, 64},
+	Policy:       {"policy", 1, 4 << 10},
 }
 
 // Object is an object taken apart. Its slices point into the raw bytes.

@@ -1,0 +1,102 @@
+package ctl
+
+import (
+	"context"
+	"net/http"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// Call is a request about trust: its method and path, and what answers it.
+type Call[In, Out any] struct {
+	pattern string
+	answer  func(context.Context, *overlay.Trust, In) (Out, error)
+}
+
+// Ask sends it to a daemon.
+func (c Call[In, Out]) Ask(ctx context.Context, client *Client, in In) (out Out, err error) {
+	method, path, _ := strings.Cut(c.pattern, " ")
+	return out, client.do(ctx, method, path, in, &out)
+}
+
+func (c Call[In, Out]) route(t *overlay.Trust) (string, func(*http.Request) (any, error)) {
+	return c.pattern, func(r *http.Request) (any, error) {
+		var in In
+		if _, none := any(in).(None); !none {
+			if err := readBody(r, &in); err != nil {
+				return nil, err
+			}
+		}
+		return c.answer(r.Context(), t, in)
+	}
+}
+
+// None is a request or an answer without content.
+type None struct{}
+
+// Text is a policy, a paper, a name, or the key of the authority.
+type Text struct {
+	Text string `json:"text"`
+	File string `json:"file,omitempty"` // for messages about a policy
+}
+
+const pathPolicy = "/v1/policy"
+
+// The calls; each is the method of overlay.Trust with that name.
+var (
+	Policy = Call[None, overlay.Policy]{"GET " + pathPolicy, func(_ context.Context, t *overlay.Trust, _ None) (overlay.Policy, error) {
+		return t.Policy(), nil
+	}}
+	CheckPolicy = Call[Text, []string]{"POST " + pathPolicy, func(_ context.Context, t *overlay.Trust, in Text) ([]string, error) {
+		doubts, err := t.CheckPolicy(in.File, in.Text)
+		return doubts, badRequest(err)
+	}}
+	SetPolicy = Call[Text, None]{"PUT " + pathPolicy, func(_ context.Context, t *overlay.Trust, in Text) (None, error) {
+		return None{}, t.SetPolicy(in.Text)
+	}}
+	Judge = Call[overlay.Flow, overlay.Verdict]{"POST /v1/verdict", func(ctx context.Context, t *overlay.Trust, in overlay.Flow) (overlay.Verdict, error) {
+		return t.Judge(ctx, in)
+	}}
+	Authority = Call[None, Text]{"POST /v1/authority", func(_ context.Context, t *overlay.Trust, _ None) (Text, error) {
+		key, err := t.Authority()
+		return Text{Text: key.Reveal()}, err
+	}}
+	KeepAuthority = Call[Text, None]{"PUT /v1/authority", func(_ context.Context, t *overlay.Trust, in Text) (None, error) {
+		return None{}, t.KeepAuthority(overlay.AuthorityKeyOf(in.Text), true)
+	}}
+	DropAuthority = Call[Text, None]{"DELETE /v1/authority", func(_ context.Context, t *overlay.Trust, in Text) (None, error) {
+		return None{}, t.KeepAuthority(overlay.AuthorityKeyOf(in.Text), false)
+	}}
+	Request = Call[overlay.PaperRequest, Text]{"POST /v1/papers", func(_ context.Context, t *overlay.Trust, in overlay.PaperRequest) (Text, error) {
+		p, err := t.Request(in)
+		if err != nil {
+			return Text{}, err
+		}
+		return Text{Text: p.Text()}, nil
+	}}
+	Install = Call[Text, None]{"PUT /v1/papers", func(ctx context.Context, t *overlay.Trust, in Text) (None, error) {
+		p, err := overlay.ParsePaper(in.Text)
+		if err != nil {
+			return None{}, badRequest(err)
+		}
+		return None{}, t.Install(ctx, p)
+	}}
+	RemoveOrganisation = Call[Text, None]{"DELETE /v1/organisations", func(ctx context.Context, t *overlay.Trust, in Text) (None, error) {
+		return None{}, t.RemoveOrganisation(ctx, in.Text)
+	}}
+	Rotate = Call[None, None]{"POST /v1/rotate", func(ctx context.Context, t *overlay.Trust, _ None) (None, error) {
+		return None{}, t.Rotate(ctx)
+	}}
+)
+
+var calls = []interface {
+	route(*overlay.Trust) (string, func(*http.Request) (any, error))
+}{Policy, CheckPolicy, SetPolicy, Judge, Authority, KeepAuthority, DropAuthority, Request, Install, RemoveOrganisation, Rotate}
+
+func badRequest(err error) error {
+	if err == nil {
+		return nil
+	}
+	return &requestError{http.StatusBadRequest, err.Error()}
+}

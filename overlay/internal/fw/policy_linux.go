@@ -1,0 +1,82 @@
+package fw
+
+import (
+	"encoding/binary"
+	"fmt"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/policy"
+)
+
+// confirmed is IPS_CONFIRMED of linux/netfilter/nf_conntrack_common.h: the first packet of the
+// connection has passed this host. Unlike "established" it holds for flows that nobody answers.
+const confirmed = 1 << 3
+
+// police judges the first packet of each connection out of the overlay: after it is tracked, and
+// before others translate its destination. Names have chains of their own, so that there are as
+// many rules as lines and prefixes, not their product.
+func police(link string, f policy.Filter) []chainRules {
+	verdict := func(kind expr.VerdictKind, chain string) []expr.Any {
+		return []expr.Any{&expr.Verdict{Kind: kind, Chain: chain}}
+	}
+	all := []chainRules{{
+		chain: &nftables.Chain{
+			Name: "arriving", Type: nftables.ChainTypeFilter, Policy: new(nftables.ChainPolicyAccept),
+			Hooknum: nftables.ChainHookPrerouting, Priority: nftables.ChainPriorityMangle,
+		},
+		rules: [][]expr.Any{slices.Concat(matchLink(expr.MetaKeyIIFNAME, link), verdict(expr.VerdictJump, "judged"))},
+	}, {
+		chain: &nftables.Chain{Name: "judged"},
+		rules: [][]expr.Any{{
+			&expr.Ct{Key: expr.CtKeySTATUS, Register: 1},
+			&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: 4, Mask: binary.NativeEndian.AppendUint32(nil, confirmed), Xor: make([]byte, 4)},
+			&expr.Cmp{Op: expr.CmpOpNeq, Register: 1, Data: make([]byte, 4)},
+			&expr.Verdict{Kind: expr.VerdictAccept},
+		}},
+	}}
+	groups := make(map[policy.Rule]string)
+	for _, r := range f.Rules {
+		then := verdict(expr.VerdictAccept, "")
+		if !r.Allow {
+			then = append([]expr.Any{&expr.Counter{}}, verdict(expr.VerdictDrop, "")...)
+		}
+		if key := (policy.Rule{From: r.From, Allow: r.Allow}); r.From.Named() {
+			if groups[key] == "" {
+				groups[key] = fmt.Sprint("senders-", r.Line)
+				group := chainRules{chain: &nftables.Chain{Name: groups[key]}}
+				for _, p := range f.Groups[r.From] {
+					group.rules = append(group.rules, slices.Concat(matchAddress(p, source), then))
+				}
+				all = append(all, group)
+			}
+			then = verdict(expr.VerdictJump, groups[key])
+		}
+		all[1].rules = append(all[1].rules, slices.Concat(matchRule(r), then))
+		if r.Protocol == policy.ICMP {
+			r.Protocol = policy.ICMPv6
+			all[1].rules = append(all[1].rules, slices.Concat(matchRule(r), then))
+		}
+	}
+	return all
+}
+
+func matchRule(r policy.Rule) (match []expr.Any) {
+	if r.Protocol != 0 {
+		match = append(match, &expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1}, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{byte(r.Protocol)}})
+	}
+	if r.Low != 0 {
+		match = append(match, &expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: 2, Len: 2},
+			&expr.Cmp{Op: expr.CmpOpGte, Register: 1, Data: binary.BigEndian.AppendUint16(nil, r.Low)},
+			&expr.Cmp{Op: expr.CmpOpLte, Register: 1, Data: binary.BigEndian.AppendUint16(nil, r.High)})
+	}
+	if r.From.Prefix.IsValid() {
+		match = append(match, matchAddress(r.From.Prefix, source)...)
+	}
+	if r.To.Prefix.IsValid() {
+		match = append(match, matchAddress(r.To.Prefix, destination)...)
+	}
+	return match
+}

@@ -1,0 +1,70 @@
+package policy
+
+import (
+	"net/netip"
+	"slices"
+)
+
+// Sender is a gateway, with the sources that its packets may have.
+type Sender struct {
+	Organisation, Site string
+	Prefixes           []netip.Prefix
+}
+
+// Filter is a policy as it stands at one site. The zero value lets everything in.
+type Filter struct {
+	Rules  []Rule                 // of To only the prefix counts
+	Groups map[Who][]netip.Prefix // of each From that is a name
+}
+
+// Named reports whether it is an organisation or a site.
+func (w Who) Named() bool { return w.Organisation != "" || w.Site != "" }
+
+// At makes the filter of a site.
+func At(site string, rules []Rule, senders []Sender) Filter {
+	all := make(map[Who][]netip.Prefix)
+	for _, s := range senders {
+		for _, w := range []Who{{Organisation: s.Organisation}, {Site: s.Site}} {
+			all[w] = append(all[w], s.Prefixes...)
+		}
+	}
+	f := Filter{Groups: make(map[Who][]netip.Prefix)}
+	for _, r := range rules {
+		if r.To.Site != "" && r.To.Site != site {
+			continue
+		}
+		f.Rules = append(f.Rules, r)
+		if _, done := f.Groups[r.From]; !done && r.From.Named() {
+			f.Groups[r.From] = slices.Compact(slices.SortedFunc(slices.Values(all[r.From]), netip.Prefix.Compare))
+		}
+	}
+	return f
+}
+
+// Denies reports whether anything may be kept out.
+func (f Filter) Denies() bool {
+	return slices.ContainsFunc(f.Rules, func(r Rule) bool { return !r.Allow })
+}
+
+// Flow is the first packet of a connection.
+type Flow struct {
+	From, To netip.Addr
+	Protocol Protocol
+	Port     uint16
+}
+
+// Judge returns the first rule that fits; if none does, one without a line, which allows.
+func (f Filter) Judge(c Flow) Rule {
+	for i := range f.Rules {
+		switch r := &f.Rules[i]; {
+		case r.Protocol != 0 && r.Protocol != c.Protocol:
+		case r.Low != 0 && (c.Port < r.Low || c.Port > r.High):
+		case r.To.Prefix.IsValid() && !r.To.Prefix.Contains(c.To):
+		case r.From.Prefix.IsValid() && !r.From.Prefix.Contains(c.From):
+		case r.From.Named() && !slices.ContainsFunc(f.Groups[r.From], func(p netip.Prefix) bool { return p.Contains(c.From) }):
+		default:
+			return *r
+		}
+	}
+	return Rule{Allow: true}
+}

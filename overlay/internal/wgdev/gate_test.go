@@ -1,0 +1,64 @@
+package wgdev
+
+import (
+	"encoding/binary"
+	"net/netip"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/policy"
+)
+
+func shutGate() *gate {
+	g := new(gate)
+	g.filter.Store(&policy.Filter{Rules: []policy.Rule{{Allow: true, Protocol: policy.TCP, Low: 80, High: 80}, {}}})
+	return g
+}
+
+// over6 is a packet from an address to itself.
+func over6(next byte, payload ...byte) []byte {
+	addr := netip.MustParseAddr("fd00::1").AsSlice()
+	return slices.Concat(binary.BigEndian.AppendUint16([]byte{0x60, 0, 0, 0}, uint16(len(payload))), []byte{next, 64}, addr, addr, payload)
+}
+
+func TestGateIsNotTalkedAround(t *testing.T) {
+	tcp := func(port, flags byte) []byte { return []byte{0, 9, 0, port, 12: 0x50, flags, 19: 0} }
+	const syn, fin, ack = 2, 1, 16
+	behind := func(header byte, b []byte) []byte { return over6(header, append([]byte{6, 7: 0}, b...)...) }
+	for name, b := range map[string][]byte{
+		"+port": over6(6, tcp(80, syn)...), "+answer": over6(6, tcp(22, syn|ack)...), "+port in a fragment": behind(44, tcp(80, syn)),
+		"-port": over6(6, tcp(22, syn)...), "-odd flags": over6(6, tcp(22, syn|fin)...), "-port in a fragment": behind(44, tcp(22, syn)),
+		"-tiny fragment": behind(44, tcp(22, syn)[:8]), "-options": behind(60, tcp(22, syn)),
+		"-ping": over6(58, 128, 0, 0, 0, 0, 0, 0, 0), "+too big": over6(58, 2, 0, 0, 0, 0, 0, 5, 0),
+	} {
+		if shutGate().admits(b) != (name[0] == '+') {
+			t.Error(name)
+		}
+	}
+}
+
+func TestGateLetsAnswersInForAWhile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		g, answer := shutGate(), over6(17, 0, 53, 0, 9, 0, 8, 0, 0)
+		before := g.admits(answer)
+		g.sent(over6(17, 0, 9, 0, 53, 0, 8, 0, 0))
+		time.Sleep(flowTime + time.Second) // virtual
+		then := g.admits(answer)
+		time.Sleep(3 * flowTime) // virtual
+		if after := g.admits(answer); before || !then || after {
+			t.Errorf("before the question %v, then %v, long after %v", before, then, after)
+		}
+	})
+}
+
+func FuzzGate(f *testing.F) {
+	f.Add(over6(44, 17, 0, 0, 0, 0, 0, 0, 0, 0, 9, 0, 9, 0, 8, 0, 0))
+	f.Add([]byte{0x45, 3: 28, 9: 17, 27: 0})
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if c, _, later := dissect(b); shutGate().admits(b) && c.Protocol == policy.UDP && !later {
+			t.Error("a datagram came in unasked")
+		}
+	})
+}

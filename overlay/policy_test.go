@@ -1,0 +1,69 @@
+package overlay_test
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func (w *world) mustPolice(issuer int, text string) {
+	w.t.Helper()
+	w.must(w.meshes[issuer].Trust().SetPolicy(text))
+	w.until(10*time.Second, "all have the policy", func() bool { return len(w.meshes[issuer].Trust().Policy().Behind) == 0 })
+}
+
+func (w *world) judge(at int, from, to string) (overlay.Verdict, error) {
+	return w.meshes[at].Trust().Judge(w.t.Context(), overlay.Flow{From: netip.MustParseAddr(from), To: netip.MustParseAddr(to), Protocol: "tcp", Port: 22})
+}
+
+func TestPolicyIsEachOrganisationsOwnAndOutlastsRecovery(t *testing.T) {
+	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
+		kyoto := w.letKyotoIn()
+		if err := w.meshes[1].Trust().SetPolicy(""); !errors.Is(err, overlay.ErrNotIssuer) {
+			t.Errorf("at a member: %v", err)
+		}
+		const text = "# ours\ndeny from org:kyoto-u to any"
+		w.mustPolice(0, text)
+		w.mustPolice(kyoto, "deny from site:site2 to any")
+		for ends, line := range map[[2]string]int{{"10.20.1.1", "10.1.0.1"}: 2, {"10.2.0.1", "10.20.1.1"}: 1, {"10.1.0.1", "10.20.1.1"}: 0} {
+			if v, err := w.judge(kyoto, ends[0], ends[1]); err != nil || v.Line != line || v.Allow != (line == 0) {
+				t.Errorf("%v: %+v, %v", ends, v, err)
+			}
+		}
+		if v, err := w.judge(kyoto, "10.2.0.1", "10.1.0.1"); err == nil {
+			t.Errorf("an outsider is told %+v", v)
+		}
+		if doubts, _ := w.meshes[0].Trust().CheckPolicy("f", text+"\ndeny from org:kyoto to any"); len(doubts) != 1 || !strings.HasPrefix(doubts[0], "f:3: ") {
+			t.Errorf("doubts: %q", doubts)
+		}
+		w.mustRecover(1, overlay.RecoverRequest{Secret: secret})
+		late := w.letIn(1, "late", "", "10.9.0.0/16")
+		w.until(time.Minute, "a newcomer has it", func() bool { return w.meshes[late].Trust().Policy().Text == text })
+		if w.restart(late); w.meshes[late].Trust().Policy().Text != text {
+			t.Error("it starts without")
+		}
+	})
+}
+
+func TestEmbeddedGatewayEnforcesThePolicy(t *testing.T) {
+	a := mustOpen(t, overlay.Config{Store: mustInit(t, "one", "10.1.0.0/16"), LocalAddrs: loopback})
+	if err := a.Trust().SetPolicy("deny from site:two to site:one"); err != nil {
+		t.Fatal(err)
+	}
+	b := mustOpen(t, overlay.Config{Store: mustJoin(t, a, "two", "10.2.0.0/16"), LocalAddrs: loopback})
+	mustGreet(t, a)
+	mustGreet(t, b)
+	if got, err := greeting(t.Context(), a, "two:80"); got != "hello" {
+		t.Fatalf("out, and the answer in: %v", err)
+	}
+	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+	defer cancel()
+	if got, err := greeting(ctx, b, "one:80"); !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("in: %q, %v", got, err)
+	}
+}
