@@ -51,14 +51,15 @@ race: ## all of them under the race detector; minutes longer
 lint: $(LINTER) ## gofmt, vet, staticcheck and the rest of .golangci.yml
 	$(LINTER) run
 
+# With -trimpath it shares what make build has compiled; the other flags, here and in cross, save the compiler work.
 $(LINTER): internal/tools/go.mod internal/tools/go.sum
-	CGO_ENABLED=0 go -C internal/tools build -o ../../$@ github.com/golangci/golangci-lint/v2/cmd/golangci-lint && touch $@
+	CGO_ENABLED=0 go -C internal/tools build -trimpath -ldflags=-s -gcflags='github.com/...=-l -dwarf=false' -o ../../$@ github.com/golangci/golangci-lint/v2/cmd/golangci-lint && touch $@
 
 tidy-check: ## go.mod and go.sum say what the code needs
 	go mod tidy -diff
 
 cross: ## overlay and examples/embed for the other platforms
-	for p in $(PLATFORMS); do echo "cross: $$p" && CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath ./overlay/... ./examples/embed; done
+	for p in $(PLATFORMS); do echo "cross: $$p" && CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -gcflags='all=-N -l -dwarf=false' ./overlay/... ./examples/embed; done
 
 released: ## what others wrote against the released API still compiles; flags and commands have tests of their own
 	.ci/released

@@ -69,7 +69,9 @@ func sitesOf(ctx context.Context, p *places) ([]string, error) {
 	}
 	sites := []string{s.Self.Site}
 	for _, peer := range s.Peers {
-		sites = append(sites, peer.Site)
+		if peer.State != overlay.PeerRevoked && peer.State != overlay.PeerLeft {
+			sites = append(sites, peer.Site)
+		}
 	}
 	slices.Sort(sites)
 	return slices.Compact(sites), nil

@@ -2,10 +2,12 @@ package overlay
 
 import (
 	"context"
+	"errors"
 	"net"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
 // newExchangers are the anti-entropy of two gateways, whose streams lead to each other.
@@ -82,5 +84,26 @@ func TestExchangeEndsWhereTheOtherSideTalksNonsense(t *testing.T) {
 	entry := record.DigestEntry{ID: GatewayID{7}, Order: record.Order{Generation: 2, Sequence: 3}}
 	if back, err := decodeDigest(encodeDigest([]record.DigestEntry{entry})); err != nil || len(back) != 1 || back[0] != entry {
 		t.Errorf("digest there and back: %v, %v", back, err)
+	}
+}
+
+func TestRevocationsBeyondOneMessageArriveInPieces(t *testing.T) {
+	o := newOffice(t)
+	a, b := newExchangers(t, o)
+	authority, err := loadAuthority(o.store, o.root)
+	for _, name := range []string{"a", "b"} {
+		d, unsigned := Organisation{Name: name, Ranges: prefixes("10.0.0.0/8")}.terms(publicOf(o.key), 0, o.now).Sign(o.self.mesh, authority)
+		for n := range uint64(500) {
+			raw, bad := trust.Revocation{Kind: trust.RevokeIdentity, Target: make([]byte, 32), KeepUntil: o.now, Delegation: d, Number: n + 1}.Sign(o.self.mesh, o.key)
+			_, refused := a.registry.revocations.Add(raw)
+			err = errors.Join(err, unsigned, bad, refused)
+		}
+	}
+	rounds := 0
+	for ; err == nil && rounds < 50 && len(b.registry.revocations.Raw()) < 1000; rounds++ {
+		err = a.reconcile(t.Context(), GatewayID{2})
+	}
+	if err != nil || rounds < 2 || rounds == 50 {
+		t.Errorf("after %d exchanges: %v", rounds, err)
 	}
 }

@@ -4,6 +4,7 @@ package meshlab_test
 
 import (
 	"context"
+	"errors"
 	"os"
 	"testing"
 	"time"
@@ -96,15 +97,40 @@ func TestKernelRenewsKeysUnderLoad(t *testing.T) {
 			w.must(err)
 		}
 	})
+	w.postQuantum(ctx, "a", "b")
+	w.postQuantum(ctx, "a", "c")
 }
 
 func TestKernelSharesAMeshWithTheRelease(t *testing.T) {
-	ctx, w := newKernelInternet(t, meshlab.Site{Name: "a", Args: inKernel}, meshlab.Site{Name: "b"})
+	ctx, w := newKernelInternet(t, meshlab.Site{Name: "a", Args: inKernel}, meshlab.Site{Name: "b"}, meshlab.Site{Name: "c"})
 	w.must(w.Stop(ctx, "gw-b"))
 	w.must(w.RunProgram(ctx, "gw-b", os.Getenv("MESHD_RELEASED")))
 	_, _, err := w.WaitFull(ctx, netlab.PingOptions{}, nil)
 	w.must(err)
 	w.copies(ctx, "a", "b")
+
+	// It believes an organisation, with a policy and after new keys.
+	w.must(w.Destroy(ctx, "gw-c"))
+	w.must(w.Shell(ctx, "gw-a", os.Getenv("MESHD")+" remove c --yes"))
+	ticket, err := w.Meshd(ctx, "gw-a", "ticket", "--org", "third", "--site-prefix", "c", "--prefix", "10.0.3.0/24")
+	w.must(err)
+	_, err = w.Meshd(ctx, "gw-c", "join", "--state", "state", "--site", "c", "--prefix", "10.0.3.0/24", ticket)
+	w.must(err)
+	w.must(w.Run(ctx, "gw-c"))
+	w.must(w.Shell(ctx, "gw-c", "echo deny from any to any udp >p; "+os.Getenv("MESHD")+" policy set p --yes && "+os.Getenv("MESHD")+" rotate gateway --yes"))
+	_, _, err = w.WaitFull(ctx, netlab.PingOptions{}, nil)
+	w.must(err)
+	w.copies(ctx, "b", "c")
+}
+
+func TestKernelKeepsItsPolicyOverNewKeys(t *testing.T) {
+	ctx, w := newKernelInternet(t, meshlab.Site{Name: "b", Args: inKernel}, meshlab.Site{Name: "a", Args: inKernel})
+	w.must(w.Police(ctx, "b", "# one port", 4711))
+	_, err := w.RollOver(ctx, "a", "b")
+	w.must(err)
+	if _, err := w.World().Host("a").Dial(within(t, 2*time.Second), "tcp", "10.0.1.9:4711"); !os.IsTimeout(err) && !errors.Is(err, context.DeadlineExceeded) {
+		t.Errorf("a port that is denied: %v", err)
+	}
 }
 
 func TestKernelIsImpairedUntilMeshdIsKilled(t *testing.T) {
