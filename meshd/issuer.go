@@ -64,7 +64,7 @@ func issuers(s ctl.Status) string {
 	case up == 0:
 		return list + "; if that is for good: meshd recover"
 	case len(names) == 1:
-		return list + " alone renews certificates (meshd issuer add)"
+		return "warning: only " + list + " renews certificates (meshd issuer add)"
 	default:
 		return list
 	}

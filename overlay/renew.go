@@ -40,6 +40,9 @@ func (co *courier) renewIfDue(ctx context.Context) {
 		return
 	}
 	if err := co.renew(ctx); err != nil {
+		if now.After(c.NotAfter) { // so may those of all issuers seem, and then none is asked
+			err = fmt.Errorf("%w; it is over by the clock here, which says %s", err, now.UTC().Format(time.DateTime))
+		}
 		co.warn("renew", fmt.Sprintf("certificate ends %s and could not be renewed yet: %v", c.NotAfter.Format(time.DateTime), err))
 		return
 	}
@@ -80,7 +83,11 @@ func (co *courier) atAnIssuer(ask func(GatewayID) error) error {
 	}
 	failed := errors.New("no other issuer is known")
 	for i, id := range ids {
-		switch err := ask(id); {
+		err := ask(id)
+		if err != nil && !co.answers(id) {
+			err = fmt.Errorf("it does not answer: %w", err)
+		}
+		switch {
 		case err == nil:
 			return nil
 		case i == 0:

@@ -194,7 +194,9 @@ func (o *overview) status() Status {
 		s.Self.Interface = o.control.device.Name()
 		s.Self.Datapath, s.Self.DatapathWhy = o.datapath.kind, o.datapath.why
 	}
-	s.Self.Routes = o.publisher.announces()
+	if s.Self.Routes = o.publisher.announces(); o.publisher.ousted.Load() {
+		s.Self.Routes = []Route{}
+	}
 	if own := o.publisher.own(); own != nil {
 		s.Self.Endpoints = slices.Clone(own.Endpoints)
 		s.Self.Sequence = own.Sequence
