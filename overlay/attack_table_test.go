@@ -18,6 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
 
@@ -85,7 +86,7 @@ var attacks = []struct {
 		before := count(w.meshes[0], "stream.handshakes")
 		var all sync.WaitGroup
 		for range 150 {
-			all.Go(func() { _, _ = m.streams.Enrol(ctx, endpoint(0), []byte{0}) })
+			all.Go(func() { _, _ = m.streams.Enrol(ctx, via.Direct(endpoint(0)), []byte{0}) })
 		}
 		if all.Wait(); count(w.meshes[0], "stream.handshakes")-before > 60 {
 			w.t.Errorf("%d were begun", count(w.meshes[0], "stream.handshakes")-before)

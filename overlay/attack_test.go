@@ -25,6 +25,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -45,7 +46,7 @@ type attacker struct {
 	addr     netip.AddrPort
 	port     *link.Port
 	streams  *stream.Transport
-	enrol    func(ctx context.Context, sealed []byte, from netip.AddrPort) ([]byte, error) // nil: refuses
+	enrol    func(ctx context.Context, sealed []byte, from via.Way) ([]byte, error) // nil: refuses
 	halt     func()
 	answer   atomic.Pointer[[]byte] // to every request of the peer API; nil: none
 
@@ -99,7 +100,7 @@ func (a *attacker) runOn(host *overlaytest.Host, port uint16, listen listener) {
 	ignore := func(context.Context, trust.GatewayID, stream.Stream) {}
 	a.streams, err = stream.New(stream.Config{
 		Conn: a.port.StreamConn(), Identity: a.identity, Introduce: a.introduction, Verify: a.verify,
-		Addr: a.pathTo, Enrol: a.enrol, Proven: func(netip.AddrPort) bool { return true },
+		Way: a.pathTo, Enrol: a.enrol, Proven: func(netip.AddrPort) bool { return true },
 		Handlers: map[byte]stream.Handler{
 			stream.TypeAPI: a.serveAPI, stream.TypeAntiEntropy: ignore, stream.TypeGossip: ignore},
 	})
@@ -120,7 +121,7 @@ func (a *attacker) runOn(host *overlaytest.Host, port uint16, listen listener) {
 func (a *attacker) stop() { a.halt() }
 
 // verify believes everybody and remembers how to reach them.
-func (a *attacker) verify(_ trust.IdentityKey, b []byte, from netip.AddrPort) (trust.GatewayID, error) {
+func (a *attacker) verify(_ trust.IdentityKey, b []byte, from via.Way) (trust.GatewayID, error) {
 	intro, err := trust.DecodeIntroduction(b)
 	if err != nil {
 		return trust.GatewayID{}, err
@@ -138,7 +139,7 @@ func (a *attacker) verify(_ trust.IdentityKey, b []byte, from netip.AddrPort) (t
 	a.port.SetPath(id, from)
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	a.peers[id] = from
+	a.peers[id] = from.Name()
 	return id, err
 }
 
@@ -152,11 +153,11 @@ func (a *attacker) introduction() []byte {
 	return b
 }
 
-func (a *attacker) pathTo(id trust.GatewayID) (netip.AddrPort, bool) {
+func (a *attacker) pathTo(id trust.GatewayID) (via.Way, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	addr, ok := a.peers[id]
-	return addr, ok
+	return via.Direct(addr), ok
 }
 
 // draft is the record that an honest gateway with these keys would publish.
@@ -190,7 +191,7 @@ func (a *attacker) introduce(to netip.AddrPort, raw []byte) error {
 	before := a.show(raw)
 	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
 	defer cancel()
-	_, err := a.streams.Introduce(ctx, to)
+	_, err := a.streams.Introduce(ctx, via.Direct(to))
 	if err != nil && before != nil {
 		a.show(before)
 	}

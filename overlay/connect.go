@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
 )
 
@@ -44,7 +45,7 @@ func (p *parts) connect() {
 		p.gossip.Join([]GatewayID{id})
 	}
 
-	p.tls.meet = func(ctx context.Context, ways []netip.AddrPort) { introduceEach(ctx, ways, i.introduce) }
+	p.tls.meet = func(ctx context.Context, ways []via.Way) { introduceEach(ctx, ways, i.introduce) }
 	p.port.Handle(handler{p})
 	p.port.OnUse(link.Users{Any: p.prover.Used, Long: p.prover.Measure})
 	p.api.dial = p.stream(stream.TypeAPI)
@@ -182,9 +183,9 @@ func (p *parts) hostWires() hostWires {
 }
 
 // pathTo is where streams to a peer go.
-func (p *parts) pathTo(id GatewayID) (netip.AddrPort, bool) {
-	way, ok := p.prover.Path(id)
-	return way.Addr, ok
+func (p *parts) pathTo(id GatewayID) (via.Way, bool) {
+	path, ok := p.prover.Path(id)
+	return path.Way, ok
 }
 
 // reaches reports whether a gateway answers probes.
@@ -232,7 +233,7 @@ func (p *parts) openPort(ctx context.Context) (*link.Port, error) {
 // handler gives what the port receives to those whom it is for.
 type handler struct{ p *parts }
 
-func (h handler) Probe(from netip.AddrPort, peer trust.GatewayID, p link.Probe) bool {
+func (h handler) Probe(from via.Way, peer trust.GatewayID, p link.Probe) bool {
 	if h.p.pings.answered(peer, p.Challenge) {
 		return true
 	}
@@ -246,7 +247,7 @@ func (h handler) Probe(from netip.AddrPort, peer trust.GatewayID, p link.Probe) 
 func (h handler) Heard(peer trust.GatewayID, boot trust.BootID) { h.p.prover.Heard(peer, boot) }
 
 // Came tells the prover where a probe of a peer came from: it may have moved.
-func (h handler) Came(peer GatewayID, from netip.AddrPort) { h.p.prover.Came(peer, from) }
+func (h handler) Came(peer GatewayID, from via.Way) { h.p.prover.Came(peer, from) }
 
 func (h handler) Gossip(peer trust.GatewayID, _ trust.BootID, b []byte) { h.p.gossipIn(peer, b) }
 

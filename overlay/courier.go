@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // Operations of the peer API.
@@ -33,13 +34,13 @@ type courier struct {
 	issuing  atomic.Pointer[issuer] // nil without an issuing key
 	api      *peerAPI
 
-	noted     func()                                                                      // fellow issuers should look at the ledger
-	consult   func(context.Context)                                                       // takes in what fellow issuers have given away
-	answers   func(GatewayID) bool                                                        // whether a gateway is there
-	exhausted func() bool                                                                 // no sequence number is left under the own certificate
-	renewed   func(before []netip.Prefix) error                                           // the own certificate is another, and granted this before
-	path      func(GatewayID) (netip.AddrPort, bool)                                      // where a gateway is reached
-	pass      func(ctx context.Context, to netip.AddrPort, sealed []byte) ([]byte, error) // hands an enrolment request on
+	noted     func()                                                               // fellow issuers should look at the ledger
+	consult   func(context.Context)                                                // takes in what fellow issuers have given away
+	answers   func(GatewayID) bool                                                 // whether a gateway is there
+	exhausted func() bool                                                          // no sequence number is left under the own certificate
+	renewed   func(before []netip.Prefix) error                                    // the own certificate is another, and granted this before
+	path      func(GatewayID) (via.Way, bool)                                      // where a gateway is reached
+	pass      func(ctx context.Context, to via.Way, sealed []byte) ([]byte, error) // hands an enrolment request on
 
 	renewals sync.Map // a *rate.Limiter for each name that has asked: new keys get no new one
 
@@ -58,7 +59,7 @@ func (co *courier) issuer() *issuer {
 func sameGround(a, b []netip.Prefix) bool { return slices.Equal(normal(a), normal(b)) }
 
 // enrol answers a sealed enrolment request, or passes it on to its redeemer.
-func (co *courier) enrol(ctx context.Context, sealed []byte, _ netip.AddrPort) ([]byte, error) {
+func (co *courier) enrol(ctx context.Context, sealed []byte, _ via.Way) ([]byte, error) {
 	redeemer, err := trust.Redeemer(sealed)
 	if err != nil {
 		co.count("enrol.format")

@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/netlab"
 	"github.com/planetmesh/planetmesh/overlay/internal/seam"
 	"github.com/planetmesh/planetmesh/overlay/internal/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
 )
 
@@ -72,7 +73,7 @@ func (c *crowd) peer(i int) {
 	c.must(err)
 	streams, err := stream.New(stream.Config{
 		Conn: m.port.StreamConn(), Identity: m.self.keys.identity, Introduce: m.introducer.greeting, Verify: m.introducer.greeted,
-		Addr: m.pathTo, Proven: m.roster.isProven,
+		Way: m.pathTo, Proven: m.roster.isProven,
 		Handlers: map[byte]stream.Handler{stream.TypeAntiEntropy: func(_ context.Context, peer GatewayID, s stream.Stream) {
 			x := m.entropy.newExchange(peer, s)
 			if theirs, err := x.receive(entropySummary); err == nil {
@@ -89,7 +90,7 @@ func (c *crowd) peer(i int) {
 		c.running.Go(func() { _ = run(ctx) }) // a peer that fails is missed in the end
 	}
 	to := netip.AddrPortFrom(c.gateway.Addr(), DefaultPort)
-	id, err := streams.Introduce(ctx, to)
+	id, err := streams.Introduce(ctx, via.Direct(to))
 	c.must(err)
 	c.running.Go(func() {
 		defer m.port.Close()
@@ -100,8 +101,8 @@ func (c *crowd) peer(i int) {
 				return
 			case <-time.After(25 * time.Second):
 			}
-			if m.port.KeepOpen(to); turn%48 == 0 {
-				_ = m.port.SendProbe(id, to, [16]byte{}, 128)
+			if m.port.KeepOpen(via.Direct(to)); turn%48 == 0 {
+				_ = m.port.SendProbe(id, via.Direct(to), [16]byte{}, 128)
 			}
 		}
 	})

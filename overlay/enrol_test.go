@@ -20,6 +20,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
@@ -565,7 +566,7 @@ func TestSeedThatIsNotTheRedeemerPassesTheRequestOn(t *testing.T) {
 		stranger.run(w.network.Host(outside), 0)
 		defer stranger.stop()
 		for _, sealed := range [][]byte{noise(1, 31), noise(2, 200), noise(3, 4096)} {
-			if _, err := stranger.streams.Enrol(t.Context(), endpoint(1), sealed); err == nil {
+			if _, err := stranger.streams.Enrol(t.Context(), via.Direct(endpoint(1)), sealed); err == nil {
 				t.Errorf("a made-up request of %d bytes was answered", len(sealed))
 			}
 		}
@@ -586,7 +587,7 @@ type hostileSeed struct {
 
 func (w *world) hostileSeed(i int) *hostileSeed {
 	s := &hostileSeed{attacker: newAttacker(w.t, w.stores[i])}
-	s.enrol = func(ctx context.Context, sealed []byte, _ netip.AddrPort) ([]byte, error) {
+	s.enrol = func(ctx context.Context, sealed []byte, _ via.Way) ([]byte, error) {
 		s.mu.Lock()
 		s.sealed = append(s.sealed, bytes.Clone(sealed))
 		s.mu.Unlock()
@@ -615,7 +616,7 @@ func TestHostileSeedLearnsAndChangesNothing(t *testing.T) {
 			if answers++; answers == 1 {
 				return noise(5, 500), nil
 			}
-			reply, err := seed.streams.Enrol(ctx, endpoint(0), sealed)
+			reply, err := seed.streams.Enrol(ctx, via.Direct(endpoint(0)), sealed)
 			if err == nil {
 				reply[len(reply)/2] ^= 1
 			}
@@ -655,7 +656,7 @@ func TestHostileSeedLearnsAndChangesNothing(t *testing.T) {
 			}
 		}
 		before := ledgerOf(t, w.stores[0])
-		reply, err := seed.streams.Enrol(t.Context(), endpoint(0), sealed)
+		reply, err := seed.streams.Enrol(t.Context(), via.Direct(endpoint(0)), sealed)
 		if err != nil {
 			t.Fatalf("replayed request: %v", err)
 		}

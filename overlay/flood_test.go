@@ -21,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/internal/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
@@ -637,7 +638,7 @@ func (a *attacker) meet(w *world, i int) {
 	if err != nil {
 		a.t.Fatal(err)
 	}
-	if _, err := a.verify(trust.IdentityKey{}, intro, endpoint(i)); err != nil {
+	if _, err := a.verify(trust.IdentityKey{}, intro, via.Direct(endpoint(i))); err != nil {
 		a.t.Fatal(fmt.Errorf("meet gateway %d: %w", i, err))
 	}
 }

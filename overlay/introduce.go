@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 	"golang.org/x/sync/errgroup"
 )
 
@@ -46,11 +47,11 @@ type introducer struct {
 	roster   *roster
 	boot     trust.BootID
 
-	own    func() *record.Record                                           // the record of this gateway
-	seeds  func() []netip.AddrPort                                         // that a person or a ticket named, without this gateway itself
-	ways   func([]netip.AddrPort) []netip.AddrPort                         // to addresses, as far as packets may go there
-	dial   func(ctx context.Context, to netip.AddrPort) (GatewayID, error) // which introduces both sides to each other
-	seeded <-chan struct{}                                                 // seeds are elsewhere
+	own    func() *record.Record                                    // the record of this gateway
+	seeds  func() []netip.AddrPort                                  // that a person or a ticket named, without this gateway itself
+	ways   func([]netip.AddrPort) []netip.AddrPort                  // to addresses, as far as packets may go there
+	dial   func(ctx context.Context, to via.Way) (GatewayID, error) // which introduces both sides to each other
+	seeded <-chan struct{}                                          // seeds are elsewhere
 
 	answered func(context.Context, GatewayID) // a gateway that was not reached is
 	started  func()                           // a gateway is here that others may not know yet
@@ -67,7 +68,7 @@ func (i *introducer) run(ctx context.Context) error {
 		over := make(chan struct{})
 		rounds.Go(func() error { // ends with ctx
 			defer close(over)
-			introduceEach(ctx, i.missing(), i.introduce)
+			introduceEach(ctx, directly(i.missing()), i.introduce)
 			return nil
 		})
 		select {
@@ -86,14 +87,14 @@ func (i *introducer) run(ctx context.Context) error {
 	}
 }
 
-// introduceEach calls introduce for all addresses and waits for the last.
-func introduceEach(ctx context.Context, addrs []netip.AddrPort, introduce func(context.Context, netip.AddrPort)) {
+// introduceEach calls introduce for all ways and waits for the last.
+func introduceEach(ctx context.Context, ways []via.Way, introduce func(context.Context, via.Way)) {
 	var g errgroup.Group
 	g.SetLimit(introduceMany)
-	for _, addr := range addrs {
+	for _, way := range ways {
 		g.Go(func() error {
 			if ctx.Err() == nil {
-				introduce(ctx, addr)
+				introduce(ctx, way)
 			}
 			return nil
 		})
@@ -101,17 +102,17 @@ func introduceEach(ctx context.Context, addrs []netip.AddrPort, introduce func(c
 	_ = g.Wait() // no function has an error
 }
 
-// introduce dials an address; when somebody answers, both sides know each other.
-func (i *introducer) introduce(ctx context.Context, addr netip.AddrPort) {
+// introduce dials along a way; when somebody answers, both sides know each other.
+func (i *introducer) introduce(ctx context.Context, way via.Way) {
 	dial, cancel := context.WithTimeout(ctx, introduceTimeout)
 	defer cancel()
-	id, err := i.dial(dial, addr)
+	id, err := i.dial(dial, way)
 	if err != nil {
 		i.count("introduction.failed")
-		i.log.Debug("introduction not answered", "endpoint", addr, "err", err)
+		i.log.Debug("introduction not answered", "endpoint", way, "err", err)
 		return
 	}
-	i.log.Debug("introduced", "peer", id.Short(), "endpoint", addr)
+	i.log.Debug("introduced", "peer", id.Short(), "endpoint", way)
 	i.answered(ctx, id)
 }
 
@@ -147,7 +148,7 @@ func (i *introducer) greeting() []byte {
 
 // greeted takes what the other side of a connection says of itself, whose identity
 // TLS has proven. An error closes the connection.
-func (i *introducer) greeted(identity trust.IdentityKey, b []byte, from netip.AddrPort) (GatewayID, error) {
+func (i *introducer) greeted(identity trust.IdentityKey, b []byte, from via.Way) (GatewayID, error) {
 	intro, err := trust.DecodeIntroduction(b)
 	if err != nil {
 		i.count("introduction.format")
@@ -161,17 +162,17 @@ func (i *introducer) greeted(identity trust.IdentityKey, b []byte, from netip.Ad
 	r, err := i.registry.book.Verify(intro.Record, i.self.now())
 	if err != nil {
 		i.count("introduction.record")
-		i.refused("", "introduction from %v: %v", from.Addr(), err)
+		i.refused("", "introduction from %v: %v", from.Host(), err)
 		return GatewayID{}, err
 	}
 	if r.Chain.Certificate.Identity != identity {
 		i.count("introduction.identity")
-		i.refused(r.Chain.Certificate.Gateway, "somebody at %v poses as it", from.Addr())
+		i.refused(r.Chain.Certificate.Gateway, "somebody at %v poses as it", from.Host())
 		return GatewayID{}, errors.New("introduction with the record of another identity")
 	}
 	if i.registry.revocations.Revoked(r.Chain) {
 		i.count("introduction.revoked")
-		i.refused(r.Chain.Certificate.Gateway, "it was removed, and came back from %v", from.Addr())
+		i.refused(r.Chain.Certificate.Gateway, "it was removed, and came back from %v", from.Host())
 		return GatewayID{}, trust.ErrRevoked
 	}
 	if r.ID == i.self.id {

@@ -10,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 func newIntroducer(r *roster, n *notes) *introducer {
@@ -50,11 +51,11 @@ func TestGreetingIsBelievedFromWhomItIsOf(t *testing.T) {
 		return b
 	}
 	r.registry.accepted = r.set
-	if _, err := i.greeted(two.chain.Certificate.Identity, greeting(three.record()), from); err == nil {
+	if _, err := i.greeted(two.chain.Certificate.Identity, greeting(three.record()), via.Direct(from)); err == nil {
 		t.Error("a gateway introduced itself with the record of another one")
 	}
 	n.want(t, "foreign record")
-	id, err := i.greeted(three.chain.Certificate.Identity, greeting(three.record()), from)
+	id, err := i.greeted(three.chain.Certificate.Identity, greeting(three.record()), via.Direct(from))
 	if err != nil || id != three.id {
 		t.Fatalf("own record: %v, %v", id, err)
 	}
@@ -65,7 +66,7 @@ func TestGreetingIsBelievedFromWhomItIsOf(t *testing.T) {
 
 	own := &member{office: two.office, keys: r.self.keys, chain: *r.self.current.Load()}
 	i.own = func() *record.Record { return &record.Record{Raw: own.record()} }
-	if _, err := i.greeted(own.chain.Certificate.Identity, i.greeting(), from); err == nil {
+	if _, err := i.greeted(own.chain.Certificate.Identity, i.greeting(), via.Direct(from)); err == nil {
 		t.Error("this gateway was introduced to itself")
 	}
 }
@@ -74,7 +75,7 @@ func TestGreetingIsBelievedFromWhomItIsOf(t *testing.T) {
 type reached netip.AddrPort
 
 func (r reached) Path(GatewayID) (path.Path, bool) {
-	return path.Path{Addr: netip.AddrPort(r), Alive: true}, true
+	return path.Path{Way: via.Direct(netip.AddrPort(r)), Alive: true}, true
 }
 func (r reached) Interval(GatewayID) time.Duration { return 25 * time.Second }
 
@@ -84,7 +85,7 @@ func TestOnlyAPeerThatDoesNotAskIsKnockedAt(t *testing.T) {
 	at := netip.MustParseAddrPort("192.0.2.9:17946")
 	k := &knocker{
 		board: r.board, registry: r.registry, prober: reached(at), asked: func(GatewayID) time.Time { return asked },
-		dial:   func(context.Context, netip.AddrPort) (GatewayID, error) { n.add("knock"); return two.id, nil },
+		dial:   func(context.Context, via.Way) (GatewayID, error) { n.add("knock"); return two.id, nil },
 		knocks: make(map[GatewayID]*knock),
 	}
 	now := asked.Add(time.Second)
@@ -104,6 +105,6 @@ func TestOnlyAPeerThatDoesNotAskIsKnockedAt(t *testing.T) {
 	if len(times) < 4 || len(times) > 8 || times[0] != knockAfter || times[1]-times[0] != firstKnockPause {
 		t.Errorf("knocks after %v, want the first after %v, the next %v later, then fewer", times, knockAfter, firstKnockPause)
 	}
-	k.knock(t.Context(), at)
+	k.knock(t.Context(), via.Direct(at))
 	n.want(t, "knock", "knock")
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/link"
 	"github.com/planetmesh/planetmesh/overlay/internal/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // JoinOptions say how Join reaches the mesh; the zero value will do.
@@ -200,7 +201,7 @@ const (
 
 // askSeeds asks until somebody answers, also over TLS: maybe no UDP leaves this site. own
 // says that it is done from a socket of this host.
-func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, k keys, own bool, line func(netip.AddrPort) netip.AddrPort) (*trust.EnrolReply, error) {
+func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, k keys, own bool, line func(netip.AddrPort) via.Way) (*trust.EnrolReply, error) {
 	replyKey, err := ecdh.X25519().GenerateKey(rand.Reader)
 	if err != nil {
 		return nil, err
@@ -209,7 +210,7 @@ func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, k
 	if err != nil {
 		return nil, err
 	}
-	ask := func(ctx context.Context, seed netip.AddrPort) (*trust.EnrolReply, error) {
+	ask := func(ctx context.Context, seed via.Way) (*trust.EnrolReply, error) {
 		ctx, cancel := context.WithTimeout(ctx, seedTimeout)
 		defer cancel()
 		answer, err := streams.Enrol(ctx, seed, sealed)
@@ -230,9 +231,9 @@ func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, k
 		cancel()
 		seeds = translator.with(seeds)
 	}
-	seeds = slices.Concat(seeds, linesTo(line, seeds, tlsPort))
+	ways := slices.Concat(directly(seeds), linesTo(line, seeds, tlsPort))
 	for {
-		reply, last := firstReply(ctx, seeds, ask)
+		reply, last := firstReply(ctx, ways, ask)
 		if last == nil {
 			return reply, nil
 		}
@@ -246,7 +247,7 @@ func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, k
 
 // firstReply asks all seeds, one a little after the other, and returns the first
 // reply, or the last error.
-func firstReply(ctx context.Context, seeds []netip.AddrPort, ask func(context.Context, netip.AddrPort) (*trust.EnrolReply, error)) (*trust.EnrolReply, error) {
+func firstReply(ctx context.Context, seeds []via.Way, ask func(context.Context, via.Way) (*trust.EnrolReply, error)) (*trust.EnrolReply, error) {
 	type result struct {
 		reply *trust.EnrolReply
 		err   error

@@ -3,10 +3,10 @@ package overlay
 import (
 	"context"
 	"math/rand/v2"
-	"net/netip"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // A gateway may be unable to find another that finds it: a NAT gives the other
@@ -44,7 +44,7 @@ type knocker struct {
 		Interval(GatewayID) time.Duration
 	}
 	asked func(GatewayID) time.Time // when a peer last sent a probe
-	dial  func(ctx context.Context, to netip.AddrPort) (GatewayID, error)
+	dial  func(ctx context.Context, to via.Way) (GatewayID, error)
 
 	knocks map[GatewayID]*knock // of run alone
 }
@@ -63,8 +63,8 @@ func (k *knocker) run(ctx context.Context) error {
 }
 
 // deaf returns where to knock now, and plans the next knock of each.
-func (k *knocker) deaf(now time.Time) []netip.AddrPort {
-	var out []netip.AddrPort
+func (k *knocker) deaf(now time.Time) []via.Way {
+	var out []via.Way
 	for _, r := range k.registry.book.All() {
 		path, ok := k.prober.Path(r.ID)
 		if !ok || !path.Alive || now.Sub(k.asked(r.ID)) < k.prober.Interval(r.ID)+askedGrace {
@@ -77,18 +77,18 @@ func (k *knocker) deaf(now time.Time) []netip.AddrPort {
 			k.knocks[r.ID] = &knock{due: now.Add(knockAfter), pause: firstKnockPause}
 		case !next.due.After(now):
 			next.due, next.pause = now.Add(next.pause), min(2*next.pause, lastKnockPause)
-			out = append(out, path.Addr)
+			out = append(out, path.Way)
 		}
 	}
 	return out
 }
 
-func (k *knocker) knock(ctx context.Context, addr netip.AddrPort) {
+func (k *knocker) knock(ctx context.Context, way via.Way) {
 	ctx, cancel := context.WithTimeout(ctx, introduceTimeout)
 	defer cancel()
 	k.count("introduction.knocks")
-	if _, err := k.dial(ctx, addr); err != nil {
+	if _, err := k.dial(ctx, way); err != nil {
 		k.count("introduction.failed")
-		k.log.Debug("knock not answered", "endpoint", addr, "err", err)
+		k.log.Debug("knock not answered", "endpoint", way, "err", err)
 	}
 }

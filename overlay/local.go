@@ -6,7 +6,6 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
-	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // firstTries is how often Open tries to apply the first state. What the host had a
@@ -38,8 +37,8 @@ func (c *control) localPrefixes(all []engine.Announcement) []engine.Local {
 	}
 	var endpoints []endpoint
 	for _, a := range all {
-		if path, ok := c.path(a.ID); ok && a.ID != c.self.id && via.Placed(path.Addr) {
-			endpoints = append(endpoints, endpoint{path.Addr.Addr().Unmap(), a.Name})
+		if path, ok := c.path(a.ID); ok && a.ID != c.self.id && path.Way.IsDirect() {
+			endpoints = append(endpoints, endpoint{path.Way.Addr().Addr(), a.Name})
 		}
 	}
 	var out []engine.Local

@@ -76,8 +76,8 @@ func (m *measurer) series(ctx context.Context, r *record.Record, s planet.Survey
 			out.RTTs[i] = max(1, rtt)
 		}
 	}
-	if way, _ := m.path(r.ID); way.MTU > 0 && way.MTU < m.mtu+wireGuardOverhead {
-		out.MTU = way.MTU + outerHeaders
+	if proven, _ := m.path(r.ID); proven.MTU > 0 && proven.MTU < m.mtu+wireGuardOverhead {
+		out.MTU = proven.MTU + outerHeaders
 	}
 	return out
 }
@@ -92,9 +92,9 @@ func (m *measurer) trips(ctx context.Context, id GatewayID, n int, gap time.Dura
 		challenge := link.MeasuringChallenge()
 		answers[i] = m.pings.expect(id, challenge)
 		defer m.pings.forget(challenge)
-		way, _ := m.path(id)
+		proven, _ := m.path(id)
 		out[i].sent = time.Now()
-		_ = m.pings.send(id, way.Addr, challenge, size) // lost
+		_ = m.pings.send(id, proven.Way, challenge, size) // lost
 	}
 	ctx, cancel := context.WithTimeout(ctx, measurePatient)
 	defer cancel()

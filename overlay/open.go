@@ -159,7 +159,7 @@ func (p *parts) build() (err error) {
 	p.prover = path.New(path.Config{
 		Send: p.port, KeepOpen: p.port.KeepOpen, Seed: binary.BigEndian.Uint64(s.id[8:]),
 		Allowed: func(c path.Candidate) bool {
-			return p.where.rules().usable(c.Addr, c.Source == path.Proven || c.Source == path.Configured)
+			return p.where.rules().usable(c.Way.Addr(), c.Source == path.Proven || c.Source == path.Configured)
 		},
 		Loopback: p.cfg.Device != DeviceTUN,
 		OnChange: func(id GatewayID, way path.Path, ok bool) {
@@ -205,7 +205,7 @@ func (p *parts) build() (err error) {
 		Identity:  s.keys.identity,
 		Introduce: p.introducer.greeting,
 		Verify:    p.introducer.greeted,
-		Addr:      p.pathTo,
+		Way:       p.pathTo,
 		Proven:    r.isProven,
 		Enrol:     p.courier.enrol,
 		Stopped:   r.stopped,

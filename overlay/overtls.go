@@ -4,13 +4,13 @@ import (
 	"context"
 	"fmt"
 	"net"
-	"net/netip"
 	"slices"
 	"strconv"
 	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // Where no UDP leaves a site, its gateway reaches those that relay over TLS, if they take
@@ -37,7 +37,7 @@ type overTLS struct {
 	where    *whereabouts
 	cutOff   func() bool // no gateway that relays answers by UDP
 	changed  func()      // others are to know whether connections are taken
-	meet     func(context.Context, []netip.AddrPort)
+	meet     func(context.Context, []via.Way)
 
 	open atomic.Bool // connections are taken
 }
@@ -101,8 +101,8 @@ func (o *overTLS) introduce(ctx context.Context) error {
 
 // missing returns the ways to relays that do not answer, and to those that a person or a
 // ticket named if nobody does.
-func (o *overTLS) missing() []netip.AddrPort {
-	var out []netip.AddrPort
+func (o *overTLS) missing() []via.Way {
+	var out []via.Way
 	nobody := true
 	for _, r := range o.registry.book.All() {
 		if o.roster.answers(r.ID) {
@@ -115,6 +115,6 @@ func (o *overTLS) missing() []netip.AddrPort {
 		seeds := slices.DeleteFunc(o.where.seeds(), o.where.isOwn)
 		out = append(out, linesTo(o.port.Line, o.where.waysTo(seeds), tlsPort)...)
 	}
-	slices.SortFunc(out, netip.AddrPort.Compare)
+	slices.SortFunc(out, via.Way.Compare)
 	return slices.Compact(out)
 }

@@ -16,6 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // What tests of the parts have in place of a mesh: an issuing gateway that does not
@@ -190,14 +191,14 @@ type nobody struct{ *notes }
 
 func (n nobody) SetPeer(link.PeerKeys) error           { n.add("port: keys"); return nil }
 func (n nobody) RemovePeer(GatewayID)                  { n.add("removed") }
-func (n nobody) SetPath(_ GatewayID, a netip.AddrPort) { n.add("port: path " + a.String()) }
+func (n nobody) SetPath(_ GatewayID, a via.Way)        { n.add("port: path " + a.String()) }
 func (n nobody) SetBoot(GatewayID, trust.BootID) error { return nil }
 func (n nobody) Kick(GatewayID)                        { n.add("asked soon") }
 func (n nobody) Ask(GatewayID)                         { n.add("asked") }
 func (nobody) SetRests(GatewayID, bool)                {}
 func (nobody) SetFits(GatewayID, int)                  {}
 func (nobody) SetRelay(GatewayID, bool)                {}
-func (nobody) SetLines(GatewayID, []netip.AddrPort)    {}
+func (nobody) SetLines(GatewayID, []via.Way)           {}
 
 // roster is one whose device knows everybody.
 func (o *office) roster(g *registry, n *notes) *roster {
@@ -209,7 +210,7 @@ func (o *office) roster(g *registry, n *notes) *roster {
 	r.port, r.prover = nobody{n}, nobody{n}
 	r.inDevice = func(GatewayID) bool { return true }
 	r.changed, r.moved, r.met, r.placed = n.note("changed"), func() {}, n.note("met"), n.note("placed")
-	r.listed, r.lines = func(*record.Record) { n.add("listed") }, func(*record.Record) []netip.AddrPort { return nil }
+	r.listed, r.lines = func(*record.Record) { n.add("listed") }, func(*record.Record) []via.Way { return nil }
 	r.gone = func(GatewayID) { n.add("gone") }
 	r.turned = func(_ GatewayID, alive bool) { n.add(map[bool]string{true: "up", false: "down"}[alive]) }
 	r.restarted = func(GatewayID, trust.ExchangeKey) { n.add("restarted") }
@@ -217,7 +218,7 @@ func (o *office) roster(g *registry, n *notes) *roster {
 }
 
 func pathTo(addr string, alive bool) path.Path {
-	return path.Path{Addr: netip.MustParseAddrPort(addr), Alive: alive, Steady: alive}
+	return path.Path{Way: via.Direct(netip.MustParseAddrPort(addr)), Alive: alive, Steady: alive}
 }
 
 // pipe is a stream to a part of another gateway.
@@ -231,4 +232,4 @@ func pipe(t *testing.T, serve func(net.Conn)) func(context.Context, GatewayID) (
 	}
 }
 
-func (nobody) LineEnd(netip.AddrPort) netip.AddrPort { return netip.AddrPort{} }
+func (nobody) LineEnd(via.Way) netip.AddrPort { return netip.AddrPort{} }

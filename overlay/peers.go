@@ -135,8 +135,8 @@ func (o *roster) pathChanged(id GatewayID, p path.Path, ok bool) {
 		return
 	}
 	wasAlive := state.alive
-	placed := ok && via.Placed(p.Addr)
-	moved := ok && (state.relay != p.Relay || state.placed != placed || placed && o.saved[id] != p.Addr)
+	placed := ok && p.Way.IsDirect()
+	moved := ok && (state.relay != p.Relay || state.placed != placed || placed && o.saved[id] != p.Way.Addr())
 	state.alive = ok && p.Alive
 	steadied := state.steady != (ok && p.Steady)
 	state.steady = ok && p.Steady
@@ -145,7 +145,7 @@ func (o *roster) pathChanged(id GatewayID, p path.Path, ok bool) {
 		narrowed = state.mtu != p.MTU
 		state.proven, state.relay, state.placed, state.mtu = true, p.Relay, placed, p.MTU
 		if placed {
-			o.saved[id] = p.Addr
+			o.saved[id] = p.Way.Addr()
 		}
 	}
 	if wasAlive != state.alive {
@@ -159,7 +159,7 @@ func (o *roster) pathChanged(id GatewayID, p path.Path, ok bool) {
 		o.changed()
 	}
 	if ok {
-		o.port.SetPath(id, p.Addr)
+		o.port.SetPath(id, p.Way)
 	}
 	if alive != wasAlive {
 		o.turned(id, alive)
@@ -196,7 +196,7 @@ func (o *roster) pathChanged(id GatewayID, p path.Path, ok bool) {
 // event is one about the path to a gateway, without its kind.
 func (o *roster) event(r *record.Record, p path.Path) Event {
 	c := r.Chain.Certificate
-	e := Event{Gateway: c.Gateway, Site: c.Site, Path: o.shown(p), TLS: via.IsLine(p.Addr)}
+	e := Event{Gateway: c.Gateway, Site: c.Site, Path: o.shown(p), TLS: p.Way.IsLine()}
 	if p.Relay != (GatewayID{}) {
 		e.Relay = o.registry.nameOf(p.Relay)
 	}
@@ -211,10 +211,10 @@ func (o *roster) shown(p path.Path) netip.AddrPort {
 		o.mu.Lock()
 		defer o.mu.Unlock()
 		return o.saved[p.Relay]
-	case via.IsLine(p.Addr):
-		return o.port.LineEnd(p.Addr)
+	case p.Way.IsLine():
+		return o.port.LineEnd(p.Way)
 	}
-	return p.Addr
+	return p.Way.Addr()
 }
 
 // bootSeen is called with the boot ID that a peer spoke with under its pair key.
@@ -262,8 +262,9 @@ func (o *roster) observedAt(id GatewayID, mine netip.AddrPort) {
 
 // cameFrom takes in where the introduction of a gateway came from. It is asked at
 // once, there too.
-func (o *roster) cameFrom(id GatewayID, from netip.AddrPort) {
-	if !via.Placed(from) { // no place to ask at
+func (o *roster) cameFrom(id GatewayID, way via.Way) {
+	from := way.Addr()
+	if !from.IsValid() { // no place to ask at
 		return
 	}
 	o.mu.Lock()

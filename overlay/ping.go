@@ -11,6 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/link"
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // PingResult is the answer to one Ping.
@@ -40,11 +41,11 @@ func (p *pings) ping(ctx context.Context, id GatewayID) (PingResult, error) {
 	if err != nil {
 		return out, fmt.Errorf("ping %s: %w: %w", c.Gateway, ErrNoPath, err)
 	}
-	way, ok := p.path(id)
+	proven, ok := p.path(id)
 	if !ok {
 		return out, fmt.Errorf("ping %s: %w", c.Gateway, ErrNoPath)
 	}
-	out.Path, out.Relayed, out.PathRTT, out.RTT, out.Via = p.shown(way), way.Relay != (GatewayID{}), rtt, rtt, "probe"
+	out.Path, out.Relayed, out.PathRTT, out.RTT, out.Via = p.shown(proven), proven.Relay != (GatewayID{}), rtt, rtt, "probe"
 	data, err := p.echo(ctx, r.Overlay)
 	switch {
 	case err == nil:
@@ -63,7 +64,7 @@ type pings struct {
 	registry *registry
 	path     func(GatewayID) (path.Path, bool)
 	shown    func(path.Path) netip.AddrPort
-	send     func(peer GatewayID, to netip.AddrPort, challenge [16]byte, size int) error
+	send     func(peer GatewayID, to via.Way, challenge [16]byte, size int) error
 	echo     func(ctx context.Context, to netip.Addr) (time.Duration, error)
 	stopped  <-chan struct{}
 
@@ -106,7 +107,7 @@ func (p *pings) forget(challenge [16]byte) {
 
 // probe measures one round trip on the path in use.
 func (p *pings) probe(ctx context.Context, id GatewayID) (time.Duration, error) {
-	way, ok := p.path(id)
+	proven, ok := p.path(id)
 	if !ok {
 		return 0, ErrNoPath
 	}
@@ -117,7 +118,7 @@ func (p *pings) probe(ctx context.Context, id GatewayID) (time.Duration, error) 
 	answered := p.expect(id, challenge)
 	defer p.forget(challenge)
 	sent := time.Now()
-	if err := p.send(id, way.Addr, challenge, link.ProbeSize); err != nil {
+	if err := p.send(id, proven.Way, challenge, link.ProbeSize); err != nil {
 		return 0, err
 	}
 	select {

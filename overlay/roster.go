@@ -10,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/link"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // roster is how things stand with every other gateway: whether it is known, proven,
@@ -33,7 +34,7 @@ type roster struct {
 	restarted func(GatewayID, trust.ExchangeKey) // a gateway lost its sessions; the key is zero if the device has none
 	placed    func()                             // others see this gateway elsewhere than before
 
-	lines func(*record.Record) []netip.AddrPort // the ways over TLS to a gateway
+	lines func(*record.Record) []via.Way // the ways over TLS to a gateway
 
 	mu       sync.Mutex // guards all below; nothing is called under it
 	peers    map[GatewayID]*peer
@@ -45,10 +46,10 @@ type roster struct {
 type peerPort interface {
 	SetPeer(link.PeerKeys) error
 	RemovePeer(GatewayID)
-	SetPath(GatewayID, netip.AddrPort)
+	SetPath(GatewayID, via.Way)
 	SetFits(GatewayID, int) // longer packets go in pieces
 	SetBoot(GatewayID, trust.BootID) error
-	LineEnd(netip.AddrPort) netip.AddrPort // where a way over TLS leads
+	LineEnd(via.Way) netip.AddrPort // where a way over TLS leads
 }
 
 // peerProver is what the roster tells the prover.
@@ -58,7 +59,7 @@ type peerProver interface {
 	Ask(GatewayID)  // asks it at once, where it was last
 	SetRests(GatewayID, bool)
 	SetRelay(GatewayID, bool)
-	SetLines(GatewayID, []netip.AddrPort) // to one that relays, over TLS
+	SetLines(GatewayID, []via.Way) // to one that relays, over TLS
 }
 
 // openRoster reads where the run before has proven gateways.

@@ -11,7 +11,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/portmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/stream"
-	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // Status is a snapshot of what this gateway knows. Nobody changes it after
@@ -239,7 +238,7 @@ func (o *overview) peers(now time.Time) []PeerStatus {
 		}
 		if path, ok := o.prover.Path(r.ID); ok {
 			p.Path, p.RTT, p.Loss, p.LastSeen = o.roster.shown(path), path.RTT, path.Loss, path.Proven
-			p.TLS = via.IsLine(path.Addr)
+			p.TLS = path.Way.IsLine()
 			if path.MTU > 0 || path.Relay != (GatewayID{}) {
 				p.MTU = innerMTU(o.cfg.MTU, path)
 			}

@@ -14,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/portmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // whereabouts is where gateways are in the networks that the mesh is given: which
@@ -32,9 +33,9 @@ type whereabouts struct {
 		SetPeer(GatewayID, []path.Candidate)
 		Retry(GatewayID)
 	}
-	line    func(netip.AddrPort) netip.AddrPort // the way over TLS to an address
-	bent    func()                              // packets to some gateways take another way than before
-	mapper  *portmap.Mapper                     // has the router forward the port; nil: it is not asked
+	line    func(netip.AddrPort) via.Way // the way over TLS to an address
+	bent    func()                       // packets to some gateways take another way than before
+	mapper  *portmap.Mapper              // has the router forward the port; nil: it is not asked
 	private path.PrivateLimit
 	moved   func() // this gateway is elsewhere
 	ways    string // out of this host, at the last look
@@ -58,7 +59,7 @@ func (w *whereabouts) list(r *record.Record) {
 	var candidates []path.Candidate
 	add := func(addr netip.AddrPort, source path.Source) {
 		if addr.IsValid() {
-			candidates = append(candidates, path.Candidate{Addr: addr, Source: source})
+			candidates = append(candidates, path.Candidate{Way: via.Direct(addr), Source: source})
 		}
 	}
 	add(proven, path.Proven)
@@ -88,7 +89,7 @@ func (w *whereabouts) named(r *record.Record) []netip.AddrPort {
 
 // lines are the ways over TLS to a gateway that relays. A private address may be somebody
 // else's here, who would be called.
-func (w *whereabouts) lines(r *record.Record) []netip.AddrPort {
+func (w *whereabouts) lines(r *record.Record) []via.Way {
 	if r.TLS == 0 || !relays(r) {
 		return nil
 	}
@@ -100,12 +101,20 @@ func (w *whereabouts) lines(r *record.Record) []netip.AddrPort {
 const linesMost = 4
 
 // linesTo are the ways over TLS to the hosts of some addresses.
-func linesTo(line func(netip.AddrPort) netip.AddrPort, at []netip.AddrPort, tls uint16) []netip.AddrPort {
-	var out []netip.AddrPort
+func linesTo(line func(netip.AddrPort) via.Way, at []netip.AddrPort, tls uint16) []via.Way {
+	var out []via.Way
 	for _, e := range at {
 		if way := line(netip.AddrPortFrom(e.Addr(), tls)); way.IsValid() && !slices.Contains(out, way) && len(out) < linesMost {
 			out = append(out, way)
 		}
+	}
+	return out
+}
+
+// directly are the ways to addresses.
+func directly(addrs []netip.AddrPort) (out []via.Way) {
+	for _, a := range addrs {
+		out = append(out, via.Direct(a))
 	}
 	return out
 }

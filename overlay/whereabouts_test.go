@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // candidates notes where gateways are to be asked.
@@ -31,9 +32,9 @@ func TestGatewayIsAskedWhereItWasProvenCameFromAndSaysThatItIs(t *testing.T) {
 	known, _ := w.registry.book.Get(two.id)
 	proven, came, named := netip.MustParseAddrPort("198.51.100.1:1"), netip.MustParseAddrPort("198.51.100.2:2"), known.Endpoints[0]
 	w.roster.pathChanged(two.id, pathTo(proven.String(), true), true)
-	w.roster.cameFrom(two.id, came)
+	w.roster.cameFrom(two.id, via.Direct(came))
 	w.list(known)
-	want := []path.Candidate{{Addr: proven, Source: path.Proven}, {Addr: came, Source: path.Observed}, {Addr: named, Source: path.Record}}
+	want := []path.Candidate{{Way: via.Direct(proven), Source: path.Proven}, {Way: via.Direct(came), Source: path.Observed}, {Way: via.Direct(named), Source: path.Record}}
 	if got := asked[two.id]; !slices.Equal(got, want) {
 		t.Errorf("asked at %v, want %v", got, want)
 	}

@@ -12,6 +12,8 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 const (
@@ -29,7 +31,7 @@ const (
 // line is one connection.
 type line struct {
 	of  *Lines
-	way netip.AddrPort
+	way via.Way
 	end netip.AddrPort // the address of the other end
 
 	short, long chan *[]byte
@@ -37,7 +39,7 @@ type line struct {
 
 var datagrams = sync.Pool{New: func() any { return new([]byte) }}
 
-func newLine(l *Lines, way, end netip.AddrPort) *line {
+func newLine(l *Lines, way via.Way, end netip.AddrPort) *line {
 	return &line{of: l, way: way, end: end, short: make(chan *[]byte, shortQueue), long: make(chan *[]byte, longQueue)}
 }
 

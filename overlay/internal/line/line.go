@@ -46,7 +46,7 @@ const (
 type Config struct {
 	// Receive takes a datagram that came in, which may be used during the call only. from is
 	// the way back: see package via. It may block, and is called by several goroutines.
-	Receive func(b []byte, from netip.AddrPort)
+	Receive func(b []byte, from via.Way)
 	// Ours reports whether a datagram shows that its sender knows the mesh. Connections of
 	// others end unless they begin with one; nil: all do.
 	Ours func(b []byte) bool
@@ -65,18 +65,18 @@ type Lines struct {
 
 	mu       sync.Mutex // guards the fields below
 	closed   bool
-	servers  map[netip.AddrPort]netip.AddrPort // the far ends that we dial, by their ways
-	older    map[netip.AddrPort]netip.AddrPort // servers, when that was full last
-	open     map[netip.AddrPort]*line          // by their ways
-	accepted map[netip.Addr]int                // by who made them
-	total    int                               // of accepted
+	servers  map[via.Way]netip.AddrPort // the far ends that we dial, by their ways
+	older    map[via.Way]netip.AddrPort // servers, when that was full last
+	open     map[via.Way]*line          // by their ways
+	accepted map[netip.Addr]int         // by who made them
+	total    int                        // of accepted
 }
 
 // New makes Lines without any connection.
 func New(cfg Config) *Lines {
 	l := &Lines{
 		cfg: cfg, log: cfg.Logger,
-		servers: make(map[netip.AddrPort]netip.AddrPort), open: make(map[netip.AddrPort]*line), accepted: make(map[netip.Addr]int),
+		servers: make(map[via.Way]netip.AddrPort), open: make(map[via.Way]*line), accepted: make(map[netip.Addr]int),
 	}
 	if l.log == nil {
 		l.log = slog.New(slog.DiscardHandler)
@@ -95,20 +95,20 @@ func (l *Lines) Close() {
 }
 
 // To returns the way to a server. The connection is made when something is sent there.
-func (l *Lines) To(server netip.AddrPort) netip.AddrPort {
+func (l *Lines) To(server netip.AddrPort) via.Way {
 	server = netip.AddrPortFrom(server.Addr().Unmap(), server.Port())
 	way := via.Line(server)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.servers) >= maxServers {
-		l.older, l.servers = l.servers, make(map[netip.AddrPort]netip.AddrPort)
+		l.older, l.servers = l.servers, make(map[via.Way]netip.AddrPort)
 	}
 	l.servers[way] = server
 	return way
 }
 
 // End is the address of the other end of a way; the zero value if nobody knows it.
-func (l *Lines) End(way netip.AddrPort) netip.AddrPort {
+func (l *Lines) End(way via.Way) netip.AddrPort {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if c := l.open[way]; c != nil {
@@ -119,7 +119,7 @@ func (l *Lines) End(way netip.AddrPort) netip.AddrPort {
 
 // Send sends datagrams, and reports whether there is a way at all. What is too much for the
 // connection is lost, as in a network.
-func (l *Lines) Send(way netip.AddrPort, bufs [][]byte) bool {
+func (l *Lines) Send(way via.Way, bufs [][]byte) bool {
 	c := l.find(way)
 	if c == nil {
 		return false
@@ -133,7 +133,7 @@ func (l *Lines) Send(way netip.AddrPort, bufs [][]byte) bool {
 }
 
 // find returns the connection of a way, and begins it if it is ours to make.
-func (l *Lines) find(way netip.AddrPort) *line {
+func (l *Lines) find(way via.Way) *line {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if c := l.open[way]; c != nil || l.closed {

@@ -31,10 +31,10 @@ type received struct {
 func newEnd(t *testing.T, ours func([]byte) bool) *end {
 	t.Helper()
 	e := new(end)
-	e.Lines = New(Config{Ours: ours, Receive: func(b []byte, from netip.AddrPort) {
+	e.Lines = New(Config{Ours: ours, Receive: func(b []byte, from via.Way) {
 		e.mu.Lock()
 		defer e.mu.Unlock()
-		e.got = append(e.got, received{string(b), from})
+		e.got = append(e.got, received{string(b), from.Name()})
 	}})
 	t.Cleanup(e.Close)
 	return e
@@ -82,7 +82,7 @@ func TestDatagramsGoBothWays(t *testing.T) {
 	server, client := newEnd(t, nil), newEnd(t, nil)
 	at, _ := server.listen(t, "127.0.0.1:0")
 	way := client.To(at)
-	if !via.IsLine(way) || client.End(way) != at || client.End(via.Line(netip.MustParseAddrPort("192.0.2.1:1"))).IsValid() {
+	if !way.IsLine() || client.End(way) != at || client.End(via.Line(netip.MustParseAddrPort("192.0.2.1:1"))).IsValid() {
 		t.Fatalf("way %v leads to %v", way, client.End(way))
 	}
 	long := string(bytes.Repeat([]byte("long"), MaxDatagram/4))
@@ -95,15 +95,15 @@ func TestDatagramsGoBothWays(t *testing.T) {
 		t.Errorf("got %.99v", got)
 	}
 	back := got[0].from
-	if !server.Send(back, [][]byte{[]byte("answer")}) {
+	if !server.Send(via.Named(back), [][]byte{[]byte("answer")}) {
 		t.Fatal("no way back")
 	}
 	await(t, "answer", func() bool { return len(client.received()) == 1 })
-	if got := client.received()[0]; got != (received{"answer", way}) {
+	if got := client.received()[0]; got != (received{"answer", way.Name()}) {
 		t.Errorf("got %+v", got)
 	}
 	client.Close()
-	await(t, "end of the way back", func() bool { return !server.Send(back, [][]byte{[]byte("late")}) })
+	await(t, "end of the way back", func() bool { return !server.Send(via.Named(back), [][]byte{[]byte("late")}) })
 	if client.Send(way, nil) {
 		t.Error("a way after Close")
 	}
@@ -188,7 +188,7 @@ func isTimeout(err error) bool {
 
 // Probes pass what fills the connection.
 func TestShortOnesOvertake(t *testing.T) {
-	c := newLine(New(Config{}), netip.AddrPort{}, netip.AddrPort{})
+	c := newLine(New(Config{}), via.Named(netip.AddrPort{}), netip.AddrPort{})
 	for i := range 2 * longQueue {
 		c.push(fmt.Append(make([]byte, shortDatagram), i))
 	}

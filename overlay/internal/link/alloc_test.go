@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 func TestStrangerCostsNoMemory(t *testing.T) {
@@ -38,7 +40,7 @@ func TestStrangerCostsNoMemory(t *testing.T) {
 
 func TestSendOverPathAllocatesNoMoreThanTheLibrary(t *testing.T) {
 	a, b := newGateway(t, nil, 1), newGateway(t, nil, 2)
-	a.SetPath(b.own.ID, b.addr)
+	a.SetPath(b.own.ID, via.Named(b.addr))
 	e := a.bind.endpointOf(t, b.own.ID)
 	bufs := [][]byte{append(make([]byte, 0, 4096), 4, 0, 0, 0, 1, 2, 3)}
 	library := conn.NewStdNetBind()

@@ -13,6 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/udp"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // Endpoint is the virtual endpoint of a peer: WireGuard keeps it for ever, and
@@ -57,12 +58,15 @@ func (e *Endpoint) DstIP() netip.Addr { return e.addr().Addr() }
 
 func (e *Endpoint) addr() netip.AddrPort {
 	if r := e.path.Load(); r != nil {
-		return r.addr
+		return r.way.Name()
 	}
 	return netip.AddrPortFrom(netip.IPv4Unspecified(), 0)
 }
 
-// endpointAddr is the address of an endpoint that a socket made.
+// wayOf is the way back to where a datagram came from.
+func wayOf(e conn.Endpoint) via.Way { return via.Named(endpointAddr(e)) }
+
+// endpointAddr is the name of that way.
 func endpointAddr(e conn.Endpoint) netip.AddrPort {
 	switch e := e.(type) {
 	case *udp.Endpoint:

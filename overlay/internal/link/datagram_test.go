@@ -18,6 +18,7 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 var compareAddrs = cmpopts.EquateComparable(netip.AddrPort{})
@@ -31,7 +32,7 @@ func TestProbeIsAnsweredWithoutState(t *testing.T) {
 		introduce(t, a, b)
 		for _, size := range []int{ProbeSize, 500, MaxDatagram, 1400} {
 			challenge := [16]byte{byte(size), 9}
-			if err := a.SendProbe(b.own.ID, b.addr, challenge, size); err != nil {
+			if err := a.SendProbe(b.own.ID, via.Named(b.addr), challenge, size); err != nil {
 				t.Fatal(err)
 			}
 			synctest.Wait()
@@ -121,7 +122,7 @@ func TestGossipNeedsKeysStartAndPath(t *testing.T) {
 	if err := a.SendGossip(b.own.ID, nil); !errors.Is(err, ErrNoPath) {
 		t.Errorf("without path: %v, want ErrNoPath", err)
 	}
-	a.SetPath(b.own.ID, b.addr)
+	a.SetPath(b.own.ID, via.Named(b.addr))
 	if err := a.SendGossip(b.own.ID, nil); err != nil {
 		t.Error(err)
 	}
@@ -139,7 +140,7 @@ func retag(b []byte) []byte {
 // captured returns one datagram of each kind from a to b, and a reply of b.
 func captured(t *testing.T, n *memNet, a, b *gateway) (probe, reply, gossip, stream []byte) {
 	t.Helper()
-	if err := a.SendProbe(b.own.ID, b.addr, [16]byte{7}, ProbeSize); err != nil {
+	if err := a.SendProbe(b.own.ID, via.Named(b.addr), [16]byte{7}, ProbeSize); err != nil {
 		t.Fatal(err)
 	}
 	synctest.Wait()
@@ -292,12 +293,12 @@ func TestReplyThatDoesNotCountIsCounted(t *testing.T) {
 		b.run(t)
 		introduce(t, a, b)
 		a.refuse = true
-		if err := a.SendProbe(b.own.ID, b.addr, [16]byte{7}, ProbeSize); err != nil {
+		if err := a.SendProbe(b.own.ID, via.Named(b.addr), [16]byte{7}, ProbeSize); err != nil {
 			t.Fatal(err)
 		}
 		synctest.Wait()
 		a.Handle(nil)
-		if err := a.SendProbe(b.own.ID, b.addr, [16]byte{7}, ProbeSize); err != nil {
+		if err := a.SendProbe(b.own.ID, via.Named(b.addr), [16]byte{7}, ProbeSize); err != nil {
 			t.Fatal(err)
 		}
 		synctest.Wait()

@@ -10,7 +10,6 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // The kernel's WireGuard sends whole packets to addresses, and knows nothing else. A peer that
@@ -48,8 +47,8 @@ func (e *Endpoint) Address() netip.AddrPort {
 	switch {
 	case r == nil:
 		return netip.AddrPort{}
-	case via.Placed(r.addr) && !e.narrow():
-		return r.addr
+	case r.way.IsDirect() && !e.narrow():
+		return r.way.Addr()
 	}
 	if hop := e.port.hop(e.peer); hop != nil {
 		return unmap(hop.LocalAddr().(*net.UDPAddr).AddrPort())
@@ -71,8 +70,8 @@ func (p *Port) Narrow() (out []netip.AddrPort) {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	for _, e := range p.endpoints {
-		if r := e.path.Load(); r != nil && via.Placed(r.addr) && e.narrow() {
-			out = append(out, r.addr)
+		if r := e.path.Load(); r != nil && r.way.IsDirect() && e.narrow() {
+			out = append(out, r.way.Addr())
 		}
 	}
 	slices.SortFunc(out, netip.AddrPort.Compare)

@@ -9,6 +9,7 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 func TestSetPeerRefusesBadKeys(t *testing.T) {
@@ -32,7 +33,7 @@ func TestSetPeerRefusesBadKeys(t *testing.T) {
 			if err := a.SetPeer(keys); err == nil {
 				t.Error("taken")
 			}
-			if err := a.SendProbe(keys.ID, b.addr, [16]byte{}, ProbeSize); err == nil {
+			if err := a.SendProbe(keys.ID, via.Named(b.addr), [16]byte{}, ProbeSize); err == nil {
 				t.Error("a probe is sent with refused keys")
 			}
 		})
@@ -58,7 +59,7 @@ func TestRemovedPeerIsNotHeard(t *testing.T) {
 		b.run(t)
 		introduce(t, a, b)
 		b.RemovePeer(a.own.ID)
-		if err := a.SendProbe(b.own.ID, b.addr, [16]byte{1}, ProbeSize); err != nil {
+		if err := a.SendProbe(b.own.ID, via.Named(b.addr), [16]byte{1}, ProbeSize); err != nil {
 			t.Fatal(err)
 		}
 		if err := a.SendGossip(b.own.ID, []byte("x")); err != nil {
@@ -95,7 +96,7 @@ func TestKeyChangeLosesNothing(t *testing.T) {
 			for _, way := range []struct{ from, to *gateway }{{a, b}, {b, a}} {
 				heard := len(way.from.gotReplies())
 				for i := range tries {
-					if err := way.from.SendProbe(way.to.own.ID, way.to.addr, [16]byte{byte(i)}, ProbeSize); err != nil {
+					if err := way.from.SendProbe(way.to.own.ID, via.Named(way.to.addr), [16]byte{byte(i)}, ProbeSize); err != nil {
 						t.Fatal(err)
 					}
 					synctest.Wait()

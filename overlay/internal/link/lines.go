@@ -7,6 +7,8 @@ import (
 	"sync"
 
 	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // lined is the endpoint at the other end of a TLS connection. Immutable.
@@ -21,9 +23,9 @@ func (e *lined) DstIP() netip.Addr   { return e.addr.Addr() }
 
 // Line returns the way over TLS to a gateway that takes such connections at an address;
 // the zero value if this Port has none. The connection is made when the way is used.
-func (p *Port) Line(server netip.AddrPort) netip.AddrPort {
+func (p *Port) Line(server netip.AddrPort) via.Way {
 	if p.lines == nil {
-		return netip.AddrPort{}
+		return via.Way{}
 	}
 	return p.lines.To(server)
 }
@@ -32,7 +34,7 @@ func (p *Port) Line(server netip.AddrPort) netip.AddrPort {
 func (p *Port) HasLines() bool { return p.lines != nil }
 
 // LineEnd is where a way over TLS leads; the zero value if nobody knows.
-func (p *Port) LineEnd(way netip.AddrPort) netip.AddrPort {
+func (p *Port) LineEnd(way via.Way) netip.AddrPort {
 	if p.lines == nil {
 		return netip.AddrPort{}
 	}
@@ -86,8 +88,8 @@ func newInbox(lane int) *inbox {
 }
 
 // put queues a datagram, and waits if there are too many.
-func (i *inbox) put(b []byte, from netip.AddrPort) {
-	d := delivery{deliveries.Get().(*[]byte), &lined{from}}
+func (i *inbox) put(b []byte, from via.Way) {
+	d := delivery{deliveries.Get().(*[]byte), &lined{from.Name()}}
 	*d.b = append((*d.b)[:0], b...)
 	select {
 	case i.queue <- d:

@@ -39,16 +39,16 @@ func TestEverythingGoesOverTLS(t *testing.T) {
 	}
 	await(t, "replies", func() bool { return len(ga.gotReplies()) == 2 })
 	for _, r := range ga.gotReplies() {
-		if r.From != way || r.Probe.Observed.IsValid() {
+		if r.From != way.Name() || r.Probe.Observed.IsValid() {
 			t.Errorf("reply from %v, which saw us at %v", r.From, r.Probe.Observed)
 		}
 	}
 	back := gb.lastCame()
-	if !via.IsLine(back) {
+	if !via.Named(back).IsLine() {
 		t.Fatalf("the probe came from %v", back)
 	}
 	ga.SetPath(gb.own.ID, way)
-	gb.SetPath(ga.own.ID, back)
+	gb.SetPath(ga.own.ID, via.Named(back))
 	a, b := newWG(t, ga, false, gb), newWG(t, gb, false, ga)
 	for range 3 {
 		ping(t, a, b)
@@ -58,7 +58,7 @@ func TestEverythingGoesOverTLS(t *testing.T) {
 		t.Fatal(err)
 	}
 	await(t, "gossip", func() bool { return len(ga.gotGossip()) == 1 })
-	if _, err := ga.StreamConn().WriteTo([]byte("stream"), netUDP(way)); err != nil {
+	if _, err := ga.StreamConn().WriteTo([]byte("stream"), netUDP(way.Name())); err != nil {
 		t.Fatal(err)
 	}
 	buf := make([]byte, 100)

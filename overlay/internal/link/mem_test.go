@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // memNet is an underlay in memory.
@@ -162,10 +163,10 @@ type gotGossip struct {
 	B    string
 }
 
-func (g *gateway) Probe(from netip.AddrPort, peer trust.GatewayID, p Probe) bool {
+func (g *gateway) Probe(from via.Way, peer trust.GatewayID, p Probe) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.replies = append(g.replies, gotReply{from, peer, p})
+	g.replies = append(g.replies, gotReply{from.Name(), peer, p})
 	return !g.refuse
 }
 
@@ -175,10 +176,10 @@ func (g *gateway) Heard(peer trust.GatewayID, _ trust.BootID) {
 	g.heard = append(g.heard, peer)
 }
 
-func (g *gateway) Came(_ trust.GatewayID, from netip.AddrPort) {
+func (g *gateway) Came(_ trust.GatewayID, from via.Way) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
-	g.came = from
+	g.came = from.Name()
 }
 
 func (g *gateway) lastCame() netip.AddrPort {
@@ -305,7 +306,7 @@ func introduce(t testing.TB, gs ...*gateway) {
 			if err := a.SetBoot(b.own.ID, b.own.Boot); err != nil {
 				t.Fatal(err)
 			}
-			a.SetPath(b.own.ID, b.addr)
+			a.SetPath(b.own.ID, via.Named(b.addr))
 		}
 	}
 }

@@ -17,10 +17,10 @@ type outlet struct {
 }
 
 func (o *outlet) endpoint(to netip.AddrPort) conn.Endpoint {
-	switch {
-	case via.Is(to):
+	switch way := via.Named(to); {
+	case way.IsRelayed():
 		return o.of.detours.find(to)
-	case via.IsLine(to):
+	case way.IsLine():
 		return &lined{to}
 	}
 	return o.socket.endpoint(to)
@@ -39,7 +39,7 @@ func (o *outlet) send(bufs [][]byte, to conn.Endpoint) error {
 	case *relayed:
 		return o.of.sendRelayed(bufs, e)
 	case *lined:
-		if o.of.lines == nil || !o.of.lines.Send(e.addr, bufs) {
+		if o.of.lines == nil || !o.of.lines.Send(via.Named(e.addr), bufs) {
 			o.of.counters.noPath.Add(uint64(len(bufs)))
 		}
 		return nil

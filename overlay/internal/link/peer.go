@@ -11,6 +11,7 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // peer is another gateway with whom we share keys.
@@ -243,13 +244,13 @@ func (p *Port) gossipCounterLocked(id trust.GatewayID) *gossipCounter {
 	return c
 }
 
-// SetPath says where packets and gossip for a peer go. The zero AddrPort means
+// SetPath says where packets and gossip for a peer go. The zero value means
 // nowhere: packets are dropped and counted. Only the path prover calls it,
 // because whoever sets a path redirects the traffic of the peer. Safe for
 // concurrent use.
-func (p *Port) SetPath(id trust.GatewayID, to netip.AddrPort) {
-	to = unmap(to)
-	p.reveal(id, to)
+func (p *Port) SetPath(id trust.GatewayID, way via.Way) {
+	to := way.Name()
+	p.reveal(id, way)
 	p.hops.note(id, to)
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -258,15 +259,15 @@ func (p *Port) SetPath(id trust.GatewayID, to netip.AddrPort) {
 		e.path.Store(nil)
 		return
 	}
-	e.path.Store(&route{addr: to, endpoint: p.ways.to(p.sock, to)})
+	e.path.Store(&route{way: way, endpoint: p.ways.to(p.sock, to)})
 }
 
 // follow makes the path of a peer leave from where its reply came in.
 func (p *Port) follow(pe *peer, from conn.Endpoint) {
 	back := p.ways.answered(p.sock, from)
 	r := pe.endpoint.path.Load()
-	if r != nil && r.addr == endpointAddr(from) && r.endpoint != back {
-		pe.endpoint.path.CompareAndSwap(r, &route{addr: r.addr, endpoint: back}) // else SetPath was faster
+	if r != nil && r.way == wayOf(from) && r.endpoint != back {
+		pe.endpoint.path.CompareAndSwap(r, &route{way: r.way, endpoint: back}) // else SetPath was faster
 	}
 }
 
@@ -279,6 +280,6 @@ func (p *Port) ClearSources() {
 
 // route is where a virtual endpoint leads. Immutable.
 type route struct {
-	addr     netip.AddrPort
+	way      via.Way
 	endpoint conn.Endpoint
 }

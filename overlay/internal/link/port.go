@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/netip"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -16,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/line"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/udp"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // Errors that callers branch on.
@@ -54,13 +54,13 @@ type Handler interface {
 	// Probe is called for an authenticated probe reply and reports whether it
 	// answered a challenge that is outstanding. Only then it may change
 	// anything. from is unauthenticated.
-	Probe(from netip.AddrPort, peer trust.GatewayID, p Probe) (counts bool)
+	Probe(from via.Way, peer trust.GatewayID, p Probe) (counts bool)
 	// Heard is called for an authenticated probe of a peer, which is answered
 	// whatever it does. boot is the start of the peer that sent it. The probe may
 	// be a replay: it is a hint only.
 	Heard(peer trust.GatewayID, boot trust.BootID)
 	// Came is called after Heard with the address that the probe came from.
-	Came(peer trust.GatewayID, from netip.AddrPort)
+	Came(peer trust.GatewayID, from via.Way)
 	// Gossip is called for an authenticated gossip datagram that was not seen
 	// before. b may be used and changed during the call only.
 	Gossip(peer trust.GatewayID, boot trust.BootID, b []byte)

@@ -16,6 +16,7 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/udp"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // patience is how long real sockets may take in a test.
@@ -141,7 +142,7 @@ func TestSocketChangesHandsWithoutLoss(t *testing.T) {
 func probeAndWait(t testing.TB, from, to *gateway) {
 	t.Helper()
 	before := len(from.gotReplies())
-	if err := from.SendProbe(to.own.ID, to.addr, [16]byte{1}, ProbeSize); err != nil {
+	if err := from.SendProbe(to.own.ID, via.Named(to.addr), [16]byte{1}, ProbeSize); err != nil {
 		t.Fatal(err)
 	}
 	await(t, "a reply", func() bool { return len(from.gotReplies()) > before })
@@ -155,7 +156,7 @@ func TestDeviceGoesOnWhenRunEnds(t *testing.T) {
 				n = newMemNet()
 			}
 			a, b := newGateway(t, n, 1), newGateway(t, n, 2)
-			b.SetPath(a.own.ID, a.addr)
+			b.SetPath(a.own.ID, via.Named(a.addr))
 			e := b.bind.endpointOf(t, a.own.ID)
 			ctx, cancel := context.WithCancel(t.Context())
 			ended := make(chan error, 1)
@@ -239,7 +240,7 @@ func TestPortLeavesNothingBehind(t *testing.T) {
 				t.Error(err)
 			}
 		}
-		if err := a.SendProbe(a.own.ID, a.addr, [16]byte{}, ProbeSize); err == nil {
+		if err := a.SendProbe(a.own.ID, via.Named(a.addr), [16]byte{}, ProbeSize); err == nil {
 			t.Error("a probe is sent after close")
 		}
 	}

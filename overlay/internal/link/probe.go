@@ -141,7 +141,7 @@ func (p *Port) sealProbe(b []byte, keys *pairKeys, kind byte, pr *Probe) {
 //
 // Errors: ErrUnknownPeer, net.ErrClosed, what the socket reports. Safe for
 // concurrent use.
-func (p *Port) SendProbe(peer trust.GatewayID, to netip.AddrPort, challenge [16]byte, size int) error {
+func (p *Port) SendProbe(peer trust.GatewayID, way via.Way, challenge [16]byte, size int) error {
 	if size < ProbeSize || size > MaxProbe {
 		return fmt.Errorf("probe of %d bytes: want %d to %d", size, ProbeSize, MaxProbe)
 	}
@@ -149,11 +149,11 @@ func (p *Port) SendProbe(peer trust.GatewayID, to netip.AddrPort, challenge [16]
 	if pe == nil {
 		return ErrUnknownPeer
 	}
+	to := way.Name()
 	if !to.IsValid() || to.Port() == 0 {
 		return fmt.Errorf("probe to %v: no address", to)
 	}
-	to = unmap(to)
-	p.reveal(peer, to)
+	p.reveal(peer, way)
 	pe.endpoint.use.any.Store(false)
 	var e conn.Endpoint
 	if size == ProbeSize && !measures(challenge) {
@@ -214,7 +214,7 @@ func (p *Port) receiveProbe(b []byte, from conn.Endpoint) {
 		p.reply(owner.peer.id, keys, &pr, from)
 		if h := p.handler.Load(); h != nil {
 			(*h).Heard(owner.peer.id, pr.Boot)
-			(*h).Came(owner.peer.id, endpointAddr(from))
+			(*h).Came(owner.peer.id, wayOf(from))
 		}
 	case len(b) != ProbeSize:
 		p.counters.format.Add(1)
@@ -249,10 +249,10 @@ func (p *Port) receiveReply(owner keyOwner, pr Probe, from conn.Endpoint) {
 		p.counters.noHandler.Add(1)
 		return
 	}
-	if !via.Placed(endpointAddr(from)) {
+	if !wayOf(from).IsDirect() {
 		pr.Observed = netip.AddrPort{} // is the name that the peer has for this way
 	}
-	if !(*h).Probe(endpointAddr(from), owner.peer.id, pr) {
+	if !(*h).Probe(wayOf(from), owner.peer.id, pr) {
 		p.counters.challenge.Add(1)
 		return
 	}

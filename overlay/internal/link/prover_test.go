@@ -8,6 +8,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // proving is a gateway whose paths a Prover finds, as in a mesh.
@@ -18,9 +19,9 @@ type proving struct {
 
 func (p proving) Heard(peer trust.GatewayID, boot trust.BootID) { p.prover.Heard(peer, boot) }
 
-func (p proving) Came(peer trust.GatewayID, from netip.AddrPort) { p.prover.Came(peer, from) }
+func (p proving) Came(peer trust.GatewayID, from via.Way) { p.prover.Came(peer, from) }
 
-func (p proving) Probe(from netip.AddrPort, peer trust.GatewayID, pr Probe) bool {
+func (p proving) Probe(from via.Way, peer trust.GatewayID, pr Probe) bool {
 	return p.prover.Reply(from, peer, pr.Challenge, pr.Boot, pr.Observed)
 }
 
@@ -30,7 +31,7 @@ func newProving(t *testing.T, n *memNet, number byte) proving {
 	p.prover = path.New(path.Config{
 		Send: g.Port,
 		OnChange: func(peer trust.GatewayID, way path.Path, _ bool) {
-			g.SetPath(peer, way.Addr)
+			g.SetPath(peer, way.Way)
 		},
 		OnBoot: func(peer trust.GatewayID, boot trust.BootID) {
 			if err := g.SetBoot(peer, boot); err != nil {
@@ -53,8 +54,8 @@ func TestProverFindsPathOverPort(t *testing.T) {
 				t.Fatal(err)
 			}
 			side.from.prover.SetPeer(side.to.own.ID, []path.Candidate{
-				{Addr: netip.MustParseAddrPort("203.0.113.5:51820"), Source: path.Record}, // nobody
-				{Addr: side.to.addr, Source: path.Record},
+				{Way: via.Named(netip.MustParseAddrPort("203.0.113.5:51820")), Source: path.Record}, // nobody
+				{Way: via.Named(side.to.addr), Source: path.Record},
 			})
 		}
 		time.Sleep(time.Second)

@@ -64,7 +64,7 @@ func (d *detours) find(addr netip.AddrPort) *relayed {
 
 // note makes an endpoint known.
 func (d *detours) note(relay, peer trust.GatewayID) *relayed {
-	e := &relayed{relay: relay, peer: peer, addr: via.Addr(relay, peer)}
+	e := &relayed{relay: relay, peer: peer, addr: via.Through(relay, peer).Name()}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if known := d.at[e.addr]; known != nil {
@@ -88,15 +88,15 @@ func (d *detours) forget(id trust.GatewayID) {
 	}
 }
 
-// reveal finds out which relay an address of a peer leads through, if it does.
-func (p *Port) reveal(peer trust.GatewayID, addr netip.AddrPort) {
-	if !via.Is(addr) || p.detours.find(addr).peer == peer {
+// reveal finds out which relay a way to a peer leads through, if it does.
+func (p *Port) reveal(peer trust.GatewayID, way via.Way) {
+	if !way.IsRelayed() || p.detours.find(way.Name()).peer == peer {
 		return
 	}
 	p.mu.RLock()
 	var relay trust.GatewayID
 	for id := range p.peers {
-		if via.Addr(id, peer) == addr {
+		if via.Through(id, peer) == way {
 			relay = id
 		}
 	}
@@ -140,7 +140,7 @@ func (p *Port) direct(to trust.GatewayID) (leg, bool) {
 		return leg{}, false
 	}
 	r := pe.endpoint.path.Load()
-	if r == nil || via.Is(r.addr) {
+	if r == nil || r.way.IsRelayed() {
 		return leg{}, false
 	}
 	return leg{pe, s, r.endpoint}, true

@@ -29,8 +29,8 @@ func hide(t testing.TB, a, relay, b *gateway) {
 			t.Fatal(err)
 		}
 	}
-	a.SetPath(b.own.ID, via.Addr(relay.own.ID, b.own.ID))
-	b.SetPath(a.own.ID, via.Addr(relay.own.ID, a.own.ID))
+	a.SetPath(b.own.ID, via.Through(relay.own.ID, b.own.ID))
+	b.SetPath(a.own.ID, via.Through(relay.own.ID, a.own.ID))
 }
 
 func TestEverythingPassesARelay(t *testing.T) {
@@ -51,8 +51,8 @@ func TestEverythingPassesARelay(t *testing.T) {
 				ping(t, a, b)
 				ping(t, b, a)
 			}
-			way := via.Addr(relay.own.ID, gb.own.ID)
-			if err := ga.SendProbe(gb.own.ID, way, [16]byte{7}, ProbeSize); err != nil {
+			way := via.Through(relay.own.ID, gb.own.ID).Name()
+			if err := ga.SendProbe(gb.own.ID, via.Named(way), [16]byte{7}, ProbeSize); err != nil {
 				t.Fatal(err)
 			}
 			await(t, "a reply", func() bool { return len(ga.gotReplies()) == 1 })
@@ -69,7 +69,7 @@ func TestEverythingPassesARelay(t *testing.T) {
 			}
 			buf := make([]byte, 100)
 			size, from, err := readWithin(gb.StreamConn(), buf)
-			if err != nil || string(buf[:size]) != "stream" || netAddrPort(from) != via.Addr(relay.own.ID, ga.own.ID) {
+			if err != nil || string(buf[:size]) != "stream" || netAddrPort(from) != via.Through(relay.own.ID, ga.own.ID).Name() {
 				t.Errorf("stream: %q from %v, error %v", buf[:size], from, err)
 			}
 			carried := relay.Carried()

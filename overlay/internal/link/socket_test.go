@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // oddBind is a bind that opens, reads and sends as the test says.
@@ -257,7 +259,7 @@ func TestEndpointsAreVirtual(t *testing.T) {
 	if _, err := netip.ParseAddrPort(e.DstToString()); err != nil {
 		t.Errorf("without path: %v", err)
 	}
-	a.SetPath(b.own.ID, netip.MustParseAddrPort("[::ffff:192.0.2.2]:51820"))
+	a.SetPath(b.own.ID, via.Named(netip.MustParseAddrPort("[::ffff:192.0.2.2]:51820")))
 	if e.DstToString() != "192.0.2.2:51820" || e.DstIP() != netip.MustParseAddr("192.0.2.2") || len(e.DstToBytes()) == 0 {
 		t.Errorf("path %s %v", e.DstToString(), e.DstIP())
 	}
@@ -272,7 +274,7 @@ func TestEndpointsAreVirtual(t *testing.T) {
 	if len(sent) != 2 || sent[0].to != b.addr || sent[1].to != b.addr {
 		t.Errorf("sent %+v, want two packets to %v", sent, b.addr)
 	}
-	a.SetPath(b.own.ID, netip.AddrPort{})
+	a.SetPath(b.own.ID, via.Named(netip.AddrPort{}))
 	if err := a.Bind().Send([][]byte{packet}, e); err != nil || len(n.sentBy(a.addr)) != 2 {
 		t.Errorf("sent after the path was taken away; error %v", err)
 	}

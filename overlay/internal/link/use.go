@@ -1,10 +1,10 @@
 package link
 
 import (
-	"net/netip"
 	"sync/atomic"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // use is what the packets to a peer say about its path: that somebody needs it, and that
@@ -60,9 +60,9 @@ const keepalive = 0xFF
 
 // KeepOpen sends one byte to a proven address, which nobody answers: translators and
 // firewalls on the way go on letting in what comes from there. Safe for concurrent use.
-func (p *Port) KeepOpen(to netip.AddrPort) {
+func (p *Port) KeepOpen(to via.Way) {
 	pk := packets.Get().(*packet)
 	defer packets.Put(pk)
 	pk.data[0] = keepalive
-	_ = p.write(pk, pk.data[:1], p.ways.to(p.sock, to), nil) // counted
+	_ = p.write(pk, pk.data[:1], p.ways.to(p.sock, to.Name()), nil) // counted
 }

@@ -7,6 +7,7 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/udp"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // at is a gateway on loopback as seen under another address of its host.
@@ -18,7 +19,7 @@ func (g *gateway) at(host string) netip.AddrPort {
 func mustProbe(t *testing.T, from, to *gateway, at netip.AddrPort) {
 	t.Helper()
 	before := from.Counters().Replies
-	if err := from.SendProbe(to.own.ID, at, [16]byte{1}, ProbeSize); err != nil {
+	if err := from.SendProbe(to.own.ID, via.Named(at), [16]byte{1}, ProbeSize); err != nil {
 		t.Fatal(err)
 	}
 	await(t, "a reply", func() bool { return from.Counters().Replies > before })
@@ -54,7 +55,7 @@ func TestPathLeavesFromTheAddressThatWasAsked(t *testing.T) {
 		t.Errorf("nobody asked from %v", other)
 	}
 	// What the path was set to before says the same.
-	b.SetPath(a.own.ID, a.addr)
+	b.SetPath(a.own.ID, via.Named(a.addr))
 	if got := b.source(t, a); got != other.Addr() {
 		t.Errorf("set again, the path leaves from %v", got)
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/netlab"
 	"github.com/planetmesh/planetmesh/internal/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 func TestMain(m *testing.M) {
@@ -64,12 +65,12 @@ func TestGatewayIsReachedAtItsSecondAddress(t *testing.T) {
 	for _, row := range []struct{ a, first, second, length string }{{"10.1.0.1", "10.1.0.2", "10.1.0.12", "/24"}, {"fd01::1", "fd01::2", "fd01::12", "/64"}} {
 		reach := func(asked string) {
 			t.Helper()
-			a.SetPath(b.own.ID, b.at(asked))
+			a.SetPath(b.own.ID, via.Named(b.at(asked)))
 			mustProbe(t, a, b, b.at(asked))
-			b.SetPath(a.own.ID, a.at(row.a))
+			b.SetPath(a.own.ID, via.Named(a.at(row.a)))
 			await(t, "a reply to b", func() bool { // from another address after the first tries, if one is gone
 				before := b.Counters().Replies
-				if err := b.SendProbe(a.own.ID, a.at(row.a), [16]byte{1}, ProbeSize); err != nil {
+				if err := b.SendProbe(a.own.ID, via.Named(a.at(row.a)), [16]byte{1}, ProbeSize); err != nil {
 					t.Fatal(err)
 				}
 				for range 100 {

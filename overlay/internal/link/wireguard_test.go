@@ -13,6 +13,8 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 	"golang.zx2c4.com/wireguard/device"
 	"golang.zx2c4.com/wireguard/tun/tuntest"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // wgGateway is a gateway with a WireGuard device on its Port.
@@ -116,7 +118,7 @@ func TestPathMovesUnderWireGuard(t *testing.T) {
 	n.conns[second] = n.conns[gb.addr]
 	delete(n.conns, gb.addr)
 	n.mu.Unlock()
-	ga.SetPath(gb.own.ID, second)
+	ga.SetPath(gb.own.ID, via.Named(second))
 	ping(t, a, b)
 }
 
@@ -280,7 +282,7 @@ func libraryLane(b *testing.B) *benchLane {
 
 func ourLane(b *testing.B) *benchLane {
 	from, to := newGateway(b, nil, 1), newGateway(b, nil, 2)
-	from.SetPath(to.own.ID, to.addr)
+	from.SetPath(to.own.ID, via.Named(to.addr))
 	fns, _, err := to.Bind().Open(0)
 	if err != nil {
 		b.Fatal(err)

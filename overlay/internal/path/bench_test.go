@@ -6,6 +6,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // last is a Sender that remembers its last probe.
@@ -15,8 +16,8 @@ type last struct {
 	challenge [16]byte
 }
 
-func (l *last) SendProbe(peer trust.GatewayID, to netip.AddrPort, challenge [16]byte, _ int) error {
-	l.peer, l.to, l.challenge = peer, to, challenge
+func (l *last) SendProbe(peer trust.GatewayID, to via.Way, challenge [16]byte, _ int) error {
+	l.peer, l.to, l.challenge = peer, to.Name(), challenge
 	return nil
 }
 
@@ -31,14 +32,14 @@ func BenchmarkProbeAndReply(b *testing.B) {
 			ask := func(id trust.GatewayID) {
 				p.Kick(id)
 				p.round()
-				if l.peer != id || !p.Reply(l.to, id, l.challenge, boot, l.to) {
+				if l.peer != id || !p.Reply(via.Named(l.to), id, l.challenge, boot, l.to) {
 					b.Fatalf("peer %s was not asked, or its reply does not count", id.Short())
 				}
 				p.round()
 			}
 			for i := range peers {
 				addr := netip.AddrFrom4([4]byte{203, 0, byte(i >> 8), byte(i)})
-				p.SetPeer(gatewayID(i), []Candidate{{netip.AddrPortFrom(addr, 51820), Record}})
+				p.SetPeer(gatewayID(i), []Candidate{{via.Named(netip.AddrPortFrom(addr, 51820)), Record}})
 				for range learnSamples {
 					ask(gatewayID(i))
 				}

@@ -44,22 +44,22 @@ func (s Source) String() string {
 	return "unknown"
 }
 
-// Candidate is an address at which a peer may be.
+// Candidate is a way by which a peer may be reached.
 type Candidate struct {
-	Addr   netip.AddrPort
+	Way    via.Way
 	Source Source
 }
 
 // askable reports whether a candidate may be asked at all, whatever the
 // configuration says about it.
 func (c Candidate) askable(loopback bool) bool {
-	a := c.Addr.Addr()
+	a := c.Way.Addr().Addr()
 	switch {
-	case via.Is(c.Addr):
+	case c.Way.IsRelayed():
 		return c.Source == Relayed // nobody else knows relays
-	case via.IsLine(c.Addr):
+	case c.Way.IsLine():
 		return c.Source == Lined
-	case !a.IsValid(), c.Addr.Port() == 0:
+	case !a.IsValid(), c.Way.Addr().Port() == 0:
 		return false
 	case a.IsUnspecified(), a.IsMulticast(), a == netip.AddrFrom4([4]byte{255, 255, 255, 255}):
 		return false

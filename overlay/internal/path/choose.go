@@ -72,7 +72,7 @@ func (pe *peer) current() (Path, bool) {
 	if a == nil {
 		return Path{}, false
 	}
-	p := Path{Addr: a.addr, RTT: a.rtt, Proven: a.last, Loss: a.loss, Alive: a.alive(), Steady: pe.watch.steady, MTU: a.mtu}
+	p := Path{Way: a.way, RTT: a.rtt, Proven: a.last, Loss: a.loss, Alive: a.alive(), Steady: pe.watch.steady, MTU: a.mtu}
 	if a.relay != nil {
 		p.Relay = a.relay.id
 	}

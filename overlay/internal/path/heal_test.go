@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // split makes a partition: hosts with a number below first do not hear the
@@ -239,7 +241,7 @@ func TestGatewaysThatRestartedWhileApartMeet(t *testing.T) {
 		for _, h := range hosts {
 			for _, other := range hosts {
 				if h != other {
-					h.prover.SetPeer(other.id, []Candidate{{other.addrs[0], Proven}}) // before the start
+					h.prover.SetPeer(other.id, []Candidate{{via.Named(other.addrs[0]), Proven}}) // before the start
 				}
 			}
 		}

@@ -24,7 +24,7 @@ func (h *host) overTLS(peer trust.GatewayID, to netip.AddrPort, challenge [16]by
 	h.net.mu.Lock()
 	var other *host
 	for _, g := range h.net.hosts {
-		if g.id == peer && via.Line(g.addrs[0]) == to {
+		if g.id == peer && via.Line(g.addrs[0]).Name() == to {
 			other = g
 		}
 	}
@@ -45,14 +45,14 @@ func TestSiteWithoutUDPUsesTLS(t *testing.T) {
 		n.mu.Lock()
 		n.loses = func(from, to netip.AddrPort) bool { return from == a.addrs[0] || to == a.addrs[0] }
 		n.mu.Unlock()
-		lines := [2]netip.AddrPort{via.Line(relays[0].addrs[0]), via.Line(relays[1].addrs[0])}
+		lines := [2]netip.AddrPort{via.Line(relays[0].addrs[0]).Name(), via.Line(relays[1].addrs[0]).Name()}
 		for _, h := range []*host{a, b} {
 			for i, r := range relays {
-				h.prover.SetLines(r.id, lines[i:i+1])
+				h.prover.SetLines(r.id, []via.Way{via.Named(lines[i])})
 			}
 		}
 		until(t, 10*time.Second, "a way to both relays", func() bool { return a.isAt(relays[0], lines[0])() && a.isAt(relays[1], lines[1])() })
-		until(t, 2*time.Second, "a way back", relays[0].isAt(a, via.Line(a.addrs[0])))
+		until(t, 2*time.Second, "a way back", relays[0].isAt(a, via.Line(a.addrs[0]).Name()))
 		reached := func() bool {
 			p, ok := a.prover.Path(b.id)
 			q, back := b.prover.Path(a.id)
@@ -63,8 +63,8 @@ func TestSiteWithoutUDPUsesTLS(t *testing.T) {
 			t.Error("somebody still looks for TLS")
 		}
 		for _, r := range relays {
-			if p := b.path(r); p.Addr != r.addrs[0] {
-				t.Errorf("a site with UDP reaches a relay at %v", p.Addr)
+			if p := b.path(r); p.Way.Name() != r.addrs[0] {
+				t.Errorf("a site with UDP reaches a relay at %v", p.Way.Name())
 			}
 		}
 		pass(time.Minute)

@@ -40,9 +40,9 @@ const (
 
 // doubt is about whether a peer is still where its path leads. Guarded by Prover.mu.
 type doubt struct {
-	open bool           // the path is being asked
-	from netip.AddrPort // where the probe that caused the last one came from
-	free time.Time      // earliest moment of the next
+	open bool      // the path is being asked
+	from via.Way   // where the probe that caused the last one came from
+	free time.Time // earliest moment of the next
 }
 
 // lookout is the peer that tells where we are. Guarded by Prover.mu.
@@ -59,16 +59,15 @@ type lookout struct {
 // merely has several addresses, and is not asked for the same one again. Where the path
 // leads through a relay nothing is doubted: the address may be the direct way, which a
 // translator gives to nobody else, so that nobody else can name it.
-func (p *Prover) Came(id trust.GatewayID, from netip.AddrPort) {
-	from = netip.AddrPortFrom(from.Addr().Unmap(), from.Port())
+func (p *Prover) Came(id trust.GatewayID, from via.Way) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	pe := p.peers[id]
-	if pe != nil && !via.Placed(from) {
+	if pe != nil && !from.IsDirect() {
 		p.cameAround(pe, from, time.Now())
 		return
 	}
-	if pe == nil || pe.path == nil || pe.path.alive() && pe.path.addr == from {
+	if pe == nil || pe.path == nil || pe.path.alive() && pe.path.way == from {
 		return
 	}
 	now, d := time.Now(), &pe.watch.doubt
@@ -89,11 +88,11 @@ func (p *Prover) Came(id trust.GatewayID, from netip.AddrPort) {
 }
 
 // challenge makes an address due that a probe came from.
-func (pe *peer) challenge(from netip.AddrPort, now time.Time) {
+func (pe *peer) challenge(from via.Way, now time.Time) {
 	a := pe.find(from)
 	if a == nil {
 		pe.forgetProbed()
-		a = &address{peer: pe, addr: from, source: Probed, named: true, born: now, dice: binary.BigEndian.Uint64(pe.id[:8])}
+		a = &address{peer: pe, way: from, source: Probed, named: true, born: now, dice: binary.BigEndian.Uint64(pe.id[:8])}
 		pe.addresses = append(pe.addresses, a)
 	}
 	switch {

@@ -5,6 +5,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // moves gives a host another public address: nobody is at the old one any more.
@@ -20,9 +22,9 @@ func (h *host) moves(to string) {
 func (h *host) reaches(other *host, limit time.Duration) time.Duration {
 	h.net.t.Helper()
 	start := time.Now()
-	for p := h.path(other); p.Addr != other.addrs[0] || !p.Alive; p = h.path(other) {
+	for p := h.path(other); p.Way.Name() != other.addrs[0] || !p.Alive; p = h.path(other) {
 		if time.Since(start) > limit {
-			h.net.t.Fatalf("%v after %s moved, %s sends to %v, want %v", time.Since(start), other.id.Short(), h.id.Short(), p.Addr, other.addrs[0])
+			h.net.t.Fatalf("%v after %s moved, %s sends to %v, want %v", time.Since(start), other.id.Short(), h.id.Short(), p.Way.Name(), other.addrs[0])
 		}
 		pass(10 * time.Millisecond)
 	}
@@ -68,17 +70,17 @@ func TestReplayedProbeMovesNothing(t *testing.T) {
 		n.setDelay("198.51.100.1", 50*time.Millisecond)
 		n.run(a, b)
 		pass(time.Minute)
-		before, way := len(a.changed()), a.path(b).Addr
+		before, way := len(a.changed()), a.path(b).Way.Name()
 		relay := netip.MustParseAddrPort("203.0.113.66:666")
 		n.mu.Lock()
 		n.hosts[relay] = b // whoever is there passes on all
 		n.mu.Unlock()
 		for range 1000 {
-			a.prover.Came(b.id, relay)
-			a.prover.Came(b.id, netip.MustParseAddrPort("203.0.113.67:1")) // and a second one
+			a.prover.Came(b.id, via.Named(relay))
+			a.prover.Came(b.id, via.Named(netip.MustParseAddrPort("203.0.113.67:1"))) // and a second one
 			pass(100 * time.Millisecond)
 		}
-		if got := a.path(b); got.Addr != way || len(a.changed()) != before {
+		if got := a.path(b); got.Way.Name() != way || len(a.changed()) != before {
 			t.Errorf("the path is %+v after %d changes, want it where it was: %v", got, len(a.changed())-before, way)
 		}
 		if got := len(n.received[relay.Addr()]); got > 150 {

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // peer is what a Prover knows about another gateway. Guarded by Prover.mu.
@@ -43,7 +44,7 @@ type peer struct {
 
 // published is what OnChange was last told.
 type published struct {
-	addr          netip.AddrPort
+	way           via.Way
 	alive, steady bool
 	mtu           int
 	ok            bool
@@ -55,7 +56,7 @@ type published struct {
 //	                      ^----reply---------'----------------------------------'
 type address struct {
 	peer   *peer
-	addr   netip.AddrPort
+	way    via.Way
 	source Source
 	relay  *peer // through which it leads; nil: none
 	named  bool  // by the last SetPeer
@@ -94,24 +95,24 @@ func (pe *peer) setCandidates(named []Candidate, now time.Time) {
 		a.named = a.sought()
 	}
 	for _, c := range named {
-		if a := pe.find(c.Addr); a != nil {
+		if a := pe.find(c.Way); a != nil {
 			pe.prover.waiters.remove(a) // its turn depends on the source
 			a.named = true
 			a.source = c.Source
 			continue
 		}
 		pe.addresses = append(pe.addresses, &address{
-			peer: pe, addr: c.Addr, source: c.Source, named: true, due: now, born: now,
+			peer: pe, way: c.Way, source: c.Source, named: true, due: now, born: now,
 			owed: c.Source == Proven, // of the run before: who starts again tells everybody at once
-			dice: binary.BigEndian.Uint64(pe.id[:8]) ^ uint64(c.Addr.Port()) ^ pe.prover.cfg.Seed,
+			dice: binary.BigEndian.Uint64(pe.id[:8]) ^ uint64(c.Way.Name().Port()) ^ pe.prover.cfg.Seed,
 		})
 	}
 	pe.tidy()
 }
 
-func (pe *peer) find(addr netip.AddrPort) *address {
+func (pe *peer) find(way via.Way) *address {
 	for _, a := range pe.addresses {
-		if a.addr == addr {
+		if a.way == way {
 			return a
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // probeSize is the length of ordinary probes in bytes (docs/protocol.md,
@@ -18,7 +19,7 @@ const probeSize = 128
 // Sender sends a probe of size bytes to a peer at an address. It must not block
 // and not call the Prover.
 type Sender interface {
-	SendProbe(peer trust.GatewayID, to netip.AddrPort, challenge [16]byte, size int) error
+	SendProbe(peer trust.GatewayID, to via.Way, challenge [16]byte, size int) error
 }
 
 // Config is what a Prover is made from.
@@ -28,7 +29,7 @@ type Config struct {
 
 	// KeepOpen sends something to a proven address that needs no answer, as Send does; nil:
 	// nothing is sent.
-	KeepOpen func(netip.AddrPort)
+	KeepOpen func(via.Way)
 
 	// Seed should be another one in each gateway, so that not all ask a peer at the same time.
 	Seed uint64
@@ -75,7 +76,7 @@ type Config struct {
 
 // Path is the way to a peer. A copy.
 type Path struct {
-	Addr   netip.AddrPort
+	Way    via.Way
 	RTT    time.Duration // smoothed
 	Proven time.Time     // of the last reply
 	Loss   float64       // share of probes without reply, smoothed, 0 to 1
@@ -114,7 +115,7 @@ type Prover struct {
 	mu          sync.Mutex // guards the fields below; never held over sends and callbacks
 	peers       map[trust.GatewayID]*peer
 	relays      map[trust.GatewayID]bool
-	lines       map[trust.GatewayID][]netip.AddrPort // to relays, over TLS
+	lines       map[trust.GatewayID][]via.Way // to relays, over TLS
 	watched     map[trust.GatewayID]bool
 	table       queue[*peer]    // the same, by the moment at which they want attention
 	waiters     queue[*address] // unproven addresses that are due and wait for the budget
@@ -148,7 +149,7 @@ func New(cfg Config) *Prover {
 		wake:        make(chan struct{}, 1),
 		peers:       make(map[trust.GatewayID]*peer),
 		relays:      make(map[trust.GatewayID]bool),
-		lines:       make(map[trust.GatewayID][]netip.AddrPort),
+		lines:       make(map[trust.GatewayID][]via.Way),
 		outstanding: make(map[[16]byte]*attempt),
 		limits:      newLimits(cfg.Budget),
 	}
@@ -184,11 +185,10 @@ func (p *Prover) accepted(candidates []Candidate) []Candidate {
 	slices.SortStableFunc(sorted, func(a, b Candidate) int { return cmp.Compare(a.Source, b.Source) })
 	var out []Candidate
 	for _, c := range sorted {
-		c.Addr = netip.AddrPortFrom(c.Addr.Addr().Unmap(), c.Addr.Port())
 		switch {
 		case !p.allowed(c):
 			p.counters.RefusedAddress++
-		case slices.ContainsFunc(out, func(o Candidate) bool { return o.Addr == c.Addr }):
+		case slices.ContainsFunc(out, func(o Candidate) bool { return o.Way == c.Way }):
 		case len(out) == maxAddresses:
 			p.counters.TooMany++
 		default:
@@ -282,7 +282,7 @@ func (p *Prover) Ask(id trust.GatewayID) {
 // five seconds. What it proves is the address that the challenge was sent to,
 // because nobody else could know it. Where the reply comes from proves nothing, and
 // a host with several addresses may answer from another. It does not block.
-func (p *Prover) Reply(from netip.AddrPort, id trust.GatewayID, challenge [16]byte, boot trust.BootID, observed netip.AddrPort) bool {
+func (p *Prover) Reply(from via.Way, id trust.GatewayID, challenge [16]byte, boot trust.BootID, observed netip.AddrPort) bool {
 	now := time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -295,7 +295,7 @@ func (p *Prover) Reply(from netip.AddrPort, id trust.GatewayID, challenge [16]by
 		p.counters.WrongPeer++
 		return false
 	}
-	if a.at.addr != from {
+	if a.at.way != from {
 		p.counters.OtherSource++
 	}
 	delete(p.outstanding, challenge)
@@ -327,13 +327,13 @@ func (p *Prover) event(f func()) { p.events = append(p.events, f) }
 // publish queues OnChange if what it last said about pe is no longer so.
 func (p *Prover) publish(pe *peer) {
 	now, ok := pe.current()
-	said := published{addr: now.Addr, alive: now.Alive, steady: now.Steady, mtu: now.MTU, ok: ok}
+	said := published{way: now.Way, alive: now.Alive, steady: now.Steady, mtu: now.MTU, ok: ok}
 	if said == pe.said {
 		return
 	}
 	pe.said = said
 	p.event(func() {
-		p.log.Debug("path changed", "peer", pe.id.Short(), "endpoint", now.Addr, "rtt", now.RTT, "alive", now.Alive)
+		p.log.Debug("path changed", "peer", pe.id.Short(), "endpoint", now.Way, "rtt", now.RTT, "alive", now.Alive)
 		if p.cfg.OnChange != nil {
 			p.cfg.OnChange(pe.id, now, ok)
 		}
@@ -385,7 +385,7 @@ func (p *Prover) Addresses(id trust.GatewayID) []Address {
 	var out []Address
 	for _, a := range pe.addresses {
 		out = append(out, Address{
-			Candidate: Candidate{Addr: a.addr, Source: a.source},
+			Candidate: Candidate{Way: a.way, Source: a.source},
 			Proven:    a.proven, InUse: a == pe.path, Alive: a.alive(), RTT: a.rtt, Loss: a.loss, Tries: a.tries,
 		})
 	}

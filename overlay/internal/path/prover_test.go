@@ -14,6 +14,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 func TestPathConvergesToFastestAddress(t *testing.T) {
@@ -28,7 +29,7 @@ func TestPathConvergesToFastestAddress(t *testing.T) {
 		a.knows(b)
 		pass(5 * time.Second)
 		got := a.path(b)
-		if got.Addr != b.addrs[1] || !got.Alive || got.RTT != 20*time.Millisecond {
+		if got.Way.Name() != b.addrs[1] || !got.Alive || got.RTT != 20*time.Millisecond {
 			t.Errorf("path %+v, want %v with 20ms", got, b.addrs[1])
 		}
 		if diff := cmp.Diff([]trust.BootID{b.boot}, a.startsTold()); diff != "" {
@@ -66,12 +67,12 @@ func TestPathMovesForClearGainsOnly(t *testing.T) {
 				n.run(a)
 				a.knows(b, "198.51.100.1:51820")
 				pass(10 * time.Second)
-				if got := a.path(b).Addr; got != b.addrs[0] {
+				if got := a.path(b).Way.Name(); got != b.addrs[0] {
 					t.Fatalf("path %v before the spare is known, want %v", got, b.addrs[0])
 				}
 				a.knows(b)
 				pass(5 * time.Minute)
-				if moved := a.path(b).Addr == b.addrs[1]; moved != tt.moves {
+				if moved := a.path(b).Way.Name() == b.addrs[1]; moved != tt.moves {
 					t.Errorf("moved %t, want %t; addresses %+v", moved, tt.moves, a.prover.Addresses(b.id))
 				}
 				if got, most := len(a.changed()), 2; got > most {
@@ -97,7 +98,7 @@ func TestPathDoesNotMoveForOneFastReply(t *testing.T) {
 		pass(500 * time.Millisecond)
 		n.setDelay("198.51.100.2", 200*time.Millisecond)
 		pass(time.Minute)
-		if got := a.changed(); len(got) != 1 || a.path(b).Addr != b.addrs[0] {
+		if got := a.changed(); len(got) != 1 || a.path(b).Way.Name() != b.addrs[0] {
 			t.Errorf("changes %+v, want to stay at %v", got, b.addrs[0])
 		}
 	})
@@ -115,7 +116,7 @@ func TestPathFailsOverThreeSecondsAfterFirstMiss(t *testing.T) {
 				n.run(a)
 				a.knows(b)
 				pass(time.Minute)
-				if got := a.path(b).Addr; got != b.addrs[0] {
+				if got := a.path(b).Way.Name(); got != b.addrs[0] {
 					t.Fatalf("path %v, want %v", got, b.addrs[0])
 				}
 				n.setDark("198.51.100.1", true)
@@ -125,7 +126,7 @@ func TestPathFailsOverThreeSecondsAfterFirstMiss(t *testing.T) {
 					limit = 3100 * time.Millisecond
 					a.prover.Kick(b.id)
 				}
-				for a.path(b).Addr != b.addrs[1] || !a.path(b).Alive {
+				for a.path(b).Way.Name() != b.addrs[1] || !a.path(b).Alive {
 					if time.Since(dark) > limit {
 						t.Fatalf("no other path %v after the first went dark: %+v", time.Since(dark), a.prover.Addresses(b.id))
 					}
@@ -135,7 +136,7 @@ func TestPathFailsOverThreeSecondsAfterFirstMiss(t *testing.T) {
 				// And back, once the fast one answers again.
 				n.setDark("198.51.100.1", false)
 				pass(time.Minute)
-				if got := a.path(b).Addr; got != b.addrs[0] {
+				if got := a.path(b).Way.Name(); got != b.addrs[0] {
 					t.Errorf("path %v after the fast address came back, want %v", got, b.addrs[0])
 				}
 			})
@@ -158,7 +159,7 @@ func TestDeadPeerDoesNotFlap(t *testing.T) {
 		n.setDark("198.51.100.2", true)
 		pass(3 * time.Hour)
 		changes := a.changed()[before:]
-		if len(changes) != 1 || changes[0].path.Alive || !changes[0].ok || changes[0].path.Addr != b.addrs[0] {
+		if len(changes) != 1 || changes[0].path.Alive || !changes[0].ok || changes[0].path.Way.Name() != b.addrs[0] {
 			t.Fatalf("changes %+v while the peer was dead, want one: not alive at %v", changes, b.addrs[0])
 		}
 		n.setDark("198.51.100.1", false)
@@ -166,7 +167,7 @@ func TestDeadPeerDoesNotFlap(t *testing.T) {
 		a.prover.Kick(b.id)
 		pass(time.Second)
 		changes = a.changed()[before+1:]
-		if len(changes) != 1 || !changes[0].path.Alive || changes[0].path.Addr != b.addrs[0] {
+		if len(changes) != 1 || !changes[0].path.Alive || changes[0].path.Way.Name() != b.addrs[0] {
 			t.Errorf("changes %+v after the peer came back, want one: alive at %v", changes, b.addrs[0])
 		}
 	})
@@ -230,7 +231,7 @@ func TestLyingRecordCostsVictimLittle(t *testing.T) {
 	victim := "203.0.113.9"
 	eight := func(round int) (cs []Candidate) {
 		for port := range 8 {
-			cs = append(cs, Candidate{netip.AddrPortFrom(netip.MustParseAddr(victim), uint16(1000+8*round+port)), Record})
+			cs = append(cs, Candidate{via.Named(netip.AddrPortFrom(netip.MustParseAddr(victim), uint16(1000+8*round+port))), Record})
 		}
 		return cs
 	}
@@ -320,10 +321,10 @@ type sentProbe struct {
 	at        time.Time
 }
 
-func (r *recorder) SendProbe(peer trust.GatewayID, to netip.AddrPort, challenge [16]byte, size int) error {
+func (r *recorder) SendProbe(peer trust.GatewayID, to via.Way, challenge [16]byte, size int) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.list = append(r.list, sentProbe{peer, to, challenge, size, time.Now()})
+	r.list = append(r.list, sentProbe{peer, to.Name(), challenge, size, time.Now()})
 	return nil
 }
 
@@ -351,7 +352,7 @@ func TestBudgetPerAddressIsSharedByPeers(t *testing.T) {
 		go func() { _ = p.Run(t.Context()) }()
 		to := netip.MustParseAddr("203.0.113.9")
 		for i := range 40 {
-			p.SetPeer(gatewayID(i), []Candidate{{netip.AddrPortFrom(to, uint16(1000+i)), Record}})
+			p.SetPeer(gatewayID(i), []Candidate{{via.Named(netip.AddrPortFrom(to, uint16(1000+i))), Record}})
 		}
 		pass(time.Minute)
 		all := func(sentProbe) bool { return true }
@@ -397,7 +398,7 @@ func TestBudgetInTotalIsKept(t *testing.T) {
 func setPeers(p *Prover, n int, source Source) {
 	for i := range n {
 		addr := netip.AddrFrom4([4]byte{203, 0, byte(i >> 8), byte(i)})
-		p.SetPeer(gatewayID(i), []Candidate{{netip.AddrPortFrom(addr, 51820), source}})
+		p.SetPeer(gatewayID(i), []Candidate{{via.Named(netip.AddrPortFrom(addr, 51820)), source}})
 	}
 }
 
@@ -457,7 +458,7 @@ func TestReplayedProbesOfManyPeersAreBounded(t *testing.T) {
 
 func TestAddressesThatAreNeverAsked(t *testing.T) {
 	refusePrefix := netip.MustParsePrefix("10.8.0.0/16")
-	allowed := func(c Candidate) bool { return !refusePrefix.Contains(c.Addr.Addr()) }
+	allowed := func(c Candidate) bool { return !refusePrefix.Contains(c.Way.Name().Addr()) }
 	for _, tt := range []struct {
 		addr   string
 		source Source
@@ -485,7 +486,7 @@ func TestAddressesThatAreNeverAsked(t *testing.T) {
 				var r recorder
 				p := New(Config{Send: &r, Allowed: allowed})
 				go func() { _ = p.Run(t.Context()) }()
-				p.SetPeer(gatewayID(1), []Candidate{{netip.MustParseAddrPort(tt.addr), tt.source}})
+				p.SetPeer(gatewayID(1), []Candidate{{via.Named(netip.MustParseAddrPort(tt.addr)), tt.source}})
 				pass(time.Second)
 				if asked := len(r.sent()) > 0; asked != tt.asked {
 					t.Errorf("asked %t, want %t", asked, tt.asked)
@@ -504,7 +505,7 @@ func TestAddressThatIsGrantedLaterIsNotAskedAgain(t *testing.T) {
 		var granted atomic.Bool
 		p := New(Config{Send: &r, Allowed: func(Candidate) bool { return !granted.Load() }})
 		go func() { _ = p.Run(t.Context()) }()
-		p.SetPeer(gatewayID(1), []Candidate{{netip.MustParseAddrPort("10.1.2.3:1"), Record}})
+		p.SetPeer(gatewayID(1), []Candidate{{via.Named(netip.MustParseAddrPort("10.1.2.3:1")), Record}})
 		pass(100 * time.Millisecond)
 		before := len(r.sent())
 		granted.Store(true)
@@ -534,12 +535,12 @@ func TestRepliesThatDoNotCount(t *testing.T) {
 				p := New(Config{Send: &r, OnChange: func(trust.GatewayID, Path, bool) { changes.Add(1) }})
 				go func() { _ = p.Run(t.Context()) }()
 				id, at := gatewayID(1), netip.MustParseAddrPort("198.51.100.1:51820")
-				p.SetPeer(id, []Candidate{{at, Record}})
+				p.SetPeer(id, []Candidate{{via.Named(at), Record}})
 				pass(10 * time.Millisecond)
 				answer := reply{from: at, peer: id, challenge: r.sent()[0].challenge, boot: trust.BootID{1}, observed: other}
 				tt.forge(&answer)
 				pass(tt.wait)
-				if p.Reply(answer.from, answer.peer, answer.challenge, answer.boot, answer.observed) {
+				if p.Reply(via.Named(answer.from), answer.peer, answer.challenge, answer.boot, answer.observed) {
 					t.Error("reply counts")
 				}
 				pass(100 * time.Millisecond)
@@ -563,13 +564,13 @@ func TestReplyProvesTheAddressThatWasAsked(t *testing.T) {
 		go func() { _ = p.Run(t.Context()) }()
 		id, at := gatewayID(1), netip.MustParseAddrPort("198.51.100.1:51820")
 		other := netip.MustParseAddrPort("203.0.113.9:51820")
-		p.SetPeer(id, []Candidate{{at, Record}})
+		p.SetPeer(id, []Candidate{{via.Named(at), Record}})
 		pass(10 * time.Millisecond)
-		if !p.Reply(other, id, r.sent()[0].challenge, trust.BootID{1}, other) {
+		if !p.Reply(via.Named(other), id, r.sent()[0].challenge, trust.BootID{1}, other) {
 			t.Fatal("reply does not count")
 		}
 		pass(time.Minute)
-		if got, ok := p.Path(id); !ok || got.Addr != at {
+		if got, ok := p.Path(id); !ok || got.Way.Name() != at {
 			t.Errorf("path %+v, %t; want %v", got, ok, at)
 		}
 		for _, s := range r.sent() {
@@ -639,11 +640,11 @@ func TestReplyIsTooLateWithoutRun(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		go func() { _ = p.Run(ctx) }() // ends with ctx, so that nothing expires
 		at := netip.MustParseAddrPort("198.51.100.1:51820")
-		p.SetPeer(gatewayID(1), []Candidate{{at, Record}})
+		p.SetPeer(gatewayID(1), []Candidate{{via.Named(at), Record}})
 		pass(10 * time.Millisecond)
 		cancel()
 		pass(challengeLife)
-		if p.Reply(at, gatewayID(1), r.sent()[0].challenge, trust.BootID{1}, at) {
+		if p.Reply(via.Named(at), gatewayID(1), r.sent()[0].challenge, trust.BootID{1}, at) {
 			t.Error("a reply after more than five seconds counts")
 		}
 	})
@@ -824,12 +825,12 @@ func TestPathThatIsNoLongerNamedStaysWhileItAnswers(t *testing.T) {
 		}
 		a.knows(b, "198.51.100.2:51820") // without the path
 		pass(time.Minute)
-		if got := a.path(b).Addr; got != b.addrs[0] {
+		if got := a.path(b).Way.Name(); got != b.addrs[0] {
 			t.Errorf("path %v, want to stay at %v, which answers", got, b.addrs[0])
 		}
 		n.setDark("198.51.100.1", true)
 		pass(time.Minute)
-		if got := a.path(b); got.Addr != b.addrs[1] || !got.Alive {
+		if got := a.path(b); got.Way.Name() != b.addrs[1] || !got.Alive {
 			t.Errorf("path %+v after the first went dark, want %v", got, b.addrs[1])
 		}
 		if got := a.prover.Addresses(b.id); len(got) != 1 {
@@ -936,9 +937,9 @@ func TestTooManyCandidatesAreCut(t *testing.T) {
 		go func() { _ = p.Run(t.Context()) }()
 		var cs []Candidate
 		for i := range 100 {
-			cs = append(cs, Candidate{netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), 1), Record})
+			cs = append(cs, Candidate{via.Named(netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, 113, byte(i)}), 1)), Record})
 		}
-		cs = append(cs, Candidate{netip.MustParseAddrPort("198.51.100.1:1"), Configured})
+		cs = append(cs, Candidate{via.Named(netip.MustParseAddrPort("198.51.100.1:1")), Configured})
 		p.SetPeer(gatewayID(1), cs)
 		pass(time.Minute)
 		got := p.Addresses(gatewayID(1))

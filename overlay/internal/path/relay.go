@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"cmp"
 	"encoding/binary"
-	"net/netip"
 	"slices"
 	"time"
 
@@ -61,8 +60,8 @@ func (p *Prover) SetRelay(id trust.GatewayID, relays bool) {
 	}
 }
 
-// SetLines says over which addresses of package via a gateway that relays takes TLS.
-func (p *Prover) SetLines(id trust.GatewayID, lines []netip.AddrPort) {
+// SetLines says by which ways a gateway that relays takes TLS.
+func (p *Prover) SetLines(id trust.GatewayID, lines []via.Way) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.lines[id] = lines
@@ -91,7 +90,7 @@ func (a *address) kind() int {
 	switch {
 	case a.relay != nil:
 		return 2
-	case via.IsLine(a.addr):
+	case a.way.IsLine():
 		return 1
 	}
 	return 0
@@ -190,7 +189,7 @@ func (pe *peer) seek(now time.Time) {
 func (pe *peer) compare(now time.Time) {
 	all := pe.prover.relaysTo(pe)
 	for _, r := range all[:min(len(all), relaysCompared)] {
-		if r.path.rtt < pe.path.rtt && pe.find(via.Addr(r.id, pe.id)) == nil {
+		if r.path.rtt < pe.path.rtt && pe.find(via.Through(r.id, pe.id)) == nil {
 			pe.through(r, 0, now)
 		}
 	}
@@ -257,18 +256,18 @@ func (p *Prover) cutOff() bool {
 // through asks for a peer through a relay.
 func (pe *peer) through(relay *peer, vain int, now time.Time) {
 	relay.relayed = true
-	pe.ask(via.Addr(relay.id, pe.id), relay, vain, now)
+	pe.ask(via.Through(relay.id, pe.id), relay, vain, now)
 }
 
 // ask asks for a peer through a relay, or over TLS, fewer times the more searches were in vain.
-func (pe *peer) ask(addr netip.AddrPort, relay *peer, vain int, now time.Time) {
-	a := pe.find(addr)
+func (pe *peer) ask(way via.Way, relay *peer, vain int, now time.Time) {
+	a := pe.find(way)
 	if a == nil {
 		source := Relayed
 		if relay == nil {
 			source = Lined
 		}
-		a = &address{peer: pe, addr: addr, source: source, relay: relay, named: true, born: now, dice: binary.BigEndian.Uint64(pe.id[:8])}
+		a = &address{peer: pe, way: way, source: source, relay: relay, named: true, born: now, dice: binary.BigEndian.Uint64(pe.id[:8])}
 		pe.addresses = append(pe.addresses, a)
 	}
 	switch {
@@ -286,9 +285,9 @@ func (pe *peer) forgetSilent() {
 
 // cameAround notes that a probe of a peer came through a relay or over TLS. A peer that is
 // not reached otherwise is asked for there at once.
-func (p *Prover) cameAround(pe *peer, from netip.AddrPort, now time.Time) {
-	lined := via.IsLine(from)
-	if at := pe.path; at != nil && at.alive() && (!lined || !at.sought() || at.addr == from) || now.Before(pe.watch.doubt.free) {
+func (p *Prover) cameAround(pe *peer, from via.Way, now time.Time) {
+	lined := from.IsLine()
+	if at := pe.path; at != nil && at.alive() && (!lined || !at.sought() || at.way == from) || now.Before(pe.watch.doubt.free) {
 		return
 	}
 	pe.watch.doubt.free = now.Add(doubtPause)
@@ -300,7 +299,7 @@ func (p *Prover) cameAround(pe *peer, from netip.AddrPort, now time.Time) {
 		return
 	}
 	for _, r := range p.relaysTo(pe) {
-		if via.Addr(r.id, pe.id) == from {
+		if via.Through(r.id, pe.id) == from {
 			pe.through(r, 0, now)
 			p.schedule(pe, now)
 			p.pokeIfEarlier()

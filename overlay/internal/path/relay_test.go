@@ -16,7 +16,7 @@ func (h *host) throughRelay(peer trust.GatewayID, to netip.AddrPort, challenge [
 	h.net.mu.Lock()
 	var relay, other *host
 	for _, g := range h.net.hosts {
-		if via.Addr(g.id, peer) == to {
+		if via.Through(g.id, peer).Name() == to {
 			relay = g
 		}
 		if g.id == peer {
@@ -31,17 +31,17 @@ func (h *host) throughRelay(peer trust.GatewayID, to netip.AddrPort, challenge [
 	leg := func(from, to *host, f func()) {
 		p, ok := from.prover.Path(to.id)
 		switch {
-		case !ok || !p.Alive || via.Is(p.Addr):
-		case via.IsLine(p.Addr):
+		case !ok || !p.Alive || p.Way.IsRelayed():
+		case p.Way.IsLine():
 			h.net.stream(from, to, f)
 		default:
-			h.net.carry(from.addrs[0], p.Addr, probeSize, 0, func(*host) { f() })
+			h.net.carry(from.addrs[0], p.Way.Name(), probeSize, 0, func(*host) { f() })
 		}
 	}
 	leg(h, relay, func() {
 		leg(relay, other, func() {
 			other.prover.Heard(h.id, h.start())
-			other.prover.Came(h.id, via.Addr(relay.id, h.id))
+			other.prover.Came(h.id, via.Through(relay.id, h.id))
 			leg(other, relay, func() {
 				leg(relay, h, func() { h.deliver(reply{from: to, peer: peer, challenge: challenge, boot: other.start()}) })
 			})
@@ -74,15 +74,15 @@ func apart(t *testing.T) (n *network, a, b *host, relays [2]*host) {
 func (h *host) isAt(other *host, addr netip.AddrPort) func() bool {
 	return func() bool {
 		p, ok := h.prover.Path(other.id)
-		return ok && p.Alive && p.Addr == addr
+		return ok && p.Alive && p.Way.Name() == addr
 	}
 }
 
 func TestPeerIsReachedThroughTheNearestRelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, a, b, relays := apart(t)
-		until(t, 3*time.Second, "a way through a relay", a.isAt(b, via.Addr(relays[0].id, b.id)))
-		until(t, time.Second, "a way back", b.isAt(a, via.Addr(relays[0].id, a.id)))
+		until(t, 3*time.Second, "a way through a relay", a.isAt(b, via.Through(relays[0].id, b.id).Name()))
+		until(t, time.Second, "a way back", b.isAt(a, via.Through(relays[0].id, a.id).Name()))
 		if p := a.path(b); p.Relay != relays[0].id || p.RTT < 20*time.Millisecond {
 			t.Errorf("path %+v", p)
 		}
@@ -91,12 +91,12 @@ func TestPeerIsReachedThroughTheNearestRelay(t *testing.T) {
 			pass(30*time.Second + time.Duration(i)*13*time.Millisecond)
 			n.setDark("203.0.113.1", true)
 			took := until(t, time.Second, "the other relay", func() bool {
-				return a.isAt(b, via.Addr(relays[1].id, b.id))() && b.isAt(a, via.Addr(relays[1].id, a.id))()
+				return a.isAt(b, via.Through(relays[1].id, b.id).Name())() && b.isAt(a, via.Through(relays[1].id, a.id).Name())()
 			})
 			t.Logf("after %v", took)
 			n.setDark("203.0.113.1", false)
 			until(t, 3*time.Minute, "the nearer relay again", func() bool {
-				return a.isAt(b, via.Addr(relays[0].id, b.id))() && b.isAt(a, via.Addr(relays[0].id, a.id))()
+				return a.isAt(b, via.Through(relays[0].id, b.id).Name())() && b.isAt(a, via.Through(relays[0].id, a.id).Name())()
 			})
 		}
 	})
@@ -133,10 +133,10 @@ func TestRelaysAreBelievedFromNobodyElse(t *testing.T) {
 		n.run(a)
 		a.knows(r)
 		for _, source := range []Source{Proven, Configured, Observed, Record, Local, Probed} {
-			a.prover.SetPeer(b.id, []Candidate{{via.Addr(r.id, b.id), source}})
+			a.prover.SetPeer(b.id, []Candidate{{via.Through(r.id, b.id), source}})
 		}
 		pass(time.Minute)
-		a.prover.Came(b.id, via.Addr(r.id, b.id)) // r relays nothing
+		a.prover.Came(b.id, via.Through(r.id, b.id)) // r relays nothing
 		pass(time.Minute)
 		if got := a.prover.Addresses(b.id); len(got) != 0 {
 			t.Errorf("asked at %+v", got)
@@ -151,7 +151,7 @@ func TestSearchForRelaysOfADeadPeerCalmsDown(t *testing.T) {
 		count := 0
 		n.mu.Lock()
 		n.sends = func(from *host, to trust.GatewayID, addr string) {
-			if from == a && to == b.id && via.Is(netip.MustParseAddrPort(addr)) {
+			if from == a && to == b.id && via.Named(netip.MustParseAddrPort(addr)).IsRelayed() {
 				count++
 			}
 		}
@@ -171,7 +171,7 @@ func TestDirectWayIsLearntFromAProbe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, a, b, relays := apart(t)
 		until(t, 5*time.Second, "ways through a relay", func() bool {
-			return a.isAt(b, via.Addr(relays[0].id, b.id))() && b.isAt(a, via.Addr(relays[0].id, a.id))()
+			return a.isAt(b, via.Through(relays[0].id, b.id).Name())() && b.isAt(a, via.Through(relays[0].id, a.id).Name())()
 		})
 		pass(time.Minute)
 		n.mu.Lock()

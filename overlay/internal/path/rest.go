@@ -1,7 +1,6 @@
 package path
 
 import (
-	"net/netip"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
@@ -73,7 +72,7 @@ func (pe *peer) restInterval() time.Duration {
 // rested is the pause between probes of an address that has the pause d while packets are sent.
 // A connection over TLS ends if it brings nothing, and a relay has to work when it is needed.
 func (a *address) rested(d time.Duration, now time.Time) time.Duration {
-	if pe := a.peer; !pe.busy(now) && !pe.relayed && !via.IsLine(a.addr) {
+	if pe := a.peer; !pe.busy(now) && !pe.relayed && !a.way.IsLine() {
 		return max(d, pe.restInterval())
 	}
 	return d
@@ -88,10 +87,10 @@ func (a *address) closes() time.Time {
 }
 
 // keepOpen adds the addresses of a peer that it is time to keep open.
-func (pe *peer) keepOpen(now time.Time, to []netip.AddrPort) []netip.AddrPort {
+func (pe *peer) keepOpen(now time.Time, to []via.Way) []via.Way {
 	for _, a := range pe.addresses {
 		if at := a.closes(); !at.IsZero() && !at.After(now) {
-			a.kept, to = now, append(to, a.addr)
+			a.kept, to = now, append(to, a.way)
 		}
 	}
 	return to

@@ -15,7 +15,7 @@ func TestIdlePathRestsAndIsKeptOpen(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork(t)
 			var kept atomic.Int64
-			a := n.add(1, Config{KeepOpen: func(netip.AddrPort) { kept.Add(1) }}, "192.0.2.1:51820")
+			a := n.add(1, Config{KeepOpen: func(via.Way) { kept.Add(1) }}, "192.0.2.1:51820")
 			b, lookout := n.add(2, Config{}, "192.0.2.2:51820"), n.add(3, Config{}, "192.0.2.3:51820")
 			n.run(a, b, lookout)
 			a.strangers(400)
@@ -87,7 +87,7 @@ func TestRelayIsChosenByTheSumOfItsLegs(t *testing.T) {
 			a.prover.SetRelay(r.id, true)
 		}
 		a.prover.SetPeer(b.id, nil)
-		until(t, 10*time.Second, "the best relay", a.isAt(b, via.Addr(best.id, b.id)))
+		until(t, 10*time.Second, "the best relay", a.isAt(b, via.Through(best.id, b.id).Name()))
 		if pass(time.Minute); len(a.prover.Addresses(b.id)) != relaysWanted {
 			t.Errorf("ways that are kept: %+v", a.prover.Addresses(b.id))
 		}

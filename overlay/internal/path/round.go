@@ -3,8 +3,9 @@ package path
 import (
 	"context"
 	"crypto/rand"
-	"net/netip"
 	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // poke makes Run look at once.
@@ -44,7 +45,7 @@ func (p *Prover) round() time.Duration {
 	p.expire(now)
 	p.sweepIfDue(now)
 	var probes []*attempt
-	var resting []netip.AddrPort
+	var resting []via.Way
 	for _, pe := range p.dueNow(now) {
 		p.counters.Misses += pe.judge(now, p.limits.budget.KickPause)
 		pe.choose(now)
@@ -94,7 +95,7 @@ func (p *Prover) ask(pe *peer, now time.Time, probes []*attempt) []*attempt {
 		case a.owed && !a.due.After(now):
 			probes = p.try(a, now, probes)
 		case !a.asks(now):
-		case a.dead && now.Sub(a.last) > forgetAfter && !p.allowed(Candidate{Addr: a.addr, Source: a.source}):
+		case a.dead && now.Sub(a.last) > forgetAfter && !p.allowed(Candidate{Way: a.way, Source: a.source}):
 			p.counters.RefusedAddress++
 			a.due = now.Add(pe.interval(a, now))
 		default:
@@ -160,11 +161,11 @@ func (p *Prover) send(a *attempt) {
 	p.mu.Lock()
 	a.sent = time.Now()
 	p.mu.Unlock()
-	err := p.cfg.Send.SendProbe(a.peer.id, a.at.addr, a.challenge, a.size)
+	err := p.cfg.Send.SendProbe(a.peer.id, a.at.way, a.challenge, a.size)
 	if err == nil {
 		return
 	}
-	p.log.Debug("probe not sent", "peer", a.peer.id.Short(), "endpoint", a.at.addr, "err", err)
+	p.log.Debug("probe not sent", "peer", a.peer.id.Short(), "endpoint", a.at.way, "err", err)
 	p.mu.Lock()
 	p.counters.SendErrors++
 	p.mu.Unlock()
@@ -222,12 +223,12 @@ func (p *Prover) askUnproven(now time.Time, probes []*attempt) ([]*attempt, time
 // asked and the limits of its peer and its host allow it.
 func (p *Prover) try(a *address, now time.Time, probes []*attempt) []*attempt {
 	b := &p.limits.budget
-	if !p.allowed(Candidate{Addr: a.addr, Source: a.source}) {
+	if !p.allowed(Candidate{Way: a.way, Source: a.source}) {
 		p.counters.RefusedAddress++
 		a.due, a.owed = now.Add(b.Rest), false
 		return probes
 	}
-	if wait := p.limits.admit(a.peer.id, a.addr.Addr(), now, a.owed); wait > 0 {
+	if wait := p.limits.admit(a.peer.id, a.way.Name().Addr(), now, a.owed); wait > 0 {
 		p.counters.Limited++
 		a.due = now.Add(wait)
 		return probes

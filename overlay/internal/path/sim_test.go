@@ -183,39 +183,39 @@ func (n *network) arrive(from, to netip.AddrPort, size int, f func(*host)) {
 
 // SendProbe is the port of a host: the other side answers without state, as
 // package link does, if it is who was asked.
-func (h *host) SendProbe(peer trust.GatewayID, to netip.AddrPort, challenge [16]byte, size int) error {
+func (h *host) SendProbe(peer trust.GatewayID, to via.Way, challenge [16]byte, size int) error {
 	h.net.mu.Lock()
 	from := h.addrs[0] // which changes when it moves
 	h.net.mu.Unlock()
 	if h.net.sends != nil {
 		h.net.mu.Lock()
-		h.net.sends(h, peer, to.String())
+		h.net.sends(h, peer, to.Name().String())
 		h.net.mu.Unlock()
 	}
-	if via.Is(to) {
-		h.throughRelay(peer, to, challenge)
+	if to.IsRelayed() {
+		h.throughRelay(peer, to.Name(), challenge)
 		return nil
 	}
-	if via.IsLine(to) {
-		h.overTLS(peer, to, challenge)
+	if to.IsLine() {
+		h.overTLS(peer, to.Name(), challenge)
 		return nil
 	}
 	if h.nat != nil {
 		h.net.mu.Lock()
-		h.nat.opened[to] = time.Now()
+		h.nat.opened[to.Name()] = time.Now()
 		h.net.mu.Unlock()
 	}
-	h.net.carry(from, to, size, h.net.behind, func(other *host) {
+	h.net.carry(from, to.Name(), size, h.net.behind, func(other *host) {
 		if other.id != peer {
 			return // the key of the pair does not fit
 		}
 		other.prover.Heard(h.id, h.start())
-		other.prover.Came(h.id, from)
-		r := reply{from: to, peer: other.id, challenge: challenge, boot: other.start(), observed: from}
+		other.prover.Came(h.id, via.Named(from))
+		r := reply{from: to.Name(), peer: other.id, challenge: challenge, boot: other.start(), observed: from}
 		if h.net.lying(other) {
 			r.observed = netip.AddrPortFrom(from.Addr(), uint16(time.Now().UnixNano()>>20)|1)
 		}
-		h.net.carry(to, from, probeSize, 0, func(*host) {
+		h.net.carry(to.Name(), from, probeSize, 0, func(*host) {
 			h.mu.Lock()
 			h.replies = append(h.replies, r)
 			h.mu.Unlock()
@@ -232,7 +232,7 @@ func (n *network) lying(h *host) bool {
 }
 
 func (h *host) deliver(r reply) bool {
-	return h.prover.Reply(r.from, r.peer, r.challenge, r.boot, r.observed)
+	return h.prover.Reply(via.Named(r.from), r.peer, r.challenge, r.boot, r.observed)
 }
 
 func (h *host) seen() []reply {
@@ -276,11 +276,11 @@ func (h *host) knows(other *host, addrs ...string) {
 	var cs []Candidate
 	if len(addrs) == 0 {
 		for _, a := range other.addrs {
-			cs = append(cs, Candidate{a, Record})
+			cs = append(cs, Candidate{via.Named(a), Record})
 		}
 	}
 	for _, a := range addrs {
-		cs = append(cs, Candidate{netip.MustParseAddrPort(a), Record})
+		cs = append(cs, Candidate{via.Named(netip.MustParseAddrPort(a)), Record})
 	}
 	h.prover.SetPeer(other.id, cs)
 }

@@ -10,13 +10,14 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // strangers makes h know count peers that are nowhere.
 func (h *host) strangers(count int) {
 	for i := range count {
 		addr := netip.AddrFrom4([4]byte{203, 0, byte(i >> 8), byte(i)})
-		h.prover.SetPeer(gatewayID(10_000+i), []Candidate{{netip.AddrPortFrom(addr, 51820), Record}})
+		h.prover.SetPeer(gatewayID(10_000+i), []Candidate{{via.Named(netip.AddrPortFrom(addr, 51820)), Record}})
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/quic-go/quic-go"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // serveStranger serves a connection that somebody made to us: first its
@@ -108,7 +110,7 @@ func (t *Transport) verify(q *quic.Conn, intro []byte) (*conn, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRefused, err)
 	}
-	peer, err := t.cfg.Verify(identity, intro, addrPort(q.RemoteAddr()))
+	peer, err := t.cfg.Verify(identity, intro, via.Named(addrPort(q.RemoteAddr())))
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", ErrRefused, err)
 	}
@@ -161,7 +163,7 @@ func (t *Transport) answerEnrolment(ctx context.Context, q *quic.Conn, s *quic.S
 	if err != nil {
 		return fmt.Errorf("read request: %w", err)
 	}
-	reply, err := t.cfg.Enrol(ctx, sealed, addrPort(q.RemoteAddr()))
+	reply, err := t.cfg.Enrol(ctx, sealed, via.Named(addrPort(q.RemoteAddr())))
 	if err != nil {
 		return err
 	}

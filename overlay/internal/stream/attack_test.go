@@ -24,6 +24,7 @@ import (
 	"github.com/quic-go/quic-go"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // attacker speaks QUIC as it likes.
@@ -149,7 +150,7 @@ func TestDiallerRefusesWhoShowsNoIdentity(t *testing.T) {
 		if _, err := fake.tr.Listen(server, quicConfig()); err != nil {
 			t.Fatal(err)
 		}
-		_, err := a.Introduce(t.Context(), netip.MustParseAddrPort("192.0.2.2:7000"))
+		_, err := a.Introduce(t.Context(), via.Direct(netip.MustParseAddrPort("192.0.2.2:7000")))
 		if err == nil || !strings.Contains(err.Error(), errCertificate.Error()) {
 			t.Errorf("got %v, want %v", err, errCertificate)
 		}
@@ -208,10 +209,10 @@ func TestRefusedIntroductionIsTold(t *testing.T) {
 		none := make([]byte, 32)
 		a := start(t, newKey(t), n.listen("192.0.2.1:7000"), func(c *Config) { c.Introduce = func() []byte { return none } })
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), nil)
-		if _, err := a.Introduce(t.Context(), b.addr); !errors.Is(err, ErrRefused) {
+		if _, err := a.Introduce(t.Context(), via.Direct(b.addr)); !errors.Is(err, ErrRefused) {
 			t.Errorf("they refuse us: got %v, want ErrRefused", err)
 		}
-		if _, err := b.Introduce(t.Context(), a.addr); !errors.Is(err, ErrRefused) || !errors.Is(err, errForeign) {
+		if _, err := b.Introduce(t.Context(), via.Direct(a.addr)); !errors.Is(err, ErrRefused) || !errors.Is(err, errForeign) {
 			t.Errorf("we refuse them: got %v, want ErrRefused", err)
 		}
 		time.Sleep(time.Second)
@@ -227,7 +228,7 @@ func TestIntroductionOfAnotherIsRefused(t *testing.T) {
 		victim := identityKey(newKey(t))
 		m := start(t, newKey(t), n.listen("192.0.2.1:7000"), func(c *Config) { c.Introduce = func() []byte { return victim[:] } })
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), nil)
-		if _, err := m.Introduce(t.Context(), b.addr); !errors.Is(err, ErrRefused) {
+		if _, err := m.Introduce(t.Context(), via.Direct(b.addr)); !errors.Is(err, ErrRefused) {
 			t.Errorf("got %v, want ErrRefused", err)
 		}
 	})
@@ -246,7 +247,7 @@ func TestDiallerWaitsNotLongForAnIntroduction(t *testing.T) {
 		for _, limit := range []time.Duration{2 * time.Second, dialTimeout} {
 			ctx, cancel := context.WithTimeout(t.Context(), limit+time.Duration(limit/dialTimeout)*time.Hour)
 			begin := time.Now()
-			_, err := a.Introduce(ctx, netip.MustParseAddrPort("192.0.2.2:7000"))
+			_, err := a.Introduce(ctx, via.Direct(netip.MustParseAddrPort("192.0.2.2:7000")))
 			if took := time.Since(begin); !errors.Is(err, context.DeadlineExceeded) || took > limit+time.Second {
 				t.Errorf("got %v after %v, want the context's error after %v", err, took, limit)
 			}
@@ -259,7 +260,7 @@ func TestDiallerThatHangsUpIsNoPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newMemnet(10 * time.Millisecond)
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), func(c *Config) {
-			c.Verify = func(k trust.IdentityKey, _ []byte, _ netip.AddrPort) (trust.GatewayID, error) {
+			c.Verify = func(k trust.IdentityKey, _ []byte, _ via.Way) (trust.GatewayID, error) {
 				time.Sleep(time.Second)
 				return idOf(k), nil
 			}
@@ -297,7 +298,7 @@ func TestEnrolmentConnectionHasOneStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newMemnet(10 * time.Millisecond)
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), func(c *Config) {
-			c.Enrol = func(ctx context.Context, _ []byte, _ netip.AddrPort) ([]byte, error) {
+			c.Enrol = func(ctx context.Context, _ []byte, _ via.Way) ([]byte, error) {
 				<-ctx.Done()
 				return nil, ctx.Err()
 			}
@@ -390,7 +391,7 @@ func TestResetStreamsCountUntilTheirHandlersReturn(t *testing.T) {
 				<-ctx.Done() // and is busy all the same
 			}}
 		})
-		if _, err := a.Introduce(t.Context(), b.addr); err != nil {
+		if _, err := a.Introduce(t.Context(), via.Direct(b.addr)); err != nil {
 			t.Fatal(err)
 		}
 		c := a.current(b.id)
@@ -458,7 +459,7 @@ func TestClientsWithoutIntroductionAreBounded(t *testing.T) {
 		// A proven address has its own places.
 		a := start(t, newKey(t), n.listen("192.0.2.9:7000"), nil)
 		b.knows(a)
-		if _, err := a.Introduce(t.Context(), b.addr); err != nil {
+		if _, err := a.Introduce(t.Context(), via.Direct(b.addr)); err != nil {
 			t.Errorf("proven address while strangers take all places: %v", err)
 		}
 		time.Sleep(introduceTimeout + time.Second)
@@ -515,7 +516,7 @@ func record(t *testing.T, n *memnet, to *member) [][]byte {
 	a := start(t, newKey(t), n.listen("192.0.2.1:7000"), nil)
 	var r recording
 	n.setTap(r.tap(a.addr, to.addr))
-	if _, err := a.Introduce(t.Context(), to.addr); err != nil {
+	if _, err := a.Introduce(t.Context(), via.Direct(to.addr)); err != nil {
 		t.Fatal(err)
 	}
 	a.halt(t)
@@ -662,7 +663,7 @@ func TestForgedFirstPacketsCostNothing(t *testing.T) {
 		t.Logf("%d packets of %d bytes, %d sources answered with %d bytes", packets, sent, answered, got)
 		n.setTap(nil)
 		c := start(t, newKey(t), n.listen("192.0.2.3:7000"), nil)
-		if _, err := c.Introduce(t.Context(), b.addr); err != nil {
+		if _, err := c.Introduce(t.Context(), via.Direct(b.addr)); err != nil {
 			t.Errorf("honest gateway after the flood: %v", err)
 		}
 	})
@@ -721,7 +722,7 @@ func TestForgedProvenAddressesCostLittle(t *testing.T) {
 		}
 		// The other half is for those that answer a Retry.
 		c := start(t, newKey(t), n.listen("192.0.2.3:7000"), nil)
-		if _, err := c.Introduce(t.Context(), b.addr); err != nil {
+		if _, err := c.Introduce(t.Context(), via.Direct(b.addr)); err != nil {
 			t.Errorf("honest gateway at a proven address: %v", err)
 		}
 		time.Sleep(time.Minute)

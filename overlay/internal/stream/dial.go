@@ -11,13 +11,14 @@ import (
 	"github.com/quic-go/quic-go"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
-// Introduce dials an address, whoever is there, and exchanges introductions.
+// Introduce dials along a way, whoever is there, and exchanges introductions.
 // The connection becomes the one of that peer. Errors: ErrClosed, ErrRefused
 // (they refused us, or we them), the context's, and whatever ends a dial.
-func (t *Transport) Introduce(ctx context.Context, to netip.AddrPort) (trust.GatewayID, error) {
-	c, err := t.connect(ctx, to, nil)
+func (t *Transport) Introduce(ctx context.Context, to via.Way) (trust.GatewayID, error) {
+	c, err := t.connect(ctx, to.Name(), nil)
 	if err != nil {
 		return trust.GatewayID{}, fmt.Errorf("introduce to %s: %w", to, err)
 	}
@@ -63,25 +64,25 @@ func (t *Transport) tryStream(ctx context.Context, peer trust.GatewayID, typ byt
 
 // provenAt is the proven address of a peer, not valid if there is none.
 func (t *Transport) provenAt(peer trust.GatewayID) netip.AddrPort {
-	if t.cfg.Addr == nil {
+	if t.cfg.Way == nil {
 		return netip.AddrPort{}
 	}
-	to, ok := t.cfg.Addr(peer)
+	to, ok := t.cfg.Way(peer)
 	if !ok {
 		return netip.AddrPort{}
 	}
-	return netip.AddrPortFrom(to.Addr().Unmap(), to.Port())
+	return to.Name()
 }
 
-// Enrol dials an address, sends a sealed enrolment request and returns the
+// Enrol dials along a way, sends a sealed enrolment request and returns the
 // sealed reply. It needs no introduction of ours.
-func (t *Transport) Enrol(ctx context.Context, to netip.AddrPort, sealed []byte) ([]byte, error) {
+func (t *Transport) Enrol(ctx context.Context, to via.Way, sealed []byte) ([]byte, error) {
 	if len(sealed) == 0 || len(sealed) > MaxEnrolRequest {
 		return nil, fmt.Errorf("enrol at %s: %w: %d bytes", to, errFrame, len(sealed))
 	}
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout+enrolTimeout)
 	defer cancel()
-	q, err := t.dial(ctx, to)
+	q, err := t.dial(ctx, to.Name())
 	if err != nil {
 		return nil, fmt.Errorf("enrol at %s: %w", to, err)
 	}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // leftovers returns the stacks of goroutines that belong to this package or to QUIC.
@@ -102,7 +103,7 @@ func TestRunLeavesNothingWhileStreamsAreInUse(t *testing.T) {
 				}
 			}
 		})
-		wg.Go(func() { _, _ = a.Introduce(t.Context(), b.addr) })
+		wg.Go(func() { _, _ = a.Introduce(t.Context(), via.Direct(b.addr)) })
 		wg.Go(func() { _, _ = a.OpenStream(t.Context(), trust.GatewayID{1}, TypeAPI) })
 		a.halt(t)
 		wg.Wait()

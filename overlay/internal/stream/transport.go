@@ -15,6 +15,7 @@ import (
 	"github.com/quic-go/quic-go"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // Stream types of docs/protocol.md, section 4: the first byte of a stream.
@@ -109,15 +110,15 @@ type Config struct {
 	Introduce func() []byte
 	// Verify judges an introduction that came over a connection whose end proved identity. An error refuses it and
 	// closes the connection. It is called with our own identity too, if somebody else has it. nil refuses all.
-	Verify func(identity trust.IdentityKey, intro []byte, from netip.AddrPort) (trust.GatewayID, error)
-	// Addr returns the proven address of a peer, for OpenStream. nil knows none.
-	Addr func(peer trust.GatewayID) (netip.AddrPort, bool)
+	Verify func(identity trust.IdentityKey, intro []byte, from via.Way) (trust.GatewayID, error)
+	// Way returns the proven path of a peer, for OpenStream. nil knows none.
+	Way func(peer trust.GatewayID) (via.Way, bool)
 	// Proven reports whether an address was proven recently, so that a connection from it needs no Retry. nil proves none.
 	Proven func(addr netip.AddrPort) bool
 	// Stopped is told that the other end of a connection is being stopped, and has said so. nil: nobody is.
 	Stopped func(peer trust.GatewayID)
 	// Enrol answers a sealed enrolment request. An error resets the stream. nil refuses all.
-	Enrol func(ctx context.Context, sealed []byte, from netip.AddrPort) ([]byte, error)
+	Enrol func(ctx context.Context, sealed []byte, from via.Way) ([]byte, error)
 	// Handlers serve the other stream types; a type without handler is refused.
 	Handlers map[byte]Handler
 	// Limits replaces the limits of stream types, for streams of both directions.

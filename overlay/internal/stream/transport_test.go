@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // idOf names a gateway in these tests: the beginning of its key's hash.
@@ -54,7 +55,7 @@ func identityKey(k ed25519.PrivateKey) trust.IdentityKey {
 
 var errForeign = errors.New("introduction of another identity")
 
-func verifyOwnKey(identity trust.IdentityKey, intro []byte, _ netip.AddrPort) (trust.GatewayID, error) {
+func verifyOwnKey(identity trust.IdentityKey, intro []byte, _ via.Way) (trust.GatewayID, error) {
 	if !bytes.Equal(intro, identity[:]) {
 		return trust.GatewayID{}, errForeign
 	}
@@ -73,7 +74,7 @@ func start(tb testing.TB, key ed25519.PrivateKey, conn net.PacketConn, change fu
 		Identity:  key,
 		Introduce: func() []byte { k := identityKey(key); return k[:] },
 		Verify:    verifyOwnKey,
-		Addr:      m.path,
+		Way:       m.path,
 		Proven:    m.proven,
 		Handlers:  map[byte]Handler{TypeAPI: echo},
 	}
@@ -102,11 +103,11 @@ func (m *member) halt(tb testing.TB) {
 	m.end <- nil
 }
 
-func (m *member) path(id trust.GatewayID) (netip.AddrPort, bool) {
+func (m *member) path(id trust.GatewayID) (via.Way, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	a, ok := m.paths[id]
-	return a, ok
+	return via.Direct(a), ok
 }
 
 func (m *member) proven(a netip.AddrPort) bool {
@@ -162,7 +163,7 @@ func TestStrangersBecomePeersByIntroduction(t *testing.T) {
 		a := start(t, newKey(t), n.listen("192.0.2.1:7000"), nil)
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), nil)
 		begin := time.Now()
-		id, err := a.Introduce(t.Context(), b.addr)
+		id, err := a.Introduce(t.Context(), via.Direct(b.addr))
 		if err != nil || id != b.id {
 			t.Fatalf("introduce: got %v, %v; want %v", id, err, b.id)
 		}
@@ -229,7 +230,7 @@ func TestProvenAddressNeedsNoRetry(t *testing.T) {
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), nil)
 		b.knows(a)
 		begin := time.Now()
-		if _, err := a.Introduce(t.Context(), b.addr); err != nil {
+		if _, err := a.Introduce(t.Context(), via.Direct(b.addr)); err != nil {
 			t.Fatal(err)
 		}
 		if took := time.Since(begin); took >= 300*time.Millisecond { // two round trips; a Retry would be a third
@@ -286,7 +287,7 @@ func TestNewerConnectionReplacesOlderWithoutBreakingStreams(t *testing.T) {
 		n := newMemnet(10 * time.Millisecond)
 		a := start(t, newKey(t), n.listen("192.0.2.1:7000"), nil)
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), nil)
-		if _, err := a.Introduce(t.Context(), b.addr); err != nil {
+		if _, err := a.Introduce(t.Context(), via.Direct(b.addr)); err != nil {
 			t.Fatal(err)
 		}
 		s, err := a.OpenStream(t.Context(), b.id, TypeAPI)
@@ -295,7 +296,7 @@ func TestNewerConnectionReplacesOlderWithoutBreakingStreams(t *testing.T) {
 		}
 		defer s.Close()
 		for range 3 {
-			if _, err := a.Introduce(t.Context(), b.addr); err != nil {
+			if _, err := a.Introduce(t.Context(), via.Direct(b.addr)); err != nil {
 				t.Fatal(err)
 			}
 			time.Sleep(20 * time.Millisecond) // closing is told to the peer first
@@ -312,7 +313,7 @@ func TestNewerConnectionReplacesOlderWithoutBreakingStreams(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer s.Close()
-		if _, err := a.Introduce(t.Context(), b.addr); err != nil {
+		if _, err := a.Introduce(t.Context(), via.Direct(b.addr)); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(4 * drainInterval) // its stream is still in use
@@ -345,7 +346,7 @@ func TestReplacedConnectionLivesAMinuteAtMost(t *testing.T) {
 			t.Fatal(err)
 		}
 		defer s.Close()
-		if _, err := a.Introduce(t.Context(), b.addr); err != nil {
+		if _, err := a.Introduce(t.Context(), via.Direct(b.addr)); err != nil {
 			t.Fatal(err)
 		}
 		begin := time.Now()
@@ -371,7 +372,7 @@ func TestRestartedPeerIsReachedAtOnce(t *testing.T) {
 		b.halt(t)
 		n.setTap(nil)
 		b = start(t, key, n.listen("192.0.2.2:7000"), nil)
-		if _, err := b.Introduce(t.Context(), a.addr); err != nil {
+		if _, err := b.Introduce(t.Context(), via.Direct(a.addr)); err != nil {
 			t.Fatal(err)
 		}
 		begin := time.Now()
@@ -393,14 +394,14 @@ func TestIntroductionReplacesADeadConnectionOfThePeer(t *testing.T) {
 			}
 			a := start(t, key, n.listen("192.0.2.1:7000"), nil)
 			b := start(t, peerKey, n.listen("192.0.2.2:7000"), nil)
-			if _, err := b.Introduce(t.Context(), a.addr); err != nil {
+			if _, err := b.Introduce(t.Context(), via.Direct(a.addr)); err != nil {
 				t.Fatal(err)
 			}
 			n.silence(b.addr)
 			b.halt(t)
 			n.setTap(nil)
 			b = start(t, peerKey, n.listen("192.0.2.2:7000"), nil)
-			if _, err := a.Introduce(t.Context(), b.addr); err != nil {
+			if _, err := a.Introduce(t.Context(), via.Direct(b.addr)); err != nil {
 				t.Fatal(err)
 			}
 			begin := time.Now()
@@ -438,7 +439,7 @@ func TestAnswersToOwnDialsAreNotLimited(t *testing.T) {
 		a := start(t, newKey(t), n.listen("192.0.2.1:7000"), func(c *Config) { c.PerSource = 1 })
 		for _, at := range []string{"192.0.2.2:1", "192.0.2.2:2", "192.0.2.2:3", "192.0.2.2:4"} { // behind one NAT
 			b := start(t, newKey(t), n.listen(at), nil)
-			if _, err := a.Introduce(t.Context(), b.addr); err != nil {
+			if _, err := a.Introduce(t.Context(), via.Direct(b.addr)); err != nil {
 				t.Fatal(err)
 			}
 		}
@@ -485,7 +486,7 @@ func TestDisconnectAndCloseEndConnectionsAtBothEnds(t *testing.T) {
 		if _, err := b.OpenStream(t.Context(), a.id, TypeAPI); !errors.Is(err, ErrNoPath) && !errors.Is(err, ErrClosed) {
 			t.Errorf("open stream after Run: got %v", err)
 		}
-		if _, err := b.Introduce(t.Context(), a.addr); !errors.Is(err, ErrClosed) || !errors.Is(err, net.ErrClosed) {
+		if _, err := b.Introduce(t.Context(), via.Direct(a.addr)); !errors.Is(err, ErrClosed) || !errors.Is(err, net.ErrClosed) {
 			t.Errorf("introduce after Run: got %v, want ErrClosed", err)
 		}
 	})
@@ -496,7 +497,7 @@ func TestIdleConnectionsCloseAfterAMinute(t *testing.T) {
 		n := newMemnet(10 * time.Millisecond)
 		a := start(t, newKey(t), n.listen("192.0.2.1:7000"), nil)
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), nil)
-		if _, err := a.Introduce(t.Context(), b.addr); err != nil {
+		if _, err := a.Introduce(t.Context(), via.Direct(b.addr)); err != nil {
 			t.Fatal(err)
 		}
 		time.Sleep(idleTimeout - time.Second)
@@ -548,7 +549,7 @@ func TestMethodsWaitForRun(t *testing.T) {
 		}
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
-		if _, err := a.Introduce(ctx, netip.MustParseAddrPort("192.0.2.2:7000")); !errors.Is(err, context.DeadlineExceeded) {
+		if _, err := a.Introduce(ctx, via.Direct(netip.MustParseAddrPort("192.0.2.2:7000"))); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("introduce before Run: got %v, want the context's error", err)
 		}
 	})
@@ -602,27 +603,27 @@ func TestEnrolmentNeedsNoIntroduction(t *testing.T) {
 		joiner := start(t, newKey(t), n.listen("192.0.2.1:7000"), func(c *Config) { c.Introduce, c.Verify = nil, nil })
 		var from netip.AddrPort
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), func(c *Config) {
-			c.Enrol = func(_ context.Context, sealed []byte, f netip.AddrPort) ([]byte, error) {
-				from = f
+			c.Enrol = func(_ context.Context, sealed []byte, f via.Way) ([]byte, error) {
+				from = f.Name()
 				if string(sealed) == "bad" {
 					return nil, errors.New("bad request")
 				}
 				return append([]byte("reply to "), sealed...), nil
 			}
 		})
-		got, err := joiner.Enrol(t.Context(), b.addr, []byte("request"))
+		got, err := joiner.Enrol(t.Context(), via.Direct(b.addr), []byte("request"))
 		if err != nil || string(got) != "reply to request" || from != joiner.addr {
 			t.Errorf("enrol: got %q from %v, %v", got, from, err)
 		}
-		if _, err := joiner.Enrol(t.Context(), b.addr, []byte("bad")); err == nil {
+		if _, err := joiner.Enrol(t.Context(), via.Direct(b.addr), []byte("bad")); err == nil {
 			t.Error("refused enrolment: got no error")
 		}
 		for _, size := range []int{0, MaxEnrolRequest + 1} {
-			if _, err := joiner.Enrol(t.Context(), b.addr, make([]byte, size)); !errors.Is(err, errFrame) {
+			if _, err := joiner.Enrol(t.Context(), via.Direct(b.addr), make([]byte, size)); !errors.Is(err, errFrame) {
 				t.Errorf("request of %d bytes: got %v, want %v", size, err, errFrame)
 			}
 		}
-		if _, err := joiner.Introduce(t.Context(), b.addr); err == nil {
+		if _, err := joiner.Introduce(t.Context(), via.Direct(b.addr)); err == nil {
 			t.Error("introduction of a joiner that has none: got no error")
 		}
 		time.Sleep(time.Second)
@@ -642,13 +643,13 @@ func TestEnrolmentConnectionLivesHalfAMinute(t *testing.T) {
 		n := newMemnet(10 * time.Millisecond)
 		joiner := start(t, newKey(t), n.listen("192.0.2.1:7000"), nil)
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), func(c *Config) {
-			c.Enrol = func(ctx context.Context, _ []byte, _ netip.AddrPort) ([]byte, error) {
+			c.Enrol = func(ctx context.Context, _ []byte, _ via.Way) ([]byte, error) {
 				<-ctx.Done() // a redeemer that does not answer
 				return nil, ctx.Err()
 			}
 		})
 		begin := time.Now()
-		if _, err := joiner.Enrol(t.Context(), b.addr, []byte("request")); err == nil {
+		if _, err := joiner.Enrol(t.Context(), via.Direct(b.addr), []byte("request")); err == nil {
 			t.Error("got no error")
 		}
 		if took := time.Since(begin); took > enrolTimeout+time.Second {
@@ -662,7 +663,7 @@ func TestPeersMayEnrolOthersOverTheirConnection(t *testing.T) {
 		n := newMemnet(10 * time.Millisecond)
 		a := start(t, newKey(t), n.listen("192.0.2.1:7000"), nil)
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), func(c *Config) {
-			c.Enrol = func(_ context.Context, sealed []byte, _ netip.AddrPort) ([]byte, error) { return sealed, nil }
+			c.Enrol = func(_ context.Context, sealed []byte, _ via.Way) ([]byte, error) { return sealed, nil }
 		})
 		a.knows(b)
 		s, err := a.OpenStream(t.Context(), b.id, TypeEnrolment)

@@ -1,6 +1,5 @@
-// Package via writes ways that are no addresses as addresses: those through a relay, and
-// those over TLS. Whoever finds, compares and keeps the ways to a gateway hands them on and
-// need not know what they are.
+// Package via has the one type that says how a gateway is reached. Whoever finds, compares and
+// keeps ways hands them on; only the port knows how to send along one.
 package via
 
 import (
@@ -11,39 +10,86 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// space is where such addresses are: a prefix whose packets every network discards (RFC
-// 6666), so that none is ever somebody's.
-var space = netip.MustParsePrefix("100::/64")
+// Way leads to a gateway: directly by UDP, over TLS, or through a relay. It is comparable, and
+// the zero value leads nowhere.
+type Way struct{ name netip.AddrPort }
 
-// lines is where the ways over TLS are: the prefix for addresses that are none (RFC 9780).
-var lines = netip.MustParsePrefix("100:0:0:1::/64")
+// The names of ways that are no addresses lie where nobody is: in the prefix whose packets every
+// network discards (RFC 6666), and in that for addresses that are none (RFC 9780).
+var (
+	relays = netip.MustParsePrefix("100::/64")
+	lines  = netip.MustParsePrefix("100:0:0:1::/64")
+)
 
-// port is that of all of them.
-const port = 1
+// Direct is the way to an address of the underlay. Records and tickets name those, and cannot
+// name any other way: where nobody is, it leads nowhere.
+func Direct(a netip.AddrPort) Way { return Way{Named(a).Addr()} }
 
-// Addr is the way to a gateway through a relay.
-func Addr(relay, to trust.GatewayID) netip.AddrPort {
-	return within(space, slices.Concat(relay[:], to[:]))
-}
+// Through is the way to a gateway through a relay.
+func Through(relay, to trust.GatewayID) Way { return within(relays, slices.Concat(relay[:], to[:])) }
 
 // Line is the way to the other end of a TLS connection.
-func Line(end netip.AddrPort) netip.AddrPort {
+func Line(end netip.AddrPort) Way {
 	text, _ := end.MarshalText() // never fails
 	return within(lines, text)
 }
 
-func within(p netip.Prefix, name []byte) netip.AddrPort {
-	sum := sha256.Sum256(name)
+func within(p netip.Prefix, what []byte) Way {
+	sum := sha256.Sum256(what)
 	a := p.Addr().As16()
 	copy(a[8:], sum[:8])
-	return netip.AddrPortFrom(netip.AddrFrom16(a), port)
+	return Way{netip.AddrPortFrom(netip.AddrFrom16(a), 1)}
 }
 
-// Is reports whether an address leads through a relay.
-func Is(a netip.AddrPort) bool { return space.Contains(a.Addr()) }
+// Name stands for the way towards QUIC and WireGuard, which know nothing but addresses.
+func (w Way) Name() netip.AddrPort { return w.name }
 
-// IsLine reports whether an address leads over TLS.
-func IsLine(a netip.AddrPort) bool { return lines.Contains(a.Addr()) }
+// Named is the way that has a name.
+func Named(name netip.AddrPort) Way {
+	return Way{netip.AddrPortFrom(name.Addr().Unmap(), name.Port())}
+}
 
-// Placed reports whether an address is one of the underlay, where somebody is.
-func Placed(a netip.AddrPort) bool { return a.IsValid() && !Is(a) && !IsLine(a) }
+// Addr is where a direct way leads; of all others the zero value.
+func (w Way) Addr() netip.AddrPort {
+	if !w.IsDirect() {
+		return netip.AddrPort{}
+	}
+	return w.name
+}
+
+// IsValid reports whether it leads anywhere.
+func (w Way) IsValid() bool { return w.name.IsValid() }
+
+// IsDirect reports whether it leads by UDP to an address of the underlay.
+func (w Way) IsDirect() bool { return w.IsValid() && !w.IsRelayed() && !w.IsLine() }
+
+// IsRelayed reports whether it leads through a relay.
+func (w Way) IsRelayed() bool { return relays.Contains(w.name.Addr()) }
+
+// IsLine reports whether it leads over TLS.
+func (w Way) IsLine() bool { return lines.Contains(w.name.Addr()) }
+
+// Compare is a total order.
+func (w Way) Compare(other Way) int { return w.name.Compare(other.name) }
+
+// Host is String without the port, which tells nothing about who is there.
+func (w Way) Host() string {
+	if w.IsDirect() {
+		return w.name.Addr().String()
+	}
+	return w.String()
+}
+
+// MarshalText is String, for logs in JSON.
+func (w Way) MarshalText() ([]byte, error) { return []byte(w.String()), nil }
+
+// String is for logs and errors.
+func (w Way) String() string {
+	switch {
+	case w.IsRelayed():
+		return "a relay"
+	case w.IsLine():
+		return "a connection over TLS"
+	}
+	return w.name.String()
+}

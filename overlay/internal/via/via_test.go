@@ -8,34 +8,34 @@ import (
 )
 
 func TestEveryPairHasAWayOfItsOwn(t *testing.T) {
-	seen := map[netip.AddrPort]bool{}
+	seen := map[Way]bool{}
 	for relay := range byte(8) {
 		for to := range byte(8) {
-			a := Addr(trust.GatewayID{relay}, trust.GatewayID{to})
-			if !Is(a) || seen[a] || a != Addr(trust.GatewayID{relay}, trust.GatewayID{to}) {
-				t.Errorf("%d to %d: %v", relay, to, a)
+			w := Through(trust.GatewayID{relay}, trust.GatewayID{to})
+			if seen[w] || w != Through(trust.GatewayID{relay}, trust.GatewayID{to}) {
+				t.Errorf("%d to %d: %v", relay, to, w.Name())
 			}
-			seen[a] = true
+			seen[w] = true
 		}
 	}
-	for _, other := range []string{"192.0.2.1:1", "[100:0:0:1::]:1", "[::1]:1"} {
-		if Is(netip.MustParseAddrPort(other)) {
-			t.Errorf("%s leads through a relay", other)
-		}
-	}
-	if Is(netip.AddrPort{}) {
-		t.Error("no address leads through a relay")
+	if Line(netip.MustParseAddrPort("192.0.2.1:443")) == Line(netip.MustParseAddrPort("192.0.2.1:444")) {
+		t.Error("two servers have one line")
 	}
 }
 
-func TestLinesAreNoPlaces(t *testing.T) {
-	one, other := netip.MustParseAddrPort("192.0.2.1:443"), netip.MustParseAddrPort("192.0.2.1:444")
-	switch {
-	case Line(one) == Line(other):
-		t.Errorf("%v and %v", Line(one), Line(other))
-	case !IsLine(Line(one)), Is(Line(one)), IsLine(one), IsLine(Addr(trust.GatewayID{1}, trust.GatewayID{2})):
-		t.Error("lines and relays are mixed up")
-	case Placed(Line(one)), Placed(Addr(trust.GatewayID{1}, trust.GatewayID{2})), Placed(netip.AddrPort{}), !Placed(one):
-		t.Error("only an address of the underlay is a place")
+func TestEachWayIsOfOneKind(t *testing.T) {
+	at := netip.MustParseAddrPort("192.0.2.1:443")
+	for w, want := range map[Way][3]bool{
+		{}: {}, Direct(at): {true, false, false}, Line(at): {false, true, false}, Through(trust.GatewayID{1}, trust.GatewayID{2}): {false, false, true},
+	} {
+		if got := [3]bool{w.IsDirect(), w.IsLine(), w.IsRelayed()}; got != want || Named(w.Name()) != w || w.Addr().IsValid() != want[0] {
+			t.Errorf("%v: direct, line, relayed: %v, at %v", w, got, w.Addr())
+		}
+		if !want[0] && Direct(w.Name()).IsValid() {
+			t.Errorf("a record can name %v", w)
+		}
+	}
+	if got := Direct(netip.MustParseAddrPort("[::ffff:192.0.2.1]:443")); got != Direct(at) {
+		t.Errorf("mapped: %v", got)
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/link"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
 )
 
@@ -179,7 +180,7 @@ func (e *end) know(t *testing.T, other *end) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	e.port.SetPath(other.id, netip.AddrPortFrom(other.addr, 51820))
+	e.port.SetPath(other.id, via.Direct(netip.AddrPortFrom(other.addr, 51820)))
 }
 
 var kinds = map[string]func(wgdev.Config) (wgdev.Device, error){
