@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"net/netip"
+	"runtime"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -138,6 +139,9 @@ func (f *forwarder) close() {
 
 // run carries frames until stop.
 func (f *forwarder) run() {
+	// A thread's timers may be 50 µs late unless it says otherwise (PR_SET_TIMERSLACK(2const)). It ends with the goroutine.
+	runtime.LockOSThread()
+	unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0) //nolint:errcheck // frames are a little late then
 	for !f.stops.Load() {
 		link := f.link.Load()
 		for range batchRounds {
