@@ -66,6 +66,9 @@ func (r report) group(g group) string {
 			b.WriteString("\n" + r.verdict(against, meshd, g.rivals[rival]) + "\n")
 		}
 	}
+	if r.options.suite.small && len(r.results[meshd]) > 0 {
+		b.WriteString(r.others(g))
+	}
 	return b.String()
 }
 
@@ -151,6 +154,33 @@ func (r report) verdict(g group, name string, goal float64) string {
 	}
 	return fmt.Sprintf("Goal: the throughput of %s is at least %.2f of %s's. Over all four flows: %s; single flows: met in %d of %d.",
 		name, goal, g.baseline, word, met, len(flows))
+}
+
+// others holds meshd against its goals beside throughput, and against an earlier revision.
+func (r report) others(g group) (text string) {
+	word := map[bool]string{true: "met", false: "missed"}
+	if r.paired(g, meshd) {
+		ratio := r.ratio(g, meshd, func(s sample) float64 { return s.packets }).median
+		text += fmt.Sprintf("\nGoal: meshd carries 1.50 times the small packets of %s: %s.\n", g.baseline, word[ratio >= 1.5])
+	}
+	for _, goal := range []struct {
+		what  string
+		value func(sample) float64
+	}{
+		{"needs less processor time", func(s sample) float64 { return s.cpuPerGB }},
+		{"has a shorter p99 under load", func(s sample) float64 { return float64(s.loadP99) }},
+	} {
+		better := slices.DeleteFunc([]string{wireguard, tailscale, nebula, openvpn}, func(name string) bool {
+			against := group{baseline: name}
+			return !r.paired(against, meshd) || r.ratio(against, meshd, goal.value).median <= 1
+		})
+		text += fmt.Sprintf("\nGoal: no other tunnel %s: %s.\n", goal.what, strings.Join(append([]string{word[len(better) == 0]}, better...), ", against "))
+	}
+	if against := (group{baseline: earlier}); r.paired(against, meshd) {
+		text += fmt.Sprintf("\nmeshd / %s: throughput %s, processor time %s.\n", earlier,
+			r.ratio(against, meshd, sample.total), r.ratio(against, meshd, func(s sample) float64 { return s.cpuPerGB }))
+	}
+	return text
 }
 
 // ratio compares a variant with the baseline, each round with itself.

@@ -36,6 +36,7 @@ const (
 	wireguard = "wireguard-go"
 	meshd     = "meshd"
 	openvpn   = "openvpn"
+	earlier   = "meshd-earlier"
 )
 
 // gateways compares ways to connect two sites.
@@ -54,7 +55,6 @@ var gateways = suite{
 
 // withEarlier is gateways with one more variant: the meshd of another revision.
 func withEarlier(program string) suite {
-	const earlier = "meshd-earlier"
 	s, g := gateways, gateways.groups[0]
 	g.order = append(slices.Clone(g.order), earlier)
 	s.groups, s.variants = []group{g}, maps.Clone(s.variants)
