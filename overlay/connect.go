@@ -69,7 +69,6 @@ func (p *parts) connectRecords(reapply, restore func()) {
 			p.hooks.Accepted(r)
 		}
 		p.roster.set(r)
-		p.news.record(r)
 		if r.Issues {
 			wake(p.fellows.stale)
 		}
@@ -82,6 +81,7 @@ func (p *parts) connectRecords(reapply, restore func()) {
 		reapply()
 		restore()
 	}
+	p.registry.news = p.news.passOn
 	p.registry.ownAhead = p.publisher.ownAhead
 	p.registry.revoked = func(raws [][]byte) {
 		p.news.revoked(raws)
@@ -167,6 +167,7 @@ func (p *parts) connectOwn(reapply, rewrite func()) {
 		}
 	}
 	p.control.path, p.control.watch, p.control.moved, p.control.shifted = p.impairer.narrowed(p.prover.Path), p.prover.Watch, p.port.ClearSources, rewrite
+	p.control.guard = p.prover.Guard
 	p.control.done = func(d engine.Desired) {
 		wake(p.impairer.stale)
 		if p.hooks.Applied != nil {
@@ -213,6 +214,7 @@ func (p *parts) openPort(ctx context.Context) (*link.Port, error) {
 			Boot:      p.boot,
 			Link:      p.self.keys.link,
 			WireGuard: p.self.keys.wireguard,
+			Agree:     p.hooks.Agree,
 		},
 		Port:         p.cfg.Port,
 		ListenPacket: p.cfg.ListenPacket,

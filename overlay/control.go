@@ -42,10 +42,12 @@ type control struct {
 	device    wgdev.Device
 	heritage  *heritage // nil: none
 	host      host
+	pace      pace
 	dirty     chan struct{} // capacity 1: the desired state may have changed
 
 	path    func(GatewayID) (path.Path, bool)
 	watch   func([]GatewayID)    // of gateways, more often than others
+	guard   func([]GatewayID)    // the same while they are sent packets
 	done    func(engine.Desired) // is in force from now on
 	moved   func()               // packets may leave from other addresses of this host
 	shifted func()               // others may have to reach this gateway elsewhere
@@ -96,26 +98,8 @@ func (c *control) run(ctx context.Context) error {
 		}
 		c.warn("apply", text)
 		last = text
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(c.applyPause()):
-		}
+		c.pace.wait(ctx, c.registry.book.Len())
 	}
-}
-
-// applyShare and maxApplyPause bound what is spent on applying while changes
-// come without end, as when a whole mesh starts: each application looks at all
-// gateways, and costs the more the more there are. The first change after a
-// pause is applied at once.
-const (
-	applyShare    = time.Millisecond // of pause for each gateway
-	maxApplyPause = 250 * time.Millisecond
-)
-
-// applyPause is the least time between two applications.
-func (c *control) applyPause() time.Duration {
-	return min(time.Duration(c.registry.book.Len())*applyShare, maxApplyPause)
 }
 
 // apply computes the desired state and puts the difference into effect. Only
@@ -302,11 +286,10 @@ func announcement(r *record.Record) engine.Announcement {
 // found any more.
 func (c *control) held(d engine.Desired) []netip.Prefix {
 	addrs := slices.Concat(c.roster.everProven(), c.where.seeds())
+	host := func(a netip.AddrPort) netip.Addr { return a.Addr().Unmap() }
+	slices.SortFunc(addrs, func(a, b netip.AddrPort) int { return host(a).Compare(host(b)) })
 	held := slices.DeleteFunc(slices.Clone(d.Held), func(p netip.Prefix) bool {
-		return slices.ContainsFunc(addrs, func(a netip.AddrPort) bool {
-			addr := a.Addr().Unmap()
-			return p.Contains(addr) && !c.host.keeps(addr, p)
-		})
+		return slices.ContainsFunc(lyingIn(p, addrs, host), func(a netip.AddrPort) bool { return !c.host.keeps(host(a), p) })
 	})
 	return append(held, c.self.block)
 }

@@ -42,6 +42,7 @@ func newControl(t *testing.T) (*control, *member, *brokenHost) {
 	c := &control{
 		board: r.board, self: r.self, registry: r.registry, roster: r, publisher: p, lans: new(lanWatch), device: device, host: h,
 		where: &whereabouts{self: r.self, names: newNames(r.board, Config{})}, dirty: make(chan struct{}, 1),
+		guard: func([]GatewayID) {}, pace: newPace(),
 		path:  func(GatewayID) (path.Path, bool) { return path.Path{}, false },
 		watch: func([]GatewayID) {}, done: func(engine.Desired) { n.add("done") },
 	}

@@ -140,27 +140,35 @@ func (e *entropy) run(ctx context.Context) error {
 // ever, whatever memberlist believes.
 func (e *entropy) loop(ctx context.Context) error {
 	var partners []GatewayID
+	keep := func(left int) int { // the partner, or draws another
+		if left > 0 && len(partners) == 1 && e.answers(partners[0]) {
+			return left
+		}
+		partners, left = e.partners(1), min(e.registry.book.Len()/partnerShare, partnerMost)
+		return left/2 + rand.N(left+1)
+	}
 	for left := 0; ; left-- {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-time.After(entropyInterval/2 + rand.N(entropyInterval)):
-			if left <= 0 || len(partners) != 1 || !e.answers(partners[0]) {
-				partners, left = e.partners(1), min(e.registry.book.Len()/partnerShare, partnerMost)
-			}
+			left = keep(left)
 		case <-e.newcomer:
-			select {
-			case <-ctx.Done():
-				return nil
-			case <-time.After(newcomerPause):
+			if sleep(ctx, e.registry.paced(newcomerPause)); e.registry.large() {
+				left = keep(left)
+			} else {
+				partners, left = e.partners(newcomerPartners), 0
 			}
-			partners, left = e.partners(newcomerPartners), 0
 		}
 		for _, peer := range partners {
-			if err := e.reconcile(ctx, peer); err != nil {
+			before := e.registry.book.Len()
+			if err := e.reconcile(ctx, peer); err != nil && ctx.Err() == nil {
 				left = 0
 				e.count("entropy.failed")
 				e.log.Debug("anti-entropy did not succeed", "peer", peer.Short(), "err", err)
+			}
+			if e.registry.large() && e.registry.book.Len() > before { // more may be coming
+				wake(e.newcomer)
 			}
 		}
 	}
@@ -184,11 +192,5 @@ const newcomerPause = 100 * time.Millisecond
 
 // partners draws up to n of the stored gateways that answer probes.
 func (e *entropy) partners(n int) []GatewayID {
-	var reachable []GatewayID
-	for _, r := range e.registry.book.All() {
-		if e.answers(r.ID) {
-			reachable = append(reachable, r.ID)
-		}
-	}
-	return draw(reachable, n)
+	return e.registry.book.Draw(n, e.answers)
 }

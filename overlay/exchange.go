@@ -196,7 +196,7 @@ func (x *exchange) receiveRecords() error {
 		}
 		for _, raw := range raws {
 			// What is not believed is counted; the rest of the exchange goes on.
-			_, _ = x.of.registry.offer(raw, "anti-entropy")
+			_, _ = x.of.registry.offer(raw, byEntropy)
 		}
 	}
 }

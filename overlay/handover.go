@@ -38,7 +38,8 @@ type siblings struct {
 	publisher *publisher
 	lans      *lanWatch
 	started   time.Time
-	draining  sync.Mutex // held from the note on disk to the record
+	gone      chan GatewayID // others of this site, whose end is to be told
+	draining  sync.Mutex     // held from the note on disk to the record
 
 	send func(peer GatewayID, packet []byte) error // as gossip does
 	tell func(context.Context, GatewayID) error    // makes sure that one has the own record
@@ -73,9 +74,9 @@ func (s *siblings) leave() {
 	s.tellAll(s.publisher.own().Raw, handOverPause)
 }
 
-// tellAll sends a record to every gateway that answers.
-func (s *siblings) tellAll(record []byte, pause time.Duration) {
-	packet, err := gossip.Datagram(record)
+// tellAll sends an object to every gateway that answers.
+func (s *siblings) tellAll(object []byte, pause time.Duration) {
+	packet, err := gossip.Datagram(object)
 	if err != nil {
 		s.log.Debug("end not announced", "err", err) // the others find out
 		return

@@ -3,6 +3,7 @@ package overlay
 import (
 	"context"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
@@ -41,6 +42,7 @@ func (c *control) localPrefixes(all []engine.Announcement) []engine.Local {
 			endpoints = append(endpoints, endpoint{path.Way.Addr().Addr(), a.Name})
 		}
 	}
+	slices.SortStableFunc(endpoints, func(a, b endpoint) int { return a.addr.Compare(b.addr) })
 	var out []engine.Local
 	for _, a := range all {
 		if a.ID == c.self.id {
@@ -48,8 +50,8 @@ func (c *control) localPrefixes(all []engine.Announcement) []engine.Local {
 		}
 		for _, r := range a.Routes {
 			_, reason, collides := c.host.collision(r.Prefix)
-			for _, e := range endpoints {
-				if !collides && r.Prefix.Contains(e.addr) && !c.host.keeps(e.addr, r.Prefix) {
+			for _, e := range lyingIn(r.Prefix, endpoints, func(e endpoint) netip.Addr { return e.addr }) {
+				if !collides && !c.host.keeps(e.addr, r.Prefix) {
 					reason, collides = "covers the endpoint of "+e.of, true
 				}
 			}

@@ -6,6 +6,9 @@ import (
 	"slices"
 	"time"
 
+	"golang.org/x/time/rate"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/gossip"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
@@ -21,6 +24,7 @@ type news struct {
 	*board
 	registry *registry
 	roster   *roster
+	bulk     *rate.Limiter // of records that come many at once
 
 	gossip interface {
 		Broadcast(b []byte, key string) error
@@ -28,16 +32,17 @@ type news struct {
 		Join(peers []GatewayID)
 	}
 	prober interface {
+		Accuse(GatewayID)
 		Ask(GatewayID)
 		Kick(GatewayID)
 	}
 }
 
 // heard takes what another gateway spreads.
-func (n *news) heard(_ GatewayID, b []byte) {
+func (n *news) heard(from GatewayID, b []byte) {
 	switch b[0] {
 	case byte(wire.Suspicion):
-		n.heardSuspicion(b)
+		n.heardSuspicion(from, b)
 	case byte(wire.Revocation), byte(wire.Epoch):
 		if err := n.registry.mergeRevocations([][]byte{b}); err != nil {
 			n.log.Debug("revocation not taken", "err", err)
@@ -62,6 +67,16 @@ func (n *news) revoked(raws [][]byte) {
 // anti-entropy alone.
 func (n *news) record(r *record.Record) { n.tell(r.Raw, r.ID.String()) }
 
+// Of records that come many at once some are passed on. All are those of a gateway that catches
+// up: nobody else lacks them.
+const bulkRate, bulkBurst = 1, 64
+
+func (n *news) passOn(r *record.Record, how string) {
+	if how != byDisk && how != byEntropy || n.bulk.Allow() {
+		n.record(r)
+	}
+}
+
 // suspect tells others that a gateway stopped answering, unless that is known.
 func (n *news) suspect(id GatewayID) {
 	if b, err := trust.EncodeSuspicion(id); err == nil && n.roster.isNews(id, false) {
@@ -70,17 +85,42 @@ func (n *news) suspect(id GatewayID) {
 }
 
 // heardSuspicion takes what another gateway says about one that answers here.
-func (n *news) heardSuspicion(b []byte) {
-	id, err := trust.DecodeSuspicion(b)
+func (n *news) heardSuspicion(from GatewayID, b []byte) {
+	id, witness, err := trust.DecodeTestimony(b)
 	switch {
 	case err != nil:
 		n.count("suspicion.format")
+	case witness != GatewayID{}:
+		n.heardTestimony(from, witness, id)
 	case n.roster.isNews(id, true):
 		n.count("suspicion.news")
 		n.prober.Ask(id)
 		n.tell(b, "suspicion "+id.String())
 	}
 }
+
+// heardTestimony believes a gateway that says it of its own site, and could take the routes in
+// any case. An earlier release passes on what others have put into its mouth.
+func (n *news) heardTestimony(from, witness, id GatewayID) {
+	by, known := n.registry.book.Get(from)
+	of, _ := n.registry.book.Get(id)
+	if !known || of == nil || from != witness || by.Capabilities&record.Witnesses == 0 || !sameSite(by.Chain, of.Chain) {
+		n.count("suspicion.witness")
+		return
+	}
+	n.prober.Accuse(id)
+}
+
+// Size implements gossip.Crowd.
+func (n *news) Size() int {
+	if !n.registry.large() {
+		return 0
+	}
+	return n.registry.book.Len()
+}
+
+// Draw implements gossip.Crowd.
+func (n *news) Draw(count int) []GatewayID { return n.registry.book.Draw(count, n.roster.answers) }
 
 func (n *news) tell(b []byte, key string) {
 	if err := n.gossip.Broadcast(b, key); err != nil {
@@ -99,16 +139,17 @@ func (n *news) rejoinLoop(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(rejoinInterval/2 + rand.N(rejoinInterval)):
+		case <-time.After(n.registry.paced(rejoinInterval/2 + rand.N(rejoinInterval))):
 		}
 		members := make(map[GatewayID]bool)
 		for _, id := range n.gossip.Members() {
 			members[id] = true
 		}
 		var absent, silent []GatewayID
+		size := n.Size()
 		for id, answers := range n.roster.answering() {
 			switch {
-			case answers && !members[id]:
+			case answers && !members[id] && gossip.Near(n.registry.self.id, id, size):
 				absent = append(absent, id)
 			case !answers && members[id]:
 				silent = append(silent, id)

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"golang.org/x/sync/errgroup"
+	"golang.org/x/time/rate"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/gossip"
 	"github.com/planetmesh/planetmesh/overlay/internal/link"
@@ -145,6 +146,7 @@ func (p *parts) load() (err error) {
 	if p.registry, err = openRegistry(p.board, p.self); err != nil {
 		return err
 	}
+	p.registry.book.Share(p.hooks.Records)
 	if p.roster, err = openRoster(p.registry); err != nil {
 		return err
 	}
@@ -164,6 +166,12 @@ func (p *parts) build() (err error) {
 		Loopback: p.cfg.Device != DeviceTUN,
 		OnChange: func(id GatewayID, way path.Path, ok bool) {
 			r.pathChanged(id, way, ok)
+			if way.Watched && !way.Steady {
+				wake(p.control.pace.haste)
+			}
+			if way.Watched && !way.Alive {
+				p.siblings.lost(id)
+			}
 			if way.Alive || !ok {
 				r.back(id)
 			}
@@ -179,13 +187,13 @@ func (p *parts) build() (err error) {
 		Logger:     p.log,
 	})
 	p.where = &whereabouts{board: b, self: s, registry: g, roster: r, names: p.names, cfg: p.cfg, port: p.port.LocalPort(), prober: p.prover, line: p.port.Line}
-	p.siblings = &siblings{board: b, self: s, registry: g, roster: r, publisher: p.publisher, lans: p.lans, started: p.started}
+	p.siblings = &siblings{board: b, self: s, registry: g, roster: r, publisher: p.publisher, lans: p.lans, started: p.started, gone: make(chan GatewayID, witnessed)}
 	if err := p.siblings.recall(); err != nil {
 		return err
 	}
 	p.control = &control{
 		board: b, self: s, registry: g, roster: r, publisher: p.publisher, where: p.where, lans: p.lans,
-		mtu: p.cfg.MTU, dirty: make(chan struct{}, 1), accept: slices.Clone(p.cfg.Accept),
+		mtu: p.cfg.MTU, pace: newPace(), dirty: make(chan struct{}, 1), accept: slices.Clone(p.cfg.Accept),
 	}
 	p.entropy = newEntropy(g)
 	p.introducer = &introducer{board: b, self: s, registry: g, roster: r, boot: p.boot}
@@ -219,12 +227,13 @@ func (p *parts) build() (err error) {
 	if err != nil {
 		return err
 	}
-	p.news = &news{board: b, registry: g, roster: r, prober: p.prover}
+	p.news = &news{board: b, registry: g, roster: r, prober: p.prover, bulk: rate.NewLimiter(bulkRate, bulkBurst)}
 	p.gossip, err = gossip.New(gossip.Config{
 		Self:   s.id,
 		Addr:   g.overlayAddr,
 		Send:   p.gossipOut,
 		Open:   p.stream(stream.TypeGossip),
+		Crowd:  p.news,
 		OnUser: p.news.heard,
 		OnHint: func(peer GatewayID, _ bool) { p.prover.Kick(peer) },
 		Logger: p.log,
@@ -254,7 +263,7 @@ func (p *parts) build() (err error) {
 	}
 	p.saver = &saver{
 		board: b, unsaved: make(chan struct{}, 1), stores: []func() error{g.save, r.save, s.saveTime},
-		cause: "save", harm: "records are not stored; after a restart this gateway may not find the others",
+		paced: g.paced, cause: "save", harm: "records are not stored; after a restart this gateway may not find the others",
 	}
 	p.auditSaver = &saver{
 		board: b, unsaved: make(chan struct{}, 1), stores: []func() error{b.events.audit.save},
@@ -318,6 +327,7 @@ func (m *Mesh) start() {
 		{"introduce over TLS", m.tls.introduce},
 		{"detour", m.detour},
 		{"leave", m.siblings.run},
+		{"witness", m.siblings.witness},
 		{"rejoin", m.news.rejoinLoop},
 		{"ripen", m.registry.ripenLoop},
 		{"impair", m.impairer.run},

@@ -73,3 +73,13 @@ func routePrefixes(routes []engine.Route) []netip.Prefix {
 func coveredBy(p netip.Prefix, held []netip.Prefix) bool {
 	return slices.ContainsFunc(held, func(g netip.Prefix) bool { return covers(g, p) })
 }
+
+// lyingIn returns those of a list, ascending by address, whose address is in a prefix.
+func lyingIn[T any](p netip.Prefix, sorted []T, addr func(T) netip.Addr) []T {
+	first, _ := slices.BinarySearchFunc(sorted, p.Masked().Addr(), func(x T, a netip.Addr) int { return addr(x).Compare(a) })
+	end := first
+	for end < len(sorted) && p.Contains(addr(sorted[end])) {
+		end++
+	}
+	return sorted[first:end]
+}

@@ -172,7 +172,7 @@ func (p *publisher) draft() record.Record {
 		Routes:    p.announced(p.announces()),
 		Software:  p.software,
 
-		Capabilities: record.Joins | record.Rests | record.Recovers | record.Polices,
+		Capabilities: record.Joins | record.Rests | record.Recovers | record.Polices | record.Witnesses,
 		Policy:       p.registry.policy.Load().Stamp,
 	}
 	if p.preshares {

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
@@ -31,10 +32,11 @@ type registry struct {
 	policy      atomic.Pointer[standingPolicy] // of the own organisation; never nil
 	unruled     atomic.Bool                    // issuers were seen without one: the first is to stop nothing on its way here
 
-	accepted func(*record.Record) // a record of another gateway counts from now on
-	ownAhead func(*record.Record) // this gateway is spoken for by a record that it has not made
-	gone     func(GatewayID)      // a gateway was revoked or has expired
-	revoked  func([][]byte)       // there are new revocations; may be nil
+	accepted func(*record.Record)               // a record of another gateway counts from now on
+	news     func(r *record.Record, how string) // after that: others may not have it; may be nil
+	ownAhead func(*record.Record)               // this gateway is spoken for by a record that it has not made
+	gone     func(GatewayID)                    // a gateway was revoked or has expired
+	revoked  func([][]byte)                     // there are new revocations; may be nil
 }
 
 // openRegistry reads what an earlier run has stored.
@@ -61,7 +63,7 @@ func openRegistry(b *board, s *self) (*registry, error) {
 func (g *registry) load() {
 	for _, raw := range g.stored {
 		// One that has expired since is refused, and that is all.
-		_, _ = g.offer(raw, "disk")
+		_, _ = g.offer(raw, byDisk)
 	}
 	g.stored = nil
 }
@@ -99,10 +101,10 @@ func (g *registry) heed(verdict record.Verdict, r *record.Record, err error, how
 	switch verdict {
 	case record.Accepted:
 		g.log.Debug("record accepted", "peer", r.Chain.Certificate.Gateway, "order", r.Order(), "from", how)
-		g.accepted(r)
+		g.accept(r, how)
 	case record.Conflict:
 		g.events.emit(Event{Kind: EventRefused, Gateway: r.Chain.Certificate.Gateway, Site: r.Chain.Certificate.Site, Text: "two records of one order"})
-		g.accepted(r)
+		g.accept(r, how)
 	case record.Limited:
 		g.refused(r.Chain.Certificate.Gateway, "its records come too fast; the newest waits")
 	case record.OwnAhead:
@@ -110,6 +112,19 @@ func (g *registry) heed(verdict record.Verdict, r *record.Record, err error, how
 	case record.Refused:
 		g.log.Debug("record refused", "from", how, "err", err)
 		g.refused("", "by %s: %v", how, err)
+	}
+}
+
+// Ways by which many records come at once.
+const (
+	byDisk    = "disk"
+	byEntropy = "anti-entropy"
+)
+
+func (g *registry) accept(r *record.Record, how string) {
+	g.accepted(r)
+	if g.news != nil && r.ID != g.self.id {
+		g.news(r, how)
 	}
 }
 
@@ -128,9 +143,16 @@ func (g *registry) ripenLoop(ctx context.Context) error {
 		}
 		for _, r := range g.book.Ripe(time.Now()) {
 			g.count("record.accepted")
-			g.accepted(r)
+			g.accept(r, "")
 		}
 	}
+}
+
+// large reports whether the mesh is one of docs/decisions/0009-large-meshes.md.
+func (g *registry) large() bool { return g.book.Len()-1 > path.Large }
+
+func sameSite(a, b trust.Chain) bool {
+	return a.Certificate.Site == b.Certificate.Site && a.Delegation.Kin(b.Delegation)
 }
 
 // paceAbove is the number of gateways up to which a look at all of them costs next to nothing.

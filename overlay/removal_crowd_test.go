@@ -4,7 +4,6 @@ package overlay_test
 
 import (
 	"flag"
-	"fmt"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -22,19 +21,23 @@ func TestRemovalReachesAHundredGateways(t *testing.T) {
 	var took []time.Duration // until the last one knows
 	for seed := range *removalSeeds {
 		synctest.Test(t, func(t *testing.T) {
-			w := newWorld(t, n, overlaytest.Options{Seed: seed + 1, Link: overlaytest.Link{Delay: 100 * time.Millisecond, Loss: 0.01}})
-			defer w.stop()
-			for i := 1; i < n; i++ {
-				w.start(i)
+			w := overlaytest.NewWorld(t, overlaytest.WorldOptions{Gateways: n, Seed: seed + 1, Network: overlaytest.Options{Seed: seed + 1}})
+			defer w.Stop() // a route goes that nobody has withdrawn
+			w.SetDefault(overlaytest.Link{Delay: 100 * time.Millisecond, Loss: 0.01})
+			w.StartAll()
+			w.MustConverge(time.Minute)
+			victim := w.Gateway(1 + rand.New(rand.NewPCG(seed, 0)).IntN(n-1))
+			issuer, err := w.Gateway(0).Mesh().Issuer()
+			if err == nil {
+				_, err = issuer.Remove(victim.Site)
 			}
-			time.Sleep(20 * time.Second) // virtual
-			w.mustConverge(n, time.Minute)
-			victim, issuer := 1+rand.New(rand.NewPCG(seed, 0)).IntN(n-1), w.issuer(0)
+			if err != nil {
+				t.Fatal(err)
+			}
 			began := time.Now()
-			_, err := issuer.Remove(fmt.Sprint("site", victim))
-			w.must(err)
-			for i := range n {
-				for i != victim && !w.audited(i, overlay.EventRemoved, "") && time.Since(began) < time.Minute {
+			for _, g := range w.Gateways() {
+				for g != victim && time.Since(began) < time.Minute &&
+					!slices.ContainsFunc(g.Mesh().Trust().Events(began), func(e overlay.Event) bool { return e.Kind == overlay.EventRemoved }) {
 					time.Sleep(10 * time.Millisecond) // virtual
 				}
 			}

@@ -18,7 +18,7 @@ func newCourier(t *testing.T) (member, issuing *courier, n *notes) {
 	two := o.newMember("two", "10.2.0.0/16")
 	known := o.registry(new(notes))
 	o.mustOffer(known, two.record())
-	issuing = &courier{board: o.board(), self: o.self, registry: known, api: &peerAPI{board: o.board()}}
+	issuing = &courier{answers: func(GatewayID) bool { return true }, board: o.board(), self: o.self, registry: known, api: &peerAPI{board: o.board()}}
 	issuing.issuing.Store(o.issuer)
 	issuing.api.ops = map[string]apiOperation{opRenew: issuing.answerRenewal}
 
@@ -35,7 +35,7 @@ func newCourier(t *testing.T) (member, issuing *courier, n *notes) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	member = &courier{board: o.board(), self: self, api: &peerAPI{board: o.board()}}
+	member = &courier{answers: func(GatewayID) bool { return true }, board: o.board(), self: self, api: &peerAPI{board: o.board()}}
 	member.registry = &registry{self: member.self, book: record.NewBook(member.self.root, two.id)}
 	member.api.dial = pipe(t, func(c net.Conn) { issuing.api.serve(context.Background(), two.id, c) })
 	member.renewed = func([]netip.Prefix) error { n.add("renewed"); return nil }

@@ -19,6 +19,8 @@ type saver struct {
 	unsaved chan struct{}  // capacity 1: what is on disk is old
 	stores  []func() error // one of each part
 
+	paced func(time.Duration) time.Duration // makes savePause longer; may be nil
+
 	cause, harm string // of the warning while that fails
 }
 
@@ -35,6 +37,9 @@ func (s *saver) run(ctx context.Context) error {
 		case <-time.After(settle):
 		}
 		text, pause := "", savePause
+		if s.paced != nil {
+			pause = s.paced(pause)
+		}
 		if err := s.save(); err != nil {
 			pause = retryPause
 			wake(s.unsaved)

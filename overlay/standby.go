@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
@@ -15,23 +16,44 @@ import (
 // Nothing is gained by knowing sooner that a gateway without such a standby
 // is gone.
 func (c *control) watchOwners(d engine.Desired) {
-	standby := make(map[netip.Prefix]bool)
+	large, own := c.registry.large(), c.publisher.own()
+	standby, witnessed := make(map[netip.Prefix]bool), make(map[netip.Prefix]bool)
+	var watched, guarded []GatewayID
 	for _, s := range d.Standby {
-		standby[s.Prefix] = standby[s.Prefix] || c.roster.answers(s.Peer)
+		r, known := c.registry.book.Get(s.Peer)
+		if !known || own == nil {
+			continue
+		}
+		if c.roster.answers(s.Peer) {
+			standby[s.Prefix] = true
+			witnessed[s.Prefix] = witnessed[s.Prefix] || large && r.Capabilities&record.Witnesses != 0
+		}
+		// The LAN's router address follows what this gateway knows of that one.
+		if shared, ahead := goesBefore(r, own, s.Prefix); shared && (ahead || !large) {
+			if watched = append(watched, s.Peer); large {
+				guarded = append(guarded, s.Peer)
+			}
+		}
 	}
-	var owners []GatewayID
 	for _, r := range d.Routes {
-		if standby[r.Prefix] {
-			owners = append(owners, r.Peer)
+		if witnessed[r.Prefix] {
+			guarded = append(guarded, r.Peer)
+		} else if standby[r.Prefix] {
+			watched = append(watched, r.Peer)
 		}
 	}
-	own := prefixesOf(c.publisher.announces())
-	for _, s := range d.Standby {
-		if slices.Contains(own, s.Prefix) { // the LAN's router address follows what this gateway knows of that one
-			owners = append(owners, s.Peer)
-		}
+	c.guard(guarded)
+	c.watch(watched)
+}
+
+// goesBefore reports whether two gateways both announce a prefix, and whether the first is preferred.
+func goesBefore(a, b *record.Record, p netip.Prefix) (shared, ahead bool) {
+	announces := func(r record.Route) bool { return r.Prefix == p }
+	i, j := slices.IndexFunc(a.Routes, announces), slices.IndexFunc(b.Routes, announces)
+	if i < 0 || j < 0 {
+		return false, false
 	}
-	c.watch(owners)
+	return true, cmp.Or(cmp.Compare(a.Routes[i].Priority, b.Routes[j].Priority), byID(a, b)) < 0
 }
 
 // drainGrace is how long a drain counts at least after its end: the longest probation of a

@@ -86,6 +86,7 @@ func (g *Gateway) Start() error {
 		GossipIn:  func(peer trust.GatewayID, b []byte) [][]byte { return w.gossip.hear(w, peer, b) },
 		Reachable: func(peer trust.GatewayID, alive bool) { w.law.reachable(g, peer, alive) },
 	}
+	w.share(hooks)
 	g.lied = false
 	w.law.started(g)
 	if w.options.Carrier != Nothing {
@@ -285,9 +286,12 @@ func (w *World) compareIn(part []*Gateway) error {
 			return fmt.Errorf("%s and %s hold different records: %s", first.Name, g.Name, w.difference(first, g))
 		}
 	}
-	owners := make(map[netip.Prefix]trust.GatewayID)
+	owners, announced := make(map[netip.Prefix]trust.GatewayID), make([][]overlay.Route, len(w.gateways))
 	for _, g := range part {
-		if err := w.complete(g, part); err != nil {
+		announced[g.Index] = g.mesh.Routes()
+	}
+	for _, g := range part {
+		if err := w.complete(g, part, announced); err != nil {
 			return err
 		}
 		for _, r := range g.inside.Desired().Routes {
@@ -301,7 +305,7 @@ func (w *World) compareIn(part []*Gateway) error {
 }
 
 // complete says what g lacks of the gateways that it reaches.
-func (w *World) complete(g *Gateway, part []*Gateway) error {
+func (w *World) complete(g *Gateway, part []*Gateway, announced [][]overlay.Route) error {
 	routes := make(map[netip.Prefix]string)
 	for _, r := range g.inside.Desired().Routes {
 		routes[r.Prefix] = r.Site
@@ -313,7 +317,7 @@ func (w *World) complete(g *Gateway, part []*Gateway) error {
 		if !g.inside.Answers(other.inside.ID()) {
 			return fmt.Errorf("%s gets no answer from %s", g.Name, other.Name)
 		}
-		for _, r := range other.mesh.Routes() {
+		for _, r := range announced[other.Index] {
 			if other.Site != g.Site && routes[r.Prefix] != other.Site {
 				return fmt.Errorf("%s has no route to %v of %s", g.Name, r.Prefix, other.Name)
 			}

@@ -15,7 +15,8 @@ import (
 type Host struct {
 	network *Network
 	addr    netip.Addr
-	nat     *NAT // nil: has a public address
+	number  uint32 // in its network
+	nat     *NAT   // nil: has a public address
 
 	// The rest is guarded by Network.mu.
 	stats Stats
@@ -36,11 +37,14 @@ func (n *Network) Host(addr netip.Addr) *Host {
 func (n *Network) hostLocked(addr netip.Addr, nat *NAT) *Host {
 	h := n.hosts[addr]
 	if h == nil {
-		h = &Host{network: n, addr: addr, nat: nat, next: firstPort}
+		h = &Host{network: n, addr: addr, number: uint32(len(n.hosts)), nat: nat, next: firstPort}
 		n.hosts[addr] = h
 	}
 	return h
 }
+
+// towards is a direction in less memory than a pair.
+func (h *Host) towards(other *Host) uint64 { return uint64(h.number)<<32 | uint64(other.number) }
 
 // Addr is the host's own address.
 func (h *Host) Addr() netip.Addr { return h.addr }
@@ -111,7 +115,7 @@ type socket struct {
 func (s *socket) take(d datagram) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.closed || len(s.queue) >= queueLength {
+	if s.closed || len(s.queue) >= queueLength && (!s.host.network.lean || len(s.queue) >= leanQueue) {
 		return false
 	}
 	s.queue = append(s.queue, d)
@@ -136,7 +140,11 @@ func (s *socket) ReadFrom(p []byte) (int, net.Addr, error) {
 			return 0, nil, os.ErrDeadlineExceeded
 		case len(s.queue) > 0:
 			d := s.queue[0]
-			s.queue = s.queue[1:]
+			if s.queue[0] = (datagram{}); len(s.queue) == 1 {
+				s.queue = s.queue[:0] // keeps its memory
+			} else {
+				s.queue = s.queue[1:]
+			}
 			s.mu.Unlock()
 			return copy(p, d.b), net.UDPAddrFromAddrPort(d.from), nil
 		}

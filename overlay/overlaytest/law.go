@@ -137,14 +137,14 @@ func (l *law) started(g *Gateway) {
 	l.up[i], l.corrupt[i] = true, false
 	l.mu.Unlock()
 	l.shaken(g)
-	l.disturbed()
+	l.lookAt(l.world.gateways[i : i+1])
 }
 
 func (l *law) stopped(g *Gateway) {
 	l.mu.Lock()
 	l.up[g.Index] = false
 	l.mu.Unlock()
-	l.disturbed()
+	l.lookAt(l.world.gateways[g.Index : g.Index+1])
 }
 
 // changed notes that a gateway's site withdraws something, or may.
@@ -176,7 +176,10 @@ func (l *law) hold(change func()) {
 }
 
 // disturbed looks at every path again, after something in the network changed.
-func (l *law) disturbed() {
+func (l *law) disturbed() { l.lookAt(l.world.gateways) }
+
+// lookAt does so with the paths of some gateways.
+func (l *law) lookAt(some []*Gateway) {
 	if l.held {
 		return
 	}
@@ -184,8 +187,15 @@ func (l *law) disturbed() {
 	n := l.world.network
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for i, a := range l.world.gateways {
-		for j, b := range l.world.gateways[:i] {
+	for _, a := range some {
+		i, others := a.Index, l.world.gateways
+		if len(some) == len(others) {
+			others = others[:i]
+		}
+		for j, b := range others {
+			if j == i {
+				continue
+			}
 			good := l.up[i] && l.up[j] && finds(a, b) && n.usable(a.host.addr, b.host.addr) && n.usable(b.host.addr, a.host.addr)
 			if !good || !l.good[i][j] {
 				l.since[i][j], l.since[j][i] = now, now
@@ -200,7 +210,9 @@ func (n *Network) usable(from, to netip.Addr) bool {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	l := n.linkLocked(from, to)
-	if p := n.far.paths[pair{from, to}]; p != nil {
+	if _, plain := n.far.plain[n.hosts[from].towards(n.hosts[to])]; plain {
+		l = Link{}
+	} else if p := n.far.paths[pair{from, to}]; p != nil {
 		l = Link{Loss: p.Link.Loss * max(1, p.Link.Burst), Rate: int(p.Link.Rate / 8)}
 	}
 	return n.connectedLocked(from, to) && l.Loss <= maxGoodLoss && l.Rate == 0

@@ -13,6 +13,8 @@ import (
 
 // Network carries datagrams between hosts. It is safe for concurrent use.
 type Network struct {
+	lean bool // see leanAbove
+
 	mu      sync.Mutex // guards all below
 	link    Link       // of pairs without one of their own
 	random  *rand.Rand
@@ -210,10 +212,9 @@ func (f flight) Swap(i, j int) { f[i], f[j] = f[j], f[i] }
 func (f *flight) Push(x any)   { *f = append(*f, x.(datagram)) }
 func (f *flight) Pop() any {
 	last := len(*f) - 1
-	d := (*f)[last]
 	(*f)[last] = datagram{}
 	*f = (*f)[:last]
-	return d
+	return nil // or it would allocate
 }
 
 // send takes a datagram of a host on its way.
@@ -228,12 +229,20 @@ func (n *Network) send(h *Host, from, to netip.AddrPort, b []byte) {
 		n.mu.Unlock()
 		return
 	}
-	if n.travelLocked(h, from, s, b) {
+	delay, plain := n.far.plain[h.towards(s.host)]
+	if !plain && n.travelLocked(h, from, s, b) {
 		n.mu.Unlock()
 		return
 	}
-	l := n.linkLocked(h.addr, s.host.addr)
+	l := Link{Delay: delay}
+	if !plain {
+		l = n.linkLocked(h.addr, s.host.addr)
+	}
 	copies := 1
+	if n.lean && len(b) == 1 { // it keeps NATs open, which it has done by now, and is dropped unread
+		n.mu.Unlock()
+		return
+	}
 	switch {
 	case l.Loss > 0 && n.random.Float64() < l.Loss:
 		copies = 0
@@ -251,7 +260,7 @@ func (n *Network) send(h *Host, from, to netip.AddrPort, b []byte) {
 			continue
 		}
 		n.serial++
-		d := datagram{at: now.Add(delay), serial: n.serial, from: from, to: s, b: append([]byte(nil), b...)}
+		d := datagram{at: n.arrival(now, delay), serial: n.serial, from: from, to: s, b: append([]byte(nil), b...)}
 		if delay == 0 {
 			direct = append(direct, d)
 			continue
@@ -313,7 +322,8 @@ func (n *Network) delayLocked(p pair, l Link, size int, now time.Time) (time.Dur
 // launchLocked puts a datagram among those under way.
 func (n *Network) launchLocked(d datagram) {
 	first := len(n.flight) == 0 || d.at.Before(n.flight[0].at)
-	heap.Push(&n.flight, d)
+	n.flight = append(n.flight, d)
+	heap.Fix(&n.flight, len(n.flight)-1) // heap.Push would allocate
 	switch {
 	case !n.pumping:
 		n.pumping = true
@@ -346,7 +356,8 @@ func (n *Network) pump() {
 			}
 			continue
 		}
-		d := heap.Pop(&n.flight).(datagram)
+		d := n.flight[0]
+		heap.Pop(&n.flight)
 		n.mu.Unlock()
 		n.deliver(d)
 	}

@@ -14,6 +14,7 @@ import (
 
 // distances are the links of a planet. Network.mu guards them.
 type distances struct {
+	plain  map[uint64]time.Duration // links that have a delay alone, by Host.towards
 	paths  map[pair]*shaper.Path
 	shaper *shaper.Shaper
 	began  time.Time
@@ -26,7 +27,7 @@ type distances struct {
 func newDistances(seed uint64) distances {
 	s := shaper.New(seed)
 	s.Memory = math.MaxInt // it stands for all lines of the world
-	return distances{paths: make(map[pair]*shaper.Path), shaper: s, began: time.Now()}
+	return distances{plain: make(map[uint64]time.Duration), paths: make(map[pair]*shaper.Path), shaper: s, began: time.Now()}
 }
 
 // SetDistances gives the hosts of sites the links of a planet between them. These count in the
@@ -46,6 +47,13 @@ func (n *Network) SetDistances(table planet.Table, hosts map[string][]netip.Addr
 	for sites, link := range table {
 		for _, from := range hosts[sites.From] {
 			for _, to := range hosts[sites.To] {
+				if a, b := n.hosts[from], n.hosts[to]; n.lean && a != nil && b != nil {
+					if link == (planet.Link{Delay: link.Delay}) {
+						n.far.plain[a.towards(b)] = link.Delay
+						continue
+					}
+					delete(n.far.plain, a.towards(b))
+				}
 				if n.far.paths[pair{from, to}] == nil {
 					n.far.paths[pair{from, to}] = new(shaper.Path)
 				}

@@ -12,13 +12,15 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
 )
 
 // WorldOptions describe a World. The zero value of every field but Gateways is
 // usable.
 type WorldOptions struct {
 	// Gateways is how many there are, 1 to 4,000. Gateway 0 founds the mesh and is
-	// the seed that every ticket names.
+	// the seed that every ticket names. More than 64 share the verification of records, use
+	// a hash in the place of X25519, and get their datagrams at whole milliseconds.
 	Gateways int
 	// Pairs is how many sites have two gateways with one prefix: the last
 	// Pairs gateways are the second ones of sites 1, 2, 3 …
@@ -74,6 +76,7 @@ type World struct {
 	random   *rand.Rand
 	gateways []*Gateway
 	law      *law
+	memo     *record.Memo // nil unless it is lean
 	gossip   rumours
 	traffic  *traffic
 	closing  sync.WaitGroup // meshes that crashed
@@ -96,6 +99,7 @@ func NewWorld(t testing.TB, o WorldOptions) *World {
 		t: t, options: o, network: NewNetwork(o.Network), founded: time.Now(),
 		random: rand.New(rand.NewPCG(o.Seed, 1)), //nolint:gosec // repeatable on purpose
 	}
+	w.slim()
 	w.law, w.traffic = newLaw(w), newTraffic(w)
 	w.gossip.random = rand.New(rand.NewPCG(o.Seed, 2)) //nolint:gosec // repeatable on purpose
 	for i := range o.Gateways {

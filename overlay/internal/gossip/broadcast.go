@@ -31,6 +31,9 @@ func (g *Gossip) spread(ctx context.Context) {
 
 // draw returns n of Members, or all if they are fewer. It looks only at those that it draws.
 func (g *Gossip) draw(n int) []trust.GatewayID {
+	if g.crowd() > 0 {
+		return g.cfg.Crowd.Draw(n)
+	}
 	list := g.list.Load()
 	if list == nil {
 		return nil

@@ -28,13 +28,19 @@ func (d *delegate) LocalState(bool) []byte { return nil }
 // MergeRemoteState is never called: the filter accepts no user state.
 func (d *delegate) MergeRemoteState([]byte, bool) {}
 
-var errNotMember = errors.New("no stored gateway has this name and address")
+var (
+	errNotMember = errors.New("no stored gateway has this name and address")
+	errFar       = errors.New("it is in another cell")
+)
 
 // NotifyAlive is asked about every member before memberlist believes in it. The filter has judged already; a record
 // may have gone since.
 func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 	if !d.transport.filter.isNode(n.Name, n.Addr, n.Port) || len(n.Meta) > MaxMeta {
 		return errNotMember
+	}
+	if id, _ := trust.ParseGatewayID(n.Name); !Near(d.cfg.Self, id, (*Gossip)(d).crowd()) {
+		return errFar
 	}
 	return nil
 }

@@ -53,6 +53,8 @@ type Config struct {
 	Send func(peer trust.GatewayID, b []byte) error
 	// Open opens a stream of type gossip to a peer.
 	Open func(ctx context.Context, peer trust.GatewayID) (net.Conn, error)
+	// Crowd may be nil: the mesh is small.
+	Crowd Crowd
 	// OnUser gets the messages that peers broadcast, with the peer that passed it on, one at a time; b is the callee's. nil ignores them.
 	OnUser func(peer trust.GatewayID, b []byte)
 	// OnHint hears that a member seems to have come or gone, one at a time. Of hints that come faster than they
@@ -285,6 +287,9 @@ func (g *Gossip) Counters() map[string]uint64 { return g.count.snapshot() }
 
 // numNodes decides how often a broadcast is sent.
 func (g *Gossip) numNodes() int {
+	if n := g.crowd(); n > 0 {
+		return n
+	}
 	if list := g.list.Load(); list != nil {
 		return list.NumMembers()
 	}
@@ -323,6 +328,7 @@ func (g *Gossip) compare(ctx context.Context) {
 		members := g.Members()
 		if n := len(members); n > 0 {
 			g.Join([]trust.GatewayID{members[rand.N(n)]})
+			n = max(n, g.crowd())
 			pause = max(least, least/(smallMesh*smallMesh)*time.Duration(n*n))
 		}
 	}

@@ -33,8 +33,10 @@ type session struct {
 	boot trust.BootID
 	keys *gossipKeys
 
-	mu     sync.Mutex    // guards window
-	window replay.Filter // 8,128 datagrams wide (the protocol asks for 2,048 at least)
+	mu sync.Mutex // guards window
+	// window is 8,128 datagrams wide (the protocol asks for 2,048 at least); nil before the first,
+	// which most peers of a large mesh never send.
+	window *replay.Filter
 }
 
 // fresh reports whether counter was not seen before. Call it for authenticated
@@ -45,6 +47,9 @@ func (s *session) fresh(counter uint64) bool {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if s.window == nil {
+		s.window = new(replay.Filter)
+	}
 	return s.window.ValidateCounter(counter, math.MaxUint64)
 }
 

@@ -28,7 +28,13 @@ type OwnKeys struct {
 	// PreviousLink and PreviousWireGuard are still honoured during a key
 	// change; nil otherwise.
 	PreviousLink, PreviousWireGuard *ecdh.PrivateKey
+
+	// Agree stands in for X25519 in a simulation; nil everywhere else.
+	Agree Agreement
 }
+
+// Agreement computes the secret that two keys share.
+type Agreement func(*ecdh.PrivateKey, *ecdh.PublicKey) ([]byte, error)
 
 // PeerKeys are the public keys of another gateway, from its verified record.
 type PeerKeys struct {
@@ -72,11 +78,15 @@ func agree(mesh trust.MeshID, own *OwnKeys, peer *PeerKeys) ([]*pairKeys, error)
 	if own.Link == nil || own.WireGuard == nil {
 		return nil, errors.New("no private keys")
 	}
-	links, err := products(own.Link, own.PreviousLink, peer.Link, peer.PreviousLink)
+	shared := own.Agree
+	if shared == nil {
+		shared = (*ecdh.PrivateKey).ECDH
+	}
+	links, err := products(shared, own.Link, own.PreviousLink, peer.Link, peer.PreviousLink)
 	if err != nil {
 		return nil, fmt.Errorf("link key: %w", err)
 	}
-	wgs, err := products(own.WireGuard, own.PreviousWireGuard, peer.WireGuard, peer.PreviousWireGuard)
+	wgs, err := products(shared, own.WireGuard, own.PreviousWireGuard, peer.WireGuard, peer.PreviousWireGuard)
 	if err != nil {
 		return nil, fmt.Errorf("wireguard key: %w", err)
 	}
@@ -101,7 +111,7 @@ type product struct {
 
 // products computes the agreements between the present and previous keys of
 // both sides, the present ones first. ECDH refuses all-zero results.
-func products(own, ownBefore *ecdh.PrivateKey, peer, peerBefore trust.ExchangeKey) ([]product, error) {
+func products(shared Agreement, own, ownBefore *ecdh.PrivateKey, peer, peerBefore trust.ExchangeKey) ([]product, error) {
 	var all []product
 	for _, private := range []*ecdh.PrivateKey{own, ownBefore} {
 		if private == nil {
@@ -115,7 +125,7 @@ func products(own, ownBefore *ecdh.PrivateKey, peer, peerBefore trust.ExchangeKe
 			if err != nil {
 				return nil, err
 			}
-			secret, err := private.ECDH(public)
+			secret, err := shared(private, public)
 			if err != nil {
 				return nil, err
 			}

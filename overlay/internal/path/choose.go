@@ -12,7 +12,8 @@ func (pe *peer) choose(now time.Time) {
 	if a != was {
 		pe.measure(now)
 	}
-	pe.watch.needed = pe.wary && pe.busy(now)
+	pe.watch.needed = (pe.wary || pe.guarded) && pe.busy(now)
+	pe.watch.bearing = pe.guarded && pe.watch.needed
 	pe.watch.note(a != nil && a.alive(), now)
 	switch {
 	case answered && !pe.watch.alive:
@@ -73,6 +74,7 @@ func (pe *peer) current() (Path, bool) {
 		return Path{}, false
 	}
 	p := Path{Way: a.way, RTT: a.rtt, Proven: a.last, Loss: a.loss, Alive: a.alive(), Steady: pe.watch.steady, MTU: a.mtu}
+	p.Watched = pe.watch.on || pe.watch.bearing || p.Alive && !p.Steady
 	if a.relay != nil {
 		p.Relay = a.relay.id
 	}

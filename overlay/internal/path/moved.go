@@ -127,7 +127,11 @@ func (p *Prover) lookOut(at *attempt) {
 	}
 	if l.peer == pe {
 		l.answers++
-		at.at.due = earliest(at.at.due, at.sent.Add(lookoutPause))
+		pause := lookoutPause
+		if p.large() && at.sent.Sub(p.used) >= busyFor {
+			pause = idleLookoutPause
+		}
+		at.at.due = earliest(at.at.due, at.sent.Add(pause))
 	}
 }
 

@@ -25,6 +25,7 @@ type peer struct {
 
 	watch   watch
 	mayRest bool
+	guarded bool      // see Prover.Guard
 	wary    bool      // see Prover.Wary
 	used    time.Time // when a packet to it was told of
 
@@ -341,14 +342,18 @@ func (a *address) measured(rtt time.Duration, size int) {
 // interval is the pause between two probes of a proven address.
 func (pe *peer) interval(a *address, now time.Time) time.Duration {
 	var d time.Duration
+	alone := len(pe.addresses) == 1 && pe.sleeps(now) // there is nothing to compare
 	switch {
+	case a.dead && pe.sleeps(now):
+		// At random, or after a partition nobody would ask for minutes.
+		return pathLeast + a.part(2*time.Duration(len(pe.prover.peers))*deadShare*a.lostFor(now))
 	case a.dead:
 		d = a.deadInterval(now)
 	case a.urgent():
-		d = pe.prover.watchedInterval()
-	case a.samples < learnSamples:
+		d = pe.watchedInterval()
+	case a.samples < learnSamples && !alone:
 		return learnInterval
-	case a.samples == learnSamples:
+	case a.samples == learnSamples && !alone, a.samples == 1:
 		// After a mass start all would go on in step, and nobody would ask for most of the time.
 		return a.part(a.rested(pe.prover.pathInterval(), now))
 	case a == pe.path || pe.path == nil:
@@ -377,6 +382,14 @@ func (a *address) deadInterval(now time.Time) time.Duration {
 		return most
 	}
 	return min(max(pathLeast, silent/deadPart), most)
+}
+
+// lostFor is by how much the pause is longer for an address that answered once.
+func (a *address) lostFor(now time.Time) time.Duration {
+	if now.Sub(a.last) >= lostAfter {
+		return lostFactor
+	}
+	return 1
 }
 
 // spread varies d by up to a tenth downwards, the same in every run.

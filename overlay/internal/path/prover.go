@@ -84,6 +84,8 @@ type Path struct {
 	Steady bool          // and have come for long enough to prefer it to others, see Watch
 	MTU    int           // longest UDP payload in bytes that was answered; 0: not measured
 
+	// Watched says that a route is about to move if it is not steady.
+	Watched bool
 	// Relay is the gateway through which the path leads; the zero ID: none.
 	Relay trust.GatewayID
 }
@@ -116,6 +118,8 @@ type Prover struct {
 	peers       map[trust.GatewayID]*peer
 	relays      map[trust.GatewayID]bool
 	lines       map[trust.GatewayID][]via.Way // to relays, over TLS
+	guarded     []*peer
+	used        time.Time // when a packet to anybody was told of
 	watched     map[trust.GatewayID]bool
 	table       queue[*peer]    // the same, by the moment at which they want attention
 	waiters     queue[*address] // unproven addresses that are due and wait for the budget

@@ -74,7 +74,7 @@ func (p *Prover) SetLines(id trust.GatewayID, lines []via.Way) {
 func (p *Prover) seekAgain(now time.Time) {
 	for _, pe := range p.peers {
 		if !pe.watch.alive {
-			pe.seeks = seeks{due: earliest(now.Add(seekAfter), pe.seeks.due)}
+			pe.seeks = seeks{due: earliest(now.Add(p.seekPatience()), pe.seeks.due)}
 			p.schedule(pe, now)
 		}
 	}
@@ -118,7 +118,7 @@ func (pe *peer) move(to *address, now time.Time) {
 	}
 	to.relay.watch.bears++
 	if a := to.relay.path; a != nil && a.alive() && a.burst == 0 {
-		a.due = earliest(a.due, now.Add(a.part(pe.prover.watchedInterval())))
+		a.due = earliest(a.due, now.Add(a.part(to.relay.watchedInterval())))
 		pe.prover.schedule(to.relay, now)
 	}
 	if was == nil || was.relay == nil {
@@ -162,7 +162,7 @@ func (pe *peer) seek(now time.Time) {
 	case s.due.IsZero():
 		s.due = now
 		if pe.path == nil { // it may answer by itself
-			s.due = now.Add(seekAfter)
+			s.due = now.Add(pe.prover.seekPatience())
 		}
 	}
 	if s.due.After(now) {
@@ -181,6 +181,9 @@ func (pe *peer) seek(now time.Time) {
 		}
 	}
 	s.due = now.Add(min(seekPause<<min(s.done, 10), seekRest))
+	if pe.path != nil && pe.sleeps(now) {
+		s.due = s.due.Add(pe.path.part(time.Duration(len(p.peers)) * deadShare))
+	}
 	s.done++
 }
 

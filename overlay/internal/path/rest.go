@@ -44,13 +44,13 @@ func (p *Prover) Used(id trust.GatewayID) {
 	}
 	now := time.Now()
 	was := pe.busy(now)
-	pe.used = now
+	pe.used, p.used = now, now
 	if was {
 		return
 	}
-	pe.watch.needed = pe.wary
+	pe.watch.needed = pe.wary || pe.guarded
 	for _, a := range pe.addresses {
-		if a.alive() && a.burst == 0 {
+		if a.proven && a.burst == 0 && (!a.dead || p.large()) {
 			a.due = earliest(a.due, a.last.Add(pe.interval(a, now)))
 		}
 	}

@@ -58,7 +58,7 @@ func (p *Prover) sweepIfDue(now time.Time) {
 	for _, pe := range slices.Concat(away[first:], away[:first]) {
 		pe.hurry(at, p.limits.budget.KickPause)
 		p.schedule(pe, now)
-		at = at.Add(sweepStep)
+		at = at.Add(min(sweepStep, sweepMost/time.Duration(len(away))))
 	}
 	p.sweep = sweep{free: at.Add(sweepRest)}
 }

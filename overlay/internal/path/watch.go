@@ -23,10 +23,11 @@ type watch struct {
 	hold   time.Duration // of the present or last probation
 	damped bool          // the next life begins with a probation
 
-	needed bool // it carries packets, and there is another way for them
-	doubt  doubt
-	twin   time.Time // until then two machines are taken to have the peer's identity; zero: one has
-	bears  int       // paths that lead through the peer
+	bearing bool // it is guarded, and carries packets
+	needed  bool // it carries packets, and there is another way for them
+	doubt   doubt
+	twin    time.Time // until then two machines are taken to have the peer's identity; zero: one has
+	bears   int       // paths that lead through the peer
 }
 
 // Watched paths. docs/decisions/0004-path-probes.md has the arithmetic.
@@ -91,7 +92,7 @@ func (w *watch) note(alive bool, now time.Time) {
 }
 
 func (w *watch) died(now time.Time) {
-	w.damped = w.on || !w.steady
+	w.damped = w.on || w.bearing || !w.steady
 	if w.damped {
 		if w.steady && now.Sub(w.since) >= holdMemory {
 			w.hold = 0
@@ -116,7 +117,7 @@ func (p *Prover) Watch(peers []trust.GatewayID) {
 		if pe := p.peers[id]; pe != nil && !pe.watch.on {
 			pe.watch.on = true
 			if a := pe.path; a != nil && a.alive() && a.burst == 0 {
-				a.due = earliest(a.due, now.Add(a.part(p.watchedInterval())))
+				a.due = earliest(a.due, now.Add(a.part(pe.watchedInterval())))
 			}
 			p.schedule(pe, now)
 		}
@@ -146,7 +147,11 @@ func (p *Prover) Wary(id trust.GatewayID, wary bool) {
 }
 
 // watchedInterval is the pause between probes of a watched path.
-func (p *Prover) watchedInterval() time.Duration {
+func (pe *peer) watchedInterval() time.Duration {
+	p := pe.prover
 	cost := min(time.Duration(len(p.watched))*watchedCost, watchedMost)
+	if pe.guarded { // few watch it
+		return max(watchedLeast, cost)
+	}
 	return max(watchedLeast, cost, time.Duration(len(p.peers))*watchedShare)
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"strings"
@@ -20,6 +21,7 @@ import (
 type Book struct {
 	root *trust.Root
 	self trust.GatewayID
+	memo *Memo // nil: none
 
 	mu         sync.Mutex // guards all below
 	entries    map[trust.GatewayID]*entry
@@ -73,9 +75,9 @@ const (
 )
 
 // maxPerDelegation bounds how many gateways one delegation may have, so that a
-// stolen issuing key cannot fill the memory of all others. Meshes are made for
-// hundreds of gateways.
-const maxPerDelegation = 1024
+// stolen issuing key cannot fill the memory of all others. PlanetLab had
+// 1,353 machines.
+const maxPerDelegation = 2048
 
 // ErrFull says that a delegation has more gateways than the book takes.
 var ErrFull = errors.New("too many gateways of one delegation")
@@ -106,6 +108,9 @@ func (b *Book) Offer(raw []byte, now, tick time.Time) (Verdict, *Record, error) 
 	if v, r := b.seen(sum, tick); r != nil {
 		return v, r, nil
 	}
+	if r := b.recall(sum); r != nil && b.root.ValidAt(r.Chain, now) == nil {
+		return b.OfferVerified(r, tick)
+	}
 	r, err := Decode(raw)
 	if err != nil {
 		return Refused, nil, err
@@ -117,6 +122,7 @@ func (b *Book) Offer(raw []byte, now, tick time.Time) (Verdict, *Record, error) 
 	if err := b.verify(r, now); err != nil {
 		return Refused, nil, err
 	}
+	b.remember(r)
 	return b.take(r, tick)
 }
 
@@ -305,6 +311,9 @@ func (r *Record) Supersedes(other *Record) bool {
 }
 
 func (b *Book) fullLocked(d *trust.Delegation) bool {
+	if len(b.entries) < maxPerDelegation {
+		return false
+	}
 	n := 0
 	for _, e := range b.entries {
 		if other := e.record.Chain.Delegation; other.Number == d.Number && other.Epoch == d.Epoch {
@@ -427,6 +436,18 @@ func (b *Book) All() []*Record {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return slices.Clone(b.allLocked())
+}
+
+// Draw returns up to n gateways at random that fit, and looks at few more than it needs.
+func (b *Book) Draw(n int, fits func(trust.GatewayID) bool) (out []trust.GatewayID) {
+	for all := b.All(); len(all) > 0 && len(out) < n; {
+		i, last := rand.IntN(len(all)), len(all)-1
+		if fits(all[i].ID) {
+			out = append(out, all[i].ID)
+		}
+		all[i], all = all[last], all[:last]
+	}
+	return out
 }
 
 // allLocked returns all records, ascending by gateway ID, in a slice that nobody changes.

@@ -65,6 +65,7 @@ const (
 	Recovers    Capabilities = 1 << 4 // renews at any issuer, and takes in epochs while it runs
 	Preshares   Capabilities = 1 << 5 // agrees on preshared keys by ML-KEM
 	Polices     Capabilities = 1 << 6 // follows the policy of its organisation
+	Witnesses   Capabilities = 1 << 7 // tells everybody of the end of one that it stands by for
 )
 
 // Limits (docs/protocol.md, section 2).

@@ -6,6 +6,7 @@ package seam
 
 import (
 	"context"
+	"crypto/ecdh"
 	"net"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
@@ -29,6 +30,10 @@ type Hooks struct {
 	Applied func(engine.Desired)
 	// Reachable hears whenever a peer begins or ceases to answer probes.
 	Reachable func(peer trust.GatewayID, alive bool)
+	// Records and Agree spare the gateways of a large world the public-key work that grows with
+	// the square of their number.
+	Records *record.Memo
+	Agree   func(*ecdh.PrivateKey, *ecdh.PublicKey) ([]byte, error)
 	// Opened gets the inside of the mesh before anything of it runs.
 	Opened func(Inside)
 }

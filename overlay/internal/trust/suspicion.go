@@ -10,16 +10,33 @@ func EncodeSuspicion(gateway GatewayID) ([]byte, error) {
 	return encode(wire.Suspicion, MeshID{}, &w)
 }
 
+// EncodeTestimony is a suspicion that names who has seen it. It is not passed on.
+func EncodeTestimony(gateway, witness GatewayID) ([]byte, error) {
+	var w wire.Writer
+	w.Field(1, gateway[:])
+	w.Optional(2, witness[:])
+	return encode(wire.Suspicion, MeshID{}, &w)
+}
+
 // DecodeSuspicion returns the gateway that a suspicion object is about.
-func DecodeSuspicion(raw []byte) (gateway GatewayID, err error) {
+func DecodeSuspicion(raw []byte) (GatewayID, error) {
+	gateway, _, err := DecodeTestimony(raw)
+	return gateway, err
+}
+
+// DecodeTestimony returns its witness too; the zero ID if it names none.
+func DecodeTestimony(raw []byte) (gateway, witness GatewayID, err error) {
 	o, err := wire.Decode(wire.Suspicion, raw)
 	if err != nil {
-		return GatewayID{}, err
+		return GatewayID{}, GatewayID{}, err
 	}
 	r := wire.NewReader(o.Body)
 	r.RequiredFixed(1, gateway[:])
-	if err := r.Close(); err != nil {
-		return GatewayID{}, wrap("suspicion", err)
+	if id := r.Optional(2); len(id) == len(witness) {
+		witness = GatewayID(id)
 	}
-	return gateway, nil
+	if err := r.Close(); err != nil {
+		return GatewayID{}, GatewayID{}, wrap("suspicion", err)
+	}
+	return gateway, witness, nil
 }

@@ -1,0 +1,81 @@
+//go:build crowd && linux
+
+package wholeplanet
+
+import (
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/examples/plot"
+)
+
+var (
+	size = flag.Int("gateways", allGateways, "of the planet")
+	out  = flag.String("out", "results", "`folder` for figures, table and plot; a size that is in it is not measured again")
+)
+
+// wall is the time outside of the bubble.
+func wall() time.Duration {
+	var now syscall.Timeval
+	_ = syscall.Gettimeofday(&now) // never fails
+	return time.Duration(now.Nano())
+}
+
+// One size a process, so that its memory is its own.
+func TestGrowth(t *testing.T) {
+	all, file := make(map[int]figures), filepath.Join(*out, "planet.json")
+	text, err := os.ReadFile(file)
+	if err == nil {
+		err = json.Unmarshal(text, &all)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		t.Fatal(err)
+	}
+	if _, done := all[*size]; !done {
+		began := wall()
+		synctest.Test(t, func(t *testing.T) {
+			live(t, *size, func(f figures) {
+				var used syscall.Rusage
+				_ = syscall.Getrusage(syscall.RUSAGE_SELF, &used) // never fails
+				f.Wall, f.Memory = wall()-began, used.Maxrss<<10
+				all[*size] = f
+				fmt.Print(f.row())
+			})
+		})
+	}
+	if t.Failed() {
+		return
+	}
+	table := "| gateways | sites | cold start | join | routes moved | healed | idle B/s | with headers | wall time | GiB | missed |\n|" + strings.Repeat("---:|", 10) + "---|\n"
+	lines := []plot.Line{{Name: "cold start, s"}, {Name: "join, s", Colour: 1}, {Name: "routes moved, s", Colour: 2}, {Name: "healed, s", Colour: 3}, {Name: "idle, kbit/s", Colour: 4, Dashed: true}}
+	for _, n := range slices.Sorted(maps.Keys(all)) {
+		f := all[n]
+		table += f.row()
+		for i, y := range []float64{f.Start.Seconds(), f.Join.Seconds(), f.Moved.Seconds(), f.Healed.Seconds(), f.Idle * 8 / 1000} {
+			lines[i].Points = append(lines[i].Points, [2]float64{float64(n), y})
+		}
+	}
+	fmt.Print("\n", table)
+	text, err = json.MarshalIndent(all, "", "  ")
+	if err := errors.Join(err, os.MkdirAll(*out, 0o755), os.WriteFile(file, text, 0o644), os.WriteFile(filepath.Join(*out, "planet.md"), []byte(table), 0o644),
+		plot.Plot{Title: "The planet in one process", X: "gateways", Y: "virtual seconds, or kbit/s", Lines: lines}.Save(filepath.Join(*out, "planet.svg"))); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func (f figures) row() string {
+	return fmt.Sprintf("| %d | %d | %v | %v | %v | %v | %.0f | %.0f | %v | %.1f | %s |\n", f.Gateways, f.Sites, f.Start, f.Join, f.Moved, f.Healed,
+		f.Idle, f.IdleWithHeaders, f.Wall.Round(time.Second), float64(f.Memory)/(1<<30), strings.Join(f.missed(), ", "))
+}

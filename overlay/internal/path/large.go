@@ -1,0 +1,78 @@
+package path
+
+import (
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+)
+
+// What costs a few probes for each pair costs millions in a large mesh. There a path that carries
+// nothing is proven once, and not asked again for long, whether it answers or not
+// (docs/decisions/0009-large-meshes.md).
+const (
+	// Large is the number of peers above which a mesh is large.
+	Large = 48
+	// sweepMost is how long a sweep may take.
+	sweepMost = 3 * time.Second
+	// idleLookoutPause is lookoutPause while no path carries anything.
+	idleLookoutPause = 5 * time.Second
+)
+
+func (p *Prover) large() bool { return len(p.peers) > Large }
+
+// sleeps reports whether nobody waits for what becomes of the path of a peer.
+func (pe *peer) sleeps(now time.Time) bool {
+	return pe.prover.large() && pe.mayRest && !pe.relayed && !pe.watch.on && !pe.busy(now)
+}
+
+// seekPatience is how long a new peer may be silent before relays are tried. It answers once it
+// knows us, which takes the longer the more it has to learn.
+func (p *Prover) seekPatience() time.Duration {
+	return seekAfter * time.Duration(max(1, len(p.peers)/(4*Large)))
+}
+
+// Guard names the peers that are watched while their paths carry packets: all of them, each time.
+func (p *Prover) Guard(peers []trust.GatewayID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now()
+	for _, pe := range p.guarded {
+		pe.guarded = false
+	}
+	p.guarded = p.guarded[:0]
+	for _, id := range peers {
+		pe := p.peers[id]
+		if pe == nil {
+			continue
+		}
+		pe.guarded, p.guarded = true, append(p.guarded, pe)
+		if !pe.watch.needed && pe.busy(now) {
+			pe.choose(now)
+			p.publish(pe)
+			p.schedule(pe, now)
+		}
+	}
+	p.pokeIfEarlier()
+}
+
+// Accuse takes the word of a gateway that stands by for a peer, that this one is gone. A path that
+// carries nothing is not steady from now on, nor is one that misses a reply; any other is asked at
+// once. One that answers is steady again after a probation.
+func (p *Prover) Accuse(id trust.GatewayID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	pe := p.peers[id]
+	if pe == nil || !pe.guarded || !pe.watch.steady {
+		return
+	}
+	now, a := time.Now(), pe.path
+	if !pe.busy(now) || !a.suspect.IsZero() {
+		pe.watch.steady, pe.watch.until = false, now.Add(firstHold)
+	}
+	if a.waiting == nil {
+		a.due = earliest(a.due, now)
+	}
+	p.publish(pe)
+	p.schedule(pe, now)
+	p.pokeIfEarlier()
+}
