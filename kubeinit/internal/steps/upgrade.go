@@ -42,6 +42,7 @@ func Upgrade(in Input, o UpgradeOptions) ([]phase.Step, error) {
 	}
 	b.prove()
 	u.chain()
+	u.lead()
 	u.decided()
 	if err := errors.Join(b.errs...); err != nil {
 		return nil, err
@@ -178,15 +179,22 @@ func (u *upgrade) restore() {
 	}{{"coredns", u.coreDNS()}, {"kube-dns", u.nearDNS()}} {
 		u.after(phase.Policy, first, s.name, &afterwards{Action: s.Action, addons: u.addons})
 	}
-	if len(u.planes) > 1 { // members that restart hand over
+}
+
+// lead comes after all turns: members of etcd hand over when their kubelet is replaced, too.
+func (u *upgrade) lead() {
+	if len(u.planes) > 1 {
 		l := &leader{access: u.access, wanted: u.in.Decisions.Leader, warn: u.in.Warn}
-		u.after(phase.Policy, first, "etcd-leader", &afterwards{Action: l, addons: u.addons})
+		u.after(phase.Policy, u.controlPlanes()[0].Name, "etcd-leader", &afterwards{Action: l, addons: u.addons})
 	}
 }
 
 // turn renews the kubelet of a node, and what runs containers there.
 func (u *upgrade) turn(h *inventory.Host) {
-	n := &nodeUpgrade{access: u.access, name: h.Name, version: u.cluster.Version.String(), ready: u.in.Inventory.Cluster.CNI.Mode != inventory.CNINone}
+	n := &nodeUpgrade{
+		access: u.access, name: h.Name, version: u.cluster.Version.String(),
+		ready: u.in.Inventory.Cluster.CNI.Mode != inventory.CNINone, plane: h.Is(inventory.ControlPlane),
+	}
 	u.after(phase.Nodes, h.Name, "drain", &drainNode{nodeUpgrade: n, Drain: u.options.Drain})
 	u.begins[h.Name] = u.last
 	u.builder.last().UndoOnFailure, u.builder.last().Stays = true, true
@@ -220,7 +228,7 @@ func (u *upgrade) decided() {
 	text := u.decisions()
 	proven := string(phase.Prove) + "/"
 	for _, h := range u.in.Inventory.With(inventory.ControlPlane) {
-		u.add(phase.Decide, h.Name, "decisions.json", action.File{Path: DecisionsFile, Content: text}, proven)
+		u.add(phase.Decide, h.Name, "decisions.json", action.File{Path: DecisionsFile, Content: text}, proven, u.last)
 	}
-	u.add(phase.Policy, u.controlPlanes()[0].Name, "configmap", u.decisionsMap(text), proven)
+	u.add(phase.Policy, u.controlPlanes()[0].Name, "configmap", u.decisionsMap(text), proven, u.last)
 }

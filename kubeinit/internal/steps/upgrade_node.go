@@ -44,6 +44,7 @@ type nodeUpgrade struct {
 	access        *access
 	name, version string
 	ready         bool // it is to be Ready
+	plane         bool // it is a control plane
 }
 
 // nodeState is what the API says of a node.
@@ -142,9 +143,16 @@ func (d *drainNode) explain(err error) error {
 	return err
 }
 
-// Apply closes the node and waits until its pods are gone.
+// Apply closes the node when the control plane is at work, and waits until its pods are gone.
 func (d *drainNode) Apply(ctx context.Context, _ host.Host, log func(string)) error {
 	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	r := newRenewal(d.access, log)
+	if err := r.until(ctx, func() error { return r.healthy(ctx) }); err != nil {
+		return err
+	}
+	if err := r.endpointsFollow(ctx); err != nil {
 		return err
 	}
 	s, err := d.look(ctx)
@@ -250,7 +258,7 @@ func kubeadmUpgrade(ctx context.Context, h host.Host, c kubeadm.Cluster, log fun
 	})
 }
 
-// kubeletRestart has the new kubelet take over. Containers run on meanwhile.
+// kubeletRestart has the new kubelet take over. Containers run on, but for those of static pods.
 type kubeletRestart struct{ *nodeUpgrade }
 
 // String names it.
@@ -275,7 +283,12 @@ func (k *kubeletRestart) Apply(ctx context.Context, h host.Host, log func(string
 			return err
 		}
 	}
-	return newRenewal(k.access, log).until(ctx, func() error { return k.Prove(ctx, h) })
+	return newRenewal(k.access, log).until(ctx, func() error {
+		if err := k.Prove(ctx, h); err != nil || !k.plane {
+			return err
+		}
+		return k.access.partsRun(ctx, k.name)
+	})
 }
 
 // Prove looks whether the new one runs, and the node is ready.

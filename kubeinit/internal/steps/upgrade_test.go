@@ -121,6 +121,9 @@ func (c *simCluster) complete(in Input) {
 			c.t.Errorf("%s: %+v", name, n)
 		}
 	}
+	if c.probe != 0 || c.leader != 1 {
+		c.t.Errorf("Service %d is left, member %d leads etcd", c.probe, c.leader)
+	}
 	if c.proxy != "v1.34.4" || len(c.theirs) > 0 {
 		c.t.Errorf("kube-proxy %s, not ours: %q", c.proxy, c.theirs)
 	}

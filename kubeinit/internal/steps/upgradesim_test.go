@@ -13,6 +13,7 @@ import (
 	"strings"
 	"sync"
 	"testing"
+	"time"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action/actiontest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
@@ -36,6 +37,10 @@ type simCluster struct {
 	budget  string   // a node whose pods do not go
 	alone   string   // a node with a pod that nothing starts again
 	changed []string // what happened, in its order
+
+	leaderless time.Time // until when no controller manager works
+	probe      int       // the UID of the Service that shows it; 0: there is none
+	probes     int
 }
 
 type simNode struct {
@@ -45,6 +50,7 @@ type simNode struct {
 	config        string // what kubeadm wrote for the kubelet
 	unschedulable bool
 	annotations   map[string]any
+	restarted     time.Time // its kubelet, which then starts static pods anew
 }
 
 // simHost is a machine of it.
@@ -202,6 +208,9 @@ func (h *simHost) command(ctx context.Context, c host.Command) (out string, know
 		h.c.mu.Lock()
 		defer h.c.mu.Unlock()
 		h.c.nodes[h.Name()].kubelet = h.installed(ctx, "kubelet")
+		if n := h.c.nodes[h.Name()]; n.server != "" {
+			n.restarted, h.c.leaderless, h.c.leader = time.Now(), time.Now().Add(simParts+15*time.Second), 2
+		}
 		h.c.happens("kubelet of %s", h.Name())
 		return "", true, 0
 	case args[0] == "sh" && slices.Contains(args, "kubeinit-backup"):
@@ -274,6 +283,12 @@ func (c *simCluster) kubectl(plane string, args []string, stdin string) (string,
 	switch {
 	case has("get --raw /version"):
 		return `{"gitVersion":"` + c.nodes[plane].server + `"}`, 0
+	case has("get --raw", "/proxy/pods"):
+		return c.parts(strings.Split(args[2], "/")[4], false), 0
+	case has("get pods", "tier=control-plane"):
+		return c.parts("", true), 0
+	case has(probeService):
+		return c.probeService(args[0]), 0
 	case has("get --raw"), has("endpoint health"), has("snapshot save"), has(" logs ", "pod/"):
 		return "ok", 0
 	case has("get configmap kubeadm-config"):
@@ -302,6 +317,36 @@ func (c *simCluster) kubectl(plane string, args []string, stdin string) (string,
 	}
 	c.t.Errorf("kubectl %s", text)
 	return "", 1
+}
+
+// simParts is how long static pods take to be ready under a new kubelet.
+const simParts = 10 * time.Second
+
+// parts lists the static pods of a node as its kubelet does, or the mirrors of all.
+func (c *simCluster) parts(node string, mirrors bool) string {
+	var items []string
+	for name, n := range c.nodes {
+		if name == node || mirrors && time.Since(n.restarted) >= simParts {
+			items = append(items, fmt.Sprintf(`{"metadata": {"name": "etcd-%s", "uid": %[2]q, "labels": {"tier": "control-plane"},
+				"annotations": {"kubernetes.io/config.source": "file", "kubernetes.io/config.mirror": %[2]q}},
+				"status": {"conditions": [{"type": "Ready", "status": "True"}]}}`, name, name+n.kubelet))
+		}
+	}
+	return `{"items": [` + strings.Join(items, ",") + `]}`
+}
+
+// probeService makes or removes it, or says whose its EndpointSlices are.
+func (c *simCluster) probeService(verb string) string {
+	switch {
+	case verb == "create":
+		c.probes++
+		c.probe = c.probes
+	case verb == "delete":
+		c.probe = 0
+	case time.Now().Before(c.leaderless):
+		return strconv.Itoa(c.probe - 1) // nobody has taken that of the last one away
+	}
+	return strconv.Itoa(c.probe)
 }
 
 func (c *simCluster) object(verb, stdin string) (string, int) {
@@ -334,6 +379,8 @@ func (c *simCluster) drain(args []string) (string, int) {
 		return "error: cannot delete cannot delete Pods that declare no controller (use --force to override): default/x", 1
 	case slices.Contains(args, "--dry-run=client"):
 		return "", 0
+	case time.Now().Before(c.leaderless):
+		c.t.Errorf("%s is emptied while nobody keeps the endpoints", args[1])
 	case !n.unschedulable:
 		c.t.Errorf("%s is emptied while it takes pods", args[1])
 	case c.budget == args[1]:
