@@ -4,7 +4,7 @@ version: "2"
 
 run:
   timeout: 15m
-  build-tags: [integration, openvpn, e2ekube, crowd]
+  build-tags: [integration, openvpn, e2ekube, crowd, released]
 
 linters:
   default: none

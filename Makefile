@@ -18,7 +18,7 @@ PLATFORMS := linux/arm64 darwin/arm64 windows/amd64
 LINTER   := bin/tools/golangci-lint
 
 .NOTPARALLEL: # two of these at once slow each other down
-.PHONY: check computed help build test tests unit race lint tidy-check cross released integration e2e firewalls kernel openvpn openvpn-table e2e-openvpn-versions bench bench-openvpn bench-engine soak-openvpn sim sim-ci sim-idle sim-report sim-real fuzz cover nat-table bench-failover bench-relay bench-rollover bench-policy sim-removal bench-crowd bench-impair bench-netem bench-replay experiment experiment-blocks demo-planet demo-trust demo demo-nat demo-kernel demo-vyos demo-kube e2e-kube bench-kube e2e-kubelab deps clean
+.PHONY: check computed help build test tests unit race lint tidy-check cross released integration e2e e2e-released firewalls kernel openvpn openvpn-table e2e-openvpn-versions bench bench-openvpn bench-engine soak-openvpn sim sim-ci sim-idle sim-report sim-real fuzz cover nat-table bench-failover bench-relay bench-rollover bench-policy sim-removal planet bench-crowd bench-impair bench-netem bench-replay experiment experiment-blocks demo-planet demo-trust demo demo-nat demo-kernel demo-vyos demo-kube e2e-kube bench-kube e2e-kubelab deps clean
 
 check: build tests lint cross released tidy-check sim-ci ## what CI runs without privileges (the default)
 
@@ -27,7 +27,9 @@ help: ## this list
 
 # What mostly waits runs beside what computes. Both need the packages under the race detector, and two go commands at
 # once would compile them twice. Compiler, linter and meshes in virtual time make much garbage: GOGC trades memory for time.
+# With -trimpath and without C, all that runs without the race detector shares what make build has compiled.
 test: export GOGC ?= 300
+test: export GOFLAGS += -trimpath
 test: deps build ## everything that CI runs; as root, because of the network namespaces
 	go build -race ./...
 	.ci/beside '$(MAKE) --no-print-directory integration' '$(MAKE) --no-print-directory computed'
@@ -49,7 +51,7 @@ race: ## all of them under the race detector; minutes longer
 	go test -race -cpu 1 ./...
 
 lint: $(LINTER) ## gofmt, vet, staticcheck and the rest of .golangci.yml
-	$(LINTER) run
+	CGO_ENABLED=0 $(LINTER) run
 
 # With -trimpath it shares what make build has compiled; the other flags, here and in cross, save the compiler work.
 $(LINTER): internal/tools/go.mod internal/tools/go.sum
@@ -70,6 +72,10 @@ integration: ## tests in network namespaces; fails without CAP_NET_ADMIN
 e2e: deps ## built binaries in whole worlds, each test three times; root, minutes
 	.ci/netadmin go test -tags integration -count=3 -timeout 30m ./internal/netlab/meshlab
 
+e2e-released: deps build ## a mesh of the released meshd is upgraded gateway by gateway, and uses what is new; root, a minute
+	rm -rf bin/released && mkdir bin/released && git archive 6cc756b | tar -x -C bin/released && $(subst go build,go -C bin/released build,$(STATIC)) -o ../tools/meshd-released ./meshd && rm -r bin/released
+	MESHD=$(CURDIR)/bin/meshd MESHD_RELEASED=$(CURDIR)/bin/tools/meshd-released .ci/netadmin go test -tags released -count=1 -v -run Released ./internal/netlab/meshlab
+
 firewalls: ## what we say to type for ufw and firewalld, with the real ones in namespaces; root
 	.ci/deps gcc ip iptables nft ufw firewall-cmd dbus-daemon && .ci/netadmin go test -tags 'integration firewalls' -count=1 -v -run '^TestCuresForPrograms$$' ./overlay/internal/fw
 
@@ -85,8 +91,8 @@ openvpn-table: deps ## the same, and its results into docs/openvpn-interop.md
 e2e-openvpn-versions: deps ## overlay/openvpn against openvpn 2.5 and 2.7 from the distribution's other suites, into the same table; root, apt
 	OPENVPN_TABLE=$(CURDIR)/docs/openvpn-interop.md .ci/netadmin .ci/tagged openvpnversions -timeout 30m
 
-bench: deps build ## throughput beside plain WireGuard and OpenVPN, for docs/performance.md; root, minutes
-	.ci/netadmin go run ./internal/bench
+bench: deps build ## throughput beside plain WireGuard and OpenVPN, for docs/performance.md (EARLIER=PROGRAM: and beside another meshd); root, minutes
+	.ci/netadmin go run ./internal/bench $(if $(EARLIER),-earlier $(EARLIER))
 
 bench-openvpn: deps ## our OpenVPN endpoint beside OpenVPN, for docs/performance.md; root, minutes
 	.ci/netadmin go run ./internal/bench -suite endpoint
@@ -152,11 +158,15 @@ sim: ## SEEDS (50) schedules of faults from SEED on (random) in virtual time, me
 	go run ./internal/sim -seeds $(SEEDS) -seed $(SEED) -gateways $(GATEWAYS)
 
 sim-ci: ## the fifty schedules that CI runs; make sim draws other ones
-	go run ./internal/sim -seeds 50 -seed 1 -gateways 12 -longest 15m -shrink 1m
+	CGO_ENABLED=0 go run ./internal/sim -seeds 50 -seed 1 -gateways 12 -longest 15m -shrink 1m
 
-sim-idle: ## what 400 gateways send while nothing happens, and how soon they know of crashes; 12 GiB, ten minutes
+sim-idle: ## what 400 gateways send while nothing happens, and how soon they know of crashes; five minutes
 	go test -tags crowd -count=1 -v -timeout 60m -run LargeMeshIsQuiet ./overlay/overlaytest
 	go test -tags crowd -count=1 -v -run LargeMeshIsQuiet ./overlay/overlaytest -gateways 100 -hidden 25
+
+SIZES ?= 50 100 200 400 717 1353
+planet: ## the life of a planet in virtual time, with SIZES gateways, into OUT; docs/testbed.md says what each takes
+	for n in $(SIZES); do GOGC=$${GOGC:-200} go -C examples/whole-planet test -tags crowd -run Growth -timeout 0 -gateways $$n -out $(abspath $(OUT)); done
 
 sim-removal: ## how soon 100 gateways know of a removal, in 100 meshes; half an hour
 	go test -tags crowd -count=1 -v -timeout 120m -run RemovalReaches ./overlay
@@ -197,7 +207,7 @@ demo-kube: build ## kubeinit builds a real cluster over three sites (ENDPOINT=ha
 	.ci/deps ip nft $(if $(filter openvpn,$(SITE30)),openvpn) && go run ./examples/demo-kube -endpoint $(ENDPOINT) -site30 $(SITE30)
 
 e2e-kube: build ## kubeinit in the laboratory: killed, failing, growing, losing control planes, reset; KUBE_VERSION=1.37: the newer, in short; root, an hour
-	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(CURDIR)/docs/kubeinit-faults.md go test -tags e2ekube -count=1 -v -timeout 180m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/podnet
+	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(CURDIR)/docs/kubeinit-faults.md go test -tags e2ekube -count=1 -p 1 -v -timeout 180m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/podnet ./kubeinit/internal/steps
 
 bench-kube: build ## kubeinit beside a script of kubeadm commands, for docs/performance.md (EARLIER=PROGRAM: and beside another kubeinit); root, 15 minutes
 	.ci/deps ip nft && go run ./internal/bench/kube -doc docs/performance.md $(if $(EARLIER),-earlier $(EARLIER))

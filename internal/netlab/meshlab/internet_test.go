@@ -1,4 +1,4 @@
-//go:build integration || kernel
+//go:build integration || kernel || released
 
 package meshlab_test
 

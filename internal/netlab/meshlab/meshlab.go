@@ -92,6 +92,9 @@ func (l *Lab) Meshd(ctx context.Context, host string, args ...string) (string, e
 	return l.world.Host(host).Run(ctx, l.meshd, args...)
 }
 
+// Use has later commands typed with another meshd. No other call may be under way.
+func (l *Lab) Use(meshd string) { l.meshd = meshd }
+
 // Init founds the mesh on g's host.
 func (l *Lab) Init(ctx context.Context, mesh string, g Gateway) (string, error) {
 	args := []string{"init", "--mesh", mesh, "--site", g.Site, "--state", l.stateDir(g.Host)}
