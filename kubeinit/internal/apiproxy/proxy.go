@@ -27,7 +27,7 @@ type timing struct {
 	dial    time.Duration // for one dial for a client
 	total   time.Duration // for all dials for a client
 	stagger time.Duration // at least, before the next server is tried beside one that is slow
-	hung    time.Duration // after which a server that only accepts loses its connections
+	hung    time.Duration // after which a server that only accepts, or is not ready, loses its connections
 	half    time.Duration // that a connection may stay open in one direction only
 	drain   time.Duration // that connections have to end by themselves when Run stops
 }

@@ -179,7 +179,25 @@ func TestAHungServerLosesItsConnections(t *testing.T) {
 	r.expectNew(ca, "b")
 }
 
-func TestAServerThatIsNotReadyKeepsItsConnections(t *testing.T) {
+func TestAServerThatStaysNotReadyLosesItsConnectionsToOneThatIs(t *testing.T) {
+	ca, servers, list := three(t)
+	list[0].OwnHost, list[1].OwnSite = true, true
+	for _, s := range servers {
+		s.code.Store(http.StatusInternalServerError)
+	}
+	r := start(t, list, func(p *proxy, _ *Config) { p.timing.hung = 0 })
+	r.expectOrder("a:live", "b:live", "c:live")
+	old := r.expectNew(ca, "a")
+	old.expect("a")
+	servers["b"].code.Store(http.StatusOK)
+	r.expectOrder("b:ready", "a:live", "c:live")
+	if got, err := old.ask(); err == nil {
+		t.Errorf("the connection still leads to %q", got)
+	}
+	r.expectNew(ca, "b")
+}
+
+func TestAServerThatIsNotReadyKeepsItsConnectionsForAWhile(t *testing.T) {
 	ca, servers, list := three(t)
 	list[0].OwnHost, list[1].OwnSite = true, true
 	r := start(t, list, nil)

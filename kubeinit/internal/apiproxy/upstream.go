@@ -126,14 +126,18 @@ func (p *proxy) orderLocked() {
 
 // dropLocked closes the connections of servers that are gone, if there is one
 // that answers: without one, a client that comes back gains nothing, and the
-// fault may be on this host.
+// fault may be on this host. A server that stays not ready counts as gone beside
+// one that is ready: without its member of etcd it lets requests hang, kubelets
+// lose their leases, and Services all pods of those nodes.
 func (p *proxy) dropLocked() {
 	answers := func(u *upstream) bool { return u.state <= Live }
 	if !slices.ContainsFunc(p.upstreams, answers) {
 		return
 	}
+	ready := slices.ContainsFunc(p.upstreams, func(u *upstream) bool { return u.state == Ready })
 	for _, u := range p.upstreams {
-		gone := u.state == Down || u.state == Silent && time.Since(u.since) > p.timing.hung
+		useless := u.state == Silent || u.state == Live && ready
+		gone := u.state == Down || useless && time.Since(u.since) > p.timing.hung
 		if gone && len(u.sessions) > 0 {
 			p.log.Info("connections of a lost api server are closed", "endpoint", u.Address, "name", u.Name, "count", len(u.sessions))
 			for s := range u.sessions {
