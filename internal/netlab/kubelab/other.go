@@ -4,6 +4,7 @@ package kubelab
 
 import (
 	"context"
+	"path/filepath"
 	"strings"
 )
 
@@ -29,4 +30,14 @@ func (a *Assets) Release(ctx context.Context, minor string) (*Assets, error) {
 	other.refs = strings.Fields(out)
 	other.pause, err = pauseImage(other.refs)
 	return other, err
+}
+
+// PolicyEngine builds the program of kube-network-policies, and returns its path.
+func (a *Assets) PolicyEngine(ctx context.Context) (string, error) {
+	source, err := sourceFolder(ctx, a.cache)
+	if err != nil {
+		return "", err
+	}
+	p := program{"netpol", "sigs.k8s.io/kube-network-policies/cmd/kube-network-policies/standard"}
+	return filepath.Join(a.own, p.name), a.cache.build(ctx, filepath.Join(source, "mod", "netpol11"), p, "-s -w", a.own)
 }
