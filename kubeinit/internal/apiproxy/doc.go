@@ -15,8 +15,8 @@
 // Connections that exist stay where they are, even if a better server comes
 // back. They are closed when their server cannot be connected to any more and
 // another one answers; the clients then come back through the other one. A
-// server that is not ready but answers keeps its connections: it ends them
-// itself when it stops.
+// server that answers and is not ready keeps its connections for ten seconds,
+// and longer only if no other one is ready.
 //
 // # How health is known
 //
