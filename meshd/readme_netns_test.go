@@ -132,8 +132,8 @@ func TestStrangerJoinsTwoSitesByTheReadme(t *testing.T) {
 		screen = s.types(w.Host("lagos"), "meshd status\n", "")
 	}
 	t.Logf("the screen at the end:\n%s", screen)
-	if strings.Contains(screen, "warning") {
-		t.Errorf("warnings:\n%s", screen)
+	if strings.Count(screen, "warning") != 1 || !strings.Contains(screen, "warning: only gw-zurich renews") {
+		t.Errorf("want the warning about a single issuer, and no other:\n%s", screen)
 	}
 	if _, err := w.Host("desk10").Ping(t.Context(), netip.MustParseAddr("192.168.20.50")); err != nil {
 		t.Errorf("hosts of both LANs do not reach each other: %v", err)

@@ -32,7 +32,7 @@ import (
 var patient = timing{
 	poll: 10 * time.Millisecond, busy: 10 * time.Millisecond, idle: 20 * time.Millisecond,
 	kept: 20 * time.Second, fresh: 20 * time.Second, dial: 20 * time.Second, total: 40 * time.Second,
-	stagger: 50 * time.Millisecond, hung: time.Hour, half: 20 * time.Second, drain: 50 * time.Millisecond,
+	stagger: 20 * time.Second, hung: time.Hour, half: 20 * time.Second, drain: 50 * time.Millisecond,
 }
 
 // authority issues certificates.

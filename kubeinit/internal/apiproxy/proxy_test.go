@@ -29,7 +29,7 @@ func three(t testing.TB) (*authority, map[string]*apiServer, []Upstream) {
 
 func TestNewConnectionsGoToTheNearest(t *testing.T) {
 	ca, servers, list := three(t)
-	r := start(t, list, func(p *proxy, _ *Config) { p.timing.stagger = time.Minute })
+	r := start(t, list, nil)
 	delay := func(a, b, c time.Duration) {
 		r.slow(map[netip.AddrPort]time.Duration{servers["a"].address: a, servers["b"].address: b, servers["c"].address: c})
 	}

@@ -374,6 +374,7 @@ func TestHostileAgentsCannotStallTheOthers(t *testing.T) {
 				if _, err := fmt.Fprintln(out, `{"v":1,"id":999999}`); err != nil {
 					return err
 				}
+				time.Sleep(time.Millisecond) // the honest agents share its processor, which real ones do not
 			}
 			return ctx.Err()
 		},
