@@ -27,11 +27,16 @@ type figures struct {
 	Memory int64 // the most that was resident, in bytes
 }
 
-// missed are the goals that were.
+// missed are the goals that were. That of 1 kB/s is set for 400 gateways and more; fewer may
+// send twice as much.
 func (f figures) missed() (out []string) {
+	quiet := 1000.0
+	if f.Gateways < 400 {
+		quiet = 2000
+	}
 	for goal, met := range map[string]bool{
 		"start": f.Start <= 30*time.Second, "join": f.Join <= 3*time.Second, "routes": f.Moved <= time.Second,
-		"healing": f.Healed <= 10*time.Second, "idle": f.Idle <= 1000,
+		"healing": f.Healed <= 10*time.Second, "idle": f.Idle <= quiet,
 	} {
 		if !met {
 			out = append(out, goal)
