@@ -108,7 +108,14 @@ func TestGatewayWithoutItsLANLetsTheOtherGoFirst(t *testing.T) {
 	}
 	var first string
 	eventually(t, 15*time.Second, func() string {
-		if first = carrier(); first == "" {
+		// The second one carries for a moment if its path is proven sooner.
+		for _, p := range mustStatus(t, lab, "gw30").Peers {
+			if p.State != overlay.PeerUp {
+				return "site 30 does not reach " + p.Gateway
+			}
+		}
+		before := first
+		if first = carrier(); first == "" || first != before {
 			return "site 30 does not know both gateways of site 10"
 		}
 		return ""
