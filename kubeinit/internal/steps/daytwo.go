@@ -208,7 +208,7 @@ func answer(ctx context.Context, plane host.Host, name string) ([]byte, error) {
 	var request struct {
 		Status struct {
 			Certificate []byte
-			Conditions  []struct{ Type, Reason, Message string }
+			Conditions  conditions
 		}
 	}
 	if err := json.Unmarshal([]byte(out.Stdout), &request); err != nil {

@@ -247,7 +247,7 @@ func (n *nodeProof) registered(ctx context.Context, plane host.Host) error {
 	var node struct {
 		Status struct {
 			Addresses  []struct{ Type, Address string }
-			Conditions []struct{ Type, Status, Reason, Message string }
+			Conditions conditions
 		}
 	}
 	if err := json.Unmarshal([]byte(out.Stdout), &node); err != nil {
@@ -267,12 +267,10 @@ func (n *nodeProof) registered(ctx context.Context, plane host.Host) error {
 		return &hopelessError{cli.Hint(fmt.Errorf("node %s has InternalIP %s, want %s %s", n.name, strings.Join(addresses, ", "), strings.Join(want, ", "), said),
 			"kubeinit reset "+n.name+", then apply")}
 	}
-	for _, c := range node.Status.Conditions {
-		if c.Type == "Ready" && c.Status != "True" && n.ready {
-			return cli.Hint(fmt.Errorf("node %s is not ready: %s: %s %s", n.name, c.Reason, c.Message, said), "on "+n.name+": journalctl -u kubelet")
-		}
+	ready, known := node.Status.Conditions.readiness()
+	if known && ready.Status != "True" && n.ready {
+		return cli.Hint(fmt.Errorf("node %s is not ready: %s: %s %s", n.name, ready.Reason, ready.Message, said), "on "+n.name+": journalctl -u kubelet")
 	}
-	known := slices.ContainsFunc(node.Status.Conditions, func(c struct{ Type, Status, Reason, Message string }) bool { return c.Type == "Ready" })
 	if !known || len(addresses) == 0 {
 		return fmt.Errorf("node %s has not reported yet %s", n.name, said)
 	}

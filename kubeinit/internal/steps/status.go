@@ -128,7 +128,7 @@ func (s *Status) readNodes(ctx context.Context, plane host.Host) error {
 			Metadata struct{ Name string }
 			Status   struct {
 				Addresses  []struct{ Type, Address string }
-				Conditions []struct{ Type, Status string }
+				Conditions conditions
 				NodeInfo   struct{ KubeletVersion string }
 			}
 		}
@@ -143,10 +143,7 @@ func (s *Status) readNodes(ctx context.Context, plane host.Host) error {
 			at = len(s.Nodes) - 1
 		}
 		n := &s.Nodes[at]
-		n.Joined, n.Kubelet = true, item.Status.NodeInfo.KubeletVersion
-		for _, c := range item.Status.Conditions {
-			n.Ready = n.Ready || c.Type == "Ready" && c.Status == "True"
-		}
+		n.Joined, n.Kubelet, n.Ready = true, item.Status.NodeInfo.KubeletVersion, item.Status.Conditions.ready()
 		for _, address := range item.Status.Addresses {
 			if address.Type == "InternalIP" {
 				n.Address = address.Address

@@ -20,7 +20,7 @@ type listedPod struct {
 		Labels, Annotations map[string]string
 	}
 	Status struct {
-		Conditions []struct{ Type, Status string }
+		Conditions conditions
 	}
 }
 
@@ -57,8 +57,7 @@ func (a *access) partsRun(ctx context.Context, node string) error {
 	}
 	for _, w := range wanted {
 		if !slices.ContainsFunc(mirrors, func(m listedPod) bool {
-			return m.Metadata.Annotations["kubernetes.io/config.mirror"] == w.Metadata.UID &&
-				slices.Contains(m.Status.Conditions, struct{ Type, Status string }{"Ready", "True"})
+			return m.Metadata.Annotations["kubernetes.io/config.mirror"] == w.Metadata.UID && m.Status.Conditions.ready()
 		}) {
 			return cli.Hint(fmt.Errorf("pod %s is not ready", w.Metadata.Name), "on "+node+": journalctl -u kubelet")
 		}

@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"time"
 
@@ -53,7 +52,7 @@ type nodeState struct {
 	Spec     struct{ Unschedulable bool }
 	Status   struct {
 		NodeInfo   struct{ KubeletVersion string }
-		Conditions []struct{ Type, Status, Reason, Message string }
+		Conditions conditions
 	}
 }
 
@@ -301,8 +300,7 @@ func (k *kubeletRestart) Prove(ctx context.Context, _ host.Host) error {
 	if k.behind(s) {
 		return cli.Hint(fmt.Errorf("node %s runs kubelet %s, want %s", k.name, s.Status.NodeInfo.KubeletVersion, k.version), cure)
 	}
-	at := slices.IndexFunc(s.Status.Conditions, func(c struct{ Type, Status, Reason, Message string }) bool { return c.Type == "Ready" })
-	if k.ready && (at < 0 || s.Status.Conditions[at].Status != "True") {
+	if k.ready && !s.Status.Conditions.ready() {
 		return cli.Hint(fmt.Errorf("node %s is not ready", k.name), cure)
 	}
 	return nil
