@@ -125,7 +125,10 @@ TESTBED := .ci/deps ip nft && .ci/netadmin go run ./internal/bench/paths -meshd 
 bench-impair: build ## how true delay, loss and rate of an impairment are, for docs/testbed.md; root, a minute
 	$(TESTBED) $@
 
-bench-netem: build ## the same beside tc netem in QEMU; root, two minutes
+bench-unimpaired: build ## what it costs packets that they could be impaired, for docs/testbed.md; root, three minutes
+	$(TESTBED) $@
+
+bench-netem: build ## bench-impair beside tc netem in QEMU; root, two minutes
 	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && $(STATIC) -o bin/tools/ ./internal/bench/paths
 	GUEST_MEMORY=1024 .ci/guest -p ip -p nft -p tc -f bin/meshd:/meshd -f bin/tools/paths:/paths '/paths -meshd /meshd $@'
 

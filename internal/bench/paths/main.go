@@ -42,7 +42,7 @@ func run(ctx context.Context, meshd string, out io.Writer) error {
 	b := bench{meshd, out}
 	measure := map[string]func(context.Context) (string, error){
 		"nat-table": b.table, "bench-failover": b.failover, "bench-relay": b.relay,
-		"bench-impair": b.impair, "bench-netem": b.netem, "bench-replay": b.replay,
+		"bench-impair": b.impair, "bench-unimpaired": b.unimpaired, "bench-netem": b.netem, "bench-replay": b.replay,
 		"bench-rollover": b.rollover, "bench-policy": b.policy,
 	}[flag.Arg(0)]
 	if measure == nil || *trials < 1 || *beside < 1 {
