@@ -47,7 +47,7 @@ func (p *parts) connect() {
 
 	p.tls.meet = func(ctx context.Context, ways []via.Way) { introduceEach(ctx, ways, i.introduce) }
 	p.port.Handle(handler{p})
-	p.port.OnUse(link.Users{Any: p.prover.Used, Long: p.prover.Measure})
+	p.port.OnUse(link.Users{Any: p.used, Long: p.prover.Measure})
 	p.api.dial = p.stream(stream.TypeAPI)
 	measure := &measurer{pings: p.pings, mtu: p.cfg.MTU, path: p.control.path, needMTU: p.port.NeedMTU, permits: p.impairer.permits}
 	p.api.ops = map[string]apiOperation{
@@ -105,6 +105,7 @@ func (p *parts) connectRoster(reapply, restore, rewrite, newcomer func()) {
 	r.port, r.prover, r.inDevice = p.port, p.prover, p.control.knows
 	r.lines = p.where.lines
 	r.changed, r.moved, r.placed, r.met, r.listed = reapply, restore, rewrite, newcomer, p.where.list
+	r.faded = p.control.pace.putOff
 	r.gone = func(id GatewayID) {
 		p.where.forget(id)
 		p.streams.Disconnect(id)
@@ -181,6 +182,12 @@ func (p *parts) hostWires() hostWires {
 		port: p.port.LocalPort(), hopped: p.port.Narrow, lans: p.lans, rank: p.siblings.rank,
 		changed: p.control.hostChanged, shifted: p.control.shifted,
 	}
+}
+
+// used hears of the first packet to a gateway after each probe.
+func (p *parts) used(id GatewayID) {
+	p.prover.Used(id)
+	p.control.used(id)
 }
 
 // pathTo is where streams to a peer go.

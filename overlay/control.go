@@ -42,7 +42,7 @@ type control struct {
 	device    wgdev.Device
 	heritage  *heritage // nil: none
 	host      host
-	pace      pace
+	pace      *pace
 	dirty     chan struct{} // capacity 1: the desired state may have changed
 
 	path    func(GatewayID) (path.Path, bool)
@@ -77,6 +77,11 @@ func (c *control) run(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case <-c.dirty:
+		case <-c.pace.later:
+			if c.pace.behind.Load() {
+				again = min(again, putOffFor)
+			}
+			continue
 		case <-time.After(c.lans.wait(time.Now(), again)):
 		}
 		select {
@@ -84,6 +89,7 @@ func (c *control) run(ctx context.Context) error {
 			return nil
 		case <-time.After(settle):
 		}
+		c.pace.behind.Store(false)
 		text := ""
 		if err := c.apply(ctx); err != nil && ctx.Err() == nil {
 			if text = err.Error(); text != last {
@@ -122,7 +128,8 @@ func (c *control) apply(ctx context.Context) error {
 		stack.SetNarrow(narrow)
 		stack.SetFilter(filter)
 	}
-	c.openSessions(had, want)
+	added := newPeers(had.Peers, want.Peers)
+	c.openSessions(added)
 	c.roster.configured(want.Peers)
 	c.mu.Lock()
 	lan := slices.Clone(c.lan)
@@ -130,7 +137,7 @@ func (c *control) apply(ctx context.Context) error {
 	c.applied.Store(&applied{desired: want})
 	c.done(want)
 	c.watchOwners(want)
-	c.announce(had, want)
+	c.announce(had, want, added)
 
 	err := c.host.apply(ctx, hostState{
 		overlay:   c.self.overlay,
@@ -149,14 +156,24 @@ func (c *control) apply(ctx context.Context) error {
 	return nil
 }
 
+// newPeers are those of want that had lacks. Both are ascending.
+func newPeers(had, want []engine.Peer) (out []engine.Peer) {
+	for _, p := range want {
+		for len(had) > 0 && compareIDs(had[0].ID, p.ID) < 0 {
+			had = had[1:]
+		}
+		if len(had) == 0 || had[0].ID != p.ID {
+			out = append(out, p)
+		}
+	}
+	return out
+}
+
 // openSessions begins a handshake with every new peer. Both sides do: that of
 // the one that configured the other last arrives at a peer that knows it, so
 // that no packet waits for WireGuard's retry after 5 s.
-func (c *control) openSessions(had, want engine.Desired) {
-	for _, p := range want.Peers {
-		if hasPeer(had, p.ID) {
-			continue
-		}
+func (c *control) openSessions(added []engine.Peer) {
+	for _, p := range added {
 		if err := c.device.Initiate(p.WireGuard); err != nil {
 			c.log.Debug("session not begun", "peer", p.Name, "err", err)
 		}
@@ -166,7 +183,7 @@ func (c *control) openSessions(had, want engine.Desired) {
 // overlayRoutes are the overlay addresses of all peers, so that the gateways
 // themselves reach each other.
 func (c *control) overlayRoutes(d engine.Desired) []netip.Prefix {
-	var out []netip.Prefix
+	out := make([]netip.Prefix, 0, len(d.Peers))
 	for _, p := range d.Peers {
 		if p.Overlay.IsValid() {
 			out = append(out, netip.PrefixFrom(p.Overlay, 128))
@@ -295,11 +312,8 @@ func (c *control) held(d engine.Desired) []netip.Prefix {
 }
 
 // announce tells watchers and the log what changed in peers, routes and conflicts.
-func (c *control) announce(had, want engine.Desired) {
-	for _, p := range want.Peers {
-		if hasPeer(had, p.ID) {
-			continue
-		}
+func (c *control) announce(had, want engine.Desired, added []engine.Peer) {
+	for _, p := range added {
 		path, ok := c.path(p.ID)
 		if r, known := c.registry.book.Get(p.ID); known && ok {
 			e := c.roster.event(r, path)
@@ -308,18 +322,20 @@ func (c *control) announce(had, want engine.Desired) {
 			c.events.emit(e)
 		}
 	}
-	old := make(map[netip.Prefix]engine.Route)
-	for _, r := range had.Routes {
-		old[r.Prefix] = r
-	}
-	for _, r := range want.Routes {
-		before, existed := old[r.Prefix]
-		delete(old, r.Prefix)
+	old, removed := had.Routes, []engine.Route(nil)
+	for _, r := range want.Routes { // both are ascending
+		for len(old) > 0 && old[0].Prefix != r.Prefix && old[0].Prefix.Compare(r.Prefix) < 0 {
+			removed, old = append(removed, old[0]), old[1:]
+		}
+		before, existed := old, len(old) > 0 && old[0].Prefix == r.Prefix
+		if existed {
+			old = old[1:]
+		}
 		e := Event{Kind: EventRouteAdded, Gateway: r.Name, Site: r.Site, Prefix: r.Prefix, Text: r.Why}
 		switch {
 		case !existed:
 			c.log.Info("route added", "route", r.Prefix, "peer", r.Name, "site", r.Site)
-		case before.Peer != r.Peer:
+		case before[0].Peer != r.Peer:
 			e.Kind = EventRouteMoved
 			c.log.Info("route moved", "route", r.Prefix, "peer", r.Name, "site", r.Site)
 		default:
@@ -327,7 +343,7 @@ func (c *control) announce(had, want engine.Desired) {
 		}
 		c.events.emit(e)
 	}
-	for _, r := range old {
+	for _, r := range append(removed, old...) {
 		c.events.emit(Event{Kind: EventRouteRemoved, Gateway: r.Name, Site: r.Site, Prefix: r.Prefix})
 		c.log.Info("route removed", "route", r.Prefix, "peer", r.Name, "site", r.Site)
 	}

@@ -4,7 +4,10 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
@@ -83,6 +86,41 @@ func TestOnlyAProvenGatewayIsPutIntoEffect(t *testing.T) {
 	if got := c.carried(); len(got) != 0 {
 		t.Errorf("routes that the operator does not accept: %v", got)
 	}
+}
+
+func TestEndOfAPathThatNobodyMissesWaitsForTheFirstPacketOrAWhile(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, two, _ := newControl(t)
+		var applied atomic.Bool
+		c.done = func(engine.Desired) { applied.Store(true) }
+		c.roster.changed, c.roster.faded = func() { wake(c.dirty) }, c.pace.putOff
+		go func() { _ = c.run(t.Context()) }() // ends with the test, without an error
+		after := func(what string, wait time.Duration, want bool) {
+			t.Helper()
+			time.Sleep(wait) // virtual
+			if got := applied.Swap(false); got != want {
+				t.Errorf("%s: applied %v, want %v", what, got, want)
+			}
+		}
+		dies := func(unmissed bool) {
+			c.roster.pathChanged(two.id, pathTo("192.0.2.9:17946", true), true)
+			after("it answers", time.Second, true)
+			dead := pathTo("192.0.2.9:17946", false)
+			dead.Unmissed = unmissed
+			c.roster.pathChanged(two.id, dead, true)
+		}
+		dies(false)
+		after("one that is missed", 2*settle, true)
+		dies(true)
+		after("one that is not", putOffFor-time.Second, false)
+		after("a while later", 2*time.Second, true)
+		dies(true)
+		after("before a packet", time.Second, false)
+		c.used(two.id)
+		after("after a packet", 2*settle, true)
+		c.used(two.id)
+		after("after another one", putOffFor+time.Second, false)
+	})
 }
 
 func TestHostThatRefusesIsAnErrorAndLosesNothing(t *testing.T) {

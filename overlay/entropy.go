@@ -151,7 +151,7 @@ func (e *entropy) loop(ctx context.Context) error {
 		select {
 		case <-ctx.Done():
 			return nil
-		case <-time.After(entropyInterval/2 + rand.N(entropyInterval)):
+		case <-time.After(e.pause()):
 			left = keep(left)
 		case <-e.newcomer:
 			if sleep(ctx, e.registry.paced(newcomerPause)); e.registry.large() {
@@ -172,6 +172,13 @@ func (e *entropy) loop(ctx context.Context) error {
 			}
 		}
 	}
+}
+
+// pause is the time until the next exchange of a loop. In the largest meshes it is twice as long,
+// which the connection to the partner outlasts.
+func (e *entropy) pause() time.Duration {
+	mean := min(e.registry.paced(entropyInterval), 2*entropyInterval)
+	return mean/2 + rand.N(mean)
 }
 
 // A new partner costs a handshake, many times as much as an exchange that finds nothing; in a

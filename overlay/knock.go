@@ -66,8 +66,11 @@ func (k *knocker) run(ctx context.Context) error {
 func (k *knocker) deaf(now time.Time) []via.Way {
 	var out []via.Way
 	for _, r := range k.registry.book.All() {
-		path, ok := k.prober.Path(r.ID)
-		if !ok || !path.Alive || now.Sub(k.asked(r.ID)) < k.prober.Interval(r.ID)+askedGrace {
+		var to path.Path
+		if now.Sub(k.asked(r.ID)) >= k.prober.Interval(r.ID)+askedGrace {
+			to, _ = k.prober.Path(r.ID)
+		}
+		if !to.Alive {
 			delete(k.knocks, r.ID)
 			continue
 		}
@@ -77,7 +80,7 @@ func (k *knocker) deaf(now time.Time) []via.Way {
 			k.knocks[r.ID] = &knock{due: now.Add(knockAfter), pause: firstKnockPause}
 		case !next.due.After(now):
 			next.due, next.pause = now.Add(next.pause), min(2*next.pause, lastKnockPause)
-			out = append(out, path.Way)
+			out = append(out, to.Way)
 		}
 	}
 	return out

@@ -4,6 +4,7 @@ import (
 	"context"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
@@ -36,13 +37,18 @@ func (c *control) localPrefixes(all []engine.Announcement) []engine.Local {
 		addr netip.Addr
 		of   string
 	}
-	var endpoints []endpoint
+	endpoints := make([]endpoint, 0, len(all))
 	for _, a := range all {
 		if path, ok := c.path(a.ID); ok && a.ID != c.self.id && path.Way.IsDirect() {
 			endpoints = append(endpoints, endpoint{path.Way.Addr().Addr(), a.Name})
 		}
 	}
-	slices.SortStableFunc(endpoints, func(a, b endpoint) int { return a.addr.Compare(b.addr) })
+	slices.SortFunc(endpoints, func(a, b endpoint) int {
+		if c := a.addr.Compare(b.addr); c != 0 {
+			return c
+		}
+		return strings.Compare(a.of, b.of)
+	})
 	var out []engine.Local
 	for _, a := range all {
 		if a.ID == c.self.id {

@@ -155,8 +155,12 @@ func (o *roster) pathChanged(id GatewayID, p path.Path, ok bool) {
 	o.mu.Unlock()
 
 	o.port.SetFits(id, fits(r, p.MTU))
+	changed := o.changed
+	if p.Unmissed {
+		changed = o.faded
+	}
 	if steadied || narrowed {
-		o.changed()
+		changed()
 	}
 	if ok {
 		o.port.SetPath(id, p.Way)
@@ -189,8 +193,10 @@ func (o *roster) pathChanged(id GatewayID, p path.Path, ok bool) {
 		return
 	}
 	o.events.emit(e)
-	o.changed()
-	o.moved()
+	changed()
+	if moved {
+		o.moved()
+	}
 }
 
 // event is one about the path to a gateway, without its kind.

@@ -26,6 +26,7 @@ type roster struct {
 
 	inDevice  func(GatewayID) bool               // whether the device was told of a gateway
 	changed   func()                             // who answers, or with which key, is not as it was
+	faded     func()                             // in the place of changed: one that nobody misses ceased to answer
 	moved     func()                             // where gateways are is not as it was stored
 	listed    func(*record.Record)               // a gateway is there, or has other addresses
 	gone      func(GatewayID)                    // a gateway left, was revoked or has expired

@@ -2,6 +2,7 @@ package overlay
 
 import (
 	"cmp"
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -17,7 +18,7 @@ import (
 // is gone.
 func (c *control) watchOwners(d engine.Desired) {
 	large, own := c.registry.large(), c.publisher.own()
-	standby, witnessed := make(map[netip.Prefix]bool), make(map[netip.Prefix]bool)
+	witnessed := make(map[netip.Prefix]bool, len(d.Standby)) // of prefixes with a standby
 	var watched, guarded []GatewayID
 	for _, s := range d.Standby {
 		r, known := c.registry.book.Get(s.Peer)
@@ -25,7 +26,6 @@ func (c *control) watchOwners(d engine.Desired) {
 			continue
 		}
 		if c.roster.answers(s.Peer) {
-			standby[s.Prefix] = true
 			witnessed[s.Prefix] = witnessed[s.Prefix] || large && r.Capabilities&record.Witnesses != 0
 		}
 		// The LAN's router address follows what this gateway knows of that one.
@@ -36,9 +36,9 @@ func (c *control) watchOwners(d engine.Desired) {
 		}
 	}
 	for _, r := range d.Routes {
-		if witnessed[r.Prefix] {
+		if tells, standby := witnessed[r.Prefix]; tells {
 			guarded = append(guarded, r.Peer)
-		} else if standby[r.Prefix] {
+		} else if standby {
 			watched = append(watched, r.Peer)
 		}
 	}
@@ -66,6 +66,10 @@ type drains map[netip.Prefix]time.Time
 // senders are those of the prefixes that a drain moves: other sites and the hosts of the LAN do
 // not change over at the same moment. All other prefixes are believed from their carrier alone.
 func (ds *drains) senders(in engine.Inputs, d engine.Desired, now time.Time) map[netip.Prefix][]trust.ExchangeKey {
+	drained := func(r engine.AnnouncedRoute) bool { return r.Priority == drainedPriority }
+	if len(*ds) == 0 && !slices.ContainsFunc(in.Announcements, func(a engine.Announcement) bool { return slices.ContainsFunc(a.Routes, drained) }) {
+		return nil
+	}
 	all, next := senders(d), make(drains)
 	for prefix, ended := range *ds {
 		if ended = cmp.Or(ended, now); now.Sub(ended) < drainGrace {
@@ -74,7 +78,7 @@ func (ds *drains) senders(in engine.Inputs, d engine.Desired, now time.Time) map
 	}
 	for _, a := range in.Announcements {
 		for _, r := range a.Routes {
-			if r.Priority == drainedPriority && slices.Contains(all[r.Prefix], a.WireGuard) {
+			if drained(r) && slices.Contains(all[r.Prefix], a.WireGuard) {
 				next[r.Prefix] = time.Time{}
 			}
 		}
@@ -110,6 +114,9 @@ func senders(d engine.Desired) map[netip.Prefix][]trust.ExchangeKey {
 // well if it announces a prefix for which nobody steady stands. Its own address,
 // which it announces while it stands by, is a part of what the others carry.
 func preferable(all []engine.Announcement, alive, steady map[GatewayID]bool) map[GatewayID]bool {
+	if maps.Equal(alive, steady) { // nobody is on probation
+		return steady
+	}
 	covered := make(map[netip.Prefix]bool)
 	for _, a := range all {
 		for _, r := range a.Routes {

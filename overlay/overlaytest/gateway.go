@@ -30,10 +30,10 @@ type Gateway struct {
 	behind []NATOptions // that hide it, the outermost first
 	nats   []*NAT       // of behind
 	disk   *disk
-	backup map[string][]byte // the disk as it was right after the first join
-	second bool              // of two gateways of its site
-	routes []overlay.Route   // nil: all that is granted
-	offset atomic.Int64      // of its clock, in nanoseconds
+	backup files           // the disk as it was right after the first join
+	second bool            // of two gateways of its site
+	routes []overlay.Route // nil: all that is granted
+	offset atomic.Int64    // of its clock, in nanoseconds
 
 	mesh   *overlay.Mesh // nil: does not run
 	inside seam.Inside   // of mesh
@@ -165,59 +165,6 @@ func (g *Gateway) SetRoutes(routes []overlay.Route) error {
 		}
 	}
 	return g.mesh.SetRoutes(context.Background(), routes)
-}
-
-// disk is what of a gateway survives its process.
-type disk struct {
-	store   *overlay.MemStore
-	process *handle
-}
-
-// handle is a disk as one process sees it.
-type handle struct {
-	*overlay.MemStore
-	lost atomic.Bool // the process crashed
-}
-
-// open returns the disk for a process.
-func (d *disk) open() overlay.Store {
-	if d.store == nil {
-		d.store = &overlay.MemStore{}
-	}
-	d.process = &handle{MemStore: d.store}
-	return d.process
-}
-
-// crash leaves the disk as it is, whatever the process still does.
-func (d *disk) crash() {
-	if d.process != nil {
-		d.process.lost.Store(true)
-	}
-	d.store = d.store.Clone() // without the lock of the process
-}
-
-func (d *disk) copy() map[string][]byte {
-	return d.store.Clone().Files()
-}
-
-func (d *disk) replace(files map[string][]byte) {
-	d.store = overlay.NewMemStore(files)
-}
-
-// Save implements overlay.Store.
-func (h *handle) Save(name string, b []byte) error {
-	if h.lost.Load() {
-		return nil
-	}
-	return h.MemStore.Save(name, b)
-}
-
-// Delete implements overlay.Store.
-func (h *handle) Delete(name string) error {
-	if h.lost.Load() {
-		return nil
-	}
-	return h.MemStore.Delete(name)
 }
 
 // compare says why the views of the running gateways are not identical and

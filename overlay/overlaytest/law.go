@@ -62,7 +62,7 @@ type law struct {
 	up      []bool
 	orders  []map[trust.GatewayID]record.Order // by observer, since its start
 	newest  []map[string]uint64                // by observer and name of a gateway: the highest generation
-	routes  []map[netip.Prefix]string          // by observer: site
+	routes  [][]engine.Route                   // by observer
 	altered map[string]bool                    // sites that changed what they announce
 	taps    []*wgdev.Tap                       // by index: interfaces of the data path
 	corrupt []bool                             // by index: lies, or has lied since its start
@@ -74,7 +74,7 @@ func newLaw(w *World) *law {
 	l := &law{
 		world: w, up: make([]bool, n), good: make([][]bool, n), since: make([][]time.Time, n),
 		orders: make([]map[trust.GatewayID]record.Order, n), newest: make([]map[string]uint64, n),
-		routes: make([]map[netip.Prefix]string, n), altered: make(map[string]bool),
+		routes: make([][]engine.Route, n), altered: make(map[string]bool),
 		owners: make(map[trust.GatewayID]*Gateway), corrupt: make([]bool, n),
 		taps: make([]*wgdev.Tap, n),
 	}
@@ -250,7 +250,8 @@ func (l *law) accepted(g *Gateway, r *record.Record) {
 
 // applied is called when a gateway put a desired state into effect.
 func (l *law) applied(g *Gateway, d engine.Desired) {
-	routes := make(map[netip.Prefix]string, len(d.Routes))
+	shared := sharedPrefixes(d.Peers)
+	routes := make(map[netip.Prefix]bool, len(d.Routes))
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, r := range d.Routes {
@@ -261,29 +262,32 @@ func (l *law) applied(g *Gateway, d engine.Desired) {
 		case !slices.ContainsFunc(owner.Prefixes, func(p netip.Prefix) bool { return p.Bits() <= r.Prefix.Bits() && p.Contains(r.Prefix.Addr()) }):
 			l.faultLocked(g, RuleGrant, "%v is installed for %s, which was granted %v", r.Prefix, owner.Name, owner.Prefixes)
 		}
-		if _, twice := routes[r.Prefix]; twice {
+		if routes[r.Prefix] {
 			l.faultLocked(g, RuleOwner, "%v is installed twice", r.Prefix)
 		}
-		routes[r.Prefix] = r.Site
+		routes[r.Prefix] = true
 	}
-	l.allowedLocked(g, d)
-	for p, site := range l.routes[g.Index] {
-		if _, still := routes[p]; !still && !l.altered[site] {
-			l.faultLocked(g, RuleRoute, "%v of %s is gone, though nobody withdrew it", p, site)
+	for _, text := range shared {
+		l.faultLocked(g, RuleOwner, "%s", text)
+	}
+	for _, r := range l.routes[g.Index] {
+		if !routes[r.Prefix] && !l.altered[r.Site] {
+			l.faultLocked(g, RuleRoute, "%v of %s is gone, though nobody withdrew it", r.Prefix, r.Site)
 		}
 	}
-	l.routes[g.Index] = routes
+	l.routes[g.Index] = d.Routes
 }
 
-// allowedLocked checks that no two peers of the device share a prefix.
-func (l *law) allowedLocked(g *Gateway, d engine.Desired) {
-	owner := make(map[netip.Prefix]string)
-	for _, p := range d.Peers {
+// sharedPrefixes names the prefixes that two peers of a device have.
+func sharedPrefixes(peers []engine.Peer) (faults []string) {
+	owner := make(map[netip.Prefix]int, 2*len(peers))
+	for i, p := range peers {
 		for _, a := range p.Allowed {
 			if other, taken := owner[a]; taken {
-				l.faultLocked(g, RuleOwner, "%v is allowed for %s and %s", a, other, p.Name)
+				faults = append(faults, fmt.Sprintf("%v is allowed for %s and %s", a, peers[other].Name, p.Name))
 			}
-			owner[a] = p.Name
+			owner[a] = i
 		}
 	}
+	return faults
 }

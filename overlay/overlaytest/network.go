@@ -1,7 +1,6 @@
 package overlaytest
 
 import (
-	"container/heap"
 	"encoding/binary"
 	"hash"
 	"hash/fnv"
@@ -29,7 +28,6 @@ type Network struct {
 	flight  flight             // datagrams under way
 	pumping bool               // a goroutine waits for the first of them
 	earlier chan struct{}      // capacity 1: a datagram arrives before that
-	serial  uint64             // of the latest datagram
 	stats   Stats
 	far     distances
 }
@@ -189,34 +187,6 @@ func (n *Network) connectedLocked(from, to netip.Addr) bool {
 	return !n.cut[pair{from, to}] && n.parts[from] == n.parts[to]
 }
 
-// datagram is a packet on its way.
-type datagram struct {
-	at     time.Time
-	serial uint64 // breaks ties
-	from   netip.AddrPort
-	to     *socket
-	b      []byte
-}
-
-// flight is a heap of datagrams, the first to arrive on top.
-type flight []datagram
-
-func (f flight) Len() int { return len(f) }
-func (f flight) Less(i, j int) bool {
-	if f[i].at.Equal(f[j].at) {
-		return f[i].serial < f[j].serial
-	}
-	return f[i].at.Before(f[j].at)
-}
-func (f flight) Swap(i, j int) { f[i], f[j] = f[j], f[i] }
-func (f *flight) Push(x any)   { *f = append(*f, x.(datagram)) }
-func (f *flight) Pop() any {
-	last := len(*f) - 1
-	(*f)[last] = datagram{}
-	*f = (*f)[:last]
-	return nil // or it would allocate
-}
-
 // send takes a datagram of a host on its way.
 func (n *Network) send(h *Host, from, to netip.AddrPort, b []byte) {
 	now := time.Now()
@@ -259,8 +229,7 @@ func (n *Network) send(h *Host, from, to netip.AddrPort, b []byte) {
 			n.loseLocked(h)
 			continue
 		}
-		n.serial++
-		d := datagram{at: n.arrival(now, delay), serial: n.serial, from: from, to: s, b: append([]byte(nil), b...)}
+		d := datagram{at: n.arrival(now, delay), from: from, to: s, b: append([]byte(nil), b...)}
 		if delay == 0 {
 			direct = append(direct, d)
 			continue
@@ -317,57 +286,4 @@ func (n *Network) delayLocked(p pair, l Link, size int, now time.Time) (time.Dur
 		delay += end.Sub(now)
 	}
 	return delay, true
-}
-
-// launchLocked puts a datagram among those under way.
-func (n *Network) launchLocked(d datagram) {
-	first := len(n.flight) == 0 || d.at.Before(n.flight[0].at)
-	n.flight = append(n.flight, d)
-	heap.Fix(&n.flight, len(n.flight)-1) // heap.Push would allocate
-	switch {
-	case !n.pumping:
-		n.pumping = true
-		go n.pump() // ends when nothing is under way
-	case first:
-		select {
-		case n.earlier <- struct{}{}:
-		default:
-		}
-	}
-}
-
-// pump delivers what is under way, each datagram at its time.
-func (n *Network) pump() {
-	timer := time.NewTimer(0)
-	defer timer.Stop()
-	for {
-		n.mu.Lock()
-		if len(n.flight) == 0 {
-			n.pumping = false
-			n.mu.Unlock()
-			return
-		}
-		if wait := time.Until(n.flight[0].at); wait > 0 {
-			n.mu.Unlock()
-			timer.Reset(wait)
-			select {
-			case <-timer.C:
-			case <-n.earlier:
-			}
-			continue
-		}
-		d := n.flight[0]
-		heap.Pop(&n.flight)
-		n.mu.Unlock()
-		n.deliver(d)
-	}
-}
-
-func (n *Network) deliver(d datagram) {
-	if d.to.take(d) {
-		return
-	}
-	n.mu.Lock()
-	defer n.mu.Unlock()
-	n.stats.Lost++
 }

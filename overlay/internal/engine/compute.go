@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"bytes"
 	"cmp"
 	"fmt"
 	"net/netip"
@@ -73,7 +74,7 @@ func newComputation(in Inputs) *computation {
 	if i := slices.IndexFunc(c.known, func(a *Announcement) bool { return a.ID == in.Self }); i >= 0 {
 		c.self = c.known[i]
 	}
-	var claims []entry[claim]
+	claims := make([]entry[claim], 0, len(c.known))
 	var own []entry[*Announcement]
 	for _, a := range c.known {
 		for _, g := range a.Grants {
@@ -120,7 +121,9 @@ func (c *computation) choosePeers() {
 			p.Overlay = a.Overlay
 			p.Allowed = append(p.Allowed, hostPrefix(a.Overlay))
 		}
-		c.peers[a.ID] = len(c.out.Peers)
+		if c.peers[a.ID] = len(c.out.Peers); c.out.Peers == nil {
+			c.out.Peers = make([]Peer, 0, min(len(c.known), len(c.in.Proven)))
+		}
 		c.out.Peers = append(c.out.Peers, p)
 	}
 }
@@ -307,10 +310,9 @@ func (c *computation) finish() {
 	for i := range c.out.Peers {
 		slices.SortFunc(c.out.Peers[i].Allowed, netip.Prefix.Compare)
 	}
-	slices.SortFunc(c.out.Held, netip.Prefix.Compare)
-	slices.SortFunc(c.out.Routes, func(a, b Route) int { return a.Prefix.Compare(b.Prefix) })
-	// Stable: of one prefix, the order of the offers.
-	slices.SortStableFunc(c.out.Standby, func(a, b Standby) int { return a.Prefix.Compare(b.Prefix) })
+	c.out.Held = byPrefix(c.out.Held, func(p *netip.Prefix) netip.Prefix { return *p })
+	c.out.Routes = byPrefix(c.out.Routes, func(r *Route) netip.Prefix { return r.Prefix })
+	c.out.Standby = byPrefix(c.out.Standby, func(s *Standby) netip.Prefix { return s.Prefix }) // of one prefix, the order of the offers
 	slices.SortStableFunc(c.out.Conflicts, func(a, b Conflict) int {
 		return cmp.Or(a.Prefix.Compare(b.Prefix), strings.Compare(a.Loser, b.Loser))
 	})
@@ -363,7 +365,7 @@ func first(a, b bool) int {
 	return 1
 }
 
-func compareID(a, b trust.GatewayID) int { return slices.Compare(a[:], b[:]) }
+func compareID(a, b trust.GatewayID) int { return bytes.Compare(a[:], b[:]) }
 
 func hostPrefix(addr netip.Addr) netip.Prefix { return netip.PrefixFrom(addr, addr.BitLen()) }
 

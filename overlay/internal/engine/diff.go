@@ -58,6 +58,7 @@ func (o Op) String() string {
 // without one and never has two; only where a WireGuard key goes to another
 // gateway its old peer has to go first.
 func Diff(before, after Desired) Changes {
+	before.Peers, after.Peers = differing(before.Peers, after.Peers)
 	type slot struct { // the gateway is part of it: it decides the endpoint
 		id  trust.GatewayID
 		key trust.ExchangeKey
@@ -108,6 +109,22 @@ func Diff(before, after Desired) Changes {
 		slices.SortFunc(part, compareChanges)
 	}
 	return slices.Concat(early, add, give, take, late)
+}
+
+// differing leaves out the peers that are the same in both lists: of a large mesh nearly all.
+func differing(before, after []Peer) (was, is []Peer) {
+	for len(before) > 0 && len(after) > 0 {
+		a, b := &before[0], &after[0]
+		switch c := compareID(a.ID, b.ID); {
+		case c == 0 && a.WireGuard == b.WireGuard && slices.Equal(a.Allowed, b.Allowed):
+			before, after = before[1:], after[1:]
+		case c <= 0:
+			was, before = append(was, *a), before[1:]
+		default:
+			is, after = append(is, *b), after[1:]
+		}
+	}
+	return append(was, before...), append(is, after...)
 }
 
 func compareChanges(a, b Change) int {

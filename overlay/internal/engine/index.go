@@ -1,6 +1,7 @@
 package engine
 
 import (
+	"cmp"
 	"iter"
 	"net/netip"
 	"slices"
@@ -19,9 +20,37 @@ type entry[T any] struct {
 	value  T
 }
 
-// newIndex takes over entries. Prefixes must be well formed.
+// byPrefix returns list ascending by well-formed prefixes, equal ones in their order. It sorts places: a stable
+// sort of the list itself moves each of its long elements many times.
+func byPrefix[T any](list []T, prefix func(*T) netip.Prefix) []T {
+	if len(list) == 0 {
+		return nil
+	}
+	type place struct {
+		addr     netip.Addr
+		bits, at int
+	}
+	places := make([]place, len(list))
+	for i := range list {
+		p := prefix(&list[i])
+		places[i] = place{p.Addr(), p.Bits(), i}
+	}
+	slices.SortFunc(places, func(a, b place) int {
+		if c := a.addr.Compare(b.addr); c != 0 {
+			return c
+		}
+		return cmp.Or(a.bits-b.bits, a.at-b.at)
+	})
+	out := make([]T, len(list))
+	for i, p := range places {
+		out[i] = list[p.at]
+	}
+	return out
+}
+
+// newIndex makes one. Prefixes must be well formed.
 func newIndex[T any](entries []entry[T]) *index[T] {
-	slices.SortStableFunc(entries, func(a, b entry[T]) int { return a.prefix.Compare(b.prefix) })
+	entries = byPrefix(entries, func(e *entry[T]) netip.Prefix { return e.prefix })
 	x := &index[T]{entries: entries, first: make(map[netip.Prefix]int, len(entries))}
 	for i, e := range slices.Backward(entries) {
 		x.first[e.prefix] = i

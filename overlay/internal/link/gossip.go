@@ -31,23 +31,29 @@ const (
 // session is gossip with one start of a peer under one pair key.
 type session struct {
 	boot trust.BootID
+	pair *pairKeys
 	keys *gossipKeys
 
-	mu sync.Mutex // guards window
-	// window is 8,128 datagrams wide (the protocol asks for 2,048 at least); nil before the first,
-	// which most peers of a large mesh never send.
+	mu      sync.Mutex // guards all below
+	through uint64     // all counters up to this one were seen
+	// window is 8,128 datagrams wide (the protocol asks for 2,048 at least); nil until one comes
+	// out of turn, which from most peers of a large mesh none does.
 	window *replay.Filter
 }
 
 // fresh reports whether counter was not seen before. Call it for authenticated
 // datagrams only.
 func (s *session) fresh(counter uint64) bool {
-	if counter == 0 {
-		return false
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if s.window == nil {
+	switch {
+	case counter <= s.through:
+		return false
+	case s.window != nil:
+	case counter == s.through+1:
+		s.through++
+		return true
+	default:
 		s.window = new(replay.Filter)
 	}
 	return s.window.ValidateCounter(counter, math.MaxUint64)
@@ -56,7 +62,7 @@ func (s *session) fresh(counter uint64) bool {
 // start is what we keep of one start of a peer: a session per pair key.
 type start struct {
 	boot     trust.BootID
-	sessions map[*pairKeys]*session
+	sessions []*session
 	until    time.Time // when it is no longer accepted; zero for the present one
 }
 
@@ -99,7 +105,7 @@ func (pe *peer) setBootLocked(own, boot trust.BootID) error {
 		}
 	}
 	if st == nil {
-		st = &start{boot: boot, sessions: make(map[*pairKeys]*session)}
+		st = &start{boot: boot}
 	}
 	st.until = time.Time{}
 	if err := st.derive(own, pe.keys); err != nil {
@@ -110,20 +116,30 @@ func (pe *peer) setBootLocked(own, boot trust.BootID) error {
 	return nil
 }
 
+// under returns the session of a pair key; nil if there is none.
+func (st *start) under(k *pairKeys) *session {
+	for _, s := range st.sessions {
+		if s.pair == k {
+			return s
+		}
+	}
+	return nil
+}
+
 // derive makes the sessions that are missing and forgets those of keys that are
 // gone.
 func (st *start) derive(own trust.BootID, keys []*pairKeys) error {
-	sessions := make(map[*pairKeys]*session, len(keys))
-	for _, k := range keys {
-		s := st.sessions[k]
+	sessions := make([]*session, len(keys))
+	for i, k := range keys {
+		s := st.under(k)
 		if s == nil {
 			g, err := k.gossip(own, st.boot)
 			if err != nil {
 				return err
 			}
-			s = &session{boot: st.boot, keys: g}
+			s = &session{boot: st.boot, pair: k, keys: g}
 		}
-		sessions[k] = s
+		sessions[i] = s
 	}
 	st.sessions = sessions
 	return nil
@@ -179,9 +195,9 @@ func (p *Port) gossipSession(id trust.GatewayID) (*peer, *session, error) {
 	if len(pe.starts) == 0 || !pe.starts[0].until.IsZero() {
 		return nil, nil, ErrNoBoot
 	}
-	s := pe.starts[0].sessions[pe.sendKeys()]
+	s := pe.starts[0].under(pe.sendKeys())
 	if s == nil { // the key was dropped a moment ago
-		s = pe.starts[0].sessions[pe.keys[0]]
+		s = pe.starts[0].under(pe.keys[0])
 	}
 	return pe, s, nil
 }

@@ -58,9 +58,9 @@ type keyID [keyIDLen]byte
 // probes. A pair has more than one while a gateway changes its keys. Immutable.
 type pairKeys struct {
 	k                 [32]byte
+	extracted         [32]byte // of k: the first step of HKDF, which all that is derived shares
 	own, peer         trust.IdentityKey
 	peerWireGuard     trust.ExchangeKey // that the peer has proven with every datagram under k
-	mesh              trust.MeshID
 	sendID, receiveID keyID
 	send, receive     cipher.AEAD // XChaCha20-Poly1305
 }
@@ -147,8 +147,11 @@ func newPairKeys(mesh trust.MeshID, own, peer trust.IdentityKey, l, w product) (
 	if err != nil {
 		return nil, err
 	}
-	p := &pairKeys{own: own, peer: peer, peerWireGuard: trust.ExchangeKey(w.peer), mesh: mesh}
-	copy(p.k[:], k)
+	extracted, err := hkdf.Extract(sha256.New, k, mesh[:])
+	if err != nil {
+		return nil, err
+	}
+	p := &pairKeys{k: [32]byte(k), extracted: [32]byte(extracted), own: own, peer: peer, peerWireGuard: trust.ExchangeKey(w.peer)}
 	p.sendID, p.send, err = p.direction("planetmesh/1/probe\x00", chacha20poly1305.NewX, own[:], peer[:])
 	if err != nil {
 		return nil, err
@@ -178,7 +181,7 @@ func (p *pairKeys) gossip(own, peer trust.BootID) (*gossipKeys, error) {
 
 // direction derives the 32-byte key and the key ID of one direction.
 func (p *pairKeys) direction(label string, newAEAD func([]byte) (cipher.AEAD, error), context ...[]byte) (keyID, cipher.AEAD, error) {
-	out, err := hkdf.Key(sha256.New, p.k[:], p.mesh[:], label+string(concat(nil, context...)), chacha20poly1305.KeySize+keyIDLen)
+	out, err := hkdf.Expand(sha256.New, p.extracted[:], label+string(concat(nil, context...)), chacha20poly1305.KeySize+keyIDLen)
 	if err != nil {
 		return keyID{}, nil, err
 	}

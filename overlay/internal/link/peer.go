@@ -219,8 +219,8 @@ func (p *Port) indexLocked(pe *peer) {
 		if i > 1 || (i == 1 && st.until.IsZero()) {
 			break // only the present start and the one before
 		}
-		for k, s := range st.sessions {
-			put(s.keys.receiveID, keyOwner{peer: pe, keys: k, session: s, until: st.until})
+		for _, s := range st.sessions {
+			put(s.keys.receiveID, keyOwner{peer: pe, keys: s.pair, session: s, until: st.until})
 		}
 	}
 }

@@ -75,6 +75,7 @@ func (pe *peer) current() (Path, bool) {
 	}
 	p := Path{Way: a.way, RTT: a.rtt, Proven: a.last, Loss: a.loss, Alive: a.alive(), Steady: pe.watch.steady, MTU: a.mtu}
 	p.Watched = pe.watch.on || pe.watch.bearing || p.Alive && !p.Steady
+	p.Unmissed = !p.Alive && pe.sleeps(time.Now())
 	if a.relay != nil {
 		p.Relay = a.relay.id
 	}

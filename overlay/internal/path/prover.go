@@ -86,6 +86,9 @@ type Path struct {
 
 	// Watched says that a route is about to move if it is not steady.
 	Watched bool
+	// Unmissed says that it does not answer and nobody waits for what follows: the mesh is large,
+	// and it carries nothing and is not watched.
+	Unmissed bool
 	// Relay is the gateway through which the path leads; the zero ID: none.
 	Relay trust.GatewayID
 }

@@ -29,8 +29,8 @@ type Book struct {
 	names      map[string][]trust.GatewayID  // who has a gateway name
 	proofs     map[trust.GatewayID][2][]byte // of equivocation, the first pair
 	superseded []trust.GatewayID             // since the last Expire
-	snapshot   []*Record                     // all, ascending by ID; nil: to be made
-	summary    *[32]byte                     // of snapshot; nil: to be made
+	sorted     []*Record                     // all, ascending by ID
+	summary    *[32]byte                     // of sorted; nil: to be made
 	waiting    map[trust.GatewayID]struct{}  // entries with a next
 	ground     ground                        // of all records
 }
@@ -352,17 +352,24 @@ func compareIDs(x, y trust.GatewayID) int { return bytes.Compare(x[:], y[:]) }
 // putLocked makes r the record of its entry.
 func (b *Book) putLocked(e *entry, r *Record) {
 	b.dropNextLocked(e)
-	if e.record != nil {
+	if at := b.placeLocked(r.ID); e.record == nil {
+		b.sorted = slices.Insert(b.sorted, at, r)
+	} else {
 		b.unindexLocked(e.record)
+		b.sorted[at] = r
 	}
 	e.record = r
 	b.raws[r.sum] = r.ID
 	b.names[r.name()] = append(b.names[r.name()], r.ID)
 	b.ground.add(r, 1)
-	b.changedLocked()
+	b.summary = nil
 }
 
-func (b *Book) changedLocked() { b.snapshot, b.summary = nil, nil }
+// placeLocked is where a gateway stands in sorted, or would.
+func (b *Book) placeLocked(id trust.GatewayID) int {
+	at, _ := slices.BinarySearchFunc(b.sorted, id, func(r *Record, id trust.GatewayID) int { return compareIDs(r.ID, id) })
+	return at
+}
 
 func (b *Book) unindexLocked(r *Record) {
 	delete(b.raws, r.sum)
@@ -377,9 +384,11 @@ func (b *Book) removeLocked(id trust.GatewayID) {
 	e := b.entries[id]
 	b.dropNextLocked(e)
 	b.unindexLocked(e.record)
+	at := b.placeLocked(id)
+	b.sorted = slices.Delete(b.sorted, at, at+1)
 	delete(b.entries, id)
 	delete(b.proofs, id)
-	b.changedLocked()
+	b.summary = nil
 }
 
 func (b *Book) supersedeLocked(ids []trust.GatewayID) {
@@ -435,7 +444,7 @@ func (b *Book) Len() int {
 func (b *Book) All() []*Record {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return slices.Clone(b.allLocked())
+	return slices.Clone(b.sorted)
 }
 
 // Draw returns up to n gateways at random that fit, and looks at few more than it needs.
@@ -450,17 +459,6 @@ func (b *Book) Draw(n int, fits func(trust.GatewayID) bool) (out []trust.Gateway
 	return out
 }
 
-// allLocked returns all records, ascending by gateway ID, in a slice that nobody changes.
-func (b *Book) allLocked() []*Record {
-	if b.snapshot == nil && len(b.entries) > 0 {
-		b.snapshot = make([]*Record, 0, len(b.entries))
-		for _, id := range b.idsLocked() {
-			b.snapshot = append(b.snapshot, b.entries[id].record)
-		}
-	}
-	return b.snapshot
-}
-
 // Granted calls yield for sites that were granted a prefix with addr in it,
 // until that returns false; a site may come more than once. yield must not call
 // the book.
@@ -468,15 +466,6 @@ func (b *Book) Granted(addr netip.Addr, yield func(site string) bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.ground.at(addr, yield)
-}
-
-func (b *Book) idsLocked() []trust.GatewayID {
-	ids := make([]trust.GatewayID, 0, len(b.entries))
-	for id := range b.entries {
-		ids = append(ids, id)
-	}
-	slices.SortFunc(ids, compareIDs)
-	return ids
 }
 
 // Expire forgets gateways whose certificate is over, tombstones too. It returns
@@ -487,11 +476,10 @@ func (b *Book) Expire(now time.Time) []trust.GatewayID {
 	defer b.mu.Unlock()
 	out := slices.DeleteFunc(b.superseded, func(id trust.GatewayID) bool { return b.entries[id] != nil })
 	b.superseded = nil
-	for _, id := range b.idsLocked() {
-		err := b.root.ValidAt(b.entries[id].record.Chain, now)
-		if id != b.self && errors.Is(err, trust.ErrExpired) {
-			b.removeLocked(id)
-			out = append(out, id)
+	for _, r := range slices.Clone(b.sorted) {
+		if r.ID != b.self && errors.Is(b.root.ValidAt(r.Chain, now), trust.ErrExpired) {
+			b.removeLocked(r.ID)
+			out = append(out, r.ID)
 		}
 	}
 	return out

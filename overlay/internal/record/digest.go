@@ -33,7 +33,7 @@ func (b *Book) Summary() [32]byte {
 	defer b.mu.Unlock()
 	if b.summary == nil {
 		all := make([]byte, 0, len(b.entries)*(len(trust.GatewayID{})+sha256.Size))
-		for _, r := range b.allLocked() {
+		for _, r := range b.sorted {
 			all = append(all, r.ID[:]...)
 			all = append(all, r.BodyHash[:]...)
 		}

@@ -20,6 +20,9 @@ type table struct {
 
 // with returns the table after changes, or what is wrong with one of them.
 func (t *table) with(changes engine.Changes) (*table, error) {
+	if len(changes) == 0 {
+		return t, nil
+	}
 	next := &table{own: t.own, peers: maps.Clone(t.peers), owner: maps.Clone(t.owner)}
 	if next.peers == nil {
 		next.peers = make(map[trust.ExchangeKey]trust.GatewayID)
