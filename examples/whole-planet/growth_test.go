@@ -11,6 +11,8 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"runtime"
+	"runtime/debug"
 	"slices"
 	"strings"
 	"syscall"
@@ -33,9 +35,19 @@ func wall() time.Duration {
 	return time.Duration(now.Nano())
 }
 
-// One size a process, so that its memory is its own.
-func TestGrowth(t *testing.T) {
-	all, file := make(map[int]figures), filepath.Join(*out, "planet.json")
+// roomy lets the heap grow to three quarters of the machine's memory unless GOMEMLIMIT is set, in
+// huge pages if the kernel has them: gateways take turns, and each finds its memory cold.
+func roomy() {
+	var machine syscall.Sysinfo_t
+	_ = syscall.Sysinfo(&machine) // never fails
+	limit := min(debug.SetMemoryLimit(-1), int64(machine.Totalram)*int64(machine.Unit)/4*3)
+	debug.SetMemoryLimit(limit)
+	_ = syscall.Madvise(make([]byte, limit/8*7), syscall.MADV_HUGEPAGE) // advice; the heap keeps the addresses
+	runtime.GC()
+}
+
+func load(t *testing.T, file string) map[int]figures {
+	all := make(map[int]figures)
 	text, err := os.ReadFile(file)
 	if err == nil {
 		err = json.Unmarshal(text, &all)
@@ -43,14 +55,23 @@ func TestGrowth(t *testing.T) {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		t.Fatal(err)
 	}
-	if _, done := all[*size]; !done {
+	return all
+}
+
+// One size a process, so that its memory is its own.
+func TestGrowth(t *testing.T) {
+	file := filepath.Join(*out, "planet.json")
+	mine, done := load(t, file)[*size]
+	if !done {
+		roomy()
 		began := wall()
 		synctest.Test(t, func(t *testing.T) {
 			live(t, *size, func(f figures) {
 				var used syscall.Rusage
 				_ = syscall.Getrusage(syscall.RUSAGE_SELF, &used) // never fails
 				f.Wall, f.Memory = wall()-began, used.Maxrss<<10
-				all[*size] = f
+				f.Processor = time.Duration(used.Utime.Nano() + used.Stime.Nano())
+				mine = f
 				fmt.Print(f.row())
 			})
 		})
@@ -58,7 +79,9 @@ func TestGrowth(t *testing.T) {
 	if t.Failed() {
 		return
 	}
-	table := "| gateways | sites | cold start | join | routes moved | healed | idle B/s | with headers | wall time | GiB | missed |\n|" + strings.Repeat("---:|", 10) + "---|\n"
+	all := load(t, file) // another size may have ended meanwhile
+	all[*size] = mine
+	table := "| gateways | sites | cold start | join | routes moved | healed | idle B/s | with headers | wall time | processor | GiB | missed |\n|" + strings.Repeat("---:|", 11) + "---|\n"
 	lines := []plot.Line{{Name: "cold start, s"}, {Name: "join, s", Colour: 1}, {Name: "routes moved, s", Colour: 2}, {Name: "healed, s", Colour: 3}, {Name: "idle, kbit/s", Colour: 4, Dashed: true}}
 	for _, n := range slices.Sorted(maps.Keys(all)) {
 		f := all[n]
@@ -68,7 +91,7 @@ func TestGrowth(t *testing.T) {
 		}
 	}
 	fmt.Print("\n", table)
-	text, err = json.MarshalIndent(all, "", "  ")
+	text, err := json.MarshalIndent(all, "", "  ")
 	if err := errors.Join(err, os.MkdirAll(*out, 0o755), os.WriteFile(file, text, 0o644), os.WriteFile(filepath.Join(*out, "planet.md"), []byte(table), 0o644),
 		plot.Plot{Title: "The planet in one process", X: "gateways", Y: "virtual seconds, or kbit/s", Lines: lines}.Save(filepath.Join(*out, "planet.svg"))); err != nil {
 		t.Fatal(err)
@@ -76,6 +99,6 @@ func TestGrowth(t *testing.T) {
 }
 
 func (f figures) row() string {
-	return fmt.Sprintf("| %d | %d | %v | %v | %v | %v | %.0f | %.0f | %v | %.1f | %s |\n", f.Gateways, f.Sites, f.Start, f.Join, f.Moved, f.Healed,
-		f.Idle, f.IdleWithHeaders, f.Wall.Round(time.Second), float64(f.Memory)/(1<<30), strings.Join(f.missed(), ", "))
+	return fmt.Sprintf("| %d | %d | %v | %v | %v | %v | %.0f | %.0f | %v | %v | %.1f | %s |\n", f.Gateways, f.Sites, f.Start, f.Join, f.Moved, f.Healed,
+		f.Idle, f.IdleWithHeaders, f.Wall.Round(time.Second), f.Processor.Round(time.Second), float64(f.Memory)/(1<<30), strings.Join(f.missed(), ", "))
 }

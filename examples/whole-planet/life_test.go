@@ -23,12 +23,13 @@ type figures struct {
 	Start, Join, Moved, Healed time.Duration // virtual
 	Idle, IdleWithHeaders      float64       // bytes a second that a gateway sends
 
-	Wall   time.Duration
-	Memory int64 // the most that was resident, in bytes
+	Wall, Processor time.Duration
+	Memory          int64 // the most that was resident, in bytes
 }
 
 // missed are the goals that were. That of 1 kB/s is set for 400 gateways and more; fewer may
-// send twice as much.
+// send twice as much, since their paths rest less and their partners change more often, each for a
+// handshake.
 func (f figures) missed() (out []string) {
 	quiet := 1000.0
 	if f.Gateways < 400 {

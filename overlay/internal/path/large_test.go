@@ -71,3 +71,18 @@ func TestFirstPacketWakesADeadPathThatSleeps(t *testing.T) {
 		until(t, time.Second, "its return", func() bool { return a.path(b).Alive })
 	})
 }
+
+func TestPathThatDiesRightAfterASweepIsAskedAgain(t *testing.T) {
+	inLargeMesh(t, func(t *testing.T, n *network, a, b *host) {
+		n.setDark("192.0.2.2", true)
+		a.prover.Ask(b.id)
+		pass(missAfter + burstProbes*burstGap + missAfter/4) // its last probe is lost, and not missed yet
+		n.setDark("192.0.2.2", false)
+		a.prover.mu.Lock()
+		a.prover.sweep.sign(trust.GatewayID{}, time.Now())
+		a.prover.mu.Unlock()
+		a.prover.poke()
+		until(t, time.Second, "its death", func() bool { return a.path(b).Unmissed })
+		until(t, 2*recallPause, "its return", func() bool { return a.path(b).Alive })
+	})
+}

@@ -415,7 +415,10 @@ func (pe *peer) judge(now time.Time, pause time.Duration) (misses uint64) {
 		} else {
 			misses += burstProbes
 			a.dead = true
-			a.due = now.Add(pe.interval(a, now))
+			if pe.sleeps(now) && now.Before(pe.prover.sweep.free) { // its probes were lost before the healing
+				a.hurried = now.Add(hurryFor)
+			}
+			a.due = now.Add(a.recall(pe.interval(a, now), now))
 		}
 		if a == pe.path {
 			pe.alarm(a, now, pause)
