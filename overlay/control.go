@@ -111,7 +111,9 @@ func (c *control) run(ctx context.Context) error {
 // apply computes the desired state and puts the difference into effect. Only
 // Open and the control loop call it.
 func (c *control) apply(ctx context.Context) error {
-	in := c.inputs()
+	room := desks.Get().(*desk)
+	defer desks.Put(room)
+	in := c.inputs(room)
 	want := engine.Compute(in)
 	wgdev.Share(c.device, c.drains.senders(in, want, time.Now())) // before the routes move
 	var had engine.Desired
@@ -136,13 +138,13 @@ func (c *control) apply(ctx context.Context) error {
 	c.mu.Unlock()
 	c.applied.Store(&applied{desired: want})
 	c.done(want)
-	c.watchOwners(want)
+	c.watchOwners(want, room)
 	c.announce(had, want, added)
 
 	err := c.host.apply(ctx, hostState{
 		overlay:   c.self.overlay,
 		mtu:       c.mtu,
-		routes:    append(routePrefixes(want.Routes), c.overlayRoutes(want)...),
+		routes:    overlayRoutes(routePrefixes(want.Routes), want),
 		announced: prefixesOf(c.publisher.announces()),
 		narrow:    narrow,
 		lan:       lan,
@@ -180,10 +182,10 @@ func (c *control) openSessions(added []engine.Peer) {
 	}
 }
 
-// overlayRoutes are the overlay addresses of all peers, so that the gateways
+// overlayRoutes appends the overlay addresses of all peers to out, so that the gateways
 // themselves reach each other.
-func (c *control) overlayRoutes(d engine.Desired) []netip.Prefix {
-	out := make([]netip.Prefix, 0, len(d.Peers))
+func overlayRoutes(out []netip.Prefix, d engine.Desired) []netip.Prefix {
+	out = slices.Grow(out, len(d.Peers))
 	for _, p := range d.Peers {
 		if p.Overlay.IsValid() {
 			out = append(out, netip.PrefixFrom(p.Overlay, 128))
@@ -217,24 +219,42 @@ func (c *control) narrow(d engine.Desired) map[netip.Prefix]int {
 	return out
 }
 
+// desk is the memory of an application, kept for the next one. Nothing in it outlasts one.
+type desk struct {
+	announcements         []engine.Announcement
+	proven, alive, steady map[GatewayID]bool
+	standings             []standing
+	endpoints             []endpointOf
+	witnessed             map[netip.Prefix]bool
+}
+
+var desks = sync.Pool{New: func() any {
+	return &desk{proven: make(map[GatewayID]bool), alive: make(map[GatewayID]bool), steady: make(map[GatewayID]bool), witnessed: make(map[netip.Prefix]bool)}
+}}
+
 // inputs collects what the engine decides from.
-func (c *control) inputs() engine.Inputs {
+func (c *control) inputs(room *desk) engine.Inputs {
 	now := c.self.now()
 	records := slices.DeleteFunc(c.registry.book.All(), func(r *record.Record) bool {
 		return c.registry.revocations.Revoked(r.Chain) || !r.ValidAt(now)
 	})
+	room.announcements = c.said.of(records, room.announcements[:0])
+	room.standings = c.roster.standings(records, room.standings)
+	clear(room.proven)
+	clear(room.alive)
+	clear(room.steady)
 	in := engine.Inputs{
 		Self:          c.self.id,
 		Site:          c.self.certificate().Site,
 		Overlay:       c.self.block,
-		Announcements: c.said.of(records),
+		Announcements: room.announcements,
+		Proven:        room.proven,
 	}
 	c.mu.Lock()
 	in.Accept = slices.Clone(c.accept)
 	c.mu.Unlock()
-	in.Proven = make(map[GatewayID]bool, len(records))
-	alive, steady := make(map[GatewayID]bool, len(records)), make(map[GatewayID]bool, len(records))
-	for i, s := range c.roster.standings(records) {
+	alive, steady := room.alive, room.steady
+	for i, s := range room.standings {
 		id := records[i].ID
 		in.Proven[id], alive[id], steady[id] = s.proven, s.alive, s.steady
 		in.Announcements[i].WireGuard = s.key
@@ -246,7 +266,7 @@ func (c *control) inputs() engine.Inputs {
 		}
 	}
 	in.Alive = preferable(in.Announcements, alive, steady)
-	in.Local = c.localPrefixes(in.Announcements)
+	in.Local = c.localPrefixes(in.Announcements, room)
 	return in
 }
 
@@ -259,19 +279,18 @@ type saying struct {
 	announcement engine.Announcement
 }
 
-// of returns the announcement of each record. Their lists are not to be changed.
-func (s *sayings) of(records []*record.Record) []engine.Announcement {
+// of appends the announcement of each record to out. Their lists are not to be changed.
+func (s *sayings) of(records []*record.Record, out []engine.Announcement) []engine.Announcement {
 	if *s == nil || len(*s) > 2*len(records) { // more than half have gone
 		*s = make(sayings, len(records))
 	}
-	out := make([]engine.Announcement, len(records))
-	for i, r := range records {
+	for _, r := range records {
 		said := (*s)[r.ID]
 		if said.record != r {
 			said = saying{r, announcement(r)}
 			(*s)[r.ID] = said
 		}
-		out[i] = said.announcement
+		out = append(out, said.announcement)
 	}
 	return out
 }

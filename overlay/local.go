@@ -29,21 +29,24 @@ func (c *control) applyFirst(ctx context.Context) error {
 	}
 }
 
+// endpointOf is where a gateway is.
+type endpointOf struct {
+	addr netip.Addr
+	of   string
+}
+
 // localPrefixes are the announced prefixes of others that this host cannot
 // route into the overlay: it has them itself, or packets for the endpoint of a
 // gateway would follow.
-func (c *control) localPrefixes(all []engine.Announcement) []engine.Local {
-	type endpoint struct {
-		addr netip.Addr
-		of   string
-	}
-	endpoints := make([]endpoint, 0, len(all))
+func (c *control) localPrefixes(all []engine.Announcement, room *desk) []engine.Local {
+	endpoints := room.endpoints[:0]
 	for _, a := range all {
 		if path, ok := c.path(a.ID); ok && a.ID != c.self.id && path.Way.IsDirect() {
-			endpoints = append(endpoints, endpoint{path.Way.Addr().Addr(), a.Name})
+			endpoints = append(endpoints, endpointOf{path.Way.Addr().Addr(), a.Name})
 		}
 	}
-	slices.SortFunc(endpoints, func(a, b endpoint) int {
+	room.endpoints = endpoints
+	slices.SortFunc(endpoints, func(a, b endpointOf) int {
 		if c := a.addr.Compare(b.addr); c != 0 {
 			return c
 		}
@@ -56,7 +59,7 @@ func (c *control) localPrefixes(all []engine.Announcement) []engine.Local {
 		}
 		for _, r := range a.Routes {
 			_, reason, collides := c.host.collision(r.Prefix)
-			for _, e := range lyingIn(r.Prefix, endpoints, func(e endpoint) netip.Addr { return e.addr }) {
+			for _, e := range lyingIn(r.Prefix, endpoints, func(e endpointOf) netip.Addr { return e.addr }) {
 				if !collides && !c.host.keeps(e.addr, r.Prefix) {
 					reason, collides = "covers the endpoint of "+e.of, true
 				}

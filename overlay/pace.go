@@ -14,7 +14,8 @@ import (
 const (
 	applyShare    = time.Millisecond // of pause for each gateway
 	maxApplyPause = 250 * time.Millisecond
-	applyBurst    = 12 // applications in a row whose pause is cut to maxApplyPause
+	applyBurst    = 6 // applications in a row whose pause is cut to maxApplyPause
+	longestPause  = 3 * time.Second
 )
 
 // putOffFor is how long the end of paths that carry nothing may wait to be applied. When a large
@@ -44,6 +45,7 @@ func (p *pace) putOff() {
 func (p *pace) wait(ctx context.Context, gateways int) {
 	pause := time.Duration(gateways) * applyShare
 	if pause > maxApplyPause {
+		pause = min(pause*time.Duration(gateways)/paceAbove, longestPause)
 		if p.limit.SetLimit(rate.Every(pause)); p.limit.Allow() {
 			pause = maxApplyPause
 		}

@@ -62,7 +62,7 @@ func prefixesOf(routes []Route) []netip.Prefix {
 }
 
 func routePrefixes(routes []engine.Route) []netip.Prefix {
-	var out []netip.Prefix
+	out := slices.Grow([]netip.Prefix(nil), len(routes))
 	for _, r := range routes {
 		out = append(out, r.Prefix)
 	}

@@ -101,14 +101,14 @@ type standing struct {
 	key                   trust.ExchangeKey // of WireGuard, that the gateway may be configured with if it is proven
 }
 
-// standings returns how things stand with the gateway of each record.
-func (o *roster) standings(records []*record.Record) []standing {
+// standings returns how things stand with the gateway of each record, in the memory of room.
+func (o *roster) standings(records []*record.Record, room []standing) []standing {
 	o.mu.Lock()
 	defer o.mu.Unlock()
-	out := make([]standing, len(records))
+	out := slices.Grow(room[:0], len(records))[:len(records)]
 	for i, r := range records {
 		key, proven := o.provenKeyLocked(r)
-		out[i].key = key
+		out[i] = standing{key: key}
 		if p := o.peers[r.ID]; p != nil {
 			out[i].proven, out[i].alive, out[i].steady = p.proven && proven, p.alive, p.steady
 		}

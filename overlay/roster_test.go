@@ -51,7 +51,7 @@ func TestOnlyAKeyThatWasProvenIsForTheDevice(t *testing.T) {
 	r, two, n := newRoster(t)
 	r.pathChanged(two.id, pathTo("192.0.2.9:17946", true), true)
 	known, _ := r.registry.book.Get(two.id)
-	key := func() standing { return r.standings([]*record.Record{known})[0] }
+	key := func() standing { return r.standings([]*record.Record{known}, nil)[0] }
 	if key().proven {
 		t.Error("key counts before its private half was shown")
 	}

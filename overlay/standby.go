@@ -16,9 +16,10 @@ import (
 // gateways that carry a prefix for which another one that answers stands by.
 // Nothing is gained by knowing sooner that a gateway without such a standby
 // is gone.
-func (c *control) watchOwners(d engine.Desired) {
+func (c *control) watchOwners(d engine.Desired, room *desk) {
 	large, own := c.registry.large(), c.publisher.own()
-	witnessed := make(map[netip.Prefix]bool, len(d.Standby)) // of prefixes with a standby
+	witnessed := room.witnessed // of prefixes with a standby
+	clear(witnessed)
 	var watched, guarded []GatewayID
 	for _, s := range d.Standby {
 		r, known := c.registry.book.Get(s.Peer)

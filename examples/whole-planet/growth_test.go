@@ -100,5 +100,5 @@ func TestGrowth(t *testing.T) {
 
 func (f figures) row() string {
 	return fmt.Sprintf("| %d | %d | %v | %v | %v | %v | %.0f | %.0f | %v | %v | %.1f | %s |\n", f.Gateways, f.Sites, f.Start, f.Join, f.Moved, f.Healed,
-		f.Idle, f.IdleWithHeaders, f.Wall.Round(time.Second), f.Processor.Round(time.Second), float64(f.Memory)/(1<<30), strings.Join(f.missed(), ", "))
+		f.Idle, f.IdleWithHeaders, f.Wall.Round(time.Second), f.Processor.Round(time.Second), float64(f.Memory)/(1<<30), strings.Join(f.missed(idleGoal), ", "))
 }

@@ -17,6 +17,9 @@ import (
 // PlanetLab had so many machines at so many sites. Smaller planets have the same share of pairs.
 const allGateways, allSites = 1353, 717
 
+// idleGoal is what a gateway of the whole planet may send while nothing happens, in bytes a second.
+const idleGoal = 1000
+
 // figures are those of one life of a planet.
 type figures struct {
 	Gateways, Sites            int
@@ -27,14 +30,8 @@ type figures struct {
 	Memory          int64 // the most that was resident, in bytes
 }
 
-// missed are the goals that were. That of 1 kB/s is set for 400 gateways and more; fewer may
-// send twice as much, since their paths rest less and their partners change more often, each for a
-// handshake.
-func (f figures) missed() (out []string) {
-	quiet := 1000.0
-	if f.Gateways < 400 {
-		quiet = 2000
-	}
+// missed are the goals that were, if a gateway may send quiet bytes a second.
+func (f figures) missed(quiet float64) (out []string) {
 	for goal, met := range map[string]bool{
 		"start": f.Start <= 30*time.Second, "join": f.Join <= 3*time.Second, "routes": f.Moved <= time.Second,
 		"healing": f.Healed <= 10*time.Second, "idle": f.Idle <= quiet,
@@ -95,7 +92,12 @@ func found(t *testing.T, gateways, sites int) (*overlaytest.World, [][]int) {
 func live(t *testing.T, gateways int, tell func(figures)) {
 	f := figures{Gateways: gateways, Sites: (gateways*allSites + allGateways - 1) / allGateways}
 	w, continents := found(t, f.Gateways, f.Sites)
-	defer w.Close()
+	defer func() {
+		for _, g := range w.Gateways() { // at once, or all others would follow the end of each
+			g.Crash()
+		}
+		w.Close()
+	}()
 	tell(f)
 	last := w.Gateway(f.Sites - 1) // alone at its site
 	for _, g := range w.Gateways() {
@@ -148,7 +150,9 @@ func start(t *testing.T, g *overlaytest.Gateway) {
 func TestSmallestLargePlanetMeetsItsGoals(t *testing.T) {
 	var f figures
 	synctest.Test(t, func(t *testing.T) { live(t, 70, func(now figures) { f = now }) })
-	if t.Logf("%+v", f); len(f.missed()) > 0 {
-		t.Errorf("missed: %v", f.missed())
+	// So few send more than the goal for the whole planet: their paths rest less, and their
+	// partners change more often, each for a handshake.
+	if t.Logf("%+v", f); len(f.missed(2*idleGoal)) > 0 {
+		t.Errorf("missed: %v", f.missed(2*idleGoal))
 	}
 }

@@ -248,10 +248,14 @@ func (l *law) accepted(g *Gateway, r *record.Record) {
 	newest[name] = max(newest[name], r.Order().Generation)
 }
 
+var prefixMaps = sync.Pool{New: func() any { return make(map[netip.Prefix]int) }}
+
 // applied is called when a gateway put a desired state into effect.
 func (l *law) applied(g *Gateway, d engine.Desired) {
-	shared := sharedPrefixes(d.Peers)
-	routes := make(map[netip.Prefix]bool, len(d.Routes))
+	routes := prefixMaps.Get().(map[netip.Prefix]int)
+	defer prefixMaps.Put(routes)
+	shared := sharedPrefixes(d.Peers, routes)
+	clear(routes)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, r := range d.Routes {
@@ -262,25 +266,24 @@ func (l *law) applied(g *Gateway, d engine.Desired) {
 		case !slices.ContainsFunc(owner.Prefixes, func(p netip.Prefix) bool { return p.Bits() <= r.Prefix.Bits() && p.Contains(r.Prefix.Addr()) }):
 			l.faultLocked(g, RuleGrant, "%v is installed for %s, which was granted %v", r.Prefix, owner.Name, owner.Prefixes)
 		}
-		if routes[r.Prefix] {
+		if routes[r.Prefix]++; routes[r.Prefix] > 1 {
 			l.faultLocked(g, RuleOwner, "%v is installed twice", r.Prefix)
 		}
-		routes[r.Prefix] = true
 	}
 	for _, text := range shared {
 		l.faultLocked(g, RuleOwner, "%s", text)
 	}
 	for _, r := range l.routes[g.Index] {
-		if !routes[r.Prefix] && !l.altered[r.Site] {
+		if routes[r.Prefix] == 0 && !l.altered[r.Site] {
 			l.faultLocked(g, RuleRoute, "%v of %s is gone, though nobody withdrew it", r.Prefix, r.Site)
 		}
 	}
 	l.routes[g.Index] = d.Routes
 }
 
-// sharedPrefixes names the prefixes that two peers of a device have.
-func sharedPrefixes(peers []engine.Peer) (faults []string) {
-	owner := make(map[netip.Prefix]int, 2*len(peers))
+// sharedPrefixes names the prefixes that two peers of a device have. It uses the memory of owner.
+func sharedPrefixes(peers []engine.Peer, owner map[netip.Prefix]int) (faults []string) {
+	clear(owner)
 	for i, p := range peers {
 		for _, a := range p.Allowed {
 			if other, taken := owner[a]; taken {

@@ -7,6 +7,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
@@ -15,7 +16,9 @@ import (
 // outputs, whatever the order of the announcements. Malformed prefixes are
 // refused, nothing panics. Safe for concurrent use.
 func Compute(in Inputs) Desired {
-	c := newComputation(in)
+	c := computations.Get().(*computation)
+	defer computations.Put(c)
+	c.begin(in)
 	c.choosePeers()
 	for _, a := range c.known {
 		for _, r := range a.Routes {
@@ -27,18 +30,25 @@ func Compute(in Inputs) Desired {
 	return c.out
 }
 
-// computation is one run of Compute.
+// computations keep their memory for the next run: in a large mesh it is most of what one costs.
+var computations = sync.Pool{New: func() any { return new(computation) }}
+
+// computation is one run of Compute. Nothing but out outlasts it.
 type computation struct {
 	in      Inputs
 	known   []*Announcement // not expired, ascending by ID
 	self    *Announcement   // nil if it is not among them
-	claims  *index[claim]
+	claims  index[claim]
 	local   map[netip.Prefix]string // prefixes that stay with this host, and why
-	own     *index[*Announcement]   // what the own site announces
+	own     index[*Announcement]    // what the own site announces
 	peers   map[trust.GatewayID]int
 	offers  map[netip.Prefix][]offer
 	out     Desired
 	overlay map[netip.Addr]bool // taken
+	keys    map[trust.ExchangeKey]*Announcement
+	offered []netip.Prefix // the keys of offers
+	behind  []Standby      // in no order yet
+	places  places
 }
 
 // claim is a grant of somebody.
@@ -56,14 +66,10 @@ type offer struct {
 	alive    bool
 }
 
-func newComputation(in Inputs) *computation {
-	c := &computation{
-		in:      in,
-		peers:   make(map[trust.GatewayID]int, len(in.Announcements)),
-		offers:  make(map[netip.Prefix][]offer, len(in.Announcements)),
-		overlay: make(map[netip.Addr]bool, len(in.Announcements)),
-		local:   make(map[netip.Prefix]string, len(in.Local)),
-	}
+func (c *computation) begin(in Inputs) {
+	c.in, c.self, c.out = in, nil, Desired{}
+	c.known, c.offered, c.behind = c.known[:0], c.offered[:0], c.behind[:0]
+	c.peers, c.offers, c.overlay, c.local, c.keys = emptied(c.peers), emptied(c.offers), emptied(c.overlay), emptied(c.local), emptied(c.keys)
 	for i := range in.Announcements {
 		a := &in.Announcements[i]
 		if in.Now.IsZero() || a.NotAfter.IsZero() || !in.Now.After(a.NotAfter) {
@@ -74,17 +80,15 @@ func newComputation(in Inputs) *computation {
 	if i := slices.IndexFunc(c.known, func(a *Announcement) bool { return a.ID == in.Self }); i >= 0 {
 		c.self = c.known[i]
 	}
-	claims := make([]entry[claim], 0, len(c.known))
-	var own []entry[*Announcement]
 	for _, a := range c.known {
 		for _, g := range a.Grants {
 			if wellFormed(g.Prefix) {
-				claims = append(claims, entry[claim]{g.Prefix, claim{g.Claim, g.Prefix, a}})
+				c.claims.add(g.Prefix, claim{g.Claim, g.Prefix, a})
 			}
 		}
 		for _, r := range a.Routes {
 			if wellFormed(r.Prefix) && c.ofOwnSite(a) && granted(a, r.Prefix) && !a.Left {
-				own = append(own, entry[*Announcement]{r.Prefix, a})
+				c.own.add(r.Prefix, a)
 			}
 		}
 	}
@@ -93,26 +97,25 @@ func newComputation(in Inputs) *computation {
 			c.local[unmapped(l.Prefix).Masked()] = l.Reason
 		}
 	}
-	c.claims, c.own = newIndex(claims), newIndex(own)
-	return c
+	c.claims.build(&c.places)
+	c.own.build(&c.places)
 }
 
 // choosePeers makes a peer of every gateway with a proven path. Two peers with
 // one key would be one peer to WireGuard: the lower ID keeps it.
 func (c *computation) choosePeers() {
-	keys := make(map[trust.ExchangeKey]*Announcement, len(c.known))
 	if c.self != nil {
-		keys[c.self.WireGuard] = c.self
+		c.keys[c.self.WireGuard] = c.self
 	}
 	for _, a := range c.known {
 		if a.Left || a.ID == c.in.Self || !c.in.Proven[a.ID] || a.WireGuard == (trust.ExchangeKey{}) {
 			continue
 		}
-		if other := keys[a.WireGuard]; other != nil {
+		if other := c.keys[a.WireGuard]; other != nil {
 			c.refuse(a, hostPrefix(a.Overlay), fmt.Sprintf("its wireguard key is also that of %s", other.Name))
 			continue
 		}
-		keys[a.WireGuard] = a
+		c.keys[a.WireGuard] = a
 		p := Peer{ID: a.ID, Name: a.Name, Site: a.Site, WireGuard: a.WireGuard}
 		if reason := c.overlayFault(a.Overlay); reason != "" {
 			c.refuse(a, hostPrefix(a.Overlay), reason)
@@ -176,7 +179,11 @@ func (c *computation) consider(a *Announcement, r AnnouncedRoute) {
 		return
 	}
 	_, usable := c.peers[a.ID]
-	c.offers[r.Prefix] = append(c.offers[r.Prefix], offer{a, r.Priority, usable, c.in.Alive[a.ID]})
+	others := c.offers[r.Prefix]
+	if others == nil {
+		c.offered = append(c.offered, r.Prefix)
+	}
+	c.offers[r.Prefix] = append(others, offer{a, r.Priority, usable, c.in.Alive[a.ID]})
 }
 
 // betterClaim returns the best claim of another site that overlaps p, the best
@@ -242,8 +249,9 @@ func (c *computation) fault(p netip.Prefix) string {
 
 // chooseRoutes picks a gateway for every prefix that is on offer.
 func (c *computation) chooseRoutes() {
-	for p, offers := range c.offers {
-		c.out.Held = append(c.out.Held, p)
+	c.out.Held = byPrefix(nil, c.offered, &c.places, func(p *netip.Prefix) netip.Prefix { return *p })
+	for i, p := range c.out.Held {
+		offers := c.offers[p]
 		slices.SortFunc(offers, compareOffers)
 		best := offers[0]
 		if !best.usable {
@@ -257,7 +265,7 @@ func (c *computation) chooseRoutes() {
 			r.Standby = append(r.Standby, o.from.Name)
 			c.standby(o.from, p, o.unlike(best))
 		}
-		c.out.Routes = append(c.out.Routes, r)
+		c.out.Routes = append(slices.Grow(c.out.Routes, len(c.out.Held)-i), r)
 		peer := &c.out.Peers[c.peers[r.Peer]]
 		peer.Allowed = append(peer.Allowed, p)
 	}
@@ -310,9 +318,7 @@ func (c *computation) finish() {
 	for i := range c.out.Peers {
 		slices.SortFunc(c.out.Peers[i].Allowed, netip.Prefix.Compare)
 	}
-	c.out.Held = byPrefix(c.out.Held, func(p *netip.Prefix) netip.Prefix { return *p })
-	c.out.Routes = byPrefix(c.out.Routes, func(r *Route) netip.Prefix { return r.Prefix })
-	c.out.Standby = byPrefix(c.out.Standby, func(s *Standby) netip.Prefix { return s.Prefix }) // of one prefix, the order of the offers
+	c.out.Standby = byPrefix(nil, c.behind, &c.places, func(s *Standby) netip.Prefix { return s.Prefix }) // of one prefix, the order of the offers
 	slices.SortStableFunc(c.out.Conflicts, func(a, b Conflict) int {
 		return cmp.Or(a.Prefix.Compare(b.Prefix), strings.Compare(a.Loser, b.Loser))
 	})
@@ -328,7 +334,7 @@ func (c *computation) refuse(a *Announcement, p netip.Prefix, reason string) {
 }
 
 func (c *computation) standby(a *Announcement, p netip.Prefix, why string) {
-	c.out.Standby = append(c.out.Standby, Standby{p, a.ID, a.Name, a.Site, why})
+	c.behind = append(c.behind, Standby{p, a.ID, a.Name, a.Site, why})
 }
 
 // ofOwnSite reports whether a is a gateway of this gateway's site, itself

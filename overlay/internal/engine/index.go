@@ -10,6 +10,7 @@ import (
 
 // index finds the prefixes that overlap a prefix without looking at all.
 type index[T any] struct {
+	added   []entry[T]
 	entries []entry[T]
 	first   map[netip.Prefix]int // of equal prefixes, the first in entries
 	lengths [2][129]bool         // which prefix lengths occur, by family
@@ -20,43 +21,56 @@ type entry[T any] struct {
 	value  T
 }
 
-// byPrefix returns list ascending by well-formed prefixes, equal ones in their order. It sorts places: a stable
-// sort of the list itself moves each of its long elements many times.
-func byPrefix[T any](list []T, prefix func(*T) netip.Prefix) []T {
-	if len(list) == 0 {
-		return nil
-	}
-	type place struct {
-		addr     netip.Addr
-		bits, at int
-	}
-	places := make([]place, len(list))
+// place is a prefix and where in a list it stands.
+type place struct {
+	addr     netip.Addr
+	bits, at int
+}
+
+// places is memory for byPrefix.
+type places []place
+
+// byPrefix appends list to out, ascending by well-formed prefixes, equal ones in their order. It
+// sorts places: a stable sort of the list itself moves each of its long elements many times.
+func byPrefix[T any](out, list []T, room *places, prefix func(*T) netip.Prefix) []T {
+	*room = (*room)[:0]
 	for i := range list {
 		p := prefix(&list[i])
-		places[i] = place{p.Addr(), p.Bits(), i}
+		*room = append(*room, place{p.Addr(), p.Bits(), i})
 	}
-	slices.SortFunc(places, func(a, b place) int {
+	slices.SortFunc(*room, func(a, b place) int {
 		if c := a.addr.Compare(b.addr); c != 0 {
 			return c
 		}
 		return cmp.Or(a.bits-b.bits, a.at-b.at)
 	})
-	out := make([]T, len(list))
-	for i, p := range places {
-		out[i] = list[p.at]
+	out = slices.Grow(out, len(list))
+	for _, p := range *room {
+		out = append(out, list[p.at])
 	}
 	return out
 }
 
-// newIndex makes one. Prefixes must be well formed.
-func newIndex[T any](entries []entry[T]) *index[T] {
-	entries = byPrefix(entries, func(e *entry[T]) netip.Prefix { return e.prefix })
-	x := &index[T]{entries: entries, first: make(map[netip.Prefix]int, len(entries))}
-	for i, e := range slices.Backward(entries) {
-		x.first[e.prefix] = i
-		x.lengths[family(e.prefix)][e.prefix.Bits()] = true
+// add takes a prefix, which must be well formed, for the next build.
+func (x *index[T]) add(p netip.Prefix, value T) { x.added = append(x.added, entry[T]{p, value}) }
+
+// build makes x the index of what was added since the last time.
+func (x *index[T]) build(room *places) {
+	x.entries = byPrefix(x.entries[:0], x.added, room, func(e *entry[T]) netip.Prefix { return e.prefix })
+	x.added, x.first, x.lengths = x.added[:0], emptied(x.first), [2][129]bool{}
+	for i := range slices.Backward(x.entries) {
+		p := x.entries[i].prefix
+		x.first[p], x.lengths[family(p)][p.Bits()] = i, true
 	}
-	return x
+}
+
+// emptied returns an empty map, in the memory of m if there is any.
+func emptied[K comparable, V any](m map[K]V) map[K]V {
+	if m == nil {
+		return make(map[K]V)
+	}
+	clear(m)
+	return m
 }
 
 // covering yields the values of all prefixes that contain p or equal it, the

@@ -17,6 +17,8 @@ const (
 	// between probes of one that does for each peer more: less than a probe a second in all.
 	restAbove = 32
 	restShare = 1250 * time.Millisecond
+	// Peers beyond restTwiceAbove count twice, which makes up for keeping their ways open.
+	restTwiceAbove = 400
 	// keepTogether is how often ways are kept open: waking up costs more than sending.
 	keepTogether = time.Second
 	// busyFor is how long a path counts as used after a packet that it was told of, which is
@@ -66,7 +68,7 @@ func (pe *peer) restInterval() time.Duration {
 	if !pe.mayRest {
 		return p.pathInterval()
 	}
-	return max(p.pathInterval(), time.Duration(len(p.peers)-restAbove)*restShare)
+	return max(p.pathInterval(), time.Duration(len(p.peers)-restAbove+max(0, len(p.peers)-restTwiceAbove))*restShare)
 }
 
 // rested is the pause between probes of an address that has the pause d while packets are sent.
