@@ -30,21 +30,31 @@ const withoutImages = `ctr -n k8s.io images ls -q | xargs -r ctr -n k8s.io image
 // both and the worker alone.
 func newBareDesk(t *testing.T, source, both, worker string) *desk {
 	t.Helper()
-	d := newWorld(t, kubelab.Options{Hosts: []string{"master01", "node01"}, Bare: true})
+	return newBareDeskOf(t, "", source, both, worker)
+}
+
+// newBareDeskOf does so for a minor version; empty means that of the run.
+func newBareDeskOf(t *testing.T, minor, source, both, worker string) *desk {
+	t.Helper()
+	d := newWorld(t, kubelab.Options{Version: minor, Hosts: []string{"master01", "node01"}, Bare: true})
 	for name, script := range map[string]string{"master01": both, "node01": both + worker} {
 		if _, err := d.world.Host(name).Exec(t.Context(), "sh", "-ec", script); err != nil {
 			t.Fatal(err)
 		}
 	}
 	d.before = d.snapshots()
+	d.writeTwoHosts(strings.TrimPrefix(d.world.Assets().Version(), "v"), source)
+	return d
+}
+
+func (d *desk) writeTwoHosts(version, source string) {
+	d.t.Helper()
 	plugin := "io.containerd.grpc.v1.cri"
 	if d.containerd2() {
 		plugin = "io.containerd.cri.v1.runtime"
 	}
-	version := strings.TrimPrefix(d.world.Assets().Version(), "v")
 	text := strings.Replace(fmt.Sprintf(twoHosts, version, plugin), "  name: planet\n", "  name: planet\n"+source, 1)
 	d.writeInventory([]byte(text))
-	return d
 }
 
 func (d *desk) containerd2() bool { return strings.HasPrefix(d.world.Assets().Version(), "v1.37.") }
