@@ -37,6 +37,7 @@ localAPIEndpoint: {advertiseAddress: %[2]s}
 bootstrapTokens: [{token: %[3]s}]
 certificateKey: %[4]s
 nodeRegistration:
+  ignorePreflightErrors: [SystemVerification] # from 1.35 on it refuses the cgroups of the laboratory
   kubeletExtraArgs: [{name: node-ip, value: %[2]s}]
 ---
 apiVersion: kubeadm.k8s.io/v1beta4
@@ -65,6 +66,7 @@ kind: JoinConfiguration
 discovery:
   bootstrapToken: {apiServerEndpoint: "192.168.10.253:6443", token: %[2]s, unsafeSkipCAVerification: true}
 nodeRegistration:
+  ignorePreflightErrors: [SystemVerification] # from 1.35 on it refuses the cgroups of the laboratory
   kubeletExtraArgs: [{name: node-ip, value: %[1]s}]
 `
 	joinPlane = `controlPlane:
