@@ -130,7 +130,7 @@ func (c *control) apply(ctx context.Context) error {
 		stack.SetNarrow(narrow)
 		stack.SetFilter(filter)
 	}
-	added := newPeers(had.Peers, want.Peers)
+	added := newPeers(had, want)
 	c.openSessions(added)
 	c.roster.configured(want.Peers)
 	c.mu.Lock()
@@ -158,13 +158,10 @@ func (c *control) apply(ctx context.Context) error {
 	return nil
 }
 
-// newPeers are those of want that had lacks. Both are ascending.
-func newPeers(had, want []engine.Peer) (out []engine.Peer) {
-	for _, p := range want {
-		for len(had) > 0 && compareIDs(had[0].ID, p.ID) < 0 {
-			had = had[1:]
-		}
-		if len(had) == 0 || had[0].ID != p.ID {
+// newPeers are those of want that had lacks.
+func newPeers(had, want engine.Desired) (out []engine.Peer) {
+	for _, p := range want.Peers {
+		if !hasPeer(had, p.ID) {
 			out = append(out, p)
 		}
 	}
@@ -341,20 +338,13 @@ func (c *control) announce(had, want engine.Desired, added []engine.Peer) {
 			c.events.emit(e)
 		}
 	}
-	old, removed := had.Routes, []engine.Route(nil)
-	for _, r := range want.Routes { // both are ascending
-		for len(old) > 0 && old[0].Prefix != r.Prefix && old[0].Prefix.Compare(r.Prefix) < 0 {
-			removed, old = append(removed, old[0]), old[1:]
-		}
-		before, existed := old, len(old) > 0 && old[0].Prefix == r.Prefix
-		if existed {
-			old = old[1:]
-		}
+	for _, r := range want.Routes {
+		at, existed := findRoute(had, r.Prefix)
 		e := Event{Kind: EventRouteAdded, Gateway: r.Name, Site: r.Site, Prefix: r.Prefix, Text: r.Why}
 		switch {
 		case !existed:
 			c.log.Info("route added", "route", r.Prefix, "peer", r.Name, "site", r.Site)
-		case before[0].Peer != r.Peer:
+		case had.Routes[at].Peer != r.Peer:
 			e.Kind = EventRouteMoved
 			c.log.Info("route moved", "route", r.Prefix, "peer", r.Name, "site", r.Site)
 		default:
@@ -362,7 +352,10 @@ func (c *control) announce(had, want engine.Desired, added []engine.Peer) {
 		}
 		c.events.emit(e)
 	}
-	for _, r := range append(removed, old...) {
+	for _, r := range had.Routes {
+		if _, stays := findRoute(want, r.Prefix); stays {
+			continue
+		}
 		c.events.emit(Event{Kind: EventRouteRemoved, Gateway: r.Name, Site: r.Site, Prefix: r.Prefix})
 		c.log.Info("route removed", "route", r.Prefix, "peer", r.Name, "site", r.Site)
 	}
@@ -405,6 +398,10 @@ func hasPeer(d engine.Desired, id GatewayID) bool {
 
 func findPeer(d engine.Desired, id GatewayID) (int, bool) {
 	return slices.BinarySearchFunc(d.Peers, id, func(p engine.Peer, id GatewayID) int { return compareIDs(p.ID, id) })
+}
+
+func findRoute(d engine.Desired, p netip.Prefix) (int, bool) {
+	return slices.BinarySearchFunc(d.Routes, p, func(r engine.Route, p netip.Prefix) int { return r.Prefix.Compare(p) })
 }
 
 // hostChanged is called when addresses or routes of the host change.

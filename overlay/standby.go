@@ -97,7 +97,7 @@ func (ds *drains) senders(in engine.Inputs, d engine.Desired, now time.Time) map
 func senders(d engine.Desired) map[netip.Prefix][]trust.ExchangeKey {
 	out := make(map[netip.Prefix][]trust.ExchangeKey)
 	for _, s := range d.Standby {
-		at, routed := slices.BinarySearchFunc(d.Routes, s.Prefix, func(r engine.Route, p netip.Prefix) int { return r.Prefix.Compare(p) })
+		at, routed := findRoute(d, s.Prefix)
 		if !routed { // as those of the own site
 			continue
 		}
