@@ -35,19 +35,25 @@ const warmRun = 1 << 62
 // warm sends a few datagrams until one is answered, for a second at most: until the hardware
 // address of the next hop is known, and until a mesh has a path, datagrams are lost
 // that would not be lost later.
-func (a *agent) warm(ctx context.Context, job *echoJob) error {
+func (a *agent) warm(ctx context.Context, job *echoJob) (answered bool, err error) {
 	const tries, gap = 10, 100 * time.Millisecond
-	_, err := a.echoes(ctx, &echoJob{Peer: job.Peer, Run: job.Run | warmRun, Probes: tries, Interval: int64(gap)}, true)
-	return err
+	e, err := a.echoes(ctx, &echoJob{Peer: job.Peer, Run: job.Run | warmRun, Probes: tries, Interval: int64(gap)}, true)
+	return err == nil && e.Answered > 0, err
 }
 
 // echo sends job.Probes datagrams, one each job.Interval, and waits for
 // the last answers.
 func (a *agent) echo(ctx context.Context, job *echoJob) (*echoResult, error) {
-	if err := a.warm(ctx, job); err != nil {
+	warm, err := a.warm(ctx, job)
+	if err != nil {
 		return nil, err
 	}
-	return a.echoes(ctx, job, false)
+	e, err := a.echoes(ctx, job, false)
+	if err != nil {
+		return nil, err
+	}
+	e.Cold = !warm
+	return e, nil
 }
 
 // echoes ends with the first answer if first is true.

@@ -286,6 +286,26 @@ func TestMeasuresWhatLinksDo(t *testing.T) {
 	l.want(slices.DeleteFunc(faults, func(f Fault) bool { return f.ID == "etcd-rtt-high" }), "loss-one-way: m3", "mtu-one-way: w1", "reordering: w2")
 }
 
+// The router misses two answers of m3, and so has no hardware address for it until the third second.
+func TestSlowStartOfAWayIsNoLoss(t *testing.T) {
+	l := newLab(t)
+	l.o.Probes, l.o.Linger = 600, 2*time.Second // more than a kernel keeps for a neighbour
+	router, err := l.w.Host("r").Run(t.Context(), "cat", "/sys/class/net/eth1/address")
+	if err != nil {
+		t.Fatal(err)
+	}
+	l.run("m3", "ip", "neighbour", "add", "10.1.0.1", "lladdr", strings.TrimSpace(router), "dev", "eth0")
+	l.run("r", "nft", "add table netdev t; add chain netdev t i { type filter hook ingress device eth1 priority 0; }; "+
+		"add rule netdev t i arp operation reply arp saddr ip 10.1.0.13 numgen inc mod 1000 < 2 drop")
+	r, faults := l.check()
+	l.want(faults)
+	for _, other := range []string{"w1", "w2"} {
+		if p := r.Pair(other, "m3"); p.Sent != l.o.Probes || p.Received != p.Sent {
+			t.Errorf("%s to m3: %d of %d arrive", other, p.Received, p.Sent)
+		}
+	}
+}
+
 func TestRouterThatSaysSoIsNoBlackHole(t *testing.T) {
 	l := newLab(t)
 	l.run("r", "ip", "route", "replace", "10.2.0.0/24", "dev", "eth2", "mtu", "lock", "1420")

@@ -127,6 +127,8 @@ type echoResult struct {
 	AnsweredBy netip.Addr `json:"answeredBy,omitzero"`
 	// SendError is why the own kernel refused to send.
 	SendError string `json:"sendError,omitempty"`
+	// Cold says that the run began although nothing before it was answered.
+	Cold bool `json:"cold,omitempty"`
 }
 
 // quantum is a distribution of round trips, in nanoseconds.

@@ -179,10 +179,19 @@ func (m *measurement) connect(ctx context.Context, p *Pair, from, to int) {
 	p.Ports = got.Ports
 }
 
+// secondRun marks a run that takes the place of the first.
+const secondRun = 1 << 61
+
 // probe measures the round trip from a to b, then asks b what arrived.
 func (m *measurement) probe(ctx context.Context) {
-	c := m.c
-	e, err := c.askEcho(ctx, m.a, m.b, m.run, c.options.Probes, c.options.Linger)
+	c, run := m.c, m.run
+	e, err := c.askEcho(ctx, m.a, m.b, run, c.options.Probes, c.options.Linger)
+	// The way came up during the run. Each lost question for a hardware address costs a second, in which
+	// datagrams wait or are dropped (retrans_time_ms and unres_qlen in arp(7)): that is neither distance nor loss.
+	if err == nil && e.Cold && e.Answered > 0 {
+		run |= secondRun
+		e, err = c.askEcho(ctx, m.a, m.b, run, c.options.Probes, c.options.Linger)
+	}
 	if err != nil {
 		m.wrong(&m.out, m.a, err)
 		m.wrong(&m.back, m.a, err)
@@ -190,7 +199,7 @@ func (m *measurement) probe(ctx context.Context) {
 	}
 	m.echo = e
 	m.fillRoundTrip()
-	heard, err := c.askCount(ctx, m.b, m.a, m.run, e)
+	heard, err := c.askCount(ctx, m.b, m.a, run, e)
 	if err != nil {
 		m.wrong(&m.out, m.b, err)
 		m.wrong(&m.back, m.b, err)
