@@ -248,6 +248,21 @@ func TestLinkLosesItsShareOfEachDirection(t *testing.T) {
 	}
 }
 
+func TestLossyLinkSparesAddressResolution(t *testing.T) {
+	w := mustStart(t, pairWorld())
+	mustSetLink(t, w, Link{Loss: 0.999999}, Link{Loss: 0.999999})
+	for _, b := range []string{"10.1.0.2", "fd01::2"} {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		if _, err := w.Host("a").Ping(ctx, netip.MustParseAddr(b)); err == nil {
+			t.Errorf("%s answers", b)
+		}
+		cancel()
+		if known := mustRun(t, w.Host("a"), "ip", "neighbour", "show", b); !strings.Contains(known, "lladdr") {
+			t.Errorf("no hardware address of %s: %s", b, known)
+		}
+	}
+}
+
 func TestLinkReordersItsShare(t *testing.T) {
 	w := mustStart(t, pairWorld())
 	mustSetLink(t, w, Link{Delay: 2 * time.Millisecond, Reorder: 0.05}, Link{})

@@ -19,7 +19,8 @@ type Link struct {
 	// Packets keep their order, so in a dense stream, where one waits for the one before it, most delays are near the upper end.
 	Jitter time.Duration
 	// Loss is the share of the packets that is dropped at random, each by itself: 0.01 is one of a hundred, 1 is all
-	// of them. What is below one in a million is none.
+	// of them. What is below one in a million is none. Short of 1 it spares ARP and neighbour discovery: the link stands
+	// for a long way, whose ends do not ask each other for hardware addresses, and one lost answer would stop all for a second.
 	Loss float64
 	// Reorder is the share of the packets that three later ones overtake: enough for TCP to take them for lost. Where
 	// fewer follow, the packet is held back for 10 ms.
@@ -98,7 +99,8 @@ func (l Link) rules() []string {
 	case n >= lossSteps:
 		rules = append(rules, "drop")
 	case n > 0:
-		rules = append(rules, fmt.Sprintf("numgen random mod %d < %d drop", lossSteps, n))
+		rules = append(rules, "ether type arp accept", "icmpv6 type { nd-neighbor-solicit, nd-neighbor-advert } accept",
+			fmt.Sprintf("numgen random mod %d < %d drop", lossSteps, n))
 	}
 	if l.MTU != 0 {
 		rules = append(rules, fmt.Sprintf("meta length > %d drop", l.MTU))
