@@ -131,14 +131,14 @@ func (o *objects) Observe(ctx context.Context, h host.Host) ([]phase.Change, err
 	// What kubectl compares are two answers of the API: if the object's status
 	// changes between them it sees a difference. One that remains is one.
 	for try := 1; ; try++ {
-		differs, err := o.differs(ctx)
+		differs, moved, err := o.differs(ctx)
 		if errors.Is(err, errNoCluster) {
 			return []phase.Change{{What: o.name}}, nil
 		}
 		if err != nil || !differs {
 			return nil, err
 		}
-		if try == diffTries {
+		if !moved || try == diffTries {
 			return []phase.Change{{What: o.name}}, nil
 		}
 		select {
@@ -149,15 +149,19 @@ func (o *objects) Observe(ctx context.Context, h host.Host) ([]phase.Change, err
 	}
 }
 
-// A difference is looked at so often, with such a pause.
+// An object that changes is looked at so often, with such a pause.
 const (
 	diffTries = 4
 	diffPause = 500 * time.Millisecond
 )
 
+// movedLine is in the difference if somebody has written the object between the two answers: a dry
+// run keeps its version (DryRunnableStorage in k8s.io/apiserver, pkg/registry/generic/registry/dryrun.go).
+const movedLine = "\n-  resourceVersion: "
+
 // differs asks the API whether putting the objects would change something.
-func (o *objects) differs(ctx context.Context) (bool, error) {
-	_, err := o.access.run(ctx, func() host.Command {
+func (o *objects) differs(ctx context.Context) (differs, moved bool, _ error) {
+	out, err := o.access.run(ctx, func() host.Command {
 		c := kubectl("diff", "--server-side", "--field-manager", "kubeinit", "--force-conflicts", "-f", "-")
 		c.Env = []string{"KUBECTL_EXTERNAL_DIFF=diff -U0"}
 		c.Stdin = strings.NewReader(string(o.text))
@@ -165,9 +169,9 @@ func (o *objects) differs(ctx context.Context) (bool, error) {
 	})
 	exit, ran := errors.AsType[*host.ExitError](err)
 	if ran && (exit.Code == 1 || o.missing(exit)) {
-		return true, nil
+		return true, out.Truncated || strings.Contains(out.Stdout, movedLine), nil
 	}
-	return false, err
+	return false, false, err
 }
 
 // missing reports whether the object's node is yet to come.
