@@ -175,6 +175,16 @@ func (s *Shaper) Next() (at time.Duration, ok bool) {
 	return at, ok
 }
 
+// Nap is how long to sleep before asking Next again, when that is so far away. A processor that has rested long wakes
+// late, in a virtual machine by some 0.15 ms; woken early, it sleeps lightly for the rest. Dense streams keep it awake.
+func Nap(until time.Duration) time.Duration {
+	const long, lead = time.Millisecond, 200 * time.Microsecond
+	if until > long {
+		return until - lead
+	}
+	return max(0, until)
+}
+
 // Leave returns the packets that leave by now, at most n. They are valid until its next call.
 func (s *Shaper) Leave(now time.Duration, n int) []Packet {
 	for _, p := range s.left {

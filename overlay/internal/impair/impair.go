@@ -56,7 +56,7 @@ type Line struct {
 	lengths []int // of its prefixes, ascending
 	paths   map[Way]*shaper.Path
 	shaper  *shaper.Shaper
-	wakes   time.Duration // when run looks again
+	wakes   time.Duration // by when send looks again
 }
 
 // Open returns one that impairs nothing yet. virtual says that time may be that of testing/synctest.
@@ -174,7 +174,7 @@ func (l *Line) arriveLocked(way Way, packet shaper.Packet) bool {
 func (l *Line) wakeLocked() {
 	if at, ok := l.shaper.Next(); ok && at < l.wakes {
 		l.wakes = at
-		l.alarm.set(at - time.Since(l.began))
+		l.alarm.set(shaper.Nap(at - time.Since(l.began)))
 	}
 }
 
