@@ -33,8 +33,8 @@ type news struct {
 	}
 	prober interface {
 		Accuse(GatewayID)
-		Ask(GatewayID)
 		Kick(GatewayID)
+		Suspect(GatewayID)
 	}
 }
 
@@ -94,7 +94,7 @@ func (n *news) heardSuspicion(from GatewayID, b []byte) {
 		n.heardTestimony(from, witness, id)
 	case n.roster.isNews(id, true):
 		n.count("suspicion.news")
-		n.prober.Ask(id)
+		n.prober.Suspect(id)
 		n.tell(b, "suspicion "+id.String())
 	}
 }

@@ -159,7 +159,7 @@ func (p *parts) build() (err error) {
 	b, s, g, r := p.board, p.self, p.registry, p.roster
 	p.names, p.lans = newNames(b, p.cfg), new(lanWatch)
 	p.prover = path.New(path.Config{
-		Send: p.port, KeepOpen: p.port.KeepOpen, Seed: binary.BigEndian.Uint64(s.id[8:]),
+		Send: p.port, KeepOpen: p.port.KeepOpen, Self: s.id, Seed: binary.BigEndian.Uint64(s.id[8:]),
 		Allowed: func(c path.Candidate) bool {
 			return p.where.rules().usable(c.Way.Addr(), c.Source == path.Proven || c.Source == path.Configured)
 		},

@@ -195,6 +195,7 @@ func (n nobody) SetPath(_ GatewayID, a via.Way)        { n.add("port: path " + a
 func (n nobody) SetBoot(GatewayID, trust.BootID) error { return nil }
 func (n nobody) Kick(GatewayID)                        { n.add("asked soon") }
 func (n nobody) Ask(GatewayID)                         { n.add("asked") }
+func (n nobody) Suspect(GatewayID)                     { n.add("asked") }
 func (n nobody) Accuse(GatewayID)                      { n.add("accused") }
 func (nobody) SetRests(GatewayID, bool)                {}
 func (nobody) SetFits(GatewayID, int)                  {}

@@ -31,6 +31,9 @@ type Config struct {
 	// nothing is sent.
 	KeepOpen func(via.Way)
 
+	// Self is this gateway, from which Suspect counts its neighbours.
+	Self trust.GatewayID
+
 	// Seed should be another one in each gateway, so that not all ask a peer at the same time.
 	Seed uint64
 
@@ -128,6 +131,7 @@ type Prover struct {
 	waiters     queue[*address] // unproven addresses that are due and wait for the budget
 	sweep       sweep
 	lookout     lookout
+	rollCall    time.Time // when the neighbours were asked last
 	planned     time.Time // of the next round
 	joined      bool      // an address began to wait since the last round
 	outstanding map[[16]byte]*attempt
@@ -276,8 +280,11 @@ func (p *Prover) Heard(id trust.GatewayID, boot trust.BootID) {
 func (p *Prover) Ask(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	if pe := p.peers[id]; pe != nil && pe.path != nil && pe.path.alive() && pe.path.burst == 0 {
-		now := time.Now()
+	p.askNow(p.peers[id], time.Now())
+}
+
+func (p *Prover) askNow(pe *peer, now time.Time) {
+	if pe != nil && pe.path != nil && pe.path.alive() && pe.path.burst == 0 {
 		pe.path.due = earliest(pe.path.due, now)
 		p.schedule(pe, now)
 		p.pokeIfEarlier()

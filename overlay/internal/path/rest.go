@@ -1,6 +1,9 @@
 package path
 
 import (
+	"bytes"
+	"maps"
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
@@ -24,6 +27,9 @@ const (
 	// busyFor is how long a path counts as used after a packet that it was told of, which is
 	// the first after each probe.
 	busyFor = 2 * pathMost
+	// neighbours is how many peers are asked beside a suspect, once in rollCallPause at most.
+	neighbours    = 3
+	rollCallPause = 5 * time.Second
 )
 
 // SetRests says whether the path of a peer may rest. One that does not know of that takes the
@@ -33,6 +39,25 @@ func (p *Prover) SetRests(id trust.GatewayID, may bool) {
 	defer p.mu.Unlock()
 	if pe := p.peers[id]; pe != nil {
 		pe.mayRest = may
+	}
+}
+
+// Suspect asks a peer that another gateway misses. Gateways seldom die alone, and of many the last is found
+// late by chance: so where paths rest, each also asks those whose IDs follow its own, and together they ask all.
+func (p *Prover) Suspect(id trust.GatewayID) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	now := time.Now()
+	p.askNow(p.peers[id], now)
+	if len(p.peers) <= restAbove || now.Sub(p.rollCall) < rollCallPause {
+		return
+	}
+	p.rollCall = now
+	compare := func(a, b trust.GatewayID) int { return bytes.Compare(a[:], b[:]) }
+	ring := slices.SortedFunc(maps.Keys(p.peers), compare)
+	next, _ := slices.BinarySearchFunc(ring, p.cfg.Self, compare)
+	for i := range neighbours {
+		p.askNow(p.peers[ring[(next+i)%len(ring)]], now)
 	}
 }
 

@@ -1,6 +1,8 @@
 package path
 
 import (
+	"fmt"
+	"slices"
 	"net/netip"
 	"sync/atomic"
 	"testing"
@@ -112,4 +114,43 @@ func TestLookoutIsRelieved(t *testing.T) {
 			t.Errorf("%d of two peers had their turn", len(served))
 		}
 	})
+}
+
+func TestSuspicionHasTheNeighboursAskedButNotWithoutEnd(t *testing.T) {
+	for strangers, want := range map[int][]int{0: {2}, 400: {2, 4, 5, 6}} {
+		synctest.Test(t, func(t *testing.T) {
+			n := newNetwork(t)
+			a := n.add(3, Config{Self: gatewayID(3)}, "192.0.2.3:51820")
+			n.run(a)
+			a.strangers(strangers)
+			pass(time.Minute)
+			for _, i := range []int{1, 2, 4, 5, 6, 7} {
+				a.knows(n.add(i, Config{}, fmt.Sprintf("192.0.2.%d:51820", i)))
+			}
+			pass(time.Minute + lookoutPause/2) // no other probe is under way then
+			asked := func() (numbers []int) { // because of a suspicion about 2
+				at := time.Now()
+				a.prover.Suspect(gatewayID(2))
+				synctest.Wait()
+				a.prover.mu.Lock()
+				defer a.prover.mu.Unlock()
+				for _, probe := range a.prover.sent {
+					if probe.sent.Equal(at) {
+						numbers = append(numbers, int(probe.peer.id[1]))
+					}
+				}
+				slices.Sort(numbers)
+				return numbers
+			}
+			for _, step := range []struct {
+				after time.Duration
+				want  []int
+			}{{0, want}, {rollCallPause - time.Second, []int{2}}, {time.Second, want}} {
+				pass(step.after)
+				if got := asked(); !slices.Equal(got, step.want) {
+					t.Errorf("%d strangers, %v later: asked %v, want %v", strangers, step.after, got, step.want)
+				}
+			}
+		})
+	}
 }
