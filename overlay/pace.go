@@ -45,7 +45,7 @@ func (p *pace) putOff() {
 func (p *pace) wait(ctx context.Context, gateways int) {
 	pause := time.Duration(gateways) * applyShare
 	if pause > maxApplyPause {
-		pause = min(pause*time.Duration(gateways)/paceAbove, longestPause)
+		pause = min(paced(pause, gateways), longestPause)
 		if p.limit.SetLimit(rate.Every(pause)); p.limit.Allow() {
 			pause = maxApplyPause
 		}

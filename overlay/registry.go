@@ -159,9 +159,11 @@ func sameSite(a, b trust.Chain) bool {
 const paceAbove = 200
 
 // paced is a pause between such looks, longer in larger meshes, so that they cost the same.
-func (g *registry) paced(d time.Duration) time.Duration {
-	return max(d, d*time.Duration(g.book.Len())/paceAbove)
+func paced(d time.Duration, gateways int) time.Duration {
+	return max(d, d*time.Duration(gateways)/paceAbove)
 }
+
+func (g *registry) paced(d time.Duration) time.Duration { return paced(d, g.book.Len()) }
 
 // sortedRecords are the records of all gateways that have not left and were not removed, by name.
 func (g *registry) sortedRecords() []*record.Record {

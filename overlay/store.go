@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 	"sync"
+	"unique"
 )
 
 // Store keeps a gateway's state: keys, certificate, records, ledger. Names
@@ -146,8 +147,8 @@ func unsealFile(name string, sealed []byte) ([]byte, error) {
 // MemStore keeps state in memory: for programs whose gateway does not outlive
 // them, and for simulations. The zero value is ready.
 type MemStore struct {
-	mu     sync.Mutex // guards all below
-	files  map[string][]byte
+	mu     sync.Mutex                       // guards all below
+	files  map[string]unique.Handle[string] // equal ones share memory: the gateways of a simulation store the same records
 	locked bool
 }
 
@@ -159,7 +160,7 @@ func (s *MemStore) Load(name string) ([]byte, error) {
 	if !ok {
 		return nil, fmt.Errorf("%s: %w", name, fs.ErrNotExist)
 	}
-	return bytes.Clone(b), nil
+	return []byte(b.Value()), nil
 }
 
 // Save implements Store.
@@ -167,9 +168,9 @@ func (s *MemStore) Save(name string, b []byte) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.files == nil {
-		s.files = make(map[string][]byte)
+		s.files = make(map[string]unique.Handle[string])
 	}
-	s.files[name] = bytes.Clone(b)
+	s.files[name] = unique.Make(string(b))
 	return nil
 }
 
@@ -200,9 +201,9 @@ func (s *MemStore) Lock() (func() error, error) {
 // NewMemStore returns a store with a copy of files, by name; nil means an empty
 // one.
 func NewMemStore(files map[string][]byte) *MemStore {
-	s := &MemStore{files: make(map[string][]byte, len(files))}
+	s := &MemStore{files: make(map[string]unique.Handle[string], len(files))}
 	for name, b := range files {
-		s.files[name] = bytes.Clone(b)
+		s.files[name] = unique.Make(string(b))
 	}
 	return s
 }
@@ -213,7 +214,7 @@ func (s *MemStore) Files() map[string][]byte {
 	defer s.mu.Unlock()
 	out := make(map[string][]byte, len(s.files))
 	for name, b := range s.files {
-		out[name] = bytes.Clone(b)
+		out[name] = []byte(b.Value())
 	}
 	return out
 }

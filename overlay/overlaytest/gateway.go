@@ -30,10 +30,10 @@ type Gateway struct {
 	behind []NATOptions // that hide it, the outermost first
 	nats   []*NAT       // of behind
 	disk   *disk
-	backup files           // the disk as it was right after the first join
-	second bool            // of two gateways of its site
-	routes []overlay.Route // nil: all that is granted
-	offset atomic.Int64    // of its clock, in nanoseconds
+	backup *overlay.MemStore // the disk as it was right after the first join
+	second bool              // of two gateways of its site
+	routes []overlay.Route   // nil: all that is granted
+	offset atomic.Int64      // of its clock, in nanoseconds
 
 	mesh   *overlay.Mesh // nil: does not run
 	inside seam.Inside   // of mesh
@@ -98,7 +98,7 @@ func (g *Gateway) Start() error {
 	}
 	g.mesh, g.began = m, time.Now()
 	if g.backup == nil {
-		g.backup = g.disk.copy()
+		g.backup = g.disk.open().Clone()
 	}
 	return nil
 }
