@@ -122,15 +122,15 @@ bench-policy: build ## what 1,000 rules cost, for docs/policy.md; root, a minute
 
 TESTBED := .ci/deps ip nft && .ci/netadmin go run ./internal/bench/paths -meshd bin/meshd -doc docs/testbed.md -beside 6
 
-bench-impair: build ## how true delay, loss and rate of an impairment are, for docs/testbed.md; root, a minute
+bench-impair: build ## how true delay, loss and rate of an impairment are, for docs/testbed.md; root, three minutes
 	$(TESTBED) $@
 
 bench-unimpaired: build ## what it costs packets that they could be impaired, for docs/testbed.md; root, three minutes
 	$(TESTBED) $@
 
-bench-netem: build ## bench-impair beside tc netem in QEMU; root, two minutes
+bench-netem: build ## bench-impair beside tc netem in QEMU; root, three minutes
 	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && $(STATIC) -o bin/tools/ ./internal/bench/paths
-	GUEST_MEMORY=1024 .ci/guest -p ip -p nft -p tc -f bin/meshd:/meshd -f bin/tools/paths:/paths '/paths -meshd /meshd $@'
+	GUEST_ACCEL=$${GUEST_ACCEL:-icount} GUEST_MEMORY=1024 .ci/guest -p ip -p nft -p tc -f bin/meshd:/meshd -f bin/tools/paths:/paths '/paths -meshd /meshd $@'
 
 bench-replay: build bin/tools/etcd ## a recorded world beside its replay, with etcd in both, for docs/testbed.md; root, two minutes
 	$(TESTBED) $@

@@ -17,6 +17,9 @@ import (
 // z99 is how many standard errors a confidence interval of 99 % has on each side.
 const z99 = 2.576
 
+// delayRounds is how often a delay is set and taken away.
+const delayRounds = 31
+
 // impairer makes the way from a to b as a link says; the zero Link ends that.
 type impairer struct {
 	name    string
@@ -61,7 +64,7 @@ func (b bench) netem(ctx context.Context) (string, error) {
 // truth compares what was asked for with what datagrams meet.
 func (b bench) truth(ctx context.Context, rate int64, impairers ...impairer) (string, error) {
 	var text strings.Builder
-	fmt.Fprintf(&text, "| by | delay 50ms: median above it | loss 5%%: lost (99 %% interval) | %v: off by |\n|---|---:|---:|---:|\n", planet.Link{Rate: rate})
+	fmt.Fprintf(&text, "| by | the way without | delay 50ms: median above it (quartiles) | loss 5%%: lost (99 %% interval) | %v: off by |\n|---|---:|---:|---:|---:|\n", planet.Link{Rate: rate})
 	_, err := meshlab.Visit(ctx, b.meshd, meshlab.TestBed([]string{"a", "b"}), func(w *meshlab.Internet) error {
 		for _, by := range impairers {
 			row, err := by.row(ctx, w, rate)
@@ -88,10 +91,10 @@ func (by impairer) row(ctx context.Context, w *meshlab.Internet, rate int64) (_ 
 		}
 		return arrivals
 	}
-	var plain, delayed []netlab.Arrival
-	for range 3 {
-		plain = append(plain, send(planet.Link{}, 50, 20*time.Millisecond)...)
-		delayed = append(delayed, send(planet.Link{Delay: delay}, 50, 20*time.Millisecond)...)
+	var plain, above []time.Duration // of each round: the speed of a shared machine drifts by more than is measured
+	for i := range delayRounds {
+		plain = append(plain, median(send(planet.Link{}, 25, 20*time.Millisecond)))
+		above = append(above, median(send(planet.Link{Delay: delay}, 25, 20*time.Millisecond))-plain[i]-delay)
 	}
 	airtime := time.Duration(size * 8 * int64(time.Second) / rate)
 	count := max(2000, int(5*time.Second/airtime))
@@ -102,7 +105,9 @@ func (by impairer) row(ctx context.Context, w *meshlab.Internet, rate int64) (_ 
 	}
 	carried := float64((len(full)-1)*(size+by.headers)*8) / (full[len(full)-1].At - full[0].At).Seconds()
 	interval := z99 * math.Sqrt(loss*(1-loss)/float64(count))
-	return fmt.Sprintf("| %s | %.3f ms | %.2f %% (%.2f to %.2f) | %+.2f %% |\n", by.name, ms(median(delayed)-median(plain)-delay),
+	at := func(d []time.Duration, percent int) float64 { return ms(generated.Percentile(d, percent)) }
+	return fmt.Sprintf("| %s | %.2f ms | %.3f ms (%.2f to %.2f) | %.2f %% (%.2f to %.2f) | %+.2f %% |\n",
+		by.name, at(plain, 50), at(above, 50), at(above, 25), at(above, 75),
 		100*lost, 100*(loss-interval), 100*(loss+interval), 100*(carried/float64(rate)-1)), nil
 }
 
