@@ -2,8 +2,8 @@ package path
 
 import (
 	"fmt"
-	"slices"
 	"net/netip"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -128,7 +128,7 @@ func TestSuspicionHasTheNeighboursAskedButNotWithoutEnd(t *testing.T) {
 				a.knows(n.add(i, Config{}, fmt.Sprintf("192.0.2.%d:51820", i)))
 			}
 			pass(time.Minute + lookoutPause/2) // no other probe is under way then
-			asked := func() (numbers []int) { // because of a suspicion about 2
+			asked := func() (numbers []int) {  // because of a suspicion about 2
 				at := time.Now()
 				a.prover.Suspect(gatewayID(2))
 				synctest.Wait()
