@@ -18,7 +18,8 @@ func (d *disk) crash() { d.replace(d.open()) }
 
 // replace makes the disk a copy of a store; nil empties it.
 func (d *disk) replace(with *overlay.MemStore) {
-	if d.store = nil; with != nil {
+	d.store = nil
+	if with != nil {
 		d.store = with.Clone()
 	}
 }

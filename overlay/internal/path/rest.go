@@ -1,7 +1,6 @@
 package path
 
 import (
-	"bytes"
 	"maps"
 	"slices"
 	"time"
@@ -53,11 +52,8 @@ func (p *Prover) Suspect(id trust.GatewayID) {
 		return
 	}
 	p.rollCall = now
-	compare := func(a, b trust.GatewayID) int { return bytes.Compare(a[:], b[:]) }
-	ring := slices.SortedFunc(maps.Keys(p.peers), compare)
-	next, _ := slices.BinarySearchFunc(ring, p.cfg.Self, compare)
-	for i := range neighbours {
-		p.askNow(p.peers[ring[(next+i)%len(ring)]], now)
+	for _, pe := range ring(slices.Collect(maps.Values(p.peers)), p.cfg.Self)[:neighbours] {
+		p.askNow(pe, now)
 	}
 }
 

@@ -45,20 +45,24 @@ func (p *Prover) sweepIfDue(now time.Time) {
 	if p.sweep.due.IsZero() || p.sweep.due.After(now) {
 		return
 	}
-	from := p.sweep.from
 	var away []*peer
 	for _, pe := range p.peers {
 		if !pe.watch.alive {
 			away = append(away, pe)
 		}
 	}
-	slices.SortFunc(away, func(a, b *peer) int { return bytes.Compare(a.id[:], b.id[:]) })
-	first, _ := slices.BinarySearchFunc(away, from, func(pe *peer, id trust.GatewayID) int { return bytes.Compare(pe.id[:], id[:]) })
 	at := now
-	for _, pe := range slices.Concat(away[first:], away[:first]) {
+	for _, pe := range ring(away, p.sweep.from) {
 		pe.hurry(at, p.limits.budget.KickPause)
 		p.schedule(pe, now)
 		at = at.Add(min(sweepStep, sweepMost/time.Duration(len(away))))
 	}
 	p.sweep = sweep{free: at.Add(sweepRest)}
+}
+
+// ring sorts peers by their IDs, and returns them from an ID on and around the end.
+func ring(peers []*peer, from trust.GatewayID) []*peer {
+	slices.SortFunc(peers, func(a, b *peer) int { return bytes.Compare(a.id[:], b.id[:]) })
+	first, _ := slices.BinarySearchFunc(peers, from, func(pe *peer, id trust.GatewayID) int { return bytes.Compare(pe.id[:], id[:]) })
+	return slices.Concat(peers[first:], peers[:first])
 }
