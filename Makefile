@@ -143,7 +143,7 @@ COUNTS   ?= 4,20,100
 DELAYS   ?= 100ms,300ms,500ms
 MANIFEST ?= examples/experiment/deployment.yaml
 OUT      ?= results
-experiment: build ## how long COUNTS containers take to start at DELAYS in a real cluster, RUNS times, into OUT; root, half an hour
+experiment: build ## how long COUNTS containers take to start at DELAYS in a real cluster, RUNS times, into OUT; root, 45 minutes
 	.ci/deps ip nft && go run ./examples/experiment -lab -runs $(RUNS) -counts $(COUNTS) -delays $(DELAYS) -manifest $(MANIFEST) -out $(OUT)
 
 experiment-blocks: build ## blocks spread by gossip over a recorded planet, on the mesh and in virtual time; root, two minutes
