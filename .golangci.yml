@@ -36,12 +36,12 @@ linters:
           list-mode: lax
           files: ["${base-path}/examples/**"]
           deny:
-            - {pkg: github.com/planetmesh/planetmesh, desc: an example shows package overlay; beside it only internal/netlab may stand}
+            - {pkg: github.com/planetmesh/planetmesh, desc: an example shows package overlay; beside it only internal/lab/netlab may stand}
           allow:
             - github.com/planetmesh/planetmesh/overlay
             - github.com/planetmesh/planetmesh/examples
             - github.com/planetmesh/planetmesh/planet$
-            - github.com/planetmesh/planetmesh/internal/netlab
+            - github.com/planetmesh/planetmesh/internal/lab/netlab
         embed:
           list-mode: lax
           files: ["${base-path}/examples/embed/**"]
@@ -100,7 +100,7 @@ linters:
             - github.com/planetmesh/planetmesh/overlay/internal/tunif$
         foundation:
           list-mode: lax
-          files: ["${base-path}/internal/netlab/**", "${base-path}/internal/natbox/**", "${base-path}/internal/cli/**", "${base-path}/internal/plaintext/**", "${base-path}/internal/version/**", "!${base-path}/internal/netlab/meshlab/**"]
+          files: ["${base-path}/internal/lab/netlab/**", "${base-path}/internal/natbox/**", "${base-path}/internal/cli/**", "${base-path}/internal/plaintext/**", "${base-path}/internal/version/**", "!${base-path}/internal/lab/meshlab/**"]
           deny:
             - {pkg: github.com/planetmesh/planetmesh, desc: what everything stands on imports nothing of it}
           allow:
@@ -147,12 +147,12 @@ linters:
             - {pkg: golang.zx2c4.com, desc: pure functions of their input}
         hostnet:
           list-mode: lax
-          files: [$all, "!${base-path}/overlay/internal/hostnet/**", "!${base-path}/internal/netlab/**"]
+          files: [$all, "!${base-path}/overlay/internal/hostnet/**", "!${base-path}/internal/lab/netlab/**"]
           deny:
             - {pkg: github.com/vishvananda, desc: netlink belongs to hostnet and netlab}
         gossip:
           list-mode: lax
-          files: [$all, "!${base-path}/overlay/internal/gossip/**", "!${base-path}/internal/sim/baseline/**"]
+          files: [$all, "!${base-path}/overlay/internal/gossip/**", "!${base-path}/internal/lab/sim/baseline/**"]
           deny:
             - {pkg: github.com/hashicorp/memberlist, desc: memberlist belongs to gossip}
         unix:
@@ -168,7 +168,7 @@ linters:
             - "!${base-path}/overlay/internal/impair/**"
             - "!${base-path}/overlay/internal/fw/**"
             - "!${base-path}/overlay/openvpn/**"
-            - "!${base-path}/internal/netlab/**"
+            - "!${base-path}/internal/lab/netlab/**"
             - "!${base-path}/internal/cli/**"
             - "!${base-path}/kubeinit/internal/preflight/**"
             - "!${base-path}/kubeinit/internal/proof/**"

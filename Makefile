@@ -70,11 +70,11 @@ integration: ## tests in network namespaces; fails without CAP_NET_ADMIN
 	.ci/netadmin .ci/tagged integration -race -parallel 4 -timeout 10m
 
 e2e: deps ## built binaries in whole worlds, each test three times; root, minutes
-	.ci/netadmin go test -tags integration -count=3 -timeout 30m ./internal/netlab/meshlab
+	.ci/netadmin go test -tags integration -count=3 -timeout 30m ./internal/lab/meshlab
 
 e2e-released: deps build ## a mesh of the released meshd is upgraded gateway by gateway, and uses what is new; root, a minute
 	rm -rf bin/released && mkdir bin/released && git archive 6cc756b | tar -x -C bin/released && $(subst go build,go -C bin/released build,$(STATIC)) -o ../tools/meshd-released ./meshd && rm -r bin/released
-	MESHD=$(CURDIR)/bin/meshd MESHD_RELEASED=$(CURDIR)/bin/tools/meshd-released .ci/netadmin go test -tags released -count=1 -v -run Released ./internal/netlab/meshlab
+	MESHD=$(CURDIR)/bin/meshd MESHD_RELEASED=$(CURDIR)/bin/tools/meshd-released .ci/netadmin go test -tags released -count=1 -v -run Released ./internal/lab/meshlab
 
 firewalls: ## what we say to type for ufw and firewalld, with the real ones in namespaces; root
 	.ci/deps gcc ip iptables nft ufw firewall-cmd dbus-daemon && .ci/netadmin go test -tags 'integration firewalls' -count=1 -v -run '^TestCuresForPrograms$$' ./overlay/internal/fw
@@ -92,18 +92,18 @@ e2e-openvpn-versions: deps ## overlay/openvpn against openvpn 2.5 and 2.7 from t
 	OPENVPN_TABLE=$(CURDIR)/docs/openvpn-interop.md .ci/netadmin .ci/tagged openvpnversions -timeout 30m
 
 bench: deps build ## throughput beside plain WireGuard and OpenVPN, for docs/performance.md (EARLIER=PROGRAM: and beside another meshd); root, minutes
-	.ci/netadmin go run ./internal/bench $(if $(EARLIER),-earlier $(EARLIER))
+	.ci/netadmin go run ./internal/lab/bench $(if $(EARLIER),-earlier $(EARLIER))
 
 bench-openvpn: deps ## our OpenVPN endpoint beside OpenVPN, for docs/performance.md; root, minutes
-	.ci/netadmin go run ./internal/bench -suite endpoint
+	.ci/netadmin go run ./internal/lab/bench -suite endpoint
 
 bench-engine: deps ## our WireGuard device beside that of wireguard-go, for docs/performance.md; root, minutes
-	.ci/netadmin go run ./internal/bench -suite engine
+	.ci/netadmin go run ./internal/lab/bench -suite engine
 
 bench-crowd: build ## memory and processor time of a meshd with 1,000 idle peers; root, four minutes
 	.ci/deps ip nft && MESHD=$(CURDIR)/bin/meshd .ci/netadmin go test -tags crowd -run '^$$' -bench Crowd -benchtime 1x -timeout 20m ./overlay
 
-PATHS := .ci/deps ip keepalived nft tayga && .ci/netadmin go run ./internal/bench/paths -meshd bin/meshd -doc docs/nat.md
+PATHS := .ci/deps ip keepalived nft tayga && .ci/netadmin go run ./internal/lab/bench/paths -meshd bin/meshd -doc docs/nat.md
 
 nat-table: build ## every pair of kinds of NATs with real gateways, for docs/nat.md; root, minutes
 	$(PATHS) $@
@@ -120,7 +120,7 @@ bench-rollover: build ## the gap in a transfer while every key is replaced, for 
 bench-policy: build ## what 1,000 rules cost, for docs/policy.md; root, a minute
 	$(PATHS) -doc docs/policy.md $@
 
-TESTBED := .ci/deps ip nft && .ci/netadmin go run ./internal/bench/paths -meshd bin/meshd -doc docs/testbed.md -beside 6
+TESTBED := .ci/deps ip nft && .ci/netadmin go run ./internal/lab/bench/paths -meshd bin/meshd -doc docs/testbed.md -beside 6
 
 bench-impair: build ## how true delay, loss and rate of an impairment are, for docs/testbed.md; root, three minutes
 	$(TESTBED) $@
@@ -129,14 +129,14 @@ bench-unimpaired: build ## what it costs packets that they could be impaired, fo
 	$(TESTBED) $@
 
 bench-netem: build ## bench-impair beside tc netem in QEMU; root, three minutes
-	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && $(STATIC) -o bin/tools/ ./internal/bench/paths
+	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && $(STATIC) -o bin/tools/ ./internal/lab/bench/paths
 	GUEST_ACCEL=$${GUEST_ACCEL:-icount} GUEST_MEMORY=1024 .ci/guest -p ip -p nft -p tc -f bin/meshd:/meshd -f bin/tools/paths:/paths '/paths -meshd /meshd $@'
 
 bench-replay: build bin/tools/etcd ## a recorded world beside its replay, with etcd in both, for docs/testbed.md; root, two minutes
 	$(TESTBED) $@
 
 bin/tools/etcd:
-	CGO_ENABLED=0 go -C internal/netlab/kubelab/mod/kubernetes134 build -trimpath -gcflags=all=-dwarf=false -o $(CURDIR)/$@ go.etcd.io/etcd/server/v3
+	CGO_ENABLED=0 go -C internal/lab/kubelab/mod/kubernetes134 build -trimpath -gcflags=all=-dwarf=false -o $(CURDIR)/$@ go.etcd.io/etcd/server/v3
 
 RUNS     ?= 5
 COUNTS   ?= 4,20,100
@@ -147,7 +147,7 @@ experiment: build ## how long COUNTS containers take to start at DELAYS in a rea
 	.ci/deps ip nft && go run ./examples/experiment -lab -runs $(RUNS) -counts $(COUNTS) -delays $(DELAYS) -manifest $(MANIFEST) -out $(OUT)
 
 experiment-blocks: build ## blocks spread by gossip over a recorded planet, on the mesh and in virtual time; root, two minutes
-	.ci/deps ip nft && MESHD=$(CURDIR)/bin/meshd .ci/netadmin go test -tags crowd -count=1 -v -run OnTheMesh ./examples/blocks
+	.ci/deps ip nft && MESHD=$(CURDIR)/bin/meshd .ci/netadmin go test -tags crowd -count=1 -v -run OnTheMesh ./internal/lab/demo/blocks
 
 BYTES ?= 1073741824
 soak-openvpn: deps ## overlay/openvpn beside openvpn under loss and reordering, BYTES (1 GiB) per mode; root, minutes
@@ -158,10 +158,10 @@ SEED     ?= 0
 GATEWAYS ?= 30
 
 sim: ## SEEDS (50) schedules of faults from SEED on (random) in virtual time, meshes of GATEWAYS (30)
-	go run ./internal/sim -seeds $(SEEDS) -seed $(SEED) -gateways $(GATEWAYS)
+	go run ./internal/lab/sim -seeds $(SEEDS) -seed $(SEED) -gateways $(GATEWAYS)
 
 sim-ci: ## the fifty schedules that CI runs; make sim draws other ones
-	CGO_ENABLED=0 go run ./internal/sim -seeds 50 -seed 1 -gateways 12 -longest 15m -shrink 1m
+	CGO_ENABLED=0 go run ./internal/lab/sim -seeds 50 -seed 1 -gateways 12 -longest 15m -shrink 1m
 
 sim-idle: ## what 400 gateways send while nothing happens, and how soon they know of crashes; five minutes
 	go test -tags crowd -count=1 -v -timeout 60m -run LargeMeshIsQuiet ./overlay/overlaytest
@@ -169,16 +169,16 @@ sim-idle: ## what 400 gateways send while nothing happens, and how soon they kno
 
 SIZES ?= 50 100 200 400 717 1353
 planet: ## the life of a planet in virtual time, with SIZES gateways, into OUT; docs/testbed.md says what each takes
-	for n in $(SIZES); do GOGC=$${GOGC:-200} go -C examples/whole-planet test -tags crowd -run Growth -timeout 0 -gateways $$n -out $(abspath $(OUT)); done
+	for n in $(SIZES); do GOGC=$${GOGC:-200} go -C internal/lab/demo/whole-planet test -tags crowd -run Growth -timeout 0 -gateways $$n -out $(abspath $(OUT)); done
 
 sim-removal: ## how soon 100 gateways know of a removal, in 100 meshes; half an hour
 	go test -tags crowd -count=1 -v -timeout 120m -run RemovalReaches ./overlay
 
 sim-report: ## distributions and growth in virtual time beside plain memberlist, for docs/performance.md; two hours, less what docs/sim-figures.jsonl has
-	go run -buildvcs=true ./internal/sim -report docs/performance.md
+	go run -buildvcs=true ./internal/lab/sim -report docs/performance.md
 
 sim-real: build ## twelve real gateways beside the model of their network, for docs/performance.md; root, minutes
-	.ci/deps ip ping nft && .ci/netadmin go run ./internal/sim/real -doc docs/performance.md
+	.ci/deps ip ping nft && .ci/netadmin go run ./internal/lab/sim/real -doc docs/performance.md
 
 fuzz: ## every fuzz target for FUZZTIME (10s) each
 	.ci/fuzz $(FUZZTIME)
@@ -187,36 +187,36 @@ cover: ## statement coverage in cover.out and in all
 	go test -coverprofile=cover.out ./... && go tool cover -func=cover.out | tail -n 1
 
 demo: build ## three sites become one network; root or user namespaces
-	.ci/deps ip ping nft && .ci/netadmin go run ./examples/three-sites
+	.ci/deps ip ping nft && .ci/netadmin go run ./internal/lab/demo/three-sites
 
 demo-nat: build ## sites behind symmetric NATs and without UDP; the relay dies under a copy of 1 GB; root or user namespaces
-	.ci/deps ip nft && .ci/netadmin go run ./examples/demo-nat -meshd bin/meshd
+	.ci/deps ip nft && .ci/netadmin go run ./internal/lab/demo/nat -meshd bin/meshd
 
 demo-planet: build ## three sites move to Kyoto, Zurich and São Paulo, are recorded and replayed; root or user namespaces
-	.ci/deps ip nft && .ci/netadmin go run ./examples/demo-planet -meshd bin/meshd
+	.ci/deps ip nft && .ci/netadmin go run ./internal/lab/demo/planet -meshd bin/meshd
 
 demo-trust: build ## the founder is destroyed, sites join and renew without it, a thief is locked out; root or user namespaces, two minutes
-	.ci/deps ip nft && .ci/netadmin go run ./examples/demo-trust -meshd bin/meshd
+	.ci/deps ip nft && .ci/netadmin go run ./internal/lab/demo/trust -meshd bin/meshd
 
 demo-kernel: build ## three machines in QEMU, two with the kernel's WireGuard; meshd is killed under a copy; root, minutes
-	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && go run ./examples/demo-kernel -meshd bin/meshd
+	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && go run ./internal/lab/demo/kernel -meshd bin/meshd
 
 demo-vyos: build ## a VyOS router joins by OpenVPN, one of its two gateways dies; root or user namespaces
-	.ci/deps ip ping nft openvpn && .ci/netadmin go run ./examples/demo-vyos
+	.ci/deps ip ping nft openvpn && .ci/netadmin go run ./internal/lab/demo/vyos
 
 ENDPOINT ?= proxy
 SITE30   ?= meshd
 demo-kube: build ## kubeinit builds a real cluster over three sites (ENDPOINT=haproxy: behind HAProxy; SITE30=openvpn: one behind an OpenVPN router); root, 5 minutes, the first time 30
-	.ci/deps ip nft $(if $(filter openvpn,$(SITE30)),openvpn) && go run ./examples/demo-kube -endpoint $(ENDPOINT) -site30 $(SITE30)
+	.ci/deps ip nft $(if $(filter openvpn,$(SITE30)),openvpn) && go run ./internal/lab/demo/kube -endpoint $(ENDPOINT) -site30 $(SITE30)
 
 e2e-kube: build ## kubeinit in the laboratory: killed, failing, growing, losing control planes, reset; KUBE_VERSION=1.37: the newer, in short; root, an hour
 	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(CURDIR)/docs/kubeinit-faults.md go test -tags e2ekube -count=1 -p 1 -v -timeout 180m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/podnet ./kubeinit/internal/steps
 
 bench-kube: build ## kubeinit beside a script of kubeadm commands, for docs/performance.md (EARLIER=PROGRAM: and beside another kubeinit); root, 15 minutes
-	.ci/deps ip nft && go run ./internal/bench/kube -doc docs/performance.md $(if $(EARLIER),-earlier $(EARLIER))
+	.ci/deps ip nft && go run ./internal/lab/bench/kube -doc docs/performance.md $(if $(EARLIER),-earlier $(EARLIER))
 
 e2e-kubelab: build ## the laboratory of demo-kube itself, with kubeadm by hand; KUBE_VERSION=1.37 for the newer; root
-	.ci/deps ip nft openvpn && MESHD=$(CURDIR)/bin/meshd go test -tags e2ekube -count=1 -v -timeout 40m ./internal/netlab/kubelab
+	.ci/deps ip nft openvpn && MESHD=$(CURDIR)/bin/meshd go test -tags e2ekube -count=1 -v -timeout 40m ./internal/lab/kubelab
 
 deps: ## the programs that tests run (apt-get as root, otherwise says what is missing)
 	.ci/deps

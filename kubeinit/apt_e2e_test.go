@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netlab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
 )
 

@@ -12,7 +12,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/netlab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 )
 
 // withoutRuntime takes the container runtime and the plug-ins from a machine.

@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netlab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 )
 
 func TestClusterIsLookedAfterOnDayTwo(t *testing.T) {

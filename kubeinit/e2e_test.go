@@ -18,8 +18,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/planetmesh/planetmesh/internal/netlab"
-	"github.com/planetmesh/planetmesh/internal/netlab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 )

@@ -9,7 +9,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 )
 
 // knownHosts injects by changing the operator's file, and puts it back.

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netlab"
-	"github.com/planetmesh/planetmesh/internal/netlab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 )
 

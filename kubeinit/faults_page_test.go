@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/generated"
+	"github.com/planetmesh/planetmesh/internal/lab/generated"
 )
 
 // TestPageOfFaultsIsOfToday compares the page that the laboratory writes with what it

@@ -13,7 +13,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/netlab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 )
 

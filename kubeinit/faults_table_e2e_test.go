@@ -10,7 +10,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/generated"
+	"github.com/planetmesh/planetmesh/internal/lab/generated"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 )
 

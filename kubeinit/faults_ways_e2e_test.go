@@ -8,7 +8,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 )
 

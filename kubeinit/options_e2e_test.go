@@ -7,7 +7,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/netlab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 )
 
 // What people want of a cluster on its second day: an audit log, other limits of nodes,

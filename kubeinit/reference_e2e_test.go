@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netlab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 )
 
 // planned are the nodes of the reference deployment and their addresses.
@@ -33,7 +33,7 @@ func newReference(t *testing.T, endpoint string, without ...string) *desk {
 // referenceInventory is the inventory of the demo without some hosts.
 func referenceInventory(t *testing.T, endpoint string, without ...string) []byte {
 	t.Helper()
-	text, err := os.ReadFile("../examples/demo-kube/inventory.yaml")
+	text, err := os.ReadFile("../internal/lab/demo/kube/inventory.yaml")
 	if err != nil {
 		t.Fatal(err)
 	}

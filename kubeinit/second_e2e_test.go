@@ -8,7 +8,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netlab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 )
 
 // withIPv6 gives both sites a LAN of IPv6, which their gateways announce to each other.

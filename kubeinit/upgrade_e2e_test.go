@@ -16,7 +16,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netlab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 )
 
 // threePlanes are three control planes in site 10 and two workers in site 20, of a version

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netlab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/apiproxy"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"

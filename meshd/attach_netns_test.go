@@ -11,9 +11,9 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netlab"
-	"github.com/planetmesh/planetmesh/internal/netlab/meshlab"
-	"github.com/planetmesh/planetmesh/internal/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"

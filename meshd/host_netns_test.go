@@ -16,9 +16,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/planetmesh/planetmesh/internal/netlab"
-	"github.com/planetmesh/planetmesh/internal/netlab/meshlab"
-	"github.com/planetmesh/planetmesh/internal/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 

@@ -14,7 +14,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/overlay/internal/seam"
 	"github.com/planetmesh/planetmesh/overlay/internal/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/via"

@@ -9,13 +9,13 @@ import (
 	"path/filepath"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/internal/netlab/kubelab"
-	"github.com/planetmesh/planetmesh/internal/netlab/meshlab"
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 )
 
 // withLab builds the reference deployment for f: three sites, HAProxy, three control planes, four workers.
 func withLab(ctx context.Context, f func(shell) error) (err error) {
-	inventory, err := os.ReadFile("examples/demo-kube/inventory.yaml")
+	inventory, err := os.ReadFile("internal/lab/demo/kube/inventory.yaml")
 	if err != nil {
 		return err
 	}

@@ -65,7 +65,7 @@ var rules = []rule{
 	},
 	{
 		name: "examples import overlay, and netlab at most", own: true, scope: []string{"examples/..."},
-		allow: []string{"overlay", "overlay/openvpn", "overlay/overlaytest", "planet", "internal/netlab/...", "examples/..."},
+		allow: []string{"overlay", "overlay/openvpn", "overlay/overlaytest", "planet", "internal/lab/...", "examples/..."},
 	},
 	{
 		name: "examples/embed can be copied out of the module", own: true, scope: []string{"examples/embed/..."},
@@ -99,8 +99,8 @@ var rules = []rule{
 	},
 	{
 		name: "cli, natbox, netlab, plaintext, planet, shaper and version stand on nothing of the module", own: true,
-		scope: []string{"planet", "internal/shaper", "internal/cli/...", "internal/natbox/...", "internal/netlab/...", "internal/plaintext/...", "internal/version/..."},
-		spare: []string{"internal/netlab/meshlab"}, // reads what meshd prints into overlay's types
+		scope: []string{"planet", "internal/shaper", "internal/cli/...", "internal/natbox/...", "internal/lab/netlab/...", "internal/lab/kubelab/...", "internal/plaintext/...", "internal/version/..."},
+		spare: []string{"internal/lab/meshlab"}, // reads what meshd prints into overlay's types
 		allow: []string{"internal/...", "planet"},
 	},
 	{
@@ -112,12 +112,12 @@ var rules = []rule{
 		deny: effects,
 	},
 	{
-		name: "netlink belongs to hostnet and netlab", spare: []string{"overlay/internal/hostnet/...", "internal/netlab/..."},
+		name: "netlink belongs to hostnet and netlab", spare: []string{"overlay/internal/hostnet/...", "internal/lab/netlab/...", "internal/lab/kubelab/..."},
 		deny: []string{"github.com/vishvananda/..."},
 	},
 	{
-		// internal/sim/baseline measures memberlist as it is.
-		name: "memberlist belongs to gossip", spare: []string{"overlay/internal/gossip/...", "internal/sim/baseline"},
+		// internal/lab/sim/baseline measures memberlist as it is.
+		name: "memberlist belongs to gossip", spare: []string{"overlay/internal/gossip/...", "internal/lab/sim/baseline"},
 		deny: []string{"github.com/hashicorp/memberlist/..."},
 	},
 	{
@@ -129,7 +129,7 @@ var rules = []rule{
 		spare: []string{
 			"overlay/internal/hostnet/...", "overlay/internal/fw/...", "overlay/internal/gossip/...", "overlay/internal/impair/...",
 			"overlay/internal/udp/...", "overlay/internal/wgdev/...", "overlay/internal/wgfast/...", "overlay/internal/line/...", "overlay/openvpn/...",
-			"internal/netlab/...", "internal/cli/...",
+			"internal/lab/netlab/...", "internal/lab/kubelab/...", "internal/cli/...",
 			"kubeinit/internal/preflight/...",
 			"kubeinit/internal/proof/...",
 		},
@@ -344,30 +344,28 @@ func TestRulesRefuseWhatTheyAreFor(t *testing.T) {
 		{"overlay/openvpn/udp.go", module + "/overlay/internal/udp", false},
 		{"overlay/internal/udp/conn.go", module + "/overlay/internal/trust", true},
 		{"overlay/openvpn/tls.go", module + "/internal/version", true},
-		{"overlay/openvpn/tls_test.go", module + "/internal/netlab", false},
+		{"overlay/openvpn/tls_test.go", module + "/internal/lab/netlab", false},
 		{"overlay/wireguard/endpoint.go", module + "/overlay/internal/wgdev", false},
 		{"overlay/wireguard/endpoint.go", module + "/overlay/internal/link", true},
 		{"overlay/overlaytest/world.go", module + "/overlay", false},
-		{"overlay/overlaytest/world.go", module + "/internal/netlab", true},
+		{"overlay/overlaytest/world.go", module + "/internal/lab/netlab", true},
 		{"overlay/overlaytest/nat.go", module + "/internal/natbox", false},
 		{"overlay/endpoints.go", module + "/internal/natbox", true},
 		{"internal/natbox/natbox.go", "net", true},
 		{"examples/embed/main.go", module + "/overlay", false},
-		{"examples/embed/main.go", module + "/internal/netlab", true},
-		{"examples/three-sites/main.go", module + "/internal/netlab", false},
-		{"examples/three-sites/main.go", module + "/internal/version", true},
+		{"examples/embed/main.go", module + "/internal/lab/netlab", true},
 		{"meshd/main.go", module + "/internal/cli", false},
 		{"meshd/internal/attach/attach.go", module + "/overlay/openvpn", false},
 		{"meshd/main.go", module + "/kubeinit/internal/plan", true},
 		{"kubeinit/main.go", module + "/overlay", false},
 		{"kubeinit/main.go", module + "/overlay/openvpn", true},
 		{"kubeinit/internal/plan/plan.go", "os", true},
-		{"internal/netlab/world.go", module + "/overlay", true},
-		{"internal/netlab/meshlab/meshlab.go", module + "/overlay", false},
-		{"internal/netlab/meshlab/meshlab.go", module + "/meshd/internal/ctl", true},
-		{"internal/netlab/world.go", "github.com/vishvananda/netlink", false},
-		{"internal/bench/main.go", module + "/overlay", false},
-		{"internal/bench/main.go", module + "/meshd/internal/ctl", true},
+		{"internal/lab/netlab/world.go", module + "/overlay", true},
+		{"internal/lab/meshlab/meshlab.go", module + "/overlay", false},
+		{"internal/lab/meshlab/meshlab.go", module + "/meshd/internal/ctl", true},
+		{"internal/lab/netlab/world.go", "github.com/vishvananda/netlink", false},
+		{"internal/lab/bench/main.go", module + "/overlay", false},
+		{"internal/lab/bench/main.go", module + "/meshd/internal/ctl", true},
 	}
 	used := make(map[string]bool)
 	for _, c := range cases {

@@ -12,7 +12,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/suitebin"
+	"github.com/planetmesh/planetmesh/internal/lab/suitebin"
 )
 
 // tableSection is the part of the table that these tests fill.

@@ -11,8 +11,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netlab"
-	"github.com/planetmesh/planetmesh/internal/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 )
 
 func TestMain(m *testing.M) {

@@ -20,8 +20,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"github.com/planetmesh/planetmesh/internal/netlab"
-	"github.com/planetmesh/planetmesh/internal/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"

@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/netlab"
-	"github.com/planetmesh/planetmesh/internal/netlab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/podnet"
 )
 
@@ -189,7 +189,7 @@ func TestEngineEnforcesNetworkPoliciesOnOurPodNetwork(t *testing.T) {
 	}
 	l := policyLab{t, w.Host("master01").Net(), w.Assets()}
 	defer func() { l.must(w.Close()) }()
-	if module, err := os.ReadFile("../../../internal/netlab/kubelab/mod/netpol11/go.mod"); !strings.Contains(string(module), engine+" "+engineTag+" ") {
+	if module, err := os.ReadFile("../../../internal/lab/kubelab/mod/netpol11/go.mod"); !strings.Contains(string(module), engine+" "+engineTag+" ") {
 		t.Fatalf("the laboratory builds another engine than %s: %v", engineTag, err)
 	}
 	program, err := l.assets.PolicyEngine(t.Context())

@@ -8,8 +8,8 @@ import (
 	"os"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/internal/netlab"
-	"github.com/planetmesh/planetmesh/internal/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 

@@ -1,0 +1,132 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/lab/generated"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+)
+
+// smallSize is the payload of a small packet in bytes, like that of voice and games.
+const smallSize = 64
+
+// small measures how many small packets of one flow arrive in a second, and the
+// processor time that each of them costs.
+func (b bed) small(ctx context.Context, duration time.Duration, s *sample) error {
+	before, err := b.cpu()
+	if err != nil {
+		return err
+	}
+	arrived, err := b.blast(ctx, duration)
+	if err != nil {
+		return fmt.Errorf("small packets: %w", err)
+	}
+	after, err := b.cpu()
+	if err != nil {
+		return err
+	}
+	s.packets = float64(arrived) / duration.Seconds()
+	for i := range after {
+		s.cpuPerPacket += (after[i] - before[i]) / time.Duration(max(arrived, 1))
+	}
+	return nil
+}
+
+// blast sends datagrams for some time and counts those that arrive.
+func (b bed) blast(ctx context.Context, duration time.Duration) (arrived int, err error) {
+	to, err := b.world.Host(far).ListenPacket(ctx, "udp", netip.AddrPortFrom(b.world.Host(far).Addr(), 0).String())
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = to.Close() }()
+	from, err := b.world.Host(near).Dial(ctx, "udp", to.LocalAddr().String())
+	if err != nil {
+		return 0, err
+	}
+	defer func() { _ = from.Close() }()
+	end := time.Now().Add(duration)
+	if err := errors.Join(to.SetReadDeadline(end), from.SetWriteDeadline(end)); err != nil {
+		return 0, err
+	}
+	var sender sync.WaitGroup
+	sender.Go(func() { // ends with its deadline
+		for packet := make([]byte, smallSize); time.Now().Before(end); {
+			_, _ = from.Write(packet) // what is lost is not counted
+		}
+	})
+	for packet := make([]byte, smallSize); ; arrived++ {
+		if _, _, err := to.ReadFrom(packet); err != nil {
+			break // the deadline
+		}
+	}
+	sender.Wait()
+	return arrived, nil
+}
+
+// loaded measures round trips while four streams fill the line.
+func (b bed) loaded(ctx context.Context, s *sample) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	var load sync.WaitGroup
+	var loadErr error
+	load.Go(func() { // ends after loadedTime
+		_, loadErr = b.world.Throughput(ctx, netlab.ThroughputOptions{From: near, To: far, Streams: 4, Duration: loadedTime})
+	})
+	var err error
+	s.loadMed, s.loadP99, err = roundTrips(ctx, b.world, true)
+	load.Wait()
+	return errors.Join(err, loadErr)
+}
+
+// resident is the memory that the tunnel processes have.
+func (b bed) resident(s *sample) error {
+	for _, p := range b.processes {
+		text, err := os.ReadFile(fmt.Sprintf("/proc/%d/statm", p.Pid())) // proc_pid_statm(5): size, resident, in pages
+		if err != nil {
+			return err
+		}
+		var size, pages int64
+		if _, err := fmt.Sscan(string(text), &size, &pages); err != nil {
+			return err
+		}
+		s.memory += pages * int64(os.Getpagesize())
+	}
+	return nil
+}
+
+// loadedTime is longer than all pings take, which are 10 ms apart.
+const loadedTime = 1500 * time.Millisecond
+
+// small is the table of small packets, and of round trips under load.
+func (r report) small(g group) string {
+	var b strings.Builder
+	b.WriteString("\nSmall packets, and round trips while four streams fill the line; in brackets the ratio to " + g.baseline + ":\n\n" +
+		"| variant | 1000 packets/s | CPU µs each | RTT median µs | RTT p99 µs | memory MiB |\n|---|---:|---:|---:|---:|---:|\n")
+	for _, name := range g.order {
+		fmt.Fprintf(&b, "| %s |", name)
+		for _, value := range []func(sample) float64{
+			func(s sample) float64 { return s.packets / 1e3 },
+			func(s sample) float64 { return float64(s.cpuPerPacket) / 1e3 },
+			func(s sample) float64 { return float64(s.loadMed) / 1e3 },
+			func(s sample) float64 { return float64(s.loadP99) / 1e3 },
+			func(s sample) float64 { return float64(s.memory) / (1 << 20) },
+		} {
+			fmt.Fprintf(&b, " %.0f", generated.Median(values(r.results[name], value)))
+			if name != g.baseline && r.paired(g, name) {
+				fmt.Fprintf(&b, " (%.2f)", r.ratio(g, name, value).median)
+			}
+			b.WriteString(" |")
+		}
+		b.WriteString("\n")
+	}
+	return b.String()
+}

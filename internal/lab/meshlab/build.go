@@ -1,0 +1,31 @@
+package meshlab
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+)
+
+// Build compiles meshd into a directory and returns where it is.
+func Build(ctx context.Context, dir string) (string, error) {
+	path := filepath.Join(dir, "meshd")
+	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-o", path, "github.com/planetmesh/planetmesh/meshd")
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
+	if text, err := cmd.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("build meshd: %w\n%s", err, text)
+	}
+	return path, nil
+}
+
+// LogEnd is the end of what a process said, for an error; nil if there is none.
+func LogEnd(name string, p *netlab.Process) error {
+	if p == nil {
+		return nil
+	}
+	text := p.Log()
+	return fmt.Errorf("log of %s: …%s", name, text[max(0, len(text)-2000):])
+}

@@ -1,0 +1,55 @@
+//go:build integration
+
+package meshlab_test
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+)
+
+// TestSiteBehindItsOwnRouterIsReached founds a mesh behind a home router that lets nothing in. Somebody in the internet
+// joins by the ticket; no address was typed anywhere.
+func TestSiteBehindItsOwnRouterIsReached(t *testing.T) {
+	lab := newLab(t, netlabtest.HomeTopology())
+	home := lab.World().Host("home")
+	netlabtest.StartPortForwarding(t, home, "enable_natpmp=yes")
+	site := meshlab.Gateway{Host: "gw", Site: "home", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.1.0/24")}}
+	ctx := within(t, 30*time.Second)
+	if _, err := lab.Init(ctx, "planet", site); err != nil {
+		t.Fatal(err)
+	}
+	if err := lab.Run(ctx, "gw"); err != nil {
+		t.Fatal(err)
+	}
+	if err := lab.Add(ctx, "gw", meshlab.Gateway{Host: "far", Site: "far", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.9.0/24")}}); err != nil {
+		t.Fatal(err)
+	}
+	outer := netip.MustParseAddrPort("25.0.0.1:17946")
+	eventually(t, 10*time.Second, func() string {
+		if peers := mustStatus(t, lab, "far").Peers; len(peers) != 1 || peers[0].Path != outer || !slices.Contains(peers[0].Endpoints, outer) {
+			return "far sees " + mustMeshd(t, lab, "far", "", "status")
+		}
+		return ""
+	})
+	if text := mustMeshd(t, lab, "gw", "", "status"); !strings.Contains(text, "forwarded  from 25.0.0.1:17946 by router 192.168.1.1 (pcp), ") {
+		t.Errorf("status:\n%s", text)
+	}
+	if text := mustMeshd(t, lab, "far", "", "status"); !strings.Contains(text, "forwarded  no: this host has a public address itself\n") {
+		t.Errorf("status of who needs no router:\n%s", text)
+	}
+	if w := mustStatus(t, lab, "gw").Warnings; len(w) > 0 {
+		t.Errorf("warnings: %q", w)
+	}
+	if err := lab.Stop(ctx, "gw"); err != nil {
+		t.Fatal(err)
+	}
+	if rules := mustRun(t, lab, "home", "nft", "list", "ruleset"); strings.Contains(rules, "17946") {
+		t.Errorf("the router still forwards:\n%s", rules)
+	}
+}

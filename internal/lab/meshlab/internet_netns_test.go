@@ -1,0 +1,70 @@
+//go:build integration
+
+package meshlab_test
+
+import (
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
+)
+
+// How long each takes is measured by make bench-failover.
+func TestTransferSurvivesEveryMishap(t *testing.T) {
+	t.Parallel()
+	for _, m := range meshlab.Mishaps() {
+		t.Run(m.Name, func(t *testing.T) {
+			t.Parallel()
+			ctx := within(t, 2*time.Minute)
+			w := newInternet(ctx, t, meshd, m.Sites...)
+			gap, err := m.Try(ctx, w.Internet, 0)
+			w.must(err)
+			t.Logf("gap of %v", gap)
+		})
+	}
+}
+
+func TestDrainBehindKeepalivedLosesNothing(t *testing.T) {
+	t.Parallel()
+	if page, err := os.ReadFile("../../../docs/keepalived.md"); err != nil || !strings.Contains(string(page), meshlab.Keepalived) {
+		t.Errorf("docs/keepalived.md does not show keepalived.conf: %v", err)
+	}
+	ctx := within(t, 2*time.Minute)
+	w := newInternet(ctx, t, meshd, meshlab.Site{Name: "a", Args: []string{"--datapath", "userspace"}}, meshlab.Site{Name: "b", Pair: true})
+	refuses := func(host, command, want string) {
+		t.Helper()
+		if _, err := w.Meshd(ctx, host, command); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("meshd %s on %s: %v, want %q", command, host, err, want)
+		}
+	}
+	refuses("gw-a", "drain", "no other gateway of this site can take over [10.0.1.0/24]")
+	host := w.drains(ctx)
+	w.losesNothing(ctx, "start and undo", func() {
+		w.must(w.Run(ctx, host))
+		refuses(host, "health", "drained")
+		_, err := w.Meshd(ctx, host, "drain", "--undo")
+		w.must(err)
+		for carrier := ""; carrier != host; {
+			carrier, err = w.Carrier(ctx, "b")
+			w.must(err)
+		}
+	})
+}
+
+// The line leaves less than IPv6 needs, and through a relay less again.
+func TestNarrowLineBearsIPv6AndRelays(t *testing.T) {
+	t.Parallel()
+	ctx := within(t, 2*time.Minute)
+	w := newInternet(ctx, t, meshd, meshlab.Site{Name: "relay"},
+		meshlab.Site{Name: "a", NATs: meshlab.Symmetric}, meshlab.Site{Name: "b", NATs: meshlab.Symmetric})
+	w.copies(ctx, "a", "b")
+	w.must(w.World().Host("b-nat0").SetLink(ctx, "wan0", narrow, narrow))
+	w.copies(ctx, "a", "b")
+	w.copiesOverIPv6(ctx, "a", "b")
+	w.copiesOverIPv6(ctx, "relay", "b")
+	if way, err := w.Way(ctx, "a", "b"); err != nil || way.MTU != 1120 {
+		t.Errorf("MTU %d, want 1120: %v", way.MTU, err)
+	}
+}

@@ -1,0 +1,142 @@
+//go:build integration
+
+package meshlab_test
+
+import (
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// wayTo is where a host sends packets for addr: an interface, or "nowhere".
+func wayTo(t *testing.T, lab *meshlab.Lab, host, addr string) string {
+	t.Helper()
+	out := mustRun(t, lab, host, "sh", "-c", "ip route get "+addr+" 2>&1 || true")
+	if _, after, ok := strings.Cut(out, " dev "); ok {
+		return strings.Fields(after)[0]
+	}
+	return "nowhere"
+}
+
+func mustGo(t *testing.T, lab *meshlab.Lab, host, addr, want, when string) {
+	t.Helper()
+	if got := wayTo(t, lab, host, addr); got != want {
+		t.Errorf("%s, packets of %s for %s go to %s, want %s", when, host, addr, got, want)
+	}
+}
+
+// gw10 has a provider. Whatever happens to the gateways, packets for site 20
+// are not for it, until somebody stops meshd for good.
+func TestPacketsForOtherSitesNeverGoToTheProvider(t *testing.T) {
+	topology := netlab.Reference()
+	lab := newMesh(t, topology)
+	mustRun(t, lab, "gw10", "ip", "route", "replace", "default", "via", "10.4.0.92")
+	const node = "192.168.20.101"
+	run := func() {
+		t.Helper()
+		if err := lab.Run(within(t, 10*time.Second), "gw10"); err != nil {
+			t.Fatal(err)
+		}
+	}
+	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+	mustGo(t, lab, "gw10", node, overlay.DefaultInterface, "in a whole mesh")
+	if err := lab.Kill("gw20"); err != nil {
+		t.Fatal(err)
+	}
+	mustGo(t, lab, "gw10", node, overlay.DefaultInterface, "without the other gateway")
+
+	if err := lab.Kill("gw10"); err != nil {
+		t.Fatal(err)
+	}
+	mustGo(t, lab, "gw10", node, "nowhere", "after kill -9")
+	run()
+	mustGo(t, lab, "gw10", node, "nowhere", "after the next start")
+	if err := lab.Run(within(t, 10*time.Second), "gw20"); err != nil {
+		t.Fatal(err)
+	}
+	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+
+	if err := lab.Stop(within(t, 10*time.Second), "gw10"); err != nil {
+		t.Fatal(err)
+	}
+	mustGo(t, lab, "gw10", node, "eth0", "after a stop")
+
+	run()
+	if err := lab.Process("gw10").Signal(syscall.SIGUSR2); err != nil {
+		t.Fatal(err)
+	}
+	if err := lab.Process("gw10").Wait(); err != nil {
+		t.Error(err)
+	}
+	mustGo(t, lab, "gw10", node, "nowhere", "between the two halves of a restart")
+	mustRun(t, lab, "gw10", "ip", "route", "flush", "proto", "109")
+	mustGo(t, lab, "gw10", node, "eth0", "after the documented cure")
+}
+
+// Containers on gw20 have a part of what site 30 announces. The rest is reached.
+func TestContainerNetworkInsideAForeignPrefix(t *testing.T) {
+	topology := netlab.Reference()
+	lab := newLab(t, topology)
+	mustRun(t, lab, "gw20", "sh", "-c", "ip link add ct0 type bridge && ip addr add 192.168.30.193/26 dev ct0 && ip link set ct0 up")
+	if err := lab.Up(within(t, 30*time.Second), "planet", meshlab.ReferenceGateways(topology)); err != nil {
+		t.Fatal(err)
+	}
+	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+	mustGo(t, lab, "gw20", "192.168.30.200", "ct0", "beside the mesh")
+	if s := mustStatus(t, lab, "gw20"); len(s.Refused) > 0 {
+		t.Errorf("refused %+v", s.Refused)
+	}
+}
+
+// The LAN of site 10 has two gateways. The one in use loses it and gets it back.
+func TestGatewayWithoutItsLANLetsTheOtherGoFirst(t *testing.T) {
+	lab := newPods(t)
+	addSecond(t, lab)
+	carrier := func() string {
+		for _, r := range mustStatus(t, lab, "gw30").Routes {
+			if r.Prefix.String() == "192.168.10.0/24" && len(r.Standby) == 1 {
+				return r.Gateway
+			}
+		}
+		return ""
+	}
+	var first string
+	eventually(t, 15*time.Second, func() string {
+		// The second one carries for a moment if its path is proven sooner.
+		for _, p := range mustStatus(t, lab, "gw30").Peers {
+			if p.State != overlay.PeerUp {
+				return "site 30 does not reach " + p.Gateway
+			}
+		}
+		before := first
+		if first = carrier(); first == "" || first != before {
+			return "site 30 does not know both gateways of site 10"
+		}
+		return ""
+	})
+	host := "gw10"
+	if mustStatus(t, lab, host).Self.Gateway != first {
+		host = "gw10b"
+	}
+	becomes := func(want func(string) bool, warned bool) {
+		t.Helper()
+		eventually(t, 15*time.Second, func() string {
+			warnings := strings.Join(mustStatus(t, lab, host).Warnings, "\n")
+			if now := carrier(); !want(now) || strings.Contains(warnings, "192.168.10.0/24 is not reached from here: eth1") != warned {
+				return fmt.Sprintf("%s carries the LAN of site 10; %s warns: %s", now, host, warnings)
+			}
+			return ""
+		})
+	}
+	mustRun(t, lab, host, "ip", "link", "set", "eth1", "down")
+	becomes(func(now string) bool { return now != "" && now != first }, true)
+	mustGo(t, lab, host, "192.168.10.101", "nowhere", "without its LAN")
+	mustRun(t, lab, host, "ip", "link", "set", "eth1", "up")
+	becomes(func(now string) bool { return now == first }, false)
+}
