@@ -24,7 +24,9 @@ type program struct {
 	taken   bool // nobody has something
 }
 
-func (p *program) add(t *table, changes engine.Changes, endpoints map[trust.GatewayID]conn.Endpoint) {
+// add appends validated changes that start from the table before.
+func (p *program) add(before *table, changes engine.Changes, endpoints map[trust.GatewayID]conn.Endpoint) {
+	t := before.clone()
 	for _, c := range changes {
 		key := wgtypes.Key(c.Key)
 		switch c.Op {

@@ -28,16 +28,16 @@ import (
 // run takes it over, with its sessions; the first Apply then takes away what was not
 // asked for again.
 type kernel struct {
-	name, owner string
-	mtu         int
-	port        uint16
-	log         *slog.Logger
-	client      *wgctrl.Client
-	bind        conn.Bind
-	endpoint    func(trust.GatewayID) string
-	nobody      wgtypes.Key
-	sessions    *sessions
-	table       atomic.Pointer[table]
+	name     string
+	mtu      int
+	port     uint16
+	log      *slog.Logger
+	client   kernelClient
+	bind     conn.Bind
+	endpoint func(trust.GatewayID) string
+	nobody   wgtypes.Key
+	sessions *sessions
+	table    atomic.Pointer[table]
 
 	applying sync.Mutex // guards all up to the empty line; one change at a time
 	inherits bool       // there may be peers that nobody asked for in this run
@@ -78,18 +78,36 @@ func openKernel(c Config, k KernelConfig, mtu int) (KernelDevice, error) {
 	if err != nil {
 		return nil, fmt.Errorf("open interface %s: %w", c.Name, err)
 	}
-	d, err := takeKernel(c, k, mtu, found)
+	client, err := wgctrl.New() // after the interface, which loads the module
 	if err != nil {
 		return nil, errors.Join(fmt.Errorf("open interface %s: %w", c.Name, err), hostnet.RemoveWireGuard(c.Name, k.Owner))
+	}
+	d, err := newKernel(c, ownedInterface{client, c.Name, k.Owner}, mtu, found)
+	if err != nil {
+		return nil, fmt.Errorf("open interface %s: %w", c.Name, err)
 	}
 	return d, nil
 }
 
-func takeKernel(c Config, k KernelConfig, mtu int, found bool) (_ *kernel, err error) {
-	client, err := wgctrl.New() // after the interface, which loads the module
-	if err != nil {
-		return nil, err
-	}
+// kernelClient is the part of wgctrl that the driver uses. Close also deletes the interface.
+type kernelClient interface {
+	Device(name string) (*wgtypes.Device, error)
+	ConfigureDevice(name string, c wgtypes.Config) error
+	Close() error
+}
+
+// ownedInterface is the kernelClient of a real interface.
+type ownedInterface struct {
+	*wgctrl.Client
+	name, owner string
+}
+
+func (i ownedInterface) Close() error {
+	return errors.Join(hostnet.RemoveWireGuard(i.name, i.owner), i.Client.Close())
+}
+
+// newKernel owns client, also when it fails. found says that an earlier run left the interface.
+func newKernel(c Config, client kernelClient, mtu int, found bool) (_ *kernel, err error) {
 	defer func() {
 		if err != nil {
 			err = errors.Join(err, client.Close())
@@ -107,7 +125,7 @@ func takeKernel(c Config, k KernelConfig, mtu int, found bool) (_ *kernel, err e
 		return nil, err
 	}
 	d := &kernel{
-		name: c.Name, owner: k.Owner, mtu: mtu, port: uint16(have.ListenPort), log: c.Logger, client: client,
+		name: c.Name, mtu: mtu, port: uint16(have.ListenPort), log: c.Logger, client: client,
 		bind: c.Bind, endpoint: c.EndpointText, nobody: nobody.PublicKey(), inherits: found, secrets: make(secrets),
 		before: make(map[trust.ExchangeKey]PeerStats), doubts: make(map[trust.ExchangeKey]doubt),
 		ends:    make(map[trust.ExchangeKey]conn.Endpoint),
@@ -140,11 +158,7 @@ func (d *kernel) Apply(ctx context.Context, changes engine.Changes) error {
 	}
 	d.follow(changes, endpoints)
 	p := &program{nobody: d.nobody, secrets: d.secrets}
-	steps, err := now.with(nil)
-	if err != nil {
-		return err
-	}
-	p.add(steps, changes, endpoints)
+	p.add(now, changes, endpoints)
 	if d.inherits {
 		if err := d.disinherit(p, next); err != nil {
 			return err
@@ -333,7 +347,7 @@ func (d *kernel) Close() error {
 		d.running.Wait()
 		d.applying.Lock()
 		defer d.applying.Unlock()
-		d.err = errors.Join(hostnet.RemoveWireGuard(d.name, d.owner), d.client.Close())
+		d.err = d.client.Close()
 		close(d.done)
 	})
 	<-d.done

@@ -109,15 +109,11 @@ func (d *kernel) renew(key trust.ExchangeKey) {
 			d.before[key] = statsOf(peer).with(d.before[key])
 		}
 	}
-	steps, err := now.with(nil)
-	if err != nil {
-		return
-	}
 	d.endsMu.Lock()
 	end := d.ends[key]
 	d.endsMu.Unlock()
 	p := &program{nobody: d.nobody, secrets: d.secrets}
-	p.add(steps, changes, map[trust.GatewayID]conn.Endpoint{changes[0].Peer: end})
+	p.add(now, changes, map[trust.GatewayID]conn.Endpoint{changes[0].Peer: end})
 	if err := d.carryOut(p); err != nil {
 		d.log.Debug("peer not made anew", "err", err)
 	}

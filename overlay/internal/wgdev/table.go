@@ -18,16 +18,21 @@ type table struct {
 	owner map[netip.Prefix]trust.ExchangeKey
 }
 
-// with returns the table after changes, or what is wrong with one of them.
+// clone returns a copy that the caller may change.
+func (t *table) clone() *table {
+	if t.peers == nil {
+		return &table{own: t.own, peers: make(map[trust.ExchangeKey]trust.GatewayID), owner: make(map[netip.Prefix]trust.ExchangeKey)}
+	}
+	return &table{own: t.own, peers: maps.Clone(t.peers), owner: maps.Clone(t.owner)}
+}
+
+// with returns the table after changes, or the error of the first invalid one. The result
+// may be t itself and must not be changed.
 func (t *table) with(changes engine.Changes) (*table, error) {
 	if len(changes) == 0 {
 		return t, nil
 	}
-	next := &table{own: t.own, peers: maps.Clone(t.peers), owner: maps.Clone(t.owner)}
-	if next.peers == nil {
-		next.peers = make(map[trust.ExchangeKey]trust.GatewayID)
-		next.owner = make(map[netip.Prefix]trust.ExchangeKey)
-	}
+	next := t.clone()
 	for _, c := range changes {
 		if err := next.change(c); err != nil {
 			return nil, fmt.Errorf("%v of %s: %w", c.Op, c.Peer.Short(), err)
