@@ -167,6 +167,9 @@ func FuzzDivert(f *testing.F) {
 	f.Add(n.sentBy(b.addr)[0].b)
 	f.Add([]byte{0xB0, 1, 0, 0, 0, 0, 0, 0, 0, 0, 1, 2, 3})
 	f.Add([]byte{})
+	f.Add([]byte{0xFF})
+	f.Add([]byte{0xFE})
+	f.Add([]byte{0xFF, 0xFF})
 	from := a.sock.endpoint(b.addr)
 	f.Fuzz(func(t *testing.T, d []byte) {
 		if len(d) >= headerLen {
@@ -179,8 +182,10 @@ func FuzzDivert(f *testing.F) {
 			t.Errorf("size %d left of %d bytes, wireguard %t", sizes[0], len(d), isWireGuard(d))
 		}
 		after := a.Counters()
-		if sizes[0] == 0 && len(d) > 0 && before == after {
-			t.Error("a datagram was dropped without being counted")
+		// A NAT keepalive (RFC 3948) is normal traffic: docs/protocol.md says that it is not counted.
+		silent := len(d) == 0 || string(d) == "\xff"
+		if counted := before != after; sizes[0] == 0 && counted == silent {
+			t.Errorf("datagram %x: counted %t, want %t", d, counted, !silent)
 		}
 	})
 }
