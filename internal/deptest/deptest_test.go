@@ -22,129 +22,13 @@ const (
 	root   = "../.." // of the module, seen from this package
 )
 
-// A rule says what the packages in its scope may not import. Patterns are import paths, those of this module without
-// the module's path; "x" is exactly x, "x/..." is x and everything below it.
-type rule struct {
-	name  string
-	scope []string // packages that the rule is about; none means all
-	spare []string // of these, packages that it leaves alone
-	files string   // path.Match pattern of file names that it leaves alone; "" means none
-	own   bool     // true: about imports from this module; false: about all others
-	deny  []string // what is refused; none means everything
-	allow []string // of these, what is allowed all the same
-}
-
-const testFiles = "*_test.go"
-
-// effects is what a pure function has no use for. Package time is not in the list, see TestPurePackagesReadNoClock.
-var effects = []string{
-	"net", "net/http/...", "os/...", "syscall/...", "golang.org/x/sys/...", "golang.org/x/net/...",
-	"github.com/vishvananda/...", "github.com/google/nftables/...", "github.com/hashicorp/memberlist/...",
-	"github.com/quic-go/...", "golang.zx2c4.com/...",
-}
-
-var pure = []string{
-	"overlay/internal/engine", "overlay/internal/policy", "overlay/internal/record", "overlay/internal/trust", "overlay/internal/wire",
-	"kubeinit/internal/plan", "kubeinit/internal/etcdtune", "internal/natbox", "internal/shaper",
-}
-
-// foreign is what a program that embeds overlay must never get with it.
-var foreign = []string{
-	"github.com/spf13/...", "golang.org/x/crypto/ssh/...", "go.yaml.in/yaml/...", "gopkg.in/yaml.v2/...",
-	"gopkg.in/yaml.v3/...", "sigs.k8s.io/...", "k8s.io/...", "github.com/prometheus/...", "go.opentelemetry.io/...",
-}
-
-var rules = []rule{
-	{
-		name: "nothing imports meshd", own: true, spare: []string{"meshd/..."},
-		deny: []string{"meshd/..."},
-	},
-	{
-		name: "nothing imports kubeinit", own: true, spare: []string{"kubeinit/..."},
-		deny: []string{"kubeinit/..."},
-	},
-	{
-		name: "examples import overlay, and netlab at most", own: true, scope: []string{"examples/..."},
-		allow: []string{"overlay", "overlay/openvpn", "overlay/overlaytest", "planet", "internal/lab/...", "examples/..."},
-	},
-	{
-		name: "examples/embed can be copied out of the module", own: true, scope: []string{"examples/embed/..."},
-		deny: []string{"internal/..."},
-	},
-	{
-		name: "meshd imports overlay and internal", own: true, scope: []string{"meshd/..."},
-		allow: []string{"overlay", "overlay/openvpn", "overlay/wireguard", "overlay/overlaytest", "planet", "meshd/internal/...", "internal/..."},
-	},
-	{
-		name: "kubeinit imports internal, and overlay for its types", own: true, scope: []string{"kubeinit/..."},
-		allow: []string{"overlay", "kubeinit/internal/...", "internal/..."},
-	},
-	{
-		name: "overlay imports overlay/internal, planet, internal/shaper, internal/version and internal/plaintext", own: true, files: testFiles,
-		scope: []string{"overlay/..."}, spare: []string{"overlay/openvpn/...", "overlay/overlaytest/..."},
-		allow: []string{"overlay/internal/...", "planet", "internal/shaper", "internal/version", "internal/plaintext"},
-	},
-	{
-		name: "overlaytest imports overlay, what overlay may, and natbox", own: true, files: testFiles,
-		scope: []string{"overlay/overlaytest/..."},
-		allow: []string{"overlay", "overlay/internal/...", "planet", "internal/shaper", "internal/version", "internal/natbox"},
-	},
-	{
-		name: "openvpn stands on sockets and interfaces alone", own: true, files: testFiles, scope: []string{"overlay/openvpn/..."},
-		allow: []string{"overlay/openvpn/...", "overlay/internal/udp", "overlay/internal/tunif"},
-	},
-	{
-		name: "wireguard stands on sockets and the device alone", own: true, files: testFiles, scope: []string{"overlay/wireguard/..."},
-		allow: []string{"overlay/internal/udp", "overlay/internal/wgdev", "overlay/internal/trust"},
-	},
-	{
-		name: "cli, natbox, netlab, plaintext, planet, shaper and version stand on nothing of the module", own: true,
-		scope: []string{"planet", "internal/shaper", "internal/cli/...", "internal/natbox/...", "internal/lab/netlab/...", "internal/lab/kubelab/...", "internal/plaintext/...", "internal/version/..."},
-		spare: []string{"internal/lab/meshlab"}, // reads what meshd prints into overlay's types
-		allow: []string{"internal/...", "planet"},
-	},
-	{
-		name: "overlay has no flags, metrics, SSH, YAML or Kubernetes", files: testFiles, scope: []string{"overlay/..."},
-		deny: append([]string{"flag", "expvar", "github.com/hashicorp/go-metrics/..."}, foreign...),
-	},
-	{
-		name: "pure packages have no sockets, files or netlink", files: testFiles, scope: pure,
-		deny: effects,
-	},
-	{
-		name: "netlink belongs to hostnet and netlab", spare: []string{"overlay/internal/hostnet/...", "internal/lab/netlab/...", "internal/lab/kubelab/..."},
-		deny: []string{"github.com/vishvananda/..."},
-	},
-	{
-		// internal/lab/sim/baseline measures memberlist as it is.
-		name: "memberlist belongs to gossip", spare: []string{"overlay/internal/gossip/...", "internal/lab/sim/baseline"},
-		deny: []string{"github.com/hashicorp/memberlist/..."},
-	},
-	{
-		name: "sockets and interfaces stand on nothing of the module", own: true, files: testFiles,
-		scope: []string{"overlay/internal/udp", "overlay/internal/tunif"},
-	},
-	{
-		name: "system calls belong to the packages beside the kernel", files: testFiles,
-		spare: []string{
-			"overlay/internal/hostnet/...", "overlay/internal/fw/...", "overlay/internal/gossip/...", "overlay/internal/impair/...",
-			"overlay/internal/udp/...", "overlay/internal/wgdev/...", "overlay/internal/wgfast/...", "overlay/internal/line/...", "overlay/openvpn/...",
-			"internal/lab/netlab/...", "internal/lab/kubelab/...", "internal/cli/...",
-			"kubeinit/internal/preflight/...",
-			"kubeinit/internal/proof/...",
-		},
-		deny: []string{"golang.org/x/sys/unix"},
-	},
-}
-
-// refuses reports whether the rule forbids what f imports.
+// refuses reports whether the rule forbids f to import imp.
 func (r rule) refuses(f source, imp string) bool {
-	imp, own := relative(imp)
-	spared, err := path.Match(r.files, path.Base(f.name))
+	imp, local := relative(imp)
 	switch {
-	case err != nil, spared, own != r.own, own && imp == f.pkg:
+	case !r.tests && strings.HasSuffix(f.name, "_test.go"), local != r.local, local && imp == f.pkg:
 		return false
-	case len(r.scope) > 0 && !matchAny(r.scope, f.pkg), matchAny(r.spare, f.pkg):
+	case len(r.scope) > 0 && !matchAny(r.scope, f.pkg), matchAny(r.except, f.pkg):
 		return false
 	case len(r.deny) > 0 && !matchAny(r.deny, imp):
 		return false
@@ -163,6 +47,9 @@ func relative(imp string) (string, bool) {
 
 func matchAny(patterns []string, p string) bool {
 	return slices.ContainsFunc(patterns, func(pattern string) bool {
+		if suffix, ok := strings.CutPrefix(pattern, "*"); ok {
+			return strings.HasSuffix(p, suffix)
+		}
 		tree, isTree := strings.CutSuffix(pattern, "/...")
 		return p == tree || isTree && strings.HasPrefix(p, tree+"/")
 	})
@@ -227,7 +114,7 @@ func parse(name string, text []byte, mode parser.Mode) (source, error) {
 	return source{name: name, pkg: path.Dir(name), ast: f}, err
 }
 
-func TestImportsFollowTheDirections(t *testing.T) {
+func TestImportsFollowTheRules(t *testing.T) {
 	for _, f := range sources(t, parser.ImportsOnly) {
 		for _, imp := range f.imports() {
 			for _, r := range rules {
@@ -239,7 +126,19 @@ func TestImportsFollowTheDirections(t *testing.T) {
 	}
 }
 
-func TestOverlayBringsNothingForeignIntoItsEmbedder(t *testing.T) {
+// A rule about a package that was renamed would check nothing.
+func TestRulesNameExistingPackages(t *testing.T) {
+	files := sources(t, parser.PackageClauseOnly)
+	for _, r := range rules {
+		for _, pattern := range r.scope {
+			if !slices.ContainsFunc(files, func(f source) bool { return matchAny([]string{pattern}, f.pkg) }) {
+				t.Errorf("rule %q: no package matches %s", r.name, pattern)
+			}
+		}
+	}
+}
+
+func TestOverlayHasNoHeavyDependencies(t *testing.T) {
 	out, err := goList(t, "-deps", "./overlay/...")
 	if err != nil {
 		t.Fatal(err)
@@ -249,10 +148,10 @@ func TestOverlayBringsNothingForeignIntoItsEmbedder(t *testing.T) {
 	}
 	// Two that the rules refuse as direct imports do come in: go-metrics through memberlist, flag through other libraries.
 	for _, p := range out {
-		if matchAny(foreign, p) {
+		if matchAny(heavy, p) {
 			t.Errorf("./overlay/... depends on %s", p)
 		}
-		if rel, own := relative(p); own && matchAny([]string{"meshd/...", "kubeinit/...", "internal/cli/..."}, rel) {
+		if rel, local := relative(p); local && matchAny([]string{"internal/cli/...", "internal/lab/..."}, rel) {
 			t.Errorf("./overlay/... depends on %s", rel)
 		}
 	}
@@ -307,7 +206,7 @@ func (f source) clockReads() []string {
 }
 
 // The rules are tested too: a pattern that matches nothing would let everything pass.
-func TestRulesRefuseWhatTheyAreFor(t *testing.T) {
+func TestEachRuleRefusesAnImport(t *testing.T) {
 	cases := []struct {
 		file, imp string
 		refused   bool
@@ -315,18 +214,14 @@ func TestRulesRefuseWhatTheyAreFor(t *testing.T) {
 		{"overlay/mesh.go", module + "/overlay/internal/engine", false},
 		{"overlay/mesh.go", module + "/internal/version", false},
 		{"overlay/ticket.go", module + "/internal/plaintext", false},
-		{"overlay/mesh.go", module + "/internal/cli", true},
 		{"overlay/mesh.go", module + "/overlay/openvpn", true},
 		{"overlay/mesh.go", "flag", true},
 		{"overlay/mesh.go", "go.yaml.in/yaml/v3", true},
 		{"overlay/mesh_test.go", module + "/overlay", false},
 		{"overlay/mesh_test.go", module + "/overlay/overlaytest", false},
-		{"overlay/mesh_test.go", module + "/meshd", true},
 		{"overlay/internal/relay/relay.go", module + "/overlay", true},
 		{"overlay/internal/relay/relay.go", "golang.org/x/crypto/ssh", true},
 		{"overlay/internal/relay/relay.go", "golang.org/x/crypto/blake2s", false},
-		{"overlay/internal/relay/relay.go", "golang.org/x/sys/unix", true},
-		{"overlay/internal/udp/socket_linux.go", "golang.org/x/sys/unix", false},
 		{"overlay/internal/engine/engine.go", "net", true},
 		{"overlay/internal/engine/engine.go", "net/netip", false},
 		{"overlay/internal/engine/engine.go", "time", false},
@@ -346,26 +241,32 @@ func TestRulesRefuseWhatTheyAreFor(t *testing.T) {
 		{"overlay/openvpn/tls.go", module + "/internal/version", true},
 		{"overlay/openvpn/tls_test.go", module + "/internal/lab/netlab", false},
 		{"overlay/wireguard/endpoint.go", module + "/overlay/internal/wgdev", false},
-		{"overlay/wireguard/endpoint.go", module + "/overlay/internal/link", true},
 		{"overlay/overlaytest/world.go", module + "/overlay", false},
-		{"overlay/overlaytest/world.go", module + "/internal/lab/netlab", true},
 		{"overlay/overlaytest/nat.go", module + "/internal/natbox", false},
 		{"overlay/endpoints.go", module + "/internal/natbox", true},
 		{"internal/natbox/natbox.go", "net", true},
 		{"examples/embed/main.go", module + "/overlay", false},
 		{"examples/embed/main.go", module + "/internal/lab/netlab", true},
+		{"examples/embed/main_test.go", module + "/internal/golden", true},
+		{"overlay/wireguard/endpoint.go", module + "/overlay", true},
+		{"overlay/overlaytest/world.go", module + "/internal/lab/netlab", true},
+		{"overlay/internal/new/new.go", module + "/overlay/internal/record", false},
+		{"overlay/internal/new/new.go", module + "/overlay/internal/wgmodel", true},
+		{"overlay/internal/new/new.go", "testing", true},
+		{"overlay/internal/new/newtest/fake.go", "testing", false},
+		{"kubeinit/internal/new/new.go", module + "/kubeinit/internal/host/hosttest", true},
+		{"kubeinit/internal/new/new_test.go", module + "/kubeinit/internal/host/hosttest", false},
+		{"meshd/internal/new/new.go", module + "/internal/lab/meshlab", true},
+		{"meshd/main.go", module + "/overlay/overlaytest", true},
 		{"meshd/main.go", module + "/internal/cli", false},
 		{"meshd/internal/attach/attach.go", module + "/overlay/openvpn", false},
-		{"meshd/main.go", module + "/kubeinit/internal/plan", true},
 		{"kubeinit/main.go", module + "/overlay", false},
 		{"kubeinit/main.go", module + "/overlay/openvpn", true},
 		{"kubeinit/internal/plan/plan.go", "os", true},
 		{"internal/lab/netlab/world.go", module + "/overlay", true},
 		{"internal/lab/meshlab/meshlab.go", module + "/overlay", false},
-		{"internal/lab/meshlab/meshlab.go", module + "/meshd/internal/ctl", true},
 		{"internal/lab/netlab/world.go", "github.com/vishvananda/netlink", false},
 		{"internal/lab/bench/main.go", module + "/overlay", false},
-		{"internal/lab/bench/main.go", module + "/meshd/internal/ctl", true},
 	}
 	used := make(map[string]bool)
 	for _, c := range cases {

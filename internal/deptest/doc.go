@@ -1,6 +1,6 @@
-// Package deptest holds a test and nothing else: it checks who imports whom in this module, without a linter.
+// Package deptest holds the import rules of this module, and the test that enforces them. The rules are in
+// rules_test.go and nowhere else.
 //
-// Direct imports are read from the source files, so that every build tag and operating system counts; what package
-// overlay brings into a program that embeds it is asked of the go command. The rules are those of the depguard section in
-// .golangci.yml, which shows a violation in the editor; a rule is changed in both places.
+// Direct imports are read from the source files, so that every build tag and operating system counts. What package
+// overlay brings into a program that embeds it is taken from go list.
 package deptest

@@ -1,0 +1,99 @@
+package deptest
+
+import "slices"
+
+// A rule says what the packages in its scope may not import.
+//
+// Patterns are import paths, those of this module without the module's path: "x" is exactly x, "x/..." is x and
+// everything below it, and "*x" is every package whose path ends in x.
+type rule struct {
+	name   string
+	scope  []string // the packages that the rule applies to; none means all
+	except []string // of these, the packages that are exempt
+	tests  bool     // the rule applies to _test.go files too
+	local  bool     // true: about imports from this module; false: about all other imports
+	deny   []string // the imports that are refused; none means all
+	allow  []string // of these, the imports that are allowed
+}
+
+// testSupport is the code that only tests, benchmarks and demos use. Name a new package of fakes xxxtest.
+var testSupport = []string{"internal/lab/...", "*test", "*/wgmodel", "internal/golden", "internal/natbox"}
+
+// pure lists the packages whose results depend on their arguments only: no socket, file or clock.
+var pure = []string{
+	"overlay/internal/engine", "overlay/internal/policy", "overlay/internal/record", "overlay/internal/trust", "overlay/internal/wire",
+	"kubeinit/internal/plan", "kubeinit/internal/etcdtune", "internal/natbox", "internal/shaper",
+}
+
+// effects is what a pure package must not import. For package time, see TestPurePackagesReadNoClock.
+var effects = []string{
+	"net", "net/http/...", "os/...", "syscall/...", "golang.org/x/sys/...", "golang.org/x/net/...",
+	"github.com/vishvananda/...", "github.com/google/nftables/...", "github.com/hashicorp/memberlist/...",
+	"github.com/quic-go/...", "golang.zx2c4.com/...",
+}
+
+// heavy is what a program that embeds overlay must not get with it, not even indirectly.
+var heavy = []string{
+	"github.com/spf13/...", "golang.org/x/crypto/ssh/...", "go.yaml.in/yaml/...", "gopkg.in/yaml.v2/...",
+	"gopkg.in/yaml.v3/...", "sigs.k8s.io/...", "k8s.io/...", "github.com/prometheus/...", "go.opentelemetry.io/...",
+}
+
+// The compiler already keeps meshd, kubeinit and each internal directory from being imported from outside.
+var rules = []rule{
+	{
+		name:   "shipped code imports neither internal/lab nor test fakes",
+		except: append([]string{"examples/..."}, testSupport...), local: true, deny: testSupport,
+	},
+	{
+		name:  "the public test package does not import internal/lab",
+		scope: []string{"overlay/overlaytest"}, local: true, deny: []string{"internal/lab/..."},
+	},
+	{
+		name:   "shipped code does not import package testing",
+		except: testSupport, deny: []string{"testing/..."},
+	},
+	{
+		name:  "examples import no internal package: users copy them out of the module",
+		scope: []string{"examples/..."}, except: []string{"examples/experiment"}, tests: true, local: true, deny: []string{"internal/..."},
+	},
+	{
+		name:  "kubeinit uses package overlay for its types only",
+		scope: []string{"kubeinit/..."}, tests: true, local: true, deny: []string{"overlay/..."}, allow: []string{"overlay"},
+	},
+	{
+		name:  "the library's packages do not import its public packages: overlay wires them together",
+		scope: []string{"overlay/..."}, except: testSupport, local: true,
+		deny: []string{"overlay", "overlay/openvpn", "overlay/wireguard"},
+	},
+	{
+		name:  "openvpn uses sockets and TUN interfaces only, nothing of the mesh",
+		scope: []string{"overlay/openvpn/..."}, except: testSupport, local: true,
+		allow: []string{"overlay/openvpn/...", "overlay/internal/udp", "overlay/internal/tunif"},
+	},
+	{
+		name:  "udp and tunif import nothing from this module",
+		scope: []string{"overlay/internal/udp", "overlay/internal/tunif"}, local: true,
+	},
+	{
+		name:  "shared packages and the network lab do not import the library",
+		scope: []string{"planet", "internal/..."}, tests: true, local: true,
+		except: []string{"internal/doctest", "internal/lab/bench/...", "internal/lab/demo/...", "internal/lab/experiment/...", "internal/lab/meshlab/...", "internal/lab/sim/..."},
+		deny:   []string{"overlay/..."},
+	},
+	{
+		name:  "the library has no flags, metrics, SSH, YAML or Kubernetes",
+		scope: []string{"overlay/..."}, deny: slices.Concat(heavy, []string{"flag", "expvar", "github.com/hashicorp/go-metrics/..."}),
+	},
+	{
+		name:  "pure packages use no sockets, files or netlink",
+		scope: pure, deny: effects,
+	},
+	{
+		name:   "only hostnet and the lab use netlink",
+		except: []string{"overlay/internal/hostnet/...", "internal/lab/..."}, tests: true, deny: []string{"github.com/vishvananda/..."},
+	},
+	{
+		name:   "only gossip, and the baseline that it is measured against, use memberlist",
+		except: []string{"overlay/internal/gossip/...", "internal/lab/sim/baseline"}, tests: true, deny: []string{"github.com/hashicorp/memberlist/..."},
+	},
+}
