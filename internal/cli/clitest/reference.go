@@ -1,0 +1,142 @@
+package clitest
+
+import (
+	"fmt"
+	"os"
+	"runtime"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+	"github.com/spf13/cobra"
+	"github.com/spf13/pflag"
+)
+
+// Reference fails if file is not the Markdown command reference that the help texts of root generate.
+// With update it rewrites the file instead. The name of the calling test must contain "CommandReference".
+func Reference(t *testing.T, root *cobra.Command, file string, update bool) {
+	t.Helper()
+	want := reference(root)
+	if update {
+		if err := os.WriteFile(file, []byte(want), 0o644); err != nil { //nolint:gosec // no secrets
+			t.Fatal(err)
+		}
+	}
+	got, err := os.ReadFile(file) //nolint:gosec // a file of the test
+	if err != nil {
+		t.Fatalf("%v; to generate it: %s", err, updateCommand(root))
+	}
+	if diff := cmp.Diff(string(got), want); diff != "" {
+		t.Errorf("%s is stale; to regenerate it: %s\n(-page +help texts)\n%s", file, updateCommand(root), diff)
+	}
+}
+
+func updateCommand(root *cobra.Command) string {
+	return fmt.Sprintf("go test ./%s -run CommandReference -update", root.Name())
+}
+
+// reference is the whole page: the root's description, an index by group, and a section for each command.
+func reference(root *cobra.Command) string {
+	var b strings.Builder
+	fmt.Fprintf(&b, "# %s command reference\n\n<!-- Generated from the help texts. Do not edit; run: %s -->\n\n", root.Name(), updateCommand(root))
+	writeDescription(&b, root)
+	writeFlags(&b, root)
+	var ordered []*cobra.Command
+	for _, group := range append(slices.Clone(root.Groups()), &cobra.Group{Title: "Commands"}) {
+		members := slices.DeleteFunc(subcommands(root), func(c *cobra.Command) bool { return c.GroupID != group.ID })
+		if len(members) > 0 {
+			writeIndex(&b, strings.TrimSuffix(group.Title, ":"), members)
+			ordered = append(ordered, members...)
+		}
+	}
+	for _, cmd := range ordered {
+		writeCommand(&b, cmd, "##")
+	}
+	return strings.TrimSuffix(b.String(), "\n")
+}
+
+// subcommands are those that --help lists.
+func subcommands(cmd *cobra.Command) []*cobra.Command {
+	return slices.DeleteFunc(slices.Clone(cmd.Commands()), func(c *cobra.Command) bool { return !c.IsAvailableCommand() })
+}
+
+func writeIndex(b *strings.Builder, title string, commands []*cobra.Command) {
+	fmt.Fprintf(b, "| %s | |\n|---|---|\n", title)
+	for _, c := range commands {
+		fmt.Fprintf(b, "| [%s](#%s) | %s |\n", c.Name(), strings.ReplaceAll(c.CommandPath(), " ", "-"), escape(c.Short))
+	}
+	b.WriteString("\n")
+}
+
+func writeCommand(b *strings.Builder, cmd *cobra.Command, heading string) {
+	fmt.Fprintf(b, "%s %s\n\n", heading, cmd.CommandPath())
+	if cmd.Runnable() {
+		writeBlock(b, cmd.UseLine())
+	}
+	writeDescription(b, cmd)
+	if len(cmd.Aliases) > 0 {
+		fmt.Fprintf(b, "Alias: `%s`.\n\n", strings.Join(cmd.Aliases, "`, `"))
+	}
+	writeFlags(b, cmd)
+	if cmd.Example != "" {
+		b.WriteString("Examples:\n\n")
+		writeBlock(b, cmd.Example)
+	}
+	for _, sub := range subcommands(cmd) {
+		writeCommand(b, sub, heading+"#")
+	}
+}
+
+// writeDescription turns indented paragraphs of the help text into code blocks, and the others into prose.
+func writeDescription(b *strings.Builder, cmd *cobra.Command) {
+	text := cmd.Long
+	if text == "" {
+		text = cmd.Short + "."
+	}
+	for paragraph := range strings.SplitSeq(text, "\n\n") {
+		if strings.Contains("\n"+paragraph, "\n  ") {
+			writeBlock(b, paragraph)
+		} else {
+			b.WriteString(escape(paragraph) + "\n\n")
+		}
+	}
+}
+
+func writeBlock(b *strings.Builder, text string) {
+	fmt.Fprintf(b, "```text%s\n```\n\n", strings.ReplaceAll("\n"+text, "\n  ", "\n"))
+}
+
+func writeFlags(b *strings.Builder, cmd *cobra.Command) {
+	if !cmd.HasAvailableLocalFlags() {
+		return
+	}
+	b.WriteString("| Flag | Meaning |\n|---|---|\n")
+	cmd.LocalFlags().VisitAll(func(f *pflag.Flag) {
+		if f.Hidden {
+			return
+		}
+		value, usage := pflag.UnquoteUsage(f)
+		name := strings.TrimSpace("--" + f.Name + " " + value)
+		if f.Shorthand != "" {
+			name = "-" + f.Shorthand + ", " + name
+		}
+		switch f.DefValue {
+		case "", "false", "0", "0s", "[]":
+		case runtime.GOARCH: // the page must be the same on every machine
+			usage += " (default: that of this machine)"
+		default:
+			usage += " (default " + f.DefValue + ")"
+		}
+		if len(f.Annotations[cobra.BashCompOneRequiredFlag]) > 0 {
+			usage += " (required)"
+		}
+		fmt.Fprintf(b, "| `%s` | %s |\n", strings.ReplaceAll(name, "|", `\|`), escape(strings.ReplaceAll(usage, "\n", " ")))
+	})
+	b.WriteString("\n")
+}
+
+// escape keeps Markdown from interpreting plain text.
+func escape(text string) string {
+	return strings.NewReplacer(`\`, `\\`, "|", `\|`, "*", `\*`, "<", `\<`, "~", `\~`).Replace(text)
+}

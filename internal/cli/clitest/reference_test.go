@@ -1,0 +1,38 @@
+package clitest
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/spf13/cobra"
+)
+
+func TestReferenceHasWhatHelpShows(t *testing.T) {
+	run := func(*cobra.Command, []string) {}
+	put := &cobra.Command{Use: "put NAME", Short: "Store a|b", Aliases: []string{"set"}, Example: "  tool sets put x", Run: run}
+	put.Flags().StringP("file", "f", "-", "read `FILE`")
+	put.Flags().Bool("secret", false, "")
+	put.Flags().Lookup("secret").Hidden = true
+	sets := &cobra.Command{Use: "sets", Short: "Manage sets", GroupID: "a"}
+	sets.AddCommand(put)
+	root := &cobra.Command{Use: "tool", Long: "Prose with <(x).\n\n  code *\n    more"}
+	root.AddGroup(&cobra.Group{ID: "a", Title: "Data:"})
+	root.AddCommand(sets, &cobra.Command{Use: "about", Short: "Ungrouped", Run: run}, &cobra.Command{Use: "secret", Hidden: true, Run: run})
+
+	page := reference(root)
+	rest := page
+	for _, want := range []string{
+		"# tool command reference\n", "Prose with \\<(x).\n\n```text\ncode *\n  more\n```\n",
+		"| Data | |\n|---|---|\n| [sets](#tool-sets) | Manage sets |\n", "| Commands | |\n|---|---|\n| [about](#tool-about) | Ungrouped |\n",
+		"\n## tool sets\n", "\n### tool sets put\n", "tool sets put NAME [flags]", `Store a\|b.`, "Alias: `set`.",
+		"| `-f, --file FILE` | read FILE (default -) |", "```text\ntool sets put x\n```", "\n## tool about\n",
+	} {
+		var found bool
+		if _, rest, found = strings.Cut(rest, want); !found {
+			t.Fatalf("%q is missing or out of order in:\n%s", want, page)
+		}
+	}
+	if strings.Contains(page, "secret") {
+		t.Errorf("hidden command or flag in:\n%s", page)
+	}
+}
