@@ -4,9 +4,9 @@ SHELL       := bash
 .SHELLFLAGS := -euo pipefail -c
 FUZZTIME    ?= 10s
 
-# What --version prints. A tree without git is built with VERSION=, COMMIT= and DATE= on the command line.
-VERSION ?= $(shell git describe --tags --always --dirty 2>/dev/null)
-COMMIT  ?= $(shell git rev-parse HEAD 2>/dev/null)
+# What --version prints. The number is in internal/version; VERSION= replaces it. Without git, pass COMMIT= and DATE=.
+VERSION ?=
+COMMIT  ?= $(shell git describe --always --dirty --abbrev=40 --exclude='*' 2>/dev/null)
 DATE    ?= $(shell git show -s --format=%cI HEAD 2>/dev/null)
 
 # Static and reproducible: no C, no paths, no build ID; the revision comes from above instead of the go command.

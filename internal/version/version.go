@@ -1,7 +1,8 @@
 // Package version says which build of Planetmesh is running.
 //
-// A release build (make build) sets the three variables below with -ldflags -X; anything else, such as go install or a
-// program that embeds package overlay, is answered from the build information that the Go linker leaves in every binary.
+// The version number is the constant [Number], so it depends neither on git tags nor on how the program was built.
+// make build adds commit and date with -ldflags -X; other builds take them from the Go linker's build information.
+// releases.txt in this directory lists the commit of every release.
 package version
 
 import (
@@ -15,27 +16,27 @@ import (
 // module is the path under which this module appears in build information.
 const module = "github.com/planetmesh/planetmesh"
 
-// unknown stands in String for a version that the build did not record.
-const unknown = "unknown"
+// Number is the version of this source tree. It ends in -dev between releases.
+const Number = "0.3.0-dev"
 
-// Set at link time, see the Makefile; empty means "ask the build information".
+// Set at link time, see the Makefile; empty means the default.
 var (
-	linkedVersion string // git describe --tags --always --dirty
-	linkedCommit  string // full hash
+	linkedVersion string // replaces Number, for packagers
+	linkedCommit  string // full hash, with "-dirty" appended if the tree had changes
 	linkedDate    string // of the commit, RFC 3339
 )
 
-// Build describes one build. Its zero value is a build about which nothing is known.
+// Build describes one build.
 type Build struct {
-	Version string // v1.2.3, v1.2.3-4-gabcdef0, a pseudo-version, or "" if unknown
-	Commit  string // full revision, with "-dirty" appended if the tree had changes; "" if unknown
+	Version string // Number, unless the build replaced it
+	Commit  string // revision, with "-dirty" appended if the tree had changes; "" if unknown
 	Date    string // of the commit, RFC 3339; "" if unknown
 }
 
 // Current describes the running program. It never fails; what is not known stays empty.
 // It is safe for concurrent use.
 func Current() Build {
-	linked := Build{Version: linkedVersion, Commit: linkedCommit, Date: linkedDate}
+	linked := Build{Version: cmp.Or(linkedVersion, Number), Commit: linkedCommit, Date: linkedDate}
 	info, ok := debug.ReadBuildInfo()
 	if !ok {
 		return linked
@@ -45,7 +46,7 @@ func Current() Build {
 
 // String is Current in one line without a line feed, for --version:
 //
-//	v1.2.3 (commit 0123456789ab, 2026-05-01T10:00:00Z, go1.26.0 linux/amd64)
+//	1.2.3 (commit 0123456789ab, 2026-05-01T10:00:00Z, go1.26.0 linux/amd64)
 func String() string {
 	return Current().line(runtime.Version(), runtime.GOOS+"/"+runtime.GOARCH)
 }
@@ -58,7 +59,6 @@ func (b Build) line(goVersion, platform string) string {
 			commit += "-" + suffix
 		}
 	}
-	// Where a module was downloaded, its version is all that there is to know.
 	about := []string{goVersion + " " + platform}
 	if b.Date != "" {
 		about = slices.Insert(about, 0, b.Date)
@@ -66,13 +66,13 @@ func (b Build) line(goVersion, platform string) string {
 	if commit != "" {
 		about = slices.Insert(about, 0, "commit "+commit)
 	}
-	return cmp.Or(b.Version, unknown) + " (" + strings.Join(about, ", ") + ")"
+	return b.Version + " (" + strings.Join(about, ", ") + ")"
 }
 
-// or fills the empty fields of b from other.
+// or fills in commit and date from other where b has none.
 func (b Build) or(other Build) Build {
 	return Build{
-		Version: cmp.Or(b.Version, other.Version),
+		Version: b.Version,
 		Commit:  cmp.Or(b.Commit, other.Commit),
 		Date:    cmp.Or(b.Date, other.Date),
 	}
@@ -82,9 +82,9 @@ func (b Build) or(other Build) Build {
 // tree, or as a dependency of an embedding program, whose revision and date are not ours.
 func fromInfo(info *debug.BuildInfo) Build {
 	if info.Main.Path != module {
-		return Build{Version: dependencyVersion(info.Deps)}
+		return Build{Commit: commitOf(dependencyVersion(info.Deps))}
 	}
-	b := Build{Version: realVersion(info.Main.Version)}
+	b := Build{Commit: commitOf(info.Main.Version)}
 	modified := false
 	for _, s := range info.Settings {
 		switch s.Key {
@@ -110,15 +110,16 @@ func dependencyVersion(deps []*debug.Module) string {
 		if d.Replace != nil {
 			d = d.Replace
 		}
-		return realVersion(d.Version)
+		return d.Version
 	}
 	return ""
 }
 
-// realVersion drops the placeholder that the go command writes for a build without a version.
-func realVersion(v string) string {
-	if v == "(devel)" {
-		return ""
+// commitOf returns the commit at the end of a pseudo-version (v0.0.0-20260501100000-0123456789ab), which is all that a
+// downloaded module says about its origin. For other versions it returns "".
+func commitOf(moduleVersion string) string {
+	if parts := strings.Split(moduleVersion, "-"); len(parts) >= 3 && len(parts[len(parts)-1]) == 12 {
+		return parts[len(parts)-1]
 	}
-	return v
+	return ""
 }

@@ -1,7 +1,11 @@
 package version
 
 import (
+	"fmt"
+	"os"
+	"regexp"
 	"runtime/debug"
+	"slices"
 	"strings"
 	"testing"
 
@@ -24,7 +28,7 @@ func TestBuildInfoIsReadForMainModuleAndDependency(t *testing.T) {
 		{
 			"main module, clean",
 			debug.BuildInfo{Main: debug.Module{Path: module, Version: "v1.2.3"}, Settings: vcs("false")},
-			Build{Version: "v1.2.3", Commit: "0123456789abcdef", Date: "2026-05-01T10:00:00Z"},
+			Build{Commit: "0123456789abcdef", Date: "2026-05-01T10:00:00Z"},
 		},
 		{
 			"main module, changed tree, no version",
@@ -43,10 +47,10 @@ func TestBuildInfoIsReadForMainModuleAndDependency(t *testing.T) {
 			"embedded: the host program's revision is not ours",
 			debug.BuildInfo{
 				Main:     debug.Module{Path: "example.org/host", Version: "v9.0.0"},
-				Deps:     []*debug.Module{{Path: "example.org/x", Version: "v8.0.0"}, {Path: module, Version: "v1.2.3"}},
+				Deps:     []*debug.Module{{Path: "example.org/x", Version: "v8.0.0"}, {Path: module, Version: "v0.0.0-20260501100000-ba9876543210"}},
 				Settings: vcs("false"),
 			},
-			Build{Version: "v1.2.3"},
+			Build{Commit: "ba9876543210"},
 		},
 		{
 			"embedded through a replace directive",
@@ -55,6 +59,12 @@ func TestBuildInfoIsReadForMainModuleAndDependency(t *testing.T) {
 				Deps: []*debug.Module{{Path: module, Version: "v1.2.3", Replace: &debug.Module{Path: "../fork", Version: "(devel)"}}},
 			},
 			Build{},
+		},
+		{"go install of a release", debug.BuildInfo{Main: debug.Module{Path: module, Version: "v1.2.3"}}, Build{}},
+		{
+			"go install of a commit",
+			debug.BuildInfo{Main: debug.Module{Path: module, Version: "v1.2.4-0.20260501100000-ba9876543210"}},
+			Build{Commit: "ba9876543210"},
 		},
 		{"absent", debug.BuildInfo{Main: debug.Module{Path: "example.org/host"}}, Build{}},
 	}
@@ -68,28 +78,27 @@ func TestBuildInfoIsReadForMainModuleAndDependency(t *testing.T) {
 }
 
 func TestLinkedValuesWinOverBuildInfo(t *testing.T) {
-	got := Build{Version: "v2.0.0"}.or(Build{Version: "v1.0.0", Commit: "abc", Date: "today"})
+	got := Build{Version: "v2.0.0", Commit: "abc"}.or(Build{Commit: "def", Date: "today"})
 	want := Build{Version: "v2.0.0", Commit: "abc", Date: "today"}
 	if got != want {
 		t.Errorf("or = %+v, want %+v", got, want)
 	}
 }
 
-func TestLineShortensCommitAndNamesWhatIsUnknown(t *testing.T) {
+func TestLineShortensCommitAndOmitsWhatIsUnknown(t *testing.T) {
 	tests := []struct {
 		name  string
 		build Build
 		want  string
 	}{
-		{"empty", Build{}, "unknown (go1.26 linux/amd64)"},
 		{
 			"full", Build{Version: "v1.2.3", Commit: "0123456789abcdef", Date: "2026-05-01T10:00:00Z"},
 			"v1.2.3 (commit 0123456789ab, 2026-05-01T10:00:00Z, go1.26 linux/amd64)",
 		},
 		{"go install of a version", Build{Version: "v1.2.3"}, "v1.2.3 (go1.26 linux/amd64)"},
 		{
-			"changed tree keeps its mark", Build{Commit: "0123456789abcdef-dirty"},
-			"unknown (commit 0123456789ab-dirty, go1.26 linux/amd64)",
+			"changed tree keeps its mark", Build{Version: "1.2.3", Commit: "0123456789abcdef-dirty"},
+			"1.2.3 (commit 0123456789ab-dirty, go1.26 linux/amd64)",
 		},
 	}
 	for _, tt := range tests {
@@ -101,8 +110,36 @@ func TestLineShortensCommitAndNamesWhatIsUnknown(t *testing.T) {
 	}
 }
 
-func TestStringIsOneLine(t *testing.T) {
-	if s := String(); s == "" || strings.ContainsAny(s, "\r\n") {
-		t.Errorf("String() = %q, want one line", s)
+// A test binary has neither tags nor linked values.
+func TestStringIsOneLineThatBeginsWithTheNumber(t *testing.T) {
+	if s := String(); !strings.HasPrefix(s, Number+" (") || strings.ContainsAny(s, "\r\n") {
+		t.Errorf("String() = %q, want one line that begins with %s", s, Number)
 	}
+}
+
+func TestNumberFollowsTheReleases(t *testing.T) {
+	table, err := os.ReadFile("releases.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var numbers [][]int
+	add := func(number string) {
+		n := make([]int, 3)
+		if _, err := fmt.Sscanf(number, "%d.%d.%d", &n[0], &n[1], &n[2]); err != nil {
+			t.Fatalf("%q: %v", number, err)
+		}
+		if len(numbers) > 0 && slices.Compare(numbers[len(numbers)-1], n) >= 0 {
+			t.Errorf("%s is not later than the release before it", number)
+		}
+		numbers = append(numbers, n)
+	}
+	row := regexp.MustCompile(`^\d+\.\d+\.\d+ [0-9a-f]{40}\n$`)
+	for line := range strings.Lines(string(table)) {
+		if row.MatchString(line) {
+			add(line)
+		} else if !strings.HasPrefix(line, "#") {
+			t.Errorf("releases.txt: %q: want a number and a full commit hash", line)
+		}
+	}
+	add(Number)
 }
