@@ -177,7 +177,7 @@ func printPaper(w io.Writer, p *overlay.Paper) {
 		field("lets key", p.Key)
 		field("issue for", bounds(p.Organisation))
 	}
-	field("until", p.Until.Local().Format(timeLayout))
+	field("until", p.Until.Local().Format(cli.TimeLayout))
 	for _, key := range p.Authorities {
 		field("authority", key, map[bool]string{true: "has signed", false: "has not signed"}[slices.Contains(p.Signers, key)])
 	}

@@ -3,8 +3,6 @@ package main
 import (
 	"fmt"
 	"io"
-	"net/netip"
-	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -64,16 +62,6 @@ Prefixes are those of the LANs behind this gateway.`,
 	return cmd
 }
 
-// require makes flags of cmd necessary. They exist: that is a matter of the
-// source alone.
-func require(cmd *cobra.Command, flags ...string) {
-	for _, name := range flags {
-		if err := cmd.MarkFlagRequired(name); err != nil {
-			panic(err)
-		}
-	}
-}
-
 func printInit(w io.Writer, p *places, dir string, req overlay.InitRequest, result overlay.InitResult) {
 	fmt.Fprintf(w, "mesh %s is founded, and this is its gateway %s of site %s\n\n", req.Mesh, result.Gateway, req.Site)
 	fmt.Fprintf(w, "  mesh ID   %s\n", result.MeshID)
@@ -95,12 +83,4 @@ keys of the authority if they are lost or stolen: meshd recover.
 	fmt.Fprintf(w, "next: meshd run%s\n", p.flags())
 	fmt.Fprintf(w, "      meshd ticket%s --site SITE --prefix CIDR   for every further site\n", p.flags())
 	fmt.Fprintln(w, "      meshd issuer add GATEWAY   once one has joined, so that the mesh outlives this machine")
-}
-
-func joinPrefixes(prefixes []netip.Prefix) string {
-	words := make([]string, len(prefixes))
-	for i, prefix := range prefixes {
-		words[i] = prefix.String()
-	}
-	return strings.Join(words, ", ")
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/lancheck"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -98,7 +99,7 @@ func printJoined(cmd *cobra.Command, p *places, c *conf.Config, result overlay.J
 	w := cmd.OutOrStdout()
 	fmt.Fprintf(w, "joined mesh %s as gateway %s of site %s with %s\n\n", result.Mesh, result.Gateway, result.Site, joinPrefixes(result.Prefixes))
 	fmt.Fprintf(w, "  mesh ID      %s\n", result.MeshID)
-	fmt.Fprintf(w, "  certificate  until %s\n", result.NotAfter.Local().Format(timeLayout))
+	fmt.Fprintf(w, "  certificate  until %s\n", result.NotAfter.Local().Format(cli.TimeLayout))
 	fmt.Fprintf(w, "  state        %s\n\n", c.State)
 	fmt.Fprintf(w, "next: meshd run%s\n", p.flags())
 	warnUnplugged(cmd, c, result.Prefixes, result.Gateway)
@@ -108,7 +109,7 @@ func printJoined(cmd *cobra.Command, p *places, c *conf.Config, result overlay.J
 // is mistyped.
 func warnUnplugged(cmd *cobra.Command, c *conf.Config, prefixes []netip.Prefix, gateway string) {
 	if c.Device == overlay.DeviceTUN {
-		printLines(cmd.ErrOrStderr(), unplugged(prefixes, cmp.Or(c.Interface, overlay.DefaultInterface), gateway), false)
+		printLines(cmd.ErrOrStderr(), lancheck.Warnings(prefixes, cmp.Or(c.Interface, overlay.DefaultInterface), gateway), false)
 	}
 }
 
@@ -118,4 +119,22 @@ func explainJoin(err error, p *places) error {
 		return cli.Hint(err, "see whether meshd runs there (meshd status) and whether UDP gets through to one of these addresses")
 	}
 	return explain(err, p)
+}
+
+// firstFlags describe the first gateway of an organisation.
+type firstFlags struct {
+	overlay.FirstGateway
+	prefixes []string
+}
+
+func (f *firstFlags) add(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.Site, "site", "", "for a new organisation: name of this `SITE`")
+	cmd.Flags().StringArrayVar(&f.prefixes, "prefix", nil, "for a new organisation: `CIDR` of a LAN of this site; may be repeated")
+	cmd.Flags().StringVar(&f.Gateway, "gateway", "", "for a new organisation: `NAME` of this gateway (default gw-SITE)")
+	cmd.MarkFlagsRequiredTogether("site", "prefix")
+}
+
+func (f *firstFlags) parse() (err error) {
+	f.Prefixes, err = parsePrefixes(f.prefixes)
+	return err
 }

@@ -101,7 +101,7 @@ func showPolicy(cmd *cobra.Command, client *ctl.Client) error {
 	for line := range strings.Lines(p.Text) {
 		fmt.Fprintln(cmd.OutOrStdout(), policyLine(line))
 	}
-	fmt.Fprintf(beside, "policy of %s, signed by %s at %s\n", p.Organisation, p.By, p.Time.Local().Format(timeLayout))
+	fmt.Fprintf(beside, "policy of %s, signed by %s at %s\n", p.Organisation, p.By, p.Time.Local().Format(cli.TimeLayout))
 	if len(p.Behind) > 0 {
 		fmt.Fprintln(beside, "not yet at:", strings.Join(p.Behind, ", "))
 	}

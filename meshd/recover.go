@@ -2,15 +2,11 @@ package main
 
 import (
 	"fmt"
-	"io"
-	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
-	"golang.org/x/term"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/plaintext"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -87,28 +83,4 @@ func recoverMesh(cmd *cobra.Command, p *places, req ctl.RecoverRequest) (err err
 		fmt.Fprintln(out, "next: meshd issuer add GATEWAY")
 	}
 	return nil
-}
-
-// readSecret takes the last line of a file, or what is typed, unseen.
-func readSecret(cmd *cobra.Command, prompt string) (string, error) {
-	terminal, ok := cmd.InOrStdin().(*os.File)
-	if !ok || !cli.IsTerminal(terminal) {
-		text, err := awaitInput(cmd, func(in io.Reader) (string, error) {
-			text, _ := plaintext.Read(in, maxTicket) // nothing is a wrong secret
-			return strings.TrimSpace(string(text)), nil
-		})
-		return text[strings.LastIndex(text, "\n")+1:], err
-	}
-	fd := int(terminal.Fd())
-	state, err := term.GetState(fd)
-	if err != nil {
-		return "", err
-	}
-	defer func() { _ = term.Restore(fd, state) }() // after Ctrl-C
-	fmt.Fprint(cmd.ErrOrStderr(), prompt, ": ")
-	defer fmt.Fprintln(cmd.ErrOrStderr())
-	return awaitInput(cmd, func(io.Reader) (string, error) {
-		text, _ := term.ReadPassword(fd)
-		return strings.TrimSpace(string(text)), nil
-	})
 }

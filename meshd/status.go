@@ -53,16 +53,6 @@ With --watch it does so every second; then RX and TX are rates.`,
 	return cmd
 }
 
-// printJSON prints v for programs and for people who look.
-func printJSON(w io.Writer, v any) error {
-	b, err := json.MarshalIndent(v, "", "  ")
-	if err != nil {
-		return err
-	}
-	fmt.Fprintf(w, "%s\n", b)
-	return nil
-}
-
 // watchStatus prints the status every second. Being interrupted is its proper end.
 func watchStatus(cmd *cobra.Command, p *places, asJSON bool) error {
 	out := cmd.OutOrStdout()
@@ -133,7 +123,7 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	if len(self.Relaying) > 0 {
 		field("relays", relaying(self.Relaying))
 	}
-	field("certified", fmt.Sprintf("until %s (%s)", self.NotAfter.Local().Format(timeLayout), remaining(s.Time, self.NotAfter)))
+	field("certified", fmt.Sprintf("until %s (%s)", self.NotAfter.Local().Format(cli.TimeLayout), remaining(s.Time, self.NotAfter)))
 	if line := postQuantum(s.Peers); line != "" {
 		field("secrecy", line)
 	}
@@ -354,17 +344,6 @@ func printProblems(w io.Writer, s overlay.Status, more []string, colour bool) {
 		lines = append(lines, fmt.Sprintf("%v of %s is not installed here: %s", r.Prefix, r.Gateway, r.Reason))
 	}
 	printLines(w, append(lines, more...), colour)
-}
-
-// printLines prints warnings, if there are any.
-func printLines(w io.Writer, lines []string, colour bool) {
-	if len(lines) == 0 {
-		return
-	}
-	fmt.Fprintln(w)
-	for _, line := range lines {
-		fmt.Fprintf(w, "%s %s\n", paint("warning:", poor, colour), wrapped("warning: ", printable(line)))
-	}
 }
 
 // postQuantum says which sessions have that; nothing if there are none at all.

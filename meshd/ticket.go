@@ -122,21 +122,6 @@ func makeTicket(ctx context.Context, p *places, req ctl.TicketRequest, seeds []n
 	return offlineTicket(ctx, c, req, seeds)
 }
 
-// daemon is the client of the daemon that has the state, nil if none runs.
-func (p *places) daemon(ctx context.Context) (*ctl.Client, error) {
-	client := p.client()
-	about, err := client.About(ctx)
-	switch {
-	case errors.Is(err, ctl.ErrNotRunning):
-		return nil, nil //nolint:nilnil // there is none
-	case err != nil:
-		return nil, err
-	case p.state != "" && !sameDir(p.state, about.State):
-		return nil, nil //nolint:nilnil // it has another state
-	}
-	return client, nil
-}
-
 // widen lets a member announce more, and says what came of it.
 func widen(cmd *cobra.Command, p *places, req ctl.GrantRequest) error {
 	for _, name := range []string{"ttl", "relay", "for", "endpoint"} {
@@ -231,25 +216,11 @@ func printTicket(cmd *cobra.Command, t ctl.Ticket) {
 	fmt.Fprintln(cmd.OutOrStdout(), t.Text)
 	w := cmd.ErrOrStderr()
 	if prefix, _ := cmd.Flags().GetString("site-prefix"); prefix != "" {
-		fmt.Fprintf(w, "ticket for organisation %s with %s, good until %s, for one use\n", t.Site, joinPrefixes(t.Prefixes), t.Expiry.Local().Format(timeLayout))
+		fmt.Fprintf(w, "ticket for organisation %s with %s, good until %s, for one use\n", t.Site, joinPrefixes(t.Prefixes), t.Expiry.Local().Format(cli.TimeLayout))
 		fmt.Fprintf(w, "next, on its first gateway: meshd join TICKET --site %sNAME --prefix CIDR && meshd run\n", prefix)
 		return
 	}
 	fmt.Fprintf(w, "ticket for gateway %s of site %s with %s, good until %s, for one use\n",
-		t.Gateway, t.Site, joinPrefixes(t.Prefixes), t.Expiry.Local().Format(timeLayout))
+		t.Gateway, t.Site, joinPrefixes(t.Prefixes), t.Expiry.Local().Format(cli.TimeLayout))
 	fmt.Fprintln(w, "next, on the other gateway: meshd join TICKET && meshd run")
-}
-
-// timeLayout is how commands show a point in time.
-const timeLayout = "2006-01-02 15:04 MST"
-
-// sameDir reports whether two paths are one directory.
-func sameDir(a, b string) bool {
-	infoA, errA := os.Stat(a)
-	infoB, errB := os.Stat(b)
-	if errA == nil && errB == nil {
-		return os.SameFile(infoA, infoB)
-	}
-	a, errA = filepath.Abs(a)
-	return errA == nil && a == filepath.Clean(b)
 }

@@ -9,7 +9,6 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
-	"os"
 	"slices"
 	"strings"
 
@@ -256,40 +255,6 @@ func unknownAttachment(c *conf.Config, name string, second bool) error {
 		return cli.Hint(err, "it has "+strings.Join(names, ", "))
 	}
 	return cli.Hint(err, "docs/openvpn.md says how to attach a router; meshd vyos --import FILE begins with what the router has")
-}
-
-func configName(c *conf.Config) string {
-	if c.File == "" {
-		return "the configuration (there is no " + conf.DefaultFile + ")"
-	}
-	return c.File
-}
-
-// parseConfig reads a configuration without its key files, which may be out of
-// reach of whoever asks.
-func parseConfig(file string) (*conf.Config, error) {
-	name := file
-	if name == "" {
-		name = conf.DefaultFile
-	}
-	b, err := readBounded(name, conf.MaxSize)
-	if file == "" && errors.Is(err, os.ErrNotExist) {
-		return conf.Default(), nil
-	}
-	if err != nil {
-		return nil, fmt.Errorf("read configuration: %w", err)
-	}
-	return conf.Parse(name, b)
-}
-
-// readBounded reads a file and at most one byte more than limit of it.
-func readBounded(name string, limit int64) ([]byte, error) {
-	f, err := os.Open(name)
-	if err != nil {
-		return nil, err
-	}
-	defer f.Close()
-	return io.ReadAll(io.LimitReader(f, limit+1))
 }
 
 // maxKeyFile bounds key files and certificates, in bytes.

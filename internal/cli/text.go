@@ -49,3 +49,6 @@ func Paint(wanted bool, colour, text string) string {
 	}
 	return "\x1b[" + colour + "m" + text + "\x1b[0m"
 }
+
+// TimeLayout is how commands show a point in time.
+const TimeLayout = "2006-01-02 15:04 MST"

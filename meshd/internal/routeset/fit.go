@@ -8,8 +8,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Around is what sets have to go with.
-type Around struct {
+// Constraints is what sets have to go with.
+type Constraints struct {
 	Granted   []netip.Prefix
 	Announced []netip.Prefix // without any set, and without attached routers
 	Attached  []Attached
@@ -27,7 +27,7 @@ type Attached struct {
 // Fit returns the sets that go with what is around them and with each other,
 // and an *Error for each of the rest, by name. Where two do not go together the
 // earlier one stays.
-func Fit(sets []Set, a Around) (fitting []Set, problems map[string]error) {
+func Fit(sets []Set, a Constraints) (fitting []Set, problems map[string]error) {
 	fitting, problems = slices.Clone(sets), make(map[string]error)
 	for {
 		i, err := a.misfit(fitting)
@@ -40,7 +40,7 @@ func Fit(sets []Set, a Around) (fitting []Set, problems map[string]error) {
 }
 
 // misfit returns the first set that does not fit, and why.
-func (a Around) misfit(sets []Set) (int, error) {
+func (a Constraints) misfit(sets []Set) (int, error) {
 	announced := slices.Clone(a.Announced)
 	lan := 0
 	for i, s := range sets {
@@ -62,7 +62,7 @@ func (a Around) misfit(sets []Set) (int, error) {
 	return 0, nil
 }
 
-func (a Around) checkAnnounce(s Set) error {
+func (a Constraints) checkAnnounce(s Set) error {
 	for _, p := range s.Announce {
 		if !covered(p, a.Granted) {
 			return &overlay.GrantError{Prefix: p, Granted: a.Granted}
@@ -79,7 +79,7 @@ func (a Around) checkAnnounce(s Set) error {
 	return nil
 }
 
-func (a Around) checkLAN(r overlay.LANRoute, announced []netip.Prefix, before []Set) error {
+func (a Constraints) checkLAN(r overlay.LANRoute, announced []netip.Prefix, before []Set) error {
 	if a.NoLAN != "" {
 		return fmt.Errorf("lan %v via %v: %s", r.Prefix, r.Via, a.NoLAN)
 	}
@@ -104,7 +104,7 @@ func (a Around) checkLAN(r overlay.LANRoute, announced []netip.Prefix, before []
 
 // checkAttached refuses what lies behind a router: it is announced while the
 // router is there, and routed to it.
-func (a Around) checkAttached(p netip.Prefix) error {
+func (a Constraints) checkAttached(p netip.Prefix) error {
 	for _, o := range a.Attached {
 		for _, q := range o.Prefixes {
 			if p.Overlaps(q) {

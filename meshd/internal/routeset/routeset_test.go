@@ -112,7 +112,7 @@ func TestWrongSetsAreRefused(t *testing.T) {
 }
 
 func TestFit(t *testing.T) {
-	around := Around{
+	around := Constraints{
 		Granted:   prefixes("192.168.10.0/24", "10.128.0.0/16", "10.130.0.0/16", "10.30.0.0/24"),
 		Announced: prefixes("192.168.10.0/24", "10.128.0.0/16"),
 		Attached:  []Attached{{Name: "r30", Prefixes: prefixes("10.30.0.0/24")}},
@@ -159,7 +159,7 @@ func TestFit(t *testing.T) {
 			}
 		})
 	}
-	part := Around{Granted: around.Granted, Announced: prefixes("10.130.0.0/18")}
+	part := Constraints{Granted: around.Granted, Announced: prefixes("10.130.0.0/18")}
 	if _, problems := Fit([]Set{set("a", prefixes("10.130.0.0/16"))}, part); problems["a"] == nil || !strings.Contains(problems["a"].Error(), "which is a part of it") {
 		t.Errorf("set around a part that the configuration announces: %v", problems)
 	}
@@ -170,7 +170,7 @@ func TestFit(t *testing.T) {
 }
 
 func TestSetsAreBoundedTogether(t *testing.T) {
-	around := Around{Granted: prefixes("10.128.0.0/9"), Announced: prefixes("10.128.0.0/9")}
+	around := Constraints{Granted: prefixes("10.128.0.0/9"), Announced: prefixes("10.128.0.0/9")}
 	var sets []Set
 	for i := range MaxSets + 2 {
 		sets = append(sets, Set{Name: fmt.Sprintf("s%02d", i), Announce: prefixes("10.128.0.0/16")})

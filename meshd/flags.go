@@ -1,8 +1,11 @@
 package main
 
 import (
+	"context"
+	"errors"
 	"fmt"
 	"net/netip"
+	"os"
 	"path/filepath"
 	"strings"
 
@@ -119,4 +122,40 @@ func (f faultList) usage() error {
 		return nil
 	}
 	return cli.Usage(fmt.Errorf("%s", strings.Join(f, "\n")))
+}
+
+// require makes flags of cmd necessary. They exist: that is a matter of the
+// source alone.
+func require(cmd *cobra.Command, flags ...string) {
+	for _, name := range flags {
+		if err := cmd.MarkFlagRequired(name); err != nil {
+			panic(err)
+		}
+	}
+}
+
+// daemon is the client of the daemon that has the state, nil if none runs.
+func (p *places) daemon(ctx context.Context) (*ctl.Client, error) {
+	client := p.client()
+	about, err := client.About(ctx)
+	switch {
+	case errors.Is(err, ctl.ErrNotRunning):
+		return nil, nil //nolint:nilnil // there is none
+	case err != nil:
+		return nil, err
+	case p.state != "" && !sameDir(p.state, about.State):
+		return nil, nil //nolint:nilnil // it has another state
+	}
+	return client, nil
+}
+
+// sameDir reports whether two paths are one directory.
+func sameDir(a, b string) bool {
+	infoA, errA := os.Stat(a)
+	infoB, errB := os.Stat(b)
+	if errA == nil && errB == nil {
+		return os.SameFile(infoA, infoB)
+	}
+	a, errA = filepath.Abs(a)
+	return errA == nil && a == filepath.Clean(b)
 }

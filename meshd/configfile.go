@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 )
 
 // newFile is a file with a secret beside a configuration.
@@ -56,4 +57,38 @@ func writeNew(name string, data []byte, mode os.FileMode) error {
 		return errors.Join(err, os.Remove(name))
 	}
 	return nil
+}
+
+func configName(c *conf.Config) string {
+	if c.File == "" {
+		return "the configuration (there is no " + conf.DefaultFile + ")"
+	}
+	return c.File
+}
+
+// parseConfig reads a configuration without its key files, which may be out of
+// reach of whoever asks.
+func parseConfig(file string) (*conf.Config, error) {
+	name := file
+	if name == "" {
+		name = conf.DefaultFile
+	}
+	b, err := readBounded(name, conf.MaxSize)
+	if file == "" && errors.Is(err, os.ErrNotExist) {
+		return conf.Default(), nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read configuration: %w", err)
+	}
+	return conf.Parse(name, b)
+}
+
+// readBounded reads a file and at most one byte more than limit of it.
+func readBounded(name string, limit int64) ([]byte, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return io.ReadAll(io.LimitReader(f, limit+1))
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"net"
+	"net/http"
 	"os"
 	"path/filepath"
 	"strings"
@@ -183,4 +184,17 @@ func runFlag(p *places) string {
 func isTimeout(err error) bool {
 	e, ok := errors.AsType[net.Error](err)
 	return ok && e.Timeout()
+}
+
+// explainHolding is explain with the cures for what is not there, and for what must stay.
+func explainHolding(err error, p *places, unknown, stays string) error {
+	if remote, ok := errors.AsType[*ctl.Error](err); ok {
+		switch remote.Status {
+		case http.StatusNotFound:
+			return cli.Hint(err, unknown)
+		case http.StatusConflict:
+			return cli.Hint(err, stays)
+		}
+	}
+	return explain(err, p)
 }

@@ -1,8 +1,10 @@
 package main
 
 import (
+	"encoding/json"
 	"fmt"
 	"io"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -248,4 +250,33 @@ func age(now, t time.Time) string {
 	default:
 		return fmt.Sprintf("%dd%02dh", int(d.Hours())/24, int(d.Hours())%24)
 	}
+}
+
+// printJSON prints v for programs and for people who look.
+func printJSON(w io.Writer, v any) error {
+	b, err := json.MarshalIndent(v, "", "  ")
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(w, "%s\n", b)
+	return nil
+}
+
+// printLines prints warnings, if there are any.
+func printLines(w io.Writer, lines []string, colour bool) {
+	if len(lines) == 0 {
+		return
+	}
+	fmt.Fprintln(w)
+	for _, line := range lines {
+		fmt.Fprintf(w, "%s %s\n", paint("warning:", poor, colour), wrapped("warning: ", printable(line)))
+	}
+}
+
+func joinPrefixes(prefixes []netip.Prefix) string {
+	words := make([]string, len(prefixes))
+	for i, prefix := range prefixes {
+		words[i] = prefix.String()
+	}
+	return strings.Join(words, ", ")
 }

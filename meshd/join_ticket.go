@@ -29,25 +29,6 @@ func readTicket(cmd *cobra.Command) (overlay.Ticket, error) {
 	})
 }
 
-// awaitInput lets read have standard input, and gives up at Ctrl-C.
-func awaitInput[T any](cmd *cobra.Command, read func(io.Reader) (T, error)) (none T, _ error) {
-	type answer struct {
-		value T
-		err   error
-	}
-	in, answered := cmd.InOrStdin(), make(chan answer, 1)
-	go func() { // ends with the input, or with the process if somebody interrupts it
-		value, err := read(in)
-		answered <- answer{value, err}
-	}()
-	select {
-	case a := <-answered:
-		return a.value, a.err
-	case <-cmd.Context().Done():
-		return none, cmd.Context().Err()
-	}
-}
-
 // findTicket reads r until a ticket is whole, r ends, or, if somebody was asked
 // for it, until two empty lines follow each other. After the first one it says
 // what is missing.

@@ -1,0 +1,172 @@
+// Package daemon is what "meshd run" runs: one gateway and its control socket.
+//
+// A Daemon lives as long as the process. It opens a gateway (the mesh, the attached
+// OpenVPN routers and WireGuard peers, and the route sets), serves the control socket,
+// reloads the configuration on request, and opens a new gateway after a key rotation.
+//
+// Every change at run time (a reload, a route set, a new grant) takes the same steps:
+// compute a plan from configuration, route sets and grant, refuse it if it breaks a
+// route set that is in effect, and apply it completely or not at all.
+//
+// Flags, signals and hints belong to the command; they arrive through Config and Run.
+package daemon
+
+import (
+	"context"
+	"errors"
+	"io"
+	"log/slog"
+	"net"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// ErrRestart, as the cause that cancels the context of Run, stops the gateway for a
+// restart: packets for other sites are rejected until it runs again, instead of leaving
+// unencrypted by the default route. See overlay.Mesh.CloseToRestart.
+var ErrRestart = errors.New("restart")
+
+// Config holds the dependencies of a Daemon. All fields are required.
+type Config struct {
+	// Initial is the configuration to start with. Its State is an absolute path.
+	Initial *conf.Config
+	// Load reads the configuration again, for a reload.
+	Load func() (*conf.Config, error)
+	// Store holds the keys, the certificate and the route sets.
+	Store overlay.Store
+	// RunDir is the directory of the control socket.
+	RunDir string
+	// Software is the name and version that peers and clients see.
+	Software string
+	// Hint returns the hint that the control socket sends with an error, or "". It must
+	// be safe for concurrent use.
+	Hint func(error) string
+	// Log receives the log, in the format and at the level of the configuration.
+	Log io.Writer
+}
+
+// Daemon runs a gateway and its control socket.
+type Daemon struct {
+	cfg   Config
+	level *slog.LevelVar
+	log   *slog.Logger
+
+	reloadWarning atomic.Pointer[string] // why the last reload failed; nil if it succeeded
+}
+
+// New returns a Daemon. It starts nothing.
+func New(cfg Config) *Daemon {
+	level := new(slog.LevelVar)
+	level.Set(cfg.Initial.Log.Level)
+	options := &slog.HandlerOptions{Level: level}
+	var handler slog.Handler = slog.NewTextHandler(cfg.Log, options)
+	if cfg.Initial.Log.Format == conf.LogJSON {
+		handler = slog.NewJSONHandler(cfg.Log, options)
+	}
+	return &Daemon{cfg: cfg, level: level, log: slog.New(handler)}
+}
+
+// Run runs the gateway until ctx ends, which returns nil, or until the mesh or the control
+// socket fails. Each value from reload makes it reload the configuration. Call it once.
+func (d *Daemon) Run(ctx context.Context, reload <-chan os.Signal) error {
+	for c := d.cfg.Initial; ; {
+		var err error
+		if c, err = d.runGateway(ctx, c, reload); !errors.Is(err, overlay.ErrRotated) {
+			return err
+		}
+		d.log.Info("gateway restarts with its new keys")
+	}
+}
+
+// runGateway opens, serves and closes one gateway. It returns the configuration that was
+// in effect last, which includes what reloads have changed.
+func (d *Daemon) runGateway(ctx context.Context, c *conf.Config, reload <-chan os.Signal) (*conf.Config, error) {
+	socket, err := ctl.Listen(d.cfg.RunDir)
+	if err != nil {
+		return c, err
+	}
+	defer socket.Close() // serve closes it too; this is for a gateway that does not open
+
+	mesh := c.Overlay()
+	mesh.Store, mesh.Logger, mesh.Software = d.cfg.Store, d.log, d.cfg.Software
+	g, err := openGateway(ctx, c, mesh)
+	if err != nil {
+		if ctx.Err() != nil && errors.Is(err, context.Canceled) {
+			return c, nil
+		}
+		return c, err
+	}
+	s := g.mesh.Status()
+	d.log.Info("gateway started", "gateway", s.Self.Gateway, "site", s.Self.Site, "mesh", s.Mesh.Name, "port", s.Self.Port)
+
+	err = d.serve(ctx, g, socket, reload)
+	if cause := context.Cause(ctx); cause != nil {
+		d.log.Info("gateway stops", "cause", cause.Error())
+	}
+	if closeErr := g.close(ctx); err == nil {
+		err = closeErr // otherwise it repeats the error of serve, or follows from it
+	}
+	if err == nil {
+		d.log.Info("gateway stopped")
+	}
+	return g.current.Load().conf, err
+}
+
+// serve handles requests, reloads and changes of the grant until ctx ends, which returns
+// nil, or until the mesh or the control socket ends.
+func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, reload <-chan os.Signal) error {
+	server := &ctl.Server{
+		Mesh:   g.mesh,
+		About:  ctl.About{Software: d.cfg.Software, PID: os.Getpid(), State: d.cfg.Initial.State, Started: time.Now()},
+		Hint:   d.cfg.Hint,
+		Logger: d.log,
+
+		Attachments: g.attachments.Status,
+		RouteSets:   g,
+		Origin:      g.origin,
+		Issuer:      g.mesh.Issuer,
+		TestBed:     g.mesh.TestBed(),
+		Trust:       g.mesh.Trust(),
+		Drain:       g.mesh.SetDrained,
+		Warnings:    func() []string { return d.warnings(g) },
+	}
+	serving, stop := context.WithCancel(ctx)
+	defer stop()
+	events := g.mesh.Watch(serving)
+	g.followGrant(ctx) // it may have changed before Watch
+	ended := make(chan error, 1)
+	go func() { ended <- server.Serve(serving, socket) }() // ends with serving
+	for {
+		select {
+		case <-reload:
+			d.reload(ctx, g)
+		case e, open := <-events:
+			switch {
+			case !open:
+				events = nil // the mesh is ending
+			case e.Kind == overlay.EventGranted:
+				g.followGrant(ctx)
+			}
+		case err := <-ended:
+			return err
+		case <-g.mesh.Done():
+			stop()
+			return errors.Join(g.mesh.Wait(), <-ended)
+		case <-ctx.Done():
+			return <-ended
+		}
+	}
+}
+
+// warnings are added to those of the mesh in the status.
+func (d *Daemon) warnings(g *gateway) []string {
+	if warning := d.reloadWarning.Load(); warning != nil {
+		return append([]string{*warning}, g.warnings()...)
+	}
+	return g.warnings()
+}

@@ -1,0 +1,123 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/attach"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/lancheck"
+	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// gateway is an open mesh with its attachments and route sets. It is safe for concurrent use.
+type gateway struct {
+	mesh        *overlay.Mesh
+	attachments *attach.Set
+	store       overlay.Store
+	log         *slog.Logger
+
+	changing chan struct{}        // semaphore of one: its holder may replace current
+	current  atomic.Pointer[plan] // in effect; readers need no lock
+}
+
+// openGateway opens the mesh, and applies the attachments of c and the stored route sets.
+// config is c.Overlay() with a Store and a Logger.
+func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*gateway, error) {
+	if config.Routes == nil && len(c.OpenVPN)+len(c.WireGuard) > 0 {
+		// Announce nothing yet: attach announces the grant without the prefixes of attachments.
+		config.Routes = []overlay.Route{}
+	}
+	mesh, err := overlay.Open(ctx, config)
+	if err != nil {
+		return nil, err
+	}
+	g := &gateway{
+		mesh:        mesh,
+		attachments: attach.New(attach.Config{Mesh: mesh, Dir: c.State, Store: config.Store, Logger: config.Logger}),
+		store:       config.Store,
+		log:         config.Logger,
+		changing:    make(chan struct{}, 1),
+	}
+	sets, err := routeset.Load(g.store)
+	if err == nil {
+		err = g.apply(ctx, g.plan(c, sets, ""))
+	}
+	if err != nil {
+		return nil, errors.Join(err, g.close(ctx))
+	}
+	return g, nil
+}
+
+// close stops the attachments and the mesh; for a restart if ErrRestart cancelled ctx.
+func (g *gateway) close(ctx context.Context) error {
+	if errors.Is(context.Cause(ctx), ErrRestart) {
+		return errors.Join(g.attachments.Close(), g.mesh.CloseToRestart())
+	}
+	return errors.Join(g.attachments.Close(), g.mesh.Close())
+}
+
+// lock waits for the right to replace the current plan, or for the end of ctx.
+func (g *gateway) lock(ctx context.Context) (unlock func(), err error) {
+	select {
+	case g.changing <- struct{}{}:
+		return func() { <-g.changing }, nil
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// plan is newPlan with the grant of this moment.
+func (g *gateway) plan(c *conf.Config, sets []routeset.Set, last string) *plan {
+	return newPlan(c, g.mesh.Status().Self.Granted, sets, last)
+}
+
+// apply puts p into effect and logs the route sets that it leaves out. It is for the
+// start and for a new grant, which cannot be refused.
+func (g *gateway) apply(ctx context.Context, p *plan) error {
+	if err := g.attachments.Apply(ctx, p.desired()); err != nil {
+		return err
+	}
+	g.current.Store(p)
+	for _, name := range slices.Sorted(maps.Keys(p.refused)) {
+		g.log.Error("route set is not in effect", "set", name, "err", p.refused[name])
+	}
+	return nil
+}
+
+// followGrant applies a new plan if the grant of this gateway has changed.
+func (g *gateway) followGrant(ctx context.Context) {
+	unlock, err := g.lock(ctx)
+	if err != nil {
+		return
+	}
+	defer unlock()
+	old := g.current.Load()
+	next := g.plan(old.conf, old.sets, "")
+	if slices.Equal(old.granted, next.granted) {
+		return
+	}
+	if err := g.apply(ctx, next); err != nil {
+		g.log.Error("changed grant was not applied", "err", err)
+	}
+}
+
+// origin names what makes this gateway announce prefix.
+func (g *gateway) origin(prefix netip.Prefix) string {
+	return g.current.Load().origin(prefix, g.mesh.Status().Self.Granted)
+}
+
+// warnings reports announced prefixes that the host has no route to.
+func (g *gateway) warnings() []string {
+	if g.current.Load().conf.Device != overlay.DeviceTUN {
+		return nil
+	}
+	self := g.mesh.Status().Self
+	return lancheck.Warnings(prefixesOf(self.Routes), self.Interface, self.Gateway)
+}

@@ -1,0 +1,103 @@
+package daemon
+
+import (
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/attach"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// plan is the desired state of a gateway. It is immutable.
+type plan struct {
+	conf     *conf.Config
+	granted  []netip.Prefix
+	sets     []routeset.Set   // all stored sets, sorted by name
+	accepted []routeset.Set   // those that are in effect, sorted by name
+	refused  map[string]error // why each of the others is not
+}
+
+// newPlan decides which route sets are compatible with the configuration, the grant and
+// each other. The set named last loses every conflict with another set.
+func newPlan(c *conf.Config, granted []netip.Prefix, sets []routeset.Set, last string) *plan {
+	p := &plan{conf: c, granted: granted, sets: sets}
+	limits := routeset.Constraints{Granted: granted, Announced: prefixesOf(p.desired().Base(granted))}
+	for _, o := range c.OpenVPN {
+		limits.Attached = append(limits.Attached, routeset.Attached{Name: o.Name, Prefixes: o.Prefixes})
+	}
+	for _, w := range c.WireGuard {
+		limits.Attached = append(limits.Attached, routeset.Attached{Name: w.Name, Prefixes: w.Prefixes})
+	}
+	if c.Device != overlay.DeviceTUN {
+		limits.NoLAN = fmt.Sprintf("this gateway has no network interface to route from (device: %s)", c.Device)
+	}
+	order := slices.Clone(sets)
+	if i, found := findSet(sets, last); found {
+		order = append(slices.Delete(order, i, i+1), sets[i])
+	}
+	p.accepted, p.refused = routeset.Fit(order, limits)
+	slices.SortFunc(p.accepted, func(a, b routeset.Set) int { return strings.Compare(a.Name, b.Name) })
+	return p
+}
+
+// desired is the part of the plan that package attach applies.
+func (p *plan) desired() attach.Desired {
+	return attach.Desired{Announce: p.conf.Announce, OpenVPN: p.conf.OpenVPN, WireGuard: p.conf.WireGuard, Sets: p.accepted}
+}
+
+// breaks returns the error of the first route set that old accepts and p refuses.
+func (p *plan) breaks(old *plan) error {
+	for _, name := range slices.Sorted(maps.Keys(p.refused)) {
+		if _, found := findSet(old.accepted, name); found {
+			return p.refused[name]
+		}
+	}
+	return nil
+}
+
+// origin names the parts of the plan that announce prefix.
+func (p *plan) origin(prefix netip.Prefix, granted []netip.Prefix) string {
+	var words []string
+	if slices.Contains(prefixesOf(p.desired().Base(granted)), prefix) {
+		if p.conf.Announce == nil {
+			words = append(words, "granted")
+		} else {
+			words = append(words, "configuration")
+		}
+	}
+	for _, o := range p.conf.OpenVPN {
+		if slices.Contains(o.Prefixes, prefix) {
+			words = append(words, "router "+o.Name)
+		}
+	}
+	for _, w := range p.conf.WireGuard {
+		if slices.Contains(w.Prefixes, prefix) {
+			words = append(words, "peer "+w.Name)
+		}
+	}
+	covered := func(q netip.Prefix) bool { return prefix.Bits() <= q.Bits() && prefix.Contains(q.Addr()) }
+	for _, s := range p.accepted {
+		if slices.ContainsFunc(s.Announce, covered) {
+			words = append(words, "route set "+s.Name)
+		}
+	}
+	return strings.Join(words, ", ")
+}
+
+// findSet searches sets that are sorted by name, like slices.BinarySearch.
+func findSet(sets []routeset.Set, name string) (int, bool) {
+	return slices.BinarySearchFunc(sets, name, func(s routeset.Set, name string) int { return strings.Compare(s.Name, name) })
+}
+
+func prefixesOf(routes []overlay.Route) []netip.Prefix {
+	out := make([]netip.Prefix, len(routes))
+	for i, r := range routes {
+		out[i] = r.Prefix
+	}
+	return out
+}

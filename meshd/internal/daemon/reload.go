@@ -1,0 +1,106 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"reflect"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+)
+
+// reload reads the configuration again and applies the settings that can change at run
+// time. An error changes nothing; it is logged, and stays in the status until a reload succeeds.
+func (d *Daemon) reload(ctx context.Context, g *gateway) {
+	err := d.loadAndApply(ctx, g)
+	if err == nil || ctx.Err() != nil {
+		d.reloadWarning.Store(nil)
+		return
+	}
+	warning := fmt.Sprintf("the configuration reload at %s failed; the previous configuration is in effect: %s",
+		time.Now().Format(cli.TimeLayout), strings.ReplaceAll(err.Error(), "\n", "; "))
+	d.reloadWarning.Store(&warning)
+}
+
+func (d *Daemon) loadAndApply(ctx context.Context, g *gateway) error {
+	next, err := d.cfg.Load()
+	if faults, ok := errors.AsType[conf.Faults](err); ok {
+		for _, fault := range faults {
+			d.log.Error("configuration is invalid and was not applied", "err", fault)
+		}
+		return err
+	}
+	if err != nil {
+		d.log.Error("configuration cannot be read and was not applied", "err", err)
+		return err
+	}
+	if err := g.reconfigure(ctx, next); err != nil {
+		d.log.Error("configuration was not applied", "err", err)
+		return err
+	}
+	d.level.Set(next.Log.Level)
+	for _, key := range needRestart(d.cfg.Initial, next) {
+		d.log.Warn("changed setting takes effect at the next start", "key", key)
+	}
+	d.log.Info("configuration applied", "file", next.File)
+	return nil
+}
+
+// reconfigure applies all settings of c that can change at run time, or none. It refuses
+// a configuration that conflicts with a route set in effect.
+func (g *gateway) reconfigure(ctx context.Context, c *conf.Config) error {
+	unlock, err := g.lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	old := g.current.Load()
+	merged := *old.conf
+	merged.Announce, merged.Accept, merged.ImpairAllow = c.Announce, c.Accept, c.ImpairAllow
+	merged.OpenVPN, merged.WireGuard = c.OpenVPN, c.WireGuard
+	next := g.plan(&merged, old.sets, "")
+	if err := next.breaks(old); err != nil {
+		return err
+	}
+	if err := g.attachments.Apply(ctx, next.desired()); err != nil {
+		return err
+	}
+	if err := g.mesh.SetAccept(c.Accept); err != nil {
+		return errors.Join(err, g.attachments.Apply(ctx, old.desired()))
+	}
+	g.mesh.TestBed().SetAllow(c.ImpairAllow)
+	g.current.Store(next)
+	return nil
+}
+
+// needRestart returns the keys of the settings that differ and are read only at the start.
+func needRestart(old, next *conf.Config) []string {
+	var keys []string
+	for _, setting := range []struct {
+		key  string
+		a, b any
+	}{
+		{"state", old.State, next.State},
+		{"interface", old.Interface, next.Interface},
+		{"port", old.Port, next.Port},
+		{"mtu", old.MTU, next.MTU},
+		{"device", old.Device, next.Device},
+		{"datapath", old.Datapath, next.Datapath},
+		{"portMapping", old.PortMapping, next.PortMapping},
+		{"relay", old.Relay, next.Relay},
+		{"relayTLS", old.RelayTLS, next.RelayTLS},
+		{"endpoints", [2]any{old.Endpoints, old.EndpointNames}, [2]any{next.Endpoints, next.EndpointNames}},
+		{"seeds", [2]any{old.Seeds, old.SeedNames}, [2]any{next.Seeds, next.SeedNames}},
+		{"certificateLifetime", old.CertificateLifetime, next.CertificateLifetime},
+		{"keepHost", old.KeepHost, next.KeepHost},
+		{"log.format", old.Log.Format, next.Log.Format},
+	} {
+		if !reflect.DeepEqual(setting.a, setting.b) {
+			keys = append(keys, setting.key)
+		}
+	}
+	return keys
+}

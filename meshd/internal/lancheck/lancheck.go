@@ -1,0 +1,155 @@
+// Package lancheck finds announced prefixes that this host has no route to. Without the
+// check, a gateway with a mistyped LAN prefix looks healthy although none of its hosts is
+// reachable.
+package lancheck
+
+import (
+	"bufio"
+	"cmp"
+	"encoding/hex"
+	"fmt"
+	"iter"
+	"math/bits"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Warnings returns one warning if some of prefixes overlap neither a connected network nor
+// a route of this host, and nil otherwise. The interface named mesh does not count.
+// gateway is the name of this gateway, for the suggested command.
+func Warnings(prefixes []netip.Prefix, mesh, gateway string) []string {
+	connected := lans(mesh)
+	unrouted := without(prefixes, slices.Values(connected))
+	if len(unrouted) > 0 {
+		unrouted = without(unrouted, routed(mesh))
+	}
+	if len(unrouted) == 0 {
+		return nil
+	}
+	return []string{warning(unrouted, connected, gateway)}
+}
+
+func warning(unrouted []netip.Prefix, connected []network, gateway string) string {
+	var prefixes, networks []string
+	for _, p := range unrouted {
+		prefixes = append(prefixes, p.String())
+	}
+	for _, n := range connected {
+		networks = append(networks, n.prefix.String()+" on "+n.device)
+	}
+	return fmt.Sprintf("no interface and no route of this machine leads to %s, which it announces: is it mistyped? It has %s. "+
+		"To have another prefix granted, run on an issuer: meshd ticket --gateway %s --prefix CIDR",
+		strings.Join(prefixes, ", "), cmp.Or(strings.Join(networks, ", "), "no network at all"), gateway)
+}
+
+// network is a connected network or the destination of a route.
+type network struct {
+	prefix netip.Prefix
+	device string
+	reject bool // an unreachable or prohibit route
+}
+
+// leadsTo reports whether n overlaps p. A reject route counts only if it lies within p,
+// where it reserves the range of future pods; a shorter one is a catch-all.
+func (n network) leadsTo(p netip.Prefix) bool {
+	return n.prefix.Overlaps(p) && (!n.reject || n.prefix.Bits() >= p.Bits())
+}
+
+// lans returns the networks and host addresses of all interfaces except the mesh's.
+func lans(mesh string) []network {
+	var out []network
+	interfaces, _ := net.Interfaces() // without them there is nothing to compare with
+	for _, i := range interfaces {
+		addrs, err := i.Addrs()
+		if err != nil || i.Name == mesh {
+			continue
+		}
+		for _, a := range addrs {
+			if p, err := netip.ParsePrefix(a.String()); err == nil && p.Addr().IsGlobalUnicast() {
+				out = append(out, network{prefix: p.Masked(), device: i.Name})
+			}
+		}
+	}
+	return out
+}
+
+// routed yields the main routing table without default routes and those of the mesh. It is
+// an iterator because the table may have a million routes.
+func routed(mesh string) iter.Seq[network] {
+	return func(yield func(network) bool) {
+		if routesOf("/proc/net/route", route4, mesh, yield) {
+			routesOf("/proc/net/ipv6_route", route6, mesh, yield)
+		}
+	}
+}
+
+// routesOf yields the routes in file, and reports whether yield wants more.
+func routesOf(file string, read func(fields []string) (network, bool), mesh string, yield func(network) bool) bool {
+	f, err := os.Open(file)
+	if err != nil {
+		return true // not Linux, or the protocol is disabled
+	}
+	defer f.Close()
+	for lines := bufio.NewScanner(f); lines.Scan(); {
+		n, ok := read(strings.Fields(lines.Text()))
+		if ok && n.device != mesh && (n.device != "lo" || n.reject) && n.prefix.Bits() > 0 && !yield(n) {
+			return false
+		}
+	}
+	return true
+}
+
+// rtfReject is the flag of reject routes (RTF_REJECT, linux/route.h).
+const rtfReject = 0x200
+
+// route4 reads a line of /proc/net/route: device, destination, gateway, flags,
+// references, uses, metric, mask (net/ipv4/fib_trie.c, fib_route_seq_show).
+func route4(f []string) (network, bool) {
+	if len(f) < 8 {
+		return network{}, false
+	}
+	destination, err1 := strconv.ParseUint(f[1], 16, 32)
+	flags, err2 := strconv.ParseUint(f[3], 16, 32)
+	mask, err3 := strconv.ParseUint(f[7], 16, 32)
+	if err1 != nil || err2 != nil || err3 != nil {
+		return network{}, false
+	}
+	// Both are in network byte order, printed as a number in host byte order.
+	var raw [4]byte
+	for i := range raw {
+		raw[i] = byte(destination >> (8 * i))
+	}
+	return network{netip.PrefixFrom(netip.AddrFrom4(raw), bits.OnesCount64(mask)), f[0], flags&rtfReject != 0}, true
+}
+
+// route6 reads a line of /proc/net/ipv6_route: destination, its length, source,
+// its length, next hop, metric, references, uses, flags, device (net/ipv6/route.c).
+func route6(f []string) (network, bool) {
+	if len(f) < 10 {
+		return network{}, false
+	}
+	destination, err1 := hex.DecodeString(f[0])
+	length, err2 := strconv.ParseUint(f[1], 16, 8)
+	flags, err3 := strconv.ParseUint(f[8], 16, 32)
+	addr, ok := netip.AddrFromSlice(destination)
+	if err1 != nil || err2 != nil || err3 != nil || !ok || addr.IsLinkLocalUnicast() || addr.IsMulticast() {
+		return network{}, false
+	}
+	return network{netip.PrefixFrom(addr, int(length)), f[9], flags&rtfReject != 0}, true
+}
+
+// without returns the prefixes that overlap with none of the networks.
+func without(prefixes []netip.Prefix, have iter.Seq[network]) []netip.Prefix {
+	left := slices.Clone(prefixes)
+	for n := range have {
+		left = slices.DeleteFunc(left, n.leadsTo)
+		if len(left) == 0 {
+			break
+		}
+	}
+	return left
+}

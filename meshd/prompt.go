@@ -1,0 +1,88 @@
+package main
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/term"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/plaintext"
+)
+
+// consenting gives a command the flags for the daemon and for confirm.
+func consenting(p *places, cmd *cobra.Command) *cobra.Command {
+	cmd.Flags().Bool("yes", false, "do not ask")
+	p.addRun(cmd)
+	return cmd
+}
+
+// confirm asks whether to go on.
+func confirm(cmd *cobra.Command) error {
+	if yes, _ := cmd.Flags().GetBool("yes"); yes {
+		return nil
+	}
+	refused := errors.New("nothing was changed")
+	if !cli.IsTerminal(cmd.InOrStdin()) {
+		return cli.Hint(refused, "nobody can be asked here; --yes goes on")
+	}
+	fmt.Fprint(cmd.ErrOrStderr(), "Go on? [yes/no] ")
+	word, err := awaitInput(cmd, readLine)
+	if word = strings.ToLower(word); err == nil && word != "yes" && word != "y" {
+		return refused
+	}
+	return err
+}
+
+func readLine(in io.Reader) (string, error) {
+	line, _ := bufio.NewReader(io.LimitReader(in, maxTicket)).ReadString('\n') // nothing is an answer too
+	return strings.TrimSpace(line), nil
+}
+
+// readSecret takes the last line of a file, or what is typed, unseen.
+func readSecret(cmd *cobra.Command, prompt string) (string, error) {
+	terminal, ok := cmd.InOrStdin().(*os.File)
+	if !ok || !cli.IsTerminal(terminal) {
+		text, err := awaitInput(cmd, func(in io.Reader) (string, error) {
+			text, _ := plaintext.Read(in, maxTicket) // nothing is a wrong secret
+			return strings.TrimSpace(string(text)), nil
+		})
+		return text[strings.LastIndex(text, "\n")+1:], err
+	}
+	fd := int(terminal.Fd())
+	state, err := term.GetState(fd)
+	if err != nil {
+		return "", err
+	}
+	defer func() { _ = term.Restore(fd, state) }() // after Ctrl-C
+	fmt.Fprint(cmd.ErrOrStderr(), prompt, ": ")
+	defer fmt.Fprintln(cmd.ErrOrStderr())
+	return awaitInput(cmd, func(io.Reader) (string, error) {
+		text, _ := term.ReadPassword(fd)
+		return strings.TrimSpace(string(text)), nil
+	})
+}
+
+// awaitInput lets read have standard input, and gives up at Ctrl-C.
+func awaitInput[T any](cmd *cobra.Command, read func(io.Reader) (T, error)) (none T, _ error) {
+	type answer struct {
+		value T
+		err   error
+	}
+	in, answered := cmd.InOrStdin(), make(chan answer, 1)
+	go func() { // ends with the input, or with the process if somebody interrupts it
+		value, err := read(in)
+		answered <- answer{value, err}
+	}()
+	select {
+	case a := <-answered:
+		return a.value, a.err
+	case <-cmd.Context().Done():
+		return none, cmd.Context().Err()
+	}
+}

@@ -1,0 +1,29 @@
+package main
+
+import (
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+)
+
+func newTickets() *cobra.Command {
+	var p places
+	cancel := &cobra.Command{
+		Use:   "cancel ID",
+		Short: "Make a ticket void that was not used yet",
+		Args:  cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			h, err := p.client().Cancel(cmd.Context(), args[0])
+			for _, t := range h.Tickets {
+				fmt.Fprintf(cmd.OutOrStdout(), "the ticket for gateway %s of site %s is void\n", t.Gateway, t.Site)
+			}
+			return explainHolding(err, &p, "meshd tickets lists them", "if that is not who it was meant for: meshd remove GATEWAY")
+		},
+	}
+	p.addRun(cancel)
+	cmd := newListing("tickets", "Show the tickets that were made here, or cancel one", (*ctl.Client).Tickets)
+	cmd.AddCommand(cancel)
+	return cmd
+}
