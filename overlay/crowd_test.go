@@ -19,6 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/wgmodel"
 )
 
 const (
@@ -66,7 +67,7 @@ func (c *crowd) peer(i int) {
 	m, err := open(seam.NewContext(ctx, &seam.Hooks{
 		GossipIn: func(GatewayID, []byte) [][]byte { return nil },
 		Device: func(cfg wgdev.Config) (wgdev.Device, error) {
-			cfg.Kind, cfg.Device = wgdev.Given, wgdev.NewTap(0, nil)
+			cfg.Kind, cfg.Device = wgdev.Given, wgmodel.NewTUN(0, nil)
 			return wgdev.Open(cfg)
 		},
 	}), Config{Store: store, Port: DefaultPort, ListenPacket: listen, LocalAddrs: func() []netip.Addr { return []netip.Addr{addr} }}.withDefaults())

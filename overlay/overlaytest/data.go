@@ -6,7 +6,12 @@ import (
 	"sync"
 	"time"
 
+	"golang.zx2c4.com/wireguard/conn"
+	"golang.zx2c4.com/wireguard/tun"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/wgmodel"
 )
 
 // RuleData is the rule that packets between two gateways arrive while the path
@@ -47,14 +52,18 @@ const mtu = 1420
 
 // openDevice makes the device of a gateway.
 func (g *Gateway) openDevice(c wgdev.Config) (wgdev.Device, error) {
-	tap := wgdev.NewTap(mtu, g.world.traffic.arrived)
+	tap := wgmodel.NewTUN(mtu, g.world.traffic.arrived)
 	g.world.law.tapped(g, tap)
 	c.Device, c.MTU = tap, mtu
 	if g.world.options.Carrier == WireGuard {
 		c.Kind, c.Bubble = wgdev.Given, true
 		return wgdev.Open(c)
 	}
-	return wgdev.OpenModel(c, wgdev.ModelOptions{Now: g.now, Seed: g.world.options.Seed + uint64(g.Index)}) //nolint:gosec // an index
+	model := wgmodel.Config{
+		PublicKey: trust.ExchangeKey(c.PrivateKey.PublicKey().Bytes()), EndpointText: c.EndpointText,
+		Now: g.now, Seed: g.world.options.Seed + uint64(g.Index), //nolint:gosec // an index
+	}
+	return wgdev.OpenDriver(c, func(t tun.Device, bind conn.Bind) wgdev.Driver { return wgmodel.New(model, t, bind) })
 }
 
 func newTraffic(w *World) *traffic {
@@ -177,7 +186,7 @@ func (l *law) lost(from, to *Gateway, since time.Duration) {
 }
 
 // tapped notes the interface of a gateway.
-func (l *law) tapped(g *Gateway, tap *wgdev.Tap) {
+func (l *law) tapped(g *Gateway, tap *wgmodel.TUN) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.taps[g.Index] = tap
@@ -185,7 +194,7 @@ func (l *law) tapped(g *Gateway, tap *wgdev.Tap) {
 
 // device is the interface of a gateway that runs, nil for others. Called from
 // the goroutine of traffic.
-func (g *Gateway) device() *wgdev.Tap {
+func (g *Gateway) device() *wgmodel.TUN {
 	l := g.world.law
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -36,7 +36,7 @@ var engines = suite{
 }
 
 // carryPackage is the program that is a gateway with either device.
-const carryPackage = "github.com/planetmesh/planetmesh/overlay/internal/wgfast/carry"
+const carryPackage = "github.com/planetmesh/planetmesh/overlay/internal/wgbench"
 
 // engine is a way to connect the sites: the first so many sides are ours.
 type engine struct{ ours int }

@@ -7,8 +7,17 @@ import (
 
 	"golang.org/x/crypto/blake2s"
 	"golang.org/x/crypto/chacha20poly1305"
+	"golang.zx2c4.com/wireguard/device"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+)
+
+// Message types and sizes of WireGuard's handshake (whitepaper, section 5.4).
+const (
+	typeInitiation = device.MessageInitiationType
+	typeResponse   = device.MessageResponseType
+	initiationSize = device.MessageInitiationSize
+	responseSize   = device.MessageResponseSize
 )
 
 // Names of WireGuard's handshake (whitepaper, section 5.4).
@@ -41,19 +50,19 @@ func caller(own *ecdh.PrivateKey, b []byte) (from trust.ExchangeKey, ok bool) {
 	h = digest(h[:], public)
 	h = digest(h[:], ephemeral)
 	chain = derive(chain, ephemeral)[0]
-	opened, ok := open(own, &chain, h, ephemeral, static)
+	opened, ok := openField(own, &chain, h, ephemeral, static)
 	if !ok {
 		return from, false
 	}
 	h = digest(h[:], static)
-	if _, ok := open(own, &chain, h, opened, timestamp); !ok {
+	if _, ok := openField(own, &chain, h, opened, timestamp); !ok {
 		return from, false
 	}
 	return trust.ExchangeKey(opened), true
 }
 
-// open decrypts a field of an initiation: with what two keys share.
-func open(own *ecdh.PrivateKey, chain *[blake2s.Size]byte, h [blake2s.Size]byte, public, field []byte) ([]byte, bool) {
+// openField decrypts a field of an initiation: with what two keys share.
+func openField(own *ecdh.PrivateKey, chain *[blake2s.Size]byte, h [blake2s.Size]byte, public, field []byte) ([]byte, bool) {
 	remote, err := ecdh.X25519().NewPublicKey(public)
 	if err != nil {
 		return nil, false

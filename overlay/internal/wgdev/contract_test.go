@@ -13,10 +13,13 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+	"golang.zx2c4.com/wireguard/conn"
+	"golang.zx2c4.com/wireguard/tun"
 	"golang.zx2c4.com/wireguard/tun/tuntest"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/wgmodel"
 )
 
 // configs are the devices that need no privileges, as gateway 1 has them.
@@ -32,7 +35,11 @@ func configs() map[string]func() Config {
 			c.Device = tuntest.NewChannelTUN().TUN()
 			return c
 		},
-		"model": func() Config { return base(Given) },
+		"model": func() Config {
+			c := base(Given)
+			c.Device = wgmodel.NewTUN(0, nil)
+			return c
+		},
 		"wireguard-go": func() Config {
 			c := base(InProcess)
 			c.Library = true
@@ -65,7 +72,24 @@ func openLibrary(c Config) (Device, error) {
 	return Open(c)
 }
 
-func openModel(c Config) (Device, error) { return OpenModel(c, ModelOptions{}) }
+func openModel(c Config) (Device, error) { return openModelWith(c, wgmodel.Config{}) }
+
+func openModelWith(c Config, m wgmodel.Config) (Device, error) {
+	m.PublicKey, m.EndpointText = trust.ExchangeKey(c.PrivateKey.PublicKey().Bytes()), c.EndpointText
+	return OpenDriver(c, func(t tun.Device, bind conn.Bind) Driver { return wgmodel.New(m, t, bind) })
+}
+
+// A mesh starts its post-quantum exchange with a device that takes preshared keys.
+func TestModelOffersNoPresharedKeys(t *testing.T) {
+	d, err := openModel(configs()["model"]())
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer closeDevice(t, d)
+	if _, ok := d.(Presharer); ok {
+		t.Error("the device is a Presharer")
+	}
+}
 
 func closeDevice(t testing.TB, d Device) {
 	t.Helper()

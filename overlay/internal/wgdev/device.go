@@ -17,6 +17,7 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/netstack"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
@@ -40,7 +41,7 @@ type Device interface {
 	// wait for that. Errors as with Restart.
 	Initiate(key trust.ExchangeKey) error
 	// Netstack returns the network stack of an InProcess device, nil for others.
-	Netstack() *Netstack
+	Netstack() *netstack.Stack
 	// Name is the name of the network interface, empty if there is none.
 	Name() string
 	// MTU is the largest inner packet in bytes that the device was opened with.
@@ -53,6 +54,9 @@ type Device interface {
 	// Close ends everything and waits for it. It may be called again.
 	Close() error
 }
+
+// Netstack is the network stack of an InProcess device.
+type Netstack = netstack.Stack
 
 // Peer is a configured peer.
 type Peer struct {
@@ -198,6 +202,24 @@ func (c Config) validate() error {
 // /dev/net/tun, os.ErrExist for an interface name that is in use, or an error
 // of Bind.Open.
 func Open(c Config) (Device, error) {
+	if c.Library {
+		return open(c, newLibrary)
+	}
+	return open(c, newFast)
+}
+
+// OpenDriver is Open for a Given device with a driver of the caller, such as the simulator's.
+// The result has no preshared keys, no control socket and no Interceptor.
+func OpenDriver(c Config, newDriver func(tun.Device, conn.Bind) Driver) (Device, error) {
+	c.Kind = Given
+	d, err := open(c, func(_ Config, t tun.Device, bind conn.Bind) (Driver, error) { return newDriver(t, bind), nil })
+	if err != nil {
+		return nil, err
+	}
+	return struct{ Device }{d}, nil // hides the methods of Presharer
+}
+
+func open(c Config, newDriver driverFactory) (Device, error) {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}
@@ -214,16 +236,13 @@ func Open(c Config) (Device, error) {
 		if err != nil {
 			return nil, fmt.Errorf("open interface %s: %w", c.Name, err)
 		}
-		return openUserspace(c, t, nil, mtu)
+		return openUserspace(c, t, nil, mtu, newDriver)
 	case InProcess:
-		s, err := newNetstack(mtu)
+		s, err := netstack.New(mtu, c.Addresses)
 		if err != nil {
 			return nil, fmt.Errorf("open network stack: %w", err)
 		}
-		if err := s.SetAddresses(c.Addresses); err != nil {
-			return nil, errors.Join(err, s.close())
-		}
-		return openUserspace(c, &stackDevice{s: s}, s, mtu)
+		return openUserspace(c, s.TUN(), s, mtu, newDriver)
 	case Given:
 		if c.MTU == 0 {
 			var err error
@@ -231,7 +250,7 @@ func Open(c Config) (Device, error) {
 				return nil, errors.Join(fmt.Errorf("mtu of the given device: %w", err), c.Device.Close())
 			}
 		}
-		return openUserspace(c, c.Device, nil, mtu)
+		return openUserspace(c, c.Device, nil, mtu, newDriver)
 	}
 	return newNone(mtu), nil
 }

@@ -1,8 +1,10 @@
 package wgdev
 
 import (
+	"crypto/ecdh"
 	"io"
 	"net/netip"
+	"time"
 
 	"golang.zx2c4.com/wireguard/conn"
 	"golang.zx2c4.com/wireguard/tun"
@@ -17,9 +19,10 @@ type fast struct {
 	dev      *wgfast.Device
 	bind     conn.Bind
 	endpoint func(trust.GatewayID) string
+	private  *ecdh.PrivateKey
 }
 
-func newFast(c Config, t tun.Device, bind conn.Bind) (driver, error) {
+func newFast(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
 	log := newLogger(c.Logger)
 	dev, err := wgfast.New(wgfast.Config{
 		Interface: t, Bind: bind, Private: wgfast.Key(c.PrivateKey.Bytes()),
@@ -28,16 +31,16 @@ func newFast(c Config, t tun.Device, bind conn.Bind) (driver, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &fast{dev, bind, c.EndpointText}, nil
+	return &fast{dev, bind, c.EndpointText, c.PrivateKey}, nil
 }
 
-func (f *fast) up() error               { return f.dev.Up() }
-func (f *fast) close()                  { _ = f.dev.Close() } // its interface is a guard, which keeps the error
+func (f *fast) Up() error               { return f.dev.Up() }
+func (f *fast) Close()                  { _ = f.dev.Close() } // its interface is a guard, which keeps the error
 func (f *fast) divert(t *taker)         { f.dev.Divert(t) }
 func (f *fast) sender() func([][]byte)  { return f.dev.Sender() }
 func (f *fast) write(w io.Writer) error { return f.dev.WriteState(w) }
 
-func (f *fast) set(changes engine.Changes) error {
+func (f *fast) Set(changes engine.Changes) error {
 	for _, c := range changes {
 		key := wgfast.Key(c.Key)
 		switch c.Op {
@@ -60,6 +63,16 @@ func (f *fast) set(changes engine.Changes) error {
 	return nil
 }
 
+func (f *fast) Initiator(b []byte) (trust.ExchangeKey, bool) { return caller(f.private, b) }
+
+func (f *fast) Stats(report func(trust.ExchangeKey, uint64, uint64, time.Time)) error {
+	return reportStats(f, report)
+}
+
+func (f *fast) LastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
+	return lastHandshakes(f)
+}
+
 func (f *fast) states() (map[trust.ExchangeKey]*state, error) {
 	peers, err := f.dev.Peers()
 	if err != nil {
@@ -72,14 +85,14 @@ func (f *fast) states() (map[trust.ExchangeKey]*state, error) {
 	return out, nil
 }
 
-func (f *fast) start(key trust.ExchangeKey, afresh bool) bool {
+func (f *fast) Initiate(key trust.ExchangeKey, afresh bool) bool {
 	if afresh {
 		return f.dev.Restart(wgfast.Key(key))
 	}
 	return f.dev.Initiate(wgfast.Key(key))
 }
 
-func (f *fast) again(key trust.ExchangeKey) { f.dev.Renew(wgfast.Key(key)) }
+func (f *fast) Rekey(key trust.ExchangeKey) { f.dev.Renew(wgfast.Key(key)) }
 
 // Share lets peers send from prefixes that another one has: all of them, each time. Only our
 // own device can; WireGuard as others make it has one peer for an address in both directions.
@@ -97,4 +110,9 @@ func Share(d Device, senders map[netip.Prefix][]trust.ExchangeKey) {
 		}
 		f.dev.Share(keys)
 	}
+}
+
+func (f *fast) preshare(key trust.ExchangeKey, secret [32]byte) error {
+	f.dev.Preshare(wgfast.Key(key), secret)
+	return nil
 }

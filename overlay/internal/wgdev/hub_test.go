@@ -302,7 +302,7 @@ func goroutines() []string {
 		if strings.Contains(g, "goroutines()") || strings.Contains(g, "testing.") && !strings.Contains(g, "created by") {
 			continue
 		}
-		for _, whose := range []string{"internal/wgdev.", "internal/wgfast.", "wireguard/device.", "wireguard/tun.", "gvisor.dev/"} {
+		for _, whose := range []string{"internal/wgdev.", "internal/wgfast.", "internal/wgmodel.", "internal/netstack.", "wireguard/device.", "wireguard/tun.", "gvisor.dev/"} {
 			if strings.Contains(g, whose) && strings.HasPrefix(g, "goroutine ") {
 				out = append(out, g)
 				break

@@ -17,6 +17,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/netstack"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
@@ -48,7 +49,7 @@ type kernel struct {
 	endsMu sync.Mutex // guards ends
 	ends   map[trust.ExchangeKey]conn.Endpoint
 
-	applied wakeup                // endpoints may lead elsewhere
+	applied chan struct{}         // capacity 1: endpoints may have changed
 	sent    map[wgtypes.Key]int64 // bytes at the last look; of run alone
 
 	running sync.WaitGroup // sessions.run and run
@@ -129,7 +130,7 @@ func newKernel(c Config, client kernelClient, mtu int, found bool) (_ *kernel, e
 		bind: c.Bind, endpoint: c.EndpointText, nobody: nobody.PublicKey(), inherits: found, secrets: make(secrets),
 		before: make(map[trust.ExchangeKey]PeerStats), doubts: make(map[trust.ExchangeKey]doubt),
 		ends:    make(map[trust.ExchangeKey]conn.Endpoint),
-		applied: make(wakeup, 1), closing: make(chan struct{}), done: make(chan struct{}),
+		applied: make(chan struct{}, 1), closing: make(chan struct{}), done: make(chan struct{}),
 	}
 	d.table.Store(&table{own: trust.ExchangeKey(c.PrivateKey.PublicKey().Bytes())})
 	d.sessions = newSessions(d, d.table.Load().own)
@@ -168,7 +169,10 @@ func (d *kernel) Apply(ctx context.Context, changes engine.Changes) error {
 		return err
 	}
 	d.inherits = false
-	d.applied.WriteNotify()
+	select {
+	case d.applied <- struct{}{}:
+	default:
+	}
 	d.table.Store(next)
 	for _, c := range changes {
 		if c.Op == engine.RemovePeer {
@@ -316,10 +320,10 @@ func (d *kernel) has(key trust.ExchangeKey) error {
 	return nil
 }
 
-func (d *kernel) Netstack() *Netstack   { return nil }
-func (d *kernel) Name() string          { return d.name }
-func (d *kernel) MTU() int              { return d.mtu }
-func (d *kernel) Done() <-chan struct{} { return d.done }
+func (d *kernel) Netstack() *netstack.Stack { return nil }
+func (d *kernel) Name() string              { return d.name }
+func (d *kernel) MTU() int                  { return d.mtu }
+func (d *kernel) Done() <-chan struct{}     { return d.done }
 
 // ListenPort is that of the kernel's own socket.
 func (d *kernel) ListenPort() uint16 { return d.port }

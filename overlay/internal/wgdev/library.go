@@ -2,8 +2,10 @@ package wgdev
 
 import (
 	"bytes"
+	"crypto/ecdh"
 	"fmt"
 	"io"
+	"time"
 
 	"golang.zx2c4.com/wireguard/conn"
 	"golang.zx2c4.com/wireguard/device"
@@ -18,12 +20,13 @@ type library struct {
 	dev      *device.Device
 	junction *junction
 	endpoint func(trust.GatewayID) string
+	private  *ecdh.PrivateKey
 	bubble   bool // see Config.Bubble
 }
 
-func newLibrary(c Config, t tun.Device, bind conn.Bind) (driver, error) {
+func newLibrary(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
 	j := newJunction(t)
-	l := &library{junction: j, dev: device.NewDevice(j, bind, newLogger(c.Logger)), endpoint: c.EndpointText, bubble: c.Bubble}
+	l := &library{junction: j, dev: device.NewDevice(j, bind, newLogger(c.Logger)), endpoint: c.EndpointText, private: c.PrivateKey, bubble: c.Bubble}
 	l.dev.DisableSomeRoamingForBrokenMobileSemantics()
 	if err := l.dev.SetPrivateKey(device.NoisePrivateKey(c.PrivateKey.Bytes())); err != nil {
 		l.dev.Close()
@@ -32,13 +35,13 @@ func newLibrary(c Config, t tun.Device, bind conn.Bind) (driver, error) {
 	return l, nil
 }
 
-func (l *library) up() error               { return l.dev.Up() }
-func (l *library) close()                  { l.dev.Close() }
+func (l *library) Up() error               { return l.dev.Up() }
+func (l *library) Close()                  { l.dev.Close() }
 func (l *library) divert(t *taker)         { l.junction.take.Store(t) }
 func (l *library) sender() func([][]byte)  { return l.junction.send }
 func (l *library) write(w io.Writer) error { return l.dev.IpcGetOperation(w) }
 
-func (l *library) set(changes engine.Changes) error {
+func (l *library) Set(changes engine.Changes) error {
 	if l.bubble {
 		return l.setInBubble(changes)
 	}
@@ -66,6 +69,16 @@ func (l *library) setInBubble(changes engine.Changes) error {
 	return nil
 }
 
+func (l *library) Initiator(b []byte) (trust.ExchangeKey, bool) { return caller(l.private, b) }
+
+func (l *library) Stats(report func(trust.ExchangeKey, uint64, uint64, time.Time)) error {
+	return reportStats(l, report)
+}
+
+func (l *library) LastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
+	return lastHandshakes(l)
+}
+
 func (l *library) states() (map[trust.ExchangeKey]*state, error) {
 	var b bytes.Buffer
 	if err := l.dev.IpcGetOperation(&b); err != nil {
@@ -74,7 +87,7 @@ func (l *library) states() (map[trust.ExchangeKey]*state, error) {
 	return parse(b.Bytes())
 }
 
-func (l *library) start(key trust.ExchangeKey, afresh bool) bool {
+func (l *library) Initiate(key trust.ExchangeKey, afresh bool) bool {
 	peer := l.dev.LookupPeer(device.NoisePublicKey(key))
 	if peer == nil {
 		return false
@@ -88,8 +101,12 @@ func (l *library) start(key trust.ExchangeKey, afresh bool) bool {
 	return true
 }
 
-func (l *library) again(key trust.ExchangeKey) {
+func (l *library) Rekey(key trust.ExchangeKey) {
 	if peer := l.dev.LookupPeer(device.NoisePublicKey(key)); peer != nil {
 		_ = peer.SendHandshakeInitiation(false) // logged there, and tried again by timers
 	}
+}
+
+func (l *library) preshare(key trust.ExchangeKey, secret [32]byte) error {
+	return l.dev.IpcSet(fmt.Sprintf("public_key=%x\nupdate_only=true\npreshared_key=%x\n", key[:], secret[:]))
 }

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/netstack"
 )
 
 // Gateway n of the tests below has the overlay address fd00::n and, in the
@@ -410,8 +411,8 @@ func TestNetstackEndsWithItsDevice(t *testing.T) {
 		"connect": func() error { _, err := b.Netstack().DialContext(t.Context(), "tcp", "10.9.9.9:1"); return err },
 	} {
 		waiting.Go(func() {
-			if err := wait(); !errors.Is(err, ErrClosed) || !errors.Is(err, net.ErrClosed) {
-				t.Errorf("%s: got %v, want %v", name, err, ErrClosed)
+			if err := wait(); !errors.Is(err, netstack.ErrClosed) || !errors.Is(err, net.ErrClosed) {
+				t.Errorf("%s: got %v, want %v", name, err, netstack.ErrClosed)
 			}
 		})
 	}
@@ -422,8 +423,8 @@ func TestNetstackEndsWithItsDevice(t *testing.T) {
 	_, listen := s.Listen("tcp", ":81")
 	_, packet := s.ListenPacket("udp", ":81")
 	for _, err := range []error{dial, listen, packet, s.SetAddresses(nil)} {
-		if !errors.Is(err, ErrClosed) {
-			t.Errorf("got %v, want %v", err, ErrClosed)
+		if !errors.Is(err, netstack.ErrClosed) {
+			t.Errorf("got %v, want %v", err, netstack.ErrClosed)
 		}
 	}
 	_, _, _ = server.Close(), l.Close(), packets.Close()
@@ -453,7 +454,7 @@ func TestNetstackClosesUnderLoad(t *testing.T) {
 			users.Go(func() {
 				for {
 					conn, err := a.Netstack().DialContext(context.Background(), "tcp", "10.2.0.1:80")
-					if errors.Is(err, ErrClosed) {
+					if errors.Is(err, netstack.ErrClosed) {
 						return
 					}
 					if err == nil {

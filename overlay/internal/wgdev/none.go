@@ -5,6 +5,7 @@ import (
 	"sync"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/netstack"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
@@ -70,7 +71,7 @@ func (n *none) Close() error {
 
 func (n *none) Initiate(key trust.ExchangeKey) error   { return n.Restart(key) }
 func (n *none) Stats() map[trust.ExchangeKey]PeerStats { return map[trust.ExchangeKey]PeerStats{} }
-func (n *none) Netstack() *Netstack                    { return nil }
+func (n *none) Netstack() *netstack.Stack              { return nil }
 func (n *none) Name() string                           { return "" }
 func (n *none) MTU() int                               { return n.mtu }
 func (n *none) Done() <-chan struct{}                  { return n.done }

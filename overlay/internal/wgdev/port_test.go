@@ -16,6 +16,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"golang.zx2c4.com/wireguard/conn"
+	"golang.zx2c4.com/wireguard/tun"
 	"golang.zx2c4.com/wireguard/tun/tuntest"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
@@ -23,6 +25,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/wgmodel"
 )
 
 // underlay is a network with delay, loss, duplicates and reordering.
@@ -126,7 +129,7 @@ type end struct {
 	addr netip.Addr // under and over
 	port *link.Port
 	dev  wgdev.Device
-	tap  *wgdev.Tap
+	tap  *wgmodel.TUN
 	got  atomic.Int64
 }
 
@@ -148,7 +151,7 @@ func newEnd(t *testing.T, u *underlay, number byte, open func(wgdev.Config) (wgd
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error)
 	go func() { ended <- e.port.Run(ctx) }()
-	e.tap = wgdev.NewTap(0, func([]byte) { e.got.Add(1) })
+	e.tap = wgmodel.NewTUN(0, func([]byte) { e.got.Add(1) })
 	e.dev, err = open(wgdev.Config{
 		Kind: wgdev.Given, Device: e.tap, Bind: e.port.Bind(), PrivateKey: key, EndpointText: e.port.EndpointText, Bubble: true,
 	})
@@ -185,7 +188,10 @@ func (e *end) know(t *testing.T, other *end) {
 
 var kinds = map[string]func(wgdev.Config) (wgdev.Device, error){
 	"wireguard-go": wgdev.Open,
-	"model":        func(c wgdev.Config) (wgdev.Device, error) { return wgdev.OpenModel(c, wgdev.ModelOptions{}) },
+	"model": func(c wgdev.Config) (wgdev.Device, error) {
+		m := wgmodel.Config{PublicKey: trust.ExchangeKey(c.PrivateKey.PublicKey().Bytes()), EndpointText: c.EndpointText}
+		return wgdev.OpenDriver(c, func(t tun.Device, bind conn.Bind) wgdev.Driver { return wgmodel.New(m, t, bind) })
+	},
 }
 
 // Both kinds run on the port of a gateway over a network with faults, in a

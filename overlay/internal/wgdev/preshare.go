@@ -2,11 +2,9 @@ package wgdev
 
 import (
 	"errors"
-	"fmt"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/wgfast"
 )
 
 // Presharer is a Device that mixes a secret of each pair into its handshakes (WireGuard paper,
@@ -46,24 +44,23 @@ func (d *userspace) Preshare(id trust.GatewayID, secret [32]byte) error {
 	return d.secrets.note(d.table.Load(), id, secret, d.preshare)
 }
 
+func (d *userspace) preshare(key trust.ExchangeKey, secret [32]byte) error {
+	full, ok := d.driver.(fullDriver)
+	if !ok {
+		return errors.ErrUnsupported
+	}
+	return full.preshare(key, secret)
+}
+
 func (d *userspace) Rekey(key trust.ExchangeKey) { d.again(key) }
 
 // set gives new peers their secrets. It needs the lock applying.
 func (d *userspace) set(changes engine.Changes) error {
-	err := d.driver.set(changes)
+	err := d.driver.Set(changes)
 	for _, c := range changes {
 		if secret, ok := d.secrets[c.Peer]; ok && c.Op == engine.AddPeer {
 			err = errors.Join(err, d.preshare(c.Key, secret))
 		}
 	}
 	return err
-}
-
-func (f *fast) preshare(key trust.ExchangeKey, secret [32]byte) error {
-	f.dev.Preshare(wgfast.Key(key), secret)
-	return nil
-}
-
-func (l *library) preshare(key trust.ExchangeKey, secret [32]byte) error {
-	return l.dev.IpcSet(fmt.Sprintf("public_key=%x\nupdate_only=true\npreshared_key=%x\n", key[:], secret[:]))
 }

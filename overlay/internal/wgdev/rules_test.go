@@ -11,9 +11,24 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
+	"golang.zx2c4.com/wireguard/device"
 	"golang.zx2c4.com/wireguard/tun/tuntest"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/wgmodel"
+)
+
+// Constants of the protocol, as wireguard-go has them.
+const (
+	typeData         = device.MessageTransportType
+	dataOverhead     = device.MessageTransportSize
+	rekeyAfterTime   = device.RekeyAfterTime
+	keepaliveTimeout = device.KeepaliveTimeout
+	rekeyJitter      = device.RekeyTimeoutJitterMaxMs * time.Millisecond
+	maxRetransmits   = device.MaxTimerHandshakes
+	initiationEvery  = device.HandshakeInitationRate
+	ipv4Header       = 20
+	ipv6Header       = 40
 )
 
 // rules are what the model and wireguard-go both keep, in virtual time.
@@ -95,7 +110,7 @@ type node struct {
 	n    byte
 	dev  Device
 	bind *hubBind
-	tap  *Tap
+	tap  *wgmodel.TUN
 
 	mu  sync.Mutex // guards got
 	got []string   // packets that arrived
@@ -105,7 +120,7 @@ type node struct {
 func (w *bubble) node(n byte) *node {
 	w.t.Helper()
 	s := &node{t: w.t, n: n, bind: w.hub.bind(testID(n))}
-	s.tap = NewTap(0, func(packet []byte) {
+	s.tap = wgmodel.NewTUN(0, func(packet []byte) {
 		s.mu.Lock()
 		defer s.mu.Unlock()
 		s.got = append(s.got, string(packet))

@@ -8,8 +8,15 @@ import (
 	"time"
 
 	"golang.org/x/time/rate"
+	"golang.zx2c4.com/wireguard/device"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+)
+
+// Timers of WireGuard (whitepaper, section 6.1).
+const (
+	rekeyTimeout    = device.RekeyTimeout
+	rejectAfterTime = device.RejectAfterTime
 )
 
 // Retries of a handshake that was asked for, or that begins when there is no

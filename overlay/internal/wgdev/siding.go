@@ -27,8 +27,10 @@ type taker = func(packet []byte) bool
 func OpenSiding(d Device, take func(packet []byte) bool) (Siding, error) {
 	switch d := d.(type) {
 	case *userspace:
-		d.divert(&take)
-		return inProcess{d.driver, d.sender()}, nil
+		if full, ok := d.driver.(fullDriver); ok {
+			full.divert(&take)
+			return inProcess{full, full.sender()}, nil
+		}
 	case interface{ siding(taker) (Siding, error) }: // the kernel's, on Linux
 		return d.siding(take)
 	}
@@ -36,7 +38,7 @@ func OpenSiding(d Device, take func(packet []byte) bool) (Siding, error) {
 }
 
 type inProcess struct {
-	driver driver
+	driver fullDriver
 	send   func([][]byte)
 }
 

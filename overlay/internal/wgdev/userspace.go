@@ -2,12 +2,9 @@ package wgdev
 
 import (
 	"context"
-	"crypto/ecdh"
 	"errors"
 	"fmt"
-	"io"
 	"net/netip"
-	"os"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -15,27 +12,9 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/netstack"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
-
-// driver carries the packets of a userspace Device.
-type driver interface {
-	// up begins to carry packets.
-	up() error
-	// set makes changes that were found to be right.
-	set(changes engine.Changes) error
-	preshare(key trust.ExchangeKey, secret [32]byte) error
-	states() (map[trust.ExchangeKey]*state, error)
-	// write writes the state as wg(8) reads it.
-	write(w io.Writer) error
-	// start and again are as in starter.
-	start(key trust.ExchangeKey, afresh bool) bool
-	again(key trust.ExchangeKey)
-	// divert and sender are the two ends of a Siding.
-	divert(*taker)
-	sender() func([][]byte)
-	close()
-}
 
 // userspace is a Device in this process, whose packets a driver carries.
 type userspace struct {
@@ -43,11 +22,10 @@ type userspace struct {
 	mtu      int
 	bind     *spotter
 	endpoint func(trust.GatewayID) string
-	private  *ecdh.PrivateKey
-	driver
+	driver   Driver
 	tun      *guard
-	stack    *Netstack // nil unless in process
-	control  *control  // nil without a control socket
+	stack    *netstack.Stack // nil unless in process
+	control  *control        // nil without a control socket
 	table    atomic.Pointer[table]
 	sessions *sessions
 
@@ -65,11 +43,10 @@ type userspace struct {
 }
 
 // openUserspace takes over t, also when it fails.
-func openUserspace(c Config, t tun.Device, stack *Netstack, mtu int) (*userspace, error) {
+func openUserspace(c Config, t tun.Device, stack *netstack.Stack, mtu int, newDriver driverFactory) (Device, error) {
 	d := &userspace{
 		mtu:      mtu,
 		endpoint: c.EndpointText,
-		private:  c.PrivateKey,
 		stack:    stack,
 		secrets:  make(secrets),
 		tun:      newGuard(t),
@@ -83,23 +60,19 @@ func openUserspace(c Config, t tun.Device, stack *Netstack, mtu int) (*userspace
 	}
 	d.sessions = newSessions(d, d.table.Load().own)
 	d.bind = newSpotter(c.Bind, d.sessions)
-	newDriver := newFast
-	if c.Library {
-		newDriver = newLibrary
-	}
 	var err error
 	if d.driver, err = newDriver(c, d.tun, d.bind); err != nil {
 		return nil, err
 	}
 	// The interface of a TUN device is still down and says when that changes.
 	if c.Kind != TUN {
-		if err := d.up(); err != nil {
-			d.driver.close()
+		if err := d.driver.Up(); err != nil {
+			d.driver.Close()
 			return nil, fmt.Errorf("start wireguard: %w", err)
 		}
 	}
-	if c.ControlSocket && c.Name != "" {
-		if d.control, err = openControl(controlDir, c.Name, d.write); err != nil {
+	if full, ok := d.driver.(fullDriver); ok && c.ControlSocket && c.Name != "" {
+		if d.control, err = openControl(controlDir, c.Name, full.write); err != nil {
 			c.Logger.Warn("no control socket for wg", "err", err)
 		}
 	}
@@ -147,8 +120,16 @@ func (d *userspace) Apply(ctx context.Context, changes engine.Changes) error {
 	return nil
 }
 
+// Peers reads the allowed IPs back from a driver that can list them.
 func (d *userspace) Peers() []Peer {
-	states, err := d.states()
+	if d.isClosed() {
+		return nil
+	}
+	full, ok := d.driver.(fullDriver)
+	if !ok {
+		return d.table.Load().list()
+	}
+	states, err := full.states()
 	if err != nil {
 		return nil
 	}
@@ -162,48 +143,46 @@ func (d *userspace) Peers() []Peer {
 }
 
 func (d *userspace) Stats() map[trust.ExchangeKey]PeerStats {
-	states, err := d.states()
-	if err != nil {
-		return map[trust.ExchangeKey]PeerStats{}
-	}
-	out := make(map[trust.ExchangeKey]PeerStats, len(states))
+	out := d.driverStats()
 	d.counting.Lock()
 	defer d.counting.Unlock()
-	for key, s := range states {
-		out[key] = s.stats.with(d.before[key])
+	for key, s := range out {
+		out[key] = s.with(d.before[key])
 	}
 	return out
 }
 
-// latest and those after it are what sessions needs, beside the driver.
+// driverStats is empty when the driver is closed.
+func (d *userspace) driverStats() map[trust.ExchangeKey]PeerStats {
+	out := make(map[trust.ExchangeKey]PeerStats, len(d.table.Load().peers))
+	_ = d.driver.Stats(func(key trust.ExchangeKey, rx, tx uint64, handshake time.Time) {
+		out[key] = PeerStats{rx, tx, handshake}
+	})
+	return out
+}
+
+// The next five methods implement starter.
 
 func (d *userspace) latest() (func(trust.ExchangeKey) (time.Time, bool), error) {
-	states, err := d.states()
-	if err != nil {
-		return nil, err
-	}
-	return func(key trust.ExchangeKey) (time.Time, bool) {
-		if s := states[key]; s != nil {
-			return s.stats.LastHandshake, true
-		}
-		return time.Time{}, false
-	}, nil
+	return d.driver.LastHandshakes()
 }
 
-func (d *userspace) caller(initiation []byte) (trust.ExchangeKey, bool) {
-	return caller(d.private, initiation)
+func (d *userspace) caller(b []byte) (trust.ExchangeKey, bool) { return d.driver.Initiator(b) }
+func (d *userspace) start(key trust.ExchangeKey, afresh bool) bool {
+	return d.driver.Initiate(key, afresh)
 }
+func (d *userspace) again(key trust.ExchangeKey) { d.driver.Rekey(key) }
 
 func (d *userspace) renew(key trust.ExchangeKey) {
 	d.applying.Lock()
 	defer d.applying.Unlock()
 	changes := d.table.Load().renewal(key)
-	states, err := d.states()
-	if len(changes) == 0 || err != nil || states[key] == nil {
+	stats, known := d.driverStats()[key]
+	if len(changes) == 0 || !known {
 		return
 	}
 	d.counting.Lock()
-	d.before[key] = states[key].stats.with(d.before[key])
+	d.before[key] = stats.with(d.before[key])
 	d.counting.Unlock()
 	_ = d.set(changes) // it fails when the device is closed, and then all is over
 }
@@ -222,10 +201,10 @@ func (d *userspace) session(key trust.ExchangeKey, afresh bool) error {
 	return nil
 }
 
-func (d *userspace) Netstack() *Netstack   { return d.stack }
-func (d *userspace) Name() string          { return d.name }
-func (d *userspace) MTU() int              { return d.mtu }
-func (d *userspace) Done() <-chan struct{} { return d.done }
+func (d *userspace) Netstack() *netstack.Stack { return d.stack }
+func (d *userspace) Name() string              { return d.name }
+func (d *userspace) MTU() int                  { return d.mtu }
+func (d *userspace) Done() <-chan struct{}     { return d.done }
 
 func (d *userspace) Err() error {
 	select {
@@ -246,7 +225,7 @@ func (d *userspace) Close() error {
 		if d.control != nil {
 			errs = append(errs, d.control.close())
 		}
-		d.driver.close()
+		d.driver.Close()
 		d.answering.Wait()
 		d.err = errors.Join(append(errs, d.tun.closeErr)...)
 		close(d.done)
@@ -270,45 +249,4 @@ func (d *userspace) watch() {
 		_ = d.Close() // whoever calls Close gets its error
 	case <-d.closing:
 	}
-}
-
-// guard stands between wireguard-go and the tun.Device. When the interface
-// fails, wireguard-go would close itself under the feet of those who use it; the
-// guard says so instead and waits to be closed in order.
-type guard struct {
-	tun.Device
-	failed   chan struct{} // closed when the interface has failed
-	cause    error         // valid once failed is closed
-	closed   chan struct{}
-	closeErr error
-	failOnce sync.Once
-}
-
-func newGuard(t tun.Device) *guard {
-	return &guard{Device: t, failed: make(chan struct{}), closed: make(chan struct{})}
-}
-
-// Read is called by one goroutine of wireguard-go.
-func (g *guard) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
-	n, err := g.Device.Read(bufs, sizes, offset)
-	if err == nil || errors.Is(err, tun.ErrTooManySegments) {
-		return n, err
-	}
-	g.failOnce.Do(func() {
-		select {
-		case <-g.closed:
-		default:
-			g.cause = err
-			close(g.failed)
-		}
-	})
-	<-g.closed
-	return 0, os.ErrClosed
-}
-
-// Close is called once, by wireguard-go.
-func (g *guard) Close() error {
-	close(g.closed)
-	g.closeErr = g.Device.Close()
-	return g.closeErr
 }

@@ -1,4 +1,4 @@
-package wgdev
+package wgmodel
 
 import (
 	"crypto/subtle"

@@ -1,4 +1,4 @@
-package wgdev
+package wgmodel
 
 import (
 	"encoding/binary"
@@ -8,8 +8,6 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 	"golang.zx2c4.com/wireguard/tun"
-
-	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
 // outbox are messages that are sent once the lock is released. Every user of
@@ -20,25 +18,24 @@ type outbox struct {
 }
 
 type outgoing struct {
-	to *modelPeer
+	to *peer
 	b  []byte
 }
 
 // enter begins to use what mu guards; leave ends that and sends the messages.
-func (m *model) enter(out *outbox) {
+func (m *Model) enter(out *outbox) {
 	m.mu.Lock()
 	m.out = out
 }
 
-func (m *model) leave() {
+func (m *Model) leave() {
 	out := m.out
 	m.out = nil
 	m.mu.Unlock()
 	for _, msg := range out.messages {
 		out.one[0] = msg.b
 		if err := m.bind.Send(out.one[:], msg.to.endpoint); err != nil {
-			m.log.Debug("wireguard", "text", "cannot send", "err", err)
-			continue
+			continue // lost, as on a network
 		}
 		msg.to.tx.Add(uint64(len(msg.b)))
 	}
@@ -47,18 +44,18 @@ func (m *model) leave() {
 }
 
 // post leaves a message for leave to send.
-func (m *model) post(to *modelPeer, b []byte) {
+func (m *Model) post(to *peer, b []byte) {
 	m.out.messages = append(m.out.messages, outgoing{to, b})
 }
 
 // sessionOf is the session that a data message names, nil if there is none.
-func (m *model) sessionOf(b []byte) (*modelPeer, *modelSession) {
+func (m *Model) sessionOf(b []byte) (*peer, *session) {
 	at := m.indices[binary.LittleEndian.Uint32(b[4:])]
 	return at.peer, at.session
 }
 
 // read sends what the interface has to send, until that is closed.
-func (m *model) read() {
+func (m *Model) read() {
 	batch := m.tun.BatchSize()
 	bufs, sizes := make([][]byte, batch), make([]int, batch)
 	for i := range bufs {
@@ -73,7 +70,7 @@ func (m *model) read() {
 			if !to.IsValid() {
 				continue
 			}
-			if p := m.allowed.lookup(to); p != nil {
+			if p, ok := m.allowed.Lookup(to); ok {
 				m.send(p, bufs[i][:headerSize+size])
 			}
 		}
@@ -95,7 +92,7 @@ const (
 const maxDatagram = 65535
 
 // receive takes what the bind receives, until that is closed.
-func (m *model) receive(from conn.ReceiveFunc) {
+func (m *Model) receive(from conn.ReceiveFunc) {
 	batch := m.bind.BatchSize()
 	bufs, sizes, endpoints := make([][]byte, batch), make([]int, batch), make([]conn.Endpoint, batch)
 	for i := range bufs {
@@ -122,14 +119,12 @@ func (m *model) receive(from conn.ReceiveFunc) {
 		if len(packets) == 0 {
 			continue
 		}
-		if _, err := m.tun.Write(packets, headerSize); err != nil {
-			m.log.Debug("wireguard", "text", "cannot write to the interface", "err", err)
-		}
+		_, _ = m.tun.Write(packets, headerSize) // fails only when closed
 	}
 }
 
 // dispatch returns the packet within a message if the host is to get one.
-func (m *model) dispatch(b []byte) []byte {
+func (m *Model) dispatch(b []byte) []byte {
 	if len(b) < dataOverhead {
 		return nil
 	}
@@ -145,7 +140,7 @@ func (m *model) dispatch(b []byte) []byte {
 }
 
 // pause reports false if the device was closed meanwhile.
-func (m *model) pause(d time.Duration) bool {
+func (m *Model) pause(d time.Duration) bool {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -157,7 +152,7 @@ func (m *model) pause(d time.Duration) bool {
 }
 
 // run looks after the timers of all peers until close.
-func (m *model) run() {
+func (m *Model) run() {
 	t := time.NewTimer(0)
 	defer t.Stop()
 	var out outbox
@@ -180,7 +175,7 @@ func (m *model) run() {
 }
 
 // drain takes the events of the interface, so that it never waits for that.
-func (m *model) drain() {
+func (m *Model) drain() {
 	events := m.tun.Events()
 	for {
 		select {
@@ -191,54 +186,5 @@ func (m *model) drain() {
 		case <-m.closing:
 			return
 		}
-	}
-}
-
-// watch closes the device when its interface has failed.
-func (m *model) watch() {
-	select {
-	case <-m.tun.failed:
-		_ = m.Close() // whoever calls Close gets its error
-	case <-m.closing:
-	}
-}
-
-// latest and start are what sessions needs.
-
-func (m *model) latest() (func(trust.ExchangeKey) (time.Time, bool), error) {
-	return func(key trust.ExchangeKey) (time.Time, bool) {
-		m.mu.Lock()
-		defer m.mu.Unlock()
-		p := m.peers[key]
-		if p == nil {
-			return time.Time{}, false
-		}
-		return p.lastHandshake(), true
-	}, nil
-}
-
-func (m *model) start(key trust.ExchangeKey, afresh bool) bool {
-	var out outbox
-	m.enter(&out)
-	defer m.leave()
-	p := m.peers[key]
-	if p == nil {
-		return false
-	}
-	if afresh {
-		m.expire(p)
-		m.initiate(p, false)
-	} else {
-		m.keepalive(p)
-	}
-	return true
-}
-
-func (m *model) again(key trust.ExchangeKey) {
-	var out outbox
-	m.enter(&out)
-	defer m.leave()
-	if p := m.peers[key]; p != nil {
-		m.initiate(p, false)
 	}
 }

@@ -1,4 +1,4 @@
-package wgdev
+package netstack
 
 import (
 	"encoding/binary"

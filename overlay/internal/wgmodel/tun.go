@@ -1,4 +1,4 @@
-package wgdev
+package wgmodel
 
 import (
 	"os"
@@ -7,34 +7,37 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 )
 
-// tapQueue is how many packets wait for the device: what a TUN interface of
-// Linux holds (TUN_READQ_SIZE in drivers/net/tun.c).
-const tapQueue = 500
+// defaultMTU is that of wg-quick.
+const defaultMTU = 1420
 
-// Tap is a tun.Device in memory: the host of a gateway in a simulation. Its
+// tunQueue is how many packets wait for the device: what a TUN interface of
+// Linux holds (TUN_READQ_SIZE in drivers/net/tun.c).
+const tunQueue = 500
+
+// TUN is a tun.Device in memory: the host of a gateway in a simulation. Its
 // channels belong to the testing/synctest bubble that it is made in. Safe for
 // concurrent use.
-type Tap struct {
+type TUN struct {
 	mtu     int
 	deliver func(packet []byte)
 	queue   chan []byte
 	closed  chan struct{}
-	events  chan tun.Event // never used, closed with the tap
+	events  chan tun.Event // never used, closed with the TUN
 	once    sync.Once
 }
 
-// NewTap returns a tap with an MTU in bytes; zero means DefaultMTU. deliver gets
+// NewTUN returns an interface with an MTU in bytes; zero means 1420. deliver gets
 // every packet that came from a peer. It is called by the goroutines of the
 // device, several at a time, must not block for long, must not keep the packet
 // and may call Inject. Nil drops what arrives.
-func NewTap(mtu int, deliver func(packet []byte)) *Tap {
+func NewTUN(mtu int, deliver func(packet []byte)) *TUN {
 	if mtu == 0 {
-		mtu = DefaultMTU
+		mtu = defaultMTU
 	}
-	return &Tap{
+	return &TUN{
 		mtu:     mtu,
 		deliver: deliver,
-		queue:   make(chan []byte, tapQueue),
+		queue:   make(chan []byte, tunQueue),
 		closed:  make(chan struct{}),
 		events:  make(chan tun.Event),
 	}
@@ -42,8 +45,8 @@ func NewTap(mtu int, deliver func(packet []byte)) *Tap {
 
 // Inject gives the device an IP packet to send, as the host would. It copies
 // the packet and does not wait. It reports false for a packet that is dropped:
-// it is larger than the MTU, too many wait already, or the tap is closed.
-func (t *Tap) Inject(packet []byte) bool {
+// it is larger than the MTU, too many wait already, or the TUN is closed.
+func (t *TUN) Inject(packet []byte) bool {
 	if len(packet) > t.mtu {
 		return false
 	}
@@ -61,7 +64,7 @@ func (t *Tap) Inject(packet []byte) bool {
 }
 
 // Read implements tun.Device.
-func (t *Tap) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
+func (t *TUN) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
 	select {
 	case <-t.closed:
 		return 0, os.ErrClosed
@@ -72,7 +75,7 @@ func (t *Tap) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
 }
 
 // Write implements tun.Device.
-func (t *Tap) Write(bufs [][]byte, offset int) (int, error) {
+func (t *TUN) Write(bufs [][]byte, offset int) (int, error) {
 	select {
 	case <-t.closed:
 		return 0, os.ErrClosed
@@ -87,7 +90,7 @@ func (t *Tap) Write(bufs [][]byte, offset int) (int, error) {
 }
 
 // Close implements tun.Device. It may be called again.
-func (t *Tap) Close() error {
+func (t *TUN) Close() error {
 	t.once.Do(func() {
 		close(t.closed)
 		close(t.events)
@@ -96,16 +99,16 @@ func (t *Tap) Close() error {
 }
 
 // File implements tun.Device: there is none.
-func (*Tap) File() *os.File { return nil }
+func (*TUN) File() *os.File { return nil }
 
 // MTU implements tun.Device.
-func (t *Tap) MTU() (int, error) { return t.mtu, nil }
+func (t *TUN) MTU() (int, error) { return t.mtu, nil }
 
 // Name implements tun.Device.
-func (*Tap) Name() (string, error) { return "tap", nil }
+func (*TUN) Name() (string, error) { return "memory", nil }
 
 // Events implements tun.Device: there are none.
-func (t *Tap) Events() <-chan tun.Event { return t.events }
+func (t *TUN) Events() <-chan tun.Event { return t.events }
 
 // BatchSize implements tun.Device. One keeps the buffers of the device small.
-func (*Tap) BatchSize() int { return 1 }
+func (*TUN) BatchSize() int { return 1 }

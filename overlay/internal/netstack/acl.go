@@ -1,4 +1,4 @@
-package wgdev
+package netstack
 
 import (
 	"encoding/binary"
@@ -19,7 +19,7 @@ const (
 	maxFlows = 16 << 10
 )
 
-// gate enforces a policy before a Netstack. TCP needs no memory: without a SYN nothing begins.
+// gate enforces a policy before a Stack. TCP needs no memory: without a SYN nothing begins.
 type gate struct {
 	filter atomic.Pointer[policy.Filter] // nil: open
 
@@ -31,7 +31,7 @@ type gate struct {
 type flow struct{ far, near netip.AddrPort }
 
 // SetFilter says who may begin to talk to the stack.
-func (s *Netstack) SetFilter(f policy.Filter) {
+func (s *Stack) SetFilter(f policy.Filter) {
 	if f.Denies() {
 		s.gate.filter.Store(&f)
 	} else {

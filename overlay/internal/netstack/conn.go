@@ -1,4 +1,4 @@
-package wgdev
+package netstack
 
 import (
 	"context"
@@ -28,7 +28,7 @@ const listenBacklog = 4096
 // and both with 4 or 6 added. The host of the address is an IP address: names
 // are not looked up inside of the mesh, and give a *net.DNSError. Other errors
 // are *net.OpError, with ErrClosed, the error of ctx or a syscall.Errno inside.
-func (s *Netstack) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+func (s *Stack) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	to, err := resolve(network, address)
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
@@ -40,7 +40,7 @@ func (s *Netstack) DialContext(ctx context.Context, network, address string) (ne
 	return conn, nil
 }
 
-func (s *Netstack) dial(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error) {
+func (s *Stack) dial(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error) {
 	if !to.Addr().IsValid() || to.Addr().IsUnspecified() {
 		return nil, errors.New("want the address of a host")
 	}
@@ -80,7 +80,7 @@ func (s *Netstack) dial(ctx context.Context, network string, to netip.AddrPort) 
 // Listen accepts TCP connections that come in through the device. Networks are
 // tcp, tcp4 and tcp6; an empty or unspecified host means all addresses of the
 // stack, port 0 a free port. Errors as with DialContext.
-func (s *Netstack) Listen(network, address string) (net.Listener, error) {
+func (s *Stack) Listen(network, address string) (net.Listener, error) {
 	if !isTCP(network) {
 		return nil, &net.OpError{Op: "listen", Net: network, Err: net.UnknownNetworkError(network)}
 	}
@@ -103,7 +103,7 @@ func (s *Netstack) Listen(network, address string) (net.Listener, error) {
 
 // ListenPacket receives UDP packets that come in through the device, and sends
 // some. Networks are udp, udp4 and udp6; addresses and errors as with Listen.
-func (s *Netstack) ListenPacket(network, address string) (net.PacketConn, error) {
+func (s *Stack) ListenPacket(network, address string) (net.PacketConn, error) {
 	if !isUDP(network) {
 		return nil, &net.OpError{Op: "listen", Net: network, Err: net.UnknownNetworkError(network)}
 	}
@@ -123,7 +123,7 @@ func (s *Netstack) ListenPacket(network, address string) (net.PacketConn, error)
 
 // endpoint makes an endpoint and prepares it. With EINPROGRESS it returns the
 // endpoint as well; with other errors it is closed.
-func (s *Netstack) endpoint(network string, addr netip.Addr, queue *waiter.Queue, prepare func(tcpip.Endpoint) tcpip.Error) (tcpip.Endpoint, error) {
+func (s *Stack) endpoint(network string, addr netip.Addr, queue *waiter.Queue, prepare func(tcpip.Endpoint) tcpip.Error) (tcpip.Endpoint, error) {
 	s.opening.RLock()
 	defer s.opening.RUnlock()
 	if s.isClosed() {
@@ -156,7 +156,7 @@ func (s *Netstack) endpoint(network string, addr netip.Addr, queue *waiter.Queue
 // stackConn is a TCP connection whose errors are those of package net.
 type stackConn struct {
 	*gonet.TCPConn
-	stack  *Netstack
+	stack  *Stack
 	closed atomic.Bool
 }
 
@@ -180,7 +180,7 @@ func (c *stackConn) Close() error {
 // stackListener is a TCP listener whose errors are those of package net.
 type stackListener struct {
 	*gonet.TCPListener
-	stack  *Netstack
+	stack  *Stack
 	closed atomic.Bool
 }
 
@@ -207,7 +207,7 @@ func (l *stackListener) Close() error {
 // a net.Conn as well.
 type stackPacketConn struct {
 	*gonet.UDPConn
-	stack  *Netstack
+	stack  *Stack
 	closed atomic.Bool
 }
 
@@ -244,7 +244,7 @@ func (c *stackPacketConn) Close() error {
 }
 
 // fault turns an error of gVisor's adapter into one of package net.
-func (s *Netstack) fault(err error, closed *atomic.Bool) error {
+func (s *Stack) fault(err error, closed *atomic.Bool) error {
 	if err == nil {
 		return nil
 	}

@@ -1,4 +1,4 @@
-package wgdev
+package netstack
 
 import (
 	"bytes"
@@ -18,16 +18,13 @@ func TestAcknowledgementInRefusedSegment(t *testing.T) {
 		{"IPv6", "fd00::2", "fd00::1"},
 	} {
 		t.Run(test.name, func(t *testing.T) {
-			s, err := newNetstack(1400)
+			here := netip.MustParseAddr(test.here)
+			s, err := New(1400, []netip.Addr{here})
 			if err != nil {
 				t.Fatal(err)
 			}
 			d := &stackDevice{s: s}
 			t.Cleanup(func() { _ = d.Close() })
-			here := netip.MustParseAddr(test.here)
-			if err := s.SetAddresses([]netip.Addr{here}); err != nil {
-				t.Fatal(err)
-			}
 			l, err := s.Listen("tcp", netip.AddrPortFrom(here, 80).String())
 			if err != nil {
 				t.Fatal(err)

@@ -1,4 +1,4 @@
-package wgdev
+package wgmodel
 
 import (
 	"container/heap"
@@ -7,7 +7,7 @@ import (
 
 // schedule are the peers that have timers, the first to be looked at in front.
 // It implements heap.Interface.
-type schedule []*modelPeer
+type schedule []*peer
 
 func (s schedule) Len() int           { return len(s) }
 func (s schedule) Less(i, j int) bool { return s[i].wake < s[j].wake }
@@ -19,7 +19,7 @@ func (s schedule) Swap(i, j int) {
 
 // Push implements heap.Interface.
 func (s *schedule) Push(x any) {
-	p := x.(*modelPeer)
+	p := x.(*peer)
 	p.slot = int32(len(*s))
 	*s = append(*s, p)
 }
@@ -36,7 +36,7 @@ func (s *schedule) Pop() any {
 
 // after sets a deadline of a peer. One that is taken back is set to zero and
 // nothing else: the schedule finds out when its time comes.
-func (m *model) after(p *modelPeer, deadline *int64, d time.Duration) {
+func (m *Model) after(p *peer, deadline *int64, d time.Duration) {
 	*deadline = m.now() + int64(d)
 	switch {
 	case p.slot < 0:
@@ -56,14 +56,14 @@ func (m *model) after(p *modelPeer, deadline *int64, d time.Duration) {
 }
 
 // unschedule takes a peer out of the schedule.
-func (m *model) unschedule(p *modelPeer) {
+func (m *Model) unschedule(p *peer) {
 	if p.slot >= 0 {
 		heap.Remove(&m.schedule, int(p.slot))
 	}
 }
 
 // fire does what is due and returns when to come back.
-func (m *model) fire() (next time.Duration, some bool) {
+func (m *Model) fire() (next time.Duration, some bool) {
 	now := m.now()
 	for len(m.schedule) > 0 && m.schedule[0].wake <= now {
 		p := m.schedule[0]

@@ -1,8 +1,12 @@
-package wgdev
+// Package netstack is a userspace TCP/IP stack (gVisor) behind a WireGuard device, for
+// programs that join a mesh without privileges. Programs get sockets with the errors of
+// package net; the device gets a tun.Device; the mesh's ACL is enforced between the two.
+package netstack
 
 import (
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
 	"slices"
@@ -31,7 +35,7 @@ const (
 	stackBatch = 128
 )
 
-// Netstack is a network stack inside of this process, with TCP and UDP over
+// Stack is a network stack inside of this process, with TCP and UDP over
 // IPv4 and IPv6. It answers ICMP echo requests. It reaches only what the peers
 // of its device reach, and nothing on this host reaches it. Safe for concurrent
 // use; everything that it handed out is closed with the device.
@@ -41,7 +45,7 @@ const (
 //
 // It does not work in a testing/synctest bubble: gVisor keeps goroutines
 // outside of it waiting.
-type Netstack struct {
+type Stack struct {
 	stack *stack.Stack
 	link  *channel.Endpoint
 	mtu   int
@@ -59,8 +63,13 @@ type Netstack struct {
 	addresses []netip.Addr
 }
 
-func newNetstack(mtu int) (*Netstack, error) {
-	s := &Netstack{
+// ErrClosed is returned by a closed stack and its sockets. It also matches net.ErrClosed.
+var ErrClosed = fmt.Errorf("network stack: %w", net.ErrClosed)
+
+// New returns a stack with an MTU in bytes and with addresses as in SetAddresses.
+// Closing its TUN closes it.
+func New(mtu int, addresses []netip.Addr) (*Stack, error) {
+	s := &Stack{
 		stack: stack.New(stack.Options{
 			NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, ipv6.NewProtocol},
 			TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol, icmp.NewProtocol4, icmp.NewProtocol6},
@@ -83,12 +92,18 @@ func newNetstack(mtu int) (*Netstack, error) {
 		return nil, errors.Join(stackError("create interface", err), s.close())
 	}
 	s.SetNarrow(nil)
+	if err := s.SetAddresses(addresses); err != nil {
+		return nil, errors.Join(err, s.close())
+	}
 	return s, nil
 }
 
+// TUN returns the link of the stack, for one WireGuard device.
+func (s *Stack) TUN() tun.Device { return &stackDevice{s: s} }
+
 // SetNarrow says towards which prefixes packets have to be shorter than the MTU, and how long
 // they may be. Connections that are there already keep their size.
-func (s *Netstack) SetNarrow(mtus map[netip.Prefix]int) {
+func (s *Stack) SetNarrow(mtus map[netip.Prefix]int) {
 	var routes []tcpip.Route
 	for p, mtu := range mtus {
 		to := tcpip.AddressWithPrefix{Address: tcpip.AddrFromSlice(p.Addr().AsSlice()), PrefixLen: p.Bits()}
@@ -109,7 +124,7 @@ func (s *Netstack) SetNarrow(mtus map[netip.Prefix]int) {
 // the first is the usual source of connections. Those that stay are not
 // disturbed; connections of those that go end. An address that cannot be one of
 // a host is refused, and then nothing changes.
-func (s *Netstack) SetAddresses(addresses []netip.Addr) error {
+func (s *Stack) SetAddresses(addresses []netip.Addr) error {
 	for _, a := range addresses {
 		if !a.IsValid() || a.Is4In6() || a.Zone() != "" || a.IsUnspecified() || a.IsMulticast() || a.IsLoopback() {
 			return fmt.Errorf("address %v: want one of a host", a)
@@ -146,7 +161,7 @@ func (s *Netstack) SetAddresses(addresses []netip.Addr) error {
 }
 
 // Addresses returns the addresses of the stack.
-func (s *Netstack) Addresses() []netip.Addr {
+func (s *Stack) Addresses() []netip.Addr {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return slices.Clone(s.addresses)
@@ -154,7 +169,7 @@ func (s *Netstack) Addresses() []netip.Addr {
 
 // close ends all connections and waits for gVisor's goroutines. It is called
 // once.
-func (s *Netstack) close() error {
+func (s *Stack) close() error {
 	s.opening.Lock()
 	close(s.closed)
 	s.opening.Unlock()
@@ -166,7 +181,7 @@ func (s *Netstack) close() error {
 	return nil
 }
 
-func (s *Netstack) isClosed() bool {
+func (s *Stack) isClosed() bool {
 	select {
 	case <-s.closed:
 		return true
@@ -197,7 +212,7 @@ func stackError(act string, err tcpip.Error) error { return fmt.Errorf("%s: %w",
 
 // stackDevice is the stack as wireguard-go sees it: a tun.Device.
 type stackDevice struct {
-	s      *Netstack
+	s      *Stack
 	probes probes
 }
 

@@ -1,4 +1,4 @@
-package wgdev
+package wgmodel
 
 import (
 	"math"
@@ -35,10 +35,10 @@ const (
 	maxStaged = 128
 )
 
-// modelPeer is what a model knows of a peer. Guarded by model.mu, except for
+// peer is what a model knows of a peer. Guarded by model.mu, except for
 // what says otherwise. Times are nanoseconds since the model was opened; zero
 // deadlines are not set.
-type modelPeer struct {
+type peer struct {
 	key      trust.ExchangeKey // does not change
 	endpoint conn.Endpoint     // does not change
 	tx       atomic.Uint64     // not guarded
@@ -55,7 +55,7 @@ type modelPeer struct {
 
 	// Sessions. We send with current. next is one that the peer has not used
 	// yet, and so may not know; previous may still be under way.
-	current, previous, next *modelSession
+	current, previous, next *session
 	staged                  [][]byte // packets that wait for a session
 
 	// Timers and what belongs to them.
@@ -66,8 +66,8 @@ type modelPeer struct {
 	slot                                              int32 // in the schedule, -1: not in it
 }
 
-// modelSession is one end of a session.
-type modelSession struct {
+// session is one end of a session.
+type session struct {
 	key           secret
 	initiator     bool
 	local, remote uint32 // indices
@@ -77,17 +77,17 @@ type modelSession struct {
 }
 
 // lastHandshake is zero if there was none.
-func (p *modelPeer) lastHandshake() time.Time {
+func (p *peer) lastHandshake() time.Time {
 	if p.last == 0 {
 		return time.Time{}
 	}
 	return time.Unix(0, p.last)
 }
 
-func (s *modelSession) age(now int64) time.Duration { return time.Duration(now - s.created) }
+func (s *session) age(now int64) time.Duration { return time.Duration(now - s.created) }
 
 // usable reports whether we may send with the session.
-func (s *modelSession) usable(now int64) bool {
+func (s *session) usable(now int64) bool {
 	return s != nil && s.sent < rejectAfterMessages && s.age(now) < rejectAfterTime
 }
 
@@ -118,7 +118,7 @@ func (w *window) first(counter uint64) bool {
 }
 
 // stage keeps a packet until there is a session. The oldest gives way.
-func (p *modelPeer) stage(packet []byte) {
+func (p *peer) stage(packet []byte) {
 	if len(p.staged) == maxStaged {
 		p.staged = append(p.staged[:0], p.staged[1:]...)
 	}
@@ -126,7 +126,7 @@ func (p *modelPeer) stage(packet []byte) {
 }
 
 // due is the earliest deadline, zero if there is none.
-func (p *modelPeer) due() int64 {
+func (p *peer) due() int64 {
 	next := int64(math.MaxInt64)
 	for _, d := range [...]int64{p.retransmit, p.sendKeepalive, p.newHandshake, p.zeroKeys} {
 		if d != 0 && d < next {
@@ -141,9 +141,9 @@ func (p *modelPeer) due() int64 {
 
 // begin starts the session that a handshake led to. The initiator knows that
 // the other side has it; the responder does not yet.
-func (m *model) begin(p *modelPeer, s *modelSession) {
+func (m *Model) begin(p *peer, s *session) {
 	s.created = m.now()
-	m.indices[s.local] = modelIndex{p, s}
+	m.indices[s.local] = index{p, s}
 	p.localIndex, p.initiated = 0, false
 	previous, next, current := p.previous, p.next, p.current
 	if s.initiator {
@@ -162,7 +162,7 @@ func (m *model) begin(p *modelPeer, s *modelSession) {
 }
 
 // confirm makes a session that the other side has used the one to send with.
-func (m *model) confirm(p *modelPeer, s *modelSession) {
+func (m *Model) confirm(p *peer, s *session) {
 	if p.next != s {
 		return
 	}
@@ -172,14 +172,14 @@ func (m *model) confirm(p *modelPeer, s *modelSession) {
 	m.sendStaged(p)
 }
 
-func (m *model) forget(s *modelSession) {
+func (m *Model) forget(s *session) {
 	if s != nil {
 		delete(m.indices, s.local)
 	}
 }
 
 // forgetHandshake drops the handshake that is under way.
-func (m *model) forgetHandshake(p *modelPeer) {
+func (m *Model) forgetHandshake(p *peer) {
 	if p.localIndex != 0 {
 		delete(m.indices, p.localIndex)
 	}
@@ -187,8 +187,8 @@ func (m *model) forgetHandshake(p *modelPeer) {
 }
 
 // zero forgets everything that was negotiated.
-func (m *model) zero(p *modelPeer) {
-	for _, s := range [...]*modelSession{p.previous, p.current, p.next} {
+func (m *Model) zero(p *peer) {
+	for _, s := range [...]*session{p.previous, p.current, p.next} {
 		m.forget(s)
 	}
 	p.previous, p.current, p.next = nil, nil, nil
@@ -197,10 +197,10 @@ func (m *model) zero(p *modelPeer) {
 }
 
 // expire makes the sessions with a peer useless for sending.
-func (m *model) expire(p *modelPeer) {
+func (m *Model) expire(p *peer) {
 	m.forgetHandshake(p)
 	p.lastSent = m.now() - int64(rekeyTimeout+time.Second)
-	for _, s := range [...]*modelSession{p.current, p.next} {
+	for _, s := range [...]*session{p.current, p.next} {
 		if s != nil {
 			s.sent = rejectAfterMessages
 		}
@@ -208,13 +208,13 @@ func (m *model) expire(p *modelPeer) {
 }
 
 // complete is called when a session is known to both sides.
-func (m *model) complete(p *modelPeer) {
+func (m *Model) complete(p *peer) {
 	p.retransmit, p.attempts, p.sentLastMinute = 0, 0, false
 	p.last = time.Now().UnixNano()
 }
 
 // initiate begins a handshake, unless something of one was sent just now.
-func (m *model) initiate(p *modelPeer, retry bool) {
+func (m *Model) initiate(p *peer, retry bool) {
 	if !retry {
 		p.attempts = 0
 	}
@@ -225,7 +225,7 @@ func (m *model) initiate(p *modelPeer, retry bool) {
 	p.lastSent = now
 	m.forgetHandshake(p)
 	p.localIndex, p.nonce, p.initiated = m.newIndex(), m.newSecret(), true
-	m.indices[p.localIndex] = modelIndex{peer: p}
+	m.indices[p.localIndex] = index{peer: p}
 	msg := initiation{sender: p.localIndex, nonce: p.nonce, from: m.own, at: stamp(m.clock())}
 	p.sendKeepalive = 0
 	m.post(p, msg.marshal(p.key))
@@ -233,7 +233,7 @@ func (m *model) initiate(p *modelPeer, retry bool) {
 }
 
 // receiveInitiation answers a peer that begins a handshake.
-func (m *model) receiveInitiation(b []byte) {
+func (m *Model) receiveInitiation(b []byte) {
 	msg, ok := parseInitiation(b, m.own)
 	p := m.peers[msg.from]
 	if !ok || p == nil || string(msg.at[:]) <= string(p.newest[:]) {
@@ -248,13 +248,13 @@ func (m *model) receiveInitiation(b []byte) {
 	p.rx += uint64(len(b))
 	m.forgetHandshake(p)
 	answer := response{sender: m.newIndex(), receiver: msg.sender, nonce: m.newSecret()}
-	m.begin(p, &modelSession{key: answer.nonce.join(msg.nonce), local: answer.sender, remote: msg.sender})
+	m.begin(p, &session{key: answer.nonce.join(msg.nonce), local: answer.sender, remote: msg.sender})
 	p.sendKeepalive = 0
 	m.post(p, answer.marshal(msg.nonce))
 }
 
 // receiveResponse ends a handshake that we began.
-func (m *model) receiveResponse(b []byte) {
+func (m *Model) receiveResponse(b []byte) {
 	msg, ok := parseResponse(b)
 	if !ok {
 		return
@@ -266,13 +266,13 @@ func (m *model) receiveResponse(b []byte) {
 	}
 	p.rx += uint64(len(b))
 	p.newHandshake = 0
-	m.begin(p, &modelSession{key: msg.nonce.join(p.nonce), initiator: true, local: msg.receiver, remote: msg.sender})
+	m.begin(p, &session{key: msg.nonce.join(p.nonce), initiator: true, local: msg.receiver, remote: msg.sender})
 	m.complete(p)
 	m.keepalive(p)
 }
 
 // receiveData returns the packet that is to be given to the host, or nil.
-func (m *model) receiveData(b []byte) []byte {
+func (m *Model) receiveData(b []byte) []byte {
 	if len(b) < dataOverhead {
 		return nil
 	}
@@ -300,14 +300,14 @@ func (m *model) receiveData(b []byte) []byte {
 		m.after(p, &p.sendKeepalive, keepaliveTimeout)
 	}
 	from, packet := source(packet)
-	if !from.IsValid() || m.allowed.lookup(from) != p {
+	if owner, _ := m.allowed.Lookup(from); owner != p {
 		return nil
 	}
 	return packet
 }
 
 // keepalive sends an empty packet, or begins a handshake for it.
-func (m *model) keepalive(p *modelPeer) {
+func (m *Model) keepalive(p *peer) {
 	if len(p.staged) == 0 {
 		p.stage(make([]byte, headerSize, dataOverhead))
 	}
@@ -316,7 +316,7 @@ func (m *model) keepalive(p *modelPeer) {
 
 // send sends or stages a packet, which has room for a header in front and for
 // padding and seal behind it. It is copied if it has to wait.
-func (m *model) send(p *modelPeer, b []byte) {
+func (m *Model) send(p *peer, b []byte) {
 	if len(p.staged) == 0 && p.current.usable(m.now()) {
 		m.sendWith(p, p.current, b)
 		return
@@ -326,7 +326,7 @@ func (m *model) send(p *modelPeer, b []byte) {
 }
 
 // sendStaged sends what waits, or begins a handshake if there is no session.
-func (m *model) sendStaged(p *modelPeer) {
+func (m *Model) sendStaged(p *peer) {
 	if len(p.staged) == 0 {
 		return
 	}
@@ -341,7 +341,7 @@ func (m *model) sendStaged(p *modelPeer) {
 	}
 }
 
-func (m *model) sendWith(p *modelPeer, s *modelSession, b []byte) {
+func (m *Model) sendWith(p *peer, s *session, b []byte) {
 	isData := len(b) > headerSize
 	m.post(p, sealData(b, s.remote, s.sent, &s.key, m.mtu))
 	s.sent++
@@ -355,7 +355,7 @@ func (m *model) sendWith(p *modelPeer, s *modelSession, b []byte) {
 }
 
 // expired does what the timers of a peer are for.
-func (m *model) expired(p *modelPeer, now int64) {
+func (m *Model) expired(p *peer, now int64) {
 	passed := func(d *int64) bool {
 		if *d == 0 || *d > now {
 			return false
@@ -380,7 +380,7 @@ func (m *model) expired(p *modelPeer, now int64) {
 }
 
 // retry is called when an initiation was not answered.
-func (m *model) retry(p *modelPeer) {
+func (m *Model) retry(p *peer) {
 	if p.attempts <= maxRetransmits {
 		p.attempts++
 		m.initiate(p, true)

@@ -1,7 +1,8 @@
 //go:build linux
 
-// Carry is a gateway with one peer, for measurements: with the device of package
-// wgfast or with that of wireguard-go, over the same socket.
+// Wgbench is a WireGuard endpoint with one peer, which `make bench-engine` runs to compare package
+// wgfast with wireguard-go over the same socket. It is no part of a release, and lives here
+// because it imports packages that are internal to overlay.
 package main
 
 import (

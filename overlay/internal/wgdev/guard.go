@@ -1,0 +1,50 @@
+package wgdev
+
+import (
+	"errors"
+	"os"
+	"sync"
+
+	"golang.zx2c4.com/wireguard/tun"
+)
+
+// guard stands between wireguard-go and the tun.Device. When the interface
+// fails, wireguard-go would close itself under the feet of those who use it; the
+// guard says so instead and waits to be closed in order.
+type guard struct {
+	tun.Device
+	failed   chan struct{} // closed when the interface has failed
+	cause    error         // valid once failed is closed
+	closed   chan struct{}
+	closeErr error
+	failOnce sync.Once
+}
+
+func newGuard(t tun.Device) *guard {
+	return &guard{Device: t, failed: make(chan struct{}), closed: make(chan struct{})}
+}
+
+// Read is called by one goroutine of wireguard-go.
+func (g *guard) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
+	n, err := g.Device.Read(bufs, sizes, offset)
+	if err == nil || errors.Is(err, tun.ErrTooManySegments) {
+		return n, err
+	}
+	g.failOnce.Do(func() {
+		select {
+		case <-g.closed:
+		default:
+			g.cause = err
+			close(g.failed)
+		}
+	})
+	<-g.closed
+	return 0, os.ErrClosed
+}
+
+// Close is called once, by wireguard-go.
+func (g *guard) Close() error {
+	close(g.closed)
+	g.closeErr = g.Device.Close()
+	return g.closeErr
+}
