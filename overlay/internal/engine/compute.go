@@ -68,6 +68,8 @@ type offer struct {
 
 func (c *computation) begin(in Inputs) {
 	c.in, c.self, c.out = in, nil, Desired{}
+	c.claims.reset()
+	c.own.reset()
 	c.known, c.offered, c.behind = c.known[:0], c.offered[:0], c.behind[:0]
 	c.peers, c.offers, c.overlay, c.local, c.keys = emptied(c.peers), emptied(c.offers), emptied(c.overlay), emptied(c.local), emptied(c.keys)
 	for i := range in.Announcements {
@@ -97,8 +99,6 @@ func (c *computation) begin(in Inputs) {
 			c.local[unmapped(l.Prefix).Masked()] = l.Reason
 		}
 	}
-	c.claims.build(&c.places)
-	c.own.build(&c.places)
 }
 
 // choosePeers makes a peer of every gateway with a proven path. Two peers with

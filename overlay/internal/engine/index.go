@@ -5,20 +5,77 @@ import (
 	"iter"
 	"net/netip"
 	"slices"
-	"sort"
+
+	"github.com/gaissmai/bart"
 )
 
-// index finds the prefixes that overlap a prefix without looking at all.
+// index finds the values of the prefixes that overlap a prefix. The zero value is empty.
 type index[T any] struct {
-	added   []entry[T]
+	table   bart.Table[int] // the last entry of each prefix
 	entries []entry[T]
-	first   map[netip.Prefix]int // of equal prefixes, the first in entries
-	lengths [2][129]bool         // which prefix lengths occur, by family
 }
 
+// entry is a value in the list of one prefix.
 type entry[T any] struct {
-	prefix netip.Prefix
-	value  T
+	value    T
+	previous int // in entries; -1: none
+}
+
+// reset empties the index and keeps the memory of its entries.
+func (x *index[T]) reset() { x.table, x.entries = bart.Table[int]{}, x.entries[:0] }
+
+// add inserts a well-formed prefix.
+func (x *index[T]) add(p netip.Prefix, value T) {
+	x.table.Modify(p, func(last int, found bool) (int, bool) {
+		if !found {
+			last = -1
+		}
+		x.entries = append(x.entries, entry[T]{value, last})
+		return len(x.entries) - 1, false
+	})
+}
+
+// overlapping yields the values of all prefixes that share an address with p, in no particular order.
+func (x *index[T]) overlapping(p netip.Prefix) iter.Seq[T] {
+	return func(yield func(T) bool) {
+		list := func(at int) bool {
+			for ; at >= 0; at = x.entries[at].previous {
+				if !yield(x.entries[at].value) {
+					return false
+				}
+			}
+			return true
+		}
+		for _, last := range x.table.Supernets(p) {
+			if !list(last) {
+				return
+			}
+		}
+		for q, last := range x.table.Subnets(p) {
+			if q != p && !list(last) {
+				return
+			}
+		}
+	}
+}
+
+// overlap returns the value that was added first to one prefix that shares an address with p:
+// the shortest that contains p, else the lowest inside p.
+func (x *index[T]) overlap(p netip.Prefix) (found T, ok bool) {
+	at := -1
+	for _, last := range x.table.Supernets(p) { // longest first
+		at = last
+	}
+	if at < 0 {
+		for _, last := range x.table.Subnets(p) {
+			at = last
+			break
+		}
+	}
+	for ; at >= 0; at = x.entries[at].previous {
+		found, ok = x.entries[at].value, true
+	}
+	return found, ok
 }
 
 // place is a prefix and where in a list it stands.
@@ -51,19 +108,6 @@ func byPrefix[T any](out, list []T, room *places, prefix func(*T) netip.Prefix) 
 	return out
 }
 
-// add takes a prefix, which must be well formed, for the next build.
-func (x *index[T]) add(p netip.Prefix, value T) { x.added = append(x.added, entry[T]{p, value}) }
-
-// build makes x the index of what was added since the last time.
-func (x *index[T]) build(room *places) {
-	x.entries = byPrefix(x.entries[:0], x.added, room, func(e *entry[T]) netip.Prefix { return e.prefix })
-	x.added, x.first, x.lengths = x.added[:0], emptied(x.first), [2][129]bool{}
-	for i := range slices.Backward(x.entries) {
-		p := x.entries[i].prefix
-		x.first[p], x.lengths[family(p)][p.Bits()] = i, true
-	}
-}
-
 // emptied returns an empty map, in the memory of m if there is any.
 func emptied[K comparable, V any](m map[K]V) map[K]V {
 	if m == nil {
@@ -71,63 +115,6 @@ func emptied[K comparable, V any](m map[K]V) map[K]V {
 	}
 	clear(m)
 	return m
-}
-
-// covering yields the values of all prefixes that contain p or equal it, the
-// shortest first.
-func (x *index[T]) covering(p netip.Prefix) iter.Seq[T] {
-	return func(yield func(T) bool) {
-		for bits, occurs := range x.lengths[family(p)][:p.Bits()+1] {
-			if !occurs {
-				continue
-			}
-			q := netip.PrefixFrom(p.Addr(), bits).Masked()
-			i, ok := x.first[q]
-			if !ok {
-				continue
-			}
-			for ; i < len(x.entries) && x.entries[i].prefix == q; i++ {
-				if !yield(x.entries[i].value) {
-					return
-				}
-			}
-		}
-	}
-}
-
-// overlapping yields the values of all prefixes that share an address with p.
-func (x *index[T]) overlapping(p netip.Prefix) iter.Seq[T] {
-	return func(yield func(T) bool) {
-		for v := range x.covering(p) {
-			if !yield(v) {
-				return
-			}
-		}
-		// What lies inside of p follows p in the order of prefixes.
-		i := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].prefix.Compare(p) > 0 })
-		for ; i < len(x.entries) && p.Contains(x.entries[i].prefix.Addr()); i++ {
-			if !yield(x.entries[i].value) {
-				return
-			}
-		}
-	}
-}
-
-// overlap returns the value of one prefix that shares an address with p: of
-// those that contain p the shortest, else the first inside of p.
-func (x *index[T]) overlap(p netip.Prefix) (found T, ok bool) {
-	x.overlapping(p)(func(v T) bool {
-		found, ok = v, true
-		return false
-	})
-	return found, ok
-}
-
-func family(p netip.Prefix) int {
-	if p.Addr().Is4() {
-		return 0
-	}
-	return 1
 }
 
 // wellFormed reports whether p is a prefix without host bits that is not

@@ -3,13 +3,13 @@ package record
 import (
 	"net/netip"
 	"slices"
+
+	"github.com/gaissmai/bart"
 )
 
-// ground says which sites hold an address, without looking at all grants: one
-// map lookup for each prefix length that occurs. The zero value is empty.
+// ground finds the sites whose grants contain an address. The zero value is empty.
 type ground struct {
-	sites   map[netip.Prefix][]holder
-	lengths [2][129]int // how many such prefixes there are, by family and length
+	sites bart.Table[[]holder]
 }
 
 // holder says how many gateways of a site were granted a prefix.
@@ -18,53 +18,34 @@ type holder struct {
 	gateways int
 }
 
-// add counts the grants of a record by n: 1, or -1 to take them back.
+// add counts the grants of a record: n is 1 to add them, -1 to remove them.
 func (g *ground) add(r *Record, n int) {
-	if g.sites == nil {
-		g.sites = make(map[netip.Prefix][]holder)
-	}
 	site := r.Chain.Certificate.Site
 	for _, grant := range r.Chain.Certificate.Grants {
-		p := grant.Prefix
-		holders := g.sites[p]
-		if holders == nil {
-			g.lengths[family(p.Addr())][p.Bits()]++
-		}
-		at := slices.IndexFunc(holders, func(h holder) bool { return h.site == site })
-		if at < 0 {
-			at, holders = len(holders), append(holders, holder{site: site})
-		}
-		if holders[at].gateways += n; holders[at].gateways == 0 {
-			holders = slices.Delete(holders, at, at+1)
-		}
-		if g.sites[p] = holders; len(holders) == 0 {
-			delete(g.sites, p)
-			g.lengths[family(p.Addr())][p.Bits()]--
-		}
+		g.sites.Modify(grant.Prefix, func(holders []holder, _ bool) (_ []holder, remove bool) {
+			at := slices.IndexFunc(holders, func(h holder) bool { return h.site == site })
+			if at < 0 {
+				at, holders = len(holders), append(holders, holder{site: site})
+			}
+			if holders[at].gateways += n; holders[at].gateways == 0 {
+				holders = slices.Delete(holders, at, at+1)
+			}
+			return holders, len(holders) == 0
+		})
 	}
 }
 
-// at calls yield for sites that were granted a prefix with addr in it, until
-// that returns false. A site may come more than once.
+// at calls yield for the sites with a grant that contains addr, longest prefix first, until
+// yield returns false. A site may be reported more than once.
 func (g *ground) at(addr netip.Addr, yield func(site string) bool) {
 	if addr.Zone() != "" {
 		return // no prefix contains it
 	}
-	for bits, n := range g.lengths[family(addr)][:addr.BitLen()+1] {
-		if n == 0 {
-			continue
-		}
-		for _, h := range g.sites[netip.PrefixFrom(addr, bits).Masked()] {
+	for _, holders := range g.sites.Supernets(netip.PrefixFrom(addr, addr.BitLen())) {
+		for _, h := range holders {
 			if !yield(h.site) {
 				return
 			}
 		}
 	}
-}
-
-func family(a netip.Addr) int {
-	if a.Is4() {
-		return 0
-	}
-	return 1
 }

@@ -57,8 +57,8 @@ func TestGroundIsWhatGrantsSay(t *testing.T) {
 	for _, r := range all {
 		g.add(r, -1)
 	}
-	if len(g.sites) > 0 || g.lengths != [2][129]int{} {
-		t.Errorf("%d prefixes are left of nobody", len(g.sites))
+	if g.sites.Size() > 0 {
+		t.Errorf("%d prefixes are left without a site", g.sites.Size())
 	}
 }
 

@@ -38,7 +38,6 @@ func newFlow(t testing.TB) (from *Peer, sent *keeping, to *receiver, taken *disc
 	for i := range devices {
 		id := mustIdentity(t, byte(i+1))
 		devices[i] = &Device{began: time.Now(), identity: id, bind: sent, index: index{owners: make(map[uint32]owner)}, peers: make(map[Key]*Peer)}
-		devices[i].routes.owners = make(map[netip.Prefix]*Peer)
 		devices[i].mtu.Store(1420)
 	}
 	_, _, _, keys := shake(t, Key{})

@@ -84,7 +84,7 @@ func New(c Config) (*Device, error) {
 	}
 	d := &Device{
 		identity: id, guard: newGuard(&id.public), tun: c.Interface, bind: c.Bind, report: c.Trouble,
-		began: time.Now(), index: index{owners: make(map[uint32]owner)}, routes: routes{owners: make(map[netip.Prefix]*Peer)}, calls: make(chan call, maxCalls), peers: make(map[Key]*Peer),
+		began: time.Now(), index: index{owners: make(map[uint32]owner)}, calls: make(chan call, maxCalls), peers: make(map[Key]*Peer),
 	}
 	d.mtu.Store(int32(mtu))
 	d.limiter.Init()

@@ -6,51 +6,35 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+
+	"github.com/gaissmai/bart"
 )
 
-// routes says which peer an address belongs to: that with the longest prefix. A
-// mesh has few lengths of prefixes, and each costs a look into a map. Safe for
-// concurrent use.
+// routes is the allowed-IPs table: the longest prefix decides which peer an address
+// belongs to. The zero value is empty. Safe for concurrent use.
 type routes struct {
-	mu     sync.RWMutex // guards the rest
-	owners map[netip.Prefix]*Peer
-	shared map[netip.Prefix][]*Peer // who may send from there too
-	count  [2][129]int              // prefixes by family and length
-	sizes  [2][]int                 // lengths in use, descending
+	mu     sync.RWMutex             // guards the rest
+	owners bart.Fast[*Peer]         // a little more memory than bart.Table for faster lookups; see BenchmarkRoutes
+	shared map[netip.Prefix][]*Peer // further peers that may send from a prefix
 }
 
-func family(a netip.Addr) int {
-	if a.Is4() {
-		return 0
-	}
-	return 1
-}
-
-// find returns nil if nobody owns the address, or it is not valid.
+// find returns nil if no peer owns the address, or it is not valid.
 func (r *routes) find(a netip.Addr) *Peer {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	_, p := r.findLocked(a)
+	p, _ := r.owners.Lookup(a)
 	return p
-}
-
-func (r *routes) findLocked(a netip.Addr) (netip.Prefix, *Peer) {
-	for _, bits := range r.sizes[family(a)] {
-		if prefix, err := a.Prefix(bits); err == nil {
-			if p := r.owners[prefix]; p != nil {
-				return prefix, p
-			}
-		}
-	}
-	return netip.Prefix{}, nil
 }
 
 // allows reports whether a peer may send from an address.
 func (r *routes) allows(a netip.Addr, p *Peer) bool {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	prefix, owner := r.findLocked(a)
-	return owner == p || slices.Contains(r.shared[prefix], p)
+	if owner, ok := r.owners.Lookup(a); !ok || owner == p {
+		return ok
+	}
+	prefix, _, _ := r.owners.LookupPrefixLPM(netip.PrefixFrom(a, a.BitLen()))
+	return slices.Contains(r.shared[prefix], p)
 }
 
 // Share says which peers may send from a prefix besides the one that has it: all of them,
@@ -69,56 +53,40 @@ func (d *Device) Share(senders map[netip.Prefix][]Key) {
 	d.routes.shared = shared
 }
 
-// set gives a prefix to a peer, whoever has it.
+// set gives a prefix to a peer, taking it from its current owner.
 func (r *routes) set(prefix netip.Prefix, p *Peer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if r.owners[prefix] == nil {
-		r.addLocked(prefix, 1)
-	}
-	r.owners[prefix] = p
+	r.owners.Insert(prefix, p)
 }
 
-// remove takes a prefix away from a peer, if it has it.
+// remove deletes a prefix if p owns it.
 func (r *routes) remove(prefix netip.Prefix, p *Peer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if p != nil && r.owners[prefix] == p {
-		delete(r.owners, prefix)
-		r.addLocked(prefix, -1)
+	if owner, _ := r.owners.Get(prefix); owner == p {
+		r.owners.Delete(prefix)
 	}
 }
 
-// forget takes everything away from a peer.
+// forget deletes all prefixes of a peer.
 func (r *routes) forget(p *Peer) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	maps.DeleteFunc(r.owners, func(prefix netip.Prefix, owner *Peer) bool {
+	var owned []netip.Prefix
+	for prefix, owner := range r.owners.All() {
 		if owner == p {
-			r.addLocked(prefix, -1)
+			owned = append(owned, prefix)
 		}
-		return owner == p
-	})
-}
-
-func (r *routes) addLocked(prefix netip.Prefix, n int) {
-	f := family(prefix.Addr())
-	count := &r.count[f][prefix.Bits()]
-	before := *count > 0
-	if *count += n; before == (*count > 0) {
-		return
 	}
-	r.sizes[f] = r.sizes[f][:0]
-	for bits, n := range slices.Backward(r.count[f][:]) {
-		if n > 0 {
-			r.sizes[f] = append(r.sizes[f], bits)
-		}
+	for _, prefix := range owned {
+		r.owners.Delete(prefix)
 	}
 }
 
-// all are the prefixes and their owners.
+// all is a snapshot of the prefixes and their owners.
 func (r *routes) all() iter.Seq2[netip.Prefix, *Peer] {
 	r.mu.RLock()
 	defer r.mu.RUnlock()
-	return maps.All(maps.Clone(r.owners))
+	return maps.All(maps.Collect(r.owners.All()))
 }

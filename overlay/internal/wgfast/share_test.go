@@ -7,7 +7,7 @@ import (
 
 func TestSharedPrefixIsNobodyElsesSource(t *testing.T) {
 	owner, standby, thief := new(Peer), new(Peer), new(Peer)
-	d := &Device{peers: map[Key]*Peer{{1}: owner, {2}: standby, {3}: thief}, routes: routes{owners: make(map[netip.Prefix]*Peer)}}
+	d := &Device{peers: map[Key]*Peer{{1}: owner, {2}: standby, {3}: thief}}
 	lan := netip.MustParsePrefix("10.1.0.0/16")
 	d.Allow(Key{1}, lan)
 	d.Allow(Key{1}, netip.MustParsePrefix("10.1.7.0/24"))
