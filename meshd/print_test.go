@@ -99,7 +99,7 @@ func newAttachments() []attach.Status {
 		},
 		{
 			Name: "r50", Interface: "ov-r50", State: attach.StateDown, Since: now.Add(-2 * time.Minute), Mode: "tls-client", Transport: "udp",
-			Cipher: "AES-256-GCM", Prefixes: prefix("192.168.50.0/24"), LastError: "nothing authentic from the peer within the restart timeout",
+			Cipher: "AES-256-GCM", Prefixes: prefix("192.168.50.0/24"), LastError: "no authenticated packet from the peer within the restart timeout",
 		},
 	}
 }

@@ -54,9 +54,9 @@ type Property struct {
 func Properties() []Property { return slices.Clone(properties) }
 
 var properties = []Property{
-	duration("delay", "time of one way", func(l *Link) *time.Duration { return &l.Delay }),
-	duration("jitter", "how far the delay scatters", func(l *Link) *time.Duration { return &l.Jitter }),
-	property("distribution", "form of the jitter", "uniform, normal or pareto", func(l *Link) *Distribution { return &l.Distribution },
+	duration("delay", "one-way delay", func(l *Link) *time.Duration { return &l.Delay }),
+	duration("jitter", "variation of the delay", func(l *Link) *time.Duration { return &l.Jitter }),
+	property("distribution", "distribution of the jitter", "uniform, normal or pareto", func(l *Link) *Distribution { return &l.Distribution },
 		func(s string) (Distribution, bool) {
 			d := Distribution(s)
 			return d, d == Uniform || d == Normal || d == Pareto
@@ -65,9 +65,9 @@ var properties = []Property{
 	property("burst", "mean number of packets lost in a row", "1 to 10000", func(l *Link) *float64 { return &l.Burst },
 		func(s string) (float64, bool) { return number(s, "", 1, 10_000) }, decimal),
 	share("duplicate", "packets that arrive twice", func(l *Link) *float64 { return &l.Duplicate }),
-	share("reorder", "packets that are overtaken", func(l *Link) *float64 { return &l.Reorder }),
+	share("reorder", "packets that are reordered", func(l *Link) *float64 { return &l.Reorder }),
 	property("rate", "capacity", "1kbit to 1000gbit, such as 100mbit", func(l *Link) *int64 { return &l.Rate }, parseRate, rateText),
-	duration("queue", "longest wait for the rate", func(l *Link) *time.Duration { return &l.Queue }),
+	duration("queue", "longest queueing delay at the rate", func(l *Link) *time.Duration { return &l.Queue }),
 	// The least is the narrowest path that gateways find: 1,024 bytes in WireGuard, UDP and IPv4.
 	property("mtu", "longest packet between the gateways", "1084 to 65535", func(l *Link) *int { return &l.MTU },
 		func(s string) (int, bool) {

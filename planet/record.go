@@ -183,7 +183,7 @@ func (r *recorder) planet() *Planet {
 		p.Sites = append(p.Sites, Site{Name: name})
 	}
 	if missing := len(names)*(len(names)-1)/2 - len(r.pairs); missing > 0 {
-		p.Note += fmt.Sprintf("; pairs of sites that nobody measured, and that have no link here: %d", missing)
+		p.Note += fmt.Sprintf("; pairs of sites that were not measured, and that have no link here: %d", missing)
 	}
 	slices.SortStableFunc(p.Changes, func(a, b Change) int { return cmp.Compare(a.At, b.At) })
 	return p

@@ -362,7 +362,7 @@ func (c Config) validateTLS() error {
 	t := c.TLS
 	add(t.Role > TLSServer, "tls role %d is unknown", t.Role)
 	add(len(t.Certificate.Certificate) == 0, "tls certificate is missing")
-	add(t.CAs == nil && len(t.Fingerprints) == 0, "tls needs authorities or fingerprints to know the peer by")
+	add(t.CAs == nil && len(t.Fingerprints) == 0, "tls needs authorities or fingerprints to verify the peer")
 	add(t.Wrap > WrapCrypt, "tls wrap %d is unknown", t.Wrap)
 	add(t.Wrap != WrapNone && t.WrapKey.IsZero(), "%s key is missing", t.Wrap)
 	add(t.Wrap == WrapAuth && c.Digest == DigestNone, "tls-auth needs a digest")
@@ -409,7 +409,7 @@ func (c Config) Warnings() []string {
 	}
 	switch c.Digest {
 	case DigestNone:
-		w = append(w, "digest none lets everybody inject packets")
+		w = append(w, "digest none leaves packets unauthenticated")
 	case DigestMD5:
 		w = append(w, "digest MD5 is obsolete")
 	}

@@ -210,7 +210,7 @@ func (e *Endpoint) connect(ctx context.Context, l *link) {
 		if ctx.Err() != nil {
 			return
 		}
-		e.log.Warn("connection starts again", "err", err)
+		e.log.Warn("connection restarts", "err", err)
 		e.update(func(s *Status) {
 			s.State, s.Restarts, s.LastError = StateConnecting, s.Restarts+1, err.Error()
 		})

@@ -307,7 +307,7 @@ func (w *World) Aware() error {
 			}
 			runs := other.mesh != nil && w.arrives(g, other)
 			if answers := g.inside.Answers(other.id); answers != runs {
-				return fmt.Errorf("%s takes %s for alive: %v", g.Name, other.Name, answers)
+				return fmt.Errorf("%s considers %s alive: %v", g.Name, other.Name, answers)
 			}
 		}
 	}

@@ -228,7 +228,7 @@ func (l *law) reachable(g *Gateway, peer trust.GatewayID, alive bool) {
 	}
 	i, j := g.Index, other.Index
 	if works := time.Since(l.since[i][j]); l.good[i][j] && works > calm {
-		l.faultLocked(g, RulePath, "%s is taken for dead although the path has worked for %v", other.Name, works)
+		l.faultLocked(g, RulePath, "%s is considered down although the path has worked for %v", other.Name, works)
 	}
 }
 
@@ -262,7 +262,7 @@ func (l *law) applied(g *Gateway, d engine.Desired) {
 		owner := l.owners[r.Peer]
 		switch {
 		case owner == nil:
-			l.faultLocked(g, RuleGrant, "%v is installed for a stranger", r.Prefix)
+			l.faultLocked(g, RuleGrant, "%v is installed for an unknown gateway", r.Prefix)
 		case !slices.ContainsFunc(owner.Prefixes, func(p netip.Prefix) bool { return p.Bits() <= r.Prefix.Bits() && p.Contains(r.Prefix.Addr()) }):
 			l.faultLocked(g, RuleGrant, "%v is installed for %s, which was granted %v", r.Prefix, owner.Name, owner.Prefixes)
 		}
@@ -275,7 +275,7 @@ func (l *law) applied(g *Gateway, d engine.Desired) {
 	}
 	for _, r := range l.routes[g.Index] {
 		if routes[r.Prefix] == 0 && !l.altered[r.Site] {
-			l.faultLocked(g, RuleRoute, "%v of %s is gone, though nobody withdrew it", r.Prefix, r.Site)
+			l.faultLocked(g, RuleRoute, "%v of %s is gone, though it was not withdrawn", r.Prefix, r.Site)
 		}
 	}
 	l.routes[g.Index] = d.Routes

@@ -228,7 +228,7 @@ func (e *Endpoint) look(ctx context.Context, now time.Time) {
 	e.mu.Unlock()
 	for _, p := range ask {
 		if err := e.dev.Ask(trust.ExchangeKey(p.PublicKey)); err != nil {
-			e.log.Debug("silent peer not asked", "peer", p.Name, "err", err)
+			e.log.Debug("no handshake sent to silent peer", "peer", p.Name, "err", err)
 		}
 	}
 	for _, p := range call {

@@ -13,7 +13,7 @@ import (
 const keySize = 32
 
 // ErrKey says that a text is no key.
-var ErrKey = errors.New("not a key of WireGuard: want 44 characters of base64, as wg genkey and wg pubkey print them")
+var ErrKey = errors.New("not a WireGuard key: want 44 characters of base64, as wg genkey and wg pubkey print them")
 
 // PublicKey is the public key of one end.
 type PublicKey [keySize]byte
@@ -58,7 +58,7 @@ func (s Secret) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, "[redacte
 
 // MarshalText refuses: a secret gets into no document by accident.
 func (s Secret) MarshalText() ([]byte, error) {
-	return nil, errors.New("a secret key is not to be written; Reveal says it")
+	return nil, errors.New("a secret key is not marshalled; use Reveal")
 }
 
 // Reveal is the key in base64.

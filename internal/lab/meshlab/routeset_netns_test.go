@@ -271,13 +271,13 @@ func refusedSets(t *testing.T, lab *meshlab.Lab) {
 	mustRun(t, lab, "gw10", "ip", "route", "add", "10.128.9.0/24", "via", "192.168.10.103")
 	before := mustMeshd(t, lab, "gw10", "", "routeset", "list", "--json")
 	for _, tt := range []struct{ name, routes, want string }{
-		{"host of another site", `{"prefix": "10.128.3.0/24", "via": "192.168.20.101"}`, "via 192.168.20.101: not in a network that this host is plugged into"},
+		{"host of another site", `{"prefix": "10.128.3.0/24", "via": "192.168.20.101"}`, "via 192.168.20.101: not in a directly connected network"},
 		{"the gateway itself", `{"prefix": "10.128.3.0/24", "via": "192.168.10.1"}`, "via 192.168.10.1: that is an address of this host"},
 		{"the LAN", `{"prefix": "192.168.10.0/25", "via": "192.168.10.253"}`, "collides with 192.168.10.0/24 dev eth1"},
 		{"a route of the operator", `{"prefix": "10.128.9.0/24", "via": "192.168.10.101"}`, "collides with 10.128.9.0/24 via 192.168.10.103 dev eth1"},
 		{"another set's prefix", `{"prefix": "10.128.1.0/24", "via": "192.168.10.103"}`, "route set pods has it via 192.168.10.101"},
 		{"not announced", `{"prefix": "10.128.64.0/24", "via": "192.168.10.101"}`, "prefix 10.128.64.0/24 is not granted"},
-		{"one good, one bad", `{"prefix": "10.128.3.0/24", "via": "192.168.10.103"}, {"prefix": "10.128.4.0/24", "via": "172.16.0.1"}`, "via 172.16.0.1: not in a network"},
+		{"one good, one bad", `{"prefix": "10.128.3.0/24", "via": "192.168.10.103"}, {"prefix": "10.128.4.0/24", "via": "172.16.0.1"}`, "via 172.16.0.1: not in a directly connected network"},
 	} {
 		out, err := meshdOn(t, lab, "gw10", `{"lan": [`+tt.routes+`]}`, "routeset", "put", "more")
 		if err == nil || !strings.Contains(out, tt.want) || !strings.Contains(out, "route set more: ") {

@@ -67,8 +67,8 @@ func TestKeptScheduleIsTheSameWhenItIsRunAgain(t *testing.T) {
 
 func TestShrinkingFollowsOneFault(t *testing.T) {
 	same := []string{
-		"1m2.5s: gw3: path: gw17 is taken for dead although the path has worked for 24.518471081s",
-		"27.4s: gw12: path: gw1 is taken for dead although the path has worked for 3m0.2s",
+		"1m2.5s: gw3: path: gw17 is considered down although the path has worked for 24.518471081s",
+		"27.4s: gw12: path: gw1 is considered down although the path has worked for 3m0.2s",
 	}
 	if rule(same[0]) != rule(same[1]) {
 		t.Errorf("%q and %q", rule(same[0]), rule(same[1]))

@@ -103,7 +103,7 @@ func TestWireGuardKeyFiles(t *testing.T) {
 	}
 	for text, want := range map[string]string{
 		entry("open.key", otherKey):                 "lets others at the key",
-		entry("cut.key", otherKey):                  "not a key of WireGuard",
+		entry("cut.key", otherKey):                  "not a WireGuard key",
 		entry("none.key", otherKey):                 "no such file",
 		entry("good.key", secret.Public().String()): "is that of this gateway",
 	} {

@@ -190,7 +190,7 @@ func parseVia(word string, p netip.Prefix) (netip.Addr, error) {
 	case via.Is4() != p.Addr().Is4():
 		return via, fmt.Errorf("via %v: want an address of the same family", via)
 	case p.Contains(via):
-		return via, fmt.Errorf("via %v: the host is inside of what it leads to", via)
+		return via, fmt.Errorf("via %v: the next hop is inside the prefix", via)
 	}
 	return via, nil
 }

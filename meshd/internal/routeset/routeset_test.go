@@ -89,7 +89,7 @@ func TestWrongSetsAreRefused(t *testing.T) {
 		{"next hop with zone", `{"lan": [{"prefix": "fd00::/64", "via": "fd10::1%eth0"}]}`, "want the address of a host"},
 		{"loopback next hop", `{"lan": [{"prefix": "10.128.1.0/24", "via": "127.0.0.1"}]}`, "want the address of a host"},
 		{"other family", `{"lan": [{"prefix": "10.128.1.0/24", "via": "fd10::1"}]}`, "same family"},
-		{"inside", `{"lan": [{"prefix": "10.128.1.0/24", "via": "10.128.1.7"}]}`, "inside of what it leads to"},
+		{"inside", `{"lan": [{"prefix": "10.128.1.0/24", "via": "10.128.1.7"}]}`, "the next hop is inside the prefix"},
 		{"many prefixes", `{"announce": ` + many(MaxAnnounce+1, func(i int) string { return fmt.Sprintf(`"10.%d.0.0/16"`, i) }) + `}`, "want at most 64 and 256"},
 		{"many routes", `{"lan": ` + many(MaxLAN+1, func(i int) string {
 			return fmt.Sprintf(`{"prefix": "10.%d.%d.0/24", "via": "192.168.0.1"}`, i/256, i%256)

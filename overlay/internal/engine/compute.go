@@ -291,7 +291,7 @@ func (o offer) why(others []offer) string {
 	case len(others) == 0:
 		return "only gateway that announces it" + kept
 	case !others[0].usable:
-		return "only gateway with a proven path" + kept
+		return "only gateway with a validated path" + kept
 	case o.alive && !others[0].alive:
 		return "answers, others do not"
 	case o.priority != others[0].priority:
@@ -304,7 +304,7 @@ func (o offer) why(others []offer) string {
 func (o offer) unlike(best offer) string {
 	switch {
 	case !o.usable:
-		return "no path to it is proven"
+		return "no path to it is validated"
 	case best.alive && !o.alive:
 		return "does not answer"
 	case o.priority != best.priority:

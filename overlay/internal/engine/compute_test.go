@@ -119,7 +119,7 @@ func TestCompute(t *testing.T) {
 		{
 			name: "nothing of a peer whose path is not proven",
 			in:   change(observed(gateway(1, "a", "10.1.0.0/16")), func(in *Inputs) { in.Proven = nil }),
-			want: brief{Standby: []string{"10.1.0.0/16 a-b: no path to it is proven"}},
+			want: brief{Standby: []string{"10.1.0.0/16 a-b: no path to it is validated"}},
 		},
 		{
 			name: "an unreachable peer keeps its routes",
@@ -252,7 +252,7 @@ func TestCompute(t *testing.T) {
 				with(gateway(2, "b", "10.2.0.0/16"), func(a *Announcement) { a.WireGuard = trust.ExchangeKey{1} })),
 			want: brief{
 				Routes:  []string{"10.1.0.0/16 a-b" + only},
-				Standby: []string{"10.2.0.0/16 b-c: no path to it is proven"},
+				Standby: []string{"10.2.0.0/16 b-c: no path to it is validated"},
 				Refused: []string{"fd00:1:2::2/128 b-c: its wireguard key is also that of a-b"},
 			},
 		},
@@ -340,8 +340,8 @@ func TestCompute(t *testing.T) {
 				with(gateway(1, "a", "10.1.0.0/16"), priority(10)),
 				with(gateway(2, "a", "10.1.0.0/16"), priority(20))), func(in *Inputs) { in.Proven[trust.GatewayID{1}] = false }),
 			want: brief{
-				Routes:  []string{"10.1.0.0/16 a-c: only gateway with a proven path"},
-				Standby: []string{"10.1.0.0/16 a-b: no path to it is proven"},
+				Routes:  []string{"10.1.0.0/16 a-c: only gateway with a validated path"},
+				Standby: []string{"10.1.0.0/16 a-b: no path to it is validated"},
 			},
 		},
 		{

@@ -68,7 +68,7 @@ func TableName(link string) string { return "planetmesh-" + link }
 
 // ErrForeignTable says that a table with our name exists that we did not make.
 // It is left alone.
-var ErrForeignTable = errors.New("table of that name was made by somebody else")
+var ErrForeignTable = errors.New("table of that name was created by another program")
 
 // ErrClosed is returned by Apply after Close.
 var ErrClosed = errors.New("firewall closed")

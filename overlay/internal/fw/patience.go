@@ -16,8 +16,8 @@ type ContestedError struct {
 
 // Error names what to look at; it is the same text for each time.
 func (e *ContestedError) Error() string {
-	return fmt.Sprintf("somebody deletes or changes table inet %s again and again, so it is put back at intervals of up to %v; "+
-		"`nft monitor` names the process: let it leave this table alone", e.Table, longestPause)
+	return fmt.Sprintf("another process keeps deleting or changing table inet %s, so it is restored at intervals of up to %v; "+
+		"`nft monitor` names the process: configure it to leave this table alone", e.Table, longestPause)
 }
 
 // How patience behaves. The first losses are mended at once: whoever loads a

@@ -30,7 +30,7 @@ func ForgetMisrouted(to, own []netip.Prefix) (int, error) {
 			n, more, err := forgetSome(family, to, own)
 			total += n
 			if err != nil {
-				return total, fmt.Errorf("forget connections that took a wrong way: %w", err)
+				return total, fmt.Errorf("delete conntrack entries of misrouted connections: %w", err)
 			}
 			if !more {
 				break

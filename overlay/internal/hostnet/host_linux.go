@@ -80,19 +80,19 @@ func (h *Host) heal() error {
 	if left != nil && left.place.left(h.journal.place) {
 		// The kernel has forgotten what was changed, or it is in a network that
 		// is not ours any more; what looks like it here is somebody else's.
-		h.log.Info("what an earlier run changed is not here any more: the host or its container was started anew",
+		h.log.Info("the changes of an earlier run are gone: the host or its container was restarted",
 			"addresses", len(left.addresses), "routes", len(left.lan), "settings", len(left.settings))
 		left = nil
 	}
 	if left != nil && h.cfg.Keep && h.isSame(left) {
-		h.log.Info("taking over from a run that was not closed",
+		h.log.Info("adopting the state left by an unclean shutdown",
 			"addresses", len(left.addresses), "routes", len(left.lan), "settings", len(left.settings))
 		h.journal = left
 		return h.removeWays(h.cfg.Link) // made again with the first look at who is where
 	}
 	if left != nil {
 		left.place = h.journal.place
-		h.log.Info("healing after a run that was not closed",
+		h.log.Info("cleaning up after an unclean shutdown",
 			"addresses", len(left.addresses), "routes", len(left.lan), "settings", len(left.settings))
 		h.journal = left
 	}

@@ -290,7 +290,7 @@ func (r LANRoute) Validate() error {
 	case v.Is4() != r.Prefix.Addr().Is4():
 		return fmt.Errorf("route %v via %v: of different families", r.Prefix, v)
 	case r.Prefix.Contains(v):
-		return fmt.Errorf("route %v via %v: the host is inside of what it leads to", r.Prefix, v)
+		return fmt.Errorf("route %v via %v: the next hop is inside the prefix", r.Prefix, v)
 	}
 	return nil
 }
@@ -310,7 +310,7 @@ func (e *OnLinkError) Error() string {
 	if e.Own {
 		return fmt.Sprintf("route %v via %v: that is an address of this host", e.Prefix, e.Via)
 	}
-	return fmt.Sprintf("route %v via %v: not in a network that this host is plugged into", e.Prefix, e.Via)
+	return fmt.Sprintf("route %v via %v: not in a directly connected network", e.Prefix, e.Via)
 }
 
 // CollisionError says that a route was not installed, because the host already

@@ -210,7 +210,7 @@ func TestDesiredNamesAllFaultsAtOnce(t *testing.T) {
 		"mtu 1000: ipv6 needs", "address ::ffff:10.0.0.1/128", "address invalid Prefix",
 		"route 10.1.2.3/8: not a prefix", "route 224.0.0.0/4", "route fe80::/64", "source fd00::1 does not fit",
 		"route 0.0.0.0/0 via 192.168.10.1: a default route", "via fd10::1: of different families",
-		"via 10.128.2.1: the host is inside", "via fe80::1: not the address of one host", "via invalid IP: not the address",
+		"via 10.128.2.1: the next hop is inside", "via fe80::1: not the address of one host", "via invalid IP: not the address",
 		"route 10.128.4.0/24: given twice",
 		"mtu 70000", "route 192.168.3.0/24: given twice", `forward "../x"`, `forward "all"`,
 	} {

@@ -121,7 +121,7 @@ func (h *Host) ensureLAN(r lanRoute, link int, have []netlink.Route) error {
 	}
 	if err := h.nl.RouteAdd(&next); err != nil {
 		if errors.Is(err, fs.ErrExist) {
-			return fmt.Errorf("add route %v via %v: somebody else has one with metric %d: %w", r.prefix, r.via, RouteMetric, err)
+			return fmt.Errorf("add route %v via %v: another program has one with metric %d: %w", r.prefix, r.via, RouteMetric, err)
 		}
 		return fmt.Errorf("add route %v via %v: %w", r.prefix, r.via, err)
 	}

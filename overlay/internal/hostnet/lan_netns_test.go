@@ -81,7 +81,7 @@ func TestLANRoutesThatCannotBeLeaveTheOthersAlone(t *testing.T) {
 		t.Errorf("error %v, want the collision of 10.128.9.0/24", err)
 	}
 	for _, want := range []string{
-		"route 10.128.2.0/24 via 172.31.0.1: not in a network", "route 10.128.3.0/24 via 192.168.10.1: that is an address of this host",
+		"route 10.128.2.0/24 via 172.31.0.1: not in a directly connected network", "route 10.128.3.0/24 via 192.168.10.1: that is an address of this host",
 		"route 10.128.4.0/24 via 192.168.10.101: the prefix is reached through the mesh",
 	} {
 		if err == nil || !strings.Contains(err.Error(), want) {

@@ -109,7 +109,7 @@ func (h *Host) restoreOne(c change) error {
 func (h *Host) othersNeed(c change, now string) (why string, err error) {
 	switch {
 	case now != c.new:
-		return "somebody changed it after us", nil
+		return "another process has changed it since", nil
 	case now == mark:
 		return "", nil // nobody else writes that
 	case c.key.leaf() == acceptRA:
@@ -117,13 +117,13 @@ func (h *Host) othersNeed(c change, now string) (why string, err error) {
 		// include/net/ipv6.h); with it, 1 takes the host's own uplink away.
 		k := setting6(c.key.link(), forwarding)
 		if before := h.journal.find(k); h.sys.on(k) && (before == nil || before.old == "0") {
-			return "the interface still forwards, and would not listen to routers any more", nil
+			return "the interface still forwards, and would ignore router advertisements", nil
 		}
 		return "", nil
 	case c.key.family() == "ipv6" && c.key.leaf() == forwarding:
 		// Of a journal of version 1. It is on for all interfaces at once, so
 		// nothing on this host tells who needs it.
-		return "others may count on it", nil
+		return "other programs may depend on it", nil
 	}
 	// Anybody may have written 1 over our 1. But a packet that comes in here
 	// has an answer, which comes in elsewhere.

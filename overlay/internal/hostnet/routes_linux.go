@@ -79,7 +79,7 @@ func routeError(act string, r Route, err error) error {
 	case errors.Is(err, unix.EINVAL) && r.Source.IsValid():
 		return fmt.Errorf("%s route %v: %v is not a usable address of this host: %w", act, r.Prefix, r.Source, err)
 	case errors.Is(err, fs.ErrExist):
-		return fmt.Errorf("%s route %v: somebody else has one with metric %d: %w", act, r.Prefix, RouteMetric, err)
+		return fmt.Errorf("%s route %v: another program has one with metric %d: %w", act, r.Prefix, RouteMetric, err)
 	}
 	return fmt.Errorf("%s route %v: %w", act, r.Prefix, err)
 }

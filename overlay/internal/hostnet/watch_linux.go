@@ -50,7 +50,7 @@ func (h *Host) Watch(ctx context.Context, changed func()) error {
 		if ctx.Err() != nil {
 			return context.Cause(ctx)
 		}
-		h.log.Warn("news of the host's network are lost, listening anew", "err", err)
+		h.log.Warn("netlink notifications lost, subscribing again", "err", err)
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)

@@ -45,11 +45,11 @@ func (w Way) validate() error {
 	}
 	switch {
 	case w.To.Bits() == 0:
-		return fmt.Errorf("way to %v: a default route", w.To)
+		return fmt.Errorf("route to %v: a default route", w.To)
 	case w.Via.IsValid() && w.Via.Is4() != w.To.Addr().Is4():
-		return fmt.Errorf("way to %v via %v: of different families", w.To, w.Via)
+		return fmt.Errorf("route to %v via %v: of different families", w.To, w.Via)
 	case w.Interface != "" && !validLinkName(w.Interface):
-		return fmt.Errorf("way to %v: %q is not an interface name", w.To, w.Interface)
+		return fmt.Errorf("route to %v: %q is not an interface name", w.To, w.Interface)
 	}
 	return nil
 }

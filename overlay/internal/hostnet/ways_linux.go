@@ -105,9 +105,9 @@ func (h *Host) setWaysOf(family int, ports []uint16, want []Way) (stand []Way, e
 		to := prefixOf(r.Dst, family)
 		if _, twice := present[to]; twice || !slices.ContainsFunc(want, func(w Way) bool { return w.To == to }) {
 			if err := h.nl.RouteDel(&r); err != nil && !errors.Is(err, unix.ESRCH) {
-				errs = append(errs, fmt.Errorf("remove way to %v: %w", to, err))
+				errs = append(errs, fmt.Errorf("remove route to %v: %w", to, err))
 			}
-			h.log.Debug("way past the mesh removed", "to", to)
+			h.log.Debug("bypass route removed", "to", to)
 			continue
 		}
 		present[to] = r
@@ -115,7 +115,7 @@ func (h *Host) setWaysOf(family int, ports []uint16, want []Way) (stand []Way, e
 	for _, w := range want {
 		old, exists := present[w.To]
 		if err := h.ensureWay(w, table, old, exists); err != nil {
-			errs = append(errs, fmt.Errorf("way to %v through %v: %w", w.To, w, err))
+			errs = append(errs, fmt.Errorf("route to %v through %v: %w", w.To, w, err))
 			continue
 		}
 		stand = append(stand, w)
@@ -153,7 +153,7 @@ func (h *Host) ensureWay(w Way, table int, old netlink.Route, exists bool) error
 	if err := h.nl.RouteReplace(&next); err != nil {
 		return err
 	}
-	h.log.Debug("way past the mesh", "to", w.To, "through", w.String())
+	h.log.Debug("bypass route added", "to", w.To, "through", w.String())
 	return nil
 }
 
@@ -242,7 +242,7 @@ func (h *Host) removeWays(link string) error {
 		errs = append(errs, err)
 		for _, r := range have {
 			if err := h.nl.RouteDel(&r); err != nil && !errors.Is(err, unix.ESRCH) {
-				errs = append(errs, fmt.Errorf("remove way to %v: %w", r.Dst, err))
+				errs = append(errs, fmt.Errorf("remove route to %v: %w", r.Dst, err))
 			}
 		}
 	}

@@ -186,7 +186,7 @@ func (l *Lines) Serve(ctx context.Context, listener net.Listener) error {
 		case errors.Is(err, net.ErrClosed):
 			return err
 		case err != nil: // as too many open files
-			l.log.Warn("connection not taken", "err", err)
+			l.log.Warn("connection not accepted", "err", err)
 			time.Sleep(pause)
 			pause = min(2*pause, time.Second)
 			continue

@@ -22,7 +22,7 @@ import (
 var (
 	ErrNoPath      = errors.New("no path to peer")
 	ErrUnknownPeer = errors.New("unknown peer")
-	ErrNoBoot      = errors.New("start of peer not known yet")
+	ErrNoBoot      = errors.New("boot id of peer not known yet")
 	ErrOversize    = fmt.Errorf("datagram too long: %w", syscall.EMSGSIZE)
 )
 

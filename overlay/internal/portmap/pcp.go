@@ -78,7 +78,7 @@ func (r pcpResult) Error() string {
 	case 10:
 		return "this host has as many mappings as it may have"
 	case 12:
-		return "there is another NAT on the way to it"
+		return "there is another NAT between this host and the router"
 	}
 	return fmt.Sprintf("result %d", byte(r))
 }

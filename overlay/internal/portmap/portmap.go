@@ -240,7 +240,7 @@ func (m *Mapper) granted(ctx context.Context, got lease) {
 	if inner(got.external.Addr()) {
 		m.giveBack(ctx)
 		m.due = now.Add(lastPause)
-		m.tell(State{Gateway: m.at.Gateway, Why: fmt.Sprintf("router %v is behind another NAT: its outer address is %v", m.at.Gateway, got.external.Addr())})
+		m.tell(State{Gateway: m.at.Gateway, Why: fmt.Sprintf("router %v is behind another NAT: its external address is %v", m.at.Gateway, got.external.Addr())})
 		return
 	}
 	s := State{Gateway: m.at.Gateway, Method: m.last.method(), External: got.external}
@@ -266,7 +266,7 @@ func (m *Mapper) tell(s State) {
 	if s.External.IsValid() {
 		m.cfg.Logger.Info("router forwards the port", "endpoint", s.External, "step", s.Method)
 	} else {
-		m.cfg.Logger.Info("router forwards the port no more", "endpoint", before.External)
+		m.cfg.Logger.Info("router no longer forwards the port", "endpoint", before.External)
 	}
 	m.cfg.Changed()
 }
@@ -280,7 +280,7 @@ func (m *Mapper) giveBack(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, returnTimeout)
 	defer cancel()
 	if err := m.last.release(ctx, m.at); err != nil {
-		m.cfg.Logger.Debug("port mapping not given back, it ends by itself", "endpoint", m.at.Gateway, "err", err)
+		m.cfg.Logger.Debug("port mapping not released, it will expire", "endpoint", m.at.Gateway, "err", err)
 	}
 }
 

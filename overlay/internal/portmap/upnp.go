@@ -44,8 +44,8 @@ const (
 )
 
 var (
-	errElsewhere = errors.New("it leads to another address") // than its own
-	errTaken     = errors.New("its ports lead elsewhere")
+	errElsewhere = errors.New("it points to another host") // than its own
+	errTaken     = errors.New("its ports are mapped to another host")
 )
 
 // wan is what all versions of the service have in common.
@@ -148,7 +148,7 @@ func brief(err error) error {
 	case code(err) != 0:
 		return fmt.Errorf("error %d", code(err))
 	case err != nil && len(err.Error()) > most:
-		return errors.New("an answer that makes no sense")
+		return errors.New("malformed response")
 	}
 	return err
 }
@@ -222,7 +222,7 @@ func (u *upnp) open(ctx context.Context, at Route, location *url.URL) (wan, neti
 			if address, err := netip.ParseAddr(text); err == nil && address.Is4() && !address.IsUnspecified() {
 				return service, address, nil
 			}
-			failed = errors.New("it has no outer address")
+			failed = errors.New("it has no external address")
 		}
 	}
 	return nil, netip.Addr{}, failed
@@ -269,7 +269,7 @@ func (u *upnp) client(at Route) *http.Client {
 			},
 			DisableKeepAlives: true, DisableCompression: true, MaxResponseHeaderBytes: upnpHeader,
 		}},
-		CheckRedirect: func(*http.Request, []*http.Request) error { return errors.New("it leads on to another page") },
+		CheckRedirect: func(*http.Request, []*http.Request) error { return errors.New("it redirects to another URL") },
 		Timeout:       upnpTimeout,
 	}
 }

@@ -19,7 +19,7 @@ const alpn = "planetmesh/1"
 // serverName keeps the address of the other end out of the first packet. Nobody reads it.
 const serverName = "planetmesh"
 
-var errCertificate = errors.New("peer shows no single Ed25519 certificate")
+var errCertificate = errors.New("peer did not present exactly one Ed25519 certificate")
 
 // wrap makes the X.509 certificate around an identity key. Nobody checks its
 // dates, so they depend on no clock; the end is the one that RFC 5280,

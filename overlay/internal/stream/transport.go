@@ -50,7 +50,7 @@ var (
 	// ErrClosed is returned once Run has ended. It also is net.ErrClosed.
 	ErrClosed = fmt.Errorf("streams are closed: %w", net.ErrClosed)
 	// ErrNoPath is returned by OpenStream for a peer that has neither a connection nor a proven path.
-	ErrNoPath = errors.New("no proven path")
+	ErrNoPath = errors.New("no validated path")
 	// ErrRefused means that the other end did not accept our introduction.
 	ErrRefused = errors.New("introduction refused")
 	// ErrWrongPeer means that somebody else answered at the address of a peer.

@@ -154,7 +154,7 @@ func (root *Root) Read(m Motion) (d *Delegation, v *Revocation, err error) {
 		unsigned = v.verify(root)
 	}
 	if !bytes.Equal(again.Terms, m.Terms) || again.Type != m.Type || m.Signed != nil && unsigned != nil || len(root.Endorsers(m))*endorsementSize != len(m.Endorsements) {
-		return nil, nil, fmt.Errorf("it was changed on its way: %w", ErrSignature)
+		return nil, nil, fmt.Errorf("it was modified in transit: %w", ErrSignature)
 	}
 	return d, v, err
 }

@@ -32,4 +32,4 @@ func disarm(p *device.Peer) error {
 	return nil
 }
 
-var errNoQueue = errors.New("queues of wireguard-go's peers are not where they were: see disarm")
+var errNoQueue = errors.New("wireguard-go has changed the queue fields of its peers: see disarm")

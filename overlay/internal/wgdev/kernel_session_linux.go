@@ -23,7 +23,7 @@ func (d *kernel) lead(have []wgtypes.Peer) {
 	}
 	d.endsMu.Unlock()
 	if err := d.carryOut(p); err != nil {
-		d.log.Debug("endpoints not moved", "err", err)
+		d.log.Debug("endpoints not updated", "err", err)
 	}
 }
 
@@ -115,7 +115,7 @@ func (d *kernel) renew(key trust.ExchangeKey) {
 	p := &program{nobody: d.nobody, secrets: d.secrets}
 	p.add(now, changes, map[trust.GatewayID]conn.Endpoint{changes[0].Peer: end})
 	if err := d.carryOut(p); err != nil {
-		d.log.Debug("peer not made anew", "err", err)
+		d.log.Debug("peer not recreated", "err", err)
 	}
 }
 

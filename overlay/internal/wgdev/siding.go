@@ -34,7 +34,7 @@ func OpenSiding(d Device, take func(packet []byte) bool) (Siding, error) {
 	case interface{ siding(taker) (Siding, error) }: // the kernel's, on Linux
 		return d.siding(take)
 	}
-	return nil, errors.New("this gateway carries no packets")
+	return nil, errors.New("this gateway forwards no packets")
 }
 
 type inProcess struct {
