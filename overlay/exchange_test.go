@@ -5,6 +5,7 @@ import (
 	"errors"
 	"net"
 	"testing"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
@@ -95,7 +96,7 @@ func TestRevocationsBeyondOneMessageArriveInPieces(t *testing.T) {
 		d, unsigned := Organisation{Name: name, Ranges: prefixes("10.0.0.0/8")}.terms(publicOf(o.key), 0, o.now).Sign(o.self.mesh, authority)
 		for n := range uint64(500) {
 			raw, bad := trust.Revocation{Kind: trust.RevokeIdentity, Target: make([]byte, 32), KeepUntil: o.now, Delegation: d, Number: n + 1}.Sign(o.self.mesh, o.key)
-			_, refused := a.registry.revocations.Add(raw)
+			_, refused := a.registry.revocations.Add(raw, time.Time{})
 			err = errors.Join(err, unsigned, bad, refused)
 		}
 	}

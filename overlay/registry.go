@@ -47,7 +47,7 @@ func openRegistry(b *board, s *self) (*registry, error) {
 		return nil, err
 	}
 	for _, raw := range revocations {
-		if _, err := g.revocations.Add(raw); err != nil {
+		if _, err := g.revocations.Add(raw, s.now()); err != nil {
 			return nil, fmt.Errorf("%s: %w: %w", fileRevocations, err, ErrStateCorrupt)
 		}
 	}

@@ -20,7 +20,7 @@ func (g *registry) mergeRevocations(raws [][]byte) error {
 
 func (g *registry) storeRevocations(raws [][]byte) (fresh [][]byte, err error) {
 	for _, raw := range raws {
-		add := g.revocations.Add
+		add := func(raw []byte) (bool, error) { return g.revocations.Add(raw, g.self.now()) }
 		if len(raw) > 0 && raw[0] == byte(wire.Epoch) {
 			add = g.extend
 		}

@@ -242,6 +242,14 @@ func decodeGrants(b []byte) ([]Grant, error) {
 // Raw returns the certificate object; do not change it.
 func (c *Certificate) Raw() []byte { return c.raw }
 
+// Prefixes returns the prefixes of the grants.
+func (c *Certificate) Prefixes() (out []netip.Prefix) {
+	for _, g := range c.Grants {
+		out = append(out, g.Prefix)
+	}
+	return out
+}
+
 // DecodeChain reads a delegation and a certificate; nothing is verified.
 func DecodeChain(delegation, certificate []byte) (Chain, error) {
 	d, err := DecodeDelegation(delegation)

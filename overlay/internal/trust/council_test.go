@@ -64,7 +64,7 @@ func TestNoneOfACouncilRulesAlone(t *testing.T) {
 	}
 	set, end := NewRevocations(root), must(Revocation{Kind: RevokeOrganisation, Target: []byte("a"), KeepUntil: time.Unix(2, 0), Number: 3}.Motion())
 	for second := 1; second < 3; second++ {
-		if fresh, err := set.Add(both(end, 0, second).Signed); err != nil || fresh != (second == 1) {
+		if fresh, err := set.Add(both(end, 0, second).Signed, time.Time{}); err != nil || fresh != (second == 1) {
 			t.Errorf("one removal, signed for the %d. time: fresh %v, %v", second, fresh, err)
 		}
 	}

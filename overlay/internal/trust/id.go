@@ -1,6 +1,7 @@
 package trust
 
 import (
+	"bytes"
 	"encoding/hex"
 	"fmt"
 )
@@ -27,6 +28,9 @@ func (id GatewayID) Short() string { return id.String()[:10] }
 
 // IsZero reports whether id names no gateway.
 func (id GatewayID) IsZero() bool { return id == GatewayID{} }
+
+// Compare orders IDs by their bytes.
+func (id GatewayID) Compare(other GatewayID) int { return bytes.Compare(id[:], other[:]) }
 
 // ParseGatewayID reads what String wrote.
 func ParseGatewayID(s string) (GatewayID, error) {

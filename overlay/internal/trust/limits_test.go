@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
@@ -19,23 +20,23 @@ func TestEntriesBeyondTheQuotaAreNotFresh(t *testing.T) {
 		return w.revoke(t, Revocation{Kind: RevokeSerial, Target: make([]byte, 16), Number: number, Delegation: w.org}, newKey("org"))
 	}
 	for number := range uint64(revocationQuota) {
-		if fresh, err := s.Add(entry(number + 2)); !fresh || err != nil {
+		if fresh, err := s.Add(entry(number+2), time.Time{}); !fresh || err != nil {
 			t.Fatalf("number %d: got %t, %v, want it to be fresh", number+2, fresh, err)
 		}
 	}
 	before := s.Digest()
 	for _, number := range []uint64{revocationQuota + 2, 1 << 63} {
-		if fresh, err := s.Add(entry(number)); fresh || err != nil {
+		if fresh, err := s.Add(entry(number), time.Time{}); fresh || err != nil {
 			t.Errorf("number %d beyond the quota: got fresh %t, %v", number, fresh, err)
 		}
 	}
 	if s.Digest() != before {
 		t.Error("the set changed")
 	}
-	if fresh, err := s.Add(entry(1)); !fresh || err != nil {
+	if fresh, err := s.Add(entry(1), time.Time{}); !fresh || err != nil {
 		t.Errorf("the lowest of all: got fresh %t, %v", fresh, err)
 	}
-	if fresh, err := s.Add(entry(revocationQuota + 1)); fresh || err != nil {
+	if fresh, err := s.Add(entry(revocationQuota+1), time.Time{}); fresh || err != nil {
 		t.Errorf("the one that it pushed out: got fresh %t, %v", fresh, err)
 	}
 }

@@ -101,7 +101,10 @@ func NewRevocations(root *Root) *Revocations {
 // Add verifies an entry and takes it in. fresh says that the set changed: the
 // entry was not there, and its signer's quota has room for it. Errors:
 // ErrFormat, ErrSignature, ErrChain if the signer may not revoke this.
-func (s *Revocations) Add(raw []byte) (fresh bool, err error) {
+//
+// An expired entry is not added. Gateways call Expire at different times, so they would
+// otherwise send it back to each other for ever, and it would use up its signer's quota.
+func (s *Revocations) Add(raw []byte, now time.Time) (fresh bool, err error) {
 	id := sha256.Sum256(raw)
 	s.mu.Lock()
 	_, known := s.entries[id]
@@ -115,6 +118,9 @@ func (s *Revocations) Add(raw []byte) (fresh bool, err error) {
 	}
 	if err != nil {
 		return false, wrap("revocation", err)
+	}
+	if now.After(v.KeepUntil) {
+		return false, nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()

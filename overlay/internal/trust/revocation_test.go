@@ -71,14 +71,14 @@ func TestRevocationReachesWhatItsSignerIssued(t *testing.T) {
 		t.Run(what, func(t *testing.T) {
 			s := NewRevocations(w.root)
 			raw := w.revoke(t, row.entry, row.key)
-			fresh, err := s.Add(raw)
+			fresh, err := s.Add(raw, time.Time{})
 			if !errors.Is(err, row.err) || fresh != (row.err == nil) {
 				t.Errorf("add: got %t, %v, want %v", fresh, err, row.err)
 			}
 			if got := s.Revoked(victim); got != row.revoked {
 				t.Errorf("revoked: got %t, want %t", got, row.revoked)
 			}
-			if again, err := s.Add(raw); again || !errors.Is(err, row.err) {
+			if again, err := s.Add(raw, time.Time{}); again || !errors.Is(err, row.err) {
 				t.Errorf("a second time: got %t, %v", again, err)
 			}
 		})
@@ -88,7 +88,7 @@ func TestRevocationReachesWhatItsSignerIssued(t *testing.T) {
 func TestTicketOfZerosRevokesNoCertificateWithoutATicket(t *testing.T) {
 	w := newWorld(t)
 	s := NewRevocations(w.root)
-	if _, err := s.Add(w.revoke(t, Revocation{Kind: RevokeTicket, Target: make([]byte, 16)}, w.authority)); err != nil {
+	if _, err := s.Add(w.revoke(t, Revocation{Kind: RevokeTicket, Target: make([]byte, 16)}, w.authority), time.Time{}); err != nil {
 		t.Fatal(err)
 	}
 	if s.Revoked(w.chain(t, w.certificate())) {
@@ -128,7 +128,7 @@ func TestReplacedAuthorityRevokesNothingNew(t *testing.T) {
 		"renewed delegation":             {w.revoke(t, Revocation{Kind: RevokeIdentity, Target: id[:], Delegation: renewed}, newKey("org")), true, true},
 	} {
 		s := NewRevocations(root)
-		if _, err := s.Add(row.raw); err != nil {
+		if _, err := s.Add(row.raw, time.Time{}); err != nil {
 			t.Errorf("%s: %v", name, err)
 		}
 		if got := [2]bool{s.Revoked(before), s.Revoked(after)}; got != [2]bool{row.before, row.after} {
@@ -163,7 +163,7 @@ func TestRevocationIsRefused(t *testing.T) {
 		"signed for another mesh": {object(t, wire.Revocation, foreign.root.id, good, newKey("org")), ErrSignature},
 	} {
 		s := NewRevocations(w.root)
-		if fresh, err := s.Add(row.raw); fresh || !errors.Is(err, row.want) {
+		if fresh, err := s.Add(row.raw, time.Time{}); fresh || !errors.Is(err, row.want) {
 			t.Errorf("%s: got %t, %v, want %v", name, fresh, err, row.want)
 		}
 		if len(s.Raw()) != 0 {
@@ -171,7 +171,7 @@ func TestRevocationIsRefused(t *testing.T) {
 		}
 	}
 	s := NewRevocations(w.root)
-	if fresh, err := s.Add(sign(with(good, 9, []byte("later")))); !fresh || err != nil {
+	if fresh, err := s.Add(sign(with(good, 9, []byte("later"))), time.Time{}); !fresh || err != nil {
 		t.Errorf("unknown field that is not critical: %t, %v", fresh, err)
 	}
 }
@@ -208,7 +208,7 @@ func TestConcurrentRevocationsMeetAfterAPartition(t *testing.T) {
 func mustAdd(t testing.TB, s *Revocations, raws ...[]byte) {
 	t.Helper()
 	for _, raw := range raws {
-		if _, err := s.Add(raw); err != nil {
+		if _, err := s.Add(raw, time.Time{}); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -270,7 +270,7 @@ func TestRevocationsAreForgottenAfterTheirTime(t *testing.T) {
 		t.Error("something is left")
 	}
 	// Its quota is free again.
-	if fresh, err := s.Add(short); !fresh || err != nil {
+	if fresh, err := s.Add(short, time.Time{}); !fresh || err != nil {
 		t.Errorf("after it was forgotten: %t, %v", fresh, err)
 	}
 }
@@ -286,7 +286,7 @@ func TestRevocationsMayBeUsedByMany(t *testing.T) {
 			for n := range 5 {
 				target := fmt.Appendf(nil, "%016d", n)
 				raw, signErr := Revocation{Kind: RevokeSerial, Target: target, KeepUntil: day0, Number: uint64(i + 1)}.Sign(w.root.id, w.authority)
-				_, addErr := s.Add(raw)
+				_, addErr := s.Add(raw, time.Time{})
 				err = errors.Join(err, signErr, addErr)
 				s.Revoked(ch)
 				s.Digest()
@@ -313,7 +313,7 @@ func FuzzDecodeRevocation(f *testing.F) {
 	s := NewRevocations(w.root)
 	ch := w.chain(f, w.certificate())
 	f.Fuzz(func(t *testing.T, raw []byte) {
-		if _, err := s.Add(raw); err == nil && s.Revoked(ch) {
+		if _, err := s.Add(raw, time.Time{}); err == nil && s.Revoked(ch) {
 			t.Fatalf("forged: %x", raw)
 		}
 		v, err := decodeRevocation(raw)
