@@ -1,0 +1,53 @@
+// Package cidr has set operations on short lists of IP prefixes, such as the grants of one certificate.
+package cidr
+
+import (
+	"net/netip"
+	"slices"
+)
+
+// Covers reports whether inner lies within outer.
+func Covers(outer, inner netip.Prefix) bool {
+	return outer.Bits() <= inner.Bits() && outer.Contains(inner.Addr())
+}
+
+// CoveredBy reports whether p lies within a prefix of list.
+func CoveredBy(p netip.Prefix, list []netip.Prefix) bool {
+	return slices.ContainsFunc(list, func(outer netip.Prefix) bool { return Covers(outer, p) })
+}
+
+// Sorted returns prefixes in the order of a certificate, without duplicates.
+func Sorted(prefixes []netip.Prefix) []netip.Prefix {
+	out := slices.Clone(prefixes)
+	slices.SortFunc(out, netip.Prefix.Compare)
+	return slices.Compact(out)
+}
+
+// Normalize sorts prefixes and drops those that lie within another.
+func Normalize(prefixes []netip.Prefix) []netip.Prefix {
+	var out []netip.Prefix
+	for _, p := range Sorted(prefixes) {
+		if !slices.ContainsFunc(prefixes, func(q netip.Prefix) bool { return q != p && Covers(q, p) }) {
+			out = append(out, p)
+		}
+	}
+	return out
+}
+
+// Without returns the prefixes that lie within no prefix of list.
+func Without(prefixes, list []netip.Prefix) []netip.Prefix {
+	return slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool { return CoveredBy(p, list) })
+}
+
+// Host returns the prefix of a host route to a: a /32 or /128.
+func Host(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
+
+// Within returns the part of a list, sorted by address, whose addresses are in p.
+func Within[T any](p netip.Prefix, sorted []T, addr func(T) netip.Addr) []T {
+	first, _ := slices.BinarySearchFunc(sorted, p.Masked().Addr(), func(x T, a netip.Addr) int { return addr(x).Compare(a) })
+	end := first
+	for end < len(sorted) && p.Contains(addr(sorted[end])) {
+		end++
+	}
+	return sorted[first:end]
+}

@@ -1,0 +1,64 @@
+// Package loop has the timing that the background loops of a gateway share: triggers, pauses and shutdown.
+package loop
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"time"
+)
+
+const (
+	// Upkeep is the interval of expiry checks. Certificates have hours of tolerance.
+	Upkeep = time.Minute
+	// Retry is the pause after a failure such as a full disk.
+	Retry = 5 * time.Second
+	// Debounce merges a burst of events into one pass.
+	Debounce = 20 * time.Millisecond
+)
+
+// ErrClosed is overlay.ErrClosed.
+var ErrClosed = fmt.Errorf("mesh is closed: %w", net.ErrClosed)
+
+// Closed returns ErrClosed if stopped is closed, else nil.
+func Closed(stopped <-chan struct{}) error {
+	select {
+	case <-stopped:
+		return ErrClosed
+	default:
+		return nil
+	}
+}
+
+// Trigger wakes the loop that receives from it. Events that arrive before the loop runs cause one pass.
+type Trigger chan struct{}
+
+// NewTrigger returns a Trigger that has not fired.
+func NewTrigger() Trigger { return make(Trigger, 1) }
+
+// Fire never blocks, so it may be called under any lock.
+func (t Trigger) Fire() {
+	select {
+	case t <- struct{}{}:
+	default:
+	}
+}
+
+// Sleep waits for d or until ctx ends, and reports whether ctx is still live.
+func Sleep(ctx context.Context, d time.Duration) bool {
+	if d > 0 {
+		select {
+		case <-ctx.Done():
+		case <-time.After(d):
+		}
+	}
+	return ctx.Err() == nil
+}
+
+// scaleAbove is the number of gateways up to which a pass over all of them costs next to nothing.
+const scaleAbove = 200
+
+// Scale lengthens the interval of a pass over all gateways, so that its CPU cost does not grow with the mesh.
+func Scale(d time.Duration, gateways int) time.Duration {
+	return max(d, d*time.Duration(gateways)/scaleAbove)
+}

@@ -1,0 +1,112 @@
+package peers
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/wire"
+)
+
+const fileRevocations = "revocations"
+
+// Revoked reports whether a certificate is revoked.
+func (g *Registry) Revoked(chain trust.Chain) bool { return g.revocations.Revoked(chain) }
+
+// RevokedUntil reports whether an identity stays revoked under d for as long as a certificate that ends then is valid.
+func (g *Registry) RevokedUntil(d *trust.Delegation, identity trust.IdentityKey, end time.Time) bool {
+	return g.revocations.Outlasts(d, identity, end)
+}
+
+// Revocations returns all signed revocations. The caller may reorder the slice.
+func (g *Registry) Revocations() [][]byte { return g.revocations.Raw() }
+
+// RevocationSummary is a hash of all revocations.
+func (g *Registry) RevocationSummary() [32]byte { return g.revocations.Digest() }
+
+// MergeRevocations is StoreRevocations and then EnforceRevocations. Valid entries are enforced even if a later one
+// is invalid or the disk is full, because they are never new again.
+func (g *Registry) MergeRevocations(raws [][]byte) error {
+	fresh, err := g.StoreRevocations(raws)
+	g.EnforceRevocations(fresh)
+	return err
+}
+
+// StoreRevocations verifies revocations and CA epochs up to the first invalid one, and stores and returns the new ones.
+func (g *Registry) StoreRevocations(raws [][]byte) (fresh [][]byte, err error) {
+	for _, raw := range raws {
+		added, invalid := g.add(raw)
+		if invalid != nil {
+			g.report.Count("revocation.refused")
+			if !errors.Is(invalid, trust.ErrSignature) { // also the error for an entry that arrived before its epoch
+				g.report.Refuse("", "%v", invalid)
+			}
+			err = fmt.Errorf("revocation: %w", invalid)
+			break
+		}
+		if added {
+			fresh = append(fresh, raw)
+		}
+	}
+	if len(fresh) == 0 {
+		return nil, err
+	}
+	if unsaved := g.saveRevocations(true); unsaved != nil {
+		g.listener.RevocationsUnsaved()
+		err = errors.Join(err, unsaved)
+	}
+	return fresh, err
+}
+
+func (g *Registry) add(raw []byte) (fresh bool, err error) {
+	if len(raw) == 0 || raw[0] != byte(wire.Epoch) {
+		return g.revocations.Add(raw, g.self.Now())
+	}
+	if fresh, err = g.self.Root.Extend(raw); fresh {
+		g.report.Log.Warn("root CA key replaced with the recovery secret", "epoch", g.self.Root.Epoch())
+		g.report.Audit(telemetry.Recovered, "", "", "authority %d is the root CA from now on", g.self.Root.Epoch())
+	} else if errors.Is(err, trust.ErrFork) {
+		g.report.Warn("fork", "meshd recover ran twice with one secret, and the mesh is split: the gateways of one part must join the other with tickets")
+	}
+	return fresh, err
+}
+
+// EnforceRevocations tells the listener about the result of StoreRevocations.
+func (g *Registry) EnforceRevocations(fresh [][]byte) {
+	if len(fresh) == 0 {
+		return
+	}
+	for _, r := range g.book.All() {
+		if r.ID != g.self.ID && g.Revoked(r.Chain) {
+			g.listener.GatewayRemoved(r.ID)
+		}
+	}
+	g.listener.RevocationsAdded(fresh)
+}
+
+// FlushRevocations repeats a failed write. When it returns nil, all revocations and epochs merged before are on disk.
+func (g *Registry) FlushRevocations() error { return g.saveRevocations(false) }
+
+func (g *Registry) saveRevocations(changed bool) error {
+	g.saving.Lock()
+	defer g.saving.Unlock()
+	if !changed && !g.unsaved {
+		return nil
+	}
+	err := g.self.SaveSigned(state.File{Name: fileRevocations, Data: state.EncodeList(g.revocations.Raw())})
+	g.unsaved = err != nil
+	return err
+}
+
+func (g *Registry) loadRevocations() error {
+	raws, err := state.LoadList(g.self.Store, fileRevocations)
+	for _, raw := range raws {
+		if _, err := g.revocations.Add(raw, g.self.Now()); err != nil {
+			return fmt.Errorf("%s: %w: %w", fileRevocations, err, state.ErrCorrupt)
+		}
+	}
+	return err
+}

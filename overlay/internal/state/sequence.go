@@ -1,0 +1,86 @@
+package state
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+)
+
+const fileSequence = "sequence"
+
+// Both from docs/protocol.md, section 2.
+const (
+	sequenceBlock = 1024    // numbers reserved by one fsync
+	maxSequence   = 1 << 62 // the first number that is not allowed
+)
+
+// ErrSequenceExhausted says that the gateway needs a new certificate before it can sign another record.
+var ErrSequenceExhausted = errors.New("sequence numbers of this certificate are used up; it is being renewed")
+
+// Sequence allocates record sequence numbers that no earlier run used under the same certificate generation.
+// A new generation starts at 1, because it supersedes all earlier records. Not safe for concurrent use.
+type Sequence struct {
+	store      Store
+	generation uint64
+	next       uint64
+	reserved   uint64 // all numbers below are reserved on disk
+}
+
+type storedSequence struct {
+	Generation uint64 `json:"generation"`
+	Reserved   uint64 `json:"reserved"`
+}
+
+// OpenSequence continues after the numbers that earlier runs reserved.
+func OpenSequence(store Store) (*Sequence, error) {
+	stored := storedSequence{Reserved: 1}
+	if err := LoadJSON(store, fileSequence, &stored); err != nil {
+		return nil, err
+	}
+	if stored.Reserved == 0 || stored.Reserved > maxSequence {
+		return nil, fmt.Errorf("%s: %d: %w", fileSequence, stored.Reserved, ErrCorrupt)
+	}
+	return &Sequence{store: store, generation: stored.Generation, next: stored.Reserved, reserved: stored.Reserved}, nil
+}
+
+// SequenceFile is the file with which the next run continues a generation at next.
+func SequenceFile(generation, next uint64) File {
+	b, _ := json.Marshal(storedSequence{generation, next}) // two integers
+	return File{fileSequence, b}
+}
+
+// Take returns the next number of a generation, once it is reserved on disk.
+func (s *Sequence) Take(generation uint64) (uint64, error) {
+	s.enter(generation)
+	if s.next >= maxSequence {
+		return 0, ErrSequenceExhausted
+	}
+	if s.next >= s.reserved {
+		upTo := min(s.next+sequenceBlock, maxSequence)
+		if err := SaveJSON(s.store, fileSequence, storedSequence{generation, upTo}); err != nil {
+			return 0, err
+		}
+		s.reserved = upTo
+	}
+	s.next++
+	return s.next - 1, nil
+}
+
+// SkipPast makes the next number of a generation larger than n, which a clone or a run before a restore has used.
+func (s *Sequence) SkipPast(generation, n uint64) {
+	s.enter(generation)
+	if n >= s.next {
+		s.next = n + 1
+	}
+}
+
+// Exhausted reports whether a generation has no numbers left.
+func (s *Sequence) Exhausted(generation uint64) bool {
+	return generation == s.generation && s.next >= maxSequence
+}
+
+func (s *Sequence) enter(generation uint64) {
+	if generation != s.generation {
+		s.generation, s.next, s.reserved = generation, 1, 1
+	}
+}

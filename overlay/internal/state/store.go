@@ -1,0 +1,179 @@
+// Package state reads and writes the state directory of a gateway: keys, certificate chain, sequence numbers and
+// the last known time. Identity is the verified result. docs/protocol.md has the file formats.
+package state
+
+import (
+	"encoding/binary"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+)
+
+// Store is overlay.Store, which has the contract and the implementations.
+type Store interface {
+	Load(name string) ([]byte, error)
+	Save(name string, b []byte) error
+	Delete(name string) error
+	Lock() (unlock func() error, err error)
+}
+
+// Package overlay exports and documents these errors.
+var (
+	ErrEmpty   = errors.New("no gateway in this state")
+	ErrExists  = errors.New("state holds a gateway already")
+	ErrCorrupt = errors.New("state file is damaged")
+)
+
+// Names of the files that several packages use. Names that end in .key hold secrets.
+const (
+	FileIdentity    = "identity.key"
+	FileAuthority   = "authority.key"
+	FileIssuer      = "issuer.key"
+	FileGenesis     = "genesis"
+	FileEpochs      = "epochs"
+	FileDelegation  = "delegation"  // of this gateway's certificate
+	FileCertificate = "certificate" // written last by Init and Join: without it the store holds no gateway
+	FileIssuing     = "issuer.delegation"
+	FileRecords     = "records"
+	FileSeeds       = "seeds"
+	FileRedeemer    = "redeemer"
+)
+
+// filePending is the write-ahead file of SaveAtomic. It may contain keys.
+const filePending = "pending.key"
+
+// File is a name in the store and its content.
+type File struct {
+	Name string
+	Data []byte
+}
+
+// SaveFiles stores files in order and stops at the first error.
+func SaveFiles(store Store, files ...File) error {
+	for _, f := range files {
+		if err := store.Save(f.Name, f.Data); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// SaveAtomic stores all files or none, as seen by the next start. Calls must not overlap.
+func SaveAtomic(store Store, files ...File) error {
+	if err := finishPending(store); err != nil {
+		return err
+	}
+	var list [][]byte
+	for _, f := range files {
+		list = append(list, []byte(f.Name), f.Data)
+	}
+	if err := SaveList(store, filePending, list); err != nil {
+		return err
+	}
+	return finishPending(store)
+}
+
+// finishPending completes an interrupted SaveAtomic.
+func finishPending(store Store) error {
+	list, err := LoadList(store, filePending)
+	if len(list) == 0 {
+		return err
+	}
+	if len(list)%2 != 0 {
+		return fmt.Errorf("%s: truncated: %w", filePending, ErrCorrupt)
+	}
+	for f := range slices.Chunk(list, 2) {
+		if err := store.Save(string(f[0]), f[1]); err != nil {
+			return err
+		}
+	}
+	return store.Delete(filePending)
+}
+
+// LockEmpty locks a store that holds no gateway, or returns ErrExists.
+func LockEmpty(store Store) (unlock func() error, err error) {
+	if unlock, err = store.Lock(); err != nil {
+		return nil, err
+	}
+	if err = finishPending(store); err == nil {
+		_, err = store.Load(FileCertificate)
+	}
+	if errors.Is(err, fs.ErrNotExist) {
+		return unlock, nil
+	}
+	if err == nil {
+		err = ErrExists
+	}
+	return nil, errors.Join(err, unlock())
+}
+
+// LoadOptional returns nil for a file that does not exist.
+func LoadOptional(store Store, name string) ([]byte, error) {
+	b, err := store.Load(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	return b, err
+}
+
+// SaveList stores length-prefixed byte strings.
+func SaveList(store Store, name string, list [][]byte) error {
+	return store.Save(name, EncodeList(list))
+}
+
+// EncodeList returns the file content that LoadList reads.
+func EncodeList(list [][]byte) []byte {
+	size := 0
+	for _, item := range list {
+		size += 4 + len(item)
+	}
+	b := make([]byte, 0, size)
+	for _, item := range list {
+		b = binary.BigEndian.AppendUint32(b, uint32(len(item)))
+		b = append(b, item...)
+	}
+	return b
+}
+
+// LoadList reads what SaveList wrote. A missing file is an empty list.
+func LoadList(store Store, name string) ([][]byte, error) {
+	b, err := LoadOptional(store, name)
+	if err != nil {
+		return nil, err
+	}
+	var list [][]byte
+	for len(b) > 0 {
+		if len(b) < 4 || uint64(binary.BigEndian.Uint32(b)) > uint64(len(b)-4) {
+			return nil, fmt.Errorf("%s: truncated: %w", name, ErrCorrupt)
+		}
+		end := 4 + int(binary.BigEndian.Uint32(b))
+		list, b = append(list, b[4:end:end]), b[end:]
+	}
+	return list, nil
+}
+
+// SaveJSON stores a small value in a form that an operator can read.
+func SaveJSON[T any](store Store, name string, v T) error {
+	b, err := json.MarshalIndent(v, "", "  ")
+	if err != nil {
+		return err
+	}
+	return store.Save(name, append(b, '\n'))
+}
+
+// LoadJSON reads a file into v. A missing file leaves v unchanged.
+func LoadJSON[T any](store Store, name string, v *T) error {
+	b, err := store.Load(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(b, v); err != nil {
+		return fmt.Errorf("%s: %w: %w", name, err, ErrCorrupt)
+	}
+	return nil
+}

@@ -1,0 +1,119 @@
+package telemetry
+
+import (
+	"context"
+	"net/netip"
+	"time"
+)
+
+// Kind is overlay.EventKind, which documents the values.
+type Kind string
+
+// Kinds of events about connectivity.
+const (
+	PeerUp       Kind = "peer-up"
+	PeerDown     Kind = "peer-down"
+	PathChanged  Kind = "path-changed"
+	PeerRestart  Kind = "peer-restart"
+	RouteAdded   Kind = "route-added"
+	RouteRemoved Kind = "route-removed"
+	RouteMoved   Kind = "route-moved"
+)
+
+// Kinds of events about trust, which the audit log keeps.
+const (
+	Conflict  Kind = "conflict"
+	Refused   Kind = "refused"
+	Granted   Kind = "granted"
+	Redeemed  Kind = "redeemed"
+	Removed   Kind = "removed"
+	Duplicate Kind = "duplicate"
+	Ticket    Kind = "ticket"
+	Certified Kind = "certified"
+	Issuer    Kind = "issuer"
+	Recovered Kind = "recovered"
+	Replaced  Kind = "replaced"
+	Policy    Kind = "policy"
+	Rotated   Kind = "rotated"
+	Authority Kind = "authority"
+)
+
+// Event is overlay.Event. Its JSON form is the format of the audit log.
+type Event struct {
+	Time    time.Time      `json:"time"`
+	Kind    Kind           `json:"kind"`
+	Gateway string         `json:"gateway,omitempty"`
+	Site    string         `json:"site,omitempty"`
+	Prefix  netip.Prefix   `json:"prefix,omitzero"`
+	Path    netip.AddrPort `json:"path,omitzero"`
+	Relay   string         `json:"relay,omitempty"`
+	TLS     bool           `json:"tls,omitempty"`
+	Text    string         `json:"text,omitempty"`
+}
+
+// watchBuffer is how many events a slow watcher may lag behind: about what the restart of 200 gateways causes.
+const watchBuffer = 256
+
+// counterLost counts the events that slow watchers lost.
+const counterLost = "events.lost"
+
+type watcher struct {
+	send  func(Event) bool // false: the buffer is full
+	close func()
+}
+
+// Emit sends an event to all watchers and to the audit log. It sets the time if that is zero.
+func (r *Reporter) Emit(e Event) {
+	if e.Time.IsZero() {
+		e.Time = r.now()
+	}
+	r.audit.add(e)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for w := range r.watchers {
+		if !w.send(e) {
+			r.counters[counterLost]++
+		}
+	}
+}
+
+// Watch returns the events from now on, converted. The channel is closed when ctx ends or r is closed.
+// A reader that falls behind loses events; Emit never waits for it.
+func Watch[E any](ctx context.Context, r *Reporter, convert func(Event) E) <-chan E {
+	c := make(chan E, watchBuffer)
+	w := &watcher{close: func() { close(c) }, send: func(e Event) bool {
+		select {
+		case c <- convert(e):
+			return true
+		default:
+			return false
+		}
+	}}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if r.closed {
+		close(c)
+		return c
+	}
+	r.watchers[w] = struct{}{}
+	context.AfterFunc(ctx, func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if _, ok := r.watchers[w]; ok {
+			delete(r.watchers, w)
+			close(c)
+		}
+	})
+	return c
+}
+
+// Close closes the channels of all watchers.
+func (r *Reporter) Close() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.closed = true
+	for w := range r.watchers {
+		w.close()
+	}
+	clear(r.watchers)
+}
