@@ -85,11 +85,11 @@ kernel: ## the kernel's WireGuard as data path, on the distribution's kernel in 
 openvpn: deps ## overlay/openvpn against the distribution's real openvpn; root, minutes
 	.ci/netadmin .ci/tagged openvpn -timeout 30m
 
-openvpn-table: deps ## the same, and its results into docs/openvpn-interop.md
-	OPENVPN_TABLE=$(CURDIR)/docs/openvpn-interop.md .ci/netadmin .ci/tagged openvpn -timeout 30m
+openvpn-table: deps ## the same, and its results into overlay/openvpn/testdata/interop-log.md
+	OPENVPN_TABLE=$(CURDIR)/overlay/openvpn/testdata/interop-log.md .ci/netadmin .ci/tagged openvpn -timeout 30m
 
 e2e-openvpn-versions: deps ## overlay/openvpn against openvpn 2.5 and 2.7 from the distribution's other suites, into the same table; root, apt
-	OPENVPN_TABLE=$(CURDIR)/docs/openvpn-interop.md .ci/netadmin .ci/tagged openvpnversions -timeout 30m
+	OPENVPN_TABLE=$(CURDIR)/overlay/openvpn/testdata/interop-log.md .ci/netadmin .ci/tagged openvpnversions -timeout 30m
 
 bench: deps build ## throughput beside plain WireGuard and OpenVPN, for docs/performance.md (EARLIER=PROGRAM: and beside another meshd); root, minutes
 	.ci/netadmin go run ./internal/lab/bench $(if $(EARLIER),-earlier $(EARLIER))
@@ -103,36 +103,36 @@ bench-engine: deps ## our WireGuard device beside that of wireguard-go, for docs
 bench-crowd: build ## memory and processor time of a meshd with 1,000 idle peers; root, four minutes
 	.ci/deps ip nft && MESHD=$(CURDIR)/bin/meshd .ci/netadmin go test -tags crowd -run '^$$' -bench Crowd -benchtime 1x -timeout 20m ./overlay
 
-PATHS := .ci/deps ip keepalived nft tayga && .ci/netadmin go run ./internal/lab/bench/paths -meshd bin/meshd -doc docs/nat.md
+PATHS := .ci/deps ip keepalived nft tayga && .ci/netadmin go run ./internal/lab/bench/paths -meshd bin/meshd -doc docs/performance.md
 
-nat-table: build ## every pair of kinds of NATs with real gateways, for docs/nat.md; root, minutes
+nat-table: build ## every pair of kinds of NATs with real gateways, for docs/performance.md; root, minutes
 	$(PATHS) $@
 
-bench-failover: build ## what a dead relay, gateway, LAN or uplink costs, 100 times each, for docs/nat.md; root, ten minutes
+bench-failover: build ## what a dead relay, gateway, LAN or uplink costs, 100 times each, for docs/performance.md; root, ten minutes
 	$(PATHS) -beside 12 $@
 
-bench-relay: build ## throughput through a relay beside that of its legs, for docs/nat.md; root, a minute
+bench-relay: build ## throughput through a relay beside that of its legs, for docs/performance.md; root, a minute
 	$(PATHS) $@
 
-bench-rollover: build ## the gap in a transfer while every key is replaced, for docs/trust.md; root, a minute
-	$(PATHS) -doc docs/trust.md $@
+bench-rollover: build ## the gap in a transfer while every key is replaced, for docs/performance.md; root, a minute
+	$(PATHS) $@
 
-bench-policy: build ## what 1,000 rules cost, for docs/policy.md; root, a minute
-	$(PATHS) -doc docs/policy.md $@
+bench-policy: build ## what 1,000 rules cost, for docs/performance.md; root, a minute
+	$(PATHS) $@
 
-TESTBED := .ci/deps ip nft && .ci/netadmin go run ./internal/lab/bench/paths -meshd bin/meshd -doc docs/testbed.md -beside 6
+TESTBED := .ci/deps ip nft && .ci/netadmin go run ./internal/lab/bench/paths -meshd bin/meshd -doc docs/performance.md -beside 6
 
-bench-impair: build ## how true delay, loss and rate of an impairment are, for docs/testbed.md; root, three minutes
+bench-impair: build ## how true delay, loss and rate of an impairment are, for docs/performance.md; root, three minutes
 	$(TESTBED) $@
 
-bench-unimpaired: build ## what it costs packets that they could be impaired, for docs/testbed.md; root, three minutes
+bench-unimpaired: build ## what it costs packets that they could be impaired, for docs/performance.md; root, three minutes
 	$(TESTBED) $@
 
 bench-netem: build ## bench-impair beside tc netem in QEMU; root, three minutes
 	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && $(STATIC) -o bin/tools/ ./internal/lab/bench/paths
 	GUEST_ACCEL=$${GUEST_ACCEL:-icount} GUEST_MEMORY=1024 .ci/guest -p ip -p nft -p tc -f bin/meshd:/meshd -f bin/tools/paths:/paths '/paths -meshd /meshd $@'
 
-bench-replay: build bin/tools/etcd ## a recorded world beside its replay, with etcd in both, for docs/testbed.md; root, two minutes
+bench-replay: build bin/tools/etcd ## a recorded world beside its replay, with etcd in both, for docs/performance.md; root, two minutes
 	$(TESTBED) $@
 
 bin/tools/etcd:
@@ -168,7 +168,7 @@ sim-idle: ## what 400 gateways send while nothing happens, and how soon they kno
 	go test -tags crowd -count=1 -v -run LargeMeshIsQuiet ./overlay/overlaytest -gateways 100 -hidden 25
 
 SIZES ?= 50 100 200 400 717 1353
-planet: ## the life of a planet in virtual time, with SIZES gateways, into OUT; docs/testbed.md says what each takes
+planet: ## the life of a planet in virtual time, with SIZES gateways, into OUT; docs/performance.md says what each takes
 	for n in $(SIZES); do GOGC=$${GOGC:-200} go -C internal/lab/demo/whole-planet test -tags crowd -run Growth -timeout 0 -gateways $$n -out $(abspath $(OUT)); done
 
 sim-removal: ## how soon 100 gateways know of a removal, in 100 meshes; half an hour
@@ -213,7 +213,7 @@ e2e-kube: build ## kubeinit in the laboratory: killed, failing, growing, losing 
 	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(CURDIR)/docs/kubeinit-faults.md go test -tags e2ekube -count=1 -p 1 -v -timeout 180m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/podnet ./kubeinit/internal/steps
 
 bench-kube: build ## kubeinit beside a script of kubeadm commands, for docs/performance.md (EARLIER=PROGRAM: and beside another kubeinit); root, 15 minutes
-	.ci/deps ip nft && go run ./internal/lab/bench/kube -doc docs/performance.md $(if $(EARLIER),-earlier $(EARLIER))
+	.ci/deps ip nft && go run ./internal/lab/bench/kube $(if $(EARLIER),-earlier $(EARLIER),-doc docs/performance.md)
 
 e2e-kubelab: build ## the laboratory of demo-kube itself, with kubeadm by hand; KUBE_VERSION=1.37 for the newer; root
 	.ci/deps ip nft openvpn && MESHD=$(CURDIR)/bin/meshd go test -tags e2ekube -count=1 -v -timeout 40m ./internal/lab/kubelab

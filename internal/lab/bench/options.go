@@ -31,7 +31,7 @@ type options struct {
 const defaultOut = "docs/performance.md"
 
 // parse reads the command line. Only a complete run writes a file without
-// being told to.
+// being told to; one that compares with another build is not for the manual.
 func parse(args []string) (options, error) {
 	o := options{args: args}
 	flags := flag.NewFlagSet("bench", flag.ContinueOnError)
@@ -39,7 +39,7 @@ func parse(args []string) (options, error) {
 	flags.DurationVar(&o.duration, "duration", 2*time.Second, "length of one throughput measurement")
 	flags.BoolVar(&o.bind, "bind", true, "compare our Bind with the library's as well")
 	flags.BoolVar(&o.quick, "quick", false, "smoke test: one round of 300 ms each; the figures mean nothing")
-	flags.StringVar(&o.out, "out", defaultOut, "file whose generated part is replaced; empty: none; quick and partial runs need it to be given")
+	flags.StringVar(&o.out, "out", defaultOut, "file whose generated part is replaced; empty: none; quick and partial runs, and those with -earlier, need it to be given")
 	flags.StringVar(&o.profiles, "profiles", "", "folder for CPU profiles of our OpenVPN endpoints; the last round's stay")
 	flags.StringVar(&o.earlier, "earlier", "", "meshd `program` of another revision to measure beside the others")
 	name := flags.String("suite", gateways.name, "what is measured: "+gateways.name+" or "+endpoints.name)
@@ -79,7 +79,7 @@ func parse(args []string) (options, error) {
 	}
 	withBind := o.bind
 	o.bind = o.bind && o.suite.bind
-	if !given["out"] && (o.quick || !withBind || len(o.variants) < len(o.suite.order())) {
+	if !given["out"] && (o.quick || o.earlier != "" || !withBind || len(o.variants) < len(o.suite.order())) {
 		o.out = ""
 	}
 	return o, nil

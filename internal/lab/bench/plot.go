@@ -64,7 +64,7 @@ var bars = []struct {
 }{
 	{"TCP, mean of all flows", "Gbit/s", func(s sample) float64 { return s.total() / float64(len(flows)) / 1e9 }},
 	{"Small packets", "1000/s", func(s sample) float64 { return s.packets / 1e3 }},
-	{"Processor time", "s/GB", func(s sample) float64 { return s.cpuPerGB }},
+	{"CPU time", "s/GB", func(s sample) float64 { return s.cpuPerGB }},
 	{"Round trip under load, p99", "ms", func(s sample) float64 { return float64(s.loadP99) / 1e6 }},
 }
 

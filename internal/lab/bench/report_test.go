@@ -133,6 +133,7 @@ func TestOnlyCompleteRunsWriteUnasked(t *testing.T) {
 		{nil, defaultOut},
 		{[]string{"-rounds", "9"}, defaultOut},
 		{[]string{"-quick"}, ""},
+		{[]string{"-earlier", "meshd"}, ""},
 		{[]string{"-bind=false"}, ""},
 		{[]string{"-variants", "none,meshd"}, ""},
 		{[]string{"-quick", "-out", "x.md"}, "x.md"},

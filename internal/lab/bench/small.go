@@ -72,7 +72,7 @@ func (b bed) blast(ctx context.Context, duration time.Duration) (arrived int, er
 	return arrived, nil
 }
 
-// loaded measures round trips while four streams fill the line.
+// loaded measures round trips while four streams saturate the link.
 func (b bed) loaded(ctx context.Context, s *sample) error {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
@@ -109,7 +109,7 @@ const loadedTime = 1500 * time.Millisecond
 // small is the table of small packets, and of round trips under load.
 func (r report) small(g group) string {
 	var b strings.Builder
-	b.WriteString("\nSmall packets, and round trips while four streams fill the line; in brackets the ratio to " + g.baseline + ":\n\n" +
+	b.WriteString("\nSmall packets, and round trips while four streams saturate the link; in brackets the ratio to " + g.baseline + ":\n\n" +
 		"| variant | 1000 packets/s | CPU µs each | RTT median µs | RTT p99 µs | memory MiB |\n|---|---:|---:|---:|---:|---:|\n")
 	for _, name := range g.order {
 		fmt.Fprintf(&b, "| %s |", name)

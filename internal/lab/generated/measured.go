@@ -14,7 +14,7 @@ import (
 func Machine() string {
 	cpuinfo, _ := os.ReadFile("/proc/cpuinfo") // without it the model is unknown
 	kernel, _ := os.ReadFile("/proc/sys/kernel/osrelease")
-	return fmt.Sprintf("%s, %d processors, Linux %s, %s",
+	return fmt.Sprintf("%s, %d CPUs, Linux %s, %s",
 		model(string(cpuinfo)), runtime.NumCPU(), strings.TrimSpace(string(kernel)), runtime.Version())
 }
 

@@ -107,6 +107,7 @@ func writeReport(ctx context.Context, o options, out io.Writer) error {
 	if err := figures.WriteReport(o.report, done, figures.Options{Command: command, Day: time.Now(), Plot: "sim-growth.svg"}); err != nil {
 		return err
 	}
+	fmt.Fprintln(out, figures.Verdict(done))
 	fmt.Fprintf(out, "sim-report: %d figures, %d measured now, in %s\n", len(done), len(todo), o.report)
 	return nil
 }

@@ -13,7 +13,7 @@ import (
 func markdown(all []figure, day time.Time) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "Command: `%s`, %s.\n\n", typed(), day.Format(time.DateOnly))
-	b.WriteString("| way | runs | init to seven nodes ready, s: median (smallest to largest) | processor s of the machines | their memory, MiB |\n|---|---:|---:|---:|---:|\n")
+	b.WriteString("| method | runs | init to seven nodes ready, s: median (smallest to largest) | CPU s of the machines | their memory, MiB |\n|---|---:|---:|---:|---:|\n")
 	for _, w := range ways {
 		mine := of(all, w.name)
 		fmt.Fprintf(&b, "| %s | %d | %s | %s | %s |\n", w.name, len(mine),
@@ -24,10 +24,10 @@ func markdown(all []figure, day time.Time) string {
 	kubeinit := of(all, "kubeinit")
 	took, cpu := func(f figure) float64 { return f.took.Seconds() }, func(f figure) float64 { return f.usage.CPU.Seconds() }
 	if script := of(all, "script"); len(script) > 0 {
-		fmt.Fprintf(&b, "\nkubeinit / script, round by round: %s (goal below 1.0).\n", spreadOf(ratios(kubeinit, script, took), 2))
+		fmt.Fprintf(&b, "\nkubeinit / script, round by round: %s.\n\nGoal: below 1.0.\n", spreadOf(ratios(kubeinit, script, took), 2))
 	}
 	if before := of(all, earlier); len(before) > 0 {
-		fmt.Fprintf(&b, "\nkubeinit / earlier kubeinit, round by round: %s of the time, %s of the processors' (goal at most 1.0).\n",
+		fmt.Fprintf(&b, "\nkubeinit / earlier kubeinit, round by round: %s of the time, %s of the CPU time.\n\nGoal: at most 1.0.\n",
 			spreadOf(ratios(kubeinit, before, took), 2), spreadOf(ratios(kubeinit, before, cpu), 2))
 	}
 	b.WriteString("\n")
@@ -35,7 +35,7 @@ func markdown(all []figure, day time.Time) string {
 	for i, p := range kubeinit[0].phases {
 		fmt.Fprintf(&b, "| %s | %s |\n", p.name, spread(kubeinit, 1, func(f figure) float64 { return f.phases[i].took.Seconds() }))
 	}
-	fmt.Fprintf(&b, "\nkubeinit itself, at the operator's desk: %s s of a processor, at most %s MiB.\n",
+	fmt.Fprintf(&b, "\nkubeinit itself: %s s of CPU time, at most %s MiB.\n",
 		spread(kubeinit, 1, func(f figure) float64 { return f.own.CPU.Seconds() }),
 		spread(kubeinit, 0, func(f figure) float64 { return float64(f.own.Memory) / (1 << 20) }))
 	return b.String()

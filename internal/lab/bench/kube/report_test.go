@@ -24,7 +24,7 @@ func TestReportComparesRoundByRound(t *testing.T) {
 	got := markdown(all, time.Date(2026, 11, 23, 0, 0, 0, 0, time.UTC))
 	for _, want := range []string{
 		"| kubeinit | 3 | 50 (40 to 90) | 60 (60 to 60) | 1024 (1024 to 1024) |", "| script | 3 | 80 (50 to 100) |",
-		"round by round: 0.90 (0.50 to 1.00)", "| init | 25.0 (20.0 to 45.0) |", "1.0 (1.0 to 1.0) s of a processor, at most 50 (50 to 50) MiB", "2026-11-23",
+		"round by round: 0.90 (0.50 to 1.00)", "| init | 25.0 (20.0 to 45.0) |", "1.0 (1.0 to 1.0) s of CPU time, at most 50 (50 to 50) MiB", "2026-11-23",
 	} {
 		if !strings.Contains(got, want) {
 			t.Errorf("no %q in\n%s", want, got)

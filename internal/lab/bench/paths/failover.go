@@ -14,8 +14,8 @@ const settle = 4 * time.Second
 
 // failover lets each mishap happen in many worlds.
 func (b bench) failover(ctx context.Context) (string, error) {
-	var text strings.Builder
-	text.WriteString("| what happens | trials | p50 | p99 | longest | goal for p99 |\n|---|---:|---:|---:|---:|---|\n")
+	var text, goals strings.Builder
+	text.WriteString("| failure | trials | p50 | p99 | longest |\n|---|---:|---:|---:|---:|\n")
 	for _, m := range meshlab.Mishaps() {
 		if !strings.Contains(m.Name, *only) {
 			continue
@@ -38,8 +38,8 @@ func (b bench) failover(ctx context.Context) (string, error) {
 			return text.String(), fmt.Errorf("%s: %w", m.Name, err)
 		}
 		p99 := seconds(gaps, 99)
-		fmt.Fprintf(&text, "| %s | %d | %.2f s | %.2f s | %.2f s | %.0f s: %s |\n",
-			m.Name, len(gaps), seconds(gaps, 50), p99, seconds(gaps, 100), m.Goal.Seconds(), verdict(p99 <= m.Goal.Seconds()))
+		fmt.Fprintf(&text, "| %s | %d | %.2f s | %.2f s | %.2f s |\n", m.Name, len(gaps), seconds(gaps, 50), p99, seconds(gaps, 100))
+		goals.WriteString(goal(p99 <= m.Goal.Seconds(), "%s, p99 within %v", m.Name, m.Goal))
 	}
-	return text.String(), nil
+	return text.String() + goals.String(), nil
 }

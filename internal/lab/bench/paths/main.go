@@ -92,11 +92,13 @@ func each(ctx context.Context, n int, f func(ctx context.Context, i int) error) 
 	return g.Wait()
 }
 
-func verdict(met bool) string {
+// goal is a line that is printed, and that [generated.Replace] keeps out of the page.
+func goal(met bool, format string, args ...any) string {
+	verdict := "missed"
 	if met {
-		return "met"
+		verdict = "met"
 	}
-	return "missed"
+	return fmt.Sprintf("\nGoal: %s: %s.\n", fmt.Sprintf(format, args...), verdict)
 }
 
 // seconds is a percentile in that unit.

@@ -19,12 +19,12 @@ const relayRounds = 5
 // relay compares TCP through a relay with TCP to it and from it at the same time, in turns.
 func (b bench) relay(ctx context.Context) (string, error) {
 	sites := []meshlab.Site{{Name: "relay"}, {Name: "a", NATs: meshlab.Symmetric}, {Name: "b", NATs: meshlab.Symmetric}}
-	var text strings.Builder
-	text.WriteString("| lines | slower leg, Mbit/s | relayed, Mbit/s | ratio (smallest to largest) | goal 0.8 |\n|---|---:|---:|---:|---|\n")
+	var text, goals strings.Builder
+	text.WriteString("| links | slower leg, Mbit/s | relayed, Mbit/s | ratio (smallest to largest) |\n|---|---:|---:|---:|\n")
 	for _, l := range []struct {
 		name string
 		netlab.Link
-	}{{"100 Mbit/s", netlab.Link{Rate: 100e6}}, {"as fast as the processors", netlab.Link{}}} {
+	}{{"100 Mbit/s", netlab.Link{Rate: 100e6}}, {"CPU-bound", netlab.Link{}}} {
 		var legs, relayed, ratios []float64
 		err := b.world(ctx, sites, l.Link, func(ctx context.Context, w *meshlab.Internet) error {
 			if err := w.Connect(ctx); err != nil {
@@ -48,10 +48,11 @@ func (b bench) relay(ctx context.Context) (string, error) {
 			return text.String(), err
 		}
 		ratio := generated.Median(ratios)
-		fmt.Fprintf(&text, "| %s | %.0f | %.0f | %.2f (%.2f to %.2f) | %s |\n",
-			l.name, generated.Median(legs), generated.Median(relayed), ratio, slices.Min(ratios), slices.Max(ratios), verdict(ratio >= 0.8))
+		fmt.Fprintf(&text, "| %s | %.0f | %.0f | %.2f (%.2f to %.2f) |\n",
+			l.name, generated.Median(legs), generated.Median(relayed), ratio, slices.Min(ratios), slices.Max(ratios))
+		goals.WriteString(goal(ratio >= 0.8, "%s, a ratio of 0.8", l.name))
 	}
-	return text.String(), nil
+	return text.String() + goals.String(), nil
 }
 
 // slowest sends from each host to the next at once, and returns the least that arrived, in Mbit/s.

@@ -73,10 +73,11 @@ func (b bench) replay(ctx context.Context) (string, error) {
 }
 
 func (f *felt) beside(replayed *felt) string {
-	var b strings.Builder
-	b.WriteString("| | recorded world | replay | may differ by | goal is |\n|---|---:|---:|---:|---|\n")
+	var b, goals strings.Builder
+	b.WriteString("| | recorded network | replay |\n|---|---:|---:|\n")
 	row := func(what string, allowed float64, of func(*felt) float64) {
-		fmt.Fprintf(&b, "| %s | %.2f | %.2f | %.2f | %s |\n", what, of(f), of(replayed), allowed, verdict(math.Abs(of(f)-of(replayed)) <= allowed))
+		fmt.Fprintf(&b, "| %s | %.2f | %.2f |\n", what, of(f), of(replayed))
+		goals.WriteString(goal(math.Abs(of(f)-of(replayed)) <= allowed, "%s, within %.2f", what, allowed))
 	}
 	for i, c := range hidden.Changes {
 		row(c.From+"–"+c.To+", round trip, ms", 1, func(f *felt) float64 { return ms(median(f.arrivals[2*i]) + median(f.arrivals[2*i+1])) })
@@ -90,7 +91,7 @@ func (f *felt) beside(replayed *felt) string {
 		of := func(f *felt) float64 { return ms(generated.Percentile(f.writes, p)) }
 		row(fmt.Sprintf("write to etcd, p%d, ms", p), of(f)/10, of)
 	}
-	return b.String()
+	return b.String() + goals.String()
 }
 
 func (f *felt) feel(ctx context.Context, w *meshlab.Internet) error {

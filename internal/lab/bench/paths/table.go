@@ -130,7 +130,7 @@ func (b bench) table(ctx context.Context) (string, error) {
 	}
 	count := func(mark string) int { return strings.Count(rows.String(), mark) }
 	return fmt.Sprintf("| |%s\n|---|%s\n%s\nAll %d pairs have a path: %d direct (●), %d relayed because there is no direct one (○), %d although there is (✗).\n"+
-		"Time to the first packet: p50 %.2f s, p99 %.2f s, longest %.2f s; goal of 3 s for p99: %s.\n",
+		"Time to the first packet: p50 %.2f s, p99 %.2f s, longest %.2f s.\n%s",
 		&head, strings.Repeat(":-:|", len(all)), &rows, len(pairs), count("●"), count("○"), count("✗"),
-		seconds(times, 50), seconds(times, 99), seconds(times, 100), verdict(seconds(times, 99) <= 3)), nil
+		seconds(times, 50), seconds(times, 99), seconds(times, 100), goal(seconds(times, 99) <= 3, "p99 within 3 s")), nil
 }

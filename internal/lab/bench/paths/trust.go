@@ -30,8 +30,8 @@ func (b bench) rollover(ctx context.Context) (string, error) {
 			return "", err
 		}
 	}
-	return fmt.Sprintf("Longest gap of a TCP transfer while every key of five gateways, %v apart, is replaced, in each of %d meshes:\n%v. Goal 1 s: %s.\n",
-		4*line.Delay, len(gaps), gaps, verdict(slices.Max(gaps) <= time.Second)), nil
+	return fmt.Sprintf("While all keys of five gateways, %v apart, are rotated, a TCP transfer stalls for at most %.2f to %.2f s (%d meshes).\n%s",
+		4*line.Delay, slices.Min(gaps).Seconds(), slices.Max(gaps).Seconds(), len(gaps), goal(slices.Max(gaps) <= time.Second, "a gap of 1 s at most")), nil
 }
 
 // policy compares TCP without a policy and with a long one, in turns.
@@ -55,6 +55,6 @@ func (b bench) policy(ctx context.Context) (string, error) {
 		return "", err
 	}
 	ratio := generated.Median(ratios)
-	return fmt.Sprintf("With 1,000 rules at both gateways TCP has %.3f of its throughput without a policy (median of %d rounds, %.2f to %.2f).\nGoal 0.95: %s.\n",
-		ratio, len(ratios), slices.Min(ratios), slices.Max(ratios), verdict(ratio >= 0.95)), nil
+	return fmt.Sprintf("With 1,000 rules at both gateways TCP has %.3f of its throughput without a policy (median of %d rounds, %.2f to %.2f).\n%s",
+		ratio, len(ratios), slices.Min(ratios), slices.Max(ratios), goal(ratio >= 0.95, "a ratio of 0.95")), nil
 }

@@ -98,6 +98,6 @@ func (b bench) unimpaired(ctx context.Context) (_ string, err error) {
 		r := slices.Sorted(slices.Values(ratios[i]))
 		fmt.Fprintf(&text, "| %s | %.0f | %.3f (%.2f to %.2f) |\n", c.name, generated.Median(rates[i]), generated.Median(r), r[len(r)/4], r[3*len(r)/4])
 	}
-	fmt.Fprintf(&text, "\nGoal 0.97 while nothing is impaired: %s.\n", verdict(generated.Median(ratios[1]) >= 0.97))
+	text.WriteString(goal(generated.Median(ratios[1]) >= 0.97, "a ratio of 0.97 while nothing is impaired"))
 	return text.String(), nil
 }

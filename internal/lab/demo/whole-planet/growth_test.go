@@ -93,7 +93,7 @@ func TestGrowth(t *testing.T) {
 	fmt.Print("\n", table)
 	text, err := json.MarshalIndent(all, "", "  ")
 	if err := errors.Join(err, os.MkdirAll(*out, 0o755), os.WriteFile(file, text, 0o644), os.WriteFile(filepath.Join(*out, "planet.md"), []byte(table), 0o644),
-		plot.Plot{Title: "The planet in one process", X: "gateways", Y: "virtual seconds, or kbit/s", Lines: lines}.Save(filepath.Join(*out, "planet.svg"))); err != nil {
+		plot.Plot{Title: "Control plane scalability", X: "gateways", Y: "virtual seconds, or kbit/s", Lines: lines}.Save(filepath.Join(*out, "planet.svg"))); err != nil {
 		t.Fatal(err)
 	}
 }

@@ -248,8 +248,8 @@ func TestReportReplacesOnlyItsOwnPlace(t *testing.T) {
 			t.Errorf("%q is missing in\n%s", want, got)
 		}
 	}
-	if strings.Contains(got, "old") || strings.Count(got, "Goals of") != 1 {
-		t.Errorf("something older is left in\n%s", got)
+	if strings.Contains(got, "old") || strings.Count(got, "Command: `make sim-report`") != 2 || strings.Contains(got, "Goal") { // that of WriteReport and that of WriteReal
+		t.Errorf("something older, or a verdict, is in\n%s", got)
 	}
 	checkSVG(t, filepath.Join(filepath.Dir(doc), "plot.svg"))
 }

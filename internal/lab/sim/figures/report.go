@@ -50,8 +50,7 @@ const (
 // plot. Figures of Real and Model are left to WriteReal.
 func WriteReport(doc string, figures []Figure, o Options) error {
 	var b strings.Builder
-	fmt.Fprintf(&b, "Command: `%s`, %s.%s\n", o.Command, o.Day.Format(time.DateOnly), measuredCode(figures))
-	b.WriteString(goalTable(figures))
+	fmt.Fprintf(&b, "Command: `%s`, %s.\n", o.Command, o.Day.Format(time.DateOnly))
 	for _, s := range scenarios {
 		b.WriteString(scenarioTable(figures, s))
 	}
@@ -86,6 +85,12 @@ func WriteReal(doc string, figures []Figure, o Options) error {
 	return generated.Write(doc, realTarget, b.String())
 }
 
+// Verdict says which revisions were measured and which goals they met. It is for
+// the terminal, not for the document.
+func Verdict(figures []Figure) string {
+	return measuredCode(figures) + goalTable(figures)
+}
+
 // measuredCode names the revisions that figures are of, as far as they are known.
 func measuredCode(figures []Figure) string {
 	var codes []string
@@ -98,7 +103,7 @@ func measuredCode(figures []Figure) string {
 		return ""
 	}
 	slices.Sort(codes)
-	return " Measured: " + strings.Join(slices.Compact(codes), ", ") + "."
+	return "Measured: " + strings.Join(slices.Compact(codes), ", ") + ".\n"
 }
 
 // goalTable holds what was measured against the goals.
