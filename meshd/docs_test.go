@@ -20,14 +20,16 @@ func readDoc(t *testing.T, name string) string {
 }
 
 func TestDocumentedConfigurationHasNoFaults(t *testing.T) {
-	blocks := strings.Split(readDoc(t, "configuration.md"), "```yaml\n")[1:]
-	if len(blocks) < 2 {
-		t.Fatalf("docs/configuration.md has %d yaml blocks, want that of everything and that of attachments", len(blocks))
-	}
-	for _, block := range blocks {
-		text, _, _ := strings.Cut(block, "```")
-		if _, err := conf.Parse("docs/configuration.md", []byte(text)); err != nil {
-			t.Error(err)
+	for name, least := range map[string]int{"configuration.md": 3, "wireguard.md": 2, "keepalived.md": 1, "testbed.md": 1} {
+		blocks := strings.Split(readDoc(t, name), "```yaml\n")[1:]
+		if len(blocks) < least {
+			t.Errorf("docs/%s has %d yaml blocks, want at least %d", name, len(blocks), least)
+		}
+		for _, block := range blocks {
+			text, _, _ := strings.Cut(block, "```")
+			if _, err := conf.Parse("docs/"+name, []byte(text)); err != nil {
+				t.Error(err)
+			}
 		}
 	}
 }
@@ -35,15 +37,15 @@ func TestDocumentedConfigurationHasNoFaults(t *testing.T) {
 func TestDocumentedCommandsAndFlagsExist(t *testing.T) {
 	command := regexp.MustCompile("(?:^|[`$;&] *|    )meshd ([a-z]+)([^\n`|#&]*)")
 	flag := regexp.MustCompile(`--([a-z-]+)`)
-	for _, name := range []string{"configuration.md", "operations.md", "trust.md", "organisations.md", "policy.md"} {
+	for _, name := range []string{
+		"../README.md", "tutorial.md", "configuration.md", "operations.md", "troubleshooting.md", "upgrading.md", "trust.md",
+		"organisations.md", "policy.md", "keepalived.md", "nat.md", "wireguard.md", "testbed.md", "security.md",
+	} {
 		matches := command.FindAllStringSubmatch(readDoc(t, name), -1)
 		if len(matches) < 3 {
 			t.Errorf("docs/%s: found %d commands, want more", name, len(matches))
 		}
 		for _, m := range matches {
-			if m[1] == "is" { // "meshd is not running here", a message
-				continue
-			}
 			root := newRoot()
 			root.InitDefaultCompletionCmd()
 			cmd, _, err := root.Find(append(m[1:2:2], strings.Fields(m[2])...)) // with subcommands
