@@ -1,4 +1,5 @@
-// Package doctest checks that what pages and comments point at is there.
+// Package doctest checks the manual: its links, its index, its terms, and that
+// what it quotes from the code exists.
 package doctest
 
 import (
@@ -38,15 +39,25 @@ func texts(t *testing.T, extension string) map[string]string {
 }
 
 var (
+	fenced     = regexp.MustCompile("(?ms)^```.*?^```$")
 	heading    = regexp.MustCompile(`(?m)^#+ (.+)$`)
 	unanchored = regexp.MustCompile(`[^\p{L}\p{N} _-]`)
 )
 
+// headings are those of a page, in order; a comment in a code block is none.
+func headings(page string) []string {
+	var out []string
+	for _, h := range heading.FindAllStringSubmatch(fenced.ReplaceAllString(page, ""), -1) {
+		out = append(out, h[1])
+	}
+	return out
+}
+
 // anchors are those that a hosting service makes of the headings of a page.
 func anchors(page string) map[string]bool {
 	out := make(map[string]bool)
-	for _, h := range heading.FindAllStringSubmatch(page, -1) {
-		out[strings.ReplaceAll(unanchored.ReplaceAllString(strings.ToLower(h[1]), ""), " ", "-")] = true
+	for _, h := range headings(page) {
+		out[strings.ReplaceAll(unanchored.ReplaceAllString(strings.ToLower(h), ""), " ", "-")] = true
 	}
 	return out
 }
@@ -57,7 +68,7 @@ func TestLinksOfPagesLeadSomewhere(t *testing.T) {
 	for name, page := range pages {
 		for _, m := range link.FindAllStringSubmatch(page, -1) {
 			target, anchor, _ := strings.Cut(m[1], "#")
-			if strings.Contains(target, ":") { // somebody else's page
+			if strings.Contains(target, ":") { // an external page
 				continue
 			}
 			path := name
@@ -93,7 +104,7 @@ func TestCommentsCitePagesAndHeadingsThatExist(t *testing.T) {
 				t.Errorf("%s cites %s, which is not there", name, m[1])
 			case m[2] != "" && !strings.Contains(page, "\n## "+m[2]+". "):
 				t.Errorf("%s cites section %s of %s, which has none", name, m[2], m[1])
-			case m[3] != "" && !slices.ContainsFunc(heading.FindAllStringSubmatch(page, -1), func(h []string) bool { return strings.HasPrefix(m[3]+" ", h[1]+" ") }):
+			case m[3] != "" && !slices.ContainsFunc(headings(page), func(h string) bool { return strings.HasPrefix(m[3]+" ", h+" ") }):
 				t.Errorf("%s cites %q, no heading of %s", name, m[3], m[1])
 			}
 		}

@@ -1,0 +1,186 @@
+package doctest
+
+import (
+	"go/scanner"
+	"go/token"
+	"maps"
+	"os"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"testing"
+)
+
+// manual returns the pages that users read, by their path in the repository.
+func manual(t *testing.T) map[string]string {
+	t.Helper()
+	pages := texts(t, ".md")
+	maps.DeleteFunc(pages, func(name, _ string) bool {
+		return !strings.HasPrefix(name, "docs/") && !slices.Contains([]string{"README.md", "CHANGELOG.md", "SECURITY.md"}, name)
+	})
+	return pages
+}
+
+var (
+	codeSpan = regexp.MustCompile("`[^`]*`")
+	notProse = regexp.MustCompile(`(?m)^    .*$|\]\([^)]*\)`) // indented code and link targets
+)
+
+// prose is a page without code and link targets, on one line.
+func prose(page string) string {
+	page = notProse.ReplaceAllString(fenced.ReplaceAllString(page, ""), "")
+	return strings.Join(strings.Fields(codeSpan.ReplaceAllString(page, "")), " ")
+}
+
+func TestIndexHasFourPartsAndEveryPage(t *testing.T) {
+	pages := manual(t)
+	want := []string{"Tutorials", "How-to guides", "Reference", "Explanation"}
+	if got := headings(pages["docs/README.md"])[1:]; !slices.Equal(got, want) {
+		t.Errorf("docs/README.md has the parts %q, want %q", got, want)
+	}
+	for name := range pages {
+		index := path.Join(path.Dir(name), "README.md")
+		if strings.HasPrefix(name, "docs/") && name != index && !strings.Contains(pages[index], "]("+path.Base(name)+")") {
+			t.Errorf("%s does not list %s", index, name)
+		}
+	}
+}
+
+// A network engineer who searches for the usual name of a feature finds the page about it.
+func TestStandardTermsLeadToTheirPage(t *testing.T) {
+	pages := manual(t)
+	for name, terms := range map[string]struct{ inHeading, inText []string }{
+		"README.md":        {nil, []string{"site-to-site mesh VPN", "WireGuard", "audit"}},
+		"docs/concepts.md": {[]string{"glossary"}, []string{"subnet", "VPN", "path", "route", "uplink", "probe", "validated", "enrolment", "active gateway", "finding", "fix"}},
+		"docs/nat.md": {
+			[]string{"NAT traversal", "hole punching", "STUN", "CGNAT", "relay", "failover", "multi-WAN", "uplink failover", "endpoint discovery", "port mapping", "MTU", "fragmentation", "hold-down", "backoff"},
+			[]string{"next hop", "symmetric NAT"},
+		},
+		"docs/keepalived.md":      {[]string{"high availability", "VRRP", "failover", "standby", "drain"}, []string{"hold-down"}},
+		"docs/policy.md":          {[]string{"access control", "ACL"}, []string{"firewall"}},
+		"docs/trust.md":           {[]string{"certificate", "revocation", "revoke", "key rotation", "recovery", "audit log"}, []string{"certificate authority", "root CA", "intermediate CA", "renew", "replicate"}},
+		"docs/organisations.md":   {[]string{"offline root CA", "multi-party", "M of N"}, []string{"certificate signing request"}},
+		"docs/security.md":        {[]string{"threat model", "audit", "attacker", "post-quantum"}, []string{"unauthenticated host", "denial of service"}},
+		"docs/requirements.md":    {[]string{"requirements", "ports", "firewall", "IPv6", "dual-stack"}, nil},
+		"docs/troubleshooting.md": {[]string{"troubleshooting", "clock skew", "latency", "MTU"}, []string{"fix"}},
+		"docs/operations.md":      {[]string{"systemd", "monitor", "logs", "subnet", "back up"}, nil},
+		"docs/upgrading.md":       {[]string{"rolling upgrade", "downgrade", "rollback"}, nil},
+		"docs/testbed.md":         {[]string{"WAN emulation", "latency", "loss", "bandwidth"}, nil},
+		"docs/performance.md":     {[]string{"throughput", "latency", "CPU", "scalability"}, nil},
+		"docs/comparison.md":      {[]string{"Tailscale", "NetBird", "Nebula", "kubespray"}, nil},
+		"docs/protocol.md":        {nil, []string{"fragment", "failure report", "encrypted"}},
+	} {
+		var titles, text string
+		for other, page := range pages {
+			if ok, _ := path.Match(name, other); ok && (name == other || !strings.HasSuffix(other, "-commands.md")) {
+				titles += strings.Join(headings(page), "\n") + "\n"
+				text += prose(page) + "\n"
+			}
+		}
+		for _, term := range terms.inHeading {
+			if !hasTerm(titles, term) {
+				t.Errorf("%s: no title or heading has %q", name, term)
+			}
+		}
+		for _, term := range terms.inText {
+			if !hasTerm(text, term) {
+				t.Errorf("%s never says %q", name, term)
+			}
+		}
+	}
+}
+
+// hasTerm reports whether a word of text begins with term, in any case.
+func hasTerm(text, term string) bool {
+	return regexp.MustCompile(`(?i)\b` + regexp.QuoteMeta(term)).MatchString(text)
+}
+
+func TestManualHasNoBookkeeping(t *testing.T) {
+	var (
+		hash    = regexp.MustCompile(`\b([0-9a-f]{7,12}|[0-9a-f]{40})\b`)
+		verdict = regexp.MustCompile(`(?im)^goals?\b.*|\bgoal\b.*\b(met|missed)\b|[|:] (met|missed) \|`)
+	)
+	for name, page := range manual(t) {
+		for _, word := range hash.FindAllString(fenced.ReplaceAllString(page, ""), -1) {
+			if strings.ContainsAny(word, "abcdef") && strings.ContainsAny(word, "0123456789") && word != "ed25519" {
+				t.Errorf("%s has the commit hash %s; want the number of a release", name, word)
+			}
+		}
+		if line := verdict.FindString(page); line != "" {
+			t.Errorf("%s has the verdict %q; want the figure alone", name, line)
+		}
+	}
+}
+
+// tokens returns the text of all tokens of a kind in the non-test Go files below some directories.
+func tokens(t *testing.T, kind token.Token, dirs ...string) []string {
+	t.Helper()
+	var out []string
+	for name, code := range texts(t, ".go") {
+		if strings.HasSuffix(name, "_test.go") || !slices.ContainsFunc(dirs, func(dir string) bool { return strings.HasPrefix(name, dir+"/") }) {
+			continue
+		}
+		var s scanner.Scanner
+		s.Init(token.NewFileSet().AddFile(name, -1, len(code)), []byte(code), nil, 0)
+		for _, tok, text := s.Scan(); tok != token.EOF; _, tok, text = s.Scan() {
+			if tok != kind {
+				continue
+			}
+			if kind == token.STRING {
+				text, _ = strconv.Unquote(text) // it compiles
+			}
+			out = append(out, text)
+		}
+	}
+	return out
+}
+
+// Users search the page for the message that they see. The first column of a table headed "message" quotes them.
+func TestTroubleshootingQuotesRealMessages(t *testing.T) {
+	messages := strings.Join(tokens(t, token.STRING, "meshd", "overlay"), "")
+	quoted := 0
+	for _, table := range regexp.MustCompile(`(?m)^\| message \|.*\n(\|.*\n)+`).FindAllString(manual(t)["docs/troubleshooting.md"], -1) {
+		for row := range strings.Lines(table) {
+			for _, span := range codeSpan.FindAllString(strings.Split(row, "|")[1], -1) {
+				quoted++
+				if !strings.Contains(messages, strings.Trim(span, "`")) {
+					t.Errorf("docs/troubleshooting.md quotes %s, which is in no message of meshd or overlay", span)
+				}
+			}
+		}
+	}
+	if quoted < 20 {
+		t.Errorf("found %d quoted messages, want at least 20", quoted)
+	}
+}
+
+func TestLibraryGuideNamesRealIdentifiers(t *testing.T) {
+	declared := tokens(t, token.IDENT, "overlay", "planet")
+	used := regexp.MustCompile(`\b(?:overlay|overlaytest|planet|[Mm]esh|w)\.([A-Z]\w*)`)
+	pages := manual(t)
+	for _, name := range []string{"README.md", "docs/library.md", "docs/testbed.md"} {
+		for _, m := range used.FindAllStringSubmatch(pages[name], -1) {
+			if !slices.Contains(declared, m[1]) {
+				t.Errorf("%s names %s, which is not in the code", name, m[0])
+			}
+		}
+	}
+}
+
+func TestMakeTargetsExist(t *testing.T) {
+	makefile, err := os.ReadFile(filepath.Join(root, "Makefile"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	target := regexp.MustCompile("(?m)(?:`|^    |generated by )make ([a-z][a-z0-9-]*)")
+	for name, page := range manual(t) {
+		for _, m := range target.FindAllStringSubmatch(page, -1) {
+			if !strings.Contains(string(makefile), "\n"+m[1]+":") {
+				t.Errorf("%s: the Makefile has no target %s", name, m[1])
+			}
+		}
+	}
+}
