@@ -1,0 +1,200 @@
+package router
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+)
+
+// firewall maintains the mesh's nftables table and warns of foreign rules that block the mesh. A failure degrades the
+// gateway without stopping it: a missing kernel feature shows only with the first rule, and contention is transient.
+type firewall struct {
+	link   string
+	report *telemetry.Reporter
+	table  *fw.Firewall // nil: nftables is left alone
+
+	repair, diagnose loop.Trigger
+	lans             atomic.Pointer[[]netip.Prefix]
+	denies           atomic.Bool // the ACL has a deny rule
+	last             *fw.Desired // used by apply and setFilter only
+}
+
+const (
+	// rulesPause is the minimum interval between two checks of the ruleset.
+	rulesPause = 100 * time.Millisecond
+	// rulesRetry is the pause after a failure.
+	rulesRetry = 5 * time.Second
+	// rulesShare bounds the CPU time for large rulesets: the pause is this many times the duration of the last check.
+	rulesShare = 20
+)
+
+// openFirewall deletes the table of the last run or, with cfg.Adopt, keeps it until it is replaced.
+func openFirewall(cfg Config) (*firewall, error) {
+	f := &firewall{link: cfg.Interface, report: cfg.Report, repair: loop.NewTrigger(), diagnose: loop.NewTrigger()}
+	if cfg.KeepHost {
+		return f, nil
+	}
+	table, err := fw.Open(fw.Config{Link: f.link, Keep: cfg.Adopt, Logger: f.report.Log})
+	switch {
+	case errors.Is(err, errors.ErrUnsupported):
+		f.warn(err)
+	case err != nil:
+		return nil, err
+	default:
+		f.table = table
+	}
+	return f, nil
+}
+
+// apply installs the table. run keeps it intact.
+func (f *firewall) apply(want fw.Desired) {
+	f.last = &want
+	f.denies.Store(want.Policy.Denies())
+	if f.table != nil {
+		f.warn(f.table.Apply(want))
+	} else {
+		f.warnUnenforced(errors.New("it needs nftables, without keepHost"))
+	}
+	f.lans.Store(&want.Prefixes)
+	f.diagnose.Fire()
+}
+
+// setFilter changes only the ACL.
+func (f *firewall) setFilter(filter policy.Filter) {
+	if f.last != nil && filter.Denies() {
+		want := *f.last
+		want.Policy = filter
+		f.apply(want)
+	}
+}
+
+func (f *firewall) warnUnenforced(err error) {
+	if !f.denies.Load() {
+		err = nil
+	}
+	f.report.WarnIf("firewall policy", "the policy of this organisation is NOT enforced here", err)
+}
+
+// warn sets or clears the warnings about a missing table. It returns the pause until a retry, or 0 for none.
+func (f *firewall) warn(err error) time.Duration {
+	f.warnUnenforced(err)
+	f.report.WarnIf("firewall", "tcp segments are not clamped, so hosts with broken path mtu discovery may stall, "+
+		"and other sites can reach networks that this gateway does not announce", err)
+	if err == nil {
+		return 0
+	}
+	if c, ok := errors.AsType[*fw.ContestedError](err); ok {
+		return c.Wait
+	}
+	return rulesRetry
+}
+
+// run repairs the table and checks foreign rules whenever the ruleset changes, until ctx ends.
+func (f *firewall) run(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() {
+		err := fw.Watch(ctx, func() { f.repair.Fire(); f.diagnose.Fire() })
+		if ctx.Err() == nil {
+			f.report.Log.Warn("cannot watch the firewall; changes are detected late", "err", err)
+		}
+	})
+	wg.Go(func() {
+		for {
+			began := time.Now()
+			f.checkForeignRules()
+			f.checkPolicyRouting()
+			if !waitForRules(ctx, f.diagnose, max(rulesPause, rulesShare*time.Since(began)), 0) {
+				return
+			}
+		}
+	})
+	if f.table == nil {
+		return
+	}
+	for waitForRules(ctx, f.repair, rulesPause, f.warn(f.table.Repair())) {
+	}
+}
+
+// waitForRules waits for changed, or for retry unless that is 0, but at least for pause. It returns false if ctx ends.
+func waitForRules(ctx context.Context, changed loop.Trigger, pause, retry time.Duration) bool {
+	var again <-chan time.Time
+	if retry > 0 {
+		again = time.After(retry)
+	}
+	if !loop.Sleep(ctx, pause) {
+		return false
+	}
+	select {
+	case <-ctx.Done():
+		return false
+	case <-changed:
+	case <-again:
+	}
+	return true
+}
+
+// checkForeignRules warns of other firewalls that drop what this gateway forwards.
+func (f *firewall) checkForeignRules() {
+	findings, err := fw.Diagnose(f.link)
+	if err != nil {
+		f.report.Log.Debug("cannot read foreign firewalls", "err", err)
+		if len(findings) == 0 {
+			return // keep the last warning
+		}
+	}
+	f.report.Warn("foreign firewall", listFindings("a firewall of this host drops forwarded packets: ", findings))
+}
+
+// checkPolicyRouting warns of routing rules that divert packets from the overlay.
+func (f *firewall) checkPolicyRouting() {
+	lans := f.lans.Load()
+	if lans == nil {
+		return
+	}
+	found, err := hostnet.Diverted(f.link, *lans, f.marks)
+	if err != nil {
+		f.report.Log.Debug("cannot read policy routing", "err", err)
+		return
+	}
+	f.report.Warn("policy routing", listFindings("policy routing of this host leads packets past the mesh: ", found))
+}
+
+// listFindings returns the text of a warning, which is empty without findings.
+func listFindings[T fmt.Stringer](heading string, findings []T) string {
+	if len(findings) == 0 {
+		return ""
+	}
+	var texts []string
+	for _, finding := range findings {
+		texts = append(texts, finding.String())
+	}
+	return heading + strings.Join(texts, " · ")
+}
+
+// marks returns the fwmark bits that rules of this host can set.
+func (f *firewall) marks() uint32 {
+	bits, err := fw.Marks(f.link)
+	if err != nil {
+		f.report.Log.Debug("cannot read packet marks", "err", err)
+	}
+	return bits
+}
+
+func (f *firewall) close() error {
+	if f.table == nil {
+		return nil
+	}
+	return f.table.Close()
+}

@@ -1,0 +1,222 @@
+package router
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/policy"
+)
+
+// kernel is the Host of a gateway with a TUN device. It uses netlink and nftables.
+type kernel struct {
+	cfg        Config
+	net        *hostnet.Host
+	fw         *firewall
+	attached   attachments
+	leaks      leakGuard
+	own        ownAddresses
+	kernelPort atomic.Pointer[uint16] // nil unless the kernel's WireGuard is the data path
+
+	mu     sync.Mutex // guards all below
+	facts  hostnet.Facts
+	wanted []Attachment
+}
+
+func openKernel(cfg Config) (Host, error) {
+	if cfg.Dir == "" {
+		return nil, errors.New("device tun: want a store in a directory, for the journal of host settings")
+	}
+	dir, log := filepath.Clean(cfg.Dir), cfg.Report.Log
+	host, err := hostnet.Open(hostnet.Config{Link: cfg.Interface, Journal: filepath.Join(dir, "hostnet.journal"), Keep: cfg.Adopt, Logger: log})
+	if err != nil {
+		return nil, err
+	}
+	h := &kernel{
+		cfg: cfg, net: host, attached: attachments{dir: dir, log: log, hosts: make(map[string]*hostnet.Host)},
+		leaks: leakGuard{guard: hostnet.NewGuard(cfg.Interface, log), log: log},
+	}
+	if err := h.attached.cleanUp(); err != nil {
+		return nil, errors.Join(err, host.Close())
+	}
+	if h.fw, err = openFirewall(cfg); err != nil {
+		return nil, errors.Join(err, host.Close())
+	}
+	if err := h.refresh(); err != nil {
+		return nil, errors.Join(err, h.Close(false))
+	}
+	return h, nil
+}
+
+// refresh reads the interfaces and routes again.
+func (h *kernel) refresh() error {
+	facts, err := h.net.Facts()
+	if err != nil {
+		return err
+	}
+	h.mu.Lock()
+	h.facts = facts
+	h.mu.Unlock()
+	return nil
+}
+
+func (h *kernel) Facts() hostnet.Facts {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.facts
+}
+
+func (h *kernel) Managed() bool                              { return true }
+func (h *kernel) Keeps(addr netip.Addr, p netip.Prefix) bool { return h.Facts().Keeps(addr, p) }
+func (h *kernel) SetFilter(f policy.Filter)                  { h.fw.setFilter(f) }
+func (h *kernel) SetUplinks(to map[netip.Addr]hostnet.Way)   { h.net.Detour(to) }
+
+func (h *kernel) SetKernelPort(port uint16) {
+	if port != 0 {
+		h.kernelPort.Store(&port)
+	}
+}
+
+func (h *kernel) Candidates() []netip.Addr {
+	if h.cfg.LocalAddrs != nil {
+		return h.cfg.LocalAddrs()
+	}
+	return withoutAttached(h.Facts(), h.attachments()).Candidates()
+}
+
+func (h *kernel) OnLink(addr netip.Addr) bool {
+	for _, i := range h.Facts().Interfaces {
+		if i.Ours || i.Loopback {
+			continue
+		}
+		for _, a := range i.Addresses {
+			if a.Prefix.Masked().Contains(addr) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (h *kernel) Collision(p netip.Prefix) (string, bool) {
+	r, collides := h.Facts().Collision(p)
+	if !collides {
+		return "", false
+	}
+	return fmt.Sprintf("collides with %v on %s of this host", r.Prefix, r.Interface), true
+}
+
+func (h *kernel) Bypasses(addr netip.Addr) bool {
+	f := h.Facts()
+	return f.HasWay(addr) || f.Alone(addr)
+}
+
+func (h *kernel) SetBypass(ctx context.Context, facts hostnet.Facts, endpoints []netip.Addr, prefixes []netip.Prefix) (bool, error) {
+	ports := []uint16{h.cfg.Port.LocalPort()}
+	if inner := h.kernelPort.Load(); inner != nil {
+		ports = append(ports, *inner)
+	}
+	changed, err := h.net.Steer(ctx, facts, ports, endpoints, prefixes)
+	if changed && ctx.Err() == nil && !errors.Is(err, hostnet.ErrClosed) {
+		err = errors.Join(err, h.refresh())
+	}
+	return changed, err
+}
+
+func (h *kernel) Apply(ctx context.Context, want State) error {
+	if err := h.refresh(); err != nil {
+		return err
+	}
+	attached := h.attachments()
+	errs := []error{h.attached.apply(ctx, attached, h.Facts().IPv6)}
+	if len(attached) > 0 { // announced prefixes may lie behind them
+		if err := h.refresh(); err != nil {
+			return errors.Join(append(errs, err)...)
+		}
+	}
+	facts := h.Facts()
+	d := hostnet.Desired{MTU: want.MTU}
+	if facts.IPv6 {
+		d.Addresses = []netip.Prefix{netip.PrefixFrom(want.Overlay, 128)}
+		h.cfg.Report.Warn("ipv6", "")
+	} else {
+		h.cfg.Report.Warn("ipv6", "ipv6 is switched off on this host: overlay addresses and ipv6 prefixes do not work here; ipv4 does")
+	}
+	if own := overlaySource(facts, want.Announced); own.IsValid() {
+		d.Addresses = append(d.Addresses, cidr.Host(own))
+	}
+	v4, v6 := ownSources(facts, want.Announced)
+	for _, p := range want.Routes {
+		if p.Addr().Is6() && !facts.IPv6 {
+			continue
+		}
+		source := v4
+		if p.Addr().Is6() {
+			source = v6
+		}
+		d.Routes = append(d.Routes, hostnet.Route{Prefix: p, Source: source, MTU: want.RouteMTU[p]})
+	}
+	for _, r := range want.LAN {
+		if r.Prefix.Addr().Is4() || facts.IPv6 {
+			d.LAN = append(d.LAN, r)
+		}
+	}
+	if !h.cfg.KeepHost {
+		enableForwarding(&d, facts, want.Announced)
+	}
+	errs = append(errs, h.setUnreachable(facts, want), h.net.Apply(ctx, d))
+	h.leaks.flushMisrouted(slices.Concat(want.Routes, want.Announced), append(slices.Clone(want.Announced), d.Addresses...))
+	rules := fw.Desired{MTU: want.MTU, Restrict: true, Prefixes: want.Announced, Address: want.Overlay, Attached: clampRules(attached)}
+	if inner := h.kernelPort.Load(); inner != nil {
+		rules.Ports = fw.Ports{Outer: h.cfg.Port.LocalPort(), Inner: *inner}
+	}
+	rules.Unjoined, rules.Policy = h.cfg.Port.Narrow(), want.Filter
+	if h.updateOwnAddresses(facts, want.Announced) && v4.IsValid() {
+		rules.Source, rules.Guests, rules.Far = v4, connectedIPv4(facts), firstIPv4(want.Routes)
+	}
+	h.fw.apply(rules)
+	return errors.Join(errs...)
+}
+
+// enableForwarding adds forwarding between the overlay and the interfaces that lead to the announced prefixes or to
+// the next hops of LAN routes.
+func enableForwarding(d *hostnet.Desired, facts hostnet.Facts, announced []netip.Prefix) {
+	add := func(i hostnet.Interface) {
+		if !slices.Contains(d.Forward, i.Name) {
+			d.Forward = append(d.Forward, i.Name)
+		}
+	}
+	for _, p := range announced {
+		for _, i := range facts.InterfaceFor(p) {
+			add(i)
+		}
+		d.Forward4 = d.Forward4 || p.Addr().Is4()
+		d.Forward6 = d.Forward6 || p.Addr().Is6() && facts.IPv6
+	}
+	for _, r := range d.LAN {
+		if i, err := facts.OnLink(r.Via); err == nil {
+			add(i)
+		}
+	}
+}
+
+func (h *kernel) Run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	wg.Go(func() { h.fw.run(ctx) })
+	return h.net.Watch(ctx, h.cfg.Listener.HostChanged)
+}
+
+func (h *kernel) Close(restart bool) error {
+	return errors.Join(h.fw.close(), h.attached.close(), h.net.Close(), h.leaks.close(restart))
+}
