@@ -1,14 +1,12 @@
 package main
 
 import (
-	"flag"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/cli/clitest"
+	"github.com/planetmesh/planetmesh/internal/golden"
 )
 
-var update = flag.Bool("update", false, "rewrite generated pages")
-
 func TestCommandReferenceIsCurrent(t *testing.T) {
-	clitest.Reference(t, newRoot(), "../docs/kubeinit-commands.md", *update)
+	clitest.Reference(t, newRoot(), "../docs/kubeinit-commands.md", golden.Updating())
 }

@@ -4,8 +4,9 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/cli/clitest"
+	"github.com/planetmesh/planetmesh/internal/golden"
 )
 
 func TestCommandReferenceIsCurrent(t *testing.T) {
-	clitest.Reference(t, newRoot(), "../docs/meshd-commands.md", *update)
+	clitest.Reference(t, newRoot(), "../docs/meshd-commands.md", golden.Updating())
 }

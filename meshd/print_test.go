@@ -2,44 +2,26 @@ package main
 
 import (
 	"bytes"
-	"flag"
 	"io"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 	"unicode/utf8"
 
-	"github.com/google/go-cmp/cmp"
-
+	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-var update = flag.Bool("update", false, "rewrite golden files")
-
-// golden compares what write writes with a file in testdata.
-func golden(t *testing.T, name string, write func(w io.Writer)) {
+// checkGolden compares what write writes with a file in testdata.
+func checkGolden(t *testing.T, name string, write func(w io.Writer)) {
 	t.Helper()
 	var got bytes.Buffer
 	write(&got)
-	path := filepath.Join("testdata", name+".golden")
-	if *update {
-		if err := os.WriteFile(path, got.Bytes(), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), got.String()); diff != "" {
-		t.Errorf("%s (-want +got):\n%s", path, diff)
-	}
+	golden.Check(t, name+".golden", got.Bytes())
 }
 
 var now = time.Date(2026, 5, 1, 12, 0, 0, 0, time.UTC)
@@ -106,9 +88,9 @@ func newAttachments() []attach.Status {
 
 func TestStatusForPeople(t *testing.T) {
 	s := newStatusOfMany()
-	golden(t, "status", func(w io.Writer) { printStatus(w, s, nil, false) })
-	golden(t, "status-colour", func(w io.Writer) { printStatus(w, s, nil, true) })
-	golden(t, "status-alone", func(w io.Writer) {
+	checkGolden(t, "status", func(w io.Writer) { printStatus(w, s, nil, false) })
+	checkGolden(t, "status-colour", func(w io.Writer) { printStatus(w, s, nil, true) })
+	checkGolden(t, "status-alone", func(w io.Writer) {
 		printStatus(w, ctl.Status{Status: overlay.Status{Time: now, Mesh: s.Mesh, Self: overlay.SelfStatus{Gateway: "gw-10", Site: "10", Overlay: s.Self.Overlay, Port: 17946, MTU: 1420}}}, nil, false)
 	})
 }
@@ -152,7 +134,7 @@ func TestStatusFitsAPage(t *testing.T) {
 		})
 	}
 	s.Peers[2].State = overlay.PeerUnreachable
-	golden(t, "status-usual", func(w io.Writer) { printStatus(w, s, nil, false) })
+	checkGolden(t, "status-usual", func(w io.Writer) { printStatus(w, s, nil, false) })
 	long := newStatusOfMany()
 	long.Attachments = newAttachments()
 	long.Self.Overlay = netip.MustParseAddr("fd04:c81b:5e37:d9d7:8a91:26e5:edad:ba94")
@@ -182,7 +164,7 @@ func TestWatchedStatusShowsRates(t *testing.T) {
 	after.Peers[0].RxBytes += 5_000_000
 	after.Peers[0].TxBytes = 500 // the session began anew
 	after.Peers = append(after.Peers, overlay.PeerStatus{Gateway: "gw-new", Site: "90", ID: "new", State: overlay.PeerUp})
-	golden(t, "status-watch", func(w io.Writer) { printStatus(w, after, &before, false) })
+	checkGolden(t, "status-watch", func(w io.Writer) { printStatus(w, after, &before, false) })
 }
 
 func TestAttachedRoutersForPeople(t *testing.T) {
@@ -192,8 +174,8 @@ func TestAttachedRoutersForPeople(t *testing.T) {
 	before.Attachments, after.Attachments = newAttachments(), newAttachments()
 	after.Time = now.Add(2 * time.Second)
 	after.Attachments[0].RxBytes += 5_000_000
-	golden(t, "status-attachments", func(w io.Writer) { printStatus(w, before, nil, false) })
-	golden(t, "status-attachments-watch", func(w io.Writer) { printStatus(w, after, &before, false) })
+	checkGolden(t, "status-attachments", func(w io.Writer) { printStatus(w, before, nil, false) })
+	checkGolden(t, "status-attachments-watch", func(w io.Writer) { printStatus(w, after, &before, false) })
 }
 
 func TestRouteSetsForPeople(t *testing.T) {
@@ -207,28 +189,28 @@ func TestRouteSetsForPeople(t *testing.T) {
 		t.Fatal(err)
 	}
 	sets := []routeset.Status{{Set: one, Problem: "route set one: prefix 10.130.0.0/24 is not granted"}, {Set: pods}}
-	golden(t, "routesets", func(w io.Writer) { printRouteSets(w, sets, false) })
-	golden(t, "routesets-none", func(w io.Writer) { printRouteSets(w, nil, false) })
-	golden(t, "routeset", func(w io.Writer) { printRouteSet(w, ctl.RouteSet{Status: sets[1]}, false) })
-	golden(t, "routeset-refused", func(w io.Writer) { printRouteSet(w, ctl.RouteSet{Status: sets[0]}, false) })
+	checkGolden(t, "routesets", func(w io.Writer) { printRouteSets(w, sets, false) })
+	checkGolden(t, "routesets-none", func(w io.Writer) { printRouteSets(w, nil, false) })
+	checkGolden(t, "routeset", func(w io.Writer) { printRouteSet(w, ctl.RouteSet{Status: sets[1]}, false) })
+	checkGolden(t, "routeset-refused", func(w io.Writer) { printRouteSet(w, ctl.RouteSet{Status: sets[0]}, false) })
 	s := newStatusOfMany()
 	s.Peers, s.Conflicts, s.Refused, s.Warnings = nil, nil, nil, nil
 	s.RouteSets = sets
-	golden(t, "status-routesets", func(w io.Writer) { printStatus(w, s, nil, false) })
+	checkGolden(t, "status-routesets", func(w io.Writer) { printStatus(w, s, nil, false) })
 }
 
 func TestGrantsForPeople(t *testing.T) {
 	g := ctl.Grant{Gateway: "gw-20", Site: "20", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.128.64.0/18"), netip.MustParsePrefix("192.168.20.0/24")}}
-	golden(t, "grant-again", func(w io.Writer) { printGrant(w, g) })
+	checkGolden(t, "grant-again", func(w io.Writer) { printGrant(w, g) })
 	g.Added = g.Prefixes[:1]
-	golden(t, "grant", func(w io.Writer) { printGrant(w, g) })
+	checkGolden(t, "grant", func(w io.Writer) { printGrant(w, g) })
 	g.Pending = "no path"
-	golden(t, "grant-pending", func(w io.Writer) { printGrant(w, g) })
+	checkGolden(t, "grant-pending", func(w io.Writer) { printGrant(w, g) })
 }
 
 func TestRoutesForPeople(t *testing.T) {
 	s := newStatusOfMany()
-	golden(t, "routes", func(w io.Writer) {
+	checkGolden(t, "routes", func(w io.Writer) {
 		printRoutes(w, ctl.Routes{
 			Routes: []overlay.RouteStatus{
 				{Prefix: netip.MustParsePrefix("192.168.10.0/24"), Site: "10", Gateway: "gw-10", Local: true, Why: "announced here"},
@@ -237,7 +219,7 @@ func TestRoutesForPeople(t *testing.T) {
 			Conflicts: s.Conflicts, Refused: s.Refused,
 		}, false)
 	})
-	golden(t, "routes-none", func(w io.Writer) { printRoutes(w, ctl.Routes{}, false) })
+	checkGolden(t, "routes-none", func(w io.Writer) { printRoutes(w, ctl.Routes{}, false) })
 }
 
 func TestMatrixForPeople(t *testing.T) {
@@ -247,14 +229,14 @@ func TestMatrixForPeople(t *testing.T) {
 	relayed := up(250 * time.Millisecond)
 	relayed.Relayed = true
 	down, unknown := overlay.MatrixCell{State: overlay.CellDown}, overlay.MatrixCell{State: overlay.CellUnknown}
-	golden(t, "matrix", func(w io.Writer) {
+	checkGolden(t, "matrix", func(w io.Writer) {
 		printMatrix(w, overlay.Matrix{Gateways: gateways, Cells: [][]overlay.MatrixCell{
 			{self, up(420 * time.Microsecond), relayed},
 			{up(23400 * time.Microsecond), self, down},
 			{unknown, unknown, self},
 		}}, false)
 	})
-	golden(t, "matrix-hosts", func(w io.Writer) {
+	checkGolden(t, "matrix-hosts", func(w io.Writer) {
 		printHostMatrix(w, overlay.HostMatrix{
 			Gateways: gateways,
 			Hosts:    []netip.Addr{netip.MustParseAddr("192.168.20.101"), netip.MustParseAddr("2001:db8:10::65")},
@@ -270,7 +252,7 @@ func TestProbesForPeople(t *testing.T) {
 	}
 	relayed := answered
 	relayed.Relayed, relayed.Via = true, "probe"
-	golden(t, "ping", func(w io.Writer) {
+	checkGolden(t, "ping", func(w io.Writer) {
 		var total tally
 		for n, probe := range []ctl.Probe{
 			{PingResult: answered},

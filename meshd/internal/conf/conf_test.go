@@ -4,7 +4,6 @@ import (
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
-	"flag"
 	"io/fs"
 	"log/slog"
 	"net/netip"
@@ -16,11 +15,10 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
+	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
-
-var update = flag.Bool("update", false, "rewrite golden files")
 
 // equal compares configurations and faults; netip types have unexported fields.
 var equal = cmp.Options{
@@ -231,20 +229,7 @@ func TestAllFaultsOfAFileAreReportedInOrder(t *testing.T) {
 	if !ok {
 		t.Fatalf("error %v, want faults", err)
 	}
-	golden := filepath.Join("testdata", "faults.golden")
-	got := filepath.ToSlash(faults.Error()) + "\n"
-	if *update {
-		if err := os.WriteFile(golden, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(golden)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("faults of %s (-want +got):\n%s", path, diff)
-	}
+	golden.Check(t, "faults.golden", filepath.ToSlash(faults.Error())+"\n")
 	for i := 1; i < len(faults); i++ {
 		if faults[i].Line < faults[i-1].Line {
 			t.Errorf("line %d is reported after line %d", faults[i].Line, faults[i-1].Line)

@@ -19,6 +19,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
@@ -79,20 +80,7 @@ func TestAllFaultsOfAttachmentsAreReported(t *testing.T) {
 	if err == nil {
 		t.Fatal("a file full of faults has none")
 	}
-	golden := filepath.Join("testdata", "openvpn-faults.golden")
-	got := err.Error() + "\n"
-	if *update {
-		if err := os.WriteFile(golden, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(golden)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("faults (-want +got):\n%s", diff)
-	}
+	golden.Check(t, "openvpn-faults.golden", err.Error()+"\n")
 }
 
 func TestAttachmentsNeedATunDevice(t *testing.T) {

@@ -2,41 +2,17 @@ package vyos
 
 import (
 	"errors"
-	"flag"
 	"fmt"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/google/go-cmp/cmp"
-
+	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
-
-var update = flag.Bool("update", false, "write golden files")
-
-// golden compares text with a file in testdata.
-func golden(t *testing.T, name, got string) {
-	t.Helper()
-	path := filepath.Join("testdata", name)
-	if *update {
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("%s (-want +got):\n%s", name, diff)
-	}
-}
 
 // meshPrefixes are what a router sends to the mesh in these tests.
 func meshPrefixes() []netip.Prefix {
@@ -137,7 +113,7 @@ func TestCommandsOfEveryVersionModeAndTransport(t *testing.T) {
 					if v != V12 {
 						addIPv6(&tunnel)
 					}
-					golden(t, name, commands(t, Router{Version: v, Tunnels: []Tunnel{tunnel}, Prefixes: meshPrefixes()}))
+					golden.Check(t, name, commands(t, Router{Version: v, Tunnels: []Tunnel{tunnel}, Prefixes: meshPrefixes()}))
 				})
 			}
 		}
@@ -149,12 +125,12 @@ func TestCommandsOfTwoTunnels(t *testing.T) {
 		first := newTunnel(conf.ModeStatic)
 		first.Priority = 10
 		r := Router{Version: v, Tunnels: []Tunnel{first, first.standby()}, Prefixes: meshPrefixes()}
-		golden(t, fmt.Sprintf("%v-two.txt", v), commands(t, r))
+		golden.Check(t, fmt.Sprintf("%v-two.txt", v), commands(t, r))
 		if v < V14 {
 			continue
 		}
 		r.BFD = true
-		golden(t, fmt.Sprintf("%v-two-bfd.txt", v), commands(t, r))
+		golden.Check(t, fmt.Sprintf("%v-two-bfd.txt", v), commands(t, r))
 	}
 }
 

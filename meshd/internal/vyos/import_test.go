@@ -22,6 +22,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
+	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
@@ -60,7 +61,7 @@ func TestRoutersAreImported(t *testing.T) {
 		if _, err := conf.Parse("meshd.yaml", im.Config); err != nil {
 			t.Errorf("%s: meshd would not read it: %v", name, err)
 		}
-		golden(t, name+".golden", report(im))
+		golden.Check(t, name+".golden", report(im))
 	}
 }
 

@@ -5,6 +5,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 )
 
@@ -21,7 +22,7 @@ func TestCheckScriptIsShellOfAllVersions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	golden(t, "check.sh", script)
+	golden.Check(t, "check.sh", script)
 	for v := V12; v <= V15; v++ {
 		r := Router{Version: v, Tunnels: []Tunnel{newTunnel(conf.ModeStatic), newTunnel(conf.ModeStatic).standby()}, Prefixes: meshPrefixes()}
 		script, err := r.CheckScript()

@@ -1,19 +1,13 @@
 package wgpeer
 
 import (
-	"flag"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 
-	"github.com/google/go-cmp/cmp"
-
+	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
-
-var update = flag.Bool("update", false, "write the golden files")
 
 // secretOf is a key that tests may show: that of Alice in RFC 7748, section 6.1.
 func secretOf(t *testing.T) wireguard.Secret {
@@ -60,19 +54,7 @@ func TestEveryFormat(t *testing.T) {
 				if secret := secretOf(t).Reveal(); variant != "-key" && strings.Contains(got, secret) {
 					t.Error("a secret that was not to be shown")
 				}
-				golden := filepath.Join("testdata", name+".golden")
-				if *update {
-					if err := os.WriteFile(golden, []byte(got), 0o644); err != nil {
-						t.Fatal(err)
-					}
-				}
-				want, err := os.ReadFile(golden)
-				if err != nil {
-					t.Fatal(err)
-				}
-				if diff := cmp.Diff(string(want), got); diff != "" {
-					t.Errorf("(-want +got):\n%s", diff)
-				}
+				golden.Check(t, name+".golden", got)
 			})
 		}
 	}
