@@ -24,21 +24,21 @@ var workFactor = 18
 const shortestPassphrase = 12
 
 func newAuthority() *cobra.Command {
-	var p places
-	export := consenting(&p, &cobra.Command{
-		Use: "export FILE", Short: "Move the key of the authority into a file that a passphrase encrypts", Args: cobra.ExactArgs(1),
+	var p paths
+	export := withConfirmation(&p, &cobra.Command{
+		Use: "export FILE", Short: "Move the root CA key into a passphrase-encrypted file", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			return explain(exportAuthority(cmd, p.client(), args[0]), &p)
 		},
 	})
 	restore := &cobra.Command{
-		Use: "import FILE", Short: "Put it back, on this gateway", Args: cobra.ExactArgs(1),
+		Use: "import FILE", Short: "Import the root CA key on this gateway", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			key, err := unlockAuthority(cmd, args[0])
+			key, err := decryptRootKey(cmd, args[0])
 			if err != nil {
 				return err
 			}
-			if _, err = ctl.KeepAuthority.Ask(cmd.Context(), p.client(), ctl.Text{Text: key.Reveal()}); err == nil {
+			if _, err = ctl.ImportAuthority.Do(cmd.Context(), p.client(), ctl.Text{Text: key.Reveal()}); err == nil {
 				fmt.Fprintln(cmd.OutOrStdout(), "the key of the authority is here now")
 			}
 			return explain(err, &p)
@@ -46,44 +46,44 @@ func newAuthority() *cobra.Command {
 	}
 	p.addRun(restore)
 	draw := &cobra.Command{
-		Use: "new FILE", Short: "Make the key of one of several equals, and print what init --authority takes", Args: cobra.ExactArgs(1),
+		Use: "new FILE", Short: "Generate one key of a multi-party root CA, for init --authority", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			key := overlay.NewAuthorityKey()
-			err := lockAuthority(cmd, args[0], key)
+			err := encryptRootKey(cmd, args[0], key)
 			if err == nil {
 				fmt.Fprintln(cmd.OutOrStdout(), key.Public())
 			}
 			return err
 		},
 	}
-	cmd := &cobra.Command{Use: "authority", Short: "Keep the key of the authority off-line"}
+	cmd := &cobra.Command{Use: "authority", Short: "Keep the key of the root CA (the authority) offline"}
 	cmd.AddCommand(export, restore, draw)
 	return cmd
 }
 
 func exportAuthority(cmd *cobra.Command, client *ctl.Client, file string) error {
-	fmt.Fprintf(cmd.OutOrStdout(), "The key of the authority moves into %s, and is deleted here.\nNew issuers and organisations need that file then; tickets and renewals do not.\n", file)
+	fmt.Fprintf(cmd.OutOrStdout(), "The root CA key will be moved to %s and deleted here.\nAdding an issuer or an organisation then needs that file; tickets and renewals do not.\n", file)
 	if err := confirm(cmd); err != nil {
 		return err
 	}
-	key, err := ctl.Authority.Ask(cmd.Context(), client, ctl.None{})
+	key, err := ctl.ExportAuthority.Do(cmd.Context(), client, ctl.None{})
 	if err != nil {
 		return err
 	}
-	if err := lockAuthority(cmd, file, overlay.AuthorityKeyOf(key.Text)); err != nil {
+	if err := encryptRootKey(cmd, file, overlay.AuthorityKeyOf(key.Text)); err != nil {
 		return err
 	}
-	if _, err = ctl.DropAuthority.Ask(cmd.Context(), client, key); err == nil {
+	if _, err = ctl.DeleteAuthority.Do(cmd.Context(), client, key); err == nil {
 		fmt.Fprintln(cmd.OutOrStdout(), "it has moved; backups of the state directory still have it")
 	}
 	return err
 }
 
-func lockAuthority(cmd *cobra.Command, file string, key overlay.AuthorityKey) error {
+func encryptRootKey(cmd *cobra.Command, file string, key overlay.AuthorityKey) error {
 	passphrase, err := readSecret(cmd, "new passphrase")
 	again := passphrase
 	if err == nil && cli.IsTerminal(cmd.InOrStdin()) {
-		again, err = readSecret(cmd, "once more")
+		again, err = readSecret(cmd, "repeat passphrase")
 	}
 	if err != nil {
 		return err
@@ -109,11 +109,11 @@ func lockAuthority(cmd *cobra.Command, file string, key overlay.AuthorityKey) er
 	return createDurably(file, b.Bytes())
 }
 
-// createDurably writes over nothing, and returns when a stick may be pulled.
+// createDurably creates a new file and syncs it, so that removable media can be unplugged.
 func createDurably(file string, b []byte) error {
 	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
-		return cli.Hint(err, "name a new file in a directory that is there")
+		return cli.Hint(err, "name a new file in an existing directory")
 	}
 	_, err = f.Write(b)
 	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
@@ -126,7 +126,7 @@ func createDurably(file string, b []byte) error {
 	return errors.Join(dir.Sync(), dir.Close())
 }
 
-func unlockAuthority(cmd *cobra.Command, file string) (none overlay.AuthorityKey, _ error) {
+func decryptRootKey(cmd *cobra.Command, file string) (none overlay.AuthorityKey, _ error) {
 	b, err := plaintext.ReadFile(file, maxTicket)
 	if err != nil {
 		return none, err
@@ -137,7 +137,7 @@ func unlockAuthority(cmd *cobra.Command, file string) (none overlay.AuthorityKey
 	}
 	identity, err := agefile.NewScryptIdentity(passphrase)
 	if err != nil {
-		return none, cli.Hint(err, "give it on standard input")
+		return none, cli.Hint(err, "give the passphrase on standard input")
 	}
 	identity.SetMaxWorkFactor(20) // 1 GiB
 	r, err := agefile.Decrypt(armor.NewReader(bytes.NewReader(b)), identity)
@@ -151,5 +151,5 @@ func unlockAuthority(cmd *cobra.Command, file string) (none overlay.AuthorityKey
 		return key, nil
 	}
 	// Not the error of age: it quotes the file, which may be another key.
-	return none, fmt.Errorf("%s is damaged, or not what meshd authority export or new wrote", file)
+	return none, fmt.Errorf("%s is damaged, or was not written by meshd authority export or meshd authority new", file)
 }

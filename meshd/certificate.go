@@ -18,17 +18,17 @@ import (
 
 func newCertificate() *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "certificate", Short: "Have an issuer or an organisation signed by authorities that are off-line",
-		Long: `A file travels to the authority and back. Nothing in it is secret.
+		Use: "certificate", Short: "Have an offline root CA sign for an issuer or an organisation",
+		Long: `Carry a signing request to the offline root CA (the authority) and back. The file contains no secret.
 
   gateway$  meshd certificate request > stick/request
-  off-line$ meshd certificate sign stick/request --authority planet.age
+  offline$  meshd certificate sign stick/request --authority planet.age
   gateway$  meshd certificate install stick/request`,
 	}
 	cmd.AddCommand(newRequest(), newSign(), newInstall(), &cobra.Command{
-		Use: "show FILE", Short: "Say what a file asks for, and who has signed", Args: cobra.ExactArgs(1),
+		Use: "show FILE", Short: "Show a signing request and its signatures", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			_, err := showPaper(cmd, args[0])
+			_, err := showRequest(cmd, args[0])
 			return err
 		},
 	})
@@ -37,12 +37,12 @@ func newCertificate() *cobra.Command {
 
 func newRequest() *cobra.Command {
 	var (
-		p      places
+		p      paths
 		req    overlay.PaperRequest
 		ranges []string
 	)
 	cmd := &cobra.Command{
-		Use: "request", Short: "Print a request: to make this gateway an issuer, or to add or remove an organisation", Args: cobra.NoArgs,
+		Use: "request", Short: "Print a signing request: to become an issuer, or to add or revoke an organisation", Args: cobra.NoArgs,
 		Example: `  meshd certificate request
   meshd certificate request --org kyoto-u --site-prefix kyoto- --prefix 10.20.0.0/16 --for KEY
   meshd certificate request --org kyoto-u --remove`,
@@ -50,9 +50,9 @@ func newRequest() *cobra.Command {
 			if req.Organisation.Ranges, err = parsePrefixes(ranges); err != nil {
 				return err
 			}
-			paper, err := ctl.Request.Ask(cmd.Context(), p.client(), req)
+			request, err := ctl.Request.Do(cmd.Context(), p.client(), req)
 			if err == nil {
-				fmt.Fprint(cmd.OutOrStdout(), paper.Text)
+				fmt.Fprint(cmd.OutOrStdout(), request.Text)
 				fmt.Fprintln(cmd.ErrOrStderr(), "next, at the authority: meshd certificate sign FILE --authority KEYFILE")
 			}
 			return explain(err, &p)
@@ -61,63 +61,63 @@ func newRequest() *cobra.Command {
 	flags := cmd.Flags()
 	flags.StringVar(&req.Organisation.Name, "org", "", "`NAME` of another organisation")
 	flags.StringVar(&req.Organisation.SitePrefix, "site-prefix", "", sitePrefixHelp)
-	flags.StringArrayVar(&ranges, "prefix", nil, "`CIDR` of its range; without --org a further one for the own; may be repeated")
-	flags.BoolVar(&req.Organisation.Relay, "relay", false, "its gateways may be let relay")
+	flags.StringArrayVar(&ranges, "prefix", nil, "`CIDR` of its address range; without --org, an additional range for this organisation; may be repeated")
+	flags.BoolVar(&req.Organisation.Relay, "relay", false, "allow its gateways to be relays")
 	flags.StringVar(&req.For, "for", "", "`KEY` that meshd key prints on its first machine")
-	flags.BoolVar(&req.Remove, "remove", false, "throw it out")
+	flags.BoolVar(&req.Remove, "remove", false, "revoke the organisation")
 	cmd.MarkFlagsRequiredTogether("site-prefix", "for")
 	cmd.MarkFlagsMutuallyExclusive("remove", "prefix")
 	p.addRun(cmd)
 	return cmd
 }
 
-const sitePrefixHelp = "`TEXT` that the names of the organisation's sites begin with"
+const sitePrefixHelp = "`TEXT` with which all site names of the organisation begin"
 
 func newSign() *cobra.Command {
 	var keyFile string
 	cmd := &cobra.Command{
-		Use: "sign FILE --authority KEYFILE", Short: "Add the signature of an authority to the file; needs no mesh", Args: cobra.ExactArgs(1),
+		Use: "sign FILE --authority KEYFILE", Short: "Sign a request with a root CA key; needs no running gateway", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			paper, err := showPaper(cmd, args[0])
+			request, err := showRequest(cmd, args[0])
 			if err != nil {
 				return err
 			}
-			fmt.Fprintln(cmd.OutOrStdout(), "\nAnybody can write such a file: ask its sender. A signature cannot be taken back.")
+			fmt.Fprintln(cmd.OutOrStdout(), "\nThis request is not authenticated: verify it with its sender. A signature cannot be withdrawn.")
 			if err := confirm(cmd); err != nil {
 				return err
 			}
-			key, err := unlockAuthority(cmd, keyFile)
+			key, err := decryptRootKey(cmd, keyFile)
 			if err != nil {
 				return err
 			}
-			if paper, err = paper.Sign(key); err != nil {
+			if request, err = request.Sign(key); err != nil {
 				return fmt.Errorf("%s with %s: %w", args[0], keyFile, err)
 			}
 			next := fmt.Sprint(args[0], ".", os.Getpid())
-			if err := createDurably(next, []byte(paper.Text())); err != nil {
+			if err := createDurably(next, []byte(request.Text())); err != nil {
 				return err
 			}
 			if err = os.Rename(next, args[0]); err == nil {
-				fmt.Fprintln(cmd.OutOrStdout(), "signed;", signatures(paper))
+				fmt.Fprintln(cmd.OutOrStdout(), "signed;", signatures(request))
 			}
 			return err
 		},
 	}
-	cmd.Flags().StringVar(&keyFile, "authority", "", "`KEYFILE` of meshd authority export or new")
-	cmd.Flags().Bool("yes", false, "do not ask")
+	cmd.Flags().StringVar(&keyFile, "authority", "", "`KEYFILE` written by meshd authority export or meshd authority new")
+	cmd.Flags().Bool("yes", false, "do not ask for confirmation")
 	require(cmd, "authority")
 	return cmd
 }
 
 func newInstall() *cobra.Command {
 	var (
-		p     places
+		p     paths
 		first firstFlags
 	)
-	cmd := consenting(&p, &cobra.Command{
-		Use: "install FILE", Short: "Put a signed file into effect; with --site on the first machine of a new organisation", Args: cobra.ExactArgs(1),
+	cmd := withConfirmation(&p, &cobra.Command{
+		Use: "install FILE", Short: "Install a signed request; with --site, on the first gateway of a new organisation", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			paper, err := showPaper(cmd, args[0])
+			request, err := showRequest(cmd, args[0])
 			if err := errors.Join(err, first.parse()); err != nil {
 				return err
 			}
@@ -125,10 +125,10 @@ func newInstall() *cobra.Command {
 				return err
 			}
 			if first.Site != "" {
-				return explain(joinSigned(cmd, &p, paper, first.FirstGateway), &p)
+				return explain(joinSigned(cmd, &p, request, first.FirstGateway), &p)
 			}
-			if _, err = ctl.Install.Ask(cmd.Context(), p.client(), ctl.Text{Text: paper.Text()}); errors.Is(err, ctl.ErrNotRunning) {
-				return cli.Hint(err, "start it; or, for a new organisation, add --site SITE --prefix CIDR")
+			if _, err = ctl.Install.Do(cmd.Context(), p.client(), ctl.Text{Text: request.Text()}); errors.Is(err, ctl.ErrNotRunning) {
+				return cli.Hint(err, "start the daemon (meshd run); or, for a new organisation, add --site SITE --prefix CIDR")
 			} else if err == nil {
 				fmt.Fprintln(cmd.OutOrStdout(), "it is in effect")
 			}
@@ -140,32 +140,32 @@ func newInstall() *cobra.Command {
 	return cmd
 }
 
-func joinSigned(cmd *cobra.Command, p *places, paper *overlay.Paper, first overlay.FirstGateway) error {
+func joinSigned(cmd *cobra.Command, p *paths, request *overlay.Paper, first overlay.FirstGateway) error {
 	c, err := p.load()
 	if err != nil {
 		return err
 	}
-	result, err := overlay.JoinSigned(overlay.OpenDir(c.State), paper, first)
+	result, err := overlay.JoinSigned(overlay.OpenDir(c.State), request, first)
 	if err == nil {
 		printJoined(cmd, p, c, result)
 	}
 	return err
 }
 
-func showPaper(cmd *cobra.Command, file string) (*overlay.Paper, error) {
+func showRequest(cmd *cobra.Command, file string) (*overlay.Paper, error) {
 	b, err := plaintext.ReadFile(file, overlay.MaxPaper)
 	if err != nil {
 		return nil, err
 	}
 	p, err := overlay.ParsePaper(string(b))
 	if err != nil {
-		return nil, cli.Hint(fmt.Errorf("%s: %w", file, err), "copy it again, or make a new one: meshd certificate request")
+		return nil, cli.Hint(fmt.Errorf("%s: %w", file, err), "copy the file again, or create a new request: meshd certificate request")
 	}
-	printPaper(cmd.OutOrStdout(), p)
+	printRequest(cmd.OutOrStdout(), p)
 	return p, nil
 }
 
-func printPaper(w io.Writer, p *overlay.Paper) {
+func printRequest(w io.Writer, p *overlay.Paper) {
 	field := func(name string, words ...any) { fmt.Fprintf(w, "%-11s%s", name, fmt.Sprintln(words...)) }
 	field("mesh", p.Mesh, p.MeshID)
 	if p.Founder.Name != "" {

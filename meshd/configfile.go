@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 )
 
-// newFile is a file with a secret beside a configuration.
+// newFile is a file to create beside a configuration.
 type newFile struct {
 	name string
 	data []byte
@@ -32,7 +32,7 @@ func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) 
 	for _, f := range append([]newFile{{filepath.Base(output), config}}, keys...) {
 		name := filepath.Join(filepath.Dir(output), f.name)
 		if err = writeNew(name, f.data, mode); errors.Is(err, os.ErrExist) {
-			return cli.Hint(fmt.Errorf("%s exists already; nothing was written", name), "name another -o FILE, in a directory of its own")
+			return cli.Hint(fmt.Errorf("%s exists already; nothing was written", name), "use another -o FILE, in an empty directory")
 		}
 		if err != nil {
 			return err
@@ -46,7 +46,7 @@ func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) 
 	return nil
 }
 
-// writeNew writes a file that does not exist yet, or none.
+// writeNew creates a new file, and removes it again if writing fails.
 func writeNew(name string, data []byte, mode os.FileMode) error {
 	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
 	if err != nil {
@@ -66,8 +66,8 @@ func configName(c *conf.Config) string {
 	return c.File
 }
 
-// parseConfig reads a configuration without its key files, which may be out of
-// reach of whoever asks.
+// parseConfig reads a configuration without its key files, which the user may not be allowed
+// to read.
 func parseConfig(file string) (*conf.Config, error) {
 	name := file
 	if name == "" {

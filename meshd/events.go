@@ -12,12 +12,12 @@ import (
 
 func newEvents() *cobra.Command {
 	var (
-		p      places
+		p      paths
 		since  string
 		asJSON bool
 	)
 	cmd := &cobra.Command{
-		Use: "events", Short: "Show the decisions of trust that this gateway made or heard of", Args: cobra.NoArgs,
+		Use: "events", Short: "Show the audit log: tickets, joins, revocations and other security events", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			from, err := parseSince(since)
 			if err != nil {
@@ -42,7 +42,7 @@ func newEvents() *cobra.Command {
 			return nil
 		},
 	}
-	cmd.Flags().StringVar(&since, "since", "", "an age such as 24h, or a `TIME` such as 2026-12-24 (default: all that is kept)")
+	cmd.Flags().StringVar(&since, "since", "", "show events since `TIME`: an age such as 24h, or a date such as 2026-12-24 (default: all)")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	p.addRun(cmd)
 	return cmd

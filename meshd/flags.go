@@ -16,27 +16,27 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
 
-// places are the flags that say where a command finds things. A command has
-// those that it registered.
-type places struct {
+// paths holds the flags that locate the configuration, the state and the control socket. A
+// command has those that it registered.
+type paths struct {
 	config string // empty means conf.DefaultFile, if it exists
-	state  string // empty means what the configuration says
+	state  string // empty means the state directory of the configuration
 	run    string
 
-	dir string // the state directory that load decided on
+	dir string // the state directory that load chose
 }
 
-func (p *places) addState(cmd *cobra.Command) {
+func (p *paths) addState(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&p.config, "config", "", "configuration `FILE` (default "+conf.DefaultFile+" if it exists)")
 	cmd.Flags().StringVar(&p.state, "state", "", "state `DIR` with keys and certificate (default "+conf.DefaultState+")")
 }
 
-func (p *places) addRun(cmd *cobra.Command) {
+func (p *paths) addRun(cmd *cobra.Command) {
 	cmd.Flags().StringVar(&p.run, "run", ctl.DefaultDir, "run `DIR` with the control socket")
 }
 
-// load reads the configuration and lets the flags win over it.
-func (p *places) load() (*conf.Config, error) {
+// load reads the configuration and applies --state to it.
+func (p *paths) load() (*conf.Config, error) {
 	var c *conf.Config
 	var err error
 	if p.config == "" {
@@ -57,11 +57,11 @@ func (p *places) load() (*conf.Config, error) {
 }
 
 // client is a client of the daemon of this host.
-func (p *places) client() *ctl.Client { return ctl.NewClient(p.run) }
+func (p *paths) client() *ctl.Client { return ctl.NewClient(p.run) }
 
-// flags are those of p that the next command needs too, with a space before
-// each: places that are not where everybody looks.
-func (p *places) flags() string {
+// flags returns the non-default --config and --state, each after a space, for a suggested
+// command.
+func (p *paths) flags() string {
 	var b strings.Builder
 	if p.config != "" {
 		b.WriteString(" --config " + shellWord(p.config))
@@ -83,49 +83,48 @@ func shellWord(word string) string {
 	return "'" + strings.ReplaceAll(word, "'", `'\''`) + "'"
 }
 
-// parsePrefixes reads the arguments of --prefix. Anything wrong with them is a
-// mistake on the command line, and all of it is reported.
+// parsePrefixes reads the arguments of --prefix, and reports all invalid ones as a usage
+// error.
 func parsePrefixes(words []string) ([]netip.Prefix, error) {
 	var out []netip.Prefix
-	var faults faultList
+	var errs usageErrors
 	for _, word := range words {
 		prefix, err := netip.ParsePrefix(strings.TrimSpace(word))
 		switch {
 		case err != nil:
-			faults.add("--prefix %q: want a prefix, such as 192.168.10.0/24", word)
+			errs.add("--prefix %q: want a prefix, such as 192.168.10.0/24", word)
 			continue
 		case prefix.Addr().Is4In6():
-			faults.add("--prefix %v: want the IPv4 prefix, not its IPv6 form", prefix)
+			errs.add("--prefix %v: want the IPv4 prefix, not its IPv6 form", prefix)
 			continue
 		case prefix != prefix.Masked():
-			faults.add("--prefix %v has host bits; want %v", prefix, prefix.Masked())
+			errs.add("--prefix %v has host bits; want %v", prefix, prefix.Masked())
 			continue
 		}
 		for _, other := range out {
 			if other.Overlaps(prefix) {
-				faults.add("--prefix %v overlaps --prefix %v; want prefixes that do not overlap", prefix, other)
+				errs.add("--prefix %v overlaps --prefix %v; want prefixes that do not overlap", prefix, other)
 			}
 		}
 		out = append(out, prefix)
 	}
-	return out, faults.usage()
+	return out, errs.usage()
 }
 
-// faultList collects mistakes on a command line.
-type faultList []string
+// usageErrors collects mistakes on a command line.
+type usageErrors []string
 
-func (f *faultList) add(format string, args ...any) { *f = append(*f, fmt.Sprintf(format, args...)) }
+func (f *usageErrors) add(format string, args ...any) { *f = append(*f, fmt.Sprintf(format, args...)) }
 
-// usage is nil without faults, else an error with a line for each.
-func (f faultList) usage() error {
+// usage returns nil, or an error with a line for each mistake.
+func (f usageErrors) usage() error {
 	if len(f) == 0 {
 		return nil
 	}
 	return cli.Usage(fmt.Errorf("%s", strings.Join(f, "\n")))
 }
 
-// require makes flags of cmd necessary. They exist: that is a matter of the
-// source alone.
+// require marks flags of cmd as required. An unknown name is a programming error.
 func require(cmd *cobra.Command, flags ...string) {
 	for _, name := range flags {
 		if err := cmd.MarkFlagRequired(name); err != nil {
@@ -134,8 +133,8 @@ func require(cmd *cobra.Command, flags ...string) {
 	}
 }
 
-// daemon is the client of the daemon that has the state, nil if none runs.
-func (p *places) daemon(ctx context.Context) (*ctl.Client, error) {
+// daemon returns a client of the daemon that uses the state directory, or nil if none runs.
+func (p *paths) daemon(ctx context.Context) (*ctl.Client, error) {
 	client := p.client()
 	about, err := client.About(ctx)
 	switch {

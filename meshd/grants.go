@@ -9,22 +9,22 @@ import (
 )
 
 func newGrants() *cobra.Command {
-	cmd := newListing("grants", "Show which gateway was granted which prefixes, or take some back", (*ctl.Client).Grants)
+	cmd := newListing("grants", "List the prefixes granted to each gateway, or release some", (*ctl.Client).Grants)
 	cmd.AddCommand(newRelease())
 	return cmd
 }
 
 func newRelease() *cobra.Command {
-	var p places
-	return consenting(&p, &cobra.Command{
-		Use: "release GATEWAY CIDR...", Short: "Take prefixes from a member, which stays one", Args: cobra.MinimumNArgs(2),
+	var p paths
+	return withConfirmation(&p, &cobra.Command{
+		Use: "release GATEWAY CIDR...", Short: "Remove prefixes from a gateway's grant; it stays a member", Args: cobra.MinimumNArgs(2),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			prefixes, err := parsePrefixes(args[1:])
 			if err != nil {
 				return err
 			}
 			out := cmd.OutOrStdout()
-			fmt.Fprintf(out, "%s gives up %s. Its meshd.yaml must not name that any more, or it will not start.\n", args[0], joinPrefixes(prefixes))
+			fmt.Fprintf(out, "%s will lose %s. Remove that from its meshd.yaml, or it will not start.\n", args[0], joinPrefixes(prefixes))
 			if err := confirm(cmd); err != nil {
 				return err
 			}

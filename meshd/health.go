@@ -14,22 +14,21 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
 
-// healthLimit is how long the daemon may take to answer. Whoever asks each second gives
-// a second.
+// healthLimit is how long the daemon may take to answer. A health checker that polls every
+// second allows one second.
 const healthLimit = 800 * time.Millisecond
 
 func newHealth() *cobra.Command {
 	var (
-		p     places
+		p     paths
 		words []string
 	)
 	cmd := &cobra.Command{
 		Use:   "health",
-		Short: "Say in one line whether this gateway works, for keepalived and load balancers",
-		Long: `Health succeeds while this gateway reaches the mesh: at least one other gateway answers, or there
-is none, and it is not drained. With --prefix it succeeds while other sites send that prefix here, and
-not to another gateway of the site: then the address of the LAN's router belongs here
-(docs/keepalived.md).`,
+		Short: "Health check for keepalived and load balancers",
+		Long: `Health prints one line. It succeeds while this gateway is not drained and at least one peer answers,
+or there is no peer. With --prefix it succeeds while this is the active gateway of its site for that
+prefix; then the LAN's virtual IP address belongs here (docs/keepalived.md).`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			prefixes, err := parsePrefixes(words)
@@ -50,17 +49,17 @@ not to another gateway of the site: then the address of the LAN's router belongs
 			return nil
 		},
 	}
-	cmd.Flags().StringArrayVar(&words, "prefix", nil, "`CIDR` that other sites shall send here; may be repeated")
+	cmd.Flags().StringArrayVar(&words, "prefix", nil, "`CIDR` for which this gateway must be the active one; may be repeated")
 	p.addRun(cmd)
 	return cmd
 }
 
-// health says what works, or what does not.
+// health returns the line to print, or why the check fails.
 func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 	up, members := countPeers(s)
 	var carried []string
 	for _, prefix := range prefixes {
-		switch carrier := carrierOf(s, prefix); carrier {
+		switch carrier := activeGateway(s, prefix); carrier {
 		case "":
 			return "", fmt.Errorf("this gateway does not announce %v", prefix)
 		case s.Self.Gateway:
@@ -81,9 +80,9 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 	return fmt.Sprintf("%d of %d other gateways up", up, members), nil
 }
 
-// carrierOf is the gateway that other sites send a prefix of this one to; empty if this
-// one does not announce it.
-func carrierOf(s ctl.Status, prefix netip.Prefix) string {
+// activeGateway returns the gateway to which other sites send a local prefix, or "" if this
+// gateway does not announce it.
+func activeGateway(s ctl.Status, prefix netip.Prefix) string {
 	for _, r := range s.Routes {
 		if r.Local && r.Prefix == prefix {
 			return r.Carrier

@@ -20,22 +20,22 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// explain adds to err what to do about it. It is the one place that knows
-// cures. p says where things are, as far as the command asked.
-func explain(err error, p *places) error {
+// explain adds a hint to err. p holds the paths that the command was given, for the hint to
+// repeat.
+func explain(err error, p *paths) error {
 	if err == nil || errors.Is(err, context.Canceled) {
 		return err
 	}
 	if remote, ok := errors.AsType[*ctl.Error](err); ok {
-		return cli.Hint(err, remote.Hint) // the daemon knows better where its things are
+		return cli.Hint(err, remote.Hint) // the daemon knows its own paths
 	}
-	return cli.Hint(err, cure(err, p))
+	return cli.Hint(err, fix(err, p))
 }
 
-// cure is what to type or do about err; empty means that nobody knows.
-func cure(err error, p *places) string {
-	if faults, ok := errors.AsType[conf.Faults](err); ok {
-		return "meshd check " + shellWord(faults[0].File)
+// fix returns what to type or do about err, or "" if no fix is known.
+func fix(err error, p *paths) string {
+	if errs, ok := errors.AsType[conf.Faults](err); ok {
+		return "meshd check " + shellWord(errs[0].File)
 	}
 	if grant, ok := errors.AsType[*overlay.GrantError](err); ok {
 		list := "\"announce\""
@@ -45,20 +45,20 @@ func cure(err error, p *places) string {
 		if attached, ok := errors.AsType[*attach.Error](err); ok {
 			list = "the prefixes of " + attached.Name
 		}
-		return fmt.Sprintf("take %v out of %s, or have it granted: meshd ticket --gateway NAME --prefix %v on the gateway that made the ticket",
+		return fmt.Sprintf("remove %v from %s, or have it granted: run meshd ticket --gateway NAME --prefix %v on an issuer",
 			grant.Prefix, list, grant.Prefix)
 	}
 	if overlap, ok := errors.AsType[*overlay.OverlapError](err); ok {
-		return fmt.Sprintf("renumber the LAN, or ask site %s to give %v up", overlap.Site, overlap.Other)
+		return fmt.Sprintf("renumber the LAN, or ask site %s to release %v", overlap.Site, overlap.Other)
 	}
 	if settings, ok := errors.AsType[*overlay.SettingsError](err); ok {
 		return "on the host: nsenter -t PID -n sysctl -w " + strings.Join(settings.Settings, " ") +
-			", with the PID of a process of this container; for good: docker run --sysctl " + strings.Join(settings.Settings, " --sysctl ")
+			", with the PID of a process of this container; permanently: docker run --sysctl " + strings.Join(settings.Settings, " --sysctl ")
 	}
 	if errors.Is(err, overlay.ErrNoStandby) {
-		return "meshd status shows whether the other one is up; it must announce the same, have its LAN, and not be drained itself"
+		return "meshd status shows whether the standby gateway is up; it must announce the same prefixes, have a link to the LAN, and not be drained itself"
 	}
-	for _, c := range []func(error, *places) string{attachmentCure, routeSetCure, socketCure, stateCure, ticketCure, hostCure} {
+	for _, c := range []func(error, *paths) string{attachmentFix, routeSetFix, socketFix, stateFix, ticketFix, hostFix} {
 		if hint := c(err, p); hint != "" {
 			return hint
 		}
@@ -66,68 +66,68 @@ func cure(err error, p *places) string {
 	return ""
 }
 
-// attachmentCure is about the interface and the socket of an attachment.
-func attachmentCure(err error, _ *places) string {
+// attachmentFix covers the interface and the socket of an attachment.
+func attachmentFix(err error, _ *paths) string {
 	attached, ok := errors.AsType[*attach.Error](err)
 	switch {
 	case !ok:
 	case errors.Is(err, syscall.EADDRINUSE):
-		return "ss -lunpt shows who has the port; \"listen:\" of " + attached.Name + " names another one"
+		return "ss -lunpt shows which process has the port; or change \"listen:\" of " + attached.Name
 	case errors.Is(err, syscall.EADDRNOTAVAIL):
-		return "ip address shows what this host has; \"listen:\" of " + attached.Name + " names the address, \":PORT\" means every one"
+		return "ip address lists the addresses of this host; use one in \"listen:\" of " + attached.Name + ", or \":PORT\" for all of them"
 	case errors.Is(err, fs.ErrExist):
-		return "ip link shows who has the interface; \"device:\" of " + attached.Name + " names another one"
+		return "ip link shows the existing interface; change \"device:\" of " + attached.Name
 	}
 	return ""
 }
 
-// routeSetCure is about route sets.
-func routeSetCure(err error, _ *places) string {
+// routeSetFix covers route sets.
+func routeSetFix(err error, _ *paths) string {
 	_, fault := errors.AsType[*routeset.Fault](err)
 	_, misfit := errors.AsType[*routeset.Error](err)
 	switch {
 	case fault:
-		return "meshd routeset --help shows what a set looks like"
+		return "meshd routeset --help shows the format"
 	case misfit:
-		return "nothing was changed; meshd routeset list shows the sets that there are, ip route what this host has"
+		return "nothing was changed; meshd routeset list shows the existing sets, ip route the routes of this host"
 	case errors.Is(err, routeset.ErrUnknown):
 		return "meshd routeset list"
 	}
 	return ""
 }
 
-// socketCure is about the control socket and its directory.
-func socketCure(err error, p *places) string {
+// socketFix covers the control socket and its directory.
+func socketFix(err error, p *paths) string {
 	switch {
 	case errors.Is(err, ctl.ErrNotRunning):
 		return "meshd run" + p.flags() + runFlag(p)
 	case errors.Is(err, ctl.ErrInUse):
-		return "meshd status" + runFlag(p) + " shows what runs; a second daemon needs --run and --state of its own"
+		return "meshd status" + runFlag(p) + " shows the running daemon; a second daemon needs its own --run and --state"
 	case errors.Is(err, ctl.ErrExposed):
-		return "name a directory of its own, such as --run " + shellWord(filepath.Join(p.run, "meshd")) + ", or: chmod 700 " + shellWord(p.run)
+		return "use a dedicated directory, such as --run " + shellWord(filepath.Join(p.run, "meshd")) + ", or: chmod 700 " + shellWord(p.run)
 	}
 	return ""
 }
 
-// stateCure is about the state directory.
-func stateCure(err error, p *places) string {
+// stateFix covers the state directory.
+func stateFix(err error, p *paths) string {
 	switch {
 	case errors.Is(err, overlay.ErrNoState):
-		return "meshd init" + p.flags() + " --mesh NAME --site SITE --prefix CIDR founds a mesh, meshd join" + p.flags() + " TICKET joins one"
+		return "meshd init" + p.flags() + " --mesh NAME --site SITE --prefix CIDR creates a mesh, meshd join" + p.flags() + " TICKET joins one"
 	case errors.Is(err, overlay.ErrStateExists):
-		return "meshd run" + p.flags() + " starts that gateway; for another one name another --state DIR"
+		return "meshd run" + p.flags() + " starts that gateway; for a second gateway use another --state DIR"
 	case errors.Is(err, overlay.ErrStateInUse):
-		return "meshd status shows what runs; for another gateway name another --state DIR"
+		return "meshd status shows the running daemon; for a second gateway use another --state DIR"
 	case errors.Is(err, overlay.ErrStateExposed):
-		return "chmod 600 " + shellWord(p.dir) + "/*.key; if somebody else may have read them, move the state away and join again with a new ticket"
+		return "chmod 600 " + shellWord(p.dir) + "/*.key; if another user may have read the keys, move the state away and join again with a new ticket"
 	case errors.Is(err, overlay.ErrStateCorrupt), isStateFile(err, p.dir) && errors.Is(err, fs.ErrNotExist):
 		return "restore " + shellWord(p.dir) + " from a backup, or move it away and join again with a new ticket"
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		return "df -h " + shellWord(p.dir) + " shows the file system that is full; nothing was changed"
 	case errors.Is(err, syscall.EROFS):
-		return "name a --state DIR that can be written to"
+		return "use a writable --state DIR"
 	case isStateFile(err, p.dir) && errors.Is(err, fs.ErrPermission):
-		return "do it as the owner of " + shellWord(p.dir) + ", usually root (sudo)"
+		return "run this as the owner of " + shellWord(p.dir) + ", usually root (sudo)"
 	}
 	return ""
 }
@@ -138,62 +138,63 @@ func isStateFile(err error, dir string) bool {
 	return ok && dir != "" && (e.Path == dir || filepath.Dir(e.Path) == dir)
 }
 
-// ticketCure is about joining and inviting.
-func ticketCure(err error, _ *places) string {
+// ticketFix covers joining and the CA.
+func ticketFix(err error, _ *paths) string {
 	switch {
 	case errors.Is(err, overlay.ErrTicketExpired), errors.Is(err, overlay.ErrTicketUsed), errors.Is(err, overlay.ErrTicketRefused):
-		return "ask for a new ticket (meshd ticket on the gateway that made this one)"
+		return "ask for a new ticket (meshd ticket on an issuer)"
 	case errors.Is(err, overlay.ErrNotIssuer):
-		return "type this at an issuer: where meshd init was run, or one that meshd issuer list names"
+		return "run this on an issuer: where meshd init was run, or a gateway that meshd issuer list names"
 	case errors.Is(err, overlay.ErrNoAuthority):
-		return "type this where meshd init or meshd recover ran last; if it is off-line: meshd certificate request; if it is lost: meshd recover"
+		return "run this where meshd init or meshd recover ran last; if the root CA key is offline: meshd certificate request; if it is lost: meshd recover"
 	case errors.Is(err, overlay.ErrUnknownGateway):
 		return "meshd status lists sites and gateways"
 	case errors.Is(err, overlay.ErrNoPath):
-		return "see whether that gateway runs and whether UDP to its address gets through (meshd status there)"
+		return "check that the gateway runs (meshd status there) and that no firewall blocks UDP to its address"
 	}
 	return ""
 }
 
-// hostCure is about the machine.
-func hostCure(err error, _ *places) string {
+// hostFix covers errors of the operating system.
+func hostFix(err error, _ *paths) string {
 	switch {
 	case errors.Is(err, syscall.EADDRINUSE):
-		return "ss -lunp shows who has the port; \"port:\" in the configuration names another one"
+		return "ss -lunp shows which process has the port; or set another \"port:\" in the configuration"
 	case errors.Is(err, fs.ErrExist), errors.Is(err, syscall.EBUSY):
-		return "ip link shows who has the interface; \"interface:\" in the configuration names another one"
+		return "ip link shows the existing interface; set another \"interface:\" in the configuration"
 	case errors.Is(err, fs.ErrPermission) && os.Geteuid() != 0:
-		return "do it as root (sudo)"
+		return "run this as root (sudo)"
 	case errors.Is(err, fs.ErrPermission):
-		return "give the process CAP_NET_ADMIN and access to /dev/net/tun, or set \"device: netstack\" to do without"
+		return "give the process CAP_NET_ADMIN and access to /dev/net/tun, or set \"device: netstack\", which needs neither"
 	case errors.Is(err, errors.ErrUnsupported):
-		return "set \"device: netstack\" to do without the kernel's help"
+		return "set \"device: netstack\", which needs no kernel support"
 	}
 	return ""
 }
 
-// runFlag is --run if the daemon is not where everybody looks.
-func runFlag(p *places) string {
+// runFlag returns the --run flag if the run directory is not the default.
+func runFlag(p *paths) string {
 	if p.run == "" || p.run == ctl.DefaultDir {
 		return ""
 	}
 	return " --run " + shellWord(p.run)
 }
 
-// isTimeout reports whether err says that something took too long.
+// isTimeout reports whether err is a network timeout.
 func isTimeout(err error) bool {
 	e, ok := errors.AsType[net.Error](err)
 	return ok && e.Timeout()
 }
 
-// explainHolding is explain with the cures for what is not there, and for what must stay.
-func explainHolding(err error, p *places, unknown, stays string) error {
+// explainIssuer is explain with hints for the daemon's responses 404 (notFound) and 409
+// (conflict).
+func explainIssuer(err error, p *paths, notFound, conflict string) error {
 	if remote, ok := errors.AsType[*ctl.Error](err); ok {
 		switch remote.Status {
 		case http.StatusNotFound:
-			return cli.Hint(err, unknown)
+			return cli.Hint(err, notFound)
 		case http.StatusConflict:
-			return cli.Hint(err, stays)
+			return cli.Hint(err, conflict)
 		}
 	}
 	return explain(err, p)

@@ -20,17 +20,17 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-func TestEveryKnownErrorHasACure(t *testing.T) {
-	p := &places{config: "m.yaml", state: "s", run: "r", dir: "/srv/s"}
+func TestEveryKnownErrorHasAFix(t *testing.T) {
+	p := &paths{config: "m.yaml", state: "s", run: "r", dir: "/srv/s"}
 	prefix := netip.MustParsePrefix("10.0.0.0/8")
 	for _, tt := range []struct {
 		err  error
 		want string // in the hint
 	}{
 		{conf.Faults{{File: "m.yaml", Problem: "wrong"}}, "meshd check m.yaml"},
-		{&overlay.GrantError{Prefix: prefix}, "take 10.0.0.0/8 out of"},
-		{&attach.Error{Name: "r30", Err: &overlay.GrantError{Prefix: prefix}}, "take 10.0.0.0/8 out of the prefixes of r30"},
-		{&routeset.Error{Name: "pods", Err: &overlay.GrantError{Prefix: prefix}}, "take 10.0.0.0/8 out of route set pods, or have it granted: meshd ticket --gateway NAME --prefix 10.0.0.0/8"},
+		{&overlay.GrantError{Prefix: prefix}, "remove 10.0.0.0/8 from"},
+		{&attach.Error{Name: "r30", Err: &overlay.GrantError{Prefix: prefix}}, "remove 10.0.0.0/8 from the prefixes of r30"},
+		{&routeset.Error{Name: "pods", Err: &overlay.GrantError{Prefix: prefix}}, "remove 10.0.0.0/8 from route set pods, or have it granted: run meshd ticket --gateway NAME --prefix 10.0.0.0/8"},
 		{&routeset.Error{Name: "pods", Err: errors.New("x")}, "nothing was changed"},
 		{&routeset.Fault{Name: "pods"}, "meshd routeset --help"},
 		{routeset.ErrUnknown, "meshd routeset list"},
@@ -38,7 +38,7 @@ func TestEveryKnownErrorHasACure(t *testing.T) {
 		{&attach.Error{Name: "r30", Err: syscall.EADDRNOTAVAIL}, "\"listen:\" of r30"},
 		{&attach.Error{Name: "r30", Err: os.ErrExist}, "\"device:\" of r30"},
 		{&attach.Error{Name: "r30", Err: errors.ErrUnsupported}, "device: netstack"},
-		{&overlay.OverlapError{Prefix: prefix, Other: prefix, Site: "20"}, "ask site 20 to give 10.0.0.0/8 up"},
+		{&overlay.OverlapError{Prefix: prefix, Other: prefix, Site: "20"}, "ask site 20 to release 10.0.0.0/8"},
 		{&overlay.SettingsError{Settings: []string{"a=1", "b=1"}, Err: syscall.EROFS}, "sysctl -w a=1 b=1, with"},
 		{&overlay.SettingsError{Settings: []string{"a=1", "b=1"}, Err: syscall.EROFS}, "docker run --sysctl a=1 --sysctl b=1"},
 		{ctl.ErrNotRunning, "meshd run --config m.yaml --state s --run r"},
@@ -53,7 +53,7 @@ func TestEveryKnownErrorHasACure(t *testing.T) {
 		{&fs.PathError{Op: "open", Path: "/srv/s/link.key", Err: syscall.EACCES}, "owner of /srv/s"},
 		{&fs.PathError{Op: "write", Path: "/srv/s/.records.1", Err: syscall.ENOSPC}, "df -h /srv/s"},
 		{&fs.PathError{Op: "write", Path: "/srv/s/.records.1", Err: syscall.EDQUOT}, "df -h /srv/s"},
-		{syscall.EROFS, "can be written to"},
+		{syscall.EROFS, "writable"},
 		{overlay.ErrTicketExpired, "new ticket"},
 		{overlay.ErrTicketUsed, "new ticket"},
 		{overlay.ErrTicketRefused, "new ticket"},
@@ -66,26 +66,26 @@ func TestEveryKnownErrorHasACure(t *testing.T) {
 		{os.ErrPermission, "root"},
 		{errors.ErrUnsupported, "device: netstack"},
 	} {
-		got := cure(fmt.Errorf("do it: %w", tt.err), p)
+		got := fix(fmt.Errorf("do it: %w", tt.err), p)
 		if os.Geteuid() == 0 && errors.Is(tt.err, os.ErrPermission) && tt.want == "root" {
 			tt.want = "CAP_NET_ADMIN"
 		}
 		if !strings.Contains(got, tt.want) {
-			t.Errorf("cure of %v is %q, want %q in it", tt.err, got, tt.want)
+			t.Errorf("fix of %v is %q, want %q in it", tt.err, got, tt.want)
 		}
 	}
 }
 
-func TestExplainLeavesAloneWhatNeedsNoCure(t *testing.T) {
-	p := new(places)
+func TestExplainLeavesAloneWhatNeedsNoFix(t *testing.T) {
+	p := new(paths)
 	if err := explain(nil, p); err != nil {
 		t.Errorf("no error became %v", err)
 	}
 	if err := explain(context.Canceled, p); !errors.Is(err, context.Canceled) {
 		t.Errorf("interruption became %v", err)
 	}
-	if got := cure(errors.New("something"), p); got != "" {
-		t.Errorf("unknown error has the cure %q", got)
+	if got := fix(errors.New("something"), p); got != "" {
+		t.Errorf("unknown error has the fix %q", got)
 	}
 	remote := explain(&ctl.Error{Message: "m", Hint: "from there"}, p)
 	hinted, ok := errors.AsType[*cli.Error](remote)

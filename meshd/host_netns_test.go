@@ -22,7 +22,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// The world of these tests: two routers, and nobody on their LANs.
+// The world of these tests: two routers, and no hosts on their LANs.
 //
 //	lan10 ── gw10 ── underlay ── gw20 ── lan20
 //	192.168.10.0/24  10.4.0.0/16  192.168.20.0/24
@@ -82,7 +82,7 @@ func TestHostileHostIsNamedAndLeftAlone(t *testing.T) {
 		{
 			"interface name in use",
 			`ip link add pm0 type bridge; trap 'ip link del pm0' EXIT; "$meshd" run --state state`,
-			[]string{"interface pm0", "hint: ip link shows who has the interface"},
+			[]string{"interface pm0", "hint: ip link shows the existing interface"},
 		},
 		{
 			"no CAP_NET_ADMIN",
@@ -97,7 +97,7 @@ func TestHostileHostIsNamedAndLeftAlone(t *testing.T) {
 		{
 			"unreadable key",
 			`chmod 000 state/identity.key; exec setpriv --bounding-set=-dac_override,-dac_read_search --inh-caps=-dac_override,-dac_read_search "$meshd" run --state state`,
-			[]string{"state/identity.key: permission denied", "hint: do it as the owner of "},
+			[]string{"state/identity.key: permission denied", "hint: run this as the owner of "},
 		},
 		{
 			"key that others may read",

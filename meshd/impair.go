@@ -18,57 +18,58 @@ import (
 func newImpair() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "impair",
-		Short: "Make links between sites slow, lossy or narrow, for experiments",
-		Long: `A gateway impairs what it sends itself. It does so for another gateway if its meshd.yaml names that
-one's organisation under impair: allow:. An impairment ends at its time, at clear, and with meshd.`,
+		Short: "Add latency, loss and bandwidth limits between sites",
+		Long: `A gateway impairs the packets that it sends. It accepts a request from another gateway if its
+meshd.yaml lists that gateway's organisation under "impair: allow:". An impairment ends when it
+expires, at "meshd impair clear", or when meshd stops.`,
 	}
 	cmd.AddCommand(newImpairSet(), newImpairShow(), newImpairClear(), newImpairReplay())
 	return cmd
 }
 
-// impairing are the flags that set, show and clear share.
-type impairing struct {
-	places
+// impairFlags are shared by set, show and clear.
+type impairFlags struct {
+	paths
 	request overlay.ImpairRequest
 	asJSON  bool
 }
 
-func (f *impairing) add(cmd *cobra.Command) {
+func (f *impairFlags) add(cmd *cobra.Command) {
 	cmd.Args = cobra.NoArgs
-	cmd.Flags().BoolVar(&f.request.All, "all", false, "ask every gateway, not this one alone")
+	cmd.Flags().BoolVar(&f.request.All, "all", false, "apply to every gateway, not only this one")
 	cmd.Flags().BoolVar(&f.asJSON, "json", false, "print JSON")
 	f.addRun(cmd)
 }
 
-func (f *impairing) ask(cmd *cobra.Command) error {
+func (f *impairFlags) ask(cmd *cobra.Command) error {
 	answer, err := f.client().Impair(cmd.Context(), f.request)
 	if err != nil {
-		return explain(err, &f.places)
+		return explain(err, &f.paths)
 	}
 	if f.asJSON {
 		err = printJSON(cmd.OutOrStdout(), answer)
 	} else {
 		printImpaired(cmd, answer.Gateways)
 	}
-	return cmp.Or(err, undone(answer.Gateways))
+	return cmp.Or(err, impairErrors(answer.Gateways))
 }
 
-// ends say between whom.
-type ends struct {
+// impairEnds are the flags that select source and destination.
+type impairEnds struct {
 	from, to string
 	both     bool
 }
 
-func (e *ends) add(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&e.to, "to", "", "`SITE`, prefix or address that packets go to; '*': each other site")
-	cmd.Flags().StringVar(&e.from, "from", "", "`SITE` whose gateways are asked (default: this gateway)")
-	cmd.Flags().BoolVar(&e.both, "both", false, "the way back too")
+func (e *impairEnds) add(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&e.to, "to", "", "destination `SITE`, prefix or address; '*' for every other site")
+	cmd.Flags().StringVar(&e.from, "from", "", "source `SITE`, whose gateways apply it (default: this gateway)")
+	cmd.Flags().BoolVar(&e.both, "both", false, "apply in both directions")
 	cmd.MarkFlagsMutuallyExclusive("all", "from")
 	cmd.MarkFlagsMutuallyExclusive("all", "both")
 }
 
-// ask asks for i between the ends.
-func (e *ends) ask(cmd *cobra.Command, f *impairing, i overlay.Impairment) error {
+// ask requests i between the selected source and destination.
+func (e *impairEnds) ask(cmd *cobra.Command, f *impairFlags, i overlay.Impairment) error {
 	i.From, i.To = e.from, e.to
 	if a, err := netip.ParseAddr(e.to); err == nil {
 		i.To = netip.PrefixFrom(a, a.BitLen()).String()
@@ -76,11 +77,11 @@ func (e *ends) ask(cmd *cobra.Command, f *impairing, i overlay.Impairment) error
 	f.request.Impairments = []overlay.Impairment{i}
 	if e.both {
 		if i.To == "" || strings.ContainsAny(i.To, "/"+overlay.Everywhere) {
-			return cli.Usage(errors.New("--both wants one site after --to"))
+			return cli.Usage(errors.New("--both needs a single site in --to"))
 		}
 		s, err := f.client().Status(cmd.Context())
 		if err != nil {
-			return explain(err, &f.places)
+			return explain(err, &f.paths)
 		}
 		i.From, i.To = i.To, cmp.Or(i.From, s.Self.Site)
 		f.request.Impairments = append(f.request.Impairments, i)
@@ -90,24 +91,24 @@ func (e *ends) ask(cmd *cobra.Command, f *impairing, i overlay.Impairment) error
 
 func newImpairSet() *cobra.Command {
 	var (
-		f    impairing
-		e    ends
+		f    impairFlags
+		e    impairEnds
 		file planetFlags
 	)
 	cmd := &cobra.Command{
 		Use:   "set",
-		Short: "Impair the way to a site or a prefix, in place of what was set for it",
+		Short: "Set or replace the impairment towards a site or a prefix",
 		Example: `  meshd impair set --to kyoto --delay 150ms --jitter 10ms --loss 0.5% --rate 100mbit --for 10m
   meshd impair set --all --to '*' --delay 50ms
   meshd impair set --file planet.json`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if file.name != "" {
-				p, err := file.load(cmd, &f.places)
+				p, err := file.load(cmd, &f.paths)
 				if err != nil {
 					return err
 				}
 				if n := len(p.Changes); n > 0 && p.Changes[n-1].At > 0 {
-					fmt.Fprintf(cmd.ErrOrStderr(), "this is the beginning of %s; meshd impair replay follows its changes\n", file.name)
+					fmt.Fprintf(cmd.ErrOrStderr(), "applied the initial state of %s; meshd impair replay also applies its changes\n", file.name)
 				}
 				f.request.Impairments = file.impairments(p.At(0))
 				return f.ask(cmd)
@@ -122,8 +123,8 @@ func newImpairSet() *cobra.Command {
 	f.add(cmd)
 	e.add(cmd)
 	file.add(cmd)
-	cmd.Flags().StringVar(&file.name, "file", "", "`FILE` with a table of pairs of sites, whose gateways are asked")
-	cmd.Flags().DurationVar(&f.request.For, "for", time.Hour, "how long it lasts")
+	cmd.Flags().StringVar(&file.name, "file", "", "`FILE` with the link properties for pairs of sites")
+	cmd.Flags().DurationVar(&f.request.For, "for", time.Hour, "duration of the impairment")
 	others := []string{"to", "from", "both"}
 	for _, p := range planet.Properties() {
 		cmd.Flags().String(p.Name, "", p.Help+": "+p.Want)
@@ -150,9 +151,9 @@ func linkOf(cmd *cobra.Command) (link planet.Link, err error) {
 }
 
 func newImpairShow() *cobra.Command {
-	var f impairing
+	var f impairFlags
 	cmd := &cobra.Command{
-		Use: "show", Short: "Show what is impaired, for whom and for how long",
+		Use: "show", Short: "List impairments with their destination and remaining time",
 		RunE: func(cmd *cobra.Command, _ []string) error { return f.ask(cmd) },
 	}
 	f.add(cmd)
@@ -160,10 +161,10 @@ func newImpairShow() *cobra.Command {
 }
 
 func newImpairClear() *cobra.Command {
-	var e ends
-	f := impairing{request: overlay.ImpairRequest{Clear: true}}
+	var e impairEnds
+	f := impairFlags{request: overlay.ImpairRequest{Clear: true}}
 	cmd := &cobra.Command{
-		Use: "clear", Short: "End all impairments, or that for one site or prefix",
+		Use: "clear", Short: "Clear all impairments, or that towards one site or prefix",
 		RunE: func(cmd *cobra.Command, _ []string) error { return e.ask(cmd, &f, overlay.Impairment{}) },
 	}
 	f.add(cmd)
@@ -187,13 +188,13 @@ func printImpaired(cmd *cobra.Command, gateways []overlay.Impaired) {
 	}
 	if rows > 0 {
 		t.print(cmd.OutOrStdout(), coloured(cmd))
-	} else if undone(gateways) == nil {
+	} else if impairErrors(gateways) == nil {
 		fmt.Fprintln(cmd.OutOrStdout(), "nothing is impaired")
 	}
 }
 
-// undone names the gateways that did not do what they were asked.
-func undone(gateways []overlay.Impaired) error {
+// impairErrors names the gateways that did not apply a request.
+func impairErrors(gateways []overlay.Impaired) error {
 	var lines []string
 	for _, g := range gateways {
 		if g.Error != "" {
@@ -203,5 +204,5 @@ func undone(gateways []overlay.Impaired) error {
 	if len(lines) == 0 {
 		return nil
 	}
-	return fmt.Errorf("%d of %d gateways did not do it:\n%s", len(lines), len(gateways), strings.Join(lines, "\n"))
+	return fmt.Errorf("%d of %d gateways did not apply it:\n%s", len(lines), len(gateways), strings.Join(lines, "\n"))
 }

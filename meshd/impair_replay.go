@@ -18,10 +18,10 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// replayLease is how long gateways go on after the last word of a replay.
+// replayLease is how long gateways keep an impairment after the last request of a replay.
 const replayLease = 30 * time.Second
 
-// planetFlags say how a file is laid over the mesh.
+// planetFlags map a recording onto the mesh.
 type planetFlags struct {
 	name    string
 	rename  map[string]string
@@ -29,12 +29,12 @@ type planetFlags struct {
 }
 
 func (f *planetFlags) add(cmd *cobra.Command) {
-	cmd.Flags().StringToStringVar(&f.rename, "rename", nil, "`OLD=NEW`,…: which site of the file is which of the mesh")
+	cmd.Flags().StringToStringVar(&f.rename, "rename", nil, "`OLD=NEW`,…: map site names of the file to sites of the mesh")
 	cmd.Flags().BoolVar(&f.control, "control", false, "impair probes and gossip too")
 }
 
 // load returns the part of the planet whose sites are in the mesh.
-func (f *planetFlags) load(cmd *cobra.Command, p *places) (*planet.Planet, error) {
+func (f *planetFlags) load(cmd *cobra.Command, p *paths) (*planet.Planet, error) {
 	whole, err := planet.Load(f.name)
 	if err != nil {
 		return nil, err
@@ -49,12 +49,12 @@ func (f *planetFlags) load(cmd *cobra.Command, p *places) (*planet.Planet, error
 	part := whole.Only(sites...)
 	played := part.Names()
 	if len(played) < 2 {
-		return nil, cli.Hint(fmt.Errorf("%s has the sites %s, this mesh has %s", f.name, some(whole.Names()), some(sites)),
-			"say which is which, for two at least: --rename OLD=NEW,OLD=NEW")
+		return nil, cli.Hint(fmt.Errorf("%s has the sites %s, this mesh has %s", f.name, abbreviate(whole.Names()), abbreviate(sites)),
+			"map at least two sites: --rename OLD=NEW,OLD=NEW")
 	}
 	without := func(what string, names []string) {
 		if names = slices.DeleteFunc(names, func(s string) bool { return slices.Contains(played, s) }); len(names) > 0 {
-			fmt.Fprintf(cmd.ErrOrStderr(), "%s: %s\n", what, some(names))
+			fmt.Fprintf(cmd.ErrOrStderr(), "%s: %s\n", what, abbreviate(names))
 		}
 	}
 	without("not in the mesh, and left out", whole.Names())
@@ -62,7 +62,7 @@ func (f *planetFlags) load(cmd *cobra.Command, p *places) (*planet.Planet, error
 	return part, nil
 }
 
-func sitesOf(ctx context.Context, p *places) ([]string, error) {
+func sitesOf(ctx context.Context, p *paths) ([]string, error) {
 	s, err := p.client().Status(ctx)
 	if err != nil {
 		return nil, explain(err, p)
@@ -77,7 +77,7 @@ func sitesOf(ctx context.Context, p *places) ([]string, error) {
 	return slices.Compact(sites), nil
 }
 
-func some(names []string) string {
+func abbreviate(names []string) string {
 	const most = 8
 	if len(names) > most {
 		return fmt.Sprintf("%s and %d more", strings.Join(names[:most], ", "), len(names)-most)
@@ -96,10 +96,10 @@ func newImpairReplay() *cobra.Command {
 	var r replay
 	cmd := &cobra.Command{
 		Use:   "replay FILE",
-		Short: "Let the mesh behave like a recorded planet",
-		Long: `Replay asks the gateways of all sites in the file for its links, and follows its changes until its end
-or Ctrl-C. It does not begin unless all of them take part. If this command is killed, they end it
-by themselves within 30 seconds.`,
+		Short: "Replay recorded latency and loss",
+		Long: `Replay applies the links in FILE on the gateways of all its sites, and follows the recorded changes
+until the end or Ctrl-C. It starts only if all of these gateways accept. If this command is killed,
+they clear the impairments within 30 seconds.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.cmd, r.file.name = cmd, args[0]
@@ -112,7 +112,7 @@ by themselves within 30 seconds.`,
 }
 
 type replay struct {
-	places
+	paths
 	cmd  *cobra.Command
 	file planetFlags
 
@@ -121,7 +121,7 @@ type replay struct {
 }
 
 func (r *replay) run(ctx context.Context) error {
-	p, err := r.file.load(r.cmd, &r.places)
+	p, err := r.file.load(r.cmd, &r.paths)
 	if err != nil {
 		return err
 	}
@@ -134,37 +134,37 @@ func (r *replay) run(ctx context.Context) error {
 	}
 	fmt.Fprintln(r.cmd.OutOrStdout(), "the replay has ended")
 	if r.missed > 0 {
-		return errors.New("not all gateways followed it all the time")
+		return errors.New("some gateways missed a part of the replay")
 	}
 	return nil
 }
 
 func (r *replay) ask(ctx context.Context, t planet.Table, end bool) error {
-	// Not given up halfway: it could arrive after the request that ends all.
+	// Never cancelled: it could then arrive after the request that clears everything.
 	answer, err := r.client().Impair(context.WithoutCancel(ctx), overlay.ImpairRequest{Impairments: r.file.impairments(t), For: replayLease, Clear: end})
 	if err != nil {
-		return explain(err, &r.places)
+		return explain(err, &r.paths)
 	}
-	return undone(answer.Gateways)
+	return impairErrors(answer.Gateways)
 }
 
-// follow tells each site by itself, so that one that does not answer holds up no other.
+// follow updates each site separately, so that an unresponsive one delays no other.
 func (r *replay) follow(ctx context.Context, p *planet.Planet) {
-	var telling sync.WaitGroup
-	defer telling.Wait()
+	var updates sync.WaitGroup
+	defer updates.Wait()
 	newest := make(map[string]chan planet.Table)
 	for _, site := range p.Names() {
 		rows := make(chan planet.Table, 1)
 		newest[site] = rows
 		defer close(rows)
-		telling.Go(func() {
+		updates.Go(func() {
 			for row := range rows {
 				r.note(r.ask(ctx, row, false))
 			}
 		})
 	}
 	var before planet.Table
-	_ = p.Play(ctx, replayLease/3, func(at time.Duration, t planet.Table) error { // Ctrl-C is an end like the other
+	_ = p.Play(ctx, replayLease/3, func(at time.Duration, t planet.Table) error { // Ctrl-C is a normal end
 		rows, changed := make(map[string]planet.Table), 0
 		for pair, link := range t {
 			if rows[pair.From] == nil {

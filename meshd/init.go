@@ -12,17 +12,17 @@ import (
 
 func newInit() *cobra.Command {
 	var (
-		p                places
+		p                paths
 		req              overlay.InitRequest
 		prefixes, ranges []string
 	)
 	cmd := &cobra.Command{
 		Use:   "init --mesh NAME --site SITE --prefix CIDR...",
-		Short: "Found a mesh and make this machine its first gateway",
-		Long: `Init founds a mesh and makes this machine its first gateway: it writes the keys of the
-authority and those of the gateway into the state directory. It prints the recovery secret, this once.
+		Short: "Create a mesh with this machine as its first gateway",
+		Long: `Init creates a mesh with this machine as its first gateway. It writes the keys of the root CA (the
+authority) and of the gateway to the state directory, and prints the recovery secret once.
 
-Prefixes are those of the LANs behind this gateway.`,
+The prefixes are the subnets of the LANs behind this gateway.`,
 		Example: "  meshd init --mesh planet --site 10 --prefix 192.168.10.0/24",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -43,7 +43,7 @@ Prefixes are those of the LANs behind this gateway.`,
 				return explain(err, &p)
 			}
 			printInit(cmd.OutOrStdout(), &p, c.State, req, result)
-			warnUnplugged(cmd, c, req.Prefixes, result.Gateway)
+			warnUnrouted(cmd, c, req.Prefixes, result.Gateway)
 			return nil
 		},
 	}
@@ -52,17 +52,17 @@ Prefixes are those of the LANs behind this gateway.`,
 	flags.StringVar(&req.Site, "site", "", "name of this `SITE`")
 	flags.StringArrayVar(&prefixes, "prefix", nil, "`CIDR` of a LAN of this site; may be repeated")
 	flags.StringVar(&req.Gateway, "gateway", "", "`NAME` of this gateway (default gw-SITE)")
-	flags.StringArrayVar(&req.Authorities, "authority", nil, "for a mesh of equals, three to seven times: `KEY` that meshd authority new printed")
-	flags.StringVar(&req.Organisation.Name, "org", "", "for a mesh of equals: `NAME` of this organisation")
+	flags.StringArrayVar(&req.Authorities, "authority", nil, "for a multi-party root CA, 3 to 7 times: `KEY` printed by meshd authority new")
+	flags.StringVar(&req.Organisation.Name, "org", "", "for a multi-party root CA: `NAME` of this organisation")
 	flags.StringVar(&req.Organisation.SitePrefix, "site-prefix", "", sitePrefixHelp)
-	flags.StringArrayVar(&ranges, "range", nil, "`CIDR` that the organisation's prefixes lie in; may be repeated")
+	flags.StringArrayVar(&ranges, "range", nil, "`CIDR` of an address range of the organisation; may be repeated")
 	cmd.MarkFlagsRequiredTogether("authority", "org", "site-prefix", "range")
 	p.addState(cmd)
 	require(cmd, "mesh", "site", "prefix")
 	return cmd
 }
 
-func printInit(w io.Writer, p *places, dir string, req overlay.InitRequest, result overlay.InitResult) {
+func printInit(w io.Writer, p *paths, dir string, req overlay.InitRequest, result overlay.InitResult) {
 	fmt.Fprintf(w, "mesh %s is founded, and this is its gateway %s of site %s\n\n", req.Mesh, result.Gateway, req.Site)
 	fmt.Fprintf(w, "  mesh ID   %s\n", result.MeshID)
 	fmt.Fprintf(w, "  prefixes  %s\n", joinPrefixes(req.Prefixes))

@@ -12,9 +12,9 @@ import (
 )
 
 func newIssuer() *cobra.Command {
-	var p places
+	var p paths
 	list := &cobra.Command{
-		Use: "list", Short: "Show the issuers, and whether they answer", Args: cobra.NoArgs,
+		Use: "list", Short: "List the issuers and whether they are reachable", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := p.client().Status(cmd.Context())
 			if err == nil {
@@ -24,10 +24,10 @@ func newIssuer() *cobra.Command {
 		},
 	}
 	p.addRun(list)
-	add := consenting(&p, &cobra.Command{
-		Use: "add GATEWAY", Short: "Make a member an issuer; typed where the key of the authority is", Args: cobra.ExactArgs(1),
+	add := withConfirmation(&p, &cobra.Command{
+		Use: "add GATEWAY", Short: "Make a gateway an issuer; run this on the gateway with the root CA key", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			fmt.Fprintf(cmd.OutOrStdout(), "%s will let in, renew and remove any gateway of its organisation, and grant its prefixes.\nOnly meshd recover takes that back.\n", args[0])
+			fmt.Fprintf(cmd.OutOrStdout(), "%s will be able to admit, renew and revoke any gateway of its organisation, and to grant its prefixes.\nOnly meshd recover undoes that.\n", args[0])
 			if err := confirm(cmd); err != nil {
 				return err
 			}
@@ -38,7 +38,7 @@ func newIssuer() *cobra.Command {
 			return explain(err, &p)
 		},
 	})
-	cmd := &cobra.Command{Use: "issuer", Short: "Show or add the gateways that make tickets and renew certificates"}
+	cmd := &cobra.Command{Use: "issuer", Short: "List or add issuers (intermediate CAs), which issue tickets and renew certificates"}
 	cmd.AddCommand(list, add)
 	return cmd
 }

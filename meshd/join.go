@@ -16,24 +16,25 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// joinQuiet is how long a join goes on without a word: several times what an
-// answer from the other side of the planet takes.
+// joinQuiet is how long a join waits before it prints progress: several intercontinental round
+// trips.
 const joinQuiet = 2 * time.Second
 
 func newJoin() *cobra.Command {
 	var (
-		p       places
+		p       paths
 		timeout time.Duration
 		first   firstFlags
 	)
 	cmd := &cobra.Command{
 		Use:   "join TICKET|-",
-		Short: "Make this machine a gateway of the mesh that a ticket is from",
-		Long: `Join makes the keys of this gateway, has them certified with a ticket, and stores everything in
-the state directory. Then meshd run starts the gateway.
+		Short: "Join a mesh with a ticket",
+		Long: `Join generates the keys of this gateway, redeems the ticket for a certificate, and stores both in
+the state directory. Then start the gateway with meshd run.
 
-"-" asks for the ticket or reads it from standard input, where it stands in no list of processes and
-no history. A ticket that a mail or chat program quoted or broke into lines is read as it is.`,
+With "-" it prompts for the ticket or reads it from standard input, which keeps it out of the
+process list and the shell history. Quoting and line breaks added by mail or chat programs are
+ignored.`,
 		Example: "  meshd join - < ticket.txt",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -57,13 +58,13 @@ no history. A ticket that a mail or chat program quoted or broke into lines is r
 			return join(cmd, &p, ticket, first.FirstGateway, timeout)
 		},
 	}
-	cmd.Flags().DurationVar(&timeout, "timeout", 30*time.Second, "how long to try")
+	cmd.Flags().DurationVar(&timeout, "timeout", 30*time.Second, "how long to wait for the issuer")
 	first.add(cmd)
 	p.addState(cmd)
 	return cmd
 }
 
-func join(cmd *cobra.Command, p *places, ticket overlay.Ticket, first overlay.FirstGateway, timeout time.Duration) error {
+func join(cmd *cobra.Command, p *paths, ticket overlay.Ticket, first overlay.FirstGateway, timeout time.Duration) error {
 	c, err := p.load()
 	if err != nil {
 		return err
@@ -83,8 +84,8 @@ func join(cmd *cobra.Command, p *places, ticket overlay.Ticket, first overlay.Fi
 	select {
 	case result = <-answered:
 	case <-time.After(joinQuiet):
-		// Somebody watches, and a gateway that is down looks like a program that hangs.
-		fmt.Fprintf(cmd.ErrOrStderr(), "waiting for the gateway that made the ticket, at %s, for up to %v: meshd has to run there, and UDP to get through\n",
+		// Without a message, an issuer that is down looks like a hung program.
+		fmt.Fprintf(cmd.ErrOrStderr(), "waiting for the gateway that made the ticket, at %s, for up to %v: meshd must run there and be reachable over UDP\n",
 			endpointList(ticket.Seeds()), timeout)
 		result = <-answered
 	}
@@ -95,28 +96,27 @@ func join(cmd *cobra.Command, p *places, ticket overlay.Ticket, first overlay.Fi
 	return nil
 }
 
-func printJoined(cmd *cobra.Command, p *places, c *conf.Config, result overlay.JoinResult) {
+func printJoined(cmd *cobra.Command, p *paths, c *conf.Config, result overlay.JoinResult) {
 	w := cmd.OutOrStdout()
 	fmt.Fprintf(w, "joined mesh %s as gateway %s of site %s with %s\n\n", result.Mesh, result.Gateway, result.Site, joinPrefixes(result.Prefixes))
 	fmt.Fprintf(w, "  mesh ID      %s\n", result.MeshID)
 	fmt.Fprintf(w, "  certificate  until %s\n", result.NotAfter.Local().Format(cli.TimeLayout))
 	fmt.Fprintf(w, "  state        %s\n\n", c.State)
 	fmt.Fprintf(w, "next: meshd run%s\n", p.flags())
-	warnUnplugged(cmd, c, result.Prefixes, result.Gateway)
+	warnUnrouted(cmd, c, result.Prefixes, result.Gateway)
 }
 
-// warnUnplugged says at once what the status would say later of a prefix that
-// is mistyped.
-func warnUnplugged(cmd *cobra.Command, c *conf.Config, prefixes []netip.Prefix, gateway string) {
+// warnUnrouted warns of a mistyped prefix at once; the status would only do so later.
+func warnUnrouted(cmd *cobra.Command, c *conf.Config, prefixes []netip.Prefix, gateway string) {
 	if c.Device == overlay.DeviceTUN {
 		printLines(cmd.ErrOrStderr(), lancheck.Warnings(prefixes, cmp.Or(c.Interface, overlay.DefaultInterface), gateway), false)
 	}
 }
 
-// explainJoin knows what a join was about: somebody who should answer.
-func explainJoin(err error, p *places) error {
+// explainJoin is explain with a hint for an issuer that does not answer.
+func explainJoin(err error, p *paths) error {
 	if errors.Is(err, overlay.ErrNoPath) || errors.Is(err, context.DeadlineExceeded) || isTimeout(err) {
-		return cli.Hint(err, "see whether meshd runs there (meshd status) and whether UDP gets through to one of these addresses")
+		return cli.Hint(err, "check that meshd runs there (meshd status) and that no firewall blocks UDP to these addresses")
 	}
 	return explain(err, p)
 }

@@ -17,8 +17,8 @@ import (
 // (docs/protocol.md, section 2) and a seed in base64, doubled.
 const maxTicket = 32 << 10
 
-// readTicket reads standard input until there is a whole ticket in it, so that
-// who pastes one need not know how to end the input.
+// readTicket reads standard input until it holds a complete ticket, so that a user who pastes
+// one need not end the input.
 func readTicket(cmd *cobra.Command) (overlay.Ticket, error) {
 	asked := cli.IsTerminal(cmd.InOrStdin())
 	if asked {
@@ -29,9 +29,8 @@ func readTicket(cmd *cobra.Command) (overlay.Ticket, error) {
 	})
 }
 
-// findTicket reads r until a ticket is whole, r ends, or, if somebody was asked
-// for it, until two empty lines follow each other. After the first one it says
-// what is missing.
+// findTicket reads r until a ticket is complete or r ends. After a prompt (asked), one empty
+// line makes it report what is missing, and two end the input.
 func findTicket(r io.Reader, asked bool, say func(error)) (overlay.Ticket, error) {
 	var got []byte
 	chunk := make([]byte, 4<<10)
@@ -69,5 +68,5 @@ func ticketIn(b []byte) (overlay.Ticket, error) {
 
 func parseTicket(text string) (overlay.Ticket, error) {
 	ticket, err := overlay.ParseTicket(text)
-	return ticket, cli.Hint(err, "copy the ticket again, or ask for a new one (meshd ticket on the gateway that made this one)")
+	return ticket, cli.Hint(err, "copy the ticket again, or ask for a new one (meshd ticket on an issuer)")
 }

@@ -9,9 +9,9 @@ import (
 )
 
 func newKey() *cobra.Command {
-	var p places
+	var p paths
 	cmd := &cobra.Command{
-		Use: "key", Short: "Print the public key with which this machine will join, for ticket --for", Args: cobra.NoArgs,
+		Use: "key", Short: "Print this machine's public identity key, for ticket --for", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := p.load()
 			if err != nil {

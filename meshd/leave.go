@@ -9,20 +9,20 @@ import (
 )
 
 func newLeave() *cobra.Command {
-	var p places
-	return consenting(&p, &cobra.Command{
-		Use: "leave", Short: "Take this gateway out of the mesh for good", Args: cobra.NoArgs,
+	var p paths
+	return withConfirmation(&p, &cobra.Command{
+		Use: "leave", Short: "Remove this gateway from the mesh permanently", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			s, err := p.client().Status(cmd.Context())
 			if err != nil {
 				return explain(err, &p)
 			}
-			fmt.Fprintf(cmd.OutOrStdout(), "%s leaves mesh %s; its name and prefixes are free then.\n%s\n", s.Self.Gateway, s.Mesh.Name, noWayBack)
+			fmt.Fprintf(cmd.OutOrStdout(), "%s will leave mesh %s; its name and prefixes can then be reused.\n%s\n", s.Self.Gateway, s.Mesh.Name, irreversible)
 			if err := confirm(cmd); err != nil {
 				return err
 			}
 			if err := p.client().Leave(cmd.Context()); err != nil {
-				return cli.Hint(err, "another gateway must be an issuer and answer: meshd issuer list")
+				return cli.Hint(err, "another gateway must be a reachable issuer: meshd issuer list")
 			}
 			fmt.Fprintln(cmd.OutOrStdout(), "it has left\nnext: stop meshd, and delete its state directory")
 			return nil

@@ -11,9 +11,9 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
 
-func newListing(name, short string, ask func(*ctl.Client, context.Context) (ctl.Holdings, error)) *cobra.Command {
+func newListing(name, short string, ask func(*ctl.Client, context.Context) (ctl.Listing, error)) *cobra.Command {
 	var (
-		p      places
+		p      paths
 		asJSON bool
 	)
 	cmd := &cobra.Command{
@@ -28,7 +28,7 @@ func newListing(name, short string, ask func(*ctl.Client, context.Context) (ctl.
 			case len(h.Members)+len(h.Tickets) == 0:
 				fmt.Fprintln(cmd.OutOrStdout(), "no "+name)
 			}
-			printHoldings(cmd, h)
+			printListing(cmd, h)
 			return nil
 		},
 	}
@@ -37,7 +37,7 @@ func newListing(name, short string, ask func(*ctl.Client, context.Context) (ctl.
 	return cmd
 }
 
-func printHoldings(cmd *cobra.Command, h ctl.Holdings) {
+func printListing(cmd *cobra.Command, h ctl.Listing) {
 	at := func(t time.Time) string { return t.Local().Format(cli.TimeLayout) }
 	if len(h.Members) > 0 {
 		t := new(table)

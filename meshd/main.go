@@ -1,9 +1,9 @@
-// Meshd is the daemon of a site's gateway: it makes the LANs of many sites one
-// network. It also founds meshes, hands out tickets and shows what the running
-// daemon knows.
+// Meshd is the gateway daemon and command line of Planetmesh, a site-to-site mesh VPN on
+// WireGuard. Each command is in the file of its name; the daemon that "meshd run" starts is in
+// internal/daemon.
 //
-// docs/operations.md says which command answers which question, and
-// docs/configuration.md describes meshd.yaml.
+// docs/meshd-commands.md is the command reference, and docs/configuration.md describes
+// meshd.yaml.
 package main
 
 import (
@@ -31,10 +31,11 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 func newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "meshd",
-		Short: "Join the LANs of many sites into one network",
-		Long: `Meshd joins the LANs of many sites into one network, without a centre.
+		Short: "Connect the LANs of many sites in a mesh VPN on WireGuard",
+		Long: `Meshd is a site-to-site mesh VPN on WireGuard. It connects the LANs of many sites without a central
+server.
 
-One site founds the mesh, every other one joins it with a ticket:
+One site creates the mesh; every other site joins it with a ticket:
 
   site 10$ meshd init --mesh planet --site 10 --prefix 192.168.10.0/24
   site 10$ meshd run &
@@ -42,17 +43,26 @@ One site founds the mesh, every other one joins it with a ticket:
   site 20$ meshd join TICKET
   site 20$ meshd run &
 
-In bash, the Tab key completes commands and flags after: source <(meshd completion bash)
-Other shells: meshd completion --help.
+Tab completion in bash (other shells: meshd completion --help):
 
-Exit codes: 0 done, 1 failed, 2 wrong command line, 3 faults found.`,
+  source <(meshd completion bash)
+
+Exit codes: 0 success, 1 failure, 2 wrong command line, 3 meshd check found errors.`,
 		Version: version.String(),
 	}
-	root.AddCommand(
-		newInit(), newTicket(), newTickets(), newGrants(), newRemove(), newJoin(), newRun(),
-		newStatus(), newHealth(), newDrain(), newRoutes(), newMatrix(), newPing(), newCheck(), newRouteSet(), newUnit(), newVyOS(), newWireGuard(),
-		newImpair(), newRecord(), newIssuer(), newRecover(), newLeave(), newReplace(), newKey(), newEvents(),
-		newAuthority(), newCertificate(), newRotate(), newPolicy(),
-	)
+	group := func(title string, commands ...*cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
+		for _, cmd := range commands {
+			cmd.GroupID = title
+		}
+		root.AddCommand(commands...)
+	}
+	group("Set up and run a gateway", newInit(), newTicket(), newJoin(), newRun(), newCheck(), newUnit())
+	group("Monitor and troubleshoot", newStatus(), newHealth(), newRoutes(), newMatrix(), newPing(), newEvents())
+	group("Routing, failover and access control", newRouteSet(), newDrain(), newPolicy())
+	group("Membership", newTickets(), newGrants(), newKey(), newRemove(), newReplace(), newLeave())
+	group("Certificate authority and keys", newIssuer(), newAuthority(), newCertificate(), newRotate(), newRecover())
+	group("Attach routers and devices", newVyOS(), newWireGuard())
+	group("WAN emulation", newImpair(), newRecord())
 	return root
 }

@@ -18,18 +18,19 @@ import (
 
 func newMatrix() *cobra.Command {
 	var (
-		p         places
+		p         paths
 		asJSON    bool
 		hostsFile string
 	)
 	cmd := &cobra.Command{
 		Use:   "matrix",
-		Short: "Show which gateway reaches which, with round trip times",
-		Long: `Matrix asks every gateway what it measures to every other one and prints round trip times in
-milliseconds: a row is who measured, a column to whom. ✗ means no path, ? that the row's gateway did not
-answer within 2 s, – is the gateway itself, and ~ after a number that the path is relayed.
+		Short: "Show reachability and latency between all gateways",
+		Long: `Matrix collects the round trip times that every gateway measures to every other, in milliseconds.
+Rows are sources, columns destinations. ✗ means no path, ? that the row's gateway did not answer
+within 2 s, – is the gateway itself, and ~ after a number marks a relayed path.
 
-With --hosts every gateway also measures to the hosts in FILE ("-" is standard input), one address a line.`,
+With --hosts every gateway also measures the hosts in FILE ("-" is standard input), one address per
+line.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if hostsFile != "" {
@@ -47,13 +48,13 @@ With --hosts every gateway also measures to the hosts in FILE ("-" is standard i
 		},
 	}
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
-	cmd.Flags().StringVar(&hostsFile, "hosts", "", "`FILE` with addresses of hosts to measure to, one a line")
+	cmd.Flags().StringVar(&hostsFile, "hosts", "", "`FILE` with host addresses to measure, one per line")
 	p.addRun(cmd)
 	return cmd
 }
 
 // hostMatrix prints the matrix of gateways and that of the hosts in a file.
-func hostMatrix(cmd *cobra.Command, p *places, path string, asJSON bool) error {
+func hostMatrix(cmd *cobra.Command, p *paths, path string, asJSON bool) error {
 	hosts, err := readHosts(cmd.InOrStdin(), path)
 	if err != nil {
 		return err
@@ -75,7 +76,7 @@ func hostMatrix(cmd *cobra.Command, p *places, path string, asJSON bool) error {
 	return nil
 }
 
-// readHosts reads addresses, one a line. What follows "#" is a comment.
+// readHosts reads addresses, one per line. What follows "#" is a comment.
 func readHosts(stdin io.Reader, path string) ([]netip.Addr, error) {
 	in, name := stdin, "standard input"
 	if path != "-" {
@@ -87,7 +88,7 @@ func readHosts(stdin io.Reader, path string) ([]netip.Addr, error) {
 		in, name = f, path
 	}
 	var hosts []netip.Addr
-	var faults []error
+	var errs []error
 	lines := bufio.NewScanner(in)
 	for n := 1; lines.Scan(); n++ {
 		word, _, _ := strings.Cut(lines.Text(), "#")
@@ -97,7 +98,7 @@ func readHosts(stdin io.Reader, path string) ([]netip.Addr, error) {
 		addr, err := netip.ParseAddr(word)
 		switch addr = addr.Unmap(); {
 		case err != nil || addr.Zone() != "":
-			faults = append(faults, fmt.Errorf("%s:%d: %q; want an address, such as 192.168.20.101", name, n, word))
+			errs = append(errs, fmt.Errorf("%s:%d: %q; want an address, such as 192.168.20.101", name, n, word))
 		case !slices.Contains(hosts, addr):
 			hosts = append(hosts, addr)
 		}
@@ -105,13 +106,13 @@ func readHosts(stdin io.Reader, path string) ([]netip.Addr, error) {
 	if err := lines.Err(); err != nil {
 		return nil, fmt.Errorf("%s: %w", name, err)
 	}
-	if len(faults) == 0 && len(hosts) == 0 {
-		faults = append(faults, fmt.Errorf("%s: no addresses; want one a line", name))
+	if len(errs) == 0 && len(hosts) == 0 {
+		errs = append(errs, fmt.Errorf("%s: no addresses; want one per line", name))
 	}
 	if len(hosts) > ctl.MaxHosts {
-		faults = append(faults, fmt.Errorf("%s: %d hosts; want at most %d", name, len(hosts), ctl.MaxHosts))
+		errs = append(errs, fmt.Errorf("%s: %d hosts; want at most %d", name, len(hosts), ctl.MaxHosts))
 	}
-	return hosts, errors.Join(faults...)
+	return hosts, errors.Join(errs...)
 }
 
 func printMatrix(w io.Writer, m overlay.Matrix, colour bool) {

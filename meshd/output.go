@@ -23,7 +23,7 @@ type table struct {
 	fits  bool   // into the width of a page: see fold
 }
 
-// pageWidth is that of a terminal that nobody made wider, in characters.
+// pageWidth is the default width of a terminal, in characters.
 const pageWidth = 80
 
 // foldIndent is in front of the columns that did not fit beside the others.
@@ -180,7 +180,7 @@ func wrapped(label, text string) string {
 	return strings.Join(lines, "\n"+strings.Repeat(" ", indent))
 }
 
-// printable is s without what could drive a terminal or begin a line.
+// printable replaces control characters, including line breaks.
 func printable(s string) string {
 	return strings.Map(func(r rune) rune {
 		if !strconv.IsPrint(r) {
@@ -197,7 +197,7 @@ func paint(s string, st style, colour bool) string {
 	return string(st) + s + string(reset)
 }
 
-// coloured reports whether standard output is for eyes that want colours
+// coloured reports whether standard output is a terminal that accepts colours
 // (https://no-color.org).
 func coloured(cmd *cobra.Command) bool {
 	std := cli.StdOf(cmd)
@@ -252,7 +252,7 @@ func age(now, t time.Time) string {
 	}
 }
 
-// printJSON prints v for programs and for people who look.
+// printJSON prints v as indented JSON.
 func printJSON(w io.Writer, v any) error {
 	b, err := json.MarshalIndent(v, "", "  ")
 	if err != nil {

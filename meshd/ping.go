@@ -13,47 +13,46 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
 
-// leastInterval keeps a loop of pings from being a load.
-const leastInterval = 100 * time.Millisecond
+// minInterval keeps repeated pings from loading the mesh.
+const minInterval = 100 * time.Millisecond
 
 func newPing() *cobra.Command {
 	var (
-		p        places
+		p        paths
 		count    int
 		interval time.Duration
 		timeout  time.Duration
 	)
 	cmd := &cobra.Command{
 		Use:   "ping SITE|GATEWAY",
-		Short: "Send probes to a gateway through the mesh",
-		Long: `Ping sends probes to a gateway, or to every gateway of a site, and prints for each the path that was
-taken and two round trip times: that through the mesh, and that of the path below it.
+		Short: "Ping a gateway or a site through the mesh",
+		Long: `Ping sends probes to a gateway, or to every gateway of a site. For each it prints the path and two
+round trip times: through the tunnel, and of the underlay path.
 
-Exit code 1 means that a probe stayed without an answer.`,
+Exit code 1 means that a probe was not answered.`,
 		Example: "  meshd ping 20 -c 5",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			switch {
 			case count < 0:
-				return cli.Usage(fmt.Errorf("--count %d: want a number of probes, 0 for no end", count))
-			case interval < leastInterval:
-				return cli.Usage(fmt.Errorf("--interval %v: want at least %v", interval, leastInterval))
+				return cli.Usage(fmt.Errorf("--count %d: want a number of probes, 0 for unlimited", count))
+			case interval < minInterval:
+				return cli.Usage(fmt.Errorf("--interval %v: want at least %v", interval, minInterval))
 			case timeout <= 0 || timeout > ctl.MaxPingTimeout:
 				return cli.Usage(fmt.Errorf("--timeout %v: want up to %v", timeout, ctl.MaxPingTimeout))
 			}
 			return ping(cmd, &p, ctl.PingRequest{To: args[0], Timeout: timeout}, count, interval)
 		},
 	}
-	cmd.Flags().IntVarP(&count, "count", "c", 4, "how many probes; 0 sends until interrupted")
+	cmd.Flags().IntVarP(&count, "count", "c", 4, "number of probes; 0 sends until interrupted")
 	cmd.Flags().DurationVarP(&interval, "interval", "i", time.Second, "time between two probes")
 	cmd.Flags().DurationVarP(&timeout, "timeout", "W", 2*time.Second, "how long to wait for an answer")
 	p.addRun(cmd)
 	return cmd
 }
 
-// ping sends count probes; 0 means until it is interrupted, which is then its
-// proper end.
-func ping(cmd *cobra.Command, p *places, req ctl.PingRequest, count int, interval time.Duration) error {
+// ping sends count probes; with 0 it runs until interrupted, which is then not an error.
+func ping(cmd *cobra.Command, p *paths, req ctl.PingRequest, count int, interval time.Duration) error {
 	ctx, out := cmd.Context(), cmd.OutOrStdout()
 	tick := time.NewTicker(interval)
 	defer tick.Stop()
@@ -110,8 +109,8 @@ func printProbe(w io.Writer, n int, p ctl.Probe) {
 
 // tally counts probes. The zero value is ready.
 type tally struct {
-	sent, answered  int
-	least, most, of time.Duration // of answered probes; of is their sum
+	sent, answered   int
+	least, most, sum time.Duration // of answered probes
 }
 
 func (t *tally) add(p ctl.Probe) {
@@ -123,13 +122,13 @@ func (t *tally) add(p ctl.Probe) {
 		t.least = p.RTT
 	}
 	t.answered++
-	t.least, t.most, t.of = min(t.least, p.RTT), max(t.most, p.RTT), t.of+p.RTT
+	t.least, t.most, t.sum = min(t.least, p.RTT), max(t.most, p.RTT), t.sum+p.RTT
 }
 
 func (t *tally) print(w io.Writer) {
 	fmt.Fprintf(w, "%d probes, %d answered", t.sent, t.answered)
 	if t.answered > 0 {
-		fmt.Fprintf(w, ", min/avg/max %s/%s/%s ms", milliseconds(t.least), milliseconds(t.of/time.Duration(t.answered)), milliseconds(t.most))
+		fmt.Fprintf(w, ", min/avg/max %s/%s/%s ms", milliseconds(t.least), milliseconds(t.sum/time.Duration(t.answered)), milliseconds(t.most))
 	}
 	fmt.Fprintln(w)
 }

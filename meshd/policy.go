@@ -16,26 +16,26 @@ import (
 )
 
 func newPolicy() *cobra.Command {
-	var p places
-	set := consenting(&p, &cobra.Command{
-		Use: "set FILE", Short: "Replace the policy of this organisation; typed at one of its issuers", Args: cobra.ExactArgs(1),
+	var p paths
+	set := withConfirmation(&p, &cobra.Command{
+		Use: "set FILE", Short: "Replace the ACL of this organisation; run this on one of its issuers", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error { return explain(setPolicy(cmd, p.client(), args[0]), &p) },
 	})
 	show := &cobra.Command{
-		Use: "show", Short: "Print the policy of this organisation, and who does not have it", Args: cobra.NoArgs,
+		Use: "show", Short: "Print the ACL of this organisation and the gateways that lack it", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return explain(showPolicy(cmd, p.client()), &p) },
 	}
 	test := &cobra.Command{
-		Use: "test SRC DST PROTO [PORT]", Short: "Ask the gateway of DST whether it lets a connection in, and by which rule", Args: cobra.RangeArgs(3, 4),
+		Use: "test SRC DST PROTO [PORT]", Short: "Test whether the gateway of DST allows a connection, and by which rule", Args: cobra.RangeArgs(3, 4),
 		Example: "  meshd policy test 10.20.1.5 192.168.10.7 tcp 22",
 		RunE:    func(cmd *cobra.Command, args []string) error { return explain(testPolicy(cmd, p.client(), args), &p) },
 	}
 	p.addRun(show)
 	p.addRun(test)
 	cmd := &cobra.Command{
-		Use: "policy", Short: "Say who may connect to the sites of this organisation",
-		Long: `A policy says who may begin connections to the sites of this organisation. The first line that fits
-decides; if none does, the connection is allowed.
+		Use: "policy", Short: "Manage the access control list (ACL) of this organisation",
+		Long: `A policy is a stateful firewall: it says which sources may open connections to the sites of this
+organisation. The first matching rule decides; if none matches, the connection is allowed.
 
   allow from org:kyoto-u to site:zurich tcp 22,8000-8080
   allow from 10.30.0.0/24 to 192.168.10.53 udp 53
@@ -51,11 +51,11 @@ func setPolicy(cmd *cobra.Command, client *ctl.Client, file string) error {
 		return err
 	}
 	next, out := ctl.Text{Text: string(b), File: file}, cmd.OutOrStdout()
-	doubts, err := ctl.CheckPolicy.Ask(cmd.Context(), client, next)
+	warnings, err := ctl.CheckPolicy.Do(cmd.Context(), client, next)
 	if err != nil {
 		return err
 	}
-	now, err := ctl.Policy.Ask(cmd.Context(), client, ctl.None{})
+	now, err := ctl.Policy.Do(cmd.Context(), client, ctl.None{})
 	if err != nil {
 		return err
 	}
@@ -66,12 +66,12 @@ func setPolicy(cmd *cobra.Command, client *ctl.Client, file string) error {
 			}
 		}
 	}
-	printLines(cmd.ErrOrStderr(), append(doubts, unpoliced(now)...), false)
-	fmt.Fprintf(out, "This replaces the policy of all sites of %s. Connections that are open go on.\n", now.Organisation)
+	printLines(cmd.ErrOrStderr(), append(warnings, unenforced(now)...), false)
+	fmt.Fprintf(out, "This replaces the policy of all sites of %s. Established connections are kept.\n", now.Organisation)
 	if err := confirm(cmd); err != nil {
 		return err
 	}
-	if _, err = ctl.SetPolicy.Ask(cmd.Context(), client, next); err == nil {
+	if _, err = ctl.SetPolicy.Do(cmd.Context(), client, next); err == nil {
 		fmt.Fprintln(out, "it is signed; meshd policy show names gateways that do not have it yet")
 	}
 	return err
@@ -81,31 +81,31 @@ func policyLine(line string) string {
 	return printable(strings.ReplaceAll(strings.TrimRight(line, "\r\n"), "\t", " "))
 }
 
-func unpoliced(p overlay.Policy) []string {
+func unenforced(p overlay.Policy) []string {
 	if len(p.TooOld) == 0 {
 		return nil
 	}
-	return []string{"these let everybody in until they are upgraded: " + strings.Join(p.TooOld, ", ")}
+	return []string{"these gateways enforce no policy until they are upgraded: " + strings.Join(p.TooOld, ", ")}
 }
 
 func showPolicy(cmd *cobra.Command, client *ctl.Client) error {
-	p, err := ctl.Policy.Ask(cmd.Context(), client, ctl.None{})
+	p, err := ctl.Policy.Do(cmd.Context(), client, ctl.None{})
 	if err != nil {
 		return err
 	}
-	beside := cmd.ErrOrStderr()
+	stderr := cmd.ErrOrStderr()
 	if p.By == "" {
-		fmt.Fprintf(beside, "%s has no policy: everybody may connect\n", p.Organisation)
+		fmt.Fprintf(stderr, "%s has no policy: all connections are allowed\n", p.Organisation)
 		return nil
 	}
 	for line := range strings.Lines(p.Text) {
 		fmt.Fprintln(cmd.OutOrStdout(), policyLine(line))
 	}
-	fmt.Fprintf(beside, "policy of %s, signed by %s at %s\n", p.Organisation, p.By, p.Time.Local().Format(cli.TimeLayout))
+	fmt.Fprintf(stderr, "policy of %s, signed by %s at %s\n", p.Organisation, p.By, p.Time.Local().Format(cli.TimeLayout))
 	if len(p.Behind) > 0 {
-		fmt.Fprintln(beside, "not yet at:", strings.Join(p.Behind, ", "))
+		fmt.Fprintln(stderr, "not yet at:", strings.Join(p.Behind, ", "))
 	}
-	printLines(beside, unpoliced(p), false)
+	printLines(stderr, unenforced(p), false)
 	return nil
 }
 
@@ -116,7 +116,7 @@ func testPolicy(cmd *cobra.Command, client *ctl.Client, args []string) error {
 	if errors.Join(badFrom, badTo, badPort) != nil {
 		return cli.Usage(fmt.Errorf("%q: want two addresses, a protocol, and a port up to 65535", strings.Join(args, " ")))
 	}
-	v, err := ctl.Judge.Ask(cmd.Context(), client, overlay.Flow{From: from, To: to, Protocol: args[2], Port: uint16(port)})
+	v, err := ctl.TestPolicy.Do(cmd.Context(), client, overlay.Flow{From: from, To: to, Protocol: args[2], Port: uint16(port)})
 	if err != nil {
 		return err
 	}

@@ -162,7 +162,7 @@ func TestWatchedStatusShowsRates(t *testing.T) {
 	after := newStatusOfMany()
 	after.Time = now.Add(2 * time.Second)
 	after.Peers[0].RxBytes += 5_000_000
-	after.Peers[0].TxBytes = 500 // the session began anew
+	after.Peers[0].TxBytes = 500 // the session began again
 	after.Peers = append(after.Peers, overlay.PeerStatus{Gateway: "gw-new", Site: "90", ID: "new", State: overlay.PeerUp})
 	checkGolden(t, "status-watch", func(w io.Writer) { printStatus(w, after, &before, false) })
 }

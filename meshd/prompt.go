@@ -15,23 +15,23 @@ import (
 	"github.com/planetmesh/planetmesh/internal/plaintext"
 )
 
-// consenting gives a command the flags for the daemon and for confirm.
-func consenting(p *places, cmd *cobra.Command) *cobra.Command {
-	cmd.Flags().Bool("yes", false, "do not ask")
+// withConfirmation adds the flags --yes, for confirm, and --run to a command.
+func withConfirmation(p *paths, cmd *cobra.Command) *cobra.Command {
+	cmd.Flags().Bool("yes", false, "do not ask for confirmation")
 	p.addRun(cmd)
 	return cmd
 }
 
-// confirm asks whether to go on.
+// confirm asks for confirmation, unless --yes was given.
 func confirm(cmd *cobra.Command) error {
 	if yes, _ := cmd.Flags().GetBool("yes"); yes {
 		return nil
 	}
 	refused := errors.New("nothing was changed")
 	if !cli.IsTerminal(cmd.InOrStdin()) {
-		return cli.Hint(refused, "nobody can be asked here; --yes goes on")
+		return cli.Hint(refused, "cannot ask for confirmation: standard input is not a terminal; add --yes")
 	}
-	fmt.Fprint(cmd.ErrOrStderr(), "Go on? [yes/no] ")
+	fmt.Fprint(cmd.ErrOrStderr(), "Continue? [yes/no] ")
 	word, err := awaitInput(cmd, readLine)
 	if word = strings.ToLower(word); err == nil && word != "yes" && word != "y" {
 		return refused
@@ -40,16 +40,16 @@ func confirm(cmd *cobra.Command) error {
 }
 
 func readLine(in io.Reader) (string, error) {
-	line, _ := bufio.NewReader(io.LimitReader(in, maxTicket)).ReadString('\n') // nothing is an answer too
+	line, _ := bufio.NewReader(io.LimitReader(in, maxTicket)).ReadString('\n') // empty input means no
 	return strings.TrimSpace(line), nil
 }
 
-// readSecret takes the last line of a file, or what is typed, unseen.
+// readSecret reads the last line of piped input, or prompts on a terminal without echo.
 func readSecret(cmd *cobra.Command, prompt string) (string, error) {
 	terminal, ok := cmd.InOrStdin().(*os.File)
 	if !ok || !cli.IsTerminal(terminal) {
 		text, err := awaitInput(cmd, func(in io.Reader) (string, error) {
-			text, _ := plaintext.Read(in, maxTicket) // nothing is a wrong secret
+			text, _ := plaintext.Read(in, maxTicket) // unreadable input counts as a wrong secret
 			return strings.TrimSpace(string(text)), nil
 		})
 		return text[strings.LastIndex(text, "\n")+1:], err
@@ -68,14 +68,14 @@ func readSecret(cmd *cobra.Command, prompt string) (string, error) {
 	})
 }
 
-// awaitInput lets read have standard input, and gives up at Ctrl-C.
+// awaitInput runs read on standard input, and returns early at Ctrl-C.
 func awaitInput[T any](cmd *cobra.Command, read func(io.Reader) (T, error)) (none T, _ error) {
 	type answer struct {
 		value T
 		err   error
 	}
 	in, answered := cmd.InOrStdin(), make(chan answer, 1)
-	go func() { // ends with the input, or with the process if somebody interrupts it
+	go func() { // ends with the input, or with the process after an interrupt
 		value, err := read(in)
 		answered <- answer{value, err}
 	}()

@@ -19,7 +19,7 @@ import (
 const recordSaved = time.Minute
 
 type recording struct {
-	places
+	paths
 	planet.Recording
 	file, from       string
 	rename           map[string]string
@@ -30,9 +30,9 @@ func newRecord() *cobra.Command {
 	var r recording
 	cmd := &cobra.Command{
 		Use:   "record FILE",
-		Short: "Record delays, losses and outages between all sites",
-		Long: `Record lets every gateway probe every other site, and writes what changes into a file that
-meshd impair replay plays back. The file is written each minute, and at Ctrl-C.`,
+		Short: "Record latency, loss and outages between all sites",
+		Long: `Record makes every gateway probe every other site, and writes the changes to a file for meshd impair
+replay. The file is saved every minute and at Ctrl-C.`,
 		Example: `  meshd record --for 24h planet.json
   meshd record --from planet.json --anonymise public.json`,
 		Args: cobra.ExactArgs(1),
@@ -42,13 +42,13 @@ meshd impair replay plays back. The file is written each minute, and at Ctrl-C.`
 		},
 	}
 	f := cmd.Flags()
-	f.DurationVar(&r.For, "for", time.Minute, "how long")
-	f.DurationVar(&r.Gap, "every", time.Second, "time between two probes of a gateway to another one, 10ms to 10s")
-	f.BoolVar(&r.Bandwidth, "bandwidth", false, "estimate it too, once, with 150 kB from each gateway to each other one")
-	f.StringToStringVar(&r.rename, "rename", nil, "`OLD=NEW`,…: other names for sites")
+	f.DurationVar(&r.For, "for", time.Minute, "duration of the recording")
+	f.DurationVar(&r.Gap, "every", time.Second, "probe interval for each pair of gateways, 10ms to 10s")
+	f.BoolVar(&r.Bandwidth, "bandwidth", false, "also estimate the bandwidth, once, with 150 kB for each pair and direction")
+	f.StringToStringVar(&r.rename, "rename", nil, "`OLD=NEW`,…: rename sites in the file")
 	f.BoolVar(&r.anonymise, "anonymise", false, "number the sites at random, and leave out the date")
-	f.StringVar(&r.from, "from", "", "measure nothing: copy this `FILE`, renamed or anonymised")
-	f.BoolVar(&r.force, "force", false, "replace the file if there is one")
+	f.StringVar(&r.from, "from", "", "do not measure: copy this `FILE`, renamed or anonymised")
+	f.BoolVar(&r.force, "force", false, "overwrite an existing file")
 	cmd.MarkFlagsMutuallyExclusive("rename", "anonymise")
 	for _, name := range []string{"for", "every", "bandwidth"} {
 		cmd.MarkFlagsMutuallyExclusive("from", name)
@@ -80,7 +80,7 @@ func (r *recording) obtain(cmd *cobra.Command) (*planet.Planet, error) {
 		return planet.Load(r.from)
 	}
 	var told map[string]string
-	saved := -recordSaved // the first time at once: a file that cannot be written is not found out after a day
+	saved := -recordSaved // save at once, so that an unwritable file does not fail after a day
 	r.Progress = func(done time.Duration, absent map[string]string, soFar func() *planet.Planet) error {
 		for _, gateway := range slices.Sorted(maps.Keys(absent)) {
 			if told[gateway] != absent[gateway] {
@@ -99,7 +99,7 @@ func (r *recording) obtain(cmd *cobra.Command) (*planet.Planet, error) {
 		return r.save(p)
 	}
 	p, err := planet.Record(cmd.Context(), r.client().Measure, r.Recording)
-	return p, cmp.Or(cmd.Context().Err(), explain(err, &r.places))
+	return p, cmp.Or(cmd.Context().Err(), explain(err, &r.paths))
 }
 
 func (r *recording) save(p *planet.Planet) error {

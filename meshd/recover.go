@@ -13,26 +13,27 @@ import (
 
 func newRecover() *cobra.Command {
 	var (
-		p   places
+		p   paths
 		req ctl.RecoverRequest
 	)
 	cmd := &cobra.Command{
 		Use:   "recover",
-		Short: "Make this gateway the authority, after the loss or theft of the old one",
-		Long: `Recover reads the recovery secret from standard input, shows the members that it will vouch for, and
-asks. Then this gateway is the authority and the only issuer of its organisation, and those members
-get new certificates while they run. Open tickets are void.
-It prints the next recovery secret. Type it on one gateway only.`,
+		Short: "Create a new root CA on this gateway, after loss or theft of the old key",
+		Long: `Recover reads the recovery secret from standard input, lists the members that it will certify, and
+asks for confirmation. This gateway then holds the root CA (the authority) and is the only issuer of
+its organisation. The members get new certificates without a restart. Unused tickets become invalid.
+
+It prints the next recovery secret. Run it on one gateway only.`,
 		Example: "  meshd recover --without gw-zurich\n  meshd recover --without gw-zurich --stolen",
 		Args:    cobra.NoArgs,
 		RunE:    func(cmd *cobra.Command, _ []string) error { return recoverMesh(cmd, &p, req) },
 	}
-	cmd.Flags().StringSliceVar(&req.Without, "without", nil, "`GATEWAY`,… that are removed")
-	cmd.Flags().BoolVar(&req.Stolen, "stolen", false, "end the old keys at once; members that are away need new tickets then")
-	return consenting(&p, cmd)
+	cmd.Flags().StringSliceVar(&req.Without, "without", nil, "`GATEWAY`,… to revoke")
+	cmd.Flags().BoolVar(&req.Stolen, "stolen", false, "invalidate the old keys at once; members that are offline then need new tickets")
+	return withConfirmation(&p, cmd)
 }
 
-func recoverMesh(cmd *cobra.Command, p *places, req ctl.RecoverRequest) (err error) {
+func recoverMesh(cmd *cobra.Command, p *paths, req ctl.RecoverRequest) (err error) {
 	if req.Secret, err = readSecret(cmd, "recovery secret"); err != nil {
 		return err
 	}
@@ -42,7 +43,7 @@ func recoverMesh(cmd *cobra.Command, p *places, req ctl.RecoverRequest) (err err
 	}
 	out := cmd.OutOrStdout()
 	behind := func(what string, names []string) {
-		fate := "they follow if they are back before their certificates end"
+		fate := "they are migrated if they reconnect before their certificates expire"
 		if req.Stolen {
 			fate = "they need new tickets"
 		}
@@ -50,7 +51,7 @@ func recoverMesh(cmd *cobra.Command, p *places, req ctl.RecoverRequest) (err err
 			fmt.Fprintf(out, "%s: %s; %s\n", what, strings.Join(names, ", "), fate)
 		}
 	}
-	printHoldings(cmd, ctl.Holdings{Members: plan.Members})
+	printListing(cmd, ctl.Listing{Members: plan.Members})
 	for _, o := range plan.Organisations {
 		fmt.Fprintln(out, "organisation", bounds(o))
 	}
@@ -60,22 +61,23 @@ func recoverMesh(cmd *cobra.Command, p *places, req ctl.RecoverRequest) (err err
 			issuers = append(issuers, m.Gateway)
 		}
 	}
-	fmt.Fprintf(out, "\nThese stay members, and open tickets are void. It cannot be undone.\nIssuers afterwards: %s\n", strings.Join(issuers, ", "))
+	fmt.Fprintf(out, "\nThese stay members, and unused tickets become invalid. It cannot be undone.\nIssuers afterwards: %s\n", strings.Join(issuers, ", "))
 	if req.Stolen {
-		fmt.Fprintln(out, "A stolen gateway among them, or one that its thief has added, stays too: name it with --without.")
+		fmt.Fprintln(out, "A stolen gateway among them, or one that the attacker has added, stays too: name it with --without.")
 	}
 	behind("no answer now", plan.Behind)
 	if err := confirm(cmd); err != nil {
 		return err
 	}
-	// Shown before it counts: a secret that nobody has seen would end all recoveries.
+	// Printed before it takes effect: a secret that was never shown would make later recovery
+	// impossible.
 	req.Plan, req.Next = plan.Plan, overlay.NewRecoverySecret().Reveal()
 	if _, err := fmt.Fprintf(out, "\nNEXT RECOVERY SECRET, shown this once and stored nowhere:\n\n  %s\n\n", req.Next); err != nil {
 		return err
 	}
 	done, err := p.client().Recover(cmd.Context(), req)
 	if err != nil {
-		return cli.Hint(err, "keep both secrets; restart meshd and recover again, which says if the old one is used")
+		return cli.Hint(err, "keep both secrets; restart meshd and run meshd recover again, which reports if the old secret is used up")
 	}
 	fmt.Fprintf(out, "the authority is here now, and %d of %d members have followed\n", len(done.Members)-len(done.Behind), len(done.Members))
 	behind("not followed", done.Behind)

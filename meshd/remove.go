@@ -12,17 +12,19 @@ import (
 
 func newRemove() *cobra.Command {
 	var (
-		p           places
+		p           paths
 		stolen, org bool
 	)
 	cmd := &cobra.Command{
-		Use:   "remove GATEWAY|SITE",
-		Short: "Throw a gateway or a site out of the mesh",
-		Long: `Remove withdraws the certificates of a gateway, or of all gateways of a site, and cancels the tickets
-for them. It is typed at an issuer, says what it will do, and asks.
+		Use:     "remove GATEWAY|SITE",
+		Aliases: []string{"revoke"},
+		Short:   "Revoke a gateway or a site (alias: revoke)",
+		Long: `Remove revokes the certificate of a gateway, or of all gateways of a site, and cancels their
+tickets. Run it on an issuer. It shows what it will revoke and asks for confirmation.
 
-Within seconds no gateway takes packets from these keys any more, also not from a thief with a copy of
-them. One that is cut off learns of it when it is back. Names and prefixes are free at once.`,
+Within seconds all gateways reject packets from the revoked keys, also from an attacker who has a
+copy of them. A disconnected gateway learns of the revocation when it reconnects. The names and
+prefixes can be reused at once.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if org {
@@ -31,18 +33,18 @@ them. One that is cut off learns of it when it is back. Names and prefixes are f
 			out := cmd.OutOrStdout()
 			h, err := p.client().Removal(cmd.Context(), args[0])
 			if err != nil {
-				return explainHolding(err, &p, "meshd grants lists them", "other gateways of this site are removed by their names")
+				return explainIssuer(err, &p, "meshd grants lists them", "revoke the other gateways of this site by name: meshd remove GATEWAY")
 			}
-			printHoldings(cmd, h)
+			printListing(cmd, h)
 			for _, m := range h.Members {
 				if m.Issuer && stolen {
-					return cli.Hint(fmt.Errorf("%s is an issuer, whose thief would let himself in again; nothing was changed", m.Gateway),
+					return cli.Hint(fmt.Errorf("%s is an issuer: an attacker with its keys could issue new certificates; nothing was changed", m.Gateway),
 						"meshd recover --stolen --without "+m.Gateway)
 				} else if m.Issuer {
-					fmt.Fprintf(out, "\n%s is an issuer: %s.\n", m.Gateway, keepsItsKey)
+					fmt.Fprintf(out, "\n%s is an issuer: %s.\n", m.Gateway, issuerKeyStaysValid)
 				}
 			}
-			fmt.Fprintln(out, "\nThese go, with their routes.", noWayBack)
+			fmt.Fprintln(out, "\nThese will be revoked, and their routes withdrawn.", irreversible)
 			if err := confirm(cmd); err != nil {
 				return err
 			}
@@ -53,14 +55,14 @@ them. One that is cut off learns of it when it is back. Names and prefixes are f
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&stolen, "stolen", false, "somebody else has its state: refuse if removing it would not lock him out")
-	cmd.Flags().BoolVar(&org, "org", false, "the name is that of an organisation; typed where the key of the authority is")
-	return consenting(&p, cmd)
+	cmd.Flags().BoolVar(&stolen, "stolen", false, "its keys were stolen: refuse if revoking would not lock the attacker out")
+	cmd.Flags().BoolVar(&org, "org", false, "revoke an organisation; run this on the gateway with the root CA key")
+	return withConfirmation(&p, cmd)
 }
 
 const (
-	noWayBack   = "It cannot be undone: the way back is a new ticket and an empty state."
-	keepsItsKey = "its issuing key stays good until meshd recover, so wipe its state"
+	irreversible        = "It cannot be undone: rejoining needs a new ticket and an empty state directory."
+	issuerKeyStaysValid = "its issuing key stays valid until meshd recover, so wipe its state directory"
 )
 
 func removeOrganisation(cmd *cobra.Command, client *ctl.Client, name string) error {
@@ -78,11 +80,11 @@ func removeOrganisation(cmd *cobra.Command, client *ctl.Client, name string) err
 		gateways = []string{"NONE is known"}
 	}
 	out := cmd.OutOrStdout()
-	fmt.Fprintf(out, "Organisation %q goes with its gateways: %s.\nIt cannot be undone. Its ranges are free then; its name is not.\n", name, strings.Join(gateways, ", "))
+	fmt.Fprintf(out, "Organisation %q will be revoked with its gateways: %s.\nIt cannot be undone. Its address ranges can be reused; its name cannot.\n", name, strings.Join(gateways, ", "))
 	if err := confirm(cmd); err != nil {
 		return err
 	}
-	if _, err = ctl.RemoveOrganisation.Ask(cmd.Context(), client, ctl.Text{Text: name}); err == nil {
+	if _, err = ctl.RemoveOrganisation.Do(cmd.Context(), client, ctl.Text{Text: name}); err == nil {
 		fmt.Fprintln(out, name, "is removed")
 	}
 	return err

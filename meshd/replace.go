@@ -13,16 +13,16 @@ import (
 )
 
 func newReplace() *cobra.Command {
-	var p places
+	var p paths
 	cmd := &cobra.Command{
-		Use: "replace GATEWAY", Short: "Print the ticket with which another machine takes a gateway's place", Args: cobra.ExactArgs(1),
+		Use: "replace GATEWAY", Short: "Print a ticket for a machine that replaces a gateway", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error { return replace(cmd, &p, args[0]) },
 	}
 	p.addRun(cmd)
 	return cmd
 }
 
-func replace(cmd *cobra.Command, p *places, name string) error {
+func replace(cmd *cobra.Command, p *paths, name string) error {
 	h, err := p.client().Grants(cmd.Context())
 	if err != nil {
 		return explain(err, p)
@@ -36,7 +36,7 @@ func replace(cmd *cobra.Command, p *places, name string) error {
 		return cli.Hint(fmt.Errorf("no member is called %q", name), "meshd grants lists them")
 	}
 	if name == s.Self.Gateway {
-		return cli.Hint(errors.New("an issuer does not replace itself: the new machine would be none"), "type this at another issuer; meshd issuer add makes one")
+		return cli.Hint(errors.New("an issuer cannot replace itself: the new machine would not be an issuer"), "run this on another issuer; meshd issuer add GATEWAY adds one")
 	}
 	m, state := named[len(named)-1], "does not answer now"
 	t, err := p.client().Ticket(cmd.Context(), ctl.TicketRequest{Site: m.Site, Gateway: name, Prefixes: m.Prefixes, Relay: m.Relay})
@@ -44,11 +44,11 @@ func replace(cmd *cobra.Command, p *places, name string) error {
 		return explain(err, p)
 	}
 	if isUp(s, name) {
-		state = "is up now, and carries on until the new one runs"
+		state = "is up now, and keeps forwarding until the new one runs"
 	}
-	fmt.Fprintf(cmd.ErrOrStderr(), "the old %s %s; its meshd.yaml and route sets are yours to bring over\n", name, state)
+	fmt.Fprintf(cmd.ErrOrStderr(), "the old %s %s; copy its meshd.yaml and route sets yourself\n", name, state)
 	if m.Issuer {
-		fmt.Fprintln(cmd.ErrOrStderr(), "the new one is no issuer until meshd issuer add says so;", keepsItsKey)
+		fmt.Fprintln(cmd.ErrOrStderr(), "the new gateway is not an issuer until you run meshd issuer add; as for the old one,", issuerKeyStaysValid)
 	}
 	printTicket(cmd, t)
 	return nil

@@ -12,13 +12,13 @@ import (
 )
 
 func newRotate() *cobra.Command {
-	var p places
-	cmd := &cobra.Command{Use: "rotate", Short: "Replace keys while packets flow; stolen ones want remove or recover"}
-	cmd.AddCommand(consenting(&p, &cobra.Command{
-		Use: "gateway", Short: "Replace the identity, link and WireGuard keys of this gateway", Args: cobra.NoArgs,
+	var p paths
+	cmd := &cobra.Command{Use: "rotate", Short: "Rotate keys while the mesh runs; for stolen keys use remove or recover"}
+	cmd.AddCommand(withConfirmation(&p, &cobra.Command{
+		Use: "gateway", Short: "Rotate the identity, link and WireGuard keys of this gateway", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return explain(rotateGateway(cmd, p.client()), &p) },
-	}), consenting(&p, &cobra.Command{
-		Use: "authority", Short: "Replace the keys of the authority and of all issuers; reads the recovery secret", Args: cobra.NoArgs,
+	}), withConfirmation(&p, &cobra.Command{
+		Use: "authority", Short: "Rotate the keys of the root CA and of all issuers; reads the recovery secret", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return recoverMesh(cmd, &p, ctl.RecoverRequest{KeepIssuers: true})
 		},
@@ -33,12 +33,12 @@ func rotateGateway(cmd *cobra.Command, client *ctl.Client) error {
 		return err
 	}
 	fmt.Fprintf(out, "%s gets new keys, and with them another ID and overlay address. It cannot be undone.\n", before.Self.Gateway)
-	fmt.Fprintln(out, "Its packets pause for a few round trips, attached routers connect anew, and its open tickets are void.")
+	fmt.Fprintln(out, "Its traffic pauses for a few round trips, attached routers reconnect, and its unused tickets become invalid.")
 	if err := confirm(cmd); err != nil {
 		return err
 	}
-	if _, err := ctl.Rotate.Ask(ctx, client, ctl.None{}); err != nil {
-		return cli.Hint(err, "repeat it until it succeeds: an issuer that has seen the new key renews the old one no more")
+	if _, err := ctl.Rotate.Do(ctx, client, ctl.None{}); err != nil {
+		return cli.Hint(err, "retry until it succeeds: an issuer that has seen the new key no longer renews the old one")
 	}
 	for end := time.Now().Add(30 * time.Second); ctx.Err() == nil && time.Now().Before(end); <-time.After(50 * time.Millisecond) {
 		if s, err := client.Status(ctx); err == nil && s.Self.ID != before.Self.ID {
@@ -46,5 +46,5 @@ func rotateGateway(cmd *cobra.Command, client *ctl.Client) error {
 			return nil
 		}
 	}
-	return cli.Hint(errors.New("the new keys are stored, and the gateway has not come back with them"), "its log says why; meshd run starts it")
+	return cli.Hint(errors.New("the new keys are stored, but the gateway has not restarted with them"), "see its log; meshd run starts it")
 }

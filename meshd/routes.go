@@ -13,12 +13,12 @@ import (
 
 func newRoutes() *cobra.Command {
 	var (
-		p      places
+		p      paths
 		asJSON bool
 	)
 	cmd := &cobra.Command{
 		Use:   "routes",
-		Short: "Show which prefix is reached through which gateway, and why",
+		Short: "Show the routing table: the gateway for each prefix, and why",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			routes, err := p.client().Routes(cmd.Context())

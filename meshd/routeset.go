@@ -17,10 +17,9 @@ import (
 func newRouteSet() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "routeset",
-		Short: "Announce and route more while the gateway runs",
-		Long: `Routeset keeps named sets of prefixes in the running gateway, besides what its configuration says:
-prefixes to announce, and routes to those of them that lie behind hosts of a LAN, such as the pods
-of Kubernetes nodes.
+		Short: "Add and remove routes while the gateway runs",
+		Long: `A route set is a named addition to the configuration of the running gateway: prefixes to announce,
+and static routes via LAN hosts, such as the pod networks of Kubernetes nodes.
 
   {
     "announce": ["10.128.0.0/18"],
@@ -30,11 +29,11 @@ of Kubernetes nodes.
     ]
   }
 
-What is announced must be granted; "meshd ticket --gateway NAME --prefix CIDR" on the gateway that
-makes the tickets grants more. Every prefix of "lan" must lie within something that is announced,
-and every host in a network that this gateway is plugged into.
+Announced prefixes must be granted; "meshd ticket --gateway NAME --prefix CIDR" on an issuer grants
+more. Every prefix in "lan" must lie within an announced prefix, and every next hop ("via") in a
+directly connected network.
 
-A set is in effect wholly or not at all. It outlives restarts, and goes when it is deleted.`,
+A set is applied completely or not at all. It persists across restarts until it is deleted.`,
 	}
 	cmd.AddCommand(newRouteSetPut(), newRouteSetList(), newRouteSetShow(), newRouteSetDelete())
 	return cmd
@@ -42,13 +41,13 @@ A set is in effect wholly or not at all. It outlives restarts, and goes when it 
 
 func newRouteSetPut() *cobra.Command {
 	var (
-		p      places
+		p      paths
 		file   string
 		asJSON bool
 	)
 	cmd := &cobra.Command{
 		Use:     "put NAME [--file FILE]",
-		Short:   "Store a route set, in place of the one of that name",
+		Short:   "Create or replace a route set",
 		Example: `  echo '{"announce": ["10.128.0.0/18"]}' | meshd routeset put pods`,
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -106,12 +105,12 @@ func readSet(stdin io.Reader, name, file string) (routeset.Set, error) {
 
 func newRouteSetList() *cobra.Command {
 	var (
-		p      places
+		p      paths
 		asJSON bool
 	)
 	cmd := &cobra.Command{
 		Use:   "list",
-		Short: "Show all route sets",
+		Short: "List all route sets",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			out, err := p.client().RouteSets(cmd.Context())
@@ -132,12 +131,12 @@ func newRouteSetList() *cobra.Command {
 
 func newRouteSetShow() *cobra.Command {
 	var (
-		p      places
+		p      paths
 		asJSON bool
 	)
 	cmd := &cobra.Command{
 		Use:   "show NAME",
-		Short: "Show what is in a route set",
+		Short: "Show a route set",
 		Args:  cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			out, err := p.client().RouteSet(cmd.Context(), args[0])
@@ -157,10 +156,10 @@ func newRouteSetShow() *cobra.Command {
 }
 
 func newRouteSetDelete() *cobra.Command {
-	var p places
+	var p paths
 	cmd := &cobra.Command{
 		Use:   "delete NAME",
-		Short: "Take a route set away",
+		Short: "Delete a route set",
 		Args:  cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			out, err := p.client().DeleteRouteSet(cmd.Context(), args[0])

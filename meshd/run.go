@@ -26,7 +26,7 @@ const gcPercent = 15
 
 func newRun() *cobra.Command {
 	var (
-		p     places
+		p     paths
 		flags runFlags
 	)
 	cmd := &cobra.Command{
@@ -62,7 +62,7 @@ A reload keeps the route sets (meshd routeset).`,
 }
 
 // runDaemon connects the daemon to the flags and signals of the process, and runs it.
-func runDaemon(ctx context.Context, p places, flags runFlags, c *conf.Config, log io.Writer) error {
+func runDaemon(ctx context.Context, p paths, flags runFlags, c *conf.Config, log io.Writer) error {
 	reload := make(chan os.Signal, 1)
 	signal.Notify(reload, syscall.SIGHUP) // before the start, or SIGHUP would kill a daemon that is starting
 	defer signal.Stop(reload)
@@ -85,7 +85,7 @@ func runDaemon(ctx context.Context, p places, flags runFlags, c *conf.Config, lo
 		Store:    overlay.OpenDir(c.State),
 		RunDir:   p.run,
 		Software: "meshd " + cmp.Or(version.Current().Version, "(unknown version)"),
-		Hint:     func(err error) string { return cure(err, &p) },
+		Hint:     func(err error) string { return fix(err, &p) },
 		Log:      log,
 	}).Run(ctx, reload)
 }
@@ -98,7 +98,7 @@ type runFlags struct {
 
 // load reads the configuration and applies all flags to it. p is a copy, because loading
 // writes to it while the control socket reads the original for its hints.
-func (f runFlags) load(p places) (*conf.Config, error) {
+func (f runFlags) load(p paths) (*conf.Config, error) {
 	c, err := p.load()
 	if err != nil {
 		return nil, err
@@ -119,7 +119,7 @@ func (f runFlags) apply(c *conf.Config) error {
 	if f.level != "" {
 		level, err := conf.ParseLevel(f.level)
 		if err != nil {
-			return cli.Usage(fmt.Errorf("--%w", err))
+			return cli.Usage(fmt.Errorf("--log-level %q; want debug, info, warn or error", f.level))
 		}
 		l.Level = level
 	}

@@ -57,7 +57,7 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// freePort returns a UDP port that nobody has.
+// freePort returns an unused UDP port.
 func freePort() (int, error) {
 	conn, err := net.ListenPacket("udp", ":0")
 	if err != nil {

@@ -18,19 +18,19 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// watchInterval is how often --watch looks.
+// watchInterval is how often --watch refreshes.
 const watchInterval = time.Second
 
 func newStatus() *cobra.Command {
 	var (
-		p             places
+		p             paths
 		asJSON, watch bool
 	)
 	cmd := &cobra.Command{
 		Use:   "status",
-		Short: "Show who is in the mesh and how to reach them",
-		Long: `Status shows this gateway, every other gateway with its path, attached routers, and what is degraded.
-With --watch it does so every second; then RX and TX are rates.`,
+		Short: "Show this gateway, its peers and their paths",
+		Long: `Status shows this gateway, every peer with its path, attached routers, and warnings. With --watch it
+refreshes every second, and RX and TX are rates.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if watch {
@@ -47,14 +47,14 @@ With --watch it does so every second; then RX and TX are rates.`,
 			return nil
 		},
 	}
-	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON, with --watch one object a line")
-	cmd.Flags().BoolVar(&watch, "watch", false, "print it again every second, until interrupted")
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON; with --watch, one object per line")
+	cmd.Flags().BoolVar(&watch, "watch", false, "refresh every second until interrupted")
 	p.addRun(cmd)
 	return cmd
 }
 
-// watchStatus prints the status every second. Being interrupted is its proper end.
-func watchStatus(cmd *cobra.Command, p *places, asJSON bool) error {
+// watchStatus prints the status every second. An interrupt is not an error.
+func watchStatus(cmd *cobra.Command, p *paths, asJSON bool) error {
 	out := cmd.OutOrStdout()
 	tick := time.NewTicker(watchInterval)
 	defer tick.Stop()
@@ -92,8 +92,8 @@ func watchStatus(cmd *cobra.Command, p *places, asJSON bool) error {
 // printStatus prints s for people. With an earlier status, traffic is shown as
 // rates between the two.
 func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
-	// Names and addresses of others are checked where they come from; here
-	// nothing may drive a terminal, whatever came through.
+	// Names and addresses of peers are validated on receipt. Control characters are replaced here
+	// all the same.
 	field := func(name, text string) {
 		fmt.Fprintf(w, "%s%s\n", paint(fmt.Sprintf("%-11s", name), dim, colour), wrapped(strings.Repeat(" ", 11), printable(text)))
 	}
@@ -223,7 +223,7 @@ func forwarded(now time.Time, m overlay.PortMappingStatus) string {
 // mostRelayed is how many pairs the status names.
 const mostRelayed = 5
 
-// relaying says what is passed on between others, the most first.
+// relaying lists the pairs that this gateway relays for, the busiest first.
 func relaying(pairs []overlay.RelayStatus) string {
 	pairs = slices.Clone(pairs)
 	slices.SortStableFunc(pairs, func(a, b overlay.RelayStatus) int { return cmp.Compare(b.Bytes, a.Bytes) })
@@ -312,7 +312,7 @@ func lossCell(loss float64) cell {
 	return text(shown)
 }
 
-// traffic is what p sent and received since its start, or a second since before.
+// traffic returns the byte counts of p since its start, or its rates since before.
 func traffic(p overlay.PeerStatus, s ctl.Status, before *ctl.Status) (received, sent string) {
 	if before == nil {
 		return size(p.RxBytes), size(p.TxBytes)
@@ -327,18 +327,18 @@ func traffic(p overlay.PeerStatus, s ctl.Status, before *ctl.Status) (received, 
 }
 
 func rate(before, now uint64, seconds float64) string {
-	if now < before { // the session began anew
+	if now < before { // the counters were reset
 		before = 0
 	}
 	return size(uint64(float64(now-before) / seconds))
 }
 
-// printProblems prints what is degraded, each with its cure as far as one is known.
+// printProblems prints warnings, route conflicts and refused routes.
 func printProblems(w io.Writer, s overlay.Status, more []string, colour bool) {
 	var lines []string
 	lines = append(lines, s.Warnings...)
 	for _, c := range s.Conflicts {
-		lines = append(lines, fmt.Sprintf("%v is claimed by %s and by %s: %s has it (%s); one of the two must give it up", c.Prefix, c.Winner, c.Loser, c.Winner, c.Reason))
+		lines = append(lines, fmt.Sprintf("%v is claimed by %s and by %s: %s has it (%s); one of the two must release it", c.Prefix, c.Winner, c.Loser, c.Winner, c.Reason))
 	}
 	for _, r := range s.Refused {
 		lines = append(lines, fmt.Sprintf("%v of %s is not installed here: %s", r.Prefix, r.Gateway, r.Reason))
@@ -346,7 +346,7 @@ func printProblems(w io.Writer, s overlay.Status, more []string, colour bool) {
 	printLines(w, append(lines, more...), colour)
 }
 
-// postQuantum says which sessions have that; nothing if there are none at all.
+// postQuantum says which sessions have a post-quantum key; "" if there are no sessions.
 func postQuantum(peers []overlay.PeerStatus) string {
 	var with, without []string
 	for _, p := range peers {

@@ -25,7 +25,7 @@ func attachmentTable(s ctl.Status, before *ctl.Status) *table {
 			peer = a.Peer.String() + " " + a.Transport
 		}
 		received, sent := attachmentTraffic(a, s, before)
-		t.add(text(a.Name), routerState(a.State), text(peer), text(a.Mode), text(cipherOf(a)), text(behind(a)),
+		t.add(text(a.Name), routerState(a.State), text(peer), text(a.Mode), text(cipherOf(a)), text(attachedPrefixes(a)),
 			text(short(received)), text(short(sent)), text(age(s.Time, a.Since)), text(dropped(a)))
 	}
 	return t
@@ -42,7 +42,7 @@ func routerState(s attach.State) cell {
 	}
 }
 
-// cipherOf is what protects the packets; an AEAD cipher needs no digest.
+// cipherOf names the cipher and the digest; an AEAD cipher has no digest.
 func cipherOf(a attach.Status) string {
 	if a.Digest == "" || a.Cipher == "" {
 		return a.Cipher
@@ -50,7 +50,7 @@ func cipherOf(a attach.Status) string {
 	return a.Cipher + "/" + a.Digest
 }
 
-func behind(a attach.Status) string {
+func attachedPrefixes(a attach.Status) string {
 	words := make([]string, len(a.Prefixes))
 	for i, p := range a.Prefixes {
 		words[i] = p.String()
@@ -71,8 +71,7 @@ func dropped(a attach.Status) string {
 	return strings.Join(words, ", ")
 }
 
-// attachmentTraffic is what a router sent and was sent since the start, or a
-// second since before.
+// attachmentTraffic returns a router's byte counts since the start, or its rates since before.
 func attachmentTraffic(a attach.Status, s ctl.Status, before *ctl.Status) (received, sent string) {
 	if before == nil {
 		return size(a.RxBytes), size(a.TxBytes)
@@ -86,7 +85,7 @@ func attachmentTraffic(a attach.Status, s ctl.Status, before *ctl.Status) (recei
 	return rate(old.RxBytes, a.RxBytes, seconds), rate(old.TxBytes, a.TxBytes, seconds)
 }
 
-// attachmentProblems says who is away, and who sends what they may not.
+// attachmentProblems warns of attachments that are down or send from forbidden sources.
 func attachmentProblems(s ctl.Status) []string {
 	var lines []string
 	for _, a := range s.Attachments {
@@ -95,7 +94,7 @@ func attachmentProblems(s ctl.Status) []string {
 			kind = "peer"
 		}
 		switch {
-		case a.State == attach.StateUp, comesAndGoes(a):
+		case a.State == attach.StateUp, isMobile(a):
 		case a.LastError != "":
 			lines = append(lines, fmt.Sprintf("%s %s is %s, its prefixes are not announced: %s", kind, a.Name, a.State, a.LastError))
 		default:
@@ -104,17 +103,17 @@ func attachmentProblems(s ctl.Status) []string {
 		switch n := a.Dropped[attach.DropSource]; {
 		case n == 0:
 		case a.Mode == attach.ModeWireGuard:
-			lines = append(lines, fmt.Sprintf("peers at %s sent %d packets from sources that are not among their prefixes; add them to \"prefixes\", or look who sends", a.Interface, n))
+			lines = append(lines, fmt.Sprintf("peers at %s sent %d packets from sources that are not among their prefixes; add them to \"prefixes\", or find the sender", a.Interface, n))
 		default:
-			lines = append(lines, fmt.Sprintf("router %s sent %d packets from sources that are not among its prefixes; add them to \"prefixes\", or look who sends", a.Name, n))
+			lines = append(lines, fmt.Sprintf("router %s sent %d packets from sources that are not among its prefixes; add them to \"prefixes\", or find the sender", a.Name, n))
 		}
 	}
 	return lines
 }
 
-// comesAndGoes reports whether nobody is to worry when an attachment is away: phones and
-// laptops sleep. One with an error is another matter.
-func comesAndGoes(a attach.Status) bool {
+// isMobile reports whether an attachment is expected to be down at times: phones and laptops
+// sleep. One with an error is not.
+func isMobile(a attach.Status) bool {
 	network := func(p netip.Prefix) bool { return !p.IsSingleIP() }
 	return a.Mode == attach.ModeWireGuard && a.LastError == "" && !slices.ContainsFunc(a.Prefixes, network)
 }

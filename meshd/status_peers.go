@@ -10,11 +10,11 @@ import (
 
 // Bounds of what the status says about missing gateways.
 const (
-	maxReasons = 8                // more are for programs
-	settling   = 10 * time.Second // after a start, who has not answered yet is no news
+	maxReasons = 8                // --json has the rest
+	settling   = 10 * time.Second // after a start, peers that have not answered yet are not reported
 )
 
-// peerProblems says why gateways are missing, and whom to ask next.
+// peerProblems says why gateways are missing, and what to check next.
 func peerProblems(s ctl.Status) (lines []string, next string) {
 	up := 0
 	var missing []overlay.PeerStatus
@@ -40,7 +40,7 @@ func peerProblems(s ctl.Status) (lines []string, next string) {
 		lines = append(lines, fmt.Sprintf("%d more gateways are missing: meshd status --json has them", more))
 	}
 	if up > 0 {
-		return lines, "meshd matrix shows whether others reach who is missing here. If they do, UDP is lost between the two; if nobody does, ask at that site whether meshd runs"
+		return lines, "meshd matrix shows whether other gateways reach the missing one. If they do, UDP is blocked between it and this gateway; if none does, check that meshd runs at that site"
 	}
-	return lines, fmt.Sprintf("see whether UDP from and to port %d gets through here, then ask at the other sites whether meshd runs", s.Self.Port)
+	return lines, fmt.Sprintf("check that no firewall here blocks UDP port %d, then that meshd runs at the other sites", s.Self.Port)
 }

@@ -23,24 +23,24 @@ import (
 
 func newTicket() *cobra.Command {
 	var (
-		p                   places
+		p                   paths
 		req                 ctl.TicketRequest
 		prefixes, endpoints []string
 	)
 	cmd := &cobra.Command{
 		Use:   "ticket --site SITE --prefix CIDR... | ticket --gateway NAME --prefix CIDR...",
-		Short: "Print a ticket with which another gateway joins, or grant a member more",
-		Long: `Ticket prints a ticket: text with which one other gateway joins the mesh, with exactly this
-site and these prefixes. It is a secret until it was used. It works on an issuer.
+		Short: "Issue a join ticket for a new gateway, or grant a member more prefixes",
+		Long: `Ticket prints a single-use join token for one gateway, valid for exactly this site and these
+prefixes. Keep it secret until it is used. Run this on an issuer.
 
-The running daemon makes it. If none runs, it is made from the state directory, and needs to know
-under which addresses this gateway will be reached: "endpoints" of the configuration, or --endpoint.
+The running daemon issues the ticket. If none runs, it is issued from the state directory and needs
+the addresses at which this gateway will be reachable: "endpoints" in the configuration, or
+--endpoint.
 
-Without --site, --gateway names a member, this gateway or another one, and no ticket is needed: the
-member may announce the given prefixes besides what it may already. Nothing that it was granted is
-taken away; a prefix that covers others takes their place. It gets its new certificate at once and
-without an interruption, or when it is back. (With --site, a name that a member has makes a ticket
-whose use replaces that member.)`,
+Without --site, --gateway names an existing member (this gateway or another), and no ticket is
+needed: the prefixes are added to its grant. Nothing is removed from the grant; a prefix that covers
+others replaces them. The member gets its new certificate at once and without interruption, or when
+it reconnects. With --site, the name of an existing member gives a ticket that replaces that member.`,
 		Example: `  meshd ticket --site 20 --prefix 192.168.20.0/24 --ttl 2h
   meshd ticket --gateway gw-20 --prefix 10.128.64.0/18
   meshd ticket --org kyoto-u --site-prefix kyoto- --prefix 10.20.0.0/16`,
@@ -77,17 +77,17 @@ whose use replaces that member.)`,
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&req.Site, "site", "", "name of the other `SITE`")
+	flags.StringVar(&req.Site, "site", "", "name of the new gateway's `SITE`")
 	flags.StringArrayVar(&prefixes, "prefix", nil, "`CIDR` of a LAN of that site; may be repeated")
-	flags.StringVar(&req.Gateway, "gateway", "", "`NAME` of the other gateway (default gw-SITE, gw-SITE-2, …), or of a member")
-	flags.DurationVar(&req.TTL, "ttl", 24*time.Hour, "how long the ticket may be used")
-	flags.BoolVar(&req.Relay, "relay", false, "let the other gateway pass packets on between gateways that do not reach each other; it needs a public address")
-	flags.StringVar(&req.For, "for", "", "identity `KEY` that alone may use the ticket; meshd key prints it on the other gateway")
+	flags.StringVar(&req.Gateway, "gateway", "", "`NAME` of the new gateway (default gw-SITE, gw-SITE-2, …), or of a member")
+	flags.DurationVar(&req.TTL, "ttl", 24*time.Hour, "how long the ticket is valid")
+	flags.BoolVar(&req.Relay, "relay", false, "allow the new gateway to relay between gateways without a direct path; it needs a public address")
+	flags.StringVar(&req.For, "for", "", "bind the ticket to an identity `KEY`, which meshd key prints on the new gateway")
 	flags.StringArrayVar(&endpoints, "endpoint", nil, "`ADDRESS:PORT` or NAME:PORT of this gateway, if no daemon runs; may be repeated")
 	p.addState(cmd)
 	p.addRun(cmd)
 	require(cmd, "prefix")
-	flags.StringVar(&req.Site, "org", "", "`NAME` of an organisation that gets the prefixes as its range, and issues for itself")
+	flags.StringVar(&req.Site, "org", "", "`NAME` of a new organisation, which gets the prefixes as its address range and its own issuer")
 	flags.StringVar(&req.SitePrefix, "site-prefix", "", sitePrefixHelp)
 	cmd.MarkFlagsOneRequired("site", "gateway", "org")
 	cmd.MarkFlagsRequiredTogether("org", "site-prefix")
@@ -97,7 +97,7 @@ whose use replaces that member.)`,
 }
 
 // makeTicket asks the daemon, or works on the state itself if no daemon has it.
-func makeTicket(ctx context.Context, p *places, req ctl.TicketRequest, seeds []netip.AddrPort) (ctl.Ticket, error) {
+func makeTicket(ctx context.Context, p *paths, req ctl.TicketRequest, seeds []netip.AddrPort) (ctl.Ticket, error) {
 	client, err := p.daemon(ctx)
 	if err != nil {
 		return ctl.Ticket{}, err
@@ -105,7 +105,7 @@ func makeTicket(ctx context.Context, p *places, req ctl.TicketRequest, seeds []n
 	if client != nil {
 		if len(seeds) > 0 {
 			return ctl.Ticket{}, cli.Hint(
-				errors.New("--endpoint is for tickets made while no daemon runs; this one knows its addresses"),
+				errors.New("--endpoint is only for tickets issued while no daemon runs; the running daemon knows its addresses"),
 				"\"endpoints:\" in the configuration adds an address that the daemon cannot know",
 			)
 		}
@@ -115,18 +115,18 @@ func makeTicket(ctx context.Context, p *places, req ctl.TicketRequest, seeds []n
 	if err != nil {
 		return ctl.Ticket{}, err
 	}
-	// Who has not founded a mesh yet is not to start a daemon, or to look for addresses.
+	// Report a missing mesh first: starting a daemon or giving an address would not help.
 	if _, err := os.Stat(filepath.Join(c.State, "certificate")); errors.Is(err, fs.ErrNotExist) {
 		return ctl.Ticket{}, fmt.Errorf("%s: %w", c.State, overlay.ErrNoState)
 	}
 	return offlineTicket(ctx, c, req, seeds)
 }
 
-// widen lets a member announce more, and says what came of it.
-func widen(cmd *cobra.Command, p *places, req ctl.GrantRequest) error {
+// widen adds prefixes to the grant of a member and prints the result.
+func widen(cmd *cobra.Command, p *paths, req ctl.GrantRequest) error {
 	for _, name := range []string{"ttl", "relay", "for", "endpoint"} {
 		if cmd.Flags().Changed(name) {
-			return cli.Hint(cli.Usage(fmt.Errorf("--%s is for tickets, which are for a --site", name)), "meshd ticket --help")
+			return cli.Hint(cli.Usage(fmt.Errorf("--%s applies only to tickets, which need --site", name)), "meshd ticket --help")
 		}
 	}
 	g, err := makeGrant(cmd.Context(), p, req)
@@ -147,7 +147,7 @@ func isUnknown(err error) bool {
 }
 
 // makeGrant asks the daemon, or works on the state itself if no daemon has it.
-func makeGrant(ctx context.Context, p *places, req ctl.GrantRequest) (ctl.Grant, error) {
+func makeGrant(ctx context.Context, p *paths, req ctl.GrantRequest) (ctl.Grant, error) {
 	client, err := p.daemon(ctx)
 	if err != nil {
 		return ctl.Grant{}, err
@@ -161,7 +161,7 @@ func makeGrant(ctx context.Context, p *places, req ctl.GrantRequest) (ctl.Grant,
 	}
 	w, err := overlay.WidenGrant(overlay.OpenDir(c.State), overlay.WidenRequest{Gateway: req.Gateway, Prefixes: req.Prefixes})
 	if errors.Is(err, overlay.ErrStateInUse) {
-		return ctl.Grant{}, cli.Hint(err, "name the run directory of the daemon that has it: --run DIR")
+		return ctl.Grant{}, cli.Hint(err, "give the run directory of the daemon that uses this state: --run DIR")
 	}
 	return ctl.GrantOf(w), err
 }
@@ -196,13 +196,13 @@ func offlineTicket(ctx context.Context, c *conf.Config, req ctl.TicketRequest, s
 	}
 	if len(seeds) == 0 {
 		return ctl.Ticket{}, cli.Hint(
-			errors.New("no daemon runs that knows the addresses of this gateway"),
-			"start it (meshd run), or name an address under which it will be reached: --endpoint ADDRESS:PORT",
+			errors.New("the addresses of this gateway are unknown because no daemon runs"),
+			"start it (meshd run), or give the address at which it will be reachable: --endpoint ADDRESS:PORT",
 		)
 	}
 	t, err := overlay.NewTicket(overlay.OpenDir(c.State), req.Overlay(), seeds)
 	if errors.Is(err, overlay.ErrStateInUse) {
-		return ctl.Ticket{}, cli.Hint(err, "name the run directory of the daemon that has it: --run DIR")
+		return ctl.Ticket{}, cli.Hint(err, "give the run directory of the daemon that uses this state: --run DIR")
 	}
 	if err != nil {
 		return ctl.Ticket{}, err
@@ -210,8 +210,8 @@ func offlineTicket(ctx context.Context, c *conf.Config, req ctl.TicketRequest, s
 	return ctl.TicketOf(t), nil
 }
 
-// printTicket prints the secret alone on standard output, and what people
-// should know about it beside.
+// printTicket prints only the secret on standard output, and its description on standard
+// error.
 func printTicket(cmd *cobra.Command, t ctl.Ticket) {
 	fmt.Fprintln(cmd.OutOrStdout(), t.Text)
 	w := cmd.ErrOrStderr()

@@ -16,7 +16,7 @@ import (
 // parseEndpoints reads the arguments of --endpoint: addresses and host names, each
 // with a port.
 func parseEndpoints(words []string) (addrs []netip.AddrPort, names []string, err error) {
-	var faults faultList
+	var errs usageErrors
 	for _, word := range words {
 		word = strings.TrimSpace(word)
 		addr, err := netip.ParseAddrPort(word)
@@ -25,21 +25,20 @@ func parseEndpoints(words []string) (addrs []netip.AddrPort, names []string, err
 		case nameErr == nil:
 			names = append(names, word)
 		case err != nil || addr.Port() == 0:
-			faults.add("--endpoint %q: want ADDRESS:PORT or NAME:PORT, such as 203.0.113.7:%d", word, overlay.DefaultPort)
+			errs.add("--endpoint %q: want ADDRESS:PORT or NAME:PORT, such as 203.0.113.7:%d", word, overlay.DefaultPort)
 		case ip.IsUnspecified(), ip.IsMulticast():
-			faults.add("--endpoint %v: want the address of one host", addr)
+			errs.add("--endpoint %v: want the address of one host", addr)
 		default:
 			addrs = append(addrs, netip.AddrPortFrom(ip.Unmap(), addr.Port()))
 		}
 	}
-	return addrs, names, faults.usage()
+	return addrs, names, errs.usage()
 }
 
-// lookupTimeout bounds the look-up of one name: somebody waits at a terminal.
+// lookupTimeout bounds one DNS lookup: the operator waits at a terminal.
 const lookupTimeout = 5 * time.Second
 
-// lookUp returns the addresses that host names lead to, for a ticket, which has
-// addresses only.
+// lookUp resolves host names, because a ticket holds addresses only.
 func lookUp(ctx context.Context, names []string) ([]netip.AddrPort, error) {
 	var out []netip.AddrPort
 	for _, name := range names {
@@ -51,7 +50,7 @@ func lookUp(ctx context.Context, names []string) ([]netip.AddrPort, error) {
 		found, err := net.DefaultResolver.LookupNetIP(limited, "ip", host)
 		cancel()
 		if err != nil {
-			return nil, cli.Hint(fmt.Errorf("%s is an endpoint of this gateway: %w", name, err), "name an address instead: --endpoint ADDRESS:PORT")
+			return nil, cli.Hint(fmt.Errorf("%s is an endpoint of this gateway: %w", name, err), "give an address instead: --endpoint ADDRESS:PORT")
 		}
 		for _, a := range found {
 			if e := netip.AddrPortFrom(a.Unmap().WithZone(""), port); a.IsGlobalUnicast() && !slices.Contains(out, e) {

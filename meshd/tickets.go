@@ -9,21 +9,21 @@ import (
 )
 
 func newTickets() *cobra.Command {
-	var p places
+	var p paths
 	cancel := &cobra.Command{
 		Use:   "cancel ID",
-		Short: "Make a ticket void that was not used yet",
+		Short: "Cancel an unused ticket",
 		Args:  cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			h, err := p.client().Cancel(cmd.Context(), args[0])
 			for _, t := range h.Tickets {
 				fmt.Fprintf(cmd.OutOrStdout(), "the ticket for gateway %s of site %s is void\n", t.Gateway, t.Site)
 			}
-			return explainHolding(err, &p, "meshd tickets lists them", "if that is not who it was meant for: meshd remove GATEWAY")
+			return explainIssuer(err, &p, "meshd tickets lists them", "if the wrong machine used it: meshd remove GATEWAY")
 		},
 	}
 	p.addRun(cancel)
-	cmd := newListing("tickets", "Show the tickets that were made here, or cancel one", (*ctl.Client).Tickets)
+	cmd := newListing("tickets", "List the tickets issued here, or cancel one", (*ctl.Client).Tickets)
 	cmd.AddCommand(cancel)
 	return cmd
 }

@@ -15,9 +15,9 @@ import (
 func newUnit() *cobra.Command {
 	return &cobra.Command{
 		Use:   "unit",
-		Short: "Print the unit of systemd that runs the gateway",
-		Long: `Unit prints the unit of systemd that starts this very program with the machine, and again when it
-fails. It needs no configuration: what the gateway is stands in its state directory.`,
+		Short: "Print a systemd unit for the gateway",
+		Long: `Unit prints a systemd unit that starts this binary at boot and restarts it after a failure. It needs
+no configuration file: the gateway's identity is in its state directory.`,
 		Example: "  meshd unit > /etc/systemd/system/" + meshunit.Name + " && systemctl enable --now meshd",
 		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
@@ -29,7 +29,7 @@ fails. It needs no configuration: what the gateway is stands in its state direct
 				return err
 			}
 			if strings.ContainsAny(program, "\n\r") {
-				return cli.Hint(fmt.Errorf("no unit can name %q", program), "install it as "+meshunit.Program)
+				return cli.Hint(fmt.Errorf("a systemd unit cannot contain the path %q", program), "install it as "+meshunit.Program)
 			}
 			fmt.Fprint(cmd.OutOrStdout(), meshunit.Text(program))
 			return nil

@@ -25,17 +25,16 @@ func newVyOS() *cobra.Command {
 	v := new(vyosCommand)
 	cmd := &cobra.Command{
 		Use:   "vyos NAME [NAME] | --import FILE",
-		Short: "Print the VyOS commands of an attached router, or read them",
+		Short: "Print or import the VyOS configuration of an attached OpenVPN router",
 		Long: `Vyos prints the commands for the router's end of the attachment NAME ("openvpn:" in the
-configuration). With two attachments of one router, each on a gateway of its own, it also prints
-the schedule of a script that moves the router's routes to the tunnel that works; the script itself
-comes with --check-script. The first NAME is the preferred one. Keys are not shown unless --show-key
-asks for them.
+configuration). With two attachments of one router, each on its own gateway, it also schedules a
+failover script that moves the router's routes to the working tunnel; --check-script prints that
+script. The first NAME is the preferred tunnel. Keys are printed only with --show-key.
 
-With --import it reads what a router has ("-" is standard input): the output of "show configuration
-commands", a copy of config.boot, or the .ovpn file of anything that runs OpenVPN between two ends. It
-writes the matching configuration of meshd and names each line that it cannot take over, or that will
-bite. If such a line may change how the tunnel speaks, it writes nothing.`,
+With --import it reads a router's configuration ("-" is standard input): the output of "show
+configuration commands", a copy of config.boot, or any point-to-point .ovpn file. It writes the
+matching meshd configuration and reports each line that it cannot import or that will cause trouble.
+If such a line may affect the tunnel protocol, it writes nothing.`,
 		Example: `  meshd vyos r30a --vyos-version 1.4
   meshd vyos r30a r30b --second-config gw30b/meshd.yaml --vyos-version 1.4 --check-script > meshd-check
   meshd vyos --import router.txt -o meshd.yaml`,
@@ -52,24 +51,24 @@ bite. If such a line may change how the tunnel speaks, it writes nothing.`,
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&v.version, "vyos-version", "", "`VERSION` of the router: 1.2, 1.3, 1.4 or 1.5")
-	flags.StringVar(&v.places.config, "config", "", "configuration `FILE` (default "+conf.DefaultFile+" if it exists)")
+	flags.StringVar(&v.paths.config, "config", "", "configuration `FILE` (default "+conf.DefaultFile+" if it exists)")
 	flags.StringVar(&v.second, "second-config", "", "configuration `FILE` of the second gateway, copied from there")
-	flags.StringArrayVar(&v.gateways, "gateway", nil, "`ADDRESS` under which the router reaches the gateway; once for each NAME, in their order")
-	flags.StringArrayVar(&v.interfaces, "interface", nil, "`vtunN` on the router; once for each NAME (default vtun1 and vtun2); with --import the one to take over")
-	flags.StringArrayVar(&v.prefixWords, "prefix", nil, "`CIDR` of the mesh (default: what the running daemon knows); with --import one behind the router; may be repeated")
-	flags.BoolVar(&v.showKey, "show-key", false, "print the shared keys in full: they are secrets")
-	flags.BoolVar(&v.checkScript, "check-script", false, "print the script for a router with two tunnels, and nothing else")
-	flags.BoolVar(&v.bfd, "bfd", false, "watch the routes with BFD in place of the script (1.4, 1.5); the gateways need a BFD daemon of their own")
+	flags.StringArrayVar(&v.gateways, "gateway", nil, "`ADDRESS` at which the router reaches the gateway; once for each NAME, in their order")
+	flags.StringArrayVar(&v.interfaces, "interface", nil, "`vtunN` on the router; once for each NAME (default vtun1 and vtun2); with --import, the one to import")
+	flags.StringArrayVar(&v.prefixWords, "prefix", nil, "`CIDR` of the mesh (default: the routes of the running daemon); with --import, a prefix behind the router; may be repeated")
+	flags.BoolVar(&v.showKey, "show-key", false, "include the shared keys, which are secret")
+	flags.BoolVar(&v.checkScript, "check-script", false, "print only the failover script for a router with two tunnels")
+	flags.BoolVar(&v.bfd, "bfd", false, "fail over with BFD instead of the script (1.4, 1.5); the gateways need their own BFD daemon")
 	flags.StringVar(&v.importFile, "import", "", "read the router's configuration from `FILE`")
 	flags.StringVarP(&v.output, "output", "o", "", "write the imported configuration to `FILE`, and its key files beside it; nothing is overwritten")
 	flags.StringVar(&v.router, "router", "", "`ADDRESS` of the imported router, as the gateway reaches it")
-	v.places.addRun(cmd)
+	v.paths.addRun(cmd)
 	return cmd
 }
 
 // vyosCommand is the flags of one call.
 type vyosCommand struct {
-	places      places
+	paths       paths
 	version     string
 	second      string
 	gateways    []string
@@ -86,69 +85,69 @@ type vyosCommand struct {
 	prefixes []netip.Prefix
 }
 
-// usage finds all that is wrong with the command line, and reads what is not.
+// usage parses the flags and reports all mistakes in them.
 func (v *vyosCommand) usage(cmd *cobra.Command, args []string) error {
-	var faults faultList
+	var errs usageErrors
 	if v.importFile != "" {
-		v.refuseFlags(cmd, &faults, "is not for --import", "second-config", "gateway", "show-key", "check-script", "bfd", "config", "run")
+		v.refuseFlags(cmd, &errs, "cannot be used with --import", "second-config", "gateway", "show-key", "check-script", "bfd", "config", "run")
 		if len(args) > 0 {
-			faults.add("--import reads the names from the router; want no NAME")
+			errs.add("--import reads the names from the router; want no NAME")
 		}
 		if len(v.interfaces) > 1 {
-			faults.add("--import takes over one tunnel; want one --interface")
+			errs.add("--import handles one tunnel; want one --interface")
 		}
 		if v.output == "-" {
-			faults.add("-o - is standard output, which is used without -o")
+			errs.add("-o - is standard output, which is used without -o")
 		}
 	} else {
-		v.refuseFlags(cmd, &faults, "is for --import", "output", "router")
+		v.refuseFlags(cmd, &errs, "needs --import", "output", "router")
 		if len(args) == 0 {
-			faults.add("want the NAME of an attachment, or --import FILE")
+			errs.add("want the NAME of an attachment, or --import FILE")
 		}
 		if len(args) == 1 && v.second != "" {
-			faults.add("--second-config needs the second NAME")
+			errs.add("--second-config needs the second NAME")
 		}
 		if most := max(len(args), 1); len(v.gateways) > most || len(v.interfaces) > most {
-			faults.add("want --gateway and --interface at most once for each NAME")
+			errs.add("want --gateway and --interface at most once for each NAME")
 		}
 		if v.version == "" && !v.checkScript {
-			faults.add("want --vyos-version 1.2, 1.3, 1.4 or 1.5 (show version on the router)")
+			errs.add("want --vyos-version 1.2, 1.3, 1.4 or 1.5 (show version on the router)")
 		}
 	}
 	if v.version != "" {
 		release, err := vyos.ParseVersion(v.version)
 		if err != nil {
-			faults.add("--vyos-version: %v", err)
+			errs.add("--vyos-version: %v", err)
 		}
 		v.release = release
 	}
-	v.checkHosts(&faults)
+	v.checkHosts(&errs)
 	prefixes, err := parsePrefixes(v.prefixWords)
 	if err != nil {
-		faults = append(faults, strings.Split(err.Error(), "\n")...)
+		errs = append(errs, strings.Split(err.Error(), "\n")...)
 	}
 	v.prefixes = prefixes
-	return faults.usage()
+	return errs.usage()
 }
 
-func (v *vyosCommand) refuseFlags(cmd *cobra.Command, faults *faultList, why string, names ...string) {
+func (v *vyosCommand) refuseFlags(cmd *cobra.Command, errs *usageErrors, why string, names ...string) {
 	for _, name := range names {
 		if cmd.Flags().Changed(name) {
-			faults.add("--%s %s", name, why)
+			errs.add("--%s %s", name, why)
 		}
 	}
 }
 
 // checkHosts refuses what is neither an address nor a name, because it goes
 // into a configuration as it is.
-func (v *vyosCommand) checkHosts(faults *faultList) {
+func (v *vyosCommand) checkHosts(errs *usageErrors) {
 	check := func(flag, host string) {
 		addr, err := netip.ParseAddr(host)
 		foreign := strings.ContainsFunc(host, func(r rune) bool {
 			return (r < '0' || r > '9') && (r < 'A' || r > 'Z') && (r < 'a' || r > 'z') && !strings.ContainsRune(".-_", r)
 		})
 		if err != nil && (host == "" || foreign) || err == nil && (addr.IsUnspecified() || addr.IsMulticast() || addr.Zone() != "") {
-			faults.add("--%s %q: want an address or a name without port", flag, host)
+			errs.add("--%s %q: want an address or a name without port", flag, host)
 		}
 	}
 	for _, host := range v.gateways {
@@ -182,7 +181,7 @@ func (v *vyosCommand) printRouter(cmd *cobra.Command, args []string) error {
 	if err != nil {
 		return refusals(err)
 	}
-	if !v.checkScript { // whoever wants the script had the commands, with their warnings
+	if !v.checkScript { // the warnings were printed with the commands
 		for _, w := range r.Warnings() {
 			fmt.Fprintln(notes, "warning:", w)
 		}
@@ -191,7 +190,7 @@ func (v *vyosCommand) printRouter(cmd *cobra.Command, args []string) error {
 	return nil
 }
 
-// refusals gives each reason its cure as a hint.
+// refusals turns the fix of each refusal into a hint.
 func refusals(err error) error {
 	found, ok := errors.AsType[vyos.Refusals](err)
 	if !ok {
@@ -199,20 +198,20 @@ func refusals(err error) error {
 	}
 	var all []error
 	for _, r := range found {
-		all = append(all, cli.Hint(r, r.Cure))
+		all = append(all, cli.Hint(r, r.Fix))
 	}
 	return errors.Join(all...)
 }
 
 // tunnel finds the attachment of a name and what belongs to it.
 func (v *vyosCommand) tunnel(notes io.Writer, r *vyos.Router, i int, name string) (vyos.Tunnel, error) {
-	file := v.places.config
+	file := v.paths.config
 	if i == 1 && v.second != "" {
 		file = v.second
 	}
 	c, err := parseConfig(file)
 	if err != nil {
-		return vyos.Tunnel{}, explain(err, &places{config: file})
+		return vyos.Tunnel{}, explain(err, &paths{config: file})
 	}
 	k := slices.IndexFunc(c.OpenVPN, func(o conf.OpenVPN) bool { return o.Name == name })
 	if k < 0 {
@@ -236,7 +235,7 @@ func (v *vyosCommand) tunnel(notes io.Writer, r *vyos.Router, i int, name string
 	}
 	if v.showKey {
 		if t.Secrets, err = readSecrets(&t); err != nil {
-			return vyos.Tunnel{}, cli.Hint(fmt.Errorf("--show-key: %w", err), "it must be here and readable; without --show-key no key is needed")
+			return vyos.Tunnel{}, cli.Hint(fmt.Errorf("--show-key: %w", err), "the key file must exist and be readable; without --show-key no key is needed")
 		}
 	}
 	return t, nil
@@ -254,7 +253,7 @@ func unknownAttachment(c *conf.Config, name string, second bool) error {
 	case len(names) > 0:
 		return cli.Hint(err, "it has "+strings.Join(names, ", "))
 	}
-	return cli.Hint(err, "docs/openvpn.md says how to attach a router; meshd vyos --import FILE begins with what the router has")
+	return cli.Hint(err, "docs/openvpn.md says how to attach a router; meshd vyos --import FILE converts the router's existing configuration")
 }
 
 // maxKeyFile bounds key files and certificates, in bytes.
@@ -273,7 +272,7 @@ func (v *vyosCommand) certificates(notes io.Writer, r *vyos.Router, t *vyos.Tunn
 	if t.TLS.CA != "" {
 		var err error
 		if t.CA, err = readBounded(t.TLS.CA, maxKeyFile); err != nil {
-			fmt.Fprintf(notes, "note: %s: authority not read: %v\n", t.Name, err)
+			fmt.Fprintf(notes, "note: %s: CA certificate not read: %v\n", t.Name, err)
 		}
 		return
 	}
@@ -327,20 +326,20 @@ func readStaticKey(name string) (openvpn.StaticKey, error) {
 	return key, nil
 }
 
-// meshPrefixes are what the router sends to the mesh: those of the command
-// line, or of the daemon without those behind the router.
+// meshPrefixes returns the prefixes that the router sends to the mesh: those of --prefix, or
+// the daemon's routes without those behind the router.
 func (v *vyosCommand) meshPrefixes(ctx context.Context, r *vyos.Router) ([]netip.Prefix, error) {
 	if len(v.prefixes) > 0 {
 		return v.prefixes, nil
 	}
-	return prefixesFor(ctx, &v.places, func(prefix netip.Prefix) bool {
+	return prefixesFor(ctx, &v.paths, func(prefix netip.Prefix) bool {
 		return slices.ContainsFunc(r.Tunnels, func(t vyos.Tunnel) bool { return slices.ContainsFunc(t.Prefixes, prefix.Overlaps) })
 	})
 }
 
-// prefixesFor are what the daemon of this host knows of the mesh, without what is
-// behind the one that is to send there.
-func prefixesFor(ctx context.Context, p *places, behind func(netip.Prefix) bool) ([]netip.Prefix, error) {
+// prefixesFor returns the prefixes that the local daemon routes, except those for which behind
+// is true.
+func prefixesFor(ctx context.Context, p *paths, behind func(netip.Prefix) bool) ([]netip.Prefix, error) {
 	routes, err := p.client().Routes(ctx)
 	if errors.Is(err, ctl.ErrNotRunning) {
 		return nil, cli.Hint(fmt.Errorf("the prefixes of the mesh are not known: %w", err),
@@ -356,7 +355,7 @@ func prefixesFor(ctx context.Context, p *places, behind func(netip.Prefix) bool)
 		}
 	}
 	if len(out) == 0 {
-		return nil, cli.Hint(errors.New("the mesh has no prefix besides those behind the router"), "meshd routes shows what the mesh has; --prefix CIDR names what is still to come")
+		return nil, cli.Hint(errors.New("the mesh has no prefix besides those behind the router"), "meshd routes lists the prefixes of the mesh; --prefix CIDR adds one that is not announced yet")
 	}
 	slices.SortFunc(out, netip.Prefix.Compare)
 	return out, nil

@@ -33,7 +33,7 @@ func (v *vyosCommand) importRouter(cmd *cobra.Command) error {
 	case errors.Is(err, vyos.ErrNoCommands):
 		return cli.Hint(fmt.Errorf("%s: %w", v.importFile, err), "on the router: show configuration commands; or a copy of /config/config.boot, or the .ovpn file of another router")
 	case err != nil:
-		return cli.Hint(fmt.Errorf("%s: %w", v.importFile, err), "the warnings say why; in a router's configuration the part about it is interfaces openvpn")
+		return cli.Hint(fmt.Errorf("%s: %w", v.importFile, err), "see the warnings; the relevant part of a router's configuration is \"interfaces openvpn\"")
 	}
 	if v.output == "" {
 		fmt.Fprintf(cmd.OutOrStdout(), "%s", im.Config)
@@ -60,7 +60,7 @@ func (v *vyosCommand) readRouter(stdin io.Reader) (string, error) {
 	}
 	if _, large := errors.AsType[*plaintext.SizeError](err); large {
 		return "", cli.Hint(fmt.Errorf("read the router's configuration: %s: %w", v.importFile, err),
-			"leave out what is not about the tunnel: grep -vE '^set (firewall|nat|policy) ' FILE > SMALLER")
+			"remove the unrelated sections: grep -vE '^set (firewall|nat|policy) ' FILE > SMALLER")
 	}
 	if err != nil {
 		return "", fmt.Errorf("read the router's configuration: %s: %w", v.importFile, err)
@@ -75,15 +75,15 @@ func (v *vyosCommand) printWarnings(w io.Writer, im *vyos.Imported) {
 			place = fmt.Sprintf("%s:%d", place, warning.Line)
 		}
 		fmt.Fprintf(w, "warning: %s: %s", place, oneLine(warning.Text))
-		if warning.Cure != "" {
-			fmt.Fprintf(w, " (%s)", oneLine(warning.Cure))
+		if warning.Fix != "" {
+			fmt.Fprintf(w, " (%s)", oneLine(warning.Fix))
 		}
 		fmt.Fprintln(w)
 	}
 }
 
-// printPassed names in one line what was understood and has no place in the
-// configuration, so that nobody has to wonder where it went.
+// printPassed lists in one line the settings that were understood and need no counterpart in
+// the configuration.
 func (v *vyosCommand) printPassed(w io.Writer, im *vyos.Imported) {
 	var order []string
 	lines := make(map[string][]string)
@@ -105,7 +105,7 @@ func (v *vyosCommand) printPassed(w io.Writer, im *vyos.Imported) {
 	}
 }
 
-// oneLine is s without what would drive a terminal.
+// oneLine replaces control characters.
 func oneLine(s string) string { return text(s).text }
 
 // writeImported writes all files or none. It overwrites nothing.

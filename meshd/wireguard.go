@@ -34,16 +34,15 @@ func newWireGuard() *cobra.Command {
 	}
 	cmd := &cobra.Command{
 		Use:   "wireguard NAME | --check-script | --import FILE",
-		Short: "Print the other end of a plain WireGuard peer, or read a wg-quick file",
-		Long: `Wireguard prints what the other end of the peer NAME ("wireguard:" in the configuration) is given:
-a file for wg-quick and the apps of phones, commands for VyOS and RouterOS, or the fields of OPNsense.
-Keys are not shown unless --show-key or --qr asks for them.
+		Short: "Print or import the configuration of a plain WireGuard peer",
+		Long: `Wireguard prints the configuration for the remote end of the peer NAME ("wireguard:" in the
+configuration): a file for wg-quick and the mobile apps, commands for VyOS and RouterOS, or the form
+fields of OPNsense. Keys are printed only with --show-key or --qr.
 
-A router with tunnels to two gateways gets each with --pair, from the gateway at its other end, and
-where its software cannot choose between them, the script that --check-script prints.
+For a router with tunnels to two gateways, run it with --pair on each gateway. If the router cannot
+fail over by itself, install the script that --check-script prints.
 
-With --import it reads the file of the WireGuard that this machine ran so far, and writes the matching
-configuration of meshd.`,
+With --import it converts this machine's existing wg-quick file to a meshd configuration.`,
 		Example: `  meshd wireguard phone-anna --qr
   meshd wireguard r30 --for vyos-1.4 --pair preferred
   meshd wireguard --check-script --tunnel wg1=10.90.0.1 --tunnel wg2=10.91.0.1 > meshd-check
@@ -63,25 +62,25 @@ configuration of meshd.`,
 		},
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&w.format, "for", string(wgpeer.Quick), "`SOFTWARE` of the other end: "+strings.Join(formats, ", "))
-	flags.BoolVar(&w.qr, "qr", false, "draw the file as a QR code for a phone, with its private key")
-	flags.BoolVar(&w.showKey, "show-key", false, "print the keys that are here: they are secrets")
-	flags.StringVar(&w.gateway, "gateway", "", "`ADDRESS` or name under which the other end reaches this gateway")
-	flags.StringVar(&w.device, "interface", "", "`NAME` of the interface at the other end")
-	flags.StringVar(&w.pair, "pair", "", "the tunnel is one of two of a router: preferred or standby")
-	flags.BoolVar(&w.checkScript, "check-script", false, "print the script for a Linux router with two tunnels, and nothing else")
-	flags.StringArrayVar(&w.tunnels, "tunnel", nil, "with --check-script: `INTERFACE=ADDRESS` of the router, and of the gateway inside; twice, the preferred one first")
-	flags.StringArrayVar(&w.prefixWords, "prefix", nil, "`CIDR` of the mesh (default: what the running daemon knows); with --import what is behind the peer; may be repeated")
+	flags.StringVar(&w.format, "for", string(wgpeer.Quick), "`SOFTWARE` of the peer: "+strings.Join(formats, ", "))
+	flags.BoolVar(&w.qr, "qr", false, "print the file as a QR code for a phone, including its private key")
+	flags.BoolVar(&w.showKey, "show-key", false, "include the keys stored on this gateway, which are secret")
+	flags.StringVar(&w.gateway, "gateway", "", "`ADDRESS` or host name at which the peer reaches this gateway")
+	flags.StringVar(&w.device, "interface", "", "`NAME` of the interface on the peer")
+	flags.StringVar(&w.pair, "pair", "", "role of this tunnel on a router with two: preferred or standby")
+	flags.BoolVar(&w.checkScript, "check-script", false, "print only the failover script for a Linux router with two tunnels")
+	flags.StringArrayVar(&w.tunnels, "tunnel", nil, "with --check-script: `INTERFACE=ADDRESS`, the router's interface and the gateway's tunnel address; twice, the preferred one first")
+	flags.StringArrayVar(&w.prefixWords, "prefix", nil, "`CIDR` of the mesh (default: the routes of the running daemon); with --import, a prefix behind the peer; may be repeated")
 	flags.StringVar(&w.importFile, "import", "", "read the wg-quick `FILE` of this machine (\"-\" is standard input)")
 	flags.StringVarP(&w.output, "output", "o", "", "write the imported configuration to `FILE`, and its key files beside it; nothing is overwritten")
-	w.places.addState(cmd)
-	w.places.addRun(cmd)
+	w.paths.addState(cmd)
+	w.paths.addRun(cmd)
 	return cmd
 }
 
 // wireguardCommand is the flags of one call.
 type wireguardCommand struct {
-	places               places
+	paths                paths
 	format, pair         string
 	gateway, device      string
 	qr, showKey          bool
@@ -90,7 +89,7 @@ type wireguardCommand struct {
 	importFile, output   string
 
 	prefixes []netip.Prefix
-	ways     []vyos.Way
+	checked  []vyos.CheckedTunnel
 }
 
 // otherName is what every software takes as the name of an interface.
@@ -100,78 +99,78 @@ var otherName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,14}$`)
 var vyosName = regexp.MustCompile(`^wg[0-9]{1,5}$`)
 
 func (w *wireguardCommand) usage(cmd *cobra.Command, args []string) error {
-	var faults faultList
+	var errs usageErrors
 	refuse := func(why string, names ...string) {
 		for _, name := range names {
 			if cmd.Flags().Changed(name) {
-				faults.add("--%s %s", name, why)
+				errs.add("--%s %s", name, why)
 			}
 		}
 	}
 	switch {
 	case w.importFile != "":
-		refuse("is not for --import", "for", "qr", "show-key", "gateway", "interface", "pair", "check-script", "tunnel", "config", "state", "run")
+		refuse("cannot be used with --import", "for", "qr", "show-key", "gateway", "interface", "pair", "check-script", "tunnel", "config", "state", "run")
 	case w.checkScript:
-		refuse("is not for --check-script", "for", "qr", "show-key", "gateway", "interface", "pair", "config", "state", "output")
-		w.readWays(&faults)
+		refuse("cannot be used with --check-script", "for", "qr", "show-key", "gateway", "interface", "pair", "config", "state", "output")
+		w.parseTunnels(&errs)
 	default:
-		refuse("is for --import", "output")
-		refuse("is for --check-script", "tunnel")
+		refuse("needs --import", "output")
+		refuse("needs --check-script", "tunnel")
 		if len(args) == 0 {
-			faults.add("want the NAME of a peer, --check-script or --import FILE")
+			errs.add("want the NAME of a peer, --check-script or --import FILE")
 		}
 	}
 	if len(args) > 0 && (w.importFile != "" || w.checkScript) {
-		faults.add("want no NAME with --import and --check-script")
+		errs.add("want no NAME with --import and --check-script")
 	}
 	if !slices.Contains(wgpeer.Formats, wgpeer.Format(w.format)) {
-		faults.add("--for %q; see --help for the list", w.format)
+		errs.add("--for %q; see --help for the list", w.format)
 	}
 	if w.qr && w.format != string(wgpeer.Quick) {
-		faults.add("--qr is for %s", wgpeer.Quick)
+		errs.add("--qr needs --for %s", wgpeer.Quick)
 	}
 	if w.pair != "" && w.pair != "preferred" && w.pair != "standby" {
-		faults.add("--pair %q: want preferred or standby", w.pair)
+		errs.add("--pair %q: want preferred or standby", w.pair)
 	}
 	switch named := strings.HasPrefix(w.format, "vyos"); {
 	case w.device == "":
 	case named && !vyosName.MatchString(w.device):
-		faults.add("--interface %q: vyos wants wg and a number", w.device)
+		errs.add("--interface %q: vyos wants wg and a number", w.device)
 	case !otherName.MatchString(w.device):
-		faults.add("--interface %q: want 1 to 15 letters, digits, \"_\" or \"-\"", w.device)
+		errs.add("--interface %q: want 1 to 15 letters, digits, \"_\" or \"-\"", w.device)
 	}
 	if w.output == "-" {
-		faults.add("-o - is standard output, which is used without -o")
+		errs.add("-o - is standard output, which is used without -o")
 	}
 	if w.gateway != "" {
-		(&vyosCommand{gateways: []string{w.gateway}}).checkHosts(&faults)
+		(&vyosCommand{gateways: []string{w.gateway}}).checkHosts(&errs)
 	}
 	prefixes, err := parsePrefixes(w.prefixWords)
 	if err != nil {
-		faults = append(faults, strings.Split(err.Error(), "\n")...)
+		errs = append(errs, strings.Split(err.Error(), "\n")...)
 	}
 	w.prefixes = prefixes
-	return faults.usage()
+	return errs.usage()
 }
 
-func (w *wireguardCommand) readWays(faults *faultList) {
+func (w *wireguardCommand) parseTunnels(errs *usageErrors) {
 	for _, text := range w.tunnels {
 		device, far, ok := strings.Cut(text, "=")
 		addr, err := netip.ParseAddr(far)
 		if !ok || err != nil || addr.Zone() != "" || !otherName.MatchString(device) {
-			faults.add("--tunnel %q: want INTERFACE=ADDRESS, such as wg1=10.90.0.1", text)
+			errs.add("--tunnel %q: want INTERFACE=ADDRESS, such as wg1=10.90.0.1", text)
 			continue
 		}
-		w.ways = append(w.ways, vyos.Way{Interface: device, Far: addr})
+		w.checked = append(w.checked, vyos.CheckedTunnel{Interface: device, Far: addr})
 	}
 	if len(w.tunnels) != 2 {
-		faults.add("--check-script wants two --tunnel, the preferred one first")
+		errs.add("--check-script needs --tunnel twice, the preferred one first")
 	}
 }
 
 // printOther prints the other end of a peer.
 func (w *wireguardCommand) printOther(cmd *cobra.Command, name string) error {
-	c, err := w.places.load()
+	c, err := w.paths.load()
 	if err != nil {
 		return err
 	}
@@ -184,7 +183,7 @@ func (w *wireguardCommand) printOther(cmd *cobra.Command, name string) error {
 		return err
 	}
 	if w.qr && o.Key.IsZero() {
-		return cli.Hint(fmt.Errorf("the private key of %s is not here", name), "take \"publicKey:\" out of its entry, and meshd makes a key for it; or type the key into the phone")
+		return cli.Hint(fmt.Errorf("the private key of %s is not stored on this gateway", name), "remove \"publicKey:\" from its entry, so that meshd generates a key pair; or enter the key on the phone")
 	}
 	text, err := o.Print(wgpeer.Format(w.format))
 	if err != nil {
@@ -200,7 +199,7 @@ func (w *wireguardCommand) printOther(cmd *cobra.Command, name string) error {
 func unknownPeer(c *conf.Config, name string) error {
 	err := fmt.Errorf("%s has no peer %s in \"wireguard:\"", configName(c), name)
 	if len(c.WireGuard) == 0 {
-		return cli.Hint(err, "docs/wireguard.md says how to attach one; meshd wireguard --import FILE begins with what this machine had")
+		return cli.Hint(err, "docs/wireguard.md says how to attach one; meshd wireguard --import FILE converts an existing wg-quick file")
 	}
 	names := make([]string, len(c.WireGuard))
 	for i, p := range c.WireGuard {
@@ -219,7 +218,7 @@ func (w *wireguardCommand) other(ctx context.Context, c *conf.Config, p *conf.Wi
 		o.Addresses = p.Hosts()
 	}
 	if len(o.Addresses) == 0 {
-		return nil, cli.Hint(fmt.Errorf("%s has no address inside the tunnel", p.Name), "\"tunnel: {local: 10.90.0.1, peer: 10.90.0.2}\" in its entry, with addresses that nobody has")
+		return nil, cli.Hint(fmt.Errorf("%s has no address inside the tunnel", p.Name), "add \"tunnel: {local: 10.90.0.1, peer: 10.90.0.2}\" to its entry, with unused addresses")
 	}
 	switch w.pair {
 	case "preferred":
@@ -238,11 +237,11 @@ func (w *wireguardCommand) other(ctx context.Context, c *conf.Config, p *conf.Wi
 		return nil, err
 	}
 	if o.Gateway = w.reachedAt(ctx, c); o.Gateway == "" && o.Listen == 0 {
-		return nil, cli.Hint(errors.New("it is not known under which address the other end reaches this gateway"), "--gateway ADDRESS, or \"endpoints:\" in the configuration")
+		return nil, cli.Hint(errors.New("the address at which the peer reaches this gateway is unknown"), "--gateway ADDRESS, or \"endpoints:\" in the configuration")
 	}
 	if o.Prefixes == nil {
 		var err error
-		o.Prefixes, err = prefixesFor(ctx, &w.places, func(prefix netip.Prefix) bool {
+		o.Prefixes, err = prefixesFor(ctx, &w.paths, func(prefix netip.Prefix) bool {
 			return slices.ContainsFunc(p.Prefixes, func(own netip.Prefix) bool { return conf.TakesFrom(own, prefix) })
 		})
 		if err != nil {
@@ -253,8 +252,8 @@ func (w *wireguardCommand) other(ctx context.Context, c *conf.Config, p *conf.Wi
 	return o, nil
 }
 
-// withNeighbours adds what is behind others at this gateway: that is in the mesh only
-// while they are there, and what is printed stays.
+// withNeighbours adds the prefixes of this gateway's other attachments: the mesh has them only
+// while those are up, but the printed configuration is permanent.
 func withNeighbours(known []netip.Prefix, c *conf.Config, p *conf.WireGuard) []netip.Prefix {
 	var behind []netip.Prefix
 	for _, o := range c.OpenVPN {
@@ -297,7 +296,7 @@ func (w *wireguardCommand) keys(ctx context.Context, c *conf.Config, p *conf.Wir
 	own := p.Keys.Private
 	if own.IsZero() {
 		if own, err = awaitKey(ctx, func() (wireguard.Secret, error) { return attach.PortKey(store, p.Port) }); err != nil {
-			return explain(err, &w.places)
+			return explain(err, &w.paths)
 		}
 	}
 	o.PublicKey = own.Public()
@@ -307,43 +306,43 @@ func (w *wireguardCommand) keys(ctx context.Context, c *conf.Config, p *conf.Wir
 	o.Preshared = p.Keys.Preshared
 	if p.PublicKey.IsZero() {
 		if o.Key, err = awaitKey(ctx, func() (wireguard.Secret, error) { return attach.PeerKey(store, p.Name) }); err != nil {
-			return explain(err, &w.places)
+			return explain(err, &w.paths)
 		}
 	}
 	return nil
 }
 
-// store is that of the gateway. Keys are made in no other: nobody would use them.
+// store opens the gateway's state. Keys generated in any other directory would never be used.
 func (w *wireguardCommand) store(ctx context.Context, c *conf.Config) (store overlay.Store, release func(), err error) {
 	dir := c.State
-	if w.places.state == "" {
-		if about, err := w.places.client().About(ctx); err == nil {
-			dir = about.State // of the daemon that runs, whatever it was told
+	if w.paths.state == "" {
+		if about, err := w.paths.client().About(ctx); err == nil {
+			dir = about.State // that of the running daemon, whatever its flags were
 		}
 	}
 	store = overlay.OpenDir(dir)
 	if _, err := store.Load("identity.key"); errors.Is(err, fs.ErrNotExist) {
-		return nil, nil, cli.Hint(fmt.Errorf("%s is not the state of a gateway, which has the keys", dir), "--state DIR, as meshd run has it, or meshd init or join first")
+		return nil, nil, cli.Hint(fmt.Errorf("%s is not the state directory of a gateway, which holds the keys", dir), "give the --state DIR that meshd run uses, or run meshd init or meshd join first")
 	} else if err != nil {
-		return nil, nil, explain(err, &w.places)
+		return nil, nil, explain(err, &w.paths)
 	}
 	unlock, err := store.Lock()
 	if errors.Is(err, overlay.ErrStateInUse) {
-		return borrowed{store}, func() {}, nil
+		return readOnlyStore{store}, func() {}, nil
 	}
 	if err != nil {
-		return nil, nil, explain(err, &w.places)
+		return nil, nil, explain(err, &w.paths)
 	}
 	return store, func() { _ = unlock() }, nil // the process ends
 }
 
-// borrowed is the state of a daemon that runs. It alone makes keys there, when it reads the
-// configuration: two that make the same key at once would not agree.
-type borrowed struct{ overlay.Store }
+// readOnlyStore is the state of a running daemon. Only the daemon generates keys there, when
+// it loads the configuration: two processes would generate different ones.
+type readOnlyStore struct{ overlay.Store }
 
 var errNoKey = errors.New("the daemon has no key for this peer yet")
 
-func (borrowed) Save(string, []byte) error { return errNoKey }
+func (readOnlyStore) Save(string, []byte) error { return errNoKey }
 
 // keyWait is how long a daemon may take to read the configuration again.
 const keyWait = 3 * time.Second
@@ -356,14 +355,14 @@ func awaitKey(ctx context.Context, get func() (wireguard.Secret, error)) (wiregu
 			return key, err
 		}
 		if time.Now().After(end) || ctx.Err() != nil {
-			return wireguard.Secret{}, cli.Hint(err, "systemctl reload meshd, or kill -HUP PID: it reads the configuration again")
+			return wireguard.Secret{}, cli.Hint(err, "reload the configuration: systemctl reload meshd, or kill -HUP PID")
 		}
 		time.Sleep(100 * time.Millisecond)
 	}
 }
 
-// reachedAt is where others find this gateway: what a person says, here or in the
-// configuration, or what the daemon has found out, public addresses first.
+// reachedAt returns this gateway's address: from the flag, the configuration, or the endpoints
+// that the daemon discovered, public ones first.
 func (w *wireguardCommand) reachedAt(ctx context.Context, c *conf.Config) string {
 	switch {
 	case w.gateway != "":
@@ -374,7 +373,7 @@ func (w *wireguardCommand) reachedAt(ctx context.Context, c *conf.Config) string
 		host, _, _ := strings.Cut(c.EndpointNames[0], ":")
 		return host
 	}
-	status, err := w.places.client().Status(ctx)
+	status, err := w.paths.client().Status(ctx)
 	if err != nil || len(status.Self.Endpoints) == 0 {
 		return ""
 	}
@@ -395,7 +394,7 @@ func drawQR(out io.Writer, text string) error {
 		}
 	}
 	if b.Len() > maxQR {
-		return cli.Hint(fmt.Errorf("%d bytes are too many for a QR code that a phone can read", b.Len()), "--prefix CIDR with a few wide prefixes, or copy the file to the phone")
+		return cli.Hint(fmt.Errorf("%d bytes are too many for a QR code that a phone can read", b.Len()), "--prefix CIDR with a few summary prefixes, or copy the file to the phone")
 	}
 	qrterminal.GenerateHalfBlock(b.String(), qrterminal.L, out)
 	return nil
@@ -406,16 +405,16 @@ func (w *wireguardCommand) printScript(cmd *cobra.Command) error {
 	prefixes := w.prefixes
 	if prefixes == nil {
 		var err error
-		if prefixes, err = prefixesFor(cmd.Context(), &w.places, func(netip.Prefix) bool { return false }); err != nil {
+		if prefixes, err = prefixesFor(cmd.Context(), &w.paths, func(netip.Prefix) bool { return false }); err != nil {
 			return err
 		}
 	}
-	text, err := vyos.CheckScript("meshd wireguard --check-script", w.ways, prefixes)
+	text, err := vyos.CheckScript("meshd wireguard --check-script", w.checked, prefixes)
 	fmt.Fprint(cmd.OutOrStdout(), text)
 	return err
 }
 
-// importQuick writes a configuration out of a file of wg-quick.
+// importQuick converts a wg-quick file to a configuration.
 func (w *wireguardCommand) importQuick(cmd *cobra.Command) error {
 	var text []byte
 	var err error
@@ -425,7 +424,7 @@ func (w *wireguardCommand) importQuick(cmd *cobra.Command) error {
 		text, err = plaintext.ReadFile(w.importFile, wgpeer.MaxSize)
 	}
 	if err != nil {
-		return fmt.Errorf("read the file of wg-quick: %s: %w", w.importFile, err)
+		return fmt.Errorf("read the wg-quick file: %s: %w", w.importFile, err)
 	}
 	im, err := wgpeer.Import(string(text), wgpeer.Options{File: w.importFile, Prefixes: w.prefixes})
 	notes := cmd.ErrOrStderr()
@@ -435,10 +434,10 @@ func (w *wireguardCommand) importQuick(cmd *cobra.Command) error {
 		}
 		return fmt.Sprintf("%s:%d", w.importFile, f.Line)
 	}
-	if faults, ok := errors.AsType[wgpeer.Faults](err); ok {
+	if errs, ok := errors.AsType[wgpeer.Faults](err); ok {
 		var all []error
-		for _, f := range faults {
-			all = append(all, cli.Hint(fmt.Errorf("%s: %w", place(f), f), f.Cure))
+		for _, f := range errs {
+			all = append(all, cli.Hint(fmt.Errorf("%s: %w", place(f), f), f.Fix))
 		}
 		return errors.Join(all...)
 	}
@@ -449,7 +448,7 @@ func (w *wireguardCommand) importQuick(cmd *cobra.Command) error {
 		return cli.Hint(err, "change the lines of "+w.importFile+" that these came from")
 	}
 	for _, f := range im.Notes {
-		fmt.Fprintf(notes, "note: %s: %s: %s\n", place(f), oneLine(f.Problem), oneLine(f.Cure))
+		fmt.Fprintf(notes, "note: %s: %s: %s\n", place(f), oneLine(f.Problem), oneLine(f.Fix))
 	}
 	if w.output == "" {
 		fmt.Fprintf(cmd.OutOrStdout(), "%s", im.Config)

@@ -1,5 +1,5 @@
 // Package cli is what meshd and kubeinit have in common on a command line: exit codes, how an error and the next thing
-// to type are printed, what signals do, and whether somebody is watching.
+// to type are printed, what signals do, and whether a stream is a terminal.
 //
 // A program's main function is then:
 //
@@ -9,7 +9,7 @@
 //		os.Exit(cli.Main(ctx, newRoot(), os.Args[1:], cli.OS()))
 //	}
 //
-// Commands return errors and print none. An error that has a cure says so:
+// Commands return errors and print none. An error that has a known fix says so:
 //
 //	return cli.Hint(err, "meshd init --state "+dir)
 //

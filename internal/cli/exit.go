@@ -13,7 +13,7 @@ const (
 	ExitDone   = 0 // the command did what it was asked to
 	ExitFailed = 1 // it did not; the error line says why
 	ExitUsage  = 2 // the command line is wrong; nothing was tried
-	ExitFaults = 3 // the command worked and found faults in what it looked at (check, doctor, preflight)
+	ExitFaults = 3 // the command worked and found errors in what it checked (check, preflight)
 )
 
 // Error is an error together with what the user should see and the shell should get. Commands make it with Hint,
@@ -83,7 +83,7 @@ func Print(w io.Writer, err error) {
 			writeLines(&b, "hint: ", e.Hint)
 		}
 	}
-	// Nobody is left to tell if standard error is gone.
+	// A failure to write to standard error cannot be reported.
 	_, _ = io.WriteString(w, b.String())
 }
 

@@ -77,7 +77,7 @@ func StdOf(cmd *cobra.Command) Std {
 	return OS()
 }
 
-// output remembers the first error of writing, so that nobody has to check every print: a full disk behind
+// output remembers the first error of writing, so that commands need not check every print: a full disk behind
 // "meshd status > file" is a failure. It is as safe for concurrent use as the writer in it.
 type output struct {
 	w     io.Writer

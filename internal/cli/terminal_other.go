@@ -2,5 +2,6 @@
 
 package cli
 
-// isTerminal says no where nobody needs it: both commands are built for Linux, and plain output is right everywhere.
+// isTerminal is always false here: both commands are built for Linux, and plain output works
+// everywhere.
 func isTerminal(uintptr) bool { return false }

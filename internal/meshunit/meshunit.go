@@ -1,4 +1,4 @@
-// Package meshunit has the unit of systemd that runs a gateway: meshd prints it, and
+// Package meshunit has the systemd unit that runs a gateway: meshd prints it, and
 // kubeinit writes it on hosts.
 package meshunit
 
@@ -7,12 +7,12 @@ import "strings"
 // Name is what the unit is called.
 const Name = "meshd.service"
 
-// Program is where meshd lies if nobody says otherwise.
+// Program is the default path of meshd.
 const Program = "/usr/local/bin/meshd"
 
 // RestartSec keeps the unit from giving up: systemd starts one at most five times in
 // ten seconds (DefaultStartLimitBurst in systemd-system.conf(5)). RestartKillSignal
-// has packets for other sites wait for the next start instead of leaving in clear.
+// keeps packets for other sites from leaving unencrypted during a restart.
 const text = `[Unit]
 Description=Planetmesh gateway
 Wants=network-online.target

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// Fault is one thing that is wrong in a file.
+// Fault is one validation error in a file.
 type Fault struct {
 	File    string
 	Line    int    // from 1; 0 means the file as a whole

@@ -14,7 +14,7 @@ func Nearest(word string, among []string, meant map[string]string) string {
 	if other := meant[plain]; slices.Contains(among, other) {
 		return other
 	}
-	best, least := "", 3 // edits; two of them are still a slip of the fingers
+	best, least := "", 3 // edits; two of them are still a typo
 	for _, a := range among {
 		if d := distance(plain, fold(a)); d < least && 2*d < len(a) {
 			best, least = a, d

@@ -70,7 +70,7 @@ func (r *Reader) Mapping(n *yaml.Node, field, want string, keys ...Key) {
 			r.note(k.Line, field, "a key that is "+Describe(k), "one of "+strings.Join(names, ", "))
 			continue
 		case twice:
-			r.note(k.Line, path, fmt.Sprintf("stands in line %d already", first), "each key once")
+			r.note(k.Line, path, fmt.Sprintf("is already in line %d", first), "each key once")
 			continue
 		case at < 0:
 			r.note(k.Line, path, "unknown key", r.suggest(k.Value, names, "one of "+strings.Join(names, ", ")))

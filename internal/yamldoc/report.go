@@ -12,11 +12,11 @@ import (
 type Report struct {
 	File             string
 	faults, warnings Faults
-	lines            map[string]int  // of the fields that stand in the file
+	lines            map[string]int  // of the fields that are in the file
 	at, above        map[string]bool // the fields of faults, and what they are part of
 }
 
-// Place says in which line a field stands: that of its key, or its own in a list.
+// Place says in which line a field is: that of its key, or its own in a list.
 func (r *Report) Place(field string, line int) {
 	if r.lines == nil {
 		r.lines = map[string]int{}
@@ -24,7 +24,7 @@ func (r *Report) Place(field string, line int) {
 	r.lines[field] = line
 }
 
-// Written says whether a field stands in the file.
+// Written says whether a field is in the file.
 func (r *Report) Written(field string) bool {
 	_, ok := r.lines[field]
 	return ok
@@ -54,7 +54,7 @@ func (r *Report) Missing(field, name, want string) {
 	r.faults = append(r.faults, Fault{File: r.File, Line: r.Line(field), Field: field, Problem: "has no " + name, Want: want})
 }
 
-// Warn notes what is allowed and yet not wise.
+// Warn notes a setting that is valid but inadvisable.
 func (r *Report) Warn(field, problem, want string) {
 	r.warnings = append(r.warnings, Fault{File: r.File, Line: r.Line(field), Field: field, Problem: problem, Want: want})
 }
@@ -63,7 +63,7 @@ func (r *Report) Warn(field, problem, want string) {
 // none. first belongs to the values that are compared, and is empty before them.
 func (r *Report) Unique(first map[string]string, value, field, want string) bool {
 	if earlier, ok := first[value]; ok {
-		r.Fault(field, fmt.Sprintf("%s stands in line %d already", value, r.Line(earlier)), want)
+		r.Fault(field, fmt.Sprintf("%s is already in line %d", value, r.Line(earlier)), want)
 		return false
 	}
 	first[value] = field

@@ -1,10 +1,9 @@
 // Package yamldoc reads the YAML files that people write: one document each,
 // whatever editor, web page or chat program the text went through.
 //
-// Root takes the text apart. A Reader goes through what it consists of, and finds
-// all faults at once: each names its line, its field, what is wrong and what
-// would be right. meshd.yaml and inventories are read by it, so that both take
-// and refuse the same.
+// Root parses the text. A Reader walks the nodes and collects all errors (Faults) at once:
+// each names its line, its field, the problem and the expected value. meshd.yaml and
+// inventories both use it, so that they accept and reject the same syntax.
 package yamldoc
 
 import (

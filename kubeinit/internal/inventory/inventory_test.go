@@ -191,7 +191,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"empty lists", "cluster: {name: x}\nsites: []\nhosts: []\n", "f:2: sites: empty; want at least one site\nf:3: hosts: empty; want at least one host"},
 		{"unknown key", cluster("podCIDR: 10.0.0.0/8"), "f:3: cluster.podCIDR: unknown key; want podSupernet"},
 		{"unknown key of a host", host(", roles: [worker], nodeip: 1"), "f:11: hosts[1].nodeip: unknown key; want nodeIP"},
-		{"key twice", cluster("name: other"), "f:3: cluster.name: stands in line 2 already; want each key once"},
+		{"key twice", cluster("name: other"), "f:3: cluster.name: is already in line 2; want each key once"},
 		{"alias", variant(t, "[192.168.10.0/24]", "*x"), "f: not YAML: unknown anchor 'x' referenced"},
 
 		{"cluster name", variant(t, "name: lab", "name: Lab_1"), `f:2: cluster.name: "Lab_1"; want ` + wantName},
@@ -205,7 +205,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 			"f:3: cluster.endpoint: haproxy, and 2 hosts have the role loadbalancer: the name of the endpoint can lead to one only; want one of them, or endpoint: proxy",
 		},
 		{"external name with a port", cluster("externalNames: ['a.example:6443']"), `f:3: cluster.externalNames[0]: "a.example:6443"; want DNS names or addresses, such as api.example.org or 203.0.113.7`},
-		{"external name twice", cluster("externalNames: ['::1', '0:0::1']"), "f:3: cluster.externalNames[1]: ::1 stands in line 3 already; want each name once"},
+		{"external name twice", cluster("externalNames: ['::1', '0:0::1']"), "f:3: cluster.externalNames[1]: ::1 is already in line 3; want each name once"},
 		{"bundle without file", cluster("source: bundle"), `f:3: cluster.source: bundle without its file; want "bundle: FILE", made by kubeinit bundle create`},
 		{"file without bundle", cluster("bundle: x.tar"), "f:3: cluster.bundle: a bundle that is not used, because source is preinstalled; want source: bundle, or no bundle"},
 		{"manifest without file", cluster("cni: manifest"), `f:3: cluster.cni: "manifest" without its file; want cni: {manifest: FILE}`},
@@ -239,19 +239,19 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"block too small", variant(t, "/24]\n", "/24]\n  podBlock: 10.128.0.0/24\n") + "- {name: n1, site: a, nodeIP: 192.168.10.5, roles: [worker]}\n- {name: n2, site: a, nodeIP: 192.168.10.6, roles: [worker]}\n", "f:6: sites[0].podBlock: 10.128.0.0/24 holds 1 ranges of /24, and site a has 3 nodes; want /22 or shorter"},
 		{"blocks overlap", variant(t, "hosts:", "  podBlock: 10.128.0.0/18\n  mesh: none\n- {name: b, prefixes: [10.1.0.0/16], podBlock: 10.128.32.0/20, mesh: none}\nhosts:"), "f:8: sites[1].podBlock: 10.128.32.0/20 overlaps 10.128.0.0/18, podBlock of site a in line 6; want prefixes that share no address"},
 
-		{"site twice", site("name: a, prefixes: [10.1.0.0/16], mesh: none"), "f:4: sites[0]: site a has no gateways, and its mesh is meshd; want \"gateways:\" with a host of role gateway, or mesh: node, openvpn or none\nf:6: sites[1].name: a stands in line 4 already; want each name once"},
+		{"site twice", site("name: a, prefixes: [10.1.0.0/16], mesh: none"), "f:4: sites[0]: site a has no gateways, and its mesh is meshd; want \"gateways:\" with a host of role gateway, or mesh: node, openvpn or none\nf:6: sites[1].name: a is already in line 4; want each name once"},
 		{"no such site", variant(t, "site: a", "site: b"), "f:8: hosts[0].site: there is no site b; want a"},
 		{"no such gateway", variant(t, "hosts:", "  gateways: [m2]\nhosts:"), "f:6: sites[0].gateways[0]: there is no host m2; want m1"},
 		{"gateway without role", variant(t, "hosts:", "  gateways: [m1]\nhosts:"), "f:6: sites[0].gateways[0]: m1 does not have the role gateway (line 8); want roles: [gateway] at that host"},
 		{"gateway that the site does not name", host(", roles: [gateway]"), "f:11: hosts[1].roles: n1 has the role gateway, and site a (line 4) does not name it; want gateways: [n1] at that site"},
 		{"gateway of another site", strings.Replace(three, "mesh: none}\n- {name: b", "mesh: none, gateways: [g]}\n- {name: b", 1) + "- {name: g, site: b, nodeIP: 192.168.20.1, roles: [gateway]}\n", "f:3: sites[0].gateways[0]: g is in site b (line 10); want a gateway in site a"},
 
-		{"host twice", small + "- {name: m1, site: a, nodeIP: 192.168.10.5, roles: [worker]}\n", "f:11: hosts[1].name: m1 stands in line 7 already; want each name once"},
+		{"host twice", small + "- {name: m1, site: a, nodeIP: 192.168.10.5, roles: [worker]}\n", "f:11: hosts[1].name: m1 is already in line 7; want each name once"},
 		{"host name", variant(t, "m1", "m1.example.org"), `f:7: hosts[0].name: "m1.example.org"; want ` + wantName},
 		{"missing keys", small + "- {name: n1}\n", "f:11: hosts[1]: has no site; want the name of a site\nf:11: hosts[1]: has no nodeIP; want the address that the other hosts reach it by\nf:11: hosts[1]: has no roles; want control-plane, worker, loadbalancer or gateway"},
 		{"nodeIP elsewhere", variant(t, "192.168.10.101", "10.8.0.2"), "f:9: hosts[0].nodeIP: 10.8.0.2 is in no prefix of site a; want an address in 192.168.10.0/24"},
 		{"nodeIP of the network", variant(t, "192.168.10.101", "192.168.10.255"), "f:9: hosts[0].nodeIP: 192.168.10.255 is the first or last address of 192.168.10.0/24, which no host can have; want one between them"},
-		{"nodeIP twice", small + "- {name: n1, site: a, nodeIP: 192.168.10.101, roles: [worker]}\n", "f:11: hosts[1].nodeIP: 192.168.10.101 stands in line 9 already; want an address of its own for each host"},
+		{"nodeIP twice", small + "- {name: n1, site: a, nodeIP: 192.168.10.101, roles: [worker]}\n", "f:11: hosts[1].nodeIP: 192.168.10.101 is already in line 9; want an address of its own for each host"},
 		{"nodeIP as a name", variant(t, "192.168.10.101", "m1.lan"), `f:9: hosts[0].nodeIP: "m1.lan" is no address (names are not looked up); want ` + wantAddress},
 		{"nodeIP as a prefix", variant(t, "192.168.10.101", "192.168.10.101/24"), "f:9: hosts[0].nodeIP: 192.168.10.101/24 is a prefix; want 192.168.10.101"},
 		{"nodeIP of the host itself", variant(t, "192.168.10.101", "127.0.0.1"), "f:9: hosts[0].nodeIP: 127.0.0.1 is not the address of one host; want " + wantAddress},
@@ -259,7 +259,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"nodeIP of another family", strings.Replace(variant(t, "192.168.10.101", "2001:db8::1"), "192.168.10.0/24", "'2001:db8::/64'", 1), "f:9: hosts[0].nodeIP: 2001:db8::1 is IPv6, and podSupernet 10.128.0.0/14 is IPv4; want both of one family"},
 		{"services in pods, both default and not", cluster("podSupernet: 10.96.0.0/12"), "f:3: cluster.podSupernet: 10.96.0.0/12 overlaps 10.96.0.0/16, serviceSubnet, the default; want prefixes that share no address"},
 		{"role", host(", roles: [master]"), `f:11: hosts[1].roles[0]: "master"; want control-plane`},
-		{"role twice", host(", roles: [worker, worker]"), "f:11: hosts[1].roles[1]: worker stands in line 11 already; want each role once"},
+		{"role twice", host(", roles: [worker, worker]"), "f:11: hosts[1].roles[1]: worker is already in line 11; want each role once"},
 		{"no role", host(", roles: []"), "f:11: hosts[1].roles: empty; want control-plane, worker, loadbalancer or gateway"},
 		{"load balancer on a control plane", host(", roles: [control-plane, loadbalancer]"), "f:11: hosts[1].roles: a control plane cannot be the load balancer as well: both want port 6443; want a host of its own for the load balancer"},
 		{"no control plane", variant(t, "[control-plane, worker]", "[worker]"), "f:6: hosts: no host has the role control-plane; want at least one, better three"},
@@ -283,7 +283,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"labels of no node", host(", roles: [loadbalancer], labels: {x: y}"), "f:11: hosts[1]: n1 has labels or taints, and is no node; want them at control planes and workers only"},
 		{"taint effect", host(", roles: [worker], taints: ['a=b:No']"), `f:11: hosts[1].taints[0]: "a=b:No"; want ` + wantTaint},
 		{"taint without effect", host(", roles: [worker], taints: [gpu]"), `f:11: hosts[1].taints[0]: "gpu"; want ` + wantTaint},
-		{"taint twice", host(", roles: [worker], taints: ['a=b:NoExecute', 'a=c:NoExecute']"), "f:11: hosts[1].taints[1]: a:NoExecute stands in line 11 already; want each key and effect once"},
+		{"taint twice", host(", roles: [worker], taints: ['a=b:NoExecute', 'a=c:NoExecute']"), "f:11: hosts[1].taints[1]: a:NoExecute is already in line 11; want each key and effect once"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

@@ -1,16 +1,16 @@
-// Package attach joins routers that speak OpenVPN, and peers that speak WireGuard
-// alone, to the mesh of this gateway.
+// Package attach connects OpenVPN routers and plain WireGuard peers to the mesh through this
+// gateway.
 //
-// Each router of the configuration is an openvpn.Endpoint over a network interface
-// of its own; all peers of one port are a wireguard.Endpoint. While one is there,
-// that is while authentic packets come from it, the prefixes behind it are routed to
-// that interface and announced with the others of this gateway; when it falls silent
-// they are withdrawn, and another gateway of the site that has them carries them.
+// Each configured router is an openvpn.Endpoint on its own network interface; all peers of one
+// port share a wireguard.Endpoint. While an attachment is up, that is while authenticated
+// packets arrive from it, its prefixes are routed to that interface and announced with the
+// others of this gateway. When it falls silent they are withdrawn, and fail over to another
+// gateway of the site that has them.
 //
-// It may send from its prefixes and its own tunnel addresses only. This is checked
-// on every packet, here for routers and by WireGuard for its peers, and so holds on
-// hosts without nftables and with keepHost too. Where it may send to is the
-// firewall's business (package overlay).
+// An attachment may send only from its prefixes and its own tunnel addresses. This is checked
+// on every packet, here for routers and by WireGuard for its peers, so it also holds on hosts
+// without nftables and with keepHost. The firewall (package overlay) restricts the
+// destinations.
 package attach
 
 import (
@@ -39,17 +39,17 @@ import (
 type Set struct {
 	cfg   Config
 	log   *slog.Logger
-	dirty chan struct{} // capacity 1: a router came or went
+	dirty chan struct{} // capacity 1: an attachment went up or down
 	stop  context.CancelFunc
 	wg    sync.WaitGroup
 
 	links atomic.Pointer[[]link] // for Status
 
-	turn    chan struct{} // holds one token: whoever took it may change what is below
-	closed  bool
-	ready   bool // once Apply has succeeded
-	want    Desired
-	applied struct { // what the mesh was told last
+	changing chan struct{} // semaphore of one: its holder may change the fields below
+	closed   bool
+	ready    bool // once Apply has succeeded
+	want     Desired
+	applied  struct { // what was last applied to the mesh
 		routes      []overlay.Route
 		attachments []overlay.Attachment
 		lan         []overlay.LANRoute
@@ -73,17 +73,17 @@ type Config struct {
 	// kept in it, so that a router does not take what comes after a quick
 	// restart, or after the clock was set back, for a replay.
 	Dir string
-	// Store keeps the keys that nobody has given for plain WireGuard peers.
+	// Store keeps the generated keys for plain WireGuard peers.
 	Store overlay.Store
 	// Device makes the interface of a router; nil means openvpn.OpenTUN.
 	Device func(name string, mtu int) (openvpn.Device, error)
 	// PeerDevice makes that of WireGuard peers; nil means one of the kernel.
 	PeerDevice func(name string, mtu int) tun.Device
-	// Logger gets what is worth telling; nil discards it.
+	// Logger receives the log; nil discards it.
 	Logger *slog.Logger
 }
 
-// Desired is all that a Set shall do.
+// Desired is the desired state of a Set.
 type Desired struct {
 	// Announce is what this gateway announces whatever its routers do. Nil
 	// means all that is granted, except grants that overlap the prefixes of
@@ -103,7 +103,7 @@ func New(cfg Config) *Set {
 		cfg.Device = func(name string, mtu int) (openvpn.Device, error) { return openvpn.OpenTUN(name, mtu) }
 	}
 	ctx, stop := context.WithCancel(context.Background())
-	s := &Set{cfg: cfg, log: cfg.Logger, dirty: make(chan struct{}, 1), stop: stop, turn: make(chan struct{}, 1)}
+	s := &Set{cfg: cfg, log: cfg.Logger, dirty: make(chan struct{}, 1), stop: stop, changing: make(chan struct{}, 1)}
 	if s.log == nil {
 		s.log = slog.New(slog.DiscardHandler)
 	}
@@ -112,7 +112,7 @@ func New(cfg Config) *Set {
 	return s
 }
 
-// Error says which attachment cannot be.
+// Error is an error of one attachment.
 type Error struct {
 	List string // of the configuration: openvpn or wireguard
 	Name string // of the attachment
@@ -125,7 +125,7 @@ func (e *Error) Error() string { return fmt.Sprintf("%s %s: %v", e.List, e.Name,
 // Unwrap returns Err.
 func (e *Error) Unwrap() error { return e.Err }
 
-// Apply does what is wanted: attachments that are as before are left alone,
+// Apply reconciles the Set with want: unchanged attachments are left alone,
 // others are stopped, started, or started again. After an error all is as it
 // was before, except that routers whose attachment was to change may have been
 // interrupted. It returns an *Error about an attachment: an
@@ -133,8 +133,8 @@ func (e *Error) Unwrap() error { return e.Err }
 // interface or socket from being opened; else what Mesh.SetRoutes returns. ctx
 // bounds Apply only.
 func (s *Set) Apply(ctx context.Context, want Desired) error {
-	s.turn <- struct{}{}
-	defer func() { <-s.turn }()
+	s.changing <- struct{}{}
+	defer func() { <-s.changing }()
 	if s.closed {
 		return overlay.ErrClosed
 	}
@@ -143,18 +143,18 @@ func (s *Set) Apply(ctx context.Context, want Desired) error {
 		return err
 	}
 	before := *s.links.Load()
-	wishes, err := s.wishes(want)
+	specs, err := s.specs(want)
 	if err != nil {
 		return err
 	}
-	kept, gone, added := compare(before, wishes)
-	undo, err := adapt(kept, wishes)
+	kept, gone, added := compare(before, specs)
+	undo, err := adapt(kept, specs)
 	if err != nil {
 		return err
 	}
-	if err := s.tell(ctx, want, kept, granted); err != nil {
+	if err := s.announce(ctx, want, kept, granted); err != nil {
 		undo()
-		return errors.Join(err, s.tellBefore(ctx, before, granted))
+		return errors.Join(err, s.rollBack(ctx, before, granted))
 	}
 	for _, l := range gone {
 		l.close()
@@ -162,27 +162,27 @@ func (s *Set) Apply(ctx context.Context, want Desired) error {
 	started, err := s.start(ctx, added)
 	if err != nil {
 		undo()
-		var stopped []wish
+		var stopped []spec
 		for _, l := range gone {
-			stopped = append(stopped, l.wish())
+			stopped = append(stopped, l.spec())
 		}
 		again, againErr := s.start(ctx, stopped)
 		before = slices.Concat(kept, again)
 		s.links.Store(&before)
-		return errors.Join(err, againErr, s.tellBefore(ctx, before, granted))
+		return errors.Join(err, againErr, s.rollBack(ctx, before, granted))
 	}
-	now := inOrder(slices.Concat(kept, started), wishes)
+	now := inOrder(slices.Concat(kept, started), specs)
 	s.links.Store(&now)
 	s.want, s.ready = want, true
-	return s.tell(ctx, want, now, granted)
+	return s.announce(ctx, want, now, granted)
 }
 
-// tellBefore takes back what an Apply that failed has told.
-func (s *Set) tellBefore(ctx context.Context, links []link, granted []netip.Prefix) error {
+// rollBack restores the announcements after a failed Apply.
+func (s *Set) rollBack(ctx context.Context, links []link, granted []netip.Prefix) error {
 	if !s.ready {
-		return nil // the first one: there is no before
+		return nil // the first Apply: there is nothing to restore
 	}
-	return s.tell(ctx, s.want, links, granted)
+	return s.announce(ctx, s.want, links, granted)
 }
 
 // check finds prefixes that the certificate does not grant.
@@ -201,7 +201,7 @@ func within(p netip.Prefix, granted []netip.Prefix) bool {
 	return slices.ContainsFunc(granted, func(g netip.Prefix) bool { return g.Bits() <= p.Bits() && g.Contains(p.Addr()) })
 }
 
-// follow tells the mesh whenever a router came or went.
+// follow updates the mesh whenever an attachment goes up or down.
 func (s *Set) follow(ctx context.Context) {
 	for {
 		select {
@@ -209,19 +209,19 @@ func (s *Set) follow(ctx context.Context) {
 			return
 		case <-s.dirty:
 		}
-		s.turn <- struct{}{}
+		s.changing <- struct{}{}
 		if s.ready && !s.closed {
 			granted := s.cfg.Mesh.Status().Self.Granted
-			if err := s.tell(ctx, s.want, *s.links.Load(), granted); err != nil && ctx.Err() == nil {
+			if err := s.announce(ctx, s.want, *s.links.Load(), granted); err != nil && ctx.Err() == nil {
 				s.log.Error("prefixes of attached routers cannot be announced", "err", err)
 			}
 		}
-		<-s.turn
+		<-s.changing
 	}
 }
 
-// tell brings the mesh in line with those that are there. The caller has the turn.
-func (s *Set) tell(ctx context.Context, want Desired, links []link, granted []netip.Prefix) error {
+// announce updates the mesh with the attachments that are up. The caller holds s.changing.
+func (s *Set) announce(ctx context.Context, want Desired, links []link, granted []netip.Prefix) error {
 	routes := routeset.Merge(want.Base(granted), want.Sets)
 	var list []overlay.Attachment
 	for _, l := range links {
@@ -279,7 +279,7 @@ func (d Desired) Base(granted []netip.Prefix) []overlay.Route {
 	return routes
 }
 
-// wake has the mesh told soon.
+// wake schedules an update of the mesh.
 func (s *Set) wake() {
 	select {
 	case s.dirty <- struct{}{}:
@@ -296,14 +296,13 @@ func (s *Set) Status() []Status {
 	return out
 }
 
-// Close says goodbye to those that want it, withdraws their prefixes and
-// takes their interfaces away. It waits for everything that runs, and is
-// idempotent. The mesh must still be open.
+// Close sends an exit notification where configured, withdraws the prefixes and deletes the
+// interfaces. It waits for all goroutines, and is idempotent. The mesh must still be open.
 func (s *Set) Close() error {
 	s.stop()
 	s.wg.Wait()
-	s.turn <- struct{}{}
-	defer func() { <-s.turn }()
+	s.changing <- struct{}{}
+	defer func() { <-s.changing }()
 	if s.closed {
 		return nil
 	}
@@ -311,14 +310,14 @@ func (s *Set) Close() error {
 	links := *s.links.Load()
 	var err error
 	if s.ready {
-		err = s.tell(context.Background(), s.want, nil, s.cfg.Mesh.Status().Self.Granted)
+		err = s.announce(context.Background(), s.want, nil, s.cfg.Mesh.Status().Self.Granted)
 	}
 	if errors.Is(err, overlay.ErrClosed) {
 		err = nil // the mesh ended by itself: there is nothing to withdraw from
 	}
 	var wg sync.WaitGroup
 	for _, l := range links {
-		wg.Go(l.close) // at the same time: a goodbye may take a second
+		wg.Go(l.close) // in parallel: an exit notification may take a second
 	}
 	wg.Wait()
 	s.links.Store(new([]link))

@@ -489,7 +489,7 @@ func TestEndpointThatEndsByItselfStartsAgain(t *testing.T) {
 	w.mesh.await(t, "router", up)
 	first := w.device("ov-r30")
 	rx := w.status("r30").RxPackets
-	first.fail <- errors.New("somebody deleted the interface")
+	first.fail <- errors.New("the interface was deleted")
 	w.mesh.await(t, "withdrawn", func() bool { return w.mesh.announced() == "" && w.mesh.routed() == "" })
 	w.mesh.await(t, "back", up)
 	if w.device("ov-r30") == first || w.status("r30").RxPackets < rx {

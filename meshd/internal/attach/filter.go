@@ -39,7 +39,7 @@ func (f *filter) Batch() (packets, size int) {
 	if b, ok := f.Device.(interface{ Batch() (packets, size int) }); ok {
 		return b.Batch()
 	}
-	return 64, 0 // what an endpoint does without a wish
+	return 64, 0 // the default of an endpoint
 }
 
 // WritePackets passes on what comes from allowed sources.
@@ -78,7 +78,7 @@ func (f *filter) allows(p []byte) bool {
 			return true
 		}
 	}
-	// Hosts look for neighbours and routers on every interface: not worth a line.
+	// Hosts solicit neighbours and routers on every interface; do not log that.
 	if source.Is6() && (source.IsLinkLocalUnicast() || source.IsUnspecified()) {
 		f.linkLocal.Add(1)
 		return false

@@ -92,8 +92,8 @@ func (h *hub) run(ctx context.Context) {
 	}
 }
 
-// follow wakes the set when a peer comes or goes. It returns when the endpoint has
-// ended, and reports whether that was not wanted.
+// follow wakes the set when a peer goes up or down. It returns when the endpoint has ended,
+// and reports whether that was unexpected.
 func (h *hub) follow(ctx context.Context) bool {
 	endpoint := h.current()
 	ended := make(chan error, 1)
@@ -104,12 +104,12 @@ func (h *hub) follow(ctx context.Context) bool {
 			h.set.wake()
 		case <-ctx.Done():
 			if err := endpoint.Close(); err != nil {
-				h.set.log.Warn("interface not closed", "interface", h.wish().device(), "err", err)
+				h.set.log.Warn("interface not closed", "interface", h.spec().device(), "err", err)
 			}
 			h.lose(<-ended)
 			return false
 		case err := <-ended:
-			h.set.log.Error("interface ended and is made again", "interface", h.wish().device(), "err", err)
+			h.set.log.Error("interface was lost and is recreated", "interface", h.spec().device(), "err", err)
 			h.lose(errors.Join(err, endpoint.Close()))
 			return true
 		}
@@ -136,13 +136,13 @@ func (h *hub) close() {
 	<-h.done
 }
 
-func (h *hub) wish() wish {
+func (h *hub) spec() spec {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	return wish{peers: h.peers}
+	return spec{peers: h.peers}
 }
 
-func (h *hub) adapt(w wish) error {
+func (h *hub) adapt(w spec) error {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.endpoint != nil { // else the next one gets them
@@ -218,7 +218,7 @@ func (h *hub) status() []Status {
 			o.State = StateConnecting
 		}
 	}
-	if all.Refused > 0 { // of all peers together: WireGuard does not say whose
+	if all.Refused > 0 { // for all peers together: WireGuard does not attribute it
 		out[0].Dropped = map[string]uint64{DropSource: all.Refused}
 	}
 	return out

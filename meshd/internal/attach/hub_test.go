@@ -74,7 +74,7 @@ func newPeerWorld(t *testing.T) (*Set, *fakeMesh, *overlay.DirStore) {
 	return s, mesh, store
 }
 
-// newPeer is the other end, which calls until somebody answers.
+// newPeer is the other end, which retries its handshake until the gateway answers.
 func newPeer(t *testing.T, name string, key wireguard.Secret, gateway wireguard.PublicKey, port uint16) {
 	t.Helper()
 	device := newPipe()
@@ -117,7 +117,7 @@ func TestWireGuardPeersAreAnnouncedWhileTheyAreThere(t *testing.T) {
 		t.Fatal(err)
 	}
 	if got := mesh.announced(); got != "192.168.10.0/24" {
-		t.Errorf("announced %q before anybody called", got)
+		t.Errorf("announced %q before any handshake", got)
 	}
 
 	gateway, err := PortKey(store, port)

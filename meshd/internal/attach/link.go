@@ -13,28 +13,28 @@ import (
 
 // link is an interface of this host with one or more attachments behind it.
 type link interface {
-	// attachment is what the mesh is to know, without prefixes, and the routes to all
-	// that are there now; false if there is no interface.
+	// attachment returns the interface as the mesh needs it, without prefixes, and the routes of
+	// the attachments that are up; false if there is no interface.
 	attachment() (overlay.Attachment, []overlay.Route, bool)
 	status() []Status
-	// wish is what it does.
-	wish() wish
-	// adapt lets it do another wish without an interruption; the two are alike.
-	adapt(w wish) error
+	// spec is the configuration that it runs with.
+	spec() spec
+	// adapt switches to a compatible spec without an interruption.
+	adapt(w spec) error
 	close()
 }
 
-// wish is a link that shall be: a router, or the peers of one port.
-type wish struct {
+// spec describes a desired link: a router, or the peers of one port.
+type spec struct {
 	router *conf.OpenVPN
 	peers  []conf.WireGuard
 }
 
-// wishes are the links of a configuration, in its order.
-func (s *Set) wishes(d Desired) ([]wish, error) {
-	var out []wish
+// specs returns the links of a configuration, in its order.
+func (s *Set) specs(d Desired) ([]spec, error) {
+	var out []spec
 	for i := range d.OpenVPN {
-		out = append(out, wish{router: &d.OpenVPN[i]})
+		out = append(out, spec{router: &d.OpenVPN[i]})
 	}
 	peers, err := withKeys(s.cfg.Store, d.WireGuard)
 	if err != nil {
@@ -46,7 +46,7 @@ func (s *Set) wishes(d Desired) ([]wish, error) {
 		if !known {
 			i = len(out)
 			ports[w.Port] = i
-			out = append(out, wish{})
+			out = append(out, spec{})
 		}
 		out[i].peers = append(out[i].peers, w)
 	}
@@ -54,15 +54,15 @@ func (s *Set) wishes(d Desired) ([]wish, error) {
 }
 
 // device is the name of the interface.
-func (w wish) device() string {
+func (w spec) device() string {
 	if w.router != nil {
 		return w.router.Device
 	}
 	return w.peers[0].Device()
 }
 
-// alike reports whether a link of one wish can do the other.
-func (w wish) alike(o wish) bool {
+// compatible reports whether a link can switch from one spec to the other while it runs.
+func (w spec) compatible(o spec) bool {
 	switch {
 	case w.router != nil && o.router != nil:
 		return same(*w.router, *o.router)
@@ -80,37 +80,37 @@ func same(a, b conf.OpenVPN) bool {
 	return equal && reflect.DeepEqual(a, b)
 }
 
-// compare sorts what is wanted by what is to be done.
-func compare(have []link, want []wish) (kept, gone []link, added []wish) {
+// compare splits the links into those to keep, to stop and to start.
+func compare(have []link, want []spec) (kept, gone []link, added []spec) {
 	for _, l := range have {
-		if slices.ContainsFunc(want, l.wish().alike) {
+		if slices.ContainsFunc(want, l.spec().compatible) {
 			kept = append(kept, l)
 		} else {
 			gone = append(gone, l)
 		}
 	}
 	for _, w := range want {
-		if !slices.ContainsFunc(kept, func(l link) bool { return l.wish().alike(w) }) {
+		if !slices.ContainsFunc(kept, func(l link) bool { return l.spec().compatible(w) }) {
 			added = append(added, w)
 		}
 	}
 	return kept, gone, added
 }
 
-// adapt gives links that stay their new wishes, all or none. undo takes that back.
-func adapt(kept []link, wishes []wish) (undo func(), err error) {
-	before := make([]wish, len(kept))
+// adapt gives the kept links their new specs, all or none. undo rolls that back.
+func adapt(kept []link, specs []spec) (undo func(), err error) {
+	before := make([]spec, len(kept))
 	for i, l := range kept {
-		before[i] = l.wish()
+		before[i] = l.spec()
 	}
 	undo = func() {
 		for i, l := range kept {
-			_ = l.adapt(before[i]) // which it did before
+			_ = l.adapt(before[i]) // it ran with that spec before
 		}
 	}
 	for _, l := range kept {
-		i := slices.IndexFunc(wishes, l.wish().alike)
-		if err := l.adapt(wishes[i]); err != nil {
+		i := slices.IndexFunc(specs, l.spec().compatible)
+		if err := l.adapt(specs[i]); err != nil {
 			undo()
 			return undo, err
 		}
@@ -119,7 +119,7 @@ func adapt(kept []link, wishes []wish) (undo func(), err error) {
 }
 
 // start opens links, all or none.
-func (s *Set) start(ctx context.Context, list []wish) ([]link, error) {
+func (s *Set) start(ctx context.Context, list []spec) ([]link, error) {
 	var started []link
 	for _, w := range list {
 		l, err := s.open(ctx, w)
@@ -134,7 +134,7 @@ func (s *Set) start(ctx context.Context, list []wish) ([]link, error) {
 	return started, nil
 }
 
-func (s *Set) open(ctx context.Context, w wish) (link, error) {
+func (s *Set) open(ctx context.Context, w spec) (link, error) {
 	if w.router != nil {
 		r, err := openRouter(ctx, s, *w.router)
 		if err != nil {
@@ -175,8 +175,8 @@ func reopen(ctx context.Context, open func() error, failed func(error)) bool {
 	}
 }
 
-func inOrder(links []link, want []wish) []link {
-	at := func(l link) int { return slices.IndexFunc(want, l.wish().alike) }
+func inOrder(links []link, want []spec) []link {
+	at := func(l link) int { return slices.IndexFunc(want, l.spec().compatible) }
 	slices.SortFunc(links, func(a, b link) int { return at(a) - at(b) })
 	return links
 }

@@ -12,8 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
-// withKeys fills in the keys that nobody has given: that of a port, and those of peers
-// that were given none because their configuration is made here.
+// withKeys fills in the keys that the configuration omits: the private key of a port, and the
+// key pairs of peers whose configuration meshd generates.
 func withKeys(store overlay.Store, list []conf.WireGuard) ([]conf.WireGuard, error) {
 	out := slices.Clone(list)
 	for i := range out {

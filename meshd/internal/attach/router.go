@@ -85,8 +85,8 @@ func (r *router) run(ctx context.Context) {
 	}
 }
 
-// follow wakes the set when the router comes or goes. It returns when the
-// endpoint has ended, at the latest with ctx.
+// follow wakes the set when the router goes up or down. It returns when the endpoint has
+// ended, at the latest with ctx.
 func (r *router) follow(ctx context.Context) {
 	endpoint := r.endpoint // only this goroutine changes it
 	ended := make(chan error, 1)
@@ -103,7 +103,7 @@ func (r *router) follow(ctx context.Context) {
 			r.lose(<-ended)
 			return
 		case err := <-ended:
-			r.set.log.Error("attachment ended and starts again", "attachment", r.conf.Name, "err", err)
+			r.set.log.Error("attachment ended and is restarted", "attachment", r.conf.Name, "err", err)
 			r.lose(err)
 			return
 		}
@@ -141,8 +141,8 @@ func (r *router) up() bool {
 	return r.endpoint != nil && r.endpoint.Status().State == openvpn.StateUp
 }
 
-func (r *router) wish() wish       { return wish{router: &r.conf} }
-func (r *router) adapt(wish) error { return nil } // it is the same
+func (r *router) spec() spec       { return spec{router: &r.conf} }
+func (r *router) adapt(spec) error { return nil } // it is the same
 
 func (r *router) attachment() (overlay.Attachment, []overlay.Route, bool) {
 	var routes []overlay.Route

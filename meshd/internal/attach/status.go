@@ -8,14 +8,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// State is how things stand with an attached router; the values are stable.
+// State is the state of an attachment; the values are stable.
 type State string
 
 // The states of a router.
 const (
-	StateConnecting State = "connecting" // nothing authentic came from it since the start
-	StateUp         State = "up"         // it is there, and its prefixes are announced
-	StateDown       State = "down"       // it was there once, or its interface or socket cannot be opened
+	StateConnecting State = "connecting" // no authenticated packet has arrived since the start
+	StateUp         State = "up"         // it is alive, and its prefixes are announced
+	StateDown       State = "down"       // it was up before, or its interface or socket cannot be opened
 )
 
 // ModeWireGuard is the mode of a plain WireGuard peer; routers have those of conf.Mode.

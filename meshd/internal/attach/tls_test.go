@@ -116,7 +116,7 @@ openvpn:
 		t.Cleanup(func() { e.Close() })
 		return e
 	}
-	// Somebody else's router, with a certificate of the same authority.
+	// A foreign router, with a certificate of the same authority.
 	stranger := dial("router50")
 	deadline := time.NewTimer(patience)
 	defer deadline.Stop()

@@ -1,5 +1,5 @@
 // Package conf reads meshd.yaml, the configuration of a gateway, and checks it
-// as a whole: every fault is found at once, and each names its line.
+// as a whole: all errors are reported at once, and each names its line.
 //
 // docs/configuration.md is the reference of the format.
 package conf
@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Where things are if nobody says otherwise.
+// Default paths.
 const (
 	DefaultFile  = "/etc/meshd/meshd.yaml"
 	DefaultState = "/var/lib/meshd"
@@ -40,8 +40,8 @@ const (
 type Config struct {
 	File                     string             // where it was read from; empty means that there was no file
 	State                    string             // state directory, absolute
-	Device                   overlay.DeviceKind // what carries the packets
-	Datapath                 overlay.Datapath   // who encrypts those of a TUN device
+	Device                   overlay.DeviceKind // kind of network device
+	Datapath                 overlay.Datapath   // WireGuard implementation of a TUN device
 	Interface                string             // name of the TUN device
 	Port                     uint16             // UDP port; 0 means the default of the device
 	MTU                      int                // largest inner packet in bytes
@@ -51,16 +51,15 @@ type Config struct {
 	Announce                 []overlay.Route    // nil means all that is granted, empty means nothing
 	Accept                   []netip.Prefix     // nil means all that is authorised
 	OpenVPN                  []OpenVPN          // routers attached to this gateway
-	WireGuard                []WireGuard        // peers that speak WireGuard alone
+	WireGuard                []WireGuard        // plain WireGuard peers
 	KeepHost                 bool               // leave sysctls and nftables of the host alone
 	Log                      Log
 
 	// PortMapping says whether the router is asked to forward Port.
 	PortMapping overlay.PortMapping
-	// Relay says whether packets are passed on between other gateways, where the
-	// certificate allows it.
+	// Relay says whether this gateway relays for others, if its certificate allows it.
 	Relay Relay
-	// RelayTLS is a TCP port where gateways come in that no UDP reaches; 0: none.
+	// RelayTLS is the TCP port for gateways whose UDP is blocked; 0: none.
 	RelayTLS uint16
 	// ImpairAllow are the organisations that may impair what this gateway sends.
 	ImpairAllow []string

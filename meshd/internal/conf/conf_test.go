@@ -112,7 +112,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 			"f:1: colour: unknown key; want one of state, interface, port, mtu, device, datapath, portMapping, relay, relayTLS, endpoints, seeds, announce, accept, openvpn, wireguard, impair, certificateLifetime, keepHost, log",
 		},
 		{"unknown key below another", "log:\n  levle: info\n", "f:2: log.levle: unknown key; want level"},
-		{"duplicate key", "port: 1\nmtu: 1400\nport: 2\n", "f:3: port: stands in line 1 already; want each key once"},
+		{"duplicate key", "port: 1\nmtu: 1400\nport: 2\n", "f:3: port: is already in line 1; want each key once"},
 		{"key that is a list", "[a]: 1\n", "f:1: a key that is a list; want one of state, interface, port, mtu, device, datapath, portMapping, relay, relayTLS, endpoints, seeds, announce, accept, openvpn, wireguard, impair, certificateLifetime, keepHost, log"},
 
 		{"port too large", "port: 65536\n", "f:1: port: 65536; want a number from 1 to 65535"},
@@ -144,16 +144,16 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 			`f:1: seeds[0]: "gw.example.org" has no port; want ADDRESS:PORT or NAME:PORT, such as 203.0.113.7:17946, [2001:db8::7]:17946 or gw.example.org:17946`,
 		},
 		{
-			"endpoint of everybody", "endpoints: ['0.0.0.0:1', '224.0.0.1:1', '10.0.0.1:0']\n",
+			"wildcard endpoint", "endpoints: ['0.0.0.0:1', '224.0.0.1:1', '10.0.0.1:0']\n",
 			"f:1: endpoints[0]: 0.0.0.0:1 is not the address of one host; want ADDRESS:PORT or NAME:PORT, such as 203.0.113.7:17946, [2001:db8::7]:17946 or gw.example.org:17946\n" +
 				"f:1: endpoints[1]: 224.0.0.1:1 is not the address of one host; want ADDRESS:PORT or NAME:PORT, such as 203.0.113.7:17946, [2001:db8::7]:17946 or gw.example.org:17946\n" +
 				"f:1: endpoints[2]: 10.0.0.1:0 has port 0; want ADDRESS:PORT or NAME:PORT, such as 203.0.113.7:17946, [2001:db8::7]:17946 or gw.example.org:17946",
 		},
 		{
 			"endpoint twice, once as mapped address", "endpoints:\n- 10.0.0.1:5\n- '[::ffff:10.0.0.1]:5'\n",
-			"f:3: endpoints[1]: 10.0.0.1:5 stands in line 2 already; want each address once",
+			"f:3: endpoints[1]: 10.0.0.1:5 is already in line 2; want each address once",
 		},
-		{"name twice", "seeds: ['gw.example.org:1', 'GW.example.org:1']\n", "f:1: seeds[1]: gw.example.org:1 stands in line 1 already; want each address once"},
+		{"name twice", "seeds: ['gw.example.org:1', 'GW.example.org:1']\n", "f:1: seeds[1]: gw.example.org:1 is already in line 1; want each address once"},
 		{
 			"too many endpoints", "endpoints: ['10.0.0.1:1','10.0.0.1:2','10.0.0.1:3','10.0.0.1:4','10.0.0.1:5','10.0.0.1:6','10.0.0.1:7','10.0.0.1:8','10.0.0.1:9']\n",
 			"f:1: endpoints: 9 entries; want at most 8",
@@ -167,9 +167,9 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 			"overlapping prefixes", "announce:\n  - 10.0.0.0/8\n  - 192.168.10.0/24\n  - prefix: 10.20.0.0/16\n    priority: 5\n",
 			"f:4: announce[2]: 10.20.0.0/16 overlaps 10.0.0.0/8 in line 2; want prefixes that do not overlap",
 		},
-		{"default route", "announce: [0.0.0.0/0]\n", "f:1: announce[0]: 0.0.0.0/0 is too wide to announce; want the prefix of a LAN, /8 or longer"},
-		{"wide IPv6 prefix", "announce: ['2000::/3']\n", "f:1: announce[0]: 2000::/3 is too wide to announce; want the prefix of a LAN, /16 or longer"},
-		{"link-local prefix", "announce: ['fe80::/64']\n", "f:1: announce[0]: fe80::/64 never leaves its host or link; want the prefix of a LAN, /16 or longer"},
+		{"default route", "announce: [0.0.0.0/0]\n", "f:1: announce[0]: 0.0.0.0/0 is too short a prefix to announce; want the prefix of a LAN, /8 or longer"},
+		{"wide IPv6 prefix", "announce: ['2000::/3']\n", "f:1: announce[0]: 2000::/3 is too short a prefix to announce; want the prefix of a LAN, /16 or longer"},
+		{"link-local prefix", "announce: ['fe80::/64']\n", "f:1: announce[0]: fe80::/64 is not routable; want the prefix of a LAN, /16 or longer"},
 		{
 			"announce without value", "announce:\n",
 			"f:1: announce: empty; want a list of prefixes; [] announces none, and without this line all granted ones are announced",
@@ -177,7 +177,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"route without prefix", "announce:\n  - priority: 5\n", `f:2: announce[0]: has no prefix; want "prefix:" with a prefix, such as 192.168.10.0/24 or 2001:db8:10::/64`},
 		{"priority", "announce:\n  - prefix: 10.0.0.0/8\n    priority: -1\n", "f:3: announce[0].priority: -1; want a number from 0 to 65535"},
 		{"key of a route", "announce:\n  - prefix: 10.0.0.0/8\n    metric: 1\n", "f:3: announce[0].metric: unknown key; want priority"},
-		{"accept twice", "accept:\n- 10.0.0.0/8\n- 10.0.0.0/8\n", "f:3: accept[1]: 10.0.0.0/8 stands in line 2 already; want each prefix once"},
+		{"accept twice", "accept:\n- 10.0.0.0/8\n- 10.0.0.0/8\n", "f:3: accept[1]: 10.0.0.0/8 is already in line 2; want each prefix once"},
 		{"accept nothing", "accept: []\n", "f:1: accept: an empty list; want prefixes that may be installed; without this line all authorised ones may"},
 
 		{"tab in the indentation", "log:\n\tlevel: info\n", "f:2: a tab in the indentation; want spaces"},

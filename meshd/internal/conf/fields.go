@@ -130,7 +130,7 @@ func (p *parser) organisations(out *[]string) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
 		p.List(n, field, "a list of organisations", maxAccept, func(n *yaml.Node, field string) {
 			var name string
-			p.Matched(&name, `the name of an organisation in small letters, or "*" for all`, organisation.MatchString)(n, field)
+			p.Matched(&name, `the name of an organisation in lower case, or "*" for all`, organisation.MatchString)(n, field)
 			*out = append(*out, name)
 		})
 	}
@@ -160,7 +160,7 @@ func (p *parser) endpoints(addrs *[]netip.AddrPort, names *[]string, most int) y
 	}
 }
 
-// endpoint reads the underlay address of one host, or its name in small letters
+// endpoint reads the underlay address of one host, or its name in lower case
 // with a port, or says what is wrong.
 func endpoint(text string) (addr netip.AddrPort, name, problem string) {
 	addr, err := netip.ParseAddrPort(text)
@@ -223,10 +223,10 @@ func (p *parser) lan(seen *[]lan, field string, prefix netip.Prefix) bool {
 	want := fmt.Sprintf("the prefix of a LAN, /%d or longer", least)
 	switch addr := prefix.Addr(); {
 	case prefix.Bits() < least:
-		p.Fault(field, fmt.Sprintf("%v is too wide to announce", prefix), want)
+		p.Fault(field, fmt.Sprintf("%v is too short a prefix to announce", prefix), want)
 		return false
 	case addr.IsLoopback(), addr.IsLinkLocalUnicast(), addr.IsMulticast():
-		p.Fault(field, fmt.Sprintf("%v never leaves its host or link", prefix), want)
+		p.Fault(field, fmt.Sprintf("%v is not routable", prefix), want)
 		return false
 	}
 	for _, other := range *seen {
@@ -246,7 +246,7 @@ func (p *parser) accept(n *yaml.Node, field string) (out []netip.Prefix) {
 			out = append(out, prefix)
 		}
 	})
-	// Empty means "all" to package overlay, and nobody writes [] to say that.
+	// Empty means "all" to package overlay, which is not what [] suggests.
 	p.notEmpty(n, field, "prefixes that may be installed; without this line all authorised ones may")
 	return out
 }

@@ -44,11 +44,11 @@ func (p *parser) checkStatic(a *attachment, need func(key, want string)) {
 	need("cipher", "\"cipher:\" as the router has it, such as AES-256-CBC")
 	for _, key := range []string{"dataCiphers", "tls", "renegotiate"} {
 		if p.Written(a.at(key)) {
-			p.Fault(a.at(key), "is not for mode static", "mode: tls-server or tls-client, or a file without it")
+			p.Fault(a.at(key), "is not valid in mode static", "mode: tls-server or tls-client, or a file without it")
 		}
 	}
 	if strings.HasSuffix(string(a.Cipher), "-GCM") || a.Cipher == openvpn.CipherChaCha20Poly1305 {
-		p.Fault(a.at("cipher"), string(a.Cipher)+" is not for mode static", "a CBC cipher, such as AES-256-CBC")
+		p.Fault(a.at("cipher"), string(a.Cipher)+" is not valid in mode static", "a CBC cipher, such as AES-256-CBC")
 	}
 }
 
@@ -56,7 +56,7 @@ func (p *parser) checkTLS(a *attachment, need func(key, want string)) {
 	need("tls", "\"tls:\" with cert, key, and ca or peerFingerprints")
 	for _, key := range []string{"key", "keyDirection"} {
 		if p.Written(a.at(key)) {
-			p.Fault(a.at(key), "is for mode static", "keys of the tls modes below \"tls:\"")
+			p.Fault(a.at(key), "is valid only in mode static", "keys of the tls modes below \"tls:\"")
 		}
 	}
 }
@@ -72,7 +72,7 @@ func (p *parser) checkTogether(list []*attachment) {
 
 func (p *parser) checkPair(a, b *attachment) {
 	twice := func(key, value string) {
-		p.Fault(a.at(key), fmt.Sprintf("%s stands in line %d already", value, p.Line(b.at(key))), "each "+key+" once")
+		p.Fault(a.at(key), fmt.Sprintf("%s is already in line %d", value, p.Line(b.at(key))), "each "+key+" once")
 	}
 	switch {
 	case a.Name != "" && a.Name == b.Name:
@@ -105,7 +105,7 @@ func clash(a, b *attachment) bool {
 	return x.Addr() == y.Addr() || everywhere(x.Addr()) || everywhere(y.Addr())
 }
 
-// checkAnnounced notes prefixes that stand in announce and behind a router.
+// checkAnnounced notes prefixes that are both in announce and behind a router.
 func (p *parser) checkAnnounced(c *Config, list []*attachment) {
 	routes := len(c.Announce)
 	for _, a := range list {
@@ -114,7 +114,7 @@ func (p *parser) checkAnnounced(c *Config, list []*attachment) {
 			for _, r := range c.Announce {
 				if r.Prefix.Overlaps(prefix) {
 					p.Fault(a.at("prefixes"), fmt.Sprintf("%v overlaps %v of announce in line %d", prefix, r.Prefix, p.Line("announce")),
-						"it here alone, and announced only while the router is there")
+						"it only here; it is announced while the router is up")
 				}
 			}
 		}

@@ -19,7 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// Keys is what stands in the key files of an attachment, as Load found it. It
+// Keys is the content of the key files of an attachment, as Load found it. It
 // prints as [redacted].
 type Keys struct {
 	Static      openvpn.StaticKey
@@ -78,8 +78,8 @@ func (p *parser) certificate(a *attachment, all *bytes.Buffer) {
 		return
 	}
 	if passphrase(key) {
-		p.Fault(a.at("tls.key"), a.TLS.Key+": has a passphrase, and nobody is there to type it",
-			"a key without one: openssl pkey -in "+filepath.Base(a.TLS.Key)+" -out NEW")
+		p.Fault(a.at("tls.key"), a.TLS.Key+": is encrypted, and the daemon cannot prompt for a passphrase",
+			"an unencrypted key: openssl pkey -in "+filepath.Base(a.TLS.Key)+" -out NEW")
 		return
 	}
 	pair, err := tls.X509KeyPair(cert, key)
@@ -123,7 +123,7 @@ func parseAuthorities(text []byte) (*x509.CertPool, error) {
 	return pool, nil
 }
 
-// keyFile reads one file. Nobody but its owner may read a secret one.
+// keyFile reads one file. A secret one must be readable by its owner only.
 func (p *parser) keyFile(a *attachment, key, path string, secret bool, all *bytes.Buffer) ([]byte, bool) {
 	if path == "" {
 		return nil, false // is a fault already
@@ -150,9 +150,9 @@ func readFile(path string, secret bool) (text []byte, problem, want string) {
 	case err != nil:
 		return nil, reason(err), want
 	case !info.Mode().IsRegular():
-		return nil, "is no regular file", want
+		return nil, "is not a regular file", want
 	case secret && info.Mode().Perm()&0o077 != 0:
-		return nil, fmt.Sprintf("mode %04o lets others at the key", info.Mode().Perm()), "mode 0600: chmod 600 " + filepath.Base(path)
+		return nil, fmt.Sprintf("mode %04o gives other users access to the key", info.Mode().Perm()), "mode 0600: chmod 600 " + filepath.Base(path)
 	}
 	raw, err := io.ReadAll(io.LimitReader(f, maxKeyFile+1))
 	switch {
@@ -168,7 +168,7 @@ func readFile(path string, secret bool) (text []byte, problem, want string) {
 	case bytes.Contains(raw, []byte("-----BEGIN ")):
 		return raw, "", "" // names beside the keys may be in any encoding
 	}
-	return nil, "is binary (DER or PKCS#12), not text", "PEM, which openssl x509, openssl pkey and openssl pkcs12 make of it"
+	return nil, "is binary (DER or PKCS#12), not text", "PEM; convert it with openssl x509, openssl pkey or openssl pkcs12"
 }
 
 // pemLines is text without what pasting puts around its lines: the boundaries

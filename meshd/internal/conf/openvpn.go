@@ -16,8 +16,8 @@ import (
 )
 
 // OpenVPN is one entry of the list openvpn: a router that is attached to this
-// gateway over its own OpenVPN configuration. Every default is filled in. What
-// stands in key files is in Keys, and only Load reads them.
+// gateway over its own OpenVPN configuration. Every default is filled in. The
+// content of key files is in Keys, and only Load reads them.
 type OpenVPN struct {
 	Name      string
 	Mode      Mode
@@ -48,7 +48,7 @@ type OpenVPN struct {
 	Keys Keys
 }
 
-// Mode is how the two ends of an attachment know each other.
+// Mode is how the two ends of an attachment authenticate each other.
 type Mode string
 
 // The modes.
@@ -218,7 +218,7 @@ func (p *parser) tls(n *yaml.Node, field string) *TLS {
 		return nil
 	}
 	if !p.Written(field+".ca") && !p.Written(field+".peerFingerprints") {
-		p.Missing(field, "peerFingerprints", "\"ca:\" or \"peerFingerprints:\" to know the router by")
+		p.Missing(field, "peerFingerprints", "\"ca:\" or \"peerFingerprints:\" to authenticate the router")
 	}
 	switch {
 	case t.Wrap != openvpn.WrapNone && !p.Written(field+".wrapKey"):

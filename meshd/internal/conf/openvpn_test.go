@@ -192,8 +192,8 @@ func TestUnusableKeyFilesAreFaults(t *testing.T) {
 	const wantPath = "; want the path of a file, absolute or from the directory of this configuration"
 	for _, tt := range []struct{ name, text, want string }{
 		{"missing", fmt.Sprintf(staticEntry, "none.key", "BF-CBC"), "meshd.yaml:2: openvpn[0].key: none.key: no such file or directory" + wantPath},
-		{"readable by others", fmt.Sprintf(staticEntry, "open.key", "BF-CBC"), "meshd.yaml:2: openvpn[0].key: open.key: mode 0644 lets others at the key; want mode 0600: chmod 600 open.key"},
-		{"directory", fmt.Sprintf(staticEntry, ".", "BF-CBC"), "meshd.yaml:2: openvpn[0].key: .: is no regular file" + wantPath},
+		{"readable by others", fmt.Sprintf(staticEntry, "open.key", "BF-CBC"), "meshd.yaml:2: openvpn[0].key: open.key: mode 0644 gives other users access to the key; want mode 0600: chmod 600 open.key"},
+		{"directory", fmt.Sprintf(staticEntry, ".", "BF-CBC"), "meshd.yaml:2: openvpn[0].key: .: is not a regular file" + wantPath},
 		{"huge", fmt.Sprintf(staticEntry, "large.key", "BF-CBC"), "meshd.yaml:2: openvpn[0].key: large.key: is larger than 65536 bytes; want a key file"},
 		{
 			"garbage", fmt.Sprintf(staticEntry, "garbage.key", "BF-CBC"),
@@ -203,11 +203,11 @@ func TestUnusableKeyFilesAreFaults(t *testing.T) {
 			"all of the tls files", fmt.Sprintf(tlsEntry, "broken.crt", "gw.pem", "gw.pem", "open.key", "CN=x"),
 			"meshd.yaml:3: openvpn[0].tls.cert: broken.crt with gw.pem: x509: malformed certificate; want a certificate in PEM form and its private key\n" +
 				"meshd.yaml:3: openvpn[0].tls.ca: gw.pem: no certificate in it; want certificates in PEM form\n" +
-				"meshd.yaml:3: openvpn[0].tls.wrapKey: open.key: mode 0644 lets others at the key; want mode 0600: chmod 600 open.key",
+				"meshd.yaml:3: openvpn[0].tls.wrapKey: open.key: mode 0644 gives other users access to the key; want mode 0600: chmod 600 open.key",
 		},
 		{
 			"private key readable by its group", fmt.Sprintf(tlsEntry, "gw.crt", "open.pem", "broken.crt", "static.key", "CN=x"),
-			"meshd.yaml:3: openvpn[0].tls.key: open.pem: mode 0640 lets others at the key; want mode 0600: chmod 600 open.pem\n" +
+			"meshd.yaml:3: openvpn[0].tls.key: open.pem: mode 0640 gives other users access to the key; want mode 0600: chmod 600 open.pem\n" +
 				"meshd.yaml:3: openvpn[0].tls.ca: broken.crt: certificate 1: x509: malformed certificate; want certificates in PEM form",
 		},
 	} {

@@ -61,15 +61,15 @@ func TestUnreadableKeysSayWhatTheyAre(t *testing.T) {
 	}{
 		"passphrase": {
 			pem.EncodeToMemory(&pem.Block{Type: "ENCRYPTED PRIVATE KEY", Bytes: make([]byte, 60)}),
-			"openvpn[0].tls.key: x.pem: has a passphrase, and nobody is there to type it; want a key without one: openssl pkey -in x.pem -out NEW",
+			"openvpn[0].tls.key: x.pem: is encrypted, and the daemon cannot prompt for a passphrase; want an unencrypted key: openssl pkey -in x.pem -out NEW",
 		},
 		"passphrase in the older form": {
 			pem.EncodeToMemory(&pem.Block{Type: "EC PRIVATE KEY", Headers: map[string]string{"Proc-Type": "4,ENCRYPTED", "DEK-Info": "AES-256-CBC,00"}, Bytes: make([]byte, 60)}),
-			"has a passphrase",
+			"is encrypted",
 		},
 		"binary": {
 			bytes.Repeat([]byte{0x30, 0x82, 1, 0xff, 0}, 30),
-			"openvpn[0].tls.key: x.pem: is binary (DER or PKCS#12), not text; want PEM, which openssl x509, openssl pkey and openssl pkcs12 make of it",
+			"openvpn[0].tls.key: x.pem: is binary (DER or PKCS#12), not text; want PEM; convert it with openssl x509, openssl pkey or openssl pkcs12",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -18,16 +18,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
-// WireGuard is one entry of the list wireguard: a peer that speaks WireGuard alone.
+// WireGuard is one entry of the list wireguard: a plain WireGuard peer.
 // Peers with one port share an interface and its private key. Every default is filled
-// in. What stands in key files is in Keys, and only Load reads them.
+// in. The content of key files is in Keys, and only Load reads them.
 type WireGuard struct {
 	Name         string
 	Port         uint16
 	Key          string              // path of this end's private key; empty: meshd keeps one
 	PublicKey    wireguard.PublicKey // zero: meshd keeps the keys of the peer too
 	PresharedKey string              // path; empty: none
-	Endpoint     string              // HOST:PORT; empty: the peer calls
+	Endpoint     string              // HOST:PORT; empty: the peer initiates
 	Keepalive    time.Duration
 	Tunnel       Tunnel // its addresses may be missing
 	Prefixes     []netip.Prefix
@@ -36,12 +36,12 @@ type WireGuard struct {
 	Keys WireGuardKeys
 }
 
-// WireGuardKeys is what stands in the key files of an entry; zero where there is none.
+// WireGuardKeys is the content of the key files of an entry; zero where there is none.
 type WireGuardKeys struct {
 	Private, Preshared wireguard.Secret
 }
 
-// DefaultWireGuardPort is where plain peers call: the port that wg-quick's examples have.
+// DefaultWireGuardPort is the default port for plain peers, as in the examples of wg-quick.
 const DefaultWireGuardPort = 51820
 
 // Device is the name of the interface of a port.
@@ -146,7 +146,7 @@ func (p *parser) label(out *string) yamldoc.Read {
 // checkPeers notes what two entries cannot both have.
 func (p *parser) checkPeers(a, b *wireguardPeer) {
 	twice := func(key, value string) {
-		p.Fault(a.at(key), fmt.Sprintf("%s stands in line %d already", value, p.Line(b.at(key))), "each "+key+" once")
+		p.Fault(a.at(key), fmt.Sprintf("%s is already in line %d", value, p.Line(b.at(key))), "each "+key+" once")
 	}
 	if a.Name != "" && a.Name == b.Name {
 		twice("name", a.Name)
@@ -206,7 +206,7 @@ func (p *parser) checkWireGuard(c *Config, list []*wireguardPeer, routers []*att
 	for _, w := range list {
 		at := cmp.Or(given(p, w.at("port")), w.path)
 		if w.Port == cmp.Or(c.Port, overlay.DefaultPort) {
-			p.Fault(at, fmt.Sprintf("port %d is that of the mesh", w.Port), "another port, such as 51820")
+			p.Fault(at, fmt.Sprintf("port %d is used by the mesh", w.Port), "another port, such as 51820")
 		}
 		if w.Device() == c.Interface {
 			p.Fault(at, w.Device()+" is the interface of the mesh", "another port")
@@ -216,7 +216,7 @@ func (p *parser) checkWireGuard(c *Config, list []*wireguardPeer, routers []*att
 				p.Fault(w.at("name"), fmt.Sprintf("%s is the name of %s too", w.Name, a.path), "a name of its own")
 			}
 			if a.Transport == openvpn.UDP && a.Listen.Port() == w.Port {
-				p.Fault(at, fmt.Sprintf("port %d is that of %s too", w.Port, a.path), "another port")
+				p.Fault(at, fmt.Sprintf("port %d is also used by %s", w.Port, a.path), "another port")
 			}
 			if a.Device == w.Device() {
 				p.Fault(at, fmt.Sprintf("%s is the interface of %s too", a.Device, a.path), "another port")
@@ -227,7 +227,7 @@ func (p *parser) checkWireGuard(c *Config, list []*wireguardPeer, routers []*att
 			for _, r := range c.Announce {
 				if TakesFrom(prefix, r.Prefix) {
 					p.Fault(w.at("prefixes"), fmt.Sprintf("%v overlaps %v of announce in line %d", prefix, r.Prefix, p.Line("announce")),
-						"it here alone, and announced only while the peer is there")
+						"it only here; it is announced while the peer is up")
 				}
 			}
 		}

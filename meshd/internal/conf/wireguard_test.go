@@ -64,14 +64,14 @@ func TestFaultsOfWireGuardPeers(t *testing.T) {
 		{"key cut off", "wireguard:\n" + entry("a", ", publicKey: "+peerKey[:40]), "f:2: wireguard[0].publicKey: "},
 		{"name", "wireguard:\n" + entry("../a", ""), "f:2: wireguard[0].name: "},
 		{"endpoint without port", "wireguard:\n" + entry("a", ", endpoint: 203.0.113.7"), "f:2: wireguard[0].endpoint: "},
-		{"port of the mesh", "wireguard:\n" + entry("a", ", port: 17946"), "f:2: wireguard[0].port: port 17946 is that of the mesh; want another port"},
-		{"twice", "wireguard:\n- {name: a, prefixes: [10.1.0.1/32], publicKey: " + peerKey + "}\n- {name: a, prefixes: [10.1.0.2/32], publicKey: " + peerKey + "}\n", "f:3: wireguard[1].name: a stands in line 2 already; want each name once\nf:3: wireguard[1].publicKey: "},
+		{"port of the mesh", "wireguard:\n" + entry("a", ", port: 17946"), "f:2: wireguard[0].port: port 17946 is used by the mesh; want another port"},
+		{"twice", "wireguard:\n- {name: a, prefixes: [10.1.0.1/32], publicKey: " + peerKey + "}\n- {name: a, prefixes: [10.1.0.2/32], publicKey: " + peerKey + "}\n", "f:3: wireguard[1].name: a is already in line 2; want each name once\nf:3: wireguard[1].publicKey: "},
 		{"one port, two keys", "wireguard:\n- {name: a, prefixes: [10.1.0.1/32], key: x}\n- {name: b, prefixes: [10.1.0.2/32]}\n", `f:3: wireguard[1]: shares port 51820 with wireguard[0], which has another "key:"`},
 		{"overlap", "wireguard:\n" + entry("a", "") + entry("b", ""), "f:3: wireguard[1].prefixes: 10.1.0.0/16 overlaps 10.1.0.0/16 in line 2"},
 		{"network that is announced", "announce: [10.0.0.0/8]\nwireguard:\n" + entry("a", ""), "f:3: wireguard[0].prefixes: 10.1.0.0/16 overlaps 10.0.0.0/8 of announce in line 1"},
 		{"without an interface", "device: netstack\nwireguard:\n" + entry("a", ""), "f:2: wireguard: does not work with device: netstack"},
 		{"half a tunnel", "wireguard:\n" + entry("a", ", tunnel: {local: 10.9.0.1}"), "f:2: wireguard[0].tunnel: has local without peer"},
-		{"name of a router", "openvpn:\n- {name: a, mode: static, listen: ':51820', tunnel: {local: 10.0.0.1, peer: 10.0.0.2}, key: k, cipher: BF-CBC, prefixes: [10.2.0.0/16]}\nwireguard:\n" + entry("a", ""), "f:4: wireguard[0].name: a is the name of openvpn[0] too; want a name of its own\nf:4: wireguard[0]: port 51820 is that of openvpn[0] too"},
+		{"name of a router", "openvpn:\n- {name: a, mode: static, listen: ':51820', tunnel: {local: 10.0.0.1, peer: 10.0.0.2}, key: k, cipher: BF-CBC, prefixes: [10.2.0.0/16]}\nwireguard:\n" + entry("a", ""), "f:4: wireguard[0].name: a is the name of openvpn[0] too; want a name of its own\nf:4: wireguard[0]: port 51820 is also used by openvpn[0]"},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			_, err := Parse("f", []byte(c.text))
@@ -102,7 +102,7 @@ func TestWireGuardKeyFiles(t *testing.T) {
 		t.Errorf("key %v, %v", c, err)
 	}
 	for text, want := range map[string]string{
-		entry("open.key", otherKey):                 "lets others at the key",
+		entry("open.key", otherKey):                 "gives other users access to the key",
 		entry("cut.key", otherKey):                  "not a WireGuard key",
 		entry("none.key", otherKey):                 "no such file",
 		entry("good.key", secret.Public().String()): "is that of this gateway",

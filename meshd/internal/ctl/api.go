@@ -48,12 +48,12 @@ type Status struct {
 	RouteSets   []routeset.Status `json:"routeSets,omitempty"`   // in the order of their names
 }
 
-// SetKeeper keeps route sets. All methods must be safe for concurrent use.
-type SetKeeper interface {
+// RouteSetStore keeps route sets. All methods must be safe for concurrent use.
+type RouteSetStore interface {
 	// Put stores a set and puts it into effect, or changes nothing. It reports
-	// whether the set is another one than before.
+	// whether the set differs from the stored one.
 	Put(ctx context.Context, set routeset.Set) (changed bool, err error)
-	// Delete takes a set away, or returns routeset.ErrUnknown.
+	// Delete removes a set, or returns routeset.ErrUnknown.
 	Delete(ctx context.Context, name string) error
 	// List returns all sets in the order of their names.
 	List() []routeset.Status
@@ -65,8 +65,8 @@ type RouteSets struct {
 	RouteSets []routeset.Status `json:"routeSets"`
 }
 
-// RouteSet is one route set. Changed answers PUT: whether the set is another
-// one than before.
+// RouteSet is one route set. Changed answers PUT: whether the set differs
+// from the stored one.
 type RouteSet struct {
 	Version int `json:"version"`
 	routeset.Status

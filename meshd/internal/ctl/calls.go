@@ -14,13 +14,13 @@ type Call[In, Out any] struct {
 	answer  func(context.Context, *overlay.Trust, In) (Out, error)
 }
 
-// Ask sends it to a daemon.
-func (c Call[In, Out]) Ask(ctx context.Context, client *Client, in In) (out Out, err error) {
+// Do sends the request to a daemon.
+func (c Call[In, Out]) Do(ctx context.Context, client *Client, in In) (out Out, err error) {
 	method, path, _ := strings.Cut(c.pattern, " ")
 	return out, client.do(ctx, method, path, in, &out)
 }
 
-func (c Call[In, Out]) route(t *overlay.Trust) (string, func(*http.Request) (any, error)) {
+func (c Call[In, Out]) route(t *overlay.Trust) (string, endpoint) {
 	return c.pattern, func(r *http.Request) (any, error) {
 		var in In
 		if _, none := any(in).(None); !none {
@@ -35,7 +35,7 @@ func (c Call[In, Out]) route(t *overlay.Trust) (string, func(*http.Request) (any
 // None is a request or an answer without content.
 type None struct{}
 
-// Text is a policy, a paper, a name, or the key of the authority.
+// Text is a policy, a signing request, a name, or the root CA key.
 type Text struct {
 	Text string `json:"text"`
 	File string `json:"file,omitempty"` // for messages about a policy
@@ -43,29 +43,29 @@ type Text struct {
 
 const pathPolicy = "/v1/policy"
 
-// The calls; each is the method of overlay.Trust with that name.
+// The calls; each wraps one method of overlay.Trust.
 var (
 	Policy = Call[None, overlay.Policy]{"GET " + pathPolicy, func(_ context.Context, t *overlay.Trust, _ None) (overlay.Policy, error) {
 		return t.Policy(), nil
 	}}
 	CheckPolicy = Call[Text, []string]{"POST " + pathPolicy, func(_ context.Context, t *overlay.Trust, in Text) ([]string, error) {
-		doubts, err := t.CheckPolicy(in.File, in.Text)
-		return doubts, badRequest(err)
+		warnings, err := t.CheckPolicy(in.File, in.Text)
+		return warnings, badRequest(err)
 	}}
 	SetPolicy = Call[Text, None]{"PUT " + pathPolicy, func(_ context.Context, t *overlay.Trust, in Text) (None, error) {
 		return None{}, t.SetPolicy(in.Text)
 	}}
-	Judge = Call[overlay.Flow, overlay.Verdict]{"POST /v1/verdict", func(ctx context.Context, t *overlay.Trust, in overlay.Flow) (overlay.Verdict, error) {
+	TestPolicy = Call[overlay.Flow, overlay.Verdict]{"POST /v1/verdict", func(ctx context.Context, t *overlay.Trust, in overlay.Flow) (overlay.Verdict, error) {
 		return t.Judge(ctx, in)
 	}}
-	Authority = Call[None, Text]{"POST /v1/authority", func(_ context.Context, t *overlay.Trust, _ None) (Text, error) {
+	ExportAuthority = Call[None, Text]{"POST /v1/authority", func(_ context.Context, t *overlay.Trust, _ None) (Text, error) {
 		key, err := t.Authority()
 		return Text{Text: key.Reveal()}, err
 	}}
-	KeepAuthority = Call[Text, None]{"PUT /v1/authority", func(_ context.Context, t *overlay.Trust, in Text) (None, error) {
+	ImportAuthority = Call[Text, None]{"PUT /v1/authority", func(_ context.Context, t *overlay.Trust, in Text) (None, error) {
 		return None{}, t.KeepAuthority(overlay.AuthorityKeyOf(in.Text), true)
 	}}
-	DropAuthority = Call[Text, None]{"DELETE /v1/authority", func(_ context.Context, t *overlay.Trust, in Text) (None, error) {
+	DeleteAuthority = Call[Text, None]{"DELETE /v1/authority", func(_ context.Context, t *overlay.Trust, in Text) (None, error) {
 		return None{}, t.KeepAuthority(overlay.AuthorityKeyOf(in.Text), false)
 	}}
 	Request = Call[overlay.PaperRequest, Text]{"POST /v1/papers", func(_ context.Context, t *overlay.Trust, in overlay.PaperRequest) (Text, error) {
@@ -91,8 +91,8 @@ var (
 )
 
 var calls = []interface {
-	route(*overlay.Trust) (string, func(*http.Request) (any, error))
-}{Policy, CheckPolicy, SetPolicy, Judge, Authority, KeepAuthority, DropAuthority, Request, Install, RemoveOrganisation, Rotate}
+	route(*overlay.Trust) (string, endpoint)
+}{Policy, CheckPolicy, SetPolicy, TestPolicy, ExportAuthority, ImportAuthority, DeleteAuthority, Request, Install, RemoveOrganisation, Rotate}
 
 func badRequest(err error) error {
 	if err == nil {

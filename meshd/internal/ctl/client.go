@@ -41,7 +41,7 @@ type Error struct {
 func (e *Error) Error() string { return e.Message }
 
 // Client asks the daemon that has a run directory. Methods return
-// ErrNotRunning, fs.ErrPermission, *Error, or what went wrong on the way. It
+// ErrNotRunning, fs.ErrPermission, *Error, or a transport error. It
 // is safe for concurrent use.
 type Client struct {
 	path string
@@ -58,8 +58,8 @@ func NewClient(dir string) *Client {
 	}}}
 }
 
-// startGrace is for how long a daemon may be starting: who types or pastes
-// "meshd run &" and another command gives it no time. It listens first of all.
+// startGrace is how long a client waits for a daemon that is starting: a command pasted after
+// "meshd run &" gives it no time. The daemon listens before it does anything else.
 const startGrace = time.Second
 
 // dial connects to the socket, and tries again while a daemon may be starting.
@@ -78,7 +78,7 @@ func dial(ctx context.Context, path string) (net.Conn, error) {
 	}
 }
 
-// isAbsent reports whether nobody listens on a socket.
+// isAbsent reports whether no process listens on a socket.
 func isAbsent(err error) bool {
 	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED)
 }
@@ -147,7 +147,7 @@ func (c *Client) PutRouteSet(ctx context.Context, set routeset.Set) (out RouteSe
 	return out, c.do(ctx, http.MethodPut, setPath(set.Name), map[string]any{"announce": set.Announce, "lan": set.LAN}, &out)
 }
 
-// DeleteRouteSet takes the set of that name away and returns it.
+// DeleteRouteSet deletes the set of that name and returns it.
 func (c *Client) DeleteRouteSet(ctx context.Context, name string) (out RouteSet, err error) {
 	return out, c.do(ctx, http.MethodDelete, setPath(name), nil, &out)
 }
@@ -223,11 +223,11 @@ func (c *Client) send(ctx context.Context, method, path string, in any) (*http.R
 	return nil, &Error{Status: resp.StatusCode, Message: f.Error, Hint: f.Hint}
 }
 
-// explain says in the words of a person what keeps the daemon from answering.
+// explain translates a connection error into a message for the user.
 func (c *Client) explain(err error) error {
 	switch {
 	case isAbsent(err):
-		return fmt.Errorf("%w (nobody answers on %s)", ErrNotRunning, c.path)
+		return fmt.Errorf("%w (no process listens on %s)", ErrNotRunning, c.path)
 	case errors.Is(err, fs.ErrPermission):
 		return fmt.Errorf("control socket %s: %w", c.path, fs.ErrPermission)
 	case errors.Is(err, context.DeadlineExceeded):

@@ -46,7 +46,7 @@ func serve(t testing.TB, m Mesh) (client *Client, dir string, stop func() error)
 	s := &Server{
 		Mesh:  m,
 		About: About{Software: "meshd test", PID: 42, State: "/var/lib/meshd"},
-		Hint:  func(err error) string { return "cure for: " + err.Error() },
+		Hint:  func(err error) string { return "fix for: " + err.Error() },
 
 		RouteSets: new(fakeKeeper),
 		Origin:    func(p netip.Prefix) string { return "origin of " + p.String() },
@@ -171,7 +171,7 @@ func contract(t *testing.T, m Mesh) {
 func expectError(t *testing.T, err error, status int, text string) {
 	t.Helper()
 	e, ok := errors.AsType[*Error](err)
-	if !ok || e.Status != status || !strings.Contains(e.Message, text) || e.Hint != "cure for: "+e.Message {
+	if !ok || e.Status != status || !strings.Contains(e.Message, text) || e.Hint != "fix for: "+e.Message {
 		t.Errorf("error %#v, want status %d, %q and its hint", err, status, text)
 	}
 }
@@ -390,19 +390,19 @@ func TestWrongRequestsAreRefusedInJSON(t *testing.T) {
 		{"unknown set to delete", "DELETE", "/v1/routesets/pods", "", 404, `"pods": no such route set`},
 		{"set that is posted", "POST", "/v1/routesets/pods", set(0), 404, "no such request"},
 		{"grant with an unknown field", "POST", "/v1/grants", `{"gateway":"gw-20","prefix":"10.128.0.0/18"}`, 400, "unknown field"},
-		{"grant to nobody", "POST", "/v1/grants", `{"gateway":"gw-77","prefixes":["10.128.0.0/18"]}`, 404, "unknown gateway"},
+		{"grant to an unknown gateway", "POST", "/v1/grants", `{"gateway":"gw-77","prefixes":["10.128.0.0/18"]}`, 404, "unknown gateway"},
 		{"unknown path", "GET", "/v2/status", "", 404, "no such request: GET /v2/status"},
 		{"wrong method", "POST", "/v1/status", "", 404, "no such request: POST /v1/status"},
 		{"no body", "POST", "/v1/ping", "", 400, "EOF"},
 		{"not JSON", "POST", "/v1/ping", "to=20", 400, "invalid character"},
 		{"unknown field", "POST", "/v1/ping", `{"too":"20"}`, 400, `unknown field "too"`},
-		{"two values", "POST", "/v1/ping", `{"to":"20"}{"to":"30"}`, 400, "something after"},
+		{"two values", "POST", "/v1/ping", `{"to":"20"}{"to":"30"}`, 400, "trailing data"},
 		{"bad prefix", "POST", "/v1/tickets", `{"site":"20","prefixes":["lan"]}`, 400, "lan"},
 		{"huge body", "POST", "/v1/ping", `{"to":"` + strings.Repeat("x", maxBody) + `"}`, 413, "larger than 65536 bytes"},
 		{"no hosts", "POST", "/v1/matrix/hosts", `{"hosts":[]}`, 400, "0 hosts: want 1 to 256"},
 		{"too many hosts", "POST", "/v1/matrix/hosts", tooMany, 400, "257 hosts: want 1 to 256"},
 		{"empty host", "POST", "/v1/matrix/hosts", `{"hosts":[""]}`, 400, "an empty host"},
-		{"nobody of that name", "POST", "/v1/ping", `{"to":""}`, 404, "unknown gateway"},
+		{"empty name", "POST", "/v1/ping", `{"to":""}`, 404, "unknown gateway"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

@@ -8,8 +8,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Holdings are members and tickets of an issuer: all of a kind, or those that a request is about.
-type Holdings struct {
+// Listing are members and tickets of an issuer: all of a kind, or those that a request is about.
+type Listing struct {
 	Version int                    `json:"version"`
 	Members []overlay.Member       `json:"members,omitzero"`
 	Tickets []overlay.TicketStatus `json:"tickets,omitzero"`
@@ -31,37 +31,37 @@ var issuerRequests = map[string]func(i *overlay.Issuer, name string) (overlay.Re
 	"DELETE /v1/members/{name}": (*overlay.Issuer).Remove,
 }
 
-func (s *Server) holdings(r *http.Request) (any, error) {
+func (s *Server) listing(r *http.Request) (any, error) {
 	issuer, err := s.Issuer()
 	if err != nil {
 		return nil, err
 	}
 	out, err := issuerRequests[r.Pattern](issuer, r.PathValue("name"))
-	return Holdings{Version, out.Members, out.Tickets}, err
+	return Listing{Version, out.Members, out.Tickets}, err
 }
 
 // Grants are the gateways that the daemon has certified.
-func (c *Client) Grants(ctx context.Context) (out Holdings, err error) {
+func (c *Client) Grants(ctx context.Context) (out Listing, err error) {
 	return out, c.do(ctx, http.MethodGet, "/v1/grants", nil, &out)
 }
 
 // Tickets are those that the daemon has made.
-func (c *Client) Tickets(ctx context.Context) (out Holdings, err error) {
+func (c *Client) Tickets(ctx context.Context) (out Listing, err error) {
 	return out, c.do(ctx, http.MethodGet, "/v1/tickets", nil, &out)
 }
 
-// Cancel makes a ticket void.
-func (c *Client) Cancel(ctx context.Context, id string) (out Holdings, err error) {
+// Cancel cancels a ticket.
+func (c *Client) Cancel(ctx context.Context, id string) (out Listing, err error) {
 	return out, c.do(ctx, http.MethodDelete, "/v1/tickets/"+url.PathEscape(id), nil, &out)
 }
 
 // Removal is what Remove would do.
-func (c *Client) Removal(ctx context.Context, name string) (out Holdings, err error) {
+func (c *Client) Removal(ctx context.Context, name string) (out Listing, err error) {
 	return out, c.do(ctx, http.MethodGet, "/v1/members/"+url.PathEscape(name), nil, &out)
 }
 
-// Remove throws a gateway or a site out.
-func (c *Client) Remove(ctx context.Context, name string) (out Holdings, err error) {
+// Remove revokes a gateway or a site.
+func (c *Client) Remove(ctx context.Context, name string) (out Listing, err error) {
 	return out, c.do(ctx, http.MethodDelete, "/v1/members/"+url.PathEscape(name), nil, &out)
 }
 
@@ -78,7 +78,7 @@ func (s *Server) narrow(r *http.Request) (any, error) {
 	return GrantOf(w), err
 }
 
-// Narrow takes prefixes from a member.
+// Narrow removes prefixes from the grant of a member.
 func (c *Client) Narrow(ctx context.Context, req GrantRequest) (out Grant, err error) {
 	return out, c.do(ctx, http.MethodDelete, "/v1/grants", req, &out)
 }

@@ -16,7 +16,7 @@ func TestRealMeshKeepsTheContract(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	conn, err := net.ListenPacket("udp", ":0") // a port that nobody has
+	conn, err := net.ListenPacket("udp", ":0") // an unused port
 	if err != nil {
 		t.Fatal(err)
 	}

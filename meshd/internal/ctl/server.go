@@ -58,7 +58,7 @@ type Server struct {
 	Attachments func() []attach.Status
 	// RouteSets keeps the route sets; nil means that there are none and can be
 	// none.
-	RouteSets SetKeeper
+	RouteSets RouteSetStore
 	// Origin says what makes this gateway announce a prefix; nil or an empty
 	// answer means that it is not known.
 	Origin func(netip.Prefix) string
@@ -113,7 +113,7 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 // handler routes requests. Event streams end with ctx.
 func (s *Server) handler(ctx context.Context) http.Handler {
 	mux := http.NewServeMux()
-	answer := func(pattern string, f func(r *http.Request) (any, error)) {
+	for pattern, f := range s.endpoints() {
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			limit := boundsOf(r.URL.Path)
 			bounded, cancel := context.WithTimeout(r.Context(), limit.time)
@@ -127,52 +127,65 @@ func (s *Server) handler(ctx context.Context) http.Handler {
 			s.write(w, http.StatusOK, v)
 		})
 	}
-	answer("GET /v1/about", func(*http.Request) (any, error) {
-		about := s.About
-		about.Version = Version
-		return about, nil
-	})
-	answer("GET /v1/status", func(*http.Request) (any, error) { return s.status(), nil })
-	answer("GET /v1/routes", func(*http.Request) (any, error) { return s.routes(), nil })
-	answer("GET /v1/matrix", func(r *http.Request) (any, error) { return s.Mesh.Matrix(r.Context()), nil })
-	answer("POST /v1/matrix/hosts", s.hosts)
-	answer("POST /v1/ping", s.ping)
-	answer("POST /v1/tickets", s.ticket)
-	answer("POST /v1/grants", s.grant)
-	if s.Issuer != nil {
-		answer("DELETE /v1/grants", s.narrow)
-		for pattern := range issuerRequests {
-			answer(pattern, s.holdings)
-		}
-	}
-	if s.Trust != nil {
-		answer("PUT /v1/issuers/{name}", s.addIssuer)
-		answer("POST /v1/leave", s.leave)
-		answer("POST /v1/recover", s.recoverMesh)
-		answer("GET /v1/audit", s.audit)
-		for _, c := range calls {
-			answer(c.route(s.Trust))
-		}
-	}
-	if s.TestBed != nil {
-		answer("POST "+pathImpair, s.impair)
-		answer("POST "+pathMeasure, s.measure)
-	}
-	if s.Drain != nil {
-		answer("PUT /v1/drain", s.drain)
-		answer("DELETE /v1/drain", s.drain)
-	}
-	if s.RouteSets != nil {
-		answer("GET /v1/routesets", s.listSets)
-		answer("GET /v1/routesets/{name}", s.getSet)
-		answer("PUT /v1/routesets/{name}", s.putSet)
-		answer("DELETE /v1/routesets/{name}", s.deleteSet)
-	}
-	mux.HandleFunc("GET /v1/events", func(w http.ResponseWriter, r *http.Request) { s.events(ctx, w, r) })
+	mux.HandleFunc(routeEvents, func(w http.ResponseWriter, r *http.Request) { s.events(ctx, w, r) })
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
 		s.fail(w, &requestError{http.StatusNotFound, fmt.Sprintf("no such request: %s %s", r.Method, r.URL.Path)})
 	})
 	return mux
+}
+
+// routeEvents is the only route with a streamed response.
+const routeEvents = "GET /v1/events"
+
+// endpoint returns the JSON response to a request.
+type endpoint = func(*http.Request) (any, error)
+
+// endpoints returns all other routes by their pattern.
+func (s *Server) endpoints() map[string]endpoint {
+	all := make(map[string]endpoint)
+	add := func(pattern string, f endpoint) { all[pattern] = f }
+	add("GET /v1/about", func(*http.Request) (any, error) {
+		about := s.About
+		about.Version = Version
+		return about, nil
+	})
+	add("GET /v1/status", func(*http.Request) (any, error) { return s.status(), nil })
+	add("GET /v1/routes", func(*http.Request) (any, error) { return s.routes(), nil })
+	add("GET /v1/matrix", func(r *http.Request) (any, error) { return s.Mesh.Matrix(r.Context()), nil })
+	add("POST /v1/matrix/hosts", s.hosts)
+	add("POST /v1/ping", s.ping)
+	add("POST /v1/tickets", s.ticket)
+	add("POST /v1/grants", s.grant)
+	if s.Issuer != nil {
+		add("DELETE /v1/grants", s.narrow)
+		for pattern := range issuerRequests {
+			add(pattern, s.listing)
+		}
+	}
+	if s.Trust != nil {
+		add("PUT /v1/issuers/{name}", s.addIssuer)
+		add("POST /v1/leave", s.leave)
+		add("POST /v1/recover", s.recoverMesh)
+		add("GET /v1/audit", s.audit)
+		for _, c := range calls {
+			add(c.route(s.Trust))
+		}
+	}
+	if s.TestBed != nil {
+		add("POST "+pathImpair, s.impair)
+		add("POST "+pathMeasure, s.measure)
+	}
+	if s.Drain != nil {
+		add("PUT /v1/drain", s.drain)
+		add("DELETE /v1/drain", s.drain)
+	}
+	if s.RouteSets != nil {
+		add("GET /v1/routesets", s.listSets)
+		add("GET /v1/routesets/{name}", s.getSet)
+		add("PUT /v1/routesets/{name}", s.putSet)
+		add("DELETE /v1/routesets/{name}", s.deleteSet)
+	}
+	return all
 }
 
 func (s *Server) status() Status {
@@ -185,7 +198,7 @@ func (s *Server) status() Status {
 		out.Attachments = s.Attachments()
 	}
 	if s.Warnings != nil {
-		out.Warnings = slices.Concat(out.Warnings, s.Warnings()) // a snapshot is nobody's to change
+		out.Warnings = slices.Concat(out.Warnings, s.Warnings()) // snapshots are shared and must not be changed
 	}
 	return out
 }
@@ -199,17 +212,16 @@ func (s *Server) routes() Routes {
 	return Routes{Version: Version, Routes: routes, Conflicts: status.Conflicts, Refused: status.Refused}
 }
 
-// carrier is a Mesh that knows who carries what is announced here.
+// carrier is a Mesh that knows the active gateway of each local prefix.
 type carrier interface{ Carrier(netip.Prefix) string }
 
-// explained says of routes who carries them and, if they are announced here, what they
-// come from.
+// explained adds the active gateway to each route and, to a local one, its origin.
 func (s *Server) explained(routes []overlay.RouteStatus) []overlay.RouteStatus {
 	mesh, knows := s.Mesh.(carrier)
 	if s.Origin == nil && !knows {
 		return routes
 	}
-	out := slices.Clone(routes) // a snapshot is nobody's to change
+	out := slices.Clone(routes) // snapshots are shared and must not be changed
 	for i, r := range out {
 		if knows {
 			out[i].Carrier = r.Gateway
@@ -246,8 +258,7 @@ func (s *Server) hosts(r *http.Request) (any, error) {
 	return s.Mesh.MatrixHosts(r.Context(), req.Hosts)
 }
 
-// ping probes every gateway that is meant, at once: one that does not answer
-// takes no time from the others.
+// ping probes all matching gateways in parallel, so that an unresponsive one delays no other.
 func (s *Server) ping(r *http.Request) (any, error) {
 	var req PingRequest
 	if err := readBody(r, &req); err != nil {
@@ -413,13 +424,13 @@ func readBody(r *http.Request, v any) error {
 			return nil
 		}
 		if err == nil {
-			err = errors.New("something after the JSON value")
+			err = errors.New("trailing data after the JSON value")
 		}
 	}
 	return bodyError(err)
 }
 
-// bodyError is a body that is not as it should be.
+// bodyError is the response to an invalid request body.
 func bodyError(err error) error {
 	if tooLarge, ok := errors.AsType[*http.MaxBytesError](err); ok {
 		return &requestError{http.StatusRequestEntityTooLarge, fmt.Sprintf("request larger than %d bytes", tooLarge.Limit)}
@@ -435,7 +446,7 @@ func (s *Server) fail(w http.ResponseWriter, err error) {
 	}
 	if errors.Is(err, overlay.ErrNotIssuer) {
 		if names := s.Mesh.Status().Self.Issuers; len(names) > 0 {
-			body.Hint = "type this at an issuer: " + strings.Join(names, ", ")
+			body.Hint = "run this on an issuer: " + strings.Join(names, ", ")
 		}
 	}
 	s.write(w, statusOf(err), body)

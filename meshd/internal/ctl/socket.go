@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// DefaultDir is the run directory if nobody says otherwise.
+// DefaultDir is the run directory by default.
 const DefaultDir = "/run/meshd"
 
 // socketName is the socket's name in the run directory.
@@ -25,12 +25,12 @@ const maxPath = 107
 // ErrInUse says that another daemon has the run directory.
 var ErrInUse = errors.New("run directory is in use by another meshd")
 
-// ErrExposed says that others than the daemon's user could get at the socket.
+// ErrExposed says that other users could access the socket.
 var ErrExposed = errors.New("run directory is open to other users")
 
 // Listen makes the run directory dir (mode 0700) and the socket in it (0600),
 // which exists until the listener is closed. A socket that a killed daemon
-// left behind is replaced; one that somebody answers on is ErrInUse. A
+// left behind is replaced; one that a process listens on is ErrInUse. A
 // directory that others may enter is ErrExposed. Requests are kept waiting
 // until the listener is served.
 func Listen(dir string) (net.Listener, error) {
@@ -64,7 +64,7 @@ func Listen(dir string) (net.Listener, error) {
 	return &listener{Listener: l, unlock: unlock}, nil
 }
 
-// listen binds path after it removed a socket that nobody answers on.
+// listen binds path after it removed a stale socket.
 func listen(path string) (net.Listener, error) {
 	if conn, err := net.DialTimeout("unix", path, time.Second); err == nil {
 		return nil, errors.Join(fmt.Errorf("%s: %w", path, ErrInUse), conn.Close())
@@ -75,7 +75,7 @@ func listen(path string) (net.Listener, error) {
 	case err != nil:
 		return nil, fmt.Errorf("control socket: %w", err)
 	case info.Mode().Type() != fs.ModeSocket:
-		return nil, fmt.Errorf("control socket: %s exists and is no socket", path)
+		return nil, fmt.Errorf("control socket: %s exists and is not a socket", path)
 	default:
 		if err := os.Remove(path); err != nil {
 			return nil, fmt.Errorf("remove stale control socket: %w", err)

@@ -10,7 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// RecoverRequest is overlay.RecoverRequest with its secrets in the open, for the socket alone.
+// RecoverRequest is overlay.RecoverRequest with its secrets in plain text, for the socket only.
 type RecoverRequest struct {
 	Secret      string   `json:"secret"`
 	Without     []string `json:"without,omitempty"`
@@ -20,7 +20,7 @@ type RecoverRequest struct {
 	KeepIssuers bool     `json:"keepIssuers,omitempty"`
 }
 
-// Audit are decisions of trust, the oldest first.
+// Audit is the audit log, oldest first.
 type Audit struct {
 	Version int             `json:"version"`
 	Events  []overlay.Event `json:"events"`
@@ -70,7 +70,7 @@ func (c *Client) Recover(ctx context.Context, req RecoverRequest) (out overlay.R
 	return out, c.do(ctx, http.MethodPost, "/v1/recover", req, &out)
 }
 
-// Audit returns the decisions since a time.
+// Audit returns the audit events since a time.
 func (c *Client) Audit(ctx context.Context, since time.Time) (out Audit, err error) {
 	return out, c.do(ctx, http.MethodGet, "/v1/audit?since="+since.UTC().Format(time.RFC3339), nil, &out)
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// Constraints is what sets have to go with.
+// Constraints are the conditions that route sets must be compatible with.
 type Constraints struct {
 	Granted   []netip.Prefix
 	Announced []netip.Prefix // without any set, and without attached routers
@@ -24,9 +24,8 @@ type Attached struct {
 	Prefixes []netip.Prefix
 }
 
-// Fit returns the sets that go with what is around them and with each other,
-// and an *Error for each of the rest, by name. Where two do not go together the
-// earlier one stays.
+// Fit returns the sets that are compatible with the constraints and with each other, and an
+// *Error for each of the rest, by name. Of two conflicting sets the earlier one wins.
 func Fit(sets []Set, a Constraints) (fitting []Set, problems map[string]error) {
 	fitting, problems = slices.Clone(sets), make(map[string]error)
 	for {
@@ -35,7 +34,7 @@ func Fit(sets []Set, a Constraints) (fitting []Set, problems map[string]error) {
 			return fitting, problems
 		}
 		problems[fitting[i].Name] = &Error{fitting[i].Name, err}
-		fitting = slices.Delete(fitting, i, i+1) // others may have counted on it
+		fitting = slices.Delete(fitting, i, i+1) // others may depend on it
 	}
 }
 

@@ -1,10 +1,10 @@
 // Package routeset keeps the named route sets of a gateway: prefixes that it
 // announces, and routes through hosts of its LANs, that programs and operators
 // add while meshd runs. They are merged with what the configuration and
-// attached routers announce, and outlive restarts.
+// attached routers announce, and persist across restarts.
 //
-// Parse reads a set as it arrives; Fit says which sets go together with each
-// other and with what is around them; Load and Save keep them. All of it is
+// Parse reads a set as it arrives; Fit says which sets are compatible with each
+// other and with the configuration; Load and Save keep them. All of it is
 // without effect on the mesh and the host.
 package routeset
 
@@ -55,7 +55,7 @@ const (
 	maxName     = 63
 )
 
-// Fault is a set that is wrong in itself.
+// Fault is the error of a set that is invalid by itself.
 type Fault struct {
 	Name   string
 	Reason string // everything that is wrong, separated by semicolons
@@ -64,7 +64,7 @@ type Fault struct {
 // Error names the set and says what is wrong.
 func (f *Fault) Error() string { return fmt.Sprintf("route set %q: %s", f.Name, f.Reason) }
 
-// Error is a set that does not go with what is around it.
+// Error is the error of a set that conflicts with the constraints or with another set.
 type Error struct {
 	Name string
 	Err  error
@@ -128,7 +128,7 @@ func (c content) set(name string) (Set, []string) {
 	fault := func(format string, args ...any) { faults = append(faults, fmt.Sprintf(format, args...)) }
 	switch n, m := len(c.Announce), len(c.LAN); {
 	case n+m == 0:
-		return Set{}, []string{`nothing in it; want "announce" or "lan", deleting it takes it away`}
+		return Set{}, []string{`empty; want "announce" or "lan", or delete the set`}
 	case n > MaxAnnounce || m > MaxLAN:
 		return Set{}, []string{fmt.Sprintf("%d prefixes to announce and %d routes; want at most %d and %d", n, m, MaxAnnounce, MaxLAN)}
 	}
@@ -158,7 +158,7 @@ func (c content) set(name string) (Set, []string) {
 			continue
 		}
 		if slices.ContainsFunc(s.LAN, func(r overlay.LANRoute) bool { return r.Prefix == p }) {
-			fault("lan[%d]: %v is there twice", i, p)
+			fault("lan[%d]: %v appears twice", i, p)
 		}
 		s.LAN = append(s.LAN, overlay.LANRoute{Prefix: p, Via: via})
 	}
@@ -177,7 +177,7 @@ func parsePrefix(word string) (netip.Prefix, error) {
 	case p != p.Masked():
 		return p, fmt.Errorf("%v has host bits; want %v", p, p.Masked())
 	case p.Bits() == 0:
-		return p, fmt.Errorf("%v is everything; want a prefix of this site", p)
+		return p, fmt.Errorf("%v is a default route; want a prefix of this site", p)
 	}
 	return p, nil
 }
@@ -209,7 +209,7 @@ func checkKeys(b []byte) error {
 		return err
 	}
 	if _, err := dec.Token(); !errors.Is(err, io.EOF) {
-		return errors.New("something after the object")
+		return errors.New("trailing data after the object")
 	}
 	return nil
 }
@@ -227,7 +227,7 @@ func checkObject(dec *json.Decoder, depth int) error {
 		case depth >= len(knownKeys) || !slices.Contains(knownKeys[depth], key):
 			return fmt.Errorf("unknown key %q", key)
 		case seen[key]:
-			return fmt.Errorf("key %q is there twice", key)
+			return fmt.Errorf("key %q appears twice", key)
 		}
 		seen[key] = true
 		if err := checkValue(dec, depth+1); err != nil {

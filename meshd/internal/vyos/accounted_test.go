@@ -39,8 +39,8 @@ func TestTheTableHasAllOptionsOfOpenVPN(t *testing.T) {
 	names := 0
 	for _, rule := range options {
 		names += len(strings.Fields(rule.names))
-		if rule.refuse != "" && rule.cure == "" {
-			t.Errorf("%s has no cure", rule.names)
+		if rule.refuse != "" && rule.fix == "" {
+			t.Errorf("%s has no fix", rule.names)
 		}
 	}
 	if names != len(optionRules()) {
@@ -109,13 +109,13 @@ set interfaces openvpn vtun1 encryption cipher aes256
 	}
 }
 
-func TestEveryRefusalHasACure(t *testing.T) {
+func TestEveryRefusalHasAFix(t *testing.T) {
 	o := ImportOptions{Version: V14, Prefixes: meshPrefixes()[:1]}
 	check := func(text string) {
 		t.Helper()
 		im, _ := Import(text, o)
 		for _, w := range im.Warnings {
-			if strings.HasSuffix(w.Text, "not taken over") && w.Cure == "" {
+			if strings.HasSuffix(w.Text, "not imported") && w.Fix == "" {
 				t.Errorf("%q: %s", text, w.Text)
 			}
 		}

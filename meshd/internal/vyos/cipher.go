@@ -25,7 +25,7 @@ var ciphers = []struct {
 }
 
 // cipherWord is what a version calls a cipher, or what to do instead.
-func cipherWord(v Version, c openvpn.Cipher) (word, problem, cure string) {
+func cipherWord(v Version, c openvpn.Cipher) (word, problem, fix string) {
 	i := slices.IndexFunc(ciphers, func(e struct {
 		word   string
 		cipher openvpn.Cipher
@@ -79,7 +79,7 @@ var digests = []struct {
 	{"sha512", openvpn.DigestSHA512},
 }
 
-func digestWord(v Version, d openvpn.Digest) (word, problem, cure string) {
+func digestWord(v Version, d openvpn.Digest) (word, problem, fix string) {
 	for _, e := range digests {
 		if e.digest != d {
 			continue

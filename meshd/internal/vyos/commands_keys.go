@@ -97,7 +97,7 @@ func (p *printer) tlsObjects(t *Tunnel, base string) {
 	p.note("The router's certificate. If it has none yet (private key of type ec, not encrypted):")
 	if t.TLS.CA != "" {
 		p.note("  The certificate type must be %s, which is not what the command offers first (this end looks at it).", t.routerUsage())
-		p.note("  run generate pki certificate sign CA install %s    (or import one that the gateway's authority signed)", name)
+		p.note("  run generate pki certificate sign CA install %s    (or import one that the gateway's CA signed)", name)
 	} else {
 		p.note("  run generate pki certificate self-signed install %s", name)
 	}
@@ -135,7 +135,7 @@ func (p *printer) fingerprint(t *Tunnel, base string) {
 func (p *printer) authority(t *Tunnel, name string) {
 	block, _ := pem.Decode(t.CA)
 	if block == nil {
-		p.note("The authority could not be read. The lines of %s between BEGIN and END, joined, belong in place of CERTIFICATE:", t.TLS.CA)
+		p.note("The CA certificate could not be read. The lines of %s between BEGIN and END, joined, belong in place of CERTIFICATE:", t.TLS.CA)
 		p.note("set pki ca %s certificate CERTIFICATE", name)
 		return
 	}
@@ -159,9 +159,9 @@ func base64Of(der []byte) string {
 // by its fingerprint: a certificate that signed itself is its own authority.
 func (p *printer) tlsFiles(t *Tunnel, base, role string) {
 	file := authDir + t.object("")
-	authority, what := t.TLS.CA, "the authority of the gateway's certificate"
+	authority, what := t.TLS.CA, "the CA of the gateway's certificate"
 	if authority == "" {
-		authority, what = t.TLS.Cert, "the gateway's certificate if it signed itself, else that of its authority"
+		authority, what = t.TLS.Cert, "the gateway's certificate if it signed itself, else that of its CA"
 	}
 	p.note("Files on the router (scp, then sudo install -m 600):")
 	p.note("  %s-ca.crt  %s (%s of the gateway)", file, what, authority)

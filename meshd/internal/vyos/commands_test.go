@@ -19,7 +19,7 @@ func meshPrefixes() []netip.Prefix {
 	return []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24"), netip.MustParsePrefix("192.168.20.0/24"), netip.MustParsePrefix("2001:db8:10::/64")}
 }
 
-// testKey is a key that nobody uses.
+// testKey is a key for tests only.
 func testKey(t testing.TB, first byte) openvpn.StaticKey {
 	t.Helper()
 	hex := fmt.Sprintf("%02x", first)
@@ -233,11 +233,11 @@ func TestWhatCannotWorkIsRefused(t *testing.T) {
 		{"no room for a lost ping", all, static.with(func(t *Tunnel) { t.Ping, t.PingRestart = 10*time.Second, 15*time.Second }), "restart again and again"},
 		{"long pause", all, static.with(func(t *Tunnel) { t.Ping, t.PingRestart = 15*time.Minute, time.Hour }), "longer than vyos can have it"},
 		{"long restart", []Version{V13, V14, V15}, static.with(func(t *Tunnel) { t.PingRestart = time.Hour }), "longer than vyos"},
-		{"gateway unknown", all, static.with(func(t *Tunnel) { t.Gateway = "" }), "under which address"},
+		{"gateway unknown", all, static.with(func(t *Tunnel) { t.Gateway = "" }), "at which address"},
 		{"gateway inside the tunnel", all, static.with(func(t *Tunnel) { t.Gateway = "10.90.0.1" }), "inside the tunnel"},
-		{"tunnel in itself", all, static.with(func(t *Tunnel) { t.Gateway = "192.168.10.1" }), "a tunnel in itself"},
+		{"tunnel in itself", all, static.with(func(t *Tunnel) { t.Gateway = "192.168.10.1" }), "a routing loop"},
 		{"own prefix", all, static.with(func(t *Tunnel) { t.Prefixes = meshPrefixes()[1:2] }), "192.168.20.0/24 is behind the router itself"},
-		{"interface", all, static.with(func(t *Tunnel) { t.Interface = "tun0; reboot" }), "no name of an openvpn interface"},
+		{"interface", all, static.with(func(t *Tunnel) { t.Interface = "tun0; reboot" }), "not the name of an openvpn interface"},
 	}
 	for _, test := range tests {
 		for _, v := range test.versions {
@@ -260,8 +260,8 @@ func expectRefusal(t *testing.T, out string, err error, want string) {
 		t.Errorf("commands all the same:\n%s", out)
 	}
 	for _, r := range refusals {
-		if r.Cure == "" {
-			t.Errorf("no cure for: %v", r)
+		if r.Fix == "" {
+			t.Errorf("no fix for: %v", r)
 		}
 	}
 }

@@ -25,8 +25,7 @@ func (g given[T]) or(otherwise T) T {
 	return g.v
 }
 
-// put takes a value. One that it replaces is named, so that nobody has to wonder
-// why it does not hold.
+// put sets a value, and reports the line that it overrides.
 func put[T any](e *entry, field *given[T], v T, s setting) {
 	if field.line > 0 && field.line != s.line {
 		e.pass(field.line, s.said+" is set again")
@@ -89,25 +88,25 @@ type secret struct {
 	from string
 }
 
-func (e *entry) warn(line int, cure, format string, args ...any) {
+func (e *entry) warn(line int, fix, format string, args ...any) {
 	if line == 0 {
 		line = e.line
 	}
-	e.im.warn(line, cure, "%s: %s", e.iface, fmt.Sprintf(format, args...))
+	e.im.warn(line, fix, "%s: %s", e.iface, fmt.Sprintf(format, args...))
 }
 
-// refuse says why the tunnel cannot be taken over.
-func (e *entry) refuse(line int, cure, format string, args ...any) {
+// refuse says why the tunnel cannot be imported.
+func (e *entry) refuse(line int, fix, format string, args ...any) {
 	e.failed = true
-	e.warn(line, cure, format+"; not taken over", args...)
+	e.warn(line, fix, format+"; not imported", args...)
 }
 
-// pass notes a line that is the router's own business.
+// pass notes a line that concerns only the router.
 func (e *entry) pass(line int, said string) {
 	e.im.out.Passed = append(e.im.out.Passed, Passed{line, said})
 }
 
-// hexKey is what nobody should see in a message: a key where a file belongs.
+// hexKey matches a key given in place of a file name, which must not appear in a message.
 var hexKey = regexp.MustCompile(`[0-9A-Fa-f]{32,}`)
 
 // shown is a word of the router for a message.
@@ -127,22 +126,22 @@ func count(n int) string {
 }
 
 // readNode reads an interface of VyOS and reports whether the tunnel can be
-// taken over.
+// imported.
 func (e *entry) readNode() bool {
 	mode, line := e.node.value("mode")
 	file, fileLine := e.node.value("config-file") // of EdgeOS
 	switch {
 	case !isInterface(e.iface):
-		e.warn(0, "", "is no name of an interface; passed over")
+		e.warn(0, "", "is not an interface name; skipped")
 		return false
 	case file != "":
 		e.refuse(fileLine, "a copy of that file: meshd vyos --import FILE --prefix CIDR", "the settings are in %s on the router", shown(file))
 		return false
 	case mode == "client" || mode == "server":
-		e.warn(line, "", "mode %q is not site-to-site; passed over", mode)
+		e.warn(line, "", "mode %q is not site-to-site; skipped", mode)
 		return false
 	case e.node.get("disable") != nil:
-		e.warn(e.node.at("disable"), "", "is disabled; passed over")
+		e.warn(e.node.at("disable"), "", "is disabled; skipped")
 		return false
 	case mode == "":
 		e.refuse(0, "set interfaces openvpn "+e.iface+" mode site-to-site, if lines are missing here", "has no mode")

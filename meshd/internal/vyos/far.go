@@ -50,7 +50,7 @@ func (e *entry) transports() {
 			e.refuse(e.protocol.line, "remote-host with the gateway's address on the router", "the router connects to the gateway, and nothing here says where to")
 		}
 	case protocol == "udp" && len(e.remotes) == 0 && (host.v == "" || e.unbound.line > 0):
-		e.refuse(0, "remote-host with the gateway's address on the router, or --router ADDRESS here", "without remote-host the router waits for the gateway, and nothing here says where the router is: neither would speak")
+		e.refuse(0, "remote-host with the gateway's address on the router, or --router ADDRESS here", "without remote-host the router waits for the gateway, and nothing here says where the router is: neither end would start the tunnel")
 	case protocol == "udp" && e.unbound.line > 0:
 		e.warn(e.unbound.line, "", "%s: the router sends from another port each time; the gateway learns it from the first packet", e.unbound.v)
 	case host.v != "":
@@ -98,7 +98,7 @@ func (e *entry) keep(name string, s given[secret]) {
 			from = s.v.from + " of the router"
 		}
 		if hexKey.MatchString(from) {
-			e.refuse(s.line, "the name of a file", "a key stands where the name of its file belongs")
+			e.refuse(s.line, "the name of a file", "a key is given instead of its file name")
 			return
 		}
 		e.missing = append(e.missing, Missing{name, from})
@@ -106,7 +106,7 @@ func (e *entry) keep(name string, s given[secret]) {
 	}
 	key, err := openvpn.ParseStaticKey([]byte(s.v.text))
 	if err != nil { // the error could quote the secret
-		e.refuse(s.line, "the whole key, from BEGIN to END", "this is no static key")
+		e.refuse(s.line, "the whole key, from BEGIN to END", "this is not a static key")
 		return
 	}
 	e.files = append(e.files, File{name, key.Encode()})
@@ -123,7 +123,7 @@ func opposite(d openvpn.Direction) openvpn.Direction {
 	return openvpn.DirectionNone
 }
 
-// secrets decides how the two ends know each other.
+// secrets decides how the two ends authenticate each other.
 func (e *entry) secrets() {
 	switch {
 	case e.static.line > 0 && e.tlsLine() > 0:
@@ -169,33 +169,33 @@ func (e *entry) tls() {
 	case byPrint:
 		block, _ := pem.Decode([]byte(e.ownCert.v.text))
 		if block == nil || block.Type != "CERTIFICATE" {
-			e.refuse(e.ownCert.line, "the whole certificate, from BEGIN to END", "the router's certificate is not one")
+			e.refuse(e.ownCert.line, "the whole certificate, from BEGIN to END", "the router's certificate is invalid")
 			return
 		}
 		e.fingerprints = []string{openvpn.Fingerprint(sha256.Sum256(block.Bytes)).String()}
 		what := "whose fingerprint the router gets (openssl x509 -in " + e.name + ".crt -noout -fingerprint -sha256)"
 		if e.authority.line > 0 {
-			what = "from the router's authority"
+			what = "from the router's CA"
 		}
 		e.missing = append(e.missing, Missing{own, until + what + e.forUsage()})
 	case e.authority.v.text != "":
 		if block, _ := pem.Decode([]byte(e.authority.v.text)); block == nil || block.Type != "CERTIFICATE" {
-			e.refuse(e.authority.line, "the whole certificate, from BEGIN to END", "the authority has no certificate")
+			e.refuse(e.authority.line, "the whole certificate, from BEGIN to END", "the CA has no certificate")
 			return
 		}
 		e.ca = true
 		e.files = append(e.files, File{e.name + "-ca.crt", []byte(e.authority.v.text)})
-		e.missing = append(e.missing, Missing{own, until + "from that authority" + e.forUsage()})
+		e.missing = append(e.missing, Missing{own, until + "from that CA" + e.forUsage()})
 		if e.prints.line > 0 {
 			e.warn(e.prints.line, "set … tls peer-fingerprint with the gateway's", "the router also wants the fingerprint of its peer's certificate; a new certificate of the gateway has another one")
 		}
 	case e.authority.line > 0 && !strings.HasPrefix(e.authority.v.from, "pki "):
 		e.ca = true
-		e.missing = append(e.missing, Missing{e.name + "-ca.crt", "the router has it in " + e.authority.v.from}, Missing{own, until + "from that authority" + e.forUsage()})
+		e.missing = append(e.missing, Missing{e.name + "-ca.crt", "the router has it in " + e.authority.v.from}, Missing{own, until + "from that CA" + e.forUsage()})
 		e.warn(e.authority.line, "peerFingerprints with that of the router's certificate in place of ca, if it names none", "the gateway wants the usage %sAuth in the router's certificate, which is not here to look at", e.routerUsage())
 	default:
 		e.refuse(0, "the output with its pki lines (show configuration commands, not the part about openvpn alone), or the router's certificate between <cert> and </cert>",
-			"neither an authority nor the router's certificate is in the file, so that the gateway could not know the router")
+			"neither a CA nor the router's certificate is in the file, so the gateway could not authenticate the router")
 	}
 }
 
@@ -240,7 +240,7 @@ func (e *entry) namesNoUsage() bool {
 	if cert.KeyUsage&signs != 0 && slices.Contains(cert.ExtKeyUsage, want) {
 		return false
 	}
-	e.warn(e.ownCert.line, "a certificate of the router with that usage, if the authority is to decide", "the router's certificate does not name the usage %sAuth, so that the gateway knows it by its fingerprint and not by its authority", e.routerUsage())
+	e.warn(e.ownCert.line, "a certificate of the router with that usage, to verify it against the CA", "the router's certificate does not name the usage %sAuth, so the gateway verifies its fingerprint and not its CA", e.routerUsage())
 	return true
 }
 
@@ -256,9 +256,9 @@ func (e *entry) expiry(byPrint bool) {
 	}
 	end := cert.NotAfter.UTC().Format(time.DateOnly)
 	if !byPrint {
-		e.warn(e.ownCert.line, "a new certificate for the router", "its certificate ended on %s; the gateway refuses it, because it judges by the authority", end)
+		e.warn(e.ownCert.line, "a new certificate for the router", "its certificate expired on %s; the gateway refuses it, because it verifies it against the CA", end)
 	} else {
-		e.warn(e.ownCert.line, "a new certificate when convenient", "its certificate ended on %s; with fingerprints that does not matter", end)
+		e.warn(e.ownCert.line, "a new certificate when convenient", "its certificate expired on %s; with fingerprints that does not matter", end)
 	}
 }
 
@@ -309,9 +309,9 @@ const (
 
 func seconds60(interval int) string { return strconv.Itoa(max(defaultRestart, 3*interval)) }
 
-// keepalive sets the gateway's times by what the router does: its own pings
-// must come well within the router's patience, and its own patience must outlast
-// some of the router's pings, because a router at rest sends nothing else.
+// keepalive derives the gateway's timers from the router's: its pings must arrive well within
+// the router's timeout, and its own timeout must span several of the router's pings, because
+// an idle router sends nothing else.
 func (e *entry) keepalive() {
 	interval, patience := e.ping.v, e.restart.v
 	if e.node != nil {
@@ -332,7 +332,7 @@ func (e *entry) keepalive() {
 	switch {
 	case interval == 0:
 		e.pingRestart = never
-		e.warn(line, "keep-alive interval 10 (ping 10) on the router, and import again", "the router never pings, so that the gateway cannot tell a dead one from one at rest: its prefixes stay announced for a day")
+		e.warn(line, "keep-alive interval 10 (ping 10) on the router, and import again", "the router never pings, so that the gateway cannot tell a dead one from an idle one: its prefixes stay announced for a day")
 	case patience == 0:
 		e.warn(line, "keep-alive failure-count 60 (ping-restart 60) on the router", "the router does not notice a dead gateway, and does not look up its name again")
 	}
@@ -343,9 +343,9 @@ func (e *entry) surroundings() {
 	if e.persistent {
 		return
 	}
-	cure := "persist-tun"
+	fix := "persist-tun"
 	if e.node != nil {
-		cure = "set interfaces openvpn " + e.iface + " persistent-tunnel"
+		fix = "set interfaces openvpn " + e.iface + " persistent-tunnel"
 	}
-	e.warn(0, cure, "without %s the interface disappears at every restart, and its routes with it", map[bool]string{true: "persistent-tunnel", false: "persist-tun"}[e.node != nil])
+	e.warn(0, fix, "without %s the interface disappears at every restart, and its routes with it", map[bool]string{true: "persistent-tunnel", false: "persist-tun"}[e.node != nil])
 }

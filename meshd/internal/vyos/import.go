@@ -41,7 +41,7 @@ type Imported struct {
 	Tunnels []string
 }
 
-// File is a file beside meshd.yaml, for its owner's eyes.
+// File is a file beside meshd.yaml, readable by its owner only.
 type File struct {
 	Name string
 	Data []byte
@@ -50,7 +50,7 @@ type File struct {
 // Format writes the name only.
 func (f File) Format(s fmt.State, _ rune) { fmt.Fprint(s, f.Name) }
 
-// Missing is a file that somebody has to bring.
+// Missing is a file that the operator has to supply.
 type Missing struct {
 	Name string
 	From string // where it is or how to make it
@@ -60,7 +60,7 @@ type Missing struct {
 type Warning struct {
 	Line int // 0 means the whole file
 	Text string
-	Cure string // what to do; may be empty
+	Fix  string // what to do; may be empty
 }
 
 // Passed is a line that was understood and changes nothing at the gateway's
@@ -71,14 +71,14 @@ type Passed struct {
 }
 
 // ErrNoTunnels says that a configuration has no site-to-site tunnel that could
-// be taken over. The warnings say why.
-var ErrNoTunnels = errors.New("no site-to-site tunnel to take over")
+// be imported. The warnings say why.
+var ErrNoTunnels = errors.New("no site-to-site tunnel to import")
 
 // ErrNoCommands says that a text is no configuration of a router.
-var ErrNoCommands = errors.New("no configuration of a router in it")
+var ErrNoCommands = errors.New("not a router configuration")
 
 // Import reads what a router has: the output of "show configuration commands",
-// a configuration with braces such as config.boot, what somebody typed in
+// a configuration with braces such as config.boot, commands typed in
 // configuration mode, or the file of an openvpn. The error is ErrNoCommands or
 // ErrNoTunnels; the result has the warnings all the same. Secrets are in Files
 // alone.
@@ -116,8 +116,8 @@ type importer struct {
 	entries  []*entry
 }
 
-func (im *importer) warn(line int, cure, format string, args ...any) {
-	im.out.Warnings = append(im.out.Warnings, Warning{line, fmt.Sprintf(format, args...), cure})
+func (im *importer) warn(line int, fix, format string, args ...any) {
+	im.out.Warnings = append(im.out.Warnings, Warning{line, fmt.Sprintf(format, args...), fix})
 }
 
 // reportFaults names the lines that could not be read, and reports whether one
@@ -131,7 +131,7 @@ func (im *importer) reportFaults(iface string) bool {
 		}
 		if !f.told {
 			f.told = true
-			im.warn(f.line, f.cure, "%s", f.text)
+			im.warn(f.line, f.fix, "%s", f.text)
 		}
 	}
 	return concerned
@@ -177,18 +177,18 @@ func (im *importer) version() {
 	found(im.root.get("firewall", "ipv4"), V14, V15)
 	switch {
 	case lowest > highest:
-		im.warn(line, "--vyos-version", "this line and others are of different vyos versions; taken for %v", lowest)
+		im.warn(line, "--vyos-version", "this line and others are of different vyos versions; assuming %v", lowest)
 		im.out.Version = lowest
 	case lowest == highest:
 		im.out.Version = lowest
 	case highest == V13:
 		// Of the two, 1.3 is the one whose keepalive counts are misread.
-		im.warn(0, "--vyos-version 1.2 or 1.3", "vyos 1.2 and 1.3 look the same here; taken for 1.3, whose failure-count is in seconds")
+		im.warn(0, "--vyos-version 1.2 or 1.3", "vyos 1.2 and 1.3 look the same here; assuming 1.3, whose failure-count is in seconds")
 		im.out.Version = V13
 	case lowest == V14:
 		im.out.Version = V14
 	default:
-		im.warn(0, "--vyos-version 1.2, 1.3, 1.4 or 1.5", "nothing here tells the version of vyos; taken for 1.4")
+		im.warn(0, "--vyos-version 1.2, 1.3, 1.4 or 1.5", "nothing here tells the version of vyos; assuming 1.4")
 		im.out.Version = V14
 	}
 }
@@ -239,7 +239,7 @@ func (im *importer) findPrefixes() {
 	}
 }
 
-// isUplink reports whether p is on the way out: the default gateway is in it,
+// isUplink reports whether p is an uplink network: the default gateway is in it,
 // or the address that tunnels begin at.
 func (im *importer) isUplink(p netip.Prefix) bool {
 	var out []string
@@ -305,7 +305,7 @@ func (im *importer) tunnels() {
 		broken := im.reportFaults(name)
 		taken := e.readNode()
 		if taken && broken {
-			e.refuse(0, "mend the lines that are named here", "a line that could not be read may be about this tunnel")
+			e.refuse(0, "fix the lines that are reported here", "a line that could not be read may be about this tunnel")
 		}
 		if !taken || broken {
 			continue

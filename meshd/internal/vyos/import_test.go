@@ -39,8 +39,8 @@ func report(im *Imported) string {
 	}
 	for _, w := range im.Warnings {
 		fmt.Fprintf(&b, "%d: %s", w.Line, w.Text)
-		if w.Cure != "" {
-			fmt.Fprintf(&b, " [%s]", w.Cure)
+		if w.Fix != "" {
+			fmt.Fprintf(&b, " [%s]", w.Fix)
 		}
 		b.WriteByte('\n')
 	}
@@ -267,10 +267,10 @@ func TestEveryPitfallIsNamed(t *testing.T) {
 		{"no cipher with tls on 1.3", V13, tls, []string{certificate(good)}, "BF-CBC", true},
 		{"no role", V14, func(s map[string]string) { tls(s); delete(s, "tls role") }, []string{certificate(good)}, "tls without a role", false},
 		{"tls without flaw", V14, tls, []string{certificate(good)}, "", true},
-		{"expired with fingerprint", V14, tls, []string{certificate(old)}, "ended on 2020-01-01; with fingerprints that does not matter", true},
+		{"expired with fingerprint", V14, tls, []string{certificate(old)}, "expired on 2020-01-01; with fingerprints that does not matter", true},
 		{"expired with authority", V14, func(s map[string]string) { tls(s); s["tls ca-certificate"] = "c" }, []string{certificate(old), strings.Replace(certificate(good), "certificate r", "ca c", 1)}, "the gateway refuses it", true},
-		{"no certificate", V14, tls, nil, "could not know the router", false},
-		{"garbled certificate", V14, tls, []string{"set pki certificate r certificate AAAA"}, "is not one", false},
+		{"no certificate", V14, tls, nil, "could not authenticate the router", false},
+		{"garbled certificate", V14, tls, []string{"set pki certificate r certificate AAAA"}, "is invalid", false},
 		{"tls 1.0", V14, func(s map[string]string) { tls(s); s["tls tls-version-min"] = "1.0" }, []string{certificate(good)}, "tls 1.0 is permitted", true},
 		{"static on 1.5", V15, func(map[string]string) {}, []string{key}, "openvpn 2.7", true},
 		{"lzo", V14, func(s map[string]string) { s["use-lzo-compression"] = "" }, []string{key}, "compression lzo", true},
@@ -280,19 +280,19 @@ func TestEveryPitfallIsNamed(t *testing.T) {
 		{"option by hand", V13, func(s map[string]string) { s["openvpn-option"] = "--float" }, []string{key}, "restart by hand", true},
 		{"unknown option", V14, func(s map[string]string) { s["openvpn-option"] = "'--turbo 128'" }, []string{key}, "has no option \"turbo\"", false},
 		{"name of a host", V14, func(s map[string]string) { s["remote-host"] = "hq.example.org" }, []string{key}, "looked up at a restart only", true},
-		{"nobody speaks", V14, func(s map[string]string) { delete(s, "remote-host") }, []string{key}, "neither would speak", false},
+		{"neither end starts", V14, func(s map[string]string) { delete(s, "remote-host") }, []string{key}, "neither end would start", false},
 		{"nowhere to connect to", V14, func(s map[string]string) { s["protocol"] = "tcp-passive"; delete(s, "remote-host") }, []string{key}, "--router", false},
 		{"private address", V14, func(s map[string]string) { s["local-host"] = "192.168.1.2" }, []string{key}, "is private", true},
 		{"no persistent tunnel", V14, func(s map[string]string) { delete(s, "persistent-tunnel") }, []string{key}, "disappears at every restart", true},
 		{"firewall", V13, func(s map[string]string) { s["firewall in name"] = "MESH" }, []string{key}, "a firewall is bound", true},
 		{"tap", V14, func(s map[string]string) { s["device-type"] = "tap" }, []string{key}, "carries Ethernet", false},
 		{"no key", V14, func(map[string]string) {}, nil, "shared-secret k key is not in the file", true},
-		{"garbled key", V14, func(map[string]string) {}, []string{"set pki openvpn shared-secret k key 5ec4e7"}, "is no static key", false},
+		{"garbled key", V14, func(map[string]string) {}, []string{"set pki openvpn shared-secret k key 5ec4e7"}, "is not a static key", false},
 		{"same key and port", V14, func(map[string]string) {}, []string{key, "set interfaces openvpn vtun2 shared-secret-key k", "set interfaces openvpn vtun2 local-port 1195", "set interfaces openvpn vtun2 protocol udp"}, "vtun2 has the key of vtun1", true},
 		{"open quote", V14, func(map[string]string) {}, []string{key, "set interfaces openvpn vtun1 description 'oops"}, "a quote is not closed", false},
 		{"wrong addresses", V14, func(s map[string]string) { s["remote-address"] = "10.0.0.2" }, []string{key}, "is local too", false},
 		{"no addresses", V14, func(s map[string]string) { delete(s, "remote-address") }, []string{key}, "tunnel", false},
-		{"wrong port", V14, func(s map[string]string) { s["local-port"] = "70000" }, []string{key}, "is no port", false},
+		{"wrong port", V14, func(s map[string]string) { s["local-port"] = "70000" }, []string{key}, "is not a port", false},
 	}
 	for _, test := range tests {
 		t.Run(test.name, func(t *testing.T) {
@@ -310,7 +310,7 @@ func TestEveryPitfallIsNamed(t *testing.T) {
 			}
 			found := test.want == ""
 			for _, w := range im.Warnings {
-				if strings.Contains(w.Text+" "+w.Cure, test.want) && w.Line > 0 {
+				if strings.Contains(w.Text+" "+w.Fix, test.want) && w.Line > 0 {
 					found = true
 				}
 			}

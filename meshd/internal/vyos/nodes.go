@@ -25,7 +25,7 @@ type nodeRule struct {
 	take   func(*entry, setting) // for what is more than a name for an option
 	refuse string
 	warn   string
-	cure   string
+	fix    string
 }
 
 // nodes are the settings below "interfaces openvpn vtunN" of VyOS 1.2 to 1.5
@@ -59,8 +59,8 @@ var nodes = []nodeRule{
 	{path: "tls peer-fingerprint", kind: anyValues, as: "peer-fingerprint"},
 	{path: "tls crypt-file", kind: oneValue, as: "tls-crypt"},
 	{path: "tls crypt-key", kind: oneValue, take: (*entry).vyosCryptKey},
-	{path: "tls auth-file", kind: oneValue, warn: unusedAuth, cure: cryptCure},
-	{path: "tls auth-key", kind: oneValue, warn: unusedAuth, cure: cryptCure},
+	{path: "tls auth-file", kind: oneValue, warn: unusedAuth, fix: cryptFix},
+	{path: "tls auth-key", kind: oneValue, warn: unusedAuth, fix: cryptFix},
 	{path: "tls tls-version-min", kind: oneValue, as: "tls-version-min"},
 	{path: "tls crl-file", kind: oneValue, as: "crl-verify"},
 	{path: "tls dh-file", kind: oneValue, as: "dh"},
@@ -75,10 +75,10 @@ var nodes = []nodeRule{
 	{path: "hash", kind: oneValue, take: (*entry).vyosHash},
 
 	{path: "authentication", kind: subtree, as: "auth-user-pass"},
-	{path: "bridge-group", kind: subtree, refuse: "joins the tunnel to a bridge, which carries Ethernet; the mesh carries IP", cure: "routes in place of the bridge"},
+	{path: "bridge-group", kind: subtree, refuse: "joins the tunnel to a bridge, which carries Ethernet; the mesh carries IP", fix: "routes in place of the bridge"},
 	{path: "replace-default-route", kind: subtree, as: "redirect-gateway"},
 	{path: "server", kind: subtree, warn: "is for mode server, and not used here"},
-	{path: "firewall", kind: subtree, warn: "a firewall is bound to the interface", cure: "let the prefixes of the mesh pass"},
+	{path: "firewall", kind: subtree, warn: "a firewall is bound to the interface", fix: "let the prefixes of the mesh pass"},
 	{path: "disable", kind: noValue},
 	{path: "ip", kind: subtree},
 	{path: "ipv6", kind: subtree},
@@ -95,7 +95,7 @@ var nodes = []nodeRule{
 
 const (
 	unusedAuth = "is not used in site-to-site mode: the control channel is not protected, and neither will it be here"
-	cryptCure  = "tls crypt-key (or crypt-file) on both ends"
+	cryptFix   = "tls crypt-key (or crypt-file) on both ends"
 )
 
 func nodeRuleOf(path string) *nodeRule {
@@ -175,9 +175,9 @@ func expand(path []string) (full []string, problem string) {
 	return full, problem
 }
 
-// astray reports whether a path speaks of a tunnel where VyOS has none, because
+// misplaced reports whether a path speaks of a tunnel where VyOS has none, because
 // a word before it is missing or one too many.
-func astray(path []string) bool {
+func misplaced(path []string) bool {
 	if len(path) == 0 || slices.Contains(topWords, path[0]) && (path[0] != "interfaces" || len(path) < 2 || slices.Contains(interfaceWords, path[1])) {
 		return false
 	}
@@ -206,7 +206,7 @@ func (e *entry) visit(path string, n *node, found map[*nodeRule][]setting) {
 		case rule == nil && nodeRuleOf(path) != nil && len(child.children) == 0: // the value of a node that has others below it
 			found[nodeRuleOf(path)] = append(found[nodeRuleOf(path)], setting{name: path, args: []string{word}, line: child.line, said: path})
 		case rule == nil:
-			e.refuse(child.line, "compare with the router; take the line out if the tunnel works without", "%s is no setting of a tunnel that is known here", shown(name))
+			e.refuse(child.line, "compare with the router; remove the line if the tunnel works without it", "%s is not a known tunnel setting", shown(name))
 		case rule.kind == subtree:
 			found[rule] = append(found[rule], setting{name: name, line: child.line, said: name})
 		case len(following(name)) > 0 && len(child.children) > 0:
@@ -250,7 +250,7 @@ func (e *entry) valuesOf(rule *nodeRule, n *node) []setting {
 	return list
 }
 
-// settings takes over all that the router's configuration says of the tunnel.
+// settings imports all that the router's configuration says of the tunnel.
 func (e *entry) settings() {
 	found := make(map[*nodeRule][]setting)
 	e.visit("", e.node, found)
@@ -264,7 +264,7 @@ func (e *entry) settings() {
 			case rule.take != nil:
 				rule.take(e, s)
 			case rule.path != "mode" && rule.path != "description":
-				e.tell(s, rule.refuse, rule.warn, rule.cure)
+				e.tell(s, rule.refuse, rule.warn, rule.fix)
 			}
 		}
 	}

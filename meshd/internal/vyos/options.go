@@ -24,7 +24,7 @@ type optionRule struct {
 	take   func(*entry, setting)
 	refuse string // why there is no far end for it
 	warn   string // what will happen
-	cure   string
+	fix    string
 }
 
 // options are all options of OpenVPN 2.3 to 2.7 (options.c of these branches,
@@ -67,7 +67,7 @@ var options = []optionRule{
 	{
 		names:  "client pull auth-user-pass static-challenge pull-filter route-nopull push-peer-info auth-retry allow-pull-fqdn auth-token auth-token-user",
 		refuse: "is for the client of a server; the gateway is neither, it is the other end of a tunnel",
-		cure:   "a tunnel between two equal ends: ifconfig with both addresses on the router, and a static key or tls-client",
+		fix:    "a point-to-point tunnel: ifconfig with both addresses on the router, and a static key or tls-client",
 	},
 	{
 		names: "server server-bridge server-ipv6 push push-remove push-reset push-continuation iroute iroute-ipv6 ifconfig-pool ifconfig-pool-linear ifconfig-pool-persist ifconfig-ipv6-pool ifconfig-push ifconfig-push-constraint ifconfig-ipv6-push " +
@@ -75,33 +75,33 @@ var options = []optionRule{
 			"auth-user-pass-verify auth-user-pass-optional username-as-common-name client-cert-not-required verify-client-cert auth-gen-token auth-gen-token-secret opt-verify override-username " +
 			"vlan-accept vlan-pvid vlan-tagging force-tls-key-material-export disable port-share",
 		refuse: "is for a server with many clients; the gateway is the other end of one tunnel",
-		cure:   "a tunnel of its own for the gateway, with ifconfig and both addresses",
+		fix:    "a tunnel of its own for the gateway, with ifconfig and both addresses",
 	},
-	{names: "no-replay no-iv", refuse: "takes numbers out of the packets that the gateway needs", cure: "take it out on the router"},
+	{names: "no-replay no-iv", refuse: "omits the packet ID or IV, which the gateway needs", fix: "remove it on the router"},
 	{names: "key-method", least: 1, most: 1, take: (*entry).takeKeyMethod},
-	{names: "tls-crypt-v2 tls-crypt-v2-verify tls-crypt-v2-max-age", refuse: "is not known to the gateway", cure: "tls-crypt with a key for both ends"},
-	{names: "link-mtu udp-mtu", refuse: "makes the MTU of the tunnel depend on the cipher", cure: "tun-mtu 1500 in its place"},
-	{names: "client-nat", refuse: "changes addresses on the way into the tunnel", cure: "take it out: sites of a mesh have addresses of their own"},
-	{names: "compat-mode", refuse: "changes the defaults of cipher and negotiation", cure: "cipher and auth in its place"},
-	{names: "config", refuse: "has more settings in another file", cure: "the text of that file in its place"},
-	{names: "gremlin", refuse: "damages packets on purpose", cure: "take it out"},
-	{names: "mtu-dynamic key-derivation peer-id protocol-flags inetd foreign-option tls-export-cert", refuse: "is nothing that an openvpn with two equal ends starts with", cure: "take it out"},
+	{names: "tls-crypt-v2 tls-crypt-v2-verify tls-crypt-v2-max-age", refuse: "is not known to the gateway", fix: "tls-crypt with a key for both ends"},
+	{names: "link-mtu udp-mtu", refuse: "makes the MTU of the tunnel depend on the cipher", fix: "tun-mtu 1500 in its place"},
+	{names: "client-nat", refuse: "applies NAT to packets entering the tunnel", fix: "remove it: sites of a mesh have addresses of their own"},
+	{names: "compat-mode", refuse: "changes the defaults of cipher and negotiation", fix: "cipher and auth in its place"},
+	{names: "config", refuse: "has more settings in another file", fix: "the text of that file in its place"},
+	{names: "gremlin", refuse: "damages packets on purpose", fix: "remove it"},
+	{names: "mtu-dynamic key-derivation peer-id protocol-flags inetd foreign-option tls-export-cert", refuse: "is not valid for a point-to-point openvpn", fix: "remove it"},
 	{
 		names: "help version genkey mktun rmtun test-crypto show-ciphers show-digests show-engines show-tls show-curves show-groups show-gateway show-adapters show-net show-net-up " +
 			"show-pkcs11-ids show-valid-subnets",
-		refuse: "makes openvpn do that and end, without a tunnel", cure: "take it out",
+		refuse: "makes openvpn run that command and exit, without a tunnel", fix: "remove it",
 	},
 
-	{names: "inactive session-timeout", warn: "ends the router's openvpn after that time, whatever the gateway does", cure: "take it out"},
-	{names: "tls-exit", warn: "ends the router's openvpn when the gateway cannot be reached", cure: "take it out"},
-	{names: "remap-usr1", warn: "changes what a restart does; with SIGTERM the router's openvpn ends for good when the gateway is away for a while", cure: "take it out"},
-	{names: "redirect-gateway redirect-private block-ipv6", warn: "sends the router's other traffic into the tunnel; the gateway passes what goes to the mesh and drops the rest", cure: "routes to the prefixes of the mesh instead"},
+	{names: "inactive session-timeout", warn: "ends the router's openvpn after that time, whatever the gateway does", fix: "remove it"},
+	{names: "tls-exit", warn: "ends the router's openvpn when the gateway cannot be reached", fix: "remove it"},
+	{names: "remap-usr1", warn: "changes what a restart does; with SIGTERM the router's openvpn exits permanently when the gateway is down for a while", fix: "remove it"},
+	{names: "redirect-gateway redirect-private block-ipv6", warn: "sends the router's other traffic into the tunnel; the gateway passes what goes to the mesh and drops the rest", fix: "routes to the prefixes of the mesh instead"},
 	{names: "shaper", warn: "limits what the router sends, in bytes per second"},
 	{names: "tls-verify plugin", warn: "may refuse the gateway by rules of its own"},
 	{names: "crl-verify", warn: "the gateway's certificate must not be in that list; the gateway itself has none"},
 	{names: "tls-ciphersuites tls-groups ecdh-curve tls-cert-profile", warn: "must leave something that the gateway has too: X25519, P-256 or P-384, and the usual suites of TLS 1.2 and 1.3"},
 	{names: "replay-window", warn: "is for the router's own receiving; the gateway has 64 packets"},
-	{names: "ifconfig-noexec", warn: "leaves the addresses to a script; they are taken as they stand here"},
+	{names: "ifconfig-noexec", warn: "leaves the addresses to a script; they are taken as they are written here"},
 
 	{names: "verb mute log log-append syslog daemon status status-version writepid machine-readable-output errors-to-stderr suppress-timestamps echo parameter mute-replay-warnings memstats " +
 		"user group chroot cd nice mlock setcon tmp-dir script-security setenv setenv-safe up down up-delay up-restart down-pre route-up route-pre-down ipchange " +
@@ -128,19 +128,19 @@ var optionRules = sync.OnceValue(func() map[string]*optionRule {
 	return all
 })
 
-// tell says what becomes of a setting that is not taken over.
-func (e *entry) tell(s setting, refuse, warn, cure string) {
+// tell says what becomes of a setting that is not imported.
+func (e *entry) tell(s setting, refuse, warn, fix string) {
 	switch {
 	case refuse != "":
-		e.refuse(s.line, cure, "%s %s", s.said, refuse)
+		e.refuse(s.line, fix, "%s %s", s.said, refuse)
 	case warn != "":
-		e.warn(s.line, cure, "%s: %s", s.said, warn)
+		e.warn(s.line, fix, "%s: %s", s.said, warn)
 	default:
 		e.pass(s.line, s.said)
 	}
 }
 
-// option takes one option over, or says why not.
+// option imports one option, or says why not.
 func (e *entry) option(s setting) {
 	if s.name == "setenv" && len(s.args) > 1 && s.args[0] == "opt" { // "setenv opt x" is x where openvpn knows it
 		s.name, s.args = s.args[1], s.args[2:]
@@ -148,13 +148,13 @@ func (e *entry) option(s setting) {
 	rule := optionRules()[s.name]
 	switch {
 	case rule == nil:
-		e.refuse(s.line, "compare with the manual of openvpn; take it out if the tunnel works without", "%s: openvpn 2.3 to 2.7 has no option %s", s.said, shown(s.name))
+		e.refuse(s.line, "compare with the manual of openvpn; remove it if the tunnel works without it", "%s: openvpn 2.3 to 2.7 has no option %s", s.said, shown(s.name))
 	case rule.take != nil && s.inline == "" && (len(s.args) < rule.least || len(s.args) > rule.most):
 		e.refuse(s.line, pasteAgain, "%s has %d values after it; %s", s.said, len(s.args), wantsCount(rule))
 	case rule.take != nil:
 		rule.take(e, s)
 	default:
-		e.tell(s, rule.refuse, rule.warn, rule.cure)
+		e.tell(s, rule.refuse, rule.warn, rule.fix)
 	}
 }
 

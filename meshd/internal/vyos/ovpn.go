@@ -58,7 +58,7 @@ func (im *importer) block(name string, number int) []setting {
 			list[i].line += begin
 		}
 		for _, f := range sub.faults {
-			im.fault(f.line+begin, nil, f.cure, "%s", f.text)
+			im.fault(f.line+begin, nil, f.fix, "%s", f.text)
 		}
 		return list
 	}

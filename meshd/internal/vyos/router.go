@@ -80,7 +80,7 @@ func (r *Router) choice() Refusals {
 	for i := range r.Tunnels {
 		t := &r.Tunnels[i]
 		if !isInterface(t.Interface) {
-			all = append(all, &Refusal{t.Name, fmt.Sprintf("%q is no name of an openvpn interface on vyos", t.Interface), "--interface vtun1 or another number"})
+			all = append(all, &Refusal{t.Name, fmt.Sprintf("%q is not the name of an openvpn interface on vyos", t.Interface), "--interface vtun1 or another number"})
 		}
 		for j := range i {
 			all = append(all, r.together(j, i)...)
@@ -88,7 +88,7 @@ func (r *Router) choice() Refusals {
 		for _, own := range t.Prefixes {
 			for _, p := range r.Prefixes {
 				if own.Bits() <= p.Bits() && own.Contains(p.Addr()) {
-					all = append(all, &Refusal{t.Name, fmt.Sprintf("%v is behind the router itself (%v), and is to be sent to the mesh", p, own), "take it out of --prefix"})
+					all = append(all, &Refusal{t.Name, fmt.Sprintf("%v is behind the router itself (%v), and is to be sent to the mesh", p, own), "remove it from --prefix"})
 				}
 			}
 		}
@@ -103,17 +103,17 @@ type check struct {
 	found Refusals
 }
 
-func (c *check) refuse(cure, format string, args ...any) {
-	c.found = append(c.found, &Refusal{c.t.Name, fmt.Sprintf(format, args...), cure})
+func (c *check) refuse(fix, format string, args ...any) {
+	c.found = append(c.found, &Refusal{c.t.Name, fmt.Sprintf(format, args...), fix})
 }
 
 func (c *check) tunnel() {
 	t, v := c.t, c.r.Version
-	if _, problem, cure := digestWord(v, t.Auth); problem != "" {
-		c.refuse(cure, "%s", problem)
+	if _, problem, fix := digestWord(v, t.Auth); problem != "" {
+		c.refuse(fix, "%s", problem)
 	}
 	if t.Tunnel.Local6.IsValid() && v == V12 {
-		c.refuse("take local6 and peer6 out, or bring the router to vyos 1.3", "vyos 1.2 has no ipv6 addresses in a tunnel")
+		c.refuse("remove local6 and peer6, or upgrade the router to vyos 1.3", "vyos 1.2 has no ipv6 addresses in a tunnel")
 	}
 	if v == V12 && t.Compression != openvpn.FramingNone && t.Compression != openvpn.FramingLZO {
 		c.refuse("\"compression: none\", or \"compression: lzo\"", "openvpn of vyos 1.2 may be older than compression %v", t.Compression)
@@ -139,7 +139,7 @@ func (c *check) gateway() {
 	t := c.t
 	if t.Gateway == "" {
 		if t.Transport != openvpn.TCPConnect {
-			c.refuse("--gateway ADDRESS, as the router reaches this gateway", "the configuration does not say under which address the router reaches the gateway (listen: %s)", listenText(t.Listen))
+			c.refuse("--gateway ADDRESS, as the router reaches this gateway", "the configuration does not say at which address the router reaches the gateway (listen: %s)", listenText(t.Listen))
 		}
 		return
 	}
@@ -155,7 +155,7 @@ func (c *check) gateway() {
 	}
 	for _, p := range c.r.Prefixes {
 		if p.Contains(addr) {
-			c.refuse("another --gateway address, or take that prefix out (--prefix)", "the gateway's address %v lies in %v, which the router would send into the tunnel: a tunnel in itself", addr, p)
+			c.refuse("another --gateway address, or remove that prefix (--prefix)", "the gateway's address %v lies in %v, which the router would send into the tunnel: a routing loop", addr, p)
 		}
 	}
 }
@@ -189,8 +189,8 @@ func (c *check) static() {
 	if c.t.Cipher == openvpn.CipherBlowfishCBC && c.r.Version == V14 {
 		return // what 1.4 does if the cipher is left out
 	}
-	if _, problem, cure := cipherWord(c.r.Version, c.t.Cipher); problem != "" {
-		c.refuse(cure, "%s", problem)
+	if _, problem, fix := cipherWord(c.r.Version, c.t.Cipher); problem != "" {
+		c.refuse(fix, "%s", problem)
 	}
 }
 
@@ -204,11 +204,11 @@ func (c *check) tls() {
 	}
 	switch {
 	case t.TLS.Wrap == openvpn.WrapAuth:
-		cure := "\"wrap: tls-crypt\""
+		fix := "\"wrap: tls-crypt\""
 		if v == V12 {
-			cure = "\"wrap: none\""
+			fix = "\"wrap: none\""
 		}
-		c.refuse(cure, "vyos takes a tls-auth key for a site-to-site tunnel and then does not use it; this end would wait for ever")
+		c.refuse(fix, "vyos takes a tls-auth key for a site-to-site tunnel and then does not use it; this end would wait for ever")
 	case t.TLS.Wrap == openvpn.WrapCrypt && v == V12:
 		c.refuse("\"wrap: none\"", "vyos 1.2 has no tls-crypt")
 	}
@@ -221,8 +221,8 @@ func (c *check) tls() {
 func (c *check) tlsCipher() {
 	t, v := c.t, c.r.Version
 	if t.Cipher != "" {
-		if _, problem, cure := cipherWord(v, t.Cipher); problem != "" {
-			c.refuse(cure, "%s", problem)
+		if _, problem, fix := cipherWord(v, t.Cipher); problem != "" {
+			c.refuse(fix, "%s", problem)
 		}
 		return
 	}
@@ -239,8 +239,8 @@ func (c *check) tlsCipher() {
 func (r *Router) together(i, j int) Refusals {
 	var all Refusals
 	a, b := &r.Tunnels[i], &r.Tunnels[j]
-	add := func(cure, format string, args ...any) {
-		all = append(all, &Refusal{b.Name, fmt.Sprintf(format, args...), cure})
+	add := func(fix, format string, args ...any) {
+		all = append(all, &Refusal{b.Name, fmt.Sprintf(format, args...), fix})
 	}
 	if a.Interface == b.Interface {
 		add("--interface vtunN for each", "both tunnels are %s on the router", a.Interface)
@@ -329,7 +329,7 @@ func (r *Router) Warnings() []string {
 			add("static keys have no forward secrecy and end with openvpn 2.8; docs/openvpn.md says how to move to TLS")
 		}
 		if t.ExitNotify && t.Mode == conf.ModeStatic && r.Version <= V13 {
-			add("exitNotify ends the openvpn of vyos %v for good each time that the gateway stops, and nobody starts it again; take it out", r.Version)
+			add("exitNotify ends the openvpn of vyos %v whenever the gateway stops, and the router does not restart it; remove it", r.Version)
 		}
 		if t.Mode == conf.ModeTLSClient && r.Version == V12 {
 			add("openvpn 2.3 as tls server has no key exchange in common with the gateway; if \"openvpn --version\" on the router says 2.3, only mode tls-server works here")

@@ -19,7 +19,7 @@ var checkTemplate = template.Must(template.New("check").Option("missingkey=error
 func (r *Router) CheckScript() (string, error) {
 	found := r.choice()
 	if len(r.Tunnels) < 2 {
-		found = append(found, &Refusal{"", "the check script chooses between tunnels, and here is one", "name a second attachment"})
+		found = append(found, &Refusal{"", "the check script needs two tunnels, but only one is given", "name a second attachment"})
 	}
 	through, not := r.routed()
 	if len(through) == 0 && len(not) > 0 {
@@ -28,26 +28,26 @@ func (r *Router) CheckScript() (string, error) {
 	if len(found) > 0 {
 		return "", found
 	}
-	var tunnels []Way
+	var tunnels []CheckedTunnel
 	for _, t := range r.Tunnels {
 		far := t.Tunnel.Local
 		if !far.IsValid() {
 			far = t.Tunnel.Local6
 		}
-		tunnels = append(tunnels, Way{t.Interface, far})
+		tunnels = append(tunnels, CheckedTunnel{t.Interface, far})
 	}
 	return CheckScript("meshd vyos --check-script for "+r.names(), tunnels, through)
 }
 
-// Way is a tunnel as the check script knows it.
-type Way struct {
+// CheckedTunnel is a tunnel as the failover script sees it.
+type CheckedTunnel struct {
 	Interface string
 	Far       netip.Addr // answers pings if the tunnel works
 }
 
 // CheckScript is the script for tunnels of any kind, the preferred one first. by says
 // what printed it.
-func CheckScript(by string, tunnels []Way, prefixes []netip.Prefix) (string, error) {
+func CheckScript(by string, tunnels []CheckedTunnel, prefixes []netip.Prefix) (string, error) {
 	words := make([]string, len(tunnels))
 	for i, t := range tunnels {
 		words[i] = t.Interface + "," + t.Far.String()

@@ -44,7 +44,7 @@ func TestCheckScriptNeedsAChoice(t *testing.T) {
 	r := newPair()
 	r.Tunnels = r.Tunnels[:1]
 	out, err := r.CheckScript()
-	expectRefusal(t, out, err, "chooses between tunnels")
+	expectRefusal(t, out, err, "needs two tunnels")
 
 	first := newTunnel(conf.ModeStatic)
 	r = Router{Version: V14, Tunnels: []Tunnel{first, first.standby()}, Prefixes: meshPrefixes()[2:]}

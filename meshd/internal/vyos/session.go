@@ -10,7 +10,7 @@ import (
 )
 
 // reader collects what a text says about a router. The text may be the output
-// of "show configuration commands", what somebody typed or pasted in
+// of "show configuration commands", commands typed or pasted in
 // configuration mode, a configuration with braces, or a mix of them.
 type reader struct {
 	lines []string
@@ -29,7 +29,7 @@ type fault struct {
 	line  int
 	about []string // the setting that it is about, as far as that is known
 	text  string
-	cure  string
+	fix   string
 	told  bool
 }
 
@@ -80,14 +80,14 @@ func dashes(line string) string {
 // maxFaults is how many lines are named one by one.
 const maxFaults = 50
 
-func (r *reader) fault(line int, about []string, cure, format string, args ...any) {
+func (r *reader) fault(line int, about []string, fix, format string, args ...any) {
 	switch {
 	case len(r.faults) > maxFaults:
 		return
 	case len(r.faults) == maxFaults:
-		about, cure, format, args = nil, "", "from here on there are more lines that could not be read", nil
+		about, fix, format, args = nil, "", "from here on there are more lines that could not be read", nil
 	}
-	r.faults = append(r.faults, fault{line: line, about: slices.Clone(about), text: fmt.Sprintf(format, args...), cure: cure})
+	r.faults = append(r.faults, fault{line: line, about: slices.Clone(about), text: fmt.Sprintf(format, args...), fix: fix})
 }
 
 // take is the next line and its number.
@@ -135,9 +135,9 @@ func (r *reader) read() {
 			r.tree()
 			last = nil
 		case removed.MatchString(line):
-			r.fault(number, nil, "take the minus away, or the line", "the minus may mark a line that was taken out")
+			r.fault(number, nil, "remove the minus or the line", "the minus may mark a line that was deleted")
 		case last != nil:
-			r.fault(number, last, pasteAgain, "this is no command; it may be the end of the line before, which a terminal or a mail program broke")
+			r.fault(number, last, pasteAgain, "this is not a command; it may be the end of the line before, which a terminal or a mail program broke")
 			last = nil
 		case hidden.MatchString(line):
 			r.fault(number, nil, "the line with nothing but the command, or without it", "this looks like a command with something before it")
@@ -191,8 +191,8 @@ func (r *reader) setting(verb, rest string, number int) []string {
 	if problem == "" && verb == "set" && wantsValue(path) {
 		problem = "the line ends without a value"
 	}
-	if problem == "" && astray(path) {
-		r.fault(number, nil, "the output of: show configuration commands", "%s is no place of a tunnel", shown(strings.Join(path, " ")))
+	if problem == "" && misplaced(path) {
+		r.fault(number, nil, "the output of: show configuration commands", "%s is not a valid path for a tunnel setting", shown(strings.Join(path, " ")))
 		return path
 	}
 	if problem != "" {

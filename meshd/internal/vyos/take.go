@@ -59,7 +59,7 @@ func (e *entry) takePort(s setting) {
 		return
 	}
 	if err != nil || n == 0 {
-		e.refuse(s.line, "a number from 1 to 65535", "%s %s is no port", s.said, shown(s.args[0]))
+		e.refuse(s.line, "a number from 1 to 65535", "%s %s is not a port", s.said, shown(s.args[0]))
 		return
 	}
 	if s.name != "rport" {
@@ -84,7 +84,7 @@ func (e *entry) takeAddress(end int, s setting) {
 	addr, err := netip.ParseAddr(text)
 	switch {
 	case err != nil || addr.Zone() != "" || masked && addr.Is4():
-		e.refuse(s.line, "the address of that end, such as 10.90.0.2", "%s: %s is no address", s.said, shown(s.args[0]))
+		e.refuse(s.line, "the address of that end, such as 10.90.0.2", "%s: %s is not an address", s.said, shown(s.args[0]))
 	case end == 1 && strings.HasPrefix(text, "255."):
 		e.refuse(s.line, "the addresses of both ends: ifconfig LOCAL REMOTE", "%s has a mask where the gateway's address belongs", s.said)
 	case addr.Is4():
@@ -115,7 +115,7 @@ func (e *entry) takeDirection(s setting) {
 	case "1":
 		put(e, &e.direction, openvpn.Direction1, s)
 	default:
-		e.refuse(s.line, "0 or 1", "%s: %s is no direction of a key", s.said, shown(s.args[0]))
+		e.refuse(s.line, "0 or 1", "%s: %s is not a key direction", s.said, shown(s.args[0]))
 	}
 }
 
@@ -166,7 +166,7 @@ func (e *entry) takeDataCiphers(s setting) {
 func (e *entry) takeKeySize(s setting) {
 	n, err := strconv.Atoi(s.args[0])
 	if err != nil {
-		e.refuse(s.line, "AES-256-CBC without keysize", "%s %s is no number", s.said, shown(s.args[0]))
+		e.refuse(s.line, "AES-256-CBC without keysize", "%s %s is not a number", s.said, shown(s.args[0]))
 		return
 	}
 	put(e, &e.keySize, n, s)
@@ -200,7 +200,7 @@ func (e *entry) takeCompression(s setting) {
 	}
 	framing, known := framings[word]
 	if !known {
-		e.refuse(s.line, "take the option out on both ends", "%s: compression %s is not supported", s.said, shown(word))
+		e.refuse(s.line, "remove the option on both ends", "%s: compression %s is not supported", s.said, shown(word))
 		return
 	}
 	e.framing = framing
@@ -208,7 +208,7 @@ func (e *entry) takeCompression(s setting) {
 		e.pass(s.line, s.said)
 		return
 	}
-	e.warn(s.line, "", "compression %v: the gateway understands it and sends nothing compressed; take it out on both ends at once, or neither", framing)
+	e.warn(s.line, "", "compression %v: the gateway understands it and sends nothing compressed; remove it on both ends at once, or neither", framing)
 }
 
 // maxInner is the largest MTU that conf takes.
@@ -217,7 +217,7 @@ const maxInner = 65000
 func (e *entry) size(s setting, out *int) bool {
 	n, err := strconv.Atoi(s.args[0])
 	if err != nil || n < 1 || n > maxInner {
-		e.refuse(s.line, "a number of bytes, such as 1300", "%s %s is no number", s.said, shown(s.args[0]))
+		e.refuse(s.line, "a number of bytes, such as 1300", "%s %s is not a number", s.said, shown(s.args[0]))
 		return false
 	}
 	*out = n
@@ -241,7 +241,7 @@ func (e *entry) takeMTU(s setting) {
 func (e *entry) takePing(s setting) {
 	n, err := strconv.Atoi(s.args[0])
 	if err != nil || n < 0 {
-		e.refuse(s.line, "a whole number, such as 10", "%s %s is no number of seconds", s.said, shown(s.args[0]))
+		e.refuse(s.line, "a whole number, such as 10", "%s %s is not a number of seconds", s.said, shown(s.args[0]))
 		return
 	}
 	switch s.name {
@@ -285,7 +285,7 @@ func (e *entry) takeTLSVersion(s setting) {
 	version, low := s.args[0], s.name == "tls-version-min"
 	switch {
 	case len(s.args) > 1 && s.args[1] != "or-highest" || version != "1.0" && version != "1.1" && version != "1.2" && version != "1.3":
-		e.refuse(s.line, "1.2 or 1.3", "%s %s is no version of TLS", s.said, shown(strings.Join(s.args, " ")))
+		e.refuse(s.line, "1.2 or 1.3", "%s %s is not a TLS version", s.said, shown(strings.Join(s.args, " ")))
 	case !low && version < "1.2":
 		e.refuse(s.line, "1.2 or higher", "%s %s: the gateway wants TLS 1.2 at least", s.said, version)
 	case low && version < "1.2":
@@ -303,7 +303,7 @@ func (e *entry) takeSuites(s setting) {
 		e.pass(s.line, s.said)
 		return
 	}
-	e.refuse(s.line, "take it out, or add TLS-ECDHE-ECDSA-WITH-AES-256-GCM-SHA384 and TLS-ECDHE-RSA-WITH-AES-256-GCM-SHA384", "%s has no suite with ECDHE, and the gateway has no other", s.said)
+	e.refuse(s.line, "remove it, or add TLS-ECDHE-ECDSA-WITH-AES-256-GCM-SHA384 and TLS-ECDHE-RSA-WITH-AES-256-GCM-SHA384", "%s has no suite with ECDHE, and the gateway has no other", s.said)
 }
 
 func (e *entry) takePeerUsage(s setting) {

@@ -56,7 +56,7 @@ func (e *entry) vyosInterval(s setting) {
 func (e *entry) vyosFailureCount(s setting) {
 	s.name = "ping-restart"
 	if e.takePing(s); e.restart.line != s.line || e.restart.v > maxFailureCount {
-		e.refuse(s.line, "60", "failure-count %s is no number from 0 to %d", shown(s.args[0]), maxFailureCount)
+		e.refuse(s.line, "60", "failure-count %s is not a number from 0 to %d", shown(s.args[0]), maxFailureCount)
 		return
 	}
 	interval := e.ping.or(defaultInterval)
@@ -67,7 +67,7 @@ func (e *entry) vyosFailureCount(s setting) {
 		e.restart.v *= interval
 	case seconds > 0 && seconds < 2*interval:
 		e.warn(s.line, "keep-alive failure-count "+seconds60(interval)+" on the router",
-			"failure-count is in seconds since vyos 1.3: the router restarts after %d s without a packet and pings every %d s, so that a tunnel at rest flaps; the gateway pings more often to keep it up", seconds, interval)
+			"failure-count is in seconds since vyos 1.3: the router restarts after %d s without a packet and pings every %d s, so that an idle tunnel flaps; the gateway pings more often to keep it up", seconds, interval)
 	}
 }
 
@@ -124,7 +124,7 @@ func (e *entry) vyosOption(s setting) {
 	}
 }
 
-// vyosSecret takes a key that stands in the configuration.
+// vyosSecret takes a key that is inline in the configuration.
 func (e *entry) vyosSecret(s setting) {
 	if key, ok := e.sharedSecret(s); ok {
 		put(e, &e.static, key, s)
@@ -148,7 +148,7 @@ func (e *entry) sharedSecret(s setting) (secret, bool) {
 	}
 	text = "-----BEGIN OpenVPN Static key V1-----\n" + text + "\n-----END OpenVPN Static key V1-----\n"
 	if _, err := openvpn.ParseStaticKey([]byte(text)); err != nil { // the error could quote the secret
-		e.refuse(line, "512 hexadecimal digits, in one line", "pki openvpn shared-secret %s is no static key", object)
+		e.refuse(line, "512 hexadecimal digits, in one line", "pki openvpn shared-secret %s is not a static key", object)
 		return secret{}, false
 	}
 	return secret{text: text}, true
@@ -184,7 +184,7 @@ func (e *entry) certificate(line int, kind, name string) []byte {
 		_, err = x509.ParseCertificate(der)
 	}
 	if err != nil {
-		e.refuse(at, "the whole line, as the router prints it", "pki %s %s certificate is not one", kind, name)
+		e.refuse(at, "the whole line, as the router prints it", "pki %s %s certificate is invalid", kind, name)
 		return nil
 	}
 	return der

@@ -63,8 +63,8 @@ func (r *reader) leaf(path []string, number int) {
 	}
 	r.commands++
 	r.root.add(path, number)
-	if astray(path) {
-		r.fault(number, nil, "the file as it is on the router, /config/config.boot", "%s is no place of a tunnel", shown(strings.Join(path, " ")))
+	if misplaced(path) {
+		r.fault(number, nil, "the file as it is on the router, /config/config.boot", "%s is not a valid path for a tunnel setting", shown(strings.Join(path, " ")))
 	}
 }
 

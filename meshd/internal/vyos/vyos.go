@@ -1,4 +1,4 @@
-// Package vyos speaks the configuration language of VyOS routers: it prints
+// Package vyos handles the configuration language of VyOS routers: it prints
 // the commands for the router's end of an attachment, and reads a router's
 // commands back into attachments. Everything in it is a function of its
 // arguments; no file is read and no daemon asked.
@@ -46,10 +46,10 @@ func (v Version) hasPKI() bool { return v >= V14 }
 type Refusal struct {
 	Attachment string // its name; empty if it is about all of them
 	Problem    string
-	Cure       string // what to change
+	Fix        string // what to change
 }
 
-// Error is one line without the cure.
+// Error is one line without the fix.
 func (r *Refusal) Error() string {
 	if r.Attachment == "" {
 		return r.Problem

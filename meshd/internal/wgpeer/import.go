@@ -48,15 +48,15 @@ func (f Faults) Error() string {
 func Import(text string, o Options) (*Imported, error) {
 	f := read(text)
 	if len(o.Prefixes) > 0 && len(f.peers) > 1 {
-		f.faults = append(f.faults, &Fault{0, "the file has more than one peer", "--prefix is for a file with one; say it in prefixes: of the result"})
+		f.faults = append(f.faults, &Fault{0, "the file has more than one peer", "--prefix needs a file with one peer; edit \"prefixes:\" in the result instead"})
 	}
 	if f.key.IsZero() && f.line > 0 && len(f.faults) == 0 {
-		f.notes = append(f.notes, &Fault{f.line, "there is no PrivateKey", "meshd makes one, and the peers need its public half: meshd wireguard NAME"})
+		f.notes = append(f.notes, &Fault{f.line, "there is no PrivateKey", "meshd makes one, and the peers need its public key: meshd wireguard NAME"})
 	}
 	im := &Imported{Notes: f.notes}
 	base := keyBase(o.File)
 	var b strings.Builder
-	fmt.Fprintf(&b, "# Out of %s. Stop the WireGuard that had it before: systemctl disable --now wg-quick@%s\n", oneLine(o.File), base)
+	fmt.Fprintf(&b, "# Imported from %s. Stop the old WireGuard interface first: systemctl disable --now wg-quick@%s\n", oneLine(o.File), base)
 	b.WriteString("wireguard:\n")
 	if !f.key.IsZero() {
 		im.Keys = append(im.Keys, KeyFile{base + ".key", f.key})

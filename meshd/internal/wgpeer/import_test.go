@@ -41,7 +41,7 @@ Endpoint = branch.example.org:51820
 PersistentKeepalive = 25
 `
 
-const officeConfig = `# Out of /etc/wireguard/wg0.conf. Stop the WireGuard that had it before: systemctl disable --now wg-quick@wg0
+const officeConfig = `# Imported from /etc/wireguard/wg0.conf. Stop the old WireGuard interface first: systemctl disable --now wg-quick@wg0
 wireguard:
   - name: anna
     publicKey: ` + keyB + `
@@ -102,11 +102,11 @@ func TestImportNamesWhatItCannotTake(t *testing.T) {
 		{"nothing", "", "0 has no [Interface]"},
 		{"no peer", "[Interface]\nPrivateKey = " + keyA, "0 has no [Peer]"},
 		{"client of a provider", "[Interface]\n[Peer]\nPublicKey = " + keyB + "\nAllowedIPs = 0.0.0.0/0\n", "2 everything is behind wg0-peer1"},
-		{"key cut off", "[Interface]\nPrivateKey = " + keyA[:40] + "\n" + peer, "2 PrivateKey: not a key"},
+		{"key cut off", "[Interface]\nPrivateKey = " + keyA[:40] + "\n" + peer, "2 PrivateKey: not a WireGuard key"},
 		{"peer without key", "[Interface]\n[Peer]\nAllowedIPs = 192.168.1.0/24\n", "2 this peer has no PublicKey"},
 		{"other protocol", "[Interface]\nJc = 4\n" + peer, `2 "jc" is not known in [Interface]`},
-		{"no setting", "[Interface]\nhello\n" + peer, `2 "hello" is no setting`},
-		{"before a section", "PrivateKey = x\n[Interface]\n" + peer, `1 "privatekey" stands before [Interface]`},
+		{"no setting", "[Interface]\nhello\n" + peer, `2 "hello" is not a setting`},
+		{"before a section", "PrivateKey = x\n[Interface]\n" + peer, `1 "privatekey" comes before [Interface]`},
 		{"prefix", "[Interface]\n[Peer]\nPublicKey = " + keyB + "\nAllowedIPs = lan\n", `4 AllowedIPs "lan"`},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -121,8 +121,8 @@ func TestImportNamesWhatItCannotTake(t *testing.T) {
 			if strings.Contains(err.Error(), keyA[:40]) {
 				t.Error("a secret is in the error")
 			}
-			if faults[0].Cure == "" {
-				t.Error("no cure")
+			if faults[0].Fix == "" {
+				t.Error("no fix")
 			}
 		})
 	}

@@ -18,7 +18,7 @@ type Other struct {
 	Preshared wireguard.Secret // likewise
 	HasPSK    bool             // there is a preshared key
 	Addresses []netip.Addr     // of the other end inside the tunnel; at least one
-	Listen    uint16           // port at which the gateway calls; 0: it does not
+	Listen    uint16           // port that the gateway connects to; 0: it does not connect
 	MTU       int              // of the tunnel
 	Gateway   string           // address or name of the gateway
 	Port      uint16           // of the gateway
@@ -38,10 +38,10 @@ const (
 	Standby
 )
 
-// Format is a language.
+// Format is a configuration format.
 type Format string
 
-// The languages.
+// The formats.
 const (
 	Quick    Format = "wg-quick"
 	VyOS13   Format = "vyos-1.3"
@@ -51,7 +51,7 @@ const (
 	OPNsense Format = "opnsense"
 )
 
-// Formats are all languages.
+// Formats are all formats.
 var Formats = []Format{Quick, VyOS13, VyOS14, VyOS15, RouterOS, OPNsense}
 
 // keepalive is how often the other end sends at least: the value that wg(8) recommends
@@ -70,7 +70,7 @@ func (o *Other) Print(f Format) (string, error) {
 		return "", errors.New("no address inside the tunnel")
 	}
 	if o.Rank != Alone && o.far4() == (netip.Addr{}) {
-		return "", errors.New("two tunnels of one router need IPv4 addresses at both ends, to be tested by")
+		return "", errors.New("two tunnels of one router need IPv4 addresses at both ends, for the health check")
 	}
 	b := new(printer)
 	switch f {

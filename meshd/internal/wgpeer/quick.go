@@ -41,8 +41,7 @@ func (o *Other) quick(p *printer) {
 	p.line("PersistentKeepalive = %d", keepalive)
 }
 
-// quickRoutes are those of one of two tunnels: wg-quick's own would be in each other's
-// way.
+// quickRoutes writes the routes of one of two tunnels, where those of wg-quick would conflict.
 func (o *Other) quickRoutes(p *printer) {
 	metric := preferredMetric
 	if o.Rank == Standby {

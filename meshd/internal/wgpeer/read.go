@@ -18,10 +18,10 @@ const MaxSize = 1 << 20
 type Fault struct {
 	Line    int // 0: about the whole file
 	Problem string
-	Cure    string
+	Fix     string
 }
 
-// Error is the fault without its line and its cure.
+// Error is the fault without its line and its fix.
 func (f *Fault) Error() string { return f.Problem }
 
 // file is a wg-quick file that was read.
@@ -49,7 +49,7 @@ type filePeer struct {
 // ours are the settings that meshd takes care of itself, and what it does.
 var ours = map[string]string{
 	"dns":        "meshd changes no DNS settings",
-	"table":      "meshd makes the routes itself",
+	"table":      "meshd installs the routes itself",
 	"preup":      "meshd runs no commands; it forwards and keeps its own firewall rules",
 	"postup":     "meshd runs no commands; it forwards and keeps its own firewall rules",
 	"predown":    "meshd runs no commands; it forwards and keeps its own firewall rules",
@@ -117,19 +117,19 @@ func (r *reader) take(n int, line string) {
 		key, value = strings.ToLower(strings.TrimSpace(key)), strings.TrimSpace(value)
 		switch {
 		case !ok:
-			r.fault(n, fmt.Sprintf("%q is no setting", short(setting)), "NAME = VALUE, or a comment after #")
+			r.fault(n, fmt.Sprintf("%q is not a setting", short(setting)), "NAME = VALUE, or a comment after #")
 		case r.in:
 			r.interfaceLine(n, key, value)
 		case r.peer != nil:
 			r.peerLine(n, key, value)
 		default:
-			r.fault(n, fmt.Sprintf("%q stands before [Interface]", short(key)), "the section first")
+			r.fault(n, fmt.Sprintf("%q comes before [Interface]", short(key)), "the section first")
 		}
 	}
 }
 
-func (r *reader) fault(n int, problem, cure string) {
-	r.file.faults = append(r.file.faults, &Fault{n, problem, cure})
+func (r *reader) fault(n int, problem, fix string) {
+	r.file.faults = append(r.file.faults, &Fault{n, problem, fix})
 }
 
 func (r *reader) interfaceLine(n int, key, value string) {
@@ -145,10 +145,10 @@ func (r *reader) interfaceLine(n int, key, value string) {
 		f.addresses = append(f.addresses, r.prefixes(n, "Address", value)...)
 	default:
 		if why, known := ours[key]; known {
-			f.notes = append(f.notes, &Fault{n, short(key) + " is not taken over", why})
+			f.notes = append(f.notes, &Fault{n, short(key) + " is not imported", why})
 			return
 		}
-		r.fault(n, fmt.Sprintf("%q is not known in [Interface]", short(key)), "take the line out if the tunnel works without it")
+		r.fault(n, fmt.Sprintf("%q is not known in [Interface]", short(key)), "remove the line if the tunnel works without it")
 	}
 }
 
@@ -158,7 +158,7 @@ func (r *reader) peerLine(n int, key, value string) {
 	case "publickey":
 		public, err := wireguard.ParsePublicKey(value)
 		if err != nil {
-			r.fault(n, "PublicKey: "+err.Error(), "the key whole, as wg show prints it")
+			r.fault(n, "PublicKey: "+err.Error(), "the complete key, as wg show prints it")
 			public = wireguard.PublicKey{1} // is a fault already
 		}
 		p.key = public
@@ -175,14 +175,14 @@ func (r *reader) peerLine(n int, key, value string) {
 			p.allowed = append(p.allowed, a.Masked())
 		}
 	default:
-		r.fault(n, fmt.Sprintf("%q is not known in [Peer]", short(key)), "take the line out if the tunnel works without it")
+		r.fault(n, fmt.Sprintf("%q is not known in [Peer]", short(key)), "remove the line if the tunnel works without it")
 	}
 }
 
 func (r *reader) secret(n int, name, value string) wireguard.Secret {
 	s, err := wireguard.ParseSecret(value)
 	if err != nil { // the value may be nearly right: it is not shown
-		r.fault(n, name+": "+err.Error(), "the key whole, or a file from a machine where it was not taken out")
+		r.fault(n, name+": "+err.Error(), "the complete key, from a copy of the file that is not redacted")
 	}
 	return s
 }

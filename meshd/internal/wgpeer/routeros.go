@@ -23,7 +23,7 @@ func (o *Other) routerOS(p *printer) {
 	}
 	p.line("%s comment=%q", add, "meshd "+o.Name)
 	if o.Key.IsZero() {
-		p.note("The router makes its key. This prints the public half, which is publicKey of %s at the gateway:", o.Name)
+		p.note("The router makes its key. This prints the public key, which is publicKey of %s at the gateway:", o.Name)
 		p.line(":put [/interface/wireguard/get %s public-key]", o.Interface)
 	}
 	peer := fmt.Sprintf("/interface/wireguard/peers/add interface=%s public-key=%q", o.Interface, o.PublicKey.String())
@@ -43,15 +43,15 @@ func (o *Other) routerOS(p *printer) {
 		p.line("%s/route/add dst-address=%s gateway=%s scope=10", tree(a), single(a), o.Interface)
 	}
 	for _, prefix := range o.Prefixes {
-		p.line("%s/route/add dst-address=%v %s", tree(prefix.Addr()), prefix, o.routerOSWay(prefix))
+		p.line("%s/route/add dst-address=%v %s", tree(prefix.Addr()), prefix, o.routerOSNextHop(prefix))
 	}
 	p.note("If the firewall drops what it does not know, let the mesh in before that rule:")
 	p.note("  /ip/firewall/filter/add chain=forward in-interface=%s action=accept place-before=0", o.Interface)
 }
 
-// routerOSWay is the gateway of a route. Of two, RouterOS takes the nearer one that
-// answers pings.
-func (o *Other) routerOSWay(prefix netip.Prefix) string {
+// routerOSNextHop is the gateway of a route. Of two, RouterOS uses the one with the lower
+// distance that answers pings.
+func (o *Other) routerOSNextHop(prefix netip.Prefix) string {
 	far := first(o.Far, prefix.Addr().Is6())
 	if o.Rank == Alone || !far.IsValid() {
 		return "gateway=" + o.Interface

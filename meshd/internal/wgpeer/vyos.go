@@ -35,10 +35,10 @@ func (o *Other) vyos(p *printer, f Format) error {
 	switch {
 	case old:
 		p.note("The router's key: run generate wireguard named-keypairs %s", o.Interface)
-		p.note("Its public half, for publicKey at the gateway: run show wireguard keypairs pubkey %s", o.Interface)
+		p.note("Its public key, for publicKey at the gateway: run show wireguard keypairs pubkey %s", o.Interface)
 		set(base+" private-key", o.Interface)
 	case o.Key.IsZero():
-		p.note("The router's key, and its public half for publicKey at the gateway:")
+		p.note("The router's key, and its public key for publicKey at the gateway:")
 		p.note("  run generate pki wireguard key-pair install interface %s", o.Interface)
 	default:
 		set(base+" private-key", key)
