@@ -1,7 +1,10 @@
 package main
 
 import (
+	"strings"
 	"testing"
+
+	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli/clitest"
 	"github.com/planetmesh/planetmesh/internal/golden"
@@ -9,4 +12,20 @@ import (
 
 func TestCommandReferenceIsCurrent(t *testing.T) {
 	clitest.Reference(t, newRoot(), "../docs/meshd-commands.md", golden.Updating())
+}
+
+// The fields of each output are checked in internal/ctl, where its type is.
+func TestEveryCommandWithJSONIsDocumented(t *testing.T) {
+	page := readDoc(t, "control-socket.md")
+	var check func(*cobra.Command)
+	check = func(cmd *cobra.Command) {
+		hasFlag, listed := cmd.Flags().Lookup("json") != nil, strings.Contains(page, "\n| `"+cmd.CommandPath()+"` |")
+		if hasFlag != listed {
+			t.Errorf("%s: has --json: %v; listed in docs/control-socket.md: %v", cmd.CommandPath(), hasFlag, listed)
+		}
+		for _, sub := range cmd.Commands() {
+			check(sub)
+		}
+	}
+	check(newRoot())
 }

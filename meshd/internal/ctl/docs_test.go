@@ -1,0 +1,108 @@
+package ctl
+
+import (
+	"context"
+	"encoding"
+	"maps"
+	"os"
+	"reflect"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func readReference(t *testing.T) string {
+	t.Helper()
+	b, err := os.ReadFile("../../../docs/control-socket.md")
+	if err != nil {
+		t.Fatal(err)
+	}
+	return string(b)
+}
+
+func TestReferenceListsExactlyTheRoutes(t *testing.T) {
+	full := &Server{
+		RouteSets: struct{ RouteSetStore }{}, Trust: new(overlay.Trust), TestBed: new(overlay.TestBed),
+		Issuer: func() (*overlay.Issuer, error) { return nil, overlay.ErrNotIssuer },
+		Drain:  func(context.Context, bool) error { return nil },
+	}
+	served := append(slices.Collect(maps.Keys(full.endpoints())), routeEvents)
+	var documented []string
+	for _, m := range regexp.MustCompile("(?m)^\\| `([A-Z]+ /[^`]+)` \\|").FindAllStringSubmatch(readReference(t), -1) {
+		documented = append(documented, m[1])
+	}
+	slices.Sort(served)
+	slices.Sort(documented)
+	if diff := cmp.Diff(served, documented); diff != "" {
+		t.Errorf("docs/control-socket.md (-served +documented):\n%s", diff)
+	}
+}
+
+// Every JSON object that the client sends or receives, and so every --json output, must
+// have all of its fields in one section of the page.
+func TestReferenceListsEveryField(t *testing.T) {
+	objects := make(map[reflect.Type][]string)
+	for method := range reflect.TypeFor[*Client]().Methods() {
+		collectObjects(method.Type, objects)
+	}
+	for _, call := range calls {
+		collectObjects(reflect.TypeOf(call), objects)
+	}
+	collectObjects(reflect.TypeFor[HostsRequest](), objects) // Client builds it itself
+	for _, typ := range []reflect.Type{reflect.TypeFor[overlay.PeerStatus](), reflect.TypeFor[overlay.Event](), reflect.TypeFor[overlay.Flow]()} {
+		if len(objects[typ]) == 0 {
+			t.Errorf("the search for JSON objects missed %v", typ)
+		}
+	}
+
+	sections := strings.Split(readReference(t), "\n#")
+	for typ, fields := range objects {
+		fewest := fields
+		for _, section := range sections {
+			missing := slices.DeleteFunc(slices.Clone(fields), func(f string) bool { return strings.Contains(section, "`"+f+"`") })
+			if len(missing) < len(fewest) {
+				fewest = missing
+			}
+		}
+		if len(fewest) > 0 {
+			t.Errorf("docs/control-socket.md lacks the fields %q of %v", fewest, typ)
+		}
+	}
+}
+
+// collectObjects adds the JSON field names of every struct that typ refers to.
+func collectObjects(typ reflect.Type, objects map[reflect.Type][]string) {
+	if _, seen := objects[typ]; seen || typ == reflect.TypeFor[Client]() || typ.Implements(reflect.TypeFor[encoding.TextMarshaler]()) {
+		return
+	}
+	switch typ.Kind() {
+	case reflect.Pointer, reflect.Slice, reflect.Array, reflect.Map:
+		if typ != reflect.TypeFor[*overlay.Trust]() {
+			collectObjects(typ.Elem(), objects)
+		}
+	case reflect.Func:
+		for _, part := range slices.Concat(slices.Collect(typ.Ins()), slices.Collect(typ.Outs())) {
+			collectObjects(part, objects)
+		}
+	case reflect.Struct:
+		objects[typ] = nil
+		for _, f := range reflect.VisibleFields(typ) {
+			name, _, _ := strings.Cut(f.Tag.Get("json"), ",")
+			switch {
+			case f.Type.Kind() == reflect.Func: // of a Call
+				collectObjects(f.Type, objects)
+			case f.IsExported() && !f.Anonymous && name != "-":
+				if name == "" {
+					name = f.Name
+				}
+				objects[typ] = append(objects[typ], name)
+				collectObjects(f.Type, objects)
+			}
+		}
+	}
+}
