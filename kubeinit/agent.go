@@ -7,7 +7,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/apiproxy"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/proof"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/smoketest"
 )
 
 // newAgent is what kubeinit runs on hosts.
@@ -23,13 +23,13 @@ func newAgent() *cobra.Command {
 		&cobra.Command{
 			Use: "work", Short: "Run commands and write files, as standard input says", Args: cobra.NoArgs,
 			RunE: func(cmd *cobra.Command, _ []string) error {
-				return host.ServeHands(cmd.InOrStdin(), cli.StdOf(cmd).Out)
+				return host.ServeAgent(cmd.InOrStdin(), cli.StdOf(cmd).Out)
 			},
 		},
 		&cobra.Command{
 			Use: "prove", Short: "Try what the cluster must offer this node, as standard input says", Args: cobra.NoArgs,
 			RunE: func(cmd *cobra.Command, _ []string) error {
-				return proof.Serve(cmd.Context(), cmd.InOrStdin(), cli.StdOf(cmd).Out)
+				return smoketest.Serve(cmd.Context(), cmd.InOrStdin(), cli.StdOf(cmd).Out)
 			},
 		},
 		&cobra.Command{

@@ -13,10 +13,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/etcdtune"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/status"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/upgrade"
 )
 
 // build is a cluster in the making: what plan shows and apply carries out.
@@ -37,7 +40,7 @@ type building struct {
 	// redecide takes over what is measured now.
 	redecide bool
 	// upgrade brings the cluster to the version of the inventory; nil builds.
-	upgrade *steps.UpgradeOptions
+	upgrade *upgrade.Options
 	// planned is a plan that was kept, nil if there is none: what it decided holds
 	// as long as no cluster says something else.
 	planned *plan.File
@@ -130,7 +133,7 @@ func (o *building) version(inv *inventory.Inventory, runs plan.Running, earlier 
 			return v
 		}
 		return &plan.Verdict{
-			Reason: "no control plane has " + steps.DecisionsFile + ", so it is not known how the cluster was built",
+			Reason: "no control plane has " + kube.DecisionsFile + ", so it is not known how the cluster was built",
 			Cure:   "kubeinit apply, with the version that runs in the inventory, writes it",
 		}
 	}
@@ -141,7 +144,7 @@ func (o *building) version(inv *inventory.Inventory, runs plan.Running, earlier 
 // Of hosts that are in neither, what was decided is given up. A cluster that does
 // not say which nodes it has is found out by the steps.
 func (b *build) strangers(ctx context.Context, earlier *plan.Decisions) {
-	names, err := steps.Strangers(ctx, b.inv, b.hosts)
+	names, err := status.UnlistedNodes(ctx, b.inv, b.hosts)
 	if err != nil {
 		return
 	}
@@ -155,7 +158,7 @@ func (b *build) strangers(ctx context.Context, earlier *plan.Decisions) {
 	}
 }
 
-func (b *build) makeSteps(ctx context.Context, supply *supply, program steps.Program, upgrade *steps.UpgradeOptions) error {
+func (b *build) makeSteps(ctx context.Context, supply *supply, program steps.Program, options *upgrade.Options) error {
 	in := steps.Input{
 		Inventory: b.inv, Decisions: b.decisions, Program: program, Hosts: b.hosts,
 		Random: rand.Reader, Warn: b.warn,
@@ -173,12 +176,12 @@ func (b *build) makeSteps(ctx context.Context, supply *supply, program steps.Pro
 	if in.Mesh, err = meshOf(ctx, b.session, ""); err != nil {
 		return err
 	}
-	if upgrade != nil {
-		o := *upgrade
+	if options != nil {
+		o := *options
 		if o.Runtimes, err = supply.renewed(ctx, &in, b.inv.MinorVersion()); err != nil {
 			return cli.Faults(err)
 		}
-		b.steps, err = steps.Upgrade(in, o)
+		b.steps, err = upgrade.Steps(in, o)
 	} else {
 		b.steps, err = steps.All(in)
 	}
@@ -189,7 +192,7 @@ func (b *build) makeSteps(ctx context.Context, supply *supply, program steps.Pro
 // is none.
 func readDecisions(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (*plan.Decisions, error) {
 	for _, cp := range inv.With(inventory.ControlPlane) {
-		text, err := hosts[cp.Name].ReadFile(ctx, steps.DecisionsFile)
+		text, err := hosts[cp.Name].ReadFile(ctx, kube.DecisionsFile)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
@@ -198,7 +201,7 @@ func readDecisions(ctx context.Context, inv *inventory.Inventory, hosts map[stri
 		}
 		d, err := plan.DecodeDecisions(text)
 		if err != nil {
-			return nil, fmt.Errorf("%s: %s: %w", cp.Name, steps.DecisionsFile, err)
+			return nil, fmt.Errorf("%s: %s: %w", cp.Name, kube.DecisionsFile, err)
 		}
 		return d, nil
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
@@ -87,7 +88,7 @@ func lend(ctx context.Context, hosts map[string]host.Host, p steps.Program) (tak
 					return err
 				}
 				// Only if they are empty, and what made them was this.
-				_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", "rmdir " + host.Quote(path.Dir(p.Path())) + " && rmdir " + host.Quote(steps.Dir) + "; true"}})
+				_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", "rmdir " + host.Quote(path.Dir(p.Path())) + " && rmdir " + host.Quote(journal.Dir) + "; true"}})
 				return err
 			})
 		}
@@ -102,7 +103,7 @@ func lend(ctx context.Context, hosts map[string]host.Host, p steps.Program) (tak
 // observe looks at the hosts, and lets them measure the ways between them. The program lies
 // there from now on, and does what else there is to do.
 func observe(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, p steps.Program, progress func(done, all int)) (preflight.Report, error) {
-	lendHands(ctx, hosts, p)
+	startAgents(ctx, hosts, p)
 	return preflight.Run(ctx, inv, hosts, preflight.Options{Agent: []string{p.Path(), "agent", "probe"}, Progress: progress})
 }
 

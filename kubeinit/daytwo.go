@@ -14,14 +14,15 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
 func newKubeconfig() *cobra.Command {
 	var (
 		file, out string
-		o         steps.KubeconfigOptions
+		o         certs.KubeconfigOptions
 	)
 	cmd := &cobra.Command{
 		Use:   "kubeconfig -f FILE [--server NAME] [--ttl 24h] [--out FILE]",
@@ -36,7 +37,7 @@ see externalNames in the inventory.`,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return opening{file: file}.use(cmd, func(ctx context.Context, s *session) error {
 				o.User = holder()
-				text, err := steps.Kubeconfig(ctx, s.inv, s.hosts, o)
+				text, err := certs.Kubeconfig(ctx, s.inv, s.hosts, o)
 				if err != nil {
 					return err
 				}
@@ -82,7 +83,7 @@ begin with a host as long as a member of etcd is ill. Where everything has expir
 		RunE: func(cmd *cobra.Command, names []string) error {
 			o := opening{file: file, locked: true, breakLock: breakLock, check: func(inv *inventory.Inventory) error { return areControlPlanes(inv, names, file) }}
 			return o.use(cmd, func(ctx context.Context, s *session) error {
-				return steps.RenewCertificates(ctx, s.inv, s.hosts, names, lineTo(cmd))
+				return certs.Renew(ctx, s.inv, s.hosts, names, lineTo(cmd))
 			})
 		},
 	}
@@ -126,9 +127,9 @@ again with sha256sum -c. After the loss of the quorum it copies what the members
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return opening{file: file}.use(cmd, func(ctx context.Context, on *session) error {
-				var s steps.EtcdSnapshot
+				var s etcd.Snapshot
 				if err := replaceFile(out, 0o600, func(w io.Writer) (err error) {
-					s, err = steps.SnapshotEtcd(ctx, on.inv, on.hosts, w)
+					s, err = etcd.TakeSnapshot(ctx, on.inv, on.hosts, w)
 					return err
 				}); err != nil {
 					return err

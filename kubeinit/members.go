@@ -15,6 +15,8 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
@@ -22,14 +24,16 @@ import (
 // meshOf looks at the hosts that are members of the mesh themselves, and finds meshd for
 // them; nil if the inventory has none. Secrets of a mesh that is founded go into a file
 // beside the inventory.
-func meshOf(ctx context.Context, s *session, file string) (*steps.Mesh, error) {
-	m, err := steps.FindMesh(ctx, s.inv, s.hosts)
+func meshOf(ctx context.Context, s *session, file string) (*mesh.Config, error) {
+	m, err := mesh.Find(ctx, s.inv, s.hosts)
 	if m == nil || err != nil {
 		return nil, err
 	}
-	if m.Program, err = meshdProgram(); err != nil {
+	program, err := meshdProgram()
+	if err != nil {
 		return nil, err
 	}
+	m.Program = action.Content(program)
 	m.Recovery = func(mesh, secret string) error {
 		kept, err := keepRecovery(file, mesh, secret)
 		if err != nil {
@@ -85,7 +89,7 @@ func programAt(file string) (steps.Program, error) {
 
 // joining is how hosts get into the mesh before anything is measured.
 type joining struct {
-	mesh  *steps.Mesh
+	mesh  *mesh.Config
 	steps []phase.Step
 	plan  phase.Plan
 }
@@ -96,10 +100,7 @@ func newJoining(ctx context.Context, s *session) (*joining, error) {
 	if err != nil || m == nil || len(m.Outside) == 0 {
 		return nil, err
 	}
-	j := &joining{mesh: m}
-	if j.steps, err = steps.Join(steps.Input{Inventory: s.inv, Hosts: s.hosts, Mesh: m}); err != nil {
-		return nil, err
-	}
+	j := &joining{mesh: m, steps: mesh.Join(s.inv, s.hosts, m)}
 	j.plan, err = (&phase.Executor{Hosts: s.hosts}).Plan(ctx, j.steps)
 	return j, err
 }
@@ -150,7 +151,7 @@ func (a *applying) join(ctx context.Context, cmd *cobra.Command, s *session) err
 		s.view.Result(r)
 		return err
 	}
-	if err := steps.AwaitMesh(ctx, s.inv, s.hosts); err != nil {
+	if err := mesh.Await(ctx, s.inv, s.hosts); err != nil {
 		return errors.Join(errors.New("the hosts are in the mesh, and not all of them reach each other"), err)
 	}
 	return nil

@@ -5,10 +5,11 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
 // attached is a cluster with a site behind an OpenVPN router.
@@ -30,9 +31,9 @@ func newAttached(t *testing.T, status string, mtu int) (*inventory.Inventory, ma
 	if err != nil {
 		t.Fatal(err)
 	}
-	gw := host.NewFake("gw")
+	gw := hosttest.NewFake("gw")
 	gw.OnOutput("meshd status --json", status)
-	hosts := map[string]host.Host{"gw": gw, "m1": host.NewFake("m1"), "n1": host.NewFake("n1")}
+	hosts := map[string]host.Host{"gw": gw, "m1": hosttest.NewFake("m1"), "n1": hosttest.NewFake("n1")}
 	r := &preflight.Report{Pairs: []preflight.Pair{{From: "m1", To: "n1", MTU: mtu}, {From: "n1", To: "m1", MTU: mtu}}}
 	for _, name := range []string{"m1", "n1"} {
 		r.Hosts = append(r.Hosts, preflight.HostReport{Name: name, Facts: &preflight.Facts{Versions: map[string]string{"kubeadm": "v1.34.4"}}})
@@ -65,10 +66,10 @@ func TestCheckNamesPodsThatPeopleHaveToLeadThere(t *testing.T) {
 func TestCheckTakesTheBlocksThatWereDecided(t *testing.T) {
 	const with = `{"self": {"gateway": "gw", "granted": ["10.128.64.0/18"]}, "attachments": [{"name": "b1", "prefixes": ["192.168.20.0/24", "10.128.64.0/18"]}]}`
 	inv, hosts, r := newAttached(t, with, 1420)
-	fake := hosts["m1"].(*host.Fake)
+	fake := hosts["m1"].(*hosttest.Fake)
 	write := func(text string) {
 		t.Helper()
-		if err := fake.WriteFile(t.Context(), steps.DecisionsFile, []byte(text), 0o600); err != nil {
+		if err := fake.WriteFile(t.Context(), kube.DecisionsFile, []byte(text), 0o600); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -87,7 +88,7 @@ func TestCheckTakesTheBlocksThatWereDecided(t *testing.T) {
 		t.Errorf("faults %+v, %v, want one of 10.128.192.0/18", got, err)
 	}
 	write("{")
-	if _, err := byHandFaults(t.Context(), inv, hosts, r); err == nil || !strings.Contains(err.Error(), "m1: "+steps.DecisionsFile) {
+	if _, err := byHandFaults(t.Context(), inv, hosts, r); err == nil || !strings.Contains(err.Error(), "m1: "+kube.DecisionsFile) {
 		t.Errorf("error %v", err)
 	}
 	delete(hosts, "m1") // does not answer

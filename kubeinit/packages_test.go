@@ -11,6 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
@@ -159,7 +160,7 @@ func TestRuntimeOfANodeIsTheOneItWillHave(t *testing.T) {
 		{"candidate with an epoch", inventory.SourceAPT, "", "", "1:2.0.1-1", "2.0.1 true"},
 		{"no candidate", inventory.SourceAPT, "", "", "(none)", "no archive that it knows has one"},
 	} {
-		h := host.NewFake("m")
+		h := hosttest.NewFake("m")
 		h.OnOutput("apt-cache policy containerd", fmt.Sprintf(policy, tt.candidate))
 		s, err := newSupply(newInventory(tt.source, "1.34", tt.file), map[string]host.Host{"m": h})
 		if err != nil {
@@ -197,7 +198,7 @@ func TestVersionThatTheSourceOffers(t *testing.T) {
 		{"decided before", "1.34", list, inventory.SourceAPT, &plan.Decisions{}, ""},
 		{"not our matter", "1.34", list, inventory.SourcePreinstalled, nil, ""},
 	} {
-		h := host.NewFake("m")
+		h := hosttest.NewFake("m")
 		h.OnOutput("apt-cache madison kubeadm", tt.list)
 		s, err := newSupply(newInventory(tt.source, tt.version, newFile(t, "")), map[string]host.Host{"m": h})
 		if err != nil {

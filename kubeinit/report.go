@@ -22,7 +22,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ui"
 )
 
@@ -101,8 +100,8 @@ func noReport(file string, errs []error) error {
 }
 
 // reportFile is where runs are kept on control planes. The end of the journal removes
-// it, with all of steps.Dir.
-const reportFile = steps.Dir + "/report.json"
+// it, with all of journal.Dir.
+const reportFile = journal.Dir + "/report.json"
 
 // Limits of what a report may take at the end of a run, and of how long a control
 // plane is waited for: others have the same.

@@ -18,14 +18,16 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ui"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/upgrade"
 )
 
 // site is three control planes and a worker in memory, with their inventory.
@@ -33,13 +35,13 @@ type site struct {
 	t     *testing.T
 	file  string
 	inv   *inventory.Inventory
-	fakes map[string]*host.Fake
+	fakes map[string]*hosttest.Fake
 	hosts map[string]host.Host
 }
 
 func newSite(t *testing.T, version string) *site {
 	t.Helper()
-	s := &site{t: t, file: filepath.Join(t.TempDir(), "cluster.yaml"), fakes: map[string]*host.Fake{}, hosts: map[string]host.Host{}}
+	s := &site{t: t, file: filepath.Join(t.TempDir(), "cluster.yaml"), fakes: map[string]*hosttest.Fake{}, hosts: map[string]host.Host{}}
 	text := fmt.Sprintf(`cluster: {name: planet, version: %q}
 sites: [{name: a, prefixes: [192.168.10.0/24], mesh: none}]
 hosts:
@@ -56,7 +58,7 @@ hosts:
 		t.Fatal(err)
 	}
 	for _, h := range s.inv.Hosts {
-		s.fakes[h.Name] = host.NewFake(h.Name)
+		s.fakes[h.Name] = hosttest.NewFake(h.Name)
 		s.hosts[h.Name] = s.fakes[h.Name]
 	}
 	return s
@@ -323,7 +325,7 @@ func TestPhasesOutsideOfStepsAreTimed(t *testing.T) {
 		w.lap(name)
 	}
 	var names []string
-	for _, p := range w.phases(&phase.Result{Phases: []phase.Timing{{Phase: phase.Decide, Duration: time.Minute}, {Phase: phase.Join}, {Phase: phase.Prepare}, {Phase: phase.Prove}}}) {
+	for _, p := range w.phases(&phase.Result{Phases: []phase.Timing{{Phase: phase.Decide, Duration: time.Minute}, {Phase: phase.Join}, {Phase: phase.Prepare}, {Phase: phase.Verify}}}) {
 		names = append(names, fmt.Sprint(p.Name, " ", int(p.Took.Minutes())))
 	}
 	if diff := cmp.Diff([]string{"connect 1", "matrix 1", "decide 3", "plan 1", "prepare 0", "join 0", "prove 0"}, names); diff != "" {
@@ -360,7 +362,7 @@ func TestUpgradeIsRefusedBeforeAnythingIsTouched(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	s.write(steps.DecisionsFile, string(text), "m2")
+	s.write(kube.DecisionsFile, string(text), "m2")
 	for _, tt := range []struct {
 		name, wanted string
 		redecide     bool
@@ -403,7 +405,7 @@ func TestUpgradeThatKubernetesRefusesTouchesNothing(t *testing.T) {
 	s := newSite(t, "1.37")
 	s.upgraded("1.35.2", "")
 	before := s.fakes["n1"].Calls()
-	_, err := newBuild(t.Context(), &session{inv: s.inv, hosts: s.hosts, warn: func(string) {}}, building{upgrade: &steps.UpgradeOptions{}})
+	_, err := newBuild(t.Context(), &session{inv: s.inv, hosts: s.hosts, warn: func(string) {}}, building{upgrade: &upgrade.Options{}})
 	var b strings.Builder
 	cli.Print(&b, err)
 	if cli.ExitCode(err) != cli.ExitFaults || !strings.Contains(b.String(), "skips none") || !strings.Contains(b.String(), `hint: version: "1.36" in the inventory, then kubeinit upgrade`) {

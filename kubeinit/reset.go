@@ -9,9 +9,11 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
@@ -59,7 +61,7 @@ their member of etcd.`,
 				left := without(s.inv, args)
 				var err error
 				if dead {
-					err = steps.Bury(ctx, left, s.hosts, args)
+					err = etcd.RemoveDead(ctx, left, s.hosts, args)
 				} else {
 					err = takeBack(ctx, &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Parallel: a.parallel}, s.inv, args)
 				}
@@ -67,7 +69,7 @@ their member of etcd.`,
 					return err
 				}
 				leave(s)
-				if lost := steps.LostIssuer(ctx, left, s.hosts); lost != "" {
+				if lost := mesh.LostIssuer(ctx, left, s.hosts); lost != "" {
 					s.warn(lost)
 				}
 				return nil
@@ -93,7 +95,7 @@ func without(inv *inventory.Inventory, names []string) *inventory.Inventory {
 // takeBack undoes everything on the named hosts, on all if there are none.
 func takeBack(ctx context.Context, e *phase.Executor, inv *inventory.Inventory, names []string) error {
 	for _, group := range groups(inv, names) {
-		if _, err := e.Undo(ctx, steps.Members(inv, e.Hosts), group); err != nil {
+		if _, err := e.Undo(ctx, steps.ResetSteps(inv, e.Hosts), group); err != nil {
 			return err
 		}
 		for _, name := range group {

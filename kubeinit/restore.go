@@ -13,9 +13,10 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
 // restoring are the options of etcd restore.
@@ -59,7 +60,7 @@ out of the inventory. It joins them.`,
 }
 
 func (r *restoring) run(cmd *cobra.Command) error {
-	var snapshot steps.Program
+	var snapshot action.Content
 	o := r.opening()
 	o.check = func(inv *inventory.Inventory) (err error) {
 		if err := areControlPlanes(inv, r.dead, r.file); err != nil {
@@ -68,14 +69,14 @@ func (r *restoring) run(cmd *cobra.Command) error {
 		if len(without(inv, r.dead).With(inventory.ControlPlane)) == 0 {
 			return cli.Usage(errors.New("--dead names all control planes: none is left that could have the snapshot"))
 		}
-		if snapshot, err = steps.CheckSnapshot(func() (io.ReadCloser, error) { return os.Open(r.from) }); err != nil {
+		if snapshot, err = etcd.CheckSnapshot(func() (io.ReadCloser, error) { return os.Open(r.from) }); err != nil {
 			return fmt.Errorf("%s: %w", r.from, err)
 		}
 		return nil
 	}
 	o.reach = r.reached
 	return o.use(cmd, func(ctx context.Context, s *session) error {
-		all, err := steps.Restoration{Inventory: s.inv, Hosts: s.hosts, Dead: r.dead, Snapshot: snapshot}.Steps(ctx)
+		all, err := etcd.Restore{Inventory: s.inv, Hosts: s.hosts, Dead: r.dead, Snapshot: snapshot}.Steps(ctx)
 		if err != nil {
 			return err
 		}

@@ -6,7 +6,7 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/encryption"
 )
 
 func newSecrets() *cobra.Command {
@@ -32,7 +32,7 @@ run again. Snapshots of etcd that are older need the old key: keep ` + "/etc/kub
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return opening{file: file, locked: true, breakLock: breakLock}.use(cmd, func(ctx context.Context, s *session) error {
-				return steps.RotateSecrets(ctx, s.inv, s.hosts, rand.Reader, lineTo(cmd))
+				return encryption.Rotate(ctx, s.inv, s.hosts, rand.Reader, lineTo(cmd))
 			})
 		},
 	}

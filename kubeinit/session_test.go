@@ -27,7 +27,7 @@ func (mark) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	return h.WriteFile(ctx, "/mark", []byte("x"), 0o600)
 }
 
-func (mark) Prove(context.Context, host.Host) error { return nil }
+func (mark) Verify(context.Context, host.Host) error { return nil }
 
 func (mark) Undo(ctx context.Context, h host.Host) error { return h.Remove(ctx, "/mark") }
 

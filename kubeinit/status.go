@@ -13,7 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/status"
 )
 
 func newStatus() *cobra.Command {
@@ -27,8 +27,8 @@ func newStatus() *cobra.Command {
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return opening{file: file, reach: everybody}.use(cmd, func(ctx context.Context, on *session) (err error) {
-				s := steps.ReadStatus(ctx, on.inv, on.hosts)
-				if s.ByHand, err = byHand(ctx, on.inv, on.hosts); err != nil {
+				s := status.Read(ctx, on.inv, on.hosts)
+				if s.Manual, err = byHand(ctx, on.inv, on.hosts); err != nil {
 					return err
 				}
 				if asJSON {
@@ -39,7 +39,7 @@ func newStatus() *cobra.Command {
 					printStatus(cmd, s)
 				}
 				var faults []error
-				for _, f := range s.Faults() {
+				for _, f := range s.Findings() {
 					faults = append(faults, errors.New(f))
 				}
 				return cli.Faults(errors.Join(faults...))
@@ -60,7 +60,7 @@ func printJSON(w io.Writer, v any) error {
 
 // printStatus prints what nodes and members of etcd say of themselves, so none of
 // it may drive a terminal or begin a line.
-func printStatus(cmd *cobra.Command, s steps.Status) {
+func printStatus(cmd *cobra.Command, s status.Cluster) {
 	w := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "NODE\tSTATE\tADDRESS\tKUBELET\tAPI\tCERTIFICATES")
 	for _, n := range s.Nodes {
@@ -89,7 +89,7 @@ func printStatus(cmd *cobra.Command, s steps.Status) {
 		fmt.Fprintf(w, "%s\t%s\t%s\n", report.New(m.Name), report.New(m.ID), role)
 	}
 	_ = w.Flush() // cli remembers what goes wrong
-	for _, h := range s.ByHand {
+	for _, h := range s.Manual {
 		fmt.Fprintf(cmd.OutOrStdout(), "\n%s\n%s\n", byHandTitle(h), h.Text)
 	}
 }

@@ -7,15 +7,15 @@ import (
 
 	"github.com/spf13/cobra"
 
-	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/status"
 )
 
 func TestWhatANodeSaysOfItselfCannotDriveTheTerminal(t *testing.T) {
 	const hostile = "v1.37.2\x1b]0;owned\a\x1b[2J\nworker02  ready  192.168.20.102"
-	for name, s := range map[string]steps.Status{
-		"version of the kubelet":   {Nodes: []steps.NodeStatus{{Name: "worker01", Joined: true, Kubelet: hostile}}},
-		"address":                  {Nodes: []steps.NodeStatus{{Name: "worker01", Joined: true, Address: hostile}}},
-		"name of a member of etcd": {Members: []steps.MemberStatus{{ID: "1", Name: hostile}}},
+	for name, s := range map[string]status.Cluster{
+		"version of the kubelet":   {Nodes: []status.Node{{Name: "worker01", Joined: true, Kubelet: hostile}}},
+		"address":                  {Nodes: []status.Node{{Name: "worker01", Joined: true, Address: hostile}}},
+		"name of a member of etcd": {Members: []status.Member{{ID: "1", Name: hostile}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var b strings.Builder

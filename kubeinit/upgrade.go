@@ -16,13 +16,14 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/upgrade"
 )
 
 // upgrading are the options of upgrade, beside those that it shares with apply.
 type upgrading struct {
 	applying
 	dryRun  bool
-	options steps.UpgradeOptions
+	options upgrade.Options
 }
 
 func newUpgrade() *cobra.Command {

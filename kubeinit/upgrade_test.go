@@ -7,6 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
@@ -31,7 +32,7 @@ func TestContainerdIsRenewedWhereTheReleaseMustHaveIt(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			inv := newInventory(tt.source, "1.37", "")
 			inv.Cluster.Containerd.Mode = tt.mode
-			m := host.NewFake("m")
+			m := hosttest.NewFake("m")
 			m.OnOutput("apt-cache policy containerd", "containerd:\n  Installed: 1.7.24~ds1-6\n  Candidate: "+tt.candidate+"\n")
 			s := &supply{inv: inv, hosts: map[string]host.Host{"m": m}}
 			in := steps.Input{Containerd: map[string]containerd.Version{"m": {Major: 1, Minor: 7, Patch: 24}}}

@@ -12,8 +12,8 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/apiproxy"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
 // newPlanes builds a cluster of three control planes and a worker in another
@@ -51,7 +51,7 @@ func TestLeaderDNSAndServersOfAClusterOverAWAN(t *testing.T) {
 // move it back.
 func (d *desk) movesBack() {
 	d.t.Helper()
-	text, err := d.world.Host("master01").Exec(d.t.Context(), "cat", steps.DecisionsFile)
+	text, err := d.world.Host("master01").Exec(d.t.Context(), "cat", kube.DecisionsFile)
 	if err != nil {
 		d.t.Fatal(err)
 	}

@@ -363,7 +363,7 @@ func TestActionIsDoneOnceAndUndoneExactly(t *testing.T) {
 				if after == before {
 					t.Error("nothing changed")
 				}
-				if err := tt.action.Prove(t.Context(), m); err != nil {
+				if err := tt.action.Verify(t.Context(), m); err != nil {
 					t.Error(err)
 				}
 				result, err := apply(t, m, tt.action)

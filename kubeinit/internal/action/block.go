@@ -100,8 +100,8 @@ func (b Block) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	return journal.Rewrite(ctx, h, b.Path, []byte(fresh))
 }
 
-// Prove looks again.
-func (b Block) Prove(ctx context.Context, h host.Host) error { return Prove(ctx, h, b) }
+// Verify looks again.
+func (b Block) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, b) }
 
 // Undo restores the block that was there, or its absence.
 func (b Block) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
@@ -178,8 +178,8 @@ func (e Hosts) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	return e.block().Apply(ctx, h, log)
 }
 
-// Prove looks again.
-func (e Hosts) Prove(ctx context.Context, h host.Host) error { return Prove(ctx, h, e) }
+// Verify looks again.
+func (e Hosts) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, e) }
 
 // Undo restores the block that was there, or its absence.
 func (e Hosts) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }

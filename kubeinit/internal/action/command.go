@@ -82,8 +82,8 @@ func (c Command) Apply(ctx context.Context, h host.Host, log func(string)) error
 	return nil
 }
 
-// Prove runs IsSo again.
-func (c Command) Prove(ctx context.Context, h host.Host) error {
+// Verify runs IsSo again.
+func (c Command) Verify(ctx context.Context, h host.Host) error {
 	_, err := h.Run(ctx, host.Command{Args: c.IsSo, Secret: c.Secret})
 	return err
 }
@@ -110,8 +110,8 @@ func (c Check) Observe(ctx context.Context, h host.Host) ([]phase.Change, error)
 // Apply has nothing to do.
 func (c Check) Apply(context.Context, host.Host, func(string)) error { return nil }
 
-// Prove looks again.
-func (c Check) Prove(ctx context.Context, h host.Host) error { return c.Look(ctx, h) }
+// Verify looks again.
+func (c Check) Verify(ctx context.Context, h host.Host) error { return c.Look(ctx, h) }
 
 // Undo has nothing to do.
 func (c Check) Undo(context.Context, host.Host) error { return nil }

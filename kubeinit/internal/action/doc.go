@@ -35,8 +35,8 @@ func undo(ctx context.Context) error {
 	return intent.Restore(ctx)
 }
 
-// Prove is the proof of an action that can look again: it finds nothing to do.
-func Prove(ctx context.Context, h host.Host, a phase.Action) error {
+// Verify is the proof of an action that can look again: it finds nothing to do.
+func Verify(ctx context.Context, h host.Host, a phase.Action) error {
 	changes, err := a.Observe(ctx, h)
 	if err != nil {
 		return err

@@ -137,8 +137,8 @@ func (f File) write(ctx context.Context, h host.Host) error {
 	return run(ctx, h, nil, "chmod", "--", journal.Octal(f.mode()), f.Path)
 }
 
-// Prove looks again.
-func (f File) Prove(ctx context.Context, h host.Host) error { return Prove(ctx, h, f) }
+// Verify looks again.
+func (f File) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, f) }
 
 // Undo restores the file that was there, or its absence.
 func (f File) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
@@ -177,8 +177,8 @@ func (a Absent) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	return h.Remove(ctx, a.Path)
 }
 
-// Prove looks again.
-func (a Absent) Prove(ctx context.Context, h host.Host) error { return Prove(ctx, h, a) }
+// Verify looks again.
+func (a Absent) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, a) }
 
 // Undo puts it back.
 func (a Absent) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
@@ -228,8 +228,8 @@ func (d Directory) Apply(ctx context.Context, h host.Host, log func(string)) err
 	return run(ctx, h, log, "install", "-d", "-m", journal.Octal(d.mode()), "-o", strconv.Itoa(d.UID), "-g", strconv.Itoa(d.GID), "--", d.Path)
 }
 
-// Prove looks again.
-func (d Directory) Prove(ctx context.Context, h host.Host) error { return Prove(ctx, h, d) }
+// Verify looks again.
+func (d Directory) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, d) }
 
 // Undo restores mode and owner, or removes a directory that was not there unless
 // something is in it.

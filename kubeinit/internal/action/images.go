@@ -86,8 +86,8 @@ func (i Images) Apply(ctx context.Context, h host.Host, log func(string)) error 
 	return err
 }
 
-// Prove looks again.
-func (i Images) Prove(ctx context.Context, h host.Host) error { return Prove(ctx, h, i) }
+// Verify looks again.
+func (i Images) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, i) }
 
 // Undo removes the images that were not there.
 func (i Images) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }

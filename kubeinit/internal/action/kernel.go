@@ -116,8 +116,8 @@ func (s Sysctl) Apply(ctx context.Context, h host.Host, log func(string)) error 
 	return nil
 }
 
-// Prove looks again.
-func (s Sysctl) Prove(ctx context.Context, h host.Host) error { return Prove(ctx, h, s) }
+// Verify looks again.
+func (s Sysctl) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, s) }
 
 // Undo restores the file and the live values.
 func (s Sysctl) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
@@ -213,8 +213,8 @@ func (m Module) Apply(ctx context.Context, h host.Host, log func(string)) error 
 	return run(ctx, h, log, "modprobe", "--", m.Name)
 }
 
-// Prove looks again.
-func (m Module) Prove(ctx context.Context, h host.Host) error { return Prove(ctx, h, m) }
+// Verify looks again.
+func (m Module) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, m) }
 
 // Undo unloads the module if it was not loaded and nobody uses it.
 func (m Module) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }

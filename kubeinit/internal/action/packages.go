@@ -198,8 +198,8 @@ func (p Packages) back(in installed, touched []string) [][]string {
 	return commands
 }
 
-// Prove looks again.
-func (p Packages) Prove(ctx context.Context, h host.Host) error { return Prove(ctx, h, p) }
+// Verify looks again.
+func (p Packages) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, p) }
 
 // Undo removes what was not there, with what came along, and restores versions
 // and holds.
@@ -312,8 +312,8 @@ func (d Debs) install(ctx context.Context, h host.Host, log func(string), intent
 	return cli.Hint(err, "put the packages that these need into the bundle, too: kubeinit bundle create --deb")
 }
 
-// Prove looks again.
-func (d Debs) Prove(ctx context.Context, h host.Host) error { return Prove(ctx, h, d) }
+// Verify looks again.
+func (d Debs) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, d) }
 
 // Undo removes the packages that were not there.
 func (d Debs) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
@@ -325,9 +325,9 @@ type Verified struct {
 	Check Check
 }
 
-// Prove asks both.
-func (v Verified) Prove(ctx context.Context, h host.Host) error {
-	if err := v.Action.Prove(ctx, h); err != nil {
+// Verify asks both.
+func (v Verified) Verify(ctx context.Context, h host.Host) error {
+	if err := v.Action.Verify(ctx, h); err != nil {
 		return err
 	}
 	return v.Check.Look(ctx, h)

@@ -243,8 +243,8 @@ func (u Unit) showLog(ctx context.Context, h host.Host, log func(string)) {
 	_ = run(ctx, h, log, "journalctl", "--no-pager", "--quiet", "--output=cat", "--lines=15", "--unit="+u.Name)
 }
 
-// Prove looks again.
-func (u Unit) Prove(ctx context.Context, h host.Host) error { return Prove(ctx, h, u) }
+// Verify looks again.
+func (u Unit) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, u) }
 
 // Undo restores the files, whether the unit is enabled and whether it runs.
 func (u Unit) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }

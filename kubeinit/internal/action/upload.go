@@ -124,8 +124,8 @@ func checkContent(name, digest string, size int64, open func() (io.ReadCloser, e
 	return nil
 }
 
-// Prove looks again.
-func (u Upload) Prove(ctx context.Context, h host.Host) error { return Prove(ctx, h, u) }
+// Verify looks again.
+func (u Upload) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, u) }
 
 // Undo restores the file that was there, or its absence.
 func (u Upload) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
@@ -215,5 +215,12 @@ func (f Fallback) keep(ctx context.Context, h host.Host, intent *journal.Intent)
 	return intent.Keep(ctx, journal.Before{Type: journal.TypeStop, Name: f.Unit, Enabled: enabled, Active: active})
 }
 
-// Prove looks again.
-func (f Fallback) Prove(ctx context.Context, h host.Host) error { return Prove(ctx, h, f) }
+// Verify looks again.
+func (f Fallback) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, f) }
+
+// Content is a file on the workstation that can be uploaded.
+type Content struct {
+	SHA256 string // in hexadecimal
+	Size   int64
+	Open   func() (io.ReadCloser, error)
+}

@@ -1,4 +1,4 @@
-package host
+package host_test
 
 import (
 	"bytes"
@@ -14,12 +14,15 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 )
 
 // contract is what every Host keeps. root is a directory on it that is the
 // test's own. The commands of the test are those of scriptContract.
-func contract(t *testing.T, open func(t *testing.T) (h Host, root string)) {
-	for name, test := range map[string]func(t *testing.T, h Host, root string){
+func contract(t *testing.T, open func(t *testing.T) (h host.Host, root string)) {
+	for name, test := range map[string]func(t *testing.T, h host.Host, root string){
 		"files":             contractFiles,
 		"absent files":      contractAbsent,
 		"modes":             contractModes,
@@ -47,31 +50,33 @@ func contract(t *testing.T, open func(t *testing.T) (h Host, root string)) {
 
 // scriptContract makes a Fake run the commands of the contract as a real
 // machine does.
-func scriptContract(f *Fake) {
-	f.On("cat", func(_ context.Context, c Call) Result { return Result{Stdout: c.Stdin} })
-	f.On("sh -c "+bothScript, func(_ context.Context, c Call) Result {
+func scriptContract(f *hosttest.Fake) {
+	f.On("cat", func(_ context.Context, c hosttest.Call) hosttest.Result { return hosttest.Result{Stdout: c.Stdin} })
+	f.On("sh -c "+bothScript, func(_ context.Context, c hosttest.Call) hosttest.Result {
 		v := ""
 		for _, e := range c.Env {
 			v = strings.TrimPrefix(e, "V=")
 		}
-		return Result{Stdout: "out " + v + "\nlast", Stderr: "err\r\n"}
+		return hosttest.Result{Stdout: "out " + v + "\nlast", Stderr: "err\r\n"}
 	})
-	f.On("sh -c "+failScript, func(context.Context, Call) Result {
+	f.On("sh -c "+failScript, func(context.Context, hosttest.Call) hosttest.Result {
 		var b strings.Builder
 		for i := range 30 {
 			b.WriteString("line " + string(rune('A'+i)) + "\n")
 		}
-		return Result{Stdout: b.String(), Code: 7}
+		return hosttest.Result{Stdout: b.String(), Code: 7}
 	})
-	f.On("sh -c "+longScript, func(context.Context, Call) Result { return Result{Stdout: strings.Repeat("x", 3000)} })
-	f.On("sh -c exit 3", func(context.Context, Call) Result { return Result{Code: 3} })
-	f.On("sh -c "+waitScript, func(ctx context.Context, c Call) Result {
+	f.On("sh -c "+longScript, func(context.Context, hosttest.Call) hosttest.Result {
+		return hosttest.Result{Stdout: strings.Repeat("x", 3000)}
+	})
+	f.On("sh -c exit 3", func(context.Context, hosttest.Call) hosttest.Result { return hosttest.Result{Code: 3} })
+	f.On("sh -c "+host.WaitScript, func(ctx context.Context, c hosttest.Call) hosttest.Result {
 		<-ctx.Done()
-		return Result{}
+		return hosttest.Result{}
 	})
-	f.On("ln -s *", func(_ context.Context, c Call) Result {
+	f.On("ln -s *", func(_ context.Context, c hosttest.Call) hosttest.Result {
 		f.Symlink(c.Args[2], c.Args[3])
-		return Result{}
+		return hosttest.Result{}
 	})
 }
 
@@ -79,10 +84,9 @@ const (
 	bothScript = `echo "out $V"; printf 'err\r\n' >&2; printf last`
 	failScript = `for i in A B C D E F G H I J K L M N O P Q R S T U V W X Y Z '[' '\' ']' '^'; do printf 'line %s\n' "$i"; done; exit 7`
 	longScript = `head -c 3000 /dev/zero | tr '\0' x`
-	waitScript = `echo begun; sleep 300; echo ended`
 )
 
-func contractFiles(t *testing.T, h Host, root string) {
+func contractFiles(t *testing.T, h host.Host, root string) {
 	name := root + "/a/b/file"
 	for _, text := range []string{"one\n", "a longer second one\n", ""} {
 		if err := h.WriteFile(t.Context(), name, []byte(text), 0o640); err != nil {
@@ -93,8 +97,8 @@ func contractFiles(t *testing.T, h Host, root string) {
 			t.Fatalf("read %q, %v; want %q", got, err, text)
 		}
 		info, err := h.Stat(t.Context(), name)
-		want := Info{Mode: 0o640, Size: int64(len(text))}
-		if _, fake := h.(*Fake); !fake {
+		want := host.Info{Mode: 0o640, Size: int64(len(text))}
+		if _, fake := h.(*hosttest.Fake); !fake {
 			want.UID, want.GID = os.Getuid(), os.Getgid() // where the server runs as we do
 		}
 		if err != nil || info != want {
@@ -115,7 +119,7 @@ func contractFiles(t *testing.T, h Host, root string) {
 	}
 }
 
-func contractAbsent(t *testing.T, h Host, root string) {
+func contractAbsent(t *testing.T, h host.Host, root string) {
 	name := root + "/none/at/all"
 	_, readErr := h.ReadFile(t.Context(), name)
 	_, statErr := h.Stat(t.Context(), name)
@@ -129,7 +133,7 @@ func contractAbsent(t *testing.T, h Host, root string) {
 	}
 }
 
-func contractModes(t *testing.T, h Host, root string) {
+func contractModes(t *testing.T, h host.Host, root string) {
 	for _, mode := range []fs.FileMode{0o600, 0o755, 0o444, 0o777, fs.ModeSetuid | 0o755, fs.ModeSetgid | fs.ModeSticky | 0o700} {
 		if err := h.WriteFile(t.Context(), root+"/f", []byte("x"), mode); err != nil {
 			t.Fatal(err)
@@ -140,7 +144,7 @@ func contractModes(t *testing.T, h Host, root string) {
 	}
 }
 
-func contractBinary(t *testing.T, h Host, root string) {
+func contractBinary(t *testing.T, h host.Host, root string) {
 	data := make([]byte, 300_000)
 	for i := range data {
 		data[i] = byte(i * 7 >> (i % 5))
@@ -154,7 +158,7 @@ func contractBinary(t *testing.T, h Host, root string) {
 	}
 }
 
-func contractNames(t *testing.T, h Host, root string) {
+func contractNames(t *testing.T, h host.Host, root string) {
 	for _, base := range []string{"with space", "-n", `quote'and"and\`, "$HOME", "`id`", "new\nline", "*", "ümläut", ";true"} {
 		name := root + "/" + base + "/" + base
 		if err := h.WriteFile(t.Context(), name, []byte(base), 0o600); err != nil {
@@ -170,7 +174,7 @@ func contractNames(t *testing.T, h Host, root string) {
 	}
 }
 
-func contractPaths(t *testing.T, h Host, root string) {
+func contractPaths(t *testing.T, h host.Host, root string) {
 	for _, name := range []string{"", "relative", root + "/../x", root + "//x", root + "/x/", root + "/\x00", "-rf"} {
 		_, readErr := h.ReadFile(t.Context(), name)
 		_, statErr := h.Stat(t.Context(), name)
@@ -184,7 +188,7 @@ func contractPaths(t *testing.T, h Host, root string) {
 	}
 }
 
-func contractShort(t *testing.T, h Host, root string) {
+func contractShort(t *testing.T, h host.Host, root string) {
 	if err := h.WriteFile(t.Context(), root+"/f", []byte("before"), 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -211,12 +215,12 @@ type errReader struct{ err error }
 
 func (r errReader) Read([]byte) (int, error) { return 0, r.err }
 
-func contractLinks(t *testing.T, h Host, root string) {
+func contractLinks(t *testing.T, h host.Host, root string) {
 	if err := h.WriteFile(t.Context(), root+"/target", []byte("text"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	for target, link := range map[string]string{"target": root + "/link", root + "/none": root + "/dangling"} {
-		if _, err := h.Run(t.Context(), Command{Args: []string{"ln", "-s", target, link}}); err != nil {
+		if _, err := h.Run(t.Context(), host.Command{Args: []string{"ln", "-s", target, link}}); err != nil {
 			t.Fatal(err)
 		}
 		if info, err := h.Stat(t.Context(), link); err != nil || info.Mode.Type() != fs.ModeSymlink || info.Link != target {
@@ -240,7 +244,7 @@ func contractLinks(t *testing.T, h Host, root string) {
 	}
 }
 
-func contractDirectories(t *testing.T, h Host, root string) {
+func contractDirectories(t *testing.T, h host.Host, root string) {
 	if err := h.WriteFile(t.Context(), root+"/dir/file", nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -258,10 +262,10 @@ func contractDirectories(t *testing.T, h Host, root string) {
 	}
 }
 
-func contractRun(t *testing.T, h Host, _ string) {
+func contractRun(t *testing.T, h host.Host, _ string) {
 	var mu sync.Mutex
 	var lines []string
-	out, err := h.Run(t.Context(), Command{Args: []string{"sh", "-c", bothScript}, Env: []string{"V=a 'b' $c"}, Output: func(line string) {
+	out, err := h.Run(t.Context(), host.Command{Args: []string{"sh", "-c", bothScript}, Env: []string{"V=a 'b' $c"}, Output: func(line string) {
 		mu.Lock()
 		defer mu.Unlock()
 		lines = append(lines, line)
@@ -269,7 +273,7 @@ func contractRun(t *testing.T, h Host, _ string) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(Output{Stdout: "out a 'b' $c\nlast", Stderr: "err\r\n"}, out); diff != "" {
+	if diff := cmp.Diff(host.Output{Stdout: "out a 'b' $c\nlast", Stderr: "err\r\n"}, out); diff != "" {
 		t.Errorf("output (-want +got):\n%s", diff)
 	}
 	for _, want := range []string{"out a 'b' $c", "err", "last"} {
@@ -277,19 +281,19 @@ func contractRun(t *testing.T, h Host, _ string) {
 			t.Errorf("lines %q have %q %d times, want once", lines, want, n)
 		}
 	}
-	out, err = h.Run(t.Context(), Command{Args: []string{"cat"}, Stdin: strings.NewReader("secret\n")})
+	out, err = h.Run(t.Context(), host.Command{Args: []string{"cat"}, Stdin: strings.NewReader("secret\n")})
 	if err != nil || out.Stdout != "secret\n" {
 		t.Errorf("cat gave %q, %v", out.Stdout, err)
 	}
-	if out, err = h.Run(t.Context(), Command{Args: []string{"cat"}}); err != nil || out.Stdout != "" {
+	if out, err = h.Run(t.Context(), host.Command{Args: []string{"cat"}}); err != nil || out.Stdout != "" {
 		t.Errorf("cat without input gave %q, %v", out.Stdout, err)
 	}
 }
 
-func contractExit(t *testing.T, h Host, _ string) {
+func contractExit(t *testing.T, h host.Host, _ string) {
 	args := []string{"sh", "-c", failScript}
-	out, err := h.Run(t.Context(), Command{Args: args})
-	exit, ok := errors.AsType[*ExitError](err)
+	out, err := h.Run(t.Context(), host.Command{Args: args})
+	exit, ok := errors.AsType[*host.ExitError](err)
 	if !ok || exit.Code != 7 || exit.Host != h.Name() || !cmp.Equal(exit.Args, args) {
 		t.Fatalf("error %#v, want exit status 7", err)
 	}
@@ -299,31 +303,31 @@ func contractExit(t *testing.T, h Host, _ string) {
 	if !strings.HasPrefix(out.Stdout, "line A\n") {
 		t.Errorf("output %q, want all of it beside the error", out.Stdout)
 	}
-	_, err = h.Run(t.Context(), Command{Args: args, Secret: true})
-	if exit, ok := errors.AsType[*ExitError](err); !ok || len(exit.Tail) > 0 || strings.Contains(err.Error(), "line ^") {
+	_, err = h.Run(t.Context(), host.Command{Args: args, Secret: true})
+	if exit, ok := errors.AsType[*host.ExitError](err); !ok || len(exit.Tail) > 0 || strings.Contains(err.Error(), "line ^") {
 		t.Errorf("secret output in error %v", err)
 	}
-	_, err = h.Run(t.Context(), Command{Args: []string{"no-such-program-here"}})
-	if exit, ok := errors.AsType[*ExitError](err); !ok || exit.Code != 127 || !strings.Contains(err.Error(), "not found") {
+	_, err = h.Run(t.Context(), host.Command{Args: []string{"no-such-program-here"}})
+	if exit, ok := errors.AsType[*host.ExitError](err); !ok || exit.Code != 127 || !strings.Contains(err.Error(), "not found") {
 		t.Errorf("error %v, want exit status 127, not found", err)
 	}
 }
 
-func contractBadCommands(t *testing.T, h Host, _ string) {
-	for name, c := range map[string]Command{
+func contractBadCommands(t *testing.T, h host.Host, _ string) {
+	for name, c := range map[string]host.Command{
 		"nothing": {}, "empty program": {Args: []string{""}}, "option": {Args: []string{"-c", "id"}}, "byte 0": {Args: []string{"echo", "a\x00b"}},
 		"environment": {Args: []string{"true"}, Env: []string{"a b=c"}}, "environment with byte 0": {Args: []string{"true"}, Env: []string{"A=\x00"}},
 	} {
 		_, err := h.Run(t.Context(), c)
-		if _, ran := errors.AsType[*ExitError](err); err == nil || ran {
+		if _, ran := errors.AsType[*host.ExitError](err); err == nil || ran {
 			t.Errorf("%s: error %v, want the command refused", name, err)
 		}
 	}
 }
 
-func contractLimit(t *testing.T, h Host, _ string) {
+func contractLimit(t *testing.T, h host.Host, _ string) {
 	n := 0
-	out, err := h.Run(t.Context(), Command{Args: []string{"sh", "-c", longScript}, Limit: 1000, Output: func(line string) { n += len(line) }})
+	out, err := h.Run(t.Context(), host.Command{Args: []string{"sh", "-c", longScript}, Limit: 1000, Output: func(line string) { n += len(line) }})
 	if err != nil || len(out.Stdout) != 1000 || !out.Truncated {
 		t.Errorf("kept %d bytes, truncated %v, %v; want the first 1000", len(out.Stdout), out.Truncated, err)
 	}
@@ -332,21 +336,21 @@ func contractLimit(t *testing.T, h Host, _ string) {
 	}
 }
 
-func contractInput(t *testing.T, h Host, _ string) {
+func contractInput(t *testing.T, h host.Host, _ string) {
 	broken := errors.New("disk on fire")
-	if _, err := h.Run(t.Context(), Command{Args: []string{"cat"}, Stdin: errReader{broken}}); !errors.Is(err, broken) {
+	if _, err := h.Run(t.Context(), host.Command{Args: []string{"cat"}, Stdin: errReader{broken}}); !errors.Is(err, broken) {
 		t.Errorf("error %v, want that of the input", err)
 	}
 }
 
-func contractCancel(t *testing.T, h Host, _ string) {
+func contractCancel(t *testing.T, h host.Host, _ string) {
 	ctx, cancel := context.WithCancelCause(t.Context())
 	why := errors.New("enough")
-	if _, fake := h.(*Fake); fake {
+	if _, fake := h.(*hosttest.Fake); fake {
 		go cancel(why) // whether before the command or while it waits
 	}
 	begun := time.Now()
-	_, err := h.Run(ctx, Command{Args: []string{"sh", "-c", waitScript}, Output: func(line string) {
+	_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", host.WaitScript}, Output: func(line string) {
 		if line == "begun" {
 			cancel(why)
 		}
@@ -359,7 +363,7 @@ func contractCancel(t *testing.T, h Host, _ string) {
 	}
 }
 
-func contractParallel(t *testing.T, h Host, root string) {
+func contractParallel(t *testing.T, h host.Host, root string) {
 	var wg sync.WaitGroup
 	for i := range 30 {
 		wg.Go(func() {
@@ -376,21 +380,37 @@ func contractParallel(t *testing.T, h Host, root string) {
 	wg.Wait()
 }
 
-func contractClose(t *testing.T, h Host, _ string) {
+func contractClose(t *testing.T, h host.Host, _ string) {
 	for range 2 {
 		if err := h.Close(); err != nil {
 			t.Errorf("close: %v", err)
 		}
 	}
-	if _, err := h.Run(t.Context(), Command{Args: []string{"cat"}}); !errors.Is(err, net.ErrClosed) {
+	if _, err := h.Run(t.Context(), host.Command{Args: []string{"cat"}}); !errors.Is(err, net.ErrClosed) {
 		t.Errorf("after Close: %v, want net.ErrClosed", err)
 	}
 }
 
 func TestFakeKeepsTheContract(t *testing.T) {
-	contract(t, func(*testing.T) (Host, string) {
-		f := NewFake("fake")
+	contract(t, func(*testing.T) (host.Host, string) {
+		f := hosttest.NewFake("fake")
 		scriptContract(f)
 		return f, "/srv/test"
 	})
 }
+
+func TestUnitNamesAreChecked(t *testing.T) {
+	f := hosttest.NewFake("h")
+	for _, name := range []string{"", "a/b", "../x", "a b", "-x", "a$b", strings.Repeat("x", 101)} {
+		if _, err := host.RunUnit(t.Context(), f, name, host.Command{Args: []string{"true"}}); err == nil {
+			t.Errorf("unit %q was run", name)
+		}
+		if err := host.StopUnit(t.Context(), f, name); err == nil {
+			t.Errorf("unit %q was stopped", name)
+		}
+	}
+}
+
+func TestSSHKeepsTheContract(t *testing.T) { contract(t, host.OpenSSH) }
+
+func TestAgentKeepsTheContract(t *testing.T) { contract(t, host.OpenAgent) }

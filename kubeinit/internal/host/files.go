@@ -11,8 +11,8 @@ import (
 	"strings"
 )
 
-// maxFile is the size of the largest file that ReadFile reads, in bytes.
-const maxFile = 16 << 20
+// MaxFileSize is the size of the largest file that ReadFile reads, in bytes.
+const MaxFileSize = 16 << 20
 
 // absent is the exit status of our scripts if there is no such file. No program
 // that they call uses it.
@@ -78,8 +78,9 @@ func fileError(r runner, op, name string, out Output, err error) error {
 	return fmt.Errorf("%s: %w", r.Name(), &fs.PathError{Op: op, Path: name, Err: err})
 }
 
-// checkPath demands absolute paths without detours.
-func checkPath(h interface{ Name() string }, op, name string) error {
+// CheckPath demands absolute paths without detours.
+// CheckPath rejects a path that is not absolute and clean. op names the operation.
+func CheckPath(h interface{ Name() string }, op, name string) error {
 	if !path.IsAbs(name) || path.Clean(name) != name || strings.ContainsRune(name, 0) || name == "/" && op != "stat" {
 		return fmt.Errorf("%s: %w", h.Name(), &fs.PathError{Op: op, Path: name, Err: fs.ErrInvalid})
 	}
@@ -87,25 +88,25 @@ func checkPath(h interface{ Name() string }, op, name string) error {
 }
 
 func readFile(ctx context.Context, r runner, name string) ([]byte, error) {
-	if err := checkPath(r, "read", name); err != nil {
+	if err := CheckPath(r, "read", name); err != nil {
 		return nil, err
 	}
-	out, err := r.Run(ctx, Command{Args: script(readScript, name, strconv.Itoa(maxFile+1)), Secret: true, Limit: maxFile + 1})
+	out, err := r.Run(ctx, Command{Args: script(readScript, name, strconv.Itoa(MaxFileSize+1)), Secret: true, Limit: MaxFileSize + 1})
 	if err != nil {
 		return nil, fileError(r, "read", name, out, err)
 	}
-	if len(out.Stdout) > maxFile {
+	if len(out.Stdout) > MaxFileSize {
 		return nil, tooBig(r, name)
 	}
 	return []byte(out.Stdout), nil
 }
 
 func tooBig(h interface{ Name() string }, name string) error {
-	return fmt.Errorf("%s: %w", h.Name(), &fs.PathError{Op: "read", Path: name, Err: fmt.Errorf("larger than %d bytes", maxFile)})
+	return fmt.Errorf("%s: %w", h.Name(), &fs.PathError{Op: "read", Path: name, Err: fmt.Errorf("larger than %d bytes", MaxFileSize)})
 }
 
 func stat(ctx context.Context, r runner, name string) (Info, error) {
-	if err := checkPath(r, "stat", name); err != nil {
+	if err := CheckPath(r, "stat", name); err != nil {
 		return Info{}, err
 	}
 	out, err := r.Run(ctx, Command{Args: script(statScript, name)})
@@ -187,7 +188,7 @@ func octal(m fs.FileMode) string {
 }
 
 func writeFile(ctx context.Context, r runner, name string, data io.Reader, size int64, mode fs.FileMode) error {
-	if err := checkPath(r, "write", name); err != nil {
+	if err := CheckPath(r, "write", name); err != nil {
 		return err
 	}
 	out, err := r.Run(ctx, Command{Args: script(writeScript, name, path.Dir(name), octal(mode), strconv.FormatInt(size, 10)), Stdin: data})
@@ -198,7 +199,7 @@ func writeFile(ctx context.Context, r runner, name string, data io.Reader, size 
 }
 
 func remove(ctx context.Context, r runner, name string) error {
-	if err := checkPath(r, "remove", name); err != nil {
+	if err := CheckPath(r, "remove", name); err != nil {
 		return err
 	}
 	if out, err := r.Run(ctx, Command{Args: script(removeScript, name)}); err != nil {

@@ -2,8 +2,8 @@
 // files.
 //
 // SSH is a machine that is reached over SSH. It needs nothing there but a POSIX
-// shell and coreutils: no SFTP server, no agent. Fake is a machine in memory,
-// for tests. Both pass the same contract test. RunUnit runs long commands as
+// shell and coreutils: no SFTP server, no agent. Agent speeds it up with a
+// long-running helper process. Package hosttest has a machine in memory. All pass the same contract test. RunUnit runs long commands as
 // units of systemd, which outlive the connection.
 package host
 

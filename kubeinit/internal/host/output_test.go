@@ -1,7 +1,6 @@
 package host
 
 import (
-	"errors"
 	"io/fs"
 	"strconv"
 	"strings"
@@ -74,39 +73,6 @@ func TestModesOfTheKernelAreUnderstood(t *testing.T) {
 		}
 		if want.IsRegular() && octal(want) != "0"+strconv.FormatUint(uint64(raw&0o7777), 8) && octal(want) != strconv.FormatUint(uint64(raw&0o7777), 8) {
 			t.Errorf("octal(%v) = %s", want, octal(want))
-		}
-	}
-}
-
-func TestFakeBreaksOnDemand(t *testing.T) {
-	f := NewFake("h")
-	f.Break(func(op, what string) error {
-		if op == "read" && what == "/etc/x" {
-			return ErrLost
-		}
-		return nil
-	})
-	if _, err := f.ReadFile(t.Context(), "/etc/x"); !errors.Is(err, ErrLost) {
-		t.Errorf("error %v, want ErrLost", err)
-	}
-	if _, err := f.ReadFile(t.Context(), "/etc/y"); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("error %v, want fs.ErrNotExist", err)
-	}
-	f.Break(nil)
-	if _, err := f.ReadFile(t.Context(), "/etc/x"); !errors.Is(err, fs.ErrNotExist) {
-		t.Errorf("error %v, want fs.ErrNotExist", err)
-	}
-}
-
-func TestFakePatterns(t *testing.T) {
-	for _, tt := range []struct {
-		pattern, text string
-		want          bool
-	}{
-		{"a b", "a b", true}, {"a b", "a b c", false}, {"a *", "a b c", true}, {"*c", "a b c", true}, {"a*b*c", "a b c", true}, {"a*d*c", "a b c", false}, {"ab*ba", "aba", false}, {"*", "", true},
-	} {
-		if got := matches(tt.pattern, tt.text); got != tt.want {
-			t.Errorf("matches(%q, %q) = %v", tt.pattern, tt.text, got)
 		}
 	}
 }

@@ -36,8 +36,8 @@ const maxCommand = 128<<10 - 1
 
 var envForm = regexp.MustCompile(`^[A-Za-z_][A-Za-z0-9_]*=`)
 
-// check refuses commands that no host could run as they are meant.
-func (c Command) check() error {
+// Validate refuses commands that no host could run as they are meant.
+func (c Command) Validate() error {
 	if len(c.Args) == 0 || c.Args[0] == "" {
 		return errors.New("a command without a program")
 	}
@@ -72,7 +72,7 @@ export PATH LC_ALL
 // line is the command line that a server gets for c. mark is the word of the
 // preamble.
 func (c Command) line(mark string, sudo bool) (string, error) {
-	if err := c.check(); err != nil {
+	if err := c.Validate(); err != nil {
 		return "", err
 	}
 	var b strings.Builder

@@ -25,10 +25,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
 
-func TestSSHKeepsTheContract(t *testing.T) {
-	contract(t, func(t *testing.T) (Host, string) { return open(t, newSite(t).config()), t.TempDir() + "/own" })
-}
-
 func TestUnknownHostKeyIsRefusedWithTheCure(t *testing.T) {
 	s := newSite(t)
 	c := s.config()
@@ -530,7 +526,7 @@ func TestWaitingForASessionEndsWithTheContext(t *testing.T) {
 	var wg sync.WaitGroup
 	for range maxSessions {
 		wg.Go(func() {
-			_, _ = h.Run(stop, Command{Args: []string{"sh", "-c", waitScript}, Output: func(string) { running <- struct{}{} }})
+			_, _ = h.Run(stop, Command{Args: []string{"sh", "-c", WaitScript}, Output: func(string) { running <- struct{}{} }})
 		})
 	}
 	for range maxSessions {
@@ -669,7 +665,7 @@ func TestNoGoroutineIsLeft(t *testing.T) {
 			s.server.drop()
 		}
 		ctx, cancel := context.WithCancel(t.Context())
-		_, _ = h.Run(ctx, Command{Args: []string{"sh", "-c", waitScript}, Output: func(string) { cancel() }})
+		_, _ = h.Run(ctx, Command{Args: []string{"sh", "-c", WaitScript}, Output: func(string) { cancel() }})
 	})
 	deadline := time.Now().Add(20 * time.Second)
 	tick := time.NewTicker(10 * time.Millisecond)

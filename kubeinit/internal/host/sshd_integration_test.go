@@ -92,10 +92,6 @@ func waitFor(t *testing.T, address string) {
 	}
 }
 
-func TestRealServerKeepsTheContract(t *testing.T) {
-	contract(t, func(t *testing.T) (Host, string) { return open(t, newSSHD(t, "")), t.TempDir() + "/own" })
-}
-
 func TestRealServerEndsCancelledCommands(t *testing.T) {
 	h := open(t, newSSHD(t, ""))
 	ctx, cancel := context.WithCancel(t.Context())
@@ -178,3 +174,6 @@ func TestRealServersKeyIsChecked(t *testing.T) {
 		t.Errorf("after %s: %v", key.Cure, err)
 	}
 }
+
+// OpenSSHD returns a host behind a real sshd, and a directory on it.
+func OpenSSHD(t *testing.T) (Host, string) { return open(t, newSSHD(t, "")), t.TempDir() + "/own" }

@@ -1,7 +1,6 @@
 package host
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -35,11 +34,8 @@ func RunUnit(ctx context.Context, h Host, unit string, c Command) (Output, error
 	if !unitForm.MatchString(unit) {
 		return Output{}, fmt.Errorf("%s: unit %q: want letters, digits, \"-\", \"_\" and \".\"", h.Name(), unit)
 	}
-	if err := c.check(); err != nil {
+	if err := c.Validate(); err != nil {
 		return Output{}, fmt.Errorf("%s: %w", h.Name(), err)
-	}
-	if f, ok := h.(*Fake); ok {
-		return f.runUnit(ctx, unit, c)
 	}
 	if r, ok := h.(unitRunner); ok {
 		return r.RunUnit(ctx, unit, c)
@@ -48,9 +44,14 @@ func RunUnit(ctx context.Context, h Host, unit string, c Command) (Output, error
 	return u.run(ctx)
 }
 
-// unitRunner is a host that runs units in a way of its own.
+// unitRunner is a host that runs units without systemd.
 type unitRunner interface {
 	RunUnit(ctx context.Context, unit string, c Command) (Output, error)
+}
+
+// unitStopper is a host that stops units without systemd.
+type unitStopper interface {
+	StopUnit(ctx context.Context, unit string) error
 }
 
 // StopUnit ends a unit and all its processes, and removes its files. It is no
@@ -59,8 +60,8 @@ func StopUnit(ctx context.Context, h Host, unit string) error {
 	if !unitForm.MatchString(unit) {
 		return fmt.Errorf("%s: unit %q: want letters, digits, \"-\", \"_\" and \".\"", h.Name(), unit)
 	}
-	if f, ok := h.(*Fake); ok {
-		return f.stopUnit(unit)
+	if s, ok := h.(unitStopper); ok {
+		return s.StopUnit(ctx, unit)
 	}
 	u := &unitRun{h: h, name: unit, dir: UnitDir}
 	return u.stop(ctx)
@@ -296,88 +297,4 @@ func Sleep(ctx context.Context, d time.Duration) error {
 	case <-ctx.Done():
 		return context.Cause(ctx)
 	}
-}
-
-// fakeUnit is a unit of a Fake.
-type fakeUnit struct {
-	program string
-	stop    context.CancelFunc
-	done    chan struct{} // closed when result is there
-	result  Result
-}
-
-// runUnit is RunUnit on a Fake. The scripted command runs on when ctx ends.
-func (f *Fake) runUnit(ctx context.Context, unit string, c Command) (Output, error) {
-	u, err := f.unit(ctx, unit, c)
-	if err != nil {
-		return Output{}, err
-	}
-	select {
-	case <-u.done:
-	case <-ctx.Done():
-		return Output{}, fmt.Errorf("%s: unit kubeinit-%s goes on without us: %w", f.name, unit, context.Cause(ctx))
-	}
-	f.mu.Lock()
-	if f.units[unit] == u {
-		delete(f.units, unit)
-	}
-	f.mu.Unlock()
-	r := u.result
-	r.Stdout, r.Stderr = r.Stdout+r.Stderr, ""
-	return f.result(ctx, c, r)
-}
-
-// unit returns the unit that runs c, or starts it.
-func (f *Fake) unit(ctx context.Context, unit string, c Command) (*fakeUnit, error) {
-	if err := f.begin(ctx, "run", strings.Join(c.Args, " ")); err != nil {
-		return nil, err
-	}
-	program := (&unitRun{name: unit, dir: UnitDir, c: c}).program()
-	f.mu.Lock()
-	old := f.units[unit]
-	f.mu.Unlock()
-	if old != nil {
-		running := true
-		select {
-		case <-old.done:
-			running = false
-		default:
-		}
-		switch {
-		case running && old.program != program:
-			return nil, fmt.Errorf("%s: unit kubeinit-%s: %w", f.name, unit, ErrUnitBusy)
-		case old.program == program && (running || old.result.Code == 0 && old.result.Err == nil):
-			return old, nil
-		}
-	}
-	var stdin bytes.Buffer
-	if c.Stdin != nil {
-		if _, err := stdin.ReadFrom(c.Stdin); err != nil {
-			return nil, fmt.Errorf("unit kubeinit-%s: standard input: %w", unit, err)
-		}
-	}
-	own, stop := context.WithCancel(context.WithoutCancel(ctx))
-	u := &fakeUnit{program: program, stop: stop, done: make(chan struct{})}
-	f.mu.Lock()
-	f.units[unit] = u
-	f.mu.Unlock()
-	run := f.script(c)
-	go func() { // ends with the script, which StopUnit can end
-		defer close(u.done)
-		defer stop()
-		u.result = run(own, Call{Host: f, Args: c.Args, Env: c.Env, Stdin: stdin.String()})
-	}()
-	return u, nil
-}
-
-func (f *Fake) stopUnit(unit string) error {
-	f.mu.Lock()
-	u := f.units[unit]
-	delete(f.units, unit)
-	f.mu.Unlock()
-	if u != nil {
-		u.stop()
-		<-u.done
-	}
-	return nil
 }

@@ -6,7 +6,6 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
-	"sync"
 	"testing"
 	"time"
 )
@@ -232,66 +231,5 @@ func TestUnitsOutputIsFetchedInChunks(t *testing.T) {
 	out, err := s.run(s.h, c).run(t.Context())
 	if err != nil || out.Stdout != strings.Repeat("x", 900000) {
 		t.Errorf("%d bytes, %v; want 900000", len(out.Stdout), err)
-	}
-}
-
-func TestUnitNamesAreChecked(t *testing.T) {
-	f := NewFake("h")
-	for _, name := range []string{"", "a/b", "../x", "a b", "-x", "a$b", strings.Repeat("x", 101)} {
-		if _, err := RunUnit(t.Context(), f, name, Command{Args: []string{"true"}}); err == nil {
-			t.Errorf("unit %q was run", name)
-		}
-		if err := StopUnit(t.Context(), f, name); err == nil {
-			t.Errorf("unit %q was stopped", name)
-		}
-	}
-}
-
-func TestFakeRunsUnits(t *testing.T) {
-	f := NewFake("h")
-	began, gate := make(chan struct{}), make(chan struct{})
-	f.On("kubeadm init", func(ctx context.Context, c Call) Result {
-		close(began)
-		select {
-		case <-gate:
-		case <-ctx.Done():
-			return Result{Code: 143}
-		}
-		return Result{Stdout: "in " + c.Stdin, Stderr: "warning\n"}
-	})
-	f.On("kubeadm join", func(context.Context, Call) Result { return Result{Stdout: "no\n", Code: 1} })
-	c := Command{Args: []string{"kubeadm", "init"}, Stdin: strings.NewReader("token\n")}
-	ctx, cancel := context.WithCancel(t.Context())
-	cancel()
-	if _, err := RunUnit(ctx, f, "init", c); !errors.Is(err, context.Canceled) {
-		t.Fatalf("error %v, want context.Canceled", err)
-	}
-	ctx, cancel = context.WithCancel(t.Context())
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		if _, err := RunUnit(ctx, f, "init", c); !errors.Is(err, context.Canceled) {
-			t.Errorf("error %v, want context.Canceled", err)
-		}
-	})
-	<-began
-	cancel()
-	wg.Wait()
-	if _, err := RunUnit(t.Context(), f, "init", Command{Args: []string{"other"}}); !errors.Is(err, ErrUnitBusy) {
-		t.Errorf("error %v, want ErrUnitBusy", err)
-	}
-	close(gate)
-	out, err := RunUnit(t.Context(), f, "init", c)
-	if err != nil || out.Stdout != "in token\nwarning\n" {
-		t.Errorf("output %q, %v", out.Stdout, err)
-	}
-	if calls := f.Calls(); len(calls) != 1 {
-		t.Errorf("calls %q, want the one that was followed again", calls)
-	}
-	_, err = RunUnit(t.Context(), f, "join", Command{Args: []string{"kubeadm", "join"}})
-	if exit, ok := errors.AsType[*ExitError](err); !ok || exit.Code != 1 {
-		t.Errorf("error %v, want exit status 1", err)
-	}
-	if err := StopUnit(t.Context(), f, "none"); err != nil {
-		t.Error(err)
 	}
 }

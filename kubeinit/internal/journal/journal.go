@@ -222,7 +222,7 @@ func (l *Log) append(ctx context.Context, entries ...Entry) error {
 		return cli.Hint(fmt.Errorf("%s: journal %s is full", l.h.Name(), File), "kubeinit reset "+l.h.Name())
 	}
 	done := false
-	if h, ok := l.h.(*host.Hands); ok {
+	if h, ok := l.h.(*host.Agent); ok {
 		done, err = h.Append(ctx, File, data)
 	}
 	if !done {

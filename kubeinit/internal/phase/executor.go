@@ -162,7 +162,7 @@ func (a *attempt) try(ctx context.Context, h host.Host) error {
 	if err := a.step.Action.Apply(ctx, h, a.line); err != nil {
 		return fmt.Errorf("%s: %w", a.step.Action, err)
 	}
-	if err := a.step.Action.Prove(ctx, h); err != nil {
+	if err := a.step.Action.Verify(ctx, h); err != nil {
 		return fmt.Errorf("prove %s: %w", a.step.Action, err)
 	}
 	return nil

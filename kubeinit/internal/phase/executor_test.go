@@ -77,7 +77,7 @@ func (f files) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	return nil
 }
 
-func (f files) Prove(context.Context, host.Host) error {
+func (f files) Verify(context.Context, host.Host) error {
 	if f.proof != nil {
 		return f.proof()
 	}
@@ -643,5 +643,5 @@ func (custom) Observe(context.Context, host.Host) ([]phase.Change, error) {
 	return []phase.Change{{What: "x"}}, nil
 }
 func (custom) Apply(context.Context, host.Host, func(string)) error { return nil }
-func (custom) Prove(context.Context, host.Host) error               { return nil }
+func (custom) Verify(context.Context, host.Host) error              { return nil }
 func (c custom) Undo(context.Context, host.Host) error              { return c.undo() }

@@ -29,13 +29,13 @@ const (
 	Nodes   Name = "nodes"         // kubelets
 	PodNet  Name = "podnet"
 	Policy  Name = "policy"
-	Prove   Name = "prove"
+	Verify  Name = "prove"
 	Report  Name = "report"
 	Restore Name = "restore" // of etcd, which is no part of building
 )
 
 // Order lists all phases in their order.
-var Order = []Name{Connect, Mesh, Matrix, Decide, Prepare, Proxy, Init, JoinCP, Join, Backup, Planes, Nodes, PodNet, Policy, Prove, Report, Restore}
+var Order = []Name{Connect, Mesh, Matrix, Decide, Prepare, Proxy, Init, JoinCP, Join, Backup, Planes, Nodes, PodNet, Policy, Verify, Report, Restore}
 
 // Secret stands in a Change for a value that nobody is to see.
 const Secret = "(secret)"
@@ -75,8 +75,8 @@ type Action interface {
 	Observe(ctx context.Context, h host.Host) ([]Change, error)
 	// Apply is called if Observe returned something.
 	Apply(ctx context.Context, h host.Host, log func(line string)) error
-	// Prove is called after Apply and returns why it is not so.
-	Prove(ctx context.Context, h host.Host) error
+	// Verify is called after Apply and returns why it is not so.
+	Verify(ctx context.Context, h host.Host) error
 	// Undo puts back what was before Apply. It may be called after half an
 	// Apply, and twice.
 	Undo(ctx context.Context, h host.Host) error
@@ -94,7 +94,7 @@ type Step struct {
 	// name of a whole phase. Steps of one host that are ready are done in the order
 	// of the list.
 	Needs []string
-	// Retry is how often Apply and Prove are tried again.
+	// Retry is how often Apply and Verify are tried again.
 	Retry int
 	// UndoOnFailure has the step taken back if it fails, or if one fails that
 	// comes later on the same host in the same run. What was done by others stays,

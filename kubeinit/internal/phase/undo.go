@@ -126,7 +126,7 @@ func (k kept) Apply(context.Context, host.Host, func(string)) error {
 	return errors.New("nothing but the journal is known of this step")
 }
 
-func (k kept) Prove(context.Context, host.Host) error { return nil }
+func (k kept) Verify(context.Context, host.Host) error { return nil }
 
 // Undo puts back what the journal kept.
 func (k kept) Undo(ctx context.Context, _ host.Host) error {

@@ -9,6 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/apiproxy"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/haproxy"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
@@ -17,7 +18,7 @@ import (
 var loopback = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 
 // proxy makes the endpoint's name lead to an API server, before there is one.
-func (b *builder) proxy(h *inventory.Host) {
+func (b *Builder) proxy(h *inventory.Host) {
 	balancer := h.Is(inventory.LoadBalancer)
 	if !h.IsNode() && !balancer {
 		return
@@ -26,7 +27,7 @@ func (b *builder) proxy(h *inventory.Host) {
 	if b.in.Inventory.Cluster.Endpoint == inventory.EndpointHAProxy {
 		at = b.in.Inventory.With(inventory.LoadBalancer)[0].NodeIP
 	}
-	b.add(phase.Proxy, h.Name, "hosts", action.Hosts{
+	b.steps.Add(phase.Proxy, h.Name, "hosts", action.Hosts{
 		Mark:    "kubeinit " + b.in.Decisions.Cluster,
 		Entries: []action.HostsEntry{{Addr: at, Names: []string{b.in.Decisions.Endpoint.Name}}},
 	})
@@ -40,8 +41,8 @@ func (b *builder) proxy(h *inventory.Host) {
 
 // ownProxy runs kubeinit's proxy on a host; on a load balancer also for clients
 // in its LAN.
-func (b *builder) ownProxy(h *inventory.Host, balancer bool) {
-	add := func(name string, a phase.Action) { b.add(phase.Proxy, h.Name, name, a) }
+func (b *Builder) ownProxy(h *inventory.Host, balancer bool) {
+	add := func(name string, a phase.Action) { b.steps.Add(phase.Proxy, h.Name, name, a) }
 	p := b.in.Program
 	add("program", action.Upload{Path: p.Path(), SHA256: p.SHA256, Size: p.Size, Open: p.Open, Once: true})
 	c := apiproxy.Config{
@@ -68,7 +69,7 @@ func (b *builder) ownProxy(h *inventory.Host, balancer bool) {
 	}
 	add("apiproxy.json", config)
 	text, err := apiproxy.Unit(p.Path())
-	b.fault(err)
+	b.fail(err)
 	unit := action.File{Path: apiproxy.UnitFile, Content: []byte(text), Unit: apiproxy.UnitName}
 	add("apiproxy.service", unit)
 	// systemd makes this for units with a dynamic user.
@@ -86,10 +87,10 @@ func (b *builder) ownProxy(h *inventory.Host, balancer bool) {
 
 // learning has a node ask every minute which API servers there are beside those
 // of the inventory.
-func (b *builder) learning(h *inventory.Host, config action.File) {
-	add := func(name string, a phase.Action) { b.add(phase.Proxy, h.Name, name, a) }
+func (b *Builder) learning(h *inventory.Host, config action.File) {
+	add := func(name string, a phase.Action) { b.steps.Add(phase.Proxy, h.Name, name, a) }
 	service, timer, err := apiproxy.LearnUnits(b.in.Program.Path())
-	b.fault(err)
+	b.fail(err)
 	add("learned", action.Command{
 		Name: "file of learned API servers",
 		IsSo: []string{"test", "-e", apiproxy.LearnedFile},
@@ -110,40 +111,28 @@ func (b *builder) learning(h *inventory.Host, config action.File) {
 const haproxyUnit = "haproxy.service"
 
 // haproxy runs HAProxy on the load balancer.
-func (b *builder) haproxy(h *inventory.Host) {
+func (b *Builder) haproxy(h *inventory.Host) {
 	c := haproxy.Config{Listen: []netip.Addr{h.NodeIP}}
 	for _, cp := range b.controlPlanes() {
 		c.Servers = append(c.Servers, haproxy.Server{Name: cp.Name, Address: cp.NodeIP})
 	}
 	text, err := haproxy.Render(c)
-	b.fault(err)
+	b.fail(err)
 	file := action.File{Path: haproxy.File, Content: text, Judge: haproxy.Judge(), Unit: haproxyUnit}
-	b.add(phase.Proxy, h.Name, "program", action.Preinstalled(action.Program{Args: []string{"haproxy", "-v"}, Want: "HAProxy"}))
-	b.add(phase.Proxy, h.Name, "haproxy.cfg", file)
+	b.steps.Add(phase.Proxy, h.Name, "program", action.Preinstalled(action.Program{Args: []string{"haproxy", "-v"}, Want: "HAProxy"}))
+	b.steps.Add(phase.Proxy, h.Name, "haproxy.cfg", file)
 	// What HAProxy leaves when it stops, and the target that it wants.
-	const before = Dir + "/haproxy-before"
-	b.add(phase.Proxy, h.Name, "traces", action.Command{
+	const before = journal.Dir + "/haproxy-before"
+	b.steps.Add(phase.Proxy, h.Name, "traces", action.Command{
 		Name: "what HAProxy leaves",
 		IsSo: []string{"test", "-e", before},
 		Do:   [][]string{{"sh", "-c", "for u in haproxy.service network-online.target; do systemctl is-active --quiet $u && echo $u; done > " + before + "; true"}},
 		Back: [][]string{{"sh", "-c", "grep -q haproxy.service " + before + " || rm -f /run/haproxy.pid /run/haproxy-master.sock /var/lib/haproxy/dev/log; " +
 			"grep -q network-online.target " + before + " || systemctl stop network-online.target; rm -f " + before}},
 	})
-	b.add(phase.Proxy, h.Name, "haproxy", action.Unit{
+	b.steps.Add(phase.Proxy, h.Name, "haproxy", action.Unit{
 		Name: haproxyUnit, Files: []action.File{file}, Reloads: true, Enabled: action.Yes, Active: action.Yes,
 	})
-}
-
-// mesh checks that the gateways carry what the cluster needs.
-func (b *builder) mesh() {
-	for _, s := range b.in.Inventory.Sites {
-		if s.Mesh != inventory.MeshMeshd {
-			continue
-		}
-		for _, name := range s.Gateways {
-			b.add(phase.Mesh, name, "meshd", action.Preinstalled(action.Program{Args: []string{"meshd", "--version"}, Want: "meshd"}))
-		}
-	}
 }
 
 func needsOf(host string) []string {

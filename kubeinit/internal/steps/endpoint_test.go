@@ -7,6 +7,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/apiproxy"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
 func TestEveryProxyKnowsTheInventoryAndNodesLearnMore(t *testing.T) {
@@ -19,7 +20,7 @@ func TestEveryProxyKnowsTheInventoryAndNodesLearnMore(t *testing.T) {
 			continue
 		}
 		configs++
-		c, err := apiproxy.ParseConfig(s.Action.(*watched).Action.(action.File).Content)
+		c, err := apiproxy.ParseConfig(s.Action.(interface{ Unwrap() phase.Action }).Unwrap().(action.File).Content)
 		if err != nil || len(c.Upstreams) != 3 {
 			t.Errorf("%s: %d API servers, %v", s.Host, len(c.Upstreams), err)
 		}

@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
@@ -42,20 +43,20 @@ func engineImage(c *inventory.Cluster) string {
 }
 
 // networkPolicy adds the engine, or takes it away again.
-func (b *builder) networkPolicy(after string) {
+func (b *Builder) networkPolicy(after string) {
 	first := b.controlPlanes()[0].Name
 	if !b.in.Inventory.Cluster.NetworkPolicy {
-		b.add(phase.Policy, first, engine, &noEngine{b.access}, after)
+		b.steps.Add(phase.Policy, first, engine, &noEngine{b.api}, after)
 		return
 	}
 	for _, h := range b.in.Inventory.Nodes() {
-		b.add(phase.Prepare, h.Name, "nft_queue", queues())
+		b.steps.Add(phase.Prepare, h.Name, "nft_queue", checkNFQueue())
 	}
-	b.add(phase.Policy, first, engine, &daemons{objects{access: b.access, name: "engine of NetworkPolicies", text: engineObjects(engineImage(&b.in.Inventory.Cluster))}}, after)
+	b.steps.Add(phase.Policy, first, engine, &engineDaemonSet{objects{api: b.api, name: "engine of NetworkPolicies", text: engineObjects(engineImage(&b.in.Inventory.Cluster))}}, after)
 }
 
-// queues checks that the kernel can hand packets to the engine. nft loads the module.
-func queues() phase.Action {
+// checkNFQueue checks that the kernel can hand packets to the engine. nft loads the module.
+func checkNFQueue() phase.Action {
 	return action.Check{Name: "kernel with nft_queue", Look: func(ctx context.Context, h host.Host) error {
 		_, err := h.Run(ctx, host.Command{Args: []string{"modprobe", "--dry-run", "--quiet", "nft_queue"}})
 		if _, ran := errors.AsType[*host.ExitError](err); ran {
@@ -83,7 +84,7 @@ func engineObjects(image string) []byte {
 		return map[string]any{"name": name, "hostPath": map[string]any{"path": path, "type": "DirectoryOrCreate"}}
 	}
 	list := []string{"list", "watch"}
-	return object(map[string]any{"apiVersion": "v1", "kind": "List", "items": []any{
+	return kube.JSON(map[string]any{"apiVersion": "v1", "kind": "List", "items": []any{
 		named("ClusterRole", "rbac.authorization.k8s.io/v1", map[string]any{"rules": []any{
 			map[string]any{"apiGroups": []string{""}, "resources": []string{"pods", "namespaces"}, "verbs": list},
 			map[string]any{"apiGroups": []string{"networking.k8s.io"}, "resources": []string{"networkpolicies"}, "verbs": list},
@@ -118,16 +119,16 @@ func engineObjects(image string) []byte {
 // managedBy is the label of what kubeinit may take away again.
 const managedBy = "app.kubernetes.io/managed-by"
 
-// daemons are objects with the engine's pods, which have to run.
-type daemons struct{ objects }
+// engineDaemonSet are objects with the engine's pods, which have to run.
+type engineDaemonSet struct{ objects }
 
-// Prove waits until the engine runs on every node.
-func (d *daemons) Prove(ctx context.Context, h host.Host) error {
-	if err := d.objects.Prove(ctx, h); err != nil {
+// Verify waits until the engine runs on every node.
+func (d *engineDaemonSet) Verify(ctx context.Context, h host.Host) error {
+	if err := d.objects.Verify(ctx, h); err != nil {
 		return err
 	}
-	_, err := d.access.run(ctx, func() host.Command {
-		return kubectl("--request-timeout", "0", "-n", "kube-system", "rollout", "status", "daemonset/"+engine, "--timeout", "5m")
+	_, err := d.api.Run(ctx, func() host.Command {
+		return kube.Kubectl("--request-timeout", "0", "-n", "kube-system", "rollout", "status", "daemonset/"+engine, "--timeout", "5m")
 	})
 	if err != nil {
 		return cli.Hint(fmt.Errorf("NetworkPolicies are not enforced on every node yet: %w", err), "kubectl -n kube-system describe pods -l k8s-app="+engine)
@@ -136,15 +137,15 @@ func (d *daemons) Prove(ctx context.Context, h host.Host) error {
 }
 
 // noEngine is the absence of an engine that kubeinit has installed.
-type noEngine struct{ access *access }
+type noEngine struct{ api *kube.Client }
 
 // String names it.
 func (*noEngine) String() string { return "no engine of NetworkPolicies" }
 
 // Observe looks whether there is one.
 func (n *noEngine) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
-	out, err := n.access.ask(ctx, "-n", "kube-system", "get", "daemonset", "-l", managedBy+"=kubeinit", "--field-selector", "metadata.name="+engine, "-o", "name")
-	if errors.Is(err, errNoCluster) || err == nil && strings.TrimSpace(out) == "" {
+	out, err := n.api.Kubectl(ctx, "-n", "kube-system", "get", "daemonset", "-l", managedBy+"=kubeinit", "--field-selector", "metadata.name="+engine, "-o", "name")
+	if errors.Is(err, kube.ErrNoCluster) || err == nil && strings.TrimSpace(out) == "" {
 		return nil, nil
 	}
 	return []phase.Change{{What: "engine of NetworkPolicies", From: "enforces them", To: "removed"}}, err
@@ -156,15 +157,15 @@ func (n *noEngine) Apply(ctx context.Context, _ host.Host, _ func(string)) error
 		return err
 	}
 	for _, what := range []string{"daemonset", "serviceaccount", "clusterrolebinding", "clusterrole"} {
-		if _, err := n.access.ask(ctx, "-n", "kube-system", "delete", what, engine, "--ignore-not-found"); err != nil {
+		if _, err := n.api.Kubectl(ctx, "-n", "kube-system", "delete", what, engine, "--ignore-not-found"); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// Prove looks again.
-func (n *noEngine) Prove(ctx context.Context, h host.Host) error { return action.Prove(ctx, h, n) }
+// Verify looks again.
+func (n *noEngine) Verify(ctx context.Context, h host.Host) error { return action.Verify(ctx, h, n) }
 
 // Undo has nothing to do: it goes with the cluster.
 func (*noEngine) Undo(context.Context, host.Host) error { return nil }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/podnet"
 )
 
@@ -175,7 +176,7 @@ func (l policyLab) nodeFiles() map[string]string {
 		}
 		l.must(json.Unmarshal(f.Data, &list))
 		list.Plugins[0]["cniVersion"], list.Plugins[0]["name"] = list.CNIVersion, list.Name
-		out["/bridge.json"] = string(object(list.Plugins[0]))
+		out["/bridge.json"] = string(kube.JSON(list.Plugins[0]))
 	}
 	return out
 }

@@ -15,9 +15,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/plaintext"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/encryption"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
@@ -30,7 +32,7 @@ const maxOptionFile = 1 << 20
 // name on every control plane before its API server starts. A file is named after its
 // content: API servers read most of them only when they start, and another name is
 // another flag.
-func (b *builder) options() {
+func (b *Builder) options() {
 	k := b.in.Inventory.Cluster
 	files, contents := map[string]string{}, map[string][]byte{}
 	for _, name := range slices.Sorted(maps.Keys(k.APIServer)) {
@@ -40,7 +42,7 @@ func (b *builder) options() {
 		}
 		text, err := plaintext.ReadFile(from, maxOptionFile)
 		if err != nil {
-			b.fault(cli.Hint(fmt.Errorf("cluster.apiServer.%s: %s: %w", name, from, err), "name a file that is there; a path that is not absolute begins beside the inventory"))
+			b.fail(cli.Hint(fmt.Errorf("cluster.apiServer.%s: %s: %w", name, from, err), "name a file that is there; a path that is not absolute begins beside the inventory"))
 			continue
 		}
 		files[name] = fmt.Sprintf("%s/%s-%.8x", kubeadm.OptionDir, name, sha256.Sum256(text))
@@ -48,14 +50,13 @@ func (b *builder) options() {
 	}
 	b.cluster.APIServer, b.cluster.Kubelet = kubeadm.Flags(k.APIServer, files), k.Kubelet
 	b.encryption()
-	b.access.cluster = b.cluster
 	for _, h := range b.in.Inventory.With(inventory.ControlPlane) {
 		for _, file := range slices.Sorted(maps.Keys(contents)) {
-			b.add(phase.Decide, h.Name, path.Base(file), action.File{Path: file, Content: contents[file], Secret: true}, needsOf(h.Name)...)
+			b.steps.Add(phase.Decide, h.Name, path.Base(file), action.File{Path: file, Content: contents[file], Secret: true}, needsOf(h.Name)...)
 		}
 		if k.APIServer["audit-policy-file"] != nil {
 			dir := path.Dir(inventory.AuditLog)
-			b.add(phase.Decide, h.Name, "audit", action.Command{
+			b.steps.Add(phase.Decide, h.Name, "audit", action.Command{
 				Name: "directory of the audit log",
 				IsSo: []string{"test", "-d", dir},
 				Do:   [][]string{{"install", "-d", "-m", "0700", dir}},
@@ -65,28 +66,28 @@ func (b *builder) options() {
 	}
 }
 
-// settleOptions brings what runs to the options that the inventory has now, one host
+// reconfigureOptions brings what runs to the options that the inventory has now, one host
 // after another, each when the one before is ready. It returns the last step on a control
 // plane's own programs.
-func (b *builder) settleOptions(last string) string {
+func (b *Builder) reconfigureOptions(last string) string {
 	first := b.controlPlanes()[0].Name
 	for _, h := range b.controlPlanes() {
 		for _, of := range []kubeadm.Component{kubeadm.APIServer, kubeadm.ControllerManager} {
-			last = b.add(phase.Policy, h.Name, "options-"+string(of), &podOptions{access: b.access, of: h, component: of}, last)
+			last = b.steps.Add(phase.Policy, h.Name, "options-"+string(of), &podOptions{api: b.api, cluster: b.cluster, of: h, component: of}, last)
 		}
 	}
 	if k := b.in.Inventory.Cluster; k.EncryptSecrets { // every API server knows the key by now
-		last = b.add(phase.Policy, first, "encrypted", &encrypted{&rings{access: b.access, inv: b.in.Inventory}}, last)
+		last = b.steps.Add(phase.Policy, first, "encrypted", encryption.NewRings(b.api, b.in.Inventory, b.in.Random).Rewrite(), last)
 	}
-	kubelets := b.add(phase.Policy, first, "options-kubelets", &configMap{
-		access: b.access, name: "kubelet-config", key: "kubelet", amend: b.cluster.AmendKubelet,
+	kubelets := b.steps.Add(phase.Policy, first, "options-kubelets", &configMap{
+		api: b.api, name: "kubelet-config", key: "kubelet", amend: b.cluster.AmendKubelet,
 	}, last)
 	turn := newQueue()
 	for _, h := range b.in.Inventory.Nodes() { // one that does not join keeps no other from it
-		b.add(phase.Policy, h.Name, "options-kubelet", &kubeletOptions{cluster: b.cluster, turn: turn}, kubelets, b.joined(h))
+		b.steps.Add(phase.Policy, h.Name, "options-kubelet", &kubeletOptions{cluster: b.cluster, queue: turn}, kubelets, b.joined(h))
 	}
-	b.add(phase.Policy, first, "options-kube-proxy", &configMap{
-		access: b.access, name: "kube-proxy", key: "config.conf", amend: b.cluster.AmendProxy, daemons: "kube-proxy",
+	b.steps.Add(phase.Policy, first, "options-kube-proxy", &configMap{
+		api: b.api, name: "kube-proxy", key: "config.conf", amend: b.cluster.AmendProxy, daemons: "kube-proxy",
 	}, last)
 	return last
 }
@@ -101,8 +102,9 @@ func changesOf(diffs []kubeadm.Difference) []phase.Change {
 
 // podOptions are the flags of a part of the control plane that runs.
 type podOptions struct {
-	access    *access
+	api       *kube.Client
 	of        *inventory.Host
+	cluster   kubeadm.Cluster
 	component kubeadm.Component
 }
 
@@ -110,7 +112,7 @@ type podOptions struct {
 func (o *podOptions) String() string { return "flags of " + string(o.component) }
 
 func (o *podOptions) manifest() string {
-	return path.Join(kubernetesDir, "manifests", string(o.component)+".yaml")
+	return path.Join(kube.Dir, "manifests", string(o.component)+".yaml")
 }
 
 // Observe reads the manifest. A control plane that joins in this run gets its own from
@@ -123,7 +125,7 @@ func (o *podOptions) Observe(ctx context.Context, h host.Host) ([]phase.Change, 
 	if err != nil {
 		return nil, err
 	}
-	_, _, diffs, err := o.access.cluster.AmendPod(o.component, text)
+	_, _, diffs, err := o.cluster.AmendPod(o.component, text)
 	return changesOf(diffs), err
 }
 
@@ -140,42 +142,35 @@ func (o *podOptions) Apply(ctx context.Context, h host.Host, log func(string)) e
 	if err != nil {
 		return err
 	}
-	text, command, _, err := o.access.cluster.AmendPod(o.component, old)
+	text, command, _, err := o.cluster.AmendPod(o.component, old)
 	if err != nil {
 		return err
 	}
-	r := newRenewal(o.access, log)
-	r.wait = optionWait
-	if err := r.healthy(ctx); err != nil {
+	if err := o.api.CheckEtcd(ctx); err != nil {
 		return err
 	}
 	if err := o.replace(ctx, h, text); err != nil {
 		return err
 	}
-	err = r.until(ctx, func() error { return runsAs(ctx, h, command) })
+	err = kube.Poll(ctx, optionWait, func() error { return runsAs(ctx, h, command) })
 	if err == nil {
-		err = r.ready(ctx, o.of, h)
+		err = kube.WaitReady(ctx, optionWait, o.of, h)
 	}
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
-	said := lastWords(ctx, h, string(o.component))
+	said := lastLogLine(ctx, h, string(o.component))
 	log(o.String() + " are put back")
 	if back := o.replace(ctx, h, old); back != nil {
 		return errors.Join(err, back)
 	}
-	return cli.Hint(fmt.Errorf("%s does not run with its new flags, and has the old ones again: %s: %w", o.component, said, r.readyAgain(ctx, o.of, h, err)),
+	return cli.Hint(fmt.Errorf("%s does not run with its new flags, and has the old ones again: %s: %w", o.component, said, errors.Join(err, kube.WaitReady(ctx, optionWait, o.of, h))),
 		"correct cluster.apiServer in the inventory, then apply")
-}
-
-// readyAgain waits for an API server that got back what it had, and returns why that was.
-func (r *renewal) readyAgain(ctx context.Context, of *inventory.Host, h host.Host, why error) error {
-	return errors.Join(why, r.ready(ctx, of, h))
 }
 
 // replace puts a manifest in its place as a whole: the kubelet reads the directory.
 func (o *podOptions) replace(ctx context.Context, h host.Host, text []byte) error {
-	fresh := path.Join(kubernetesDir, "kubeinit-"+string(o.component)+"-new.yaml")
+	fresh := path.Join(kube.Dir, "kubeinit-"+string(o.component)+"-new.yaml")
 	if err := h.WriteFile(ctx, fresh, text, 0o600); err != nil {
 		return err
 	}
@@ -193,8 +188,8 @@ func runsAs(ctx context.Context, h host.Host, command []string) error {
 	return err
 }
 
-// lastWords are the last line that a pod of the control plane has written.
-func lastWords(ctx context.Context, h host.Host, pod string) string {
+// lastLogLine are the last line that a pod of the control plane has written.
+func lastLogLine(ctx context.Context, h host.Host, pod string) string {
 	const script = `f=$(ls -t /var/log/pods/kube-system_"$1"-*/*/*.log | head -n 1) && tail -n 1 "$f" | cut -d ' ' -f 4-`
 	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", script, "kubeinit-last-words", pod}})
 	if text := strings.TrimSpace(out.Stdout); err == nil && text != "" {
@@ -203,8 +198,21 @@ func lastWords(ctx context.Context, h host.Host, pod string) string {
 	return "it says nothing"
 }
 
-// Prove looks again.
-func (o *podOptions) Prove(ctx context.Context, h host.Host) error { return action.Prove(ctx, h, o) }
+// Verify looks again.
+func (o *podOptions) Verify(ctx context.Context, h host.Host) error { return action.Verify(ctx, h, o) }
 
 // Undo has nothing to do: it goes with the cluster.
 func (*podOptions) Undo(context.Context, host.Host) error { return nil }
+
+// encryption are the steps of Secrets that are encrypted. The files lie there before API
+// servers start.
+func (b *Builder) encryption() {
+	if !b.in.Inventory.Cluster.EncryptSecrets {
+		return
+	}
+	r := encryption.NewRings(b.api, b.in.Inventory, b.in.Random)
+	for _, h := range b.in.Inventory.With(inventory.ControlPlane) {
+		b.steps.Add(phase.Decide, h.Name, "encryption", r.Install(), needsOf(h.Name)...)
+	}
+	b.cluster.Encryption = encryption.File
+}

@@ -8,8 +8,10 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube/kubetest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
@@ -21,7 +23,7 @@ func TestFilesOfOptionsLieOnControlPlanes(t *testing.T) {
 		t.Fatal(err)
 	}
 	in := newInput(t, func(i *inventory.Inventory) { i.Cluster.APIServer = inventory.Options{"audit-policy-file": file} })
-	b, err := newBuilder(in)
+	b, err := NewBuilder(in)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -35,7 +37,7 @@ func TestFilesOfOptionsLieOnControlPlanes(t *testing.T) {
 	if got := strings.Join(hosts, " "); got != "master01 master02 master03" {
 		t.Errorf("the policy lies on %q", got)
 	}
-	text, err := b.access.config(b.node(in.Inventory.Host("master01")))
+	text, err := b.initialise().config(b.node(in.Inventory.Host("master01")))
 	if err != nil || !strings.Contains(string(text), "value: "+kubeadm.OptionDir+"/audit-policy-file-") {
 		t.Errorf("%v, init gets\n%s", err, text)
 	}
@@ -48,29 +50,29 @@ func TestFilesOfOptionsLieOnControlPlanes(t *testing.T) {
 const podOfAPI = "spec:\n  containers:\n  - command:\n    - kube-apiserver\n    - --secure-port=6443\n"
 
 // apiOptions are those of an API server of which some run.
-func apiOptions(t *testing.T, runs string) (*host.Fake, *podOptions) {
+func apiOptions(t *testing.T, runs string) (*hosttest.Fake, *podOptions) {
 	t.Helper()
-	f := newPlane(t, "master01")
+	f := kubetest.NewPlane(t, "master01")
 	if err := f.WriteFile(t.Context(), "/etc/kubernetes/manifests/kube-apiserver.yaml", []byte(podOfAPI), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	f.OnOutput("kubectl *", "")
-	f.On("mv -f *", func(ctx context.Context, c host.Call) host.Result {
+	f.On("mv -f *", func(ctx context.Context, c hosttest.Call) hosttest.Result {
 		text, err := c.Host.ReadFile(ctx, c.Args[2])
 		if err == nil {
 			err = c.Host.WriteFile(ctx, c.Args[3], text, 0o600)
 		}
-		return host.Result{Err: err}
+		return hosttest.Result{Err: err}
 	})
-	f.On("sh -c * kubeinit-runs-as", func(_ context.Context, c host.Call) host.Result {
+	f.On("sh -c * kubeinit-runs-as", func(_ context.Context, c hosttest.Call) hosttest.Result {
 		if strings.Contains(c.Stdin, runs) {
-			return host.Result{}
+			return hosttest.Result{}
 		}
-		return host.Result{Code: 1}
+		return hosttest.Result{Code: 1}
 	})
 	f.OnOutput("sh -c * kubeinit-last-words *", `Error: invalid argument "x" for "--event-ttl" flag`)
-	a := &access{planes: []host.Host{f}, cluster: kubeadm.Cluster{APIServer: []kubeadm.Flag{{Name: "event-ttl", Value: "2h"}}}}
-	return f, &podOptions{access: a, of: mustInventory(t).Host("master01"), component: kubeadm.APIServer}
+	a := kube.NewClient(kubetest.Planes(f))
+	return f, &podOptions{api: a, cluster: kubeadm.Cluster{APIServer: []kubeadm.Flag{{Name: "event-ttl", Value: "2h"}}}, of: kubetest.Inventory(t).Host("master01"), component: kubeadm.APIServer}
 }
 
 func TestAPIServerThatDoesNotStartGetsItsOldFlags(t *testing.T) {
@@ -81,7 +83,7 @@ func TestAPIServerThatDoesNotStartGetsItsOldFlags(t *testing.T) {
 			if err != nil || len(changes) != 2 || changes[0] != (phase.Change{What: "kube-apiserver event-ttl", To: "2h"}) {
 				t.Errorf("%v, %v", changes, err)
 			}
-			err = o.Apply(withIntent(t), f, func(string) {})
+			err = o.Apply(kubetest.WithIntent(t), f, func(string) {})
 			if (err == nil) != (want == "") || err != nil && !strings.Contains(err.Error(), want) {
 				t.Errorf("%q runs: %v", runs, err)
 			}
@@ -98,20 +100,20 @@ func TestKubeletThatDoesNotStartGetsItsOldConfiguration(t *testing.T) {
 		const old = "kind: KubeletConfiguration\nmaxPods: 110\n"
 		turn := newQueue()
 		for _, name := range []string{"node01", "node02"} {
-			f := host.NewFake(name)
+			f := hosttest.NewFake(name)
 			if err := f.WriteFile(t.Context(), kubeletConfig, []byte(old), 0o644); err != nil {
 				t.Fatal(err)
 			}
 			f.OnOutput("systemctl restart kubelet.service", "")
 			f.OnOutput("journalctl *", "E1220 run.go:72] \"command failed\" err=\"maxPods is odd\"\n")
-			f.On("sh -c * kubeinit-listen 10248", func(ctx context.Context, c host.Call) host.Result {
+			f.On("sh -c * kubeinit-listen 10248", func(ctx context.Context, c hosttest.Call) hosttest.Result {
 				if text, err := c.Host.ReadFile(ctx, kubeletConfig); err != nil || string(text) != old {
-					return host.Result{Code: 1}
+					return hosttest.Result{Code: 1}
 				}
-				return host.Result{}
+				return hosttest.Result{}
 			})
-			k := &kubeletOptions{cluster: kubeadm.Cluster{Kubelet: inventory.Options{"maxPods": 111}}, turn: turn}
-			err := k.Apply(withIntent(t), f, func(string) {})
+			k := &kubeletOptions{cluster: kubeadm.Cluster{Kubelet: inventory.Options{"maxPods": 111}}, queue: turn}
+			err := k.Apply(kubetest.WithIntent(t), f, func(string) {})
 			if want := map[string]string{"node01": "maxPods is odd", "node02": "because node01"}[name]; err == nil || !strings.Contains(err.Error(), want) {
 				t.Errorf("%s: %v, want %q", name, err, want)
 			}

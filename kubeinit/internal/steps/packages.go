@@ -12,24 +12,24 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// programs are those of Kubernetes, which every node has.
-var programs = []string{"kubeadm", "kubelet", "kubectl"}
+// Programs are those of Kubernetes, which every node has.
+var Programs = []string{"kubeadm", "kubelet", "kubectl"}
 
 // packages has the programs of Kubernetes and the container runtime on a node:
 // installed by others, out of the bundle, or from the archives of apt.
-func (b *builder) packages(h *inventory.Host) {
+func (b *Builder) packages(h *inventory.Host) {
 	switch b.in.Inventory.Cluster.Source {
 	case inventory.SourceBundle:
 		b.fromBundle(h)
 	case inventory.SourceAPT:
 		b.fromAPT(h)
 	default:
-		b.add(phase.Prepare, h.Name, "programs", installed(fmt.Sprintf("v1.%d.", b.cluster.Version.Minor), programs...))
+		b.steps.Add(phase.Prepare, h.Name, "programs", Installed(fmt.Sprintf("v1.%d.", b.cluster.Version.Minor), Programs...))
 	}
 }
 
-// installed checks that programs of Kubernetes are there in a version.
-func installed(version string, names ...string) action.Check {
+// Installed checks that programs of Kubernetes are there in a version.
+func Installed(version string, names ...string) action.Check {
 	arguments := map[string][]string{
 		"kubeadm": {"kubeadm", "version", "-o", "short"},
 		"kubelet": {"kubelet", "--version"},
@@ -44,23 +44,23 @@ func installed(version string, names ...string) action.Check {
 
 // fromAPT installs packages of the decided version, whatever their build, and
 // holds them. containerd comes along where there is none.
-func (b *builder) fromAPT(h *inventory.Host) {
+func (b *Builder) fromAPT(h *inventory.Host) {
 	versions := map[string]string{}
-	for _, name := range programs {
+	for _, name := range Programs {
 		versions[name] = strings.TrimPrefix(b.cluster.Version.String(), "v") + "-*"
 	}
 	if b.in.NoContainerd[h.Name] {
 		versions["containerd"] = "*"
 	}
-	b.add(phase.Prepare, h.Name, "packages", action.Verified{
-		Action: action.Packages{Versions: versions}, Check: installed(b.cluster.Version.String(), programs...),
+	b.steps.Add(phase.Prepare, h.Name, "packages", action.Verified{
+		Action: action.Packages{Versions: versions}, Check: Installed(b.cluster.Version.String(), Programs...),
 	})
 }
 
 // Where the files of a bundle go on a host, and where others put the same.
 const (
 	kubernetesBin = "/usr/bin" // the unit of the kubelet names it
-	runtimeBin    = "/usr/local/bin"
+	RuntimeBin    = "/usr/local/bin"
 	pluginBin     = "/opt/cni/bin"
 	kubeletUnit   = "/usr/lib/systemd/system/" + bundle.KubeletUnit
 	runtimeUnit   = "/usr/local/lib/systemd/system/" + bundle.ContainerdUnit
@@ -72,7 +72,7 @@ var (
 	unitDirs    = []string{"/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"}
 )
 
-func elsewhere(dirs []string, name string) []string {
+func pathsIn(dirs []string, name string) []string {
 	var all []string
 	for _, d := range dirs {
 		all = append(all, d+"/"+name)
@@ -82,58 +82,58 @@ func elsewhere(dirs []string, name string) []string {
 
 // fromBundle puts programs, plug-ins and units in their places. What runs containers
 // is left as it is where it is there.
-func (b *builder) fromBundle(h *inventory.Host) {
+func (b *Builder) fromBundle(h *inventory.Host) {
 	if b.in.Bundle.Kubernetes != b.cluster.Version.String() {
-		b.fault(fmt.Errorf("the bundle has Kubernetes %s, and the cluster has %s: kubeinit upgrade goes from one to the other", b.in.Bundle.Kubernetes, b.cluster.Version))
+		b.fail(fmt.Errorf("the bundle has Kubernetes %s, and the cluster has %s: kubeinit upgrade goes from one to the other", b.in.Bundle.Kubernetes, b.cluster.Version))
 		return
 	}
 	if debs := b.in.Bundle.Of(bundle.Deb); len(debs) > 0 {
 		var files []action.Upload
 		for _, f := range debs {
-			files = append(files, b.upload(f, action.DebDir+"/"+f.Name()))
+			files = append(files, b.Upload(f, action.DebDir+"/"+f.Name()))
 		}
-		b.add(phase.Prepare, h.Name, "debs", action.Debs{Files: files})
+		b.steps.Add(phase.Prepare, h.Name, "debs", action.Debs{Files: files})
 	}
 	for _, f := range b.in.Bundle.Of(bundle.Plugin) {
-		b.add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), b.upload(f, pluginBin+"/"+f.Name()))
+		b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), b.Upload(f, pluginBin+"/"+f.Name()))
 	}
 	for _, f := range b.in.Bundle.Of(bundle.Binary) {
 		if a := b.program(f); a != nil {
-			b.add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), a)
+			b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), a)
 		}
 	}
 	for _, f := range b.in.Bundle.Of(bundle.Unit) {
 		if a := b.unit(f); a != nil {
-			b.add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), a)
+			b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), a)
 		}
 	}
 }
 
-// upload sends a file of the bundle.
-func (b *builder) upload(f bundle.File, to string) action.Upload {
+// Upload sends a file of the bundle.
+func (b *Builder) Upload(f bundle.File, to string) action.Upload {
 	return action.Upload{
 		Path: to, SHA256: f.SHA256, Size: f.Size, Mode: f.Mode,
 		Open: func() (io.ReadCloser, error) { return b.in.Bundle.Content(f) },
 	}
 }
 
-// bringsRuntime says whether the bundle's containerd is for hosts without one.
-func (b *builder) bringsRuntime() bool {
+// installsRuntime says whether the bundle's containerd is for hosts without one.
+func (b *Builder) installsRuntime() bool {
 	return b.in.Bundle.Containerd != "" && b.in.Inventory.Cluster.Containerd.Mode != inventory.ContainerdExisting
 }
 
 // program is the action that puts a program in its place; nil if it is not wanted.
-func (b *builder) program(f bundle.File) phase.Action {
+func (b *Builder) program(f bundle.File) phase.Action {
 	name := f.Name()
 	switch name {
 	case "kubeadm", "kubectl", "kubelet":
-		return action.Verified{Action: b.upload(f, path.Join(kubernetesBin, name)), Check: installed(b.cluster.Version.String(), name)}
+		return action.Verified{Action: b.Upload(f, path.Join(kubernetesBin, name)), Check: Installed(b.cluster.Version.String(), name)}
 	case "containerd", "containerd-shim-runc-v2", "ctr", "runc":
-		if !b.bringsRuntime() {
+		if !b.installsRuntime() {
 			return nil
 		}
 	}
-	a := action.Fallback{Upload: b.upload(f, path.Join(runtimeBin, name)), Elsewhere: elsewhere(programDirs, name)}
+	a := action.Fallback{Upload: b.Upload(f, path.Join(RuntimeBin, name)), Elsewhere: pathsIn(programDirs, name)}
 	if name == "containerd" {
 		a.Fills = []string{"/var/lib/containerd", "/run/containerd"}
 	}
@@ -142,30 +142,30 @@ func (b *builder) program(f bundle.File) phase.Action {
 
 // unit is the action that puts a file of a unit in its place; nil if it is not
 // wanted.
-func (b *builder) unit(f bundle.File) phase.Action {
+func (b *Builder) unit(f bundle.File) phase.Action {
 	switch f.Name() {
 	case bundle.KubeletUnit:
-		return action.Fallback{Upload: b.upload(f, kubeletUnit), Elsewhere: elsewhere(unitDirs, bundle.KubeletUnit), Unit: bundle.KubeletUnit}
+		return action.Fallback{Upload: b.Upload(f, kubeletUnit), Elsewhere: pathsIn(unitDirs, bundle.KubeletUnit), Unit: bundle.KubeletUnit}
 	case bundle.DropIn:
 		name := bundle.KubeletUnit + ".d/" + bundle.DropIn
-		return action.Fallback{Upload: b.upload(f, kubeletUnit+".d/"+bundle.DropIn), Elsewhere: elsewhere(unitDirs, name), Unit: bundle.KubeletUnit}
+		return action.Fallback{Upload: b.Upload(f, kubeletUnit+".d/"+bundle.DropIn), Elsewhere: pathsIn(unitDirs, name), Unit: bundle.KubeletUnit}
 	case bundle.ContainerdUnit:
-		if b.bringsRuntime() {
+		if b.installsRuntime() {
 			// It names our containerd, and is of no use to another one.
-			theirs := append(elsewhere(unitDirs, bundle.ContainerdUnit), "/usr/sbin/containerd", "/usr/bin/containerd")
-			return action.Fallback{Upload: b.upload(f, runtimeUnit), Elsewhere: theirs, Unit: bundle.ContainerdUnit}
+			theirs := append(pathsIn(unitDirs, bundle.ContainerdUnit), "/usr/sbin/containerd", "/usr/bin/containerd")
+			return action.Fallback{Upload: b.Upload(f, runtimeUnit), Elsewhere: theirs, Unit: bundle.ContainerdUnit}
 		}
 	}
 	return nil
 }
 
 // images has containerd import the images of the bundle. containerd runs by then.
-func (b *builder) images(h *inventory.Host) {
+func (b *Builder) images(h *inventory.Host) {
 	if b.in.Inventory.Cluster.Source != inventory.SourceBundle {
 		return
 	}
 	for _, f := range b.in.Bundle.Of(bundle.Image) {
-		b.add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), action.Images{
+		b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), action.Images{
 			Name: f.Name(), SHA256: f.SHA256, Size: f.Size, Refs: f.Images,
 			Open: func() (io.ReadCloser, error) { return b.in.Bundle.Content(f) },
 		})

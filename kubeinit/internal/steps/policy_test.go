@@ -6,7 +6,10 @@ import (
 	"testing"
 	"testing/synctest"
 
-	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube/kubetest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
 )
 
@@ -16,7 +19,7 @@ func TestDNSOfTheOwnZoneIsAskedForAsTheVersionKnowsIt(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		o := (&builder{cluster: kubeadm.Cluster{Version: v}}).nearDNS().(*objects)
+		o := (&Builder{cluster: kubeadm.Cluster{Version: v}}).ZoneLocalDNS().(*objects)
 		if !strings.Contains(string(o.text), `"spec":{"trafficDistribution":"`+want+`"}`) {
 			t.Errorf("%s: %s", version, o.text)
 		}
@@ -36,20 +39,35 @@ func TestOnlyAnObjectThatChangesIsLookedAtAgain(t *testing.T) {
 		"never stops to change": {[]string{written}, 1, diffTries},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			h, looks := host.NewFake("master01"), 0
-			if err := h.WriteFile(t.Context(), adminConf, nil, 0o600); err != nil {
+			h, looks := hosttest.NewFake("master01"), 0
+			if err := h.WriteFile(t.Context(), kube.AdminConf, nil, 0o600); err != nil {
 				t.Fatal(err)
 			}
 			h.OnOutput("kubectl *", "ok")
-			h.On("kubectl * diff *", func(context.Context, host.Call) host.Result {
+			h.On("kubectl * diff *", func(context.Context, hosttest.Call) hosttest.Result {
 				looks++
 				said := tt.said[min(looks, len(tt.said))-1]
-				return host.Result{Stdout: said, Code: min(len(said), 1)}
+				return hosttest.Result{Stdout: said, Code: min(len(said), 1)}
 			})
-			changes, err := (&objects{access: &access{planes: []host.Host{h}}}).Observe(t.Context(), h)
+			changes, err := (&objects{api: kube.NewClient(kubetest.Planes(h))}).Observe(t.Context(), h)
 			if err != nil || len(changes) != tt.changes || looks != tt.looks {
 				t.Errorf("%s: %v, %v after %d looks", name, changes, err, looks)
 			}
 		})
+	}
+}
+
+func TestOnlyOneControlPlaneHasNoStepForItsLeader(t *testing.T) {
+	in := newInput(t, func(inv *inventory.Inventory) {
+		for i := range inv.Hosts {
+			if name := inv.Hosts[i].Name; name == "master02" || name == "master03" {
+				inv.Hosts[i].Roles = []inventory.Role{inventory.Worker}
+			}
+		}
+	})
+	for _, s := range mustAll(t, in) {
+		if strings.HasSuffix(s.ID, "/etcd-leader") {
+			t.Error(s.ID)
+		}
 	}
 }

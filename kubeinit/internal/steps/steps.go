@@ -1,22 +1,22 @@
-// Package steps turns decisions into the steps that build a cluster: what is to
-// be on which host, in which order.
+// Package steps turns an inventory and its decisions into the steps that install a cluster:
+// what must be on each host, and in which order. All is the entry point. Packages mesh, etcd,
+// certs, encryption and verify contribute their own steps and actions.
 package steps
 
 import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
-	"net/netip"
-	"slices"
-	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/podnet"
@@ -40,7 +40,7 @@ type Input struct {
 	// Program is kubeinit itself, for the hosts.
 	Program Program
 	// Mesh is about hosts that are members of the mesh themselves; nil if there are none.
-	Mesh *Mesh
+	Mesh *mesh.Config
 	// Manifest is the content of the file of Cluster.CNI.
 	Manifest []byte
 	// Hosts are the connected machines, for steps of one host that ask another
@@ -53,160 +53,79 @@ type Input struct {
 	Warn func(string)
 }
 
-// Program is a file with its digest.
-type Program struct {
-	SHA256 string // in hexadecimal
-	Size   int64
-	Open   func() (io.ReadCloser, error)
-}
+// Program is the kubeinit binary that is uploaded to hosts.
+type Program action.Content
 
 // Path is where the program lies on a host.
-func (p Program) Path() string { return fmt.Sprintf("%s/kubeinit-%.16s", ProgramDir, p.SHA256) }
+func (p Program) Path() string {
+	return fmt.Sprintf("%s/kubeinit-%.16s", ProgramDir, p.SHA256)
+}
 
-// Places on hosts.
-const (
-	// Dir is what kubeinit keeps on a host, ProgramDir where it keeps itself.
-	Dir        = "/var/lib/kubeinit"
-	ProgramDir = Dir + "/bin"
-	// DecisionsFile is on every control plane.
-	DecisionsFile = Dir + "/decisions.json"
-	// adminConf is the administrator's access on a control plane.
-	adminConf = "/etc/kubernetes/admin.conf"
-)
+// ProgramDir is where kubeinit keeps its binary on a host.
+const ProgramDir = journal.Dir + "/bin"
 
-// builder makes the steps of an Input.
-type builder struct {
+// Builder makes the steps of an Input.
+type Builder struct {
 	in      Input
 	cluster kubeadm.Cluster
 	network podnet.Network
 	second  []podnet.Network // that of the other family of addresses, if there is one
-	access  *access
-	steps   []phase.Step
+	api     *kube.Client
+	steps   phase.List
 	errs    []error
 }
 
 // All returns the steps that build the cluster, and that change nothing where it
 // is built already.
 func All(in Input) ([]phase.Step, error) {
-	b, err := newBuilder(in)
+	b, err := NewBuilder(in)
 	if err != nil {
 		return nil, err
 	}
-	b.mesh()
-	b.members()
+	b.steps = mesh.Steps(in.Inventory, in.Hosts, in.Mesh)
 	for _, h := range in.Inventory.Hosts {
 		b.prepare(&h)
 		b.proxy(&h)
 	}
 	b.decide()
-	b.initialise()
-	b.join()
+	b.join(b.initialise())
 	b.podNetwork()
 	b.policy()
-	b.prove()
-	if err := errors.Join(b.errs...); err != nil {
+	b.steps = b.WithVerification(b.steps)
+	if err := b.Err(); err != nil {
 		return nil, err
 	}
 	return b.steps, nil
 }
 
-func newBuilder(in Input) (*builder, error) {
+func NewBuilder(in Input) (*Builder, error) {
 	if in.Inventory.Cluster.Source == inventory.SourceBundle && in.Bundle == nil {
 		return nil, errors.New("source bundle without its bundle")
 	}
-	c, err := clusterOf(in.Inventory, in.Decisions)
+	c, err := kubeadm.ClusterOf(in.Inventory, in.Decisions)
 	if err != nil {
 		return nil, err
 	}
-	b := &builder{in: in, cluster: c, network: Network(in.Inventory, in.Decisions)}
+	b := &Builder{in: in, cluster: c, network: podnet.NetworkOf(in.Inventory, in.Decisions)}
 	if other := in.Inventory.Second(); other != nil && in.Decisions.Second != nil {
-		b.second = []podnet.Network{Network(other, in.Decisions.InSecond())}
+		b.second = []podnet.Network{podnet.NetworkOf(other, in.Decisions.InSecond())}
 		if err := b.second[0].Check(); err != nil {
 			return nil, err
 		}
 	}
-	b.access = newAccess(in, b.cluster)
+	b.api = kube.NewClient(in.Inventory, in.Hosts, in.Decisions.First)
 	return b, b.network.Check()
 }
 
-// clusterOf is the cluster that was decided on, as kubeadm knows it.
-func clusterOf(inv *inventory.Inventory, d plan.Decisions) (kubeadm.Cluster, error) {
-	version, err := kubeadm.ParseVersion("v" + d.Versions.Kubernetes)
-	if err != nil {
-		return kubeadm.Cluster{}, fmt.Errorf("version of Kubernetes: %w", err)
-	}
-	c := inv.Cluster
-	var second plan.Ranges
-	if d.Second != nil {
-		second = *d.Second
-	}
-	return kubeadm.Cluster{
-		Name:            c.Name,
-		Version:         version,
-		Endpoint:        d.Endpoint.String(),
-		CertSANs:        d.CertSANs,
-		PodSubnet:       d.PodSupernet,
-		ServiceSubnet:   d.ServiceSubnet,
-		SecondPods:      second.PodSupernet,
-		SecondServices:  second.ServiceSubnet,
-		DNSDomain:       d.DNSDomain,
-		ImageRepository: c.ImageRepository,
-		Heartbeat:       d.EtcdHeartbeat,
-		Election:        d.EtcdElection,
-		RTT:             d.RTT,
-		AllowCgroupV1:   c.AllowCgroupV1,
-		KubeProxy:       c.KubeProxy,
-		WorkerLatency:   kubeadm.Latency(c.WorkerLatency),
-	}, nil
-}
-
-// Network is the pod network that was decided on.
-func Network(inv *inventory.Inventory, d plan.Decisions) podnet.Network {
-	n := podnet.Network{Cluster: d.Cluster, Supernet: d.PodSupernet, Services: d.ServiceSubnet, MTU: d.MTU}
-	for _, s := range inv.Sites {
-		site := podnet.Site{Name: s.Name, LANs: s.Prefixes, Block: d.PodBlocks[s.Name]}
-		switch {
-		case s.Mesh == inventory.MeshNode:
-			site.Members = true
-		case s.Mesh == inventory.MeshOpenVPN:
-			site.Gateway = s.Router.Address
-		case len(s.Gateways) > 0:
-			site.Gateway = inv.Host(s.Gateways[0]).NodeIP
-		}
-		n.Sites = append(n.Sites, site)
-	}
-	for _, h := range inv.Nodes() {
-		n.Nodes = append(n.Nodes, podnet.Node{Name: h.Name, Site: h.Site, Address: h.NodeIP, Range: d.NodeRanges[h.Name]})
-	}
-	// Nodes that the inventory does not have any more keep their routes.
-	for _, name := range slices.Sorted(maps.Keys(d.NodeAddresses)) {
-		at := slices.IndexFunc(n.Sites, func(s podnet.Site) bool { return s.Block.IsValid() && s.Block.Overlaps(d.NodeRanges[name]) })
-		if at >= 0 && !n.Sites[at].Members && inv.Host(name) == nil {
-			n.Nodes = append(n.Nodes, podnet.Node{Name: name, Site: n.Sites[at].Name, Address: d.NodeAddresses[name], Range: d.NodeRanges[name]})
-		}
-	}
-	return n
-}
-
-// add appends a step and returns its ID.
-func (b *builder) add(p phase.Name, host, name string, a phase.Action, needs ...string) string {
-	s := phase.Step{ID: string(p) + "/" + host + "/" + name, Phase: p, Host: host, Action: a, Needs: needs}
-	b.steps = append(b.steps, s)
-	return s.ID
-}
-
-// last is the step that was added last.
-func (b *builder) last() *phase.Step { return &b.steps[len(b.steps)-1] }
-
-// fault notes what keeps the steps from being made.
-func (b *builder) fault(err error) {
+// fail notes what keeps the steps from being made.
+func (b *Builder) fail(err error) {
 	if err != nil {
 		b.errs = append(b.errs, err)
 	}
 }
 
 // node is a host as kubeadm knows it.
-func (b *builder) node(h *inventory.Host) kubeadm.Node {
+func (b *Builder) node(h *inventory.Host) kubeadm.Node {
 	labels, _ := kubeadm.KubeletLabels(b.in.Decisions.Labels[h.Name])
 	return kubeadm.Node{
 		Name: h.Name, Address: h.NodeIP, Second: h.SecondIP, Labels: labels, Taints: h.Taints,
@@ -218,7 +137,7 @@ func (b *builder) node(h *inventory.Host) kubeadm.Node {
 // resolvConf is a node's own file with name servers, if not all nodes have the same:
 // kubeadm looks on the first control plane whether systemd-resolved runs, and writes the
 // path into what all kubelets read (componentconfigs/kubelet.go, Default).
-func (b *builder) resolvConf(name string) string {
+func (b *Builder) resolvConf(name string) string {
 	for _, other := range b.in.ResolvConf {
 		if other != b.in.ResolvConf[name] {
 			return b.in.ResolvConf[name]
@@ -227,72 +146,7 @@ func (b *builder) resolvConf(name string) string {
 	return ""
 }
 
-// prepare makes a host fit for the kubelet.
-func (b *builder) prepare(h *inventory.Host) {
-	if !h.IsNode() {
-		return
-	}
-	add := func(name string, a phase.Action) { b.add(phase.Prepare, h.Name, name, a) }
-	add("swap", action.NoSwap())
-	add("overlay", action.Module{Name: "overlay", Sign: "/sys/module/overlay", Stays: true})
-	add("br_netfilter", action.Module{Name: "br_netfilter", Sign: "/proc/sys/net/bridge", Stays: true})
-	var kept []string // before forwarding takes them away
-	if values := b.in.AcceptRA[h.Name]; (h.NodeIP.Is6() || h.SecondIP.Is6()) && len(values) > 0 {
-		kept = append(kept, b.add(phase.Prepare, h.Name, "advertisements", action.Sysctl{Name: "advertisements", Values: values}))
-	}
-	b.add(phase.Prepare, h.Name, "sysctl", action.Sysctl{Name: "kubernetes", Values: forwarding(h.NodeIP, h.SecondIP)}, kept...)
-	b.packages(h)
-	b.containerd(h)
-	b.images(h)
-	add("kubelet", action.Unit{Name: "kubelet.service", Enabled: action.Yes})
-}
-
-// forwarding are the kernel parameters that pods need.
-func forwarding(of ...netip.Addr) map[string]string {
-	values := map[string]string{}
-	for _, a := range of {
-		switch {
-		case a.Is6():
-			values["net.ipv6.conf.all.forwarding"], values["net.bridge.bridge-nf-call-ip6tables"] = "1", "1"
-		case a.Is4():
-			values["net.ipv4.ip_forward"], values["net.bridge.bridge-nf-call-iptables"] = "1", "1"
-		}
-	}
-	return values
-}
-
-func (b *builder) containerd(h *inventory.Host) {
-	unit := action.Unit{Name: "containerd.service", Enabled: action.Yes, Active: action.Yes}
-	version := b.in.Containerd[h.Name]
-	if err := containerd.Supported(b.cluster.Version.Minor, version); err != nil {
-		b.fault(fmt.Errorf("%s: %w", h.Name, err))
-		return
-	}
-	if c := b.in.Inventory.Cluster.Containerd; c.Mode != inventory.ContainerdExisting {
-		text, err := containerd.Render(containerd.Config{
-			Version:   version,
-			Sandbox:   kubeadm.PauseImage(b.cluster.Version, b.cluster.ImageRepository),
-			ExtraTOML: c.ExtraTOML,
-		})
-		b.fault(err)
-		file := action.File{Path: containerd.File, Content: text, Unit: unit.Name}
-		b.add(phase.Prepare, h.Name, "containerd.toml", file)
-		unit.Files = []action.File{file}
-	}
-	// containerd makes these when it serves kubelets.
-	for _, d := range []string{"/opt/containerd", "/opt/containerd/bin", "/opt/containerd/lib"} {
-		b.add(phase.Prepare, h.Name, strings.ReplaceAll(d[1:], "/", "-"), action.Directory{Path: d, Mode: 0o711})
-	}
-	b.add(phase.Prepare, h.Name, "containerd", unit)
-}
-
-// controlPlanes are the control planes, the first one to be initialised first.
-func (b *builder) controlPlanes() []*inventory.Host {
-	all := b.in.Inventory.With(inventory.ControlPlane)
-	at := slices.IndexFunc(all, func(h *inventory.Host) bool { return h.Name == b.in.Decisions.First })
-	if at > 0 {
-		first := all[at]
-		all = append([]*inventory.Host{first}, slices.Delete(slices.Clone(all), at, at+1)...)
-	}
-	return all
+// controlPlanes are the control planes, beginning with the one that runs kubeadm init.
+func (b *Builder) controlPlanes() []*inventory.Host {
+	return kube.ControlPlanes(b.in.Inventory, b.in.Decisions.First)
 }

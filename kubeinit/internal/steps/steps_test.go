@@ -1,13 +1,9 @@
 package steps
 
 import (
-	"bytes"
 	"crypto/rand"
 	"fmt"
-	"io"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -15,57 +11,21 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/containerd"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube/kubetest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/podnet"
 )
 
-// newInput is the reference deployment with round trips of 10 ms, and changes.
+// newInput is the input for the reference inventory, edited by change.
 func newInput(t *testing.T, change func(*inventory.Inventory)) Input {
 	t.Helper()
-	file := filepath.Join("..", "inventory", "testdata", "reference.yaml")
-	text, err := os.ReadFile(file)
-	if err != nil {
-		t.Fatal(err)
+	c := kubetest.Reference(t, change)
+	return Input{
+		Inventory: c.Inventory, Decisions: c.Decisions, Hosts: c.Hosts, Random: rand.Reader,
+		Containerd: c.Containerd(), NoContainerd: map[string]bool{"node04": true},
+		Bundle: kubetest.NewBundle(t), Program: Program(kubetest.Program()),
 	}
-	inv, err := inventory.Parse(file, text)
-	if err != nil {
-		t.Fatal(err)
-	}
-	inv.Cluster.Version = "1.34.4"
-	if change != nil {
-		change(inv)
-	}
-	seen := plan.Observed{Hosts: map[string]plan.HostFacts{}, Offered: "1.34.4"}
-	in := Input{
-		Inventory: inv, Containerd: map[string]containerd.Version{}, Hosts: map[string]host.Host{}, Random: rand.Reader,
-		Bundle: newBundle(t), NoContainerd: map[string]bool{"node04": true},
-		Program: Program{SHA256: strings.Repeat("ab", 32), Size: 3, Open: func() (io.ReadCloser, error) {
-			return io.NopCloser(strings.NewReader("abc")), nil
-		}},
-	}
-	for _, h := range inv.Hosts {
-		in.Hosts[h.Name] = host.NewFake(h.Name)
-		if h.IsNode() {
-			seen.Hosts[h.Name] = plan.HostFacts{Kubernetes: "1.34.4", LinkMTU: 1500}
-			in.Containerd[h.Name] = containerd.Version{Major: 1, Minor: 6, Patch: 20}
-		}
-	}
-	for _, a := range inv.Nodes() {
-		for _, b := range inv.Nodes() {
-			if a != b {
-				seen.Pairs = append(seen.Pairs, plan.Pair{From: a.Name, To: b.Name, P50: 10e6, P99: 12e6, Probes: 200, MTU: 1420})
-			}
-		}
-	}
-	var verdicts []plan.Verdict
-	in.Decisions, verdicts = plan.Decide(inv, seen, nil, plan.Options{})
-	for _, v := range verdicts {
-		t.Log(v)
-	}
-	return in
 }
 
 func mustAll(t *testing.T, in Input) []phase.Step {
@@ -89,30 +49,7 @@ func TestStepsOfTheReferenceDeployment(t *testing.T) {
 		{"apt", func(i *inventory.Inventory) { i.Cluster.Source = inventory.SourceAPT }},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			var got bytes.Buffer
-			for _, s := range mustAll(t, newInput(t, tt.change)) {
-				fmt.Fprintf(&got, "%s: %v", s.ID, s.Action)
-				if len(s.Needs) > 0 {
-					fmt.Fprintf(&got, " <- %s", strings.Join(s.Needs, " "))
-				}
-				if s.Retry > 0 {
-					fmt.Fprintf(&got, " (tried again %d times)", s.Retry)
-				}
-				got.WriteByte('\n')
-			}
-			file := filepath.Join("testdata", tt.name+".txt")
-			if os.Getenv("UPDATE") != "" {
-				if err := os.WriteFile(file, got.Bytes(), 0o644); err != nil { //nolint:gosec // no secrets
-					t.Fatal(err)
-				}
-			}
-			want, err := os.ReadFile(file)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if diff := cmp.Diff(string(want), got.String()); diff != "" {
-				t.Errorf("steps: -want +got:\n%s", diff)
-			}
+			kubetest.CompareSteps(t, tt.name, mustAll(t, newInput(t, tt.change)))
 		})
 	}
 }
@@ -132,16 +69,16 @@ func TestStepsAreTheSameForTheSameInput(t *testing.T) {
 
 func TestNoSecretIsInAPlan(t *testing.T) {
 	in := newInput(t, nil)
-	b, err := newBuilder(in)
+	b, err := NewBuilder(in)
 	if err != nil {
 		t.Fatal(err)
 	}
-	b.initialise()
-	if _, err := b.access.config(b.access.node); err != nil {
+	c := b.initialise()
+	if _, err := c.config(c.node); err != nil {
 		t.Fatal(err)
 	}
 	p, _ := (&phase.Executor{Hosts: in.Hosts}).Plan(t.Context(), mustAll(t, in))
-	for _, secret := range []string{b.access.token.Secret(), b.access.key.Secret()} {
+	for _, secret := range []string{c.token.Secret(), c.key.Secret()} {
 		if text := fmt.Sprintf("%+v", p); secret == "" || strings.Contains(text, secret) {
 			t.Errorf("secret %q in the plan", secret)
 		}
@@ -173,16 +110,16 @@ func TestCleaningKeepsWhatWasThere(t *testing.T) {
 
 func TestNodeThatIsNotListedAnyMoreKeepsItsRoutes(t *testing.T) {
 	in := newInput(t, nil)
-	whole := Network(in.Inventory, in.Decisions)
+	whole := podnet.NetworkOf(in.Inventory, in.Decisions)
 	in.Inventory.Hosts = slices.DeleteFunc(in.Inventory.Hosts, func(h inventory.Host) bool { return h.Name == "node03" })
-	less := Network(in.Inventory, in.Decisions)
+	less := podnet.NetworkOf(in.Inventory, in.Decisions)
 	at := slices.IndexFunc(less.Nodes, func(n podnet.Node) bool { return n.Name == "node03" })
 	was := slices.IndexFunc(whole.Nodes, func(n podnet.Node) bool { return n.Name == "node03" })
 	if at < 0 || less.Nodes[at] != whole.Nodes[was] {
 		t.Errorf("nodes %+v, want node03 among them", less.Nodes)
 	}
 	in.Decisions.Forget("node03", in.Inventory)
-	if n := Network(in.Inventory, in.Decisions); slices.ContainsFunc(n.Nodes, func(n podnet.Node) bool { return n.Name == "node03" }) {
+	if n := podnet.NetworkOf(in.Inventory, in.Decisions); slices.ContainsFunc(n.Nodes, func(n podnet.Node) bool { return n.Name == "node03" }) {
 		t.Error("node03 has left the cluster and still has routes")
 	}
 }
@@ -200,7 +137,7 @@ func TestMixedDistributionsHaveTheirOwnNameServers(t *testing.T) {
 	} {
 		in := newInput(t, nil)
 		in.ResolvConf = map[string]string{"master01": tt.master01, "node01": tt.node01}
-		b := &builder{in: in}
+		b := &Builder{in: in}
 		got := [2]string{b.node(in.Inventory.Host("master01")).ResolvConf, b.node(in.Inventory.Host("node01")).ResolvConf}
 		if got != tt.want {
 			t.Errorf("%s and %s: %q, want %q", tt.master01, tt.node01, got, tt.want)
@@ -213,7 +150,7 @@ func TestAdvertisedRoutesAreKeptBeforeTheHostForwards(t *testing.T) {
 	in.AcceptRA = map[string]map[string]string{"node01": {"net.ipv6.conf.eth0.accept_ra": "2"}}
 	h := *in.Inventory.Host("node01")
 	h.NodeIP = netip.MustParseAddr("2001:db8::1")
-	b := &builder{in: in}
+	b := &Builder{in: in}
 	b.prepare(&h)
 	at := func(name string) int {
 		return slices.IndexFunc(b.steps, func(s phase.Step) bool { return strings.HasSuffix(s.ID, "/"+name) })
@@ -221,5 +158,25 @@ func TestAdvertisedRoutesAreKeptBeforeTheHostForwards(t *testing.T) {
 	kept, forwards := at("advertisements"), at("sysctl")
 	if kept < 0 || !slices.Contains(b.steps[forwards].Needs, b.steps[kept].ID) {
 		t.Errorf("steps %+v: want advertisements before sysctl", b.steps)
+	}
+}
+
+func TestProofOfAWorkerNeedsNoOtherWorker(t *testing.T) {
+	proofs := 0
+	for _, s := range mustAll(t, newInput(t, nil)) {
+		if s.Phase != phase.Verify || !strings.HasSuffix(s.ID, "/node") {
+			continue
+		}
+		proofs++
+		for _, need := range s.Needs {
+			for _, other := range []string{"master02", "master03", "node01", "node02", "node03", "node04"} {
+				if other != s.Host && strings.Contains(need, other) {
+					t.Errorf("%s needs %s", s.ID, need)
+				}
+			}
+		}
+	}
+	if proofs != 7 {
+		t.Errorf("%d nodes are proven, want 7", proofs)
 	}
 }

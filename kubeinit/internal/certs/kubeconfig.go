@@ -1,0 +1,249 @@
+package certs
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/base64"
+	"encoding/json"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
+)
+
+// KubeconfigOptions say what access is for.
+type KubeconfigOptions struct {
+	// User is the name in the certificate, which the API's audit log has.
+	User string
+	// Server is a name or an address of the API, with or without a port; empty is
+	// the endpoint. It must stand in the API's certificate.
+	Server string
+	// TTL is how long the access lasts, at least MinTTL.
+	TTL time.Duration
+}
+
+// MinTTL is the shortest life of a certificate that the API takes a request for
+// (spec.expirationSeconds of a CertificateSigningRequest).
+const MinTTL = 10 * time.Minute
+
+// administrators is the group that kubeadm has bound to cluster-admin since
+// Kubernetes 1.29. Unlike system:masters it can be taken away by removing the
+// binding.
+const administrators = "kubeadm:cluster-admins"
+
+// Kubeconfig makes a short-lived access for an administrator. The private key is
+// made here and goes to no host: the API signs a request. What is returned is a
+// secret.
+func Kubeconfig(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, o KubeconfigOptions) ([]byte, error) {
+	if o.TTL < MinTTL || o.TTL%time.Second != 0 {
+		return nil, cli.Usage(fmt.Errorf("an access for %v: want whole seconds, at least %v", o.TTL, MinTTL))
+	}
+	server, err := serverOf(inv, o.Server)
+	if err != nil {
+		return nil, err
+	}
+	plane, err := kube.NewClient(inv, hosts, "").Plane(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if err := checkServerName(ctx, plane, server); err != nil {
+		return nil, err
+	}
+	ca, err := plane.ReadFile(ctx, "/etc/kubernetes/pki/ca.crt")
+	if err != nil {
+		return nil, err
+	}
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	if err != nil {
+		return nil, err
+	}
+	cert, err := requestCertificate(ctx, plane, key, o)
+	if err != nil {
+		return nil, fmt.Errorf("a certificate for %s: %w", o.User, err)
+	}
+	if err := checkIssued(cert, ca, key); err != nil {
+		return nil, fmt.Errorf("%s: a certificate for %s: %w", plane.Name(), o.User, err)
+	}
+	private, err := x509.MarshalPKCS8PrivateKey(key)
+	if err != nil {
+		return nil, err
+	}
+	return kubeconfig(inv.Cluster.Name, o.User, "https://"+server, ca, cert, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})), nil
+}
+
+// serverOf returns NAME:PORT of the API.
+func serverOf(inv *inventory.Inventory, name string) (string, error) {
+	port := uint16(plan.ProxyPort)
+	if inv.Cluster.Endpoint == inventory.EndpointHAProxy {
+		port = plan.HAProxyPort
+	}
+	name = cmp.Or(name, inv.Cluster.EndpointName())
+	if a, err := netip.ParseAddr(strings.Trim(name, "[]")); err == nil {
+		return netip.AddrPortFrom(a, port).String(), nil
+	}
+	if !strings.Contains(name, ":") {
+		name = net.JoinHostPort(name, strconv.Itoa(int(port)))
+	}
+	bare, given, err := net.SplitHostPort(name)
+	if n, portErr := strconv.ParseUint(given, 10, 16); err != nil || portErr != nil || n == 0 || bare == "" || strings.ContainsAny(bare, "/@ ") {
+		return "", cli.Usage(fmt.Errorf("server %q: want a name or an address, with or without a port", name))
+	}
+	return name, nil
+}
+
+// checkServerName looks whether clients would accept the API server by this name.
+func checkServerName(ctx context.Context, plane host.Host, server string) error {
+	cert, err := readCertificate(ctx, plane, apiCertificate)
+	if err != nil {
+		return err
+	}
+	name, _, err := net.SplitHostPort(server)
+	if err != nil {
+		return err
+	}
+	if err := cert.VerifyHostname(name); err != nil {
+		return cli.Hint(fmt.Errorf("%s: %s: %w", plane.Name(), apiCertificate, err), "name one that is in the certificate; kubeinit certs renew adds the externalNames of the inventory")
+	}
+	return nil
+}
+
+// How long the API's signer may take, and the pause between looks.
+const (
+	signWait  = 30 * time.Second
+	signPause = 500 * time.Millisecond
+)
+
+// requestCertificate has the API sign a request, and leaves nothing of it behind.
+func requestCertificate(ctx context.Context, plane host.Host, key *ecdsa.PrivateKey, o KubeconfigOptions) (cert []byte, err error) {
+	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{
+		Subject: pkix.Name{CommonName: o.User, Organization: []string{administrators}},
+	}, key)
+	if err != nil {
+		return nil, err
+	}
+	name := "kubeinit-" + strings.ToLower(rand.Text())
+	create := kube.Kubectl("create", "-f", "-")
+	create.Stdin = bytes.NewReader(kube.JSON(map[string]any{
+		"apiVersion": "certificates.k8s.io/v1", "kind": "CertificateSigningRequest",
+		"metadata": map[string]any{"name": name},
+		"spec": map[string]any{
+			"request":           pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE REQUEST", Bytes: der}),
+			"signerName":        "kubernetes.io/kube-apiserver-client",
+			"usages":            []string{"client auth"},
+			"expirationSeconds": int64(o.TTL / time.Second),
+		},
+	}))
+	defer func() {
+		_, gone := plane.Run(context.WithoutCancel(ctx), kube.Kubectl("delete", "csr", name, "--ignore-not-found"))
+		err = errors.Join(err, gone)
+	}()
+	if _, err := plane.Run(ctx, create); err != nil {
+		return nil, err
+	}
+	if _, err := plane.Run(ctx, kube.Kubectl("certificate", "approve", name)); err != nil {
+		return nil, err
+	}
+	for began := time.Now(); time.Since(began) < signWait; {
+		if cert, err := issuedCertificate(ctx, plane, name); err != nil || len(cert) > 0 {
+			return cert, err
+		}
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(signPause):
+		}
+	}
+	return nil, cli.Hint(fmt.Errorf("%s: nobody signed it within %v", plane.Name(), signWait), "kubectl -n kube-system get pods -l component=kube-controller-manager")
+}
+
+// issuedCertificate returns the certificate, nothing if there is none yet.
+func issuedCertificate(ctx context.Context, plane host.Host, name string) ([]byte, error) {
+	out, err := plane.Run(ctx, kube.Kubectl("get", "csr", name, "-o", "json"))
+	if err != nil {
+		return nil, err
+	}
+	var request struct {
+		Status struct {
+			Certificate []byte
+			Conditions  kube.Conditions
+		}
+	}
+	if err := json.Unmarshal([]byte(out.Stdout), &request); err != nil {
+		return nil, fmt.Errorf("%s: kubectl get csr: %w", plane.Name(), err)
+	}
+	for _, c := range request.Status.Conditions {
+		if c.Type == "Denied" || c.Type == "Failed" {
+			return nil, fmt.Errorf("%s: %s: %s: %s", plane.Name(), strings.ToLower(c.Type), c.Reason, c.Message)
+		}
+	}
+	return request.Status.Certificate, nil
+}
+
+// checkIssued checks what came back: a client's certificate for this key, of this
+// authority.
+func checkIssued(text, ca []byte, key *ecdsa.PrivateKey) error {
+	cert, err := parseCertificate(text)
+	if err != nil {
+		return err
+	}
+	if !key.PublicKey.Equal(cert.PublicKey) {
+		return errors.New("it is for another key")
+	}
+	roots := x509.NewCertPool()
+	if !roots.AppendCertsFromPEM(ca) {
+		return errors.New("the cluster's authority has no certificate")
+	}
+	_, err = cert.Verify(x509.VerifyOptions{
+		Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
+		CurrentTime: cert.NotBefore, // whatever our clock says
+	})
+	return err
+}
+
+// kubeconfig writes the file. JSON strings are YAML strings.
+func kubeconfig(cluster, user, server string, ca, cert, key []byte) []byte {
+	quote := func(s string) string {
+		text, err := json.Marshal(s)
+		if err != nil {
+			panic(err) // a string always has one
+		}
+		return string(text)
+	}
+	encode := base64.StdEncoding.EncodeToString
+	return fmt.Appendf(nil, `# written by kubeinit; whoever has this is an administrator of the cluster
+apiVersion: v1
+kind: Config
+clusters:
+- name: %[1]s
+  cluster:
+    server: %[3]s
+    certificate-authority-data: %[4]s
+users:
+- name: %[2]s
+  user:
+    client-certificate-data: %[5]s
+    client-key-data: %[6]s
+contexts:
+- name: %[1]s
+  context:
+    cluster: %[1]s
+    user: %[2]s
+current-context: %[1]s
+`, quote(cluster), quote(user), quote(server), encode(ca), encode(cert), encode(key))
+}

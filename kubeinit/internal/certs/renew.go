@@ -1,0 +1,153 @@
+package certs
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
+)
+
+// staticPod is a part of the control plane that the kubelet runs from a
+// manifest, with the port that it listens on.
+type staticPod struct {
+	name string
+	port int
+}
+
+// staticPods are all that have certificates, in the order in which they are
+// restarted. The ports are those that kubeadm does not let anybody change.
+var staticPods = []staticPod{{"etcd", 2379}, {"kube-apiserver", kubeadm.APIPort}, {"kube-controller-manager", 10257}, {"kube-scheduler", 10259}}
+
+// Renew has kubeadm renew the certificates of control planes, of all
+// if none is named, and restarts what uses them: one host after another, one pod
+// after another, each only when the one before is ready. Before a host's turn all
+// of etcd must be healthy. Where no API answers, as when everything has expired,
+// nothing can be lost: then nobody waits before all hosts had their turn.
+func Renew(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, names []string, log func(line string)) error {
+	var planes []*inventory.Host
+	for _, h := range inv.With(inventory.ControlPlane) {
+		if len(names) == 0 || slices.Contains(names, h.Name) {
+			planes = append(planes, h)
+		}
+	}
+	for _, name := range names {
+		if !slices.ContainsFunc(planes, func(h *inventory.Host) bool { return h.Name == name }) {
+			return cli.Usage(fmt.Errorf("%s is not a control plane", name))
+		}
+	}
+	api := kube.NewClient(inv, hosts, "")
+	_, err := api.Plane(ctx)
+	if errors.Is(err, kube.ErrNoCluster) || ctx.Err() != nil {
+		return err
+	}
+	r := &renewal{api: api, inv: inv, log: log, up: err == nil}
+	if !r.up {
+		log("no API answers: " + err.Error())
+	}
+	for _, h := range planes {
+		if err := r.renew(ctx, h, hosts[h.Name]); err != nil {
+			return fmt.Errorf("renew certificates of %s: %w", h.Name, err)
+		}
+	}
+	if r.up {
+		return nil
+	}
+	for _, h := range planes {
+		if err := kube.WaitReady(ctx, kube.ReadyTimeout, h, hosts[h.Name]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (r *renewal) renew(ctx context.Context, h *inventory.Host, m host.Host) error {
+	if r.up {
+		if err := r.api.CheckEtcd(ctx); err != nil {
+			return err
+		}
+	}
+	if err := r.addNames(ctx, h, m); err != nil {
+		return err
+	}
+	old, err := readCertificate(ctx, m, etcdCertificate)
+	if err != nil {
+		return err
+	}
+	if _, err := m.Run(ctx, host.Command{Args: []string{"kubeadm", "certs", "renew", "all"}}); err != nil {
+		return err
+	}
+	cert, err := readCertificate(ctx, m, etcdCertificate)
+	if err != nil {
+		return err
+	}
+	if cert.Equal(old) {
+		return fmt.Errorf("%s is the same as before", etcdCertificate)
+	}
+	r.log(fmt.Sprintf("%s: renewed until %s", h.Name, cert.NotAfter.Format(time.DateOnly)))
+	for _, p := range staticPods {
+		if err := r.restart(ctx, h, m, p, cert.SerialNumber.Text(16)); err != nil {
+			return fmt.Errorf("restart %s: %w", p.name, err)
+		}
+		r.log(fmt.Sprintf("%s: %s restarted", h.Name, p.name))
+	}
+	return nil
+}
+
+// restartScript moves the manifest of a static pod away until nothing listens on
+// its port any more, and back whatever happens: in a directory beside, because a
+// copy that the host loses when it restarts would be the end of the pod. If it is
+// killed all the same, the next one begins with the manifest that lies there.
+const restartScript = kube.ListensFunc + `set -u
+from=$1/manifests/$2.yaml aside=$1/kubeinit-$2.yaml left=$4
+[ -e "$from" ] || [ -e "$aside" ] || { echo "$from is missing" >&2; exit 1; }
+trap '[ ! -e "$aside" ] || mv -f "$aside" "$from"' EXIT
+trap 'exit 1' HUP INT TERM
+[ ! -e "$from" ] || mv -f "$from" "$aside" || exit
+while listens "$3"; do
+	[ "$left" -gt 0 ] || { echo "$2 did not stop" >&2; exit 1; }
+	left=$((left - 1))
+	sleep 1
+done
+`
+
+// restart runs the script as a unit, which outlives the connection. mark, which
+// is another one after each renewal, keeps it from being taken for an earlier one.
+func (r *renewal) restart(ctx context.Context, h *inventory.Host, m host.Host, p staticPod, mark string) error {
+	_, err := host.RunUnit(ctx, m, "renew-"+p.name, host.Command{Args: []string{
+		"sh", "-c", restartScript, "kubeinit-renew", "/etc/kubernetes", p.name, strconv.Itoa(p.port), strconv.Itoa(kube.StopSeconds), mark,
+	}})
+	if err != nil || !r.up {
+		return err
+	}
+	return r.waitRestarted(ctx, h, m, p)
+}
+
+// waitRestarted waits until the pod listens again and the host's API server is ready.
+func (r *renewal) waitRestarted(ctx context.Context, h *inventory.Host, m host.Host, p staticPod) error {
+	if err := kube.Poll(ctx, kube.ReadyTimeout, func() error {
+		_, err := m.Run(ctx, host.Command{Args: []string{"sh", "-c", kube.ListensFunc + `listens "$1"`, "kubeinit-listen", strconv.Itoa(p.port)}})
+		if _, ran := errors.AsType[*host.ExitError](err); ran {
+			err = cli.Hint(fmt.Errorf("%s: nothing listens on port %d", m.Name(), p.port), "on "+m.Name()+": journalctl -u kubelet")
+		}
+		return err
+	}); err != nil {
+		return err
+	}
+	return kube.WaitReady(ctx, kube.ReadyTimeout, h, m)
+}
+
+// renewal is one run of RenewCertificates.
+type renewal struct {
+	api *kube.Client
+	inv *inventory.Inventory
+	log func(string)
+	up  bool // the API responded at the start
+}

@@ -1,0 +1,38 @@
+package etcd
+
+import (
+	"bytes"
+	"crypto/sha256"
+	"errors"
+	"hash"
+	"io"
+)
+
+// digestWriter passes a snapshot of etcd on. The database is whole pages, and behind it
+// etcd's server writes the SHA-256 of it, so that a snapshot can be checked
+// without any other file.
+type digestWriter struct {
+	w            io.Writer
+	all, content hash.Hash
+	last         []byte // what may be the digest
+}
+
+// Write passes p on.
+func (s *digestWriter) Write(p []byte) (int, error) {
+	n, err := s.w.Write(p)
+	s.all.Write(p[:n]) // a hash takes everything
+	s.last = append(s.last, p[:n]...)
+	if more := len(s.last) - sha256.Size; more > 0 {
+		s.content.Write(s.last[:more])
+		s.last = append(s.last[:0], s.last[more:]...)
+	}
+	return n, err
+}
+
+// check compares the digest at the end.
+func (s *digestWriter) check() error {
+	if len(s.last) < sha256.Size || !bytes.Equal(s.last, s.content.Sum(nil)) {
+		return errors.New("the snapshot is damaged: the digest at its end is not that of what comes before")
+	}
+	return nil
+}

@@ -1,0 +1,174 @@
+package etcd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+)
+
+// leader makes the member of etcd lead that was decided on: the one with the
+// shortest ways to the others, because a write is as fast as its leader's way to
+// the next member. It is a preference. Where the member cannot lead there is a
+// warning and nothing else, and after an election the next run moves it back.
+type leader struct {
+	api    *kube.Client
+	wanted string // host
+	warn   func(string)
+
+	mu          sync.Mutex // guards said
+	lastWarning string     // the last warning, which is not repeated
+}
+
+// MoveLeader returns the action that moves etcd's leadership to the host wanted. warn may be nil.
+func MoveLeader(api *kube.Client, wanted string, warn func(string)) phase.Action {
+	return &leader{api: api, wanted: wanted, warn: warn}
+}
+
+// How often a leader is asked to hand over, how long it may take until that is
+// seen, and the pause between looks.
+const (
+	leaderTries = 3
+	leaderWait  = 20 * time.Second
+	leaderPause = time.Second
+)
+
+// String names it.
+func (l *leader) String() string { return "leader of etcd" }
+
+// Observe asks etcd who leads.
+func (l *leader) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	plane, err := l.api.Plane(ctx)
+	if errors.Is(err, kube.ErrNoCluster) {
+		if len(l.api.Hosts()) > 0 && l.api.Hosts()[0].Name() == l.wanted {
+			return nil, nil // who is first leads
+		}
+		return []phase.Change{{What: l.String(), To: l.wanted}}, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	e, err := readClusterState(ctx, l.api, plane)
+	if err != nil {
+		return nil, err
+	}
+	if reason := e.cannotLead(l.wanted); reason != "" {
+		if yet, err := l.joinPending(ctx); err != nil || !yet {
+			cure := "kubeinit status"
+			if e.id(l.wanted) == 0 {
+				cure = "kubeinit apply --redecide chooses another"
+			}
+			l.warnOnce(fmt.Sprintf("%s does not lead etcd, as it should: %s; %s", l.wanted, reason, cure))
+			return nil, err
+		}
+	}
+	if leads := e.leader(); leads != l.wanted {
+		return []phase.Change{{What: l.String(), From: leads, To: l.wanted}}, nil
+	}
+	return nil, nil
+}
+
+// joinPending reports whether the member that is to lead will come with this run.
+func (l *leader) joinPending(ctx context.Context) (bool, error) {
+	at := slices.IndexFunc(l.api.Hosts(), func(h host.Host) bool { return h.Name() == l.wanted })
+	if at < 0 {
+		return false, nil
+	}
+	_, err := l.api.Hosts()[at].Stat(ctx, kube.AdminConf)
+	if errors.Is(err, fs.ErrNotExist) {
+		return true, nil
+	}
+	return false, err
+}
+
+// warnOnce warns, once.
+func (l *leader) warnOnce(text string) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.warn != nil && text != l.lastWarning {
+		l.warn(text)
+	}
+	l.lastWarning = text
+}
+
+// Apply asks the present leader to hand over, a few times. One that goes on
+// refusing, such as because the other one lags behind, is no error: Verify warns.
+func (l *leader) Apply(ctx context.Context, _ host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	plane, err := l.api.Plane(ctx)
+	if err != nil {
+		return err
+	}
+	for try := 1; ; try++ {
+		refusal, err := l.transfer(ctx, plane, log)
+		if err != nil || refusal == nil {
+			return err
+		}
+		log(refusal.Error())
+		if try == leaderTries {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(leaderPause):
+		}
+	}
+}
+
+// transfer asks once. It returns what the leader said if it refused.
+func (l *leader) transfer(ctx context.Context, plane host.Host, log func(string)) (refusal, err error) {
+	e, err := readClusterState(ctx, l.api, plane)
+	if err != nil {
+		return nil, err
+	}
+	leads := e.leader()
+	switch {
+	case leads == "":
+		return errors.New("etcd has no leader now"), nil
+	case leads == l.wanted || e.cannotLead(l.wanted) != "":
+		return nil, nil
+	}
+	log(fmt.Sprintf("%s hands over to %s", leads, l.wanted))
+	_, err = plane.Run(ctx, l.api.EtcdctlCommandOn(leads, "move-leader", strconv.FormatUint(e.id(l.wanted), 16)))
+	if exit, ran := errors.AsType[*host.ExitError](err); ran {
+		return exit, nil
+	}
+	return nil, err
+}
+
+// Verify waits until the member leads, or cannot.
+func (l *leader) Verify(ctx context.Context, h host.Host) error {
+	began := time.Now()
+	for {
+		changes, err := l.Observe(ctx, h)
+		if err == nil && len(changes) == 0 {
+			return nil
+		}
+		if time.Since(began) >= leaderWait {
+			if err == nil {
+				l.warnOnce(fmt.Sprintf("%s leads etcd and was asked to hand over to %s; kubeinit apply asks again", changes[0].From, l.wanted))
+			}
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(leaderPause):
+		}
+	}
+}
+
+// Undo has nothing to do: whoever leads, it is the same cluster.
+func (*leader) Undo(context.Context, host.Host) error { return nil }

@@ -1,0 +1,149 @@
+package etcd
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+)
+
+// clusterState is what the members of etcd say of themselves.
+type clusterState struct {
+	members  []memberInfo
+	statuses []memberState // of those that answer
+}
+
+// memberInfo is one of the list of members.
+type memberInfo struct {
+	ID        uint64
+	Name      string
+	IsLearner bool
+}
+
+// memberState is what one member says.
+type memberState struct {
+	ID     uint64   // of the member
+	Leader uint64   // 0: none
+	Term   uint64   // of the election that it knows
+	Alarms []string // that keep it from its work
+}
+
+// readClusterState asks all members, through a control plane.
+func readClusterState(ctx context.Context, a *kube.Client, plane host.Host) (e clusterState, err error) {
+	out, err := a.Etcdctl(ctx, plane, "member", "list", "-w", "json")
+	if err != nil {
+		return e, err
+	}
+	if e.members, err = parseMembers([]byte(out.Stdout)); err != nil {
+		return e, fmt.Errorf("%s: etcdctl member list: %w", plane.Name(), err)
+	}
+	out, err = a.Etcdctl(ctx, plane, "endpoint", "status", "--cluster", "-w", "json")
+	if exit, ran := errors.AsType[*host.ExitError](err); err != nil && (!ran || exit.Code != 1 || strings.TrimSpace(out.Stdout) == "") {
+		return e, err
+	}
+	// Status 1 with an answer: some members are missing in it.
+	if e.statuses, err = parseStatuses([]byte(out.Stdout)); err != nil {
+		return e, fmt.Errorf("%s: etcdctl endpoint status: %w", plane.Name(), err)
+	}
+	return e, nil
+}
+
+// parseMembers reads what "etcdctl member list -w json" writes. Numbers of
+// members are decimal there and have 64 bits.
+func parseMembers(text []byte) ([]memberInfo, error) {
+	var list struct{ Members []memberInfo }
+	if err := json.Unmarshal(text, &list); err != nil {
+		return nil, err
+	}
+	if len(list.Members) == 0 {
+		return nil, errors.New("no members")
+	}
+	ids, names := map[uint64]bool{}, map[string]bool{}
+	for _, m := range list.Members {
+		// A member that was added and has not begun has no name.
+		if m.ID == 0 || ids[m.ID] || m.Name != "" && names[m.Name] {
+			return nil, fmt.Errorf("member %x %q is there twice, or has no number", m.ID, m.Name)
+		}
+		ids[m.ID], names[m.Name] = true, true
+	}
+	return list.Members, nil
+}
+
+// parseStatuses reads what "etcdctl endpoint status -w json" writes.
+func parseStatuses(text []byte) ([]memberState, error) {
+	var list []struct {
+		Status struct {
+			Header struct {
+				MemberID uint64 `json:"member_id"`
+			}
+			Leader   uint64
+			RaftTerm uint64
+			Errors   []string
+		}
+	}
+	if err := json.Unmarshal(text, &list); err != nil {
+		return nil, err
+	}
+	var out []memberState
+	for _, x := range list {
+		s := memberState{x.Status.Header.MemberID, x.Status.Leader, x.Status.RaftTerm, x.Status.Errors}
+		if s.ID == 0 || slices.ContainsFunc(out, func(o memberState) bool { return o.ID == s.ID }) {
+			return nil, fmt.Errorf("member %x is there twice, or has no number", s.ID)
+		}
+		out = append(out, s)
+	}
+	return out, nil
+}
+
+// id is the number of a member, 0 if it is none.
+func (e clusterState) id(name string) uint64 {
+	for _, m := range e.members {
+		if m.Name == name {
+			return m.ID
+		}
+	}
+	return 0
+}
+
+// cannotLead says why a member cannot lead; empty if it can.
+func (e clusterState) cannotLead(name string) string {
+	at := slices.IndexFunc(e.members, func(m memberInfo) bool { return m.Name == name })
+	if at < 0 {
+		return "it is no member"
+	}
+	if e.members[at].IsLearner {
+		return "it is still learning"
+	}
+	for _, s := range e.statuses {
+		switch {
+		case s.ID != e.members[at].ID:
+		case len(s.Alarms) > 0:
+			return "it says " + strings.Join(s.Alarms, ", ")
+		default:
+			return ""
+		}
+	}
+	return "it does not answer"
+}
+
+// leader is the name of the member that leads, as those say who know the latest
+// election; empty if there is none.
+func (e clusterState) leader() string {
+	var latest memberState
+	for _, s := range e.statuses {
+		if s.Leader != 0 && s.Term >= latest.Term {
+			latest = s
+		}
+	}
+	for _, m := range e.members {
+		if m.ID == latest.Leader {
+			return m.Name
+		}
+	}
+	return ""
+}

@@ -1,0 +1,48 @@
+package etcd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+)
+
+// RemoveDead removes hosts that will not come back: their members of etcd and their
+// Nodes, through control planes that live.
+func RemoveDead(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, names []string) error {
+	a := kube.NewClient(inv, hosts, "")
+	h, err := a.Plane(ctx)
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, name := range names {
+		if err := removeMember(ctx, a, h, name); err != nil {
+			errs = append(errs, fmt.Errorf("member %s of etcd: %w", name, err))
+			continue
+		}
+		_, err := h.Run(ctx, kube.Kubectl("delete", "node", name, "--ignore-not-found"))
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}
+
+// removeMember removes a host from etcd, if it is there.
+func removeMember(ctx context.Context, a *kube.Client, h host.Host, name string) error {
+	out, err := a.Etcdctl(ctx, h, "member", "list")
+	if err != nil {
+		return err
+	}
+	for line := range strings.Lines(out.Stdout) {
+		fields := strings.Split(strings.TrimSpace(line), ", ")
+		if len(fields) > 2 && fields[2] == name {
+			_, err := a.Etcdctl(ctx, h, "member", "remove", fields[0])
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,215 @@
+package etcd
+
+import (
+	"context"
+	"path"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
+)
+
+func (r *restoreRun) prepared(ctx context.Context, h host.Host) (bool, error) {
+	state, _, err := r.state(ctx, h)
+	return state == restorePrepared || state == restoreSwitched, err
+}
+
+// minRevisionBump is by how much the revisions of the new etcd are ahead of the snapshot at least,
+// so that whoever watches the API notices that it is another one. It is what Kubernetes'
+// documentation advises (Operating etcd clusters, Restoring), and more than a cluster
+// writes in a month. It is not enough where an older snapshot comes after a younger one:
+// what was seen in between has a higher revision, and whoever saw it waits for that, such
+// as kube-proxy, which leads nowhere until then. So revisions begin with the time, in
+// milliseconds, which grows faster than any cluster writes.
+const minRevisionBump = 1_000_000_000
+
+// revisionTTL is for how long a restoration that was ended keeps its revision, if no host
+// has come further yet.
+const revisionTTL = time.Hour
+
+// chooseRevision takes the revision that an earlier run began with: it has to be the same on
+// all members.
+func (r *restoreRun) chooseRevision(begun bool, earlier []int64) {
+	now := time.Now().UnixMilli()
+	r.revision = now
+	for _, e := range earlier {
+		if e > 0 && (begun || now-e < revisionTTL.Milliseconds()) {
+			r.revision = e
+			return
+		}
+	}
+}
+
+// prepareScript makes the data of one member out of the snapshot. What earlier
+// restorations left that were given up goes.
+const prepareScript = etcdTools + `set -eu
+dir=$2/kubeinit-restore-$3 new=$2/kubeinit-new
+umask 077
+trap 'rm -rf "$new" "$dir.db"; unmount' EXIT
+trap 'exit 1' HUP INT TERM
+utl=$(tool etcdutl)
+rm -rf "$new"
+has=$("$utl" snapshot status -w fields "$dir.db" | sed -n 's/^"Revision" : //p')
+bump=$(($7 - has))
+[ "$bump" -ge "$8" ] || bump=$8
+"$utl" snapshot restore "$dir.db" --data-dir="$new" --name="$4" --initial-advertise-peer-urls="$5" --initial-cluster="$6" --initial-cluster-token="kubeinit-$3" --bump-revision="$bump" --mark-compacted
+for old in "$2"/kubeinit-restore-*; do case $old in "$dir".*) ;; *) rm -rf "$old" ;; esac; done
+sync
+mv "$new" "$dir"
+`
+
+func (r *restoreRun) prepare(ctx context.Context, h host.Host, log func(string)) error {
+	m := r.members[slices.IndexFunc(r.members, func(m restoreMember) bool { return m.h == h })]
+	// Before the snapshot travels for minutes.
+	if _, err := h.Run(ctx, r.script("restore-tool", etcdTools+"trap unmount EXIT\ntool etcdutl")); err != nil {
+		return err
+	}
+	if err := h.WriteFile(ctx, path.Join(kube.EtcdData, "kubeinit-restore-"+r.id+".revision"), []byte(strconv.FormatInt(r.revision, 10)), 0o600); err != nil {
+		return err
+	}
+	file := path.Join(kube.EtcdData, "kubeinit-restore-"+r.id+".db")
+	from, err := r.Snapshot.Open()
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	if err := h.Upload(ctx, file, from, r.Snapshot.Size, 0o600); err != nil {
+		return err
+	}
+	c := r.script("restore", prepareScript, m.name, m.peer, r.cluster, strconv.FormatInt(r.revision, 10), strconv.Itoa(minRevisionBump))
+	c.Output = log
+	_, err = host.RunUnit(ctx, h, "restore", c)
+	return err
+}
+
+// stopped is also so once the new data is in place: then the pods run again, or will.
+func (r *restoreRun) stopped(ctx context.Context, h host.Host) (bool, error) {
+	state, runs, err := r.state(ctx, h)
+	return state == restoreSwitched || len(runs) == 0, err
+}
+
+// stopScript moves the manifests of pods away and waits until their programs have ended:
+// those close their ports before they have written everything.
+const stopScript = `set -u
+etc=$1 left=$4
+shift 4
+for p; do
+	[ ! -e "$etc/manifests/$p.yaml" ] || mv -f "$etc/manifests/$p.yaml" "$etc/kubeinit-$p.yaml" || exit
+	while grep -qsx "$p" /proc/[0-9]*/comm; do
+		[ "$left" -gt 0 ] || { echo "$p did not stop" >&2; exit 1; }
+		left=$((left - 1))
+		sleep 1
+	done
+done
+`
+
+// stop ends the API server first, because it would write until etcd is away.
+func (r *restoreRun) stop(ctx context.Context, h host.Host, log func(string)) error {
+	intent, err := journal.From(ctx)
+	if err != nil {
+		return err
+	}
+	if err := intent.Keep(ctx, journal.Before{
+		Type: journal.TypeCommand, Name: "manifests that lie aside", Commands: [][]string{{"rm", "-f", parkedManifest("etcd"), parkedManifest("kube-apiserver")}},
+	}); err != nil {
+		return err
+	}
+	c := r.script("restore-stop", stopScript, strconv.Itoa(2*kube.StopSeconds), "kube-apiserver", "etcd")
+	c.Output = log
+	_, err = host.RunUnit(ctx, h, "restore-stop", c)
+	return err
+}
+
+func (r *restoreRun) switched(ctx context.Context, h host.Host) (bool, error) {
+	state, _, err := r.state(ctx, h)
+	return state == restoreSwitched, err
+}
+
+// beforeDir is where the data that a member had lies, followed by the time.
+const beforeDir = kube.EtcdData + "/kubeinit-before-…"
+
+// exchangeScript bears being killed anywhere: the old data leaves only while the new lies
+// there.
+const exchangeScript = `set -eu
+dir=$2/kubeinit-restore-$3
+[ -e "$dir/member" ] || exit 0
+if [ -e "$2/member" ]; then
+	before=$2/kubeinit-before-$(date -u +%Y%m%dT%H%M%SZ)
+	mkdir -m 700 "$before"
+	mv "$2/member" "$before/member"
+	echo "the old data lies in $before"
+fi
+mv "$dir/member" "$2/member"
+sync
+`
+
+func (r *restoreRun) exchange(ctx context.Context, h host.Host, log func(string)) error {
+	c := r.script("restore-switch", exchangeScript)
+	c.Output = log
+	_, err := h.Run(ctx, c)
+	return err
+}
+
+// runs says whether the manifest of a pod is back in its place.
+func (r *restoreRun) runs(pod string) func(context.Context, host.Host) (bool, error) {
+	return func(ctx context.Context, h host.Host) (bool, error) {
+		state, runs, err := r.state(ctx, h)
+		return state == restoreSwitched && slices.Contains(runs, pod), err
+	}
+}
+
+func (r *restoreRun) start(pod string) func(context.Context, host.Host, func(string)) error {
+	return func(ctx context.Context, h host.Host, _ func(string)) error {
+		_, err := h.Run(ctx, host.Command{Args: []string{"mv", "-f", parkedManifest(pod), path.Join(kube.Dir, "manifests", pod+".yaml")}})
+		return err
+	}
+}
+
+func (r *restoreRun) serve(ctx context.Context, h host.Host, log func(string)) error {
+	if err := r.start("kube-apiserver")(ctx, h, log); err != nil {
+		return err
+	}
+	return kube.WaitReady(ctx, kube.ReadyTimeout, r.Inventory.Host(h.Name()), h)
+}
+
+// updateNodes removes the nodes that are dead, and gives members that the snapshot does not
+// know as control planes the marks that kubeadm gives them
+// (cmd/kubeadm/app/phases/markcontrolplane).
+func (r *restoreRun) updateNodes(ctx context.Context, h host.Host, log func(string)) error {
+	for _, m := range r.members {
+		if err := kube.WaitReady(ctx, kube.ReadyTimeout, m.of, m.h); err != nil {
+			return err
+		}
+	}
+	for _, name := range r.Dead {
+		if _, err := h.Run(ctx, kube.Kubectl("delete", "node", name, "--ignore-not-found")); err != nil {
+			return err
+		}
+	}
+	for _, m := range r.members {
+		if err := kube.Poll(ctx, kube.ReadyTimeout, func() error {
+			_, err := h.Run(ctx, kube.Kubectl("label", "--overwrite", "node", m.of.Name, kubeadm.ControlPlaneTaint+"=", "node.kubernetes.io/exclude-from-external-load-balancers="))
+			return err
+		}); err != nil {
+			return err
+		}
+		if m.of.Is(inventory.Worker) {
+			continue
+		}
+		if _, err := h.Run(ctx, kube.Kubectl("taint", "--overwrite", "node", m.of.Name, kubeadm.ControlPlaneTaint+":NoSchedule")); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// end removes the mark of the restoration.
+func (r *restoreRun) end(ctx context.Context, h host.Host, _ func(string)) error {
+	_, err := h.Run(ctx, r.script("restore-end", `rm -rf "$2/kubeinit-restore-$3" "$2/kubeinit-restore-$3.revision"`))
+	return err
+}

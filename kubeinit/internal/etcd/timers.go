@@ -1,0 +1,130 @@
+package etcd
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"regexp"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+)
+
+// SetTimers returns the action that sets flags of the etcd member on a control plane.
+func SetTimers(api *kube.Client, of *inventory.Host, flags map[string]string) phase.Action {
+	return &etcdTimers{api: api, of: of, flags: flags}
+}
+
+// etcdTimers are the flags of a member of etcd that runs. Changing them restarts it.
+type etcdTimers struct {
+	api   *kube.Client
+	of    *inventory.Host
+	flags map[string]string
+}
+
+// String names them.
+func (*etcdTimers) String() string { return "timers of etcd" }
+
+const (
+	manifestFile = "/etc/kubernetes/manifests/etcd.yaml"
+	// newManifest is beside the directory, in which the kubelet would run it too.
+	newManifest = "/etc/kubernetes/kubeinit-etcd-new.yaml"
+)
+
+// etcdCommand is where the manifest that kubeadm writes begins to list the flags.
+var etcdCommand = regexp.MustCompile(`(?m)^( *)- etcd$`)
+
+// amended is the manifest with the flags as they shall be.
+func (e *etcdTimers) amended(manifest string) (string, []phase.Change, error) {
+	var changes []phase.Change
+	for _, name := range slices.Sorted(maps.Keys(e.flags)) {
+		want := e.flags[name]
+		flag := regexp.MustCompile(`(?m)^( *- --` + regexp.QuoteMeta(name) + `=)(\S*)$`)
+		found := flag.FindStringSubmatch(manifest)
+		switch {
+		case found != nil && found[2] == want:
+			continue
+		case found != nil:
+			manifest = flag.ReplaceAllString(manifest, "${1}"+want)
+		case etcdCommand.MatchString(manifest):
+			manifest = etcdCommand.ReplaceAllString(manifest, "$0\n${1}- --"+name+"="+want)
+		default:
+			return "", nil, fmt.Errorf("%s is not as kubeadm writes it: no list of flags begins with etcd", manifestFile)
+		}
+		change := phase.Change{What: "etcd " + name, To: want}
+		if found != nil {
+			change.From = found[2]
+		}
+		changes = append(changes, change)
+	}
+	return manifest, changes, nil
+}
+
+// Observe reads the manifest. A control plane that joins in this run gets its own from
+// kubeadm's record.
+func (e *etcdTimers) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	text, err := h.ReadFile(ctx, manifestFile)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	_, changes, err := e.amended(string(text))
+	return changes, err
+}
+
+// Apply changes the manifest, whereupon the kubelet restarts the member, and waits until
+// it serves with the new flags.
+func (e *etcdTimers) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	text, err := h.ReadFile(ctx, manifestFile)
+	if err != nil {
+		return err
+	}
+	manifest, _, err := e.amended(string(text))
+	if err != nil {
+		return err
+	}
+	if err := e.api.CheckEtcd(ctx); err != nil {
+		return err
+	}
+	if err := h.WriteFile(ctx, newManifest, []byte(manifest), 0o600); err != nil {
+		return err
+	}
+	if _, err := h.Run(ctx, host.Command{Args: []string{"mv", "-f", newManifest, manifestFile}}); err != nil {
+		return err
+	}
+	for name, value := range e.flags {
+		if err := kube.Poll(ctx, kube.ReadyTimeout, func() error { return runsWith(ctx, h, name, value) }); err != nil {
+			return err
+		}
+	}
+	return kube.WaitReady(ctx, kube.ReadyTimeout, e.of, h)
+}
+
+// runsWith looks for a process with a flag. Name and value are apart here, so that the
+// shell does not find itself.
+func runsWith(ctx context.Context, h host.Host, name, value string) error {
+	const script = `for f in /proc/[0-9]*/cmdline; do tr '\0' '\n' 2>/dev/null <"$f" | grep -qxF -e "--$1=$2" && exit 0; done; exit 1`
+	_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", script, "kubeinit-runs", name, value}})
+	if _, ran := errors.AsType[*host.ExitError](err); ran {
+		return fmt.Errorf("%s: no etcd runs with --%s=%s", h.Name(), name, value)
+	}
+	return err
+}
+
+// Verify looks again.
+func (e *etcdTimers) Verify(ctx context.Context, h host.Host) error { return action.Verify(ctx, h, e) }
+
+// Undo has nothing to do: the timers that were before fit the cluster no better.
+func (*etcdTimers) Undo(context.Context, host.Host) error { return nil }

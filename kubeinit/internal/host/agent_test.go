@@ -1,0 +1,109 @@
+package host
+
+import (
+	"context"
+	"errors"
+	"os"
+	"strings"
+	"testing"
+	"time"
+)
+
+// agentVariable makes the test binary the program that Agent need.
+const agentVariable = "KUBEINIT_TEST_AGENT"
+
+func TestMain(m *testing.M) {
+	if os.Getenv(agentVariable) != "" {
+		if err := ServeAgent(os.Stdin, os.Stdout); err != nil {
+			os.Exit(1)
+		}
+		os.Exit(0)
+	}
+	os.Exit(m.Run())
+}
+
+// mustStartAgent gives a host the test binary for hands.
+func mustStartAgent(t *testing.T, h Host) *Agent {
+	t.Helper()
+	own, err := os.Executable()
+	if err != nil {
+		t.Fatal(err)
+	}
+	lent, ok := StartAgent(t.Context(), h, []string{"env", agentVariable + "=1", own}).(*Agent)
+	if !ok {
+		t.Fatal("the program does not begin")
+	}
+	t.Cleanup(func() {
+		if err := lent.Close(); err != nil {
+			t.Error(err)
+		}
+	})
+	return lent
+}
+
+func TestHostWithoutTheProgramIsAsItWas(t *testing.T) {
+	h := open(t, newSite(t).config())
+	for _, args := range [][]string{{"no-such-program-here"}, {"false"}, {"cat"}} {
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second) // cat says the wrong thing for ever
+		if got := StartAgent(ctx, h, args); got != Host(h) {
+			t.Errorf("%q gives hands", args)
+		}
+		cancel()
+	}
+}
+
+func TestWorkGoesOnWithoutTheProgram(t *testing.T) {
+	s := newSite(t)
+	h := mustStartAgent(t, open(t, s.config()))
+	name := t.TempDir() + "/f"
+	if err := h.WriteFile(t.Context(), name, []byte("one"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	ended := make(chan error, 1)
+	begun := make(chan struct{})
+	go func() { // ends with the connection
+		_, err := h.Run(t.Context(), Command{Args: []string{"sh", "-c", "echo begun; sleep 2; echo late > " + name + ".late"}, Output: func(string) { close(begun) }})
+		ended <- err
+	}()
+	<-begun
+	s.server.drop()
+	if err := <-ended; !errors.Is(err, ErrLost) {
+		t.Errorf("a command whose connection broke: %v, want ErrLost", err)
+	}
+	if got, err := h.ReadFile(t.Context(), name); err != nil || string(got) != "one" {
+		t.Errorf("read over a new connection: %q, %v", got, err)
+	}
+	if _, err := h.Run(t.Context(), Command{Args: []string{"sh", "-c", "until [ -e " + name + ".late ]; do sleep 0.1; done"}}); err != nil {
+		t.Errorf("the command does not go on: %v", err)
+	}
+}
+
+func TestAppendAddsToWhatIsThere(t *testing.T) {
+	s := newSite(t)
+	h := mustStartAgent(t, open(t, s.config()))
+	name := t.TempDir() + "/f"
+	for _, text := range []string{"one\n", "two\n"} {
+		if done, err := h.Append(t.Context(), name, []byte(text)); !done || err != nil {
+			t.Fatalf("%v, %v", done, err)
+		}
+	}
+	if got, err := h.ReadFile(t.Context(), name); err != nil || string(got) != "one\ntwo\n" {
+		t.Errorf("the file has %q, %v", got, err)
+	}
+	if done, err := h.Append(t.Context(), name+"/below", []byte("x")); !done || err == nil {
+		t.Errorf("below a file: %v, %v", done, err)
+	}
+	s.server.drop()
+	<-h.ended
+	if done, err := h.Append(t.Context(), name, []byte("three\n")); done || err != nil {
+		t.Errorf("without the program: %v, %v; want nothing begun", done, err)
+	}
+}
+
+func TestSecretsOfAgentAreInNoError(t *testing.T) {
+	h := mustStartAgent(t, open(t, newSite(t).config()))
+	_, err := h.Run(t.Context(), Command{Args: []string{"sh", "-c", "cat; exit 5"}, Stdin: strings.NewReader("hidden"), Secret: true})
+	if err == nil || strings.Contains(err.Error(), "hidden") {
+		t.Errorf("error %v, want one without the output", err)
+	}
+}

@@ -1,0 +1,222 @@
+package kube
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"io/fs"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
+)
+
+// Client runs kubectl and etcdctl on whichever control plane responds. Its methods are
+// safe for concurrent use.
+type Client struct {
+	planes  []host.Host                 // the first control plane first
+	ipv6    bool                        // etcd members have IPv6 addresses
+	servers map[string]string           // URL of each control plane's API server, by host name
+	last    atomic.Pointer[cachedPlane] // nil: none is known
+}
+
+// NewClient returns a client for the control planes of inv that are in hosts. It tries the
+// one named first before the others; first may be empty.
+func NewClient(inv *inventory.Inventory, hosts map[string]host.Host, first string) *Client {
+	a := &Client{servers: map[string]string{}}
+	for _, h := range ControlPlanes(inv, first) {
+		a.ipv6 = h.NodeIP.Is6() // the same for all control planes
+		a.servers[h.Name] = "https://" + netip.AddrPortFrom(h.NodeIP, kubeadm.APIPort).String()
+		if machine := hosts[h.Name]; machine != nil {
+			a.planes = append(a.planes, machine)
+		}
+	}
+	return a
+}
+
+// ControlPlanes returns the control planes of inv, beginning with the one named first.
+func ControlPlanes(inv *inventory.Inventory, first string) []*inventory.Host {
+	all := inv.With(inventory.ControlPlane)
+	if at := slices.IndexFunc(all, func(h *inventory.Host) bool { return h.Name == first }); at > 0 {
+		return slices.Concat(all[at:at+1], all[:at], all[at+1:])
+	}
+	return all
+}
+
+// Hosts returns the connected control planes. The caller must not change the slice.
+func (a *Client) Hosts() []host.Host { return a.planes }
+
+// cachedPlane is a control plane whose API answered.
+type cachedPlane struct {
+	plane host.Host
+	at    time.Time
+}
+
+// cacheTTL is how long an answer is taken for the next one: kubectl costs a fifth
+// of a second of a processor, and most commands come one after another.
+const cacheTTL = 10 * time.Second
+
+// cached is the control plane that answered just now, nil if there is none.
+func (a *Client) cached() host.Host {
+	if g := a.last.Load(); g != nil && time.Since(g.at) < cacheTTL {
+		return g.plane
+	}
+	return nil
+}
+
+// ErrNoCluster is the error of a cluster that does not exist yet.
+var ErrNoCluster = errors.New("no control plane has been initialised")
+
+// An API that does not answer is asked again for a while: it may have been
+// restarted just now.
+const (
+	planeTries    = 5
+	RetryInterval = 2 * time.Second
+)
+
+// Plane returns a control plane with an administrator's access to an API that
+// answers. The error is errNoCluster if none has been initialised, which is also
+// so while kubeadm is at it.
+func (a *Client) Plane(ctx context.Context) (host.Host, error) {
+	if h := a.cached(); h != nil {
+		return h, nil
+	}
+	for try := 1; ; try++ {
+		h, err := a.FindPlane(ctx)
+		if err == nil || errors.Is(err, ErrNoCluster) || try == planeTries {
+			return h, err
+		}
+		select {
+		case <-ctx.Done():
+			return nil, err
+		case <-time.After(RetryInterval):
+		}
+	}
+}
+
+// FindPlane prefers a control plane whose own API server is ready. Through the endpoint another
+// one may answer it, while its member of etcd is ill or has been given up, and commands run in
+// that member's pod.
+func (a *Client) FindPlane(ctx context.Context) (host.Host, error) {
+	var errs []error
+	var other host.Host
+	for _, h := range a.planes {
+		_, err := h.Stat(ctx, AdminConf)
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		}
+		if err == nil {
+			_, err = h.Run(ctx, Kubectl("get", "--raw", "/readyz"))
+		}
+		if err == nil && len(a.planes) > 1 {
+			if _, ownErr := h.Run(ctx, Kubectl("get", "--raw", "/readyz", "--server", a.servers[h.Name()])); ownErr != nil {
+				if other == nil {
+					other = h
+				}
+				continue
+			}
+		}
+		if err == nil {
+			a.last.Store(&cachedPlane{h, time.Now()})
+			return h, nil
+		}
+		if running, unitErr := KubeadmActive(ctx, h); unitErr == nil && running {
+			continue
+		}
+		errs = append(errs, err)
+	}
+	if other != nil {
+		return other, nil
+	}
+	if len(errs) == 0 {
+		return nil, ErrNoCluster
+	}
+	return nil, errors.Join(errs...)
+}
+
+// InitialisedElsewhere reports whether a control plane that is not this one belongs to a
+// cluster.
+func (a *Client) InitialisedElsewhere(ctx context.Context, name string) (bool, error) {
+	for _, h := range a.planes {
+		if h.Name() == name {
+			continue
+		}
+		if _, err := h.Stat(ctx, AdminConf); !errors.Is(err, fs.ErrNotExist) {
+			return err == nil, err
+		}
+	}
+	return false, nil
+}
+
+// Kubectl is a command of a control plane.
+func Kubectl(args ...string) host.Command {
+	return host.Command{Args: append([]string{"kubectl", "--kubeconfig", AdminConf, "--request-timeout", "15s"}, args...)}
+}
+
+// transientErrors are words of kubectl about an API that is there but does not answer
+// just now: what leads to it is reloaded, etcd elects a leader, a server starts.
+var transientErrors = []string{
+	"The connection to the server", "Unable to connect to the server", "(ServiceUnavailable)", "(Timeout)",
+	"etcdserver: leader changed", "etcdserver: request timed out", "TLS handshake timeout", "unexpected EOF",
+}
+
+// Run runs a command of kubectl on some control plane, and again for a while if
+// the API does not answer. command is called for each try. Commands must bear being
+// run twice.
+func (a *Client) Run(ctx context.Context, command func() host.Command) (host.Output, error) {
+	for try := 1; ; try++ {
+		known := a.cached()
+		h, err := a.Plane(ctx)
+		if err != nil {
+			return host.Output{}, err
+		}
+		out, err := h.Run(ctx, command())
+		if err == nil {
+			a.last.Store(&cachedPlane{h, time.Now()})
+			return out, nil
+		}
+		a.last.Store(nil)
+		exit, ran := errors.AsType[*host.ExitError](err)
+		if known != nil {
+			// It may be the control plane's fault, which nobody has looked at.
+			now, err := a.Plane(ctx)
+			if err != nil {
+				return out, err
+			}
+			if now != h && try < planeTries {
+				continue
+			}
+		}
+		if !ran || try >= planeTries || !slices.ContainsFunc(transientErrors, func(words string) bool {
+			return strings.Contains(strings.Join(exit.Tail, "\n"), words)
+		}) {
+			return out, err
+		}
+		select {
+		case <-ctx.Done():
+			return out, err
+		case <-time.After(RetryInterval):
+		}
+	}
+}
+
+// Kubectl runs kubectl on some control plane.
+func (a *Client) Kubectl(ctx context.Context, args ...string) (string, error) {
+	out, err := a.Run(ctx, func() host.Command { return Kubectl(args...) })
+	return out.Stdout, err
+}
+
+// Apply creates or changes objects of the API.
+func (a *Client) Apply(ctx context.Context, objects []byte) error {
+	_, err := a.Run(ctx, func() host.Command {
+		c := Kubectl("apply", "--server-side", "--field-manager", "kubeinit", "--force-conflicts", "-f", "-")
+		c.Stdin = bytes.NewReader(objects)
+		return c
+	})
+	return err
+}

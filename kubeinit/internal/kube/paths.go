@@ -1,0 +1,15 @@
+package kube
+
+import "github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+
+// Paths on control planes.
+const (
+	// Dir has kubeadm's manifests, certificates and kubeconfigs.
+	Dir = "/etc/kubernetes"
+	// AdminConf is the administrator's kubeconfig.
+	AdminConf = Dir + "/admin.conf"
+	// EtcdData is the data directory of the etcd member.
+	EtcdData = "/var/lib/etcd"
+	// DecisionsFile records how the cluster was built.
+	DecisionsFile = journal.Dir + "/decisions.json"
+)

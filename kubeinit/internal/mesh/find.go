@@ -1,0 +1,248 @@
+package mesh
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+)
+
+// hostState is what a host with meshd, or one that shall have it, says of the mesh.
+type hostState struct {
+	host   *inventory.Host
+	member bool // of sites without a gateway
+	state  bool // it is in some mesh
+	issuer bool
+	begun  bool // it is founding a mesh
+	placed bool // it has its address
+	mesh   *meshStatus
+	err    error // why mesh is nil, if it should not be
+}
+
+// inspectScript says what is there of a member without meshd's help.
+const inspectScript = `state=$1 address=$2 founded=$3
+[ -e "$founded" ] && echo begun
+[ -e "$state/certificate" ] && echo state
+[ -e "$state/issuer.key" ] && echo issuer
+ip -o address show to "$address" 2>/dev/null | grep -q . && echo address
+true`
+
+func (l *hostState) inspect(ctx context.Context, h host.Host) {
+	if l.member {
+		out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", inspectScript, "kubeinit-look", meshState, l.host.NodeIP.String(), meshFounded}})
+		if err != nil {
+			l.err = err
+			return
+		}
+		said := strings.Fields(out.Stdout)
+		l.state, l.issuer, l.placed = slices.Contains(said, "state"), slices.Contains(said, "issuer"), slices.Contains(said, "address")
+		if l.begun = slices.Contains(said, "begun"); l.begun || !l.state {
+			return
+		}
+	}
+	s, err := readStatus(ctx, h)
+	if err != nil {
+		l.err = err
+		return
+	}
+	l.mesh, l.state, l.issuer = &s, true, s.Self.Issuer
+}
+
+// Find looks which hosts of sites without a gateway are in the mesh, and who makes
+// tickets for the others. It is nil if the inventory has no such site. Program and Recovery
+// are left to the caller. The errors name what keeps hosts from joining.
+func Find(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (*Config, error) {
+	if len(inv.Members()) == 0 {
+		return nil, nil //nolint:nilnil // there are none
+	}
+	looks := inspectAll(ctx, inv, hosts)
+	if ctx.Err() != nil {
+		return nil, context.Cause(ctx)
+	}
+	for _, l := range looks {
+		if l.member && !l.state && l.err != nil {
+			return nil, l.err // who cannot be looked at may have what matters
+		}
+	}
+	if err := checkSameMesh(looks); err != nil {
+		return nil, err
+	}
+	m := &Config{}
+	for _, l := range looks {
+		if l.member && (l.mesh == nil || !l.placed) {
+			m.Outside = append(m.Outside, l.host.Name)
+		}
+	}
+	is := func(f func(*hostState) bool) int { return slices.IndexFunc(looks, f) }
+	// One that answers, before one that is yet to be started.
+	at := is(func(l *hostState) bool { return l.issuer && l.mesh != nil })
+	if at < 0 {
+		at = is(func(l *hostState) bool { return l.issuer })
+	}
+	begun := is(func(l *hostState) bool { return l.begun })
+	switch {
+	case begun >= 0:
+		m.Issuer, m.Founds = looks[begun].host.Name, true
+	case at >= 0:
+		m.Issuer = looks[at].host.Name
+	case is(func(l *hostState) bool { return l.state || !l.member }) < 0:
+		m.Issuer, m.Founds = inv.Members()[0].Name, true
+	case is(func(l *hostState) bool { return l.member && !l.state }) >= 0:
+		return nil, noIssuer(looks)
+	}
+	return m, nil
+}
+
+// inspectAll looks at gateways and members, in this order.
+func inspectAll(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) []*hostState {
+	var looks []*hostState
+	for _, s := range inv.Sites {
+		for _, name := range s.Gateways {
+			if h := inv.Host(name); h != nil && s.Mesh == inventory.MeshMeshd {
+				looks = append(looks, &hostState{host: h})
+			}
+		}
+	}
+	for _, h := range inv.Members() {
+		looks = append(looks, &hostState{host: h, member: true})
+	}
+	looks = slices.DeleteFunc(looks, func(l *hostState) bool { return hosts[l.host.Name] == nil })
+	var wg sync.WaitGroup
+	for _, l := range looks {
+		wg.Go(func() { l.inspect(ctx, hosts[l.host.Name]) })
+	}
+	wg.Wait()
+	return looks
+}
+
+// checkSameMesh refuses hosts of different meshes. The first that answers is right: gateways come
+// before members.
+func checkSameMesh(looks []*hostState) error {
+	var first *hostState
+	var errs []error
+	for _, l := range looks {
+		switch {
+		case l.mesh == nil:
+		case first == nil:
+			first = l
+		case l.mesh.Mesh.ID != first.mesh.Mesh.ID:
+			cure := "on " + l.host.Name + ", if nobody needs that mesh: systemctl disable --now meshd; mv " + meshState + " " + meshState + ".old"
+			errs = append(errs, cli.Hint(fmt.Errorf("%s is a member of another mesh already: %s (%.10s), and %s is in %s (%.10s)",
+				l.host.Name, l.mesh.Mesh.Name, l.mesh.Mesh.ID, first.host.Name, first.mesh.Mesh.Name, first.mesh.Mesh.ID), cure))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// noIssuer says why nobody can join.
+func noIssuer(looks []*hostState) error {
+	var silent []string
+	for _, l := range looks {
+		if !l.member && l.mesh == nil {
+			silent = append(silent, l.host.Name)
+		}
+	}
+	if cure := refoundHint(looks); cure != "" {
+		return cli.Hint(errors.New("the host that founded the mesh is gone, and no other makes tickets"), cure)
+	}
+	if len(silent) > 0 {
+		return cli.Hint(fmt.Errorf("no host of the inventory makes tickets for the mesh, and meshd does not answer on %s", strings.Join(silent, ", ")),
+			"on "+silent[0]+": systemctl start meshd && meshd status")
+	}
+	return cli.Hint(errors.New("no host of the inventory makes tickets for the mesh, so no other can join"),
+		"put the gateway where meshd init was run into the inventory; meshd status says there: makes tickets")
+}
+
+// refoundHint is how hosts get into a new mesh whose old one has lost who makes tickets and
+// certificates. It is empty where gateways are in it, of which one may not be in the
+// inventory.
+func refoundHint(looks []*hostState) string {
+	var names []string
+	for _, l := range looks {
+		if !l.member {
+			return ""
+		}
+		if l.state {
+			names = append(names, l.host.Name)
+		}
+	}
+	return fmt.Sprintf("on %s: systemctl stop meshd; mv %s %s.old   # then kubeinit apply founds a new mesh: addresses stay, and the cluster pauses for some seconds",
+		strings.Join(names, ", "), meshState, meshState)
+}
+
+// LostIssuer says of a mesh without gateways that nobody renews certificates any more,
+// until when they last, and what to do; empty if all is well.
+func LostIssuer(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) string {
+	looks := inspectAll(ctx, inv, hosts)
+	var end time.Time
+	for _, l := range looks {
+		if l.issuer || l.err != nil && !l.state {
+			return ""
+		}
+		if l.mesh != nil && (end.IsZero() || l.mesh.Self.NotAfter.Before(end)) {
+			end = l.mesh.Self.NotAfter
+		}
+	}
+	cure := refoundHint(looks)
+	if end.IsZero() || cure == "" {
+		return ""
+	}
+	return fmt.Sprintf("the host that founded the mesh is gone: the certificates of the others end from %s on, and nobody renews them; %s", end.UTC().Format(time.DateOnly), cure)
+}
+
+// How long members are waited for that have just joined, and the pause between looks. Gateways
+// that reach each other do so within a second or two.
+const (
+	reachWait  = 45 * time.Second
+	reachPause = 500 * time.Millisecond
+)
+
+// Await waits until every member of the mesh reaches every other one and the gateways,
+// so that what is measured next is not how they come about.
+func Await(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) error {
+	limited, cancel := context.WithTimeout(ctx, reachWait)
+	defer cancel()
+	for {
+		err := unreachablePairs(inspectAll(limited, inv, hosts))
+		if err == nil {
+			return nil
+		}
+		select {
+		case <-limited.Done():
+			return errors.Join(context.Cause(ctx), err)
+		case <-time.After(reachPause):
+		}
+	}
+}
+
+// unreachablePairs names the pairs of which neither reaches the other, or which has no meshd.
+func unreachablePairs(looks []*hostState) error {
+	var errs []error
+	for i, l := range looks {
+		if l.mesh == nil {
+			if l.member {
+				errs = append(errs, cli.Hint(fmt.Errorf("meshd does not answer on %s: %w", l.host.Name, l.err), "on "+l.host.Name+": journalctl -u meshd -n 20"))
+			}
+			continue
+		}
+		for _, o := range looks[i+1:] {
+			if o.mesh == nil || !l.member && !o.member || l.reaches(o) && o.reaches(l) {
+				continue
+			}
+			errs = append(errs, cli.Hint(fmt.Errorf("%s and %s do not reach each other by UDP port %d, so nothing passes between them", l.host.Name, o.host.Name, meshPort),
+				fmt.Sprintf("let UDP port %d of one of them in, in the firewall of its provider too; then, on %s: meshd ping %s", meshPort, l.host.Name, o.mesh.Self.Gateway)))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (l *hostState) reaches(o *hostState) bool {
+	return slices.ContainsFunc(l.mesh.Peers, func(p meshPeer) bool { return p.Gateway == o.mesh.Self.Gateway && p.State == "up" })
+}

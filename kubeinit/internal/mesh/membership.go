@@ -1,0 +1,230 @@
+package mesh
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+)
+
+// membership makes a host a gateway of the mesh for itself alone. It founds the mesh, or
+// joins it with a ticket that the issuer makes and that only passes through this program.
+type membership struct {
+	mesh   *Config
+	host   *inventory.Host
+	name   string // of a mesh that is founded
+	issuer host.Host
+}
+
+// meshFounded is what meshd said when it founded the mesh: with the recovery secret, until
+// that is safe elsewhere.
+const meshFounded = journal.Dir + "/mesh-founded"
+
+// wireGuardSockets is a directory that meshd shares with other programs of WireGuard, and
+// leaves there.
+const wireGuardSockets = "/run/wireguard"
+
+// String says what the host becomes.
+func (m *membership) String() string {
+	if m.founds() {
+		return "foundation of mesh " + m.name
+	}
+	return "membership in the mesh"
+}
+
+func (m *membership) founds() bool { return m.mesh.Founds && m.mesh.Issuer == m.host.Name }
+
+// Observe looks whether meshd has a state. Whether it is one of the right mesh has been
+// seen by FindMesh.
+func (m *membership) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	change := []phase.Change{{What: m.String(), To: m.host.NodeIP.String()}}
+	if m.founds() {
+		if there, err := fileExists(ctx, h, meshFounded); err != nil || there {
+			return change, err // the secret is not safe yet
+		}
+	}
+	there, err := fileExists(ctx, h, meshState+"/certificate")
+	if err != nil || there {
+		return nil, err
+	}
+	return change, nil
+}
+
+func fileExists(ctx context.Context, h host.Host, file string) (bool, error) {
+	_, err := h.Stat(ctx, file)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// Apply founds or joins.
+func (m *membership) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	intent, err := journal.From(ctx)
+	if err != nil {
+		return err
+	}
+	remove := []string{"rm", "-rf", "--one-file-system", "--", meshState}
+	if there, err := fileExists(ctx, h, meshState); err != nil {
+		return err
+	} else if there { // without a gateway in it
+		remove = []string{"find", meshState, "-mindepth", "1", "-delete"}
+	}
+	commands := [][]string{remove, {"rm", "-f", "--", meshFounded}}
+	if there, err := fileExists(ctx, h, wireGuardSockets); err != nil {
+		return err
+	} else if !there {
+		commands = append(commands, []string{"find", "/run", "-maxdepth", "1", "-path", wireGuardSockets, "-empty", "-delete"})
+	}
+	if err := intent.Keep(ctx, journal.Before{Type: journal.TypeCommand, Name: m.String(), Commands: commands}); err != nil {
+		return err
+	}
+	if m.founds() {
+		return m.found(ctx, h)
+	}
+	return m.join(ctx, h, log)
+}
+
+// foundScript leaves what meshd says in a file that root alone may read. A foundation of
+// which nothing was said begins anew: nobody can have joined it.
+const foundScript = `set -eu
+umask 077
+said=$1 state=$2
+shift 2
+if [ -e "$said" ] && ! grep -q '^RECOVERY SECRET' "$said"; then rm -rf --one-file-system -- "$state"; fi
+[ -e "$state/certificate" ] || meshd init "$@" > "$said"
+`
+
+// recoverySecret is the secret in what meshd init says: 32 bytes (overlay.Init).
+var recoverySecret = regexp.MustCompile(`(?m)^  ([A-Za-z0-9_-]{43})$`)
+
+// meshIDForm is the ID in the same text.
+var meshIDForm = regexp.MustCompile(`(?m)^  mesh ID +([0-9a-f]{16})`)
+
+func (m *membership) found(ctx context.Context, h host.Host) error {
+	args := append([]string{"sh", "-c", foundScript, "kubeinit-found", meshFounded, meshState, "--mesh", m.name}, m.args()...)
+	if _, err := h.Run(ctx, host.Command{Args: args}); err != nil {
+		return err
+	}
+	text, err := h.ReadFile(ctx, meshFounded)
+	if err != nil {
+		return err
+	}
+	secret, id := recoverySecret.FindSubmatch(text), meshIDForm.FindSubmatch(text)
+	if secret == nil || id == nil {
+		return fmt.Errorf("%s: meshd has founded a mesh and named no recovery secret; %s has what it said", h.Name(), meshFounded)
+	}
+	if err := m.mesh.Recovery(m.name+"-"+string(id[1]), string(secret[1])); err != nil {
+		return fmt.Errorf("the recovery secret of the mesh cannot be kept here: %w", err)
+	}
+	return h.Remove(ctx, meshFounded)
+}
+
+// args say who the host is: a site of its own, since gateways of one site have the same
+// networks and route none of them to each other.
+func (m *membership) args() []string {
+	return []string{"--site", m.host.Name, "--gateway", m.host.Name, "--prefix", hostPrefix(m.host.NodeIP).String()}
+}
+
+// ticketTTL is how long a ticket is good for that is used at once.
+const ticketTTL = "10m"
+
+func (m *membership) join(ctx context.Context, h host.Host, log func(string)) error {
+	if err := m.checkNameFree(ctx); err != nil {
+		return err
+	}
+	out, err := m.issuer.Run(ctx, host.Command{Args: append([]string{"meshd", "ticket", "--ttl", ticketTTL}, m.args()...), Secret: true})
+	if _, refused := errors.AsType[*host.ExitError](err); refused {
+		return m.refusal(out.Stderr)
+	}
+	if err != nil {
+		return err
+	}
+	log("a ticket was made on " + m.issuer.Name())
+	out, err = h.Run(ctx, host.Command{Args: []string{"meshd", "join", "-"}, Stdin: strings.NewReader(out.Stdout), Output: log})
+	if _, ended := errors.AsType[*host.ExitError](err); ended && issuerUnreachable.MatchString(out.Stderr) {
+		return cli.Hint(fmt.Errorf("%s does not reach %s, which made its ticket, by UDP port %d: %w", h.Name(), m.issuer.Name(), meshPort, err),
+			fmt.Sprintf("let UDP port %d of %s in, in the firewall of its provider too", meshPort, m.issuer.Name()))
+	}
+	return err
+}
+
+// issuerUnreachable are words of meshd join about an issuer that does not answer.
+var issuerUnreachable = regexp.MustCompile(`(?m)^error: .*(no path|deadline exceeded|timed out|timeout)`)
+
+// refusal is why the issuer makes no ticket. What it says has no secret.
+func (m *membership) refusal(stderr string) error {
+	said := strings.TrimPrefix(firstLine(stderr), "error: ")
+	hint := "on " + m.issuer.Name() + ": meshd status"
+	if strings.Contains(said, " overlaps ") {
+		hint = fmt.Sprintf("another nodeIP for %s in the inventory; an address stays with the member that had it first", m.host.Name)
+	}
+	return cli.Hint(fmt.Errorf("%s makes no ticket for %s: %s", m.issuer.Name(), m.host.Name, said), hint)
+}
+
+func firstLine(s string) string {
+	line, _, _ := strings.Cut(strings.TrimSpace(s), "\n")
+	return line
+}
+
+// checkNameFree finds a member that has the name already. One that has the address as well is this
+// host before it was installed anew, and its ticket replaces it, unless it still answers.
+func (m *membership) checkNameFree(ctx context.Context) error {
+	s, err := readStatus(ctx, m.issuer)
+	if err != nil {
+		return err
+	}
+	at := slices.IndexFunc(s.Peers, func(p meshPeer) bool { return p.Gateway == m.host.Name || p.Site == m.host.Name })
+	if s.Self.Gateway != m.host.Name && s.Self.Site != m.host.Name && at < 0 {
+		return nil
+	}
+	if at >= 0 {
+		p := s.Peers[at]
+		itself := p.Gateway == m.host.Name && p.Site == m.host.Name &&
+			slices.ContainsFunc(s.Routes, func(r meshRoute) bool { return r.Gateway == p.Gateway && r.Prefix == hostPrefix(m.host.NodeIP) })
+		if p.State != "up" && (itself || p.State == "left" || p.State == "expired" || p.State == "revoked") {
+			return nil
+		}
+	}
+	return cli.Hint(fmt.Errorf("the mesh has a member or a site %s already, and it is another machine than the host %s", m.host.Name, m.host.Name),
+		"another name for the host in the inventory, or end the other one: meshd status on "+m.issuer.Name()+" says where it is")
+}
+
+// Verify looks again.
+func (m *membership) Verify(ctx context.Context, h host.Host) error {
+	changes, err := m.Observe(ctx, h)
+	if err == nil && len(changes) > 0 {
+		err = errors.New("meshd has no state")
+	}
+	return err
+}
+
+// Undo removes the state. The mesh keeps the name and the address for this host.
+func (m *membership) Undo(ctx context.Context, _ host.Host) error {
+	intent, err := journal.From(ctx)
+	if err != nil {
+		return err
+	}
+	return intent.Restore(ctx)
+}
+
+// memberGrant is the grant of a member's own address. A ticket of kubeinit has it; who joined
+// before by another one may lack it.
+type memberGrant struct{ grant }
+
+// Observe says nothing of a host that is yet to join.
+func (g *memberGrant) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	if there, err := fileExists(ctx, h, meshState+"/certificate"); err != nil || !there {
+		return nil, err
+	}
+	return g.grant.Observe(ctx, h)
+}

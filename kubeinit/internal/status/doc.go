@@ -1,0 +1,3 @@
+// Package status reads the state of a cluster for kubeinit status: nodes, etcd members and
+// certificate expiry.
+package status

@@ -1,0 +1,98 @@
+package steps
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+)
+
+// objects are objects of the API that have what text says, whatever else they
+// have.
+type objects struct {
+	api  *kube.Client
+	name string
+	text []byte
+}
+
+// String names them.
+func (o *objects) String() string { return o.name }
+
+// Observe asks the API what would change.
+func (o *objects) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	// What kubectl compares are two answers of the API: if the object's status
+	// changes between them it sees a difference. One that remains is one.
+	for try := 1; ; try++ {
+		differs, moved, err := o.differs(ctx)
+		if errors.Is(err, kube.ErrNoCluster) {
+			return []phase.Change{{What: o.name}}, nil
+		}
+		if err != nil || !differs {
+			return nil, err
+		}
+		if !moved || try == diffTries {
+			return []phase.Change{{What: o.name}}, nil
+		}
+		select {
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		case <-time.After(diffPause):
+		}
+	}
+}
+
+// An object that changes is looked at so often, with such a pause.
+const (
+	diffTries = 4
+	diffPause = 500 * time.Millisecond
+)
+
+// movedLine is in the difference if somebody has written the object between the two answers: a dry
+// run keeps its version (DryRunnableStorage in k8s.io/apiserver, pkg/registry/generic/registry/dryrun.go).
+const movedLine = "\n-  resourceVersion: "
+
+// differs asks the API whether putting the objects would change something.
+func (o *objects) differs(ctx context.Context) (differs, moved bool, _ error) {
+	out, err := o.api.Run(ctx, func() host.Command {
+		c := kube.Kubectl("diff", "--server-side", "--field-manager", "kubeinit", "--force-conflicts", "-f", "-")
+		c.Env = []string{"KUBECTL_EXTERNAL_DIFF=diff -U0"}
+		c.Stdin = strings.NewReader(string(o.text))
+		return c
+	})
+	exit, ran := errors.AsType[*host.ExitError](err)
+	if ran && (exit.Code == 1 || o.missing(exit)) {
+		return true, out.Truncated || strings.Contains(out.Stdout, movedLine), nil
+	}
+	return false, false, err
+}
+
+// missing reports whether the object's node is yet to come.
+func (*objects) missing(exit *host.ExitError) bool {
+	return strings.Contains(strings.Join(exit.Tail, "\n"), "(NotFound)")
+}
+
+// Apply sets what differs.
+func (o *objects) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	return o.api.Apply(ctx, o.text)
+}
+
+// Verify asks again.
+func (o *objects) Verify(ctx context.Context, h host.Host) error {
+	changes, err := o.Observe(ctx, h)
+	if err == nil && len(changes) > 0 {
+		err = fmt.Errorf("%s: the API does not have it", o.name)
+	}
+	return err
+}
+
+// Undo has nothing to do: they go with the cluster.
+func (o *objects) Undo(context.Context, host.Host) error { return nil }

@@ -1,0 +1,107 @@
+package steps
+
+import (
+	"context"
+	"errors"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+)
+
+// kubeadmConfig is kubeadm's ConfigMap, from which it makes the control planes that join. What
+// was decided since the cluster was built has to be in it before they do.
+type kubeadmConfig struct {
+	api     *kube.Client
+	cluster kubeadm.Cluster
+}
+
+// KubeadmConfig is the action that updates the ConfigMap kubeadm-config.
+func (b *Builder) KubeadmConfig() phase.Action {
+	return &kubeadmConfig{api: b.api, cluster: b.cluster}
+}
+
+// String names it.
+func (*kubeadmConfig) String() string { return "kubeadm's record of the cluster" }
+
+func (r *kubeadmConfig) amended(ctx context.Context) ([]byte, []kubeadm.Difference, error) {
+	text, err := r.api.Kubectl(ctx, "-n", "kube-system", "get", "configmap", "kubeadm-config", "-o", "jsonpath={.data.ClusterConfiguration}")
+	if err != nil {
+		return nil, nil, err
+	}
+	return r.cluster.Amend([]byte(text))
+}
+
+// Observe compares it. A cluster that this run makes will have it right.
+func (r *kubeadmConfig) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	_, diffs, err := r.amended(ctx)
+	if errors.Is(err, kube.ErrNoCluster) {
+		return nil, nil
+	}
+	var changes []phase.Change
+	for _, d := range diffs {
+		changes = append(changes, phase.Change{What: r.String() + ": " + d.What, From: d.From, To: d.To})
+	}
+	return changes, err
+}
+
+// Apply writes it anew.
+func (r *kubeadmConfig) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	text, _, err := r.amended(ctx)
+	if err != nil {
+		return err
+	}
+	return r.api.Apply(ctx, kube.JSON(map[string]any{
+		"apiVersion": "v1", "kind": "ConfigMap",
+		"metadata": map[string]any{"name": "kubeadm-config", "namespace": "kube-system"},
+		"data":     map[string]any{"ClusterConfiguration": string(text)},
+	}))
+}
+
+// Verify looks again.
+func (r *kubeadmConfig) Verify(ctx context.Context, h host.Host) error {
+	return action.Verify(ctx, h, r)
+}
+
+// Undo has nothing to do: it goes with the cluster.
+func (*kubeadmConfig) Undo(context.Context, host.Host) error { return nil }
+
+// reconfigure brings control planes that run to what is decided now, one after another: the
+// timers of their etcd, and the names that their API server has. It returns the last step.
+func (b *Builder) reconfigure() string {
+	last := ""
+	for _, h := range b.controlPlanes() {
+		needs := []string{b.joined(h)}
+		if last != "" {
+			needs = append(needs, last)
+		}
+		timers := etcd.SetTimers(b.api, h, b.cluster.EtcdFlags())
+		last = b.steps.Add(phase.Policy, h.Name, "etcd-timers", timers, needs...)
+		if len(b.in.Inventory.Cluster.ExternalNames) > 0 {
+			names := certs.AddNames(b.cluster, b.node(h), b.in.Inventory.Cluster.ExternalNames)
+			last = b.steps.Add(phase.Policy, h.Name, "api-names", names, last)
+		}
+	}
+	return last
+}
+
+// leader adds the step, after another one. A member that is alone leads.
+func (b *Builder) leader(after string) {
+	planes := b.controlPlanes()
+	if len(planes) < 2 {
+		return
+	}
+	needs := []string{after}
+	for _, h := range planes {
+		needs = append(needs, b.joined(h))
+	}
+	b.steps.Add(phase.Policy, planes[0].Name, "etcd-leader", etcd.MoveLeader(b.api, b.in.Decisions.Leader, b.in.Warn), needs...)
+}

@@ -1,0 +1,56 @@
+package steps
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/verify"
+)
+
+// This file has the parts of an installation that package upgrade reuses.
+
+// API returns the client that the builder's actions share.
+func (b *Builder) API() *kube.Client { return b.api }
+
+// Cluster returns the cluster as kubeadm is configured for it.
+func (b *Builder) Cluster() kubeadm.Cluster { return b.cluster }
+
+// Err returns the errors that occurred while steps and actions were built.
+func (b *Builder) Err() error { return errors.Join(b.errs...) }
+
+// BundleSteps install the files of the bundle on a node, except the images. There are none
+// for other sources.
+func (b *Builder) BundleSteps(h *inventory.Host) []phase.Step {
+	if b.in.Inventory.Cluster.Source != inventory.SourceBundle {
+		return nil
+	}
+	return b.collect(b.fromBundle, h)
+}
+
+// ImageSteps import the images of the bundle on a node.
+func (b *Builder) ImageSteps(h *inventory.Host) []phase.Step { return b.collect(b.images, h) }
+
+// ContainerdSteps configure and start containerd on a node.
+func (b *Builder) ContainerdSteps(h *inventory.Host) []phase.Step {
+	return b.collect(b.containerd, h)
+}
+
+// collect returns the steps that add makes for a host, without keeping them.
+func (b *Builder) collect(add func(*inventory.Host), h *inventory.Host) []phase.Step {
+	n := len(b.steps)
+	add(h)
+	added := slices.Clone(b.steps[n:])
+	b.steps = b.steps[:n]
+	return added
+}
+
+// WithVerification returns list followed by the steps that verify the cluster.
+func (b *Builder) WithVerification(list phase.List) phase.List {
+	return verify.Append(list, verify.Config{
+		Inventory: b.in.Inventory, Decisions: b.in.Decisions, Hosts: b.in.Hosts, API: b.api, Program: b.in.Program.Path(),
+	})
+}

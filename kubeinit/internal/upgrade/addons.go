@@ -1,0 +1,137 @@
+package upgrade
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+)
+
+// addons are kube-proxy and CoreDNS. kubeadm renews them when no control plane is old any
+// more, and their pods change one after another: before all have, no node may lose its
+// pods, or one whose kube-proxy is away would still lead there.
+type addons struct {
+	api     *kube.Client
+	cluster kubeadm.Cluster
+	planes  []*planeUpgrade
+	hosts   map[string]host.Host
+}
+
+// String names them.
+func (*addons) String() string { return "kube-proxy and CoreDNS" }
+
+// proxyState is how far the DaemonSet of kube-proxy is.
+type proxyState struct {
+	Metadata struct{ Generation int64 }
+	Spec     struct {
+		Template struct {
+			Spec struct{ Containers []struct{ Image string } }
+		}
+	}
+	Status struct {
+		ObservedGeneration                                                int64
+		DesiredNumberScheduled, UpdatedNumberScheduled, NumberUnavailable int
+	}
+}
+
+// readProxy returns nil if something else does the work of kube-proxy.
+func readProxy(ctx context.Context, a *kube.Client) (*proxyState, error) {
+	text, err := a.Kubectl(ctx, "-n", "kube-system", "get", "daemonset", "kube-proxy", "--ignore-not-found", "-o", "json")
+	if err != nil || strings.TrimSpace(text) == "" {
+		return nil, err
+	}
+	s := new(proxyState)
+	if err := json.Unmarshal([]byte(text), s); err != nil {
+		return nil, fmt.Errorf("DaemonSet kube-proxy: %w", err)
+	}
+	return s, nil
+}
+
+// old says whether they are still to be renewed.
+func (a *addons) old(ctx context.Context) (bool, error) {
+	s, err := readProxy(ctx, a.api)
+	return s != nil && !slices.ContainsFunc(s.Spec.Template.Spec.Containers, func(c struct{ Image string }) bool {
+		return strings.HasSuffix(c.Image, ":"+a.cluster.Version.String())
+	}), err
+}
+
+// Observe looks which version they have.
+func (a *addons) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	old, err := a.old(ctx)
+	if err != nil || !old {
+		return nil, err
+	}
+	return []phase.Change{{What: a.String(), To: a.cluster.Version.String()}}, nil
+}
+
+// Apply has kubeadm renew them.
+func (a *addons) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	return kubeadmUpgrade(ctx, h, a.cluster, log, "node", "phase", "addon", "all")
+}
+
+// Verify waits until all pods of kube-proxy are new.
+func (a *addons) Verify(ctx context.Context, _ host.Host) error {
+	if old, err := a.old(ctx); err != nil || old {
+		return errors.Join(err, errors.New("kube-proxy still has its old version"))
+	}
+	return a.rolledOut(ctx)
+}
+
+func (a *addons) rolledOut(ctx context.Context) error {
+	return kube.Poll(ctx, kube.ReadyTimeout, func() error {
+		s, err := readProxy(ctx, a.api)
+		if err != nil || s == nil {
+			return err
+		}
+		if s.Status.ObservedGeneration < s.Metadata.Generation || s.Status.UpdatedNumberScheduled < s.Status.DesiredNumberScheduled || s.Status.NumberUnavailable > 0 {
+			return fmt.Errorf("kube-proxy runs in its new version on %d of %d nodes, and on %d not at all",
+				s.Status.UpdatedNumberScheduled, s.Status.DesiredNumberScheduled, s.Status.NumberUnavailable)
+		}
+		return nil
+	})
+}
+
+// Undo has nothing to do.
+func (*addons) Undo(context.Context, host.Host) error { return nil }
+
+// pending says whether kubeadm has yet to put its own addons into the place of ours.
+func (a *addons) pending(ctx context.Context) (bool, error) {
+	for _, p := range a.planes {
+		if _, behind, err := p.behind(ctx, a.hosts[p.of.Name]); err != nil || behind {
+			return behind, err
+		}
+	}
+	return a.old(ctx)
+}
+
+// afterAddons is an action of the build that there is something to do for once the control
+// planes and addons are upgraded. What exactly is known only then.
+type afterAddons struct {
+	phase.Action
+	addons *addons
+}
+
+// Observe looks whether that is still to come.
+func (a *afterAddons) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	yes, err := a.addons.pending(ctx)
+	if err == nil && !yes {
+		var changes []phase.Change
+		changes, err = a.Action.Observe(ctx, h)
+		yes = len(changes) > 0
+	}
+	if err != nil || !yes {
+		return nil, err
+	}
+	return []phase.Change{{What: a.Action.String()}}, nil
+}

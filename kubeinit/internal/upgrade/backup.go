@@ -1,0 +1,90 @@
+package upgrade
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+)
+
+// BackupDir is where snapshots of etcd lie on control planes, for root alone.
+const BackupDir = journal.Dir + "/etcd"
+
+// etcdBackup is a snapshot of etcd as it was before an upgrade to a version.
+type etcdBackup struct {
+	api     *kube.Client
+	cluster kubeadm.Cluster
+	of      *inventory.Host
+}
+
+// file is named after what comes after it.
+func (e *etcdBackup) file() string {
+	return path.Join(BackupDir, "before-"+e.cluster.Version.String()+".db")
+}
+
+// String names it.
+func (e *etcdBackup) String() string { return "snapshot of etcd" }
+
+// Observe looks for it as long as the host's API server is an old one.
+func (e *etcdBackup) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	p := planeUpgrade{api: e.api, cluster: e.cluster, of: e.of}
+	if from, err := p.runs(ctx, h); err != nil || from == "" {
+		return nil, err
+	}
+	if _, err := h.Stat(ctx, e.file()); !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	return []phase.Change{{What: e.String(), To: e.file()}}, nil
+}
+
+// keepScript moves a snapshot to its place when it is whole: behind its pages of 512 bytes
+// and more stands the SHA-256 of all of them (etcd's server/etcdserver/api/v3rpc, Snapshot).
+// Those of earlier upgrades go then.
+const keepScript = `set -eu
+from=$1 to=$2 dir=${2%/*}
+umask 077
+trap 'rm -f "$from" "$from.part" "$to.part"' EXIT
+trap 'exit 1' HUP INT TERM
+size=$(stat -c %s "$from")
+[ "$((size % 512))" -eq 32 ] || { echo "$from has no digest at its end" >&2; exit 1; }
+is=$(head -c "$((size - 32))" "$from" | sha256sum)
+shall=$(tail -c 32 "$from" | od -An -v -tx1 | tr -d ' \n')
+[ "${is%% *}" = "$shall" ] || { echo "$from is not as etcd wrote it" >&2; exit 1; }
+mkdir -p "$dir"
+cp "$from" "$to.part"
+sync "$to.part"
+mv -f "$to.part" "$to"
+for f in "$dir"/before-*.db; do [ "$f" = "$to" ] || rm -f "$f"; done
+`
+
+// Apply has the member of the host itself write it.
+func (e *etcdBackup) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	file := path.Join(kube.EtcdData, "kubeinit-before.db")
+	if err := etcd.Save(ctx, e.api, h, file); err != nil {
+		always := context.WithoutCancel(ctx)
+		return errors.Join(fmt.Errorf("snapshot: %w", err), h.Remove(always, file), h.Remove(always, file+".part"))
+	}
+	_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", keepScript, "kubeinit-backup", file, e.file()}, Output: log})
+	return err
+}
+
+// Verify looks for the file.
+func (e *etcdBackup) Verify(ctx context.Context, h host.Host) error {
+	_, err := h.Stat(ctx, e.file())
+	return err
+}
+
+// Undo has nothing to do: it goes with everything else of kubeinit.
+func (*etcdBackup) Undo(context.Context, host.Host) error { return nil }

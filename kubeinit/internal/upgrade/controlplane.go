@@ -1,0 +1,127 @@
+package upgrade
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"net/netip"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+)
+
+// planeUpgrade has kubeadm renew what it runs on a control plane: etcd, the API server,
+// controller manager and scheduler, with their certificates. If one of them does not come
+// up, kubeadm puts the old ones back itself.
+type planeUpgrade struct {
+	api     *kube.Client
+	cluster kubeadm.Cluster
+	of      *inventory.Host
+	step    string // its own ID, by which the journal knows it
+	first   bool   // it changes kubeadm's record of the cluster, too
+}
+
+// String names the command.
+func (p *planeUpgrade) String() string { return "kubeadm upgrade " + p.verb()[0] }
+
+func (p *planeUpgrade) verb() []string {
+	if p.first {
+		return []string{"apply", "--yes"}
+	}
+	return []string{"node"}
+}
+
+// versionedComponents are the parts that have the version of Kubernetes.
+var versionedComponents = []string{"kube-apiserver", "kube-controller-manager", "kube-scheduler"}
+
+// runs returns the version of the first part that has another one than the wanted; empty
+// if there is none.
+func (p *planeUpgrade) runs(ctx context.Context, h host.Host) (string, error) {
+	for _, name := range versionedComponents {
+		file := "/etc/kubernetes/manifests/" + name + ".yaml"
+		text, err := h.ReadFile(ctx, file)
+		if err != nil {
+			return "", err
+		}
+		is := kubeadm.ManifestVersion(text)
+		if is == "" {
+			return "", fmt.Errorf("%s: %s is not as kubeadm writes it: it names no version of Kubernetes", h.Name(), file)
+		}
+		if is != p.cluster.Version.String() {
+			return is, nil
+		}
+	}
+	return "", nil
+}
+
+// behind says whether there is something to do, and where it begins. kubeadm replaces the
+// manifests before it does the rest: one that was ended in between has to run again.
+func (p *planeUpgrade) behind(ctx context.Context, h host.Host) (from string, yes bool, err error) {
+	if from, err = p.runs(ctx, h); err != nil || from != "" {
+		return from, err == nil, err
+	}
+	log, err := journal.Open(ctx, h)
+	if err != nil {
+		return "", false, err
+	}
+	return "", log.Interrupted(p.step), nil
+}
+
+// Observe reads the manifests and the journal.
+func (p *planeUpgrade) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	from, behind, err := p.behind(ctx, h)
+	if err != nil || !behind {
+		return nil, err
+	}
+	return []phase.Change{{What: "control plane " + p.of.Name, From: from, To: p.cluster.Version.String()}}, nil
+}
+
+// Apply runs kubeadm when all of etcd is well, because a member stops for a moment.
+func (p *planeUpgrade) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	if running, err := kube.UnitActive(ctx, h, "kubeadm-upgrade"); err != nil {
+		return err
+	} else if !running {
+		if err := kube.Poll(ctx, kube.ReadyTimeout, func() error { return p.api.CheckEtcd(ctx) }); err != nil {
+			return err
+		}
+	}
+	verb := p.verb()
+	if proxy, err := readProxy(ctx, p.api); err != nil {
+		return err
+	} else if proxy != nil { // or nobody could tell later whether they were renewed
+		verb = append(verb, "--skip-phases", "addon")
+	}
+	if err := kubeadmUpgrade(ctx, h, p.cluster, log, verb...); err != nil {
+		return err
+	}
+	return kube.WaitReady(ctx, kube.ReadyTimeout, p.of, h)
+}
+
+// Verify asks the API server of the host itself what it is.
+func (p *planeUpgrade) Verify(ctx context.Context, h host.Host) error {
+	if from, err := p.runs(ctx, h); err != nil || from != "" {
+		return cli.Hint(fmt.Errorf("%s still runs %s: %w", p.of.Name, from, err), "on "+p.of.Name+": ls /etc/kubernetes/tmp   # where kubeadm keeps the former manifests")
+	}
+	server := "https://" + netip.AddrPortFrom(p.of.NodeIP, kubeadm.APIPort).String()
+	out, err := h.Run(ctx, kube.Kubectl("--server", server, "get", "--raw", "/version"))
+	if err != nil {
+		return err
+	}
+	var is struct{ GitVersion string }
+	if err := json.Unmarshal([]byte(out.Stdout), &is); err != nil || is.GitVersion != p.cluster.Version.String() {
+		return fmt.Errorf("the API server of %s says %.200q, want %s", p.of.Name, strings.TrimSpace(out.Stdout), p.cluster.Version)
+	}
+	return nil
+}
+
+// Undo has nothing to do: no cluster goes back to an older version.
+func (*planeUpgrade) Undo(context.Context, host.Host) error { return nil }

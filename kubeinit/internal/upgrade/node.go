@@ -1,0 +1,311 @@
+package upgrade
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+)
+
+// Drain says how pods leave a node.
+type Drain struct {
+	// Timeout is how long they may take, and a PodDisruptionBudget may hold them.
+	Timeout time.Duration
+	// Lose lets pods go, too, that nothing starts again elsewhere.
+	Lose bool
+}
+
+// replacement is an action that replaces what steps of the build have brought.
+type replacement struct {
+	phase.Action
+	replaced []string
+}
+
+// Apply keeps nothing that the journal has kept before.
+func (r *replacement) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	intent, err := journal.From(ctx)
+	if err != nil {
+		return err
+	}
+	return r.Action.Apply(journal.With(ctx, intent.Below(r.replaced...)), h, log)
+}
+
+// nodeUpgrade is a node on its way to a version.
+type nodeUpgrade struct {
+	api           *kube.Client
+	cluster       kubeadm.Cluster
+	name, version string
+	ready         bool // it is to be Ready
+	plane         bool // it is a control plane
+}
+
+// nodeState is what the API says of a node.
+type nodeState struct {
+	Metadata struct{ Annotations map[string]string }
+	Spec     struct{ Unschedulable bool }
+	Status   struct {
+		NodeInfo   struct{ KubeletVersion string }
+		Conditions kube.Conditions
+	}
+}
+
+// cordonAnnotation is the annotation of a node that an upgrade has closed for pods. One that
+// somebody else has closed stays closed.
+const cordonAnnotation = "kubeinit/upgrading"
+
+func (s *nodeState) ours() bool { return s.Metadata.Annotations[cordonAnnotation] != "" }
+
+func (n *nodeUpgrade) read(ctx context.Context) (*nodeState, error) {
+	text, err := n.api.Kubectl(ctx, "get", "node", n.name, "-o", "json")
+	if err != nil {
+		return nil, err
+	}
+	s := new(nodeState)
+	if err := json.Unmarshal([]byte(text), s); err != nil {
+		return nil, fmt.Errorf("node %s: %w", n.name, err)
+	}
+	return s, nil
+}
+
+// behind looks whether the kubelet that runs is another one.
+func (n *nodeUpgrade) behind(s *nodeState) bool { return s.Status.NodeInfo.KubeletVersion != n.version }
+
+// differs returns a change as long as the kubelet is to be replaced.
+func (n *nodeUpgrade) differs(ctx context.Context, c phase.Change) ([]phase.Change, error) {
+	s, err := n.read(ctx)
+	if err != nil || !n.behind(s) {
+		return nil, err
+	}
+	return []phase.Change{c}, nil
+}
+
+// setSchedulable lets the scheduler choose a node or not, and remembers that in the same write.
+func (n *nodeUpgrade) setSchedulable(ctx context.Context, yes bool) error {
+	mark := any(n.version)
+	if yes {
+		mark = nil
+	}
+	_, err := n.api.Kubectl(ctx, "patch", "node", n.name, "--type", "merge", "-p", string(kube.JSON(map[string]any{
+		"metadata": map[string]any{"annotations": map[string]any{cordonAnnotation: mark}},
+		"spec":     map[string]any{"unschedulable": !yes},
+	})))
+	return err
+}
+
+// drainNode has the pods of a node start elsewhere. Those of DaemonSets stay.
+type drainNode struct {
+	*nodeUpgrade
+	Drain
+}
+
+// String names the command.
+func (d *drainNode) String() string { return "drain of node " + d.name }
+
+func (d *drainNode) args(more ...string) []string {
+	args := []string{"drain", d.name, "--ignore-daemonsets", "--delete-emptydir-data"}
+	if d.Lose {
+		args = append(args, "--force")
+	}
+	return append(args, more...)
+}
+
+// Observe also asks whether the pods can go: better now than after half an upgrade.
+func (d *drainNode) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	changes, err := d.differs(ctx, phase.Change{What: d.String(), To: "its pods start elsewhere"})
+	if err != nil || len(changes) == 0 {
+		return nil, err
+	}
+	_, err = d.api.Kubectl(ctx, d.args("--dry-run=client")...)
+	return changes, d.explain(err)
+}
+
+// explain says what to do about pods that do not go.
+func (d *drainNode) explain(err error) error {
+	exit, ran := errors.AsType[*host.ExitError](err)
+	if !ran {
+		return err
+	}
+	said := strings.Join(exit.Tail, "\n")
+	switch {
+	case strings.Contains(said, "declare no controller"):
+		err = cli.Hint(err, "delete these pods, or kubeinit upgrade --lose-pods: nothing starts them again")
+	case strings.Contains(said, "disruption budget") || strings.Contains(said, "timeout reached"):
+		err = cli.Hint(err, "kubectl get poddisruptionbudgets -A shows who holds them; more replicas, or --drain-timeout, lets them go")
+	}
+	return err
+}
+
+// Apply closes the node when the control plane is at work, and waits until its pods are gone.
+func (d *drainNode) Apply(ctx context.Context, _ host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	if err := kube.Poll(ctx, kube.ReadyTimeout, func() error { return d.api.CheckEtcd(ctx) }); err != nil {
+		return err
+	}
+	if err := waitEndpointController(ctx, d.api); err != nil {
+		return err
+	}
+	s, err := d.read(ctx)
+	if err != nil {
+		return err
+	}
+	if !s.Spec.Unschedulable {
+		if err := d.setSchedulable(ctx, false); err != nil {
+			return err
+		}
+	}
+	_, err = d.api.Run(ctx, func() host.Command {
+		c := kube.Kubectl(d.args("--timeout", d.Timeout.String())...)
+		c.Output = log
+		return c
+	})
+	return d.explain(err)
+}
+
+// Verify has nothing to look at: kubectl has waited.
+func (*drainNode) Verify(context.Context, host.Host) error { return nil }
+
+// Undo opens the node again: pods that did not want to go stay where they are.
+func (d *drainNode) Undo(ctx context.Context, _ host.Host) error {
+	s, err := d.read(ctx)
+	if err != nil || !s.ours() {
+		return err
+	}
+	return d.setSchedulable(ctx, true)
+}
+
+// uncordonNode lets pods come again.
+type uncordonNode struct{ *nodeUpgrade }
+
+// String names it.
+func (u *uncordonNode) String() string { return "node " + u.name + " takes pods" }
+
+// Observe looks whether the node is closed, or will be, by an upgrade.
+func (u *uncordonNode) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	s, err := u.read(ctx)
+	if err != nil || !s.ours() && (s.Spec.Unschedulable || !u.behind(s)) {
+		return nil, err
+	}
+	return []phase.Change{{What: u.String()}}, nil
+}
+
+// Apply opens it.
+func (u *uncordonNode) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	return u.setSchedulable(ctx, true)
+}
+
+// Verify looks again.
+func (u *uncordonNode) Verify(ctx context.Context, _ host.Host) error {
+	s, err := u.read(ctx)
+	if err == nil && s.ours() {
+		err = fmt.Errorf("node %s is still closed", u.name)
+	}
+	return err
+}
+
+// Undo has nothing to do.
+func (*uncordonNode) Undo(context.Context, host.Host) error { return nil }
+
+// nodeConfig has kubeadm write what the new kubelet of a worker reads, before it runs.
+type nodeConfig struct{ *nodeUpgrade }
+
+// String names the command.
+func (*nodeConfig) String() string { return "kubeadm upgrade node" }
+
+// Observe looks whether the kubelet is yet to be replaced.
+func (c *nodeConfig) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	return c.differs(ctx, phase.Change{What: "configuration of the kubelet of " + c.name, To: c.version})
+}
+
+// Apply runs kubeadm.
+func (c *nodeConfig) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	return kubeadmUpgrade(ctx, h, c.cluster, log, "node")
+}
+
+// Verify has nothing to look at: the kubelet shows it.
+func (*nodeConfig) Verify(context.Context, host.Host) error { return nil }
+
+// Undo has nothing to do.
+func (*nodeConfig) Undo(context.Context, host.Host) error { return nil }
+
+// kubeadmUpgrade runs kubeadm as a unit that outlives the connection.
+func kubeadmUpgrade(ctx context.Context, h host.Host, c kubeadm.Cluster, log func(string), verb ...string) error {
+	text, err := kubeadm.Upgrade(c)
+	if err != nil {
+		return err
+	}
+	// The name of the file is part of the command: one to another version is another one.
+	return kube.WithConfig(ctx, h, "upgrade-"+c.Version.String(), text, func(file string) error {
+		args := append(append([]string{"kubeadm", "upgrade"}, verb...), "--config", file)
+		_, err := host.RunUnit(ctx, h, "kubeadm-upgrade", host.Command{Args: args, Output: log})
+		return err
+	})
+}
+
+// kubeletRestart has the new kubelet take over. Containers run on, but for those of static pods.
+type kubeletRestart struct{ *nodeUpgrade }
+
+// String names it.
+func (k *kubeletRestart) String() string { return "kubelet of " + k.name }
+
+// Observe looks which kubelet runs.
+func (k *kubeletRestart) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	s, err := k.read(ctx)
+	if err != nil || !k.behind(s) {
+		return nil, err
+	}
+	return []phase.Change{{What: k.String(), From: s.Status.NodeInfo.KubeletVersion, To: k.version}}, nil
+}
+
+// Apply restarts it and waits until the API hears of it.
+func (k *kubeletRestart) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	if _, err := journal.From(ctx); err != nil {
+		return err
+	}
+	for _, args := range [][]string{{"systemctl", "daemon-reload"}, {"systemctl", "restart", "kubelet.service"}} {
+		if _, err := h.Run(ctx, host.Command{Args: args, Output: log}); err != nil {
+			return err
+		}
+	}
+	return kube.Poll(ctx, kube.ReadyTimeout, func() error {
+		if err := k.Verify(ctx, h); err != nil || !k.plane {
+			return err
+		}
+		return staticPodsReady(ctx, k.api, k.name)
+	})
+}
+
+// Verify looks whether the new one runs, and the node is ready.
+func (k *kubeletRestart) Verify(ctx context.Context, _ host.Host) error {
+	s, err := k.read(ctx)
+	if err != nil {
+		return err
+	}
+	cure := "on " + k.name + ": journalctl -u kubelet"
+	if k.behind(s) {
+		return cli.Hint(fmt.Errorf("node %s runs kubelet %s, want %s", k.name, s.Status.NodeInfo.KubeletVersion, k.version), cure)
+	}
+	if k.ready && !s.Status.Conditions.Ready() {
+		return cli.Hint(fmt.Errorf("node %s is not ready", k.name), cure)
+	}
+	return nil
+}
+
+// Undo has nothing to do: no cluster goes back to an older version.
+func (*kubeletRestart) Undo(context.Context, host.Host) error { return nil }

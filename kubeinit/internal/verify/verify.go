@@ -1,0 +1,104 @@
+package verify
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
+)
+
+// Config describes the cluster to verify.
+type Config struct {
+	Inventory *inventory.Inventory
+	Decisions plan.Decisions
+	Hosts     map[string]host.Host
+	API       *kube.Client
+	// Program is the path of kubeinit on the nodes.
+	Program string
+}
+
+// Append returns steps followed by the steps that verify their effect. It wraps the
+// actions of steps, to learn which of them still have changes pending.
+func Append(steps phase.List, c Config) phase.List {
+	b := &checker{cfg: c, steps: slices.Clone(steps)}
+	b.addAll()
+	return b.steps
+}
+
+// checker builds the verification steps.
+type checker struct {
+	cfg   Config
+	steps phase.List
+}
+
+// addAll adds what shows that the cluster does its work: every node, the way from
+// the control planes into it, its way to the API, the pod network between nodes,
+// and the cluster's DNS and API by their Services on every node. It comes last,
+// because it watches the steps that are there.
+func (b *checker) addAll() {
+	all := b.watch()
+	// Without a pod network no node becomes ready: somebody else makes it, later.
+	network := b.cfg.Inventory.Cluster.CNI.Mode != inventory.CNINone
+	for _, h := range b.cfg.Inventory.Nodes() {
+		n := &nodeCheck{
+			api: b.cfg.API, name: h.Name, address: h.NodeIP.String(), second: h.SecondIP,
+			endpoint: b.cfg.Decisions.Endpoint.String(), ready: network,
+		}
+		on := slices.DeleteFunc(slices.Clone(all), func(w *watched) bool { return !b.concerns(w.step, h) })
+		b.add(h, "node", "proof of node "+h.Name, n.run, on)
+	}
+	if !network {
+		return
+	}
+	first := kube.ControlPlanes(b.cfg.Inventory, b.cfg.Decisions.First)[0]
+	var before []string
+	if look := b.podCheck(); look != nil {
+		before = append(before, b.add(first, "pods", "proof of the pod network", look.run, all))
+		if s := b.cfg.Decisions.Second; s != nil {
+			before = append(before, b.add(first, "second-pods", "proof of the pod network of "+s.PodSupernet.String(), look.between(s.NodeRanges).run, all))
+		}
+	}
+	before = append(before, b.add(first, "coredns", "proof of CoreDNS", func(ctx context.Context, _ host.Host) error { return checkCoreDNS(ctx, b.cfg.API) }, all))
+	for _, h := range b.cfg.Inventory.Nodes() {
+		b.addAfter(h, "services", "proof of DNS and API on node "+h.Name, b.serviceCheck().run, all, before)
+	}
+}
+
+// concerns reports whether a node can only work when a step is done: the steps
+// of the node itself, of the first control plane, and of what leads to it.
+func (b *checker) concerns(s phase.Step, node *inventory.Host) bool {
+	first := kube.ControlPlanes(b.cfg.Inventory, b.cfg.Decisions.First)[0].Name
+	if name, ok := strings.CutPrefix(s.ID, fmt.Sprintf("%s/%s/node-", phase.Policy, first)); ok {
+		return name == node.Name
+	}
+	return s.Host == node.Name || s.Host == first && s.Phase != phase.Policy || !b.cfg.Inventory.Host(s.Host).IsNode()
+}
+
+// add adds a proof that needs the steps that it is about, and returns its ID.
+func (b *checker) add(h *inventory.Host, name, what string, look func(context.Context, host.Host) error, on []*watched) string {
+	var needs []string
+	for _, w := range on {
+		// A whole directory where that is the same, to be legible.
+		need := w.step.ID
+		if w.step.Phase != phase.Policy {
+			need = fmt.Sprintf("%s/%s/", w.step.Phase, w.step.Host)
+		}
+		if !slices.Contains(needs, need) {
+			needs = append(needs, need)
+		}
+	}
+	return b.addAfter(h, name, what, look, on, needs)
+}
+
+// addAfter adds a proof that needs others, which need what all are about.
+func (b *checker) addAfter(h *inventory.Host, name, what string, look func(context.Context, host.Host) error, on []*watched, needs []string) string {
+	p := &deferredCheck{check: look, on: on, hosts: b.cfg.Hosts, wait: checkTimeout, pause: checkInterval}
+	return b.steps.Add(phase.Verify, h.Name, name, action.Check{Name: what, Look: p.run}, needs...)
+}
