@@ -9,8 +9,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
-// startAgents has the program, which is there, wait for work on each of the hosts: looking at
-// a cluster takes some hundred commands on each, and building it some thousand.
+// startAgents starts the uploaded kubeinit binary as an agent on each host. Inspecting a
+// cluster takes hundreds of commands per host, and installing it thousands.
 func startAgents(ctx context.Context, hosts map[string]host.Host, p steps.Program) {
 	var (
 		wg   sync.WaitGroup

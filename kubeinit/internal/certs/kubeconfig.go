@@ -27,29 +27,27 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 )
 
-// KubeconfigOptions say what access is for.
+// KubeconfigOptions describe the kubeconfig to issue.
 type KubeconfigOptions struct {
-	// User is the name in the certificate, which the API's audit log has.
+	// User is the certificate's common name, which appears in the audit log.
 	User string
-	// Server is a name or an address of the API, with or without a port; empty is
-	// the endpoint. It must stand in the API's certificate.
+	// Server is a name or an address of the API, with or without a port; empty is the endpoint. It
+	// must be in the API server's certificate.
 	Server string
-	// TTL is how long the access lasts, at least MinTTL.
+	// TTL is the lifetime of the client certificate, at least MinTTL.
 	TTL time.Duration
 }
 
-// MinTTL is the shortest life of a certificate that the API takes a request for
-// (spec.expirationSeconds of a CertificateSigningRequest).
+// MinTTL is the shortest certificate lifetime that the API accepts (spec.expirationSeconds of
+// a CertificateSigningRequest).
 const MinTTL = 10 * time.Minute
 
-// administrators is the group that kubeadm has bound to cluster-admin since
-// Kubernetes 1.29. Unlike system:masters it can be taken away by removing the
-// binding.
+// administrators is the group that kubeadm has bound to cluster-admin since Kubernetes 1.29.
+// Unlike system:masters it can be revoked by removing the binding.
 const administrators = "kubeadm:cluster-admins"
 
-// Kubeconfig makes a short-lived access for an administrator. The private key is
-// made here and goes to no host: the API signs a request. What is returned is a
-// secret.
+// Kubeconfig returns a short-lived kubeconfig for an administrator, which is a secret. The
+// private key is generated locally and sent to no host: the API signs a CSR.
 func Kubeconfig(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, o KubeconfigOptions) ([]byte, error) {
 	if o.TTL < MinTTL || o.TTL%time.Second != 0 {
 		return nil, cli.Usage(fmt.Errorf("an access for %v: want whole seconds, at least %v", o.TTL, MinTTL))
@@ -107,7 +105,7 @@ func serverOf(inv *inventory.Inventory, name string) (string, error) {
 	return name, nil
 }
 
-// checkServerName looks whether clients would accept the API server by this name.
+// checkServerName checks that the API server's certificate is valid for this name.
 func checkServerName(ctx context.Context, plane host.Host, server string) error {
 	cert, err := readCertificate(ctx, plane, apiCertificate)
 	if err != nil {
@@ -123,13 +121,13 @@ func checkServerName(ctx context.Context, plane host.Host, server string) error 
 	return nil
 }
 
-// How long the API's signer may take, and the pause between looks.
+// Timeout and poll interval for the signer.
 const (
 	signWait  = 30 * time.Second
 	signPause = 500 * time.Millisecond
 )
 
-// requestCertificate has the API sign a request, and leaves nothing of it behind.
+// requestCertificate submits and approves a CSR, and deletes it afterwards.
 func requestCertificate(ctx context.Context, plane host.Host, key *ecdsa.PrivateKey, o KubeconfigOptions) (cert []byte, err error) {
 	der, err := x509.CreateCertificateRequest(rand.Reader, &x509.CertificateRequest{
 		Subject: pkix.Name{CommonName: o.User, Organization: []string{administrators}},
@@ -172,7 +170,7 @@ func requestCertificate(ctx context.Context, plane host.Host, key *ecdsa.Private
 	return nil, cli.Hint(fmt.Errorf("%s: nobody signed it within %v", plane.Name(), signWait), "kubectl -n kube-system get pods -l component=kube-controller-manager")
 }
 
-// issuedCertificate returns the certificate, nothing if there is none yet.
+// issuedCertificate returns the certificate of a CSR, or nil if it is not signed yet.
 func issuedCertificate(ctx context.Context, plane host.Host, name string) ([]byte, error) {
 	out, err := plane.Run(ctx, kube.Kubectl("get", "csr", name, "-o", "json"))
 	if err != nil {
@@ -195,8 +193,7 @@ func issuedCertificate(ctx context.Context, plane host.Host, name string) ([]byt
 	return request.Status.Certificate, nil
 }
 
-// checkIssued checks what came back: a client's certificate for this key, of this
-// authority.
+// checkIssued checks that text is a client certificate for this key, signed by this CA.
 func checkIssued(text, ca []byte, key *ecdsa.PrivateKey) error {
 	cert, err := parseCertificate(text)
 	if err != nil {
@@ -211,7 +208,7 @@ func checkIssued(text, ca []byte, key *ecdsa.PrivateKey) error {
 	}
 	_, err = cert.Verify(x509.VerifyOptions{
 		Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},
-		CurrentTime: cert.NotBefore, // whatever our clock says
+		CurrentTime: cert.NotBefore, // independent of the local clock
 	})
 	return err
 }
@@ -221,7 +218,7 @@ func kubeconfig(cluster, user, server string, ca, cert, key []byte) []byte {
 	quote := func(s string) string {
 		text, err := json.Marshal(s)
 		if err != nil {
-			panic(err) // a string always has one
+			panic(err) // strings always marshal
 		}
 		return string(text)
 	}

@@ -20,9 +20,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 )
 
-// apiNames are the names by which clients from outside call an API server, in its
-// certificate. Renewing does not add any: kubeadm takes them from the old one
-// (cmd/kubeadm/app/phases/certs/renewal, certToConfig).
+// apiNames adds external names (SANs) to an API server's certificate. Renewing does not add
+// any: kubeadm takes them from the old one (cmd/kubeadm/app/phases/certs/renewal,
+// certToConfig).
 type apiNames struct {
 	cluster kubeadm.Cluster
 	node    kubeadm.Node
@@ -34,7 +34,7 @@ func AddNames(c kubeadm.Cluster, n kubeadm.Node, wanted []string) phase.Action {
 	return &apiNames{cluster: c, node: n, wanted: wanted}
 }
 
-// String names them.
+// String is the title of the step.
 func (*apiNames) String() string { return "names in the API server's certificate" }
 
 // missingNames are those that a control plane's certificate does not have.
@@ -52,8 +52,8 @@ func missingNames(ctx context.Context, h host.Host, wanted []string) ([]string, 
 	return missing, nil
 }
 
-// Observe reads the certificate. A control plane that joins in this run gets its own
-// from kubeadm's record.
+// Observe reads the certificate. A control plane that joins in this run gets its own from the
+// ConfigMap kubeadm-config.
 func (n *apiNames) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	missing, err := missingNames(ctx, h, n.wanted)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -65,8 +65,8 @@ func (n *apiNames) Observe(ctx context.Context, h host.Host) ([]phase.Change, er
 	return []phase.Change{{What: n.String(), To: "+" + strings.Join(missing, " +")}}, nil
 }
 
-// reissueScript has kubeadm make a certificate and its key in a directory of its own, and
-// puts both in their place when they are whole.
+// reissueScript has kubeadm generate a certificate and key in a temporary directory, and moves
+// both into place when they are complete.
 const reissueScript = `set -eu
 config=$1 dir=$2 pki=/etc/kubernetes/pki
 trap 'rm -rf "$dir"' EXIT
@@ -80,8 +80,8 @@ mv -f "$dir/apiserver.key" "$dir/apiserver.crt" "$pki"
 
 const reissueDir = "/etc/kubernetes/kubeinit-names"
 
-// reissue gives a control plane a certificate with the names of the one that it has, those
-// of the cluster and some more.
+// reissue gives a control plane a certificate with its current names, the cluster's names and
+// more.
 func reissue(ctx context.Context, h host.Host, c kubeadm.Cluster, n kubeadm.Node, more []string) error {
 	old, err := readCertificate(ctx, h, apiCertificate)
 	if err != nil {
@@ -107,7 +107,7 @@ func reissue(ctx context.Context, h host.Host, c kubeadm.Cluster, n kubeadm.Node
 	})
 }
 
-// Apply makes a new certificate. The API server reads it by itself, without a pause
+// Apply issues a new certificate. The API server reloads it without a restart
 // (k8s.io/apiserver/pkg/server/dynamiccertificates, DynamicCertKeyPairContent).
 func (n *apiNames) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	if _, err := journal.From(ctx); err != nil {
@@ -138,7 +138,7 @@ func (n *apiNames) Verify(ctx context.Context, h host.Host) error {
 	return nil
 }
 
-// Undo has nothing to do: more names do no harm.
+// Undo does nothing: more names do no harm.
 func (*apiNames) Undo(context.Context, host.Host) error { return nil }
 
 // addNames adds the names that the inventory has and the certificate of a control plane

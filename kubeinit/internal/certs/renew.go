@@ -15,22 +15,21 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
 )
 
-// staticPod is a part of the control plane that the kubelet runs from a
-// manifest, with the port that it listens on.
+// staticPod is a control-plane component with the port that it listens on.
 type staticPod struct {
 	name string
 	port int
 }
 
-// staticPods are all that have certificates, in the order in which they are
-// restarted. The ports are those that kubeadm does not let anybody change.
+// staticPods are the components with certificates, in restart order. kubeadm does not allow
+// other ports.
 var staticPods = []staticPod{{"etcd", 2379}, {"kube-apiserver", kubeadm.APIPort}, {"kube-controller-manager", 10257}, {"kube-scheduler", 10259}}
 
-// Renew has kubeadm renew the certificates of control planes, of all
-// if none is named, and restarts what uses them: one host after another, one pod
-// after another, each only when the one before is ready. Before a host's turn all
-// of etcd must be healthy. Where no API answers, as when everything has expired,
-// nothing can be lost: then nobody waits before all hosts had their turn.
+// Renew has kubeadm renew the certificates of the named control planes (all if names is
+// empty), and restarts the components: one host and one pod at a time, each after the previous
+// one is ready. etcd must be healthy before each host. If no API server responds, as when all
+// certificates have expired, there is no availability to protect, and Renew waits only after
+// the last host.
 func Renew(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, names []string, log func(line string)) error {
 	var planes []*inventory.Host
 	for _, h := range inv.With(inventory.ControlPlane) {
@@ -101,10 +100,9 @@ func (r *renewal) renew(ctx context.Context, h *inventory.Host, m host.Host) err
 	return nil
 }
 
-// restartScript moves the manifest of a static pod away until nothing listens on
-// its port any more, and back whatever happens: in a directory beside, because a
-// copy that the host loses when it restarts would be the end of the pod. If it is
-// killed all the same, the next one begins with the manifest that lies there.
+// restartScript moves a static pod's manifest away until its port is closed, and always moves
+// it back. The manifest is parked on disk, because a copy that is lost in a reboot would
+// remove the pod for good. If the script is killed, the next run picks up the parked manifest.
 const restartScript = kube.ListensFunc + `set -u
 from=$1/manifests/$2.yaml aside=$1/kubeinit-$2.yaml left=$4
 [ -e "$from" ] || [ -e "$aside" ] || { echo "$from is missing" >&2; exit 1; }
@@ -118,8 +116,8 @@ while listens "$3"; do
 done
 `
 
-// restart runs the script as a unit, which outlives the connection. mark, which
-// is another one after each renewal, keeps it from being taken for an earlier one.
+// restart runs the script as a unit, which outlives the connection. mark differs for each
+// renewal, so that the unit is not mistaken for an earlier one.
 func (r *renewal) restart(ctx context.Context, h *inventory.Host, m host.Host, p staticPod, mark string) error {
 	_, err := host.RunUnit(ctx, m, "renew-"+p.name, host.Command{Args: []string{
 		"sh", "-c", restartScript, "kubeinit-renew", "/etc/kubernetes", p.name, strconv.Itoa(p.port), strconv.Itoa(kube.StopSeconds), mark,
@@ -144,7 +142,7 @@ func (r *renewal) waitRestarted(ctx context.Context, h *inventory.Host, m host.H
 	return kube.WaitReady(ctx, kube.ReadyTimeout, h, m)
 }
 
-// renewal is one run of RenewCertificates.
+// renewal is one run of Renew.
 type renewal struct {
 	api *kube.Client
 	inv *inventory.Inventory

@@ -12,13 +12,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// installRing is the ring of one control plane.
+// installRing writes the key ring to one control plane.
 type installRing struct{ rings *Rings }
 
-// String names it.
+// String is the title of the step.
 func (*installRing) String() string { return "file " + File }
 
-// Observe looks whether it is there.
+// Observe checks that the file exists with mode 0600.
 func (*installRing) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	info, err := h.Stat(ctx, File)
 	if errors.Is(err, fs.ErrNotExist) || err == nil && info.Mode.Perm() != 0o600 {
@@ -27,7 +27,7 @@ func (*installRing) Observe(ctx context.Context, h host.Host) ([]phase.Change, e
 	return nil, err
 }
 
-// Apply writes it. What it takes the place of is not kept: no key is anywhere else.
+// Apply writes the file. The journal keeps no previous content: keys are stored nowhere else.
 func (o *installRing) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -51,7 +51,7 @@ func (o *installRing) Apply(ctx context.Context, h host.Host, _ func(string)) er
 	return h.WriteFile(ctx, File, text, 0o600)
 }
 
-// Verify looks again.
+// Verify observes again.
 func (o *installRing) Verify(ctx context.Context, h host.Host) error {
 	changes, err := o.Observe(ctx, h)
 	if err == nil && len(changes) > 0 {
@@ -69,14 +69,14 @@ func (*installRing) Undo(ctx context.Context, _ host.Host) error {
 	return intent.Restore(ctx)
 }
 
-// rewriteSecrets are all Secrets of a cluster that wrote them in plain.
+// rewriteSecrets encrypts the Secrets of a cluster that stored them in plaintext.
 type rewriteSecrets struct{ rings *Rings }
 
-// String names them.
+// String is the title of the step.
 func (*rewriteSecrets) String() string { return "encrypted Secrets" }
 
-// Observe looks how far the ring is. A cluster that this run makes begins with the last
-// turn; one that has no ring yet will begin with the first.
+// Observe reads the ring's stage. A new cluster starts at the last stage; a running cluster
+// without a ring starts at the first.
 func (e *rewriteSecrets) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	one, err := e.rings.latest(ctx)
 	if err != nil {
@@ -94,7 +94,7 @@ func (e *rewriteSecrets) Observe(ctx context.Context, _ host.Host) ([]phase.Chan
 	return nil, nil
 }
 
-// Apply takes the ring to its last turn.
+// Apply advances the ring to its last stage.
 func (e *rewriteSecrets) Apply(ctx context.Context, _ host.Host, log func(string)) error {
 	if _, err := journal.From(ctx); err != nil {
 		return err
@@ -106,7 +106,7 @@ func (e *rewriteSecrets) Apply(ctx context.Context, _ host.Host, log func(string
 	return e.rings.finish(ctx, *one, log)
 }
 
-// Verify looks again.
+// Verify observes again.
 func (e *rewriteSecrets) Verify(ctx context.Context, h host.Host) error {
 	changes, err := e.Observe(ctx, h)
 	if err == nil && len(changes) > 0 {
@@ -115,5 +115,5 @@ func (e *rewriteSecrets) Verify(ctx context.Context, h host.Host) error {
 	return err
 }
 
-// Undo has nothing to do: it goes with the cluster.
+// Undo does nothing: the change is removed with the cluster.
 func (*rewriteSecrets) Undo(context.Context, host.Host) error { return nil }

@@ -13,15 +13,15 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
 )
 
-// ring are the keys with which API servers encrypt Secrets before etcd gets them. Each
-// control plane has it in a file that nobody else may read. Every API server has to know
-// a key before one of them writes with it, so a ring changes in turns, and a turn begins
-// when all API servers have loaded the one before.
+// ring holds the keys with which API servers encrypt Secrets in etcd. Each control plane has
+// it in a file that only root can read. Every API server must know a key before one of them
+// writes with it, so a ring changes in stages, and a stage begins when all API servers have
+// loaded the previous one.
 type ring struct {
 	Keys []ringKey // the first one writes, unless Plain is set
 	// Plain writes without encryption, and reads both.
 	Plain bool
-	// Old says that there are Secrets that the first key has not written yet.
+	// Old is set while some Secrets are not yet encrypted with the first key.
 	Old bool
 }
 
@@ -31,7 +31,7 @@ type ringKey struct {
 	secret string // 32 bytes in base64
 }
 
-// File is where it lies.
+// File is the EncryptionConfiguration on a control plane.
 const File = kubeadm.OptionDir + "/encryption.yaml"
 
 const oldNote = "# Secrets are left that the first key has not written\n"
@@ -50,7 +50,7 @@ type encryptedResources struct {
 	Providers []map[string]any `yaml:"providers"`
 }
 
-// encode is the file.
+// encode returns the content of File.
 func (r ring) encode() ([]byte, error) {
 	var keys []any
 	for _, k := range r.Keys {
@@ -67,7 +67,7 @@ func (r ring) encode() ([]byte, error) {
 	return append([]byte("# written by kubeinit; kubeinit secrets rotate changes the keys\n"), text...), err
 }
 
-// decodeRing reads the file. No error repeats anything of it.
+// decodeRing parses File. Errors never quote its content.
 func decodeRing(text []byte) (r ring, err error) {
 	wrong := errors.New("it is not as kubeinit writes it")
 	var c struct {
@@ -106,7 +106,7 @@ func decodeRing(text []byte) (r ring, err error) {
 // Format prints nothing of the keys.
 func (r ring) Format(s fmt.State, _ rune) { fmt.Fprintf(s, "%d keys", len(r.Keys)) }
 
-// stage is how far a ring is: of two, the one with the higher turn is the later.
+// stage orders rings: the higher stage is the later ring.
 func (r ring) stage() int {
 	newest := 0
 	for _, k := range r.Keys {
@@ -114,8 +114,8 @@ func (r ring) stage() int {
 	}
 	step := 0
 	switch {
-	case r.Plain: // the key is known
-	case len(r.Keys) == 2 && r.Keys[0].Number < newest: // so is a second one
+	case r.Plain: // the key is loaded but not used
+	case len(r.Keys) == 2 && r.Keys[0].Number < newest: // the new key is loaded but not used
 	case r.Old:
 		step = 1
 	default:
@@ -124,7 +124,7 @@ func (r ring) stage() int {
 	return newest*3 + step
 }
 
-// next is the ring after this one. The last turn stays.
+// next returns the following stage. The last stage returns itself.
 func (r ring) next() ring {
 	switch {
 	case r.Plain:

@@ -20,7 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// Rings are those of all control planes.
+// Rings reads and updates the key rings of all control planes.
 type Rings struct {
 	api    *kube.Client
 	inv    *inventory.Inventory
@@ -41,7 +41,7 @@ func (r *Rings) Install() phase.Action { return &installRing{r} }
 // Rewrite returns the action that encrypts the Secrets that are still stored in plaintext.
 func (r *Rings) Rewrite() phase.Action { return &rewriteSecrets{r} }
 
-// latest reads the ring that is furthest, nil if no control plane has one.
+// latest returns the ring with the highest stage, or nil if no control plane has one.
 func (r *Rings) latest(ctx context.Context) (*ring, error) {
 	var found *ring
 	for _, h := range r.api.Hosts() {
@@ -63,8 +63,8 @@ func (r *Rings) latest(ctx context.Context) (*ring, error) {
 	return found, nil
 }
 
-// forNew is the ring that a control plane gets that has none: that of the others, or a
-// new one. A cluster that runs writes in plain first.
+// forNew returns the ring for a control plane that has none: that of the others, or a new one.
+// A running cluster keeps writing plaintext at first.
 func (r *Rings) forNew(ctx context.Context) (ring, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -113,8 +113,8 @@ func (r *Rings) distribute(ctx context.Context, one ring, log func(string)) erro
 	return nil
 }
 
-// loadedScript asks an API server which file it has loaded. It looks every minute
-// (EncryptionConfigFileChangePollDuration) and says the digest in its metrics.
+// loadedScript checks which file an API server has loaded. The server polls every minute
+// (EncryptionConfigFileChangePollDuration) and reports the digest in its metrics.
 const loadedScript = `kubectl --kubeconfig "$1" --server "$2" --request-timeout 15s get --raw /metrics |
 grep '^apiserver_encryption_config_controller_last_config_info{' | grep -qF ",hash=\"sha256:$3\""`
 
@@ -127,16 +127,15 @@ func (r *Rings) loaded(ctx context.Context, h host.Host, text []byte) error {
 	return err
 }
 
-// rewriteScript has the API write every Secret again, as it is. What they hold passes
-// from one program to the other and is seen by nobody.
+// rewriteScript rewrites every Secret unchanged. The data passes through a pipe and is never
+// logged.
 const rewriteScript = `kubectl --kubeconfig "$1" --request-timeout 0 get secrets --all-namespaces -o name | grep -q . || exit 0
 kubectl --kubeconfig "$1" --request-timeout 0 get secrets --all-namespaces -o json | kubectl --kubeconfig "$1" --request-timeout 0 replace -f - >/dev/null`
 
-// rewriteTries is how often it begins anew, because a Secret was changed or removed
-// meanwhile.
+// rewriteTries limits retries after a Secret was changed or deleted concurrently.
 const rewriteTries = 10
 
-// finish takes a ring to its last turn, from wherever it is.
+// finish advances a ring from any stage to the last.
 func (r *Rings) finish(ctx context.Context, one ring, log func(string)) error {
 	for {
 		if err := r.distribute(ctx, one, log); err != nil {
@@ -174,8 +173,8 @@ func (r *Rings) rewrite(ctx context.Context, log func(string)) error {
 	}
 }
 
-// Rotate gives the API servers a new key for Secrets, writes all Secrets with it and
-// forgets the old one. A rotation that was ended goes on.
+// Rotate gives the API servers a new key, rewrites all Secrets with it and drops the old key.
+// An interrupted rotation resumes.
 func Rotate(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, random io.Reader, log func(string)) error {
 	a := kube.NewClient(inv, hosts, "")
 	r := NewRings(a, inv, random)
@@ -189,7 +188,7 @@ func Rotate(ctx context.Context, inv *inventory.Inventory, hosts map[string]host
 	if one == nil {
 		return cli.Hint(errors.New("secrets are not encrypted"), "encryptSecrets: true in the inventory, then kubeinit apply")
 	}
-	if one.next().stage() <= one.stage() { // else the last one goes on
+	if one.next().stage() <= one.stage() { // otherwise the previous rotation resumes
 		key, err := newKey(random, one.Keys[0].Number+1)
 		if err != nil {
 			return err

@@ -8,19 +8,18 @@ import (
 	"io"
 )
 
-// digestWriter passes a snapshot of etcd on. The database is whole pages, and behind it
-// etcd's server writes the SHA-256 of it, so that a snapshot can be checked
-// without any other file.
+// digestWriter checks an etcd snapshot while copying it. etcd appends the SHA-256 of the
+// database, so a snapshot can be checked on its own.
 type digestWriter struct {
 	w            io.Writer
 	all, content hash.Hash
-	last         []byte // what may be the digest
+	last         []byte // the trailing bytes, which may be the digest
 }
 
 // Write passes p on.
 func (s *digestWriter) Write(p []byte) (int, error) {
 	n, err := s.w.Write(p)
-	s.all.Write(p[:n]) // a hash takes everything
+	s.all.Write(p[:n]) // a hash never fails
 	s.last = append(s.last, p[:n]...)
 	if more := len(s.last) - sha256.Size; more > 0 {
 		s.content.Write(s.last[:more])

@@ -16,16 +16,16 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// leader makes the member of etcd lead that was decided on: the one with the
-// shortest ways to the others, because a write is as fast as its leader's way to
-// the next member. It is a preference. Where the member cannot lead there is a
-// warning and nothing else, and after an election the next run moves it back.
+// leader moves etcd's leadership to the chosen member: the one with the lowest latency to the
+// others, because a write takes a round trip from the leader to its nearest follower. This is
+// a preference: if the member cannot lead, the step only warns. After an election, the next
+// run moves leadership back.
 type leader struct {
 	api    *kube.Client
 	wanted string // host
 	warn   func(string)
 
-	mu          sync.Mutex // guards said
+	mu          sync.Mutex // guards lastWarning
 	lastWarning string     // the last warning, which is not repeated
 }
 
@@ -34,23 +34,22 @@ func MoveLeader(api *kube.Client, wanted string, warn func(string)) phase.Action
 	return &leader{api: api, wanted: wanted, warn: warn}
 }
 
-// How often a leader is asked to hand over, how long it may take until that is
-// seen, and the pause between looks.
+// Attempts, timeout and poll interval of a leadership transfer.
 const (
 	leaderTries = 3
 	leaderWait  = 20 * time.Second
 	leaderPause = time.Second
 )
 
-// String names it.
+// String is the title of the step.
 func (l *leader) String() string { return "leader of etcd" }
 
-// Observe asks etcd who leads.
+// Observe reads the current leader.
 func (l *leader) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	plane, err := l.api.Plane(ctx)
 	if errors.Is(err, kube.ErrNoCluster) {
 		if len(l.api.Hosts()) > 0 && l.api.Hosts()[0].Name() == l.wanted {
-			return nil, nil // who is first leads
+			return nil, nil // the first member is the leader
 		}
 		return []phase.Change{{What: l.String(), To: l.wanted}}, nil
 	}
@@ -77,7 +76,7 @@ func (l *leader) Observe(ctx context.Context, _ host.Host) ([]phase.Change, erro
 	return nil, nil
 }
 
-// joinPending reports whether the member that is to lead will come with this run.
+// joinPending reports whether the chosen member joins in this run.
 func (l *leader) joinPending(ctx context.Context) (bool, error) {
 	at := slices.IndexFunc(l.api.Hosts(), func(h host.Host) bool { return h.Name() == l.wanted })
 	if at < 0 {
@@ -90,7 +89,7 @@ func (l *leader) joinPending(ctx context.Context) (bool, error) {
 	return false, err
 }
 
-// warnOnce warns, once.
+// warnOnce does not repeat the previous warning.
 func (l *leader) warnOnce(text string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -100,8 +99,8 @@ func (l *leader) warnOnce(text string) {
 	l.lastWarning = text
 }
 
-// Apply asks the present leader to hand over, a few times. One that goes on
-// refusing, such as because the other one lags behind, is no error: Verify warns.
+// Apply requests the transfer a few times. A repeated refusal, for example because the target
+// lags behind, is not an error: Verify warns.
 func (l *leader) Apply(ctx context.Context, _ host.Host, log func(string)) error {
 	if _, err := journal.From(ctx); err != nil {
 		return err
@@ -127,7 +126,7 @@ func (l *leader) Apply(ctx context.Context, _ host.Host, log func(string)) error
 	}
 }
 
-// transfer asks once. It returns what the leader said if it refused.
+// transfer makes one attempt. refusal is the leader's reason if it declined.
 func (l *leader) transfer(ctx context.Context, plane host.Host, log func(string)) (refusal, err error) {
 	e, err := readClusterState(ctx, l.api, plane)
 	if err != nil {
@@ -170,5 +169,5 @@ func (l *leader) Verify(ctx context.Context, h host.Host) error {
 	}
 }
 
-// Undo has nothing to do: whoever leads, it is the same cluster.
+// Undo does nothing: the cluster works with any leader.
 func (*leader) Undo(context.Context, host.Host) error { return nil }

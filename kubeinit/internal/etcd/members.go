@@ -12,28 +12,28 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 )
 
-// clusterState is what the members of etcd say of themselves.
+// clusterState is the state that the etcd members report.
 type clusterState struct {
 	members  []memberInfo
-	statuses []memberState // of those that answer
+	statuses []memberState // of the members that respond
 }
 
-// memberInfo is one of the list of members.
+// memberInfo is an entry of the member list.
 type memberInfo struct {
 	ID        uint64
 	Name      string
 	IsLearner bool
 }
 
-// memberState is what one member says.
+// memberState is the status of one member.
 type memberState struct {
 	ID     uint64   // of the member
 	Leader uint64   // 0: none
-	Term   uint64   // of the election that it knows
-	Alarms []string // that keep it from its work
+	Term   uint64   // the latest Raft term that it knows
+	Alarms []string // such as NOSPACE
 }
 
-// readClusterState asks all members, through a control plane.
+// readClusterState queries all members through a control plane.
 func readClusterState(ctx context.Context, a *kube.Client, plane host.Host) (e clusterState, err error) {
 	out, err := a.Etcdctl(ctx, plane, "member", "list", "-w", "json")
 	if err != nil {
@@ -46,15 +46,15 @@ func readClusterState(ctx context.Context, a *kube.Client, plane host.Host) (e c
 	if exit, ran := errors.AsType[*host.ExitError](err); err != nil && (!ran || exit.Code != 1 || strings.TrimSpace(out.Stdout) == "") {
 		return e, err
 	}
-	// Status 1 with an answer: some members are missing in it.
+	// Exit status 1 with output: some members did not respond.
 	if e.statuses, err = parseStatuses([]byte(out.Stdout)); err != nil {
 		return e, fmt.Errorf("%s: etcdctl endpoint status: %w", plane.Name(), err)
 	}
 	return e, nil
 }
 
-// parseMembers reads what "etcdctl member list -w json" writes. Numbers of
-// members are decimal there and have 64 bits.
+// parseMembers reads what "etcdctl member list -w json" writes. Member IDs are 64-bit decimal
+// numbers.
 func parseMembers(text []byte) ([]memberInfo, error) {
 	var list struct{ Members []memberInfo }
 	if err := json.Unmarshal(text, &list); err != nil {
@@ -65,7 +65,7 @@ func parseMembers(text []byte) ([]memberInfo, error) {
 	}
 	ids, names := map[uint64]bool{}, map[string]bool{}
 	for _, m := range list.Members {
-		// A member that was added and has not begun has no name.
+		// A member that was added and has not started has no name.
 		if m.ID == 0 || ids[m.ID] || m.Name != "" && names[m.Name] {
 			return nil, fmt.Errorf("member %x %q is there twice, or has no number", m.ID, m.Name)
 		}
@@ -100,7 +100,7 @@ func parseStatuses(text []byte) ([]memberState, error) {
 	return out, nil
 }
 
-// id is the number of a member, 0 if it is none.
+// id returns the ID of a member, or 0 if there is no such member.
 func (e clusterState) id(name string) uint64 {
 	for _, m := range e.members {
 		if m.Name == name {
@@ -131,8 +131,7 @@ func (e clusterState) cannotLead(name string) string {
 	return "it does not answer"
 }
 
-// leader is the name of the member that leads, as those say who know the latest
-// election; empty if there is none.
+// leader returns the leader's name according to the latest term, or "" if there is none.
 func (e clusterState) leader() string {
 	var latest memberState
 	for _, s := range e.statuses {

@@ -11,8 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 )
 
-// RemoveDead removes hosts that will not come back: their members of etcd and their
-// Nodes, through control planes that live.
+// RemoveDead removes the etcd members and Node objects of hosts that will not come back,
+// through a working control plane.
 func RemoveDead(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, names []string) error {
 	a := kube.NewClient(inv, hosts, "")
 	h, err := a.Plane(ctx)

@@ -21,14 +21,14 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// Restore makes a new etcd of a snapshot, on the control planes that are left.
+// Restore creates a new etcd cluster from a snapshot, on the remaining control planes.
 //
-// Everything that can fail for want of room or programs is done while the old etcd
-// runs. Then all API servers and members stop, so that nobody writes into the past, each
-// member gets its new data, and they start again. What was before stays beside.
+// Everything that can fail for lack of disk space or tools is done while the old etcd runs.
+// Then all API servers and members stop, so that no write goes to the old data; each member
+// gets its new data, and they start again. The old data is kept.
 type Restore struct {
 	Inventory *inventory.Inventory
-	// Hosts are those that answer, among them every control plane that is not dead.
+	// Hosts are the reachable hosts, including every control plane that is not dead.
 	Hosts map[string]host.Host
 	// Dead are control planes that will not come back as they are.
 	Dead []string
@@ -36,16 +36,16 @@ type Restore struct {
 	Snapshot action.Content
 }
 
-// restoreRun is a Restoration under way. How far a host is says a directory in that of
-// etcd, named after snapshot and members: it has the new data, then nothing any more,
-// and is removed at last.
+// restoreRun is a Restore in progress. A host's progress is recorded by a directory in etcd's
+// data directory, named after snapshot and members: it holds the new data, then is empty, and
+// is finally removed.
 type restoreRun struct {
 	Restore
 	id      string
 	cluster string // --initial-cluster
 	members []restoreMember
 	api     *kube.Client
-	// revision is about where that of the new etcd begins.
+	// revision is approximately the first revision of the new etcd.
 	revision int64
 }
 
@@ -62,8 +62,8 @@ var (
 	peerFlag = regexp.MustCompile(`(?m)^ *- --initial-advertise-peer-urls=(\S+)$`)
 )
 
-// Steps looks at the control planes, and returns what is to be done. A restoration of
-// the same snapshot on the same members that did not come to its end goes on.
+// Steps inspects the control planes and returns the steps. An interrupted restore of the same
+// snapshot on the same members resumes.
 func (r Restore) Steps(ctx context.Context) ([]phase.Step, error) {
 	x := &restoreRun{Restore: r, api: kube.NewClient(r.Inventory, r.Hosts, "")}
 	var peers []string
@@ -107,24 +107,25 @@ func readRestoreMember(ctx context.Context, of *inventory.Host, h host.Host) (re
 	return restoreMember{of: of, h: h, name: string(name[1]), peer: string(peer[1])}, nil
 }
 
-// parkedManifest is where the manifest of a pod lies that is to stop, as restartScript has it.
+// parkedManifest is where the manifest of a stopped static pod is kept. Certificate renewal
+// uses the same path.
 func parkedManifest(pod string) string { return path.Join(kube.Dir, "kubeinit-"+pod+".yaml") }
 
-// How far a host is.
+// The progress of a host.
 const (
-	restoreNone     = "none"     // not begun, or over
-	restorePrepared = "prepared" // the new data lies beside the old
+	restoreNone     = "none"     // not started, or finished
+	restorePrepared = "prepared" // the new data is next to the old
 	restoreSwitched = "switched" // the new data is in its place
 )
 
-// stateScript prints how far a host is, and which of the two manifests are in place.
+// stateScript prints a host's progress, and which of the two manifests are in place.
 const stateScript = `dir=$2/kubeinit-restore-$3
 if [ ! -d "$dir" ]; then echo none; elif [ -e "$dir/member" ]; then echo prepared; else echo switched; fi
 for p in etcd kube-apiserver; do [ ! -e "$1/manifests/$p.yaml" ] || echo "$p"; done
 [ ! -e "$dir.revision" ] || cat "$dir.revision"`
 
-// script is a command of the host with the places of a control plane and the name of the
-// restoration.
+// script returns a shell command with the control plane's directories and the restore's ID as
+// arguments.
 func (r *restoreRun) script(name, text string, more ...string) host.Command {
 	return host.Command{Args: append([]string{"sh", "-c", text, "kubeinit-" + name, kube.Dir, kube.EtcdData, r.id}, more...)}
 }
@@ -151,9 +152,9 @@ func (r *restoreRun) look(ctx context.Context, h host.Host) (state string, runs 
 	return words[0], runs, revision, nil
 }
 
-// findFinished finds members for which an earlier run did everything: nobody gets new data
-// before it lies on all hosts, so where one has it in place and none has it still beside
-// the old, those without either are ready.
+// findFinished marks the members that an earlier run completed. No member switches before all
+// are prepared, so if one has switched and none is still prepared, those in neither state have
+// finished.
 func (r *restoreRun) findFinished(ctx context.Context) error {
 	states, revisions := make([]string, len(r.members)), make([]int64, len(r.members))
 	for i, m := range r.members {
@@ -169,7 +170,7 @@ func (r *restoreRun) findFinished(ctx context.Context) error {
 	return nil
 }
 
-// steps are in the order of their needs.
+// steps returns the steps in dependency order.
 func (r *restoreRun) steps() []phase.Step {
 	var out []phase.Step
 	add := func(m restoreMember, name string, a *restoreStep, needs []string) string {
@@ -213,12 +214,12 @@ func (r *restoreRun) names() string {
 	return strings.Join(names, ", ")
 }
 
-// restoreStep is one step of a restoration.
+// restoreStep is one step of a restore.
 type restoreStep struct {
 	r              *restoreRun
 	of             restoreMember
 	what, from, to string
-	done           func(ctx context.Context, h host.Host) (bool, error) // nil: not before the end
+	done           func(ctx context.Context, h host.Host) (bool, error) // nil: pending until the restore has finished
 	do             func(ctx context.Context, h host.Host, log func(string)) error
 }
 
@@ -250,8 +251,8 @@ func (s *restoreStep) Apply(ctx context.Context, h host.Host, log func(string)) 
 	return err
 }
 
-// scriptError is the error of a script as its last words say it: the script itself says nothing
-// to people.
+// scriptError reduces a script's error to its last line of output; the script's text does not
+// help the user.
 func scriptError(err error) error {
 	if exit, ran := errors.AsType[*host.ExitError](err); ran && len(exit.Tail) > 0 {
 		return fmt.Errorf("%s: %s", exit.Host, exit.Tail[len(exit.Tail)-1])
@@ -259,7 +260,7 @@ func scriptError(err error) error {
 	return err
 }
 
-// Verify looks again.
+// Verify observes again.
 func (s *restoreStep) Verify(ctx context.Context, h host.Host) error {
 	if s.done == nil {
 		return nil
@@ -267,5 +268,5 @@ func (s *restoreStep) Verify(ctx context.Context, h host.Host) error {
 	return action.Verify(ctx, h, s)
 }
 
-// Undo has nothing to do: what a restoration leaves goes with the cluster.
+// Undo does nothing: what a restore leaves is removed with the cluster.
 func (*restoreStep) Undo(context.Context, host.Host) error { return nil }

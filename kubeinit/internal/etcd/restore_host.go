@@ -19,17 +19,16 @@ func (r *restoreRun) prepared(ctx context.Context, h host.Host) (bool, error) {
 	return state == restorePrepared || state == restoreSwitched, err
 }
 
-// minRevisionBump is by how much the revisions of the new etcd are ahead of the snapshot at least,
-// so that whoever watches the API notices that it is another one. It is what Kubernetes'
-// documentation advises (Operating etcd clusters, Restoring), and more than a cluster
-// writes in a month. It is not enough where an older snapshot comes after a younger one:
-// what was seen in between has a higher revision, and whoever saw it waits for that, such
-// as kube-proxy, which leads nowhere until then. So revisions begin with the time, in
-// milliseconds, which grows faster than any cluster writes.
+// minRevisionBump is the minimum by which the new etcd's revision exceeds the snapshot's, so
+// that API watchers notice the change. Kubernetes' documentation advises this value (Operating
+// etcd clusters, Restoring); it is more than a cluster writes in a month. It is not enough if
+// an older snapshot is restored after a newer one: a watcher such as kube-proxy has seen a
+// higher revision and stalls until etcd reaches it. Revisions therefore start at the current
+// time in milliseconds, which grows faster than any cluster writes.
 const minRevisionBump = 1_000_000_000
 
-// revisionTTL is for how long a restoration that was ended keeps its revision, if no host
-// has come further yet.
+// revisionTTL is how long an interrupted restore keeps its revision if no host has been
+// prepared yet.
 const revisionTTL = time.Hour
 
 // chooseRevision takes the revision that an earlier run began with: it has to be the same on
@@ -45,8 +44,7 @@ func (r *restoreRun) chooseRevision(begun bool, earlier []int64) {
 	}
 }
 
-// prepareScript makes the data of one member out of the snapshot. What earlier
-// restorations left that were given up goes.
+// prepareScript unpacks the snapshot for one member, and removes what abandoned restores left.
 const prepareScript = etcdTools + `set -eu
 dir=$2/kubeinit-restore-$3 new=$2/kubeinit-new
 umask 077
@@ -65,7 +63,7 @@ mv "$new" "$dir"
 
 func (r *restoreRun) prepare(ctx context.Context, h host.Host, log func(string)) error {
 	m := r.members[slices.IndexFunc(r.members, func(m restoreMember) bool { return m.h == h })]
-	// Before the snapshot travels for minutes.
+	// Check the tool before an upload that may take minutes.
 	if _, err := h.Run(ctx, r.script("restore-tool", etcdTools+"trap unmount EXIT\ntool etcdutl")); err != nil {
 		return err
 	}
@@ -87,14 +85,14 @@ func (r *restoreRun) prepare(ctx context.Context, h host.Host, log func(string))
 	return err
 }
 
-// stopped is also so once the new data is in place: then the pods run again, or will.
+// stopped is also true once the new data is in place, when the pods run again or are about to.
 func (r *restoreRun) stopped(ctx context.Context, h host.Host) (bool, error) {
 	state, runs, err := r.state(ctx, h)
 	return state == restoreSwitched || len(runs) == 0, err
 }
 
-// stopScript moves the manifests of pods away and waits until their programs have ended:
-// those close their ports before they have written everything.
+// stopScript parks the manifests and waits until the processes have exited: they close their
+// ports before they have flushed everything.
 const stopScript = `set -u
 etc=$1 left=$4
 shift 4
@@ -108,7 +106,7 @@ for p; do
 done
 `
 
-// stop ends the API server first, because it would write until etcd is away.
+// stop stops the API server first, because it would keep writing until etcd is gone.
 func (r *restoreRun) stop(ctx context.Context, h host.Host, log func(string)) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -130,11 +128,11 @@ func (r *restoreRun) switched(ctx context.Context, h host.Host) (bool, error) {
 	return state == restoreSwitched, err
 }
 
-// beforeDir is where the data that a member had lies, followed by the time.
+// beforeDir is where a member's old data is kept; the name ends with a timestamp.
 const beforeDir = kube.EtcdData + "/kubeinit-before-…"
 
-// exchangeScript bears being killed anywhere: the old data leaves only while the new lies
-// there.
+// exchangeScript can be killed at any point: it moves the old data only while the new data is
+// present.
 const exchangeScript = `set -eu
 dir=$2/kubeinit-restore-$3
 [ -e "$dir/member" ] || exit 0
@@ -178,7 +176,7 @@ func (r *restoreRun) serve(ctx context.Context, h host.Host, log func(string)) e
 }
 
 // updateNodes removes the nodes that are dead, and gives members that the snapshot does not
-// know as control planes the marks that kubeadm gives them
+// know as control planes the labels and taint that kubeadm gives them
 // (cmd/kubeadm/app/phases/markcontrolplane).
 func (r *restoreRun) updateNodes(ctx context.Context, h host.Host, log func(string)) error {
 	for _, m := range r.members {
@@ -208,7 +206,7 @@ func (r *restoreRun) updateNodes(ctx context.Context, h host.Host, log func(stri
 	return nil
 }
 
-// end removes the mark of the restoration.
+// end removes the restore's marker files.
 func (r *restoreRun) end(ctx context.Context, h host.Host, _ func(string)) error {
 	_, err := h.Run(ctx, r.script("restore-end", `rm -rf "$2/kubeinit-restore-$3" "$2/kubeinit-restore-$3.revision"`))
 	return err

@@ -20,28 +20,28 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 )
 
-// Snapshot is a copy of everything that the API keeps.
+// Snapshot describes a saved etcd snapshot.
 type Snapshot struct {
 	Host   string // where it was made
 	Size   int64  // in bytes
 	SHA256 string // of all of it, in hexadecimal
 }
 
-// snapshotChunk is how much of a snapshot comes at a time: 8 MiB, in units of dd.
+// A snapshot is downloaded in chunks of 8 MiB, as dd blocks.
 const (
 	snapshotUnit  = 1 << 20
 	snapshotUnits = 8
 )
 
-// TakeSnapshot has a member of etcd write a snapshot and copies it to w. It holds
-// every secret of the cluster; nothing of it stays on the host. The error says
-// whether it is not as etcd wrote it; what w has got is worth nothing then.
+// TakeSnapshot has an etcd member save a snapshot and copies it to w. The snapshot holds all
+// Secrets; no copy stays on the host. After an error, such as a digest mismatch, the data
+// written to w is unusable.
 //
-// Where no API answers, as after the loss of the quorum, each member that is left is
-// asked itself, and the one that knows most is copied.
+// If no API server responds, as after quorum loss, each remaining member is queried directly,
+// and the one with the highest revision is copied.
 func TakeSnapshot(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, w io.Writer) (s Snapshot, err error) {
 	a := kube.NewClient(inv, hosts, "")
-	// A directory that the pod and the host see as the same.
+	// A directory with the same path in the pod and on the host.
 	file := path.Join(kube.EtcdData, "kubeinit-"+strings.ToLower(rand.Text())+".db")
 	plane, err := a.FindPlane(ctx)
 	if errors.Is(err, kube.ErrNoCluster) {
@@ -65,10 +65,10 @@ func TakeSnapshot(ctx context.Context, inv *inventory.Inventory, hosts map[strin
 	return s, s.fetch(ctx, plane, file, w)
 }
 
-// Save has a member save a snapshot, by way of the API.
+// Save has the member on plane save a snapshot to file, through the API.
 func Save(ctx context.Context, a *kube.Client, plane host.Host, file string) error {
 	save := a.EtcdctlCommand(plane, "snapshot", "save", file)
-	// The last of two wins: however long it takes.
+	// The last --request-timeout wins; 0 means none.
 	save.Args = slices.Insert(save.Args, slices.Index(save.Args, "exec"), "--request-timeout", "0")
 	_, err := plane.Run(ctx, save)
 	return err
@@ -106,10 +106,9 @@ func (s *Snapshot) fetch(ctx context.Context, plane host.Host, file string, w io
 	return nil
 }
 
-// etcdTools are functions of the shell for the programs of etcd without a pod that
-// runs: they come from the image that the host's own member is made from. tool prints
-// where one is. Images have etcdutl since Kubernetes takes those that etcd itself
-// releases: registry.k8s.io/etcd:3.6.5-0.
+// etcdTools are shell functions that find etcd's tools without a running pod, in the image of
+// the host's own member. tool prints the path of one. Images include etcdutl since Kubernetes
+// uses etcd's own releases: registry.k8s.io/etcd:3.6.5-0.
 const etcdTools = `etc=$1 data=$2 mnt=/run/kubeinit/etcd-image
 unmount() { ctr -n k8s.io images unmount --rm "$mnt" >/dev/null 2>&1 || true; rmdir "$mnt" 2>/dev/null || true; }
 manifest() { for m in "$etc/manifests/etcd.yaml" "$etc/kubeinit-etcd.yaml"; do [ ! -e "$m" ] || { echo "$m"; return; }; done; echo "$etc/manifests/etcd.yaml is missing" >&2; return 1; }
@@ -127,10 +126,9 @@ tool() {
 }
 `
 
-// saveWithoutAPIScript saves what the member of this host has into the file $3, though there is
-// no quorum, and prints its revision. One that does not run has everything in its
-// database; the lock on it is etcd's own (go.etcd.io/bbolt, flock), and behind it comes
-// the digest that etcd would write.
+// saveWithoutAPIScript saves this host's member to the file $3 without quorum, and prints its
+// revision. For a stopped member it copies the database under etcd's own lock
+// (go.etcd.io/bbolt, flock) and appends the digest that etcd would write.
 const saveWithoutAPIScript = kube.ListensFunc + etcdTools + `set -eu
 umask 077
 trap unmount EXIT
@@ -150,8 +148,8 @@ utl=$(tool etcdutl)
 "$utl" snapshot status -w fields "$3" | sed -n 's/^"Revision" : //p'
 `
 
-// saveWithoutAPI has every control plane that answers save what its own member of etcd
-// has, and returns the one that knows most. why is why the API cannot be asked.
+// saveWithoutAPI has every reachable control plane save its own member, and returns the one
+// with the highest revision. why is the API's error.
 func saveWithoutAPI(ctx context.Context, planes []host.Host, file string, why error) (best host.Host, err error) {
 	most := int64(-1)
 	errs := []error{why}
@@ -169,7 +167,7 @@ func saveWithoutAPI(ctx context.Context, planes []host.Host, file string, why er
 		}
 		if worse != nil && !errors.Is(err, host.ErrLost) {
 			always := context.WithoutCancel(ctx)
-			_ = errors.Join(worse.Remove(always, file), worse.Remove(always, file+".part")) // a host that is lost keeps what it has
+			_ = errors.Join(worse.Remove(always, file), worse.Remove(always, file+".part")) // an unreachable host keeps its copy
 		}
 	}
 	if best == nil {
@@ -178,8 +176,8 @@ func saveWithoutAPI(ctx context.Context, planes []host.Host, file string, why er
 	return best, nil
 }
 
-// CheckSnapshot reads a snapshot of etcd that lies here, and says what it is: its
-// size and digest. The error says why it is none, or damaged.
+// CheckSnapshot reads a local snapshot and returns its size and digest. It fails if the file
+// is not a snapshot or is damaged.
 func CheckSnapshot(open func() (io.ReadCloser, error)) (action.Content, error) {
 	r, err := open()
 	if err != nil {

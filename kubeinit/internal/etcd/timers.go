@@ -22,26 +22,26 @@ func SetTimers(api *kube.Client, of *inventory.Host, flags map[string]string) ph
 	return &etcdTimers{api: api, of: of, flags: flags}
 }
 
-// etcdTimers are the flags of a member of etcd that runs. Changing them restarts it.
+// etcdTimers sets flags of a running etcd member, which restarts it.
 type etcdTimers struct {
 	api   *kube.Client
 	of    *inventory.Host
 	flags map[string]string
 }
 
-// String names them.
+// String is the title of the step.
 func (*etcdTimers) String() string { return "timers of etcd" }
 
 const (
 	manifestFile = "/etc/kubernetes/manifests/etcd.yaml"
-	// newManifest is beside the directory, in which the kubelet would run it too.
+	// newManifest is outside the manifest directory, where the kubelet would run it too.
 	newManifest = "/etc/kubernetes/kubeinit-etcd-new.yaml"
 )
 
 // etcdCommand is where the manifest that kubeadm writes begins to list the flags.
 var etcdCommand = regexp.MustCompile(`(?m)^( *)- etcd$`)
 
-// amended is the manifest with the flags as they shall be.
+// amended returns the manifest with the wanted flags.
 func (e *etcdTimers) amended(manifest string) (string, []phase.Change, error) {
 	var changes []phase.Change
 	for _, name := range slices.Sorted(maps.Keys(e.flags)) {
@@ -67,8 +67,8 @@ func (e *etcdTimers) amended(manifest string) (string, []phase.Change, error) {
 	return manifest, changes, nil
 }
 
-// Observe reads the manifest. A control plane that joins in this run gets its own from
-// kubeadm's record.
+// Observe reads the manifest. A control plane that joins in this run gets its own from the
+// ConfigMap kubeadm-config.
 func (e *etcdTimers) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	text, err := h.ReadFile(ctx, manifestFile)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -112,7 +112,7 @@ func (e *etcdTimers) Apply(ctx context.Context, h host.Host, log func(string)) e
 	return kube.WaitReady(ctx, kube.ReadyTimeout, e.of, h)
 }
 
-// runsWith looks for a process with a flag. Name and value are apart here, so that the
+// runsWith looks for a process with a flag. Name and value are separate arguments, so that the
 // shell does not find itself.
 func runsWith(ctx context.Context, h host.Host, name, value string) error {
 	const script = `for f in /proc/[0-9]*/cmdline; do tr '\0' '\n' 2>/dev/null <"$f" | grep -qxF -e "--$1=$2" && exit 0; done; exit 1`
@@ -123,8 +123,8 @@ func runsWith(ctx context.Context, h host.Host, name, value string) error {
 	return err
 }
 
-// Verify looks again.
+// Verify observes again.
 func (e *etcdTimers) Verify(ctx context.Context, h host.Host) error { return action.Verify(ctx, h, e) }
 
-// Undo has nothing to do: the timers that were before fit the cluster no better.
+// Undo does nothing: the previous timers suit the cluster no better.
 func (*etcdTimers) Undo(context.Context, host.Host) error { return nil }

@@ -13,15 +13,14 @@ import (
 	"time"
 )
 
-// Agent is a host on which one program waits for work: ServeAgent. Where another host
-// needs a session and two shells for each command, and ten programs to write a file, it
-// starts the command alone, and writes the file itself. What is large, and input of which
-// the end is not known, goes the way of the host as before, and so does everything once
-// the program has gone.
+// Agent is a Host with a long-running helper process, ServeAgent (unrelated to ssh-agent).
+// Plain SSH needs a session and two shells per command, and ten processes to write a file; the
+// agent starts the command directly and writes files itself. Large payloads and streamed input
+// go through the underlying Host, as does everything after the agent has exited.
 type Agent struct {
 	Host
 	lines chan []byte
-	ended chan struct{} // closed when the program has gone
+	ended chan struct{} // closed when the agent has exited
 	stop  context.CancelFunc
 
 	mu      sync.Mutex // guards the rest
@@ -32,10 +31,11 @@ type Agent struct {
 // maxAgentPayload is how large a file or an input may be to go through Agent, in bytes.
 const maxAgentPayload = 1 << 20
 
-// agentStartTimeout is how long the program may take to begin. Without it nothing but time is lost.
+// agentStartTimeout is how long the agent may take to start. Without an agent, kubeinit is
+// only slower.
 const agentStartTimeout = 15 * time.Second
 
-// agentRequest is a line to the program.
+// agentRequest is one JSON line to the agent.
 type agentRequest struct {
 	ID   uint64      `json:"id"`
 	Op   string      `json:"op"` // run, end, read, stat, write, append or remove
@@ -46,7 +46,7 @@ type agentRequest struct {
 	Mode fs.FileMode `json:"mode,omitempty"`
 }
 
-// agentReply is a line from it. Of one request there may be many, the last of which has End.
+// agentReply is one JSON line from the agent. A request may have many; the last has End set.
 type agentReply struct {
 	ID     uint64 `json:"id"`
 	Out    []byte `json:"out,omitempty"`
@@ -65,8 +65,8 @@ type task struct {
 	end            chan agentReply
 }
 
-// StartAgent returns the host with hands, or as it is if the program does not begin there. args
-// start ServeAgent. Close ends it.
+// StartAgent runs args, which must call ServeAgent, and returns the host with its agent. If
+// the agent does not start, it returns h. Close stops the agent.
 func StartAgent(ctx context.Context, h Host, args []string) Host {
 	own, stop := context.WithCancel(context.WithoutCancel(ctx))
 	s := &Agent{Host: h, lines: make(chan []byte), ended: make(chan struct{}), stop: stop, waiting: map[uint64]*task{}}
@@ -87,7 +87,7 @@ func StartAgent(ctx context.Context, h Host, args []string) Host {
 	go func() { // ends with the program, or with own
 		defer close(s.ended)
 		defer stop()
-		_, _ = h.Run(own, Command{Args: args, Stdin: in, Output: s.take, Secret: true, Limit: 1}) // whoever waits sees that it has gone
+		_, _ = h.Run(own, Command{Args: args, Stdin: in, Output: s.take, Secret: true, Limit: 1}) // callers notice through s.ended
 		in.Close()                                                                                //nolint:errcheck // ends a write
 	}()
 	ctx, cancel := context.WithTimeout(ctx, agentStartTimeout)
@@ -99,11 +99,11 @@ func StartAgent(ctx context.Context, h Host, args []string) Host {
 	return s
 }
 
-// take gets a line of the program.
+// take handles a line from the agent.
 func (s *Agent) take(line string) {
 	var r agentReply
 	if json.Unmarshal([]byte(line), &r) != nil {
-		return // of what started it
+		return // output of the login shell
 	}
 	s.mu.Lock()
 	t := s.waiting[r.ID]
@@ -121,10 +121,10 @@ func (s *Agent) take(line string) {
 	}
 }
 
-// errAgentExited is the error of call if the program has gone.
+// errAgentExited is returned by call after the agent has exited.
 var errAgentExited = errors.New("the program has gone")
 
-// call has the program do something. c says what becomes of the output.
+// call sends a request and waits for its end. c configures the output.
 func (s *Agent) call(ctx context.Context, r agentRequest, c Command) (*task, error) {
 	t := &task{out: newCollector(c.Output), end: make(chan agentReply, 1)}
 	t.stdout, t.stderr = t.out.stream("", c.Limit), t.out.stream("", c.Limit)
@@ -143,7 +143,7 @@ func (s *Agent) call(ctx context.Context, r agentRequest, c Command) (*task, err
 	case <-s.ended:
 		return t, errAgentExited
 	case <-ctx.Done():
-		// The command is ended there, and waited for: nobody else is to meet it.
+		// Kill the command and wait for it, so that it cannot overlap with a later one.
 		grace, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 		defer cancel()
 		if r.Op == "run" && s.send(grace, agentRequest{ID: r.ID, Op: "end"}) == nil {
@@ -172,7 +172,7 @@ func (s *Agent) send(ctx context.Context, r agentRequest) error {
 	}
 }
 
-// gone says whether the host has to do without.
+// gone reports whether the agent has exited.
 func (s *Agent) gone() bool {
 	select {
 	case <-s.ended:
@@ -182,7 +182,7 @@ func (s *Agent) gone() bool {
 	}
 }
 
-// Run is that of Host.
+// Run implements Host.
 func (s *Agent) Run(ctx context.Context, c Command) (Output, error) {
 	input, ok := smallInput(c.Stdin)
 	if !ok || s.gone() || c.Validate() != nil || ctx.Err() != nil {
@@ -209,7 +209,7 @@ func (s *Agent) Run(ctx context.Context, c Command) (Output, error) {
 	return out, nil
 }
 
-// smallInput returns an input that is there already and small, or is empty.
+// smallInput returns the input if it is empty, or small and in memory.
 func smallInput(r io.Reader) ([]byte, bool) {
 	switch r := r.(type) {
 	case nil:
@@ -229,8 +229,8 @@ func smallInput(r io.Reader) ([]byte, bool) {
 	return data, err == nil
 }
 
-// file has the program work on a file. It reports false if the host itself is to do it,
-// which may be for the second time: nothing of this is done otherwise then.
+// file runs a file operation in the agent. It reports false if the underlying Host must do it
+// instead; the operations are idempotent, so repeating one is safe.
 func (s *Agent) file(ctx context.Context, op string, r agentRequest, c Command) (*task, agentReply, bool, error) {
 	if s.gone() || ctx.Err() != nil {
 		return nil, agentReply{}, false, nil
@@ -258,7 +258,7 @@ func (s *Agent) file(ctx context.Context, op string, r agentRequest, c Command) 
 	return nil, end, true, fmt.Errorf("%s: %w", s.Name(), &fs.PathError{Op: op, Path: r.Path, Err: err})
 }
 
-// ReadFile is that of Host.
+// ReadFile implements Host.
 func (s *Agent) ReadFile(ctx context.Context, path string) ([]byte, error) {
 	t, _, done, err := s.file(ctx, "read", agentRequest{Path: path}, Command{Limit: MaxFileSize + 1})
 	if !done {
@@ -274,7 +274,7 @@ func (s *Agent) ReadFile(ctx context.Context, path string) ([]byte, error) {
 	return []byte(text), nil
 }
 
-// Stat is that of Host.
+// Stat implements Host.
 func (s *Agent) Stat(ctx context.Context, path string) (Info, error) {
 	_, end, done, err := s.file(ctx, "stat", agentRequest{Path: path}, Command{})
 	if !done {
@@ -286,7 +286,7 @@ func (s *Agent) Stat(ctx context.Context, path string) (Info, error) {
 	return *end.Info, nil
 }
 
-// WriteFile is that of Host.
+// WriteFile implements Host.
 func (s *Agent) WriteFile(ctx context.Context, path string, data []byte, mode fs.FileMode) error {
 	if len(data) <= maxAgentPayload {
 		if _, _, done, err := s.file(ctx, "write", agentRequest{Path: path, Data: data, Mode: mode}, Command{}); done {
@@ -296,7 +296,7 @@ func (s *Agent) WriteFile(ctx context.Context, path string, data []byte, mode fs
 	return s.Host.WriteFile(ctx, path, data, mode)
 }
 
-// Remove is that of Host.
+// Remove implements Host.
 func (s *Agent) Remove(ctx context.Context, path string) error {
 	if _, _, done, err := s.file(ctx, "remove", agentRequest{Path: path}, Command{}); done {
 		return err
@@ -304,8 +304,8 @@ func (s *Agent) Remove(ctx context.Context, path string) error {
 	return s.Host.Remove(ctx, path)
 }
 
-// Append adds to a file and has it on the disk when it returns. It reports false if nothing
-// was begun, because the program has gone; if it went meanwhile, the error matches ErrLost.
+// Append appends to a file and syncs it. It reports false if nothing was started because the
+// agent has exited; if the agent exits during the call, the error matches ErrLost.
 func (s *Agent) Append(ctx context.Context, path string, data []byte) (done bool, err error) {
 	if s.gone() || len(data) > maxAgentPayload || CheckPath(s, "append", path) != nil {
 		return false, nil
@@ -325,7 +325,7 @@ func (s *Agent) Append(ctx context.Context, path string, data []byte) (done bool
 	return true, err
 }
 
-// Close is that of Host. It ends the program first.
+// Close implements Host. It stops the agent first.
 func (s *Agent) Close() error {
 	s.stop()
 	err := s.Host.Close()

@@ -16,8 +16,8 @@ import (
 	"time"
 )
 
-// ServeAgent does what Agent asks for, until in ends. Commands that run then go on, as
-// those of a broken connection do; work on files comes to its end first.
+// ServeAgent serves the requests of an Agent until in is closed. Running commands then
+// continue, as after a broken connection; file operations complete first.
 func ServeAgent(in io.Reader, out io.Writer) error {
 	s := &agentServer{out: out, running: map[uint64]*exec.Cmd{}}
 	defer s.files.Wait()
@@ -52,21 +52,21 @@ type agentServer struct {
 func (s *agentServer) reply(r agentReply) {
 	line, err := json.Marshal(r)
 	if err != nil {
-		return // it has nothing that cannot be written
+		return // a reply always marshals
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.out.Write(append(line, '\n')) //nolint:errcheck // the reader has gone, so in ends too
 }
 
-// agentOutput sends an output in pieces that fit into lines.
+// agentOutput sends output in chunks that fit into a line.
 type agentOutput struct {
 	s   *agentServer
 	id  uint64
 	err bool
 }
 
-// Write never fails: the command is not to notice that nobody listens.
+// Write never fails: the command must not notice that the reader is gone.
 func (o agentOutput) Write(p []byte) (int, error) {
 	for rest := p; len(rest) > 0; {
 		part := rest[:min(len(rest), maxLine/2)]
@@ -80,7 +80,7 @@ func (o agentOutput) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// lateOutput is how long what a command has started may keep its outputs open.
+// lateOutput is how long a command's children may keep its outputs open.
 const lateOutput = 3 * time.Second
 
 // run starts a command, in a process group of its own.
@@ -115,7 +115,7 @@ func (s *agentServer) run(r agentRequest) {
 	}()
 }
 
-// end ends a command with all that it has started in its group.
+// end kills a command's process group.
 func (s *agentServer) end(id uint64) {
 	s.mu.Lock()
 	c := s.running[id]
@@ -156,7 +156,7 @@ func (s *agentServer) file(r agentRequest) {
 	if err != nil {
 		end.Absent = errors.Is(err, fs.ErrNotExist) && (r.Op == "read" || r.Op == "stat")
 		if inner, ok := errors.AsType[*fs.PathError](err); ok {
-			err = inner.Err // whoever asks knows the path
+			err = inner.Err // the caller knows the path
 		}
 		end.Fault = err.Error()
 	}
@@ -239,7 +239,7 @@ func makeAbove(dir string) error {
 		return err
 	}
 	if err := os.Mkdir(dir, 0o755); err != nil {
-		if errors.Is(err, fs.ErrExist) { // somebody else did
+		if errors.Is(err, fs.ErrExist) { // another process created it
 			return nil
 		}
 		return err

@@ -22,7 +22,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// mustStartAgent gives a host the test binary for hands.
+// mustStartAgent gives a host the test binary as its agent.
 func mustStartAgent(t *testing.T, h Host) *Agent {
 	t.Helper()
 	own, err := os.Executable()
@@ -46,7 +46,7 @@ func TestHostWithoutTheProgramIsAsItWas(t *testing.T) {
 	for _, args := range [][]string{{"no-such-program-here"}, {"false"}, {"cat"}} {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second) // cat says the wrong thing for ever
 		if got := StartAgent(ctx, h, args); got != Host(h) {
-			t.Errorf("%q gives hands", args)
+			t.Errorf("%q starts an agent", args)
 		}
 		cancel()
 	}

@@ -51,17 +51,17 @@ func ControlPlanes(inv *inventory.Inventory, first string) []*inventory.Host {
 // Hosts returns the connected control planes. The caller must not change the slice.
 func (a *Client) Hosts() []host.Host { return a.planes }
 
-// cachedPlane is a control plane whose API answered.
+// cachedPlane is a control plane whose API responded.
 type cachedPlane struct {
 	plane host.Host
 	at    time.Time
 }
 
-// cacheTTL is how long an answer is taken for the next one: kubectl costs a fifth
-// of a second of a processor, and most commands come one after another.
+// cacheTTL is how long a successful readiness probe is reused: kubectl costs 0.2 s of CPU
+// time, and most commands come in quick succession.
 const cacheTTL = 10 * time.Second
 
-// cached is the control plane that answered just now, nil if there is none.
+// cached returns the control plane that responded within cacheTTL, or nil.
 func (a *Client) cached() host.Host {
 	if g := a.last.Load(); g != nil && time.Since(g.at) < cacheTTL {
 		return g.plane
@@ -72,16 +72,14 @@ func (a *Client) cached() host.Host {
 // ErrNoCluster is the error of a cluster that does not exist yet.
 var ErrNoCluster = errors.New("no control plane has been initialised")
 
-// An API that does not answer is asked again for a while: it may have been
-// restarted just now.
+// Retries of an API that does not respond: it may have just been restarted.
 const (
 	planeTries    = 5
 	RetryInterval = 2 * time.Second
 )
 
-// Plane returns a control plane with an administrator's access to an API that
-// answers. The error is errNoCluster if none has been initialised, which is also
-// so while kubeadm is at it.
+// Plane returns a control plane that has admin.conf and reaches a ready API. The error is
+// ErrNoCluster if none has been initialised, or kubeadm is still running.
 func (a *Client) Plane(ctx context.Context) (host.Host, error) {
 	if h := a.cached(); h != nil {
 		return h, nil
@@ -99,9 +97,9 @@ func (a *Client) Plane(ctx context.Context) (host.Host, error) {
 	}
 }
 
-// FindPlane prefers a control plane whose own API server is ready. Through the endpoint another
-// one may answer it, while its member of etcd is ill or has been given up, and commands run in
-// that member's pod.
+// FindPlane is one attempt of Plane. It prefers a control plane whose own API server is ready:
+// through the endpoint another server may respond while the local etcd member is unhealthy or
+// removed, and etcdctl runs in that member's pod.
 func (a *Client) FindPlane(ctx context.Context) (host.Host, error) {
 	var errs []error
 	var other host.Host
@@ -139,8 +137,7 @@ func (a *Client) FindPlane(ctx context.Context) (host.Host, error) {
 	return nil, errors.Join(errs...)
 }
 
-// InitialisedElsewhere reports whether a control plane that is not this one belongs to a
-// cluster.
+// InitialisedElsewhere reports whether a control plane other than name belongs to a cluster.
 func (a *Client) InitialisedElsewhere(ctx context.Context, name string) (bool, error) {
 	for _, h := range a.planes {
 		if h.Name() == name {
@@ -153,21 +150,20 @@ func (a *Client) InitialisedElsewhere(ctx context.Context, name string) (bool, e
 	return false, nil
 }
 
-// Kubectl is a command of a control plane.
+// Kubectl returns a kubectl command that uses admin.conf.
 func Kubectl(args ...string) host.Command {
 	return host.Command{Args: append([]string{"kubectl", "--kubeconfig", AdminConf, "--request-timeout", "15s"}, args...)}
 }
 
-// transientErrors are words of kubectl about an API that is there but does not answer
-// just now: what leads to it is reloaded, etcd elects a leader, a server starts.
+// transientErrors are kubectl's messages for an API that is briefly unavailable: the load
+// balancer reloads, etcd elects a leader, or a server starts.
 var transientErrors = []string{
 	"The connection to the server", "Unable to connect to the server", "(ServiceUnavailable)", "(Timeout)",
 	"etcdserver: leader changed", "etcdserver: request timed out", "TLS handshake timeout", "unexpected EOF",
 }
 
-// Run runs a command of kubectl on some control plane, and again for a while if
-// the API does not answer. command is called for each try. Commands must bear being
-// run twice.
+// Run runs a kubectl command on a control plane and retries transient errors. command is
+// called for each attempt; it must be idempotent.
 func (a *Client) Run(ctx context.Context, command func() host.Command) (host.Output, error) {
 	for try := 1; ; try++ {
 		known := a.cached()
@@ -183,7 +179,7 @@ func (a *Client) Run(ctx context.Context, command func() host.Command) (host.Out
 		a.last.Store(nil)
 		exit, ran := errors.AsType[*host.ExitError](err)
 		if known != nil {
-			// It may be the control plane's fault, which nobody has looked at.
+			// The cached control plane may have failed; probe again.
 			now, err := a.Plane(ctx)
 			if err != nil {
 				return out, err
@@ -205,13 +201,13 @@ func (a *Client) Run(ctx context.Context, command func() host.Command) (host.Out
 	}
 }
 
-// Kubectl runs kubectl on some control plane.
+// Kubectl runs kubectl on a control plane and returns its standard output.
 func (a *Client) Kubectl(ctx context.Context, args ...string) (string, error) {
 	out, err := a.Run(ctx, func() host.Command { return Kubectl(args...) })
 	return out.Stdout, err
 }
 
-// Apply creates or changes objects of the API.
+// Apply creates or updates API objects with server-side apply.
 func (a *Client) Apply(ctx context.Context, objects []byte) error {
 	_, err := a.Run(ctx, func() host.Command {
 		c := Kubectl("apply", "--server-side", "--field-manager", "kubeinit", "--force-conflicts", "-f", "-")

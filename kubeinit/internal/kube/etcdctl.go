@@ -11,13 +11,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 )
 
-// EtcdctlCommand is a command in the pod of etcd on a control plane.
+// EtcdctlCommand returns an etcdctl command for the etcd pod of a control plane.
 func (a *Client) EtcdctlCommand(h host.Host, args ...string) host.Command {
 	return a.EtcdctlCommandOn(h.Name(), args...)
 }
 
-// EtcdctlCommandOn is a command in the pod of a member of etcd, which asks that member. Beside
-// its own address a member listens on the loopback address of the same kind (kubeadm,
+// EtcdctlCommandOn returns an etcdctl command for the pod of the named member. Beside its own
+// address a member listens on the loopback address of the same family (kubeadm,
 // cmd/kubeadm/app/phases/etcd/local.go, getEtcdCommand).
 func (a *Client) EtcdctlCommandOn(member string, args ...string) host.Command {
 	local := "127.0.0.1"
@@ -31,7 +31,7 @@ func (a *Client) EtcdctlCommandOn(member string, args ...string) host.Command {
 	}, args...)...)
 }
 
-// podUnavailable are words of kubectl about a pod in which nothing can be run now.
+// podUnavailable are kubectl's messages for a pod that cannot run a command now.
 var podUnavailable = []string{"(NotFound)", "container not found", "unable to upgrade connection", "error dialing backend", "cannot exec in a stopped"}
 
 // Etcdctl runs etcdctl in the pod of the member on a control plane, and in that of another one

@@ -7,7 +7,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 )
 
-// KubeadmActive reports whether kubeadm is at work on a host.
+// KubeadmActive reports whether kubeadm is running on a host.
 func KubeadmActive(ctx context.Context, h host.Host) (bool, error) {
 	for _, unit := range []string{"kubeadm-init", "kubeadm-join"} {
 		if running, err := UnitActive(ctx, h, unit); err != nil || running {
@@ -17,17 +17,17 @@ func KubeadmActive(ctx context.Context, h host.Host) (bool, error) {
 	return false, nil
 }
 
-// ConfigFile is where a file for kubeadm lies on a host while it is needed.
+// ConfigFile is the path of a temporary kubeadm configuration file on a host.
 func ConfigFile(name string) string { return host.UnitDir + "/kubeadm-" + name + ".yaml" }
 
-// WithConfig has a file with secrets on a host as long as use runs.
+// WithConfig keeps a file with secrets on a host while use runs.
 func WithConfig(ctx context.Context, h host.Host, name string, text []byte, use func(file string) error) error {
 	file := ConfigFile(name)
 	if err := h.WriteFile(ctx, file, text, 0o600); err != nil {
 		return err
 	}
 	err := use(file)
-	// Also when ctx has ended: no secret stays.
+	// Remove the secrets even if ctx is cancelled.
 	return errors.Join(err, h.Remove(context.WithoutCancel(ctx), file))
 }
 
@@ -40,19 +40,19 @@ func UnitActive(ctx context.Context, h host.Host, unit string) (bool, error) {
 	return err == nil, err
 }
 
-// ListensFunc is a function of the shell that succeeds if somebody listens on a TCP
-// port: 0A is the state (TCP_LISTEN of the kernel's net/tcp_states.h).
+// ListensFunc defines the shell function listens, which succeeds if a process listens on a TCP
+// port. State 0A is TCP_LISTEN (the kernel's net/tcp_states.h).
 const ListensFunc = `listens() { cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | awk -v p="$(printf ':%04X' "$1")" '$4 == "0A" && substr($2, length($2) - 4) == p { found = 1 } END { exit !found }'; }
 `
 
-// StopSeconds is how long a static pod may take to stop, in seconds. It has a grace
-// period of 30 by default (terminationGracePeriodSeconds), and the kubelet looks
-// at its directory every 20 where nothing tells it of changes (fileCheckFrequency).
+// StopSeconds is how long a static pod may take to stop, in seconds. It has a grace period of
+// 30 by default (terminationGracePeriodSeconds), and the kubelet polls its directory every 20
+// if it gets no notification (fileCheckFrequency).
 const StopSeconds = 120
 
-// restartKubeletScript starts the kubelet and kube-proxy anew, the latter without its tables: until
-// Kubernetes 1.35 one that has just started takes the chains that it finds for complete, and
-// its predecessor may have emptied them (epChainSkipUpdate, pkg/proxy/nftables/proxier.go).
+// restartKubeletScript restarts the kubelet and kube-proxy, and deletes kube-proxy's tables:
+// until Kubernetes 1.35 a new kube-proxy assumes that existing chains are complete, although
+// its predecessor may have flushed them (epChainSkipUpdate, pkg/proxy/nftables/proxier.go).
 const restartKubeletScript = `proxies() { grep -lsx kube-proxy /proc/[0-9]*/comm | sed 's,/comm$,,; s,.*/,,'; }
 systemctl stop kubelet.service
 proxies | xargs -r kill
@@ -61,8 +61,8 @@ for family in ip ip6; do nft delete table $family kube-proxy 2>/dev/null || true
 systemctl start kubelet.service
 `
 
-// RestartKubelet has a node register that joined after the snapshot was taken: a kubelet
-// does that only when it starts. Its pods run on, but for kube-proxy.
+// RestartKubelet restarts the kubelet and kube-proxy; other pods keep running. A kubelet
+// registers its Node only at start, so this is needed after a restore of an older snapshot.
 func RestartKubelet(ctx context.Context, h host.Host, _ func(string)) error {
 	_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", restartKubeletScript, "kubeinit-node"}})
 	return err

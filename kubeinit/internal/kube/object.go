@@ -5,9 +5,10 @@ import (
 	"slices"
 )
 
-// Condition is one of those in the status of a pod, a node or a request for a certificate.
+// Condition is a status condition of a pod, node or CSR.
 type Condition struct{ Type, Status, Reason, Message string }
 
+// Conditions are the conditions of one object.
 type Conditions []Condition
 
 // Readiness returns the condition Ready; false if none was reported.
@@ -18,6 +19,7 @@ func (cs Conditions) Readiness() (Condition, bool) {
 	return Condition{}, false
 }
 
+// Ready reports whether the condition Ready is true.
 func (cs Conditions) Ready() bool {
 	c, _ := cs.Readiness()
 	return c.Status == "True"
@@ -27,7 +29,7 @@ func (cs Conditions) Ready() bool {
 func JSON(o map[string]any) []byte {
 	text, err := json.Marshal(o)
 	if err != nil {
-		panic(err) // maps, lists and strings always have one
+		panic(err) // maps, lists and strings always marshal
 	}
 	return text
 }

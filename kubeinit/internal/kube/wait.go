@@ -14,7 +14,7 @@ import (
 // ReadyTimeout is how long a control-plane component may take to come back.
 const ReadyTimeout = 5 * time.Minute
 
-// pollInterval is the pause between two attempts of poll.
+// pollInterval is the pause between two attempts of Poll.
 const pollInterval = 2 * time.Second
 
 // Poll calls check until it succeeds. After timeout it returns the last error.

@@ -14,7 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
 
-// hostState is what a host with meshd, or one that shall have it, says of the mesh.
+// hostState is the mesh state of a host that runs meshd or will run it.
 type hostState struct {
 	host   *inventory.Host
 	member bool // of sites without a gateway
@@ -23,10 +23,10 @@ type hostState struct {
 	begun  bool // it is founding a mesh
 	placed bool // it has its address
 	mesh   *meshStatus
-	err    error // why mesh is nil, if it should not be
+	err    error // why mesh is unexpectedly nil
 }
 
-// inspectScript says what is there of a member without meshd's help.
+// inspectScript prints a member's state without using meshd.
 const inspectScript = `state=$1 address=$2 founded=$3
 [ -e "$founded" ] && echo begun
 [ -e "$state/certificate" ] && echo state
@@ -55,9 +55,9 @@ func (l *hostState) inspect(ctx context.Context, h host.Host) {
 	l.mesh, l.state, l.issuer = &s, true, s.Self.Issuer
 }
 
-// Find looks which hosts of sites without a gateway are in the mesh, and who makes
-// tickets for the others. It is nil if the inventory has no such site. Program and Recovery
-// are left to the caller. The errors name what keeps hosts from joining.
+// Find determines which hosts of sites without a gateway are in the mesh, and which host
+// issues tickets for the others. It returns nil if the inventory has no such site. The caller
+// sets Program and Recovery. The errors name what keeps hosts from joining.
 func Find(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (*Config, error) {
 	if len(inv.Members()) == 0 {
 		return nil, nil //nolint:nilnil // there are none
@@ -68,7 +68,7 @@ func Find(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.H
 	}
 	for _, l := range looks {
 		if l.member && !l.state && l.err != nil {
-			return nil, l.err // who cannot be looked at may have what matters
+			return nil, l.err // the unreachable host may be the issuer
 		}
 	}
 	if err := checkSameMesh(looks); err != nil {
@@ -81,7 +81,7 @@ func Find(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.H
 		}
 	}
 	is := func(f func(*hostState) bool) int { return slices.IndexFunc(looks, f) }
-	// One that answers, before one that is yet to be started.
+	// Prefer a running issuer to a stopped one.
 	at := is(func(l *hostState) bool { return l.issuer && l.mesh != nil })
 	if at < 0 {
 		at = is(func(l *hostState) bool { return l.issuer })
@@ -100,7 +100,7 @@ func Find(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.H
 	return m, nil
 }
 
-// inspectAll looks at gateways and members, in this order.
+// inspectAll inspects gateways and members, in this order.
 func inspectAll(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) []*hostState {
 	var looks []*hostState
 	for _, s := range inv.Sites {
@@ -122,8 +122,8 @@ func inspectAll(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 	return looks
 }
 
-// checkSameMesh refuses hosts of different meshes. The first that answers is right: gateways come
-// before members.
+// checkSameMesh rejects hosts of different meshes. The first host that responds is the
+// reference; gateways come before members.
 func checkSameMesh(looks []*hostState) error {
 	var first *hostState
 	var errs []error
@@ -141,7 +141,7 @@ func checkSameMesh(looks []*hostState) error {
 	return errors.Join(errs...)
 }
 
-// noIssuer says why nobody can join.
+// noIssuer explains why no host can join.
 func noIssuer(looks []*hostState) error {
 	var silent []string
 	for _, l := range looks {
@@ -160,9 +160,8 @@ func noIssuer(looks []*hostState) error {
 		"put the gateway where meshd init was run into the inventory; meshd status says there: makes tickets")
 }
 
-// refoundHint is how hosts get into a new mesh whose old one has lost who makes tickets and
-// certificates. It is empty where gateways are in it, of which one may not be in the
-// inventory.
+// refoundHint explains how to move hosts to a new mesh after the issuer is lost. It is empty
+// if the mesh has gateways, since the issuer may be one outside the inventory.
 func refoundHint(looks []*hostState) string {
 	var names []string
 	for _, l := range looks {
@@ -177,8 +176,8 @@ func refoundHint(looks []*hostState) string {
 		strings.Join(names, ", "), meshState, meshState)
 }
 
-// LostIssuer says of a mesh without gateways that nobody renews certificates any more,
-// until when they last, and what to do; empty if all is well.
+// LostIssuer returns a warning if a mesh without gateways has no issuer left: when the
+// certificates expire, and the fix. Otherwise it returns "".
 func LostIssuer(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) string {
 	looks := inspectAll(ctx, inv, hosts)
 	var end time.Time
@@ -197,15 +196,15 @@ func LostIssuer(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 	return fmt.Sprintf("the host that founded the mesh is gone: the certificates of the others end from %s on, and nobody renews them; %s", end.UTC().Format(time.DateOnly), cure)
 }
 
-// How long members are waited for that have just joined, and the pause between looks. Gateways
-// that reach each other do so within a second or two.
+// Timeout and poll interval for members that have just joined. Reachable gateways connect
+// within a second or two.
 const (
 	reachWait  = 45 * time.Second
 	reachPause = 500 * time.Millisecond
 )
 
-// Await waits until every member of the mesh reaches every other one and the gateways,
-// so that what is measured next is not how they come about.
+// Await waits until every member of the mesh reaches every other one and the gateways, so that
+// the following measurements do not include connection setup.
 func Await(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) error {
 	limited, cancel := context.WithTimeout(ctx, reachWait)
 	defer cancel()
@@ -222,7 +221,8 @@ func Await(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.
 	}
 }
 
-// unreachablePairs names the pairs of which neither reaches the other, or which has no meshd.
+// unreachablePairs returns an error for each pair without a path, and each member whose meshd
+// does not respond.
 func unreachablePairs(looks []*hostState) error {
 	var errs []error
 	for i, l := range looks {

@@ -12,8 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// grant is the right of a gateway to announce the pods of its site. It is not
-// taken back: it changes no host, and a gateway without pods does not use it.
+// grant permits a gateway to announce the pod range of its site. It is not rolled back: it
+// changes no host, and a gateway without pods does not use it.
 type grant struct {
 	block    netip.Prefix
 	gateways []host.Host // all with meshd, one of which may be the issuer
@@ -72,5 +72,5 @@ func (g *grant) Verify(ctx context.Context, h host.Host) error {
 	}
 }
 
-// Undo has nothing to do.
+// Undo does nothing.
 func (*grant) Undo(context.Context, host.Host) error { return nil }

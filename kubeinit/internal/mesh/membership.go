@@ -16,8 +16,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// membership makes a host a gateway of the mesh for itself alone. It founds the mesh, or
-// joins it with a ticket that the issuer makes and that only passes through this program.
+// membership makes a host its own gateway. It founds the mesh, or joins with a ticket that
+// kubeinit passes on from the issuer and never stores.
 type membership struct {
 	mesh   *Config
 	host   *inventory.Host
@@ -25,12 +25,11 @@ type membership struct {
 	issuer host.Host
 }
 
-// meshFounded is what meshd said when it founded the mesh: with the recovery secret, until
-// that is safe elsewhere.
+// meshFounded holds the output of meshd init, with the recovery secret, until the workstation
+// has stored that secret.
 const meshFounded = journal.Dir + "/mesh-founded"
 
-// wireGuardSockets is a directory that meshd shares with other programs of WireGuard, and
-// leaves there.
+// wireGuardSockets is shared with other WireGuard programs; meshd does not remove it.
 const wireGuardSockets = "/run/wireguard"
 
 // String says what the host becomes.
@@ -43,8 +42,7 @@ func (m *membership) String() string {
 
 func (m *membership) founds() bool { return m.mesh.Founds && m.mesh.Issuer == m.host.Name }
 
-// Observe looks whether meshd has a state. Whether it is one of the right mesh has been
-// seen by FindMesh.
+// Observe checks that meshd has state. Find has checked that it belongs to the right mesh.
 func (m *membership) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	change := []phase.Change{{What: m.String(), To: m.host.NodeIP.String()}}
 	if m.founds() {
@@ -94,8 +92,8 @@ func (m *membership) Apply(ctx context.Context, h host.Host, log func(string)) e
 	return m.join(ctx, h, log)
 }
 
-// foundScript leaves what meshd says in a file that root alone may read. A foundation of
-// which nothing was said begins anew: nobody can have joined it.
+// foundScript saves the output of meshd init in a file that only root can read. If an earlier
+// attempt printed no recovery secret, it starts again: no host can have joined.
 const foundScript = `set -eu
 umask 077
 said=$1 state=$2
@@ -104,7 +102,7 @@ if [ -e "$said" ] && ! grep -q '^RECOVERY SECRET' "$said"; then rm -rf --one-fil
 [ -e "$state/certificate" ] || meshd init "$@" > "$said"
 `
 
-// recoverySecret is the secret in what meshd init says: 32 bytes (overlay.Init).
+// recoverySecret is the secret in the output of meshd init: 32 bytes (overlay.Init).
 var recoverySecret = regexp.MustCompile(`(?m)^  ([A-Za-z0-9_-]{43})$`)
 
 // meshIDForm is the ID in the same text.
@@ -129,13 +127,13 @@ func (m *membership) found(ctx context.Context, h host.Host) error {
 	return h.Remove(ctx, meshFounded)
 }
 
-// args say who the host is: a site of its own, since gateways of one site have the same
-// networks and route none of them to each other.
+// args make the host a site of its own, since gateways of one site share their prefixes and do
+// not route them to each other.
 func (m *membership) args() []string {
 	return []string{"--site", m.host.Name, "--gateway", m.host.Name, "--prefix", hostPrefix(m.host.NodeIP).String()}
 }
 
-// ticketTTL is how long a ticket is good for that is used at once.
+// ticketTTL is the lifetime of a ticket, which is used at once.
 const ticketTTL = "10m"
 
 func (m *membership) join(ctx context.Context, h host.Host, log func(string)) error {
@@ -158,10 +156,10 @@ func (m *membership) join(ctx context.Context, h host.Host, log func(string)) er
 	return err
 }
 
-// issuerUnreachable are words of meshd join about an issuer that does not answer.
+// issuerUnreachable matches the error of meshd join for an issuer that does not respond.
 var issuerUnreachable = regexp.MustCompile(`(?m)^error: .*(no path|deadline exceeded|timed out|timeout)`)
 
-// refusal is why the issuer makes no ticket. What it says has no secret.
+// refusal explains why the issuer refused a ticket. stderr contains no secret.
 func (m *membership) refusal(stderr string) error {
 	said := strings.TrimPrefix(firstLine(stderr), "error: ")
 	hint := "on " + m.issuer.Name() + ": meshd status"
@@ -176,8 +174,8 @@ func firstLine(s string) string {
 	return line
 }
 
-// checkNameFree finds a member that has the name already. One that has the address as well is this
-// host before it was installed anew, and its ticket replaces it, unless it still answers.
+// checkNameFree fails if another member has the host's name. A member that also has its
+// address is this host before a reinstall; the ticket replaces it unless it is still up.
 func (m *membership) checkNameFree(ctx context.Context) error {
 	s, err := readStatus(ctx, m.issuer)
 	if err != nil {
@@ -199,7 +197,7 @@ func (m *membership) checkNameFree(ctx context.Context) error {
 		"another name for the host in the inventory, or end the other one: meshd status on "+m.issuer.Name()+" says where it is")
 }
 
-// Verify looks again.
+// Verify observes again.
 func (m *membership) Verify(ctx context.Context, h host.Host) error {
 	changes, err := m.Observe(ctx, h)
 	if err == nil && len(changes) > 0 {
@@ -217,11 +215,11 @@ func (m *membership) Undo(ctx context.Context, _ host.Host) error {
 	return intent.Restore(ctx)
 }
 
-// memberGrant is the grant of a member's own address. A ticket of kubeinit has it; who joined
-// before by another one may lack it.
+// memberGrant grants a member its own address. kubeinit's tickets include it; a host that
+// joined with another ticket may lack it.
 type memberGrant struct{ grant }
 
-// Observe says nothing of a host that is yet to join.
+// Observe reports no change for a host that has not joined yet.
 func (g *memberGrant) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	if there, err := fileExists(ctx, h, meshState+"/certificate"); err != nil || !there {
 		return nil, err

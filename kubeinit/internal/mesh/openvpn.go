@@ -15,16 +15,15 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/podnet"
 )
 
-// ManualSteps is what people have to do for the pods of a site behind an OpenVPN
-// router: kubeinit does not write meshd's configuration, and cannot log in to the
-// router.
+// ManualSteps is what the operator must do for the pods of a site behind an OpenVPN router:
+// kubeinit does not write meshd's configuration, and cannot log in to the router.
 type ManualSteps struct {
 	Site    string `json:"site"`
 	Gateway string `json:"gateway"` // that the router is attached to
-	// Missing is what was seen not to be there, in words. What could not be looked
-	// at is not in it: the router's routes, before there is anything behind them.
+	// Missing describes what is known to be missing. It omits what cannot be checked, such as the
+	// router's routes before any pod network exists.
 	Missing []string `json:"missing,omitempty"`
-	// Text are the lines to be typed, with comments that say where.
+	// Text has the commands to type, with comments that say where.
 	Text string `json:"text"`
 }
 
@@ -33,9 +32,8 @@ func (b *ManualSteps) Finding() string {
 	return fmt.Sprintf("the pods of site %s, which is behind an OpenVPN router, are not reached from other sites: %s", b.Site, strings.Join(b.Missing, "; "))
 }
 
-// ReadManualSteps looks at what of the pod network is people's to do, site by site in the order
-// of the inventory; sites where all of it is done are left out. Hosts that are
-// not there are not looked at.
+// ReadManualSteps returns the outstanding manual steps for each site, in inventory order. It
+// skips hosts that are not connected.
 func ReadManualSteps(ctx context.Context, inv *inventory.Inventory, d plan.Decisions, hosts map[string]host.Host) ([]ManualSteps, error) {
 	n := podnet.NetworkOf(inv, d)
 	var out []ManualSteps
@@ -59,13 +57,13 @@ func ReadManualSteps(ctx context.Context, inv *inventory.Inventory, d plan.Decis
 	return out, nil
 }
 
-// isAttached reports whether people have to do something for the pods of a site.
+// isAttached reports whether the pods of a site need manual steps.
 func isAttached(inv *inventory.Inventory, s inventory.Site) bool {
 	return s.Mesh == inventory.MeshOpenVPN && s.Via != "" && inv.Cluster.CNI.Mode == inventory.CNIRoutes &&
 		slices.ContainsFunc(inv.Nodes(), func(h *inventory.Host) bool { return h.Site == s.Name })
 }
 
-// openVPNSite is a look at one site.
+// openVPNSite collects the state of one site.
 type openVPNSite struct {
 	inv     *inventory.Inventory
 	network podnet.Network
@@ -113,8 +111,8 @@ func (l *openVPNSite) gateway(ctx context.Context) {
 	}
 }
 
-// nameForm is what gateways and attachments may be called in lines that people
-// are to type: a host must not be able to have more typed.
+// nameForm restricts names that appear in commands for the operator, so that a host cannot
+// inject commands.
 var nameForm = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,62}$`)
 
 func isName(s string) bool { return nameForm.MatchString(s) }
@@ -124,9 +122,8 @@ func covers(prefixes []netip.Prefix, p netip.Prefix) bool {
 	return slices.ContainsFunc(prefixes, func(q netip.Prefix) bool { return q.Bits() <= p.Bits() && q.Contains(p.Addr()) })
 }
 
-// router sees whether the router leads to the pods of each node of the site, and
-// from there to those of other sites. Nothing is known of nodes that have no pod
-// network yet.
+// router checks that the router forwards between each node's pods and other sites. Nodes
+// without a pod network cannot be checked.
 func (l *openVPNSite) router(ctx context.Context) {
 	if len(l.missing) > 0 { // nothing passes, whatever the router does
 		return
@@ -156,14 +153,13 @@ func (l *openVPNSite) router(ctx context.Context) {
 			l.miss("nothing comes back from the pods of %s (%s) to %s, which is the router's part", n.Name, n.Range, from.Name())
 		}
 	}
-	if !slices.Contains(known, false) && !slices.Contains(reached, false) { // so is all that is on the way
+	if !slices.Contains(known, false) && !slices.Contains(reached, false) { // then the whole path is configured
 		l.at.Granted, l.at.Attached, l.at.Routed = true, true, true
 	}
 }
 
-// pingSource is a node of another site, better one that has pods: then source is the
-// address of its bridge, and not only the way to the site is seen but the way
-// from there to pods as well.
+// pingSource picks a node of another site, preferably one with pods. In that case source is
+// its bridge address, which also tests the return path to pods.
 func (l *openVPNSite) pingSource(ctx context.Context) (from host.Host, source netip.Addr) {
 	for _, n := range l.network.Nodes {
 		h := l.hosts[n.Name]
@@ -190,15 +186,15 @@ func hasPodNetwork(ctx context.Context, h host.Host) bool {
 	return err == nil
 }
 
-// podsReachable reports whether packets for the pods of a node arrive there. The bridge
-// answers; as long as there is none, the node says that there is nothing.
+// podsReachable reports whether packets for a node's pod range arrive there. Either the bridge
+// replies or, if it does not exist yet, the node sends an ICMP error.
 func podsReachable(ctx context.Context, from host.Host, source netip.Addr, n podnet.Node) bool {
 	bridge := n.Range.Addr().Next()
 	args := []string{"ping", "-n", "-c", "3", "-i", "0.3", "-W", "2", bridge.String()}
 	if source.IsValid() {
 		args = slices.Insert(args, len(args)-1, "-I", source.String())
 	}
-	// A ping that is not answered ends with 1, and so does one that hears of the node.
+	// ping exits with 1 both without a reply and after an ICMP error from the node.
 	out, _ := from.Run(ctx, host.Command{Args: args})
 	return strings.Contains(out.Stdout, "bytes from "+bridge.String()+":") || strings.Contains(out.Stdout, "From "+n.Address.String()+" ")
 }

@@ -95,7 +95,7 @@ type routeSet struct {
 	set  podnet.RouteSet
 }
 
-// String names it.
+// String is the title of the step.
 func (r *routeSet) String() string { return "route set " + r.name + " of meshd" }
 
 // Observe compares the set.
@@ -140,7 +140,7 @@ func (r *routeSet) Apply(ctx context.Context, h host.Host, log func(string)) err
 	return r.command().Apply(ctx, h, log)
 }
 
-// Verify looks again.
+// Verify observes again.
 func (r *routeSet) Verify(ctx context.Context, h host.Host) error {
 	changes, err := r.Observe(ctx, h)
 	if err == nil && len(changes) > 0 {

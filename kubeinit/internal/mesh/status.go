@@ -21,7 +21,7 @@ type meshStatus struct {
 		Site    string         `json:"site"`
 		Granted []netip.Prefix `json:"granted"`
 		Issuer  bool           `json:"issuer"`
-		// NotAfter is the end of its certificate.
+		// NotAfter is when its certificate expires.
 		NotAfter time.Time `json:"notAfter"`
 	} `json:"self"`
 	Peers       []meshPeer       `json:"peers"`
@@ -36,13 +36,13 @@ type meshPeer struct {
 	State   string `json:"state"`
 }
 
-// meshRoute is a prefix and who announces it.
+// meshRoute is a prefix with the gateway that announces it.
 type meshRoute struct {
 	Prefix  netip.Prefix `json:"prefix"`
 	Gateway string       `json:"gateway"`
 }
 
-// meshAttachment is a router with OpenVPN and what lies behind it.
+// meshAttachment is an OpenVPN router with the prefixes behind it.
 type meshAttachment struct {
 	Name     string         `json:"name"`
 	Prefixes []netip.Prefix `json:"prefixes"`

@@ -17,9 +17,9 @@ import (
 )
 
 // Config is what the steps need for hosts that are members of the mesh themselves
-// (inventory.MeshNode). FindMesh says the most of it.
+// (inventory.MeshNode). Find fills in most of it.
 type Config struct {
-	// Issuer is the host that makes tickets, also the one that is to found the mesh.
+	// Issuer is the host that issues tickets, or that will found the mesh.
 	Issuer string
 	// Founds says that there is no mesh yet.
 	Founds bool
@@ -28,12 +28,12 @@ type Config struct {
 	Outside []string
 	// Program is meshd, for the hosts.
 	Program action.Content
-	// Recovery keeps the secret that alone can replace lost keys of a mesh that is
-	// founded. It must be safe when it returns.
+	// Recovery stores the recovery secret of a new mesh, the only means to replace lost CA keys.
+	// The secret must be stored durably when it returns.
 	Recovery func(mesh, secret string) error
 }
 
-// Places on hosts that are members of the mesh.
+// Paths and units on member hosts.
 const (
 	meshState  = "/var/lib/meshd"
 	meshConfig = "/etc/meshd/meshd.yaml"
@@ -42,13 +42,12 @@ const (
 	unitDir     = "/etc/systemd/system/"
 )
 
-// meshPort is that of meshd if nobody says otherwise (overlay.DefaultPort).
+// meshPort is meshd's default port (overlay.DefaultPort).
 const meshPort = 17946
 
-// Join returns the steps that make hosts members of the mesh: they come first, because
-// nothing can be measured between hosts that do not reach each other. A host that does
-// not succeed is put back as it was, but for the one that makes the tickets: others may
-// have joined by then.
+// Join returns the steps that make hosts members of the mesh. They run first, because nothing
+// can be measured between hosts that cannot reach each other. A host that fails is rolled
+// back, except the issuer: other hosts may have joined by then.
 func Join(inv *inventory.Inventory, hosts map[string]host.Host, m *Config) phase.List {
 	b := &builder{inv: inv, hosts: hosts}
 	b.members(m)
@@ -114,8 +113,8 @@ func isMember(inv *inventory.Inventory, h *inventory.Host) bool {
 
 func hostPrefix(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 
-// addressText is a unit that gives a host its address in the mesh, on the loopback
-// interface: that of meshd goes when meshd ends, and connections would go with it.
+// addressText is a unit that puts the host's mesh address on the loopback interface. meshd's
+// own interface disappears when meshd exits, which would break connections.
 func addressText(a netip.Addr) []byte {
 	return fmt.Appendf(nil, `# written by kubeinit; changes are overwritten
 [Unit]
@@ -133,8 +132,8 @@ WantedBy=multi-user.target
 `, meshunit.Name, hostPrefix(a))
 }
 
-// meshdConfig names what meshd cannot see of itself behind the NAT of a cloud: the public
-// address. It is empty where nothing has to be said.
+// meshdConfig sets the public endpoint, which meshd cannot discover behind a cloud's NAT. It
+// is empty if no setting is needed.
 func meshdConfig(h *inventory.Host) string {
 	a, err := netip.ParseAddr(h.SSH.Address)
 	public := err == nil && a.IsGlobalUnicast() && !a.IsPrivate() && !cgnatRange.Contains(a) ||
@@ -149,7 +148,8 @@ func meshdConfig(h *inventory.Host) string {
 	return fmt.Sprintf("# written by kubeinit, and left alone from now on\nendpoints:\n  - %q\n", fmt.Sprintf("%s:%d", at, meshPort))
 }
 
-// cgnatRange are addresses behind that of a provider, which some VPNs use too (RFC 6598).
+// cgnatRange is the shared address space of carrier-grade NAT (RFC 6598), which some VPNs use
+// too.
 var cgnatRange = netip.MustParsePrefix("100.64.0.0/10")
 
 // contentOf is a small file as an Upload.
@@ -161,7 +161,7 @@ func contentOf(path, text string) action.Upload {
 	}
 }
 
-// gateways checks that the gateways carry what the cluster needs.
+// gateways checks that meshd is installed on the gateways.
 func (b *builder) gateways() {
 	for _, s := range b.inv.Sites {
 		if s.Mesh != inventory.MeshMeshd {

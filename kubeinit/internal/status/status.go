@@ -16,18 +16,18 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
 )
 
-// Version is the version of the JSON form of Status.
+// Version is the version of the JSON form of Cluster.
 const Version = 1
 
-// Cluster is how a cluster does, as its hosts say.
+// Cluster is the state of a cluster as its hosts report it.
 type Cluster struct {
 	Version int `json:"version"`
-	// Problem says why nothing can be said; empty if something can.
+	// Problem is the error if the API could not be queried.
 	Problem string   `json:"problem,omitempty"`
 	Nodes   []Node   `json:"nodes"`   // in the order of the inventory, then others by name
 	Members []Member `json:"members"` // of etcd, by name
-	// Manual is what people have to do; ReadStatus leaves it to its caller, who knows
-	// what was decided.
+	// Manual are outstanding manual steps. Read leaves them to its caller, which has the
+	// decisions.
 	Manual []mesh.ManualSteps `json:"byHand,omitempty"`
 }
 
@@ -40,12 +40,11 @@ type Node struct {
 	Ready   bool   `json:"ready"`
 	Address string `json:"address,omitempty"` // InternalIP
 	Kubelet string `json:"kubelet,omitempty"` // version
-	// Endpoint is how long the API takes to answer there, in nanoseconds; 0 if it
-	// does not, and EndpointError says why.
+	// Endpoint is the API's response time from this node, in nanoseconds; 0 if it failed with
+	// EndpointError.
 	Endpoint      time.Duration `json:"endpointNanos,omitempty"`
 	EndpointError string        `json:"endpointError,omitempty"`
-	// Certificate is when the first of the host's certificates ends; zero if that
-	// is not known.
+	// Certificate is the earliest expiry of the host's certificates; zero if unknown.
 	Certificate time.Time `json:"certificate,omitzero"`
 }
 
@@ -168,7 +167,7 @@ func (s *Cluster) readMembers(ctx context.Context, a *kube.Client, plane host.Ho
 	return nil
 }
 
-// Findings are what is not as it should be.
+// Findings lists the problems of the cluster.
 func (s *Cluster) Findings() []string {
 	var out []string
 	if s.Problem != "" {

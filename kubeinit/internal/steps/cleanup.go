@@ -13,9 +13,9 @@ import (
 const madeDirs = "/etc/kubernetes /var/lib/kubelet /var/lib/etcd /var/lib/cni /etc/cni/net.d /etc/cni /opt/cni" +
 	" /run/containerd/runc/k8s.io /run/containerd/runc /run/containerd/s /run/netns /run/nri /run/kubernetes /run/systemd/transient /run/systemd/system.control"
 
-// observeScript prints what cleanScript must not remove or has to restore:
-// tables of nftables, network links, directories, and kernel parameters that
-// kubelet and kube-proxy set. A line is a kind and a value.
+// observeScript prints what cleanScript must not remove or has to restore: nftables tables,
+// network links, directories, and kernel parameters that kubelet and kube-proxy set. A line is
+// a kind and a value.
 const observeScript = `
 nft list tables 2>/dev/null | sed 's/^/nft /'
 ls /sys/class/net | sed 's/^/link /'
@@ -29,9 +29,9 @@ systemctl is-active --quiet network-online.target && echo "online yes"
 true
 `
 
-// cleanTable defines a function of the shell that takes the chains of kubelet,
-// kube-proxy and plug-ins out of a table of iptables, with the rules that lead to
-// them. It succeeds if no rule is left then, and no policy but to accept.
+// cleanTable defines a shell function that removes the chains of kubelet, kube-proxy and CNI
+// plug-ins from an iptables table, with the rules that jump to them. It succeeds if no rule is
+// left and all policies are accept.
 const cleanTable = `clean_table() {
 	nft -a list $1 $2 $3 2>/dev/null | awk '$1 == "chain" { c = $2 } /(jump|goto) (KUBE|CNI)-/ { print c, $NF }' | while read -r c h; do nft delete rule $2 $3 $c handle $h; done
 	for verb in flush delete; do
@@ -41,9 +41,8 @@ const cleanTable = `clean_table() {
 }
 `
 
-// cleanNetwork removes the links and tables of the pod network, of kubelet and
-// kube-proxy that were not there before. Those of others stay, whoever made
-// them since.
+// cleanNetwork removes the links and tables of the pod network, of kubelet and kube-proxy that
+// were not there before. Those of other programs stay, even if they were created later.
 func cleanNetwork(links, tables []string) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "for l in $(cd /sys/class/net && ls cni0/brif pmpods0/brif 2>/dev/null | grep ^veth) cni0 pmpods0 kube-bridge kube-ipvs0 nodelocaldns flannel.1; do\n"+
@@ -59,8 +58,8 @@ esac; done
 	return b.String()
 }
 
-// cleanScript undoes kubeadm's work on a host of which observeScript printed
-// seen before that. It may run after half of that work, and twice.
+// cleanScript rolls back kubeadm's changes. seen is the output of observeScript from before
+// them. The script is idempotent and tolerates a partial run of kubeadm.
 func cleanScript(seen string) string {
 	kept := map[string][]string{}
 	for line := range strings.Lines(seen) {

@@ -28,8 +28,7 @@ type credentials struct {
 	ready *kubeadm.Discovery // nil until hosts can join
 }
 
-// secrets are those of this run, made when they are wanted first. The caller
-// holds mu.
+// secrets generates the token and the key on first use. The caller holds mu.
 func (c *credentials) secrets() error {
 	if c.token.Secret() != "" {
 		return nil
@@ -114,8 +113,8 @@ func (c *credentials) publish(ctx context.Context, h host.Host) error {
 // the certificates that it uploads.
 const tokenTTL = 2 * time.Hour
 
-// tokenObject is the Secret that a bootstrap token is. It can be put again and
-// again, also after init has made it.
+// tokenObject is the Secret of a bootstrap token. Applying it is idempotent, also after init
+// has created it.
 func tokenObject(t kubeadm.Token, until time.Time) []byte {
 	_, secret, _ := strings.Cut(t.Secret(), ".")
 	return kube.JSON(map[string]any{

@@ -17,7 +17,7 @@ import (
 
 var loopback = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 
-// proxy makes the endpoint's name lead to an API server, before there is one.
+// proxy makes the endpoint's name resolve to an API server, before there is one.
 func (b *Builder) proxy(h *inventory.Host) {
 	balancer := h.Is(inventory.LoadBalancer)
 	if !h.IsNode() && !balancer {
@@ -80,7 +80,7 @@ func (b *Builder) ownProxy(h *inventory.Host, balancer bool) {
 		Name: apiproxy.UnitName, Files: []action.File{unit}, Version: string(c.JSON()),
 		Enabled: action.Yes, Active: action.Yes,
 	})
-	if h.IsNode() { // others have no certificate to ask the cluster with
+	if h.IsNode() { // other hosts have no client certificate for the API
 		b.learning(h, config)
 	}
 }
@@ -95,7 +95,7 @@ func (b *Builder) learning(h *inventory.Host, config action.File) {
 		Name: "file of learned API servers",
 		IsSo: []string{"test", "-e", apiproxy.LearnedFile},
 		Do:   [][]string{{"install", "-m", "0644", "/dev/null", apiproxy.LearnedFile}},
-		// Its unit has gone by then, but may still be at work.
+		// The unit file is gone by then, but the service may still be running.
 		Back: [][]string{{"sh", "-c", "systemctl stop " + apiproxy.LearnService + " 2>/dev/null; rm -f " + apiproxy.LearnedFile + " " + apiproxy.LearnedFile + ".new"}},
 	})
 	files := []action.File{

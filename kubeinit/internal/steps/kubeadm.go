@@ -26,10 +26,10 @@ func (b *Builder) initialise() *credentials {
 	return c
 }
 
-// join makes the other control planes, one after another, and then beside them the
-// workers. They wait for the second control plane: as long as it is on its way etcd
-// is two members of which one does not answer yet, so that nothing can be written,
-// and a kubelet that tries meanwhile waits for the longer the more there are.
+// join adds the other control planes one at a time, and the workers in parallel with them.
+// Workers wait for the second control plane: while it joins, etcd has two members of which one
+// does not respond yet, so writes fail, and the more kubelets try meanwhile the longer each
+// waits.
 func (b *Builder) join(c *credentials) {
 	planes := b.controlPlanes()
 	begun := fmt.Sprintf("%s/%s/kubeadm", phase.Init, planes[0].Name)
@@ -49,9 +49,9 @@ func (b *Builder) join(c *credentials) {
 	}
 }
 
-// planeRetries is how often a control plane tries again to join. kubeadm gives up when
-// etcd, which has just got a member that is not there yet, does not list its members
-// within two seconds once: listMembers of Kubernetes 1.34.
+// planeRetries is how often a control plane retries its join. kubeadm gives up if etcd, just
+// after a member was added, once fails to list its members within two seconds (listMembers in
+// Kubernetes 1.34).
 const planeRetries = 2
 
 // joined is the step that makes a host a node.
@@ -66,8 +66,8 @@ func (b *Builder) joined(h *inventory.Host) string {
 	return fmt.Sprintf("%s/%s/kubeadm", p, h.Name)
 }
 
-// member is kubeadm's work on one host: it initialises the cluster, or joins it.
-// The first host joins too, where a cluster is: it was lost, and has come back.
+// member runs kubeadm init or kubeadm join on one host. The first host joins too if a cluster
+// exists, as when it was lost and has come back.
 type member struct {
 	api         *kube.Client
 	credentials *credentials // nil if the action is only undone
@@ -122,15 +122,15 @@ func (m *member) Observe(ctx context.Context, h host.Host) ([]phase.Change, erro
 	case err != nil:
 		return nil, err
 	case address == "":
-		return change, nil // it did not get to the end
+		return change, nil // kubeadm did not finish
 	case address != m.node.Addresses():
 		return nil, fmt.Errorf("node %s has InternalIP %s, want %s: kubeinit reset %s, then apply", m.node.Name, address, m.node.Addresses(), h.Name())
 	}
 	return nil, nil
 }
 
-// registered returns the InternalIP of the node, or both with a space between, empty if kubeadm has not done
-// everything for it.
+// registered returns the node's InternalIP (two, separated by a space, with dual-stack), or ""
+// if kubeadm has not finished for it.
 func (m *member) registered(ctx context.Context) (string, error) {
 	const form = `{.status.addresses[?(@.type=="InternalIP")].address}{" "}{.metadata.labels}`
 	out, err := m.api.Kubectl(ctx, "get", "node", m.node.Name, "--ignore-not-found", "-o", "jsonpath="+form)
@@ -198,7 +198,7 @@ func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error
 			return err
 		}
 		err = m.run(ctx, h, verb, text, log, "--upload-certs", "--skip-token-print", "--skip-certificate-key-print")
-		if err == nil && !running { // else it is that of an earlier run
+		if err == nil && !running { // a unit that was already running has the secrets of an earlier run
 			m.credentials.initialised()
 		}
 		return err
@@ -220,7 +220,7 @@ func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error
 
 // run runs a command of kubeadm with its configuration.
 func (m *member) run(ctx context.Context, h host.Host, verb string, text []byte, log func(string), options ...string) error {
-	// The name of the file is part of the command: a unit that runs is followed.
+	// The file name is part of the command, so that a running unit is recognised and followed.
 	return kube.WithConfig(ctx, h, verb, text, func(file string) error {
 		args := append([]string{"kubeadm", verb, "--config", file}, options...)
 		if skip := kubeadm.IgnoredPreflightErrors(m.credentials.cluster.Version, m.credentials.cluster.AllowCgroupV1); len(skip) > 0 {
@@ -231,7 +231,7 @@ func (m *member) run(ctx context.Context, h host.Host, verb string, text []byte,
 	})
 }
 
-// Limits of what is waited for after kubeadm has ended.
+// Poll interval and timeout for the node's registration.
 const (
 	memberPause = time.Second
 	memberWait  = 2 * time.Minute
@@ -276,8 +276,8 @@ func (m *member) Undo(ctx context.Context, h host.Host) error {
 	return nil
 }
 
-// recordCleanup keeps how the host is cleaned: whatever kubeadm, the kubelet, pods
-// and kube-proxy add to what is there now goes.
+// recordCleanup stores the rollback script in the journal. It removes what kubeadm, the
+// kubelet, pods and kube-proxy add to the host's current state.
 func (m *member) recordCleanup(ctx context.Context, h host.Host, intent *journal.Intent) error {
 	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", observeScript}})
 	if err != nil {
@@ -289,8 +289,8 @@ func (m *member) recordCleanup(ctx context.Context, h host.Host, intent *journal
 	})
 }
 
-// ResetSteps are the steps with which hosts leave a cluster of which nothing else
-// is known any more; only for phase.Executor.Undo.
+// ResetSteps returns the steps with which hosts leave a cluster whose decisions are unknown.
+// They are only for phase.Executor.Undo.
 func ResetSteps(inv *inventory.Inventory, hosts map[string]host.Host) []phase.Step {
 	a := kube.NewClient(inv, hosts, "")
 	var out []phase.Step

@@ -16,11 +16,10 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// The engine that enforces NetworkPolicies is kube-network-policies of kubernetes-sigs. It
-// judges the first packet of each connection behind the routing and before any SNAT (hook
-// postrouting, priority 95), and so needs no pod network of its own: packets between pods
-// of one node come there through the bridge, because br_netfilter leads them there, and all
-// others by their routes.
+// NetworkPolicies are enforced by kube-network-policies of kubernetes-sigs. It evaluates the
+// first packet of each connection after routing and before SNAT (hook postrouting, priority
+// 95), and so needs no pod network of its own: br_netfilter passes it the bridged packets
+// between pods of one node, and all others are routed.
 const (
 	engine    = "kube-network-policies"
 	engineTag = "v1.1.1"
@@ -29,7 +28,7 @@ const (
 	engineDigest = "sha256:fa4a8a823da474dd6efa3bb80347b5ac58376370e1c179c5d3fa462e14b0e465"
 )
 
-// engineImage is the image. One out of a bundle has no digest of a registry.
+// engineImage returns the image reference. An image from a bundle has no registry digest.
 func engineImage(c *inventory.Cluster) string {
 	image := "registry.k8s.io/networking/" + engine
 	if c.ImageRepository != "" {
@@ -42,7 +41,7 @@ func engineImage(c *inventory.Cluster) string {
 	return image
 }
 
-// networkPolicy adds the engine, or takes it away again.
+// networkPolicy installs or removes the engine.
 func (b *Builder) networkPolicy(after string) {
 	first := b.controlPlanes()[0].Name
 	if !b.in.Inventory.Cluster.NetworkPolicy {
@@ -67,8 +66,7 @@ func checkNFQueue() phase.Action {
 	}}
 }
 
-// engineObjects are what the engine consists of: who it is, what it may read, and a pod on
-// every node.
+// engineObjects are the engine's ServiceAccount, RBAC rules and DaemonSet.
 func engineObjects(image string) []byte {
 	named := func(kind, version string, more map[string]any) map[string]any {
 		o := map[string]any{"apiVersion": version, "kind": kind, "metadata": map[string]any{"name": engine, "labels": map[string]any{managedBy: "kubeinit"}}}
@@ -116,10 +114,10 @@ func engineObjects(image string) []byte {
 	}})
 }
 
-// managedBy is the label of what kubeinit may take away again.
+// managedBy labels the objects that kubeinit may remove.
 const managedBy = "app.kubernetes.io/managed-by"
 
-// engineDaemonSet are objects with the engine's pods, which have to run.
+// engineDaemonSet applies the engine's objects and waits for its pods.
 type engineDaemonSet struct{ objects }
 
 // Verify waits until the engine runs on every node.
@@ -136,13 +134,13 @@ func (d *engineDaemonSet) Verify(ctx context.Context, h host.Host) error {
 	return nil
 }
 
-// noEngine is the absence of an engine that kubeinit has installed.
+// noEngine removes an engine that kubeinit installed.
 type noEngine struct{ api *kube.Client }
 
-// String names it.
+// String is the title of the step.
 func (*noEngine) String() string { return "no engine of NetworkPolicies" }
 
-// Observe looks whether there is one.
+// Observe checks whether it is installed.
 func (n *noEngine) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	out, err := n.api.Kubectl(ctx, "-n", "kube-system", "get", "daemonset", "-l", managedBy+"=kubeinit", "--field-selector", "metadata.name="+engine, "-o", "name")
 	if errors.Is(err, kube.ErrNoCluster) || err == nil && strings.TrimSpace(out) == "" {
@@ -164,8 +162,8 @@ func (n *noEngine) Apply(ctx context.Context, _ host.Host, _ func(string)) error
 	return nil
 }
 
-// Verify looks again.
+// Verify observes again.
 func (n *noEngine) Verify(ctx context.Context, h host.Host) error { return action.Verify(ctx, h, n) }
 
-// Undo has nothing to do: it goes with the cluster.
+// Undo does nothing: the change is removed with the cluster.
 func (*noEngine) Undo(context.Context, host.Host) error { return nil }

@@ -63,7 +63,7 @@ func (b *Builder) nodeNetwork(h *inventory.Host) {
 	}})
 	add("service", action.Unit{Name: podnet.Service, Enabled: action.Yes})
 	// The node becomes Ready with this. The timer, which only repairs, starts
-	// network-online.target, of which kubeadm's clean-up has to know whose it is.
+	// network-online.target, whose previous state the kubeadm rollback must have recorded by then.
 	up := fmt.Sprintf("%s/%s/up", phase.PodNet, h.Name)
 	b.steps.Add(phase.PodNet, h.Name, path.Base(conflist.Path), conflist, joined, up)
 	b.steps.Add(phase.PodNet, h.Name, "timer", action.Unit{Name: podnet.Timer, Files: others, Enabled: action.Yes, Active: action.Yes}, joined)
@@ -75,7 +75,7 @@ type networkUp struct {
 	files []action.File // that the script reads
 }
 
-// Observe looks at the files first: with others there is something to do.
+// Observe checks the files first: if they change, the script must run.
 func (n *networkUp) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	for _, f := range n.files {
 		if changes, err := f.Observe(ctx, h); err != nil || len(changes) > 0 {

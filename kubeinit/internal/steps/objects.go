@@ -13,21 +13,20 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// objects are objects of the API that have what text says, whatever else they
-// have.
+// objects applies the fields in text to API objects, and leaves other fields alone.
 type objects struct {
 	api  *kube.Client
 	name string
 	text []byte
 }
 
-// String names them.
+// String is the title of the step.
 func (o *objects) String() string { return o.name }
 
 // Observe asks the API what would change.
 func (o *objects) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	// What kubectl compares are two answers of the API: if the object's status
-	// changes between them it sees a difference. One that remains is one.
+	// kubectl diff compares two API responses, so a status update between them shows as a
+	// difference. Only a persistent difference counts.
 	for try := 1; ; try++ {
 		differs, moved, err := o.differs(ctx)
 		if errors.Is(err, kube.ErrNoCluster) {
@@ -47,14 +46,15 @@ func (o *objects) Observe(ctx context.Context, h host.Host) ([]phase.Change, err
 	}
 }
 
-// An object that changes is looked at so often, with such a pause.
+// Attempts and interval for an object that is being updated concurrently.
 const (
 	diffTries = 4
 	diffPause = 500 * time.Millisecond
 )
 
-// movedLine is in the difference if somebody has written the object between the two answers: a dry
-// run keeps its version (DryRunnableStorage in k8s.io/apiserver, pkg/registry/generic/registry/dryrun.go).
+// movedLine is in the difference if another client wrote the object between the two responses:
+// a dry run keeps its version (DryRunnableStorage in k8s.io/apiserver,
+// pkg/registry/generic/registry/dryrun.go).
 const movedLine = "\n-  resourceVersion: "
 
 // differs asks the API whether putting the objects would change something.
@@ -72,7 +72,7 @@ func (o *objects) differs(ctx context.Context) (differs, moved bool, _ error) {
 	return false, false, err
 }
 
-// missing reports whether the object's node is yet to come.
+// missing reports whether the object does not exist yet, such as a Node before its join.
 func (*objects) missing(exit *host.ExitError) bool {
 	return strings.Contains(strings.Join(exit.Tail, "\n"), "(NotFound)")
 }
@@ -94,5 +94,5 @@ func (o *objects) Verify(ctx context.Context, h host.Host) error {
 	return err
 }
 
-// Undo has nothing to do: they go with the cluster.
+// Undo does nothing: the objects are removed with the cluster.
 func (o *objects) Undo(context.Context, host.Host) error { return nil }

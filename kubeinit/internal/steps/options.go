@@ -66,9 +66,9 @@ func (b *Builder) options() {
 	}
 }
 
-// reconfigureOptions brings what runs to the options that the inventory has now, one host
-// after another, each when the one before is ready. It returns the last step on a control
-// plane's own programs.
+// reconfigureOptions applies the inventory's current options to running components, one host
+// at a time, each after the previous one is ready. It returns the last step that restarts a
+// control-plane component.
 func (b *Builder) reconfigureOptions(last string) string {
 	first := b.controlPlanes()[0].Name
 	for _, h := range b.controlPlanes() {
@@ -83,7 +83,7 @@ func (b *Builder) reconfigureOptions(last string) string {
 		api: b.api, name: "kubelet-config", key: "kubelet", amend: b.cluster.AmendKubelet,
 	}, last)
 	turn := newQueue()
-	for _, h := range b.in.Inventory.Nodes() { // one that does not join keeps no other from it
+	for _, h := range b.in.Inventory.Nodes() { // a node that fails to join does not block the others
 		b.steps.Add(phase.Policy, h.Name, "options-kubelet", &kubeletOptions{cluster: b.cluster, queue: turn}, kubelets, b.joined(h))
 	}
 	b.steps.Add(phase.Policy, first, "options-kube-proxy", &configMap{
@@ -100,7 +100,7 @@ func changesOf(diffs []kubeadm.Difference) []phase.Change {
 	return out
 }
 
-// podOptions are the flags of a part of the control plane that runs.
+// podOptions sets the flags of a running control-plane component.
 type podOptions struct {
 	api       *kube.Client
 	of        *inventory.Host
@@ -108,15 +108,15 @@ type podOptions struct {
 	component kubeadm.Component
 }
 
-// String names them.
+// String is the title of the step.
 func (o *podOptions) String() string { return "flags of " + string(o.component) }
 
 func (o *podOptions) manifest() string {
 	return path.Join(kube.Dir, "manifests", string(o.component)+".yaml")
 }
 
-// Observe reads the manifest. A control plane that joins in this run gets its own from
-// kubeadm's record.
+// Observe reads the manifest. A control plane that joins in this run gets its own from the
+// ConfigMap kubeadm-config.
 func (o *podOptions) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	text, err := h.ReadFile(ctx, o.manifest())
 	if errors.Is(err, fs.ErrNotExist) {
@@ -129,11 +129,11 @@ func (o *podOptions) Observe(ctx context.Context, h host.Host) ([]phase.Change, 
 	return changesOf(diffs), err
 }
 
-// optionWait is how long a part of the control plane may take to serve with new flags.
+// optionWait is how long a control-plane component may take to serve with new flags.
 const optionWait = 3 * time.Minute
 
-// Apply changes the manifest, whereupon the kubelet restarts the pod. One that does not
-// come up gets its old flags back.
+// Apply changes the manifest, so that the kubelet restarts the pod. If the pod does not come
+// up, the flags are rolled back.
 func (o *podOptions) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	if _, err := journal.From(ctx); err != nil {
 		return err
@@ -168,7 +168,7 @@ func (o *podOptions) Apply(ctx context.Context, h host.Host, log func(string)) e
 		"correct cluster.apiServer in the inventory, then apply")
 }
 
-// replace puts a manifest in its place as a whole: the kubelet reads the directory.
+// replace replaces a manifest atomically: the kubelet watches the directory.
 func (o *podOptions) replace(ctx context.Context, h host.Host, text []byte) error {
 	fresh := path.Join(kube.Dir, "kubeinit-"+string(o.component)+"-new.yaml")
 	if err := h.WriteFile(ctx, fresh, text, 0o600); err != nil {
@@ -188,7 +188,7 @@ func runsAs(ctx context.Context, h host.Host, command []string) error {
 	return err
 }
 
-// lastLogLine are the last line that a pod of the control plane has written.
+// lastLogLine returns the last log line of a control-plane pod.
 func lastLogLine(ctx context.Context, h host.Host, pod string) string {
 	const script = `f=$(ls -t /var/log/pods/kube-system_"$1"-*/*/*.log | head -n 1) && tail -n 1 "$f" | cut -d ' ' -f 4-`
 	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", script, "kubeinit-last-words", pod}})
@@ -198,14 +198,13 @@ func lastLogLine(ctx context.Context, h host.Host, pod string) string {
 	return "it says nothing"
 }
 
-// Verify looks again.
+// Verify observes again.
 func (o *podOptions) Verify(ctx context.Context, h host.Host) error { return action.Verify(ctx, h, o) }
 
-// Undo has nothing to do: it goes with the cluster.
+// Undo does nothing: the change is removed with the cluster.
 func (*podOptions) Undo(context.Context, host.Host) error { return nil }
 
-// encryption are the steps of Secrets that are encrypted. The files lie there before API
-// servers start.
+// encryption installs the key rings for Secrets before the API servers start.
 func (b *Builder) encryption() {
 	if !b.in.Inventory.Cluster.EncryptSecrets {
 		return

@@ -22,10 +22,10 @@ import (
 // kubeletConfig is what a kubelet reads when it starts.
 const kubeletConfig = "/var/lib/kubelet/config.yaml"
 
-// queue lets one host at a time change, and none after one for which that went wrong.
+// queue changes one host at a time, and stops after the first failure.
 type queue struct {
 	free   chan struct{}
-	failed string // host; whoever has the turn reads and writes it
+	failed string // host name; guarded by free
 }
 
 func newQueue() *queue { return &queue{free: make(chan struct{}, 1)} }
@@ -54,7 +54,7 @@ type kubeletOptions struct {
 	queue   *queue
 }
 
-// String names them.
+// String is the title of the step.
 func (*kubeletOptions) String() string { return "configuration of the kubelet" }
 
 // Observe reads the file. A node that joins in this run gets it from the cluster.
@@ -70,15 +70,15 @@ func (k *kubeletOptions) Observe(ctx context.Context, h host.Host) ([]phase.Chan
 	return changesOf(diffs), err
 }
 
-// kubeletWait is how long a kubelet may take to start, and kubeletPort where it says that
-// it is well (healthzPort of KubeletConfiguration).
+// kubeletWait is how long a kubelet may take to start; kubeletPort is healthzPort of
+// KubeletConfiguration.
 const (
 	kubeletWait = time.Minute
 	kubeletPort = "10248"
 )
 
-// Apply writes the file and restarts the kubelet; its pods run on. One that does not
-// start gets its old configuration back.
+// Apply writes the file and restarts the kubelet; pods keep running. If the kubelet does not
+// start, the file is rolled back.
 func (k *kubeletOptions) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	if _, err := journal.From(ctx); err != nil {
 		return err
@@ -111,7 +111,7 @@ func (k *kubeletOptions) change(ctx context.Context, h host.Host, log func(strin
 		"correct cluster.kubelet in the inventory, then apply")
 }
 
-// restartWith restarts a kubelet and waits until it is well.
+// restartWith restarts a kubelet and waits until it is healthy.
 func restartWith(ctx context.Context, h host.Host, config []byte) error {
 	if err := h.WriteFile(ctx, kubeletConfig, config, 0o644); err != nil {
 		return err
@@ -128,12 +128,12 @@ func restartWith(ctx context.Context, h host.Host, config []byte) error {
 	})
 }
 
-// Verify looks again.
+// Verify observes again.
 func (k *kubeletOptions) Verify(ctx context.Context, h host.Host) error {
 	return action.Verify(ctx, h, k)
 }
 
-// Undo has nothing to do: the file goes with the node.
+// Undo does nothing: the file goes with the node.
 func (*kubeletOptions) Undo(context.Context, host.Host) error { return nil }
 
 // configMap is a configuration that the cluster keeps in kube-system.
@@ -141,11 +141,11 @@ type configMap struct {
 	api       *kube.Client
 	name, key string
 	amend     func([]byte) ([]byte, []kubeadm.Difference, error)
-	// daemons are the DaemonSet whose pods read it when they start; empty: none.
+	// daemons names the DaemonSet whose pods read it at start; empty: none.
 	daemons string
 }
 
-// String names it.
+// String is the title of the step.
 func (c *configMap) String() string { return "ConfigMap " + c.name }
 
 func (c *configMap) amended(ctx context.Context) ([]byte, []kubeadm.Difference, error) {
@@ -165,8 +165,8 @@ func (c *configMap) Observe(ctx context.Context, _ host.Host) ([]phase.Change, e
 	return changesOf(diffs), err
 }
 
-// Apply writes it anew, and with it the mark that makes its daemons start anew, one node
-// after another.
+// Apply updates the ConfigMap, and an annotation that triggers a rolling restart of its
+// DaemonSet.
 func (c *configMap) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
 	if _, err := journal.From(ctx); err != nil {
 		return err
@@ -197,8 +197,8 @@ func (c *configMap) Apply(ctx context.Context, _ host.Host, _ func(string)) erro
 	return err
 }
 
-// Verify looks again.
+// Verify observes again.
 func (c *configMap) Verify(ctx context.Context, h host.Host) error { return action.Verify(ctx, h, c) }
 
-// Undo has nothing to do: it goes with the cluster.
+// Undo does nothing: the change is removed with the cluster.
 func (*configMap) Undo(context.Context, host.Host) error { return nil }

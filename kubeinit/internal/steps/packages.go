@@ -12,11 +12,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// Programs are those of Kubernetes, which every node has.
+// Programs are the Kubernetes binaries that every node has.
 var Programs = []string{"kubeadm", "kubelet", "kubectl"}
 
-// packages has the programs of Kubernetes and the container runtime on a node:
-// installed by others, out of the bundle, or from the archives of apt.
+// packages provides the Kubernetes binaries and the container runtime on a node: preinstalled,
+// from the bundle, or from apt.
 func (b *Builder) packages(h *inventory.Host) {
 	switch b.in.Inventory.Cluster.Source {
 	case inventory.SourceBundle:
@@ -57,7 +57,7 @@ func (b *Builder) fromAPT(h *inventory.Host) {
 	})
 }
 
-// Where the files of a bundle go on a host, and where others put the same.
+// Where the files of a bundle are installed on a host.
 const (
 	kubernetesBin = "/usr/bin" // the unit of the kubelet names it
 	RuntimeBin    = "/usr/local/bin"
@@ -66,7 +66,7 @@ const (
 	runtimeUnit   = "/usr/local/lib/systemd/system/" + bundle.ContainerdUnit
 )
 
-// programDirs and unitDirs are where a host finds programs and units of others.
+// programDirs and unitDirs are searched for binaries and units that are already installed.
 var (
 	programDirs = []string{"/usr/local/sbin", "/usr/local/bin", "/usr/sbin", "/usr/bin"}
 	unitDirs    = []string{"/etc/systemd/system", "/usr/local/lib/systemd/system", "/usr/lib/systemd/system", "/lib/systemd/system"}
@@ -80,8 +80,8 @@ func pathsIn(dirs []string, name string) []string {
 	return all
 }
 
-// fromBundle puts programs, plug-ins and units in their places. What runs containers
-// is left as it is where it is there.
+// fromBundle installs binaries, CNI plug-ins and units. An existing container runtime is left
+// alone.
 func (b *Builder) fromBundle(h *inventory.Host) {
 	if b.in.Bundle.Kubernetes != b.cluster.Version.String() {
 		b.fail(fmt.Errorf("the bundle has Kubernetes %s, and the cluster has %s: kubeinit upgrade goes from one to the other", b.in.Bundle.Kubernetes, b.cluster.Version))
@@ -109,7 +109,7 @@ func (b *Builder) fromBundle(h *inventory.Host) {
 	}
 }
 
-// Upload sends a file of the bundle.
+// Upload returns the action that uploads a file of the bundle.
 func (b *Builder) Upload(f bundle.File, to string) action.Upload {
 	return action.Upload{
 		Path: to, SHA256: f.SHA256, Size: f.Size, Mode: f.Mode,

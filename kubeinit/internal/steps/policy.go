@@ -10,8 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// decide stores the decisions before anything follows from them that cannot be
-// made twice: whoever goes on after this run was killed has to decide the same.
+// decide stores the decisions before any step that depends on them and cannot be repeated: a
+// run that resumes an interrupted one must decide the same.
 func (b *Builder) decide() {
 	b.options()
 	text := b.Decisions()
@@ -20,13 +20,15 @@ func (b *Builder) decide() {
 	}
 }
 
+// Decisions returns the content of kube.DecisionsFile.
 func (b *Builder) Decisions() []byte {
 	text, err := b.in.Decisions.Encode()
 	b.fail(err)
 	return text
 }
 
-// DecisionsMap has the decisions in the cluster itself.
+// DecisionsMap returns the action that stores the encoded decisions in a ConfigMap.
+// Decisions returns the content of kube.DecisionsFile.
 func (b *Builder) DecisionsMap(text []byte) phase.Action {
 	return &objects{api: b.api, name: "ConfigMap kubeinit-decisions", text: kube.JSON(map[string]any{
 		"apiVersion": "v1", "kind": "ConfigMap",
@@ -47,7 +49,7 @@ func (b *Builder) policy() {
 		r := b.in.Decisions.NodeRanges[h.Name]
 		node := map[string]any{"apiVersion": "v1", "kind": "Node", "metadata": map[string]any{"name": h.Name, "labels": labels}}
 		if r.IsValid() && b.in.Inventory.Cluster.CNI.Mode == inventory.CNIRoutes {
-			// For the record, and for whoever reads it: ours do not.
+			// For other consumers; kubeinit's pod network does not read it.
 			all := []string{r.String()}
 			if s := b.in.Decisions.Second; s != nil {
 				all = append(all, s.NodeRanges[h.Name].String())
@@ -59,12 +61,12 @@ func (b *Builder) policy() {
 	b.steps.Add(phase.Policy, first.Name, "coredns", b.CoreDNS(), last)
 	b.steps.Add(phase.Policy, first.Name, "kube-dns", b.ZoneLocalDNS(), last)
 	b.networkPolicy(last)
-	b.leader(b.reconfigureOptions(b.reconfigure())) // a member that restarts hands over
+	b.leader(b.reconfigureOptions(b.reconfigure())) // last, because a restarting member gives up leadership
 }
 
-// ZoneLocalDNS leads questions to the replica of CoreDNS in the zone of who asks, as
-// long as there is one. PreferSameZone and PreferClose mean the same; the first
-// is certain from 1.35 on, and behind a feature gate before.
+// ZoneLocalDNS sends DNS queries to a CoreDNS replica in the client's zone, if there is one.
+// PreferSameZone and PreferClose mean the same; the first is always available from 1.35 on,
+// and behind a feature gate before.
 func (b *Builder) ZoneLocalDNS() phase.Action {
 	near := "PreferSameZone"
 	if b.cluster.Version.Minor < 35 {

@@ -14,8 +14,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// kubeadmConfig is kubeadm's ConfigMap, from which it makes the control planes that join. What
-// was decided since the cluster was built has to be in it before they do.
+// kubeadmConfig updates the ConfigMap kubeadm-config, from which kubeadm configures joining
+// control planes. It must have the current decisions before they join.
 type kubeadmConfig struct {
 	api     *kube.Client
 	cluster kubeadm.Cluster
@@ -26,7 +26,7 @@ func (b *Builder) KubeadmConfig() phase.Action {
 	return &kubeadmConfig{api: b.api, cluster: b.cluster}
 }
 
-// String names it.
+// String is the title of the step.
 func (*kubeadmConfig) String() string { return "kubeadm's record of the cluster" }
 
 func (r *kubeadmConfig) amended(ctx context.Context) ([]byte, []kubeadm.Difference, error) {
@@ -50,7 +50,7 @@ func (r *kubeadmConfig) Observe(ctx context.Context, _ host.Host) ([]phase.Chang
 	return changes, err
 }
 
-// Apply writes it anew.
+// Apply updates the ConfigMap.
 func (r *kubeadmConfig) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
 	if _, err := journal.From(ctx); err != nil {
 		return err
@@ -66,16 +66,16 @@ func (r *kubeadmConfig) Apply(ctx context.Context, _ host.Host, _ func(string)) 
 	}))
 }
 
-// Verify looks again.
+// Verify observes again.
 func (r *kubeadmConfig) Verify(ctx context.Context, h host.Host) error {
 	return action.Verify(ctx, h, r)
 }
 
-// Undo has nothing to do: it goes with the cluster.
+// Undo does nothing: the change is removed with the cluster.
 func (*kubeadmConfig) Undo(context.Context, host.Host) error { return nil }
 
-// reconfigure brings control planes that run to what is decided now, one after another: the
-// timers of their etcd, and the names that their API server has. It returns the last step.
+// reconfigure applies the current decisions to running control planes, one at a time: etcd's
+// timers and the API server's certificate names. It returns the last step.
 func (b *Builder) reconfigure() string {
 	last := ""
 	for _, h := range b.controlPlanes() {
@@ -93,7 +93,7 @@ func (b *Builder) reconfigure() string {
 	return last
 }
 
-// leader adds the step, after another one. A member that is alone leads.
+// leader adds the step that places etcd's leader. A single member needs none.
 func (b *Builder) leader(after string) {
 	planes := b.controlPlanes()
 	if len(planes) < 2 {

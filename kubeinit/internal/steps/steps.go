@@ -31,7 +31,7 @@ type Input struct {
 	// NoContainerd are the nodes that have none yet: Containerd is the version that
 	// they are going to have.
 	NoContainerd map[string]bool
-	// ResolvConf is the file with the name servers that pods of each node can ask.
+	// ResolvConf is the resolver file for the pods of each node.
 	ResolvConf map[string]string
 	// AcceptRA are the kernel parameters that keep each node's routes of IPv6.
 	AcceptRA map[string]map[string]string
@@ -48,15 +48,14 @@ type Input struct {
 	Hosts map[string]host.Host
 	// Random is where secrets come from: crypto/rand.Reader.
 	Random io.Reader
-	// Warn gets a line about what is not as it should be and is left so, from any
-	// goroutine; nil if nobody wants it.
+	// Warn receives warnings, from any goroutine. It may be nil.
 	Warn func(string)
 }
 
 // Program is the kubeinit binary that is uploaded to hosts.
 type Program action.Content
 
-// Path is where the program lies on a host.
+// Path is the binary's path on a host.
 func (p Program) Path() string {
 	return fmt.Sprintf("%s/kubeinit-%.16s", ProgramDir, p.SHA256)
 }
@@ -69,14 +68,13 @@ type Builder struct {
 	in      Input
 	cluster kubeadm.Cluster
 	network podnet.Network
-	second  []podnet.Network // that of the other family of addresses, if there is one
+	second  []podnet.Network // the other address family, with dual-stack
 	api     *kube.Client
 	steps   phase.List
 	errs    []error
 }
 
-// All returns the steps that build the cluster, and that change nothing where it
-// is built already.
+// All returns the steps that install the cluster. They are idempotent.
 func All(in Input) ([]phase.Step, error) {
 	b, err := NewBuilder(in)
 	if err != nil {
@@ -98,6 +96,7 @@ func All(in Input) ([]phase.Step, error) {
 	return b.steps, nil
 }
 
+// NewBuilder validates in and returns a builder without steps.
 func NewBuilder(in Input) (*Builder, error) {
 	if in.Inventory.Cluster.Source == inventory.SourceBundle && in.Bundle == nil {
 		return nil, errors.New("source bundle without its bundle")
@@ -117,7 +116,7 @@ func NewBuilder(in Input) (*Builder, error) {
 	return b, b.network.Check()
 }
 
-// fail notes what keeps the steps from being made.
+// fail records an error that Err returns.
 func (b *Builder) fail(err error) {
 	if err != nil {
 		b.errs = append(b.errs, err)
@@ -134,9 +133,9 @@ func (b *Builder) node(h *inventory.Host) kubeadm.Node {
 	}
 }
 
-// resolvConf is a node's own file with name servers, if not all nodes have the same:
-// kubeadm looks on the first control plane whether systemd-resolved runs, and writes the
-// path into what all kubelets read (componentconfigs/kubelet.go, Default).
+// resolvConf is a node's own file with name servers, if not all nodes have the same: kubeadm
+// checks on the first control plane whether systemd-resolved runs, and writes the path into
+// the configuration of all kubelets (componentconfigs/kubelet.go, Default).
 func (b *Builder) resolvConf(name string) string {
 	for _, other := range b.in.ResolvConf {
 		if other != b.in.ResolvConf[name] {

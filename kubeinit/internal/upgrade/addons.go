@@ -15,9 +15,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// addons are kube-proxy and CoreDNS. kubeadm renews them when no control plane is old any
-// more, and their pods change one after another: before all have, no node may lose its
-// pods, or one whose kube-proxy is away would still lead there.
+// addons upgrades kube-proxy and CoreDNS after all control planes. No node may be drained
+// until the rollout is complete: a node whose kube-proxy is down would keep sending traffic to
+// the evicted pods.
 type addons struct {
 	api     *kube.Client
 	cluster kubeadm.Cluster
@@ -25,10 +25,10 @@ type addons struct {
 	hosts   map[string]host.Host
 }
 
-// String names them.
+// String is the title of the step.
 func (*addons) String() string { return "kube-proxy and CoreDNS" }
 
-// proxyState is how far the DaemonSet of kube-proxy is.
+// proxyState is the rollout state of the kube-proxy DaemonSet.
 type proxyState struct {
 	Metadata struct{ Generation int64 }
 	Spec     struct {
@@ -55,7 +55,7 @@ func readProxy(ctx context.Context, a *kube.Client) (*proxyState, error) {
 	return s, nil
 }
 
-// old says whether they are still to be renewed.
+// old reports whether they still have the old version.
 func (a *addons) old(ctx context.Context) (bool, error) {
 	s, err := readProxy(ctx, a.api)
 	return s != nil && !slices.ContainsFunc(s.Spec.Template.Spec.Containers, func(c struct{ Image string }) bool {
@@ -63,7 +63,7 @@ func (a *addons) old(ctx context.Context) (bool, error) {
 	}), err
 }
 
-// Observe looks which version they have.
+// Observe reads their version.
 func (a *addons) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	old, err := a.old(ctx)
 	if err != nil || !old {
@@ -72,7 +72,7 @@ func (a *addons) Observe(ctx context.Context, _ host.Host) ([]phase.Change, erro
 	return []phase.Change{{What: a.String(), To: a.cluster.Version.String()}}, nil
 }
 
-// Apply has kubeadm renew them.
+// Apply has kubeadm upgrade them.
 func (a *addons) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	if _, err := journal.From(ctx); err != nil {
 		return err
@@ -102,7 +102,7 @@ func (a *addons) rolledOut(ctx context.Context) error {
 	})
 }
 
-// Undo has nothing to do.
+// Undo does nothing.
 func (*addons) Undo(context.Context, host.Host) error { return nil }
 
 // pending says whether kubeadm has yet to put its own addons into the place of ours.
@@ -115,14 +115,14 @@ func (a *addons) pending(ctx context.Context) (bool, error) {
 	return a.old(ctx)
 }
 
-// afterAddons is an action of the build that there is something to do for once the control
-// planes and addons are upgraded. What exactly is known only then.
+// afterAddons wraps an action that must run again after control planes and add-ons are
+// upgraded. Its exact changes are known only then.
 type afterAddons struct {
 	phase.Action
 	addons *addons
 }
 
-// Observe looks whether that is still to come.
+// Observe reports a change while that upgrade is pending.
 func (a *afterAddons) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	yes, err := a.addons.pending(ctx)
 	if err == nil && !yes {

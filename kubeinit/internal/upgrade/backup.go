@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// BackupDir is where snapshots of etcd lie on control planes, for root alone.
+// BackupDir holds etcd snapshots on control planes. Only root can read it.
 const BackupDir = journal.Dir + "/etcd"
 
 // etcdBackup is a snapshot of etcd as it was before an upgrade to a version.
@@ -26,15 +26,15 @@ type etcdBackup struct {
 	of      *inventory.Host
 }
 
-// file is named after what comes after it.
+// file is named after the target version.
 func (e *etcdBackup) file() string {
 	return path.Join(BackupDir, "before-"+e.cluster.Version.String()+".db")
 }
 
-// String names it.
+// String is the title of the step.
 func (e *etcdBackup) String() string { return "snapshot of etcd" }
 
-// Observe looks for it as long as the host's API server is an old one.
+// Observe checks for the snapshot while the host's control plane has the old version.
 func (e *etcdBackup) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	p := planeUpgrade{api: e.api, cluster: e.cluster, of: e.of}
 	if from, err := p.runs(ctx, h); err != nil || from == "" {
@@ -46,9 +46,9 @@ func (e *etcdBackup) Observe(ctx context.Context, h host.Host) ([]phase.Change, 
 	return []phase.Change{{What: e.String(), To: e.file()}}, nil
 }
 
-// keepScript moves a snapshot to its place when it is whole: behind its pages of 512 bytes
-// and more stands the SHA-256 of all of them (etcd's server/etcdserver/api/v3rpc, Snapshot).
-// Those of earlier upgrades go then.
+// keepScript moves a snapshot into place after checking it: its pages, multiples of 512 bytes,
+// are followed by their SHA-256 (etcd's server/etcdserver/api/v3rpc, Snapshot). It then
+// removes the snapshots of earlier upgrades.
 const keepScript = `set -eu
 from=$1 to=$2 dir=${2%/*}
 umask 077
@@ -86,5 +86,5 @@ func (e *etcdBackup) Verify(ctx context.Context, h host.Host) error {
 	return err
 }
 
-// Undo has nothing to do: it goes with everything else of kubeinit.
+// Undo does nothing: the snapshot is removed with kubeinit's directory.
 func (*etcdBackup) Undo(context.Context, host.Host) error { return nil }

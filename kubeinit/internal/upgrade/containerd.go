@@ -19,8 +19,8 @@ import (
 // runtimePrograms are those of containerd in a bundle.
 var runtimePrograms = []string{"containerd", "containerd-shim-runc-v2", "ctr", "runc"}
 
-// runtime renews containerd where the new version of Kubernetes does not bear the old one,
-// and its configuration in any case. Containers run on while it restarts.
+// runtime upgrades containerd if the new Kubernetes version does not support the installed
+// one, and always updates its configuration. Containers keep running while it restarts.
 func (u *builder) runtime(h *inventory.Host) {
 	if version := u.options.Runtimes[h.Name]; version != "" {
 		u.upgradeRuntime(h, version)
@@ -46,8 +46,8 @@ func (u *builder) upgradeRuntime(h *inventory.Host, version string) {
 	}
 }
 
-// ownRuntime checks that containerd came out of a bundle: one of somebody else is not
-// replaced by putting programs beside it.
+// ownRuntime checks that containerd came from a bundle: one that was installed otherwise is
+// not replaced by adding binaries next to it.
 func ownRuntime(version string) action.Check {
 	return action.Check{Name: "containerd out of a bundle", Look: func(ctx context.Context, h host.Host) error {
 		_, err := h.Stat(ctx, path.Join(steps.RuntimeBin, "containerd"))

@@ -16,15 +16,14 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// planeUpgrade has kubeadm renew what it runs on a control plane: etcd, the API server,
-// controller manager and scheduler, with their certificates. If one of them does not come
-// up, kubeadm puts the old ones back itself.
+// planeUpgrade has kubeadm upgrade a control plane: etcd, API server, controller manager and
+// scheduler, with their certificates. If one does not come up, kubeadm rolls back itself.
 type planeUpgrade struct {
 	api     *kube.Client
 	cluster kubeadm.Cluster
 	of      *inventory.Host
 	step    string // its own ID, by which the journal knows it
-	first   bool   // it changes kubeadm's record of the cluster, too
+	first   bool   // it also updates the ConfigMap kubeadm-config
 }
 
 // String names the command.
@@ -37,11 +36,10 @@ func (p *planeUpgrade) verb() []string {
 	return []string{"node"}
 }
 
-// versionedComponents are the parts that have the version of Kubernetes.
+// versionedComponents have the Kubernetes version as their image tag.
 var versionedComponents = []string{"kube-apiserver", "kube-controller-manager", "kube-scheduler"}
 
-// runs returns the version of the first part that has another one than the wanted; empty
-// if there is none.
+// runs returns the version of the first component that is not at the target version, or "".
 func (p *planeUpgrade) runs(ctx context.Context, h host.Host) (string, error) {
 	for _, name := range versionedComponents {
 		file := "/etc/kubernetes/manifests/" + name + ".yaml"
@@ -60,8 +58,8 @@ func (p *planeUpgrade) runs(ctx context.Context, h host.Host) (string, error) {
 	return "", nil
 }
 
-// behind says whether there is something to do, and where it begins. kubeadm replaces the
-// manifests before it does the rest: one that was ended in between has to run again.
+// behind reports whether kubeadm must run, and the current version. kubeadm replaces the
+// manifests first, so an interrupted run must be repeated even if they are new.
 func (p *planeUpgrade) behind(ctx context.Context, h host.Host) (from string, yes bool, err error) {
 	if from, err = p.runs(ctx, h); err != nil || from != "" {
 		return from, err == nil, err
@@ -82,7 +80,7 @@ func (p *planeUpgrade) Observe(ctx context.Context, h host.Host) ([]phase.Change
 	return []phase.Change{{What: "control plane " + p.of.Name, From: from, To: p.cluster.Version.String()}}, nil
 }
 
-// Apply runs kubeadm when all of etcd is well, because a member stops for a moment.
+// Apply runs kubeadm once etcd is healthy, because a member restarts.
 func (p *planeUpgrade) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	if _, err := journal.From(ctx); err != nil {
 		return err
@@ -97,7 +95,7 @@ func (p *planeUpgrade) Apply(ctx context.Context, h host.Host, log func(string))
 	verb := p.verb()
 	if proxy, err := readProxy(ctx, p.api); err != nil {
 		return err
-	} else if proxy != nil { // or nobody could tell later whether they were renewed
+	} else if proxy != nil { // otherwise a later run could not tell whether the add-ons were upgraded
 		verb = append(verb, "--skip-phases", "addon")
 	}
 	if err := kubeadmUpgrade(ctx, h, p.cluster, log, verb...); err != nil {
@@ -106,7 +104,7 @@ func (p *planeUpgrade) Apply(ctx context.Context, h host.Host, log func(string))
 	return kube.WaitReady(ctx, kube.ReadyTimeout, p.of, h)
 }
 
-// Verify asks the API server of the host itself what it is.
+// Verify queries the version of the host's own API server.
 func (p *planeUpgrade) Verify(ctx context.Context, h host.Host) error {
 	if from, err := p.runs(ctx, h); err != nil || from != "" {
 		return cli.Hint(fmt.Errorf("%s still runs %s: %w", p.of.Name, from, err), "on "+p.of.Name+": ls /etc/kubernetes/tmp   # where kubeadm keeps the former manifests")
@@ -123,5 +121,5 @@ func (p *planeUpgrade) Verify(ctx context.Context, h host.Host) error {
 	return nil
 }
 
-// Undo has nothing to do: no cluster goes back to an older version.
+// Undo does nothing: Kubernetes does not support downgrades.
 func (*planeUpgrade) Undo(context.Context, host.Host) error { return nil }

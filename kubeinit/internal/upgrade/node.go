@@ -20,17 +20,17 @@ import (
 type Drain struct {
 	// Timeout is how long they may take, and a PodDisruptionBudget may hold them.
 	Timeout time.Duration
-	// Lose lets pods go, too, that nothing starts again elsewhere.
+	// Lose also evicts pods without a controller, which are not recreated.
 	Lose bool
 }
 
-// replacement is an action that replaces what steps of the build have brought.
+// replacement is an action that replaces files or packages of the installation.
 type replacement struct {
 	phase.Action
 	replaced []string
 }
 
-// Apply keeps nothing that the journal has kept before.
+// Apply records no previous state that the journal already has.
 func (r *replacement) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -39,7 +39,7 @@ func (r *replacement) Apply(ctx context.Context, h host.Host, log func(string)) 
 	return r.Action.Apply(journal.With(ctx, intent.Below(r.replaced...)), h, log)
 }
 
-// nodeUpgrade is a node on its way to a version.
+// nodeUpgrade is the upgrade of one node.
 type nodeUpgrade struct {
 	api           *kube.Client
 	cluster       kubeadm.Cluster
@@ -58,8 +58,8 @@ type nodeState struct {
 	}
 }
 
-// cordonAnnotation is the annotation of a node that an upgrade has closed for pods. One that
-// somebody else has closed stays closed.
+// cordonAnnotation marks a node that an upgrade has cordoned. A node that an administrator
+// cordoned stays cordoned.
 const cordonAnnotation = "kubeinit/upgrading"
 
 func (s *nodeState) ours() bool { return s.Metadata.Annotations[cordonAnnotation] != "" }
@@ -76,7 +76,7 @@ func (n *nodeUpgrade) read(ctx context.Context) (*nodeState, error) {
 	return s, nil
 }
 
-// behind looks whether the kubelet that runs is another one.
+// behind reports whether the running kubelet is not at the target version.
 func (n *nodeUpgrade) behind(s *nodeState) bool { return s.Status.NodeInfo.KubeletVersion != n.version }
 
 // differs returns a change as long as the kubelet is to be replaced.
@@ -88,7 +88,8 @@ func (n *nodeUpgrade) differs(ctx context.Context, c phase.Change) ([]phase.Chan
 	return []phase.Change{c}, nil
 }
 
-// setSchedulable lets the scheduler choose a node or not, and remembers that in the same write.
+// setSchedulable cordons or uncordons the node, and updates cordonAnnotation in the same
+// write.
 func (n *nodeUpgrade) setSchedulable(ctx context.Context, yes bool) error {
 	mark := any(n.version)
 	if yes {
@@ -101,7 +102,7 @@ func (n *nodeUpgrade) setSchedulable(ctx context.Context, yes bool) error {
 	return err
 }
 
-// drainNode has the pods of a node start elsewhere. Those of DaemonSets stay.
+// drainNode evicts the pods of a node, except those of DaemonSets.
 type drainNode struct {
 	*nodeUpgrade
 	Drain
@@ -118,7 +119,7 @@ func (d *drainNode) args(more ...string) []string {
 	return append(args, more...)
 }
 
-// Observe also asks whether the pods can go: better now than after half an upgrade.
+// Observe also does a dry run, to find blocking pods before anything is upgraded.
 func (d *drainNode) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	changes, err := d.differs(ctx, phase.Change{What: d.String(), To: "its pods start elsewhere"})
 	if err != nil || len(changes) == 0 {
@@ -128,7 +129,7 @@ func (d *drainNode) Observe(ctx context.Context, _ host.Host) ([]phase.Change, e
 	return changes, d.explain(err)
 }
 
-// explain says what to do about pods that do not go.
+// explain adds a hint for pods that cannot be evicted.
 func (d *drainNode) explain(err error) error {
 	exit, ran := errors.AsType[*host.ExitError](err)
 	if !ran {
@@ -144,7 +145,8 @@ func (d *drainNode) explain(err error) error {
 	return err
 }
 
-// Apply closes the node when the control plane is at work, and waits until its pods are gone.
+// Apply cordons the node once the control plane is healthy, and waits until its pods are
+// evicted.
 func (d *drainNode) Apply(ctx context.Context, _ host.Host, log func(string)) error {
 	if _, err := journal.From(ctx); err != nil {
 		return err
@@ -172,10 +174,10 @@ func (d *drainNode) Apply(ctx context.Context, _ host.Host, log func(string)) er
 	return d.explain(err)
 }
 
-// Verify has nothing to look at: kubectl has waited.
+// Verify does nothing: kubectl drain has waited.
 func (*drainNode) Verify(context.Context, host.Host) error { return nil }
 
-// Undo opens the node again: pods that did not want to go stay where they are.
+// Undo uncordons the node; pods that were not evicted stay.
 func (d *drainNode) Undo(ctx context.Context, _ host.Host) error {
 	s, err := d.read(ctx)
 	if err != nil || !s.ours() {
@@ -184,13 +186,13 @@ func (d *drainNode) Undo(ctx context.Context, _ host.Host) error {
 	return d.setSchedulable(ctx, true)
 }
 
-// uncordonNode lets pods come again.
+// uncordonNode makes a node schedulable again.
 type uncordonNode struct{ *nodeUpgrade }
 
-// String names it.
+// String is the title of the step.
 func (u *uncordonNode) String() string { return "node " + u.name + " takes pods" }
 
-// Observe looks whether the node is closed, or will be, by an upgrade.
+// Observe checks whether the upgrade has cordoned the node, or will.
 func (u *uncordonNode) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	s, err := u.read(ctx)
 	if err != nil || !s.ours() && (s.Spec.Unschedulable || !u.behind(s)) {
@@ -199,7 +201,7 @@ func (u *uncordonNode) Observe(ctx context.Context, _ host.Host) ([]phase.Change
 	return []phase.Change{{What: u.String()}}, nil
 }
 
-// Apply opens it.
+// Apply uncordons the node.
 func (u *uncordonNode) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
 	if _, err := journal.From(ctx); err != nil {
 		return err
@@ -207,7 +209,7 @@ func (u *uncordonNode) Apply(ctx context.Context, _ host.Host, _ func(string)) e
 	return u.setSchedulable(ctx, true)
 }
 
-// Verify looks again.
+// Verify observes again.
 func (u *uncordonNode) Verify(ctx context.Context, _ host.Host) error {
 	s, err := u.read(ctx)
 	if err == nil && s.ours() {
@@ -216,7 +218,7 @@ func (u *uncordonNode) Verify(ctx context.Context, _ host.Host) error {
 	return err
 }
 
-// Undo has nothing to do.
+// Undo does nothing.
 func (*uncordonNode) Undo(context.Context, host.Host) error { return nil }
 
 // nodeConfig has kubeadm write what the new kubelet of a worker reads, before it runs.
@@ -225,7 +227,7 @@ type nodeConfig struct{ *nodeUpgrade }
 // String names the command.
 func (*nodeConfig) String() string { return "kubeadm upgrade node" }
 
-// Observe looks whether the kubelet is yet to be replaced.
+// Observe checks whether the kubelet is yet to be replaced.
 func (c *nodeConfig) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	return c.differs(ctx, phase.Change{What: "configuration of the kubelet of " + c.name, To: c.version})
 }
@@ -238,10 +240,10 @@ func (c *nodeConfig) Apply(ctx context.Context, h host.Host, log func(string)) e
 	return kubeadmUpgrade(ctx, h, c.cluster, log, "node")
 }
 
-// Verify has nothing to look at: the kubelet shows it.
+// Verify does nothing: the kubelet's restart verifies the result.
 func (*nodeConfig) Verify(context.Context, host.Host) error { return nil }
 
-// Undo has nothing to do.
+// Undo does nothing.
 func (*nodeConfig) Undo(context.Context, host.Host) error { return nil }
 
 // kubeadmUpgrade runs kubeadm as a unit that outlives the connection.
@@ -250,7 +252,7 @@ func kubeadmUpgrade(ctx context.Context, h host.Host, c kubeadm.Cluster, log fun
 	if err != nil {
 		return err
 	}
-	// The name of the file is part of the command: one to another version is another one.
+	// The file name is part of the command, so that units of different target versions differ.
 	return kube.WithConfig(ctx, h, "upgrade-"+c.Version.String(), text, func(file string) error {
 		args := append(append([]string{"kubeadm", "upgrade"}, verb...), "--config", file)
 		_, err := host.RunUnit(ctx, h, "kubeadm-upgrade", host.Command{Args: args, Output: log})
@@ -258,13 +260,13 @@ func kubeadmUpgrade(ctx context.Context, h host.Host, c kubeadm.Cluster, log fun
 	})
 }
 
-// kubeletRestart has the new kubelet take over. Containers run on, but for those of static pods.
+// kubeletRestart starts the new kubelet. Containers keep running, except those of static pods.
 type kubeletRestart struct{ *nodeUpgrade }
 
-// String names it.
+// String is the title of the step.
 func (k *kubeletRestart) String() string { return "kubelet of " + k.name }
 
-// Observe looks which kubelet runs.
+// Observe reads the running kubelet's version.
 func (k *kubeletRestart) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	s, err := k.read(ctx)
 	if err != nil || !k.behind(s) {
@@ -273,7 +275,7 @@ func (k *kubeletRestart) Observe(ctx context.Context, _ host.Host) ([]phase.Chan
 	return []phase.Change{{What: k.String(), From: s.Status.NodeInfo.KubeletVersion, To: k.version}}, nil
 }
 
-// Apply restarts it and waits until the API hears of it.
+// Apply restarts it and waits until the API reports the new version.
 func (k *kubeletRestart) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	if _, err := journal.From(ctx); err != nil {
 		return err
@@ -291,7 +293,7 @@ func (k *kubeletRestart) Apply(ctx context.Context, h host.Host, log func(string
 	})
 }
 
-// Verify looks whether the new one runs, and the node is ready.
+// Verify checks that the new kubelet runs and the node is ready.
 func (k *kubeletRestart) Verify(ctx context.Context, _ host.Host) error {
 	s, err := k.read(ctx)
 	if err != nil {
@@ -307,5 +309,5 @@ func (k *kubeletRestart) Verify(ctx context.Context, _ host.Host) error {
 	return nil
 }
 
-// Undo has nothing to do: no cluster goes back to an older version.
+// Undo does nothing: Kubernetes does not support downgrades.
 func (*kubeletRestart) Undo(context.Context, host.Host) error { return nil }

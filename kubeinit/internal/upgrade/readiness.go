@@ -37,10 +37,10 @@ func listPods(ctx context.Context, a *kube.Client, args ...string) ([]listedPod,
 	return list.Items, nil
 }
 
-// staticPodsReady looks whether the parts of a control plane are ready as its present kubelet wants
-// them. A kubelet of another version ends them and starts them anew, seconds after its node is
-// ready: the UID of a static pod is a hash of the kubelet's own structures (applyDefaults in
-// pkg/kubelet/config/common.go of Kubernetes), and its mirror in the API names that UID.
+// staticPodsReady checks that the control-plane pods that the current kubelet wants are ready.
+// A kubelet of another version restarts them, seconds after its node is ready: a static pod's
+// UID is a hash of the kubelet's own structures (applyDefaults in pkg/kubelet/config/common.go
+// of Kubernetes), and its mirror pod names that UID.
 func staticPodsReady(ctx context.Context, a *kube.Client, node string) error {
 	wanted, err := listPods(ctx, a, "get", "--raw", "/api/v1/nodes/"+node+"/proxy/pods")
 	if err != nil {
@@ -70,9 +70,9 @@ func staticPodsReady(ctx context.Context, a *kube.Client, node string) error {
 // (the placeholder in reconciler.go of k8s.io/endpointslice).
 const probeService = "kubeinit-upgrade"
 
-// waitEndpointController waits until a controller manager keeps the endpoints of Services. After the
-// one that led has stopped, none does until its lease of 15 s has ended and the next has read
-// everything; a pod that goes in this time is sent its share of the requests all the same.
+// waitEndpointController waits until a controller manager maintains the endpoints of Services.
+// After the leader has stopped, none does until its lease of 15 s has expired and the next has
+// synced; a pod that is evicted in this time still gets its share of requests.
 func waitEndpointController(ctx context.Context, a *kube.Client) error {
 	var uid string
 	err := kube.Poll(ctx, kube.ReadyTimeout, func() (err error) {
@@ -92,7 +92,8 @@ func waitEndpointController(ctx context.Context, a *kube.Client) error {
 	return errors.Join(err, removeProbeService(ctx, a))
 }
 
-// newProbeService returns its UID. One that a killed run has left would prove nothing.
+// newProbeService creates the Service and returns its UID. One left by an interrupted run
+// would verify nothing.
 func newProbeService(ctx context.Context, a *kube.Client) (string, error) {
 	if err := removeProbeService(ctx, a); err != nil {
 		return "", err

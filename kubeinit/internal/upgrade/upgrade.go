@@ -19,18 +19,17 @@ import (
 // Options are what an upgrade needs to know beside the Input.
 type Options struct {
 	Drain Drain
-	// Runtimes are the versions of containerd that nodes get whose own the new version of
-	// Kubernetes does not bear, as their source names them. Input.Containerd has them, too.
+	// Runtimes are the containerd versions, as the package source names them, for nodes whose
+	// current one the new Kubernetes version does not support. Input.Containerd has them too.
 	Runtimes map[string]string
 }
 
-// Steps returns the steps that bring a cluster to the version that is decided now, and
-// that change nothing where it has it.
+// Steps returns the steps that upgrade a cluster to the decided version. They are idempotent.
 //
-// First come the API servers and what belongs to them, one control plane after another,
-// and then the kubelets, one node after another: no kubelet may be newer than any API
-// server (kubernetes.io/releases/version-skew-policy), and a node is empty only as long as
-// its own kubelet is replaced. A node begins when the one before has proven itself.
+// Control planes come first, one at a time, then the kubelets, one node at a time: no kubelet
+// may be newer than any API server (kubernetes.io/releases/version-skew-policy), and a node is
+// drained only while its own kubelet is replaced. A node starts after the previous one is
+// verified.
 func Steps(in steps.Input, o Options) ([]phase.Step, error) {
 	b, err := steps.NewBuilder(in)
 	if err != nil {
@@ -66,10 +65,10 @@ type builder struct {
 	planes    []*planeUpgrade
 	addons    *addons
 	last      string            // the step that the next one comes after
-	firstStep map[string]string // the first step of each node's turn
+	firstStep map[string]string // the first step of each node
 }
 
-// order are the nodes in the order of their turns, control planes first.
+// order returns the nodes in upgrade order, control planes first.
 func (u *builder) order() []*inventory.Host {
 	all := u.controlPlanes()
 	for _, h := range u.in.Inventory.Nodes() {
@@ -80,7 +79,7 @@ func (u *builder) order() []*inventory.Host {
 	return all
 }
 
-// move puts a step of the build at another place, after the last one.
+// move appends a step of the installation in another phase, after the last step.
 func (u *builder) move(p phase.Name, s phase.Step) {
 	name := s.ID[strings.LastIndexByte(s.ID, '/')+1:]
 	u.after(p, s.Host, name, &replacement{Action: s.Action, replaced: []string{s.ID, fmt.Sprintf("%s/%s/packages", phase.Prepare, s.Host), fmt.Sprintf("%s/%s/%s", p, s.Host, name)}})
@@ -95,8 +94,8 @@ func (u *builder) after(p phase.Name, host, name string, a phase.Action) {
 	u.last = u.steps.Add(p, host, name, a, needs...)
 }
 
-// prepare brings what does no harm beside the old version: images, and what was missing.
-// kubeadm's record has to be right before new manifests are made from it.
+// prepare uploads what is harmless next to the old version: images and missing files. The
+// ConfigMap kubeadm-config must be current before new manifests are made from it.
 func (u *builder) prepare() {
 	for _, h := range u.in.Inventory.Nodes() {
 		for _, s := range u.install.BundleSteps(h) {
@@ -109,14 +108,14 @@ func (u *builder) prepare() {
 	u.steps.Add(phase.Prepare, u.controlPlanes()[0].Name, "kubeadm-config", u.install.KubeadmConfig())
 }
 
-// replaces says whether a step of fromBundle puts something new into the place of the old,
-// which has its time.
+// replaces reports whether a bundle step overwrites a binary in use, and so must wait for its
+// node's upgrade.
 func (*builder) replaces(s phase.Step) bool {
 	name := s.ID[strings.LastIndexByte(s.ID, '/')+1:]
 	return slices.Contains(steps.Programs, strings.TrimPrefix(name, "bin-")) || strings.HasPrefix(name, string(bundle.Plugin)+"-")
 }
 
-// programs has programs of Kubernetes replaced on a host, from where its source has them.
+// programs replaces Kubernetes binaries on a host, from the cluster's source.
 func (u *builder) programs(p phase.Name, h *inventory.Host, names ...string) {
 	version := u.cluster.Version.String()
 	switch u.in.Inventory.Cluster.Source {
@@ -142,7 +141,7 @@ func (u *builder) programs(p phase.Name, h *inventory.Host, names ...string) {
 	}
 }
 
-// upgradeControlPlanes renews what kubeadm runs on them, one after another.
+// upgradeControlPlanes upgrades the control planes one at a time, then the add-ons.
 func (u *builder) upgradeControlPlanes() {
 	for i, h := range u.controlPlanes() {
 		u.programs(phase.Planes, h, "kubeadm")
@@ -158,12 +157,12 @@ func (u *builder) upgradeControlPlanes() {
 	u.after(phase.Planes, u.controlPlanes()[0].Name, "addons", u.addons)
 }
 
-// upgradeRetries is how often kubeadm tries again to upgrade a host: it ends with an error
-// if its test pod has not run within a minute (createJob of phases/upgrade/health.go), and
-// puts the manifests back if something does not come up in time.
+// upgradeRetries is how often kubeadm tries again to upgrade a host: it ends with an error if
+// its test pod has not run within a minute (createJob of phases/upgrade/health.go), and rolls
+// the manifests back if something does not come up in time.
 const upgradeRetries = 1
 
-// reapplyDNS puts back what kubeadm replaces by its own when all control planes are new.
+// reapplyDNS reapplies the DNS settings that kubeadm overwrites when it upgrades the add-ons.
 func (u *builder) reapplyDNS() {
 	first := u.controlPlanes()[0].Name
 	for _, s := range []struct {
@@ -174,7 +173,8 @@ func (u *builder) reapplyDNS() {
 	}
 }
 
-// moveLeader comes after all turns: members of etcd hand over when their kubelet is replaced, too.
+// moveLeader comes after all nodes: an etcd member also gives up leadership when its kubelet
+// is replaced.
 func (u *builder) moveLeader() {
 	if len(u.planes) > 1 {
 		l := etcd.MoveLeader(u.api, u.in.Decisions.Leader, u.in.Warn)
@@ -182,7 +182,7 @@ func (u *builder) moveLeader() {
 	}
 }
 
-// upgradeNode renews the kubelet of a node, and what runs containers there.
+// upgradeNode upgrades the kubelet and the container runtime of a node.
 func (u *builder) upgradeNode(h *inventory.Host) {
 	n := &nodeUpgrade{
 		api: u.api, cluster: u.cluster, name: h.Name, version: u.cluster.Version.String(),
@@ -202,7 +202,7 @@ func (u *builder) upgradeNode(h *inventory.Host) {
 	u.after(phase.Nodes, h.Name, "uncordon", &uncordonNode{n})
 }
 
-// chain lets each node wait for the proof of the one before.
+// chain makes each node wait for the verification of the previous one.
 func (u *builder) chain() {
 	before := ""
 	for _, h := range u.order() {
@@ -215,8 +215,7 @@ func (u *builder) chain() {
 	}
 }
 
-// storeDecisions stores the version last: until then, whoever builds is told that an upgrade is
-// not finished.
+// storeDecisions stores the version last: until then, apply reports an unfinished upgrade.
 func (u *builder) storeDecisions() {
 	text := u.install.Decisions()
 	proven := string(phase.Verify) + "/"
@@ -226,8 +225,8 @@ func (u *builder) storeDecisions() {
 	u.steps.Add(phase.Policy, u.controlPlanes()[0].Name, "configmap", u.install.DecisionsMap(text), proven, u.last)
 }
 
-// backup has every member of etcd leave a snapshot on its host before anything changes:
-// whichever hosts are left after a disaster, they have one.
+// backup has every etcd member save a snapshot on its host before anything changes, so that
+// any surviving control plane has one.
 func (u *builder) backup() {
 	for _, h := range u.controlPlanes() {
 		u.steps.Add(phase.Backup, h.Name, "etcd", &etcdBackup{api: u.api, cluster: u.cluster, of: h})

@@ -12,14 +12,14 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// How long something that was just begun may take, and the pause between looks.
+// Timeout and poll interval for something that has just started.
 const (
 	checkTimeout  = 2 * time.Minute
 	checkInterval = 2 * time.Second
 )
 
-// deferredCheck is a look at what works only once the steps are done that it is about.
-// Observing it never changes anything; a plan looks as well.
+// deferredCheck is a check that can pass only after certain steps are done. It changes
+// nothing, so a plan runs it too.
 type deferredCheck struct {
 	check       func(context.Context, host.Host) error
 	on          []*watched
@@ -27,11 +27,11 @@ type deferredCheck struct {
 	wait, pause time.Duration
 }
 
-// run returns why it does not work, if it should: nothing as long as a step
-// is still to be done, so that a plan can be made for what is broken.
+// run returns the check's error, or nil while a step is pending, so that a broken cluster can
+// still be planned.
 func (p *deferredCheck) run(ctx context.Context, h host.Host) error {
 	if p.pending() {
-		return ctx.Err() // whatever a look, which may take long, would say
+		return ctx.Err() // skip the check, which may be slow
 	}
 	err := p.check(ctx, h)
 	if err == nil || !p.due(ctx) {
@@ -54,8 +54,8 @@ func (p *deferredCheck) run(ctx context.Context, h host.Host) error {
 	return fmt.Errorf("not within %v: %w", p.wait, err)
 }
 
-// due reports whether every step is done that the proof is about. An execution
-// has done them before, since they are its needs; a plan may not even have looked.
+// due reports whether all relevant steps are done. During apply they are, as the check needs
+// them; a plan may not have observed them yet.
 func (p *deferredCheck) due(ctx context.Context) bool {
 	if p.pending() {
 		return false
@@ -71,15 +71,14 @@ func (p *deferredCheck) due(ctx context.Context) bool {
 // pending reports whether a step is known that is still to be done.
 func (p *deferredCheck) pending() bool { return slices.ContainsFunc(p.on, (*watched).isPending) }
 
-// permanentError is what does not become better by waiting.
+// permanentError is a failure that waiting does not fix.
 type permanentError struct{ error }
 
 // Unwrap gives the cause.
 func (e *permanentError) Unwrap() error { return e.error }
 
-// watched is the action of a step, which remembers in this run whether there was
-// something to do when it was looked at last. Proofs want to know: in a plan what
-// is broken is to be repaired, in an execution it is a failure.
+// watched wraps a step's action and records whether it had changes pending when last observed.
+// A failed check is expected while changes are pending, and an error otherwise.
 type watched struct {
 	phase.Action
 	step phase.Step // as it was
@@ -102,7 +101,7 @@ func (b *checker) watch() []*watched {
 // Unwrap returns the step's own action.
 func (w *watched) Unwrap() phase.Action { return w.Action }
 
-// Observe looks.
+// Observe records whether changes are pending.
 func (w *watched) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	changes, err := w.Action.Observe(ctx, h)
 	if err == nil {
@@ -111,7 +110,7 @@ func (w *watched) Observe(ctx context.Context, h host.Host) ([]phase.Change, err
 	return changes, err
 }
 
-// Verify looks after Apply.
+// Verify records that the step is done.
 func (w *watched) Verify(ctx context.Context, h host.Host) error {
 	err := w.Action.Verify(ctx, h)
 	if err == nil {
@@ -132,8 +131,8 @@ func (w *watched) isPending() bool {
 	return w.pending
 }
 
-// isDone looks if nobody has. What cannot be looked at is not done; the step
-// itself says why.
+// isDone observes the step if that has not happened yet. A step that cannot be observed is not
+// done; it reports its own error.
 func (w *watched) isDone(ctx context.Context, h host.Host) bool {
 	w.mu.Lock()
 	seen, open := w.seen, w.pending

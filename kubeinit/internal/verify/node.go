@@ -14,7 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 )
 
-// nodeCheck shows that a node does its work.
+// nodeCheck verifies one node.
 type nodeCheck struct {
 	api           *kube.Client
 	name, address string
@@ -34,7 +34,7 @@ func (n *nodeCheck) run(ctx context.Context, h host.Host) error {
 	return errors.Join(n.kubeletReachable(ctx, plane), n.apiReachable(ctx, h))
 }
 
-// registered looks at what the API knows.
+// registered checks the Node object.
 func (n *nodeCheck) registered(ctx context.Context, plane host.Host) error {
 	c := kube.Kubectl("get", "node", n.name, "--ignore-not-found", "-o", "json")
 	out, err := plane.Run(ctx, c)
@@ -78,8 +78,8 @@ func (n *nodeCheck) registered(ctx context.Context, plane host.Host) error {
 	return nil
 }
 
-// kubeletReachable tries the way from the API servers into the node: the kubelet itself,
-// logs and exec.
+// kubeletReachable checks the path from the API servers to the node: kubelet health, logs and
+// exec.
 func (n *nodeCheck) kubeletReachable(ctx context.Context, plane host.Host) error {
 	try := func(what, want string, args ...string) error {
 		c := kube.Kubectl(args...)
@@ -109,8 +109,8 @@ func (n *nodeCheck) kubeletReachable(ctx context.Context, plane host.Host) error
 	return errors.Join(logs, exec)
 }
 
-// apiReachable tries the way from the node to the API, by the endpoint's name. The
-// kubelet of a control plane may talk to its own API server, so the name is given.
+// apiReachable checks the path from the node to the API, by the endpoint's name. The kubelet
+// of a control plane may talk to its own API server, so the name is given.
 func (n *nodeCheck) apiReachable(ctx context.Context, h host.Host) error {
 	_, err := h.Run(ctx, host.Command{Args: []string{
 		"kubectl", "--kubeconfig", "/etc/kubernetes/kubelet.conf", "--server", "https://" + n.endpoint, "--request-timeout", "15s", "get", "--raw", "/readyz",

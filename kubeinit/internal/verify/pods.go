@@ -19,8 +19,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/smoketest"
 )
 
-// podCheck shows that packets of full size pass between the pods of nodes: from
-// the bridge of each to the bridge of others and back, through both gateways.
+// podCheck checks that full-size packets pass between the pods of nodes: from the bridge of
+// each to the bridge of others and back, through both gateways.
 type podCheck struct {
 	api     *kube.Client
 	inv     *inventory.Inventory
@@ -31,8 +31,8 @@ type podCheck struct {
 	random  io.Reader
 }
 
-// echoWait is how long nodes exchange packets at most. Most of it is for those
-// that are asked later, or by a slow machine; where all works a second is enough.
+// echoWait limits the exchange. Most of it allows for nodes that start late or are slow; a
+// working network needs a second.
 const echoWait = 10 * time.Second
 
 // podCheck returns nil if there is no pod network of ours, or one node only.
@@ -47,7 +47,7 @@ func (b *checker) podCheck() *podCheck {
 	return p.between(b.cfg.Decisions.NodeRanges)
 }
 
-// between is the same proof for other ranges of the nodes.
+// between returns the same check for other node ranges.
 func (p *podCheck) between(ranges map[string]netip.Prefix) *podCheck {
 	out := *p
 	out.bridges = make(map[string]netip.Addr, len(ranges))
@@ -94,7 +94,7 @@ func (p *podCheck) exchange(ctx context.Context, n *inventory.Host, e *smoketest
 	return errors.Join(errs...)
 }
 
-// hint names where the routes of both sites can be looked at.
+// hint names the commands that show the routes of both sites.
 func (p *podCheck) hint(names ...string) string {
 	var gateways []string
 	for _, name := range names {
@@ -116,10 +116,9 @@ func (p *podCheck) hint(names ...string) string {
 	return hint
 }
 
-// partners are for each node those with which it exchanges packets: the first
-// nodes of all sites each with each, and every other node with the first one of
-// the next site, so that the gateway of its own must know its range. If there is
-// one site, all with its first node.
+// partners returns the peers of each node. The first nodes of all sites form a full mesh;
+// every other node pairs with the first node of the next site, which tests its own gateway's
+// route to it. With one site, all pair with its first node.
 func partners(inv *inventory.Inventory) map[string][]string {
 	var firsts []*inventory.Host
 	for _, h := range inv.Nodes() {

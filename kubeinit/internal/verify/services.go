@@ -15,8 +15,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/smoketest"
 )
 
-// serviceCheck shows that a node reaches the cluster's DNS and API by the
-// addresses of their Services, as its pods do.
+// serviceCheck checks that a node reaches the cluster's DNS and API by the addresses of their
+// Services, as its pods do.
 type serviceCheck struct {
 	api     *kube.Client
 	program string // kubeinit on the node
@@ -49,7 +49,7 @@ func (s *serviceCheck) run(ctx context.Context, h host.Host) error {
 	return errors.Join(errs...)
 }
 
-// runSmokeTest has kubeinit on a host try something.
+// runSmokeTest runs a smoketest request on a host.
 func runSmokeTest(ctx context.Context, h host.Host, program string, r smoketest.Request) ([]smoketest.Fault, error) {
 	c := host.Command{Args: []string{program, "agent", "prove"}, Stdin: bytes.NewReader(r.JSON())}
 	out, err := h.Run(ctx, c)
@@ -63,7 +63,7 @@ func runSmokeTest(ctx context.Context, h host.Host, program string, r smoketest.
 	return a.Faults, nil
 }
 
-// checkCoreDNS looks whether all replicas of CoreDNS are there.
+// checkCoreDNS checks that all CoreDNS replicas are up to date and available.
 func checkCoreDNS(ctx context.Context, a *kube.Client) error {
 	plane, err := a.Plane(ctx)
 	if err != nil {

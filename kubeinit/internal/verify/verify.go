@@ -38,13 +38,11 @@ type checker struct {
 	steps phase.List
 }
 
-// addAll adds what shows that the cluster does its work: every node, the way from
-// the control planes into it, its way to the API, the pod network between nodes,
-// and the cluster's DNS and API by their Services on every node. It comes last,
-// because it watches the steps that are there.
+// addAll checks every node, the paths between it and the control planes, the pod network, and
+// the DNS and API Services from every node.
 func (b *checker) addAll() {
 	all := b.watch()
-	// Without a pod network no node becomes ready: somebody else makes it, later.
+	// Without a pod network no node becomes ready; the operator installs one later.
 	network := b.cfg.Inventory.Cluster.CNI.Mode != inventory.CNINone
 	for _, h := range b.cfg.Inventory.Nodes() {
 		n := &nodeCheck{
@@ -71,8 +69,8 @@ func (b *checker) addAll() {
 	}
 }
 
-// concerns reports whether a node can only work when a step is done: the steps
-// of the node itself, of the first control plane, and of what leads to it.
+// concerns reports whether a node depends on a step: its own steps, those of the first control
+// plane, and those of gateways and load balancers.
 func (b *checker) concerns(s phase.Step, node *inventory.Host) bool {
 	first := kube.ControlPlanes(b.cfg.Inventory, b.cfg.Decisions.First)[0].Name
 	if name, ok := strings.CutPrefix(s.ID, fmt.Sprintf("%s/%s/node-", phase.Policy, first)); ok {
@@ -81,11 +79,11 @@ func (b *checker) concerns(s phase.Step, node *inventory.Host) bool {
 	return s.Host == node.Name || s.Host == first && s.Phase != phase.Policy || !b.cfg.Inventory.Host(s.Host).IsNode()
 }
 
-// add adds a proof that needs the steps that it is about, and returns its ID.
+// add adds a check that needs the steps on, and returns its ID.
 func (b *checker) add(h *inventory.Host, name, what string, look func(context.Context, host.Host) error, on []*watched) string {
 	var needs []string
 	for _, w := range on {
-		// A whole directory where that is the same, to be legible.
+		// Use the phase and host prefix where that is equivalent, for legibility.
 		need := w.step.ID
 		if w.step.Phase != phase.Policy {
 			need = fmt.Sprintf("%s/%s/", w.step.Phase, w.step.Host)
@@ -97,7 +95,7 @@ func (b *checker) add(h *inventory.Host, name, what string, look func(context.Co
 	return b.addAfter(h, name, what, look, on, needs)
 }
 
-// addAfter adds a proof that needs others, which need what all are about.
+// addAfter adds a check of the steps on, with explicit needs.
 func (b *checker) addAfter(h *inventory.Host, name, what string, look func(context.Context, host.Host) error, on []*watched, needs []string) string {
 	p := &deferredCheck{check: look, on: on, hosts: b.cfg.Hosts, wait: checkTimeout, pause: checkInterval}
 	return b.steps.Add(phase.Verify, h.Name, name, action.Check{Name: what, Look: p.run}, needs...)

@@ -116,7 +116,7 @@ func NewPlane(t *testing.T, name string) *hosttest.Fake {
 	return h
 }
 
-// Exits scripts a command that prints text to standard error and Exits with code.
+// Exits scripts a command that prints text to standard error and exits with code.
 func Exits(code int, text string) func(context.Context, hosttest.Call) hosttest.Result {
 	return func(context.Context, hosttest.Call) hosttest.Result {
 		return hosttest.Result{Stderr: text + "\n", Code: code}
