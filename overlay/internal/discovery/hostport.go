@@ -29,7 +29,8 @@ func ParseHostPort(text string) (host string, port uint16, err error) {
 	return host, uint16(n), nil
 }
 
-// checkHost accepts the host names of RFC 1123, section 2.1, and underscores.
+// checkHost accepts the host names of RFC 1123, section 2.1, and underscores, which some dynamic DNS providers use.
+// A name whose last label is a number is a mistyped address: no top-level domain is numeric.
 func checkHost(host string) error {
 	labels := strings.Split(strings.TrimSuffix(host, "."), ".")
 	for _, label := range labels {
