@@ -1,0 +1,58 @@
+package enrol
+
+import (
+	"context"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
+)
+
+// Config is what a Server works with.
+type Config struct {
+	Self       *state.Identity
+	Report     *telemetry.Reporter
+	Prober     *path.Prover
+	Streams    *stream.Transport
+	Membership *membership.Service
+}
+
+// Server receives the requests of joining machines. Every gateway has one, issuer or not.
+type Server struct{ cfg Config }
+
+// New returns a Server.
+func New(cfg Config) *Server { return &Server{cfg} }
+
+// Handle is stream.Config.Enrol. It answers an encrypted request for one of this gateway's tickets, and forwards
+// any other to the ticket's issuer.
+func (s *Server) Handle(ctx context.Context, sealed []byte, _ via.Way) ([]byte, error) {
+	self, report := s.cfg.Self, s.cfg.Report
+	redeemer, err := trust.Redeemer(sealed)
+	if err != nil {
+		report.Count("enrol.format")
+		return nil, err
+	}
+	if redeemer == self.ID {
+		issuer := s.cfg.Membership.Issuer()
+		if issuer == nil {
+			report.Count("enrol.no-issuer")
+			return nil, ca.ErrNotIssuer
+		}
+		report.Count("enrol.judged")
+		return issuer.Redeem(sealed, self, self.Now())
+	}
+	// One hop, straight to the issuer. This gateway cannot decrypt the request or the reply.
+	to, ok := s.cfg.Prober.Path(redeemer)
+	if !ok {
+		report.Count("enrol.no-path")
+		return nil, peers.ErrNoPath
+	}
+	report.Count("enrol.forwarded")
+	return s.cfg.Streams.Enrol(ctx, to.Way, sealed)
+}

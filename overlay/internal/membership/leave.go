@@ -1,0 +1,78 @@
+package membership
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+)
+
+// Leave asks another issuer to revoke this gateway, and deletes this gateway's issuing key if it has one.
+func (s *Service) Leave(ctx context.Context) error {
+	if err := loop.Closed(s.stopped); err != nil {
+		return err
+	}
+	if !s.registry.Revoked(s.self.Chain()) {
+		err := s.tryIssuers(func(id trust.GatewayID) error {
+			ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
+			defer cancel()
+			resp, err := s.api.Ask(ctx, id, peerapi.Request{Op: peerapi.OpLeave})
+			if err != nil {
+				return err
+			}
+			return s.registry.MergeRevocations([][]byte{resp.Object})
+		})
+		if err != nil {
+			return err
+		}
+	}
+	s.issuer.Store(nil)
+	s.self.SetIssuingKey(nil)
+	return s.self.Store.Delete(state.FileIssuer)
+}
+
+// HandleLeave answers peerapi.OpLeave with the revocation of the gateway that asks. It stores the revocation;
+// enforcing it now would close the stream before the response is sent.
+func (s *Service) HandleLeave(_ context.Context, from trust.GatewayID, _ peerapi.Request, resp *peerapi.Response) (err error) {
+	s.leaveMu.Lock()
+	defer s.leaveMu.Unlock()
+	i := s.Issuer()
+	if i == nil {
+		return ca.ErrNotIssuer
+	}
+	r, ok := s.registry.Get(from)
+	if !ok || s.registry.Revoked(r.Chain) || !r.Chain.Delegation.Kin(i.Delegation()) {
+		return peers.ErrUnknownGateway
+	}
+	c := r.Chain.Certificate
+	if resp.Object, err = i.SignRevocation(c.Identity, c.NotAfter, s.self.Now()); err != nil {
+		return err
+	}
+	fresh, err := s.registry.StoreRevocations([][]byte{resp.Object})
+	if len(fresh) == 0 {
+		return errors.Join(err, errRevocationQuota)
+	}
+	s.leaving = append(s.leaving, fresh...)
+	s.report.Audit(telemetry.Removed, c.Gateway, c.Site, "it has left")
+	s.stale.Fire()
+	return err
+}
+
+// enforceLeaves enforces the revocations of HandleLeave, after a pause for the responses to arrive.
+func (s *Service) enforceLeaves(ctx context.Context) {
+	s.leaveMu.Lock()
+	leaving := s.leaving
+	s.leaving = nil
+	s.leaveMu.Unlock()
+	if len(leaving) > 0 {
+		loop.Sleep(ctx, time.Second)
+		s.registry.EnforceRevocations(leaving)
+	}
+}

@@ -1,0 +1,249 @@
+package membership
+
+import (
+	"cmp"
+	"context"
+	"crypto/ed25519"
+	"crypto/sha256"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+)
+
+// recoveryWait is how long members have to renew before Recover reports them as behind.
+const recoveryWait = 10 * time.Second
+
+// RecoverRequest says how the root CA key is replaced. overlay.RecoverRequest documents the fields.
+type RecoverRequest struct {
+	Secret, Next        ca.Secret
+	Without             []string
+	Stolen, KeepIssuers bool
+	Plan                string
+}
+
+// Recovery is overlay.Recovery.
+type Recovery struct {
+	Members       []ca.Member
+	Plan          string
+	Behind        []string
+	Organisations []ca.Organisation
+}
+
+// Recover replaces the root CA key with the recovery secret, and has the known members renew under the new one.
+// Without req.Plan it only returns the plan.
+func (s *Service) Recover(ctx context.Context, req RecoverRequest) (Recovery, error) {
+	s.keyMu.Lock()
+	defer s.keyMu.Unlock()
+	recovery, err := s.recoveryKey(req.Secret)
+	if err != nil {
+		return Recovery{}, err
+	}
+	kept, dropped, err := s.splitMembers(req.Without)
+	if err := errors.Join(err, loop.Closed(s.stopped)); err != nil {
+		return Recovery{}, err
+	}
+	issuers, err := s.issuersAfter(kept, req)
+	if err != nil {
+		return Recovery{}, err
+	}
+	out := s.planRecovery(kept, issuers)
+	if req.Plan == "" {
+		return out, nil
+	}
+	if req.Plan != out.Plan {
+		return out, errors.New("the members have changed since they were shown; nothing was done")
+	}
+	next, err := req.Next.SigningKey()
+	if err != nil || next.Equal(recovery) {
+		return out, errors.New("want a new secret for the next recovery")
+	}
+	e := epoch{state.NewSigningKey(), s.self.Root.Epoch() + 1, s.self.Now()}
+	if err := s.beginEpoch(e, recovery, next, kept); err != nil {
+		return out, err
+	}
+	for _, r := range dropped {
+		c := r.Chain.Certificate
+		err = errors.Join(err, s.revokeAsRoot(e, trust.RevokeIdentity, c.Identity[:]), s.revokeAsRoot(e, trust.RevokeIdentity, new(cmp.Or(c.Origin, c.Identity))[:]))
+	}
+	ctx = context.WithoutCancel(ctx) // there is no rollback, and stolen keys must be revoked
+	if failed := s.renew(ctx); failed != nil && s.outdated() {
+		return out, errors.Join(err, failed)
+	}
+	out.Behind = s.awaitMembers(ctx, e, kept[1:], issuers)
+	for old := uint32(0); old < e.number && req.Stolen; old++ {
+		err = errors.Join(err, s.revokeAsRoot(e, trust.RevokeEpoch, trust.EpochTarget(old)))
+	}
+	return out, err
+}
+
+func (s *Service) recoveryKey(secret ca.Secret) (ed25519.PrivateKey, error) {
+	root := s.self.Root
+	if root.Genesis.Council != nil {
+		return nil, errors.New("a mesh of equals has no recovery secret: its authorities sign for a new issuer")
+	}
+	key, err := secret.SigningKey()
+	if err != nil {
+		return nil, err
+	}
+	public, why := key.Public().(ed25519.PublicKey), "it is mistyped, or of another mesh"
+	if root.Recovers(root.Epoch(), public) {
+		return key, nil
+	}
+	for old := range root.Epoch() {
+		if root.Recovers(old, public) {
+			why = "it was used; want the one that the last recovery printed"
+		}
+	}
+	s.report.Refuse("", "recovery secret: %s", why)
+	return nil, fmt.Errorf("%w: %s", ca.ErrRecoverySecret, why)
+}
+
+// splitMembers returns the members that stay, this gateway first, and those that are revoked.
+func (s *Service) splitMembers(without []string) (kept, dropped []*record.Record, err error) {
+	for _, r := range s.registry.Members() {
+		switch name := r.Chain.Certificate.Gateway; {
+		case r.ID == s.self.ID:
+		case slices.Contains(without, name), s.registry.SameOrganisation(r) && name == s.self.Certificate().Gateway:
+			dropped = append(dropped, r)
+		case r.Capabilities&record.Recovers == 0:
+			err = errors.Join(err, fmt.Errorf("the version of %s cannot follow a recovery: upgrade it first, or go on without it", name))
+		default:
+			kept = append(kept, r)
+		}
+	}
+	for _, name := range without {
+		if !slices.Contains(peers.Names(dropped), name) {
+			err = errors.Join(err, fmt.Errorf("no other member is called %q: %w", name, peers.ErrUnknownGateway))
+		}
+	}
+	return slices.Insert(kept, 0, &record.Record{ID: s.self.ID, Chain: s.self.Chain()}), dropped, err
+}
+
+// issuersAfter returns the other gateways that get new issuing keys.
+func (s *Service) issuersAfter(kept []*record.Record, req RecoverRequest) (map[trust.GatewayID]bool, error) {
+	issuers, served := make(map[trust.GatewayID]bool), map[string]bool{s.registry.OrganisationOf(kept[0]): true}
+	for _, r := range kept {
+		if r.Issues && (req.KeepIssuers || !s.registry.SameOrganisation(r)) {
+			issuers[r.ID], served[s.registry.OrganisationOf(r)] = true, true
+		}
+	}
+	for _, r := range kept {
+		if name := s.registry.OrganisationOf(r); req.Stolen && !served[name] {
+			return nil, fmt.Errorf("organisation %s would have no issuer: recover at one of its gateways, or without them", name)
+		}
+	}
+	return issuers, nil
+}
+
+// planRecovery lists what the new root CA would certify. Plan is a hash of that list.
+func (s *Service) planRecovery(kept []*record.Record, issuers map[trust.GatewayID]bool) (out Recovery) {
+	sum, shown := sha256.New(), make(map[string]bool)
+	for _, r := range kept {
+		c := r.Chain.Certificate
+		m := ca.Member{Gateway: c.Gateway, Site: c.Site, ID: r.ID.String(), Prefixes: c.Prefixes(), Relay: c.Permissions&trust.MayRelay != 0, NotAfter: c.NotAfter}
+		m.Issuer = issuers[r.ID] || r == kept[0]
+		o := ca.OrganisationOf(r.Chain.Delegation)
+		if o.Name != "" && !shown[fmt.Sprint(o)] {
+			out.Organisations, shown[fmt.Sprint(o)] = append(out.Organisations, o), true
+		}
+		fmt.Fprintln(sum, m.Gateway, m.Site, m.ID, m.Prefixes, m.Relay, m.Issuer, o)
+		if out.Members = append(out.Members, m); r.ID != s.self.ID && !s.peers.Alive(r.ID) {
+			out.Behind = append(out.Behind, m.Gateway)
+		}
+	}
+	out.Plan = fmt.Sprintf("%x", sum.Sum(nil))
+	return out
+}
+
+// epoch is the root CA that a recovery creates.
+type epoch struct {
+	rootKey ed25519.PrivateKey
+	number  uint32
+	now     time.Time
+}
+
+// overlapUntil is when the last legitimate certificate of the previous epoch has expired.
+func (e epoch) overlapUntil() time.Time { return e.now.Add(ca.CertificateLifetime + ca.Backdate) }
+
+// beginEpoch stores the epoch with its root CA key and a new issuer, and distributes it.
+func (s *Service) beginEpoch(e epoch, recovery, next ed25519.PrivateKey, kept []*record.Record) error {
+	signed, err := trust.Epoch{
+		Number: e.number, Key: state.PublicKey(e.rootKey), OverlapUntil: e.overlapUntil(),
+		NextRecovery: trust.RecoveryHash(next.Public().(ed25519.PublicKey)), Recovery: state.PublicKey(recovery),
+	}.Sign(s.self.Mesh, recovery, e.rootKey)
+	if err != nil {
+		return err
+	}
+	key := state.NewSigningKey()
+	d, err := ca.Successor(kept[0].Chain.Delegation).Delegation(state.PublicKey(key), e.number, e.now).Sign(s.self.Mesh, e.rootKey)
+	if err != nil {
+		return err
+	}
+	i := ca.New(s.issuerConfig(), key, d, kept)
+	epochs := state.File{Name: state.FileEpochs, Data: state.EncodeList(append(s.self.Root.Epochs(), signed))}
+	if err := i.Save(s.self, epochs, state.KeyFile(state.FileAuthority, e.rootKey.Seed())); err != nil {
+		return err
+	}
+	s.activate(i)
+	return s.registry.MergeRevocations([][]byte{signed})
+}
+
+func (s *Service) revokeAsRoot(e epoch, kind trust.RevocationKind, target []byte) error {
+	// Over the quota the lowest numbers stay, so those are for the revocations of epochs.
+	v := trust.Revocation{Kind: kind, Target: target, KeepUntil: e.overlapUntil().Add(2 * trust.Tolerance), Number: 2}
+	if kind == trust.RevokeEpoch {
+		v.Number = 1
+	}
+	raw, err := v.Sign(s.self.Mesh, e.rootKey)
+	if err != nil {
+		return err
+	}
+	return s.registry.MergeRevocations([][]byte{raw})
+}
+
+// awaitMembers notifies the other members until all that are up have renewed, and once more so that they have each
+// other's new records. It returns the names of those that have not renewed.
+func (s *Service) awaitMembers(ctx context.Context, e epoch, members []*record.Record, issuers map[trust.GatewayID]bool) []string {
+	notify := func(ctx context.Context, records []*record.Record) {
+		var g errgroup.Group
+		g.SetLimit(32)
+		for _, r := range records {
+			if s.peers.Alive(r.ID) {
+				g.Go(func() error {
+					if err := s.listener.Deliver(ctx, r.ID); err != nil || !issuers[r.ID] {
+						return err
+					}
+					return s.appoint(ctx, r.ID)
+				})
+			}
+		}
+		_ = g.Wait() // the members' records show the result
+	}
+	waiting, cancel := context.WithTimeout(ctx, recoveryWait)
+	defer cancel()
+	behind := slices.Clone(members)
+	for waiting.Err() == nil && slices.ContainsFunc(behind, func(r *record.Record) bool { return s.peers.Alive(r.ID) }) {
+		notify(waiting, behind)
+		loop.Sleep(waiting, roundPause)
+		behind = slices.DeleteFunc(behind, func(r *record.Record) bool {
+			now, ok := s.registry.Get(r.ID)
+			return ok && now.Chain.Delegation.Epoch == e.number && (now.Issues || !issuers[r.ID])
+		})
+	}
+	ctx, cancel = context.WithTimeout(ctx, peerapi.Timeout)
+	defer cancel()
+	notify(ctx, members)
+	loop.Sleep(ctx, roundPause)
+	return peers.Names(behind)
+}

@@ -1,0 +1,209 @@
+package membership
+
+import (
+	"context"
+	"crypto/ed25519"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+)
+
+// renewPause is the minimum time between two renewals for age. A gateway whose clock is ahead finds every
+// certificate old.
+const renewPause = 12 * time.Hour
+
+// renewBurst is how many certificates a member gets at once: one for each prefix that can be granted. Each costs
+// a signature and a disk write.
+const renewBurst = 64
+
+// renewIfDue replaces this gateway's certificate at half of its lifetime, or when it can no longer be used.
+func (s *Service) renewIfDue(ctx context.Context) {
+	s.renewMu.Lock()
+	defer s.renewMu.Unlock()
+	c := s.self.Certificate()
+	urgent := s.listener.SequenceExhausted() || s.outdated()
+	now := s.self.Now()
+	if s.self.SelfIssued() && ca.NotYetValid(c, now) {
+		urgent = true // it was signed here while the clock was ahead
+	}
+	lifetime := c.NotAfter.Sub(c.NotBefore)
+	old := !now.Before(c.NotBefore.Add(lifetime / 2))
+	if !urgent && (!old || time.Since(s.lastRenewal) < min(renewPause, lifetime/4)) {
+		s.report.Warn("renew", "") // it may have been renewed for another reason
+		return
+	}
+	if err := s.renew(ctx); err != nil {
+		if now.After(c.NotAfter) { // then those of all issuers may seem expired too, and none is asked
+			err = fmt.Errorf("%w; it has expired by the clock here, which says %s", err, now.UTC().Format(time.DateTime))
+		}
+		s.report.Warn("renew", fmt.Sprintf("certificate ends %s and could not be renewed yet: %v", c.NotAfter.Format(time.DateTime), err))
+		return
+	}
+	s.lastRenewal = time.Now()
+	s.report.Warn("renew", "")
+}
+
+// outdated reports whether this gateway's certificate is from a replaced root CA. An issuer's certificate must also
+// be signed by its own issuing key: that is how peers recognise it as an issuer.
+func (s *Service) outdated() bool {
+	d, i := s.self.Chain().Delegation, s.Issuer()
+	return d.Epoch < s.self.Root.Epoch() || i != nil && d.Key != i.Delegation().Key
+}
+
+// RenewIfNotYetValid replaces a certificate that this gateway signed for itself while its clock was ahead, which
+// peers would reject. Call it before the first record is published; it does not call the listener.
+func (s *Service) RenewIfNotYetValid() error {
+	now, i := s.self.Now(), s.Issuer()
+	if !s.self.SelfIssued() || i == nil || !ca.NotYetValid(s.self.Certificate(), now) {
+		return nil
+	}
+	chain, err := i.Renew(s.self.Chain(), now)
+	if err != nil {
+		return fmt.Errorf("own certificate: %w", err)
+	}
+	return s.self.Adopt(chain.Delegation.Raw(), chain.Certificate.Raw())
+}
+
+// renew gets the next certificate from this gateway's issuing key, or else from any issuer.
+func (s *Service) renew(ctx context.Context) error {
+	if i := s.Issuer(); i != nil {
+		chain, err := i.Renew(s.self.Chain(), s.self.Now())
+		if err != nil {
+			return err
+		}
+		return s.adopt(s.self.ID, chain)
+	}
+	return s.tryIssuers(func(id trust.GatewayID) error { return s.renewAt(ctx, id) })
+}
+
+func (s *Service) renewAt(ctx context.Context, issuer trust.GatewayID) error {
+	chain, err := s.fetchChain(ctx, issuer, peerapi.Request{Op: peerapi.OpRenew})
+	if err != nil {
+		return err
+	}
+	return s.adopt(issuer, chain)
+}
+
+// fetchChain requests a certificate chain and does not verify it.
+func (s *Service) fetchChain(ctx context.Context, issuer trust.GatewayID, req peerapi.Request) (trust.Chain, error) {
+	ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
+	defer cancel()
+	resp, err := s.api.Ask(ctx, issuer, req)
+	delegation, badDelegation := base64.StdEncoding.DecodeString(resp.Delegation)
+	certificate, badCertificate := base64.StdEncoding.DecodeString(resp.Certificate)
+	if err := errors.Join(err, badDelegation, badCertificate); err != nil {
+		return trust.Chain{}, err
+	}
+	return trust.DecodeChain(delegation, certificate)
+}
+
+// adopt verifies a renewed certificate and makes it the current one.
+func (s *Service) adopt(from trust.GatewayID, chain trust.Chain) error {
+	before := s.self.Granted()
+	if err := s.self.Adopt(chain.Delegation.Raw(), chain.Certificate.Raw()); err != nil {
+		return err
+	}
+	c := s.self.Certificate()
+	s.report.Log.Info("certificate renewed", "generation", c.Generation)
+	s.report.Audit(telemetry.Certified, c.Gateway, c.Site, "renewed by %s until %s", s.registry.NameOf(from), c.NotAfter.UTC().Format(time.RFC3339))
+	return s.listener.CertificateChanged(before)
+}
+
+// tryIssuers calls ask for the other issuers until it succeeds, first for those that answer probes.
+func (s *Service) tryIssuers(ask func(trust.GatewayID) error) error {
+	var ids []trust.GatewayID
+	for _, r := range s.registry.Issuers() {
+		if r.ID != s.self.ID && s.peers.Alive(r.ID) {
+			ids = slices.Insert(ids, 0, r.ID)
+		} else if r.ID != s.self.ID {
+			ids = append(ids, r.ID)
+		}
+	}
+	if id, ok := s.enrolledBy(); ok && !slices.Contains(ids, id) && s.isOwnIssuer(id) {
+		ids = append(ids, id)
+	}
+	failed := errors.New("no other issuer is known")
+	for n, id := range ids {
+		err := ask(id)
+		if err != nil && !s.peers.Alive(id) {
+			err = fmt.Errorf("it does not answer: %w", err)
+		}
+		switch {
+		case err == nil:
+			return nil
+		case n == 0:
+			failed = fmt.Errorf("issuer %s: %w", s.registry.NameOf(id), err)
+		default:
+			failed = fmt.Errorf("%w; issuer %s: %w", failed, s.registry.NameOf(id), err)
+		}
+	}
+	return failed
+}
+
+// isOwnIssuer reports whether a gateway can renew this gateway's certificate. The founder may run a version whose
+// record does not say so.
+func (s *Service) isOwnIssuer(id trust.GatewayID) bool {
+	if r, ok := s.registry.Get(id); ok && s.registry.IsOwnIssuer(r) {
+		return true
+	}
+	first, ok := s.enrolledBy()
+	return ok && id == first && s.self.Root.Epoch() == 0
+}
+
+// enrolledBy returns the issuer that redeemed this gateway's ticket, if the store names it.
+func (s *Service) enrolledBy() (trust.GatewayID, bool) {
+	b, err := s.self.Store.Load(state.FileRedeemer)
+	if err != nil || len(b) != ed25519.PublicKeySize {
+		return trust.GatewayID{}, false
+	}
+	return trust.IDOf(s.self.Mesh, trust.IdentityKey(b)), true
+}
+
+// HandleRenew answers peerapi.OpRenew and peerapi.OpRotate with the member's next certificate.
+func (s *Service) HandleRenew(_ context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+	i := s.Issuer()
+	if i == nil {
+		return ca.ErrNotIssuer
+	}
+	r, ok := s.registry.Get(from)
+	if !ok || !s.registry.SameOrganisation(r) || s.registry.Revoked(r.Chain) {
+		return peers.ErrUnknownGateway
+	}
+	name := r.Chain.Certificate.Gateway
+	limit, _ := s.renewals.LoadOrStore(name, rate.NewLimiter(rate.Every(time.Minute), renewBurst))
+	if !limit.(*rate.Limiter).Allow() {
+		s.report.Count("api.limited")
+		return errors.New("too many renewals; there is one more each minute")
+	}
+	identity, kind := r.Chain.Certificate.Identity, telemetry.Certified
+	if n := len(identity); req.Op == peerapi.OpRotate {
+		if len(req.Object) < n || !ed25519.Verify(req.Object[:n], trust.RotationProof(s.self.Mesh, identity), req.Object[n:]) {
+			s.report.Count("api.refused")
+			s.report.Refuse(name, "it asked for a key that it does not have")
+			return trust.ErrSignature
+		}
+		identity, kind = trust.IdentityKey(req.Object), telemetry.Rotated
+		defer s.ledgerChanged()
+	}
+	chain, err := i.RenewAs(r.Chain, identity, s.self.Now())
+	if err != nil {
+		s.report.Refuse(name, "no renewal: %v", err)
+		return err
+	}
+	c := chain.Certificate
+	s.report.Audit(kind, c.Gateway, c.Site, "renewed here until %s", c.NotAfter.UTC().Format(time.RFC3339))
+	resp.Delegation = base64.StdEncoding.EncodeToString(chain.Delegation.Raw())
+	resp.Certificate = base64.StdEncoding.EncodeToString(c.Raw())
+	return nil
+}

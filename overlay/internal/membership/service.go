@@ -1,0 +1,171 @@
+// Package membership is the certificate lifecycle of a running gateway: renewal, changes of grants, revocation, key
+// rotation, new issuers, ledger replication between issuers, and recovery of the root CA. Package ca signs; this
+// package decides when, and talks to the other gateways through the peer API.
+package membership
+
+import (
+	"context"
+	"crypto/ed25519"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+)
+
+// Listener is what a Service needs from the components above it. overlay/events.go implements it.
+type Listener interface {
+	// CertificateChanged reports a new certificate of this gateway, and what the previous one granted.
+	CertificateChanged(before []netip.Prefix) error
+	// SequenceExhausted reports whether the current certificate has no record sequence numbers left.
+	SequenceExhausted() bool
+	// Endpoints returns the endpoints at which a new gateway can reach this one.
+	Endpoints() []netip.AddrPort
+	// AwaitPortMapping returns when the first port mapping attempt is over, or the mesh has ended.
+	AwaitPortMapping()
+	// Deliver returns when a peer has this gateway's current record.
+	Deliver(ctx context.Context, peer trust.GatewayID) error
+}
+
+// Config is what a Service works with.
+type Config struct {
+	Self     *state.Identity
+	Report   *telemetry.Reporter
+	Registry *peers.Registry
+	Peers    *peers.Table
+	API      *peerapi.API
+	Listener Listener
+	Lifetime time.Duration   // of the certificates that this gateway signs; zero means ca.CertificateLifetime
+	Stopped  <-chan struct{} // closed when the mesh has ended
+}
+
+// Service runs on every gateway, issuer or not. Safe for concurrent use.
+type Service struct {
+	self     *state.Identity
+	report   *telemetry.Reporter
+	registry *peers.Registry
+	peers    *peers.Table
+	api      *peerapi.API
+	listener Listener
+	lifetime time.Duration
+	stopped  <-chan struct{}
+
+	issuer   atomic.Pointer[ca.Issuer] // nil without an issuing key
+	renewals sync.Map                  // a *rate.Limiter by gateway name, so that key rotation does not reset it
+
+	stale        loop.Trigger // issuers, their ledgers or revocations may have changed
+	unreplicated atomic.Bool  // the other issuers should pull this ledger
+	merged       sync.Map     // the hash of the last snapshot of each other issuer, by gateway ID
+
+	rotated    loop.Trigger
+	nextRecord atomic.Pointer[[]byte] // signed with the keys of the next run; nil until Rotate
+
+	renewMu     sync.Mutex // held by renewIfDue; guards lastRenewal
+	lastRenewal time.Time
+
+	leaveMu sync.Mutex // guards leaving
+	leaving [][]byte   // revocations that are stored, and enforced once their gateways have the response
+
+	keyMu     sync.Mutex         // allows one change of keys at a time; guards candidate
+	candidate ed25519.PrivateKey // the issuing key that HandleCandidate offered; nil before
+}
+
+// Open loads the gateway's issuer, if it has one. It starts nothing and does not call the listener.
+func Open(cfg Config) (*Service, error) {
+	s := &Service{
+		self: cfg.Self, report: cfg.Report, registry: cfg.Registry, peers: cfg.Peers, api: cfg.API, listener: cfg.Listener,
+		lifetime: cfg.Lifetime, stopped: cfg.Stopped, stale: loop.NewTrigger(), rotated: loop.NewTrigger(),
+	}
+	i, err := ca.Load(s.issuerConfig())
+	if err != nil {
+		return nil, err
+	}
+	if i != nil {
+		s.activate(i)
+	}
+	return s, nil
+}
+
+func (s *Service) issuerConfig() ca.Config {
+	return ca.Config{Store: s.self.Store, Root: s.self.Root, Registry: s.registry, Listener: s, Lifetime: s.lifetime}
+}
+
+// activate makes this gateway an issuer.
+func (s *Service) activate(i *ca.Issuer) {
+	s.self.Root.Issue(i.Delegation())
+	s.merged.Clear()
+	s.self.SetIssuingKey(i.Key())
+	s.issuer.Store(i)
+}
+
+// Issuer returns nil without an issuing key, or if the root CA that delegated to it was replaced.
+func (s *Service) Issuer() *ca.Issuer {
+	if i := s.issuer.Load(); i != nil && i.Delegation().Epoch == s.self.Root.Epoch() {
+		return i
+	}
+	return nil
+}
+
+// SyncedIssuer is Issuer after pulling the ledgers of the other issuers, for up to peerapi.Timeout. It returns
+// ca.ErrNotIssuer in place of nil.
+func (s *Service) SyncedIssuer() (*ca.Issuer, error) {
+	i := s.Issuer()
+	if i == nil {
+		return nil, ca.ErrNotIssuer
+	}
+	if loop.Closed(s.stopped) == nil {
+		s.pullLedgers(context.Background())
+	}
+	return i, nil
+}
+
+// checkCurrent returns an error if an earlier result of SyncedIssuer may no longer change anything.
+func (s *Service) checkCurrent(i *ca.Issuer) error {
+	if s.Issuer() != i {
+		return ca.ErrNotIssuer
+	}
+	return loop.Closed(s.stopped)
+}
+
+// Upkeep renews this gateway's certificate if that is due, and tells members to fetch pending ones. Call it every
+// loop.Upkeep.
+func (s *Service) Upkeep(ctx context.Context) {
+	s.renewIfDue(ctx)
+	s.remind(ctx)
+}
+
+// Trigger tells Run that an issuer's record or the revocations have changed.
+func (s *Service) Trigger() { s.stale.Fire() }
+
+// roundPause lets a burst of changes share one round of Run.
+const roundPause = 200 * time.Millisecond
+
+// Run replicates the ledger, enforces the revocations of gateways that have left, and replaces this gateway's
+// certificate after a change of CA keys, until ctx ends.
+func (s *Service) Run(ctx context.Context) error {
+	for backoff := time.Second; ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-s.stale:
+			backoff = time.Second
+		case <-time.After(backoff):
+			backoff = min(2*backoff, loop.Upkeep)
+		}
+		s.enforceLeaves(ctx)
+		if s.outdated() {
+			s.renewIfDue(ctx)
+		} else {
+			backoff = loop.Upkeep
+		}
+		s.pullLedgers(ctx)
+		loop.Sleep(ctx, roundPause)
+	}
+}
