@@ -1,0 +1,175 @@
+// Package introduce makes gateways known to each other. An introduction is a QUIC handshake in which both sides
+// present their record, boot ID and revocations (docs/protocol.md, section 3). It runs over UDP, or over TLS where
+// UDP is blocked.
+package introduce
+
+import (
+	"context"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/discovery"
+	"github.com/planetmesh/planetmesh/overlay/internal/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
+)
+
+// Timeout bounds one introduction: three round trips of 500 ms with two lost packets.
+const Timeout = 8 * time.Second
+
+const (
+	// The backoff between introductions to unreachable gateways, each a QUIC flight of 1,200 bytes. It starts short,
+	// because the gateways of a mesh are often started together.
+	minPause = time.Second
+	maxPause = time.Minute
+	// maxConcurrent bounds the handshakes of one round that run at the same time.
+	maxConcurrent = 32
+	// maxStored is how many unreachable peers get an introduction in one round. Probes tell the others that this
+	// gateway has started, and gossip tells those that do not know it. Introductions to all 199 peers cost a mesh 18 MB
+	// (docs/decisions/0004-path-probes.md).
+	maxStored = 4
+)
+
+// Streams is the part of stream.Transport that dials an introduction.
+type Streams interface {
+	Introduce(ctx context.Context, to via.Way) (trust.GatewayID, error)
+}
+
+// Prober is the part of path.Prover that an Introducer reads.
+type Prober interface {
+	Path(trust.GatewayID) (path.Path, bool)
+	Interval(trust.GatewayID) time.Duration
+	CutOff() bool // no relay answers over UDP
+}
+
+// Port is the part of link.Port that this package uses.
+type Port interface {
+	Asked(trust.GatewayID) time.Time // when a peer last sent a probe
+	HasLines() bool
+	ServeLines(context.Context, net.Listener) error
+}
+
+// Listener receives the results of introductions. overlay/events.go implements it.
+type Listener interface {
+	// IntroductionAnswered reports that a seed or an unreachable peer answered. The round waits for it to return.
+	IntroductionAnswered(context.Context, trust.GatewayID)
+	// PeerStarted reports a gateway with a new boot ID, which the other peers may not know yet.
+	PeerStarted()
+}
+
+// Config has the dependencies and settings of an Introducer.
+type Config struct {
+	Self      *state.Identity
+	Report    *telemetry.Reporter
+	Registry  *peers.Registry
+	Peers     *peers.Table
+	Port      Port
+	Prober    Prober
+	Streams   Streams
+	Discovery *discovery.Service
+	Publisher interface {
+		Own() *record.Record
+		Relays() bool
+		Trigger()
+	}
+	Listener Listener
+
+	Boot    trust.BootID
+	TLSPort uint16 // the TCP port on which a relay accepts peers; 0: none
+}
+
+// Introducer dials introductions and verifies those of other gateways. Its Run methods are independent loops.
+type Introducer struct {
+	cfg       Config
+	oneWay    map[trust.GatewayID]*backoff // used by RunOneWay only
+	listening atomic.Bool                  // on cfg.TLSPort
+}
+
+// New returns an Introducer.
+func New(cfg Config) *Introducer {
+	return &Introducer{cfg: cfg, oneWay: make(map[trust.GatewayID]*backoff)}
+}
+
+// Run introduces this gateway to all seeds and some stored peers at once, and then with backoff to those that do not
+// answer. A new address of a seed resets the backoff.
+func (i *Introducer) Run(ctx context.Context) error {
+	var rounds errgroup.Group
+	rounds.SetLimit(2)                   // new seeds do not wait for silent ones
+	defer func() { _ = rounds.Wait() }() // no round returns an error
+	for wait := minPause; ; wait = min(2*wait, maxPause) {
+		over := make(chan struct{})
+		rounds.Go(func() error { // ends with ctx
+			defer close(over)
+			each(ctx, i.unreachable(), i.introduce)
+			return nil
+		})
+		select {
+		case <-over:
+		case <-i.cfg.Discovery.SeedsChanged():
+			wait = minPause / 2
+			continue
+		}
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-i.cfg.Discovery.SeedsChanged():
+			wait = minPause / 2
+		case <-time.After(wait/2 + rand.N(wait)):
+		}
+	}
+}
+
+// each calls dial for all paths concurrently and waits for the last.
+func each(ctx context.Context, paths []via.Way, dial func(context.Context, via.Way)) {
+	var g errgroup.Group
+	g.SetLimit(maxConcurrent)
+	for _, to := range paths {
+		g.Go(func() error {
+			if ctx.Err() == nil {
+				dial(ctx, to)
+			}
+			return nil
+		})
+	}
+	_ = g.Wait() // no function returns an error
+}
+
+func (i *Introducer) introduce(ctx context.Context, to via.Way) {
+	if id, ok := i.dial(ctx, to); ok {
+		i.cfg.Report.Log.Debug("introduced", "peer", id.Short(), "endpoint", to)
+		i.cfg.Listener.IntroductionAnswered(ctx, id)
+	}
+}
+
+// dial performs one introduction. If it succeeds, both sides have each other's record.
+func (i *Introducer) dial(ctx context.Context, to via.Way) (trust.GatewayID, bool) {
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	id, err := i.cfg.Streams.Introduce(ctx, to)
+	if err != nil {
+		i.cfg.Report.Count("introduction.failed")
+		i.cfg.Report.Log.Debug("introduction not answered", "endpoint", to, "err", err)
+	}
+	return id, err == nil
+}
+
+// unreachable returns the paths to the seeds and to some stored endpoints at which no peer answers probes.
+func (i *Introducer) unreachable() []via.Way {
+	live, down := i.cfg.Peers.EndpointsByLiveness()
+	out := peers.Sample(down, maxStored)
+	for _, addr := range i.cfg.Discovery.RemoteSeeds() {
+		if !live[addr] && !slices.Contains(out, addr) {
+			out = append(out, addr)
+		}
+	}
+	return i.cfg.Discovery.DirectPaths(out)
+}
