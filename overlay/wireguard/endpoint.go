@@ -227,7 +227,7 @@ func (e *Endpoint) look(ctx context.Context, now time.Time) {
 	}
 	e.mu.Unlock()
 	for _, p := range ask {
-		if err := e.dev.Ask(trust.ExchangeKey(p.PublicKey)); err != nil {
+		if err := e.dev.Initiate(trust.ExchangeKey(p.PublicKey)); err != nil {
 			e.log.Debug("no handshake sent to silent peer", "peer", p.Name, "err", err)
 		}
 	}
@@ -252,7 +252,7 @@ func (e *Endpoint) call(ctx context.Context, p *peer) {
 		key := trust.ExchangeKey(p.PublicKey)
 		err = e.dev.Set(fmt.Sprintf("public_key=%x\nupdate_only=true\nendpoint=%v\n", key[:], addr))
 		if err == nil {
-			err = e.dev.Ask(key)
+			err = e.dev.Initiate(key)
 		}
 	}
 	e.mu.Lock()

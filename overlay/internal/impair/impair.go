@@ -45,11 +45,11 @@ const batch = 64
 
 // Line is the shaper of a gateway. Safe for concurrent use, but for Set and Close.
 type Line struct {
-	siding   wgdev.Siding
-	diverted []netip.Prefix
-	alarm    alarm
-	began    time.Time
-	running  sync.WaitGroup
+	interceptor wgdev.Interceptor
+	diverted    []netip.Prefix
+	alarm       alarm
+	began       time.Time
+	running     sync.WaitGroup
 
 	mu      sync.Mutex // guards all below
 	plan    Plan
@@ -67,7 +67,7 @@ func Open(device wgdev.Device, virtual bool) (_ *Line, err error) {
 	} else if l.alarm, err = newAlarm(); err != nil {
 		return nil, err
 	}
-	if l.siding, err = wgdev.OpenSiding(device, l.take); err != nil {
+	if l.interceptor, err = wgdev.Intercept(device, l.take); err != nil {
 		return nil, errors.Join(err, l.alarm.Close())
 	}
 	l.running.Go(func() { // ends with the alarm
@@ -85,7 +85,7 @@ func (l *Line) Close() error {
 	err = errors.Join(err, l.alarm.Close())
 	l.running.Wait()
 	l.send(func() time.Duration { return math.MaxInt64 })
-	return errors.Join(err, l.siding.Close())
+	return errors.Join(err, l.interceptor.Close())
 }
 
 // Set replaces the plan, unless there is an error. Ways that stay keep their queues and counts.
@@ -95,7 +95,7 @@ func (l *Line) Set(p Plan) error {
 		return !impaired
 	})
 	if !slices.Equal(wanted, l.diverted) {
-		if err := l.siding.Divert(wanted); err != nil {
+		if err := l.interceptor.Divert(wanted); err != nil {
 			return err
 		}
 	}
@@ -191,7 +191,7 @@ func (l *Line) send(now func() time.Duration) {
 			}
 		}
 		if len(packets) > 0 {
-			l.siding.Send(packets)
+			l.interceptor.Send(packets)
 		}
 	}
 }

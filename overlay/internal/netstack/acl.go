@@ -12,16 +12,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/policy"
 )
 
-// A flow of UDP is remembered for one or two of these times after its last packet, as long as a
-// NAT must (RFC 4787, REQ-5), unless so many others come.
+// A UDP flow is tracked for one to two flowTime after its last packet, the minimum for a NAT (RFC
+// 4787, REQ-5), unless maxFlows newer ones evict it.
 const (
 	flowTime = 2 * time.Minute
 	maxFlows = 16 << 10
 )
 
-// gate enforces a policy before a Stack. TCP needs no memory: without a SYN nothing begins.
-type gate struct {
-	filter atomic.Pointer[policy.Filter] // nil: open
+// acl enforces the mesh's ACL in front of a Stack. TCP needs no state: only a SYN opens a connection.
+type acl struct {
+	filter atomic.Pointer[policy.Filter] // nil: allow all
 
 	mu         sync.Mutex // guards the rest
 	young, old map[flow]struct{}
@@ -30,17 +30,17 @@ type gate struct {
 
 type flow struct{ far, near netip.AddrPort }
 
-// SetFilter says who may begin to talk to the stack.
+// SetFilter sets the ACL for inbound connections.
 func (s *Stack) SetFilter(f policy.Filter) {
 	if f.Denies() {
-		s.gate.filter.Store(&f)
+		s.acl.filter.Store(&f)
 	} else {
-		s.gate.filter.Store(nil)
+		s.acl.filter.Store(nil)
 	}
 }
 
-// dissect returns what a packet is, and its transport header. Later fragments have none, and
-// come to nothing without the first.
+// dissect returns the flow of a packet and its transport header. Non-first fragments have none, and
+// are useless without the first.
 func dissect(b []byte) (c policy.Flow, transport []byte, later bool) {
 	if ip := header.IPv4(b); ip.IsValid(len(b)) {
 		c = policy.Flow{From: netip.AddrFrom4(ip.SourceAddress().As4()), To: netip.AddrFrom4(ip.DestinationAddress().As4()), Protocol: policy.Protocol(ip.Protocol())}
@@ -62,8 +62,8 @@ func ends(c policy.Flow, transport []byte) (from, to netip.AddrPort) {
 	return netip.AddrPortFrom(c.From, binary.BigEndian.Uint16(transport)), netip.AddrPortFrom(c.To, binary.BigEndian.Uint16(transport[2:]))
 }
 
-// sent lets the answers to a packet in.
-func (g *gate) sent(b []byte) {
+// sent tracks an outgoing UDP flow, so that its replies are admitted.
+func (g *acl) sent(b []byte) {
 	if g.filter.Load() == nil {
 		return
 	}
@@ -73,8 +73,8 @@ func (g *gate) sent(b []byte) {
 	}
 }
 
-// flows reports whether a flow is known or may begin, and keeps it then.
-func (g *gate) flows(f flow, may func() bool) bool {
+// flows reports whether a flow is tracked or may start, and then tracks it.
+func (g *acl) flows(f flow, may func() bool) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if age := time.Since(g.turned); age > flowTime || len(g.young) >= maxFlows {
@@ -92,8 +92,8 @@ func (g *gate) flows(f flow, may func() bool) bool {
 	return true
 }
 
-// admits judges a packet from a peer. What it cannot see through stays out.
-func (g *gate) admits(b []byte) bool {
+// admits applies the ACL to a packet from a peer. It drops what it cannot parse.
+func (g *acl) admits(b []byte) bool {
 	f := g.filter.Load()
 	if f == nil {
 		return true

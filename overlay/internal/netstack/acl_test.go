@@ -11,8 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/policy"
 )
 
-func shutGate() *gate {
-	g := new(gate)
+func newClosedACL() *acl {
+	g := new(acl)
 	g.filter.Store(&policy.Filter{Rules: []policy.Rule{{Allow: true, Protocol: policy.TCP, Low: 80, High: 80}, {}}})
 	return g
 }
@@ -23,7 +23,7 @@ func over6(next byte, payload ...byte) []byte {
 	return slices.Concat(binary.BigEndian.AppendUint16([]byte{0x60, 0, 0, 0}, uint16(len(payload))), []byte{next, 64}, addr, addr, payload)
 }
 
-func TestGateIsNotTalkedAround(t *testing.T) {
+func TestACLCannotBeBypassed(t *testing.T) {
 	tcp := func(port, flags byte) []byte { return []byte{0, 9, 0, port, 12: 0x50, flags, 19: 0} }
 	const syn, fin, ack = 2, 1, 16
 	behind := func(header byte, b []byte) []byte { return over6(header, append([]byte{6, 7: 0}, b...)...) }
@@ -33,15 +33,15 @@ func TestGateIsNotTalkedAround(t *testing.T) {
 		"-tiny fragment": behind(44, tcp(22, syn)[:8]), "-options": behind(60, tcp(22, syn)),
 		"-ping": over6(58, 128, 0, 0, 0, 0, 0, 0, 0), "+too big": over6(58, 2, 0, 0, 0, 0, 0, 5, 0),
 	} {
-		if shutGate().admits(b) != (name[0] == '+') {
+		if newClosedACL().admits(b) != (name[0] == '+') {
 			t.Error(name)
 		}
 	}
 }
 
-func TestGateLetsAnswersInForAWhile(t *testing.T) {
+func TestACLAdmitsRepliesForAWhile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		g, answer := shutGate(), over6(17, 0, 53, 0, 9, 0, 8, 0, 0)
+		g, answer := newClosedACL(), over6(17, 0, 53, 0, 9, 0, 8, 0, 0)
 		before := g.admits(answer)
 		g.sent(over6(17, 0, 9, 0, 53, 0, 8, 0, 0))
 		time.Sleep(flowTime + time.Second) // virtual
@@ -53,11 +53,11 @@ func TestGateLetsAnswersInForAWhile(t *testing.T) {
 	})
 }
 
-func FuzzGate(f *testing.F) {
+func FuzzACL(f *testing.F) {
 	f.Add(over6(44, 17, 0, 0, 0, 0, 0, 0, 0, 0, 9, 0, 9, 0, 8, 0, 0))
 	f.Add([]byte{0x45, 3: 28, 9: 17, 27: 0})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if c, _, later := dissect(b); shutGate().admits(b) && c.Protocol == policy.UDP && !later {
+		if c, _, later := dissect(b); newClosedACL().admits(b) && c.Protocol == policy.UDP && !later {
 			t.Error("a datagram came in unasked")
 		}
 	})

@@ -64,7 +64,7 @@ func (s *Stack) dial(ctx context.Context, network string, to netip.AddrPort) (ne
 			return nil, ErrClosed
 		case <-writable:
 		}
-		if err = cause(ep.LastError()); err != nil {
+		if err = errno(ep.LastError()); err != nil {
 			ep.Close()
 		}
 	}
@@ -139,7 +139,7 @@ func (s *Stack) endpoint(network string, addr netip.Addr, queue *waiter.Queue, p
 	}
 	ep, err := s.stack.NewEndpoint(transport, number, queue)
 	if err != nil {
-		return nil, cause(err)
+		return nil, errno(err)
 	}
 	ep.SocketOptions().SetV6Only(strings.HasSuffix(network, "6"))
 	err = prepare(ep)
@@ -148,7 +148,7 @@ func (s *Stack) endpoint(network string, addr netip.Addr, queue *waiter.Queue, p
 	}
 	if err != nil {
 		ep.Close()
-		return nil, cause(err)
+		return nil, errno(err)
 	}
 	return ep, nil
 }
@@ -162,12 +162,12 @@ type stackConn struct {
 
 func (c *stackConn) Read(b []byte) (int, error) {
 	n, err := c.TCPConn.Read(b)
-	return n, c.stack.fault(err, &c.closed)
+	return n, c.stack.netError(err, &c.closed)
 }
 
 func (c *stackConn) Write(b []byte) (int, error) {
 	n, err := c.TCPConn.Write(b)
-	return n, c.stack.fault(err, &c.closed)
+	return n, c.stack.netError(err, &c.closed)
 }
 
 func (c *stackConn) Close() error {
@@ -187,7 +187,7 @@ type stackListener struct {
 func (l *stackListener) Accept() (net.Conn, error) {
 	conn, err := l.TCPListener.Accept()
 	if err != nil {
-		return nil, l.stack.fault(err, &l.closed)
+		return nil, l.stack.netError(err, &l.closed)
 	}
 	c, ok := conn.(*gonet.TCPConn)
 	if !ok {
@@ -218,12 +218,12 @@ func (c *stackPacketConn) Read(b []byte) (int, error) {
 
 func (c *stackPacketConn) ReadFrom(b []byte) (int, net.Addr, error) {
 	n, from, err := c.UDPConn.ReadFrom(b)
-	return n, from, c.stack.fault(err, &c.closed)
+	return n, from, c.stack.netError(err, &c.closed)
 }
 
 func (c *stackPacketConn) Write(b []byte) (int, error) {
 	n, err := c.UDPConn.Write(b)
-	return n, c.stack.fault(err, &c.closed)
+	return n, c.stack.netError(err, &c.closed)
 }
 
 // WriteTo takes any address that reads as an IP address and a port.
@@ -233,7 +233,7 @@ func (c *stackPacketConn) WriteTo(b []byte, to net.Addr) (int, error) {
 		return 0, &net.OpError{Op: "write", Net: "udp", Source: c.LocalAddr(), Addr: to, Err: err}
 	}
 	n, err := c.UDPConn.WriteTo(b, net.UDPAddrFromAddrPort(unmap(addr)))
-	return n, c.stack.fault(err, &c.closed)
+	return n, c.stack.netError(err, &c.closed)
 }
 
 func (c *stackPacketConn) Close() error {
@@ -243,8 +243,8 @@ func (c *stackPacketConn) Close() error {
 	return c.UDPConn.Close()
 }
 
-// fault turns an error of gVisor's adapter into one of package net.
-func (s *Stack) fault(err error, closed *atomic.Bool) error {
+// netError turns an error of gVisor's adapter into one of package net.
+func (s *Stack) netError(err error, closed *atomic.Bool) error {
 	if err == nil {
 		return nil
 	}
@@ -265,8 +265,8 @@ func (s *Stack) fault(err error, closed *atomic.Bool) error {
 	return &net.OpError{Op: op.Op, Net: op.Net, Source: op.Source, Addr: op.Addr, Err: err}
 }
 
-// cause is the error of the operating system that an error of gVisor means.
-func cause(err tcpip.Error) error {
+// errno returns the system error that corresponds to an error of gVisor.
+func errno(err tcpip.Error) error {
 	switch err.(type) {
 	case nil:
 		return nil
@@ -290,7 +290,7 @@ func cause(err tcpip.Error) error {
 	return errors.New(strings.ToLower(err.String()))
 }
 
-// resolve reads an address. An empty host is not a valid address but a port.
+// resolve parses an address. An empty host gives the zero Addr with the port.
 func resolve(network, address string) (netip.AddrPort, error) {
 	if !isTCP(network) && !isUDP(network) {
 		return netip.AddrPort{}, net.UnknownNetworkError(network)
@@ -320,7 +320,7 @@ func resolve(network, address string) (netip.AddrPort, error) {
 	return netip.AddrPortFrom(addr, uint16(port)), nil
 }
 
-// fullAddress is addr as gVisor wants it; every address is written as none.
+// fullAddress converts an address for gVisor, where the wildcard address is empty.
 func fullAddress(a netip.AddrPort) tcpip.FullAddress {
 	full := tcpip.FullAddress{Port: a.Port()} // with the interface named, gVisor does not check the address
 	if a.Addr().IsValid() && !a.Addr().IsUnspecified() {

@@ -35,21 +35,19 @@ const (
 	stackBatch = 128
 )
 
-// Stack is a network stack inside of this process, with TCP and UDP over
-// IPv4 and IPv6. It answers ICMP echo requests. It reaches only what the peers
-// of its device reach, and nothing on this host reaches it. Safe for concurrent
-// use; everything that it handed out is closed with the device.
+// Stack is a network stack inside of this process, with TCP and UDP over IPv4 and IPv6. It answers
+// ICMP echo requests. It reaches only what the peers of its device reach, and nothing on this host
+// reaches it. Safe for concurrent use; everything that it handed out is closed with the device.
 //
-// It stands on gVisor directly. The wrapper that comes with wireguard-go cannot
-// change its addresses, and panics when it is closed while it sends.
+// It uses gVisor directly. The wrapper that comes with wireguard-go cannot change its addresses, and
+// panics when it is closed while it sends.
 //
-// It does not work in a testing/synctest bubble: gVisor keeps goroutines
-// outside of it waiting.
+// It does not work in a testing/synctest bubble: gVisor keeps goroutines outside of it waiting.
 type Stack struct {
 	stack *stack.Stack
 	link  *channel.Endpoint
 	mtu   int
-	gate  gate
+	acl   acl
 
 	queued wakeup // the stack has something to send
 	closed chan struct{}
@@ -82,8 +80,7 @@ func New(mtu int, addresses []netip.Addr) (*Stack, error) {
 		events: make(chan tun.Event),
 	}
 	s.link.AddNotify(s.queued)
-	// gVisor leaves selective acknowledgements off; losses over long distances
-	// need them.
+	// gVisor leaves SACK off; loss recovery at high latency needs it.
 	sack := tcpip.TCPSACKEnabled(true)
 	if err := s.stack.SetTransportProtocolOption(tcp.ProtocolNumber, &sack); err != nil {
 		return nil, errors.Join(stackError("enable sack", err), s.close())
@@ -101,8 +98,8 @@ func New(mtu int, addresses []netip.Addr) (*Stack, error) {
 // TUN returns the link of the stack, for one WireGuard device.
 func (s *Stack) TUN() tun.Device { return &stackDevice{s: s} }
 
-// SetNarrow says towards which prefixes packets have to be shorter than the MTU, and how long
-// they may be. Connections that are there already keep their size.
+// SetNarrow sets the MTU of the routes whose path MTU is below that of the stack. Existing connections
+// keep their segment size.
 func (s *Stack) SetNarrow(mtus map[netip.Prefix]int) {
 	var routes []tcpip.Route
 	for p, mtu := range mtus {
@@ -119,11 +116,10 @@ func (s *Stack) SetNarrow(mtus map[netip.Prefix]int) {
 		tcpip.Route{Destination: header.IPv6EmptySubnet, NIC: nic}))
 }
 
-// SetAddresses sets the addresses of the stack: the overlay address of the
-// gateway and its addresses within the prefixes that it announces. Of a family,
-// the first is the usual source of connections. Those that stay are not
-// disturbed; connections of those that go end. An address that cannot be one of
-// a host is refused, and then nothing changes.
+// SetAddresses sets the addresses of the stack: the overlay address of the gateway and its addresses
+// within the prefixes that it announces. The first of a family is the default source address.
+// Connections of removed addresses end; others are not disturbed. An address that is not valid for a
+// host is refused, and then nothing changes.
 func (s *Stack) SetAddresses(addresses []netip.Addr) error {
 	for _, a := range addresses {
 		if !a.IsValid() || a.Is4In6() || a.Zone() != "" || a.IsUnspecified() || a.IsMulticast() || a.IsLoopback() {
@@ -208,12 +204,12 @@ func protocol(a netip.Addr) tcpip.NetworkProtocolNumber {
 	return ipv6.ProtocolNumber
 }
 
-func stackError(act string, err tcpip.Error) error { return fmt.Errorf("%s: %w", act, cause(err)) }
+func stackError(act string, err tcpip.Error) error { return fmt.Errorf("%s: %w", act, errno(err)) }
 
 // stackDevice is the stack as wireguard-go sees it: a tun.Device.
 type stackDevice struct {
-	s      *Stack
-	probes probes
+	s          *Stack
+	zeroWindow zeroWindowFix
 }
 
 // Read hands over what the stack sends. One goroutine of wireguard-go calls it.
@@ -239,7 +235,7 @@ func (d *stackDevice) take(bufs [][]byte, sizes []int, offset int) (n int) {
 		}
 		if pkt.Size() <= len(bufs[n])-offset {
 			sizes[n] = copyPacket(bufs[n][offset:], pkt)
-			d.s.gate.sent(bufs[n][offset:][:sizes[n]])
+			d.s.acl.sent(bufs[n][offset:][:sizes[n]])
 			n++
 		}
 		pkt.DecRef()
@@ -263,10 +259,10 @@ func (d *stackDevice) Write(bufs [][]byte, offset int) (int, error) {
 	}
 	for _, b := range bufs {
 		b = b[offset:]
-		if len(b) == 0 || !d.s.gate.admits(b) {
+		if len(b) == 0 || !d.s.acl.admits(b) {
 			continue
 		}
-		if first := d.probes.acknowledgement(b); first != nil {
+		if first := d.zeroWindow.acknowledgement(b); first != nil {
 			d.inject(first)
 		}
 		d.inject(b)

@@ -10,17 +10,14 @@ import (
 // largest receive buffer (4 MiB): pkg/tcpip/transport/tcp, FindWndScale.
 const windowUnit = 1 << 7
 
-// probes finds segments that gVisor would refuse together with what they
-// acknowledge.
+// zeroWindowFix finds segments whose ACK gVisor would drop together with their data.
 //
-// gVisor rounds its window down, and so may take back up to a unit of what it
-// had offered. A last small segment that was on its way is then refused for ever
-// while the window is zero, and the acknowledgement in it is refused with it
-// (pkg/tcpip/transport/tcp, receiver.handleRcvdSegment; RFC 9293 section 3.10.7.4
-// wants it processed). A service that reads again only after it has written would
-// stand still: its writes wait for that very acknowledgement. Later versions of
-// gVisor do not take offers back; they need a newer Go.
-type probes struct {
+// gVisor rounds its window down, and so may shrink it by up to one unit. A last small segment in
+// flight is then rejected for as long as the window is zero, and its ACK with it
+// (pkg/tcpip/transport/tcp, receiver.handleRcvdSegment; RFC 9293 section 3.10.7.4 wants it processed).
+// A service that reads again only after it has written would deadlock: its writes wait for that ACK.
+// Later versions of gVisor do not shrink the window; they need a newer Go.
+type zeroWindowFix struct {
 	last atomic.Uint64 // ports and sequence number of the last small segment
 }
 
@@ -28,7 +25,7 @@ type probes struct {
 // segment that came twice in a row, and else nil. gVisor accepts that one
 // whatever the window is. Segments that come once are left alone, because a
 // second acknowledgement of the same data looks like a loss.
-func (p *probes) acknowledgement(packet []byte) []byte {
+func (p *zeroWindowFix) acknowledgement(packet []byte) []byte {
 	network, ok := tcpStart(packet)
 	if !ok {
 		return nil

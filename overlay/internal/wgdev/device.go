@@ -24,21 +24,18 @@ import (
 // Device is an open WireGuard device. All methods are safe for concurrent use;
 // see the package comment for who must not call them.
 type Device interface {
-	// Apply makes changes, in their order, all of them or none. Changes that
-	// are in effect already are no fault, so a list may be applied again. It
-	// returns ErrClosed, the error of ctx (which counts until the first change
-	// is made), or what is wrong with a change.
+	// Apply makes changes in order, all or none. It is idempotent. It returns ErrClosed, the error of
+	// ctx (checked before the first change), or the error of an invalid change.
 	Apply(ctx context.Context, changes engine.Changes) error
 	// Peers returns what is configured, ascending by ID.
 	Peers() []Peer
-	// Stats returns how each peer does. Empty when closed, and for None.
+	// Stats returns the counters of each peer. Empty when closed, and for None.
 	Stats() map[trust.ExchangeKey]PeerStats
-	// Restart throws away the session with a peer that has lost its own and
-	// begins a new one. It does not wait for that. It returns ErrClosed, or
-	// ErrNoPeer for a key that is not configured.
+	// Restart discards the session with a peer that has lost its own and starts a handshake, without
+	// waiting for it. It returns ErrClosed, or ErrNoPeer for a key that is not configured.
 	Restart(key trust.ExchangeKey) error
-	// Initiate begins a session with a peer unless there is one. It does not
-	// wait for that. Errors as with Restart.
+	// Initiate starts a handshake unless there is a session, without waiting for it. Errors as with
+	// Restart.
 	Initiate(key trust.ExchangeKey) error
 	// Netstack returns the network stack of an InProcess device, nil for others.
 	Netstack() *netstack.Stack
@@ -71,7 +68,7 @@ type PeerStats struct {
 	LastHandshake time.Time // zero if there was none
 }
 
-// with adds what was counted before.
+// with adds the counters from before the peer was recreated.
 func (s PeerStats) with(before PeerStats) PeerStats {
 	s.Rx += before.Rx
 	s.Tx += before.Tx
@@ -91,20 +88,19 @@ var (
 	ErrNoPeer = fmt.Errorf("no such peer: %w", os.ErrNotExist)
 )
 
-// Kind says what carries the packets of a device.
+// Kind says where a device reads and writes plaintext packets.
 type Kind string
 
 // The kinds of devices.
 const (
-	// TUN is a network interface of the host; needs Linux, CAP_NET_ADMIN and
-	// /dev/net/tun. It carries packets once the interface is up, which is left
-	// to whoever configures the host.
+	// TUN is a network interface of the host; needs Linux, CAP_NET_ADMIN and /dev/net/tun. It forwards
+	// once the interface is up, which is left to package hostnet.
 	TUN Kind = "tun"
-	// InProcess is a network stack inside of this process, on every platform.
+	// InProcess is a userspace network stack (package netstack), on every platform.
 	InProcess Kind = "netstack"
 	// Given is the tun.Device in Config.Device.
 	Given Kind = "given"
-	// None carries nothing.
+	// None forwards nothing.
 	None Kind = "none"
 )
 
@@ -130,7 +126,7 @@ type Config struct {
 	// MTU in bytes, 1280 to 65455; 0 means DefaultMTU. For Given, 0 means that
 	// of the device.
 	MTU int
-	// Addresses of the InProcess network stack; see Netstack.SetAddresses.
+	// Addresses of the InProcess network stack; see netstack.Stack.SetAddresses.
 	Addresses []netip.Addr
 	// Device for Given. The device that Open returns owns it and closes it,
 	// also when Open fails.
@@ -143,19 +139,18 @@ type Config struct {
 	// EndpointText returns what Bind.ParseEndpoint understands as the endpoint
 	// of a gateway. Required except for None.
 	EndpointText func(trust.GatewayID) string
-	// ControlSocket offers the state of the device to wg(8), readable only by
-	// the user of this process and root. The private key is part of what can
-	// be read, as with every WireGuard device. Where the socket cannot be
-	// made, a warning is logged and the device works without; so it does on
-	// platforms other than Linux.
+	// ControlSocket serves the state of the device to wg(8) on the UAPI socket, readable only by the
+	// user of this process and root. That includes the private key, as with every WireGuard device. If
+	// the socket cannot be created, as on platforms other than Linux, the device logs a warning and
+	// works without it.
 	ControlSocket bool
 	// Bubble must be set for a Given device that is opened in a
 	// testing/synctest bubble: otherwise a garbage collection during or after
 	// the bubble ends the process.
 	Bubble bool
-	// Library lets the device of wireguard-go carry the packets, not package wgfast.
+	// Library selects wireguard-go as the driver instead of package wgfast.
 	Library bool
-	// Logger gets what is worth telling; nil discards it.
+	// Logger receives log messages; nil discards them.
 	Logger *slog.Logger
 }
 
@@ -196,14 +191,12 @@ func (c Config) validate() error {
 	return errors.Join(errs...)
 }
 
-// Open makes a device without peers. It returns what is wrong with the
-// configuration, errors.ErrUnsupported for a TUN device on another platform
-// than Linux, os.ErrPermission without CAP_NET_ADMIN, os.ErrNotExist without
-// /dev/net/tun, os.ErrExist for an interface name that is in use, or an error
-// of Bind.Open.
+// Open makes a device without peers. It returns configuration errors, errors.ErrUnsupported for a TUN
+// device on another platform than Linux, os.ErrPermission without CAP_NET_ADMIN, os.ErrNotExist
+// without /dev/net/tun, os.ErrExist for an interface name that is in use, or an error of Bind.Open.
 func Open(c Config) (Device, error) {
 	if c.Library {
-		return open(c, newLibrary)
+		return open(c, newWireGuardGo)
 	}
 	return open(c, newFast)
 }

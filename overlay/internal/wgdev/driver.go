@@ -44,7 +44,7 @@ type fullDriver interface {
 	// write writes the state as wg(8) reads it.
 	write(w io.Writer) error
 	// divert and sender are the two ends of an Interceptor.
-	divert(*taker)
+	divert(*takeFunc)
 	sender() func([][]byte)
 }
 

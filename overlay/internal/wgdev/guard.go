@@ -8,9 +8,9 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 )
 
-// guard stands between wireguard-go and the tun.Device. When the interface
-// fails, wireguard-go would close itself under the feet of those who use it; the
-// guard says so instead and waits to be closed in order.
+// guard wraps the tun.Device of a driver. When the interface fails, wireguard-go would close itself
+// while it is still in use; the guard reports the failure instead and blocks until it is closed in
+// order.
 type guard struct {
 	tun.Device
 	failed   chan struct{} // closed when the interface has failed

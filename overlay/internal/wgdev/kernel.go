@@ -8,8 +8,8 @@ import (
 
 // KernelConfig is what OpenKernel needs beyond Config.
 type KernelConfig struct {
-	// Owner tells the gateways of a host apart, and is the same in every run of one:
-	// its interface is taken over after a crash, and nobody else's. Required.
+	// Owner distinguishes the gateways of a host and is the same in every run of one: after a crash a
+	// gateway adopts its own interface and no other. Required.
 	Owner string
 }
 
@@ -20,17 +20,16 @@ type KernelDevice interface {
 	ListenPort() uint16
 }
 
-// OpenKernel makes a device out of the kernel's WireGuard. Config is that of a TUN device;
-// of its Bind only ParseEndpoint is used, and where endpoints lead is followed at each Apply
-// and each second. The private key is part of what root can read with wg(8).
+// OpenKernel opens a device on the kernel's WireGuard. Config is that of a TUN device. Of its Bind
+// only ParseEndpoint is used; the kernel's endpoints are updated at each Apply and each second. Root
+// can read the private key with wg(8).
 //
-// If an earlier run of the same owner was killed, its interface is taken over with all
-// sessions. Until the first Apply, Stats has the peers that it left; that Apply
-// takes away those that it does not name.
+// If an earlier run of the same owner was killed, its interface is adopted with all sessions. Until
+// the first Apply, Stats includes that run's peers; the first Apply removes those that it does not
+// name.
 //
-// It returns what is wrong with the configuration, errors.ErrUnsupported without
-// WireGuard in the kernel, os.ErrPermission without CAP_NET_ADMIN, and os.ErrExist for
-// an interface name that is in use.
+// It returns configuration errors, errors.ErrUnsupported without WireGuard in the kernel,
+// os.ErrPermission without CAP_NET_ADMIN, and os.ErrExist for an interface name that is in use.
 func OpenKernel(c Config, k KernelConfig) (KernelDevice, error) {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)

@@ -21,13 +21,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// kernel is a Device that the kernel's WireGuard drives. It has a socket of its own; how
-// packets come there that others send to the port of the gateway is the business of
-// whoever opens it.
+// kernel is a Device on the kernel's WireGuard. It has a socket of its own; the caller redirects the
+// WireGuard packets that arrive at the gateway's port to it.
 //
-// The interface stays when the process is killed, and goes on carrying packets. The next
-// run takes it over, with its sessions; the first Apply then takes away what was not
-// asked for again.
+// The interface survives a killed process and keeps forwarding. The next run adopts it with its
+// sessions; the first Apply then removes what is no longer wanted.
 type kernel struct {
 	name     string
 	mtu      int
@@ -36,23 +34,23 @@ type kernel struct {
 	client   kernelClient
 	bind     conn.Bind
 	endpoint func(trust.GatewayID) string
-	nobody   wgtypes.Key
-	sessions *sessions
+	dummy    wgtypes.Key
+	retrier  *retrier
 	table    atomic.Pointer[table]
 
 	applying sync.Mutex // guards all up to the empty line; one change at a time
-	inherits bool       // there may be peers that nobody asked for in this run
+	adopted  bool       // peers of an earlier run may still be configured
 	before   map[trust.ExchangeKey]PeerStats
-	doubts   map[trust.ExchangeKey]doubt
+	suspects map[trust.ExchangeKey]suspectSession
 	secrets  secrets
 
-	endsMu sync.Mutex // guards ends
-	ends   map[trust.ExchangeKey]conn.Endpoint
+	endpointsMu sync.Mutex // guards endpoints
+	endpoints   map[trust.ExchangeKey]conn.Endpoint
 
 	applied chan struct{}         // capacity 1: endpoints may have changed
-	sent    map[wgtypes.Key]int64 // bytes at the last look; of run alone
+	sent    map[wgtypes.Key]int64 // bytes at the last poll; used by run only
 
-	running sync.WaitGroup // sessions.run and run
+	running sync.WaitGroup // retrier.run and run
 	closing chan struct{}
 	once    sync.Once
 	done    chan struct{}
@@ -60,18 +58,18 @@ type kernel struct {
 	err     error                 // of Close; valid once done is closed
 }
 
-// doubt is a session that the peer may have lost: it was started anew.
-type doubt struct {
+// suspectSession is a session that the peer may have lost in a restart.
+type suspectSession struct {
 	since time.Time
 	had   PeerStats
 }
 
 const (
-	// follows is how often endpoints are compared with the proven paths. The kernel
-	// moves an endpoint to wherever an authentic packet comes from.
-	follows = time.Second
-	// doubtTime is how long a session in doubt has to show that it is alive.
-	doubtTime = 2 * time.Second
+	// pollInterval is how often endpoints are compared with the validated paths. The kernel moves an
+	// endpoint to the source of any authenticated packet.
+	pollInterval = time.Second
+	// suspectTime is how long a suspect session has to show that it works.
+	suspectTime = 2 * time.Second
 )
 
 func openKernel(c Config, k KernelConfig, mtu int) (KernelDevice, error) {
@@ -114,8 +112,8 @@ func newKernel(c Config, client kernelClient, mtu int, found bool) (_ *kernel, e
 			err = errors.Join(err, client.Close())
 		}
 	}()
-	own, nobody := wgtypes.Key(c.PrivateKey.Bytes()), wgtypes.Key{}
-	if nobody, err = wgtypes.GenerateKey(); err != nil {
+	own, dummy := wgtypes.Key(c.PrivateKey.Bytes()), wgtypes.Key{}
+	if dummy, err = wgtypes.GenerateKey(); err != nil {
 		return nil, err
 	}
 	have, err := client.Device(c.Name)
@@ -127,14 +125,14 @@ func newKernel(c Config, client kernelClient, mtu int, found bool) (_ *kernel, e
 	}
 	d := &kernel{
 		name: c.Name, mtu: mtu, port: uint16(have.ListenPort), log: c.Logger, client: client,
-		bind: c.Bind, endpoint: c.EndpointText, nobody: nobody.PublicKey(), inherits: found, secrets: make(secrets),
-		before: make(map[trust.ExchangeKey]PeerStats), doubts: make(map[trust.ExchangeKey]doubt),
-		ends:    make(map[trust.ExchangeKey]conn.Endpoint),
-		applied: make(chan struct{}, 1), closing: make(chan struct{}), done: make(chan struct{}),
+		bind: c.Bind, endpoint: c.EndpointText, dummy: dummy.PublicKey(), adopted: found, secrets: make(secrets),
+		before: make(map[trust.ExchangeKey]PeerStats), suspects: make(map[trust.ExchangeKey]suspectSession),
+		endpoints: make(map[trust.ExchangeKey]conn.Endpoint),
+		applied:   make(chan struct{}, 1), closing: make(chan struct{}), done: make(chan struct{}),
 	}
 	d.table.Store(&table{own: trust.ExchangeKey(c.PrivateKey.PublicKey().Bytes())})
-	d.sessions = newSessions(d, d.table.Load().own)
-	d.running.Go(func() { d.sessions.run(d.closing) }) // both end in Close
+	d.retrier = newRetrier(d, d.table.Load().own)
+	d.running.Go(func() { d.retrier.run(d.closing) }) // both end in Close
 	d.running.Go(d.run)
 	return d, nil
 }
@@ -157,18 +155,18 @@ func (d *kernel) Apply(ctx context.Context, changes engine.Changes) error {
 	if err != nil {
 		return err
 	}
-	d.follow(changes, endpoints)
-	p := &program{nobody: d.nobody, secrets: d.secrets}
+	d.trackEndpoints(changes, endpoints)
+	p := &kernelBatch{dummy: d.dummy, secrets: d.secrets}
 	p.add(now, changes, endpoints)
-	if d.inherits {
-		if err := d.disinherit(p, next); err != nil {
+	if d.adopted {
+		if err := d.removeLeftovers(p, next); err != nil {
 			return err
 		}
 	}
-	if err := d.carryOut(p); err != nil {
+	if err := d.configure(p); err != nil {
 		return err
 	}
-	d.inherits = false
+	d.adopted = false
 	select {
 	case d.applied <- struct{}{}:
 	default:
@@ -177,28 +175,28 @@ func (d *kernel) Apply(ctx context.Context, changes engine.Changes) error {
 	for _, c := range changes {
 		if c.Op == engine.RemovePeer {
 			delete(d.before, c.Key)
-			delete(d.doubts, c.Key)
+			delete(d.suspects, c.Key)
 		}
 	}
 	return nil
 }
 
-// follow keeps the virtual endpoints of the peers.
-func (d *kernel) follow(changes engine.Changes, endpoints map[trust.GatewayID]conn.Endpoint) {
-	d.endsMu.Lock()
-	defer d.endsMu.Unlock()
+// trackEndpoints records the virtual endpoints of the peers.
+func (d *kernel) trackEndpoints(changes engine.Changes, endpoints map[trust.GatewayID]conn.Endpoint) {
+	d.endpointsMu.Lock()
+	defer d.endpointsMu.Unlock()
 	for _, c := range changes {
 		switch c.Op {
 		case engine.AddPeer:
-			d.ends[c.Key] = endpoints[c.Peer]
+			d.endpoints[c.Key] = endpoints[c.Peer]
 		case engine.RemovePeer:
-			delete(d.ends, c.Key)
+			delete(d.endpoints, c.Key)
 		}
 	}
 }
 
-// disinherit takes away what an earlier run left and nobody wants any more.
-func (d *kernel) disinherit(p *program, next *table) error {
+// removeLeftovers removes the peers and prefixes of an earlier run that next does not have.
+func (d *kernel) removeLeftovers(p *kernelBatch, next *table) error {
 	have, err := d.client.Device(d.name)
 	if err != nil {
 		return err
@@ -218,8 +216,8 @@ func (d *kernel) disinherit(p *program, next *table) error {
 	return nil
 }
 
-// carryOut makes the kernel do it.
-func (d *kernel) carryOut(p *program) error {
+// configure sends a batch to the kernel.
+func (d *kernel) configure(p *kernelBatch) error {
 	for _, peers := range p.requests() {
 		if err := d.client.ConfigureDevice(d.name, wgtypes.Config{Peers: peers}); err != nil {
 			return fmt.Errorf("configure interface %s: %w", d.name, err)
@@ -229,7 +227,7 @@ func (d *kernel) carryOut(p *program) error {
 }
 
 func (d *kernel) Peers() []Peer {
-	have := d.look()
+	have := d.readPeers()
 	known := d.table.Load()
 	allowed := make(map[trust.ExchangeKey][]netip.Prefix, len(have))
 	ids := make(map[trust.ExchangeKey]trust.GatewayID, len(have))
@@ -242,9 +240,9 @@ func (d *kernel) Peers() []Peer {
 	return (&table{peers: ids}).listWith(allowed)
 }
 
-// Stats has the peers that an earlier run left, too, until the first Apply.
+// Stats includes the peers of an earlier run until the first Apply.
 func (d *kernel) Stats() map[trust.ExchangeKey]PeerStats {
-	have := d.look()
+	have := d.readPeers()
 	out := make(map[trust.ExchangeKey]PeerStats, len(have))
 	d.applying.Lock()
 	defer d.applying.Unlock()
@@ -255,8 +253,8 @@ func (d *kernel) Stats() map[trust.ExchangeKey]PeerStats {
 	return out
 }
 
-// look asks the kernel for the peers; there are none when the device is closed.
-func (d *kernel) look() []wgtypes.Peer {
+// readPeers returns the kernel's peers, none when the device is closed.
+func (d *kernel) readPeers() []wgtypes.Peer {
 	if d.isClosed() {
 		return nil
 	}
@@ -266,7 +264,7 @@ func (d *kernel) look() []wgtypes.Peer {
 	}
 	peers := have.Peers[:0]
 	for _, p := range have.Peers {
-		if p.PublicKey != d.nobody {
+		if p.PublicKey != d.dummy {
 			peers = append(peers, p)
 		}
 	}
@@ -291,12 +289,12 @@ func (d *kernel) Initiate(key trust.ExchangeKey) error {
 	if err := d.has(key); err != nil {
 		return err
 	}
-	d.sessions.want(key, false)
+	d.retrier.request(key, false)
 	return nil
 }
 
-// Restart leaves the session alone while it shows that it is alive: the peer may have
-// the kernel's WireGuard as well, which does not lose its sessions.
+// Restart keeps the session if it still works: the peer may use the kernel's WireGuard too, whose
+// sessions survive a restart of the process.
 func (d *kernel) Restart(key trust.ExchangeKey) error {
 	if err := d.has(key); err != nil {
 		return err
@@ -304,8 +302,8 @@ func (d *kernel) Restart(key trust.ExchangeKey) error {
 	had := d.Stats()[key]
 	d.applying.Lock()
 	defer d.applying.Unlock()
-	if _, already := d.doubts[key]; !already {
-		d.doubts[key] = doubt{time.Now(), had}
+	if _, already := d.suspects[key]; !already {
+		d.suspects[key] = suspectSession{time.Now(), had}
 	}
 	return nil
 }
@@ -344,7 +342,7 @@ func (d *kernel) isClosed() bool {
 	}
 }
 
-// Close takes the interface away.
+// Close deletes the interface.
 func (d *kernel) Close() error {
 	d.once.Do(func() {
 		close(d.closing)
@@ -358,9 +356,9 @@ func (d *kernel) Close() error {
 	return d.err
 }
 
-// run looks after what the kernel does by itself, until closing.
+// run polls the kernel's state until the device is closed.
 func (d *kernel) run() {
-	tick := time.NewTicker(follows)
+	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
 	for {
 		select {
@@ -373,15 +371,15 @@ func (d *kernel) run() {
 		if errors.Is(err, os.ErrNotExist) {
 			cause := fmt.Errorf("interface %s went away: %w", d.name, err)
 			d.cause.Store(&cause)
-			go func() { _ = d.Close() }() // it waits for us; whoever calls Close gets its error
+			go func() { _ = d.Close() }() // Close waits for this goroutine; later calls return its error
 			return
 		}
 		if err != nil {
 			d.log.Debug("wireguard interface cannot be read", "err", err)
 			continue
 		}
-		d.lead(have.Peers)
-		d.tell(have.Peers)
-		d.decide(have.Peers)
+		d.syncEndpoints(have.Peers)
+		d.reportSent(have.Peers)
+		d.checkSuspects(have.Peers)
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// none is a Device that carries nothing. It starts no goroutine, so it may be
-// used in a testing/synctest bubble.
+// none is a Device that forwards nothing. It starts no goroutine, so it may be used in a
+// testing/synctest bubble.
 type none struct {
 	mtu  int
 	done chan struct{}

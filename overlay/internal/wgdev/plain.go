@@ -17,18 +17,17 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// Plain is a WireGuard device for peers that are no gateways: they may roam, have
-// preshared keys and are configured by whoever made it. Its methods are safe for
-// concurrent use.
+// Plain is a WireGuard device for peers that are not gateways: they may roam, have preshared keys and
+// are configured by the caller. Its methods are safe for concurrent use.
 type Plain struct {
-	dev     *device.Device
-	tun     *guard
-	control *control
+	dev  *device.Device
+	tun  *guard
+	uapi *uapiServer
 
-	mu     sync.RWMutex // held for reading by whoever uses dev; wireguard-go panics if it is closed meanwhile
+	mu     sync.RWMutex // read-locked while dev is in use; wireguard-go panics if it is closed meanwhile
 	closed bool
 
-	answering sync.WaitGroup // control.run
+	answering sync.WaitGroup // uapi.run
 	once      sync.Once
 	done      chan struct{}
 	err       error // of Close; valid once done is closed
@@ -46,19 +45,19 @@ type PlainConfig struct {
 	Bind conn.Bind
 	// PrivateKey of this end. Required.
 	PrivateKey *ecdh.PrivateKey
-	// Device carries the packets; nil means an interface of the kernel with that
-	// name. OpenPlain owns it, also when it fails.
+	// Device is the packet interface; nil means a kernel TUN interface with that name. OpenPlain owns
+	// it, also when it fails.
 	Device tun.Device
-	// Refused is told of each packet whose source its peer may not have. It may be nil.
+	// Refused is called for each packet whose source is outside its peer's allowed IPs. It may be nil.
 	Refused func()
-	// Logger gets what is worth telling; nil discards it.
+	// Logger receives log messages; nil discards them.
 	Logger *slog.Logger
 }
 
-// PlainPeer is how a device stands with a peer.
+// PlainPeer is the state of a peer.
 type PlainPeer struct {
-	PeerStats        // Rx counts authentic packets alone
-	Endpoint  string // where it is; empty: not known
+	PeerStats        // Rx counts only authenticated packets
+	Endpoint  string // empty if unknown
 }
 
 // OpenPlain makes a device without peers. Errors are those of Open, and that of a
@@ -83,7 +82,7 @@ func OpenPlain(c PlainConfig) (*Plain, error) {
 	}
 	p := &Plain{tun: newGuard(t), done: make(chan struct{})}
 	p.dev = device.NewDevice(p.tun, c.Bind, countRefused(newLogger(c.Logger), c.Refused))
-	// The interface may still be down. That the port is free is to be known now.
+	// The interface may still be down; a port in use must be reported now.
 	err := p.dev.IpcSet(fmt.Sprintf("private_key=%x\nlisten_port=%d\n", c.PrivateKey.Bytes(), c.Port))
 	if err == nil {
 		err = p.dev.Up()
@@ -92,20 +91,20 @@ func OpenPlain(c PlainConfig) (*Plain, error) {
 		p.dev.Close()
 		return nil, fmt.Errorf("listen at udp port %d: %w", c.Port, err)
 	}
-	if p.control, err = openControl(controlDir, c.Name, p.dev.IpcGetOperation); err != nil {
+	if p.uapi, err = listenUAPI(uapiDir, c.Name, p.dev.IpcGetOperation); err != nil {
 		c.Logger.Warn("no control socket for wg", "interface", c.Name, "err", err)
 	} else {
-		p.answering.Go(p.control.run)
+		p.answering.Go(p.uapi.run)
 	}
 	go p.watch() // ends with the device
 	return p, nil
 }
 
-// disallowed is in what wireguard-go says of a packet whose source its peer may not
-// have (device/receive.go, RoutineSequentialReceiver).
+// disallowed is part of wireguard-go's log message about a source outside the allowed IPs
+// (device/receive.go, RoutineSequentialReceiver).
 const disallowed = "disallowed source address"
 
-// countRefused tells refused what wireguard-go counts nowhere.
+// countRefused calls refused for those messages, since wireguard-go has no counter for them.
 func countRefused(l *device.Logger, refused func()) *device.Logger {
 	if refused == nil {
 		return l
@@ -126,10 +125,10 @@ func (p *Plain) Set(lines string) error {
 	return p.use(func() error { return p.dev.IpcSet(lines) })
 }
 
-// Peers says how the device stands with each peer. Empty when closed.
+// Peers returns the state of each peer. Empty when closed.
 func (p *Plain) Peers() map[trust.ExchangeKey]PlainPeer {
 	out := make(map[trust.ExchangeKey]PlainPeer)
-	_ = p.use(func() error { // what cannot be read is not there
+	_ = p.use(func() error { // a closed device has no peers
 		var b bytes.Buffer
 		if err := p.dev.IpcGetOperation(&b); err != nil {
 			return err
@@ -143,9 +142,8 @@ func (p *Plain) Peers() map[trust.ExchangeKey]PlainPeer {
 	return out
 }
 
-// Ask begins a handshake with a peer whose address is known. One that is there
-// answers it.
-func (p *Plain) Ask(key trust.ExchangeKey) error {
+// Initiate starts a handshake with a peer whose endpoint is known, as a liveness probe.
+func (p *Plain) Initiate(key trust.ExchangeKey) error {
 	return p.use(func() error {
 		peer := p.dev.LookupPeer(device.NoisePublicKey(key))
 		if peer == nil {
@@ -182,8 +180,8 @@ func (p *Plain) Err() error {
 func (p *Plain) Close() error {
 	p.once.Do(func() {
 		var errs []error
-		if p.control != nil {
-			errs = append(errs, p.control.close())
+		if p.uapi != nil {
+			errs = append(errs, p.uapi.close())
 		}
 		p.mu.Lock()
 		p.closed = true
@@ -200,7 +198,7 @@ func (p *Plain) Close() error {
 func (p *Plain) watch() {
 	select {
 	case <-p.tun.failed:
-		_ = p.Close() // whoever calls Close gets its error
+		_ = p.Close() // later calls return its error
 	case <-p.done:
 	}
 }

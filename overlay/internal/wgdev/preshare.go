@@ -7,19 +7,18 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// Presharer is a Device that mixes a secret of each pair into its handshakes (WireGuard paper,
-// section 5.2).
+// Presharer is a Device that supports preshared keys (WireGuard paper, section 5.2).
 type Presharer interface {
 	Device
-	// Preshare sets the secret for a gateway, also for one that becomes a peer later; zero means
-	// none. The session that there is goes on.
+	// Preshare sets the preshared key for a gateway, also for one that becomes a peer later; zero
+	// means none. The current session continues.
 	Preshare(id trust.GatewayID, secret [32]byte) error
-	// Rekey begins a session beside the one that there is. The kernel cannot be made to, and does
-	// so by itself after two minutes.
+	// Rekey starts a handshake and keeps the current session meanwhile. The kernel driver cannot force
+	// that; the kernel rekeys by itself after two minutes.
 	Rekey(key trust.ExchangeKey)
 }
 
-// secrets are what a Presharer was told.
+// secrets are the preshared keys of a Presharer.
 type secrets map[trust.GatewayID][32]byte
 
 // note keeps a secret, and hands it to set if its gateway is a peer.
@@ -52,9 +51,9 @@ func (d *userspace) preshare(key trust.ExchangeKey, secret [32]byte) error {
 	return full.preshare(key, secret)
 }
 
-func (d *userspace) Rekey(key trust.ExchangeKey) { d.again(key) }
+func (d *userspace) Rekey(key trust.ExchangeKey) { d.rekey(key) }
 
-// set gives new peers their secrets. It needs the lock applying.
+// set applies changes and gives new peers their preshared keys. The caller holds applying.
 func (d *userspace) set(changes engine.Changes) error {
 	err := d.driver.Set(changes)
 	for _, c := range changes {

@@ -808,20 +808,20 @@ func TestRecordedInitiationsDisturbNoSession(t *testing.T) {
 
 func TestCallerIsKnownByTheKeys(t *testing.T) {
 	good := later(t, Open, 2, 1)
-	if from, ok := caller(testKey(1), good); !ok || from != publicKey(2) {
+	if from, ok := initiationSender(testKey(1), good); !ok || from != publicKey(2) {
 		t.Fatalf("caller is %x, %v, want %x", from, ok, publicKey(2))
 	}
-	if _, ok := caller(testKey(3), good); ok {
+	if _, ok := initiationSender(testKey(3), good); ok {
 		t.Error("an initiation for somebody else is accepted")
 	}
 	for i := range 132 { // the second tag is empty
 		bad := slices.Clone(good)
 		bad[i] ^= 1
-		if _, ok := caller(testKey(1), bad); ok {
+		if _, ok := initiationSender(testKey(1), bad); ok {
 			t.Errorf("a changed byte %d is accepted", i)
 		}
 	}
-	if _, ok := caller(testKey(1), good[:100]); ok {
+	if _, ok := initiationSender(testKey(1), good[:100]); ok {
 		t.Error("a short initiation is accepted")
 	}
 }
@@ -831,7 +831,7 @@ func FuzzCaller(f *testing.F) {
 	f.Add(append([]byte{1, 0, 0, 0}, make([]byte, initiationSize-4)...))
 	key := testKey(1)
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if _, ok := caller(key, b); ok {
+		if _, ok := initiationSender(key, b); ok {
 			t.Errorf("%x is accepted", b)
 		}
 	})

@@ -251,7 +251,7 @@ func TestRestartOnBothSidesIsSettledSoon(t *testing.T) {
 	a, b := openStation(t, h, 1, nil, openLibrary), openStation(t, h, 2, nil, openLibrary)
 	know(t, a, b)
 	for _, s := range []*station{a, b} {
-		s.dev.sessions.first, s.dev.sessions.second = 500*time.Millisecond, 850*time.Millisecond
+		s.dev.retrier.first, s.dev.retrier.second = 500*time.Millisecond, 850*time.Millisecond
 	}
 	h.hold()
 	began := time.Now()
@@ -274,7 +274,7 @@ func TestRestartOnBothSidesIsSettledSoon(t *testing.T) {
 func TestEveryRestartOfAPeerCounts(t *testing.T) {
 	h := newHub()
 	a, b := newStation(t, h, 1, nil), newStation(t, h, 2, nil)
-	a.dev.sessions.first, a.dev.sessions.second = time.Hour, time.Hour // no retry helps
+	a.dev.retrier.first, a.dev.retrier.second = time.Hour, time.Hour // no retry helps
 	know(t, a, b)
 	send(t, a, b)
 	last := a.dev.Stats()[publicKey(2)].LastHandshake
@@ -380,7 +380,7 @@ func TestPrivateKeyIsNotLogged(t *testing.T) {
 	}
 	a.dev.Stats()
 	var said []string // by the library, which logs much
-	if l, ok := a.dev.driver.(*library); ok {
+	if l, ok := a.dev.driver.(*wireguardGo); ok {
 		said = []string{"Sending handshake initiation", "invalid UAPI device key"}
 		if err := l.dev.IpcSet("nonsense=1\n"); err == nil {
 			t.Error("nonsense is accepted")

@@ -11,7 +11,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// table is what a device was told. It is never changed, only replaced.
+// table is the configured peers and allowed IPs of a device. Once published it is never changed, only
+// replaced.
 type table struct {
 	own   trust.ExchangeKey // no peer may have it; zero if there is none
 	peers map[trust.ExchangeKey]trust.GatewayID
@@ -77,8 +78,8 @@ func (t *table) change(c engine.Change) error {
 	return nil
 }
 
-// renewal are the changes that make a peer anew; none if there is no such peer.
-func (t *table) renewal(key trust.ExchangeKey) engine.Changes {
+// recreation returns the changes that remove and add a peer; none if there is no such peer.
+func (t *table) recreation(key trust.ExchangeKey) engine.Changes {
 	id, known := t.peers[key]
 	if !known {
 		return nil

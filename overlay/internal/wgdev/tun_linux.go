@@ -15,9 +15,8 @@ import (
 // (Documentation/networking/tuntap.rst of Linux).
 const cloneDevice = "/dev/net/tun"
 
-// openTUN makes a network interface that is gone when it is closed. It refuses
-// a name that is in use, also by a TUN interface that waits for a program:
-// nobody would give it back as it was.
+// openTUN creates a network interface that is deleted when it is closed. It refuses a name that is in
+// use, also by a persistent TUN interface, which could not be restored afterwards.
 func openTUN(name string, mtu int) (tun.Device, error) {
 	fd, err := cloneTUN(name, unix.IFF_VNET_HDR) // the kernel hands over many segments of a flow as one packet
 	if err != nil {

@@ -139,7 +139,7 @@ func TestTUNKeepsTheContract(t *testing.T) {
 	if after := links(t); after != before {
 		t.Errorf("interfaces before %q, after %q", before, after)
 	}
-	if left, err := filepath.Glob(controlDir + "/*"); err != nil || len(left) != 0 {
+	if left, err := filepath.Glob(uapiDir + "/*"); err != nil || len(left) != 0 {
 		t.Errorf("left over: %v, %v", left, err)
 	}
 }
@@ -281,11 +281,11 @@ func TestWgShowsAndDoesNotSet(t *testing.T) {
 		})
 	}
 	users.Wait()
-	if info, err := os.Stat(controlDir + "/pm0.sock"); err != nil || info.Mode().Perm() != 0o600 {
+	if info, err := os.Stat(uapiDir + "/pm0.sock"); err != nil || info.Mode().Perm() != 0o600 {
 		t.Errorf("socket %v, %v, want mode 0600", info, err)
 	}
 	closeDevice(t, here)
-	if _, err := os.Stat(controlDir + "/pm0.sock"); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(uapiDir + "/pm0.sock"); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("socket after close: %v", err)
 	}
 }
@@ -309,11 +309,11 @@ func TestWgIsNoObstacleToClose(t *testing.T) {
 						return
 					default:
 					}
-					_ = askSocketOnce(controlDir + "/pm0.sock") // fails while it closes
+					_ = askSocketOnce(uapiDir + "/pm0.sock") // fails while it closes
 				}
 			})
 		}
-		if err := askSocketOnce(controlDir + "/pm0.sock"); err != nil {
+		if err := askSocketOnce(uapiDir + "/pm0.sock"); err != nil {
 			t.Fatal(err)
 		}
 		closeDevice(t, d)
@@ -339,7 +339,7 @@ func TestControlSocketThatCannotBeMadeIsNoObstacle(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
-	if err := os.WriteFile(controlDir, nil, 0o600); err != nil {
+	if err := os.WriteFile(uapiDir, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
 	here, _ := newTUNPair(t, 0)
@@ -427,7 +427,7 @@ func TestInterfaceThatIsDeletedEndsTheDevice(t *testing.T) {
 	if err := here.Err(); err == nil || !strings.Contains(err.Error(), "pm0") {
 		t.Errorf("got %v, want the name", err)
 	}
-	if _, err := os.Stat(controlDir + "/pm0.sock"); !errors.Is(err, os.ErrNotExist) {
+	if _, err := os.Stat(uapiDir + "/pm0.sock"); !errors.Is(err, os.ErrNotExist) {
 		t.Errorf("socket: %v", err)
 	}
 }

@@ -11,15 +11,14 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 )
 
-// lookAgain is how soon a change of the interface is noticed if the kernel's
-// word of it was lost.
-const lookAgain = time.Second
+// linkPollInterval is how soon a change of the interface is noticed if its netlink notification was
+// lost.
+const linkPollInterval = time.Second
 
-// tunEvents is a TUN device that tells wireguard-go when its interface goes up
-// or down or gets another MTU. The library's own listener reads what the kernel
-// says about every interface and ends the device when it misses something
-// (tun_linux.go, routineNetlinkListener: any error, ENOBUFS included). Here what
-// the kernel says is only a reason to look: nothing is lost with it.
+// tunEvents is a TUN device that tells the driver when its interface goes up or down or changes its
+// MTU. wireguard-go's own listener parses the notifications of all interfaces and ends the device when
+// it misses one (tun_linux.go, routineNetlinkListener: any error, ENOBUFS included). Here a
+// notification only triggers a poll, so losing one is harmless.
 type tunEvents struct {
 	tun.Device
 	name   string
@@ -54,7 +53,7 @@ func (e *tunEvents) run() {
 	var wasUp bool
 	var last int
 	for {
-		// If the interface is gone, who reads packets hears so.
+		// If the interface is gone, the packet reader gets the error.
 		if up, err := isUp(e.name); err == nil && up != wasUp {
 			event := tun.Event(tun.EventDown)
 			if up {
@@ -75,7 +74,7 @@ func (e *tunEvents) run() {
 		case <-e.stop:
 			return
 		case <-news:
-		case <-time.After(lookAgain):
+		case <-time.After(linkPollInterval):
 		}
 	}
 }
@@ -89,8 +88,7 @@ func (e *tunEvents) tell(event tun.Event) bool {
 	}
 }
 
-// listen returns a channel that is marked when something changed about any
-// interface. Without it the regular look remains.
+// listen returns a channel that signals a change of any interface. Without it, polling remains.
 func (e *tunEvents) listen() <-chan struct{} {
 	news := make(chan struct{}, 1)
 	fd, err := unix.Socket(unix.AF_NETLINK, unix.SOCK_RAW|unix.SOCK_CLOEXEC|unix.SOCK_NONBLOCK, unix.NETLINK_ROUTE)
@@ -111,7 +109,7 @@ func (e *tunEvents) listen() <-chan struct{} {
 			if _, err := socket.Read(b); err != nil && !errors.Is(err, unix.ENOBUFS) {
 				return
 			}
-			select { // also if some were lost: what they said is seen by looking
+			select { // also after an overflow: the poll sees the current state
 			case news <- struct{}{}:
 			default:
 			}
@@ -120,9 +118,9 @@ func (e *tunEvents) listen() <-chan struct{} {
 	return news
 }
 
-// isUp reports whether an interface is switched on.
+// isUp reports whether an interface is administratively up.
 func isUp(name string) (bool, error) {
-	request, err := askInterface(unix.SIOCGIFFLAGS, name, nil)
+	request, err := interfaceIoctl(unix.SIOCGIFFLAGS, name, nil)
 	if err != nil {
 		return false, err
 	}
@@ -131,15 +129,15 @@ func isUp(name string) (bool, error) {
 
 // setMTU sets that of an interface.
 func setMTU(name string, mtu int) error {
-	_, err := askInterface(unix.SIOCSIFMTU, name, func(r *unix.Ifreq) { r.SetUint32(uint32(mtu)) })
+	_, err := interfaceIoctl(unix.SIOCSIFMTU, name, func(r *unix.Ifreq) { r.SetUint32(uint32(mtu)) })
 	if err != nil {
 		return fmt.Errorf("set mtu %d: %w", mtu, err)
 	}
 	return nil
 }
 
-// askInterface makes one of the requests of netdevice(7).
-func askInterface(what uint, name string, fill func(*unix.Ifreq)) (*unix.Ifreq, error) {
+// interfaceIoctl makes one of the requests of netdevice(7).
+func interfaceIoctl(what uint, name string, fill func(*unix.Ifreq)) (*unix.Ifreq, error) {
 	request, err := unix.NewIfreq(name)
 	if err != nil {
 		return nil, err

@@ -26,9 +26,8 @@ func render(changes engine.Changes, endpoint func(trust.GatewayID) string) strin
 	}
 	for _, c := range changes {
 		if c.Op == engine.AddPeer {
-			// Roaming is switched off when the first block ends. A packet
-			// that came in before that may have moved the endpoint; the
-			// second block puts it back, and there it stays.
+			// Roaming is switched off when the first block ends. A packet that arrived before that may
+			// have moved the endpoint; the second block restores it for good.
 			begin(c.Key)
 			fmt.Fprintf(&b, "endpoint=%s\n", endpoint(c.Peer))
 			begin(c.Key)
@@ -52,7 +51,7 @@ func render(changes engine.Changes, endpoint func(trust.GatewayID) string) strin
 	return b.String()
 }
 
-// state is what a device says of a peer.
+// state is a peer as a driver reports it.
 type state struct {
 	endpoint string
 	stats    PeerStats

@@ -16,26 +16,26 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// userspace is a Device in this process, whose packets a driver carries.
+// userspace is a Device in this process, around a Driver.
 type userspace struct {
 	name     string
 	mtu      int
-	bind     *spotter
+	bind     *handshakeObserver
 	endpoint func(trust.GatewayID) string
 	driver   Driver
 	tun      *guard
 	stack    *netstack.Stack // nil unless in process
-	control  *control        // nil without a control socket
+	uapi     *uapiServer     // nil without a control socket
 	table    atomic.Pointer[table]
-	sessions *sessions
+	retrier  *retrier
 
 	counting sync.Mutex                      // guards before
-	before   map[trust.ExchangeKey]PeerStats // of peers that were made anew, until then
+	before   map[trust.ExchangeKey]PeerStats // counters of peers from before they were recreated
 
 	applying  sync.Mutex // one Apply at a time; guards secrets
 	secrets   secrets
-	beginning sync.WaitGroup // sessions.run
-	answering sync.WaitGroup // control.run
+	beginning sync.WaitGroup // retrier.run
+	answering sync.WaitGroup // uapi.run
 	closing   chan struct{}
 	once      sync.Once
 	done      chan struct{}
@@ -58,13 +58,13 @@ func openUserspace(c Config, t tun.Device, stack *netstack.Stack, mtu int, newDr
 	if c.Kind == TUN {
 		d.name = c.Name
 	}
-	d.sessions = newSessions(d, d.table.Load().own)
-	d.bind = newSpotter(c.Bind, d.sessions)
+	d.retrier = newRetrier(d, d.table.Load().own)
+	d.bind = newHandshakeObserver(c.Bind, d.retrier)
 	var err error
 	if d.driver, err = newDriver(c, d.tun, d.bind); err != nil {
 		return nil, err
 	}
-	// The interface of a TUN device is still down and says when that changes.
+	// The interface of a TUN device is still down; the driver starts when it comes up.
 	if c.Kind != TUN {
 		if err := d.driver.Up(); err != nil {
 			d.driver.Close()
@@ -72,14 +72,14 @@ func openUserspace(c Config, t tun.Device, stack *netstack.Stack, mtu int, newDr
 		}
 	}
 	if full, ok := d.driver.(fullDriver); ok && c.ControlSocket && c.Name != "" {
-		if d.control, err = openControl(controlDir, c.Name, full.write); err != nil {
+		if d.uapi, err = listenUAPI(uapiDir, c.Name, full.write); err != nil {
 			c.Logger.Warn("no control socket for wg", "err", err)
 		}
 	}
 	// All end in Close; the last one closes the device if its interface goes away.
-	d.beginning.Go(func() { d.sessions.run(d.closing) })
-	if d.control != nil {
-		d.answering.Go(d.control.run)
+	d.beginning.Go(func() { d.retrier.run(d.closing) })
+	if d.uapi != nil {
+		d.answering.Go(d.uapi.run)
 	}
 	go d.watch()
 	return d, nil
@@ -102,7 +102,7 @@ func (d *userspace) Apply(ctx context.Context, changes engine.Changes) error {
 	if err != nil {
 		return err
 	}
-	d.bind.follow(changes, endpoints)
+	d.bind.trackEndpoints(changes, endpoints)
 	if err := d.set(changes); err != nil {
 		if d.isClosed() {
 			return ErrClosed
@@ -161,22 +161,22 @@ func (d *userspace) driverStats() map[trust.ExchangeKey]PeerStats {
 	return out
 }
 
-// The next five methods implement starter.
+// The next five methods implement handshaker.
 
-func (d *userspace) latest() (func(trust.ExchangeKey) (time.Time, bool), error) {
+func (d *userspace) lastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
 	return d.driver.LastHandshakes()
 }
 
-func (d *userspace) caller(b []byte) (trust.ExchangeKey, bool) { return d.driver.Initiator(b) }
-func (d *userspace) start(key trust.ExchangeKey, afresh bool) bool {
-	return d.driver.Initiate(key, afresh)
+func (d *userspace) initiator(b []byte) (trust.ExchangeKey, bool) { return d.driver.Initiator(b) }
+func (d *userspace) initiate(key trust.ExchangeKey, restart bool) bool {
+	return d.driver.Initiate(key, restart)
 }
-func (d *userspace) again(key trust.ExchangeKey) { d.driver.Rekey(key) }
+func (d *userspace) rekey(key trust.ExchangeKey) { d.driver.Rekey(key) }
 
-func (d *userspace) renew(key trust.ExchangeKey) {
+func (d *userspace) recreate(key trust.ExchangeKey) {
 	d.applying.Lock()
 	defer d.applying.Unlock()
-	changes := d.table.Load().renewal(key)
+	changes := d.table.Load().recreation(key)
 	stats, known := d.driverStats()[key]
 	if len(changes) == 0 || !known {
 		return
@@ -184,20 +184,20 @@ func (d *userspace) renew(key trust.ExchangeKey) {
 	d.counting.Lock()
 	d.before[key] = stats.with(d.before[key])
 	d.counting.Unlock()
-	_ = d.set(changes) // it fails when the device is closed, and then all is over
+	_ = d.set(changes) // fails only when the device is closed
 }
 
 func (d *userspace) Restart(key trust.ExchangeKey) error  { return d.session(key, true) }
 func (d *userspace) Initiate(key trust.ExchangeKey) error { return d.session(key, false) }
 
-func (d *userspace) session(key trust.ExchangeKey, afresh bool) error {
+func (d *userspace) session(key trust.ExchangeKey, restart bool) error {
 	if d.isClosed() {
 		return ErrClosed
 	}
 	if _, known := d.table.Load().peers[key]; !known {
 		return ErrNoPeer
 	}
-	d.sessions.want(key, afresh)
+	d.retrier.request(key, restart)
 	return nil
 }
 
@@ -222,8 +222,8 @@ func (d *userspace) Close() error {
 		close(d.closing)
 		d.beginning.Wait()
 		var errs []error
-		if d.control != nil {
-			errs = append(errs, d.control.close())
+		if d.uapi != nil {
+			errs = append(errs, d.uapi.close())
 		}
 		d.driver.Close()
 		d.answering.Wait()
@@ -246,7 +246,7 @@ func (d *userspace) isClosed() bool {
 func (d *userspace) watch() {
 	select {
 	case <-d.tun.failed:
-		_ = d.Close() // whoever calls Close gets its error
+		_ = d.Close() // later calls return its error
 	case <-d.closing:
 	}
 }

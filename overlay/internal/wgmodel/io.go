@@ -10,8 +10,7 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 )
 
-// outbox are messages that are sent once the lock is released. Every user of
-// the lock has one of its own.
+// outbox holds the messages to send once the lock is released. Each goroutine has its own.
 type outbox struct {
 	messages []outgoing
 	one      [1][]byte
@@ -22,7 +21,7 @@ type outgoing struct {
 	b  []byte
 }
 
-// enter begins to use what mu guards; leave ends that and sends the messages.
+// enter takes the lock; leave releases it and sends the messages posted meanwhile.
 func (m *Model) enter(out *outbox) {
 	m.mu.Lock()
 	m.out = out
@@ -151,7 +150,7 @@ func (m *Model) pause(d time.Duration) bool {
 	}
 }
 
-// run looks after the timers of all peers until close.
+// run fires the timers of all peers until Close.
 func (m *Model) run() {
 	t := time.NewTimer(0)
 	defer t.Stop()
@@ -174,7 +173,7 @@ func (m *Model) run() {
 	}
 }
 
-// drain takes the events of the interface, so that it never waits for that.
+// drain discards the events of the interface, so that it never blocks on them.
 func (m *Model) drain() {
 	events := m.tun.Events()
 	for {

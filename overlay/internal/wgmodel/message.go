@@ -48,11 +48,11 @@ func stamp(t time.Time) (s timestamp) {
 	return s
 }
 
-// secret stands for an ephemeral key, and combined with another for the keys of
-// a session: nobody guesses it. Who reads the packets knows it, though.
+// secret stands for an ephemeral key and, combined with another, for the keys of a session. It cannot
+// be guessed, but it is visible in the packets.
 type secret [16]byte
 
-// join is what both ends make of their secrets.
+// join derives the session key of two secrets.
 func (s secret) join(other secret) secret {
 	subtle.XORBytes(s[:], s[:], other[:])
 	return s
@@ -60,8 +60,7 @@ func (s secret) join(other secret) secret {
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// seal is what a holder of key writes for text: another key or another text
-// has another one.
+// seal writes the stand-in for an authentication tag, which depends on key and text.
 func seal(to, key, text []byte) {
 	n := copy(to, key[:sealSize-4])
 	binary.LittleEndian.PutUint32(to[n:], crc32.Update(crc32.Checksum(key, castagnoli), castagnoli, text))

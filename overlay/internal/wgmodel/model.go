@@ -225,7 +225,7 @@ func (m *Model) Rekey(key trust.ExchangeKey) {
 // never is later than all times of a model.
 const never = math.MaxInt64
 
-// index is what an index leads to: a session, or the handshake of a peer.
+// index is the target of a receiver index: a session, or the handshake of a peer.
 type index struct {
 	peer    *peer
 	session *session

@@ -29,15 +29,14 @@ const (
 	maxRetransmits = 18
 	// rekeyJitter is added to waiting times, from zero to this.
 	rekeyJitter = 334 * time.Millisecond
-	// initiationEvery is how often an initiation of one peer is looked at.
+	// initiationEvery is the minimum interval between accepted initiations of one peer.
 	initiationEvery = 20 * time.Millisecond
 	// maxStaged is how many packets wait for a session.
 	maxStaged = 128
 )
 
-// peer is what a model knows of a peer. Guarded by model.mu, except for
-// what says otherwise. Times are nanoseconds since the model was opened; zero
-// deadlines are not set.
+// peer is the state of a peer, guarded by Model.mu unless noted. Times are nanoseconds since the model
+// was made; zero deadlines are not set.
 type peer struct {
 	key      trust.ExchangeKey // does not change
 	endpoint conn.Endpoint     // does not change
@@ -91,8 +90,7 @@ func (s *session) usable(now int64) bool {
 	return s != nil && s.sent < rejectAfterMessages && s.age(now) < rejectAfterTime
 }
 
-// window knows which counters were used. It is wireguard-go's, without its
-// kilobyte as long as a session is short.
+// window is wireguard-go's replay window, whose kilobyte is allocated only after 64 packets.
 type window struct {
 	early uint64 // the first 64 counters
 	full  *replay.Filter
@@ -117,7 +115,7 @@ func (w *window) first(counter uint64) bool {
 	return w.full.ValidateCounter(counter, rejectAfterMessages)
 }
 
-// stage keeps a packet until there is a session. The oldest gives way.
+// stage queues a packet until there is a session. A full queue drops the oldest.
 func (p *peer) stage(packet []byte) {
 	if len(p.staged) == maxStaged {
 		p.staged = append(p.staged[:0], p.staged[1:]...)
@@ -367,8 +365,8 @@ func (m *Model) expired(p *peer, now int64) {
 		m.retry(p)
 	}
 	if passed(&p.sendKeepalive) {
-		// wireguard-go sets the timer again if more than one packet came, and
-		// takes that back when the keepalive leaves its queue.
+		// wireguard-go sets the timer again if more than one packet came, and cancels it when the
+		// keepalive leaves its queue.
 		m.keepalive(p)
 	}
 	if passed(&p.newHandshake) {

@@ -5,8 +5,7 @@ import (
 	"time"
 )
 
-// schedule are the peers that have timers, the first to be looked at in front.
-// It implements heap.Interface.
+// schedule is a heap of the peers with timers, earliest first. It implements heap.Interface.
 type schedule []*peer
 
 func (s schedule) Len() int           { return len(s) }
@@ -34,8 +33,8 @@ func (s *schedule) Pop() any {
 	return p
 }
 
-// after sets a deadline of a peer. One that is taken back is set to zero and
-// nothing else: the schedule finds out when its time comes.
+// after sets a deadline of a peer. A deadline is cancelled by zeroing it; the schedule notices when it
+// comes due.
 func (m *Model) after(p *peer, deadline *int64, d time.Duration) {
 	*deadline = m.now() + int64(d)
 	switch {

@@ -14,7 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/wgfast"
 )
 
-// fast is the device of package wgfast.
+// fast is the driver over package wgfast.
 type fast struct {
 	dev      *wgfast.Device
 	bind     conn.Bind
@@ -35,8 +35,8 @@ func newFast(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
 }
 
 func (f *fast) Up() error               { return f.dev.Up() }
-func (f *fast) Close()                  { _ = f.dev.Close() } // its interface is a guard, which keeps the error
-func (f *fast) divert(t *taker)         { f.dev.Divert(t) }
+func (f *fast) Close()                  { _ = f.dev.Close() } // the guard around the interface keeps the error
+func (f *fast) divert(t *takeFunc)      { f.dev.Divert(t) }
 func (f *fast) sender() func([][]byte)  { return f.dev.Sender() }
 func (f *fast) write(w io.Writer) error { return f.dev.WriteState(w) }
 
@@ -63,7 +63,7 @@ func (f *fast) Set(changes engine.Changes) error {
 	return nil
 }
 
-func (f *fast) Initiator(b []byte) (trust.ExchangeKey, bool) { return caller(f.private, b) }
+func (f *fast) Initiator(b []byte) (trust.ExchangeKey, bool) { return initiationSender(f.private, b) }
 
 func (f *fast) Stats(report func(trust.ExchangeKey, uint64, uint64, time.Time)) error {
 	return reportStats(f, report)
@@ -85,8 +85,8 @@ func (f *fast) states() (map[trust.ExchangeKey]*state, error) {
 	return out, nil
 }
 
-func (f *fast) Initiate(key trust.ExchangeKey, afresh bool) bool {
-	if afresh {
+func (f *fast) Initiate(key trust.ExchangeKey, restart bool) bool {
+	if restart {
 		return f.dev.Restart(wgfast.Key(key))
 	}
 	return f.dev.Initiate(wgfast.Key(key))
@@ -94,8 +94,9 @@ func (f *fast) Initiate(key trust.ExchangeKey, afresh bool) bool {
 
 func (f *fast) Rekey(key trust.ExchangeKey) { f.dev.Renew(wgfast.Key(key)) }
 
-// Share lets peers send from prefixes that another one has: all of them, each time. Only our
-// own device can; WireGuard as others make it has one peer for an address in both directions.
+// Share replaces the set of peers that may send from a prefix in addition to its owner. Only wgfast
+// supports this; other WireGuard implementations have one peer for an address in both directions, and
+// Share does nothing for them.
 func Share(d Device, senders map[netip.Prefix][]trust.ExchangeKey) {
 	u, ok := d.(*userspace)
 	if !ok {

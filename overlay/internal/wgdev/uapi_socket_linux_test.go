@@ -14,7 +14,7 @@ import (
 // openSocket offers a device in dir until the returned function is called.
 func openSocket(t *testing.T, dir string) func() {
 	t.Helper()
-	c, err := openControl(dir, "pm0", someState)
+	c, err := listenUAPI(dir, "pm0", someState)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -95,7 +95,7 @@ func TestControlSocketReplacesThatOfAKilledProcess(t *testing.T) {
 func TestControlSocketOfALivingProcessStays(t *testing.T) {
 	dir := t.TempDir()
 	openSocket(t, dir)
-	if _, err := openControl(dir, "pm0", someState); !errors.Is(err, syscall.EADDRINUSE) {
+	if _, err := listenUAPI(dir, "pm0", someState); !errors.Is(err, syscall.EADDRINUSE) {
 		t.Errorf("got %v, want %v", err, syscall.EADDRINUSE)
 	}
 	if got, err := askSocket(t, filepath.Join(dir, "pm0.sock")); got != want || err != nil {
@@ -124,7 +124,7 @@ func TestControlSocketNeedsADirectory(t *testing.T) {
 	if err := os.WriteFile(file, nil, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, err := openControl(file, "pm0", someState); err == nil {
+	if _, err := listenUAPI(file, "pm0", someState); err == nil {
 		t.Error("no error")
 	}
 }

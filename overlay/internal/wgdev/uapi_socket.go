@@ -10,28 +10,28 @@ import (
 	"time"
 )
 
-// controlDir is where wg(8) looks for devices that are not the kernel's.
-const controlDir = "/var/run/wireguard"
+// uapiDir is where wg(8) looks for devices that are not the kernel's.
+const uapiDir = "/var/run/wireguard"
 
-// Bounds of the control socket. Only root talks to it, so they guard against
-// programs that hang, not against enemies.
+// Limits of the UAPI socket. Only root can connect, so they guard against hung clients, not against
+// attackers.
 const (
-	controlClients = 16               // at the same time; more wait in the kernel's queue
-	controlIdle    = 10 * time.Second // for a request to be complete, and for its answer to be read
-	controlRequest = 1 << 20          // bytes that one connection may send: a "set" of wg(8) for thousands of peers
-	controlLine    = 4096             // bytes of one line; the longest in the protocol is below 200
+	uapiClients = 16               // at the same time; more wait in the kernel's queue
+	uapiIdle    = 10 * time.Second // for a request to be complete, and for its answer to be read
+	uapiRequest = 1 << 20          // bytes that one connection may send: a "set" of wg(8) for thousands of peers
+	uapiLine    = 4096             // bytes of one line; the longest in the protocol is below 200
 )
 
 // errnoEPERM is EPERM as wg(8) wants it, negative like wireguard-go's others
 // (ipc.IpcErrorInvalid …).
 const errnoEPERM = -1
 
-// control offers the state of a device to wg(8) and lets nobody change it: what
-// the records say and what the device does would part company.
-type control struct {
+// uapiServer serves the state of a device to wg(8), read-only: a change would make the device diverge
+// from the records.
+type uapiServer struct {
 	listener net.Listener
 	get      func(io.Writer) error
-	remove   func() error // takes the socket away
+	remove   func() error // unlinks the socket
 	clients  sync.WaitGroup
 	slots    chan struct{}
 
@@ -40,21 +40,21 @@ type control struct {
 	closed bool
 }
 
-func newControl(l net.Listener, get func(io.Writer) error, remove func() error) *control {
-	return &control{
+func newUAPIServer(l net.Listener, get func(io.Writer) error, remove func() error) *uapiServer {
+	return &uapiServer{
 		listener: l,
 		get:      get,
 		remove:   remove,
-		slots:    make(chan struct{}, controlClients),
+		slots:    make(chan struct{}, uapiClients),
 		conns:    make(map[net.Conn]bool),
 	}
 }
 
-// run accepts programs until close, and returns when the last has gone.
-func (c *control) run() {
+// run accepts clients until close, and returns when the last has gone.
+func (c *uapiServer) run() {
 	defer c.clients.Wait()
 	for {
-		c.slots <- struct{}{} // given back by every client
+		c.slots <- struct{}{} // released by every client
 		conn, err := c.listener.Accept()
 		if err != nil {
 			var temporary interface{ Temporary() bool }
@@ -68,7 +68,7 @@ func (c *control) run() {
 			_ = conn.Close() // we are closing
 			return
 		}
-		// Ends when the program goes, is too slow, or at close.
+		// Ends when the client disconnects or times out, or at close.
 		c.clients.Go(func() {
 			defer func() { <-c.slots }()
 			defer c.forget(conn)
@@ -78,14 +78,14 @@ func (c *control) run() {
 }
 
 // pause lets a shortage of file descriptors pass. It reports whether to go on.
-func (c *control) pause() bool {
+func (c *uapiServer) pause() bool {
 	time.Sleep(100 * time.Millisecond)
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return !c.closed
 }
 
-func (c *control) register(conn net.Conn) bool {
+func (c *uapiServer) register(conn net.Conn) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.closed {
@@ -95,18 +95,18 @@ func (c *control) register(conn net.Conn) bool {
 	return true
 }
 
-func (c *control) forget(conn net.Conn) {
+func (c *uapiServer) forget(conn net.Conn) {
 	c.mu.Lock()
 	delete(c.conns, conn)
 	c.mu.Unlock()
-	_ = conn.Close() // the program has its answer or never will
+	_ = conn.Close() // the client has its answer or never will
 }
 
-// serve answers one program until it has no more requests.
-func (c *control) serve(conn net.Conn) {
-	in := bufio.NewReaderSize(io.LimitReader(conn, controlRequest), controlLine)
+// serve answers the requests of one client.
+func (c *uapiServer) serve(conn net.Conn) {
+	in := bufio.NewReaderSize(io.LimitReader(conn, uapiRequest), uapiLine)
 	for {
-		if err := conn.SetDeadline(time.Now().Add(controlIdle)); err != nil {
+		if err := conn.SetDeadline(time.Now().Add(uapiIdle)); err != nil {
 			return
 		}
 		op, err := in.ReadSlice('\n')
@@ -126,8 +126,8 @@ func (c *control) serve(conn net.Conn) {
 	}
 }
 
-// answer refuses a change and grants a look.
-func (c *control) answer(conn net.Conn, change bool) error {
+// answer refuses a "set" and answers a "get".
+func (c *uapiServer) answer(conn net.Conn, change bool) error {
 	out := bufio.NewWriter(conn)
 	errno := 0
 	if change {
@@ -141,8 +141,7 @@ func (c *control) answer(conn net.Conn, change bool) error {
 	return out.Flush()
 }
 
-// skipRequest reads up to the empty line that ends a request. Nothing in it is
-// looked at.
+// skipRequest discards input up to the empty line that ends a request.
 func skipRequest(in *bufio.Reader) error {
 	for {
 		line, err := in.ReadSlice('\n')
@@ -155,13 +154,13 @@ func skipRequest(in *bufio.Reader) error {
 	}
 }
 
-// close ends run and all clients, and takes the socket away. A client that
-// waits for the device is let go when that is closed.
-func (c *control) close() error {
+// close ends run and all clients, and unlinks the socket. A client that is blocked on the device ends
+// when the device is closed.
+func (c *uapiServer) close() error {
 	c.mu.Lock()
 	c.closed = true
 	for conn := range c.conns {
-		_ = conn.Close() // whoever asks right now gets no answer
+		_ = conn.Close() // a request in progress gets no answer
 	}
 	c.mu.Unlock()
 	// A run that waits for a free slot gets one from the clients that end now.

@@ -10,10 +10,9 @@ import (
 	"syscall"
 )
 
-// openControl makes the socket dir/name.sock. It is made and given its mode in
-// a directory of its own first, so that at no time somebody else can connect to
-// it, and replaces one that a killed process left behind.
-func openControl(dir, name string, get func(io.Writer) error) (_ *control, err error) {
+// listenUAPI creates the socket dir/name.sock, replacing one that a killed process left behind. It is
+// bound and given its mode in a private directory first, so that no other user can ever connect to it.
+func listenUAPI(dir, name string, get func(io.Writer) error) (_ *uapiServer, err error) {
 	path := filepath.Join(dir, name+".sock")
 	if err := os.MkdirAll(dir, 0o755); err != nil { // as wg-quick and wireguard-go do
 		return nil, err
@@ -39,7 +38,7 @@ func openControl(dir, name string, get func(io.Writer) error) (_ *control, err e
 	if err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
-	return newControl(l, get, func() error { return removeSame(path, made) }), nil
+	return newUAPIServer(l, get, func() error { return removeSame(path, made) }), nil
 }
 
 // removeSame removes path if it is still the file that made describes.

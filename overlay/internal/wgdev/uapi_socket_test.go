@@ -59,7 +59,7 @@ func (l *pipeListener) dial(t testing.TB) net.Conn {
 func startControl(t testing.TB, get func(io.Writer) error) *pipeListener {
 	t.Helper()
 	l := newPipeListener()
-	c := newControl(l, get, func() error { return nil })
+	c := newUAPIServer(l, get, func() error { return nil })
 	var running sync.WaitGroup
 	running.Go(c.run)
 	t.Cleanup(func() {
@@ -112,9 +112,9 @@ func TestControlHangsUpOnNonsense(t *testing.T) {
 	l := startControl(t, someState)
 	for _, request := range []string{
 		"\n", "get=2\n\n", "set=2\n\n", "GET / HTTP/1.1\r\n\r\n", "get=1 \n\n",
-		strings.Repeat("x", controlLine+1),
-		"set=1\n" + strings.Repeat("y", controlLine+1) + "\n\n",
-		"set=1\n" + strings.Repeat("allowed_ip=10.0.0.0/8\n", controlRequest/22+1) + "\n",
+		strings.Repeat("x", uapiLine+1),
+		"set=1\n" + strings.Repeat("y", uapiLine+1) + "\n\n",
+		"set=1\n" + strings.Repeat("allowed_ip=10.0.0.0/8\n", uapiRequest/22+1) + "\n",
 	} {
 		conn := l.dial(t)
 		var wrote sync.WaitGroup
@@ -135,7 +135,7 @@ func TestControlServesManyAtOnce(t *testing.T) {
 	noGoroutinesLeft(t)
 	l := startControl(t, someState)
 	var idle []net.Conn
-	for range controlClients - 1 {
+	for range uapiClients - 1 {
 		idle = append(idle, l.dial(t)) // connected, and silent
 	}
 	for range 5 { // the last place serves one after the other
@@ -167,7 +167,7 @@ func TestControlClosesWithClientsInside(t *testing.T) {
 	noGoroutinesLeft(t)
 	l := newPipeListener()
 	asked, release := make(chan struct{}), make(chan struct{})
-	c := newControl(l, func(w io.Writer) error {
+	c := newUAPIServer(l, func(w io.Writer) error {
 		asked <- struct{}{}
 		<-release // as the device does while it is being closed
 		return someState(w)
@@ -175,7 +175,7 @@ func TestControlClosesWithClientsInside(t *testing.T) {
 	var running sync.WaitGroup
 	running.Go(c.run)
 	var clients []net.Conn
-	for range controlClients {
+	for range uapiClients {
 		clients = append(clients, l.dial(t))
 	}
 	if _, err := io.WriteString(clients[0], "get=1\n\n"); err != nil {
@@ -212,7 +212,7 @@ func FuzzControl(f *testing.F) {
 	f.Add([]byte("get=1\nx\n\n\n"))
 	f.Fuzz(func(t *testing.T, b []byte) {
 		gets := 0
-		c := newControl(nil, func(io.Writer) error { gets++; return nil }, nil)
+		c := newUAPIServer(nil, func(io.Writer) error { gets++; return nil }, nil)
 		conn := &answerConn{in: bytes.NewReader(b)}
 		c.serve(conn)
 		granted := strings.Count(conn.out.String(), "errno=0\n\n")

@@ -13,18 +13,19 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/fw"
 )
 
-// sidingQueue is how many packets wait for this process: 60 ms at 1 Gbit/s.
-const sidingQueue = 5000
+// interceptQueue is how many packets wait for this process: 60 ms at 1 Gbit/s.
+const interceptQueue = 5000
 
-// besideKernel is a TUN interface through which nftables leads packets on their way into another
-// interface. Both end with the process, however that ends, and packets go straight again.
-type besideKernel struct {
+// kernelInterceptor is a TUN interface through which nftables redirects the packets bound for the
+// WireGuard interface. Interface and rule end with the process, even if it is killed, and packets flow
+// directly again.
+type kernelInterceptor struct {
 	*fw.Diversion
 	file    *os.File
 	reading sync.WaitGroup
 }
 
-func (d *kernel) siding(take taker) (Siding, error) {
+func (d *kernel) intercept(take takeFunc) (Interceptor, error) {
 	main, err := net.InterfaceByName(d.name)
 	if err != nil {
 		return nil, err
@@ -34,9 +35,9 @@ func (d *kernel) siding(take taker) (Siding, error) {
 	if err != nil {
 		return nil, fmt.Errorf("interface %s: %w", own, err)
 	}
-	s := &besideKernel{file: os.NewFile(uintptr(fd), own)}
-	_, queueErr := askInterface(unix.SIOCSIFTXQLEN, own, func(r *unix.Ifreq) { r.SetUint32(sidingQueue) })
-	_, upErr := askInterface(unix.SIOCSIFFLAGS, own, func(r *unix.Ifreq) { r.SetUint16(unix.IFF_UP | unix.IFF_NOARP) })
+	s := &kernelInterceptor{file: os.NewFile(uintptr(fd), own)}
+	_, queueErr := interfaceIoctl(unix.SIOCSIFTXQLEN, own, func(r *unix.Ifreq) { r.SetUint32(interceptQueue) })
+	_, upErr := interfaceIoctl(unix.SIOCSIFFLAGS, own, func(r *unix.Ifreq) { r.SetUint16(unix.IFF_UP | unix.IFF_NOARP) })
 	beside, err := net.InterfaceByName(own)
 	if err = errors.Join(err, queueErr, upErr, setMTU(own, d.mtu)); err == nil {
 		s.Diversion, err = fw.NewDiversion(main, beside)
@@ -55,15 +56,15 @@ func (d *kernel) siding(take taker) (Siding, error) {
 	return s, nil
 }
 
-func (s *besideKernel) Divert(to []netip.Prefix) error { return s.Set(to) }
+func (s *kernelInterceptor) Divert(to []netip.Prefix) error { return s.Set(to) }
 
-func (s *besideKernel) Send(packets [][]byte) {
+func (s *kernelInterceptor) Send(packets [][]byte) {
 	for _, b := range packets {
 		_, _ = s.file.Write(b) // the interface counts what it drops
 	}
 }
 
-func (s *besideKernel) Close() error {
+func (s *kernelInterceptor) Close() error {
 	defer s.reading.Wait()
 	return errors.Join(s.Diversion.Close(), s.file.Close())
 }

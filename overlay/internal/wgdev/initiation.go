@@ -27,10 +27,9 @@ const (
 	labelMAC1    = "mac1----"
 )
 
-// caller reports who sends an initiation that is meant for the owner of a
-// private key. The sender has proven that it has its key, not that it sends
-// just now: an initiation can be recorded.
-func caller(own *ecdh.PrivateKey, b []byte) (from trust.ExchangeKey, ok bool) {
+// initiationSender returns the public key of the sender of a handshake initiation addressed to own. It
+// shows that the sender has that key, not that the message is fresh: an initiation can be replayed.
+func initiationSender(own *ecdh.PrivateKey, b []byte) (from trust.ExchangeKey, ok bool) {
 	if len(b) != initiationSize || b[0] != typeInitiation {
 		return from, false
 	}
@@ -61,13 +60,13 @@ func caller(own *ecdh.PrivateKey, b []byte) (from trust.ExchangeKey, ok bool) {
 	return trust.ExchangeKey(opened), true
 }
 
-// openField decrypts a field of an initiation: with what two keys share.
+// openField decrypts a field of an initiation with the shared secret of own and public.
 func openField(own *ecdh.PrivateKey, chain *[blake2s.Size]byte, h [blake2s.Size]byte, public, field []byte) ([]byte, bool) {
 	remote, err := ecdh.X25519().NewPublicKey(public)
 	if err != nil {
 		return nil, false
 	}
-	shared, err := own.ECDH(remote) // refuses the keys that lead to zero
+	shared, err := own.ECDH(remote) // refuses low-order points
 	if err != nil {
 		return nil, false
 	}

@@ -14,13 +14,13 @@ type silent struct {
 	starts chan bool // what start was called with
 }
 
-func (d *silent) latest() (func(trust.ExchangeKey) (time.Time, bool), error) {
+func (d *silent) lastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
 	return func(trust.ExchangeKey) (time.Time, bool) { return d.last, true }, nil
 }
-func (d *silent) start(_ trust.ExchangeKey, afresh bool) bool    { d.starts <- afresh; return true }
-func (d *silent) caller([]byte) (key trust.ExchangeKey, ok bool) { return key, true }
-func (d *silent) again(trust.ExchangeKey)                        {}
-func (d *silent) renew(trust.ExchangeKey)                        {}
+func (d *silent) initiate(_ trust.ExchangeKey, restart bool) bool   { d.starts <- restart; return true }
+func (d *silent) initiator([]byte) (key trust.ExchangeKey, ok bool) { return key, true }
+func (d *silent) rekey(trust.ExchangeKey)                           {}
+func (d *silent) recreate(trust.ExchangeKey)                        {}
 
 // TestHandshakeIsTriedAgainSoonAlsoAfterTheClockWasSetBack, when the one before
 // is in the future. One that made a session which is still good is left alone.
@@ -37,10 +37,10 @@ func TestHandshakeIsTriedAgainSoonAlsoAfterTheClockWasSetBack(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				d := &silent{last: time.Now().Add(-tt.age), starts: make(chan bool, 10)}
-				s := newSessions(d, trust.ExchangeKey{})
+				s := newRetrier(d, trust.ExchangeKey{})
 				closing, ended := make(chan struct{}), make(chan struct{})
 				go func() { s.run(closing); close(ended) }()
-				s.noticed(trust.ExchangeKey{1})
+				s.onInitiationSent(trust.ExchangeKey{1})
 				time.Sleep(5 * time.Second) // virtual: WireGuard's own pause
 				close(closing)
 				<-ended

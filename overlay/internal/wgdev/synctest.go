@@ -10,13 +10,11 @@ import (
 
 // disarm makes a peer of wireguard-go usable in a testing/synctest bubble.
 //
-// wireguard-go gives two queues of each peer a finalizer, which empties their
-// channels. The channels belong to the bubble and finalizers do not, so that a
-// garbage collection ends the process once a peer is unreachable: after it was
-// removed, after its device was closed, and also after the end of the bubble.
-// To keep all peers reachable would take until the end of the process, so the
-// finalizers are taken away. They only give buffers back to pools, and what
-// they would give back is collected with the queue.
+// wireguard-go gives two queues of each peer a finalizer, which empties their channels. The channels
+// belong to the bubble and finalizers do not, so that a garbage collection ends the process once a
+// peer is unreachable: after it was removed, after its device was closed, and also after the end of
+// the bubble. To keep all peers reachable would take until the end of the process, so the finalizers
+// are cleared. They only return buffers to pools, and those buffers are collected with the queue.
 func disarm(p *device.Peer) error {
 	queue := reflect.ValueOf(p).Elem().FieldByName("queue")
 	if queue.Kind() != reflect.Struct {

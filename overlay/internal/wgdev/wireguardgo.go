@@ -15,18 +15,18 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// library is the device of wireguard-go.
-type library struct {
+// wireguardGo is the driver over wireguard-go.
+type wireguardGo struct {
 	dev      *device.Device
-	junction *junction
+	tun      *interceptTUN
 	endpoint func(trust.GatewayID) string
 	private  *ecdh.PrivateKey
 	bubble   bool // see Config.Bubble
 }
 
-func newLibrary(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
-	j := newJunction(t)
-	l := &library{junction: j, dev: device.NewDevice(j, bind, newLogger(c.Logger)), endpoint: c.EndpointText, private: c.PrivateKey, bubble: c.Bubble}
+func newWireGuardGo(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
+	j := newInterceptTUN(t)
+	l := &wireguardGo{tun: j, dev: device.NewDevice(j, bind, newLogger(c.Logger)), endpoint: c.EndpointText, private: c.PrivateKey, bubble: c.Bubble}
 	l.dev.DisableSomeRoamingForBrokenMobileSemantics()
 	if err := l.dev.SetPrivateKey(device.NoisePrivateKey(c.PrivateKey.Bytes())); err != nil {
 		l.dev.Close()
@@ -35,13 +35,13 @@ func newLibrary(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
 	return l, nil
 }
 
-func (l *library) Up() error               { return l.dev.Up() }
-func (l *library) Close()                  { l.dev.Close() }
-func (l *library) divert(t *taker)         { l.junction.take.Store(t) }
-func (l *library) sender() func([][]byte)  { return l.junction.send }
-func (l *library) write(w io.Writer) error { return l.dev.IpcGetOperation(w) }
+func (l *wireguardGo) Up() error               { return l.dev.Up() }
+func (l *wireguardGo) Close()                  { l.dev.Close() }
+func (l *wireguardGo) divert(t *takeFunc)      { l.tun.take.Store(t) }
+func (l *wireguardGo) sender() func([][]byte)  { return l.tun.send }
+func (l *wireguardGo) write(w io.Writer) error { return l.dev.IpcGetOperation(w) }
 
-func (l *library) Set(changes engine.Changes) error {
+func (l *wireguardGo) Set(changes engine.Changes) error {
 	if l.bubble {
 		return l.setInBubble(changes)
 	}
@@ -51,8 +51,8 @@ func (l *library) Set(changes engine.Changes) error {
 	return l.dev.IpcSet(render(changes, l.endpoint))
 }
 
-// setInBubble gets hold of every new peer before it can be removed again.
-func (l *library) setInBubble(changes engine.Changes) error {
+// setInBubble clears the finalizers of each new peer before a later change can remove it.
+func (l *wireguardGo) setInBubble(changes engine.Changes) error {
 	for _, c := range changes {
 		if err := l.dev.IpcSet(render(engine.Changes{c}, l.endpoint)); err != nil {
 			return err
@@ -69,17 +69,19 @@ func (l *library) setInBubble(changes engine.Changes) error {
 	return nil
 }
 
-func (l *library) Initiator(b []byte) (trust.ExchangeKey, bool) { return caller(l.private, b) }
+func (l *wireguardGo) Initiator(b []byte) (trust.ExchangeKey, bool) {
+	return initiationSender(l.private, b)
+}
 
-func (l *library) Stats(report func(trust.ExchangeKey, uint64, uint64, time.Time)) error {
+func (l *wireguardGo) Stats(report func(trust.ExchangeKey, uint64, uint64, time.Time)) error {
 	return reportStats(l, report)
 }
 
-func (l *library) LastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
+func (l *wireguardGo) LastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
 	return lastHandshakes(l)
 }
 
-func (l *library) states() (map[trust.ExchangeKey]*state, error) {
+func (l *wireguardGo) states() (map[trust.ExchangeKey]*state, error) {
 	var b bytes.Buffer
 	if err := l.dev.IpcGetOperation(&b); err != nil {
 		return nil, err
@@ -87,12 +89,12 @@ func (l *library) states() (map[trust.ExchangeKey]*state, error) {
 	return parse(b.Bytes())
 }
 
-func (l *library) Initiate(key trust.ExchangeKey, afresh bool) bool {
+func (l *wireguardGo) Initiate(key trust.ExchangeKey, restart bool) bool {
 	peer := l.dev.LookupPeer(device.NoisePublicKey(key))
 	if peer == nil {
 		return false
 	}
-	if afresh {
+	if restart {
 		peer.ExpireCurrentKeypairs()
 		_ = peer.SendHandshakeInitiation(false) // logged there, and tried again by timers
 	} else {
@@ -101,12 +103,12 @@ func (l *library) Initiate(key trust.ExchangeKey, afresh bool) bool {
 	return true
 }
 
-func (l *library) Rekey(key trust.ExchangeKey) {
+func (l *wireguardGo) Rekey(key trust.ExchangeKey) {
 	if peer := l.dev.LookupPeer(device.NoisePublicKey(key)); peer != nil {
 		_ = peer.SendHandshakeInitiation(false) // logged there, and tried again by timers
 	}
 }
 
-func (l *library) preshare(key trust.ExchangeKey, secret [32]byte) error {
+func (l *wireguardGo) preshare(key trust.ExchangeKey, secret [32]byte) error {
 	return l.dev.IpcSet(fmt.Sprintf("public_key=%x\nupdate_only=true\npreshared_key=%x\n", key[:], secret[:]))
 }

@@ -9,7 +9,7 @@ import (
 	"runtime"
 )
 
-// openControl says that there is none: wg(8) has other ways elsewhere.
-func openControl(string, string, func(io.Writer) error) (*control, error) {
+// listenUAPI is unsupported: wg(8) uses other mechanisms on other platforms.
+func listenUAPI(string, string, func(io.Writer) error) (*uapiServer, error) {
 	return nil, fmt.Errorf("control socket on %s: %w", runtime.GOOS, errors.ErrUnsupported)
 }
