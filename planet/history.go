@@ -9,7 +9,7 @@ import (
 
 const (
 	resolution   = 10 * time.Microsecond // of times that are measured or reckoned
-	outageProbes = 5                     // in a row that nobody gets an answer to
+	outageProbes = 5                     // consecutive probes without a reply
 	// chance is how many standard errors a Window must be away from those before it to be
 	// a change. A day has 8,640 of them; by the normal distribution 5 happen once in 1.7 million.
 	chance = 5
@@ -119,7 +119,7 @@ func (s *spell) merge(next spell) {
 	s.spread += weight * (next.spread - s.spread)
 }
 
-// link is one of two equal ways that have such round trips together.
+// link is one of two equal directions that together have these round-trip times.
 func (s *spell) link() Link {
 	l := Link{
 		Delay:  time.Duration(s.median / 2).Round(resolution),

@@ -11,30 +11,29 @@ import (
 	"time"
 )
 
-// Link is what one direction between two sites does to packets; the zero value does nothing.
-// Packets meet Loss, Duplicate, Rate, Reorder and Delay in this order. As text it is
-// "delay 150ms jitter 10ms loss 0.5%".
+// Link is the impairment of one direction between two sites; the zero value is none. Loss, Duplicate,
+// Rate, Reorder and Delay apply in this order. As text it is "delay 150ms jitter 10ms loss 0.5%".
 type Link struct {
-	Delay        time.Duration // one way
+	Delay        time.Duration // one-way latency
 	Jitter       time.Duration // around Delay; packets keep their order
 	Distribution Distribution  // of Jitter; empty means Uniform
 	Loss         float64       // share of the packets, 0 to 1
-	Burst        float64       // mean number of packets that are lost in a row; 0: each by itself
+	Burst        float64       // mean number of consecutive losses; 0: losses are independent
 	Duplicate    float64       // share that arrives twice
 	Reorder      float64       // share that three later ones overtake, or that waits 10 ms for them
 	Rate         int64         // bits per second; 0: unlimited
-	Queue        time.Duration // longest wait for Rate; 0: 100 ms or 16 full packets, whichever is more
+	Queue        time.Duration // longest queueing delay at Rate; 0: 100 ms or 16 full packets, whichever is more
 	MTU          int           // longest IP packet between the gateways, the tunnel's headers included; 0: any
 }
 
-// Distribution says how delays scatter. Their mean is Link.Delay with each.
+// Distribution is the distribution of the jitter. The mean delay is Link.Delay with each.
 type Distribution string
 
 // The distributions.
 const (
 	Uniform Distribution = "uniform" // from Delay−Jitter to Delay+Jitter
 	Normal  Distribution = "normal"  // Jitter is the standard deviation
-	Pareto  Distribution = "pareto"  // the same, of shape 3: most a little early, a few very late
+	Pareto  Distribution = "pareto"  // Jitter is the standard deviation, shape 3: most a little early, a few very late
 )
 
 // MaxDelay bounds Delay, Jitter and Queue.
@@ -50,7 +49,7 @@ type Property struct {
 	get func(Link) string // empty: the zero value
 }
 
-// Properties are all of them.
+// Properties lists every Property.
 func Properties() []Property { return slices.Clone(properties) }
 
 var properties = []Property{
@@ -68,7 +67,8 @@ var properties = []Property{
 	share("reorder", "packets that are reordered", func(l *Link) *float64 { return &l.Reorder }),
 	property("rate", "capacity", "1kbit to 1000gbit, such as 100mbit", func(l *Link) *int64 { return &l.Rate }, parseRate, rateText),
 	duration("queue", "longest queueing delay at the rate", func(l *Link) *time.Duration { return &l.Queue }),
-	// The least is the narrowest path that gateways find: 1,024 bytes in WireGuard, UDP and IPv4.
+	// The minimum is the smallest path MTU that gateways discover: 1,024 bytes in WireGuard, UDP and
+	// IPv4.
 	property("mtu", "longest packet between the gateways", "1084 to 65535", func(l *Link) *int { return &l.MTU },
 		func(s string) (int, bool) {
 			n, err := strconv.Atoi(s)
@@ -118,7 +118,7 @@ func number(s, unit string, low, high float64) (float64, bool) {
 
 func decimal(v float64) string { return strconv.FormatFloat(math.Round(v*1e9)/1e9, 'f', -1, 64) }
 
-// rateUnits are those of tc(8), less "mbps" and its kind: they are bytes there, and bits to everybody else.
+// rateUnits are those of tc(8), less "mbps" and its kind: they are bytes there, and bits elsewhere.
 var rateUnits = []struct {
 	name string
 	bits float64
@@ -142,7 +142,7 @@ func rateText(rate int64) string {
 	return strconv.FormatInt(rate, 10)
 }
 
-// Set reads the value of one property. Check says whether all of them go together.
+// Set parses the value of one property. Check validates the combination.
 func (l *Link) Set(name, value string) error {
 	var names []string
 	for _, p := range properties {
@@ -158,7 +158,7 @@ func (l *Link) Set(name, value string) error {
 	return fmt.Errorf("%.40q is unknown: want one of %s", name, strings.Join(names, ", "))
 }
 
-// Check says what is wrong with the values.
+// Check validates the values.
 func (l Link) Check() error {
 	for _, p := range properties {
 		if value := p.get(l); value != "" && !p.set(new(Link), value) {

@@ -1,6 +1,6 @@
-// Package planet describes the network between sites over time: delays, losses, rates and
-// outages. A Planet is recorded in a mesh or written by hand, and replayed in a mesh, in network
-// namespaces or in virtual time. docs/testbed.md describes its file.
+// Package planet describes the network between sites over time: latency, loss, bandwidth and outages.
+// A Planet is such a trace. It is recorded in a mesh or written by hand, and replayed in a mesh, in
+// network namespaces or in virtual time. docs/testbed.md describes its file.
 package planet
 
 import (
@@ -17,8 +17,8 @@ import (
 type Planet struct {
 	Note     string        // where it comes from
 	Duration time.Duration // 0: it has no end
-	// Stretch says how much longer cables are than the great circle. If it is not 0, sites with
-	// a Place are as far apart as light in glass needs for that, until a Change says otherwise.
+	// Stretch is the ratio of cable length to great-circle distance. If it is not 0, sites with a
+	// Place have the latency of light in fibre over that length, until a Change says otherwise.
 	Stretch float64
 	Sites   []Site
 	Changes []Change // in the order of time
@@ -36,20 +36,20 @@ type Place struct{ Latitude, Longitude float64 }
 // Pair is one direction between two sites.
 type Pair struct{ From, To string }
 
-// Change says what a link is from a moment on, in place of all that it was.
+// Change replaces all properties of a link from a given time on.
 type Change struct {
 	At time.Duration
 	Pair
-	OneWay bool // false: the way back is the same
+	OneWay bool // false: the reverse direction is the same
 	Link   Link
 }
 
-// Table are the links between some sites at one moment: of each to each other one.
+// Table holds the links between every pair of some sites at one moment.
 type Table map[Pair]Link
 
 const (
 	earthRadius  = 6371.0088           // km, the mean (IUGG)
-	lightInGlass = 299792.458 / 1.4682 // km/s: group index of single-mode fibre at 1550 nm (Corning SMF-28)
+	lightInFibre = 299792.458 / 1.4682 // km/s: group index of single-mode fibre at 1550 nm (Corning SMF-28)
 )
 
 // kilometres is the great-circle distance, by the haversine formula.
@@ -78,7 +78,7 @@ func (p *Planet) At(moment time.Duration) Table {
 			}
 			var l Link
 			if a.Place != nil && b.Place != nil {
-				l.Delay = time.Duration(a.Place.kilometres(*b.Place) * p.Stretch / lightInGlass * 1e9).Round(resolution)
+				l.Delay = time.Duration(a.Place.kilometres(*b.Place) * p.Stretch / lightInFibre * 1e9).Round(resolution)
 			}
 			t[Pair{a.Name, b.Name}] = l
 		}
@@ -131,7 +131,7 @@ func (p *Planet) Play(ctx context.Context, again time.Duration, apply func(at ti
 	return nil
 }
 
-// Only returns the planet without all sites but these.
+// Only returns the planet restricted to these sites.
 func (p *Planet) Only(names ...string) *Planet {
 	kept := make(map[string]bool)
 	for _, name := range names {

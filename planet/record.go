@@ -14,15 +14,15 @@ import (
 // Window is the longest time that one Survey covers.
 const Window = 10 * time.Second
 
-// Survey asks every gateway to measure the ways to all other sites. JSON-stable.
+// Survey asks every gateway to measure the paths to all other sites. JSON-stable.
 type Survey struct {
 	Probes int           `json:"probes,omitempty"` // to each gateway
 	Gap    time.Duration `json:"gapNanos,omitempty"`
-	// Bandwidth asks for Series.Rate in place of round trips.
+	// Bandwidth asks for Series.Rate instead of round-trip times.
 	Bandwidth bool `json:"bandwidth,omitempty"`
 }
 
-// Check says what is wrong with it.
+// Check validates the survey.
 func (s Survey) Check() error {
 	if s == (Survey{Bandwidth: true}) {
 		return nil
@@ -39,28 +39,29 @@ type Series struct {
 	To   string          `json:"to"`                 // site
 	RTTs []time.Duration `json:"rttNanos,omitempty"` // of each probe; 0: lost
 	MTU  int             `json:"mtu,omitempty"`      // as in Link
-	Rate int64           `json:"rate,omitempty"`     // the same
+	Rate int64           `json:"rate,omitempty"`     // as in Link
 }
 
-// Findings answer a Survey. JSON-stable.
+// Findings are the results of a Survey. JSON-stable.
 type Findings struct {
 	Series []Series `json:"series"`
 	// Absent are the gateways that did not measure, each with the reason.
 	Absent map[string]string `json:"absent,omitempty"`
 }
 
-// Recording says what Record does.
+// Recording configures Record.
 type Recording struct {
 	For       time.Duration
 	Gap       time.Duration // between two probes of a pair of gateways
 	Bandwidth bool          // measure it too, once, before all else
 	// Progress, if not nil, is called after each Survey with the gateways that were absent from it.
-	// soFar makes the planet up to then. An error ends the recording.
+	// soFar builds the planet recorded so far. An error ends the recording.
 	Progress func(done time.Duration, absent map[string]string, soFar func() *Planet) error
 }
 
-// Record lets gateways measure, with overlay.TestBed.Measure or the like, and makes a planet of
-// it. Beside an error, that of ctx too, it returns what it has: nil if that is nothing.
+// Record has the gateways measure, with overlay.TestBed.Measure or the like, and builds a planet from
+// the results. With an error, also that of ctx, it returns the partial planet, nil if nothing was
+// measured.
 func Record(ctx context.Context, measure func(context.Context, Survey) (Findings, error), o Recording) (*Planet, error) {
 	if o.Gap < 10*time.Millisecond || o.Gap > min(o.For, Window) {
 		return nil, fmt.Errorf("a probe every %v for %v: want one every 10ms to %v, and time for one", o.Gap, o.For, Window)
@@ -87,7 +88,7 @@ type recorder struct {
 	rates map[Pair]int64
 }
 
-// round is a Survey under way. The next one begins while this one waits for its last answers.
+// round is a Survey in progress. The next one starts while this one waits for its last replies.
 type round struct {
 	Survey
 	ended chan struct{}

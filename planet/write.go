@@ -65,7 +65,7 @@ func (c Change) fields() (out []string) {
 	return out
 }
 
-// Save replaces a file in one step, and only by one that Load reads.
+// Save replaces a file atomically, and only with content that Load accepts.
 func (p *Planet) Save(name string) error {
 	text := p.Text()
 	if _, err := Parse(name, text); err != nil {

@@ -17,8 +17,8 @@ import (
 	"golang.org/x/crypto/chacha20poly1305"
 )
 
-// Cipher names a data channel cipher as OpenVPN spells it. The zero value
-// means the default of the field it stands in.
+// Cipher names a data channel cipher as OpenVPN spells it. The zero value selects the default of the
+// field that holds it.
 type Cipher string
 
 // The ciphers of this package. BF-CBC and DES-EDE3-CBC have blocks of 64 bits
@@ -33,7 +33,7 @@ const (
 	CipherAES192GCM        Cipher = "AES-192-GCM"
 	CipherAES256GCM        Cipher = "AES-256-GCM"
 	CipherChaCha20Poly1305 Cipher = "CHACHA20-POLY1305"
-	// CipherNone sends in clear. It is used only where Insecure says so.
+	// CipherNone disables encryption. It requires Config.Insecure.
 	CipherNone Cipher = "none"
 )
 
@@ -48,8 +48,7 @@ const (
 	DigestSHA256 Digest = "SHA256"
 	DigestSHA384 Digest = "SHA384"
 	DigestSHA512 Digest = "SHA512"
-	// DigestNone sends without authentication. It is used only where Insecure
-	// says so.
+	// DigestNone disables authentication. It requires Config.Insecure.
 	DigestNone Digest = "none"
 )
 
@@ -88,7 +87,7 @@ func cipherSpecOf(c Cipher) (cipherSpec, bool) {
 	return cipherSpec{}, false
 }
 
-// ParseCipher returns the cipher of that name, whatever its case.
+// ParseCipher returns the cipher of that name, ignoring case.
 func ParseCipher(name string) (Cipher, error) {
 	c := Cipher(strings.ToUpper(name))
 	if strings.EqualFold(name, string(CipherNone)) {
@@ -100,7 +99,7 @@ func ParseCipher(name string) (Cipher, error) {
 	return c, nil
 }
 
-// ParseDigest returns the digest of that name, whatever its case.
+// ParseDigest returns the digest of that name, ignoring case.
 func ParseDigest(name string) (Digest, error) {
 	d := Digest(strings.ToUpper(name))
 	if strings.EqualFold(name, string(DigestNone)) {

@@ -13,10 +13,9 @@ import (
 	"time"
 )
 
-// TimeStore keeps the newest start time that was used with a key, in Unix
-// seconds, across runs of the program. A peer drops all packets of a time that
-// is not newer than one it has seen. Both methods are called by one goroutine
-// at a time.
+// TimeStore persists the newest start time that was used with a key, in Unix seconds, across runs of
+// the program. The peer's replay protection drops all packets whose time is not newer than one it has
+// seen. Both methods are called by one goroutine at a time.
 type TimeStore interface {
 	// Load returns the stored time, 0 if there is none.
 	Load() (uint32, error)

@@ -15,11 +15,11 @@ import (
 	"time"
 )
 
-// Config describes one endpoint. It is passed by value and cannot change
-// afterwards. Exactly one of Static and TLS is set. What both sides must have
-// alike: transport, key material, cipher, Digest, Framing, Fragment on or off.
+// Config describes one endpoint. It is passed by value and cannot change afterwards. Exactly one of
+// Static and TLS is set. Both sides must agree on transport, key material, cipher, Digest, Framing,
+// and whether Fragment is on.
 type Config struct {
-	// Name stands in the log. It may be empty.
+	// Name identifies the endpoint in the log. It may be empty.
 	Name string
 
 	// Transport is UDP (zero), TCPListen or TCPConnect.
@@ -27,12 +27,12 @@ type Config struct {
 	// Local is the address and port to use. An invalid address means every
 	// address; port 0 means 1194, but any free one for TCPConnect.
 	Local netip.AddrPort
-	// Remote is the peer as "host" or "host:port", 1194 without port. A name is
-	// looked up at every restart, and Open does not wait for it. Empty means to learn the peer from its first
-	// authentic packet; TCPConnect needs it. With TCPListen its port does not matter.
+	// Remote is the peer as "host" or "host:port"; the default port is 1194. A name is resolved at
+	// every restart, and Open does not wait for that. Empty means to learn the peer from its first
+	// authenticated packet; TCPConnect requires it. With TCPListen its port is ignored.
 	Remote string
-	// Float lets the peer change its address (--float). Without Remote it may
-	// anyway. The address changes on authentic packets only.
+	// Float lets the peer roam to another address (--float); without Remote it always may. Only
+	// authenticated packets change the address.
 	Float bool
 
 	// Static selects static key mode.
@@ -55,8 +55,8 @@ type Config struct {
 	// Device are dropped and counted. Zero means 1500. Inner packets of the peer
 	// may be 100 bytes larger.
 	MTU int
-	// Address and PeerAddress are the inner IPv4 addresses (--ifconfig). They are
-	// only told to the peer, which warns when they differ from its own.
+	// Address and PeerAddress are the inner IPv4 addresses (--ifconfig). They are only announced to
+	// the peer, which warns when they differ from its own.
 	Address, PeerAddress netip.Addr
 	// IPv6 tells the peer that the connection has inner IPv6 addresses
 	// (--ifconfig-ipv6). IPv6 packets pass in any case.
@@ -65,23 +65,23 @@ type Config struct {
 	// Ping is the idle time after which a keepalive is sent. Zero means 10 s,
 	// negative means never.
 	Ping time.Duration
-	// PingRestart is how long the peer may be silent before the connection starts
-	// again. Zero means 60 s, negative means for ever.
+	// PingRestart is how long the peer may be silent before the connection restarts. Zero means 60 s,
+	// negative means never.
 	PingRestart time.Duration
 	// ExitNotify tells the peer about Close (--explicit-exit-notify).
 	ExitNotify bool
 
 	// Device is where inner packets come from and go to. Required.
 	Device Device
-	// Times remembers the last start time across endpoints with the same key. nil
-	// means that each endpoint starts from the wall clock: the peer then drops what
-	// comes after our clock was set back, and the first packets of an endpoint that
-	// is opened within the same second as the one before.
+	// Times persists the last start time across endpoints with the same key. nil means that each
+	// endpoint starts from the wall clock: the peer then drops as replays all packets after this
+	// host's clock was set back, and the first packets of an endpoint that is opened within the same
+	// second as the previous one.
 	Times TimeStore
 	// Now is the wall clock for start times and certificates. nil means time.Now.
 	// Timers do not use it.
 	Now func() time.Time
-	// Logger gets state changes; nil means none.
+	// Logger receives state changes; nil discards them.
 	Logger *slog.Logger
 
 	// lookup replaces the resolver in tests.
@@ -130,7 +130,7 @@ func (r Role) option() string { return "tls-" + r.String() }
 type Wrap uint8
 
 const (
-	// WrapNone sends control packets bare. It is the zero value.
+	// WrapNone sends control packets unprotected. It is the zero value.
 	WrapNone Wrap = iota
 	// WrapAuth is tls-auth.
 	WrapAuth
@@ -179,16 +179,16 @@ func (f Fingerprint) String() string {
 type TLS struct {
 	// Role must be the opposite of the peer's.
 	Role Role
-	// Certificate is shown to the peer. Required. If it names extended key usages,
-	// the one of Role must be among them, or peers with a CA refuse it.
+	// Certificate is presented to the peer. Required. If it has extended key usages, that of Role must
+	// be among them, or peers with a CA refuse it.
 	Certificate tls.Certificate
-	// CAs are the roots that the peer's certificate must lead to.
+	// CAs are the roots that the peer's certificate must chain to.
 	CAs *x509.CertPool
-	// CRLs are revocation lists; each applies to the certificates of its issuer.
-	// Their signatures and dates are the caller's to check.
+	// CRLs are certificate revocation lists; each applies to the certificates of its issuer. The
+	// caller must check their signatures and dates.
 	CRLs []*x509.RevocationList
-	// Fingerprints are the accepted peer certificates (--peer-fingerprint).
-	// Without CAs neither chain nor usage nor dates are looked at.
+	// Fingerprints are the accepted peer certificates (--peer-fingerprint). Without CAs, chain, key
+	// usage and validity period are not checked.
 	Fingerprints []Fingerprint
 	// PeerUsage demands the key usages of a peer of the other role
 	// (--remote-cert-tls). Without it they are checked only if present.
@@ -220,7 +220,8 @@ type TLS struct {
 	// before, --data-ciphers-fallback). Zero means to refuse such peers.
 	Fallback Cipher
 
-	// RenegInterval is the life of a key. Zero means an hour, negative for ever.
+	// RenegInterval is the lifetime of a key (--reneg-sec). Zero means an hour, negative means no
+	// renegotiation.
 	RenegInterval time.Duration
 	// HandshakeTimeout bounds one negotiation. Zero means 60 s.
 	HandshakeTimeout time.Duration
@@ -289,7 +290,7 @@ func def[T comparable](field *T, value T) {
 	}
 }
 
-// Validate reports everything that is wrong with the configuration, joined.
+// Validate returns all configuration errors, joined.
 func (c Config) Validate() error {
 	c = c.withDefaults()
 	errs := []error{c.validateTransport()}
@@ -379,8 +380,8 @@ func (c Config) validateTLS() error {
 	return errors.Join(errs...)
 }
 
-// Warnings lists what works but should not stay: weak ciphers and digests, and
-// static keys. Open logs them.
+// Warnings lists settings that work but are weak: old ciphers and digests, and static keys. Open logs
+// them.
 func (c Config) Warnings() []string {
 	c = c.withDefaults()
 	var w []string

@@ -92,8 +92,8 @@ func (k *dataKey) open(p []byte, header int) ([]byte, error) {
 	return o.payload, nil
 }
 
-// worn reports whether the key should be replaced whatever its age.
-func (k *dataKey) worn() bool {
+// exhausted reports whether the key should be replaced whatever its age.
+func (k *dataKey) exhausted() bool {
 	gcm := k.spec.aead && k.spec.name != CipherChaCha20Poly1305
 	k.send.mu.Lock()
 	sent := k.send.box.used()

@@ -13,11 +13,11 @@ func TestKeysOfGCMAreReplacedBeforeTheirLimit(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if used(k).blocks = gcmLimit - 1; k.worn() {
+			if used(k).blocks = gcmLimit - 1; k.exhausted() {
 				t.Errorf("%s key is worn below the limit (%s)", cipher, name)
 			}
-			if used(k).blocks++; k.worn() != (cipher == CipherAES256GCM) {
-				t.Errorf("%s key at the limit (%s): worn is %v", cipher, name, k.worn())
+			if used(k).blocks++; k.exhausted() != (cipher == CipherAES256GCM) {
+				t.Errorf("%s key at the limit (%s): worn is %v", cipher, name, k.exhausted())
 			}
 		}
 	}

@@ -10,12 +10,10 @@ import (
 	"time"
 )
 
-// Endpoint is one side of a site-to-site connection. All methods are safe for
-// concurrent use.
+// Endpoint is one side of a site-to-site connection. All methods are safe for concurrent use.
 //
-// Until Close it keeps one connection after the other: each opens the sockets,
-// speaks to the peer, and ends when the peer is silent for too long, says that
-// it leaves, or its TCP connection ends.
+// Until Close it reconnects: each connection opens the sockets and ends when the peer is silent for
+// too long, sends an exit notification, or closes its TCP connection.
 type Endpoint struct {
 	cfg    Config
 	remote remote // used by Open, then by connect
@@ -43,10 +41,10 @@ type Endpoint struct {
 const (
 	// restartPause is the pause before the next connection, as real peers make it.
 	restartPause = time.Second
-	// maxRestartPause bounds the pause when connections cannot be opened or the peer
-	// ends them before it has proved who it is.
+	// maxRestartPause bounds the backoff when connections cannot be opened or the peer ends them
+	// before it has authenticated.
 	maxRestartPause = 15 * time.Second
-	// leaveTime is how long Close waits for the peer to hear about it.
+	// leaveTime is how long Close waits for the exit notification to reach the peer.
 	leaveTime = time.Second
 )
 
@@ -308,7 +306,7 @@ func (q *logLimiter) allow(r Reason) bool {
 	return true
 }
 
-// hear remembers when the peer was last heard.
+// hear records when the last authenticated packet arrived.
 func (e *Endpoint) hear() {
 	now := e.cfg.Now()
 	e.mu.Lock()

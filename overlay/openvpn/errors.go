@@ -15,7 +15,7 @@ var (
 	errSilent     = errors.New("no authenticated packet from the peer within the restart timeout")
 	errPeerExit   = errors.New("the peer sent an exit notification")
 	errSuperseded = errors.New("the session was replaced")
-	// A real peer that refuses our certificate tells nobody but its own log.
+	// OpenVPN reports a refused certificate only in its own log.
 	errStartedOver = errors.New("the peer keeps restarting the handshake (does it accept our certificate?)")
 	errHangup      = errors.New("the peer's connection ended")
 )

@@ -2,28 +2,27 @@ package openvpn
 
 import "strconv"
 
-// Framing is the compression framing that both sides are configured with. This
-// package never sends compressed packets, whatever the framing; it understands
-// those of the peer.
+// Framing is the compression framing that both sides are configured with. This package never
+// compresses, whatever the framing; it decompresses the peer's packets.
 type Framing uint8
 
 const (
 	// FramingNone is the zero value: no compression option at the peer.
 	FramingNone Framing = iota
-	// FramingLZO fits comp-lzo and compress lzo, and is understood compressed.
+	// FramingLZO matches comp-lzo and compress lzo; compressed packets are accepted.
 	FramingLZO
-	// FramingStub fits compress and compress stub.
+	// FramingStub matches compress and compress stub.
 	FramingStub
-	// FramingStubV2 fits compress stub-v2.
+	// FramingStubV2 matches compress stub-v2.
 	FramingStubV2
-	// FramingLZ4 fits compress lz4, and is understood compressed.
+	// FramingLZ4 matches compress lz4; compressed packets are accepted.
 	FramingLZ4
-	// FramingLZ4V2 fits compress lz4-v2, and is understood compressed.
+	// FramingLZ4V2 matches compress lz4-v2; compressed packets are accepted.
 	FramingLZ4V2
 	framingCount
 )
 
-// String returns the option of OpenVPN that the framing fits.
+// String returns the OpenVPN option that the framing matches.
 func (f Framing) String() string {
 	switch f {
 	case FramingNone:

@@ -14,24 +14,24 @@ type link struct {
 	e     *Endpoint
 	tr    transport
 	ch    channel
-	fixed netip.AddrPort // the only address to hear over UDP, invalid: any
+	fixed netip.AddrPort // the only source accepted over UDP; invalid: any
 
 	ended chan error    // capacity 1: the first reason to end
 	wake  chan struct{} // capacity 1: the timers changed
 	heard atomic.Int64  // nanoseconds since began, of the last authentic packet
 	sent  atomic.Int64  // likewise, of the last packet sent to the peer
 	began time.Time
-	up    atomic.Bool // the peer has proved who it is
+	up    atomic.Bool // the peer has authenticated
 
 	fragMu sync.Mutex
 	frags  reassembler // guarded by fragMu
 	seq    uint8       // guarded by fragMu: sequence number of sent fragments
 
-	// Packets reach the transport in the order of their ids, because a peer drops
-	// what comes too late: whoever seals holds sendMu until they are handed over.
-	sendMu sync.Mutex
-	crew   *crew      // guarded by sendMu; nil: there is one processor
-	reply  sendBuffer // guarded by sendMu: for what is in said
+	// Packets reach the transport in the order of their ids, because a peer drops what comes too late:
+	// the encrypting goroutine holds sendMu until they are handed over.
+	sendMu  sync.Mutex
+	workers *workerPool // guarded by sendMu; nil with one CPU
+	reply   sendBuffer  // guarded by sendMu: for what is in said
 
 	saidMu sync.Mutex
 	said   [][]byte    // guarded by saidMu: pings and answers that wait for sendMu
@@ -43,11 +43,11 @@ type channel interface {
 	// receive checks one packet. It returns the payload of a data packet, which
 	// lies within p, whether the packet is proof of the peer, and a Reason.
 	receive(from path, p []byte) (payload []byte, heard bool, err error)
-	// outlet returns where to send payloads, false while there is no way.
+	// outlet returns where to send payloads, false while there is no path.
 	outlet() (*outlet, bool)
 	// tick does what is due and returns when it wants to be called next, zero for never.
 	tick(now time.Time) time.Time
-	// leave says goodbye in the way of the mode, within a second.
+	// leave sends the exit notification of the mode, within a second.
 	leave()
 	// stop ends the goroutines of the channel and waits for them.
 	stop()
@@ -69,7 +69,7 @@ func (e *Endpoint) newLink(ctx context.Context, attempt int) (*link, error) {
 		frags: reassembler{max: e.cfg.MTU + mtuSlack + 8},
 	}
 	if e.cfg.Fragment == 0 {
-		l.crew = newCrew(e.cfg.Framing, runtime.GOMAXPROCS(0))
+		l.workers = newWorkerPool(e.cfg.Framing, runtime.GOMAXPROCS(0))
 	}
 	if e.cfg.Transport == UDP && !e.cfg.Float {
 		l.fixed = tr.peer().addr
@@ -96,8 +96,8 @@ func (l *link) run(ctx context.Context) error {
 	var wg sync.WaitGroup
 	wg.Go(func() { l.end(l.tr.serve(ctx, l.newReceiver)) }) // ends with tr.close
 	wg.Go(func() { l.timers(ctx) })                         // ends with ctx
-	if l.crew != nil {
-		wg.Go(func() { l.crew.run(ctx) }) // ends with ctx
+	if l.workers != nil {
+		wg.Go(func() { l.workers.run(ctx) }) // ends with ctx
 	}
 	var err error
 	select {

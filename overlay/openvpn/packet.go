@@ -10,8 +10,8 @@ import (
 	"slices"
 )
 
-// plaintext is one payload on its way into a packet: a few bytes of framing
-// before the body, the body as its owner has it, and at most one byte after.
+// plaintext is one payload to be encrypted: a few bytes of framing before the body, the body as its
+// owner has it, and at most one byte after.
 type plaintext struct {
 	head    [8]byte
 	headLen int
@@ -270,8 +270,8 @@ func (b *cbcBox) decrypt(rest []byte) ([]byte, error) {
 		return nil, ReasonDecrypt
 	}
 	b.crypt(iv, text)
-	// The HMAC was right, so that an early end here tells a stranger nothing;
-	// with auth none there is nothing to protect.
+	// The HMAC was right, so that an early end here tells an attacker nothing; with auth none there is
+	// nothing to protect.
 	pad := int(text[len(text)-1])
 	if pad == 0 || pad > b.block {
 		return nil, ReasonDecrypt

@@ -10,7 +10,7 @@ type Reason uint8
 // The reasons, in the order in which a packet meets the checks.
 const (
 	_ Reason = iota
-	// ReasonAddress is a packet that came from another address than the peer's.
+	// ReasonAddress is a packet whose source is not the peer's address.
 	ReasonAddress
 	// ReasonFraming is a TCP frame of length zero or beyond the limit.
 	ReasonFraming
@@ -20,7 +20,7 @@ const (
 	ReasonShort
 	// ReasonOpcode is an unknown or obsolete opcode in TLS mode.
 	ReasonOpcode
-	// ReasonRole is a reset of a peer that has the same TLS role as we.
+	// ReasonRole is a reset from a peer with the same TLS role as this side.
 	ReasonRole
 	// ReasonSession is a control packet of an unknown session that starts none.
 	ReasonSession
@@ -30,27 +30,28 @@ const (
 	ReasonNoKey
 	// ReasonAuth is a wrong HMAC or tag: another key, direction or digest, or damage.
 	ReasonAuth
-	// ReasonDecrypt is authentic, but no ciphertext of the cipher.
+	// ReasonDecrypt is an authenticated packet that does not decrypt.
 	ReasonDecrypt
-	// ReasonReplay is authentic, but seen before, too old, or of an older time.
+	// ReasonReplay is an authenticated packet that is a duplicate, outside the replay window, or has
+	// an older timestamp.
 	ReasonReplay
 	// ReasonFragment is a fragment that fits no packet, or a packet never completed.
 	ReasonFragment
 	// ReasonCompress is a wrong compression byte or damaged compressed data.
 	ReasonCompress
-	// ReasonPayload is authentic, but neither IP nor a message of the protocol.
+	// ReasonPayload is an authenticated packet that is neither IP nor a message of the protocol.
 	ReasonPayload
-	// ReasonTLS is an attempt that ended with a TLS error.
+	// ReasonTLS is a handshake that ended with a TLS error.
 	ReasonTLS
-	// ReasonCertificate is an attempt that ended because of the peer's certificate.
+	// ReasonCertificate is a handshake that failed on the peer's certificate.
 	ReasonCertificate
-	// ReasonCipher is an attempt that ended without a cipher that both sides have.
+	// ReasonCipher is a handshake that found no common cipher.
 	ReasonCipher
-	// ReasonLimit is a new session refused because there are too many just now.
+	// ReasonLimit is a new session refused by the rate limit or the session limit.
 	ReasonLimit
-	// ReasonNoPeer is an inner packet that arrived while there was no way to the peer.
+	// ReasonNoPeer is an inner packet that arrived while there was no connection to the peer.
 	ReasonNoPeer
-	// ReasonSend is a packet that the socket did not take.
+	// ReasonSend is a packet that the socket refused.
 	ReasonSend
 	reasonCount
 )

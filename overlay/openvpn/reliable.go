@@ -17,7 +17,7 @@ type reliable struct {
 	unacked []uint32          // arrived and not yet acknowledged by us
 }
 
-// message is one control message on its way out.
+// message is an outgoing control message.
 type message struct {
 	id       uint32
 	op       uint8
@@ -56,7 +56,7 @@ func (r *reliable) push(op uint8, payload []byte, now time.Time) {
 	r.nextID++
 }
 
-// acked takes an acknowledgement and reports whether it was news.
+// acked takes an acknowledgement and reports whether it was new.
 func (r *reliable) acked(id uint32, now time.Time) bool {
 	at := slices.IndexFunc(r.inFlight, func(m *message) bool { return m.id == id })
 	if at < 0 {
@@ -78,9 +78,8 @@ func (r *reliable) repeatNow(now time.Time) {
 	}
 }
 
-// receive takes a message. It returns the payloads whose turn has come, whether
-// the message was news, and false at the end if it is too far ahead, in which case
-// it must not be acknowledged.
+// receive takes a message. It returns the payloads whose turn has come, whether the message was new,
+// and false at the end if it is too far ahead, in which case it must not be acknowledged.
 func (r *reliable) receive(id uint32, payload []byte) (ready [][]byte, news, ok bool) {
 	if ahead := id - r.expect; int32(ahead) < 0 {
 		r.acknowledge(id) // the acknowledgement was lost

@@ -5,7 +5,7 @@ import (
 	"sync"
 )
 
-// outlet is a way to send payloads. It does not change.
+// outlet is a destination and key for payloads. It does not change.
 type outlet struct {
 	to    path
 	key   *sendKey
@@ -104,7 +104,7 @@ func (l *link) transmitLocked(b *sendBuffer, payloads [][]byte, wait bool) (coun
 func (l *link) sealAll(b *sendBuffer, key *sendKey, payloads [][]byte) (n, count, bytes int) {
 	key.mu.Lock()
 	defer key.mu.Unlock()
-	if l.crew.seal(b, key, payloads) {
+	if l.workers.seal(b, key, payloads) {
 		for _, payload := range payloads {
 			bytes += len(payload)
 		}

@@ -144,7 +144,7 @@ func (s *session) tickLocked(c *tlsChannel, now time.Time) time.Time {
 	if !s.switchAt.IsZero() && !now.Before(s.switchAt) && s.primary.settled() {
 		s.switchLocked(c)
 	}
-	if s.negotiating == nil && (!s.renegAt.IsZero() && !now.Before(s.renegAt) || s.primary.data.worn()) {
+	if s.negotiating == nil && (!s.renegAt.IsZero() && !now.Before(s.renegAt) || s.primary.data.exhausted()) {
 		s.renegotiate(c, now)
 	}
 	next := now.Add(s.primary.data.checkAgain())
@@ -216,7 +216,7 @@ func (k *key) emit(c *tlsChannel, s *session, p controlPacket) {
 		p.ackSID = s.remote
 	}
 	w, id := s.wrapFor(c, k.id)
-	c.outbox = append(c.outbox, parcel{s.path, w.seal(p.first(), p.sid, id, c.wrapTime, p.body())})
+	c.outbox = append(c.outbox, outgoing{s.path, w.seal(p.first(), p.sid, id, c.wrapTime, p.body())})
 }
 
 // pumpLocked cuts the stream into messages and sends what is due.

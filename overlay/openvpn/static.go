@@ -93,7 +93,7 @@ func (c *staticChannel) outlet() (*outlet, bool) {
 	return out, out.to.valid()
 }
 
-// relax lets the next connection hear a peer whose clock went back.
+// relax lets the next connection accept a peer whose clock was set back.
 func (c *staticChannel) relax() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -102,9 +102,8 @@ func (c *staticChannel) relax() {
 
 func (c *staticChannel) tick(time.Time) time.Time { return time.Time{} }
 
-// leave sends the exit notification twice, because nobody acknowledges it. It
-// restarts a peer since 2.6 and ends an older one for good; nothing that a peer
-// with a static key says tells which it is.
+// leave sends the exit notification twice, because it is not acknowledged. It restarts a peer since
+// 2.6 and ends an older one for good; nothing that a peer with a static key says tells which it is.
 func (c *staticChannel) leave() {
 	for range 2 {
 		c.l.say(occMessage(occExit, ""))

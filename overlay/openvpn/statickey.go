@@ -32,8 +32,8 @@ const (
 type Direction uint8
 
 const (
-	// DirectionNone uses the first half both ways. It is the zero value and
-	// what VyOS routers do.
+	// DirectionNone uses the first half in both directions. It is the zero value and what VyOS routers
+	// do.
 	DirectionNone Direction = iota
 	// Direction0 sends with the first half and receives with the second.
 	Direction0

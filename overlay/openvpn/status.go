@@ -7,14 +7,14 @@ import (
 	"time"
 )
 
-// State is where an endpoint stands.
+// State is the connection state of an endpoint.
 type State uint8
 
 const (
-	// StateConnecting means that nothing authentic came from the peer yet, or no
-	// longer.
+	// StateConnecting means that no authenticated packet has arrived yet, or none since the connection
+	// restarted.
 	StateConnecting State = iota
-	// StateUp means that the peer is there and inner packets pass.
+	// StateUp means that the peer is authenticated and inner packets pass.
 	StateUp
 	// StateClosed means that the endpoint has ended.
 	StateClosed
@@ -67,7 +67,7 @@ type Status struct {
 	// the last one did or a negotiation failed, "" if none did.
 	Restarts  uint64 `json:"restarts"`
 	LastError string `json:"lastError,omitempty"`
-	// Heard is when the last authentic packet came, zero if none did.
+	// Heard is when the last authenticated packet arrived, zero if none did.
 	Heard    time.Time `json:"heard"`
 	Counters Counters  `json:"counters"`
 }
@@ -81,7 +81,7 @@ type Counters struct {
 	// OutPackets came from the Device and went to the peer.
 	OutPackets uint64 `json:"outPackets"`
 	OutBytes   uint64 `json:"outBytes"`
-	// ReceivedPackets and SentPackets are those outside, of every kind.
+	// ReceivedPackets and SentPackets are outer packets of every kind.
 	ReceivedPackets uint64 `json:"receivedPackets"`
 	ReceivedBytes   uint64 `json:"receivedBytes"`
 	SentPackets     uint64 `json:"sentPackets"`

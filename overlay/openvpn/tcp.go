@@ -30,7 +30,7 @@ type tcpTransport struct {
 }
 
 const (
-	// maxCandidates and candidateLife bound the connections that strangers hold.
+	// maxCandidates and candidateLife bound unauthenticated connections.
 	maxCandidates = 8
 	candidateLife = 30 * time.Second
 	// connectTimeout bounds one attempt to connect.

@@ -32,25 +32,25 @@ type tlsChannel struct {
 	out  atomic.Pointer[outlet]
 	data dataKeys
 
-	mu       sync.Mutex
-	sessions []*session // guarded by mu, oldest first
-	active   *session   // guarded by mu, one of sessions
-	retryAt  time.Time  // guarded by mu: when to try again of our own accord
-	failures uint       // guarded by mu: attempts that failed in a row
-	door     door       // guarded by mu
-	outbox   []parcel   // guarded by mu: what to send after unlocking
-	wrapID   uint32     // guarded by mu: last id of the configured protection
-	stopped  bool       // guarded by mu
+	mu          sync.Mutex
+	sessions    []*session  // guarded by mu, oldest first
+	active      *session    // guarded by mu, one of sessions
+	retryAt     time.Time   // guarded by mu: when to try again of our own accord
+	failures    uint        // guarded by mu: attempts that failed in a row
+	cookieCheck cookieCheck // guarded by mu
+	outbox      []outgoing  // guarded by mu: what to send after unlocking
+	wrapID      uint32      // guarded by mu: last id of the configured protection
+	stopped     bool        // guarded by mu
 }
 
-// parcel is a packet that waits to be sent.
-type parcel struct {
+// outgoing is a packet that waits to be sent.
+type outgoing struct {
 	to path
 	p  []byte
 }
 
 const (
-	// maxSessions, attemptBurst and attemptRate bound what strangers can start.
+	// maxSessions, attemptBurst and attemptRate bound unauthenticated handshakes.
 	maxSessions  = 4
 	attemptBurst = 8
 	attemptRate  = 1 // per second
@@ -81,7 +81,7 @@ func newTLSChannel(l *link) (*tlsChannel, error) {
 	}
 	c := &tlsChannel{
 		l: l, t: t, wrap: newWrapping(t, cfg.Digest), tls: tlsConfig(t, cfg.Now), wrapTime: wrapTime,
-		ours: peerInfo{ciphers: t.Ciphers, proto: protoSupported &^ t.protoMask}, door: newDoor(),
+		ours: peerInfo{ciphers: t.Ciphers, proto: protoSupported &^ t.protoMask}, cookieCheck: newCookieCheck(),
 	}
 	if t.silent {
 		c.ours = peerInfo{}
@@ -157,7 +157,7 @@ func (c *tlsChannel) control(from path, p []byte, now time.Time) (heard bool, er
 		return false, ReasonRole
 	}
 	s := c.find(sid)
-	if s == nil && !reset && !c.crowded(from, now) {
+	if s == nil && !reset && !c.underLoad(from, now) {
 		return false, ReasonSession
 	}
 	wrap := c.wrap
@@ -173,9 +173,9 @@ func (c *tlsChannel) control(from path, p []byte, now time.Time) (heard bool, er
 		return false, err
 	}
 	if s == nil {
-		admit := c.greet
+		admit := c.sendCookie
 		if !reset {
-			admit = c.welcomeBack
+			admit = c.verifyCookie
 		}
 		if s, err = admit(from, &packet, now); err != nil {
 			return false, err

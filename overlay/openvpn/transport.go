@@ -6,7 +6,7 @@ import (
 	"strconv"
 )
 
-// Transport is how packets travel outside.
+// Transport is the outer protocol.
 type Transport uint8
 
 const (
@@ -31,8 +31,8 @@ func (t Transport) String() string {
 	return "Transport(" + strconv.Itoa(int(t)) + ")"
 }
 
-// path is a way to a peer: an address, over TCP also the connection. It is
-// comparable; the zero value is no path.
+// path is the address of a peer, over TCP also the connection. It is comparable; the zero value is no
+// path.
 type path struct {
 	addr netip.AddrPort
 	conn *streamConn
@@ -53,8 +53,8 @@ type transport interface {
 	// block until there is room, without it drops what does not fit. It returns
 	// how many packets were taken. It is safe for concurrent use.
 	send(to path, packets [][]byte, wait bool) (int, error)
-	// reject closes what the path stands for after a packet that nobody honest
-	// sends. It does nothing over UDP.
+	// reject closes the path's connection after a packet that no conforming peer sends. It does
+	// nothing over UDP.
 	reject(p path)
 	// adopt makes the path the peer's, and lets go of the others.
 	adopt(p path)

@@ -14,11 +14,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/tunif"
 )
 
-// TUN is a network interface of the kernel, as [OpenTUN] makes it. Its methods
-// are safe for concurrent use.
+// TUN is a kernel network interface, created by [OpenTUN]. Its methods are safe for concurrent use.
 //
-// The kernel hands over and takes up to 64 KiB of one flow at once, which is
-// cut into packets and joined again here.
+// With offloads the kernel reads and writes up to 64 KiB of one flow at once; TUN segments and
+// coalesces them.
 type TUN struct {
 	dev     *tunif.Device
 	name    string
@@ -44,16 +43,15 @@ const (
 	tunHeader = 16
 )
 
-// OpenTUN makes a network interface that is gone when it is closed, with that
-// MTU in bytes. It is down and has no addresses: both are the caller's business,
-// and so are routes. It refuses a name that is in use.
+// OpenTUN creates a network interface with that MTU in bytes, which is deleted when it is closed. It
+// is down and has no addresses; the caller configures those and the routes. It refuses a name that is
+// in use.
 //
-// An Endpoint with a TUN should have the same MTU in its Config, and clamp the
-// segment size of TCP that is forwarded, as routers do.
+// An Endpoint with a TUN should have the same MTU in its Config, and the MSS of forwarded TCP should
+// be clamped, as routers do.
 //
-// Errors are those of the kernel; errors.Is finds os.ErrNotExist (no tun driver),
-// os.ErrPermission and os.ErrExist. Elsewhere than on Linux it returns
-// errors.ErrUnsupported.
+// Errors are those of the kernel; errors.Is finds os.ErrNotExist (no tun driver), os.ErrPermission and
+// os.ErrExist. On platforms other than Linux it returns errors.ErrUnsupported.
 func OpenTUN(name string, mtu int) (*TUN, error) {
 	fail := func(err error) (*TUN, error) { return nil, fmt.Errorf("open tun %s: %w", name, err) }
 	if mtu < minMTU || mtu > maxMTU {
@@ -66,7 +64,7 @@ func OpenTUN(name string, mtu int) (*TUN, error) {
 	if err := createTUN(fd, name); err != nil {
 		return fail(errors.Join(err, unix.Close(fd)))
 	}
-	// Nobody here wants to hear when the interface goes up or down.
+	// Link up and down events are not needed here.
 	dev, given, err := tun.CreateUnmonitoredTUNFromFD(fd)
 	if err != nil {
 		return fail(err) // the descriptor is the os.File's by now
@@ -119,9 +117,8 @@ func setMTU(name string, mtu int) error {
 // the kernel has chosen it.
 func (t *TUN) Name() string { return t.name }
 
-// Refused returns how many packets of the peer the kernel did not take, for
-// example because the interface was down, and how many of the kernel could not
-// be read. Several that were joined count once.
+// Refused returns how many packets of the peer the kernel refused, for example because the interface
+// was down, and how many of the kernel could not be read. Coalesced packets count once.
 func (t *TUN) Refused() uint64 { return t.refused.Load() + t.dev.Refused() }
 
 // Batch returns what ReadPackets needs to hold everything that one read gives.
@@ -142,7 +139,7 @@ func (t *TUN) ReadPackets(bufs [][]byte, sizes []int) (int, error) {
 	}
 }
 
-// WritePackets gives packets to the kernel, those of one flow joined.
+// WritePackets gives packets to the kernel, coalescing those of one flow.
 func (t *TUN) WritePackets(packets [][]byte) error {
 	t.mu.Lock()
 	defer t.mu.Unlock()

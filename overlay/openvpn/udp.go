@@ -22,15 +22,15 @@ type udpTransport struct {
 	asked map[netip.AddrPort]askedAt // guarded by mu
 }
 
-// askedAt is the address of ours that somebody writes to: a peer that was told one
-// address takes no answers from another.
+// askedAt is the local address that a remote host sends to: a peer that was configured with one
+// address accepts no replies from another.
 type askedAt struct {
 	from *udp.Endpoint
 	at   time.Time // of the last packet there
 }
 
 const (
-	// maxAsked bounds who is remembered: strangers may write, too.
+	// maxAsked bounds the remembered sources, which may be unauthenticated.
 	maxAsked = 64
 	// askedFor is how long an address of ours is silent before another one takes
 	// its place. Until then a forged packet to that one moves nothing.

@@ -14,8 +14,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/wgmodel"
 )
 
-// RuleData is the rule that packets between two gateways arrive while the path
-// between them works.
+// RuleData is the invariant that packets between two gateways arrive while the path between them
+// works.
 const RuleData = "data"
 
 // traffic is what the gateways of a World with a Carrier send each other: a
@@ -53,7 +53,7 @@ const mtu = 1420
 // openDevice makes the device of a gateway.
 func (g *Gateway) openDevice(c wgdev.Config) (wgdev.Device, error) {
 	tap := wgmodel.NewTUN(mtu, g.world.traffic.arrived)
-	g.world.law.tapped(g, tap)
+	g.world.invariants.tapped(g, tap)
 	c.Device, c.MTU = tap, mtu
 	if g.world.options.Carrier == WireGuard {
 		c.Kind, c.Bubble = wgdev.Given, true
@@ -110,7 +110,7 @@ func (t *traffic) tick(round int) {
 
 func (t *traffic) send(i, j int) {
 	from, to := t.world.gateways[i], t.world.gateways[j]
-	works := t.world.law.works(i, j)
+	works := t.world.invariants.works(i, j)
 	key := [2]int{i, j}
 	now := time.Now()
 	t.mu.Lock()
@@ -127,7 +127,7 @@ func (t *traffic) send(i, j int) {
 	t.sent[key] = u
 	t.mu.Unlock()
 	if missing := now.Sub(u.first); u.count > enough && works > calm+hole && missing > hole {
-		t.world.law.lost(from, to, missing)
+		t.world.invariants.lost(from, to, missing)
 	}
 	if tap := from.device(); tap != nil {
 		tap.Inject(packet(from.Prefixes[0], to.Prefixes[0], i, j))
@@ -167,7 +167,7 @@ func (w *World) Arrived() int {
 }
 
 // works returns for how long the path between two gateways has worked; zero if it does not.
-func (l *law) works(i, j int) time.Duration {
+func (l *invariants) works(i, j int) time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.good[i][j] || l.corrupt[i] || l.corrupt[j] {
@@ -176,7 +176,7 @@ func (l *law) works(i, j int) time.Duration {
 	return max(1, time.Since(l.since[i][j]))
 }
 
-func (l *law) lost(from, to *Gateway, since time.Duration) {
+func (l *invariants) lost(from, to *Gateway, since time.Duration) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.altered[to.Site] || l.altered[from.Site] {
@@ -186,7 +186,7 @@ func (l *law) lost(from, to *Gateway, since time.Duration) {
 }
 
 // tapped notes the interface of a gateway.
-func (l *law) tapped(g *Gateway, tap *wgmodel.TUN) {
+func (l *invariants) tapped(g *Gateway, tap *wgmodel.TUN) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.taps[g.Index] = tap
@@ -195,7 +195,7 @@ func (l *law) tapped(g *Gateway, tap *wgmodel.TUN) {
 // device is the interface of a gateway that runs, nil for others. Called from
 // the goroutine of traffic.
 func (g *Gateway) device() *wgmodel.TUN {
-	l := g.world.law
+	l := g.world.invariants
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if !l.up[g.Index] {

@@ -1,10 +1,9 @@
-// Package overlaytest lets many meshes run in one process over an in-memory
-// packet network: without sockets, and in virtual time inside a
-// testing/synctest bubble.
+// Package overlaytest runs many gateways in one process over an in-memory packet network: without
+// sockets, and in virtual time inside a testing/synctest bubble.
 //
-// # One mesh
+// # One gateway
 //
-// A mesh takes part by its configuration:
+// A Mesh joins the network through its configuration:
 //
 //	network := overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: 20 * time.Millisecond}})
 //	host := network.Host(netip.MustParseAddr("198.51.100.1"))
@@ -15,11 +14,10 @@
 //		LocalAddrs:   host.Addrs,
 //	})
 //
-// # A world of them
+// # A simulated mesh
 //
-// [World] founds a mesh of any number of gateways, starts, stops, crashes and
-// restarts them, cuts the network between them, sets their clocks wrong, and
-// checks all the time that none of them believes or does what it must not:
+// [World] creates a mesh of any number of gateways, starts, stops, crashes and restarts them,
+// partitions the network, skews their clocks, and checks the mesh's invariants throughout:
 //
 //	synctest.Test(t, func(t *testing.T) {
 //		w := overlaytest.NewWorld(t, overlaytest.WorldOptions{Gateways: 30})
@@ -34,14 +32,13 @@
 //
 // # NATs
 //
-// Hosts may be behind NATs of every kind that RFC 4787 tells apart, and these
-// behind others ([NATOptions], [Network.NAT], [NAT.NAT]). In a world,
-// [WorldOptions].Behind says it for each gateway.
+// Hosts may be behind NATs of every kind that RFC 4787 distinguishes, also nested as with CGNAT
+// ([NATOptions], [Network.NAT], [NAT.NAT]). In a world, [WorldOptions].Behind sets them for each
+// gateway.
 //
-// # What a seed decides
+// # Reproducibility
 //
-// All choices of the network and of the world come from their seeds. What the
-// Go runtime chooses by itself (which case of a select, the order of a map,
-// which goroutine runs next) does not; for runs that repeat to the last packet
-// see `make sim`.
+// All choices of the network and of the world come from their seeds. What the Go runtime chooses by
+// itself (which case of a select, the order of a map, which goroutine runs next) does not; for runs
+// that repeat to the last packet see `make sim`.
 package overlaytest

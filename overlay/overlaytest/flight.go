@@ -6,7 +6,7 @@ import (
 	"time"
 )
 
-// datagram is a packet on its way.
+// datagram is a packet in flight.
 type datagram struct {
 	at   time.Time
 	from netip.AddrPort
@@ -14,8 +14,8 @@ type datagram struct {
 	b    []byte
 }
 
-// flight has the datagrams under way by the moment of their arrival, which in a large world
-// thousands share. The zero value is empty.
+// flight holds the datagrams in flight by arrival time, which thousands share in a large world. The
+// zero value is empty.
 type flight struct {
 	moments moments
 	at      map[int64][]datagram // in the order in which they were sent
@@ -56,12 +56,12 @@ func (f *flight) land() []datagram {
 	return landed
 }
 
-// launchLocked puts a datagram among those under way.
+// launchLocked puts a datagram in flight.
 func (n *Network) launchLocked(d datagram) {
 	switch first := n.flight.add(d); {
 	case !n.pumping:
 		n.pumping = true
-		go n.pump() // ends when nothing is under way
+		go n.pump() // ends when nothing is in flight
 	case first:
 		select {
 		case n.earlier <- struct{}{}:
@@ -70,7 +70,7 @@ func (n *Network) launchLocked(d datagram) {
 	}
 }
 
-// pump delivers what is under way, each datagram at its time.
+// pump delivers each datagram in flight at its time.
 func (n *Network) pump() {
 	timer := time.NewTimer(0)
 	defer timer.Stop()

@@ -17,8 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// Gateway is one gateway of a World. Its methods are for the goroutine that
-// has the World.
+// Gateway is one gateway of a World. Call its methods from the goroutine that owns the World.
 type Gateway struct {
 	Index    int
 	Name     string
@@ -35,25 +34,24 @@ type Gateway struct {
 	routes []overlay.Route   // nil: all that is granted
 	offset atomic.Int64      // of its clock, in nanoseconds
 
-	mesh   *overlay.Mesh // nil: does not run
-	inside seam.Inside   // of mesh
-	id     trust.GatewayID
-	began  time.Time // when mesh was started
-	liar   *liar     // nil: honest
-	lied   bool      // since it was started
+	mesh     *overlay.Mesh // nil: does not run
+	inside   seam.Inside   // of mesh
+	id       trust.GatewayID
+	began    time.Time // when mesh was started
+	attacker *attacker // nil: honest
+	lied     bool      // since it was started
 }
 
 // Mesh returns the running mesh, nil if there is none.
 func (g *Gateway) Mesh() *overlay.Mesh { return g.mesh }
 
-// Host returns the gateway's place in the network.
+// Host returns the gateway's host in the underlay.
 func (g *Gateway) Host() *Host { return g.host }
 
 // now is the gateway's wall clock.
 func (g *Gateway) now() time.Time { return time.Now().Add(time.Duration(g.offset.Load())) }
 
-// SetClock makes the gateway's wall clock wrong by offset from now on. What
-// its timers do does not change.
+// SetClock skews the gateway's wall clock by offset from now on. Its timers are not affected.
 func (g *Gateway) SetClock(offset time.Duration) { g.offset.Store(int64(offset)) }
 
 // config is what the gateway is started with.
@@ -79,16 +77,16 @@ func (g *Gateway) Start() error {
 		Opened: func(i seam.Inside) {
 			g.inside = i
 			g.id = i.ID()
-			w.law.identified(g, g.id)
+			w.invariants.identified(g, g.id)
 		},
-		Accepted:  func(r *record.Record) { w.law.accepted(g, r) },
-		Applied:   func(d engine.Desired) { w.law.applied(g, d) },
+		Accepted:  func(r *record.Record) { w.invariants.accepted(g, r) },
+		Applied:   func(d engine.Desired) { w.invariants.applied(g, d) },
 		GossipIn:  func(peer trust.GatewayID, b []byte) [][]byte { return w.gossip.hear(w, peer, b) },
-		Reachable: func(peer trust.GatewayID, alive bool) { w.law.reachable(g, peer, alive) },
+		Reachable: func(peer trust.GatewayID, alive bool) { w.invariants.reachable(g, peer, alive) },
 	}
 	w.share(hooks)
 	g.lied = false
-	w.law.started(g)
+	w.invariants.started(g)
 	if w.options.Carrier != Nothing {
 		hooks.Device = g.openDevice
 	}
@@ -110,13 +108,13 @@ func (g *Gateway) mustStart() {
 	}
 }
 
-// Stop closes the gateway in good order.
+// Stop shuts the gateway down cleanly.
 func (g *Gateway) Stop() error {
 	if g.mesh == nil {
 		return nil
 	}
-	g.world.law.stopped(g)
-	g.shutUp()
+	g.world.invariants.stopped(g)
+	g.stopAttacks()
 	m := g.mesh
 	g.mesh, g.inside = nil, nil
 	return m.Close()
@@ -129,25 +127,25 @@ func (g *Gateway) Crash() {
 		return
 	}
 	w := g.world
-	w.law.stopped(g)
+	w.invariants.stopped(g)
 	g.host.Crash()
 	g.disk.crash()
-	g.shutUp()
+	g.stopAttacks()
 	m := g.mesh
 	g.mesh, g.inside = nil, nil
-	w.closing.Go(func() { _ = m.Close() }) // what it says about its lost disk is no news
+	w.closing.Go(func() { _ = m.Close() }) // errors about its lost disk are expected
 }
 
-// Restore puts the state back that was on the disk right after the first start,
-// as from an old backup. The gateway must not run.
+// Restore resets the disk to its state right after the first start, as from an old backup. The gateway
+// must not be running.
 func (g *Gateway) Restore() { g.disk.replace(g.backup) }
 
-// Enrol makes a gateway anew with a ticket of the first gateway, which
-// must run: with new keys under the same name. The gateway must not run.
+// Enrol enrols the gateway again, with new keys under the same name and a ticket of the first gateway,
+// which must be running. The gateway must not be running.
 func (g *Gateway) Enrol() error {
 	g.disk.replace(nil)
 	g.backup = nil
-	g.world.law.changed(g) // its old self is superseded
+	g.world.invariants.changed(g) // its old self is superseded
 	return g.world.enrol(g)
 }
 
@@ -155,7 +153,7 @@ func (g *Gateway) Enrol() error {
 // means all that is granted.
 func (g *Gateway) SetRoutes(routes []overlay.Route) error {
 	g.routes = routes
-	g.world.law.changed(g)
+	g.world.invariants.changed(g)
 	if g.mesh == nil {
 		return nil
 	}
@@ -178,7 +176,7 @@ func (w *World) compare() error {
 	return nil
 }
 
-// parts returns the running gateways, grouped by who reaches whom both ways.
+// parts returns the running gateways, grouped by bidirectional reachability.
 func (w *World) parts() [][]*Gateway {
 	var parts [][]*Gateway
 	seen := make(map[*Gateway]bool)
@@ -202,7 +200,7 @@ func (w *World) parts() [][]*Gateway {
 	return parts
 }
 
-// connected reports whether packets pass both ways between two gateways.
+// connected reports whether packets pass in both directions between two gateways.
 func (w *World) connected(a, b *Gateway) bool {
 	return w.network.Connected(a.host.addr, b.host.addr) && w.network.Connected(b.host.addr, a.host.addr)
 }
@@ -212,8 +210,8 @@ func (w *World) meets(a, b *Gateway) bool {
 	return w.connected(a, b) && finds(a, b)
 }
 
-// arrives reports whether two gateways find a way to each other: directly, or through the first
-// one, which may relay.
+// arrives reports whether two gateways find a path to each other: directly, or relayed by the first
+// gateway.
 func (w *World) arrives(a, b *Gateway) bool {
 	relay := w.gateways[0]
 	return w.meets(a, b) || a != relay && b != relay && relay.mesh != nil && w.meets(a, relay) && w.meets(relay, b)
@@ -295,9 +293,8 @@ func (w *World) difference(a, b *Gateway) string {
 	return "none any more"
 }
 
-// Aware says who is taken for dead that runs, or for alive that does not; nil
-// means that every running gateway takes exactly those for alive that run and
-// are connected with it.
+// Aware checks failure detection. It returns nil if every running gateway considers exactly those
+// gateways alive that run and are connected with it, else an error that names a wrong view.
 func (w *World) Aware() error {
 	synctest.Wait()
 	for _, g := range w.Running() {
@@ -314,8 +311,8 @@ func (w *World) Aware() error {
 	return nil
 }
 
-// Rerouted names a route that still leads to a gateway which does not run,
-// though another one that runs announces its prefix; nil means that there is none.
+// Rerouted checks failover. It returns an error that names a route which still leads to a stopped
+// gateway although a running one announces its prefix, nil if there is none.
 func (w *World) Rerouted() error {
 	synctest.Wait()
 	running := w.Running()

@@ -59,9 +59,8 @@ func (h *Host) Stats() Stats {
 	return h.stats
 }
 
-// Crash takes the host's sockets off the network: nothing reaches them and
-// nothing that they send goes anywhere, and their ports are free again. Who
-// holds them notices nothing until he closes them.
+// Crash takes the host's sockets off the network: they neither receive nor send, and their ports are
+// free again. Their owner gets no error.
 func (h *Host) Crash() {
 	h.network.mu.Lock()
 	defer h.network.mu.Unlock()

@@ -8,15 +8,15 @@ import (
 	"github.com/planetmesh/planetmesh/internal/natbox"
 )
 
-// NAT is a router that hides hosts, and other NATs, behind one address.
+// NAT is a router that translates hosts, and other NATs, to one address.
 type NAT struct {
 	network *Network
 	outer   *NAT        // that hides this one; nil: its address is public
 	box     *natbox.Box // guarded by Network.mu
 }
 
-// NATOptions are how a NAT behaves, in the words of RFC 4787. The zero value is
-// what routers of homes mostly do.
+// NATOptions describe the behaviour of a NAT in the terms of RFC 4787. The zero value is a typical
+// home router.
 type NATOptions struct {
 	// Symmetric is short for a Mapping that is AddressAndPortDependent.
 	Symmetric bool
@@ -26,30 +26,29 @@ type NATOptions struct {
 	// zero means two minutes (RFC 4787, REQ-5).
 	Timeout time.Duration
 
-	// Mapping says which destinations see a socket at the same public port;
-	// Usual is EndpointIndependent. It counts before Symmetric.
+	// Mapping says which destinations see a socket at the same public port; Usual is
+	// EndpointIndependent. It overrides Symmetric.
 	Mapping Dependence
-	// Filtering says who may send to a public port: whoever likes, who has an
-	// address that was sent to, or who has an address and port that were sent
-	// to; Usual is AddressAndPortDependent. It counts before Open.
+	// Filtering says which sources may send to a public port: any, addresses that were sent to, or
+	// address and port pairs that were sent to; Usual is AddressAndPortDependent. It overrides Open.
 	Filtering Dependence
 	// Ports says how public ports are chosen.
 	Ports Ports
-	// Hairpin lets those inside reach each other at their public addresses.
+	// Hairpin lets internal hosts reach each other at their public addresses.
 	Hairpin bool
-	// InboundRefresh makes traffic from outside prolong mappings too.
+	// InboundRefresh makes inbound traffic refresh mappings too.
 	InboundRefresh bool
 	// Limit is how many mappings and destinations the NAT remembers; zero
 	// means 65,536.
 	Limit int
 }
 
-// Dependence is on what of the other end something depends.
+// Dependence is a mapping or filtering behaviour of RFC 4787.
 type Dependence = natbox.Dependence
 
 // The kinds of dependence.
 const (
-	Usual                   = natbox.Usual // what most routers of homes do
+	Usual                   = natbox.Usual // a typical home router
 	EndpointIndependent     = natbox.EndpointIndependent
 	AddressDependent        = natbox.AddressDependent
 	AddressAndPortDependent = natbox.AddressAndPortDependent
@@ -58,11 +57,11 @@ const (
 // Ports is how a NAT chooses public ports.
 type Ports = natbox.Ports
 
-// The ways to choose ports.
+// Port assignment behaviours (RFC 4787, section 4.2.1).
 const (
-	KeepPorts   = natbox.KeepPorts   // the port that the socket has, if it is free; else another one
-	SeizePorts  = natbox.SeizePorts  // the port that the socket has; a mapping that has it ends
-	ChangePorts = natbox.ChangePorts // never the port that the socket has
+	KeepPorts   = natbox.KeepPorts   // port preservation: the socket's port if it is free, else another one
+	SeizePorts  = natbox.SeizePorts  // port overloading: always the socket's port; an older mapping of it ends
+	ChangePorts = natbox.ChangePorts // no port preservation
 )
 
 // box are the options of the translation, none of them Usual.
@@ -86,12 +85,11 @@ func (o NATOptions) box() natbox.Options {
 	return b
 }
 
-// NAT returns a new router with a public address, which must be nobody's. It
-// panics if there are no such options.
+// NAT returns a new router with a public address, which must be unused. It panics on invalid options.
 func (n *Network) NAT(public netip.Addr, o NATOptions) *NAT { return n.newNAT(nil, public, o) }
 
-// NAT returns a new router behind this one, as a home has behind the NAT of its
-// provider. The address must be nobody's in the whole Network.
+// NAT returns a new router behind this one, as with CGNAT. The address must be unused in the whole
+// Network.
 func (t *NAT) NAT(addr netip.Addr, o NATOptions) *NAT { return t.network.newNAT(t, addr, o) }
 
 func (n *Network) newNAT(outer *NAT, addr netip.Addr, o NATOptions) *NAT {
@@ -146,13 +144,13 @@ func (n *Network) translateLocked(h *Host, from, to netip.AddrPort, now time.Tim
 	}
 }
 
-// RestartNAT makes the NATs of a hidden gateway forget their mappings.
+// RestartNAT makes the NATs in front of a gateway forget their mappings.
 func (g *Gateway) RestartNAT() {
 	for _, t := range g.nats {
 		t.Restart()
 	}
 	if len(g.nats) > 0 {
-		g.world.law.shaken(g)
+		g.world.invariants.shaken(g)
 	}
 }
 

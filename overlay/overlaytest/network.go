@@ -25,7 +25,7 @@ type Network struct {
 	cut     map[pair]bool
 	parts   map[netip.Addr]int // nil: whole
 	busy    map[pair]time.Time // until when a link with a rate sends what it has taken
-	flight  flight             // datagrams under way
+	flight  flight             // datagrams in flight
 	pumping bool               // a goroutine waits for the first of them
 	earlier chan struct{}      // capacity 1: a datagram arrives before that
 	stats   Stats
@@ -38,7 +38,7 @@ type pair struct{ from, to netip.Addr }
 // Link describes one direction between two hosts. The zero value is a link
 // without delay and faults.
 type Link struct {
-	// Delay is the time that a datagram takes.
+	// Delay is the one-way latency.
 	Delay time.Duration
 	// Jitter is added to Delay, uniformly from zero to this.
 	Jitter time.Duration
@@ -70,7 +70,7 @@ type Options struct {
 type Stats struct {
 	Packets uint64 // that were sent
 	Bytes   uint64 // of their payloads
-	Lost    uint64 // by chance, by a cut, or because nobody listened
+	Lost    uint64 // by chance, by a cut, or because no socket listened
 }
 
 // NewNetwork returns a network without hosts.
@@ -105,8 +105,8 @@ func (n *Network) Digest() uint64 {
 	return n.digest.Sum64()
 }
 
-// SetLink gives one direction between two hosts a link of its own. The order
-// of calls with the same hosts counts, not that of datagrams under way.
+// SetLink gives one direction between two hosts a link of its own. The order of calls with the same
+// hosts counts, not that of datagrams in flight.
 func (n *Network) SetLink(from, to netip.Addr, l Link) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -187,7 +187,7 @@ func (n *Network) connectedLocked(from, to netip.Addr) bool {
 	return !n.cut[pair{from, to}] && n.parts[from] == n.parts[to]
 }
 
-// send takes a datagram of a host on its way.
+// send puts a datagram of a host on the network.
 func (n *Network) send(h *Host, from, to netip.AddrPort, b []byte) {
 	now := time.Now()
 	n.mu.Lock()

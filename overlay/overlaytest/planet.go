@@ -26,13 +26,13 @@ type distances struct {
 
 func newDistances(seed uint64) distances {
 	s := shaper.New(seed)
-	s.Memory = math.MaxInt // it stands for all lines of the world
+	s.Memory = math.MaxInt // it stands for all links of the world
 	return distances{plain: make(map[uint64]time.Duration), paths: make(map[pair]*shaper.Path), shaper: s, began: time.Now()}
 }
 
-// SetDistances gives the hosts of sites the links of a planet between them. These count in the
-// place of a Link; cuts and partitions count too. Nothing is changed if there is an error.
-// planet.Planet.Play calls it over time.
+// SetDistances gives the hosts of sites the latency and loss of a planet's links. These replace a
+// Link; cuts and partitions still apply. On error nothing is changed. planet.Planet.Play calls it over
+// time.
 func (n *Network) SetDistances(table planet.Table, hosts map[string][]netip.Addr) error {
 	for sites, link := range table {
 		if len(hosts[sites.From]) == 0 || len(hosts[sites.To]) == 0 {
@@ -64,21 +64,21 @@ func (n *Network) SetDistances(table planet.Table, hosts map[string][]netip.Addr
 	return nil
 }
 
-// SetDistances is that of the Network, between the sites of the gateways. planet.Planet.Renamed
-// gives a planet their names.
+// SetDistances is Network.SetDistances for the sites of the gateways. planet.Planet.Renamed gives a
+// planet their names.
 func (w *World) SetDistances(table planet.Table) error {
 	hosts := make(map[string][]netip.Addr)
 	for _, g := range w.gateways {
 		hosts[g.Site] = append(hosts[g.Site], g.host.addr)
 	}
-	defer w.law.disturbed()
+	defer w.invariants.disturbed()
 	return w.network.SetDistances(table, hosts)
 }
 
 // headers stand for those of IPv4 and UDP, which count for rate and MTU.
 var headers [20 + 8]byte
 
-// travelLocked takes a datagram if its way is a link of a planet.
+// travelLocked takes a datagram if a planet's link connects its hosts.
 func (n *Network) travelLocked(h *Host, from netip.AddrPort, to *socket, b []byte) bool {
 	d := &n.far
 	p := d.paths[pair{h.addr, to.host.addr}]

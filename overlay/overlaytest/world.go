@@ -18,9 +18,9 @@ import (
 // WorldOptions describe a World. The zero value of every field but Gateways is
 // usable.
 type WorldOptions struct {
-	// Gateways is how many there are, 1 to 4,000. Gateway 0 founds the mesh and is
-	// the seed that every ticket names. More than 64 share the verification of records, use
-	// a hash in the place of X25519, and get their datagrams at whole milliseconds.
+	// Gateways is the number of gateways, 1 to 4,000. Gateway 0 creates the mesh and is the seed that
+	// every ticket names. More than 64 share the verification of records, use a hash in place of
+	// X25519, and receive their datagrams at whole milliseconds.
 	Gateways int
 	// Pairs is how many sites have two gateways with one prefix: the last
 	// Pairs gateways are the second ones of sites 1, 2, 3 …
@@ -28,19 +28,18 @@ type WorldOptions struct {
 	// Hidden is how many gateways are behind a NAT of their own: the last ones
 	// before the second ones of Pairs.
 	Hidden int
-	// NAT is what hides them.
+	// NAT is the behaviour of those NATs.
 	NAT NATOptions
-	// Behind are the NATs of single gateways by their index, the outermost one
-	// first; none means a public address. It counts before Hidden. Gateway 0 is
-	// always public.
+	// Behind are the NATs of single gateways by their index, the outermost one first; none means a
+	// public address. It overrides Hidden. Gateway 0 is always public.
 	Behind map[int][]NATOptions
 	// Neighbours are gateways whose outermost NAT is one and the same, that of
 	// the lowest index: customers of one provider, or two gateways in one home.
 	// Each must have a NAT.
 	Neighbours []int
-	// Network is the network at first.
+	// Network is the initial network.
 	Network Options
-	// Carrier says what carries packets; empty means Nothing.
+	// Carrier selects the data plane; empty means Nothing.
 	Carrier Carrier
 	// Configure changes the configuration of a gateway before each start; nil
 	// changes nothing.
@@ -52,35 +51,35 @@ type WorldOptions struct {
 	Seed uint64
 }
 
-// Carrier says what carries the packets of the gateways of a World.
+// Carrier selects the data plane of the gateways of a World.
 type Carrier string
 
 // The carriers.
 const (
-	// Nothing carries nothing: the control plane alone.
+	// Nothing forwards no packets: only the control plane runs.
 	Nothing Carrier = ""
-	// Model carries packets by the session rules of WireGuard, without its
-	// cryptography: for hundreds of gateways.
+	// Model forwards packets by the session rules of WireGuard, without its cryptography: for hundreds
+	// of gateways.
 	Model Carrier = "model"
-	// WireGuard carries packets by the real device, over an in-memory
-	// interface: for a few gateways.
+	// WireGuard forwards packets with the real device, over an in-memory interface: for a few
+	// gateways.
 	WireGuard Carrier = "wireguard"
 )
 
 // World is a mesh of many gateways in one process, in virtual time. Make it
 // in a testing/synctest bubble. Its methods are for one goroutine.
 type World struct {
-	t        testing.TB
-	options  WorldOptions
-	network  *Network
-	random   *rand.Rand
-	gateways []*Gateway
-	law      *law
-	memo     *record.Memo // nil unless it is lean
-	gossip   rumours
-	traffic  *traffic
-	closing  sync.WaitGroup // meshes that crashed
-	founded  time.Time
+	t          testing.TB
+	options    WorldOptions
+	network    *Network
+	random     *rand.Rand
+	gateways   []*Gateway
+	invariants *invariants
+	memo       *record.Memo // nil unless it is lean
+	gossip     gossipFaults
+	traffic    *traffic
+	closing    sync.WaitGroup // meshes that crashed
+	founded    time.Time
 }
 
 // linger is how long something of a closed mesh may still run: a probe that
@@ -88,8 +87,8 @@ type World struct {
 // end before its goroutines.
 const linger = 10 * time.Second
 
-// NewWorld founds a mesh of o.Gateways gateways and starts the first. The others have
-// joined, and are not started. What goes wrong ends the test.
+// NewWorld creates a mesh of o.Gateways gateways and starts the first. The others have joined but are
+// not started. An error ends the test.
 func NewWorld(t testing.TB, o WorldOptions) *World {
 	t.Helper()
 	if o.Bound == 0 {
@@ -100,7 +99,7 @@ func NewWorld(t testing.TB, o WorldOptions) *World {
 		random: rand.New(rand.NewPCG(o.Seed, 1)), //nolint:gosec // repeatable on purpose
 	}
 	w.slim()
-	w.law, w.traffic = newLaw(w), newTraffic(w)
+	w.invariants, w.traffic = newInvariants(w), newTraffic(w)
 	w.gossip.random = rand.New(rand.NewPCG(o.Seed, 2)) //nolint:gosec // repeatable on purpose
 	for i := range o.Gateways {
 		w.gateways = append(w.gateways, w.newGateway(i))
@@ -124,8 +123,8 @@ func NewWorld(t testing.TB, o WorldOptions) *World {
 	return w
 }
 
-// Underlay returns the public underlay address of gateway i, of the block for
-// measurements (RFC 2544), so that nothing takes it for a private one.
+// Underlay returns the public underlay address of gateway i, from the benchmarking block (RFC 2544),
+// so that it is not treated as private.
 func Underlay(i int) netip.Addr {
 	return netip.AddrFrom4([4]byte{198, 18, byte(i / 250), byte(i%250 + 1)})
 }
@@ -227,54 +226,54 @@ func (w *World) Partition(groups ...[]int) {
 		hosts = append(hosts, addrs)
 	}
 	w.network.Partition(hosts...)
-	w.law.disturbed()
+	w.invariants.disturbed()
 }
 
 // Heal undoes Partition.
 func (w *World) Heal() {
 	w.network.Heal()
-	w.law.disturbed()
+	w.invariants.disturbed()
 }
 
 // Cut stops packets from one gateway to another, in this direction, until Mend.
 func (w *World) Cut(from, to int) {
 	w.network.Cut(w.gateways[from].host.addr, w.gateways[to].host.addr)
-	w.law.disturbed()
+	w.invariants.disturbed()
 }
 
 // Mend undoes Cut.
 func (w *World) Mend(from, to int) {
 	w.network.Mend(w.gateways[from].host.addr, w.gateways[to].host.addr)
-	w.law.disturbed()
+	w.invariants.disturbed()
 }
 
 // SetLink changes the link from one gateway to another, in this direction.
 func (w *World) SetLink(from, to int, l Link) {
 	w.network.SetLink(w.gateways[from].host.addr, w.gateways[to].host.addr, l)
-	w.law.disturbed()
+	w.invariants.disturbed()
 }
 
 // ResetLink undoes SetLink.
 func (w *World) ResetLink(from, to int) {
 	w.network.ResetLink(w.gateways[from].host.addr, w.gateways[to].host.addr)
-	w.law.disturbed()
+	w.invariants.disturbed()
 }
 
-// Links lets change set and reset links of many pairs, and looks at the paths
-// once afterwards.
+// Links calls change, which may set and reset the links of many pairs, and evaluates the paths once
+// afterwards.
 func (w *World) Links(change func()) {
-	w.law.hold(change)
-	w.law.disturbed()
+	w.invariants.hold(change)
+	w.invariants.disturbed()
 }
 
-// Reaches reports whether packets pass both ways between two gateways, cuts
-// and partitions considered.
+// Reaches reports whether packets pass in both directions between two gateways, given cuts and
+// partitions.
 func (w *World) Reaches(a, b int) bool { return w.connected(w.gateways[a], w.gateways[b]) }
 
 // SetDefault changes the link of all pairs without one of their own.
 func (w *World) SetDefault(l Link) {
 	w.network.SetDefault(l)
-	w.law.disturbed()
+	w.invariants.disturbed()
 }
 
 // Running returns the gateways that run.
@@ -282,8 +281,8 @@ func (w *World) Running() []*Gateway {
 	return slices.DeleteFunc(slices.Clone(w.gateways), func(g *Gateway) bool { return g.mesh == nil })
 }
 
-// Faults returns what the gateways did that they must not do, so far.
-func (w *World) Faults() []Fault { return w.law.broken() }
+// Faults returns the invariant violations so far.
+func (w *World) Faults() []Fault { return w.invariants.broken() }
 
 // Converged says why the views of the running gateways that are connected with
 // each other are not identical and complete; nil means that they are.
@@ -316,8 +315,7 @@ func (w *World) MustConverge(limit time.Duration) time.Duration {
 	return took
 }
 
-// Close stops every gateway and waits until nothing of them runs. It fails the
-// test for every fault.
+// Close stops every gateway and waits for its goroutines. It fails the test for every Fault.
 func (w *World) Close() {
 	w.t.Helper()
 	for _, err := range w.Stop() {
@@ -346,8 +344,7 @@ func (w *World) enrol(g *Gateway) error {
 	return nil
 }
 
-// Stop stops every gateway and waits until nothing of them runs, as Close, but
-// leaves faults alone. It returns what went wrong.
+// Stop is Close without failing the test for faults. It returns the errors of stopping.
 func (w *World) Stop() []error {
 	var errs []error
 	for _, g := range w.gateways {

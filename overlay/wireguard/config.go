@@ -25,35 +25,35 @@ type Config struct {
 	PrivateKey Secret
 	// Peers at the start; see Endpoint.SetPeers.
 	Peers []Peer
-	// Device carries the packets; nil means a network interface of Linux. The Endpoint
-	// owns it and closes it, also when Open fails.
+	// Device is the packet interface; nil means a TUN interface of Linux. The Endpoint owns it and
+	// closes it, also when Open fails.
 	Device tun.Device
-	// Logger gets what is worth telling; nil discards it.
+	// Logger receives log messages; nil discards them.
 	Logger *slog.Logger
 }
 
 // DefaultMTU is that of wg-quick: it fits into 1,500 bytes over IPv6 too.
 const DefaultMTU = 1420
 
-// MaxPeers is the most that one Endpoint takes.
+// MaxPeers is the maximum number of peers of an Endpoint.
 const MaxPeers = 256
 
 // Peer is the other end of a tunnel.
 type Peer struct {
-	// Name is what the log calls it. Required.
+	// Name identifies the peer in the log. Required.
 	Name string
-	// PublicKey of the peer. Required, and once.
+	// PublicKey of the peer. Required and unique.
 	PublicKey PublicKey
-	// PresharedKey is a second secret that both ends have; zero means none.
+	// PresharedKey is WireGuard's optional preshared key; zero means none.
 	PresharedKey Secret
-	// Endpoint is HOST:PORT where the peer listens. A name is looked up again while the
-	// peer is silent. Empty means that the peer calls first, as phones do.
+	// Endpoint is HOST:PORT where the peer listens. A name is resolved again while the peer is silent.
+	// Empty means that the peer initiates, as phones do.
 	Endpoint string
-	// Keepalive is how often something is sent to a peer at least; 0 means never. It
-	// is in whole seconds, 65535 at most.
+	// Keepalive is the persistent keepalive interval; 0 means off. It is in whole seconds, 65535 at
+	// most.
 	Keepalive time.Duration
-	// Allowed are the networks behind the peer: what it may send from, and what is sent
-	// to it. A prefix belongs to one peer.
+	// Allowed are the peer's allowed IPs: the sources it may use and the destinations routed to it. A
+	// prefix belongs to one peer.
 	Allowed []netip.Prefix
 }
 

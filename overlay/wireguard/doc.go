@@ -1,8 +1,7 @@
-// Package wireguard is one end of tunnels to peers that speak WireGuard and nothing
-// else: routers, servers and phones that cannot run a gateway of the mesh.
+// Package wireguard terminates tunnels to plain WireGuard peers: routers, servers and phones that
+// cannot run a gateway of the mesh.
 //
-// An [Endpoint] is a network interface with a UDP port, a private key and peers, as
-// wg-quick sets one up. Besides, it knows which peers are there: authentic packets
-// come from them, and if they are silent they are asked. Addresses, routes and the
-// firewall of the interface are the caller's business.
+// An [Endpoint] is a network interface with a UDP port, a private key and peers, as wg-quick sets one
+// up. It also detects dead peers: a peer is up while authenticated packets arrive, and a silent one is
+// probed with a handshake. The caller configures addresses, routes and the firewall of the interface.
 package wireguard

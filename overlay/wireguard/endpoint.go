@@ -18,8 +18,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
 )
 
-// Endpoint is this end of the tunnels to some peers. Make one with Open. All methods
-// are safe for concurrent use.
+// Endpoint is the local end of the tunnels to some peers. Create one with Open. All methods are safe
+// for concurrent use.
 type Endpoint struct {
 	dev     *wgdev.Plain
 	log     *slog.Logger
@@ -41,13 +41,13 @@ type Endpoint struct {
 type peer struct {
 	Peer
 	opened   time.Time
-	presence presence
+	liveness liveness
 	resolved time.Time // when Endpoint was last looked up
 	problem  string    // that this had
 }
 
 const (
-	// lookInterval is how often the device is asked who was heard.
+	// lookInterval is how often the counters of the peers are polled.
 	lookInterval = time.Second
 	// resolvePause is the pause between two attempts at the configured endpoint of a
 	// silent peer: it may have another address by now, or may have roamed to one that
@@ -57,10 +57,10 @@ const (
 	resolveLimit = 10 * time.Second
 )
 
-// Open makes the interface, which is down and has no addresses, and listens. Errors
-// are about the Config, or those of the kernel: errors.Is finds os.ErrNotExist (no tun
-// driver), os.ErrPermission, os.ErrExist (a name that is in use) and EADDRINUSE.
-// Elsewhere than on Linux it returns errors.ErrUnsupported without a Device.
+// Open creates the interface, which is down and has no addresses, and listens. It returns
+// configuration errors or those of the kernel: errors.Is finds os.ErrNotExist (no tun driver),
+// os.ErrPermission, os.ErrExist (a name that is in use) and EADDRINUSE. On platforms other than Linux
+// it returns errors.ErrUnsupported unless Config.Device is set.
 func Open(c Config) (*Endpoint, error) {
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
@@ -101,9 +101,9 @@ func Open(c Config) (*Endpoint, error) {
 	return e, nil
 }
 
-// SetPeers replaces the peers. Those that stay as they are notice nothing of it; a
-// prefix that moves from one to another is never without an owner. An error is about
-// the list, and nothing has changed; or the Endpoint is closed.
+// SetPeers replaces the peers. Unchanged peers are not disturbed, and a prefix that moves between
+// peers always has an owner. It fails, changing nothing, if the list is invalid or the Endpoint is
+// closed.
 func (e *Endpoint) SetPeers(list []Peer) error {
 	if err := validate(list, e.own); err != nil {
 		return err
@@ -121,7 +121,7 @@ func (e *Endpoint) SetPeers(list []Peer) error {
 		if old := find(before, p.PublicKey); old != nil {
 			next[i].opened = old.opened
 			e.mu.Lock()
-			next[i].presence = old.presence
+			next[i].liveness = old.liveness
 			e.mu.Unlock()
 		}
 	}
@@ -144,9 +144,9 @@ func find(peers []*peer, key PublicKey) *peer {
 	return peers[i]
 }
 
-// difference is what makes the device have the peers of next, in WireGuard's
-// configuration protocol. A prefix that is given to a peer is taken from whoever had
-// it, so prefixes are given before any is taken away.
+// difference is what makes the device have the peers of next, in WireGuard's configuration protocol. A
+// prefix that is given to a peer is taken from its previous owner, so prefixes are given before any is
+// taken away.
 func difference(before, next []*peer) string {
 	var give, take strings.Builder
 	for _, p := range next {
@@ -189,7 +189,7 @@ func difference(before, next []*peer) string {
 	return give.String() + take.String()
 }
 
-// run looks who is there until ctx or the device ends.
+// run tracks the liveness of the peers until ctx or the device ends.
 func (e *Endpoint) run(ctx context.Context) {
 	tick := time.NewTicker(lookInterval)
 	defer tick.Stop()
@@ -215,12 +215,12 @@ func (e *Endpoint) look(ctx context.Context, now time.Time) {
 		if !ok {
 			continue // the device has ended
 		}
-		news, silent := p.presence.look(s.Rx, now)
+		news, silent := p.liveness.look(s.Rx, now)
 		changed = changed || news
 		if silent {
 			ask = append(ask, p)
 		}
-		if p.Endpoint != "" && !p.presence.up && now.Sub(p.resolved) >= resolvePause {
+		if p.Endpoint != "" && !p.liveness.up && now.Sub(p.resolved) >= resolvePause {
 			p.resolved = now
 			call = append(call, p)
 		}
@@ -232,7 +232,7 @@ func (e *Endpoint) look(ctx context.Context, now time.Time) {
 		}
 	}
 	for _, p := range call {
-		e.ended.Go(func() { e.call(ctx, p) }) // ends within resolveLimit
+		e.ended.Go(func() { e.probe(ctx, p) }) // ends within resolveLimit
 	}
 	if changed {
 		select {
@@ -242,8 +242,8 @@ func (e *Endpoint) look(ctx context.Context, now time.Time) {
 	}
 }
 
-// call asks a peer at its configured endpoint.
-func (e *Endpoint) call(ctx context.Context, p *peer) {
+// probe asks a peer at its configured endpoint.
+func (e *Endpoint) probe(ctx context.Context, p *peer) {
 	addr, err := e.resolve(ctx, p.Endpoint)
 	if ctx.Err() != nil {
 		return
@@ -285,7 +285,7 @@ func (e *Endpoint) resolve(ctx context.Context, endpoint string) (netip.AddrPort
 	return netip.AddrPortFrom(addrs[0].Unmap(), port), nil
 }
 
-// Changes gets a value after a peer came or went.
+// Changes receives a value after a peer went up or down.
 func (e *Endpoint) Changes() <-chan struct{} { return e.changes }
 
 // Status is a snapshot.
@@ -297,8 +297,8 @@ func (e *Endpoint) Status() Status {
 	for i, p := range e.peers {
 		d := seen[trust.ExchangeKey(p.PublicKey)]
 		out := PeerStatus{
-			Name: p.Name, PublicKey: p.PublicKey, Up: p.presence.up, Known: !p.presence.heard.IsZero(),
-			Since: p.presence.since, Heard: p.presence.heard, Handshake: d.LastHandshake,
+			Name: p.Name, PublicKey: p.PublicKey, Up: p.liveness.up, Known: !p.liveness.heard.IsZero(),
+			Since: p.liveness.since, Heard: p.liveness.heard, Handshake: d.LastHandshake,
 			Rx: d.Rx, Tx: d.Tx, Problem: p.problem,
 		}
 		if out.Since.IsZero() {
@@ -312,14 +312,13 @@ func (e *Endpoint) Status() Status {
 	return s
 }
 
-// Wait returns when the Endpoint has ended: nil after Close, else why.
+// Wait returns when the Endpoint has ended: nil after Close, else the cause.
 func (e *Endpoint) Wait() error {
 	<-e.dev.Done()
 	return e.dev.Err()
 }
 
-// Close takes the interface away and waits for everything that runs. It may be called
-// again.
+// Close deletes the interface and waits for all goroutines. It is idempotent.
 func (e *Endpoint) Close() error {
 	e.stop()
 	err := e.dev.Close()

@@ -12,7 +12,7 @@ import (
 // keySize is the length of every key of WireGuard in bytes.
 const keySize = 32
 
-// ErrKey says that a text is no key.
+// ErrKey is returned for a text that is not a WireGuard key.
 var ErrKey = errors.New("not a WireGuard key: want 44 characters of base64, as wg genkey and wg pubkey print them")
 
 // PublicKey is the public key of one end.
@@ -22,7 +22,7 @@ type PublicKey [keySize]byte
 func ParsePublicKey(text string) (PublicKey, error) {
 	b, err := parseKey(text)
 	if err == nil && b == (PublicKey{}) {
-		err = ErrKey // nobody can have the private half
+		err = ErrKey // no private key has this public key
 	}
 	return b, err
 }
@@ -36,18 +36,18 @@ func (k PublicKey) IsZero() bool { return k == PublicKey{} }
 // Secret is a private or a preshared key. It prints as [redacted].
 type Secret struct{ b [keySize]byte }
 
-// NewPrivateKey makes one.
+// NewPrivateKey generates a private key.
 func NewPrivateKey() Secret {
 	var s Secret
 	_, _ = rand.Read(s.b[:]) // it never fails
-	// Clamped, as wg genkey does (RFC 7748, section 5): the text is the same for everybody.
+	// Clamped, as wg genkey does (RFC 7748, section 5), so that all tools print the same text.
 	s.b[0] &= 248
 	s.b[31] = s.b[31]&127 | 64
 	return s
 }
 
-// ParseSecret reads what wg genkey and wg genpsk print. The error is ErrKey, and says
-// nothing of the text.
+// ParseSecret reads what wg genkey and wg genpsk print. The error is ErrKey, and never contains the
+// text.
 func ParseSecret(text string) (Secret, error) {
 	b, err := parseKey(text)
 	return Secret{b}, err
@@ -56,7 +56,7 @@ func ParseSecret(text string) (Secret, error) {
 // Format writes [redacted] for every verb.
 func (s Secret) Format(f fmt.State, _ rune) { _, _ = io.WriteString(f, "[redacted]") }
 
-// MarshalText refuses: a secret gets into no document by accident.
+// MarshalText always fails, so that a secret is never serialised by accident.
 func (s Secret) MarshalText() ([]byte, error) {
 	return nil, errors.New("a secret key is not marshalled; use Reveal")
 }
@@ -67,7 +67,7 @@ func (s Secret) Reveal() string { return base64.StdEncoding.EncodeToString(s.b[:
 // IsZero reports whether there is no key.
 func (s Secret) IsZero() bool { return s == Secret{} }
 
-// Public is the public half of a private key.
+// Public returns the public key of a private key.
 func (s Secret) Public() PublicKey {
 	key, err := s.private()
 	if err != nil {

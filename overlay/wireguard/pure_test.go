@@ -14,7 +14,7 @@ func TestPresence(t *testing.T) {
 	start := time.Date(2026, 1, 1, 0, 0, 0, 0, time.UTC)
 	// Each second a peer that sends every 25 s until it dies, or only answers questions.
 	run := func(sends time.Duration, dies, until time.Duration) (asked int, gone time.Duration) {
-		var p presence
+		var p liveness
 		rx := uint64(0)
 		for at := time.Duration(0); at <= until; at += time.Second {
 			if at < dies && at%sends == 0 {
@@ -40,7 +40,7 @@ func TestPresence(t *testing.T) {
 		t.Errorf("a silent peer that answers was asked %d times in an hour and gone after %v", asked, gone)
 	}
 	dead := 10 * time.Minute
-	if asked, gone := run(25*time.Second, dead, time.Hour); asked < 2 || asked > 5 || gone < dead || gone > dead+goneAfter {
+	if asked, gone := run(25*time.Second, dead, time.Hour); asked < 2 || asked > 5 || gone < dead || gone > dead+downAfter {
 		t.Errorf("a dead peer was asked %d times and gone after %v", asked, gone)
 	}
 }

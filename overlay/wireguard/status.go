@@ -5,24 +5,24 @@ import (
 	"time"
 )
 
-// Status is how an Endpoint does.
+// Status is a snapshot of an Endpoint.
 type Status struct {
 	Port      uint16 // UDP port; 0 if it was not chosen by the Config
 	PublicKey PublicKey
-	Refused   uint64       // packets whose source their peer may not have
+	Refused   uint64       // packets with a source outside their peer's allowed IPs
 	Peers     []PeerStatus // in the order of SetPeers
 }
 
-// PeerStatus is how the Endpoint stands with a peer.
+// PeerStatus is the state of a peer.
 type PeerStatus struct {
 	Name      string
 	PublicKey PublicKey
-	Up        bool           // authentic packets come from it
-	Known     bool           // they did at some time
-	Since     time.Time      // of Up being as it is
-	Heard     time.Time      // when the last one came, to the second; zero if none did
+	Up        bool           // authenticated packets arrive
+	Known     bool           // the peer has been up at some time
+	Since     time.Time      // when Up last changed
+	Heard     time.Time      // the last authenticated packet, to the second; zero if none
 	Handshake time.Time      // the last one; zero if there was none
-	Endpoint  netip.AddrPort // where it is; not valid while that is not known
+	Endpoint  netip.AddrPort // not valid while unknown
 	Rx, Tx    uint64         // bytes of WireGuard packets
-	Problem   string         // what hinders reaching it, if that is known
+	Problem   string         // why the peer cannot be reached, if known
 }

@@ -48,7 +48,7 @@ func (n *Network) arrival(now time.Time, delay time.Duration) time.Time {
 	return now.Add(delay)
 }
 
-// Reaching is how many other gateways have a route to the site of one that runs, and it to theirs.
+// Reaching counts the gateways that have a route to the site of a running gateway, and it to theirs.
 func (w *World) Reaching(g *Gateway) (n int) {
 	routes := func(from, to *Gateway) bool {
 		_, found := slices.BinarySearchFunc(from.inside.Desired().Routes, to.Prefixes[0], func(r engine.Route, p netip.Prefix) int { return r.Prefix.Compare(p) })

@@ -7,13 +7,13 @@ import (
 	"testing"
 )
 
-// newCrewLink is a link that seals with a crew and sends nowhere.
-func newCrewLink(t *testing.T, f Framing) *link {
+// newPoolLink is a link that seals with a worker pool and sends nowhere.
+func newPoolLink(t *testing.T, f Framing) *link {
 	t.Helper()
-	l := &link{e: &Endpoint{cfg: Config{Framing: f}}, tr: discardTransport{}, crew: newCrew(f, crewMembers+1)}
+	l := &link{e: &Endpoint{cfg: Config{Framing: f}}, tr: discardTransport{}, workers: newWorkerPool(f, poolWorkers+1)}
 	ctx, cancel := context.WithCancel(t.Context())
 	var wg sync.WaitGroup
-	wg.Go(func() { l.crew.run(ctx) })
+	wg.Go(func() { l.workers.run(ctx) })
 	t.Cleanup(func() {
 		cancel()
 		wg.Wait()
@@ -21,9 +21,9 @@ func newCrewLink(t *testing.T, f Framing) *link {
 	return l
 }
 
-func TestCrewSealsWhatOneWouldInItsOrder(t *testing.T) {
+func TestWorkerPoolSealsWhatOneWouldInItsOrder(t *testing.T) {
 	for _, f := range []Framing{FramingNone, FramingStub} {
-		l := newCrewLink(t, f)
+		l := newPoolLink(t, f)
 		var out sendBuffer
 		for round := range 3 { // each with another key
 			send, recv := mustStaticBoxes(t, Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
@@ -57,9 +57,9 @@ func TestCrewSealsWhatOneWouldInItsOrder(t *testing.T) {
 	}
 }
 
-func TestCrewLeavesTheLastIDsToOne(t *testing.T) {
-	l := newCrewLink(t, FramingNone)
-	batch := make([][]byte, 2*crewLeast)
+func TestWorkerPoolLeavesTheLastIDsToOne(t *testing.T) {
+	l := newPoolLink(t, FramingNone)
+	batch := make([][]byte, 2*poolMinBatch)
 	for i := range batch {
 		batch[i] = innerPacket(1, 100)
 	}
@@ -90,8 +90,8 @@ func TestCrewLeavesTheLastIDsToOne(t *testing.T) {
 	}
 }
 
-func TestCrewAllocatesNothing(t *testing.T) {
-	l := newCrewLink(t, FramingNone)
+func TestWorkerPoolAllocatesNothing(t *testing.T) {
+	l := newPoolLink(t, FramingNone)
 	send, _ := mustStaticBoxes(t, Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
 	l.ch = fixedChannel{out: &outlet{to: path{addr: addrA}, key: &sendKey{box: send}}}
 	batch := make([][]byte, 64)
@@ -99,7 +99,7 @@ func TestCrewAllocatesNothing(t *testing.T) {
 		batch[i] = innerPacket(1, 1400)
 	}
 	var out sendBuffer
-	// Members make their cipher state when they take their first packet.
+	// Workers make their cipher state when they take their first packet.
 	for range 200 {
 		l.transmit(&out, batch)
 	}
@@ -112,14 +112,14 @@ func TestCrewAllocatesNothing(t *testing.T) {
 func BenchmarkTransmit(b *testing.B) {
 	for _, c := range []struct {
 		name       string
-		processors int
-	}{{"alone", 1}, {"crew", crewMembers + 1}} {
+		cpus int
+	}{{"alone", 1}, {"pool", poolWorkers + 1}} {
 		b.Run(c.name, func(b *testing.B) {
-			l := &link{e: &Endpoint{}, tr: discardTransport{}, crew: newCrew(FramingNone, c.processors)}
+			l := &link{e: &Endpoint{}, tr: discardTransport{}, workers: newWorkerPool(FramingNone, c.cpus)}
 			ctx, cancel := context.WithCancel(b.Context())
 			var wg sync.WaitGroup
-			if l.crew != nil {
-				wg.Go(func() { l.crew.run(ctx) })
+			if l.workers != nil {
+				wg.Go(func() { l.workers.run(ctx) })
 			}
 			send, _ := mustStaticBoxes(b, Static{Key: GenerateStaticKey(), Cipher: CipherAES256CBC}, DigestSHA256)
 			l.ch = fixedChannel{out: &outlet{to: path{addr: addrA}, key: &sendKey{box: send}}}

@@ -34,16 +34,16 @@ func TestStrangersResetsDoNotKeepTheRouterOut(t *testing.T) {
 }
 
 func TestCookieIsForOneAddressSessionAndMinute(t *testing.T) {
-	c, now := &tlsChannel{door: newDoor(), t: new(TLS)}, time.Now()
+	c, now := &tlsChannel{cookieCheck: newCookieCheck(), t: new(TLS)}, time.Now()
 	from, sid := path{addr: addrA}, newSessionID()
 	for name, cookie := range map[string]sessionID{
-		"right":           c.door.cookie(from, sid, now.Add(-cookieLife)),
+		"right":           c.cookieCheck.cookie(from, sid, now.Add(-cookieLife)),
 		"guessed":         newSessionID(),
-		"another address": c.door.cookie(path{addr: addrB}, sid, now),
-		"another session": c.door.cookie(from, newSessionID(), now),
-		"old":             c.door.cookie(from, sid, now.Add(-2*cookieLife)),
+		"another address": c.cookieCheck.cookie(path{addr: addrB}, sid, now),
+		"another session": c.cookieCheck.cookie(from, newSessionID(), now),
+		"old":             c.cookieCheck.cookie(from, sid, now.Add(-2*cookieLife)),
 	} {
-		if _, err := c.welcomeBack(from, &controlPacket{op: opAck, sid: sid, acks: []uint32{0}, ackSID: cookie}, now); (err == nil) != (name == "right") {
+		if _, err := c.verifyCookie(from, &controlPacket{op: opAck, sid: sid, acks: []uint32{0}, ackSID: cookie}, now); (err == nil) != (name == "right") {
 			t.Errorf("%s: %v", name, err)
 		}
 	}

@@ -10,15 +10,15 @@ import (
 	"time"
 )
 
-// door decides who may begin a session. Without tls-auth or tls-crypt anybody can send a first
-// packet, from any address. When there are too many, nothing is kept of them: our session ID in
-// the answer is a cookie, and the session begins when it comes back.
-type door struct {
-	secret   [32]byte
-	attempts allowance      // of whoever sends a first packet
-	cookies  allowance      // while there is a tunnel, and less reason to answer to forged addresses
-	sources  [256]allowance // for cookies, by a hash of the address: a flood uses up its own
-	crowded  time.Time      // until then cookies may come back
+// cookieCheck limits handshakes from unverified addresses. Without tls-auth or tls-crypt any host can
+// send a first packet from a spoofed address. Under load no state is kept for them: our session ID in
+// the response is a cookie, and the session starts when the cookie comes back.
+type cookieCheck struct {
+	secret    [32]byte
+	attempts  tokenBucket      // first packets from any source
+	cookies   tokenBucket      // while there is a tunnel, and less reason to answer to forged addresses
+	sources   [256]tokenBucket // for cookies, by a hash of the address: a flood uses up its own
+	underLoad time.Time        // until then cookies may come back
 }
 
 // cookieLife is how long a cookie is good at least, and half as long as at most.
@@ -27,18 +27,18 @@ const cookieLife = 30 * time.Second
 // cookieCost is that of an answer without a session, in attempts: those repeat theirs.
 const cookieCost = 0.2
 
-func newDoor() (d door) {
+func newCookieCheck() (d cookieCheck) {
 	_, _ = rand.Read(d.secret[:]) // never fails
 	return d
 }
 
-// allowance is attemptRate a second, and attemptBurst at once. The zero value is full.
-type allowance struct {
+// tokenBucket is attemptRate a second, and attemptBurst at once. The zero value is full.
+type tokenBucket struct {
 	used float64
 	at   time.Time
 }
 
-func (a *allowance) take(cost float64, now time.Time) bool {
+func (a *tokenBucket) take(cost float64, now time.Time) bool {
 	a.used, a.at = max(0, a.used-attemptRate*now.Sub(a.at).Seconds()), now
 	if a.used+cost > attemptBurst {
 		return false
@@ -47,13 +47,13 @@ func (a *allowance) take(cost float64, now time.Time) bool {
 	return true
 }
 
-func (d *door) sum(parts ...any) []byte {
+func (d *cookieCheck) sum(parts ...any) []byte {
 	mac := hmac.New(sha256.New, d.secret[:])
 	fmt.Fprintln(mac, parts...)
 	return mac.Sum(nil)
 }
 
-func (d *door) cookie(from path, theirs sessionID, at time.Time) sessionID {
+func (d *cookieCheck) cookie(from path, theirs sessionID, at time.Time) sessionID {
 	return sessionID(d.sum(from.addr, theirs, at.Truncate(cookieLife).Unix()))
 }
 
@@ -63,7 +63,7 @@ func origin(p path) netip.Prefix {
 	return netip.PrefixFrom(a, min(a.BitLen(), 64)).Masked()
 }
 
-func (d *door) takeFor(from path, now time.Time) bool {
+func (d *cookieCheck) takeFor(from path, now time.Time) bool {
 	// Two that share a place do so for a few seconds.
 	return d.sources[d.sum(origin(from), now.Truncate(attemptBurst*time.Second/attemptRate).Unix())[0]].take(1, now)
 }
@@ -71,14 +71,14 @@ func (d *door) takeFor(from path, now time.Time) bool {
 // forgeable reports whether a first packet says nothing about its sender.
 func (c *tlsChannel) forgeable(from path) bool { return from.conn == nil && !c.wrapped(c.wrap) }
 
-// crowded reports whether a packet of no session may bring a cookie. Locked.
-func (c *tlsChannel) crowded(from path, now time.Time) bool {
-	return c.forgeable(from) && now.Before(c.door.crowded)
+// underLoad reports whether a packet of no session may bring a cookie. Locked.
+func (c *tlsChannel) underLoad(from path, now time.Time) bool {
+	return c.forgeable(from) && now.Before(c.cookieCheck.underLoad)
 }
 
-// greet finds or makes the session for a hard reset of a session id that is new.
+// sendCookie finds or makes the session for a hard reset of a session id that is new.
 // Locked.
-func (c *tlsChannel) greet(from path, p *controlPacket, now time.Time) (*session, error) {
+func (c *tlsChannel) sendCookie(from path, p *controlPacket, now time.Time) (*session, error) {
 	free := func(s *session) bool {
 		return !s.bound && s.path == from && (len(p.acks) == 0 || s.local == p.ackSID)
 	}
@@ -89,7 +89,7 @@ func (c *tlsChannel) greet(from path, p *controlPacket, now time.Time) (*session
 	if len(p.acks) > 0 {
 		return nil, ReasonSession // it answers a session that is gone
 	}
-	d := &c.door
+	d := &c.cookieCheck
 	switch {
 	case !c.forgeable(from):
 		if d.takeFor(from, now) {
@@ -98,17 +98,17 @@ func (c *tlsChannel) greet(from path, p *controlPacket, now time.Time) (*session
 	case len(c.sessions) < maxSessions && d.attempts.take(1, now):
 		return c.admit(from, p.sid, now), nil
 	case d.takeFor(from, now) && (c.active == nil || d.cookies.take(cookieCost, now)):
-		d.crowded = now.Add(cookieLife)
+		d.underLoad = now.Add(cookieLife)
 		answer := controlPacket{op: c.resetOp(), sid: d.cookie(from, p.sid, now), acks: []uint32{0}, ackSID: p.sid}
-		c.outbox = append(c.outbox, parcel{from, c.wrap.seal(answer.first(), answer.sid, 0, 0, answer.body())})
+		c.outbox = append(c.outbox, outgoing{from, c.wrap.seal(answer.first(), answer.sid, 0, 0, answer.body())})
 	}
 	return nil, ReasonLimit
 }
 
-// welcomeBack makes the session of a packet that brings a cookie, as it would be after the two
+// verifyCookie makes the session of a packet that brings a cookie, as it would be after the two
 // resets. Locked.
-func (c *tlsChannel) welcomeBack(from path, p *controlPacket, now time.Time) (*session, error) {
-	d := &c.door
+func (c *tlsChannel) verifyCookie(from path, p *controlPacket, now time.Time) (*session, error) {
+	d := &c.cookieCheck
 	good := func(at time.Time) bool {
 		cookie := d.cookie(from, p.sid, at)
 		return hmac.Equal(cookie[:], p.ackSID[:])

@@ -6,51 +6,51 @@ import (
 	"sync/atomic"
 )
 
-// crew seals the packets of a batch on several processors. The goroutine that
-// has the batch works as well, and never waits for a member that has not begun:
-// where the other processors are busy it does everything itself.
-type crew struct {
+// workerPool encrypts the packets of a batch on several CPUs. The goroutine that owns the batch works
+// too, and never waits for a worker that has not started: if the other CPUs are busy it does
+// everything itself.
+type workerPool struct {
 	framing Framing
-	wake    chan struct{} // one value for each member that should look
+	wake    chan struct{} // one value for each worker to wake
 
 	mu   sync.Mutex
 	idle sync.Cond // working became 0
-	// The batch. All but next is written under mu while open is false and nobody
-	// works, and read by those who work.
+	// The batch. All but next is written under mu while open is false and no worker is active, and
+	// read by the workers.
 	open     bool
-	working  int      // members at work
+	working  int      // workers at work
 	twins    []sealer // not in use
 	first    stamp
 	payloads [][]byte
 	packets  [][]byte
-	next     atomic.Int64 // payload that nobody has taken
+	next     atomic.Int64 // the first payload that no worker has taken
 
 	key *sendKey // that twins are of
 }
 
 const (
-	// crewMembers bounds the goroutines beside the one with the batch: for more,
+	// poolWorkers bounds the goroutines beside the one with the batch: for more,
 	// one batch is not long enough.
-	crewMembers = 3
-	// crewLeast is the shortest batch that is worth waking them.
-	crewLeast = 16
-	// crewShare is how many packets one takes at a time.
-	crewShare = 4
+	poolWorkers = 3
+	// poolMinBatch is the shortest batch that is worth waking them.
+	poolMinBatch = 16
+	// poolShare is how many packets one takes at a time.
+	poolShare = 4
 )
 
-// newCrew returns nil where there is one processor.
-func newCrew(f Framing, processors int) *crew {
-	members := min(processors-1, crewMembers)
-	if members < 1 {
+// newWorkerPool returns nil if there is only one CPU.
+func newWorkerPool(f Framing, cpus int) *workerPool {
+	workers := min(cpus-1, poolWorkers)
+	if workers < 1 {
 		return nil
 	}
-	c := &crew{framing: f, wake: make(chan struct{}, members)}
+	c := &workerPool{framing: f, wake: make(chan struct{}, workers)}
 	c.idle.L = &c.mu
 	return c
 }
 
-// run is the members; it returns when ctx is done.
-func (c *crew) run(ctx context.Context) {
+// run runs the workers; it returns when ctx is done.
+func (c *workerPool) run(ctx context.Context) {
 	var wg sync.WaitGroup
 	for range cap(c.wake) {
 		wg.Go(func() {
@@ -69,7 +69,7 @@ func (c *crew) run(ctx context.Context) {
 }
 
 // help takes part in the batch, if there is still something to do.
-func (c *crew) help(p *plaintext) {
+func (c *workerPool) help(p *plaintext) {
 	c.mu.Lock()
 	if !c.open || len(c.twins) == 0 {
 		c.mu.Unlock()
@@ -89,10 +89,10 @@ func (c *crew) help(p *plaintext) {
 }
 
 // work seals shares until none is left.
-func (c *crew) work(box sealer, p *plaintext) {
+func (c *workerPool) work(box sealer, p *plaintext) {
 	for {
-		to := int(c.next.Add(crewShare))
-		from := to - crewShare
+		to := int(c.next.Add(poolShare))
+		from := to - poolShare
 		if from >= len(c.payloads) {
 			return
 		}
@@ -107,8 +107,8 @@ func (c *crew) work(box sealer, p *plaintext) {
 // seal seals all payloads into the first slots of b and reports whether it did:
 // otherwise the batch is too short, the cipher too quick, or ids run out. The
 // caller holds the lock of the key. One goroutine at a time calls it.
-func (c *crew) seal(b *sendBuffer, key *sendKey, payloads [][]byte) bool {
-	if c == nil || len(payloads) < crewLeast || !c.adopt(key) {
+func (c *workerPool) seal(b *sendBuffer, key *sendKey, payloads [][]byte) bool {
+	if c == nil || len(payloads) < poolMinBatch || !c.adopt(key) {
 		return false
 	}
 	first, err := key.box.take(len(payloads))
@@ -139,7 +139,7 @@ func (c *crew) seal(b *sendBuffer, key *sendKey, payloads [][]byte) bool {
 }
 
 // adopt makes twins of the key, and reports whether it has any.
-func (c *crew) adopt(key *sendKey) bool {
+func (c *workerPool) adopt(key *sendKey) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.key == key {

@@ -14,11 +14,11 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/wgmodel"
 )
 
-// Fault is something that a gateway did and must not do.
+// Fault is a violation of an invariant by a gateway.
 type Fault struct {
-	At      time.Duration // of virtual time since the world was founded
-	Gateway string        // that did it
-	Rule    string        // that it broke
+	At      time.Duration // virtual time since the world was created
+	Gateway string        // the violator
+	Rule    string        // the violated invariant
 	Text    string
 }
 
@@ -35,7 +35,7 @@ const (
 	RuleOwner = "owner"
 	// RuleOrder: a superseded record never comes back.
 	RuleOrder = "order"
-	// RulePath: a working path is never taken for dead.
+	// RulePath: a working path is never considered down.
 	RulePath = "path"
 	// RuleRoute: a route goes only when its site withdraws it.
 	RuleRoute = "route"
@@ -49,8 +49,8 @@ const calm = 20 * time.Second
 // maxFaults bounds what is kept: one fault tends to bring many.
 const maxFaults = 32
 
-// law watches all gateways of a world. Hooks call it from many goroutines.
-type law struct {
+// invariants watches all gateways of a world. Hooks call it from many goroutines.
+type invariants struct {
 	world *World
 	held  bool // used by the goroutine that has the world
 
@@ -69,9 +69,9 @@ type law struct {
 	ids     []trust.GatewayID                  // every identity that ever ran, in that order
 }
 
-func newLaw(w *World) *law {
+func newInvariants(w *World) *invariants {
 	n := w.options.Gateways
-	l := &law{
+	l := &invariants{
 		world: w, up: make([]bool, n), good: make([][]bool, n), since: make([][]time.Time, n),
 		orders: make([]map[trust.GatewayID]record.Order, n), newest: make([]map[string]uint64, n),
 		routes: make([][]engine.Route, n), altered: make(map[string]bool),
@@ -84,13 +84,13 @@ func newLaw(w *World) *law {
 	return l
 }
 
-func (l *law) broken() []Fault {
+func (l *invariants) broken() []Fault {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return slices.Clone(l.faults)
 }
 
-func (l *law) faultLocked(g *Gateway, rule, format string, args ...any) {
+func (l *invariants) faultLocked(g *Gateway, rule, format string, args ...any) {
 	if len(l.faults) < maxFaults && !l.corrupt[g.Index] {
 		l.faults = append(l.faults, Fault{
 			At: time.Since(l.world.founded), Gateway: g.Name, Rule: rule, Text: fmt.Sprintf(format, args...),
@@ -98,8 +98,8 @@ func (l *law) faultLocked(g *Gateway, rule, format string, args ...any) {
 	}
 }
 
-// identified notes who a gateway is.
-func (l *law) identified(g *Gateway, id trust.GatewayID) {
+// identified records the ID of a gateway.
+func (l *invariants) identified(g *Gateway, id trust.GatewayID) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.owners[id] == nil {
@@ -109,7 +109,7 @@ func (l *law) identified(g *Gateway, id trust.GatewayID) {
 }
 
 // someone returns an identity that runs or once ran.
-func (l *law) someone(random *rand.Rand) (trust.GatewayID, bool) {
+func (l *invariants) someone(random *rand.Rand) (trust.GatewayID, bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.ids) == 0 {
@@ -120,7 +120,7 @@ func (l *law) someone(random *rand.Rand) (trust.GatewayID, bool) {
 
 // corrupted notes that a gateway lies: what it does itself is no fault any
 // more, and its site may withdraw things.
-func (l *law) corrupted(g *Gateway) {
+func (l *invariants) corrupted(g *Gateway) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.corrupt[g.Index] = true
@@ -128,7 +128,7 @@ func (l *law) corrupted(g *Gateway) {
 }
 
 // started forgets what the gateway knew: its memory is gone.
-func (l *law) started(g *Gateway) {
+func (l *invariants) started(g *Gateway) {
 	l.mu.Lock()
 	i := g.Index
 	l.orders[i] = make(map[trust.GatewayID]record.Order)
@@ -140,7 +140,7 @@ func (l *law) started(g *Gateway) {
 	l.lookAt(l.world.gateways[i : i+1])
 }
 
-func (l *law) stopped(g *Gateway) {
+func (l *invariants) stopped(g *Gateway) {
 	l.mu.Lock()
 	l.up[g.Index] = false
 	l.mu.Unlock()
@@ -148,14 +148,14 @@ func (l *law) stopped(g *Gateway) {
 }
 
 // changed notes that a gateway's site withdraws something, or may.
-func (l *law) changed(g *Gateway) {
+func (l *invariants) changed(g *Gateway) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.altered[g.Site] = true
 }
 
-// shaken begins the time anew that all paths of a gateway have worked.
-func (l *law) shaken(g *Gateway) {
+// shaken restarts the time for which all paths of a gateway have worked.
+func (l *invariants) shaken(g *Gateway) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	now := time.Now()
@@ -169,17 +169,17 @@ func (l *law) shaken(g *Gateway) {
 const maxGoodLoss = 0.02
 
 // hold lets disturbed wait until change is done.
-func (l *law) hold(change func()) {
+func (l *invariants) hold(change func()) {
 	l.held = true
 	change()
 	l.held = false
 }
 
 // disturbed looks at every path again, after something in the network changed.
-func (l *law) disturbed() { l.lookAt(l.world.gateways) }
+func (l *invariants) disturbed() { l.lookAt(l.world.gateways) }
 
 // lookAt does so with the paths of some gateways.
-func (l *law) lookAt(some []*Gateway) {
+func (l *invariants) lookAt(some []*Gateway) {
 	if l.held {
 		return
 	}
@@ -219,7 +219,7 @@ func (n *Network) usable(from, to netip.Addr) bool {
 }
 
 // reachable is called when a gateway begins or ceases to take a peer for alive.
-func (l *law) reachable(g *Gateway, peer trust.GatewayID, alive bool) {
+func (l *invariants) reachable(g *Gateway, peer trust.GatewayID, alive bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	other := l.owners[peer]
@@ -233,7 +233,7 @@ func (l *law) reachable(g *Gateway, peer trust.GatewayID, alive bool) {
 }
 
 // accepted is called when a record became the one that counts at a gateway.
-func (l *law) accepted(g *Gateway, r *record.Record) {
+func (l *invariants) accepted(g *Gateway, r *record.Record) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	orders, newest := l.orders[g.Index], l.newest[g.Index]
@@ -251,7 +251,7 @@ func (l *law) accepted(g *Gateway, r *record.Record) {
 var prefixMaps = sync.Pool{New: func() any { return make(map[netip.Prefix]int) }}
 
 // applied is called when a gateway put a desired state into effect.
-func (l *law) applied(g *Gateway, d engine.Desired) {
+func (l *invariants) applied(g *Gateway, d engine.Desired) {
 	routes := prefixMaps.Get().(map[netip.Prefix]int)
 	defer prefixMaps.Put(routes)
 	shared := sharedPrefixes(d.Peers, routes)

@@ -15,74 +15,73 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
 
-// Lie is what a gateway does that has a valid certificate and bad intentions.
+// Lie is an attack by a malicious gateway with a valid certificate.
 type Lie string
 
 // The lies. Each goes on until World.Honest.
 const (
-	LieDeath      Lie = "death"      // tells everybody that others are dead or suspect, with high incarnations
-	LieReplay     Lie = "replay"     // sends what it heard and old records again, to others and later
+	LieDeath      Lie = "death"      // reports other gateways dead or suspect to all, with high incarnations
+	LieReplay     Lie = "replay"     // replays received messages and old records, to other peers and later
 	LieGarbage    Lie = "garbage"    // sends malformed packets and streams
-	LieOversize   Lie = "oversize"   // sends messages that promise or have too many bytes
+	LieOversize   Lie = "oversize"   // sends messages that declare or have too many bytes
 	LieDrip       Lie = "drip"       // opens streams and sends a byte a second
-	LieFlood      Lie = "flood"      // signs a new record ten times a second and sends each to everybody, but to thirty at most
-	LieSteal      Lie = "steal"      // announces prefixes of others
-	LieEquivocate Lie = "equivocate" // tells each half of the mesh another record of the same order
+	LieFlood      Lie = "flood"      // signs a new record ten times a second and sends each to up to thirty peers
+	LieSteal      Lie = "steal"      // announces prefixes of other sites
+	LieEquivocate Lie = "equivocate" // sends each half of the mesh a different record with the same sequence number
 )
 
-// Lies are all of them.
+// Lies lists every Lie.
 var Lies = []Lie{LieDeath, LieReplay, LieGarbage, LieOversize, LieDrip, LieFlood, LieSteal, LieEquivocate}
 
-// Hostility is what all members of memberlist do at once. Records that
-// memberlist's packets carry are lost with them.
+// Hostility is a fault injected into the memberlist traffic of all gateways at once. Records inside
+// memberlist's packets are lost with them.
 type Hostility string
 
 // The kinds of hostility.
 const (
 	Peaceful      Hostility = ""
 	HostileSilent Hostility = "silent" // every packet is lost
-	HostileDeaths Hostility = "deaths" // every packet becomes the news that somebody is dead
+	HostileDeaths Hostility = "deaths" // every packet becomes a report that a gateway is dead
 	HostileNoise  Hostility = "noise"  // every packet becomes noise
 )
 
-// SetHostility replaces what every gateway hears through memberlist.
+// SetHostility replaces what every gateway receives through memberlist.
 func (w *World) SetHostility(h Hostility) {
 	w.gossip.mu.Lock()
 	defer w.gossip.mu.Unlock()
 	w.gossip.hostility = h
 }
 
-// Lie makes gateway i lie until Honest. Nothing is asked of its own view until
-// it is started again.
+// Lie makes gateway i malicious until Honest. Its own view is not checked until it is restarted.
 func (w *World) Lie(i int, kind Lie) {
 	g := w.gateways[i]
-	if g.mesh == nil || g.liar != nil {
+	if g.mesh == nil || g.attacker != nil {
 		return
 	}
-	w.law.corrupted(g)
+	w.invariants.corrupted(g)
 	g.lied = true
 	ctx, stop := context.WithCancel(context.Background())
-	l := &liar{
+	l := &attacker{
 		g: g, inside: g.inside, stop: stop,
 		random: rand.New(rand.NewPCG(w.random.Uint64(), uint64(i))), //nolint:gosec // repeatable on purpose
 	}
-	g.liar = l
+	g.attacker = l
 	l.wg.Go(func() { l.run(ctx, kind) })
 }
 
-// Honest ends the lies of gateway i.
-func (w *World) Honest(i int) { w.gateways[i].shutUp() }
+// Honest ends the attacks of gateway i.
+func (w *World) Honest(i int) { w.gateways[i].stopAttacks() }
 
-func (g *Gateway) shutUp() {
-	if g.liar != nil {
-		g.liar.stop()
-		g.liar.wg.Wait()
-		g.liar = nil
+func (g *Gateway) stopAttacks() {
+	if g.attacker != nil {
+		g.attacker.stop()
+		g.attacker.wg.Wait()
+		g.attacker = nil
 	}
 }
 
-// rumours is what memberlist's packets meet on their way into a gateway.
-type rumours struct {
+// gossipFaults alters the memberlist packets that a gateway receives.
+type gossipFaults struct {
 	mu        sync.Mutex // guards all below
 	hostility Hostility
 	random    *rand.Rand
@@ -92,8 +91,8 @@ type rumours struct {
 // maxHeard bounds what is kept for replays.
 const maxHeard = 64
 
-// hear returns what memberlist of a gateway hears in place of b.
-func (r *rumours) hear(w *World, peer trust.GatewayID, b []byte) [][]byte {
+// hear returns what memberlist of a gateway receives in place of b.
+func (r *gossipFaults) hear(w *World, peer trust.GatewayID, b []byte) [][]byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch r.hostility {
@@ -102,7 +101,7 @@ func (r *rumours) hear(w *World, peer trust.GatewayID, b []byte) [][]byte {
 	case HostileNoise:
 		return [][]byte{noise(r.random, 1+r.random.IntN(200))}
 	case HostileDeaths:
-		victim, ok := w.law.someone(r.random)
+		victim, ok := w.invariants.someone(r.random)
 		if !ok {
 			return nil
 		}
@@ -116,7 +115,7 @@ func (r *rumours) hear(w *World, peer trust.GatewayID, b []byte) [][]byte {
 	return [][]byte{b}
 }
 
-func (r *rumours) sample(random *rand.Rand) []byte {
+func (r *gossipFaults) sample(random *rand.Rand) []byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if len(r.heard) == 0 {
@@ -125,8 +124,8 @@ func (r *rumours) sample(random *rand.Rand) []byte {
 	return r.heard[random.IntN(len(r.heard))]
 }
 
-// liar is a gateway at work.
-type liar struct {
+// attacker is a gateway at work.
+type attacker struct {
 	g      *Gateway
 	inside interface {
 		ID() trust.GatewayID
@@ -148,7 +147,7 @@ var pace = map[Lie]time.Duration{
 	LieOversize: time.Second, LieDrip: time.Second, LieFlood: 100 * time.Millisecond, LieSteal: time.Second, LieEquivocate: 5 * time.Second,
 }
 
-func (l *liar) run(ctx context.Context, kind Lie) {
+func (l *attacker) run(ctx context.Context, kind Lie) {
 	ticker := time.NewTicker(pace[kind])
 	defer ticker.Stop()
 	for {
@@ -184,11 +183,11 @@ func (l *liar) run(ctx context.Context, kind Lie) {
 }
 
 // peers are the other gateways that it knows.
-func (l *liar) peers() []*record.Record {
+func (l *attacker) peers() []*record.Record {
 	return slices.DeleteFunc(l.inside.Records(), func(r *record.Record) bool { return r.ID == l.inside.ID() })
 }
 
-func (l *liar) any(peers []*record.Record) trust.GatewayID {
+func (l *attacker) any(peers []*record.Record) trust.GatewayID {
 	return peers[l.random.IntN(len(peers))].ID
 }
 
@@ -216,7 +215,7 @@ func accusation(kind byte, node, from trust.GatewayID, incarnation uint32) []byt
 	return text(text(b, "Node"), node.String())
 }
 
-func (l *liar) accuse(peers []*record.Record) {
+func (l *attacker) accuse(peers []*record.Record) {
 	kind := byte(messageDead)
 	if l.random.IntN(2) == 0 {
 		kind = messageSuspect
@@ -227,7 +226,7 @@ func (l *liar) accuse(peers []*record.Record) {
 	}
 }
 
-func (l *liar) replay(ctx context.Context, peers []*record.Record) {
+func (l *attacker) replay(ctx context.Context, peers []*record.Record) {
 	if len(l.past) < maxHeard {
 		l.past = append(l.past, peers[l.random.IntN(len(peers))].Raw)
 	}
@@ -246,7 +245,7 @@ func noise(random *rand.Rand, n int) []byte {
 }
 
 // garbage has the right type more often than chance would give it.
-func (l *liar) garbage(ctx context.Context, peers []*record.Record) {
+func (l *attacker) garbage(ctx context.Context, peers []*record.Record) {
 	b := noise(l.random, 1+l.random.IntN(1190))
 	b[0] = byte(l.random.IntN(14))
 	_ = l.inside.SendGossip(l.any(peers), b)
@@ -255,13 +254,13 @@ func (l *liar) garbage(ctx context.Context, peers []*record.Record) {
 	}
 }
 
-func (l *liar) kind() byte {
+func (l *attacker) kind() byte {
 	return []byte{stream.TypeAntiEntropy, stream.TypeGossip, stream.TypeAPI}[l.random.IntN(3)]
 }
 
 // oversize promises four gigabytes, sends a whole megabyte, or a state exchange
 // of a million members.
-func (l *liar) oversize(ctx context.Context, peers []*record.Record) {
+func (l *attacker) oversize(ctx context.Context, peers []*record.Record) {
 	switch l.random.IntN(3) {
 	case 0:
 		l.say(ctx, l.any(peers), l.kind(), []byte{0xff, 0xff, 0xff, 0xff, 1})
@@ -280,11 +279,11 @@ func (l *liar) oversize(ctx context.Context, peers []*record.Record) {
 	_ = l.inside.SendGossip(l.any(peers), nested[:min(len(nested), 1190)])
 }
 
-// sayTimeout bounds a stream of a liar but those that drip.
+// sayTimeout bounds the streams of an attacker, except those of LieDrip.
 const sayTimeout = 5 * time.Second
 
 // say sends bytes on a stream of their own.
-func (l *liar) say(ctx context.Context, peer trust.GatewayID, kind byte, b []byte) {
+func (l *attacker) say(ctx context.Context, peer trust.GatewayID, kind byte, b []byte) {
 	l.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(ctx, sayTimeout)
 		defer cancel()
@@ -300,7 +299,7 @@ func (l *liar) say(ctx context.Context, peer trust.GatewayID, kind byte, b []byt
 }
 
 // drip keeps a stream busy for as long as the other side lets it.
-func (l *liar) drip(ctx context.Context, peers []*record.Record) {
+func (l *attacker) drip(ctx context.Context, peers []*record.Record) {
 	peer, kind := l.any(peers), l.kind()
 	l.wg.Go(func() {
 		conn, err := l.inside.OpenStream(ctx, peer, kind)
@@ -323,7 +322,7 @@ func (l *liar) drip(ctx context.Context, peers []*record.Record) {
 }
 
 // push opens an exchange of records as a gateway does that has something new.
-func (l *liar) push(ctx context.Context, peer trust.GatewayID, raw []byte) {
+func (l *attacker) push(ctx context.Context, peer trust.GatewayID, raw []byte) {
 	if user := append([]byte{messageUser}, raw...); len(user) <= 1190 {
 		_ = l.inside.SendGossip(peer, user)
 	}
@@ -353,12 +352,12 @@ func (f *frames) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
-// floodReach is how many gateways get each record of a flood. Gossip spreads it
-// further; more would only test the processor.
+// floodReach is how many gateways get each record of a flood. Gossip spreads it further; more would
+// only test the CPU.
 const floodReach = 30
 
 // flood sends ever newer records, with and without routes.
-func (l *liar) flood(ctx context.Context, peers []*record.Record) {
+func (l *attacker) flood(ctx context.Context, peers []*record.Record) {
 	raw, err := l.inside.Sign(func(r *record.Record) {
 		r.Sequence += l.steps
 		if l.steps%2 == 0 {
@@ -375,7 +374,7 @@ func (l *liar) flood(ctx context.Context, peers []*record.Record) {
 }
 
 // steal announces a prefix of another site.
-func (l *liar) steal(ctx context.Context, peers []*record.Record) {
+func (l *attacker) steal(ctx context.Context, peers []*record.Record) {
 	victim := peers[l.random.IntN(len(peers))]
 	raw, err := l.inside.Sign(func(r *record.Record) {
 		r.Sequence += l.steps
@@ -390,7 +389,7 @@ func (l *liar) steal(ctx context.Context, peers []*record.Record) {
 }
 
 // equivocate tells the ones this and the others that.
-func (l *liar) equivocate(ctx context.Context, peers []*record.Record) {
+func (l *attacker) equivocate(ctx context.Context, peers []*record.Record) {
 	for i, p := range peers {
 		raw, err := l.inside.Sign(func(r *record.Record) {
 			r.Sequence += l.steps
