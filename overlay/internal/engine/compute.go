@@ -51,7 +51,7 @@ type computation struct {
 	places  places
 }
 
-// claim is a grant of somebody.
+// claim is a grant and its holder.
 type claim struct {
 	claim  trust.Claim
 	prefix netip.Prefix

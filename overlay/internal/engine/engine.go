@@ -23,8 +23,8 @@ type Inputs struct {
 	// Alive says which gateways answer probes now. It decides between
 	// gateways of one site only.
 	Alive map[trust.GatewayID]bool
-	// Accept narrows what is installed: a route must lie within one of these.
-	// Empty accepts all that is authorised.
+	// Accept restricts what is installed: a route must lie within one of these. Empty accepts all that
+	// is authorised.
 	Accept []netip.Prefix
 	// Local are the prefixes that this host cannot route into the overlay.
 	Local []Local
@@ -50,8 +50,8 @@ type Announcement struct {
 	// Left marks a gateway that left the mesh: no peer and no routes, but its
 	// grants count.
 	Left bool
-	// NotAfter is when its grants end, with any tolerance; zero means that
-	// the caller has judged that.
+	// NotAfter is when its grants end, with any tolerance; zero means that the caller has checked
+	// that.
 	NotAfter time.Time
 }
 
@@ -68,9 +68,9 @@ type AnnouncedRoute struct {
 	Priority uint16
 }
 
-// Local is a prefix that cannot be routed into the overlay on this host, as it
-// is announced: longer and shorter ones are judged by themselves, because
-// routers go by the longest prefix. Reason is shown to people as it is.
+// Local is a prefix that cannot be routed into the overlay on this host, as it is announced: longer
+// and shorter ones are considered separately, because routers go by the longest prefix. Reason is
+// shown to people as it is.
 type Local struct {
 	Prefix netip.Prefix
 	Reason string
@@ -84,9 +84,8 @@ type Desired struct {
 	// Routes are the prefixes of other sites, ascending by prefix. Each
 	// prefix is there once.
 	Routes []Route
-	// Held are the prefixes of other sites that belong into the overlay, with
-	// and without a way there, ascending: packets for them must not follow a
-	// default route.
+	// Held are the prefixes of other sites that belong into the overlay, with and without a path
+	// there, ascending: packets for them must not follow a default route.
 	Held []netip.Prefix
 	// Standby are announcements that are not in use though nothing is wrong
 	// with them, ascending by prefix, best first.

@@ -38,7 +38,7 @@ func (f *Firewall) chains(d Desired, others translation) []chainRules {
 		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)
 	}
 	if d.Policy.Denies() {
-		all = append(all, police(f.link, d.Policy)...)
+		all = append(all, aclChains(f.link, d.Policy)...)
 	}
 	return all
 }

@@ -32,7 +32,7 @@ func Diagnose(link string) ([]Finding, error) {
 	var more []Finding
 	err := k.steady(func() (err error) { more, err = k.diagnose(link); return err })
 	found = append(found, more...)
-	if err != nil && !errors.Is(err, errors.ErrUnsupported) { // without nftables nobody drops anything with it
+	if err != nil && !errors.Is(err, errors.ErrUnsupported) { // without nftables there are no nftables rules
 		return found, fmt.Errorf("firewall: %w", err)
 	}
 	return found, nil
@@ -57,7 +57,7 @@ func (k kernel) diagnose(link string) ([]Finding, error) {
 			found = append(found, f)
 		}
 	}
-	if err := errors.Join(rs.errs...); passing(err) {
+	if err := errors.Join(rs.errs...); transient(err) {
 		return nil, err
 	}
 	return found, nil
@@ -115,7 +115,7 @@ func diagnoseChain(rs *ruleset, base *nftables.Chain, link string) (Finding, boo
 	if !f.Certain {
 		f.Why += ", unless one of its rules about particular packets accepts them"
 	}
-	f.Cure = cure(rs, base, link, in, out)
+	f.Cure = fixCommand(rs, base, link, in, out)
 	return f, true
 }
 
@@ -162,9 +162,9 @@ func packetsFor(family nftables.TableFamily, link string) []packet {
 	return all
 }
 
-// cure returns the command that lets the given directions pass, in the words of
-// whoever manages the chain.
-func cure(rs *ruleset, base *nftables.Chain, link string, in, out bool) string {
+// fixCommand returns the command that lets the given directions pass, for the tool that manages the
+// chain.
+func fixCommand(rs *ruleset, base *nftables.Chain, link string, in, out bool) string {
 	iptables := map[nftables.TableFamily]string{
 		nftables.TableFamilyIPv4: "iptables", nftables.TableFamilyIPv6: "ip6tables",
 	}[base.Table.Family]

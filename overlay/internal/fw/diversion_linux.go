@@ -18,8 +18,8 @@ const (
 	// tableOwner is NFT_TABLE_F_OWNER of linux/netfilter/nf_tables.h: the table goes with the
 	// socket that made it, and `nft flush ruleset` leaves it alone.
 	tableOwner = 2
-	// cameBack marks packets between the two interfaces. WireGuard sets the mark anew (send4
-	// in drivers/net/wireguard/socket.c).
+	// cameBack marks packets between the two interfaces. WireGuard resets the mark (send4 in
+	// drivers/net/wireguard/socket.c).
 	cameBack = 0x706d696d
 	// mostDiverted is how many prefixes have a rule each; with more, all packets are diverted.
 	mostDiverted = 64

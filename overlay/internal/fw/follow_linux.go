@@ -65,7 +65,7 @@ func (rs *ruleset) follow(base *nftables.Chain, p packet) outcome {
 	return o
 }
 
-// walk is the way of one packet.
+// walk traces one packet through the rules.
 type walk struct {
 	rs    *ruleset
 	p     packet

@@ -1,11 +1,10 @@
-// Package fw keeps one nftables table of our own for an overlay interface, and
-// finds firewalls of others that stand in its way.
+// Package fw keeps one nftables table of our own for an overlay interface, and diagnoses foreign
+// firewall rules that block the overlay.
 //
-// The table clamps the maximum segment size of TCP connections that are
-// forwarded into and out of the overlay, because the hosts at both ends do not
-// know that a piece of the path carries less than their LAN. On request it
-// also limits what packets out of the overlay may be forwarded to. Its base chain
-// "forward" is at the priority of mangle:
+// The table clamps the maximum segment size of TCP connections that are forwarded into and out of the
+// overlay, because the hosts at both ends do not know that the path MTU is below that of their LAN. On
+// request it also limits what packets out of the overlay may be forwarded to. Its base chain "forward"
+// is at the priority of mangle:
 //
 //	oifname LINK, SYN            maximum segment size to that of the route
 //	iifname LINK, SYN            the same; the kernel looks at the route back, too
@@ -13,40 +12,36 @@
 //	iifname LINK, SYN, IPv6      ... and at most MTU - 60
 //	iifname LINK                 jump to chain "inbound", if restricted
 //
-// Every attached interface has rules of the same kind, with its own number in
-// both directions, and a jump to chain "attached" instead of "inbound".
+// Every attached interface has rules of the same kind, with its own number in both directions, and a
+// jump to chain "attached" instead of "inbound".
 //
-// The rules with a number hold where the route back leads elsewhere, as with
-// several gateways at one site. The kernel only ever lowers a segment size.
+// The rules with a number hold where the route back leads elsewhere, as with several gateways at one
+// site. The kernel only ever lowers a segment size.
 //
-// Chain "inbound" returns for the allowed destinations and drops the rest, and
-// so does chain "attached", for which the overlay and other attached interfaces
-// are allowed too. An
-// accept of ours would not help against a chain of somebody else that drops:
-// every base chain of a hook has to let a packet pass. Diagnose names such
-// chains and what to type.
+// Chain "inbound" returns for the allowed destinations and drops the rest, and so does chain
+// "attached", for which the overlay and other attached interfaces are allowed too. An accept of ours
+// would not help against a foreign chain that drops: every base chain of a hook has to let a packet
+// pass. Diagnose names such chains and what to type.
 //
-// Where others translate addresses on this host, and only there, because it needs
-// connection tracking, the two chains also return for packets whose destination
-// was allowed when they came: for published ports of containers, and for answers
-// to what this host masqueraded. A second base chain, "source", is just before the
-// rules that translate sources; the first chain that translates decides. It
-// translates the sources of this site to themselves when they go into the overlay,
-// so that a rule which masquerades everything does not hide them. That is left out
-// if a rule of somebody names the overlay interface: it is there on purpose. And it
-// gives what others masquerade into the overlay an address that other sites
-// believe this gateway, if that of the interface is none.
+// Where other programs do NAT on this host, and only there, because it needs connection tracking, the
+// two chains also return for packets whose destination was allowed when they came: for published ports
+// of containers, and for answers to what this host masqueraded. A second base chain, "source", is just
+// before the rules that translate sources; the first chain that translates decides. It translates the
+// sources of this site to themselves when they go into the overlay, so that a rule which masquerades
+// everything does not hide them. That is left out if a foreign rule names the overlay interface: it is
+// there on purpose. And it gives what others masquerade into the overlay an address that other sites
+// accept from this gateway, if that of the interface is none.
 //
-// Two more chains, "port-in" and "port-out", join the socket of the kernel's WireGuard
-// with the port of the gateway (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
+// Two more chains, "port-in" and "port-out", join the socket of the kernel's WireGuard with the port
+// of the gateway (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
 //
-// With a policy that denies something there are "arriving", "judged", and one for each name in it.
+// An ACL that denies something adds the chains "arriving", "judged", and one for each name in it.
 //
-// There are no named sets: old programs that list all sets, as in images of
-// kube-proxy, crash on those of newer ones.
+// There are no named sets: old programs that list all sets, as in images of kube-proxy, crash on those
+// of newer ones.
 //
-// Watch tells of changes, and Repair puts back what was taken away: at once the
-// first times, then less and less often, so that two programs do not fight.
+// Watch reports changes, and Repair restores the table: at once the first times, then with backoff, so
+// that two programs do not fight.
 //
 // Everything happens in the network namespace of the calling thread.
 package fw
@@ -97,12 +92,11 @@ type Desired struct {
 	// Address is that of the overlay interface in IPv6. What comes for it and
 	// is translated, as for a published port of a container, may pass.
 	Address netip.Addr
-	// Source is the IPv4 address that others on this host masquerade Guests
-	// behind, in place of that of the overlay interface: one that other sites
-	// believe this gateway. Not valid: that of the interface.
+	// Source is the IPv4 address to masquerade Guests behind, in place of that of the overlay
+	// interface: one that other sites accept from this gateway. Not valid: that of the interface.
 	Source netip.Addr
-	// Guests are IPv4 networks of this host, as those of containers. They are
-	// translated only where a rule of somebody would masquerade them.
+	// Guests are IPv4 networks of this host, as those of containers. They are translated only where a
+	// foreign rule would masquerade them.
 	Guests []netip.Prefix
 	// Far is an address in the overlay: rules may be about where packets go.
 	Far netip.Addr
@@ -112,10 +106,10 @@ type Desired struct {
 	Ports Ports
 	// Unjoined are senders whose packets all stay at the port of the gateway.
 	Unjoined []netip.AddrPort
-	// Policy says who may begin connections out of the overlay, also to this host.
+	// Policy is the ACL for connections out of the overlay, also to this host.
 	Policy policy.Filter
 
-	masqueraded []netip.Prefix // those of Guests that somebody masquerades
+	masqueraded []netip.Prefix // those of Guests that a foreign rule masquerades
 }
 
 // Attached is an interface with a router behind it that may use the overlay.
@@ -211,7 +205,7 @@ type Finding struct {
 	Cure string
 }
 
-// String is one line that names the chain, the reason and the cure.
+// String is one line that names the chain, the reason and the fix.
 func (f Finding) String() string {
 	return fmt.Sprintf("%s %s %s: %s; cure: %s", f.Family, f.Table, f.Chain, f.Why, f.Cure)
 }

@@ -21,12 +21,12 @@ type Firewall struct {
 	log   *slog.Logger
 	kernel
 
-	turn     chan struct{} // holds one token: whoever took it may change the table
-	closed   bool          // guarded by turn, as all below
-	desired  *Desired      // as it was applied last
-	made     []string      // comments of the rules as we made them
-	patience patience
-	noNAT    bool // the kernel cannot translate in tables of family inet
+	turn    chan struct{} // holds one token: its holder may change the table
+	closed  bool          // guarded by turn, as all below
+	desired *Desired      // as it was applied last
+	made    []string      // comments of the rules as we made them
+	backoff backoff
+	noNAT   bool // the kernel cannot translate in tables of family inet
 }
 
 // Open deletes a table that an earlier run left for this interface, or keeps it. It fails
@@ -47,7 +47,7 @@ func open(cfg Config, k kernel) (*Firewall, error) {
 	if cfg.Keep {
 		leave = func() error { _, err := f.look(); return err }
 	}
-	if err := leave(); err != nil && !passing(err) && !errors.Is(err, errUnsteady) { // what is left is replaced by Apply
+	if err := leave(); err != nil && !transient(err) && !errors.Is(err, errUnsteady) { // what is left is replaced by Apply
 		return nil, fmt.Errorf("firewall: %w", err)
 	}
 	return f, nil
@@ -82,7 +82,7 @@ func (f *Firewall) repair() error {
 	}
 	err := f.apply(*f.desired)
 	if err == nil {
-		if wait := f.patience.quarrel(time.Now()); wait > 0 {
+		if wait := f.backoff.contestedFor(time.Now()); wait > 0 {
 			err = &ContestedError{Table: f.table, Wait: wait}
 		}
 	}
@@ -105,7 +105,7 @@ func (f *Firewall) apply(d Desired) error {
 		return nil
 	}
 	if f.made != nil && !slices.Equal(have.comments, f.made) {
-		if wait := f.patience.lost(time.Now()); wait > 0 {
+		if wait := f.backoff.lost(time.Now()); wait > 0 {
 			return &ContestedError{Table: f.table, Wait: wait}
 		}
 	}

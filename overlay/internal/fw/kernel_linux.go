@@ -54,16 +54,15 @@ func (k kernel) ask(kind uint16, flags netlink.HeaderFlags, family nftables.Tabl
 	return answers, kernelError(err)
 }
 
-// steadyTries is how often a listing is taken again that changed on the way.
+// steadyTries is how often a listing is repeated if the rules changed during it.
 const steadyTries = 8
 
 // errUnsteady says that others change the rules faster than we can read them.
 var errUnsteady = errors.New("the rules change faster than they can be read")
 
-// steady repeats a listing until no rule of this host changed meanwhile: a
-// listing takes several requests, and a chain that was listed before a change
-// does not go with its rules from after it. It also repeats what failed in a
-// way that passes.
+// steady repeats a listing until no rule of this host changed meanwhile: a listing takes several
+// requests, and a chain that was listed before a change does not go with its rules from after it. It
+// also repeats after transient errors.
 func (k kernel) steady(list func() error) error {
 	err := errUnsteady
 	for range steadyTries {
@@ -71,7 +70,7 @@ func (k kernel) steady(list func() error) error {
 		if e == nil {
 			e = list()
 		}
-		if passing(e) {
+		if transient(e) {
 			err = e
 			continue
 		}
@@ -83,9 +82,9 @@ func (k kernel) steady(list func() error) error {
 	return err
 }
 
-// passing reports whether an error of netlink can be gone the next time: an
-// interrupted or overrun answer, and locks that somebody else holds.
-func passing(err error) bool {
+// transient reports whether a netlink error may be gone the next time: an interrupted or overrun
+// reply, and locks that another process holds.
+func transient(err error) bool {
 	for _, e := range []error{unix.EINTR, unix.EAGAIN, unix.EBUSY, unix.ENOBUFS, unix.ERESTART} {
 		if errors.Is(err, e) {
 			return true

@@ -48,7 +48,7 @@ var (
 func legacyTables(l legacy) []string {
 	b, err := os.ReadFile(l.names)
 	if err != nil {
-		return nil // the kernel does not have the old interface, or nobody has used it
+		return nil // the kernel does not have the legacy interface, or it is unused
 	}
 	return strings.Fields(string(b))
 }
@@ -124,7 +124,7 @@ func (l legacy) load(table string) (legacyInfo, []byte, error) {
 		copy(b, unsafe.Slice((*byte)(unsafe.Pointer(&head)), size))
 		err := getsockopt(fd, l.level, getEntries, b)
 		if errors.Is(err, unix.EAGAIN) {
-			continue // somebody changed it in between
+			continue // another process changed it in between
 		}
 		if err != nil {
 			return info, nil, fmt.Errorf("%s: read the table %s: %w", l.command, table, err)

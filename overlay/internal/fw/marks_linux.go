@@ -38,7 +38,7 @@ func Marks(link string) (uint32, error) {
 	var k kernel
 	var more uint32
 	err := k.steady(func() (err error) { more, err = k.marks(link); return err })
-	if errors.Is(err, errors.ErrUnsupported) { // without nftables nobody marks anything with it
+	if errors.Is(err, errors.ErrUnsupported) { // without nftables there are no nftables marks
 		return bits, nil
 	}
 	if err != nil {
@@ -69,7 +69,7 @@ func (k kernel) marks(link string) (uint32, error) {
 			bits |= marksOf(r)
 		}
 	}
-	if err := errors.Join(rs.errs...); passing(err) {
+	if err := errors.Join(rs.errs...); transient(err) {
 		return 0, err
 	}
 	return bits, nil

@@ -9,7 +9,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// natChain is a base chain of somebody that translates.
+// natChain is a foreign base chain of type nat.
 type natChain struct {
 	rules *ruleset
 	base  *nftables.Chain
@@ -25,8 +25,8 @@ const (
 )
 
 // masqueraded returns those of the guests whose packets into the overlay are certain to be
-// masqueraded. Where it is not certain, they stay with what others do: a network that
-// nobody lets into the mesh, as that of visitors, must not get there through us.
+// masqueraded. In doubt they are left to the foreign rules: a network that is deliberately kept out of
+// the mesh, such as a guest network, must not get in through our table.
 func masqueraded(chains []natChain, d Desired, link string) []netip.Prefix {
 	var found []netip.Prefix
 	for _, p := range d.Guests {

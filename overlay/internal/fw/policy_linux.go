@@ -12,13 +12,13 @@ import (
 )
 
 // confirmed is IPS_CONFIRMED of linux/netfilter/nf_conntrack_common.h: the first packet of the
-// connection has passed this host. Unlike "established" it holds for flows that nobody answers.
+// connection has passed this host. Unlike "established" it holds for flows without replies.
 const confirmed = 1 << 3
 
-// police judges the first packet of each connection out of the overlay: after it is tracked, and
-// before others translate its destination. Names have chains of their own, so that there are as
-// many rules as lines and prefixes, not their product.
-func police(link string, f policy.Filter) []chainRules {
+// aclChains applies the ACL to the first packet of each connection out of the overlay: after
+// conntrack, and before foreign DNAT. Names have chains of their own, so that the number of rules is
+// the sum of ACL lines and prefixes, not their product.
+func aclChains(link string, f policy.Filter) []chainRules {
 	verdict := func(kind expr.VerdictKind, chain string) []expr.Any {
 		return []expr.Any{&expr.Verdict{Kind: kind, Chain: chain}}
 	}

@@ -89,7 +89,7 @@ func setPort(field uint32, port uint16, sum bool) []expr.Any {
 // CanJoin reports whether this host can join ports. Errors are those of Open.
 func CanJoin(link string) error {
 	f := &Firewall{table: TableName(link) + "-try"}
-	chains := joinPorts(Ports{Outer: 1, Inner: 1}) // a rule for a port that nobody has here
+	chains := joinPorts(Ports{Outer: 1, Inner: 1}) // a rule for a port that is unused here
 	var comments []string
 	for _, c := range chains {
 		for range c.rules {

@@ -10,14 +10,13 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Others translate addresses on this host: container engines, and people who
-// followed a tutorial. Rules about it need connection tracking, which costs a
-// router a lot and can overflow; so they are made only where somebody has
-// switched it on already.
+// Other programs do NAT on this host: container engines, and hand-written rules. Our rules about it
+// need conntrack, which costs a router a lot and can overflow; so they are added only where conntrack
+// is already on.
 
 // translation says how others translate addresses.
 type translation struct {
-	any         bool           // somebody does
+	any         bool           // a foreign rule does NAT
 	intoOverlay bool           // a rule that names the overlay interface translates sources
 	masqueraded []netip.Prefix // guests that get the address of the overlay interface
 }
@@ -99,9 +98,8 @@ func translatesSource(e expr.Any) bool {
 	return false
 }
 
-// beforeSourceNAT is before NF_IP_PRI_NAT_SRC (netfilter_ipv4.h), where iptables
-// and everybody else translates sources, and leaves room for whoever wants to be
-// before us.
+// beforeSourceNAT is before NF_IP_PRI_NAT_SRC (netfilter_ipv4.h), where iptables and other programs do
+// SNAT, and leaves room for chains that must come earlier still.
 const beforeSourceNAT = 90
 
 // sources is the chain that translates what goes into the overlay, before others do:

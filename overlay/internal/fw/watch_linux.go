@@ -9,11 +9,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Watch calls changed once as soon as it listens, and then after every
-// transaction of nftables, our own included, and after messages were lost
-// because there were too many. changed must not block. The old iptables
-// interface tells nobody of its changes. Watch returns when ctx ends, with its
-// error, or with those of Open if the kernel does not tell.
+// Watch calls changed once as soon as it listens, and then after every transaction of nftables, our
+// own included, and after messages were lost because there were too many. changed must not block. The
+// old iptables interface sends no notifications. Watch returns when ctx ends, with its error, or with
+// those of Open if the kernel does not tell.
 func Watch(ctx context.Context, changed func()) error {
 	c, err := netlink.Dial(unix.NETLINK_NETFILTER, nil)
 	if err != nil {
@@ -33,7 +32,7 @@ func Watch(ctx context.Context, changed func()) error {
 		case errors.Is(err, unix.ENOBUFS):
 			changed()
 			continue
-		case passing(err):
+		case transient(err):
 			continue
 		case err != nil:
 			return fmt.Errorf("firewall: watch: %w", kernelError(err))

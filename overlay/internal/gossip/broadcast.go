@@ -8,9 +8,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// spread sends broadcasts to a few random members in every round. memberlist
-// would do that only when it has nothing to say itself, which after many have
-// joined takes a minute, and as long as somebody hostile likes.
+// spread sends broadcasts to a few random members in every round. memberlist would do that only when
+// it has nothing to say itself, which after many have joined takes a minute, and as long as an
+// attacker likes.
 func (g *Gossip) spread(ctx context.Context) {
 	ticker := time.NewTicker(g.cfg.Tuning.Gossip)
 	defer ticker.Stop()

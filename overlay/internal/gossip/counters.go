@@ -52,9 +52,9 @@ var eventNames = [numEvents]string{
 	dropNode:        "dropped_node",        // message about an unknown gateway or another address than its own
 	dropVersion:     "dropped_version",     // message with other protocol versions
 	dropIncarnation: "dropped_incarnation", // message with an incarnation that cannot be refuted
-	dropSource:      "dropped_source",      // ping in somebody else's name
+	dropSource:      "dropped_source",      // ping with a spoofed sender
 	dropUser:        "dropped_user",        // user message that is empty or too large
-	dropDestination: "dropped_destination", // memberlist wanted to send to somebody who is not in the record store
+	dropDestination: "dropped_destination", // memberlist wanted to send to a gateway that is not in the record store
 	dropStreams:     "dropped_streams",     // stream beyond the number allowed
 	dropState:       "dropped_state",       // stream whose state exchange was refused
 }

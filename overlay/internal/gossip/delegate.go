@@ -16,7 +16,8 @@ type delegate Gossip
 // NodeMeta is empty: we have no metadata.
 func (d *delegate) NodeMeta(int) []byte { return nil }
 
-// NotifyMsg is never called: the filter takes user messages out before memberlist, while it is known who sent them.
+// NotifyMsg is never called: the filter takes user messages out before memberlist, while their sender
+// is known.
 func (d *delegate) NotifyMsg([]byte) {}
 
 // GetBroadcasts has nothing for memberlist's packets: spread sends our messages.
@@ -33,8 +34,8 @@ var (
 	errFar       = errors.New("it is in another cell")
 )
 
-// NotifyAlive is asked about every member before memberlist believes in it. The filter has judged already; a record
-// may have gone since.
+// NotifyAlive is called for every member before memberlist accepts it. The filter has checked it
+// already, but its record may have gone since.
 func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 	if !d.transport.filter.isNode(n.Name, n.Addr, n.Port) || len(n.Meta) > MaxMeta {
 		return errNotMember
@@ -45,13 +46,13 @@ func (d *delegate) NotifyAlive(n *memberlist.Node) error {
 	return nil
 }
 
-// NotifyJoin hears that a member came, or came back.
+// NotifyJoin is called when a member joins or returns.
 func (d *delegate) NotifyJoin(n *memberlist.Node) { d.note(n, true) }
 
-// NotifyUpdate hears that a member has new metadata, which nobody wants.
+// NotifyUpdate is called for new metadata, which is not used.
 func (d *delegate) NotifyUpdate(*memberlist.Node) {}
 
-// NotifyLeave hears that a member went or is taken for dead.
+// NotifyLeave is called when a member leaves or is declared dead.
 func (d *delegate) NotifyLeave(n *memberlist.Node) { d.note(n, false) }
 
 // note replaces what was noted about a member before. There are at most as many notes as stored gateways.

@@ -8,8 +8,8 @@ import (
 	"time"
 )
 
-// exchange is a stream as memberlist sees it: it reads the state of the other
-// end after the filter has read and judged all of it, and writes its own.
+// exchange is a stream as memberlist sees it: it reads the state of the other end after the filter has
+// read and validated all of it, and writes its own.
 type exchange struct {
 	net.Conn
 	filter *filter

@@ -18,9 +18,9 @@ const (
 	maxStateNodes = 4096    // in one state exchange
 	maxStateBytes = 4 << 20 // of one state exchange
 
-	// Incarnations count refutations, one above what is refuted, and wrap. What is said about others may go to
-	// maxIncarnation. What is said about us is refuted up to maxRefuted only, so that nobody can push our own
-	// number so high that others drop what we say about ourselves.
+	// Incarnations count refutations, one above what is refuted, and wrap. What is said about others
+	// may go to maxIncarnation. What is said about us is refuted up to maxRefuted only, so that no
+	// peer can push our own number so high that others drop what we say about ourselves.
 	maxIncarnation = 1 << 31
 	maxRefuted     = 1 << 30
 )
@@ -30,8 +30,8 @@ const (
 // member with other versions makes memberlist refuse every state exchange.
 var versions = []byte{memberlist.ProtocolVersionMin, memberlist.ProtocolVersionMax, protocolVersion, 0, 0, 0}
 
-// filter judges messages of one peer and writes those that may pass anew. It
-// keeps no state and is safe for concurrent use.
+// filter validates the messages of one peer and re-encodes those that may pass. It keeps no state and
+// is safe for concurrent use.
 type filter struct {
 	self  trust.GatewayID
 	name  string // of self
@@ -53,7 +53,7 @@ var (
 	errChecksum = errors.New("wrong checksum")
 )
 
-// packet judges a packet. An error means that nothing of it may pass.
+// packet validates a packet. An error means that nothing of it may pass.
 //
 //	12 ‖ CRC-32[4] ‖ message          outermost only
 //	7 ‖ n ‖ length u16 × n ‖ messages  compound
@@ -211,7 +211,7 @@ func (f *filter) user(b []byte, v *verdict) error {
 	return nil
 }
 
-// accepts judges what is said about a member, and counts why not.
+// accepts validates a claim about a member, and counts the reason for refusing it.
 func (f *filter) accepts(m *member) bool {
 	switch {
 	case m.incarnation > f.incarnationLimit(m.name):

@@ -18,7 +18,8 @@ import (
 )
 
 const (
-	// Port is the port that every member says it has (docs/protocol.md, section 5). Nobody listens on it.
+	// Port is the port that every member says it has (docs/protocol.md, section 5). Nothing listens on
+	// it.
 	Port = 7946
 	// MaxPacket is the largest packet given to Config.Send, in bytes (docs/protocol.md, section 5).
 	MaxPacket = 1190
@@ -41,9 +42,9 @@ const (
 	streamTimeout       = 10 * time.Second
 )
 
-// Config says who this member is and how it reaches others. Self, Addr, Send
-// and Open are required. Callbacks are called from several goroutines; Addr
-// must be quick and must not call this package.
+// Config identifies this member and says how it reaches others. Self, Addr, Send and Open are
+// required. Callbacks are called from several goroutines; Addr must be quick and must not call this
+// package.
 type Config struct {
 	// Self is the own gateway. Addr must know it.
 	Self trust.GatewayID
@@ -57,8 +58,8 @@ type Config struct {
 	Crowd Crowd
 	// OnUser gets the messages that peers broadcast, with the peer that passed it on, one at a time; b is the callee's. nil ignores them.
 	OnUser func(peer trust.GatewayID, b []byte)
-	// OnHint hears that a member seems to have come or gone, one at a time. Of hints that come faster than they
-	// are taken the latest for each member stays. nil ignores them.
+	// OnHint is called when a member seems to have come or gone, one at a time. Of hints that come
+	// faster than they are taken the latest for each member stays. nil ignores them.
 	OnHint func(peer trust.GatewayID, alive bool)
 	// Logger gets memberlist's own log on level debug; nil is silent.
 	Logger *slog.Logger
@@ -225,9 +226,8 @@ func (g *Gossip) Stream(ctx context.Context, peer trust.GatewayID, conn net.Conn
 	g.transport.serve(ctx, peer, conn)
 }
 
-// Join exchanges state with each of peers soon, to become a member of their
-// mesh. It is an attempt: whoever wants certainty looks at Members and calls
-// again.
+// Join exchanges state with each of peers soon, to become a member of their mesh. It is an attempt:
+// for certainty, check Members and call again.
 func (g *Gossip) Join(peers []trust.GatewayID) {
 	g.mu.Lock()
 	for _, id := range peers {
@@ -334,7 +334,7 @@ func (g *Gossip) compare(ctx context.Context) {
 	}
 }
 
-// joinAll exchanges state with everybody that Join named, a few at a time.
+// joinAll exchanges state with all peers that Join named, a few at a time.
 func (g *Gossip) joinAll(ctx context.Context, list *memberlist.Memberlist) {
 	var wg sync.WaitGroup
 	defer wg.Wait()

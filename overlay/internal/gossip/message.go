@@ -45,7 +45,7 @@ func (p *ping) fields() []field {
 	}
 }
 
-// indirectPing asks somebody to ping a third gateway.
+// indirectPing asks a peer to ping a third gateway.
 type indirectPing struct {
 	ping
 	target []byte

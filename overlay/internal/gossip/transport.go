@@ -21,7 +21,7 @@ var (
 	errNameless    = errors.New("gateways are reached by name only")
 )
 
-// transport is memberlist's way to the network.
+// transport is memberlist's network transport.
 type transport struct {
 	cfg    Config
 	filter *filter
@@ -238,9 +238,8 @@ func (t *transport) DialAddressTimeout(to memberlist.Address, timeout time.Durat
 // Shutdown has nothing to do: close was called before.
 func (t *transport) Shutdown() error { return nil }
 
-// serve gives a stream of a peer to memberlist and waits until it is over.
-// There is one for each peer and a few in all; whoever comes while all places
-// are taken waits, within the time that the stream has.
+// serve gives a stream of a peer to memberlist and waits until it is over. There is one for each peer
+// and a few in all; a stream that finds all slots taken waits, within the time that the stream has.
 func (t *transport) serve(ctx context.Context, peer trust.GatewayID, c net.Conn) {
 	defer func() { _ = c.Close() }() // it is over either way
 	if !t.enter(peer) {
@@ -295,7 +294,8 @@ func (t *transport) leave(peer trust.GatewayID) {
 	delete(t.serving, peer)
 }
 
-// joinName is the form of a member that memberlist's Join understands without asking anybody: name/[address]:port.
+// joinName is the form of a member that memberlist's Join understands without a DNS lookup:
+// name/[address]:port.
 func joinName(id trust.GatewayID, addr netip.Addr) string {
 	return id.String() + "/" + net.JoinHostPort(addr.String(), strconv.Itoa(Port))
 }

@@ -14,12 +14,11 @@ import (
 // forgetMost bounds what ForgetMisrouted keeps in memory at a time.
 const forgetMost = 1 << 16
 
-// ForgetMisrouted makes the kernel forget connections to the given prefixes that
-// began while packets for them took another way and were given another source
-// there, as by the masquerading of an uplink. The kernel would go on doing so for
-// as long as packets come, and the other site drops what has a foreign source.
-// Connections with a source in one of own, or with their own one, stay. It
-// returns how many were forgotten.
+// ForgetMisrouted deletes the conntrack entries of connections to the given prefixes that began while
+// their packets took another route and were source-NATed there, as by the masquerading of an uplink.
+// The kernel would keep translating them while packets flow, and the other site drops a foreign
+// source. Connections with a source in own, or without translation, stay. It returns how many were
+// deleted.
 func ForgetMisrouted(to, own []netip.Prefix) (int, error) {
 	total := 0
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {

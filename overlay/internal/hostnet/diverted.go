@@ -19,7 +19,7 @@ type Diversion struct {
 	Cure string
 }
 
-// String is one line that names the rule, what it does and the cure.
+// String is one line that names the rule, what it does and the fix.
 func (d *Diversion) String() string {
 	if d.Interface == "" {
 		return fmt.Sprintf("rule %s refuses packets for %v; cure: %s", d.Rule, d.Prefix, d.Cure)

@@ -12,12 +12,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Diverted asks the kernel where it sends packets to what the overlay interface has
-// routes for: those of the LANs with these prefixes, of the containers and virtual
-// machines of this host, and its own. It returns what takes them away from the overlay,
-// for each family the first rule; the cure comes before all others. marks returns the
-// bits of the marks that packets can have, and is asked only if there are rules about
-// some. Nothing is changed; the errors are those of netlink.
+// Diverted asks the kernel where it sends packets to what the overlay interface has routes for: those
+// of the LANs with these prefixes, of the containers and virtual machines of this host, and its own.
+// It returns what takes them away from the overlay, for each family the first rule; the fix comes
+// before all others. marks returns the bits of the marks that packets can have, and is asked only if
+// there are rules about some. Nothing is changed; the errors are those of netlink.
 func Diverted(link string, lans []netip.Prefix, marks func() uint32) ([]*Diversion, error) {
 	nl, err := netlink.NewHandle(unix.NETLINK_ROUTE)
 	if err != nil {
@@ -35,7 +34,7 @@ func Diverted(link string, lans []netip.Prefix, marks func() uint32) ([]*Diversi
 			return found, fmt.Errorf("policy routing: list rules: %w", err)
 		}
 		rules = slices.DeleteFunc(rules, func(r netlink.Rule) bool {
-			return !ofSomebody(r) || !r.Invert && r.Mark != 0 && r.Mark&^marks() != 0
+			return !isForeign(r) || !r.Invert && r.Mark != 0 && r.Mark&^marks() != 0
 		})
 		if len(rules) == 0 {
 			continue
@@ -52,8 +51,8 @@ func Diverted(link string, lans []netip.Prefix, marks func() uint32) ([]*Diversi
 	return found, nil
 }
 
-// ofSomebody reports whether a rule is none of those that the kernel makes.
-func ofSomebody(r netlink.Rule) bool {
+// isForeign reports whether a rule is none of those that the kernel makes.
+func isForeign(r netlink.Rule) bool {
 	return r.Table != unix.RT_TABLE_LOCAL && r.Table != unix.RT_TABLE_MAIN && r.Table != unix.RT_TABLE_DEFAULT
 }
 
@@ -64,7 +63,7 @@ type question struct {
 	names map[int]string // of interfaces
 }
 
-// sender is somebody whose packets may enter the overlay.
+// sender is a source whose packets may enter the overlay.
 type sender struct {
 	in     int        // interface by which they come; 0: from this host
 	source netip.Addr // not valid: the kernel chooses

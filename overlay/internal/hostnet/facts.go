@@ -9,8 +9,7 @@ import (
 	"strings"
 )
 
-// Facts is what the host has, as seen at one moment. It is a value that nobody
-// changes; its methods are pure functions of it.
+// Facts is an immutable snapshot of the host's network state; its methods are pure functions of it.
 type Facts struct {
 	// Interfaces in the order of their index.
 	Interfaces []Interface
@@ -19,7 +18,7 @@ type Facts struct {
 	// ByRule are default routes for packets from one address of this host, their
 	// Source, in tables that policy routing leads to.
 	ByRule []HostRoute
-	// Ways are those past the overlay that stand, see [Host.Steer].
+	// Ways are the installed bypass routes, see [Host.Steer].
 	Ways []Way
 	// LAN are our routes through hosts of LANs. They collide with nothing.
 	LAN []HostRoute
@@ -37,7 +36,7 @@ type Interface struct {
 	Up, Running bool
 	// MTU in bytes.
 	MTU int
-	// Reach says who is behind it.
+	// Reach says what kind of network is behind it.
 	Reach Reach
 	// Loopback and Ours mark the loopback and the overlay interface.
 	Loopback, Ours bool
@@ -202,9 +201,8 @@ func (f Facts) routeCollides(r HostRoute, p netip.Prefix) bool {
 	return r.Prefix == p
 }
 
-// Keeps reports whether packets for addr go their way past the overlay even if
-// all of p goes into it: a longer route of this host leads to addr, or a way for what
-// the mesh itself sends.
+// Keeps reports whether packets for addr bypass the overlay even if all of p is routed into it: a
+// longer route of this host, or a bypass route for the mesh's own packets, leads to addr.
 func (f Facts) Keeps(addr netip.Addr, p netip.Prefix) bool {
 	return f.HasWay(addr) || f.longer(addr, p)
 }

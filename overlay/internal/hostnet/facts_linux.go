@@ -27,7 +27,7 @@ func (h *Host) Facts() (Facts, error) {
 }
 
 func (h *Host) facts() (Facts, error) {
-	f := Facts{IPv6: h.sys.ipv6(h.cfg.Link), Ways: h.ways}
+	f := Facts{IPv6: h.sys.ipv6(h.cfg.Link), Ways: h.bypass}
 	links, err := retry(h.nl.LinkList)
 	if err != nil {
 		return Facts{}, fmt.Errorf("list interfaces: %w", err)
@@ -49,7 +49,7 @@ func (h *Host) facts() (Facts, error) {
 	}
 	slices.SortFunc(f.Interfaces, func(a, b Interface) int { return cmp.Compare(a.Index, b.Index) })
 	for _, family := range []int{netlink.FAMILY_V4, netlink.FAMILY_V6} {
-		routes, err := listRoutes(family, heeded...)
+		routes, err := listRoutes(family, relevantProtocols...)
 		if err != nil {
 			return Facts{}, err
 		}

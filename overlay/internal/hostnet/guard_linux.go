@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// guardMetrics is where the metrics of guards begin. They are above those that
-// anybody gives a route that should carry something.
+// guardMetrics is the lowest metric of a guard route. It is above the metrics that are used for real
+// routes.
 const guardMetrics = 1 << 30
 
 // Guard keeps packets for prefixes of the mesh from following a default route

@@ -30,11 +30,11 @@ type Host struct {
 	closed    chan struct{} // closed by Close
 	closeErr  error         // valid once closeOnce is done
 
-	turn    chan struct{} // holds one token: whoever took it may change the host
+	turn    chan struct{} // holds one token: its holder may change the host
 	journal *journal      // guarded by turn; what is on disk
-	ways    []Way         // guarded by turn; those that stand, replaced whole
+	bypass  []Way         // guarded by turn; those that stand, replaced whole
 
-	detours atomic.Pointer[map[netip.Addr]Way]
+	preferred atomic.Pointer[map[netip.Addr]Way]
 }
 
 // Open undoes what an earlier run with this link or journal left behind, and
@@ -61,15 +61,15 @@ func open(cfg Config, sys sysctls) (*Host, error) {
 		closed: make(chan struct{}), turn: make(chan struct{}, 1),
 		journal: &journal{place: here(), link: cfg.Link},
 	}
-	if err := h.heal(); err != nil {
+	if err := h.recoverJournal(); err != nil {
 		nl.Close()
 		return nil, fmt.Errorf("host network: %w", err)
 	}
 	return h, nil
 }
 
-// heal brings the host back to where it was before a run that did not close.
-func (h *Host) heal() error {
+// recoverJournal brings the host back to where it was before a run that did not close.
+func (h *Host) recoverJournal() error {
 	if err := h.checkPermission(); err != nil {
 		return err
 	}
@@ -78,8 +78,8 @@ func (h *Host) heal() error {
 		return err
 	}
 	if left != nil && left.place.left(h.journal.place) {
-		// The kernel has forgotten what was changed, or it is in a network that
-		// is not ours any more; what looks like it here is somebody else's.
+		// The changes are gone with a reboot, or are in another network namespace; similar state here
+		// belongs to another program.
 		h.log.Info("the changes of an earlier run are gone: the host or its container was restarted",
 			"addresses", len(left.addresses), "routes", len(left.lan), "settings", len(left.settings))
 		left = nil
@@ -88,7 +88,7 @@ func (h *Host) heal() error {
 		h.log.Info("adopting the state left by an unclean shutdown",
 			"addresses", len(left.addresses), "routes", len(left.lan), "settings", len(left.settings))
 		h.journal = left
-		return h.removeWays(h.cfg.Link) // made again with the first look at who is where
+		return h.removeBypass(h.cfg.Link) // installed again when the peers' endpoints are known
 	}
 	if left != nil {
 		left.place = h.journal.place
@@ -120,9 +120,9 @@ func (h *Host) checkPermission() error {
 	return nil
 }
 
-// undo takes back everything: ways, routes and addresses of the link of the journal
-// and of the given one, routes through hosts of LANs, then settings. It goes on after
-// errors; what could not be taken back stays in the journal.
+// undo rolls back everything: bypass routes, routes and addresses of the link of the journal and of
+// the given one, routes through hosts of LANs, then settings. It continues after errors; what could
+// not be undone stays in the journal.
 func (h *Host) undo(link string) error {
 	errs := []error{h.follow()}
 	links := []string{h.journal.link}
@@ -130,7 +130,7 @@ func (h *Host) undo(link string) error {
 		links = append(links, link)
 	}
 	for _, name := range links {
-		errs = append(errs, h.removeWays(name))
+		errs = append(errs, h.removeBypass(name))
 		l, err := h.link(name)
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
@@ -271,11 +271,10 @@ func (h *Host) keep(next *journal) error {
 	return nil
 }
 
-// Close undoes everything that this Host did: routes and addresses are
-// removed, settings restored in reverse order where they still have our value,
-// then the journal goes. It waits for an Apply that is under way. What could
-// not be undone stays in the journal for the next Open. Further calls return
-// the same.
+// Close undoes everything that this Host did: routes and addresses are removed, settings restored in
+// reverse order where they still have our value, then the journal goes. It waits for an Apply in
+// progress. What could not be undone stays in the journal for the next Open. Further calls return the
+// same.
 func (h *Host) Close() error {
 	h.closeOnce.Do(func() {
 		h.turn <- struct{}{}

@@ -1,72 +1,63 @@
-// Package hostnet keeps the network settings of this host as a gateway needs
-// them: addresses and MTU of the overlay interface, one route per prefix, routes
-// through hosts of the site's LANs, and the forwarding settings of the interfaces
-// that carry those LANs.
+// Package hostnet keeps the network settings of this host as a gateway needs them: addresses and MTU
+// of the overlay interface, one route per prefix, routes through hosts of the site's LANs, and the
+// forwarding settings of the interfaces that carry those LANs.
 //
 // # Desired and actual
 //
-// A [Host] is opened for one overlay interface. [Host.Apply] takes the whole
-// desired state, compares it with what the kernel has, and changes only the
-// difference; so it may be called as often as somebody likes, and it repairs
-// what others took away. [Host.Facts] says what the host has without us, and
-// the methods of [Facts] are pure functions that answer the questions a gateway
-// has about it. [Host.Watch] tells when it is worth to look again.
+// A [Host] is opened for one overlay interface. [Host.Apply] takes the whole desired state, compares
+// it with what the kernel has, and changes only the difference; so it is idempotent, and it repairs
+// what other programs removed. [Host.Facts] says what the host has without us, and the methods of
+// [Facts] are pure functions that answer the questions a gateway has about it. [Host.Watch] reports
+// changes.
 //
-// # The host is handed back as found
+// # Rollback
 //
-// Routes are recognised by [RouteProtocol] together with the overlay interface:
-// two gateways on one host do not see each other's routes as their own, and no
-// route that somebody else made is ever changed. Routes through hosts of a LAN
-// are on interfaces that others use as well; they, addresses and settings are
-// written to a journal, which is on disk before the kernel hears of them.
-// [Host.Close] undoes everything in reverse order; after a crash the next
-// [Open] does it.
+// Routes are recognised by [RouteProtocol] together with the overlay interface: two gateways on one
+// host do not see each other's routes as their own, and no foreign route is ever changed. Routes
+// through hosts of a LAN are on interfaces that others use as well; they, addresses and settings are
+// written to a journal, which is on disk before the kernel is changed. [Host.Close] undoes everything
+// in reverse order; after a crash the next [Open] does it.
 //
-// A setting goes back only if it is still ours. Where the kernel takes any
-// number for "on", ours is 109 and everybody else's is 1, so that it shows
-// when somebody switches on what is on already; where it takes 1 alone, the
-// setting stays if this host forwards for others too. The journal says in which
-// run of the kernel and in which network namespace the changes were made, and on
-// which interface by its index: after a reboot, in a new container or on an
-// interface that has got a name again, what looks like ours is somebody else's.
+// A setting is restored only if it is still ours. Where the kernel takes any number for "on", ours is
+// 109 and that of other programs is 1, so that it shows when one of them switches on what is on
+// already; where it takes 1 alone, the setting stays if this host forwards for others too. The journal
+// says in which run of the kernel and in which network namespace the changes were made, and on which
+// interface by its index: after a reboot, in a new container or on an interface that has got a name
+// again, what looks like ours belongs to another program.
 //
-// The overlay interface itself belongs to somebody else, who creates and
-// deletes it. Apply sets its MTU and brings it up; Close leaves both alone.
+// The overlay interface itself belongs to package wgdev, which creates and deletes it. Apply sets its
+// MTU and brings it up; Close leaves both alone.
 //
-// # Nothing takes another way
+// # Leak prevention
 //
-// A prefix without a route follows the default route, in clear. A [Guard] gives
-// prefixes of the mesh a route of the last resort that makes them unreachable
-// while there is no way to them, or no gateway that runs. [ForgetMisrouted] ends
-// connections that went another way before that.
+// A prefix without a route follows the default route, in clear. A [Guard] gives prefixes of the mesh
+// an unreachable route of last resort, for when there is no path to them or the gateway is not
+// running. [ForgetMisrouted] ends connections that took another route before that.
 //
 // # Forwarding
 //
-// IPv4 is forwarded if the interface on which a packet comes in says so
-// (net.ipv4.conf.IF.forwarding), so the global ip_forward is never touched.
+// IPv4 is forwarded if the interface on which a packet comes in says so (net.ipv4.conf.IF.forwarding),
+// so the global ip_forward is never touched.
 //
-// With IPv6 the same setting per interface only decides whether the interface
-// behaves as a router towards its neighbours. Packets are forwarded if
-// net.ipv6.conf.all.forwarding is set or, since Linux 6.17, if
-// net.ipv6.conf.IF.force_forwarding of the incoming interface is. Where
-// force_forwarding exists it is used and nothing else changes: neither other
-// interfaces nor how this host treats router advertisements. Elsewhere
-// all.forwarding is switched on, which changes every interface and makes the
-// kernel forget default routes that it learned from router advertisements;
-// therefore accept_ra becomes 2 on every interface where it was 1 before that,
-// and everything that the kernel changes on the way is journalled and goes back.
+// With IPv6 the same setting per interface only decides whether the interface behaves as a router
+// towards its neighbours. Packets are forwarded if net.ipv6.conf.all.forwarding is set or, since Linux
+// 6.17, if net.ipv6.conf.IF.force_forwarding of the incoming interface is. Where force_forwarding
+// exists it is used and nothing else changes: neither other interfaces nor how this host treats router
+// advertisements. Elsewhere all.forwarding is switched on, which changes every interface and makes the
+// kernel forget default routes that it learned from router advertisements; therefore accept_ra becomes
+// 2 on every interface where it was 1 before that, and everything that the kernel changes on the way
+// is journalled and goes back.
 //
-// Reverse path filtering needs no change: what comes in from the overlay has a
-// source for which the overlay interface carries the route, so it passes in
-// strict mode too. One thing cannot be handed back: a network card with large
-// receive offload loses it when forwarding is switched on, by the kernel's
-// doing, and this package does not switch it on again.
+// Reverse path filtering needs no change: what comes in from the overlay has a source for which the
+// overlay interface carries the route, so it passes in strict mode too. One thing cannot be rolled
+// back: a network card with large receive offload loses it when forwarding is switched on, by the
+// kernel's doing, and this package does not switch it on again.
 //
 // # Namespaces
 //
-// Everything happens in the network namespace of the calling process. /proc/sys
-// follows the namespace of the reading thread, so a process that mixes
-// namespaces between its threads must not use this package.
+// Everything happens in the network namespace of the calling process. /proc/sys follows the namespace
+// of the reading thread, so a process that mixes namespaces between its threads must not use this
+// package.
 package hostnet
 
 import (
@@ -318,8 +309,8 @@ func (e *OnLinkError) Error() string {
 type CollisionError struct {
 	// Prefix is what was wanted.
 	Prefix netip.Prefix
-	// With is what the host has: a route of somebody else, or, with protocol
-	// ProtocolKernel, the network of one of its addresses.
+	// With is what the host has: a foreign route, or, with protocol ProtocolKernel, the network of one
+	// of its addresses.
 	With HostRoute
 }
 

@@ -67,7 +67,7 @@ func (h *Host) applyLAN(d Desired) error {
 	for _, r := range want {
 		errs = append(errs, h.ensureLAN(r, links[r.link], have[r.prefix]))
 	}
-	// The old form of a route that was changed is in nobody's way any more.
+	// The old form of a changed route no longer conflicts with anything.
 	next = h.journal.clone()
 	next.lan = slices.DeleteFunc(next.lan, func(r lanRoute) bool {
 		return !slices.Contains(want, r) && slices.ContainsFunc(want, func(w lanRoute) bool { return w.prefix == r.prefix })
@@ -75,8 +75,7 @@ func (h *Host) applyLAN(d Desired) error {
 	return errors.Join(append(errs, h.keep(next))...)
 }
 
-// adopts reports whether what a route collides with is that route itself: left
-// by a run whose journal somebody removed.
+// adopts reports whether a route collides with itself, left by a run whose journal was deleted.
 func (h *Host) adopts(err error, r LANRoute, facts Facts) bool {
 	c, ok := errors.AsType[*CollisionError](err)
 	if !ok || c.With.Protocol != RouteProtocol || c.With.Metric != RouteMetric || c.With.Prefix != r.Prefix || c.With.NextHop != r.Via {

@@ -10,21 +10,20 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// heeded are the marks (rtm_protocol) of the routes that matter to a gateway:
-// its own and those of the kernel, of people, scripts, DHCP, router
-// advertisements and keepalived, the static ones of FRRouting (196, so VyOS),
-// and those of interior routing protocols, which lead to parts of a site.
+// relevantProtocols are the marks (rtm_protocol) of the routes that matter to a gateway: its own and
+// those of the kernel, of people, scripts, DHCP, router advertisements and keepalived, the static ones
+// of FRRouting (196, so VyOS), and those of interior routing protocols, which lead to parts of a site.
 //
-// What BGP daemons install (186, BIRD's 12, Quagga's 11) is not read: it may be
-// a million routes, of which one changes every moment. Where such a route is for
-// a prefix of the mesh, its lower metric wins in the kernel, as it should.
-var heeded = []netlink.RouteProtocol{
+// What BGP daemons install (186, BIRD's 12, Quagga's 11) is not read: it may be a million routes, of
+// which one changes every moment. Where such a route is for a prefix of the mesh, its lower metric
+// wins in the kernel, as it should.
+var relevantProtocols = []netlink.RouteProtocol{
 	RouteProtocol, unix.RTPROT_KERNEL, unix.RTPROT_BOOT, unix.RTPROT_STATIC, unix.RTPROT_RA, unix.RTPROT_DHCP,
 	unix.RTPROT_KEEPALIVED, unix.RTPROT_ISIS, unix.RTPROT_OSPF, unix.RTPROT_RIP, 196,
 }
 
-// heeds reports whether routes with that mark are read.
-func heeds(p netlink.RouteProtocol) bool { return slices.Contains(heeded, p) }
+// isRelevant reports whether routes with that mark are read.
+func isRelevant(p netlink.RouteProtocol) bool { return slices.Contains(relevantProtocols, p) }
 
 // listRoutes returns the routes of the main table with one of the marks.
 func listRoutes(family int, marks ...netlink.RouteProtocol) ([]netlink.Route, error) {
@@ -48,7 +47,7 @@ func listTable(family, table int, marks ...netlink.RouteProtocol) ([]netlink.Rou
 		routes, err := retry(func() ([]netlink.Route, error) {
 			return nl.RouteListFiltered(family, filter, netlink.RT_FILTER_TABLE|netlink.RT_FILTER_PROTOCOL)
 		})
-		if errors.Is(err, unix.ENOENT) { // nobody has put a route into that table yet
+		if errors.Is(err, unix.ENOENT) { // the table has no route yet
 			return nil, nil
 		}
 		if err != nil {
@@ -67,10 +66,9 @@ const (
 	dumpPause = time.Millisecond
 )
 
-// retry repeats a netlink listing that a change interrupted, or for which the
-// kernel had no room. While interfaces come and go without end, none is ever
-// whole: then the last one stands, and the news of the next change has somebody
-// look again.
+// retry repeats a netlink dump that a change interrupted, or for which the kernel had no room. While
+// interfaces keep coming and going no dump is ever consistent: then the last one is used, and the
+// notification of the next change triggers another.
 func retry[T any](list func() (T, error)) (T, error) {
 	pause := dumpPause
 	for try := 1; ; try++ {

@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// Reach says who is behind an interface, as far as its kind tells. A lower value
-// is the better way in from outside.
+// Reach classifies the network behind an interface by the interface's kind. A lower value is more
+// likely to be reachable from outside.
 type Reach uint8
 
 // What is behind interfaces.
@@ -14,7 +14,7 @@ const (
 	// ReachWire is a network card, or what is made of some: a VLAN, a bond, a
 	// dialled line, a bridge with one of these in it.
 	ReachWire Reach = iota
-	// ReachTunnel is a way through other networks, such as a VPN.
+	// ReachTunnel is a tunnel through other networks, such as a VPN.
 	ReachTunnel
 	// ReachInside is a network within this host, for its containers and virtual
 	// machines, or one that is kept apart from the main routes.
@@ -40,7 +40,7 @@ type kind struct {
 	master int // interface that it is a part of; 0: none
 }
 
-// reachesOf tells who is behind each of all interfaces of a host.
+// reachesOf classifies all interfaces of a host.
 func reachesOf(all []kind) []Reach {
 	apart, wired := make(map[int]bool), make(map[int]bool)
 	for _, k := range all {

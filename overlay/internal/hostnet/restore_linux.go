@@ -42,8 +42,8 @@ func (h *Host) indexes() (map[string]int, error) {
 	return out, nil
 }
 
-// follow brings the journal to the names that interfaces have now. What was
-// changed on an interface that is gone is gone too, whoever has its name now.
+// follow updates the journal to the current names of interfaces. Changes on an interface that is gone
+// are dropped, even if another interface has its name now.
 func (h *Host) follow() error {
 	if !slices.ContainsFunc(h.journal.settings, func(c change) bool { return c.index != 0 }) && h.journal.index == 0 {
 		return nil
@@ -69,9 +69,8 @@ func (h *Host) follow() error {
 	return h.keep(next)
 }
 
-// restore undoes changes in reverse order and returns those that could not be
-// undone. A setting that somebody else changed or needs is left to them, one
-// whose interface is gone is gone as well.
+// restore undoes changes in reverse order and returns those that could not be undone. A setting that
+// another program changed or needs is left alone; one whose interface is gone is gone as well.
 func (h *Host) restore(changes []change) (left []change, err error) {
 	var errs []error
 	for _, c := range slices.Backward(changes) {
@@ -104,14 +103,13 @@ func (h *Host) restoreOne(c change) error {
 	return h.sys.write(c.key, c.old)
 }
 
-// othersNeed says why a setting must not go back to what it was before us; empty
-// if nobody can have any use of it.
+// othersNeed says why a setting must not be restored; empty if no other program can depend on it.
 func (h *Host) othersNeed(c change, now string) (why string, err error) {
 	switch {
 	case now != c.new:
 		return "another process has changed it since", nil
 	case now == mark:
-		return "", nil // nobody else writes that
+		return "", nil // no other program writes that value
 	case c.key.leaf() == acceptRA:
 		// Without forwarding, 2 and 1 mean the same (ipv6_accept_ra in
 		// include/net/ipv6.h); with it, 1 takes the host's own uplink away.
@@ -121,12 +119,12 @@ func (h *Host) othersNeed(c change, now string) (why string, err error) {
 		}
 		return "", nil
 	case c.key.family() == "ipv6" && c.key.leaf() == forwarding:
-		// Of a journal of version 1. It is on for all interfaces at once, so
-		// nothing on this host tells who needs it.
+		// Of a journal of version 1. It is on for all interfaces at once, so nothing on this host
+		// tells which program needs it.
 		return "other programs may depend on it", nil
 	}
-	// Anybody may have written 1 over our 1. But a packet that comes in here
-	// has an answer, which comes in elsewhere.
+	// Another program may have written 1 over our 1. But a packet that comes in here has a reply,
+	// which comes in elsewhere.
 	other, err := h.forwardsElsewhere(c.key)
 	if err != nil || other == "" {
 		return "", err
@@ -171,9 +169,8 @@ func (h *Host) overlays() (map[int]bool, error) {
 	return out, nil
 }
 
-// restoreAll6 switches IPv6 forwarding off. The kernel does the same for every
-// interface then; where it was on before us, or somebody switched it on since,
-// it goes on again.
+// restoreAll6 switches IPv6 forwarding off. The kernel does the same for every interface then; where
+// it was on before us, or another program switched it on since, it goes on again.
 func (h *Host) restoreAll6(all change, changes []change) error {
 	names, err := h.sys.links6()
 	if err != nil {
@@ -203,9 +200,9 @@ func (h *Host) restoreAll6(all change, changes []change) error {
 	return errors.Join(errs...)
 }
 
-// outside returns what has to be set outside of a container, so that it does
-// what the given wishes cannot do inside. The overlay interface is not there
-// yet when somebody does so: it gets what new interfaces get.
+// outside returns what has to be set outside of a container, so that it does what the given wishes
+// cannot do inside. The overlay interface is not there yet when the operator does so: it gets what new
+// interfaces get.
 func (h *Host) outside(todo []wish) []string {
 	var out []string
 	add := func(k setting, value string) {

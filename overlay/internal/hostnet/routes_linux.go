@@ -52,9 +52,9 @@ func (h *Host) applyRoutes(l netlink.Link, wanted []Route) error {
 	return errors.Join(errs...)
 }
 
-// ensureRoute adds a route, or changes ours. Adding never replaces: a route
-// that somebody else made in the meantime makes it fail. Changing replaces the
-// route in one step, so that no packet goes elsewhere.
+// ensureRoute adds a route, or changes ours. Adding never replaces: a route that another program added
+// in the meantime makes it fail. Changing replaces the route in one step, so that no packet goes
+// elsewhere.
 func (h *Host) ensureRoute(l netlink.Link, r Route, old netlink.Route, exists bool) error {
 	next := kernelRoute(l, r)
 	if exists {

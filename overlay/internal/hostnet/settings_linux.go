@@ -107,11 +107,10 @@ func (s sysctls) ipv6(link string) bool {
 	return err == nil && v == "0"
 }
 
-// mark is what we write to switch forwarding on. The kernel takes every number
-// but 0 for that (IN_DEV_FORWARD in include/linux/inetdevice.h, and
-// net/ipv6/addrconf.c), and everybody else writes 1; net.ipv4.ip_forward and
-// net.ipv6.conf.all.forwarding write it to every interface. So the value tells
-// whose it is, also where somebody wants what is so already.
+// mark is what we write to switch forwarding on. The kernel takes every number but 0 for that
+// (IN_DEV_FORWARD in include/linux/inetdevice.h, and net/ipv6/addrconf.c), and other programs write 1;
+// net.ipv4.ip_forward and net.ipv6.conf.all.forwarding write it to every interface. So the value tells
+// whose it is, also where another program enables what is already on.
 var mark = strconv.Itoa(RouteProtocol)
 
 // wishes returns the settings that forwarding needs, in the order in which they

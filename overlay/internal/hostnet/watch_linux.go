@@ -23,16 +23,15 @@ var watchGroups = []uint{
 	unix.RTNLGRP_IPV4_RULE, unix.RTNLGRP_IPV6_RULE,
 }
 
-// watchPause is how long Watch waits before it listens anew after an error.
+// watchPause is how long Watch waits before it subscribes again after an error.
 const watchPause = time.Second
 
-// Watch calls changed once as soon as it listens, and then after every change
-// of interfaces, addresses, routes and forwarding settings, those by Apply
-// included, and after changes were lost because there were too many. Changes of
-// routes that Facts does not read are passed over. changed must not block; it
-// should do no more than mark the state as to be looked at. Watch returns when
-// ctx ends, with its error, or when the Host is closed, with ErrClosed; after
-// any other error it listens anew.
+// Watch calls changed once as soon as it listens, and then after every change of interfaces,
+// addresses, routes and forwarding settings, those by Apply included, and after changes were lost
+// because there were too many. Changes of routes that Facts does not read are passed over. changed
+// must not block; it should do no more than mark the state as to be looked at. Watch returns when ctx
+// ends, with its error, or when the Host is closed, with ErrClosed; after any other error it
+// subscribes again.
 func (h *Host) Watch(ctx context.Context, changed func()) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	var wg sync.WaitGroup
@@ -102,7 +101,7 @@ func matters(b []byte) bool {
 			return true
 		}
 		// struct rtmsg: family, dst_len, src_len, tos, table, protocol, …
-		if table, mark := body[4], body[5]; table == unix.RT_TABLE_MAIN && heeds(netlink.RouteProtocol(mark)) {
+		if table, mark := body[4], body[5]; table == unix.RT_TABLE_MAIN && isRelevant(netlink.RouteProtocol(mark)) {
 			return true
 		}
 		b = b[min(len(b), (size+unix.NLMSG_ALIGNTO-1)&^(unix.NLMSG_ALIGNTO-1)):]

@@ -16,10 +16,10 @@ const wireGuardGroup = RouteProtocol
 // wireGuardAlias names the gateway that an interface belongs to.
 func wireGuardAlias(gateway string) string { return "planetmesh " + gateway }
 
-// AddWireGuard makes a WireGuard interface of the kernel, up and without peers, or
-// finds the one that an earlier run of the same gateway left. Errors match
-// errors.ErrUnsupported if the kernel has no WireGuard, os.ErrPermission without
-// CAP_NET_ADMIN, and os.ErrExist if somebody else has an interface of that name.
+// AddWireGuard makes a WireGuard interface of the kernel, up and without peers, or finds the one that
+// an earlier run of the same gateway left. Errors match errors.ErrUnsupported if the kernel has no
+// WireGuard, os.ErrPermission without CAP_NET_ADMIN, and os.ErrExist if another program has an
+// interface of that name.
 func AddWireGuard(name, gateway string, mtu int) (found bool, err error) {
 	if !validLinkName(name) {
 		return false, fmt.Errorf("%q is not an interface name", name)

@@ -1,4 +1,4 @@
-// Package impair lets what a gateway sends pass a shaper in real time.
+// Package impair adds latency, loss and rate limits to what a gateway sends, in real time, like netem.
 package impair
 
 import (
@@ -18,13 +18,13 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// Way names packets that share a rate and keep their order.
+// Way is a traffic class: its packets share a rate and keep their order.
 type Way struct {
 	Rule string
 	Site string
 }
 
-// Plan says which packets go which way. A Way without a link is not impaired.
+// Plan assigns packets to traffic classes. A class without a link is not impaired.
 type Plan struct {
 	Links    map[Way]planet.Link
 	Prefixes map[netip.Prefix]Way // the longest counts
@@ -78,7 +78,7 @@ func Open(device wgdev.Device, virtual bool) (_ *Line, err error) {
 	return l, nil
 }
 
-// Close sends at once what is under way.
+// Close sends the delayed packets at once.
 func (l *Line) Close() error {
 	err := l.Set(Plan{})
 	l.adopt(Plan{})
@@ -88,7 +88,7 @@ func (l *Line) Close() error {
 	return errors.Join(err, l.interceptor.Close())
 }
 
-// Set replaces the plan, unless there is an error. Ways that stay keep their queues and counts.
+// Set replaces the plan, unless there is an error. Classes that stay keep their queues and counts.
 func (l *Line) Set(p Plan) error {
 	wanted := slices.DeleteFunc(slices.SortedFunc(maps.Keys(p.Prefixes), netip.Prefix.Compare), func(prefix netip.Prefix) bool {
 		_, impaired := p.Links[p.Prefixes[prefix]]

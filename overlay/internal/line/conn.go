@@ -28,23 +28,23 @@ const (
 	bufferSize = 16 << 10 // the longest record of TLS
 )
 
-// line is one connection.
-type line struct {
-	of  *Lines
-	way via.Way
-	end netip.AddrPort // the address of the other end
+// tunnel is one TLS connection.
+type tunnel struct {
+	of   *Lines
+	path via.Way
+	end  netip.AddrPort // the address of the other end
 
 	short, long chan *[]byte
 }
 
 var datagrams = sync.Pool{New: func() any { return new([]byte) }}
 
-func newLine(l *Lines, way via.Way, end netip.AddrPort) *line {
-	return &line{of: l, way: way, end: end, short: make(chan *[]byte, shortQueue), long: make(chan *[]byte, longQueue)}
+func newTunnel(l *Lines, way via.Way, end netip.AddrPort) *tunnel {
+	return &tunnel{of: l, path: way, end: end, short: make(chan *[]byte, shortQueue), long: make(chan *[]byte, longQueue)}
 }
 
 // push queues a datagram. Of the short ones the newest are kept, of the others the oldest.
-func (c *line) push(b []byte) {
+func (c *tunnel) push(b []byte) {
 	d := datagrams.Get().(*[]byte)
 	*d = append((*d)[:0], b...)
 	if len(b) > shortDatagram {
@@ -69,8 +69,8 @@ func (c *line) push(b []byte) {
 	}
 }
 
-// dial makes the connection and carries until it ends.
-func (c *line) dial(ctx context.Context) error {
+// dial connects and forwards until the connection ends.
+func (c *tunnel) dial(ctx context.Context) error {
 	making, cancel := context.WithTimeout(ctx, dialTime)
 	defer cancel()
 	conn, err := (&net.Dialer{}).DialContext(making, "tcp", c.end.String())
@@ -81,12 +81,12 @@ func (c *line) dial(ctx context.Context) error {
 	if err := errors.Join(secured.HandshakeContext(making), conn.SetReadDeadline(time.Now().Add(idleTime))); err != nil {
 		return errors.Join(err, conn.Close())
 	}
-	return c.carry(ctx, secured, func([]byte) bool { return true })
+	return c.pump(ctx, secured, func([]byte) bool { return true })
 }
 
-// serve is dial for a connection that somebody else made. It is a way back once its
-// sender has shown to know the mesh.
-func (c *line) serve(ctx context.Context, conn *tls.Conn) error {
+// serve is dial for an accepted connection. It becomes a return path once the client has sent a
+// datagram with the tag of the mesh.
+func (c *tunnel) serve(ctx context.Context, conn *tls.Conn) error {
 	if err := conn.SetDeadline(time.Now().Add(greetTime)); err != nil {
 		return errors.Join(err, conn.Close())
 	}
@@ -94,19 +94,19 @@ func (c *line) serve(ctx context.Context, conn *tls.Conn) error {
 		return errors.Join(err, conn.Close())
 	}
 	known := false
-	return c.carry(ctx, conn, func(b []byte) bool {
+	return c.pump(ctx, conn, func(b []byte) bool {
 		if !known && (c.of.cfg.Ours == nil || c.of.cfg.Ours(b)) {
 			known = true
 			c.of.mu.Lock()
-			c.of.open[c.way] = c
+			c.of.open[c.path] = c
 			c.of.mu.Unlock()
 		}
 		return known
 	})
 }
 
-// carry reads and writes until one of them fails or ctx ends.
-func (c *line) carry(ctx context.Context, conn *tls.Conn, admit func([]byte) bool) error {
+// pump reads and writes until one of them fails or ctx ends.
+func (c *tunnel) pump(ctx context.Context, conn *tls.Conn, admit func([]byte) bool) error {
 	tune(conn.NetConn())
 	ctx, stop := context.WithCancel(ctx)
 	var writer sync.WaitGroup
@@ -123,7 +123,7 @@ func (c *line) carry(ctx context.Context, conn *tls.Conn, admit func([]byte) boo
 
 // read hands on what comes in. Until the first datagram is admitted, the deadline of the
 // greeting holds.
-func (c *line) read(conn *tls.Conn, admit func([]byte) bool) error {
+func (c *tunnel) read(conn *tls.Conn, admit func([]byte) bool) error {
 	r := bufio.NewReaderSize(conn, bufferSize)
 	var length [2]byte
 	var b []byte
@@ -149,13 +149,13 @@ func (c *line) read(conn *tls.Conn, admit func([]byte) bool) error {
 				return err
 			}
 		}
-		c.of.cfg.Receive(b, c.way)
+		c.of.cfg.Receive(b, c.path)
 	}
 }
 
 // write sends what is queued, the short ones first. An error ends the connection, and the
 // reader reports why.
-func (c *line) write(ctx context.Context, conn *tls.Conn) {
+func (c *tunnel) write(ctx context.Context, conn *tls.Conn) {
 	w := bufio.NewWriterSize(conn, bufferSize)
 	var length [2]byte
 	for {

@@ -1,8 +1,9 @@
-// Package line carries datagrams through TLS connections, for sites that no UDP leaves.
+// Package line tunnels datagrams through TLS connections, as the fallback for sites that block
+// outbound UDP.
 //
-// What it carries is sealed for its receiver and judged there like what came by UDP. TLS is
-// here because firewalls expect it on such a port; nobody trusts it with anything. A
-// datagram travels as two bytes of length and its own bytes.
+// The datagrams are already encrypted end to end, and their receiver authenticates them like those
+// that arrive over UDP. TLS is used only because firewalls expect it on such a port; no security
+// depends on it. Each datagram is framed by two bytes of length.
 package line
 
 import (
@@ -23,16 +24,16 @@ const (
 	// MaxDatagram is the longest that is carried, in bytes.
 	MaxDatagram = 1<<16 - 1
 
-	// maxAccepted is how many connections of others are kept, and maxOfOne those from one
-	// address: a site has few gateways.
+	// maxAccepted limits accepted connections in total, and maxOfOne those from one address: a site
+	// has few gateways.
 	maxAccepted = 512
 	maxOfOne    = 16
 
-	// maxServers is how many far ends are remembered at least, and half as many as at most: a
-	// relay may name ever new ones. Who needs one names it again.
+	// maxServers is how many remote ends are remembered at least, and half as many as at most: a relay
+	// may announce ever new ones. A caller that still needs one names it again.
 	maxServers = 4096
 
-	// greetTime is how long somebody new may take until the first datagram of the mesh.
+	// greetTime is how long a new client may take to send the first datagram of the mesh.
 	greetTime = 10 * time.Second
 	// idleTime is how long a connection may bring nothing: several times the longest pause
 	// between probes.
@@ -44,8 +45,8 @@ const (
 
 // Config is what Lines are made from.
 type Config struct {
-	// Receive takes a datagram that came in, which may be used during the call only. from is
-	// the way back: see package via. It may block, and is called by several goroutines.
+	// Receive takes an incoming datagram, which is valid during the call only. from is the return
+	// path: see package via. It may block, and is called by several goroutines.
 	Receive func(b []byte, from via.Way)
 	// Ours reports whether a datagram shows that its sender knows the mesh. Connections of
 	// others end unless they begin with one; nil: all do.
@@ -65,10 +66,10 @@ type Lines struct {
 
 	mu       sync.Mutex // guards the fields below
 	closed   bool
-	servers  map[via.Way]netip.AddrPort // the far ends that we dial, by their ways
+	servers  map[via.Way]netip.AddrPort // the remote ends to dial, by path
 	older    map[via.Way]netip.AddrPort // servers, when that was full last
-	open     map[via.Way]*line          // by their ways
-	accepted map[netip.Addr]int         // by who made them
+	open     map[via.Way]*tunnel        // by path
+	accepted map[netip.Addr]int         // by client network
 	total    int                        // of accepted
 }
 
@@ -76,7 +77,7 @@ type Lines struct {
 func New(cfg Config) *Lines {
 	l := &Lines{
 		cfg: cfg, log: cfg.Logger,
-		servers: make(map[via.Way]netip.AddrPort), open: make(map[via.Way]*line), accepted: make(map[netip.Addr]int),
+		servers: make(map[via.Way]netip.AddrPort), open: make(map[via.Way]*tunnel), accepted: make(map[netip.Addr]int),
 	}
 	if l.log == nil {
 		l.log = slog.New(slog.DiscardHandler)
@@ -94,7 +95,7 @@ func (l *Lines) Close() {
 	l.wg.Wait()
 }
 
-// To returns the way to a server. The connection is made when something is sent there.
+// To returns the path to a server. The connection is dialled when something is sent.
 func (l *Lines) To(server netip.AddrPort) via.Way {
 	server = netip.AddrPortFrom(server.Addr().Unmap(), server.Port())
 	way := via.Line(server)
@@ -107,7 +108,7 @@ func (l *Lines) To(server netip.AddrPort) via.Way {
 	return way
 }
 
-// End is the address of the other end of a way; the zero value if nobody knows it.
+// End is the remote address of a path; the zero value if unknown.
 func (l *Lines) End(way via.Way) netip.AddrPort {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -117,8 +118,8 @@ func (l *Lines) End(way via.Way) netip.AddrPort {
 	return cmp.Or(l.servers[way], l.older[way])
 }
 
-// Send sends datagrams, and reports whether there is a way at all. What is too much for the
-// connection is lost, as in a network.
+// Send sends datagrams, and reports whether the path exists. What exceeds the queue of the connection
+// is dropped, as in a network.
 func (l *Lines) Send(way via.Way, bufs [][]byte) bool {
 	c := l.find(way)
 	if c == nil {
@@ -132,8 +133,8 @@ func (l *Lines) Send(way via.Way, bufs [][]byte) bool {
 	return true
 }
 
-// find returns the connection of a way, and begins it if it is ours to make.
-func (l *Lines) find(way via.Way) *line {
+// find returns the connection of a path, and dials it if this side is the client.
+func (l *Lines) find(way via.Way) *tunnel {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if c := l.open[way]; c != nil || l.closed {
@@ -143,7 +144,7 @@ func (l *Lines) find(way via.Way) *line {
 	if !server.IsValid() {
 		return nil
 	}
-	c := newLine(l, way, server)
+	c := newTunnel(l, way, server)
 	l.open[way] = c
 	l.wg.Go(func() { // ends with the connection, or with Close
 		err := c.dial(l.ctx)
@@ -159,15 +160,15 @@ func (l *Lines) find(way via.Way) *line {
 	return c
 }
 
-func (l *Lines) forget(c *line) {
+func (l *Lines) forget(c *tunnel) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if l.open[c.way] == c {
-		delete(l.open, c.way)
+	if l.open[c.path] == c {
+		delete(l.open, c.path)
 	}
 }
 
-// Serve takes connections of others until ctx ends, and closes the listener.
+// Serve accepts connections until ctx ends, and closes the listener.
 func (l *Lines) Serve(ctx context.Context, listener net.Listener) error {
 	defer context.AfterFunc(ctx, func() { _ = listener.Close() })() // Accept reports it
 	defer func() { _ = listener.Close() }()
@@ -196,7 +197,7 @@ func (l *Lines) Serve(ctx context.Context, listener net.Listener) error {
 	}
 }
 
-// take serves a connection of somebody else, if there are not too many.
+// take serves an accepted connection, within the limits.
 func (l *Lines) take(conn net.Conn, cfg *tls.Config) {
 	remote, ok := conn.RemoteAddr().(*net.TCPAddr)
 	if !ok {
@@ -213,7 +214,7 @@ func (l *Lines) take(conn net.Conn, cfg *tls.Config) {
 	}
 	l.total++
 	l.accepted[who]++
-	c := newLine(l, via.Line(end), end)
+	c := newTunnel(l, via.Line(end), end)
 	l.wg.Go(func() { // ends with the connection, or with Close
 		if err := c.serve(l.ctx, tls.Server(conn, cfg)); err != nil {
 			l.log.Debug("connection over TLS ended", "endpoint", end, "err", err)
@@ -228,7 +229,7 @@ func (l *Lines) take(conn net.Conn, cfg *tls.Config) {
 	})
 }
 
-// network is whose an address is: in IPv6 one host has a whole /64.
+// network is the unit of the per-client limit: in IPv6 one host has a whole /64.
 func network(a netip.Addr) netip.Addr {
 	if a.Is4() {
 		return a

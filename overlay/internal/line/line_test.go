@@ -188,7 +188,7 @@ func isTimeout(err error) bool {
 
 // Probes pass what fills the connection.
 func TestShortOnesOvertake(t *testing.T) {
-	c := newLine(New(Config{}), via.Named(netip.AddrPort{}), netip.AddrPort{})
+	c := newTunnel(New(Config{}), via.Named(netip.AddrPort{}), netip.AddrPort{})
 	for i := range 2 * longQueue {
 		c.push(fmt.Append(make([]byte, shortDatagram), i))
 	}

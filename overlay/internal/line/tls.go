@@ -11,8 +11,8 @@ import (
 	"time"
 )
 
-// serverConfig has a certificate of its own for each run, with a key that every client
-// and middlebox knows. Nobody checks it.
+// serverConfig has a throw-away certificate for each run, with a key type that every client and
+// middlebox supports. It is never verified.
 func serverConfig() (*tls.Config, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -34,8 +34,8 @@ func serverConfig() (*tls.Config, error) {
 	}, nil
 }
 
-// clientConfig takes every server: what is sent is sealed for its receiver, and what comes
-// back is judged like a datagram from anywhere.
+// clientConfig accepts every server: datagrams are encrypted end to end, and incoming ones are
+// authenticated like datagrams from anywhere.
 func clientConfig() *tls.Config {
 	return &tls.Config{
 		MinVersion:         tls.VersionTLS13,

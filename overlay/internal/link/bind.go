@@ -16,14 +16,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
-// Endpoint is the virtual endpoint of a peer: WireGuard keeps it for ever, and
-// where it leads follows SetPath. One per gateway and Port.
+// Endpoint is the virtual endpoint of a peer: WireGuard keeps it for ever, and SetPath decides where
+// it leads. One per gateway and Port.
 type Endpoint struct {
 	port *Port
 	peer trust.GatewayID
 	path atomic.Pointer[route]
 	use  use
-	fits atomic.Int32 // longer packets travel in pieces; 0: none do
+	fits atomic.Int32 // longer packets are fragmented; 0: none are
 }
 
 // endpointPrefix begins the text of a virtual endpoint.
@@ -36,7 +36,7 @@ func EndpointText(peer trust.GatewayID) string { return endpointPrefix + peer.St
 // EndpointText is the function of the same name.
 func (*Port) EndpointText(peer trust.GatewayID) string { return EndpointText(peer) }
 
-// ClearSrc does nothing: the source is part of the path, which probes prove.
+// ClearSrc does nothing: the source address is part of the path, which probes validate.
 func (*Endpoint) ClearSrc() {}
 
 // SrcToString is empty: WireGuard has no say in the source.
@@ -58,15 +58,15 @@ func (e *Endpoint) DstIP() netip.Addr { return e.addr().Addr() }
 
 func (e *Endpoint) addr() netip.AddrPort {
 	if r := e.path.Load(); r != nil {
-		return r.way.Name()
+		return r.path.Name()
 	}
 	return netip.AddrPortFrom(netip.IPv4Unspecified(), 0)
 }
 
-// wayOf is the way back to where a datagram came from.
-func wayOf(e conn.Endpoint) via.Way { return via.Named(endpointAddr(e)) }
+// pathOf is the return path of a received datagram.
+func pathOf(e conn.Endpoint) via.Way { return via.Named(endpointAddr(e)) }
 
-// endpointAddr is the name of that way.
+// endpointAddr is the address that names that path.
 func endpointAddr(e conn.Endpoint) netip.AddrPort {
 	switch e := e.(type) {
 	case *udp.Endpoint:
@@ -75,7 +75,7 @@ func endpointAddr(e conn.Endpoint) netip.AddrPort {
 		return e.addr
 	case *relayed:
 		return e.addr
-	case *lined:
+	case *tlsEndpoint:
 		return e.addr
 	}
 	return netip.AddrPort{}
@@ -204,7 +204,7 @@ func (b *bind) Send(bufs [][]byte, to conn.Endpoint) error {
 		}
 		e.Sent(longest)
 		if fits := int(e.fits.Load()); fits > 0 && longest > fits {
-			return p.sendPieces(bufs, fits, r.endpoint)
+			return p.sendFragmented(bufs, fits, r.endpoint)
 		}
 		to = r.endpoint
 	}
@@ -236,7 +236,7 @@ func (r *receiver) receive(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int
 	for failed := 1; ; failed++ {
 		n, err := r.raw(bufs, sizes, eps)
 		if err == nil {
-			p.sift(bufs, sizes[:n], eps)
+			p.demux(bufs, sizes[:n], eps)
 			return n, nil
 		}
 		if r.opening.isClosed() {

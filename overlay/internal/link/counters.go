@@ -20,10 +20,10 @@ type Counters struct {
 	Oversize   uint64 `json:"oversize"`    // longer than 1,232 bytes and no probe, in or out
 	Type       uint64 `json:"type"`        // first byte unknown (checked after the tag)
 	Version    uint64 `json:"version"`     // version other than ours (checked after the tag)
-	Tag        uint64 `json:"tag"`         // tag of the mesh does not hold
-	UnknownKey uint64 `json:"unknown_key"` // key ID of nobody, or of the other datagram type
-	Seal       uint64 `json:"seal"`        // authenticated encryption does not open
-	Format     uint64 `json:"format"`      // opened, but not a probe or reply
+	Tag        uint64 `json:"tag"`         // wrong mesh tag
+	UnknownKey uint64 `json:"unknown_key"` // unknown key ID, or one of the other datagram type
+	Seal       uint64 `json:"seal"`        // authentication failed
+	Format     uint64 `json:"format"`      // decrypted, but not a probe or reply
 	Replay     uint64 `json:"replay"`      // gossip counter seen before, or zero
 	Challenge  uint64 `json:"challenge"`   // reply that the handler did not count
 	QueueFull  uint64 `json:"queue_full"`  // stream carrier dropped: the reader is too slow
@@ -32,11 +32,11 @@ type Counters struct {
 	NoDevice   uint64 `json:"no_device"`   // WireGuard packet while no device is open
 	NoPath     uint64 `json:"no_path"`     // packet or gossip towards a peer without a path
 	NoHop      uint64 `json:"no_hop"`      // packet of the kernel's WireGuard for which there is no socket on loopback
-	Incomplete uint64 `json:"incomplete"`  // packet of which a piece never came
+	Incomplete uint64 `json:"incomplete"`  // packet with a missing fragment
 
-	Relayed      uint64 `json:"relayed"`       // passed on between other gateways
-	RelayRefused uint64 `json:"relay_refused"` // to be passed on, or brought by a gateway, that is no relay
-	RelayLimited uint64 `json:"relay_limited"` // above what the sender may have passed on
+	Relayed      uint64 `json:"relayed"`       // relayed between other gateways
+	RelayRefused uint64 `json:"relay_refused"` // to be relayed by, or delivered by, a gateway that is not a relay
+	RelayLimited uint64 `json:"relay_limited"` // above the sender's relay limits
 	RelayNoPath  uint64 `json:"relay_no_path"` // for a gateway to which this one has no direct path
 }
 

@@ -104,8 +104,7 @@ func associated(header []byte) []byte {
 	return header
 }
 
-// packet is the memory of one datagram of ours on its way out or in the queue
-// of the stream connection.
+// packet is the buffer of one outgoing datagram, or of one in the queue of the stream connection.
 type packet struct {
 	data [MaxDatagram]byte
 	list [1][]byte // what a socket's send takes

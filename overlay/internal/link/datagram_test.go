@@ -327,7 +327,7 @@ func TestSiftFindsOursAnywhereInBatch(t *testing.T) {
 		eps[i] = a.sock.endpoint(b.addr)
 	}
 	before := [][]byte{bytes.Clone(batch[0]), bytes.Clone(batch[2])}
-	a.sift(batch, sizes, eps)
+	a.demux(batch, sizes, eps)
 	if diff := cmp.Diff(want, sizes); diff != "" {
 		t.Errorf("sizes (-want +got):\n%s", diff)
 	}

@@ -5,33 +5,31 @@
 //   - WireGuard, through the conn.Bind of [Port.Bind]. Its packets pass
 //     untouched, in batches, so that the kernel's segmentation and receive offloads
 //     stay in use.
-//   - Link datagrams: probes and gossip, sealed under the key of a pair of
+//   - Link datagrams: probes and gossip, encrypted under the key of a pair of
 //     gateways. A probe is answered by the Port itself without keeping any
 //     state; replies and gossip go to a [Handler].
 //   - Stream carriers: QUIC packets, in and out of the net.PacketConn of
 //     [Port.StreamConn].
 //
-// # What a stranger gets
+// # Unauthenticated traffic
 //
-// Whatever is not WireGuard must carry the tag of the mesh. It is checked
-// first, costs no memory and no public-key work, and a datagram that fails is
-// counted and dropped in silence. Key agreement happens in [Port.SetPeer] only.
+// Whatever is not WireGuard must carry the tag of the mesh. It is checked first, costs no memory and
+// no public-key work, and a datagram that fails is counted and dropped silently. Key agreement happens
+// in [Port.SetPeer] only.
 //
 // # Peers are identities
 //
-// WireGuard peers are configured with a virtual endpoint, the text of
-// [EndpointText]. Where it leads is decided by [Port.SetPath] alone, which the
-// path prover calls after an authenticated answer. For that to hold WireGuard
-// must not move endpoints by itself: whoever configures the device calls
-// DisableSomeRoamingForBrokenMobileSemantics before the first peer is added and
-// names the endpoint in the same operation that creates the peer; otherwise
-// wireguard-go replaces the endpoint by the source of any packet that it
-// accepts, among them replayed handshakes.
+// WireGuard peers are configured with a virtual endpoint, the text of [EndpointText]. Where it leads
+// is decided by [Port.SetPath] alone, which the prober of package path calls after an authenticated
+// reply. For that to hold WireGuard must not move endpoints by itself: package wgdev calls
+// DisableSomeRoamingForBrokenMobileSemantics before the first peer is added and names the endpoint in
+// the same operation that creates the peer; otherwise wireguard-go replaces the endpoint by the source
+// of any packet that it accepts, among them replayed handshakes.
 //
 // # Source addresses
 //
-// A path is an address of the peer and one of ours. Answers leave from the local
-// address that was asked. So does everything else to a peer, once a reply to a
-// probe has come in there; where the kernel picks that address anyway, the choice
-// stays with it. On systems other than Linux it always is the kernel's.
+// A path is an address of the peer and one of ours. Replies leave from the local address that the
+// request arrived at. So does everything else to a peer, once a reply to a probe has come in there;
+// where the kernel picks that address anyway, the choice stays with it. On systems other than Linux it
+// always is the kernel's.
 package link

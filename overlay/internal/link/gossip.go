@@ -18,8 +18,8 @@ const (
 	counterAt  = headerLen + keyIDLen
 	gossipAt   = counterAt + counterLen
 
-	// bootOverlap is how long gossip of a peer's previous start is still
-	// accepted: as long as a probe may be under way.
+	// bootOverlap is how long gossip with a peer's previous boot ID is still accepted: as long as a
+	// probe may be in flight.
 	bootOverlap = 5 * time.Second
 
 	// bootMemory is how many starts of a peer we keep keys and replay windows
@@ -36,8 +36,8 @@ type session struct {
 
 	mu      sync.Mutex // guards all below
 	through uint64     // all counters up to this one were seen
-	// window is 8,128 datagrams wide (the protocol asks for 2,048 at least); nil until one comes
-	// out of turn, which from most peers of a large mesh none does.
+	// window is the replay window, 8,128 datagrams wide (the protocol asks for 2,048 at least); nil
+	// until a datagram arrives out of order, which for most peers of a large mesh never happens.
 	window *replay.Filter
 }
 
@@ -149,10 +149,9 @@ func (st *start) derive(own trust.BootID, keys []*pairKeys) error {
 // starts and the peer itself, so that no key ever meets a counter twice.
 type gossipCounter struct{ atomic.Uint64 }
 
-// SendGossip seals b and sends it over the path of peer. b is at most MaxGossip
-// bytes long and may be used again afterwards. Errors: ErrUnknownPeer, ErrNoPath,
-// ErrNoBoot, ErrOversize, net.ErrClosed, what the socket reports. Safe for
-// concurrent use.
+// SendGossip encrypts b and sends it over the path of peer. b is at most MaxGossip bytes long and may
+// be used again afterwards. Errors: ErrUnknownPeer, ErrNoPath, ErrNoBoot, ErrOversize, net.ErrClosed,
+// what the socket reports. Safe for concurrent use.
 func (p *Port) SendGossip(peer trust.GatewayID, b []byte) error {
 	if len(b) > MaxGossip {
 		p.counters.oversize.Add(1)

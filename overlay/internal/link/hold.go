@@ -9,11 +9,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// Holder may take a probe, a reply or gossip for a peer, and send a copy later or never.
-// measuring says that it stands for the packets of hosts. It must not block.
+// Holder is the impairment hook: it may take a probe, a reply or gossip for a peer, and send a copy
+// later or never. measuring marks a probe that stands for the packets of hosts. It must not block.
 type Holder func(peer trust.GatewayID, measuring bool, datagram []byte, send func([]byte)) bool
 
-// Hold says who is asked; nil: nobody. Streams are never held: they bring the word that ends it.
+// Hold sets the Holder; nil removes it. Streams are never held, because they carry the request that
+// ends an impairment.
 func (p *Port) Hold(h *Holder) { p.holder.Store(h) }
 
 func (p *Port) held(peer trust.GatewayID, measuring bool, b []byte, to conn.Endpoint, sent *atomic.Uint64) bool {
@@ -32,7 +33,7 @@ func MeasuringChallenge() (c [16]byte) {
 
 func measures(c [16]byte) bool { return string(c[:len(measuringMark)]) == measuringMark }
 
-// NeedMTU has the effect of a long packet to a peer: its path is measured.
+// NeedMTU starts path MTU discovery for a peer, as a long packet would.
 func (p *Port) NeedMTU(peer trust.GatewayID) {
 	if pe := p.peer(peer); pe != nil {
 		pe.endpoint.Sent(longPacket)

@@ -12,12 +12,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// The kernel's WireGuard sends whole packets to addresses, and knows nothing else. A peer that
-// is reached through a relay, over TLS or in pieces therefore gets a hop: a socket on loopback
-// that the kernel takes for the peer. It is connected with the port of the gateway, which the
-// kernel's packets come from and go to (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
+// The kernel's WireGuard can only send whole packets to UDP addresses. A peer that is reached through
+// a relay, over TLS or with fragmentation therefore gets a hop: a loopback socket that the kernel uses
+// as the peer's endpoint. It is connected to the gateway's port, which the kernel's packets come from
+// and go to (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
 
-// wholeIPv6 is the least that a path must bear to need no pieces: 1,280 bytes in WireGuard.
+// wholeIPv6 is the smallest path MTU that needs no fragmentation: 1,280 bytes in WireGuard.
 const wholeIPv6 = 1280 + 32
 
 // hopBuffer is what the kernel may send at once to a hop, in bytes.
@@ -30,7 +30,7 @@ type hops struct {
 	mu    sync.Mutex // guards all below
 	of    map[trust.GatewayID]*net.UDPConn
 	whose map[netip.AddrPort]trust.GatewayID // by the address of a path
-	paths map[trust.GatewayID]netip.AddrPort // the other way round
+	paths map[trust.GatewayID]netip.AddrPort // the reverse of whose
 }
 
 func newHops() *hops {
@@ -47,8 +47,8 @@ func (e *Endpoint) Address() netip.AddrPort {
 	switch {
 	case r == nil:
 		return netip.AddrPort{}
-	case r.way.IsDirect() && !e.narrow():
-		return r.way.Addr()
+	case r.path.IsDirect() && !e.narrow():
+		return r.path.Addr()
 	}
 	if hop := e.port.hop(e.peer); hop != nil {
 		return unmap(hop.LocalAddr().(*net.UDPAddr).AddrPort())
@@ -61,8 +61,8 @@ func (e *Endpoint) narrow() bool {
 	return fits > 0 && fits < wholeIPv6
 }
 
-// Narrow are the addresses of peers that have a hop because of their pieces, ascending. What
-// comes from there has to pass it too, or the kernel would answer past it. Safe for concurrent use.
+// Narrow returns the addresses of peers that have a hop because of fragmentation, ascending. Packets
+// from there must pass the hop too, or the kernel would reply directly. Safe for concurrent use.
 func (p *Port) Narrow() (out []netip.AddrPort) {
 	if p.hops == nil {
 		return nil
@@ -70,8 +70,8 @@ func (p *Port) Narrow() (out []netip.AddrPort) {
 	p.mu.RLock()
 	defer p.mu.RUnlock()
 	for _, e := range p.endpoints {
-		if r := e.path.Load(); r != nil && r.way.IsDirect() && e.narrow() {
-			out = append(out, r.way.Addr())
+		if r := e.path.Load(); r != nil && r.path.IsDirect() && e.narrow() {
+			out = append(out, r.path.Addr())
 		}
 	}
 	slices.SortFunc(out, netip.AddrPort.Compare)

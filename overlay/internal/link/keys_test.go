@@ -177,7 +177,7 @@ func FuzzDivert(f *testing.F) {
 		}
 		before := a.Counters()
 		sizes := []int{len(d)}
-		a.sift([][]byte{d}, sizes, []conn.Endpoint{from})
+		a.demux([][]byte{d}, sizes, []conn.Endpoint{from})
 		if (sizes[0] == 0) == isWireGuard(d) {
 			t.Errorf("size %d left of %d bytes, wireguard %t", sizes[0], len(d), isWireGuard(d))
 		}

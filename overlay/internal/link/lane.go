@@ -9,10 +9,10 @@ import (
 	"golang.zx2c4.com/wireguard/conn"
 )
 
-// lane is the right to read from one of the socket's receive functions. It is
-// held by Run or by a device, never by both.
+// lane is the right to read from one of the socket's receive functions. It is held by Run or by a
+// device, never by both.
 type lane struct {
-	turn chan struct{} // holds one token; whoever has taken it has the lane
+	turn chan struct{} // holds one token; its holder owns the lane
 	left []leftover    // for the device; guarded by the token
 }
 
@@ -153,7 +153,7 @@ func (p *Port) readUntilDevice(ctx context.Context, number int, ba *batch) error
 		n, readErr := raw(ba.bufs, ba.sizes, ba.eps)
 		if readErr == nil {
 			failed = 0
-			p.sift(ba.bufs, ba.sizes[:n], ba.eps)
+			p.demux(ba.bufs, ba.sizes[:n], ba.eps)
 			p.passOn(ba, n, p.lanes[number])
 			continue
 		}

@@ -28,7 +28,7 @@ type peer struct {
 	// send uses it, so that a peer which has not learnt of our new keys, or of
 	// whose new keys we have not learnt, is understood.
 	heard  atomic.Pointer[heard]
-	relays atomic.Bool                 // it may bring what others send
+	relays atomic.Bool                 // it may deliver relayed datagrams
 	turn   atomic.Uint32               // of probes over all keys
 	asked  atomic.Int64                // when its last probe was answered, in Unix nanoseconds; 0: never
 	all    atomic.Pointer[[]*pairKeys] // keys, to be read without Port.mu
@@ -52,9 +52,9 @@ func (pe *peer) sendKeys() *pairKeys {
 	return (*pe.all.Load())[0]
 }
 
-// probeKeys picks the keys for a probe. There are two during a key change, once
-// the peer was heard: that of its replies, and the others in turn; the newer
-// one first. Before that, and to addresses where nobody has answered yet, one.
+// probeKeys picks the keys for a probe. There are two during a key change, once the peer was heard:
+// that of its replies, and the others in turn; the newer one first. Before that, and to addresses that
+// have not answered yet, one.
 func (pe *peer) probeKeys() (first, second *pairKeys) {
 	all, h := *pe.all.Load(), pe.heard.Load()
 	if len(all) == 1 {
@@ -100,7 +100,7 @@ func (p *Port) Asked(id trust.GatewayID) time.Time {
 	return time.Unix(0, at)
 }
 
-// keyOwner is who a key ID belongs to. session is nil for probe keys.
+// keyOwner is the peer and key of a key ID. session is nil for probe keys.
 type keyOwner struct {
 	peer    *peer
 	keys    *pairKeys
@@ -201,11 +201,11 @@ func (p *Port) RemovePeer(id trust.GatewayID) {
 	if pe, ok := p.peers[id]; ok {
 		delete(p.peers, id)
 		p.unindexLocked(pe)
-		p.detours.forget(id)
+		p.relayEndpoints.forget(id)
 	}
 }
 
-// indexLocked puts the key IDs of a peer into the table anew.
+// indexLocked rebuilds the entries of a peer in the table of key IDs.
 func (p *Port) indexLocked(pe *peer) {
 	p.unindexLocked(pe)
 	put := func(id keyID, o keyOwner) {
@@ -244,9 +244,8 @@ func (p *Port) gossipCounterLocked(id trust.GatewayID) *gossipCounter {
 	return c
 }
 
-// SetPath says where packets and gossip for a peer go. The zero value means
-// nowhere: packets are dropped and counted. Only the path prover calls it,
-// because whoever sets a path redirects the traffic of the peer. Safe for
+// SetPath sets where packets and gossip for a peer go. With the zero value they are dropped and
+// counted. Only the prober calls it, because setting a path redirects the peer's traffic. Safe for
 // concurrent use.
 func (p *Port) SetPath(id trust.GatewayID, way via.Way) {
 	to := way.Name()
@@ -259,27 +258,27 @@ func (p *Port) SetPath(id trust.GatewayID, way via.Way) {
 		e.path.Store(nil)
 		return
 	}
-	e.path.Store(&route{way: way, endpoint: p.ways.to(p.sock, to)})
+	e.path.Store(&route{path: way, endpoint: p.sources.to(p.sock, to)})
 }
 
-// follow makes the path of a peer leave from where its reply came in.
+// follow makes the path of a peer use the local address at which its reply arrived.
 func (p *Port) follow(pe *peer, from conn.Endpoint) {
-	back := p.ways.answered(p.sock, from)
+	back := p.sources.answered(p.sock, from)
 	r := pe.endpoint.path.Load()
-	if r != nil && r.way == wayOf(from) && r.endpoint != back {
-		pe.endpoint.path.CompareAndSwap(r, &route{way: r.way, endpoint: back}) // else SetPath was faster
+	if r != nil && r.path == pathOf(from) && r.endpoint != back {
+		pe.endpoint.path.CompareAndSwap(r, &route{path: r.path, endpoint: back}) // else SetPath was faster
 	}
 }
 
-// ClearSources says that addresses or routes of the host changed: which local
-// addresses to send from is to be learnt anew. Safe for concurrent use.
+// ClearSources reports that addresses or routes of the host changed, so that source addresses are
+// learnt again. Safe for concurrent use.
 func (p *Port) ClearSources() {
 	p.stream.forgetSources()
-	p.ways.doubt()
+	p.sources.invalidate()
 }
 
 // route is where a virtual endpoint leads. Immutable.
 type route struct {
-	way      via.Way
+	path     via.Way
 	endpoint conn.Endpoint
 }

@@ -41,7 +41,7 @@ type Config struct {
 	// Shared says that WireGuard's packets to the port go to the kernel.
 	Shared bool
 
-	// TLS allows ways over TLS, see Line. Not with ListenPacket, which it would pass by.
+	// TLS enables paths over TLS, see Line. Not with ListenPacket, which they would bypass.
 	TLS bool
 
 	// Logger may be nil for silence.
@@ -85,14 +85,14 @@ type Port struct {
 	users  atomic.Pointer[Users]
 	holder atomic.Pointer[Holder]
 
-	ways     ways
-	detours  detours
-	carrier  carrier
-	joiner   joiner
-	hops     *hops       // nil unless Shared
-	lines    *line.Lines // nil: no ways over TLS
-	stream   streamConn
-	counters counters
+	sources        sourceTable
+	relayEndpoints relayEndpoints
+	forwarder      forwarder
+	reassembler    reassembler
+	hops           *hops       // nil unless Shared
+	lines          *line.Lines // nil: no paths over TLS
+	stream         streamConn
+	counters       counters
 
 	closeOnce sync.Once
 	closeErr  error
@@ -131,7 +131,7 @@ func Open(ctx context.Context, cfg Config) (*Port, error) {
 	if p.log == nil {
 		p.log = slog.New(slog.DiscardHandler)
 	}
-	out := &outlet{socket: sock, of: p}
+	out := &multiSocket{socket: sock, of: p}
 	if cfg.TLS && cfg.ListenPacket == nil {
 		out.inbox = newInbox(sock.lanes())
 		p.lines = line.New(line.Config{Receive: out.inbox.put, Ours: p.tagged, Logger: p.log})
@@ -188,7 +188,7 @@ func (p *Port) isClosed() bool {
 // LocalPort is the UDP port that we have.
 func (p *Port) LocalPort() uint16 { return p.sock.port() }
 
-// Handle says who gets replies and gossip. nil: nobody, they are counted.
+// Handle sets the receiver of replies and gossip. With nil they are counted and dropped.
 func (p *Port) Handle(h Handler) {
 	if h == nil {
 		p.handler.Store(nil)
@@ -248,9 +248,9 @@ func (p *Port) sent(err error, sent *atomic.Uint64) error {
 	return nil
 }
 
-// sift handles what is ours in a batch and takes it out by setting its size to
-// zero. What came through a relay for WireGuard stays, without its envelope.
-func (p *Port) sift(bufs [][]byte, sizes []int, eps []conn.Endpoint) {
+// demux handles the mesh's own datagrams in a batch and removes them by setting their size to zero.
+// WireGuard packets that came through a relay stay, without the relay header.
+func (p *Port) demux(bufs [][]byte, sizes []int, eps []conn.Endpoint) {
 	var e *envelopes
 	for i, size := range sizes {
 		b := bufs[i][:size]
@@ -260,15 +260,15 @@ func (p *Port) sift(bufs [][]byte, sizes []int, eps []conn.Endpoint) {
 		sizes[i] = 0
 		switch {
 		case size == 0, size == 1 && b[0] == keepalive:
-		case b[0] == typePiece:
-			sizes[i] = p.join(b, bufs[i])
+		case b[0] == typeFragment:
+			sizes[i] = p.reassemble(b, bufs[i])
 		case b[0] == typeRelay:
 			if e == nil {
 				e = manyEnvelopes.Get().(*envelopes)
 			}
 			if n, from := p.relay(e, b); n > 0 {
-				if b[0] == typePiece {
-					n = p.join(b[:n], bufs[i])
+				if b[0] == typeFragment {
+					n = p.reassemble(b[:n], bufs[i])
 				}
 				sizes[i], eps[i] = n, from
 			}
@@ -298,8 +298,8 @@ func (p *Port) headed(b []byte, n int) bool {
 	return false
 }
 
-// divert handles one datagram that is not WireGuard. The tag comes before
-// everything that costs more than looking at the length.
+// divert handles one datagram that is not WireGuard. The tag is checked before anything that costs
+// more than a length check.
 func (p *Port) divert(b []byte, from conn.Endpoint) {
 	c := &p.counters
 	switch {

@@ -22,12 +22,12 @@ import (
 //	| kind | challenge[16]| boot ID[16] | observed addrport, 19 (reply)| padding
 //	+------+--------------+-------------+------------------------------+---------
 type Probe struct {
-	// Challenge is chosen by the asker and echoed by the answer.
+	// Challenge is chosen by the prober and echoed by the reply.
 	Challenge [16]byte
 	// Boot names the present start of the sender.
 	Boot trust.BootID
-	// Observed is, in a reply, the address that the probe came from as the
-	// other side saw it. Not valid in a probe.
+	// Observed is, in a reply, the source address of the probe as the peer saw it: the reflexive
+	// address of STUN. Not valid in a probe.
 	Observed netip.AddrPort
 	// WireGuard is, in a reply that was received, the WireGuard key of the
 	// peer whose private half made it: the present or the previous one.
@@ -51,8 +51,8 @@ const (
 	probeHeader  = sealedAt + sealOverhead
 	probePayload = ProbeSize - probeHeader
 
-	// ProbeSize is the length in bytes of every reply and of every probe
-	// towards an address that is not proven.
+	// ProbeSize is the length in bytes of every reply and of every probe towards an address that is
+	// not validated.
 	ProbeSize = 128
 
 	// MaxProbe is the longest MTU probe in bytes: a jumbo frame of 9,000 less
@@ -84,8 +84,8 @@ func encodeProbe(b []byte, kind byte, pr *Probe) {
 	copy(o[3:], a[:])
 }
 
-// decodeProbe reads what encodeProbe wrote. Padding is not looked at: it is
-// sealed, and only its length matters.
+// decodeProbe reads what encodeProbe wrote. Padding is not looked at: it is authenticated, and only
+// its length matters.
 func decodeProbe(b []byte) (kind byte, pr Probe, err error) {
 	if len(b) < probeMin {
 		return 0, pr, errFormat
@@ -132,15 +132,13 @@ func (p *Port) sealProbe(b []byte, keys *pairKeys, kind byte, pr *Probe) {
 	p.tags.put(b)
 }
 
-// SendProbe asks a peer at an address: the reply, if one comes, goes to the
-// handler. challenge must be fresh and unpredictable. size is the length of the
-// datagram in bytes, ProbeSize at least and MaxProbe at most; everything above
-// ProbeSize is an MTU probe, for proven addresses only, which nobody may cut on
-// its way. While keys change, probes take turns over them, and once the peer has
-// answered there are two per call.
+// SendProbe probes a peer at an address; a reply goes to the handler. challenge must be fresh and
+// unpredictable. size is the length of the datagram in bytes, from ProbeSize to MaxProbe; anything
+// above ProbeSize is an MTU probe, for validated addresses only, and is sent with fragmentation
+// forbidden. During a key change probes alternate between the keys, and once the peer has replied
+// there are two per call.
 //
-// Errors: ErrUnknownPeer, net.ErrClosed, what the socket reports. Safe for
-// concurrent use.
+// Errors: ErrUnknownPeer, net.ErrClosed, what the socket reports. Safe for concurrent use.
 func (p *Port) SendProbe(peer trust.GatewayID, way via.Way, challenge [16]byte, size int) error {
 	if size < ProbeSize || size > MaxProbe {
 		return fmt.Errorf("probe of %d bytes: want %d to %d", size, ProbeSize, MaxProbe)
@@ -157,9 +155,9 @@ func (p *Port) SendProbe(peer trust.GatewayID, way via.Way, challenge [16]byte, 
 	pe.endpoint.use.any.Store(false)
 	var e conn.Endpoint
 	if size == ProbeSize && !measures(challenge) {
-		e = p.ways.ask(p.sock, to)
-	} else { // its silence says nothing about the way
-		e = p.ways.to(p.sock, to)
+		e = p.sources.forProbe(p.sock, to)
+	} else { // losing it says nothing about the path
+		e = p.sources.to(p.sock, to)
 	}
 	first, second := pe.probeKeys()
 	err := p.sendProbe(peer, first, e, challenge, size)
@@ -210,11 +208,11 @@ func (p *Port) receiveProbe(b []byte, from conn.Endpoint) {
 		p.counters.format.Add(1)
 	case kind == kindProbe:
 		owner.peer.asked.Store(time.Now().UnixNano())
-		p.ways.heard(p.sock, from)
+		p.sources.heard(p.sock, from)
 		p.reply(owner.peer.id, keys, &pr, from)
 		if h := p.handler.Load(); h != nil {
 			(*h).Heard(owner.peer.id, pr.Boot)
-			(*h).Came(owner.peer.id, wayOf(from))
+			(*h).Came(owner.peer.id, pathOf(from))
 		}
 	case len(b) != ProbeSize:
 		p.counters.format.Add(1)
@@ -249,10 +247,10 @@ func (p *Port) receiveReply(owner keyOwner, pr Probe, from conn.Endpoint) {
 		p.counters.noHandler.Add(1)
 		return
 	}
-	if !wayOf(from).IsDirect() {
-		pr.Observed = netip.AddrPort{} // is the name that the peer has for this way
+	if !pathOf(from).IsDirect() {
+		pr.Observed = netip.AddrPort{} // only the peer's name for this path
 	}
-	if !(*h).Probe(wayOf(from), owner.peer.id, pr) {
+	if !(*h).Probe(pathOf(from), owner.peer.id, pr) {
 		p.counters.challenge.Add(1)
 		return
 	}

@@ -29,7 +29,7 @@ const (
 	relayToAt   = relayFromAt + len(trust.GatewayID{})
 	relayAt     = relayToAt + len(trust.GatewayID{})
 
-	// RelayOverhead is how many bytes longer a datagram is on its way through a relay.
+	// RelayOverhead is how many bytes the relay header adds to a datagram.
 	RelayOverhead = relayAt
 )
 
@@ -46,14 +46,14 @@ func (e *relayed) DstToString() string { return e.addr.String() }
 func (e *relayed) DstToBytes() []byte  { return addrPortBytes(e.addr) }
 func (e *relayed) DstIP() netip.Addr   { return e.addr.Addr() }
 
-// detours are the endpoints behind relays that were in use, by their address.
-type detours struct {
+// relayEndpoints are the endpoints behind relays that were in use, by their address.
+type relayEndpoints struct {
 	mu sync.RWMutex // guards at
 	at map[netip.AddrPort]*relayed
 }
 
-// find returns the endpoint of an address; one that nobody knows leads nowhere.
-func (d *detours) find(addr netip.AddrPort) *relayed {
+// find returns the endpoint of an address; an unknown one leads nowhere.
+func (d *relayEndpoints) find(addr netip.AddrPort) *relayed {
 	d.mu.RLock()
 	defer d.mu.RUnlock()
 	if e := d.at[addr]; e != nil {
@@ -63,7 +63,7 @@ func (d *detours) find(addr netip.AddrPort) *relayed {
 }
 
 // note makes an endpoint known.
-func (d *detours) note(relay, peer trust.GatewayID) *relayed {
+func (d *relayEndpoints) note(relay, peer trust.GatewayID) *relayed {
 	e := &relayed{relay: relay, peer: peer, addr: via.Through(relay, peer).Name()}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -78,7 +78,7 @@ func (d *detours) note(relay, peer trust.GatewayID) *relayed {
 }
 
 // forget drops what has to do with a gateway.
-func (d *detours) forget(id trust.GatewayID) {
+func (d *relayEndpoints) forget(id trust.GatewayID) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	for addr, e := range d.at {
@@ -88,9 +88,9 @@ func (d *detours) forget(id trust.GatewayID) {
 	}
 }
 
-// reveal finds out which relay a way to a peer leads through, if it does.
+// reveal finds the relay, if any, of a path to a peer.
 func (p *Port) reveal(peer trust.GatewayID, way via.Way) {
-	if !way.IsRelayed() || p.detours.find(way.Name()).peer == peer {
+	if !way.IsRelayed() || p.relayEndpoints.find(way.Name()).peer == peer {
 		return
 	}
 	p.mu.RLock()
@@ -102,11 +102,11 @@ func (p *Port) reveal(peer trust.GatewayID, way via.Way) {
 	}
 	p.mu.RUnlock()
 	if relay != (trust.GatewayID{}) {
-		p.detours.note(relay, peer)
+		p.relayEndpoints.note(relay, peer)
 	}
 }
 
-// envelopes is the memory of a batch on its way into, or out of, a relay.
+// envelopes is the buffer of a batch that is sent to or through a relay.
 type envelopes struct {
 	data []byte
 	list [][]byte
@@ -120,9 +120,9 @@ type envelopes struct {
 
 // leg leads from here to one gateway, directly.
 type leg struct {
-	peer    *peer
-	session *session
-	way     conn.Endpoint
+	peer     *peer
+	session  *session
+	endpoint conn.Endpoint
 }
 
 var manyEnvelopes = sync.Pool{New: func() any { return new(envelopes) }}
@@ -133,21 +133,21 @@ func (e *envelopes) put() {
 	manyEnvelopes.Put(e)
 }
 
-// direct is the way to a gateway that needs no relay, if there is one.
+// direct is the path to a gateway without a relay, if there is one.
 func (p *Port) direct(to trust.GatewayID) (leg, bool) {
 	pe, s, err := p.gossipSession(to)
 	if err != nil {
 		return leg{}, false
 	}
 	r := pe.endpoint.path.Load()
-	if r == nil || r.way.IsRelayed() {
+	if r == nil || r.path.IsRelayed() {
 		return leg{}, false
 	}
 	return leg{pe, s, r.endpoint}, true
 }
 
-// sendRelayed sends datagrams to a relay that passes them on. Without a way to it they are
-// dropped, as a network does.
+// sendRelayed sends datagrams through a relay. Without a path to the relay they are dropped, as a
+// network does.
 func (p *Port) sendRelayed(bufs [][]byte, to *relayed) error {
 	relay, ok := p.direct(to.relay)
 	if !ok {
@@ -169,10 +169,10 @@ func (p *Port) sendRelayed(bufs [][]byte, to *relayed) error {
 		p.address(e, d, relay, p.own.ID, to.peer)
 		e.list = append(e.list, d)
 	}
-	return p.sock.send(e.list, relay.way)
+	return p.sock.send(e.list, relay.endpoint)
 }
 
-// address writes the header of a relayed datagram for one leg of its way.
+// address writes the header of a relayed datagram for one leg.
 func (p *Port) address(e *envelopes, d []byte, l leg, from, to trust.GatewayID) {
 	clear(d[:relayFromAt])
 	begin(d, typeRelay)
@@ -187,8 +187,8 @@ func (p *Port) address(e *envelopes, d []byte, l leg, from, to trust.GatewayID) 
 	p.tags.put(d[:relayAt])
 }
 
-// unseal takes a relayed datagram that came in, and returns who sent this leg. The tag
-// covers the header alone: the seal has the rest.
+// unseal authenticates a relayed datagram and returns the sender of this leg. The mesh tag covers only
+// the header; the AEAD covers the rest.
 func (p *Port) unseal(e *envelopes, b []byte) *peer {
 	c := &p.counters
 	if !p.headed(b, relayAt) {
@@ -215,8 +215,8 @@ func (p *Port) unseal(e *envelopes, b []byte) *peer {
 	return owner.peer
 }
 
-// relay handles one relayed datagram. A packet of WireGuard for this gateway, or a piece of
-// one, is left at the beginning of b, with its size and where it came from.
+// relay handles one relayed datagram. A packet of WireGuard for this gateway, or a fragment of one, is
+// left at the beginning of b, with its size and where it came from.
 func (p *Port) relay(e *envelopes, b []byte) (size int, from conn.Endpoint) {
 	c := &p.counters
 	last := p.unseal(e, b)
@@ -228,17 +228,17 @@ func (p *Port) relay(e *envelopes, b []byte) (size int, from conn.Endpoint) {
 	case inner[0] == typeRelay:
 		c.format.Add(1)
 	case to != p.own.ID && source != last.id, to == p.own.ID && source == last.id:
-		c.format.Add(1) // in a name that is not the sender's
+		c.format.Add(1) // spoofed sender
 	case to != p.own.ID:
-		p.carry(e, b, last, to)
+		p.forward(e, b, last, to)
 	case !last.relays.Load():
 		c.relayRefused.Add(1)
 	case p.peer(source) == nil:
 		c.unknownKey.Add(1)
-	case isWireGuard(inner), inner[0] == typePiece:
-		return copy(b, inner), p.detours.note(last.id, source)
+	case isWireGuard(inner), inner[0] == typeFragment:
+		return copy(b, inner), p.relayEndpoints.note(last.id, source)
 	default:
-		p.divert(inner, p.detours.note(last.id, source))
+		p.divert(inner, p.relayEndpoints.note(last.id, source))
 	}
 	return 0, nil
 }

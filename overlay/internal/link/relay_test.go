@@ -183,7 +183,7 @@ func TestOnlyWhoMayRelaysAndOnlyForItsSender(t *testing.T) {
 
 func TestRelayKeepsItsLimits(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var c carrier
+		var c forwarder
 		c.limits = &RelayLimits{Rate: 1000, Pairs: 2}
 		now, from := time.Now(), trust.GatewayID{1}
 		var got []verdict
@@ -194,10 +194,10 @@ func TestRelayKeepsItsLimits(t *testing.T) {
 		got = append(got, c.admit(from, trust.GatewayID{2}, 50, now.Add(time.Second))) // later again
 		got = append(got, c.admit(from, trust.GatewayID{3}, 1, now.Add(time.Second)))
 		got = append(got, c.admit(from, trust.GatewayID{4}, 1, now.Add(time.Second)))
-		if want := []verdict{carries, carries, carries, carries, carries, exceeded, carries, carries, carries, exceeded}; !slices.Equal(got, want) {
+		if want := []verdict{forwards, forwards, forwards, forwards, forwards, exceeded, forwards, forwards, forwards, exceeded}; !slices.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
-		if got := c.admit(from, trust.GatewayID{4}, 1, now.Add(time.Hour)); got != carries {
+		if got := c.admit(from, trust.GatewayID{4}, 1, now.Add(time.Hour)); got != forwards {
 			t.Errorf("after the others have been silent for long: %v", got)
 		}
 		if len(c.senders) != 1 {

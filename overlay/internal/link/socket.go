@@ -27,8 +27,7 @@ type socket interface {
 	// the address of ours that it came to.
 	back(from conn.Endpoint) conn.Endpoint
 	send(bufs [][]byte, to conn.Endpoint) error
-	// sendWhole sends a datagram that may not be cut on its way, as far as the
-	// system can say so.
+	// sendWhole sends a datagram with fragmentation forbidden, as far as the system supports that.
 	sendWhole(b []byte, to conn.Endpoint) error
 	setMark(mark uint32) error
 	batchSize() int
@@ -36,8 +35,7 @@ type socket interface {
 	close() error
 }
 
-// How long a port that we give up for a moment may be in use by somebody else
-// before we count it as lost.
+// How long another process may hold the port during a renewal before the port counts as lost.
 const (
 	reopenTries = 40
 	reopenPause = 50 * time.Millisecond
@@ -55,7 +53,7 @@ type udpSocket struct {
 	mark       uint32
 	err        error // why there are no receive functions
 	closed     bool
-	renewing   chan struct{} // closed at the end of the renewal under way; nil: none
+	renewing   chan struct{} // closed at the end of the renewal in progress; nil: none
 }
 
 // openReal opens UDP on port for every address family that the kernel has. The
@@ -84,7 +82,7 @@ func (s *udpSocket) receiver(lane int) (conn.ReceiveFunc, uint64, error) {
 	return s.fns[lane], s.generation, nil
 }
 
-// lockIdle locks s.mu while no renewal is under way.
+// lockIdle locks s.mu while no renewal is in progress.
 func (s *udpSocket) lockIdle() {
 	for {
 		s.mu.Lock()
@@ -103,9 +101,8 @@ func (s *udpSocket) lanes() int {
 	return len(s.fns)
 }
 
-// renew closes and opens the bind on the same port. Somebody may take
-// the port in between (it can be among those that the kernel hands out), so we
-// try for two seconds.
+// renew closes and opens the bind on the same port. Another process may take the port in between (it
+// can be in the ephemeral range), so renew tries for two seconds.
 func (s *udpSocket) renew() error {
 	s.lockIdle()
 	if s.closed {
@@ -232,8 +229,8 @@ func (r *packetReader) stopped() bool {
 
 func (r *packetReader) receive(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
 	if !r.started {
-		// Take back the deadline that stopped the generation before. renew
-		// marks us stopped before it sets a deadline, so none is lost.
+		// Clear the deadline that stopped the previous generation. renew marks a reader stopped before
+		// it sets a deadline, so none is lost.
 		if err := r.socket.pc.SetReadDeadline(time.Time{}); err != nil {
 			return 0, err
 		}

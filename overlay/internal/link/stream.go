@@ -132,10 +132,9 @@ func (s *streamConn) ReadFrom(b []byte) (int, net.Addr, error) {
 	}
 }
 
-// WriteTo sends one packet of at most MaxStream bytes, from the local address
-// that the other side wrote to, if it did. What the socket refuses is counted and
-// lost, as on the way: quic-go ends a connection, without a word to the other
-// side, after any error here (sendQueue.Run).
+// WriteTo sends one packet of at most MaxStream bytes, from the local address that the other side
+// wrote to, if it did. What the socket refuses is counted and lost, as on the network: quic-go ends a
+// connection, without telling the peer, after any error here (sendQueue.Run).
 func (s *streamConn) WriteTo(b []byte, to net.Addr) (int, error) {
 	p := s.port
 	select {
@@ -159,7 +158,7 @@ func (s *streamConn) WriteTo(b []byte, to net.Addr) (int, error) {
 	p.tags.put(d)
 	e, ok := s.source(addr)
 	if !ok {
-		e = p.ways.to(p.sock, addr)
+		e = p.sources.to(p.sock, addr)
 	}
 	if err := p.write(pk, d, e, &p.counters.streamSent); err != nil && p.isClosed() {
 		return 0, net.ErrClosed

@@ -7,26 +7,25 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
-// use is what the packets to a peer say about its path: that somebody needs it, and that
-// its MTU matters.
+// use is what the traffic to a peer says about its path: that it is in use, and that its MTU matters.
 type use struct {
-	any, long atomic.Bool   // was told, and is not again until somebody looks
-	longs     atomic.Uint32 // times that long was told
+	any, long atomic.Bool   // reported; not again until they are read
+	longs     atomic.Uint32 // times that long was reported
 }
 
 // longPacket is the least length of packets for which the MTU of a path matters, in bytes:
 // the smallest that paths are measured for, 1,024, in WireGuard.
 const longPacket = 1024 + 32
 
-// Users are told of packets to a peer, by whoever sends them. They must not block.
+// Users are called for packets to a peer, by the sending goroutine. They must not block.
 type Users struct {
-	// Any hears of the first packet after each probe.
+	// Any is called for the first packet after each probe.
 	Any func(trust.GatewayID)
-	// Long hears of the first long packet after each call of Port.Long.
+	// Long is called for the first long packet after each call of Port.Long.
 	Long func(trust.GatewayID)
 }
 
-// OnUse says who is told.
+// OnUse sets the callbacks.
 func (p *Port) OnUse(u Users) { p.users.Store(&u) }
 
 // Sent notes that packets of up to so many bytes went to the peer. It is for a device that
@@ -44,8 +43,8 @@ func (e *Endpoint) Sent(longest int) {
 	}
 }
 
-// Long is a number that is another one if long packets were sent to a peer since the last
-// call. Safe for concurrent use.
+// Long returns a counter that changes if long packets were sent to a peer since the last call. Safe
+// for concurrent use.
 func (p *Port) Long(peer trust.GatewayID) uint32 {
 	pe := p.peer(peer)
 	if pe == nil {
@@ -55,14 +54,14 @@ func (p *Port) Long(peer trust.GatewayID) uint32 {
 	return pe.endpoint.use.longs.Load()
 }
 
-// keepalive is a datagram that says nothing: that of RFC 3948, section 2.3.
+// keepalive is the NAT keepalive of RFC 3948, section 2.3.
 const keepalive = 0xFF
 
-// KeepOpen sends one byte to a proven address, which nobody answers: translators and
-// firewalls on the way go on letting in what comes from there. Safe for concurrent use.
+// KeepOpen sends a one-byte NAT keepalive to a validated address. It gets no reply, and keeps NAT
+// mappings and firewall state alive. Safe for concurrent use.
 func (p *Port) KeepOpen(to via.Way) {
 	pk := packets.Get().(*packet)
 	defer packets.Put(pk)
 	pk.data[0] = keepalive
-	_ = p.write(pk, pk.data[:1], p.ways.to(p.sock, to.Name()), nil) // counted
+	_ = p.write(pk, pk.data[:1], p.sources.to(p.sock, to.Name()), nil) // counted
 }

@@ -7,18 +7,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// Budget bounds what is sent to addresses that have not proven themselves. A
-// zero field means the default.
+// Budget bounds the probes to addresses that are not validated. A zero field means the default.
 type Budget struct {
 	// Gaps are the pauses between the tries of an address; one more try than
 	// there are gaps. Default: five tries within 15 seconds, so that two sides
 	// that learn of each other at different moments still meet, three of them in
 	// the first second, for the loss of two.
 	Gaps []time.Duration
-	// Rest is the longest pause between tries after that: each is half as long
-	// again as the one before, so that an address which began to answer after a
-	// minute of losses is found within another half. Default 10 minutes, reached
-	// after 15 tries and 25 minutes.
+	// Rest is the longest backoff after that: each pause is 1.5 times the previous one, so that an
+	// address which starts answering after a minute of losses is found within another half. Default 10
+	// minutes, reached after 15 tries and 25 minutes.
 	Rest time.Duration
 	// KickPause is how long after its last try an address may be tried again
 	// because of Kick, or because the path died. Default 10 seconds.
@@ -30,10 +28,10 @@ type Budget struct {
 	// all its addresses: a record that names new ones all the time gains nothing.
 	// Defaults 0.15 and 80, twice the tries of a full record.
 	PerPeer, PerPeerBurst float64
-	// Total and TotalBurst limit probes per second in all, but for one to each
-	// peer that was heard, see Prover.Heard, and for the first to each address of
-	// the run before. Defaults 50 and 250: who joins a mesh of 200 learns of all at
-	// once, and they have no way to it before it asks them.
+	// Total and TotalBurst limit probes per second in all, except one to each peer whose probe arrived
+	// (see Prover.Heard) and the first to each address of the previous run. Defaults 50 and 250: a
+	// gateway that joins a mesh of 200 learns of all at once, and they have no path to it before it
+	// probes them.
 	Total, TotalBurst float64
 }
 
@@ -70,8 +68,8 @@ func setDefault[T ~int64 | ~float64](field *T, value T) {
 	}
 }
 
-// Cadence of addresses that are or were proven. docs/decisions/0004-path-probes.md
-// has the arithmetic.
+// Probe intervals of addresses that are or were validated. docs/decisions/0004-path-probes.md has the
+// arithmetic.
 const (
 	// pathLeast, pathShare and pathMost give the pause between probes of the path
 	// in use: pathShare for each known peer, so that a gateway sends ten a second
@@ -80,8 +78,8 @@ const (
 	pathLeast = 5 * time.Second
 	pathShare = 100 * time.Millisecond
 	pathMost  = 25 * time.Second
-	// spareFactor is how much longer the pause is for proven addresses that are
-	// not the path; pathMost holds for them, too.
+	// spareFactor is how much longer the interval is for validated addresses that are not the path;
+	// pathMost holds for them, too.
 	spareFactor = 3
 	// learnInterval is the pause until a new address has learnSamples.
 	learnInterval = time.Second
@@ -100,28 +98,27 @@ const (
 	// challengeLife is how long a reply may take (docs/protocol.md, section 3).
 	challengeLife = 5 * time.Second
 
-	// A proven address that fell silent is asked with a pause of deadPart of the
-	// silence, at least pathLeast, at most deadShare for each known peer: all
-	// gateways of a mesh together send no more than three probes a second to an
-	// address that may be somebody else's by now. After lostAfter the pause is
-	// lostFactor times as long.
+	// A validated address that fell silent is probed at an interval of deadPart of the silence, at
+	// least pathLeast, at most deadShare for each known peer: all gateways of a mesh together send no
+	// more than three probes a second to an address that may belong to another host by now. After
+	// lostAfter the interval is lostFactor times as long.
 	deadPart   = 4
 	deadShare  = 300 * time.Millisecond
 	lostAfter  = 48 * time.Hour
 	lostFactor = 4
-	// After forgetAfter it is asked only where it is still allowed to ask.
+	// After forgetAfter it is probed only if Config.Allowed still permits that.
 	forgetAfter = time.Hour
 	// knownFactor is how much longer the pause is for addresses that answered in
 	// the run before and not yet in this one.
 	knownFactor = 2
-	// New starts of a peer that give up all of its paths at once: one that crashes
-	// again and again is followed as the others are, by its silence.
+	// Rate limit of peer restarts that drop all its paths at once. A peer in a crash loop is then
+	// detected like any other, by missing replies.
 	startRate  = 1.0 / 30
 	startBurst = 3
 	// recallPause is the least pause between probes to a silent address.
 	recallPause = time.Second
-	// hurryFor is how long a silent address is asked every recallPause after a
-	// sign that its peer may be back: four times, so that no lost packet spoils it.
+	// hurryFor is how long a silent address is probed every recallPause after a sign that its peer may
+	// be back: four times, to survive packet loss.
 	hurryFor = 3 * time.Second
 
 	// A spare replaces a path that works if it is faster by both.
@@ -168,16 +165,15 @@ func newLimits(b Budget) limits {
 	return limits{budget: b.withDefaults(), dest: make(map[netip.Addr]*bucket), peer: make(map[trust.GatewayID]*bucket)}
 }
 
-// everybody is how long everybody has to wait for the next probe.
-func (l *limits) everybody(now time.Time) time.Duration {
+// totalWait is how long the total limit delays the next probe.
+func (l *limits) totalWait(now time.Time) time.Duration {
 	return l.total.wait(now, l.budget.Total, l.budget.TotalBurst)
 }
 
-// admit takes the tokens for a probe to a peer at addr. If one is missing, it
-// takes none and says how long to wait. A probe that is owed to a peer needs none
-// of everybody's.
+// admit takes the tokens for a probe to a peer at addr. If one is missing, it takes none and says how
+// long to wait. A probe that is owed to a peer is exempt from the total limit.
 func (l *limits) admit(peer trust.GatewayID, addr netip.Addr, now time.Time, owed bool) time.Duration {
-	if w := l.everybody(now); w > 0 && !owed {
+	if w := l.totalWait(now); w > 0 && !owed {
 		return w
 	}
 	dest, of := of(l.dest, addr), of(l.peer, peer)

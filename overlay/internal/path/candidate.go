@@ -6,19 +6,19 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
-// Source says how an address became a candidate. A lower value is asked first.
+// Source says how an address became a candidate. A lower value is probed first.
 type Source uint8
 
 // Where candidates come from.
 const (
-	Proven     Source = iota // was proven in this run or the one before
+	Proven     Source = iota // validated in this run or the previous one
 	Configured               // by the operator, a ticket or a stored seed
-	Observed                 // the peer wrote to us, or others, from there
+	Observed                 // the peer sent to this or another gateway from there
 	Record                   // the peer's signed record names it
 	Local                    // seen on a network that we share
 	Probed                   // a probe of the peer came from there, which may be a replay
-	Relayed                  // a way through another gateway, see relay.go
-	Lined                    // a way over TLS, see relay.go
+	Relayed                  // a path through another gateway, see relay.go
+	Lined                    // a path over TLS, see relay.go
 )
 
 // String returns the name of the source.
@@ -44,19 +44,18 @@ func (s Source) String() string {
 	return "unknown"
 }
 
-// Candidate is a way by which a peer may be reached.
+// Candidate is a possible path to a peer.
 type Candidate struct {
 	Way    via.Way
 	Source Source
 }
 
-// askable reports whether a candidate may be asked at all, whatever the
-// configuration says about it.
-func (c Candidate) askable(loopback bool) bool {
+// probeable reports whether a candidate may be probed at all, whatever the configuration says.
+func (c Candidate) probeable(loopback bool) bool {
 	a := c.Way.Addr().Addr()
 	switch {
 	case c.Way.IsRelayed():
-		return c.Source == Relayed // nobody else knows relays
+		return c.Source == Relayed // only this package may name relayed paths
 	case c.Way.IsLine():
 		return c.Source == Lined
 	case !a.IsValid(), c.Way.Addr().Port() == 0:

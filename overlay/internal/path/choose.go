@@ -2,8 +2,7 @@ package path
 
 import "time"
 
-// choose picks the path among the addresses that answer, and notes what that
-// means for who watches.
+// choose picks the path among the addresses that answer, and updates the hold-down state.
 func (pe *peer) choose(now time.Time) {
 	defer pe.relays(now)
 	was, urgent, answered := pe.path, pe.watch.urgent(), pe.watch.alive
@@ -13,7 +12,7 @@ func (pe *peer) choose(now time.Time) {
 		pe.measure(now)
 	}
 	pe.watch.needed = (pe.wary || pe.guarded) && pe.busy(now)
-	pe.watch.bearing = pe.guarded && pe.watch.needed
+	pe.watch.busy = pe.guarded && pe.watch.needed
 	pe.watch.note(a != nil && a.alive(), now)
 	switch {
 	case answered && !pe.watch.alive:
@@ -73,8 +72,8 @@ func (pe *peer) current() (Path, bool) {
 	if a == nil {
 		return Path{}, false
 	}
-	p := Path{Way: a.way, RTT: a.rtt, Proven: a.last, Loss: a.loss, Alive: a.alive(), Steady: pe.watch.steady, MTU: a.mtu}
-	p.Watched = pe.watch.on || pe.watch.bearing || p.Alive && !p.Steady
+	p := Path{Way: a.via, RTT: a.rtt, Proven: a.last, Loss: a.loss, Alive: a.alive(), Steady: pe.watch.steady, MTU: a.mtu}
+	p.Watched = pe.watch.on || pe.watch.busy || p.Alive && !p.Steady
 	p.Unmissed = !p.Alive && pe.sleeps(time.Now())
 	if a.relay != nil {
 		p.Relay = a.relay.id

@@ -6,21 +6,20 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// What costs a few probes for each pair costs millions in a large mesh. There a path that carries
-// nothing is proven once, and not asked again for long, whether it answers or not
-// (docs/decisions/0009-large-meshes.md).
+// A few probes for each pair are millions in a large mesh. There an idle path is validated once and
+// then not probed for a long time, whether it answers or not (docs/decisions/0009-large-meshes.md).
 const (
 	// Large is the number of peers above which a mesh is large.
 	Large = 48
 	// sweepMost is how long a sweep may take.
 	sweepMost = 3 * time.Second
-	// idleLookoutPause is lookoutPause while no path carries anything.
-	idleLookoutPause = 5 * time.Second
+	// idleReflectorPause is reflectorPause while all paths are idle.
+	idleReflectorPause = 5 * time.Second
 )
 
 func (p *Prover) large() bool { return len(p.peers) > Large }
 
-// sleeps reports whether nobody waits for what becomes of the path of a peer.
+// sleeps reports whether the path of a peer is idle and unwatched in a large mesh.
 func (pe *peer) sleeps(now time.Time) bool {
 	return pe.prover.large() && pe.mayRest && !pe.relayed && !pe.watch.on && !pe.busy(now)
 }
@@ -55,9 +54,9 @@ func (p *Prover) Guard(peers []trust.GatewayID) {
 	p.pokeIfEarlier()
 }
 
-// Accuse takes the word of a gateway that stands by for a peer, that this one is gone. A path that
-// carries nothing is not steady from now on, nor is one that misses a reply; any other is asked at
-// once. One that answers is steady again after a probation.
+// Accuse takes a standby's report that the active gateway of its site is down. An idle path stops
+// being steady at once, and so does one that misses a reply; any other is probed at once. A path that
+// answers is steady again after a hold-down.
 func (p *Prover) Accuse(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

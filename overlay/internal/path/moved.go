@@ -12,53 +12,51 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
-// An uplink may get another public address, or a router may forget its
-// translations: then the others write to where nobody is, and only the gateway
-// behind it can find out. It asks one peer each second, whose answer says where the
-// question came from. If that has changed it asks everybody. Whoever is asked from
-// an address that is not the path challenges both: the path must fall silent and
-// the other one answer before anything moves, so that a recorded probe, sent again
-// from elsewhere, moves nothing.
+// An uplink may get another public address, or a NAT may lose its mappings. Peers then send to a dead
+// address, and only the gateway behind the NAT can find out. It probes one peer, the reflector, each
+// second; the reply contains its reflexive address, as in STUN. If that has changed it probes all
+// peers. A gateway that is probed from an address other than the path challenges both: the path must
+// fall silent and the new address must answer before anything moves, so that a probe replayed from
+// elsewhere moves nothing.
 
 const (
-	// lookoutPause is the pause between probes to the peer that tells where we are.
-	lookoutPause = time.Second
-	// lookoutTurn is the number of its answers after which another peer may take over.
-	lookoutTurn = 60
+	// reflectorPause is the interval of probes to the reflector.
+	reflectorPause = time.Second
+	// reflectorTurn is the number of its replies after which another peer may take over.
+	reflectorTurn = 60
 
-	// movedStep is the pause between two peers that are told of a move.
+	// movedStep is the pause between two peers that are notified of a move.
 	movedStep = 2 * time.Millisecond
-	// Moves that everybody is told of: a member that lies about where it sees us
-	// gains one in a minute.
+	// Rate limit of moves that all peers are notified of: a member that lies about the reflexive
+	// address causes one a minute.
 	movedRate  = 1.0 / 60
 	movedBurst = 5
 
-	// doubtPause is the least time between two doubts about the path of a peer,
-	// because any probe may be a replay.
-	doubtPause = time.Second
+	// recheckPause is the least time between two rechecks of the path of a peer, because any probe may
+	// be a replay.
+	recheckPause = time.Second
 )
 
-// doubt is about whether a peer is still where its path leads. Guarded by Prover.mu.
-type doubt struct {
-	open bool      // the path is being asked
+// recheck tests whether a peer is still at the address of its path. Guarded by Prover.mu.
+type recheck struct {
+	open bool      // the path is being probed
 	from via.Way   // where the probe that caused the last one came from
 	free time.Time // earliest moment of the next
 }
 
-// lookout is the peer that tells where we are. Guarded by Prover.mu.
-type lookout struct {
+// reflector is the peer that reports this gateway's reflexive address. Guarded by Prover.mu.
+type reflector struct {
 	peer    *peer
 	answers int
 	told    bucket // moves
 }
 
-// Came notes where an authenticated probe of a peer came from. If that is not its
-// path both are asked at once: the path at the pace of watched ones, so that it is
-// dead after half a second if the peer has moved, and the other one within the
-// limits of the peer and of the address. A peer that goes on answering on its path
-// merely has several addresses, and is not asked for the same one again. Where the path
-// leads through a relay nothing is doubted: the address may be the direct way, which a
-// translator gives to nobody else, so that nobody else can name it.
+// Came records the source of an authenticated probe of a peer. If that is not its path, both are
+// probed at once: the path at the rate of watched ones, so that it is dead after half a second if the
+// peer has moved, and the new address within the limits of the peer and of the address. A peer that
+// keeps answering on its path merely has several addresses, and the same one is not checked again. A
+// relayed path is not rechecked: the new address may be a direct path through a NAT mapping that only
+// this gateway can see.
 func (p *Prover) Came(id trust.GatewayID, from via.Way) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -67,15 +65,15 @@ func (p *Prover) Came(id trust.GatewayID, from via.Way) {
 		p.cameAround(pe, from, time.Now())
 		return
 	}
-	if pe == nil || pe.path == nil || pe.path.alive() && pe.path.way == from {
+	if pe == nil || pe.path == nil || pe.path.alive() && pe.path.via == from {
 		return
 	}
-	now, d := time.Now(), &pe.watch.doubt
+	now, d := time.Now(), &pe.watch.recheck
 	direct := pe.path.alive() && !pe.path.sought()
 	if now.Before(d.free) || direct && d.from == from || !p.allowed(Candidate{from, Probed}) {
 		return
 	}
-	d.from, d.free = from, now.Add(doubtPause)
+	d.from, d.free = from, now.Add(recheckPause)
 	pe.challenge(from, now)
 	if a := pe.path; direct {
 		d.open = true
@@ -87,12 +85,12 @@ func (p *Prover) Came(id trust.GatewayID, from via.Way) {
 	p.pokeIfEarlier()
 }
 
-// challenge makes an address due that a probe came from.
+// challenge schedules a probe to the source address of an incoming probe.
 func (pe *peer) challenge(from via.Way, now time.Time) {
 	a := pe.find(from)
 	if a == nil {
 		pe.forgetProbed()
-		a = &address{peer: pe, way: from, source: Probed, named: true, born: now, dice: binary.BigEndian.Uint64(pe.id[:8])}
+		a = &address{peer: pe, via: from, source: Probed, named: true, born: now, dice: binary.BigEndian.Uint64(pe.id[:8])}
 		pe.addresses = append(pe.addresses, a)
 	}
 	switch {
@@ -103,40 +101,40 @@ func (pe *peer) challenge(from via.Way, now time.Time) {
 	}
 }
 
-// forgetProbed forgets where only a probe came from, unless it is the path by now.
+// forgetProbed forgets addresses known only from an incoming probe, unless one is the path by now.
 func (pe *peer) forgetProbed() { pe.forget(func(a *address) bool { return a.source == Probed }) }
 
-// believe ends a doubt that the answer to a probe refutes. Whoever is at the other
-// address may pass on everything, and be fast: it gets no chance to become the path.
-func (pe *peer) believe(at *attempt) {
-	if at.at == pe.path && pe.watch.doubt.open {
-		pe.watch.doubt.open = false
+// endRecheck ends a recheck because the path answered. An attacker at the other address could forward
+// everything with low latency; it gets no chance to become the path.
+func (pe *peer) endRecheck(at *attempt) {
+	if at.at == pe.path && pe.watch.recheck.open {
+		pe.watch.recheck.open = false
 		pe.forgetProbed()
 	}
 }
 
-// lookOut makes the next probe of a path due sooner if its peer is the one that
-// tells where we are. Who answers on its path becomes it when there is none.
-func (p *Prover) lookOut(at *attempt) {
-	l, pe := &p.lookout, at.peer
+// probeReflector advances the next probe of a path if its peer is the reflector. A peer that answers
+// on its path becomes the reflector when there is none.
+func (p *Prover) probeReflector(at *attempt) {
+	l, pe := &p.reflector, at.peer
 	if at.at != pe.path || at.at.waiting != nil || at.at.sought() {
 		return
 	}
-	if l.peer == nil || l.peer.removed || !l.peer.watch.alive || l.answers >= lookoutTurn && l.peer != pe {
+	if l.peer == nil || l.peer.removed || !l.peer.watch.alive || l.answers >= reflectorTurn && l.peer != pe {
 		l.peer, l.answers = pe, 0
 	}
 	if l.peer == pe {
 		l.answers++
-		pause := lookoutPause
+		pause := reflectorPause
 		if p.large() && at.sent.Sub(p.used) >= busyFor {
-			pause = idleLookoutPause
+			pause = idleReflectorPause
 		}
 		at.at.due = earliest(at.at.due, at.sent.Add(pause))
 	}
 }
 
-// sawUs notes where a peer saw our probe come from, and lets all others know when
-// that is another address than before.
+// sawUs records the reflexive address that a peer reported, and notifies all peers when it has
+// changed.
 func (p *Prover) sawUs(at *attempt, observed netip.AddrPort, now time.Time) {
 	before := at.at.observed
 	if !observed.IsValid() || observed == before {
@@ -144,16 +142,16 @@ func (p *Prover) sawUs(at *attempt, observed netip.AddrPort, now time.Time) {
 	}
 	at.at.observed = observed
 	p.event(func() { call(p.cfg.OnObserved, at.peer.id, observed) })
-	if !before.IsValid() || p.lookout.told.wait(now, movedRate, movedBurst) > 0 {
+	if !before.IsValid() || p.reflector.told.wait(now, movedRate, movedBurst) > 0 {
 		return
 	}
-	p.lookout.told.take()
-	p.tellAll(now)
+	p.reflector.told.take()
+	p.notifyAll(now)
 }
 
-// tellAll asks every peer that answers, one after the other, the nearest first:
-// where the probe comes from tells it where we are.
-func (p *Prover) tellAll(now time.Time) {
+// notifyAll probes every peer that answers, the nearest first: the source of the probe tells it the
+// new address.
+func (p *Prover) notifyAll(now time.Time) {
 	var paths []*address
 	for _, pe := range p.peers {
 		if a := pe.path; a != nil && a.alive() && a.waiting == nil {
@@ -171,8 +169,8 @@ func (p *Prover) tellAll(now time.Time) {
 	}
 }
 
-// Retry asks a peer that does not answer wherever it is or was, each second for three
-// seconds: something changed on the way to it.
+// Retry probes a peer that does not answer at its current and former addresses, each second for three
+// seconds, because the route to it changed.
 func (p *Prover) Retry(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -184,33 +182,33 @@ func (p *Prover) Retry(id trust.GatewayID) {
 	}
 }
 
-// Doubt asks a peer that answers at the pace of watched paths until it has answered
-// once more: the way to it changed, and may lead nowhere.
+// Doubt revalidates the path of a peer that answers: it is probed at the rate of watched paths until
+// the next reply, because the route to it changed.
 func (p *Prover) Doubt(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if pe := p.peers[id]; pe != nil && pe.path != nil && pe.path.alive() && pe.path.burst == 0 {
 		now := time.Now()
-		pe.watch.doubt.open = true
+		pe.watch.recheck.open = true
 		pe.path.waiting, pe.path.due = nil, now
 		p.schedule(pe, now)
 		p.pokeIfEarlier()
 	}
 }
 
-// Moved asks everybody now: this gateway is elsewhere, or has slept. Where the probes come
-// from tells the others, and a path that leads nowhere from here is dead in half a second.
+// Moved probes all peers now, because this gateway has changed its address or was suspended. The
+// probes tell peers the new address, and a path that no longer works is dead in half a second.
 func (p *Prover) Moved() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
 	for _, pe := range p.peers {
 		if a := pe.path; a != nil && a.alive() {
-			pe.watch.doubt.open = true
+			pe.watch.recheck.open = true
 			a.waiting, a.burst, a.suspect = nil, 0, time.Time{} // what is missing was sent from the old place
 		}
 	}
-	p.tellAll(now)
+	p.notifyAll(now)
 	p.sweep = sweep{due: now}
 	p.poke()
 }

@@ -6,10 +6,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// A path that bears shorter packets than ours swallows them, often without a word. So the
-// path of a peer to which long packets are sent is measured with probes that nobody may cut:
-// the longest first, which most paths bear, and if that is silent, all sizes at once. While
-// long packets are sent, the size that passed is asked for again every few seconds.
+// Path MTU discovery. A path with a small MTU drops longer packets, often without ICMP. So the path of
+// a peer that is sent long packets is measured with probes that must not be fragmented: the longest
+// first, which most paths pass, and if that gets no reply, all sizes at once. While long packets are
+// sent, the size that passed is confirmed every few seconds.
 
 // mtuSearch is a measurement. Guarded by Prover.mu.
 type mtuSearch struct {
@@ -23,8 +23,8 @@ type mtuSearch struct {
 }
 
 const (
-	// mtuTries is how often a size is asked for before it counts as too long. One of three is
-	// lost by chance once in a million times on a line that loses a hundredth.
+	// mtuTries is how often a size is probed before it counts as too long. With 1 % loss, all three
+	// are lost by chance once in a million times.
 	mtuTries = 3
 	// mtuLeast is the least time that an answer is waited for.
 	mtuLeast = 100 * time.Millisecond

@@ -15,9 +15,9 @@ import (
 type peer struct {
 	id        trust.GatewayID
 	addresses []*address
-	path      *address // proven; nil before the first proof
+	path      *address // validated; nil before the first reply
 	removed   bool
-	relayed   bool // others were asked for through it
+	relayed   bool // other peers were probed through it
 	near      bool // it was reached without a relay when that was looked at last
 	said      published
 	away      time.Time // since when it does not answer, if it does not
@@ -27,7 +27,7 @@ type peer struct {
 	mayRest bool
 	guarded bool      // see Prover.Guard
 	wary    bool      // see Prover.Wary
-	used    time.Time // when a packet to it was told of
+	used    time.Time // the last reported packet to it
 
 	wakes  time.Time // when it wants attention; its key in Prover.table
 	slot   int       // in Prover.table
@@ -45,7 +45,7 @@ type peer struct {
 
 // published is what OnChange was last told.
 type published struct {
-	way           via.Way
+	via           via.Way
 	alive, steady bool
 	mtu           int
 	ok            bool
@@ -57,7 +57,7 @@ type published struct {
 //	                      ^----reply---------'----------------------------------'
 type address struct {
 	peer   *peer
-	way    via.Way
+	via    via.Way
 	source Source
 	relay  *peer // through which it leads; nil: none
 	named  bool  // by the last SetPeer
@@ -66,13 +66,13 @@ type address struct {
 	due  time.Time // of the next probe
 	slot int       // in Prover.waiters
 
-	// While not proven.
+	// While not validated.
 	tries   int
 	lastTry time.Time
 	born    time.Time // when it became known
 	owed    bool      // its peer was heard: the next try does not wait for its turn
 
-	// Once proven.
+	// Once validated.
 	proven   bool
 	last     time.Time // last reply
 	kept     time.Time // when something was sent there last
@@ -103,8 +103,8 @@ func (pe *peer) setCandidates(named []Candidate, now time.Time) {
 			continue
 		}
 		pe.addresses = append(pe.addresses, &address{
-			peer: pe, way: c.Way, source: c.Source, named: true, due: now, born: now,
-			owed: c.Source == Proven, // of the run before: who starts again tells everybody at once
+			peer: pe, via: c.Way, source: c.Source, named: true, due: now, born: now,
+			owed: c.Source == Proven, // of the previous run: a restarted gateway notifies all peers at once
 			dice: binary.BigEndian.Uint64(pe.id[:8]) ^ uint64(c.Way.Name().Port()) ^ pe.prover.cfg.Seed,
 		})
 	}
@@ -113,15 +113,15 @@ func (pe *peer) setCandidates(named []Candidate, now time.Time) {
 
 func (pe *peer) find(way via.Way) *address {
 	for _, a := range pe.addresses {
-		if a.way == way {
+		if a.via == way {
 			return a
 		}
 	}
 	return nil
 }
 
-// tidy forgets addresses that are not named, unless they answer or are the path, and
-// detours that are not needed any more.
+// tidy forgets addresses that are not named, unless they answer or are the path, and relayed paths
+// that are no longer needed.
 func (pe *peer) tidy() {
 	pe.forget(func(a *address) bool { return !a.named && !a.alive() || pe.direct() && a.kind() > pe.path.kind() })
 }
@@ -143,9 +143,9 @@ func (a *address) alive() bool { return a.proven && !a.dead }
 // urgent reports whether a is a path whose death is to be noticed at once.
 func (a *address) urgent() bool { return a == a.peer.path && a.peer.watch.urgent() }
 
-// patience is how long a reply may take before it counts as missing. A watched
-// path is suspected sooner, since that costs a burst and no more.
-func (a *address) patience() time.Duration {
+// replyTimeout is how long a reply may take before it counts as missing. A watched path is suspected
+// sooner, since that costs only a burst.
+func (a *address) replyTimeout() time.Duration {
 	least, expected := missAfter, 2*a.rtt+4*a.jitter
 	switch {
 	case a.urgent() && a.suspect.IsZero():
@@ -165,21 +165,21 @@ func (a *address) gap() time.Duration {
 	return burstGap
 }
 
-// attention is the moment at which an address wants attention.
+// attention is the time of the next event of an address.
 func (a *address) attention() time.Time {
 	if a.waiting != nil && a.burst == 0 {
-		return a.waiting.sent.Add(a.patience())
+		return a.waiting.sent.Add(a.replyTimeout())
 	}
-	return earliest(a.due, a.closes())
+	return earliest(a.due, a.keepaliveDue())
 }
 
-// asks reports whether it is time for a probe to a proven address.
-func (a *address) asks(now time.Time) bool {
+// probeDue reports whether it is time to probe a validated address.
+func (a *address) probeDue(now time.Time) bool {
 	return a.proven && (a.waiting == nil || a.burst > 0) && !a.due.After(now)
 }
 
-// asked notes a probe to a proven address.
-func (a *address) asked(at *attempt) {
+// probed records a probe to a validated address.
+func (a *address) probed(at *attempt) {
 	if a.dead {
 		a.due = at.sent.Add(a.recall(a.peer.interval(a, at.sent), at.sent))
 		return
@@ -201,7 +201,7 @@ func (a *address) tried(now time.Time, b *Budget) {
 	switch {
 	case a.tries < len(b.Gaps):
 	case a.peer.direct() && !a.peer.path.sought() && a.rested(pathMost, now) > pathMost:
-		pause = max(pause, a.spread(a.peer.restInterval())) // nobody waits for a better way
+		pause = max(pause, a.spread(a.peer.restInterval())) // a better path is not urgent
 	case a.known():
 		pause = a.recall(a.spread(knownFactor*a.deadInterval(now)), now)
 	}
@@ -217,8 +217,8 @@ func (a *address) recall(pause time.Duration, now time.Time) time.Duration {
 	return pause
 }
 
-// hurry makes a peer due at a moment, because it probably answers: where it is
-// or was it is asked four times, so that no lost packet spoils it.
+// hurry schedules a peer that probably answers: its current and former addresses are probed four
+// times, to survive packet loss.
 func (pe *peer) hurry(at time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		a.hurried = at.Add(hurryFor)
@@ -226,10 +226,9 @@ func (pe *peer) hurry(at time.Time, pause time.Duration) {
 	pe.kick(at, pause)
 }
 
-// retry begins the tries at the addresses of a peer that has never answered
-// anew, because it knows us now: those before may have come too early for it.
-// The next one comes after pause and does not wait until it is its turn among all
-// peers that never answered, most of which may not know us yet.
+// retry restarts the tries at the addresses of a peer that has never answered, because it knows this
+// gateway now and earlier probes may have come too early. The next one comes after pause, ahead of the
+// other peers that never answered, most of which may not know this gateway yet.
 func (pe *peer) retry(now time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		at := a.lastTry.Add(pause)
@@ -242,9 +241,8 @@ func (pe *peer) retry(now time.Time, pause time.Duration) {
 	}
 }
 
-// kick makes addresses due at a moment: those where the peer is or was, others
-// if pause has passed since their last try. A burst keeps its pace: it must
-// outlast a short trouble.
+// kick schedules the current and former addresses of a peer, and others if pause has passed since
+// their last try. A burst keeps its rate: it must outlast a short outage.
 func (pe *peer) kick(at time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		wait := pause
@@ -257,8 +255,7 @@ func (pe *peer) kick(at time.Time, pause time.Duration) {
 	}
 }
 
-// restarted makes a peer due that seems to have started anew. A probe that is on
-// its way went to the start before.
+// restarted schedules a peer that seems to have restarted. A probe in flight went to its previous run.
 func (pe *peer) restarted(now time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		if a.burst == 0 {
@@ -276,11 +273,11 @@ func (pe *peer) learnBoot(boot trust.BootID, sent time.Time) bool {
 	}
 	pe.bootSent = sent
 	changed := boot != pe.boot
-	// Two machines with one identity answer by turns, each to the question to which the
-	// other one's answer has led.
+	// Two machines with one identity answer alternately, each to the probe that the other's reply
+	// caused.
 	if changed && pe.boot != (trust.BootID{}) && pe.starts.wait(sent, startRate, startBurst) == 0 {
 		pe.starts.take()
-		pe.past(sent)
+		pe.dropPreviousBoot(sent)
 	}
 	if changed {
 		if boot == pe.former {
@@ -291,10 +288,10 @@ func (pe *peer) learnBoot(boot trust.BootID, sent time.Time) bool {
 	return changed
 }
 
-// past gives up where the start before answered: a program that starts again may
-// have another port, and its new address would wait until the old one is dead. An
-// address that the new start has as well answers the probe that is due now.
-func (pe *peer) past(now time.Time) {
+// dropPreviousBoot gives up the addresses of the peer's previous run: a restarted program may have
+// another port, and its new address would wait until the old one is dead. An address that the new run
+// has too answers the probe that is due now.
+func (pe *peer) dropPreviousBoot(now time.Time) {
 	for _, a := range pe.addresses {
 		if a.alive() {
 			a.dead, a.waiting, a.burst, a.due = true, nil, 0, now
@@ -339,13 +336,13 @@ func (a *address) measured(rtt time.Duration, size int) {
 	}
 }
 
-// interval is the pause between two probes of a proven address.
+// interval is the time between two probes of a validated address.
 func (pe *peer) interval(a *address, now time.Time) time.Duration {
 	var d time.Duration
 	alone := len(pe.addresses) == 1 && pe.sleeps(now) // there is nothing to compare
 	switch {
 	case a.dead && pe.sleeps(now):
-		// At random, or after a partition nobody would ask for minutes.
+		// Random, or after a partition no gateway would probe for minutes.
 		return pathLeast + a.part(2*time.Duration(len(pe.prover.peers))*deadShare*a.lostFor(now))
 	case a.dead:
 		d = a.deadInterval(now)
@@ -354,7 +351,7 @@ func (pe *peer) interval(a *address, now time.Time) time.Duration {
 	case a.samples < learnSamples && !alone:
 		return learnInterval
 	case a.samples == learnSamples && !alone, a.samples == 1:
-		// After a mass start all would go on in step, and nobody would ask for most of the time.
+		// After a mass start all would stay synchronised, and most of the time no gateway would probe.
 		return a.part(a.rested(pe.prover.pathInterval(), now))
 	case a == pe.path || pe.path == nil:
 		d = a.rested(pe.prover.pathInterval(), now)
@@ -402,10 +399,10 @@ func (a *address) part(d time.Duration) time.Duration {
 	return time.Duration(part)                                //nolint:gosec // less than d
 }
 
-// judge counts the replies that are missing and acts on them.
-func (pe *peer) judge(now time.Time, pause time.Duration) (misses uint64) {
+// countMisses counts the replies that are missing and acts on them.
+func (pe *peer) countMisses(now time.Time, pause time.Duration) (misses uint64) {
 	for _, a := range pe.addresses {
-		if a.waiting == nil || a.burst > 0 || now.Sub(a.waiting.sent) < a.patience() {
+		if a.waiting == nil || a.burst > 0 || now.Sub(a.waiting.sent) < a.replyTimeout() {
 			continue
 		}
 		a.waiting = nil
@@ -415,7 +412,7 @@ func (pe *peer) judge(now time.Time, pause time.Duration) (misses uint64) {
 		} else {
 			misses += burstProbes
 			a.dead = true
-			if pe.sleeps(now) && now.Before(pe.prover.sweep.free) { // its probes were lost before the healing
+			if pe.sleeps(now) && now.Before(pe.prover.sweep.free) { // its probes were lost before the partition healed
 				a.hurried = now.Add(hurryFor)
 			}
 			a.due = now.Add(a.recall(pe.interval(a, now), now))
@@ -430,8 +427,8 @@ func (pe *peer) judge(now time.Time, pause time.Duration) (misses uint64) {
 	return misses
 }
 
-// alarm looks for another way when the path misses a reply: proven addresses at
-// the first miss, all others once the path is dead.
+// alarm looks for another path when the current one misses a reply: among validated addresses at the
+// first miss, among all others once the path is dead.
 func (pe *peer) alarm(path *address, now time.Time, pause time.Duration) {
 	for _, a := range pe.addresses {
 		switch {

@@ -21,9 +21,8 @@ const (
 	privateKnown = 16
 )
 
-// PrivateLimit decides which addresses of private networks become candidates.
-// Whether somebody is there is for a Prover to find out, within its Budget. The
-// zero value is ready. It is safe for concurrent use.
+// PrivateLimit decides which addresses of private networks become candidates. A Prover then probes
+// them within its Budget. The zero value is ready. It is safe for concurrent use.
 type PrivateLimit struct {
 	mu     sync.Mutex // guards all below
 	peers  map[trust.GatewayID]*privates
@@ -73,8 +72,8 @@ func (l *PrivateLimit) Admit(id trust.GatewayID, named []netip.AddrPort, now tim
 	return admitted
 }
 
-// prune forgets gateways that name nothing and whose tokens are back: whoever
-// leaves and comes again has no more than before.
+// prune forgets gateways that name nothing and whose tokens are back, so that leaving and rejoining
+// gains no tokens.
 func (l *PrivateLimit) prune(now time.Time) {
 	if now.Sub(l.pruned) < time.Minute {
 		return

@@ -27,37 +27,36 @@ type Config struct {
 	// Send is required.
 	Send Sender
 
-	// KeepOpen sends something to a proven address that needs no answer, as Send does; nil:
-	// nothing is sent.
+	// KeepOpen sends a NAT keepalive to a validated address, under the same rules as Send; nil: none
+	// is sent.
 	KeepOpen func(via.Way)
 
 	// Self is this gateway, from which Suspect counts its neighbours.
 	Self trust.GatewayID
 
-	// Seed should be another one in each gateway, so that not all ask a peer at the same time.
+	// Seed should differ between gateways, so that they do not all probe a peer at the same time.
 	Seed uint64
 
-	// Allowed says whether an address that is not proven may be asked; nil: all.
-	// It is the place to refuse addresses of the overlay and in granted
-	// prefixes, and broadcast addresses of own networks; for private ones see
-	// PrivateLimit. Always refused are
-	// the unspecified address, multicast, 255.255.255.255, port 0, link-local
-	// IPv6, and loopback unless configured. It must not call the Prover.
+	// Allowed says whether an address that is not validated may be probed; nil: all. It is the place
+	// to refuse addresses of the overlay and in granted prefixes, and broadcast addresses of own
+	// networks; for private ones see PrivateLimit. Always refused are the unspecified address,
+	// multicast, 255.255.255.255, port 0, link-local IPv6, and loopback unless configured. It must not
+	// call the Prover.
 	Allowed func(Candidate) bool
 
 	// Loopback allows loopback addresses of every source: for tests on one
 	// machine.
 	Loopback bool
 
-	// OnChange is told when the path of a peer appeared, moved, died, came
-	// back, became steady, or got another MTU; ok is false when there is none any more. A path that died
-	// keeps its address, with Alive false. All three callbacks are called by Run
-	// without any lock, one at a time, in the order of events. They may be nil.
+	// OnChange is called when the path of a peer appeared, moved, died, came back, became steady, or
+	// got another MTU; ok is false when there is none any more. A path that died keeps its address,
+	// with Alive false. All three callbacks are called by Run without any lock, one at a time, in the
+	// order of events. They may be nil.
 	OnChange func(peer trust.GatewayID, p Path, ok bool)
-	// OnBoot is told the first and every other start of a peer.
+	// OnBoot is called with the first and every new boot ID of a peer.
 	OnBoot func(peer trust.GatewayID, boot trust.BootID)
-	// OnObserved is told our own address as a peer sees it, when that is new on
-	// the way that was asked.
+	// OnObserved is called with this gateway's reflexive address as a peer sees it, when that is new
+	// on the probed path.
 	OnObserved func(peer trust.GatewayID, mine netip.AddrPort)
 
 	// MTUSizes are lengths of UDP payloads to measure paths with, ascending; none: no
@@ -70,14 +69,14 @@ type Config struct {
 	// path measured. nil: never. It must not call the Prover.
 	Long func(trust.GatewayID) uint32
 
-	// Budget bounds probes to unproven addresses.
+	// Budget bounds probes to addresses that are not validated.
 	Budget Budget
 
 	// Logger may be nil for silence.
 	Logger *slog.Logger
 }
 
-// Path is the way to a peer. A copy.
+// Path is the state of the path to a peer. A copy.
 type Path struct {
 	Way    via.Way
 	RTT    time.Duration // smoothed
@@ -89,8 +88,8 @@ type Path struct {
 
 	// Watched says that a route is about to move if it is not steady.
 	Watched bool
-	// Unmissed says that it does not answer and nobody waits for what follows: the mesh is large,
-	// and it carries nothing and is not watched.
+	// Unmissed says that the path does not answer and that this is not urgent: the mesh is large, and
+	// the path is idle and not watched.
 	Unmissed bool
 	// Relay is the gateway through which the path leads; the zero ID: none.
 	Relay trust.GatewayID
@@ -98,21 +97,21 @@ type Path struct {
 
 // Counters are totals since New. A copy.
 type Counters struct {
-	Proven         uint64 `json:"proven"`          // probes to proven addresses
+	Proven         uint64 `json:"proven"`          // probes to validated addresses
 	Unproven       uint64 `json:"unproven"`        // probes to other addresses
 	SendErrors     uint64 `json:"send_errors"`     // of them not sent
 	Replies        uint64 `json:"replies"`         // that counted
-	Misses         uint64 `json:"misses"`          // proven addresses that did not answer in time
-	Unknown        uint64 `json:"unknown"`         // replies without outstanding challenge: late, replayed or invented
+	Misses         uint64 `json:"misses"`          // validated addresses that did not answer in time
+	Unknown        uint64 `json:"unknown"`         // replies without outstanding challenge: late, replayed or forged
 	WrongPeer      uint64 `json:"wrong_peer"`      // replies to a challenge for another peer
-	OtherSource    uint64 `json:"other_source"`    // replies that counted, from another address than was asked
-	RefusedAddress uint64 `json:"refused_address"` // candidates that may not be asked
+	OtherSource    uint64 `json:"other_source"`    // valid replies from another address than was probed
+	RefusedAddress uint64 `json:"refused_address"` // candidates that may not be probed
 	TooMany        uint64 `json:"too_many"`        // candidates above the limit per peer
 	Limited        uint64 `json:"limited"`         // times that a limit put off probes
 }
 
-// Prover finds and keeps the path of every peer. Make one with New; it works
-// while Run does. All methods are safe for concurrent use.
+// Prover probes the candidates of every peer, and selects and monitors its path. Make one with New; it
+// works while Run does. All methods are safe for concurrent use.
 type Prover struct {
 	cfg   Config
 	log   *slog.Logger
@@ -125,13 +124,13 @@ type Prover struct {
 	relays      map[trust.GatewayID]bool
 	lines       map[trust.GatewayID][]via.Way // to relays, over TLS
 	guarded     []*peer
-	used        time.Time // when a packet to anybody was told of
+	used        time.Time // the last reported packet to any peer
 	watched     map[trust.GatewayID]bool
 	table       queue[*peer]    // the same, by the moment at which they want attention
 	waiters     queue[*address] // unproven addresses that are due and wait for the budget
 	sweep       sweep
-	lookout     lookout
-	rollCall    time.Time // when the neighbours were asked last
+	reflector   reflector
+	rollCall    time.Time // when the neighbours were probed last
 	planned     time.Time // of the next round
 	joined      bool      // an address began to wait since the last round
 	outstanding map[[16]byte]*attempt
@@ -143,7 +142,7 @@ type Prover struct {
 	rounds      uint64 // of Run
 }
 
-// attempt is a probe under way.
+// attempt is a probe in flight.
 type attempt struct {
 	challenge [16]byte
 	peer      *peer
@@ -170,9 +169,9 @@ func New(cfg Config) *Prover {
 	return p
 }
 
-// SetPeer sets the candidates of a peer: all of them, each time. Addresses that
-// stay keep their state, and a proven one that is no longer named is kept while
-// it answers. At most 16 are kept, those of lower Source first.
+// SetPeer sets the candidates of a peer: all of them, each time. Addresses that stay keep their state,
+// and a validated one that is no longer named is kept while it answers. At most 16 are kept, those of
+// lower Source first.
 func (p *Prover) SetPeer(id trust.GatewayID, candidates []Candidate) {
 	p.mu.Lock()
 	now := time.Now()
@@ -210,7 +209,7 @@ func (p *Prover) accepted(candidates []Candidate) []Candidate {
 }
 
 func (p *Prover) allowed(c Candidate) bool {
-	return c.askable(p.cfg.Loopback) && (p.cfg.Allowed == nil || c.Source == Relayed || c.Source == Lined || p.cfg.Allowed(c))
+	return c.probeable(p.cfg.Loopback) && (p.cfg.Allowed == nil || c.Source == Relayed || c.Source == Lined || p.cfg.Allowed(c))
 }
 
 // RemovePeer forgets a peer. Its path is gone.
@@ -232,9 +231,8 @@ func (p *Prover) RemovePeer(id trust.GatewayID) {
 	p.mu.Unlock()
 }
 
-// Kick asks a peer now: at its proven addresses, and once more at those others
-// whose last try is long enough ago. For whoever has a reason to think that
-// something changed.
+// Kick probes a peer now at all its validated addresses, and once more at those others whose last try
+// is long enough ago. Call it when something may have changed.
 func (p *Prover) Kick(id trust.GatewayID) {
 	p.mu.Lock()
 	if pe := p.peers[id]; pe != nil {
@@ -246,13 +244,12 @@ func (p *Prover) Kick(id trust.GatewayID) {
 	p.mu.Unlock()
 }
 
-// Heard notes that an authenticated probe of a peer arrived, sent in the start
-// that boot names. One that does not answer is asked, once a second at most, where
-// it is or was or may be by its record, never where the probe came from: a probe may
-// be a replay. The first of these questions waits for the limits of the peer and of
-// the address alone, so that who has joined a large mesh reaches everybody as soon as
-// it is known there. One that answers and seems to have started anew is asked whether
-// it has: only its reply proves that.
+// Heard records an authenticated probe of a peer with the given boot ID. A peer that does not answer
+// is probed, once a second at most, at its current, former and announced addresses, never at the
+// source of the probe, which may be a replay. The first of these probes is subject only to the limits
+// of the peer and of the address, so that a gateway that has joined a large mesh reaches each peer as
+// soon as that knows it. A peer that answers and seems to have restarted is probed to confirm that:
+// only its reply proves it.
 func (p *Prover) Heard(id trust.GatewayID, boot trust.BootID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -275,15 +272,15 @@ func (p *Prover) Heard(id trust.GatewayID, boot trust.BootID) {
 	p.pokeIfEarlier()
 }
 
-// Ask asks a peer that answers now at its path, not in its turn, which in a
-// large mesh may be 25 s away.
+// Ask probes the current path of a peer that answers now, ahead of its turn, which in a large mesh may
+// be 25 s away.
 func (p *Prover) Ask(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.askNow(p.peers[id], time.Now())
+	p.probeNow(p.peers[id], time.Now())
 }
 
-func (p *Prover) askNow(pe *peer, now time.Time) {
+func (p *Prover) probeNow(pe *peer, now time.Time) {
 	if pe != nil && pe.path != nil && pe.path.alive() && pe.path.burst == 0 {
 		pe.path.due = earliest(pe.path.due, now)
 		p.schedule(pe, now)
@@ -291,11 +288,10 @@ func (p *Prover) askNow(pe *peer, now time.Time) {
 	}
 }
 
-// Reply takes an authenticated probe reply of peer and reports whether it
-// counts: its challenge must be outstanding, for this peer and not longer than
-// five seconds. What it proves is the address that the challenge was sent to,
-// because nobody else could know it. Where the reply comes from proves nothing, and
-// a host with several addresses may answer from another. It does not block.
+// Reply takes an authenticated probe reply of peer and reports whether it is valid: its challenge must
+// be outstanding, for this peer and at most five seconds old. It validates the address that the
+// challenge was sent to, because only a host there could know it. The source of the reply proves
+// nothing, and a multihomed host may answer from another address. It does not block.
 func (p *Prover) Reply(from via.Way, id trust.GatewayID, challenge [16]byte, boot trust.BootID, observed netip.AddrPort) bool {
 	now := time.Now()
 	p.mu.Lock()
@@ -309,7 +305,7 @@ func (p *Prover) Reply(from via.Way, id trust.GatewayID, challenge [16]byte, boo
 		p.counters.WrongPeer++
 		return false
 	}
-	if a.at.way != from {
+	if a.at.via != from {
 		p.counters.OtherSource++
 	}
 	delete(p.outstanding, challenge)
@@ -319,10 +315,10 @@ func (p *Prover) Reply(from via.Way, id trust.GatewayID, challenge [16]byte, boo
 		p.event(func() { call(p.cfg.OnBoot, id, boot) })
 	}
 	p.sawUs(a, observed, now)
-	pe.believe(a)
+	pe.endRecheck(a)
 	pe.answered(a, now)
 	pe.choose(now)
-	p.lookOut(a)
+	p.probeReflector(a)
 	p.publish(pe)
 	p.schedule(pe, now)
 	p.pokeIfEarlier()
@@ -341,7 +337,7 @@ func (p *Prover) event(f func()) { p.events = append(p.events, f) }
 // publish queues OnChange if what it last said about pe is no longer so.
 func (p *Prover) publish(pe *peer) {
 	now, ok := pe.current()
-	said := published{way: now.Way, alive: now.Alive, steady: now.Steady, mtu: now.MTU, ok: ok}
+	said := published{via: now.Way, alive: now.Alive, steady: now.Steady, mtu: now.MTU, ok: ok}
 	if said == pe.said {
 		return
 	}
@@ -384,7 +380,7 @@ type Address struct {
 	Alive  bool
 	RTT    time.Duration
 	Loss   float64
-	Tries  int // while it was not proven
+	Tries  int // while it was not validated
 }
 
 // Addresses returns what is known about every address of a peer, in the order
@@ -399,7 +395,7 @@ func (p *Prover) Addresses(id trust.GatewayID) []Address {
 	var out []Address
 	for _, a := range pe.addresses {
 		out = append(out, Address{
-			Candidate: Candidate{Way: a.way, Source: a.source},
+			Candidate: Candidate{Way: a.via, Source: a.source},
 			Proven:    a.proven, InUse: a == pe.path, Alive: a.alive(), RTT: a.rtt, Loss: a.loss, Tries: a.tries,
 		})
 	}

@@ -80,7 +80,7 @@ func (pe *peer) place() *int { return &pe.slot }
 // sources before others.
 func (a *address) before(b *address) bool {
 	return cmp.Or(cmp.Compare(a.tries, b.tries), cmp.Compare(a.source, b.source), a.due.Compare(b.due),
-		bytes.Compare(a.peer.id[:], b.peer.id[:]), a.way.Compare(b.way)) < 0
+		bytes.Compare(a.peer.id[:], b.peer.id[:]), a.via.Compare(b.via)) < 0
 }
 
 func (a *address) place() *int { return &a.slot }

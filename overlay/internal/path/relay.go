@@ -11,22 +11,22 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
-// A peer that answers at none of its addresses is asked for through other gateways that
-// may relay. Each of these ways is an address like any other: it is proven by an answer,
-// and the fastest becomes the path. Two are kept, so that one is warm when the other ends.
-// As soon as a direct address answers it takes over, and the relays are given up.
+// A peer that answers at none of its addresses is probed through gateways that may relay. Each relayed
+// path is an address like any other: a reply validates it, and the fastest becomes the path. Two are
+// kept, so that one is ready when the other fails. As soon as a direct address answers it takes over,
+// and the relays are given up.
 //
-// Where no relay answers because no UDP leaves this site, relays are asked over TLS, those
-// that take it. Such a connection is as good as a direct address, but for a real one.
+// If no relay answers because this site blocks outbound UDP, relays that accept TLS are probed over
+// TLS. Such a connection counts as direct, but ranks below UDP.
 
 const (
-	// seekAfter is how long a peer may be silent before relays are tried: longer than the
-	// first answer takes on a long way.
+	// seekAfter is how long a peer may be silent before relays are tried: longer than the first reply
+	// takes on a high-latency path.
 	seekAfter = 750 * time.Millisecond
 	// seekPause is the pause after a search that found nothing, and doubles up to seekRest.
 	seekPause = 2 * time.Second
 	seekRest  = 10 * time.Minute
-	// relaysWanted is how many ways through relays a peer without a direct one gets.
+	// relaysWanted is how many relayed paths a peer without a direct one gets.
 	relaysWanted = 2
 	// relaysCompared is out of how many they are chosen.
 	relaysCompared = 8
@@ -39,7 +39,7 @@ type seeks struct {
 	done     int       // since the peer answered last
 }
 
-// SetRelay says whether a gateway passes on what others send.
+// SetRelay says whether a gateway is a relay.
 func (p *Prover) SetRelay(id trust.GatewayID, relays bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -60,7 +60,7 @@ func (p *Prover) SetRelay(id trust.GatewayID, relays bool) {
 	}
 }
 
-// SetLines says by which ways a gateway that relays takes TLS.
+// SetLines sets the TLS paths to a relay.
 func (p *Prover) SetLines(id trust.GatewayID, lines []via.Way) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -84,39 +84,38 @@ func (p *Prover) seekAgain(now time.Time) {
 // direct reports whether a peer answers without a relay.
 func (pe *peer) direct() bool { return pe.path != nil && pe.path.alive() && pe.path.relay == nil }
 
-// kind is how good a way is, whatever its round trips: of UDP, over TLS, or through a
-// relay. Less is better.
+// kind ranks a path regardless of its RTT: UDP, then TLS, then relayed. Less is better.
 func (a *address) kind() int {
 	switch {
 	case a.relay != nil:
 		return 2
-	case a.way.IsLine():
+	case a.via.IsLine():
 		return 1
 	}
 	return 0
 }
 
-// sought reports whether a way is none that others name.
+// sought reports whether a path was found by this package rather than named by the caller.
 func (a *address) sought() bool { return a.kind() > 0 }
 
-// beats reports whether a is a better way than b: of a better kind, or faster.
+// beats reports whether a is a better path than b: of a better kind, or faster.
 func (a *address) beats(b *address) bool {
 	return cmp.Or(cmp.Compare(a.kind(), b.kind()), cmp.Compare(a.rtt, b.rtt)) < 0
 }
 
-// move makes an address the path, or none. A relay that bears a path is watched. Both ends
-// get their way through a relay at the same time, and ask at the direct addresses anew then,
-// which opens the translators on the way.
+// move makes an address the path, or none. A relay that carries a path is watched. Both ends get their
+// relayed path at the same time and then probe the direct addresses again, which punches holes in the
+// NATs between them.
 func (pe *peer) move(to *address, now time.Time) {
 	if pe.path != nil && pe.path.relay != nil {
-		pe.path.relay.watch.bears--
+		pe.path.relay.watch.relaying--
 	}
 	was := pe.path
 	pe.path = to
 	if to == nil || to.relay == nil {
 		return
 	}
-	to.relay.watch.bears++
+	to.relay.watch.relaying++
 	if a := to.relay.path; a != nil && a.alive() && a.burst == 0 {
 		a.due = earliest(a.due, now.Add(a.part(to.relay.watchedInterval())))
 		pe.prover.schedule(to.relay, now)
@@ -126,7 +125,7 @@ func (pe *peer) move(to *address, now time.Time) {
 	}
 }
 
-// relays does what follows for ways through relays: those to the peer, and those through it.
+// relays updates the relayed paths to the peer and those through it.
 func (pe *peer) relays(now time.Time) {
 	pe.seek(now)
 	near := pe.direct()
@@ -134,7 +133,7 @@ func (pe *peer) relays(now time.Time) {
 		pe.prover.unrelay(pe, now)
 	}
 	if p := pe.prover; near && !pe.near && p.relays[pe.id] && len(p.relaysTo(pe)) == 0 {
-		p.seekAgain(now) // so far there was nobody to ask
+		p.seekAgain(now) // until now there was no relay to try
 	}
 	pe.near = near
 }
@@ -177,7 +176,7 @@ func (pe *peer) seek(now time.Time) {
 	}
 	if p.cutOff() {
 		for _, way := range p.lines[pe.id] {
-			pe.ask(way, nil, s.done, now)
+			pe.probeVia(way, nil, s.done, now)
 		}
 	}
 	s.due = now.Add(min(seekPause<<min(s.done, 10), seekRest))
@@ -187,8 +186,8 @@ func (pe *peer) seek(now time.Time) {
 	s.done++
 }
 
-// compare asks for a peer through further relays: what counts is the sum of both legs, and the
-// nearest may lie in the wrong direction. One that is farther away than the peer is not better.
+// compare probes a peer through further relays: the sum of both legs counts, and the nearest relay may
+// lie in the wrong direction. One with a higher RTT than the peer cannot be better.
 func (pe *peer) compare(now time.Time) {
 	all := pe.prover.relaysTo(pe)
 	for _, r := range all[:min(len(all), relaysCompared)] {
@@ -198,8 +197,8 @@ func (pe *peer) compare(now time.Time) {
 	}
 }
 
-// keepBest gives up the ways through relays but for the path and the fastest other one, once
-// they have had the time to show what they are.
+// keepBest gives up all relayed paths but the current one and the fastest other, once they have been
+// measured.
 func (pe *peer) keepBest(now time.Time) {
 	var spare *address
 	for _, a := range pe.addresses {
@@ -226,8 +225,8 @@ func (p *Prover) relaysTo(pe *peer) []*peer {
 	return out
 }
 
-// CutOff reports whether this gateway needs TLS: no relay answers by UDP, and fewer than
-// wanted do over TLS. Where none is known, nobody answers at all.
+// CutOff reports whether this gateway needs the TLS fallback: no relay answers over UDP, and fewer
+// than wanted do over TLS. If no relay is known, it reports whether no peer answers at all.
 func (p *Prover) CutOff() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -256,21 +255,21 @@ func (p *Prover) cutOff() bool {
 	return lined < relaysWanted
 }
 
-// through asks for a peer through a relay.
+// through probes a peer through a relay.
 func (pe *peer) through(relay *peer, vain int, now time.Time) {
 	relay.relayed = true
-	pe.ask(via.Through(relay.id, pe.id), relay, vain, now)
+	pe.probeVia(via.Through(relay.id, pe.id), relay, vain, now)
 }
 
-// ask asks for a peer through a relay, or over TLS, fewer times the more searches were in vain.
-func (pe *peer) ask(way via.Way, relay *peer, vain int, now time.Time) {
+// probeVia probes a peer through a relay or over TLS, with fewer tries the more searches have failed.
+func (pe *peer) probeVia(way via.Way, relay *peer, vain int, now time.Time) {
 	a := pe.find(way)
 	if a == nil {
 		source := Relayed
 		if relay == nil {
 			source = Lined
 		}
-		a = &address{peer: pe, way: way, source: source, relay: relay, named: true, born: now, dice: binary.BigEndian.Uint64(pe.id[:8])}
+		a = &address{peer: pe, via: way, source: source, relay: relay, named: true, born: now, dice: binary.BigEndian.Uint64(pe.id[:8])}
 		pe.addresses = append(pe.addresses, a)
 	}
 	switch {
@@ -281,22 +280,22 @@ func (pe *peer) ask(way via.Way, relay *peer, vain int, now time.Time) {
 	}
 }
 
-// forgetSilent forgets ways through relays and over TLS that do not answer.
+// forgetSilent forgets relayed and TLS paths that do not answer.
 func (pe *peer) forgetSilent() {
 	pe.forget(func(a *address) bool { return a.sought() && !a.alive() })
 }
 
-// cameAround notes that a probe of a peer came through a relay or over TLS. A peer that is
-// not reached otherwise is asked for there at once.
+// cameAround records that a probe of a peer came through a relay or over TLS. A peer without another
+// path is probed there at once.
 func (p *Prover) cameAround(pe *peer, from via.Way, now time.Time) {
 	lined := from.IsLine()
-	if at := pe.path; at != nil && at.alive() && (!lined || !at.sought() || at.way == from) || now.Before(pe.watch.doubt.free) {
+	if at := pe.path; at != nil && at.alive() && (!lined || !at.sought() || at.via == from) || now.Before(pe.watch.recheck.free) {
 		return
 	}
-	pe.watch.doubt.free = now.Add(doubtPause)
+	pe.watch.recheck.free = now.Add(recheckPause)
 	if lined {
 		pe.forgetSilent()
-		pe.ask(from, nil, 0, now)
+		pe.probeVia(from, nil, 0, now)
 		p.schedule(pe, now)
 		p.pokeIfEarlier()
 		return
@@ -311,8 +310,8 @@ func (p *Prover) cameAround(pe *peer, from via.Way, now time.Time) {
 	}
 }
 
-// unrelay gives up the ways through a gateway that is not reached directly any more, or
-// relays no longer. Whoever was reached through it takes another one at once.
+// unrelay gives up the paths through a gateway that is no longer reached directly, or no longer
+// relays. Peers that were reached through it fail over at once.
 func (p *Prover) unrelay(relay *peer, now time.Time) {
 	if !relay.relayed {
 		return

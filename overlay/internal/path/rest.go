@@ -9,30 +9,29 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
-// In a large mesh most paths carry nothing. Such a path rests: it is asked for seldom, and in
-// between one byte keeps translators and firewalls open. The first packet has it asked at once.
-// A gateway that dies is still missed within seconds, by one of the many who ask it seldom, and
-// that one tells the others.
+// In a large mesh most paths are idle. An idle path rests: it is probed rarely, and in between a
+// one-byte keepalive keeps NATs and firewalls open. The first packet triggers a probe. A gateway that
+// fails is still detected within seconds by one of its many peers, which tells the others.
 
 const (
 	// restAbove is the number of peers up to which no path rests, and restShare the pause
 	// between probes of one that does for each peer more: less than a probe a second in all.
 	restAbove = 32
 	restShare = 1250 * time.Millisecond
-	// Peers beyond restTwiceAbove count twice, which makes up for keeping their ways open.
+	// Peers beyond restTwiceAbove count twice, which makes up for their keepalives.
 	restTwiceAbove = 400
-	// keepTogether is how often ways are kept open: waking up costs more than sending.
+	// keepTogether is how often keepalives are sent, in one batch: waking up costs more than sending.
 	keepTogether = time.Second
 	// busyFor is how long a path counts as used after a packet that it was told of, which is
 	// the first after each probe.
 	busyFor = 2 * pathMost
-	// neighbours is how many peers are asked beside a suspect, once in rollCallPause at most.
+	// neighbours is how many peers are probed beside a suspect, once in rollCallPause at most.
 	neighbours    = 3
 	rollCallPause = 5 * time.Second
 )
 
-// SetRests says whether the path of a peer may rest. One that does not know of that takes the
-// silence for trouble.
+// SetRests says whether the path of a peer may rest. A peer without that capability would treat the
+// silence as a failure.
 func (p *Prover) SetRests(id trust.GatewayID, may bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -41,19 +40,20 @@ func (p *Prover) SetRests(id trust.GatewayID, may bool) {
 	}
 }
 
-// Suspect asks a peer that another gateway misses. Gateways seldom die alone, and of many the last is found
-// late by chance: so where paths rest, each also asks those whose IDs follow its own, and together they ask all.
+// Suspect probes a peer that another gateway reported down. Failures are often correlated, and the
+// last of many would be found late by chance: so where paths rest, each gateway also probes the peers
+// whose IDs follow its own, and together they probe all.
 func (p *Prover) Suspect(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
-	p.askNow(p.peers[id], now)
+	p.probeNow(p.peers[id], now)
 	if len(p.peers) <= restAbove || now.Sub(p.rollCall) < rollCallPause {
 		return
 	}
 	p.rollCall = now
 	for _, pe := range ring(slices.Collect(maps.Values(p.peers)), p.cfg.Self)[:neighbours] {
-		p.askNow(pe, now)
+		p.probeNow(pe, now)
 	}
 }
 
@@ -95,25 +95,26 @@ func (pe *peer) restInterval() time.Duration {
 // rested is the pause between probes of an address that has the pause d while packets are sent.
 // A connection over TLS ends if it brings nothing, and a relay has to work when it is needed.
 func (a *address) rested(d time.Duration, now time.Time) time.Duration {
-	if pe := a.peer; !pe.busy(now) && !pe.relayed && !a.way.IsLine() {
+	if pe := a.peer; !pe.busy(now) && !pe.relayed && !a.via.IsLine() {
 		return max(d, pe.restInterval())
 	}
 	return d
 }
 
-// closes is when the way to an address has to be kept open; the zero time: the next probe will do.
-func (a *address) closes() time.Time {
+// keepaliveDue is when an address needs a keepalive; the zero time if the next probe comes soon
+// enough.
+func (a *address) keepaliveDue() time.Time {
 	if at := a.kept.Add(pathMost); a.alive() && !a.sought() && a.waiting == nil && at.Before(a.due) {
 		return at.Add(-(at.Sub(a.peer.prover.began) % keepTogether))
 	}
 	return time.Time{}
 }
 
-// keepOpen adds the addresses of a peer that it is time to keep open.
+// keepOpen adds the addresses of a peer that need a keepalive now.
 func (pe *peer) keepOpen(now time.Time, to []via.Way) []via.Way {
 	for _, a := range pe.addresses {
-		if at := a.closes(); !at.IsZero() && !at.After(now) {
-			a.kept, to = now, append(to, a.way)
+		if at := a.keepaliveDue(); !at.IsZero() && !at.After(now) {
+			a.kept, to = now, append(to, a.via)
 		}
 	}
 	return to

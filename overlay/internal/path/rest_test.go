@@ -29,7 +29,7 @@ func TestIdlePathRestsAndIsKeptOpen(t *testing.T) {
 			asked := func(during time.Duration, each func()) (times int64) {
 				for last, end := a.path(b).Proven, time.Now().Add(during); time.Now().Before(end); pass(time.Second) {
 					a.prover.mu.Lock()
-					a.prover.lookout.peer, a.prover.lookout.answers = a.prover.peers[lookout.id], 0 // or b would have its turn
+					a.prover.reflector.peer, a.prover.reflector.answers = a.prover.peers[lookout.id], 0 // or b would have its turn
 					a.prover.mu.Unlock()
 					each()
 					if at := a.path(b).Proven; at != last {
@@ -105,9 +105,9 @@ func TestLookoutIsRelieved(t *testing.T) {
 		acquaint(hosts)
 		served, p := make(map[*peer]bool), hosts[0].prover
 		for range 3 {
-			pass(lookoutTurn * lookoutPause / 2)
+			pass(reflectorTurn * reflectorPause / 2)
 			p.mu.Lock()
-			served[p.lookout.peer] = true
+			served[p.reflector.peer] = true
 			p.mu.Unlock()
 		}
 		if len(served) != 2 {
@@ -127,8 +127,8 @@ func TestSuspicionHasTheNeighboursAskedButNotWithoutEnd(t *testing.T) {
 			for _, i := range []int{1, 2, 4, 5, 6, 7} {
 				a.knows(n.add(i, Config{}, fmt.Sprintf("192.0.2.%d:51820", i)))
 			}
-			pass(time.Minute + lookoutPause/2) // no other probe is under way then
-			asked := func() (numbers []int) {  // because of a suspicion about 2
+			pass(time.Minute + reflectorPause/2) // no other probe is under way then
+			asked := func() (numbers []int) {    // because of a suspicion about 2
 				at := time.Now()
 				a.prover.Suspect(gatewayID(2))
 				synctest.Wait()

@@ -47,14 +47,14 @@ func (p *Prover) round() time.Duration {
 	var probes []*attempt
 	var resting []via.Way
 	for _, pe := range p.dueNow(now) {
-		p.counters.Misses += pe.judge(now, p.limits.budget.KickPause)
+		p.counters.Misses += pe.countMisses(now, p.limits.budget.KickPause)
 		pe.choose(now)
 		p.publish(pe)
-		probes = p.ask(pe, now, probes)
+		probes = p.probeDuePeer(pe, now, probes)
 		resting = pe.keepOpen(now, resting)
 		p.schedule(pe, now)
 	}
-	probes, wait := p.askUnproven(now, probes)
+	probes, wait := p.probeCandidates(now, probes)
 	next := max(minPause, min(p.untilNext(now), wait))
 	p.planned, p.joined = now.Add(next), false
 	events := p.events
@@ -87,21 +87,21 @@ func (p *Prover) dueNow(now time.Time) (due []*peer) {
 	}
 }
 
-// ask makes the probes of a peer whose time has come: to proven addresses, and
-// where a peer that was heard is owed one.
-func (p *Prover) ask(pe *peer, now time.Time, probes []*attempt) []*attempt {
+// probeDuePeer makes the probes of a peer that is due: to validated addresses, and where one is owed
+// after an incoming probe.
+func (p *Prover) probeDuePeer(pe *peer, now time.Time, probes []*attempt) []*attempt {
 	for _, a := range pe.addresses {
 		switch {
 		case a.owed && !a.due.After(now):
 			probes = p.try(a, now, probes)
-		case !a.asks(now):
-		case a.dead && now.Sub(a.last) > forgetAfter && !p.allowed(Candidate{Way: a.way, Source: a.source}):
+		case !a.probeDue(now):
+		case a.dead && now.Sub(a.last) > forgetAfter && !p.allowed(Candidate{Way: a.via, Source: a.source}):
 			p.counters.RefusedAddress++
 			a.due = now.Add(pe.interval(a, now))
 		default:
 			p.counters.Proven++
 			at := p.begin(&attempt{peer: pe, at: a, size: probeSize}, now)
-			a.asked(at)
+			a.probed(at)
 			probes = append(probes, at)
 		}
 	}
@@ -161,11 +161,11 @@ func (p *Prover) send(a *attempt) {
 	p.mu.Lock()
 	a.sent = time.Now()
 	p.mu.Unlock()
-	err := p.cfg.Send.SendProbe(a.peer.id, a.at.way, a.challenge, a.size)
+	err := p.cfg.Send.SendProbe(a.peer.id, a.at.via, a.challenge, a.size)
 	if err == nil {
 		return
 	}
-	p.log.Debug("probe not sent", "peer", a.peer.id.Short(), "endpoint", a.at.way, "err", err)
+	p.log.Debug("probe not sent", "peer", a.peer.id.Short(), "endpoint", a.at.via, "err", err)
 	p.mu.Lock()
 	p.counters.SendErrors++
 	p.mu.Unlock()
@@ -201,15 +201,15 @@ func earliest(a, b time.Time) time.Time {
 	return b
 }
 
-// askUnproven spends the budget for unproven addresses, and returns how long to
-// wait for the next token if some addresses still wait.
-func (p *Prover) askUnproven(now time.Time, probes []*attempt) ([]*attempt, time.Duration) {
+// probeCandidates spends the budget for addresses that are not validated, and returns how long to wait
+// for the next token if some still wait.
+func (p *Prover) probeCandidates(now time.Time, probes []*attempt) ([]*attempt, time.Duration) {
 	for {
 		a, ok := p.waiters.first()
 		if !ok {
 			return probes, idleRound
 		}
-		if wait := p.limits.everybody(now); wait > 0 {
+		if wait := p.limits.totalWait(now); wait > 0 {
 			p.counters.Limited++
 			return probes, wait
 		}
@@ -223,12 +223,12 @@ func (p *Prover) askUnproven(now time.Time, probes []*attempt) ([]*attempt, time
 // asked and the limits of its peer and its host allow it.
 func (p *Prover) try(a *address, now time.Time, probes []*attempt) []*attempt {
 	b := &p.limits.budget
-	if !p.allowed(Candidate{Way: a.way, Source: a.source}) {
+	if !p.allowed(Candidate{Way: a.via, Source: a.source}) {
 		p.counters.RefusedAddress++
 		a.due, a.owed = now.Add(b.Rest), false
 		return probes
 	}
-	if wait := p.limits.admit(a.peer.id, a.way.Name().Addr(), now, a.owed); wait > 0 {
+	if wait := p.limits.admit(a.peer.id, a.via.Name().Addr(), now, a.owed); wait > 0 {
 		p.counters.Limited++
 		a.due = now.Add(wait)
 		return probes

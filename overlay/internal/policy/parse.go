@@ -1,5 +1,5 @@
-// Package policy is the language in which an organisation says who may begin connections to its
-// sites (docs/policy.md). It is pure.
+// Package policy parses and evaluates the ACL with which an organisation says which senders may open
+// connections to its sites (docs/policy.md). It is pure.
 package policy
 
 import (
@@ -41,7 +41,7 @@ func ParseProtocol(name string) (Protocol, error) {
 	return 0, fmt.Errorf("protocol %.40q: want tcp, udp, sctp or icmp", name)
 }
 
-// Who is one end of a rule. One field at most is set; none means anybody.
+// Who is one end of a rule. One field at most is set; none means any.
 type Who struct {
 	Organisation, Site string
 	Prefix             netip.Prefix

@@ -68,7 +68,7 @@ func (a *asker) ask(ctx context.Context, at Route, port uint16, question []byte,
 	return errSilent
 }
 
-// refused returns errSilent if the gateway says that nobody listens there.
+// refused returns errSilent if the gateway reports the port unreachable.
 func refused(err error) error {
 	if errors.Is(err, syscall.ECONNREFUSED) {
 		return errSilent

@@ -1,8 +1,9 @@
-// Package portmap asks the router of this host to forward one UDP port, and keeps that so: by PCP (RFC 6887), NAT-PMP
-// (RFC 6886) or UPnP (Internet Gateway Device), whichever the router speaks.
+// Package portmap keeps a port mapping for one UDP port on the NAT router of this host, by PCP (RFC
+// 6887), NAT-PMP (RFC 6886) or UPnP (Internet Gateway Device), whichever the router supports.
 //
-// It talks to the default gateway alone. What comes from elsewhere is counted and dropped, and nothing that the gateway
-// says leads to another address: who sits in the LAN could have this host ask, or tell, whomever it likes.
+// It talks only to the default gateway. Packets from other hosts are counted and dropped, and no
+// address that the gateway names is followed: otherwise an attacker on the LAN could make this host
+// send requests to any target.
 package portmap
 
 import (
@@ -44,7 +45,7 @@ const (
 	returnTimeout = 2 * time.Second
 )
 
-// Route is the way of this host to the outside. The zero value is none.
+// Route is the default route of this host. The zero value is none.
 type Route struct {
 	Gateway netip.Addr // the next hop, if there is one
 	Local   netip.Addr // the address from which packets go there
@@ -59,11 +60,11 @@ type Network interface {
 // Config says what to map.
 type Config struct {
 	Port    uint16                   // the UDP port of this host
-	Nonce   [12]byte                 // only who knows it may change a mapping of PCP: the same in each run, and secret before
+	Nonce   [12]byte                 // authorises changes of a PCP mapping: the same in each run, and secret before
 	Route   func() Route             // the default route over IPv4 as it is now
 	Network Network                  // nil means that of this host
-	Changed func()                   // the outer address is another one, or gone; nil: nobody wants to know
-	Count   func(reason string)      // hears of what was dropped; nil: nobody
+	Changed func()                   // called when the external address changes or is lost; may be nil
+	Count   func(reason string)      // called for each dropped packet; may be nil
 	Logger  *slog.Logger             // nil means nothing is logged
 	methods func(*asker) []forwarder // for tests; nil means all
 }
@@ -146,7 +147,7 @@ func (m *Mapper) State() State {
 	return m.state
 }
 
-// Settled is closed when the gateway was asked in every way for the first time, or need not be.
+// Settled is closed when every protocol was tried for the first time, or none needs to be.
 func (m *Mapper) Settled() <-chan struct{} { return m.settled }
 
 // Run keeps the port mapped until ctx ends, then gives the mapping back.
@@ -168,7 +169,7 @@ func (m *Mapper) Run(ctx context.Context) error {
 // step does what is due.
 func (m *Mapper) step(ctx context.Context) {
 	if at := m.cfg.Route(); at != m.at {
-		m.giveBack(ctx) // which only works if the old gateway still hears this host
+		m.giveBack(ctx) // only works if the old gateway is still reachable
 		m.at, m.last, m.port, m.due, m.pause = at, nil, m.cfg.Port, time.Time{}, firstPause
 	}
 	switch {
@@ -182,15 +183,15 @@ func (m *Mapper) step(ctx context.Context) {
 	}
 }
 
-// search asks in every way until one works, first in that which worked last. Where none does, a mapping counts until it
-// ends.
+// search tries each protocol until one works, starting with the last that did. If none does, a mapping
+// counts until it expires.
 func (m *Mapper) search(ctx context.Context) {
 	var refusal error
 	for _, f := range m.order() {
 		got, err := f.acquire(ctx, m.at, m.port)
 		if ctx.Err() != nil {
 			if err == nil {
-				m.last, m.held = f, true // to be given back
+				m.last, m.held = f, true // to be released
 			}
 			return
 		}
@@ -288,7 +289,7 @@ func (m *Mapper) giveBack(ctx context.Context) {
 // provider has no public address for them (RFC 6598, and RFC 7335 with DS-Lite).
 var shared = [...]netip.Prefix{netip.MustParsePrefix("100.64.0.0/10"), netip.MustParsePrefix("192.0.0.0/29")}
 
-// inner reports whether an address means nobody, or somebody else, in the internet.
+// inner reports whether an address is not globally routable to this router.
 func inner(a netip.Addr) bool {
 	return !a.IsGlobalUnicast() || a.IsPrivate() || shared[0].Contains(a) || shared[1].Contains(a)
 }

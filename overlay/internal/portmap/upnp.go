@@ -22,14 +22,14 @@ import (
 
 const (
 	ssdpPort = 1900
-	// upnpTimeout bounds a mapping from search to grant: half a dozen requests, to slow processors.
+	// upnpTimeout bounds a mapping from search to grant: half a dozen requests, to slow CPUs.
 	upnpTimeout = 10 * time.Second
 	// upnpBody and upnpHeader bound each answer. The description that miniupnpd 2.3.1 gives has 3 kB.
 	upnpBody   = 128 << 10
 	upnpHeader = 16 << 10
 	// upnpPorts is how many outer ports are tried: another gateway behind the same router may have the first.
 	upnpPorts = 4
-	// upnpServices is how many lines of a router are looked at.
+	// upnpServices is how many WAN services of a router are tried.
 	upnpServices = 4
 	// upnpName marks mappings in the router's list as ours.
 	upnpName = "planetmesh"
@@ -62,7 +62,7 @@ type upnp struct {
 	port    uint16
 	service wan    // that granted the mapping
 	outer   uint16 // its port
-	foreign bool   // somebody else made the mapping: it stays
+	foreign bool   // another client made the mapping: it stays
 }
 
 func (u *upnp) method() Method { return UPnP }
@@ -101,8 +101,8 @@ func (u *upnp) forward(ctx context.Context, at Route, port uint16) (lease, error
 	return lease{}, errTaken
 }
 
-// add maps one outer port. What a person typed into the router stays as it is; some routers would give a port to
-// whoever asks last.
+// add maps one external port. A mapping that was configured by hand stays as it is; some routers would
+// give a port to the last client that asks.
 func (u *upnp) add(ctx context.Context, service wan, at Route, port uint16) (time.Duration, error) {
 	internal, client, enabled, name, seconds, err := service.GetSpecificPortMappingEntryCtx(ctx, "", port, "UDP")
 	leadsHere := err == nil && client == at.Local.String() && internal == u.port

@@ -16,8 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// Book is the set of records that are believed: the newest of every gateway.
-// It is safe for concurrent use.
+// Book is the store of accepted records: the newest of every gateway. It is safe for concurrent use.
 type Book struct {
 	root *trust.Root
 	self trust.GatewayID
@@ -26,13 +25,13 @@ type Book struct {
 	mu         sync.Mutex // guards all below
 	entries    map[trust.GatewayID]*entry
 	raws       map[[32]byte]trust.GatewayID  // SHA-256 of what is stored or waits
-	names      map[string][]trust.GatewayID  // who has a gateway name
+	names      map[string][]trust.GatewayID  // the gateways that have each name
 	proofs     map[trust.GatewayID][2][]byte // of equivocation, the first pair
 	superseded []trust.GatewayID             // since the last Expire
 	sorted     []*Record                     // all, ascending by ID
 	summary    *[32]byte                     // of sorted; nil: to be made
 	waiting    map[trust.GatewayID]struct{}  // entries with a next
-	ground     ground                        // of all records
+	grants     grantIndex                    // of all records
 }
 
 // entry is what the book knows of one gateway.
@@ -95,14 +94,13 @@ func NewBook(root *trust.Root, self trust.GatewayID) *Book {
 	}
 }
 
-// Offer verifies a record that came from outside and takes it in if it is newer
-// than what the book has. The record that it returns is the one that the
-// verdict is about, and verified: with Known and Older it is the book's, with
-// Accepted it can be a newer one that the rate limit had held back. It is nil
-// only with Refused; the error is then one of package trust's or ErrFull.
+// Offer verifies a record that came from outside and takes it in if it is newer than what the book
+// has. The record that it returns is the one that the verdict is about, and verified: with Known and
+// Older it is the book's, with Accepted it can be a newer one that the rate limit had held back. It is
+// nil only with Refused; the error is then one of package trust's or ErrFull.
 //
-// now judges validity. tick measures time for the rate limit: it must come from
-// a clock that never goes back or stands still, whatever happens to now.
+// now is the time for validity checks. tick measures time for the rate limit: it must come from a
+// clock that never goes back or stands still, whatever happens to now.
 func (b *Book) Offer(raw []byte, now, tick time.Time) (Verdict, *Record, error) {
 	sum := sha256.Sum256(raw)
 	if v, r := b.seen(sum, tick); r != nil {
@@ -192,7 +190,7 @@ func (b *Book) seen(sum [32]byte, tick time.Time) (Verdict, *Record) {
 		return 0, nil
 	}
 	e := b.entries[id]
-	if r := b.ripeLocked(e, tick); r != nil {
+	if r := b.releaseLocked(e, tick); r != nil {
 		return Accepted, r
 	}
 	if e.next != nil && e.next.sum == sum {
@@ -201,9 +199,8 @@ func (b *Book) seen(sum [32]byte, tick time.Time) (Verdict, *Record) {
 	return Known, e.record
 }
 
-// newerThan returns the stored record of a gateway if r is older, before a
-// signature of r is looked at: whoever replays old records, or forges them, buys
-// no public-key work.
+// newerThan returns the stored record of a gateway if r is older, before any signature of r is
+// checked: replayed or forged old records cost no public-key work.
 func (b *Book) newerThan(r *Record) *Record {
 	id := trust.IDOf(b.root.ID(), r.Chain.Certificate.Identity)
 	b.mu.Lock()
@@ -226,7 +223,7 @@ func (b *Book) verify(r *Record, now time.Time) error {
 	return r.verify(b.root, now)
 }
 
-// ownLocked judges a record of this gateway that came from outside.
+// ownLocked handles a record of this gateway that came from a peer.
 func (b *Book) ownLocked(r *Record) Verdict {
 	if e := b.entries[b.self]; e != nil {
 		if v := b.compareLocked(e.record, r); v == Older || v == Known {
@@ -258,7 +255,7 @@ func (b *Book) takeLocked(r *Record, tick time.Time) (Verdict, *Record, error) {
 		return Lost, r, nil
 	}
 	if e.next != nil && !b.newerLocked(e.next, r) {
-		if next := b.ripeLocked(e, tick); next != nil {
+		if next := b.releaseLocked(e, tick); next != nil {
 			return Accepted, next, nil
 		}
 		return Limited, r, nil
@@ -274,8 +271,8 @@ func (b *Book) takeLocked(r *Record, tick time.Time) (Verdict, *Record, error) {
 	return verdict, r, nil
 }
 
-// rivalsLocked looks at other gateways with the name of r: holder is one that
-// r has to give way to, losers are those that give way to r.
+// rivalsLocked looks at other gateways with the name of r: holder is one that supersedes r, losers are
+// those that r supersedes.
 func (b *Book) rivalsLocked(r *Record) (holder *Record, losers []trust.GatewayID) {
 	for _, id := range b.names[r.name()] {
 		switch other := b.entries[id].record; {
@@ -361,7 +358,7 @@ func (b *Book) putLocked(e *entry, r *Record) {
 	e.record = r
 	b.raws[r.sum] = r.ID
 	b.names[r.name()] = append(b.names[r.name()], r.ID)
-	b.ground.add(r, 1)
+	b.grants.add(r, 1)
 	b.summary = nil
 }
 
@@ -373,7 +370,7 @@ func (b *Book) placeLocked(id trust.GatewayID) int {
 
 func (b *Book) unindexLocked(r *Record) {
 	delete(b.raws, r.sum)
-	b.ground.add(r, -1)
+	b.grants.add(r, -1)
 	ids := slices.DeleteFunc(b.names[r.name()], func(id trust.GatewayID) bool { return id == r.ID })
 	if b.names[r.name()] = ids; len(ids) == 0 {
 		delete(b.names, r.name())
@@ -465,12 +462,12 @@ func (b *Book) Draw(n int, fits func(trust.GatewayID) bool) (out []trust.Gateway
 func (b *Book) Granted(addr netip.Addr, yield func(site string) bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	b.ground.at(addr, yield)
+	b.grants.at(addr, yield)
 }
 
-// Expire forgets gateways whose certificate is over, tombstones too. It returns
-// them, and those that gave way to another one of their name since the last
-// call: the caller lets go of what it has of them.
+// Expire forgets gateways whose certificate has expired, tombstones too. It returns them, and those
+// superseded by another gateway of their name since the last call, so that the caller drops its state
+// of them.
 func (b *Book) Expire(now time.Time) []trust.GatewayID {
 	b.mu.Lock()
 	defer b.mu.Unlock()

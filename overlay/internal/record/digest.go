@@ -6,7 +6,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// DigestEntry names the version of a record that somebody has.
+// DigestEntry names the version of a record that a gateway has.
 type DigestEntry struct {
 	ID    trust.GatewayID
 	Order Order
@@ -43,8 +43,8 @@ func (b *Book) Summary() [32]byte {
 	return *b.summary
 }
 
-// Newer compares the book with somebody else's digest: what to send, because
-// they lack it or have it older, and what to ask for.
+// Newer compares the book with a peer's digest: what to send, because the peer lacks it or has an
+// older version, and what to request.
 func (b *Book) Newer(theirs []DigestEntry) (send []*Record, want []trust.GatewayID) {
 	have := make(map[trust.GatewayID]DigestEntry, len(theirs))
 	for _, d := range theirs {

@@ -1,5 +1,5 @@
-// Package record is the signed statement that gossip carries: codec,
-// verification, and the book of what is believed (docs/protocol.md, section 2).
+// Package record has the signed announcements that gateways gossip: codec, verification, and the store
+// of accepted records (docs/protocol.md, section 2).
 //
 // It is pure: times are arguments, nothing is read or written.
 package record
@@ -18,8 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
 
-// Record is what a gateway says of itself. A decoded one is not changed by
-// anybody.
+// Record is the signed announcement of a gateway. A decoded one is immutable.
 type Record struct {
 	Chain             trust.Chain
 	WireGuard         trust.ExchangeKey
@@ -60,12 +59,12 @@ type Capabilities uint64
 const (
 	CarriesData Capabilities = 1 << 0 // has a device for packets
 	Relays      Capabilities = 1 << 1 // forwards for others
-	Joins       Capabilities = 1 << 2 // joins packets that come in pieces
+	Joins       Capabilities = 1 << 2 // reassembles fragmented packets
 	Rests       Capabilities = 1 << 3 // knows that a path without packets is seldom asked for
 	Recovers    Capabilities = 1 << 4 // renews at any issuer, and takes in epochs while it runs
 	Preshares   Capabilities = 1 << 5 // agrees on preshared keys by ML-KEM
 	Polices     Capabilities = 1 << 6 // follows the policy of its organisation
-	Witnesses   Capabilities = 1 << 7 // tells everybody of the end of one that it stands by for
+	Witnesses   Capabilities = 1 << 7 // as a standby, reports the failure of the active gateway to all peers
 )
 
 // Limits (docs/protocol.md, section 2).

@@ -1,7 +1,6 @@
-// Package seam is where simulations reach into a mesh: what carries its
-// packets, what memberlist hears and says, and what the mesh decided. The hooks
-// travel in the context that Open gets, so that they are no part of the public
-// configuration. A program never has any.
+// Package seam has the hooks through which simulations reach into a mesh: its device, its memberlist
+// traffic and its decisions. The hooks travel in the context that Open gets, so that they are not part
+// of the public configuration. Production programs never set any.
 package seam
 
 import (
@@ -18,17 +17,17 @@ import (
 // Hooks are called by the goroutines of a mesh, several at a time; they must
 // be quick and must not call it back. Each may be nil.
 type Hooks struct {
-	// Device makes what carries the packets; nil means wgdev.Open.
+	// Device opens the WireGuard device; nil means wgdev.Open.
 	Device func(wgdev.Config) (wgdev.Device, error)
 	// GossipIn returns what memberlist gets in place of a packet that a peer sent.
 	GossipIn func(peer trust.GatewayID, b []byte) [][]byte
 	// GossipOut returns what goes to a peer in place of a packet of memberlist.
 	GossipOut func(peer trust.GatewayID, b []byte) [][]byte
-	// Accepted hears of every record of another gateway that became the one that counts.
+	// Accepted is called for every record of another gateway that became the current one.
 	Accepted func(*record.Record)
-	// Applied hears of every desired state that was put into effect.
+	// Applied is called for every desired state that was applied.
 	Applied func(engine.Desired)
-	// Reachable hears whenever a peer begins or ceases to answer probes.
+	// Reachable is called when a peer starts or stops answering probes.
 	Reachable func(peer trust.GatewayID, alive bool)
 	// Records and Agree spare the gateways of a large world the public-key work that grows with
 	// the square of their number.
@@ -38,11 +37,11 @@ type Hooks struct {
 	Opened func(Inside)
 }
 
-// Inside is a mesh as only itself sees it. Its methods are safe for concurrent use.
+// Inside exposes the internal state of a mesh. Its methods are safe for concurrent use.
 type Inside interface {
 	// ID is the own gateway.
 	ID() trust.GatewayID
-	// Records are those that count, the own one included, ascending by ID.
+	// Records are the current records, the own one included, ascending by ID.
 	Records() []*record.Record
 	// Summary is equal for two meshes exactly if their Records are.
 	Summary() [32]byte
@@ -50,14 +49,14 @@ type Inside interface {
 	Desired() engine.Desired
 	// Answers reports whether a peer answers probes.
 	Answers(peer trust.GatewayID) bool
-	// Device is what carries the packets.
+	// Device is the WireGuard device.
 	Device() wgdev.Device
 	// SendGossip sends a packet as memberlist would.
 	SendGossip(peer trust.GatewayID, b []byte) error
 	// OpenStream opens a stream of a type to a peer.
 	OpenStream(ctx context.Context, peer trust.GatewayID, kind byte) (net.Conn, error)
-	// Sign returns the own record after change, signed, without believing or
-	// spreading it. Sequence numbers are the caller's affair.
+	// Sign returns the own record after change, signed, without accepting or gossiping it. The caller
+	// manages sequence numbers.
 	Sign(change func(*record.Record)) ([]byte, error)
 }
 

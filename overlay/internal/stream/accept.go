@@ -12,9 +12,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
-// serveStranger serves a connection that somebody made to us: first its
-// introduction, then its streams, or one enrolment.
-func (t *Transport) serveStranger(q *quic.Conn) {
+// serveAccepted serves an accepted connection: first its introduction, then its streams, or one
+// enrolment.
+func (t *Transport) serveAccepted(q *quic.Conn) {
 	if !t.track(q) {
 		t.drop(q, codeClosed, "closed")
 		return
@@ -138,7 +138,7 @@ func (t *Transport) acceptEnrolment(q *quic.Conn, s *quic.Stream, end time.Time)
 	return nil
 }
 
-// serveEnrolment answers one sealed request.
+// serveEnrolment answers one encrypted request.
 func (t *Transport) serveEnrolment(ctx context.Context, q *quic.Conn, s *quic.Stream) {
 	ctx, cancel := context.WithTimeout(ctx, enrolTimeout)
 	defer cancel()

@@ -18,8 +18,8 @@ var (
 	errNotVerified = errors.New("source address is not verified")
 )
 
-// admission decides who may cause public-key work. Its methods are callbacks
-// of quic-go for packets that would open a connection.
+// admission limits the public-key work that clients can cause. Its methods are callbacks of quic-go
+// for packets that would open a connection.
 type admission struct {
 	proven    func(netip.AddrPort) bool
 	strangers *pool // clients that answered a Retry
@@ -40,9 +40,8 @@ func newAdmission(cfg Config, count *counters) *admission {
 	}
 }
 
-// needsRetry asks for a Retry from everybody but proven addresses. Those can
-// be forged as well: when half of their places are taken, they need one too,
-// so that forged packets never use up the other half.
+// needsRetry demands a Retry from all but validated addresses. Those can be spoofed as well: when half
+// of their slots are taken, they need one too, so that spoofed packets never use up the other half.
 func (a *admission) needsRetry(addr net.Addr) bool {
 	return !a.proven(addrPort(addr)) || a.known.halfFull()
 }
@@ -116,10 +115,9 @@ func (p *pool) halfFull() bool {
 	return 2*p.taken >= p.total
 }
 
-// limiter is a bucket for each source in a table that never grows: sources
-// share a bucket by a secret hash. Somebody who forges very many sources makes
-// others wait with some probability, and cannot fill a table or choose whom it
-// hits.
+// limiter is a bucket for each source in a table that never grows: sources share a bucket by a secret
+// hash. An attacker who spoofs very many sources makes others wait with some probability, and cannot
+// fill a table or choose whom it hits.
 type limiter struct {
 	start    time.Time
 	interval time.Duration // one event

@@ -88,7 +88,7 @@ func (s *limited) CloseWrite() error {
 	return s.s.Close()
 }
 
-// Close ends both directions. What was written before still goes out, unless a Write is under way.
+// Close ends both directions. What was written before still goes out, unless a Write is in progress.
 func (s *limited) Close() error {
 	defer s.ended()
 	s.s.CancelRead(codeClosed)
@@ -218,9 +218,9 @@ func (t *Transport) unregister(c *conn) {
 	}
 }
 
-// current returns the connection for new streams to a peer, or nil. A client's
-// connection does not follow a server that moved (RFC 9000, section 9) and gives up
-// after a minute: one that was made on another way only serves the streams it has.
+// current returns the connection for new streams to a peer, or nil. A client's connection does not
+// follow a server that moved (RFC 9000, section 9) and gives up after a minute: one that was made on
+// another path only serves the streams it has.
 func (t *Transport) current(peer trust.GatewayID) *conn {
 	at := t.provenAt(peer)
 	t.mu.Lock()
@@ -232,8 +232,8 @@ func (t *Transport) current(peer trust.GatewayID) *conn {
 	return p.current
 }
 
-// leadsTo reports whether the connection is on the present way to its peer. One
-// that was made before any was proven is on the first that is.
+// leadsTo reports whether the connection is on the current path to its peer. One that was made before
+// any path was validated counts as being on the first.
 func (c *conn) leadsTo(at netip.AddrPort) bool {
 	if !c.via.IsValid() {
 		c.via = at
@@ -252,10 +252,9 @@ func (t *Transport) Connected() []trust.GatewayID {
 	return ids
 }
 
-// Disconnect ends the connections of a peer and the dial to it, because it was
-// revoked, has restarted or went away. Streams in flight break, so that nobody waits
-// for their deadline; the next one dials anew, and so does whoever waits for a dial.
-// It does not wait.
+// Disconnect ends the connections of a peer and the dial to it, because it was revoked, has restarted
+// or went away. Open streams break at once instead of at their deadline; the next stream dials again,
+// and so do callers that wait for a dial. It does not wait.
 func (t *Transport) Disconnect(peer trust.GatewayID) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -295,8 +294,8 @@ func (t *Transport) serve(c *conn) {
 	}
 }
 
-// stopping is the reason that a transport gives for closing its connections when
-// it ends. Who does not know it sees a connection that was closed.
+// stopping is the reason that a transport gives for closing its connections when it ends. An older
+// peer sees a connection that was closed.
 const stopping = "stopping"
 
 // isGoodbye reports whether the other end closed a connection because it ends.

@@ -9,10 +9,9 @@ import (
 	"github.com/quic-go/quic-go"
 )
 
-// connIDs makes the IDs of connections so that every start of a gateway knows those of
-// all its starts: the second half is a code of the first. Who lost its connections in a
-// crash can then tell the others, by a stateless reset, and strangers, who know no ID,
-// get silence. Safe for concurrent use.
+// connIDs makes the IDs of connections so that every start of a gateway knows those of all its starts:
+// the second half is a code of the first. A gateway that lost its connections in a crash can then send
+// stateless resets to its peers, while hosts that know no ID get no reply. Safe for concurrent use.
 type connIDs struct{ key []byte }
 
 const (
@@ -56,8 +55,8 @@ func (c *connIDs) code(half []byte) []byte {
 	return mac.Sum(nil)[:connIDLen-connIDHalf]
 }
 
-// resetKey is the key of the tokens in resets: the same in every start, and nobody else
-// knows it (RFC 9000, section 10.3.2).
+// resetKey is the key of the tokens in resets: the same in every start, and secret (RFC 9000, section
+// 10.3.2).
 func resetKey(identity ed25519.PrivateKey) *quic.StatelessResetKey {
 	return (*quic.StatelessResetKey)(derived(identity, "planetmesh/1/stateless-reset"))
 }

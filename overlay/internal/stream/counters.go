@@ -41,17 +41,17 @@ var eventNames = [numEvents]string{
 	replaced:            "replaced",             // connections that a newer one of the same peer replaced
 	crossed:             "crossed",              // own dials given up for the peer's dial at the same time
 	disconnected:        "disconnected",         // connections to peers that restarted, went away or were revoked
-	silenced:            "silenced",             // connections ended because nobody answered while a stream waited
+	silenced:            "silenced",             // connections ended because the peer was silent while a stream waited
 	streamsOpened:       "streams_opened",       // streams opened to peers
 	streamsServed:       "streams_served",       // streams of peers that a handler served
 	enrolments:          "enrolments",           // enrolment requests that were answered
 	refusedPacket:       "refused_packet",       // not a QUIC version 1 packet
 	refusedSource:       "refused_source",       // source opens connections too often: dropped unanswered
 	refusedPending:      "refused_pending",      // too many clients without accepted introduction
-	refusedIntroduction: "refused_introduction", // introduction of somebody did not verify, or was no introduction
+	refusedIntroduction: "refused_introduction", // introduction did not verify, or was no introduction
 	refusedEnrolment:    "refused_enrolment",    // enrolment not answered
 	refusedFirstStream:  "refused_first_stream", // first stream missing, too slow, or neither introduction nor enrolment
-	refusedStream:       "refused_stream",       // stream of a type that nobody serves, or without a type in time
+	refusedStream:       "refused_stream",       // stream of a type without a handler, or without a type in time
 	refusedBytes:        "refused_bytes",        // stream beyond its byte limit
 }
 

@@ -14,9 +14,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
-// Introduce dials along a way, whoever is there, and exchanges introductions.
-// The connection becomes the one of that peer. Errors: ErrClosed, ErrRefused
-// (they refused us, or we them), the context's, and whatever ends a dial.
+// Introduce dials along a path, accepting any gateway, and exchanges introductions. The connection
+// becomes the one of that peer. Errors: ErrClosed, ErrRefused (they refused us, or we them), the
+// context's, and whatever ends a dial.
 func (t *Transport) Introduce(ctx context.Context, to via.Way) (trust.GatewayID, error) {
 	c, err := t.connect(ctx, to.Name(), nil)
 	if err != nil {
@@ -25,9 +25,9 @@ func (t *Transport) Introduce(ctx context.Context, to via.Way) (trust.GatewayID,
 	return c.peer, nil
 }
 
-// OpenStream opens a stream of a type to a peer, over the connection that
-// exists or a new one to its proven address. Callers that ask at the same time
-// share one dial. Errors: ErrNoPath, ErrWrongPeer, those of Introduce.
+// OpenStream opens a stream of a type to a peer, over the connection that exists or a new one to its
+// validated address. Callers that ask at the same time share one dial. Errors: ErrNoPath,
+// ErrWrongPeer, those of Introduce.
 func (t *Transport) OpenStream(ctx context.Context, peer trust.GatewayID, typ byte) (Stream, error) {
 	for retried := false; ; retried = true {
 		s, again, err := t.tryStream(ctx, peer, typ)
@@ -74,8 +74,8 @@ func (t *Transport) provenAt(peer trust.GatewayID) netip.AddrPort {
 	return to.Name()
 }
 
-// Enrol dials along a way, sends a sealed enrolment request and returns the
-// sealed reply. It needs no introduction of ours.
+// Enrol dials along a path, sends an encrypted enrolment request and returns the encrypted reply. It
+// needs no introduction of ours.
 func (t *Transport) Enrol(ctx context.Context, to via.Way, sealed []byte) ([]byte, error) {
 	if len(sealed) == 0 || len(sealed) > MaxEnrolRequest {
 		return nil, fmt.Errorf("enrol at %s: %w: %d bytes", to, errFrame, len(sealed))
@@ -157,7 +157,7 @@ func (t *Transport) callFor(peer trust.GatewayID) (*call, error) {
 	return cl, nil
 }
 
-// connect dials, introduces and registers. cl is nil if whoever answers is welcome.
+// connect dials, introduces and registers. cl is nil if any gateway may answer.
 func (t *Transport) connect(ctx context.Context, to netip.AddrPort, cl *call) (*conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
 	defer cancel()

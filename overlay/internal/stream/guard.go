@@ -41,7 +41,7 @@ func (g *guard) ReadFrom(b []byte) (int, net.Addr, error) {
 	}
 }
 
-// passes judges one packet by its first bytes (RFC 9000, section 17):
+// passes checks one packet by its first bytes (RFC 9000, section 17):
 //
 //	1FTTxxxx version[4] …   long header: F fixed bit, T type, 0 = Initial
 //	0Fxxxxxx …              short header: belongs to a connection that we have or had, or is dropped
@@ -112,5 +112,5 @@ func (g *guard) SetReadBuffer(int) error { return nil }
 // SetWriteBuffer does nothing, as SetReadBuffer.
 func (g *guard) SetWriteBuffer(int) error { return nil }
 
-// Close does nothing: the packet connection belongs to whoever made it.
+// Close does nothing: the packet connection belongs to the caller of New.
 func (g *guard) Close() error { return nil }

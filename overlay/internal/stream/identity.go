@@ -16,14 +16,13 @@ import (
 // alpn is the application protocol of docs/protocol.md, section 4.
 const alpn = "planetmesh/1"
 
-// serverName keeps the address of the other end out of the first packet. Nobody reads it.
+// serverName keeps the address of the other end out of the first packet. It is never read.
 const serverName = "planetmesh"
 
 var errCertificate = errors.New("peer did not present exactly one Ed25519 certificate")
 
-// wrap makes the X.509 certificate around an identity key. Nobody checks its
-// dates, so they depend on no clock; the end is the one that RFC 5280,
-// section 4.1.2.5 gives to certificates without end.
+// wrap makes the X.509 certificate around an identity key. Its dates are never checked, so they depend
+// on no clock; the end is the one that RFC 5280, section 4.1.2.5 gives to certificates without end.
 func wrap(identity ed25519.PrivateKey) (tls.Certificate, error) {
 	template := &x509.Certificate{
 		SerialNumber: big.NewInt(1),

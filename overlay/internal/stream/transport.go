@@ -33,7 +33,7 @@ const (
 	MaxEnrolRequest  = 4 << 10
 	MaxEnrolReply    = 64 << 10
 	maxStreams       = 8                // of one connection, for each side (section 4)
-	idleTimeout      = 60 * time.Second // so that strangers and gateways that are gone hold no memory
+	idleTimeout      = 60 * time.Second // so that unauthenticated and departed peers hold no memory
 	handshakeIdle    = 5 * time.Second  // silence that ends a handshake; twice this ends it in any case
 	introduceTimeout = 10 * time.Second // from the end of the handshake to an accepted introduction
 	dialTimeout      = 15 * time.Second // handshake and introduction
@@ -53,7 +53,7 @@ var (
 	ErrNoPath = errors.New("no validated path")
 	// ErrRefused means that the other end did not accept our introduction.
 	ErrRefused = errors.New("introduction refused")
-	// ErrWrongPeer means that somebody else answered at the address of a peer.
+	// ErrWrongPeer means that another gateway answered at the address of a peer.
 	ErrWrongPeer = errors.New("another gateway answered")
 	// ErrTooMuch is returned by reads beyond the byte limit of a stream.
 	ErrTooMuch = errors.New("stream exceeds its byte limit")
@@ -108,16 +108,17 @@ type Config struct {
 	Identity ed25519.PrivateKey
 	// Introduce returns our introduction object, at most MaxIntroduction bytes. nil: a joiner that has none and only uses Enrol.
 	Introduce func() []byte
-	// Verify judges an introduction that came over a connection whose end proved identity. An error refuses it and
-	// closes the connection. It is called with our own identity too, if somebody else has it. nil refuses all.
+	// Verify checks an introduction that came over a connection whose end proved identity. An error
+	// refuses it and closes the connection. It is called with our own identity too, if another machine
+	// has it. nil refuses all.
 	Verify func(identity trust.IdentityKey, intro []byte, from via.Way) (trust.GatewayID, error)
-	// Way returns the proven path of a peer, for OpenStream. nil knows none.
+	// Way returns the validated path of a peer, for OpenStream. nil knows none.
 	Way func(peer trust.GatewayID) (via.Way, bool)
 	// Proven reports whether an address was proven recently, so that a connection from it needs no Retry. nil proves none.
 	Proven func(addr netip.AddrPort) bool
-	// Stopped is told that the other end of a connection is being stopped, and has said so. nil: nobody is.
+	// Stopped is called when a peer announces that it is shutting down. It may be nil.
 	Stopped func(peer trust.GatewayID)
-	// Enrol answers a sealed enrolment request. An error resets the stream. nil refuses all.
+	// Enrol answers an encrypted enrolment request. An error resets the stream. nil refuses all.
 	Enrol func(ctx context.Context, sealed []byte, from via.Way) ([]byte, error)
 	// Handlers serve the other stream types; a type without handler is refused.
 	Handlers map[byte]Handler
@@ -273,13 +274,13 @@ func (t *Transport) acceptLoop(ctx context.Context, listener *quic.Listener) err
 		if err != nil {
 			return err
 		}
-		if !t.goTracked(func() { t.serveStranger(q) }) {
+		if !t.goTracked(func() { t.serveAccepted(q) }) {
 			t.drop(q, codeClosed, "closed")
 		}
 	}
 }
 
-// shutdown closes everything in an order that lets peers hear of it.
+// shutdown closes everything in an order that notifies peers.
 func (t *Transport) shutdown(listener *quic.Listener) {
 	t.mu.Lock()
 	t.closed = true

@@ -14,8 +14,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
 
-// Chain is what makes a gateway a member: a delegation by the authority and a
-// certificate by the delegation. Each narrows what the one before allows.
+// Chain is the certificate chain of a gateway: a delegation (intermediate CA) signed by the authority
+// (root CA), and a certificate signed by the delegation. Each restricts what its parent allows.
 type Chain struct {
 	Delegation  *Delegation
 	Certificate *Certificate
@@ -310,8 +310,8 @@ func (v *verified) add(hash [32]byte) {
 	v.hashes[hash] = struct{}{}
 }
 
-// VerifyChain checks everything about a chain: both signatures, that the
-// certificate narrows the delegation, that no grant is forbidden, and validity.
+// VerifyChain checks everything about a chain: both signatures, that the certificate stays within the
+// delegation, that no grant is forbidden, and validity.
 func (root *Root) VerifyChain(ch Chain, now time.Time) error {
 	if err := root.VerifyChainForm(ch); err != nil {
 		return err

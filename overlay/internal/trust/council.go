@@ -35,8 +35,9 @@ func decodeCouncil(b []byte) (keys [][32]byte, _ error) {
 	return keys, nil
 }
 
-// NumberOf is that of the delegations of an organisation. It follows from the name, because who
-// signs off-line has no ledger, and the number of another would give a say about its gateways.
+// NumberOf is the number of the delegations of an organisation. It is derived from the name, because
+// an offline signer has no ledger, and the number of another organisation would give authority over
+// its gateways.
 func NumberOf(organisation string) uint64 {
 	if organisation == "" {
 		return 1
@@ -44,7 +45,7 @@ func NumberOf(organisation string) uint64 {
 	return binary.BigEndian.Uint64(new(hash("organisation-number", []byte(organisation)))[:]) | 1<<63
 }
 
-// Motion is a delegation or a revocation on its way from one authority to the next.
+// Motion is a delegation or a revocation that is collecting the signatures of an M-of-N root CA.
 type Motion struct {
 	Type         wire.Type `json:"type"`
 	Terms        []byte    `json:"terms"` // the body without endorsements
@@ -57,10 +58,10 @@ func motionOf(t wire.Type, w *wire.Writer) (Motion, error) {
 	return Motion{Type: t, Terms: terms}, err
 }
 
-// Motion is the delegation before anybody has signed.
+// Motion is the delegation without signatures.
 func (d Delegation) Motion() (Motion, error) { return motionOf(wire.Delegation, d.terms()) }
 
-// Motion is the revocation before anybody has signed.
+// Motion is the revocation without signatures.
 func (v Revocation) Motion() (Motion, error) { return motionOf(wire.Revocation, v.terms()) }
 
 // cutMotion takes the endorsements off an object that is being read.
@@ -76,7 +77,7 @@ func (root *Root) endorsed(m Motion) []byte {
 	return slices.Concat([]byte("planetmesh/1/endorsement\x00"), root.id[:], []byte{byte(m.Type)}, m.Terms)
 }
 
-// Endorsers are those of the council who have signed, each once.
+// Endorsers are the root keys that have signed, each once.
 func (root *Root) Endorsers(m Motion) (keys [][32]byte) {
 	council := root.Genesis.Council
 	for e := range slices.Chunk(m.Endorsements, endorsementSize) {

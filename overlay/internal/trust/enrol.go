@@ -33,7 +33,7 @@ type EnrolReply struct {
 	Epochs      [][]byte
 }
 
-// EnrolStatus says how a request was judged.
+// EnrolStatus is the result of a request.
 type EnrolStatus uint8
 
 // The answers (docs/protocol.md, section 2).
@@ -91,7 +91,7 @@ func SealRequest(t *Ticket, identity ed25519.PrivateKey, replyKey *ecdh.PrivateK
 	return append(header, sealed...), nil
 }
 
-// Redeemer says for whom a sealed request is.
+// Redeemer returns the addressee of an encrypted request.
 func Redeemer(sealed []byte) (GatewayID, error) {
 	if len(sealed) < sealedHeader || len(sealed) > MaxSealedRequest {
 		return GatewayID{}, errSealed
@@ -99,8 +99,8 @@ func Redeemer(sealed []byte) (GatewayID, error) {
 	return GatewayID(sealed[16:32]), nil
 }
 
-// OpenRequest opens a request sealed to the link key. Its signatures are not
-// checked yet: Verify does.
+// OpenRequest decrypts a request that was encrypted to the link key. Its signatures are not checked
+// yet: Verify does.
 func OpenRequest(mesh MeshID, link *ecdh.PrivateKey, sealed []byte) (*EnrolRequest, error) {
 	if len(sealed) < sealedHeader || len(sealed) > MaxSealedRequest {
 		return nil, errSealed
@@ -143,8 +143,7 @@ func (q *EnrolRequest) Verify(mesh MeshID, ticketKey ed25519.PublicKey) error {
 	return nil
 }
 
-// SealReply answers the request that came as sealed. A reason that is too long
-// is cut.
+// SealReply encrypts the reply to the request sealed. A reason that is too long is truncated.
 func SealReply(mesh MeshID, q *EnrolRequest, sealed []byte, reply EnrolReply) ([]byte, error) {
 	raw, err := reply.encode()
 	if err != nil {
@@ -176,7 +175,7 @@ func replyInfo(mesh MeshID, request []byte) string {
 	return infoReply + string(mesh[:]) + string(sum[:])
 }
 
-// OpenReply opens the answer to the request that was sent as sealed.
+// OpenReply decrypts the reply to the request sealed.
 func OpenReply(mesh MeshID, replyKey *ecdh.PrivateKey, sealed, answer []byte) (*EnrolReply, error) {
 	if len(answer) > MaxSealedReply {
 		return nil, errSealed

@@ -6,7 +6,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
 
-// Why something is not believed. Test with errors.Is.
+// Verification errors. Test with errors.Is.
 var (
 	// ErrFormat says that bytes are not the one canonical encoding of anything.
 	ErrFormat = wire.ErrFormat

@@ -255,8 +255,8 @@ func OverlayBlock(mesh MeshID) netip.Prefix {
 	return netip.PrefixFrom(netip.AddrFrom16(a), 48)
 }
 
-// OverlayAddr computes the overlay address of an identity (docs/protocol.md,
-// section 2): nobody hands it out, and nobody else can have it.
+// OverlayAddr derives the overlay address of an identity (docs/protocol.md, section 2): it needs no
+// allocation, and no other identity can have it.
 func OverlayAddr(mesh MeshID, organisation string, identity IdentityKey) netip.Addr {
 	a := OverlayBlock(mesh).Addr().As16()
 	org := hash("overlay-organisation", mesh[:], []byte(organisation))
@@ -266,7 +266,7 @@ func OverlayAddr(mesh MeshID, organisation string, identity IdentityKey) netip.A
 	return netip.AddrFrom16(a)
 }
 
-// forbidden are prefixes that nobody may be granted a part of, with the reason.
+// forbidden are the prefixes that no grant may overlap, with the reason.
 var forbidden = []struct {
 	prefix netip.Prefix
 	reason string

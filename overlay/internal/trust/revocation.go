@@ -14,8 +14,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
 
-// Revocations is the grow-only set of what was withdrawn. Sets merge by union;
-// there is no way back. It is safe for concurrent use.
+// Revocations is the revocation list, a grow-only set: lists merge by union, and a revocation cannot
+// be undone. It is safe for concurrent use.
 type Revocations struct {
 	root *Root
 
@@ -62,9 +62,9 @@ type target struct {
 	bytes string
 }
 
-// signer is who made an entry: a delegation by its number, which renewal
-// keeps, or the authority, number 0; and the epoch of the authority key behind
-// it, so that a key that was replaced has no say about what came after it.
+// signer identifies the signer of an entry: a delegation by its number, which renewal keeps, or the
+// authority, number 0; and the epoch of the authority key behind it, so that a replaced key cannot
+// revoke what came after it.
 type signer struct {
 	delegation uint64
 	epoch      uint32
@@ -127,9 +127,8 @@ func (s *Revocations) Add(raw []byte, now time.Time) (fresh bool, err error) {
 	return s.addLocked(v), nil
 }
 
-// addLocked takes a verified entry in. Beyond its quota the lowest entries of a
-// signer stay, whatever order they came in, so that all sets become equal. That
-// is no error of whoever passed them on.
+// addLocked adds a verified entry. Beyond its quota the lowest entries of a signer stay, whatever
+// order they came in, so that all sets converge. That is not an error of the peer that forwarded them.
 func (s *Revocations) addLocked(v *Revocation) bool {
 	list := s.signers[v.signer]
 	at, known := slices.BinarySearchFunc(list, v, (*Revocation).rank)

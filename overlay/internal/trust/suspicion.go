@@ -10,7 +10,8 @@ func EncodeSuspicion(gateway GatewayID) ([]byte, error) {
 	return encode(wire.Suspicion, MeshID{}, &w)
 }
 
-// EncodeTestimony is a suspicion that names who has seen it. It is not passed on.
+// EncodeTestimony encodes a standby's failure report: a suspicion that names its reporter. It is not
+// forwarded.
 func EncodeTestimony(gateway, witness GatewayID) ([]byte, error) {
 	var w wire.Writer
 	w.Field(1, gateway[:])
@@ -24,7 +25,7 @@ func DecodeSuspicion(raw []byte) (GatewayID, error) {
 	return gateway, err
 }
 
-// DecodeTestimony returns its witness too; the zero ID if it names none.
+// DecodeTestimony also returns the reporter; the zero ID if it names none.
 func DecodeTestimony(raw []byte) (gateway, witness GatewayID, err error) {
 	o, err := wire.Decode(wire.Suspicion, raw)
 	if err != nil {

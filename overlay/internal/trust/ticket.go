@@ -13,9 +13,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
 
-// Ticket lets one gateway enrol with one redeemer. It holds the seed of the
-// ticket key, so it prints as "[redacted]". Nobody changes a parsed one; safe
-// for concurrent use.
+// Ticket lets one gateway enrol with one redeemer. It holds the seed of the ticket key, so it prints
+// as "[redacted]". A parsed one is immutable; safe for concurrent use.
 type Ticket struct {
 	ID               [16]byte
 	Key              [32]byte // Ed25519 public key of the seed
@@ -29,7 +28,7 @@ type Ticket struct {
 	Root             *Root
 	Delegation       *Delegation
 	Seeds            []netip.AddrPort
-	Bound            IdentityKey // zero: whoever comes first
+	Bound            IdentityKey // zero: the first gateway that presents it
 	Epochs           [][]byte
 	Permissions      Permissions
 	// SitePrefix makes it one for an organisation, whose name is Site and whose ranges are Prefixes.
@@ -120,10 +119,9 @@ func (t *Ticket) key() ed25519.PrivateKey {
 
 var errTicketText = fmt.Errorf("not a ticket, want the whole text from pm1- to its end: %w", ErrFormat)
 
-// ParseTicket reads the text of a ticket, around which white space and within
-// which line breaks are ignored, and verifies the signatures in it. Whether it
-// has expired is for the redeemer to judge. The errors are those of errors.go;
-// none repeats the text.
+// ParseTicket reads the text of a ticket, around which white space and within which line breaks are
+// ignored, and verifies the signatures in it. The redeemer checks expiry. The errors are those of
+// errors.go; none repeats the text.
 func ParseTicket(text string) (*Ticket, error) {
 	text, ok := strings.CutPrefix(strings.TrimSpace(text), ticketPrefix)
 	if !ok || len(text) > maxTicketText {

@@ -30,11 +30,10 @@ const headText = 8
 // seedLen is the seed behind the object, in bytes.
 const seedLen = 32
 
-// TicketText finds a ticket in what somebody pasted, and returns it as it was
-// printed: without the words around it, and without what mail and chat programs
-// put into it, which are line breaks, marks of a quotation, and characters that
-// nobody sees. The error says what else happened to it and repeats none of it
-// but the one character that no ticket has.
+// TicketText finds a ticket in pasted text, and returns it as it was printed: without the surrounding
+// words, and without the line breaks, quotation marks and invisible characters that mail and chat
+// programs insert. The error says how else it was damaged, and repeats none of it but the one
+// character that no ticket has.
 func TicketText(pasted string) (string, error) {
 	err := errTicketText
 	for _, start := range ticketStart.FindAllStringIndex(pasted, maxStarts) {

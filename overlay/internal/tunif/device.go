@@ -1,4 +1,5 @@
-// Package tunif reads the kernel's TUN interfaces and does not end over a packet.
+// Package tunif wraps a kernel TUN interface, so that a packet that cannot be read is dropped instead
+// of ending the device.
 package tunif
 
 import (

@@ -23,8 +23,8 @@ type Bind struct {
 // New makes a Bind, which is closed.
 func New() *Bind { return &Bind{listen: listen} }
 
-// NewSingle makes a Bind whose datagrams the kernel does not join on receipt, on Linux:
-// some of those that come to its port are handed to somebody else.
+// NewSingle makes a Bind without receive offload (GRO) on Linux, because some datagrams to its port
+// are redirected to another socket.
 func NewSingle() *Bind {
 	return &Bind{listen: func(network string, local netip.AddrPort) (*net.UDPConn, error) {
 		c, err := listen(network, local)

@@ -78,9 +78,9 @@ func openFamily(open opener, network string, addr netip.Addr, port uint16) (*soc
 	return newSocket(c, network == "udp6"), nil
 }
 
-// listen opens one socket with the options of its system. A port that the system
-// chose is asked for by its number, too: only that one stays with the socket when
-// somebody aborts it (ss -K; __udp_disconnect of the kernel).
+// listen opens one socket with the options of its system. A port that the system chose is asked for by
+// its number, too: only that one stays with the socket when an administrator aborts it (ss -K;
+// __udp_disconnect of the kernel).
 func listen(network string, local netip.AddrPort) (*net.UDPConn, error) {
 	if local.Port() != 0 {
 		return listenOnce(network, local)
@@ -147,8 +147,7 @@ func (c *Conn) sockets() []*socket {
 	return all
 }
 
-// Close closes the port. Whoever waits for a datagram gets net.ErrClosed. Closing
-// a closed one is net.ErrClosed, too.
+// Close closes the port. Blocked readers get net.ErrClosed, and so does a second Close.
 func (c *Conn) Close() error {
 	var errs []error
 	for _, s := range c.sockets() {
@@ -188,9 +187,8 @@ func (c *Conn) Send(bufs [][]byte, to *Endpoint) (int, error) {
 	return s.send(bufs, to)
 }
 
-// SendWhole sends a datagram that nobody on the way may cut, this host included.
-// If it is longer than the first link carries, the error is syscall.EMSGSIZE. What
-// was learnt of the path's MTU before does not count.
+// SendWhole sends a datagram with fragmentation forbidden, on this host too. If it exceeds the MTU of
+// the first link, the error is syscall.EMSGSIZE. The cached path MTU is ignored.
 func (c *Conn) SendWhole(b []byte, to *Endpoint) error {
 	s, err := c.family(to)
 	if err != nil {

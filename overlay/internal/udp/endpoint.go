@@ -6,14 +6,13 @@ import (
 	"strconv"
 )
 
-// Endpoint is an address and port of another host, and the address of ours that
-// packets leave from. Who sends to the same place again should keep it: what the
-// kernel refused on the way there is remembered in it.
+// Endpoint is a remote address and port, and the local source address for it. Keep it for further
+// sends to the same destination: it remembers which send options the kernel refused.
 type Endpoint struct {
-	to     netip.AddrPort // unmapped
-	scope  uint32         // interface of a link-local address
-	source netip.Addr     // not valid: the kernel picks one
-	past   past
+	to      netip.AddrPort // unmapped
+	scope   uint32         // interface of a link-local address
+	source  netip.Addr     // not valid: the kernel picks one
+	refused refusals
 }
 
 // EndpointOf is an endpoint to which the kernel picks the source address.

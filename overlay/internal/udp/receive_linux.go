@@ -21,7 +21,7 @@ type Reader struct {
 	socket   *socket
 	names    [readSlots]unix.RawSockaddrInet6
 	messages [readSlots]mmsghdr
-	pieces   [readSlots]unix.Iovec
+	iovecs   [readSlots]unix.Iovec
 	control  []byte // of all messages, controlSize each
 	bufs     [readSlots][]byte
 
@@ -41,8 +41,8 @@ func newReader(s *socket) *Reader {
 	r.all = r.receiveAll
 	for i := range r.bufs {
 		r.bufs[i] = make([]byte, readSize)
-		r.pieces[i].Base = &r.bufs[i][0]
-		r.pieces[i].SetLen(readSize)
+		r.iovecs[i].Base = &r.bufs[i][0]
+		r.iovecs[i].SetLen(readSize)
 	}
 	r.reset()
 	return r
@@ -54,7 +54,7 @@ func (r *Reader) reset() {
 		h := &r.messages[i].hdr
 		*h = unix.Msghdr{
 			Name: (*byte)(unsafe.Pointer(&r.names[i])), Namelen: unix.SizeofSockaddrInet6,
-			Iov: &r.pieces[i], Control: &r.control[i*controlSize],
+			Iov: &r.iovecs[i], Control: &r.control[i*controlSize],
 		}
 		h.SetIovlen(1)
 		h.SetControllen(controlSize)
@@ -107,7 +107,7 @@ func (r *Reader) receiveAll(fd uintptr) bool {
 			return true
 		case unix.EAGAIN:
 			return false
-		case unix.EINTR, unix.ECONNREFUSED, unix.ECONNABORTED: // news of a packet that we sent, and of ss -K
+		case unix.EINTR, unix.ECONNREFUSED, unix.ECONNABORTED: // ICMP errors for a packet that was sent, and ss -K
 		default:
 			r.errno = errno
 			return true

@@ -20,7 +20,7 @@ type writer struct {
 	name     unix.RawSockaddrInet6 // or its IPv4 relative
 	messages [batchSize]mmsghdr
 	count    [batchSize]int // datagrams of a message
-	pieces   [batchSize]unix.Iovec
+	iovecs   [batchSize]unix.Iovec
 	control  []byte // of all messages, controlSize each
 	used     int    // messages
 	sent     int    // of them
@@ -43,7 +43,7 @@ func (s *socket) send(bufs [][]byte, e *Endpoint) (sent int, err error) {
 	return s.sendBy(w, w.all, bufs, e)
 }
 
-// sendWhole sends a datagram that may not be cut.
+// sendWhole sends a datagram with fragmentation forbidden.
 func (s *socket) sendWhole(b []byte, e *Endpoint) error {
 	w := s.writers.Get().(*writer)
 	defer s.writers.Put(w)
@@ -52,10 +52,10 @@ func (s *socket) sendWhole(b []byte, e *Endpoint) error {
 }
 
 func (s *socket) sendBy(w *writer, write func(fd uintptr) bool, bufs [][]byte, e *Endpoint) (sent int, err error) {
-	defer clear(w.pieces[:min(len(bufs), batchSize)]) // lets go of the datagrams
+	defer clear(w.iovecs[:min(len(bufs), batchSize)]) // lets go of the datagrams
 	w.v6 = s.v6
 	w.address(e)
-	first := e.way(s.longest)
+	first := e.options(s.longest)
 	now := first
 	for len(bufs) > 0 {
 		w.fill(bufs, &now)
@@ -97,18 +97,18 @@ func (w *writer) address(e *Endpoint) {
 
 // fill makes messages of as many datagrams as there is room for. Those of equal
 // length and a shorter one after them are one message, which the kernel cuts.
-func (w *writer) fill(bufs [][]byte, how *way) {
+func (w *writer) fill(bufs [][]byte, how *sendOptions) {
 	w.used, w.sent, w.errno = 0, 0, 0
 	bufs = bufs[:min(len(bufs), batchSize)]
 	for at := 0; at < len(bufs); w.used++ {
 		n := run(bufs[at:], how.segment)
 		for i, b := range bufs[at : at+n] {
-			w.pieces[at+i].Base = unsafe.SliceData(b)
-			w.pieces[at+i].SetLen(len(b))
+			w.iovecs[at+i].Base = unsafe.SliceData(b)
+			w.iovecs[at+i].SetLen(len(b))
 		}
 		w.count[w.used] = n
 		h := &w.messages[w.used].hdr
-		*h = unix.Msghdr{Name: (*byte)(unsafe.Pointer(&w.name)), Namelen: unix.SizeofSockaddrInet6, Iov: &w.pieces[at]}
+		*h = unix.Msghdr{Name: (*byte)(unsafe.Pointer(&w.name)), Namelen: unix.SizeofSockaddrInet6, Iov: &w.iovecs[at]}
 		if !w.v6 {
 			h.Namelen = unix.SizeofSockaddrInet4
 		}
@@ -153,7 +153,7 @@ func (w *writer) write(fd uintptr) bool {
 			w.sent += int(n)
 		case unix.EAGAIN:
 			return false
-		case unix.EINTR, unix.ECONNREFUSED, unix.ECONNABORTED: // the latter two are news of something else
+		case unix.EINTR, unix.ECONNREFUSED, unix.ECONNABORTED: // the latter two concern an earlier packet
 		default:
 			w.errno = errno
 			return true
@@ -162,14 +162,14 @@ func (w *writer) write(fd uintptr) bool {
 	return true
 }
 
-// writeWhole is write for what may not be cut. Nobody else writes to the socket
-// meanwhile: the runtime's poller calls one such function at a time.
+// writeWhole is write with fragmentation forbidden. No other goroutine writes to the socket meanwhile:
+// the runtime's poller calls one such function at a time.
 func (w *writer) writeWhole(fd uintptr) bool {
-	if err := mayCut(fd, w.v6, false); err != nil {
+	if err := allowFragments(fd, w.v6, false); err != nil {
 		w.errno = unix.EOPNOTSUPP
 		return true
 	}
 	done := w.write(fd)
-	_ = mayCut(fd, w.v6, true) // worked before
+	_ = allowFragments(fd, w.v6, true) // worked before
 	return done
 }

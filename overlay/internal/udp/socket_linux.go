@@ -17,13 +17,12 @@ const (
 	bufferSize = 7 << 20
 )
 
-// Whether packets may be cut on their way (ip(7), ipv6(7), ip_sk_use_pmtu and
-// ip6_sk_ignore_df of the kernel).
+// Fragmentation modes (ip(7), ipv6(7), ip_sk_use_pmtu and ip6_sk_ignore_df of the kernel).
 //
-// Routers cut those of IPv4: no packet of ours forbids it, as with the kernel's
-// WireGuard, so that a narrow line whose routers do not say "too big" is no
-// obstacle. What such messages say is not heeded at all: none is needed, and anybody
-// can invent one. Routers do not cut IPv6, so there this host does, by what it was told.
+// IPv4 packets leave without DF, as with the kernel's WireGuard, so that routers fragment them and a
+// low-MTU link that sends no ICMP is no obstacle. ICMP "fragmentation needed" is ignored: it is not
+// needed, and it is easy to spoof. Routers do not fragment IPv6, so there this host does, by the path
+// MTU it has learnt.
 const (
 	cutV4 = unix.IP_PMTUDISC_OMIT
 	cutV6 = unix.IPV6_PMTUDISC_DONT
@@ -40,20 +39,20 @@ func prepare(fd uintptr, v6 bool) error {
 		_ = unix.SetsockoptInt(s, unix.SOL_SOCKET, option, bufferSize) // those of force need CAP_NET_ADMIN
 	}
 	_ = unix.SetsockoptInt(s, unix.IPPROTO_UDP, unix.UDP_GRO, 1)
-	if err := mayCut(fd, v6, true); err != nil {
+	if err := allowFragments(fd, v6, true); err != nil {
 		return err
 	}
 	if v6 {
-		// A temporary address is gone tomorrow, and nobody was told of it.
+		// A temporary address expires within a day, and is never announced to peers.
 		_ = unix.SetsockoptInt(s, unix.IPPROTO_IPV6, unix.IPV6_ADDR_PREFERENCES, preferPublic)
 		return unix.SetsockoptInt(s, unix.IPPROTO_IPV6, unix.IPV6_RECVPKTINFO, 1)
 	}
 	return unix.SetsockoptInt(s, unix.IPPROTO_IP, unix.IP_PKTINFO, 1)
 }
 
-// mayCut says whether packets may be cut. If not, the kernel refuses what is too
-// long for the first link, whatever it was told about the rest of the path.
-func mayCut(fd uintptr, v6, may bool) error {
+// allowFragments sets whether packets may be fragmented. If not, the kernel refuses what exceeds the
+// MTU of the first link, whatever path MTU it has learnt.
+func allowFragments(fd uintptr, v6, may bool) error {
 	level, option, mode := unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, cutV4
 	if v6 {
 		level, option, mode = unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, cutV6
@@ -64,7 +63,7 @@ func mayCut(fd uintptr, v6, may bool) error {
 	return unix.SetsockoptInt(int(fd), level, option, mode)
 }
 
-// single switches off that datagrams of one sender are joined on receipt.
+// single turns receive offload (GRO) off.
 func single(c *net.UDPConn) error {
 	raw, err := c.SyscallConn()
 	if err != nil {

@@ -80,18 +80,18 @@ func TestAddressesDoNotMix(t *testing.T) {
 // tried the next time.
 func TestWayAfterAnError(t *testing.T) {
 	source := netip.MustParseAddr("192.0.2.1")
-	whole, here := way{segment: maxPayload}, way{segment: maxPayload, source: source}
+	whole, here := sendOptions{segment: maxPayload}, sendOptions{segment: maxPayload, source: source}
 	for _, row := range []struct {
 		name   string
-		before way
+		before sendOptions
 		errnos []unix.Errno
 		again  bool // after the last
-		after  way
+		after  sendOptions
 	}{
-		{"no checksums", here, []unix.Errno{unix.EIO}, true, way{source: source}},
-		{"segment too long", here, []unix.Errno{unix.EMSGSIZE}, true, way{segment: 1399, source: source}},
-		{"the same, before Linux 6.14", whole, []unix.Errno{unix.EINVAL}, true, way{segment: 1399, doubted: maxPayload}},
-		{"source gone", here, []unix.Errno{unix.EINVAL, unix.EINVAL}, true, way{segment: maxPayload, doubted: maxPayload}},
+		{"no checksums", here, []unix.Errno{unix.EIO}, true, sendOptions{source: source}},
+		{"segment too long", here, []unix.Errno{unix.EMSGSIZE}, true, sendOptions{segment: 1399, source: source}},
+		{"the same, before Linux 6.14", whole, []unix.Errno{unix.EINVAL}, true, sendOptions{segment: 1399, doubted: maxPayload}},
+		{"source gone", here, []unix.Errno{unix.EINVAL, unix.EINVAL}, true, sendOptions{segment: maxPayload, doubted: maxPayload}},
 		{"no route from there", here, []unix.Errno{unix.ENETUNREACH}, true, whole},
 		{"no route at all", whole, []unix.Errno{unix.ENETUNREACH}, false, whole},
 		{"firewall", here, []unix.Errno{unix.EPERM}, false, here},
@@ -111,18 +111,18 @@ func TestEndpointRemembersWhatWasRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		source := netip.MustParseAddr("192.0.2.1")
 		e := NewEndpoint(netip.MustParseAddrPort("192.0.2.2:7"), source)
-		first, refused := e.way(maxPayload), way{segment: 1399}
+		first, refused := e.options(maxPayload), sendOptions{segment: 1399}
 		e.learn(first, refused)
 		time.Sleep(retry - time.Second)
-		if w := e.way(maxPayload); w != refused {
+		if w := e.options(maxPayload); w != refused {
 			t.Errorf("%+v, want %+v", w, refused)
 		}
 		time.Sleep(time.Second)
-		if w := e.way(maxPayload); w != first {
+		if w := e.options(maxPayload); w != first {
 			t.Errorf("after %v %+v, want %+v", retry, w, first)
 		}
 		e.learn(first, refused)
-		if e.back(); e.way(maxPayload).source != source {
+		if e.back(); e.options(maxPayload).source != source {
 			t.Error("a packet arrived at the source, and answers do not leave from there")
 		}
 	})

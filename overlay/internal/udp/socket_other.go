@@ -16,8 +16,8 @@ func prepare(uintptr, bool) error { return nil }
 
 func setMark(uintptr, uint32) error { return nil }
 
-// past is empty: nothing is tried that could be refused.
-type past struct{}
+// refusals is empty: nothing is tried that could be refused.
+type refusals struct{}
 
 // socket is the port in one address family: one datagram at a time, from the
 // address that the system picks.

@@ -1,5 +1,5 @@
-// Package via has the one type that says how a gateway is reached. Whoever finds, compares and
-// keeps ways hands them on; only the port knows how to send along one.
+// Package via has the one type that says how a gateway is reached: directly, over TLS or through a
+// relay. Other packages find, compare and store these paths; only package link sends along one.
 package via
 
 import (
@@ -10,25 +10,25 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// Way leads to a gateway: directly by UDP, over TLS, or through a relay. It is comparable, and
-// the zero value leads nowhere.
+// Way is a path to a gateway: direct over UDP, over TLS, or through a relay. It is comparable, and the
+// zero value is no path.
 type Way struct{ name netip.AddrPort }
 
-// The names of ways that are no addresses lie where nobody is: in the prefix whose packets every
-// network discards (RFC 6666), and in that for addresses that are none (RFC 9780).
+// Paths that have no address are named by addresses that no host has: from the discard prefix (RFC
+// 6666) and the dummy prefix (RFC 9780).
 var (
 	relays = netip.MustParsePrefix("100::/64")
 	lines  = netip.MustParsePrefix("100:0:0:1::/64")
 )
 
-// Direct is the way to an address of the underlay. Records and tickets name those, and cannot
-// name any other way: where nobody is, it leads nowhere.
+// Direct is the path to an underlay address. Records and tickets name such addresses and cannot name
+// other paths: an address in the two reserved prefixes gives no path.
 func Direct(a netip.AddrPort) Way { return Way{Named(a).Addr()} }
 
-// Through is the way to a gateway through a relay.
+// Through is the path to a gateway through a relay.
 func Through(relay, to trust.GatewayID) Way { return within(relays, slices.Concat(relay[:], to[:])) }
 
-// Line is the way to the other end of a TLS connection.
+// Line is the path to the other end of a TLS connection.
 func Line(end netip.AddrPort) Way {
 	text, _ := end.MarshalText() // never fails
 	return within(lines, text)
@@ -41,15 +41,15 @@ func within(p netip.Prefix, what []byte) Way {
 	return Way{netip.AddrPortFrom(netip.AddrFrom16(a), 1)}
 }
 
-// Name stands for the way towards QUIC and WireGuard, which know nothing but addresses.
+// Name stands for the path towards QUIC and WireGuard, which know only addresses.
 func (w Way) Name() netip.AddrPort { return w.name }
 
-// Named is the way that has a name.
+// Named is the inverse of Name.
 func Named(name netip.AddrPort) Way {
 	return Way{netip.AddrPortFrom(name.Addr().Unmap(), name.Port())}
 }
 
-// Addr is where a direct way leads; of all others the zero value.
+// Addr is the address of a direct path; the zero value for others.
 func (w Way) Addr() netip.AddrPort {
 	if !w.IsDirect() {
 		return netip.AddrPort{}
@@ -72,7 +72,7 @@ func (w Way) IsLine() bool { return lines.Contains(w.name.Addr()) }
 // Compare is a total order.
 func (w Way) Compare(other Way) int { return w.name.Compare(other.name) }
 
-// Host is String without the port, which tells nothing about who is there.
+// Host is String without the port, which does not identify a gateway.
 func (w Way) Host() string {
 	if w.IsDirect() {
 		return w.name.Addr().String()

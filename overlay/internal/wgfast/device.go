@@ -23,8 +23,7 @@ type Config struct {
 	Bind conn.Bind
 	// Private is our static key.
 	Private Key
-	// Trouble is told of errors that are nobody's call, often many in a row; nil:
-	// nobody.
+	// Trouble is called for errors that no call can return, often many in a row. It may be nil.
 	Trouble func(what string, err error)
 }
 
@@ -97,7 +96,7 @@ func New(c Config) (*Device, error) {
 	return d, nil
 }
 
-// now is the clock of sessions: one that nobody sets.
+// now is the monotonic clock of sessions.
 func (d *Device) now() time.Duration { return time.Since(d.began) + 1 }
 
 func (d *Device) trouble(what string, err error) {
@@ -180,7 +179,7 @@ func (d *Device) Close() error {
 	d.down()
 	d.mu.Lock()
 	peers := d.peers
-	d.peers = nil // nobody adds any
+	d.peers = nil // no more can be added
 	d.mu.Unlock()
 	for _, p := range peers {
 		p.stop()

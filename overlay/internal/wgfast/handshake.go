@@ -67,18 +67,18 @@ func (id *identity) initiate(to *relation, sender uint32, now tai64n.Timestamp) 
 	return b[:initiationSize], o, nil
 }
 
-// caller is somebody who has sent an initiation to us.
-type caller struct {
+// initiator is the sender of an incoming handshake initiation.
+type initiator struct {
 	public    Key // static; proved by vouched
 	state     symmetric
 	ephemeral Key
 	sender    uint32
-	timestamp []byte // sealed
+	timestamp []byte // encrypted
 }
 
-// hear reads who has sent an initiation.
-func (id *identity) hear(b []byte) (*caller, bool) {
-	c := &caller{state: newSymmetric(&id.public), sender: binary.LittleEndian.Uint32(b[4:]), ephemeral: Key(b[8:40]), timestamp: b[88:116]}
+// consumeInitiation decrypts the sender of an initiation.
+func (id *identity) consumeInitiation(b []byte) (*initiator, bool) {
+	c := &initiator{state: newSymmetric(&id.public), sender: binary.LittleEndian.Uint32(b[4:]), ephemeral: Key(b[8:40]), timestamp: b[88:116]}
 	c.state.mixKey(c.ephemeral[:])
 	c.state.mixHash(c.ephemeral[:])
 	shared, err := agree(&id.private, c.ephemeral[:])
@@ -96,7 +96,7 @@ func (id *identity) hear(b []byte) (*caller, bool) {
 
 // vouched reports whether a caller has the private key of the peer that it says
 // it is, and when it called. It may be a recording.
-func (c *caller) vouched(as *relation) (at tai64n.Timestamp, ok bool) {
+func (c *initiator) vouched(as *relation) (at tai64n.Timestamp, ok bool) {
 	key := c.state.mixKeyed(as.shared[:])
 	b, ok := c.state.open(&key, c.timestamp)
 	if !ok {
@@ -107,7 +107,7 @@ func (c *caller) vouched(as *relation) (at tai64n.Timestamp, ok bool) {
 
 // respond writes the second message, without its MACs, and gives the keys (paper,
 // section 5.4.3).
-func (c *caller) respond(to *relation, sender uint32) ([]byte, transportKeys, error) {
+func (c *initiator) respond(to *relation, sender uint32) ([]byte, transportKeys, error) {
 	private, public, err := newPrivate()
 	if err != nil {
 		return nil, transportKeys{}, err

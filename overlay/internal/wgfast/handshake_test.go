@@ -48,7 +48,7 @@ func shake(t testing.TB, preshared Key) (initiation, response []byte, o *opening
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, ok := two.hear(initiation)
+	c, ok := two.consumeInitiation(initiation)
 	if !ok || c.public != one.public || c.sender != 77 {
 		t.Fatalf("heard %+v, %v, want a call of 1", c, ok)
 	}
@@ -154,7 +154,7 @@ func TestReferenceUnderstandsOurResponse(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			c, ok := two.hear(layOut(t, initiation))
+			c, ok := two.consumeInitiation(layOut(t, initiation))
 			if !ok || c.public != from.public {
 				t.Fatal("the initiation of the reference is not understood")
 			}
@@ -179,7 +179,7 @@ func TestChangedHandshakesAreRefused(t *testing.T) {
 	one, two := mustIdentity(t, 1), mustIdentity(t, 2)
 	to, from := mustRelate(t, one, 2, Key{}), mustRelate(t, two, 1, Key{})
 	believed := func(id identity, b []byte) bool {
-		c, ok := id.hear(b)
+		c, ok := id.consumeInitiation(b)
 		if !ok {
 			return false
 		}
@@ -223,7 +223,7 @@ func TestNobodySpeaksForAnother(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	c, ok := two.hear(b)
+	c, ok := two.consumeInitiation(b)
 	if !ok || c.public != three.public {
 		t.Fatal("want a call that says it is of 1")
 	}
@@ -240,7 +240,7 @@ func TestKeysOfLowOrderAreRefused(t *testing.T) {
 			t.Errorf("%x is accepted as a peer", low)
 		}
 		b := append([]byte{typeInitiation, 0, 0, 0, 0, 0, 0, 0}, low[:]...)
-		if _, ok := id.hear(append(b, make([]byte, initiationSize-len(b))...)); ok {
+		if _, ok := id.consumeInitiation(append(b, make([]byte, initiationSize-len(b))...)); ok {
 			t.Errorf("%x is accepted as an ephemeral key", low)
 		}
 	}
@@ -262,7 +262,7 @@ func FuzzHandshake(f *testing.F) {
 			return out
 		}
 		if m := over(initiation); typeOf(m) == typeInitiation {
-			if _, ok := two.hear(m); ok && !bytes.Equal(m[8:88], initiation[8:88]) {
+			if _, ok := two.consumeInitiation(m); ok && !bytes.Equal(m[8:88], initiation[8:88]) {
 				t.Errorf("%x is accepted", m)
 			}
 		}

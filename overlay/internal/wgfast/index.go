@@ -12,13 +12,13 @@ type index struct {
 	owners map[uint32]owner
 }
 
-// owner has a session, or none while its handshake is under way.
+// owner has a session, or none while its handshake is in progress.
 type owner struct {
 	peer    *Peer
 	session *session
 }
 
-// add gives a peer a number that nobody can guess from others.
+// add gives a peer an unpredictable index.
 func (x *index) add(p *Peer) uint32 {
 	x.mu.Lock()
 	defer x.mu.Unlock()

@@ -11,9 +11,9 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 )
 
-// joiner gives packets to a TUN interface of the kernel: those of one flow that
-// follow each other as one, out of the places where they are. So one system call,
-// and one way through the kernel, is for up to 64 KiB. For one goroutine.
+// joiner writes packets to a kernel TUN interface, coalescing consecutive packets of one flow without
+// copying them. One system call and one pass through the kernel then serve up to 64 KiB. For one
+// goroutine.
 type joiner struct {
 	raw     syscall.RawConn
 	udp     bool // the kernel takes joined datagrams, too

@@ -27,7 +27,7 @@ type Key [32]byte
 // section 5.4 of the paper.
 type symmetric struct{ chain, hash Key }
 
-// newSymmetric begins a handshake with the one who has the public key.
+// newSymmetric begins a handshake with the owner of the public key.
 func newSymmetric(responder *Key) (s symmetric) {
 	s.chain = blake2s.Sum256([]byte(construction))
 	s.hash = s.chain
@@ -142,8 +142,7 @@ func publicOf(private *Key) (public Key, err error) {
 	return public, err
 }
 
-// agree is DH of the paper. It refuses public keys of low order, whose result
-// everybody knows.
+// agree is DH of the paper. It refuses public keys of low order, whose result is predictable.
 func agree(private *Key, public []byte) (shared Key, err error) {
 	b, err := curve25519.X25519(private[:], public)
 	copy(shared[:], b)

@@ -39,8 +39,8 @@ func source(b []byte) (netip.Addr, int) {
 	return netip.Addr{}, 0
 }
 
-// apart is the distance between the places of packets in the processor's caches: a
-// packet of 1500 bytes. Buffers that begin at equal places push each other out.
+// apart is the distance between the places of packets in the CPU caches: a packet of 1500 bytes.
+// Buffers that begin at equal places push each other out.
 const apart = 1536
 
 // buffers returns n of them for packets of a size, in one piece of memory of which

@@ -19,8 +19,7 @@ const (
 	initiationEvery = 20 * time.Millisecond
 )
 
-// Peer is somebody with whom we have sessions. It costs no goroutine, and little
-// memory while there is no session.
+// Peer is a WireGuard peer. It costs no goroutine, and little memory while there is no session.
 type Peer struct {
 	device   *Device
 	endpoint conn.Endpoint
@@ -36,7 +35,7 @@ type Peer struct {
 	relation relation
 	gone     bool
 	jar      jar
-	opening  *opening      // nil: none is under way
+	opening  *opening      // nil: no handshake is in progress
 	attempts int32         // to open, since there was a reason
 	asked    time.Duration // when we sent the last handshake message
 	hasAsked bool
@@ -89,7 +88,7 @@ func (p *Peer) forgetLocked() {
 
 // called answers an initiation that is authentic, unless it is a recording or one
 // of too many (paper, section 5.1 and 5.4.2).
-func (p *Peer) called(c *caller, size int) {
+func (p *Peer) called(c *initiator, size int) {
 	d := p.device
 	p.mu.Lock()
 	at, ok := c.vouched(&p.relation)
@@ -181,7 +180,7 @@ func (p *Peer) confirm(s *session) {
 		p.mu.Unlock()
 		return
 	}
-	if p.opening != nil && p.asked == p.heard { // ours was under way when the peer called
+	if p.opening != nil && p.asked == p.heard { // ours was in progress when the peer initiated
 		p.forgetLocked()
 	}
 	p.dropLocked(p.previous)
@@ -263,8 +262,7 @@ func (p *Peer) handle(a alarm) {
 	}
 }
 
-// repeat begins a handshake anew to which no response came, or gives up (paper,
-// section 6.4).
+// repeat retransmits an initiation that got no response, or gives up (paper, section 6.4).
 func (p *Peer) repeat() {
 	p.mu.Lock()
 	if p.attempts <= maxAttempts {

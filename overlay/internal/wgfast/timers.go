@@ -79,7 +79,7 @@ func (t *timers) wind(now time.Duration, at int64, ring func()) {
 func (t *timers) ring(now func() time.Duration, handle func(alarm), ring func()) {
 	t.running.Lock()
 	defer t.running.Unlock()
-	t.next.Store(0) // before due is read: whoever sets an alarm now winds the timer
+	t.next.Store(0) // before due is read: a goroutine that sets an alarm now resets the timer
 	at := now()
 	for a := range alarms {
 		if due := t.due[a].Load(); due != 0 && due <= int64(at) && t.due[a].CompareAndSwap(due, 0) {

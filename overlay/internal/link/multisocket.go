@@ -8,37 +8,37 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
-// outlet is a socket that also sends through relays and over TLS, and hands out what comes
-// in over TLS as one more lane.
-type outlet struct {
+// multiSocket is a socket that also sends through relays and over TLS, and delivers what arrives over
+// TLS as one more lane.
+type multiSocket struct {
 	socket
 	of    *Port
 	inbox *inbox // nil: nothing goes over TLS
 }
 
-func (o *outlet) endpoint(to netip.AddrPort) conn.Endpoint {
+func (o *multiSocket) endpoint(to netip.AddrPort) conn.Endpoint {
 	switch way := via.Named(to); {
 	case way.IsRelayed():
-		return o.of.detours.find(to)
+		return o.of.relayEndpoints.find(to)
 	case way.IsLine():
-		return &lined{to}
+		return &tlsEndpoint{to}
 	}
 	return o.socket.endpoint(to)
 }
 
-func (o *outlet) back(from conn.Endpoint) conn.Endpoint {
+func (o *multiSocket) back(from conn.Endpoint) conn.Endpoint {
 	switch from.(type) {
-	case *relayed, *lined:
+	case *relayed, *tlsEndpoint:
 		return from
 	}
 	return o.socket.back(from)
 }
 
-func (o *outlet) send(bufs [][]byte, to conn.Endpoint) error {
+func (o *multiSocket) send(bufs [][]byte, to conn.Endpoint) error {
 	switch e := to.(type) {
 	case *relayed:
 		return o.of.sendRelayed(bufs, e)
-	case *lined:
+	case *tlsEndpoint:
 		if o.of.lines == nil || !o.of.lines.Send(via.Named(e.addr), bufs) {
 			o.of.counters.noPath.Add(uint64(len(bufs)))
 		}
@@ -47,36 +47,36 @@ func (o *outlet) send(bufs [][]byte, to conn.Endpoint) error {
 	return o.socket.send(bufs, to)
 }
 
-func (o *outlet) sendWhole(b []byte, to conn.Endpoint) error {
+func (o *multiSocket) sendWhole(b []byte, to conn.Endpoint) error {
 	switch to.(type) {
-	case *relayed, *lined: // who carries it decides whether it is cut
+	case *relayed, *tlsEndpoint: // fragmentation is up to the relay or to TCP
 		return o.send([][]byte{b}, to)
 	}
 	return o.socket.sendWhole(b, to)
 }
 
-func (o *outlet) lanes() int {
+func (o *multiSocket) lanes() int {
 	if o.inbox == nil {
 		return o.socket.lanes()
 	}
 	return o.inbox.lane + 1
 }
 
-func (o *outlet) receiver(lane int) (conn.ReceiveFunc, uint64, error) {
+func (o *multiSocket) receiver(lane int) (conn.ReceiveFunc, uint64, error) {
 	if o.inbox != nil && lane == o.inbox.lane {
 		return o.inbox.receiver()
 	}
 	return o.socket.receiver(lane)
 }
 
-func (o *outlet) renew() error {
+func (o *multiSocket) renew() error {
 	if o.inbox != nil {
 		o.inbox.renew()
 	}
 	return o.socket.renew()
 }
 
-func (o *outlet) close() error {
+func (o *multiSocket) close() error {
 	if o.inbox != nil {
 		o.inbox.close()
 		o.of.lines.Close()

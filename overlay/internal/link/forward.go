@@ -9,15 +9,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// RelayLimits bound what this gateway carries for others.
+// RelayLimits bound the traffic that this gateway relays for others.
 type RelayLimits struct {
-	// Rate is how many bytes a second are taken from each gateway.
+	// Rate is how many bytes a second are accepted from each gateway.
 	Rate float64
 	// Pairs is how many others each gateway may send to.
 	Pairs int
 }
 
-// Carried is what this gateway passed on from one gateway to another.
+// Carried is the traffic that this gateway relayed from one gateway to another.
 type Carried struct {
 	From, To       trust.GatewayID
 	Bytes, Packets uint64
@@ -25,40 +25,40 @@ type Carried struct {
 }
 
 const (
-	// carriedFor is how long a pair is remembered that sends nothing: longer than the
-	// pause between probes of a way in use.
-	carriedFor = 2 * time.Minute
-	// carryBurst is what a gateway may send at once, in seconds of its rate.
-	carryBurst = 0.25
+	// forwardedFor is how long an idle pair is remembered: longer than the probe interval of a path in
+	// use.
+	forwardedFor = 2 * time.Minute
+	// forwardBurst is the burst of a gateway, in seconds of its rate.
+	forwardBurst = 0.25
 )
 
-// carrier passes datagrams on between other gateways.
-type carrier struct {
+// forwarder relays datagrams between other gateways.
+type forwarder struct {
 	mu      sync.Mutex // guards all below
 	limits  *RelayLimits
 	senders map[trust.GatewayID]*sender
 	pruned  time.Time
 }
 
-// sender is a gateway whose datagrams are passed on.
+// sender is a gateway whose datagrams are relayed.
 type sender struct {
 	used float64 // bytes above the rate
 	at   time.Time
 	to   map[trust.GatewayID]*Carried
 }
 
-// Relay says whether this gateway passes datagrams on between others, and how many; nil:
-// none. Safe for concurrent use.
+// Relay enables relaying between other gateways within limits; nil disables it. Safe for concurrent
+// use.
 func (p *Port) Relay(limits *RelayLimits) {
-	p.carrier.mu.Lock()
-	defer p.carrier.mu.Unlock()
-	p.carrier.limits = limits
+	p.forwarder.mu.Lock()
+	defer p.forwarder.mu.Unlock()
+	p.forwarder.limits = limits
 }
 
-// Carried returns what was passed on in the last minutes, in the order of names. Safe for
-// concurrent use.
+// Carried returns the traffic relayed in the last minutes, in the order of names. Safe for concurrent
+// use.
 func (p *Port) Carried() []Carried {
-	c := &p.carrier
+	c := &p.forwarder
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.prune(time.Now())
@@ -74,12 +74,12 @@ func (p *Port) Carried() []Carried {
 	return out
 }
 
-// prune forgets who has sent nothing for long. The caller holds mu.
-func (c *carrier) prune(now time.Time) {
+// prune forgets idle senders. The caller holds mu.
+func (c *forwarder) prune(now time.Time) {
 	c.pruned = now
 	for id, s := range c.senders {
 		for to, pair := range s.to {
-			if now.Sub(pair.Last) > carriedFor {
+			if now.Sub(pair.Last) > forwardedFor {
 				delete(s.to, to)
 			}
 		}
@@ -89,23 +89,23 @@ func (c *carrier) prune(now time.Time) {
 	}
 }
 
-// verdict is what becomes of a datagram that is to be passed on.
+// verdict is the decision about a datagram to relay.
 type verdict int
 
 const (
-	carries  verdict = iota
+	forwards verdict = iota
 	refuses          // this gateway is no relay
 	exceeded         // the sender is above its limits
 )
 
 // admit decides about a datagram and counts it.
-func (c *carrier) admit(from, to trust.GatewayID, size int, now time.Time) verdict {
+func (c *forwarder) admit(from, to trust.GatewayID, size int, now time.Time) verdict {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.limits == nil {
 		return refuses
 	}
-	if now.Sub(c.pruned) > carriedFor {
+	if now.Sub(c.pruned) > forwardedFor {
 		c.prune(now)
 	}
 	s := c.senders[from]
@@ -119,7 +119,7 @@ func (c *carrier) admit(from, to trust.GatewayID, size int, now time.Time) verdi
 	s.used = max(0, s.used-now.Sub(s.at).Seconds()*c.limits.Rate)
 	s.at = now
 	pair := s.to[to]
-	if s.used+float64(size) > c.limits.Rate*carryBurst || pair == nil && len(s.to) >= c.limits.Pairs {
+	if s.used+float64(size) > c.limits.Rate*forwardBurst || pair == nil && len(s.to) >= c.limits.Pairs {
 		return exceeded
 	}
 	if pair == nil {
@@ -130,12 +130,12 @@ func (c *carrier) admit(from, to trust.GatewayID, size int, now time.Time) verdi
 	pair.Bytes += uint64(size)
 	pair.Packets++
 	pair.Last = now
-	return carries
+	return forwards
 }
 
-// carry passes a datagram on to its receiver, if there is a direct way there. It leaves
-// with the others of its batch.
-func (p *Port) carry(e *envelopes, b []byte, from *peer, to trust.GatewayID) {
+// forward relays a datagram if there is a direct path to its receiver. It is sent with the rest of its
+// batch.
+func (p *Port) forward(e *envelopes, b []byte, from *peer, to trust.GatewayID) {
 	c := &p.counters
 	if e.next.peer == nil || e.next.peer.id != to {
 		next, ok := p.direct(to)
@@ -148,24 +148,24 @@ func (p *Port) carry(e *envelopes, b []byte, from *peer, to trust.GatewayID) {
 	if e.now.IsZero() {
 		e.now = time.Now()
 	}
-	switch p.carrier.admit(from.id, to, len(b)-relayAt, e.now) {
+	switch p.forwarder.admit(from.id, to, len(b)-relayAt, e.now) {
 	case refuses:
 		c.relayRefused.Add(1)
 		return
 	case exceeded:
 		c.relayLimited.Add(1)
 		return
-	case carries:
+	case forwards:
 	}
 	p.address(e, b, e.next, from.id, to)
-	if e.to != e.next.way {
+	if e.to != e.next.endpoint {
 		p.release(e)
 	}
-	e.to = e.next.way
+	e.to = e.next.endpoint
 	e.list = append(e.list, b)
 }
 
-// release sends what is to be passed on.
+// release sends the datagrams queued for relaying.
 func (p *Port) release(e *envelopes) {
 	if len(e.list) == 0 {
 		return

@@ -13,8 +13,8 @@ const (
 	listenEvery = 250 * time.Millisecond
 )
 
-// listenTo ends the connection when its other end falls silent, for as long as there
-// are streams: whoever waits on one hears of it, and the next dials anew.
+// listenTo is dead peer detection while there are streams: it ends the connection when the peer falls
+// silent, so that waiting streams fail and the next one dials again.
 func (t *Transport) listenTo(c *conn) {
 	if c.heeded.CompareAndSwap(false, true) && !t.goTracked(func() { t.awaitSilence(c) }) {
 		c.heeded.Store(false)
@@ -25,7 +25,7 @@ func (t *Transport) awaitSilence(c *conn) {
 	ticker := time.NewTicker(listenEvery)
 	defer ticker.Stop()
 	heard, since := c.q.ConnectionStats(), time.Now()
-	owed := uint64(1) // the acknowledgement of what just came, which nobody answers
+	owed := uint64(1) // the acknowledgement of what just came, which gets no reply
 	for {
 		select {
 		case <-ticker.C:
@@ -50,7 +50,7 @@ func (t *Transport) awaitSilence(c *conn) {
 		}
 		c.heeded.Store(false)
 		if c.streams.Load() == 0 || !c.heeded.CompareAndSwap(false, true) {
-			return // else somebody opened one in this moment and counts on us
+			return // else a stream was opened just now and needs watching
 		}
 	}
 }

@@ -9,8 +9,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// TestGroundIsWhatGrantsSay compares the index with a look at all grants while records come and go.
-func TestGroundIsWhatGrantsSay(t *testing.T) {
+// TestGrantIndexMatchesALinearScan compares the index with a look at all grants while records come and go.
+func TestGrantIndexMatchesALinearScan(t *testing.T) {
 	random := rand.New(rand.NewPCG(1, 2)) //nolint:gosec // repeatable on purpose
 	address := func() netip.Addr {
 		if random.IntN(2) == 0 {
@@ -19,7 +19,7 @@ func TestGroundIsWhatGrantsSay(t *testing.T) {
 		return netip.AddrFrom16([16]byte{0xfd, 15: byte(random.IntN(256)), 3: byte(random.IntN(4))})
 	}
 	var all []*Record
-	var g ground
+	var g grantIndex
 	for range 2000 {
 		if len(all) > 0 && random.IntN(2) == 0 {
 			i := random.IntN(len(all))
@@ -62,8 +62,8 @@ func TestGroundIsWhatGrantsSay(t *testing.T) {
 	}
 }
 
-func TestGroundHoldsNoAddressWithZone(t *testing.T) {
-	var g ground
+func TestGrantIndexHoldsNoAddressWithZone(t *testing.T) {
+	var g grantIndex
 	g.add(&Record{Chain: trust.Chain{Certificate: &trust.Certificate{Site: "a", Grants: []trust.Grant{{Prefix: netip.MustParsePrefix("fe80::/10")}}}}}, 1)
 	g.at(netip.MustParseAddr("fe80::1%eth0"), func(string) bool { t.Error("found"); return true })
 }

@@ -7,16 +7,16 @@ import (
 )
 
 // cut returns the datagrams in which a packet leaves.
-func cut(t testing.TB, n *memNet, from, to *gateway, packet []byte) (pieces [][]byte) {
+func cut(t testing.TB, n *memNet, from, to *gateway, packet []byte) (fragments [][]byte) {
 	t.Helper()
 	before := len(n.sentBy(from.addr))
 	if err := from.Bind().Send([][]byte{packet}, from.peer(to.own.ID).endpoint); err != nil {
 		t.Fatal(err)
 	}
 	for _, d := range n.sentBy(from.addr)[before:] {
-		pieces = append(pieces, bytes.Clone(d.b))
+		fragments = append(fragments, bytes.Clone(d.b))
 	}
-	return pieces
+	return fragments
 }
 
 func TestPiecesFitAndAreJoinedInAnyOrder(t *testing.T) {
@@ -34,14 +34,14 @@ func TestPiecesFitAndAreJoinedInAnyOrder(t *testing.T) {
 		if whole := cut(t, n, a, b, packet[:fits]); len(whole) != 1 {
 			t.Fatalf("what fits left in %d pieces", len(whole))
 		}
-		pieces := cut(t, n, a, b, packet)
-		random.Shuffle(len(pieces), func(i, j int) { pieces[i], pieces[j] = pieces[j], pieces[i] })
-		size := b.join(pieces[0], into) // comes twice
-		for _, p := range pieces {
+		fragments := cut(t, n, a, b, packet)
+		random.Shuffle(len(fragments), func(i, j int) { fragments[i], fragments[j] = fragments[j], fragments[i] })
+		size := b.reassemble(fragments[0], into) // comes twice
+		for _, p := range fragments {
 			if len(p) > fits || size != 0 {
 				t.Fatalf("a piece of %d bytes where %d fit, after %d were joined", len(p), fits, size)
 			}
-			size = b.join(p, into)
+			size = b.reassemble(p, into)
 		}
 		if !bytes.Equal(into[:size], packet) {
 			t.Fatalf("%d bytes in pieces of %d became %d others", len(packet), fits, size)
@@ -56,13 +56,13 @@ func FuzzJoin(f *testing.F) {
 	}
 	g := newGateway(f, newMemNet(), 1)
 	f.Fuzz(func(t *testing.T, rest []byte) {
-		piece, into := append(make([]byte, headerLen), rest...), make([]byte, 2000)
-		begin(piece, typePiece)
-		if g.join(piece, into) != 0 {
+		fragment, into := append(make([]byte, headerLen), rest...), make([]byte, 2000)
+		begin(fragment, typeFragment)
+		if g.reassemble(fragment, into) != 0 {
 			t.Error("a piece without the tag of the mesh was taken")
 		}
-		g.tags.put(piece[:min(len(piece), pieceAt)])
-		if n := g.join(piece, into); n > 0 && !isWireGuard(into[:n]) {
+		g.tags.put(fragment[:min(len(fragment), fragmentAt)])
+		if n := g.reassemble(fragment, into); n > 0 && !isWireGuard(into[:n]) {
 			t.Errorf("%x came of it", into[:n])
 		}
 	})

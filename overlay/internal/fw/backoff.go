@@ -5,12 +5,11 @@ import (
 	"time"
 )
 
-// ContestedError says that somebody changes or deletes our table as often as it
-// is made, so that it is missing at times.
+// ContestedError says that another process changes or deletes our table as often as it is restored, so
+// that it is missing at times.
 type ContestedError struct {
 	Table string
-	// Wait is how long nothing changes about that: then the table is made
-	// again, or the quarrel is over.
+	// Wait is the time until the table is restored again, or no longer counts as contested.
 	Wait time.Duration
 }
 
@@ -20,8 +19,8 @@ func (e *ContestedError) Error() string {
 		"`nft monitor` names the process: configure it to leave this table alone", e.Table, longestPause)
 }
 
-// How patience behaves. The first losses are mended at once: whoever loads a
-// firewall anew does it once, or a few times while trying something.
+// Parameters of backoff. The first losses are repaired at once: an operator who reloads a firewall
+// does so once, or a few times while testing.
 const (
 	freeLosses   = 10
 	firstPause   = time.Second
@@ -29,9 +28,9 @@ const (
 	forgetAfter  = 3 * time.Minute
 )
 
-// patience says when a table is made again that somebody else has changed, so
-// that two programs do not fight over it.
-type patience struct {
+// backoff says when to restore a table that another process has changed, so that two programs do not
+// fight over it.
+type backoff struct {
 	losses int
 	last   time.Time // of the last loss
 	until  time.Time // the last loss is not mended before; zero if it was
@@ -39,7 +38,7 @@ type patience struct {
 
 // lost is called when the table is not as we made it, and returns how long it
 // is to be left so.
-func (p *patience) lost(now time.Time) time.Duration {
+func (p *backoff) lost(now time.Time) time.Duration {
 	if !p.until.IsZero() { // still the same loss
 		wait := p.until.Sub(now)
 		if wait <= 0 {
@@ -60,8 +59,8 @@ func (p *patience) lost(now time.Time) time.Duration {
 	return wait
 }
 
-// quarrel returns how much longer the table counts as contested.
-func (p *patience) quarrel(now time.Time) time.Duration {
+// contestedFor returns how much longer the table counts as contested.
+func (p *backoff) contestedFor(now time.Time) time.Duration {
 	if p.losses <= freeLosses {
 		return 0
 	}

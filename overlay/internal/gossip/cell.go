@@ -7,8 +7,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// memberlist tells every member of every other one, many times. In a large mesh it therefore
-// knows a cell alone: the gateways whose IDs begin like ours. Broadcasts go to anybody.
+// memberlist tells every member of every other one, many times. In a large mesh it therefore knows a
+// cell alone: the gateways whose IDs begin like ours. Broadcasts go to any gateway.
 
 // Crowd is a mesh that may be large. Its methods must be quick and must not call this package.
 type Crowd interface {

@@ -27,8 +27,8 @@ func (b *Book) dropNextLocked(e *entry) {
 	}
 }
 
-// ripeLocked takes in the record that waits, if it may now, and returns it.
-func (b *Book) ripeLocked(e *entry, tick time.Time) *Record {
+// releaseLocked accepts the deferred record if the rate limit allows that now, and returns it.
+func (b *Book) releaseLocked(e *entry, tick time.Time) *Record {
 	r := e.next
 	if r == nil {
 		return nil
@@ -46,8 +46,8 @@ func (b *Book) ripeLocked(e *entry, tick time.Time) *Record {
 	return r
 }
 
-// Ripe takes in the records that the rate limit held back and that may be taken
-// in now, and returns them: the caller does with them as after Accepted.
+// Ripe accepts the records that the rate limit deferred and now allows, and returns them: the caller
+// handles them as after Accepted.
 func (b *Book) Ripe(tick time.Time) []*Record {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -57,7 +57,7 @@ func (b *Book) Ripe(tick time.Time) []*Record {
 	var out []*Record
 	for _, id := range slices.SortedFunc(maps.Keys(b.waiting), compareIDs) {
 		if e := b.entries[id]; e != nil { // else one before it has superseded it
-			if r := b.ripeLocked(e, tick); r != nil {
+			if r := b.releaseLocked(e, tick); r != nil {
 				out = append(out, r)
 			}
 		}

@@ -6,37 +6,33 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// watch says whether the death of a peer's path is to be noticed at once, and
-// when a path that came back is to be trusted again. Guarded by Prover.mu.
+// watch holds the fast failure detection and the hold-down of a peer's path. Guarded by Prover.mu.
 //
-// A route moves away from a path that died, and back to it when it is steady
-// again. A path that dies and comes back every few seconds would take its
-// routes with it each time, and every move breaks connections. So a path that
-// died while watched is on probation first: it has to answer for a hold,
-// which doubles while it goes on dying.
+// A route fails over from a path that died, and back when the path is steady again. A flapping path
+// would take its routes with it each time, and every move breaks connections. So a path that died
+// while watched is held down: it has to answer for a hold time, which doubles while it keeps flapping.
 type watch struct {
 	on     bool
 	alive  bool // as last noted
 	steady bool
 	since  time.Time     // of steady
-	until  time.Time     // end of the probation, while alive and not steady
-	hold   time.Duration // of the present or last probation
-	damped bool          // the next life begins with a probation
+	until  time.Time     // end of the hold-down, while alive and not steady
+	hold   time.Duration // of the present or last hold-down
+	damped bool          // the next recovery begins with a hold-down
 
-	bearing bool // it is guarded, and carries packets
-	needed  bool // it carries packets, and there is another way for them
-	doubt   doubt
-	twin    time.Time // until then two machines are taken to have the peer's identity; zero: one has
-	bears   int       // paths that lead through the peer
+	busy     bool // it is guarded, and carries packets
+	needed   bool // it carries packets, and there is an alternative path
+	recheck  recheck
+	twin     time.Time // until then two machines are taken to have the peer's identity; zero: one has
+	relaying int       // paths that are relayed through the peer
 }
 
 // Watched paths. docs/decisions/0004-path-probes.md has the arithmetic.
 const (
-	// watchedLeast and the others give the pause between probes of a watched
-	// path: watchedLeast; watchedCost for each watched path, so that who watches
-	// sends 100 probes a second, but not more than watchedMost, because within a
-	// second is the promise; watchedShare for each known peer, so that a
-	// gateway that everybody watches hears at most 400 probes a second.
+	// watchedLeast and the others give the probe interval of a watched path: watchedLeast; watchedCost
+	// for each watched path, so that a gateway sends 100 probes a second, but not more than
+	// watchedMost, because failover is promised within a second; watchedShare for each known peer, so
+	// that a gateway that all others watch receives at most 400 probes a second.
 	watchedLeast = 250 * time.Millisecond
 	watchedMost  = 500 * time.Millisecond
 	watchedCost  = 10 * time.Millisecond
@@ -47,8 +43,8 @@ const (
 	watchedMissAfter = 150 * time.Millisecond
 	watchedGap       = 30 * time.Millisecond
 
-	// A probation lasts firstHold, and twice as long as the last one, at most
-	// longestHold, if the path was steady for less than holdMemory since.
+	// A hold-down lasts firstHold, or twice as long as the last one, at most longestHold, if the path
+	// was steady for less than holdMemory since.
 	firstHold   = 5 * time.Second
 	longestHold = 20 * time.Second
 	holdMemory  = 2 * time.Minute
@@ -60,14 +56,14 @@ const (
 
 // urgent reports whether the path is probed at the pace of watched ones.
 func (w *watch) urgent() bool {
-	return w.on || w.needed || w.bears > 0 || w.doubt.open || w.alive && !w.steady || !w.twin.IsZero()
+	return w.on || w.needed || w.relaying > 0 || w.recheck.open || w.alive && !w.steady || !w.twin.IsZero()
 }
 
-// twins notes that an earlier start of the peer answered again: two machines have its
-// identity. Somebody will stop one of them, perhaps the one where the path leads.
+// twins records that an earlier boot ID of the peer answered again: two machines have its identity. An
+// operator will stop one of them, perhaps the one at the end of the path.
 func (w *watch) twins(now time.Time) { w.twin = now.Add(twinsFor) }
 
-// wakes is the end of the probation; the zero time if there is none.
+// wakes is the end of the hold-down; the zero time if there is none.
 func (w *watch) wakes() time.Time {
 	if w.alive && !w.steady {
 		return w.until
@@ -92,7 +88,7 @@ func (w *watch) note(alive bool, now time.Time) {
 }
 
 func (w *watch) died(now time.Time) {
-	w.damped = w.on || w.bearing || !w.steady
+	w.damped = w.on || w.busy || !w.steady
 	if w.damped {
 		if w.steady && now.Sub(w.since) >= holdMemory {
 			w.hold = 0
@@ -102,11 +98,10 @@ func (w *watch) died(now time.Time) {
 	w.steady = false
 }
 
-// Watch names the peers whose path's death is to be noticed within a second:
-// all of them, each time. For paths whose death moves something elsewhere,
-// because they are probed several times a second. A path that died while it
-// was watched is Alive as soon as it answers again, but Steady only after it
-// has answered for some seconds; other paths are Steady while they are Alive.
+// Watch replaces the set of peers whose failure is to be detected within a second. It is for paths
+// whose failure causes a failover, because they are probed several times a second. A path that died
+// while watched is Alive as soon as it answers again, but Steady only after a hold-down of some
+// seconds; other paths are Steady while they are Alive.
 func (p *Prover) Watch(peers []trust.GatewayID) {
 	watched := make(map[trust.GatewayID]bool, len(peers))
 	p.mu.Lock()
@@ -131,8 +126,8 @@ func (p *Prover) Watch(peers []trust.GatewayID) {
 	p.pokeIfEarlier()
 }
 
-// Wary says whether there is another way to a peer, which somebody takes when the path dies.
-// While it carries packets, it is asked for at the pace of watched ones then.
+// Wary says whether there is a backup uplink to a peer, to which the caller fails over when the path
+// dies. If so, the path is probed at the rate of watched ones while it carries packets.
 func (p *Prover) Wary(id trust.GatewayID, wary bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()

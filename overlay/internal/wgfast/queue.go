@@ -57,12 +57,12 @@ func (d *Device) answer() {
 			}
 			continue
 		}
-		if !d.guard.meant(c.b) || d.underLoad() && !d.welcome(c) {
+		if !d.guard.meant(c.b) || d.underLoad() && !d.admitUnderLoad(c) {
 			continue
 		}
 		switch typeOf(c.b) {
 		case typeInitiation:
-			if who, ok := d.identity.hear(c.b); ok {
+			if who, ok := d.identity.consumeInitiation(c.b); ok {
 				if p := d.peer(who.public); p != nil {
 					p.called(who, len(c.b))
 				}
@@ -76,9 +76,9 @@ func (d *Device) answer() {
 	}
 }
 
-// welcome reports whether a message may be answered under load. Who has no cookie
-// yet gets one (paper, section 5.3).
-func (d *Device) welcome(c call) bool {
+// admitUnderLoad reports whether a message may be answered under load. A sender without a cookie gets
+// one (paper, section 5.3).
+func (d *Device) admitUnderLoad(c call) bool {
 	address := c.from.DstToBytes()
 	if !d.guard.reachable(c.b, address) {
 		_ = d.bind.Send([][]byte{d.guard.reply(c.b, address)}, c.from) // like any other loss

@@ -48,9 +48,9 @@ func TestPathLeavesFromTheAddressThatWasAsked(t *testing.T) {
 	if got := b.source(t, a); got != other.Addr() {
 		t.Errorf("asked at %v, the path leaves from %v", other.Addr(), got)
 	}
-	a.ways.mu.Lock()
-	_, known := a.ways.at[other]
-	a.ways.mu.Unlock()
+	a.sources.mu.Lock()
+	_, known := a.sources.at[other]
+	a.sources.mu.Unlock()
 	if !known {
 		t.Errorf("nobody asked from %v", other)
 	}
@@ -72,21 +72,21 @@ func TestProbesTryOtherSources(t *testing.T) {
 	to := netip.MustParseAddrPort("127.0.0.1:9")
 	fixed := func(own string) conn.Endpoint { return udp.NewEndpoint(to, netip.MustParseAddr(own)) }
 	source := func(e conn.Endpoint) string { return e.SrcToString() }
-	if got := source(a.ways.ask(a.sock, to)); got != "" {
+	if got := source(a.sources.forProbe(a.sock, to)); got != "" {
 		t.Errorf("nothing is known, asked from %s", got)
 	}
-	a.ways.heard(a.sock, fixed("127.0.0.7"))
+	a.sources.heard(a.sock, fixed("127.0.0.7"))
 	for i, want := range []string{"127.0.0.7", "", "127.0.0.7", ""} {
-		if got := source(a.ways.ask(a.sock, to)); got != want {
+		if got := source(a.sources.forProbe(a.sock, to)); got != want {
 			t.Errorf("try %d from %q, want %q", i, got, want)
 		}
 	}
-	a.ways.answered(a.sock, fixed("127.0.0.8"))
+	a.sources.answered(a.sock, fixed("127.0.0.8"))
 	for i, want := range []string{"127.0.0.8", "127.0.0.8", "127.0.0.7", "", "127.0.0.7"} {
-		if got := source(a.ways.ask(a.sock, to)); got != want {
+		if got := source(a.sources.forProbe(a.sock, to)); got != want {
 			t.Errorf("silent %d times, asked from %q, want %q", i, got, want)
 		}
-		if got := source(a.ways.to(a.sock, to)); got != "127.0.0.8" {
+		if got := source(a.sources.to(a.sock, to)); got != "127.0.0.8" {
 			t.Errorf("silent %d times, the path leaves from %q", i, got)
 		}
 	}
@@ -114,11 +114,11 @@ func TestReplayedProbeDoesNotMoveSource(t *testing.T) {
 func TestWaysAreBounded(t *testing.T) {
 	a := newGateway(t, newMemNet(), 1)
 	proven := netip.MustParseAddrPort("192.0.2.1:1")
-	a.ways.answered(a.sock, a.sock.endpoint(proven))
-	for i := range 3 * maxWays {
-		a.ways.heard(a.sock, a.sock.endpoint(netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, byte(i >> 8), byte(i)}), uint16(i>>16+1))))
+	a.sources.answered(a.sock, a.sock.endpoint(proven))
+	for i := range 3 * maxSourceEntries {
+		a.sources.heard(a.sock, a.sock.endpoint(netip.AddrPortFrom(netip.AddrFrom4([4]byte{203, 0, byte(i >> 8), byte(i)}), uint16(i>>16+1))))
 	}
-	if len(a.ways.at) > maxWays || a.ways.at[proven] == nil {
-		t.Errorf("%d remembered, the proven one %t", len(a.ways.at), a.ways.at[proven] != nil)
+	if len(a.sources.at) > maxSourceEntries || a.sources.at[proven] == nil {
+		t.Errorf("%d remembered, the proven one %t", len(a.sources.at), a.sources.at[proven] != nil)
 	}
 }

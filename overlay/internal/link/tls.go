@@ -11,18 +11,18 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
-// lined is the endpoint at the other end of a TLS connection. Immutable.
-type lined struct{ addr netip.AddrPort }
+// tlsEndpoint is the endpoint at the other end of a TLS connection. Immutable.
+type tlsEndpoint struct{ addr netip.AddrPort }
 
-func (*lined) ClearSrc()             {}
-func (*lined) SrcToString() string   { return "" }
-func (*lined) SrcIP() netip.Addr     { return netip.Addr{} }
-func (e *lined) DstToString() string { return e.addr.String() }
-func (e *lined) DstToBytes() []byte  { return addrPortBytes(e.addr) }
-func (e *lined) DstIP() netip.Addr   { return e.addr.Addr() }
+func (*tlsEndpoint) ClearSrc()             {}
+func (*tlsEndpoint) SrcToString() string   { return "" }
+func (*tlsEndpoint) SrcIP() netip.Addr     { return netip.Addr{} }
+func (e *tlsEndpoint) DstToString() string { return e.addr.String() }
+func (e *tlsEndpoint) DstToBytes() []byte  { return addrPortBytes(e.addr) }
+func (e *tlsEndpoint) DstIP() netip.Addr   { return e.addr.Addr() }
 
-// Line returns the way over TLS to a gateway that takes such connections at an address;
-// the zero value if this Port has none. The connection is made when the way is used.
+// Line returns the path over TLS to a gateway that listens at an address; the zero value if this Port
+// has TLS off. The connection is dialled on first use.
 func (p *Port) Line(server netip.AddrPort) via.Way {
 	if p.lines == nil {
 		return via.Way{}
@@ -30,10 +30,10 @@ func (p *Port) Line(server netip.AddrPort) via.Way {
 	return p.lines.To(server)
 }
 
-// HasLines reports whether there are ways over TLS.
+// HasLines reports whether paths over TLS are enabled.
 func (p *Port) HasLines() bool { return p.lines != nil }
 
-// LineEnd is where a way over TLS leads; the zero value if nobody knows.
+// LineEnd is the remote address of a path over TLS; the zero value if unknown.
 func (p *Port) LineEnd(way via.Way) netip.AddrPort {
 	if p.lines == nil {
 		return netip.AddrPort{}
@@ -41,14 +41,12 @@ func (p *Port) LineEnd(way via.Way) netip.AddrPort {
 	return p.lines.End(way)
 }
 
-// ServeLines takes TLS connections of other gateways until ctx ends, and closes the
-// listener.
+// ServeLines accepts TLS connections of other gateways until ctx ends, and closes the listener.
 func (p *Port) ServeLines(ctx context.Context, listener net.Listener) error {
 	return p.lines.Serve(ctx, listener)
 }
 
-// tagged reports whether a datagram that is not WireGuard's comes from somebody who knows
-// the mesh.
+// tagged reports whether a datagram that is not WireGuard's has the tag of the mesh.
 func (p *Port) tagged(b []byte) bool {
 	switch {
 	case len(b) < headerLen || isWireGuard(b):
@@ -78,7 +76,7 @@ type inbox struct {
 // delivery is a datagram; its memory is from deliveries.
 type delivery struct {
 	b    *[]byte
-	from *lined
+	from *tlsEndpoint
 }
 
 var deliveries = sync.Pool{New: func() any { return new([]byte) }}
@@ -89,7 +87,7 @@ func newInbox(lane int) *inbox {
 
 // put queues a datagram, and waits if there are too many.
 func (i *inbox) put(b []byte, from via.Way) {
-	d := delivery{deliveries.Get().(*[]byte), &lined{from.Name()}}
+	d := delivery{deliveries.Get().(*[]byte), &tlsEndpoint{from.Name()}}
 	*d.b = append((*d.b)[:0], b...)
 	select {
 	case i.queue <- d:

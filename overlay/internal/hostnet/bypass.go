@@ -12,8 +12,8 @@ import (
 // those of a.root-servers.net. Nothing is ever sent there.
 var Outside = [...]netip.Addr{netip.MustParseAddr("198.41.0.4"), netip.MustParseAddr("2001:503:ba3e::2:30")}
 
-// Way is where the mesh's own packets for a prefix go: past the overlay, whatever is
-// routed into it. Nothing else on this host takes it.
+// Way is a bypass route: it takes the mesh's own UDP packets for a prefix past the overlay, whatever
+// is routed into it. Other traffic of this host does not use it.
 type Way struct {
 	// To is the destination, mostly one address.
 	To netip.Prefix
@@ -38,7 +38,7 @@ func (w Way) String() string {
 	return w.Interface
 }
 
-// validate says what is wrong with the way without a look at any host.
+// validate checks the route without looking at the host.
 func (w Way) validate() error {
 	if err := (Route{Prefix: w.To, Source: w.Source, MTU: w.MTU}).validate(); err != nil {
 		return err
@@ -54,11 +54,10 @@ func (w Way) validate() error {
 	return nil
 }
 
-// WaysTo returns the ways on which packets of this host can leave for all of p without
-// the overlay, the one that the host itself would take first: those of its longest
-// route with p in it, by metric, and among default routes also those that are for
-// packets from one address only. It is empty if p is in a network of this host, or if
-// there is no route.
+// WaysTo returns the routes on which packets of this host can leave for all of p without the overlay,
+// the host's own choice first: those of its longest route that contains p, by metric, and among
+// default routes also the source-specific ones. It is empty if p is directly connected, or if there is
+// no route.
 func (f Facts) WaysTo(p netip.Prefix) []Way {
 	covers := func(r HostRoute) bool {
 		return r.Prefix.Bits() <= p.Bits() && r.Prefix.Contains(p.Addr()) && !f.ours(r.Interface)
@@ -77,7 +76,7 @@ func (f Facts) WaysTo(p netip.Prefix) []Way {
 	var out []Way
 	for _, r := range routes {
 		i, ok := f.Interface(r.Interface)
-		if !ok || i.Loopback { // the route says that there is no way
+		if !ok || i.Loopback { // an unreachable or blackhole route
 			continue
 		}
 		if r.Protocol == ProtocolKernel && !r.NextHop.IsValid() {
@@ -95,9 +94,9 @@ func (f Facts) WaysTo(p netip.Prefix) []Way {
 // maxWithin bounds the exceptions of one prefix.
 const maxWithin = 256
 
-// WaysAround returns the first way to all of p, with what this host has inside of it as
-// exceptions. It is empty if p is not routed into the overlay because of what the host
-// has, if there is no way, or if there are too many exceptions.
+// WaysAround returns the first bypass route for all of p, with the host's longer routes inside p as
+// exceptions. It is empty if the host's state keeps p out of the overlay, if there is no route, or if
+// there are too many exceptions.
 func (f Facts) WaysAround(p netip.Prefix) []Way {
 	ways := f.WaysTo(p)
 	if _, collides := f.Collision(p); collides || len(ways) == 0 {
@@ -127,8 +126,8 @@ func (f Facts) Routers() []netip.Addr {
 	return out
 }
 
-// Alone reports whether this host is in a network with addr or has a route of somebody
-// else for it alone. No route of the overlay is longer than these.
+// Alone reports whether addr is directly connected or has a foreign host route. No route of the
+// overlay is longer than these.
 func (f Facts) Alone(addr netip.Addr) bool {
 	return slices.ContainsFunc(f.Routes, func(r HostRoute) bool { return r.Prefix.IsSingleIP() && r.Prefix.Addr() == addr }) ||
 		slices.ContainsFunc(f.Interfaces, func(i Interface) bool {
@@ -136,10 +135,10 @@ func (f Facts) Alone(addr netip.Addr) bool {
 		})
 }
 
-// HasWay reports whether the mesh's own packets have a way past the overlay to addr.
+// HasWay reports whether the mesh's own packets have a bypass route to addr.
 func (f Facts) HasWay(addr netip.Addr) bool { _, ok := f.Way(addr); return ok }
 
-// Way returns the way past the overlay to addr that stands.
+// Way returns the installed bypass route to addr.
 func (f Facts) Way(addr netip.Addr) (Way, bool) {
 	i := slices.IndexFunc(f.Ways, func(w Way) bool { return w.To.IsSingleIP() && w.To.Addr() == addr && w.Interface != "" })
 	if i < 0 {
@@ -148,8 +147,8 @@ func (f Facts) Way(addr netip.Addr) (Way, bool) {
 	return f.Ways[i], true
 }
 
-// plan chooses the ways to these addresses and around them. Other addresses have one
-// only as a detour.
+// plan chooses the bypass routes to these addresses and around them. Other addresses get one only for
+// uplink failover.
 func (f Facts) plan(addrs []netip.Addr, around []netip.Prefix, detours map[netip.Addr]Way) []Way {
 	chosen := make(map[netip.Prefix]Way)
 	add := func(ways []Way) {

@@ -13,17 +13,16 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// wayTables is where the tables of ways begin: "pm" and 16 bits of the overlay
-// interface's name, far from the numbers below 256 and of a few digits that people
-// and network managers give to theirs.
-const wayTables = 'p'<<24 | 'm'<<16
+// bypassTables is the first number of the bypass tables: "pm" and 16 bits of the overlay interface's
+// name, far from the small numbers that administrators and network managers use.
+const bypassTables = 'p'<<24 | 'm'<<16
 
-// wayTable is the routing table with the ways of one gateway. Whatever is in there is
-// ours, so that it needs no journal.
-func wayTable(link string) int {
+// bypassTable is the routing table with the bypass routes of one gateway. Everything in it is ours, so
+// it needs no journal.
+func bypassTable(link string) int {
 	sum := fnv.New32a()
 	_, _ = sum.Write([]byte(link)) // never fails
-	return wayTables | int(sum.Sum32()&0xffff)
+	return bypassTables | int(sum.Sum32()&0xffff)
 }
 
 // families are those that a host may have.
@@ -36,40 +35,39 @@ func familyOf(a netip.Addr) int {
 	return netlink.FAMILY_V6
 }
 
-// Steer gives what leaves from these UDP ports of this host ways past the overlay: to each of
-// the addresses, and around them to whoever else is in these prefixes. They are the ways
-// that the host would take by these facts without the overlay, or detours; what it has a
-// longer route to needs none. It reports whether that changed anything.
+// Steer installs bypass routes for packets that leave from these UDP ports of this host: to each of
+// the addresses, and around them to the rest of these prefixes. They are the routes that the host
+// would take by these facts without the overlay, or those set by Detour; an address with a longer
+// route of the host needs none. It reports whether anything changed.
 //
-// Ways are routes in a table of their own, which a rule shows to these packets alone:
-// what the host and its LANs send to the same addresses goes through the overlay as
-// everything else, and the routes of others stay as they are. It goes on after errors,
-// and returns ErrClosed after Close.
+// Bypass routes are in a table of their own, which a policy rule selects for these packets only: what
+// the host and its LANs send to the same addresses goes through the overlay, and foreign routes stay
+// as they are. It continues after errors, and returns ErrClosed after Close.
 func (h *Host) Steer(ctx context.Context, f Facts, ports []uint16, addrs []netip.Addr, around []netip.Prefix) (changed bool, err error) {
 	if err := h.take(ctx); err != nil {
 		return false, err
 	}
 	defer h.release()
 	var detours map[netip.Addr]Way
-	if d := h.detours.Load(); d != nil {
+	if d := h.preferred.Load(); d != nil {
 		detours = *d
 	}
-	if len(addrs)+len(detours)+len(h.ways) == 0 {
+	if len(addrs)+len(detours)+len(h.bypass) == 0 {
 		return false, nil
 	}
-	before := h.ways
-	h.ways, err = h.setWays(ports, f.plan(addrs, around, detours))
+	before := h.bypass
+	h.bypass, err = h.setBypass(ports, f.plan(addrs, around, detours))
 	if err != nil {
 		err = fmt.Errorf("host network: %w", err)
 	}
-	return !slices.Equal(before, h.ways), err
+	return !slices.Equal(before, h.bypass), err
 }
 
-// Detour replaces the ways that the next Steer takes instead of what the host would
-// choose. One that its routes do not have any more is passed over.
-func (h *Host) Detour(ways map[netip.Addr]Way) { h.detours.Store(&ways) }
+// Detour replaces the routes that the next Steer prefers to the host's own choice, for uplink
+// failover. One that the host no longer has is ignored.
+func (h *Host) Detour(ways map[netip.Addr]Way) { h.preferred.Store(&ways) }
 
-func (h *Host) setWays(ports []uint16, want []Way) (stand []Way, err error) {
+func (h *Host) setBypass(ports []uint16, want []Way) (stand []Way, err error) {
 	var errs []error
 	for _, family := range families {
 		var of []Way
@@ -78,23 +76,23 @@ func (h *Host) setWays(ports []uint16, want []Way) (stand []Way, err error) {
 				of = append(of, w)
 			}
 		}
-		stood, err := h.setWaysOf(family, ports, of)
+		stood, err := h.setBypassOf(family, ports, of)
 		stand, errs = append(stand, stood...), append(errs, err)
 	}
 	return stand, errors.Join(errs...)
 }
 
-// setWaysOf makes the ways of one family.
-func (h *Host) setWaysOf(family int, ports []uint16, want []Way) (stand []Way, err error) {
-	table := wayTable(h.cfg.Link)
+// setBypassOf installs the bypass routes of one family.
+func (h *Host) setBypassOf(family int, ports []uint16, want []Way) (stand []Way, err error) {
+	table := bypassTable(h.cfg.Link)
 	have, err := listTable(family, table, RouteProtocol)
 	if err != nil {
 		return nil, err
 	}
 	if len(want) > 0 { // without the rule nothing of it counts
-		err = h.showWays(family, table, ports)
+		err = h.addBypassRules(family, table, ports)
 	} else {
-		err = h.hideWays(family, table)
+		err = h.removeBypassRules(family, table)
 	}
 	errs := []error{err}
 	if err != nil {
@@ -114,7 +112,7 @@ func (h *Host) setWaysOf(family int, ports []uint16, want []Way) (stand []Way, e
 	}
 	for _, w := range want {
 		old, exists := present[w.To]
-		if err := h.ensureWay(w, table, old, exists); err != nil {
+		if err := h.ensureBypass(w, table, old, exists); err != nil {
 			errs = append(errs, fmt.Errorf("route to %v through %v: %w", w.To, w, err))
 			continue
 		}
@@ -123,7 +121,7 @@ func (h *Host) setWaysOf(family int, ports []uint16, want []Way) (stand []Way, e
 	return stand, errors.Join(errs...)
 }
 
-func (h *Host) ensureWay(w Way, table int, old netlink.Route, exists bool) error {
+func (h *Host) ensureBypass(w Way, table int, old netlink.Route, exists bool) error {
 	if err := w.validate(); err != nil {
 		return err
 	}
@@ -157,13 +155,13 @@ func (h *Host) ensureWay(w Way, table int, old netlink.Route, exists bool) error
 	return nil
 }
 
-// showWays has packets from the ports look into the table before the first rule that
+// addBypassRules has packets from the ports look into the table before the first rule that
 // may lead to the routes of the overlay, which are in the main table. Rules before that
 // one, such as those for packets from one address, decide first. The kernel asks the
 // same rule, with the ports swapped, whether what comes in has a plausible source
 // (__fib_validate_source in net/ipv4/fib_frontend.c), so that strict reverse path
 // filters let the answers in.
-func (h *Host) showWays(family, table int, ports []uint16) error {
+func (h *Host) addBypassRules(family, table int, ports []uint16) error {
 	rules, err := h.rules(family)
 	if err != nil {
 		return err
@@ -201,8 +199,8 @@ func (h *Host) showWays(family, table int, ports []uint16) error {
 	return errors.Join(errs...)
 }
 
-// hideWays takes the rule away.
-func (h *Host) hideWays(family, table int) error {
+// removeBypassRules takes the rule away.
+func (h *Host) removeBypassRules(family, table int) error {
 	rules, err := h.rules(family)
 	if errors.Is(err, errors.ErrUnsupported) {
 		return nil
@@ -232,12 +230,12 @@ func (h *Host) rules(family int) ([]netlink.Rule, error) {
 	return rules, nil
 }
 
-// removeWays takes away all ways of the gateway with that overlay interface.
-func (h *Host) removeWays(link string) error {
+// removeBypass deletes all bypass routes of the gateway with that overlay interface.
+func (h *Host) removeBypass(link string) error {
 	var errs []error
-	table := wayTable(link)
+	table := bypassTable(link)
 	for _, family := range families {
-		errs = append(errs, h.hideWays(family, table))
+		errs = append(errs, h.removeBypassRules(family, table))
 		have, err := listTable(family, table, RouteProtocol)
 		errs = append(errs, err)
 		for _, r := range have {
@@ -249,10 +247,9 @@ func (h *Host) removeWays(link string) error {
 	return errors.Join(errs...)
 }
 
-// byRule returns the default routes that rules have for packets from single addresses
-// of this host, as is usual where each uplink has a table of its own. The kernel is
-// asked where such a packet goes: rules may be written in many ways, and a table may be
-// long.
+// byRule returns the default routes that rules have for packets from single addresses of this host, as
+// is usual where each uplink has a table of its own. The kernel is asked where such a packet goes:
+// rules can take many forms, and a table may be long.
 func (h *Host) byRule(f Facts) ([]HostRoute, error) {
 	var out []HostRoute
 	for n, family := range families {
@@ -263,7 +260,7 @@ func (h *Host) byRule(f Facts) ([]HostRoute, error) {
 		if err != nil {
 			return nil, err
 		}
-		rules = slices.DeleteFunc(rules, func(r netlink.Rule) bool { return r.Src == nil || !ofSomebody(r) })
+		rules = slices.DeleteFunc(rules, func(r netlink.Rule) bool { return r.Src == nil || !isForeign(r) })
 		if len(rules) == 0 {
 			continue
 		}
@@ -274,7 +271,7 @@ func (h *Host) byRule(f Facts) ([]HostRoute, error) {
 			}
 			routes, err := h.nl.RouteGetWithOptions(Outside[n].AsSlice(), &netlink.RouteGetOptions{SrcAddr: from.AsSlice()})
 			if err != nil || len(routes) == 0 || !slices.ContainsFunc(rules, func(r netlink.Rule) bool { return r.Table == routes[0].Table }) {
-				continue // no way out for it, or that of all others
+				continue // no route for it, or the common one
 			}
 			i := slices.IndexFunc(f.Interfaces, func(i Interface) bool { return i.Index == routes[0].LinkIndex })
 			if i < 0 || f.Interfaces[i].Ours {

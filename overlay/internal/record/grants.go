@@ -7,8 +7,8 @@ import (
 	"github.com/gaissmai/bart"
 )
 
-// ground finds the sites whose grants contain an address. The zero value is empty.
-type ground struct {
+// grantIndex finds the sites whose grants contain an address. The zero value is empty.
+type grantIndex struct {
 	sites bart.Table[[]holder]
 }
 
@@ -19,7 +19,7 @@ type holder struct {
 }
 
 // add counts the grants of a record: n is 1 to add them, -1 to remove them.
-func (g *ground) add(r *Record, n int) {
+func (g *grantIndex) add(r *Record, n int) {
 	site := r.Chain.Certificate.Site
 	for _, grant := range r.Chain.Certificate.Grants {
 		g.sites.Modify(grant.Prefix, func(holders []holder, _ bool) (_ []holder, remove bool) {
@@ -37,7 +37,7 @@ func (g *ground) add(r *Record, n int) {
 
 // at calls yield for the sites with a grant that contains addr, longest prefix first, until
 // yield returns false. A site may be reported more than once.
-func (g *ground) at(addr netip.Addr, yield func(site string) bool) {
+func (g *grantIndex) at(addr netip.Addr, yield func(site string) bool) {
 	if addr.Zone() != "" {
 		return // no prefix contains it
 	}
