@@ -160,7 +160,7 @@ func TestExitNotificationRestartsThePeerAtOnce(t *testing.T) {
 		time.Sleep(3 * time.Second)
 		_ = ea.Close()
 		synctest.Wait()
-		if s := eb.Status(); s.State != StateConnecting || !strings.Contains(s.LastError, "leaves") {
+		if s := eb.Status(); s.State != StateConnecting || !strings.Contains(s.LastError, "exit notification") {
 			t.Errorf("status after the peer left: %+v", s)
 		}
 		if err := ea.Wait(); !errors.Is(err, ErrClosed) || !errors.Is(err, net.ErrClosed) {

@@ -378,7 +378,7 @@ func TestTLSExitWithRealPeer(t *testing.T) {
 				p := l.openvpn(args...)
 				l.checkTraffic()
 				p.stop(syscall.SIGTERM)
-				eventuallyLab(t, "we restart at once", func() bool { return strings.Contains(e.Status().LastError, "leaves") })
+				eventuallyLab(t, "we restart at once", func() bool { return strings.Contains(e.Status().LastError, "exit notification") })
 				p = l.openvpn(args...)
 				l.checkTraffic()
 				_ = e.Close()

@@ -472,7 +472,7 @@ func TestExitIsToldToPeersThatAgreedOnIt(t *testing.T) {
 			mustPassBoth(t, c, s)
 			_ = ec.Close()
 			synctest.Wait()
-			if st := es.Status(); strings.Contains(st.LastError, "leaves") != (mask == 0) {
+			if st := es.Status(); strings.Contains(st.LastError, "exit notification") != (mask == 0) {
 				t.Errorf("%s: %+v", name, st)
 			}
 		})

@@ -129,7 +129,7 @@ func TestPartitionHealsWithinSecondsAndCostsLittle(t *testing.T) {
 					t.Errorf("first pair alive after %v, all after %v; want %v and %v more", first[i], all[i], tt.sign, tt.heal)
 				}
 			}
-			if most := tt.rate + 1; rate > most { // one to the lookout
+			if most := tt.rate + 1; rate > most { // one to the reflector
 				t.Errorf("%.1f probes/s while apart, want at most %.1f", rate, most)
 			}
 		})
@@ -255,7 +255,7 @@ func TestGatewaysThatRestartedWhileApartMeet(t *testing.T) {
 
 // Probes of ordinary paths are bounded for a gateway, not for a pair.
 func TestIdleGatewaySendsElevenProbesASecondInLargeMeshes(t *testing.T) {
-	for known, want := range map[int]float64{20: 1 + 20/4.75, 50: 1 + 50/4.75, 100: 1 + 10/.95} { // one to the lookout
+	for known, want := range map[int]float64{20: 1 + 20/4.75, 50: 1 + 50/4.75, 100: 1 + 10/.95} { // one to the reflector
 		t.Run(fmt.Sprint(known), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				n := newNetwork(t)

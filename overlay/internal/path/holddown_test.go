@@ -73,7 +73,7 @@ func TestWatchedPathDiesWithinASecond(t *testing.T) {
 					took := until(t, 3*time.Second, "death", func() bool { return !a.path(b).Alive })
 					n.setDark("198.51.100.1", false)
 					sum, longest = sum+took, max(longest, took)
-					a.watches() // without a probation that grows from round to round
+					a.watches() // without a hold-down that grows from round to round
 					a.prover.Kick(b.id)
 					until(t, 3*time.Second, "life", func() bool { return a.path(b).Alive })
 				}

@@ -38,7 +38,7 @@ func TestGuardedPathIsWatchedWhileInUseAlone(t *testing.T) {
 		n.setDark("192.0.2.2", false)
 		until(t, 6*time.Second, "its return", func() bool { return a.path(b).Alive })
 		if a.path(b).Steady {
-			t.Error("it is back without a probation")
+			t.Error("it is back without a hold-down")
 		}
 	})
 }

@@ -104,7 +104,7 @@ func newBubble(t *testing.T, open func(Config) (Device, error)) *bubble {
 	return &bubble{t: t, hub: h, open: open}
 }
 
-// node is a gateway with a Tap. Gateway n has 10.n.0.0/16.
+// node is a gateway with an in-memory interface. Gateway n has 10.n.0.0/16.
 type node struct {
 	t    *testing.T
 	n    byte
