@@ -48,8 +48,10 @@ func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, 
 		wg.Wait()
 		_ = port.Close()
 	}()
-	// The paths include TLS, because the site's firewall may block UDP.
-	return askSeeds(ctx, streams, t, identity, discovery.JoinPaths(ctx, t.Seeds, opts.ListenPacket == nil, port.Line))
+	lookup, cancel := context.WithTimeout(ctx, seedTimeout)
+	paths := discovery.JoinPaths(lookup, t.Seeds, opts.ListenPacket == nil, port.Line) // also TLS: a firewall may block UDP
+	cancel()
+	return askSeeds(ctx, streams, t, identity, paths)
 }
 
 // askSeeds sends the encrypted request on all paths until one brings a reply. [Server.Handle] is the other end.
