@@ -74,6 +74,15 @@ func losses(ctx context.Context, t *testing.T, lab *meshlab.Lab, from, to string
 	return last - len(answered)
 }
 
+// This is the one test of make kernel-smoke, which CI runs: keep it short.
+func TestKernelAndAutoForwardPackets(t *testing.T) {
+	meshOfDatapaths(t, os.Getenv("MESHD"), map[overlay.Datapath][]overlay.Datapath{
+		overlay.DatapathKernel:    {overlay.DatapathKernel},
+		overlay.DatapathAuto:      {overlay.DatapathKernel},
+		overlay.DatapathUserspace: {overlay.DatapathUserspace},
+	})
+}
+
 func TestKernelCarriesTheMesh(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()
