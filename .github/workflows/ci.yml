@@ -15,7 +15,7 @@ jobs:
     steps:
       - uses: actions/checkout@v6
         with:
-          fetch-depth: 0 # the exported API is compared with that of a released commit
+          fetch-depth: 0 # the exported API is compared with that of every release
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"

@@ -1,0 +1,79 @@
+# Benchmarks and experiments, included by the Makefile. Most rewrite a table in docs/performance.md;
+# DOCS=DIR names a copy to write to.
+
+##@ Measurements: throughput and CPU
+
+bench: deps build ## throughput compared with plain WireGuard and OpenVPN (EARLIER=PROGRAM: and with another meshd); root, minutes
+	.ci/netadmin go run ./internal/lab/bench -out $(DOCS)/performance.md $(if $(EARLIER),-earlier $(EARLIER))
+
+bench-openvpn: deps ## our OpenVPN endpoint compared with OpenVPN; root, minutes
+	.ci/netadmin go run ./internal/lab/bench -out $(DOCS)/performance.md -suite endpoint
+
+bench-engine: deps ## our WireGuard implementation compared with wireguard-go; root, minutes
+	.ci/netadmin go run ./internal/lab/bench -out $(DOCS)/performance.md -suite engine
+
+bench-crowd: build ## memory and CPU time of a meshd with 1,000 idle peers; root, four minutes
+	.ci/deps ip nft && MESHD=$(CURDIR)/bin/meshd .ci/netadmin go test -tags crowd -run '^$$' -bench Crowd -benchtime 1x -timeout 20m ./overlay
+
+bench-kube: build ## kubeinit compared with a script of kubeadm commands (EARLIER=PROGRAM: and with another kubeinit); root, 15 minutes
+	.ci/deps ip nft && go run ./internal/lab/bench/kube $(if $(EARLIER),-earlier $(EARLIER),-doc $(DOCS)/performance.md)
+
+sim-report: ## convergence and scaling in the simulator, compared with memberlist; two hours, less what docs/sim-figures.jsonl has
+	go run -buildvcs=true ./internal/lab/sim -report $(DOCS)/performance.md
+
+sim-real: build ## twelve real gateways compared with the simulator's model of them; root, minutes
+	.ci/deps ip ping nft && .ci/netadmin go run ./internal/lab/sim/real -doc $(DOCS)/performance.md
+
+##@ Measurements: NAT traversal, failover, keys, ACLs, OpenVPN
+
+PATHS := .ci/deps ip keepalived nft tayga && .ci/netadmin go run ./internal/lab/bench/paths -meshd bin/meshd -doc $(DOCS)/performance.md
+
+nat-table: build ## NAT traversal for every pair of NAT types; root, minutes
+	$(PATHS) $@
+
+bench-failover: build ## failover time of relay, gateway, LAN and uplink, 100 times each; root, ten minutes
+	$(PATHS) -beside 12 $@
+
+bench-relay: build ## throughput through a relay compared with its two legs; root, a minute
+	$(PATHS) $@
+
+bench-rollover: build ## interruption of a transfer during key rotation; root, a minute
+	$(PATHS) $@
+
+bench-policy: build ## throughput with 1,000 ACL rules; root, a minute
+	$(PATHS) $@
+
+openvpn-table: deps ## make openvpn, with its results into INTEROP_LOG; root, minutes
+	OPENVPN_TABLE=$(INTEROP_LOG) .ci/netadmin .ci/tagged openvpn -timeout 30m
+
+##@ Measurements: network emulation
+
+TESTBED := .ci/deps ip nft && .ci/netadmin go run ./internal/lab/bench/paths -meshd bin/meshd -doc $(DOCS)/performance.md -beside 6
+
+bench-impair: build ## accuracy of emulated latency, loss and rate; root, three minutes
+	$(TESTBED) $@
+
+bench-unimpaired: build ## overhead of the impairment hook on other packets; root, three minutes
+	$(TESTBED) $@
+
+bench-netem: build ## bench-impair compared with tc netem, in QEMU; root, three minutes
+	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && $(STATIC) -o bin/tools/ ./internal/lab/bench/paths
+	GUEST_ACCEL=$${GUEST_ACCEL:-icount} GUEST_MEMORY=1024 .ci/guest -p ip -p nft -p tc -f bin/meshd:/meshd -f bin/tools/paths:/paths '/paths -meshd /meshd $@'
+
+bench-replay: build bin/tools/etcd ## a recorded network compared with its replay, with etcd in both; root, two minutes
+	$(TESTBED) $@
+
+bin/tools/etcd:
+	CGO_ENABLED=0 go -C internal/lab/kubelab/mod/kubernetes134 build -trimpath -gcflags=all=-dwarf=false -o $(CURDIR)/$@ go.etcd.io/etcd/server/v3
+
+RUNS     ?= 5
+COUNTS   ?= 4,20,100
+DELAYS   ?= 100ms,300ms,500ms
+MANIFEST ?= examples/experiment/deployment.yaml
+OUT      ?= results
+experiment: build ## start time of COUNTS containers at DELAYS in a real cluster, RUNS times, into OUT; root, 45 minutes
+	.ci/deps ip nft && go run ./examples/experiment -lab -runs $(RUNS) -counts $(COUNTS) -delays $(DELAYS) -manifest $(MANIFEST) -out $(OUT)
+
+SIZES ?= 50 100 200 400 717 1353
+planet: ## simulate meshes of SIZES gateways with real-world latencies, into OUT; docs/performance.md gives the durations
+	for n in $(SIZES); do GOGC=$${GOGC:-200} go -C internal/lab/demo/whole-planet test -tags crowd -run Growth -timeout 0 -gateways $$n -out $(abspath $(OUT)); done

@@ -1,0 +1,2 @@
+// Package maketest holds the tests of the Makefile and of the scripts in .ci.
+package maketest
