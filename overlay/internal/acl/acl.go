@@ -1,0 +1,205 @@
+// Package acl signs an organisation's ACL, distributes it among that organisation's gateways, and evaluates it for
+// operators (docs/policy.md). Package policy has the language, peers.Registry the current version, and package
+// reconcile enforces it.
+package acl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/plaintext"
+	"github.com/planetmesh/planetmesh/overlay/internal/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/reconcile"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+)
+
+const (
+	// syncPause lets many changes share one pass.
+	syncPause = 200 * time.Millisecond
+	// fetchTries is how many peers one pass asks, because a peer may advertise a version that it does not have.
+	fetchTries = 3
+)
+
+var errOtherOrganisation = errors.New("that is the policy of another organisation")
+
+// Listener receives the changes of the ACL. overlay/events.go implements it.
+type Listener interface {
+	// PolicyChanged reports that the registry may have a new ACL, to be enforced and advertised in the own record.
+	PolicyChanged()
+}
+
+// Config has the dependencies of a Service.
+type Config struct {
+	Self       *state.Identity
+	Report     *telemetry.Reporter
+	Registry   *peers.Registry
+	Peers      *peers.Table
+	API        *peerapi.API
+	Reconciler *reconcile.Reconciler
+	Membership *membership.Service
+	Listener   Listener
+	Stopped    <-chan struct{} // closed when the mesh has ended
+}
+
+// Service keeps the ACL of this gateway current. Safe for concurrent use.
+type Service struct {
+	cfg     Config
+	trigger loop.Trigger
+	setting sync.Mutex // serializes Set, so that each version gets a later time
+}
+
+// New returns a Service.
+func New(cfg Config) *Service { return &Service{cfg: cfg, trigger: loop.NewTrigger()} }
+
+// Trigger reports that a peer may have a newer ACL, or that this gateway's certificate has changed.
+func (s *Service) Trigger() { s.trigger.Fire() }
+
+// Status is overlay.Policy.
+type Status struct {
+	Organisation string
+	Text         string
+	By           string
+	Time         time.Time
+	Behind       []string
+	TooOld       []string
+}
+
+// Status returns the current ACL and the gateways of the organisation that do not enforce it.
+func (s *Service) Status() Status {
+	registry := s.cfg.Registry
+	p := registry.Policy()
+	out := Status{Text: p.Text, By: p.By, Time: p.Time}
+	for _, r := range registry.Members() {
+		switch name := r.Chain.Certificate.Gateway; {
+		case r.ID == s.cfg.Self.ID:
+			out.Organisation = registry.OrganisationOf(r)
+		case !registry.SameOrganisation(r):
+		case r.Capabilities&record.Polices == 0:
+			out.TooOld = append(out.TooOld, name)
+		case p.Stamp.After(r.Policy):
+			out.Behind = append(out.Behind, name)
+		}
+	}
+	return out
+}
+
+// Check returns the syntax errors of an ACL, and a warning for each name in it that the mesh does not have.
+func (s *Service) Check(file, text string) (warnings []string, _ error) {
+	registry := s.cfg.Registry
+	rules, err := policy.Parse(file, plaintext.Typed(text))
+	senders, own := make(map[policy.Who]bool), make(map[string]bool)
+	for _, r := range registry.Members() {
+		site := r.Chain.Certificate.Site
+		senders[policy.Who{Site: site}], senders[policy.Who{Organisation: registry.OrganisationOf(r)}] = true, true
+		own[site] = own[site] || registry.SameOrganisation(r)
+	}
+	for _, r := range rules {
+		if r.From.Named() && !senders[r.From] {
+			warnings = append(warnings, fmt.Sprintf("%s:%d: the mesh has no site or organisation %s now", file, r.Line, r.From.Organisation+r.From.Site))
+		} else if r.To.Named() && !own[r.To.Site] {
+			warnings = append(warnings, fmt.Sprintf("%s:%d: this organisation has no site %s now", file, r.Line, r.To.Site))
+		}
+	}
+	return slices.Compact(warnings), err
+}
+
+// Set signs a new ACL and makes it the current one. Only an issuer can.
+func (s *Service) Set(text string) error {
+	s.setting.Lock()
+	defer s.setting.Unlock()
+	if err := loop.Closed(s.cfg.Stopped); err != nil {
+		return err
+	}
+	return s.sign(trust.Policy{
+		Text: plaintext.Typed(text), By: s.cfg.Self.Certificate().Gateway,
+		Time: state.Latest(s.cfg.Self.Now(), s.cfg.Registry.Policy().Time.Add(time.Second)),
+	})
+}
+
+func (s *Service) sign(next trust.Policy) error {
+	issuer := s.cfg.Membership.Issuer()
+	if issuer == nil {
+		return ca.ErrNotIssuer
+	}
+	raw, err := issuer.SignPolicy(next)
+	if err != nil {
+		return err
+	}
+	defer s.cfg.Listener.PolicyChanged()
+	return s.cfg.Registry.OfferPolicy(raw)
+}
+
+// Run fetches the ACL from peers whose records advertise a newer one, with exponential backoff, until ctx ends.
+func (s *Service) Run(ctx context.Context) error {
+	for backoff := time.Second; ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-s.trigger:
+			backoff = time.Second
+		case <-time.After(backoff):
+			backoff = min(2*backoff, loop.Upkeep)
+		}
+		s.cfg.Report.WarnIf("policy", "the policy here may not be the newest", s.update(ctx))
+		loop.Sleep(ctx, syncPause)
+	}
+}
+
+func (s *Service) update(ctx context.Context) (err error) {
+	current := s.cfg.Registry.Policy().Policy
+	if current.Raw != nil && current.Delegation.Epoch < s.cfg.Self.Root.Epoch() && s.cfg.Membership.Issuer() != nil {
+		// Gateways refuse an ACL that was signed under a replaced root CA, so sign it again.
+		if current.Time.After(s.cfg.Self.Now()) { // an attacker with the old key may have set the latest possible time
+			current.Time = s.cfg.Self.Now()
+		}
+		return s.sign(current)
+	}
+	ahead := slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
+		return !r.Policy.After(current.Stamp) || !s.cfg.Registry.SameOrganisation(r) || !s.cfg.Peers.Alive(r.ID)
+	})
+	for _, r := range peers.Sample(ahead, fetchTries) {
+		if err = s.fetch(ctx, r); err == nil {
+			s.cfg.Listener.PolicyChanged()
+			s.Trigger()
+			break
+		}
+	}
+	return err
+}
+
+func (s *Service) fetch(ctx context.Context, from *record.Record) error {
+	ctx, cancel := context.WithTimeout(ctx, 5*peerapi.Timeout)
+	defer cancel()
+	name := from.Chain.Certificate.Gateway
+	resp, err := s.cfg.API.Ask(ctx, from.ID, peerapi.Request{Op: peerapi.OpPolicy})
+	if err == nil {
+		if err = s.cfg.Registry.OfferPolicy(resp.Object); err == nil {
+			return nil
+		}
+		s.cfg.Report.Count("policy.refused")
+		s.cfg.Report.Refuse(name, "%v", err)
+	}
+	return fmt.Errorf("from %s: %w", name, err)
+}
+
+// HandlePolicy answers peerapi.OpPolicy, for gateways of this organisation only.
+func (s *Service) HandlePolicy(_ context.Context, from trust.GatewayID, _ peerapi.Request, resp *peerapi.Response) error {
+	if r, ok := s.cfg.Registry.Get(from); !ok || !s.cfg.Registry.SameOrganisation(r) {
+		s.cfg.Report.Count("api.refused")
+		return errOtherOrganisation
+	}
+	resp.Object = s.cfg.Registry.Policy().Raw
+	return nil
+}

@@ -1,0 +1,78 @@
+package acl
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+)
+
+// Evaluate asks the gateway of a flow's destination, which may be this one, whether its ACL allows the flow.
+func (s *Service) Evaluate(ctx context.Context, f peerapi.Flow) (peerapi.Verdict, error) {
+	f.From, f.To = f.From.Unmap(), f.To.Unmap()
+	if _, err := parseFlow(f); err != nil {
+		return peerapi.Verdict{}, err
+	}
+	at, err := s.gatewayOf(f.To)
+	if err != nil {
+		return peerapi.Verdict{}, err
+	}
+	req, resp := peerapi.Request{Op: peerapi.OpVerdict, Flow: f}, peerapi.Response{}
+	if at.ID == s.cfg.Self.ID {
+		err = s.HandleVerdict(ctx, at.ID, req, &resp)
+	} else if resp, err = s.cfg.API.Ask(ctx, at.ID, req); err != nil {
+		err = fmt.Errorf("no verdict from %s: %s", at.Chain.Certificate.Gateway, peerapi.Explain(err))
+	}
+	resp.Verdict.Gateway, resp.Verdict.Organisation = at.Chain.Certificate.Gateway, s.cfg.Registry.OrganisationOf(at)
+	return resp.Verdict, err
+}
+
+// HandleVerdict answers peerapi.OpVerdict. Another organisation may ask only about flows from its own sites.
+func (s *Service) HandleVerdict(_ context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+	registry := s.cfg.Registry
+	flow, err := parseFlow(req.Flow)
+	if err != nil {
+		return err
+	}
+	source, err := s.gatewayOf(flow.From)
+	if err != nil {
+		return err
+	}
+	if r, ok := registry.Get(from); !ok || !registry.SameOrganisation(r) && !r.Chain.Delegation.Kin(source.Chain.Delegation) {
+		s.cfg.Report.Count("api.refused")
+		return errOtherOrganisation
+	}
+	rule := policy.Rule{Allow: true, Text: "both are at one site"}
+	if source.ID != s.cfg.Self.ID {
+		rule = policy.At(s.cfg.Self.Certificate().Site, registry.Rules(), []policy.Sender{{
+			Organisation: registry.OrganisationOf(source), Site: source.Chain.Certificate.Site, Prefixes: []netip.Prefix{cidr.Host(flow.From)},
+		}}).Judge(flow)
+	}
+	resp.Verdict = peerapi.Verdict{Allow: rule.Allow, Line: rule.Line, Rule: cmp.Or(rule.Text, "no rule fits")}
+	return nil
+}
+
+// gatewayOf returns the record of the gateway to which addr is routed.
+func (s *Service) gatewayOf(addr netip.Addr) (*record.Record, error) {
+	id, routed := s.cfg.Reconciler.Owner(addr)
+	if r, ok := s.cfg.Registry.Get(id); ok && routed {
+		return r, nil
+	}
+	return nil, fmt.Errorf("no route of the mesh leads to %v: %w", addr, peers.ErrUnknownGateway)
+}
+
+func parseFlow(f peerapi.Flow) (policy.Flow, error) {
+	protocol, err := policy.ParseProtocol(f.Protocol)
+	if err == nil && protocol.HasPorts() != (f.Port != 0) {
+		err = errors.New("want a port for tcp, udp and sctp, and none for icmp")
+	}
+	return policy.Flow{From: f.From, To: f.To, Protocol: protocol, Port: f.Port}, err
+}
