@@ -13,10 +13,10 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/announce"
 	"github.com/planetmesh/planetmesh/overlay/internal/discovery"
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
@@ -76,12 +76,8 @@ type Config struct {
 	Prober    Prober
 	Streams   Streams
 	Discovery *discovery.Service
-	Publisher interface {
-		Own() *record.Record
-		Relays() bool
-		Trigger()
-	}
-	Listener Listener
+	Publisher *announce.Publisher
+	Listener  Listener
 
 	Boot    trust.BootID
 	TLSPort uint16 // the TCP port on which a relay accepts peers; 0: none

@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/announce"
 	"github.com/planetmesh/planetmesh/overlay/internal/discovery"
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
@@ -17,7 +18,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/policy"
-	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
@@ -59,11 +59,8 @@ type Config struct {
 	LANs      *router.LANs
 	Device    wgdev.Device
 	Discovery *discovery.Service
-	Publisher interface {
-		Own() *record.Record
-		Routes() []record.Route
-	}
-	Listener Listener
+	Publisher *announce.Publisher
+	Listener  Listener
 
 	MTU     int
 	Accept  []netip.Prefix // the initial value of SetAccept
