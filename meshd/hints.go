@@ -45,7 +45,7 @@ func fix(err error, p *paths) string {
 		if attached, ok := errors.AsType[*attach.Error](err); ok {
 			list = "the prefixes of " + attached.Name
 		}
-		return fmt.Sprintf("remove %v from %s, or have it granted: run meshd ticket --gateway NAME --prefix %v on an issuer",
+		return fmt.Sprintf("remove %v from %s; to announce it, run meshd ticket --gateway NAME --prefix %v on an issuer, and add it again once this gateway is running and has the grant",
 			grant.Prefix, list, grant.Prefix)
 	}
 	if overlap, ok := errors.AsType[*overlay.OverlapError](err); ok {
@@ -65,6 +65,8 @@ func fix(err error, p *paths) string {
 	}
 	return ""
 }
+
+const secondGateway = "a second gateway on this host needs its own --state and --run, and its own \"port:\" and \"interface:\" in --config FILE"
 
 // attachmentFix covers the interface and the socket of an attachment.
 func attachmentFix(err error, _ *paths) string {
@@ -102,7 +104,7 @@ func socketFix(err error, p *paths) string {
 	case errors.Is(err, ctl.ErrNotRunning):
 		return "meshd run" + p.flags() + runFlag(p)
 	case errors.Is(err, ctl.ErrInUse):
-		return "meshd status" + runFlag(p) + " shows the running daemon; a second daemon needs its own --run and --state"
+		return "meshd status" + runFlag(p) + " shows the running daemon; " + secondGateway
 	case errors.Is(err, ctl.ErrExposed):
 		return "use a dedicated directory, such as --run " + shellWord(filepath.Join(p.run, "meshd")) + ", or: chmod 700 " + shellWord(p.run)
 	}
@@ -115,9 +117,9 @@ func stateFix(err error, p *paths) string {
 	case errors.Is(err, overlay.ErrNoState):
 		return "meshd init" + p.flags() + " --mesh NAME --site SITE --prefix CIDR creates a mesh, meshd join" + p.flags() + " TICKET joins one"
 	case errors.Is(err, overlay.ErrStateExists):
-		return "meshd run" + p.flags() + " starts that gateway; for a second gateway use another --state DIR"
+		return "meshd run" + p.flags() + " starts that gateway; " + secondGateway
 	case errors.Is(err, overlay.ErrStateInUse):
-		return "meshd status shows the running daemon; for a second gateway use another --state DIR"
+		return "meshd status shows the running daemon; " + secondGateway
 	case errors.Is(err, overlay.ErrStateExposed):
 		return "chmod 600 " + shellWord(p.dir) + "/*.key; if another user may have read the keys, move the state away and join again with a new ticket"
 	case errors.Is(err, overlay.ErrStateCorrupt), isStateFile(err, p.dir) && errors.Is(err, fs.ErrNotExist):
