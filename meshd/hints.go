@@ -85,12 +85,12 @@ func attachmentFix(err error, _ *paths) string {
 
 // routeSetFix covers route sets.
 func routeSetFix(err error, _ *paths) string {
-	_, fault := errors.AsType[*routeset.Fault](err)
-	_, misfit := errors.AsType[*routeset.Error](err)
+	_, invalid := errors.AsType[*routeset.Fault](err)
+	_, conflict := errors.AsType[*routeset.Error](err)
 	switch {
-	case fault:
+	case invalid:
 		return "meshd routeset --help shows the format"
-	case misfit:
+	case conflict:
 		return "nothing was changed; meshd routeset list shows the existing sets, ip route the routes of this host"
 	case errors.Is(err, routeset.ErrUnknown):
 		return "meshd routeset list"

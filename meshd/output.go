@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 )
 
-// table is aligned text for people. The first row is its head.
+// table is aligned text output. The first row is its head.
 type table struct {
 	rows  [][]cell
 	right []bool // columns aligned to the right

@@ -58,7 +58,7 @@ With --import it converts this machine's existing wg-quick file to a meshd confi
 			case w.checkScript:
 				return w.printScript(cmd)
 			}
-			return w.printOther(cmd, args[0])
+			return w.printRemote(cmd, args[0])
 		},
 	}
 	flags := cmd.Flags()
@@ -92,8 +92,8 @@ type wireguardCommand struct {
 	checked  []vyos.CheckedTunnel
 }
 
-// otherName is what every software takes as the name of an interface.
-var otherName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,14}$`)
+// portableName is what every software takes as the name of an interface.
+var portableName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9_-]{0,14}$`)
 
 // vyosName is what VyOS takes.
 var vyosName = regexp.MustCompile(`^wg[0-9]{1,5}$`)
@@ -136,7 +136,7 @@ func (w *wireguardCommand) usage(cmd *cobra.Command, args []string) error {
 	case w.device == "":
 	case named && !vyosName.MatchString(w.device):
 		errs.add("--interface %q: vyos wants wg and a number", w.device)
-	case !otherName.MatchString(w.device):
+	case !portableName.MatchString(w.device):
 		errs.add("--interface %q: want 1 to 15 letters, digits, \"_\" or \"-\"", w.device)
 	}
 	if w.output == "-" {
@@ -157,7 +157,7 @@ func (w *wireguardCommand) parseTunnels(errs *usageErrors) {
 	for _, text := range w.tunnels {
 		device, far, ok := strings.Cut(text, "=")
 		addr, err := netip.ParseAddr(far)
-		if !ok || err != nil || addr.Zone() != "" || !otherName.MatchString(device) {
+		if !ok || err != nil || addr.Zone() != "" || !portableName.MatchString(device) {
 			errs.add("--tunnel %q: want INTERFACE=ADDRESS, such as wg1=10.90.0.1", text)
 			continue
 		}
@@ -168,8 +168,8 @@ func (w *wireguardCommand) parseTunnels(errs *usageErrors) {
 	}
 }
 
-// printOther prints the other end of a peer.
-func (w *wireguardCommand) printOther(cmd *cobra.Command, name string) error {
+// printRemote prints the other end of a peer.
+func (w *wireguardCommand) printRemote(cmd *cobra.Command, name string) error {
 	c, err := w.paths.load()
 	if err != nil {
 		return err
@@ -178,7 +178,7 @@ func (w *wireguardCommand) printOther(cmd *cobra.Command, name string) error {
 	if i < 0 {
 		return unknownPeer(c, name)
 	}
-	o, err := w.other(cmd.Context(), c, &c.WireGuard[i])
+	o, err := w.remote(cmd.Context(), c, &c.WireGuard[i])
 	if err != nil {
 		return err
 	}
@@ -208,9 +208,9 @@ func unknownPeer(c *conf.Config, name string) error {
 	return cli.Hint(err, "it has "+strings.Join(names, ", "))
 }
 
-// other gathers what the other end has to know.
-func (w *wireguardCommand) other(ctx context.Context, c *conf.Config, p *conf.WireGuard) (*wgpeer.Other, error) {
-	o := &wgpeer.Other{
+// remote gathers what the other end has to know.
+func (w *wireguardCommand) remote(ctx context.Context, c *conf.Config, p *conf.WireGuard) (*wgpeer.Remote, error) {
+	o := &wgpeer.Remote{
 		Name: p.Name, Interface: w.interfaceName(), HasPSK: !p.Keys.Preshared.IsZero(), MTU: p.Tunnel.MTU, Port: p.Port,
 		Addresses: p.Tunnel.Theirs(), Far: p.Tunnel.Ours(), Prefixes: w.prefixes,
 	}
@@ -236,7 +236,7 @@ func (w *wireguardCommand) other(ctx context.Context, c *conf.Config, p *conf.Wi
 	if err := w.keys(ctx, c, p, o); err != nil {
 		return nil, err
 	}
-	if o.Gateway = w.reachedAt(ctx, c); o.Gateway == "" && o.Listen == 0 {
+	if o.Gateway = w.gatewayAddress(ctx, c); o.Gateway == "" && o.Listen == 0 {
 		return nil, cli.Hint(errors.New("the address at which the peer reaches this gateway is unknown"), "--gateway ADDRESS, or \"endpoints:\" in the configuration")
 	}
 	if o.Prefixes == nil {
@@ -287,7 +287,7 @@ func (w *wireguardCommand) interfaceName() string {
 }
 
 // keys finds the gateway's public key, and the secrets if they are to be shown.
-func (w *wireguardCommand) keys(ctx context.Context, c *conf.Config, p *conf.WireGuard, o *wgpeer.Other) error {
+func (w *wireguardCommand) keys(ctx context.Context, c *conf.Config, p *conf.WireGuard, o *wgpeer.Remote) error {
 	store, release, err := w.store(ctx, c)
 	if err != nil {
 		return err
@@ -361,9 +361,9 @@ func awaitKey(ctx context.Context, get func() (wireguard.Secret, error)) (wiregu
 	}
 }
 
-// reachedAt returns this gateway's address: from the flag, the configuration, or the endpoints
+// gatewayAddress returns this gateway's address: from the flag, the configuration, or the endpoints
 // that the daemon discovered, public ones first.
-func (w *wireguardCommand) reachedAt(ctx context.Context, c *conf.Config) string {
+func (w *wireguardCommand) gatewayAddress(ctx context.Context, c *conf.Config) string {
 	switch {
 	case w.gateway != "":
 		return w.gateway

@@ -107,7 +107,7 @@ func (o *output) failure() error {
 	return nil
 }
 
-// execute runs the command and tells its own errors from cobra's complaints about the command line.
+// execute runs the command and distinguishes its errors from cobra's usage errors.
 func execute(ctx context.Context, root *cobra.Command) error {
 	requireSubcommand(root)
 	// A group is runnable to cobra (requireSubcommand), but its usage shall not offer to run it alone.

@@ -12,8 +12,8 @@ import (
 // Reader reads the nodes of a document and collects what is wrong with them.
 type Reader struct {
 	Report
-	// Meant are words that people know from other programs, in small letters
-	// without "-" and "_", and the word that they mean here.
+	// Meant maps keys that users know from other programs, in lower case without "-" and "_", to
+	// the keys of this format.
 	Meant map[string]string
 }
 

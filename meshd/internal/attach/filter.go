@@ -34,7 +34,7 @@ func newFilter(d openvpn.Device, o *conf.OpenVPN, log *slog.Logger) *filter {
 	return f
 }
 
-// Batch hands on what the Device wants, as openvpn.Batcher says.
+// Batch passes on the batch size of the Device; see openvpn.Batcher.
 func (f *filter) Batch() (packets, size int) {
 	if b, ok := f.Device.(interface{ Batch() (packets, size int) }); ok {
 		return b.Batch()
@@ -48,7 +48,7 @@ func (f *filter) WritePackets(packets [][]byte) error {
 		if f.allows(p) {
 			continue
 		}
-		rest := make([][]byte, i, len(packets)) // the caller's list is not ours to change
+		rest := make([][]byte, i, len(packets)) // the caller's slice must not be changed
 		copy(rest, packets[:i])
 		for _, p := range packets[i+1:] {
 			if f.allows(p) {

@@ -39,15 +39,16 @@ func withKeys(store overlay.Store, list []conf.WireGuard) ([]conf.WireGuard, err
 // PortKey is the private key of this gateway for the peers of a port that has none in
 // the configuration. It is made when it is first asked for.
 func PortKey(store overlay.Store, port uint16) (wireguard.Secret, error) {
-	return kept(store, fmt.Sprintf("wireguard-%d.key", port))
+	return loadOrCreateKey(store, fmt.Sprintf("wireguard-%d.key", port))
 }
 
-// PeerKey is the private key of a peer whose configuration is made here, likewise.
+// PeerKey is the private key of a peer whose configuration meshd generates. It too is created
+// on first use.
 func PeerKey(store overlay.Store, name string) (wireguard.Secret, error) {
-	return kept(store, "wireguard-peer-"+name+".key")
+	return loadOrCreateKey(store, "wireguard-peer-"+name+".key")
 }
 
-func kept(store overlay.Store, file string) (wireguard.Secret, error) {
+func loadOrCreateKey(store overlay.Store, file string) (wireguard.Secret, error) {
 	b, err := store.Load(file)
 	if errors.Is(err, fs.ErrNotExist) {
 		key := wireguard.NewPrivateKey()

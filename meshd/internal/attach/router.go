@@ -26,7 +26,7 @@ type router struct {
 	mu       sync.Mutex
 	endpoint *openvpn.Endpoint // guarded by mu; nil while none can be opened
 	filter   *filter           // guarded by mu; that of the endpoint
-	was      bool              // guarded by mu; up at some time
+	wasUp    bool              // guarded by mu; up at some time
 	since    time.Time         // guarded by mu; when the endpoint was lost
 	lost     error             // guarded by mu; why, nil with an endpoint
 	before   Counters          // guarded by mu; of the endpoints before
@@ -91,11 +91,11 @@ func (r *router) follow(ctx context.Context) {
 	endpoint := r.endpoint // only this goroutine changes it
 	ended := make(chan error, 1)
 	go func() { ended <- endpoint.Wait() }() // ends with the endpoint
-	r.look(endpoint)
+	r.noteUp(endpoint)
 	for {
 		select {
 		case <-endpoint.Changes():
-			r.look(endpoint)
+			r.noteUp(endpoint)
 		case <-ctx.Done():
 			if err := endpoint.Close(); err != nil {
 				r.set.log.Warn("interface not closed", "attachment", r.conf.Name, "err", err)
@@ -110,11 +110,11 @@ func (r *router) follow(ctx context.Context) {
 	}
 }
 
-// look remembers that the router was there.
-func (r *router) look(endpoint *openvpn.Endpoint) {
+// noteUp records that the router has been up.
+func (r *router) noteUp(endpoint *openvpn.Endpoint) {
 	if endpoint.Status().State == openvpn.StateUp {
 		r.mu.Lock()
-		r.was = true
+		r.wasUp = true
 		r.mu.Unlock()
 	}
 	r.set.wake()

@@ -85,7 +85,7 @@ func (r *router) now() Status {
 	switch {
 	case e.State == openvpn.StateUp:
 		s.State = StateUp
-	case e.State == openvpn.StateConnecting && !r.was:
+	case e.State == openvpn.StateConnecting && !r.wasUp:
 		s.State = StateConnecting
 	}
 	return s

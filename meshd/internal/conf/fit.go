@@ -92,7 +92,7 @@ func (p *parser) checkPair(a, b *attachment) {
 			p.Fault(a.at("tunnel"), fmt.Sprintf("%v is the peer of %s too", pair[0], b.path), "addresses of its own for each tunnel")
 		}
 	}
-	p.checkBehind(a.at("prefixes"), a.Prefixes, b.at("prefixes"), b.Prefixes)
+	p.checkOverlap(a.at("prefixes"), a.Prefixes, b.at("prefixes"), b.Prefixes)
 }
 
 // clash reports whether two entries ask for the same socket.

@@ -26,7 +26,7 @@ func Parse(name string, b []byte) (*Config, error) {
 }
 
 func parse(name string, b []byte, files bool) (*Config, error) {
-	p := &parser{yamldoc.Reader{Report: yamldoc.Report{File: name}, Meant: otherWords}, files}
+	p := &parser{yamldoc.Reader{Report: yamldoc.Report{File: name}, Meant: synonyms}, files}
 	c := Default()
 	c.File = name
 	if len(b) > MaxSize {
@@ -40,9 +40,8 @@ func parse(name string, b []byte, files bool) (*Config, error) {
 	return c, nil
 }
 
-// otherWords are keys that people expect from other programs or from other
-// words of this one, and the key that they mean.
-var otherWords = map[string]string{
+// synonyms maps keys that users know from other programs to the keys of meshd.yaml.
+var synonyms = map[string]string{
 	"routes":      "announce",
 	"prefixes":    "announce",
 	"prefix":      "announce",

@@ -167,7 +167,7 @@ func (p *parser) checkPeers(a, b *wireguardPeer) {
 			p.Fault(cmp.Or(given(p, a.at("tunnel")), a.at("prefixes")), fmt.Sprintf("%v is an address of %s too", x, b.path), "an address of its own for each peer")
 		}
 	}
-	p.checkBehind(a.at("prefixes"), a.Prefixes, b.at("prefixes"), b.Prefixes)
+	p.checkOverlap(a.at("prefixes"), a.Prefixes, b.at("prefixes"), b.Prefixes)
 }
 
 // given is the field if it is written.
@@ -184,8 +184,8 @@ func TakesFrom(p, network netip.Prefix) bool {
 	return p.Overlaps(network) && (!p.IsSingleIP() || p == network)
 }
 
-// checkBehind notes prefixes that are behind two entries.
-func (p *parser) checkBehind(field string, prefixes []netip.Prefix, other string, others []netip.Prefix) {
+// checkOverlap notes prefixes that are behind two entries.
+func (p *parser) checkOverlap(field string, prefixes []netip.Prefix, other string, others []netip.Prefix) {
 	for _, x := range prefixes {
 		for _, y := range others {
 			if x.Overlaps(y) {
@@ -195,7 +195,7 @@ func (p *parser) checkBehind(field string, prefixes []netip.Prefix, other string
 	}
 }
 
-// checkWireGuard notes what does not go together with the rest of the configuration.
+// checkWireGuard reports conflicts with the rest of the configuration.
 func (p *parser) checkWireGuard(c *Config, list []*wireguardPeer, routers []*attachment) {
 	if len(list) == 0 {
 		return
@@ -221,7 +221,7 @@ func (p *parser) checkWireGuard(c *Config, list []*wireguardPeer, routers []*att
 			if a.Device == w.Device() {
 				p.Fault(at, fmt.Sprintf("%s is the interface of %s too", a.Device, a.path), "another port")
 			}
-			p.checkBehind(w.at("prefixes"), w.Prefixes, a.at("prefixes"), a.Prefixes)
+			p.checkOverlap(w.at("prefixes"), w.Prefixes, a.at("prefixes"), a.Prefixes)
 		}
 		for _, prefix := range w.Prefixes {
 			for _, r := range c.Announce {

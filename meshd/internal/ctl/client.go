@@ -142,7 +142,7 @@ func (c *Client) RouteSet(ctx context.Context, name string) (out RouteSet, err e
 	return out, c.do(ctx, http.MethodGet, setPath(name), nil, &out)
 }
 
-// PutRouteSet stores a set, which routeset.Parse has let pass, under its name.
+// PutRouteSet stores a set, which routeset.Parse has accepted, under its name.
 func (c *Client) PutRouteSet(ctx context.Context, set routeset.Set) (out RouteSet, err error) {
 	return out, c.do(ctx, http.MethodPut, setPath(set.Name), map[string]any{"announce": set.Announce, "lan": set.LAN}, &out)
 }

@@ -15,7 +15,7 @@ type Listing struct {
 	Tickets []overlay.TicketStatus `json:"tickets,omitzero"`
 }
 
-// issuerRequests are answered by an issuer alone. name is that in the path.
+// issuerRequests are the routes that only an issuer serves. name is the path parameter.
 var issuerRequests = map[string]func(i *overlay.Issuer, name string) (overlay.Removal, error){
 	"GET /v1/grants": func(i *overlay.Issuer, _ string) (overlay.Removal, error) {
 		return overlay.Removal{Members: i.Members()}, nil

@@ -48,8 +48,8 @@ func Listen(dir string) (net.Listener, error) {
 	if perm := info.Mode().Perm(); perm&0o077 != 0 {
 		return nil, fmt.Errorf("%s has mode %04o, want 0700: %w", dir, perm, ErrExposed)
 	}
-	// The lock of a state directory is what is needed here too: it goes with
-	// the process, so that between two daemons there is no race for the socket.
+	// Reuse the lock of a state directory: it is released when the process ends, so two daemons
+	// cannot race for the socket.
 	unlock, err := overlay.OpenDir(dir).Lock()
 	if errors.Is(err, overlay.ErrStateInUse) {
 		return nil, fmt.Errorf("%s: %w", dir, ErrInUse)

@@ -29,7 +29,7 @@ type Attached struct {
 func Fit(sets []Set, a Constraints) (fitting []Set, problems map[string]error) {
 	fitting, problems = slices.Clone(sets), make(map[string]error)
 	for {
-		i, err := a.misfit(fitting)
+		i, err := a.firstConflict(fitting)
 		if err == nil {
 			return fitting, problems
 		}
@@ -38,8 +38,8 @@ func Fit(sets []Set, a Constraints) (fitting []Set, problems map[string]error) {
 	}
 }
 
-// misfit returns the first set that does not fit, and why.
-func (a Constraints) misfit(sets []Set) (int, error) {
+// firstConflict returns the first set that does not fit, and why.
+func (a Constraints) firstConflict(sets []Set) (int, error) {
 	announced := slices.Clone(a.Announced)
 	lan := 0
 	for i, s := range sets {
@@ -101,8 +101,8 @@ func (a Constraints) checkLAN(r overlay.LANRoute, announced []netip.Prefix, befo
 	return nil
 }
 
-// checkAttached refuses what lies behind a router: it is announced while the
-// router is there, and routed to it.
+// checkAttached refuses a prefix behind an attached router: that is announced only while the
+// router is up, and routed to it.
 func (a Constraints) checkAttached(p netip.Prefix) error {
 	for _, o := range a.Attached {
 		for _, q := range o.Prefixes {

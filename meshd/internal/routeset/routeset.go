@@ -198,7 +198,7 @@ func parseVia(word string, p netip.Prefix) (netip.Addr, error) {
 // knownKeys are the keys of each object, by its depth.
 var knownKeys = [][]string{{"announce", "lan"}, {"prefix", "via"}}
 
-// checkKeys refuses what encoding/json lets pass: keys that are written in
+// checkKeys refuses what encoding/json accepts: keys that are written in
 // another way or twice, and anything after the one value.
 func checkKeys(b []byte) error {
 	dec := json.NewDecoder(bytes.NewReader(b))

@@ -39,7 +39,7 @@ func Load(store overlay.Store) ([]Set, error) {
 	return sets, nil
 }
 
-// decode reads a file. Every set in it must be one that Parse lets pass.
+// decode reads a file. Every set in it must be one that Parse accepts.
 func decode(b []byte) ([]Set, error) {
 	var s stored
 	if err := json.Unmarshal(b, &s); err != nil {

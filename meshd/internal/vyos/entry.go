@@ -28,7 +28,7 @@ func (g given[T]) or(otherwise T) T {
 // put sets a value, and reports the line that it overrides.
 func put[T any](e *entry, field *given[T], v T, s setting) {
 	if field.line > 0 && field.line != s.line {
-		e.pass(field.line, s.said+" is set again")
+		e.pass(field.line, s.source+" is set again")
 	}
 	*field = given[T]{v, s.line}
 }
@@ -165,7 +165,7 @@ func (e *entry) finish() bool {
 	e.secrets()
 	e.ciphers()
 	e.keepalive()
-	e.surroundings()
+	e.checkPersistence()
 	if len(e.im.prefixes) == 0 {
 		e.refuse(0, "--prefix CIDR", "nothing says what is behind the router")
 	}

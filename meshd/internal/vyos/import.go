@@ -13,7 +13,7 @@ import (
 
 // ImportOptions is what a router's configuration does not say.
 type ImportOptions struct {
-	Version   Version        // 0 means to tell it from the commands
+	Version   Version        // 0 means to detect it from the commands
 	Interface string         // vtunN of the tunnel to take; empty means the first
 	Router    string         // address or name of the router, as the gateway reaches it; empty means what the router says, or to learn it
 	Prefixes  []netip.Prefix // behind the router; empty means to guess them from its interfaces
@@ -137,7 +137,7 @@ func (im *importer) reportFaults(iface string) bool {
 	return concerned
 }
 
-// version tells the release line from commands that only some have.
+// version detects the VyOS release from commands that only some releases have.
 func (im *importer) version() {
 	im.out.Version = im.options.Version
 	if im.out.Version != 0 {

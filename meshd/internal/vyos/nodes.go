@@ -204,11 +204,11 @@ func (e *entry) visit(path string, n *node, found map[*nodeRule][]setting) {
 		case rule == nil && len(following(name)) > 0 && len(child.children) > 0:
 			e.visit(name, child, found)
 		case rule == nil && nodeRuleOf(path) != nil && len(child.children) == 0: // the value of a node that has others below it
-			found[nodeRuleOf(path)] = append(found[nodeRuleOf(path)], setting{name: path, args: []string{word}, line: child.line, said: path})
+			found[nodeRuleOf(path)] = append(found[nodeRuleOf(path)], setting{name: path, args: []string{word}, line: child.line, source: path})
 		case rule == nil:
 			e.refuse(child.line, "compare with the router; remove the line if the tunnel works without it", "%s is not a known tunnel setting", shown(name))
 		case rule.kind == subtree:
-			found[rule] = append(found[rule], setting{name: name, line: child.line, said: name})
+			found[rule] = append(found[rule], setting{name: name, line: child.line, source: name})
 		case len(following(name)) > 0 && len(child.children) > 0:
 			e.visit(name, child, found)
 		default:
@@ -224,7 +224,7 @@ func (e *entry) valuesOf(rule *nodeRule, n *node) []setting {
 		if len(n.children) > 0 {
 			e.refuse(n.line, pasteAgain, "%s takes no value", said)
 		}
-		return []setting{{name: said, line: n.line, said: said}}
+		return []setting{{name: said, line: n.line, source: said}}
 	}
 	var list []setting
 	for _, text := range n.values() {
@@ -236,7 +236,7 @@ func (e *entry) valuesOf(rule *nodeRule, n *node) []setting {
 		default:
 			e.refuse(v.line, pasteAgain, "%s takes one value, and has %s", said, shown(text+" "+more[0]))
 		}
-		list = append(list, setting{name: said, args: []string{text}, line: v.line, said: said})
+		list = append(list, setting{name: said, args: []string{text}, line: v.line, source: said})
 	}
 	switch {
 	case len(list) == 0:
@@ -264,7 +264,7 @@ func (e *entry) settings() {
 			case rule.take != nil:
 				rule.take(e, s)
 			case rule.path != "mode" && rule.path != "description":
-				e.tell(s, rule.refuse, rule.warn, rule.fix)
+				e.report(s, rule.refuse, rule.warn, rule.fix)
 			}
 		}
 	}

@@ -10,13 +10,13 @@ import (
 type setting struct {
 	name   string
 	args   []string
-	inline string // text of a file that stands in the configuration itself
+	inline string // text of a file that is inline in the configuration
 	line   int
-	said   string // how the router says it, for messages
+	source string // how the router says it, for messages
 }
 
 // optionRule is what options mean for the other end of the tunnel. An option
-// without take, refuse and warn is the router's own business.
+// without take, refuse and warn concerns only the router.
 type optionRule struct {
 	names  string // of all that the rule holds for
 	least  int    // arguments; checked only with take
@@ -128,15 +128,15 @@ var optionRules = sync.OnceValue(func() map[string]*optionRule {
 	return all
 })
 
-// tell says what becomes of a setting that is not imported.
-func (e *entry) tell(s setting, refuse, warn, fix string) {
+// report warns of, or refuses, a setting that is not imported.
+func (e *entry) report(s setting, refuse, warn, fix string) {
 	switch {
 	case refuse != "":
-		e.refuse(s.line, fix, "%s %s", s.said, refuse)
+		e.refuse(s.line, fix, "%s %s", s.source, refuse)
 	case warn != "":
-		e.warn(s.line, fix, "%s: %s", s.said, warn)
+		e.warn(s.line, fix, "%s: %s", s.source, warn)
 	default:
-		e.pass(s.line, s.said)
+		e.pass(s.line, s.source)
 	}
 }
 
@@ -148,13 +148,13 @@ func (e *entry) option(s setting) {
 	rule := optionRules()[s.name]
 	switch {
 	case rule == nil:
-		e.refuse(s.line, "compare with the manual of openvpn; remove it if the tunnel works without it", "%s: openvpn 2.3 to 2.7 has no option %s", s.said, shown(s.name))
+		e.refuse(s.line, "compare with the manual of openvpn; remove it if the tunnel works without it", "%s: openvpn 2.3 to 2.7 has no option %s", s.source, shown(s.name))
 	case rule.take != nil && s.inline == "" && (len(s.args) < rule.least || len(s.args) > rule.most):
-		e.refuse(s.line, pasteAgain, "%s has %d values after it; %s", s.said, len(s.args), wantsCount(rule))
+		e.refuse(s.line, pasteAgain, "%s has %d values after it; %s", s.source, len(s.args), wantsCount(rule))
 	case rule.take != nil:
 		rule.take(e, s)
 	default:
-		e.tell(s, rule.refuse, rule.warn, rule.fix)
+		e.report(s, rule.refuse, rule.warn, rule.fix)
 	}
 }
 

@@ -26,7 +26,7 @@ func (im *importer) fileOptions() []setting {
 			im.fault(number, nil, "the whole line", "%s", problem)
 		}
 		for _, o := range options {
-			o.line, o.said = number, o.name
+			o.line, o.source = number, o.name
 			list = append(list, o)
 		}
 	}
@@ -50,7 +50,7 @@ func (im *importer) block(name string, number int) []setting {
 		}
 		inner := im.lines[begin : im.next-1]
 		if name != "connection" {
-			return []setting{{name: name, inline: strings.Join(inner, "\n") + "\n", line: number, said: "<" + name + ">"}}
+			return []setting{{name: name, inline: strings.Join(inner, "\n") + "\n", line: number, source: "<" + name + ">"}}
 		}
 		sub := &importer{reader: &reader{lines: inner}, out: im.out}
 		list := sub.fileOptions()

@@ -84,7 +84,7 @@ func (e *entry) vyosRole(s setting) {
 	e.takeRole(s)
 }
 
-// vyosCipher judges the words of VyOS, of which some do not mean what they say.
+// vyosCipher translates the cipher names of VyOS, some of which are misleading.
 func (e *entry) vyosCipher(s setting) {
 	const useAES = "encryption cipher aes256 on the router, and import again"
 	word, version := s.args[0], e.im.out.Version
@@ -119,7 +119,7 @@ func (e *entry) vyosOption(s setting) {
 		return
 	}
 	for _, o := range list {
-		o.line, o.said = s.line, "openvpn-option "+o.name
+		o.line, o.source = s.line, "openvpn-option "+o.name
 		e.option(o)
 	}
 }

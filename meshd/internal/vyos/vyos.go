@@ -37,7 +37,7 @@ func ParseVersion(s string) (Version, error) {
 // String is the number, such as 1.4.
 func (v Version) String() string { return fmt.Sprintf("1.%d", v+1) }
 
-// hasPKI reports whether keys stand in the configuration itself (pki …), and
+// hasPKI reports whether keys are in the configuration itself (pki …), and
 // not in files that it names.
 func (v Version) hasPKI() bool { return v >= V14 }
 

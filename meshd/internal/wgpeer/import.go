@@ -100,7 +100,7 @@ func (f *file) write(b *strings.Builder, im *Imported, p *filePeer, name, base s
 	if !f.key.IsZero() {
 		line("key", "%s.key", base)
 	}
-	behind, tunnel := f.sort(p)
+	behind, tunnel := f.splitAllowedIPs(p)
 	if len(given) > 0 {
 		behind = given
 	}
@@ -124,9 +124,9 @@ func (f *file) write(b *strings.Builder, im *Imported, p *filePeer, name, base s
 	line("prefixes", "[%s]", strings.Join(words, ", "))
 }
 
-// sort tells the networks behind a peer from its own addresses in the tunnel. The
-// addresses of one that has nothing behind it are what the mesh is to reach.
-func (f *file) sort(p *filePeer) (behind []netip.Prefix, tunnel []netip.Addr) {
+// splitAllowedIPs separates the networks behind a peer from its tunnel addresses. For a peer
+// without such networks, its addresses are what the mesh routes to.
+func (f *file) splitAllowedIPs(p *filePeer) (behind []netip.Prefix, tunnel []netip.Addr) {
 	for _, a := range p.allowed {
 		inside := a.IsSingleIP() && slices.ContainsFunc(f.addresses, func(own netip.Prefix) bool { return own.Masked().Contains(a.Addr()) })
 		if inside {

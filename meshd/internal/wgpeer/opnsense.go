@@ -7,7 +7,7 @@ import (
 
 // opnsense writes what to fill into the forms of OPNsense
 // (docs.opnsense.org, WireGuard site-to-site setup).
-func (o *Other) opnsense(p *printer) {
+func (o *Remote) opnsense(p *printer) {
 	key, psk := o.secrets()
 	field := func(name, value string) {
 		if value != "" && value != "0" {
@@ -60,7 +60,7 @@ func (o *Other) opnsense(p *printer) {
 	}
 }
 
-func joined(o *Other) string {
+func joined(o *Remote) string {
 	words := make([]string, len(o.Prefixes))
 	for i, prefix := range o.Prefixes {
 		words[i] = prefix.String()

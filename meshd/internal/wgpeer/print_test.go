@@ -19,8 +19,8 @@ func secretOf(t *testing.T) wireguard.Secret {
 	return s
 }
 
-func newRouter(t *testing.T) *Other {
-	return &Other{
+func newRouter(t *testing.T) *Remote {
+	return &Remote{
 		Name: "r30", Interface: "wg1", HasPSK: true, MTU: 1400,
 		Addresses: []netip.Addr{netip.MustParseAddr("10.90.0.2"), netip.MustParseAddr("fd90::2")},
 		Far:       []netip.Addr{netip.MustParseAddr("10.90.0.1"), netip.MustParseAddr("fd90::1")},

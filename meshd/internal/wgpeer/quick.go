@@ -10,7 +10,7 @@ const (
 )
 
 // quick writes a file for wg-quick(8), which the apps for phones read too.
-func (o *Other) quick(p *printer) {
+func (o *Remote) quick(p *printer) {
 	key, psk := o.secrets()
 	p.note("/etc/wireguard/%s.conf of %s, mode 0600; then: systemctl enable --now wg-quick@%s", o.Interface, o.Name, o.Interface)
 	p.line("[Interface]")
@@ -42,7 +42,7 @@ func (o *Other) quick(p *printer) {
 }
 
 // quickRoutes writes the routes of one of two tunnels, where those of wg-quick would conflict.
-func (o *Other) quickRoutes(p *printer) {
+func (o *Remote) quickRoutes(p *printer) {
 	metric := preferredMetric
 	if o.Rank == Standby {
 		metric = standbyMetric

@@ -46,8 +46,8 @@ type filePeer struct {
 	allowed   []netip.Prefix
 }
 
-// ours are the settings that meshd takes care of itself, and what it does.
-var ours = map[string]string{
+// ignoredSettings maps the settings that meshd does not import to the reason.
+var ignoredSettings = map[string]string{
 	"dns":        "meshd changes no DNS settings",
 	"table":      "meshd installs the routes itself",
 	"preup":      "meshd runs no commands; it forwards and keeps its own firewall rules",
@@ -82,7 +82,7 @@ func read(text string) *file {
 	return f
 }
 
-// reader knows where in a file it is.
+// reader tracks the current section of a file.
 type reader struct {
 	file    *file
 	peer    *filePeer
@@ -144,7 +144,7 @@ func (r *reader) interfaceLine(n int, key, value string) {
 	case "address":
 		f.addresses = append(f.addresses, r.prefixes(n, "Address", value)...)
 	default:
-		if why, known := ours[key]; known {
+		if why, known := ignoredSettings[key]; known {
 			f.notes = append(f.notes, &Fault{n, short(key) + " is not imported", why})
 			return
 		}

@@ -8,7 +8,7 @@ import (
 
 // routerOS writes commands for the terminal of RouterOS 7
 // (help.mikrotik.com/docs, WireGuard and IP Routing).
-func (o *Other) routerOS(p *printer) {
+func (o *Remote) routerOS(p *printer) {
 	key, psk := o.secrets()
 	p.note("RouterOS 7, the router's end of %s.", o.Name)
 	add := fmt.Sprintf("/interface/wireguard/add name=%s", o.Interface)
@@ -51,7 +51,7 @@ func (o *Other) routerOS(p *printer) {
 
 // routerOSNextHop is the gateway of a route. Of two, RouterOS uses the one with the lower
 // distance that answers pings.
-func (o *Other) routerOSNextHop(prefix netip.Prefix) string {
+func (o *Remote) routerOSNextHop(prefix netip.Prefix) string {
 	far := first(o.Far, prefix.Addr().Is6())
 	if o.Rank == Alone || !far.IsValid() {
 		return "gateway=" + o.Interface

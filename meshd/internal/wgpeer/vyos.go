@@ -17,7 +17,7 @@ const (
 // vyos writes commands for configuration mode. They are those of
 // docs/configuration/interfaces/wireguard.rst of each version: 1.3 has its keys in
 // files, and calls the public one pubkey.
-func (o *Other) vyos(p *printer, f Format) error {
+func (o *Remote) vyos(p *printer, f Format) error {
 	old := f == VyOS13
 	gateway, err := netip.ParseAddr(o.Gateway)
 	if err != nil && o.Gateway != "" {

@@ -14,7 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
 
-// This file makes the gateway's end of a tunnel out of the router's.
+// This file derives the gateway's end of a tunnel from the router's.
 
 // addresses gives the gateway the router's remote ones.
 func (e *entry) addresses() {
@@ -338,8 +338,8 @@ func (e *entry) keepalive() {
 	}
 }
 
-// surroundings warns about what is around the tunnel.
-func (e *entry) surroundings() {
+// checkPersistence warns if the router's interface does not survive a restart of the tunnel.
+func (e *entry) checkPersistence() {
 	if e.persistent {
 		return
 	}

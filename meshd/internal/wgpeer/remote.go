@@ -10,12 +10,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
 )
 
-// Other is the other end of a tunnel: all that it has to know.
-type Other struct {
+// Remote is the configuration of the remote end of a tunnel.
+type Remote struct {
 	Name      string           // of the peer, as the gateway calls it
 	Interface string           // on the other end
 	Key       wireguard.Secret // of the other end; zero: it is not here, or not to be shown
-	Preshared wireguard.Secret // likewise
+	Preshared wireguard.Secret // zero under the same conditions
 	HasPSK    bool             // there is a preshared key
 	Addresses []netip.Addr     // of the other end inside the tunnel; at least one
 	Listen    uint16           // port that the gateway connects to; 0: it does not connect
@@ -55,17 +55,17 @@ const (
 var Formats = []Format{Quick, VyOS13, VyOS14, VyOS15, RouterOS, OPNsense}
 
 // keepalive is how often the other end sends at least: the value that wg(8) recommends
-// for peers behind NAT, and what tells the gateway that it is there.
+// for peers behind NAT, and how the gateway sees that it is up.
 const keepalive = 25
 
-// hidden stands for a key that is not shown.
+// hidden is the placeholder for a key that is not shown.
 const hidden = "PRIVATE-KEY"
 
-// hiddenPSK is likewise for the preshared one.
+// hiddenPSK is the placeholder for the preshared key.
 const hiddenPSK = "PRESHARED-KEY"
 
-// Print writes what the other end is given. Lines that begin with "#" are for people.
-func (o *Other) Print(f Format) (string, error) {
+// Print returns the configuration in a format. Lines that begin with "#" are comments.
+func (o *Remote) Print(f Format) (string, error) {
 	if len(o.Addresses) == 0 {
 		return "", errors.New("no address inside the tunnel")
 	}
@@ -97,7 +97,7 @@ func (p *printer) line(format string, args ...any) { fmt.Fprintf(p, format+"\n",
 func (p *printer) note(format string, args ...any) { fmt.Fprintf(p, "# "+format+"\n", args...) }
 
 // far4 is the gateway's IPv4 address inside, if there is one.
-func (o *Other) far4() netip.Addr { return first(o.Far, false) }
+func (o *Remote) far4() netip.Addr { return first(o.Far, false) }
 
 // first is the first address of a family, or none.
 func first(list []netip.Addr, six bool) netip.Addr {
@@ -109,7 +109,7 @@ func first(list []netip.Addr, six bool) netip.Addr {
 }
 
 // allowed is all that the other end sends through the tunnel.
-func (o *Other) allowed() []string {
+func (o *Remote) allowed() []string {
 	var out []string
 	for _, a := range o.Far {
 		out = append(out, single(a))
@@ -131,7 +131,7 @@ func singles(list []netip.Addr) []string {
 }
 
 // endpoint is where the gateway is.
-func (o *Other) endpoint() string {
+func (o *Remote) endpoint() string {
 	if addr, err := netip.ParseAddr(o.Gateway); err == nil {
 		return netip.AddrPortFrom(addr, o.Port).String()
 	}
@@ -139,7 +139,7 @@ func (o *Other) endpoint() string {
 }
 
 // secrets are the keys as they are printed.
-func (o *Other) secrets() (key, psk string) {
+func (o *Remote) secrets() (key, psk string) {
 	key, psk = hidden, hiddenPSK
 	if !o.Key.IsZero() {
 		key = o.Key.Reveal()
