@@ -26,7 +26,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// ErrRestart, as the cause that cancels the context of Run, stops the gateway for a
+// ErrRestart is the cause with which to cancel the context of Run to stop the gateway for a
 // restart: packets for other sites are rejected until it runs again, instead of leaving
 // unencrypted by the default route. See overlay.Mesh.CloseToRestart.
 var ErrRestart = errors.New("restart")
