@@ -17,7 +17,7 @@ PLATFORMS := linux/arm64 darwin/arm64 windows/amd64
 LINTER   := bin/tools/golangci-lint
 
 # Where targets write their tables and plots. make test-all points DOCS at a copy, and writes no INTEROP_LOG.
-DOCS        ?= $(CURDIR)/docs
+DOCS        ?= docs
 INTEROP_LOG ?= $(CURDIR)/overlay/openvpn/testdata/interop-log.md
 
 .DEFAULT_GOAL := check
@@ -177,13 +177,13 @@ sim-removal: ## how fast a revocation reaches 100 simulated gateways, in 100 mes
 	go test -tags crowd -count=1 -v -timeout 120m -run RemovalReaches ./overlay
 
 experiment-blocks: build ## block gossip over recorded latencies, on a real mesh and simulated, into docs/blocks.svg; root, two minutes
-	.ci/deps ip nft && MESHD=$(CURDIR)/bin/meshd .ci/netadmin go test -tags crowd -count=1 -v -run OnTheMesh ./internal/lab/demo/blocks -args -plot $(DOCS)/blocks.svg
+	.ci/deps ip nft && MESHD=$(CURDIR)/bin/meshd .ci/netadmin go test -tags crowd -count=1 -v -run OnTheMesh ./internal/lab/demo/blocks -args -plot $(abspath $(DOCS))/blocks.svg
 
 e2e-kubelab: build ## the Kubernetes lab itself, with plain kubeadm (KUBE_VERSION=1.37); root
 	.ci/deps ip nft openvpn && MESHD=$(CURDIR)/bin/meshd go test -tags e2ekube -count=1 -v -timeout 40m ./internal/lab/kubelab
 
 e2e-kube: build ## kubeinit end to end: crashes, failures, scaling, lost control planes, reset (KUBE_VERSION=1.37: a short run); root, an hour
-	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(DOCS)/kubeinit-faults.md go test -tags e2ekube -count=1 -p 1 -v -timeout 180m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/podnet ./kubeinit/internal/steps
+	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(abspath $(DOCS))/kubeinit-faults.md go test -tags e2ekube -count=1 -p 1 -v -timeout 180m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/podnet ./kubeinit/internal/steps
 
 include internal/lab/measurements.mk
 

@@ -1,14 +1,13 @@
-// Embed is a program with a gateway inside: a copy of it at every site greets the
-// others through the mesh, with no privilege and no network interface. Copy the
-// directory and put your program in the place of the greeting; it uses nothing but
-// package overlay.
+// Embed is a program with a gateway inside. One instance runs at every site and greets the
+// others over HTTP through the mesh, without privileges and without a network interface.
+// Copy the directory and replace greet with your own code.
 //
 //	zurich$ go run . -state zurich -found zurich -invite lagos,lima
 //	lagos$  go run . -state lagos -join     (asks for the ticket that zurich shows)
 //	lima$   go run . -state lima -join
 //
-// Later starts need -state alone. Others must reach the UDP port of the first one:
-// -port says which it is.
+// Later starts need -state alone. The others must be able to reach the UDP port of the
+// first instance, which -port sets.
 package main
 
 import (
@@ -39,11 +38,11 @@ func main() {
 
 func run(ctx context.Context, args []string, in io.Reader, out io.Writer) (err error) {
 	flags := flag.NewFlagSet("embed", flag.ContinueOnError)
-	state := flags.String("state", "state", "`directory` that is this gateway: its keys, and whom it knows")
-	found := flags.String("found", "", "found a mesh, as the gateway of this `site`")
+	state := flags.String("state", "state", "`directory` for this gateway's keys, certificate and known peers")
+	found := flags.String("found", "", "create a mesh, as the gateway of this `site`")
 	join := flags.Bool("join", false, "join a mesh with a ticket from the standard input")
-	invite := flags.String("invite", "", "show a ticket for each of these `sites`, with commas between them")
-	port := flags.Uint("port", 0, "UDP `port`; 0 is a free one")
+	invite := flags.String("invite", "", "print a ticket for each of these comma-separated `sites`")
+	port := flags.Uint("port", 0, "UDP `port`; 0 picks a free one")
 	if err := flags.Parse(args); err != nil {
 		return err
 	}
@@ -74,7 +73,7 @@ func run(ctx context.Context, args []string, in io.Reader, out io.Writer) (err e
 	return greet(ctx, mesh, out)
 }
 
-// redeem makes this a gateway of the mesh that a ticket is for.
+// redeem reads a ticket and joins the mesh with it.
 func redeem(ctx context.Context, store overlay.Store, in io.Reader, out io.Writer) error {
 	fmt.Fprintln(out, "paste the ticket:")
 	text, err := bufio.NewReader(in).ReadString('\n')

@@ -1,4 +1,4 @@
-# $COUNT is the number of containers.
+# The experiment fills in the number of replicas and the image.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: experiment}
@@ -11,4 +11,4 @@ spec:
       terminationGracePeriodSeconds: 1
       containers:
       - name: web
-        image: lab.planetmesh/web:1   # on a cluster of your own: nginx, or what you study
+        image: $IMAGE

@@ -1,8 +1,8 @@
-// Experiment measures how long containers take to start when their sites are far apart: set the
-// distance, apply a manifest, wait, delete it, repeat, plot. A killed run goes on where it was.
+// Experiment measures how long containers take to start at several latencies between sites: set the latency, apply a
+// manifest, wait, delete it, repeat, plot. An interrupted experiment resumes at the first missing run.
 //
-// With -lab it builds its cluster in the laboratory; this is make experiment. Without, it runs
-// on a gateway that has kubectl, and lab.go can be left out of a copy.
+// Run it in this directory, on a gateway that has meshd and kubectl. Every site must allow impairments (impair.allow,
+// see docs/testbed.md). make experiment runs it against a cluster in the lab.
 package main
 
 import (
@@ -20,26 +20,21 @@ import (
 )
 
 var (
-	runs     = flag.Int("runs", 5, "of each count at each delay")
+	runs     = flag.Int("runs", 5, "runs for each count and delay")
 	counts   = flag.String("counts", "4,20,100", "numbers of containers")
-	delays   = flag.String("delays", "100ms,300ms,500ms", "between sites, each way")
-	manifest = flag.String("manifest", "examples/experiment/deployment.yaml", "a Deployment named and labelled experiment, with $COUNT in it")
-	out      = flag.String("out", "results", "folder for runs.csv, table.md and plot.svg")
-	inLab    = flag.Bool("lab", false, "build a cluster in the laboratory, with bin/meshd and bin/kubeinit")
+	delays   = flag.String("delays", "100ms,300ms,500ms", "one-way delays between sites")
+	manifest = flag.String("manifest", "deployment.yaml", "a Deployment named and labelled experiment, with $COUNT and $IMAGE in it")
+	out      = flag.String("out", "results", "directory for runs.csv, table.md and plot.svg")
+	image    = flag.String("image", "nginx", "container image")
 )
 
-// shell runs meshd or kubectl, and returns what it printed.
-type shell func(ctx context.Context, stdin string, args ...string) ([]byte, error)
-
-func local(ctx context.Context, stdin string, args ...string) ([]byte, error) {
-	c := exec.CommandContext(ctx, args[0], args[1:]...)
-	c.Stdin = strings.NewReader(stdin)
-	return c.CombinedOutput()
-}
-
-func (sh shell) do(ctx context.Context, stdin, command string) error {
-	if said, err := sh(ctx, stdin, strings.Fields(command)...); err != nil {
-		return fmt.Errorf("%s: %w: %s", command, err, said)
+// do runs meshd or kubectl.
+func do(ctx context.Context, stdin, command string) error {
+	args := strings.Fields(command)
+	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
+	cmd.Stdin = strings.NewReader(stdin)
+	if output, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", command, err, output)
 	}
 	return nil
 }
@@ -51,43 +46,43 @@ type trial struct {
 }
 
 // measure is the experiment.
-func (sh shell) measure(ctx context.Context, t trial, manifest string) (time.Duration, error) {
-	if err := sh.do(ctx, "", "meshd impair set --all --to * --for 20m --delay "+t.delay.String()); err != nil {
+func measure(ctx context.Context, t trial, manifest string) (time.Duration, error) {
+	if err := do(ctx, "", "meshd impair set --all --to * --for 20m --delay "+t.delay.String()); err != nil {
 		return 0, err
 	}
 	began := time.Now()
-	if err := sh.do(ctx, strings.ReplaceAll(manifest, "$COUNT", strconv.Itoa(t.count)), "kubectl apply -f -"); err != nil {
+	if err := do(ctx, strings.ReplaceAll(manifest, "$COUNT", strconv.Itoa(t.count)), "kubectl apply -f -"); err != nil {
 		return 0, err
 	}
-	err := sh.do(ctx, "", "kubectl rollout status deployment/experiment --timeout 15m")
+	err := do(ctx, "", "kubectl rollout status deployment/experiment --timeout 15m")
 	return time.Since(began), err
 }
 
-// tidy ends the distance first: nobody measures how long pods take to go.
-func (sh shell) tidy(ctx context.Context) error {
-	return errors.Join(sh.do(ctx, "", "meshd impair clear --all --to *"),
-		sh.do(ctx, "", "kubectl delete deployment/experiment --ignore-not-found --cascade=foreground --timeout 10m"))
+// cleanUp removes the delay first: the time to delete pods is not measured.
+func cleanUp(ctx context.Context) error {
+	return errors.Join(do(ctx, "", "meshd impair clear --all --to *"),
+		do(ctx, "", "kubectl delete deployment/experiment --ignore-not-found --cascade=foreground --timeout 10m"))
 }
 
-func (sh shell) repeat(ctx context.Context, trials []trial, r *results) error {
-	if err := sh.tidy(ctx); err != nil { // after a run that was killed
+func repeat(ctx context.Context, trials []trial, r *results) error {
+	if err := cleanUp(ctx); err != nil { // after a run that was killed
 		return err
 	}
 	for i, t := range trials {
 		fmt.Printf("%d of %d: %v, %d containers, run %d: ", i+1, len(trials), t.delay, t.count, t.run)
-		took, err := sh.measure(ctx, t, r.manifest)
+		took, err := measure(ctx, t, r.manifest)
 		if err == nil {
 			fmt.Printf("%.1f s\n", took.Seconds())
 			err = r.add(t, took.Seconds())
 		}
-		if err := errors.Join(err, sh.tidy(context.WithoutCancel(ctx))); err != nil {
+		if err := errors.Join(err, cleanUp(context.WithoutCancel(ctx))); err != nil {
 			return err
 		}
 	}
 	return nil
 }
 
-// missing are the trials without a result. Runs take turns, so that a drift of the machines meets all alike.
+// missing lists the trials without a result. They are interleaved, so that a drift in performance affects all equally.
 func missing(r *results) (trials []trial, err error) {
 	for run := 1; run <= *runs; run++ {
 		for d := range strings.SplitSeq(*delays, ",") {
@@ -111,7 +106,7 @@ func missing(r *results) (trials []trial, err error) {
 func run() error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	r, err := openResults(*out, *manifest)
+	r, err := openResults(*out, *manifest, *image)
 	if err != nil {
 		return err
 	}
@@ -120,10 +115,8 @@ func run() error {
 		return err
 	}
 	fmt.Printf("%d runs are in %s, %d to go\n", len(r.seconds), *out, len(trials))
-	if len(trials) > 0 && *inLab {
-		err = withLab(ctx, func(sh shell) error { return sh.repeat(ctx, trials, r) })
-	} else if len(trials) > 0 {
-		err = shell(local).repeat(ctx, trials, r)
+	if len(trials) > 0 {
+		err = repeat(ctx, trials, r)
 	}
 	return errors.Join(err, r.report())
 }

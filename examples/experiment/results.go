@@ -24,24 +24,25 @@ var reference = map[int64]map[int]float64{
 
 const header = "delay_ms,containers,run,seconds"
 
-// results are those of one manifest, in a folder.
+// results are those of one manifest, in a directory.
 type results struct {
 	dir, manifest string
 	seconds       map[trial]float64
 }
 
-func openResults(dir, manifest string) (*results, error) {
+func openResults(dir, manifest, image string) (*results, error) {
 	text, err := os.ReadFile(manifest)
 	if err != nil {
 		return nil, err
 	}
+	text = []byte(strings.ReplaceAll(string(text), "$IMAGE", image))
 	r := &results{dir, string(text), make(map[trial]float64)}
 	csv, err := os.ReadFile(r.file("runs.csv"))
 	if errors.Is(err, fs.ErrNotExist) {
 		return r, errors.Join(os.MkdirAll(dir, 0o755), os.WriteFile(r.file("manifest.yaml"), text, 0o644))
 	}
 	if before, _ := os.ReadFile(r.file("manifest.yaml")); string(before) != r.manifest {
-		return nil, fmt.Errorf("%s has runs of another manifest: want another folder", dir)
+		return nil, fmt.Errorf("%s has runs of another manifest or image: name another directory with -out", dir)
 	}
 	for i, line := range strings.Split(strings.TrimSpace(string(csv)), "\n")[1:] {
 		var t trial
@@ -61,7 +62,7 @@ func inOrder[T any](m map[trial]T) []trial {
 	return slices.SortedFunc(maps.Keys(m), func(a, b trial) int { return cmp.Or(cmp.Compare(a.delay, b.delay), a.count-b.count, a.run-b.run) })
 }
 
-// add replaces the file in one step: a kill leaves no half of a line.
+// add replaces the file in one step: a crash leaves no partial line.
 func (r *results) add(t trial, seconds float64) error {
 	r.seconds[t] = seconds
 	csv := []byte(header + "\n")

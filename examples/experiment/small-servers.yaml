@@ -1,4 +1,4 @@
-# $COUNT is the number of containers. Each is a server with a twentieth of a processor and 32 MiB, in one site.
+# Like deployment.yaml, with limits of 0.05 CPU and 32 MiB for each container, and all of them in one site.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: experiment}
@@ -9,10 +9,10 @@ spec:
     metadata: {labels: {app: experiment}}
     spec:
       terminationGracePeriodSeconds: 1
-      nodeSelector: {topology.kubernetes.io/zone: site20}
+      nodeSelector: {topology.kubernetes.io/zone: site20}   # the name of a site
       containers:
       - name: web
-        image: lab.planetmesh/web:1   # on a cluster of your own: nginx, or what you study
+        image: $IMAGE
         resources:
           requests: {cpu: 10m, memory: 16Mi}
           limits: {cpu: 50m, memory: 32Mi}

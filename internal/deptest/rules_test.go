@@ -54,7 +54,7 @@ var rules = []rule{
 	},
 	{
 		name:  "examples import no internal package: users copy them out of the module",
-		scope: []string{"examples/..."}, except: []string{"examples/experiment"}, tests: true, local: true, deny: []string{"internal/..."},
+		scope: []string{"examples/..."}, tests: true, local: true, deny: []string{"internal/..."},
 	},
 	{
 		name:  "kubeinit uses package overlay for its types only",
@@ -77,7 +77,7 @@ var rules = []rule{
 	{
 		name:  "shared packages and the network lab do not import the library",
 		scope: []string{"planet", "internal/..."}, tests: true, local: true,
-		except: []string{"internal/doctest", "internal/lab/bench/...", "internal/lab/demo/...", "internal/lab/experiment/...", "internal/lab/meshlab/...", "internal/lab/sim/..."},
+		except: []string{"internal/doctest", "internal/exampletest", "internal/lab/bench/...", "internal/lab/demo/...", "internal/lab/experiment/...", "internal/lab/meshlab/...", "internal/lab/sim/..."},
 		deny:   []string{"overlay/..."},
 	},
 	{

@@ -1,4 +1,4 @@
-// Demo-kernel boots three gateways with the distribution's kernel in QEMU, one of them without
+// Kernel boots three gateways with the distribution's kernel in QEMU, one of them without
 // the module wireguard, and kills meshd on another one in the middle of a copy.
 //
 // It needs root, and runs at the top of the repository. Nothing of the machine's own network is

@@ -1,10 +1,10 @@
-// Demo-kube builds the reference deployment out of machines of a laboratory,
+// Kube builds the reference deployment out of machines of a laboratory,
 // three isolated LANs with a load balancer, three control planes and four
 // workers, makes one network of them with meshd and one Kubernetes cluster with
 // kubeinit, shows that it works, and takes everything down again. All programs
 // of the cluster are the real ones.
 //
-// It needs root, 4 GiB of memory and, the first time, half an hour.
+// It needs root, 4 GiB of memory and, the first time, half an hour. This is make demo-kube.
 package main
 
 import (

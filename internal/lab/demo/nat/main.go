@@ -1,4 +1,4 @@
-// Demo-nat joins five sites that are as hard to reach as real ones, with tickets alone, and kills
+// Nat joins five sites that are as hard to reach as real ones, with tickets alone, and kills
 // the relay that a large copy passes.
 //
 // It needs root, or an ordinary user where user namespaces are allowed. Nothing of the machine's

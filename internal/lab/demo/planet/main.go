@@ -1,4 +1,4 @@
-// Demo-planet moves three sites of the laboratory to Kyoto, Zurich and São Paulo by one command,
+// Planet moves three sites of the laboratory to Kyoto, Zurich and São Paulo by one command,
 // records that network, and replays it in a second one.
 //
 // It needs root, or an ordinary user where user namespaces are allowed. This is make demo-planet.

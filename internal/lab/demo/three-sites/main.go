@@ -7,7 +7,7 @@
 // /dev/net/tun may be opened by everyone. Nothing of the machine's own network
 // is touched.
 //
-// This is make demo, and stands on the laboratory of this module. A program to copy is
+// This is make demo, and needs internal/lab. For a program to copy, see
 // examples/embed.
 package main
 

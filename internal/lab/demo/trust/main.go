@@ -1,5 +1,5 @@
-// Demo-trust destroys the machine that founded a mesh, lets sites join and renew without it, and
-// locks out a thief who has a copy of a whole gateway.
+// Trust destroys the machine that founded a mesh, lets sites join and renew without it, and
+// revokes a gateway whose keys were stolen.
 //
 // It needs root, or an ordinary user where user namespaces are allowed. This is make demo-trust.
 package main

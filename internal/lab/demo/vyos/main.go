@@ -1,4 +1,4 @@
-// Demo-vyos builds the reference deployment with a router that cannot run
+// Vyos builds the reference deployment with a router that cannot run
 // meshd: at site 30 stands one that speaks OpenVPN site-to-site, as VyOS does,
 // and two gateways beside it take it into the mesh. The router gets the
 // commands and the check script that meshd prints for it, and runs the real
@@ -6,7 +6,7 @@
 //
 // It needs root, or an ordinary user where user namespaces are allowed and
 // /dev/net/tun may be opened by everyone. Nothing of the machine's own network
-// is touched.
+// is touched. This is make demo-vyos.
 package main
 
 import (

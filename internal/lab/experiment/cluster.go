@@ -7,14 +7,16 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 )
 
-// withLab builds the reference deployment for f: three sites, HAProxy, three control planes, four workers.
-func withLab(ctx context.Context, f func(shell) error) (err error) {
+// cluster is the reference deployment: three sites, HAProxy, three control planes, four workers.
+type cluster struct{ world *kubelab.World }
+
+// start builds the cluster with bin/meshd and bin/kubeinit. Call close also if it fails.
+func (c *cluster) start(ctx context.Context) error {
 	inventory, err := os.ReadFile("internal/lab/demo/kube/inventory.yaml")
 	if err != nil {
 		return err
@@ -27,7 +29,7 @@ func withLab(ctx context.Context, f func(shell) error) (err error) {
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, w.Close()) }()
+	c.world = w
 	inventory = w.Assets().Inventory(bytes.Replace(inventory, []byte("endpoint: proxy"), []byte("endpoint: haproxy"), 1))
 	err = w.Operator().Net().WriteFile(filepath.Join(w.Operator().Home(), "cluster.yaml"), inventory, 0o644)
 	for _, router := range w.Routers() {
@@ -41,9 +43,18 @@ func withLab(ctx context.Context, f func(shell) error) (err error) {
 	if err := apply.Run(); err != nil {
 		return fmt.Errorf("kubeinit apply: %w", err)
 	}
-	return f(func(ctx context.Context, stdin string, args ...string) ([]byte, error) {
-		c := w.Host(map[string]string{"meshd": "gw10", "kubectl": "master01"}[args[0]]).Command(ctx, args...)
-		c.Stdin = strings.NewReader(stdin)
-		return c.CombinedOutput()
-	})
+	return nil
+}
+
+func (c *cluster) run(ctx context.Context, call Call) ([]byte, error) {
+	cmd := c.world.Host(hosts[call.Args[0]]).Command(ctx, call.Args...)
+	cmd.Stdin = bytes.NewReader(call.Stdin)
+	return cmd.CombinedOutput()
+}
+
+func (c *cluster) close() error {
+	if c.world == nil {
+		return nil
+	}
+	return c.world.Close()
 }

@@ -1,0 +1,5 @@
+# /etc/meshd/meshd.yaml of the standby gateway.
+
+announce:
+  - prefix: 192.168.2.0/24
+    priority: 20

@@ -1,0 +1,156 @@
+//go:build linux
+
+package exampletest
+
+import (
+	"io/fs"
+	"os"
+	"os/exec"
+	"path"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
+	"github.com/planetmesh/planetmesh/internal/meshunit"
+	_ "github.com/planetmesh/planetmesh/overlay/overlaytest" // so that a change to the library invalidates cached results
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+const (
+	module = "github.com/planetmesh/planetmesh"
+	root   = "../.."
+)
+
+var examples = os.DirFS(root + "/examples")
+
+func must(t *testing.T, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func read(t *testing.T, name string) string {
+	t.Helper()
+	text, err := os.ReadFile(filepath.Join(root, name))
+	must(t, err)
+	return string(text)
+}
+
+// Each example becomes a module of its own that depends on this one, so the compiler refuses internal imports. It gets
+// this module's requirements and make build's flags: nothing is downloaded, and the build cache is shared.
+func TestGoExamplesWorkOutsideTheModule(t *testing.T) {
+	source, err := filepath.Abs(root)
+	must(t, err)
+	goMod := strings.Replace(read(t, "go.mod"), "module "+module, "module example.org/copy", 1) +
+		"\nrequire " + module + " v0.0.0\nreplace " + module + " => \"" + source + "\"\n"
+	files, err := fs.Glob(examples, "*/*.go")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("found no Go example: %v", err)
+	}
+	for i := range files {
+		files[i] = path.Dir(files[i])
+	}
+	for _, name := range slices.Compact(files) {
+		t.Run(name, func(t *testing.T) {
+			dir := t.TempDir()
+			must(t, os.CopyFS(dir, os.DirFS(filepath.Join(root, "examples", name))))
+			must(t, os.WriteFile(filepath.Join(dir, "go.mod"), []byte(goMod), 0o644))
+			must(t, os.WriteFile(filepath.Join(dir, "go.sum"), []byte(read(t, "go.sum")), 0o644))
+			cmd := exec.CommandContext(t.Context(), "go", "test", "-trimpath", "-vet=off", "./...")
+			cmd.Dir = dir
+			cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOFLAGS=", "GOPROXY=off", "GOWORK=off")
+			if out, err := cmd.CombinedOutput(); err != nil {
+				t.Errorf("go test in a copy: %v\n%s", err, out)
+			}
+		})
+	}
+}
+
+// checks says how each file in examples/ is checked. The first pattern that matches counts.
+var checks = []struct {
+	pattern string
+	check   func(t *testing.T, pattern, name, text string)
+}{
+	{"*/*.go", func(*testing.T, string, string, string) {}}, // TestGoExamplesWorkOutsideTheModule
+	{"README.md", linksEveryExample},
+	{"*/meshd*.yaml", parsedIn("meshd/internal/conf")},
+	{"*/cluster.yaml", parsedIn("kubeinit/internal/inventory")},
+	{"*/meshd.service", equalTo(meshunit.Text(meshunit.Program))}, // meshd's integration tests run systemd-analyze on it
+	{"*/keepalived.conf", equalTo(meshlab.Keepalived)},            // meshlab's integration tests run keepalived with it
+	{"experiment/*.yaml", isExperimentDeployment},
+	{"planets/*.json", func(t *testing.T, _, name, text string) {
+		_, err := planet.Parse(name, []byte(text))
+		must(t, err)
+	}},
+}
+
+func TestEveryFileIsChecked(t *testing.T) {
+	must(t, fs.WalkDir(examples, ".", func(name string, d fs.DirEntry, err error) error {
+		if err != nil || d.IsDir() {
+			return err
+		}
+		for _, c := range checks {
+			if ok, _ := path.Match(c.pattern, name); ok {
+				t.Run(name, func(t *testing.T) { c.check(t, c.pattern, name, read(t, "examples/"+name)) })
+				return nil
+			}
+		}
+		t.Errorf("nothing checks examples/%s; add its pattern to checks", name)
+		return nil
+	}))
+}
+
+func linksEveryExample(t *testing.T, _, _, text string) {
+	entries, err := fs.ReadDir(examples, ".")
+	must(t, err)
+	for _, e := range entries {
+		if e.IsDir() && !strings.Contains(text, "]("+e.Name()+")") {
+			t.Errorf("no link to %s", e.Name())
+		}
+	}
+}
+
+// parsedIn is for parsers that are internal to a program. Their own package has the test, with the same pattern.
+func parsedIn(pkg string) func(*testing.T, string, string, string) {
+	return func(t *testing.T, pattern, _, _ string) {
+		if !strings.Contains(read(t, pkg+"/examples_test.go"), "/examples/"+pattern+`"`) {
+			t.Errorf("%s/examples_test.go does not read examples/%s", pkg, pattern)
+		}
+	}
+}
+
+var comment = regexp.MustCompile(`(?m)^#.*\n`)
+
+// equalTo is for copies of a text that other tests give to the real program. Comment lines may differ.
+func equalTo(want string) func(*testing.T, string, string, string) {
+	return func(t *testing.T, _, _, text string) {
+		if comment.ReplaceAllString(text, "") != comment.ReplaceAllString(want, "") {
+			t.Errorf("apart from comments, want\n%s", want)
+		}
+	}
+}
+
+// isExperimentDeployment checks what the experiment relies on. Only make experiment shows a manifest to Kubernetes.
+func isExperimentDeployment(t *testing.T, _, _, text string) {
+	var d struct {
+		Kind     string
+		Metadata struct{ Name string }
+		Spec     struct {
+			Replicas string
+			Template struct {
+				Spec struct{ Containers []struct{ Image string } }
+			}
+		}
+	}
+	must(t, yaml.Unmarshal([]byte(text), &d))
+	containers := d.Spec.Template.Spec.Containers
+	if d.Kind != "Deployment" || d.Metadata.Name != "experiment" || d.Spec.Replicas != "$COUNT" || len(containers) == 0 || containers[0].Image != "$IMAGE" {
+		t.Errorf("got %+v, want a Deployment named experiment with $COUNT replicas of $IMAGE", d)
+	}
+}
