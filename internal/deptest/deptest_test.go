@@ -46,7 +46,7 @@ func relative(imp string) (string, bool) {
 }
 
 func matchAny(patterns []string, p string) bool {
-	return slices.ContainsFunc(patterns, func(pattern string) bool {
+	return !slices.Contains(patterns, "!"+p) && slices.ContainsFunc(patterns, func(pattern string) bool {
 		if suffix, ok := strings.CutPrefix(pattern, "*"); ok {
 			return strings.HasSuffix(p, suffix)
 		}

@@ -5,7 +5,7 @@ import "slices"
 // A rule says what the packages in its scope may not import.
 //
 // Patterns are import paths, those of this module without the module's path: "x" is exactly x, "x/..." is x and
-// everything below it, and "*x" is every package whose path ends in x.
+// everything below it, and "*x" is every package whose path ends in x. "!x" takes x out of a list.
 type rule struct {
 	name   string
 	scope  []string // the packages that the rule applies to; none means all
@@ -17,7 +17,10 @@ type rule struct {
 }
 
 // testSupport is the code that only tests, benchmarks and demos use. Name a new package of fakes xxxtest.
-var testSupport = []string{"internal/lab/...", "*test", "*/wgmodel", "internal/golden", "internal/natbox"}
+var testSupport = []string{
+	"internal/lab/...", "*test", "*/wgmodel", "*/wgbench", "internal/golden", "internal/natbox",
+	"!kubeinit/internal/smoketest", // part of kubeinit: it tests the user's cluster
+}
 
 // pure lists the packages whose results depend on their arguments only: no socket, file or clock.
 var pure = []string{
