@@ -144,7 +144,7 @@ e2e: deps ## end-to-end tests of meshd in network namespaces, three times each; 
 e2e-released: deps build ## rolling upgrade of a mesh from every release; root, minutes
 	for release in $$(.ci/release); do \
 		echo "upgrade from $$release" && .ci/release meshd $$release bin/tools/meshd-$$release; \
-		MESHD=$(CURDIR)/bin/meshd MESHD_RELEASED=$(CURDIR)/bin/tools/meshd-$$release .ci/netadmin go test -tags released -count=1 -v -run Released ./internal/lab/meshlab; \
+		RELEASE=$$release MESHD=$(CURDIR)/bin/meshd MESHD_RELEASED=$(CURDIR)/bin/tools/meshd-$$release .ci/netadmin go test -tags released -count=1 -v -run Released ./internal/lab/meshlab; \
 	done
 
 firewalls: ## the suggested ufw and firewalld commands, against the real programs; root

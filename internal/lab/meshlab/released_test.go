@@ -15,7 +15,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// All state is written by the release. b keeps its program, and c is removed.
+// All state is written by the release: RELEASE is its number, MESHD_RELEASED its meshd.
+// b keeps its program, and c is removed.
 func TestReleasedMeshIsUpgradedWithoutAStep(t *testing.T) {
 	if err := netlab.Elevate(); err != nil {
 		t.Fatal(err)
@@ -31,12 +32,13 @@ func TestReleasedMeshIsUpgradedWithoutAStep(t *testing.T) {
 	}
 	w.must(w.Up(ctx, "planet", gateways))
 	w.Use(program)
-	says := func(host, command, want string) {
+	says := func(host, command, want string) string {
 		t.Helper()
 		out, err := w.World().Host(host).Command(ctx, program, strings.Fields(command)...).CombinedOutput()
 		if t.Logf("%s$ meshd %s\n%s", host, command, out); err != nil || !strings.Contains(string(out), want) {
 			t.Fatalf("%v; want %q\n%v", err, want, w.Logs())
 		}
+		return string(out)
 	}
 	for _, host := range []string{"gw-first", "gw-a"} {
 		w.must(w.Stop(ctx, host))
@@ -52,7 +54,11 @@ func TestReleasedMeshIsUpgradedWithoutAStep(t *testing.T) {
 		says("gw-a", "grants", "10.0.3.0/24")
 		says("gw-first", "ticket --gateway gw-b --prefix 10.9.0.0/24", "has its certificate")
 		w.must(w.Shell(ctx, "gw-a", "echo deny from any to any tcp 23 >policy"))
-		says("gw-a", "policy set policy --yes", "gw-b")
+		// 0.1.0 has no ACLs, and the command must name the gateways that will not enforce this one.
+		before := os.Getenv("RELEASE") == "0.1.0"
+		if out := says("gw-a", "policy set policy --yes", "+ deny from any"); strings.Contains(out, "gw-b") != before {
+			t.Errorf("policy set warns of gw-b: %v, want %v", !before, before)
+		}
 		says("gw-a", "remove c --stolen --yes", "gw-c")
 		w.must(meshlab.Await(ctx, func() error {
 			if p, err := w.Way(ctx, "b", "c"); p.State != overlay.PeerRevoked {
