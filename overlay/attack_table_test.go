@@ -41,7 +41,7 @@ var attacks = []struct {
 		time.Sleep(time.Minute) // virtual
 		w.mustNotBelieve(m, func(r *record.Record) { r.Chain, r.Routes = chain, routes("10.1.0.0/16") })
 	}},
-	{"prolong one's own life", "record.refused", "certificate of gw-site3", func(w *world, m *attacker) {
+	{"extend its own certificate", "record.refused", "certificate of gw-site3", func(w *world, m *attacker) {
 		c := *m.chain.Certificate
 		c.NotAfter = c.NotAfter.Add(365 * day)
 		longer, err := c.Sign(m.mesh, m.chain.Delegation, m.identity)
@@ -54,7 +54,7 @@ var attacks = []struct {
 		w.mustBeOut(m)
 	}},
 	{"replay an old policy", "policy.refused", "an old policy", replayPolicy},
-	{"pose as another in gossip", "gossip.dropped_source", "in the name of another", func(w *world, m *attacker) {
+	{"impersonate a peer in gossip", "gossip.dropped_source", "in the name of another", func(w *world, m *attacker) {
 		before, victim := w.pictures(), w.meshes[1].Status().Self
 		// A ping of memberlist 0.7 (net.go) in msgpack, whose answer would go to the victim.
 		ping := "\x00\x85\xa4Node\xda\x00\x20" + w.meshes[0].Status().Self.ID + "\xa5SeqNo\x01\xaaSourceAddr\xb0" + string(victim.Overlay.AsSlice()) +
@@ -80,7 +80,7 @@ var attacks = []struct {
 			w.t.Errorf("%d were taken in", n)
 		}
 	}},
-	{"exhaust the processor with handshakes", "stream.refused_source", "begin too many", func(w *world, m *attacker) {
+	{"exhaust the CPU with handshakes", "stream.refused_source", "begin too many", func(w *world, m *attacker) {
 		ctx, cancel := context.WithTimeout(w.t.Context(), time.Second)
 		defer cancel()
 		before := count(w.meshes[0], "stream.handshakes")

@@ -4,7 +4,7 @@
 ##@ Measurements: throughput and CPU
 
 bench: deps build ## throughput compared with plain WireGuard and OpenVPN (EARLIER=PROGRAM: and with another meshd); root, minutes
-	.ci/netadmin go run ./internal/lab/bench -out $(DOCS)/performance.md $(if $(EARLIER),-earlier $(EARLIER))
+	.ci/netadmin go run ./internal/lab/bench $(if $(EARLIER),-earlier $(EARLIER),-out $(DOCS)/performance.md)
 
 bench-openvpn: deps ## our OpenVPN endpoint compared with OpenVPN; root, minutes
 	.ci/netadmin go run ./internal/lab/bench -out $(DOCS)/performance.md -suite endpoint
