@@ -12,28 +12,28 @@ import (
 
 // newAgent is what kubeinit runs on hosts.
 func newAgent() *cobra.Command {
-	agent := &cobra.Command{Use: "agent", Short: "What kubeinit runs on hosts", Hidden: true}
+	agent := &cobra.Command{Use: "agent", Short: "Internal commands that kubeinit runs on hosts", Hidden: true}
 	agent.AddCommand(
 		&cobra.Command{
-			Use: "probe", Short: "Measure the ways to other hosts, as standard input says", Args: cobra.NoArgs,
+			Use: "probe", Short: "Probe the paths to other hosts, as requested on standard input", Args: cobra.NoArgs,
 			RunE: func(cmd *cobra.Command, _ []string) error {
 				return preflight.Serve(cmd.Context(), cmd.InOrStdin(), cli.StdOf(cmd).Out)
 			},
 		},
 		&cobra.Command{
-			Use: "work", Short: "Run commands and write files, as standard input says", Args: cobra.NoArgs,
+			Use: "work", Short: "Run commands and write files, as requested on standard input", Args: cobra.NoArgs,
 			RunE: func(cmd *cobra.Command, _ []string) error {
 				return host.ServeAgent(cmd.InOrStdin(), cli.StdOf(cmd).Out)
 			},
 		},
 		&cobra.Command{
-			Use: "prove", Short: "Try what the cluster must offer this node, as standard input says", Args: cobra.NoArgs,
+			Use: "prove", Short: "Run smoke tests on this node, as requested on standard input", Args: cobra.NoArgs,
 			RunE: func(cmd *cobra.Command, _ []string) error {
 				return smoketest.Serve(cmd.Context(), cmd.InOrStdin(), cli.StdOf(cmd).Out)
 			},
 		},
 		&cobra.Command{
-			Use: "apiproxy FILE | apiproxy learn FILE | apiproxy status SOCKET", Short: "Lead connections to an API server", Args: cobra.RangeArgs(1, 2),
+			Use: "apiproxy FILE | apiproxy learn FILE | apiproxy status SOCKET", Short: "Proxy connections to the nearest API server", Args: cobra.RangeArgs(1, 2),
 			RunE: func(cmd *cobra.Command, args []string) error {
 				return apiproxy.Main(cmd.Context(), args, cmd.OutOrStdout(), cmd.ErrOrStderr())
 			},

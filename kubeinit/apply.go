@@ -21,7 +21,7 @@ func newPlan() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "plan -f FILE [-o PLAN]",
-		Short: "Show what apply would change, and change nothing",
+		Short: "Show what apply would change",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return opening{file: file, reach: everybody, shown: true, asJSON: asJSON}.use(cmd, func(ctx context.Context, s *session) (err error) {
@@ -49,8 +49,8 @@ func newPlan() *cobra.Command {
 	}
 	flags := cmd.Flags()
 	addInventory(cmd, &file)
-	flags.StringVarP(&out, "out", "o", "", "`FILE` that keeps the plan for apply --plan")
-	flags.BoolVar(&redecide, "redecide", false, "decide anew what was measured: timers, MTU, leader, version")
+	flags.StringVarP(&out, "out", "o", "", "save the plan to `FILE`, for apply --plan")
+	flags.BoolVar(&redecide, "redecide", false, "recompute the decisions from new measurements: etcd timers, MTU, etcd leader, version")
 	flags.BoolVar(&asJSON, "json", false, "print JSON lines")
 	return cmd
 }
@@ -67,22 +67,22 @@ func newApply() *cobra.Command {
 	var a applying
 	cmd := &cobra.Command{
 		Use:   "apply -f FILE [--plan PLAN] [--yes]",
-		Short: "Build the cluster, or bring it to what the inventory says",
-		Long: `Apply looks at the hosts, shows what it would change, asks, and does it. It may be run again at any
-time: it goes on where it was ended, and changes nothing where nothing differs. A host that does not
-succeed is put back as it was, alone.`,
+		Short: "Install the cluster, or converge it to the inventory",
+		Long: `Apply inspects the hosts, shows the plan, asks for confirmation and makes the changes. It is idempotent: it
+resumes an interrupted run, and changes nothing that already matches the inventory. If kubeadm fails on a host,
+that step is rolled back on that host only.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.run(cmd) },
 	}
 	flags := cmd.Flags()
 	addInventory(cmd, &a.file)
-	flags.StringVar(&a.plan, "plan", "", "`FILE` of a plan; nothing is done if more or something else would be changed")
-	flags.BoolVar(&a.yes, "yes", false, "do not ask")
-	flags.BoolVar(&a.redecide, "redecide", false, "decide anew what was measured: timers, MTU, leader, version")
+	flags.StringVar(&a.plan, "plan", "", "saved plan `FILE`; abort if the changes now differ from it")
+	flags.BoolVar(&a.yes, "yes", false, "do not ask for confirmation")
+	flags.BoolVar(&a.redecide, "redecide", false, "recompute the decisions from new measurements: etcd timers, MTU, etcd leader, version")
 	flags.BoolVar(&a.asJSON, "json", false, "print JSON lines")
-	flags.BoolVar(&a.breakLock, "break-lock", false, "take the cluster's lock from whoever has it")
-	flags.BoolVar(&a.keepFailed, "keep-failed", false, "do not put back a host that did not succeed")
-	flags.IntVar(&a.parallel, "parallel", 0, "how many `HOSTS` work at the same time (default 16)")
+	flags.BoolVar(&a.breakLock, "break-lock", false, "take the cluster lock even if another run holds it")
+	flags.BoolVar(&a.keepFailed, "keep-failed", false, "do not roll back a host that failed")
+	flags.IntVar(&a.parallel, "parallel", 0, "number of `HOSTS` to work on in parallel (default 16)")
 	return cmd
 }
 
@@ -135,7 +135,7 @@ func (a *applying) planned() (*plan.File, error) {
 	if a.plan == "" {
 		return nil, nil //nolint:nilnil // there is none
 	}
-	text, err := readText(a.plan, maxPlanFile, "what kubeinit plan -o wrote")
+	text, err := readText(a.plan, maxPlanFile, "a plan written by kubeinit plan -o")
 	if err != nil {
 		return nil, err
 	}
@@ -156,7 +156,7 @@ func (a *applying) compare(planned, now *plan.File) error {
 	for i, x := range d {
 		lines[i] = x.String()
 	}
-	return cli.Hint(fmt.Errorf("%s is not what would be done now:\n%s", a.plan, strings.Join(lines, "\n")), "kubeinit plan -f "+a.file+" -o "+a.plan)
+	return cli.Hint(fmt.Errorf("plan %s is out of date:\n%s", a.plan, strings.Join(lines, "\n")), "kubeinit plan -f "+a.file+" -o "+a.plan)
 }
 
 const agreeToApply = "kubeinit apply --yes, or kubeinit plan -o PLAN and apply --plan PLAN"

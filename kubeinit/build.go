@@ -134,7 +134,7 @@ func (o *building) version(inv *inventory.Inventory, runs plan.Running, earlier 
 		}
 		return &plan.Verdict{
 			Reason: "no control plane has " + kube.DecisionsFile + ", so it is not known how the cluster was built",
-			Cure:   "kubeinit apply, with the version that runs in the inventory, writes it",
+			Cure:   "set version: in the inventory to the running version; kubeinit apply then writes the file",
 		}
 	}
 	return plan.Upgrade(inv, runs, earlier, o.redecide)
@@ -149,7 +149,7 @@ func (b *build) strangers(ctx context.Context, earlier *plan.Decisions) {
 		return
 	}
 	for _, name := range names {
-		b.warn(fmt.Sprintf("node %s is not in the inventory; put it back, then kubeinit reset %s", name, name))
+		b.warn(fmt.Sprintf("node %s is not in the inventory; to remove it, add it again and run kubeinit reset %s", name, name))
 	}
 	for name := range earlier.NodeRanges {
 		if b.inv.Host(name) == nil && !slices.Contains(names, name) {

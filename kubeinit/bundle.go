@@ -20,7 +20,7 @@ import (
 func newBundle() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "bundle",
-		Short: "Make and read bundles: what a cluster is made from, in one file",
+		Short: "Create and inspect bundles for air-gapped installation",
 	}
 	cmd.AddCommand(newBundleCreate(), newBundleList())
 	return cmd
@@ -30,34 +30,34 @@ func newBundleCreate() *cobra.Command {
 	c := creation{}
 	cmd := &cobra.Command{
 		Use:   "create --version 1.37.2 --out FILE [--binaries DIR] [--image FILE] [--deb FILE]",
-		Short: "Make a bundle for sites without internet",
-		Long: `Create makes the file for "source: bundle" of the inventory. The same parts make the same file, bit by bit.
+		Short: "Create a bundle for sites without internet access",
+		Long: `Create writes the file for "source: bundle" in the inventory. The output is reproducible, bit for bit.
 
-kubeadm, kubelet and kubectl are downloaded, and compared with the SHA-256 that is published beside them, unless
-a directory has them. Such a directory may also have
+kubeadm, kubelet and kubectl are downloaded and checked against their published SHA-256, unless a --binaries
+directory has them. Such a directory may also have
   - containerd, containerd-shim-runc-v2, ctr and runc, for hosts without a container runtime (all four), and crictl
-  - plug-ins for pod networks, such as bridge, host-local, loopback and portmap, beside them or in DIR/cni
-  - kubelet.service, 10-kubeadm.conf and containerd.service, in the place of kubeinit's own
+  - CNI plug-ins such as bridge, host-local, loopback and portmap, in DIR or DIR/cni
+  - kubelet.service, 10-kubeadm.conf and containerd.service, to replace kubeinit's own
 
-Images are never pulled by kubeinit: give it archives. They come from
+kubeinit does not pull images: pass it image archives, made with
   ctr -n k8s.io images pull NAME && ctr -n k8s.io images export FILE NAME
   docker pull NAME && docker save -o FILE NAME
-What kubeadm wants and no archive has is listed at the end. Packages of Debian, such as runc and what it needs,
-are installed on nodes that have no version of them.`,
+Images that kubeadm needs and no archive has are listed at the end. Debian packages, such as runc and its
+dependencies, are installed on nodes that have no version of them.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return c.run(cmd) },
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&c.version, "version", "", "`VERSION` of Kubernetes, with its patch")
-	flags.StringVar(&c.arch, "arch", runtime.GOARCH, "`PROCESSOR` of the nodes, as Go names it")
+	flags.StringVar(&c.version, "version", "", "Kubernetes `VERSION`, including the patch level")
+	flags.StringVar(&c.arch, "arch", runtime.GOARCH, "CPU architecture (`ARCH`) of the nodes, as in GOARCH")
 	flags.StringVar(&c.out, "out", "", "the bundle's `FILE`")
-	flags.StringArrayVar(&c.binaries, "binaries", nil, "`DIR` of programs, plug-ins and units; may be repeated")
-	flags.StringArrayVar(&c.images, "image", nil, "`FILE` with images, or a directory of such; may be repeated")
-	flags.StringArrayVar(&c.debs, "deb", nil, "`FILE` of a package; may be repeated")
-	flags.StringVar(&c.from, "from", bundle.DefaultRelease, "`URL` of the programs that no directory has: URL/vX/bin/linux/PROCESSOR/NAME, and NAME.sha256")
-	flags.StringVar(&c.ca, "ca", "", "`FILE` with certificates of authorities that vouch for URL, in the place of the system's")
-	flags.StringVar(&c.repository, "image-repository", "", "`NAME` of imageRepository of the inventory, for the list of images that are missing")
-	flags.StringVar(&c.containerd, "containerd-version", "", "`VERSION` of a containerd that does not run here")
+	flags.StringArrayVar(&c.binaries, "binaries", nil, "`DIR` with binaries, CNI plug-ins and units; may be repeated")
+	flags.StringArrayVar(&c.images, "image", nil, "image archive `FILE`, or a directory of archives; may be repeated")
+	flags.StringArrayVar(&c.debs, "deb", nil, "Debian package `FILE`; may be repeated")
+	flags.StringVar(&c.from, "from", bundle.DefaultRelease, "base `URL` for binaries that no directory has: URL/vX/bin/linux/ARCH/NAME, and NAME.sha256")
+	flags.StringVar(&c.ca, "ca", "", "`FILE` with CA certificates to trust for URL, instead of the system's")
+	flags.StringVar(&c.repository, "image-repository", "", "the inventory's imageRepository (`NAME`), for the list of missing images")
+	flags.StringVar(&c.containerd, "containerd-version", "", "containerd's `VERSION`, if its binary cannot run on this workstation")
 	for _, name := range []string{"version", "out"} {
 		if err := cmd.MarkFlagRequired(name); err != nil {
 			panic(err) // the flag is there
@@ -101,7 +101,7 @@ func (c *creation) trusting() (*http.Client, error) {
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(text) {
-		return nil, fmt.Errorf("%s has no certificate in it", c.ca)
+		return nil, fmt.Errorf("%s contains no certificate", c.ca)
 	}
 	return bundle.NewClient(pool), nil
 }
@@ -119,9 +119,9 @@ func newBundleList() *cobra.Command {
 	var asJSON bool
 	cmd := &cobra.Command{
 		Use:   "list FILE",
-		Short: "Verify a bundle and show what is in it",
-		Long: `List reads a whole bundle, compares every file with its SHA-256 in the manifest, and shows the manifest. Ordinary
-tools can do that, too: tar -xf FILE && sha256sum -c SHA256SUMS.`,
+		Short: "Verify a bundle and list its contents",
+		Long: `List reads the whole bundle, checks every file against its SHA-256 in the manifest, and prints the manifest.
+Standard tools can do the same: tar -xf FILE && sha256sum -c SHA256SUMS.`,
 		Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
 			b, err := bundle.Open(args[0])

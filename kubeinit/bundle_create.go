@@ -47,7 +47,7 @@ var processors = map[string]elf.Machine{
 func (c *creation) check() error {
 	v, err := kubeadm.ParseVersion("v" + strings.TrimPrefix(c.version, "v"))
 	if err != nil {
-		return cli.Hint(fmt.Errorf("--version %s: no version with its patch", c.version), "--version 1.37.2")
+		return cli.Hint(fmt.Errorf("--version %s: want a version including the patch level", c.version), "--version 1.37.2")
 	}
 	if v.Minor < kubeadm.MinMinor || v.Minor > kubeadm.MaxMinor {
 		return fmt.Errorf("--version %s: want 1.%d to 1.%d", c.version, kubeadm.MinMinor, kubeadm.MaxMinor)
@@ -146,7 +146,7 @@ func (c *creation) add(k bundle.Kind, name, file string) error {
 		return err
 	}
 	if !info.Mode().IsRegular() {
-		return fmt.Errorf("%s is no file", file)
+		return fmt.Errorf("%s is not a regular file", file)
 	}
 	if k == bundle.Binary || k == bundle.Plugin {
 		if err := c.fits(file); err != nil {
@@ -172,7 +172,7 @@ func (c *creation) fits(file string) error {
 	}
 	defer f.Close()
 	if f.Machine != processors[c.arch] {
-		return fmt.Errorf("%s is for processors of type %v, and the bundle for %s", file, f.Machine, c.arch)
+		return fmt.Errorf("%s is built for CPU architecture %v, but the bundle is for %s", file, f.Machine, c.arch)
 	}
 	return nil
 }
@@ -218,7 +218,7 @@ func (c *creation) versions(ctx context.Context) error {
 		out, err := c.ask(ctx, args...)
 		line, _, _ := strings.Cut(out, "\n")
 		if err == nil && !slices.Contains(strings.Fields(line), c.about.Kubernetes) {
-			err = fmt.Errorf("%s calls itself %q, and the bundle is to be %s", c.program(args[0]), line, c.about.Kubernetes)
+			err = fmt.Errorf("%s reports version %q, but the bundle is for %s", c.program(args[0]), line, c.about.Kubernetes)
 		}
 		errs = append(errs, err)
 	}
@@ -253,11 +253,11 @@ func (c *creation) runtime(ctx context.Context) error {
 		}
 		return nil
 	case len(missing) > 0:
-		return fmt.Errorf("a container runtime without %s", strings.Join(missing, ", "))
+		return fmt.Errorf("the container runtime lacks %s", strings.Join(missing, ", "))
 	case c.containerd != "":
 		return nil
 	case !c.runnable():
-		return cli.Hint(errors.New("the version of containerd is not known: it does not run here"), "--containerd-version 2.3.7")
+		return cli.Hint(errors.New("cannot determine containerd's version: the binary does not run on this workstation"), "--containerd-version 2.3.7")
 	}
 	out, err := c.ask(ctx, "containerd", "--version")
 	if err != nil {
@@ -315,7 +315,7 @@ func (c *creation) packages() error {
 		case m == nil:
 			errs = append(errs, fmt.Errorf("%s: want a name as dpkg gives it: NAME_VERSION_ARCHITECTURE.deb", file))
 		case m[1] != c.arch && m[1] != "all":
-			errs = append(errs, fmt.Errorf("%s is for %s, and the bundle for %s", file, m[1], c.arch))
+			errs = append(errs, fmt.Errorf("%s is for %s, but the bundle for %s", file, m[1], c.arch))
 		default:
 			errs = append(errs, c.add(bundle.Deb, name, file))
 		}
@@ -326,7 +326,7 @@ func (c *creation) packages() error {
 // lacking prints the images that kubeadm wants and no archive has.
 func (c *creation) lacking(ctx context.Context, out io.Writer, m *bundle.Manifest) error {
 	if !c.runnable() {
-		c.say("which images kubeadm wants cannot be told here: kubeadm config images list, on a machine of type %s", c.arch)
+		c.say("cannot determine on this workstation which images kubeadm needs; run kubeadm config images list on a machine of architecture %s", c.arch)
 		return nil
 	}
 	args := []string{"kubeadm", "config", "images", "list", "--kubernetes-version", m.Kubernetes}
@@ -343,10 +343,10 @@ func (c *creation) lacking(ctx context.Context, out io.Writer, m *bundle.Manifes
 	}
 	missing := slices.DeleteFunc(strings.Fields(text), func(ref string) bool { return slices.Contains(has, ref) })
 	if len(missing) == 0 {
-		fmt.Fprintln(out, "it has all images that kubeadm wants")
+		fmt.Fprintln(out, "the bundle has all images that kubeadm needs")
 		return nil
 	}
-	fmt.Fprintln(out, "images that kubeadm wants and that are not in it; nodes must have them, or reach their registry:")
+	fmt.Fprintln(out, "images that kubeadm needs and the bundle lacks; nodes must have them or reach their registry:")
 	for _, ref := range missing {
 		fmt.Fprintln(out, "  "+ref)
 	}

@@ -172,7 +172,7 @@ func TestBundleBringsEverything(t *testing.T) {
 	said := d.operator("bundle", "create", "--version", d.world.Assets().Version(), "--out", "planet.bundle",
 		"--binaries", binaries, "--image", images, "--deb", d.deb("lab-tool", "1:2-1", "libc6", nil))
 	t.Log(said)
-	if !strings.Contains(said, "it has all images that kubeadm wants") {
+	if !strings.Contains(said, "the bundle has all images that kubeadm needs") {
 		t.Error("images are missing")
 	}
 	if said := d.operator("bundle", "list", "planet.bundle"); !strings.Contains(said, ", whole\n") {

@@ -91,7 +91,7 @@ func TestBundleIsMadeOfWhatIsGiven(t *testing.T) {
 		"--deb", parts + "/conntrack_1.4.7-1_" + runtime.GOARCH + ".deb", "--deb", parts + "/netbase_6.4_all.deb",
 	}
 	said, problem := mustRun(t, cli.ExitDone, args...)
-	for _, want := range []string{"Kubernetes v1.34.4 for " + runtime.GOARCH + ", containerd 2.3.7, 16 files", "that are not in it", "  registry.k8s.io/etcd:3.6.5-0\n"} {
+	for _, want := range []string{"Kubernetes v1.34.4 for " + runtime.GOARCH + ", containerd 2.3.7, 16 files", "the bundle lacks", "  registry.k8s.io/etcd:3.6.5-0\n"} {
 		if !strings.Contains(said, want) {
 			t.Errorf("no %q in\n%s", want, said)
 		}
@@ -203,13 +203,13 @@ func TestBundleIsNotMadeOfWhatDoesNotFit(t *testing.T) {
 		args []string
 		want string
 	}{
-		{"changed on the way", cli.ExitFailed, publish(t, changed), "is published"},
+		{"changed on the way", cli.ExitFailed, publish(t, changed), "but the published one is"},
 		{"unknown authority", cli.ExitFailed, publish(t, kubernetes())[:2], "certificate"},
 		{"no TLS", cli.ExitUsage, []string{"--from", "http://127.0.0.1:1/release"}, "https://"},
-		{"another version", cli.ExitFailed, []string{"--binaries", with("kubelet", "#!/bin/sh\necho Kubernetes v1.34.40\n")}, `calls itself "Kubernetes v1.34.40"`},
-		{"half a runtime", cli.ExitFailed, []string{"--binaries", with("containerd", fakeContainerd)}, "without containerd-shim-runc-v2, ctr, runc"},
+		{"another version", cli.ExitFailed, []string{"--binaries", with("kubelet", "#!/bin/sh\necho Kubernetes v1.34.40\n")}, `reports version "Kubernetes v1.34.40"`},
+		{"half a runtime", cli.ExitFailed, []string{"--binaries", with("containerd", fakeContainerd)}, "lacks containerd-shim-runc-v2, ctr, runc"},
 		{"another processor", cli.ExitFailed, []string{"--binaries", with("bridge", arm)}, "EM_AARCH64"},
-		{"no archive", cli.ExitFailed, []string{"--binaries", good, "--image", parts + "/x.tar"}, "no archive of images"},
+		{"no archive", cli.ExitFailed, []string{"--binaries", good, "--image", parts + "/x.tar"}, "not an image archive"},
 		{"no name of a package", cli.ExitFailed, []string{"--binaries", good, "--deb", parts + "/conntrack.deb"}, "want a name as dpkg gives it"},
 		{"another architecture", cli.ExitFailed, []string{"--binaries", good, "--deb", parts + "/conntrack_1_mips.deb"}, "is for mips"},
 		{"one name twice", cli.ExitFailed, []string{"--binaries", good, "--image", parts + "/a/p.tar", "--image", parts + "/b/p.tar"}, "the same name"},

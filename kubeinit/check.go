@@ -24,13 +24,13 @@ func newCheck() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "check -f FILE",
-		Short: "Look at the hosts and at the ways between them, and name what is wrong",
-		Long: `Check changes nothing. It reads the facts of every host and has the hosts measure every way between
-them: ports, round trips, loss, MTU and clocks. It prints a grid by site, and for each fault the cause and the cure.
-Hosts that do not answer are faults too; the others are looked at all the same.
-Exit code 3 means that there are faults.
+		Short: "Run preflight checks on hosts and the network",
+		Long: `Check changes nothing. It gathers facts from every host and has the hosts probe the paths between them: ports,
+latency, loss, MTU and clock skew. It prints a matrix by site, and the cause and fix of each finding. An
+unreachable host is a finding; the other hosts are still checked.
+Exit code 3 means that at least one finding is an error.
 
-With --firewall it asks no host and prints the rules that open what the cluster needs.`,
+With --firewall it contacts no host, and prints the firewall rules that the cluster needs.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			std := cli.StdOf(cmd)
@@ -84,7 +84,7 @@ func judge(out io.Writer, inv *inventory.Inventory, r *preflight.Report, more []
 		}
 	}
 	if count > 0 {
-		return cli.Faults(fmt.Errorf("faults that keep a cluster from working: %d", count))
+		return cli.Faults(fmt.Errorf("preflight errors that keep the cluster from working: %d", count))
 	}
 	return nil
 }
@@ -168,7 +168,7 @@ func (t *takenBack) add(undo func(context.Context) error) {
 const takeBackLimit = 20 * time.Second
 
 func (t *takenBack) all(ctx context.Context) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, takeBackLimit, fmt.Errorf("take the program back: no answer in %s", takeBackLimit))
+	ctx, cancel := context.WithTimeoutCause(ctx, takeBackLimit, fmt.Errorf("remove the uploaded binary: no answer in %s", takeBackLimit))
 	defer cancel()
 	errs := make([]error, len(t.undos))
 	var wg sync.WaitGroup
@@ -205,7 +205,7 @@ func lendOne(ctx context.Context, h host.Host, p steps.Program, back *takenBack)
 		if cause := context.Cause(ctx); cause != nil {
 			err = cause
 		}
-		return fmt.Errorf("put kubeinit there: %w", err)
+		return fmt.Errorf("upload kubeinit: %w", err)
 	}
 	back.add(undo)
 	return nil
@@ -245,7 +245,7 @@ func (w *watchedFile) watch(ctx context.Context, cancel context.CancelCauseFunc)
 		before = w.read
 		w.mu.Unlock()
 		if !done && n < uploadLeast || done && ended {
-			cancel(fmt.Errorf("%d KiB got through in the last %s", n>>10, uploadWindow))
+			cancel(fmt.Errorf("%d KiB transferred in the last %s", n>>10, uploadWindow))
 			return
 		}
 		ended = done

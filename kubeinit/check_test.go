@@ -88,7 +88,7 @@ func TestUploadThatStallsIsGivenUp(t *testing.T) {
 			t.Fatal(err)
 		}
 		<-ctx.Done()
-		if got := context.Cause(ctx).Error(); got != "1 KiB got through in the last 15s" {
+		if got := context.Cause(ctx).Error(); got != "1 KiB transferred in the last 15s" {
 			t.Errorf("says %q", got)
 		}
 	})

@@ -26,13 +26,13 @@ func newKubeconfig() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "kubeconfig -f FILE [--server NAME] [--ttl 24h] [--out FILE]",
-		Short: "Make a short-lived access to the cluster for an administrator",
-		Long: `Kubeconfig makes a private key here, has the cluster sign a certificate for it, and prints both in a
-kubeconfig. The certificate ends by itself; the key is on no host. The cluster gives it the rights of the group
-kubeadm:cluster-admins.
+		Short: "Issue a short-lived kubeconfig for an administrator",
+		Long: `Kubeconfig generates a private key on this workstation, has the cluster sign a client certificate for it, and
+prints both as a kubeconfig. The certificate expires after --ttl; the key is sent to no host. It has the rights of
+the group kubeadm:cluster-admins.
 
-With --server the file names another address of the API than the endpoint, one that is in the API's certificate:
-see externalNames in the inventory.`,
+With --server the kubeconfig names an API address other than the endpoint. That address must be in the API server's
+certificate: see externalNames in the inventory.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return opening{file: file}.use(cmd, func(ctx context.Context, s *session) error {
@@ -55,7 +55,7 @@ see externalNames in the inventory.`,
 	flags := cmd.Flags()
 	addInventory(cmd, &file)
 	flags.StringVar(&o.Server, "server", "", "`NAME` or address of the API, with or without a port (default: the endpoint)")
-	flags.DurationVar(&o.TTL, "ttl", 24*time.Hour, "how long it lasts, at least 10m")
+	flags.DurationVar(&o.TTL, "ttl", 24*time.Hour, "lifetime of the certificate, at least 10m")
 	flags.StringVar(&out, "out", "", "write to `FILE`, with mode 0600, instead of standard output")
 	return cmd
 }
@@ -63,7 +63,7 @@ see externalNames in the inventory.`,
 func newCerts() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "certs",
-		Short: "Look after the certificates of control planes",
+		Short: "Manage control-plane certificates",
 	}
 	cmd.AddCommand(newCertsRenew())
 	return cmd
@@ -76,10 +76,10 @@ func newCertsRenew() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "renew -f FILE [HOST...]",
-		Short: "Renew the certificates of control planes",
-		Long: `Renew has kubeadm renew all certificates of the named control planes, of all if none is named, and restarts
-what uses them: one host after another, one part after another, each when the one before is ready again. It does not
-begin with a host as long as a member of etcd is ill. Where everything has expired and no API answers, it goes on.`,
+		Short: "Renew control-plane certificates",
+		Long: `Renew has kubeadm renew all certificates of the named control planes (default: all), and restarts the components
+that use them: one host and one component at a time, each after the previous one is ready. It does not start on a
+host while an etcd member is unhealthy. It also works when all certificates have expired and no API server answers.`,
 		RunE: func(cmd *cobra.Command, names []string) error {
 			o := opening{file: file, locked: true, breakLock: breakLock, check: func(inv *inventory.Inventory) error { return areControlPlanes(inv, names, file) }}
 			return o.use(cmd, func(ctx context.Context, s *session) error {
@@ -88,7 +88,7 @@ begin with a host as long as a member of etcd is ill. Where everything has expir
 		},
 	}
 	addInventory(cmd, &file)
-	cmd.Flags().BoolVar(&breakLock, "break-lock", false, "take the cluster's lock from whoever has it")
+	cmd.Flags().BoolVar(&breakLock, "break-lock", false, "take the cluster lock even if another run holds it")
 	return cmd
 }
 
@@ -96,7 +96,7 @@ begin with a host as long as a member of etcd is ill. Where everything has expir
 func areControlPlanes(inv *inventory.Inventory, names []string, file string) error {
 	for _, name := range names {
 		if h := inv.Host(name); h == nil || !h.Is(inventory.ControlPlane) {
-			return cli.Usage(fmt.Errorf("%s is no control plane of %s", name, file))
+			return cli.Usage(fmt.Errorf("%s is not a control plane in %s", name, file))
 		}
 	}
 	return nil
@@ -110,7 +110,7 @@ func lineTo(cmd *cobra.Command) func(string) {
 func newEtcd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "etcd",
-		Short: "Look after etcd",
+		Short: "Back up and restore etcd",
 	}
 	cmd.AddCommand(newEtcdSnapshot(), newEtcdRestore())
 	return cmd
@@ -120,10 +120,11 @@ func newEtcdSnapshot() *cobra.Command {
 	var file, out string
 	cmd := &cobra.Command{
 		Use:   "snapshot -f FILE --out FILE",
-		Short: "Copy everything that the cluster keeps into a file",
-		Long: `Snapshot has a member of etcd write a snapshot, copies it here and checks it. Nothing stays on the host. The
-file holds every Secret of the cluster, and kubeinit etcd restore makes a new etcd of it. What is printed can be checked
-again with sha256sum -c. After the loss of the quorum it copies what the members know that are left.`,
+		Short: "Save an etcd snapshot",
+		Long: `Snapshot has an etcd member save a snapshot, downloads it and verifies its digest. No copy stays on the host. The
+file holds every Secret of the cluster, but not the files in /etc/kubernetes: CA, service-account key and encryption
+keys. The output line works with sha256sum -c. After quorum loss, the most recent remaining member is copied.
+kubeinit etcd restore restores the file.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return opening{file: file}.use(cmd, func(ctx context.Context, on *session) error {
@@ -135,7 +136,7 @@ again with sha256sum -c. After the loss of the quorum it copies what the members
 					return err
 				}
 				fmt.Fprintf(cmd.OutOrStdout(), "%s  %s\n", s.SHA256, out)
-				fmt.Fprintf(cmd.ErrOrStderr(), "%d bytes of etcd on %s\n", s.Size, s.Host)
+				fmt.Fprintf(cmd.ErrOrStderr(), "saved %d bytes of etcd from %s\n", s.Size, s.Host)
 				return nil
 			})
 		},

@@ -309,7 +309,7 @@ func TestPlanIsWhatApplyDoesAndChangesNothing(t *testing.T) {
 	}
 	d.applyAsPlanned("plan.json")
 	d.complete()
-	if code, out := d.kubeinit("apply", "--plan", "plan.json"); code == 0 || !strings.Contains(out, "is not what would be done now") {
+	if code, out := d.kubeinit("apply", "--plan", "plan.json"); code == 0 || !strings.Contains(out, "is out of date") {
 		t.Errorf("an old plan: exit code %d\n%s", code, out)
 	}
 	if code, out := d.kubeinit("status"); code != 0 || !strings.Contains(out, "voter") {
@@ -412,12 +412,12 @@ func TestWorkerThatFailsIsUndoneAlone(t *testing.T) {
 	if code != 1 {
 		t.Fatalf("exit code %d\n%s", code, out)
 	}
-	for _, want := range []string{"failed: join/node01/kubeadm on node01", "exit status: 7", "the disk is on fire", "taken back: join/node01/kubeadm"} {
+	for _, want := range []string{"failed: join/node01/kubeadm on node01", "exit status: 7", "the disk is on fire", "rolled back: join/node01/kubeadm"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("no %q in\n%s", want, out)
 		}
 	}
-	if kept := d.mustKubeinit("report"); !strings.HasPrefix(kept, "run 1 of planet: failed after ") || !strings.Contains(kept, "    taken back: join/node01/kubeadm") {
+	if kept := d.mustKubeinit("report"); !strings.HasPrefix(kept, "run 1 of planet: failed after ") || !strings.Contains(kept, "    rolled back: join/node01/kubeadm") {
 		t.Errorf("report of it:\n%s", kept)
 	}
 	if got := strings.Fields(d.kubectl("get", "nodes", "-o", "name")); !slices.Equal(got, []string{"node/master01"}) {

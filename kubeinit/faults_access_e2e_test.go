@@ -56,19 +56,19 @@ printf '#!/bin/sh\necho "sudo: a password is required" >&2\nexit 1\n' > /usr/loc
 			return lines
 		}),
 		injection{name: "login refused", batch: "access", how: "authorized_keys is taken away from node02", want: []expected{{
-			id: "host-login", hosts: "node02", text: "node02 lets nobody in: user root at 192.168.20.102:22 takes none of our keys", cure: "ssh-copy-id root@192.168.20.102",
+			id: "host-login", hosts: "node02", text: "node02 refuses the SSH login: user root at 192.168.20.102:22 accepts none of the SSH keys", cure: "ssh-copy-id root@192.168.20.102",
 		}}}.script("node02", "mv /root/.ssh/authorized_keys /root", "mv /root/authorized_keys /root/.ssh"),
 		injection{name: "sudo refused", batch: "access", how: "node03 is reached as a user of whom sudo wants a password", replace: []string{"nodeIP: 192.168.30.101, roles: [worker]", "nodeIP: 192.168.30.101, roles: [worker], ssh: {user: ops, sudo: true}"}, want: []expected{{
-			id: "host-sudo", hosts: "node03", text: "node03 does not let its user work as root: sudo asks user ops for a password", cure: "/etc/sudoers.d/kubeinit",
+			id: "host-sudo", hosts: "node03", text: "node03 does not let the SSH user become root: sudo asks user ops for a password", cure: "/etc/sudoers.d/kubeinit",
 		}}}.script("node03", ops, "userdel --remove ops 2>/dev/null; rm /usr/local/bin/sudo"),
 		injection{name: "long packets from a host vanish", batch: "silence", how: "longer packets than 1300 bytes that leave node03 vanish", want: []expected{{
-			id: "host-stalled", hosts: "node03", text: "node03 cannot be worked on: short answers arrive, and 4096 bytes do not", cure: "ping -M do -s 1372 192.168.30.101",
+			id: "host-stalled", hosts: "node03", text: "node03 is not usable over SSH: short answers arrive, and 4096 bytes do not", cure: "ping -M do -s 1372 192.168.30.101",
 		}}}.link("node03", netlab.Link{MTU: 1300}, netlab.Link{}),
 		injection{name: "long packets to a host vanish", how: "longer packets than 1300 bytes to node03 vanish", want: []expected{{
-			id: "host-stalled", hosts: "node03", text: "node03 cannot be worked on: short commands arrive, and 4096 bytes do not", cure: "ping -M do -s 1372 192.168.30.101",
+			id: "host-stalled", hosts: "node03", text: "node03 is not usable over SSH: short commands arrive, and 4096 bytes do not", cure: "ping -M do -s 1372 192.168.30.101",
 		}}}.link("node03", netlab.Link{}, netlab.Link{MTU: 1300}),
 		injection{name: "host without power", batch: "silence", how: "node02 loses its power", want: []expected{{
-			id: "host-unreachable", hosts: "node02", text: "node02 cannot be worked on", cure: "ssh root@192.168.20.102 true",
+			id: "host-unreachable", hosts: "node02", text: "node02 is not usable over SSH", cure: "ssh root@192.168.20.102 true",
 		}}}.by(func(d *desk) {
 			d.t.Helper()
 			if err := d.world.Host("node02").PowerOff(d.t.Context()); err != nil {
@@ -81,7 +81,7 @@ printf '#!/bin/sh\necho "sudo: a password is required" >&2\nexit 1\n' > /usr/loc
 			}
 		}),
 		injection{name: "meshd stopped on the gateway of a site", how: "meshd of gw30 ends", want: []expected{{
-			id: "site-unreachable", hosts: "gw30 node03", text: "no host of site site30 answers (gw30 and node03), and in the mesh it is out of reach for gw10 and gw20: no answer in 10s", cure: "on gw10: meshd ping gw-30",
+			id: "site-unreachable", hosts: "gw30 node03", text: "no host of site site30 answers (gw30 and node03), and in the mesh it is unreachable from gw10 and gw20: no answer in 10s", cure: "on gw10: meshd ping gw-30",
 		}}}.by(stopMesh("gw30"), startMesh("gw30")),
 		injection{name: "meshd stopped on the operator's gateway", how: "meshd of gw10 ends, through which the operator reaches the other sites", want: []expected{
 			{id: "mesh-down", hosts: "gw10", text: "gw10 is the gateway of site site10, and meshd does not run there", cure: "on gw10: systemctl start meshd && meshd status"},

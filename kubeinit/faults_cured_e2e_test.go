@@ -29,7 +29,7 @@ func curedFaults() []injection {
 			id: "cgroup-controller-missing", hosts: "node01", text: "node01 has no cgroup controller memory", cure: "sed -i '1s/$/ cgroup_enable=memory/' /boot/firmware/cmdline.txt && reboot",
 		}}}.script("node01", firmware, "systemctl disable --now firmware; rm -rf /boot/firmware /etc/systemd/system/firmware.service /usr/local/sbin/firmware /usr/local/sbin/reboot; systemctl daemon-reload"),
 		injection{name: "old kernel", batch: "cures", how: "`uname -r` on node02 says 5.10.0", cured: true, edit: []string{"conntrackMin: 0}", "conntrackMin: 0, mode: iptables}"}, want: []expected{{
-			id: "kernel-old", hosts: "node02", text: "node02 has Linux 5.10.0-28-amd64, and kube-proxy in nftables mode ends at once on older ones", cure: "set kubeProxy: {mode: iptables} in the inventory",
+			id: "kernel-old", hosts: "node02", text: "node02 has Linux 5.10.0-28-amd64, and kube-proxy in nftables mode fails on older versions", cure: "set kubeProxy: {mode: iptables} in the inventory",
 		}}}.script("node02", `printf '#!/bin/sh\n[ "$1" = -r ] && echo 5.10.0-28-amd64 || exec /usr/bin/uname "$@"\n' > /usr/local/bin/uname; chmod 755 /usr/local/bin/uname`, "rm -f /usr/local/bin/uname"),
 		injection{name: "containerd stopped for good", batch: "cures", how: "`systemctl mask --now containerd` on node02", cured: true, want: []expected{{
 			id: "containerd-down", hosts: "node02", text: "node02 cannot run containerd: its unit is masked", cure: "systemctl unmask containerd",

@@ -21,7 +21,7 @@ mount -t tmpfs tmpfs /sys/module; printf '#!/bin/sh\nexit 1\n' > /usr/local/sbin
 			id: "clock-skew", hosts: "node01", text: "the clock of node01 is 1m30s ahead of that of", cure: "on node01: timedatectl set-ntp true",
 		}}}.script("node01", fakeDate, "rm /usr/local/bin/date"),
 		injection{name: "swap on", batch: "hosts", how: "a file with a swap partition over /proc/swaps of master01", want: []expected{{
-			id: "swap-on", hosts: "master01", text: "master01 swaps to /dev/sda2", cure: "on master01: swapoff -a",
+			id: "swap-on", hosts: "master01", text: "master01 has swap on /dev/sda2", cure: "on master01: swapoff -a",
 		}}}.script("master01", "printf 'Filename\\tType\\tSize\\tUsed\\tPriority\\n/dev/sda2\\tpartition\\t2097148\\t0\\t-2\\n' > /run/swaps; mount --bind /run/swaps /proc/swaps", "umount /proc/swaps"),
 		injection{name: "kubelet of another version", batch: "hosts", how: "kubelet on node02 is 1.33.9", want: []expected{{
 			id: "package-version", hosts: "node02", text: "node02 has kubelet 1.33.9, and the inventory says 1.34", cure: "on node02: apt-get install kubelet=1.34.*",
@@ -36,7 +36,7 @@ mount -t tmpfs tmpfs /sys/module; printf '#!/bin/sh\nexit 1\n' > /usr/local/sbin
 			id: "module-missing", hosts: "node03", text: "node03 has a kernel without the module overlay", cure: "modprobe overlay",
 		}}}.script("node03", noOverlay, "umount /proc/filesystems /sys/module; rm /usr/local/sbin/modprobe"),
 		injection{name: "host name twice", batch: "names", how: "node02 is called node01", want: []expected{{
-			id: "hostname-duplicate", hosts: "node01 node02", text: "node01 and node02 call themselves node01", cure: "hostnamectl set-hostname",
+			id: "hostname-duplicate", hosts: "node01 node02", text: "node01 and node02 have the same host name, node01", cure: "hostnamectl set-hostname",
 		}}}.script("node02", "hostname node01", "hostname node02"),
 		injection{name: "copied machine", batch: "copies", how: "node02 has node01's /etc/machine-id", want: []expected{{
 			id: "machine-id-duplicate", hosts: "node01 node02", text: "node01 and node02 have the same machine ID", cure: "systemd-machine-id-setup",
@@ -57,7 +57,7 @@ mount -t tmpfs tmpfs /sys/module; printf '#!/bin/sh\nexit 1\n' > /usr/local/sbin
 			id: "route-default-missing", hosts: "master03", text: "master03 has no default route", cure: "ip -4 route add default via ROUTER",
 		}}}.script("master03", "ip route add 192.168.0.0/16 via 192.168.10.1; ip route del default", "ip route add default via 192.168.10.1; ip route del 192.168.0.0/16"),
 		injection{name: "no name server", batch: "copies", how: "/etc/resolv.conf of node01 is empty", want: []expected{{
-			id: "resolv-empty", hosts: "node01", text: "names no name server in /etc/resolv.conf", cure: "echo nameserver ADDRESS",
+			id: "resolv-empty", hosts: "node01", text: "has no name server in /etc/resolv.conf", cure: "echo nameserver ADDRESS",
 		}}}.script("node01", "cp /etc/resolv.conf /root; echo > /etc/resolv.conf", "mv /root/resolv.conf /etc"),
 		injection{name: "forwarding dropped", batch: "names", how: "a forward chain with the policy drop on node03", want: []expected{{
 			id: "firewall-forward-drop", hosts: "node03", text: "chain c of table inet fault has the policy drop", cure: "nft insert rule inet fault c ip saddr 10.128.0.0/14 accept",
@@ -73,7 +73,7 @@ func inventoryFaults() []injection {
 	nodes := "master01 master02 master03 node01 node02 node03"
 	return []injection{
 		{name: "cgroup v1 not allowed", batch: "versions", how: "inventory: allowCgroupV1: false", replace: []string{"allowCgroupV1: true", "allowCgroupV1: false"}, want: []expected{{
-			id: "cgroup-v1", hosts: nodes, text: "has cgroup v1, which Kubernetes gives up", cure: "systemd.unified_cgroup_hierarchy=1",
+			id: "cgroup-v1", hosts: nodes, text: "has cgroup v1, which Kubernetes has deprecated", cure: "systemd.unified_cgroup_hierarchy=1",
 		}}},
 		{name: "containerd too old", batch: "versions", how: `inventory: version: "1.36", and containerd is 1.6`, replace: []string{`version: "1.34"`, `version: "1.36"`}, want: []expected{
 			{id: "containerd-old", severity: preflight.SeverityWarning, hosts: nodes, text: "has containerd 1.6", cure: "install containerd 2"},

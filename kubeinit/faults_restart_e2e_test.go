@@ -22,7 +22,7 @@ import (
 var swapReturns = injection{name: "swap that comes back", alone: true,
 	how: "on a machine in QEMU a line in /etc/fstab, of which systemd generates a unit as it does for zram, and a unit that somebody wrote",
 	want: []expected{{
-		id: "swap-on", hosts: "alone", text: "alone swaps to ",
+		id: "swap-on", hosts: "alone", text: "alone has swap on ",
 		cure: "swapoff -a && systemctl mask 'var-swap1.swap' && systemctl disable 'var-swap2.swap'",
 	}},
 }

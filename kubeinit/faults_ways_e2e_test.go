@@ -20,7 +20,7 @@ func portFaults() []injection {
 			cure: "on master02: nft insert rule inet filter input ip saddr { 192.168.10.101, 192.168.10.103, 192.168.20.101, 192.168.20.102, 192.168.30.101 } tcp dport 6443 accept",
 		}}}.nft("master02", "input", "tcp dport 6443 drop"),
 		injection{name: "etcd port refused on a host", how: "nftables rejects TCP port 2380 on master03 with a reset", want: []expected{{
-			id: "port-refused", hosts: "master03", text: "TCP port 2380 is refused from site site10 to master03 although something listens there, so a firewall rejects it",
+			id: "port-refused", hosts: "master03", text: "TCP port 2380 is refused from site site10 to master03 although the port is listening, so a firewall rejects it",
 			cure: "on master03: nft insert rule inet filter input ip saddr { 192.168.10.101, 192.168.10.102 } tcp dport 2380 accept",
 		}}}.nft("master03", "input", "tcp dport 2380 reject with tcp reset"),
 		injection{name: "kubelet port blocked at a gateway", how: "gateway gw20 drops TCP port 10250 that it forwards", want: []expected{{
@@ -28,7 +28,7 @@ func portFaults() []injection {
 			cure: "on node01 and node02: nft insert rule",
 		}}}.nft("gw20", "forward", "tcp dport 10250 drop"),
 		injection{name: "kubelet port forbidden by a router", how: "gateway gw30 rejects TCP port 10250 with an ICMP error", want: []expected{{
-			id: "port-unreachable", hosts: "node03", text: "TCP port 10250 is unreachable from site site10 to node03: a router or a firewall on the way says so",
+			id: "port-unreachable", hosts: "node03", text: "TCP port 10250 is unreachable from site site10 to node03: a router or a firewall on the path reports this",
 			cure: "on node03: nft insert rule inet filter input ip saddr { 192.168.10.101, 192.168.10.102, 192.168.10.103 } tcp dport 10250 accept",
 		}}}.nft("gw30", "forward", "tcp dport 10250 reject with icmpx type admin-prohibited"),
 		injection{name: "datagrams blocked on a host", how: "nftables drops UDP port 7443 on node03", want: []expected{{
@@ -67,25 +67,25 @@ func pathFaults() []injection {
 	}
 	return []injection{
 		injection{name: "path cut between two hosts", how: "gateway gw20 drops what node01 and node03 send to each other", want: []expected{{
-			id: "path-missing", hosts: "node01 node03", text: "nothing passes between", cure: "ip route get",
+			id: "path-missing", hosts: "node01 node03", text: "no connectivity between", cure: "ip route get",
 		}}}.nft("gw20", "forward", cutOff(n1, n3)+"; "+cutOff(n3, n1)),
 		injection{name: "path cut one way", how: "gateway gw30 drops what node01 sends to node03", want: []expected{{
-			id: "loss-one-way", hosts: "node01 node03", text: "all packets are lost one way, from node01 to node03, and not back", cure: "on node01: mtr -n -u -c 200 192.168.30.101",
+			id: "loss-one-way", hosts: "node01 node03", text: "all packets are lost in one direction only, from node01 to node03", cure: "on node01: mtr -n -u -c 200 192.168.30.101",
 		}}}.nft("gw30", "forward", cutOff(n1, n3)),
 		injection{name: "loss one way on the line of a site", how: "a quarter of what leaves gw30 towards the other sites is lost", want: []expected{{
-			id: "loss-one-way", hosts: "node03", text: "% of the packets are lost one way, from node03 to all other sites, and not back",
+			id: "loss-one-way", hosts: "node03", text: "% of the packets are lost in one direction only, from node03 to all other sites",
 			cure: "on node03: mtr -n -u -c 200",
 		}}}.link("gw30", netlab.Link{Loss: 0.25}, netlab.Link{}),
 		injection{name: "loss both ways", how: "gateway gw20 drops 30 % of what passes between node02 and site 10", want: []expected{{
-			id: "loss-both-ways", hosts: "node02", text: "% of the packets are lost both ways, between node02 and site site10", cure: "mtr -n -u -c 200 192.168.20.102",
+			id: "loss-both-ways", hosts: "node02", text: "% of the packets are lost in both directions, between node02 and site site10", cure: "mtr -n -u -c 200 192.168.20.102",
 		}}}.nft("gw20", "forward", lossy(all10, n2)+"; "+lossy(n2, all10)),
 		injection{name: "small MTU one way on a link", how: "longer packets than 1450 bytes that leave node02 vanish", want: []expected{{
-			id: "mtu-one-way", hosts: "node01 node02", text: "packets longer than 1450 bytes vanish without an error from node02 to node01, and not back",
+			id: "mtu-one-way", hosts: "node01 node02", text: "packets longer than 1450 bytes are silently dropped from node02 to node01",
 			cure: "on node02: ip route replace 192.168.20.101 via ROUTER mtu 1450",
 		}}}.link("node02", netlab.Link{MTU: 1450}, netlab.Link{}),
 		injection{name: "ICMP blocked at a gateway", how: "gateway gw10 drops its own ICMP errors", want: []expected{{
 			id: "mtu-one-way", hosts: "master01 master02 master03 node01 node02 node03",
-			text: "packets longer than 1420 bytes vanish without an error from site site10 to all other sites", cure: "let ICMP \"fragmentation needed\" pass",
+			text: "packets longer than 1420 bytes are silently dropped from site site10 to all other sites", cure: "let ICMP \"fragmentation needed\" pass",
 		}}}.by(func(d *desk) {
 			d.on("gw10", "nft 'table inet fault { chain c { type filter hook output priority -10; icmp type destination-unreachable drop; }; }'")
 			for _, h := range []string{"master01", "master02", "master03"} {
@@ -97,16 +97,16 @@ func pathFaults() []injection {
 			"{name: master02, site: site10, nodeIP: 192.168.10.102, roles: [control-plane]}", "{name: master02, site: site10, nodeIP: 192.168.10.102, roles: [worker]}",
 			"{name: master03, site: site10, nodeIP: 192.168.10.103, roles: [control-plane]}", "{name: master03, site: site10, nodeIP: 192.168.10.103, roles: [worker]}",
 		}, want: []expected{{
-			id: "etcd-rtt-high", hosts: "node03", text: "ms between node03 and all other sites, and etcd wants at most 100ms",
+			id: "etcd-rtt-high", hosts: "node03", text: "ms between node03 and all other sites, but etcd needs at most 100ms",
 			cure: "give the role control-plane to hosts of one site",
 		}}}.link("gw30", netlab.Link{Delay: 60 * time.Millisecond}, netlab.Link{Delay: 60 * time.Millisecond}),
 		injection{name: "other way back", how: "node01 has a route to node02 through the gateway", want: []expected{{
-			id: "route-asymmetric", severity: preflight.SeverityWarning, hosts: "node01 node02", text: "packets take different ways there and back between node01 and node02: routers from node01 to node02: 1, back: 0",
+			id: "route-asymmetric", severity: preflight.SeverityWarning, hosts: "node01 node02", text: "routing is asymmetric between node01 and node02: hops from node01 to node02: 1, back: 0",
 			cure: "on node01: traceroute -n 192.168.20.102",
 		}}}.script("node01", "echo 0 > /proc/sys/net/ipv4/conf/eth0/accept_redirects; echo 0 > /proc/sys/net/ipv4/conf/all/accept_redirects; ip route add 192.168.20.102 via 192.168.20.1", "ip route del 192.168.20.102"),
 		injection{name: "NAT between sites", how: "gateway gw20 gives its own address to what leaves the site", want: []expected{{
 			id: "source-rewritten", hosts: "master01 master02 master03 node01 node02 node03",
-			text: "packets from site site20 to all other sites arrive with the source address 192.168.20.1 instead of 192.168.20.101: there is NAT on the way", cure: "on the router that has 192.168.20.1: except the prefixes of the other sites from masquerading",
+			text: "packets from site site20 to all other sites arrive with the source address 192.168.20.1 instead of 192.168.20.101: there is NAT on the path", cure: "on the router that has 192.168.20.1: exclude the prefixes of the other sites from masquerading",
 		}}}.script("gw20", "nft 'table ip fault { chain c { type nat hook postrouting priority 80; ip saddr 192.168.20.0/24 ip daddr != 192.168.20.0/24 snat to 192.168.20.1; }; }'; conntrack -F", "nft delete table ip fault"),
 	}
 }

@@ -27,32 +27,33 @@ func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stder
 func newRoot() *cobra.Command {
 	root := &cobra.Command{
 		Use:   "kubeinit",
-		Short: "Build one Kubernetes cluster over the sites of a mesh",
-		Long: `Kubeinit builds a real, highly available Kubernetes cluster with kubeadm, over SSH, from one inventory
-file. It may be run again at any time: it changes what differs, and nothing else.
+		Short: "Install one Kubernetes cluster across the sites of a mesh",
+		Long: `Kubeinit installs a highly available Kubernetes cluster with kubeadm, over SSH, from one inventory file. It is
+idempotent: each run changes only what differs from the inventory.
 
-  kubeinit check -f cluster.yaml     what would keep the cluster from working, with causes and cures
-  kubeinit plan -f cluster.yaml      what apply would change
-  kubeinit apply -f cluster.yaml     build it, or bring it to what the inventory says
-  kubeinit upgrade -f cluster.yaml   bring it to the version that the inventory says now
-  kubeinit status -f cluster.yaml    nodes, etcd, endpoint and certificates
-  kubeinit report -f cluster.yaml    what apply did: times, versions, measurements, how to take it back
-  kubeinit reset -f cluster.yaml     take it back, on some hosts or all
+A first cluster:
 
-  kubeinit kubeconfig -f cluster.yaml       a short-lived access for an administrator
-  kubeinit certs renew -f cluster.yaml      renew the control planes' certificates
-  kubeinit etcd snapshot -f cluster.yaml    copy what the cluster keeps
-  kubeinit etcd restore -f cluster.yaml     make a new etcd of such a copy, also after a lost quorum
-  kubeinit secrets rotate -f cluster.yaml   encrypt Secrets with a new key
-  kubeinit bundle create --out FILE         make what a cluster is made from, for sites without internet
+  kubeinit check -f cluster.yaml
+  kubeinit plan -f cluster.yaml
+  kubeinit apply -f cluster.yaml
+  kubeinit kubeconfig -f cluster.yaml --out admin.conf
 
 In bash, the Tab key completes commands and flags after: source <(kubeinit completion bash)
 Other shells: kubeinit completion --help.
 
-Exit codes: 0 done, 1 failed, 2 wrong command line, 3 faults found.`,
+Exit codes: 0 success, 1 failure, 2 wrong command line, 3 checks found errors.`,
 		Version: version.String(),
 	}
-	root.AddCommand(newCheck(), newPlan(), newApply(), newUpgrade(), newStatus(), newReport(), newReset(),
-		newKubeconfig(), newCerts(), newEtcd(), newSecrets(), newBundle(), newAgent())
+	group := func(title string, commands ...*cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
+		for _, cmd := range commands {
+			cmd.GroupID = title
+			root.AddCommand(cmd)
+		}
+	}
+	group("Install", newCheck(), newPlan(), newApply(), newBundle())
+	group("Access and inspect", newKubeconfig(), newStatus(), newReport())
+	group("Maintain", newUpgrade(), newCerts(), newEtcd(), newSecrets(), newReset())
+	root.AddCommand(newAgent())
 	return root
 }

@@ -39,7 +39,7 @@ func meshOf(ctx context.Context, s *session, file string) (*mesh.Config, error) 
 		if err != nil {
 			return err
 		}
-		s.warn(fmt.Sprintf("%s has the recovery secret of the new mesh, which is nowhere else; put it where the hosts are not", kept))
+		s.warn(fmt.Sprintf("%s has the only copy of the new mesh's recovery secret; store it safely, away from the hosts", kept))
 		return nil
 	}
 	return m, nil
@@ -49,7 +49,7 @@ func meshOf(ctx context.Context, s *session, file string) (*mesh.Config, error) 
 func keepRecovery(inventory, mesh, secret string) (string, error) {
 	kept := filepath.Join(filepath.Dir(inventory), mesh+".recovery")
 	return kept, replaceFile(kept, 0o600, func(w io.Writer) error {
-		_, err := fmt.Fprintf(w, "Recovery secret of the mesh %s. It alone can replace the keys of its authority if they are lost or stolen.\n\n%s\n", mesh, secret)
+		_, err := fmt.Fprintf(w, "Recovery secret of the mesh %s. It alone can replace its root CA keys if they are lost or stolen.\n\n%s\n", mesh, secret)
 		return err
 	})
 }
@@ -69,7 +69,7 @@ func meshdProgram() (steps.Program, error) {
 	}
 	found, err := exec.LookPath("meshd")
 	if err != nil {
-		return steps.Program{}, cli.Hint(fmt.Errorf("hosts of sites with mesh: node get meshd, and it is neither %s nor in PATH", beside), "install meshd beside kubeinit")
+		return steps.Program{}, cli.Hint(fmt.Errorf("hosts of sites with mesh: node need meshd, which is neither at %s nor in PATH", beside), "install meshd beside kubeinit")
 	}
 	return programAt(found)
 }
@@ -111,7 +111,7 @@ func (j *joining) first() string {
 	if len(j.mesh.Outside) == 1 {
 		verb = "is"
 	}
-	return fmt.Sprintf("%s %s not in the mesh yet, and this comes first: the rest follows from what the hosts measure between them", strings.Join(j.mesh.Outside, ", "), verb)
+	return fmt.Sprintf("%s %s not in the mesh yet and must join first: the rest of the plan depends on measurements between the hosts", strings.Join(j.mesh.Outside, ", "), verb)
 }
 
 // showJoining is what plan says of hosts that have yet to join. It reports whether that is all.
@@ -121,7 +121,7 @@ func (s *session) showJoining(ctx context.Context, out string) (bool, error) {
 		return err != nil, err
 	}
 	if out != "" {
-		return true, cli.Hint(fmt.Errorf("no plan can be kept: %s", j.first()), "kubeinit apply -f "+s.file)
+		return true, cli.Hint(fmt.Errorf("cannot save a plan: %s", j.first()), "kubeinit apply -f "+s.file)
 	}
 	s.view.Plan(j.plan)
 	s.warn(j.first())
@@ -136,7 +136,7 @@ func (a *applying) join(ctx context.Context, cmd *cobra.Command, s *session) err
 		return err
 	}
 	if a.plan != "" {
-		return cli.Hint(fmt.Errorf("%s is not what would be done now: %s", a.plan, j.first()), "kubeinit apply -f "+a.file)
+		return cli.Hint(fmt.Errorf("plan %s is out of date: %s", a.plan, j.first()), "kubeinit apply -f "+a.file)
 	}
 	if !a.yes {
 		s.warn(j.first())

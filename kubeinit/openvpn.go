@@ -31,7 +31,7 @@ func (b *build) tellByHand(ctx context.Context, after bool) error {
 }
 
 func byHandTitle(h mesh.ManualSteps) string {
-	return "To be typed by hand, for the pods of site " + h.Site + " behind its OpenVPN router:"
+	return "Manual steps for the pods of site " + h.Site + " behind its OpenVPN router:"
 }
 
 // byHand is what is left to people in a cluster that stands, nothing if there

@@ -137,7 +137,7 @@ func (d *desk) forgottenRouteIsFound() {
 			d.t.Fatal(err)
 		}
 		code, out := d.kubeinit("status")
-		if code != 3 || !strings.Contains(out, "nothing comes back from the pods of node03") {
+		if code != 3 || !strings.Contains(out, "no reply from the pods of node03") {
 			d.t.Errorf("the router lost %s: exit code %d\n%s", lost, code, out)
 		}
 		lines := kubelab.Instructions(out)

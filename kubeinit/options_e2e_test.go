@@ -59,7 +59,7 @@ func TestOptionsOfTheInventoryTakeEffect(t *testing.T) {
 	d.complete()
 
 	with("  encryptSecrets: true\n  workerLatency: default\n  apiServer: {service-node-port-range: nonsense}\n  kubelet: {}\n")
-	if code, out := d.kubeinit("apply", "--yes"); code == 0 || !strings.Contains(out, "has the old ones again") {
+	if code, out := d.kubeinit("apply", "--yes"); code == 0 || !strings.Contains(out, "which were rolled back") {
 		t.Errorf("an option that the API server refuses: exit code %d\n%s", code, out)
 	}
 	with("  encryptSecrets: true\n  workerLatency: default\n  apiServer: {}\n  kubelet: {}\n")

@@ -82,8 +82,8 @@ func (s *supply) faults(r *preflight.Report) []preflight.Fault {
 			continue
 		}
 		if want, known := machines[s.bundle.Arch]; known && hr.Facts.Arch != want {
-			say("bundle-unfit", h, fmt.Sprintf("is a machine of type %s, and bundle %s is for %s", hr.Facts.Arch, s.inv.Cluster.Bundle, want),
-				"kubeinit bundle create --arch ...   # for that type")
+			say("bundle-unfit", h, fmt.Sprintf("has CPU architecture %s, but bundle %s is for %s", hr.Facts.Arch, s.inv.Cluster.Bundle, want),
+				"kubeinit bundle create --arch ...   # for that architecture")
 			continue
 		}
 		for _, name := range []string{"containerd", "runc"} {
@@ -138,7 +138,7 @@ func (s *supply) offered(ctx context.Context, earlier *plan.Decisions) (string, 
 	if v := newest(out.Stdout, s.inv.Cluster.Version); v != "" {
 		return v, nil
 	}
-	return "", cli.Faults(cli.Hint(fmt.Errorf("%s: no archive that it knows has packages of Kubernetes %s", first, s.inv.Cluster.Version),
+	return "", cli.Faults(cli.Hint(fmt.Errorf("%s: no configured apt repository has packages of Kubernetes %s", first, s.inv.Cluster.Version),
 		"add the repository to each node and run apt-get update there, or write version: with its patch into the inventory"))
 }
 
@@ -202,7 +202,7 @@ func (s *supply) runtime(ctx context.Context, name string) (string, error) {
 	case s.bundle != nil && s.bundle.Containerd != "":
 		return s.bundle.Containerd, nil
 	case s.inv.Cluster.Source != inventory.SourceAPT:
-		return "", cli.Hint(fmt.Errorf("%s: has no containerd", name), "install it there, or have a bundle that brings it")
+		return "", cli.Hint(fmt.Errorf("%s: has no containerd", name), "install it there, or use a bundle that includes it")
 	}
 	out, err := s.hosts[name].Run(ctx, host.Command{Args: []string{"apt-cache", "policy", "containerd"}})
 	if err != nil {
@@ -217,5 +217,5 @@ func (s *supply) runtime(ctx context.Context, name string) (string, error) {
 			return cmp.Or(version, "none"), nil
 		}
 	}
-	return "", cli.Hint(fmt.Errorf("%s: has no containerd, and no archive that it knows has one", name), "apt-get update on "+name+", or install containerd there")
+	return "", cli.Hint(fmt.Errorf("%s: has no containerd, and no configured apt repository offers it", name), "apt-get update on "+name+", or install containerd there")
 }

@@ -82,7 +82,7 @@ func TestBundleThatDoesNotFitTheInventoryIsAFault(t *testing.T) {
 		{"1.35", good, "bundle " + good + " has Kubernetes 1.34.4, and cluster.version is 1.35"},
 		{"1.34.40", good, "cluster.version is 1.34.40"},
 		{"1.3", good, "cluster.version is 1.3"},
-		{"1.34", damaged, "damaged.bundle: the bundle ends here and is not whole"},
+		{"1.34", damaged, "damaged.bundle: the bundle is truncated"},
 		{"1.34", "/nowhere/a.bundle", "open /nowhere/a.bundle"},
 	} {
 		_, err := newSupply(newInventory(inventory.SourceBundle, tt.version, tt.file), nil)
@@ -115,7 +115,7 @@ func TestHostsLackOnlyWhatTheBundleDoesNotBring(t *testing.T) {
 		{"all is brought", "x86_64", newFile(t, "2.3.7"), nil, false, nil},
 		{"containerd as a package", "x86_64", newFile(t, "", "containerd_1.6_amd64.deb", "runc_1_amd64.deb"), nil, false, nil},
 		{"containerd is others' matter", "x86_64", newFile(t, "2.3.7"), nil, true, []string{"m has no containerd", "m has no runc"}},
-		{"another machine", "aarch64", newFile(t, "2.3.7"), nil, false, []string{"m is a machine of type aarch64, and bundle "}},
+		{"another machine", "aarch64", newFile(t, "2.3.7"), nil, false, []string{"m has CPU architecture aarch64, but bundle "}},
 	} {
 		inv := newInventory(inventory.SourceBundle, "1.34", tt.file)
 		if tt.existing {
@@ -158,7 +158,7 @@ func TestRuntimeOfANodeIsTheOneItWillHave(t *testing.T) {
 		{"installed beside a bundle", inventory.SourceBundle, newFile(t, "2.3.7"), "1.7.2", "", "1.7.2 false"},
 		{"candidate", inventory.SourceAPT, "", "", "1.6.20~ds1-1+deb12u2", "1.6.20 true"},
 		{"candidate with an epoch", inventory.SourceAPT, "", "", "1:2.0.1-1", "2.0.1 true"},
-		{"no candidate", inventory.SourceAPT, "", "", "(none)", "no archive that it knows has one"},
+		{"no candidate", inventory.SourceAPT, "", "", "(none)", "no configured apt repository offers it"},
 	} {
 		h := hosttest.NewFake("m")
 		h.OnOutput("apt-cache policy containerd", fmt.Sprintf(policy, tt.candidate))
@@ -193,7 +193,7 @@ func TestVersionThatTheSourceOffers(t *testing.T) {
 	}{
 		{"bundle", "1.34", "", inventory.SourceBundle, nil, "1.34.4"},
 		{"newest patch", "1.34", list, inventory.SourceAPT, nil, "1.34.10"},
-		{"no repository", "1.36", list, inventory.SourceAPT, nil, "no archive that it knows has packages of Kubernetes 1.36"},
+		{"no repository", "1.36", list, inventory.SourceAPT, nil, "no configured apt repository has packages of Kubernetes 1.36"},
 		{"patch is named", "1.34.2", "", inventory.SourceAPT, nil, ""},
 		{"decided before", "1.34", list, inventory.SourceAPT, &plan.Decisions{}, ""},
 		{"not our matter", "1.34", list, inventory.SourcePreinstalled, nil, ""},

@@ -38,10 +38,10 @@ func newReport() *cobra.Command { return (&reporting{reach: host.FromInventory})
 func (r *reporting) command() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "report -f FILE [--run N]",
-		Short: "Show what apply did, how long it took, and how to take it back",
-		Long: `Report shows what is kept of a kubeinit apply on the control planes: when and who, the result, times of phases
-and hosts, versions, decisions, what the hosts measured between them, failures, and the commands that take it back. Any
-control plane that answers will do. The last 20 runs are kept; those that changed nothing go first.`,
+		Short: "Show the report of an earlier apply",
+		Long: `Report shows the record of a kubeinit apply that is stored on the control planes: time and user, result, duration
+of phases and hosts, versions, decisions, network measurements, failures, and the commands to roll it back. Any
+reachable control plane will do. The last 20 runs are kept; runs that changed nothing are dropped first.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return r.show(cmd) },
 	}
@@ -96,7 +96,7 @@ func noReport(file string, errs []error) error {
 	if err := errors.Join(errs...); err != nil {
 		return err
 	}
-	return cli.Hint(errors.New("no control plane has a report: no apply has got as far as changing something there"), "kubeinit apply -f "+file)
+	return cli.Hint(errors.New("no control plane has a report: no apply has changed one yet"), "kubeinit apply -f "+file)
 }
 
 // reportFile is where runs are kept on control planes. The end of the journal removes
@@ -173,7 +173,7 @@ func (b *build) remember(ctx context.Context, o recording) (show func()) {
 	defer cancel()
 	var names []string
 	if lost {
-		b.warn("no report is kept: " + phase.ErrLockLost.Error())
+		b.warn("the report was not saved: " + phase.ErrLockLost.Error())
 	} else {
 		b.complete(ctx, &run)
 		names = keep(ctx, planes(b.inv, b.hosts), &run, b.warn)
@@ -224,7 +224,7 @@ func keep(ctx context.Context, planes []host.Host, run *report.Run, warn func(st
 		if errs[i] == nil {
 			names = append(names, h.Name())
 		} else if !errors.Is(errs[i], report.ErrNewer) {
-			warn("keep report: " + errs[i].Error())
+			warn("save report: " + errs[i].Error())
 		}
 	}
 	return names

@@ -208,7 +208,7 @@ func TestReportIsKeptOnControlPlanesAndShownFromAny(t *testing.T) {
 		"m1    a     control-plane  12s   12s     4        1.36.2      2.1.4       6.12.48  Debian 13·[2J\n", "n1    a     worker         17s   8s      2 ",
 		"DECISION        IN THIS RUN\nfirst host      m1\n", "round trip, ms, median/99 %: 2.0/3.0 everywhere", "packets lost, %: 0.5 everywhere",
 		"path MTU, bytes: 1420 everywhere", "clock of the column ahead of that of the row, ms: 0 everywhere",
-		"failed: join/n1/x on n1\n    error: kubeadm join says: (secret)\n    command: kubeadm join --token (secret)\n    exit status: 7\n    taken back: join/n1/x\n    hint: look at ·[31m it\n",
+		"failed: join/n1/x on n1\n    error: kubeadm join says: (secret)\n    command: kubeadm join --token (secret)\n    exit status: 7\n    rolled back: join/n1/x\n    hint: look at ·[31m it\n",
 		"kubeinit reset -f " + s.file + " n1\n", "everything  kubeinit reset -f " + s.file + " --yes\n", "\nRUN  WHEN ", "\n2    ", "\n1    ",
 	} {
 		if !strings.Contains(out, want) {
@@ -294,7 +294,7 @@ func TestRunThatIsEndedLeavesAReport(t *testing.T) {
 	ctx, cancel = context.WithCancelCause(t.Context())
 	cancel(phase.ErrLockLost)
 	before := s.fakes["m1"].Files()[reportFile]
-	if out := s.remember(ctx, s.build(), recording{result: result(false), err: phase.ErrLockLost}); !strings.Contains(out, "no report is kept") || s.fakes["m1"].Files()[reportFile] != before {
+	if out := s.remember(ctx, s.build(), recording{result: result(false), err: phase.ErrLockLost}); !strings.Contains(out, "the report was not saved") || s.fakes["m1"].Files()[reportFile] != before {
 		t.Errorf("without the lock: %s", out)
 	}
 	// Nothing began.
@@ -313,7 +313,7 @@ func TestReportThatCannotBeKeptIsAWarning(t *testing.T) {
 		return nil
 	})
 	out := s.remember(t.Context(), s.build(), recording{result: result(false)})
-	if !strings.Contains(out, "warning: keep report: m1: ") || !strings.Contains(out, "# kept on m2\n") {
+	if !strings.Contains(out, "warning: save report: m1: ") || !strings.Contains(out, "# kept on m2\n") {
 		t.Errorf("got %s", out)
 	}
 }
@@ -371,10 +371,10 @@ func TestUpgradeIsRefusedBeforeAnythingIsTouched(t *testing.T) {
 	}{
 		{"upgrade", "1.36", false, nil, []string{"the cluster has Kubernetes 1.35.2, and the inventory wants 1.36", "hint: kubeinit upgrade"}},
 		{"patch", "1.35.4", false, nil, []string{"wants 1.35.4", "hint: kubeinit upgrade"}},
-		{"skipped", "1.37", false, nil, []string{"skips none", "1.36"}},
+		{"skipped", "1.37", false, nil, []string{"cannot skip a minor version", "1.36"}},
 		{"older", "1.34", true, nil, []string{"which is older"}},
 		{"too early", "1.36", true, []string{"m1", "m2", "m3"}, []string{"n1 is not upgraded yet"}},
-		{"not told", "1.36", false, []string{"m1", "m2", "m3", "n1"}, []string{"the upgrade is still to be taken over"}},
+		{"not told", "1.36", false, []string{"m1", "m2", "m3", "n1"}, []string{"the upgrade is not recorded yet"}},
 		{"told", "1.36", true, []string{"m1", "m2", "m3", "n1"}, nil},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -408,7 +408,7 @@ func TestUpgradeThatKubernetesRefusesTouchesNothing(t *testing.T) {
 	_, err := newBuild(t.Context(), &session{inv: s.inv, hosts: s.hosts, warn: func(string) {}}, building{upgrade: &upgrade.Options{}})
 	var b strings.Builder
 	cli.Print(&b, err)
-	if cli.ExitCode(err) != cli.ExitFaults || !strings.Contains(b.String(), "skips none") || !strings.Contains(b.String(), `hint: version: "1.36" in the inventory, then kubeinit upgrade`) {
+	if cli.ExitCode(err) != cli.ExitFaults || !strings.Contains(b.String(), "cannot skip a minor version") || !strings.Contains(b.String(), `hint: version: "1.36" in the inventory, then kubeinit upgrade`) {
 		t.Errorf("says\n%s", b.String())
 	}
 	if !slices.Equal(before, s.fakes["n1"].Calls()) {

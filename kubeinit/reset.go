@@ -25,11 +25,11 @@ func newReset() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "reset -f FILE [HOST...]",
-		Short: "Take back what kubeinit did, on some hosts or on all",
-		Long: `Reset takes the hosts out of the cluster and puts them back as they were before kubeinit came: files,
-units, kernel parameters, routes, firewall tables. What it does is in the journal of each host, so it also works after
-an apply that was killed. With --dead the hosts are not touched: a control plane that lives removes their Node and
-their member of etcd.`,
+		Short: "Roll back kubeinit's changes on some or all hosts",
+		Long: `Reset removes the hosts from the cluster and restores their state from before kubeinit: files, units, kernel
+parameters, routes, firewall tables. It follows each host's journal, so it also works after an interrupted apply. It
+does not drain the nodes. With --dead the hosts are not contacted: a working control plane removes their Node and
+their etcd member.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o := a.opening()
 			o.check = func(inv *inventory.Inventory) error {
@@ -39,10 +39,10 @@ their member of etcd.`,
 					}
 				}
 				if dead && len(args) == 0 {
-					return cli.Usage(errors.New("--dead wants the names of the hosts"))
+					return cli.Usage(errors.New("--dead needs the names of the hosts"))
 				}
 				if !a.yes && len(args) == 0 {
-					return cli.Usage(cli.Hint(errors.New("this ends the whole cluster"), "kubeinit reset -f "+a.file+" --yes"))
+					return cli.Usage(cli.Hint(errors.New("this destroys the whole cluster"), "kubeinit reset -f "+a.file+" --yes"))
 				}
 				return nil
 			}
@@ -79,9 +79,9 @@ their member of etcd.`,
 	flags := cmd.Flags()
 	addInventory(cmd, &a.file)
 	flags.BoolVar(&a.yes, "yes", false, "reset all hosts")
-	flags.BoolVar(&dead, "dead", false, "the hosts do not answer, and will not come back")
+	flags.BoolVar(&dead, "dead", false, "the hosts are unreachable and will not come back")
 	flags.BoolVar(&a.asJSON, "json", false, "print JSON lines")
-	flags.BoolVar(&a.breakLock, "break-lock", false, "take the cluster's lock from whoever has it")
+	flags.BoolVar(&a.breakLock, "break-lock", false, "take the cluster lock even if another run holds it")
 	return cmd
 }
 

@@ -30,29 +30,29 @@ func newEtcdRestore() *cobra.Command {
 	var r restoring
 	cmd := &cobra.Command{
 		Use:   "restore -f FILE --from SNAPSHOT [--dead HOST,...]",
-		Short: "Make a new etcd of a snapshot, also after a lost quorum",
-		Long: `Restore gives every control plane that is left the state of a snapshot, and makes a new cluster of etcd of
-them. What the API got since the snapshot was taken is lost; the data that was there stays beside, on each host. It shows
-what it would do, asks, and can be run again if it was ended.
+		Short: "Restore etcd from a snapshot, also after quorum loss",
+		Long: `Restore loads a snapshot into every remaining control plane and forms a new etcd cluster from them. API changes
+made after the snapshot are lost; the old data directory is kept on each host. It shows the plan, asks for
+confirmation, and resumes if it was interrupted.
 
-After a lost quorum the members that are left still know everything up to then, and snapshot can ask them:
+After quorum loss the remaining members still have their data, and snapshot can read it:
 
   kubeinit etcd snapshot -f cluster.yaml --out now.db
   kubeinit etcd restore -f cluster.yaml --from now.db --dead master02,master03
 
-Control planes that are named by --dead leave the cluster. Two of them that start again with what they have would go on
-with the old etcd: install them anew, or start them one at a time, each followed by kubeinit apply, with the others left
-out of the inventory. It joins them.`,
+Control planes named by --dead leave the cluster. If two of them start again with their old data, they revive the
+old etcd cluster. Reinstall them, or start them one at a time, each followed by kubeinit apply with the others left
+out of the inventory; apply joins them again.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return r.run(cmd) },
 	}
 	flags := cmd.Flags()
 	addInventory(cmd, &r.file)
-	flags.StringVar(&r.from, "from", "", "`SNAPSHOT` that kubeinit etcd snapshot or etcdctl snapshot save has written")
-	flags.StringSliceVar(&r.dead, "dead", nil, "control planes (`HOST`,...) that do not answer, and will not come back as they are")
-	flags.BoolVar(&r.yes, "yes", false, "do not ask")
+	flags.StringVar(&r.from, "from", "", "`SNAPSHOT` written by kubeinit etcd snapshot or etcdctl snapshot save")
+	flags.StringSliceVar(&r.dead, "dead", nil, "control planes (`HOST`,...) that are unreachable and will not come back with their data")
+	flags.BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
 	flags.BoolVar(&r.asJSON, "json", false, "print JSON lines")
-	flags.BoolVar(&r.breakLock, "break-lock", false, "take the cluster's lock from whoever has it")
+	flags.BoolVar(&r.breakLock, "break-lock", false, "take the cluster lock even if another run holds it")
 	if err := cmd.MarkFlagRequired("from"); err != nil {
 		panic(err) // the flag is there
 	}
@@ -67,7 +67,7 @@ func (r *restoring) run(cmd *cobra.Command) error {
 			return err
 		}
 		if len(without(inv, r.dead).With(inventory.ControlPlane)) == 0 {
-			return cli.Usage(errors.New("--dead names all control planes: none is left that could have the snapshot"))
+			return cli.Usage(errors.New("--dead names all control planes: none is left to restore the snapshot on"))
 		}
 		if snapshot, err = etcd.CheckSnapshot(func() (io.ReadCloser, error) { return os.Open(r.from) }); err != nil {
 			return fmt.Errorf("%s: %w", r.from, err)
@@ -89,9 +89,9 @@ func (r *restoring) run(cmd *cobra.Command) error {
 		if err != nil {
 			return err
 		}
-		next := "Nodes and labels that are younger than the snapshot come back with: kubeinit apply -f " + r.file
+		next := "Nodes and labels that are newer than the snapshot come back with: kubeinit apply -f " + r.file
 		if len(r.dead) > 0 {
-			next += "\nWith its old data start " + strings.Join(r.dead, " and ") + " one at a time, with an apply after each: two together would go on with the old etcd"
+			next += "\nWith its old data start " + strings.Join(r.dead, " and ") + " one at a time, with an apply after each: two together would revive the old etcd cluster"
 		}
 		s.view.Tell("What is left to do:", next)
 		return nil
@@ -113,7 +113,7 @@ func (r *restoring) reached(ctx context.Context, s *session) error {
 		problem := away[h.Name]
 		if problem == nil {
 			if dead {
-				errs = append(errs, cli.Hint(fmt.Errorf("%s answers, and --dead names it", h.Name), "leave it out of --dead: it gets the snapshot, too"))
+				errs = append(errs, cli.Hint(fmt.Errorf("%s is reachable, but --dead names it", h.Name), "leave it out of --dead, so that it is restored too"))
 			}
 			continue
 		}
@@ -121,8 +121,8 @@ func (r *restoring) reached(ctx context.Context, s *session) error {
 		switch {
 		case dead:
 		case h.Is(inventory.ControlPlane):
-			errs = append(errs, cli.Hint(fmt.Errorf("%s does not answer, and may go on with the etcd that it knows: %w", h.Name, problem),
-				"mend the way to it; or switch it off for good, and add --dead "+h.Name))
+			errs = append(errs, cli.Hint(fmt.Errorf("%s does not answer, and may still run the old etcd: %w", h.Name, problem),
+				"make it reachable; or switch it off for good, and add --dead "+h.Name))
 		default:
 			s.warn(fmt.Sprintf("%s does not answer, and is left as it is: %v", h.Name, problem))
 		}

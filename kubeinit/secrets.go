@@ -12,7 +12,7 @@ import (
 func newSecrets() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "secrets",
-		Short: "Look after the encryption of Secrets",
+		Short: "Manage the encryption of Secrets at rest",
 	}
 	cmd.AddCommand(newSecretsRotate())
 	return cmd
@@ -26,9 +26,9 @@ func newSecretsRotate() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "rotate -f FILE",
 		Short: "Encrypt all Secrets with a new key",
-		Long: `Rotate gives the API servers a new key, has them write every Secret with it, and removes the old one. Each step begins
-when all API servers have taken over the one before, which they do once a minute. A rotation that was ended goes on when it is
-run again. Snapshots of etcd that are older need the old key: keep ` + "/etc/kubernetes/kubeinit/encryption.yaml" + ` with them.`,
+		Long: `Rotate gives the API servers a new key, rewrites every Secret with it, and removes the old key. Each stage starts
+when all API servers have loaded the previous one; they reload once a minute. An interrupted rotation resumes when it
+is run again. Older etcd snapshots need the old key: keep ` + "/etc/kubernetes/kubeinit/encryption.yaml" + ` with them.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return opening{file: file, locked: true, breakLock: breakLock}.use(cmd, func(ctx context.Context, s *session) error {
@@ -37,6 +37,6 @@ run again. Snapshots of etcd that are older need the old key: keep ` + "/etc/kub
 		},
 	}
 	addInventory(cmd, &file)
-	cmd.Flags().BoolVar(&breakLock, "break-lock", false, "take the cluster's lock from whoever has it")
+	cmd.Flags().BoolVar(&breakLock, "break-lock", false, "take the cluster lock even if another run holds it")
 	return cmd
 }

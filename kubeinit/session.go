@@ -172,7 +172,7 @@ func (s *session) confirm(cmd *cobra.Command, p phase.Plan, otherwise string) er
 	s.view.Plan(p)
 	std := cli.StdOf(cmd)
 	if !cli.IsTerminal(std.In) {
-		return cli.Usage(cli.Hint(errors.New("nobody is there to agree"), otherwise))
+		return cli.Usage(cli.Hint(errors.New("cannot ask for confirmation: standard input is not a terminal"), otherwise))
 	}
 	fmt.Fprintf(cmd.ErrOrStderr(), "Make these %d changes on %d hosts? [y/N] ", p.Changes(), len(s.hosts))
 	answer, err := bufio.NewReader(std.In).ReadString('\n')

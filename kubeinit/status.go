@@ -23,7 +23,7 @@ func newStatus() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "status -f FILE",
-		Short: "Show nodes, members of etcd, the endpoint and certificates",
+		Short: "Show nodes, etcd members, the API endpoint and certificate expiry",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return opening{file: file, reach: everybody}.use(cmd, func(ctx context.Context, on *session) (err error) {

@@ -30,27 +30,27 @@ func newUpgrade() *cobra.Command {
 	var u upgrading
 	cmd := &cobra.Command{
 		Use:   "upgrade -f FILE [--dry-run] [--yes]",
-		Short: "Bring the cluster to the version that the inventory says now",
-		Long: `Upgrade brings a cluster that runs to the next patch or minor version of Kubernetes: write it as version: into
-the inventory first, and with source: bundle the name of its bundle. Minor versions are not skipped, and there is no way
-back to an older one.
+		Short: "Upgrade Kubernetes to the version in the inventory",
+		Long: `Upgrade brings a running cluster to a newer patch version or the next minor version of Kubernetes. Set version: in
+the inventory first, and with source: bundle also the new bundle. Minor versions cannot be skipped, and downgrades
+are not supported.
 
-Every control plane keeps a snapshot of etcd. Then kubeadm renews the control planes, one after another, and after them
-each node has its turn, control planes first: its pods start elsewhere, its kubelet is replaced, and it takes pods again
-when it has proven itself. Pods need a second replica and a moment to end if nobody is to notice.
+Every control plane saves an etcd snapshot. Then kubeadm upgrades the control planes one at a time. After that each
+node, control planes first, is drained, gets the new kubelet, and is uncordoned and verified. To avoid downtime, a
+workload needs a second replica and a graceful shutdown.
 
-It may be run again at any time, and goes on where it was ended. --dry-run shows what it would change.`,
+An interrupted upgrade resumes when it is run again. --dry-run shows what it would change.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return u.run(cmd) },
 	}
 	flags := cmd.Flags()
 	addInventory(cmd, &u.file)
 	flags.BoolVar(&u.dryRun, "dry-run", false, "show what would be changed, and change nothing")
-	flags.BoolVar(&u.yes, "yes", false, "do not ask")
+	flags.BoolVar(&u.yes, "yes", false, "do not ask for confirmation")
 	flags.BoolVar(&u.asJSON, "json", false, "print JSON lines")
-	flags.BoolVar(&u.breakLock, "break-lock", false, "take the cluster's lock from whoever has it")
-	flags.DurationVar(&u.options.Drain.Timeout, "drain-timeout", 10*time.Minute, "how long the pods of a node may take to start elsewhere")
-	flags.BoolVar(&u.options.Drain.Lose, "lose-pods", false, "also end pods that nothing starts again")
+	flags.BoolVar(&u.breakLock, "break-lock", false, "take the cluster lock even if another run holds it")
+	flags.DurationVar(&u.options.Drain.Timeout, "drain-timeout", 10*time.Minute, "how long draining one node may take")
+	flags.BoolVar(&u.options.Drain.Lose, "lose-pods", false, "also evict pods that no controller recreates")
 	return cmd
 }
 
@@ -109,7 +109,7 @@ func (s *supply) renewed(ctx context.Context, in *steps.Input, minor int) (map[s
 			err = containerd.Supported(minor, v)
 		}
 		if err != nil {
-			refuse(fmt.Errorf("source %s has no better one: %w", s.inv.Cluster.Source, err))
+			refuse(fmt.Errorf("source %s has no newer one: %w", s.inv.Cluster.Source, err))
 			continue
 		}
 		out[h.Name], in.Containerd[h.Name] = text, v
@@ -137,7 +137,7 @@ func notYet(faults []preflight.Fault) []preflight.Fault {
 	}
 	return append(faults, preflight.Fault{
 		ID: "package-version", Severity: preflight.SeverityFault, Hosts: old,
-		Text: "the programs of the new version are not there, and source is preinstalled: " + strings.Join(old, ", "),
-		Cure: "source: apt or bundle in the inventory, and kubeinit replaces them when it is each host's turn",
+		Text: "the binaries of the new version are not installed, and source is preinstalled: " + strings.Join(old, ", "),
+		Cure: "set source: apt or bundle in the inventory, and kubeinit replaces them host by host",
 	})
 }

@@ -44,7 +44,7 @@ hosts:
   - {name: node02, site: site20, nodeIP: 192.168.20.102, roles: [worker]}
 `
 
-// webSpread is a workload as docs/kubeinit.md asks for it: its pods are on several nodes,
+// webSpread is a workload as docs/kubeinit-operations.md asks for it: its pods are on several nodes,
 // and answer on until everybody knows that they end.
 const webSpread = `
 apiVersion: apps/v1

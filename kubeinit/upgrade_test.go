@@ -25,9 +25,9 @@ func TestContainerdIsRenewedWhereTheReleaseMustHaveIt(t *testing.T) {
 	}{
 		{"it may stay", inventory.SourceAPT, inventory.ContainerdManaged, 37, "2.1.4~ds1-3", ""},
 		{"from the archive", inventory.SourceAPT, inventory.ContainerdManaged, 38, "2.1.4~ds1-3", "2.1.4~ds1-3"},
-		{"the archive has none", inventory.SourceAPT, inventory.ContainerdManaged, 38, "1.7.24~ds1-6", "source apt has no better one"},
-		{"left to others", inventory.SourceAPT, inventory.ContainerdExisting, 38, "2.1.4~ds1-3", "wants 2.0 or later"},
-		{"preinstalled", inventory.SourcePreinstalled, inventory.ContainerdManaged, 38, "2.1.4~ds1-3", "wants 2.0 or later"},
+		{"the archive has none", inventory.SourceAPT, inventory.ContainerdManaged, 38, "1.7.24~ds1-6", "source apt has no newer one"},
+		{"left to others", inventory.SourceAPT, inventory.ContainerdExisting, 38, "2.1.4~ds1-3", "needs 2.0 or later"},
+		{"preinstalled", inventory.SourcePreinstalled, inventory.ContainerdManaged, 38, "2.1.4~ds1-3", "needs 2.0 or later"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			inv := newInventory(tt.source, "1.37", "")

@@ -71,7 +71,7 @@ func (d *desk) movesBack() {
 	if leader, _ := d.leader(); leader != other {
 		d.t.Fatalf("%s leads, and %s was asked to", leader, other)
 	}
-	if out := d.mustKubeinit("plan"); !strings.Contains(out, "leader of etcd: "+other+" -> "+decided.Leader) {
+	if out := d.mustKubeinit("plan"); !strings.Contains(out, "etcd leader: "+other+" -> "+decided.Leader) {
 		d.t.Errorf("plan after an election:\n%s", out)
 	}
 	if out := d.mustKubeinit("apply", "--yes"); !strings.Contains(out, " 1 change") {

@@ -99,7 +99,7 @@ func (w *World) startOpenVPN(ctx context.Context, gateway string, gateways []mes
 
 // Instructions are the lines for people in what kubeinit prints, from below their title to an empty line; "" if there are none.
 func Instructions(output string) string {
-	_, rest, _ := strings.Cut(output, "To be typed by hand")
+	_, rest, _ := strings.Cut(output, "Manual steps")
 	_, rest, _ = strings.Cut(rest, "\n")
 	lines, _, _ := strings.Cut(rest, "\n\n")
 	if lines = strings.TrimRight(lines, "\n"); lines == "" {
@@ -126,7 +126,7 @@ func (w *World) Type(ctx context.Context, lines string) error {
 		case strings.Contains(where, "in meshd.yaml: the prefixes of the entry "+OpenVPNAttachment):
 			entry = line
 			_, err = gateway.Exec(ctx, "sed", "-i", "s#^    prefixes: .*#    "+line+"#", MeshdConfig)
-		case strings.HasPrefix(where, "# on the gateway that makes tickets"):
+		case strings.HasPrefix(where, "# on an issuer"):
 			_, err = w.Host(issuer).Exec(ctx, "sh", "-c", line)
 		case strings.HasPrefix(where, "# then, on "+gateway.Name()):
 			_, err = gateway.Exec(ctx, "sh", "-c", line)

@@ -54,7 +54,7 @@ func (b Block) Observe(ctx context.Context, h host.Host) ([]phase.Change, error)
 // it.
 func (b Block) read(ctx context.Context, h host.Host) (text string, absent bool, err error) {
 	if strings.TrimSpace(b.Mark) != b.Mark || b.Mark == "" || strings.ContainsAny(b.Mark, "\n\r") || b.Text != "" && journal.FindBlock(b.block(), b.Mark) != b.block() {
-		return "", false, fmt.Errorf("%q cannot mark a block of this text", b.Mark)
+		return "", false, fmt.Errorf("%q is not a valid marker for this block", b.Mark)
 	}
 	info, err := h.Stat(ctx, b.Path)
 	switch {
@@ -63,7 +63,7 @@ func (b Block) read(ctx context.Context, h host.Host) (text string, absent bool,
 	case err != nil:
 		return "", false, err
 	case !info.Mode.IsRegular():
-		return "", false, fmt.Errorf("%s: %s is there and is no file (%v)", h.Name(), b.Path, info.Mode)
+		return "", false, fmt.Errorf("%s: %s exists and is not a regular file (%v)", h.Name(), b.Path, info.Mode)
 	}
 	data, err := h.ReadFile(ctx, b.Path)
 	return string(data), false, err

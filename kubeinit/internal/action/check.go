@@ -71,7 +71,7 @@ func (p Program) look(ctx context.Context, h host.Host) error {
 	}
 	if line := firstLine(out.Stdout + out.Stderr); !strings.Contains(line, p.Want) {
 		return cli.Hint(fmt.Errorf("%s: %s is %q and must be %s", h.Name(), p.Args[0], line, p.Want),
-			fmt.Sprintf("install another version of %s on %s, or another one of the cluster in the inventory", p.Args[0], h.Name()))
+			fmt.Sprintf("install another version of %s on %s, or change version: in the inventory", p.Args[0], h.Name()))
 	}
 	return nil
 }

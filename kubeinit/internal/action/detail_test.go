@@ -481,7 +481,7 @@ func TestCommandKeepsItsSecret(t *testing.T) {
 func TestCommandThatNeverBecomesSoIsAFailure(t *testing.T) {
 	m := actiontest.New("a")
 	_, err := apply(t, m, action.Command{Name: "make x", IsSo: []string{"false"}, Do: [][]string{{"true"}}})
-	if err == nil || !strings.Contains(err.Error(), "prove make x") {
+	if err == nil || !strings.Contains(err.Error(), "verify make x") {
 		t.Errorf("apply = %v", err)
 	}
 }

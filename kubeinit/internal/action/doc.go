@@ -48,7 +48,7 @@ func Verify(ctx context.Context, h host.Host, a phase.Action) error {
 	for _, c := range changes {
 		what = append(what, c.What)
 	}
-	return fmt.Errorf("still not so: %s", strings.Join(what, ", "))
+	return fmt.Errorf("changes are still pending: %s", strings.Join(what, ", "))
 }
 
 // run runs a command whose output goes to log.

@@ -55,7 +55,7 @@ func (f File) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) 
 	case info.Mode&fs.ModeSymlink != 0:
 		return []phase.Change{{What: f.String(), From: "symbolic link to " + info.Link, To: f.shown(nil)}}, nil
 	case !info.Mode.IsRegular():
-		return nil, fmt.Errorf("%s: %s is there and is no file (%v)", h.Name(), f.Path, info.Mode)
+		return nil, fmt.Errorf("%s: %s exists and is not a regular file (%v)", h.Name(), f.Path, info.Mode)
 	}
 	return f.compare(ctx, h, info)
 }
@@ -121,7 +121,7 @@ func (f File) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 func (f File) write(ctx context.Context, h host.Host) error {
 	if len(f.Judge) > 0 {
 		if _, err := h.Run(ctx, host.Command{Args: f.Judge, Stdin: bytes.NewReader(f.Content)}); err != nil {
-			return fmt.Errorf("%s stays as it is: %w", f.Path, err)
+			return fmt.Errorf("%s is left unchanged: %w", f.Path, err)
 		}
 	}
 	if f.UID == 0 && f.GID == 0 {
@@ -160,7 +160,7 @@ func (a Absent) Observe(ctx context.Context, h host.Host) ([]phase.Change, error
 	case info.Mode&fs.ModeSymlink != 0:
 		return []phase.Change{{What: "file " + a.Path, From: "symbolic link to " + info.Link}}, nil
 	case !info.Mode.IsRegular():
-		return nil, fmt.Errorf("%s: %s is no file (%v)", h.Name(), a.Path, info.Mode)
+		return nil, fmt.Errorf("%s: %s is not a regular file (%v)", h.Name(), a.Path, info.Mode)
 	}
 	return []phase.Change{{What: "file " + a.Path, From: fmt.Sprintf("%d bytes", info.Size)}}, nil
 }
@@ -211,7 +211,7 @@ func (d Directory) Observe(ctx context.Context, h host.Host) ([]phase.Change, er
 	case err != nil:
 		return nil, err
 	case !info.Mode.IsDir():
-		return nil, fmt.Errorf("%s: %s is there and is no directory (%v)", h.Name(), d.Path, info.Mode)
+		return nil, fmt.Errorf("%s: %s exists and is not a directory (%v)", h.Name(), d.Path, info.Mode)
 	}
 	return differences(d.Path, info, d.mode(), d.UID, d.GID), nil
 }

@@ -160,7 +160,7 @@ func (m Module) state(ctx context.Context, h host.Host) (loaded, known bool, err
 	}
 	if err != nil {
 		return false, false, cli.Hint(fmt.Errorf("%s: the kernel has no module %s: %w", h.Name(), m.Name, err),
-			"install the modules of the running kernel on "+h.Name()+" (Debian: linux-image, Ubuntu: linux-modules-extra), or restart it into the newest one")
+			"install the modules of the running kernel on "+h.Name()+" (Debian: linux-image, Ubuntu: linux-modules-extra), or reboot into the newest one")
 	}
 	// What is built in and has no parameters shows nowhere: nothing is to be loaded.
 	return loaded || !strings.Contains(out.Stdout, "insmod"), true, nil

@@ -92,7 +92,7 @@ func (p Packages) Observe(ctx context.Context, h host.Host) ([]phase.Change, err
 	for _, n := range p.names() {
 		if p.Onward && in.version[n] == "" {
 			return nil, cli.Hint(fmt.Errorf("%s: %s is not installed as a package, and cannot be upgraded as one", h.Name(), n),
-				"source: in the inventory as the program came there: bundle, or preinstalled")
+				"set source: in the inventory to how the program was installed: bundle or preinstalled")
 		}
 		if !is(in.version[n], p.Versions[n]) || !in.held[n] {
 			changes = append(changes, phase.Change{What: "package " + n, From: in.version[n], To: p.Versions[n] + ", held"})
@@ -150,14 +150,14 @@ func (p Packages) simulate(ctx context.Context, h host.Host, log func(string), i
 		out, err = h.Run(ctx, host.Command{Args: args, Output: log})
 	}
 	if err != nil {
-		return nil, cli.Hint(err, "apt-cache policy "+strings.Join(p.names(), " ")+" on "+h.Name()+" shows which versions its archives have")
+		return nil, cli.Hint(err, "apt-cache policy "+strings.Join(p.names(), " ")+" on "+h.Name()+" shows the available versions")
 	}
 	var touched []string
 	for line := range strings.Lines(out.Stdout) {
 		f := strings.Fields(line)
 		switch {
 		case len(f) >= 2 && f[0] == "Remv":
-			return nil, cli.Hint(fmt.Errorf("%s: apt would remove package %s", h.Name(), f[1]), "remove it on "+h.Name()+" if nobody needs it")
+			return nil, cli.Hint(fmt.Errorf("%s: apt would remove package %s", h.Name(), f[1]), "remove it on "+h.Name()+" if it is not needed")
 		case len(f) >= 2 && f[0] == "Inst":
 			touched = append(touched, f[1])
 		}
@@ -309,7 +309,7 @@ func (d Debs) install(ctx context.Context, h host.Host, log func(string), intent
 		}
 	}
 	_, err := host.RunUnit(ctx, h, "debs", host.Command{Args: install, Output: log})
-	return cli.Hint(err, "put the packages that these need into the bundle, too: kubeinit bundle create --deb")
+	return cli.Hint(err, "add their dependencies to the bundle: kubeinit bundle create --deb")
 }
 
 // Verify looks again.

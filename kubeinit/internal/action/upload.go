@@ -54,7 +54,7 @@ func (u Upload) Observe(ctx context.Context, h host.Host) ([]phase.Change, error
 		fresh.From = "symbolic link to " + info.Link
 		return []phase.Change{fresh}, nil
 	case !info.Mode.IsRegular():
-		return nil, fmt.Errorf("%s: %s is there and is no file (%v)", h.Name(), u.Path, info.Mode)
+		return nil, fmt.Errorf("%s: %s exists and is not a regular file (%v)", h.Name(), u.Path, info.Mode)
 	}
 	var changes []phase.Change
 	if info.Size != u.Size {

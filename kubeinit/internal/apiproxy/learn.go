@@ -71,10 +71,10 @@ func (l *learner) run(ctx context.Context, path string) error {
 		return fmt.Errorf("%s: %w", path, err)
 	}
 	if c.Learned == "" || c.CA == "" || c.Endpoint == "" || c.Identity == "" {
-		return fmt.Errorf("%s: learned, ca, endpoint and identity are wanted to learn", path)
+		return fmt.Errorf("%s: learning needs learned, ca, endpoint and identity", path)
 	}
 	if _, err := os.Stat(c.Identity); errors.Is(err, fs.ErrNotExist) {
-		l.log.Debug("this host is no node yet")
+		l.log.Debug("this host is not a node yet")
 		return nil
 	}
 	roots, err := readRoots(c.CA)
@@ -83,7 +83,7 @@ func (l *learner) run(ctx context.Context, path string) error {
 	}
 	named, err := l.ask(ctx, c, roots)
 	if err != nil {
-		l.log.Warn("the cluster does not say which api servers it has", "err", brief(err))
+		l.log.Warn("cannot read the api servers from the cluster", "err", brief(err))
 		return nil
 	}
 	return l.update(c.Learned, l.judge(ctx, c, l.known(c), named, roots))
@@ -126,7 +126,7 @@ func (l *learner) ask(ctx context.Context, c Config, roots *x509.CertPool) ([]ne
 	}
 	req.Header.Set("Accept", "application/json")
 	req.Header.Set("User-Agent", "kubeinit-apiproxy")
-	client := &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return errors.New("it leads elsewhere") }}
+	client := &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return errors.New("unexpected redirect") }}
 	res, err := client.Do(req)
 	if err != nil {
 		return nil, err

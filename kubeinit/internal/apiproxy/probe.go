@@ -148,7 +148,7 @@ func (p *probe) question(ctx context.Context, limit time.Time) (State, error) {
 // Read reads from the connection as much as an answer may have.
 func (p *probe) Read(b []byte) (int, error) {
 	if p.left <= 0 {
-		return 0, errors.New("the answer has no end")
+		return 0, errors.New("the answer is truncated")
 	}
 	n, err := p.conn.Read(b[:min(len(b), p.left)])
 	p.left -= n

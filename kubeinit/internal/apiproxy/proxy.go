@@ -104,7 +104,7 @@ func (p *proxy) run(ctx context.Context, ready func()) error {
 			return err
 		}
 		// Such as ::1 on a host without IPv6: the rest is worth having.
-		p.log.Error("not all of the configuration is usable", "err", err)
+		p.log.Error("part of the configuration is invalid", "err", err)
 	}
 	status, err := p.listenStatus()
 	if err != nil {
@@ -123,7 +123,7 @@ func (p *proxy) run(ctx context.Context, ready func()) error {
 			return nil
 		case <-tick.C:
 			if err := p.load(inner); err != nil {
-				p.log.Error("configuration is not usable, the last one stays", "err", err)
+				p.log.Error("configuration is invalid, keeping the previous one", "err", err)
 			}
 		}
 	}
@@ -243,7 +243,7 @@ func (p *proxy) loadCA(path string) {
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(raw) {
 		if len(raw) > 0 {
-			p.log.Warn("no certificate in the file of the authority", "path", path)
+			p.log.Warn("no certificate in the CA file", "path", path)
 		}
 		roots = nil
 	}

@@ -141,16 +141,16 @@ func TestWrongSourcesAreRefused(t *testing.T) {
 		add   []Source
 		want  string
 	}{
-		{"twice", about, []Source{source(Binary, "kubeadm", "another")}, "there twice"},
-		{"path", about, []Source{source(Plugin, "../../etc/passwd", "x")}, "no path of a cni"},
-		{"absolute", about, []Source{source(Plugin, "/etc/passwd", "x")}, "no path of a cni"},
-		{"option", about, []Source{source(Plugin, "-rf", "x")}, "no path of a cni"},
-		{"dots", about, []Source{source(Plugin, "..", "x")}, "no path of a cni"},
-		{"long", about, []Source{source(Plugin, strings.Repeat("x", 200), "x")}, "no path of a cni"},
+		{"twice", about, []Source{source(Binary, "kubeadm", "another")}, "duplicate"},
+		{"path", about, []Source{source(Plugin, "../../etc/passwd", "x")}, "invalid path for a cni"},
+		{"absolute", about, []Source{source(Plugin, "/etc/passwd", "x")}, "invalid path for a cni"},
+		{"option", about, []Source{source(Plugin, "-rf", "x")}, "invalid path for a cni"},
+		{"dots", about, []Source{source(Plugin, "..", "x")}, "invalid path for a cni"},
+		{"long", about, []Source{source(Plugin, strings.Repeat("x", 200), "x")}, "invalid path for a cni"},
 		{"unknown program", about, []Source{source(Binary, "bash", "x")}, "unknown binary"},
 		{"unknown unit", about, []Source{source(Unit, "evil.service", "x")}, "unknown unit"},
 		{"unknown kind", about, []Source{source("shell", "x", "x")}, "unknown kind"},
-		{"no images", about, []Source{source(Image, "x.tar", "not a tar archive, though it is long enough"+strings.Repeat(" ", 1000))}, "no archive of images"},
+		{"no images", about, []Source{source(Image, "x.tar", "not a tar archive, though it is long enough"+strings.Repeat(" ", 1000))}, "not an image archive"},
 		{"version", Manifest{Kubernetes: "1.34", Arch: "amd64"}, nil, "want one like v1.37.2"},
 		{"no architecture", Manifest{Kubernetes: "v1.34.4"}, nil, "architecture"},
 		{"containerd without version", about, []Source{source(Binary, "containerd", "x")}, "without its version"},
@@ -175,7 +175,7 @@ func TestFileThatChangesWhileItIsBundledIsRefused(t *testing.T) {
 		}}
 		all := slices.DeleteFunc(sources(t), func(s Source) bool { return s.Kind == Plugin })
 		_, err := Write(io.Discard, about, append(all, s))
-		if err == nil || !strings.Contains(err.Error(), "somebody changes it") {
+		if err == nil || !strings.Contains(err.Error(), "another process is changing") {
 			t.Errorf("%q: got %v", second, err)
 		}
 	}
@@ -254,14 +254,14 @@ func TestForgedBundlesAreRefused(t *testing.T) {
 		second []*tar.Header // in the place of kubectl
 		want   string
 	}{
-		{"symbolic link", []*tar.Header{link(tar.TypeSymlink)}, "no regular file"},
-		{"hard link", []*tar.Header{link(tar.TypeLink)}, "no regular file"},
-		{"device", []*tar.Header{link(tar.TypeChar)}, "no regular file"},
-		{"missing", nil, "stands where bin/kubectl should be"},
-		{"twice", []*tar.Header{entry("bin/kubectl"), entry("bin/kubectl")}, "stands where bin/kubelet should be"},
-		{"not in the manifest", []*tar.Header{entry("bin/kubectl"), entry("bin/runc")}, `"bin/runc" stands`},
-		{"traversal", []*tar.Header{entry("../../etc/passwd")}, `"../../etc/passwd" stands`},
-		{"absolute", []*tar.Header{entry("/etc/passwd")}, `"/etc/passwd" stands`},
+		{"symbolic link", []*tar.Header{link(tar.TypeSymlink)}, "not a regular file"},
+		{"hard link", []*tar.Header{link(tar.TypeLink)}, "not a regular file"},
+		{"device", []*tar.Header{link(tar.TypeChar)}, "not a regular file"},
+		{"missing", nil, "expected bin/kubectl"},
+		{"twice", []*tar.Header{entry("bin/kubectl"), entry("bin/kubectl")}, "expected bin/kubelet"},
+		{"not in the manifest", []*tar.Header{entry("bin/kubectl"), entry("bin/runc")}, `found "bin/runc"`},
+		{"traversal", []*tar.Header{entry("../../etc/passwd")}, `found "../../etc/passwd"`},
+		{"absolute", []*tar.Header{entry("/etc/passwd")}, `found "/etc/passwd"`},
 		{"too big", []*tar.Header{with(func(h *tar.Header) { h.Size = 2 })}, "has 2 bytes"},
 		{"setuid", []*tar.Header{with(func(h *tar.Header) { h.Mode = 0o4755 })}, "its header"},
 		{"owner", []*tar.Header{with(func(h *tar.Header) { h.Uname = "root" })}, "its header"},
@@ -277,7 +277,7 @@ func TestForgedBundlesAreRefused(t *testing.T) {
 		t.Errorf("one more file: %v", err)
 	}
 	_, err = open(forge(t, good, entry("bin/kubeadm"), entry("bin/kubectl")))
-	if err == nil || !strings.Contains(err.Error(), "stands where bin/kubelet should be") {
+	if err == nil || !strings.Contains(err.Error(), "expected bin/kubelet") {
 		t.Errorf("one less: %v", err)
 	}
 }
@@ -294,9 +294,9 @@ func TestForgedManifestsAreRefused(t *testing.T) {
 		text []byte
 		want string
 	}{
-		{"path", change(func(m *Manifest) { m.Files[0].Path = "bin/../../etc/passwd" }), "no path of a binary"},
-		{"folder of another kind", change(func(m *Manifest) { m.Files[0].Path = "cni/kubeadm" }), "no path of a binary"},
-		{"twice", change(func(m *Manifest) { m.Files = slices.Insert(m.Files, 1, m.Files[0]) }), "there twice"},
+		{"path", change(func(m *Manifest) { m.Files[0].Path = "bin/../../etc/passwd" }), "invalid path for a binary"},
+		{"folder of another kind", change(func(m *Manifest) { m.Files[0].Path = "cni/kubeadm" }), "invalid path for a binary"},
+		{"twice", change(func(m *Manifest) { m.Files = slices.Insert(m.Files, 1, m.Files[0]) }), "duplicate"},
 		{"order", change(func(m *Manifest) { m.Files[0], m.Files[1] = m.Files[1], m.Files[0] }), "out of order"},
 		{"kind", change(func(m *Manifest) { m.Files[0].Kind = "script" }), "unknown kind"},
 		{"mode", change(func(m *Manifest) { m.Files[0].Mode = 0o4755 }), "mode"},
@@ -341,7 +341,7 @@ func TestBundleThatIsCutIsRefused(t *testing.T) {
 			t.Fatalf("the first %d bytes of %d are taken", n, len(data))
 		}
 	}
-	if _, err := open(append(slices.Clip(data), 0)); err == nil || !strings.Contains(err.Error(), "follows the end") {
+	if _, err := open(append(slices.Clip(data), 0)); err == nil || !strings.Contains(err.Error(), "after the end") {
 		t.Errorf("a byte more: %v", err)
 	}
 }
@@ -367,8 +367,8 @@ func TestImagesOfArchives(t *testing.T) {
 			[]string{"ghcr.io/a/b:1", "registry.k8s.io/etcd:3.6.5-0"}, ""},
 		{"no names", archive(t, member{"index.json", `{"manifests":[{}]}`}), nil, "no full names"},
 		{"neither", archive(t, member{"x", "y"}), nil, "neither"},
-		{"option", archive(t, member{"index.json", `{"manifests":[{"annotations":{"io.containerd.image.name":"--all/x:1"}}]}`}), nil, "no name of an image"},
-		{"shell", archive(t, member{"index.json", `{"manifests":[{"annotations":{"io.containerd.image.name":"a/b; reboot"}}]}`}), nil, "no name of an image"},
+		{"option", archive(t, member{"index.json", `{"manifests":[{"annotations":{"io.containerd.image.name":"--all/x:1"}}]}`}), nil, "not an image name"},
+		{"shell", archive(t, member{"index.json", `{"manifests":[{"annotations":{"io.containerd.image.name":"a/b; reboot"}}]}`}), nil, "not an image name"},
 		{"long", archive(t, member{"index.json", strings.Repeat(" ", maxIndex+1)}), nil, "more than"},
 		{"no JSON", archive(t, member{"index.json", "["}), nil, "index.json"},
 		{"empty", "", nil, "neither"},

@@ -48,7 +48,7 @@ func NewClient(authorities *x509.CertPool) *http.Client {
 	return &http.Client{Transport: t, CheckRedirect: func(r *http.Request, via []*http.Request) error {
 		switch {
 		case r.URL.Scheme != "https":
-			return fmt.Errorf("it leads to %s, where nobody vouches for the answer", r.URL)
+			return fmt.Errorf("redirect to %s, which is not https", r.URL)
 		case len(via) > maxRedirects:
 			return errors.New("too many redirects")
 		}
@@ -81,14 +81,14 @@ func (r Release) Fetch(ctx context.Context, w io.Writer, version, arch, name str
 	}
 	want, _, _ := strings.Cut(strings.TrimSpace(text.String()), " ")
 	if b, err := hex.DecodeString(want); err != nil || len(b) != sha256.Size {
-		return fmt.Errorf("%s.sha256 has no digest in it but %.80q", address, text.String())
+		return fmt.Errorf("%s.sha256 contains no digest: %.80q", address, text.String())
 	}
 	sum := sha256.New()
 	if err := r.get(ctx, io.MultiWriter(w, sum), address, maxProgram); err != nil {
 		return err
 	}
 	if is := hex.EncodeToString(sum.Sum(nil)); is != strings.ToLower(want) {
-		return fmt.Errorf("%s has sha256 %s, and %s is published", address, is, want)
+		return fmt.Errorf("%s has sha256 %s, but the published one is %s", address, is, want)
 	}
 	return nil
 }

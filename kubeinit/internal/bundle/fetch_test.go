@@ -43,13 +43,13 @@ func TestProgramIsFetchedIfItsDigestIsRight(t *testing.T) {
 
 func TestWhatCannotBeTrustedIsNotFetched(t *testing.T) {
 	for _, tt := range []struct{ name, program, digest, file, want string }{
-		{"another program", "progrom", digest(), "kubeadm", "is published"},
-		{"cut", "progra", digest(), "kubeadm", "is published"},
+		{"another program", "progrom", digest(), "kubeadm", "but the published one is"},
+		{"cut", "progra", digest(), "kubeadm", "but the published one is"},
 		{"no digest", "program", "<html>sign in</html>", "kubeadm", "no digest"},
 		{"short digest", "program", "abcd", "kubeadm", "no digest"},
 		{"long digest", "program", strings.Repeat("a", maxDigest+1), "kubeadm", "more than 1024 bytes"},
 		{"missing", "program", digest(), "kubectl", "404"},
-		{"without TLS", "program", digest(), "kubelet", "nobody vouches"},
+		{"without TLS", "program", digest(), "kubelet", "which is not https"},
 	} {
 		var got strings.Builder
 		err := newRelease(t, tt.program, tt.digest).Fetch(t.Context(), &got, "v1.34.4", "amd64", tt.file)

@@ -30,7 +30,7 @@ func ArchiveImages(r io.Reader) ([]string, error) {
 	}
 	docker, layout, err := indexes(archive)
 	if err != nil {
-		return nil, fmt.Errorf("no archive of images: %w", err)
+		return nil, fmt.Errorf("not an image archive: %w", err)
 	}
 	var names []string
 	switch {
@@ -39,7 +39,7 @@ func ArchiveImages(r io.Reader) ([]string, error) {
 	case docker != nil:
 		names, err = dockerNames(docker)
 	default:
-		err = errors.New("no archive of images: neither manifest.json nor index.json is in it")
+		err = errors.New("not an image archive: it has neither manifest.json nor index.json")
 	}
 	if err != nil {
 		return nil, err
@@ -51,7 +51,7 @@ func ArchiveImages(r io.Reader) ([]string, error) {
 	}
 	for _, n := range names {
 		if !imageForm.MatchString(n) {
-			return nil, fmt.Errorf("%.80q is no name of an image", n)
+			return nil, fmt.Errorf("%.80q is not an image name", n)
 		}
 	}
 	return names, nil

@@ -126,7 +126,7 @@ func (m *Manifest) check() error {
 			errs = append(errs, fmt.Errorf("file %.120q: %w", f.Path, err))
 		}
 		if i > 0 && f.Path <= m.Files[i-1].Path {
-			errs = append(errs, fmt.Errorf("file %.120q: is there twice or out of order", f.Path))
+			errs = append(errs, fmt.Errorf("file %.120q: duplicate or out of order", f.Path))
 		}
 	}
 	for _, name := range Required {
@@ -148,7 +148,7 @@ func (f File) check() error {
 	name, inFolder := strings.CutPrefix(f.Path, t.folder)
 	switch {
 	case !inFolder || !nameForm.MatchString(name) || len(f.Path) > maxPath:
-		return fmt.Errorf("no path of a %s: want %sNAME", f.Kind, t.folder)
+		return fmt.Errorf("invalid path for a %s: want %sNAME", f.Kind, t.folder)
 	case t.names != nil && !slices.Contains(t.names, name):
 		return fmt.Errorf("unknown %s: want one of %s", f.Kind, strings.Join(t.names, ", "))
 	case f.Size < 0 || f.Size > maxSize:
@@ -170,7 +170,7 @@ func (f File) checkImages() error {
 	}
 	for i, ref := range f.Images {
 		if !imageForm.MatchString(ref) || i > 0 && ref <= f.Images[i-1] {
-			return fmt.Errorf("image %.80q: no full name of one, or out of order", ref)
+			return fmt.Errorf("image %.80q: not a full name, or out of order", ref)
 		}
 	}
 	return nil

@@ -51,7 +51,7 @@ func (r *reader) fill(p []byte) error {
 	n, err := io.ReadFull(r.r, p)
 	r.offset += int64(n)
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
-		return errors.New("the bundle ends here and is not whole")
+		return errors.New("the bundle is truncated")
 	}
 	return err
 }
@@ -64,7 +64,7 @@ func (r *reader) manifest() ([]byte, error) {
 	}
 	h := parseHeader(head)
 	if h == nil || h.Name != manifest || h.Size < 0 {
-		return nil, errors.New("no bundle: it does not begin with " + manifest)
+		return nil, errors.New("not a bundle: it does not begin with " + manifest)
 	}
 	if h.Size > maxManifest {
 		return nil, fmt.Errorf("manifest: %d bytes: want at most %d", h.Size, maxManifest)
@@ -95,13 +95,13 @@ func (r *reader) header(f File) error {
 	h := parseHeader(head)
 	switch {
 	case h == nil:
-		return fmt.Errorf("something that is no file stands where %s should be", f.Path)
+		return fmt.Errorf("expected %s, found an entry that is not a file", f.Path)
 	case h.Name != f.Path:
-		return fmt.Errorf("%.120q stands where %s should be", h.Name, f.Path)
+		return fmt.Errorf("found %.120q, expected %s", h.Name, f.Path)
 	case h.Typeflag != tar.TypeReg:
-		return fmt.Errorf("%s is no regular file", f.Path)
+		return fmt.Errorf("%s is not a regular file", f.Path)
 	case h.Size != f.Size:
-		return fmt.Errorf("%s has %d bytes, and the manifest says %d", f.Path, h.Size, f.Size)
+		return fmt.Errorf("%s has %d bytes, but the manifest says %d", f.Path, h.Size, f.Size)
 	}
 	return fmt.Errorf("%s: its header is not as kubeinit bundle create writes it", f.Path)
 }
@@ -115,10 +115,10 @@ func (r *reader) content(f File) error {
 	case err != nil:
 		return err
 	case n < f.Size:
-		return errors.New("the bundle ends here and is not whole")
+		return errors.New("the bundle is truncated")
 	}
 	if digest := hex.EncodeToString(sum.Sum(nil)); digest != f.SHA256 {
-		return fmt.Errorf("sha256 is %s, and the manifest says %s", digest, f.SHA256)
+		return fmt.Errorf("sha256 is %s, but the manifest says %s", digest, f.SHA256)
 	}
 	return r.padding(f.Size)
 }
@@ -130,7 +130,7 @@ func (r *reader) padding(size int64) error {
 		return err
 	}
 	if !bytes.Equal(p, make([]byte, len(p))) {
-		return errors.New("something is hidden behind it")
+		return errors.New("unexpected data follows it")
 	}
 	return nil
 }
@@ -150,11 +150,11 @@ func (r *reader) finish(sums []byte) error {
 		if h := parseHeader(p[:block]); h != nil && h.Name != sumsFile {
 			return fmt.Errorf("%.120q is not in the manifest", h.Name)
 		}
-		return fmt.Errorf("%s does not fit the manifest", sumsFile)
+		return fmt.Errorf("%s does not match the manifest", sumsFile)
 	}
 	switch _, err := io.ReadFull(r.r, p[:1]); {
 	case err == nil:
-		return errors.New("something follows the end")
+		return errors.New("unexpected data after the end of the archive")
 	case !errors.Is(err, io.EOF):
 		return err
 	}

@@ -105,7 +105,7 @@ func (f File) write(w io.Writer, open func() (io.ReadCloser, error)) error {
 		return err
 	}
 	if hex.EncodeToString(sum.Sum(nil)) != f.SHA256 {
-		return errors.New("somebody changes it at this moment")
+		return errors.New("another process is changing the file")
 	}
 	return nil
 }
@@ -124,7 +124,7 @@ func put(w io.Writer, name string, size, mode int64, r io.Reader) error {
 		return err
 	}
 	if n < size {
-		return errors.New("somebody changes it at this moment")
+		return errors.New("another process is changing the file")
 	}
 	_, err = w.Write(make([]byte, padded(size)-size))
 	return err

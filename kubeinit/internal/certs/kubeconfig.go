@@ -50,7 +50,7 @@ const administrators = "kubeadm:cluster-admins"
 // private key is generated locally and sent to no host: the API signs a CSR.
 func Kubeconfig(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, o KubeconfigOptions) ([]byte, error) {
 	if o.TTL < MinTTL || o.TTL%time.Second != 0 {
-		return nil, cli.Usage(fmt.Errorf("an access for %v: want whole seconds, at least %v", o.TTL, MinTTL))
+		return nil, cli.Usage(fmt.Errorf("certificate lifetime %v: want whole seconds, at least %v", o.TTL, MinTTL))
 	}
 	server, err := serverOf(inv, o.Server)
 	if err != nil {
@@ -73,7 +73,7 @@ func Kubeconfig(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 	}
 	cert, err := requestCertificate(ctx, plane, key, o)
 	if err != nil {
-		return nil, fmt.Errorf("a certificate for %s: %w", o.User, err)
+		return nil, fmt.Errorf("issue a certificate for %s: %w", o.User, err)
 	}
 	if err := checkIssued(cert, ca, key); err != nil {
 		return nil, fmt.Errorf("%s: a certificate for %s: %w", plane.Name(), o.User, err)
@@ -116,7 +116,7 @@ func checkServerName(ctx context.Context, plane host.Host, server string) error 
 		return err
 	}
 	if err := cert.VerifyHostname(name); err != nil {
-		return cli.Hint(fmt.Errorf("%s: %s: %w", plane.Name(), apiCertificate, err), "name one that is in the certificate; kubeinit certs renew adds the externalNames of the inventory")
+		return cli.Hint(fmt.Errorf("%s: %s: %w", plane.Name(), apiCertificate, err), "use a name that is in the certificate; kubeinit certs renew adds the inventory's externalNames")
 	}
 	return nil
 }
@@ -167,7 +167,7 @@ func requestCertificate(ctx context.Context, plane host.Host, key *ecdsa.Private
 		case <-time.After(signPause):
 		}
 	}
-	return nil, cli.Hint(fmt.Errorf("%s: nobody signed it within %v", plane.Name(), signWait), "kubectl -n kube-system get pods -l component=kube-controller-manager")
+	return nil, cli.Hint(fmt.Errorf("%s: the controller manager did not sign the CSR within %v", plane.Name(), signWait), "kubectl -n kube-system get pods -l component=kube-controller-manager")
 }
 
 // issuedCertificate returns the certificate of a CSR, or nil if it is not signed yet.
@@ -204,7 +204,7 @@ func checkIssued(text, ca []byte, key *ecdsa.PrivateKey) error {
 	}
 	roots := x509.NewCertPool()
 	if !roots.AppendCertsFromPEM(ca) {
-		return errors.New("the cluster's authority has no certificate")
+		return errors.New("the cluster's CA file contains no certificate")
 	}
 	_, err = cert.Verify(x509.VerifyOptions{
 		Roots: roots, KeyUsages: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth},

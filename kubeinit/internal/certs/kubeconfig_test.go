@@ -281,7 +281,7 @@ func TestSignerMayTakeItsTimeButNotForever(t *testing.T) {
 			t.Error(err)
 		}
 		s.after = 1 << 20
-		if _, err := s.kubeconfig(t, day()); err == nil || !strings.Contains(err.Error(), "nobody signed it") || s.object != nil {
+		if _, err := s.kubeconfig(t, day()); err == nil || !strings.Contains(err.Error(), "did not sign") || s.object != nil {
 			t.Errorf("got %v, %q is left", err, s.object)
 		}
 	})

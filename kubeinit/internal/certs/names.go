@@ -100,8 +100,8 @@ func reissue(ctx context.Context, h host.Host, c kubeadm.Cluster, n kubeadm.Node
 	return kube.WithConfig(ctx, h, "names", text, func(file string) error {
 		_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", reissueScript, "kubeinit-names", file, reissueDir}})
 		if err != nil {
-			return cli.Hint(fmt.Errorf("make a certificate with %s: %w", strings.Join(more, ", "), err),
-				"if the authority's key is kept elsewhere: sign "+apiCertificate+" there, with these names")
+			return cli.Hint(fmt.Errorf("issue a certificate with %s: %w", strings.Join(more, ", "), err),
+				"if the CA key is kept elsewhere: sign "+apiCertificate+" there, with these names")
 		}
 		return nil
 	})
@@ -166,6 +166,6 @@ func (r *renewal) addNames(ctx context.Context, h *inventory.Host, m host.Host) 
 	if err := reissue(ctx, m, c, kubeadm.Node{Name: h.Name, Address: h.NodeIP, Second: h.SecondIP, ControlPlane: true, Worker: true}, missing); err != nil {
 		return err
 	}
-	r.log(fmt.Sprintf("%s: the API server's certificate has %s now; kubeinit apply notes it for control planes to come", h.Name, strings.Join(missing, ", ")))
+	r.log(fmt.Sprintf("%s: added %s to the API server's certificate; kubeinit apply records this for future control planes", h.Name, strings.Join(missing, ", ")))
 	return nil
 }

@@ -88,7 +88,7 @@ func (r *renewal) renew(ctx context.Context, h *inventory.Host, m host.Host) err
 		return err
 	}
 	if cert.Equal(old) {
-		return fmt.Errorf("%s is the same as before", etcdCertificate)
+		return fmt.Errorf("%s was not renewed: it is the same as before", etcdCertificate)
 	}
 	r.log(fmt.Sprintf("%s: renewed until %s", h.Name, cert.NotAfter.Format(time.DateOnly)))
 	for _, p := range staticPods {

@@ -86,7 +86,7 @@ func TestRenderRefuses(t *testing.T) {
 		{"an array of our tables", "[[plugins.\"io.containerd.grpc.v1.cri\".cni]]", []string{"kubeinit sets"}},
 		{"a table where our value is", "[plugins.\"io.containerd.grpc.v1.cri\".cni.bin_dir]", []string{"kubeinit sets"}},
 		{"our table by dots", "[plugins.\"io.containerd.grpc.v1.cri\"]\ncni.max_conf_num = 2", []string{`write it below [plugins."io.containerd.grpc.v1.cri".cni]`}},
-		{"a table twice", "[a]\n[b]\n[a]", []string{"extraToml:3: a: is there twice"}},
+		{"a table twice", "[a]\n[b]\n[a]", []string{"extraToml:3: a: appears twice"}},
 		{"a key twice", "[a]\nb.c = 1\n\nb.\"c\" = 2", []string{"extraToml:4", "twice"}},
 		{"several", "version = 2\n[metrics]\naddress = 1\naddress = 2", []string{"extraToml:1", "extraToml:4"}},
 		{"start of value", "a =  # b", []string{"start of value"}},

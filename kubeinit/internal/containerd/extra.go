@@ -73,7 +73,7 @@ func refuse(e statement, at []string, ours map[string]*section, keys [][]string,
 			}
 		}
 	} else if seen[joined(e.path)+string(rune('0'+e.kind))] {
-		return fmt.Errorf("%s: is there twice", strings.Join(e.path, "."))
+		return fmt.Errorf("%s: appears twice", strings.Join(e.path, "."))
 	} else {
 		seen[joined(e.path)+string(rune('0'+e.kind))] = true
 	}

@@ -54,7 +54,7 @@ func Supported(minor int, v Version) error {
 	}
 	for _, n := range needs.Of(minor, true) {
 		if n.Name == "containerd" && !n.Advice && needs.Older(v.String(), n.Least) {
-			return fmt.Errorf("containerd %s: Kubernetes 1.%d wants %s or later: %s", v, minor, n.Least, n.Why)
+			return fmt.Errorf("containerd %s: Kubernetes 1.%d needs %s or later: %s", v, minor, n.Least, n.Why)
 		}
 	}
 	return nil

@@ -89,7 +89,7 @@ func (e *rewriteSecrets) Observe(ctx context.Context, _ host.Host) ([]phase.Chan
 		}
 	}
 	if runs || one != nil && one.next().stage() > one.stage() {
-		return []phase.Change{{What: e.String(), To: "all, written anew"}}, nil
+		return []phase.Change{{What: e.String(), To: "all, rewritten"}}, nil
 	}
 	return nil, nil
 }

@@ -69,7 +69,7 @@ func (r ring) encode() ([]byte, error) {
 
 // decodeRing parses File. Errors never quote its content.
 func decodeRing(text []byte) (r ring, err error) {
-	wrong := errors.New("it is not as kubeinit writes it")
+	wrong := errors.New("the file was not written by kubeinit")
 	var c struct {
 		Resources []struct {
 			Providers []struct {
@@ -138,7 +138,7 @@ func (r ring) next() ring {
 func newKey(random io.Reader, number int) (ringKey, error) {
 	secret := make([]byte, 32)
 	if _, err := io.ReadFull(random, secret); err != nil {
-		return ringKey{}, fmt.Errorf("make a key: %w", err)
+		return ringKey{}, fmt.Errorf("generate a key: %w", err)
 	}
 	return ringKey{number, base64.StdEncoding.EncodeToString(secret)}, nil
 }

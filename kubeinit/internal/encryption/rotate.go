@@ -54,7 +54,7 @@ func (r *Rings) latest(ctx context.Context) (*ring, error) {
 		}
 		one, err := decodeRing(text)
 		if err != nil {
-			return nil, cli.Hint(fmt.Errorf("%s: %s: %w", h.Name(), File, err), "put back the file of another control plane")
+			return nil, cli.Hint(fmt.Errorf("%s: %s: %w", h.Name(), File, err), "copy the file from another control plane")
 		}
 		if found == nil || one.stage() > found.stage() {
 			found = &one
@@ -108,7 +108,7 @@ func (r *Rings) distribute(ctx context.Context, one ring, log func(string)) erro
 		if err := kube.Poll(ctx, kube.ReadyTimeout, func() error { return r.loaded(ctx, h, text) }); err != nil {
 			return err
 		}
-		log(h.Name() + " has loaded it")
+		log(h.Name() + " has loaded the keys")
 	}
 	return nil
 }
@@ -155,7 +155,7 @@ func (r *Rings) finish(ctx context.Context, one ring, log func(string)) error {
 }
 
 func (r *Rings) rewrite(ctx context.Context, log func(string)) error {
-	log("all Secrets are written again")
+	log("rewriting all Secrets")
 	for try := 1; ; try++ {
 		h, err := r.api.Plane(ctx)
 		if err != nil {
@@ -186,7 +186,7 @@ func Rotate(ctx context.Context, inv *inventory.Inventory, hosts map[string]host
 		return err
 	}
 	if one == nil {
-		return cli.Hint(errors.New("secrets are not encrypted"), "encryptSecrets: true in the inventory, then kubeinit apply")
+		return cli.Hint(errors.New("secrets are not encrypted"), "set encryptSecrets: true in the inventory, then run kubeinit apply")
 	}
 	if one.next().stage() <= one.stage() { // otherwise the previous rotation resumes
 		key, err := newKey(random, one.Keys[0].Number+1)

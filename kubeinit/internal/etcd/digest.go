@@ -31,7 +31,7 @@ func (s *digestWriter) Write(p []byte) (int, error) {
 // check compares the digest at the end.
 func (s *digestWriter) check() error {
 	if len(s.last) < sha256.Size || !bytes.Equal(s.last, s.content.Sum(nil)) {
-		return errors.New("the snapshot is damaged: the digest at its end is not that of what comes before")
+		return errors.New("the snapshot is damaged: its trailing digest does not match its content")
 	}
 	return nil
 }

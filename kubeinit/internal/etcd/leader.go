@@ -42,7 +42,7 @@ const (
 )
 
 // String is the title of the step.
-func (l *leader) String() string { return "leader of etcd" }
+func (l *leader) String() string { return "etcd leader" }
 
 // Observe reads the current leader.
 func (l *leader) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
@@ -66,7 +66,7 @@ func (l *leader) Observe(ctx context.Context, _ host.Host) ([]phase.Change, erro
 			if e.id(l.wanted) == 0 {
 				cure = "kubeinit apply --redecide chooses another"
 			}
-			l.warnOnce(fmt.Sprintf("%s does not lead etcd, as it should: %s; %s", l.wanted, reason, cure))
+			l.warnOnce(fmt.Sprintf("%s should be the etcd leader but is not: %s; %s", l.wanted, reason, cure))
 			return nil, err
 		}
 	}
@@ -139,7 +139,7 @@ func (l *leader) transfer(ctx context.Context, plane host.Host, log func(string)
 	case leads == l.wanted || e.cannotLead(l.wanted) != "":
 		return nil, nil
 	}
-	log(fmt.Sprintf("%s hands over to %s", leads, l.wanted))
+	log(fmt.Sprintf("transferring leadership from %s to %s", leads, l.wanted))
 	_, err = plane.Run(ctx, l.api.EtcdctlCommandOn(leads, "move-leader", strconv.FormatUint(e.id(l.wanted), 16)))
 	if exit, ran := errors.AsType[*host.ExitError](err); ran {
 		return exit, nil
@@ -157,7 +157,7 @@ func (l *leader) Verify(ctx context.Context, h host.Host) error {
 		}
 		if time.Since(began) >= leaderWait {
 			if err == nil {
-				l.warnOnce(fmt.Sprintf("%s leads etcd and was asked to hand over to %s; kubeinit apply asks again", changes[0].From, l.wanted))
+				l.warnOnce(fmt.Sprintf("%s is still the etcd leader after a request to transfer to %s; kubeinit apply tries again", changes[0].From, l.wanted))
 			}
 			return err
 		}

@@ -87,7 +87,7 @@ func TestLeadershipMovesToTheMemberDecidedOn(t *testing.T) {
 		e := newEtcd(t)
 		x, steps := e.executor()
 		p, err := x.Plan(t.Context(), steps)
-		if err != nil || p.Changes() != 1 || p.Steps[0].Changes[0].String() != "leader of etcd: master01 -> master02" {
+		if err != nil || p.Changes() != 1 || p.Steps[0].Changes[0].String() != "etcd leader: master01 -> master02" {
 			t.Fatalf("plan %+v, %v", p, err)
 		}
 		if _, err := x.Apply(t.Context(), steps); err != nil {
@@ -137,8 +137,8 @@ func TestMemberThatCannotLeadIsAWarning(t *testing.T) {
 		code              int
 		want              string
 	}{
-		"gone":    {strings.Replace(memberList, "master02", "master04", 1), statuses(3, id1, id1, id2, id3), 0, "no member"},
-		"learner": {strings.Replace(memberList, `"name":"master02"`, `"name":"master02","isLearner":true`, 1), statuses(3, id1, id1, id2, id3), 0, "learning"},
+		"gone":    {strings.Replace(memberList, "master02", "master04", 1), statuses(3, id1, id1, id2, id3), 0, "not a member"},
+		"learner": {strings.Replace(memberList, `"name":"master02"`, `"name":"master02","isLearner":true`, 1), statuses(3, id1, id1, id2, id3), 0, "learner"},
 		"silent":  {memberList, statuses(3, id1, id1, id3), 1, "does not answer"},
 		"full":    {memberList, strings.ReplaceAll(statuses(3, id1, id1, id2, id3), `"dbSize"`, `"errors":["memberID:1 alarm:NOSPACE "],"dbSize"`), 0, "NOSPACE"},
 	} {

@@ -67,7 +67,7 @@ func parseMembers(text []byte) ([]memberInfo, error) {
 	for _, m := range list.Members {
 		// A member that was added and has not started has no name.
 		if m.ID == 0 || ids[m.ID] || m.Name != "" && names[m.Name] {
-			return nil, fmt.Errorf("member %x %q is there twice, or has no number", m.ID, m.Name)
+			return nil, fmt.Errorf("member %x %q is a duplicate or has no ID", m.ID, m.Name)
 		}
 		ids[m.ID], names[m.Name] = true, true
 	}
@@ -93,7 +93,7 @@ func parseStatuses(text []byte) ([]memberState, error) {
 	for _, x := range list {
 		s := memberState{x.Status.Header.MemberID, x.Status.Leader, x.Status.RaftTerm, x.Status.Errors}
 		if s.ID == 0 || slices.ContainsFunc(out, func(o memberState) bool { return o.ID == s.ID }) {
-			return nil, fmt.Errorf("member %x is there twice, or has no number", s.ID)
+			return nil, fmt.Errorf("member %x is a duplicate or has no ID", s.ID)
 		}
 		out = append(out, s)
 	}
@@ -114,16 +114,16 @@ func (e clusterState) id(name string) uint64 {
 func (e clusterState) cannotLead(name string) string {
 	at := slices.IndexFunc(e.members, func(m memberInfo) bool { return m.Name == name })
 	if at < 0 {
-		return "it is no member"
+		return "it is not a member"
 	}
 	if e.members[at].IsLearner {
-		return "it is still learning"
+		return "it is still a learner"
 	}
 	for _, s := range e.statuses {
 		switch {
 		case s.ID != e.members[at].ID:
 		case len(s.Alarms) > 0:
-			return "it says " + strings.Join(s.Alarms, ", ")
+			return "it reports " + strings.Join(s.Alarms, ", ")
 		default:
 			return ""
 		}

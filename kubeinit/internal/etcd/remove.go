@@ -22,7 +22,7 @@ func RemoveDead(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 	var errs []error
 	for _, name := range names {
 		if err := removeMember(ctx, a, h, name); err != nil {
-			errs = append(errs, fmt.Errorf("member %s of etcd: %w", name, err))
+			errs = append(errs, fmt.Errorf("etcd member %s: %w", name, err))
 			continue
 		}
 		_, err := h.Run(ctx, kube.Kubectl("delete", "node", name, "--ignore-not-found"))

@@ -82,7 +82,7 @@ func (r Restore) Steps(ctx context.Context) ([]phase.Step, error) {
 		x.members, peers = append(x.members, m), append(peers, m.name+"="+m.peer)
 	}
 	if len(x.members) == 0 {
-		return nil, cli.Hint(errors.New("no control plane that answers has a member of etcd"), "kubeinit apply builds a cluster")
+		return nil, cli.Hint(errors.New("no reachable control plane has an etcd member"), "kubeinit apply builds a cluster")
 	}
 	x.cluster = strings.Join(peers, ",")
 	x.id = fmt.Sprintf("%.12x", sha256.Sum256([]byte(r.Snapshot.SHA256+" "+x.cluster)))
@@ -140,7 +140,7 @@ func (r *restoreRun) look(ctx context.Context, h host.Host) (state string, runs 
 	out, err := h.Run(ctx, r.script("restore-state", stateScript))
 	words := strings.Fields(out.Stdout)
 	if err != nil || len(words) == 0 {
-		return "", nil, 0, errors.Join(err, fmt.Errorf("%s: how far the restoration is cannot be told", h.Name()))
+		return "", nil, 0, errors.Join(err, fmt.Errorf("%s: cannot determine the progress of the restore", h.Name()))
 	}
 	for _, w := range words[1:] {
 		if n, err := strconv.ParseInt(w, 10, 64); err == nil {
@@ -187,9 +187,9 @@ func (r *restoreRun) steps() []phase.Step {
 		return ids
 	}
 	content := fmt.Sprintf("from a snapshot of %d bytes, sha256 %.16s…", r.Snapshot.Size, r.Snapshot.SHA256)
-	last := each("data", restoreStep{what: "new data of etcd", to: content, done: r.prepared, do: r.prepare}, nil)
+	last := each("data", restoreStep{what: "new etcd data", to: content, done: r.prepared, do: r.prepare}, nil)
 	last = each("stop", restoreStep{what: "API server and etcd", from: "running", to: "stopped", done: r.stopped, do: r.stop}, last)
-	last = each("switch", restoreStep{what: "data of etcd", to: "the new; the old stays in " + beforeDir, done: r.switched, do: r.exchange}, last)
+	last = each("switch", restoreStep{what: "etcd data", to: "restored; the old data is kept in " + beforeDir, done: r.switched, do: r.exchange}, last)
 	last = each("etcd", restoreStep{what: "etcd", to: "a new cluster of " + r.names(), done: r.runs("etcd"), do: r.start("etcd")}, last)
 	last = each("api", restoreStep{what: "API server", to: "running", done: r.runs("kube-apiserver"), do: r.serve}, last)
 	for _, h := range r.Inventory.Nodes() {
@@ -197,12 +197,12 @@ func (r *restoreRun) steps() []phase.Step {
 			last = append(last, add(restoreMember{of: h, h: r.Hosts[h.Name]}, "kubelet", &restoreStep{what: "kubelet", to: "restarted", do: kube.RestartKubelet}, last[:len(r.members)]))
 		}
 	}
-	nodes := restoreStep{what: "control planes among the nodes", to: r.names(), do: r.updateNodes}
+	nodes := restoreStep{what: "control-plane nodes", to: r.names(), do: r.updateNodes}
 	if len(r.Dead) > 0 {
 		nodes.to += ", without " + strings.Join(r.Dead, " and ")
 	}
 	last = []string{add(r.members[0], "nodes", &nodes, last)}
-	each("end", restoreStep{what: "restoration", to: "over", do: r.end}, last)
+	each("end", restoreStep{what: "restore", to: "finished", do: r.end}, last)
 	return out
 }
 
@@ -246,7 +246,7 @@ func (s *restoreStep) Apply(ctx context.Context, h host.Host, log func(string)) 
 	}
 	err := scriptError(s.do(ctx, h, log))
 	if _, hinted := errors.AsType[*cli.Error](err); err != nil && !hinted {
-		err = cli.Hint(err, "the same kubeinit etcd restore goes on where this stopped")
+		err = cli.Hint(err, "run the same kubeinit etcd restore again to resume")
 	}
 	return err
 }

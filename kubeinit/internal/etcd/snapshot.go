@@ -92,7 +92,7 @@ func (s *Snapshot) fetch(ctx context.Context, plane host.Host, file string, w io
 			return err
 		}
 		if want := min(info.Size-s.Size, int64(c.Limit)); out.Truncated || int64(len(out.Stdout)) != want {
-			return fmt.Errorf("%s: %s: %d bytes came instead of %d", plane.Name(), file, len(out.Stdout), want)
+			return fmt.Errorf("%s: %s: received %d bytes instead of %d", plane.Name(), file, len(out.Stdout), want)
 		}
 		if _, err := io.WriteString(sum, out.Stdout); err != nil {
 			return err
@@ -190,7 +190,7 @@ func CheckSnapshot(open func() (io.ReadCloser, error)) (action.Content, error) {
 		return action.Content{}, err
 	}
 	if err := sum.check(); err != nil {
-		return action.Content{}, cli.Hint(err, "name a file that kubeinit etcd snapshot or etcdctl snapshot save has written; a database out of a data directory has no digest")
+		return action.Content{}, cli.Hint(err, "use a file written by kubeinit etcd snapshot or etcdctl snapshot save; a database copied from a data directory has no digest")
 	}
 	return action.Content{SHA256: hex.EncodeToString(sum.all.Sum(nil)), Size: size, Open: open}, nil
 }

@@ -111,7 +111,7 @@ func TestSnapshotThatIsEndedLeavesNothing(t *testing.T) {
 func TestSnapshotThatChangesWhileItIsReadIsRefused(t *testing.T) {
 	f := keeping(t, withDigest(database()))
 	f.OnOutput("dd if=*", "less")
-	if _, err := TakeSnapshot(t.Context(), kubetest.Inventory(t), map[string]host.Host{"master01": f}, new(bytes.Buffer)); err == nil || !strings.Contains(err.Error(), "4 bytes came") {
+	if _, err := TakeSnapshot(t.Context(), kubetest.Inventory(t), map[string]host.Host{"master01": f}, new(bytes.Buffer)); err == nil || !strings.Contains(err.Error(), "received 4 bytes") {
 		t.Errorf("got %v", err)
 	}
 }

@@ -30,7 +30,7 @@ type etcdTimers struct {
 }
 
 // String is the title of the step.
-func (*etcdTimers) String() string { return "timers of etcd" }
+func (*etcdTimers) String() string { return "etcd timers" }
 
 const (
 	manifestFile = "/etc/kubernetes/manifests/etcd.yaml"

@@ -108,7 +108,7 @@ func Judge(in Input) Result {
 
 func praise(members []Member, worst Pair) string {
 	if len(members) < 2 {
-		return "etcd has one member, so no round trip matters"
+		return "etcd has one member, so latency does not matter"
 	}
 	return fmt.Sprintf("the slowest pair of control planes, %s and %s, has a round trip of %s", worst.A, worst.B, worst.P50)
 }
@@ -137,13 +137,13 @@ func judgeLayout(members []Member) []Verdict {
 	var out []Verdict
 	if len(members)%2 == 0 {
 		out = append(out, Verdict{Warn,
-			fmt.Sprintf("%d members survive the loss of %d, just as %d would", len(members), len(members)-majority, len(members)-1),
+			fmt.Sprintf("%d members tolerate the loss of %d, the same as %d would", len(members), len(members)-majority, len(members)-1),
 			"use an odd number of control planes"})
 	}
 	for _, s := range sites {
 		if len(sites) > 1 && len(members)-at[s] < majority {
 			out = append(out, Verdict{Warn,
-				fmt.Sprintf("site %s has %d of %d members: without it there is no majority", s, at[s], len(members)),
+				fmt.Sprintf("site %s has %d of %d members: without it etcd has no quorum", s, at[s], len(members)),
 				"spread the control planes more evenly over the sites"})
 		}
 	}
@@ -155,44 +155,44 @@ func judgeMeasurement(members []Member, m measurement) []Verdict {
 	if len(m.missing) > 0 {
 		out = append(out, Verdict{Refuse,
 			"no round trip was measured between " + strings.Join(m.missing, ", "),
-			"see what the reachability matrix says about these hosts"})
+			"check these hosts in the matrix of kubeinit check"})
 	}
 	if len(members) > 1 && len(m.missing) == 0 && m.fewest < MinProbes {
 		out = append(out, Verdict{Warn,
 			fmt.Sprintf("a pair has only %d answered probes, and %d are needed for a 99th percentile", m.fewest, MinProbes),
-			"measure again; if it stays so, look for loss between the sites"})
+			"measure again; if it persists, look for packet loss between the sites"})
 	}
 	return out
 }
 
 func judgeTrips(worst Pair, acceptSlow bool) []Verdict {
 	text := fmt.Sprintf("the round trip between %s and %s is %s", worst.A, worst.B, worst.P50)
-	const oneSite = "put all control planes into one site: workers elsewhere bear slow links better than etcd does"
+	const oneSite = "put all control planes into one site: workers tolerate high latency better than etcd does"
 	switch {
 	case worst.P50 <= GoodRTT:
 		return nil
 	case worst.P50 <= MaxRTT:
-		return []Verdict{{Warn, text + ": every write of the API waits for it", oneSite}}
+		return []Verdict{{Warn, text + ": every API write waits for it", oneSite}}
 	case acceptSlow:
-		return []Verdict{{Warn, text + ", which etcd should not be stretched over; accepted by the inventory", oneSite}}
+		return []Verdict{{Warn, text + ", which is too high for etcd; accepted by the inventory", oneSite}}
 	}
-	return []Verdict{{Refuse, fmt.Sprintf("%s, and etcd should not be stretched over more than %s", text, MaxRTT),
-		oneSite + "; etcd.acceptSlow builds it all the same"}}
+	return []Verdict{{Refuse, fmt.Sprintf("%s, and etcd should not span more than %s", text, MaxRTT),
+		oneSite + "; etcd.acceptSlow overrides this"}}
 }
 
 // judgeTimers refuses what etcd would refuse at its start, and names wanted
 // timers that the network does not bear.
 func judgeTimers(heartbeat, election time.Duration, m measurement) []Verdict {
-	const cure = "leave etcd.heartbeat and etcd.election out, and they follow the measurement"
+	const cure = "omit etcd.heartbeat and etcd.election to derive them from the measured latency"
 	switch {
 	case heartbeat%time.Millisecond != 0 || election%time.Millisecond != 0:
-		return []Verdict{{Refuse, "etcd takes whole milliseconds only", cure}}
+		return []Verdict{{Refuse, "etcd accepts whole milliseconds only", cure}}
 	case election < heartbeats*heartbeat:
-		return []Verdict{{Refuse, fmt.Sprintf("etcd wants an election timeout of at least five heartbeats, and %s is less than 5 × %s", election, heartbeat), cure}}
+		return []Verdict{{Refuse, fmt.Sprintf("etcd needs an election timeout of at least five heartbeats, and %s is less than 5 × %s", election, heartbeat), cure}}
 	case election > MaxElection:
-		return []Verdict{{Refuse, fmt.Sprintf("etcd takes no election timeout above %s", MaxElection), cure}}
+		return []Verdict{{Refuse, fmt.Sprintf("etcd accepts no election timeout above %s", MaxElection), cure}}
 	case election < trips*m.p99:
-		return []Verdict{{Warn, fmt.Sprintf("an election timeout of %s is less than ten slow round trips of %s: leaders will change without need", election, m.p99), cure}}
+		return []Verdict{{Warn, fmt.Sprintf("an election timeout of %s is less than ten slow round trips of %s: expect spurious elections", election, m.p99), cure}}
 	case heartbeat < m.worst.P50:
 		return []Verdict{{Warn, fmt.Sprintf("a heartbeat of %s is shorter than the round trip of %s", heartbeat, m.worst.P50), cure}}
 	}
@@ -204,7 +204,7 @@ func judgeDisks(members []Member) []Verdict {
 	for _, m := range members {
 		if m.Fsync > MaxFsync {
 			out = append(out, Verdict{Warn,
-				fmt.Sprintf("an fsync on %s takes %s (99th percentile), and etcd wants %s", m.Host, m.Fsync, MaxFsync),
+				fmt.Sprintf("an fsync on %s takes %s (99th percentile), but etcd needs %s", m.Host, m.Fsync, MaxFsync),
 				"give /var/lib/etcd a faster disk"})
 		}
 	}

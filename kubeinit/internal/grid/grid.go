@@ -39,7 +39,7 @@ var (
 )
 
 // Legend says what the cells mean.
-const Legend = "from the row to the column; X: nothing passes; ?: not known"
+const Legend = "from row to column; X: unreachable; ?: unknown"
 
 // Grid has pairs of type P in its cells.
 type Grid[P any] struct {

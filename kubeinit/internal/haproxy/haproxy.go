@@ -170,7 +170,7 @@ func (c Config) check() error {
 	for _, s := range c.Servers {
 		add(nameForm.MatchString(s.Name), "server name %q: want letters, digits, . _ : -", s.Name)
 		add(s.Address.IsValid() && !s.Address.IsUnspecified() && s.Address.Zone() == "", "server %q: address %s: want one to connect to", s.Name, s.Address)
-		add(!names[s.Name], "server %q: is there twice", s.Name)
+		add(!names[s.Name], "server %q: appears twice", s.Name)
 		add(!addrs[s.addrPort()], "server %q: another one has %s", s.Name, s.addrPort())
 		names[s.Name], addrs[s.addrPort()] = true, true
 		// Otherwise HAProxy would connect to itself.

@@ -122,7 +122,7 @@ func (s *Agent) take(line string) {
 }
 
 // errAgentExited is returned by call after the agent has exited.
-var errAgentExited = errors.New("the program has gone")
+var errAgentExited = errors.New("the agent has exited")
 
 // call sends a request and waits for its end. c configures the output.
 func (s *Agent) call(ctx context.Context, r agentRequest, c Command) (*task, error) {

@@ -151,7 +151,7 @@ func (s *agentServer) file(r agentRequest) {
 			err = nil
 		}
 	default:
-		err = fmt.Errorf("unknown work %q", r.Op)
+		err = fmt.Errorf("unknown operation %q", r.Op)
 	}
 	if err != nil {
 		end.Absent = errors.Is(err, fs.ErrNotExist) && (r.Op == "read" || r.Op == "stat")

@@ -129,7 +129,7 @@ func (h *SSH) keyFile(name string, held []ssh.Signer) (ssh.Signer, error) {
 	missing, encrypted := errors.AsType[*ssh.PassphraseMissingError](err)
 	if !encrypted {
 		if bytes.HasPrefix(b, []byte("PuTTY-User-Key-File-")) {
-			return nil, fmt.Errorf("SSH key %s: is one of PuTTY; type: puttygen %s -O private-openssh -o NEW", name, Quote(name))
+			return nil, fmt.Errorf("SSH key %s: is in PuTTY format; type: puttygen %s -O private-openssh -o NEW", name, Quote(name))
 		}
 		if _, _, _, _, publicErr := ssh.ParseAuthorizedKey(b); publicErr == nil {
 			return nil, fmt.Errorf("SSH key %s: is a public key; want the private one, which has the same name without .pub", name)
@@ -167,7 +167,7 @@ func (h *SSH) handshakeError(err error) error {
 		return key
 	}
 	if strings.Contains(err.Error(), "unable to authenticate") {
-		return fmt.Errorf("user %s at %s takes none of our keys; put one into its authorized_keys, or name another as ssh.key: %w", h.config.User, h.address(), err)
+		return fmt.Errorf("user %s at %s accepts none of the SSH keys; add one to its authorized_keys, or name another as ssh.key: %w", h.config.User, h.address(), err)
 	}
 	return fmt.Errorf("connect to %s: %w", h.address(), err)
 }

@@ -57,7 +57,7 @@ type fleet struct {
 
 func (f *fleet) host(h *inventory.Host, depth int) (*SSH, error) {
 	if depth > len(f.inv.Hosts) {
-		return nil, fmt.Errorf("%s: the jump hosts go round in a circle", h.Name)
+		return nil, fmt.Errorf("%s: the jump hosts form a loop", h.Name)
 	}
 	return f.machine(h.Name, h.SSH, cmp.Or(h.SSH.Address, h.NodeIP.String()), depth)
 }

@@ -38,7 +38,7 @@ func (e *KeyError) Error() string {
 	case e.Revoked:
 		return fmt.Sprintf("host key of %s is revoked (%s)", e.Address, e.Fingerprint)
 	case e.Changed():
-		return fmt.Sprintf("host key of %s has changed: it shows %s, and %s has another one; somebody may be in between. If the machine was installed anew: %s",
+		return fmt.Sprintf("host key of %s has changed: it shows %s, but %s has another one; this may be a man-in-the-middle attack. If the machine was reinstalled: %s",
 			e.Address, e.Fingerprint, e.Known, e.Cure)
 	}
 	if len(e.Damaged) > 0 {

@@ -86,7 +86,7 @@ func (k *knownLines) copy(name, file string, text []byte) error {
 		}
 		drop(n - 1)
 	}
-	return errors.New("too many lines are no keys of hosts")
+	return errors.New("too many lines are not host keys")
 }
 
 // check is a callback whose errors name the files that people have.

@@ -46,12 +46,12 @@ func (c Command) Validate() error {
 	}
 	for _, a := range c.Args {
 		if strings.ContainsRune(a, 0) {
-			return fmt.Errorf("argument %q: want no byte 0", a)
+			return fmt.Errorf("argument %q: contains a NUL byte", a)
 		}
 	}
 	for _, e := range c.Env {
 		if !envForm.MatchString(e) || strings.ContainsRune(e, 0) {
-			return fmt.Errorf("environment %q: want KEY=value without a byte 0", e)
+			return fmt.Errorf("environment %q: want KEY=value without NUL bytes", e)
 		}
 	}
 	return nil
@@ -88,7 +88,7 @@ func (c Command) line(mark string, sudo bool) (string, error) {
 	}
 	text := "exec " + Quote(words...)
 	if len(text) > maxCommand {
-		return "", fmt.Errorf("a command of %d bytes: want at most %d; what is long goes through standard input", len(text), maxCommand)
+		return "", fmt.Errorf("a command of %d bytes: want at most %d; pass long data on standard input", len(text), maxCommand)
 	}
 	return text, nil
 }

@@ -50,7 +50,7 @@ func TestChangedHostKeyIsRefusedWithTheCure(t *testing.T) {
 	if !ok || !key.Changed() || key.Known != s.knownHosts+":2" {
 		t.Fatalf("error %v, want a changed host key", err)
 	}
-	for _, want := range []string{"has changed", "in between", "ssh-keygen -f " + s.knownHosts + " -R '[127.0.0.1]:" + fmt.Sprint(s.server.address.Port()) + "'", "ssh-keyscan"} {
+	for _, want := range []string{"has changed", "man-in-the-middle", "ssh-keygen -f " + s.knownHosts + " -R '[127.0.0.1]:" + fmt.Sprint(s.server.address.Port()) + "'", "ssh-keyscan"} {
 		if !strings.Contains(err.Error(), want) {
 			t.Errorf("error %q does not say %q", err, want)
 		}
@@ -216,12 +216,12 @@ func TestKeysOfAgentAndFilesAreOffered(t *testing.T) {
 		{"key file that is not there", func(c *Config) { c.Key = "/nowhere/key" }, "no such file"},
 		{"no key file", func(c *Config) { c.Key = s.knownHosts }, "SSH key " + s.knownHosts},
 		{"key saved by an editor of Windows", func(c *Config) { c.Key = windows }, ""},
-		{"key of PuTTY", func(c *Config) { c.Key = putty }, "is one of PuTTY; type: puttygen " + putty},
+		{"key of PuTTY", func(c *Config) { c.Key = putty }, "is in PuTTY format; type: puttygen " + putty},
 		{"public key", func(c *Config) { c.Key = public }, "is a public key; want the private one"},
 		{"a large file", func(c *Config) { c.Key = large }, "larger than 65536 bytes; want a private key"},
 		{"no keys", func(c *Config) { c.Key, c.Home = "", empty }, "no SSH key: the agent has none"},
 		{"agent that is gone", func(c *Config) { c.Key, c.Home, c.AgentSocket = "", empty, "/nowhere/agent" }, "the SSH agent does not answer"},
-		{"keys that are not taken", func(c *Config) { c.Key, c.Home, c.AgentSocket = "", empty, withAgent(t, stranger) }, "takes none of our keys"},
+		{"keys that are not taken", func(c *Config) { c.Key, c.Home, c.AgentSocket = "", empty, withAgent(t, stranger) }, "accepts none of the SSH keys"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {

@@ -246,7 +246,7 @@ func (u *unitRun) follow(ctx context.Context) (Output, error) {
 			return u.ended(ctx, l, stdout, all)
 		}
 		if err := Sleep(ctx, u.pause<<max(lost-1, 0)); err != nil {
-			return u.done(stdout), fmt.Errorf("%s: unit kubeinit-%s goes on without us: %w", u.h.Name(), u.name, err)
+			return u.done(stdout), fmt.Errorf("%s: unit kubeinit-%s is still running on the host: %w", u.h.Name(), u.name, err)
 		}
 	}
 }
@@ -271,7 +271,7 @@ func (u *unitRun) ended(ctx context.Context, l look, stdout *stream, all *collec
 		return out, nil
 	}
 	if l.code < 0 {
-		return out, fmt.Errorf("%s: unit kubeinit-%s was ended from outside: systemctl status or the journal may say why", u.h.Name(), u.name)
+		return out, fmt.Errorf("%s: unit kubeinit-%s was stopped by another process: see systemctl status or journalctl", u.h.Name(), u.name)
 	}
 	e := &ExitError{Host: u.h.Name(), Args: u.c.Args, Code: l.code}
 	if !u.c.Secret {

@@ -145,7 +145,7 @@ func TestRunningUnitIsFollowedAgain(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	first := c
 	first.Output = func(string) { cancel() }
-	if _, err := s.run(s.h, first).run(ctx); !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "goes on without us") {
+	if _, err := s.run(s.h, first).run(ctx); !errors.Is(err, context.Canceled) || !strings.Contains(err.Error(), "is still running") {
 		t.Fatalf("error %v, want that the unit goes on", err)
 	}
 	other := Command{Args: []string{"echo", "something else"}}
@@ -199,7 +199,7 @@ func TestUnitThatIsKilledHasNoStatus(t *testing.T) {
 	s := newUnitSite(t)
 	c := Command{Args: []string{"sh", "-c", `echo begun; kill -s KILL "$PPID"; exec sleep 0`}}
 	_, err := s.run(s.h, c).run(t.Context())
-	if err == nil || !strings.Contains(err.Error(), "ended from outside") {
+	if err == nil || !strings.Contains(err.Error(), "stopped by another process") {
 		t.Errorf("error %v, want that it was ended from outside", err)
 	}
 }

@@ -36,7 +36,7 @@ func TestSiteBehindAnOpenVPNRouterIsRead(t *testing.T) {
 
 func TestGatewayElsewhereIsAWarning(t *testing.T) {
 	inv := mustParse(t, strings.Replace(attached, "via: g,", "via: gw,", 1))
-	if got := inv.Warnings.Error(); !strings.Contains(got, "sites[1].via: there is no host gw: what is to be done there is printed and not looked at; want g") {
+	if got := inv.Warnings.Error(); !strings.Contains(got, "sites[1].via: there is no host gw: its manual steps are printed but not checked; want g") {
 		t.Errorf("warnings: %s", got)
 	}
 }
@@ -59,7 +59,7 @@ func TestAttachmentsThatCannotBe(t *testing.T) {
 		{"router that is a host", "address: 192.168.20.1", "address: 192.168.20.101", "f:4: sites[1].router.address: 192.168.20.101 is the address of n1 (line 8); want that of the router"},
 		{"tunnel", "192.168.20.1}", "192.168.20.1, interface: 'a b'}", `f:4: sites[1].router.interface: "a b"; want the name of the tunnel's interface on the router, such as vtun0`},
 		{"tunnel with a command", "192.168.20.1}", "192.168.20.1, interface: '$(x)'}", `f:4: sites[1].router.interface: "$(x)"; want the name of the tunnel's interface on the router, such as vtun0`},
-		{"via no gateway", "via: g,", "via: m1,", "f:4: sites[1].via: m1 is no gateway of a site with mesh: meshd (line 7); want g"},
+		{"via no gateway", "via: g,", "via: m1,", "f:4: sites[1].via: m1 is not a gateway of a site with mesh: meshd (line 7); want g"},
 		{"via and router without openvpn", "mesh: openvpn", "mesh: none", "f:4: sites[1].via: is for sites with mesh: openvpn; want mesh: openvpn, or no via\n" +
 			"f:4: sites[1].router: is for sites with mesh: openvpn; want mesh: openvpn, or no router"},
 	} {

@@ -50,7 +50,7 @@ func family(a netip.Addr) string {
 func (c *checker) serviceSize() {
 	p := c.inv.Cluster.ServiceSubnet
 	if free := p.Addr().BitLen() - p.Bits(); !c.Broken("cluster.serviceSubnet") && (free > 20 || free < 8) {
-		c.Fault("cluster.serviceSubnet", fmt.Sprintf("%s is no prefix that API servers take", p),
+		c.Fault("cluster.serviceSubnet", fmt.Sprintf("%s is not a prefix that the API server accepts", p),
 			fmt.Sprintf("a length from /%d to /%d", p.Addr().BitLen()-20, p.Addr().BitLen()-8))
 	}
 	if p := c.inv.Cluster.PodSupernet; !c.Broken("cluster.podSupernet") && p.Bits() > NodeBits(p) {
@@ -69,7 +69,7 @@ const (
 func (c *checker) etcd() {
 	e := c.inv.Cluster.Etcd
 	if e.Heartbeat > 0 && (e.Heartbeat < minHeartbeat || e.Heartbeat > maxElection/heartbeats) {
-		c.Fault("cluster.etcd.heartbeat", e.Heartbeat.String()+" is no interval that etcd can keep", "10ms to 10s, or no heartbeat: it follows the measured round trips")
+		c.Fault("cluster.etcd.heartbeat", e.Heartbeat.String()+" is not a valid heartbeat interval for etcd", "10ms to 10s, or no heartbeat: it follows the measured round trips")
 	}
 	if e.Election == 0 || c.Broken("cluster.etcd.election") || c.Broken("cluster.etcd.heartbeat") {
 		return
@@ -80,11 +80,11 @@ func (c *checker) etcd() {
 	}
 	switch {
 	case e.Election > maxElection:
-		c.Fault("cluster.etcd.election", e.Election.String()+" is more than etcd takes", "at most 50s")
+		c.Fault("cluster.etcd.election", e.Election.String()+" is more than etcd accepts", "at most 50s")
 	case e.Election < heartbeats*heartbeat:
 		c.Fault("cluster.etcd.election", fmt.Sprintf("%s is less than five heartbeats of %s", e.Election, heartbeat), fmt.Sprintf("at least %dms", (heartbeats*heartbeat).Milliseconds()))
 	case e.Election < 2*heartbeats*heartbeat:
-		c.Warn("cluster.etcd.election", fmt.Sprintf("%s is less than ten heartbeats of %s: a lost packet can cost a leader", e.Election, heartbeat), fmt.Sprintf("%dms or more", (2*heartbeats*heartbeat).Milliseconds()))
+		c.Warn("cluster.etcd.election", fmt.Sprintf("%s is less than ten heartbeats of %s: a lost packet can trigger an election", e.Election, heartbeat), fmt.Sprintf("%dms or more", (2*heartbeats*heartbeat).Milliseconds()))
 	}
 }
 
@@ -156,7 +156,7 @@ func (c *checker) blocks() {
 		bits := NodeBits(s.PodBlock)
 		switch {
 		case s.PodBlock.Addr().Is4() != super.Addr().Is4() || s.PodBlock.Bits() < super.Bits() || !super.Contains(s.PodBlock.Addr()):
-			c.Fault(field, fmt.Sprintf("%s is no part of podSupernet %s", s.PodBlock, super), "a block in it, or none: it is chosen then")
+			c.Fault(field, fmt.Sprintf("%s is not inside podSupernet %s", s.PodBlock, super), "a block inside it, or none: kubeinit then chooses one")
 		case s.PodBlock.Bits() > bits || ranges(s.PodBlock) < nodes[s.Name]:
 			need := bits
 			for 1<<(bits-need) < nodes[s.Name] {
@@ -199,7 +199,7 @@ func (c *checker) controlPlanes() {
 			"a control plane in a third site, or all of them in one")
 	}
 	if len(planes)%2 == 0 && !unclear {
-		c.Warn("hosts", fmt.Sprintf("%d control planes bear the loss of %d, just as %d would", len(planes), (len(planes)-1)/2, len(planes)-1), "an odd number")
+		c.Warn("hosts", fmt.Sprintf("%d control planes tolerate the loss of %d, the same as %d would", len(planes), (len(planes)-1)/2, len(planes)-1), "an odd number")
 	}
 }
 
@@ -211,6 +211,6 @@ func (c *checker) loadBalancers() {
 	case n == 0 && !c.brokenHosts("roles"):
 		c.Fault("cluster.endpoint", "haproxy, and no host has the role loadbalancer", "a host with roles: [loadbalancer], or endpoint: proxy")
 	case n > 1:
-		c.Fault("cluster.endpoint", fmt.Sprintf("haproxy, and %d hosts have the role loadbalancer: the name of the endpoint can lead to one only", n), "one of them, or endpoint: proxy")
+		c.Fault("cluster.endpoint", fmt.Sprintf("haproxy, and %d hosts have the role loadbalancer: the endpoint's name can resolve to only one", n), "one of them, or endpoint: proxy")
 	}
 }

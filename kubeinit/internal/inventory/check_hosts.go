@@ -23,7 +23,7 @@ func (c *checker) host(h *Host, field string) {
 		c.unique(taints, t.Key+":"+t.Effect, fmt.Sprintf("%s.taints[%d]", field, i), "each key and effect once")
 	}
 	if !h.IsNode() && len(h.Labels)+len(h.Taints) > 0 && !c.Broken(field) {
-		c.Fault(field, fmt.Sprintf("%s has labels or taints, and is no node", h.Name), "them at control planes and workers only")
+		c.Fault(field, fmt.Sprintf("%s has labels or taints, but is not a node", h.Name), "labels and taints only on control planes and workers")
 	}
 	if h.SSH.User != DefaultUser && !h.SSH.Sudo && !c.Broken(field+".ssh") {
 		c.Fault(field+".ssh", fmt.Sprintf("user %s is not root, and sudo is not on", h.SSH.User), "sudo: true")
@@ -33,7 +33,7 @@ func (c *checker) host(h *Host, field string) {
 func (c *checker) roles(h *Host, field string) {
 	c.atLeastOne(field, len(h.Roles), "control-plane, worker, loadbalancer or gateway")
 	if h.Is(LoadBalancer) && h.Is(ControlPlane) {
-		c.Fault(field, "a control plane cannot be the load balancer as well: both want port 6443", "a host of its own for the load balancer")
+		c.Fault(field, "a control plane cannot be the load balancer as well: both need port 6443", "a host of its own for the load balancer")
 	}
 	if site := c.sites[h.Site]; h.Is(Gateway) && site != nil && !slices.Contains(site.Gateways, h.Name) && !c.Broken("sites") {
 		c.Fault(field, fmt.Sprintf("%s has the role gateway, and site %s (line %d) does not name it", h.Name, site.Name, site.Line), "gateways: ["+h.Name+"] at that site")
@@ -99,7 +99,7 @@ var fromElsewhere = map[string]string{
 func (c *checker) reserved(h *Host, field string) {
 	for _, k := range slices.Sorted(maps.Keys(h.Labels)) {
 		if want, ok := fromElsewhere[k]; ok {
-			c.Fault(field+".labels["+k+"]", "this label is not the host's to choose", want)
+			c.Fault(field+".labels["+k+"]", "this label cannot be set on a host", want)
 		}
 	}
 }
@@ -142,7 +142,7 @@ func (c *checker) jumps() {
 			}
 			chain = append(chain, next)
 			if next == h.Name {
-				c.Fault(field, "goes round in a circle: "+strings.Join(chain, ", "), "a chain of hosts that begins with one that is reached directly")
+				c.Fault(field, "forms a loop: "+strings.Join(chain, ", "), "a chain of hosts that begins with one that is reached directly")
 				break
 			}
 			if len(chain) > len(c.inv.Hosts) { // a circle of others

@@ -55,11 +55,11 @@ func (c *checker) via(s *Site, field string) {
 	case s.Via == "" || c.Broken(field):
 	case !ok:
 		if !c.Wrong("hosts") {
-			c.Warn(field, fmt.Sprintf("there is no host %s: what is to be done there is printed and not looked at", s.Via), c.suggest(s.Via, c.meshGateways(), "a host of role gateway"))
+			c.Warn(field, fmt.Sprintf("there is no host %s: its manual steps are printed but not checked", s.Via), c.suggest(s.Via, c.meshGateways(), "a host of role gateway"))
 		}
 	case c.Broken(fmt.Sprintf("hosts[%d]", i)):
 	case !slices.Contains(c.meshGateways(), s.Via):
-		c.Fault(field, fmt.Sprintf("%s is no gateway of a site with mesh: meshd (line %d)", s.Via, c.inv.Hosts[i].Line), c.suggest(s.Via, c.meshGateways(), "a host of role gateway"))
+		c.Fault(field, fmt.Sprintf("%s is not a gateway of a site with mesh: meshd (line %d)", s.Via, c.inv.Hosts[i].Line), c.suggest(s.Via, c.meshGateways(), "a host of role gateway"))
 	}
 }
 

@@ -202,7 +202,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"haproxy without a host", cluster("endpoint: haproxy"), "f:3: cluster.endpoint: haproxy, and no host has the role loadbalancer; want a host with roles: [loadbalancer], or endpoint: proxy"},
 		{
 			"haproxy with two hosts", cluster("endpoint: haproxy") + "- {name: l1, site: a, nodeIP: 192.168.10.5, roles: [loadbalancer]}\n- {name: l2, site: a, nodeIP: 192.168.10.6, roles: [loadbalancer]}\n",
-			"f:3: cluster.endpoint: haproxy, and 2 hosts have the role loadbalancer: the name of the endpoint can lead to one only; want one of them, or endpoint: proxy",
+			"f:3: cluster.endpoint: haproxy, and 2 hosts have the role loadbalancer: the endpoint's name can resolve to only one; want one of them, or endpoint: proxy",
 		},
 		{"external name with a port", cluster("externalNames: ['a.example:6443']"), `f:3: cluster.externalNames[0]: "a.example:6443"; want DNS names or addresses, such as api.example.org or 203.0.113.7`},
 		{"external name twice", cluster("externalNames: ['::1', '0:0::1']"), "f:3: cluster.externalNames[1]: ::1 is already in line 3; want each name once"},
@@ -219,10 +219,10 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 
 		{"heartbeat without unit", cluster("etcd: {heartbeat: 120}"), "f:3: cluster.etcd.heartbeat: 120 has no unit; want a duration with its unit, such as 120ms"},
 		{"heartbeat in microseconds", cluster("etcd: {heartbeat: 1500us}"), "f:3: cluster.etcd.heartbeat: 1500us is not a whole number of milliseconds; want a duration with its unit, such as 120ms"},
-		{"heartbeat too short", cluster("etcd: {heartbeat: 5ms}"), "f:3: cluster.etcd.heartbeat: 5ms is no interval that etcd can keep; want 10ms to 10s, or no heartbeat: it follows the measured round trips"},
+		{"heartbeat too short", cluster("etcd: {heartbeat: 5ms}"), "f:3: cluster.etcd.heartbeat: 5ms is not a valid heartbeat interval for etcd; want 10ms to 10s, or no heartbeat: it follows the measured round trips"},
 		{"election too short", cluster("etcd: {heartbeat: 300ms, election: 1s}"), "f:3: cluster.etcd.election: 1s is less than five heartbeats of 300ms; want at least 1500ms"},
 		{"election too short for any heartbeat", cluster("etcd: {election: 400ms}"), "f:3: cluster.etcd.election: 400ms is less than five heartbeats of 100ms; want at least 500ms"},
-		{"election too long", cluster("etcd: {election: 51s}"), "f:3: cluster.etcd.election: 51s is more than etcd takes; want at most 50s"},
+		{"election too long", cluster("etcd: {election: 51s}"), "f:3: cluster.etcd.election: 51s is more than etcd accepts; want at most 50s"},
 		{"negative election", cluster("etcd: {election: -1s}"), `f:3: cluster.etcd.election: "-1s"; want a duration with its unit, such as 1200ms`},
 
 		{"services in the LAN", cluster("serviceSubnet: 192.168.0.0/16"), "f:6: sites[0].prefixes[0]: 192.168.10.0/24 overlaps 192.168.0.0/16, serviceSubnet in line 3; want prefixes that share no address"},
@@ -232,10 +232,10 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"families", cluster("podSupernet: 'fd00::/48'"), "f:3: cluster.podSupernet: 10.96.0.0/16 is IPv4 and podSupernet fd00::/48 is IPv6; want both of one family"},
 		{"wide LAN", variant(t, "192.168.10.0/24", "0.0.0.0/0"), "f:5: sites[0].prefixes[0]: 0.0.0.0/0 is too wide; want a prefix, such as 192.168.10.0/24 or 2001:db8:10::/64"},
 		{"host bits", variant(t, "192.168.10.0/24", "192.168.10.1/24"), "f:5: sites[0].prefixes[0]: 192.168.10.1/24 has host bits; want 192.168.10.0/24"},
-		{"service prefix", cluster("serviceSubnet: 172.16.0.0/25"), "f:3: cluster.serviceSubnet: 172.16.0.0/25 is no prefix that API servers take; want a length from /12 to /24"},
+		{"service prefix", cluster("serviceSubnet: 172.16.0.0/25"), "f:3: cluster.serviceSubnet: 172.16.0.0/25 is not a prefix that the API server accepts; want a length from /12 to /24"},
 		{"pod prefix", cluster("podSupernet: 172.16.0.0/25"), "f:3: cluster.podSupernet: 172.16.0.0/25 is smaller than the range of one node; want /20 or shorter"},
 		{"no LAN", variant(t, "[192.168.10.0/24]", "[]"), "f:5: sites[0].prefixes: empty; want at least one prefix"},
-		{"block outside", variant(t, "/24]\n", "/24]\n  podBlock: 10.200.0.0/20\n"), "f:6: sites[0].podBlock: 10.200.0.0/20 is no part of podSupernet 10.128.0.0/14; want a block in it, or none: it is chosen then"},
+		{"block outside", variant(t, "/24]\n", "/24]\n  podBlock: 10.200.0.0/20\n"), "f:6: sites[0].podBlock: 10.200.0.0/20 is not inside podSupernet 10.128.0.0/14; want a block inside it, or none: kubeinit then chooses one"},
 		{"block too small", variant(t, "/24]\n", "/24]\n  podBlock: 10.128.0.0/24\n") + "- {name: n1, site: a, nodeIP: 192.168.10.5, roles: [worker]}\n- {name: n2, site: a, nodeIP: 192.168.10.6, roles: [worker]}\n", "f:6: sites[0].podBlock: 10.128.0.0/24 holds 1 ranges of /24, and site a has 3 nodes; want /22 or shorter"},
 		{"blocks overlap", variant(t, "hosts:", "  podBlock: 10.128.0.0/18\n  mesh: none\n- {name: b, prefixes: [10.1.0.0/16], podBlock: 10.128.32.0/20, mesh: none}\nhosts:"), "f:8: sites[1].podBlock: 10.128.32.0/20 overlaps 10.128.0.0/18, podBlock of site a in line 6; want prefixes that share no address"},
 
@@ -252,7 +252,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"nodeIP elsewhere", variant(t, "192.168.10.101", "10.8.0.2"), "f:9: hosts[0].nodeIP: 10.8.0.2 is in no prefix of site a; want an address in 192.168.10.0/24"},
 		{"nodeIP of the network", variant(t, "192.168.10.101", "192.168.10.255"), "f:9: hosts[0].nodeIP: 192.168.10.255 is the first or last address of 192.168.10.0/24, which no host can have; want one between them"},
 		{"nodeIP twice", small + "- {name: n1, site: a, nodeIP: 192.168.10.101, roles: [worker]}\n", "f:11: hosts[1].nodeIP: 192.168.10.101 is already in line 9; want an address of its own for each host"},
-		{"nodeIP as a name", variant(t, "192.168.10.101", "m1.lan"), `f:9: hosts[0].nodeIP: "m1.lan" is no address (names are not looked up); want ` + wantAddress},
+		{"nodeIP as a name", variant(t, "192.168.10.101", "m1.lan"), `f:9: hosts[0].nodeIP: "m1.lan" is not an address (names are not resolved); want ` + wantAddress},
 		{"nodeIP as a prefix", variant(t, "192.168.10.101", "192.168.10.101/24"), "f:9: hosts[0].nodeIP: 192.168.10.101/24 is a prefix; want 192.168.10.101"},
 		{"nodeIP of the host itself", variant(t, "192.168.10.101", "127.0.0.1"), "f:9: hosts[0].nodeIP: 127.0.0.1 is not the address of one host; want " + wantAddress},
 		{"nodeIP on the link", variant(t, "192.168.10.101", "fe80::1"), "f:9: hosts[0].nodeIP: fe80::1 is not reachable from another LAN; want " + wantAddress},
@@ -261,7 +261,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"role", host(", roles: [master]"), `f:11: hosts[1].roles[0]: "master"; want control-plane`},
 		{"role twice", host(", roles: [worker, worker]"), "f:11: hosts[1].roles[1]: worker is already in line 11; want each role once"},
 		{"no role", host(", roles: []"), "f:11: hosts[1].roles: empty; want control-plane, worker, loadbalancer or gateway"},
-		{"load balancer on a control plane", host(", roles: [control-plane, loadbalancer]"), "f:11: hosts[1].roles: a control plane cannot be the load balancer as well: both want port 6443; want a host of its own for the load balancer"},
+		{"load balancer on a control plane", host(", roles: [control-plane, loadbalancer]"), "f:11: hosts[1].roles: a control plane cannot be the load balancer as well: both need port 6443; want a host of its own for the load balancer"},
 		{"no control plane", variant(t, "[control-plane, worker]", "[worker]"), "f:6: hosts: no host has the role control-plane; want at least one, better three"},
 		{"two sites", strings.Replace(three, "site: c, nodeIP: 192.168.30.101", "site: b, nodeIP: 192.168.20.102", 1), "f:6: hosts: control planes in exactly two sites, a and b: etcd stops as soon as the one with the majority is cut off; want a control plane in a third site, or all of them in one"},
 
@@ -270,17 +270,17 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"ssh port", host(", roles: [worker], ssh: {port: 0}"), "f:11: hosts[1].ssh.port: 0; want a number from 1 to 65535"},
 		{"ssh address twice", host(", roles: [worker], ssh: {address: 192.168.10.101}"), "f:11: hosts[1].ssh: 192.168.10.101 port 22 is the host in line 7 already; want an address or port of its own for each host"},
 		{"no such jump host", host(", roles: [worker], ssh: {jump: m2}"), "f:11: hosts[1].ssh.jump: there is no host m2; want one of m1, n1"},
-		{"jump over itself", host(", roles: [worker], ssh: {jump: n1}"), "f:11: hosts[1].ssh.jump: goes round in a circle: n1, n1; want a chain of hosts that begins with one that is reached directly"},
+		{"jump over itself", host(", roles: [worker], ssh: {jump: n1}"), "f:11: hosts[1].ssh.jump: forms a loop: n1, n1; want a chain of hosts that begins with one that is reached directly"},
 		{"jump without user", host(", roles: [worker], ssh: {jump: '10.0.0.1:22'}"), `f:11: hosts[1].ssh.jump: "10.0.0.1:22"; want ` + wantJump},
 		{
 			"jump circle", small + "- {name: n1, site: a, nodeIP: 192.168.10.5, roles: [worker], ssh: {jump: n2}}\n- {name: n2, site: a, nodeIP: 192.168.10.6, roles: [worker], ssh: {jump: n1}}\n- {name: n3, site: a, nodeIP: 192.168.10.7, roles: [worker], ssh: {jump: n1}}\n",
-			"f:11: hosts[1].ssh.jump: goes round in a circle: n1, n2, n1; want a chain of hosts that begins with one that is reached directly\nf:12: hosts[2].ssh.jump: goes round in a circle: n2, n1, n2; want a chain of hosts that begins with one that is reached directly",
+			"f:11: hosts[1].ssh.jump: forms a loop: n1, n2, n1; want a chain of hosts that begins with one that is reached directly\nf:12: hosts[2].ssh.jump: forms a loop: n2, n1, n2; want a chain of hosts that begins with one that is reached directly",
 		},
 
-		{"label name", host(", roles: [worker], labels: {-x: y}"), `f:11: hosts[1].labels[-x]: no name of a label; want letters, digits, "-", "_" or ".", at most 63, with or without a DNS name and "/" before it, such as example.org/disk`},
+		{"label name", host(", roles: [worker], labels: {-x: y}"), `f:11: hosts[1].labels[-x]: not a valid label name; want letters, digits, "-", "_" or ".", at most 63, with or without a DNS name and "/" before it, such as example.org/disk`},
 		{"label value", host(", roles: [worker], labels: {x: a b}"), `f:11: hosts[1].labels[x]: "a b"; want at most 63 letters, digits, "-", "_" or "."`},
-		{"label of the site", host(", roles: [worker], labels: {topology.kubernetes.io/zone: z}"), `f:11: hosts[1].labels[topology.kubernetes.io/zone]: this label is not the host's to choose; want "zone:" at the site`},
-		{"labels of no node", host(", roles: [loadbalancer], labels: {x: y}"), "f:11: hosts[1]: n1 has labels or taints, and is no node; want them at control planes and workers only"},
+		{"label of the site", host(", roles: [worker], labels: {topology.kubernetes.io/zone: z}"), `f:11: hosts[1].labels[topology.kubernetes.io/zone]: this label cannot be set on a host; want "zone:" at the site`},
+		{"labels of no node", host(", roles: [loadbalancer], labels: {x: y}"), "f:11: hosts[1]: n1 has labels or taints, but is not a node; want labels and taints only on control planes and workers"},
 		{"taint effect", host(", roles: [worker], taints: ['a=b:No']"), `f:11: hosts[1].taints[0]: "a=b:No"; want ` + wantTaint},
 		{"taint without effect", host(", roles: [worker], taints: [gpu]"), `f:11: hosts[1].taints[0]: "gpu"; want ` + wantTaint},
 		{"taint twice", host(", roles: [worker], taints: ['a=b:NoExecute', 'a=c:NoExecute']"), "f:11: hosts[1].taints[1]: a:NoExecute is already in line 11; want each key and effect once"},
@@ -300,7 +300,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 
 func TestEvenControlPlanesAreAWarning(t *testing.T) {
 	inv := mustParse(t, small+"- {name: m2, site: a, nodeIP: 192.168.10.102, roles: [control-plane]}\n")
-	want := "f:6: hosts: 2 control planes bear the loss of 0, just as 1 would; want an odd number"
+	want := "f:6: hosts: 2 control planes tolerate the loss of 0, the same as 1 would; want an odd number"
 	if diff := cmp.Diff(want, inv.Warnings.Error()); diff != "" {
 		t.Errorf("warnings (-want +got):\n%s", diff)
 	}
@@ -308,7 +308,7 @@ func TestEvenControlPlanesAreAWarning(t *testing.T) {
 
 func TestShortElectionIsAWarning(t *testing.T) {
 	inv := mustParse(t, variant(t, "  name: lab\n", "  name: lab\n  etcd: {heartbeat: 200ms, election: 1s}\n"))
-	want := "f:3: cluster.etcd.election: 1s is less than ten heartbeats of 200ms: a lost packet can cost a leader; want 2000ms or more"
+	want := "f:3: cluster.etcd.election: 1s is less than ten heartbeats of 200ms: a lost packet can trigger an election; want 2000ms or more"
 	if diff := cmp.Diff(want, inv.Warnings.Error()); diff != "" {
 		t.Errorf("warnings (-want +got):\n%s", diff)
 	}

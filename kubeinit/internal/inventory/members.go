@@ -55,8 +55,8 @@ func (c *checker) members() {
 			c.Fault(field+".roles", fmt.Sprintf("site %s has mesh: node, and no gateway: %s is a member of the mesh without that role", h.Site, h.Name), "the other roles")
 		}
 		if h.SSH.Address == h.NodeIP.String() && !c.Broken(field+".ssh") && !c.Broken(field+".nodeIP") {
-			c.Fault(c.written(field+".ssh.address", field), fmt.Sprintf("%s has %s from the mesh, and is to be reached before", h.Name, h.NodeIP),
-				"\"ssh: {address: ADDRESS}\" with one that it has already; nodeIP can be any that nobody has")
+			c.Fault(c.written(field+".ssh.address", field), fmt.Sprintf("%s gets %s from the mesh, but must be reachable before it joins", h.Name, h.NodeIP),
+				"\"ssh: {address: ADDRESS}\" with an address that it already has; nodeIP can be any unused address")
 		}
 	}
 }

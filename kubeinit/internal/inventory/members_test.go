@@ -53,11 +53,11 @@ func TestMembersThatCannotBe(t *testing.T) {
 		{"role", "10.77.0.1, roles: [worker]", "10.77.0.1, roles: [worker, gateway]", "f:9: hosts[2].roles: site fra has mesh: node, and no gateway: a is a member of the mesh without that role; want the other roles"},
 		{
 			"no way in", ", ssh: {address: 203.0.113.10}", "",
-			`f:9: hosts[2]: a has 10.77.0.1 from the mesh, and is to be reached before; want "ssh: {address: ADDRESS}" with one that it has already; nodeIP can be any that nobody has`,
+			`f:9: hosts[2]: a gets 10.77.0.1 from the mesh, but must be reachable before it joins; want "ssh: {address: ADDRESS}" with an address that it already has; nodeIP can be any unused address`,
 		},
 		{
 			"way in by the mesh", "203.0.113.10", "10.77.0.1",
-			`f:9: hosts[2].ssh.address: a has 10.77.0.1 from the mesh, and is to be reached before; want "ssh: {address: ADDRESS}" with one that it has already; nodeIP can be any that nobody has`,
+			`f:9: hosts[2].ssh.address: a gets 10.77.0.1 from the mesh, but must be reachable before it joins; want "ssh: {address: ADDRESS}" with an address that it already has; nodeIP can be any unused address`,
 		},
 		{"address of a LAN", "10.77.0.1,", "192.168.10.7,", "f:3: sites[0].prefixes[0]: 192.168.10.0/24 overlaps 192.168.10.7/32, the address of a in line 9; want prefixes that share no address"},
 		{"address among pods", "10.77.0.1,", "10.129.0.1,", "f:9: hosts[2].nodeIP: 10.129.0.1/32 overlaps 10.128.0.0/14, podSupernet, the default; want prefixes that share no address"},

@@ -93,7 +93,7 @@ func mapOf(want string, ok func(value string) bool, keys ...string) kind {
 }
 
 var (
-	words   = formed("a text on one line", plainForm)
+	words   = formed("a single-line string", plainForm)
 	https   = formed("a URL that begins with https://", httpsForm)
 	count   = wholes("a whole number", numberForm)
 	percent = wholes("a whole number from 0 to 100", percentForm)
@@ -101,9 +101,9 @@ var (
 	amount  = formed("a quantity, such as 50Mi", quantityForm)
 	onOff   = scalarOf("true or false", func(text string) (any, bool) { return text == "true", text == "true" || text == "false" })
 	// files are read where kubeinit runs, and lie on every control plane.
-	files = scalarOf("the path of a file here", func(text string) (any, bool) { return text, plainForm.MatchString(text) })
+	files = scalarOf("the path of a local file", func(text string) (any, bool) { return text, plainForm.MatchString(text) })
 	// texts are several values, of which there may be one.
-	texts = kind{"a list of texts", func(n *yaml.Node) (any, bool) {
+	texts = kind{"a list of strings", func(n *yaml.Node) (any, bool) {
 		all := n.Content
 		if n.Kind == yaml.ScalarNode && !yamldoc.IsNull(n) {
 			all = []*yaml.Node{n}
@@ -164,7 +164,7 @@ var kubeletOptions = []option{
 // elsewhere are settings that somebody may look for here, and what to do instead.
 var elsewhere = map[string]string{
 	"default-not-ready-toleration-seconds": "workerLatency", "default-unreachable-toleration-seconds": "workerLatency",
-	"service-cluster-ip-range": "serviceSubnet", "audit-log-path": "nothing: it is " + AuditLog, "anonymous-auth": "authentication-config with a file that says it",
+	"service-cluster-ip-range": "serviceSubnet", "audit-log-path": "nothing: it is " + AuditLog, "anonymous-auth": "authentication-config with a file that sets it",
 	"encryption-provider-config": "encryptSecrets: true beside apiServer", "authorization-mode": "nothing: kubeadm sets Node,RBAC",
 	"advertise-address": "nodeIP at the host", "etcd-servers": "nothing: kubeadm sets it", "tls-cert-file": "externalNames, for more names in the certificate",
 	"basic-auth-file": "OIDC: Kubernetes 1.19 removed it", "insecure-port": "nothing: Kubernetes 1.24 removed it", "insecure-bind-address": "nothing: Kubernetes 1.24 removed it",
@@ -172,8 +172,8 @@ var elsewhere = map[string]string{
 	"enable-swagger-ui": "nothing: Kubernetes 1.20 removed it", "service-account-api-audiences": "nothing: Kubernetes 1.25 removed it",
 	"cgroupDriver": "nothing: it is systemd", "failSwapOn": "swap that is off", "nodeStatusUpdateFrequency": "workerLatency", "failCgroupV1": "allowCgroupV1",
 	"resolvConf": "nothing: each host has its own", "clusterDNS": "nothing: kubeadm sets it", "clusterDomain": "dnsDomain", "staticPodPath": "nothing: kubeadm sets it",
-	"cpuManagerPolicy": "nothing: it wants a drained node and its cpu_manager_state removed", "memoryManagerPolicy": "nothing: it wants a drained node and its memory_manager_state removed",
-	"serverTLSBootstrap": "nothing: somebody would have to approve each certificate", "readOnlyPort": "nothing: the port has no authentication",
+	"cpuManagerPolicy": "nothing: it needs a drained node and its cpu_manager_state removed", "memoryManagerPolicy": "nothing: it needs a drained node and its memory_manager_state removed",
+	"serverTLSBootstrap": "nothing: an administrator would have to approve each certificate", "readOnlyPort": "nothing: the port has no authentication",
 	"dynamicKubeletConfigDir": "nothing: Kubernetes 1.24 removed it", "nodeLabels": "labels at the host", "registerWithTaints": "taints at the host",
 }
 
@@ -219,13 +219,13 @@ func (p *parser) options(table []option, out *Options) yamldoc.Read {
 			at := slices.IndexFunc(table, func(o option) bool { return o.name == k.Value })
 			if at < 0 {
 				want := cmp.Or(elsewhere[k.Value], yamldoc.Nearest(k.Value, optionNames(table), otherWords), "one of "+strings.Join(optionNames(table), ", "))
-				p.Fault(path, "is not to be set here", want)
+				p.Fault(path, "cannot be set here", want)
 				continue
 			}
 			v, ok := table[at].kind.read(value)
 			switch {
 			case twice:
-				p.Fault(path, "stands there twice", "each option once")
+				p.Fault(path, "appears twice", "each option once")
 			case !ok:
 				p.Fault(path, yamldoc.Describe(value), table[at].kind.want)
 			default:
@@ -281,7 +281,7 @@ func (p *parser) apiServerFits(o Options, field string) {
 			p.Fault(path, "API servers take either flags for OIDC or authentication-config", "one of them")
 			return
 		case strings.HasPrefix(name, "audit-") && o["audit-policy-file"] == nil && !p.Broken(field):
-			p.Fault(path, "nothing is written without a policy", "audit-policy-file")
+			p.Fault(path, "no audit log is written without a policy", "audit-policy-file")
 			return
 		}
 	}

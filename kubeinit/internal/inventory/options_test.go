@@ -63,19 +63,19 @@ func TestMorePodsThanAddressesAreAWarning(t *testing.T) {
 
 func TestOptionsThatAreWrongAreNamedWithLineAndCure(t *testing.T) {
 	for _, tt := range []struct{ lines, want string }{
-		{"apiServer: {insecure-port: 8080}", "cluster.apiServer.insecure-port: is not to be set here; want nothing: Kubernetes 1.24 removed it"},
+		{"apiServer: {insecure-port: 8080}", "cluster.apiServer.insecure-port: cannot be set here; want nothing: Kubernetes 1.24 removed it"},
 		{"apiServer: {oidc-issuer-uri: a}", "want oidc-issuer-url"},
 		{"apiServer: {service-cluster-ip-range: 10.0.0.0/8}", "want serviceSubnet"},
 		{"apiServer: {oidc-issuer-url: 'http://id.example.org', oidc-client-id: a}", "want a URL that begins with https://"},
 		{"apiServer: {oidc-client-id: a}", "OIDC is incomplete; want oidc-issuer-url and oidc-client-id"},
-		{"apiServer: {audit-log-maxage: 3}", "nothing is written without a policy; want audit-policy-file"},
+		{"apiServer: {audit-log-maxage: 3}", "no audit log is written without a policy; want audit-policy-file"},
 		{"apiServer: {enable-admission-plugins: AlwaysPullImages}", "want NodeRestriction,AlwaysPullImages"},
 		{"apiServer: {tls-curve-preferences: X25519}\n  version: '1.35'", "Kubernetes 1.35 does not know it; want version 1.36 or later"},
 		{"apiServer: 7", `cluster.apiServer: "7"; want lines such as`},
 		{"networkPolicy: true\n  cni: none", "cluster.networkPolicy: is for cni: routes"},
 		{"kubelet: {maxPods: many}", `"many"; want a whole number`},
 		{"kubelet: {maxpods: 3}", "want maxPods"},
-		{"kubelet: {cpuManagerPolicy: static}", "wants a drained node"},
+		{"kubelet: {cpuManagerPolicy: static}", "needs a drained node"},
 		{"kubelet: {evictionHard: {memory: 3}}", "memory.available"},
 		{"kubelet: {evictionSoft: {memory.available: 10%}}", "want evictionSoftGracePeriod with memory.available"},
 		{"kubelet: {imageGCHighThresholdPercent: 70}", "70% is not more than imageGCLowThresholdPercent, 80%"},

@@ -46,7 +46,7 @@ func (p *parser) families(first, second yamldoc.Read) yamldoc.Read {
 			next = second
 		})
 		if len(n.Content) == 0 {
-			p.Fault(field, "empty", "one value, or one of each family of addresses")
+			p.Fault(field, "empty", "one value, or one for each address family")
 		}
 	}
 }
@@ -72,7 +72,7 @@ func (c *checker) second() {
 	need := func(field string, first, second fmt.Stringer, there, fits bool) {
 		switch {
 		case !there:
-			c.Fault(field, fmt.Sprintf("has %s alone, and the cluster has two families of addresses", first), fmt.Sprintf("[%s, and one of %s], or one family everywhere", first, other))
+			c.Fault(field, fmt.Sprintf("has only %s, but the cluster is dual-stack", first), fmt.Sprintf("[%s, and one of %s], or one family everywhere", first, other))
 		case !fits:
 			c.Fault(field, fmt.Sprintf("%s and %s are of one family", first, second), fmt.Sprintf("[%s, and one of %s]", first, other))
 		default:
@@ -90,11 +90,11 @@ func (c *checker) second() {
 	}
 	for i, site := range c.inv.Sites {
 		if len(s.Sites[i].Prefixes) == 0 && site.Mesh != MeshNode && !c.Broken(fmt.Sprintf("sites[%d].prefixes", i)) {
-			c.Fault(fmt.Sprintf("sites[%d].prefixes", i), fmt.Sprintf("site %s has no LAN of %s, and the cluster has two families of addresses", site.Name, other), "one more prefix, or one family everywhere")
+			c.Fault(fmt.Sprintf("sites[%d].prefixes", i), fmt.Sprintf("site %s has no LAN of %s, but the cluster is dual-stack", site.Name, other), "one more prefix, or one family everywhere")
 			whole = false
 		}
 		if site.Mesh == MeshNode || site.Mesh == MeshOpenVPN {
-			c.Fault(fmt.Sprintf("sites[%d]", i), fmt.Sprintf("site %s has mesh: %s, which carries one family of addresses for a cluster", site.Name, site.Mesh), "mesh: meshd with a gateway, or one family everywhere")
+			c.Fault(fmt.Sprintf("sites[%d]", i), fmt.Sprintf("site %s has mesh: %s, which does not support dual-stack clusters", site.Name, site.Mesh), "mesh: meshd with a gateway, or one family everywhere")
 			whole = false
 		}
 	}

@@ -46,15 +46,15 @@ func TestBothFamiliesOfAddresses(t *testing.T) {
 
 func TestBothFamiliesGoTogether(t *testing.T) {
 	for name, tt := range map[string]struct{ old, new, want string }{
-		"services of one":    {"[10.96.0.0/16, fd00:96::/112]", "10.96.0.0/16", "cluster.yaml:4: cluster.serviceSubnet: has 10.96.0.0/16 alone, and the cluster has two families"},
+		"services of one":    {"[10.96.0.0/16, fd00:96::/112]", "10.96.0.0/16", "cluster.yaml:4: cluster.serviceSubnet: has only 10.96.0.0/16, but the cluster is dual-stack"},
 		"one family twice":   {"fd00:128::/48]", "10.64.0.0/14]", "cluster.yaml:3: cluster.podSupernet: 10.128.0.0/14 and 10.64.0.0/14 are of one family"},
-		"a node of one":      {`[192.168.10.2, "fd00:10::2"]`, "192.168.10.2", "cluster.yaml:9: hosts[1].nodeIP: has 192.168.10.2 alone"},
+		"a node of one":      {`[192.168.10.2, "fd00:10::2"]`, "192.168.10.2", "cluster.yaml:9: hosts[1].nodeIP: has only 192.168.10.2"},
 		"a LAN of one":       {`, "fd00:10::/64"`, "", "cluster.yaml:6: sites[0].prefixes: site a has no LAN of IPv6"},
 		"an address twice":   {`"fd00:10::2"`, `"fd00:10::1"`, "cluster.yaml:9: hosts[1].nodeIP: fd00:10::1 is the address of g already, in line 8"},
 		"an address outside": {`"fd00:10::2"`, `"fd00:11::2"`, "cluster.yaml:9: hosts[1].nodeIP: fd00:11::2 is in no prefix of site a"},
 		"ranges that meet":   {"fd00:96::/112", "fd00:128::/112", "fd00:128::/112 overlaps fd00:128::/48"},
-		"services too wide":  {"fd00:96::/112", "fd00:96::/64", "fd00:96::/64 is no prefix that API servers take"},
-		"a block elsewhere":  {`"fd00:128::/60"`, `"fd00:129::/60"`, "fd00:129::/60 is no part of podSupernet fd00:128::/48"},
+		"services too wide":  {"fd00:96::/112", "fd00:96::/64", "fd00:96::/64 is not a prefix that the API server accepts"},
+		"a block elsewhere":  {`"fd00:128::/60"`, `"fd00:129::/60"`, "fd00:129::/60 is not inside podSupernet fd00:128::/48"},
 		"three":              {"fd00:96::/112]", "fd00:96::/112, fd00:97::/112]", "cluster.serviceSubnet: 3 entries"},
 		"none":               {"[10.96.0.0/16, fd00:96::/112]", "[]", "cluster.serviceSubnet: empty"},
 	} {

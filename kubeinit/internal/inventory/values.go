@@ -127,7 +127,7 @@ func (p *parser) address(out *netip.Addr) yamldoc.Read {
 			return
 		}
 		if err != nil {
-			p.Fault(field, yamldoc.Quote(text)+" is no address (names are not looked up)", wantAddress)
+			p.Fault(field, yamldoc.Quote(text)+" is not an address (names are not resolved)", wantAddress)
 			return
 		}
 		if problem := unusable(addr); problem != "" {
@@ -253,9 +253,9 @@ func (p *parser) labels(n *yaml.Node, field string) map[string]string {
 		_, twice := out[k.Value]
 		switch {
 		case k.Kind != yaml.ScalarNode || !isLabelKey(k.Value):
-			p.Fault(path, "no name of a label", "letters, digits, \"-\", \"_\" or \".\", at most 63, with or without a DNS name and \"/\" before it, such as example.org/disk")
+			p.Fault(path, "not a valid label name", "letters, digits, \"-\", \"_\" or \".\", at most 63, with or without a DNS name and \"/\" before it, such as example.org/disk")
 		case twice:
-			p.Fault(path, "stands there twice", "each label once")
+			p.Fault(path, "appears twice", "each label once")
 		case v.Kind != yaml.ScalarNode || !yamldoc.IsNull(v) && !valueForm.MatchString(v.Value):
 			p.Fault(path, yamldoc.Describe(v), "at most 63 letters, digits, \"-\", \"_\" or \".\"")
 		case yamldoc.IsNull(v):

@@ -71,7 +71,7 @@ func (b *Before) check() error {
 		paths = append(paths, b.Name)
 	case TypeUnit, TypeStop:
 		if b.Name == "" || strings.HasPrefix(b.Name, "-") || strings.Contains(b.Name, "/") {
-			return fmt.Errorf("%q is no name of a unit", b.Name)
+			return fmt.Errorf("%q is not a unit name", b.Name)
 		}
 	case TypeCommand:
 		for _, c := range b.Commands {
@@ -80,15 +80,15 @@ func (b *Before) check() error {
 			}
 		}
 	default:
-		return fmt.Errorf("unknown type %q of what was before", b.Type)
+		return fmt.Errorf("unknown type %q of saved state", b.Type)
 	}
 	for _, p := range paths {
 		if !path.IsAbs(p) || path.Clean(p) != p || p == "/" {
-			return fmt.Errorf("%q is no clean absolute path", p)
+			return fmt.Errorf("%q is not a clean absolute path", p)
 		}
 	}
 	if strings.ContainsAny(b.Copy, "/\x00") || b.Copy == "." || b.Copy == ".." {
-		return fmt.Errorf("%q is no name of a kept file", b.Copy)
+		return fmt.Errorf("%q is not the name of a saved file", b.Copy)
 	}
 	return nil
 }

@@ -77,14 +77,14 @@ func fold(entries []Entry) ([]Deed, error) {
 	for _, e := range entries {
 		if e.Kind == Intended {
 			if n := len(deeds); e.Seq < 1 || n > 0 && e.Seq <= deeds[n-1].Seq {
-				return nil, fmt.Errorf("deed %d begins out of order", e.Seq)
+				return nil, fmt.Errorf("entry %d begins out of order", e.Seq)
 			}
 			deeds = append(deeds, Deed{Seq: e.Seq, Time: e.Time, Step: e.Step, Action: e.Action, Changes: e.Changes, State: Intended})
 			continue
 		}
 		i, found := slices.BinarySearchFunc(deeds, e.Seq, func(d Deed, seq int64) int { return int(min(max(d.Seq-seq, -1), 1)) })
 		if !found {
-			return nil, fmt.Errorf("deed %d was never begun", e.Seq)
+			return nil, fmt.Errorf("entry %d was never begun", e.Seq)
 		}
 		if err := deeds[i].add(e); err != nil {
 			return nil, err
@@ -97,16 +97,16 @@ func fold(entries []Entry) ([]Deed, error) {
 func (d *Deed) add(e Entry) error {
 	switch {
 	case d.State == Undone && e.Kind != Undone:
-		return fmt.Errorf("deed %d goes on after it was undone", d.Seq)
+		return fmt.Errorf("entry %d continues after it was rolled back", d.Seq)
 	case e.Kind == Kept && e.Before != nil:
 		if err := e.Before.check(); err != nil {
-			return fmt.Errorf("deed %d: %w", d.Seq, err)
+			return fmt.Errorf("entry %d: %w", d.Seq, err)
 		}
 		d.Before = append(d.Before, *e.Before)
 	case e.Kind == Done, e.Kind == Undone:
 		d.State = e.Kind
 	default:
-		return fmt.Errorf("deed %d has a line of unknown kind %q", d.Seq, e.Kind)
+		return fmt.Errorf("entry %d has a line of unknown kind %q", d.Seq, e.Kind)
 	}
 	return nil
 }
@@ -117,7 +117,7 @@ func encode(entries []Entry) ([]byte, error) {
 	for _, e := range entries {
 		line, err := json.Marshal(e)
 		if err != nil {
-			return nil, fmt.Errorf("write deed %d: %w", e.Seq, err)
+			return nil, fmt.Errorf("write entry %d: %w", e.Seq, err)
 		}
 		b.Write(append(line, '\n'))
 	}

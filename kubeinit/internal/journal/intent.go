@@ -105,7 +105,7 @@ func (in *Intent) KeepFile(ctx context.Context, name string) error {
 			return err
 		}
 	case err != nil:
-		return fmt.Errorf("keep %s: %w", name, err)
+		return fmt.Errorf("save %s: %w", name, err)
 	default:
 		b.Mode, b.UID, b.GID, b.Link = info.Mode, info.UID, info.GID, info.Link
 	}
@@ -129,7 +129,7 @@ func (in *Intent) copyFile(ctx context.Context, name, copied string) error {
 		{"sync", "--", to},
 	} {
 		if _, err := in.log.h.Run(ctx, host.Command{Args: args}); err != nil {
-			return fmt.Errorf("keep %s: %w", name, err)
+			return fmt.Errorf("save %s: %w", name, err)
 		}
 	}
 	return nil
@@ -145,7 +145,7 @@ func Missing(ctx context.Context, h host.Host, name string) ([]string, error) {
 			break
 		}
 		if !errors.Is(err, fs.ErrNotExist) {
-			return nil, fmt.Errorf("look at %s: %w", dir, err)
+			return nil, fmt.Errorf("inspect %s: %w", dir, err)
 		}
 		missing = append([]string{dir}, missing...)
 	}
@@ -169,7 +169,7 @@ func (in *Intent) Undone(ctx context.Context) error {
 	}
 	for _, b := range d.Before {
 		if err := in.log.dropCopy(ctx, b); err != nil {
-			return fmt.Errorf("remove what was kept: %w", err)
+			return fmt.Errorf("remove saved state: %w", err)
 		}
 	}
 	return nil

@@ -73,7 +73,7 @@ func (l *Log) load(ctx context.Context) error {
 	}
 	if err != nil {
 		return cli.Hint(fmt.Errorf("%s: journal %s: %w", l.h.Name(), File, err),
-			"look at the file; without it kubeinit cannot take back what it did on this host")
+			"inspect the file; without it kubeinit cannot roll back its changes on this host")
 	}
 	l.deeds, l.size, l.torn, l.lost = deeds, len(data), torn, false
 	return nil
@@ -268,7 +268,7 @@ func (l *Log) find(seq int64) (*Deed, error) {
 			return &l.deeds[i], nil
 		}
 	}
-	return nil, fmt.Errorf("%s: journal has no deed %d", l.h.Name(), seq)
+	return nil, fmt.Errorf("%s: journal has no entry %d", l.h.Name(), seq)
 }
 
 // compact writes the file anew without deeds that are undone, and without
@@ -346,7 +346,7 @@ func (l *Log) dropCopy(ctx context.Context, b Before) error {
 }
 
 // ErrNotUndone is returned by End while there is something to take back.
-var ErrNotUndone = errors.New("not everything is taken back")
+var ErrNotUndone = errors.New("the rollback is incomplete")
 
 // End removes the journal and everything else of kubeinit under Dir. It is the
 // last act of a reset. The error matches ErrNotUndone if a deed is left, unless

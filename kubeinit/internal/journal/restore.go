@@ -24,7 +24,7 @@ func (in *Intent) Restore(ctx context.Context) error {
 	var errs []error
 	for _, b := range slices.Backward(d.Before) {
 		if err := restore(ctx, in.log.h, b); err != nil {
-			errs = append(errs, fmt.Errorf("put back %s %s: %w", b.Type, b.Name, err))
+			errs = append(errs, fmt.Errorf("restore %s %s: %w", b.Type, b.Name, err))
 		}
 	}
 	return errors.Join(errs...)
@@ -68,7 +68,7 @@ func restoreFile(ctx context.Context, h host.Host, b Before) error {
 	case b.Link != "":
 		return replace(ctx, h, b.Name, []string{"ln", "-s", "-f", "-T", "--", b.Link}, []string{"chown", "-h", "--", owner})
 	case b.Copy == "":
-		return fmt.Errorf("a file of mode %v cannot be put back", b.Mode)
+		return fmt.Errorf("a file of mode %v cannot be restored", b.Mode)
 	}
 	return replace(ctx, h, b.Name, []string{
 		"install", "-D", "-m", Octal(b.Mode), "-o", strconv.Itoa(b.UID), "-g", strconv.Itoa(b.GID), "-T", "--", path.Join(BeforeDir, b.Copy),

@@ -60,7 +60,7 @@ func (a *Client) CheckEtcd(ctx context.Context) error {
 		return err
 	}
 	if _, err := a.Etcdctl(ctx, plane, "endpoint", "health", "--cluster"); err != nil {
-		return cli.Hint(fmt.Errorf("etcd is not healthy: %w", err), "repair that first: restarting a member could end its quorum")
+		return cli.Hint(fmt.Errorf("etcd is not healthy: %w", err), "repair etcd first: restarting a member could cost its quorum")
 	}
 	return nil
 }

@@ -76,7 +76,7 @@ func (n Node) check(c Cluster) error {
 	for _, p := range []netip.Prefix{c.PodSubnet, c.ServiceSubnet, c.SecondPods, c.SecondServices} {
 		for _, a := range []netip.Addr{n.Address, n.Second} {
 			if p.Contains(a) {
-				errs = append(errs, fmt.Errorf("node %s: address %s lies in %s of the cluster", n.Name, a, p))
+				errs = append(errs, fmt.Errorf("node %s: address %s is inside %s of the cluster", n.Name, a, p))
 			}
 		}
 	}

@@ -113,7 +113,7 @@ func (n Node) Addresses() string { return strings.Replace(both(n.Address, n.Seco
 func Init(c Cluster, n Node, token Token, key CertificateKey) ([]byte, error) {
 	err := errors.Join(c.check(), n.check(c), token.check(), key.check())
 	if !n.ControlPlane {
-		err = errors.Join(err, fmt.Errorf("node %s: init wants a control plane", n.Name))
+		err = errors.Join(err, fmt.Errorf("node %s: init needs a control plane", n.Name))
 	}
 	if err != nil {
 		return nil, err
@@ -176,7 +176,7 @@ func (d Discovery) Kubeconfig(c Cluster) ([]byte, error) {
 func Join(c Cluster, n Node, d Discovery) ([]byte, error) {
 	err := errors.Join(c.check(), n.check(c), d.Token.check())
 	if !path.IsAbs(d.File) {
-		err = errors.Join(err, fmt.Errorf("file of the way to the cluster %q: want an absolute path", d.File))
+		err = errors.Join(err, fmt.Errorf("discovery file %q: want an absolute path", d.File))
 	}
 	if n.ControlPlane {
 		err = errors.Join(err, d.Key.check())

@@ -158,11 +158,11 @@ func TestFaultsAreReportedAtOnce(t *testing.T) {
 		{"node name", nil, func(n *Node) { n.Name = "Node_1" }, []string{"DNS name"}},
 		{"no address", nil, func(n *Node) { n.Address = netip.Addr{} }, []string{"others can reach"}},
 		{"loopback", nil, func(n *Node) { n.Address = netip.MustParseAddr("127.0.0.2") }, []string{"others can reach"}},
-		{"a pod's address", nil, func(n *Node) { n.Address = netip.MustParseAddr("fd00:1::5") }, []string{"lies in fd00:1::/48"}},
+		{"a pod's address", nil, func(n *Node) { n.Address = netip.MustParseAddr("fd00:1::5") }, []string{"is inside fd00:1::/48"}},
 		{"taint", nil, func(n *Node) { n.Taints = []inventory.Taint{{Key: "a", Effect: "No"}} }, []string{`"No"`}},
 		{"label of the administrator", nil, func(n *Node) { n.Labels = map[string]string{"node-role.kubernetes.io/worker": ""} }, []string{"may not set node-role.kubernetes.io/worker="}},
 		{"label that is two", nil, func(n *Node) { n.Labels = map[string]string{"a": "b,node-role.kubernetes.io/x=y"} }, []string{"cannot have"}},
-		{"no control plane", nil, func(n *Node) { n.ControlPlane = false }, []string{"wants a control plane"}},
+		{"no control plane", nil, func(n *Node) { n.ControlPlane = false }, []string{"needs a control plane"}},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			c, n := minimal(), Node{Name: "m", Address: netip.MustParseAddr("2001:db8::1"), ControlPlane: true}

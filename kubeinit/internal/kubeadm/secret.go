@@ -37,7 +37,7 @@ func NewToken(random io.Reader) (Token, error) {
 			continue
 		}
 		if _, err := io.ReadFull(random, one); err != nil {
-			return Token{}, fmt.Errorf("make a bootstrap token: %w", err)
+			return Token{}, fmt.Errorf("generate a bootstrap token: %w", err)
 		}
 		// 252 is the largest multiple of 36: no character is likelier than another.
 		if one[0] < 252 {
@@ -83,7 +83,7 @@ type CertificateKey struct{ text string }
 func NewCertificateKey(random io.Reader) (CertificateKey, error) {
 	b := make([]byte, 32) // AES-256, as kubeadm wants it
 	if _, err := io.ReadFull(random, b); err != nil {
-		return CertificateKey{}, fmt.Errorf("make a certificate key: %w", err)
+		return CertificateKey{}, fmt.Errorf("generate a certificate key: %w", err)
 	}
 	return CertificateKey{hex.EncodeToString(b)}, nil
 }
@@ -121,7 +121,7 @@ func Authority(caCrt []byte) ([]byte, error) {
 			return nil, fmt.Errorf("ca.crt: %w", err)
 		}
 		if !cert.IsCA {
-			return nil, errors.New("ca.crt: the certificate is not one of an authority")
+			return nil, errors.New("ca.crt: not a CA certificate")
 		}
 		return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw}), nil
 	}

@@ -133,7 +133,7 @@ func checkSameMesh(looks []*hostState) error {
 		case first == nil:
 			first = l
 		case l.mesh.Mesh.ID != first.mesh.Mesh.ID:
-			cure := "on " + l.host.Name + ", if nobody needs that mesh: systemctl disable --now meshd; mv " + meshState + " " + meshState + ".old"
+			cure := "on " + l.host.Name + ", if that mesh is no longer needed: systemctl disable --now meshd; mv " + meshState + " " + meshState + ".old"
 			errs = append(errs, cli.Hint(fmt.Errorf("%s is a member of another mesh already: %s (%.10s), and %s is in %s (%.10s)",
 				l.host.Name, l.mesh.Mesh.Name, l.mesh.Mesh.ID, first.host.Name, first.mesh.Mesh.Name, first.mesh.Mesh.ID), cure))
 		}
@@ -150,14 +150,14 @@ func noIssuer(looks []*hostState) error {
 		}
 	}
 	if cure := refoundHint(looks); cure != "" {
-		return cli.Hint(errors.New("the host that founded the mesh is gone, and no other makes tickets"), cure)
+		return cli.Hint(errors.New("the host that founded the mesh is gone, and there is no other issuer"), cure)
 	}
 	if len(silent) > 0 {
-		return cli.Hint(fmt.Errorf("no host of the inventory makes tickets for the mesh, and meshd does not answer on %s", strings.Join(silent, ", ")),
+		return cli.Hint(fmt.Errorf("no host of the inventory is an issuer of the mesh, and meshd does not answer on %s", strings.Join(silent, ", ")),
 			"on "+silent[0]+": systemctl start meshd && meshd status")
 	}
-	return cli.Hint(errors.New("no host of the inventory makes tickets for the mesh, so no other can join"),
-		"put the gateway where meshd init was run into the inventory; meshd status says there: makes tickets")
+	return cli.Hint(errors.New("no host of the inventory is an issuer of the mesh, so no other host can join"),
+		"add an issuer to the inventory, such as the gateway where meshd init was run; meshd status shows whether a gateway is one")
 }
 
 // refoundHint explains how to move hosts to a new mesh after the issuer is lost. It is empty
@@ -193,7 +193,7 @@ func LostIssuer(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 	if end.IsZero() || cure == "" {
 		return ""
 	}
-	return fmt.Sprintf("the host that founded the mesh is gone: the certificates of the others end from %s on, and nobody renews them; %s", end.UTC().Format(time.DateOnly), cure)
+	return fmt.Sprintf("the host that founded the mesh is gone: the other hosts' certificates start to expire on %s, and no issuer renews them; %s", end.UTC().Format(time.DateOnly), cure)
 }
 
 // Timeout and poll interval for members that have just joined. Reachable gateways connect
@@ -236,8 +236,8 @@ func unreachablePairs(looks []*hostState) error {
 			if o.mesh == nil || !l.member && !o.member || l.reaches(o) && o.reaches(l) {
 				continue
 			}
-			errs = append(errs, cli.Hint(fmt.Errorf("%s and %s do not reach each other by UDP port %d, so nothing passes between them", l.host.Name, o.host.Name, meshPort),
-				fmt.Sprintf("let UDP port %d of one of them in, in the firewall of its provider too; then, on %s: meshd ping %s", meshPort, l.host.Name, o.mesh.Self.Gateway)))
+			errs = append(errs, cli.Hint(fmt.Errorf("%s and %s do not reach each other on UDP port %d", l.host.Name, o.host.Name, meshPort),
+				fmt.Sprintf("allow inbound UDP port %d on one of them, also in its provider's firewall; then, on %s: meshd ping %s", meshPort, l.host.Name, o.mesh.Self.Gateway)))
 		}
 	}
 	return errors.Join(errs...)

@@ -48,8 +48,8 @@ func (g *grant) Apply(ctx context.Context, h host.Host, log func(string)) error 
 		_, err := other.Run(ctx, host.Command{Args: args, Output: log})
 		return err
 	}
-	return cli.Hint(fmt.Errorf("%s: gateway %s may not announce %s, and no host of the inventory issues grants", h.Name(), s.Self.Gateway, g.block),
-		"on the gateway that does: "+host.Quote(args...))
+	return cli.Hint(fmt.Errorf("%s: gateway %s may not announce %s, and no host of the inventory is an issuer", h.Name(), s.Self.Gateway, g.block),
+		"on an issuer: "+host.Quote(args...))
 }
 
 // grantWait is how long a new certificate may take to arrive.

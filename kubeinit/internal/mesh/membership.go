@@ -119,10 +119,10 @@ func (m *membership) found(ctx context.Context, h host.Host) error {
 	}
 	secret, id := recoverySecret.FindSubmatch(text), meshIDForm.FindSubmatch(text)
 	if secret == nil || id == nil {
-		return fmt.Errorf("%s: meshd has founded a mesh and named no recovery secret; %s has what it said", h.Name(), meshFounded)
+		return fmt.Errorf("%s: meshd init printed no recovery secret; its output is in %s", h.Name(), meshFounded)
 	}
 	if err := m.mesh.Recovery(m.name+"-"+string(id[1]), string(secret[1])); err != nil {
-		return fmt.Errorf("the recovery secret of the mesh cannot be kept here: %w", err)
+		return fmt.Errorf("save the recovery secret of the mesh: %w", err)
 	}
 	return h.Remove(ctx, meshFounded)
 }
@@ -147,11 +147,11 @@ func (m *membership) join(ctx context.Context, h host.Host, log func(string)) er
 	if err != nil {
 		return err
 	}
-	log("a ticket was made on " + m.issuer.Name())
+	log("ticket issued by " + m.issuer.Name())
 	out, err = h.Run(ctx, host.Command{Args: []string{"meshd", "join", "-"}, Stdin: strings.NewReader(out.Stdout), Output: log})
 	if _, ended := errors.AsType[*host.ExitError](err); ended && issuerUnreachable.MatchString(out.Stderr) {
-		return cli.Hint(fmt.Errorf("%s does not reach %s, which made its ticket, by UDP port %d: %w", h.Name(), m.issuer.Name(), meshPort, err),
-			fmt.Sprintf("let UDP port %d of %s in, in the firewall of its provider too", meshPort, m.issuer.Name()))
+		return cli.Hint(fmt.Errorf("%s does not reach its issuer %s on UDP port %d: %w", h.Name(), m.issuer.Name(), meshPort, err),
+			fmt.Sprintf("allow inbound UDP port %d on %s, also in its provider's firewall", meshPort, m.issuer.Name()))
 	}
 	return err
 }
@@ -166,7 +166,7 @@ func (m *membership) refusal(stderr string) error {
 	if strings.Contains(said, " overlaps ") {
 		hint = fmt.Sprintf("another nodeIP for %s in the inventory; an address stays with the member that had it first", m.host.Name)
 	}
-	return cli.Hint(fmt.Errorf("%s makes no ticket for %s: %s", m.issuer.Name(), m.host.Name, said), hint)
+	return cli.Hint(fmt.Errorf("%s issues no ticket for %s: %s", m.issuer.Name(), m.host.Name, said), hint)
 }
 
 func firstLine(s string) string {
@@ -194,7 +194,7 @@ func (m *membership) checkNameFree(ctx context.Context) error {
 		}
 	}
 	return cli.Hint(fmt.Errorf("the mesh has a member or a site %s already, and it is another machine than the host %s", m.host.Name, m.host.Name),
-		"another name for the host in the inventory, or end the other one: meshd status on "+m.issuer.Name()+" says where it is")
+		"rename the host in the inventory, or remove the other member: meshd status on "+m.issuer.Name()+" shows where it is")
 }
 
 // Verify observes again.

@@ -339,32 +339,32 @@ func TestWhatKeepsAHostFromJoiningIsNamed(t *testing.T) {
 		{
 			"member of another mesh", func(c *cloud) { c.ids["b"] = strings.Repeat("77", 32) },
 			"b is a member of another mesh already: lab (7777777777), and a is in lab (5f5f5f5f5f)",
-			"on b, if nobody needs that mesh: systemctl disable --now meshd; mv /var/lib/meshd /var/lib/meshd.old",
+			"on b, if that mesh is no longer needed: systemctl disable --now meshd; mv /var/lib/meshd /var/lib/meshd.old",
 		}, {
 			"address that is taken", func(c *cloud) {
 				c.refuses = "error: prefix 10.77.0.9/32 overlaps 10.77.0.0/24, which site office holds\nhint: renumber the LAN\n"
 				c.inv.Hosts = append(c.inv.Hosts, newMember(c))
 			},
-			"a makes no ticket for d: prefix 10.77.0.9/32 overlaps 10.77.0.0/24, which site office holds",
+			"a issues no ticket for d: prefix 10.77.0.9/32 overlaps 10.77.0.0/24, which site office holds",
 			"another nodeIP for d in the inventory; an address stays with the member that had it first",
 		}, {
 			"issuer that refuses", func(c *cloud) {
 				c.refuses = "error: this gateway holds no issuing key\n"
 				c.inv.Hosts = append(c.inv.Hosts, newMember(c))
 			},
-			"a makes no ticket for d: this gateway holds no issuing key", "on a: meshd status",
+			"a issues no ticket for d: this gateway holds no issuing key", "on a: meshd status",
 		}, {
 			"port that is closed", func(c *cloud) {
 				c.silent = true
 				c.inv.Hosts = append(c.inv.Hosts, newMember(c))
 			},
-			"d does not reach a, which made its ticket, by UDP port 17946", "let UDP port 17946 of a in, in the firewall of its provider too",
+			"d does not reach its issuer a on UDP port 17946", "allow inbound UDP port 17946 on a, also in its provider's firewall",
 		}, {
 			"name that is taken", func(c *cloud) {
 				c.members["d"] = []string{"192.168.9.0/24"}
 				c.inv.Hosts = append(c.inv.Hosts, newMember(c))
 			},
-			"the mesh has a member or a site d already, and it is another machine than the host d", "another name for the host in the inventory",
+			"the mesh has a member or a site d already, and it is another machine than the host d", "rename the host in the inventory",
 		}, {
 			"no issuer", func(c *cloud) {
 				c.founder = ""
@@ -373,7 +373,7 @@ func TestWhatKeepsAHostFromJoiningIsNamed(t *testing.T) {
 				}
 				c.inv.Hosts = append(c.inv.Hosts, newMember(c))
 			},
-			"the host that founded the mesh is gone, and no other makes tickets", "on a, b, c: systemctl stop meshd; mv /var/lib/meshd /var/lib/meshd.old   # then kubeinit apply founds a new mesh",
+			"the host that founded the mesh is gone, and there is no other issuer", "on a, b, c: systemctl stop meshd; mv /var/lib/meshd /var/lib/meshd.old   # then kubeinit apply founds a new mesh",
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
@@ -414,7 +414,7 @@ func TestMeshBeginsAnewWithoutItsFounder(t *testing.T) {
 	left.Hosts = left.Hosts[1:]
 	delete(c.hosts, "a")
 	lost := LostIssuer(t.Context(), &left, c.hosts)
-	if want := "the certificates of the others end from 2031-02-03 on, and nobody renews them; on b, c: systemctl stop meshd; mv /var/lib/meshd /var/lib/meshd.old "; !strings.Contains(lost, want) {
+	if want := "the other hosts' certificates start to expire on 2031-02-03, and no issuer renews them; on b, c: systemctl stop meshd; mv /var/lib/meshd /var/lib/meshd.old "; !strings.Contains(lost, want) {
 		t.Errorf("no %q in %q", want, lost)
 	}
 	for _, name := range []string{"b", "c"} {

@@ -29,7 +29,7 @@ type ManualSteps struct {
 
 // Finding says what is missing in one sentence.
 func (b *ManualSteps) Finding() string {
-	return fmt.Sprintf("the pods of site %s, which is behind an OpenVPN router, are not reached from other sites: %s", b.Site, strings.Join(b.Missing, "; "))
+	return fmt.Sprintf("the pods of site %s, which is behind an OpenVPN router, are unreachable from other sites: %s", b.Site, strings.Join(b.Missing, "; "))
 }
 
 // ReadManualSteps returns the outstanding manual steps for each site, in inventory order. It
@@ -150,7 +150,7 @@ func (l *openVPNSite) router(ctx context.Context) {
 	wg.Wait()
 	for i, n := range nodes {
 		if known[i] && !reached[i] {
-			l.miss("nothing comes back from the pods of %s (%s) to %s, which is the router's part", n.Name, n.Range, from.Name())
+			l.miss("no reply from the pods of %s (%s) to %s: check the router's routes", n.Name, n.Range, from.Name())
 		}
 	}
 	if !slices.Contains(known, false) && !slices.Contains(reached, false) { // then the whole path is configured

@@ -96,7 +96,7 @@ func TestWhatPeopleHaveToDoIsSaidUntilItIsDone(t *testing.T) {
 	ping := fmt.Sprintf("ping * -I %s %s", ownBridge, bridge)
 	a.master.On(ping, kubetest.Exits(1, ""))
 	typed("ip route", "set")
-	if got := a.look(t)[0]; !strings.Contains(got.Finding(), "the pods of site site30, which is behind an OpenVPN router, are not reached from other sites: nothing comes back from the pods of node03") {
+	if got := a.look(t)[0]; !strings.Contains(got.Finding(), "the pods of site site30, which is behind an OpenVPN router, are unreachable from other sites: no reply from the pods of node03") {
 		t.Error(got.Finding())
 	}
 	for _, answer := range []hosttest.Result{

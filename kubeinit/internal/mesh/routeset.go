@@ -144,7 +144,7 @@ func (r *routeSet) Apply(ctx context.Context, h host.Host, log func(string)) err
 func (r *routeSet) Verify(ctx context.Context, h host.Host) error {
 	changes, err := r.Observe(ctx, h)
 	if err == nil && len(changes) > 0 {
-		err = errors.New("meshd does not have it")
+		err = errors.New("meshd does not have the route set")
 	}
 	return err
 }

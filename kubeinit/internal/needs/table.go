@@ -12,25 +12,25 @@ const (
 // ip, iptables, ethtool, socat, ebtables and tc, which kubeadm asked for until 1.32
 // (kubernetes#129131).
 var table = []Need{
-	{Kind: Program, Name: "containerd", Package: "containerd", Why: "kubelet has it run the containers", Source: "kubernetes.io/docs/setup/production-environment/container-runtimes"},
-	{Kind: Program, Name: "containerd", Package: "containerd", Least: "1.6", Why: "kubelet speaks version 1 of CRI, which older ones do not know", Source: "kubernetes#110618"},
+	{Kind: Program, Name: "containerd", Package: "containerd", Why: "kubelet runs containers with it", Source: "kubernetes.io/docs/setup/production-environment/container-runtimes"},
+	{Kind: Program, Name: "containerd", Package: "containerd", Least: "1.6", Why: "kubelet needs CRI v1, which older versions lack", Source: "kubernetes#110618"},
 	{
 		Kind: Program, Name: "containerd", Package: "containerd", Least: "2.0", From: 36, Until: 37, Advice: true,
-		Why: "Kubernetes 1.38 gives up containerd 1", Source: "kubernetes#139121, kubernetes#139122",
+		Why: "Kubernetes 1.38 drops support for containerd 1", Source: "kubernetes#139121, kubernetes#139122",
 	},
 	{
 		Kind: Program, Name: "containerd", Package: "containerd", Least: "2.0", From: 38,
-		Why: "kubelet asks the runtime for its cgroup driver, which containerd 1 does not say", Source: "kubernetes#139121, kubernetes#139122",
+		Why: "kubelet asks the runtime for its cgroup driver, which containerd 1 does not report", Source: "kubernetes#139121, kubernetes#139122",
 	},
 	{Kind: Program, Name: "runc", Package: "runc", Why: "containerd starts the containers with it", Source: "containerd docs/getting-started.md"},
 	{Kind: Program, Name: "losetup", Package: "mount", Why: "kubelet attaches block volumes with it", Source: kubeadmPrograms},
 	{Kind: Program, Name: "mount", Package: "mount", Why: "kubelet mounts volumes with it", Source: kubeadmPrograms},
 	{Kind: Program, Name: "cp", Package: "coreutils", Why: "kubeadm copies the data of etcd with it", Source: kubeadmPrograms},
 
-	{Kind: Kernel, Name: "Linux", Least: "4.19", Why: "kubeadm refuses older ones", Source: kubeadmSystem},
+	{Kind: Kernel, Name: "Linux", Least: "4.19", Why: "kubeadm refuses older versions", Source: kubeadmSystem},
 	{
 		Kind: Kernel, Name: "Linux", Least: "5.13", NFTables: true,
-		Why: "kube-proxy in nftables mode ends at once on older ones", Source: proxyKernel,
+		Why: "kube-proxy in nftables mode fails on older versions", Source: proxyKernel,
 	},
 
 	{Kind: Module, Name: "overlay", Why: "containerd keeps images in layers with it", Source: "containerd docs/snapshotters"},
@@ -38,8 +38,8 @@ var table = []Need{
 	{Kind: Module, Name: "nf_conntrack", Why: "kube-proxy translates addresses with it", Source: "kubernetes pkg/proxy/conntrack"},
 	{Kind: Module, Name: "nf_tables", NFTables: true, Why: "kube-proxy writes its rules there", Source: "kubernetes pkg/proxy/nftables"},
 
-	{Kind: Controller, Name: "cpu", Why: "kubelet shares processors with it", Source: kubeadmSystem},
-	{Kind: Controller, Name: "cpuset", Why: "kubelet assigns processors with it", Source: kubeadmSystem},
+	{Kind: Controller, Name: "cpu", Why: "kubelet limits CPU time with it", Source: kubeadmSystem},
+	{Kind: Controller, Name: "cpuset", Why: "kubelet assigns CPUs with it", Source: kubeadmSystem},
 	{Kind: Controller, Name: "memory", Why: "kubelet limits memory with it", Source: kubeadmSystem},
 	{Kind: Controller, Name: "pids", Why: "kubelet limits processes with it", Source: kubeadmSystem},
 }

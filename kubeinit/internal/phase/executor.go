@@ -123,7 +123,7 @@ func (a *attempt) once(ctx context.Context) (err error) {
 	}
 	changes, err := action.Observe(ctx, h)
 	if err != nil {
-		return fmt.Errorf("look at %s: %w", action, err)
+		return fmt.Errorf("inspect %s: %w", action, err)
 	}
 	if len(changes) == 0 {
 		a.out.State = StateUnchanged
@@ -163,7 +163,7 @@ func (a *attempt) try(ctx context.Context, h host.Host) error {
 		return fmt.Errorf("%s: %w", a.step.Action, err)
 	}
 	if err := a.step.Action.Verify(ctx, h); err != nil {
-		return fmt.Errorf("prove %s: %w", a.step.Action, err)
+		return fmt.Errorf("verify %s: %w", a.step.Action, err)
 	}
 	return nil
 }

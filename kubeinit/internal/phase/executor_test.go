@@ -165,13 +165,13 @@ func TestGraphRefusesBeforeAnythingHappens(t *testing.T) {
 		want  string
 	}{
 		{"cycle", []phase.Step{step(phase.Prepare, "a", "x", "prepare/b/y"), step(phase.Prepare, "b", "y", "prepare/a/z"), step(phase.Prepare, "a", "z", "prepare/a/x")},
-			"steps need each other: prepare/a/x -> prepare/b/y -> prepare/a/z -> prepare/a/x"},
-		{"itself", []phase.Step{step(phase.Prepare, "a", "x", "prepare/a/x")}, "need each other: prepare/a/x -> prepare/a/x"},
-		{"cycle over a prefix", []phase.Step{step(phase.Prepare, "a", "x", "init/"), step(phase.Init, "b", "y", "prepare/")}, "need each other"},
-		{"unknown need", []phase.Step{step(phase.Prepare, "a", "x", "prepare/a/nothing")}, "needs prepare/a/nothing, which is not there"},
-		{"empty prefix", []phase.Step{step(phase.Prepare, "a", "x", "prepare/c/")}, "needs prepare/c/, under which there is nothing"},
+			"dependency cycle: prepare/a/x -> prepare/b/y -> prepare/a/z -> prepare/a/x"},
+		{"itself", []phase.Step{step(phase.Prepare, "a", "x", "prepare/a/x")}, "dependency cycle: prepare/a/x -> prepare/a/x"},
+		{"cycle over a prefix", []phase.Step{step(phase.Prepare, "a", "x", "init/"), step(phase.Init, "b", "y", "prepare/")}, "dependency cycle"},
+		{"unknown need", []phase.Step{step(phase.Prepare, "a", "x", "prepare/a/nothing")}, "needs prepare/a/nothing, which does not exist"},
+		{"empty prefix", []phase.Step{step(phase.Prepare, "a", "x", "prepare/c/")}, "needs prepare/c/, which matches no step"},
 		{"unknown host", []phase.Step{step(phase.Prepare, "c", "x")}, "not connected"},
-		{"twice", []phase.Step{good, good}, "is there twice"},
+		{"twice", []phase.Step{good, good}, "appears twice"},
 		{"misnamed", []phase.Step{{ID: "x", Phase: phase.Prepare, Host: "a", Action: good.Action}}, "is not named"},
 		{"no action", []phase.Step{{ID: "prepare/a/x", Phase: phase.Prepare, Host: "a"}}, "has no action"},
 		{"unknown phase", []phase.Step{step("later", "a", "x")}, "unknown phase"},
@@ -397,7 +397,7 @@ func TestProofThatFailsIsAFailure(t *testing.T) {
 	f.proof = always(errors.New("it does not answer"))
 	s.Action = f
 	_, err := w.executor().Apply(t.Context(), []phase.Step{s})
-	if err == nil || !strings.Contains(err.Error(), "prove files /etc/prepare/x: it does not answer") {
+	if err == nil || !strings.Contains(err.Error(), "verify files /etc/prepare/x: it does not answer") {
 		t.Errorf("Apply = %v", err)
 	}
 	if diff := cmp.Diff(before, w.snapshot()); diff != "" {

@@ -23,7 +23,7 @@ func newGraph(steps []Step, hosts map[string]host.Host) (*graph, error) {
 	place := map[string]int{}
 	for i, s := range steps {
 		if _, twice := place[s.ID]; twice {
-			errs = append(errs, fmt.Errorf("step %s is there twice", s.ID))
+			errs = append(errs, fmt.Errorf("step %s appears twice", s.ID))
 		}
 		place[s.ID] = i
 		errs = append(errs, checkStep(s, hosts))
@@ -63,7 +63,7 @@ func (g *graph) resolve(place map[string]int, i int, need string) ([]int, error)
 	if !strings.HasSuffix(need, "/") {
 		j, found := place[need]
 		if !found {
-			return nil, fmt.Errorf("step %s needs %s, which is not there", g.steps[i].ID, need)
+			return nil, fmt.Errorf("step %s needs %s, which does not exist", g.steps[i].ID, need)
 		}
 		return []int{j}, nil
 	}
@@ -74,7 +74,7 @@ func (g *graph) resolve(place map[string]int, i int, need string) ([]int, error)
 		}
 	}
 	if len(found) == 0 && !slices.Contains(Order, Name(strings.TrimSuffix(need, "/"))) {
-		return nil, fmt.Errorf("step %s needs %s, under which there is nothing", g.steps[i].ID, need)
+		return nil, fmt.Errorf("step %s needs %s, which matches no step", g.steps[i].ID, need)
 	}
 	return found, nil
 }
@@ -121,5 +121,5 @@ func (g *graph) cycle(way []int) error {
 	for _, i := range way {
 		ids = append(ids, g.steps[i].ID)
 	}
-	return fmt.Errorf("steps need each other: %s", strings.Join(ids, " -> "))
+	return fmt.Errorf("dependency cycle: %s", strings.Join(ids, " -> "))
 }

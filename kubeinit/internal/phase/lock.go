@@ -61,12 +61,12 @@ type LockedError struct {
 
 // Error names the holder.
 func (e *LockedError) Error() string {
-	return fmt.Sprintf("%s: the cluster is locked by %s since %s, heard of %v ago", e.Host, e.Holder, e.Since, e.Age)
+	return fmt.Sprintf("%s: the cluster is locked by %s since %s, last heartbeat %v ago", e.Host, e.Holder, e.Since, e.Age)
 }
 
 // ErrLockLost is the cause of a context of Hold that ended because somebody else
 // took the lock.
-var ErrLockLost = errors.New("somebody else took the cluster's lock")
+var ErrLockLost = errors.New("another kubeinit run took the cluster lock")
 
 // The scripts get the file's name as $1 and the token as $2. Their exit status 75
 // (EX_TEMPFAIL of sysexits.h) means that somebody else has the lock.
@@ -121,13 +121,13 @@ func Acquire(ctx context.Context, h host.Host, o LockOptions) (l *Lock, warning 
 	other := parseLock(h.Name(), out)
 	switch {
 	case isLocked(err) && other != nil:
-		return nil, "", cli.Hint(other, fmt.Sprintf("wait for it to end; a killed one gives way after %v; kubeinit --break-lock takes the lock by force", other.Lease))
+		return nil, "", cli.Hint(other, fmt.Sprintf("wait for that run to finish; the lock of a killed run expires after %v; kubeinit --break-lock takes the lock by force", other.Lease))
 	case err != nil:
 		return nil, "", fmt.Errorf("lock the cluster: %w", err)
 	case other != nil && other.Age < other.Lease:
-		warning = fmt.Sprintf("the lock of %s was broken; they were heard of %v ago", other.Holder, other.Age)
+		warning = fmt.Sprintf("the lock of %s was broken; its last heartbeat was %v ago", other.Holder, other.Age)
 	case other != nil:
-		warning = fmt.Sprintf("the lock of %s since %s was taken over: they were not heard of for %v", other.Holder, other.Since, other.Age)
+		warning = fmt.Sprintf("the lock of %s since %s was taken over: no heartbeat for %v", other.Holder, other.Since, other.Age)
 	}
 	return l, warning, nil
 }
@@ -207,7 +207,7 @@ func (l *Lock) touch(ctx context.Context, stop <-chan struct{}, lost context.Can
 		case isLocked(err):
 			lost(ErrLockLost)
 		case time.Since(last) >= l.lease:
-			lost(fmt.Errorf("the cluster's lock could not be kept: %w", err))
+			lost(fmt.Errorf("the cluster lock could not be renewed: %w", err))
 		}
 	}
 }

@@ -80,7 +80,7 @@ func (e *Executor) look(ctx context.Context, s Step) ([]Change, error) {
 		return err
 	})
 	if err != nil {
-		err = fmt.Errorf("%s: look at %s: %w", s.ID, s.Action, err)
+		err = fmt.Errorf("%s: inspect %s: %w", s.ID, s.Action, err)
 		e.emit(s, Event{Kind: Failed, Text: err.Error(), Duration: time.Since(began)})
 		return nil, err
 	}

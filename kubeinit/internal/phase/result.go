@@ -128,7 +128,7 @@ func (e *Executor) newFailure(s Step, err error, lines []string) Failure {
 	}
 	f.Tail = f.Tail[max(0, len(f.Tail)-tailLines):]
 	if f.Hint == "" {
-		f.Hint = fmt.Sprintf("%s goes on where this stopped; kubeinit reset %s takes everything on that host back", cmp.Or(e.Command, "kubeinit apply"), s.Host)
+		f.Hint = fmt.Sprintf("%s resumes where this run stopped; kubeinit reset %s rolls back everything on that host", cmp.Or(e.Command, "kubeinit apply"), s.Host)
 	}
 	return f
 }

@@ -284,7 +284,7 @@ func (r *run) finish(ctx context.Context) {
 	r.block()
 	for i := range r.result.Steps {
 		if out := r.result.Steps[i]; out.State == "" {
-			out.State, out.Reason = StateInterrupted, fmt.Sprint("not begun: ", context.Cause(ctx))
+			out.State, out.Reason = StateInterrupted, fmt.Sprint("not started: ", context.Cause(ctx))
 			r.leave(i, out)
 		}
 	}

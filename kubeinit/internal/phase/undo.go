@@ -91,7 +91,7 @@ func (e *Executor) undoStep(ctx context.Context, log *journal.Log, s Step) error
 	began := time.Now()
 	err := undoNewest(ctx, log, s, e.Hosts[s.Host])
 	if err != nil {
-		e.emit(s, Event{Kind: Failed, Text: "take back: " + err.Error(), Duration: time.Since(began)})
+		e.emit(s, Event{Kind: Failed, Text: "roll back: " + err.Error(), Duration: time.Since(began)})
 		return err
 	}
 	e.emit(s, Event{Kind: Undone, Text: s.Action.String(), Duration: time.Since(began)})
@@ -106,12 +106,12 @@ func undoNewest(ctx context.Context, log *journal.Log, s Step, h host.Host) erro
 		intent := log.Resume(d)
 		return persist(ctx, func() error {
 			if err := s.Action.Undo(journal.With(ctx, intent), h); err != nil {
-				return fmt.Errorf("take back %s: %w", s.Action, err)
+				return fmt.Errorf("roll back %s: %w", s.Action, err)
 			}
 			return intent.Undone(ctx)
 		})
 	}
-	return errors.New("the journal does not know of it")
+	return errors.New("the journal has no entry for it")
 }
 
 // kept is the action of a deed of which only the journal knows. It can do nothing
@@ -123,7 +123,7 @@ func (k kept) String() string { return string(k) }
 func (k kept) Observe(context.Context, host.Host) ([]Change, error) { return nil, nil }
 
 func (k kept) Apply(context.Context, host.Host, func(string)) error {
-	return errors.New("nothing but the journal is known of this step")
+	return errors.New("this step is known only from the journal")
 }
 
 func (k kept) Verify(context.Context, host.Host) error { return nil }

@@ -285,7 +285,7 @@ func (d *decider) mtu(narrow Pair, nodes int) {
 		d.out.MTU = d.earlier.MTU
 	case nodes > 1:
 		d.out.MTU = plainMTU
-		d.refuse("no path MTU was measured between nodes", "see what the reachability matrix says about them")
+		d.refuse("no path MTU was measured between nodes", "check these nodes in the matrix of kubeinit check")
 	default:
 		d.out.MTU = plainMTU
 		if link := d.seen.Hosts[d.inv.Nodes()[0].Name].LinkMTU; link >= MinMTU && link <= maxMTU {
@@ -300,7 +300,7 @@ func (d *decider) mtu(narrow Pair, nodes int) {
 		return
 	}
 	if narrow.MTU > 0 && narrow.MTU < d.earlier.MTU {
-		d.warn(fmt.Sprintf("pods send packets of %d bytes, and only %d get from %s to %s: longer ones can vanish", d.earlier.MTU, narrow.MTU, narrow.From, narrow.To), "kubeinit apply --redecide")
+		d.warn(fmt.Sprintf("pods send packets of %d bytes, and only %d get from %s to %s: larger packets can be dropped", d.earlier.MTU, narrow.MTU, narrow.From, narrow.To), "kubeinit apply --redecide")
 	}
 	d.out.MTU = d.earlier.MTU
 }
@@ -340,7 +340,7 @@ func (d *decider) versions() {
 		now = runs
 	}
 	if fits(old, wanted) && fixed(old) && fixed(now) && now != old {
-		d.warn(fmt.Sprintf("the cluster was built with Kubernetes %s, and now %s is there", old, now), "kubeinit apply --redecide, if it was upgraded")
+		d.warn(fmt.Sprintf("the cluster was built with Kubernetes %s, but the hosts now have %s", old, now), "kubeinit apply --redecide, if it was upgraded")
 	}
 	if fixed(old) {
 		d.out.Versions.Kubernetes = old
@@ -349,7 +349,7 @@ func (d *decider) versions() {
 
 func (d *decider) offered(wanted string) {
 	if !matches(d.seen.Offered, wanted) {
-		d.refuse(fmt.Sprintf("source %s has Kubernetes %s, and the inventory wants %s", d.inv.Cluster.Source, d.seen.Offered, wanted), "a bundle or package archive with that version, or another version")
+		d.refuse(fmt.Sprintf("source %s has Kubernetes %s, and the inventory wants %s", d.inv.Cluster.Source, d.seen.Offered, wanted), "a bundle or package repository with that version, or another version")
 		return
 	}
 	d.out.Versions.Kubernetes = d.seen.Offered
@@ -369,7 +369,7 @@ func (d *decider) installed(wanted string) {
 		case version == "":
 			version, from = v, h.Name
 		case v != version:
-			d.refuse(fmt.Sprintf("%s has Kubernetes %s, and %s has %s: control planes need one and the same", h.Name, v, from, version), "install the same version on both")
+			d.refuse(fmt.Sprintf("%s has Kubernetes %s, and %s has %s: control planes need the same version", h.Name, v, from, version), "install the same version on both")
 		}
 	}
 	if version == "" {

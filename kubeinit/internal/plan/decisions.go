@@ -140,7 +140,7 @@ const MaxSize = 16 << 20
 func Hash(inv *inventory.Inventory) string {
 	b, err := json.Marshal(inv)
 	if err != nil {
-		panic("plan: an inventory has a type without a JSON form: " + err.Error()) // a mistake in this module, whatever the input
+		panic("plan: an inventory type has no JSON form: " + err.Error()) // a mistake in this module, whatever the input
 	}
 	sum := sha256.Sum256(b)
 	return "sha256:" + hex.EncodeToString(sum[:])
@@ -205,22 +205,22 @@ func (d *Decisions) check() error {
 	}
 	for site, p := range d.PodBlocks {
 		if !masked(p) || !within(p, d.PodSupernet) || p.Bits() > inventory.NodeBits(d.PodSupernet) {
-			return fmt.Errorf("pod block %s of site %s is no part of %s", p, site, d.PodSupernet)
+			return fmt.Errorf("pod block %s of site %s is not inside %s", p, site, d.PodSupernet)
 		}
 	}
 	for host, p := range d.NodeRanges {
 		if !masked(p) || !within(p, d.PodSupernet) || p.Bits() != inventory.NodeBits(d.PodSupernet) {
-			return fmt.Errorf("pod range %s of %s is no range in %s", p, host, d.PodSupernet)
+			return fmt.Errorf("pod range %s of %s is not a range inside %s", p, host, d.PodSupernet)
 		}
 	}
 	for host, p := range d.MemberRanges {
 		if !masked(p) || !within(p, d.PodSupernet) {
-			return fmt.Errorf("pod range %s of %s is no range in %s", p, host, d.PodSupernet)
+			return fmt.Errorf("pod range %s of %s is not a range inside %s", p, host, d.PodSupernet)
 		}
 	}
 	for host, a := range d.NodeAddresses {
 		if !a.IsValid() || a.Zone() != "" || !d.NodeRanges[host].IsValid() {
-			return fmt.Errorf("address %s of %s is none, or has no pod range beside it", a, host)
+			return fmt.Errorf("address %s of %s is invalid or has no pod range", a, host)
 		}
 	}
 	if err := errors.Join(distinct(d.PodBlocks), distinct(d.NodeRanges)); err != nil || d.Second == nil {

@@ -64,7 +64,7 @@ func DecodeFile(b []byte) (*File, error) {
 	seen := map[string]bool{}
 	for _, s := range f.Steps {
 		if s.ID == "" || seen[s.ID] {
-			return nil, fmt.Errorf("plan: step %q is without a name or there twice", s.ID)
+			return nil, fmt.Errorf("plan: step %q is unnamed or a duplicate", s.ID)
 		}
 		seen[s.ID] = true
 	}
@@ -86,7 +86,7 @@ func (d Difference) String() string {
 	case d.Was == "":
 		return fmt.Sprintf("%s: not in the plan: %s", d.Where, d.Is)
 	case d.Is == "":
-		return fmt.Sprintf("%s: in the plan, and not to be done any more: %s", d.Where, d.Was)
+		return fmt.Sprintf("%s: in the plan, but no longer needed: %s", d.Where, d.Was)
 	}
 	return fmt.Sprintf("%s: the plan has %s, now it is %s", d.Where, d.Was, d.Is)
 }

@@ -33,11 +33,11 @@ func (d *decider) foreign() {
 		var others []string
 		for _, t := range d.inv.Sites {
 			if b, ok := d.out.PodBlocks[t.Name]; ok && t.Name != s.Name {
-				others = append(others, fmt.Sprintf("%s the way that leads to %s", b, lan(t)))
+				others = append(others, fmt.Sprintf("%s the same next hop as %s", b, lan(t)))
 			}
 		}
-		d.warn(fmt.Sprintf("site %s has mesh: none, so the pods of other sites are reached only if your own routers know where they are, and kubeinit cannot tell them", s.Name),
-			fmt.Sprintf("on the router of site %s: %s; and give %s; on the routers of the other sites give %s the way that leads to %s; or join the sites by meshd",
+		d.warn(fmt.Sprintf("site %s has mesh: none, so your own routers must route the pod ranges; kubeinit cannot configure them", s.Name),
+			fmt.Sprintf("on the router of site %s: %s; and give %s; on the routers of the other sites give %s the same next hop as %s; or connect the sites with meshd",
 				s.Name, strings.Join(routes, " && "), strings.Join(others, ", "), block, lan(s)))
 	}
 }

@@ -172,7 +172,7 @@ func TestMeasurementDecidesTimersFirstHostAndMTU(t *testing.T) {
 	if d.MTU != 1380 || d.RTT != 80*ms {
 		t.Errorf("MTU %d, round trip %s; want the worst of all", d.MTU, d.RTT)
 	}
-	if got, want := worse(verdicts), "warn: the round trip between m1 and m3 is 80ms: every write of the API waits for it\n"; got != want {
+	if got, want := worse(verdicts), "warn: the round trip between m1 and m3 is 80ms: every API write waits for it\n"; got != want {
 		t.Errorf("verdicts %q, want %q", got, want)
 	}
 	if d.Endpoint.Port != 7443 {
@@ -245,9 +245,9 @@ func TestMeasurementThatLeftTheToleranceIsAWarning(t *testing.T) {
 	if d.EtcdHeartbeat != old.EtcdHeartbeat || d.MTU != 1420 || d.First != old.First {
 		t.Errorf("decisions changed without being asked: %+v", d)
 	}
-	want := `warn: the round trip between m1 and m2 is 150ms, and etcd should not be stretched over more than 100ms
+	want := `warn: the round trip between m1 and m2 is 150ms, and etcd should not span more than 100ms
 warn: etcd has a heartbeat of 100ms and an election timeout of 1s, and now 230ms and 2.3s would be chosen
-warn: pods send packets of 1420 bytes, and only 1400 get from m1 to m2: longer ones can vanish
+warn: pods send packets of 1420 bytes, and only 1400 get from m1 to m2: larger packets can be dropped
 `
 	if diff := cmp.Diff(want, worse(verdicts)); diff != "" {
 		t.Errorf("verdicts (-want +got):\n%s", diff)
@@ -294,7 +294,7 @@ func TestWhatClustersCannotChangeIsRefused(t *testing.T) {
 		{"version", func(i *inventory.Inventory) { i.Cluster.Version = "1.36" }, "wants 1.36"},
 		{"block", func(i *inventory.Inventory) { i.Sites[0].PodBlock = netip.MustParsePrefix("10.129.0.0/18") }, "the pod block of site a is 10.128.0.0/18"},
 		{"block of another site", func(i *inventory.Inventory) { i.Sites[0].PodBlock = netip.MustParsePrefix("10.128.0.0/16") }, "overlaps 10.128.64.0/18, which was chosen for site b"},
-		{"moved host", func(i *inventory.Inventory) { i.Hosts[3].Site = "b" }, "n1 has the pod range 10.128.1.0/24, which is no part of 10.128.64.0/18 of site b"},
+		{"moved host", func(i *inventory.Inventory) { i.Hosts[3].Site = "b" }, "n1 has the pod range 10.128.1.0/24, which is not inside 10.128.64.0/18 of site b"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -385,7 +385,7 @@ func TestVersionsThatDoNotFitAreRefused(t *testing.T) {
 		{"patch as wanted", "1.37.2", nil, "1.37.2", ""},
 		{"other patch", "1.37.1", nil, "1.37.1", "refuse: m1 has Kubernetes 1.37.2, and the inventory wants 1.37.1\n"},
 		{"other minor", "1.36", nil, "1.36", "refuse: m1 has Kubernetes 1.37.2, and the inventory wants 1.36\n"},
-		{"different control planes", "1.37", map[string]string{"m2": "1.37.1"}, "1.37.2", "refuse: m2 has Kubernetes 1.37.1, and m1 has 1.37.2: control planes need one and the same\n"},
+		{"different control planes", "1.37", map[string]string{"m2": "1.37.1"}, "1.37.2", "refuse: m2 has Kubernetes 1.37.1, and m1 has 1.37.2: control planes need the same version\n"},
 		{"newer worker", "1.37", map[string]string{"n1": "1.37.10"}, "1.37.2", "refuse: n1 has Kubernetes 1.37.10, and no node may be newer than the control planes with 1.37.2\n"},
 		{"older worker", "1.37", map[string]string{"n1": "1.37.1"}, "1.37.2", "warn: n1 has Kubernetes 1.37.1, and the control planes have 1.37.2\n"},
 		{"none on a worker", "1.37", map[string]string{"n1": ""}, "1.37.2", "refuse: n1 has no kubeadm, and source is preinstalled\n"},
@@ -555,10 +555,10 @@ func TestDifferencesOfPlansAreNamed(t *testing.T) {
 		{"inventory", func(f *File) { f.InventoryHash, f.Decisions.InventoryHash = "h", "h" }, []string{"inventory: the plan has " + newFile(t).InventoryHash + ", now it is h"}},
 		{"decision", func(f *File) { f.Decisions.MTU = 1400 }, []string{"decisions.mtu: the plan has 1420, now it is 1400"}},
 		{"another value", func(f *File) { f.Steps[0].Changes[0].To = "x" }, []string{`prepare/m1/hosts: the plan has file /etc/hosts: "" to "127.0.0.1 api.lab", now it is file /etc/hosts: "" to "x"`}},
-		{"done meanwhile", func(f *File) { f.Steps[2].Changes = f.Steps[2].Changes[1:] }, []string{`init/m1/kubeadm: in the plan, and not to be done any more: kubeadm init: "" to "done"`}},
+		{"done meanwhile", func(f *File) { f.Steps[2].Changes = f.Steps[2].Changes[1:] }, []string{`init/m1/kubeadm: in the plan, but no longer needed: kubeadm init: "" to "done"`}},
 		{"a change more", func(f *File) { f.Steps[1].Changes = []Change{{What: "sysctl a", From: "0", To: "1"}} }, []string{`prepare/m1/sysctl: not in the plan: sysctl a: "0" to "1"`}},
 		{"a step more", func(f *File) { f.Steps = append(f.Steps, Step{"join/n1/x", []Change{{What: "x"}}}) }, []string{`join/n1/x: not in the plan: x: "" to ""`}},
-		{"a step less", func(f *File) { f.Steps = f.Steps[1:] }, []string{`prepare/m1/hosts: in the plan, and not to be done any more: file /etc/hosts: "" to "127.0.0.1 api.lab"`}},
+		{"a step less", func(f *File) { f.Steps = f.Steps[1:] }, []string{`prepare/m1/hosts: in the plan, but no longer needed: file /etc/hosts: "" to "127.0.0.1 api.lab"`}},
 		{"another order", func(f *File) { slices.Reverse(f.Steps) }, []string{"init/m1/kubeadm: the plan has after prepare/m1/hosts, now it is before it"}},
 	}
 	for _, tt := range tests {

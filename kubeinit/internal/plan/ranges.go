@@ -73,7 +73,7 @@ func (d *decider) explicitBlock(s inventory.Site) {
 			fmt.Sprintf("podBlock: %s, or reset the nodes of the site first", old))
 		return
 	case !within(s.PodBlock, d.out.PodSupernet):
-		d.refuse(fmt.Sprintf("the pod block %s of site %s is no part of %s, which was decided before", s.PodBlock, s.Name, d.out.PodSupernet), "a block in it, or none")
+		d.refuse(fmt.Sprintf("the pod block %s of site %s is not inside %s, which was decided before", s.PodBlock, s.Name, d.out.PodSupernet), "a block in it, or none")
 		return
 	}
 	for _, site := range slices.Sorted(maps.Keys(d.out.PodBlocks)) {
@@ -131,7 +131,7 @@ func (d *decider) chooseRange(h *inventory.Host) {
 	}
 	if old, ok := d.out.NodeRanges[h.Name]; ok {
 		if !within(old, block) {
-			d.refuse(fmt.Sprintf("%s has the pod range %s, which is no part of %s of site %s", h.Name, old, block, h.Site),
+			d.refuse(fmt.Sprintf("%s has the pod range %s, which is not inside %s of site %s", h.Name, old, block, h.Site),
 				"reset the host before it moves to another site: kubeinit reset "+h.Name)
 		}
 		return

@@ -43,7 +43,7 @@ func (r *rollout) exists() *Verdict {
 	if len(r.now.APIServers) > 0 && len(r.now.Kubelets) > 0 {
 		return nil
 	}
-	return refusal("kubeinit status says what is wrong; kubeinit apply builds a cluster", "no control plane of the inventory says what the cluster runs, so nothing can be upgraded")
+	return refusal("kubeinit status shows what is wrong; kubeinit apply builds a cluster", "no control plane of the inventory reports the cluster's version, so nothing can be upgraded")
 }
 
 // complete wants inventory and cluster to have the same nodes, as far as the upgrade
@@ -57,11 +57,11 @@ func (r *rollout) complete() *Verdict {
 	}
 	if len(missing) > 0 {
 		return refusal(fmt.Sprintf("version: %q in the inventory, then kubeinit apply lets them join; or take them out of the inventory until the upgrade is over", minor(oldest(r.now.APIServers))),
-			"%s in the inventory and in no cluster", isAre(missing))
+			"%s in the inventory but not in the cluster", isAre(missing))
 	}
 	for _, name := range slices.Sorted(maps.Keys(r.now.APIServers)) {
 		if r.inv.Host(name) == nil { // kubeadm updates kube-proxy and DNS only when no control plane is behind
-			return refusal(fmt.Sprintf("put it back into the inventory; if it is lost, then kubeinit reset %s --dead", name), "control plane %s is not in the inventory, and would stay behind", name)
+			return refusal(fmt.Sprintf("add it to the inventory again; if it is lost, then kubeinit reset %s --dead", name), "control plane %s is not in the inventory, and would stay behind", name)
 		}
 	}
 	return nil
@@ -72,10 +72,10 @@ func (r *rollout) servers() *Verdict {
 	first, last := oldest(r.now.APIServers), newest(r.now.APIServers)
 	switch {
 	case !fits(last, r.to) && compare(r.to, last) < 0:
-		return refusal(fmt.Sprintf("version: %q in the inventory", minor(last)), "the cluster has Kubernetes %s, and %s is older: nothing takes a cluster back to an older version", last, r.to)
+		return refusal(fmt.Sprintf("version: %q in the inventory", minor(last)), "the cluster has Kubernetes %s, and %s is older: downgrades are not supported", last, r.to)
 	case minorOf(last)-minorOf(first) > serverSkew:
 		return refusal("kubeadm upgrade apply on those that are behind, one minor version after another",
-			"API servers run Kubernetes %s and %s, and Kubernetes bears one minor version between them", first, last)
+			"API servers run Kubernetes %s and %s, but the version skew policy allows one minor version between them", first, last)
 	case minorOf(r.to)-minorOf(first) > serverSkew:
 		return refusal(stepwise(nextMinor(first), r.to), "the cluster has Kubernetes %s, and the inventory wants %s; %s", first, r.to, skipsNone)
 	}
@@ -106,7 +106,7 @@ func (r *rollout) kubelets() *Verdict {
 		return refusal(fmt.Sprintf("put %s into the inventory, or kubectl delete node %s", strings.Join(strange, ", "), strings.Join(strange, " ")),
 			"%s not in the inventory, and too old for API servers of Kubernetes %s: their kubelets may be %d minor versions behind", isAre(strange), r.to, kubeletSkew)
 	case len(old) > 0:
-		return refusal(fmt.Sprintf("%s, which brings the kubelets there; then the same for %s", upgradeIn(servers), r.to),
+		return refusal(fmt.Sprintf("%s, which upgrades the kubelets; then the same for %s", upgradeIn(servers), r.to),
 			"the kubelets of %s are too old for API servers of Kubernetes %s: they may be %d minor versions behind", strings.Join(old, ", "), r.to, kubeletSkew)
 	}
 	return nil

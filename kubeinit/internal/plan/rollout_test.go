@@ -23,29 +23,29 @@ func TestRolloutRefusesWhatKubernetesDoes(t *testing.T) {
 		{"kubelets may be three behind", "1.37.1", run("1.36.2", "1.36.2", "1.36.2", "1.36.2", "1.36.2", "1.36.2", "1.34.4"), "", ""},
 		{
 			"no cluster", "1.36", Running{},
-			"no control plane of the inventory says what the cluster runs, so nothing can be upgraded", "kubeinit status says what is wrong; kubeinit apply builds a cluster",
+			"no control plane of the inventory reports the cluster's version, so nothing can be upgraded", "kubeinit status shows what is wrong; kubeinit apply builds a cluster",
 		},
 		{
 			"a minor is skipped", "1.37", all("1.35.2"),
-			"the cluster has Kubernetes 1.35.2, and the inventory wants 1.37; Kubernetes goes from one minor version to the next and skips none",
+			"the cluster has Kubernetes 1.35.2, and the inventory wants 1.37; Kubernetes upgrades cannot skip a minor version",
 			`version: "1.36" in the inventory, then kubeinit upgrade, and the same for each minor version until it is 1.37`,
 		},
 		{
 			"older", "1.35.1", all("1.35.2"),
-			"the cluster has Kubernetes 1.35.2, and 1.35.1 is older: nothing takes a cluster back to an older version", `version: "1.35" in the inventory`,
+			"the cluster has Kubernetes 1.35.2, and 1.35.1 is older: downgrades are not supported", `version: "1.35" in the inventory`,
 		},
 		{
 			"older than a part", "1.35", run("1.36.2", "1.35.2", "1.35.2", "1.35.2", "1.35.2", "1.35.2", "1.35.2"),
-			"the cluster has Kubernetes 1.36.2, and 1.35 is older: nothing takes a cluster back to an older version", `version: "1.36" in the inventory`,
+			"the cluster has Kubernetes 1.36.2, and 1.35 is older: downgrades are not supported", `version: "1.36" in the inventory`,
 		},
 		{
 			"API servers apart", "1.37", run("1.37.0", "1.35.2", "1.35.2", "1.35.2", "1.35.2", "1.35.2", "1.35.2"),
-			"API servers run Kubernetes 1.35.2 and 1.37.0, and Kubernetes bears one minor version between them", "kubeadm upgrade apply on those that are behind, one minor version after another",
+			"API servers run Kubernetes 1.35.2 and 1.37.0, but the version skew policy allows one minor version between them", "kubeadm upgrade apply on those that are behind, one minor version after another",
 		},
 		{
 			"kubelet too old", "1.37.1", run("1.36.2", "1.36.2", "1.36.2", "1.36.2", "1.36.2", "1.36.2", "1.33.4"),
 			"the kubelets of n1 are too old for API servers of Kubernetes 1.37.1: they may be 3 minor versions behind",
-			`version: "1.36" in the inventory, then kubeinit upgrade, which brings the kubelets there; then the same for 1.37.1`,
+			`version: "1.36" in the inventory, then kubeinit upgrade, which upgrades the kubelets; then the same for 1.37.1`,
 		},
 		{
 			"kubelet too new", "1.36.2", run("1.35.2", "1.35.2", "1.35.2", "1.35.2", "1.35.2", "1.35.2", "1.37.0"),
@@ -53,7 +53,7 @@ func TestRolloutRefusesWhatKubernetesDoes(t *testing.T) {
 		},
 		{
 			"host that has not joined", "1.36", Running{APIServers: map[string]string{"m1": "1.35.2"}, Kubelets: map[string]string{"m1": "1.35.2", "m2": "1.35.2", "m3": "1.35.2"}},
-			"n1 is in the inventory and in no cluster", `version: "1.35" in the inventory, then kubeinit apply lets them join; or take them out of the inventory until the upgrade is over`,
+			"n1 is in the inventory but not in the cluster", `version: "1.35" in the inventory, then kubeinit apply lets them join; or take them out of the inventory until the upgrade is over`,
 		},
 	} {
 		t.Run(tt.name, func(t *testing.T) { judged(t, tt.now, tt.to, tt.reason, tt.cure) })
@@ -69,7 +69,7 @@ func TestRolloutCountsNodesThatAreNotListed(t *testing.T) {
 		"put old into the inventory, or kubectl delete node old")
 	now.APIServers["old"] = "1.36.2"
 	judged(t, now, "1.37", "control plane old is not in the inventory, and would stay behind",
-		"put it back into the inventory; if it is lost, then kubeinit reset old --dead")
+		"add it to the inventory again; if it is lost, then kubeinit reset old --dead")
 }
 
 func judged(t *testing.T, now Running, to, reason, cure string) {

@@ -13,7 +13,7 @@ func (d *decider) second() {
 		if inv == nil {
 			was, wants = "two families", "one"
 		}
-		d.refuse(fmt.Sprintf("the cluster was built with %s of addresses, and the inventory has %s", was, wants),
+		d.refuse(fmt.Sprintf("the cluster was built with %s of addresses, but the inventory has %s", was, wants),
 			"podSupernet, serviceSubnet and nodeIP as they were, or a new cluster")
 		d.out.Second = d.earlier.Second
 		return

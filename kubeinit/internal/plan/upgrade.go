@@ -114,7 +114,7 @@ func (u *upgrade) judge(all []string, redecide bool) *Verdict {
 		return u.forwards(oldest, redecide)
 	case u.built != "" && !fits(u.built, u.wanted) && !redecide:
 		return refusal(upgrading,
-			"the cluster was built with Kubernetes %s, and its nodes run %s now, and %s that too: the upgrade is still to be taken over", u.built, newest, u.wants)
+			"the cluster was built with Kubernetes %s, and its nodes run %s now, and %s that too: the upgrade is not recorded yet", u.built, newest, u.wants)
 	}
 	return nil
 }
@@ -135,7 +135,7 @@ func (u *upgrade) forwards(oldest string, redecide bool) *Verdict {
 const upgrading = "kubeinit upgrade"
 
 // skipsNone is MaximumAllowedMinorVersionUpgradeSkew of kubeadm (phases/upgrade/policy.go).
-const skipsNone = "Kubernetes goes from one minor version to the next and skips none"
+const skipsNone = "Kubernetes upgrades cannot skip a minor version"
 
 // stepwise is the way to a version that is more than one minor version away.
 func stepwise(next, to string) string {
@@ -154,7 +154,7 @@ func (u *upgrade) backwards(oldest, newest string) *Verdict {
 	if u.offered {
 		cure = fmt.Sprintf("source %s with Kubernetes %s, or kubeinit reset and a new cluster", u.inv.Cluster.Source, newest)
 	}
-	return refusal(cure, "the cluster has Kubernetes %s, and %s %s, which is older: neither kubeadm nor kubeinit takes a cluster back to an older version", newest, u.wants, u.wanted)
+	return refusal(cure, "the cluster has Kubernetes %s, and %s %s, which is older: downgrades are not supported", newest, u.wants, u.wanted)
 }
 
 func refusal(cure, format string, args ...any) *Verdict {

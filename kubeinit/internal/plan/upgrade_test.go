@@ -47,7 +47,7 @@ func TestOtherVersionsAreLeftToTheUpgrade(t *testing.T) {
 		},
 		{
 			"a minor is skipped", "1.34.4", "1.36", all("1.34.4"), false,
-			"the cluster has Kubernetes 1.34.4" + asks + "1.36; Kubernetes goes from one minor version to the next and skips none",
+			"the cluster has Kubernetes 1.34.4" + asks + "1.36; Kubernetes upgrades cannot skip a minor version",
 			`version: "1.35" in the inventory, then kubeinit upgrade, and the same for each minor version until it is 1.36`,
 		},
 		{
@@ -67,7 +67,7 @@ func TestOtherVersionsAreLeftToTheUpgrade(t *testing.T) {
 		},
 		{
 			"done, and kubeinit was not told", "1.35.2", "1.36", all("1.36.1"), false,
-			"the cluster was built with Kubernetes 1.35.2, and its nodes run 1.36.1 now, and the inventory wants that too: the upgrade is still to be taken over",
+			"the cluster was built with Kubernetes 1.35.2, and its nodes run 1.36.1 now, and the inventory wants that too: the upgrade is not recorded yet",
 			"kubeinit upgrade",
 		},
 		{"done, and told", "1.35.2", "1.36", all("1.36.1"), true, "", ""},
@@ -80,17 +80,17 @@ func TestOtherVersionsAreLeftToTheUpgrade(t *testing.T) {
 		},
 		{
 			"older minor", "1.36.1", "1.35", all("1.36.1"), true,
-			"the cluster has Kubernetes 1.36.1" + asks + "1.35, which is older: neither kubeadm nor kubeinit takes a cluster back to an older version",
+			"the cluster has Kubernetes 1.36.1" + asks + "1.35, which is older: downgrades are not supported",
 			`version: "1.36" in the inventory, or kubeinit reset and a new cluster`,
 		},
 		{
 			"older patch", "1.36.10", "1.36.9", all("1.36.10"), false,
-			"the cluster has Kubernetes 1.36.10" + asks + "1.36.9, which is older: neither kubeadm nor kubeinit takes a cluster back to an older version",
+			"the cluster has Kubernetes 1.36.10" + asks + "1.36.9, which is older: downgrades are not supported",
 			`version: "1.36" in the inventory, or kubeinit reset and a new cluster`,
 		},
 		{
 			"older, and no API answers", "1.36.1", "1.35", Running{}, false,
-			"the cluster has Kubernetes 1.36.1" + asks + "1.35, which is older: neither kubeadm nor kubeinit takes a cluster back to an older version",
+			"the cluster has Kubernetes 1.36.1" + asks + "1.35, which is older: downgrades are not supported",
 			`version: "1.36" in the inventory, or kubeinit reset and a new cluster`,
 		},
 		{"what is not in the inventory does not count", "1.35.2", "1.36", Running{APIServers: map[string]string{"m1": "1.36.1"}, Kubelets: map[string]string{"dead": "1.35.2"}}, true, "", ""},
@@ -126,7 +126,7 @@ func TestUpgradeByHandIsTakenOver(t *testing.T) {
 		o.Hosts[name] = f
 	}
 	o.Running = all("1.38.0") // the packages are already those of the next patch
-	if _, verdicts := Decide(inv, o, &old, Options{}); !strings.Contains(worse(verdicts), "the upgrade is still to be taken over") {
+	if _, verdicts := Decide(inv, o, &old, Options{}); !strings.Contains(worse(verdicts), "the upgrade is not recorded yet") {
 		t.Errorf("verdicts %q", worse(verdicts))
 	}
 	d, verdicts := Decide(inv, o, &old, Options{Redecide: true})
@@ -147,9 +147,9 @@ func TestBundleOfAnotherPatchIsAnUpgrade(t *testing.T) {
 		{"same", "1.37.2", "1.37.2", "1.37.2", false, ""},
 		{"newer", "1.37.2", "1.37.4", "1.37.2", false, "the cluster has Kubernetes 1.37.2, and source bundle has 1.37.4\nkubeinit upgrade"},
 		{"newer, too early", "1.37.2", "1.37.4", "1.37.2", true, "m1, m2, m3, n1 are not upgraded yet"},
-		{"newer, done, and not told", "1.37.2", "1.37.4", "1.37.4", false, "and source bundle has that too: the upgrade is still to be taken over\nkubeinit upgrade"},
+		{"newer, done, and not told", "1.37.2", "1.37.4", "1.37.4", false, "and source bundle has that too: the upgrade is not recorded yet\nkubeinit upgrade"},
 		{"newer, done, and told", "1.37.2", "1.37.4", "1.37.4", true, ""},
-		{"older", "1.37.2", "1.37.1", "1.37.2", true, "and source bundle has 1.37.1, which is older: neither kubeadm nor kubeinit takes a cluster back to an older version\nsource bundle with Kubernetes 1.37.2, or"},
+		{"older", "1.37.2", "1.37.1", "1.37.2", true, "and source bundle has 1.37.1, which is older: downgrades are not supported\nsource bundle with Kubernetes 1.37.2, or"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			inv := three(t)

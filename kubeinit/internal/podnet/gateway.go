@@ -89,7 +89,7 @@ func Instructions(n Network, site string, o OpenVPN) (string, error) {
 	s, _ := n.site(site)
 	var b strings.Builder
 	if !o.Granted {
-		fmt.Fprintf(&b, "# on the gateway that makes tickets: let %s announce the pods of %s\n", o.Host, site)
+		fmt.Fprintf(&b, "# on an issuer: let %s announce the pods of %s\n", o.Host, site)
 		fmt.Fprintf(&b, "meshd ticket --gateway %s --prefix %s\n", o.Gateway, s.Block)
 	}
 	if !o.Attached {

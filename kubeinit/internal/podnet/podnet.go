@@ -142,7 +142,7 @@ func (n Network) Check() error {
 	// 576 is the least of IPv4 (RFC 791), 65535 the most of it.
 	add(n.MTU >= 576 && n.MTU <= 65535, "mtu %d: want 576 to 65535", n.MTU)
 	for _, s := range n.Sites {
-		add(usable(s.Block) && contains(n.Supernet, s.Block), "site %s: pod block %s does not lie in %s", s.Name, s.Block, n.Supernet)
+		add(usable(s.Block) && contains(n.Supernet, s.Block), "site %s: pod block %s is not inside %s", s.Name, s.Block, n.Supernet)
 		add(!s.Gateway.IsValid() || s.inLAN(s.Gateway), "site %s: gateway %s is in none of its LANs", s.Name, s.Gateway)
 		for _, p := range slices.Concat(s.LANs, s.Foreign) {
 			add(usable(p), "site %s: %s: want a prefix without host bits", s.Name, p)
@@ -150,14 +150,14 @@ func (n Network) Check() error {
 	}
 	names := map[string]bool{}
 	for _, h := range n.Nodes {
-		add(!names[h.Name], "node %s: is there twice", h.Name)
+		add(!names[h.Name], "node %s: appears twice", h.Name)
 		names[h.Name] = true
 		s, ok := n.site(h.Site)
 		add(ok, "node %s: there is no site %q", h.Name, h.Site)
 		add(!ok || s.inLAN(h.Address), "node %s: address %s is in no LAN of site %s", h.Name, h.Address, h.Site)
 		// host-local needs a network, a gateway, a pod and a broadcast address.
 		add(usable(h.Range) && h.Range.Bits() <= h.Range.Addr().BitLen()-2, "node %s: range %s: want room for pods", h.Name, h.Range)
-		add(!ok || contains(s.Block, h.Range), "node %s: range %s does not lie in %s of site %s", h.Name, h.Range, s.Block, h.Site)
+		add(!ok || contains(s.Block, h.Range), "node %s: range %s is not inside %s of site %s", h.Name, h.Range, s.Block, h.Site)
 	}
 	return errors.Join(append(errs, n.overlaps()...)...)
 }

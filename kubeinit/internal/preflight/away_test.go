@@ -81,12 +81,12 @@ func TestHostsThatCannotBeWorkedOnSayWhyAndWhatCuresIt(t *testing.T) {
 		id, text, cure string
 	}{
 		{fmt.Errorf("node01: %w", &key), false, "host-key-unknown", "no key of 192.168.20.101 is known", "ssh-keyscan 192.168.20.101 >> known   # after comparing"},
-		{fmt.Errorf("node01: %w", &changed), false, "host-key-changed", "known:3 has another one", "only if the machine was installed anew"},
-		{fmt.Errorf("node01: %w", &revoked), false, "host-key-changed", "which is revoked", "find out who answers there"},
-		{errors.New("node01: user root at 192.168.20.101:22 takes none of our keys; put one"), false, "host-login", "lets nobody in", "ssh-copy-id ops@192.168.20.101"},
+		{fmt.Errorf("node01: %w", &changed), false, "host-key-changed", "known:3 has another one", "only if the machine was reinstalled"},
+		{fmt.Errorf("node01: %w", &revoked), false, "host-key-changed", "which is revoked", "find out which machine answers at that address"},
+		{errors.New("node01: user root at 192.168.20.101:22 accepts none of the SSH keys; put one"), false, "host-login", "refuses the SSH login", "ssh-copy-id ops@192.168.20.101"},
 		{errors.New("node01: sudo asks user ops for a password"), true, "host-sudo", "sudo asks user ops for a password", "ops ALL=(ALL) NOPASSWD: ALL"},
-		{&StallError{Host: "node01"}, false, "host-stalled", "long packets to it vanish", "ping -M do -s 1372 192.168.20.101"},
-		{&StallError{Host: "node01", Back: true}, false, "host-stalled", "long packets from there vanish", "ping -M do"},
+		{&StallError{Host: "node01"}, false, "host-stalled", "large packets to the host are dropped", "ping -M do -s 1372 192.168.20.101"},
+		{&StallError{Host: "node01", Back: true}, false, "host-stalled", "large packets from the host are dropped", "ping -M do"},
 		{fmt.Errorf("%w in 10s", errNoAnswer), false, "host-unreachable", "no answer in 10s", "ssh ops@192.168.20.101 true"},
 		{errors.New("something\x1b[31m else"), false, "host-unreachable", "something[31m else", "ssh ops@192.168.20.101 true"},
 	} {
@@ -127,7 +127,7 @@ func TestSiteOfWhichNothingAnswersIsOneFault(t *testing.T) {
 	}
 	got := Faults(x.r, inv)
 	if len(got) != 1 || got[0].ID != "site-unreachable" || !cmp.Equal(got[0].Hosts, []string{"gw30", "node03", "node04"}) ||
-		!strings.Contains(got[0].Text, "in the mesh it is out of reach for gw10 and gw20: no answer in 10s") || !strings.Contains(got[0].Cure, "on gw10: meshd ping gw30") {
+		!strings.Contains(got[0].Text, "in the mesh it is unreachable from gw10 and gw20: no answer in 10s") || !strings.Contains(got[0].Cure, "on gw10: meshd ping gw30") {
 		t.Errorf("a lost site: %s", mustJSON(t, got))
 	}
 
@@ -151,12 +151,12 @@ func TestRunTakesWhyHostsAreAwayAndWithoutAgent(t *testing.T) {
 	o := testOptions(t)
 	delete(hosts, "h01")
 	o.Away = map[string]error{"h01": fmt.Errorf("h01: %w", &StallError{Host: "h01"})}
-	o.NoAgent = map[string]error{"h02": errors.New("put kubeinit there: h02: disk full")}
+	o.NoAgent = map[string]error{"h02": errors.New("upload kubeinit: h02: disk full")}
 	r := mustRunAll(t, inv, hosts, o)
 	if h := r.Host("h01"); h.Reason != ReasonStalled || h.Facts != nil {
 		t.Errorf("%+v", h)
 	}
-	if h := r.Host("h02"); !h.NoAgent || h.AgentError != "put kubeinit there: disk full" || h.Facts == nil {
+	if h := r.Host("h02"); !h.NoAgent || h.AgentError != "upload kubeinit: disk full" || h.Facts == nil {
 		t.Errorf("%+v", h)
 	}
 	if h := r.Host("h00"); h.Agent == nil {

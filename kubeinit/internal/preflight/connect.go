@@ -42,7 +42,7 @@ func (c PortCheck) check() error {
 	case PortOpen, PortRefused, PortFiltered, PortUnreachable, PortForeign:
 		return nil
 	}
-	return errors.New("state of a port is none of the known ones")
+	return errors.New("unknown port state")
 }
 
 // connect tries all ports at once.

@@ -259,7 +259,7 @@ func (p *factsParser) line(key, value string) (err error) {
 	case "swapunit":
 		name, file, _ := strings.Cut(value, " ")
 		if !swapUnit.MatchString(name) || len(f.SwapUnits) >= maxEntry {
-			return fmt.Errorf("%.80q is no unit of swap", value)
+			return fmt.Errorf("%.80q is not a swap unit", value)
 		}
 		f.SwapUnits = append(f.SwapUnits, SwapUnit{name, file})
 	case "boot":
@@ -270,7 +270,7 @@ func (p *factsParser) line(key, value string) (err error) {
 		err = p.network(key, value)
 	case "hears":
 		if !interfaceName.MatchString(value) {
-			return fmt.Errorf("%.80q is no interface", value)
+			return fmt.Errorf("%.80q is not an interface", value)
 		}
 		err = add(&f.Hears, value)
 	case "forward":
@@ -327,7 +327,7 @@ func (p *factsParser) amount(key, value string) error {
 	case key == "memory" && len(numbers) == 1 && fields[0] == "MemAvailable:":
 		f.MemoryAvailable = numbers[0] << 10
 	default:
-		return fmt.Errorf("%.80q has no such form", value)
+		return fmt.Errorf("%.80q is malformed", value)
 	}
 	return nil
 }

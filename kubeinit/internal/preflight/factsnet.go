@@ -124,7 +124,7 @@ func (p *factsParser) network(key, value string) error {
 func parseAddress(line string) (Address, error) {
 	fields := strings.Fields(line)
 	if len(fields) < 4 || fields[2] != "inet" && fields[2] != "inet6" {
-		return Address{}, fmt.Errorf("%.80q is no address", line)
+		return Address{}, fmt.Errorf("%.80q is not an address", line)
 	}
 	text := fields[3]
 	if len(fields) > 5 && fields[4] == "peer" { // point to point: the prefix stands with the peer
@@ -137,7 +137,7 @@ func parseAddress(line string) (Address, error) {
 	}
 	prefix, err := netip.ParsePrefix(text)
 	if err != nil {
-		return Address{}, fmt.Errorf("%.80q is no address", line)
+		return Address{}, fmt.Errorf("%.80q is not an address", line)
 	}
 	if !isName(fields[1]) {
 		return Address{}, fmt.Errorf("%.80q names no interface", line)
@@ -186,7 +186,7 @@ func parseRoute(line string, ipv6 bool) (r HostRoute, ok bool, err error) {
 		return HostRoute{}, false, nil
 	}
 	if r.Prefix, err = parseDestination(fields[0], ipv6); err != nil {
-		return HostRoute{}, false, fmt.Errorf("%.80q is no route", line)
+		return HostRoute{}, false, fmt.Errorf("%.80q is not a route", line)
 	}
 	for i, field := range fields[:len(fields)-1] {
 		switch field {
@@ -196,7 +196,7 @@ func parseRoute(line string, ipv6 bool) (r HostRoute, ok bool, err error) {
 				next = fields[i+2]
 			}
 			if r.Via, err = netip.ParseAddr(next); err != nil {
-				return HostRoute{}, false, fmt.Errorf("%.80q is no route", line)
+				return HostRoute{}, false, fmt.Errorf("%.80q is not a route", line)
 			}
 		case "dev":
 			r.Device = fields[i+1]
@@ -230,11 +230,11 @@ func parseDestination(text string, ipv6 bool) (netip.Prefix, error) {
 func parseListener(line string) (Listener, error) {
 	fields := strings.Fields(line)
 	if len(fields) < 5 {
-		return Listener{}, fmt.Errorf("%.80q is no listener", line)
+		return Listener{}, fmt.Errorf("%.80q is not a listener", line)
 	}
 	colon := strings.LastIndexByte(fields[3], ':')
 	if colon < 0 {
-		return Listener{}, fmt.Errorf("%.80q is no listener", line)
+		return Listener{}, fmt.Errorf("%.80q is not a listener", line)
 	}
 	port, err := strconv.ParseUint(fields[3][colon+1:], 10, 16)
 	if err != nil {

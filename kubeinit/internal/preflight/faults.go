@@ -93,7 +93,7 @@ func newJudge(r *Report, inv *inventory.Inventory) *judge {
 	}
 	for i := range inv.Hosts {
 		j.order[inv.Hosts[i].Name] = i
-		j.reports[inv.Hosts[i].Name] = &HostReport{Name: inv.Hosts[i].Name, Site: inv.Hosts[i].Site, Error: "not looked at"}
+		j.reports[inv.Hosts[i].Name] = &HostReport{Name: inv.Hosts[i].Name, Site: inv.Hosts[i].Site, Error: "not checked"}
 	}
 	for i := range r.Hosts {
 		h := &r.Hosts[i]
@@ -127,7 +127,7 @@ func (j *judge) inventory() {
 	}
 	if len(sites) == 2 {
 		j.add("quorum-two-sites", SeverityFault, nil,
-			fmt.Sprintf("the control planes are in two sites, %s and %s: etcd has no majority when the one with more members is lost, and no majority is gained by the other", sites[0], sites[1]),
+			fmt.Sprintf("the control planes are in two sites, %s and %s: etcd loses quorum when the site with more members is lost", sites[0], sites[1]),
 			"in the inventory, give the role control-plane to a host in a third site, or only to hosts of one site")
 	}
 }

@@ -32,19 +32,19 @@ func (j *judge) duplicates() {
 		value          func(*inventory.Host, *Facts) string
 	}{
 		{
-			"hostname-duplicate", "call themselves %s", "on all but one of them: hostnamectl set-hostname NAME", SeverityFault,
+			"hostname-duplicate", "have the same host name, %s", "on all but one of them: hostnamectl set-hostname NAME", SeverityFault,
 			func(_ *inventory.Host, f *Facts) string { return f.Hostname },
 		}, {
-			"machine-id-duplicate", "have the same machine ID, %s, as copies of one machine do",
+			"machine-id-duplicate", "have the same machine ID, %s, as cloned machines do",
 			"on all but one of them: rm /etc/machine-id && systemd-machine-id-setup && reboot", SeverityFault,
 			func(_ *inventory.Host, f *Facts) string { return f.MachineID },
 		}, {
-			"uuid-duplicate", "have the same hardware UUID, %s, as copies of one virtual machine do",
-			"give the virtual machines UUIDs of their own where they are defined", SeverityWarning,
+			"uuid-duplicate", "have the same hardware UUID, %s, as cloned virtual machines do",
+			"give each virtual machine its own UUID in the hypervisor", SeverityWarning,
 			func(_ *inventory.Host, f *Facts) string { return f.UUID },
 		}, {
-			"mac-duplicate", "have the same hardware address, %s",
-			"give the virtual machines hardware addresses of their own where they are defined", SeverityWarning, nodeMAC,
+			"mac-duplicate", "have the same MAC address, %s",
+			"give each virtual machine its own MAC address in the hypervisor", SeverityWarning, nodeMAC,
 		},
 	} {
 		same := make(map[string][]string)
@@ -242,7 +242,7 @@ func (j *judge) clocks() {
 			way = "behind"
 		}
 		j.add("clock-skew", SeverityFault, []string{name},
-			fmt.Sprintf("the clock of %s is %s %s that of %s, and certificates and etcd bear a second at most", name, round(offset.Abs()), way, reference),
+			fmt.Sprintf("the clock of %s is %s %s that of %s; certificates and etcd tolerate at most 1 s of clock skew", name, round(offset.Abs()), way, reference),
 			fmt.Sprintf("on %s: timedatectl set-ntp true   # or: date -s @$(ssh %s date +%%s)", name, reference))
 	}
 }

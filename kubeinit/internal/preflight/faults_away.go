@@ -66,7 +66,7 @@ func (j *judge) cutOff(s *inventory.Site) string {
 	if len(cut) == 0 {
 		return ""
 	}
-	return ", and in the mesh it is out of reach for " + list(cut)
+	return ", and in the mesh it is unreachable from " + list(cut)
 }
 
 // siteCure is where to look for a lost site: at a gateway that answers.
@@ -78,31 +78,31 @@ func (j *judge) siteCure(s *inventory.Site) string {
 			continue
 		}
 		if peers := j.peersIn(r.Facts.Mesh, s); len(peers) > 0 {
-			return fmt.Sprintf("on %s: meshd ping %s   # then, at site %s: systemctl status meshd, and the line to it", h.Name, peers[0].Gateway, s.Name)
+			return fmt.Sprintf("on %s: meshd ping %s   # then, at site %s: systemctl status meshd, and check its uplink", h.Name, peers[0].Gateway, s.Name)
 		}
 	}
-	return fmt.Sprintf("ping %s   # then look at the gateway of site %s and the line to it", j.inv.Host(j.silentSite(s)[0]).NodeIP, s.Name)
+	return fmt.Sprintf("ping %s   # then check the gateway and the uplink of site %s", j.inv.Host(j.silentSite(s)[0]).NodeIP, s.Name)
 }
 
 func (j *judge) awayHost(h *inventory.Host, r *HostReport) {
-	id, text, cure := "host-unreachable", "cannot be worked on", fmt.Sprintf("ssh %s true", sshTarget(h))
+	id, text, cure := "host-unreachable", "is not usable over SSH", fmt.Sprintf("ssh %s true", sshTarget(h))
 	switch r.Reason {
 	case ReasonKeyUnknown:
-		id, text, cure = "host-key-unknown", "is not known", r.Cure+"   # after comparing the fingerprint on the machine"
+		id, text, cure = "host-key-unknown", "has an unknown host key", r.Cure+"   # after comparing the fingerprint on the machine"
 	case ReasonKeyChanged:
-		id, text = "host-key-changed", "is not who it was"
-		cure = "find out who answers there"
+		id, text = "host-key-changed", "has a changed host key"
+		cure = "find out which machine answers at that address"
 		if r.Cure != "" {
-			cure = r.Cure + "   # only if the machine was installed anew; otherwise somebody is in between"
+			cure = r.Cure + "   # only if the machine was reinstalled; otherwise this may be a man-in-the-middle attack"
 		}
 	case ReasonLogin:
-		id, text, cure = "host-login", "lets nobody in", fmt.Sprintf("ssh-copy-id %s   # or name another key as ssh.key in the inventory", sshTarget(h))
+		id, text, cure = "host-login", "refuses the SSH login", fmt.Sprintf("ssh-copy-id %s   # or name another key as ssh.key in the inventory", sshTarget(h))
 	case ReasonSudo:
-		id, text = "host-sudo", "does not let its user work as root"
+		id, text = "host-sudo", "does not let the SSH user become root"
 		cure = fmt.Sprintf("on %s: echo '%s ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/kubeinit && ssh %s sudo -n true", h.Name, h.SSH.User, sshTarget(h))
 	case ReasonStalled:
-		id, text = "host-stalled", "cannot be worked on"
-		cure = fmt.Sprintf("ping -M do -s 1372 %s   # less until it passes; then let ICMP \"fragmentation needed\" pass on the routers between, or lower the MTU of %s", address(h), h.Name)
+		id, text = "host-stalled", "is not usable over SSH"
+		cure = fmt.Sprintf("ping -M do -s 1372 %s   # reduce the size until it passes; then let ICMP \"fragmentation needed\" pass on the routers between, or lower the MTU of %s", address(h), h.Name)
 	}
 	j.add(id, SeverityFault, []string{h.Name}, fmt.Sprintf("%s %s: %s", h.Name, text, r.Error), cure)
 }

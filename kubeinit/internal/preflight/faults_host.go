@@ -34,7 +34,7 @@ type hostJudge struct {
 func (j *judge) host(h *inventory.Host) {
 	r := j.reports[h.Name]
 	if r.FactsError != "" {
-		j.add("facts-unreadable", SeverityWarning, []string{h.Name}, fmt.Sprintf("%s says things that are not understood: %s", h.Name, r.FactsError),
+		j.add("facts-unreadable", SeverityWarning, []string{h.Name}, fmt.Sprintf("%s reports facts that cannot be parsed: %s", h.Name, r.FactsError),
 			"install iproute2, nftables and coreutils on "+h.Name+", then check again")
 	}
 	if r.Facts == nil {
@@ -44,9 +44,9 @@ func (j *judge) host(h *inventory.Host) {
 	if k.address() && r.AgentError != "" { // without its address, the agent cannot come up
 		cure := "/var/lib/kubeinit/bin/kubeinit-* agent probe < /dev/null; echo $?   # then: kubeinit check"
 		if r.NoAgent {
-			cure = "df -h /var/lib/kubeinit; findmnt -T /var/lib/kubeinit   # a program of 17 MB is put there, with which the host measures"
+			cure = "df -h /var/lib/kubeinit; findmnt -T /var/lib/kubeinit   # kubeinit uploads its 17 MB probe binary there"
 		}
-		k.say("agent-failed", SeverityFault, cure, "could not measure: %s", r.AgentError)
+		k.say("agent-failed", SeverityFault, cure, "could not run the probes: %s", r.AgentError)
 	}
 	k.forwarding()
 	if !h.IsNode() && !h.Is(inventory.LoadBalancer) {
@@ -113,7 +113,7 @@ func (k *hostJudge) address() (found bool) {
 			family = "-6"
 		}
 		k.say("route-default-missing", SeverityFault, "ip "+family+" route add default via ROUTER   # and in the network configuration",
-			"has no default route: kubelet and the API server choose addresses by it, and services have none to leave by")
+			"has no default route: kubelet and the API server use it to choose their addresses, and Service traffic needs it")
 	}
 	return found
 }
@@ -128,7 +128,7 @@ func (k *hostJudge) hasDefaultRoute() bool {
 func (k *hostJudge) forwarding() {
 	for _, c := range k.f.ForwardDrops {
 		if c.Table == "" || c.Chain == "" {
-			k.say("firewall-forward-drop", SeverityFault, "nft list chains", "drops what it shall forward: a chain with an unusual name has the policy drop")
+			k.say("firewall-forward-drop", SeverityFault, "nft list chains", "drops forwarded packets: a chain with an unusual name has the policy drop")
 			continue
 		}
 		var rules []string
@@ -146,7 +146,7 @@ func (k *hostJudge) forwarding() {
 		}
 		if len(rules) > 0 {
 			k.say("firewall-forward-drop", SeverityFault, k.withRules(c, rules),
-				"drops what it shall forward: chain %s of table %s %s has the policy drop", c.Chain, c.Family, c.Table)
+				"drops forwarded packets: chain %s of table %s %s has the policy drop", c.Chain, c.Family, c.Table)
 		}
 	}
 	for _, name := range k.f.Firewalls {
@@ -183,23 +183,23 @@ func (k *hostJudge) accepts(c Chain, prefix netip.Prefix, source bool) bool {
 
 func (k *hostJudge) system() {
 	if k.f.PID1 != "systemd" {
-		k.say("systemd-missing", SeverityFault, "ps -p 1   # boot the host with systemd: kubeinit makes units",
-			"runs %s as its first process and not systemd", quoteEmpty(k.f.PID1))
+		k.say("systemd-missing", SeverityFault, "ps -p 1   # boot the host with systemd: kubeinit installs units",
+			"runs %s as PID 1 instead of systemd", quoteEmpty(k.f.PID1))
 	}
 	if !slices.ContainsFunc([]string{"systemd-timesyncd", "chrony", "chronyd", "ntp", "ntpd", "ntpsec", "openntpd"}, func(u string) bool {
 		return k.f.Units[u].Active == "active"
 	}) {
 		k.say("time-sync-missing", SeverityNote, "apt-get install systemd-timesyncd && timedatectl set-ntp true",
-			"has no service that keeps its clock right")
+			"has no time synchronisation service")
 	}
 	if k.a != nil && k.a.ClockError != "" {
-		k.say("clock-unknown", SeverityWarning, "date +%s.%N", "does not say what time it is: %s", k.a.ClockError)
+		k.say("clock-unknown", SeverityWarning, "date +%s.%N", "does not report its time: %s", k.a.ClockError)
 	}
 }
 
 func quoteEmpty(s string) string {
 	if s == "" {
-		return "something unknown"
+		return "an unknown program"
 	}
 	return s
 }
@@ -223,7 +223,7 @@ func (k *hostJudge) ports() {
 		if k.a != nil && slices.Contains(k.a.Busy, s.port) && !k.f.Ours && !slices.Contains(told, s.port) {
 			told = append(told, s.port)
 			k.say("port-in-use", SeverityFault, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.port),
-				"has port %d, which the %s needs, in use by a process that it does not show", s.port, s.name)
+				"has port %d, which the %s needs, in use by an unknown process", s.port, s.name)
 		}
 	}
 }
@@ -233,8 +233,8 @@ func (k *hostJudge) resources() {
 	if isControlPlane(k.h) {
 		memory = minControlPlaneMemory
 		if k.f.CPUs < minControlPlaneCPUs {
-			k.say("cpu-few", SeverityFault, "nproc   # give it another processor, or another role",
-				"has %d processor, and a control plane needs %d", k.f.CPUs, minControlPlaneCPUs)
+			k.say("cpu-few", SeverityFault, "nproc   # give it another CPU, or another role",
+				"has %d CPU, and a control plane needs %d", k.f.CPUs, minControlPlaneCPUs)
 		}
 	}
 	if k.f.Memory < memory {
@@ -253,7 +253,7 @@ func (k *hostJudge) resources() {
 	}
 	if isControlPlane(k.h) && k.a != nil && k.a.Fsync > etcdtune.MaxFsync {
 		k.say("fsync-slow", SeverityWarning, "fio --rw=write --ioengine=sync --fdatasync=1 --directory=/var/lib --size=22m --bs=2300 --name=etcd   # and put /var/lib/etcd on a faster disk",
-			"takes %s for an fsync in one of a hundred cases, and etcd wants at most %s", round(k.a.Fsync), etcdtune.MaxFsync)
+			"has an fsync latency of %s (99th percentile), but etcd needs at most %s", round(k.a.Fsync), etcdtune.MaxFsync)
 	}
 }
 
@@ -283,7 +283,7 @@ func (k *hostJudge) runtime() {
 	case strings.HasPrefix(u.Enabled, "masked"):
 		severity, text = SeverityFault, "cannot run containerd: its unit is masked, and %s"
 	case k.inv.Cluster.Containerd.Mode == inventory.ContainerdExisting:
-		severity, text = SeverityFault, "does not run containerd, it is %s, and containerd: {mode: existing} wants it as it is"
+		severity, text = SeverityFault, "does not run containerd, it is %s, and containerd: {mode: existing} leaves it unchanged"
 	}
 	k.say("containerd-down", severity, "systemctl unmask containerd; systemctl enable --now containerd; journalctl -u containerd -n 20", text, quoteEmpty(u.Active))
 }
@@ -306,13 +306,13 @@ func (k *hostJudge) names() {
 	switch {
 	case len(servers) == 0 && file != "/etc/resolv.conf":
 		k.say("resolv-empty", SeverityFault, "resolvectl dns INTERFACE ADDRESS   # and in the network configuration",
-			"names no name server in %s, and CoreDNS does not start without one", file)
+			"has no name server in %s, and CoreDNS does not start without one", file)
 	case len(servers) == 0:
 		k.say("resolv-empty", SeverityFault, "echo nameserver ADDRESS >> /etc/resolv.conf",
-			"names no name server in /etc/resolv.conf, and CoreDNS does not start without one")
+			"has no name server in /etc/resolv.conf, and CoreDNS does not start without one")
 	case allLoopback(servers):
 		k.say("resolv-loopback", SeverityFault, "resolvectl status   # or write a name server that pods reach into "+file,
-			"names only %s in %s, where CoreDNS would ask itself", list(servers), file)
+			"has only %s in %s, so CoreDNS would forward queries to itself", list(servers), file)
 	}
 }
 
@@ -325,7 +325,7 @@ func allLoopback(servers []string) bool {
 
 func (k *hostJudge) leftovers() {
 	if len(k.f.Leftovers) > 0 && !k.f.Ours {
-		k.say("leftovers", SeverityFault, "kubeadm reset -f && rm -rf /etc/cni/net.d/* /etc/kubernetes /var/lib/etcd   # if nobody needs them",
+		k.say("leftovers", SeverityFault, "kubeadm reset -f && rm -rf /etc/cni/net.d/* /etc/kubernetes /var/lib/etcd   # only if that cluster is no longer needed",
 			"has files of another cluster: %s", list(k.f.Leftovers))
 	}
 }

@@ -28,12 +28,12 @@ func (j *judge) closedToMeshd() {
 		case !dead(p):
 		case p.To == first:
 			j.add("mesh-port-closed", SeverityFault, []string{p.To},
-				fmt.Sprintf("%s does not reach %s, which is to make its ticket for the mesh, by UDP port %d", p.From, p.To, meshPort),
-				fmt.Sprintf("let UDP port %d of %s in, in the firewall of its provider too   # kubeinit check --firewall nft has the rule for the host", meshPort, p.To))
+				fmt.Sprintf("%s does not reach its issuer %s on UDP port %d", p.From, p.To, meshPort),
+				fmt.Sprintf("allow inbound UDP port %d on %s, also in its provider's firewall   # kubeinit check --firewall nft has the rule for the host", meshPort, p.To))
 		case p.From != first && back > i && dead(&j.report.Outside[back]):
 			j.add("mesh-port-closed", SeverityFault, []string{p.From, p.To},
-				fmt.Sprintf("%s and %s do not reach each other by UDP port %d, so nothing will pass between them in the mesh", p.From, p.To, meshPort),
-				fmt.Sprintf("let UDP port %d of one of them in, in the firewall of its provider too   # kubeinit check --firewall nft has the rule for the host", meshPort))
+				fmt.Sprintf("%s and %s do not reach each other on UDP port %d, so the mesh will have no path between them", p.From, p.To, meshPort),
+				fmt.Sprintf("allow inbound UDP port %d on one of them, also in its provider's firewall   # kubeinit check --firewall nft has the rule for the host", meshPort))
 		}
 	}
 }
@@ -56,7 +56,7 @@ func (j *judge) foreignMesh() {
 				if m, right := r.Facts.Mesh, first.Facts.Mesh; m.ID != right.ID {
 					j.add("mesh-foreign", SeverityFault, []string{name},
 						fmt.Sprintf("%s is a member of another mesh: %s (%.10s), and %s is in %s (%.10s)", name, m.Name, m.ID, first.Name, right.Name, right.ID),
-						fmt.Sprintf("on %s: systemctl disable --now meshd; mv /var/lib/meshd /var/lib/meshd.old   # if nobody needs that mesh; then it can join", name))
+						fmt.Sprintf("on %s: systemctl disable --now meshd; mv /var/lib/meshd /var/lib/meshd.old   # if that mesh is no longer needed; then it can join", name))
 				}
 			}
 		}
@@ -73,6 +73,6 @@ func (j *judge) yetToJoin(hosts []string) {
 		verb = "is"
 	}
 	j.add("mesh-outside", SeverityNote, hosts,
-		fmt.Sprintf("%s %s not in the mesh yet, so the ways there are not measured", list(hosts), verb),
-		fmt.Sprintf("kubeinit apply   # makes members of them first; they need UDP port %d from each other", meshPort))
+		fmt.Sprintf("%s %s not in the mesh yet, so those paths are not measured", list(hosts), verb),
+		fmt.Sprintf("kubeinit apply   # adds them to the mesh first; they need UDP port %d from each other", meshPort))
 }

@@ -66,8 +66,8 @@ func TestMembersOfTheMeshAreJudged(t *testing.T) {
 		m.Routes = slices.DeleteFunc(m.Routes, func(r MeshRoute) bool { return r.Prefix.IsSingleIP() })
 		m.Peers = slices.DeleteFunc(m.Peers, func(p MeshPeer) bool { return strings.HasPrefix(p.Gateway, "node") })
 	}
-	want := []string{"mesh-outside: node03 and node04 are not in the mesh yet, so the ways there are not measured | " +
-		"kubeinit apply   # makes members of them first; they need UDP port 17946 from each other"}
+	want := []string{"mesh-outside: node03 and node04 are not in the mesh yet, so those paths are not measured | " +
+		"kubeinit apply   # adds them to the mesh first; they need UDP port 17946 from each other"}
 	if diff := cmp.Diff(want, x.said()); diff != "" {
 		t.Errorf("before they join (-want +got):\n%s", diff)
 	}
@@ -75,7 +75,7 @@ func TestMembersOfTheMeshAreJudged(t *testing.T) {
 	x.facts("gw10").Mesh.ID, x.facts("gw10").Mesh.Name = strings.Repeat("5f", 32), "planet"
 	x.facts("node04").Mesh.ID, x.facts("node04").Mesh.Name = strings.Repeat("77", 32), "other"
 	want = []string{"mesh-foreign: node04 is a member of another mesh: other (7777777777), and gw10 is in planet (5f5f5f5f5f) | " +
-		"on node04: systemctl disable --now meshd; mv /var/lib/meshd /var/lib/meshd.old   # if nobody needs that mesh; then it can join"}
+		"on node04: systemctl disable --now meshd; mv /var/lib/meshd /var/lib/meshd.old   # if that mesh is no longer needed; then it can join"}
 	if diff := cmp.Diff(want, x.said()); diff != "" {
 		t.Errorf("in another mesh (-want +got):\n%s", diff)
 	}
@@ -96,9 +96,9 @@ func TestClosedPortOfMeshdIsNamedBeforeAnybodyJoins(t *testing.T) {
 		want    string
 	}{
 		"all open":                  {true, []Pair{open("node04", "node03")}, ""},
-		"the first one is closed":   {true, []Pair{closed("node04", "node03"), open("node03", "node04")}, "mesh-port-closed: node04 does not reach node03, which is to make its ticket for the mesh, by UDP port 17946 | let UDP port 17946 of node03 in"},
+		"the first one is closed":   {true, []Pair{closed("node04", "node03"), open("node03", "node04")}, "mesh-port-closed: node04 does not reach its issuer node03 on UDP port 17946 | allow inbound UDP port 17946 on node03"},
 		"one of two lets it in":     {false, []Pair{closed("node04", "node03"), open("node03", "node04")}, ""},
-		"neither of two lets it in": {false, []Pair{closed("node04", "node03"), closed("node03", "node04")}, "mesh-port-closed: node04 and node03 do not reach each other by UDP port 17946"},
+		"neither of two lets it in": {false, []Pair{closed("node04", "node03"), closed("node03", "node04")}, "mesh-port-closed: node04 and node03 do not reach each other on UDP port 17946"},
 		"not measured":              {false, []Pair{{From: "node04", To: "node03", Error: "no answer"}, {From: "node03", To: "node04", Error: "no answer"}}, ""},
 	} {
 		x := newMembers()

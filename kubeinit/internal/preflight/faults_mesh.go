@@ -137,7 +137,7 @@ func (j *judge) relays() {
 				}
 				noted[[2]string{m.Gateway, p.Gateway}] = true
 				j.add("mesh-relayed", SeverityNote, []string{name},
-					fmt.Sprintf("%s reaches %s of site %s through a third gateway", name, p.Gateway, p.Site),
+					fmt.Sprintf("%s reaches %s of site %s through a relay", name, p.Gateway, p.Site),
 					fmt.Sprintf("on %s: meshd ping %s   # and open the UDP port of one of the two, or name an endpoint that can be reached", name, p.Gateway))
 			}
 		}

@@ -16,16 +16,16 @@ func (k *hostJudge) asked() []needs.Need {
 
 func (k *hostJudge) kernel() {
 	if len(k.f.Swap) > 0 {
-		k.say("swap-on", SeverityFault, noSwap(k.f), "swaps to %s, and kubelet does not start with swap", list(k.f.Swap))
+		k.say("swap-on", SeverityFault, noSwap(k.f), "has swap on %s, and kubelet does not start with swap", list(k.f.Swap))
 	}
 	switch {
 	case k.f.CgroupVersion == 2:
 	case k.inv.Cluster.AllowCgroupV1:
-		k.say("cgroup-v1", SeverityNote, "findmnt /sys/fs/cgroup   # cgroup2 is what Kubernetes wants",
+		k.say("cgroup-v1", SeverityNote, "findmnt /sys/fs/cgroup   # cgroup2 is what Kubernetes needs",
 			"has cgroup v1, which allowCgroupV1 accepts")
 	default:
 		k.say("cgroup-v1", SeverityFault, bootWith(k.f, "systemd.unified_cgroup_hierarchy=1")+"   # or set allowCgroupV1: true in the inventory",
-			"has cgroup v1, which Kubernetes gives up")
+			"has cgroup v1, which Kubernetes has deprecated")
 	}
 	all := k.asked()
 	for _, c := range needs.Names(all, needs.Controller) {
@@ -72,7 +72,7 @@ func (k *hostJudge) packages() {
 			if n.Advice {
 				severity = SeverityWarning
 			}
-			k.say(n.Name+"-old", severity, "install "+n.Name+" "+n.Least+" or later, as its makers describe", "has %s %s, and %s", n.Name, v, n.Why)
+			k.say(n.Name+"-old", severity, "install "+n.Name+" "+n.Least+" or later, following its documentation", "has %s %s, and %s", n.Name, v, n.Why)
 		}
 	}
 	if !preinstalled {

@@ -122,8 +122,8 @@ func (n *networkJudge) unmeasured() {
 		for _, d := range s.directions {
 			why = cmp.Or(why, n.pairs[d].Error)
 		}
-		n.addNetwork("pair-unmeasured", SeverityWarning, []scope{s}, false, "the way %s could not be measured: "+escape(why), func(*scope) string {
-			return "kubeinit check   # again, when the hosts have less to do"
+		n.addNetwork("pair-unmeasured", SeverityWarning, []scope{s}, false, "the path %s could not be measured: "+escape(why), func(*scope) string {
+			return "kubeinit check   # again, when the hosts are less busy"
 		})
 	}
 }
@@ -143,7 +143,7 @@ func (n *networkJudge) ways() {
 		return o != nil && dead(p) && dead(o) && !n.tcpEither(p) && !n.explained(p)
 	})
 	for _, s := range n.scopes(none, n.all, false) {
-		text := "nothing passes %s"
+		text := "no connectivity %s"
 		if why := n.pairs[s.directions[0]].SendError; why != "" {
 			text += " (" + escape(why) + ")"
 		}
@@ -151,7 +151,7 @@ func (n *networkJudge) ways() {
 	}
 	filtered := n.where(n.filtered)
 	n.addNetwork("probe-filtered", SeverityWarning, n.scopes(filtered, n.all, true), true,
-		fmt.Sprintf("TCP passes, but no datagram to UDP port %d arrives %%s, so round trips, loss and MTU are not known", DefaultProbePort),
+		fmt.Sprintf("TCP passes, but no datagram to UDP port %d arrives %%s, so latency, loss and MTU are not known", DefaultProbePort),
 		func(s *scope) string { return n.openCure(s, "udp", DefaultProbePort) })
 }
 
@@ -176,7 +176,7 @@ func (n *networkJudge) openCure(s *scope, protocol string, port uint16) string {
 	}
 	also := ""
 	if routers := n.routersOf(s); len(routers) > 0 {
-		also = "or in the forward chain of " + list(routers) + ", or of what is between; "
+		also = "or in the forward chain of " + list(routers) + ", or of a router in between; "
 	}
 	return fmt.Sprintf("on %s: nft insert rule inet filter input ip saddr { %s } %s dport %d accept   # %skubeinit check --firewall nft shows all rules",
 		list(s.targets()), joinSources(sources), protocol, port, also)
@@ -219,10 +219,10 @@ func (n *networkJudge) tcp() {
 			id    string
 			text  string
 		}{
-			{PortRefused, "port-refused", "TCP port %d is refused %%s although something listens there, so a firewall rejects it"},
+			{PortRefused, "port-refused", "TCP port %d is refused %%s although the port is listening, so a firewall rejects it"},
 			{PortFiltered, "port-filtered", "TCP port %d is filtered %%s: connections get no answer, so a firewall drops them"},
-			{PortUnreachable, "port-unreachable", "TCP port %d is unreachable %%s: a router or a firewall on the way says so"},
-			{PortForeign, "port-foreign", "TCP port %d is answered by somebody else %%s: a proxy on the way, or another machine with the same address"},
+			{PortUnreachable, "port-unreachable", "TCP port %d is unreachable %%s: a router or a firewall on the path reports this"},
+			{PortForeign, "port-foreign", "TCP port %d is answered by another program %%s: a proxy on the path, or another machine with the same address"},
 		} {
 			bad := n.where(func(p *Pair) bool {
 				o := n.opposite(p)
@@ -282,21 +282,21 @@ func (n *networkJudge) loss() {
 			o := n.opposite(p)
 			return within(p) && (o == nil || !over(o, lossWarning))
 		})
-		n.addLoss("loss-one-way", level.severity, one, true, " one way, %s, and not back")
+		n.addLoss("loss-one-way", level.severity, one, true, " in one direction only, %s")
 		both := n.where(func(p *Pair) bool {
 			o := n.opposite(p)
 			return o != nil && !missing(p, o) && over(p, lossWarning) && over(o, lossWarning) &&
 				(within(p) || within(o)) && (level.severity == SeverityFault || !over(p, lossFault) && !over(o, lossFault))
 		})
-		n.addLoss("loss-both-ways", level.severity, both, false, " both ways, %s")
+		n.addLoss("loss-both-ways", level.severity, both, false, " in both directions, %s")
 	}
 	late := n.where(func(p *Pair) bool {
 		return p.Received > 0 && float64(p.Reordered)/float64(p.Received) > reorderWarning
 	})
 	n.addNetwork("reordering", SeverityWarning, n.scopes(late, n.all, true), true,
-		"packets overtake each other %s, which TCP takes for loss",
+		"packets are reordered %s, which TCP treats as loss",
 		func(s *scope) string {
-			return "on the routers of that way: let the packets of one connection take one path (ECMP per flow, no per-packet balancing)" + where(s)
+			return "on the routers of that path: keep each flow on one path (per-flow ECMP, no per-packet balancing)" + where(s)
 		})
 }
 
@@ -315,7 +315,7 @@ func (n *networkJudge) addLoss(id string, severity Severity, bad []Direction, di
 		}
 		n.addNetwork(id, severity, []scope{s}, directed, share+text, func(s *scope) string {
 			d := s.directions[0]
-			return fmt.Sprintf("on %s: mtr -n -u -c 200 %s   # then mend the link that loses them, or take another", d.From, n.inv.Host(d.To).NodeIP)
+			return fmt.Sprintf("on %s: mtr -n -u -c 200 %s   # then repair or avoid the lossy link", d.From, n.inv.Host(d.To).NodeIP)
 		})
 	}
 }
@@ -327,13 +327,13 @@ func (n *networkJudge) mtu() {
 	}
 	measured := n.where(func(p *Pair) bool { return p.Link > 0 })
 	one := n.where(func(p *Pair) bool { return hole(p) && !hole(n.opposite(p)) })
-	n.addMTU("mtu-one-way", one, measured, true, "packets longer than %d bytes vanish without an error %%s, and not back: connections stall as soon as they send much")
+	n.addMTU("mtu-one-way", one, measured, true, "packets longer than %d bytes are silently dropped %%s, in this direction only (PMTU black hole): large transfers stall")
 	both := n.where(func(p *Pair) bool { return hole(p) && hole(n.opposite(p)) })
-	n.addMTU("mtu-black-hole", both, measured, false, "packets longer than %d bytes vanish without an error %%s: connections stall as soon as they send much")
+	n.addMTU("mtu-black-hole", both, measured, false, "packets longer than %d bytes are silently dropped %%s (PMTU black hole): large transfers stall")
 	small := n.where(func(p *Pair) bool {
 		return p.Answered > 0 && p.Link > 0 && p.MTU < minUsefulMTU && !hole(p) && !hole(n.opposite(p))
 	})
-	n.addMTU("mtu-small", small, measured, true, "no packets longer than %d bytes pass %%s, and 1280 is the least that pods can live with")
+	n.addMTU("mtu-small", small, measured, true, "no packets longer than %d bytes pass %%s, and pods need an MTU of at least 1280")
 }
 
 func (n *networkJudge) addMTU(id string, bad, possible []Direction, directed bool, text string) {
@@ -367,9 +367,9 @@ func (n *networkJudge) addresses() {
 	for _, s := range n.scopes(bad, n.all, true) {
 		d := s.directions[0]
 		n.addNetwork("source-rewritten", SeverityFault, []scope{s}, true,
-			fmt.Sprintf("packets %%s arrive with the source address %s instead of %s: there is NAT on the way", rewritten(n.pairs[d]), n.inv.Host(d.From).NodeIP),
+			fmt.Sprintf("packets %%s arrive with the source address %s instead of %s: there is NAT on the path", rewritten(n.pairs[d]), n.inv.Host(d.From).NodeIP),
 			func(*scope) string {
-				return fmt.Sprintf("on the router that has %s: except the prefixes of the other sites from masquerading (nft list ruleset | grep masquerade)", rewritten(n.pairs[d]))
+				return fmt.Sprintf("on the router that has %s: exclude the prefixes of the other sites from masquerading (nft list ruleset | grep masquerade)", rewritten(n.pairs[d]))
 			})
 	}
 	uneven := n.where(func(p *Pair) bool {
@@ -379,9 +379,9 @@ func (n *networkJudge) addresses() {
 	for _, s := range n.scopes(uneven, n.all, false) {
 		p := n.pairs[s.directions[0]]
 		n.addNetwork("route-asymmetric", SeverityWarning, []scope{s}, false,
-			fmt.Sprintf("packets take different ways there and back %%s: routers from %s to %s: %d, back: %d", p.From, p.To, p.Hops, n.opposite(p).Hops),
+			fmt.Sprintf("routing is asymmetric %%s: hops from %s to %s: %d, back: %d", p.From, p.To, p.Hops, n.opposite(p).Hops),
 			func(*scope) string {
-				return fmt.Sprintf("on %s: traceroute -n %s   # and back from there; stateful firewalls drop what they see one way only", p.From, n.inv.Host(p.To).NodeIP)
+				return fmt.Sprintf("on %s: traceroute -n %s   # and back from there; stateful firewalls drop flows that they see in one direction only", p.From, n.inv.Host(p.To).NodeIP)
 			})
 	}
 }
@@ -402,7 +402,7 @@ func (n *networkJudge) etcd() {
 	if n.inv.Cluster.Etcd.AcceptSlow {
 		refused = SeverityWarning
 	}
-	n.addSlow(refused, slow(etcdtune.MaxRTT, far), between, etcdtune.MaxRTT, "writes take longer than clients of the API wait")
+	n.addSlow(refused, slow(etcdtune.MaxRTT, far), between, etcdtune.MaxRTT, "API writes take longer than clients wait")
 	n.addSlow(SeverityWarning, slow(etcdtune.GoodRTT, etcdtune.MaxRTT), between, etcdtune.GoodRTT, "every write to the API waits that long")
 }
 
@@ -413,7 +413,7 @@ func (n *networkJudge) addSlow(severity Severity, bad, possible []Direction, lim
 			worst = max(worst, n.pairs[d].RTT.P50)
 		}
 		n.addNetwork("etcd-rtt-high", severity, []scope{s}, false,
-			fmt.Sprintf("a round trip takes %s %%s, and etcd wants at most %s: %s", round(worst), limit, what),
+			fmt.Sprintf("a round trip takes %s %%s, but etcd needs at most %s: %s", round(worst), limit, what),
 			func(*scope) string {
 				sites := n.controlPlaneSites()
 				return fmt.Sprintf("in the inventory: give the role %s to hosts of one site (%s), or set etcd: {acceptSlow: true}", inventory.ControlPlane, list(sites))

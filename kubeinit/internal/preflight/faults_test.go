@@ -189,7 +189,7 @@ func TestFaults(t *testing.T) {
 	}{
 		{"host not reached", func(x *faulty) { *x.r.Host("node01") = HostReport{Name: "node01", Site: "s20", Error: "dial: timeout"} },
 			"host-unreachable", fault, "node01", "dial: timeout", "ssh 192.168.20.101"},
-		{"host missing in the report", func(x *faulty) { x.r.Hosts = x.r.Hosts[:len(x.r.Hosts)-1] }, "host-unreachable", fault, "node04", "not looked at", "ssh"},
+		{"host missing in the report", func(x *faulty) { x.r.Hosts = x.r.Hosts[:len(x.r.Hosts)-1] }, "host-unreachable", fault, "node04", "not checked", "ssh"},
 		{"agent does not come up", func(x *faulty) {
 			x.r.Host("lb").Agent, x.r.Host("lb").AgentError = nil, "exec format error"
 			x.both("lb", "*", func(p *Pair) { *p = Pair{From: p.From, To: p.To, Hops: -1, Error: "no agent runs on lb"} })
@@ -207,17 +207,17 @@ func TestFaults(t *testing.T) {
 		{"port filtered on one host", func(x *faulty) { x.pairs("*", "master02", setPort(6443, PortFiltered)) },
 			"port-filtered", fault, "master02", "from all other hosts to master02", "on master02"},
 		{"port filtered between sites", func(x *faulty) { x.pairs("s20", "s10", setPort(6443, PortFiltered)) },
-			"port-filtered", fault, "master01,master02,master03,node01,node02", "from site s20 to site s10", "tcp dport 6443 accept   # or in the forward chain of gw10 and gw20, or of what is between;"},
+			"port-filtered", fault, "master01,master02,master03,node01,node02", "from site s20 to site s10", "tcp dport 6443 accept   # or in the forward chain of gw10 and gw20, or of a router in between;"},
 		{"port filtered at a site", func(x *faulty) {
 			x.pairs("s20", "s10", setPort(6443, PortFiltered))
 			x.pairs("s30", "s10", setPort(6443, PortFiltered))
 		},
 			"port-filtered", fault, "", "from all other sites to site s10", "{ 192.168.20.101, 192.168.20.102, 192.168.30.101, 192.168.30.102 }"},
 		{"port filtered everywhere", func(x *faulty) { x.pairs("*", "*", setPort(10250, PortFiltered)) }, "port-filtered", fault, "", "between all hosts", "dport 10250"},
-		{"nothing passes in a site", func(x *faulty) { x.both("s20", "s20", cut) }, "path-missing", fault, "node01,node02", "between node01 and node02", "ping"},
+		{"no connectivity in a site", func(x *faulty) { x.both("s20", "s20", cut) }, "path-missing", fault, "node01,node02", "between node01 and node02", "ping"},
 		{"loss in a site", func(x *faulty) { x.pairs("s10", "s10", setLoss(100)) }, "loss-both-ways", fault, "lb,master01,master02,master03", "between the hosts of site s10", "mtr"},
 		{"port unreachable", func(x *faulty) { x.pairs("node01", "master01", setPort(6443, PortUnreachable)) }, "port-unreachable", fault, "master01,node01", "6443", "on master01"},
-		{"port answered by others", func(x *faulty) { x.pairs("node01", "master01", setPort(6443, PortForeign)) }, "port-foreign", fault, "master01,node01", "somebody else", "traceroute"},
+		{"port answered by others", func(x *faulty) { x.pairs("node01", "master01", setPort(6443, PortForeign)) }, "port-foreign", fault, "master01,node01", "another program", "traceroute"},
 		{"port in use", func(x *faulty) {
 			x.facts("master01").Listening = append(x.facts("master01").Listening, Listener{Addr: netip.IPv4Unspecified(), Port: 6443, Process: "nginx"})
 		}, "port-in-use", fault, "master01", "port 6443, which the API server needs, in use by nginx", "ss -Htlnp sport = :6443"},
@@ -225,19 +225,19 @@ func TestFaults(t *testing.T) {
 		{"local port in use", func(x *faulty) {
 			x.facts("node01").Listening = append(x.facts("node01").Listening, Listener{Addr: addr("127.0.0.1"), Port: 7443, Process: "java"})
 		}, "port-in-use", fault, "node01", "7443", "ss"},
-		{"loss one way", func(x *faulty) { x.pairs("node01", "node03", setLoss(150)) }, "loss-one-way", fault, "node01,node03", "up to 25 % of the packets are lost one way, from node01 to node03, and not back", "mtr"},
+		{"loss one way", func(x *faulty) { x.pairs("node01", "node03", setLoss(150)) }, "loss-one-way", fault, "node01,node03", "up to 25 % of the packets are lost in one direction only, from node01 to node03", "mtr"},
 		{"a bit of loss one way", func(x *faulty) { x.pairs("node01", "node03", setLoss(190)) }, "loss-one-way", warning, "node01,node03", "up to 5 %", "mtr"},
-		{"loss both ways", func(x *faulty) { x.both("node01", "node03", setLoss(150)) }, "loss-both-ways", fault, "node01,node03", "both ways, between node01 and node03", "mtr"},
+		{"loss both ways", func(x *faulty) { x.both("node01", "node03", setLoss(150)) }, "loss-both-ways", fault, "node01,node03", "in both directions, between node01 and node03", "mtr"},
 		{"a bit of loss both ways between sites", func(x *faulty) { x.both("s20", "s30", setLoss(190)) }, "loss-both-ways", warning, "node01,node02,node03,node04", "between site s20 and site s30", "mtr"},
 		{"much loss one way, a bit back", func(x *faulty) { x.pairs("node01", "node03", setLoss(100)); x.pairs("node03", "node01", setLoss(190)) },
 			"loss-both-ways", fault, "node01,node03", "up to 50 %", "mtr"},
 		{"loss of everything one way", func(x *faulty) {
 			x.both("node01", "node03", cut)
 			x.pairs("node03", "node01", func(p *Pair) { p.Received = 20 })
-		}, "loss-one-way", fault, "node01,node03", "all packets are lost one way, from node01 to node03", "mtr"},
-		{"nothing passes", func(x *faulty) { x.both("node01", "node03", cut) }, "path-missing", fault, "node01,node03", "nothing passes between node01 and node03", "ip route get 192.168.30.101"},
-		{"nothing passes between sites", func(x *faulty) { x.both("s20", "s30", cut) }, "path-missing", fault, "node01,node02,node03,node04", "nothing passes between site s20 and site s30", "ip route get"},
-		{"a site is cut off", func(x *faulty) { x.both("s20", "s30", cut); x.both("s10", "s30", cut) }, "path-missing", fault, "", "nothing passes between site s30 and all other sites", "ip route get"},
+		}, "loss-one-way", fault, "node01,node03", "all packets are lost in one direction only, from node01 to node03", "mtr"},
+		{"nothing passes", func(x *faulty) { x.both("node01", "node03", cut) }, "path-missing", fault, "node01,node03", "no connectivity between node01 and node03", "ip route get 192.168.30.101"},
+		{"no connectivity between sites", func(x *faulty) { x.both("s20", "s30", cut) }, "path-missing", fault, "node01,node02,node03,node04", "no connectivity between site s20 and site s30", "ip route get"},
+		{"a site is cut off", func(x *faulty) { x.both("s20", "s30", cut); x.both("s10", "s30", cut) }, "path-missing", fault, "", "no connectivity between site s30 and all other sites", "ip route get"},
 		{"a host is cut off", func(x *faulty) {
 			x.both("node04", "*", cut)
 			x.pairs("node04", "*", func(p *Pair) { p.SendError = "network is unreachable" })
@@ -249,7 +249,7 @@ func TestFaults(t *testing.T) {
 			x.both("node01", "node03", func(p *Pair) { *p = Pair{From: p.From, To: p.To, Hops: -1, Error: "100% silent"} })
 		},
 			"pair-unmeasured", warning, "node01,node03", "100% silent", "kubeinit check"},
-		{"reordering", func(x *faulty) { x.pairs("node01", "node03", func(p *Pair) { p.Reordered = 20 }) }, "reordering", warning, "node01,node03", "overtake", "ECMP"},
+		{"reordering", func(x *faulty) { x.pairs("node01", "node03", func(p *Pair) { p.Reordered = 20 }) }, "reordering", warning, "node01,node03", "reordered", "ECMP"},
 		{"slow for etcd", func(x *faulty) { x.both("master01", "master02", func(p *Pair) { p.RTT.P50 = 60 * time.Millisecond }) },
 			"etcd-rtt-high", warning, "master01,master02", "60ms between master01 and master02", "acceptSlow"},
 		{"too slow for etcd", func(x *faulty) { x.both("s10", "s10", func(p *Pair) { p.RTT.P50 = 130 * time.Millisecond }) },
@@ -259,7 +259,7 @@ func TestFaults(t *testing.T) {
 			x.both("master01", "master02", func(p *Pair) { p.RTT.P50 = 130 * time.Millisecond })
 		}, "etcd-rtt-high", warning, "master01,master02", "130ms", "one site"},
 		{"MTU too small one way", func(x *faulty) { x.pairs("s20", "s30", func(p *Pair) { p.MTU = 1300 }) },
-			"mtu-one-way", fault, "node01,node02,node03,node04", "longer than 1300 bytes vanish without an error from site s20 to site s30, and not back", "mtu 1300"},
+			"mtu-one-way", fault, "node01,node02,node03,node04", "longer than 1300 bytes are silently dropped from site s20 to site s30", "mtu 1300"},
 		{"MTU black hole", func(x *faulty) { x.both("node01", "node03", func(p *Pair) { p.MTU = 1300 }) },
 			"mtu-black-hole", fault, "node01,node03", "between node01 and node03", "fragmentation needed"},
 		{"MTU small", func(x *faulty) { x.pairs("node01", "node03", func(p *Pair) { p.MTU, p.Assumed = 1000, 1000 }) },
@@ -285,7 +285,7 @@ func TestFaults(t *testing.T) {
 		},
 			"source-rewritten", fault, "master01,node01", "NAT", "192.168.10.1"},
 		{"asymmetric route", func(x *faulty) { x.pairs("node01", "node03", func(p *Pair) { p.Hops = 4 }) },
-			"route-asymmetric", warning, "node01,node03", "routers from node01 to node03: 4, back: 2", "traceroute"},
+			"route-asymmetric", warning, "node01,node03", "hops from node01 to node03: 4, back: 2", "traceroute"},
 		{"swap", func(x *faulty) { x.facts("node01").Swap = []string{"/dev/sda2 1000"} }, "swap-on", fault, "node01", "/dev/sda2", "on node01: swapoff -a"},
 		{"swap on zram", func(x *faulty) {
 			f := x.facts("node01")
@@ -310,17 +310,17 @@ func TestFaults(t *testing.T) {
 		{"package missing", func(x *faulty) { delete(x.facts("node01").Versions, "runc") }, "package-missing", fault, "node01", "no runc", "apt-get install runc"},
 		{"minimal image", func(x *faulty) { delete(x.facts("node01").Versions, "losetup") }, "package-missing", fault, "node01", "no losetup: kubelet attaches block volumes", "apt-get install mount"},
 		{"package of another version", func(x *faulty) { x.facts("node01").Versions["kubelet"] = "1.36.4" }, "package-version", fault, "node01", "kubelet 1.36.4, and the inventory says 1.37", "kubelet=1.37"},
-		{"old containerd", func(x *faulty) { x.facts("node01").Versions["containerd"] = "1.7.28" }, "containerd-old", warning, "node01", "1.7.28, and Kubernetes 1.38 gives up containerd 1", "containerd 2.0"},
+		{"old containerd", func(x *faulty) { x.facts("node01").Versions["containerd"] = "1.7.28" }, "containerd-old", warning, "node01", "1.7.28, and Kubernetes 1.38 drops support for containerd 1", "containerd 2.0"},
 		{"leftovers", func(x *faulty) { x.facts("node01").Leftovers = []string{"/etc/kubernetes/kubelet.conf"} }, "leftovers", fault, "node01", "/etc/kubernetes/kubelet.conf", "kubeadm reset"},
-		{"same host name", func(x *faulty) { x.facts("node01").Hostname = "node02" }, "hostname-duplicate", fault, "node01,node02", "call themselves node02", "set-hostname"},
+		{"same host name", func(x *faulty) { x.facts("node01").Hostname = "node02" }, "hostname-duplicate", fault, "node01,node02", "have the same host name, node02", "set-hostname"},
 		{"same machine ID", func(x *faulty) { x.facts("node01").MachineID = x.facts("node04").MachineID }, "machine-id-duplicate", fault, "node01,node04", "machine ID", "systemd-machine-id-setup"},
-		{"same hardware UUID", func(x *faulty) { x.facts("node01").UUID = x.facts("node04").UUID }, "uuid-duplicate", warning, "node01,node04", "UUID", "virtual machines"},
-		{"same hardware address", func(x *faulty) { x.facts("node01").MACs["eth0"] = x.facts("node02").MACs["eth0"] }, "mac-duplicate", warning, "node01,node02", "hardware address", "virtual machines"},
+		{"same hardware UUID", func(x *faulty) { x.facts("node01").UUID = x.facts("node04").UUID }, "uuid-duplicate", warning, "node01,node04", "UUID", "virtual machine"},
+		{"same MAC address", func(x *faulty) { x.facts("node01").MACs["eth0"] = x.facts("node02").MACs["eth0"] }, "mac-duplicate", warning, "node01,node02", "MAC address", "virtual machine"},
 		{"foreign forward drop", func(x *faulty) { x.facts("gw20").ForwardDrops = []Chain{{"ip", "filter", "FORWARD"}} },
 			"firewall-forward-drop", fault, "gw20", "chain FORWARD of table ip filter has the policy drop", "nft insert rule ip filter FORWARD ip saddr 10.128.0.0/14 accept && nft insert rule ip filter FORWARD ip daddr 10.128.0.0/14 accept && nft insert rule ip filter FORWARD ip saddr 192.168.20.0/24 accept"},
 		{"firewalld", func(x *faulty) { x.facts("node01").Firewalls = []string{"firewalld"} }, "firewall-active", warning, "node01", "firewalld", "systemctl disable --now firewalld"},
 		{"little memory", func(x *faulty) { x.facts("master01").Memory = 1 << 30 }, "memory-small", fault, "master01", "1024 MiB of memory, and its roles need 1700", "free -m"},
-		{"one processor", func(x *faulty) { x.facts("master01").CPUs = 1 }, "cpu-few", fault, "master01", "1 processor", "nproc"},
+		{"one processor", func(x *faulty) { x.facts("master01").CPUs = 1 }, "cpu-few", fault, "master01", "1 CPU", "nproc"},
 		{"full disk", func(x *faulty) { x.facts("node01").DiskFree = 3 << 30 }, "disk-full", fault, "node01", "3.0 GiB free", "df -h"},
 		{"slow disk", func(x *faulty) { x.r.Host("master01").Agent.Fsync = 40 * time.Millisecond }, "fsync-slow", warning, "master01", "40ms", "fio"},
 		{"full disk of etcd", func(x *faulty) {
@@ -337,7 +337,7 @@ func TestFaults(t *testing.T) {
 		}, "containerd-down", fault, "node01", "it is failed", "journalctl -u containerd"},
 		{"program not put there", func(x *faulty) {
 			r := x.r.Host("lb")
-			r.Agent, r.AgentError, r.NoAgent = nil, "put kubeinit there: no space left on device", true
+			r.Agent, r.AgentError, r.NoAgent = nil, "upload kubeinit: no space left on device", true
 			x.both("lb", "*", func(p *Pair) { *p = Pair{From: p.From, To: p.To, Hops: -1, Error: "no agent runs on lb"} })
 		}, "agent-failed", fault, "lb", "no space left", "df -h /var/lib/kubeinit"},
 		{"datagrams filtered at a worker", func(x *faulty) {
@@ -381,7 +381,7 @@ func TestFaults(t *testing.T) {
 			`on node01: printf '%s\n' 'insert rule inet filter forward ip saddr 10.128.0.0/14 accept' 'insert rule inet filter forward ip daddr 10.128.0.0/14 accept' | tee -a /etc/nftables.conf | nft -f -`},
 		{"no default route", func(x *faulty) { x.facts("node01").Routes = x.facts("node01").Routes[1:] }, "route-default-missing", fault, "node01", "no default route", "ip -4 route add default"},
 		{"no name server", func(x *faulty) { x.facts("node01").Nameservers = nil }, "resolv-empty", fault, "node01", "CoreDNS does not start", "resolv.conf"},
-		{"loopback name server", func(x *faulty) { x.facts("node01").Nameservers = []string{"127.0.0.1"} }, "resolv-loopback", fault, "node01", "CoreDNS would ask itself", "resolvectl"},
+		{"loopback name server", func(x *faulty) { x.facts("node01").Nameservers = []string{"127.0.0.1"} }, "resolv-loopback", fault, "node01", "CoreDNS would forward queries to itself", "resolvectl"},
 		{"two sites", func(x *faulty) { x.inv.Host("node01").Roles = []inventory.Role{inventory.ControlPlane} }, "quorum-two-sites", fault, "", "two sites, s10 and s20", "third site"},
 		{"pods overlap a route", func(x *faulty) {
 			x.facts("node01").Routes = append(x.facts("node01").Routes, HostRoute{Prefix: prefix("10.129.0.0/16"), Device: "tun0"})
@@ -396,8 +396,8 @@ func TestFaults(t *testing.T) {
 		{"meshd does not run", func(x *faulty) { x.facts("gw20").Mesh = nil }, "mesh-down", fault, "gw20", "meshd does not run", "systemctl start meshd"},
 		{"no route to a site", func(x *faulty) { x.facts("gw10").Mesh.Routes = x.facts("gw10").Mesh.Routes[:1] }, "mesh-no-route", fault, "gw10", "site s10 does not reach site s30", "meshd ping gw30"},
 		{"silent site", func(x *faulty) { x.facts("gw10").Mesh.Peers[1].State = "unreachable" }, "mesh-no-route", fault, "gw10", "no gateway there answers", "meshd status"},
-		{"relayed", func(x *faulty) { x.facts("gw10").Mesh.Peers[0].Relayed = true }, "mesh-relayed", note, "gw10", "gw10 reaches gw20 of site s20 through a third gateway", "meshd ping gw20"},
-		{"no time service", func(x *faulty) { x.facts("node01").Units = nil }, "time-sync-missing", note, "node01", "clock", "timedatectl"},
+		{"relayed", func(x *faulty) { x.facts("gw10").Mesh.Peers[0].Relayed = true }, "mesh-relayed", note, "gw10", "gw10 reaches gw20 of site s20 through a relay", "meshd ping gw20"},
+		{"no time service", func(x *faulty) { x.facts("node01").Units = nil }, "time-sync-missing", note, "node01", "time synchronisation", "timedatectl"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			inv := reference()

@@ -39,7 +39,7 @@ func Firewall(inv *inventory.Inventory, kind FirewallKind) (string, error) {
 
 func firewallNFT(inv *inventory.Inventory) string {
 	var b strings.Builder
-	b.WriteString("# Rules that accept; where another table drops the same packets, that is to be changed there.\n")
+	b.WriteString("# Accept rules. If another table drops the same packets, change that table too.\n")
 	for i := range inv.Hosts {
 		h := &inv.Hosts[i]
 		fmt.Fprintf(&b, "\n# %s (%s, site %s)\n", h.Name, h.NodeIP, h.Site)

@@ -21,7 +21,7 @@ const (
 // behind them.
 func firewallVyOS(inv *inventory.Inventory) string {
 	v := &vyosWriter{inv: inv}
-	v.b.WriteString("# Rules that accept, for VyOS 1.4 and later; rules with lower numbers and zones that drop the same packets are to be changed themselves.\n")
+	v.b.WriteString("# Accept rules for VyOS 1.4 and later. If rules with lower numbers or zones drop the same packets, change them too.\n")
 	v.b.WriteString("\n# the router of every site\n")
 	for i := range inv.Hosts {
 		if h := &inv.Hosts[i]; joins(h) {

@@ -53,7 +53,7 @@ func TestPortOfMeshdIsTriedBeforeAnybodyJoins(t *testing.T) {
 		t.Errorf("with nothing closed: %q", found)
 	}
 	l.run("w1", "nft", "table inet f { chain c { type filter hook input priority 0; ct state established accept; udp dport 17946 drop; }; }")
-	if found := closed(); len(found) != 1 || !strings.HasPrefix(found[0], "w2 does not reach w1, which is to make its ticket") {
+	if found := closed(); len(found) != 1 || !strings.HasPrefix(found[0], "w2 does not reach its issuer w1 on UDP port") {
 		t.Errorf("closed on w1: %q", found)
 	}
 }

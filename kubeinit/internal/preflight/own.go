@@ -52,14 +52,14 @@ func parseDate(text string) (time.Time, error) {
 	sec, frac, ok := strings.Cut(strings.TrimSpace(text), ".")
 	s, err := strconv.ParseInt(sec, 10, 64)
 	if err != nil || s < 0 || s > 1<<36 {
-		return time.Time{}, fmt.Errorf("date says %.40q, want seconds since 1970", text)
+		return time.Time{}, fmt.Errorf("date printed %.40q, want seconds since 1970", text)
 	}
 	if !ok || len(frac) != 9 {
-		return time.Time{}, fmt.Errorf("date says %.40q, want nine digits behind the point", text)
+		return time.Time{}, fmt.Errorf("date printed %.40q, want nine decimal places", text)
 	}
 	n, err := strconv.ParseUint(frac, 10, 32)
 	if err != nil {
-		return time.Time{}, fmt.Errorf("date says %.40q, want nine digits behind the point", text)
+		return time.Time{}, fmt.Errorf("date printed %.40q, want nine decimal places", text)
 	}
 	return time.Unix(s, int64(n)), nil
 }

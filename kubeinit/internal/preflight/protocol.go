@@ -212,7 +212,7 @@ func (r *ready) check() error {
 	}
 	for _, d := range r.Duplicates {
 		if _, err := net.ParseMAC(d); err != nil {
-			return errors.New("a duplicate has no hardware address")
+			return errors.New("a duplicate has no MAC address")
 		}
 	}
 	const year = int64(365 * 24 * time.Hour)

@@ -84,9 +84,9 @@ type StallError struct {
 // Error says in which direction.
 func (e *StallError) Error() string {
 	if e.Back {
-		return fmt.Sprintf("%s: short answers arrive, and %d bytes do not: long packets from there vanish on the way", e.Host, stallBytes)
+		return fmt.Sprintf("%s: short answers arrive, and %d bytes do not: large packets from the host are dropped on the path", e.Host, stallBytes)
 	}
-	return fmt.Sprintf("%s: short commands arrive, and %d bytes do not: long packets to it vanish on the way", e.Host, stallBytes)
+	return fmt.Sprintf("%s: short commands arrive, and %d bytes do not: large packets to the host are dropped on the path", e.Host, stallBytes)
 }
 
 // Reason says in what way a host cannot be worked on.
@@ -119,7 +119,7 @@ func (r *HostReport) away(err error, spec *inventory.Host) {
 		r.Error = fmt.Sprintf("it shows the host key %s, and no key of %s is known", key.Fingerprint, key.Address)
 	case isStall:
 		r.Reason, r.Error = ReasonStalled, strings.TrimPrefix(stall.Error(), r.Name+": ")
-	case strings.Contains(r.Error, "takes none of our keys"):
+	case strings.Contains(r.Error, "accepts none of the SSH keys"):
 		r.Reason = ReasonLogin
 		r.Error, _, _ = strings.Cut(r.Error, "; ") // what follows is for who sees no cure
 	case spec.SSH.Sudo && strings.Contains(r.Error, "sudo"):

@@ -114,28 +114,36 @@ func cellMTU(p *Pair) grid.Cell {
 	return c
 }
 
-// faults lists faults with their cures.
+// label is the severity in text output. JSON keeps "fault" for an error.
+func (s Severity) label() string {
+	if s == SeverityFault {
+		return "error"
+	}
+	return string(s)
+}
+
+// faults lists the findings with their fixes.
 func (p *painter) faults(faults []Fault) {
 	if len(faults) == 0 {
-		p.line(cli.Green, "no faults")
+		p.line(cli.Green, "no findings")
 		return
 	}
 	counts := make(map[Severity]int)
 	for _, f := range faults {
 		counts[f.Severity]++
 		colour := map[Severity]string{SeverityFault: cli.Red, SeverityWarning: cli.Yellow}[f.Severity]
-		p.put(colour, fmt.Sprintf("%-8s", f.Severity))
+		p.put(colour, fmt.Sprintf("%-8s", f.Severity.label()))
 		p.line("", f.Text)
-		p.put(cli.Dim, "  cure  ")
+		p.put(cli.Dim, "  fix   ")
 		p.line("", f.Cure)
 	}
 	p.line("", "")
 	var parts []string
 	for _, s := range []Severity{SeverityFault, SeverityWarning, SeverityNote} {
 		if n := counts[s]; n == 1 {
-			parts = append(parts, "1 "+string(s))
+			parts = append(parts, "1 "+s.label())
 		} else if n > 1 {
-			parts = append(parts, fmt.Sprintf("%d %ss", n, s))
+			parts = append(parts, fmt.Sprintf("%d %ss", n, s.label()))
 		}
 	}
 	p.line("", strings.Join(parts, ", "))

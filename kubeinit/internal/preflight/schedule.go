@@ -268,7 +268,7 @@ func (c *coordinator) askCount(ctx context.Context, on, from int, run uint64, se
 	return got.Count, got.Count.check(sent.Sent)
 }
 
-var errOther = errors.New("the agent answers something else")
+var errOther = errors.New("unexpected answer from the agent")
 
 // fillRoundTrip takes what both directions have from the echoes.
 func (m *measurement) fillRoundTrip() {

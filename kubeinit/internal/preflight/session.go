@@ -42,7 +42,7 @@ func startSession(ctx context.Context, h host.Host, args []string, work *sync.Wa
 		_, err := h.Run(ctx, host.Command{Args: args, Stdin: in, Output: s.take, Limit: 4096})
 		in.Close() //nolint:errcheck // ends feed's write
 		if err == nil {
-			err = errors.New("the agent ended")
+			err = errors.New("the agent exited")
 		}
 		s.fail(err)
 	})
@@ -112,7 +112,7 @@ func (s *session) reason() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.last != "" && s.err != nil {
-		return fmt.Errorf("%w, and its host says %q", s.err, s.last)
+		return fmt.Errorf("%w; the host reports %q", s.err, s.last)
 	}
 	return s.err
 }
@@ -161,7 +161,7 @@ func (s *session) silent() error {
 	if s.last == "" {
 		return errSilent
 	}
-	return fmt.Errorf("%w, and its host says %q", errSilent, s.last)
+	return fmt.Errorf("%w; the host reports %q", errSilent, s.last)
 }
 
 var errSilent = errors.New("the agent did not answer in time")

@@ -18,7 +18,7 @@ func (r *Run) writeMatrix(b *strings.Builder) {
 	g := r.grid()
 	switch {
 	case r.PairsDropped && len(r.Pairs) == 0:
-		b.WriteString("the matrix of this run is not kept any more\n\n")
+		b.WriteString("the matrix of this run is no longer stored\n\n")
 		return
 	case g.Size() > gridSites:
 		fmt.Fprintf(b, "the matrix of %d sites is too large to be shown: --json has it\n\n", g.Size())

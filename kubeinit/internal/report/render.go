@@ -38,7 +38,7 @@ func Summary(r *Run) string {
 	}
 	fmt.Fprintf(&b, "  times: %s; whole %s\n", strings.Join(parts, ", "), cli.Took(r.Took))
 	if m := r.measured(); m != "" {
-		fmt.Fprintf(&b, "  ways:  %s\n", m)
+		fmt.Fprintf(&b, "  paths: %s\n", m)
 	}
 	for _, u := range r.Undo {
 		if u.Host == "" {
@@ -98,7 +98,7 @@ func (r *Run) writeDecisions(b *strings.Builder) {
 		{"etcd leader", string(d.Leader)},
 		{"etcd timers", fmt.Sprintf("heartbeat %s, election %s", d.Heartbeat, d.Election)},
 		{"round trip", milliseconds(d.RTT) + " ms"},
-		{"MTU of pods", fmt.Sprint(d.MTU)},
+		{"pod MTU", fmt.Sprint(d.MTU)},
 		{"endpoint", string(d.Endpoint)},
 		{"services", string(d.ServiceSubnet)},
 		{"pods", string(d.PodSupernet)},
@@ -120,12 +120,12 @@ func (r *Run) writeFailures(b *strings.Builder) {
 		}
 		switch {
 		case len(f.Undone) > 0:
-			fmt.Fprintf(b, "    taken back: %s\n", join(f.Undone))
+			fmt.Fprintf(b, "    rolled back: %s\n", join(f.Undone))
 		case len(f.NotUndone) == 0:
-			b.WriteString("    taken back: nothing\n")
+			b.WriteString("    rolled back: nothing\n")
 		}
 		for _, n := range f.NotUndone {
-			fmt.Fprintf(b, "    not taken back: %s\n", n)
+			fmt.Fprintf(b, "    not rolled back: %s\n", n)
 		}
 		if f.Hint != "" {
 			fmt.Fprintf(b, "    hint: %s\n", f.Hint)
@@ -135,7 +135,7 @@ func (r *Run) writeFailures(b *strings.Builder) {
 }
 
 func (r *Run) writeUndo(b *strings.Builder) {
-	rows := [][]string{{"take back", "command"}}
+	rows := [][]string{{"roll back", "command"}}
 	for _, u := range r.Undo {
 		name := string(u.Host)
 		if name == "" {

@@ -261,7 +261,7 @@ func (f *File) Encode() ([]byte, error) {
 
 // ErrNewer is the error of a file that a later kubeinit wrote: it is not to be
 // replaced.
-var ErrNewer = errors.New("a later kubeinit wrote it")
+var ErrNewer = errors.New("a newer kubeinit wrote it")
 
 // Decode reads what Encode wrote. It takes fields that it does not know for those of
 // a later version. The error matches ErrNewer if the format is a later one.

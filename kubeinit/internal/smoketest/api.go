@@ -37,7 +37,7 @@ func (a *API) ask(ctx context.Context) error {
 	// No proxy of the environment: the address is in the cluster.
 	transport := &http.Transport{TLSClientConfig: &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}, DisableKeepAlives: true}
 	defer transport.CloseIdleConnections()
-	client := &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return errors.New("it leads elsewhere") }}
+	client := &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return errors.New("unexpected redirect") }}
 	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+a.Address.String()+"/readyz", nil)
 	if err != nil {
 		return err

@@ -130,7 +130,7 @@ func (d *DNS) question(id uint16) ([]byte, error) {
 }
 
 // errOther is the error of a message that does not belong to the question.
-var errOther = errors.New("an answer to something else")
+var errOther = errors.New("the answer does not match the query")
 
 // answer returns the addresses in a message.
 func (d *DNS) answer(text []byte, id uint16) ([]netip.Addr, error) {
@@ -140,7 +140,7 @@ func (d *DNS) answer(text []byte, id uint16) ([]netip.Addr, error) {
 		return nil, errOther
 	}
 	if h.RCode != dnsmessage.RCodeSuccess {
-		return nil, fmt.Errorf("the server says %v", h.RCode)
+		return nil, fmt.Errorf("the server returns %v", h.RCode)
 	}
 	if err := p.SkipAllQuestions(); err != nil {
 		return nil, err

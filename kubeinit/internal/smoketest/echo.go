@@ -163,7 +163,7 @@ func (p *echoPeer) why(size int) string {
 	case p.small:
 		return fmt.Sprintf("packets of %d bytes are answered, and none of %d", smallEcho, size)
 	case p.heard:
-		return "packets come from there, and none arrives there"
+		return "packets from the peer arrive, but none reaches it"
 	}
-	return "no packet is answered, and none comes from there"
+	return "no packet is answered, and none arrives from the peer"
 }

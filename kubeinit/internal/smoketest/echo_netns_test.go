@@ -110,10 +110,10 @@ func TestRouteThatLacksIsAFault(t *testing.T) {
 		t.Fatal(err)
 	}
 	f := exchangeBetween(t, w, "10.128.1.1", "10.128.2.1", 1420, 3*time.Second)
-	if len(f[0]) != 1 || !strings.Contains(f[0][0].Text, "packets come from there, and none arrives there") {
+	if len(f[0]) != 1 || !strings.Contains(f[0][0].Text, "packets from the peer arrive, but none reaches it") {
 		t.Errorf("a: %v", f[0])
 	}
-	if len(f[1]) != 1 || !strings.Contains(f[1][0].Text, "none comes from there") {
+	if len(f[1]) != 1 || !strings.Contains(f[1][0].Text, "none arrives from the peer") {
 		t.Errorf("b: %v", f[1])
 	}
 }

@@ -130,8 +130,8 @@ func TestWayThatIsCutIsDescribed(t *testing.T) {
 		at0    string // what node 0 says of node 1
 		at1    string
 	}{
-		"both ways": {func(w *wire, _ []*end) { w.drop = func(packet) bool { return true } }, "no packet is answered, and none comes", "no packet is answered, and none comes"},
-		"there":     {func(w *wire, _ []*end) { w.drop = func(p packet) bool { return p.to == one } }, "packets come from there, and none arrives", "no packet is answered, and none comes"},
+		"both ways": {func(w *wire, _ []*end) { w.drop = func(packet) bool { return true } }, "no packet is answered, and none arrives", "no packet is answered, and none arrives"},
+		"there":     {func(w *wire, _ []*end) { w.drop = func(p packet) bool { return p.to == one } }, "packets from the peer arrive, but none reaches it", "no packet is answered, and none arrives"},
 		"too long":  {func(w *wire, _ []*end) { w.drop = func(p packet) bool { return p.size > 1400 && p.to == one } }, "128 bytes are answered, and none of 1420", "128 bytes are answered, and none of 1420"},
 		"link":      {func(_ *wire, ends []*end) { ends[0].refuses = syscall.EMSGSIZE }, "1420 bytes is too long for the link", "128 bytes are answered"},
 		"no route":  {func(_ *wire, ends []*end) { ends[0].refuses = syscall.ENETUNREACH }, "cannot be sent: network is unreachable", "128 bytes are answered"},

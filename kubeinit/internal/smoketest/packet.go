@@ -43,7 +43,7 @@ const (
 	smallEcho = 128
 )
 
-var errForeign = errors.New("not one of these packets")
+var errForeign = errors.New("not an echo packet")
 
 // mac signs what counts.
 func mac(key []byte, from, to netip.Addr, header []byte) []byte {

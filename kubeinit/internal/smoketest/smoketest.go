@@ -172,7 +172,7 @@ func (e *Echo) check() error {
 	seen := map[netip.Addr]bool{e.Own: true}
 	for _, p := range e.Peers {
 		if !p.Addr.IsValid() || p.Addr.Is4() != e.Own.Is4() || p.Addr.Is4In6() || seen[p.Addr] {
-			return fmt.Errorf("echo to %s %s: want an address of the kind of %s, once", p.Name, p.Addr, e.Own)
+			return fmt.Errorf("echo to %s %s: want an address of the same family as %s, once", p.Name, p.Addr, e.Own)
 		}
 		seen[p.Addr] = true
 	}

@@ -158,7 +158,7 @@ func newServer(t *testing.T, code int) (s *httptest.Server, ca string) {
 }
 
 func TestAPIMustBeReadyAndOfTheCluster(t *testing.T) {
-	for code, want := range map[int]string{200: "", 401: "", 403: "", 500: "500 Internal", 302: "elsewhere"} {
+	for code, want := range map[int]string{200: "", 401: "", 403: "", 500: "500 Internal", 302: "unexpected redirect"} {
 		s, ca := newServer(t, code)
 		a := &API{Address: netip.MustParseAddrPort(s.Listener.Addr().String()), CA: ca}
 		faults := a.try(t.Context())

@@ -97,7 +97,7 @@ func (c *credentials) publish(ctx context.Context, h host.Host) error {
 		return err
 	}
 	if err := c.api.Apply(ctx, tokenObject(c.token, time.Now().Add(tokenTTL))); err != nil {
-		return fmt.Errorf("make a token: %w", err)
+		return fmt.Errorf("create a bootstrap token: %w", err)
 	}
 	if err := kube.WithConfig(ctx, h, "access", text, func(file string) error {
 		_, err := h.Run(ctx, host.Command{Args: []string{"kubeadm", "init", "phase", "upload-certs", "--upload-certs", "--config", file}, Secret: true})

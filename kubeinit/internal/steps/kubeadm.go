@@ -118,7 +118,7 @@ func (m *member) Observe(ctx context.Context, h host.Host) ([]phase.Change, erro
 	address, err := m.registered(ctx)
 	switch {
 	case errors.Is(err, kube.ErrNoCluster):
-		return nil, fmt.Errorf("%s belongs to a cluster, but no control plane of the inventory is one: kubeinit reset %s", h.Name(), h.Name())
+		return nil, fmt.Errorf("%s belongs to a cluster, but no control plane of the inventory does: kubeinit reset %s", h.Name(), h.Name())
 	case err != nil:
 		return nil, err
 	case address == "":
@@ -187,7 +187,7 @@ func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error
 		return err
 	}
 	if _, err := h.Stat(ctx, "/etc/kubernetes/kubelet.conf"); err == nil && !running {
-		log("what an earlier try left is removed")
+		log("running kubeadm reset to remove an earlier attempt")
 		if _, err := h.Run(ctx, host.Command{Args: []string{"kubeadm", "reset", "--force"}, Output: log}); err != nil {
 			return err
 		}

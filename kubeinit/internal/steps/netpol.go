@@ -51,7 +51,7 @@ func (b *Builder) networkPolicy(after string) {
 	for _, h := range b.in.Inventory.Nodes() {
 		b.steps.Add(phase.Prepare, h.Name, "nft_queue", checkNFQueue())
 	}
-	b.steps.Add(phase.Policy, first, engine, &engineDaemonSet{objects{api: b.api, name: "engine of NetworkPolicies", text: engineObjects(engineImage(&b.in.Inventory.Cluster))}}, after)
+	b.steps.Add(phase.Policy, first, engine, &engineDaemonSet{objects{api: b.api, name: "NetworkPolicy engine", text: engineObjects(engineImage(&b.in.Inventory.Cluster))}}, after)
 }
 
 // checkNFQueue checks that the kernel can hand packets to the engine. nft loads the module.
@@ -59,7 +59,7 @@ func checkNFQueue() phase.Action {
 	return action.Check{Name: "kernel with nft_queue", Look: func(ctx context.Context, h host.Host) error {
 		_, err := h.Run(ctx, host.Command{Args: []string{"modprobe", "--dry-run", "--quiet", "nft_queue"}})
 		if _, ran := errors.AsType[*host.ExitError](err); ran {
-			return cli.Hint(fmt.Errorf("%s: the kernel has no module nft_queue, by which NetworkPolicies are enforced", h.Name()),
+			return cli.Hint(fmt.Errorf("%s: the kernel has no module nft_queue, which NetworkPolicy enforcement needs", h.Name()),
 				"a kernel of the distribution with all its modules (linux-modules-extra, kernel-modules-extra), or no networkPolicy in the inventory")
 		}
 		return err
@@ -138,7 +138,7 @@ func (d *engineDaemonSet) Verify(ctx context.Context, h host.Host) error {
 type noEngine struct{ api *kube.Client }
 
 // String is the title of the step.
-func (*noEngine) String() string { return "no engine of NetworkPolicies" }
+func (*noEngine) String() string { return "no NetworkPolicy engine" }
 
 // Observe checks whether it is installed.
 func (n *noEngine) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
@@ -146,7 +146,7 @@ func (n *noEngine) Observe(ctx context.Context, _ host.Host) ([]phase.Change, er
 	if errors.Is(err, kube.ErrNoCluster) || err == nil && strings.TrimSpace(out) == "" {
 		return nil, nil
 	}
-	return []phase.Change{{What: "engine of NetworkPolicies", From: "enforces them", To: "removed"}}, err
+	return []phase.Change{{What: "NetworkPolicy engine", From: "installed", To: "removed"}}, err
 }
 
 // Apply removes it. What its pods leave in nftables lets everything pass without them.

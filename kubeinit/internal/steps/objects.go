@@ -89,7 +89,7 @@ func (o *objects) Apply(ctx context.Context, _ host.Host, _ func(string)) error 
 func (o *objects) Verify(ctx context.Context, h host.Host) error {
 	changes, err := o.Observe(ctx, h)
 	if err == nil && len(changes) > 0 {
-		err = fmt.Errorf("%s: the API does not have it", o.name)
+		err = fmt.Errorf("%s: the API objects still differ", o.name)
 	}
 	return err
 }

@@ -42,7 +42,7 @@ func (b *Builder) options() {
 		}
 		text, err := plaintext.ReadFile(from, maxOptionFile)
 		if err != nil {
-			b.fail(cli.Hint(fmt.Errorf("cluster.apiServer.%s: %s: %w", name, from, err), "name a file that is there; a path that is not absolute begins beside the inventory"))
+			b.fail(cli.Hint(fmt.Errorf("cluster.apiServer.%s: %s: %w", name, from, err), "name an existing file; a relative path starts at the inventory's directory"))
 			continue
 		}
 		files[name] = fmt.Sprintf("%s/%s-%.8x", kubeadm.OptionDir, name, sha256.Sum256(text))
@@ -160,11 +160,11 @@ func (o *podOptions) Apply(ctx context.Context, h host.Host, log func(string)) e
 		return err
 	}
 	said := lastLogLine(ctx, h, string(o.component))
-	log(o.String() + " are put back")
+	log(o.String() + " are rolled back")
 	if back := o.replace(ctx, h, old); back != nil {
 		return errors.Join(err, back)
 	}
-	return cli.Hint(fmt.Errorf("%s does not run with its new flags, and has the old ones again: %s: %w", o.component, said, errors.Join(err, kube.WaitReady(ctx, optionWait, o.of, h))),
+	return cli.Hint(fmt.Errorf("%s does not run with its new flags, which were rolled back: %s: %w", o.component, said, errors.Join(err, kube.WaitReady(ctx, optionWait, o.of, h))),
 		"correct cluster.apiServer in the inventory, then apply")
 }
 
@@ -195,7 +195,7 @@ func lastLogLine(ctx context.Context, h host.Host, pod string) string {
 	if text := strings.TrimSpace(out.Stdout); err == nil && text != "" {
 		return text
 	}
-	return "it says nothing"
+	return "no log output"
 }
 
 // Verify observes again.

@@ -39,7 +39,7 @@ func (q *queue) take(ctx context.Context, host string, change func() error) erro
 	}
 	defer func() { <-q.free }()
 	if q.failed != "" {
-		return fmt.Errorf("%s is left as it is, because %s does not bear the change", host, q.failed)
+		return fmt.Errorf("%s is left unchanged, because %s failed with this change", host, q.failed)
 	}
 	err := change()
 	if err != nil {
@@ -55,7 +55,7 @@ type kubeletOptions struct {
 }
 
 // String is the title of the step.
-func (*kubeletOptions) String() string { return "configuration of the kubelet" }
+func (*kubeletOptions) String() string { return "kubelet configuration" }
 
 // Observe reads the file. A node that joins in this run gets it from the cluster.
 func (k *kubeletOptions) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
@@ -100,14 +100,14 @@ func (k *kubeletOptions) change(ctx context.Context, h host.Host, log func(strin
 		return err
 	}
 	out, journalErr := h.Run(ctx, host.Command{Args: []string{"journalctl", "-u", "kubelet", "-n", "50", "-o", "cat", "--no-pager"}})
-	said := "the journal says nothing"
+	said := "no error in the kubelet's log"
 	for line := range strings.Lines(out.Stdout) {
 		if journalErr == nil && strings.Contains(line, "err=") {
 			said = strings.TrimSpace(line)
 		}
 	}
-	log("the kubelet gets its old configuration back")
-	return cli.Hint(fmt.Errorf("%s: the kubelet does not start with its new configuration, and has the old one again: %s: %w", h.Name(), said, errors.Join(err, restartWith(ctx, h, old))),
+	log("rolling back the kubelet configuration")
+	return cli.Hint(fmt.Errorf("%s: the kubelet does not start with its new configuration, which was rolled back: %s: %w", h.Name(), said, errors.Join(err, restartWith(ctx, h, old))),
 		"correct cluster.kubelet in the inventory, then apply")
 }
 
@@ -122,7 +122,7 @@ func restartWith(ctx context.Context, h host.Host, config []byte) error {
 	return kube.Poll(ctx, kubeletWait, func() error {
 		_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", kube.ListensFunc + `listens "$1"`, "kubeinit-listen", kubeletPort}})
 		if _, ran := errors.AsType[*host.ExitError](err); ran {
-			return fmt.Errorf("%s: the kubelet does not say that it is well", h.Name())
+			return fmt.Errorf("%s: the kubelet's health port is not listening", h.Name())
 		}
 		return err
 	})

@@ -84,7 +84,7 @@ func pathsIn(dirs []string, name string) []string {
 // alone.
 func (b *Builder) fromBundle(h *inventory.Host) {
 	if b.in.Bundle.Kubernetes != b.cluster.Version.String() {
-		b.fail(fmt.Errorf("the bundle has Kubernetes %s, and the cluster has %s: kubeinit upgrade goes from one to the other", b.in.Bundle.Kubernetes, b.cluster.Version))
+		b.fail(fmt.Errorf("the bundle has Kubernetes %s, and the cluster has %s: use kubeinit upgrade to change the version", b.in.Bundle.Kubernetes, b.cluster.Version))
 		return
 	}
 	if debs := b.in.Bundle.Of(bundle.Deb); len(debs) > 0 {

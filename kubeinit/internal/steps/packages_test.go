@@ -54,7 +54,7 @@ func TestBundleOfAnotherVersionThanTheClustersIsRefused(t *testing.T) {
 		t.Errorf("got %v", err)
 	}
 	in.Bundle = nil
-	if _, err := All(in); err == nil || !strings.Contains(fmt.Sprint(err), "without its bundle") {
+	if _, err := All(in); err == nil || !strings.Contains(fmt.Sprint(err), "no bundle was given") {
 		t.Errorf("without a bundle: %v", err)
 	}
 }

@@ -72,7 +72,7 @@ func (b *Builder) ZoneLocalDNS() phase.Action {
 	if b.cluster.Version.Minor < 35 {
 		near = "PreferClose"
 	}
-	return &objects{api: b.api, name: "DNS from the own zone", text: kube.JSON(map[string]any{
+	return &objects{api: b.api, name: "zone-local DNS", text: kube.JSON(map[string]any{
 		"apiVersion": "v1", "kind": "Service",
 		"metadata": map[string]any{"name": "kube-dns", "namespace": "kube-system"},
 		"spec":     map[string]any{"trafficDistribution": near},

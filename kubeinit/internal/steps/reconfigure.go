@@ -27,7 +27,7 @@ func (b *Builder) KubeadmConfig() phase.Action {
 }
 
 // String is the title of the step.
-func (*kubeadmConfig) String() string { return "kubeadm's record of the cluster" }
+func (*kubeadmConfig) String() string { return "ConfigMap kubeadm-config" }
 
 func (r *kubeadmConfig) amended(ctx context.Context) ([]byte, []kubeadm.Difference, error) {
 	text, err := r.api.Kubectl(ctx, "-n", "kube-system", "get", "configmap", "kubeadm-config", "-o", "jsonpath={.data.ClusterConfiguration}")

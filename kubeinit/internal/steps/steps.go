@@ -99,7 +99,7 @@ func All(in Input) ([]phase.Step, error) {
 // NewBuilder validates in and returns a builder without steps.
 func NewBuilder(in Input) (*Builder, error) {
 	if in.Inventory.Cluster.Source == inventory.SourceBundle && in.Bundle == nil {
-		return nil, errors.New("source bundle without its bundle")
+		return nil, errors.New("source is bundle, but no bundle was given")
 	}
 	c, err := kubeadm.ClusterOf(in.Inventory, in.Decisions)
 	if err != nil {

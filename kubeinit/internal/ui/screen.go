@@ -90,7 +90,7 @@ func (s *screen) event(e phase.Event) {
 			h.state = "stops: " + e.Text
 		}
 	case phase.Undone:
-		s.above(cli.Paint(s.o.Color, cli.Yellow, "taken back: "+cli.Plain(e.Step)))
+		s.above(cli.Paint(s.o.Color, cli.Yellow, "rolled back: "+cli.Plain(e.Step)))
 	}
 	s.draw(e.Time)
 }

@@ -68,7 +68,7 @@ func planText(p phase.Plan, color bool) string {
 		}
 	}
 	if steps == 0 {
-		return fmt.Sprintf("nothing to do: all %d steps are as they shall be\n", len(p.Steps))
+		return fmt.Sprintf("nothing to do: all %d steps are up to date\n", len(p.Steps))
 	}
 	fmt.Fprintf(&b, "%d changes in %d of %d steps on %d hosts\n", p.Changes(), steps, len(p.Steps), len(hosts))
 	return b.String()
@@ -152,12 +152,12 @@ func writeFailure(b *strings.Builder, f phase.Failure, color bool) {
 	}
 	switch {
 	case len(f.Undone) > 0:
-		b.WriteString("    taken back: " + cli.Plain(strings.Join(f.Undone, ", ")) + "\n")
+		b.WriteString("    rolled back: " + cli.Plain(strings.Join(f.Undone, ", ")) + "\n")
 	case len(f.NotUndone) == 0:
-		b.WriteString("    taken back: nothing\n")
+		b.WriteString("    rolled back: nothing\n")
 	}
 	for _, n := range f.NotUndone {
-		b.WriteString("    " + cli.Paint(color, cli.Red, "not taken back: ") + cli.Plain(n) + "\n")
+		b.WriteString("    " + cli.Paint(color, cli.Red, "not rolled back: ") + cli.Plain(n) + "\n")
 	}
 	b.WriteString("    hint: " + cli.Plain(f.Hint) + "\n")
 }

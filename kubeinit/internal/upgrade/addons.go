@@ -95,7 +95,7 @@ func (a *addons) rolledOut(ctx context.Context) error {
 			return err
 		}
 		if s.Status.ObservedGeneration < s.Metadata.Generation || s.Status.UpdatedNumberScheduled < s.Status.DesiredNumberScheduled || s.Status.NumberUnavailable > 0 {
-			return fmt.Errorf("kube-proxy runs in its new version on %d of %d nodes, and on %d not at all",
+			return fmt.Errorf("kube-proxy is updated on %d of %d nodes, and unavailable on %d",
 				s.Status.UpdatedNumberScheduled, s.Status.DesiredNumberScheduled, s.Status.NumberUnavailable)
 		}
 		return nil

@@ -32,7 +32,7 @@ func (e *etcdBackup) file() string {
 }
 
 // String is the title of the step.
-func (e *etcdBackup) String() string { return "snapshot of etcd" }
+func (e *etcdBackup) String() string { return "etcd snapshot" }
 
 // Observe checks for the snapshot while the host's control plane has the old version.
 func (e *etcdBackup) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {

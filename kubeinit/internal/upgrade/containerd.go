@@ -49,11 +49,11 @@ func (u *builder) upgradeRuntime(h *inventory.Host, version string) {
 // ownRuntime checks that containerd came from a bundle: one that was installed otherwise is
 // not replaced by adding binaries next to it.
 func ownRuntime(version string) action.Check {
-	return action.Check{Name: "containerd out of a bundle", Look: func(ctx context.Context, h host.Host) error {
+	return action.Check{Name: "containerd from a bundle", Look: func(ctx context.Context, h host.Host) error {
 		_, err := h.Stat(ctx, path.Join(steps.RuntimeBin, "containerd"))
 		if errors.Is(err, fs.ErrNotExist) {
-			return cli.Hint(fmt.Errorf("%s: its containerd is too old for the new version of Kubernetes, and did not come out of a bundle", h.Name()),
-				"install containerd "+version+" or later there as it was installed before, one host after another")
+			return cli.Hint(fmt.Errorf("%s: its containerd is too old for the new version of Kubernetes, and was not installed from a bundle", h.Name()),
+				"install containerd "+version+" or later there by its original method, one host at a time")
 		}
 		return err
 	}}

@@ -107,7 +107,7 @@ func (p *planeUpgrade) Apply(ctx context.Context, h host.Host, log func(string))
 // Verify queries the version of the host's own API server.
 func (p *planeUpgrade) Verify(ctx context.Context, h host.Host) error {
 	if from, err := p.runs(ctx, h); err != nil || from != "" {
-		return cli.Hint(fmt.Errorf("%s still runs %s: %w", p.of.Name, from, err), "on "+p.of.Name+": ls /etc/kubernetes/tmp   # where kubeadm keeps the former manifests")
+		return cli.Hint(fmt.Errorf("%s still runs %s: %w", p.of.Name, from, err), "on "+p.of.Name+": ls /etc/kubernetes/tmp   # where kubeadm keeps the previous manifests")
 	}
 	server := "https://" + netip.AddrPortFrom(p.of.NodeIP, kubeadm.APIPort).String()
 	out, err := h.Run(ctx, kube.Kubectl("--server", server, "get", "--raw", "/version"))
@@ -116,7 +116,7 @@ func (p *planeUpgrade) Verify(ctx context.Context, h host.Host) error {
 	}
 	var is struct{ GitVersion string }
 	if err := json.Unmarshal([]byte(out.Stdout), &is); err != nil || is.GitVersion != p.cluster.Version.String() {
-		return fmt.Errorf("the API server of %s says %.200q, want %s", p.of.Name, strings.TrimSpace(out.Stdout), p.cluster.Version)
+		return fmt.Errorf("the API server of %s reports %.200q, want %s", p.of.Name, strings.TrimSpace(out.Stdout), p.cluster.Version)
 	}
 	return nil
 }

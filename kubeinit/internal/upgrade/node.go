@@ -109,7 +109,7 @@ type drainNode struct {
 }
 
 // String names the command.
-func (d *drainNode) String() string { return "drain of node " + d.name }
+func (d *drainNode) String() string { return "drain node " + d.name }
 
 func (d *drainNode) args(more ...string) []string {
 	args := []string{"drain", d.name, "--ignore-daemonsets", "--delete-emptydir-data"}
@@ -121,7 +121,7 @@ func (d *drainNode) args(more ...string) []string {
 
 // Observe also does a dry run, to find blocking pods before anything is upgraded.
 func (d *drainNode) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
-	changes, err := d.differs(ctx, phase.Change{What: d.String(), To: "its pods start elsewhere"})
+	changes, err := d.differs(ctx, phase.Change{What: d.String(), To: "its pods are evicted"})
 	if err != nil || len(changes) == 0 {
 		return nil, err
 	}
@@ -138,9 +138,9 @@ func (d *drainNode) explain(err error) error {
 	said := strings.Join(exit.Tail, "\n")
 	switch {
 	case strings.Contains(said, "declare no controller"):
-		err = cli.Hint(err, "delete these pods, or kubeinit upgrade --lose-pods: nothing starts them again")
+		err = cli.Hint(err, "delete these pods, or kubeinit upgrade --lose-pods: no controller recreates them")
 	case strings.Contains(said, "disruption budget") || strings.Contains(said, "timeout reached"):
-		err = cli.Hint(err, "kubectl get poddisruptionbudgets -A shows who holds them; more replicas, or --drain-timeout, lets them go")
+		err = cli.Hint(err, "kubectl get poddisruptionbudgets -A shows what blocks the eviction; add replicas, or raise --drain-timeout")
 	}
 	return err
 }
@@ -190,7 +190,7 @@ func (d *drainNode) Undo(ctx context.Context, _ host.Host) error {
 type uncordonNode struct{ *nodeUpgrade }
 
 // String is the title of the step.
-func (u *uncordonNode) String() string { return "node " + u.name + " takes pods" }
+func (u *uncordonNode) String() string { return "node " + u.name + " is uncordoned" }
 
 // Observe checks whether the upgrade has cordoned the node, or will.
 func (u *uncordonNode) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
@@ -213,7 +213,7 @@ func (u *uncordonNode) Apply(ctx context.Context, _ host.Host, _ func(string)) e
 func (u *uncordonNode) Verify(ctx context.Context, _ host.Host) error {
 	s, err := u.read(ctx)
 	if err == nil && s.ours() {
-		err = fmt.Errorf("node %s is still closed", u.name)
+		err = fmt.Errorf("node %s is still cordoned", u.name)
 	}
 	return err
 }
@@ -229,7 +229,7 @@ func (*nodeConfig) String() string { return "kubeadm upgrade node" }
 
 // Observe checks whether the kubelet is yet to be replaced.
 func (c *nodeConfig) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
-	return c.differs(ctx, phase.Change{What: "configuration of the kubelet of " + c.name, To: c.version})
+	return c.differs(ctx, phase.Change{What: "kubelet configuration of " + c.name, To: c.version})
 }
 
 // Apply runs kubeadm.

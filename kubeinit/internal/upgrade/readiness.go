@@ -50,7 +50,7 @@ func staticPodsReady(ctx context.Context, a *kube.Client, node string) error {
 		return p.Metadata.Labels["tier"] != "control-plane" || p.Metadata.Annotations["kubernetes.io/config.source"] != "file"
 	})
 	if len(wanted) == 0 {
-		return fmt.Errorf("the kubelet of %s knows of no part of the control plane", node)
+		return fmt.Errorf("the kubelet of %s reports no control-plane pod", node)
 	}
 	mirrors, err := listPods(ctx, a, "get", "pods", "-n", "kube-system", "-l", "tier=control-plane", "-o", "json")
 	if err != nil {
@@ -84,7 +84,7 @@ func waitEndpointController(ctx context.Context, a *kube.Client) error {
 		owners, err := a.Kubectl(ctx, "get", "endpointslices", "-n", "kube-system", "-l", "kubernetes.io/service-name="+probeService,
 			"-o", "jsonpath={.items[*].metadata.ownerReferences[*].uid}")
 		if err == nil && !slices.Contains(strings.Fields(owners), uid) {
-			err = cli.Hint(errors.New("no controller manager keeps the endpoints of Services"),
+			err = cli.Hint(errors.New("no controller manager maintains the endpoints of Services"),
 				"kubectl -n kube-system logs -l component=kube-controller-manager")
 		}
 		return err

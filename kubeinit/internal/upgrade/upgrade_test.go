@@ -185,7 +185,7 @@ func TestContainerdThatIsTooOldIsRenewedInItsNodesTurn(t *testing.T) {
 	for source, want := range map[inventory.Source][]string{
 		inventory.SourceAPT: {"package-containerd: packages containerd"},
 		inventory.SourceBundle: {
-			"whose-containerd: containerd out of a bundle", "bin-containerd: file /usr/local/bin/containerd",
+			"whose-containerd: containerd from a bundle", "bin-containerd: file /usr/local/bin/containerd",
 			"bin-containerd-shim-runc-v2: file /usr/local/bin/containerd-shim-runc-v2", "bin-ctr: file /usr/local/bin/ctr", "bin-runc: file /usr/local/bin/runc",
 		},
 	} {
@@ -210,7 +210,7 @@ func TestContainerdThatIsTooOldIsRenewedInItsNodesTurn(t *testing.T) {
 		}
 	}
 	h := hosttest.NewFake("a")
-	if err := ownRuntime("2.1.4").Look(t.Context(), h); err == nil || !strings.Contains(err.Error(), "did not come out of a bundle") {
+	if err := ownRuntime("2.1.4").Look(t.Context(), h); err == nil || !strings.Contains(err.Error(), "was not installed from a bundle") {
 		t.Errorf("containerd of somebody else: %v", err)
 	}
 }

@@ -177,8 +177,8 @@ func TestWayBetweenPodsThatIsShutIsNamedWithItsGateways(t *testing.T) {
 	})
 	err := p.run(t.Context(), nil)
 	for _, want := range []string{
-		"node node02: packets of pods to node03: packets of 128 bytes are answered, and none of 1420", "meshd routeset list on gw20 and gw30",
-		"node node04: packets of pods: open raw socket: operation not permitted",
+		"node node02: pod traffic to node03: packets of 128 bytes are answered, and none of 1420", "meshd routeset list on gw20 and gw30",
+		"node node04: pod traffic: open raw socket: operation not permitted",
 	} {
 		if err == nil || !strings.Contains(printed(err), want) {
 			t.Errorf("got %v, want %q", err, want)

@@ -85,7 +85,7 @@ func (p *podCheck) exchange(ctx context.Context, n *inventory.Host, e *smoketest
 	faults, err := runSmokeTest(ctx, p.hosts[n.Name], p.program, smoketest.Request{Echo: e})
 	errs := []error{err}
 	for _, f := range faults {
-		text := "packets of pods"
+		text := "pod traffic"
 		if f.Peer != "" {
 			text += " to " + f.Peer
 		}

@@ -50,7 +50,7 @@ func (b *checker) addAll() {
 			endpoint: b.cfg.Decisions.Endpoint.String(), ready: network,
 		}
 		on := slices.DeleteFunc(slices.Clone(all), func(w *watched) bool { return !b.concerns(w.step, h) })
-		b.add(h, "node", "proof of node "+h.Name, n.run, on)
+		b.add(h, "node", "verification of node "+h.Name, n.run, on)
 	}
 	if !network {
 		return
@@ -58,14 +58,14 @@ func (b *checker) addAll() {
 	first := kube.ControlPlanes(b.cfg.Inventory, b.cfg.Decisions.First)[0]
 	var before []string
 	if look := b.podCheck(); look != nil {
-		before = append(before, b.add(first, "pods", "proof of the pod network", look.run, all))
+		before = append(before, b.add(first, "pods", "verification of the pod network", look.run, all))
 		if s := b.cfg.Decisions.Second; s != nil {
-			before = append(before, b.add(first, "second-pods", "proof of the pod network of "+s.PodSupernet.String(), look.between(s.NodeRanges).run, all))
+			before = append(before, b.add(first, "second-pods", "verification of the pod network of "+s.PodSupernet.String(), look.between(s.NodeRanges).run, all))
 		}
 	}
-	before = append(before, b.add(first, "coredns", "proof of CoreDNS", func(ctx context.Context, _ host.Host) error { return checkCoreDNS(ctx, b.cfg.API) }, all))
+	before = append(before, b.add(first, "coredns", "verification of CoreDNS", func(ctx context.Context, _ host.Host) error { return checkCoreDNS(ctx, b.cfg.API) }, all))
 	for _, h := range b.cfg.Inventory.Nodes() {
-		b.addAfter(h, "services", "proof of DNS and API on node "+h.Name, b.serviceCheck().run, all, before)
+		b.addAfter(h, "services", "verification of DNS and API on node "+h.Name, b.serviceCheck().run, all, before)
 	}
 }
 
