@@ -16,9 +16,10 @@ COMMANDS := $(addprefix ./,$(wildcard meshd kubeinit))
 PLATFORMS := linux/arm64 darwin/arm64 windows/amd64
 LINTER   := bin/tools/golangci-lint
 
-# Where targets write their tables and plots. make test-all points DOCS at a copy, and writes no INTEROP_LOG.
+# Where targets write their tables and plots. make test-all points DOCS at a copy, and writes no INTEROP_LOG or KUBE_FAULTS.
 DOCS        ?= docs
 INTEROP_LOG ?= $(CURDIR)/overlay/openvpn/testdata/interop-log.md
+KUBE_FAULTS ?= $(CURDIR)/kubeinit/testdata/injected-faults.md
 
 .DEFAULT_GOAL := check
 .NOTPARALLEL: # two of these at once slow each other down
@@ -183,7 +184,7 @@ e2e-kubelab: build ## the Kubernetes lab itself, with plain kubeadm (KUBE_VERSIO
 	.ci/deps ip nft openvpn && MESHD=$(CURDIR)/bin/meshd go test -tags e2ekube -count=1 -v -timeout 40m ./internal/lab/kubelab
 
 e2e-kube: build ## kubeinit end to end: crashes, failures, scaling, lost control planes, reset (KUBE_VERSION=1.37: a short run); root, an hour
-	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(abspath $(DOCS))/kubeinit-faults.md go test -tags e2ekube -count=1 -p 1 -v -timeout 180m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/podnet ./kubeinit/internal/steps
+	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(KUBE_FAULTS) go test -tags e2ekube -count=1 -p 1 -v -timeout 180m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/podnet ./kubeinit/internal/steps
 
 include internal/lab/measurements.mk
 
