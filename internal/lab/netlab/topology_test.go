@@ -2,18 +2,15 @@ package netlab
 
 import (
 	"errors"
-	"flag"
 	"net/netip"
-	"os"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/internal/natbox"
 )
-
-var update = flag.Bool("update", false, "rewrite golden files")
 
 func TestReferenceDeploymentsAreDrawnAsAgreed(t *testing.T) {
 	for name, topology := range map[string]Topology{
@@ -23,19 +20,7 @@ func TestReferenceDeploymentsAreDrawnAsAgreed(t *testing.T) {
 			if err := topology.Validate(); err != nil {
 				t.Fatal(err)
 			}
-			golden := "testdata/" + name + ".txt"
-			if *update {
-				if err := os.WriteFile(golden, []byte(topology.String()), 0o644); err != nil {
-					t.Fatal(err)
-				}
-			}
-			want, err := os.ReadFile(golden)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if diff := cmp.Diff(string(want), topology.String()); diff != "" {
-				t.Errorf("drawing (-want +got):\n%s", diff)
-			}
+			golden.Check(t, name+".txt", topology.String())
 		})
 	}
 }

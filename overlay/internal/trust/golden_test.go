@@ -4,7 +4,6 @@ import (
 	"bytes"
 	"crypto/ed25519"
 	"encoding/hex"
-	"flag"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -13,28 +12,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
-
-var update = flag.Bool("update", false, "write golden files anew")
-
-// golden compares got with a file of testdata, which -update writes.
-func golden(t *testing.T, name string, got []byte) {
-	t.Helper()
-	path := filepath.Join("testdata", name)
-	if *update {
-		if err := os.WriteFile(path, got, 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), string(got)); diff != "" {
-		t.Errorf("%s: %s", name, diff)
-	}
-}
 
 // asHex is lines of 32 bytes.
 func asHex(b []byte) []byte {
@@ -96,9 +76,9 @@ func TestGoldenObjects(t *testing.T) {
 		"introduction.hex":            introduction,
 		"suspicion.hex":               mustSuspect(t, GatewayID{1, 2, 3}),
 	} {
-		golden(t, name, asHex(raw))
+		golden.Check(t, name, asHex(raw))
 	}
-	golden(t, "ticket.txt", []byte(text+"\n"))
+	golden.Check(t, "ticket.txt", []byte(text+"\n"))
 }
 
 // TestGoldenNames pins everything that is computed and not sent, and the keys
@@ -127,7 +107,7 @@ func TestGoldenNames(t *testing.T) {
 	fmt.Fprintf(&b, "digest of no revocations: %x\n", s.Digest())
 	mustAdd(t, s, w.revoke(t, Revocation{Kind: RevokeOrganisation, Target: []byte("uni-a")}, w.authority))
 	fmt.Fprintf(&b, "digest of revocation-authority: %x\n", s.Digest())
-	golden(t, "names.txt", []byte(b.String()))
+	golden.Check(t, "names.txt", []byte(b.String()))
 }
 
 // TestGoldenSealedMessagesOpen opens messages that were sealed once: HPKE draws
@@ -135,13 +115,13 @@ func TestGoldenNames(t *testing.T) {
 func TestGoldenSealedMessagesOpen(t *testing.T) {
 	e := newEnrolment(t)
 	reply := EnrolReply{Status: EnrolUsed, Reason: "used by somebody"}
-	if *update {
+	if golden.Updating() {
 		answer, err := SealReply(e.root.id, e.request(t), e.sealed, reply)
 		if err != nil {
 			t.Fatal(err)
 		}
-		golden(t, "sealed-request.hex", asHex(e.sealed))
-		golden(t, "sealed-reply.hex", asHex(answer))
+		golden.Check(t, "sealed-request.hex", asHex(e.sealed))
+		golden.Check(t, "sealed-reply.hex", asHex(answer))
 	}
 	sealed, answer := readHex(t, "sealed-request.hex"), readHex(t, "sealed-reply.hex")
 	q, err := OpenRequest(e.root.id, e.link, sealed)
