@@ -43,7 +43,7 @@ type Result struct {
 type Forwarder struct{ run func(Call) ([]byte, error) }
 
 // Run runs a call. Its failure goes into the result, because package rpc drops the result of a method that fails.
-func (f Forwarder) Run(call Call, result *Result) error {
+func (f Forwarder) Run(call Call, result *Result) error { //nolint:unparam // the signature that package rpc requires
 	var err error
 	if result.Output, err = f.run(call); err != nil {
 		result.Error = err.Error()
