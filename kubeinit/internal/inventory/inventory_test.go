@@ -2,7 +2,6 @@ package inventory
 
 import (
 	"errors"
-	"flag"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -13,9 +12,9 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
-)
 
-var update = flag.Bool("update", false, "rewrite golden files")
+	"github.com/planetmesh/planetmesh/internal/golden"
+)
 
 // equal compares inventories; netip types have unexported fields.
 var equal = cmp.Options{cmpopts.EquateComparable(netip.Addr{}, netip.Prefix{})}
@@ -141,14 +140,7 @@ func TestAllFaultsOfAFileAreReportedInOrder(t *testing.T) {
 	if !ok {
 		t.Fatalf("error %v, want faults", err)
 	}
-	if *update {
-		if err := os.WriteFile(filepath.Join("testdata", "faults.golden"), []byte(faults.Error()+"\n"), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	if diff := cmp.Diff(string(mustRead(t, "faults.golden")), faults.Error()+"\n"); diff != "" {
-		t.Errorf("faults (-want +got):\n%s", diff)
-	}
+	golden.Check(t, "faults.golden", faults.Error()+"\n")
 	if !slices.IsSortedFunc(faults, func(a, b Fault) int { return a.Line - b.Line }) {
 		t.Error("faults are not in the order of lines")
 	}

@@ -1,11 +1,8 @@
 package kubeadm
 
 import (
-	"flag"
 	"fmt"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
@@ -13,28 +10,9 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
-
-var update = flag.Bool("update", false, "write golden files anew")
-
-// golden compares got with a file of testdata, which -update writes.
-func golden(t *testing.T, name string, got []byte) {
-	t.Helper()
-	path := filepath.Join("testdata", name)
-	if *update {
-		if err := os.WriteFile(path, got, 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), string(got)); diff != "" {
-		t.Errorf("%s: %s", name, diff)
-	}
-}
 
 const discoveryFile = "/run/kubeinit/kubeadm-discovery.yaml"
 
@@ -110,7 +88,7 @@ func TestConfigurationsByMinor(t *testing.T) {
 			if string(got) != string(again) {
 				t.Errorf("%s for %s is another one the second time", tt.name, v)
 			}
-			golden(t, fmt.Sprintf("%s-1.%d.yaml", tt.name, v.Minor), got)
+			golden.Check(t, fmt.Sprintf("%s-1.%d.yaml", tt.name, v.Minor), got)
 		}
 	}
 }

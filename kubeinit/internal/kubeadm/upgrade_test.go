@@ -2,6 +2,8 @@ package kubeadm
 
 import (
 	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/golden"
 )
 
 func TestUpgradeConfigurationByMinor(t *testing.T) {
@@ -11,7 +13,7 @@ func TestUpgradeConfigurationByMinor(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			golden(t, name+"-1."+v.String()[3:5]+".yaml", got)
+			golden.Check(t, name+"-1."+v.String()[3:5]+".yaml", got)
 		}
 	}
 }

@@ -2,37 +2,16 @@ package podnet
 
 import (
 	"encoding/json"
-	"flag"
 	"fmt"
 	"net/netip"
-	"os"
-	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/planetmesh/planetmesh/internal/golden"
 )
-
-var update = flag.Bool("update", false, "write golden files anew")
-
-// golden compares got with a file of testdata, which -update writes.
-func golden(t *testing.T, name string, got []byte) {
-	t.Helper()
-	path := filepath.Join("testdata", name)
-	if *update {
-		if err := os.WriteFile(path, got, 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), string(got)); diff != "" {
-		t.Errorf("%s: %s", name, diff)
-	}
-}
 
 var (
 	pfx  = netip.MustParsePrefix
@@ -91,7 +70,7 @@ func TestFilesOfNodes(t *testing.T) {
 			}
 			fmt.Fprintf(&all, "==> %s %v\n%s", f.Path, f.Mode, f.Data)
 		}
-		golden(t, tt.node+".txt", []byte(all.String()))
+		golden.Check(t, tt.node+".txt", []byte(all.String()))
 		if files[len(files)-1].Path != ConflistFile {
 			t.Errorf("a node would be Ready before %s is there", files[len(files)-1].Path)
 		}
@@ -146,7 +125,7 @@ func TestRouteSets(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		golden(t, "routeset-"+site+".json", set.JSON())
+		golden.Check(t, "routeset-"+site+".json", set.JSON())
 		var again RouteSet
 		if err := json.Unmarshal(set.JSON(), &again); err != nil {
 			t.Error(err)
@@ -168,7 +147,7 @@ func TestInstructionsForOpenVPN(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	golden(t, "openvpn.txt", []byte(all))
+	golden.Check(t, "openvpn.txt", []byte(all))
 	unknown, err := Instructions(n, "s30", OpenVPN{Gateway: "gw30a", Host: "gw30a", Interface: "vtun0"})
 	if err != nil || !strings.Contains(unknown, "the entry for the router of s30 below openvpn") || !strings.Contains(unknown, "\nprefixes: [192.168.30.0/24, 192.168.31.0/24, 10.128.32.0/20]\n") {
 		t.Error(err, unknown)

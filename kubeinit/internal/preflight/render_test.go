@@ -2,37 +2,15 @@ package preflight
 
 import (
 	"encoding/json"
-	"flag"
-	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
-
-var update = flag.Bool("update", false, "write the golden files")
-
-// golden compares text with a file below testdata.
-func golden(t *testing.T, name, got string) {
-	t.Helper()
-	path := filepath.Join("testdata", name)
-	if *update {
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("%s (-want +got):\n%s", path, diff)
-	}
-}
 
 // faultyReport has something for every kind of cell.
 func faultyReport(inv *inventory.Inventory) *Report {
@@ -75,7 +53,7 @@ func TestRender(t *testing.T) {
 			if !tt.colour && strings.Contains(b.String(), "\x1b") {
 				t.Error("colours where none are wanted")
 			}
-			golden(t, "render-"+tt.name, b.String())
+			golden.Check(t, "render-"+tt.name, b.String())
 		})
 	}
 }
@@ -89,7 +67,7 @@ func TestReportJSONIsStable(t *testing.T) {
 	if err := RenderJSON(&b, x.r, Faults(x.r, inv)); err != nil {
 		t.Fatal(err)
 	}
-	golden(t, "report.json", b.String())
+	golden.Check(t, "report.json", b.String())
 }
 
 func TestStoredReportIsJudgedAgain(t *testing.T) {
@@ -113,7 +91,7 @@ func TestFirewall(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			golden(t, "firewall-"+string(kind)+"-"+string(mode)+".txt", got)
+			golden.Check(t, "firewall-"+string(kind)+"-"+string(mode)+".txt", got)
 		}
 	}
 	if _, err := Firewall(reference(), "pf"); err == nil || !strings.Contains(err.Error(), "want nft or vyos") {

@@ -2,10 +2,7 @@ package report
 
 import (
 	"errors"
-	"flag"
 	"fmt"
-	"os"
-	"path/filepath"
 	"regexp"
 	"slices"
 	"strings"
@@ -14,27 +11,9 @@ import (
 	"unicode"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/planetmesh/planetmesh/internal/golden"
 )
-
-var update = flag.Bool("update", false, "write the golden files")
-
-// golden compares text with a file below testdata.
-func golden(t *testing.T, name, got string) {
-	t.Helper()
-	path := filepath.Join("testdata", name)
-	if *update {
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("%s (-want +got):\n%s", path, diff)
-	}
-}
 
 const ms = time.Millisecond
 
@@ -139,7 +118,7 @@ func TestRunIsShownToPeople(t *testing.T) {
 			if err := Render(&b, f, f.Last()); err != nil {
 				t.Fatal(err)
 			}
-			golden(t, name, b.String()+"----\n"+Summary(f.Last()))
+			golden.Check(t, name, b.String()+"----\n"+Summary(f.Last()))
 		})
 	}
 }
@@ -166,7 +145,7 @@ func TestFileIsReadAsItWasWritten(t *testing.T) {
 	if diff := cmp.Diff(f, again); diff != "" {
 		t.Errorf("-written +read:\n%s", diff)
 	}
-	golden(t, "report.json", string(b))
+	golden.Check(t, "report.json", string(b))
 }
 
 func TestRunsThatChangedNothingGoFirst(t *testing.T) {

@@ -3,40 +3,18 @@ package ui_test
 import (
 	"bytes"
 	"encoding/json"
-	"flag"
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
-	"github.com/google/go-cmp/cmp"
-
+	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ui"
 )
-
-var update = flag.Bool("update", false, "rewrite golden files")
-
-func golden(t *testing.T, name, got string) {
-	t.Helper()
-	path := filepath.Join("testdata", name+".golden")
-	if *update {
-		if err := os.WriteFile(path, []byte(got), 0o644); err != nil {
-			t.Fatal(err)
-		}
-	}
-	want, err := os.ReadFile(path)
-	if err != nil {
-		t.Fatal(err)
-	}
-	if diff := cmp.Diff(string(want), got); diff != "" {
-		t.Errorf("%s (-want +got):\n%s", path, diff)
-	}
-}
 
 var (
 	start   = time.Date(2026, 11, 23, 2, 0, 0, 0, time.UTC)
@@ -116,7 +94,7 @@ func TestPlainLog(t *testing.T) {
 	v.Plan(phase.Plan{Steps: plan.Steps[1:2]})
 	v.Close()
 	v.Close()
-	golden(t, "plain", b.String())
+	golden.Check(t, "plain.golden", b.String())
 	wantHarmless(t, b.String())
 }
 
@@ -129,7 +107,7 @@ func TestJSONLines(t *testing.T) {
 	v.Result(result())
 	v.Plan(plan)
 	v.Close()
-	golden(t, "json", b.String())
+	golden.Check(t, "json.golden", b.String())
 	wantHarmless(t, b.String())
 	for line := range strings.Lines(b.String()) {
 		var m map[string]any
@@ -188,14 +166,14 @@ func TestTerminal(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := options(ui.TTY)
 		o.Color = true
-		golden(t, "terminal", play(t, newTerminal(t, 72, 24), o, nil))
+		golden.Check(t, "terminal.golden", play(t, newTerminal(t, 72, 24), o, nil))
 	})
 }
 
 func TestTerminalThatIsSmallAndResized(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		screen := newTerminal(t, 30, 4)
-		golden(t, "terminal-small", play(t, screen, options(ui.TTY), func(seconds int, v *ui.View) {
+		golden.Check(t, "terminal-small.golden", play(t, screen, options(ui.TTY), func(seconds int, v *ui.View) {
 			switch seconds {
 			case 15:
 				screen.resize(20, 4)
