@@ -54,7 +54,7 @@ var attacks = []struct {
 		w.mustBeOut(m)
 	}},
 	{"replay an old policy", "policy.refused", "an old policy", replayPolicy},
-	{"impersonate a peer in gossip", "gossip.dropped_source", "in the name of another", func(w *world, m *attacker) {
+	{"impersonate a peer in gossip", "gossip.dropped_source", "with a spoofed sender", func(w *world, m *attacker) {
 		before, victim := w.pictures(), w.meshes[1].Status().Self
 		// A ping of memberlist 0.7 (net.go) in msgpack, whose answer would go to the victim.
 		ping := "\x00\x85\xa4Node\xda\x00\x20" + w.meshes[0].Status().Self.ID + "\xa5SeqNo\x01\xaaSourceAddr\xb0" + string(victim.Overlay.AsSlice()) +

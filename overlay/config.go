@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -8,12 +9,16 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"strconv"
-	"strings"
 	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/discovery"
+	"github.com/planetmesh/planetmesh/overlay/internal/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/mtu"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// DeviceKind says what carries the packets of a Mesh.
+// DeviceKind is the kind of network device through which a Mesh sends and receives packets.
 type DeviceKind string
 
 // The kinds of devices.
@@ -24,12 +29,12 @@ const (
 	// DeviceNetstack is a network stack inside the process: needs no
 	// privilege. DialContext, Listen and ListenPacket use it. For programs.
 	DeviceNetstack DeviceKind = "netstack"
-	// DeviceNone carries no packets: the control plane alone, for
+	// DeviceNone forwards no packets: the control plane alone, for
 	// simulations and observers.
 	DeviceNone DeviceKind = "none"
 )
 
-// Datapath says who encrypts the packets of a TUN device.
+// Datapath is the WireGuard implementation behind a TUN device.
 type Datapath string
 
 // The data paths.
@@ -37,22 +42,23 @@ const (
 	// DatapathAuto is the kernel's WireGuard where there is one and where it can do what
 	// is configured, else DatapathUserspace.
 	DatapathAuto Datapath = "auto"
-	// DatapathKernel is the kernel's WireGuard. It goes on carrying packets if the process
-	// is killed, and the next one takes it over.
+	// DatapathKernel is the kernel's WireGuard. It keeps forwarding if the process
+	// is killed, and the next process adopts the interface.
 	DatapathKernel Datapath = "kernel"
-	// DatapathUserspace is this process.
+	// DatapathUserspace is this project's own implementation, in this process. It has had no
+	// outside audit: see docs/security.md.
 	DatapathUserspace Datapath = "userspace"
-	// DatapathWireGuardGo is this process too, by the reference implementation: half as fast,
-	// for comparing. Any device may have it.
+	// DatapathWireGuardGo is the reference implementation, wireguard-go, in this process. It is
+	// slower (docs/performance.md), and works with any device.
 	DatapathWireGuardGo Datapath = "wireguard-go"
 )
 
-// PortMapping says whether the router before a gateway is asked to forward its port.
+// PortMapping says whether the NAT router in front of a gateway is asked to forward its port.
 type PortMapping string
 
-// The ways to have a port forwarded.
+// The port mapping modes.
 const (
-	// PortMappingOff asks nobody.
+	// PortMappingOff sends no request.
 	PortMappingOff PortMapping = "off"
 	// PortMappingAuto asks the default gateway of this host by PCP, NAT-PMP or UPnP, unless
 	// this host has a public IPv4 address itself.
@@ -69,14 +75,6 @@ const (
 	// DefaultMTU is the largest inner packet, in bytes: 1500 − 40 (IPv6) − 8
 	// (UDP) − 32 (WireGuard), the value wg-quick uses as well.
 	DefaultMTU = 1420
-	// minMTU is what IPv6 demands of every link (RFC 8200, section 5).
-	minMTU = 1280
-	// maxMTU leaves room for the outer headers in a 65,535-byte datagram.
-	maxMTU = 65535 - 80
-	// maxRoutes is the limit of a record (docs/protocol.md, section 2).
-	maxRoutes = 64
-	// maxEndpoints is the limit of a record (docs/protocol.md, section 2).
-	maxEndpoints = 8
 	// maxSeeds bounds the introductions that a start begins with.
 	maxSeeds = 64
 )
@@ -88,10 +86,10 @@ type Config struct {
 	// locks it until Close.
 	Store Store
 
-	// Device says what carries the packets; empty means DeviceNetstack.
+	// Device is the kind of network device; empty means DeviceNetstack.
 	Device DeviceKind
 
-	// Datapath says who encrypts the packets of a TUN device; empty means
+	// Datapath is the WireGuard implementation of a TUN device; empty means
 	// DatapathUserspace. Ignored by other devices, which refuse DatapathKernel.
 	Datapath Datapath
 
@@ -112,13 +110,13 @@ type Config struct {
 	// announced before those that are found. At most 8.
 	Endpoints []netip.AddrPort
 
-	// PortMapping says whether the router before this host is asked to forward Port;
+	// PortMapping says whether the NAT router in front of this host is asked to forward Port;
 	// empty means PortMappingOff. Ignored without a TUN device, and with LocalAddrs or
 	// ListenPacket.
 	PortMapping PortMapping
 
-	// Seeds are underlay addresses of other gateways to introduce ourselves
-	// to, besides those of the ticket and of stored records.
+	// Seeds are underlay addresses of other gateways to contact at the start,
+	// besides those of the ticket and of stored records.
 	Seeds []netip.AddrPort
 
 	// EndpointNames and SeedNames are host names with a port, such as
@@ -137,19 +135,19 @@ type Config struct {
 	// changes; an empty slice none. SetRoutes changes them later.
 	Routes []Route
 
-	// Accept narrows what may be installed from other sites: a route must
-	// lie within one of these. Empty means all that is authorised.
+	// Accept is the import filter for routes of other sites: a route must
+	// lie within one of these prefixes. Empty means all authorised routes.
 	Accept []netip.Prefix
 
 	// KeepHost leaves sysctls and nftables of the host alone: the operator
 	// has set forwarding and MSS clamping. Ignored without a TUN device.
 	KeepHost bool
 
-	// Relaying bounds what this gateway passes on between others. Only those whose
-	// certificate says so relay at all, see TicketRequest.Relay.
+	// Relaying limits what this gateway relays between other gateways. It relays only if its
+	// certificate permits that, see TicketRequest.Relay.
 	Relaying Relaying
 	// ImpairAllow are the organisations whose gateways may impair what this one sends, or
-	// Everywhere. None may by default, not the own one either. That of the founder has the name of the mesh.
+	// Everywhere. By default none may, not even this gateway's. The founder's has the name of the mesh.
 	ImpairAllow []string
 	// CertificateLifetime is that of the certificates that this gateway issues, from two minutes
 	// to 30 days; zero means 30 days.
@@ -167,7 +165,7 @@ type Config struct {
 	// time.Now.
 	Now func() time.Time
 
-	// Logger receives what happens; nil means nothing is logged.
+	// Logger receives the log; nil means nothing is logged.
 	Logger *slog.Logger
 
 	// Software is shown to other gateways, at most 64 printable ASCII
@@ -175,92 +173,71 @@ type Config struct {
 	Software string
 }
 
-// Validate reports all faults of c that can be seen without the host and the
-// store, joined.
+// Validate returns, joined, all errors in c that can be found without the host and the store.
 func (c Config) Validate() error {
 	var errs []error
-	fault := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
+	invalid := func(format string, args ...any) { errs = append(errs, fmt.Errorf(format, args...)) }
 	if c.Store == nil {
-		fault("store: want one, such as OpenDir(dir)")
+		invalid("store: want one, such as OpenDir(dir)")
 	}
 	switch c.Device {
 	case "", DeviceTUN, DeviceNetstack, DeviceNone:
 	default:
-		fault("device %q: want tun, netstack or none", c.Device)
+		invalid("device %q: want tun, netstack or none", c.Device)
 	}
 	switch c.Datapath {
 	case "", DatapathAuto, DatapathKernel, DatapathUserspace, DatapathWireGuardGo:
 	default:
-		fault("datapath %q: want auto, kernel, userspace or wireguard-go", c.Datapath)
+		invalid("datapath %q: want auto, kernel, userspace or wireguard-go", c.Datapath)
 	}
 	switch c.PortMapping {
 	case "", PortMappingOff, PortMappingAuto:
 	default:
-		fault("port mapping %q: want auto or off", c.PortMapping)
+		invalid("port mapping %q: want auto or off", c.PortMapping)
 	}
 	if len(c.Interface) > 15 {
-		fault("interface %q: want at most 15 bytes", c.Interface)
+		invalid("interface %q: want at most 15 bytes", c.Interface)
 	}
 	if l := c.CertificateLifetime; l != 0 && (l < MinCertificateLifetime || l > MaxCertificateLifetime) {
-		fault("certificate lifetime %v: want %v to %v", l, MinCertificateLifetime, MaxCertificateLifetime)
+		invalid("certificate lifetime %v: want %v to %v", l, MinCertificateLifetime, MaxCertificateLifetime)
 	}
 	if err := c.Relaying.check(); err != nil {
-		fault("%w", err)
+		invalid("%w", err)
 	}
-	if c.MTU != 0 && (c.MTU < minMTU || c.MTU > maxMTU) {
-		fault("mtu %d: want %d to %d", c.MTU, minMTU, maxMTU)
+	if c.MTU != 0 && (c.MTU < mtu.Min || c.MTU > mtu.Max) {
+		invalid("mtu %d: want %d to %d", c.MTU, mtu.Min, mtu.Max)
 	}
-	if n := len(c.Endpoints) + len(c.EndpointNames); n > maxEndpoints {
-		fault("endpoints: %d, want at most %d", n, maxEndpoints)
+	if n := len(c.Endpoints) + len(c.EndpointNames); n > trust.MaxEndpoints {
+		invalid("endpoints: %d, want at most %d", n, trust.MaxEndpoints)
 	}
 	if len(c.SeedNames) > maxSeeds {
-		fault("names of seeds: %d, want at most %d", len(c.SeedNames), maxSeeds)
+		invalid("names of seeds: %d, want at most %d", len(c.SeedNames), maxSeeds)
 	}
 	for _, name := range slices.Concat(c.EndpointNames, c.SeedNames) {
 		if _, _, err := ParseHostPort(name); err != nil {
-			fault("%q %w; want HOST:PORT", name, err)
+			invalid("%q %w; want HOST:PORT", name, err)
 		}
 	}
 	for _, e := range c.Endpoints {
 		if err := checkEndpoint(e); err != nil {
-			fault("endpoint %v: %w", e, err)
+			invalid("endpoint %v: %w", e, err)
 		}
 	}
 	for _, e := range c.Seeds {
 		if err := checkEndpoint(e); err != nil {
-			fault("seed %v: %w", e, err)
+			invalid("seed %v: %w", e, err)
 		}
 	}
 	errs = append(errs, validateRoutes(c.Routes))
 	for _, p := range c.Accept {
 		if !p.IsValid() || p != p.Masked() {
-			fault("accept %v: want a prefix without host bits", p)
+			invalid("accept %v: want a prefix without host bits", p)
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// validateRoutes reports every fault of routes that needs no certificate.
-func validateRoutes(routes []Route) error {
-	var errs []error
-	if len(routes) > maxRoutes {
-		errs = append(errs, fmt.Errorf("routes: %d, want at most %d", len(routes), maxRoutes))
-	}
-	for i, r := range routes {
-		if !r.Prefix.IsValid() || r.Prefix != r.Prefix.Masked() {
-			errs = append(errs, fmt.Errorf("route %v: want a prefix without host bits", r.Prefix))
-			continue
-		}
-		for _, other := range routes[:i] {
-			if other.Prefix.Overlaps(r.Prefix) {
-				errs = append(errs, fmt.Errorf("route %v: overlaps %v", r.Prefix, other.Prefix))
-			}
-		}
-	}
-	return errors.Join(errs...)
-}
-
-// checkEndpoint refuses underlay addresses that can be nobody's endpoint.
+// checkEndpoint refuses underlay addresses that cannot be an endpoint.
 func checkEndpoint(e netip.AddrPort) error {
 	addr := e.Addr()
 	switch {
@@ -298,52 +275,51 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
-// ParseHostPort cuts a host name and its port, as EndpointNames and SeedNames have
-// them. The error says what is wrong, to be read after the text.
-func ParseHostPort(text string) (host string, port uint16, err error) {
-	host, number, err := net.SplitHostPort(text)
-	if err != nil {
-		if checkHost(text) == nil {
-			return "", 0, errors.New("has no port")
-		}
-		return "", 0, errors.New("is neither an address nor a host name, with a port")
-	}
-	if err := checkHost(host); err != nil {
-		return "", 0, err
-	}
-	n, err := strconv.ParseUint(number, 10, 16)
-	if err != nil || n == 0 {
-		return "", 0, fmt.Errorf("has port %q, not one from 1 to 65535", number)
-	}
-	return host, uint16(n), nil
+// Bounds of Config.CertificateLifetime.
+const (
+	MinCertificateLifetime = 2 * time.Minute
+	MaxCertificateLifetime = ca.CertificateLifetime
+)
+
+// Relaying limits what a gateway relays between gateways that have no direct path. The packets
+// stay encrypted; the relay sees only their size.
+type Relaying struct {
+	// Off disables relaying.
+	Off bool
+	// Rate is the limit for each sending gateway in bytes a second; zero means
+	// DefaultRelayRate.
+	Rate int64
+	// Pairs is how many peers each gateway may send to; zero means DefaultRelayPairs.
+	Pairs int
+	// TLS is the TCP port that accepts gateways whose UDP is blocked; zero means none.
+	// A joining gateway tries only 443; members learn the port from the record.
+	TLS uint16
 }
 
-// checkHost refuses what no resolver knows (RFC 1123, section 2.1), but takes
-// underscores, which some providers of dynamic names have. A name whose last part
-// is a number is a mistyped address, and no top-level domain is one.
-func checkHost(host string) error {
-	labels := strings.Split(strings.TrimSuffix(host, "."), ".")
-	for _, label := range labels {
-		for _, r := range label {
-			if r > '~' {
-				return errors.New("has letters that are not ASCII; its form that begins with xn-- works")
-			}
-			if (r < '0' || r > '9') && (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && r != '-' && r != '_' {
-				return errors.New("is neither an address nor a host name, with a port")
-			}
-		}
-		if label == "" || len(label) > 63 || label[0] == '-' || label[len(label)-1] == '-' {
-			return errors.New("is neither an address nor a host name, with a port")
-		}
-	}
-	if _, err := strconv.ParseUint(labels[len(labels)-1], 10, 64); err == nil || len(host) > 253 {
-		return errors.New("is neither an address nor a host name, with a port")
+const (
+	// DefaultRelayRate is a gigabit a second.
+	DefaultRelayRate = 125_000_000
+	// DefaultRelayPairs exceeds the number of gateways behind NATs in most meshes.
+	DefaultRelayPairs = 256
+)
+
+func (r Relaying) check() error {
+	if r.Rate < 0 || r.Pairs < 0 {
+		return errors.New("relaying: rate and pairs: want 0 or more")
 	}
 	return nil
 }
 
-// Bounds of Config.CertificateLifetime.
-const (
-	MinCertificateLifetime = 2 * time.Minute
-	MaxCertificateLifetime = 30 * 24 * time.Hour
-)
+// limits returns nil if relaying is off.
+func (r Relaying) limits() *link.RelayLimits {
+	if r.Off {
+		return nil
+	}
+	return &link.RelayLimits{Rate: float64(cmp.Or(r.Rate, DefaultRelayRate)), Pairs: cmp.Or(r.Pairs, DefaultRelayPairs)}
+}
+
+// ParseHostPort splits a host name and its port, as in EndpointNames and SeedNames.
+// The error text is written to follow the input: "has no port".
+func ParseHostPort(text string) (host string, port uint16, err error) {
+	return discovery.ParseHostPort(text)
+}

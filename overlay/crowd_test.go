@@ -16,10 +16,12 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/overlay/internal/seam"
+	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
 
 const (
@@ -63,22 +65,22 @@ func (c *crowd) peer(i int) {
 	c.must(err)
 	_, err = Join(ctx, store, ticket, JoinOptions{ListenPacket: listen})
 	c.must(err)
-	c.must(store.Delete(fileRecords))
-	m, err := open(seam.NewContext(ctx, &seam.Hooks{
+	c.must(store.Delete(state.FileRecords))
+	m := newMesh(seam.NewContext(ctx, &seam.Hooks{
 		GossipIn: func(GatewayID, []byte) [][]byte { return nil },
 		Device: func(cfg wgdev.Config) (wgdev.Device, error) {
 			cfg.Kind, cfg.Device = wgdev.Given, wgmodel.NewTUN(0, nil)
 			return wgdev.Open(cfg)
 		},
 	}), Config{Store: store, Port: DefaultPort, ListenPacket: listen, LocalAddrs: func() []netip.Addr { return []netip.Addr{addr} }}.withDefaults())
-	c.must(err)
+	c.must(m.open(ctx))
 	streams, err := stream.New(stream.Config{
-		Conn: m.port.StreamConn(), Identity: m.self.keys.identity, Introduce: m.introducer.greeting, Verify: m.introducer.greeted,
-		Way: m.pathTo, Proven: m.roster.isProven,
-		Handlers: map[byte]stream.Handler{stream.TypeAntiEntropy: func(_ context.Context, peer GatewayID, s stream.Stream) {
-			x := m.entropy.newExchange(peer, s)
-			if theirs, err := x.receive(entropySummary); err == nil {
-				_ = x.send(entropySummary, theirs) // the meshd counts it
+		Conn: m.port.StreamConn(), Identity: m.self.Keys.Identity, Introduce: m.introducer.Message, Verify: m.introducer.Verify,
+		Way: events{m}.streamPath, Proven: m.peers.IsLiveEndpoint,
+		Handlers: map[byte]stream.Handler{stream.TypeAntiEntropy: func(_ context.Context, _ GatewayID, s stream.Stream) {
+			// Echoing the first message, the summary, says that all records are equal.
+			if summary, err := wire.ReadFrame(s, 1<<10); err == nil {
+				_ = wire.WriteFrame(s, summary) // the meshd counts errors
 			}
 		}},
 	})
@@ -86,8 +88,8 @@ func (c *crowd) peer(i int) {
 	// With one peer its prover would ask each second. It ends once the path is proven, and the
 	// peer asks at the pace of one among a thousand.
 	proving, proven := context.WithTimeout(ctx, 3*time.Second)
-	c.running.Go(func() { defer proven(); _ = m.prover.Run(proving) })
-	for _, run := range []func(context.Context) error{m.port.Run, streams.Run, m.control.run} {
+	c.running.Go(func() { defer proven(); _ = m.prober.Run(proving) })
+	for _, run := range []func(context.Context) error{m.port.Run, streams.Run, m.reconciler.Run} {
 		c.running.Go(func() { _ = run(ctx) }) // a peer that fails is missed in the end
 	}
 	to := netip.AddrPortFrom(c.gateway.Addr(), DefaultPort)
@@ -95,7 +97,7 @@ func (c *crowd) peer(i int) {
 	c.must(err)
 	c.running.Go(func() {
 		defer m.port.Close()
-		defer m.control.device.Close()
+		defer m.device.Close()
 		for turn := i; ; turn++ {
 			select {
 			case <-ctx.Done():

@@ -7,40 +7,71 @@ import (
 	"net"
 	"net/netip"
 	"slices"
+	"strings"
 	"syscall"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/introduce"
+	"github.com/planetmesh/planetmesh/overlay/internal/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/netstack"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
 )
 
-// How long a dial waits for a way to where it goes, if its context lets it.
-const (
-	// dialPatience is for a gateway that is known and not reached: an
-	// introduction and the probes after it.
-	dialPatience = introduceTimeout + 2*time.Second
-	// dialUnknown is for what nobody is known to have: a gateway that just
-	// joined hears of all others within a second of its first introduction.
-	dialUnknown = 2 * time.Second
-	// lookAgain is how long an event that was lost is missed.
-	lookAgain = time.Second
-)
+// UnreachableError says why a host of the mesh is unreachable. It matches ErrNoPath if its
+// gateway is down, ErrUnknownGateway if no gateway announces the host, and Err.
+type UnreachableError struct {
+	Host     string   // what was asked for: a name or an address
+	Gateways []string // names of the gateways that should have it; none if there are none
+	Reason   string   // what is wrong, in words
+	Err      error    // what ended the waiting, such as context.DeadlineExceeded; may be nil
 
-// dialler finds the way to hosts of the mesh, waits until it is open, and says what is
-// wrong if it is not. It changes nothing.
-type dialler struct {
-	*board
-	self      *self
-	registry  *registry
-	roster    *roster
-	publisher *publisher
-	control   *control
-	overview  *overview
-	stopped   <-chan struct{}
+	is error
 }
 
-func (d *dialler) dial(ctx context.Context, network, address string) (net.Conn, error) {
-	stack, err := d.stack()
+// Error names the host, the gateways that are down, and why.
+func (e *UnreachableError) Error() string {
+	text := e.Host + ": " + e.Reason
+	if e.Err != nil {
+		text += " (" + e.Err.Error() + ")"
+	}
+	return text
+}
+
+// Unwrap returns the errors that this one matches.
+func (e *UnreachableError) Unwrap() []error {
+	return slices.DeleteFunc([]error{e.is, e.Err}, func(err error) bool { return err == nil })
+}
+
+// Timeout reports whether the dial waited for a gateway, as in net.Error.
+func (e *UnreachableError) Timeout() bool { return len(e.Gateways) > 0 || isTimeout(e.Err) }
+
+// Temporary is Timeout, as in net.Error.
+func (e *UnreachableError) Temporary() bool { return e.Timeout() }
+
+// How long a dial waits for a route, if its context allows.
+const (
+	// dialTimeout is for a gateway that is known and not reached: an
+	// introduction and the probes after it.
+	dialTimeout = introduce.Timeout + 2*time.Second
+	// dialUnknown is for a host that no known gateway announces: a gateway that just
+	// joined hears of all others within a second of its first introduction.
+	dialUnknown = 2 * time.Second
+	// dialRecheck bounds the delay after a lost event.
+	dialRecheck = time.Second
+)
+
+// DialContext connects through the mesh. The host of address is a gateway's
+// name, a site's name (its first gateway that is up),
+// or an address: the
+// overlay address of a gateway, or one behind it. It needs DeviceNetstack: else
+// ErrUnsupported, since the host's own sockets do it.
+//
+// After Open it waits until the gateway is reached, for ten seconds at most.
+// Errors are *net.OpError. In it is an *UnreachableError, which is also the
+// error of ctx, where no gateway has the host, or the one that has it does not
+// answer; else a syscall.Errno, such as ECONNREFUSED.
+func (m *Mesh) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	stack, err := m.stack()
 	if err != nil {
 		return nil, err
 	}
@@ -48,13 +79,13 @@ func (d *dialler) dial(ctx context.Context, network, address string) (net.Conn, 
 	if err != nil || host == "" {
 		return stack.DialContext(ctx, network, address) // which knows what is wrong
 	}
-	to, err := d.way(ctx, host, true)
+	to, err := m.awaitRoute(ctx, host, true)
 	if err != nil {
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
 	}
 	conn, err := stack.DialContext(ctx, network, net.JoinHostPort(to.String(), port))
 	if isTimeout(err) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH) {
-		op := &net.OpError{Op: "dial", Net: network, Err: d.unreachable(host, errors.Unwrap(err))}
+		op := &net.OpError{Op: "dial", Net: network, Err: m.unreachable(host, errors.Unwrap(err))}
 		if inner, ok := errors.AsType[*net.OpError](err); ok {
 			op.Addr = inner.Addr
 		}
@@ -63,40 +94,42 @@ func (d *dialler) dial(ctx context.Context, network, address string) (net.Conn, 
 	return conn, err
 }
 
-func (d *dialler) waitReachable(ctx context.Context, host string) error {
-	if err := ended(d.stopped); err != nil {
+// WaitReachable waits until packets get to a gateway: one of that name, any of
+// that site, or the one that has that address. It needs no network stack. The
+// error is an *UnreachableError, which is also the error of ctx, or ErrClosed.
+func (m *Mesh) WaitReachable(ctx context.Context, host string) error {
+	if err := loop.Closed(m.stopped); err != nil {
 		return err
 	}
-	_, err := d.way(ctx, host, false)
+	_, err := m.awaitRoute(ctx, host, false)
 	return err
 }
 
-// way waits until host is reached, and returns its address. Who is impatient
-// waits as long as a dial does.
-func (d *dialler) way(ctx context.Context, host string, impatient bool) (netip.Addr, error) {
-	addr, reached, _ := d.look(host)
+// awaitRoute waits until host is reachable, and returns its address. limited applies the timeouts of a dial.
+func (m *Mesh) awaitRoute(ctx context.Context, host string, limited bool) (netip.Addr, error) {
+	addr, reached, _ := m.lookUp(host)
 	if reached {
 		return addr, nil
 	}
 	watching, cancel := context.WithCancel(ctx)
 	defer cancel()
-	events := d.events.watch(watching) // of every change that look may see
-	again := time.NewTicker(lookAgain)
+	events := m.Watch(watching) // of every change that lookUp may see
+	again := time.NewTicker(dialRecheck)
 	defer again.Stop()
 	var unknown, silent <-chan time.Time
-	if impatient {
-		unknown, silent = time.After(dialUnknown), time.After(dialPatience)
+	if limited {
+		unknown, silent = time.After(dialUnknown), time.After(dialTimeout)
 	}
 	for {
-		addr, reached, known := d.look(host)
+		addr, reached, known := m.lookUp(host)
 		if reached {
 			return addr, nil
 		}
 		select {
-		case <-d.stopped:
+		case <-m.stopped:
 			return addr, ErrClosed
 		case <-ctx.Done():
-			return addr, d.unreachable(host, ctx.Err())
+			return addr, m.unreachable(host, ctx.Err())
 		case _, open := <-events:
 			if !open {
 				events = nil // ctx or the mesh ends
@@ -104,26 +137,25 @@ func (d *dialler) way(ctx context.Context, host string, impatient bool) (netip.A
 		case <-again.C:
 		case <-unknown:
 			if !known {
-				return addr, d.unreachable(host, nil)
+				return addr, m.unreachable(host, nil)
 			}
 		case <-silent:
-			return addr, d.unreachable(host, nil)
+			return addr, m.unreachable(host, nil)
 		}
 	}
 }
 
-// look returns the address that host means at present, whether packets get
-// there, and whether a gateway is known that has it.
-func (d *dialler) look(host string) (addr netip.Addr, reached, known bool) {
-	addr, named := d.meant(host)
-	if d.isHere(host, addr) {
+// lookUp returns the current address of host, whether it is reachable, and whether a known gateway has it.
+func (m *Mesh) lookUp(host string) (addr netip.Addr, reached, known bool) {
+	addr, named := m.owners(host)
+	if m.isLocal(host, addr) {
 		if !addr.IsValid() {
-			addr = d.self.overlay
+			addr = m.self.Overlay
 		}
 		return addr, true, true
 	}
 	for _, r := range named {
-		if d.isUp(r.ID) && (!addr.IsValid() || d.carries(r.ID, addr)) {
+		if m.isUp(r.ID) && (!addr.IsValid() || m.routesVia(r.ID, addr)) {
 			if !addr.IsValid() {
 				addr = r.Overlay
 			}
@@ -133,15 +165,15 @@ func (d *dialler) look(host string) (addr netip.Addr, reached, known bool) {
 	return addr, false, len(named) > 0
 }
 
-// meant returns the address, if host is one, and the gateways that have it, or
+// owners returns the address, if host is one, and the gateways that have it, or
 // those whose name or site it is.
-func (d *dialler) meant(host string) (addr netip.Addr, named []*record.Record) {
+func (m *Mesh) owners(host string) (addr netip.Addr, named []*record.Record) {
 	addr, err := netip.ParseAddr(host)
 	addr = addr.Unmap()
-	for _, r := range d.registry.sortedRecords() {
+	for _, r := range m.registry.Members() {
 		c := r.Chain.Certificate
 		switch {
-		case r.ID == d.self.id:
+		case r.ID == m.self.ID:
 		case err != nil && (c.Gateway == host || r.ID.String() == host):
 			return netip.Addr{}, []*record.Record{r}
 		case err != nil && c.Site == host, err == nil && announces(r, addr):
@@ -163,51 +195,37 @@ func announces(r *record.Record, addr netip.Addr) bool {
 	return false
 }
 
-// isHere reports whether host is this gateway itself, or behind it.
-func (d *dialler) isHere(host string, addr netip.Addr) bool {
+// isLocal reports whether host is this gateway itself, or behind it.
+func (m *Mesh) isLocal(host string, addr netip.Addr) bool {
 	if !addr.IsValid() {
-		c := d.self.certificate()
-		return host == c.Gateway || host == d.self.id.String()
+		c := m.self.Certificate()
+		return host == c.Gateway || host == m.self.ID.String()
 	}
-	return addr == d.self.overlay || addr.IsUnspecified() ||
-		slices.ContainsFunc(d.publisher.announces(), func(r Route) bool { return r.Prefix.Contains(addr) })
+	return addr == m.self.Overlay || addr.IsUnspecified() ||
+		slices.ContainsFunc(m.publisher.Routes(), func(r record.Route) bool { return r.Prefix.Contains(addr) })
 }
 
 // isUp reports whether a gateway answers and the device knows it.
-func (d *dialler) isUp(id GatewayID) bool { return d.control.knows(id) && d.roster.answers(id) }
-
-// carries reports whether the device sends packets for addr to a gateway.
-func (d *dialler) carries(id GatewayID, addr netip.Addr) bool {
-	last := d.control.applied.Load()
-	if last == nil {
-		return false
-	}
-	best, bits := GatewayID{}, -1
-	for _, p := range last.desired.Peers {
-		for _, prefix := range p.Allowed {
-			if prefix.Contains(addr) && prefix.Bits() > bits {
-				best, bits = p.ID, prefix.Bits()
-			}
-		}
-	}
-	return bits >= 0 && best == id
-}
+func (m *Mesh) isUp(id GatewayID) bool { return m.reconciler.HasPeer(id) && m.peers.Alive(id) }
 
 func isTimeout(err error) bool {
 	e, ok := errors.AsType[net.Error](err)
 	return ok && e.Timeout()
 }
 
-func (d *dialler) listen(network, address string) (net.Listener, error) {
-	stack, err := d.stack()
+// Listen listens for TCP connections from the mesh, on the overlay address
+// unless address names another. Errors as DialContext.
+func (m *Mesh) Listen(network, address string) (net.Listener, error) {
+	stack, err := m.stack()
 	if err != nil {
 		return nil, err
 	}
 	return stack.Listen(network, address)
 }
 
-func (d *dialler) listenPacket(network, address string) (net.PacketConn, error) {
-	stack, err := d.stack()
+// ListenPacket listens for UDP datagrams from the mesh, as Listen.
+func (m *Mesh) ListenPacket(network, address string) (net.PacketConn, error) {
+	stack, err := m.stack()
 	if err != nil {
 		return nil, err
 	}
@@ -215,13 +233,72 @@ func (d *dialler) listenPacket(network, address string) (net.PacketConn, error) 
 }
 
 // stack returns the network stack inside of this process.
-func (d *dialler) stack() (*wgdev.Netstack, error) {
-	if err := ended(d.stopped); err != nil {
+func (m *Mesh) stack() (*netstack.Stack, error) {
+	if err := loop.Closed(m.stopped); err != nil {
 		return nil, err
 	}
-	stack := d.control.device.Netstack()
+	stack := m.device.Netstack()
 	if stack == nil {
-		return nil, fmt.Errorf("device %s has no network stack: %w", d.overview.cfg.Device, ErrUnsupported)
+		return nil, fmt.Errorf("device %s has no network stack: %w", m.cfg.Device, ErrUnsupported)
 	}
 	return stack, nil
+}
+
+// unreachable says why a host is not reached. cause ended the waiting, or is nil.
+func (m *Mesh) unreachable(host string, cause error) error {
+	e := &UnreachableError{Host: host, Err: cause}
+	addr, named := m.owners(host)
+	if len(named) == 0 {
+		e.is, e.Reason = ErrUnknownGateway, "no gateway or site of the mesh has this name"
+		if addr.IsValid() {
+			e.Reason = "no gateway of the mesh announces this address"
+		}
+		return e
+	}
+	status := make(map[string]PeerStatus)
+	for _, p := range m.peerStatuses(m.self.Now()) {
+		status[p.ID] = p
+	}
+	var reasons []string
+	for _, r := range named {
+		p, name := status[r.ID.String()], r.Chain.Certificate.Gateway
+		e.Gateways = append(e.Gateways, name)
+		trouble := p.Trouble(m.self.Now())
+		switch {
+		case trouble != "":
+			e.is = ErrNoPath
+		case addr.IsValid() && !m.routesVia(r.ID, addr):
+			e.is, trouble = ErrNoPath, m.notInstalled(addr)
+		default:
+			trouble = "it is up, and the host behind it does not answer"
+		}
+		reasons = append(reasons, fmt.Sprintf("gateway %s of site %s: %s", name, r.Chain.Certificate.Site, trouble))
+	}
+	e.Reason = strings.Join(reasons, "; ")
+	if e.Err == nil && e.is == nil {
+		e.Err = syscall.ETIMEDOUT
+	}
+	return e
+}
+
+// notInstalled says why an address of a gateway that is up is not reached.
+func (m *Mesh) notInstalled(addr netip.Addr) string {
+	desired := m.reconciler.Desired()
+	for _, r := range desired.Refused {
+		if r.Prefix.Contains(addr) {
+			return fmt.Sprintf("its route %v is not installed here: %s", r.Prefix, r.Reason)
+		}
+	}
+	for _, c := range desired.Conflicts {
+		if c.Prefix.Contains(addr) {
+			return fmt.Sprintf("%v belongs to %s: %s", c.Prefix, c.Winner, c.Reason)
+		}
+	}
+	return "it is up, and another gateway is active for the address"
+}
+
+// routesVia reports whether the device sends packets for addr to a gateway.
+func (m *Mesh) routesVia(id GatewayID, addr netip.Addr) bool {
+	peer, ok := m.reconciler.PeerFor(addr)
+	return ok && peer == id
 }

@@ -1,32 +1,37 @@
-// Package overlay joins LANs that are scattered over the planet into one
-// network, with no centre.
+// Package overlay is a site-to-site mesh VPN on WireGuard, with no central server.
 //
-// A mesh is made of sites. At each site one or more gateways hold a Mesh value
-// and announce the prefixes that they were granted; every other gateway then
-// carries packets to these prefixes over WireGuard, straight to the gateway
-// that announced them.
+// A mesh consists of sites. At each site one or more gateways run a [Mesh] and
+// announce the prefixes that their certificates grant. Every other gateway routes
+// these prefixes to them over WireGuard: directly where NAT traversal succeeds,
+// else through a relay, over TLS if UDP is blocked.
 //
 // # Making a mesh
 //
-// [Init] founds a mesh and its first gateway in a [Store]. [Open] starts it.
-// The running gateway hands out tickets with [Mesh.Ticket]; a ticket's text is
-// all that another site needs for [Join], after which it calls [Open] too.
+// [Init] creates a mesh, its root CA and its first gateway in a [Store]. [Open]
+// starts the gateway. It issues tickets with [Mesh.Ticket]; a ticket's text is all
+// that another site needs for [Join], after which it calls [Open] too.
 //
 // # With and without root
 //
 // A site gateway uses a network interface of the host ([DeviceTUN]). A program
-// that only wants to talk to others uses the network stack inside its process
+// that only makes and accepts connections uses a network stack inside its process
 // ([DeviceNetstack]): [Mesh.DialContext], [Mesh.Listen] and [Mesh.ListenPacket]
-// work like those of package net and need no privilege. Names of sites and
-// gateways are hosts, so that "http://lagos" is an address for a client. A dial
-// right after [Open] waits until the other gateway is reached, as does
-// [Mesh.WaitReachable]; an [UnreachableError] says who is missing, and why.
+// work like those of package net and need no privilege. Site and gateway names
+// are host names, so "http://lagos" is an address for a client. A dial right after
+// [Open] waits until the other gateway is reachable, as does [Mesh.WaitReachable];
+// an [UnreachableError] says which gateway is down, and why.
 //
-// # What is believed
+// # Observing and administering
 //
-// Nothing without a signature. A gateway's certificate names the prefixes that
-// it may announce; every receiver checks every record. A peer is configured
-// only after it answered a challenge on the very address that packets will be
+// [Mesh.Status] is a snapshot and [Mesh.Watch] a stream of events. [Issuer] lists
+// and revokes members. [Trust] has CA operations, key rotation, the ACL and the
+// audit log. [TestBed] emulates WAN latency and loss.
+//
+// # Trust
+//
+// A gateway accepts nothing without a signature. A certificate names the prefixes
+// that its gateway may announce, and every receiver verifies every record. A peer is
+// configured only after it answered a challenge at the address that packets will be
 // sent to. See docs/security.md.
 //
 // All methods of a Mesh are safe for concurrent use.

@@ -1,8 +1,11 @@
 package overlay
 
 import (
+	"context"
 	"net/netip"
 	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 )
 
 // EventKind says what happened; the values are stable.
@@ -10,34 +13,34 @@ type EventKind string
 
 // What Watch reports.
 const (
-	EventPeerUp       EventKind = "peer-up"       // a path to a gateway was proven
+	EventPeerUp       EventKind = "peer-up"       // a path to a gateway was validated
 	EventPeerDown     EventKind = "peer-down"     // a gateway stopped answering probes
 	EventPathChanged  EventKind = "path-changed"  // packets to a gateway take another path
-	EventPeerRestart  EventKind = "peer-restart"  // a gateway speaks with a new boot ID
+	EventPeerRestart  EventKind = "peer-restart"  // a gateway has a new boot ID
 	EventRouteAdded   EventKind = "route-added"   // a prefix became reachable through the mesh
 	EventRouteRemoved EventKind = "route-removed" // a prefix is no longer reachable through the mesh
 	EventRouteMoved   EventKind = "route-moved"   // a prefix is reached through another gateway
 	EventConflict     EventKind = "conflict"      // two sites claim overlapping prefixes
-	EventRefused      EventKind = "refused"       // something was not believed or not installed
-	EventGranted      EventKind = "granted"       // the own certificate grants other prefixes than before
+	EventRefused      EventKind = "refused"       // a record, request or route was refused
+	EventGranted      EventKind = "granted"       // this gateway's certificate grants other prefixes than before
 	EventRedeemed     EventKind = "redeemed"      // a ticket was redeemed here
-	EventRemoved      EventKind = "removed"       // a gateway was thrown out by its issuer
-	EventDuplicate    EventKind = "duplicate"     // another machine speaks with this gateway's identity
+	EventRemoved      EventKind = "removed"       // a gateway was revoked
+	EventDuplicate    EventKind = "duplicate"     // another machine uses this gateway's identity
 )
 
-// What Trust.Events has besides.
+// Further kinds, which only the audit log has (Trust.Events).
 const (
 	EventTicket    EventKind = "ticket"    // a ticket was made or cancelled here
 	EventCertified EventKind = "certified" // a certificate was renewed, or a grant changed here
 	EventIssuer    EventKind = "issuer"    // a gateway became an issuer, or ceased to be one
-	EventRecovered EventKind = "recovered" // the recovery secret has replaced the authority
+	EventRecovered EventKind = "recovered" // the recovery secret has replaced the root CA key
 	EventReplaced  EventKind = "replaced"  // another machine has the name of this gateway
-	EventPolicy    EventKind = "policy"    // another policy counts
+	EventPolicy    EventKind = "policy"    // another ACL is in effect
 	EventRotated   EventKind = "rotated"   // a gateway has new keys
-	EventAuthority EventKind = "authority" // its key has left or come, or an organisation has
+	EventAuthority EventKind = "authority" // the root CA key was exported or imported, or an organisation changed
 )
 
-// Event is one change, as an operator would note it down. JSON-stable.
+// Event is one change of peers, routes or trust. JSON-stable.
 type Event struct {
 	Time    time.Time      `json:"time"`
 	Kind    EventKind      `json:"kind"`
@@ -45,22 +48,17 @@ type Event struct {
 	Site    string         `json:"site,omitempty"`
 	Prefix  netip.Prefix   `json:"prefix,omitzero"`
 	Path    netip.AddrPort `json:"path,omitzero"`
-	Relay   string         `json:"relay,omitempty"` // gateway that the path leads through, which is at Path
+	Relay   string         `json:"relay,omitempty"` // name of the relay, which is at Path
 	TLS     bool           `json:"tls,omitempty"`   // the path is over TCP
-	Text    string         `json:"text,omitempty"`  // the reason, for people
+	Text    string         `json:"text,omitempty"`  // the reason, human-readable
 }
 
-// StatusVersion is the version of the JSON form of Status: it grows when a
-// field changes its meaning or goes away.
-const StatusVersion = 1
+// Watch returns the events from now on. The channel is closed when ctx or the
+// mesh ends. A reader that falls 256 events behind loses some.
+func (m *Mesh) Watch(ctx context.Context) <-chan Event {
+	return telemetry.Watch(ctx, m.report, publicEvent)
+}
 
-// NATKind is what lies between a gateway and the others; the values are stable.
-type NATKind string
-
-// The kinds of NAT, as far as answers of others tell them apart.
-const (
-	NATNone      NATKind = "none"      // others see its own address
-	NATUnknown   NATKind = "unknown"   // there is one; it takes two others to tell which
-	NATCone      NATKind = "cone"      // others see one and the same address
-	NATSymmetric NATKind = "symmetric" // each sees another one: those behind NATs need a relay
-)
+func publicEvent(e telemetry.Event) Event {
+	return Event{e.Time, EventKind(e.Kind), e.Gateway, e.Site, e.Prefix, e.Path, e.Relay, e.TLS, e.Text}
+}

@@ -1,318 +1,157 @@
 package overlay
 
 import (
-	"cmp"
-	"crypto/ed25519"
-	"crypto/rand"
-	"errors"
-	"fmt"
-	"io/fs"
+	"context"
 	"net/netip"
-	"slices"
-	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/membership"
 )
 
-// Lifetime and clock tolerance of certificates.
-const (
-	// certificateLifetime is that of a gateway certificate; gateways renew at half
-	// of it. It bounds how long a gateway that was revoked on the other side of a
-	// partition is still believed on this one.
-	certificateLifetime = MaxCertificateLifetime
-	// certificateLead is how long before its making a certificate begins. An
-	// issuer whose clock is ahead by less, as one that takes local time for UTC,
-	// makes certificates that are believed at once.
-	certificateLead = 24 * time.Hour
+// Errors of Issuer, Mesh.Ticket and Mesh.WidenGrant. Test with errors.Is.
+var (
+	// ErrNotIssuer says that this gateway holds no issuing key.
+	ErrNotIssuer = ca.ErrNotIssuer
+
+	// ErrUnknownTicket says that an ID matches no ticket of this gateway, or more than one.
+	ErrUnknownTicket = ca.ErrUnknownTicket
+
+	// ErrRemovesItself says that a revocation would include the issuer that signs it.
+	ErrRemovesItself = membership.ErrRevokesItself
 )
 
-// issuer is the issuing side of a gateway that holds an issuing key.
-type issuer struct {
-	store      Store
-	root       *trust.Root
-	key        ed25519.PrivateKey
-	delegation *trust.Delegation
-	records    func() []*record.Record // what the mesh knows; nil: nothing
-	revoked    func(trust.Chain) bool  // nil: nothing is
-	redeemed   func(gateway, site string)
-	refused    func(why string) // the holder of a ticket; may be nil
-	lifetime   time.Duration    // of certificates; zero: certificateLifetime
+// OverlapError says that a requested Prefix overlaps the prefix Other, which another Site holds.
+type OverlapError = ca.OverlapError
 
-	*ledgerHold
+// Issuer is the intermediate CA of a gateway that has an issuing key. It lists and revokes certificates, grants and
+// tickets. Safe for concurrent use; methods that change something return ErrClosed after the mesh has ended.
+type Issuer struct {
+	service *membership.Service
+	issuer  *ca.Issuer
 }
 
-// ledgerHold passes from one issuing key of a gateway to the next.
-type ledgerHold struct {
-	mu     sync.Mutex // guards ledger
-	ledger *ledger
-}
-
-// loadIssuer returns the issuing side of the gateway in the store, or nil
-// if it has none.
-func loadIssuer(store Store, root *trust.Root) (*issuer, error) {
-	key, err := loadSigningKey(store, fileIssuer)
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil, nil //nolint:nilnil // most gateways are no issuers
-	}
+// Issuer returns this gateway's intermediate CA, or ErrNotIssuer. It first merges the ledgers of the other issuers,
+// for up to two seconds.
+func (m *Mesh) Issuer() (*Issuer, error) {
+	i, err := m.membership.SyncedIssuer()
 	if err != nil {
 		return nil, err
 	}
-	raw, err := store.Load(fileIssuing)
-	if err != nil {
-		return nil, err
-	}
-	delegation, err := trust.DecodeDelegation(raw)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w: %w", fileIssuing, err, ErrStateCorrupt)
-	}
-	if err := root.VerifyDelegation(delegation); err != nil {
-		return nil, fmt.Errorf("%s: %w", fileIssuing, err)
-	}
-	if delegation.Epoch < root.Epoch() {
-		return nil, nil //nolint:nilnil // its authority was replaced
-	}
-	l, err := loadLedger(store)
-	if err != nil {
-		return nil, err
-	}
-	root.Issue(delegation)
-	return &issuer{store: store, root: root, key: key, delegation: delegation, ledgerHold: &ledgerHold{ledger: l}}, nil
+	return &Issuer{m.membership, i}, nil
 }
 
-// known returns the records that the mesh has.
-func (i *issuer) known() []*record.Record {
-	if i.records == nil {
-		return nil
-	}
-	return i.records()
+// Member is a certified gateway. JSON-stable.
+type Member struct {
+	Gateway  string         `json:"gateway"`
+	Site     string         `json:"site"`
+	ID       string         `json:"id"`
+	Prefixes []netip.Prefix `json:"prefixes"`
+	Relay    bool           `json:"relay,omitempty"`
+	Issuer   bool           `json:"issuer,omitempty"`
+	// NotAfter is the expiry of the certificate that it runs with. It is missing if the gateway never ran, or
+	// has been down past that expiry.
+	NotAfter time.Time `json:"notAfter,omitzero"`
 }
 
-// standing are those of them that were not revoked.
-func (i *issuer) standing() []*record.Record {
-	return slices.DeleteFunc(slices.Clone(i.known()), func(r *record.Record) bool { return i.revoked != nil && i.revoked(r.Chain) })
+func publicMember(m ca.Member) Member {
+	return Member{Gateway: m.Gateway, Site: m.Site, ID: m.ID, Prefixes: m.Prefixes, Relay: m.Relay, Issuer: m.Issuer, NotAfter: m.NotAfter}
 }
 
-// isRevoked reports whether no certificate from here would count for an identity.
-func (i *issuer) isRevoked(identity trust.IdentityKey) bool {
-	return i.revoked != nil && identity != trust.IdentityKey{} && i.revoked(trust.Chain{Delegation: i.delegation, Certificate: &trust.Certificate{Identity: identity}})
+// Members returns the gateways that this or another issuer of the organisation certified, by site and name.
+func (i *Issuer) Members() []Member { return convert(i.issuer.Members(), publicMember) }
+
+// TicketStatus is what an issuer keeps of a ticket; it is not enough to join with. JSON-stable.
+type TicketStatus struct {
+	ID       string         `json:"id"`
+	Gateway  string         `json:"gateway"`
+	Site     string         `json:"site"`
+	Prefixes []netip.Prefix `json:"prefixes"`
+	Expiry   time.Time      `json:"expiry"`
+	Used     time.Time      `json:"used,omitzero"`
 }
 
-// overlap refuses what another site holds, by the ledger or by a stored record.
-func (i *issuer) overlap(site string, prefixes []netip.Prefix, now time.Time) error {
-	if err := boundsOf(i.delegation).holds(site, prefixes); err != nil {
-		return err
-	}
-	for _, o := range (delegator{i}).othersLocked(nil, now) {
-		if err := o.spares(site, prefixes); err != nil {
-			return err
-		}
-	}
-	if e := i.ledger.overlap(site, prefixes, now); e != nil {
-		return e
-	}
-	for _, r := range i.standing() {
-		c := r.Chain.Certificate
-		if c.Site == site || !r.ValidAt(now) {
-			continue
-		}
-		var held []netip.Prefix
-		for _, g := range c.Grants {
-			held = append(held, g.Prefix)
-		}
-		if e := overlapOf(c.Site, held, prefixes); e != nil {
-			return e
-		}
-	}
-	return nil
+func publicTicketStatus(t ca.TicketStatus) TicketStatus { return TicketStatus(t) }
+
+// Tickets returns the open, expired and used tickets that this gateway made, by expiry.
+func (i *Issuer) Tickets() []TicketStatus { return convert(i.issuer.Tickets(), publicTicketStatus) }
+
+// Cancel invalidates a ticket, and frees the name and prefixes that it reserved. id is its ID, or a unique start of
+// it. Errors: ErrUnknownTicket, ErrTicketUsed, or an error of the store.
+func (i *Issuer) Cancel(id string) (TicketStatus, error) {
+	t, err := i.service.CancelTicket(i.issuer, id)
+	return TicketStatus(t), err
 }
 
-// certifyRequest says what a certificate is for.
-type certifyRequest struct {
-	gateway, site string
-	prefixes      []netip.Prefix
-	identity      trust.IdentityKey
-	origin        trust.IdentityKey // zero: identity
-	relay         bool
-	ticket        [16]byte // zero: none
+// Removal is what the revocation of a gateway or a site covers. JSON-stable.
+type Removal struct {
+	Members []Member       `json:"members"`
+	Tickets []TicketStatus `json:"tickets"` // unused ones
 }
 
-func (i *issuer) certify(req certifyRequest, now time.Time) (trust.Chain, error) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	return i.certifyLocked(req, now, func(*trust.Certificate) {})
+func publicRemoval(r membership.Revocation, err error) (Removal, error) {
+	return Removal{convert(r.Members, publicMember), convert(r.Tickets, publicTicketStatus)}, err
 }
 
-// certifyLocked signs a certificate of the next generation. The ledger, with
-// what note adds to it, is on disk before the certificate is returned.
-func (i *issuer) certifyLocked(req certifyRequest, now time.Time, note func(*trust.Certificate)) (trust.Chain, error) {
-	if i.isRevoked(req.identity) || i.isRevoked(req.origin) {
-		return trust.Chain{}, errors.New("these keys were removed from the mesh; join with an empty state directory")
-	}
-	generation := i.ledger.Removed[req.gateway] + 1
-	if g := i.ledger.Gateways[req.gateway]; g != nil {
-		generation = max(generation, g.Generation+1)
-	}
-	for _, r := range i.known() {
-		if c := r.Chain.Certificate; c.Gateway == req.gateway && (i.peers(r.Chain.Delegation) || c.Identity == req.identity && i.vouchesLocked(r.Chain)) {
-			generation = max(generation, c.Generation+1)
-		}
-	}
-	chain, err := i.signLocked(req, generation, now)
-	if err != nil {
-		return trust.Chain{}, err
-	}
-	next := entryOf(chain.Certificate)
-	if g := i.ledger.Gateways[req.gateway]; g.is(req.identity) || g.began(req.origin) {
-		next.Issuer, next.Turns, next.Until = g.Issuer, g.Turns, latest(g.Until, next.Until)
-	}
-	i.ledger.Gateways[req.gateway] = next
-	note(chain.Certificate)
-	return chain, i.ledger.save(i.store)
+// Removal previews what Remove would revoke. name is that of a gateway or, if no gateway has it, of a site.
+// Errors: ErrUnknownGateway, ErrRemovesItself.
+func (i *Issuer) Removal(name string) (Removal, error) {
+	return publicRemoval(i.service.PlanRevocation(i.issuer, name))
 }
 
-// signLocked makes a certificate; the numbers of its grants are taken, but
-// nothing is on disk.
-func (i *issuer) signLocked(req certifyRequest, generation uint64, now time.Time) (trust.Chain, error) {
-	lifetime := cmp.Or(i.lifetime, certificateLifetime)
-	begin := latest(now.Add(-lifetime/(certificateLifetime/certificateLead)), i.delegation.NotBefore)
-	c := trust.Certificate{
-		Gateway:    req.gateway,
-		Site:       req.site,
-		Identity:   req.identity,
-		Generation: generation,
-		NotBefore:  begin.Truncate(time.Second),
-		NotAfter:   now.Add(lifetime).Truncate(time.Second),
-		Ticket:     req.ticket,
-		Origin:     req.origin,
-	}
-	if c.NotAfter.After(i.delegation.NotAfter) {
-		c.NotAfter = i.delegation.NotAfter
-	}
-	if req.relay {
-		c.Permissions |= trust.MayRelay
-	}
-	if _, err := rand.Read(c.Serial[:]); err != nil {
-		return trust.Chain{}, err
-	}
-	for _, r := range i.known() { // another issuer may have numbered them, or the ledger have forgotten
-		if r.Chain.Certificate.Site == req.site && i.peers(r.Chain.Delegation) {
-			i.ledger.learn(r.Chain.Certificate)
-		}
-	}
-	// Numbers follow the time, and end in a part of the key: of two issuers that do not hear of each
-	// other the earlier one wins, and a ledger that begins anew gives none twice.
-	i.ledger.NextGrant = max(i.ledger.NextGrant, uint64(now.Unix())<<24|uint64(i.delegation.Key[0])<<16|uint64(i.delegation.Key[1])<<8)
-	for _, g := range i.ledger.grantNumbers(req.site, sorted(req.prefixes)) {
-		c.Grants = append(c.Grants, trust.Grant{Prefix: g.Prefix, Number: g.Number})
-	}
-	signed, err := c.Sign(i.root.ID(), i.delegation, i.key)
-	if err != nil {
-		return trust.Chain{}, err
-	}
-	chain := trust.Chain{Delegation: i.delegation, Certificate: signed}
-	return chain, i.root.VerifyChain(chain, now)
+// Remove revokes a gateway or a site, and so every copy of its state. Each gateway drops the sessions and routes
+// when the revocation arrives; names and prefixes are free at once. A revoked machine needs a new ticket and new keys.
+//
+// Errors are those of Removal and of the store; after the latter, another call does the rest.
+func (i *Issuer) Remove(name string) (Removal, error) {
+	return publicRemoval(i.service.Revoke(i.issuer, name))
 }
 
-// peers reports whether a delegation is this one, or that of a fellow issuer.
-func (i *issuer) peers(d *trust.Delegation) bool {
-	return d.Kin(i.delegation) && d.Epoch == i.delegation.Epoch && i.root.VerifyDelegation(d) == nil
+// WidenRequest says which prefixes are added to the grant of a member.
+type WidenRequest struct {
+	// Gateway is the name of the member. Required.
+	Gateway string
+	// Site guards against mistakes: if it is not empty, the member must belong to that site.
+	Site string
+	// Prefixes are what it may announce in addition; at least one. A prefix replaces the granted ones that it covers.
+	Prefixes []netip.Prefix
 }
 
-// vouchesLocked reports whether a chain is renewed here. A replaced key may be a thief's, so
-// what it has signed counts only if the recovery has carried that very certificate over.
-func (i *issuer) vouchesLocked(chain trust.Chain) bool {
-	return i.peers(chain.Delegation) || chain.Delegation.Kin(i.delegation) && i.ledger.carries(chain)
+// Widened is the result of a change to a grant.
+type Widened struct {
+	Gateway string
+	Site    string
+	// Prefixes are all that the member may announce from now on.
+	Prefixes []netip.Prefix
+	// Added are those that were not granted before; none if the request changed nothing.
+	Added []netip.Prefix
+	// Pending says why the member does not have its new certificate yet; nil if it has. The member gets it when
+	// it is reachable again, or renews.
+	Pending error
 }
 
-func (l *ledger) carries(chain trust.Chain) bool { return l.Carried[fmt.Sprintf("%x", chain.Key())] }
-
-func (i *ledgerHold) carries(chain trust.Chain) bool {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	return i.ledger.carries(chain)
+// WidenGrant lets a member that this gateway certified announce more prefixes. The wider grant is on disk before it
+// returns; nothing is withdrawn. The member, which may be this gateway, is told to fetch a certificate of the next
+// generation, without an interruption. If it cannot be reached, that is Widened.Pending and not an error. ctx bounds
+// telling it.
+//
+// Errors: ErrNotIssuer without an issuing key, ErrUnknownGateway if the member was not certified here, an
+// *OverlapError if another site holds a prefix, or what is wrong with the request.
+func (m *Mesh) WidenGrant(ctx context.Context, req WidenRequest) (Widened, error) {
+	change, err := m.membership.Widen(ctx, ca.WidenRequest(req))
+	return Widened(change), err
 }
 
-// carry fills a new ledger with the members that a recovery keeps.
-func (l *ledger) carry(own *trust.Delegation, kept []*record.Record) {
-	l.Carried = make(map[string]bool)
-	for _, r := range kept {
-		l.Carried[fmt.Sprintf("%x", r.Chain.Key())] = true
-		if c := r.Chain.Certificate; r.Chain.Delegation.Kin(own) {
-			l.Gateways[c.Gateway] = entryOf(c)
-			l.learn(c)
-		}
-	}
+// WidenGrant is Mesh.WidenGrant for the state of a gateway that is not running. If that gateway is the member, it has
+// the new certificate on return. Errors are those of Mesh.WidenGrant, and ErrStateInUse if the gateway is running.
+func WidenGrant(store Store, req WidenRequest) (Widened, error) {
+	change, err := ca.WidenOffline(store, ca.WidenRequest(req))
+	return Widened(change), err
 }
 
-// renew gives the holder of a chain that was issued here its next certificate,
-// with the same name, site and permissions, and with its grants and those that
-// were added since.
-func (i *issuer) renew(chain trust.Chain, now time.Time) (trust.Chain, error) {
-	return i.renewAs(chain, chain.Certificate.Identity, now)
-}
-
-// renewAs is renew for the identity that the gateway has from now on.
-func (i *issuer) renewAs(chain trust.Chain, identity trust.IdentityKey, now time.Time) (trust.Chain, error) {
-	c, origin := chain.Certificate, chain.Certificate.Origin
-	if identity != c.Identity {
-		origin = cmp.Or(origin, c.Identity)
-	}
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	if !i.vouchesLocked(chain) {
-		return trust.Chain{}, errors.New("certificate was issued by another key")
-	}
-	g := i.ledger.Gateways[c.Gateway]
-	if g != nil && !g.is(c.Identity) && !g.is(identity) {
-		return trust.Chain{}, fmt.Errorf("gateway %s was enrolled again with another identity", c.Gateway)
-	}
-	prefixes := grantsOf(c)
-	if g != nil {
-		prefixes = g.with(prefixes)
-	}
-	return i.certifyLocked(certifyRequest{
-		gateway: c.Gateway, site: c.Site, prefixes: prefixes, identity: identity, origin: origin,
-		relay: c.Permissions&trust.MayRelay != 0, ticket: c.Ticket,
-	}, now, func(*trust.Certificate) {})
-}
-
-// memberLocked is what was last certified for a name, with all that its
-// certificate grants; nil if nothing was, here. A ledger that was restored or
-// began anew learns it from the record of the gateway.
-func (i *issuer) memberLocked(name string) *ledgerGateway {
-	g := i.ledger.Gateways[name]
-	for _, r := range i.known() {
-		c := r.Chain.Certificate
-		if c.Gateway != name || !i.vouchesLocked(r.Chain) {
-			continue
-		}
-		if g == nil {
-			g = entryOf(c)
-		}
-		if g.is(c.Identity) {
-			more := *g
-			more.Prefixes = normal(g.with(grantsOf(c)))
-			g = &more
-		}
-	}
-	return g
-}
-
-// heldBy is what the next certificate for the gateway of a record would grant.
-func (i *ledgerHold) heldBy(r *record.Record) []netip.Prefix {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	c := r.Chain.Certificate
-	g := i.ledger.Gateways[c.Gateway]
-	if !g.is(c.Identity) {
-		return grantsOf(c)
-	}
-	return g.with(grantsOf(c))
-}
-
-// early reports whether others may find that a certificate has not begun yet.
-func early(c *trust.Certificate, now time.Time) bool {
-	return now.Before(c.NotBefore.Add(-trust.Tolerance / 2))
+// Narrow withdraws whole grants from a member, as Mesh.WidenGrant adds them. They are free for other sites once the
+// member runs with its new certificate. A member that does not fetch it must be revoked.
+func (i *Issuer) Narrow(ctx context.Context, gateway string, prefixes []netip.Prefix) (Widened, error) {
+	change, err := i.service.Narrow(ctx, i.issuer, gateway, prefixes)
+	return Widened(change), err
 }

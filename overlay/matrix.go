@@ -2,20 +2,36 @@ package overlay
 
 import (
 	"context"
-	"errors"
-	"fmt"
 	"net/netip"
-	"slices"
-	"sync"
-	"sync/atomic"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 )
 
-// CellState is the answer of one gateway about one destination; the values
-// are stable.
+// PingResult is the result of one Ping.
+type PingResult struct {
+	Gateway string         `json:"gateway"`
+	Site    string         `json:"site"`
+	Path    netip.AddrPort `json:"path"`              // underlay address in use
+	Relayed bool           `json:"relayed,omitempty"` // through another gateway, which is at Path
+	PathRTT time.Duration  `json:"pathRttNanos"`      // of a probe on that path
+	RTT     time.Duration  `json:"rttNanos,omitempty"`
+	// Via says what RTT measured: "data" is an ICMP echo through the device and WireGuard,
+	// "probe" means that this host cannot send one and RTT is PathRTT.
+	Via string `json:"via"`
+}
+
+// Ping measures the round-trip time to a gateway: through the device and WireGuard if this host can send an ICMP
+// echo, else with a probe on the current path.
+//
+// Errors: ErrNoPath without a validated path, ErrUnknownGateway, or the error of ctx.
+func (m *Mesh) Ping(ctx context.Context, id GatewayID) (PingResult, error) {
+	result, err := m.measure.Ping(ctx, id)
+	return PingResult(result), err
+}
+
+// CellState is the reachability of one destination from one gateway. The values are stable.
 type CellState string
 
 // The states of a cell.
@@ -26,7 +42,7 @@ const (
 	CellSelf    CellState = "self"
 )
 
-// MatrixGateway heads a row or a column.
+// MatrixGateway is the heading of a row or a column.
 type MatrixGateway struct {
 	Gateway string `json:"gateway"`
 	Site    string `json:"site"`
@@ -39,16 +55,15 @@ type MatrixCell struct {
 	Relayed bool          `json:"relayed,omitempty"` // through another gateway
 }
 
-// Matrix is the all-pairs reachability of gateways: Cells[from][to], as the
-// gateways measured it themselves. JSON-stable.
+// Matrix is the reachability and latency between all gateways, as each of them measured it: Cells[from][to].
+// JSON-stable.
 type Matrix struct {
 	Version  int             `json:"version"`
 	Gateways []MatrixGateway `json:"gateways"`
 	Cells    [][]MatrixCell  `json:"cells"`
 }
 
-// HostMatrix is what every gateway measures towards hosts:
-// Cells[gateway][host]. JSON-stable.
+// HostMatrix is the reachability and latency from all gateways to hosts: Cells[gateway][host]. JSON-stable.
 type HostMatrix struct {
 	Version  int             `json:"version"`
 	Gateways []MatrixGateway `json:"gateways"`
@@ -56,166 +71,30 @@ type HostMatrix struct {
 	Cells    [][]MatrixCell  `json:"cells"`
 }
 
-// The operations of the peer API that a survey asks for and answers.
-const (
-	opRow   = "row"
-	opHosts = "hosts"
-)
-
-// survey measures who reaches whom: this gateway's part by itself, the others' through
-// the peer API.
-type survey struct {
-	self     *self
-	registry *registry
-	api      *peerAPI
-
-	path   func(GatewayID) (path.Path, bool)
-	routes func() []netip.Prefix                                             // that lead into the mesh
-	echo   func(ctx context.Context, host netip.Addr) (time.Duration, error) // measures the round trip to a host
-
-	echoes atomic.Int32 // under way, each with a socket
+// Matrix collects the measurements of every gateway. One that does not answer within 2 s has a row of unknown cells.
+func (m *Mesh) Matrix(ctx context.Context) Matrix {
+	gateways, cells := m.measure.Matrix(ctx)
+	return Matrix{Version: StatusVersion, Gateways: matrixGateways(gateways), Cells: convert(cells, matrixRow)}
 }
 
-func (s *survey) matrix(ctx context.Context) Matrix {
-	records := s.registry.sortedRecords()
-	out := Matrix{Version: StatusVersion, Gateways: heads(records), Cells: make([][]MatrixCell, len(records))}
-	column := make(map[string]int)
-	for i, r := range records {
-		column[r.ID.String()] = i
+// MatrixHosts asks every gateway to ping hosts, at most 256. Gateways ping only hosts behind a gateway of the mesh.
+func (m *Mesh) MatrixHosts(ctx context.Context, hosts []netip.Addr) (HostMatrix, error) {
+	gateways, cells, err := m.measure.HostMatrix(ctx, hosts)
+	if err != nil {
+		return HostMatrix{}, err
 	}
-	for i, a := range s.askAll(ctx, apiTimeout, records, always(apiRequest{Op: opRow})) {
-		row := unknown(len(records))
-		row[i] = MatrixCell{State: CellSelf}
-		for _, c := range a.Cells {
-			if j, ok := column[c.Gateway]; ok && j != i {
-				row[j] = c.MatrixCell
-			}
-		}
-		out.Cells[i] = row
-	}
-	return out
+	return HostMatrix{Version: StatusVersion, Gateways: matrixGateways(gateways), Hosts: hosts, Cells: convert(cells, matrixRow)}, nil
 }
 
-func (s *survey) hostMatrix(ctx context.Context, hosts []netip.Addr) (HostMatrix, error) {
-	if len(hosts) > apiMaxHosts {
-		return HostMatrix{}, errTooManyHosts
-	}
-	records := s.registry.sortedRecords()
-	out := HostMatrix{Version: StatusVersion, Gateways: heads(records), Hosts: hosts, Cells: make([][]MatrixCell, len(records))}
-	for i, a := range s.askAll(ctx, apiTimeout, records, always(apiRequest{Op: opHosts, Hosts: hosts})) {
-		row := unknown(len(hosts))
-		for _, c := range a.Cells {
-			if j := slices.Index(hosts, c.Host); j >= 0 {
-				row[j] = c.MatrixCell
-			}
-		}
-		out.Cells[i] = row
-	}
-	return out, nil
-}
-
-// apiAnswer is empty if there is an error.
-type apiAnswer struct {
-	apiResponse
-	err error
-}
-
-func always(req apiRequest) func(int) apiRequest { return func(int) apiRequest { return req } }
-
-// askAll asks the gateways of all records at the same time; this one answers itself.
-func (s *survey) askAll(ctx context.Context, timeout time.Duration, records []*record.Record, req func(i int) apiRequest) []apiAnswer {
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	answers := make([]apiAnswer, len(records))
-	var wg sync.WaitGroup
-	for i, r := range records {
-		wg.Go(func() {
-			if a := &answers[i]; r.ID != s.self.id {
-				a.apiResponse, a.err = s.api.ask(ctx, r.ID, req(i))
-			} else if a.err = s.api.answer(ctx, r.ID, req(i), &a.apiResponse); a.err != nil {
-				a.apiResponse = apiResponse{}
-			}
-		})
-	}
-	wg.Wait()
-	return answers
-}
-
-// row answers with what this gateway's probes say of every other one.
-func (s *survey) row(_ context.Context, _ GatewayID, _ apiRequest, resp *apiResponse) error {
-	for _, r := range s.registry.book.All() {
-		if r.ID == s.self.id {
-			continue
-		}
-		cell := apiCell{Gateway: r.ID.String(), MatrixCell: MatrixCell{State: CellDown}}
-		if path, ok := s.path(r.ID); ok && path.Alive {
-			cell.State, cell.RTT, cell.Relayed = CellUp, path.RTT, path.Relay != (GatewayID{})
-		}
-		resp.Cells = append(resp.Cells, cell)
-	}
-	return nil
-}
-
-var errTooManyHosts = fmt.Errorf("more than %d hosts", apiMaxHosts)
-
-// hosts pings hosts behind any gateway of the mesh, and only those:
-// this gateway is nobody's scanner.
-func (s *survey) hosts(ctx context.Context, _ GatewayID, req apiRequest, resp *apiResponse) error {
-	hosts := req.Hosts
-	if len(hosts) > apiMaxHosts {
-		return errTooManyHosts
-	}
-	ctx, cancel := context.WithTimeout(ctx, apiHostsWait)
-	defer cancel()
-	out := make([]apiCell, len(hosts))
-	var wg sync.WaitGroup
-	for i, h := range hosts {
-		out[i] = apiCell{Host: h, MatrixCell: MatrixCell{State: CellUnknown}}
-		if !s.inMesh(h) {
-			continue
-		}
-		if s.echoes.Add(1) > apiMaxHosts { // all who ask have as many together as one of them
-			s.echoes.Add(-1)
-			s.api.count("api.limited")
-			continue
-		}
-		wg.Go(func() {
-			defer s.echoes.Add(-1)
-			rtt, err := s.echo(ctx, h)
-			switch {
-			case err == nil:
-				out[i].MatrixCell = MatrixCell{State: CellUp, RTT: rtt}
-			case !errors.Is(err, errors.ErrUnsupported):
-				out[i].State = CellDown
-			}
-		})
-	}
-	wg.Wait()
-	resp.Cells = out
-	return nil
-}
-
-// inMesh reports whether addr lies behind a gateway of the mesh.
-func (s *survey) inMesh(addr netip.Addr) bool {
-	contains := func(p netip.Prefix) bool { return p.Contains(addr) }
-	if slices.ContainsFunc(s.self.granted(), contains) {
-		return true
-	}
-	return slices.ContainsFunc(s.routes(), contains)
-}
-
-func heads(records []*record.Record) []MatrixGateway {
-	var out []MatrixGateway
+func matrixGateways(records []*record.Record) (out []MatrixGateway) {
 	for _, r := range records {
 		out = append(out, MatrixGateway{Gateway: r.Chain.Certificate.Gateway, Site: r.Chain.Certificate.Site})
 	}
 	return out
 }
 
-func unknown(n int) []MatrixCell {
-	row := make([]MatrixCell, n)
-	for i := range row {
-		row[i].State = CellUnknown
-	}
-	return row
+func matrixRow(cells []peerapi.Cell) []MatrixCell {
+	return convert(cells, func(c peerapi.Cell) MatrixCell {
+		return MatrixCell{State: CellState(c.State), RTT: c.RTT, Relayed: c.Relayed}
+	})
 }

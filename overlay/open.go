@@ -1,428 +1,311 @@
 package overlay
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
 	"errors"
-	"fmt"
 	"net/netip"
+	"path/filepath"
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-	"golang.org/x/time/rate"
-
+	"github.com/planetmesh/planetmesh/overlay/internal/acl"
+	"github.com/planetmesh/planetmesh/overlay/internal/announce"
+	"github.com/planetmesh/planetmesh/overlay/internal/discovery"
+	"github.com/planetmesh/planetmesh/overlay/internal/enrol"
+	"github.com/planetmesh/planetmesh/overlay/internal/failover"
 	"github.com/planetmesh/planetmesh/overlay/internal/gossip"
+	"github.com/planetmesh/planetmesh/overlay/internal/introduce"
 	"github.com/planetmesh/planetmesh/overlay/internal/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/measure"
+	"github.com/planetmesh/planetmesh/overlay/internal/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/mtu"
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/psk"
+	"github.com/planetmesh/planetmesh/overlay/internal/reconcile"
+	"github.com/planetmesh/planetmesh/overlay/internal/replicate"
+	"github.com/planetmesh/planetmesh/overlay/internal/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/seam"
+	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/stream"
-	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/internal/testbed"
+	"github.com/planetmesh/planetmesh/overlay/internal/uplink"
 	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
 )
 
-// parts are what a running gateway consists of (docs/architecture.md). Each has its own
-// state and lock, and asks only those above it in this list. What it finds out it tells
-// through callbacks, which connect sets; no part calls one under its lock.
-type parts struct {
-	*board
-	cfg     Config
-	hooks   *seam.Hooks
-	boot    trust.BootID
-	started time.Time
-	stopped chan struct{} // closed when the mesh has ended
-
-	silenced chan struct{} // capacity 1: a gateway ceased to answer
-
-	datapath datapath
-
-	self       *self
-	registry   *registry
-	roster     *roster
-	names      *names
-	lans       *lanWatch
-	where      *whereabouts
-	publisher  *publisher
-	siblings   *siblings
-	control    *control
-	entropy    *entropy
-	news       *news
-	introducer *introducer
-	knocker    *knocker
-	tls        *overTLS
-	api        *peerAPI
-	courier    *courier
-	fellows    *fellows
-	trust      *Trust
-	policies   *policies
-	quantum    *quantum
-	pings      *pings
-	survey     *survey
-	impairer   *impairer
-	overview   *overview
-	dialler    *dialler
-	saver      *saver
-	auditSaver *saver // apart: no record may wait for the pause after an event
-
-	port    *link.Port
-	prover  *path.Prover
-	streams *stream.Transport
-	gossip  *gossip.Gossip
-}
-
-// open builds every part. Nothing runs yet, except the device.
-func open(ctx context.Context, cfg Config) (_ *Mesh, err error) {
-	m := &Mesh{parts: parts{
-		board: newBoard(cfg), cfg: cfg, hooks: seam.FromContext(ctx), started: cfg.Now(), stopped: make(chan struct{}),
-		silenced: make(chan struct{}, 1),
-	}}
-	if _, err := rand.Read(m.boot[:]); err != nil {
+// Open starts the gateway that Init or Join made and returns when it is ready
+// to talk to peers; it does not wait until one answers. ctx bounds Open alone.
+// What Open created is removed again if it returns an error: ErrNoState,
+// ErrStateInUse, ErrStateCorrupt, ErrStateExposed, a *GrantError for a route that
+// is not granted, ErrUnsupported, an error of the socket (a port in use is
+// syscall.EADDRINUSE), os.ErrPermission without the rights to make a TUN device.
+func Open(ctx context.Context, cfg Config) (*Mesh, error) {
+	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	if err := m.load(); err != nil {
-		return nil, err
-	}
-	var undo []func() error
-	defer func() {
-		if err == nil {
-			return
-		}
-		for _, f := range slices.Backward(undo) {
-			err = errors.Join(err, f())
-		}
-	}()
-	if m.datapath, err = chooseDatapath(cfg, m.self.id.String(), m.hooks.Device != nil); err != nil {
-		return nil, err
-	}
-	undo = append(undo, m.datapath.undo)
-	if m.port, err = m.openPort(ctx); err != nil {
-		return nil, err
-	}
-	undo = append(undo, m.port.Close)
-	if err := m.build(); err != nil {
-		return nil, err
-	}
-	m.connect()
-	host, err := openHost(m.board, cfg, m.hostWires(), m.datapath.found)
+	cfg = cfg.withDefaults()
+	unlock, err := cfg.Store.Lock()
 	if err != nil {
 		return nil, err
 	}
-	m.control.host, m.where.host = host, host
-	undo = append(undo, func() error { return host.close(false) })
-	if m.control.device, err = m.openDevice(); err != nil {
-		return nil, err
+	m := newMesh(ctx, cfg)
+	m.unlock = unlock
+	if err := m.open(ctx); err != nil {
+		return nil, errors.Join(err, unlock())
 	}
-	undo = append(undo, m.control.device.Close)
-	if h, ok := host.(*kernelHost); ok {
-		h.inner.of(m.control.device)
+	m.start()
+	return m, nil
+}
+
+func newMesh(ctx context.Context, cfg Config) *Mesh {
+	m := &Mesh{cfg: cfg, hooks: seam.FromContext(ctx), started: cfg.Now(), stopped: make(chan struct{}), lans: new(router.LANs)}
+	_, _ = rand.Read(m.boot[:]) // never fails (crypto/rand)
+	return m
+}
+
+// open builds the components and applies the first state. Only the device runs yet. Everything that reads the store
+// comes before the host is touched, so that a bad state does not disturb a kernel interface that still forwards.
+func (m *Mesh) open(ctx context.Context) (err error) {
+	last, err := m.load()
+	if err != nil {
+		return err
 	}
-	m.quantum.device, m.publisher.preshares = m.control.device.(wgdev.Presharer)
-	if m.datapath.found {
-		m.control.heritage = newHeritage(m.control.device)
+	var undo []func() error
+	defer func() {
+		for _, f := range slices.Backward(undo) {
+			if err != nil {
+				err = errors.Join(err, f())
+			}
+		}
+	}()
+	m.datapath, err = router.ChooseDatapath(router.DatapathConfig{
+		Want: router.DatapathKind(m.cfg.Datapath), Device: string(m.cfg.Device), Interface: m.cfg.Interface, MTU: m.cfg.MTU,
+		Owner: m.self.ID.String(), KeepHost: m.cfg.KeepHost, Virtual: m.cfg.ListenPacket != nil, Simulated: m.hooks.Device != nil,
+	})
+	if err != nil {
+		return err
 	}
-	if err := m.courier.renewEarly(); err != nil {
-		return nil, err
+	undo = append(undo, m.datapath.Undo)
+	if m.port, err = m.openPort(ctx); err != nil {
+		return err
 	}
-	if err := m.publisher.publishFirst(); err != nil {
-		return nil, err
+	undo = append(undo, m.port.Close)
+	if err := m.buildTransports(); err != nil {
+		return err
+	}
+	if m.host, err = m.openHost(); err != nil {
+		return err
+	}
+	undo = append(undo, func() error { return m.host.Close(false) })
+	if m.device, err = m.openDevice(); err != nil {
+		return err
+	}
+	undo = append(undo, m.device.Close)
+	if kernel, ok := m.device.(wgdev.KernelDevice); ok {
+		m.host.SetKernelPort(kernel.ListenPort())
+	}
+	m.buildServices(last)
+
+	if err := m.membership.RenewIfNotYetValid(); err != nil {
+		return err
+	}
+	if err := m.publisher.PublishFirst(); err != nil {
+		return err
 	}
 	if m.hooks.Opened != nil {
 		m.hooks.Opened(inside{m})
 	}
-	m.registry.load()
-	m.publisher.lookAtPlace()
-	return m, m.control.applyFirst(ctx)
+	m.registry.Restore()
+	m.publisher.CheckMembership()
+	return m.reconciler.ApplyFirst(ctx)
 }
 
-// load makes the parts that go on with what an earlier run has stored.
-func (p *parts) load() (err error) {
-	if p.self, err = loadSelf(p.cfg.Store, p.cfg.Now); err != nil {
-		return err
-	}
-	p.self.seeds = append(slices.Clone(p.cfg.Seeds), p.self.seeds...)
-	p.log = p.log.With("gateway", p.self.certificate().Gateway)
-	if p.registry, err = openRegistry(p.board, p.self); err != nil {
-		return err
-	}
-	p.registry.book.Share(p.hooks.Records)
-	if p.roster, err = openRoster(p.registry); err != nil {
-		return err
-	}
-	p.publisher, err = openPublisher(p.registry, p.cfg)
-	return err
+// lastRun is stored state for the components that are built after the host.
+type lastRun struct {
+	sequence *state.Sequence
+	drained  bool
 }
 
-// build makes all others, but for host and device.
-func (p *parts) build() (err error) {
-	b, s, g, r := p.board, p.self, p.registry, p.roster
-	p.names, p.lans = newNames(b, p.cfg), new(lanWatch)
-	p.prover = path.New(path.Config{
-		Send: p.port, KeepOpen: p.port.KeepOpen, Self: s.id, Seed: binary.BigEndian.Uint64(s.id[8:]),
-		Allowed: func(c path.Candidate) bool {
-			return p.where.rules().usable(c.Way.Addr(), c.Source == path.Proven || c.Source == path.Configured)
+// load reads the store and checks the configured routes against the certificate.
+func (m *Mesh) load() (last lastRun, err error) {
+	store := m.cfg.Store
+	if m.self, err = state.Load(store, m.cfg.Now); err != nil {
+		return last, err
+	}
+	m.report = telemetry.New(m.cfg.Logger.With("gateway", m.self.Certificate().Gateway), m.cfg.Now, store)
+	if m.registry, err = peers.OpenRegistry(m.self, m.report, m.hooks.Records, events{m}); err != nil {
+		return last, err
+	}
+	m.saver = state.Saver{
+		Dirty: loop.NewTrigger(),
+		Save:  func() error { return errors.Join(m.registry.Save(), m.peers.Save(), m.self.SaveTime()) },
+		Pause: func() time.Duration { return m.registry.Scale(state.SavePause) },
+		Report: func(err error) {
+			m.report.WarnIf("save", "records are not stored; after a restart this gateway may not find its peers, or miss a revocation", err)
 		},
-		Loopback: p.cfg.Device != DeviceTUN,
-		OnChange: func(id GatewayID, way path.Path, ok bool) {
-			r.pathChanged(id, way, ok)
-			if way.Watched && !way.Steady {
-				wake(p.control.pace.haste)
-			}
-			if way.Watched && !way.Alive {
-				p.siblings.lost(id)
-			}
-			if way.Alive || !ok {
-				r.back(id)
-			}
+	}
+	if err := announce.CheckGranted(m.self, recordRoutes(m.cfg.Routes)); err != nil {
+		return last, err
+	}
+	if last.sequence, err = state.OpenSequence(store); err != nil {
+		return last, err
+	}
+	last.drained, err = failover.LoadDrained(store)
+	return last, err
+}
+
+// openPort opens the UDP socket. If any port will do, it prefers that of the last run, which peers, NATs and
+// firewalls still know.
+func (m *Mesh) openPort(ctx context.Context) (*link.Port, error) {
+	cfg := link.Config{
+		Mesh: m.self.Mesh,
+		Own: link.OwnKeys{
+			ID: m.self.ID, Identity: m.self.Certificate().Identity, Boot: m.boot,
+			Link: m.self.Keys.Link, WireGuard: m.self.Keys.WireGuard, Agree: m.hooks.Agree,
 		},
-		OnBoot: func(id GatewayID, boot trust.BootID) {
-			r.bootSeen(id, boot)
-			r.back(id)
-		},
-		OnObserved: r.observedAt,
-		MTUSizes:   mtuSizes(p.cfg.MTU),
-		MTURelayed: relayedMTU(p.cfg.MTU) + wireGuardOverhead,
-		Long:       p.port.Long,
-		Logger:     p.log,
+		Port:         m.cfg.Port,
+		ListenPacket: m.cfg.ListenPacket,
+		Shared:       m.datapath.Kind == router.DatapathKernel,
+		TLS:          true,
+		Logger:       m.report.Log,
+	}
+	if last := m.registry.LastPort(); cfg.Port == 0 && last != 0 {
+		again := cfg
+		again.Port = last
+		if port, err := link.Open(ctx, again); err == nil {
+			return port, nil
+		}
+	}
+	return link.Open(ctx, cfg)
+}
+
+// buildTransports builds what runs on the UDP port and needs neither host nor device.
+func (m *Mesh) buildTransports() (err error) {
+	e, log := events{m}, m.report.Log
+	m.port.Handle(e)
+	m.prober = path.New(path.Config{
+		Send: m.port, KeepOpen: m.port.KeepOpen, Long: m.port.Long,
+		Self: m.self.ID, Seed: binary.BigEndian.Uint64(m.self.ID[8:]), Loopback: m.cfg.Device != DeviceTUN,
+		MTUSizes: mtu.ProbeSizes(m.cfg.MTU), MTURelayed: mtu.Relayed(m.cfg.MTU) + mtu.Overhead,
+		Allowed: e.candidateAllowed, OnChange: e.pathChanged, OnBoot: e.bootSeen, OnObserved: e.observed,
+		Logger: log,
 	})
-	p.where = &whereabouts{board: b, self: s, registry: g, roster: r, names: p.names, cfg: p.cfg, port: p.port.LocalPort(), prober: p.prover, line: p.port.Line}
-	p.siblings = &siblings{board: b, self: s, registry: g, roster: r, publisher: p.publisher, lans: p.lans, started: p.started, gone: make(chan GatewayID, witnessed)}
-	if err := p.siblings.recall(); err != nil {
+	m.port.OnUse(link.Users{Any: e.peerUsed, Long: m.prober.Measure})
+	if m.peers, err = peers.OpenTable(m.registry, m.port, m.prober, e); err != nil {
 		return err
 	}
-	p.control = &control{
-		board: b, self: s, registry: g, roster: r, publisher: p.publisher, where: p.where, lans: p.lans,
-		mtu: p.cfg.MTU, pace: newPace(), dirty: make(chan struct{}, 1), accept: slices.Clone(p.cfg.Accept),
-	}
-	p.entropy = newEntropy(g)
-	p.introducer = &introducer{board: b, self: s, registry: g, roster: r, boot: p.boot}
-	p.api = &peerAPI{board: b}
-	p.courier = &courier{board: b, self: s, registry: g, api: p.api}
-	p.fellows = &fellows{courier: p.courier, lifetime: p.cfg.CertificateLifetime, stale: make(chan struct{}, 1)}
-	p.quantum = &quantum{board: b, registry: g, api: p.api, answers: r.answers, pacts: make(map[GatewayID]*pact)}
-	p.policies = &policies{courier: p.courier, stale: make(chan struct{}, 1)}
-	p.trust = &Trust{fellows: p.fellows, policies: p.policies, endpoints: p.where.endpoints, rotation: &rotation{done: make(chan struct{}, 1)}, stopped: p.stopped, tell: p.entropy.deliver}
-	if i, err := loadIssuer(p.cfg.Store, s.root); err != nil {
-		return err
-	} else if i != nil {
-		p.fellows.install(i)
-	}
-	p.streams, err = stream.New(stream.Config{
-		Conn:      p.port.StreamConn(),
-		Identity:  s.keys.identity,
-		Introduce: p.introducer.greeting,
-		Verify:    p.introducer.greeted,
-		Way:       p.pathTo,
-		Proven:    r.isProven,
-		Enrol:     p.courier.enrol,
-		Stopped:   r.stopped,
-		Handlers: map[byte]stream.Handler{
-			stream.TypeAntiEntropy: func(_ context.Context, peer GatewayID, s stream.Stream) { p.entropy.serve(peer, s) },
-			stream.TypeGossip:      func(ctx context.Context, peer GatewayID, s stream.Stream) { p.gossip.Stream(ctx, peer, s) },
-			stream.TypeAPI:         func(ctx context.Context, peer GatewayID, s stream.Stream) { p.api.serve(ctx, peer, s) },
-		},
-		Logger: p.log,
+	m.streams, err = stream.New(stream.Config{
+		Conn: m.port.StreamConn(), Identity: m.self.Keys.Identity,
+		Introduce: e.introduction, Verify: e.introduced, Enrol: e.enrolment,
+		Way: e.streamPath, Proven: m.peers.IsLiveEndpoint, Stopped: m.peers.Stopped,
+		Handlers: map[byte]stream.Handler{stream.TypeAntiEntropy: e.antiEntropyStream, stream.TypeGossip: e.gossipStream, stream.TypeAPI: e.apiStream},
+		Logger:   log,
 	})
 	if err != nil {
 		return err
 	}
-	p.news = &news{board: b, registry: g, roster: r, prober: p.prover, bulk: rate.NewLimiter(bulkRate, bulkBurst)}
-	p.gossip, err = gossip.New(gossip.Config{
-		Self:   s.id,
-		Addr:   g.overlayAddr,
-		Send:   p.gossipOut,
-		Open:   p.stream(stream.TypeGossip),
-		Crowd:  p.news,
-		OnUser: p.news.heard,
-		OnHint: func(peer GatewayID, _ bool) { p.prover.Kick(peer) },
-		Logger: p.log,
+	m.gossip, err = gossip.New(gossip.Config{
+		Self: m.self.ID, Addr: m.registry.OverlayAddr, Crowd: replicate.Crowd{Registry: m.registry, Peers: m.peers},
+		Send: e.SendGossip, Open: e.openGossipStream, OnUser: e.gossipReceived, OnHint: e.memberChanged,
+		Logger: log,
 	})
-	p.news.gossip = p.gossip
-	p.knocker = &knocker{board: b, registry: g, prober: p.prover, asked: p.port.Asked, dial: p.streams.Introduce}
-	p.tls = &overTLS{
-		board: b, port: p.port, registry: g, roster: r, where: p.where, cutOff: p.prover.CutOff,
-		listen: p.cfg.Relaying.TLS, relays: func() bool { return p.cfg.Relaying.limits(s.certificate()) != nil },
-		changed: func() { wake(p.publisher.republish) },
+	if err != nil {
+		return err
 	}
-	p.pings = &pings{self: s, registry: g, path: p.prover.Path, shown: p.roster.shown, send: p.port.SendProbe, echo: noEcho, stopped: p.stopped, open: make(map[[16]byte]pending)}
-	if p.cfg.Device == DeviceTUN {
-		p.pings.echo = echo
-	}
-	p.survey = &survey{self: s, registry: g, api: p.api, path: p.prover.Path, echo: p.pings.echo, routes: p.control.carried}
-	p.impairer = &impairer{
-		board: b, registry: g, control: p.control, port: p.port, virtual: p.cfg.ListenPacket != nil,
-		stale: make(chan struct{}, 1), allow: slices.Clone(p.cfg.ImpairAllow),
-	}
-	p.overview = &overview{
-		board: b, cfg: p.cfg, datapath: p.datapath, self: s, registry: g, roster: r, publisher: p.publisher, control: p.control,
-		started: p.started, issuing: func() bool { return p.courier.issuer() != nil }, port: p.port, prover: p.prover, streams: p.streams, gossip: p.gossip,
-	}
-	p.dialler = &dialler{
-		board: b, self: s, registry: g, roster: r, publisher: p.publisher, control: p.control, overview: p.overview, stopped: p.stopped,
-	}
-	p.saver = &saver{
-		board: b, unsaved: make(chan struct{}, 1), stores: []func() error{g.save, r.save, s.saveTime},
-		paced: g.paced, cause: "save", harm: "records are not stored; after a restart this gateway may not find the others",
-	}
-	p.auditSaver = &saver{
-		board: b, unsaved: make(chan struct{}, 1), stores: []func() error{b.events.audit.save},
-		cause: "save audit", harm: "events are not stored",
-	}
-	b.openAudit(p.cfg.Store, func() { wake(p.auditSaver.unsaved) })
+	m.api = peerapi.New(peerapi.Config{Self: m.self, Report: m.report, Streams: m.streams, Handler: e})
+	m.membership, err = membership.Open(membership.Config{
+		Self: m.self, Report: m.report, Registry: m.registry, Peers: m.peers, API: m.api, Listener: e,
+		Lifetime: m.cfg.CertificateLifetime, Stopped: m.stopped,
+	})
+	m.enrol = enrol.New(enrol.Config{Self: m.self, Report: m.report, Prober: m.prober, Streams: m.streams, Membership: m.membership})
 	return err
 }
 
-// openDevice makes what carries the packets.
-func (p *parts) openDevice() (wgdev.Device, error) {
+func (m *Mesh) openHost() (router.Host, error) {
+	cfg := router.Config{
+		Report: m.report, Port: m.port, LANs: m.lans, Listener: events{m},
+		TUN: m.cfg.Device == DeviceTUN, Interface: m.cfg.Interface, KeepHost: m.cfg.KeepHost, Adopt: m.datapath.Adopted,
+		Virtual: m.cfg.ListenPacket != nil, LocalAddrs: m.cfg.LocalAddrs,
+	}
+	if dir, ok := m.cfg.Store.(*DirStore); ok {
+		cfg.Dir = filepath.Clean(dir.Dir())
+	}
+	return router.Open(cfg)
+}
+
+func (m *Mesh) openDevice() (wgdev.Device, error) {
 	cfg := wgdev.Config{
-		Kind:         wgdev.Kind(p.cfg.Device),
-		MTU:          p.cfg.MTU,
-		Addresses:    []netip.Addr{p.self.overlay},
-		Bind:         p.port.Bind(),
-		PrivateKey:   p.self.keys.wireguard,
-		EndpointText: p.port.EndpointText,
-		Library:      p.cfg.Datapath == DatapathWireGuardGo,
-		Logger:       p.log,
+		Kind:         wgdev.Kind(m.cfg.Device),
+		MTU:          m.cfg.MTU,
+		Addresses:    []netip.Addr{m.self.Overlay},
+		Bind:         m.port.Bind(),
+		PrivateKey:   m.self.Keys.WireGuard,
+		EndpointText: m.port.EndpointText,
+		Library:      m.cfg.Datapath == DatapathWireGuardGo,
+		Logger:       m.report.Log,
 	}
-	if p.cfg.Device == DeviceTUN {
-		cfg.Name, cfg.ControlSocket = p.cfg.Interface, true
+	if m.cfg.Device == DeviceTUN {
+		cfg.Name, cfg.ControlSocket = m.cfg.Interface, true
 	}
-	if p.hooks.Device != nil {
-		return p.hooks.Device(cfg)
+	if m.hooks.Device != nil {
+		return m.hooks.Device(cfg)
 	}
-	if p.datapath.kind == DatapathKernel {
-		return wgdev.OpenKernel(cfg, wgdev.KernelConfig{Owner: p.self.id.String()})
+	if m.datapath.Kind == router.DatapathKernel {
+		return wgdev.OpenKernel(cfg, wgdev.KernelConfig{Owner: m.self.ID.String()})
 	}
 	return wgdev.Open(cfg)
 }
 
-// start runs every part in one group: the first to end with an error ends all.
-func (m *Mesh) start() {
-	ctx, stop := context.WithCancel(context.Background())
-	m.stop = stop
-	group, ctx := errgroup.WithContext(ctx)
-	for _, part := range []struct {
-		name string
-		run  func(context.Context) error
-	}{
-		{"port", m.port.Run},
-		{"paths", m.prover.Run},
-		{"streams", m.streams.Run},
-		{"gossip", m.gossip.Run},
-		{"host", m.control.host.watch},
-		{"device", m.watchDevice},
-		{"control", m.control.run},
-		{"publish", m.publisher.run},
-		{"save", m.saver.run},
-		{"save audit", m.auditSaver.run},
-		{"entropy", m.entropy.run},
-		{"names", m.names.run},
-		{"introduce", m.introducer.run},
-		{"reconsider", m.where.run},
-		{"port mapping", m.where.keepMapped},
-		{"wake", m.wakeUp},
-		{"knock", m.knocker.run},
-		{"take TLS", m.tls.serve},
-		{"introduce over TLS", m.tls.introduce},
-		{"detour", m.detour},
-		{"leave", m.siblings.run},
-		{"witness", m.siblings.witness},
-		{"rejoin", m.news.rejoinLoop},
-		{"ripen", m.registry.ripenLoop},
-		{"impair", m.impairer.run},
-		{"fellows", m.fellows.run},
-		{"policy", m.policies.run},
-		{"quantum", m.quantum.run},
-		{"rotate", m.trust.rotation.run},
-		{"upkeep", m.upkeep},
-	} {
-		group.Go(func() error {
-			if err := part.run(ctx); err != nil && ctx.Err() == nil {
-				return fmt.Errorf("%s: %w", part.name, err)
-			}
-			return nil
-		})
-	}
-	// Ends when every part has ended; Close and Wait wait for it.
-	go func() {
-		err := group.Wait()
-		stop()
-		m.finish(err)
-	}()
-}
-
-// finish undoes everything in reverse order and wakes Wait.
-func (m *Mesh) finish(cause error) {
-	errs := []error{cause}
-	if cause != nil {
-		m.restarts.Store(true) // whoever runs it starts it again
-	}
-	if err := errors.Join(m.saver.save(), m.auditSaver.save()); err != nil {
-		errs = append(errs, fmt.Errorf("save state: %w", err))
-	}
-	if next := m.trust.rotation.record.Load(); next != nil {
-		m.siblings.tellAll(*next, 0)
-	}
-	errs = append(errs, m.control.device.Close(), m.control.host.close(m.restarts.Load()), m.port.Close(), m.unlock())
-	m.events.close()
-	m.err = errors.Join(errs...)
-	close(m.stopped)
-}
-
-// watchDevice ends the mesh if its device ends by itself: somebody deleted the
-// interface.
-func (p *parts) watchDevice(ctx context.Context) error {
-	select {
-	case <-ctx.Done():
-		return nil
-	case <-p.control.device.Done():
-		return cmp.Or(p.control.device.Err(), wgdev.ErrClosed)
-	}
-}
-
-// detour looks for ways around uplinks behind which gateways do not answer, if this
-// gateway has a host.
-func (p *parts) detour(ctx context.Context) error {
-	h, ok := p.control.host.(*kernelHost)
-	if !ok {
-		return nil
-	}
-	return newDetours(h, p.where, p.prover).run(ctx, p.silenced)
-}
-
-// wakeUp makes up for the time that this machine has slept.
-func (p *parts) wakeUp(ctx context.Context) error {
-	watchSleep(ctx, func() time.Time { return time.Now().Round(0) }, func(slept time.Duration) {
-		p.log.Info("this machine has slept, or its clock was set", "dur", slept.Round(time.Second))
-		p.prover.Moved()
-		if slept < sessionSleep {
-			return
-		}
-		for key, s := range p.control.device.Stats() {
-			if !s.LastHandshake.IsZero() {
-				_ = p.control.device.Restart(key) // it is gone, or all is over
-			}
-		}
+// buildServices builds the remaining components, each after those that it calls.
+func (m *Mesh) buildServices(last lastRun) {
+	e, cfg, self, report, registry := events{m}, m.cfg, m.self, m.report, m.registry
+	presharer, preshares := m.device.(wgdev.Presharer)
+	m.discovery = discovery.New(discovery.Config{
+		Self: self, Report: report, Registry: registry, Peers: m.peers, Host: m.host, Port: m.port, Prober: m.prober, Device: m.device, Listener: e,
+		Endpoints: cfg.Endpoints, Seeds: cfg.Seeds, EndpointNames: cfg.EndpointNames, SeedNames: cfg.SeedNames, LookupHost: cfg.LookupHost,
+		PortMapping: cfg.PortMapping == PortMappingAuto, Virtual: cfg.ListenPacket != nil || cfg.LocalAddrs != nil,
 	})
-	return nil
-}
-
-// upkeep drops expired records, renews the own certificate, and reminds others of
-// wider ones.
-func (p *parts) upkeep(ctx context.Context) error {
-	noted := make(map[string]uint64)
-	for {
-		select {
-		case <-ctx.Done():
-			return nil
-		case <-time.After(upkeepInterval):
-		}
-		p.noteFloods(noted, p.streams.Counters(), p.gossip.Counters())
-		p.registry.expire()
-		p.publisher.lookAtPlace()
-		wake(p.control.dirty)
-		p.courier.renewIfDue(ctx)
-		p.courier.remind(ctx)
+	m.uplinks = uplink.New(uplink.Config{
+		Report: report, Registry: registry, Peers: m.peers, Prober: m.prober, Host: m.host, Discovery: m.discovery, KeepHost: cfg.KeepHost,
+	})
+	m.publisher = announce.New(announce.Config{
+		Self: self, Report: report, Registry: registry, Sequence: last.sequence, LANs: m.lans, Host: m.host, Port: m.port, Listener: e,
+		Routes: recordRoutes(cfg.Routes), Relay: cfg.Relaying.limits(), CarriesData: cfg.Device != DeviceNone, Preshares: preshares, Software: cfg.Software,
+	})
+	m.site = failover.New(failover.Config{
+		Self: self, Report: report, Registry: registry, Peers: m.peers, Publisher: m.publisher, LANs: m.lans, Host: m.host, Listener: e,
+		Started: m.started, Drained: last.drained,
+	})
+	m.introducer = introduce.New(introduce.Config{
+		Self: self, Report: report, Registry: registry, Peers: m.peers, Port: m.port, Prober: m.prober, Streams: m.streams,
+		Discovery: m.discovery, Publisher: m.publisher, Listener: e, Boot: m.boot, TLSPort: cfg.Relaying.TLS,
+	})
+	replication := replicate.Config{Self: self, Report: report, Registry: registry, Peers: m.peers, Prober: m.prober, Streams: m.streams, Gossip: m.gossip}
+	m.antiEntropy, m.broadcaster = replicate.NewAntiEntropy(replication), replicate.NewBroadcaster(replication)
+	m.reconciler = reconcile.New(reconcile.Config{
+		Self: self, Report: report, Registry: registry, Peers: m.peers, Prober: m.prober, Host: m.host, LANs: m.lans, Device: m.device,
+		Discovery: m.discovery, Publisher: m.publisher, Listener: e, MTU: cfg.MTU, Accept: cfg.Accept, Adopted: m.datapath.Adopted,
+	})
+	m.acl = acl.New(acl.Config{
+		Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Reconciler: m.reconciler, Membership: m.membership,
+		Listener: e, Stopped: m.stopped,
+	})
+	m.psk = psk.New(psk.Config{Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Device: presharer})
+	m.testbed = testbed.New(testbed.Config{
+		Self: self, Report: report, Registry: registry, Port: m.port, Device: m.device, API: m.api, Reconciler: m.reconciler,
+		Allow: cfg.ImpairAllow, Virtual: cfg.ListenPacket != nil,
+	})
+	measuring := measure.Config{
+		Self: self, Report: report, Registry: registry, Peers: m.peers, Port: m.port, Prober: m.prober, API: m.api,
+		Reconciler: m.reconciler, TestBed: m.testbed, Stopped: m.stopped, MTU: cfg.MTU,
 	}
+	if cfg.Device == DeviceTUN {
+		measuring.Echo = measure.ICMPEcho
+	}
+	m.measure = measure.New(measuring)
 }

@@ -1,23 +1,149 @@
 package overlay
 
 import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
 	"net/netip"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
 )
 
-// GatewayID names a gateway within its mesh: a hash of its identity key. Its
-// String method gives 32 hex digits.
-type GatewayID = trust.GatewayID
-
-// MeshID names a mesh: the hash of its genesis.
-type MeshID = trust.MeshID
-
-// Route is a prefix that this gateway offers to carry packets to.
+// Route is a prefix that this gateway announces.
 type Route struct {
 	// Prefix is what lies behind this gateway: IPv4 or IPv6, masked.
 	Prefix netip.Prefix `json:"prefix"`
 	// Priority orders gateways of one site that announce the same prefix:
 	// the lower value is preferred. Zero is the most preferred.
 	Priority uint16 `json:"priority,omitempty"`
+}
+
+// Routes returns the prefixes that this gateway announces.
+func (m *Mesh) Routes() []Route {
+	return convert(m.publisher.Routes(), func(r record.Route) Route { return Route(r) })
+}
+
+// SetRoutes replaces the announced prefixes: all, or none if one of them is
+// not within the grant, which is a *GrantError, or is not a valid set of
+// routes. Other sites follow within seconds.
+func (m *Mesh) SetRoutes(_ context.Context, routes []Route) error {
+	if err := cmp.Or(loop.Closed(m.stopped), validateRoutes(routes)); err != nil {
+		return err
+	}
+	return m.publisher.SetRoutes(recordRoutes(routes))
+}
+
+// SetAccept replaces the import filter, Config.Accept.
+func (m *Mesh) SetAccept(accept []netip.Prefix) error {
+	if err := loop.Closed(m.stopped); err != nil {
+		return err
+	}
+	for _, p := range accept {
+		if !p.IsValid() || p != p.Masked() {
+			return fmt.Errorf("accept %v: want a prefix without host bits", p)
+		}
+	}
+	m.reconciler.SetAccept(accept)
+	return nil
+}
+
+// Carrier returns the name of the active gateway for a prefix that this one announces: the
+// best live gateway of this site, as the other sites choose it. This gateway does not count as
+// active while no gateway of another site answers here, nor for some seconds after a start that
+// follows a crash. Empty for other prefixes.
+func (m *Mesh) Carrier(prefix netip.Prefix) string { return m.site.Active(prefix) }
+
+// SetDrained fails all prefixes of this gateway over to the other gateways of its site, or undoes
+// that. It persists over restarts. This gateway keeps forwarding what it receives, and becomes
+// active again if no other can. It returns when all live peers have the change.
+//
+// Errors: ErrNoStandby, and nothing has changed; ErrNoPath if it is in effect and a peer could
+// not be told, which learns it by gossip; what the store reports; ErrClosed.
+func (m *Mesh) SetDrained(ctx context.Context, drained bool) error {
+	if err := loop.Closed(m.stopped); err != nil {
+		return err
+	}
+	return m.site.SetDrained(ctx, drained)
+}
+
+// validateRoutes reports every error in routes that needs no certificate to find.
+func validateRoutes(routes []Route) error {
+	var errs []error
+	if len(routes) > record.MaxRoutes {
+		errs = append(errs, fmt.Errorf("routes: %d, want at most %d", len(routes), record.MaxRoutes))
+	}
+	for i, r := range routes {
+		if !r.Prefix.IsValid() || r.Prefix != r.Prefix.Masked() {
+			errs = append(errs, fmt.Errorf("route %v: want a prefix without host bits", r.Prefix))
+			continue
+		}
+		for _, other := range routes[:i] {
+			if other.Prefix.Overlaps(r.Prefix) {
+				errs = append(errs, fmt.Errorf("route %v: overlaps %v", r.Prefix, other.Prefix))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func recordRoutes(routes []Route) []record.Route {
+	return convert(routes, func(r Route) record.Route { return record.Route(r) })
+}
+
+// convert maps a slice between a public and an internal type. Nil stays nil, and empty stays empty.
+func convert[A, B any](list []A, f func(A) B) []B {
+	if list == nil {
+		return nil
+	}
+	out := make([]B, len(list))
+	for i, a := range list {
+		out[i] = f(a)
+	}
+	return out
+}
+
+// LANRoute is a prefix of this site that lies behind a host of one of its LANs,
+// such as the pods of a Kubernetes node: packets for it go to that host.
+type LANRoute struct {
+	// Prefix is the destination, masked. Announcing it, or one that covers it,
+	// is up to SetRoutes: listing a prefix here does not announce it.
+	Prefix netip.Prefix `json:"prefix"`
+	// Via is the next hop: an address of the same family, outside of Prefix, in a
+	// network that this gateway is connected to.
+	Via netip.Addr `json:"via"`
+}
+
+// CheckLANRoutes reports every reason why this host cannot have the routes now,
+// joined: a next hop that it is in no network with, a prefix that it has or
+// routes elsewhere itself. Nothing changes. Returns ErrUnsupported without
+// DeviceTUN unless there are none, and ErrClosed.
+func (m *Mesh) CheckLANRoutes(routes []LANRoute) error {
+	if err := loop.Closed(m.stopped); err != nil {
+		return err
+	}
+	return m.reconciler.CheckLANRoutes(hostRoutes(routes))
+}
+
+// SetLANRoutes replaces the routes through hosts of the LANs: all, or none if
+// one is not valid in itself, given twice, or not within the grant, which is a
+// *GrantError. The host follows within a second, and repairs what others change;
+// what it refuses shows as a warning in Status. Close takes the routes away.
+// Returns ErrUnsupported without DeviceTUN unless there are none, and ErrClosed.
+func (m *Mesh) SetLANRoutes(routes []LANRoute) error {
+	if err := loop.Closed(m.stopped); err != nil {
+		return err
+	}
+	return m.reconciler.SetLANRoutes(hostRoutes(routes))
+}
+
+// LANRoutes returns the routes through hosts of the LANs.
+func (m *Mesh) LANRoutes() []LANRoute {
+	return convert(m.reconciler.LANRoutes(), func(r hostnet.LANRoute) LANRoute { return LANRoute(r) })
+}
+
+func hostRoutes(routes []LANRoute) []hostnet.LANRoute {
+	return convert(routes, func(r LANRoute) hostnet.LANRoute { return hostnet.LANRoute(r) })
 }

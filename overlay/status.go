@@ -2,18 +2,19 @@ package overlay
 
 import (
 	"encoding/json"
+	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/gossip"
 	"github.com/planetmesh/planetmesh/overlay/internal/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/mtu"
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
-	"github.com/planetmesh/planetmesh/overlay/internal/portmap"
-	"github.com/planetmesh/planetmesh/overlay/internal/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/peers"
 )
 
-// Status is a snapshot of what this gateway knows. Nobody changes it after
+// Status is a snapshot of what this gateway knows. It does not change after
 // Mesh.Status returned it. JSON-stable.
 type Status struct {
 	Version   int               `json:"version"`
@@ -24,7 +25,7 @@ type Status struct {
 	Routes    []RouteStatus     `json:"routes"`              // ascending by prefix
 	Conflicts []ConflictStatus  `json:"conflicts,omitempty"` // overlapping grants
 	Refused   []RefusedStatus   `json:"refused,omitempty"`   // routes that are not installed here
-	Warnings  []string          `json:"warnings,omitempty"`  // what is degraded, with the cure
+	Warnings  []string          `json:"warnings,omitempty"`  // what is degraded, with the fix
 	Counters  map[string]uint64 `json:"counters"`            // refusals and drops by reason, since the start
 }
 
@@ -42,7 +43,7 @@ type SelfStatus struct {
 	Overlay     netip.Addr       `json:"overlay"`
 	Interface   string           `json:"interface,omitempty"`
 	Datapath    Datapath         `json:"datapath,omitempty"`    // kernel, userspace or wireguard-go; missing without a TUN device
-	DatapathWhy string           `json:"datapathWhy,omitempty"` // why it is that one
+	DatapathWhy string           `json:"datapathWhy,omitempty"` // why that one was chosen
 	Port        uint16           `json:"port"`
 	MTU         int              `json:"mtu"`
 	Endpoints   []netip.AddrPort `json:"endpoints"`
@@ -50,33 +51,33 @@ type SelfStatus struct {
 	Granted     []netip.Prefix   `json:"granted"`
 	NotAfter    time.Time        `json:"notAfter"` // end of the certificate
 	Started     time.Time        `json:"started"`
-	Issuer      bool             `json:"issuer"`            // holds an issuing key
+	Issuer      bool             `json:"issuer"`            // holds an intermediate CA key
 	Issuers     []string         `json:"issuers,omitempty"` // gateways that can renew its certificate
-	Sequence    uint64           `json:"sequence"`          // of the own record
+	Sequence    uint64           `json:"sequence"`          // of this gateway's record
 
-	// Organisation is missing for that of the founder.
+	// Organisation is missing for the founder's.
 	Organisation string `json:"organisation,omitempty"`
 
-	// NAT is missing until somebody has answered over IPv4.
+	// NAT is missing until a peer has answered over IPv4.
 	NAT NATKind `json:"nat,omitempty"`
 
-	// Drained says that other gateways of the site go first: see Mesh.SetDrained.
+	// Drained says that the other gateways of the site are preferred: see Mesh.SetDrained.
 	Drained bool `json:"drained,omitempty"`
 
 	// PortMapping says whether the router forwards the port; missing if it is not asked.
 	PortMapping *PortMappingStatus `json:"portMapping,omitempty"`
 
-	// Relaying is what this gateway passed on between others in the last minutes.
+	// Relaying is what this gateway relayed in the last minutes.
 	Relaying []RelayStatus `json:"relaying,omitempty"`
 }
 
-// PortMappingStatus says how things stand with the router before this gateway.
+// PortMappingStatus is the state of the port mapping on the NAT router in front of this gateway.
 type PortMappingStatus struct {
 	Router   netip.Addr     `json:"router,omitzero"`   // the default gateway
 	Method   string         `json:"method,omitempty"`  // pcp, nat-pmp or upnp; missing without a mapping
-	External netip.AddrPort `json:"external,omitzero"` // at which others reach the port
+	External netip.AddrPort `json:"external,omitzero"` // at which peers reach the port
 	Until    time.Time      `json:"until,omitzero"`    // it is renewed before; missing: it does not end by itself
-	Why      string         `json:"why,omitempty"`     // there is none
+	Why      string         `json:"why,omitempty"`     // why there is no mapping
 }
 
 // PeerStatus describes another gateway.
@@ -86,13 +87,13 @@ type PeerStatus struct {
 	ID            string           `json:"id"`
 	Overlay       netip.Addr       `json:"overlay"`
 	State         PeerState        `json:"state"`
-	Path          netip.AddrPort   `json:"path,omitzero"`     // proven underlay address in use
+	Path          netip.AddrPort   `json:"path,omitzero"`     // validated underlay address in use
 	Relayed       bool             `json:"relayed,omitempty"` // through another gateway, which is at Path
 	Relay         string           `json:"relay,omitempty"`   // name of that gateway
-	TLS           bool             `json:"tls,omitempty"`     // over TCP, because no UDP comes through
+	TLS           bool             `json:"tls,omitempty"`     // over TCP, because UDP is blocked
 	RTT           time.Duration    `json:"rttNanos,omitempty"`
 	Loss          float64          `json:"loss"`                   // of recent probes, 0…1
-	MTU           int              `json:"mtu,omitempty"`          // longest packet for its site; missing: nothing long was sent yet
+	MTU           int              `json:"mtu,omitempty"`          // path MTU inside the tunnel; missing until a large packet was sent
 	Since         time.Time        `json:"since,omitzero"`         // of the state
 	LastSeen      time.Time        `json:"lastSeen,omitzero"`      // last answered probe
 	LastHandshake time.Time        `json:"lastHandshake,omitzero"` // of the WireGuard session
@@ -104,23 +105,23 @@ type PeerStatus struct {
 	Sequence      uint64           `json:"sequence"`
 	NotAfter      time.Time        `json:"notAfter"`
 
-	// PostQuantum says that a secret of ML-KEM-768 is in the keys of the WireGuard session.
+	// PostQuantum says that the WireGuard session has a preshared key from ML-KEM-768.
 	PostQuantum bool `json:"postQuantum,omitempty"`
-	// Organisation is missing for that of the founder.
+	// Organisation is missing for the founder's.
 	Organisation string `json:"organisation,omitempty"`
 }
 
-// PeerState is how things stand with a peer; the values are stable.
+// PeerState is the state of a peer; the values are stable.
 type PeerState string
 
 // The states of a peer.
 const (
-	PeerKnown       PeerState = "known"       // its record is stored, no path was proven since the start
+	PeerKnown       PeerState = "known"       // its record is stored, no path was validated since the start
 	PeerUp          PeerState = "up"          // it answers probes
 	PeerUnreachable PeerState = "unreachable" // it answered once; its routes stay installed
 	PeerLeft        PeerState = "left"        // it left the mesh
-	PeerExpired     PeerState = "expired"     // its certificate is over
-	PeerRevoked     PeerState = "revoked"     // its certificate was withdrawn
+	PeerExpired     PeerState = "expired"     // its certificate has expired
+	PeerRevoked     PeerState = "revoked"     // its certificate was revoked
 )
 
 // RouteStatus says how a prefix is reached.
@@ -130,9 +131,9 @@ type RouteStatus struct {
 	Gateway string       `json:"gateway"`
 	Local   bool         `json:"local,omitempty"`   // announced by this gateway
 	Standby []string     `json:"standby,omitempty"` // other gateways of the site that offer it, best first
-	// Carrier is the gateway that other sites send the prefix to, as far as this one
-	// can tell: for a prefix that it shares with another one of its site, who has the
-	// address of the LAN's router should follow it. See Mesh.Carrier.
+	// Carrier is the active gateway: the one that other sites send the prefix to, as far as
+	// this one can tell. In a redundant pair the LAN's router address (VRRP) should follow it.
+	// See Mesh.Carrier.
 	Carrier string `json:"carrier,omitempty"`
 	Why     string `json:"why"`
 }
@@ -153,82 +154,134 @@ type RefusedStatus struct {
 	Reason  string       `json:"reason"`
 }
 
-// overview puts together what every part knows. It changes nothing.
-type overview struct {
-	*board
-	cfg       Config
-	datapath  datapath
-	self      *self
-	registry  *registry
-	roster    *roster
-	publisher *publisher
-	control   *control
-	started   time.Time
-	issuing   func() bool
-	protects  func(_ GatewayID, handshake time.Time) bool
-	nat       func() NATKind
-	mapping   func() (_ portmap.State, asked bool)
-
-	port    *link.Port
-	prover  *path.Prover
-	streams *stream.Transport
-	gossip  *gossip.Gossip
+// RelayStatus is what this gateway relayed from one gateway to another in the last minutes.
+type RelayStatus struct {
+	From    string    `json:"from"`
+	To      string    `json:"to"`
+	Bytes   uint64    `json:"bytes"`
+	Packets uint64    `json:"packets"`
+	Last    time.Time `json:"last"`
 }
 
-func (o *overview) status() Status {
-	c := o.self.certificate()
+// StatusVersion is the version of the JSON form of Status: it grows when a
+// field changes its meaning or goes away.
+const StatusVersion = 1
+
+// NATKind is the kind of NAT in front of a gateway; the values are stable.
+type NATKind string
+
+// The kinds of NAT, as far as the addresses that peers report tell them apart.
+const (
+	NATNone      NATKind = "none"      // peers see its local address
+	NATUnknown   NATKind = "unknown"   // there is a NAT; it takes two peers to tell its kind
+	NATCone      NATKind = "cone"      // endpoint-independent mapping (RFC 4787): all peers see one address
+	NATSymmetric NATKind = "symmetric" // endpoint-dependent mapping: peers behind NATs need a relay
+)
+
+// Trouble says why a gateway is unreachable; empty if it is up.
+func (p PeerStatus) Trouble(now time.Time) string {
+	switch p.State {
+	case PeerUp:
+		return ""
+	case PeerLeft:
+		return "it left the mesh"
+	case PeerRevoked:
+		return "its certificate was revoked"
+	case PeerExpired:
+		return "its certificate ended " + p.NotAfter.Local().Format("2006-01-02 15:04 MST")
+	case PeerUnreachable:
+		text := "it does not answer"
+		if !p.Since.IsZero() {
+			text = "it has not answered for " + span(now.Sub(p.Since))
+		}
+		if p.Path.IsValid() {
+			text += ", at " + p.Path.String() + " last"
+		}
+		return text
+	}
+	if len(p.Endpoints) == 0 {
+		return "it has not answered since this gateway started, and it names no address"
+	}
+	return "it has not answered since this gateway started, at " + addresses(p.Endpoints)
+}
+
+// span formats a rounded duration: 12s, 5m0s, 1h30m.
+func span(d time.Duration) string {
+	if d < time.Hour {
+		return max(d, 0).Round(time.Second).String()
+	}
+	return strings.TrimSuffix(d.Round(time.Minute).String(), "0s")
+}
+
+// addresses lists some endpoints.
+func addresses(list []netip.AddrPort) string {
+	const some = 3
+	var words []string
+	for _, e := range list[:min(len(list), some)] {
+		words = append(words, e.String())
+	}
+	if more := len(list) - some; more > 0 {
+		words = append(words, fmt.Sprintf("%d more", more))
+	}
+	return strings.Join(words, ", ")
+}
+
+// Status returns a snapshot of what this gateway knows.
+func (m *Mesh) Status() Status {
 	s := Status{
-		Version: StatusVersion,
-		Time:    o.self.now(),
-		Mesh:    MeshStatus{Name: o.self.root.Genesis.Name, ID: o.self.mesh.String()},
-		Self: SelfStatus{
-			Gateway: c.Gateway, Site: c.Site, ID: o.self.id.String(), Overlay: o.self.overlay, Organisation: o.self.current.Load().Delegation.Organisation,
-			Port: o.port.LocalPort(), MTU: o.cfg.MTU, Granted: o.self.granted(), NotAfter: c.NotAfter,
-			Started: o.started, Issuer: o.issuing(), Issuers: namesOf(o.registry.issuers()),
-		},
-		Peers:    []PeerStatus{},
-		Counters: make(map[string]uint64),
+		Version:  StatusVersion,
+		Time:     m.self.Now(),
+		Mesh:     MeshStatus{Name: m.self.Root.Genesis.Name, ID: m.self.Mesh.String()},
+		Self:     m.selfStatus(),
+		Warnings: m.report.Warnings(),
+		Counters: m.report.Counters(),
 	}
-	if o.cfg.Device == DeviceTUN {
-		s.Self.Interface = o.control.device.Name()
-		s.Self.Datapath, s.Self.DatapathWhy = o.datapath.kind, o.datapath.why
-	}
-	if s.Self.Routes = o.publisher.announces(); o.publisher.ousted.Load() {
-		s.Self.Routes = []Route{}
-	}
-	if own := o.publisher.own(); own != nil {
-		s.Self.Endpoints = slices.Clone(own.Endpoints)
-		s.Self.Sequence = own.Sequence
-	}
-	if m, asked := o.mapping(); asked {
-		s.Self.PortMapping = &PortMappingStatus{Router: m.Gateway, Method: string(m.Method), External: m.External, Until: m.Until, Why: m.Why}
-	}
-	s.Self.Relaying, s.Self.NAT, s.Self.Drained = o.relayed(), o.nat(), o.control.lans.drained.Load()
-	s.Peers = append(s.Peers, o.peers(s.Time)...)
-	o.routes(&s)
-	s.Warnings = o.report(s.Counters)
-	for prefix, part := range map[string]map[string]uint64{
-		"link":   numbers(o.port.Counters()),
-		"path":   numbers(o.prover.Counters()),
-		"stream": o.streams.Counters(),
-		"gossip": o.gossip.Counters(),
+	s.Peers = m.peerStatuses(s.Time)
+	m.addRoutes(&s)
+	for prefix, counters := range map[string]map[string]uint64{
+		"link":   counterMap(m.port.Counters()),
+		"path":   counterMap(m.prober.Counters()),
+		"stream": m.streams.Counters(),
+		"gossip": m.gossip.Counters(),
 	} {
-		for k, v := range part {
+		for k, v := range counters {
 			s.Counters[prefix+"."+k] = v
 		}
 	}
-	s.Counters["record.equivocating-gateways"] = uint64(len(o.registry.book.Equivocations()))
+	s.Counters["record.equivocating-gateways"] = uint64(m.registry.Equivocators())
 	return s
 }
 
-// peers describes every other gateway with a stored record.
-func (o *overview) peers(now time.Time) []PeerStatus {
-	stats, last := o.control.device.Stats(), o.control.applied.Load()
-	var out []PeerStatus
-	records := o.registry.book.All()
-	slices.SortFunc(records, byName)
+func (m *Mesh) selfStatus() SelfStatus {
+	chain, own := m.self.Chain(), m.publisher.Own()
+	c := chain.Certificate
+	s := SelfStatus{
+		Gateway: c.Gateway, Site: c.Site, ID: m.self.ID.String(), Overlay: m.self.Overlay, Organisation: chain.Delegation.Organisation,
+		Port: m.port.LocalPort(), MTU: m.cfg.MTU, Endpoints: slices.Clone(own.Endpoints), Routes: m.Routes(), Granted: c.Prefixes(),
+		NotAfter: c.NotAfter, Started: m.started, Issuer: m.membership.Issuer() != nil, Issuers: peers.Names(m.registry.Issuers()),
+		Sequence: own.Sequence, NAT: NATKind(m.discovery.NAT()), Drained: m.lans.Drained(),
+	}
+	if m.cfg.Device == DeviceTUN {
+		s.Interface, s.Datapath, s.DatapathWhy = m.device.Name(), Datapath(m.datapath.Kind), m.datapath.Why
+	}
+	if m.publisher.Excluded() {
+		s.Routes = []Route{}
+	}
+	if p, enabled := m.discovery.Mapping(); enabled {
+		s.PortMapping = &PortMappingStatus{Router: p.Gateway, Method: string(p.Method), External: p.External, Until: p.Until, Why: p.Why}
+	}
+	for _, r := range m.port.Carried() {
+		s.Relaying = append(s.Relaying, RelayStatus{From: m.registry.NameOf(r.From), To: m.registry.NameOf(r.To), Bytes: r.Bytes, Packets: r.Packets, Last: r.Last})
+	}
+	return s
+}
+
+// peerStatuses describes every other gateway that has a record.
+func (m *Mesh) peerStatuses(now time.Time) []PeerStatus {
+	out, stats, records := []PeerStatus{}, m.device.Stats(), m.registry.All()
+	slices.SortFunc(records, peers.ByName)
 	for _, r := range records {
-		if r.ID == o.self.id {
+		if r.ID == m.self.ID {
 			continue
 		}
 		c := r.Chain.Certificate
@@ -236,65 +289,59 @@ func (o *overview) peers(now time.Time) []PeerStatus {
 			Gateway: c.Gateway, Site: c.Site, ID: r.ID.String(), Overlay: r.Overlay, State: PeerKnown, Organisation: r.Chain.Delegation.Organisation,
 			Endpoints: r.Endpoints, Software: r.Software, Generation: c.Generation, Sequence: r.Sequence, NotAfter: c.NotAfter,
 		}
-		if path, ok := o.prover.Path(r.ID); ok {
-			p.Path, p.RTT, p.Loss, p.LastSeen = o.roster.shown(path), path.RTT, path.Loss, path.Proven
-			p.TLS = path.Way.IsLine()
-			if path.MTU > 0 || path.Relay != (GatewayID{}) {
-				p.MTU = innerMTU(o.cfg.MTU, path)
+		if to, ok := m.prober.Path(r.ID); ok {
+			p.Path, p.RTT, p.Loss, p.LastSeen, p.TLS = m.peers.NextHop(to), to.RTT, to.Loss, to.Proven, to.Way.IsLine()
+			if p.Relayed = !to.Relay.IsZero(); p.Relayed {
+				p.Relay = m.registry.NameOf(to.Relay)
 			}
-			if p.Relayed = path.Relay != (GatewayID{}); p.Relayed {
-				p.Relay = o.registry.nameOf(path.Relay)
+			if to.MTU > 0 || p.Relayed {
+				p.MTU = mtu.Inner(m.cfg.MTU, to)
 			}
 		}
-		var proven, alive bool
-		proven, alive, p.Since = o.roster.since(r.ID)
+		var validated, alive bool
+		validated, alive, p.Since = m.peers.Liveness(r.ID)
 		switch {
-		case alive && last != nil && last.has(r.ID):
-			p.State = PeerUp
-		case proven:
-			p.State = PeerUnreachable
-		}
-		switch {
-		case o.registry.revocations.Revoked(r.Chain):
+		case m.registry.Revoked(r.Chain):
 			p.State = PeerRevoked
 		case !r.ValidAt(now):
 			p.State = PeerExpired
 		case r.Left:
 			p.State = PeerLeft
+		case alive && m.reconciler.HasPeer(r.ID):
+			p.State = PeerUp
+		case validated:
+			p.State = PeerUnreachable
 		}
 		if st, ok := stats[r.WireGuard]; ok {
 			p.RxBytes, p.TxBytes, p.LastHandshake = st.Rx, st.Tx, st.LastHandshake
-			p.PostQuantum = o.protects(r.ID, st.LastHandshake)
+			p.PostQuantum = m.psk.Protects(r.ID, st.LastHandshake)
 		}
 		out = append(out, p)
 	}
 	return out
 }
 
-// routes fills in routes, conflicts and refusals of the last applied state.
-func (o *overview) routes(s *Status) {
+// addRoutes fills in the routes, conflicts and refusals of the last applied state.
+func (m *Mesh) addRoutes(s *Status) {
 	s.Routes = []RouteStatus{}
 	for _, r := range s.Self.Routes {
-		s.Routes = append(s.Routes, RouteStatus{Prefix: r.Prefix, Site: s.Self.Site, Gateway: s.Self.Gateway, Local: true, Why: o.control.lans.why(r.Prefix)})
+		s.Routes = append(s.Routes, RouteStatus{Prefix: r.Prefix, Site: s.Self.Site, Gateway: s.Self.Gateway, Local: true, Why: m.lans.Why(r.Prefix)})
 	}
-	last := o.control.applied.Load()
-	if last == nil {
-		return
-	}
-	for _, r := range last.desired.Routes {
+	desired := m.reconciler.Desired()
+	for _, r := range desired.Routes {
 		s.Routes = append(s.Routes, RouteStatus{Prefix: r.Prefix, Site: r.Site, Gateway: r.Name, Standby: r.Standby, Why: r.Why})
 	}
 	slices.SortFunc(s.Routes, func(a, b RouteStatus) int { return a.Prefix.Compare(b.Prefix) })
-	for _, c := range last.desired.Conflicts {
+	for _, c := range desired.Conflicts {
 		s.Conflicts = append(s.Conflicts, ConflictStatus{Prefix: c.Prefix, Winner: c.Winner, Loser: c.Loser, Reason: c.Reason})
 	}
-	for _, r := range last.desired.Refused {
+	for _, r := range desired.Refused {
 		s.Refused = append(s.Refused, RefusedStatus{Prefix: r.Prefix, Gateway: r.Name, Reason: r.Reason})
 	}
 }
 
-// numbers turns a struct of counters into the names of its JSON form.
-func numbers(counters any) map[string]uint64 {
+// counterMap returns a struct of counters by the names of its JSON form.
+func counterMap[T link.Counters | path.Counters](counters T) map[string]uint64 {
 	out := make(map[string]uint64)
 	if b, err := json.Marshal(counters); err == nil {
 		_ = json.Unmarshal(b, &out)

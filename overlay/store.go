@@ -21,7 +21,7 @@ type Store interface {
 	// Load returns what Save stored under name, or an error that is
 	// fs.ErrNotExist, ErrStateCorrupt or ErrStateExposed.
 	Load(name string) ([]byte, error)
-	// Save stores b under name, wholly or not at all, and returns when it
+	// Save stores b under name, atomically, and returns when it
 	// survives a crash.
 	Save(name string, b []byte) error
 	// Delete removes name; a name that is not there is no error.
@@ -31,7 +31,7 @@ type Store interface {
 	Lock() (unlock func() error, err error)
 }
 
-// Secret says whether a state file must be readable by its owner only.
+// secretFile reports whether a state file must be readable by its owner only.
 func secretFile(name string) bool { return strings.HasSuffix(name, ".key") }
 
 // DirStore keeps state in a directory of mode 0700, one file a name, mode
@@ -64,12 +64,12 @@ func (s *DirStore) Load(name string) ([]byte, error) {
 	if info.Size() > maxStateFile {
 		return nil, fmt.Errorf("%s is larger than %d bytes: %w", path, maxStateFile, ErrStateCorrupt)
 	}
-	sealed := make([]byte, info.Size())
-	n, err := f.ReadAt(sealed, 0)
-	if err != nil && n < len(sealed) {
+	content := make([]byte, info.Size())
+	n, err := f.ReadAt(content, 0)
+	if err != nil && n < len(content) {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
-	b, err := unsealFile(name, sealed)
+	b, err := verifyChecksum(name, content)
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", path, err)
 	}
@@ -97,7 +97,7 @@ func (s *DirStore) Save(name string, b []byte) (err error) {
 			_ = os.Remove(f.Name())
 		}
 	}()
-	if _, err := f.Write(sealFile(name, b)); err != nil {
+	if _, err := f.Write(addChecksum(name, b)); err != nil {
 		return err
 	}
 	if err := f.Sync(); err != nil {
@@ -121,14 +121,14 @@ func (s *DirStore) Delete(name string) error {
 	return nil
 }
 
-// sealFile puts the line before b that unsealFile checks.
-func sealFile(name string, b []byte) []byte {
+// addChecksum prepends the header line that verifyChecksum checks.
+func addChecksum(name string, b []byte) []byte {
 	sum := sha256.Sum256(b)
 	return append([]byte(fmt.Sprintf("planetmesh/1 %s sha256:%x\n", name, sum)), b...)
 }
 
-func unsealFile(name string, sealed []byte) ([]byte, error) {
-	line, b, ok := bytes.Cut(sealed, []byte("\n"))
+func verifyChecksum(name string, content []byte) ([]byte, error) {
+	line, b, ok := bytes.Cut(content, []byte("\n"))
 	if !ok {
 		return nil, fmt.Errorf("no header line: %w", ErrStateCorrupt)
 	}

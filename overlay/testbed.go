@@ -1,101 +1,95 @@
 package overlay
 
 import (
-	"cmp"
 	"context"
-	"errors"
-	"fmt"
-	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/testbed"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// TestBed makes the mesh worse on purpose, and measures it (docs/testbed.md). Safe for concurrent use.
-type TestBed struct {
-	impairer *impairer
-	survey   *survey
+// TestBed emulates WAN conditions such as latency and loss between sites, and measures them (docs/testbed.md).
+// Safe for concurrent use.
+type TestBed struct{ m *Mesh }
+
+// TestBed returns the WAN emulation of this mesh.
+func (m *Mesh) TestBed() *TestBed { return &TestBed{m} }
+
+// Everywhere, "*", means every other site as Impairment.To, and every organisation in Config.ImpairAllow.
+const Everywhere = testbed.Everywhere
+
+// Limits of impairments.
+const (
+	MaxImpairments = testbed.MaxImpairments // at one gateway; equals planet.MaxSites
+	MaxImpairTime  = testbed.MaxDuration    // 30 days
+)
+
+// ErrImpairment is wrapped by the errors for an invalid ImpairRequest.
+var ErrImpairment = testbed.ErrImpairment
+
+// Impairment degrades the traffic that gateways send. One applies to each packet: the one with the longest matching
+// prefix, else the one for the destination site, else the one for Everywhere. JSON-stable.
+type Impairment struct {
+	// From is the site whose gateways apply it. Empty means this gateway, or every gateway with ImpairRequest.All.
+	From string `json:"from,omitempty"`
+	// To is a site, a prefix, or Everywhere.
+	To   string      `json:"to"`
+	Link planet.Link `json:"link"`
+	// Control also impairs probes and gossip. The mesh then treats the link as really bad and looks for another path.
+	Control bool `json:"control,omitempty"`
 }
 
-// impairTimeout is how long a gateway has to answer.
-const impairTimeout = 5 * time.Second
-
-// SetAllow replaces Config.ImpairAllow. What an organisation asked for ends when it is no longer among them.
-func (t *TestBed) SetAllow(organisations []string) {
-	t.impairer.mu.Lock()
-	defer t.impairer.mu.Unlock()
-	t.impairer.allow = slices.Clone(organisations)
-	wake(t.impairer.stale)
+// ImpairRequest changes impairments; the zero value only lists them. JSON-stable.
+type ImpairRequest struct {
+	// Impairments replace those with the same To.
+	Impairments []Impairment `json:"impairments,omitempty"`
+	// For is how long they last, up to MaxImpairTime. They also end when their gateway stops.
+	For time.Duration `json:"forNanos,omitempty"`
+	// Clear removes those with the same To instead. It removes all if Impairments or a To is empty.
+	Clear bool `json:"clear,omitempty"`
+	// All sends the request to every gateway.
+	All bool `json:"all,omitempty"`
 }
 
-// Impair asks the gateways that a request is about, and returns what each of them has in effect
-// then. Each does all of its part or nothing, whatever the others do: see Impaired.Error. The
-// error wraps ErrImpairment, and then nobody was asked.
+// Impaired is the response of one gateway. JSON-stable.
+type Impaired struct {
+	Gateway     string             `json:"gateway"`
+	Site        string             `json:"site"`
+	Error       string             `json:"error,omitempty"` // why it changed nothing, or did not confirm the change
+	Impairments []ImpairmentStatus `json:"impairments,omitempty"`
+}
+
+// ImpairmentStatus is an impairment in effect. JSON-stable.
+type ImpairmentStatus struct {
+	Impairment
+	By       string        `json:"by"` // gateway that requested it
+	Left     time.Duration `json:"leftNanos"`
+	Packets  uint64        `json:"packets"`
+	Lost     uint64        `json:"lost"`     // of Packets, dropped as requested
+	Overflow uint64        `json:"overflow"` // of Packets, dropped because the queue was full
+}
+
+// SetAllow replaces Config.ImpairAllow. The impairments of an organisation that is no longer listed end.
+func (t *TestBed) SetAllow(organisations []string) { t.m.testbed.SetAllow(organisations) }
+
+// Impair sends a request to the gateways that it concerns, and returns the impairments that each has afterwards.
+// Each applies all of its part or nothing, independently of the others: see Impaired.Error.
+// The error wraps ErrImpairment and means that no request was sent.
 func (t *TestBed) Impair(ctx context.Context, req ImpairRequest) ([]Impaired, error) {
-	self := t.survey.self
-	if err := checkSites(t.survey.registry, req); err != nil {
-		return nil, err
-	}
-	bySite := make(map[string][]Impairment)
-	for _, i := range req.Impairments {
-		from := i.From
-		if i.To == cmp.Or(from, self.certificate().Site) && (from != "" || !req.All) {
-			return nil, fmt.Errorf("%w from %s to itself: want another site", ErrImpairment, i.To)
-		}
-		i.From = ""
-		bySite[from] = append(bySite[from], i)
-	}
-	var asked []*record.Record
-	var parts []ImpairRequest
-	for _, r := range t.survey.registry.sortedRecords() {
-		site, meant := r.Chain.Certificate.Site, req.All || r.ID == self.id
-		part := ImpairRequest{For: req.For, Clear: req.Clear, Impairments: bySite[site]}
-		if meant {
-			part.Impairments = slices.DeleteFunc(slices.Concat(bySite[""], bySite[site]), func(i Impairment) bool { return i.To == site })
-		}
-		if len(part.Impairments) > 0 || meant && len(req.Impairments) == 0 {
-			asked, parts = append(asked, r), append(parts, part)
-		}
-	}
-	out := make([]Impaired, len(asked))
-	for i, a := range t.survey.askAll(ctx, impairTimeout, asked, func(i int) apiRequest { return apiRequest{Op: opImpair, Impair: parts[i]} }) {
-		c := asked[i].Chain.Certificate
-		out[i] = Impaired{Gateway: c.Gateway, Site: c.Site, Error: excuse(a.err), Impairments: a.Impairments}
-	}
-	return out, nil
+	results, err := t.m.testbed.Impair(ctx, peerapi.ImpairRequest{
+		Impairments: convert(req.Impairments, func(i Impairment) peerapi.Impairment { return peerapi.Impairment(i) }),
+		For:         req.For, Clear: req.Clear, All: req.All,
+	})
+	return convert(results, func(r testbed.Result) Impaired {
+		return Impaired{r.Gateway, r.Site, r.Error, convert(r.Impairments, func(s peerapi.ImpairmentStatus) ImpairmentStatus {
+			return ImpairmentStatus{Impairment(s.Impairment), s.By, s.Left, s.Packets, s.Lost, s.Overflow}
+		})}
+	}), err
 }
 
-// Measure lets all gateways measure; planet.Record makes a recording of that. They measure
-// with probes that feel impairments of sites as the packets of hosts do.
+// Measure asks all gateways to measure their paths; planet.Record turns the results into a recording.
+// Impairments of sites apply to these probes as they do to the packets of hosts.
 func (t *TestBed) Measure(ctx context.Context, s planet.Survey) (planet.Findings, error) {
-	if err := s.Check(); err != nil {
-		return planet.Findings{}, err
-	}
-	records, sites := t.survey.registry.sortedRecords(), make(map[string]bool)
-	for _, r := range records {
-		sites[r.Chain.Certificate.Site] = true
-	}
-	out := planet.Findings{Absent: make(map[string]string)}
-	for i, a := range t.survey.askAll(ctx, planet.Window+measurePatient+impairTimeout, records, always(apiRequest{Op: opMeasure, Survey: s})) {
-		c := records[i].Chain.Certificate
-		if slices.ContainsFunc(a.Series, func(found planet.Series) bool { return !plausible(s, found) }) {
-			a.err = errors.New("its measurements are impossible")
-		}
-		if a.err != nil {
-			out.Absent[c.Gateway] = excuse(a.err)
-			continue
-		}
-		for _, found := range a.Series {
-			if found.From = c.Site; sites[found.To] && found.To != c.Site { // nobody speaks for other pairs than its own
-				out.Series = append(out.Series, found)
-			}
-		}
-	}
-	return out, ctx.Err()
-}
-
-func plausible(s planet.Survey, found planet.Series) bool {
-	return len(found.RTTs) == s.Probes && planet.Link{MTU: found.MTU, Rate: found.Rate}.Check() == nil &&
-		!slices.ContainsFunc(found.RTTs, func(rtt time.Duration) bool { return rtt < 0 || rtt > measurePatient })
+	return t.m.measure.Survey(ctx, s)
 }

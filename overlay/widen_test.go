@@ -334,7 +334,7 @@ func TestForgedPushIsIgnored(t *testing.T) {
 		}
 		w.network.Mend(underlay(0), underlay(1))
 		answer := m.api(victim, `{"op":"widened"}`)
-		if !strings.Contains(answer, "only the gateway that issued the certificate says so") {
+		if !strings.Contains(answer, "only an issuer of this gateway may ask it to renew") {
 			t.Errorf("answer %s", answer)
 		}
 		if got := count(w.meshes[1], "api.refused"); got != refused+1 {

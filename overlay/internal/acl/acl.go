@@ -34,7 +34,7 @@ const (
 
 var errOtherOrganisation = errors.New("that is the policy of another organisation")
 
-// Listener receives the changes of the ACL. overlay/events.go implements it.
+// Listener receives the changes of the ACL. overlay/wiring.go implements it.
 type Listener interface {
 	// PolicyChanged reports that the registry may have a new ACL, to be enforced and advertised in the own record.
 	PolicyChanged()

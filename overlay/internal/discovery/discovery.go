@@ -33,7 +33,7 @@ type Port interface {
 	Line(netip.AddrPort) via.Way
 }
 
-// Listener receives the changes of a Service, which holds no lock meanwhile. overlay/events.go implements it.
+// Listener receives the changes of a Service, which holds no lock meanwhile. overlay/wiring.go implements it.
 type Listener interface {
 	// EndpointsChanged reports that a DNS name of this gateway or its port mapping has another address.
 	EndpointsChanged()

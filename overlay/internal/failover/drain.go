@@ -49,7 +49,7 @@ func (s *Site) SetDrained(ctx context.Context, drained bool) error {
 	missed := make([]string, len(live))
 	for i, id := range live {
 		g.Go(func() error {
-			if s.cfg.Listener.DeliverRecord(ctx, id) != nil {
+			if s.cfg.Listener.Deliver(ctx, id) != nil {
 				missed[i] = s.cfg.Registry.NameOf(id)
 			}
 			return nil

@@ -23,12 +23,12 @@ import (
 // (docs/decisions/0004-path-probes.md).
 const holdDown = 6 * time.Second
 
-// Listener connects a Site to the components that send. overlay/events.go implements it.
+// Listener connects a Site to the components that send. overlay/wiring.go implements it.
 type Listener interface {
 	// SendGossip sends one datagram to a peer, unacknowledged.
 	SendGossip(peer trust.GatewayID, packet []byte) error
-	// DeliverRecord returns when a peer has this gateway's newest record.
-	DeliverRecord(context.Context, trust.GatewayID) error
+	// Deliver returns when a peer has this gateway's newest record.
+	Deliver(context.Context, trust.GatewayID) error
 }
 
 // Config has the dependencies of a Site.

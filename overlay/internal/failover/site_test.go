@@ -20,7 +20,7 @@ var lan = netip.MustParsePrefix("10.1.0.0/16")
 type stub struct{ calls *peerstest.Calls }
 
 func (s stub) SendGossip(trust.GatewayID, []byte) error { s.calls.Add("sent"); return nil }
-func (s stub) DeliverRecord(context.Context, trust.GatewayID) error {
+func (s stub) Deliver(context.Context, trust.GatewayID) error {
 	s.calls.Add("delivered")
 	return nil
 }

@@ -58,7 +58,7 @@ type Port interface {
 	ServeLines(context.Context, net.Listener) error
 }
 
-// Listener receives the results of introductions. overlay/events.go implements it.
+// Listener receives the results of introductions. overlay/wiring.go implements it.
 type Listener interface {
 	// IntroductionAnswered reports that a seed or an unreachable peer answered. The round waits for it to return.
 	IntroductionAnswered(context.Context, trust.GatewayID)

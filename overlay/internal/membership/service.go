@@ -20,7 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// Listener is what a Service needs from the components above it. overlay/events.go implements it.
+// Listener is what a Service needs from the components above it. overlay/wiring.go implements it.
 type Listener interface {
 	// CertificateChanged reports a new certificate of this gateway, and what the previous one granted.
 	CertificateChanged(before []netip.Prefix) error

@@ -31,7 +31,7 @@ const (
 	FromRateLimit    Source = "rate limit" // it came too soon after the last one and had to wait
 )
 
-// RegistryListener receives the changes of a Registry, which holds no lock meanwhile. overlay/events.go implements it.
+// RegistryListener receives the changes of a Registry, which holds no lock meanwhile. overlay/wiring.go implements it.
 type RegistryListener interface {
 	// RecordAccepted reports the new current record of another gateway.
 	RecordAccepted(*record.Record, Source)

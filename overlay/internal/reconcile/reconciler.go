@@ -40,7 +40,7 @@ type Prober interface {
 	Guard([]trust.GatewayID) // while they are sent packets
 }
 
-// Listener connects a Reconciler to the components above it. overlay/events.go implements it.
+// Listener connects a Reconciler to the components above it. overlay/wiring.go implements it.
 type Listener interface {
 	// Path returns the prober's path to a peer, with the MTU that an impairment may have lowered.
 	Path(trust.GatewayID) (path.Path, bool)

@@ -1,0 +1,46 @@
+package overlay
+
+import (
+	"net/netip"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/router"
+)
+
+// Attachment is an interface of this host with a part of its site behind it:
+// the inside of a tunnel to a router that is not a gateway.
+type Attachment struct {
+	// Interface is its name. It belongs to the caller of SetAttachments, who
+	// creates it before and deletes it after it is named there.
+	Interface string
+
+	// MTU of the interface in bytes, 576 to 65455. With IPv6 at least 1280.
+	MTU int
+
+	// ClampMTU is the size of the largest packet, in bytes, that TCP
+	// connections through the interface are told to send; zero means MTU.
+	// Smaller than MTU, it leaves space for what the tunnel adds.
+	ClampMTU int
+
+	// Local are the addresses of this host on the interface, Peers those at
+	// the other end.
+	Local, Peers []netip.Addr
+
+	// Prefixes are routed to the interface. Announcing them is up to
+	// SetRoutes: listing a prefix here does not announce it.
+	Prefixes []netip.Prefix
+}
+
+// SetAttachments replaces the attached interfaces: all, or none if one of them
+// is not valid in itself. The host follows within a second: addresses, routes,
+// forwarding between the interface, the overlay and the LANs, and rules that
+// let a router send into the overlay, to other attachments and to what this
+// gateway announces, and nowhere else. What the host refuses shows as a warning
+// in Status. The interfaces themselves stay; Close takes all the rest away.
+// Returns ErrUnsupported without DeviceTUN, and ErrClosed.
+func (m *Mesh) SetAttachments(list []Attachment) error {
+	if err := loop.Closed(m.stopped); err != nil {
+		return err
+	}
+	return m.reconciler.SetAttachments(convert(list, func(a Attachment) router.Attachment { return router.Attachment(a) }))
+}

@@ -1,0 +1,34 @@
+package overlay_test
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/overlaytest"
+)
+
+func TestUnknownDatapathIsRefused(t *testing.T) {
+	err := overlay.Config{Store: new(overlay.MemStore), Datapath: "fast"}.Validate()
+	if err == nil || !strings.Contains(err.Error(), `datapath "fast": want auto, kernel, userspace or wireguard-go`) {
+		t.Errorf("got %v", err)
+	}
+}
+
+// A program that embeds a gateway must not open ports on the NAT router of its host.
+func TestGatewayWithoutATUNDeviceRequestsNoPortMapping(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 1, overlaytest.Options{})
+		defer w.stop()
+		w.lose(0)
+		cfg := w.config(0)
+		cfg.PortMapping = overlay.PortMappingAuto
+		var err error
+		w.meshes[0], err = overlay.Open(t.Context(), cfg)
+		w.must(err)
+		if got := w.meshes[0].Status().Self.PortMapping; got != nil {
+			t.Errorf("port mapping %+v, want none", got)
+		}
+	})
+}

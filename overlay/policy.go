@@ -1,0 +1,61 @@
+package overlay
+
+import (
+	"context"
+	"net/netip"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/policy"
+)
+
+// MaxPolicy is the maximum length of an ACL in bytes.
+const MaxPolicy = policy.MaxText
+
+// Policy is the ACL of an organisation: which sources may open connections to its sites (docs/policy.md). JSON-stable.
+type Policy struct {
+	Organisation string    `json:"organisation"`
+	Text         string    `json:"text"`
+	By           string    `json:"by,omitempty"` // the issuer that signed it; empty if none was ever set
+	Time         time.Time `json:"time,omitzero"`
+	Behind       []string  `json:"behind,omitempty"` // gateways that have not yet confirmed this version
+	TooOld       []string  `json:"tooOld,omitempty"` // gateways whose release does not enforce ACLs
+}
+
+// Flow describes the first packet of a connection. JSON-stable.
+type Flow struct {
+	From     netip.Addr `json:"from"`
+	To       netip.Addr `json:"to"`
+	Protocol string     `json:"protocol"`       // tcp, udp, sctp or icmp
+	Port     uint16     `json:"port,omitempty"` // destination port
+}
+
+// Verdict is the decision of an ACL about a Flow. JSON-stable.
+type Verdict struct {
+	Allow        bool   `json:"allow"`
+	Line         int    `json:"line,omitempty"` // of the matching rule; zero if none matched
+	Rule         string `json:"rule"`           // its text, or else the reason for the decision
+	Organisation string `json:"organisation"`
+	Gateway      string `json:"gateway"` // that evaluated the ACL
+}
+
+// Policy returns the ACL of this gateway's organisation.
+func (t *Trust) Policy() Policy { return Policy(t.m.acl.Status()) }
+
+// CheckPolicy validates an ACL without applying it. The error lists its syntax errors, and warnings the sites and
+// organisations in it that the mesh does not have now. Each message begins with file and a line number.
+func (t *Trust) CheckPolicy(file, text string) (warnings []string, _ error) {
+	return t.m.acl.Check(file, text)
+}
+
+// SetPolicy replaces the ACL of this gateway's organisation, whose gateways enforce it within seconds.
+//
+// Errors: ErrNotIssuer, ErrClosed, the syntax errors of the text, or the error of the store.
+func (t *Trust) SetPolicy(text string) error { return t.m.acl.Set(text) }
+
+// Judge evaluates the ACL for a flow at the gateway of its destination. A gateway of another organisation answers
+// only for flows that come from this one.
+func (t *Trust) Judge(ctx context.Context, f Flow) (Verdict, error) {
+	verdict, err := t.m.acl.Evaluate(ctx, peerapi.Flow(f))
+	return Verdict(verdict), err
+}

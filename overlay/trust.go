@@ -1,0 +1,109 @@
+package overlay
+
+import (
+	"context"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/membership"
+)
+
+// Errors of Trust. Test with errors.Is.
+var (
+	// ErrNoAuthority says that the root CA key is not in the state of this gateway.
+	ErrNoAuthority = ca.ErrNoRootKey
+
+	// ErrRecoverySecret says that a secret is not the one that can replace the root CA key now.
+	ErrRecoverySecret = ca.ErrRecoverySecret
+
+	// ErrRotated is what a mesh ends with after Trust.Rotate. Open it again at once.
+	ErrRotated = membership.ErrRotated
+)
+
+// Trust administers the PKI of a mesh (root CA, issuers, this gateway's keys), its ACL and its audit log. Safe for
+// concurrent use.
+type Trust struct{ m *Mesh }
+
+// Trust returns the administration of CAs, keys, ACL and audit log.
+func (m *Mesh) Trust() *Trust { return &Trust{m} }
+
+// Events returns the audit log from a time on: the trust decisions that this gateway made or heard of. It keeps the
+// last 300 of each kind, over restarts.
+func (t *Trust) Events(since time.Time) []Event {
+	return convert(t.m.report.AuditSince(since), publicEvent)
+}
+
+// Leave has another issuer revoke this gateway, and deletes this gateway's issuing key if it has one. To return, the
+// machine needs a new ticket and new keys.
+func (t *Trust) Leave(ctx context.Context) error { return t.m.membership.Leave(ctx) }
+
+// AddIssuer makes a member an intermediate CA of its organisation; only Recover undoes that. It returns when the
+// member is one. Errors: ErrNotIssuer, ErrNoAuthority, ErrUnknownGateway, or the member's error.
+func (t *Trust) AddIssuer(ctx context.Context, gateway string) error {
+	return t.m.membership.AddIssuer(ctx, gateway)
+}
+
+// Rotate replaces this gateway's identity, link and WireGuard keys. Its ID and overlay address change, and the tickets
+// that it made become invalid; name, site and prefixes stay. An issuer must be reachable. The mesh then ends with
+// ErrRotated.
+func (t *Trust) Rotate(ctx context.Context) error { return t.m.membership.Rotate(ctx) }
+
+// Authority exports the root CA key, or returns ErrNoAuthority.
+func (t *Trust) Authority() (AuthorityKey, error) {
+	key, err := t.m.membership.ExportRootKey()
+	return AuthorityKey{Secret{key}}, err
+}
+
+// KeepAuthority imports the root CA key into the state, or deletes it there. Both need the key, so that an operator
+// cannot delete the last copy.
+func (t *Trust) KeepAuthority(authority AuthorityKey, here bool) error {
+	return t.m.membership.KeepRootKey(authority.text, here)
+}
+
+// RemoveOrganisation revokes another organisation: its gateways, its issuing keys and its name. Errors:
+// ErrNoAuthority, and those of Request and Install.
+func (t *Trust) RemoveOrganisation(ctx context.Context, name string) error {
+	return t.m.membership.RevokeOrganisation(ctx, name)
+}
+
+// RecoverRequest says how the root CA key is replaced.
+type RecoverRequest struct {
+	// Secret is that of Init, or Next of the previous recovery.
+	Secret Secret
+	// Without are gateways to revoke.
+	Without []string
+	// Stolen revokes all that the old keys have signed or will sign, after ten seconds at most. Members that have
+	// not renewed by then need new tickets. Without it they have the lifetime of a certificate.
+	Stolen bool
+	// KeepIssuers gives the other issuers of this organisation new keys. Those of other organisations always get them.
+	KeepIssuers bool
+
+	// Next replaces Secret. Store it before the call.
+	Next Secret
+	// Plan is the Recovery.Plan that the operator has reviewed. If it is empty, nothing is changed.
+	Plan string
+}
+
+// Recovery is what Recover does, or would do. JSON-stable.
+type Recovery struct {
+	Members []Member `json:"members"` // that the new root CA certifies
+	Plan    string   `json:"plan"`
+	// Behind are the members that have not renewed; in a preview, those that are down.
+	Behind []string `json:"behind,omitempty"`
+	// Organisations are those of the members, except the founder's.
+	Organisations []Organisation `json:"organisations,omitempty"`
+}
+
+// Recover replaces the root CA key. This gateway becomes the root CA and the only issuer of its organisation. The
+// members that it knows, and no others, get new certificates while they run. Open tickets become invalid.
+//
+// After an error of the store it may still take effect at the next start: keep both secrets.
+func (t *Trust) Recover(ctx context.Context, req RecoverRequest) (Recovery, error) {
+	r, err := t.m.membership.Recover(ctx, membership.RecoverRequest{
+		Secret: req.Secret.text, Next: req.Next.text, Without: req.Without, Stolen: req.Stolen, KeepIssuers: req.KeepIssuers, Plan: req.Plan,
+	})
+	return Recovery{
+		Members: convert(r.Members, publicMember), Plan: r.Plan, Behind: r.Behind,
+		Organisations: convert(r.Organisations, func(o ca.Organisation) Organisation { return Organisation(o) }),
+	}, err
+}

@@ -1,0 +1,344 @@
+package overlay
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
+	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
+)
+
+// events is the listener of every component. A component calls those below it directly; whatever goes up or
+// sideways passes through a method in this file.
+type events struct{ m *Mesh }
+
+// From the registry: peers.RegistryListener.
+
+func (e events) RecordAccepted(r *record.Record, from peers.Source) {
+	m := e.m
+	if m.hooks.Accepted != nil {
+		m.hooks.Accepted(r)
+	}
+	m.peers.Set(r)
+	if r.Issues {
+		m.membership.Trigger()
+	}
+	if r.Policy != (trust.PolicyStamp{}) {
+		m.acl.Trigger()
+	}
+	if r.Chain.Certificate.Gateway == m.self.Certificate().Gateway {
+		m.publisher.CheckMembership()
+	}
+	m.reconciler.Trigger()
+	m.saver.Dirty.Fire()
+	m.broadcaster.ForwardRecord(r, from)
+}
+
+func (e events) GatewayRemoved(id GatewayID) {
+	m := e.m
+	if r, ok := m.registry.Get(id); ok && m.peers.Knows(id) { // an expired gateway has no record any more
+		c := r.Chain.Certificate
+		m.report.Log.Warn("gateway was removed from the mesh", "peer", c.Gateway, "site", c.Site)
+		m.report.Emit(telemetry.Event{Kind: telemetry.Removed, Gateway: c.Gateway, Site: c.Site, Text: "its certificate is revoked"})
+	}
+	m.peers.Remove(id)
+	m.saver.Dirty.Fire()
+}
+
+func (e events) RevocationsAdded(raws [][]byte) {
+	e.m.broadcaster.SendRevocations(raws)
+	e.m.publisher.CheckMembership()
+	e.m.membership.Trigger()
+}
+
+func (e events) RevocationsUnsaved()            { e.m.saver.Dirty.Fire() }
+func (e events) OwnRecordSeen(r *record.Record) { e.m.publisher.Supersede(r) }
+
+// From the peer table: peers.TableListener.
+
+func (e events) PeerUpdated(r *record.Record) {
+	e.m.discovery.UpdateCandidates(r)
+	e.m.prober.SetLines(r.ID, e.m.discovery.TLSPaths(r))
+}
+
+func (e events) PeerRemoved(id GatewayID) {
+	e.m.discovery.Forget(id)
+	e.m.streams.Disconnect(id)
+	e.m.antiEntropy.Forget(id)
+	e.m.psk.Forget(id)
+}
+
+func (e events) PeerAlive(id GatewayID, alive bool) {
+	if e.m.hooks.Reachable != nil {
+		e.m.hooks.Reachable(id, alive)
+	}
+	if !alive {
+		e.m.broadcaster.SendSuspicion(id)
+		e.m.uplinks.Trigger()
+	}
+}
+
+func (e events) PeerRestarted(id GatewayID, key trust.ExchangeKey) {
+	e.m.psk.Forget(id)
+	if err := e.m.device.Restart(key); err != nil && !errors.Is(err, wgdev.ErrNoPeer) {
+		e.m.report.Log.Debug("session of a restarted peer not renewed", "peer", id.Short(), "err", err)
+	}
+}
+
+func (e events) PeersChanged(idle bool) {
+	if idle {
+		e.m.reconciler.TriggerLater()
+	} else {
+		e.m.reconciler.Trigger()
+	}
+}
+
+func (e events) PeerIntroduced(r *record.Record) { e.m.discovery.UpdateCandidates(r) }
+func (e events) PeerReached()                    { e.m.antiEntropy.Trigger() } // either side may have missed records
+func (e events) EndpointsUnsaved()               { e.m.saver.Dirty.Fire() }
+func (e events) ReflexiveAddressChanged()        { e.m.publisher.Trigger() }
+func (e events) InDevice(id GatewayID) bool      { return e.m.reconciler.HasPeer(id) }
+
+// From the UDP port: link.Handler and link.Users.
+
+func (e events) Probe(from via.Way, peer GatewayID, p link.Probe) bool {
+	if e.m.measure.ProbeReply(peer, p.Challenge) {
+		return true
+	}
+	if !e.m.prober.Reply(from, peer, p.Challenge, p.Boot, p.Observed) {
+		return false
+	}
+	e.m.peers.KeyValidated(peer, p.WireGuard)
+	return true
+}
+
+func (e events) Heard(peer GatewayID, boot trust.BootID) { e.m.prober.Heard(peer, boot) }
+func (e events) Came(peer GatewayID, from via.Way)       { e.m.prober.Came(peer, from) }
+
+func (e events) Gossip(peer GatewayID, _ trust.BootID, b []byte) {
+	if e.m.hooks.GossipIn == nil {
+		e.m.gossip.Packet(peer, b)
+		return
+	}
+	for _, other := range e.m.hooks.GossipIn(peer, b) {
+		e.m.gossip.Packet(peer, other)
+	}
+}
+
+func (e events) peerUsed(id GatewayID) {
+	e.m.prober.Used(id)
+	e.m.reconciler.PeerUsed(id)
+}
+
+// From the prober: path.Config.
+
+func (e events) pathChanged(id GatewayID, p path.Path, ok bool) {
+	e.m.peers.PathChanged(id, p, ok)
+	if p.Watched && !p.Steady {
+		e.m.reconciler.Expedite()
+	}
+	if p.Watched && !p.Alive {
+		e.m.site.PeerDown(id)
+	}
+	if p.Alive || !ok {
+		e.m.peers.ClearStopped(id)
+	}
+}
+
+func (e events) bootSeen(id GatewayID, boot trust.BootID) {
+	e.m.peers.BootSeen(id, boot)
+	e.m.peers.ClearStopped(id)
+}
+
+func (e events) observed(id GatewayID, reflexive netip.AddrPort) { e.m.peers.Observed(id, reflexive) }
+func (e events) candidateAllowed(c path.Candidate) bool          { return e.m.discovery.Allowed(c) }
+
+// From the QUIC streams: stream.Config.
+
+func (e events) introduction() []byte { return e.m.introducer.Message() }
+
+func (e events) introduced(identity trust.IdentityKey, b []byte, from via.Way) (GatewayID, error) {
+	return e.m.introducer.Verify(identity, b, from)
+}
+
+func (e events) enrolment(ctx context.Context, request []byte, from via.Way) ([]byte, error) {
+	return e.m.enrol.Handle(ctx, request, from)
+}
+
+func (e events) streamPath(id GatewayID) (via.Way, bool) {
+	p, ok := e.m.prober.Path(id)
+	return p.Way, ok
+}
+
+func (e events) antiEntropyStream(_ context.Context, peer GatewayID, s stream.Stream) {
+	e.m.antiEntropy.Serve(peer, s)
+}
+func (e events) gossipStream(ctx context.Context, peer GatewayID, s stream.Stream) {
+	e.m.gossip.Stream(ctx, peer, s)
+}
+func (e events) apiStream(ctx context.Context, peer GatewayID, s stream.Stream) {
+	e.m.api.Serve(ctx, peer, s)
+}
+
+// From gossip: gossip.Config.
+
+func (e events) gossipReceived(from GatewayID, b []byte) { e.m.broadcaster.Receive(from, b) }
+func (e events) memberChanged(peer GatewayID, _ bool)    { e.m.prober.Kick(peer) }
+
+func (e events) openGossipStream(ctx context.Context, peer GatewayID) (net.Conn, error) {
+	return e.m.streams.OpenStream(ctx, peer, stream.TypeGossip)
+}
+
+func (e events) SendGossip(peer GatewayID, b []byte) error {
+	if e.m.hooks.GossipOut == nil {
+		return e.m.port.SendGossip(peer, b)
+	}
+	for _, other := range e.m.hooks.GossipOut(peer, b) {
+		if err := e.m.port.SendGossip(peer, other); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Handle implements peerapi.Handler.
+func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+	switch m := e.m; req.Op {
+	case peerapi.OpRenew, peerapi.OpRotate:
+		return m.membership.HandleRenew(ctx, from, req, resp)
+	case peerapi.OpWidened:
+		return m.membership.HandleWidened(ctx, from, req, resp)
+	case peerapi.OpLedger:
+		return m.membership.HandleLedger(ctx, from, req, resp)
+	case peerapi.OpLeave:
+		return m.membership.HandleLeave(ctx, from, req, resp)
+	case peerapi.OpCandidate:
+		return m.membership.HandleCandidate(ctx, from, req, resp)
+	case peerapi.OpAppoint:
+		return m.membership.HandleAppoint(ctx, from, req, resp)
+	case peerapi.OpEncapsulate:
+		return m.psk.HandleEncapsulate(ctx, from, req, resp)
+	case peerapi.OpPreshare:
+		return m.psk.HandlePreshare(ctx, from, req, resp)
+	case peerapi.OpRow:
+		return m.measure.HandleRow(ctx, from, req, resp)
+	case peerapi.OpHosts:
+		return m.measure.HandleHosts(ctx, from, req, resp)
+	case peerapi.OpMeasure:
+		return m.measure.HandleMeasure(ctx, from, req, resp)
+	case peerapi.OpImpair:
+		return m.testbed.HandleImpair(ctx, from, req, resp)
+	case peerapi.OpPolicy:
+		return m.acl.HandlePolicy(ctx, from, req, resp)
+	case peerapi.OpVerdict:
+		return m.acl.HandleVerdict(ctx, from, req, resp)
+	}
+	return peerapi.ErrUnknownOp(req.Op)
+}
+
+// From the host: router.Listener.
+
+func (e events) HostChanged() {
+	e.m.port.ClearSources()
+	e.m.reconciler.Trigger()
+	e.m.publisher.Trigger()
+}
+
+func (e events) AnnouncementChanged()                      { e.m.publisher.Trigger() }
+func (e events) Rank(addr netip.Addr) (shared, first bool) { return e.m.site.Rank(addr) }
+
+// From endpoint discovery: discovery.Listener.
+
+func (e events) EndpointsChanged() { e.m.publisher.Trigger() }
+
+func (e events) BypassChanged() {
+	e.m.port.ClearSources()
+	e.m.reconciler.Trigger()
+}
+
+// From the publisher: announce.Listener.
+
+func (e events) Endpoints() []netip.AddrPort      { return e.m.discovery.Endpoints() }
+func (e events) TLSPort() uint16                  { return e.m.introducer.TLSPort() }
+func (e events) RecordPublished(r *record.Record) { e.m.broadcaster.SendRecord(r) }
+func (e events) LocalRoutesChanged()              { e.m.reconciler.Trigger() }
+
+// From the introducer: introduce.Listener.
+
+func (e events) IntroductionAnswered(ctx context.Context, id GatewayID) {
+	if err := e.m.antiEntropy.Sync(ctx, id); err != nil {
+		e.m.report.Log.Debug("first anti-entropy exchange failed", "peer", id.Short(), "err", err)
+	}
+	e.m.gossip.Join([]GatewayID{id})
+}
+
+func (e events) PeerStarted() { e.m.antiEntropy.Trigger() }
+
+// From the reconciler: reconcile.Listener.
+
+func (e events) Path(id GatewayID) (path.Path, bool) {
+	p, ok := e.m.prober.Path(id)
+	return e.m.testbed.LimitMTU(id, p), ok
+}
+
+func (e events) Applied(d engine.Desired) {
+	e.m.testbed.Trigger()
+	if e.m.hooks.Applied != nil {
+		e.m.hooks.Applied(d)
+	}
+}
+
+// From certificates, failover and the ACL: membership.Listener, failover.Listener and acl.Listener.
+
+func (e events) CertificateChanged(before []netip.Prefix) error {
+	e.m.acl.Trigger()
+	return e.m.publisher.CertificateChanged(before)
+}
+
+func (e events) PolicyChanged() {
+	e.m.reconciler.Trigger()
+	e.m.publisher.Trigger()
+}
+
+func (e events) SequenceExhausted() bool { return e.m.publisher.SequenceExhausted() }
+func (e events) AwaitPortMapping()       { e.m.discovery.AwaitMapping(e.m.stopped) }
+func (e events) Deliver(ctx context.Context, peer GatewayID) error {
+	return e.m.antiEntropy.Deliver(ctx, peer)
+}
+
+// inside implements seam.Inside for the simulator.
+type inside struct{ m *Mesh }
+
+func (i inside) ID() GatewayID                             { return i.m.self.ID }
+func (i inside) Records() []*record.Record                 { return i.m.registry.All() }
+func (i inside) Summary() [32]byte                         { return i.m.registry.Summary() }
+func (i inside) Device() wgdev.Device                      { return i.m.device }
+func (i inside) Desired() engine.Desired                   { return i.m.reconciler.Desired() }
+func (i inside) SendGossip(peer GatewayID, b []byte) error { return i.m.port.SendGossip(peer, b) }
+
+func (i inside) Answers(peer GatewayID) bool {
+	p, ok := i.m.prober.Path(peer)
+	return ok && p.Alive
+}
+
+func (i inside) OpenStream(ctx context.Context, peer GatewayID, kind byte) (net.Conn, error) {
+	return i.m.streams.OpenStream(ctx, peer, kind)
+}
+
+func (i inside) Sign(change func(*record.Record)) ([]byte, error) {
+	r := i.m.publisher.Draft()
+	r.Sequence = i.m.publisher.Own().Sequence
+	change(&r)
+	return r.Sign(i.m.self.Mesh, i.m.self.Keys.Identity)
+}
