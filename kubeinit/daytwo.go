@@ -110,7 +110,7 @@ func lineTo(cmd *cobra.Command) func(string) {
 func newEtcd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "etcd",
-		Short: "Back up and restore etcd",
+		Short: "Save and restore etcd snapshots",
 	}
 	cmd.AddCommand(newEtcdSnapshot(), newEtcdRestore())
 	return cmd
@@ -123,8 +123,8 @@ func newEtcdSnapshot() *cobra.Command {
 		Short: "Save an etcd snapshot",
 		Long: `Snapshot has an etcd member save a snapshot, downloads it and verifies its digest. No copy stays on the host. The
 file holds every Secret of the cluster, but not the files in /etc/kubernetes: CA, service-account key and encryption
-keys. The output line works with sha256sum -c. After quorum loss, the most recent remaining member is copied.
-kubeinit etcd restore restores the file.`,
+keys; kubeinit backup saves those too. The output line works with sha256sum -c. After quorum loss, the most recent
+remaining member is copied. kubeinit etcd restore restores the file.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return opening{file: file}.use(cmd, func(ctx context.Context, on *session) error {

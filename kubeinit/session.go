@@ -22,6 +22,7 @@ import (
 // session is what a command has while it works on a cluster.
 type session struct {
 	file  string // the inventory's
+	env   []string
 	inv   *inventory.Inventory
 	hosts map[string]host.Host
 	view  *ui.View // nil for commands with output of their own
@@ -46,7 +47,7 @@ type opening struct {
 // use opens a session, and ends it when work returns.
 func (o opening) use(cmd *cobra.Command, work func(context.Context, *session) error) (err error) {
 	ctx, std := cmd.Context(), cli.StdOf(cmd)
-	s := &session{file: o.file, watch: newStopwatch()}
+	s := &session{file: o.file, env: std.Env, watch: newStopwatch()}
 	if s.inv, err = readInventory(o.file); err != nil {
 		return err
 	}

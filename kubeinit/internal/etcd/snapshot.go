@@ -39,30 +39,41 @@ const (
 //
 // If no API server responds, as after quorum loss, each remaining member is queried directly,
 // and the one with the highest revision is copied.
-func TakeSnapshot(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, w io.Writer) (s Snapshot, err error) {
+func TakeSnapshot(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, w io.Writer) (Snapshot, error) {
+	return StreamSnapshot(ctx, inv, hosts, func(host.Host, int64) (io.Writer, error) { return w, nil })
+}
+
+// Database is the database file of a member.
+const Database = kube.EtcdData + "/member/snap/db"
+
+// StreamSnapshot is TakeSnapshot for a caller that needs to know the snapshot's host and size
+// before the download. begin returns the writer.
+func StreamSnapshot(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, begin func(plane host.Host, size int64) (io.Writer, error)) (s Snapshot, err error) {
 	a := kube.NewClient(inv, hosts, "")
 	// A directory with the same path in the pod and on the host.
 	file := path.Join(kube.EtcdData, "kubeinit-"+strings.ToLower(rand.Text())+".db")
 	plane, err := a.FindPlane(ctx)
-	if errors.Is(err, kube.ErrNoCluster) {
-		return s, err
+	if err == nil {
+		// This fails if the member has no pod in the API, as after its Node was deleted.
+		if err = Save(ctx, a, plane, file); err != nil {
+			err = errors.Join(err, removeSnapshot(ctx, plane, file))
+		}
 	}
-	if err != nil {
+	if err != nil && ctx.Err() == nil {
 		plane, err = saveWithoutAPI(ctx, a.Hosts(), file, err)
-	} else {
-		err = Save(ctx, a, plane, file)
-	}
-	if plane != nil {
-		defer func() {
-			always := context.WithoutCancel(ctx)
-			err = errors.Join(err, plane.Remove(always, file), plane.Remove(always, file+".part"))
-		}()
 	}
 	if err != nil {
 		return s, fmt.Errorf("snapshot: %w", err)
 	}
 	s.Host = plane.Name()
-	return s, s.fetch(ctx, plane, file, w)
+	err = s.fetch(ctx, plane, file, begin)
+	return s, errors.Join(err, removeSnapshot(ctx, plane, file))
+}
+
+// removeSnapshot removes a snapshot from a host, even if ctx is cancelled.
+func removeSnapshot(ctx context.Context, plane host.Host, file string) error {
+	always := context.WithoutCancel(ctx)
+	return errors.Join(plane.Remove(always, file), plane.Remove(always, file+".part"))
 }
 
 // Save has the member on plane save a snapshot to file, through the API.
@@ -75,8 +86,12 @@ func Save(ctx context.Context, a *kube.Client, plane host.Host, file string) err
 }
 
 // fetch copies a snapshot from a host, and checks it.
-func (s *Snapshot) fetch(ctx context.Context, plane host.Host, file string, w io.Writer) error {
+func (s *Snapshot) fetch(ctx context.Context, plane host.Host, file string, begin func(host.Host, int64) (io.Writer, error)) error {
 	info, err := plane.Stat(ctx, file)
+	if err != nil {
+		return err
+	}
+	w, err := begin(plane, info.Size)
 	if err != nil {
 		return err
 	}
@@ -166,8 +181,7 @@ func saveWithoutAPI(ctx context.Context, planes []host.Host, file string, why er
 			worse, best, most = best, h, revision
 		}
 		if worse != nil && !errors.Is(err, host.ErrLost) {
-			always := context.WithoutCancel(ctx)
-			_ = errors.Join(worse.Remove(always, file), worse.Remove(always, file+".part")) // an unreachable host keeps its copy
+			_ = removeSnapshot(ctx, worse, file) // an unreachable host keeps its copy
 		}
 	}
 	if best == nil {

@@ -1,0 +1,65 @@
+package backup
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"path/filepath"
+
+	"filippo.io/age"
+)
+
+// ReadKeys reads an age identity file, as age-keygen writes it.
+func ReadKeys(file string) ([]age.Identity, error) {
+	f, err := os.Open(file)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	keys, err := age.ParseIdentities(f)
+	if err != nil {
+		return nil, fmt.Errorf("%s is not an age identity file: %w", file, err)
+	}
+	return keys, nil
+}
+
+// RecipientOf returns the public key of the first identity in a file. If there is no such
+// file, it generates one, and reports that.
+func RecipientOf(file string) (to age.Recipient, created bool, err error) {
+	keys, err := ReadKeys(file)
+	if errors.Is(err, fs.ErrNotExist) {
+		to, err = generate(file)
+		return to, err == nil, err
+	}
+	if err != nil {
+		return nil, false, err
+	}
+	switch key := keys[0].(type) {
+	case *age.X25519Identity:
+		return key.Recipient(), false, nil
+	case *age.HybridIdentity:
+		return key.Recipient(), false, nil
+	}
+	return nil, false, fmt.Errorf("%s: unsupported type of key", file)
+}
+
+// generate never replaces a file: earlier backups would become unreadable.
+func generate(file string) (age.Recipient, error) {
+	key, err := age.GenerateX25519Identity()
+	if err != nil {
+		return nil, err
+	}
+	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
+		return nil, err
+	}
+	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	_, err = fmt.Fprintf(f, "# decrypts the backups of kubeinit\n# public key: %s\n%s\n", key.Recipient(), key)
+	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return nil, errors.Join(err, os.Remove(file))
+	}
+	return key.Recipient(), nil
+}
