@@ -115,7 +115,7 @@ type HostsEntry struct {
 	Names []string
 }
 
-// Hosts are names in /etc/hosts.
+// Hosts are names in /etc/hosts, and in the template from which cloud-init rewrites it.
 type Hosts struct {
 	// Mark names the block; see Block.
 	Mark    string
@@ -128,6 +128,39 @@ func (e Hosts) block() Block {
 		text.WriteString(entry.Addr.String() + " " + strings.Join(entry.Names, " ") + "\n")
 	}
 	return Block{Path: hostsFile, Mark: e.Mark, Text: text.String()}
+}
+
+// cloudInitTemplates are the files from which cloud-init writes /etc/hosts at each boot if
+// manage_etc_hosts is true. Their header, and so that of /etc/hosts, names this setting
+// (cloud-init, config/cc_update_etc_hosts.py and templates/).
+var cloudInitTemplates = []string{"/etc/cloud/templates/hosts.debian.tmpl", "/etc/cloud/templates/hosts.redhat.tmpl"}
+
+// blocks are the block of /etc/hosts, whose content is text, and those of its templates.
+func (e Hosts) blocks(ctx context.Context, h host.Host, text string) ([]Block, error) {
+	all := []Block{e.block()}
+	if !strings.Contains(text, "manage_etc_hosts") {
+		return all, nil
+	}
+	for _, template := range cloudInitTemplates {
+		switch _, err := h.Stat(ctx, template); {
+		case err == nil:
+			all = append(all, Block{Path: template, Mark: e.Mark, Text: all[0].Text})
+		case !errors.Is(err, fs.ErrNotExist):
+			return nil, err
+		}
+	}
+	return all, nil
+}
+
+// RestoreScript is a shell script that appends the block if the file has lost it.
+func (e Hosts) RestoreScript() string {
+	block := e.block().block()
+	begin, _, _ := strings.Cut(block, "\n")
+	return fmt.Sprintf(`# written by kubeinit; changes are overwritten
+grep -qsxF %[2]s %[1]s && exit
+[ -z "$(tail -c 1 %[1]s)" ] || echo >>%[1]s
+printf %%s %[3]s >>%[1]s
+`, hostsFile, host.Quote(begin), host.Quote(block))
 }
 
 // String names the block.
@@ -145,7 +178,16 @@ func (e Hosts) Observe(ctx context.Context, h host.Host) ([]phase.Change, error)
 	if err := e.contradicted(h.Name(), foreign); err != nil {
 		return nil, err
 	}
-	return b.Observe(ctx, h)
+	blocks, err := e.blocks(ctx, h, text)
+	var changes []phase.Change
+	for _, b := range blocks {
+		c, err := b.Observe(ctx, h)
+		if err != nil {
+			return nil, err
+		}
+		changes = append(changes, c...)
+	}
+	return changes, err
 }
 
 // contradicted finds lines of others that give a name another address of the same
@@ -175,7 +217,17 @@ func (e Hosts) contradicted(name, text string) error {
 
 // Apply writes the block.
 func (e Hosts) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	return e.block().Apply(ctx, h, log)
+	text, _, err := e.block().read(ctx, h)
+	if err != nil {
+		return err
+	}
+	blocks, err := e.blocks(ctx, h, text)
+	for _, b := range blocks {
+		if err := b.Apply(ctx, h, log); err != nil {
+			return err
+		}
+	}
+	return err
 }
 
 // Verify looks again.

@@ -17,6 +17,15 @@ import (
 
 var loopback = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 
+// Provisioning tools and container hosts rewrite /etc/hosts at boot, so the kubelet's unit
+// restores the endpoint's name before each start. The unit starts after network-online.target,
+// which cloud-init precedes (cloud-init, systemd/cloud-init.service.tmpl).
+const (
+	hostsScript     = "/etc/kubeinit/restore-hosts.sh"
+	hostsDropIn     = "/etc/systemd/system/kubelet.service.d/20-kubeinit-hosts.conf"
+	hostsDropInText = "# written by kubeinit; changes are overwritten\n[Service]\nExecStartPre=-/bin/sh " + hostsScript + "\n"
+)
+
 // proxy makes the endpoint's name resolve to an API server, before there is one.
 func (b *Builder) proxy(h *inventory.Host) {
 	balancer := h.Is(inventory.LoadBalancer)
@@ -27,10 +36,15 @@ func (b *Builder) proxy(h *inventory.Host) {
 	if b.in.Inventory.Cluster.Endpoint == inventory.EndpointHAProxy {
 		at = b.in.Inventory.With(inventory.LoadBalancer)[0].NodeIP
 	}
-	b.steps.Add(phase.Proxy, h.Name, "hosts", action.Hosts{
+	hosts := action.Hosts{
 		Mark:    "kubeinit " + b.in.Decisions.Cluster,
 		Entries: []action.HostsEntry{{Addr: at, Names: []string{b.in.Decisions.Endpoint.Name}}},
-	})
+	}
+	b.steps.Add(phase.Proxy, h.Name, "hosts", hosts)
+	if h.IsNode() {
+		b.steps.Add(phase.Proxy, h.Name, "hosts-script", action.File{Path: hostsScript, Content: []byte(hosts.RestoreScript())})
+		b.steps.Add(phase.Proxy, h.Name, "hosts-dropin", action.File{Path: hostsDropIn, Content: []byte(hostsDropInText)})
+	}
 	switch {
 	case b.in.Inventory.Cluster.Endpoint != inventory.EndpointHAProxy:
 		b.ownProxy(h, balancer)
