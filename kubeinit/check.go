@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"sync"
 	"time"
 
@@ -45,7 +46,7 @@ With --firewall it contacts no host, and prints the firewall rules that the clus
 			if firewall != "" {
 				return printRules(std.Out, inv, preflight.FirewallKind(firewall))
 			}
-			return checkHosts(cmd.Context(), inv, std.Env, func(r *preflight.Report, more []preflight.Fault) error {
+			return checkHosts(cmd.Context(), inv, host.UserOf(std), func(r *preflight.Report, more []preflight.Fault) error {
 				return judge(std.Out, inv, r, more, asJSON)
 			})
 		},
@@ -91,12 +92,13 @@ func judge(out io.Writer, inv *inventory.Inventory, r *preflight.Report, more []
 
 // checkHosts looks at all hosts that let us. Unlike connect and lend it goes on
 // without those that do not.
-func checkHosts(ctx context.Context, inv *inventory.Inventory, env []string, judge func(*preflight.Report, []preflight.Fault) error) (err error) {
-	hosts, closeAll, err := host.FromInventory(inv, host.UserOf(env))
+func checkHosts(ctx context.Context, inv *inventory.Inventory, user host.User, judge func(*preflight.Report, []preflight.Fault) error) (err error) {
+	hosts, closeAll, err := host.FromInventory(inv, user)
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, closeAll()) }()
+	host.Login(ctx, maps.Values(hosts))
 	program, err := ownProgram()
 	if err != nil {
 		return err

@@ -62,10 +62,10 @@ printf '#!/bin/sh\necho "sudo: a password is required" >&2\nexit 1\n' > /usr/loc
 			id: "host-sudo", hosts: "node03", text: "node03 does not let the SSH user become root: sudo asks user ops for a password", cure: "/etc/sudoers.d/kubeinit",
 		}}}.script("node03", ops, "userdel --remove ops 2>/dev/null; rm /usr/local/bin/sudo"),
 		injection{name: "long packets from a host vanish", batch: "silence", how: "longer packets than 1300 bytes that leave node03 vanish", want: []expected{{
-			id: "host-stalled", hosts: "node03", text: "node03 is not usable over SSH: short answers arrive, and 4096 bytes do not", cure: "ping -M do -s 1372 192.168.30.101",
+			id: "host-stalled", hosts: "node03", text: "node03 is not usable over SSH: the SSH key exchange stalls", cure: "ping -M do -s 1372 192.168.30.101",
 		}}}.link("node03", netlab.Link{MTU: 1300}, netlab.Link{}),
 		injection{name: "long packets to a host vanish", how: "longer packets than 1300 bytes to node03 vanish", want: []expected{{
-			id: "host-stalled", hosts: "node03", text: "node03 is not usable over SSH: short commands arrive, and 4096 bytes do not", cure: "ping -M do -s 1372 192.168.30.101",
+			id: "host-stalled", hosts: "node03", text: "node03 is not usable over SSH: the SSH key exchange stalls", cure: "ping -M do -s 1372 192.168.30.101",
 		}}}.link("node03", netlab.Link{}, netlab.Link{MTU: 1300}),
 		injection{name: "host without power", batch: "silence", how: "node02 loses its power", want: []expected{{
 			id: "host-unreachable", hosts: "node02", text: "node02 is not usable over SSH", cure: "ssh root@192.168.20.102 true",

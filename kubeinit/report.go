@@ -64,11 +64,12 @@ func (r *reporting) show(cmd *cobra.Command) (err error) {
 		return err
 	}
 	std := cli.StdOf(cmd)
-	hosts, closeAll, err := r.reach(inv, host.UserOf(std.Env))
+	hosts, closeAll, err := r.reach(inv, host.UserOf(std))
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, closeAll()) }()
+	host.Login(cmd.Context(), slices.Values(planes(inv, hosts)))
 	kept, errs := readReports(cmd.Context(), planes(inv, hosts))
 	file := report.Merge(kept...)
 	run := file.Last()

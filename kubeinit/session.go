@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"os/user"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -57,10 +59,15 @@ func (o opening) use(cmd *cobra.Command, work func(context.Context, *session) er
 		}
 	}
 	var closeAll func() error
-	if s.hosts, closeAll, err = host.FromInventory(s.inv, host.UserOf(std.Env)); err != nil {
+	if s.hosts, closeAll, err = host.FromInventory(s.inv, host.UserOf(std)); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, closeAll()) }()
+	if o.reach != nil {
+		host.Login(ctx, maps.Values(s.hosts))
+	} else {
+		host.Login(ctx, slices.Values(planes(s.inv, s.hosts)))
+	}
 	var early []string
 	s.warn = func(text string) { early = append(early, text) }
 	if o.reach != nil {

@@ -32,7 +32,7 @@ func (h *SSH) clientConfig(ctx context.Context) (config *ssh.ClientConfig, relea
 		return nil, nil, err
 	}
 	return &ssh.ClientConfig{
-		User:              h.config.User,
+		User:              h.user(),
 		Auth:              []ssh.AuthMethod{ssh.PublicKeys(signers...)},
 		HostKeyCallback:   keys.check,
 		HostKeyAlgorithms: keys.algorithms(h.address()),
@@ -167,7 +167,7 @@ func (h *SSH) handshakeError(err error) error {
 		return key
 	}
 	if strings.Contains(err.Error(), "unable to authenticate") {
-		return fmt.Errorf("user %s at %s accepts none of the SSH keys; add one to its authorized_keys, or name another as ssh.key: %w", h.config.User, h.address(), err)
+		return fmt.Errorf("user %s at %s accepts none of the SSH keys; add one to its authorized_keys, or name another as ssh.key: %w", h.user(), h.address(), err)
 	}
 	return fmt.Errorf("connect to %s: %w", h.address(), err)
 }

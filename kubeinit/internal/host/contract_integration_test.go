@@ -9,3 +9,7 @@ import (
 )
 
 func TestRealServerKeepsTheContract(t *testing.T) { contract(t, host.OpenSSHD) }
+
+func TestAgentOnRealServerKeepsTheContract(t *testing.T) { contract(t, host.OpenSSHDAgent) }
+
+func TestBuiltinClientKeepsTheContract(t *testing.T) { contract(t, host.OpenSSHDBuiltin) }

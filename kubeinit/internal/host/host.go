@@ -1,8 +1,8 @@
 // Package host works on remote machines: it runs commands and reads and writes
 // files.
 //
-// SSH is a machine that is reached over SSH. It needs nothing there but a POSIX
-// shell and coreutils: no SFTP server, no agent. Agent speeds it up with a
+// SSH is a machine that is reached with the user's OpenSSH client, or with a built-in one.
+// It needs nothing there but sh and coreutils: no SFTP server, no agent. Agent speeds it up with a
 // long-running helper process. Package hosttest has a machine in memory. All pass the same contract test. RunUnit runs long commands as
 // units of systemd, which outlive the connection.
 package host

@@ -2,32 +2,77 @@ package host
 
 import (
 	"cmp"
+	"context"
 	"errors"
 	"fmt"
+	"iter"
+	"net/netip"
+	"os"
 	"slices"
 	"strings"
+	"sync"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
 
-// User is whose keys are used.
+// User is who runs kubeinit.
 type User struct {
-	Home        string // home directory
-	AgentSocket string // empty: no agent
+	Home        string    // home directory
+	AgentSocket string    // empty: no agent
+	Builtin     bool      // see Config
+	Prompter    *Prompter // nil: the user cannot be asked
 }
 
-// UserOf reads HOME and SSH_AUTH_SOCK of an environment.
-func UserOf(env []string) User {
+// UserOf returns the user of a command. Prompts need a terminal as standard input, or for
+// those of ssh a program in SSH_ASKPASS.
+func UserOf(std cli.Std) User {
 	var u User
-	for _, e := range env {
+	for _, e := range std.Env {
 		switch key, value, _ := strings.Cut(e, "="); key {
 		case "HOME":
 			u.Home = value
 		case "SSH_AUTH_SOCK":
 			u.AgentSocket = value
+		case "KUBEINIT_SSH":
+			u.Builtin = value == "builtin"
+		case "SSH_ASKPASS":
+			if value != "" {
+				u.Prompter = NewPrompter(std.Err, nil)
+			}
 		}
 	}
+	if in, ok := std.In.(*os.File); ok && cli.IsTerminal(in) {
+		u.Prompter = NewPrompter(std.Err, func(ctx context.Context) (string, error) { return readPassword(ctx, in) })
+	}
 	return u
+}
+
+// Login calls SSH.Login for those of the hosts that may prompt, so that prompts come before
+// any deadline runs and before progress is shown.
+func Login(ctx context.Context, hosts iter.Seq[Host]) {
+	var wg sync.WaitGroup
+	for h := range hosts {
+		if h, ok := h.(*SSH); ok && h.config.Prompter != nil {
+			wg.Go(func() { h.Login(ctx) })
+		}
+	}
+	wg.Wait()
+}
+
+// clusterAddresses are the names and addresses that hosts must reach without an HTTP proxy.
+func clusterAddresses(inv *inventory.Inventory) []string {
+	c := &inv.Cluster
+	all := []string{c.EndpointName(), ".svc", "." + c.DNSDomain}
+	for _, p := range []netip.Prefix{c.PodSupernet, c.ServiceSubnet, c.SecondPods, c.SecondServices} {
+		if p.IsValid() {
+			all = append(all, p.String())
+		}
+	}
+	for _, h := range slices.Concat(inv.With(inventory.ControlPlane), inv.With(inventory.LoadBalancer)) {
+		all = append(all, h.NodeIP.String())
+	}
+	return all
 }
 
 // FromInventory returns all hosts of a valid inventory, by name. Nothing is
@@ -67,8 +112,15 @@ func (f *fleet) machine(name string, s inventory.SSH, address string, depth int)
 		return m, nil
 	}
 	c := Config{
-		Name: name, Address: address, Port: cmp.Or(s.Port, inventory.DefaultSSHPort), User: cmp.Or(s.User, inventory.DefaultUser), Sudo: s.Sudo,
+		Name: name, Address: address, Port: s.Port, User: s.User, Sudo: s.Sudo,
 		Key: s.Key, KnownHosts: s.KnownHosts, Home: f.user.Home, AgentSocket: f.user.AgentSocket,
+		Builtin: f.user.Builtin, Prompter: f.user.Prompter, NoProxy: clusterAddresses(f.inv),
+	}
+	if s.PortOmitted {
+		c.Port = 0
+	}
+	if s.UserOmitted {
+		c.User = ""
 	}
 	if s.Jump != "" {
 		via, err := f.jump(name, s, depth)
@@ -94,6 +146,7 @@ func (f *fleet) jump(name string, s inventory.SSH, depth int) (*SSH, error) {
 		return nil, fmt.Errorf("%s: jump host %q is neither a host nor user@address:port", name, s.Jump)
 	}
 	j.Key, j.KnownHosts = s.Key, s.KnownHosts
+	j.PortOmitted = s.Jump == j.User+"@"+j.Address
 	return f.machine(fmt.Sprintf("%s@%s:%d", j.User, j.Address, j.Port), j, j.Address, depth+1)
 }
 

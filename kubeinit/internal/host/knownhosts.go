@@ -53,19 +53,21 @@ type hostKeys struct {
 	file        string // where new keys belong
 	authorities bool   // some lines are those of certificate authorities
 	damaged     []string
-	config      Config
+	add         string // the command that adds the key of the machine
 }
 
 const globalKnownHosts = "/etc/ssh/ssh_known_hosts"
 
 // knownHosts reads the files of known keys. One that is not there is empty.
 func (h *SSH) knownHosts() (*hostKeys, error) {
-	k := &hostKeys{config: h.config, file: h.path(h.config.KnownHosts)}
+	k := &hostKeys{file: h.path(h.config.KnownHosts)}
 	files := []string{k.file}
 	if k.file == "" {
 		k.file = h.path("~/.ssh/known_hosts")
 		files = []string{k.file, globalKnownHosts}
 	}
+	_, port, _ := net.SplitHostPort(h.address()) // it was just joined
+	k.add = h.addKeyCommand(target{user: h.user(), hostname: h.config.Address, port: port, knownHosts: k.file, indirect: h.config.Via != nil})
 	var present []string
 	var texts [][]byte
 	for _, f := range files {
@@ -105,27 +107,13 @@ func (k *hostKeys) check(address string, remote net.Addr, key ssh.PublicKey) err
 	if !ok {
 		return fmt.Errorf("host key of %s: %w", e.Address, err)
 	}
-	e.Cure, e.Damaged = k.add(), k.damaged
+	e.Cure, e.Damaged = k.add, k.damaged
 	if len(other.Want) > 0 {
 		e.Known = fmt.Sprintf("%s:%d", other.Want[0].Filename, other.Want[0].Line)
 		e.Cure = Quote("ssh-keygen", "-f", other.Want[0].Filename, "-R", e.Address) + " && " + e.Cure
 	}
 	return e
 }
-
-// add is the command that adds the key of the machine to the file. ssh-keyscan
-// cannot go through another machine, but ssh can.
-func (k *hostKeys) add() string {
-	c := k.config
-	port := fmt.Sprint(c.Port)
-	if c.Via == nil {
-		return Quote("ssh-keyscan", "-p", port, c.Address) + " >> " + Quote(k.file)
-	}
-	jump := c.Via.config
-	return Quote("ssh", "-o", "UserKnownHostsFile="+k.file, "-J", jump.User+"@"+jump.viaAddress(), "-p", port, c.User+"@"+c.Address, "true")
-}
-
-func (c Config) viaAddress() string { return net.JoinHostPort(c.Address, fmt.Sprint(c.Port)) }
 
 // algorithms are those that a known key of the address can answer. Without them
 // a server would choose, and could show a key that is not the one we know. It is

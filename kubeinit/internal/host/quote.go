@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -57,38 +58,59 @@ func (c Command) Validate() error {
 	return nil
 }
 
-// preamble begins every command on a host. It says, on both outputs and behind a
-// word that nobody else uses, that the command begins now, and which process
-// group has to be ended to end it. What came before, such as greetings of the
-// user's start-up files, is not the command's.
+// preamble begins every command on a host. It prints a random word on both outputs, to mark
+// where the command's output begins, and the process group that has to be signalled to end
+// it. What came before, such as greetings of the user's start-up files, is not the command's.
+//
+// pam_env gives logins the HTTP proxy of /etc/environment. Package managers need it; kubectl
+// and kubeadm must bypass it for the names in $2, and Go prefers NO_PROXY to no_proxy.
 const preamble = `read -r _ _ _ _ g _ </proc/$$/stat
-printf '%s %s\n' "$1" "${g:-$$}"
-printf '%s %s\n' "$1" "${g:-$$}" >&2
-shift
+echo "$1 ${g:-$$}"
+echo "$1 ${g:-$$}" >&2
+[ -z "$https_proxy$HTTPS_PROXY$http_proxy$HTTP_PROXY" ] || export no_proxy="$2${no_proxy:+,$no_proxy}" NO_PROXY="$2${NO_PROXY:+,$NO_PROXY}${no_proxy:+,$no_proxy}"
+shift 2
 PATH=$PATH:/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin LC_ALL=C
 export PATH LC_ALL
 `
 
-// line is the command line that a server gets for c. mark is the word of the
-// preamble.
-func (c Command) line(mark string, sudo bool) (string, error) {
+// line is the command line that a server gets for c. mark is the word of the preamble, and
+// sudo are the words that make it run as root.
+//
+// The login shell may be tcsh or fish, which quote differently from a POSIX shell. So the
+// line has only plain words and single quotes around text that all shells leave alone, and
+// sh decodes the script from that.
+func (c Command) line(mark string, sudo, noProxy []string) (string, error) {
 	if err := c.Validate(); err != nil {
 		return "", err
 	}
+	direct := strings.Join(append([]string{"localhost", "127.0.0.1", "::1"}, noProxy...), ",")
 	var b strings.Builder
-	b.WriteString(preamble)
+	b.WriteString("set -- " + Quote(mark, direct) + " " + Quote(c.Args...) + "\n" + preamble)
 	for _, e := range c.Env {
 		key, value, _ := strings.Cut(e, "=")
 		b.WriteString("export " + key + "=" + Quote(value) + "\n")
 	}
 	b.WriteString(`exec "$@"`)
-	words := append([]string{"sh", "-c", b.String(), "sh", mark}, c.Args...)
-	if sudo {
-		words = append([]string{"sudo", "-n", "--"}, words...)
-	}
-	text := "exec " + Quote(words...)
+	text := "exec " + Quote(slices.Concat(sudo, []string{"sh", "-c", `eval "$(printf %b "$1")"`, "sh", escape(b.String())})...)
 	if len(text) > maxCommand {
 		return "", fmt.Errorf("a command of %d bytes: want at most %d; pass long data on standard input", len(text), maxCommand)
 	}
 	return text, nil
+}
+
+// escape writes what is special between single quotes in some shell, and all that is not
+// printable ASCII, as escapes of printf's %b.
+func escape(script string) string {
+	var b strings.Builder
+	for _, c := range []byte(script) {
+		switch {
+		case c == '\n':
+			b.WriteString(`\n`)
+		case c < ' ' || c > '~' || c == '\'' || c == '\\' || c == '!':
+			fmt.Fprintf(&b, `\0%03o`, c)
+		default:
+			b.WriteByte(c)
+		}
+	}
+	return b.String()
 }

@@ -124,7 +124,7 @@ func newSite(t testing.TB, env ...string) *site {
 func (s *site) config() Config {
 	return Config{
 		Name: "h1", Address: s.server.address.Addr().String(), Port: s.server.address.Port(), User: "root",
-		Key: filepath.Join(s.dir, "key"), KnownHosts: s.knownHosts, Home: s.dir,
+		Key: filepath.Join(s.dir, "key"), KnownHosts: s.knownHosts, Home: s.dir, Builtin: true,
 	}
 }
 

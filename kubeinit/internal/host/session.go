@@ -21,32 +21,33 @@ func (h *SSH) Run(ctx context.Context, c Command) (Output, error) {
 	case <-ctx.Done():
 		return Output{}, h.errorf("%s: %w", c.Args, context.Cause(ctx))
 	}
-	mark := "kubeinit-" + rand.Text()
-	line, err := c.line(mark, h.config.Sudo)
-	if err != nil {
+	if err := c.Validate(); err != nil {
 		return Output{}, h.errorf("%w", err)
 	}
-	session, gone, err := h.session(ctx)
+	if err := h.loginErr.Swap(nil); err != nil {
+		return Output{}, *err
+	}
+	session, conn, err := h.session(ctx)
 	if err != nil {
 		return Output{}, err
 	}
 	defer session.Close()
-	r := newRun(h, c, mark, gone)
-	return r.to(ctx, session, line)
+	r := newRun(h, conn, c)
+	return r.to(ctx, session, r.kill)
 }
 
 // session opens a session, on a new connection if the one that was there proves
 // to be broken. No command has begun then, so nothing is done twice.
-func (h *SSH) session(ctx context.Context) (*ssh.Session, <-chan struct{}, error) {
+func (h *SSH) session(ctx context.Context) (*ssh.Session, *connection, error) {
 	began, lost := time.Now(), false
 	for {
-		client, gone, err := h.connected(ctx)
+		c, err := h.connected(ctx)
 		if err != nil {
 			return nil, nil, err
 		}
-		session, err := newSession(ctx, client)
+		session, err := newSession(ctx, c.client)
 		if err == nil {
-			return session, gone, nil
+			return session, c, nil
 		}
 		if refused, ok := errors.AsType[*ssh.OpenChannelError](err); ok {
 			if time.Since(began) > sessionPatience {
@@ -65,8 +66,8 @@ func (h *SSH) session(ctx context.Context) (*ssh.Session, <-chan struct{}, error
 			return nil, nil, h.errorf("%w: %w", ErrLost, err)
 		}
 		lost = true
-		_ = client.Close() // it is broken already
-		<-gone
+		_ = c.client.Close() // it is broken already
+		<-c.gone
 	}
 }
 
@@ -100,20 +101,33 @@ type run struct {
 	c              Command
 	out            *collector
 	stdout, stderr *stream
-	gone           <-chan struct{} // the connection is
+	conn           *connection
+	mark           string
+	prompts        *promptWatcher
 
 	mu       sync.Mutex // guards inputErr
 	inputErr error      // of c.Stdin
 }
 
-func newRun(h *SSH, c Command, mark string, gone <-chan struct{}) *run {
-	out := newCollector(c.Output)
-	return &run{h: h, c: c, out: out, stdout: out.stream(mark, c.Limit), stderr: out.stream(mark, c.Limit), gone: gone}
+func newRun(h *SSH, conn *connection, c Command) *run {
+	out, mark := newCollector(c.Output), "kubeinit-"+rand.Text()
+	return &run{
+		h: h, c: c, conn: conn, mark: mark, out: out, stdout: out.stream(mark, c.Limit), stderr: out.stream(mark, c.Limit),
+		prompts: &promptWatcher{prompt: []byte("password-" + rand.Text()), seen: make(chan struct{}, 1)},
+	}
 }
 
-// to runs the command to its end, or to that of ctx.
-func (r *run) to(ctx context.Context, session *ssh.Session, line string) (Output, error) {
+// to runs the command to its end, or to that of ctx, after which it calls cancelled.
+func (r *run) to(ctx context.Context, session *ssh.Session, cancelled func(*ssh.Session, <-chan struct{})) (Output, error) {
+	line, err := r.c.line(r.mark, r.h.sudoArgs(r.conn, string(r.prompts.prompt)), r.h.config.NoProxy)
+	if err != nil {
+		return Output{}, r.h.errorf("%w", err)
+	}
 	session.Stdout, session.Stderr = r.stdout, r.stderr
+	mayPrompt := r.h.usesSudo(r.conn) && r.h.canPrompt()
+	if mayPrompt {
+		session.Stderr = io.MultiWriter(r.stderr, r.prompts)
+	}
 	stdin, err := session.StdinPipe()
 	if err != nil {
 		return Output{}, r.h.errorf("%w", err)
@@ -121,8 +135,13 @@ func (r *run) to(ctx context.Context, session *ssh.Session, line string) (Output
 	if err := session.Start(line); err != nil {
 		return Output{}, r.h.errorf("%w: %w", ErrLost, err)
 	}
-	go r.feed(stdin) // ends with c.Stdin, or with the session at the next write
 	ended := make(chan struct{})
+	go func() { // ends with c.Stdin, or with the session at the next write
+		if !mayPrompt || r.answerSudo(ctx, stdin, ended) {
+			r.feed(stdin)
+		}
+		_ = stdin.Close() // the session may have ended already
+	}()
 	go func() { // ends with the session
 		err = session.Wait()
 		close(ended)
@@ -130,7 +149,7 @@ func (r *run) to(ctx context.Context, session *ssh.Session, line string) (Output
 	select {
 	case <-ended:
 	case <-ctx.Done():
-		r.kill(session, ended)
+		cancelled(session, ended)
 		out, _ := r.collect()
 		return out, r.h.errorf("%s: %w", r.c.Args[0], context.Cause(ctx))
 	}
@@ -138,12 +157,11 @@ func (r *run) to(ctx context.Context, session *ssh.Session, line string) (Output
 	return out, r.explain(err, began, out)
 }
 
-func (r *run) feed(stdin io.WriteCloser) {
+func (r *run) feed(stdin io.Writer) {
 	if r.c.Stdin != nil {
 		// An error in writing is no fault: a command need not read everything.
 		_, _ = io.Copy(stdin, watched{r.c.Stdin, r})
 	}
-	_ = stdin.Close() // the session may have ended already
 }
 
 // watched notes the error of a reader.
@@ -186,25 +204,13 @@ func (r *run) explain(err error, began bool, out Output) error {
 		return r.h.errorf("%s: %w", r.c.Args[0], ErrLost)
 	}
 	if !began {
-		return r.h.notBegun(strings.TrimSpace(out.Stderr + out.Stdout))
+		return r.h.notBegun(r.conn, strings.TrimSpace(strings.ReplaceAll(out.Stdout+out.Stderr, string(r.prompts.prompt), "")))
 	}
 	e := &ExitError{Host: r.h.Name(), Args: r.c.Args, Code: exit.ExitStatus()}
 	if !r.c.Secret {
 		e.Tail = r.out.tail
 	}
 	return e
-}
-
-// notBegun explains why not even our shell was run.
-func (h *SSH) notBegun(said string) error {
-	said = said[strings.LastIndexByte(said, '\n')+1:]
-	switch {
-	case h.config.Sudo && strings.Contains(said, "password"):
-		return h.errorf("sudo asks user %s for a password; allow it without one: %s ALL=(ALL) NOPASSWD: ALL in /etc/sudoers.d/kubeinit", h.config.User, h.config.User)
-	case h.config.Sudo:
-		return h.errorf("sudo -n as user %s: %s", h.config.User, said)
-	}
-	return h.errorf("the login shell of user %s runs no commands: %s", h.config.User, said)
 }
 
 // kill ends the command on the host. Closing the session would not: a server
@@ -218,7 +224,7 @@ func (r *run) kill(session *ssh.Session, ended <-chan struct{}) {
 	case <-r.out.began:
 	case <-ended:
 		return
-	case <-r.gone:
+	case <-r.conn.gone:
 		return
 	case <-time.After(time.Second): // the shell did not begin; without its outputs it will not
 		return
@@ -234,7 +240,7 @@ func (r *run) kill(session *ssh.Session, ended <-chan struct{}) {
 		select {
 		case <-ended:
 			return
-		case <-r.gone:
+		case <-r.conn.gone:
 			return
 		case <-ctx.Done():
 			return
@@ -252,30 +258,12 @@ func (r *run) signal(ctx context.Context, name string, group int) {
 	case <-ctx.Done():
 		return
 	}
-	r.h.mu.Lock()
-	client := r.h.client
-	r.h.mu.Unlock()
-	if client == nil {
-		return
-	}
-	// Nobody is left to tell about errors: the caller hears that its context ended.
-	session, err := newSession(ctx, client)
+	// Errors are dropped: the caller reports that its context ended.
+	session, err := newSession(ctx, r.conn.client)
 	if err != nil {
 		return
 	}
 	defer session.Close()
 	c := Command{Args: script(`kill -s "$1" -- "-$2"`, name, strconv.Itoa(group))}
-	line, err := c.line("kubeinit", r.h.config.Sudo)
-	if err != nil {
-		return
-	}
-	done := make(chan struct{})
-	go func() { // ends with the session
-		_ = session.Run(line)
-		close(done)
-	}()
-	select {
-	case <-done:
-	case <-ctx.Done():
-	}
+	_, _ = newRun(r.h, r.conn, c).to(ctx, session, func(*ssh.Session, <-chan struct{}) {})
 }

@@ -2,26 +2,31 @@ package host
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
 	"net"
+	"os/exec"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/crypto/ssh"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
 
 // Config says how a machine is reached over SSH.
 type Config struct {
 	Name    string // in the inventory
-	Address string // a name or an address, without a port
-	Port    uint16
-	User    string
-	// Sudo runs every command through sudo -n.
+	Address string // a name, an alias of ssh_config or an address, without a port
+	Port    uint16 // 0: that of ssh_config, or 22
+	User    string // empty: root, or that of ssh_config for an alias or with Sudo
+	// Sudo runs every command through sudo.
 	Sudo bool
 	// Key is the file of a private key. Empty: the keys of the agent, then
 	// id_ed25519, id_ecdsa and id_rsa in Home/.ssh.
@@ -39,6 +44,12 @@ type Config struct {
 	// KeepAlive is how often a sign of life is asked for; three without an answer
 	// end the connection. 0 means 15 seconds.
 	KeepAlive time.Duration
+	// Builtin uses the built-in client even if there is an ssh in PATH. It reads no ssh_config.
+	Builtin bool
+	// Prompter asks for passwords and second factors; nil: there is no user to ask.
+	Prompter *Prompter
+	// NoProxy is added to no_proxy on hosts whose logins have an HTTP proxy.
+	NoProxy []string
 }
 
 const (
@@ -69,10 +80,21 @@ type SSH struct {
 
 	dialing sync.Mutex // held while a connection is made, so that there is one
 
+	loginErr atomic.Pointer[error]  // of Login, for the next command
+	password atomic.Pointer[string] // the one that sudo accepted
+
 	mu     sync.Mutex // guards what follows
-	client *ssh.Client
-	gone   chan struct{} // closed when client is
+	conn   *connection
 	closed bool
+}
+
+// connection is a login on a machine.
+type connection struct {
+	client  *ssh.Client
+	user    string
+	control string        // OpenSSH's control socket; empty with the built-in client
+	stop    func()        // ends the ssh process; nil if there is none of ours
+	gone    chan struct{} // closed when client is
 }
 
 var _ Host = (*SSH)(nil)
@@ -89,8 +111,10 @@ func NewSSH(c Config) *SSH {
 func (h *SSH) Name() string { return h.config.Name }
 
 func (h *SSH) address() string {
-	return net.JoinHostPort(h.config.Address, strconv.Itoa(int(h.config.Port)))
+	return net.JoinHostPort(h.config.Address, strconv.Itoa(int(cmp.Or(h.config.Port, inventory.DefaultSSHPort))))
 }
+
+func (h *SSH) user() string { return cmp.Or(h.config.User, inventory.DefaultUser) }
 
 func (h *SSH) errorf(format string, args ...any) error {
 	return fmt.Errorf("%s: %w", h.config.Name, fmt.Errorf(format, args...))
@@ -100,49 +124,78 @@ func (h *SSH) errorf(format string, args ...any) error {
 // Connect tells whether the machine can be reached. The error can be a
 // *KeyError.
 func (h *SSH) Connect(ctx context.Context) error {
-	_, _, err := h.connected(ctx)
+	_, err := h.connected(ctx)
 	return err
 }
 
-// connected returns a connection and a channel that is closed with it.
-func (h *SSH) connected(ctx context.Context) (*ssh.Client, <-chan struct{}, error) {
+// Login connects and gets past sudo. A caller that has a user to prompt calls it first, without
+// a deadline. The next command returns its error, instead of waiting or prompting again.
+func (h *SSH) Login(ctx context.Context) {
+	c, err := h.connected(ctx)
+	if err == nil && h.usesSudo(c) {
+		_, err = h.Run(ctx, Command{Args: []string{"true"}})
+	}
+	if err != nil {
+		h.loginErr.Store(&err)
+	}
+}
+
+// connected returns a connection, and makes one if there is none.
+func (h *SSH) connected(ctx context.Context) (*connection, error) {
 	h.dialing.Lock()
 	defer h.dialing.Unlock()
 	h.mu.Lock()
-	client, gone, closed := h.client, h.gone, h.closed
+	c, closed := h.conn, h.closed
 	h.mu.Unlock()
-	if closed {
-		return nil, nil, h.errorf("%w", net.ErrClosed)
-	}
-	if client != nil {
+	switch {
+	case closed:
+		return nil, h.errorf("%w", net.ErrClosed)
+	case c != nil:
 		select {
-		case <-gone:
+		case <-c.gone:
 		default:
-			return client, gone, nil
+			return c, nil
 		}
 	}
-	client, err := h.dial(ctx)
+	c, err := h.dial(ctx)
 	if err != nil {
-		return nil, nil, err
+		return nil, err
 	}
-	fresh := make(chan struct{})
+	c.gone = make(chan struct{})
+	go func() { // ends with the connection
+		_ = c.client.Wait() // why it ended is what its users report
+		close(c.gone)
+		if c.stop != nil {
+			c.stop()
+		}
+	}()
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if h.closed {
-		_ = client.Close() // nobody has used it
-		return nil, nil, h.errorf("%w", net.ErrClosed)
+		_ = c.client.Close() // it was never used
+		return nil, h.errorf("%w", net.ErrClosed)
 	}
-	h.client, h.gone = client, fresh
-	go func() { // ends with the connection
-		_ = client.Wait() // why it ended is what its users report
-		close(fresh)
-	}()
-	go h.keepAlive(client, fresh) // ends with the connection
-	return client, fresh, nil
+	h.conn = c
+	if c.control == "" { // OpenSSH has ServerAliveInterval
+		go h.keepAlive(c.client, c.gone) // ends with the connection
+	}
+	return c, nil
 }
 
-// dial makes a connection.
-func (h *SSH) dial(ctx context.Context) (*ssh.Client, error) {
+// dial makes a connection: with the user's OpenSSH client, if there is one.
+func (h *SSH) dial(ctx context.Context) (*connection, error) {
+	if program, err := exec.LookPath("ssh"); err == nil && !h.config.Builtin {
+		return h.dialOpenSSH(ctx, program)
+	}
+	client, err := h.dialBuiltin(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return &connection{client: client, user: h.user()}, nil
+}
+
+// dialBuiltin connects with the built-in client.
+func (h *SSH) dialBuiltin(ctx context.Context) (*ssh.Client, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, connectTimeout, fmt.Errorf("no answer in %s", connectTimeout))
 	defer cancel()
 	config, release, err := h.clientConfig(ctx)
@@ -171,11 +224,11 @@ func (h *SSH) dialTCP(ctx context.Context) (net.Conn, error) {
 	if h.config.Via == nil {
 		return new(net.Dialer).DialContext(ctx, "tcp", h.address())
 	}
-	client, _, err := h.config.Via.connected(ctx)
+	via, err := h.config.Via.connected(ctx)
 	if err != nil {
 		return nil, err
 	}
-	conn, err := client.DialContext(ctx, "tcp", h.address())
+	conn, err := via.client.DialContext(ctx, "tcp", h.address())
 	if err != nil {
 		return nil, fmt.Errorf("through %s: %w", h.config.Via.Name(), err)
 	}
@@ -224,13 +277,17 @@ func (h *SSH) keepAlive(client *ssh.Client, gone <-chan struct{}) {
 // Close ends the connection.
 func (h *SSH) Close() error {
 	h.mu.Lock()
-	client := h.client
-	h.closed, h.client = true, nil
+	c := h.conn
+	h.closed, h.conn = true, nil
 	h.mu.Unlock()
-	if client == nil {
+	if c == nil {
 		return nil
 	}
-	if err := client.Close(); err != nil && !errors.Is(err, net.ErrClosed) && !errors.Is(err, io.EOF) {
+	err := c.client.Close()
+	if c.stop != nil {
+		c.stop()
+	}
+	if err != nil && !errors.Is(err, net.ErrClosed) && !errors.Is(err, io.EOF) {
 		return h.errorf("close: %w", err)
 	}
 	return nil

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/crypto/ssh/agent"
 	"golang.org/x/crypto/ssh/knownhosts"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
 
@@ -345,7 +346,7 @@ hosts:
 	if err != nil {
 		t.Fatal(err)
 	}
-	hosts, closeAll, err := FromInventory(inv, UserOf([]string{"A=b", "HOME=" + home}))
+	hosts, closeAll, err := FromInventory(inv, UserOf(cli.Std{Env: []string{"A=b", "HOME=" + home, "KUBEINIT_SSH=builtin"}}))
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -24,7 +24,7 @@ import (
 // host key of its own, and returns how it is reached. It ends with the test.
 // Logins have an empty home: bash reads ~/.bashrc at each command, and what a
 // developer has there can take seconds.
-func newSSHD(t *testing.T, more string) Config {
+func newSSHD(t *testing.T, more string, wrapper ...string) Config {
 	t.Helper()
 	sshd := "/usr/sbin/sshd"
 	if _, err := os.Stat(sshd); err != nil {
@@ -58,7 +58,8 @@ SetEnv HOME=%s
 	address := fmt.Sprintf("127.0.0.1:%d", port)
 	mustWrite(t, dir+"/known_hosts", knownhosts.Line([]string{address}, hostKey.PublicKey())+"\n", 0o600)
 	var log bytes.Buffer
-	cmd := exec.Command(sshd, "-D", "-e", "-f", dir+"/sshd_config")
+	args := append(wrapper, sshd, "-D", "-e", "-f", dir+"/sshd_config")
+	cmd := exec.Command(args[0], args[1:]...)
 	cmd.Stdout, cmd.Stderr = &log, &log
 	if err := cmd.Start(); err != nil {
 		t.Fatal(err)
@@ -173,6 +174,18 @@ func TestRealServersKeyIsChecked(t *testing.T) {
 	if err := open(t, c).Connect(t.Context()); err != nil {
 		t.Errorf("after %s: %v", key.Cure, err)
 	}
+}
+
+// OpenSSHDAgent is OpenSSHD with an agent.
+func OpenSSHDAgent(t *testing.T) (Host, string) {
+	return mustStartAgent(t, open(t, newSSHD(t, ""))), t.TempDir() + "/own"
+}
+
+// OpenSSHDBuiltin is OpenSSHD with the built-in client.
+func OpenSSHDBuiltin(t *testing.T) (Host, string) {
+	c := newSSHD(t, "")
+	c.Builtin = true
+	return open(t, c), t.TempDir() + "/own"
 }
 
 // OpenSSHD returns a host behind a real sshd, and a directory on it.

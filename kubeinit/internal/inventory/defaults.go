@@ -60,6 +60,7 @@ func fill(inv *Inventory) {
 		if h.SSH.Address == "" && h.NodeIP.IsValid() {
 			h.SSH.Address = h.NodeIP.String()
 		}
+		h.SSH.PortOmitted, h.SSH.UserOmitted = h.SSH.Port == 0, h.SSH.User == ""
 		h.SSH.Port = cmp.Or(h.SSH.Port, DefaultSSHPort)
 		h.SSH.User = cmp.Or(h.SSH.User, DefaultUser)
 	}

@@ -200,7 +200,7 @@ type Host struct {
 
 // SSH says how a host is reached.
 type SSH struct {
-	Address string // a name or an address; default: NodeIP
+	Address string // a name, an alias of ssh_config or an address; default: NodeIP
 	Port    uint16 // default: 22
 	User    string // default: root
 	// Key is the file of a private key; empty: the agent, or the usual files.
@@ -208,10 +208,12 @@ type SSH struct {
 	Key string
 	// Jump is the name of a host, or user@address:port; empty: none.
 	Jump string
-	// Sudo runs commands through sudo -n.
+	// Sudo runs commands through sudo.
 	Sudo bool
 	// KnownHosts is a file; empty: ~/.ssh/known_hosts.
 	KnownHosts string
+	// PortOmitted and UserOmitted say that Port and User are defaults, which ssh_config may replace.
+	PortOmitted, UserOmitted bool `json:"-"`
 }
 
 // Taint keeps pods away from a node.

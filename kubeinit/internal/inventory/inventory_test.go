@@ -107,7 +107,7 @@ func TestEverySettingIsRead(t *testing.T) {
 			{Name: "gw", Site: "a", NodeIP: netip.MustParseAddr("192.168.10.1"), Roles: []Role{Gateway, LoadBalancer},
 				SSH: SSH{Address: "gw.example.org", Port: 2222, User: "admin", Key: "/root/key", Jump: "op@[2001:db8::2]:222", Sudo: true, KnownHosts: "dir/known"}, Line: 44},
 			{Name: "m1", Site: "a", NodeIP: netip.MustParseAddr("192.168.10.101"), Roles: []Role{ControlPlane, Worker},
-				SSH:    SSH{Address: "192.168.10.101", Port: 22, User: "root", Key: "~/.ssh/lab", Jump: "gw"},
+				SSH:    SSH{Address: "192.168.10.101", Port: 22, User: "root", Key: "~/.ssh/lab", Jump: "gw", PortOmitted: true, UserOmitted: true},
 				Labels: map[string]string{"disk": "ssd", "example.org/empty": ""}, Line: 49,
 				Taints: []Taint{{"gpu", "yes", "NoSchedule"}, {"example.org/slow", "", "NoExecute"}}},
 		},
@@ -126,7 +126,7 @@ func TestNothingWrittenMeansDefaults(t *testing.T) {
 	if diff := cmp.Diff(want, inv.Cluster, equal); diff != "" {
 		t.Errorf("cluster (-want +got):\n%s", diff)
 	}
-	if want := (SSH{Address: "192.168.10.101", Port: 22, User: "root"}); inv.Hosts[0].SSH != want {
+	if want := (SSH{Address: "192.168.10.101", Port: 22, User: "root", PortOmitted: true, UserOmitted: true}); inv.Hosts[0].SSH != want {
 		t.Errorf("ssh %+v, want %+v", inv.Hosts[0].SSH, want)
 	}
 	if s := inv.Sites[0]; s.Region != "a" || s.Zone != "a" || s.Mesh != "meshd" {

@@ -191,7 +191,7 @@ func isHostAddress(text string) bool {
 	if addr, err := netip.ParseAddr(text); err == nil {
 		return !addr.IsUnspecified() && !addr.IsMulticast()
 	}
-	return isDomain(text)
+	return isDomain(strings.ReplaceAll(strings.ToLower(text), "_", "x")) // an alias of ssh_config need not be a DNS name
 }
 
 func (p *parser) sshAddress(out *string) yamldoc.Read {

@@ -2,6 +2,7 @@ package preflight
 
 import (
 	"fmt"
+	"regexp"
 	"slices"
 	"strings"
 
@@ -84,6 +85,8 @@ func (j *judge) siteCure(s *inventory.Site) string {
 	return fmt.Sprintf("ping %s   # then check the gateway and the uplink of site %s", j.inv.Host(j.silentSite(s)[0]).NodeIP, s.Name)
 }
 
+var sudoUser = regexp.MustCompile(`user ([\w.@-]+)`)
+
 func (j *judge) awayHost(h *inventory.Host, r *HostReport) {
 	id, text, cure := "host-unreachable", "is not usable over SSH", fmt.Sprintf("ssh %s true", sshTarget(h))
 	switch r.Reason {
@@ -99,7 +102,17 @@ func (j *judge) awayHost(h *inventory.Host, r *HostReport) {
 		id, text, cure = "host-login", "refuses the SSH login", fmt.Sprintf("ssh-copy-id %s   # or name another key as ssh.key in the inventory", sshTarget(h))
 	case ReasonSudo:
 		id, text = "host-sudo", "does not let the SSH user become root"
-		cure = fmt.Sprintf("on %s: echo '%s ALL=(ALL) NOPASSWD: ALL' > /etc/sudoers.d/kubeinit && ssh %s sudo -n true", h.Name, h.SSH.User, sshTarget(h))
+		user, rule := h.SSH.User, "%s ALL=(ALL) NOPASSWD: ALL"
+		if m := sudoUser.FindStringSubmatch(r.Error); m != nil { // ssh_config may have chosen it
+			user = m[1]
+		}
+		if strings.Contains(r.Error, "requires a terminal") {
+			rule = "Defaults:%s !requiretty"
+		}
+		cure = fmt.Sprintf("on %s: echo '%s' >> /etc/sudoers.d/kubeinit", h.Name, fmt.Sprintf(rule, user))
+		if strings.Contains(r.Error, "for a password") {
+			cure += "   # or run kubeinit in a terminal, where it prompts for the password"
+		}
 	case ReasonStalled:
 		id, text = "host-stalled", "is not usable over SSH"
 		cure = fmt.Sprintf("ping -M do -s 1372 %s   # reduce the size until it passes; then let ICMP \"fragmentation needed\" pass on the routers between, or lower the MTU of %s", address(h), h.Name)

@@ -117,12 +117,14 @@ func (r *HostReport) away(err error, spec *inventory.Host) {
 	case isKey:
 		r.Reason, r.Cure = ReasonKeyUnknown, key.Cure
 		r.Error = fmt.Sprintf("it shows the host key %s, and no key of %s is known", key.Fingerprint, key.Address)
+	case errors.Is(err, host.ErrStalled):
+		r.Reason = ReasonStalled
 	case isStall:
 		r.Reason, r.Error = ReasonStalled, strings.TrimPrefix(stall.Error(), r.Name+": ")
 	case strings.Contains(r.Error, "accepts none of the SSH keys"):
 		r.Reason = ReasonLogin
 		r.Error, _, _ = strings.Cut(r.Error, "; ") // what follows is for who sees no cure
-	case spec.SSH.Sudo && strings.Contains(r.Error, "sudo"):
+	case (spec.SSH.Sudo || spec.SSH.UserOmitted) && strings.HasPrefix(r.Error, "sudo "):
 		r.Reason = ReasonSudo
 		r.Error, _, _ = strings.Cut(r.Error, "; ")
 	case errors.Is(err, errNoAnswer) || strings.HasPrefix(r.Error, "connect to "):

@@ -1,0 +1,159 @@
+package host
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+)
+
+// ErrStalled is the cause if a server sends its version and the key exchange then stops. Its
+// messages are the first that fill a packet, so this is the sign of a path MTU black hole.
+var ErrStalled = errors.New("the SSH key exchange stalls: large packets are dropped on the path")
+
+var (
+	errLoginRefused = errors.New("accepts none of the SSH keys")
+	errTooManyKeys  = fmt.Errorf("%w that it lets a client try", errLoginRefused)
+)
+
+// promptError is a failed login that may succeed if ssh can prompt.
+type promptError struct{ error }
+
+func (e promptError) Unwrap() error { return e.error }
+
+// Messages of OpenSSH (sshconnect.c, sshconnect2.c, kex.c), which are not translated.
+var (
+	logVersion   = regexp.MustCompile(`(?m)^debug1: Remote protocol version`)
+	logHostKey   = regexp.MustCompile(`(?m)^debug1: Server host (?:key|certificate): (\S+ [^\s,]+)`)
+	logUnknown   = regexp.MustCompile(`No \S+ host key is known for (\S+) and`)
+	logChanged   = regexp.MustCompile(`ost key for (\S+) has changed`)
+	logOffending = regexp.MustCompile(`Offending \S+ key in (.+):([0-9]+)`)
+	logRevoked   = regexp.MustCompile(`host key for (\S+) is marked as revoked`)
+	logNetwork   = regexp.MustCompile(`connect to host|Could not resolve|open failed|forwarding request failed|Host key verification failed`)
+)
+
+// maxLog is how much of ssh's log is kept, in bytes. Only the login is of interest.
+const maxLog = 256 << 10
+
+// sshLog is the standard error of ssh at LogLevel DEBUG1.
+type sshLog struct {
+	mu       sync.Mutex // guards the rest
+	text     []byte
+	kexBegan time.Time
+	kexDone  bool
+}
+
+// Write never fails.
+func (l *sshLog) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if len(l.text) < maxLog {
+		l.text = append(l.text, p...)
+	}
+	if l.kexBegan.IsZero() && logVersion.Match(l.text) {
+		l.kexBegan = time.Now()
+	}
+	l.kexDone = l.kexDone || logHostKey.Match(l.text)
+	return len(p), nil
+}
+
+func (l *sshLog) String() string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return string(l.text)
+}
+
+// exchangingFor is how long the first key exchange has been under way; 0 if it is not.
+func (l *sshLog) exchangingFor() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.kexBegan.IsZero() || l.kexDone {
+		return 0
+	}
+	return time.Since(l.kexBegan)
+}
+
+// messages returns the last lines of a log that ssh would print without debugging.
+func messages(log string) []string {
+	lines := slices.DeleteFunc(strings.FieldsFunc(log, func(r rune) bool { return r == '\r' || r == '\n' }), func(l string) bool {
+		return strings.HasPrefix(l, "debug") || strings.HasPrefix(l, "OpenSSH_")
+	})
+	return lines[max(0, len(lines)-3):]
+}
+
+// loginError explains from its log why ssh did not log in. cause is why the wait ended.
+func (h *SSH) loginError(to target, log string, cause error) error {
+	shown := logHostKey.FindStringSubmatch(log)
+	if shown != nil && strings.Contains(log, "Host key verification failed") {
+		if e := h.keyError(to, log, shown[1]); e != nil {
+			return e
+		}
+	}
+	said, where := strings.Join(messages(log), "; "), to.address()
+	if h.config.Via != nil {
+		where += " through " + h.config.Via.Name()
+	}
+	refused := func(err error) error {
+		return promptError{fmt.Errorf("user %s at %s %w; add one to its authorized_keys, name another as ssh.key, or unlock one with ssh-add: %s", to.user, where, err, said)}
+	}
+	switch {
+	case errors.Is(cause, ErrStalled):
+		return cause
+	case shown != nil && strings.Contains(log, "Too many authentication failures"):
+		return refused(errTooManyKeys)
+	case shown != nil && strings.Contains(log, "Permission denied ("):
+		return refused(errLoginRefused)
+	case !errors.Is(cause, errExited):
+		said = strings.TrimSuffix(cause.Error()+"; "+said, "; ")
+	}
+	err := fmt.Errorf("connect to %s: %s", where, cmp.Or(said, cause.Error()))
+	// A security key may wait for a touch, and a proxy for a login of its own.
+	if (shown != nil || to.indirect && h.config.Via == nil) && !logNetwork.MatchString(log) {
+		return promptError{err}
+	}
+	return err
+}
+
+// keyError returns the host key error in a log, or nil.
+func (h *SSH) keyError(to target, log, fingerprint string) *KeyError {
+	e := &KeyError{Fingerprint: fingerprint, Cure: h.addKeyCommand(to)}
+	if m := logRevoked.FindStringSubmatch(log); m != nil {
+		return &KeyError{Address: m[1], Fingerprint: fingerprint, Revoked: true}
+	}
+	if m := logUnknown.FindStringSubmatch(log); m != nil {
+		e.Address = m[1]
+		return e
+	}
+	m, at := logChanged.FindStringSubmatch(log), logOffending.FindStringSubmatch(log)
+	if m == nil || at == nil {
+		return nil
+	}
+	e.Address, e.Known = m[1], at[1]+":"+at[2]
+	e.Cure = Quote("ssh-keygen", "-f", at[1], "-R", e.Address) + " && " + e.Cure
+	return e
+}
+
+// addKeyCommand is the command that adds the host's key to the known hosts. ssh-keyscan cannot
+// go through another machine, but ssh can.
+func (h *SSH) addKeyCommand(to target) string {
+	if !to.indirect {
+		return Quote("ssh-keyscan", "-p", to.port, to.hostname) + " >> " + Quote(to.knownHosts)
+	}
+	var jumps []string
+	for via := h.config.Via; via != nil; via = via.config.Via {
+		jump := via.config.Address
+		if via.config.Port != 0 {
+			jump = via.address()
+		}
+		jumps = slices.Insert(jumps, 0, via.user()+"@"+jump)
+	}
+	args := []string{"ssh", "-o", "UserKnownHostsFile=" + to.knownHosts}
+	if len(jumps) > 0 {
+		args = append(args, "-J", strings.Join(jumps, ","))
+	}
+	return Quote(append(args, "-p", to.port, to.user+"@"+h.config.Address, "true")...)
+}
