@@ -61,6 +61,7 @@ type applying struct {
 	yes, redecide, asJSON, breakLock bool
 	keepFailed                       bool
 	parallel                         int
+	consent                          consent
 }
 
 func newApply() *cobra.Command {
@@ -70,7 +71,8 @@ func newApply() *cobra.Command {
 		Short: "Install the cluster, or converge it to the inventory",
 		Long: `Apply inspects the hosts, shows the plan, asks for confirmation and makes the changes. It is idempotent: it
 resumes an interrupted run, and changes nothing that already matches the inventory. If kubeadm fails on a host,
-that step is rolled back on that host only.`,
+that step is rolled back on that host only. It never resets a host that has joined the cluster. If kubeadm was
+interrupted on a host and left it half installed, the plan says DESTRUCTIVE and needs --allow-reset.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return a.run(cmd) },
 	}
@@ -83,12 +85,13 @@ that step is rolled back on that host only.`,
 	flags.BoolVar(&a.breakLock, "break-lock", false, "take the cluster lock even if another run holds it")
 	flags.BoolVar(&a.keepFailed, "keep-failed", false, "do not roll back a host that failed")
 	flags.IntVar(&a.parallel, "parallel", 0, "number of `HOSTS` to work on in parallel (default 16)")
+	a.addDestructiveFlags(cmd)
 	return cmd
 }
 
 // opening is how commands begin that change a cluster.
 func (a *applying) opening() opening {
-	return opening{file: a.file, reach: everybody, shown: true, asJSON: a.asJSON, locked: true, breakLock: a.breakLock}
+	return opening{file: a.file, reach: everybody, shown: true, asJSON: a.asJSON, locked: true, breakLock: a.breakLock, consent: a.consent}
 }
 
 func (a *applying) run(cmd *cobra.Command) error {
@@ -115,6 +118,9 @@ func (a *applying) run(cmd *cobra.Command) error {
 				return err
 			}
 			if planned != nil {
+				if len(p.Destructive()) > 0 {
+					s.view.Destructive(p)
+				}
 				return a.compare(planned, b.planFile(p))
 			}
 			return a.agree(cmd, s, p, agreeToApply)
@@ -165,6 +171,9 @@ const agreeToApply = "kubeinit apply --yes, or kubeinit plan -o PLAN and apply -
 // what to type where nobody can answer.
 func (a *applying) agree(cmd *cobra.Command, s *session, p phase.Plan, otherwise string) error {
 	if p.Changes() == 0 || a.yes {
+		if len(p.Destructive()) > 0 {
+			s.view.Destructive(p)
+		}
 		return nil
 	}
 	err := s.confirm(cmd, p, otherwise)

@@ -61,39 +61,14 @@ func newBuild(ctx context.Context, s *session, o building) (_ *build, err error)
 		return nil, cli.Faults(cli.Hint(errors.New(v.Reason), v.Cure))
 	}
 	s.watch.lap(phase.Decide)
-	supply, err := newSupply(inv, hosts)
-	if err != nil {
-		return nil, err
-	}
-	program, err := ownProgram()
-	if err != nil {
-		return nil, err
-	}
-	if b.takeBack, err = lend(ctx, hosts, program); err != nil {
-		return nil, err
-	}
 	defer func() {
-		if err != nil {
+		if err != nil && b.takeBack != nil {
 			err = errors.Join(err, b.takeBack(context.WithoutCancel(ctx)))
 		}
 	}()
-	if b.report, err = observe(ctx, inv, hosts, program, nil); err != nil {
+	supply, program, err := b.preflight(ctx)
+	if err != nil {
 		return nil, err
-	}
-	s.watch.lap(phase.Matrix)
-	faults := append(preflight.Faults(&b.report, inv), supply.faults(&b.report)...)
-	if b.upgrades {
-		faults = notYet(faults)
-	}
-	for _, f := range faults {
-		if f.Severity != preflight.SeverityFault {
-			s.warn(f.Text + "; " + f.Cure)
-			continue
-		}
-		errs = append(errs, cli.Hint(fmt.Errorf("%s: %s", strings.Join(f.Hosts, ", "), f.Text), f.Cure))
-	}
-	if len(errs) > 0 {
-		return nil, cli.Faults(errors.Join(errs...))
 	}
 	if b.kept = earlier != nil; !b.kept && o.planned != nil {
 		earlier = &o.planned.Decisions
@@ -124,6 +99,43 @@ func newBuild(ctx context.Context, s *session, o building) (_ *build, err error)
 	}
 	defer s.watch.lap(phase.Decide)
 	return b, b.makeSteps(ctx, supply, program, o.upgrade)
+}
+
+// preflight checks the hosts and the network, and sets b.report. It writes only the program that
+// measures; b.takeBack, unless nil, removes that again.
+func (b *build) preflight(ctx context.Context) (supply *supply, program steps.Program, err error) {
+	inv, hosts := b.inv, b.hosts
+	var errs []error
+	supply, err = newSupply(inv, hosts)
+	if err != nil {
+		return nil, program, err
+	}
+	program, err = ownProgram()
+	if err != nil {
+		return nil, program, err
+	}
+	if b.takeBack, err = lend(ctx, hosts, program); err != nil {
+		return nil, program, err
+	}
+	if b.report, err = observe(ctx, inv, hosts, program, nil); err != nil {
+		return nil, program, err
+	}
+	b.watch.lap(phase.Matrix)
+	faults := append(preflight.Faults(&b.report, inv), supply.faults(&b.report)...)
+	if b.upgrades {
+		faults = notYet(faults)
+	}
+	for _, f := range faults {
+		if f.Severity != preflight.SeverityFault {
+			b.warn(f.Text + "; " + f.Cure)
+			continue
+		}
+		errs = append(errs, cli.Hint(fmt.Errorf("%s: %s", strings.Join(f.Hosts, ", "), f.Text), f.Cure))
+	}
+	if len(errs) > 0 {
+		return nil, program, cli.Faults(errors.Join(errs...))
+	}
+	return supply, program, nil
 }
 
 // version refuses a version that does not go together with what the cluster runs.
@@ -214,7 +226,7 @@ func (b *build) planFile(p phase.Plan) *plan.File {
 	for i, s := range p.Steps {
 		kept[i].ID = s.ID
 		for _, c := range s.Changes {
-			kept[i].Changes = append(kept[i].Changes, plan.Change{What: c.What, From: c.From, To: c.To})
+			kept[i].Changes = append(kept[i].Changes, plan.Change(c))
 		}
 	}
 	return plan.NewFile(b.decisions, kept)

@@ -129,6 +129,7 @@ func checkHosts(ctx context.Context, inv *inventory.Inventory, user host.User, j
 	if err != nil {
 		return err
 	}
+	more = append(more, ownershipFaults(ctx, inv, hosts, &r)...)
 	return judge(&r, append(more, bundleFaults(inv, &r)...))
 }
 

@@ -138,11 +138,21 @@ func (a *applying) join(ctx context.Context, cmd *cobra.Command, s *session) err
 	if a.plan != "" {
 		return cli.Hint(fmt.Errorf("plan %s is out of date: %s", a.plan, j.first()), "kubeinit apply -f "+a.file)
 	}
-	if !a.yes {
-		s.warn(j.first())
+	// Joining changes a host, so it has to pass preflight first. The second run, which also
+	// measures the new paths, prints the warnings.
+	quiet := *s
+	quiet.warn = func(string) {}
+	b := &build{session: &quiet}
+	if _, _, err = b.preflight(ctx); err == nil {
+		if !a.yes {
+			s.warn(j.first())
+		}
+		err = a.agree(cmd, s, j.plan, agreeToApply)
 	}
-	s.watch.lap(phase.Mesh)
-	if err := a.agree(cmd, s, j.plan, agreeToApply); err != nil {
+	if err != nil {
+		if b.takeBack != nil {
+			err = errors.Join(err, b.takeBack(context.WithoutCancel(ctx)))
+		}
 		return err
 	}
 	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Parallel: a.parallel}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/spf13/cobra"
 
@@ -20,15 +21,19 @@ import (
 
 func newReset() *cobra.Command {
 	var (
-		a    applying
-		dead bool
+		a             applying
+		dead, noDrain bool
 	)
 	cmd := &cobra.Command{
 		Use:   "reset -f FILE [HOST...]",
 		Short: "Roll back kubeinit's changes on some or all hosts",
 		Long: `Reset removes the hosts from the cluster and restores their state from before kubeinit: files, units, kernel
-parameters, routes, firewall tables. It follows each host's journal, so it also works after an interrupted apply. It
-does not drain the nodes. With --dead the hosts are not contacted: a working control plane removes their Node and
+parameters, routes, firewall tables. It follows each host's journal, so it also works after an interrupted apply.
+It prints what it destroys, saves a backup before it resets a control plane, drains the named nodes, and deletes
+nothing across a mount point. It refuses hosts of another cluster. Resetting the last control plane destroys the
+cluster, and needs --yes.
+
+With --dead the hosts are not contacted: a working control plane removes their Node and
 their etcd member.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			o := a.opening()
@@ -63,7 +68,7 @@ their etcd member.`,
 				if dead {
 					err = etcd.RemoveDead(ctx, left, s.hosts, args)
 				} else {
-					err = takeBack(ctx, &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Parallel: a.parallel}, s.inv, args)
+					err = a.reset(ctx, s, args, !noDrain)
 				}
 				if err != nil || len(args) == 0 {
 					return err
@@ -78,7 +83,9 @@ their etcd member.`,
 	}
 	flags := cmd.Flags()
 	addInventory(cmd, &a.file)
-	flags.BoolVar(&a.yes, "yes", false, "reset all hosts")
+	flags.BoolVar(&a.yes, "yes", false, "confirm a reset that destroys the whole cluster")
+	a.addNoBackup(cmd)
+	flags.BoolVar(&noDrain, "no-drain", false, "do not evict the pods of the named nodes first")
 	flags.BoolVar(&dead, "dead", false, "the hosts are unreachable and will not come back")
 	flags.BoolVar(&a.asJSON, "json", false, "print JSON lines")
 	flags.BoolVar(&a.breakLock, "break-lock", false, "take the cluster lock even if another run holds it")
@@ -90,6 +97,32 @@ func without(inv *inventory.Inventory, names []string) *inventory.Inventory {
 	out := *inv
 	out.Hosts = slices.DeleteFunc(slices.Clone(inv.Hosts), func(h inventory.Host) bool { return slices.Contains(names, h.Name) })
 	return &out
+}
+
+// reset shows what is lost on the named hosts, on all if there are none, and resets them.
+func (a *applying) reset(ctx context.Context, s *session, names []string, drain bool) error {
+	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Parallel: a.parallel}
+	leaving := slices.Concat(groups(s.inv, names)...)
+	p, err := e.PlanUndo(ctx, steps.ResetSteps(s.inv, s.hosts), leaving)
+	if err != nil {
+		return err
+	}
+	s.view.Destructive(p)
+	data := s.owned.DataHosts()
+	survives := slices.ContainsFunc(data, func(name string) bool { return !slices.Contains(leaving, name) })
+	if len(data) > 0 && !survives && !a.yes {
+		return cli.Usage(cli.Hint(fmt.Errorf("this destroys the whole cluster: only %s has its etcd data; nothing was changed", strings.Join(data, ", ")),
+			"kubeinit reset -f "+a.file+" "+strings.Join(names, " ")+" --yes"))
+	}
+	if err := s.backupBefore(ctx, p); err != nil {
+		return err
+	}
+	if drain && survives {
+		if err := steps.Drain(ctx, without(s.inv, names), s.hosts, leaving, s.warn); err != nil {
+			return err
+		}
+	}
+	return takeBack(ctx, e, s.inv, names)
 }
 
 // takeBack undoes everything on the named hosts, on all if there are none.
@@ -142,6 +175,9 @@ func forget(ctx context.Context, h host.Host) error {
 		return err
 	}
 	if err := log.End(ctx, false); err != nil {
+		return err
+	}
+	if err := journal.CheckUnmounted(ctx, h, host.UnitDir); err != nil {
 		return err
 	}
 	_, err = h.Run(ctx, host.Command{Args: []string{"rm", "-rf", host.UnitDir}})

@@ -41,8 +41,8 @@ After quorum loss the remaining members still have their data, and snapshot can 
   kubeinit etcd restore -f cluster.yaml --from now.db --dead master02,master03
 
 Control planes named by --dead leave the cluster. If two of them start again with their old data, they revive the
-old etcd cluster. Reinstall them, or start them one at a time, each followed by kubeinit apply with the others left
-out of the inventory; apply joins them again.`,
+old etcd cluster. Reinstall them, or start them one at a time, each followed by kubeinit reset HOST with the others
+left out of the inventory; apply then joins them again.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return r.run(cmd) },
 	}
@@ -53,6 +53,7 @@ out of the inventory; apply joins them again.`,
 	flags.BoolVar(&r.yes, "yes", false, "do not ask for confirmation")
 	flags.BoolVar(&r.asJSON, "json", false, "print JSON lines")
 	flags.BoolVar(&r.breakLock, "break-lock", false, "take the cluster lock even if another run holds it")
+	r.addNoBackup(cmd)
 	if err := cmd.MarkFlagRequired("from"); err != nil {
 		panic(err) // the flag is there
 	}
@@ -91,7 +92,7 @@ func (r *restoring) run(cmd *cobra.Command) error {
 		}
 		next := "Nodes and labels that are newer than the snapshot come back with: kubeinit apply -f " + r.file
 		if len(r.dead) > 0 {
-			next += "\nWith its old data start " + strings.Join(r.dead, " and ") + " one at a time, with an apply after each: two together would revive the old etcd cluster"
+			next += "\nWith its old data start " + strings.Join(r.dead, " and ") + " one at a time, with kubeinit reset HOST after each: two together would revive the old etcd cluster"
 		}
 		s.view.Tell("What is left to do:", next)
 		return nil

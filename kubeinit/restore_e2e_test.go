@@ -47,6 +47,10 @@ func TestClusterIsRestoredAfterTheLossOfItsQuorum(t *testing.T) {
 			t.Fatal(err)
 		}
 		d.writeInventory([]byte(one + plane("2") + strings.Repeat(plane("3"), i)))
+		if code, out := d.kubeinit("apply", "--yes"); code == 0 || !strings.Contains(out, "master0"+n+" was removed from etcd") {
+			t.Errorf("apply with the old data: exit code %d\n%s", code, out)
+		}
+		d.mustKubeinit("reset", "master0"+n)
 		d.mustKubeinit("apply", "--yes")
 	}
 	d.complete()

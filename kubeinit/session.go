@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ui"
 )
@@ -30,6 +31,9 @@ type session struct {
 	view  *ui.View // nil for commands with output of their own
 	warn  func(string)
 	watch *stopwatch
+	// owned is the state of the hosts when a locked or shown session began.
+	owned   ownership.Cluster
+	consent consent
 }
 
 // opening says how a session begins.
@@ -44,12 +48,13 @@ type opening struct {
 	shown, asJSON bool
 	// locked keeps others away from the cluster, and breakLock those who were there.
 	locked, breakLock bool
+	consent           consent
 }
 
 // use opens a session, and ends it when work returns.
 func (o opening) use(cmd *cobra.Command, work func(context.Context, *session) error) (err error) {
 	ctx, std := cmd.Context(), cli.StdOf(cmd)
-	s := &session{file: o.file, env: std.Env, watch: newStopwatch()}
+	s := &session{file: o.file, env: std.Env, watch: newStopwatch(), consent: o.consent}
 	if s.inv, err = readInventory(o.file); err != nil {
 		return err
 	}
@@ -83,6 +88,11 @@ func (o opening) use(cmd *cobra.Command, work func(context.Context, *session) er
 	}
 	for _, text := range early {
 		s.warn(text)
+	}
+	if o.reach != nil && (o.locked || o.shown) {
+		if err := s.checkOwnership(ctx); err != nil {
+			return err
+		}
 	}
 	if o.locked {
 		var release func() error
@@ -165,11 +175,18 @@ func (s *session) change(ctx context.Context, e *phase.Executor, all []phase.Ste
 	p, err := e.Plan(ctx, all)
 	s.watch.lap("plan")
 	if err == nil {
+		err = s.checkConsent(p)
+	}
+	if err == nil {
 		err = agree(p)
+	}
+	if err == nil {
+		err = s.backupBefore(ctx, p)
 	}
 	if err != nil {
 		return r, false, err
 	}
+	e.Approve(p)
 	e.Events = s.view.Event
 	r, err = e.Apply(ctx, all)
 	return r, true, err

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
@@ -45,4 +46,18 @@ func removeMember(ctx context.Context, a *kube.Client, h host.Host, name string)
 		}
 	}
 	return nil
+}
+
+// IsMember reports whether a host is a member of the etcd cluster that serves the API.
+func IsMember(ctx context.Context, a *kube.Client, name string) (bool, error) {
+	plane, err := a.Plane(ctx)
+	if err != nil {
+		return false, err
+	}
+	out, err := a.Etcdctl(ctx, plane, "member", "list", "-w", "json")
+	if err != nil {
+		return false, err
+	}
+	members, err := parseMembers([]byte(out.Stdout))
+	return slices.ContainsFunc(members, func(m memberInfo) bool { return m.Name == name }), err
 }

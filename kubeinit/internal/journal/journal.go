@@ -355,6 +355,9 @@ func (l *Log) End(ctx context.Context, force bool) error {
 	if left := l.ToUndo(); len(left) > 0 && !force {
 		return fmt.Errorf("%s: %w: %d steps are left, the last is %s", l.h.Name(), ErrNotUndone, len(left), left[0].Step)
 	}
+	if err := CheckUnmounted(ctx, l.h, Dir+"/*"); err != nil {
+		return err
+	}
 	if _, err := l.h.Run(ctx, host.Command{Args: []string{"rm", "-rf", "--one-file-system", "--", Dir}}); err != nil {
 		return fmt.Errorf("remove journal: %w", err)
 	}

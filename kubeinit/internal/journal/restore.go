@@ -23,6 +23,11 @@ func (in *Intent) Restore(ctx context.Context) error {
 	}
 	var errs []error
 	for _, b := range slices.Backward(d.Before) {
+		// Checked here, because an earlier command may have stopped the service that had the mounts.
+		if err := CheckUnmounted(ctx, in.log.h, (&Deed{Before: []Before{b}}).Deletes()...); err != nil {
+			errs = append(errs, err)
+			continue
+		}
 		if err := restore(ctx, in.log.h, b); err != nil {
 			errs = append(errs, fmt.Errorf("restore %s %s: %w", b.Type, b.Name, err))
 		}

@@ -24,7 +24,8 @@ type Executor struct {
 	// Command is what goes on where a run stopped; empty means kubeinit apply.
 	Command string
 
-	mu sync.Mutex // one event at a time
+	approved []string   // IDs of the steps that may destroy data
+	mu       sync.Mutex // one event at a time
 }
 
 // Waits between two tries of a step: two seconds more each time, so that what
@@ -131,6 +132,11 @@ func (a *attempt) once(ctx context.Context) (err error) {
 			a.out.State = StateDone
 		}
 		return a.endInterrupted(ctx)
+	}
+	if !a.began { // otherwise it removes what it made itself before the connection broke
+		if err := a.e.checkApproved(a.step, changes); err != nil {
+			return err
+		}
 	}
 	if a.out.Changes == nil {
 		a.out.Changes = changes

@@ -46,6 +46,9 @@ type Change struct {
 	What string `json:"what"` // "file /etc/hosts"
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
+	// Destroys says what is lost for good. Every change that runs kubeadm reset, deletes a
+	// directory or replaces etcd's data sets it; see Executor.Approve.
+	Destroys string `json:"destroys,omitempty"`
 }
 
 // String is the change on one line, unless its values have more.

@@ -12,6 +12,8 @@ type Change struct {
 	What string `json:"what"`
 	From string `json:"from,omitempty"`
 	To   string `json:"to,omitempty"`
+	// Destroys says what is lost for good.
+	Destroys string `json:"destroys,omitempty"`
 }
 
 // Step is what a step would change.

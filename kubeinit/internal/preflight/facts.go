@@ -65,9 +65,11 @@ type Facts struct {
 	Modules  map[string]string `json:"modules,omitempty"` // present, loadable, missing
 	Units    map[string]Unit   `json:"units,omitempty"`
 
-	// Leftovers are files of a cluster; Ours says that kubeinit has worked here.
+	// Leftovers are files of a cluster; Ours says that kubeinit has worked here, if only to
+	// add the host to the mesh, and Member that it has run kubeadm here.
 	Leftovers []string `json:"leftovers,omitempty"`
 	Ours      bool     `json:"ours,omitempty"`
+	Member    bool     `json:"member,omitempty"`
 	// Mesh is the state of meshd, nil where it does not run.
 	Mesh *Mesh `json:"mesh,omitempty"`
 }
@@ -287,6 +289,8 @@ func (p *factsParser) line(key, value string) (err error) {
 		err = add(&f.KeptTables, value)
 	case "ours":
 		f.Ours = true
+	case "member":
+		f.Member = true
 	case "mesh":
 		f.Mesh, err = parseMesh([]byte(value))
 	case "nftrun", "end":

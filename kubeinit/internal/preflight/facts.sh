@@ -121,6 +121,7 @@ for f in /etc/kubernetes/*.conf /etc/kubernetes/manifests/* /etc/kubernetes/pki 
 	[ -e "$f" ] && say leftover "$f"
 done
 [ -e /var/lib/kubeinit/journal.jsonl ] && say ours journal
+grep -qs '"name":"kubeadm [ij]' /var/lib/kubeinit/journal.jsonl && say member journal
 if have meshd; then
 	j=$(timeout 5 meshd status --json 2>/dev/null | tr -d '\n\t' | head -c 1000000)
 	[ -n "$j" ] && say mesh "$j"

@@ -211,8 +211,10 @@ func (k *hostJudge) ports() {
 		if !s.serves(k.inv, k.h) {
 			continue
 		}
+		// Only the API endpoint starts before kubeadm does.
+		started := k.f.Member || k.f.Ours && (s.mayHold("kubeinit") || s.mayHold("haproxy"))
 		for _, l := range k.f.Listening {
-			own := k.f.Ours && (l.Process == "" || s.mayHold(l.Process))
+			own := started && (l.Process == "" || s.mayHold(l.Process))
 			if l.Port != s.port || own || slices.Contains(told, s.port) {
 				continue
 			}
@@ -220,7 +222,7 @@ func (k *hostJudge) ports() {
 			k.say("port-in-use", SeverityFault, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.port),
 				"has port %d, which the %s needs, in use by %s", s.port, s.name, quoteEmpty(l.Process))
 		}
-		if k.a != nil && slices.Contains(k.a.Busy, s.port) && !k.f.Ours && !slices.Contains(told, s.port) {
+		if k.a != nil && slices.Contains(k.a.Busy, s.port) && !started && !slices.Contains(told, s.port) {
 			told = append(told, s.port)
 			k.say("port-in-use", SeverityFault, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.port),
 				"has port %d, which the %s needs, in use by an unknown process", s.port, s.name)
@@ -324,7 +326,7 @@ func allLoopback(servers []string) bool {
 }
 
 func (k *hostJudge) leftovers() {
-	if len(k.f.Leftovers) > 0 && !k.f.Ours {
+	if len(k.f.Leftovers) > 0 && !k.f.Member {
 		k.say("leftovers", SeverityFault, "kubeadm reset -f && rm -rf /etc/cni/net.d/* /etc/kubernetes /var/lib/etcd   # only if that cluster is no longer needed",
 			"has files of another cluster: %s", list(k.f.Leftovers))
 	}

@@ -141,3 +141,22 @@ func TestPodsOfAClusterThatIsGoneAreInNobodysWay(t *testing.T) {
 		t.Errorf("a network that is there: got %q", got)
 	}
 }
+
+// Joining the mesh writes a journal, which proves nothing about Kubernetes on the host.
+func TestJoiningTheMeshHidesNoFault(t *testing.T) {
+	for id, fault := range map[string]func(*Facts){
+		"leftovers": func(f *Facts) { f.Leftovers = []string{"/etc/kubernetes/kubelet.conf", "/var/lib/etcd/member"} },
+		"port-in-use": func(f *Facts) {
+			f.Listening = append(f.Listening, Listener{Addr: netip.IPv6Unspecified(), Port: KubeletPort, Process: "kubelet"})
+		},
+	} {
+		for _, ours := range []bool{false, true} {
+			x := newMembers()
+			fault(x.facts("node03"))
+			x.facts("node03").Ours = ours
+			if !slices.ContainsFunc(x.said(), func(s string) bool { return strings.HasPrefix(s, id+":") }) {
+				t.Errorf("journal %t: no %s in %q", ours, id, x.said())
+			}
+		}
+	}
+}

@@ -454,7 +454,7 @@ func TestWhatKubeinitMadeIsNoFault(t *testing.T) {
 	x := &faulty{inv, cleanReport(inv)}
 	for i := range x.r.Hosts {
 		f := x.r.Hosts[i].Facts
-		f.Ours = true
+		f.Ours, f.Member = true, true
 		f.Leftovers = []string{"/etc/kubernetes/kubelet.conf"}
 		f.Routes = append(f.Routes, HostRoute{Prefix: netip.MustParsePrefix("10.128.0.0/14"), Via: netip.MustParseAddr("192.168.10.1")})
 		if x.r.Hosts[i].Agent != nil {

@@ -14,8 +14,8 @@ const madeDirs = "/etc/kubernetes /var/lib/kubelet /var/lib/etcd /var/lib/cni /e
 	" /run/containerd/runc/k8s.io /run/containerd/runc /run/containerd/s /run/netns /run/nri /run/kubernetes /run/systemd/transient /run/systemd/system.control"
 
 // observeScript prints what cleanScript must not remove or has to restore: nftables tables,
-// network links, directories, and kernel parameters that kubelet and kube-proxy set. A line is
-// a kind and a value.
+// network links, directories, and kernel parameters that kubelet and kube-proxy set; and the
+// data that it would delete. A line is a kind and a value.
 const observeScript = `
 nft list tables 2>/dev/null | sed 's/^/nft /'
 ls /sys/class/net | sed 's/^/link /'
@@ -23,6 +23,7 @@ for d in ` + madeDirs + `; do [ -e $d ] && echo "dir $d"; done
 for f in net/netfilter/nf_conntrack_max net/netfilter/nf_conntrack_tcp_timeout_established net/netfilter/nf_conntrack_tcp_timeout_close_wait net/ipv4/conf/all/route_localnet net/netfilter/nf_conntrack_tcp_be_liberal vm/overcommit_memory vm/panic_on_oom kernel/panic kernel/panic_on_oops kernel/keys/root_maxkeys kernel/keys/root_maxbytes; do
 	[ -r /proc/sys/$f ] && echo "sys $f=$(cat /proc/sys/$f)"
 done
+for f in /var/lib/etcd/* /var/lib/kubelet/pods/* /etc/kubernetes/manifests/* /etc/kubernetes/pki/*; do [ -e "$f" ] && [ "$f" != /var/lib/etcd/lost+found ] && echo "data $f"; done
 [ -e /run/xtables.lock ] && echo "dir /run/xtables.lock"
 systemctl is-active --quiet kubelet && echo "active kubelet"
 systemctl is-active --quiet network-online.target && echo "online yes"
@@ -59,8 +60,9 @@ esac; done
 }
 
 // cleanScript rolls back kubeadm's changes. seen is the output of observeScript from before
-// them. The script is idempotent and tolerates a partial run of kubeadm.
-func cleanScript(seen string) string {
+// them. The script is idempotent and tolerates a partial run of kubeadm. It must not run while
+// volumes are mounted: see releaseVolumes and journal.CheckUnmounted.
+func cleanScript(seen string, controlPlane bool) string {
 	kept := map[string][]string{}
 	for line := range strings.Lines(seen) {
 		kind, value, ok := strings.Cut(strings.TrimSpace(line), " ")
@@ -70,7 +72,7 @@ func cleanScript(seen string) string {
 	}
 	var b strings.Builder
 	b.WriteString(`if command -v kubeadm >/dev/null && { [ -e /etc/kubernetes/kubelet.conf ] || [ -e /etc/kubernetes/manifests ] || [ -e /var/lib/etcd/member ]; }; then
-	kubeadm reset --force --cleanup-tmp-dir >/dev/null 2>&1
+	` + strings.Join(resetCommand(controlPlane), " ") + ` --cleanup-tmp-dir >/dev/null 2>&1
 fi
 `)
 	if len(kept["active"]) == 0 {
@@ -79,7 +81,7 @@ fi
 	if len(kept["online"]) == 0 { // the kubelet's unit wants it, and starts it along
 		b.WriteString("systemctl stop network-online.target 2>/dev/null\n")
 	}
-	b.WriteString(`for m in $(awk '$2 ~ "^/var/lib/kubelet/|^/run/netns/cni-|^/var/run/netns/cni-" {print $2}' /proc/mounts | sort -r); do umount "$m" 2>/dev/null || umount -l "$m"; done
+	b.WriteString(`for m in $(awk '$2 ~ "^/run/netns/cni-|^/var/run/netns/cni-" {print $2}' /proc/mounts | sort -r); do umount "$m" 2>/dev/null || umount -l "$m"; done
 for n in /run/netns/cni-*; do [ -e "$n" ] && ip netns delete "${n##*/}" 2>/dev/null; done
 `)
 	b.WriteString(cleanNetwork(kept["link"], kept["nft"]))
@@ -90,7 +92,10 @@ for n in /run/netns/cni-*; do [ -e "$n" ] && ip netns delete "${n##*/}" 2>/dev/n
 ls -d /run/systemd/system.control/kubepods*.d >/dev/null 2>&1 && rm -rf /run/systemd/system.control/kubepods*.d && systemctl daemon-reload
 for g in /sys/fs/cgroup/kubepods.slice /sys/fs/cgroup/*/kubepods.slice; do [ ! -d "$g" ] || find "$g" -depth -type d -exec rmdir {} + 2>/dev/null; done
 `)
-	b.WriteString("rm -rf /etc/kubernetes/manifests /etc/kubernetes/pki /etc/kubernetes/tmp /etc/kubernetes/*.conf /var/lib/kubelet/* /var/lib/kubelet/.[!.]* /var/lib/etcd/* /var/lib/cni/* /run/kubernetes /run/kubeinit/kubeadm-*.yaml\n")
+	b.WriteString("rm -rf /etc/kubernetes/manifests /etc/kubernetes/pki /etc/kubernetes/tmp /etc/kubernetes/*.conf /var/lib/kubelet/* /var/lib/kubelet/.[!.]* /var/lib/cni/* /run/kubernetes /run/kubeinit/kubeadm-*.yaml\n")
+	if controlPlane {
+		b.WriteString("rm -rf " + etcdFiles + "\n")
+	}
 	if !slices.Contains(kept["dir"], "/run/xtables.lock") {
 		b.WriteString("rm -f /run/xtables.lock\n")
 	}

@@ -5,15 +5,17 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
@@ -21,7 +23,7 @@ import (
 func (b *Builder) initialise() *credentials {
 	first := b.controlPlanes()[0]
 	c := &credentials{api: b.api, cluster: b.cluster, node: b.node(first), random: b.in.Random}
-	b.steps.Add(phase.Init, first.Name, "kubeadm", &member{api: b.api, credentials: c, node: b.node(first), first: true}, append(needsOf(first.Name), fmt.Sprintf("%s/%s/", phase.Decide, first.Name))...)
+	b.steps.Add(phase.Init, first.Name, "kubeadm", &member{api: b.api, credentials: c, cluster: b.in.Inventory.Cluster.Name, node: b.node(first), first: true}, append(needsOf(first.Name), fmt.Sprintf("%s/%s/", phase.Decide, first.Name))...)
 	b.steps.Last().UndoOnFailure, b.steps.Last().Stays = true, true
 	return c
 }
@@ -35,7 +37,7 @@ func (b *Builder) join(c *credentials) {
 	begun := fmt.Sprintf("%s/%s/kubeadm", phase.Init, planes[0].Name)
 	before := b.steps.Add(phase.Init, planes[0].Name, "kubeadm-config", b.KubeadmConfig(), begun)
 	for i, h := range planes[1:] {
-		before = b.steps.Add(phase.JoinCP, h.Name, "kubeadm", &member{api: b.api, credentials: c, node: b.node(h)}, append(needsOf(h.Name), fmt.Sprintf("%s/%s/", phase.Decide, h.Name), before)...)
+		before = b.steps.Add(phase.JoinCP, h.Name, "kubeadm", &member{api: b.api, credentials: c, cluster: b.in.Inventory.Cluster.Name, node: b.node(h)}, append(needsOf(h.Name), fmt.Sprintf("%s/%s/", phase.Decide, h.Name), before)...)
 		b.steps.Last().UndoOnFailure, b.steps.Last().Stays, b.steps.Last().Retry = true, true, planeRetries
 		if i == 0 {
 			begun = before
@@ -43,7 +45,7 @@ func (b *Builder) join(c *credentials) {
 	}
 	for _, h := range b.in.Inventory.Nodes() {
 		if !h.Is(inventory.ControlPlane) {
-			b.steps.Add(phase.Join, h.Name, "kubeadm", &member{api: b.api, credentials: c, node: b.node(h)}, append(needsOf(h.Name), begun)...)
+			b.steps.Add(phase.Join, h.Name, "kubeadm", &member{api: b.api, credentials: c, cluster: b.in.Inventory.Cluster.Name, node: b.node(h)}, append(needsOf(h.Name), begun)...)
 			b.steps.Last().UndoOnFailure, b.steps.Last().Stays = true, true
 		}
 	}
@@ -71,8 +73,10 @@ func (b *Builder) joined(h *inventory.Host) string {
 type member struct {
 	api         *kube.Client
 	credentials *credentials // nil if the action is only undone
+	cluster     string       // its name
 	node        kubeadm.Node
 	first       bool
+	failed      bool // kubeadm failed in this run
 }
 
 // String names the command.
@@ -97,125 +101,265 @@ func (m *member) verb(ctx context.Context) (string, error) {
 // unitOf is the name of the transient unit: a killed kubeinit finds it again.
 func unitOf(verb string) string { return "kubeadm-" + verb }
 
-// Observe asks the API whether the host is a node, and the host whether it is
-// one of this cluster.
+// progress is how far a host has come.
+type progress int
+
+const (
+	empty       progress = iota // it has no files of a cluster
+	installing                  // kubeadm runs
+	interrupted                 // the journal says that kubeadm was interrupted, and the API agrees
+	joined
+)
+
+// inspect decides from the journal how far the host has come. The API is asked only whether an
+// interrupted kubeadm finished after all: a missing object alone proves nothing, because an
+// administrator may have deleted it.
+func (m *member) inspect(ctx context.Context, h host.Host) (progress, ownership.State, error) {
+	running, err := kube.KubeadmActive(ctx, h) // first: the files change while it runs
+	if err != nil {
+		return empty, ownership.State{}, err
+	}
+	s, err := ownership.Read(ctx, h)
+	if err != nil {
+		return empty, s, err
+	}
+	switch c := s.Conflict(m.cluster); {
+	case c != nil:
+		return empty, s, c.Err()
+	case running:
+		return installing, s, nil
+	case len(s.Files) == 0:
+		return empty, s, nil
+	case s.Interrupted == "":
+		return joined, s, nil
+	case !s.Has(ownership.KubeletConf):
+		return interrupted, s, nil
+	}
+	finished, err := m.finished(ctx)
+	if finished {
+		return joined, s, nil
+	}
+	if _, ran := errors.AsType[*host.ExitError](err); m.first && (ran || errors.Is(err, kube.ErrNoCluster)) {
+		err = nil // init did not get as far as an API
+	}
+	return interrupted, s, err
+}
+
+// Observe returns what keeps the host from being a node of this cluster.
 func (m *member) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	p, s, err := m.inspect(ctx, h)
+	if err != nil {
+		return nil, err
+	}
 	what := "control plane"
 	if !m.node.ControlPlane {
 		what = "worker"
 	}
-	change := []phase.Change{{What: "node " + m.node.Name, To: what + " at " + m.node.Address.String()}}
-	running, err := kube.KubeadmActive(ctx, h)
-	if err != nil || running {
-		return change, err
+	install := phase.Change{What: "node " + m.node.Name, To: what + " at " + m.node.Address.String()}
+	switch p {
+	case empty, installing:
+		return []phase.Change{install}, nil
+	case interrupted:
+		return []phase.Change{{What: "kubeadm reset, because " + s.Interrupted + " was interrupted", Destroys: m.UndoDestroys()}, install}, nil
+	case joined:
 	}
-	if _, err := h.Stat(ctx, "/etc/kubernetes/kubelet.conf"); err != nil {
-		if errors.Is(err, fs.ErrNotExist) {
-			return change, nil
-		}
-		return nil, err
+	if s.Interrupted != "" {
+		// The executor now ends that deed. A repair must not continue it: if the repair failed,
+		// its rollback would reset the host.
+		return nil, nil
 	}
-	address, err := m.registered(ctx)
+	var changes []phase.Change
+	if s.Owner.CA == "" && len(s.CAs) > 0 {
+		changes = append(changes, phase.Change{What: "owner in the journal", To: "cluster " + m.cluster + ", CA " + s.CAs[0]})
+	}
+	registered, err := m.checkJoined(ctx, s)
+	if err == nil && !registered {
+		changes = append(changes, phase.Change{What: "Node " + m.node.Name, To: "registered again, by a restart of the kubelet"})
+	}
+	return changes, err
+}
+
+// UndoDestroys says what kubeadm reset deletes.
+func (m *member) UndoDestroys() string {
+	const node = "the node's pods, their emptyDir volumes and its certificates"
+	if m.node.ControlPlane {
+		return "this host's etcd data (all API objects, if no other control plane has them), its copy of the CA keys, " + node
+	}
+	return node
+}
+
+// checkJoined reports whether a host that has joined still has its Node. The error is a
+// difference that apply does not repair.
+func (m *member) checkJoined(ctx context.Context, s ownership.State) (bool, error) {
+	name := m.node.Name
+	rejoin := fmt.Sprintf("kubeinit reset -f FILE %s, then apply", name)
+	if !s.Has(ownership.KubeletConf) {
+		return false, cli.Hint(fmt.Errorf("%s has joined the cluster, but %s is missing", name, ownership.KubeletConf),
+			"put the file back; or, unless this is the only control plane: "+rejoin)
+	}
+	address, _, err := m.registered(ctx)
 	switch {
+	case errors.Is(err, kube.ErrNoCluster) && m.node.ControlPlane:
+		return false, cli.Hint(fmt.Errorf("%s is a control plane, but %s is missing", name, kube.AdminConf),
+			fmt.Sprintf("on %s: kubeadm init phase kubeconfig admin --kubernetes-version $(kubeadm version -o short) --control-plane-endpoint %s",
+				name, m.credentials.cluster.Endpoint))
 	case errors.Is(err, kube.ErrNoCluster):
-		return nil, fmt.Errorf("%s belongs to a cluster, but no control plane of the inventory does: kubeinit reset %s", h.Name(), h.Name())
+		return false, cli.Hint(fmt.Errorf("%s belongs to a cluster, but no control plane of the inventory does", name),
+			"if the control planes are lost: kubeinit restore -f FILE --from BACKUP; to give that cluster up: kubeinit reset -f FILE "+name)
 	case err != nil:
-		return nil, err
-	case address == "":
-		return change, nil // kubeadm did not finish
-	case address != m.node.Addresses():
-		return nil, fmt.Errorf("node %s has InternalIP %s, want %s: kubeinit reset %s, then apply", m.node.Name, address, m.node.Addresses(), h.Name())
+		return false, err
+	case address == "" && m.node.ControlPlane && len(m.api.Hosts()) > 1:
+		// Unlike a deleted Node, a removed etcd member cannot come back with its data.
+		if is, err := etcd.IsMember(ctx, m.api, name); err == nil && !is {
+			return false, cli.Hint(fmt.Errorf("%s was removed from etcd, and still has its old data", name), rejoin)
+		}
+	case address != "" && address != m.node.Addresses():
+		return false, cli.Hint(fmt.Errorf("node %s has InternalIP %s, want %s", name, address, m.node.Addresses()),
+			"correct nodeIP in the inventory; or, unless this is the only control plane: "+rejoin)
 	}
-	return nil, nil
+	return address != "", nil
 }
 
 // registered returns the node's InternalIP (two, separated by a space, with dual-stack), or ""
-// if kubeadm has not finished for it.
-func (m *member) registered(ctx context.Context) (string, error) {
+// if it has no Node, and the Node's labels as JSON.
+func (m *member) registered(ctx context.Context) (address, labels string, err error) {
 	const form = `{.status.addresses[?(@.type=="InternalIP")].address}{" "}{.metadata.labels}`
 	out, err := m.api.Kubectl(ctx, "get", "node", m.node.Name, "--ignore-not-found", "-o", "jsonpath="+form)
-	if err != nil {
-		return "", err
+	address, _, _ = strings.Cut(out, "{")
+	return strings.TrimSpace(address), out[len(address):], err
+}
+
+// finished reports whether an interrupted kubeadm reached its last phase: the Node of a worker,
+// the role label of a control plane, the add-ons of init.
+func (m *member) finished(ctx context.Context) (bool, error) {
+	address, text, err := m.registered(ctx)
+	if err != nil || address == "" || !m.node.ControlPlane {
+		return err == nil && address != "", err
 	}
-	at := max(strings.IndexByte(out, '{'), 0)
-	address, text := strings.TrimSpace(out[:at]), out[at:]
-	if at == 0 {
-		address = strings.TrimSpace(out)
-	}
-	if address == "" || !m.node.ControlPlane {
-		return address, nil
-	}
-	// The label is what kubeadm gives a control plane last.
 	var labels map[string]string
 	if err := json.Unmarshal([]byte(text), &labels); err != nil {
-		return "", fmt.Errorf("labels of node %s: %w", m.node.Name, err)
+		return false, fmt.Errorf("labels of node %s: %w", m.node.Name, err)
 	}
-	if _, last := labels[kubeadm.ControlPlaneTaint]; !last {
-		return "", nil
+	if _, marked := labels[kubeadm.ControlPlaneTaint]; !marked {
+		return false, nil
 	}
-	err = m.complete(ctx, &address)
-	return address, err
-}
-
-// complete empties address if init has not come to its last phase, the addons.
-func (m *member) complete(ctx context.Context, address *string) error {
-	if !m.first {
-		return nil
+	if verb, err := m.verb(ctx); err != nil || verb == "join" {
+		return err == nil, err
 	}
 	out, err := m.api.Kubectl(ctx, "-n", "kube-system", "get", "daemonset/kube-proxy", "deployment/coredns", "--ignore-not-found", "-o", "name")
-	if err == nil && len(strings.Fields(out)) < 2 {
-		*address = ""
-	}
-	return err
+	return err == nil && len(strings.Fields(out)) == 2, err
 }
 
-// Apply runs kubeadm as a unit that outlives the connection.
+// Apply runs kubeadm as a unit that outlives the connection, or repairs a host that has joined.
 func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
 		return err
 	}
-	if err := m.recordCleanup(ctx, h, intent); err != nil {
+	p, s, err := m.inspect(ctx, h)
+	if err != nil {
 		return err
+	}
+	// A retry does not trust a kubeadm that has just failed, however far it came.
+	if p == joined && !m.failed {
+		return m.repair(ctx, h, intent, s)
+	}
+	if err := m.recordCleanup(ctx, h, intent, s); err != nil {
+		return err
+	}
+	if p == interrupted || p == joined {
+		log("running kubeadm reset to remove an earlier attempt")
+		if err := m.reset(ctx, h, log); err != nil {
+			return err
+		}
 	}
 	verb, err := m.verb(ctx)
 	if err != nil {
 		return err
 	}
-	running, err := kube.UnitActive(ctx, h, unitOf(verb))
+	if verb == "init" {
+		err = m.init(ctx, h, intent, p == installing, log)
+	} else {
+		err = m.join(ctx, h, intent, log)
+	}
+	_, m.failed = errors.AsType[*host.ExitError](err)
+	return err
+}
+
+// repair records the owner of a host that an older release installed, and registers a deleted
+// Node again: a kubelet registers only when it starts. Pods keep running.
+func (m *member) repair(ctx context.Context, h host.Host, intent *journal.Intent, s ownership.State) error {
+	if s.Owner.CA == "" && len(s.CAs) > 0 {
+		if err := intent.Claim(ctx, journal.Owner{Cluster: m.cluster, CA: s.CAs[0]}); err != nil {
+			return err
+		}
+	}
+	registered, err := m.checkJoined(ctx, s)
+	if err == nil && !registered {
+		_, err = h.Run(ctx, host.Command{Args: []string{"systemctl", "restart", "kubelet.service"}})
+	}
+	return err
+}
+
+// claim records the cluster's name and CA in the host's journal.
+func (m *member) claim(ctx context.Context, intent *journal.Intent, ca []byte) error {
+	hashes := ownership.Hashes(ca)
+	if len(hashes) == 0 {
+		return fmt.Errorf("%s holds no certificate", ownership.CAFile)
+	}
+	return intent.Claim(ctx, journal.Owner{Cluster: m.cluster, CA: hashes[0]})
+}
+
+// init creates the cluster. The CA is made first, so that the journal names it before there is
+// any data. running says that the unit of an earlier run is still at work.
+func (m *member) init(ctx context.Context, h host.Host, intent *journal.Intent, running bool, log func(string)) error {
+	text, err := m.credentials.config(m.node)
 	if err != nil {
 		return err
 	}
-	if _, err := h.Stat(ctx, "/etc/kubernetes/kubelet.conf"); err == nil && !running {
-		log("running kubeadm reset to remove an earlier attempt")
-		if _, err := h.Run(ctx, host.Command{Args: []string{"kubeadm", "reset", "--force"}, Output: log}); err != nil {
-			return err
-		}
+	if running { // with the secrets of that run
+		return m.run(ctx, h, "init", text, log, initOptions...)
 	}
-	if verb == "init" {
-		text, err := m.credentials.config(m.node)
-		if err != nil {
-			return err
-		}
-		err = m.run(ctx, h, verb, text, log, "--upload-certs", "--skip-token-print", "--skip-certificate-key-print")
-		if err == nil && !running { // a unit that was already running has the secrets of an earlier run
-			m.credentials.initialised()
-		}
+	if err := kube.WithConfig(ctx, h, "ca", text, func(file string) error {
+		_, err := h.Run(ctx, host.Command{Args: []string{"kubeadm", "init", "phase", "certs", "ca", "--config", file}})
+		return err
+	}); err != nil {
 		return err
 	}
+	ca, err := h.ReadFile(ctx, ownership.CAFile)
+	if err != nil {
+		return err
+	}
+	if err := m.claim(ctx, intent, ca); err != nil {
+		return err
+	}
+	if err := m.run(ctx, h, "init", text, log, initOptions...); err != nil {
+		return err
+	}
+	m.credentials.initialised()
+	return nil
+}
+
+var initOptions = []string{"--upload-certs", "--skip-token-print", "--skip-certificate-key-print"}
+
+// join adds the host to the cluster.
+func (m *member) join(ctx context.Context, h host.Host, intent *journal.Intent, log func(string)) error {
 	d, err := m.credentials.discovery(ctx)
 	if err != nil {
+		return err
+	}
+	if err := m.claim(ctx, intent, d.CA); err != nil {
 		return err
 	}
 	text, err := kubeadm.Join(m.credentials.cluster, m.node, d)
 	if err != nil {
 		return err
 	}
-	way, err := d.Kubeconfig(m.credentials.cluster)
+	config, err := d.Kubeconfig(m.credentials.cluster)
 	if err != nil {
 		return err
 	}
-	return kube.WithConfig(ctx, h, "discovery", way, func(string) error { return m.run(ctx, h, verb, text, log) })
+	return kube.WithConfig(ctx, h, "discovery", config, func(string) error { return m.run(ctx, h, "join", text, log) })
 }
 
 // run runs a command of kubeadm with its configuration.
@@ -242,7 +386,7 @@ func (m *member) Verify(ctx context.Context, h host.Host) error {
 	ctx, cancel := context.WithTimeout(ctx, memberWait)
 	defer cancel()
 	for {
-		address, err := m.registered(ctx)
+		address, _, err := m.registered(ctx)
 		switch {
 		case err == nil && address == m.node.Addresses():
 			return nil
@@ -255,52 +399,4 @@ func (m *member) Verify(ctx context.Context, h host.Host) error {
 		case <-time.After(memberPause):
 		}
 	}
-}
-
-// Undo removes the node from the cluster and everything from the host.
-func (m *member) Undo(ctx context.Context, h host.Host) error {
-	intent, err := journal.From(ctx)
-	if err != nil {
-		return err
-	}
-	if err := errors.Join(host.StopUnit(ctx, h, unitOf("init")), host.StopUnit(ctx, h, unitOf("join"))); err != nil {
-		return err
-	}
-	// kubeadm reset takes a control plane out of etcd while the API answers.
-	if err := intent.Restore(ctx); err != nil {
-		return err
-	}
-	if _, err := m.api.Kubectl(ctx, "delete", "node", m.node.Name, "--ignore-not-found"); err != nil && !errors.Is(err, kube.ErrNoCluster) {
-		return fmt.Errorf("remove node %s: %w", m.node.Name, err)
-	}
-	return nil
-}
-
-// recordCleanup stores the rollback script in the journal. It removes what kubeadm, the
-// kubelet, pods and kube-proxy add to the host's current state.
-func (m *member) recordCleanup(ctx context.Context, h host.Host, intent *journal.Intent) error {
-	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", observeScript}})
-	if err != nil {
-		return err
-	}
-	return intent.Keep(ctx, journal.Before{
-		Type: journal.TypeCommand, Name: m.String(),
-		Commands: [][]string{{"sh", "-c", cleanScript(out.Stdout)}},
-	})
-}
-
-// ResetSteps returns the steps with which hosts leave a cluster whose decisions are unknown.
-// They are only for phase.Executor.Undo.
-func ResetSteps(inv *inventory.Inventory, hosts map[string]host.Host) []phase.Step {
-	a := kube.NewClient(inv, hosts, "")
-	var out []phase.Step
-	for _, h := range inv.Nodes() {
-		for _, p := range []phase.Name{phase.Init, phase.JoinCP, phase.Join} {
-			out = append(out, phase.Step{
-				ID: fmt.Sprintf("%s/%s/kubeadm", p, h.Name), Phase: p, Host: h.Name,
-				Action: &member{api: a, node: kubeadm.Node{Name: h.Name, Address: h.NodeIP, ControlPlane: h.Is(inventory.ControlPlane)}, first: p == phase.Init},
-			})
-		}
-	}
-	return out
 }

@@ -46,23 +46,23 @@ func TestNoClusterIsMadeWhileAControlPlaneDoesNotAnswer(t *testing.T) {
 	}
 }
 
-func TestControlPlaneIsRegisteredWithItsLabel(t *testing.T) {
+func TestJoinOfAControlPlaneEndsWithItsLabel(t *testing.T) {
 	h := kubetest.NewPlane(t, "master01")
 	m := &member{api: kube.NewClient(kubetest.Planes(h)), node: kubeadm.Node{Name: "master02", ControlPlane: true}}
-	for says, want := range map[string]string{
-		"": "",
-		`192.168.20.101 {"kubernetes.io/os":"linux"}`:                                                   "",
-		`192.168.20.101 {"kubernetes.io/os":"linux","node-role.kubernetes.io/control-plane":""}` + "\n": "192.168.20.101",
-		` {"node-role.kubernetes.io/control-plane":""}`:                                                 "",
+	for says, want := range map[string]bool{
+		"": false,
+		`192.168.20.101 {"kubernetes.io/os":"linux"}`:                                                   false,
+		`192.168.20.101 {"kubernetes.io/os":"linux","node-role.kubernetes.io/control-plane":""}` + "\n": true,
+		` {"node-role.kubernetes.io/control-plane":""}`:                                                 false,
 	} {
 		h.OnOutput("kubectl *", says)
-		if got, err := m.registered(t.Context()); err != nil || got != want {
-			t.Errorf("%q: address %q, %v; want %q", says, got, err, want)
+		if got, err := m.finished(t.Context()); err != nil || got != want {
+			t.Errorf("%q: finished %t, %v; want %t", says, got, err, want)
 		}
 	}
 	h.OnOutput("kubectl *", "192.168.20.101 no labels")
-	if got, err := m.registered(t.Context()); err == nil {
-		t.Errorf("took %q out of what is no answer", got)
+	if got, err := m.finished(t.Context()); err == nil {
+		t.Errorf("took %t out of what is no answer", got)
 	}
 }
 

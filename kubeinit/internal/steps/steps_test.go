@@ -95,7 +95,7 @@ func TestContainerdThatIsTooOldIsRefused(t *testing.T) {
 }
 
 func TestCleaningKeepsWhatWasThere(t *testing.T) {
-	script := cleanScript("nft table ip docker\nlink veth7\ndir /etc/kubernetes\nsys net/ipv4/conf/all/route_localnet=0\nactive kubelet\nonline yes\n")
+	script := cleanScript("nft table ip docker\nlink veth7\ndir /etc/kubernetes\nsys net/ipv4/conf/all/route_localnet=0\nactive kubelet\nonline yes\n", true)
 	for _, want := range []string{"'table ip docker') clean_table", "' veth7 '", "[ ! -e /var/lib/etcd ] || rmdir", "echo 0 > /proc/sys/net/ipv4/conf/all/route_localnet"} {
 		if !strings.Contains(script, want) {
 			t.Errorf("no %q in\n%s", want, script)

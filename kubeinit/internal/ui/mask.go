@@ -56,7 +56,7 @@ func (m *mask) text(s string) string {
 func (m *mask) changes(in []phase.Change) []phase.Change {
 	var out []phase.Change
 	for _, c := range in {
-		out = append(out, phase.Change{What: m.text(c.What), From: m.text(c.From), To: m.text(c.To)})
+		out = append(out, phase.Change{What: m.text(c.What), From: m.text(c.From), To: m.text(c.To), Destroys: m.text(c.Destroys)})
 	}
 	return out
 }

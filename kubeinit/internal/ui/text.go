@@ -71,6 +71,18 @@ func planText(p phase.Plan, color bool) string {
 		return fmt.Sprintf("nothing to do: all %d steps are up to date\n", len(p.Steps))
 	}
 	fmt.Fprintf(&b, "%d changes in %d of %d steps on %d hosts\n", p.Changes(), steps, len(p.Steps), len(hosts))
+	return b.String() + destructiveText(p, color)
+}
+
+// destructiveText lists what a plan destroys. It comes last, next to the prompt.
+func destructiveText(p phase.Plan, color bool) string {
+	var b strings.Builder
+	for _, s := range p.Destructive() {
+		for _, c := range s.Changes {
+			b.WriteString(cli.Paint(color, cli.Red, cli.Plain("DESTRUCTIVE on "+s.Host+": "+c.What)) + "\n")
+			b.WriteString("    will be lost: " + cli.Plain(c.Destroys) + "\n")
+		}
+	}
 	return b.String()
 }
 

@@ -211,6 +211,18 @@ func (v *View) Plan(p phase.Plan) {
 	v.print(planText(p, v.o.Color))
 }
 
+// Destructive shows only what a plan destroys; programs get the whole plan.
+func (v *View) Destructive(p phase.Plan) {
+	if v.o.Mode == JSON {
+		v.Plan(p)
+		return
+	}
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	v.clear()
+	v.print(destructiveText(v.mask.plan(p), v.o.Color))
+}
+
 // Result shows what was done, and what went wrong.
 func (v *View) Result(r phase.Result) {
 	v.mu.Lock()

@@ -1,0 +1,83 @@
+package phase
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+)
+
+// Destructive returns the plan's steps that destroy data, with only those changes.
+func (p *Plan) Destructive() []PlanStep {
+	var steps []PlanStep
+	for _, s := range p.Steps {
+		s.Changes = slices.DeleteFunc(slices.Clone(s.Changes), func(c Change) bool { return c.Destroys == "" })
+		if len(s.Changes) > 0 {
+			steps = append(steps, s)
+		}
+	}
+	return steps
+}
+
+// Approve allows the destructive steps of a plan. Apply refuses all others, such as a step that
+// has become destructive since the plan was made.
+func (e *Executor) Approve(p Plan) {
+	e.approved = nil
+	for _, s := range p.Destructive() {
+		e.approved = append(e.approved, s.ID)
+	}
+}
+
+// checkApproved returns an error if a step would destroy data without approval.
+func (e *Executor) checkApproved(s Step, changes []Change) error {
+	for _, c := range changes {
+		if c.Destroys != "" && !slices.Contains(e.approved, s.ID) {
+			return cli.Hint(fmt.Errorf("%s would destroy %s, which was not in the approved plan", c.What, c.Destroys), "repeat the command to see the new plan")
+		}
+	}
+	return nil
+}
+
+// Destroyer is an action that can say in an operator's words what its Undo destroys.
+type Destroyer interface {
+	UndoDestroys() string
+}
+
+// PlanUndo returns what Undo would do, and changes nothing. It lists the steps that delete
+// directories, and counts the others.
+func (e *Executor) PlanUndo(ctx context.Context, steps []Step, hosts []string) (Plan, error) {
+	var p Plan
+	for _, name := range hosts {
+		log, err := journal.Open(ctx, e.Hosts[name])
+		if err != nil {
+			return p, err
+		}
+		others := 0
+		for _, d := range log.ToUndo() {
+			loss := strings.Join(d.Deletes(), ", ")
+			if loss == "" {
+				others++
+				continue
+			}
+			if i := slices.IndexFunc(steps, func(s Step) bool { return s.ID == d.Step }); i >= 0 {
+				if a, ok := steps[i].Action.(Destroyer); ok {
+					loss = a.UndoDestroys()
+				}
+			}
+			of, _, _ := strings.Cut(d.Step, "/")
+			p.Steps = append(p.Steps, PlanStep{
+				ID: d.Step, Phase: Name(of), Host: name, Action: d.Action, Changes: []Change{{What: "roll back " + d.Action, Destroys: loss}},
+			})
+		}
+		if others > 0 {
+			p.Steps = append(p.Steps, PlanStep{
+				ID: "reset/" + name + "/journal", Host: name, Action: "journal",
+				Changes: []Change{{What: fmt.Sprintf("restore files, units, packages and network settings of %d steps", others)}},
+			})
+		}
+	}
+	return p, nil
+}

@@ -1,0 +1,172 @@
+package steps
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+)
+
+// What kubeadm reset deletes, beside the manifests and certificates.
+const (
+	kubeletFiles = "/var/lib/kubelet/*"
+	etcdFiles    = kube.EtcdData + "/*"
+)
+
+// resetCommand is kubeadm reset. Its phase remove-etcd-member empties /var/lib/etcd also on a
+// worker, where that is another program's (kubeadm 1.34, phases/reset/removeetcdmember.go).
+func resetCommand(controlPlane bool) []string {
+	if controlPlane {
+		return []string{"kubeadm", "reset", "--force"}
+	}
+	return []string{"kubeadm", "reset", "--force", "--skip-phases=remove-etcd-member"}
+}
+
+// reset removes what an unfinished kubeadm run left, so that it can run again.
+func (m *member) reset(ctx context.Context, h host.Host, log func(string)) error {
+	if err := releaseVolumes(ctx, h, kubeletFiles, etcdFiles, kube.Dir+"/manifests/*", kube.Dir+"/pki/*"); err != nil {
+		return err
+	}
+	_, err := h.Run(ctx, host.Command{Args: resetCommand(m.node.ControlPlane), Output: log})
+	return err
+}
+
+// unmountScript detaches a busy mount lazily, which also takes its files out of the directory.
+// What stays mounted is found afterwards.
+const unmountScript = `for m; do umount -- "$m" 2>/dev/null || umount -l -- "$m"; done; true`
+
+// releaseVolumes stops the kubelet and unmounts the volumes of its pods, so that the paths can be
+// deleted. It fails if a mount is left in them, and stops nothing if that mount is not a pod's.
+func releaseVolumes(ctx context.Context, h host.Host, paths ...string) error {
+	others := slices.DeleteFunc(slices.Clone(paths), func(p string) bool { return strings.HasPrefix(p, "/var/lib/kubelet/") })
+	if err := journal.CheckUnmounted(ctx, h, others...); err != nil {
+		return err
+	}
+	// A kubelet without a configuration mounts nothing. One with it would mount the volumes again.
+	if _, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", "[ ! -e /var/lib/kubelet/config.yaml ] || ! systemctl cat kubelet.service >/dev/null 2>&1 || systemctl stop kubelet.service"}}); err != nil {
+		return err
+	}
+	volumes, err := journal.Mounts(ctx, h, kubeletFiles)
+	if err != nil || len(volumes) == 0 {
+		return err
+	}
+	for batch := range slices.Chunk(volumes, 100) { // a command line is limited
+		if _, err := h.Run(ctx, host.Command{Args: append([]string{"sh", "-c", unmountScript, "kubeinit-unmount"}, batch...)}); err != nil {
+			return err
+		}
+	}
+	return journal.CheckUnmounted(ctx, h, kubeletFiles)
+}
+
+// Undo removes the node from the cluster and everything from the host. A deed that only repaired
+// a node has nothing to roll back.
+func (m *member) Undo(ctx context.Context, h host.Host) error {
+	intent, err := journal.From(ctx)
+	if err != nil {
+		return err
+	}
+	deed, err := intent.Deed()
+	if err != nil || !ownership.RanKubeadm(deed) {
+		return err
+	}
+	if err := errors.Join(host.StopUnit(ctx, h, unitOf("init")), host.StopUnit(ctx, h, unitOf("join"))); err != nil {
+		return err
+	}
+	if !m.node.ControlPlane && slices.Contains(deed.Deletes(), etcdFiles) { // the script of 0.2.0 and older
+		if _, err := m.observeHost(ctx, h, func(file string) bool { return strings.HasPrefix(file, kube.EtcdData) }); err != nil {
+			return err
+		}
+	}
+	if err := releaseVolumes(ctx, h, deed.Deletes()...); err != nil {
+		return err
+	}
+	// kubeadm reset takes a control plane out of etcd while the API answers.
+	if err := intent.Restore(ctx); err != nil {
+		return err
+	}
+	if _, err := m.api.Kubectl(ctx, "delete", "node", m.node.Name, "--ignore-not-found"); err != nil && !errors.Is(err, kube.ErrNoCluster) {
+		return fmt.Errorf("remove node %s: %w", m.node.Name, err)
+	}
+	return nil
+}
+
+// observeHost runs observeScript. It fails if a rollback would delete a file that foreign says
+// is not ours.
+func (m *member) observeHost(ctx context.Context, h host.Host, foreign func(file string) bool) (string, error) {
+	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", observeScript}})
+	if err != nil {
+		return "", err
+	}
+	var files []string
+	for line := range strings.Lines(out.Stdout) {
+		if file, ok := strings.CutPrefix(strings.TrimSpace(line), "data "); ok && foreign(file) {
+			files = append(files, file)
+		}
+	}
+	if len(files) > 0 {
+		return "", cli.Hint(fmt.Errorf("%s has data that kubeinit did not create and kubeadm reset would delete: %s", h.Name(), strings.Join(files, ", ")),
+			"move it to another directory, then repeat the command")
+	}
+	return out.Stdout, nil
+}
+
+// recordCleanup stores the rollback script in the journal. It removes what kubeadm, the
+// kubelet, pods and kube-proxy add to the host's current state, so the directories that it
+// empties must be empty now.
+func (m *member) recordCleanup(ctx context.Context, h host.Host, intent *journal.Intent, s ownership.State) error {
+	seen, err := m.observeHost(ctx, h, func(file string) bool {
+		return s.Interrupted == "" && (m.node.ControlPlane || !strings.HasPrefix(file, kube.EtcdData))
+	})
+	if err != nil {
+		return err
+	}
+	return intent.Keep(ctx, journal.Before{
+		Type: journal.TypeCommand, Name: m.String(),
+		Commands: [][]string{{"sh", "-c", cleanScript(seen, m.node.ControlPlane)}},
+	})
+}
+
+// Drain evicts the pods of nodes that are about to be reset, so that they stop in order and
+// their volumes are detached. left is the inventory of the hosts that stay. A node that is not
+// Ready cannot stop its pods, and is skipped.
+func Drain(ctx context.Context, left *inventory.Inventory, hosts map[string]host.Host, names []string, warn func(string)) error {
+	a := kube.NewClient(left, hosts, "")
+	for _, name := range names {
+		ready, err := a.Kubectl(ctx, "get", "node", name, "--ignore-not-found", "-o", `jsonpath={.status.conditions[?(@.type=="Ready")].status}`)
+		if err == nil && ready == "True" {
+			warn("draining " + name)
+			_, err = a.Kubectl(ctx, "drain", name, "--ignore-daemonsets", "--delete-emptydir-data", "--force", "--timeout", "5m")
+		}
+		if err != nil {
+			return cli.Hint(fmt.Errorf("drain %s: %w", name, err),
+				"no host was reset; add --no-drain to reset it with its pods running, or keep it with kubectl uncordon "+name)
+		}
+	}
+	return nil
+}
+
+// ResetSteps returns the steps with which hosts leave a cluster whose decisions are unknown.
+// They are only for phase.Executor.Undo and PlanUndo.
+func ResetSteps(inv *inventory.Inventory, hosts map[string]host.Host) []phase.Step {
+	a := kube.NewClient(inv, hosts, "")
+	var out []phase.Step
+	for _, h := range inv.Hosts { // roles may have changed since a host joined
+		for _, p := range []phase.Name{phase.Init, phase.JoinCP, phase.Join} {
+			out = append(out, phase.Step{
+				ID: fmt.Sprintf("%s/%s/kubeadm", p, h.Name), Phase: p, Host: h.Name,
+				Action: &member{api: a, node: kubeadm.Node{Name: h.Name, Address: h.NodeIP, ControlPlane: p != phase.Join}, first: p == phase.Init},
+			})
+		}
+	}
+	return out
+}

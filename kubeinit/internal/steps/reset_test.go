@@ -1,0 +1,221 @@
+package steps
+
+import (
+	"context"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/action/actiontest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube/kubetest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+)
+
+const (
+	initStep   = "init/master01/kubeadm"
+	markedNode = `192.168.10.101 {"node-role.kubernetes.io/control-plane":""}`
+	bothAddons = "daemonset.apps/kube-proxy\ndeployment.apps/coredns\n"
+)
+
+// usedHost is a host of a cluster that has run for a while.
+type usedHost struct {
+	*actiontest.Machine
+	node, addons string // what kubectl prints
+	observed     string // what observeScript prints
+	dead         bool   // the kubelet does not register
+	ran          []string
+}
+
+func (h *usedHost) RunUnit(ctx context.Context, _ string, c host.Command) (host.Output, error) {
+	return h.Run(ctx, c)
+}
+
+func (h *usedHost) StopUnit(context.Context, string) error { return nil }
+
+func (h *usedHost) Run(ctx context.Context, c host.Command) (host.Output, error) {
+	text := strings.Join(c.Args, " ")
+	switch {
+	case c.Args[0] == "kubectl" && strings.Contains(text, "get node"):
+		return host.Output{Stdout: h.node}, nil
+	case c.Args[0] == "kubectl" && strings.Contains(text, "daemonset/kube-proxy"):
+		return host.Output{Stdout: h.addons}, nil
+	case c.Args[0] == "kubectl" && strings.Contains(text, "delete"):
+		h.ran = append(h.ran, "delete node")
+	case c.Args[0] == "kubeadm" || text == "systemctl restart kubelet.service":
+		h.ran = append(h.ran, strings.Join(c.Args[:3], " "))
+		if !h.dead {
+			h.node = markedNode
+		}
+	case strings.HasPrefix(text, "systemctl is-active --quiet kubeinit-"):
+		return host.Output{}, &host.ExitError{Code: 3}
+	case c.Args[0] == "sh" && c.Args[2] == observeScript:
+		return host.Output{Stdout: h.observed}, nil
+	case c.Args[0] == "sh" && strings.Contains(c.Args[2], "kubeadm reset"):
+		h.ran = append(h.ran, "rollback")
+	case c.Args[0] != "kubectl" && !strings.Contains(text, "stop kubelet"):
+		return h.Machine.Run(ctx, c)
+	}
+	return host.Output{}, nil
+}
+
+// newPlane returns the only control plane of a cluster, whose kubeadm step is in the given
+// state. It has no journal if that is empty.
+func newPlane(t *testing.T, state journal.Kind, claimed bool) *usedHost {
+	t.Helper()
+	h := &usedHost{Machine: actiontest.New("master01"), node: markedNode, addons: bothAddons}
+	ca := kubetest.NewCA(t).PEM()
+	for _, f := range []string{kube.AdminConf, ownership.KubeletConf, ownership.EtcdMember + "/snap/db", ownership.CAFile} {
+		h.Put(f, string(ca), 0o600, 0, 0)
+	}
+	if state == "" {
+		return h
+	}
+	check := func(err error) {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	log, err := journal.Open(t.Context(), h)
+	check(err)
+	intent, err := log.Begin(t.Context(), initStep, "kubeadm init", nil)
+	check(err)
+	check(intent.Keep(t.Context(), journal.Before{Type: journal.TypeCommand, Name: "kubeadm init", Commands: [][]string{{"sh", "-c", cleanScript("", true)}}}))
+	if claimed {
+		check(intent.Claim(t.Context(), journal.Owner{Cluster: "planet", CA: ownership.Hashes(ca)[0]}))
+	}
+	if state == journal.Done {
+		check(intent.Done(t.Context()))
+	}
+	return h
+}
+
+// applyStep plans and applies one step of a cluster with one control plane, rollback included.
+func applyStep(t *testing.T, id string, approve bool, hosts ...*usedHost) (phase.Plan, error) {
+	t.Helper()
+	in := newInput(t, func(i *inventory.Inventory) {
+		i.Hosts = slices.DeleteFunc(i.Hosts, func(h inventory.Host) bool { return h.Name == "master02" || h.Name == "master03" })
+	})
+	for _, h := range hosts {
+		in.Hosts[h.Name()] = h
+	}
+	all := mustAll(t, in)
+	s := all[slices.IndexFunc(all, func(s phase.Step) bool { return s.ID == id })]
+	s.Needs = nil
+	e := &phase.Executor{Hosts: in.Hosts}
+	p, _ := e.Plan(t.Context(), []phase.Step{s}) // Apply finds the same error
+	if approve {
+		e.Approve(p)
+	}
+	_, err := e.Apply(t.Context(), []phase.Step{s})
+	return p, err
+}
+
+func TestApplyNeverResetsTheOnlyControlPlane(t *testing.T) {
+	const restart = "systemctl restart kubelet.service"
+	remove := func(file string) func(*usedHost) {
+		return func(h *usedHost) { _ = h.Remove(context.Background(), file) }
+	}
+	for _, tt := range []struct {
+		name        string
+		change      func(*usedHost)
+		runs, fails string
+	}{
+		{"untouched", func(*usedHost) {}, "", ""},
+		{"DaemonSet kube-proxy deleted", func(h *usedHost) { h.addons = "deployment.apps/coredns\n" }, "", ""},
+		{"CoreDNS deleted", func(h *usedHost) { h.addons = "daemonset.apps/kube-proxy\n" }, "", ""},
+		{"label removed", func(h *usedHost) { h.node = `192.168.10.101 {"kubernetes.io/os":"linux"}` }, "", ""},
+		{"Node deleted", func(h *usedHost) { h.node = "" }, restart, ""},
+		{"Node deleted and kubelet broken", func(h *usedHost) { h.node, h.dead = "", true }, restart, "did not register"},
+		{"kubelet.conf deleted", remove(ownership.KubeletConf), "", "kubelet.conf is missing"},
+		{"admin.conf deleted", remove(kube.AdminConf), "", "admin.conf is missing"},
+		{"journal deleted", remove(journal.File), "", "lost its journal"},
+	} {
+		for release, claimed := range map[string]bool{"current": true, "0.2.0": false} {
+			t.Run(tt.name+"/"+release, func(t *testing.T) {
+				synctest.Test(t, func(t *testing.T) {
+					h := newPlane(t, journal.Done, claimed)
+					tt.change(h)
+					for range 2 { // a repair that failed is no interrupted kubeadm
+						p, err := applyStep(t, initStep, true, h)
+						if len(p.Destructive()) > 0 || (err == nil) != (tt.fails == "") || err != nil && !strings.Contains(err.Error(), tt.fails) {
+							t.Errorf("plan %+v, error %v; want error %q", p, err, tt.fails)
+						}
+					}
+					if got := strings.Join(slices.Compact(h.ran), "; "); got != tt.runs {
+						t.Errorf("apply runs %q, want %q", got, tt.runs)
+					}
+					if s, _ := ownership.Read(t.Context(), h); tt.fails == "" && (s.Owner.Cluster != "planet" || s.Owner.CA != s.CAs[0]) {
+						t.Errorf("the journal names %+v", s.Owner)
+					}
+				})
+			})
+		}
+	}
+}
+
+func TestInterruptedKubeadmIsResetOnlyWithApproval(t *testing.T) {
+	for _, tt := range []struct {
+		name, addons string
+		approve      bool
+		runs         []string
+	}{
+		{"finished after all", bothAddons, true, nil},
+		{"not approved", "", false, nil},
+		{"approved", "", true, []string{"kubeadm reset --force", "kubeadm init phase", "kubeadm init --config"}},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			h := newPlane(t, journal.Intended, true)
+			h.addons = tt.addons
+			p, err := applyStep(t, initStep, tt.approve, h)
+			if (err == nil) != tt.approve || !slices.Equal(h.ran, tt.runs) {
+				t.Errorf("apply runs %q, %v; want %q", h.ran, err, tt.runs)
+			}
+			if d := p.Destructive(); (len(d) == 1 && strings.Contains(d[0].Changes[0].Destroys, "etcd data")) != (tt.addons == "") {
+				t.Errorf("destructive in the plan: %+v", d)
+			}
+		})
+	}
+}
+
+func TestApplyNeverResetsAHostOfAnotherCluster(t *testing.T) {
+	for _, file := range []string{ownership.KubeletConf, kube.AdminConf, ownership.EtcdMember + "/snap/db", ownership.CAFile} {
+		theirs := &usedHost{Machine: actiontest.New("node01")}
+		theirs.Put(file, "of another cluster", 0o600, 0, 0)
+		_, err := applyStep(t, "join/node01/kubeadm", true, newPlane(t, journal.Done, true), theirs)
+		if err == nil || !strings.Contains(err.Error(), "another cluster") || len(theirs.ran) > 0 {
+			t.Errorf("with %s: apply runs %q, %v", file, theirs.ran, err)
+		}
+	}
+}
+
+// kubeadm would refuse the directory, and the rollback would then empty it.
+func TestKubeadmDoesNotStartBesideAnotherEtcd(t *testing.T) {
+	h := &usedHost{Machine: actiontest.New("master01"), observed: "data /var/lib/etcd/default\n"}
+	if _, err := applyStep(t, initStep, true, h); err == nil || !strings.Contains(err.Error(), "/var/lib/etcd/default") || len(h.ran) > 0 {
+		t.Errorf("apply runs %q, %v", h.ran, err)
+	}
+}
+
+func TestRollbackOfAWorkerLeavesEtcdAlone(t *testing.T) {
+	script := cleanScript("", false)
+	d := journal.Deed{Before: []journal.Before{{Commands: [][]string{{"sh", "-c", script}}}}}
+	if got := d.Deletes(); slices.Contains(got, etcdFiles) || !slices.Contains(got, kubeletFiles) || !strings.Contains(script, "--skip-phases=remove-etcd-member") {
+		t.Errorf("it deletes %q:\n%s", got, script)
+	}
+}
+
+func TestPlanOfAResetNamesTheLoss(t *testing.T) {
+	in := newInput(t, nil)
+	in.Hosts["master01"] = newPlane(t, journal.Done, false)
+	p, err := (&phase.Executor{Hosts: in.Hosts}).PlanUndo(t.Context(), ResetSteps(in.Inventory, in.Hosts), []string{"master01", "node01"})
+	if d := p.Destructive(); err != nil || len(d) != 1 || !strings.Contains(d[0].Changes[0].Destroys, "etcd data") {
+		t.Errorf("plan %+v, %v", p, err)
+	}
+}
