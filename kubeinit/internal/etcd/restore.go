@@ -14,6 +14,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/encryption"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
@@ -34,6 +35,8 @@ type Restore struct {
 	Dead []string
 	// Snapshot is what CheckSnapshot returned.
 	Snapshot action.Content
+	// Keys is the snapshot's encryption.File. With nil, the control planes keep theirs.
+	Keys []byte
 }
 
 // restoreRun is a Restore in progress. A host's progress is recorded by a directory in etcd's
@@ -84,12 +87,42 @@ func (r Restore) Steps(ctx context.Context) ([]phase.Step, error) {
 	if len(x.members) == 0 {
 		return nil, cli.Hint(errors.New("no reachable control plane has an etcd member"), "kubeinit apply builds a cluster")
 	}
+	if err := x.checkKeys(ctx); err != nil {
+		return nil, err
+	}
 	x.cluster = strings.Join(peers, ",")
 	x.id = fmt.Sprintf("%.12x", sha256.Sum256([]byte(r.Snapshot.SHA256+" "+x.cluster)))
 	if err := x.findFinished(ctx); err != nil {
 		return nil, err
 	}
 	return x.steps(), nil
+}
+
+// checkKeys refuses a snapshot whose Secrets an API server could not decrypt.
+func (r *restoreRun) checkKeys(ctx context.Context) error {
+	from, err := r.Snapshot.Open()
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	key, err := encryption.NewestKey(from)
+	if err != nil || key == 0 && r.Keys == nil {
+		return err
+	}
+	for _, m := range r.members {
+		text, err := m.h.ReadFile(ctx, encryption.File)
+		if errors.Is(err, fs.ErrNotExist) {
+			return cli.Hint(fmt.Errorf("the snapshot's Secrets are encrypted, and %s has no %s", m.of.Name, encryption.File),
+				"set encryptSecrets: true in the inventory, run kubeinit apply, then kubeinit restore with a file of kubeinit backup")
+		}
+		if err != nil {
+			return err
+		}
+		if err := encryption.CheckKey(text, key); err != nil && r.Keys == nil {
+			return cli.Hint(fmt.Errorf("%s: %w", m.of.Name, err), "the key was rotated; use kubeinit restore with a file of kubeinit backup, which holds its own keys")
+		}
+	}
+	return nil
 }
 
 func readRestoreMember(ctx context.Context, of *inventory.Host, h host.Host) (restoreMember, error) {
@@ -118,10 +151,13 @@ const (
 	restoreSwitched = "switched" // the new data is in its place
 )
 
-// stateScript prints a host's progress, and which of the two manifests are in place.
-const stateScript = `dir=$2/kubeinit-restore-$3
+// stateScript prints a host's progress, which of the two manifests are in place, and whether a
+// pod without one has yet to exit.
+const stateScript = kube.ProcessesFunc + `dir=$2/kubeinit-restore-$3
 if [ ! -d "$dir" ]; then echo none; elif [ -e "$dir/member" ]; then echo prepared; else echo switched; fi
-for p in etcd kube-apiserver; do [ ! -e "$1/manifests/$p.yaml" ] || echo "$p"; done
+for p in etcd kube-apiserver; do
+	if [ -e "$1/manifests/$p.yaml" ]; then echo "$p"; elif [ -n "$(processes "$p" "=$1/pki/")" ]; then echo stopping; fi
+done
 [ ! -e "$dir.revision" ] || cat "$dir.revision"`
 
 // script returns a shell command with the control plane's directories and the restore's ID as
@@ -246,7 +282,7 @@ func (s *restoreStep) Apply(ctx context.Context, h host.Host, log func(string)) 
 	}
 	err := scriptError(s.do(ctx, h, log))
 	if _, hinted := errors.AsType[*cli.Error](err); err != nil && !hinted {
-		err = cli.Hint(err, "run the same kubeinit etcd restore again to resume")
+		err = cli.Hint(err, "run the same command again to resume")
 	}
 	return err
 }

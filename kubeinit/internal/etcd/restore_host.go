@@ -1,12 +1,14 @@
 package etcd
 
 import (
+	"bytes"
 	"context"
 	"path"
 	"slices"
 	"strconv"
 	"time"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/encryption"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
@@ -70,18 +72,12 @@ func (r *restoreRun) prepare(ctx context.Context, h host.Host, log func(string))
 	if err := h.WriteFile(ctx, path.Join(kube.EtcdData, "kubeinit-restore-"+r.id+".revision"), []byte(strconv.FormatInt(r.revision, 10)), 0o600); err != nil {
 		return err
 	}
-	file := path.Join(kube.EtcdData, "kubeinit-restore-"+r.id+".db")
-	from, err := r.Snapshot.Open()
-	if err != nil {
-		return err
-	}
-	defer from.Close()
-	if err := h.Upload(ctx, file, from, r.Snapshot.Size, 0o600); err != nil {
+	if err := r.upload(ctx, h, r.Snapshot); err != nil {
 		return err
 	}
 	c := r.script("restore", prepareScript, m.name, m.peer, r.cluster, strconv.FormatInt(r.revision, 10), strconv.Itoa(minRevisionBump))
 	c.Output = log
-	_, err = host.RunUnit(ctx, h, "restore", c)
+	_, err := host.RunUnit(ctx, h, "restore", c)
 	return err
 }
 
@@ -93,12 +89,12 @@ func (r *restoreRun) stopped(ctx context.Context, h host.Host) (bool, error) {
 
 // stopScript parks the manifests and waits until the processes have exited: they close their
 // ports before they have flushed everything.
-const stopScript = `set -u
+const stopScript = kube.ProcessesFunc + `set -u
 etc=$1 left=$4
 shift 4
 for p; do
 	[ ! -e "$etc/manifests/$p.yaml" ] || mv -f "$etc/manifests/$p.yaml" "$etc/kubeinit-$p.yaml" || exit
-	while grep -qsx "$p" /proc/[0-9]*/comm; do
+	while [ -n "$(processes "$p" "=$etc/pki/")" ]; do
 		[ "$left" -gt 0 ] || { echo "$p did not stop" >&2; exit 1; }
 		left=$((left - 1))
 		sleep 1
@@ -147,10 +143,29 @@ sync
 `
 
 func (r *restoreRun) exchange(ctx context.Context, h host.Host, log func(string)) error {
+	if r.Keys != nil {
+		if err := r.replaceKeys(ctx, h); err != nil {
+			return err
+		}
+	}
 	c := r.script("restore-switch", exchangeScript)
 	c.Output = log
 	_, err := h.Run(ctx, c)
 	return err
+}
+
+// replaceKeys installs the snapshot's encryption keys. The current ones stay beside the old data,
+// which is unreadable without them.
+func (r *restoreRun) replaceKeys(ctx context.Context, h host.Host) error {
+	old, err := h.ReadFile(ctx, encryption.File)
+	if err != nil || bytes.Equal(old, r.Keys) {
+		return err
+	}
+	kept := path.Join(kube.EtcdData, "kubeinit-encryption-before-"+time.Now().UTC().Format("20060102T150405Z")+".yaml")
+	if err := h.WriteFile(ctx, kept, old, 0o600); err != nil {
+		return err
+	}
+	return h.WriteFile(ctx, encryption.File, r.Keys, 0o600)
 }
 
 // runs says whether the manifest of a pod is back in its place.

@@ -19,6 +19,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/encryption"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
@@ -323,5 +325,60 @@ func TestWhatIsNoSnapshotIsRefused(t *testing.T) {
 		if _, err := CheckSnapshot(func() (io.ReadCloser, error) { return io.NopCloser(strings.NewReader(text)), nil }); err == nil {
 			t.Errorf("%q is taken", text)
 		}
+	}
+}
+
+// encrypted is a snapshot with a Secret under key 2, and a superseded revision under key 1.
+func encrypted(t *testing.T) action.Content {
+	t.Helper()
+	secret := "\n\x1b/registry/secrets/default/s\x10\x05\x18\x05 \x01*\x80\x02k8s:enc:secretbox:v1:key%d:data"
+	text := withDigest(fmt.Appendf(make([]byte, 1<<20-100), secret+secret+" a ConfigMap that quotes k8s:enc:secretbox:v1:key9:", 1, 2))
+	c, err := CheckSnapshot(func() (io.ReadCloser, error) { return io.NopCloser(bytes.NewReader(text)), nil })
+	if err != nil {
+		t.Fatal(err)
+	}
+	return c
+}
+
+func TestRestoreNeedsTheKeyOfTheSnapshot(t *testing.T) {
+	ring := func(n int) []byte {
+		return fmt.Appendf(nil, "resources: [{providers: [{secretbox: {keys: [{name: key%d, secret: x}]}}, {identity: {}}]}]", n)
+	}
+	l := newLost(t, "master01")
+	l.Snapshot = encrypted(t)
+	for _, tt := range []struct {
+		key  int
+		want string
+	}{{0, "has no " + encryption.File}, {2, ""}, {3, "encrypted with key2"}} {
+		if tt.key > 0 {
+			if err := l.left[0].WriteFile(t.Context(), encryption.File, ring(tt.key), 0o600); err != nil {
+				t.Fatal(err)
+			}
+		}
+		if _, err := l.Steps(t.Context()); (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
+			t.Errorf("key %d: %v, want %q", tt.key, err, tt.want)
+		}
+	}
+	l.Keys = ring(2)
+	if _, err := l.restore(t); err != nil {
+		t.Fatal(err)
+	}
+	if now, old := l.left[0].read(t, encryption.File), l.left[0].read(t, "var/lib/etcd/kubeinit-encryption-before-*"); now != string(ring(2)) || old != string(ring(3)) {
+		t.Errorf("keys %q, kept %q", now, old)
+	}
+}
+
+func TestSeedNeverReplacesData(t *testing.T) {
+	l := newLost(t, "master01")
+	h := l.left[0]
+	seed := func() error { return Seed(t.Context(), h, l.Snapshot, "https://192.0.2.1:2380", "etcd:3", nil) }
+	if err := seed(); err == nil || h.read(t, Database) != "old of master01" {
+		t.Fatalf("a host with data: %v", err)
+	}
+	if err := errors.Join(os.RemoveAll(h.inside(kube.EtcdData)), os.RemoveAll(h.inside(kube.Dir)), seed()); err != nil {
+		t.Fatal(err)
+	}
+	if got := h.read(t, Database); !strings.Contains(got, "--initial-cluster=master01=https://192.0.2.1:2380 ") || h.read(t, "var/lib/etcd/kubeinit-*") != "0 files" {
+		t.Errorf("data %q", got)
 	}
 }

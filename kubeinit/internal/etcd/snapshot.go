@@ -122,14 +122,16 @@ func (s *Snapshot) fetch(ctx context.Context, plane host.Host, file string, begi
 }
 
 // etcdTools are shell functions that find etcd's tools without a running pod, in the image of
-// the host's own member. tool prints the path of one. Images include etcdutl since Kubernetes
+// the host's own member, or in $image. tool prints the path of one. Images include etcdutl since Kubernetes
 // uses etcd's own releases: registry.k8s.io/etcd:3.6.5-0.
 const etcdTools = `etc=$1 data=$2 mnt=/run/kubeinit/etcd-image
 unmount() { ctr -n k8s.io images unmount --rm "$mnt" >/dev/null 2>&1 || true; rmdir "$mnt" 2>/dev/null || true; }
 manifest() { for m in "$etc/manifests/etcd.yaml" "$etc/kubeinit-etcd.yaml"; do [ ! -e "$m" ] || { echo "$m"; return; }; done; echo "$etc/manifests/etcd.yaml is missing" >&2; return 1; }
 tool() {
-	m=$(manifest) || return
-	image=$(sed -n 's/^ *image: *//p' "$m" | head -n 1)
+	if [ -z "${image:-}" ]; then
+		m=$(manifest) || return
+		image=$(sed -n 's/^ *image: *//p' "$m" | head -n 1)
+	fi
 	if [ ! -e "$mnt/usr" ]; then
 		unmount
 		mkdir -p "$mnt"

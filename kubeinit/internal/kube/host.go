@@ -45,6 +45,12 @@ func UnitActive(ctx context.Context, h host.Host, unit string) (bool, error) {
 const ListensFunc = `listens() { cat /proc/net/tcp /proc/net/tcp6 2>/dev/null | awk -v p="$(printf ':%04X' "$1")" '$4 == "0A" && substr($2, length($2) - 4) == p { found = 1 } END { exit !found }'; }
 `
 
+// ProcessesFunc defines the shell function processes, which prints the IDs of the processes with
+// the name $1 and the text $2 in their arguments, in the host's network namespace. The name alone
+// is not enough: pods and other services run their own etcd, and even their own cluster.
+const ProcessesFunc = `processes() { for c in $(grep -lsx -e "$1" /proc/[0-9]*/comm); do d=${c%/comm}; if [ "$d/ns/net" -ef /proc/self/ns/net ] && grep -qsaF -e "$2" "$d/cmdline"; then echo "${d##*/}"; fi; done; }
+`
+
 // StopSeconds is how long a static pod may take to stop, in seconds. It has a grace period of
 // 30 by default (terminationGracePeriodSeconds), and the kubelet polls its directory every 20
 // if it gets no notification (fileCheckFrequency).
@@ -53,7 +59,7 @@ const StopSeconds = 120
 // restartKubeletScript restarts the kubelet and kube-proxy, and deletes kube-proxy's tables:
 // until Kubernetes 1.35 a new kube-proxy assumes that existing chains are complete, although
 // its predecessor may have flushed them (epChainSkipUpdate, pkg/proxy/nftables/proxier.go).
-const restartKubeletScript = `proxies() { grep -lsx kube-proxy /proc/[0-9]*/comm | sed 's,/comm$,,; s,.*/,,'; }
+const restartKubeletScript = ProcessesFunc + `proxies() { processes kube-proxy =/var/lib/kube-proxy/; }
 systemctl stop kubelet.service
 proxies | xargs -r kill
 for i in 1 2 3 4 5 6 7 8 9 10; do [ -n "$(proxies)" ] || break; sleep 0.5; done

@@ -1,0 +1,52 @@
+package encryption
+
+import (
+	"bufio"
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strconv"
+)
+
+// An API server prefixes an encrypted value with provider and key name (k8s.io/apiserver,
+// pkg/server/options/encryptionconfig). etcd stores the value after its key, and some numbers.
+const valuePrefix = "k8s:enc:secretbox:v1:key"
+
+var encryptedSecret = regexp.MustCompile(`(?s)/registry/secrets/[a-z0-9./-]+.{0,40}?` + valuePrefix + `([0-9]{1,9}):`)
+
+// NewestKey returns the number of the newest key that has encrypted a Secret in an etcd
+// snapshot, or 0. Older keys say nothing: a snapshot also holds superseded revisions.
+func NewestKey(snapshot io.Reader) (int, error) {
+	const chunk, overlap = 1 << 20, 512 // a match is shorter than overlap
+	r, newest := bufio.NewReaderSize(snapshot, chunk), 0
+	for {
+		data, err := r.Peek(chunk)
+		if err != nil && !errors.Is(err, io.EOF) {
+			return 0, err
+		}
+		if bytes.Contains(data, []byte(valuePrefix)) {
+			for _, m := range encryptedSecret.FindAllSubmatch(data, -1) {
+				n, _ := strconv.Atoi(string(m[1])) // at most nine digits
+				newest = max(newest, n)
+			}
+		}
+		if err != nil {
+			return newest, nil
+		}
+		if _, err := r.Discard(chunk - overlap); err != nil {
+			return 0, err
+		}
+	}
+}
+
+// CheckKey returns an error unless text, the content of File, has the key with this number.
+func CheckKey(text []byte, number int) error {
+	r, err := decodeRing(text)
+	if err != nil || !slices.ContainsFunc(r.Keys, func(k ringKey) bool { return k.Number == number }) {
+		return fmt.Errorf("the snapshot's Secrets are encrypted with key%d, which %s does not have", number, File)
+	}
+	return nil
+}
