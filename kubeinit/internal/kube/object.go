@@ -25,6 +25,49 @@ func (cs Conditions) Ready() bool {
 	return c.Status == "True"
 }
 
+// Node is the part of a Node that kubeinit reads.
+type Node struct {
+	Metadata struct {
+		Name, ResourceVersion string
+		Labels, Annotations   map[string]string
+	}
+	Spec struct {
+		PodCIDR       string
+		Unschedulable bool
+		Taints        []Taint
+	}
+	Status struct{ Conditions Conditions }
+}
+
+// Down reports whether the node's kubelet has stopped reporting.
+func (n Node) Down() bool {
+	c, _ := n.Status.Conditions.Readiness()
+	return c.Status == "Unknown"
+}
+
+// Taint is a taint of a Node.
+type Taint struct {
+	Key       string `json:"key"`
+	Value     string `json:"value,omitempty"`
+	Effect    string `json:"effect"`
+	TimeAdded string `json:"timeAdded,omitempty"`
+}
+
+// Pod is the part of a Pod that kubeinit reads.
+type Pod struct {
+	Metadata struct{ Name, DeletionTimestamp string }
+	Spec     struct{ NodeName string }
+	Status   struct {
+		Phase, Reason, Message string
+		Conditions             Conditions
+		ContainerStatuses      []struct {
+			State struct {
+				Waiting struct{ Reason, Message string }
+			}
+		}
+	}
+}
+
 // JSON is the JSON form of an object of the API, which kubectl reads.
 func JSON(o map[string]any) []byte {
 	text, err := json.Marshal(o)

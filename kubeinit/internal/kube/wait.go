@@ -2,6 +2,7 @@ package kube
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"time"
@@ -17,16 +18,54 @@ const ReadyTimeout = 5 * time.Minute
 // pollInterval is the pause between two attempts of Poll.
 const pollInterval = 2 * time.Second
 
-// Poll calls check until it succeeds. After timeout it returns the last error.
+// progressError is the error of a check that is not finished, but has come some way.
+type progressError struct {
+	error
+	done int
+}
+
+// Unwrap gives the cause.
+func (e *progressError) Unwrap() error { return e.error }
+
+// Progress marks the error of a check with how much is done, such as a number of pods.
+func Progress(done int, err error) error { return &progressError{err, done} }
+
+// Deadline ends a wait that has made no progress for Timeout. The wait begins at the first call
+// of Check.
+type Deadline struct {
+	Timeout time.Duration
+
+	since time.Time
+	most  int // only a new maximum is progress: a pod in a crash loop must not extend the wait
+}
+
+// Check takes the error of an attempt. It returns nil while the wait may go on.
+func (d *Deadline) Check(err error) error {
+	if p, ok := errors.AsType[*progressError](err); ok && p.done > d.most {
+		d.most, d.since = p.done, time.Now()
+	}
+	switch {
+	case d.since.IsZero():
+		d.since = time.Now()
+	case time.Since(d.since) < d.Timeout:
+	case d.most > 0:
+		return fmt.Errorf("no progress for %v: %w", d.Timeout, err)
+	default:
+		return fmt.Errorf("not within %v: %w", d.Timeout, err)
+	}
+	return nil
+}
+
+// Poll calls check until it succeeds. After timeout without Progress it returns the last error.
 func Poll(ctx context.Context, timeout time.Duration, check func() error) error {
-	began := time.Now()
+	d := Deadline{Timeout: timeout}
 	for {
 		err := check()
 		if err == nil || ctx.Err() != nil {
 			return err
 		}
-		if time.Since(began) >= timeout {
-			return fmt.Errorf("not within %v: %w", timeout, err)
+		if err := d.Check(err); err != nil {
+			return err
 		}
 		select {
 		case <-ctx.Done():

@@ -125,10 +125,7 @@ func (d *engineDaemonSet) Verify(ctx context.Context, h host.Host) error {
 	if err := d.objects.Verify(ctx, h); err != nil {
 		return err
 	}
-	_, err := d.api.Run(ctx, func() host.Command {
-		return kube.Kubectl("--request-timeout", "0", "-n", "kube-system", "rollout", "status", "daemonset/"+engine, "--timeout", "5m")
-	})
-	if err != nil {
+	if err := d.api.WaitRollout(ctx, engine); err != nil {
 		return cli.Hint(fmt.Errorf("NetworkPolicies are not enforced on every node yet: %w", err), "kubectl -n kube-system describe pods -l k8s-app="+engine)
 	}
 	return nil

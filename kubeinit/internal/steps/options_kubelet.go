@@ -191,10 +191,7 @@ func (c *configMap) Apply(ctx context.Context, _ host.Host, _ func(string)) erro
 	if err := c.api.Apply(ctx, bytes.Join(objects, []byte("\n---\n"))); err != nil || c.daemons == "" {
 		return err
 	}
-	_, err = c.api.Run(ctx, func() host.Command {
-		return kube.Kubectl("--request-timeout", "0", "-n", "kube-system", "rollout", "status", "daemonset/"+c.daemons, "--timeout", "10m")
-	})
-	return err
+	return c.api.WaitRollout(ctx, c.daemons)
 }
 
 // Verify observes again.

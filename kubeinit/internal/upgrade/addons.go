@@ -2,9 +2,7 @@ package upgrade
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"fmt"
 	"slices"
 	"strings"
 
@@ -28,44 +26,22 @@ type addons struct {
 // String is the title of the step.
 func (*addons) String() string { return "kube-proxy and CoreDNS" }
 
-// proxyState is the rollout state of the kube-proxy DaemonSet.
-type proxyState struct {
-	Metadata struct{ Generation int64 }
-	Spec     struct {
-		Template struct {
-			Spec struct{ Containers []struct{ Image string } }
-		}
-	}
-	Status struct {
-		ObservedGeneration                                                int64
-		DesiredNumberScheduled, UpdatedNumberScheduled, NumberUnavailable int
-	}
-}
-
-// readProxy returns nil if something else does the work of kube-proxy.
-func readProxy(ctx context.Context, a *kube.Client) (*proxyState, error) {
-	text, err := a.Kubectl(ctx, "-n", "kube-system", "get", "daemonset", "kube-proxy", "--ignore-not-found", "-o", "json")
-	if err != nil || strings.TrimSpace(text) == "" {
-		return nil, err
-	}
-	s := new(proxyState)
-	if err := json.Unmarshal([]byte(text), s); err != nil {
-		return nil, fmt.Errorf("DaemonSet kube-proxy: %w", err)
-	}
-	return s, nil
-}
-
-// old reports whether they still have the old version.
+// old reports whether they still have the old version. kube-proxy may have been removed.
 func (a *addons) old(ctx context.Context) (bool, error) {
-	s, err := readProxy(ctx, a.api)
+	s, err := kube.Get[kube.DaemonSet](ctx, a.api, "daemonset", "kube-proxy", "-n", "kube-system")
 	return s != nil && !slices.ContainsFunc(s.Spec.Template.Spec.Containers, func(c struct{ Image string }) bool {
 		return strings.HasSuffix(c.Image, ":"+a.cluster.Version.String())
 	}), err
 }
 
-// Observe reads their version.
+// Observe reads their version, and whether the rollout of an earlier run is unfinished.
 func (a *addons) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	old, err := a.old(ctx)
+	if err == nil && !old {
+		var r kube.Rollout
+		r, err = a.api.Rollout(ctx, "kube-proxy")
+		old = r.Outdated
+	}
 	if err != nil || !old {
 		return nil, err
 	}
@@ -77,6 +53,9 @@ func (a *addons) Apply(ctx context.Context, h host.Host, log func(string)) error
 	if _, err := journal.From(ctx); err != nil {
 		return err
 	}
+	if old, err := a.old(ctx); err != nil || !old {
+		return err
+	}
 	return kubeadmUpgrade(ctx, h, a.cluster, log, "node", "phase", "addon", "all")
 }
 
@@ -85,21 +64,7 @@ func (a *addons) Verify(ctx context.Context, _ host.Host) error {
 	if old, err := a.old(ctx); err != nil || old {
 		return errors.Join(err, errors.New("kube-proxy still has its old version"))
 	}
-	return a.rolledOut(ctx)
-}
-
-func (a *addons) rolledOut(ctx context.Context) error {
-	return kube.Poll(ctx, kube.ReadyTimeout, func() error {
-		s, err := readProxy(ctx, a.api)
-		if err != nil || s == nil {
-			return err
-		}
-		if s.Status.ObservedGeneration < s.Metadata.Generation || s.Status.UpdatedNumberScheduled < s.Status.DesiredNumberScheduled || s.Status.NumberUnavailable > 0 {
-			return fmt.Errorf("kube-proxy is updated on %d of %d nodes, and unavailable on %d",
-				s.Status.UpdatedNumberScheduled, s.Status.DesiredNumberScheduled, s.Status.NumberUnavailable)
-		}
-		return nil
-	})
+	return a.api.WaitRollout(ctx, "kube-proxy")
 }
 
 // Undo does nothing.

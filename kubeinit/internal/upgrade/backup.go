@@ -34,13 +34,18 @@ func (e *etcdBackup) file() string {
 // String is the title of the step.
 func (e *etcdBackup) String() string { return "etcd snapshot" }
 
-// Observe checks for the snapshot while the host's control plane has the old version.
+// Observe asks for a fresh snapshot until the first control plane is upgraded: an earlier attempt
+// may be months old. From then on a snapshot that exists is kept, as the last one of the old version.
 func (e *etcdBackup) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	p := planeUpgrade{api: e.api, cluster: e.cluster, of: e.of}
 	if from, err := p.runs(ctx, h); err != nil || from == "" {
 		return nil, err
 	}
-	if _, err := h.Stat(ctx, e.file()); !errors.Is(err, fs.ErrNotExist) {
+	from, err := p.runs(ctx, e.api.Hosts()[0])
+	if err != nil {
+		return nil, err
+	}
+	if _, err := h.Stat(ctx, e.file()); from == "" && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	return []phase.Change{{What: e.String(), To: e.file()}}, nil

@@ -6,8 +6,14 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
 // TestBackupIsWhatEtcdWrote runs the script with the real shell.
@@ -57,4 +63,28 @@ func TestBackupIsWhatEtcdWrote(t *testing.T) {
 			}
 		})
 	}
+}
+
+// The first attempt fails because no repository has the new version.
+func TestSnapshotBeforeAnUpgradeIsFresh(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		in := newInput(t, func(i *inventory.Inventory) { i.Cluster.Source = inventory.SourceAPT })
+		c := newSim(t, &in, "v1.34.3")
+		e := &phase.Executor{Hosts: in.Hosts}
+		if _, err := e.Apply(t.Context(), mustUpgrade(t, in)); err == nil {
+			t.Fatal("upgraded without packages")
+		}
+		for _, h := range in.Inventory.Nodes() {
+			for _, p := range steps.Programs {
+				in.Hosts[h.Name].(*simHost).Offer(p, "1.34.4-1.1")
+			}
+		}
+		c.changed = nil
+		if _, err := e.Apply(t.Context(), mustUpgrade(t, in)); err != nil {
+			t.Fatal(err)
+		}
+		if !slices.Contains(c.changed, "snapshot of master01") {
+			t.Errorf("the snapshot of the first attempt is kept: %q", c.changed)
+		}
+	})
 }

@@ -93,7 +93,7 @@ func (p *planeUpgrade) Apply(ctx context.Context, h host.Host, log func(string))
 		}
 	}
 	verb := p.verb()
-	if proxy, err := readProxy(ctx, p.api); err != nil {
+	if proxy, err := kube.Get[kube.DaemonSet](ctx, p.api, "daemonset", "kube-proxy", "-n", "kube-system"); err != nil {
 		return err
 	} else if proxy != nil { // otherwise a later run could not tell whether the add-ons were upgraded
 		verb = append(verb, "--skip-phases", "addon")

@@ -40,6 +40,9 @@ type simCluster struct {
 	alone   string   // a node with a pod that nothing starts again
 	changed []string // what happened, in its order
 
+	down   int      // nodes outside the inventory that are down
+	limits []string // the values that kube-proxy's maxUnavailable was given
+
 	leaderless time.Time // until when no controller manager works
 	probe      int       // the UID of the Service that shows it; 0: there is none
 	probes     int
@@ -297,6 +300,12 @@ func (c *simCluster) kubectl(plane string, args []string, stdin string) (string,
 		return c.config, 0
 	case has("get daemonset kube-proxy"):
 		return fmt.Sprintf(`{"spec":{"template":{"spec":{"containers":[{"image":"registry.k8s.io/kube-proxy:%s"}]}}}}`, c.proxy), 0
+	case has("get nodes"):
+		return `{"items":[` + strings.Repeat(`{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}},`, c.down) + `{}]}`, 0
+	case has("patch daemonset kube-proxy"):
+		_, limit, _ := strings.Cut(text, `"maxUnavailable":`)
+		c.limits = append(c.limits, strings.TrimRight(limit, "}"))
+		return "", 0
 	case has("get deployment coredns"):
 		return `{"spec":{"replicas":2},"status":{"updatedReplicas":2,"availableReplicas":2}}`, 0
 	case has("get pods", "k8s-app=kube-proxy"):

@@ -3,12 +3,12 @@ package verify
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
 	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
@@ -37,9 +37,11 @@ func (p *deferredCheck) run(ctx context.Context, h host.Host) error {
 	if err == nil || !p.due(ctx) {
 		return ctx.Err()
 	}
-	began := time.Now()
-	for time.Since(began) < p.wait {
+	for d := (kube.Deadline{Timeout: p.wait}); ; {
 		if _, hopeless := errors.AsType[*permanentError](err); hopeless {
+			return err
+		}
+		if err := d.Check(err); err != nil {
 			return err
 		}
 		select {
@@ -51,7 +53,6 @@ func (p *deferredCheck) run(ctx context.Context, h host.Host) error {
 			return nil
 		}
 	}
-	return fmt.Errorf("not within %v: %w", p.wait, err)
 }
 
 // due reports whether all relevant steps are done. During apply they are, as the check needs

@@ -88,8 +88,8 @@ func checkCoreDNS(ctx context.Context, a *kube.Client) error {
 	}
 	if d.Status.ObservedGeneration < d.Metadata.Generation || d.Spec.Replicas < 1 ||
 		min(d.Status.UpdatedReplicas, d.Status.AvailableReplicas) < d.Spec.Replicas {
-		return cli.Hint(fmt.Errorf("CoreDNS: %d of %d replicas are up to date and %d available %s", d.Status.UpdatedReplicas, d.Spec.Replicas, d.Status.AvailableReplicas, said),
-			"kubectl -n kube-system describe pods -l k8s-app=kube-dns")
+		return kube.Progress(min(d.Status.UpdatedReplicas, d.Status.AvailableReplicas), cli.Hint(fmt.Errorf("CoreDNS: %d of %d replicas are up to date and %d available %s", d.Status.UpdatedReplicas, d.Spec.Replicas, d.Status.AvailableReplicas, said),
+			"kubectl -n kube-system describe pods -l k8s-app=kube-dns"))
 	}
 	return nil
 }
