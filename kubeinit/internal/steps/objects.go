@@ -18,6 +18,8 @@ type objects struct {
 	api  *kube.Client
 	name string
 	text []byte
+	// amends names the object of kube-system that text only adds to. If it was removed, it stays so.
+	amends string
 }
 
 // String is the title of the step.
@@ -31,6 +33,9 @@ func (o *objects) Observe(ctx context.Context, h host.Host) ([]phase.Change, err
 		differs, moved, err := o.differs(ctx)
 		if errors.Is(err, kube.ErrNoCluster) {
 			return []phase.Change{{What: o.name}}, nil
+		}
+		if (err != nil || differs) && o.amends != "" && o.api.Removed(ctx, o.amends) {
+			return nil, nil
 		}
 		if err != nil || !differs {
 			return nil, err

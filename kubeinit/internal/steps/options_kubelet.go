@@ -159,7 +159,10 @@ func (c *configMap) amended(ctx context.Context) ([]byte, []kubeadm.Difference, 
 // Observe compares it. A cluster that this run makes will have it right.
 func (c *configMap) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	_, diffs, err := c.amended(ctx)
-	if errors.Is(err, kube.ErrNoCluster) {
+	switch {
+	case errors.Is(err, kube.ErrNoCluster), err != nil && c.api.Removed(ctx, "configmap/"+c.name):
+		return nil, nil
+	case len(diffs) > 0 && c.daemons != "" && c.api.Removed(ctx, "daemonset/"+c.daemons):
 		return nil, nil
 	}
 	return changesOf(diffs), err

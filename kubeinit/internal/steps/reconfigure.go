@@ -40,7 +40,7 @@ func (r *kubeadmConfig) amended(ctx context.Context) ([]byte, []kubeadm.Differen
 // Observe compares it. A cluster that this run makes will have it right.
 func (r *kubeadmConfig) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	_, diffs, err := r.amended(ctx)
-	if errors.Is(err, kube.ErrNoCluster) {
+	if errors.Is(err, kube.ErrNoCluster) || err != nil && r.api.Removed(ctx, "configmap/kubeadm-config") {
 		return nil, nil
 	}
 	var changes []phase.Change

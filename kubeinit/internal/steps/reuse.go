@@ -48,9 +48,17 @@ func (b *Builder) collect(add func(*inventory.Host), h *inventory.Host) []phase.
 	return added
 }
 
-// WithVerification returns list followed by the steps that verify the cluster.
+// WithVerification returns list followed by the steps that verify the cluster. CoreDNS is spread
+// once it is verified to run.
 func (b *Builder) WithVerification(list phase.List) phase.List {
-	return verify.Append(list, verify.Config{
-		Inventory: b.in.Inventory, Decisions: b.in.Decisions, Hosts: b.in.Hosts, API: b.api, Program: b.in.Program.Path(),
+	list = verify.Append(list, verify.Config{
+		Inventory: b.in.Inventory, Decisions: b.in.Decisions, Hosts: b.in.Hosts, API: b.api, Program: b.in.Program.Path(), Warn: b.in.Warn,
 	})
+	first := b.controlPlanes()[0].Name
+	runs := string(phase.Verify) + "/" + first + "/coredns"
+	if b.in.Inventory.Cluster.CNI.Mode == inventory.CNINone {
+		runs = string(phase.Verify) + "/"
+	}
+	list.Add(phase.Verify, first, "coredns-spread", &dnsSpread{api: b.api, warn: b.in.Warn}, runs)
+	return list
 }

@@ -300,6 +300,10 @@ func (c *simCluster) kubectl(plane string, args []string, stdin string) (string,
 		return c.config, 0
 	case has("get daemonset kube-proxy"):
 		return fmt.Sprintf(`{"spec":{"template":{"spec":{"containers":[{"image":"registry.k8s.io/kube-proxy:%s"}]}}}}`, c.proxy), 0
+	case has("get pods", "k8s-app=kube-dns"):
+		return "", 0
+	case has("-n kube-system get", "-o name") && strings.Contains(args[3], "/"):
+		return args[3], 0
 	case has("get nodes"):
 		return `{"items":[` + strings.Repeat(`{"status":{"conditions":[{"type":"Ready","status":"Unknown"}]}},`, c.down) + `{}]}`, 0
 	case has("patch daemonset kube-proxy"):

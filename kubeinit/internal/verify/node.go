@@ -17,6 +17,7 @@ import (
 // nodeCheck verifies one node.
 type nodeCheck struct {
 	api           *kube.Client
+	addons        *addons
 	name, address string
 	second        netip.Addr // of the other family, if the cluster has both
 	endpoint      string     // of the API, NAME:PORT
@@ -101,6 +102,9 @@ func (n *nodeCheck) kubeletReachable(ctx context.Context, plane host.Host) error
 		return fmt.Errorf("node %s: %w", n.name, err)
 	}
 	pods := strings.Fields(out.Stdout)
+	if len(pods) == 0 && n.addons.removed(ctx, kubeProxy) {
+		return nil
+	}
 	if len(pods) == 0 {
 		return fmt.Errorf("node %s: kube-proxy does not run there (%s: %s)", n.name, plane.Name(), strings.Join(c.Args, " "))
 	}

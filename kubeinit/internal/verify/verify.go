@@ -22,6 +22,8 @@ type Config struct {
 	API       *kube.Client
 	// Program is the path of kubeinit on the nodes.
 	Program string
+	// Warn receives warnings, from any goroutine. It may be nil.
+	Warn func(string)
 }
 
 // Append returns steps followed by the steps that verify their effect. It wraps the
@@ -41,12 +43,12 @@ type checker struct {
 // addAll checks every node, the paths between it and the control planes, the pod network, and
 // the DNS and API Services from every node.
 func (b *checker) addAll() {
-	all := b.watch()
+	all, addons := b.watch(), &addons{api: b.cfg.API, warn: b.cfg.Warn}
 	// Without a pod network no node becomes ready; the operator installs one later.
 	network := b.cfg.Inventory.Cluster.CNI.Mode != inventory.CNINone
 	for _, h := range b.cfg.Inventory.Nodes() {
 		n := &nodeCheck{
-			api: b.cfg.API, name: h.Name, address: h.NodeIP.String(), second: h.SecondIP,
+			api: b.cfg.API, addons: addons, name: h.Name, address: h.NodeIP.String(), second: h.SecondIP,
 			endpoint: b.cfg.Decisions.Endpoint.String(), ready: network,
 		}
 		on := slices.DeleteFunc(slices.Clone(all), func(w *watched) bool { return !b.concerns(w.step, h) })
@@ -63,9 +65,10 @@ func (b *checker) addAll() {
 			before = append(before, b.add(first, "second-pods", "verification of the pod network of "+s.PodSupernet.String(), look.between(s.NodeRanges).run, all))
 		}
 	}
-	before = append(before, b.add(first, "coredns", "verification of CoreDNS", func(ctx context.Context, _ host.Host) error { return checkCoreDNS(ctx, b.cfg.API) }, all))
+	replicas := func(ctx context.Context, _ host.Host) error { return checkCoreDNS(ctx, b.cfg.API) }
+	before = append(before, b.add(first, "coredns", "verification of CoreDNS", addons.needing(replicas, kubeProxy, coreDNS), all))
 	for _, h := range b.cfg.Inventory.Nodes() {
-		b.addAfter(h, "services", "verification of DNS and API on node "+h.Name, b.serviceCheck().run, all, before)
+		b.addAfter(h, "services", "verification of DNS and API on node "+h.Name, addons.needing(b.serviceCheck().run, kubeProxy, coreDNS, dnsService), all, before)
 	}
 }
 
@@ -75,6 +78,9 @@ func (b *checker) concerns(s phase.Step, node *inventory.Host) bool {
 	first := kube.ControlPlanes(b.cfg.Inventory, b.cfg.Decisions.First)[0].Name
 	if name, ok := strings.CutPrefix(s.ID, fmt.Sprintf("%s/%s/node-", phase.Policy, first)); ok {
 		return name == node.Name
+	}
+	if s.ID == fmt.Sprintf("%s/%s/coredns", phase.Policy, first) {
+		return false // it waits for all nodes
 	}
 	return s.Host == node.Name || s.Host == first && s.Phase != phase.Policy || !b.cfg.Inventory.Host(s.Host).IsNode()
 }

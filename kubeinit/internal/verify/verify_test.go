@@ -39,8 +39,9 @@ func newNodeCheck(t *testing.T) (p *nodeCheck, plane, node *hosttest.Fake) {
 	plane.OnOutput(logs, "")
 	plane.OnOutput(execInto, "Kubernetes v1.34.4\n")
 	node.OnOutput(byEndpoint, "ok")
+	api := kube.NewClient(kubetest.Planes(plane))
 	return &nodeCheck{
-		api: kube.NewClient(kubetest.Planes(plane)), name: "node01", address: "192.168.20.101", endpoint: "api.planet:7443", ready: true,
+		api: api, addons: &addons{api: api}, name: "node01", address: "192.168.20.101", endpoint: "api.planet:7443", ready: true,
 	}, plane, node
 }
 
@@ -233,4 +234,20 @@ func TestProofDoesNotWaitForWhatStays(t *testing.T) {
 			t.Errorf("%d looks, %v", looks, err)
 		}
 	})
+}
+
+func TestChecksOfRemovedAddonsAreSkippedWithAWarning(t *testing.T) {
+	p, plane, node := newNodeCheck(t)
+	var warnings []string
+	p.addons.warn = func(text string) { warnings = append(warnings, text) }
+	plane.OnOutput(pods, "")
+	plane.OnOutput("kubectl * get daemonset/kube-proxy *", "")
+	plane.OnOutput("kubectl * get deployment/coredns *", "deployment.apps/coredns")
+	fails := func(context.Context, host.Host) error { return errors.New("no answer") }
+	if err := errors.Join(p.run(t.Context(), node), p.addons.needing(fails, coreDNS, kubeProxy)(t.Context(), node)); err != nil || len(warnings) != 1 {
+		t.Errorf("%v, warnings %q", err, warnings)
+	}
+	if p.addons.needing(fails, coreDNS)(t.Context(), node) == nil {
+		t.Error("the check of an add-on that exists is skipped")
+	}
 }

@@ -1,0 +1,189 @@
+package steps
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+)
+
+// ZoneLocalDNS sends DNS queries to a CoreDNS replica in the client's zone, if there is one.
+// PreferSameZone and PreferClose mean the same; the first is always available from 1.35 on,
+// and behind a feature gate before.
+func (b *Builder) ZoneLocalDNS() phase.Action {
+	near := "PreferSameZone"
+	if b.cluster.Version.Minor < 35 {
+		near = "PreferClose"
+	}
+	return &objects{api: b.api, name: "zone-local DNS", amends: "service/kube-dns", text: kube.JSON(map[string]any{
+		"apiVersion": "v1", "kind": "Service",
+		"metadata": map[string]any{"name": "kube-dns", "namespace": "kube-system"},
+		"spec":     map[string]any{"trafficDistribution": near},
+	})}
+}
+
+// CoreDNS asks for as many replicas as there are sites, at least two, spread over the zones. The
+// constraint is a preference, so that the replica of a site that is down runs elsewhere.
+func (b *Builder) CoreDNS() phase.Action {
+	sites := map[string]bool{}
+	for _, h := range b.in.Inventory.Nodes() {
+		sites[h.Site] = true
+	}
+	labels := map[string]any{"k8s-app": "kube-dns"}
+	return &objects{api: b.api, name: "CoreDNS in every site", amends: "deployment/coredns", text: kube.JSON(map[string]any{
+		"apiVersion": "apps/v1", "kind": "Deployment",
+		"metadata": map[string]any{"name": "coredns", "namespace": "kube-system"},
+		"spec": map[string]any{
+			"replicas": max(2, len(sites)),
+			"template": map[string]any{"spec": map[string]any{
+				"topologySpreadConstraints": []any{map[string]any{
+					"maxSkew": 1, "topologyKey": kubeadm.ZoneLabel, "whenUnsatisfiable": "ScheduleAnyway",
+					"labelSelector":  map[string]any{"matchLabels": labels},
+					"matchLabelKeys": []string{"pod-template-hash"}, // the pods that a rollout replaces do not count
+				}},
+			}},
+		},
+	})}
+}
+
+// whenZonesReady delays an action until every zone has a node that is ready.
+type whenZonesReady struct {
+	phase.Action
+	api *kube.Client
+}
+
+// zoneWait covers a kubelet that has just got its pod network: it looks every 5 s, and reports
+// every 10 s. A zone that takes longer is left to dnsSpread.
+const zoneWait = 20 * time.Second
+
+// Apply waits, and then applies the action in any case.
+func (w *whenZonesReady) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	if err := kube.Poll(ctx, zoneWait, func() error {
+		nodes, err := kube.List[kube.Node](ctx, w.api, "nodes")
+		for _, n := range nodes {
+			zone := n.Metadata.Labels[kubeadm.ZoneLabel]
+			if !n.Down() && !slices.ContainsFunc(nodes, func(o kube.Node) bool {
+				return o.Metadata.Labels[kubeadm.ZoneLabel] == zone && o.Status.Conditions.Ready() &&
+					!slices.ContainsFunc(o.Spec.Taints, func(t kube.Taint) bool { return t.Key == "node.kubernetes.io/not-ready" })
+			}) {
+				return errors.New("no node is ready in zone " + zone)
+			}
+		}
+		return err
+	}); err != nil {
+		log(err.Error())
+	}
+	return w.Action.Apply(ctx, h, log)
+}
+
+// dnsSpread moves CoreDNS replicas to zones that have none. The scheduler never moves a pod, so
+// without it a site that joins later, was down or was drained would stay without one.
+type dnsSpread struct {
+	api  *kube.Client
+	warn func(string) // may be nil
+}
+
+// String is the title of the step.
+func (*dnsSpread) String() string { return "placement of CoreDNS" }
+
+// dnsPlacement is where the replicas run.
+type dnsPlacement struct {
+	missing []string // zones that could run a replica and have none
+	surplus []string // pods whose zone has another one
+	settled bool     // all pods are ready
+}
+
+// takesDNS reports whether CoreDNS can be scheduled on a node. The tolerations are kubeadm's
+// (phases/addons/dns/manifests.go).
+func takesDNS(n kube.Node) bool {
+	return n.Status.Conditions.Ready() && !n.Spec.Unschedulable && !slices.ContainsFunc(n.Spec.Taints, func(t kube.Taint) bool {
+		return t.Effect != "PreferNoSchedule" && t.Key != "CriticalAddonsOnly" && taintID(t) != taintID(controlPlaneTaint)
+	})
+}
+
+func (s *dnsSpread) read(ctx context.Context) (dnsPlacement, error) {
+	p := dnsPlacement{settled: true}
+	pods, err := kube.List[kube.Pod](ctx, s.api, "pods", "-n", "kube-system", "-l", "k8s-app=kube-dns")
+	if len(pods) == 0 {
+		return p, err
+	}
+	nodes, err := kube.List[kube.Node](ctx, s.api, "nodes")
+	zoneOf, missing, served := map[string]string{}, map[string]bool{}, map[string]bool{}
+	for _, n := range nodes {
+		zone := n.Metadata.Labels[kubeadm.ZoneLabel]
+		if zoneOf[n.Metadata.Name] = zone; zone != "" && takesDNS(n) {
+			missing[zone] = true
+		}
+	}
+	for _, pod := range pods {
+		if pod.Metadata.DeletionTimestamp != "" || pod.Status.Phase == "Failed" || pod.Status.Phase == "Succeeded" {
+			continue
+		}
+		zone := zoneOf[pod.Spec.NodeName]
+		delete(missing, zone)
+		switch {
+		case !pod.Status.Conditions.Ready():
+			p.settled = false
+		case served[zone]:
+			p.surplus = append(p.surplus, pod.Metadata.Name)
+		default:
+			served[zone] = true
+		}
+	}
+	p.missing = slices.Sorted(maps.Keys(missing))
+	return p, err
+}
+
+// Observe reports a change if a zone has no replica while another has several.
+func (s *dnsSpread) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	p, err := s.read(ctx)
+	if errors.Is(err, kube.ErrNoCluster) {
+		return nil, nil
+	}
+	if err != nil || len(p.missing) == 0 || len(p.surplus) == 0 {
+		return nil, err
+	}
+	return []phase.Change{{What: s.String(), To: "a replica in " + strings.Join(p.missing, ", ")}}, nil
+}
+
+// Apply deletes surplus replicas, one at a time, and has the scheduler place their successors. A
+// zone that the scheduler does not choose, as for lack of memory, is only a warning.
+func (s *dnsSpread) Apply(ctx context.Context, _ host.Host, log func(string)) error {
+	const spareTries = 2
+	p, err := s.read(ctx)
+	for left := len(p.missing) + spareTries; err == nil && len(p.missing) > 0 && len(p.surplus) > 0; left-- {
+		if left == 0 {
+			if s.warn != nil {
+				s.warn("the scheduler places no CoreDNS replica in " + strings.Join(p.missing, ", ") + "; kubectl describe nodes shows their free resources")
+			}
+			return nil
+		}
+		log("moving " + p.surplus[0])
+		if _, err := s.api.Kubectl(ctx, "-n", "kube-system", "delete", "pod", p.surplus[0], "--ignore-not-found", "--wait=false"); err != nil {
+			return err
+		}
+		if err := host.Sleep(ctx, time.Second); err != nil { // for its successor to be created
+			return err
+		}
+		err = kube.Poll(ctx, kube.ReadyTimeout, func() (err error) {
+			if p, err = s.read(ctx); err == nil && !p.settled {
+				err = errors.New("a CoreDNS replica is not ready: kubectl -n kube-system describe pods -l k8s-app=kube-dns")
+			}
+			return err
+		})
+	}
+	return err
+}
+
+// Verify does nothing: Apply has waited.
+func (*dnsSpread) Verify(context.Context, host.Host) error { return nil }
+
+// Undo does nothing.
+func (*dnsSpread) Undo(context.Context, host.Host) error { return nil }

@@ -1,0 +1,128 @@
+package steps
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube/kubetest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+)
+
+// patchOf returns the patch that the inventory has for a Node.
+func patchOf(t *testing.T, in Input, name, node string) (patch, diffs string) {
+	t.Helper()
+	var is kube.Node
+	if err := json.Unmarshal([]byte(node), &is); err != nil {
+		t.Fatal(err)
+	}
+	text, list := (&Builder{in: in}).nodeObject(in.Inventory.Host(name)).patch(&is)
+	return string(text), strings.Join(list, ", ")
+}
+
+// flannel and Kilo read spec.podCIDR, and allocate-node-cidrs is off.
+func TestNodesHaveAPodRangeWithEveryCNI(t *testing.T) {
+	for _, mode := range []string{inventory.CNIRoutes, inventory.CNIManifest, inventory.CNINone} {
+		in := newInput(t, func(i *inventory.Inventory) { i.Cluster.CNI.Mode = mode })
+		if patch, _ := patchOf(t, in, "node01", `{}`); !strings.Contains(patch, `"podCIDR":"10.`) {
+			t.Errorf("cni %s: %s", mode, patch)
+		}
+		if patch, _ := patchOf(t, in, "node01", `{"spec":{"podCIDR":"10.9.9.0/24"}}`); strings.Contains(patch, "podCIDR") {
+			t.Errorf("cni %s: a range is changed: %s", mode, patch)
+		}
+	}
+}
+
+func TestLabelsAndTaintsOfTheInventoryReachARunningNode(t *testing.T) {
+	in := newInput(t, func(i *inventory.Inventory) {
+		i.Site("site20").Region, i.Site("site20").Zone = "ng", "lagos-2"
+		i.Host("node01").Labels = map[string]string{"disk": "nvme"}
+		i.Host("node01").Taints = []inventory.Taint{{Key: "gpu", Effect: "NoSchedule"}}
+	})
+	patch, diffs := patchOf(t, in, "node01", `{"metadata": {"resourceVersion": "7", "annotations": {"kubeinit/managed": "old old:NoSchedule"},
+		"labels": {"old": "x", "theirs": "x", "topology.kubernetes.io/region": "ng", "topology.kubernetes.io/zone": "lagos-1"}},
+		"spec": {"podCIDR": "10.9.9.0/24", "taints": [{"key": "old", "effect": "NoSchedule"}, {"key": "theirs", "effect": "NoExecute", "timeAdded": "2026-01-01T00:00:00Z"}]}}`)
+	if want := "label disk=nvme, label topology.kubernetes.io/zone=lagos-2, label old-, taint gpu=:NoSchedule, taint old:NoSchedule-"; diffs != want {
+		t.Errorf("got %s\nwant %s", diffs, want)
+	}
+	for _, want := range []string{
+		`"labels":{"disk":"nvme","old":null,"topology.kubernetes.io/zone":"lagos-2"}`, `"resourceVersion":"7"`,
+		`"taints":[{"key":"theirs","effect":"NoExecute","timeAdded":"2026-01-01T00:00:00Z"},{"key":"gpu","effect":"NoSchedule"}]`,
+	} {
+		if !strings.Contains(patch, want) {
+			t.Errorf("no %s in %s", want, patch)
+		}
+	}
+}
+
+// Read as a Node, the patch for an empty Node is the Node that it leads to.
+func TestControlPlaneGetsItsRoleBackAndThenMatches(t *testing.T) {
+	in := newInput(t, nil)
+	patch, diffs := patchOf(t, in, "master01", `{}`)
+	if !strings.Contains(diffs, "label node-role.kubernetes.io/control-plane=") || !strings.Contains(diffs, "taint node-role.kubernetes.io/control-plane=:NoSchedule") {
+		t.Error(diffs)
+	}
+	if _, diffs := patchOf(t, in, "master01", patch); diffs != "" {
+		t.Errorf("afterwards: %s", diffs)
+	}
+}
+
+func TestCoreDNSIsScaledWhenAllSitesHaveNodes(t *testing.T) {
+	all := mustAll(t, newInput(t, nil))
+	needs := all[slices.IndexFunc(all, func(s phase.Step) bool { return s.ID == "policy/master01/coredns" })].Needs
+	if !slices.Contains(needs, "policy/master01/node-node04") || !slices.Contains(needs, "podnet/") {
+		t.Errorf("needs %q", needs)
+	}
+}
+
+func TestCoreDNSMovesToAZoneWithoutAReplica(t *testing.T) {
+	const ready = `"status":{"conditions":[{"type":"Ready","status":"True"}]}`
+	for name, tt := range map[string]struct {
+		spec, lands     string // of node b, and where the scheduler puts a new pod
+		moves, warnings int
+	}{
+		"free": {`{}`, "b", 1, 0}, "full": {`{}`, "a", 3, 1}, "cordoned": {`{"unschedulable":true}`, "a", 0, 0},
+		"tainted": {`{"taints":[{"key":"gpu","effect":"NoSchedule"}]}`, "a", 0, 0},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			h, second, warnings := kubetest.NewPlane(t, "master01"), "a", 0
+			node := `{"metadata":{"name":%q,"labels":{"topology.kubernetes.io/zone":%[1]q}},"spec":%s,` + ready + `}`
+			h.OnOutput("kubectl * get nodes *", `{"items":[`+fmt.Sprintf(node, "a", "{}")+","+fmt.Sprintf(node, "b", tt.spec)+`]}`)
+			h.On("kubectl * get pods *", func(context.Context, hosttest.Call) hosttest.Result {
+				return hosttest.Result{Stdout: `{"items":[{"spec":{"nodeName":"a"},` + ready + `},{"metadata":{"name":"two"},"spec":{"nodeName":"` + second + `"},` + ready + `}]}`}
+			})
+			h.On("kubectl * delete pod two *", func(context.Context, hosttest.Call) hosttest.Result {
+				second = tt.lands
+				return hosttest.Result{}
+			})
+			s := &dnsSpread{api: kube.NewClient(kubetest.Planes(h)), warn: func(string) { warnings++ }}
+			changes, err := s.Observe(t.Context(), h)
+			if err == nil && len(changes) > 0 {
+				err = s.Apply(t.Context(), h, func(string) {})
+			}
+			if moves := kubetest.Calls(h, "delete pod"); err != nil || moves != tt.moves || warnings != tt.warnings {
+				t.Errorf("%s: %d moves, %d warnings, %v", name, moves, warnings, err)
+			}
+		})
+	}
+}
+
+func TestRemovedAddonsStayRemoved(t *testing.T) {
+	h := kubetest.NewPlane(t, "master01")
+	h.On("kubectl * diff *", kubetest.Exits(2, `The Deployment "coredns" is invalid`))
+	h.On("kubectl * get configmap *", kubetest.Exits(1, "Error from server (NotFound)"))
+	h.OnOutput("kubectl * --ignore-not-found -o name", "")
+	b := &Builder{in: newInput(t, nil), api: kube.NewClient(kubetest.Planes(h))}
+	for _, a := range []phase.Action{b.CoreDNS(), b.ZoneLocalDNS(), b.KubeadmConfig(), &configMap{api: b.api, name: "kube-proxy", daemons: "kube-proxy"}} {
+		if changes, err := a.Observe(t.Context(), h); err != nil || len(changes) > 0 {
+			t.Errorf("%s: %v, %v", a, changes, err)
+		}
+	}
+}
