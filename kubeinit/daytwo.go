@@ -79,11 +79,16 @@ func newCertsRenew() *cobra.Command {
 		Short: "Renew control-plane certificates",
 		Long: `Renew has kubeadm renew all certificates of the named control planes (default: all), and restarts the components
 that use them: one host and one component at a time, each after the previous one is ready. It does not start on a
-host while an etcd member is unhealthy. It also works when all certificates have expired and no API server answers.`,
+host while an etcd member is unhealthy. It also works when all certificates have expired and no API server answers.
+Then it renews the serving certificates of kubelets that have less than a year left.`,
 		RunE: func(cmd *cobra.Command, names []string) error {
 			o := opening{file: file, locked: true, breakLock: breakLock, check: func(inv *inventory.Inventory) error { return areControlPlanes(inv, names, file) }}
 			return o.use(cmd, func(ctx context.Context, s *session) error {
-				return certs.Renew(ctx, s.inv, s.hosts, names, lineTo(cmd))
+				if err := certs.Renew(ctx, s.inv, s.hosts, names, lineTo(cmd)); err != nil {
+					return err
+				}
+				certs.RenewKubelets(ctx, s.inv, s.hosts, names, lineTo(cmd))
+				return nil
 			})
 		},
 	}

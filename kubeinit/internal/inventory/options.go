@@ -173,7 +173,7 @@ var elsewhere = map[string]string{
 	"cgroupDriver": "nothing: it is systemd", "failSwapOn": "swap that is off", "nodeStatusUpdateFrequency": "workerLatency", "failCgroupV1": "allowCgroupV1",
 	"resolvConf": "nothing: each host has its own", "clusterDNS": "nothing: kubeadm sets it", "clusterDomain": "dnsDomain", "staticPodPath": "nothing: kubeadm sets it",
 	"cpuManagerPolicy": "nothing: it needs a drained node and its cpu_manager_state removed", "memoryManagerPolicy": "nothing: it needs a drained node and its memory_manager_state removed",
-	"serverTLSBootstrap": "nothing: an administrator would have to approve each certificate", "readOnlyPort": "nothing: the port has no authentication",
+	"serverTLSBootstrap": "nothing: kubeinit signs the serving certificates", "readOnlyPort": "nothing: the port has no authentication",
 	"dynamicKubeletConfigDir": "nothing: Kubernetes 1.24 removed it", "nodeLabels": "labels at the host", "registerWithTaints": "taints at the host",
 }
 

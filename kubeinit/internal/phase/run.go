@@ -93,6 +93,11 @@ func (r *run) ready(i int) bool {
 	return true
 }
 
+type applyingKey struct{}
+
+// Applying reports whether an action is called by Apply, and not for a plan.
+func Applying(ctx context.Context) bool { return ctx.Value(applyingKey{}) != nil }
+
 // begin starts a step in a goroutine, which ends with the step; Apply waits for
 // its outcome.
 func (r *run) begin(ctx context.Context, i int) {
@@ -108,7 +113,7 @@ func (r *run) begin(ctx context.Context, i int) {
 	out := r.result.Steps[i]
 	a := &attempt{e: r.e, step: s, out: &out, log: h.log}
 	go func() {
-		err := a.carryOut(ctx)
+		err := a.carryOut(context.WithValue(ctx, applyingKey{}, true))
 		r.outcomes <- outcome{step: i, attempt: a, err: err, log: a.log}
 	}()
 }

@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
@@ -45,6 +46,7 @@ func (b *Builder) policy() {
 	var nodes []string
 	for _, h := range b.in.Inventory.Nodes() {
 		nodes = append(nodes, b.steps.Add(phase.Policy, first.Name, "node-"+h.Name, b.nodeObject(h), slices.Compact([]string{b.joined(h), last})...))
+		b.steps.Add(phase.Policy, h.Name, "kubelet-certificate", certs.Kubelet{API: b.api, Node: h, Joins: true}, slices.Compact([]string{b.joined(h), last})...)
 	}
 	b.steps.Add(phase.Policy, first.Name, "kube-dns", b.ZoneLocalDNS(), last)
 	b.networkPolicy(last)

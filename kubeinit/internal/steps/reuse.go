@@ -53,6 +53,7 @@ func (b *Builder) collect(add func(*inventory.Host), h *inventory.Host) []phase.
 func (b *Builder) WithVerification(list phase.List) phase.List {
 	list = verify.Append(list, verify.Config{
 		Inventory: b.in.Inventory, Decisions: b.in.Decisions, Hosts: b.in.Hosts, API: b.api, Program: b.in.Program.Path(), Warn: b.in.Warn,
+		PauseImage: kubeadm.PauseImage(b.cluster.Version, b.cluster.ImageRepository),
 	})
 	first := b.controlPlanes()[0].Name
 	runs := string(phase.Verify) + "/" + first + "/coredns"

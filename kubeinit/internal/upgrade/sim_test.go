@@ -292,6 +292,12 @@ func (c *simCluster) kubectl(plane string, args []string, stdin string) (string,
 		return c.parts(strings.Split(args[2], "/")[4], false), 0
 	case has("get pods", "tier=control-plane"):
 		return c.parts("", true), 0
+	case has("kubeinit/test-pod"), args[0] == "create" && strings.Contains(stdin, "kubeinit/test-pod"):
+		var pods []string
+		for name := range c.nodes {
+			pods = append(pods, fmt.Sprintf(`{"spec":{"nodeName":%q},"status":{"phase":"Succeeded"}}`, name))
+		}
+		return `{"items":[` + strings.Join(pods, ",") + `]}`, 0
 	case has(probeService):
 		return c.probeService(args[0]), 0
 	case has("get --raw"), has("endpoint health"), has("snapshot save"), has(" logs ", "pod/"):

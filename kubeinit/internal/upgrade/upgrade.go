@@ -8,6 +8,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
@@ -198,6 +199,7 @@ func (u *builder) upgradeNode(h *inventory.Host) {
 	}
 	u.runtime(h)
 	u.programs(phase.Nodes, h, "kubelet", "kubectl")
+	u.after(phase.Nodes, h.Name, "kubelet-certificate", certs.Kubelet{API: u.api, Node: h})
 	u.after(phase.Nodes, h.Name, "kubelet", &kubeletRestart{n})
 	u.after(phase.Nodes, h.Name, "uncordon", &uncordonNode{n})
 }

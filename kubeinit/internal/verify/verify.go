@@ -22,6 +22,8 @@ type Config struct {
 	API       *kube.Client
 	// Program is the path of kubeinit on the nodes.
 	Program string
+	// PauseImage is the sandbox image of the nodes.
+	PauseImage string
 	// Warn receives warnings, from any goroutine. It may be nil.
 	Warn func(string)
 }
@@ -58,6 +60,7 @@ func (b *checker) addAll() {
 		return
 	}
 	first := kube.ControlPlanes(b.cfg.Inventory, b.cfg.Decisions.First)[0]
+	b.addTestPods(all)
 	var before []string
 	if look := b.podCheck(); look != nil {
 		before = append(before, b.add(first, "pods", "verification of the pod network", look.run, all))
@@ -70,6 +73,16 @@ func (b *checker) addAll() {
 	for _, h := range b.cfg.Inventory.Nodes() {
 		b.addAfter(h, "services", "verification of DNS and API on node "+h.Name, addons.needing(b.serviceCheck().run, kubeProxy, coreDNS, dnsService), all, before)
 	}
+}
+
+// addTestPods runs on the last node, in parallel with the checks of the first control plane. It
+// waits by itself, so it is no deferredCheck.
+func (b *checker) addTestPods(after []*watched) {
+	pods := &testPods{api: b.cfg.API, image: b.cfg.PauseImage}
+	for _, h := range b.cfg.Inventory.Nodes() {
+		pods.nodes = append(pods.nodes, h.Name)
+	}
+	b.steps.Add(phase.Verify, pods.nodes[len(pods.nodes)-1], "test-pods", action.Check{Name: "a test pod on each node", Look: pods.run}, needsOf(after)...)
 }
 
 // concerns reports whether a node depends on a step: its own steps, those of the first control
@@ -87,6 +100,11 @@ func (b *checker) concerns(s phase.Step, node *inventory.Host) bool {
 
 // add adds a check that needs the steps on, and returns its ID.
 func (b *checker) add(h *inventory.Host, name, what string, look func(context.Context, host.Host) error, on []*watched) string {
+	return b.addAfter(h, name, what, look, on, needsOf(on))
+}
+
+// needsOf returns the needs of a step that comes after the steps on.
+func needsOf(on []*watched) []string {
 	var needs []string
 	for _, w := range on {
 		// Use the phase and host prefix where that is equivalent, for legibility.
@@ -98,7 +116,7 @@ func (b *checker) add(h *inventory.Host, name, what string, look func(context.Co
 			needs = append(needs, need)
 		}
 	}
-	return b.addAfter(h, name, what, look, on, needs)
+	return needs
 }
 
 // addAfter adds a check of the steps on, with explicit needs.

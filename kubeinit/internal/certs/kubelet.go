@@ -1,0 +1,156 @@
+package certs
+
+import (
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+)
+
+// A kubelet generates a key and a self-signed kubeletCertificate unless they exist (InitializeTLS
+// in cmd/kubelet/app/server.go), and reloads the files when they change (feature
+// ReloadKubeletServerCertificateFile, on since 1.31).
+const (
+	kubeletCertificate = "/var/lib/kubelet/pki/kubelet.crt"
+	// selfSigned is in the issuer's name of the kubelet's own (client-go, GenerateSelfSignedCertKey).
+	selfSigned = "-ca@"
+
+	caCertificate = kube.Dir + "/pki/ca.crt"
+	caKey         = kube.Dir + "/pki/ca.key"
+)
+
+// A kubelet's certificate is renewed when it has less than kubeadm's one year left, so it always
+// outlasts the control-plane certificates that are renewed with it.
+const (
+	year            = 365 * 24 * time.Hour
+	kubeletLifetime = 2 * year
+)
+
+// Kubelet is the action that gives a kubelet a serving certificate from the cluster's CA, for the
+// name and addresses in the inventory. The private key stays on the node.
+//
+// serverTLSBootstrap is not used: it needs an approver that runs for ever, and without one logs
+// and exec stop working when a certificate expires.
+type Kubelet struct {
+	API  *kube.Client
+	Node *inventory.Host
+	// Joins says that the host may have yet to become a node.
+	Joins bool
+}
+
+// String is the title of the step.
+func (Kubelet) String() string { return "serving certificate of the kubelet" }
+
+func (k Kubelet) addresses() []net.IP {
+	all := []net.IP{k.Node.NodeIP.AsSlice()}
+	if k.Node.SecondIP.IsValid() {
+		all = append(all, k.Node.SecondIP.AsSlice())
+	}
+	return all
+}
+
+// Observe reads the certificate. One that an administrator configured or signed is left alone.
+func (k Kubelet) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	change := []phase.Change{{What: k.String(), To: "signed by the cluster's CA"}}
+	cert, err := readCertificate(ctx, h, kubeletCertificate)
+	if errors.Is(err, fs.ErrNotExist) {
+		if _, err := h.Stat(ctx, kube.Dir+"/kubelet.conf"); !k.Joins || !errors.Is(err, fs.ErrNotExist) {
+			return nil, nil
+		}
+		return change, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	if strings.Contains(cert.Issuer.CommonName, selfSigned) {
+		return change, nil
+	}
+	ca, err := readCertificate(ctx, h, caCertificate)
+	if err != nil {
+		return nil, err
+	}
+	ours := cert.CheckSignatureFrom(ca) == nil
+	expires := time.Until(cert.NotAfter) < year && cert.NotAfter.Before(ca.NotAfter)
+	if ours && (expires || slices.ContainsFunc(k.addresses(), func(a net.IP) bool { return cert.VerifyHostname(a.String()) != nil })) {
+		return change, nil
+	}
+	return nil, nil
+}
+
+// Apply signs the kubelet's public key. The CA's key is held in memory only.
+func (k Kubelet) Apply(ctx context.Context, h host.Host, _ func(string)) error {
+	old, err := readCertificate(ctx, h, kubeletCertificate)
+	if err != nil {
+		return err
+	}
+	plane, err := k.API.Plane(ctx)
+	if err != nil {
+		return err
+	}
+	certText, errCert := plane.ReadFile(ctx, caCertificate)
+	keyText, errKey := plane.ReadFile(ctx, caKey)
+	if err := errors.Join(errCert, errKey); err != nil {
+		return err
+	}
+	ca, err := tls.X509KeyPair(certText, keyText)
+	if err != nil {
+		return fmt.Errorf("%s: %s: %w", plane.Name(), caKey, err)
+	}
+	template := &x509.Certificate{
+		Subject:  pkix.Name{CommonName: "system:node:" + k.Node.Name, Organization: []string{"system:nodes"}},
+		DNSNames: []string{k.Node.Name}, IPAddresses: k.addresses(),
+		NotBefore: ca.Leaf.NotBefore, NotAfter: time.Now().Add(kubeletLifetime), // the workstation's clock may be ahead
+		KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		BasicConstraintsValid: true,
+	}
+	if template.NotAfter.After(ca.Leaf.NotAfter) {
+		template.NotAfter = ca.Leaf.NotAfter
+	}
+	der, err := x509.CreateCertificate(rand.Reader, template, ca.Leaf, old.PublicKey, ca.PrivateKey)
+	if err != nil {
+		return err
+	}
+	return h.WriteFile(ctx, kubeletCertificate, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o644)
+}
+
+// Verify observes again.
+func (k Kubelet) Verify(ctx context.Context, h host.Host) error { return action.Verify(ctx, h, k) }
+
+// Undo does nothing: the file is removed with the node.
+func (Kubelet) Undo(context.Context, host.Host) error { return nil }
+
+// RenewKubelets renews the serving certificates of the named nodes (all if names is empty) that
+// have less than a year left. It goes on after a node that fails.
+func RenewKubelets(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, names []string, log func(line string)) {
+	api := kube.NewClient(inv, hosts, "")
+	for _, n := range inv.Nodes() {
+		if len(names) > 0 && !slices.Contains(names, n.Name) {
+			continue
+		}
+		k := Kubelet{API: api, Node: n}
+		changes, err := k.Observe(ctx, hosts[n.Name])
+		if len(changes) > 0 {
+			if err = k.Apply(ctx, hosts[n.Name], log); err == nil {
+				log(n.Name + ": renewed the " + k.String())
+			}
+		}
+		if err != nil {
+			log(fmt.Sprintf("warning: %s: the %s was not renewed; kubeinit apply does it later: %v", n.Name, k, err))
+		}
+	}
+}
