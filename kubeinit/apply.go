@@ -96,44 +96,50 @@ func (a *applying) opening() opening {
 
 func (a *applying) run(cmd *cobra.Command) error {
 	return a.opening().use(cmd, func(ctx context.Context, s *session) error {
-		if err := a.join(ctx, cmd, s); err != nil {
-			return err
-		}
-		s.watch.lap(phase.Mesh)
-		planned, err := a.planned()
-		if err != nil {
-			return err
-		}
-		b, err := newBuild(ctx, s, building{redecide: a.redecide, planned: planned})
-		if err != nil {
-			return err
-		}
-		if a.keepFailed {
-			for i := range b.steps {
-				b.steps[i].UndoOnFailure = false
-			}
-		}
-		r, began, err := s.change(ctx, &phase.Executor{Hosts: s.hosts, Parallel: a.parallel}, b.steps, func(p phase.Plan) error {
-			if err := b.tellByHand(ctx, false); err != nil {
-				return err
-			}
-			if planned != nil {
-				if len(p.Destructive()) > 0 {
-					s.view.Destructive(p)
-				}
-				return a.compare(planned, b.planFile(p))
-			}
-			return a.agree(cmd, s, p, agreeToApply)
-		})
-		if !began {
-			return errors.Join(err, b.takeBack(context.WithoutCancel(ctx)))
-		}
-		b.ended(ctx, recording{r, err})
-		if ctx.Err() != nil {
-			return err
-		}
-		return errors.Join(err, b.tellByHand(ctx, true)) // which may be why it failed
+		return a.converge(ctx, cmd, s, building{})
 	})
+}
+
+// converge plans a build, asks for confirmation and carries it out.
+func (a *applying) converge(ctx context.Context, cmd *cobra.Command, s *session, o building) error {
+	if err := a.join(ctx, cmd, s); err != nil {
+		return err
+	}
+	s.watch.lap(phase.Mesh)
+	planned, err := a.planned()
+	if err != nil {
+		return err
+	}
+	o.redecide, o.planned = a.redecide, planned
+	b, err := newBuild(ctx, s, o)
+	if err != nil {
+		return err
+	}
+	if a.keepFailed {
+		for i := range b.steps {
+			b.steps[i].UndoOnFailure = false
+		}
+	}
+	r, began, err := s.change(ctx, &phase.Executor{Hosts: s.hosts, Parallel: a.parallel}, b.steps, func(p phase.Plan) error {
+		if err := b.tellByHand(ctx, false); err != nil {
+			return err
+		}
+		if planned != nil {
+			if len(p.Destructive()) > 0 {
+				s.view.Destructive(p)
+			}
+			return a.compare(planned, b.planFile(p))
+		}
+		return a.agree(cmd, s, p, agreeToApply)
+	})
+	if !began {
+		return errors.Join(err, b.takeBack(context.WithoutCancel(ctx)))
+	}
+	b.ended(ctx, recording{r, err})
+	if ctx.Err() != nil {
+		return err
+	}
+	return errors.Join(err, b.tellByHand(ctx, true)) // which may be why it failed
 }
 
 // planned is the plan that was kept, nil if none was named.

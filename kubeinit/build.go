@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/etcdtune"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
@@ -44,6 +45,8 @@ type building struct {
 	// planned is a plan that was kept, nil if there is none: what it decided holds
 	// as long as no cluster says something else.
 	planned *plan.File
+	// restore rebuilds the first control plane from a backup; nil builds.
+	restore *backup.Backup
 }
 
 // newBuild looks at the hosts and decides. Faults that a cluster cannot be built
@@ -52,7 +55,7 @@ func newBuild(ctx context.Context, s *session, o building) (_ *build, err error)
 	b := &build{session: s, upgrades: o.upgrade != nil}
 	inv, hosts := s.inv, s.hosts
 	var errs []error
-	earlier, err := readDecisions(ctx, inv, hosts)
+	earlier, err := o.decided(ctx, s)
 	if err != nil {
 		return nil, err
 	}
@@ -98,7 +101,7 @@ func newBuild(ctx context.Context, s *session, o building) (_ *build, err error)
 		return nil, cli.Faults(errors.Join(errs...))
 	}
 	defer s.watch.lap(phase.Decide)
-	return b, b.makeSteps(ctx, supply, program, o.upgrade)
+	return b, b.makeSteps(ctx, supply, program, o)
 }
 
 // preflight checks the hosts and the network, and sets b.report. It writes only the program that
@@ -138,6 +141,17 @@ func (b *build) preflight(ctx context.Context) (supply *supply, program steps.Pr
 	return supply, program, nil
 }
 
+// decided returns the decisions that the cluster was built with, nil if there is none.
+func (o *building) decided(ctx context.Context, s *session) (*plan.Decisions, error) {
+	if o.restore != nil {
+		return o.restore.Decisions, nil
+	}
+	if err := checkNotRestoring(ctx, s); err != nil {
+		return nil, err
+	}
+	return readDecisions(ctx, s.inv, s.hosts)
+}
+
 // version refuses a version that does not go together with what the cluster runs.
 func (o *building) version(inv *inventory.Inventory, runs plan.Running, earlier *plan.Decisions) *plan.Verdict {
 	if o.upgrade != nil {
@@ -170,7 +184,7 @@ func (b *build) strangers(ctx context.Context, earlier *plan.Decisions) {
 	}
 }
 
-func (b *build) makeSteps(ctx context.Context, supply *supply, program steps.Program, options *upgrade.Options) error {
+func (b *build) makeSteps(ctx context.Context, supply *supply, program steps.Program, options building) error {
 	in := steps.Input{
 		Inventory: b.inv, Decisions: b.decisions, Program: program, Hosts: b.hosts,
 		Random: rand.Reader, Warn: b.warn,
@@ -188,13 +202,16 @@ func (b *build) makeSteps(ctx context.Context, supply *supply, program steps.Pro
 	if in.Mesh, err = meshOf(ctx, b.session, ""); err != nil {
 		return err
 	}
-	if options != nil {
-		o := *options
+	switch {
+	case options.restore != nil:
+		b.steps, err = steps.Restore(in, options.restore)
+	case options.upgrade != nil:
+		o := *options.upgrade
 		if o.Runtimes, err = supply.renewed(ctx, &in, b.inv.MinorVersion()); err != nil {
 			return cli.Faults(err)
 		}
 		b.steps, err = upgrade.Steps(in, o)
-	} else {
+	default:
 		b.steps, err = steps.All(in)
 	}
 	return err

@@ -53,7 +53,7 @@ Exit codes: 0 success, 1 failure, 2 wrong command line, 3 checks found errors.`,
 	}
 	group("Install", newCheck(), newPlan(), newApply(), newBundle())
 	group("Access and inspect", newKubeconfig(), newStatus(), newReport())
-	group("Maintain", newUpgrade(), newBackup(), newCerts(), newEtcd(), newSecrets(), newReset())
+	group("Maintain", newUpgrade(), newBackup(), newRestore(), newCerts(), newEtcd(), newSecrets(), newReset())
 	root.AddCommand(newAgent())
 	return root
 }

@@ -34,13 +34,10 @@ const (
 	snapshotName = "etcd.db"
 )
 
-// CAFile is the certificate of the cluster's CA, on every node.
-const CAFile = kube.Dir + "/pki/ca.crt"
-
 // PKI are the files that all control planes share; kubeadm derives all other certificates from
 // them (certsToTransfer in cmd/kubeadm/app/phases/copycerts).
 var PKI = []string{
-	CAFile, kube.Dir + "/pki/ca.key",
+	kube.Dir + "/pki/ca.crt", kube.Dir + "/pki/ca.key",
 	kube.Dir + "/pki/front-proxy-ca.crt", kube.Dir + "/pki/front-proxy-ca.key",
 	kube.Dir + "/pki/etcd/ca.crt", kube.Dir + "/pki/etcd/ca.key",
 	kube.Dir + "/pki/sa.pub", kube.Dir + "/pki/sa.key",

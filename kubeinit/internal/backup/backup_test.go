@@ -75,7 +75,7 @@ func TestBackupHoldsSnapshotKeysAndDecisions(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{CAFile, "/etc/kubernetes/pki/ca.key", "/etc/kubernetes/pki/sa.key", "/etc/kubernetes/pki/etcd/ca.key", encryption.File} {
+	for _, name := range []string{"/etc/kubernetes/pki/ca.crt", "/etc/kubernetes/pki/ca.key", "/etc/kubernetes/pki/sa.key", "/etc/kubernetes/pki/etcd/ca.key", encryption.File} {
 		if got := string(b.Files[name]); got != "content of "+name {
 			t.Errorf("%s: %q", name, got)
 		}

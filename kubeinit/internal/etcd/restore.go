@@ -85,7 +85,7 @@ func (r Restore) Steps(ctx context.Context) ([]phase.Step, error) {
 		x.members, peers = append(x.members, m), append(peers, m.name+"="+m.peer)
 	}
 	if len(x.members) == 0 {
-		return nil, cli.Hint(errors.New("no reachable control plane has an etcd member"), "kubeinit apply builds a cluster")
+		return nil, cli.Hint(errors.New("no reachable control plane has an etcd member"), "kubeinit restore rebuilds a control plane from a file of kubeinit backup")
 	}
 	if err := x.checkKeys(ctx); err != nil {
 		return nil, err
@@ -225,7 +225,7 @@ func (r *restoreRun) steps() []phase.Step {
 	content := fmt.Sprintf("from a snapshot of %d bytes, sha256 %.16s…", r.Snapshot.Size, r.Snapshot.SHA256)
 	last := each("data", restoreStep{what: "new etcd data", to: content, done: r.prepared, do: r.prepare}, nil)
 	last = each("stop", restoreStep{what: "API server and etcd", from: "running", to: "stopped", done: r.stopped, do: r.stop}, last)
-	last = each("switch", restoreStep{what: "etcd data", to: "restored; the old data is kept in " + beforeDir, done: r.switched, do: r.exchange}, last)
+	last = each("switch", restoreStep{what: "etcd data", destroys: "all API changes made after the snapshot", to: "restored; the old data is kept in " + beforeDir, done: r.switched, do: r.exchange}, last)
 	last = each("etcd", restoreStep{what: "etcd", to: "a new cluster of " + r.names(), done: r.runs("etcd"), do: r.start("etcd")}, last)
 	last = each("api", restoreStep{what: "API server", to: "running", done: r.runs("kube-apiserver"), do: r.serve}, last)
 	for _, h := range r.Inventory.Nodes() {
@@ -255,6 +255,7 @@ type restoreStep struct {
 	r              *restoreRun
 	of             restoreMember
 	what, from, to string
+	destroys       string
 	done           func(ctx context.Context, h host.Host) (bool, error) // nil: pending until the restore has finished
 	do             func(ctx context.Context, h host.Host, log func(string)) error
 }
@@ -272,7 +273,7 @@ func (s *restoreStep) Observe(ctx context.Context, h host.Host) ([]phase.Change,
 			return nil, err
 		}
 	}
-	return []phase.Change{{What: s.what, From: s.from, To: s.to}}, nil
+	return []phase.Change{{What: s.what, From: s.from, To: s.to, Destroys: s.destroys}}, nil
 }
 
 // Apply does it.

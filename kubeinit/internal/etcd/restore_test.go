@@ -208,6 +208,12 @@ func (l *lost) restore(t *testing.T) (changes int, err error) {
 			return
 		}
 		changes = p.Changes()
+		for _, s := range p.Steps {
+			if strings.HasSuffix(s.ID, "/switch") && len(s.Changes) > 0 && s.Changes[0].Destroys == "" {
+				t.Errorf("%s is not declared destructive", s.ID)
+			}
+		}
+		e.Approve(p)
 		_, err = e.Apply(t.Context(), steps)
 	})
 	return changes, err

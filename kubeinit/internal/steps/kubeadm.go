@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
@@ -23,7 +24,7 @@ import (
 func (b *Builder) initialise() *credentials {
 	first := b.controlPlanes()[0]
 	c := &credentials{api: b.api, cluster: b.cluster, node: b.node(first), random: b.in.Random}
-	b.steps.Add(phase.Init, first.Name, "kubeadm", &member{api: b.api, credentials: c, cluster: b.in.Inventory.Cluster.Name, node: b.node(first), first: true}, append(needsOf(first.Name), fmt.Sprintf("%s/%s/", phase.Decide, first.Name))...)
+	b.steps.Add(phase.Init, first.Name, "kubeadm", &member{api: b.api, credentials: c, cluster: b.in.Inventory.Cluster.Name, node: b.node(first), first: true, backup: b.backup}, append(needsOf(first.Name), fmt.Sprintf("%s/%s/", phase.Decide, first.Name))...)
 	b.steps.Last().UndoOnFailure, b.steps.Last().Stays = true, true
 	return c
 }
@@ -76,7 +77,8 @@ type member struct {
 	cluster     string       // its name
 	node        kubeadm.Node
 	first       bool
-	failed      bool // kubeadm failed in this run
+	backup      *backup.Backup // what init restores; nil for a new cluster
+	failed      bool           // kubeadm failed in this run
 }
 
 // String names the command.
@@ -317,10 +319,17 @@ func (m *member) init(ctx context.Context, h host.Host, intent *journal.Intent, 
 	if err != nil {
 		return err
 	}
+	options := initOptions
+	if m.backup != nil {
+		options = restoreOptions
+	}
 	if running { // with the secrets of that run
-		return m.run(ctx, h, "init", text, log, initOptions...)
+		return m.run(ctx, h, "init", text, log, options...)
 	}
 	if err := kube.WithConfig(ctx, h, "ca", text, func(file string) error {
+		if m.backup != nil {
+			return m.seed(ctx, h, file, log)
+		}
 		_, err := h.Run(ctx, host.Command{Args: []string{"kubeadm", "init", "phase", "certs", "ca", "--config", file}})
 		return err
 	}); err != nil {
@@ -333,7 +342,7 @@ func (m *member) init(ctx context.Context, h host.Host, intent *journal.Intent, 
 	if err := m.claim(ctx, intent, ca); err != nil {
 		return err
 	}
-	if err := m.run(ctx, h, "init", text, log, initOptions...); err != nil {
+	if err := m.run(ctx, h, "init", text, log, options...); err != nil {
 		return err
 	}
 	m.credentials.initialised()
@@ -390,7 +399,7 @@ func (m *member) Verify(ctx context.Context, h host.Host) error {
 		switch {
 		case err == nil && address == m.node.Addresses():
 			return nil
-		case err == nil && address != "":
+		case err == nil && address != "" && m.backup == nil: // a restored Node has its old address at first
 			return fmt.Errorf("node %s has InternalIP %s, want %s", m.node.Name, address, m.node.Addresses())
 		}
 		select {

@@ -206,6 +206,10 @@ func (*podOptions) Undo(context.Context, host.Host) error { return nil }
 
 // encryption installs the key rings for Secrets before the API servers start.
 func (b *Builder) encryption() {
+	if b.backup != nil {
+		b.restoreKeys()
+		return
+	}
 	if !b.in.Inventory.Cluster.EncryptSecrets {
 		return
 	}

@@ -9,6 +9,7 @@ import (
 	"io"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
@@ -70,6 +71,7 @@ type Builder struct {
 	network podnet.Network
 	second  []podnet.Network // the other address family, with dual-stack
 	api     *kube.Client
+	backup  *backup.Backup // nil unless the cluster is restored
 	steps   phase.List
 	errs    []error
 }
