@@ -70,11 +70,13 @@ func (r *restoring) fromBackup(cmd *cobra.Command, identity string) error {
 		if len(r.dead) > 0 {
 			return cli.Usage(cli.Hint(errors.New("--dead needs a control plane that is left"), "delete the lost control planes from the inventory instead"))
 		}
-		if err := everybody(ctx, s); err != nil {
-			return err
+		for _, h := range s.inv.Hosts {
+			if s.hosts[h.Name] == nil {
+				return cli.Hint(fmt.Errorf("%s does not answer", h.Name), "make it reachable; or leave it out of the inventory now, and add it again before a later apply")
+			}
 		}
 		if err := r.converge(ctx, cmd, s, building{restore: from}); err != nil {
-			return cli.Hint(err, "run the same kubeinit restore again to resume")
+			return err
 		}
 		if err := r.converge(ctx, cmd, s, building{}); err != nil {
 			return cli.Hint(err, "the data is restored; finish with kubeinit apply -f "+r.file)
@@ -141,6 +143,9 @@ func restoreTarget(ctx context.Context, s *session, from *backup.Backup) (inPlac
 			return false, err
 		case err == nil && (string(digest) == from.Snapshot.SHA256 || len(state.Files) == 0):
 			from.Decisions.First, resumes = of.Name, len(state.Files) > 0
+			if resumes && !state.Has(ownership.KubeletConf) { // etcd never ran: the host has nothing that the backup lacks
+				s.consent = consent{reset: append(s.consent.reset, of.Name), noBackup: true}
+			}
 		case err == nil:
 			return false, cli.Hint(fmt.Errorf("%s has an unfinished restore of another backup", of.Name),
 				fmt.Sprintf("finish it with that backup; or kubeinit reset -f %s %s", s.file, of.Name))
