@@ -12,7 +12,10 @@ DATE    ?= $(shell git show -s --format=%cI HEAD 2>/dev/null)
 MODULE   := github.com/planetmesh/planetmesh
 STAMP    := -X $(MODULE)/internal/version.linkedVersion=$(VERSION) -X $(MODULE)/internal/version.linkedCommit=$(COMMIT) -X $(MODULE)/internal/version.linkedDate=$(DATE)
 STATIC   := CGO_ENABLED=0 go build -trimpath -buildvcs=false
-COMMANDS := $(addprefix ./,$(wildcard meshd kubeinit))
+NATIVE   := $(shell go env GOOS)-$(shell go env GOARCH)
+COMMANDS := $(if $(filter linux-%,$(NATIVE)),./meshd) ./kubeinit
+# The CPU architectures of the hosts that kubeinit can manage, beside a Linux workstation's own.
+AGENTS   ?= amd64 arm64
 PLATFORMS := linux/arm64 darwin/arm64 windows/amd64
 LINTER   := bin/tools/golangci-lint
 
@@ -26,8 +29,14 @@ KUBE_FAULTS ?= $(CURDIR)/kubeinit/testdata/injected-faults.md
 
 ##@ Build
 
-build: ## static, reproducible meshd and kubeinit in bin/
+build: native agents ## static, reproducible meshd and kubeinit in bin/, and the agents
+
+native: ## meshd (on Linux) and kubeinit for this machine alone
 	$(STATIC) -ldflags '-buildid= $(STAMP)' -o bin/ $(COMMANDS)
+
+# Agents keep their build ID, which is a hash of the inputs: with it, go build leaves an up-to-date file alone.
+agents: ## kubeinit and meshd for hosts of other platforms, as bin/NAME-linux-ARCH (AGENTS="amd64 arm64")
+	for p in $(filter-out $(NATIVE),$(addprefix linux-,$(AGENTS))); do for c in kubeinit meshd; do GOOS=linux GOARCH=$${p#*-} $(STATIC) -ldflags '$(STAMP)' -o bin/$$c-$$p ./$$c; done; done
 
 deps: ## install the programs that tests need (as root with apt-get; otherwise list what is missing)
 	.ci/deps
@@ -81,7 +90,7 @@ tests: ## unit tests, with the race detector except those in .ci/long-tests
 integration: ## tests in network namespaces; root or user namespaces
 	.ci/netadmin .ci/tagged integration -race -parallel 4 -timeout 10m
 
-kernel-smoke: build ## data paths kernel and auto forward packets, in one short QEMU boot; root
+kernel-smoke: native ## data paths kernel and auto forward packets, in one short QEMU boot; root
 	MESHD=$(CURDIR)/bin/meshd .ci/kernel --smoke
 
 lint: $(LINTER) ## gofmt, vet, staticcheck and the other linters of .golangci.yml
@@ -91,8 +100,9 @@ lint: $(LINTER) ## gofmt, vet, staticcheck and the other linters of .golangci.ym
 $(LINTER): internal/tools/go.mod internal/tools/go.sum
 	CGO_ENABLED=0 go -C internal/tools build -trimpath -ldflags=-s -gcflags='github.com/...=-l -dwarf=false' -o ../../$@ github.com/golangci/golangci-lint/v2/cmd/golangci-lint && touch $@
 
-cross: ## cross-compile the library and examples/embed for the other platforms
+cross: ## cross-compile the library and examples/embed for the other platforms, and kubeinit for macOS
 	for p in $(PLATFORMS); do echo "cross: $$p" && CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -gcflags='all=-N -l -dwarf=false' ./overlay/... ./examples/embed; done
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -trimpath -gcflags='all=-N -l -dwarf=false' -o /dev/null ./kubeinit
 
 released: ## the exported Go API is compatible with every release
 	.ci/released
@@ -105,27 +115,27 @@ sim-ci: ## the simulator with 50 fixed fault schedules
 
 ##@ Demos
 
-demo: build ## three sites become one network; root or user namespaces
+demo: native ## three sites become one network; root or user namespaces
 	.ci/deps ip ping nft && .ci/netadmin go run ./internal/lab/demo/three-sites
 
-demo-nat: build ## NAT traversal: symmetric NATs, blocked UDP, relay failover during a 1 GB transfer; root or user namespaces
+demo-nat: native ## NAT traversal: symmetric NATs, blocked UDP, relay failover during a 1 GB transfer; root or user namespaces
 	.ci/deps ip nft && .ci/netadmin go run ./internal/lab/demo/nat -meshd bin/meshd
 
-demo-planet: build ## emulate the latency between Kyoto, Zurich and São Paulo, record it and replay it; root or user namespaces
+demo-planet: native ## emulate the latency between Kyoto, Zurich and São Paulo, record it and replay it; root or user namespaces
 	.ci/deps ip nft && .ci/netadmin go run ./internal/lab/demo/planet -meshd bin/meshd
 
-demo-trust: build ## sites join and renew after the first issuer is lost; a stolen key is revoked; root or user namespaces, two minutes
+demo-trust: native ## sites join and renew after the first issuer is lost; a stolen key is revoked; root or user namespaces, two minutes
 	.ci/deps ip nft && .ci/netadmin go run ./internal/lab/demo/trust -meshd bin/meshd
 
-demo-kernel: build ## kernel WireGuard in QEMU; meshd is killed during a transfer; root, minutes
+demo-kernel: native ## kernel WireGuard in QEMU; meshd is killed during a transfer; root, minutes
 	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && go run ./internal/lab/demo/kernel -meshd bin/meshd
 
-demo-vyos: build ## a VyOS router joins over OpenVPN and fails over between two gateways; root or user namespaces
+demo-vyos: native ## a VyOS router joins over OpenVPN and fails over between two gateways; root or user namespaces
 	.ci/deps ip ping nft openvpn && .ci/netadmin go run ./internal/lab/demo/vyos
 
 ENDPOINT ?= proxy
 SITE30   ?= meshd
-demo-kube: build ## kubeinit builds a cluster across three sites (ENDPOINT=haproxy, SITE30=openvpn); root, 5 minutes, 30 the first time
+demo-kube: native ## kubeinit builds a cluster across three sites (ENDPOINT=haproxy, SITE30=openvpn); root, 5 minutes, 30 the first time
 	.ci/deps ip nft $(if $(filter openvpn,$(SITE30)),openvpn) && go run ./internal/lab/demo/kube -endpoint $(ENDPOINT) -site30 $(SITE30)
 
 ##@ Heavy suites (not in CI)
@@ -142,7 +152,7 @@ race: ## all unit tests with the race detector; minutes
 e2e: deps ## end-to-end tests of meshd in network namespaces, three times each; root, minutes
 	.ci/netadmin go test -tags integration -count=3 -timeout 30m ./internal/lab/meshlab
 
-e2e-released: deps build ## rolling upgrade of a mesh from every release; root, minutes
+e2e-released: deps native ## rolling upgrade of a mesh from every release; root, minutes
 	for release in $$(.ci/release); do \
 		echo "upgrade from $$release" && .ci/release meshd $$release bin/tools/meshd-$$release; \
 		RELEASE=$$release MESHD=$(CURDIR)/bin/meshd MESHD_RELEASED=$(CURDIR)/bin/tools/meshd-$$release .ci/netadmin go test -tags released -count=1 -v -run Released ./internal/lab/meshlab; \
@@ -177,13 +187,13 @@ sim-idle: ## idle traffic and failure detection time of 400 simulated gateways; 
 sim-removal: ## how fast a revocation reaches 100 simulated gateways, in 100 meshes; half an hour
 	go test -tags crowd -count=1 -v -timeout 120m -run RemovalReaches ./overlay
 
-experiment-blocks: build ## block gossip over recorded latencies, on a real mesh and simulated, into docs/blocks.svg; root, two minutes
+experiment-blocks: native ## block gossip over recorded latencies, on a real mesh and simulated, into docs/blocks.svg; root, two minutes
 	.ci/deps ip nft && MESHD=$(CURDIR)/bin/meshd .ci/netadmin go test -tags crowd -count=1 -v -run OnTheMesh ./internal/lab/demo/blocks -args -plot $(abspath $(DOCS))/blocks.svg
 
-e2e-kubelab: build ## the Kubernetes lab itself, with plain kubeadm (KUBE_VERSION=1.37); root
+e2e-kubelab: native ## the Kubernetes lab itself, with plain kubeadm (KUBE_VERSION=1.37); root
 	.ci/deps ip nft openvpn && MESHD=$(CURDIR)/bin/meshd go test -tags e2ekube -count=1 -v -timeout 40m ./internal/lab/kubelab
 
-e2e-kube: build ## kubeinit end to end: crashes, failures, scaling, lost control planes, reset (KUBE_VERSION=1.37: a short run); root, an hour
+e2e-kube: native ## kubeinit end to end: crashes, failures, scaling, lost control planes, reset (KUBE_VERSION=1.37: a short run); root, an hour
 	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(KUBE_FAULTS) go test -tags e2ekube -count=1 -p 1 -v -timeout 180m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/podnet ./kubeinit/internal/steps
 
 include internal/lab/measurements.mk

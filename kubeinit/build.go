@@ -106,16 +106,20 @@ func newBuild(ctx context.Context, s *session, o building) (_ *build, err error)
 
 // preflight checks the hosts and the network, and sets b.report. It writes only the program that
 // measures; b.takeBack, unless nil, removes that again.
-func (b *build) preflight(ctx context.Context) (supply *supply, program steps.Program, err error) {
+func (b *build) preflight(ctx context.Context) (supply *supply, program programs, err error) {
 	inv, hosts := b.inv, b.hosts
 	var errs []error
 	supply, err = newSupply(inv, hosts)
 	if err != nil {
 		return nil, program, err
 	}
-	program, err = ownProgram()
+	w, err := thisWorkstation()
 	if err != nil {
 		return nil, program, err
+	}
+	program, missing := w.agents(ctx, inv, hosts)
+	if len(missing) > 0 {
+		return nil, program, joinByHost(missing)
 	}
 	if b.takeBack, err = lend(ctx, hosts, program); err != nil {
 		return nil, program, err
@@ -184,9 +188,9 @@ func (b *build) strangers(ctx context.Context, earlier *plan.Decisions) {
 	}
 }
 
-func (b *build) makeSteps(ctx context.Context, supply *supply, program steps.Program, options building) error {
+func (b *build) makeSteps(ctx context.Context, supply *supply, program programs, options building) error {
 	in := steps.Input{
-		Inventory: b.inv, Decisions: b.decisions, Program: program, Hosts: b.hosts,
+		Inventory: b.inv, Decisions: b.decisions, Program: program.of, Hosts: b.hosts,
 		Random: rand.Reader, Warn: b.warn,
 	}
 	if c := b.inv.Cluster.CNI; c.Mode == inventory.CNIManifest {

@@ -99,24 +99,29 @@ func checkHosts(ctx context.Context, inv *inventory.Inventory, user host.User, j
 	}
 	defer func() { err = errors.Join(err, closeAll()) }()
 	host.Login(ctx, maps.Values(hosts))
-	program, err := ownProgram()
+	w, err := thisWorkstation()
 	if err != nil {
 		return err
 	}
-	o := preflight.Options{
-		Agent: []string{program.Path(), "agent", "probe"}, Away: map[string]error{}, NoAgent: map[string]error{},
-	}
+	o := preflight.Options{Away: map[string]error{}}
 	eachHost(inv, len(inv.Hosts), func(h *inventory.Host) error { return preflight.Reach(ctx, hosts[h.Name]) }, o.Away)
 	for name := range o.Away {
 		delete(hosts, name)
 	}
+	agents, missing := w.agents(ctx, inv, hosts)
+	o.Agent, o.NoAgent = agents.probe, map[string]error{}
 	var back takenBack
 	defer func() { err = errors.Join(err, back.all(context.WithoutCancel(ctx))) }()
 	eachHost(inv, uploads, func(h *inventory.Host) error {
 		if hosts[h.Name] == nil || !h.IsNode() && !h.Is(inventory.LoadBalancer) {
 			return nil // gateways are only asked
 		}
-		return lendOne(ctx, hosts[h.Name], program, &back)
+		if err := missing[h.Name]; hint(err) != "" {
+			return fmt.Errorf("%w%s%s", err, preflight.FixFollows, hint(err))
+		} else if err != nil {
+			return err
+		}
+		return lendOne(ctx, hosts[h.Name], agents[h.Name], &back)
 	}, o.NoAgent)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -203,7 +208,7 @@ func lendOne(ctx context.Context, h host.Host, p steps.Program, back *takenBack)
 		go w.watch(ctx, cancel) // ends with ctx
 		return w, nil
 	}
-	undo, err := lend(ctx, map[string]host.Host{h.Name(): h}, p)
+	undo, err := lend(ctx, map[string]host.Host{h.Name(): h}, programs{h.Name(): p})
 	if err != nil {
 		if cause := context.Cause(ctx); cause != nil {
 			err = cause

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io/fs"
-	"os"
 	"path"
 	"strings"
 	"sync"
@@ -18,7 +17,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
 // addInventory adds the flag that names the inventory.
@@ -41,28 +39,23 @@ func readInventory(file string) (*inventory.Inventory, error) {
 	return inv, nil
 }
 
-// ownProgram is this program, for the hosts.
-func ownProgram() (steps.Program, error) {
-	file, err := os.Executable()
-	if err != nil {
-		return steps.Program{}, err
-	}
-	return programAt(file)
-}
-
 // uploads is how many hosts get the program at the same time.
 const uploads = 4
 
 // lend puts the program on hosts that do not have it, and returns a function
 // that takes it away again from those.
-func lend(ctx context.Context, hosts map[string]host.Host, p steps.Program) (takeBack func(context.Context) error, err error) {
+func lend(ctx context.Context, hosts map[string]host.Host, agents programs) (takeBack func(context.Context) error, err error) {
 	var (
 		mu   sync.Mutex
 		lent []host.Host
 		g    errgroup.Group
 	)
 	g.SetLimit(uploads)
-	for _, h := range hosts {
+	for name, h := range hosts {
+		p, found := agents[name]
+		if !found {
+			continue
+		}
 		g.Go(func() error {
 			_, err := h.Stat(ctx, p.Path())
 			if err == nil || !errors.Is(err, fs.ErrNotExist) {
@@ -83,6 +76,7 @@ func lend(ctx context.Context, hosts map[string]host.Host, p steps.Program) (tak
 	takeBack = func(ctx context.Context) error {
 		var g errgroup.Group
 		for _, h := range lent {
+			p := agents[h.Name()]
 			g.Go(func() error {
 				if err := h.Remove(ctx, p.Path()); err != nil {
 					return err
@@ -102,9 +96,9 @@ func lend(ctx context.Context, hosts map[string]host.Host, p steps.Program) (tak
 
 // observe looks at the hosts, and lets them measure the ways between them. The program lies
 // there from now on, and does what else there is to do.
-func observe(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, p steps.Program, progress func(done, all int)) (preflight.Report, error) {
-	startAgents(ctx, hosts, p)
-	return preflight.Run(ctx, inv, hosts, preflight.Options{Agent: []string{p.Path(), "agent", "probe"}, Progress: progress})
+func observe(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, agents programs, progress func(done, all int)) (preflight.Report, error) {
+	startAgents(ctx, hosts, agents)
+	return preflight.Run(ctx, inv, hosts, preflight.Options{Agent: agents.probe, Progress: progress})
 }
 
 // observed is what package plan wants to know of a report.

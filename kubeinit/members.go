@@ -2,13 +2,9 @@ package main
 
 import (
 	"context"
-	"crypto/sha256"
-	"encoding/hex"
 	"errors"
 	"fmt"
 	"io"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 
@@ -16,9 +12,9 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
 // meshOf looks at the hosts that are members of the mesh themselves, and finds meshd for
@@ -29,11 +25,19 @@ func meshOf(ctx context.Context, s *session, file string) (*mesh.Config, error) 
 	if m == nil || err != nil {
 		return nil, err
 	}
-	program, err := meshdProgram()
+	w, err := thisWorkstation()
 	if err != nil {
 		return nil, err
 	}
-	m.Program = action.Content(program)
+	members := &inventory.Inventory{}
+	for _, h := range s.inv.Members() {
+		members.Hosts = append(members.Hosts, *h)
+	}
+	meshd, errs := w.programs(ctx, "meshd", members, s.hosts)
+	if len(errs) > 0 {
+		return nil, joinByHost(errs)
+	}
+	m.Program = func(name string) action.Content { return action.Content(meshd[name]) }
 	m.Recovery = func(mesh, secret string) error {
 		kept, err := keepRecovery(file, mesh, secret)
 		if err != nil {
@@ -52,39 +56,6 @@ func keepRecovery(inventory, mesh, secret string) (string, error) {
 		_, err := fmt.Fprintf(w, "Recovery secret of the mesh %s. It alone can replace its root CA keys if they are lost or stolen.\n\n%s\n", mesh, secret)
 		return err
 	})
-}
-
-// meshdProgram is meshd for hosts: the one beside this program, or what the shell finds.
-func meshdProgram() (steps.Program, error) {
-	own, err := os.Executable()
-	if err != nil {
-		return steps.Program{}, err
-	}
-	if own, err = filepath.EvalSymlinks(own); err != nil {
-		return steps.Program{}, err
-	}
-	beside := filepath.Join(filepath.Dir(own), "meshd")
-	if _, err := os.Stat(beside); err == nil {
-		return programAt(beside)
-	}
-	found, err := exec.LookPath("meshd")
-	if err != nil {
-		return steps.Program{}, cli.Hint(fmt.Errorf("hosts of sites with mesh: node need meshd, which is neither at %s nor in PATH", beside), "install meshd beside kubeinit")
-	}
-	return programAt(found)
-}
-
-// programAt is a program of this machine, for the hosts.
-func programAt(file string) (steps.Program, error) {
-	open := func() (io.ReadCloser, error) { return os.Open(file) }
-	f, err := open()
-	if err != nil {
-		return steps.Program{}, err
-	}
-	defer f.Close()
-	sum := sha256.New()
-	size, err := io.Copy(sum, f)
-	return steps.Program{SHA256: hex.EncodeToString(sum.Sum(nil)), Size: size, Open: open}, err
 }
 
 // joining is how hosts get into the mesh before anything is measured.

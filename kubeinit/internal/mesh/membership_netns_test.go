@@ -159,7 +159,7 @@ func TestRealMeshOfSingleMachines(t *testing.T) {
 		t.Fatal(err)
 	}
 	u := contentOf("", string(text))
-	m.Program = action.Content{SHA256: u.SHA256, Size: u.Size, Open: u.Open}
+	m.Program = func(string) action.Content { return action.Content{SHA256: u.SHA256, Size: u.Size, Open: u.Open} }
 	m.Recovery = func(mesh, secret string) error {
 		c.recovery[mesh] = secret
 		return nil

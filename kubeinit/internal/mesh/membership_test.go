@@ -235,9 +235,10 @@ func (c *cloud) join() (phase.Plan, phase.Result, error) {
 	if err != nil {
 		return phase.Plan{}, phase.Result{}, err
 	}
-	m.Program = action.Content{SHA256: "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad", Size: 3, Open: func() (io.ReadCloser, error) {
+	program := action.Content{SHA256: "ba7816bf8f01cfea414140de5dae2223b00361a396177a9cb410ff61f20015ad", Size: 3, Open: func() (io.ReadCloser, error) {
 		return io.NopCloser(strings.NewReader("abc")), nil
 	}}
+	m.Program = func(string) action.Content { return program }
 	m.Recovery = func(mesh, secret string) error {
 		c.recovery[mesh] = secret
 		return nil

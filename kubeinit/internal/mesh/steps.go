@@ -26,8 +26,8 @@ type Config struct {
 	// Outside are the members that are not in the mesh yet, in the order of the
 	// inventory: nothing can be measured to and from them.
 	Outside []string
-	// Program is meshd, for the hosts.
-	Program action.Content
+	// Program returns meshd for a host's CPU architecture.
+	Program func(host string) action.Content
 	// Recovery stores the recovery secret of a new mesh, the only means to replace lost CA keys.
 	// The secret must be stored durably when it returns.
 	Recovery func(mesh, secret string) error
@@ -87,7 +87,8 @@ func (b *builder) member(m *Config, h *inventory.Host) {
 	add := func(name string, a phase.Action, needs ...string) string {
 		return b.steps.Add(phase.Mesh, h.Name, name, a, needs...)
 	}
-	add("program", action.Upload{Path: meshunit.Program, SHA256: m.Program.SHA256, Size: m.Program.Size, Open: m.Program.Open})
+	program := m.Program(h.Name)
+	add("program", action.Upload{Path: meshunit.Program, SHA256: program.SHA256, Size: program.Size, Open: program.Open})
 	address := action.File{Path: unitDir + addressUnit, Content: addressText(h.NodeIP), Unit: addressUnit}
 	add("address.service", address)
 	add("address", action.Unit{Name: addressUnit, Files: []action.File{address}, Enabled: action.Yes, Active: action.Yes})
@@ -102,7 +103,7 @@ func (b *builder) member(m *Config, h *inventory.Host) {
 	}
 	joined := add("membership", &membership{mesh: m, host: h, name: b.inv.Cluster.Name, issuer: b.hosts[m.Issuer]}, issuer...)
 	runs := add("meshd", action.Unit{
-		Name: meshunit.Name, Files: []action.File{unit}, Version: m.Program.SHA256, Enabled: action.Yes, Active: action.Yes,
+		Name: meshunit.Name, Files: []action.File{unit}, Version: program.SHA256, Enabled: action.Yes, Active: action.Yes,
 	}, joined)
 	add("grant", &memberGrant{grant{block: hostPrefix(h.NodeIP), gateways: issuers(b.inv, b.hosts)}}, runs)
 }

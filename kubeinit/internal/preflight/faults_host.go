@@ -46,7 +46,11 @@ func (j *judge) host(h *inventory.Host) {
 		if r.NoAgent {
 			cure = "df -h /var/lib/kubeinit; findmnt -T /var/lib/kubeinit   # kubeinit uploads its 17 MB probe binary there"
 		}
-		k.say("agent-failed", SeverityFault, cure, "could not run the probes: %s", r.AgentError)
+		if cause, fix, known := strings.Cut(r.AgentError, FixFollows); known && r.NoAgent {
+			j.add("agent-failed", SeverityFault, []string{h.Name}, h.Name+" "+cause, fix) // to be typed on the workstation
+		} else {
+			k.say("agent-failed", SeverityFault, cure, "could not run the probes: %s", r.AgentError)
+		}
 	}
 	k.forwarding()
 	if !h.IsNode() && !h.Is(inventory.LoadBalancer) {

@@ -42,7 +42,7 @@ func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.
 		if addresses[i] = reachedAt(ctx, h.SSH.Address); !addresses[i].IsValid() {
 			return
 		}
-		s := startSession(ctx, hosts[h.Name], c.options.Agent, work)
+		s := startSession(ctx, hosts[h.Name], c.options.Agent(h.Name), work)
 		wildcard := netip.IPv4Unspecified()
 		if addresses[i].Is6() {
 			wildcard = netip.IPv6Unspecified()

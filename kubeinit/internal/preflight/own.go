@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"syscall"
 	"time"
 )
 
@@ -83,7 +82,7 @@ func tryFsync(ctx context.Context, dir string, r *ready) error {
 			return err
 		}
 		one := time.Now()
-		if err := syscall.Fdatasync(int(f.Fd())); err != nil {
+		if err := fdatasync(int(f.Fd())); err != nil {
 			return fmt.Errorf("fdatasync in %s: %w", dir, err)
 		}
 		took = append(took, int64(time.Since(one)))

@@ -148,7 +148,7 @@ func newLab(t *testing.T) *lab {
 		h := &inv.Hosts[i]
 		l.hosts[h.Name] = &labHost{testHost: testHost{name: h.Name, facts: cleanFacts(h)}, h: l.w.Host(h.Name)}
 	}
-	l.o = Options{Agent: agentCommand, FsyncDir: t.TempDir(), ConnectWait: 4 * time.Second}
+	l.o = Options{Agent: func(string) []string { return agentCommand }, FsyncDir: t.TempDir(), ConnectWait: 4 * time.Second}
 	// The forwarders of a laboratory on a busy machine hold packets for seconds; late is not lost.
 	l.o.Linger, l.o.Timeout = 8*time.Second, 2*time.Minute
 	return l
@@ -504,7 +504,7 @@ func TestFiftyHosts(t *testing.T) {
 		inv.Hosts[i].NodeIP = netip.AddrFrom4([4]byte{127, 82, 0, byte(i + 1)})
 		hosts[inv.Hosts[i].Name].(*testHost).facts = cleanFacts(&inv.Hosts[i])
 	}
-	r := mustRunAll(t, inv, hosts, Options{Agent: agentCommand, FsyncDir: t.TempDir(), Timeout: 2 * time.Minute})
+	r := mustRunAll(t, inv, hosts, Options{Agent: func(string) []string { return agentCommand }, FsyncDir: t.TempDir(), Timeout: 2 * time.Minute})
 	if len(r.Pairs) != 2450 {
 		t.Fatalf("%d pairs, want 2450", len(r.Pairs))
 	}

@@ -18,12 +18,15 @@ import (
 // uses TCP, so that no further number has to be known in firewalls.
 const DefaultProbePort = ProxyPort
 
+// FixFollows separates the cause from its fix in an error of Options.NoAgent.
+const FixFollows = "; fix: "
+
 // Options of Run. The zero value of each field but Agent means its default.
 type Options struct {
-	// Agent is the command that runs the agent on a host, such as
+	// Agent returns the command that runs the agent on a host, such as
 	// {"/var/lib/kubeinit/bin/kubeinit-0123456789abcdef", "agent", "probe"}. If it is
-	// empty, only facts are read.
-	Agent []string
+	// nil, only facts are read.
+	Agent func(host string) []string
 	// Probes is how many round trips are measured for a pair, at most 10000; 0 means
 	// 200, what a 99th percentile needs to stand on two values.
 	Probes int
@@ -84,7 +87,7 @@ func Run(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Ho
 	}
 	// Facts come first: later the agents would be among the listening processes.
 	c.each(func(i int) { c.gather(ctx, i, hosts[inv.Hosts[i].Name]) })
-	if len(o.Agent) > 0 {
+	if o.Agent != nil {
 		c.measureAll(ctx, hosts)
 	}
 	c.report.Took = time.Since(began)
@@ -171,7 +174,7 @@ func (c *coordinator) startAgent(ctx context.Context, i int, h host.Host, work *
 		r.AgentError, r.NoAgent = plain(strings.Replace(err.Error(), r.Name+": ", "", 1)), true
 		return
 	}
-	s := startSession(ctx, h, c.options.Agent, work)
+	s := startSession(ctx, h, c.options.Agent(r.Name), work)
 	ctx, cancel := context.WithTimeout(ctx, c.options.Timeout)
 	defer cancel()
 	got, err := s.call(ctx, request{Setup: &setup{

@@ -118,7 +118,7 @@ func cleanFacts(h *inventory.Host) string {
 }
 
 func testOptions(t *testing.T) Options {
-	return Options{Agent: agentCommand, Probes: 50, Interval: time.Millisecond, Linger: 5 * time.Second, FsyncDir: t.TempDir()}
+	return Options{Agent: func(string) []string { return agentCommand }, Probes: 50, Interval: time.Millisecond, Linger: 5 * time.Second, FsyncDir: t.TempDir()}
 }
 
 func mustRunAll(t *testing.T, inv *inventory.Inventory, hosts map[string]host.Host, o Options) Report {

@@ -57,7 +57,7 @@ func (b *Builder) proxy(h *inventory.Host) {
 // in its LAN.
 func (b *Builder) ownProxy(h *inventory.Host, balancer bool) {
 	add := func(name string, a phase.Action) { b.steps.Add(phase.Proxy, h.Name, name, a) }
-	p := b.in.Program
+	p := b.in.Program(h.Name)
 	add("program", action.Upload{Path: p.Path(), SHA256: p.SHA256, Size: p.Size, Open: p.Open, Once: true})
 	c := apiproxy.Config{
 		Listen:  []netip.AddrPort{netip.AddrPortFrom(loopback, plan.ProxyPort)},
@@ -103,7 +103,7 @@ func (b *Builder) ownProxy(h *inventory.Host, balancer bool) {
 // of the inventory.
 func (b *Builder) learning(h *inventory.Host, config action.File) {
 	add := func(name string, a phase.Action) { b.steps.Add(phase.Proxy, h.Name, name, a) }
-	service, timer, err := apiproxy.LearnUnits(b.in.Program.Path())
+	service, timer, err := apiproxy.LearnUnits(b.in.Program(h.Name).Path())
 	b.fail(err)
 	add("learned", action.Command{
 		Name: "file of learned API servers",

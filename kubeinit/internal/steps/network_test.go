@@ -9,6 +9,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube/kubetest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
@@ -32,7 +33,7 @@ func TestSingleMachinesBesideGateways(t *testing.T) {
 			t.Fatal(err)
 		}
 	})
-	in.Mesh = &mesh.Config{Issuer: "gw10"}
+	in.Mesh = &mesh.Config{Issuer: "gw10", Program: func(string) action.Content { return action.Content{} }}
 	var got strings.Builder
 	for _, s := range mustAll(t, in) {
 		if strings.Contains(s.ID, "/node03/") && (s.Phase == phase.Mesh || s.Phase == phase.PodNet) {

@@ -52,7 +52,8 @@ func (b *Builder) collect(add func(*inventory.Host), h *inventory.Host) []phase.
 // once it is verified to run.
 func (b *Builder) WithVerification(list phase.List) phase.List {
 	list = verify.Append(list, verify.Config{
-		Inventory: b.in.Inventory, Decisions: b.in.Decisions, Hosts: b.in.Hosts, API: b.api, Program: b.in.Program.Path(), Warn: b.in.Warn,
+		Inventory: b.in.Inventory, Decisions: b.in.Decisions, Hosts: b.in.Hosts, API: b.api, Warn: b.in.Warn,
+		Program:    func(host string) string { return b.in.Program(host).Path() },
 		PauseImage: kubeadm.PauseImage(b.cluster.Version, b.cluster.ImageRepository),
 	})
 	first := b.controlPlanes()[0].Name

@@ -38,8 +38,8 @@ type Input struct {
 	AcceptRA map[string]map[string]string
 	// Bundle is what inventory.SourceBundle takes programs and images from.
 	Bundle *bundle.Bundle
-	// Program is kubeinit itself, for the hosts.
-	Program Program
+	// Program returns kubeinit for a host's CPU architecture.
+	Program func(host string) Program
 	// Mesh is about hosts that are members of the mesh themselves; nil if there are none.
 	Mesh *mesh.Config
 	// Manifest is the content of the file of Cluster.CNI.

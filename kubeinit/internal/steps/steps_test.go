@@ -24,7 +24,7 @@ func newInput(t *testing.T, change func(*inventory.Inventory)) Input {
 	return Input{
 		Inventory: c.Inventory, Decisions: c.Decisions, Hosts: c.Hosts, Random: rand.Reader,
 		Containerd: c.Containerd(), NoContainerd: map[string]bool{"node04": true},
-		Bundle: kubetest.NewBundle(t), Program: Program(kubetest.Program()),
+		Bundle: kubetest.NewBundle(t), Program: func(string) Program { return Program(kubetest.Program()) },
 	}
 }
 

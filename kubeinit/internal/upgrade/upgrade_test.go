@@ -222,6 +222,6 @@ func newInput(t *testing.T, change func(*inventory.Inventory)) steps.Input {
 	return steps.Input{
 		Inventory: c.Inventory, Decisions: c.Decisions, Hosts: c.Hosts, Random: rand.Reader,
 		Containerd: c.Containerd(), NoContainerd: map[string]bool{"node04": true},
-		Bundle: kubetest.NewBundle(t), Program: steps.Program(kubetest.Program()),
+		Bundle: kubetest.NewBundle(t), Program: func(string) steps.Program { return steps.Program(kubetest.Program()) },
 	}
 }

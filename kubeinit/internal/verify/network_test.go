@@ -200,6 +200,6 @@ func newChecker(t *testing.T, c kubetest.Cluster) *checker {
 	t.Helper()
 	return &checker{cfg: Config{
 		Inventory: c.Inventory, Decisions: c.Decisions, Hosts: c.Hosts,
-		API: kube.NewClient(kubetest.Planes(kubetest.NewPlane(t, "master01"))), Program: "/var/lib/kubeinit/bin/kubeinit-abababababababab",
+		API: kube.NewClient(kubetest.Planes(kubetest.NewPlane(t, "master01"))), Program: func(string) string { return "/var/lib/kubeinit/bin/kubeinit-abababababababab" },
 	}}
 }

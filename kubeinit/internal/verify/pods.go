@@ -25,7 +25,7 @@ type podCheck struct {
 	api     *kube.Client
 	inv     *inventory.Inventory
 	hosts   map[string]host.Host
-	program string // kubeinit on the nodes
+	program func(host string) string // kubeinit on the nodes
 	bridges map[string]netip.Addr
 	mtu     int
 	random  io.Reader
@@ -82,7 +82,7 @@ func (p *podCheck) run(ctx context.Context, _ host.Host) error {
 
 // exchange has a node exchange packets with its partners.
 func (p *podCheck) exchange(ctx context.Context, n *inventory.Host, e *smoketest.Echo) error {
-	faults, err := runSmokeTest(ctx, p.hosts[n.Name], p.program, smoketest.Request{Echo: e})
+	faults, err := runSmokeTest(ctx, p.hosts[n.Name], p.program(n.Name), smoketest.Request{Echo: e})
 	errs := []error{err}
 	for _, f := range faults {
 		text := "pod traffic"

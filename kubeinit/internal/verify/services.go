@@ -19,7 +19,7 @@ import (
 // Services, as its pods do.
 type serviceCheck struct {
 	api     *kube.Client
-	program string // kubeinit on the node
+	program func(host string) string // kubeinit on the node
 	request smoketest.Request
 }
 
@@ -37,7 +37,7 @@ func (s *serviceCheck) run(ctx context.Context, h host.Host) error {
 	if _, err := s.api.Plane(ctx); err != nil {
 		return fmt.Errorf("node %s: %w", h.Name(), err)
 	}
-	faults, err := runSmokeTest(ctx, h, s.program, s.request)
+	faults, err := runSmokeTest(ctx, h, s.program(h.Name()), s.request)
 	errs := []error{err}
 	for _, f := range faults {
 		hint := "kubectl -n kube-system get pods -o wide -l 'k8s-app in (kube-dns, kube-proxy)'"

@@ -20,8 +20,8 @@ type Config struct {
 	Decisions plan.Decisions
 	Hosts     map[string]host.Host
 	API       *kube.Client
-	// Program is the path of kubeinit on the nodes.
-	Program string
+	// Program returns the path of kubeinit on a node.
+	Program func(host string) string
 	// PauseImage is the sandbox image of the nodes.
 	PauseImage string
 	// Warn receives warnings, from any goroutine. It may be nil.

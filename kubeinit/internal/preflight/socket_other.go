@@ -1,0 +1,23 @@
+//go:build !linux
+
+package preflight
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+
+	"golang.org/x/sys/unix"
+)
+
+// The agent runs on the hosts, which run Linux. A workstation only has to compile it.
+
+func setProbeOptions(int, bool) error { return errors.ErrUnsupported }
+
+func (*datagram) control(unix.SocketControlMessage) {}
+
+func pathMTU(netip.AddrPort) (int, error) { return 0, errors.ErrUnsupported }
+
+func findDuplicates(context.Context, netip.Addr) []string { return nil }
+
+func fdatasync(int) error { return errors.ErrUnsupported }
