@@ -20,6 +20,7 @@ type hostState struct {
 	member bool // of sites without a gateway
 	state  bool // it is in some mesh
 	issuer bool
+	root   bool // it has the root CA key
 	begun  bool // it is founding a mesh
 	placed bool // it has its address
 	mesh   *meshStatus
@@ -31,6 +32,7 @@ const inspectScript = `state=$1 address=$2 founded=$3
 [ -e "$founded" ] && echo begun
 [ -e "$state/certificate" ] && echo state
 [ -e "$state/issuer.key" ] && echo issuer
+[ -e "$state/authority.key" ] && echo root
 ip -o address show to "$address" 2>/dev/null | grep -q . && echo address
 true`
 
@@ -43,6 +45,7 @@ func (l *hostState) inspect(ctx context.Context, h host.Host) {
 		}
 		said := strings.Fields(out.Stdout)
 		l.state, l.issuer, l.placed = slices.Contains(said, "state"), slices.Contains(said, "issuer"), slices.Contains(said, "address")
+		l.root = slices.Contains(said, "root")
 		if l.begun = slices.Contains(said, "begun"); l.begun || !l.state {
 			return
 		}
@@ -92,10 +95,13 @@ func Find(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.H
 		m.Issuer, m.Founds = looks[begun].host.Name, true
 	case at >= 0:
 		m.Issuer = looks[at].host.Name
-	case is(func(l *hostState) bool { return l.state || !l.member }) < 0:
-		m.Issuer, m.Founds = inv.Members()[0].Name, true
+	case len(looks) > 0 && !hasGateways(inv) && is(func(l *hostState) bool { return l.state }) < 0:
+		m.Issuer, m.Founds = looks[0].host.Name, true
 	case is(func(l *hostState) bool { return l.member && !l.state }) >= 0:
-		return nil, noIssuer(looks)
+		return nil, noIssuer(inv, looks)
+	}
+	if at := is(func(l *hostState) bool { return l.root }); at >= 0 {
+		m.Founder, m.SecondIssuer = looks[at].host.Name, secondIssuer(inv, looks, looks[at])
 	}
 	return m, nil
 }
@@ -142,14 +148,14 @@ func checkSameMesh(looks []*hostState) error {
 }
 
 // noIssuer explains why no host can join.
-func noIssuer(looks []*hostState) error {
+func noIssuer(inv *inventory.Inventory, looks []*hostState) error {
 	var silent []string
 	for _, l := range looks {
 		if !l.member && l.mesh == nil {
 			silent = append(silent, l.host.Name)
 		}
 	}
-	if cure := refoundHint(looks); cure != "" {
+	if cure := refoundHint(looks); cure != "" && !hasGateways(inv) && len(looks) == len(inv.Members()) {
 		return cli.Hint(errors.New("the host that founded the mesh is gone, and there is no other issuer"), cure)
 	}
 	if len(silent) > 0 {

@@ -191,6 +191,17 @@ func TestRealMeshOfSingleMachines(t *testing.T) {
 	if r, err := e.Apply(t.Context(), steps); err != nil || len(r.Changes()) > 0 {
 		t.Errorf("another time: %v, %v", r.Changes(), err)
 	}
+	c.addSecondIssuer(e, m)
+	// The second issuer is reset, and comes back under its name.
+	if _, err := e.Undo(t.Context(), nil, []string{"b"}); err != nil {
+		t.Fatal(err)
+	}
+	again := mustFind(t, c)
+	again.Program = m.Program
+	if _, err := e.Apply(t.Context(), Join(c.inv, c.hosts, again)); err != nil {
+		t.Fatal(err)
+	}
+	c.addSecondIssuer(e, m)
 	if _, err := e.Undo(t.Context(), nil, []string{"c", "b", "a"}); err != nil {
 		t.Fatal(err)
 	}
@@ -199,6 +210,25 @@ func TestRealMeshOfSingleMachines(t *testing.T) {
 			t.Errorf("%s after reset: -before +after:\n%s", name, diff)
 		}
 	}
+}
+
+// addSecondIssuer runs the mesh phase of an installation, and waits until a third member knows
+// of two issuers.
+func (c *cloud) addSecondIssuer(e *phase.Executor, joined *Config) {
+	c.t.Helper()
+	if err := Await(c.t.Context(), c.inv, c.hosts); err != nil {
+		c.t.Fatal(err)
+	}
+	m := mustFind(c.t, c)
+	m.Program = joined.Program
+	r, err := e.Apply(c.t.Context(), Steps(c.inv, c.hosts, m))
+	if err != nil || len(r.Changes()) != 1 || r.Changes()["mesh/b/issuer"] == nil {
+		c.t.Fatalf("%v, %v; want b to become an issuer", r.Changes(), err)
+	}
+	if m := mustFind(c.t, c); m.SecondIssuer != "" {
+		c.t.Errorf("%s would become a third issuer", m.SecondIssuer)
+	}
+	c.on("c", "timeout", "60", "sh", "-c", `until [ "$(meshd issuer list)" = "a, b" ]; do sleep 0.2; done`)
 }
 
 // givePods has each machine announce its pods, with the routes and the SNAT that nodes get,

@@ -21,6 +21,7 @@ type meshStatus struct {
 		Site    string         `json:"site"`
 		Granted []netip.Prefix `json:"granted"`
 		Issuer  bool           `json:"issuer"`
+		Issuers []string       `json:"issuers"`
 		// NotAfter is when its certificate expires.
 		NotAfter time.Time `json:"notAfter"`
 	} `json:"self"`

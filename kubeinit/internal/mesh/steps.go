@@ -23,6 +23,8 @@ type Config struct {
 	Issuer string
 	// Founds says that there is no mesh yet.
 	Founds bool
+	// Founder has the root CA key, and makes SecondIssuer an issuer unless that is empty.
+	Founder, SecondIssuer string
 	// Outside are the members that are not in the mesh yet, in the order of the
 	// inventory: nothing can be measured to and from them.
 	Outside []string
@@ -63,6 +65,10 @@ func Steps(inv *inventory.Inventory, hosts map[string]host.Host, m *Config) phas
 	b := &builder{inv: inv, hosts: hosts}
 	b.gateways()
 	b.members(m)
+	if m != nil && m.SecondIssuer != "" { // not in Join, which ends before the hosts reach each other
+		runs := func(name string) string { return fmt.Sprintf("%s/%s/meshd", phase.Mesh, name) }
+		b.steps.Add(phase.Mesh, m.SecondIssuer, "issuer", &appointment{founder: hosts[m.Founder]}, runs(m.Founder), runs(m.SecondIssuer))
+	}
 	return b.steps
 }
 
