@@ -18,13 +18,14 @@ func newPlan() *cobra.Command {
 	var (
 		file, out        string
 		redecide, asJSON bool
+		chosen           selection
 	)
 	cmd := &cobra.Command{
 		Use:   "plan -f FILE [-o PLAN]",
 		Short: "Show what apply would change",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return opening{file: file, reach: everybody, shown: true, asJSON: asJSON}.use(cmd, func(ctx context.Context, s *session) (err error) {
+			return opening{file: file, check: chosen.check, reach: chosen.reach, shown: true, asJSON: asJSON}.use(cmd, func(ctx context.Context, s *session) (err error) {
 				if all, err := s.showJoining(ctx, out); all || err != nil {
 					return err
 				}
@@ -35,7 +36,7 @@ func newPlan() *cobra.Command {
 				defer func() { err = errors.Join(err, b.takeBack(context.WithoutCancel(ctx))) }()
 				p, err := (&phase.Executor{Hosts: s.hosts}).Plan(ctx, b.steps)
 				s.view.Plan(p)
-				err = errors.Join(err, b.tellByHand(ctx, false))
+				err = errors.Join(err, s.checkSkipped(p), b.tellByHand(ctx, false))
 				if err != nil || out == "" {
 					return err
 				}
@@ -49,6 +50,7 @@ func newPlan() *cobra.Command {
 	}
 	flags := cmd.Flags()
 	addInventory(cmd, &file)
+	chosen.addFlags(cmd)
 	flags.StringVarP(&out, "out", "o", "", "save the plan to `FILE`, for apply --plan")
 	flags.BoolVar(&redecide, "redecide", false, "recompute the decisions from new measurements: etcd timers, MTU, etcd leader, version")
 	flags.BoolVar(&asJSON, "json", false, "print JSON lines")
@@ -57,6 +59,7 @@ func newPlan() *cobra.Command {
 
 // applying are the options of apply.
 type applying struct {
+	selection                        selection
 	file, plan                       string
 	yes, redecide, asJSON, breakLock bool
 	keepFailed                       bool
@@ -78,6 +81,7 @@ interrupted on a host and left it half installed, the plan says DESTRUCTIVE and 
 	}
 	flags := cmd.Flags()
 	addInventory(cmd, &a.file)
+	a.selection.addFlags(cmd)
 	flags.StringVar(&a.plan, "plan", "", "saved plan `FILE`; abort if the changes now differ from it")
 	flags.BoolVar(&a.yes, "yes", false, "do not ask for confirmation")
 	flags.BoolVar(&a.redecide, "redecide", false, "recompute the decisions from new measurements: etcd timers, MTU, etcd leader, version")
@@ -94,8 +98,15 @@ func (a *applying) opening() opening {
 	return opening{file: a.file, reach: everybody, shown: true, asJSON: a.asJSON, locked: true, breakLock: a.breakLock, consent: a.consent}
 }
 
+// selecting is opening for the commands that can leave out hosts.
+func (a *applying) selecting() opening {
+	o := a.opening()
+	o.check, o.reach = a.selection.check, a.selection.reach
+	return o
+}
+
 func (a *applying) run(cmd *cobra.Command) error {
-	return a.opening().use(cmd, func(ctx context.Context, s *session) error {
+	return a.selecting().use(cmd, func(ctx context.Context, s *session) error {
 		return a.converge(ctx, cmd, s, building{})
 	})
 }

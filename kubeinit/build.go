@@ -1,12 +1,14 @@
 package main
 
 import (
+	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
 	"fmt"
 	"io/fs"
 	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
@@ -60,6 +62,7 @@ func newBuild(ctx context.Context, s *session, o building) (_ *build, err error)
 		return nil, err
 	}
 	runs := running(ctx, inv, hosts)
+	runs.Skipped = s.skipped
 	if v := o.version(inv, runs, earlier); v != nil {
 		return nil, cli.Faults(cli.Hint(errors.New(v.Reason), v.Cure))
 	}
@@ -89,6 +92,11 @@ func newBuild(ctx context.Context, s *session, o building) (_ *build, err error)
 	}
 	seen.Running = runs
 	b.decisions, b.verdicts = plan.Decide(inv, seen, earlier, plan.Options{Redecide: o.redecide, Upgrade: b.upgrades})
+	if b.upgrades {
+		if err := s.checkUpgrade(runs, b.decisions.Versions.Kubernetes); err != nil {
+			return nil, err
+		}
+	}
 	for _, v := range b.verdicts {
 		switch v.Level {
 		case etcdtune.Refuse:
@@ -132,12 +140,12 @@ func (b *build) preflight(ctx context.Context) (supply *supply, program programs
 	if b.upgrades {
 		faults = notYet(faults)
 	}
-	for _, f := range faults {
+	for _, f := range b.tolerate(faults) {
 		if f.Severity != preflight.SeverityFault {
 			b.warn(f.Text + "; " + f.Cure)
 			continue
 		}
-		errs = append(errs, cli.Hint(fmt.Errorf("%s: %s", strings.Join(f.Hosts, ", "), f.Text), f.Cure))
+		errs = append(errs, cli.Hint(fmt.Errorf("%s: %s [%s]", strings.Join(f.Hosts, ", "), f.Text, f.ID), f.Cure))
 	}
 	if len(errs) > 0 {
 		return nil, program, cli.Faults(errors.Join(errs...))
@@ -190,7 +198,7 @@ func (b *build) strangers(ctx context.Context, earlier *plan.Decisions) {
 
 func (b *build) makeSteps(ctx context.Context, supply *supply, program programs, options building) error {
 	in := steps.Input{
-		Inventory: b.inv, Decisions: b.decisions, Program: program.of, Hosts: b.hosts,
+		Inventory: b.inv, Decisions: b.decisions, Program: program.of, Hosts: b.hosts, Skipped: b.skipped,
 		Random: rand.Reader, Warn: b.warn,
 	}
 	if c := b.inv.Cluster.CNI; c.Mode == inventory.CNIManifest {
@@ -221,24 +229,38 @@ func (b *build) makeSteps(ctx context.Context, supply *supply, program programs,
 	return err
 }
 
-// readDecisions returns what was decided when the cluster was built, nil if there
-// is none.
+// readDecisions returns what was decided when the cluster was built, nil if there is none.
+// If the control planes differ, because a run has skipped one, the newest file counts.
 func readDecisions(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (*plan.Decisions, error) {
-	for _, cp := range inv.With(inventory.ControlPlane) {
-		text, err := hosts[cp.Name].ReadFile(ctx, kube.DecisionsFile)
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
-		}
-		if err != nil {
+	var (
+		from   host.Host
+		newest []byte
+	)
+	for _, cp := range planes(inv, hosts) {
+		text, err := cp.ReadFile(ctx, kube.DecisionsFile)
+		switch {
+		case errors.Is(err, fs.ErrNotExist):
+		case err != nil && from == nil:
 			return nil, err
+		case err == nil && (from == nil || !bytes.Equal(text, newest) && decidedAt(ctx, cp) > decidedAt(ctx, from)):
+			from, newest = cp, text
 		}
-		d, err := plan.DecodeDecisions(text)
-		if err != nil {
-			return nil, fmt.Errorf("%s: %s: %w", cp.Name, kube.DecisionsFile, err)
-		}
-		return d, nil
 	}
-	return nil, nil //nolint:nilnil // there are none
+	if from == nil {
+		return nil, nil //nolint:nilnil // there are none
+	}
+	d, err := plan.DecodeDecisions(newest)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %s: %w", from.Name(), kube.DecisionsFile, err)
+	}
+	return d, nil
+}
+
+// decidedAt is when a host's decisions were written, in Unix seconds; 0 if that is not known.
+func decidedAt(ctx context.Context, h host.Host) int64 {
+	out, _ := h.Run(ctx, host.Command{Args: []string{"stat", "-c", "%Y", kube.DecisionsFile}})
+	at, _ := strconv.ParseInt(strings.TrimSpace(out.Stdout), 10, 64)
+	return at
 }
 
 // planFile is the form in which a plan is kept.

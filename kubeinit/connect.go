@@ -98,13 +98,22 @@ func lend(ctx context.Context, hosts map[string]host.Host, agents programs) (tak
 // there from now on, and does what else there is to do.
 func observe(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, agents programs, progress func(done, all int)) (preflight.Report, error) {
 	startAgents(ctx, hosts, agents)
-	return preflight.Run(ctx, inv, hosts, preflight.Options{Agent: agents.probe, Progress: progress})
+	skipped := map[string]error{}
+	for _, h := range inv.Hosts {
+		if hosts[h.Name] == nil {
+			skipped[h.Name] = preflight.ErrSkipped
+		}
+	}
+	return preflight.Run(ctx, inv, hosts, preflight.Options{Away: skipped, Agent: agents.probe, Progress: progress})
 }
 
 // observed is what package plan wants to know of a report.
 func observed(r *preflight.Report) plan.Observed {
 	o := plan.Observed{Hosts: map[string]plan.HostFacts{}}
 	for _, h := range r.Hosts {
+		if h.Reason == preflight.ReasonSkipped {
+			continue
+		}
 		var f plan.HostFacts
 		if h.Facts != nil {
 			f.Kubernetes = strings.TrimPrefix(h.Facts.Versions["kubeadm"], "v")

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -68,10 +69,13 @@ type joining struct {
 // newJoining looks what is to be done for hosts that are not in the mesh yet; nil if all are.
 func newJoining(ctx context.Context, s *session) (*joining, error) {
 	m, err := meshOf(ctx, s, s.file)
-	if err != nil || m == nil || len(m.Outside) == 0 {
+	if err != nil || m == nil {
 		return nil, err
 	}
-	j := &joining{mesh: m, steps: mesh.Join(s.inv, s.hosts, m)}
+	if m.Outside = slices.DeleteFunc(m.Outside, func(name string) bool { return s.skipped[name] }); len(m.Outside) == 0 {
+		return nil, nil //nolint:nilnil // none has to join
+	}
+	j := &joining{mesh: m, steps: mesh.Join(s.inv, s.hosts, m).Without(func(step phase.Step) bool { return s.skipped[step.Host] })}
 	j.plan, err = (&phase.Executor{Hosts: s.hosts}).Plan(ctx, j.steps)
 	return j, err
 }

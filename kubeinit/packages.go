@@ -130,7 +130,7 @@ func (s *supply) offered(ctx context.Context, earlier *plan.Decisions) (string, 
 	case c.Source != inventory.SourceAPT || earlier != nil || strings.Count(c.Version, ".") > 1:
 		return "", nil
 	}
-	first := s.inv.With(inventory.ControlPlane)[0].Name
+	first := planes(s.inv, s.hosts)[0].Name()
 	out, err := s.hosts[first].Run(ctx, host.Command{Args: []string{"apt-cache", "madison", "kubeadm"}})
 	if err != nil {
 		return "", err

@@ -301,7 +301,7 @@ func (b *build) complete(ctx context.Context, run *report.Run) {
 	for i := range run.Hosts {
 		x := &run.Hosts[i]
 		h := b.inv.Host(string(x.Name))
-		if h == nil || !h.IsNode() || !b.upgrades && x.Kubernetes != "" && x.Containerd != "" {
+		if h == nil || !h.IsNode() || b.skipped[h.Name] || !b.upgrades && x.Kubernetes != "" && x.Containerd != "" {
 			continue
 		}
 		wg.Go(func() {

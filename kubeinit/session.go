@@ -34,6 +34,9 @@ type session struct {
 	// owned is the state of the hosts when a locked or shown session began.
 	owned   ownership.Cluster
 	consent consent
+	// skipped are the hosts that this run does not change; hosts has those that serve others.
+	skipped map[string]bool
+	ignored []string // IDs of findings
 }
 
 // opening says how a session begins.
@@ -175,7 +178,7 @@ func (s *session) change(ctx context.Context, e *phase.Executor, all []phase.Ste
 	p, err := e.Plan(ctx, all)
 	s.watch.lap("plan")
 	if err == nil {
-		err = s.checkConsent(p)
+		err = errors.Join(s.checkSkipped(p), s.checkConsent(p))
 	}
 	if err == nil {
 		err = agree(p)
@@ -189,6 +192,9 @@ func (s *session) change(ctx context.Context, e *phase.Executor, all []phase.Ste
 	e.Approve(p)
 	e.Events = s.view.Event
 	r, err = e.Apply(ctx, all)
+	if len(s.skipped) > 0 {
+		s.warn("skipped, and left for a later run: " + strings.Join(slices.Sorted(maps.Keys(s.skipped)), ", "))
+	}
 	return r, true, err
 }
 

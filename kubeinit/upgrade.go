@@ -45,6 +45,7 @@ An interrupted upgrade resumes when it is run again. --dry-run shows what it wou
 	}
 	flags := cmd.Flags()
 	addInventory(cmd, &u.file)
+	u.selection.addFlags(cmd)
 	flags.BoolVar(&u.dryRun, "dry-run", false, "show what would be changed, and change nothing")
 	flags.BoolVar(&u.yes, "yes", false, "do not ask for confirmation")
 	flags.BoolVar(&u.asJSON, "json", false, "print JSON lines")
@@ -58,7 +59,7 @@ func (u *upgrading) run(cmd *cobra.Command) error {
 	if u.options.Drain.Timeout < time.Second {
 		return cli.Usage(fmt.Errorf("--drain-timeout %v: want at least a second", u.options.Drain.Timeout))
 	}
-	o := u.opening()
+	o := u.selecting()
 	o.locked = !u.dryRun
 	return o.use(cmd, func(ctx context.Context, s *session) (err error) {
 		b, err := newBuild(ctx, s, building{upgrade: &u.options})
@@ -88,6 +89,9 @@ func (s *supply) renewed(ctx context.Context, in *steps.Input, minor int) (map[s
 	out := map[string]string{}
 	var errs []error
 	for _, h := range s.inv.Nodes() {
+		if in.Skipped[h.Name] {
+			continue
+		}
 		old := containerd.Supported(minor, in.Containerd[h.Name])
 		if old == nil {
 			continue

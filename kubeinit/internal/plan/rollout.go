@@ -51,7 +51,7 @@ func (r *rollout) exists() *Verdict {
 func (r *rollout) complete() *Verdict {
 	var missing []string
 	for _, h := range r.inv.Nodes() {
-		if r.now.Kubelets[h.Name] == "" {
+		if r.now.Kubelets[h.Name] == "" && !r.now.Skipped[h.Name] {
 			missing = append(missing, h.Name)
 		}
 	}

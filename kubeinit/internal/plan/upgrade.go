@@ -16,6 +16,8 @@ import (
 type Running struct {
 	// APIServers and Kubelets are versions such as "1.37.2", by the name of the node.
 	APIServers, Kubelets map[string]string
+	// Skipped are the hosts that this run leaves out. Their kubelets may be behind, or missing.
+	Skipped map[string]bool
 }
 
 // of is what runs on hosts of an inventory.
@@ -29,7 +31,9 @@ func (r *Running) of(inv *inventory.Inventory) Running {
 		}
 		return out
 	}
-	return Running{APIServers: pick(r.APIServers), Kubelets: pick(r.Kubelets)}
+	kubelets := pick(r.Kubelets)
+	maps.DeleteFunc(kubelets, func(name, _ string) bool { return r.Skipped[name] })
+	return Running{APIServers: pick(r.APIServers), Kubelets: kubelets}
 }
 
 // versions are all that run, each once.

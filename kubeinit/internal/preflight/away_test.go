@@ -213,3 +213,19 @@ func TestSiteOfOneHostIsNamedByIt(t *testing.T) {
 		}
 	}
 }
+
+func TestSkippedHostsAndSitesAreNoFindings(t *testing.T) {
+	inv := reference()
+	x := &faulty{inv, cleanReport(inv)}
+	skipped := []string{"gw30", "node03", "node04", "node01"}
+	x.lose(skipped...)
+	for _, name := range skipped {
+		x.r.Host(name).away(ErrSkipped, inv.Host(name))
+	}
+	for _, g := range []string{"gw10", "gw20"} {
+		x.facts(g).Mesh.Peers[1].State = "unreachable"
+	}
+	if got := Faults(x.r, inv); len(got) != 0 {
+		t.Errorf("%s", mustJSON(t, got))
+	}
+}

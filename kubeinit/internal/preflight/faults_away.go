@@ -15,6 +15,7 @@ func (j *judge) away() {
 	j.lost = make(map[string]bool)
 	for i := range j.inv.Sites {
 		s := &j.inv.Sites[i]
+		j.lost[s.Name] = j.skippedSite(s)
 		if hosts := j.silentSite(s); len(hosts) > 1 {
 			j.lost[s.Name] = true
 			j.add("site-unreachable", SeverityFault, hosts,
@@ -23,10 +24,22 @@ func (j *judge) away() {
 	}
 	for i := range j.inv.Hosts {
 		h := &j.inv.Hosts[i]
-		if r := j.reports[h.Name]; r.Error != "" && !(j.lost[h.Site] && r.Reason == ReasonSilent) {
+		if r := j.reports[h.Name]; r.Error != "" && r.Reason != ReasonSkipped && !(j.lost[h.Site] && r.Reason == ReasonSilent) {
 			j.awayHost(h, r)
 		}
 	}
+}
+
+// skippedSite reports whether a site has hosts, and the run leaves out all of them.
+func (j *judge) skippedSite(s *inventory.Site) (skipped bool) {
+	for _, h := range j.inv.Hosts {
+		if h.Site == s.Name {
+			if skipped = j.reports[h.Name].Reason == ReasonSkipped; !skipped {
+				break
+			}
+		}
+	}
+	return skipped
 }
 
 // silentSite returns the hosts of a site if none of them answers and one elsewhere does.

@@ -81,7 +81,7 @@ func (j *judge) unreached(m *Mesh, t *inventory.Site, announced map[string][]net
 	}
 	for i := range j.inv.Hosts {
 		h := &j.inv.Hosts[i]
-		if h.Site == t.Name && joins(h) && !j.outside(h.Name) && j.isAnnounced(t, h.NodeIP, announced) && !contains(prefixes, h.NodeIP) {
+		if h.Site == t.Name && joins(h) && j.reports[h.Name].Reason != ReasonSkipped && !j.outside(h.Name) && j.isAnnounced(t, h.NodeIP, announced) && !contains(prefixes, h.NodeIP) {
 			return "it has no route to " + h.NodeIP.String(), false
 		}
 	}

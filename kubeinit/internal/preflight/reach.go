@@ -50,6 +50,9 @@ func Reach(ctx context.Context, h host.Host) error {
 	return nil
 }
 
+// ErrSkipped is the value in Options.Away of a host that a run leaves out. It is no finding.
+var ErrSkipped = errors.New("skipped")
+
 var errNoAnswer = errors.New("no answer")
 
 // within runs a command for so long at most. The error matches errNoAnswer
@@ -99,6 +102,7 @@ const (
 	ReasonKeyChanged Reason = "key-changed" // its host key is another than the known one, or revoked
 	ReasonLogin      Reason = "login"       // it takes none of the operator's keys
 	ReasonSudo       Reason = "sudo"        // the user may not become root
+	ReasonSkipped    Reason = "skipped"     // the run leaves it out
 	ReasonStalled    Reason = "stalled"     // long packets vanish
 )
 
@@ -108,6 +112,8 @@ func (r *HostReport) away(err error, spec *inventory.Host) {
 	key, isKey := errors.AsType[*host.KeyError](err)
 	stall, isStall := errors.AsType[*StallError](err)
 	switch {
+	case errors.Is(err, ErrSkipped):
+		r.Reason = ReasonSkipped
 	case isKey && (key.Changed() || key.Revoked):
 		r.Reason, r.Cure = ReasonKeyChanged, key.Cure
 		r.Error = fmt.Sprintf("it shows the host key %s, and %s has another one for %s", key.Fingerprint, key.Known, key.Address)

@@ -52,11 +52,14 @@ func (b *Builder) collect(add func(*inventory.Host), h *inventory.Host) []phase.
 // once it is verified to run.
 func (b *Builder) WithVerification(list phase.List) phase.List {
 	list = verify.Append(list, verify.Config{
-		Inventory: b.in.Inventory, Decisions: b.in.Decisions, Hosts: b.in.Hosts, API: b.api, Warn: b.in.Warn,
+		Inventory: b.verified(), Decisions: b.in.Decisions, Hosts: b.in.Hosts, API: b.api, Warn: b.in.Warn,
 		Program:    func(host string) string { return b.in.Program(host).Path() },
 		PauseImage: kubeadm.PauseImage(b.cluster.Version, b.cluster.ImageRepository),
 	})
 	first := b.controlPlanes()[0].Name
+	if b.in.Skipped[first] {
+		return list
+	}
 	runs := string(phase.Verify) + "/" + first + "/coredns"
 	if b.in.Inventory.Cluster.CNI.Mode == inventory.CNINone {
 		runs = string(phase.Verify) + "/"

@@ -47,6 +47,8 @@ type Input struct {
 	// Hosts are the connected machines, for steps of one host that ask another
 	// one.
 	Hosts map[string]host.Host
+	// Skipped are the hosts that this run does not change. Hosts may lack them.
+	Skipped map[string]bool
 	// Random is where secrets come from: crypto/rand.Reader.
 	Random io.Reader
 	// Warn receives warnings, from any goroutine. It may be nil.
@@ -84,14 +86,16 @@ func All(in Input) ([]phase.Step, error) {
 	}
 	b.steps = mesh.Steps(in.Inventory, in.Hosts, in.Mesh)
 	for _, h := range in.Inventory.Hosts {
-		b.prepare(&h)
-		b.proxy(&h)
+		if !in.Skipped[h.Name] {
+			b.prepare(&h)
+			b.proxy(&h)
+		}
 	}
 	b.decide()
 	b.join(b.initialise())
 	b.podNetwork()
 	b.policy()
-	b.steps = b.WithVerification(b.steps)
+	b.steps = b.WithVerification(b.withoutSkipped(b.steps))
 	if err := b.Err(); err != nil {
 		return nil, err
 	}

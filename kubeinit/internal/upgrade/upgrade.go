@@ -69,7 +69,7 @@ type builder struct {
 	firstStep map[string]string // the first step of each node
 }
 
-// order returns the nodes in upgrade order, control planes first.
+// order returns the nodes in upgrade order, control planes first, without the skipped ones.
 func (u *builder) order() []*inventory.Host {
 	all := u.controlPlanes()
 	for _, h := range u.in.Inventory.Nodes() {
@@ -77,7 +77,7 @@ func (u *builder) order() []*inventory.Host {
 			all = append(all, h)
 		}
 	}
-	return all
+	return slices.DeleteFunc(all, func(h *inventory.Host) bool { return u.in.Skipped[h.Name] })
 }
 
 // move appends a step of the installation in another phase, after the last step.
@@ -99,6 +99,9 @@ func (u *builder) after(p phase.Name, host, name string, a phase.Action) {
 // ConfigMap kubeadm-config must be current before new manifests are made from it.
 func (u *builder) prepare() {
 	for _, h := range u.in.Inventory.Nodes() {
+		if u.in.Skipped[h.Name] {
+			continue
+		}
 		for _, s := range u.install.BundleSteps(h) {
 			if !u.replaces(s) {
 				u.steps = append(u.steps, s)

@@ -225,3 +225,22 @@ func newInput(t *testing.T, change func(*inventory.Inventory)) steps.Input {
 		Bundle: kubetest.NewBundle(t), Program: func(string) steps.Program { return steps.Program(kubetest.Program()) },
 	}
 }
+
+func TestSkippedWorkerIsLeftOutOfAnUpgrade(t *testing.T) {
+	in, _ := newUpgrade(t)
+	in.Skipped = map[string]bool{"node02": true}
+	delete(in.Hosts, "node02")
+	delete(in.Containerd, "node02")
+	all, err := Steps(in, Options{Drain: Drain{Timeout: time.Minute}})
+	if err != nil {
+		t.Fatal(err)
+	}
+	if p, err := (&phase.Executor{Hosts: in.Hosts}).Plan(t.Context(), all); len(p.Steps) == 0 {
+		t.Fatal(err)
+	}
+	for _, s := range all {
+		if s.ID == "nodes/node03/drain" && !strings.Contains(strings.Join(s.Needs, " "), "prove/node01/node") {
+			t.Errorf("node03 is drained after %q, want after the verification of node01", s.Needs)
+		}
+	}
+}

@@ -95,7 +95,8 @@ func (b *checker) concerns(s phase.Step, node *inventory.Host) bool {
 	if s.ID == fmt.Sprintf("%s/%s/coredns", phase.Policy, first) {
 		return false // it waits for all nodes
 	}
-	return s.Host == node.Name || s.Host == first && s.Phase != phase.Policy || !b.cfg.Inventory.Host(s.Host).IsNode()
+	on := b.cfg.Inventory.Host(s.Host) // nil for a node that is not verified
+	return s.Host == node.Name || s.Host == first && s.Phase != phase.Policy || on != nil && !on.IsNode()
 }
 
 // add adds a check that needs the steps on, and returns its ID.
