@@ -70,7 +70,7 @@ unit: ## unit tests without the race detector: the quickest check
 # Shortest first. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-kube%).
 SUITES ?= demo demo-nat demo-planet demo-trust demo-vyos demo-kernel test fuzz e2e-released firewalls kernel openvpn \
 	e2e-openvpn-versions soak-openvpn e2e race sim sim-idle experiment-blocks \
-	demo-kube demo-kube,ENDPOINT=haproxy demo-kube,SITE30=openvpn sim-removal e2e-kubelab e2e-kube
+	demo-kube demo-kube,ENDPOINT=haproxy demo-kube,SITE30=openvpn demo-disaster sim-removal e2e-kubelab e2e-kube
 SKIP ?=
 
 test-all: ## CI, every demo, heavy suite and fuzz target, with a table of results (SUITES=, SKIP=, LOGS=DIR); root, hours
@@ -137,6 +137,9 @@ ENDPOINT ?= proxy
 SITE30   ?= meshd
 demo-kube: native ## kubeinit builds a cluster across three sites (ENDPOINT=haproxy, SITE30=openvpn); root, 5 minutes, 30 the first time
 	.ci/deps ip nft $(if $(filter openvpn,$(SITE30)),openvpn) && go run ./internal/lab/demo/kube -endpoint $(ENDPOINT) -site30 $(SITE30)
+
+demo-disaster: native ## a cluster survives administrators' changes and the loss of its control plane (BUILT_BY=older kubeinit); root
+	.ci/deps ip nft && go run ./internal/lab/demo/disaster -built-by '$(BUILT_BY)'
 
 ##@ Heavy suites (not in CI)
 
