@@ -84,7 +84,11 @@ func (s *session) backupBefore(ctx context.Context, p phase.Plan) error {
 	if s.consent.noBackup || !slices.ContainsFunc(p.Destructive(), func(step phase.PlanStep) bool { return slices.Contains(data, step.Host) }) {
 		return nil
 	}
-	if _, err := s.backupFirst(ctx); err != nil {
+	file, err := s.backupFirst(ctx)
+	if err == nil && file == "" {
+		err = fmt.Errorf("cannot back up the etcd data of %s: no control plane of the inventory has a database", strings.Join(data, ", "))
+	}
+	if err != nil {
 		return cli.Hint(fmt.Errorf("%w; nothing was changed", err), "fix that; or add --no-backup to go on without a backup")
 	}
 	return nil

@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
@@ -103,6 +104,13 @@ func without(inv *inventory.Inventory, names []string) *inventory.Inventory {
 func (a *applying) reset(ctx context.Context, s *session, names []string, drain bool) error {
 	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Parallel: a.parallel}
 	leaving := slices.Concat(groups(s.inv, names)...)
+	for _, name := range leaving {
+		if h := s.inv.Host(name); !h.IsNode() && !h.Is(inventory.LoadBalancer) {
+			if err := ownership.CheckGateway(ctx, s.hosts[name]); err != nil {
+				return err
+			}
+		}
+	}
 	p, err := e.PlanUndo(ctx, steps.ResetSteps(s.inv, s.hosts), leaving)
 	if err != nil {
 		return err

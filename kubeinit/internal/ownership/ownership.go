@@ -156,11 +156,12 @@ func Inspect(ctx context.Context, inv *inventory.Inventory, hosts map[string]hos
 	return c, errors.Join(errs...)
 }
 
-// DataHosts returns the control planes that hold etcd data.
+// DataHosts returns the hosts that hold the cluster's etcd data, also those whose role was changed
+// in the inventory since.
 func (c Cluster) DataHosts() []string {
 	var names []string
-	for _, s := range c.states[:c.planes] {
-		if s.Has(EtcdMember) {
+	for i, s := range c.states {
+		if s.Has(EtcdMember) && (i < c.planes || s.Has(kube.AdminConf)) {
 			names = append(names, s.Host)
 		}
 	}
@@ -188,6 +189,17 @@ func (c Cluster) Conflicts() []*Conflict {
 		}
 	}
 	return conflicts
+}
+
+// CheckGateway returns an error if rolling back a gateway's journal would remove it from a
+// cluster: the inventory does not list it as a node, so that is another cluster, or a mistake.
+func CheckGateway(ctx context.Context, h host.Host) error {
+	s, err := Read(ctx, h)
+	if err != nil || !s.Started {
+		return err
+	}
+	return cli.Hint(fmt.Errorf("%s is a node of the cluster %s, but this inventory lists it only as a gateway", s.Host, s.Owner.Cluster),
+		"name the other hosts on the command line, or reset it with an inventory that has it as a node")
 }
 
 func (s State) sharesCA(other State) bool {

@@ -199,6 +199,9 @@ func (m *member) checkJoined(ctx context.Context, s ownership.State) (bool, erro
 		return false, cli.Hint(fmt.Errorf("%s has joined the cluster, but %s is missing", name, ownership.KubeletConf),
 			"put the file back; or, unless this is the only control plane: "+rejoin)
 	}
+	if m.node.ControlPlane && !s.Has(kube.AdminConf) && !s.Has(ownership.EtcdMember) {
+		return false, cli.Hint(fmt.Errorf("%s joined as a worker, but the inventory makes it a control plane", name), rejoin)
+	}
 	address, _, err := m.registered(ctx)
 	switch {
 	case errors.Is(err, kube.ErrNoCluster) && m.node.ControlPlane:

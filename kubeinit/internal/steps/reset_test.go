@@ -135,6 +135,11 @@ func TestApplyNeverResetsTheOnlyControlPlane(t *testing.T) {
 		{"Node deleted and kubelet broken", func(h *usedHost) { h.node, h.dead = "", true }, restart, "did not register"},
 		{"kubelet.conf deleted", remove(ownership.KubeletConf), "", "kubelet.conf is missing"},
 		{"admin.conf deleted", remove(kube.AdminConf), "", "admin.conf is missing"},
+		{"a worker is made a control plane", func(h *usedHost) {
+			for _, f := range []string{kube.AdminConf, ownership.EtcdMember + "/snap/db", ownership.EtcdMember + "/snap", ownership.EtcdMember} {
+				remove(f)(h)
+			}
+		}, "", "joined as a worker"},
 		{"journal deleted", remove(journal.File), "", "lost its journal"},
 	} {
 		for release, claimed := range map[string]bool{"current": true, "0.2.0": false} {

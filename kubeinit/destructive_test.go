@@ -1,0 +1,114 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/ui"
+)
+
+// wipe is a mark that calls itself destructive.
+type wipe struct{ mark }
+
+func (w wipe) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	changes, err := w.mark.Observe(ctx, h)
+	for i := range changes {
+		changes[i].Destroys = "the thesis"
+	}
+	return changes, err
+}
+
+// installed gives a host the journal and the files of a control plane whose backup fails.
+func (s *site) installed(name string) {
+	s.write(journal.File, `{"seq":1,"kind":"intent","step":"init/`+name+`/kubeadm","action":"kubeadm init"}
+{"seq":1,"kind":"before","before":{"type":"command","name":"kubeadm init","commands":[["sh","-c","rm -rf /var/lib/etcd/*"]]}}
+{"seq":1,"kind":"done"}
+`, name)
+	s.write(ownership.EtcdMember+"/wal", "x", name)
+	s.write(kube.AdminConf, "x", name)
+}
+
+func (s *site) session(c consent) (*session, *bytes.Buffer) {
+	s.t.Helper()
+	out := &bytes.Buffer{}
+	x := &session{inv: s.inv, hosts: s.hosts, env: []string{"HOME=" + s.t.TempDir()}, view: ui.New(out, ui.Options{}), watch: newStopwatch(), consent: c}
+	x.warn = x.view.Warn
+	s.t.Cleanup(x.view.Close)
+	if err := x.checkOwnership(s.t.Context()); err != nil {
+		s.t.Fatal(err)
+	}
+	return x, out
+}
+
+func TestDestructiveStepNeedsConsentAndABackup(t *testing.T) {
+	for _, tt := range []struct {
+		name, host string
+		phase      phase.Name
+		consent    consent
+		refusal    string
+	}{
+		{"--yes alone", "n1", phase.Join, consent{}, "--yes does not cover"},
+		{"another host is allowed", "n1", phase.Join, consent{reset: []string{"m2"}}, "--yes does not cover"},
+		{"allowed", "n1", phase.Join, consent{reset: []string{"n1"}}, ""},
+		{"allowed, but the backup fails", "m1", phase.Init, consent{reset: []string{"m1"}}, "back up"},
+		{"implied, but the backup fails", "m1", phase.Restore, consent{}, "back up"},
+		{"implied, with --no-backup", "m1", phase.Restore, consent{noBackup: true}, ""},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			on := newSite(t, "1.36")
+			on.installed("m1")
+			on.fakes[tt.host].OnOutput("*", "") // of the journal
+			s, out := on.session(tt.consent)
+			steps := []phase.Step{{ID: string(tt.phase) + "/" + tt.host + "/wipe", Phase: tt.phase, Host: tt.host, Action: wipe{}}}
+			_, _, err := s.change(t.Context(), &phase.Executor{Hosts: s.hosts}, steps, func(p phase.Plan) error {
+				return (&applying{yes: true}).agree(nil, s, p, "")
+			})
+			_, made := on.fakes[tt.host].Files()["/mark"]
+			if made != (tt.refusal == "") || made != (err == nil) || err != nil && !strings.Contains(err.Error(), tt.refusal) {
+				t.Errorf("made %t, %v; want %q", made, err, tt.refusal)
+			}
+			if want := "DESTRUCTIVE on " + tt.host + ": mark\n    will be lost: the thesis\n"; !strings.Contains(out.String(), want) {
+				t.Errorf("no %q in\n%s", want, out)
+			}
+		})
+	}
+}
+
+func TestResetProtectsTheLastEtcdData(t *testing.T) {
+	for _, tt := range []struct {
+		name, host string
+		yes        bool
+		refusal    string
+	}{
+		{"the other control planes have not joined", "m1", false, "destroys the whole cluster"},
+		{"the inventory calls it a worker", "n1", false, "destroys the whole cluster"},
+		{"confirmed, but the backup fails", "m1", true, "back up"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			on := newSite(t, "1.36")
+			on.installed(tt.host)
+			s, out := on.session(consent{})
+			err := (&applying{yes: tt.yes}).reset(t.Context(), s, []string{tt.host}, true)
+			if err == nil || !strings.Contains(err.Error(), tt.refusal) || !strings.Contains(out.String(), "DESTRUCTIVE on "+tt.host) {
+				t.Errorf("%v, want %q; it prints\n%s", err, tt.refusal, out)
+			}
+		})
+	}
+}
+
+func TestResetRefusesAGatewayThatIsANodeElsewhere(t *testing.T) {
+	on := newSite(t, "1.36")
+	on.installed("n1")
+	on.inv.Host("n1").Roles[0] = "gateway"
+	s, _ := on.session(consent{})
+	if err := (&applying{yes: true}).reset(t.Context(), s, nil, true); err == nil || !strings.Contains(err.Error(), "only as a gateway") {
+		t.Errorf("reset: %v", err)
+	}
+}
