@@ -233,7 +233,7 @@ func (d *demo) say(ctx context.Context, program string, args ...string) (string,
 
 var (
 	idleLine    = regexp.MustCompile(`^\S+ \S+ \S+ (started|unchanged)\b`)
-	notableLine = regexp.MustCompile(`^(DESTRUCTIVE|    will be lost|saved|nothing to do|\d+ changes)|warning: |done after | (init|join|policy)/\S+ done `)
+	notableLine = regexp.MustCompile(`^(DESTRUCTIVE|    will be lost|saved|nothing to do|\d+ changes)|warning: (saved|generated|draining|\S+ was removed)|done after | (init|join|policy)/\S+ done `)
 )
 
 // sh runs a script on a machine, and stops at the first command that fails.
