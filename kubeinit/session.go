@@ -140,7 +140,7 @@ func (s *session) lock(ctx context.Context, takeOver bool) (context.Context, fun
 }
 
 func holder() string {
-	name := "somebody"
+	name := "unknown"
 	if u, err := user.Current(); err == nil {
 		name = u.Username
 	}

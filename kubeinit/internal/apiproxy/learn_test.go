@@ -240,7 +240,7 @@ func TestAnswersThatCannotBeChangeNothing(t *testing.T) {
 			l.expect(endpoints("10.0.0.2"), "10.0.0.2:6443")
 			asked := l.asked.Load()
 			l.expect(answer, "10.0.0.2:6443")
-			if !strings.Contains(l.logged.String(), "does not say") || l.asked.Load() != asked+1 {
+			if !strings.Contains(l.logged.String(), "cannot read the api servers") || l.asked.Load() != asked+1 {
 				t.Errorf("asked %d times, logged %s", l.asked.Load()-asked, l.logged.String())
 			}
 			if l.logged.Len() > 1000 {

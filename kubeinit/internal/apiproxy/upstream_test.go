@@ -140,7 +140,7 @@ func TestAnAnswerWithoutEndIsCutOff(t *testing.T) {
 			sent += n
 		}
 	})}
-	if r := p.ask(t.Context(), roots(a)); r.state != Silent || r.err == nil || !strings.Contains(r.err.Error(), "no end") {
+	if r := p.ask(t.Context(), roots(a)); r.state != Silent || r.err == nil || !strings.Contains(r.err.Error(), "truncated") {
 		t.Errorf("%+v", r)
 	}
 }

@@ -225,7 +225,7 @@ func TestKubeconfigForAnotherNameOfTheAPI(t *testing.T) {
 	}
 }
 
-func TestLifeOfAnAccessIsBounded(t *testing.T) {
+func TestKubeconfigLifetimeIsBounded(t *testing.T) {
 	for _, ttl := range []time.Duration{0, -time.Hour, MinTTL - time.Second, time.Hour + time.Millisecond} {
 		o := day()
 		o.TTL = ttl

@@ -112,7 +112,7 @@ func TestOnlyNamedControlPlanesAreRenewed(t *testing.T) {
 	}
 }
 
-func TestEtcdThatIsIllIsLeftAlone(t *testing.T) {
+func TestUnhealthyEtcdIsLeftAlone(t *testing.T) {
 	r := newRenewing(t)
 	r.fakes["master01"].On("kubectl * endpoint health --cluster", kubetest.Exits(1, "https://192.168.10.103:2379 is unhealthy"))
 	if err := r.renew(t); err == nil || !strings.Contains(err.Error(), "192.168.10.103") {

@@ -29,7 +29,7 @@ type encrypting struct {
 	mu     sync.Mutex
 	loaded map[string]ring
 	secret int // key that it is written with; 0: none
-	calls  int // commands until the desk loses its power; negative: never
+	calls  int // commands until the workstation loses power; negative: never
 }
 
 func newEncrypting(t *testing.T) *encrypting {
@@ -57,7 +57,7 @@ func newEncrypting(t *testing.T) *encrypting {
 			e.mu.Lock()
 			defer e.mu.Unlock()
 			if e.calls == 0 {
-				return fmt.Errorf("the desk lost its power")
+				return fmt.Errorf("the workstation lost power")
 			}
 			e.calls--
 			return nil
@@ -120,9 +120,9 @@ func mustKey(t *testing.T, n int) ringKey {
 	return k
 }
 
-// Whenever the desk loses its power, no API server meets a Secret that it cannot read, and
+// Whenever the workstation loses power, no API server meets a Secret that it cannot read, and
 // the next rotation goes on.
-func TestKeysAreRotatedWithoutASecretThatNobodyCanRead(t *testing.T) {
+func TestSecretsStayReadableDuringRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		for calls := 0; ; calls++ {
 			e := newEncrypting(t)

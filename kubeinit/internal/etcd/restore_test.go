@@ -34,7 +34,7 @@ type rooted struct {
 	dir       string
 
 	mu    sync.Mutex
-	last  string // words of the command after which the desk loses its power; empty: never
+	last  string // words of the command after which the workstation loses power; empty: never
 	ended bool
 }
 
@@ -86,7 +86,7 @@ func (r *rooted) lives(command string) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if r.ended {
-		return errors.New("the desk lost its power")
+		return errors.New("the workstation lost power")
 	}
 	r.ended = r.last != "" && strings.Contains(command, r.last)
 	return nil
@@ -254,8 +254,8 @@ func TestMembersThatAreLeftMakeANewCluster(t *testing.T) {
 	l.check(t, "one of three is lost")
 }
 
-// The desk loses its power at any of these commands, and the same restoration goes on.
-func TestRestorationThatWasEndedGoesOn(t *testing.T) {
+// The workstation loses power at any of these commands, and the same restoration goes on.
+func TestInterruptedRestoreResumes(t *testing.T) {
 	for _, last := range []string{"kubeinit-restore-switch", "mv -f /etc/kubernetes/kubeinit-etcd.yaml"} {
 		l := newLost(t, "master01")
 		first := l.left[0]

@@ -403,8 +403,8 @@ func TestWhatKeepsAHostFromJoiningIsNamed(t *testing.T) {
 	}
 }
 
-// TestMeshBeginsAnewWithoutItsFounder: what is printed about it is typed.
-func TestMeshBeginsAnewWithoutItsFounder(t *testing.T) {
+// TestMeshIsFoundedAgainWithoutItsIssuer: what is printed about it is typed.
+func TestMeshIsFoundedAgainWithoutItsIssuer(t *testing.T) {
 	c := newCloud(t)
 	c.mustJoin()
 	if lost := LostIssuer(t.Context(), c.inv, c.hosts); lost != "" {
@@ -439,9 +439,9 @@ func newMember(c *cloud) inventory.Host {
 	}
 }
 
-// TestFoundationIsWholeOrBeginsAnew runs the script with a shell: nobody else may read what
+// TestFoundingCompletesOrStartsAgain runs the script with a shell: nobody else may read what
 // meshd says, and a foundation of which nothing was said is of no use.
-func TestFoundationIsWholeOrBeginsAnew(t *testing.T) {
+func TestFoundingCompletesOrStartsAgain(t *testing.T) {
 	dir := t.TempDir()
 	said, state := filepath.Join(dir, "said"), filepath.Join(dir, "state")
 	meshd := `#!/bin/sh

@@ -57,7 +57,7 @@ func texts(list []netip.Prefix) (out []string) {
 	return out
 }
 
-func TestWhatPeopleHaveToDoIsSaidUntilItIsDone(t *testing.T) {
+func TestManualStepsAreReportedUntilDone(t *testing.T) {
 	a := newAttachedSite(t)
 	typed := func(want ...string) {
 		t.Helper()
@@ -158,7 +158,7 @@ func TestNothingIsByHandWithAnotherPodNetworkOrWithoutNodes(t *testing.T) {
 	}
 }
 
-func TestGatewayCannotHaveMoreTyped(t *testing.T) {
+func TestGatewayCannotInjectCommands(t *testing.T) {
 	a := newAttachedSite(t)
 	a.gw10.OnOutput("meshd status --json", `{"self": {"gateway": "gw10; reboot", "granted": []}, "attachments": [{"name": "r\nreboot\u001b[2J", "prefixes": ["192.168.30.0/24"]}]}`)
 	got, err := ReadManualSteps(t.Context(), a.Inventory, a.Decisions, a.Hosts)

@@ -149,7 +149,7 @@ func parseLock(name, text string) *LockedError {
 	if len(fields) == 0 {
 		return nil
 	}
-	e := &LockedError{Host: name, Holder: "somebody", Since: "some time"}
+	e := &LockedError{Host: name, Holder: "an unknown user", Since: "an unknown time"}
 	for i, to := range []*time.Duration{&e.Age, &e.Lease} {
 		if len(fields) > i {
 			n, _ := strconv.ParseInt(fields[i], 10, 32) // rubbish counts as 0

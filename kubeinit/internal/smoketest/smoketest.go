@@ -1,13 +1,10 @@
-// Package smoketest is what a node tries of the cluster that it is part of, so that
-// somebody else need not believe it: the cluster's DNS and its API by the
-// addresses of their Services, and packets of full size between the ranges of the
-// pods. It runs on the node as "kubeinit agent prove", reads one Request and
-// writes one Answer.
+// Package smoketest tests a cluster from one of its nodes: DNS and the API through their
+// Service addresses, and full-size packets between pod ranges. It runs on the node as
+// "kubeinit agent prove", reads one Request and writes one Answer.
 //
-// Nothing is changed: packets are sent from the first address of the node's pod
-// range, which the bridge of the pods has or will have, and are received before
-// the kernel decides what to do with them. So the ways are tried of nodes, too,
-// that have no pods and no bridge yet.
+// It changes nothing. Packets are sent from the first address of the node's pod range,
+// which belongs to the pod bridge, and are captured before the kernel routes them. So it
+// also works on nodes that have no pods and no bridge yet.
 package smoketest
 
 import (

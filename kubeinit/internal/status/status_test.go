@@ -9,7 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube/kubetest"
 )
 
-func TestNodesThatNobodyListsAreFound(t *testing.T) {
+func TestUnlistedNodesAreFound(t *testing.T) {
 	in := kubetest.Reference(t, nil)
 	if got, err := UnlistedNodes(t.Context(), in.Inventory, in.Hosts); err != nil || got != nil {
 		t.Errorf("without a cluster: %q, %v", got, err)

@@ -161,13 +161,13 @@ func TestAdvertisedRoutesAreKeptBeforeTheHostForwards(t *testing.T) {
 	}
 }
 
-func TestProofOfAWorkerNeedsNoOtherWorker(t *testing.T) {
-	proofs := 0
+func TestVerificationOfAWorkerNeedsNoOtherWorker(t *testing.T) {
+	checks := 0
 	for _, s := range mustAll(t, newInput(t, nil)) {
 		if s.Phase != phase.Verify || !strings.HasSuffix(s.ID, "/node") {
 			continue
 		}
-		proofs++
+		checks++
 		for _, need := range s.Needs {
 			for _, other := range []string{"master02", "master03", "node01", "node02", "node03", "node04"} {
 				if other != s.Host && strings.Contains(need, other) {
@@ -176,7 +176,7 @@ func TestProofOfAWorkerNeedsNoOtherWorker(t *testing.T) {
 			}
 		}
 	}
-	if proofs != 7 {
-		t.Errorf("%d nodes are proven, want 7", proofs)
+	if checks != 7 {
+		t.Errorf("%d nodes are verified, want 7", checks)
 	}
 }

@@ -106,7 +106,7 @@ func (c *simCluster) complete(in steps.Input) {
 
 // Wherever kubeinit is killed, the next upgrade comes to the same end, and on the way there
 // nothing happens that Kubernetes does not bear.
-func TestKilledUpgradeGoesOn(t *testing.T) {
+func TestKilledUpgradeResumes(t *testing.T) {
 	const stride = 61 // calls between two kills, a prime number to hit all kinds
 	for n, killed := stride, true; killed; n += stride {
 		synctest.Test(t, func(t *testing.T) {
@@ -151,7 +151,7 @@ func TestPodsThatDoNotGoStopTheUpgradeThere(t *testing.T) {
 	})
 }
 
-func TestNodeThatSomebodyClosedStaysClosed(t *testing.T) {
+func TestCordonedNodeStaysCordoned(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		in, c := newUpgrade(t)
 		c.nodes["node03"].unschedulable = true

@@ -165,7 +165,7 @@ func TestPacketsOfFullSizeAreExchangedByAllNodesAtOnce(t *testing.T) {
 	}
 }
 
-func TestWayBetweenPodsThatIsShutIsNamedWithItsGateways(t *testing.T) {
+func TestBlockedPodPathIsNamedWithItsGateways(t *testing.T) {
 	p := newPodCheck(t, func(node string, _ smoketest.Request) []smoketest.Fault {
 		switch node {
 		case "node02":

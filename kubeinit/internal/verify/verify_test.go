@@ -44,7 +44,7 @@ func newNodeCheck(t *testing.T) (p *nodeCheck, plane, node *hosttest.Fake) {
 	}, plane, node
 }
 
-func TestProofOfANodeThatWorksOnlyLooks(t *testing.T) {
+func TestCheckOfAHealthyNodeOnlyReads(t *testing.T) {
 	p, plane, node := newNodeCheck(t)
 	if err := p.run(t.Context(), node); err != nil {
 		t.Fatal(err)
@@ -60,7 +60,7 @@ func TestProofOfANodeThatWorksOnlyLooks(t *testing.T) {
 	}
 }
 
-func TestProofNamesNodeCauseAndCommand(t *testing.T) {
+func TestCheckNamesNodeCauseAndCommand(t *testing.T) {
 	for name, tt := range map[string]struct {
 		pattern string
 		result  func(context.Context, hosttest.Call) hosttest.Result
@@ -97,7 +97,7 @@ func TestProofNamesNodeCauseAndCommand(t *testing.T) {
 	}
 }
 
-func TestEveryWayThatIsShutIsNamed(t *testing.T) {
+func TestEveryBlockedPathIsNamed(t *testing.T) {
 	p, plane, node := newNodeCheck(t)
 	plane.On(logs, kubetest.Exits(1, "no logs"))
 	node.On(byEndpoint, kubetest.Exits(1, "connection refused"))
@@ -142,11 +142,11 @@ func TestCoreDNSWantsAllReplicas(t *testing.T) {
 	}
 }
 
-// newVerification is a cluster of one step, after which its proof comes.
+// newVerification is a cluster of one step, after which its verification comes.
 func newVerification(look func(context.Context, host.Host) error) (*phase.Executor, []phase.Step) {
 	m := actiontest.New("node01")
 	b := &checker{cfg: Config{Hosts: map[string]host.Host{"node01": m}}}
-	b.steps.Add(phase.Prepare, "node01", "file", action.File{Path: "/etc/cure", Content: []byte("cure\n")})
+	b.steps.Add(phase.Prepare, "node01", "file", action.File{Path: "/etc/fix", Content: []byte("fix\n")})
 	p := &deferredCheck{check: look, on: b.watch(), hosts: b.cfg.Hosts, wait: checkTimeout, pause: checkInterval}
 	b.steps.Add(phase.Verify, "node01", "works", action.Check{Name: "node01 works", Look: p.run}, "prepare/node01/")
 	return &phase.Executor{Hosts: b.cfg.Hosts}, b.steps
@@ -155,7 +155,7 @@ func newVerification(look func(context.Context, host.Host) error) (*phase.Execut
 func TestWhatIsBrokenCanBePlannedAndRepaired(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e, steps := newVerification(func(ctx context.Context, h host.Host) error {
-			_, err := h.Stat(ctx, "/etc/cure")
+			_, err := h.Stat(ctx, "/etc/fix")
 			return err
 		})
 		p, err := e.Plan(t.Context(), steps)
@@ -171,7 +171,7 @@ func TestWhatIsBrokenCanBePlannedAndRepaired(t *testing.T) {
 	})
 }
 
-func TestExecutionDoesNotEndWellWithoutItsProof(t *testing.T) {
+func TestApplyFailsIfVerificationFails(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		looks := 0
 		e, steps := newVerification(func(context.Context, host.Host) error {
@@ -205,7 +205,7 @@ func TestPlanIsTheSameInWhateverOrderHostsAreSeen(t *testing.T) {
 	})
 }
 
-func TestProofWaitsForWhatBegins(t *testing.T) {
+func TestCheckWaitsForStartup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		looks := 0
 		e, steps := newVerification(func(context.Context, host.Host) error {
@@ -220,7 +220,7 @@ func TestProofWaitsForWhatBegins(t *testing.T) {
 	})
 }
 
-func TestProofDoesNotWaitForWhatStays(t *testing.T) {
+func TestCheckDoesNotRetryPermanentErrors(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		p, plane, node := newNodeCheck(t)
 		plane.OnOutput(getNode, strings.Replace(readyNode, "192.168.20.101", "10.0.2.15", 1))
