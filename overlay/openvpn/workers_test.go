@@ -111,7 +111,7 @@ func TestWorkerPoolAllocatesNothing(t *testing.T) {
 // BenchmarkTransmit is what a sender does with a batch before the socket.
 func BenchmarkTransmit(b *testing.B) {
 	for _, c := range []struct {
-		name       string
+		name string
 		cpus int
 	}{{"alone", 1}, {"pool", poolWorkers + 1}} {
 		b.Run(c.name, func(b *testing.B) {

@@ -35,8 +35,8 @@ var engines = suite{
 	},
 }
 
-// carryPackage is the program that is a gateway with either device.
-const carryPackage = "github.com/planetmesh/planetmesh/overlay/internal/wgbench"
+// wgbenchPackage is the program that is a gateway with either device.
+const wgbenchPackage = "github.com/planetmesh/planetmesh/overlay/internal/wgbench"
 
 // engine is a way to connect the sites: the first so many sides are ours.
 type engine struct{ ours int }
@@ -59,7 +59,7 @@ func (e engine) up(ctx context.Context, w *netlab.World, p programs) ([]*netlab.
 		if err != nil {
 			return processes, err
 		}
-		daemon, err := w.Host(s.host).Start(context.WithoutCancel(ctx), p.carry, string(text))
+		daemon, err := w.Host(s.host).Start(context.WithoutCancel(ctx), p.wgbench, string(text))
 		if err != nil {
 			return processes, err
 		}

@@ -136,7 +136,7 @@ func installed(o options) error {
 // programs are the built ones, as paths; empty means not needed.
 type programs struct {
 	meshd, wireguard, bind string
-	carry                  string // a gateway with either engine
+	wgbench                string // a gateway with either engine
 	rivals                 string // folder with programs of others
 	self                   string // this one, which is also an endpoint
 	profiles               string // folder for CPU profiles of our endpoints; empty means none
@@ -183,7 +183,7 @@ func build(ctx context.Context, dir string, o options) (programs, error) {
 		}
 	}
 	if o.suite.name == engines.name {
-		if err := compile(&p.carry, "carry", "build", carryPackage); err != nil {
+		if err := compile(&p.wgbench, "wgbench", "build", wgbenchPackage); err != nil {
 			return p, err
 		}
 	}

@@ -12,7 +12,7 @@ import (
 // those of a.root-servers.net. Nothing is ever sent there.
 var Outside = [...]netip.Addr{netip.MustParseAddr("198.41.0.4"), netip.MustParseAddr("2001:503:ba3e::2:30")}
 
-// Way is a bypass route: it takes the mesh's own UDP packets for a prefix past the overlay, whatever
+// Way is a policy route that takes the mesh's own UDP packets for a prefix past the overlay, whatever
 // is routed into it. Other traffic of this host does not use it.
 type Way struct {
 	// To is the destination, mostly one address.

@@ -11,6 +11,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/gaissmai/bart"
+
 	"github.com/planetmesh/planetmesh/internal/shaper"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
@@ -53,7 +55,7 @@ type Line struct {
 
 	mu      sync.Mutex // guards all below
 	plan    Plan
-	lengths []int // of its prefixes, ascending
+	classes *bart.Table[Way] // of its prefixes
 	paths   map[Way]*shaper.Path
 	shaper  *shaper.Shaper
 	wakes   time.Duration // by when send looks again
@@ -61,7 +63,7 @@ type Line struct {
 
 // Open returns one that impairs nothing yet. virtual says that time may be that of testing/synctest.
 func Open(device wgdev.Device, virtual bool) (_ *Line, err error) {
-	l := &Line{began: time.Now(), shaper: shaper.New(rand.Uint64()), wakes: math.MaxInt64}
+	l := &Line{began: time.Now(), classes: new(bart.Table[Way]), shaper: shaper.New(rand.Uint64()), wakes: math.MaxInt64}
 	if virtual {
 		l.alarm = newTimer()
 	} else if l.alarm, err = newAlarm(); err != nil {
@@ -105,21 +107,20 @@ func (l *Line) Set(p Plan) error {
 }
 
 func (l *Line) adopt(p Plan) {
-	var lengths []int
-	for prefix := range p.Prefixes {
-		lengths = append(lengths, prefix.Bits())
+	classes := new(bart.Table[Way])
+	for prefix, class := range p.Prefixes {
+		classes.Insert(prefix, class)
 	}
-	slices.Sort(lengths)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	paths := make(map[Way]*shaper.Path, len(p.Links))
-	for way, link := range p.Links {
-		if paths[way] = l.paths[way]; paths[way] == nil {
-			paths[way] = new(shaper.Path)
+	for class, link := range p.Links {
+		if paths[class] = l.paths[class]; paths[class] == nil {
+			paths[class] = new(shaper.Path)
 		}
-		paths[way].Link = link
+		paths[class].Link = link
 	}
-	l.plan, l.lengths, l.paths = p, slices.Compact(lengths), paths
+	l.plan, l.classes, l.paths = p, classes, paths
 }
 
 // Counts are those of each rule.
@@ -127,9 +128,9 @@ func (l *Line) Counts() map[string]Counts {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	out := make(map[string]Counts)
-	for way, p := range l.paths {
-		c := out[way.Rule]
-		out[way.Rule] = Counts{c.Packets + p.Packets, c.Lost + p.Lost, c.Overflow + p.Overflow}
+	for class, p := range l.paths {
+		c := out[class.Rule]
+		out[class.Rule] = Counts{c.Packets + p.Packets, c.Lost + p.Lost, c.Overflow + p.Overflow}
 	}
 	return out
 }
@@ -153,16 +154,12 @@ func (l *Line) take(packet []byte) bool {
 	to := wgfast.Destination(packet)
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for _, bits := range slices.Backward(l.lengths) {
-		if way, ok := l.plan.Prefixes[netip.PrefixFrom(to, bits).Masked()]; ok {
-			return l.arriveLocked(way, shaper.Packet{Data: packet})
-		}
-	}
-	return false
+	class, ok := l.classes.Lookup(to)
+	return ok && l.arriveLocked(class, shaper.Packet{Data: packet})
 }
 
-func (l *Line) arriveLocked(way Way, packet shaper.Packet) bool {
-	p := l.paths[way]
+func (l *Line) arriveLocked(class Way, packet shaper.Packet) bool {
+	p := l.paths[class]
 	if p == nil {
 		return false
 	}
