@@ -365,7 +365,8 @@ func victim(role string) {
 		}
 		if !strings.Contains(mode, "loop") {
 			fmt.Println("ready")
-			select {}
+			time.Sleep(time.Hour) // until it is killed; without cgo, select {} ends the process as a deadlock
+			os.Exit(1)
 		}
 		if err := h.Apply(context.Background(), Desired{}); err != nil {
 			fmt.Println(err)
