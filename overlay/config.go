@@ -275,6 +275,10 @@ func (c Config) withDefaults() Config {
 	return c
 }
 
+// virtualUnderlay reports whether the program supplies the socket or the addresses, so that the host's routes and
+// its NAT router have nothing to do with this gateway.
+func (c Config) virtualUnderlay() bool { return c.ListenPacket != nil || c.LocalAddrs != nil }
+
 // Bounds of Config.CertificateLifetime.
 const (
 	MinCertificateLifetime = 2 * time.Minute

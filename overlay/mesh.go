@@ -46,6 +46,7 @@ type Mesh struct {
 	boot     trust.BootID
 	started  time.Time
 	datapath router.Datapath
+	trust    Trust
 
 	// The components (docs/architecture.md). open.go builds them; wiring.go passes their events on.
 	self        *state.Identity

@@ -64,12 +64,13 @@ func Open(ctx context.Context, cfg Config) (*Mesh, error) {
 
 func newMesh(ctx context.Context, cfg Config) *Mesh {
 	m := &Mesh{cfg: cfg, hooks: seam.FromContext(ctx), started: cfg.Now(), stopped: make(chan struct{}), lans: new(router.LANs)}
+	m.trust = Trust{m}
 	_, _ = rand.Read(m.boot[:]) // never fails (crypto/rand)
 	return m
 }
 
 // open builds the components and applies the first state. Only the device runs yet. Everything that reads the store
-// comes before the host is touched, so that a bad state does not disturb a kernel interface that still forwards.
+// comes before the host is configured, so that a bad state does not disturb a kernel interface that still forwards.
 func (m *Mesh) open(ctx context.Context) (err error) {
 	last, err := m.load()
 	if err != nil {
@@ -268,7 +269,7 @@ func (m *Mesh) buildServices(last lastRun) {
 	m.discovery = discovery.New(discovery.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Host: m.host, Port: m.port, Prober: m.prober, Device: m.device, Listener: e,
 		Endpoints: cfg.Endpoints, Seeds: cfg.Seeds, EndpointNames: cfg.EndpointNames, SeedNames: cfg.SeedNames, LookupHost: cfg.LookupHost,
-		PortMapping: cfg.PortMapping == PortMappingAuto, Virtual: cfg.ListenPacket != nil || cfg.LocalAddrs != nil,
+		PortMapping: cfg.PortMapping == PortMappingAuto, Virtual: cfg.virtualUnderlay(),
 	})
 	m.uplinks = uplink.New(uplink.Config{
 		Report: report, Registry: registry, Peers: m.peers, Prober: m.prober, Host: m.host, Discovery: m.discovery, KeepHost: cfg.KeepHost,

@@ -25,7 +25,7 @@ var (
 type Trust struct{ m *Mesh }
 
 // Trust returns the administration of CAs, keys, ACL and audit log.
-func (m *Mesh) Trust() *Trust { return &Trust{m} }
+func (m *Mesh) Trust() *Trust { return &m.trust }
 
 // Events returns the audit log from a time on: the trust decisions that this gateway made or heard of. It keeps the
 // last 300 of each kind, over restarts.

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/plaintext"
@@ -57,7 +56,6 @@ type Config struct {
 type Service struct {
 	cfg     Config
 	trigger loop.Trigger
-	setting sync.Mutex // serializes Set, so that each version gets a later time
 }
 
 // New returns a Service.
@@ -117,8 +115,7 @@ func (s *Service) Check(file, text string) (warnings []string, _ error) {
 
 // Set signs a new ACL and makes it the current one. Only an issuer can.
 func (s *Service) Set(text string) error {
-	s.setting.Lock()
-	defer s.setting.Unlock()
+	defer s.cfg.Membership.HoldKeys()() // also gives each version a later time
 	if err := loop.Closed(s.cfg.Stopped); err != nil {
 		return err
 	}

@@ -77,7 +77,7 @@ func TestOnlyARunningIssuerSetsTheACL(t *testing.T) {
 	}
 	stopped := make(chan struct{})
 	close(stopped)
-	if err := New(Config{Stopped: stopped}).Set(""); !errors.Is(err, loop.ErrClosed) {
+	if err := New(Config{Stopped: stopped, Membership: new(membership.Service)}).Set(""); !errors.Is(err, loop.ErrClosed) {
 		t.Errorf("got %v, want %v", err, loop.ErrClosed)
 	}
 	calls.Want(t, "refused")

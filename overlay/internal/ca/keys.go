@@ -28,8 +28,11 @@ func SecretOf(key ed25519.PrivateKey) Secret {
 	return Secret(base64.RawURLEncoding.EncodeToString(key.Seed()))
 }
 
-// String keeps the text out of logs.
-func (Secret) String() string { return "[redacted]" }
+// Format keeps the text out of every fmt verb.
+func (Secret) Format(f fmt.State, _ rune) { _, _ = f.Write([]byte("[redacted]")) }
+
+// MarshalText keeps the text out of JSON and of package slog.
+func (Secret) MarshalText() ([]byte, error) { return []byte("[redacted]"), nil }
 
 // SigningKey decodes the result of SecretOf.
 func (s Secret) SigningKey() (ed25519.PrivateKey, error) {

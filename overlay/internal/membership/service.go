@@ -169,3 +169,9 @@ func (s *Service) Run(ctx context.Context) error {
 		loop.Sleep(ctx, roundPause)
 	}
 }
+
+// HoldKeys waits for a recovery, rotation or appointment to end, and blocks the next one until release is called.
+func (s *Service) HoldKeys() (release func()) {
+	s.keyMu.Lock()
+	return s.keyMu.Unlock
+}

@@ -4,11 +4,13 @@ import (
 	"net/netip"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/state/statetest"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 // withPeer returns a gateway that knows one other.
@@ -101,4 +103,12 @@ func TestPlannedStopIsAWarningUntilThePeerIsBack(t *testing.T) {
 	if got := l.Report.Warnings(); len(got) != 0 {
 		t.Errorf("warnings %q, want none", got)
 	}
+}
+
+func TestFailureOfAnUnusedPathIsReportedAsIdle(t *testing.T) {
+	l, two := withPeer(t)
+	l.SetPath(two.ID, "192.0.2.9:17946", true)
+	l.Calls.Take()
+	l.Table.PathChanged(two.ID, path.Path{Way: via.Direct(netip.MustParseAddrPort("192.0.2.9:17946")), Unmissed: true}, true)
+	l.Calls.Want(t, "unused path is down", "changed, idle", "set path 192.0.2.9:17946", "alive false", "changed, idle")
 }

@@ -107,13 +107,17 @@ func (s stub) GatewayRemoved(trust.GatewayID) { s.calls.Add("gateway removed") }
 func (s stub) RevocationsAdded([][]byte)      { s.calls.Add("revocations") }
 func (s stub) RevocationsUnsaved()            { s.calls.Add("unsaved") }
 
-func (s stub) PeerUpdated(*record.Record)                       { s.calls.Add("updated") }
-func (s stub) PeerIntroduced(*record.Record)                    { s.calls.Add("introduced") }
-func (s stub) PeerRemoved(trust.GatewayID)                      { s.calls.Add("removed") }
-func (s stub) PeerReached()                                     { s.calls.Add("reached") }
-func (s stub) PeerAlive(_ trust.GatewayID, alive bool)          { s.calls.Add(fmt.Sprint("alive ", alive)) }
+func (s stub) PeerUpdated(*record.Record)              { s.calls.Add("updated") }
+func (s stub) PeerIntroduced(*record.Record)           { s.calls.Add("introduced") }
+func (s stub) PeerRemoved(trust.GatewayID)             { s.calls.Add("removed") }
+func (s stub) PeerReached()                            { s.calls.Add("reached") }
+func (s stub) PeerAlive(_ trust.GatewayID, alive bool) { s.calls.Add(fmt.Sprint("alive ", alive)) }
+
+func (s stub) PeersChanged(idle bool) {
+	s.calls.Add(map[bool]string{false: "changed", true: "changed, idle"}[idle])
+}
+
 func (s stub) PeerRestarted(trust.GatewayID, trust.ExchangeKey) { s.calls.Add("restarted") }
-func (s stub) PeersChanged(bool)                                { s.calls.Add("changed") }
 func (s stub) ReflexiveAddressChanged()                         { s.calls.Add("reflexive") }
 func (stub) EndpointsUnsaved()                                  {}
 func (stub) InDevice(trust.GatewayID) bool                      { return true }
