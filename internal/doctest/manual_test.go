@@ -72,6 +72,8 @@ func TestStandardTermsLeadToTheirPage(t *testing.T) {
 		"docs/performance.md":     {[]string{"throughput", "latency", "CPU", "scalability"}, nil},
 		"docs/comparison.md":      {[]string{"Tailscale", "NetBird", "Nebula", "kubespray"}, nil},
 		"docs/protocol.md":        {nil, []string{"fragment", "failure report", "encrypted"}},
+		// kubeinit has several pages, and any of them may be the one.
+		"docs/kubeinit*.md": {[]string{"air-gap", "bastion", "rollback"}, []string{"idempotent", "preflight", "smoke test", "etcd snapshot"}},
 	} {
 		var titles, text string
 		for other, page := range pages {
@@ -96,6 +98,44 @@ func TestStandardTermsLeadToTheirPage(t *testing.T) {
 // hasTerm reports whether a word of text begins with term, in any case.
 func hasTerm(text, term string) bool {
 	return regexp.MustCompile(`(?i)\b` + regexp.QuoteMeta(term)).MatchString(text)
+}
+
+func TestManualAvoidsCoinedWords(t *testing.T) {
+	pages := manual(t)
+	for name, page := range pages {
+		pages[name] = prose(page)
+	}
+	for words, instead := range map[string]string{
+		`fellows?`:                    "issuer replication",
+		`couriers?`:                   "enrolment, renewal",
+		`whereabouts`:                 "endpoint discovery",
+		`witness(es)?|testimony`:      "failure report",
+		`councils?`:                   "multi-party root CA",
+		`knock(s|ed|ing)?`:            "contact, introduce",
+		`detours?`:                    "uplink failover",
+		`police[sd]?`:                 "apply the ACL",
+		`probation`:                   "hold-down",
+		`strangers?`:                  "unauthenticated host",
+		`thief|thieves`:               "attacker",
+		`cures?`:                      "fix",
+		`anew`:                        "again",
+		`void`:                        "invalid",
+		`believe[sd]?`:                "accept, trust, verify",
+		`bears?`:                      "tolerate, support",
+		`processors?`:                 "CPU",
+		`(takes?|taken) (it )?back`:   "revoke, roll back",
+		`(some|no|any|every)body`:     "the name of the actor",
+		`whoever`:                     "the name of the actor",
+		`sidings?|spotters?|crews?`:   "the name of the component",
+		`sayings|heritage|heed|ripen`: "the name of the component",
+	} {
+		coined := regexp.MustCompile(`(?i)\b(` + words + `)\b`)
+		for name, page := range pages {
+			if word := coined.FindString(page); word != "" {
+				t.Errorf("%s says %q; want %s", name, word, instead)
+			}
+		}
+	}
 }
 
 func TestManualHasNoBookkeeping(t *testing.T) {
