@@ -66,8 +66,7 @@ func (v Verdict) String() string {
 	return names[v]
 }
 
-// Changes accepted per identity (docs/security.md, What one member can make others
-// do).
+// Changes accepted per identity (docs/security.md, Resource limits).
 const (
 	changesPerSecond = 1
 	changesBurst     = 10

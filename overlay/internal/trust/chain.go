@@ -391,8 +391,7 @@ func (root *Root) ValidAt(ch Chain, now time.Time) error {
 	return nil
 }
 
-// Claim orders overlapping grants of different sites (docs/security.md, Who owns a
-// prefix).
+// Claim orders overlapping grants of different sites (docs/security.md, Prefix ownership).
 type Claim struct {
 	Delegation uint64
 	Grant      uint64
