@@ -46,7 +46,7 @@ type attacker struct {
 	addr     netip.AddrPort
 	port     *link.Port
 	streams  *stream.Transport
-	enrol    func(ctx context.Context, sealed []byte, from via.Way) ([]byte, error) // nil: refuses
+	enrol    func(ctx context.Context, sealed []byte, from via.Path) ([]byte, error) // nil: refuses
 	halt     func()
 	answer   atomic.Pointer[[]byte] // to every request of the peer API; nil: none
 
@@ -100,7 +100,7 @@ func (a *attacker) runOn(host *overlaytest.Host, port uint16, listen listener) {
 	ignore := func(context.Context, trust.GatewayID, stream.Stream) {}
 	a.streams, err = stream.New(stream.Config{
 		Conn: a.port.StreamConn(), Identity: a.identity, Introduce: a.introduction, Verify: a.verify,
-		Way: a.pathTo, Enrol: a.enrol, Proven: func(netip.AddrPort) bool { return true },
+		Path: a.pathTo, Enrol: a.enrol, Proven: func(netip.AddrPort) bool { return true },
 		Handlers: map[byte]stream.Handler{
 			stream.TypeAPI: a.serveAPI, stream.TypeAntiEntropy: ignore, stream.TypeGossip: ignore},
 	})
@@ -121,7 +121,7 @@ func (a *attacker) runOn(host *overlaytest.Host, port uint16, listen listener) {
 func (a *attacker) stop() { a.halt() }
 
 // verify believes everybody and remembers how to reach them.
-func (a *attacker) verify(_ trust.IdentityKey, b []byte, from via.Way) (trust.GatewayID, error) {
+func (a *attacker) verify(_ trust.IdentityKey, b []byte, from via.Path) (trust.GatewayID, error) {
 	intro, err := trust.DecodeIntroduction(b)
 	if err != nil {
 		return trust.GatewayID{}, err
@@ -153,7 +153,7 @@ func (a *attacker) introduction() []byte {
 	return b
 }
 
-func (a *attacker) pathTo(id trust.GatewayID) (via.Way, bool) {
+func (a *attacker) pathTo(id trust.GatewayID) (via.Path, bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	addr, ok := a.peers[id]

@@ -15,7 +15,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay/internal/seam"
+	"github.com/planetmesh/planetmesh/overlay/internal/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
@@ -66,7 +66,7 @@ func (c *crowd) peer(i int) {
 	_, err = Join(ctx, store, ticket, JoinOptions{ListenPacket: listen})
 	c.must(err)
 	c.must(store.Delete(state.FileRecords))
-	m := newMesh(seam.NewContext(ctx, &seam.Hooks{
+	m := newMesh(simhook.NewContext(ctx, &simhook.Hooks{
 		GossipIn: func(GatewayID, []byte) [][]byte { return nil },
 		Device: func(cfg wgdev.Config) (wgdev.Device, error) {
 			cfg.Kind, cfg.Device = wgdev.Given, wgmodel.NewTUN(0, nil)
@@ -76,7 +76,7 @@ func (c *crowd) peer(i int) {
 	c.must(m.open(ctx))
 	streams, err := stream.New(stream.Config{
 		Conn: m.port.StreamConn(), Identity: m.self.Keys.Identity, Introduce: m.introducer.Message, Verify: m.introducer.Verify,
-		Way: events{m}.streamPath, Proven: m.peers.IsLiveEndpoint,
+		Path: events{m}.streamPath, Proven: m.peers.IsLiveEndpoint,
 		Handlers: map[byte]stream.Handler{stream.TypeAntiEntropy: func(_ context.Context, _ GatewayID, s stream.Stream) {
 			// Echoing the first message, the summary, says that all records are equal.
 			if summary, err := wire.ReadFrame(s, 1<<10); err == nil {
@@ -104,7 +104,7 @@ func (c *crowd) peer(i int) {
 				return
 			case <-time.After(25 * time.Second):
 			}
-			if m.port.KeepOpen(via.Direct(to)); turn%48 == 0 {
+			if m.port.SendKeepalive(via.Direct(to)); turn%48 == 0 {
 				_ = m.port.SendProbe(id, via.Direct(to), [16]byte{}, 128)
 			}
 		}

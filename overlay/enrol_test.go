@@ -587,7 +587,7 @@ type hostileSeed struct {
 
 func (w *world) hostileSeed(i int) *hostileSeed {
 	s := &hostileSeed{attacker: newAttacker(w.t, w.stores[i])}
-	s.enrol = func(ctx context.Context, sealed []byte, _ via.Way) ([]byte, error) {
+	s.enrol = func(ctx context.Context, sealed []byte, _ via.Path) ([]byte, error) {
 		s.mu.Lock()
 		s.sealed = append(s.sealed, bytes.Clone(sealed))
 		s.mu.Unlock()

@@ -28,7 +28,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/replicate"
 	"github.com/planetmesh/planetmesh/overlay/internal/router"
-	"github.com/planetmesh/planetmesh/overlay/internal/seam"
+	"github.com/planetmesh/planetmesh/overlay/internal/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
@@ -42,7 +42,7 @@ import (
 // its methods are safe for concurrent use.
 type Mesh struct {
 	cfg      Config
-	hooks    *seam.Hooks
+	hooks    *simhook.Hooks
 	boot     trust.BootID
 	started  time.Time
 	datapath router.Datapath
@@ -54,7 +54,7 @@ type Mesh struct {
 	registry    *peers.Registry
 	saver       state.Saver
 	port        *link.Port
-	prober      *path.Prover
+	prober      *path.Prober
 	peers       *peers.Table
 	streams     *stream.Transport
 	gossip      *gossip.Gossip

@@ -29,7 +29,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/replicate"
 	"github.com/planetmesh/planetmesh/overlay/internal/router"
-	"github.com/planetmesh/planetmesh/overlay/internal/seam"
+	"github.com/planetmesh/planetmesh/overlay/internal/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
@@ -63,7 +63,7 @@ func Open(ctx context.Context, cfg Config) (*Mesh, error) {
 }
 
 func newMesh(ctx context.Context, cfg Config) *Mesh {
-	m := &Mesh{cfg: cfg, hooks: seam.FromContext(ctx), started: cfg.Now(), stopped: make(chan struct{}), lans: new(router.LANs)}
+	m := &Mesh{cfg: cfg, hooks: simhook.FromContext(ctx), started: cfg.Now(), stopped: make(chan struct{}), lans: new(router.LANs)}
 	m.trust = Trust{m}
 	_, _ = rand.Read(m.boot[:]) // never fails (crypto/rand)
 	return m
@@ -190,7 +190,7 @@ func (m *Mesh) buildTransports() (err error) {
 	e, log := events{m}, m.report.Log
 	m.port.Handle(e)
 	m.prober = path.New(path.Config{
-		Send: m.port, KeepOpen: m.port.KeepOpen, Long: m.port.Long,
+		Send: m.port, Keepalive: m.port.SendKeepalive, Long: m.port.Long,
 		Self: m.self.ID, Seed: binary.BigEndian.Uint64(m.self.ID[8:]), Loopback: m.cfg.Device != DeviceTUN,
 		MTUSizes: mtu.ProbeSizes(m.cfg.MTU), MTURelayed: mtu.Relayed(m.cfg.MTU) + mtu.Overhead,
 		Allowed: e.candidateAllowed, OnChange: e.pathChanged, OnBoot: e.bootSeen, OnObserved: e.observed,
@@ -203,7 +203,7 @@ func (m *Mesh) buildTransports() (err error) {
 	m.streams, err = stream.New(stream.Config{
 		Conn: m.port.StreamConn(), Identity: m.self.Keys.Identity,
 		Introduce: e.introduction, Verify: e.introduced, Enrol: e.enrolment,
-		Way: e.streamPath, Proven: m.peers.IsLiveEndpoint, Stopped: m.peers.Stopped,
+		Path: e.streamPath, Proven: m.peers.IsLiveEndpoint, Stopped: m.peers.Stopped,
 		Handlers: map[byte]stream.Handler{stream.TypeAntiEntropy: e.antiEntropyStream, stream.TypeGossip: e.gossipStream, stream.TypeAPI: e.apiStream},
 		Logger:   log,
 	})

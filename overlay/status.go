@@ -270,7 +270,7 @@ func (m *Mesh) selfStatus() SelfStatus {
 	if p, enabled := m.discovery.Mapping(); enabled {
 		s.PortMapping = &PortMappingStatus{Router: p.Gateway, Method: string(p.Method), External: p.External, Until: p.Until, Why: p.Why}
 	}
-	for _, r := range m.port.Carried() {
+	for _, r := range m.port.RelayTraffic() {
 		s.Relaying = append(s.Relaying, RelayStatus{From: m.registry.NameOf(r.From), To: m.registry.NameOf(r.To), Bytes: r.Bytes, Packets: r.Packets, Last: r.Last})
 	}
 	return s
@@ -290,7 +290,7 @@ func (m *Mesh) peerStatuses(now time.Time) []PeerStatus {
 			Endpoints: r.Endpoints, Software: r.Software, Generation: c.Generation, Sequence: r.Sequence, NotAfter: c.NotAfter,
 		}
 		if to, ok := m.prober.Path(r.ID); ok {
-			p.Path, p.RTT, p.Loss, p.LastSeen, p.TLS = m.peers.NextHop(to), to.RTT, to.Loss, to.Proven, to.Way.IsLine()
+			p.Path, p.RTT, p.Loss, p.LastSeen, p.TLS = m.peers.NextHop(to), to.RTT, to.Loss, to.Proven, to.Via.IsTLS()
 			if p.Relayed = !to.Relay.IsZero(); p.Relayed {
 				p.Relay = m.registry.NameOf(to.Relay)
 			}

@@ -69,7 +69,7 @@ func (e events) OwnRecordSeen(r *record.Record) { e.m.publisher.Supersede(r) }
 
 func (e events) PeerUpdated(r *record.Record) {
 	e.m.discovery.UpdateCandidates(r)
-	e.m.prober.SetLines(r.ID, e.m.discovery.TLSPaths(r))
+	e.m.prober.SetTLSPaths(r.ID, e.m.discovery.TLSPaths(r))
 }
 
 func (e events) PeerRemoved(id GatewayID) {
@@ -112,7 +112,7 @@ func (e events) InDevice(id GatewayID) bool      { return e.m.reconciler.HasPeer
 
 // From the UDP port: link.Handler and link.Users.
 
-func (e events) Probe(from via.Way, peer GatewayID, p link.Probe) bool {
+func (e events) Probe(from via.Path, peer GatewayID, p link.Probe) bool {
 	if e.m.measure.ProbeReply(peer, p.Challenge) {
 		return true
 	}
@@ -123,8 +123,8 @@ func (e events) Probe(from via.Way, peer GatewayID, p link.Probe) bool {
 	return true
 }
 
-func (e events) Heard(peer GatewayID, boot trust.BootID) { e.m.prober.Heard(peer, boot) }
-func (e events) Came(peer GatewayID, from via.Way)       { e.m.prober.Came(peer, from) }
+func (e events) OnProbe(peer GatewayID, boot trust.BootID) { e.m.prober.OnProbe(peer, boot) }
+func (e events) OnProbeFrom(peer GatewayID, from via.Path) { e.m.prober.OnProbeFrom(peer, from) }
 
 func (e events) Gossip(peer GatewayID, _ trust.BootID, b []byte) {
 	if e.m.hooks.GossipIn == nil {
@@ -168,17 +168,17 @@ func (e events) candidateAllowed(c path.Candidate) bool          { return e.m.di
 
 func (e events) introduction() []byte { return e.m.introducer.Message() }
 
-func (e events) introduced(identity trust.IdentityKey, b []byte, from via.Way) (GatewayID, error) {
+func (e events) introduced(identity trust.IdentityKey, b []byte, from via.Path) (GatewayID, error) {
 	return e.m.introducer.Verify(identity, b, from)
 }
 
-func (e events) enrolment(ctx context.Context, request []byte, from via.Way) ([]byte, error) {
+func (e events) enrolment(ctx context.Context, request []byte, from via.Path) ([]byte, error) {
 	return e.m.enrol.Handle(ctx, request, from)
 }
 
-func (e events) streamPath(id GatewayID) (via.Way, bool) {
+func (e events) streamPath(id GatewayID) (via.Path, bool) {
 	p, ok := e.m.prober.Path(id)
-	return p.Way, ok
+	return p.Via, ok
 }
 
 func (e events) antiEntropyStream(_ context.Context, peer GatewayID, s stream.Stream) {
@@ -194,7 +194,7 @@ func (e events) apiStream(ctx context.Context, peer GatewayID, s stream.Stream) 
 // From gossip: gossip.Config.
 
 func (e events) gossipReceived(from GatewayID, b []byte) { e.m.broadcaster.Receive(from, b) }
-func (e events) memberChanged(peer GatewayID, _ bool)    { e.m.prober.Kick(peer) }
+func (e events) memberChanged(peer GatewayID, _ bool)    { e.m.prober.ProbeAll(peer) }
 
 func (e events) openGossipStream(ctx context.Context, peer GatewayID) (net.Conn, error) {
 	return e.m.streams.OpenStream(ctx, peer, stream.TypeGossip)

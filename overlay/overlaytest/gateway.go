@@ -13,7 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/seam"
+	"github.com/planetmesh/planetmesh/overlay/internal/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
@@ -34,8 +34,8 @@ type Gateway struct {
 	routes []overlay.Route   // nil: all that is granted
 	offset atomic.Int64      // of its clock, in nanoseconds
 
-	mesh     *overlay.Mesh // nil: does not run
-	inside   seam.Inside   // of mesh
+	mesh     *overlay.Mesh  // nil: does not run
+	inside   simhook.Inside // of mesh
 	id       trust.GatewayID
 	began    time.Time // when mesh was started
 	attacker *attacker // nil: honest
@@ -73,8 +73,8 @@ func (g *Gateway) Start() error {
 		return nil
 	}
 	w := g.world
-	hooks := &seam.Hooks{
-		Opened: func(i seam.Inside) {
+	hooks := &simhook.Hooks{
+		Opened: func(i simhook.Inside) {
 			g.inside = i
 			g.id = i.ID()
 			w.invariants.identified(g, g.id)
@@ -90,7 +90,7 @@ func (g *Gateway) Start() error {
 	if w.options.Carrier != Nothing {
 		hooks.Device = g.openDevice
 	}
-	m, err := overlay.Open(seam.NewContext(w.t.Context(), hooks), g.config())
+	m, err := overlay.Open(simhook.NewContext(w.t.Context(), hooks), g.config())
 	if err != nil {
 		return fmt.Errorf("start %s: %w", g.Name, err)
 	}

@@ -10,7 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/seam"
+	"github.com/planetmesh/planetmesh/overlay/internal/simhook"
 )
 
 // leanAbove is the number of gateways above which a World saves on what grows with its square:
@@ -27,7 +27,7 @@ func (w *World) slim() {
 	}
 }
 
-func (w *World) share(hooks *seam.Hooks) {
+func (w *World) share(hooks *simhook.Hooks) {
 	if w.memo != nil {
 		hooks.Records, hooks.Agree = w.memo, agreeByHash
 	}

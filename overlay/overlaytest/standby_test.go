@@ -22,7 +22,7 @@ func TestOnlyTheStandbyIsBelievedAboutItsMate(t *testing.T) {
 			standby = w.Gateway(65)
 		}
 		says := func(from, witness, to *Gateway) {
-			object, err := trust.EncodeTestimony(owner.id, witness.id)
+			object, err := trust.EncodeStandbyReport(owner.id, witness.id)
 			if err != nil {
 				t.Fatal(err)
 			}

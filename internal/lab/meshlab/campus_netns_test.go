@@ -145,7 +145,7 @@ func TestGatewaysInsideTheLANsThatTheyAnnounce(t *testing.T) {
 	eventually(t, 10*time.Second, func() string {
 		warnings := mustStatus(t, lab, "gw1b").Warnings
 		for _, w := range warnings {
-			if _, cure, ok := strings.Cut(w, "no other route of this host leads there; cure: "); ok {
+			if _, cure, ok := strings.Cut(w, "no other route of this host leads there; fix: "); ok {
 				mustRun(t, lab, "gw1b", "sh", "-ec", strings.Replace(cure, "ROUTER", "10.20.1.254", 1))
 				return ""
 			}

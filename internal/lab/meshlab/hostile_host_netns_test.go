@@ -135,7 +135,7 @@ func TestForeignFirewallIsNamedWithTheRuleToAdd(t *testing.T) {
 	if m.Reached() != 0 {
 		t.Fatalf("the firewall does not drop:\n%v", m)
 	}
-	_, cure, _ := strings.Cut(warning, "cure: ")
+	_, cure, _ := strings.Cut(warning, "fix: ")
 	if _, err := lab.World().Host("gw20").Run(t.Context(), "sh", "-c", cure); err != nil {
 		t.Fatal(err)
 	}
@@ -148,7 +148,7 @@ func TestForeignFirewallIsNamedWithTheRuleToAdd(t *testing.T) {
 	eventually(t, 10*time.Second, func() string {
 		for _, w := range mustStatus(t, lab, "gw20").Warnings {
 			if strings.Contains(w, "fwmark 0x1 lookup 100 sends packets for 192.168.") {
-				_, cure, _ = strings.Cut(w, "cure: ")
+				_, cure, _ = strings.Cut(w, "fix: ")
 				return ""
 			}
 		}

@@ -84,7 +84,7 @@ func (s *Service) Status() Status {
 		case r.ID == s.cfg.Self.ID:
 			out.Organisation = registry.OrganisationOf(r)
 		case !registry.SameOrganisation(r):
-		case r.Capabilities&record.Polices == 0:
+		case r.Capabilities&record.EnforcesACL == 0:
 			out.TooOld = append(out.TooOld, name)
 		case p.Stamp.After(r.Policy):
 			out.Behind = append(out.Behind, name)

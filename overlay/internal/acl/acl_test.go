@@ -57,7 +57,7 @@ func TestNewerACLIsFetchedFromAPeerThatKnowsThisGateway(t *testing.T) {
 			t.Errorf("warnings %q, want the refusal", warnings)
 		}
 
-		two.Add(one.Gateway.Record(func(r *record.Record) { r.Capabilities = record.Polices }))
+		two.Add(one.Gateway.Record(func(r *record.Record) { r.Capabilities = record.EnforcesACL }))
 		two.Add(one.CA.Gateway("gw-old", "three").Record())
 		time.Sleep(2 * loop.Upkeep) // virtual
 		calls.Want(t, "afterwards", "changed")

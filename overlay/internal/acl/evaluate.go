@@ -54,7 +54,7 @@ func (s *Service) HandleVerdict(_ context.Context, from trust.GatewayID, req pee
 	if source.ID != s.cfg.Self.ID {
 		rule = policy.At(s.cfg.Self.Certificate().Site, registry.Rules(), []policy.Sender{{
 			Organisation: registry.OrganisationOf(source), Site: source.Chain.Certificate.Site, Prefixes: []netip.Prefix{cidr.Host(flow.From)},
-		}}).Judge(flow)
+		}}).Match(flow)
 	}
 	resp.Verdict = peerapi.Verdict{Allow: rule.Allow, Line: rule.Line, Rule: cmp.Or(rule.Text, "no rule fits")}
 	return nil

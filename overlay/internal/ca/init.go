@@ -69,7 +69,7 @@ func initLocked(store state.Store, req InitRequest) (InitResult, error) {
 }
 
 func newRoot(genesis trust.Genesis, authorities []string, first trust.Delegation) (*trust.Root, error) {
-	m, err := first.Motion()
+	m, err := first.Proposal()
 	if err != nil {
 		return nil, err
 	}
@@ -78,7 +78,7 @@ func newRoot(genesis trust.Genesis, authorities []string, first trust.Delegation
 		if err != nil || text == "" {
 			return nil, fmt.Errorf("authority %d: want its public key, 32 bytes in base64", n+1)
 		}
-		genesis.Council, genesis.First = append(genesis.Council, key), m.Terms
+		genesis.RootKeys, genesis.First = append(genesis.RootKeys, key), m.Terms
 	}
 	raw, err := genesis.Encode()
 	if err != nil {

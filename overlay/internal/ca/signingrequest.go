@@ -37,7 +37,7 @@ type Payload struct {
 	Genesis []byte           `json:"genesis"`
 	Epochs  [][]byte         `json:"epochs,omitempty"`
 	Seeds   []netip.AddrPort `json:"seeds,omitempty"`
-	trust.Motion
+	trust.Proposal
 }
 
 // ParseSigningRequest reads the result of Text, even if it is quoted in a mail, and verifies its signatures.
@@ -59,13 +59,13 @@ func (p Payload) Verify() (SigningRequest, error) {
 	if err != nil {
 		return SigningRequest{}, err
 	}
-	d, revocation, err := root.Read(p.Motion)
+	d, revocation, err := root.Read(p.Proposal)
 	if err != nil {
 		return SigningRequest{}, err
 	}
 	p.Seeds = p.Seeds[:min(len(p.Seeds), trust.MaxEndpoints)]
 	g := root.Genesis
-	r := SigningRequest{Authorities: formatKeys(g.Council), Signers: formatKeys(root.Endorsers(p.Motion)), Root: root, Payload: p}
+	r := SigningRequest{Authorities: formatKeys(g.RootKeys), Signers: formatKeys(root.Endorsers(p.Proposal)), Root: root, Payload: p}
 	if p.Signed == nil {
 		r.Missing = max(1, g.Quorum()-len(r.Signers))
 	}
@@ -74,8 +74,8 @@ func (p Payload) Verify() (SigningRequest, error) {
 	} else {
 		r.Organisation.Name, r.Until = string(revocation.Target), revocation.KeepUntil
 	}
-	if g.Council != nil {
-		if d, _, err = root.Read(trust.Motion{Type: wire.Delegation, Terms: g.First}); err != nil {
+	if g.RootKeys != nil {
+		if d, _, err = root.Read(trust.Proposal{Type: wire.Delegation, Terms: g.First}); err != nil {
 			return SigningRequest{}, fmt.Errorf("delegation of the founder: %w", err)
 		}
 		r.Founder = OrganisationOf(d)
@@ -103,7 +103,7 @@ func (r SigningRequest) Sign(rootKey Secret) (SigningRequest, error) {
 		return SigningRequest{}, trust.ErrNotAuthority
 	}
 	p := r.Payload
-	if p.Motion, err = r.Root.Endorse(p.Motion, key); err != nil {
+	if p.Proposal, err = r.Root.Endorse(p.Proposal, key); err != nil {
 		return SigningRequest{}, err
 	}
 	return p.Verify()

@@ -30,8 +30,8 @@ func TestSigningRequestNeedsAMajorityOfRootKeys(t *testing.T) {
 	}
 	root := statetest.Must(state.Load(store, time.Now)).Root
 	o := Organisation{Name: "b", SitePrefix: "b-", Ranges: prefixes("10.64.0.0/10")}
-	m := statetest.Must(o.Delegation(state.PublicKey(state.NewSigningKey()), 0, time.Now()).Motion())
-	r := statetest.Must(Payload{Genesis: root.Genesis.Raw(), Motion: m}.Verify())
+	m := statetest.Must(o.Delegation(state.PublicKey(state.NewSigningKey()), 0, time.Now()).Proposal())
+	r := statetest.Must(Payload{Genesis: root.Genesis.Raw(), Proposal: m}.Verify())
 	if _, err := r.Sign(SecretOf(state.NewSigningKey())); !errors.Is(err, trust.ErrNotAuthority) {
 		t.Errorf("foreign key: %v, want %v", err, trust.ErrNotAuthority)
 	}

@@ -29,20 +29,20 @@ func (s *Service) UpdateBypass(ctx context.Context) {
 		return
 	}
 	if changed {
-		s.probeRerouted(hostRoutes(facts.Ways), hostRoutes(s.cfg.Host.Facts().Ways))
+		s.probeRerouted(hostRoutes(facts.Bypass), hostRoutes(s.cfg.Host.Facts().Bypass))
 		s.cfg.Listener.BypassChanged()
 		s.seedsChanged.Fire() // more seeds may be usable
 	}
-	s.cfg.Report.WarnIf("ways", "gateways with an endpoint inside a prefix of the mesh may be unreachable; cure: ip route add THEIR-ADDRESS via ROUTER", err)
+	s.cfg.Report.WarnIf("ways", "gateways with an endpoint inside a prefix of the mesh may be unreachable; fix: ip route add THEIR-ADDRESS via ROUTER", err)
 }
 
-func (s *Service) probeRerouted(before, now map[netip.Addr]hostnet.Way) {
+func (s *Service) probeRerouted(before, now map[netip.Addr]hostnet.BypassRoute) {
 	for _, r := range s.cfg.Registry.All() {
 		if slices.ContainsFunc(slices.Concat(r.Endpoints, s.seenAt(r.ID)), func(e netip.AddrPort) bool {
 			return before[e.Addr().Unmap()] != now[e.Addr().Unmap()]
 		}) {
 			s.UpdateCandidates(r)
-			s.cfg.Prober.Retry(r.ID)
+			s.cfg.Prober.ProbeUnreachable(r.ID)
 		}
 	}
 }
@@ -105,8 +105,8 @@ func (s *Service) prefixesAround(inside []netip.Addr) (out []netip.Prefix) {
 }
 
 // hostRoutes indexes the bypass routes to single addresses.
-func hostRoutes(routes []hostnet.Way) map[netip.Addr]hostnet.Way {
-	out := make(map[netip.Addr]hostnet.Way, len(routes))
+func hostRoutes(routes []hostnet.BypassRoute) map[netip.Addr]hostnet.BypassRoute {
+	out := make(map[netip.Addr]hostnet.BypassRoute, len(routes))
 	for _, r := range routes {
 		if r.To.IsSingleIP() {
 			out[r.To.Addr()] = r

@@ -22,7 +22,7 @@ func (s *Service) UpdateCandidates(r *record.Record) {
 	var candidates []path.Candidate
 	add := func(addr netip.AddrPort, source path.Source) {
 		if addr.IsValid() {
-			candidates = append(candidates, path.Candidate{Way: via.Direct(addr), Source: source})
+			candidates = append(candidates, path.Candidate{Via: via.Direct(addr), Source: source})
 		}
 	}
 	add(validated, path.Proven)
@@ -39,7 +39,7 @@ func (s *Service) UpdateCandidates(r *record.Record) {
 
 // Allowed reports whether the prober may send to a candidate now.
 func (s *Service) Allowed(c path.Candidate) bool {
-	return s.rules().usable(c.Way.Addr(), c.Source == path.Proven || c.Source == path.Configured)
+	return s.rules().usable(c.Via.Addr(), c.Source == path.Proven || c.Source == path.Configured)
 }
 
 // Forget drops the state of a peer that was removed.
@@ -72,25 +72,25 @@ func (s *Service) isOwn(addr netip.AddrPort) bool {
 }
 
 // DirectPaths returns the UDP paths to the usable ones of some trusted addresses, and to their NAT64 translations.
-func (s *Service) DirectPaths(to []netip.AddrPort) []via.Way { return directPaths(s.usable(to)) }
+func (s *Service) DirectPaths(to []netip.AddrPort) []via.Path { return directPaths(s.usable(to)) }
 
 // TLSPaths returns the paths over TLS to a relay. Private addresses are left out: here they may belong to another host.
-func (s *Service) TLSPaths(r *record.Record) []via.Way {
+func (s *Service) TLSPaths(r *record.Record) []via.Path {
 	if r.TLS == 0 || !peers.Relays(r) {
 		return nil
 	}
 	public := slices.DeleteFunc(slices.Clone(r.Endpoints), func(e netip.AddrPort) bool { return isPrivate(e.Addr()) || e.Addr().IsLoopback() })
-	return tlsPaths(s.cfg.Port.Line, s.usable(public), r.TLS)
+	return tlsPaths(s.cfg.Port.TLSPath, s.usable(public), r.TLS)
 }
 
 // SeedTLSPaths returns the paths over TLS to the seeds.
-func (s *Service) SeedTLSPaths() []via.Way {
-	return tlsPaths(s.cfg.Port.Line, s.usable(s.RemoteSeeds()), seedTLSPort)
+func (s *Service) SeedTLSPaths() []via.Path {
+	return tlsPaths(s.cfg.Port.TLSPath, s.usable(s.RemoteSeeds()), seedTLSPort)
 }
 
 // JoinPaths returns the paths on which a new gateway tries the seeds of its ticket: UDP, NAT64, then TLS. hostNetwork
 // says that the socket is the host's. ctx bounds the DNS lookup of the NAT64 prefix.
-func JoinPaths(ctx context.Context, seeds []netip.AddrPort, hostNetwork bool, tls func(netip.AddrPort) via.Way) []via.Way {
+func JoinPaths(ctx context.Context, seeds []netip.AddrPort, hostNetwork bool, tls func(netip.AddrPort) via.Path) []via.Path {
 	if hostNetwork && hostIsIPv6Only() {
 		var translator nat64
 		translator.discover(ctx, systemLookup)
@@ -110,7 +110,7 @@ const (
 	maxTLSPaths = 4
 )
 
-func tlsPaths(tls func(netip.AddrPort) via.Way, hosts []netip.AddrPort, port uint16) (out []via.Way) {
+func tlsPaths(tls func(netip.AddrPort) via.Path, hosts []netip.AddrPort, port uint16) (out []via.Path) {
 	for _, e := range hosts {
 		if p := tls(netip.AddrPortFrom(e.Addr(), port)); p.IsValid() && !slices.Contains(out, p) && len(out) < maxTLSPaths {
 			out = append(out, p)
@@ -119,7 +119,7 @@ func tlsPaths(tls func(netip.AddrPort) via.Way, hosts []netip.AddrPort, port uin
 	return out
 }
 
-func directPaths(addrs []netip.AddrPort) (out []via.Way) {
+func directPaths(addrs []netip.AddrPort) (out []via.Path) {
 	for _, a := range addrs {
 		out = append(out, via.Direct(a))
 	}

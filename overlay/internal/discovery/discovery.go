@@ -20,17 +20,17 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
-// Prober is the part of path.Prover that discovery controls.
+// Prober is the part of path.Prober that discovery controls.
 type Prober interface {
 	SetPeer(trust.GatewayID, []path.Candidate)
-	Retry(trust.GatewayID)
+	ProbeUnreachable(trust.GatewayID)
 	Moved()
 }
 
 // Port is the part of link.Port that discovery uses.
 type Port interface {
 	LocalPort() uint16
-	Line(netip.AddrPort) via.Way
+	TLSPath(netip.AddrPort) via.Path
 }
 
 // Listener receives the changes of a Service, which holds no lock meanwhile. overlay/wiring.go implements it.

@@ -21,10 +21,10 @@ import (
 type candidates map[trust.GatewayID][]path.Candidate
 
 func (c candidates) SetPeer(id trust.GatewayID, list []path.Candidate) { c[id] = list }
-func (candidates) Retry(trust.GatewayID)                               {}
+func (candidates) ProbeUnreachable(trust.GatewayID)                    {}
 func (candidates) Moved()                                              {}
 func (candidates) LocalPort() uint16                                   { return 17946 }
-func (candidates) Line(netip.AddrPort) via.Way                         { return via.Way{} }
+func (candidates) TLSPath(netip.AddrPort) via.Path                     { return via.Path{} }
 func (candidates) EndpointsChanged()                                   {}
 func (candidates) BypassChanged()                                      {}
 
@@ -47,7 +47,7 @@ func TestCandidatesAreValidatedThenObservedThenAnnounced(t *testing.T) {
 	l.SetPath(two.ID, validated.String(), true)
 	l.Table.Introduced(two.ID, via.Direct(source))
 	s.UpdateCandidates(two)
-	want := []path.Candidate{{Way: via.Direct(validated), Source: path.Proven}, {Way: via.Direct(source), Source: path.Observed}, {Way: via.Direct(two.Endpoints[0]), Source: path.Record}}
+	want := []path.Candidate{{Via: via.Direct(validated), Source: path.Proven}, {Via: via.Direct(source), Source: path.Observed}, {Via: via.Direct(two.Endpoints[0]), Source: path.Record}}
 	if got := probed[two.ID]; !slices.Equal(got, want) {
 		t.Errorf("candidates %v, want %v", got, want)
 	}

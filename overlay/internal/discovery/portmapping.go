@@ -68,7 +68,7 @@ func (s *Service) mapped() []netip.AddrPort {
 // defaultRoute4 returns the IPv4 default route of the underlay.
 func (s *Service) defaultRoute4() (r portmap.Route) {
 	to := hostnet.Outside[0]
-	if routes := s.cfg.Host.Facts().WaysTo(cidr.Host(to)); len(routes) > 0 && routes[0].Via.Is4() {
+	if routes := s.cfg.Host.Facts().BypassTo(cidr.Host(to)); len(routes) > 0 && routes[0].Via.Is4() {
 		r.Gateway, to = routes[0].Via, routes[0].Via
 	}
 	if from := sourcesTo(to); len(from) > 0 {

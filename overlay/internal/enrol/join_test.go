@@ -37,7 +37,7 @@ func newServer() (*Server, *trust.Ticket) {
 func exchange(ctx context.Context, s *Server, t *trust.Ticket, identity ed25519.PrivateKey) (*trust.EnrolReply, error) {
 	replyKey := statetest.Must(ecdh.X25519().GenerateKey(rand.Reader))
 	sealed := statetest.Must(trust.SealRequest(t, identity, replyKey))
-	answer, err := s.Handle(ctx, sealed, via.Way{})
+	answer, err := s.Handle(ctx, sealed, via.Path{})
 	if err != nil {
 		return nil, err
 	}
@@ -70,7 +70,7 @@ func TestServerCountsWhatItCanNeitherAnswerNorForward(t *testing.T) {
 	if _, err := exchange(t.Context(), s, foreign, state.NewSigningKey()); !errors.Is(err, peers.ErrNoPath) {
 		t.Errorf("ticket of an unknown gateway: %v, want %v", err, peers.ErrNoPath)
 	}
-	if _, err := s.Handle(t.Context(), []byte("hello"), via.Way{}); err == nil {
+	if _, err := s.Handle(t.Context(), []byte("hello"), via.Path{}); err == nil {
 		t.Error("answered a malformed request")
 	}
 	if got := s.cfg.Report.Counters(); got["enrol.no-path"] != 1 || got["enrol.format"] != 1 {
@@ -96,7 +96,7 @@ func TestSilentSeedDoesNotHoldUpTheNext(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		silent, live := via.Direct(netip.MustParseAddrPort("192.0.2.1:1")), via.Direct(netip.MustParseAddrPort("192.0.2.2:1"))
 		want := new(trust.EnrolReply)
-		got, err := firstReply(t.Context(), []via.Way{silent, live}, func(ctx context.Context, seed via.Way) (*trust.EnrolReply, error) {
+		got, err := firstReply(t.Context(), []via.Path{silent, live}, func(ctx context.Context, seed via.Path) (*trust.EnrolReply, error) {
 			if seed == live {
 				return want, nil
 			}

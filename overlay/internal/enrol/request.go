@@ -49,13 +49,13 @@ func request(ctx context.Context, t *trust.Ticket, identity ed25519.PrivateKey, 
 		_ = port.Close()
 	}()
 	lookup, cancel := context.WithTimeout(ctx, seedTimeout)
-	paths := discovery.JoinPaths(lookup, t.Seeds, opts.ListenPacket == nil, port.Line) // also TLS: a firewall may block UDP
+	paths := discovery.JoinPaths(lookup, t.Seeds, opts.ListenPacket == nil, port.TLSPath) // also TLS: a firewall may block UDP
 	cancel()
 	return askSeeds(ctx, streams, t, identity, paths)
 }
 
 // askSeeds sends the encrypted request on all paths until one brings a reply. [Server.Handle] is the other end.
-func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, identity ed25519.PrivateKey, paths []via.Way) (*trust.EnrolReply, error) {
+func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, identity ed25519.PrivateKey, paths []via.Path) (*trust.EnrolReply, error) {
 	replyKey, err := ecdh.X25519().GenerateKey(rand.Reader)
 	if err != nil {
 		return nil, err
@@ -64,7 +64,7 @@ func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, i
 	if err != nil {
 		return nil, err
 	}
-	ask := func(ctx context.Context, seed via.Way) (*trust.EnrolReply, error) {
+	ask := func(ctx context.Context, seed via.Path) (*trust.EnrolReply, error) {
 		ctx, cancel := context.WithTimeout(ctx, seedTimeout)
 		defer cancel()
 		answer, err := streams.Enrol(ctx, seed, sealed)
@@ -89,7 +89,7 @@ func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, i
 }
 
 // firstReply asks all seeds with staggered starts, and returns the first reply or the last error.
-func firstReply(ctx context.Context, seeds []via.Way, ask func(context.Context, via.Way) (*trust.EnrolReply, error)) (*trust.EnrolReply, error) {
+func firstReply(ctx context.Context, seeds []via.Path, ask func(context.Context, via.Path) (*trust.EnrolReply, error)) (*trust.EnrolReply, error) {
 	type result struct {
 		reply *trust.EnrolReply
 		err   error

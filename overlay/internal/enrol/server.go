@@ -18,7 +18,7 @@ import (
 type Config struct {
 	Self       *state.Identity
 	Report     *telemetry.Reporter
-	Prober     *path.Prover
+	Prober     *path.Prober
 	Streams    *stream.Transport
 	Membership *membership.Service
 }
@@ -31,7 +31,7 @@ func New(cfg Config) *Server { return &Server{cfg} }
 
 // Handle is stream.Config.Enrol. It answers an encrypted request for one of this gateway's tickets, and forwards
 // any other to the ticket's issuer.
-func (s *Server) Handle(ctx context.Context, sealed []byte, _ via.Way) ([]byte, error) {
+func (s *Server) Handle(ctx context.Context, sealed []byte, _ via.Path) ([]byte, error) {
 	self, report := s.cfg.Self, s.cfg.Report
 	redeemer, err := trust.Redeemer(sealed)
 	if err != nil {
@@ -54,5 +54,5 @@ func (s *Server) Handle(ctx context.Context, sealed []byte, _ via.Way) ([]byte, 
 		return nil, peers.ErrNoPath
 	}
 	report.Count("enrol.forwarded")
-	return s.cfg.Streams.Enrol(ctx, to.Way, sealed)
+	return s.cfg.Streams.Enrol(ctx, to.Via, sealed)
 }

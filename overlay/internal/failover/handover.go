@@ -91,7 +91,7 @@ func (s *Site) ReportFailures(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		case id := <-s.down:
-			if b, err := trust.EncodeTestimony(id, s.cfg.Self.ID); err == nil {
+			if b, err := trust.EncodeStandbyReport(id, s.cfg.Self.ID); err == nil {
 				s.Notify(b, noticePause)
 			}
 		}

@@ -73,8 +73,8 @@ func diagnoseLegacy(l legacy, link string) (Finding, bool) {
 	if err != nil {
 		return Finding{
 			Family: l.command, Table: "filter", Chain: "FORWARD",
-			Why:  fmt.Sprintf("rules of the old iptables interface may drop packets forwarded from and to %s, and cannot be read: %v", link, err),
-			Cure: insertCommands(l.command, "FORWARD", link, true, true),
+			Why: fmt.Sprintf("rules of the old iptables interface may drop packets forwarded from and to %s, and cannot be read: %v", link, err),
+			Fix: insertCommands(l.command, "FORWARD", link, true, true),
 		}, true
 	}
 	f, ok := diagnoseChain(rs, base, link)
@@ -115,7 +115,7 @@ func diagnoseChain(rs *ruleset, base *nftables.Chain, link string) (Finding, boo
 	if !f.Certain {
 		f.Why += ", unless one of its rules about particular packets accepts them"
 	}
-	f.Cure = fixCommand(rs, base, link, in, out)
+	f.Fix = fixCommand(rs, base, link, in, out)
 	return f, true
 }
 

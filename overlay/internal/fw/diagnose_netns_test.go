@@ -35,13 +35,13 @@ var firewalls = []firewall{
 	{
 		name:    "iptables policy",
 		rules:   "iptables-nft -P FORWARD DROP",
-		want:    []string{"certain ip filter FORWARD: its policy drops packets forwarded from and to pm0; cure: iptables -I FORWARD -i pm0 -j ACCEPT && iptables -I FORWARD -o pm0 -j ACCEPT"},
+		want:    []string{"certain ip filter FORWARD: its policy drops packets forwarded from and to pm0; fix: iptables -I FORWARD -i pm0 -j ACCEPT && iptables -I FORWARD -o pm0 -j ACCEPT"},
 		passes6: "to from",
 	},
 	{
 		name:    "ip6tables policy",
 		rules:   "ip6tables-nft -P FORWARD DROP",
-		want:    []string{"certain ip6 filter FORWARD: its policy drops packets forwarded from and to pm0; cure: ip6tables -I FORWARD -i pm0 -j ACCEPT && ip6tables -I FORWARD -o pm0 -j ACCEPT"},
+		want:    []string{"certain ip6 filter FORWARD: its policy drops packets forwarded from and to pm0; fix: ip6tables -I FORWARD -i pm0 -j ACCEPT && ip6tables -I FORWARD -o pm0 -j ACCEPT"},
 		passes4: "to from",
 	},
 	{
@@ -51,13 +51,13 @@ var firewalls = []firewall{
 			nft add rule inet filter forward ct status dnat accept
 			nft 'add rule inet filter forward ct state vmap { invalid : drop, established : accept }'
 			nft add rule inet filter forward meta l4proto icmp accept`,
-		want: []string{`certain inet filter forward: its policy drops packets forwarded from and to pm0; cure: nft 'insert rule inet filter forward iifname "pm0" accept' && nft 'insert rule inet filter forward oifname "pm0" accept'`},
+		want: []string{`certain inet filter forward: its policy drops packets forwarded from and to pm0; fix: nft 'insert rule inet filter forward iifname "pm0" accept' && nft 'insert rule inet filter forward oifname "pm0" accept'`},
 	},
 	{
 		name: "last rule rejects in a chain of its own",
 		rules: `nft add table ip f; nft 'add chain ip f through { type filter hook forward priority 10; policy accept; }'; nft add chain ip f last
 			nft add rule ip f through iifname lo accept; nft add rule ip f through counter jump last; nft add rule ip f last counter reject`,
-		want:    []string{`certain ip f through: rule 1 of chain last drops packets forwarded from and to pm0; cure: nft 'insert rule ip f through iifname "pm0" accept' && nft 'insert rule ip f through oifname "pm0" accept'`},
+		want:    []string{`certain ip f through: rule 1 of chain last drops packets forwarded from and to pm0; fix: nft 'insert rule ip f through iifname "pm0" accept' && nft 'insert rule ip f through oifname "pm0" accept'`},
 		passes6: "to from",
 	},
 	{
@@ -65,21 +65,21 @@ var firewalls = []firewall{
 		rules: `iptables-nft -A FORWARD -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
 			iptables-nft -A FORWARD -i eth7 -o eth8 -j ACCEPT
 			iptables-nft -A FORWARD -m comment --comment why -j REJECT`,
-		want:    []string{"certain ip filter FORWARD: rule 3 of chain FORWARD drops packets forwarded from and to pm0; cure: iptables"},
+		want:    []string{"certain ip filter FORWARD: rule 3 of chain FORWARD drops packets forwarded from and to pm0; fix: iptables"},
 		passes6: "to from",
 	},
 	{
 		name: "drops what comes from the overlay only",
 		rules: `nft add table inet f; nft 'add chain inet f c { type filter hook forward priority 0; policy accept; }'
 			nft add rule inet f c iifname '"pm*"' ct state new drop`,
-		want:    []string{`certain inet f c: rule 1 of chain c drops packets forwarded from pm0; cure: nft 'insert rule inet f c iifname "pm0" accept'`},
+		want:    []string{`certain inet f c: rule 1 of chain c drops packets forwarded from pm0; fix: nft 'insert rule inet f c iifname "pm0" accept'`},
 		passes4: "to", passes6: "to",
 	},
 	{
 		name: "drops what goes to the overlay, by index",
 		rules: `nft add table inet f; nft 'add chain inet f c { type filter hook forward priority 0; policy accept; }'
 			nft add rule inet f c oif pm0 meta nfproto ipv6 ct state '!=' established drop`,
-		want:    []string{`certain inet f c: rule 1 of chain c drops packets forwarded to pm0; cure: nft 'insert rule inet f c oifname "pm0" accept'`},
+		want:    []string{`certain inet f c: rule 1 of chain c drops packets forwarded to pm0; fix: nft 'insert rule inet f c oifname "pm0" accept'`},
 		passes4: "to from", passes6: "from",
 	},
 	{
@@ -93,14 +93,14 @@ var firewalls = []firewall{
 		name: "set of other interfaces",
 		rules: `nft add table inet f; nft 'add chain inet f c { type filter hook forward priority 0; policy accept; }'
 			nft 'add rule inet f c iifname != { "lan0", "lan1" } ct state new drop'`,
-		want:    []string{`certain inet f c: rule 1 of chain c drops packets forwarded from pm0; cure: nft 'insert rule inet f c iifname "pm0" accept'`},
+		want:    []string{`certain inet f c: rule 1 of chain c drops packets forwarded from pm0; fix: nft 'insert rule inet f c iifname "pm0" accept'`},
 		passes4: "to", passes6: "to",
 	},
 	{
 		name: "addresses decide",
 		rules: `nft add table ip f; nft 'add chain ip f c { type filter hook forward priority 0; policy drop; }'
 			nft add rule ip f c ip saddr 192.168.0.0/16 ip daddr 192.168.0.0/16 accept`,
-		want:    []string{`ip f c: its policy drops packets forwarded from and to pm0, unless one of its rules about particular packets accepts them; cure: nft`},
+		want:    []string{`ip f c: its policy drops packets forwarded from and to pm0, unless one of its rules about particular packets accepts them; fix: nft`},
 		passes4: "to from", passes6: "to from",
 	},
 	{
@@ -119,7 +119,7 @@ var firewalls = []firewall{
 			iptables-nft -A FORWARD -o docker0 -j DOCKER
 			iptables-nft -A FORWARD -i docker0 ! -o docker0 -j ACCEPT
 			iptables-nft -A DOCKER-USER -j RETURN; iptables-nft -A DOCKER-ISOLATION-STAGE-1 -j RETURN`,
-		want:    []string{"certain ip filter FORWARD: its policy drops packets forwarded from and to pm0; cure: iptables -I DOCKER-USER -i pm0 -j ACCEPT && iptables -I DOCKER-USER -o pm0 -j ACCEPT"},
+		want:    []string{"certain ip filter FORWARD: its policy drops packets forwarded from and to pm0; fix: iptables -I DOCKER-USER -i pm0 -j ACCEPT && iptables -I DOCKER-USER -o pm0 -j ACCEPT"},
 		passes6: "to from",
 	},
 	{
@@ -127,7 +127,7 @@ var firewalls = []firewall{
 		rules: `iptables-nft -P FORWARD DROP; for c in ufw-before-forward ufw-user-forward; do iptables-nft -N $c; iptables-nft -A FORWARD -j $c; done
 			iptables-nft -A ufw-before-forward -m conntrack --ctstate RELATED,ESTABLISHED -j ACCEPT
 			iptables-nft -A ufw-before-forward -p icmp --icmp-type echo-request -j ACCEPT`,
-		want:    []string{"certain ip filter FORWARD: its policy drops packets forwarded from and to pm0; cure: ufw route allow in on pm0 && ufw route allow out on pm0"},
+		want:    []string{"certain ip filter FORWARD: its policy drops packets forwarded from and to pm0; fix: ufw route allow in on pm0 && ufw route allow out on pm0"},
 		passes6: "to from",
 		cannot:  "ufw route allow out on pm0",
 	},
@@ -138,7 +138,7 @@ var firewalls = []firewall{
 			nft add rule inet firewalld filter_FORWARD iifname lo accept
 			nft add rule inet firewalld filter_FORWARD ct state invalid drop
 			nft add rule inet firewalld filter_FORWARD reject with icmpx type admin-prohibited`,
-		want:   []string{"certain inet firewalld filter_FORWARD: rule 4 of chain filter_FORWARD drops packets forwarded from and to pm0; cure: firewall-cmd --permanent --zone=trusted --add-interface=pm0 && "},
+		want:   []string{"certain inet firewalld filter_FORWARD: rule 4 of chain filter_FORWARD drops packets forwarded from and to pm0; fix: firewall-cmd --permanent --zone=trusted --add-interface=pm0 && "},
 		cannot: "firewall-cmd --reload",
 	},
 	{
@@ -181,7 +181,7 @@ func withLegacy(all []firewall) []firewall {
 			name: "old rules with a goto that drops",
 			rules: `ip6tables-legacy -N a; ip6tables-legacy -N b; ip6tables-legacy -A FORWARD -i pm0 -g b; ip6tables-legacy -A FORWARD -j a
 				ip6tables-legacy -A b -m comment --comment last -j DROP; ip6tables-legacy -A a -j ACCEPT`,
-			want:    []string{"certain ip6tables-legacy filter FORWARD: rule 1 of chain b drops packets forwarded from pm0; cure: ip6tables-legacy -I FORWARD -i pm0 -j ACCEPT"},
+			want:    []string{"certain ip6tables-legacy filter FORWARD: rule 1 of chain b drops packets forwarded from pm0; fix: ip6tables-legacy -I FORWARD -i pm0 -j ACCEPT"},
 			passes4: "to from", // it drops answers, too
 		})
 }
@@ -216,12 +216,12 @@ func TestDiagnoseSaysWhatReallyHappens(t *testing.T) {
 			}
 			for _, f := range found {
 				if tt.cannot != "" {
-					if !strings.HasSuffix(f.Cure, tt.cannot) {
-						t.Errorf("cure is %q", f.Cure)
+					if !strings.HasSuffix(f.Fix, tt.cannot) {
+						t.Errorf("cure is %q", f.Fix)
 					}
 					return
 				}
-				sh(t, f.Cure)
+				sh(t, f.Fix)
 			}
 			if found := diagnose(t); len(found) != 0 {
 				t.Errorf("after the cure: %v", found)

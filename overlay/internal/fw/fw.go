@@ -201,13 +201,13 @@ type Finding struct {
 	Certain bool
 	// Why is one line for people.
 	Why string
-	// Cure is the exact command to type in a shell.
-	Cure string
+	// Fix is the exact command to type in a shell.
+	Fix string
 }
 
 // String is one line that names the chain, the reason and the fix.
 func (f Finding) String() string {
-	return fmt.Sprintf("%s %s %s: %s; cure: %s", f.Family, f.Table, f.Chain, f.Why, f.Cure)
+	return fmt.Sprintf("%s %s %s: %s; fix: %s", f.Family, f.Table, f.Chain, f.Why, f.Fix)
 }
 
 // checkLink refuses what cannot be an interface name, before it gets into rules

@@ -43,7 +43,7 @@ func TestCuresForPrograms(t *testing.T) {
 				if !f.Certain || !strings.HasPrefix(f.String(), tt.want[i]) {
 					t.Errorf("got %v, want certainly %q", f, tt.want[i])
 				}
-				t.Log(sh(t, f.Cure)) // the second of ufw changes nothing
+				t.Log(sh(t, f.Fix)) // the second of ufw changes nothing
 			}
 			for _, family := range []int{4, 6} {
 				if got := reachable(t, lan, far, family); got != "to from" {

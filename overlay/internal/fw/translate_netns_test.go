@@ -99,7 +99,7 @@ func TestContainersOfTheGatewayReachTheMeshAndAreReached(t *testing.T) {
 				t.Error("the far host reaches the guest's own address, which is not announced")
 			}
 			for _, f := range diagnose(t) { // Docker forwards for nobody but itself
-				sh(t, f.Cure)
+				sh(t, f.Fix)
 			}
 			if seen, err := knock(t, lan, far, ":9000", "192.168.20.2:9000"); err != nil || seen != netip.MustParseAddr("192.168.10.2") {
 				t.Errorf("from the LAN: the far host sees %v, %v", seen, err)

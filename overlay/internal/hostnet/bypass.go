@@ -12,9 +12,9 @@ import (
 // those of a.root-servers.net. Nothing is ever sent there.
 var Outside = [...]netip.Addr{netip.MustParseAddr("198.41.0.4"), netip.MustParseAddr("2001:503:ba3e::2:30")}
 
-// Way is a policy route that takes the mesh's own UDP packets for a prefix past the overlay, whatever
+// BypassRoute is a policy route that takes the mesh's own UDP packets for a prefix past the overlay, whatever
 // is routed into it. Other traffic of this host does not use it.
-type Way struct {
+type BypassRoute struct {
 	// To is the destination, mostly one address.
 	To netip.Prefix
 	// Via is the next hop; the zero value if the line has no others than its
@@ -31,7 +31,7 @@ type Way struct {
 }
 
 // String names the next hop and the interface.
-func (w Way) String() string {
+func (w BypassRoute) String() string {
 	if w.Via.IsValid() {
 		return fmt.Sprintf("%v on %s", w.Via, w.Interface)
 	}
@@ -39,7 +39,7 @@ func (w Way) String() string {
 }
 
 // validate checks the route without looking at the host.
-func (w Way) validate() error {
+func (w BypassRoute) validate() error {
 	if err := (Route{Prefix: w.To, Source: w.Source, MTU: w.MTU}).validate(); err != nil {
 		return err
 	}
@@ -54,11 +54,11 @@ func (w Way) validate() error {
 	return nil
 }
 
-// WaysTo returns the routes on which packets of this host can leave for all of p without the overlay,
+// BypassTo returns the routes on which packets of this host can leave for all of p without the overlay,
 // the host's own choice first: those of its longest route that contains p, by metric, and among
 // default routes also the source-specific ones. It is empty if p is directly connected, or if there is
 // no route.
-func (f Facts) WaysTo(p netip.Prefix) []Way {
+func (f Facts) BypassTo(p netip.Prefix) []BypassRoute {
 	covers := func(r HostRoute) bool {
 		return r.Prefix.Bits() <= p.Bits() && r.Prefix.Contains(p.Addr()) && !f.ours(r.Interface)
 	}
@@ -73,7 +73,7 @@ func (f Facts) WaysTo(p netip.Prefix) []Way {
 	if bits <= 0 {
 		routes = append(routes, slices.DeleteFunc(slices.Clone(f.ByRule), func(r HostRoute) bool { return !covers(r) })...)
 	}
-	var out []Way
+	var out []BypassRoute
 	for _, r := range routes {
 		i, ok := f.Interface(r.Interface)
 		if !ok || i.Loopback { // an unreachable or blackhole route
@@ -82,8 +82,8 @@ func (f Facts) WaysTo(p netip.Prefix) []Way {
 		if r.Protocol == ProtocolKernel && !r.NextHop.IsValid() {
 			return nil // the network of an address
 		}
-		w := Way{To: p, Via: r.NextHop, Interface: r.Interface, Source: r.Source, MTU: r.MTU}
-		same := func(o Way) bool { return o.Via == w.Via && o.Interface == w.Interface }
+		w := BypassRoute{To: p, Via: r.NextHop, Interface: r.Interface, Source: r.Source, MTU: r.MTU}
+		same := func(o BypassRoute) bool { return o.Via == w.Via && o.Interface == w.Interface }
 		if !slices.ContainsFunc(out, same) {
 			out = append(out, w)
 		}
@@ -94,17 +94,17 @@ func (f Facts) WaysTo(p netip.Prefix) []Way {
 // maxWithin bounds the exceptions of one prefix.
 const maxWithin = 256
 
-// WaysAround returns the first bypass route for all of p, with the host's longer routes inside p as
+// BypassAround returns the first bypass route for all of p, with the host's longer routes inside p as
 // exceptions. It is empty if the host's state keeps p out of the overlay, if there is no route, or if
 // there are too many exceptions.
-func (f Facts) WaysAround(p netip.Prefix) []Way {
-	ways := f.WaysTo(p)
+func (f Facts) BypassAround(p netip.Prefix) []BypassRoute {
+	ways := f.BypassTo(p)
 	if _, collides := f.Collision(p); collides || len(ways) == 0 {
 		return nil
 	}
 	out := ways[:1]
 	for _, r := range slices.Concat(f.Routes, f.LAN) {
-		within := Way{To: r.Prefix}
+		within := BypassRoute{To: r.Prefix}
 		if r.Prefix.Bits() > p.Bits() && p.Contains(r.Prefix.Addr()) && !f.ours(r.Interface) && !slices.Contains(out, within) {
 			out = append(out, within)
 		}
@@ -135,23 +135,23 @@ func (f Facts) Alone(addr netip.Addr) bool {
 		})
 }
 
-// HasWay reports whether the mesh's own packets have a bypass route to addr.
-func (f Facts) HasWay(addr netip.Addr) bool { _, ok := f.Way(addr); return ok }
+// HasBypass reports whether the mesh's own packets have a bypass route to addr.
+func (f Facts) HasBypass(addr netip.Addr) bool { _, ok := f.BypassFor(addr); return ok }
 
-// Way returns the installed bypass route to addr.
-func (f Facts) Way(addr netip.Addr) (Way, bool) {
-	i := slices.IndexFunc(f.Ways, func(w Way) bool { return w.To.IsSingleIP() && w.To.Addr() == addr && w.Interface != "" })
+// BypassFor returns the installed bypass route to addr.
+func (f Facts) BypassFor(addr netip.Addr) (BypassRoute, bool) {
+	i := slices.IndexFunc(f.Bypass, func(w BypassRoute) bool { return w.To.IsSingleIP() && w.To.Addr() == addr && w.Interface != "" })
 	if i < 0 {
-		return Way{}, false
+		return BypassRoute{}, false
 	}
-	return f.Ways[i], true
+	return f.Bypass[i], true
 }
 
 // plan chooses the bypass routes to these addresses and around them. Other addresses get one only for
 // uplink failover.
-func (f Facts) plan(addrs []netip.Addr, around []netip.Prefix, detours map[netip.Addr]Way) []Way {
-	chosen := make(map[netip.Prefix]Way)
-	add := func(ways []Way) {
+func (f Facts) plan(addrs []netip.Addr, around []netip.Prefix, detours map[netip.Addr]BypassRoute) []BypassRoute {
+	chosen := make(map[netip.Prefix]BypassRoute)
+	add := func(ways []BypassRoute) {
 		for _, w := range ways {
 			if _, there := chosen[w.To]; !there && (f.IPv6 || w.To.Addr().Is4()) {
 				chosen[w.To] = w
@@ -159,17 +159,17 @@ func (f Facts) plan(addrs []netip.Addr, around []netip.Prefix, detours map[netip
 		}
 	}
 	for a, detour := range detours {
-		if !f.Alone(a) && slices.Contains(f.WaysTo(netip.PrefixFrom(a, a.BitLen())), detour) {
-			add([]Way{detour})
+		if !f.Alone(a) && slices.Contains(f.BypassTo(netip.PrefixFrom(a, a.BitLen())), detour) {
+			add([]BypassRoute{detour})
 		}
 	}
 	for _, a := range addrs {
-		if ways := f.WaysTo(netip.PrefixFrom(a, a.BitLen())); len(ways) > 0 && !f.Alone(a) {
+		if ways := f.BypassTo(netip.PrefixFrom(a, a.BitLen())); len(ways) > 0 && !f.Alone(a) {
 			add(ways[:1])
 		}
 	}
 	for _, p := range around {
-		add(f.WaysAround(p))
+		add(f.BypassAround(p))
 	}
-	return slices.SortedFunc(maps.Values(chosen), func(a, b Way) int { return a.To.Compare(b.To) })
+	return slices.SortedFunc(maps.Values(chosen), func(a, b BypassRoute) int { return a.To.Compare(b.To) })
 }

@@ -35,20 +35,20 @@ func familyOf(a netip.Addr) int {
 	return netlink.FAMILY_V6
 }
 
-// Steer installs bypass routes for packets that leave from these UDP ports of this host: to each of
+// SetBypass installs bypass routes for packets that leave from these UDP ports of this host: to each of
 // the addresses, and around them to the rest of these prefixes. They are the routes that the host
-// would take by these facts without the overlay, or those set by Detour; an address with a longer
+// would take by these facts without the overlay, or those set by PreferBypass; an address with a longer
 // route of the host needs none. It reports whether anything changed.
 //
 // Bypass routes are in a table of their own, which a policy rule selects for these packets only: what
 // the host and its LANs send to the same addresses goes through the overlay, and foreign routes stay
 // as they are. It continues after errors, and returns ErrClosed after Close.
-func (h *Host) Steer(ctx context.Context, f Facts, ports []uint16, addrs []netip.Addr, around []netip.Prefix) (changed bool, err error) {
+func (h *Host) SetBypass(ctx context.Context, f Facts, ports []uint16, addrs []netip.Addr, around []netip.Prefix) (changed bool, err error) {
 	if err := h.take(ctx); err != nil {
 		return false, err
 	}
 	defer h.release()
-	var detours map[netip.Addr]Way
+	var detours map[netip.Addr]BypassRoute
 	if d := h.preferred.Load(); d != nil {
 		detours = *d
 	}
@@ -63,14 +63,14 @@ func (h *Host) Steer(ctx context.Context, f Facts, ports []uint16, addrs []netip
 	return !slices.Equal(before, h.bypass), err
 }
 
-// Detour replaces the routes that the next Steer prefers to the host's own choice, for uplink
+// PreferBypass replaces the routes that the next SetBypass prefers to the host's own choice, for uplink
 // failover. One that the host no longer has is ignored.
-func (h *Host) Detour(ways map[netip.Addr]Way) { h.preferred.Store(&ways) }
+func (h *Host) PreferBypass(ways map[netip.Addr]BypassRoute) { h.preferred.Store(&ways) }
 
-func (h *Host) setBypass(ports []uint16, want []Way) (stand []Way, err error) {
+func (h *Host) setBypass(ports []uint16, want []BypassRoute) (stand []BypassRoute, err error) {
 	var errs []error
 	for _, family := range families {
-		var of []Way
+		var of []BypassRoute
 		for _, w := range want {
 			if w.To.IsValid() && familyOf(w.To.Addr()) == family {
 				of = append(of, w)
@@ -83,7 +83,7 @@ func (h *Host) setBypass(ports []uint16, want []Way) (stand []Way, err error) {
 }
 
 // setBypassOf installs the bypass routes of one family.
-func (h *Host) setBypassOf(family int, ports []uint16, want []Way) (stand []Way, err error) {
+func (h *Host) setBypassOf(family int, ports []uint16, want []BypassRoute) (stand []BypassRoute, err error) {
 	table := bypassTable(h.cfg.Link)
 	have, err := listTable(family, table, RouteProtocol)
 	if err != nil {
@@ -101,7 +101,7 @@ func (h *Host) setBypassOf(family int, ports []uint16, want []Way) (stand []Way,
 	present := make(map[netip.Prefix]netlink.Route, len(have))
 	for _, r := range have {
 		to := prefixOf(r.Dst, family)
-		if _, twice := present[to]; twice || !slices.ContainsFunc(want, func(w Way) bool { return w.To == to }) {
+		if _, twice := present[to]; twice || !slices.ContainsFunc(want, func(w BypassRoute) bool { return w.To == to }) {
 			if err := h.nl.RouteDel(&r); err != nil && !errors.Is(err, unix.ESRCH) {
 				errs = append(errs, fmt.Errorf("remove route to %v: %w", to, err))
 			}
@@ -121,7 +121,7 @@ func (h *Host) setBypassOf(family int, ports []uint16, want []Way) (stand []Way,
 	return stand, errors.Join(errs...)
 }
 
-func (h *Host) ensureBypass(w Way, table int, old netlink.Route, exists bool) error {
+func (h *Host) ensureBypass(w BypassRoute, table int, old netlink.Route, exists bool) error {
 	if err := w.validate(); err != nil {
 		return err
 	}

@@ -31,7 +31,7 @@ func TestWaysAreForTheMeshAloneAndGoAfterACrash(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if changed, err := h.Steer(t.Context(), f, []uint16{17946}, to, []netip.Prefix{netip.MustParsePrefix("172.16.0.0/12")}); !changed || err != nil {
+		if changed, err := h.SetBypass(t.Context(), f, []uint16{17946}, to, []netip.Prefix{netip.MustParsePrefix("172.16.0.0/12")}); !changed || err != nil {
 			t.Fatalf("changed %v, %v", changed, err)
 		}
 	}
@@ -62,7 +62,7 @@ func TestWaysAreForTheMeshAloneAndGoAfterACrash(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if ways := f.WaysTo(netip.MustParsePrefix("198.51.100.1/32")); len(ways) != 2 || ways[1].String() != "192.168.10.254 on lan0" || ways[1].Source.String() != "192.168.10.1" {
+	if ways := f.BypassTo(netip.MustParsePrefix("198.51.100.1/32")); len(ways) != 2 || ways[1].String() != "192.168.10.254 on lan0" || ways[1].Source.String() != "192.168.10.1" {
 		t.Errorf("ways out are %+v, want that of the rule behind the default route", ways)
 	}
 	for _, undo := range []string{"rule del priority 99", "rule del priority 100", "route flush table 7", "route replace default via 10.4.0.1"} {

@@ -43,7 +43,7 @@ func TestWaysToAnAddressInTheOrderOfTheHost(t *testing.T) {
 		{"a router that has told its link-local address", "2001:db8::1/128", []string{"fe80::1 on wan1"}},
 	} {
 		var got []string
-		for _, w := range f.WaysTo(netip.MustParsePrefix(tt.to)) {
+		for _, w := range f.BypassTo(netip.MustParsePrefix(tt.to)) {
 			got = append(got, w.String())
 		}
 		if !slices.Equal(got, tt.want) {

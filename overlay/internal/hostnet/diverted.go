@@ -14,17 +14,17 @@ type Diversion struct {
 	Prefix netip.Prefix
 	// Interface is where the packets go, "" if they are refused.
 	Interface string
-	// Cure is the exact command to type in a shell. It puts the routes of the
+	// Fix is the exact command to type in a shell. It puts the routes of the
 	// main table first, except for its default route.
-	Cure string
+	Fix string
 }
 
 // String is one line that names the rule, what it does and the fix.
 func (d *Diversion) String() string {
 	if d.Interface == "" {
-		return fmt.Sprintf("rule %s refuses packets for %v; cure: %s", d.Rule, d.Prefix, d.Cure)
+		return fmt.Sprintf("rule %s refuses packets for %v; fix: %s", d.Rule, d.Prefix, d.Fix)
 	}
-	return fmt.Sprintf("rule %s sends packets for %v to %s; cure: %s", d.Rule, d.Prefix, d.Interface, d.Cure)
+	return fmt.Sprintf("rule %s sends packets for %v to %s; fix: %s", d.Rule, d.Prefix, d.Interface, d.Fix)
 }
 
 // neighbour returns an address of the network of p that is not p's own, as a

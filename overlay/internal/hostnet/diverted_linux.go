@@ -206,7 +206,7 @@ func diversion(r netlink.Rule, to netip.Prefix, out string) *Diversion {
 	}
 	return &Diversion{
 		Rule: ruleText(r), Prefix: to, Interface: out,
-		Cure: fmt.Sprintf("%s rule add priority %d lookup main suppress_prefixlength 0", command, max(r.Priority-1, 0)),
+		Fix: fmt.Sprintf("%s rule add priority %d lookup main suppress_prefixlength 0", command, max(r.Priority-1, 0)),
 	}
 }
 

@@ -18,8 +18,8 @@ type Facts struct {
 	// ByRule are default routes for packets from one address of this host, their
 	// Source, in tables that policy routing leads to.
 	ByRule []HostRoute
-	// Ways are the installed bypass routes, see [Host.Steer].
-	Ways []Way
+	// Bypass holds the installed bypass routes, see [Host.SetBypass].
+	Bypass []BypassRoute
 	// LAN are our routes through hosts of LANs. They collide with nothing.
 	LAN []HostRoute
 	// IPv6 is false if the host has no IPv6 or has it switched off, for all
@@ -204,7 +204,7 @@ func (f Facts) routeCollides(r HostRoute, p netip.Prefix) bool {
 // Keeps reports whether packets for addr bypass the overlay even if all of p is routed into it: a
 // longer route of this host, or a bypass route for the mesh's own packets, leads to addr.
 func (f Facts) Keeps(addr netip.Addr, p netip.Prefix) bool {
-	return f.HasWay(addr) || f.longer(addr, p)
+	return f.HasBypass(addr) || f.longer(addr, p)
 }
 
 // longer reports whether a route of this host that is longer than p leads to addr.

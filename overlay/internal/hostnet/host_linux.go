@@ -32,9 +32,9 @@ type Host struct {
 
 	turn    chan struct{} // holds one token: its holder may change the host
 	journal *journal      // guarded by turn; what is on disk
-	bypass  []Way         // guarded by turn; those that stand, replaced whole
+	bypass  []BypassRoute // guarded by turn; those that stand, replaced whole
 
-	preferred atomic.Pointer[map[netip.Addr]Way]
+	preferred atomic.Pointer[map[netip.Addr]BypassRoute]
 }
 
 // Open undoes what an earlier run with this link or journal left behind, and

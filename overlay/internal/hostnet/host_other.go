@@ -19,13 +19,13 @@ func Open(Config) (*Host, error) { return nil, unsupported() }
 // Apply returns an error that matches errors.ErrUnsupported.
 func (*Host) Apply(context.Context, Desired) error { return unsupported() }
 
-// Steer returns an error that matches errors.ErrUnsupported.
-func (*Host) Steer(context.Context, Facts, []uint16, []netip.Addr, []netip.Prefix) (bool, error) {
+// SetBypass returns an error that matches errors.ErrUnsupported.
+func (*Host) SetBypass(context.Context, Facts, []uint16, []netip.Addr, []netip.Prefix) (bool, error) {
 	return false, unsupported()
 }
 
-// Detour does nothing.
-func (*Host) Detour(map[netip.Addr]Way) {}
+// PreferBypass does nothing.
+func (*Host) PreferBypass(map[netip.Addr]BypassRoute) {}
 
 // Facts returns an error that matches errors.ErrUnsupported.
 func (*Host) Facts() (Facts, error) { return Facts{}, unsupported() }

@@ -20,22 +20,22 @@ import (
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// Way is a traffic class: its packets share a rate and keep their order.
-type Way struct {
+// Class is a traffic class: its packets share a rate and keep their order.
+type Class struct {
 	Rule string
 	Site string
 }
 
 // Plan assigns packets to traffic classes. A class without a link is not impaired.
 type Plan struct {
-	Links    map[Way]planet.Link
-	Prefixes map[netip.Prefix]Way // the longest counts
+	Links    map[Class]planet.Link
+	Prefixes map[netip.Prefix]Class // the longest counts
 	Peers    map[trust.GatewayID]Peer
 }
 
 // Peer says what becomes of datagrams for a gateway.
 type Peer struct {
-	Way
+	Class
 	Control bool // all of them, not only those that measure
 }
 
@@ -45,8 +45,8 @@ type Counts struct{ Packets, Lost, Overflow uint64 }
 // batch is how many packets are sent at a time.
 const batch = 64
 
-// Line is the shaper of a gateway. Safe for concurrent use, but for Set and Close.
-type Line struct {
+// Shaper is the shaper of a gateway. Safe for concurrent use, but for Set and Close.
+type Shaper struct {
 	interceptor wgdev.Interceptor
 	diverted    []netip.Prefix
 	alarm       alarm
@@ -55,15 +55,15 @@ type Line struct {
 
 	mu      sync.Mutex // guards all below
 	plan    Plan
-	classes *bart.Table[Way] // of its prefixes
-	paths   map[Way]*shaper.Path
+	classes *bart.Table[Class] // of its prefixes
+	paths   map[Class]*shaper.Path
 	shaper  *shaper.Shaper
 	wakes   time.Duration // by when send looks again
 }
 
 // Open returns one that impairs nothing yet. virtual says that time may be that of testing/synctest.
-func Open(device wgdev.Device, virtual bool) (_ *Line, err error) {
-	l := &Line{began: time.Now(), classes: new(bart.Table[Way]), shaper: shaper.New(rand.Uint64()), wakes: math.MaxInt64}
+func Open(device wgdev.Device, virtual bool) (_ *Shaper, err error) {
+	l := &Shaper{began: time.Now(), classes: new(bart.Table[Class]), shaper: shaper.New(rand.Uint64()), wakes: math.MaxInt64}
 	if virtual {
 		l.alarm = newTimer()
 	} else if l.alarm, err = newAlarm(); err != nil {
@@ -81,7 +81,7 @@ func Open(device wgdev.Device, virtual bool) (_ *Line, err error) {
 }
 
 // Close sends the delayed packets at once.
-func (l *Line) Close() error {
+func (l *Shaper) Close() error {
 	err := l.Set(Plan{})
 	l.adopt(Plan{})
 	err = errors.Join(err, l.alarm.Close())
@@ -91,7 +91,7 @@ func (l *Line) Close() error {
 }
 
 // Set replaces the plan, unless there is an error. Classes that stay keep their queues and counts.
-func (l *Line) Set(p Plan) error {
+func (l *Shaper) Set(p Plan) error {
 	wanted := slices.DeleteFunc(slices.SortedFunc(maps.Keys(p.Prefixes), netip.Prefix.Compare), func(prefix netip.Prefix) bool {
 		_, impaired := p.Links[p.Prefixes[prefix]]
 		return !impaired
@@ -106,14 +106,14 @@ func (l *Line) Set(p Plan) error {
 	return nil
 }
 
-func (l *Line) adopt(p Plan) {
-	classes := new(bart.Table[Way])
+func (l *Shaper) adopt(p Plan) {
+	classes := new(bart.Table[Class])
 	for prefix, class := range p.Prefixes {
 		classes.Insert(prefix, class)
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	paths := make(map[Way]*shaper.Path, len(p.Links))
+	paths := make(map[Class]*shaper.Path, len(p.Links))
 	for class, link := range p.Links {
 		if paths[class] = l.paths[class]; paths[class] == nil {
 			paths[class] = new(shaper.Path)
@@ -124,7 +124,7 @@ func (l *Line) adopt(p Plan) {
 }
 
 // Counts are those of each rule.
-func (l *Line) Counts() map[string]Counts {
+func (l *Shaper) Counts() map[string]Counts {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	out := make(map[string]Counts)
@@ -136,21 +136,21 @@ func (l *Line) Counts() map[string]Counts {
 }
 
 // MTU is that of the link to a gateway.
-func (l *Line) MTU(peer trust.GatewayID) int {
+func (l *Shaper) MTU(peer trust.GatewayID) int {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.plan.Links[l.plan.Peers[peer].Way].MTU
+	return l.plan.Links[l.plan.Peers[peer].Class].MTU
 }
 
 // Hold is a link.Holder.
-func (l *Line) Hold(peer trust.GatewayID, measuring bool, datagram []byte, send func([]byte)) bool {
+func (l *Shaper) Hold(peer trust.GatewayID, measuring bool, datagram []byte, send func([]byte)) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	p := l.plan.Peers[peer]
-	return (measuring || p.Control) && l.arriveLocked(p.Way, shaper.Packet{Data: datagram, Send: send})
+	return (measuring || p.Control) && l.arriveLocked(p.Class, shaper.Packet{Data: datagram, Send: send})
 }
 
-func (l *Line) take(packet []byte) bool {
+func (l *Shaper) take(packet []byte) bool {
 	to := wgfast.Destination(packet)
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -158,7 +158,7 @@ func (l *Line) take(packet []byte) bool {
 	return ok && l.arriveLocked(class, shaper.Packet{Data: packet})
 }
 
-func (l *Line) arriveLocked(class Way, packet shaper.Packet) bool {
+func (l *Shaper) arriveLocked(class Class, packet shaper.Packet) bool {
 	p := l.paths[class]
 	if p == nil {
 		return false
@@ -168,7 +168,7 @@ func (l *Line) arriveLocked(class Way, packet shaper.Packet) bool {
 	return true
 }
 
-func (l *Line) wakeLocked() {
+func (l *Shaper) wakeLocked() {
 	if at, ok := l.shaper.Next(); ok && at < l.wakes {
 		l.wakes = at
 		l.alarm.set(shaper.Nap(at - time.Since(l.began)))
@@ -176,7 +176,7 @@ func (l *Line) wakeLocked() {
 }
 
 // send sends all that is due.
-func (l *Line) send(now func() time.Duration) {
+func (l *Shaper) send(now func() time.Duration) {
 	var packets [][]byte
 	for due := l.due(now()); len(due) > 0; due = l.due(now()) {
 		packets = packets[:0]
@@ -193,7 +193,7 @@ func (l *Line) send(now func() time.Duration) {
 	}
 }
 
-func (l *Line) due(now time.Duration) []shaper.Packet {
+func (l *Shaper) due(now time.Duration) []shaper.Packet {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	due := l.shaper.Leave(now, batch)

@@ -41,21 +41,21 @@ const (
 
 // Streams is the part of stream.Transport that dials an introduction.
 type Streams interface {
-	Introduce(ctx context.Context, to via.Way) (trust.GatewayID, error)
+	Introduce(ctx context.Context, to via.Path) (trust.GatewayID, error)
 }
 
-// Prober is the part of path.Prover that an Introducer reads.
+// Prober is the part of path.Prober that an Introducer reads.
 type Prober interface {
 	Path(trust.GatewayID) (path.Path, bool)
 	Interval(trust.GatewayID) time.Duration
-	CutOff() bool // no relay answers over UDP
+	NeedsTLS() bool // no relay answers over UDP
 }
 
 // Port is the part of link.Port that this package uses.
 type Port interface {
-	Asked(trust.GatewayID) time.Time // when a peer last sent a probe
-	HasLines() bool
-	ServeLines(context.Context, net.Listener) error
+	LastProbed(trust.GatewayID) time.Time // when a peer last sent a probe
+	HasTLS() bool
+	ServeTLS(context.Context, net.Listener) error
 }
 
 // Listener receives the results of introductions. overlay/wiring.go implements it.
@@ -125,7 +125,7 @@ func (i *Introducer) Run(ctx context.Context) error {
 }
 
 // each calls dial for all paths concurrently and waits for the last.
-func each(ctx context.Context, paths []via.Way, dial func(context.Context, via.Way)) {
+func each(ctx context.Context, paths []via.Path, dial func(context.Context, via.Path)) {
 	var g errgroup.Group
 	g.SetLimit(maxConcurrent)
 	for _, to := range paths {
@@ -139,7 +139,7 @@ func each(ctx context.Context, paths []via.Way, dial func(context.Context, via.W
 	_ = g.Wait() // no function returns an error
 }
 
-func (i *Introducer) introduce(ctx context.Context, to via.Way) {
+func (i *Introducer) introduce(ctx context.Context, to via.Path) {
 	if id, ok := i.dial(ctx, to); ok {
 		i.cfg.Report.Log.Debug("introduced", "peer", id.Short(), "endpoint", to)
 		i.cfg.Listener.IntroductionAnswered(ctx, id)
@@ -147,7 +147,7 @@ func (i *Introducer) introduce(ctx context.Context, to via.Way) {
 }
 
 // dial performs one introduction. If it succeeds, both sides have each other's record.
-func (i *Introducer) dial(ctx context.Context, to via.Way) (trust.GatewayID, bool) {
+func (i *Introducer) dial(ctx context.Context, to via.Path) (trust.GatewayID, bool) {
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 	id, err := i.cfg.Streams.Introduce(ctx, to)
@@ -159,7 +159,7 @@ func (i *Introducer) dial(ctx context.Context, to via.Way) (trust.GatewayID, boo
 }
 
 // unreachable returns the paths to the seeds and to some stored endpoints at which no peer answers probes.
-func (i *Introducer) unreachable() []via.Way {
+func (i *Introducer) unreachable() []via.Path {
 	live, down := i.cfg.Peers.EndpointsByLiveness()
 	out := peers.Sample(down, maxStored)
 	for _, addr := range i.cfg.Discovery.RemoteSeeds() {

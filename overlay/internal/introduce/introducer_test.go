@@ -26,21 +26,21 @@ type stub struct {
 	probed time.Time
 }
 
-func (s stub) Asked(trust.GatewayID) time.Time                     { return s.probed }
-func (stub) HasLines() bool                                        { return true }
-func (stub) ServeLines(context.Context, net.Listener) error        { return nil }
+func (s stub) LastProbed(trust.GatewayID) time.Time                { return s.probed }
+func (stub) HasTLS() bool                                          { return true }
+func (stub) ServeTLS(context.Context, net.Listener) error          { return nil }
 func (stub) LocalPort() uint16                                     { return 17946 }
-func (stub) Line(netip.AddrPort) via.Way                           { return via.Way{} }
-func (stub) CutOff() bool                                          { return false }
+func (stub) TLSPath(netip.AddrPort) via.Path                       { return via.Path{} }
+func (stub) NeedsTLS() bool                                        { return false }
 func (stub) Interval(trust.GatewayID) time.Duration                { return 25 * time.Second }
 func (stub) IntroductionAnswered(context.Context, trust.GatewayID) {}
 func (s stub) PeerStarted()                                        { s.calls.Add("started") }
 
 func (stub) Path(trust.GatewayID) (path.Path, bool) {
-	return path.Path{Way: via.Direct(peerAddr), Alive: true}, true
+	return path.Path{Via: via.Direct(peerAddr), Alive: true}, true
 }
 
-func (s stub) Introduce(context.Context, via.Way) (trust.GatewayID, error) {
+func (s stub) Introduce(context.Context, via.Path) (trust.GatewayID, error) {
 	s.calls.Add("dial")
 	return trust.GatewayID{}, nil
 }
@@ -68,11 +68,11 @@ func message(raw []byte) []byte {
 func TestPeerThatAnswersGetsNoIntroduction(t *testing.T) {
 	seed := netip.MustParseAddrPort("192.0.2.1:17946")
 	i, l, two := newIntroducer(seed, peerAddr)
-	if got := i.unreachable(); !slices.Equal(got, []via.Way{via.Direct(seed), via.Direct(peerAddr)}) {
+	if got := i.unreachable(); !slices.Equal(got, []via.Path{via.Direct(seed), via.Direct(peerAddr)}) {
 		t.Errorf("no peer answers: %v, want both seeds", got)
 	}
 	l.SetPath(two.ID, peerAddr.String(), true)
-	if got := i.unreachable(); !slices.Equal(got, []via.Way{via.Direct(seed)}) {
+	if got := i.unreachable(); !slices.Equal(got, []via.Path{via.Direct(seed)}) {
 		t.Errorf("one answers: %v, want %v", got, seed)
 	}
 	l.SetPath(two.ID, "198.51.100.9:1", false)
@@ -122,7 +122,7 @@ func TestInvalidIntroductionsAreRefusedAndCounted(t *testing.T) {
 
 func TestOnlyAPeerThatSendsNoProbesIsIntroducedToAgain(t *testing.T) {
 	i, l, two := newIntroducer()
-	probed := i.cfg.Port.Asked(two.ID)
+	probed := i.cfg.Port.LastProbed(two.ID)
 	if got := i.oneWayDue(probed.Add(time.Second)); len(got)+len(i.oneWay) != 0 {
 		t.Errorf("a peer that sends probes: %v", got)
 	}

@@ -28,7 +28,7 @@ func (i *Introducer) Message() []byte {
 
 // Verify takes the introduction of a gateway whose identity TLS has authenticated, for stream.Config.Verify.
 // An error closes the connection.
-func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Way) (trust.GatewayID, error) {
+func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Path) (trust.GatewayID, error) {
 	report, registry := i.cfg.Report, i.cfg.Registry
 	intro, err := trust.DecodeIntroduction(b)
 	if err != nil {

@@ -42,10 +42,10 @@ func (i *Introducer) RunOneWay(ctx context.Context) error {
 }
 
 // oneWayDue returns the paths that are due for an introduction, and advances their backoff.
-func (i *Introducer) oneWayDue(now time.Time) (out []via.Way) {
+func (i *Introducer) oneWayDue(now time.Time) (out []via.Path) {
 	for _, r := range i.cfg.Registry.All() {
 		var to path.Path
-		if now.Sub(i.cfg.Port.Asked(r.ID)) >= i.cfg.Prober.Interval(r.ID)+probeGrace {
+		if now.Sub(i.cfg.Port.LastProbed(r.ID)) >= i.cfg.Prober.Interval(r.ID)+probeGrace {
 			to, _ = i.cfg.Prober.Path(r.ID)
 		}
 		switch next := i.oneWay[r.ID]; {
@@ -55,13 +55,13 @@ func (i *Introducer) oneWayDue(now time.Time) (out []via.Way) {
 			i.oneWay[r.ID] = &backoff{due: now.Add(oneWayAfter), pause: minOneWayPause}
 		case !next.due.After(now):
 			next.due, next.pause = now.Add(next.pause), min(2*next.pause, maxOneWayPause)
-			out = append(out, to.Way)
+			out = append(out, to.Via)
 		}
 	}
 	return out
 }
 
-func (i *Introducer) reintroduce(ctx context.Context, to via.Way) {
+func (i *Introducer) reintroduce(ctx context.Context, to via.Path) {
 	i.cfg.Report.Count("introduction.knocks")
 	i.dial(ctx, to)
 }

@@ -36,11 +36,11 @@ func (i *Introducer) RunTLSListener(ctx context.Context) error {
 	switch {
 	case i.cfg.TLSPort == 0:
 		return nil
-	case !i.cfg.Port.HasLines():
+	case !i.cfg.Port.HasTLS():
 		report.Warn("tls", "relayTLS has no effect: this program has a network of its own")
 		return nil
 	case !i.cfg.Publisher.Relays():
-		report.Warn("tls", "relayTLS has no effect: this gateway may not relay; cure: relay: auto, and a ticket made with --relay")
+		report.Warn("tls", "relayTLS has no effect: this gateway may not relay; fix: relay: auto, and a ticket made with --relay")
 		return nil
 	}
 	for {
@@ -49,13 +49,13 @@ func (i *Introducer) RunTLSListener(ctx context.Context) error {
 			report.Warn("tls", "")
 			i.listening.Store(true)
 			i.cfg.Publisher.Trigger()
-			err = i.cfg.Port.ServeLines(ctx, l)
+			err = i.cfg.Port.ServeTLS(ctx, l)
 			i.listening.Store(false)
 		}
 		if ctx.Err() != nil {
 			return nil
 		}
-		report.Warn("tls", fmt.Sprintf("sites that block UDP cannot connect over TLS: %v; cure: stop the process that uses TCP port %d, or set relayTLS to another one", err, i.cfg.TLSPort))
+		report.Warn("tls", fmt.Sprintf("sites that block UDP cannot connect over TLS: %v; fix: stop the process that uses TCP port %d, or set relayTLS to another one", err, i.cfg.TLSPort))
 		if !loop.Sleep(ctx, listenRetry) {
 			return nil
 		}
@@ -65,7 +65,7 @@ func (i *Introducer) RunTLSListener(ctx context.Context) error {
 // RunTLS introduces this gateway over TLS, with backoff, while no relay answers over UDP.
 func (i *Introducer) RunTLS(ctx context.Context) error {
 	for wait := tlsAfter; loop.Sleep(ctx, wait); wait = min(2*wait, maxPause) {
-		if !i.cfg.Prober.CutOff() {
+		if !i.cfg.Prober.NeedsTLS() {
 			wait = tlsAfter
 			continue
 		}
@@ -75,7 +75,7 @@ func (i *Introducer) RunTLS(ctx context.Context) error {
 }
 
 // unreachableTLS returns the TLS paths to the relays that do not answer, and to the seeds if no peer answers.
-func (i *Introducer) unreachableTLS() (out []via.Way) {
+func (i *Introducer) unreachableTLS() (out []via.Path) {
 	isolated := true
 	for _, r := range i.cfg.Registry.All() {
 		if i.cfg.Peers.Alive(r.ID) {
@@ -87,6 +87,6 @@ func (i *Introducer) unreachableTLS() (out []via.Way) {
 	if isolated {
 		out = append(out, i.cfg.Discovery.SeedTLSPaths()...)
 	}
-	slices.SortFunc(out, via.Way.Compare)
+	slices.SortFunc(out, via.Path.Compare)
 	return slices.Compact(out)
 }

@@ -64,7 +64,7 @@ func (e *Endpoint) addr() netip.AddrPort {
 }
 
 // pathOf is the return path of a received datagram.
-func pathOf(e conn.Endpoint) via.Way { return via.Named(endpointAddr(e)) }
+func pathOf(e conn.Endpoint) via.Path { return via.Named(endpointAddr(e)) }
 
 // endpointAddr is the address that names that path.
 func endpointAddr(e conn.Endpoint) netip.AddrPort {

@@ -17,8 +17,8 @@ type RelayLimits struct {
 	Pairs int
 }
 
-// Carried is the traffic that this gateway relayed from one gateway to another.
-type Carried struct {
+// RelayTraffic is the traffic that this gateway relayed from one gateway to another.
+type RelayTraffic struct {
 	From, To       trust.GatewayID
 	Bytes, Packets uint64
 	Last           time.Time
@@ -44,7 +44,7 @@ type forwarder struct {
 type sender struct {
 	used float64 // bytes above the rate
 	at   time.Time
-	to   map[trust.GatewayID]*Carried
+	to   map[trust.GatewayID]*RelayTraffic
 }
 
 // Relay enables relaying between other gateways within limits; nil disables it. Safe for concurrent
@@ -55,20 +55,20 @@ func (p *Port) Relay(limits *RelayLimits) {
 	p.forwarder.limits = limits
 }
 
-// Carried returns the traffic relayed in the last minutes, in the order of names. Safe for concurrent
+// RelayTraffic returns the traffic relayed in the last minutes, in the order of names. Safe for concurrent
 // use.
-func (p *Port) Carried() []Carried {
+func (p *Port) RelayTraffic() []RelayTraffic {
 	c := &p.forwarder
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.prune(time.Now())
-	var out []Carried
+	var out []RelayTraffic
 	for _, s := range c.senders {
 		for _, pair := range s.to {
 			out = append(out, *pair)
 		}
 	}
-	slices.SortFunc(out, func(a, b Carried) int {
+	slices.SortFunc(out, func(a, b RelayTraffic) int {
 		return cmp.Or(slices.Compare(a.From[:], b.From[:]), slices.Compare(a.To[:], b.To[:]))
 	})
 	return out
@@ -110,7 +110,7 @@ func (c *forwarder) admit(from, to trust.GatewayID, size int, now time.Time) ver
 	}
 	s := c.senders[from]
 	if s == nil {
-		s = &sender{at: now, to: make(map[trust.GatewayID]*Carried)}
+		s = &sender{at: now, to: make(map[trust.GatewayID]*RelayTraffic)}
 		if c.senders == nil {
 			c.senders = make(map[trust.GatewayID]*sender)
 		}
@@ -123,7 +123,7 @@ func (c *forwarder) admit(from, to trust.GatewayID, size int, now time.Time) ver
 		return exceeded
 	}
 	if pair == nil {
-		pair = &Carried{From: from, To: to}
+		pair = &RelayTraffic{From: from, To: to}
 		s.to[to] = pair
 	}
 	s.used += float64(size)

@@ -35,9 +35,9 @@ const (
 	maxReassemblies = 64
 )
 
-// SetFits sets the longest datagram on the path of a peer, in bytes. Longer packets are fragmented,
+// SetFragmentSize sets the longest datagram on the path of a peer, in bytes. Longer packets are fragmented,
 // which the peer must support. 0 turns fragmentation off. Safe for concurrent use.
-func (p *Port) SetFits(id trust.GatewayID, size int) {
+func (p *Port) SetFragmentSize(id trust.GatewayID, size int) {
 	if size > 0 {
 		size = min(max(size, longPacket), MaxProbe)
 	}

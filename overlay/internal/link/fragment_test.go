@@ -27,7 +27,7 @@ func TestPiecesFitAndAreJoinedInAnyOrder(t *testing.T) {
 	random, into := rand.New(source), make([]byte, MaxProbe)
 	for range 100 {
 		fits := longPacket + random.IntN(400)
-		a.SetFits(b.own.ID, fits)
+		a.SetFragmentSize(b.own.ID, fits)
 		packet := make([]byte, fits+1+random.IntN(MaxProbe-fits))
 		_, _ = source.Read(packet)
 		copy(packet, numbered(0))

@@ -61,9 +61,9 @@ func (e *Endpoint) narrow() bool {
 	return fits > 0 && fits < wholeIPv6
 }
 
-// Narrow returns the addresses of peers that have a hop because of fragmentation, ascending. Packets
+// FragmentedPeers returns the addresses of peers that have a hop because of fragmentation, ascending. Packets
 // from there must pass the hop too, or the kernel would reply directly. Safe for concurrent use.
-func (p *Port) Narrow() (out []netip.AddrPort) {
+func (p *Port) FragmentedPeers() (out []netip.AddrPort) {
 	if p.hops == nil {
 		return nil
 	}

@@ -45,7 +45,7 @@ func TestHopTakesPacketsOfTheKernelAlone(t *testing.T) {
 	if a.SetPath(b.own.ID, via.Named(b.addr)); end.Address() != b.addr {
 		t.Errorf("with a direct path the kernel sends to %v", end.Address())
 	}
-	a.SetPath(b.own.ID, via.Through(relay.own.ID, b.own.ID))
+	a.SetPath(b.own.ID, via.Relayed(relay.own.ID, b.own.ID))
 	if a.RemovePeer(b.own.ID); end.Address().IsValid() || len(a.hops.of) > 0 || len(a.hops.whose) != 1 { // the relay
 		t.Error("the hop outlives its peer")
 	}

@@ -163,20 +163,20 @@ type gotGossip struct {
 	B    string
 }
 
-func (g *gateway) Probe(from via.Way, peer trust.GatewayID, p Probe) bool {
+func (g *gateway) Probe(from via.Path, peer trust.GatewayID, p Probe) bool {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.replies = append(g.replies, gotReply{from.Name(), peer, p})
 	return !g.refuse
 }
 
-func (g *gateway) Heard(peer trust.GatewayID, _ trust.BootID) {
+func (g *gateway) OnProbe(peer trust.GatewayID, _ trust.BootID) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.heard = append(g.heard, peer)
 }
 
-func (g *gateway) Came(_ trust.GatewayID, from via.Way) {
+func (g *gateway) OnProbeFrom(_ trust.GatewayID, from via.Path) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	g.came = from.Name()

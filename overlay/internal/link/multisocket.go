@@ -20,7 +20,7 @@ func (o *multiSocket) endpoint(to netip.AddrPort) conn.Endpoint {
 	switch way := via.Named(to); {
 	case way.IsRelayed():
 		return o.of.relayEndpoints.find(to)
-	case way.IsLine():
+	case way.IsTLS():
 		return &tlsEndpoint{to}
 	}
 	return o.socket.endpoint(to)
@@ -39,7 +39,7 @@ func (o *multiSocket) send(bufs [][]byte, to conn.Endpoint) error {
 	case *relayed:
 		return o.of.sendRelayed(bufs, e)
 	case *tlsEndpoint:
-		if o.of.lines == nil || !o.of.lines.Send(via.Named(e.addr), bufs) {
+		if o.of.tunnels == nil || !o.of.tunnels.Send(via.Named(e.addr), bufs) {
 			o.of.counters.noPath.Add(uint64(len(bufs)))
 		}
 		return nil
@@ -79,7 +79,7 @@ func (o *multiSocket) renew() error {
 func (o *multiSocket) close() error {
 	if o.inbox != nil {
 		o.inbox.close()
-		o.of.lines.Close()
+		o.of.tunnels.Close()
 	}
 	return o.socket.close()
 }

@@ -86,9 +86,9 @@ func (pe *peer) hear(keys *pairKeys) {
 	pe.heard.Store(&heard{keys, now})
 }
 
-// Asked returns when a probe of a peer was answered last, zero if none was. A
+// LastProbed returns when a probe of a peer was answered last, zero if none was. A
 // replayed probe counts too, so it is a hint only. Safe for concurrent use.
-func (p *Port) Asked(id trust.GatewayID) time.Time {
+func (p *Port) LastProbed(id trust.GatewayID) time.Time {
 	pe := p.peer(id)
 	if pe == nil {
 		return time.Time{}
@@ -247,7 +247,7 @@ func (p *Port) gossipCounterLocked(id trust.GatewayID) *gossipCounter {
 // SetPath sets where packets and gossip for a peer go. With the zero value they are dropped and
 // counted. Only the prober calls it, because setting a path redirects the peer's traffic. Safe for
 // concurrent use.
-func (p *Port) SetPath(id trust.GatewayID, way via.Way) {
+func (p *Port) SetPath(id trust.GatewayID, way via.Path) {
 	to := way.Name()
 	p.reveal(id, way)
 	p.hops.note(id, to)
@@ -279,6 +279,6 @@ func (p *Port) ClearSources() {
 
 // route is where a virtual endpoint leads. Immutable.
 type route struct {
-	path     via.Way
+	path     via.Path
 	endpoint conn.Endpoint
 }

@@ -12,7 +12,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/line"
+	"github.com/planetmesh/planetmesh/overlay/internal/tlstunnel"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/udp"
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
@@ -41,7 +41,7 @@ type Config struct {
 	// Shared says that WireGuard's packets to the port go to the kernel.
 	Shared bool
 
-	// TLS enables paths over TLS, see Line. Not with ListenPacket, which they would bypass.
+	// TLS enables paths over TLS, see TLSPath. Not with ListenPacket, which they would bypass.
 	TLS bool
 
 	// Logger may be nil for silence.
@@ -54,13 +54,13 @@ type Handler interface {
 	// Probe is called for an authenticated probe reply and reports whether it
 	// answered a challenge that is outstanding. Only then it may change
 	// anything. from is unauthenticated.
-	Probe(from via.Way, peer trust.GatewayID, p Probe) (counts bool)
-	// Heard is called for an authenticated probe of a peer, which is answered
+	Probe(from via.Path, peer trust.GatewayID, p Probe) (counts bool)
+	// OnProbe is called for an authenticated probe of a peer, which is answered
 	// whatever it does. boot is the start of the peer that sent it. The probe may
 	// be a replay: it is a hint only.
-	Heard(peer trust.GatewayID, boot trust.BootID)
-	// Came is called after Heard with the address that the probe came from.
-	Came(peer trust.GatewayID, from via.Way)
+	OnProbe(peer trust.GatewayID, boot trust.BootID)
+	// OnProbeFrom is called after OnProbe with the address that the probe came from.
+	OnProbeFrom(peer trust.GatewayID, from via.Path)
 	// Gossip is called for an authenticated gossip datagram that was not seen
 	// before. b may be used and changed during the call only.
 	Gossip(peer trust.GatewayID, boot trust.BootID, b []byte)
@@ -89,8 +89,8 @@ type Port struct {
 	relayEndpoints relayEndpoints
 	forwarder      forwarder
 	reassembler    reassembler
-	hops           *hops       // nil unless Shared
-	lines          *line.Lines // nil: no paths over TLS
+	hops           *hops           // nil unless Shared
+	tunnels        *tlstunnel.Pool // nil: no paths over TLS
 	stream         streamConn
 	counters       counters
 
@@ -134,7 +134,7 @@ func Open(ctx context.Context, cfg Config) (*Port, error) {
 	out := &multiSocket{socket: sock, of: p}
 	if cfg.TLS && cfg.ListenPacket == nil {
 		out.inbox = newInbox(sock.lanes())
-		p.lines = line.New(line.Config{Receive: out.inbox.put, Ours: p.tagged, Logger: p.log})
+		p.tunnels = tlstunnel.New(tlstunnel.Config{Receive: out.inbox.put, Ours: p.tagged, Logger: p.log})
 	}
 	p.sock = out
 	if cfg.Shared {

@@ -139,7 +139,7 @@ func (p *Port) sealProbe(b []byte, keys *pairKeys, kind byte, pr *Probe) {
 // there are two per call.
 //
 // Errors: ErrUnknownPeer, net.ErrClosed, what the socket reports. Safe for concurrent use.
-func (p *Port) SendProbe(peer trust.GatewayID, way via.Way, challenge [16]byte, size int) error {
+func (p *Port) SendProbe(peer trust.GatewayID, way via.Path, challenge [16]byte, size int) error {
 	if size < ProbeSize || size > MaxProbe {
 		return fmt.Errorf("probe of %d bytes: want %d to %d", size, ProbeSize, MaxProbe)
 	}
@@ -211,8 +211,8 @@ func (p *Port) receiveProbe(b []byte, from conn.Endpoint) {
 		p.sources.heard(p.sock, from)
 		p.reply(owner.peer.id, keys, &pr, from)
 		if h := p.handler.Load(); h != nil {
-			(*h).Heard(owner.peer.id, pr.Boot)
-			(*h).Came(owner.peer.id, pathOf(from))
+			(*h).OnProbe(owner.peer.id, pr.Boot)
+			(*h).OnProbeFrom(owner.peer.id, pathOf(from))
 		}
 	case len(b) != ProbeSize:
 		p.counters.format.Add(1)

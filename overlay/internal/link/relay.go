@@ -64,7 +64,7 @@ func (d *relayEndpoints) find(addr netip.AddrPort) *relayed {
 
 // note makes an endpoint known.
 func (d *relayEndpoints) note(relay, peer trust.GatewayID) *relayed {
-	e := &relayed{relay: relay, peer: peer, addr: via.Through(relay, peer).Name()}
+	e := &relayed{relay: relay, peer: peer, addr: via.Relayed(relay, peer).Name()}
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	if known := d.at[e.addr]; known != nil {
@@ -89,14 +89,14 @@ func (d *relayEndpoints) forget(id trust.GatewayID) {
 }
 
 // reveal finds the relay, if any, of a path to a peer.
-func (p *Port) reveal(peer trust.GatewayID, way via.Way) {
+func (p *Port) reveal(peer trust.GatewayID, way via.Path) {
 	if !way.IsRelayed() || p.relayEndpoints.find(way.Name()).peer == peer {
 		return
 	}
 	p.mu.RLock()
 	var relay trust.GatewayID
 	for id := range p.peers {
-		if via.Through(id, peer) == way {
+		if via.Relayed(id, peer) == way {
 			relay = id
 		}
 	}

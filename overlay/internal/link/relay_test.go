@@ -29,8 +29,8 @@ func hide(t testing.TB, a, relay, b *gateway) {
 			t.Fatal(err)
 		}
 	}
-	a.SetPath(b.own.ID, via.Through(relay.own.ID, b.own.ID))
-	b.SetPath(a.own.ID, via.Through(relay.own.ID, a.own.ID))
+	a.SetPath(b.own.ID, via.Relayed(relay.own.ID, b.own.ID))
+	b.SetPath(a.own.ID, via.Relayed(relay.own.ID, a.own.ID))
 }
 
 func TestEverythingPassesARelay(t *testing.T) {
@@ -51,7 +51,7 @@ func TestEverythingPassesARelay(t *testing.T) {
 				ping(t, a, b)
 				ping(t, b, a)
 			}
-			way := via.Through(relay.own.ID, gb.own.ID).Name()
+			way := via.Relayed(relay.own.ID, gb.own.ID).Name()
 			if err := ga.SendProbe(gb.own.ID, via.Named(way), [16]byte{7}, ProbeSize); err != nil {
 				t.Fatal(err)
 			}
@@ -69,10 +69,10 @@ func TestEverythingPassesARelay(t *testing.T) {
 			}
 			buf := make([]byte, 100)
 			size, from, err := readWithin(gb.StreamConn(), buf)
-			if err != nil || string(buf[:size]) != "stream" || netAddrPort(from) != via.Through(relay.own.ID, ga.own.ID).Name() {
+			if err != nil || string(buf[:size]) != "stream" || netAddrPort(from) != via.Relayed(relay.own.ID, ga.own.ID).Name() {
 				t.Errorf("stream: %q from %v, error %v", buf[:size], from, err)
 			}
-			carried := relay.Carried()
+			carried := relay.RelayTraffic()
 			if len(carried) != 2 || carried[0].From != ga.own.ID || carried[0].To != gb.own.ID || carried[0].Packets < 6 || carried[0].Bytes < 500 {
 				t.Errorf("the relay says that it carried %+v", carried)
 			}

@@ -21,29 +21,29 @@ func (e *tlsEndpoint) DstToString() string { return e.addr.String() }
 func (e *tlsEndpoint) DstToBytes() []byte  { return addrPortBytes(e.addr) }
 func (e *tlsEndpoint) DstIP() netip.Addr   { return e.addr.Addr() }
 
-// Line returns the path over TLS to a gateway that listens at an address; the zero value if this Port
+// TLSPath returns the path over TLS to a gateway that listens at an address; the zero value if this Port
 // has TLS off. The connection is dialled on first use.
-func (p *Port) Line(server netip.AddrPort) via.Way {
-	if p.lines == nil {
-		return via.Way{}
+func (p *Port) TLSPath(server netip.AddrPort) via.Path {
+	if p.tunnels == nil {
+		return via.Path{}
 	}
-	return p.lines.To(server)
+	return p.tunnels.To(server)
 }
 
-// HasLines reports whether paths over TLS are enabled.
-func (p *Port) HasLines() bool { return p.lines != nil }
+// HasTLS reports whether paths over TLS are enabled.
+func (p *Port) HasTLS() bool { return p.tunnels != nil }
 
-// LineEnd is the remote address of a path over TLS; the zero value if unknown.
-func (p *Port) LineEnd(way via.Way) netip.AddrPort {
-	if p.lines == nil {
+// TLSRemote is the remote address of a path over TLS; the zero value if unknown.
+func (p *Port) TLSRemote(way via.Path) netip.AddrPort {
+	if p.tunnels == nil {
 		return netip.AddrPort{}
 	}
-	return p.lines.End(way)
+	return p.tunnels.End(way)
 }
 
-// ServeLines accepts TLS connections of other gateways until ctx ends, and closes the listener.
-func (p *Port) ServeLines(ctx context.Context, listener net.Listener) error {
-	return p.lines.Serve(ctx, listener)
+// ServeTLS accepts TLS connections of other gateways until ctx ends, and closes the listener.
+func (p *Port) ServeTLS(ctx context.Context, listener net.Listener) error {
+	return p.tunnels.Serve(ctx, listener)
 }
 
 // tagged reports whether a datagram that is not WireGuard's has the tag of the mesh.
@@ -86,7 +86,7 @@ func newInbox(lane int) *inbox {
 }
 
 // put queues a datagram, and waits if there are too many.
-func (i *inbox) put(b []byte, from via.Way) {
+func (i *inbox) put(b []byte, from via.Path) {
 	d := delivery{deliveries.Get().(*[]byte), &tlsEndpoint{from.Name()}}
 	*d.b = append((*d.b)[:0], b...)
 	select {

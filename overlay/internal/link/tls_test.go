@@ -20,7 +20,7 @@ func TestEverythingGoesOverTLS(t *testing.T) {
 	}
 	ctx, stop := context.WithCancel(t.Context())
 	served := make(chan error, 1)
-	go func() { served <- gb.ServeLines(ctx, l) }()
+	go func() { served <- gb.ServeTLS(ctx, l) }()
 	defer func() {
 		stop()
 		if err := <-served; err != nil {
@@ -28,9 +28,9 @@ func TestEverythingGoesOverTLS(t *testing.T) {
 		}
 	}()
 	end := netip.MustParseAddrPort(l.Addr().String())
-	way := ga.Line(end)
-	if ga.LineEnd(way) != end {
-		t.Fatalf("%v leads to %v", way, ga.LineEnd(way))
+	way := ga.TLSPath(end)
+	if ga.TLSRemote(way) != end {
+		t.Fatalf("%v leads to %v", way, ga.TLSRemote(way))
 	}
 	for _, size := range []int{ProbeSize, MaxProbe} {
 		if err := ga.SendProbe(gb.own.ID, way, [16]byte{byte(size)}, size); err != nil {
@@ -44,7 +44,7 @@ func TestEverythingGoesOverTLS(t *testing.T) {
 		}
 	}
 	back := gb.lastCame()
-	if !via.Named(back).IsLine() {
+	if !via.Named(back).IsTLS() {
 		t.Fatalf("the probe came from %v", back)
 	}
 	ga.SetPath(gb.own.ID, way)

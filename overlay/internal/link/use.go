@@ -57,9 +57,9 @@ func (p *Port) Long(peer trust.GatewayID) uint32 {
 // keepalive is the NAT keepalive of RFC 3948, section 2.3.
 const keepalive = 0xFF
 
-// KeepOpen sends a one-byte NAT keepalive to a validated address. It gets no reply, and keeps NAT
+// SendKeepalive sends a one-byte NAT keepalive to a validated address. It gets no reply, and keeps NAT
 // mappings and firewall state alive. Safe for concurrent use.
-func (p *Port) KeepOpen(to via.Way) {
+func (p *Port) SendKeepalive(to via.Path) {
 	pk := packets.Get().(*packet)
 	defer packets.Put(pk)
 	pk.data[0] = keepalive

@@ -23,11 +23,11 @@ import (
 
 // Port is the part of link.Port that sends probes.
 type Port interface {
-	SendProbe(peer trust.GatewayID, to via.Way, challenge [16]byte, size int) error
+	SendProbe(peer trust.GatewayID, to via.Path, challenge [16]byte, size int) error
 	NeedMTU(trust.GatewayID)
 }
 
-// Prober is the part of path.Prover that knows the current paths.
+// Prober is the part of path.Prober that knows the current paths.
 type Prober interface {
 	Path(trust.GatewayID) (path.Path, bool)
 }

@@ -37,10 +37,10 @@ type underlay struct {
 func (underlay) NeedMTU(trust.GatewayID) {}
 
 func (u underlay) Path(id trust.GatewayID) (path.Path, bool) {
-	return path.Path{Way: via.Direct(netip.MustParseAddrPort("192.0.2.9:17946")), Alive: true, RTT: rtt, MTU: 1312}, id == u.up
+	return path.Path{Via: via.Direct(netip.MustParseAddrPort("192.0.2.9:17946")), Alive: true, RTT: rtt, MTU: 1312}, id == u.up
 }
 
-func (u underlay) SendProbe(id trust.GatewayID, _ via.Way, challenge [16]byte, _ int) error {
+func (u underlay) SendProbe(id trust.GatewayID, _ via.Path, challenge [16]byte, _ int) error {
 	if id == u.up {
 		time.AfterFunc(rtt, func() { u.replies <- challenge })
 	}

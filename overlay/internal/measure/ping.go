@@ -69,7 +69,7 @@ func (s *Service) probe(ctx context.Context, id trust.GatewayID) (time.Duration,
 	reply := s.expect(id, challenge)
 	defer s.forget(challenge)
 	sent := time.Now()
-	if err := s.cfg.Port.SendProbe(id, p.Way, challenge, link.ProbeSize); err != nil {
+	if err := s.cfg.Port.SendProbe(id, p.Via, challenge, link.ProbeSize); err != nil {
 		return 0, err
 	}
 	select {

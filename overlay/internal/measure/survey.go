@@ -122,7 +122,7 @@ func (s *Service) roundTrips(ctx context.Context, id trust.GatewayID, n int, gap
 		defer s.forget(challenge)
 		p, _ := s.cfg.Prober.Path(id)
 		out[i].sent = time.Now()
-		_ = s.cfg.Port.SendProbe(id, p.Way, challenge, size) // an error shows as loss
+		_ = s.cfg.Port.SendProbe(id, p.Via, challenge, size) // an error shows as loss
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()

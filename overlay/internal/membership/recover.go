@@ -89,7 +89,7 @@ func (s *Service) Recover(ctx context.Context, req RecoverRequest) (Recovery, er
 
 func (s *Service) recoveryKey(secret ca.Secret) (ed25519.PrivateKey, error) {
 	root := s.self.Root
-	if root.Genesis.Council != nil {
+	if root.Genesis.RootKeys != nil {
 		return nil, errors.New("a mesh of equals has no recovery secret: its authorities sign for a new issuer")
 	}
 	key, err := secret.SigningKey()

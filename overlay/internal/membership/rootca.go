@@ -39,7 +39,7 @@ func (s *Service) KeepRootKey(rootKey ca.Secret, here bool) error {
 	switch {
 	case loop.Closed(s.stopped) != nil:
 		return loop.ErrClosed
-	case s.self.Root.Genesis.Council != nil:
+	case s.self.Root.Genesis.RootKeys != nil:
 		return errors.New("in a mesh of equals no gateway holds the authority")
 	case err != nil || !s.self.Root.IsAuthority(state.PublicKey(key)):
 		return trust.ErrNotAuthority
@@ -72,10 +72,10 @@ func (s *Service) NewSigningRequest(p Proposal) (ca.SigningRequest, error) {
 	if err != nil {
 		return ca.SigningRequest{}, err
 	}
-	return ca.Payload{Genesis: s.self.Root.Genesis.Raw(), Epochs: s.self.Root.Epochs(), Seeds: s.listener.Endpoints(), Motion: m}.Verify()
+	return ca.Payload{Genesis: s.self.Root.Genesis.Raw(), Epochs: s.self.Root.Epochs(), Seeds: s.listener.Endpoints(), Proposal: m}.Verify()
 }
 
-func (s *Service) encodeProposal(p Proposal) (trust.Motion, error) {
+func (s *Service) encodeProposal(p Proposal) (trust.Proposal, error) {
 	o, others, own := p.Organisation, s.registry.Members(), ca.OrganisationOf(s.self.Chain().Delegation)
 	key, err := ca.ParsePublicKey(p.For)
 	switch {
@@ -84,7 +84,7 @@ func (s *Service) encodeProposal(p Proposal) (trust.Motion, error) {
 		err = errors.New("want the name of another organisation than this gateway's")
 	case p.Remove:
 		// Its number comes after those of a recovery.
-		return trust.Revocation{Kind: trust.RevokeOrganisation, Target: []byte(o.Name), KeepUntil: s.self.Now().Add(2 * ca.DelegationLifetime), Number: 3}.Motion()
+		return trust.Revocation{Kind: trust.RevokeOrganisation, Target: []byte(o.Name), KeepUntil: s.self.Now().Add(2 * ca.DelegationLifetime), Number: 3}.Proposal()
 	case (o.Name == "") != (p.For == ""):
 		err = errors.New("a new organisation needs both a name and the key of its first machine")
 	case o.Name == "":
@@ -93,13 +93,13 @@ func (s *Service) encodeProposal(p Proposal) (trust.Motion, error) {
 		key, err = s.storedCandidate()
 	}
 	if err := errors.Join(err, o.CheckFree(others)); err != nil {
-		return trust.Motion{}, err
+		return trust.Proposal{}, err
 	}
 	d := o.Delegation(key, s.self.Root.Epoch(), s.self.Now())
 	if s.registry.Revoked(ca.AnyChain(d)) {
-		return trust.Motion{}, ca.ErrOrganisationRevoked
+		return trust.Proposal{}, ca.ErrOrganisationRevoked
 	}
-	return d.Motion()
+	return d.Proposal()
 }
 
 // storedCandidate returns the public half of fileCandidate, which it generates if there is none.
@@ -125,7 +125,7 @@ func (s *Service) Install(ctx context.Context, r ca.SigningRequest) error {
 	if r.Root.ID() != s.self.Mesh || r.Root.Epoch() != s.self.Root.Epoch() {
 		return fmt.Errorf("it is for another mesh (%s), or from before a recovery", r.Root.ID().Short())
 	}
-	d, revocation, err := s.self.Root.Read(r.Payload.Motion)
+	d, revocation, err := s.self.Root.Read(r.Payload.Proposal)
 	if err != nil {
 		return err
 	}

@@ -107,12 +107,12 @@ func (g *acl) admits(b []byte) bool {
 	switch c.Protocol {
 	case policy.TCP:
 		const both = header.TCPFlagSyn | header.TCPFlagAck
-		return len(transport) >= header.TCPMinimumSize && (header.TCP(transport).Flags()&both != header.TCPFlagSyn || f.Judge(c).Allow)
+		return len(transport) >= header.TCPMinimumSize && (header.TCP(transport).Flags()&both != header.TCPFlagSyn || f.Match(c).Allow)
 	case policy.UDP:
-		return g.flows(flow{far, near}, func() bool { return f.Judge(c).Allow })
+		return g.flows(flow{far, near}, func() bool { return f.Match(c).Allow })
 	case policy.ICMP, policy.ICMPv6:
 		c.Protocol = policy.ICMP
-		return transport[0] != byte(header.ICMPv4Echo) && transport[0] != byte(header.ICMPv6EchoRequest) || f.Judge(c).Allow
+		return transport[0] != byte(header.ICMPv4Echo) && transport[0] != byte(header.ICMPv6EchoRequest) || f.Match(c).Allow
 	}
 	return false
 }

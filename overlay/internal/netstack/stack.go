@@ -88,7 +88,7 @@ func New(mtu int, addresses []netip.Addr) (*Stack, error) {
 	if err := s.stack.CreateNIC(nic, s.link); err != nil {
 		return nil, errors.Join(stackError("create interface", err), s.close())
 	}
-	s.SetNarrow(nil)
+	s.SetRouteMTUs(nil)
 	if err := s.SetAddresses(addresses); err != nil {
 		return nil, errors.Join(err, s.close())
 	}
@@ -98,9 +98,9 @@ func New(mtu int, addresses []netip.Addr) (*Stack, error) {
 // TUN returns the link of the stack, for one WireGuard device.
 func (s *Stack) TUN() tun.Device { return &stackDevice{s: s} }
 
-// SetNarrow sets the MTU of the routes whose path MTU is below that of the stack. Existing connections
+// SetRouteMTUs sets the MTU of the routes whose path MTU is below that of the stack. Existing connections
 // keep their segment size.
-func (s *Stack) SetNarrow(mtus map[netip.Prefix]int) {
+func (s *Stack) SetRouteMTUs(mtus map[netip.Prefix]int) {
 	var routes []tcpip.Route
 	for p, mtu := range mtus {
 		to := tcpip.AddressWithPrefix{Address: tcpip.AddrFromSlice(p.Addr().AsSlice()), PrefixLen: p.Bits()}

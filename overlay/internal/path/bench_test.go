@@ -16,7 +16,7 @@ type last struct {
 	challenge [16]byte
 }
 
-func (l *last) SendProbe(peer trust.GatewayID, to via.Way, challenge [16]byte, _ int) error {
+func (l *last) SendProbe(peer trust.GatewayID, to via.Path, challenge [16]byte, _ int) error {
 	l.peer, l.to, l.challenge = peer, to.Name(), challenge
 	return nil
 }
@@ -30,7 +30,7 @@ func BenchmarkProbeAndReply(b *testing.B) {
 			p := New(Config{Send: &l, Budget: Budget{PerAddressBurst: 1e6, PerPeerBurst: 1e6, TotalBurst: 1e6}})
 			boot := trust.BootID{1}
 			ask := func(id trust.GatewayID) {
-				p.Kick(id)
+				p.ProbeAll(id)
 				p.round()
 				if l.peer != id || !p.Reply(via.Named(l.to), id, l.challenge, boot, l.to) {
 					b.Fatalf("peer %s was not asked, or its reply does not count", id.Short())

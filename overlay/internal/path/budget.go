@@ -19,7 +19,7 @@ type Budget struct {
 	// minutes, reached after 15 tries and 25 minutes.
 	Rest time.Duration
 	// KickPause is how long after its last try an address may be tried again
-	// because of Kick, or because the path died. Default 10 seconds.
+	// because of ProbeAll, or because the path died. Default 10 seconds.
 	KickPause time.Duration
 	// PerAddress and PerAddressBurst limit probes per second to one IP address over
 	// all peers. Defaults 1 and 5.
@@ -29,7 +29,7 @@ type Budget struct {
 	// Defaults 0.15 and 80, twice the tries of a full record.
 	PerPeer, PerPeerBurst float64
 	// Total and TotalBurst limit probes per second in all, except one to each peer whose probe arrived
-	// (see Prover.Heard) and the first to each address of the previous run. Defaults 50 and 250: a
+	// (see Prober.OnProbe) and the first to each address of the previous run. Defaults 50 and 250: a
 	// gateway that joins a mesh of 200 learns of all at once, and they have no path to it before it
 	// probes them.
 	Total, TotalBurst float64

@@ -18,7 +18,7 @@ const (
 	Local                    // seen on a network that we share
 	Probed                   // a probe of the peer came from there, which may be a replay
 	Relayed                  // a path through another gateway, see relay.go
-	Lined                    // a path over TLS, see relay.go
+	OverTLS                  // a path over TLS, see relay.go
 )
 
 // String returns the name of the source.
@@ -38,7 +38,7 @@ func (s Source) String() string {
 		return "probed"
 	case Relayed:
 		return "relayed"
-	case Lined:
+	case OverTLS:
 		return "over TLS"
 	}
 	return "unknown"
@@ -46,19 +46,19 @@ func (s Source) String() string {
 
 // Candidate is a possible path to a peer.
 type Candidate struct {
-	Way    via.Way
+	Via    via.Path
 	Source Source
 }
 
 // probeable reports whether a candidate may be probed at all, whatever the configuration says.
 func (c Candidate) probeable(loopback bool) bool {
-	a := c.Way.Addr().Addr()
+	a := c.Via.Addr().Addr()
 	switch {
-	case c.Way.IsRelayed():
+	case c.Via.IsRelayed():
 		return c.Source == Relayed // only this package may name relayed paths
-	case c.Way.IsLine():
-		return c.Source == Lined
-	case !a.IsValid(), c.Way.Addr().Port() == 0:
+	case c.Via.IsTLS():
+		return c.Source == OverTLS
+	case !a.IsValid(), c.Via.Addr().Port() == 0:
 		return false
 	case a.IsUnspecified(), a.IsMulticast(), a == netip.AddrFrom4([4]byte{255, 255, 255, 255}):
 		return false

@@ -18,7 +18,7 @@ func (pe *peer) choose(now time.Time) {
 	case answered && !pe.watch.alive:
 		pe.away = now
 	case !answered && pe.watch.alive && now.Sub(pe.away) >= signAfter:
-		pe.prover.sweep.sign(pe.id, now)
+		pe.prober.sweep.sign(pe.id, now)
 	}
 	if pe.watch.urgent() && (!urgent || a != was) && a.alive() && a.waiting == nil {
 		a.due = earliest(a.due, now)
@@ -72,9 +72,9 @@ func (pe *peer) current() (Path, bool) {
 	if a == nil {
 		return Path{}, false
 	}
-	p := Path{Way: a.via, RTT: a.rtt, Proven: a.last, Loss: a.loss, Alive: a.alive(), Steady: pe.watch.steady, MTU: a.mtu}
+	p := Path{Via: a.via, RTT: a.rtt, Proven: a.last, Loss: a.loss, Alive: a.alive(), Steady: pe.watch.steady, MTU: a.mtu}
 	p.Watched = pe.watch.on || pe.watch.busy || p.Alive && !p.Steady
-	p.Unmissed = !p.Alive && pe.sleeps(time.Now())
+	p.IdleDown = !p.Alive && pe.sleeps(time.Now())
 	if a.relay != nil {
 		p.Relay = a.relay.id
 	}

@@ -33,13 +33,13 @@ func (n *network) split(first int) {
 // pairs counts the ordered pairs whose path is alive.
 func pairs(hosts []*host) (alive int) {
 	for _, h := range hosts {
-		h.prover.mu.Lock()
-		for _, pe := range h.prover.peers {
+		h.prober.mu.Lock()
+		for _, pe := range h.prober.peers {
 			if pe.path != nil && pe.path.alive() {
 				alive++
 			}
 		}
-		h.prover.mu.Unlock()
+		h.prober.mu.Unlock()
 	}
 	return alive
 }
@@ -47,7 +47,7 @@ func pairs(hosts []*host) (alive int) {
 // probes is how many probes all hosts have sent.
 func probes(hosts []*host) (sum uint64) {
 	for _, h := range hosts {
-		c := h.prover.Counters()
+		c := h.prober.Counters()
 		sum += c.Proven + c.Unproven
 	}
 	return sum
@@ -149,13 +149,13 @@ func TestReplayedProbesCostOneProbeASecond(t *testing.T) {
 		pass(time.Minute)
 		n.setDark("198.51.100.1", true)
 		pass(10 * time.Minute)
-		before := a.prover.Counters()
+		before := a.prober.Counters()
 		for range 1000 {
-			a.prover.Heard(b.id, b.boot)
-			a.prover.Heard(gatewayID(9), b.boot) // nobody
+			a.prober.OnProbe(b.id, b.boot)
+			a.prober.OnProbe(gatewayID(9), b.boot) // nobody
 			pass(10 * time.Millisecond)
 		}
-		after := a.prover.Counters()
+		after := a.prober.Counters()
 		if got := after.Proven - before.Proven; got < 9 || got > 14 {
 			t.Errorf("%d probes for 1,000 replayed ones in 10 s, want 10", got)
 		}
@@ -181,15 +181,15 @@ func TestPeerIsAskedBeforeItsTurn(t *testing.T) {
 		for round := range 5 {
 			pass(2*time.Minute + time.Duration(round)*3*time.Second)
 			n.setDark(b.addrs[0].Addr().String(), true)
-			a.prover.Ask(b.id)
+			a.prober.ProbeCurrent(b.id)
 			until(t, 3500*time.Millisecond, "the path is dead", func() bool { return !a.path(b).Alive })
-			before := a.prover.Counters().Proven
+			before := a.prober.Counters().Proven
 			for range 100 {
-				a.prover.Ask(b.id)           // nothing to find out
-				a.prover.Ask(gatewayID(999)) // nobody
+				a.prober.ProbeCurrent(b.id)           // nothing to find out
+				a.prober.ProbeCurrent(gatewayID(999)) // nobody
 			}
 			pass(10 * time.Millisecond)
-			if got := a.prover.Counters().Proven - before; got > 5 {
+			if got := a.prober.Counters().Proven - before; got > 5 {
 				t.Errorf("%d probes to gateways that do not answer", got)
 			}
 			n.setDark(b.addrs[0].Addr().String(), false)
@@ -213,15 +213,15 @@ func TestComingAndGoingCausesFewSweeps(t *testing.T) {
 		flapper := hosts[1].addrs[0].Addr().String()
 		pass(10 * time.Minute)
 		count := func(up, down time.Duration) float64 {
-			before, start := hosts[0].prover.Counters().Proven, time.Now()
+			before, start := hosts[0].prober.Counters().Proven, time.Now()
 			for range 20 {
 				n.setDark(flapper, true)
 				pass(down)
 				n.setDark(flapper, false)
-				hosts[0].prover.Kick(hosts[1].id)
+				hosts[0].prober.ProbeAll(hosts[1].id)
 				pass(up)
 			}
-			return float64(hosts[0].prover.Counters().Proven-before) / time.Since(start).Seconds()
+			return float64(hosts[0].prober.Counters().Proven-before) / time.Since(start).Seconds()
 		}
 		if got := count(5*time.Second, 10*time.Second); got > 5 {
 			t.Errorf("%.1f probes/s while one gateway flaps, want at most 5", got)
@@ -241,7 +241,7 @@ func TestGatewaysThatRestartedWhileApartMeet(t *testing.T) {
 		for _, h := range hosts {
 			for _, other := range hosts {
 				if h != other {
-					h.prover.SetPeer(other.id, []Candidate{{via.Named(other.addrs[0]), Proven}}) // before the start
+					h.prober.SetPeer(other.id, []Candidate{{via.Named(other.addrs[0]), Proven}}) // before the start
 				}
 			}
 		}
@@ -351,12 +351,12 @@ func TestReplayedProbesCostFewTries(t *testing.T) {
 		n.setDark("198.51.100.1", true)
 		a.knows(b)
 		pass(time.Minute)
-		before := a.prover.Counters().Unproven
+		before := a.prober.Counters().Unproven
 		for range 600 {
-			a.prover.Heard(b.id, b.boot)
+			a.prober.OnProbe(b.id, b.boot)
 			pass(100 * time.Millisecond)
 		}
-		if got := a.prover.Counters().Unproven - before; got < 10 || got > 60 {
+		if got := a.prober.Counters().Unproven - before; got < 10 || got > 60 {
 			t.Errorf("%d probes in a minute of replays, want some, and no more than one a second", got)
 		}
 	})

@@ -6,7 +6,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// watch holds the fast failure detection and the hold-down of a peer's path. Guarded by Prover.mu.
+// watch holds the fast failure detection and the hold-down of a peer's path. Guarded by Prober.mu.
 //
 // A route fails over from a path that died, and back when the path is steady again. A flapping path
 // would take its routes with it each time, and every move breaks connections. So a path that died
@@ -102,7 +102,7 @@ func (w *watch) died(now time.Time) {
 // whose failure causes a failover, because they are probed several times a second. A path that died
 // while watched is Alive as soon as it answers again, but Steady only after a hold-down of some
 // seconds; other paths are Steady while they are Alive.
-func (p *Prover) Watch(peers []trust.GatewayID) {
+func (p *Prober) Watch(peers []trust.GatewayID) {
 	watched := make(map[trust.GatewayID]bool, len(peers))
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -126,9 +126,9 @@ func (p *Prover) Watch(peers []trust.GatewayID) {
 	p.pokeIfEarlier()
 }
 
-// Wary says whether there is a backup uplink to a peer, to which the caller fails over when the path
+// SetBackupUplink says whether there is a backup uplink to a peer, to which the caller fails over when the path
 // dies. If so, the path is probed at the rate of watched ones while it carries packets.
-func (p *Prover) Wary(id trust.GatewayID, wary bool) {
+func (p *Prober) SetBackupUplink(id trust.GatewayID, wary bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if pe := p.peers[id]; pe != nil && pe.wary != wary {
@@ -143,7 +143,7 @@ func (p *Prover) Wary(id trust.GatewayID, wary bool) {
 
 // watchedInterval is the pause between probes of a watched path.
 func (pe *peer) watchedInterval() time.Duration {
-	p := pe.prover
+	p := pe.prober
 	cost := min(time.Duration(len(p.watched))*watchedCost, watchedMost)
 	if pe.guarded { // few watch it
 		return max(watchedLeast, cost)

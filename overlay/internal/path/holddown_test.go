@@ -17,7 +17,7 @@ import (
 func (h *host) strangers(count int) {
 	for i := range count {
 		addr := netip.AddrFrom4([4]byte{203, 0, byte(i >> 8), byte(i)})
-		h.prover.SetPeer(gatewayID(10_000+i), []Candidate{{via.Named(netip.AddrPortFrom(addr, 51820)), Record}})
+		h.prober.SetPeer(gatewayID(10_000+i), []Candidate{{via.Named(netip.AddrPortFrom(addr, 51820)), Record}})
 	}
 }
 
@@ -26,7 +26,7 @@ func (h *host) watches(others ...*host) {
 	for _, o := range others {
 		ids = append(ids, o.id)
 	}
-	h.prover.Watch(ids)
+	h.prober.Watch(ids)
 }
 
 // until lets time pass until ok holds, and returns how long that took.
@@ -74,7 +74,7 @@ func TestWatchedPathDiesWithinASecond(t *testing.T) {
 					n.setDark("198.51.100.1", false)
 					sum, longest = sum+took, max(longest, took)
 					a.watches() // without a hold-down that grows from round to round
-					a.prover.Kick(b.id)
+					a.prober.ProbeAll(b.id)
 					until(t, 3*time.Second, "life", func() bool { return a.path(b).Alive })
 				}
 				t.Logf("noticed after %v, at most %v", sum/rounds, longest)
@@ -171,7 +171,7 @@ func TestFlappingPathDoesNotMoveRoutesEverySecond(t *testing.T) {
 				n.setDark("198.51.100.1", true)
 				pass(down)
 				n.setDark("198.51.100.1", false)
-				a.prover.Kick(b.id)
+				a.prober.ProbeAll(b.id)
 				for range int(up / (100 * time.Millisecond)) {
 					pass(100 * time.Millisecond)
 					if a.path(b).Steady {
@@ -219,7 +219,7 @@ func TestProbationIsShortAfterLongHealth(t *testing.T) {
 			n.setDark("198.51.100.1", true)
 			pass(10 * time.Second)
 			n.setDark("198.51.100.1", false)
-			a.prover.Kick(b.id)
+			a.prober.ProbeAll(b.id)
 			until(t, time.Second, "life", func() bool { return a.path(b).Alive })
 			took := until(t, time.Minute, "steadiness", func() bool { return a.path(b).Steady })
 			if took < want-10*time.Millisecond || took > want+10*time.Millisecond {

@@ -17,21 +17,21 @@ const (
 	idleReflectorPause = 5 * time.Second
 )
 
-func (p *Prover) large() bool { return len(p.peers) > Large }
+func (p *Prober) large() bool { return len(p.peers) > Large }
 
 // sleeps reports whether the path of a peer is idle and unwatched in a large mesh.
 func (pe *peer) sleeps(now time.Time) bool {
-	return pe.prover.large() && pe.mayRest && !pe.relayed && !pe.watch.on && !pe.busy(now)
+	return pe.prober.large() && pe.mayRest && !pe.relayed && !pe.watch.on && !pe.busy(now)
 }
 
 // seekPatience is how long a new peer may be silent before relays are tried. It answers once it
 // knows us, which takes the longer the more it has to learn.
-func (p *Prover) seekPatience() time.Duration {
+func (p *Prober) seekPatience() time.Duration {
 	return seekAfter * time.Duration(max(1, len(p.peers)/(4*Large)))
 }
 
-// Guard names the peers that are watched while their paths carry packets: all of them, each time.
-func (p *Prover) Guard(peers []trust.GatewayID) {
+// WatchWhileBusy names the peers that are watched while their paths carry packets: all of them, each time.
+func (p *Prober) WatchWhileBusy(peers []trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
@@ -54,10 +54,10 @@ func (p *Prover) Guard(peers []trust.GatewayID) {
 	p.pokeIfEarlier()
 }
 
-// Accuse takes a standby's report that the active gateway of its site is down. An idle path stops
+// OnStandbyReport takes a standby's report that the active gateway of its site is down. An idle path stops
 // being steady at once, and so does one that misses a reply; any other is probed at once. A path that
 // answers is steady again after a hold-down.
-func (p *Prover) Accuse(id trust.GatewayID) {
+func (p *Prober) OnStandbyReport(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	pe := p.peers[id]

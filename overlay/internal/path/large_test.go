@@ -19,8 +19,8 @@ func inLargeMesh(t *testing.T, f func(t *testing.T, n *network, a, b *host)) {
 		a.knows(lookout)
 		pass(time.Second)
 		a.knows(b)
-		a.prover.SetRests(b.id, true)
-		a.prover.Guard([]trust.GatewayID{b.id})
+		a.prober.SetRests(b.id, true)
+		a.prober.WatchWhileBusy([]trust.GatewayID{b.id})
 		pass(10 * time.Second)
 		f(t, n, a, b)
 	})
@@ -31,7 +31,7 @@ func TestGuardedPathIsWatchedWhileInUseAlone(t *testing.T) {
 		if since := time.Since(a.path(b).Proven); since < 5*time.Second {
 			t.Errorf("idle, it was asked %v ago", since)
 		}
-		a.prover.Used(b.id)
+		a.prober.Used(b.id)
 		pass(5 * time.Second)
 		n.setDark("192.0.2.2", true)
 		until(t, time.Second, "its death", func() bool { return !a.path(b).Alive })
@@ -45,14 +45,14 @@ func TestGuardedPathIsWatchedWhileInUseAlone(t *testing.T) {
 
 func TestFalseAccusationCostsNoPathThatIsInUse(t *testing.T) {
 	inLargeMesh(t, func(t *testing.T, _ *network, a, b *host) {
-		a.prover.Accuse(b.id)
+		a.prober.OnStandbyReport(b.id)
 		if p := a.path(b); p.Steady || !p.Alive {
 			t.Errorf("idle: %+v", p)
 		}
 		until(t, firstHold+time.Second, "the end of the probation", func() bool { return a.path(b).Steady })
-		a.prover.Used(b.id)
+		a.prober.Used(b.id)
 		for range 100 {
-			a.prover.Accuse(b.id)
+			a.prober.OnStandbyReport(b.id)
 			if pass(100 * time.Millisecond); !a.path(b).Steady {
 				t.Fatal("in use, it is not steady")
 			}
@@ -63,11 +63,11 @@ func TestFalseAccusationCostsNoPathThatIsInUse(t *testing.T) {
 func TestFirstPacketWakesADeadPathThatSleeps(t *testing.T) {
 	inLargeMesh(t, func(t *testing.T, n *network, a, b *host) {
 		n.setDark("192.0.2.2", true)
-		a.prover.Ask(b.id)
+		a.prober.ProbeCurrent(b.id)
 		until(t, 5*time.Second, "its death", func() bool { return !a.path(b).Alive })
 		pass(20 * time.Second)
 		n.setDark("192.0.2.2", false)
-		a.prover.Used(b.id)
+		a.prober.Used(b.id)
 		until(t, time.Second, "its return", func() bool { return a.path(b).Alive })
 	})
 }
@@ -75,14 +75,14 @@ func TestFirstPacketWakesADeadPathThatSleeps(t *testing.T) {
 func TestPathThatDiesRightAfterASweepIsAskedAgain(t *testing.T) {
 	inLargeMesh(t, func(t *testing.T, n *network, a, b *host) {
 		n.setDark("192.0.2.2", true)
-		a.prover.Ask(b.id)
+		a.prober.ProbeCurrent(b.id)
 		pass(missAfter + burstProbes*burstGap + missAfter/4) // its last probe is lost, and not missed yet
 		n.setDark("192.0.2.2", false)
-		a.prover.mu.Lock()
-		a.prover.sweep.sign(trust.GatewayID{}, time.Now())
-		a.prover.mu.Unlock()
-		a.prover.poke()
-		until(t, time.Second, "its death", func() bool { return a.path(b).Unmissed })
+		a.prober.mu.Lock()
+		a.prober.sweep.sign(trust.GatewayID{}, time.Now())
+		a.prober.mu.Unlock()
+		a.prober.poke()
+		until(t, time.Second, "its death", func() bool { return a.path(b).IdleDown })
 		until(t, 2*recallPause, "its return", func() bool { return a.path(b).Alive })
 	})
 }

@@ -37,27 +37,27 @@ const (
 	recheckPause = time.Second
 )
 
-// recheck tests whether a peer is still at the address of its path. Guarded by Prover.mu.
+// recheck tests whether a peer is still at the address of its path. Guarded by Prober.mu.
 type recheck struct {
 	open bool      // the path is being probed
-	from via.Way   // where the probe that caused the last one came from
+	from via.Path  // where the probe that caused the last one came from
 	free time.Time // earliest moment of the next
 }
 
-// reflector is the peer that reports this gateway's reflexive address. Guarded by Prover.mu.
+// reflector is the peer that reports this gateway's reflexive address. Guarded by Prober.mu.
 type reflector struct {
 	peer    *peer
 	answers int
 	told    bucket // moves
 }
 
-// Came records the source of an authenticated probe of a peer. If that is not its path, both are
+// OnProbeFrom records the source of an authenticated probe of a peer. If that is not its path, both are
 // probed at once: the path at the rate of watched ones, so that it is dead after half a second if the
 // peer has moved, and the new address within the limits of the peer and of the address. A peer that
 // keeps answering on its path merely has several addresses, and the same one is not checked again. A
 // relayed path is not rechecked: the new address may be a direct path through a NAT mapping that only
 // this gateway can see.
-func (p *Prover) Came(id trust.GatewayID, from via.Way) {
+func (p *Prober) OnProbeFrom(id trust.GatewayID, from via.Path) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	pe := p.peers[id]
@@ -86,7 +86,7 @@ func (p *Prover) Came(id trust.GatewayID, from via.Way) {
 }
 
 // challenge schedules a probe to the source address of an incoming probe.
-func (pe *peer) challenge(from via.Way, now time.Time) {
+func (pe *peer) challenge(from via.Path, now time.Time) {
 	a := pe.find(from)
 	if a == nil {
 		pe.forgetProbed()
@@ -115,7 +115,7 @@ func (pe *peer) endRecheck(at *attempt) {
 
 // probeReflector advances the next probe of a path if its peer is the reflector. A peer that answers
 // on its path becomes the reflector when there is none.
-func (p *Prover) probeReflector(at *attempt) {
+func (p *Prober) probeReflector(at *attempt) {
 	l, pe := &p.reflector, at.peer
 	if at.at != pe.path || at.at.waiting != nil || at.at.sought() {
 		return
@@ -135,7 +135,7 @@ func (p *Prover) probeReflector(at *attempt) {
 
 // sawUs records the reflexive address that a peer reported, and notifies all peers when it has
 // changed.
-func (p *Prover) sawUs(at *attempt, observed netip.AddrPort, now time.Time) {
+func (p *Prober) sawUs(at *attempt, observed netip.AddrPort, now time.Time) {
 	before := at.at.observed
 	if !observed.IsValid() || observed == before {
 		return
@@ -151,7 +151,7 @@ func (p *Prover) sawUs(at *attempt, observed netip.AddrPort, now time.Time) {
 
 // notifyAll probes every peer that answers, the nearest first: the source of the probe tells it the
 // new address.
-func (p *Prover) notifyAll(now time.Time) {
+func (p *Prober) notifyAll(now time.Time) {
 	var paths []*address
 	for _, pe := range p.peers {
 		if a := pe.path; a != nil && a.alive() && a.waiting == nil {
@@ -169,9 +169,9 @@ func (p *Prover) notifyAll(now time.Time) {
 	}
 }
 
-// Retry probes a peer that does not answer at its current and former addresses, each second for three
+// ProbeUnreachable probes a peer that does not answer at its current and former addresses, each second for three
 // seconds, because the route to it changed.
-func (p *Prover) Retry(id trust.GatewayID) {
+func (p *Prober) ProbeUnreachable(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if pe := p.peers[id]; pe != nil && !pe.watch.alive {
@@ -182,9 +182,9 @@ func (p *Prover) Retry(id trust.GatewayID) {
 	}
 }
 
-// Doubt revalidates the path of a peer that answers: it is probed at the rate of watched paths until
+// Revalidate revalidates the path of a peer that answers: it is probed at the rate of watched paths until
 // the next reply, because the route to it changed.
-func (p *Prover) Doubt(id trust.GatewayID) {
+func (p *Prober) Revalidate(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if pe := p.peers[id]; pe != nil && pe.path != nil && pe.path.alive() && pe.path.burst == 0 {
@@ -198,7 +198,7 @@ func (p *Prover) Doubt(id trust.GatewayID) {
 
 // Moved probes all peers now, because this gateway has changed its address or was suspended. The
 // probes tell peers the new address, and a path that no longer works is dead in half a second.
-func (p *Prover) Moved() {
+func (p *Prober) Moved() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()

@@ -22,9 +22,9 @@ func (h *host) moves(to string) {
 func (h *host) reaches(other *host, limit time.Duration) time.Duration {
 	h.net.t.Helper()
 	start := time.Now()
-	for p := h.path(other); p.Way.Name() != other.addrs[0] || !p.Alive; p = h.path(other) {
+	for p := h.path(other); p.Via.Name() != other.addrs[0] || !p.Alive; p = h.path(other) {
 		if time.Since(start) > limit {
-			h.net.t.Fatalf("%v after %s moved, %s sends to %v, want %v", time.Since(start), other.id.Short(), h.id.Short(), p.Way.Name(), other.addrs[0])
+			h.net.t.Fatalf("%v after %s moved, %s sends to %v, want %v", time.Since(start), other.id.Short(), h.id.Short(), p.Via.Name(), other.addrs[0])
 		}
 		pass(10 * time.Millisecond)
 	}
@@ -70,23 +70,23 @@ func TestReplayedProbeMovesNothing(t *testing.T) {
 		n.setDelay("198.51.100.1", 50*time.Millisecond)
 		n.run(a, b)
 		pass(time.Minute)
-		before, way := len(a.changed()), a.path(b).Way.Name()
+		before, way := len(a.changed()), a.path(b).Via.Name()
 		relay := netip.MustParseAddrPort("203.0.113.66:666")
 		n.mu.Lock()
 		n.hosts[relay] = b // whoever is there passes on all
 		n.mu.Unlock()
 		for range 1000 {
-			a.prover.Came(b.id, via.Named(relay))
-			a.prover.Came(b.id, via.Named(netip.MustParseAddrPort("203.0.113.67:1"))) // and a second one
+			a.prober.OnProbeFrom(b.id, via.Named(relay))
+			a.prober.OnProbeFrom(b.id, via.Named(netip.MustParseAddrPort("203.0.113.67:1"))) // and a second one
 			pass(100 * time.Millisecond)
 		}
-		if got := a.path(b); got.Way.Name() != way || len(a.changed()) != before {
+		if got := a.path(b); got.Via.Name() != way || len(a.changed()) != before {
 			t.Errorf("the path is %+v after %d changes, want it where it was: %v", got, len(a.changed())-before, way)
 		}
 		if got := len(n.received[relay.Addr()]); got > 150 {
 			t.Errorf("%d probes to an address in 100 s, want about one a second at most", got)
 		}
-		if got := len(a.prover.Addresses(b.id)); got > 3 {
+		if got := len(a.prober.Addresses(b.id)); got > 3 {
 			t.Errorf("%d addresses are kept", got)
 		}
 	})
@@ -101,15 +101,15 @@ func TestLiesAboutOurAddressCostLittle(t *testing.T) {
 		acquaint(hosts)
 		n.run(hosts[0])
 		pass(5 * time.Minute)
-		before := hosts[0].prover.Counters().Proven
+		before := hosts[0].prober.Counters().Proven
 		pass(10 * time.Minute)
-		usual := hosts[0].prover.Counters().Proven - before
+		usual := hosts[0].prober.Counters().Proven - before
 		n.mu.Lock()
 		n.lies = hosts[1]
 		n.mu.Unlock()
-		before = hosts[0].prover.Counters().Proven
+		before = hosts[0].prober.Counters().Proven
 		pass(10 * time.Minute)
-		if got := hosts[0].prover.Counters().Proven - before; got > usual+20*30 {
+		if got := hosts[0].prober.Counters().Proven - before; got > usual+20*30 {
 			t.Errorf("%d probes in ten minutes with a liar, %d without", got, usual)
 		}
 	})

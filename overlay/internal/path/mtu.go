@@ -11,7 +11,7 @@ import (
 // first, which most paths pass, and if that gets no reply, all sizes at once. While long packets are
 // sent, the size that passed is confirmed every few seconds.
 
-// mtuSearch is a measurement. Guarded by Prover.mu.
+// mtuSearch is a measurement. Guarded by Prober.mu.
 type mtuSearch struct {
 	of    *address // nil: nothing is measured
 	due   time.Time
@@ -36,7 +36,7 @@ const (
 
 // sendsLong reports whether long packets were sent to the peer since the last look.
 func (pe *peer) sendsLong() bool {
-	cfg := &pe.prover.cfg
+	cfg := &pe.prober.cfg
 	if len(cfg.MTUSizes) == 0 || cfg.Long == nil {
 		return false
 	}
@@ -47,7 +47,7 @@ func (pe *peer) sendsLong() bool {
 }
 
 // Measure has the path of a peer measured unless it is being: a long packet was sent there.
-func (p *Prover) Measure(id trust.GatewayID) {
+func (p *Prober) Measure(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if pe := p.peers[id]; pe != nil {
@@ -61,14 +61,14 @@ func (p *Prover) Measure(id trust.GatewayID) {
 // measure begins a measurement if one is worth it.
 func (pe *peer) measure(now time.Time) {
 	a, m := pe.path, &pe.mtu
-	if a == nil || a.relay != nil && pe.prover.cfg.MTURelayed == 0 || !a.alive() || m.of == a || !pe.sendsLong() {
+	if a == nil || a.relay != nil && pe.prober.cfg.MTURelayed == 0 || !a.alive() || m.of == a || !pe.sendsLong() {
 		return
 	}
-	*m = mtuSearch{of: a, due: now, since: now, want: pe.prover.longest(a)}
+	*m = mtuSearch{of: a, due: now, since: now, want: pe.prober.longest(a)}
 }
 
 // longest is the size that a search begins with.
-func (p *Prover) longest(a *address) int {
+func (p *Prober) longest(a *address) int {
 	if a.relay != nil {
 		return p.cfg.MTURelayed
 	}
@@ -94,7 +94,7 @@ func (pe *peer) mtuWakes() time.Time {
 }
 
 // mtuProbes are those of the measurement that are due.
-func (p *Prover) mtuProbes(pe *peer, now time.Time) []*attempt {
+func (p *Prober) mtuProbes(pe *peer, now time.Time) []*attempt {
 	m := &pe.mtu
 	switch {
 	case m.of == nil || m.due.After(now):
@@ -122,7 +122,7 @@ func (p *Prover) mtuProbes(pe *peer, now time.Time) []*attempt {
 }
 
 // concluded takes the result over, and asks again later if long packets are still sent.
-func (p *Prover) concluded(pe *peer, now time.Time) []*attempt {
+func (p *Prober) concluded(pe *peer, now time.Time) []*attempt {
 	m := &pe.mtu
 	if m.best > 0 && m.of.mtu != m.best {
 		m.of.mtu = m.best

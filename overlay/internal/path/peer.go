@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
-// peer is what a Prover knows about another gateway. Guarded by Prover.mu.
+// peer is what a Prober knows about another gateway. Guarded by Prober.mu.
 type peer struct {
 	id        trust.GatewayID
 	addresses []*address
@@ -21,17 +21,17 @@ type peer struct {
 	near      bool // it was reached without a relay when that was looked at last
 	said      published
 	away      time.Time // since when it does not answer, if it does not
-	heard     time.Time // when Heard last made it due
+	heard     time.Time // when OnProbe last made it due
 
 	watch   watch
 	mayRest bool
-	guarded bool      // see Prover.Guard
-	wary    bool      // see Prover.Wary
+	guarded bool      // see Prober.WatchWhileBusy
+	wary    bool      // see Prober.SetBackupUplink
 	used    time.Time // the last reported packet to it
 
-	wakes  time.Time // when it wants attention; its key in Prover.table
-	slot   int       // in Prover.table
-	prover *Prover
+	wakes  time.Time // when it wants attention; its key in Prober.table
+	slot   int       // in Prober.table
+	prober *Prober
 
 	boot     trust.BootID
 	former   trust.BootID // the start before boot
@@ -45,7 +45,7 @@ type peer struct {
 
 // published is what OnChange was last told.
 type published struct {
-	via           via.Way
+	via           via.Path
 	alive, steady bool
 	mtu           int
 	ok            bool
@@ -57,14 +57,14 @@ type published struct {
 //	                      ^----reply---------'----------------------------------'
 type address struct {
 	peer   *peer
-	via    via.Way
+	via    via.Path
 	source Source
 	relay  *peer // through which it leads; nil: none
 	named  bool  // by the last SetPeer
 	gone   bool  // no longer in peer.addresses
 
 	due  time.Time // of the next probe
-	slot int       // in Prover.waiters
+	slot int       // in Prober.waiters
 
 	// While not validated.
 	tries   int
@@ -96,22 +96,22 @@ func (pe *peer) setCandidates(named []Candidate, now time.Time) {
 		a.named = a.sought()
 	}
 	for _, c := range named {
-		if a := pe.find(c.Way); a != nil {
-			pe.prover.waiters.remove(a) // its turn depends on the source
+		if a := pe.find(c.Via); a != nil {
+			pe.prober.waiters.remove(a) // its turn depends on the source
 			a.named = true
 			a.source = c.Source
 			continue
 		}
 		pe.addresses = append(pe.addresses, &address{
-			peer: pe, via: c.Way, source: c.Source, named: true, due: now, born: now,
+			peer: pe, via: c.Via, source: c.Source, named: true, due: now, born: now,
 			owed: c.Source == Proven, // of the previous run: a restarted gateway notifies all peers at once
-			dice: binary.BigEndian.Uint64(pe.id[:8]) ^ uint64(c.Way.Name().Port()) ^ pe.prover.cfg.Seed,
+			dice: binary.BigEndian.Uint64(pe.id[:8]) ^ uint64(c.Via.Name().Port()) ^ pe.prober.cfg.Seed,
 		})
 	}
 	pe.tidy()
 }
 
-func (pe *peer) find(way via.Way) *address {
+func (pe *peer) find(way via.Path) *address {
 	for _, a := range pe.addresses {
 		if a.via == way {
 			return a
@@ -131,7 +131,7 @@ func (pe *peer) forget(which func(*address) bool) {
 	pe.addresses = slices.DeleteFunc(pe.addresses, func(a *address) bool {
 		a.gone = a != pe.path && which(a)
 		if a.gone {
-			pe.prover.waiters.remove(a)
+			pe.prober.waiters.remove(a)
 		}
 		return a.gone
 	})
@@ -343,7 +343,7 @@ func (pe *peer) interval(a *address, now time.Time) time.Duration {
 	switch {
 	case a.dead && pe.sleeps(now):
 		// Random, or after a partition no gateway would probe for minutes.
-		return pathLeast + a.part(2*time.Duration(len(pe.prover.peers))*deadShare*a.lostFor(now))
+		return pathLeast + a.part(2*time.Duration(len(pe.prober.peers))*deadShare*a.lostFor(now))
 	case a.dead:
 		d = a.deadInterval(now)
 	case a.urgent():
@@ -352,17 +352,17 @@ func (pe *peer) interval(a *address, now time.Time) time.Duration {
 		return learnInterval
 	case a.samples == learnSamples && !alone, a.samples == 1:
 		// After a mass start all would stay synchronised, and most of the time no gateway would probe.
-		return a.part(a.rested(pe.prover.pathInterval(), now))
+		return a.part(a.rested(pe.prober.pathInterval(), now))
 	case a == pe.path || pe.path == nil:
-		d = a.rested(pe.prover.pathInterval(), now)
+		d = a.rested(pe.prober.pathInterval(), now)
 	default:
-		d = a.rested(min(spareFactor*pe.prover.pathInterval(), pathMost), now)
+		d = a.rested(min(spareFactor*pe.prober.pathInterval(), pathMost), now)
 	}
 	return a.spread(d)
 }
 
 // pathInterval is the pause between probes of a path in use.
-func (p *Prover) pathInterval() time.Duration {
+func (p *Prober) pathInterval() time.Duration {
 	return min(max(pathLeast, time.Duration(len(p.peers))*pathShare), pathMost)
 }
 
@@ -373,7 +373,7 @@ func (a *address) deadInterval(now time.Time) time.Duration {
 	if !a.last.IsZero() {
 		silent = now.Sub(a.last)
 	}
-	most := max(pathLeast, time.Duration(len(a.peer.prover.peers))*deadShare)
+	most := max(pathLeast, time.Duration(len(a.peer.prober.peers))*deadShare)
 	if silent >= lostAfter {
 		most *= lostFactor
 		return most
@@ -412,7 +412,7 @@ func (pe *peer) countMisses(now time.Time, pause time.Duration) (misses uint64) 
 		} else {
 			misses += burstProbes
 			a.dead = true
-			if pe.sleeps(now) && now.Before(pe.prover.sweep.free) { // its probes were lost before the partition healed
+			if pe.sleeps(now) && now.Before(pe.prober.sweep.free) { // its probes were lost before the partition healed
 				a.hurried = now.Add(hurryFor)
 			}
 			a.due = now.Add(a.recall(pe.interval(a, now), now))

@@ -21,7 +21,7 @@ const (
 	privateKnown = 16
 )
 
-// PrivateLimit decides which addresses of private networks become candidates. A Prover then probes
+// PrivateLimit decides which addresses of private networks become candidates. A Prober then probes
 // them within its Budget. The zero value is ready. It is safe for concurrent use.
 type PrivateLimit struct {
 	mu     sync.Mutex // guards all below

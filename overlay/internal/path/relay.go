@@ -32,7 +32,7 @@ const (
 	relaysCompared = 8
 )
 
-// seeks is the search for relays to a peer. Guarded by Prover.mu.
+// seeks is the search for relays to a peer. Guarded by Prober.mu.
 type seeks struct {
 	due      time.Time // of the next; zero: none is needed
 	compared bool      // relays that may be better were asked
@@ -40,7 +40,7 @@ type seeks struct {
 }
 
 // SetRelay says whether a gateway is a relay.
-func (p *Prover) SetRelay(id trust.GatewayID, relays bool) {
+func (p *Prober) SetRelay(id trust.GatewayID, relays bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if relays {
@@ -60,18 +60,18 @@ func (p *Prover) SetRelay(id trust.GatewayID, relays bool) {
 	}
 }
 
-// SetLines sets the TLS paths to a relay.
-func (p *Prover) SetLines(id trust.GatewayID, lines []via.Way) {
+// SetTLSPaths sets the TLS paths to a relay.
+func (p *Prober) SetTLSPaths(id trust.GatewayID, lines []via.Path) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.lines[id] = lines
+	p.tlsPaths[id] = lines
 	if len(lines) == 0 {
-		delete(p.lines, id)
+		delete(p.tlsPaths, id)
 	}
 }
 
 // seekAgain has every peer that is not reached look for relays soon: there is a new one.
-func (p *Prover) seekAgain(now time.Time) {
+func (p *Prober) seekAgain(now time.Time) {
 	for _, pe := range p.peers {
 		if !pe.watch.alive {
 			pe.seeks = seeks{due: earliest(now.Add(p.seekPatience()), pe.seeks.due)}
@@ -89,7 +89,7 @@ func (a *address) kind() int {
 	switch {
 	case a.relay != nil:
 		return 2
-	case a.via.IsLine():
+	case a.via.IsTLS():
 		return 1
 	}
 	return 0
@@ -118,10 +118,10 @@ func (pe *peer) move(to *address, now time.Time) {
 	to.relay.watch.relaying++
 	if a := to.relay.path; a != nil && a.alive() && a.burst == 0 {
 		a.due = earliest(a.due, now.Add(a.part(to.relay.watchedInterval())))
-		pe.prover.schedule(to.relay, now)
+		pe.prober.schedule(to.relay, now)
 	}
 	if was == nil || was.relay == nil {
-		pe.retry(now, pe.prover.limits.budget.Gaps[0])
+		pe.retry(now, pe.prober.limits.budget.Gaps[0])
 	}
 }
 
@@ -130,9 +130,9 @@ func (pe *peer) relays(now time.Time) {
 	pe.seek(now)
 	near := pe.direct()
 	if pe.near && !near {
-		pe.prover.unrelay(pe, now)
+		pe.prober.unrelay(pe, now)
 	}
-	if p := pe.prover; near && !pe.near && p.relays[pe.id] && len(p.relaysTo(pe)) == 0 {
+	if p := pe.prober; near && !pe.near && p.relays[pe.id] && len(p.relaysTo(pe)) == 0 {
 		p.seekAgain(now) // until now there was no relay to try
 	}
 	pe.near = near
@@ -148,7 +148,7 @@ func (pe *peer) seek(now time.Time) {
 		}
 	}
 	switch {
-	case pe.removed, pe.direct(), len(pe.prover.relays) == 0:
+	case pe.removed, pe.direct(), len(pe.prober.relays) == 0:
 		*s = seeks{}
 		return
 	case have >= relaysWanted:
@@ -161,21 +161,21 @@ func (pe *peer) seek(now time.Time) {
 	case s.due.IsZero():
 		s.due = now
 		if pe.path == nil { // it may answer by itself
-			s.due = now.Add(pe.prover.seekPatience())
+			s.due = now.Add(pe.prober.seekPatience())
 		}
 	}
 	if s.due.After(now) {
 		return
 	}
-	p := pe.prover
+	p := pe.prober
 	pe.forgetSilent()
 	s.compared = false
 	all := p.relaysTo(pe)
 	for i := range min(relaysWanted, len(all)) {
 		pe.through(all[(s.done*relaysWanted+i)%len(all)], s.done, now)
 	}
-	if p.cutOff() {
-		for _, way := range p.lines[pe.id] {
+	if p.needsTLS() {
+		for _, way := range p.tlsPaths[pe.id] {
 			pe.probeVia(way, nil, s.done, now)
 		}
 	}
@@ -189,9 +189,9 @@ func (pe *peer) seek(now time.Time) {
 // compare probes a peer through further relays: the sum of both legs counts, and the nearest relay may
 // lie in the wrong direction. One with a higher RTT than the peer cannot be better.
 func (pe *peer) compare(now time.Time) {
-	all := pe.prover.relaysTo(pe)
+	all := pe.prober.relaysTo(pe)
 	for _, r := range all[:min(len(all), relaysCompared)] {
-		if r.path.rtt < pe.path.rtt && pe.find(via.Through(r.id, pe.id)) == nil {
+		if r.path.rtt < pe.path.rtt && pe.find(via.Relayed(r.id, pe.id)) == nil {
 			pe.through(r, 0, now)
 		}
 	}
@@ -212,7 +212,7 @@ func (pe *peer) keepBest(now time.Time) {
 }
 
 // relaysTo returns the gateways that may bring packets to a peer, the nearest first.
-func (p *Prover) relaysTo(pe *peer) []*peer {
+func (p *Prober) relaysTo(pe *peer) []*peer {
 	var out []*peer
 	for id := range p.relays {
 		if r := p.peers[id]; r != nil && r != pe && r.direct() {
@@ -225,13 +225,13 @@ func (p *Prover) relaysTo(pe *peer) []*peer {
 	return out
 }
 
-// CutOff reports whether this gateway needs the TLS fallback: no relay answers over UDP, and fewer
+// NeedsTLS reports whether this gateway needs the TLS fallback: no relay answers over UDP, and fewer
 // than wanted do over TLS. If no relay is known, it reports whether no peer answers at all.
-func (p *Prover) CutOff() bool {
+func (p *Prober) NeedsTLS() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if len(p.relays) > 0 {
-		return p.cutOff()
+		return p.needsTLS()
 	}
 	for _, pe := range p.peers {
 		if pe.watch.alive {
@@ -241,8 +241,8 @@ func (p *Prover) CutOff() bool {
 	return true
 }
 
-// cutOff is CutOff where relays are known.
-func (p *Prover) cutOff() bool {
+// needsTLS is NeedsTLS where relays are known.
+func (p *Prober) needsTLS() bool {
 	lined := 0
 	for id := range p.relays {
 		if r := p.peers[id]; r != nil && r.direct() {
@@ -258,23 +258,23 @@ func (p *Prover) cutOff() bool {
 // through probes a peer through a relay.
 func (pe *peer) through(relay *peer, vain int, now time.Time) {
 	relay.relayed = true
-	pe.probeVia(via.Through(relay.id, pe.id), relay, vain, now)
+	pe.probeVia(via.Relayed(relay.id, pe.id), relay, vain, now)
 }
 
 // probeVia probes a peer through a relay or over TLS, with fewer tries the more searches have failed.
-func (pe *peer) probeVia(way via.Way, relay *peer, vain int, now time.Time) {
+func (pe *peer) probeVia(way via.Path, relay *peer, vain int, now time.Time) {
 	a := pe.find(way)
 	if a == nil {
 		source := Relayed
 		if relay == nil {
-			source = Lined
+			source = OverTLS
 		}
 		a = &address{peer: pe, via: way, source: source, relay: relay, named: true, born: now, dice: binary.BigEndian.Uint64(pe.id[:8])}
 		pe.addresses = append(pe.addresses, a)
 	}
 	switch {
 	case !a.proven:
-		a.due, a.tries, a.owed = now, min(vain, len(pe.prover.limits.budget.Gaps)-1), true
+		a.due, a.tries, a.owed = now, min(vain, len(pe.prober.limits.budget.Gaps)-1), true
 	case a.waiting == nil:
 		a.due = earliest(a.due, now)
 	}
@@ -287,8 +287,8 @@ func (pe *peer) forgetSilent() {
 
 // cameAround records that a probe of a peer came through a relay or over TLS. A peer without another
 // path is probed there at once.
-func (p *Prover) cameAround(pe *peer, from via.Way, now time.Time) {
-	lined := from.IsLine()
+func (p *Prober) cameAround(pe *peer, from via.Path, now time.Time) {
+	lined := from.IsTLS()
 	if at := pe.path; at != nil && at.alive() && (!lined || !at.sought() || at.via == from) || now.Before(pe.watch.recheck.free) {
 		return
 	}
@@ -301,7 +301,7 @@ func (p *Prover) cameAround(pe *peer, from via.Way, now time.Time) {
 		return
 	}
 	for _, r := range p.relaysTo(pe) {
-		if via.Through(r.id, pe.id) == from {
+		if via.Relayed(r.id, pe.id) == from {
 			pe.through(r, 0, now)
 			p.schedule(pe, now)
 			p.pokeIfEarlier()
@@ -312,7 +312,7 @@ func (p *Prover) cameAround(pe *peer, from via.Way, now time.Time) {
 
 // unrelay gives up the paths through a gateway that is no longer reached directly, or no longer
 // relays. Peers that were reached through it fail over at once.
-func (p *Prover) unrelay(relay *peer, now time.Time) {
+func (p *Prober) unrelay(relay *peer, now time.Time) {
 	if !relay.relayed {
 		return
 	}

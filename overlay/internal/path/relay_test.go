@@ -16,7 +16,7 @@ func (h *host) throughRelay(peer trust.GatewayID, to netip.AddrPort, challenge [
 	h.net.mu.Lock()
 	var relay, other *host
 	for _, g := range h.net.hosts {
-		if via.Through(g.id, peer).Name() == to {
+		if via.Relayed(g.id, peer).Name() == to {
 			relay = g
 		}
 		if g.id == peer {
@@ -29,19 +29,19 @@ func (h *host) throughRelay(peer trust.GatewayID, to netip.AddrPort, challenge [
 	}
 	// one leg after the other, as long as both ends reach the relay
 	leg := func(from, to *host, f func()) {
-		p, ok := from.prover.Path(to.id)
+		p, ok := from.prober.Path(to.id)
 		switch {
-		case !ok || !p.Alive || p.Way.IsRelayed():
-		case p.Way.IsLine():
+		case !ok || !p.Alive || p.Via.IsRelayed():
+		case p.Via.IsTLS():
 			h.net.stream(from, to, f)
 		default:
-			h.net.carry(from.addrs[0], p.Way.Name(), probeSize, 0, func(*host) { f() })
+			h.net.carry(from.addrs[0], p.Via.Name(), probeSize, 0, func(*host) { f() })
 		}
 	}
 	leg(h, relay, func() {
 		leg(relay, other, func() {
-			other.prover.Heard(h.id, h.start())
-			other.prover.Came(h.id, via.Through(relay.id, h.id))
+			other.prober.OnProbe(h.id, h.start())
+			other.prober.OnProbeFrom(h.id, via.Relayed(relay.id, h.id))
 			leg(other, relay, func() {
 				leg(relay, h, func() { h.deliver(reply{from: to, peer: peer, challenge: challenge, boot: other.start()}) })
 			})
@@ -65,7 +65,7 @@ func apart(t *testing.T) (n *network, a, b *host, relays [2]*host) {
 	acquaint(all)
 	for _, h := range all {
 		for _, r := range relays {
-			h.prover.SetRelay(r.id, r != h)
+			h.prober.SetRelay(r.id, r != h)
 		}
 	}
 	return n, a, b, relays
@@ -73,16 +73,16 @@ func apart(t *testing.T) (n *network, a, b *host, relays [2]*host) {
 
 func (h *host) isAt(other *host, addr netip.AddrPort) func() bool {
 	return func() bool {
-		p, ok := h.prover.Path(other.id)
-		return ok && p.Alive && p.Way.Name() == addr
+		p, ok := h.prober.Path(other.id)
+		return ok && p.Alive && p.Via.Name() == addr
 	}
 }
 
 func TestPeerIsReachedThroughTheNearestRelay(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, a, b, relays := apart(t)
-		until(t, 3*time.Second, "a way through a relay", a.isAt(b, via.Through(relays[0].id, b.id).Name()))
-		until(t, time.Second, "a way back", b.isAt(a, via.Through(relays[0].id, a.id).Name()))
+		until(t, 3*time.Second, "a way through a relay", a.isAt(b, via.Relayed(relays[0].id, b.id).Name()))
+		until(t, time.Second, "a way back", b.isAt(a, via.Relayed(relays[0].id, a.id).Name()))
 		if p := a.path(b); p.Relay != relays[0].id || p.RTT < 20*time.Millisecond {
 			t.Errorf("path %+v", p)
 		}
@@ -91,12 +91,12 @@ func TestPeerIsReachedThroughTheNearestRelay(t *testing.T) {
 			pass(30*time.Second + time.Duration(i)*13*time.Millisecond)
 			n.setDark("203.0.113.1", true)
 			took := until(t, time.Second, "the other relay", func() bool {
-				return a.isAt(b, via.Through(relays[1].id, b.id).Name())() && b.isAt(a, via.Through(relays[1].id, a.id).Name())()
+				return a.isAt(b, via.Relayed(relays[1].id, b.id).Name())() && b.isAt(a, via.Relayed(relays[1].id, a.id).Name())()
 			})
 			t.Logf("after %v", took)
 			n.setDark("203.0.113.1", false)
 			until(t, 3*time.Minute, "the nearer relay again", func() bool {
-				return a.isAt(b, via.Through(relays[0].id, b.id).Name())() && b.isAt(a, via.Through(relays[0].id, a.id).Name())()
+				return a.isAt(b, via.Relayed(relays[0].id, b.id).Name())() && b.isAt(a, via.Relayed(relays[0].id, a.id).Name())()
 			})
 		}
 	})
@@ -109,11 +109,11 @@ func TestDirectWayTakesOver(t *testing.T) {
 		n.mu.Lock()
 		n.loses = nil
 		n.mu.Unlock()
-		a.prover.Kick(b.id)
+		a.prober.ProbeAll(b.id)
 		until(t, 5*time.Second, "the direct way", a.isAt(b, b.addrs[0]))
 		until(t, 5*time.Second, "the direct way back", b.isAt(a, a.addrs[0]))
 		pass(time.Second)
-		for _, at := range a.prover.Addresses(b.id) {
+		for _, at := range a.prober.Addresses(b.id) {
 			if at.Source == Relayed {
 				t.Errorf("a relay is still asked: %+v", at)
 			}
@@ -133,12 +133,12 @@ func TestRelaysAreBelievedFromNobodyElse(t *testing.T) {
 		n.run(a)
 		a.knows(r)
 		for _, source := range []Source{Proven, Configured, Observed, Record, Local, Probed} {
-			a.prover.SetPeer(b.id, []Candidate{{via.Through(r.id, b.id), source}})
+			a.prober.SetPeer(b.id, []Candidate{{via.Relayed(r.id, b.id), source}})
 		}
 		pass(time.Minute)
-		a.prover.Came(b.id, via.Through(r.id, b.id)) // r relays nothing
+		a.prober.OnProbeFrom(b.id, via.Relayed(r.id, b.id)) // r relays nothing
 		pass(time.Minute)
-		if got := a.prover.Addresses(b.id); len(got) != 0 {
+		if got := a.prober.Addresses(b.id); len(got) != 0 {
 			t.Errorf("asked at %+v", got)
 		}
 	})
@@ -161,7 +161,7 @@ func TestSearchForRelaysOfADeadPeerCalmsDown(t *testing.T) {
 			t.Errorf("%d questions through relays in an hour", count)
 		}
 		n.setDark("198.51.100.1", false)
-		until(t, 3*time.Minute, "a way through a relay", func() bool { p, ok := a.prover.Path(b.id); return ok && p.Alive })
+		until(t, 3*time.Minute, "a way through a relay", func() bool { p, ok := a.prober.Path(b.id); return ok && p.Alive })
 	})
 }
 
@@ -171,7 +171,7 @@ func TestDirectWayIsLearntFromAProbe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, a, b, relays := apart(t)
 		until(t, 5*time.Second, "ways through a relay", func() bool {
-			return a.isAt(b, via.Through(relays[0].id, b.id).Name())() && b.isAt(a, via.Through(relays[0].id, a.id).Name())()
+			return a.isAt(b, via.Relayed(relays[0].id, b.id).Name())() && b.isAt(a, via.Relayed(relays[0].id, a.id).Name())()
 		})
 		pass(time.Minute)
 		n.mu.Lock()

@@ -32,7 +32,7 @@ const (
 
 // SetRests says whether the path of a peer may rest. A peer without that capability would treat the
 // silence as a failure.
-func (p *Prover) SetRests(id trust.GatewayID, may bool) {
+func (p *Prober) SetRests(id trust.GatewayID, may bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if pe := p.peers[id]; pe != nil {
@@ -40,10 +40,10 @@ func (p *Prover) SetRests(id trust.GatewayID, may bool) {
 	}
 }
 
-// Suspect probes a peer that another gateway reported down. Failures are often correlated, and the
+// OnSuspicion probes a peer that another gateway reported down. Failures are often correlated, and the
 // last of many would be found late by chance: so where paths rest, each gateway also probes the peers
 // whose IDs follow its own, and together they probe all.
-func (p *Prover) Suspect(id trust.GatewayID) {
+func (p *Prober) OnSuspicion(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
@@ -58,7 +58,7 @@ func (p *Prover) Suspect(id trust.GatewayID) {
 }
 
 // Used notes that a packet was sent to a peer.
-func (p *Prover) Used(id trust.GatewayID) {
+func (p *Prober) Used(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	pe := p.peers[id]
@@ -85,7 +85,7 @@ func (pe *peer) busy(now time.Time) bool { return now.Sub(pe.used) < busyFor }
 
 // restInterval is the longest pause between probes of the path of a peer.
 func (pe *peer) restInterval() time.Duration {
-	p := pe.prover
+	p := pe.prober
 	if !pe.mayRest {
 		return p.pathInterval()
 	}
@@ -95,7 +95,7 @@ func (pe *peer) restInterval() time.Duration {
 // rested is the pause between probes of an address that has the pause d while packets are sent.
 // A connection over TLS ends if it brings nothing, and a relay has to work when it is needed.
 func (a *address) rested(d time.Duration, now time.Time) time.Duration {
-	if pe := a.peer; !pe.busy(now) && !pe.relayed && !a.via.IsLine() {
+	if pe := a.peer; !pe.busy(now) && !pe.relayed && !a.via.IsTLS() {
 		return max(d, pe.restInterval())
 	}
 	return d
@@ -105,13 +105,13 @@ func (a *address) rested(d time.Duration, now time.Time) time.Duration {
 // enough.
 func (a *address) keepaliveDue() time.Time {
 	if at := a.kept.Add(pathMost); a.alive() && !a.sought() && a.waiting == nil && at.Before(a.due) {
-		return at.Add(-(at.Sub(a.peer.prover.began) % keepTogether))
+		return at.Add(-(at.Sub(a.peer.prober.began) % keepTogether))
 	}
 	return time.Time{}
 }
 
 // keepOpen adds the addresses of a peer that need a keepalive now.
-func (pe *peer) keepOpen(now time.Time, to []via.Way) []via.Way {
+func (pe *peer) keepOpen(now time.Time, to []via.Path) []via.Path {
 	for _, a := range pe.addresses {
 		if at := a.keepaliveDue(); !at.IsZero() && !at.After(now) {
 			a.kept, to = now, append(to, a.via)

@@ -17,20 +17,20 @@ func TestIdlePathRestsAndIsKeptOpen(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork(t)
 			var kept atomic.Int64
-			a := n.add(1, Config{KeepOpen: func(via.Way) { kept.Add(1) }}, "192.0.2.1:51820")
+			a := n.add(1, Config{Keepalive: func(via.Path) { kept.Add(1) }}, "192.0.2.1:51820")
 			b, lookout := n.add(2, Config{}, "192.0.2.2:51820"), n.add(3, Config{}, "192.0.2.3:51820")
 			n.run(a, b, lookout)
 			a.strangers(400)
 			a.knows(lookout)
 			pass(time.Minute)
 			a.knows(b)
-			a.prover.SetRests(b.id, may)
+			a.prober.SetRests(b.id, may)
 			pass(time.Minute)
 			asked := func(during time.Duration, each func()) (times int64) {
 				for last, end := a.path(b).Proven, time.Now().Add(during); time.Now().Before(end); pass(time.Second) {
-					a.prover.mu.Lock()
-					a.prover.reflector.peer, a.prover.reflector.answers = a.prover.peers[lookout.id], 0 // or b would have its turn
-					a.prover.mu.Unlock()
+					a.prober.mu.Lock()
+					a.prober.reflector.peer, a.prober.reflector.answers = a.prober.peers[lookout.id], 0 // or b would have its turn
+					a.prober.mu.Unlock()
 					each()
 					if at := a.path(b).Proven; at != last {
 						last, times = at, times+1
@@ -44,11 +44,11 @@ func TestIdlePathRestsAndIsKeptOpen(t *testing.T) {
 			if may && idle > 3 || !may && kept.Load() > 0 || idle+kept.Load() < 39 {
 				t.Errorf("may rest: %v; in 40 pauses it was asked %d times, and kept open %d times", may, idle, kept.Load())
 			}
-			a.prover.Used(b.id)
+			a.prober.Used(b.id)
 			if pass(time.Second); time.Since(a.path(b).Proven) > pathMost+time.Second {
 				t.Error("the first packet did not have it asked")
 			}
-			if busy := asked(10*pathMost, func() { a.prover.Used(b.id) }); busy < 9 {
+			if busy := asked(10*pathMost, func() { a.prober.Used(b.id) }); busy < 9 {
 				t.Errorf("in use it was asked %d times in 10 pauses", busy)
 			}
 		})
@@ -61,9 +61,9 @@ func TestPathWithAnotherWayIsMissedAtOnceWhileInUse(t *testing.T) {
 		a, b := n.add(1, Config{}, "192.0.2.1:51820"), n.add(2, Config{}, "192.0.2.2:51820")
 		n.run(a, b)
 		a.knows(b)
-		a.prover.Wary(b.id, true)
+		a.prober.SetBackupUplink(b.id, true)
 		pass(time.Minute)
-		a.prover.Used(b.id)
+		a.prober.Used(b.id)
 		n.setDark("192.0.2.2", true)
 		until(t, time.Second, "its death", func() bool { return !a.path(b).Alive })
 	})
@@ -86,12 +86,12 @@ func TestRelayIsChosenByTheSumOfItsLegs(t *testing.T) {
 			r.knows(b)
 			a.knows(r)
 			b.knows(r)
-			a.prover.SetRelay(r.id, true)
+			a.prober.SetRelay(r.id, true)
 		}
-		a.prover.SetPeer(b.id, nil)
-		until(t, 10*time.Second, "the best relay", a.isAt(b, via.Through(best.id, b.id).Name()))
-		if pass(time.Minute); len(a.prover.Addresses(b.id)) != relaysWanted {
-			t.Errorf("ways that are kept: %+v", a.prover.Addresses(b.id))
+		a.prober.SetPeer(b.id, nil)
+		until(t, 10*time.Second, "the best relay", a.isAt(b, via.Relayed(best.id, b.id).Name()))
+		if pass(time.Minute); len(a.prober.Addresses(b.id)) != relaysWanted {
+			t.Errorf("ways that are kept: %+v", a.prober.Addresses(b.id))
 		}
 	})
 }
@@ -103,7 +103,7 @@ func TestLookoutIsRelieved(t *testing.T) {
 		hosts := n.group(1, 3)
 		n.run(hosts...)
 		acquaint(hosts)
-		served, p := make(map[*peer]bool), hosts[0].prover
+		served, p := make(map[*peer]bool), hosts[0].prober
 		for range 3 {
 			pass(reflectorTurn * reflectorPause / 2)
 			p.mu.Lock()
@@ -130,11 +130,11 @@ func TestSuspicionHasTheNeighboursAskedButNotWithoutEnd(t *testing.T) {
 			pass(time.Minute + reflectorPause/2) // no other probe is under way then
 			asked := func() (numbers []int) {    // because of a suspicion about 2
 				at := time.Now()
-				a.prover.Suspect(gatewayID(2))
+				a.prober.OnSuspicion(gatewayID(2))
 				synctest.Wait()
-				a.prover.mu.Lock()
-				defer a.prover.mu.Unlock()
-				for _, probe := range a.prover.sent {
+				a.prober.mu.Lock()
+				defer a.prober.mu.Unlock()
+				for _, probe := range a.prober.sent {
 					if probe.sent.Equal(at) {
 						numbers = append(numbers, int(probe.peer.id[1]))
 					}

@@ -22,7 +22,7 @@ func TestPathFollowsANewStartAtOnce(t *testing.T) {
 		b.restart(trust.BootID{2, 2})
 		a.knows(b, "198.51.100.2:50000")
 		pass(100 * time.Millisecond)
-		if got := a.path(b); got.Way.Name() != b.addrs[1] || !got.Alive {
+		if got := a.path(b); got.Via.Name() != b.addrs[1] || !got.Alive {
 			t.Errorf("path %+v, want %v", got, b.addrs[1])
 		}
 		for _, c := range a.changed()[before:] {
@@ -46,7 +46,7 @@ func TestPathStaysWhereANewStartAnswers(t *testing.T) {
 		pass(time.Minute)
 		before := len(a.changed())
 		b.restart(trust.BootID{2, 2})
-		a.prover.Heard(b.id, b.start())
+		a.prober.OnProbe(b.id, b.start())
 		pass(time.Minute)
 		if changes := a.changed()[before:]; len(changes) > 0 {
 			t.Errorf("changes %+v, want none", changes)
@@ -76,7 +76,7 @@ func TestTwoMachinesWithOneIdentityAreAskedAtASteadyPace(t *testing.T) {
 			}
 			n.setDark("203.0.113.1", true)
 			pass(1500 * time.Millisecond)
-			if got := a.path(original); got.Way.Name() != original.addrs[0] || !got.Alive {
+			if got := a.path(original); got.Via.Name() != original.addrs[0] || !got.Alive {
 				t.Errorf("path %+v after the clone is gone (phase %d), want %v", got, phase, original.addrs[0])
 			}
 		})

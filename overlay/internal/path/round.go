@@ -9,7 +9,7 @@ import (
 )
 
 // poke makes Run look at once.
-func (p *Prover) poke() {
+func (p *Prober) poke() {
 	select {
 	case p.wake <- struct{}{}:
 	default:
@@ -22,7 +22,7 @@ const minPause = 2 * time.Millisecond
 
 // Run sends probes and calls the callbacks until ctx is done, and then returns
 // nil. Call it once.
-func (p *Prover) Run(ctx context.Context) error {
+func (p *Prober) Run(ctx context.Context) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for {
@@ -38,14 +38,14 @@ func (p *Prover) Run(ctx context.Context) error {
 
 // round does what is due and returns the time until the next. It touches only
 // peers that want attention now.
-func (p *Prover) round() time.Duration {
+func (p *Prober) round() time.Duration {
 	now := time.Now()
 	p.mu.Lock()
 	p.rounds++
 	p.expire(now)
 	p.sweepIfDue(now)
 	var probes []*attempt
-	var resting []via.Way
+	var resting []via.Path
 	for _, pe := range p.dueNow(now) {
 		p.counters.Misses += pe.countMisses(now, p.limits.budget.KickPause)
 		pe.choose(now)
@@ -64,9 +64,9 @@ func (p *Prover) round() time.Duration {
 	for _, a := range probes {
 		p.send(a)
 	}
-	if p.cfg.KeepOpen != nil {
+	if p.cfg.Keepalive != nil {
 		for _, to := range resting {
-			p.cfg.KeepOpen(to)
+			p.cfg.Keepalive(to)
 		}
 	}
 	for _, f := range events {
@@ -76,7 +76,7 @@ func (p *Prover) round() time.Duration {
 }
 
 // dueNow takes the peers that want attention out of the timetable, in its order.
-func (p *Prover) dueNow(now time.Time) (due []*peer) {
+func (p *Prober) dueNow(now time.Time) (due []*peer) {
 	for {
 		pe, ok := p.table.first()
 		if !ok || pe.wakes.After(now) {
@@ -89,13 +89,13 @@ func (p *Prover) dueNow(now time.Time) (due []*peer) {
 
 // probeDuePeer makes the probes of a peer that is due: to validated addresses, and where one is owed
 // after an incoming probe.
-func (p *Prover) probeDuePeer(pe *peer, now time.Time, probes []*attempt) []*attempt {
+func (p *Prober) probeDuePeer(pe *peer, now time.Time, probes []*attempt) []*attempt {
 	for _, a := range pe.addresses {
 		switch {
 		case a.owed && !a.due.After(now):
 			probes = p.try(a, now, probes)
 		case !a.probeDue(now):
-		case a.dead && now.Sub(a.last) > forgetAfter && !p.allowed(Candidate{Way: a.via, Source: a.source}):
+		case a.dead && now.Sub(a.last) > forgetAfter && !p.allowed(Candidate{Via: a.via, Source: a.source}):
 			p.counters.RefusedAddress++
 			a.due = now.Add(pe.interval(a, now))
 		default:
@@ -114,7 +114,7 @@ func (p *Prover) probeDuePeer(pe *peer, now time.Time, probes []*attempt) []*att
 
 // schedule puts a peer to its place in the timetable, and its unproven
 // addresses that are due among those that wait for the budget.
-func (p *Prover) schedule(pe *peer, now time.Time) {
+func (p *Prober) schedule(pe *peer, now time.Time) {
 	wakes := earliestSet(earliestSet(pe.mtuWakes(), pe.watch.wakes()), pe.seeks.due)
 	for _, a := range pe.addresses {
 		if !a.proven && !a.owed && !a.due.After(now) {
@@ -133,7 +133,7 @@ func (p *Prover) schedule(pe *peer, now time.Time) {
 }
 
 // wakes is when something wants attention; the zero time: nothing does.
-func (p *Prover) wakes() time.Time {
+func (p *Prober) wakes() time.Time {
 	if pe, ok := p.table.first(); ok {
 		return earliestSet(pe.wakes, p.sweep.due)
 	}
@@ -141,7 +141,7 @@ func (p *Prover) wakes() time.Time {
 }
 
 // untilNext is the time until something wants attention.
-func (p *Prover) untilNext(now time.Time) time.Duration {
+func (p *Prober) untilNext(now time.Time) time.Duration {
 	if wakes := p.wakes(); !wakes.IsZero() {
 		return min(wakes.Sub(now), idleRound)
 	}
@@ -149,7 +149,7 @@ func (p *Prover) untilNext(now time.Time) time.Duration {
 }
 
 // pokeIfEarlier makes Run look at once if it would be late otherwise.
-func (p *Prover) pokeIfEarlier() {
+func (p *Prober) pokeIfEarlier() {
 	wakes := p.wakes()
 	if !wakes.IsZero() && wakes.Before(p.planned) || len(p.events) > 0 || p.joined {
 		p.poke()
@@ -157,7 +157,7 @@ func (p *Prover) pokeIfEarlier() {
 }
 
 // send sends a probe and starts its clock.
-func (p *Prover) send(a *attempt) {
+func (p *Prober) send(a *attempt) {
 	p.mu.Lock()
 	a.sent = time.Now()
 	p.mu.Unlock()
@@ -173,7 +173,7 @@ func (p *Prover) send(a *attempt) {
 
 // expire forgets challenges that may no longer be answered: they are lost. It
 // forgets full buckets, too.
-func (p *Prover) expire(now time.Time) {
+func (p *Prober) expire(now time.Time) {
 	n := 0
 	for n < len(p.sent) && now.Sub(p.sent[n].sent) > challengeLife {
 		a := p.sent[n]
@@ -203,7 +203,7 @@ func earliest(a, b time.Time) time.Time {
 
 // probeCandidates spends the budget for addresses that are not validated, and returns how long to wait
 // for the next token if some still wait.
-func (p *Prover) probeCandidates(now time.Time, probes []*attempt) ([]*attempt, time.Duration) {
+func (p *Prober) probeCandidates(now time.Time, probes []*attempt) ([]*attempt, time.Duration) {
 	for {
 		a, ok := p.waiters.first()
 		if !ok {
@@ -221,9 +221,9 @@ func (p *Prover) probeCandidates(now time.Time, probes []*attempt) ([]*attempt, 
 
 // try makes the probe to an unproven address whose turn it is, if it may be
 // asked and the limits of its peer and its host allow it.
-func (p *Prover) try(a *address, now time.Time, probes []*attempt) []*attempt {
+func (p *Prober) try(a *address, now time.Time, probes []*attempt) []*attempt {
 	b := &p.limits.budget
-	if !p.allowed(Candidate{Way: a.via, Source: a.source}) {
+	if !p.allowed(Candidate{Via: a.via, Source: a.source}) {
 		p.counters.RefusedAddress++
 		a.due, a.owed = now.Add(b.Rest), false
 		return probes
@@ -247,7 +247,7 @@ func earliestSet(a, b time.Time) time.Time {
 }
 
 // begin gives an attempt its challenge.
-func (p *Prover) begin(a *attempt, now time.Time) *attempt {
+func (p *Prober) begin(a *attempt, now time.Time) *attempt {
 	_, _ = rand.Read(a.challenge[:]) // never fails (crypto/rand)
 	a.sent, a.at.kept = now, now
 	a.measures = a.at.proven && a.size == probeSize

@@ -35,12 +35,12 @@ type arrival struct {
 	size int
 }
 
-// host is a gateway with a Prover. It sends from its first address.
+// host is a gateway with a Prober. It sends from its first address.
 type host struct {
 	net    *network
 	id     trust.GatewayID
 	addrs  []netip.AddrPort
-	prover *Prover
+	prober *Prober
 	nat    *nat // of the first address; nil: none
 
 	mu       sync.Mutex // guards the fields below
@@ -100,7 +100,7 @@ func (n *network) add(number int, cfg Config, addrs ...string) *host {
 		defer h.mu.Unlock()
 		h.observed = append(h.observed, mine)
 	}
-	h.prover = New(cfg)
+	h.prober = New(cfg)
 	n.mu.Lock()
 	for _, a := range h.addrs {
 		n.hosts[a] = h
@@ -132,7 +132,7 @@ func acquaint(hosts []*host) {
 func (n *network) run(hosts ...*host) {
 	ctx := n.t.Context()
 	for _, h := range hosts {
-		go func() { _ = h.prover.Run(ctx) }() // ends with the test
+		go func() { _ = h.prober.Run(ctx) }() // ends with the test
 	}
 }
 
@@ -183,7 +183,7 @@ func (n *network) arrive(from, to netip.AddrPort, size int, f func(*host)) {
 
 // SendProbe is the port of a host: the other side answers without state, as
 // package link does, if it is who was asked.
-func (h *host) SendProbe(peer trust.GatewayID, to via.Way, challenge [16]byte, size int) error {
+func (h *host) SendProbe(peer trust.GatewayID, to via.Path, challenge [16]byte, size int) error {
 	h.net.mu.Lock()
 	from := h.addrs[0] // which changes when it moves
 	h.net.mu.Unlock()
@@ -196,7 +196,7 @@ func (h *host) SendProbe(peer trust.GatewayID, to via.Way, challenge [16]byte, s
 		h.throughRelay(peer, to.Name(), challenge)
 		return nil
 	}
-	if to.IsLine() {
+	if to.IsTLS() {
 		h.overTLS(peer, to.Name(), challenge)
 		return nil
 	}
@@ -209,8 +209,8 @@ func (h *host) SendProbe(peer trust.GatewayID, to via.Way, challenge [16]byte, s
 		if other.id != peer {
 			return // the key of the pair does not fit
 		}
-		other.prover.Heard(h.id, h.start())
-		other.prover.Came(h.id, via.Named(from))
+		other.prober.OnProbe(h.id, h.start())
+		other.prober.OnProbeFrom(h.id, via.Named(from))
 		r := reply{from: to.Name(), peer: other.id, challenge: challenge, boot: other.start(), observed: from}
 		if h.net.lying(other) {
 			r.observed = netip.AddrPortFrom(from.Addr(), uint16(time.Now().UnixNano()>>20)|1)
@@ -232,7 +232,7 @@ func (n *network) lying(h *host) bool {
 }
 
 func (h *host) deliver(r reply) bool {
-	return h.prover.Reply(via.Named(r.from), r.peer, r.challenge, r.boot, r.observed)
+	return h.prober.Reply(via.Named(r.from), r.peer, r.challenge, r.boot, r.observed)
 }
 
 func (h *host) seen() []reply {
@@ -282,15 +282,15 @@ func (h *host) knows(other *host, addrs ...string) {
 	for _, a := range addrs {
 		cs = append(cs, Candidate{via.Named(netip.MustParseAddrPort(a)), Record})
 	}
-	h.prover.SetPeer(other.id, cs)
+	h.prober.SetPeer(other.id, cs)
 }
 
 // path returns the path to other and fails without one.
 func (h *host) path(other *host) Path {
 	h.net.t.Helper()
-	p, ok := h.prover.Path(other.id)
+	p, ok := h.prober.Path(other.id)
 	if !ok {
-		h.net.t.Fatalf("%s has no path to %s; addresses %+v", h.id.Short(), other.id.Short(), h.prover.Addresses(other.id))
+		h.net.t.Fatalf("%s has no path to %s; addresses %+v", h.id.Short(), other.id.Short(), h.prober.Addresses(other.id))
 	}
 	return p
 }

@@ -10,7 +10,7 @@ import (
 
 // sweep probes all peers that do not answer soon after one of them answered again: a partition that
 // heals brings many back at once, and waiting for the turn of each would take as long as the longest
-// backoff. Guarded by Prover.mu.
+// backoff. Guarded by Prober.mu.
 type sweep struct {
 	due  time.Time // of the next; zero: none is planned
 	from trust.GatewayID
@@ -40,7 +40,7 @@ func (s *sweep) sign(peer trust.GatewayID, now time.Time) {
 
 // sweepIfDue makes all peers due that do not answer, one after the other. Where it begins depends on
 // the peer that answered, so that not all gateways begin with the same.
-func (p *Prover) sweepIfDue(now time.Time) {
+func (p *Prober) sweepIfDue(now time.Time) {
 	if p.sweep.due.IsZero() || p.sweep.due.After(now) {
 		return
 	}

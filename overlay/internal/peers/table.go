@@ -57,17 +57,17 @@ type peer struct {
 type Port interface {
 	SetPeer(link.PeerKeys) error
 	RemovePeer(trust.GatewayID)
-	SetPath(trust.GatewayID, via.Way)
-	SetFits(trust.GatewayID, int)
+	SetPath(trust.GatewayID, via.Path)
+	SetFragmentSize(trust.GatewayID, int)
 	SetBoot(trust.GatewayID, trust.BootID) error
-	LineEnd(via.Way) netip.AddrPort
+	TLSRemote(via.Path) netip.AddrPort
 }
 
-// Prober is the part of path.Prover that a Table controls.
+// Prober is the part of path.Prober that a Table controls.
 type Prober interface {
 	RemovePeer(trust.GatewayID)
-	Kick(trust.GatewayID)
-	Ask(trust.GatewayID)
+	ProbeAll(trust.GatewayID)
+	ProbeCurrent(trust.GatewayID)
 	SetRests(trust.GatewayID, bool)
 	SetRelay(trust.GatewayID, bool)
 }
@@ -282,8 +282,8 @@ func (t *Table) NextHop(p path.Path) netip.AddrPort {
 		t.mu.Lock()
 		defer t.mu.Unlock()
 		return t.validated[p.Relay]
-	case p.Way.IsLine():
-		return t.port.LineEnd(p.Way)
+	case p.Via.IsTLS():
+		return t.port.TLSRemote(p.Via)
 	}
-	return p.Way.Addr()
+	return p.Via.Addr()
 }

@@ -109,6 +109,6 @@ func TestFailureOfAnUnusedPathIsReportedAsIdle(t *testing.T) {
 	l, two := withPeer(t)
 	l.SetPath(two.ID, "192.0.2.9:17946", true)
 	l.Calls.Take()
-	l.Table.PathChanged(two.ID, path.Path{Way: via.Direct(netip.MustParseAddrPort("192.0.2.9:17946")), Unmissed: true}, true)
+	l.Table.PathChanged(two.ID, path.Path{Via: via.Direct(netip.MustParseAddrPort("192.0.2.9:17946")), IdleDown: true}, true)
 	l.Calls.Want(t, "unused path is down", "changed, idle", "set path 192.0.2.9:17946", "alive false", "changed, idle")
 }

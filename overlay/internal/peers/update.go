@@ -45,18 +45,18 @@ func (t *Table) Set(r *record.Record) {
 	pathMTU := p.mtu
 	newKey := p.validated && !slices.Contains(p.keys, r.WireGuard)
 	t.mu.Unlock()
-	t.port.SetFits(r.ID, fragmentAbove(r, pathMTU))
+	t.port.SetFragmentSize(r.ID, fragmentAbove(r, pathMTU))
 	t.listener.PeerUpdated(r)
 	t.prober.SetRelay(r.ID, relays)
 	t.prober.SetRests(r.ID, r.Capabilities&record.Rests != 0)
 	if newKey {
-		t.prober.Kick(r.ID)
+		t.prober.ProbeAll(r.ID)
 	}
 }
 
 // fragmentAbove is the size above which datagrams to a gateway are fragmented; 0 if it cannot reassemble them.
 func fragmentAbove(r *record.Record, pathMTU int) int {
-	if r.Capabilities&record.Joins == 0 {
+	if r.Capabilities&record.Reassembles == 0 {
 		return 0
 	}
 	return pathMTU
@@ -112,28 +112,28 @@ func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
 		t.mu.Unlock()
 		return
 	}
-	alive, steady, direct := ok && to.Alive, ok && to.Steady, ok && to.Way.IsDirect()
+	alive, steady, direct := ok && to.Alive, ok && to.Steady, ok && to.Via.IsDirect()
 	wasAlive, first := p.alive, ok && !p.validated
-	moved := ok && (p.relay != to.Relay || p.direct != direct || direct && t.validated[id] != to.Way.Addr())
+	moved := ok && (p.relay != to.Relay || p.direct != direct || direct && t.validated[id] != to.Via.Addr())
 	affectsRoutes := p.steady != steady || ok && p.mtu != to.MTU
 	p.alive, p.steady = alive, steady
 	if ok {
 		p.validated, p.relay, p.direct, p.mtu = true, to.Relay, direct, to.MTU
 	}
 	if direct {
-		t.validated[id] = to.Way.Addr()
+		t.validated[id] = to.Via.Addr()
 	}
 	if alive != wasAlive {
 		p.since = t.self.Now()
 	}
 	t.mu.Unlock()
 
-	t.port.SetFits(id, fragmentAbove(r, to.MTU))
+	t.port.SetFragmentSize(id, fragmentAbove(r, to.MTU))
 	if affectsRoutes {
-		t.listener.PeersChanged(to.Unmissed)
+		t.listener.PeersChanged(to.IdleDown)
 	}
 	if ok {
-		t.port.SetPath(id, to.Way)
+		t.port.SetPath(id, to.Via)
 	}
 	if alive != wasAlive {
 		t.listener.PeerAlive(id, alive)
@@ -157,7 +157,7 @@ func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
 	default:
 		return
 	}
-	t.listener.PeersChanged(to.Unmissed)
+	t.listener.PeersChanged(to.IdleDown)
 	if moved {
 		t.listener.EndpointsUnsaved()
 	}
@@ -171,7 +171,7 @@ func (t *Table) ReportUp(r *record.Record, p path.Path) {
 
 func (t *Table) emit(kind telemetry.Kind, r *record.Record, p path.Path) telemetry.Event {
 	c := r.Chain.Certificate
-	e := telemetry.Event{Kind: kind, Gateway: c.Gateway, Site: c.Site, Path: t.NextHop(p), TLS: p.Way.IsLine()}
+	e := telemetry.Event{Kind: kind, Gateway: c.Gateway, Site: c.Site, Path: t.NextHop(p), TLS: p.Via.IsTLS()}
 	if p.Relay != (trust.GatewayID{}) {
 		e.Relay = t.registry.NameOf(p.Relay)
 	}
@@ -199,7 +199,7 @@ func (t *Table) BootSeen(id trust.GatewayID, boot trust.BootID) bool {
 	}
 	// The peer has lost its WireGuard session. Without a new handshake it would drop our packets until ours times out.
 	t.listener.PeerRestarted(id, key)
-	t.prober.Kick(id)
+	t.prober.ProbeAll(id)
 	if r, ok := t.registry.Get(id); ok {
 		c := r.Chain.Certificate
 		t.report.Emit(telemetry.Event{Kind: telemetry.PeerRestart, Gateway: c.Gateway, Site: c.Site})
@@ -220,7 +220,7 @@ func (t *Table) Observed(id trust.GatewayID, reflexive netip.AddrPort) {
 }
 
 // Introduced takes the source of a peer's introduction. The peer is probed at once, at that address too.
-func (t *Table) Introduced(id trust.GatewayID, from via.Way) {
+func (t *Table) Introduced(id trust.GatewayID, from via.Path) {
 	source := from.Addr()
 	if !source.IsValid() { // relayed, or over TLS
 		return
@@ -235,7 +235,7 @@ func (t *Table) Introduced(id trust.GatewayID, from via.Way) {
 	if r, ok := t.registry.Get(id); ok && fresh {
 		t.listener.PeerIntroduced(r)
 	}
-	t.prober.Kick(id)
+	t.prober.ProbeAll(id)
 }
 
 // Stopped takes the shutdown notice that a peer sends on its stream connections. The peer is probed at once, and
@@ -247,7 +247,7 @@ func (t *Table) Stopped(id trust.GatewayID) {
 	}
 	c := r.Chain.Certificate
 	t.report.Warn(stoppedCause(id), fmt.Sprintf("gateway %s of site %s was stopped there, at %s", c.Gateway, c.Site, t.self.Now().Local().Format("2006-01-02 15:04 MST")))
-	t.prober.Ask(id)
+	t.prober.ProbeCurrent(id)
 }
 
 // ClearStopped clears the warning of Stopped, for a peer that answers again or was removed.

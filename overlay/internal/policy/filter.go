@@ -53,8 +53,8 @@ type Flow struct {
 	Port     uint16
 }
 
-// Judge returns the first rule that fits; if none does, one without a line, which allows.
-func (f Filter) Judge(c Flow) Rule {
+// Match returns the first rule that fits; if none does, one without a line, which allows.
+func (f Filter) Match(c Flow) Rule {
 	for i := range f.Rules {
 		switch r := &f.Rules[i]; {
 		case r.Protocol != 0 && r.Protocol != c.Protocol:

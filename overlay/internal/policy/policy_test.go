@@ -27,10 +27,10 @@ func TestFirstRuleThatFitsDecides(t *testing.T) {
 		{kyoto, dns, TCP, 22}: 2, {kyoto, dns, TCP, 8080}: 2, {kyoto, dns, TCP, 8081}: 5, {kyoto, dns, UDP, 22}: 5, {lima, dns, TCP, 22}: 5,
 		{lima, dns, UDP, 53}: 3, {lima, dns.Next(), UDP, 53}: 5, {kyoto, dns, UDP, 53}: 5, {lima, dns, ICMP, 0}: 4, {kyoto, dns, ICMP, 0}: 5,
 	} {
-		if r := At("zurich", rules, senders).Judge(flow); r.Line != line || r.Allow != (line < 5) {
+		if r := At("zurich", rules, senders).Match(flow); r.Line != line || r.Allow != (line < 5) {
 			t.Errorf("%v: %+v, want line %d", flow, r, line)
 		}
-		if f := At("basel", rules, senders); f.Denies() || !f.Judge(flow).Allow {
+		if f := At("basel", rules, senders); f.Denies() || !f.Match(flow).Allow {
 			t.Errorf("%v is kept out of another site", flow)
 		}
 	}

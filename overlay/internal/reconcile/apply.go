@@ -33,7 +33,7 @@ func (c *Reconciler) apply(ctx context.Context) error {
 	}
 	routeMTU := c.routeMTUs(want)
 	if stack := c.cfg.Device.Netstack(); stack != nil {
-		stack.SetNarrow(routeMTU)
+		stack.SetRouteMTUs(routeMTU)
 		stack.SetFilter(filter)
 	}
 	added := newPeers(had, want)

@@ -123,8 +123,8 @@ type endpoint struct {
 func (c *Reconciler) unroutable(all []engine.Announcement, buf *scratch) []engine.Local {
 	endpoints := buf.endpoints[:0]
 	for _, a := range all {
-		if to, ok := c.cfg.Listener.Path(a.ID); ok && a.ID != c.cfg.Self.ID && to.Way.IsDirect() {
-			endpoints = append(endpoints, endpoint{to.Way.Addr().Addr(), a.Name})
+		if to, ok := c.cfg.Listener.Path(a.ID); ok && a.ID != c.cfg.Self.ID && to.Via.IsDirect() {
+			endpoints = append(endpoints, endpoint{to.Via.Addr().Addr(), a.Name})
 		}
 	}
 	buf.endpoints = endpoints

@@ -34,10 +34,10 @@ const (
 	firstTries = 3
 )
 
-// Prober is the part of path.Prover that selects the peers with fast failure detection.
+// Prober is the part of path.Prober that selects the peers with fast failure detection.
 type Prober interface {
-	Watch([]trust.GatewayID) // always
-	Guard([]trust.GatewayID) // while they are sent packets
+	Watch([]trust.GatewayID)          // always
+	WatchWhileBusy([]trust.GatewayID) // while they are sent packets
 }
 
 // Listener connects a Reconciler to the components above it. overlay/wiring.go implements it.

@@ -38,9 +38,9 @@ func (h *failingHost) Apply(_ context.Context, want router.State) error { h.got 
 type stub struct{ applied atomic.Bool }
 
 func (*stub) Watch([]trust.GatewayID)                {}
-func (*stub) Guard([]trust.GatewayID)                {}
+func (*stub) WatchWhileBusy([]trust.GatewayID)       {}
 func (*stub) LocalPort() uint16                      { return 17946 }
-func (*stub) Line(netip.AddrPort) via.Way            { return via.Way{} }
+func (*stub) TLSPath(netip.AddrPort) via.Path        { return via.Path{} }
 func (*stub) Path(trust.GatewayID) (path.Path, bool) { return path.Path{}, false }
 func (s *stub) Applied(engine.Desired)               { s.applied.Store(true) }
 

@@ -26,7 +26,7 @@ func (c *Reconciler) monitorActive(d engine.Desired, buf *scratch) {
 			continue
 		}
 		if c.cfg.Peers.Alive(s.Peer) {
-			reports[s.Prefix] = reports[s.Prefix] || large && r.Capabilities&record.Witnesses != 0
+			reports[s.Prefix] = reports[s.Prefix] || large && r.Capabilities&record.ReportsFailure != 0
 		}
 		// A gateway of this site: the LAN's virtual router address follows its liveness.
 		if shared, ahead := preferred(r, own, s.Prefix); shared && (ahead || !large) {
@@ -42,7 +42,7 @@ func (c *Reconciler) monitorActive(d engine.Desired, buf *scratch) {
 			always = append(always, r.Peer)
 		}
 	}
-	c.cfg.Prober.Guard(whileUsed)
+	c.cfg.Prober.WatchWhileBusy(whileUsed)
 	c.cfg.Prober.Watch(always)
 }
 

@@ -198,15 +198,15 @@ func TestFloodOfChangesIsLimitedAndTheNewestKept(t *testing.T) {
 	other := quiet.sign(t, 1)
 	mustOffer(t, b, now, Accepted, other)
 	// Too early: nothing is ripe.
-	if got := b.Ripe(now.Add(time.Second - 1)); len(got) != 0 {
+	if got := b.ReleaseDeferred(now.Add(time.Second - 1)); len(got) != 0 {
 		t.Errorf("%d are ripe too early", len(got))
 	}
-	got := b.Ripe(now.Add(time.Second))
+	got := b.ReleaseDeferred(now.Add(time.Second))
 	if len(got) != 1 || !bytes.Equal(got[0].Raw, raws[29]) {
 		t.Fatalf("%d are ripe, want the newest that was offered", len(got))
 	}
 	mustHave(t, b, raws[29], other)
-	if got := b.Ripe(now.Add(time.Hour)); len(got) != 0 {
+	if got := b.ReleaseDeferred(now.Add(time.Hour)); len(got) != 0 {
 		t.Errorf("%d are ripe twice", len(got))
 	}
 	// One a second is accepted for ever, and after a rest a burst of ten.
@@ -263,7 +263,7 @@ func TestEquivocationIsLimitedToo(t *testing.T) {
 	if diff := cmp.Diff(want, verdicts); diff != "" {
 		t.Error(diff)
 	}
-	if got := b.Ripe(now.Add(time.Second)); len(got) != 1 {
+	if got := b.ReleaseDeferred(now.Add(time.Second)); len(got) != 1 {
 		t.Fatalf("%d are ripe", len(got))
 	}
 	mustHave(t, b, all[len(all)-1].raw) // the smallest: what all others end with
@@ -673,7 +673,7 @@ func TestBookMayBeUsedByMany(t *testing.T) {
 				_, _, _ = b.Offer(raw, now, now)
 				_, send := b.Newer(b.Digest())
 				b.Expire(now)
-				b.Ripe(now)
+				b.ReleaseDeferred(now)
 				b.Equivocations()
 				if i == 5 {
 					_, _ = b.PutOwn(own, now)

@@ -46,7 +46,7 @@ func TestClockThatStepsBackEarnsNoChanges(t *testing.T) {
 			t.Errorf("%v: got %v, %v, want %v", at, v, err, Limited)
 		}
 	}
-	if got := b.Ripe(now.Add(-time.Hour)); len(got) != 1 || got[0].Sequence != 32 {
+	if got := b.ReleaseDeferred(now.Add(-time.Hour)); len(got) != 1 || got[0].Sequence != 32 {
 		t.Errorf("ripe an hour later: got %v, want record 32", got)
 	}
 }

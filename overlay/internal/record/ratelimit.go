@@ -46,9 +46,9 @@ func (b *Book) releaseLocked(e *entry, tick time.Time) *Record {
 	return r
 }
 
-// Ripe accepts the records that the rate limit deferred and now allows, and returns them: the caller
+// ReleaseDeferred accepts the records that the rate limit deferred and now allows, and returns them: the caller
 // handles them as after Accepted.
-func (b *Book) Ripe(tick time.Time) []*Record {
+func (b *Book) ReleaseDeferred(tick time.Time) []*Record {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	if len(b.waiting) == 0 {

@@ -46,7 +46,7 @@ func TestOlderRecordDoesNotTakeThePlaceOfTheNewerThatWaits(t *testing.T) {
 	if v, r, err := b.Offer(g.sign(t, 15), now, now); v != Limited || err != nil || r.Sequence != 15 {
 		t.Errorf("record 15: got %v %v, %v, want %v", v, r.Order(), err, Limited)
 	}
-	if got := b.Ripe(now.Add(time.Second)); len(got) != 1 || got[0].Sequence != 20 {
+	if got := b.ReleaseDeferred(now.Add(time.Second)); len(got) != 1 || got[0].Sequence != 20 {
 		t.Errorf("ripe: got %v, want record 20", got)
 	}
 }
@@ -57,7 +57,7 @@ func TestNewerRecordIsTakenInsteadOfTheOneThatWaits(t *testing.T) {
 	if v, r, err := b.Offer(g.sign(t, 25), later, later); v != Accepted || err != nil || r.Sequence != 25 {
 		t.Errorf("record 25: got %v %v, %v, want %v", v, r.Order(), err, Accepted)
 	}
-	if got := b.Ripe(later.Add(time.Second)); len(got) != 0 {
+	if got := b.ReleaseDeferred(later.Add(time.Second)); len(got) != 0 {
 		t.Errorf("ripe: got %v, want nothing", got)
 	}
 	if v, r, _ := b.Offer(g.sign(t, 20), later.Add(time.Second), later.Add(time.Second)); v != Older || r.Sequence != 25 {
@@ -77,7 +77,7 @@ func TestOfTwoBodiesThatWaitTheSmallerHashIsTaken(t *testing.T) {
 		if _, ok := b.Equivocations()[g.id()]; !ok {
 			t.Error("the pair is not kept")
 		}
-		got := b.Ripe(now.Add(time.Second))
+		got := b.ReleaseDeferred(now.Add(time.Second))
 		if len(got) != 1 {
 			t.Fatalf("ripe: got %d records, want 1", len(got))
 		}
@@ -100,7 +100,7 @@ func TestWaitingRecordGivesWayToANewHolderOfItsName(t *testing.T) {
 		t.Fatalf("new holder: got %v, %v", v, err)
 	}
 	later := now.Add(time.Second)
-	if got := b.Ripe(later); len(got) != 0 {
+	if got := b.ReleaseDeferred(later); len(got) != 0 {
 		t.Errorf("ripe: got %v, want nothing", got)
 	}
 	if v, r, _ := b.Offer(g.sign(t, 20), later, later); v != Older || r.ID != renamed.id() {
@@ -122,7 +122,7 @@ func TestWaitingRecordWithATakenNameIsForgotten(t *testing.T) {
 	c.Gateway, c.Generation = "wanted", 3
 	holder := mustOffer(t, b, now, Accepted, g.world.newGatewayBy(t, g.world.org, newKey("org"), c).sign(t, 1))
 	later := now.Add(time.Second)
-	if got := b.Ripe(later); len(got) != 0 {
+	if got := b.ReleaseDeferred(later); len(got) != 0 {
 		t.Errorf("ripe: got %v, want nothing", got)
 	}
 	if r := mustOffer(t, b, later, Older, renamed); r != holder {

@@ -86,7 +86,7 @@ func (b *Broadcaster) send(payload []byte, key string) {
 
 // receiveSuspicion probes the suspect and forwards the suspicion, if the suspect still counts as alive here.
 func (b *Broadcaster) receiveSuspicion(from trust.GatewayID, payload []byte) {
-	id, reporter, err := trust.DecodeTestimony(payload)
+	id, reporter, err := trust.DecodeStandbyReport(payload)
 	switch {
 	case err != nil:
 		b.cfg.Report.Count("suspicion.format")
@@ -94,7 +94,7 @@ func (b *Broadcaster) receiveSuspicion(from trust.GatewayID, payload []byte) {
 		b.receiveStandbyReport(from, reporter, id)
 	case b.cfg.Peers.Suspect(id, true):
 		b.cfg.Report.Count("suspicion.news")
-		b.cfg.Prober.Suspect(id)
+		b.cfg.Prober.OnSuspicion(id)
 		b.send(payload, "suspicion "+id.String())
 	}
 }
@@ -104,11 +104,11 @@ func (b *Broadcaster) receiveSuspicion(from trust.GatewayID, payload []byte) {
 func (b *Broadcaster) receiveStandbyReport(from, reporter, id trust.GatewayID) {
 	sender, known := b.cfg.Registry.Get(from)
 	failed, _ := b.cfg.Registry.Get(id)
-	if !known || failed == nil || from != reporter || sender.Capabilities&record.Witnesses == 0 || !peers.SameSite(sender.Chain, failed.Chain) {
+	if !known || failed == nil || from != reporter || sender.Capabilities&record.ReportsFailure == 0 || !peers.SameSite(sender.Chain, failed.Chain) {
 		b.cfg.Report.Count("suspicion.witness")
 		return
 	}
-	b.cfg.Prober.Accuse(id)
+	b.cfg.Prober.OnStandbyReport(id)
 }
 
 // rejoinInterval is the mean time between two comparisons of memberlist's members with the results of probes.
@@ -139,7 +139,7 @@ func (b *Broadcaster) Run(ctx context.Context) error {
 		}
 		if len(down) > 0 {
 			// Another gateway reaches it. A false hint costs an occasional probe.
-			b.cfg.Prober.Kick(down[rand.IntN(len(down))])
+			b.cfg.Prober.ProbeAll(down[rand.IntN(len(down))])
 		}
 	}
 	return nil

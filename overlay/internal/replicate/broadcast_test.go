@@ -24,9 +24,9 @@ func (r recorder) Broadcast(b []byte, _ string) error {
 func (recorder) Members() []trust.GatewayID             { return nil }
 func (r recorder) Join([]trust.GatewayID)               { r.calls.Add("join") }
 func (recorder) Path(trust.GatewayID) (path.Path, bool) { return path.Path{}, false }
-func (r recorder) Accuse(trust.GatewayID)               { r.calls.Add("standby report") }
-func (r recorder) Kick(trust.GatewayID)                 { r.calls.Add("probe all") }
-func (r recorder) Suspect(trust.GatewayID)              { r.calls.Add("probe") }
+func (r recorder) OnStandbyReport(trust.GatewayID)      { r.calls.Add("standby report") }
+func (r recorder) ProbeAll(trust.GatewayID)             { r.calls.Add("probe all") }
+func (r recorder) OnSuspicion(trust.GatewayID)          { r.calls.Add("probe") }
 
 // newBroadcaster returns a gateway with one peer, which has not answered yet.
 func newBroadcaster() (_ *Broadcaster, _ *peerstest.Local, peer trust.GatewayID, _ *peerstest.Calls) {
@@ -70,12 +70,12 @@ func TestStandbyReportCountsOnlyFromTheSameSiteAndFirstHand(t *testing.T) {
 	add := func(name, site string, c record.Capabilities) trust.GatewayID {
 		return l.Add(l.CA.Gateway(name, site).Record(func(r *record.Record) { r.Capabilities = c })).ID
 	}
-	standby, old, foreign := add("gw-standby", "two", record.Witnesses), add("gw-old", "two", 0), add("gw-three", "three", record.Witnesses)
+	standby, old, foreign := add("gw-standby", "two", record.ReportsFailure), add("gw-old", "two", 0), add("gw-three", "three", record.ReportsFailure)
 	for name, ids := range map[string][2]trust.GatewayID{"forwarded": {foreign, standby}, "older release": {old, old}, "another site": {foreign, foreign}} {
-		b.Receive(ids[0], statetest.Must(trust.EncodeTestimony(two, ids[1])))
+		b.Receive(ids[0], statetest.Must(trust.EncodeStandbyReport(two, ids[1])))
 		calls.Want(t, name)
 	}
-	b.Receive(standby, statetest.Must(trust.EncodeTestimony(two, standby)))
+	b.Receive(standby, statetest.Must(trust.EncodeStandbyReport(two, standby)))
 	calls.Want(t, "from the standby", "standby report")
 }
 

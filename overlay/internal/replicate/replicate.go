@@ -25,12 +25,12 @@ type Config struct {
 	Gossip   Gossip          // for Broadcaster
 }
 
-// Prober is the part of path.Prover that this package uses.
+// Prober is the part of path.Prober that this package uses.
 type Prober interface {
 	Path(trust.GatewayID) (path.Path, bool)
-	Accuse(trust.GatewayID)
-	Kick(trust.GatewayID)
-	Suspect(trust.GatewayID)
+	OnStandbyReport(trust.GatewayID)
+	ProbeAll(trust.GatewayID)
+	OnSuspicion(trust.GatewayID)
 }
 
 // Gossip is the sending side of gossip.Gossip.

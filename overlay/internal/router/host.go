@@ -56,7 +56,7 @@ type Host interface {
 	// If changed, Facts has the new routes.
 	SetBypass(ctx context.Context, facts hostnet.Facts, endpoints []netip.Addr, prefixes []netip.Prefix) (changed bool, err error)
 	// SetUplinks overrides the next hop of the gateway's own packets to some addresses, from the next SetBypass on.
-	SetUplinks(map[netip.Addr]hostnet.Way)
+	SetUplinks(map[netip.Addr]hostnet.BypassRoute)
 
 	// Run reports changes of addresses and routes and repairs the nftables table, until ctx ends.
 	Run(ctx context.Context) error
@@ -81,7 +81,7 @@ type State struct {
 // Port is the part of link.Port that routes and nftables rules depend on.
 type Port interface {
 	LocalPort() uint16
-	Narrow() []netip.AddrPort // endpoints whose packets pass through this process on their way to the kernel's WireGuard
+	FragmentedPeers() []netip.AddrPort // endpoints whose packets pass through this process on their way to the kernel's WireGuard
 }
 
 // Listener receives the changes of a Host, which holds no lock meanwhile. overlay/wiring.go implements it.

@@ -74,10 +74,10 @@ func (h *kernel) Facts() hostnet.Facts {
 	return h.facts
 }
 
-func (h *kernel) Managed() bool                              { return true }
-func (h *kernel) Keeps(addr netip.Addr, p netip.Prefix) bool { return h.Facts().Keeps(addr, p) }
-func (h *kernel) SetFilter(f policy.Filter)                  { h.fw.setFilter(f) }
-func (h *kernel) SetUplinks(to map[netip.Addr]hostnet.Way)   { h.net.Detour(to) }
+func (h *kernel) Managed() bool                                    { return true }
+func (h *kernel) Keeps(addr netip.Addr, p netip.Prefix) bool       { return h.Facts().Keeps(addr, p) }
+func (h *kernel) SetFilter(f policy.Filter)                        { h.fw.setFilter(f) }
+func (h *kernel) SetUplinks(to map[netip.Addr]hostnet.BypassRoute) { h.net.PreferBypass(to) }
 
 func (h *kernel) SetKernelPort(port uint16) {
 	if port != 0 {
@@ -116,7 +116,7 @@ func (h *kernel) Collision(p netip.Prefix) (string, bool) {
 
 func (h *kernel) Bypasses(addr netip.Addr) bool {
 	f := h.Facts()
-	return f.HasWay(addr) || f.Alone(addr)
+	return f.HasBypass(addr) || f.Alone(addr)
 }
 
 func (h *kernel) SetBypass(ctx context.Context, facts hostnet.Facts, endpoints []netip.Addr, prefixes []netip.Prefix) (bool, error) {
@@ -124,7 +124,7 @@ func (h *kernel) SetBypass(ctx context.Context, facts hostnet.Facts, endpoints [
 	if inner := h.kernelPort.Load(); inner != nil {
 		ports = append(ports, *inner)
 	}
-	changed, err := h.net.Steer(ctx, facts, ports, endpoints, prefixes)
+	changed, err := h.net.SetBypass(ctx, facts, ports, endpoints, prefixes)
 	if changed && ctx.Err() == nil && !errors.Is(err, hostnet.ErrClosed) {
 		err = errors.Join(err, h.refresh())
 	}
@@ -178,7 +178,7 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 	if inner := h.kernelPort.Load(); inner != nil {
 		rules.Ports = fw.Ports{Outer: h.cfg.Port.LocalPort(), Inner: *inner}
 	}
-	rules.Unjoined, rules.Policy = h.cfg.Port.Narrow(), want.Filter
+	rules.Unjoined, rules.Policy = h.cfg.Port.FragmentedPeers(), want.Filter
 	if h.updateOwnAddresses(facts, want.Announced) && v4.IsValid() {
 		rules.Source, rules.Guests, rules.Far = v4, connectedIPv4(facts), firstIPv4(want.Routes)
 	}

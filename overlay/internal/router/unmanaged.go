@@ -50,7 +50,7 @@ func (*unmanaged) WithOwnAddresses(r []record.Route) []record.Route { return r }
 func (*unmanaged) WithdrawOwnAddresses()                            {}
 func (*unmanaged) SetKernelPort(uint16)                             {}
 func (*unmanaged) SetFilter(policy.Filter)                          {}
-func (*unmanaged) SetUplinks(map[netip.Addr]hostnet.Way)            {}
+func (*unmanaged) SetUplinks(map[netip.Addr]hostnet.BypassRoute)    {}
 func (*unmanaged) Apply(context.Context, State) error               { return nil }
 func (*unmanaged) Run(ctx context.Context) error                    { <-ctx.Done(); return nil }
 func (*unmanaged) Close(bool) error                                 { return nil }

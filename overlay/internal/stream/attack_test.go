@@ -260,7 +260,7 @@ func TestDiallerThatHangsUpIsNoPeer(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newMemnet(10 * time.Millisecond)
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), func(c *Config) {
-			c.Verify = func(k trust.IdentityKey, _ []byte, _ via.Way) (trust.GatewayID, error) {
+			c.Verify = func(k trust.IdentityKey, _ []byte, _ via.Path) (trust.GatewayID, error) {
 				time.Sleep(time.Second)
 				return idOf(k), nil
 			}
@@ -298,7 +298,7 @@ func TestEnrolmentConnectionHasOneStream(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newMemnet(10 * time.Millisecond)
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), func(c *Config) {
-			c.Enrol = func(ctx context.Context, _ []byte, _ via.Way) ([]byte, error) {
+			c.Enrol = func(ctx context.Context, _ []byte, _ via.Path) ([]byte, error) {
 				<-ctx.Done()
 				return nil, ctx.Err()
 			}

@@ -17,7 +17,7 @@ import (
 // Introduce dials along a path, accepting any gateway, and exchanges introductions. The connection
 // becomes the one of that peer. Errors: ErrClosed, ErrRefused (they refused us, or we them), the
 // context's, and whatever ends a dial.
-func (t *Transport) Introduce(ctx context.Context, to via.Way) (trust.GatewayID, error) {
+func (t *Transport) Introduce(ctx context.Context, to via.Path) (trust.GatewayID, error) {
 	c, err := t.connect(ctx, to.Name(), nil)
 	if err != nil {
 		return trust.GatewayID{}, fmt.Errorf("introduce to %s: %w", to, err)
@@ -64,10 +64,10 @@ func (t *Transport) tryStream(ctx context.Context, peer trust.GatewayID, typ byt
 
 // provenAt is the proven address of a peer, not valid if there is none.
 func (t *Transport) provenAt(peer trust.GatewayID) netip.AddrPort {
-	if t.cfg.Way == nil {
+	if t.cfg.Path == nil {
 		return netip.AddrPort{}
 	}
-	to, ok := t.cfg.Way(peer)
+	to, ok := t.cfg.Path(peer)
 	if !ok {
 		return netip.AddrPort{}
 	}
@@ -76,7 +76,7 @@ func (t *Transport) provenAt(peer trust.GatewayID) netip.AddrPort {
 
 // Enrol dials along a path, sends an encrypted enrolment request and returns the encrypted reply. It
 // needs no introduction of ours.
-func (t *Transport) Enrol(ctx context.Context, to via.Way, sealed []byte) ([]byte, error) {
+func (t *Transport) Enrol(ctx context.Context, to via.Path, sealed []byte) ([]byte, error) {
 	if len(sealed) == 0 || len(sealed) > MaxEnrolRequest {
 		return nil, fmt.Errorf("enrol at %s: %w: %d bytes", to, errFrame, len(sealed))
 	}

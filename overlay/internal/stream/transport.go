@@ -111,15 +111,15 @@ type Config struct {
 	// Verify checks an introduction that came over a connection whose end proved identity. An error
 	// refuses it and closes the connection. It is called with our own identity too, if another machine
 	// has it. nil refuses all.
-	Verify func(identity trust.IdentityKey, intro []byte, from via.Way) (trust.GatewayID, error)
-	// Way returns the validated path of a peer, for OpenStream. nil knows none.
-	Way func(peer trust.GatewayID) (via.Way, bool)
+	Verify func(identity trust.IdentityKey, intro []byte, from via.Path) (trust.GatewayID, error)
+	// Path returns the validated path of a peer, for OpenStream. nil knows none.
+	Path func(peer trust.GatewayID) (via.Path, bool)
 	// Proven reports whether an address was proven recently, so that a connection from it needs no Retry. nil proves none.
 	Proven func(addr netip.AddrPort) bool
 	// Stopped is called when a peer announces that it is shutting down. It may be nil.
 	Stopped func(peer trust.GatewayID)
 	// Enrol answers an encrypted enrolment request. An error resets the stream. nil refuses all.
-	Enrol func(ctx context.Context, sealed []byte, from via.Way) ([]byte, error)
+	Enrol func(ctx context.Context, sealed []byte, from via.Path) ([]byte, error)
 	// Handlers serve the other stream types; a type without handler is refused.
 	Handlers map[byte]Handler
 	// Limits replaces the limits of stream types, for streams of both directions.

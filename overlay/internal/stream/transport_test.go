@@ -55,7 +55,7 @@ func identityKey(k ed25519.PrivateKey) trust.IdentityKey {
 
 var errForeign = errors.New("introduction of another identity")
 
-func verifyOwnKey(identity trust.IdentityKey, intro []byte, _ via.Way) (trust.GatewayID, error) {
+func verifyOwnKey(identity trust.IdentityKey, intro []byte, _ via.Path) (trust.GatewayID, error) {
 	if !bytes.Equal(intro, identity[:]) {
 		return trust.GatewayID{}, errForeign
 	}
@@ -74,7 +74,7 @@ func start(tb testing.TB, key ed25519.PrivateKey, conn net.PacketConn, change fu
 		Identity:  key,
 		Introduce: func() []byte { k := identityKey(key); return k[:] },
 		Verify:    verifyOwnKey,
-		Way:       m.path,
+		Path:      m.path,
 		Proven:    m.proven,
 		Handlers:  map[byte]Handler{TypeAPI: echo},
 	}
@@ -103,7 +103,7 @@ func (m *member) halt(tb testing.TB) {
 	m.end <- nil
 }
 
-func (m *member) path(id trust.GatewayID) (via.Way, bool) {
+func (m *member) path(id trust.GatewayID) (via.Path, bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	a, ok := m.paths[id]
@@ -603,7 +603,7 @@ func TestEnrolmentNeedsNoIntroduction(t *testing.T) {
 		joiner := start(t, newKey(t), n.listen("192.0.2.1:7000"), func(c *Config) { c.Introduce, c.Verify = nil, nil })
 		var from netip.AddrPort
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), func(c *Config) {
-			c.Enrol = func(_ context.Context, sealed []byte, f via.Way) ([]byte, error) {
+			c.Enrol = func(_ context.Context, sealed []byte, f via.Path) ([]byte, error) {
 				from = f.Name()
 				if string(sealed) == "bad" {
 					return nil, errors.New("bad request")
@@ -643,7 +643,7 @@ func TestEnrolmentConnectionLivesHalfAMinute(t *testing.T) {
 		n := newMemnet(10 * time.Millisecond)
 		joiner := start(t, newKey(t), n.listen("192.0.2.1:7000"), nil)
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), func(c *Config) {
-			c.Enrol = func(ctx context.Context, _ []byte, _ via.Way) ([]byte, error) {
+			c.Enrol = func(ctx context.Context, _ []byte, _ via.Path) ([]byte, error) {
 				<-ctx.Done() // a redeemer that does not answer
 				return nil, ctx.Err()
 			}
@@ -663,7 +663,7 @@ func TestPeersMayEnrolOthersOverTheirConnection(t *testing.T) {
 		n := newMemnet(10 * time.Millisecond)
 		a := start(t, newKey(t), n.listen("192.0.2.1:7000"), nil)
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), func(c *Config) {
-			c.Enrol = func(_ context.Context, sealed []byte, _ via.Way) ([]byte, error) { return sealed, nil }
+			c.Enrol = func(_ context.Context, sealed []byte, _ via.Path) ([]byte, error) { return sealed, nil }
 		})
 		a.knows(b)
 		s, err := a.OpenStream(t.Context(), b.id, TypeEnrolment)

@@ -53,7 +53,7 @@ type Port interface{ Hold(*link.Holder) }
 type Service struct {
 	cfg     Config
 	trigger loop.Trigger
-	shaper  atomic.Pointer[impair.Line] // nil without rules
+	shaper  atomic.Pointer[impair.Shaper] // nil without rules
 
 	mu      sync.Mutex // guards all below; held during a change
 	allow   []string
@@ -220,16 +220,16 @@ func (s *Service) shapeLocked(rules map[string]rule) error {
 
 // classify assigns prefixes and peers to rules. It also lists routes without a rule, which may lie within an impaired one.
 func classify(rules map[string]rule, d engine.Desired, ownSite string) impair.Plan {
-	plan := impair.Plan{Links: make(map[impair.Way]planet.Link), Prefixes: make(map[netip.Prefix]impair.Way), Peers: make(map[trust.GatewayID]impair.Peer)}
+	plan := impair.Plan{Links: make(map[impair.Class]planet.Link), Prefixes: make(map[netip.Prefix]impair.Class), Peers: make(map[trust.GatewayID]impair.Peer)}
 	var named []netip.Prefix
 	for _, r := range rules {
-		if p, class := prefixOf(r.Impairment), (impair.Way{Rule: r.To}); p.IsValid() {
+		if p, class := prefixOf(r.Impairment), (impair.Class{Rule: r.To}); p.IsValid() {
 			plan.Links[class], plan.Prefixes[p], named = r.Link, class, append(named, p)
 		}
 	}
 	addRoute := func(p netip.Prefix, peer trust.GatewayID) {
 		if p.IsValid() && !cidr.CoveredBy(p, named) {
-			plan.Prefixes[p] = plan.Peers[peer].Way
+			plan.Prefixes[p] = plan.Peers[peer].Class
 		}
 	}
 	for _, p := range d.Peers {
@@ -237,8 +237,8 @@ func classify(rules map[string]rule, d engine.Desired, ownSite string) impair.Pl
 		if !ok {
 			r, ok = rules[Everywhere]
 		}
-		if class := (impair.Way{Rule: r.To, Site: p.Site}); ok && p.Site != ownSite {
-			plan.Links[class], plan.Peers[p.ID] = r.Link, impair.Peer{Way: class, Control: r.Control}
+		if class := (impair.Class{Rule: r.To, Site: p.Site}); ok && p.Site != ownSite {
+			plan.Links[class], plan.Peers[p.ID] = r.Link, impair.Peer{Class: class, Control: r.Control}
 		}
 		addRoute(netip.PrefixFrom(p.Overlay, 128), p.ID)
 	}

@@ -51,7 +51,7 @@ type Delegation struct {
 	raw          []byte
 	hash         [32]byte
 	object       wire.Object
-	motion       Motion
+	proposal     Proposal
 }
 
 // Grant is the right to announce a prefix and what lies within it.
@@ -132,7 +132,7 @@ func DecodeDelegation(raw []byte) (*Delegation, error) {
 	d.NotBefore, d.NotAfter = r.Time(7), r.Time(8)
 	d.Permissions = Permissions(r.Uint32(9))
 	d.Epoch = r.Uint32(10)
-	d.motion = cutMotion(o, r)
+	d.proposal = cutProposal(o, r)
 	r.Fail(d.checkForm())
 	if err := r.Close(); err != nil {
 		return nil, wrap("delegation", err)
@@ -276,7 +276,7 @@ func (root *Root) VerifyDelegation(d *Delegation) error {
 	if root.delegations.has(d.hash) {
 		return nil
 	}
-	if !root.byAuthority(d.Epoch, d.object, d.motion) {
+	if !root.byAuthority(d.Epoch, d.object, d.proposal) {
 		return fmt.Errorf("delegation: %w", ErrSignature)
 	}
 	root.delegations.add(d.hash)

@@ -242,17 +242,17 @@ func VerifyReply(t *Ticket, identity IdentityKey, reply *EnrolReply) (Chain, err
 	c, d := ch.Certificate, ch.Delegation
 	switch {
 	case c.Identity != identity:
-		return Chain{}, fmt.Errorf("certificate is for another identity: %w", ErrPromise)
+		return Chain{}, fmt.Errorf("certificate is for another identity: %w", ErrTicketMismatch)
 	case c.Ticket != t.ID:
-		return Chain{}, fmt.Errorf("certificate is for another ticket: %w", ErrPromise)
+		return Chain{}, fmt.Errorf("certificate is for another ticket: %w", ErrTicketMismatch)
 	case c.Gateway != t.Gateway, c.Site != t.Site:
-		return Chain{}, fmt.Errorf("certificate is for %s at %s: %w", c.Gateway, c.Site, ErrPromise)
+		return Chain{}, fmt.Errorf("certificate is for %s at %s: %w", c.Gateway, c.Site, ErrTicketMismatch)
 	case c.Permissions != t.Permissions:
-		return Chain{}, fmt.Errorf("certificate has permissions %#x: %w", c.Permissions, ErrPromise)
+		return Chain{}, fmt.Errorf("certificate has permissions %#x: %w", c.Permissions, ErrTicketMismatch)
 	case d.Number != t.Delegation.Number, d.Organisation != t.Delegation.Organisation:
-		return Chain{}, fmt.Errorf("certificate is by another issuer than the ticket: %w", ErrPromise)
+		return Chain{}, fmt.Errorf("certificate is by another issuer than the ticket: %w", ErrTicketMismatch)
 	case !slices.EqualFunc(c.Grants, t.Prefixes, func(g Grant, p netip.Prefix) bool { return g.Prefix == p }):
-		return Chain{}, fmt.Errorf("certificate grants other prefixes: %w", ErrPromise)
+		return Chain{}, fmt.Errorf("certificate grants other prefixes: %w", ErrTicketMismatch)
 	}
 	return ch, nil
 }

@@ -304,17 +304,17 @@ func TestReplyMustKeepThePromise(t *testing.T) {
 	}{
 		"as promised":                 {issued(func(*Certificate) {}), nil},
 		"by a renewed delegation":     {by(renewed, newKey("org"), e.world), nil},
-		"for another identity":        {issued(func(c *Certificate) { c.Identity = public(newKey("mallory")) }), ErrPromise},
-		"for another ticket":          {issued(func(c *Certificate) { c.Ticket[0]++ }), ErrPromise},
-		"for no ticket":               {issued(func(c *Certificate) { c.Ticket = [16]byte{} }), ErrPromise},
-		"another gateway":             {issued(func(c *Certificate) { c.Gateway = "gw-a-2" }), ErrPromise},
-		"another site":                {issued(func(c *Certificate) { c.Site = "a-2" }), ErrPromise},
-		"another prefix":              {issued(func(c *Certificate) { c.Grants[0].Prefix = prefixes("10.2.0.0/16")[0] }), ErrPromise},
-		"a longer prefix":             {issued(func(c *Certificate) { c.Grants[0].Prefix = prefixes("10.1.0.0/17")[0] }), ErrPromise},
-		"a prefix less":               {issued(func(c *Certificate) { c.Grants = c.Grants[:1] }), ErrPromise},
-		"a prefix more":               {issued(func(c *Certificate) { c.Grants = append(c.Grants, Grant{prefixes("fd10:2::/48")[0], 3}) }), ErrPromise},
-		"by another issuer":           {by(wide, newKey("issuer"), e.world), ErrPromise},
-		"into another organisation":   {by(e.delegate(t, moved), newKey("org"), e.world), ErrPromise},
+		"for another identity":        {issued(func(c *Certificate) { c.Identity = public(newKey("mallory")) }), ErrTicketMismatch},
+		"for another ticket":          {issued(func(c *Certificate) { c.Ticket[0]++ }), ErrTicketMismatch},
+		"for no ticket":               {issued(func(c *Certificate) { c.Ticket = [16]byte{} }), ErrTicketMismatch},
+		"another gateway":             {issued(func(c *Certificate) { c.Gateway = "gw-a-2" }), ErrTicketMismatch},
+		"another site":                {issued(func(c *Certificate) { c.Site = "a-2" }), ErrTicketMismatch},
+		"another prefix":              {issued(func(c *Certificate) { c.Grants[0].Prefix = prefixes("10.2.0.0/16")[0] }), ErrTicketMismatch},
+		"a longer prefix":             {issued(func(c *Certificate) { c.Grants[0].Prefix = prefixes("10.1.0.0/17")[0] }), ErrTicketMismatch},
+		"a prefix less":               {issued(func(c *Certificate) { c.Grants = c.Grants[:1] }), ErrTicketMismatch},
+		"a prefix more":               {issued(func(c *Certificate) { c.Grants = append(c.Grants, Grant{prefixes("fd10:2::/48")[0], 3}) }), ErrTicketMismatch},
+		"by another issuer":           {by(wide, newKey("issuer"), e.world), ErrTicketMismatch},
+		"into another organisation":   {by(e.delegate(t, moved), newKey("org"), e.world), ErrTicketMismatch},
 		"in another mesh":             {by(foreign.org, newKey("org"), foreign), ErrSignature},
 		"signed by nobody":            {by(e.org, newKey("mallory"), e.world), ErrSignature},
 		"more than the delegation":    {issued(func(c *Certificate) { c.Permissions = MayRelay }), ErrChain},
@@ -340,7 +340,7 @@ func TestReplyWithOtherPermissionsIsRefused(t *testing.T) {
 	if e.ticket, err = ParseTicket(text); err != nil {
 		t.Fatal(err)
 	}
-	for permissions, want := range map[Permissions]error{MayRelay: nil, 0: ErrPromise} {
+	for permissions, want := range map[Permissions]error{MayRelay: nil, 0: ErrTicketMismatch} {
 		c := e.promised()
 		c.Grants, c.Permissions = []Grant{{prefixes("192.168.10.0/24")[0], 1}}, permissions
 		ch := e.chainBy(t, c, e.issuer, newKey("issuer"))

@@ -15,8 +15,8 @@ var (
 	ErrSignature = errors.New("invalid signature")
 	// ErrChain says that a certificate is not within its delegation.
 	ErrChain = errors.New("certificate exceeds its delegation")
-	// ErrPromise says that a reply grants something else than its ticket promised.
-	ErrPromise = errors.New("does not match the ticket")
+	// ErrTicketMismatch says that a reply grants something else than its ticket promised.
+	ErrTicketMismatch = errors.New("does not match the ticket")
 	// ErrGrant says that a prefix is forbidden or not granted.
 	ErrGrant = errors.New("prefix not allowed")
 	// ErrExpired says that validity is over, by this host's clock.

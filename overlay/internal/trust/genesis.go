@@ -30,11 +30,11 @@ type Genesis struct {
 	Name         string
 	Authority    [32]byte // Ed25519 public key
 	RecoveryHash [32]byte // RecoveryHash of an Ed25519 public key
-	// Council are authorities of which most must sign; nil: there is one. First are the terms of the
+	// RootKeys are the keys of an M-of-N root CA, of which a majority must sign; nil: there is one. First are the terms of the
 	// one delegation that needs none of them.
-	Council [][32]byte
-	First   []byte
-	raw     []byte
+	RootKeys [][32]byte
+	First    []byte
+	raw      []byte
 }
 
 // Epoch replaces the authority key, by the recovery key that the one before
@@ -73,7 +73,7 @@ func (g Genesis) Encode() ([]byte, error) {
 	w.Field(2, g.Authority[:])
 	w.Field(3, g.RecoveryHash[:])
 	var council []byte
-	for _, key := range g.Council {
+	for _, key := range g.RootKeys {
 		council = append(council, key[:]...)
 	}
 	w.Field(4, council)
@@ -101,7 +101,7 @@ func DecodeGenesis(raw []byte) (*Genesis, error) {
 	g.Name = r.RequiredName(1)
 	r.RequiredFixed(2, g.Authority[:])
 	r.RequiredFixed(3, g.RecoveryHash[:])
-	if g.Council, err = decodeCouncil(r.Field(4)); g.Council != nil {
+	if g.RootKeys, err = decodeRootKeys(r.Field(4)); g.RootKeys != nil {
 		g.First = bytes.Clone(r.Required(5))
 	}
 	r.Fail(err)
@@ -205,7 +205,7 @@ func (root *Root) Epoch() uint32 { return uint32(len(root.epochs())) }
 // Recovers reports whether an epoch, which must be known, has committed to a recovery key.
 func (root *Root) Recovers(epoch uint32, key ed25519.PublicKey) bool {
 	if epoch == 0 {
-		return root.Genesis.Council == nil && RecoveryHash(key) == root.Genesis.RecoveryHash // no one secret stands above a council
+		return root.Genesis.RootKeys == nil && RecoveryHash(key) == root.Genesis.RecoveryHash // no one secret stands above a council
 	}
 	return RecoveryHash(key) == root.epochs()[epoch-1].NextRecovery
 }

@@ -36,7 +36,7 @@ type Revocation struct {
 	raw        []byte
 	id         [32]byte // SHA-256 of raw
 	object     wire.Object
-	motion     Motion
+	proposal   Proposal
 	signer     signer // set by verify
 }
 
@@ -183,8 +183,8 @@ func decodeRevocation(raw []byte) (*Revocation, error) {
 	}
 	if delegation == nil {
 		// One of a council could else sign the same again and again, and fill the quota.
-		if v.motion = cutMotion(o, r); v.motion.Endorsements != nil {
-			v.id = sha256.Sum256(v.motion.Terms)
+		if v.proposal = cutProposal(o, r); v.proposal.Endorsements != nil {
+			v.id = sha256.Sum256(v.proposal.Terms)
 		}
 	}
 	r.Fail(v.checkTarget())
@@ -219,7 +219,7 @@ func (v *Revocation) verify(root *Root) error {
 // verifyAuthority finds the epoch whose authority key signed.
 func (v *Revocation) verifyAuthority(root *Root) error {
 	for epoch := range uint32(len(root.epochs())) + 1 {
-		if root.byAuthority(epoch, v.object, v.motion) {
+		if root.byAuthority(epoch, v.object, v.proposal) {
 			v.signer = signer{epoch: epoch}
 			return nil
 		}

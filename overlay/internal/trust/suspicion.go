@@ -10,9 +10,9 @@ func EncodeSuspicion(gateway GatewayID) ([]byte, error) {
 	return encode(wire.Suspicion, MeshID{}, &w)
 }
 
-// EncodeTestimony encodes a standby's failure report: a suspicion that names its reporter. It is not
+// EncodeStandbyReport encodes a standby's failure report: a suspicion that names its reporter. It is not
 // forwarded.
-func EncodeTestimony(gateway, witness GatewayID) ([]byte, error) {
+func EncodeStandbyReport(gateway, witness GatewayID) ([]byte, error) {
 	var w wire.Writer
 	w.Field(1, gateway[:])
 	w.Optional(2, witness[:])
@@ -21,12 +21,12 @@ func EncodeTestimony(gateway, witness GatewayID) ([]byte, error) {
 
 // DecodeSuspicion returns the gateway that a suspicion object is about.
 func DecodeSuspicion(raw []byte) (GatewayID, error) {
-	gateway, _, err := DecodeTestimony(raw)
+	gateway, _, err := DecodeStandbyReport(raw)
 	return gateway, err
 }
 
-// DecodeTestimony also returns the reporter; the zero ID if it names none.
-func DecodeTestimony(raw []byte) (gateway, witness GatewayID, err error) {
+// DecodeStandbyReport also returns the reporter; the zero ID if it names none.
+func DecodeStandbyReport(raw []byte) (gateway, witness GatewayID, err error) {
 	o, err := wire.Decode(wire.Suspicion, raw)
 	if err != nil {
 		return GatewayID{}, GatewayID{}, err

@@ -41,15 +41,15 @@ func (f *Failover) diagnose(r *record.Record, facts hostnet.Facts, timedOut bool
 	c := r.Chain.Certificate
 	for _, e := range r.Endpoints {
 		a := e.Addr().Unmap()
-		route, bypassed := facts.Way(a)
+		route, bypassed := facts.BypassFor(a)
 		switch {
 		case bypassed && !timedOut:
 			return ""
 		case bypassed:
 			return fmt.Sprintf("gateway %s of site %s does not answer at %v through %v: let udp pass there in both directions, or name the router that leads there: ip route add %v via ROUTER",
 				c.Gateway, c.Site, e, route, a)
-		case f.cfg.Discovery.InsideMesh(a) && !facts.Alone(a) && len(facts.WaysTo(cidr.Host(a))) == 0:
-			return fmt.Sprintf("gateway %s of site %s is at %v, inside of a prefix of the mesh, and no other route of this host leads there; cure: ip route add %v via ROUTER",
+		case f.cfg.Discovery.InsideMesh(a) && !facts.Alone(a) && len(facts.BypassTo(cidr.Host(a))) == 0:
+			return fmt.Sprintf("gateway %s of site %s is at %v, inside of a prefix of the mesh, and no other route of this host leads there; fix: ip route add %v via ROUTER",
 				c.Gateway, c.Site, e, a)
 		}
 	}

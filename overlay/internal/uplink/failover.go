@@ -43,11 +43,11 @@ const (
 	failbackTrial = time.Second
 )
 
-// Prober is the part of path.Prover that a Failover controls.
+// Prober is the part of path.Prober that a Failover controls.
 type Prober interface {
-	Retry(trust.GatewayID)      // probes all candidates
-	Doubt(trust.GatewayID)      // probes at once; the path is down unless the peer answers
-	Wary(trust.GatewayID, bool) // fast failure detection while the peer is sent packets
+	ProbeUnreachable(trust.GatewayID)      // probes all candidates
+	Revalidate(trust.GatewayID)            // probes at once; the path is down unless the peer answers
+	SetBackupUplink(trust.GatewayID, bool) // fast failure detection while the peer is sent packets
 }
 
 // Config has the dependencies and settings of a Failover.
@@ -68,14 +68,14 @@ type Failover struct {
 	peerDown loop.Trigger
 
 	choices   map[netip.Addr]*choice
-	applied   map[netip.Addr]hostnet.Way
+	applied   map[netip.Addr]hostnet.BypassRoute
 	multiPath map[trust.GatewayID]bool      // the peers with several uplinks, and whether they answered at the last check
 	silent    map[trust.GatewayID]time.Time // since when a peer that was never reached is known
 }
 
 // choice is the uplink selection for one address.
 type choice struct {
-	via   *hostnet.Way // nil: the host's preferred uplink
+	via   *hostnet.BypassRoute // nil: the host's preferred uplink
 	works bool
 	next  int       // the index of the uplink to try next
 	tries int       // since an uplink last worked
@@ -125,7 +125,7 @@ func (f *Failover) confirm(ctx context.Context) {
 		for id, answered := range f.multiPath {
 			if answered && !f.cfg.Peers.Alive(id) {
 				down = true
-				f.cfg.Prober.Retry(id)
+				f.cfg.Prober.ProbeUnreachable(id)
 			}
 		}
 		if !down {
@@ -145,18 +145,18 @@ func (f *Failover) check(now time.Time) {
 	facts := f.cfg.Host.Facts()
 	known, multiPath := make(map[netip.Addr]bool), make(map[trust.GatewayID]bool)
 	for addr, to := range f.destinations(alive) {
-		if uplinks := facts.WaysTo(cidr.Host(addr)); len(uplinks) > 1 && !facts.Alone(addr) {
+		if uplinks := facts.BypassTo(cidr.Host(addr)); len(uplinks) > 1 && !facts.Alone(addr) {
 			known[addr] = true
 			f.choose(addr, to, uplinks, now)
 			for _, id := range to.gateways {
 				multiPath[id] = alive[id]
-				f.cfg.Prober.Wary(id, true)
+				f.cfg.Prober.SetBackupUplink(id, true)
 			}
 		}
 	}
 	for id := range f.multiPath {
 		if _, still := multiPath[id]; !still {
-			f.cfg.Prober.Wary(id, false)
+			f.cfg.Prober.SetBackupUplink(id, false)
 		}
 	}
 	f.multiPath = multiPath
@@ -193,7 +193,7 @@ func (f *Failover) validatedAddr(id trust.GatewayID) netip.Addr {
 }
 
 // choose advances the selection for one address. uplinks[0] is the one that the host prefers.
-func (f *Failover) choose(addr netip.Addr, to *destination, uplinks []hostnet.Way, now time.Time) {
+func (f *Failover) choose(addr netip.Addr, to *destination, uplinks []hostnet.BypassRoute, now time.Time) {
 	c := f.choices[addr]
 	if c != nil && c.via != nil {
 		n := slices.Index(uplinks, *c.via)
@@ -236,7 +236,7 @@ func (f *Failover) choose(addr netip.Addr, to *destination, uplinks []hostnet.Wa
 
 func (f *Failover) probe(to *destination) {
 	for _, id := range to.gateways {
-		f.cfg.Prober.Retry(id)
+		f.cfg.Prober.ProbeUnreachable(id)
 	}
 }
 
@@ -246,7 +246,7 @@ func (f *Failover) failBack(to *destination, c *choice, now time.Time) {
 	c.via = nil
 	f.apply()
 	for _, id := range to.gateways {
-		f.cfg.Prober.Doubt(id)
+		f.cfg.Prober.Revalidate(id)
 	}
 	<-time.After(failbackTrial)
 	if slices.ContainsFunc(to.gateways, f.cfg.Peers.Alive) {
@@ -258,7 +258,7 @@ func (f *Failover) failBack(to *destination, c *choice, now time.Time) {
 
 // apply installs the routes of the current choices.
 func (f *Failover) apply() {
-	want := make(map[netip.Addr]hostnet.Way)
+	want := make(map[netip.Addr]hostnet.BypassRoute)
 	for addr, c := range f.choices {
 		if c.via != nil {
 			want[addr] = *c.via

@@ -22,16 +22,16 @@ const endpoint = "192.0.2.9:17946"
 type fakeHost struct {
 	router.Host
 	facts    hostnet.Facts
-	override map[netip.Addr]hostnet.Way
+	override map[netip.Addr]hostnet.BypassRoute
 }
 
-func (h *fakeHost) Facts() hostnet.Facts                     { return h.facts }
-func (h *fakeHost) SetUplinks(to map[netip.Addr]hostnet.Way) { h.override = to }
-func (*fakeHost) Retry(trust.GatewayID)                      {}
-func (*fakeHost) Doubt(trust.GatewayID)                      {}
-func (*fakeHost) Wary(trust.GatewayID, bool)                 {}
-func (*fakeHost) LocalPort() uint16                          { return 17946 }
-func (*fakeHost) Line(netip.AddrPort) via.Way                { return via.Way{} }
+func (h *fakeHost) Facts() hostnet.Facts                             { return h.facts }
+func (h *fakeHost) SetUplinks(to map[netip.Addr]hostnet.BypassRoute) { h.override = to }
+func (*fakeHost) ProbeUnreachable(trust.GatewayID)                   {}
+func (*fakeHost) Revalidate(trust.GatewayID)                         {}
+func (*fakeHost) SetBackupUplink(trust.GatewayID, bool)              {}
+func (*fakeHost) LocalPort() uint16                                  { return 17946 }
+func (*fakeHost) TLSPath(netip.AddrPort) via.Path                    { return via.Path{} }
 
 func newFailover(uplinks ...string) (*Failover, *peerstest.Local, *fakeHost) {
 	l, h := peerstest.New(), &fakeHost{Host: statetest.Must(router.Open(router.Config{Virtual: true}))}

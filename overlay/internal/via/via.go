@@ -10,9 +10,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// Way is a path to a gateway: direct over UDP, over TLS, or through a relay. It is comparable, and the
+// Path is a path to a gateway: direct over UDP, over TLS, or through a relay. It is comparable, and the
 // zero value is no path.
-type Way struct{ name netip.AddrPort }
+type Path struct{ name netip.AddrPort }
 
 // Paths that have no address are named by addresses that no host has: from the discard prefix (RFC
 // 6666) and the dummy prefix (RFC 9780).
@@ -23,34 +23,34 @@ var (
 
 // Direct is the path to an underlay address. Records and tickets name such addresses and cannot name
 // other paths: an address in the two reserved prefixes gives no path.
-func Direct(a netip.AddrPort) Way { return Way{Named(a).Addr()} }
+func Direct(a netip.AddrPort) Path { return Path{Named(a).Addr()} }
 
-// Through is the path to a gateway through a relay.
-func Through(relay, to trust.GatewayID) Way { return within(relays, slices.Concat(relay[:], to[:])) }
+// Relayed is the path to a gateway through a relay.
+func Relayed(relay, to trust.GatewayID) Path { return within(relays, slices.Concat(relay[:], to[:])) }
 
-// Line is the path to the other end of a TLS connection.
-func Line(end netip.AddrPort) Way {
+// TLS is the path to the other end of a TLS connection.
+func TLS(end netip.AddrPort) Path {
 	text, _ := end.MarshalText() // never fails
 	return within(lines, text)
 }
 
-func within(p netip.Prefix, what []byte) Way {
+func within(p netip.Prefix, what []byte) Path {
 	sum := sha256.Sum256(what)
 	a := p.Addr().As16()
 	copy(a[8:], sum[:8])
-	return Way{netip.AddrPortFrom(netip.AddrFrom16(a), 1)}
+	return Path{netip.AddrPortFrom(netip.AddrFrom16(a), 1)}
 }
 
 // Name stands for the path towards QUIC and WireGuard, which know only addresses.
-func (w Way) Name() netip.AddrPort { return w.name }
+func (w Path) Name() netip.AddrPort { return w.name }
 
 // Named is the inverse of Name.
-func Named(name netip.AddrPort) Way {
-	return Way{netip.AddrPortFrom(name.Addr().Unmap(), name.Port())}
+func Named(name netip.AddrPort) Path {
+	return Path{netip.AddrPortFrom(name.Addr().Unmap(), name.Port())}
 }
 
 // Addr is the address of a direct path; the zero value for others.
-func (w Way) Addr() netip.AddrPort {
+func (w Path) Addr() netip.AddrPort {
 	if !w.IsDirect() {
 		return netip.AddrPort{}
 	}
@@ -58,22 +58,22 @@ func (w Way) Addr() netip.AddrPort {
 }
 
 // IsValid reports whether it leads anywhere.
-func (w Way) IsValid() bool { return w.name.IsValid() }
+func (w Path) IsValid() bool { return w.name.IsValid() }
 
 // IsDirect reports whether it leads by UDP to an address of the underlay.
-func (w Way) IsDirect() bool { return w.IsValid() && !w.IsRelayed() && !w.IsLine() }
+func (w Path) IsDirect() bool { return w.IsValid() && !w.IsRelayed() && !w.IsTLS() }
 
 // IsRelayed reports whether it leads through a relay.
-func (w Way) IsRelayed() bool { return relays.Contains(w.name.Addr()) }
+func (w Path) IsRelayed() bool { return relays.Contains(w.name.Addr()) }
 
-// IsLine reports whether it leads over TLS.
-func (w Way) IsLine() bool { return lines.Contains(w.name.Addr()) }
+// IsTLS reports whether it leads over TLS.
+func (w Path) IsTLS() bool { return lines.Contains(w.name.Addr()) }
 
 // Compare is a total order.
-func (w Way) Compare(other Way) int { return w.name.Compare(other.name) }
+func (w Path) Compare(other Path) int { return w.name.Compare(other.name) }
 
 // Host is String without the port, which does not identify a gateway.
-func (w Way) Host() string {
+func (w Path) Host() string {
 	if w.IsDirect() {
 		return w.name.Addr().String()
 	}
@@ -81,14 +81,14 @@ func (w Way) Host() string {
 }
 
 // MarshalText is String, for logs in JSON.
-func (w Way) MarshalText() ([]byte, error) { return []byte(w.String()), nil }
+func (w Path) MarshalText() ([]byte, error) { return []byte(w.String()), nil }
 
 // String is for logs and errors.
-func (w Way) String() string {
+func (w Path) String() string {
 	switch {
 	case w.IsRelayed():
 		return "a relay"
-	case w.IsLine():
+	case w.IsTLS():
 		return "a connection over TLS"
 	}
 	return w.name.String()

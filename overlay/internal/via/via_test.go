@@ -8,27 +8,27 @@ import (
 )
 
 func TestEveryPairHasAWayOfItsOwn(t *testing.T) {
-	seen := map[Way]bool{}
+	seen := map[Path]bool{}
 	for relay := range byte(8) {
 		for to := range byte(8) {
-			w := Through(trust.GatewayID{relay}, trust.GatewayID{to})
-			if seen[w] || w != Through(trust.GatewayID{relay}, trust.GatewayID{to}) {
+			w := Relayed(trust.GatewayID{relay}, trust.GatewayID{to})
+			if seen[w] || w != Relayed(trust.GatewayID{relay}, trust.GatewayID{to}) {
 				t.Errorf("%d to %d: %v", relay, to, w.Name())
 			}
 			seen[w] = true
 		}
 	}
-	if Line(netip.MustParseAddrPort("192.0.2.1:443")) == Line(netip.MustParseAddrPort("192.0.2.1:444")) {
+	if TLS(netip.MustParseAddrPort("192.0.2.1:443")) == TLS(netip.MustParseAddrPort("192.0.2.1:444")) {
 		t.Error("two servers have one line")
 	}
 }
 
 func TestEachWayIsOfOneKind(t *testing.T) {
 	at := netip.MustParseAddrPort("192.0.2.1:443")
-	for w, want := range map[Way][3]bool{
-		{}: {}, Direct(at): {true, false, false}, Line(at): {false, true, false}, Through(trust.GatewayID{1}, trust.GatewayID{2}): {false, false, true},
+	for w, want := range map[Path][3]bool{
+		{}: {}, Direct(at): {true, false, false}, TLS(at): {false, true, false}, Relayed(trust.GatewayID{1}, trust.GatewayID{2}): {false, false, true},
 	} {
-		if got := [3]bool{w.IsDirect(), w.IsLine(), w.IsRelayed()}; got != want || Named(w.Name()) != w || w.Addr().IsValid() != want[0] {
+		if got := [3]bool{w.IsDirect(), w.IsTLS(), w.IsRelayed()}; got != want || Named(w.Name()) != w || w.Addr().IsValid() != want[0] {
 			t.Errorf("%v: direct, line, relayed: %v, at %v", w, got, w.Addr())
 		}
 		if !want[0] && Direct(w.Name()).IsValid() {

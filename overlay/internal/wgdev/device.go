@@ -52,9 +52,6 @@ type Device interface {
 	Close() error
 }
 
-// Netstack is the network stack of an InProcess device.
-type Netstack = netstack.Stack
-
 // Peer is a configured peer.
 type Peer struct {
 	ID      trust.GatewayID

@@ -64,7 +64,7 @@ func (l *Local) Add(raw []byte) *record.Record {
 
 // SetPath tells Table that a peer answers at a direct endpoint, or has stopped answering there.
 func (l *Local) SetPath(id trust.GatewayID, endpoint string, alive bool) {
-	l.Table.PathChanged(id, path.Path{Way: via.Direct(netip.MustParseAddrPort(endpoint)), Alive: alive, Steady: alive}, true)
+	l.Table.PathChanged(id, path.Path{Via: via.Direct(netip.MustParseAddrPort(endpoint)), Alive: alive, Steady: alive}, true)
 }
 
 // Calls records the calls to a fake, in order. Safe for concurrent use.
@@ -124,11 +124,11 @@ func (stub) InDevice(trust.GatewayID) bool                      { return true }
 
 func (s stub) SetPeer(link.PeerKeys) error               { s.calls.Add("set keys"); return nil }
 func (s stub) RemovePeer(trust.GatewayID)                { s.calls.Add("remove peer") }
-func (s stub) SetPath(_ trust.GatewayID, to via.Way)     { s.calls.Add("set path " + to.String()) }
-func (s stub) Kick(trust.GatewayID)                      { s.calls.Add("probe all") }
-func (s stub) Ask(trust.GatewayID)                       { s.calls.Add("probe current") }
+func (s stub) SetPath(_ trust.GatewayID, to via.Path)    { s.calls.Add("set path " + to.String()) }
+func (s stub) ProbeAll(trust.GatewayID)                  { s.calls.Add("probe all") }
+func (s stub) ProbeCurrent(trust.GatewayID)              { s.calls.Add("probe current") }
 func (stub) SetBoot(trust.GatewayID, trust.BootID) error { return nil }
-func (stub) SetFits(trust.GatewayID, int)                {}
-func (stub) LineEnd(via.Way) netip.AddrPort              { return netip.AddrPort{} }
+func (stub) SetFragmentSize(trust.GatewayID, int)        {}
+func (stub) TLSRemote(via.Path) netip.AddrPort           { return netip.AddrPort{} }
 func (stub) SetRests(trust.GatewayID, bool)              {}
 func (stub) SetRelay(trust.GatewayID, bool)              {}

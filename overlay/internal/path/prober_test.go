@@ -29,7 +29,7 @@ func TestPathConvergesToFastestAddress(t *testing.T) {
 		a.knows(b)
 		pass(5 * time.Second)
 		got := a.path(b)
-		if got.Way.Name() != b.addrs[1] || !got.Alive || got.RTT != 20*time.Millisecond {
+		if got.Via.Name() != b.addrs[1] || !got.Alive || got.RTT != 20*time.Millisecond {
 			t.Errorf("path %+v, want %v with 20ms", got, b.addrs[1])
 		}
 		if diff := cmp.Diff([]trust.BootID{b.boot}, a.startsTold()); diff != "" {
@@ -67,13 +67,13 @@ func TestPathMovesForClearGainsOnly(t *testing.T) {
 				n.run(a)
 				a.knows(b, "198.51.100.1:51820")
 				pass(10 * time.Second)
-				if got := a.path(b).Way.Name(); got != b.addrs[0] {
+				if got := a.path(b).Via.Name(); got != b.addrs[0] {
 					t.Fatalf("path %v before the spare is known, want %v", got, b.addrs[0])
 				}
 				a.knows(b)
 				pass(5 * time.Minute)
-				if moved := a.path(b).Way.Name() == b.addrs[1]; moved != tt.moves {
-					t.Errorf("moved %t, want %t; addresses %+v", moved, tt.moves, a.prover.Addresses(b.id))
+				if moved := a.path(b).Via.Name() == b.addrs[1]; moved != tt.moves {
+					t.Errorf("moved %t, want %t; addresses %+v", moved, tt.moves, a.prober.Addresses(b.id))
 				}
 				if got, most := len(a.changed()), 2; got > most {
 					t.Errorf("path changed %d times, want at most %d", got, most)
@@ -98,7 +98,7 @@ func TestPathDoesNotMoveForOneFastReply(t *testing.T) {
 		pass(500 * time.Millisecond)
 		n.setDelay("198.51.100.2", 200*time.Millisecond)
 		pass(time.Minute)
-		if got := a.changed(); len(got) != 1 || a.path(b).Way.Name() != b.addrs[0] {
+		if got := a.changed(); len(got) != 1 || a.path(b).Via.Name() != b.addrs[0] {
 			t.Errorf("changes %+v, want to stay at %v", got, b.addrs[0])
 		}
 	})
@@ -116,7 +116,7 @@ func TestPathFailsOverThreeSecondsAfterFirstMiss(t *testing.T) {
 				n.run(a)
 				a.knows(b)
 				pass(time.Minute)
-				if got := a.path(b).Way.Name(); got != b.addrs[0] {
+				if got := a.path(b).Via.Name(); got != b.addrs[0] {
 					t.Fatalf("path %v, want %v", got, b.addrs[0])
 				}
 				n.setDark("198.51.100.1", true)
@@ -124,11 +124,11 @@ func TestPathFailsOverThreeSecondsAfterFirstMiss(t *testing.T) {
 				limit := pathLeast + 3100*time.Millisecond
 				if kicked {
 					limit = 3100 * time.Millisecond
-					a.prover.Kick(b.id)
+					a.prober.ProbeAll(b.id)
 				}
-				for a.path(b).Way.Name() != b.addrs[1] || !a.path(b).Alive {
+				for a.path(b).Via.Name() != b.addrs[1] || !a.path(b).Alive {
 					if time.Since(dark) > limit {
-						t.Fatalf("no other path %v after the first went dark: %+v", time.Since(dark), a.prover.Addresses(b.id))
+						t.Fatalf("no other path %v after the first went dark: %+v", time.Since(dark), a.prober.Addresses(b.id))
 					}
 					pass(50 * time.Millisecond)
 				}
@@ -136,7 +136,7 @@ func TestPathFailsOverThreeSecondsAfterFirstMiss(t *testing.T) {
 				// And back, once the fast one answers again.
 				n.setDark("198.51.100.1", false)
 				pass(time.Minute)
-				if got := a.path(b).Way.Name(); got != b.addrs[0] {
+				if got := a.path(b).Via.Name(); got != b.addrs[0] {
 					t.Errorf("path %v after the fast address came back, want %v", got, b.addrs[0])
 				}
 			})
@@ -159,15 +159,15 @@ func TestDeadPeerDoesNotFlap(t *testing.T) {
 		n.setDark("198.51.100.2", true)
 		pass(3 * time.Hour)
 		changes := a.changed()[before:]
-		if len(changes) != 1 || changes[0].path.Alive || !changes[0].ok || changes[0].path.Way.Name() != b.addrs[0] {
+		if len(changes) != 1 || changes[0].path.Alive || !changes[0].ok || changes[0].path.Via.Name() != b.addrs[0] {
 			t.Fatalf("changes %+v while the peer was dead, want one: not alive at %v", changes, b.addrs[0])
 		}
 		n.setDark("198.51.100.1", false)
 		n.setDark("198.51.100.2", false)
-		a.prover.Kick(b.id)
+		a.prober.ProbeAll(b.id)
 		pass(time.Second)
 		changes = a.changed()[before+1:]
-		if len(changes) != 1 || !changes[0].path.Alive || changes[0].path.Way.Name() != b.addrs[0] {
+		if len(changes) != 1 || !changes[0].path.Alive || changes[0].path.Via.Name() != b.addrs[0] {
 			t.Errorf("changes %+v after the peer came back, want one: alive at %v", changes, b.addrs[0])
 		}
 	})
@@ -273,9 +273,9 @@ func TestLyingRecordCostsVictimLittle(t *testing.T) {
 				lie := func(seconds int) (sum totals) {
 					for i := range seconds {
 						for _, h := range hosts {
-							h.prover.SetPeer(liar, tt.lie(i))
+							h.prober.SetPeer(liar, tt.lie(i))
 							if tt.kick {
-								h.prover.Kick(liar)
+								h.prober.ProbeAll(liar)
 							}
 						}
 						got := n.arrivals(victim, time.Second)
@@ -321,7 +321,7 @@ type sentProbe struct {
 	at        time.Time
 }
 
-func (r *recorder) SendProbe(peer trust.GatewayID, to via.Way, challenge [16]byte, size int) error {
+func (r *recorder) SendProbe(peer trust.GatewayID, to via.Path, challenge [16]byte, size int) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.list = append(r.list, sentProbe{peer, to.Name(), challenge, size, time.Now()})
@@ -395,7 +395,7 @@ func TestBudgetInTotalIsKept(t *testing.T) {
 }
 
 // setPeers makes gateways 0 to n-1 peers of p, each at one address from source.
-func setPeers(p *Prover, n int, source Source) {
+func setPeers(p *Prober, n int, source Source) {
 	for i := range n {
 		addr := netip.AddrFrom4([4]byte{203, 0, byte(i >> 8), byte(i)})
 		p.SetPeer(gatewayID(i), []Candidate{{via.Named(netip.AddrPortFrom(addr, 51820)), source}})
@@ -421,7 +421,7 @@ func TestPeersThatWereHeardDoNotWaitForTheOthers(t *testing.T) {
 		for i := peers - 1; len(heard) < 100; i-- {
 			if id := gatewayID(i); !asked[id] {
 				heard[id] = true
-				p.Heard(id, trust.BootID{1})
+				p.OnProbe(id, trust.BootID{1})
 			}
 		}
 		pass(10 * time.Millisecond)
@@ -445,7 +445,7 @@ func TestReplayedProbesOfManyPeersAreBounded(t *testing.T) {
 		setPeers(p, peers, Record)
 		for range 300 {
 			for i := range peers {
-				p.Heard(gatewayID(i), trust.BootID{1})
+				p.OnProbe(gatewayID(i), trust.BootID{1})
 			}
 			pass(100 * time.Millisecond)
 		}
@@ -458,7 +458,7 @@ func TestReplayedProbesOfManyPeersAreBounded(t *testing.T) {
 
 func TestAddressesThatAreNeverAsked(t *testing.T) {
 	refusePrefix := netip.MustParsePrefix("10.8.0.0/16")
-	allowed := func(c Candidate) bool { return !refusePrefix.Contains(c.Way.Name().Addr()) }
+	allowed := func(c Candidate) bool { return !refusePrefix.Contains(c.Via.Name().Addr()) }
 	for _, tt := range []struct {
 		addr   string
 		source Source
@@ -570,7 +570,7 @@ func TestReplyProvesTheAddressThatWasAsked(t *testing.T) {
 			t.Fatal("reply does not count")
 		}
 		pass(time.Minute)
-		if got, ok := p.Path(id); !ok || got.Way.Name() != at {
+		if got, ok := p.Path(id); !ok || got.Via.Name() != at {
 			t.Errorf("path %+v, %t; want %v", got, ok, at)
 		}
 		for _, s := range r.sent() {
@@ -627,7 +627,7 @@ func TestLateReplyStillCounts(t *testing.T) {
 		if got := len(a.changed()); got != 1 {
 			t.Errorf("%d changes, want 1: %+v", got, a.changed())
 		}
-		if got := a.prover.Counters().Misses; got != 0 {
+		if got := a.prober.Counters().Misses; got != 0 {
 			t.Errorf("%d misses on a slow link without loss", got)
 		}
 	})
@@ -661,10 +661,10 @@ func TestNewStartIsToldOnce(t *testing.T) {
 		a.knows(b)
 		pass(30 * time.Second)
 		// The answer of the old start, on the slow way, arrives after one of the new.
-		a.prover.Kick(b.id)
+		a.prober.ProbeAll(b.id)
 		pass(310 * time.Millisecond)
 		b.restart(trust.BootID{2, 2})
-		a.prover.Kick(b.id)
+		a.prober.ProbeAll(b.id)
 		pass(time.Minute)
 		if diff := cmp.Diff([]trust.BootID{first, {2, 2}}, a.startsTold()); diff != "" {
 			t.Errorf("starts told (-want +got):\n%s", diff)
@@ -686,7 +686,7 @@ func TestNewStartIsNoticedByItsFirstProbe(t *testing.T) {
 		for i := range byte(10) {
 			pass(30 * time.Second)
 			b.restart(trust.BootID{2, i})
-			b.prover.Kick(a.id)
+			b.prober.ProbeAll(a.id)
 			pass(400 * time.Millisecond) // a probe on its way, a question, its answer
 			if told := a.startsTold(); told[len(told)-1] != (trust.BootID{2, i}) {
 				t.Errorf("start %d is not known after 400ms", i)
@@ -707,11 +707,11 @@ func TestNewStartIsNoticedThoughAProbeIsMissing(t *testing.T) {
 		pass(30 * time.Second)
 		for i := range byte(20) {
 			n.setDark("198.51.100.1", true)
-			a.prover.Kick(b.id)
+			a.prober.ProbeAll(b.id)
 			pass(time.Duration(i) * 40 * time.Millisecond)
 			n.setDark("198.51.100.1", false)
 			b.restart(trust.BootID{2, i})
-			b.prover.Kick(a.id)
+			b.prober.ProbeAll(a.id)
 			pass(100 * time.Millisecond)
 			if told := a.startsTold(); told[len(told)-1] != (trust.BootID{2, i}) {
 				t.Errorf("start %d is not known after 100ms", i)
@@ -731,14 +731,14 @@ func TestReplayedProbesOfAnOldStart(t *testing.T) {
 		n.run(a)
 		a.knows(b)
 		pass(time.Minute)
-		before := a.prover.Counters().Proven
+		before := a.prober.Counters().Proven
 		pass(time.Minute)
-		calm := a.prover.Counters().Proven - before
+		calm := a.prober.Counters().Proven - before
 		for range 600 {
-			a.prover.Heard(b.id, trust.BootID{7})
+			a.prober.OnProbe(b.id, trust.BootID{7})
 			pass(100 * time.Millisecond)
 		}
-		replayed := a.prover.Counters().Proven - before - calm
+		replayed := a.prober.Counters().Proven - before - calm
 		if replayed <= calm || replayed > calm+21 {
 			t.Errorf("%d probes in a minute of replays, %d without, want at most 20 more", replayed, calm)
 		}
@@ -794,9 +794,9 @@ func TestRemovedPeerIsGone(t *testing.T) {
 		n.run(a)
 		a.knows(b)
 		pass(time.Second + 100*time.Millisecond) // the second probe is under way
-		a.prover.RemovePeer(b.id)
+		a.prober.RemovePeer(b.id)
 		pass(time.Minute)
-		if _, ok := a.prover.Path(b.id); ok {
+		if _, ok := a.prober.Path(b.id); ok {
 			t.Error("a path to a removed peer")
 		}
 		changes := a.changed()
@@ -820,20 +820,20 @@ func TestPathThatIsNoLongerNamedStaysWhileItAnswers(t *testing.T) {
 		pass(10 * time.Second)
 		a.knows(b, "198.51.100.1:51820") // without the spare
 		pass(time.Minute)
-		if got := a.prover.Addresses(b.id); len(got) != 2 || !got[1].Alive {
+		if got := a.prober.Addresses(b.id); len(got) != 2 || !got[1].Alive {
 			t.Errorf("addresses %+v, want the spare kept while it answers", got)
 		}
 		a.knows(b, "198.51.100.2:51820") // without the path
 		pass(time.Minute)
-		if got := a.path(b).Way.Name(); got != b.addrs[0] {
+		if got := a.path(b).Via.Name(); got != b.addrs[0] {
 			t.Errorf("path %v, want to stay at %v, which answers", got, b.addrs[0])
 		}
 		n.setDark("198.51.100.1", true)
 		pass(time.Minute)
-		if got := a.path(b); got.Way.Name() != b.addrs[1] || !got.Alive {
+		if got := a.path(b); got.Via.Name() != b.addrs[1] || !got.Alive {
 			t.Errorf("path %+v after the first went dark, want %v", got, b.addrs[1])
 		}
-		if got := a.prover.Addresses(b.id); len(got) != 1 {
+		if got := a.prober.Addresses(b.id); len(got) != 1 {
 			t.Errorf("addresses %+v, want the named one only", got)
 		}
 	})
@@ -876,12 +876,12 @@ func TestKickAsksProvenAddressesAtOnceAndOthersSeldom(t *testing.T) {
 		a.knows(b)
 		pass(70 * time.Second) // its tries are 37 s apart by now
 		n.setDark("198.51.100.2", false)
-		before := a.prover.Counters()
+		before := a.prober.Counters()
 		for range 9 {
-			a.prover.Kick(b.id)
+			a.prober.ProbeAll(b.id)
 			pass(100 * time.Millisecond)
 		}
-		after := a.prover.Counters()
+		after := a.prober.Counters()
 		if got := after.Proven - before.Proven; got < 9 {
 			t.Errorf("%d probes of proven addresses for 9 kicks, want 9 at least", got)
 		}
@@ -963,9 +963,9 @@ func TestRunRestsWhenNothingIsDue(t *testing.T) {
 		n.setDark("198.51.100.1", true)
 		pass(time.Hour)
 		rounds := func() uint64 {
-			a.prover.mu.Lock()
-			defer a.prover.mu.Unlock()
-			return a.prover.rounds
+			a.prober.mu.Lock()
+			defer a.prober.mu.Unlock()
+			return a.prober.rounds
 		}
 		before := rounds()
 		pass(time.Hour)

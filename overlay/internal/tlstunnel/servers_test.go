@@ -1,4 +1,4 @@
-package line
+package tlstunnel
 
 import (
 	"net/netip"

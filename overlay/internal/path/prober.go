@@ -17,21 +17,21 @@ import (
 const probeSize = 128
 
 // Sender sends a probe of size bytes to a peer at an address. It must not block
-// and not call the Prover.
+// and not call the Prober.
 type Sender interface {
-	SendProbe(peer trust.GatewayID, to via.Way, challenge [16]byte, size int) error
+	SendProbe(peer trust.GatewayID, to via.Path, challenge [16]byte, size int) error
 }
 
-// Config is what a Prover is made from.
+// Config is what a Prober is made from.
 type Config struct {
 	// Send is required.
 	Send Sender
 
-	// KeepOpen sends a NAT keepalive to a validated address, under the same rules as Send; nil: none
+	// Keepalive sends a NAT keepalive to a validated address, under the same rules as Send; nil: none
 	// is sent.
-	KeepOpen func(via.Way)
+	Keepalive func(via.Path)
 
-	// Self is this gateway, from which Suspect counts its neighbours.
+	// Self is this gateway, from which OnSuspicion counts its neighbours.
 	Self trust.GatewayID
 
 	// Seed should differ between gateways, so that they do not all probe a peer at the same time.
@@ -41,7 +41,7 @@ type Config struct {
 	// to refuse addresses of the overlay and in granted prefixes, and broadcast addresses of own
 	// networks; for private ones see PrivateLimit. Always refused are the unspecified address,
 	// multicast, 255.255.255.255, port 0, link-local IPv6, and loopback unless configured. It must not
-	// call the Prover.
+	// call the Prober.
 	Allowed func(Candidate) bool
 
 	// Loopback allows loopback addresses of every source: for tests on one
@@ -66,7 +66,7 @@ type Config struct {
 	// MTURelayed is the longest size for paths through a relay; 0: they are not measured.
 	MTURelayed int
 	// Long counts the long packets that were sent to a peer: only while it changes is the
-	// path measured. nil: never. It must not call the Prover.
+	// path measured. nil: never. It must not call the Prober.
 	Long func(trust.GatewayID) uint32
 
 	// Budget bounds probes to addresses that are not validated.
@@ -78,7 +78,7 @@ type Config struct {
 
 // Path is the state of the path to a peer. A copy.
 type Path struct {
-	Way    via.Way
+	Via    via.Path
 	RTT    time.Duration // smoothed
 	Proven time.Time     // of the last reply
 	Loss   float64       // share of probes without reply, smoothed, 0 to 1
@@ -88,9 +88,9 @@ type Path struct {
 
 	// Watched says that a route is about to move if it is not steady.
 	Watched bool
-	// Unmissed says that the path does not answer and that this is not urgent: the mesh is large, and
+	// IdleDown says that the path does not answer and that this is not urgent: the mesh is large, and
 	// the path is idle and not watched.
-	Unmissed bool
+	IdleDown bool
 	// Relay is the gateway through which the path leads; the zero ID: none.
 	Relay trust.GatewayID
 }
@@ -110,9 +110,9 @@ type Counters struct {
 	Limited        uint64 `json:"limited"`         // times that a limit put off probes
 }
 
-// Prover probes the candidates of every peer, and selects and monitors its path. Make one with New; it
+// Prober probes the candidates of every peer, and selects and monitors its path. Make one with New; it
 // works while Run does. All methods are safe for concurrent use.
-type Prover struct {
+type Prober struct {
 	cfg   Config
 	log   *slog.Logger
 	began time.Time
@@ -122,7 +122,7 @@ type Prover struct {
 	mu          sync.Mutex // guards the fields below; never held over sends and callbacks
 	peers       map[trust.GatewayID]*peer
 	relays      map[trust.GatewayID]bool
-	lines       map[trust.GatewayID][]via.Way // to relays, over TLS
+	tlsPaths    map[trust.GatewayID][]via.Path // to relays, over TLS
 	guarded     []*peer
 	used        time.Time // the last reported packet to any peer
 	watched     map[trust.GatewayID]bool
@@ -152,14 +152,14 @@ type attempt struct {
 	measures  bool // its loss counts
 }
 
-// New makes a Prover. Nothing happens before Run.
-func New(cfg Config) *Prover {
-	p := &Prover{
+// New makes a Prober. Nothing happens before Run.
+func New(cfg Config) *Prober {
+	p := &Prober{
 		cfg: cfg, log: cfg.Logger, began: time.Now(),
 		wake:        make(chan struct{}, 1),
 		peers:       make(map[trust.GatewayID]*peer),
 		relays:      make(map[trust.GatewayID]bool),
-		lines:       make(map[trust.GatewayID][]via.Way),
+		tlsPaths:    make(map[trust.GatewayID][]via.Path),
 		outstanding: make(map[[16]byte]*attempt),
 		limits:      newLimits(cfg.Budget),
 	}
@@ -172,12 +172,12 @@ func New(cfg Config) *Prover {
 // SetPeer sets the candidates of a peer: all of them, each time. Addresses that stay keep their state,
 // and a validated one that is no longer named is kept while it answers. At most 16 are kept, those of
 // lower Source first.
-func (p *Prover) SetPeer(id trust.GatewayID, candidates []Candidate) {
+func (p *Prober) SetPeer(id trust.GatewayID, candidates []Candidate) {
 	p.mu.Lock()
 	now := time.Now()
 	pe := p.peers[id]
 	if pe == nil {
-		pe = &peer{id: id, prover: p, away: now, watch: watch{on: p.watched[id]}}
+		pe = &peer{id: id, prober: p, away: now, watch: watch{on: p.watched[id]}}
 		p.peers[id] = pe
 		pe.seek(now) // also if it has no address that may be asked
 	}
@@ -190,7 +190,7 @@ func (p *Prover) SetPeer(id trust.GatewayID, candidates []Candidate) {
 
 // accepted returns the candidates that may be asked, best first, without
 // duplicates and not more than we keep.
-func (p *Prover) accepted(candidates []Candidate) []Candidate {
+func (p *Prober) accepted(candidates []Candidate) []Candidate {
 	sorted := slices.Clone(candidates)
 	slices.SortStableFunc(sorted, func(a, b Candidate) int { return cmp.Compare(a.Source, b.Source) })
 	var out []Candidate
@@ -198,7 +198,7 @@ func (p *Prover) accepted(candidates []Candidate) []Candidate {
 		switch {
 		case !p.allowed(c):
 			p.counters.RefusedAddress++
-		case slices.ContainsFunc(out, func(o Candidate) bool { return o.Way == c.Way }):
+		case slices.ContainsFunc(out, func(o Candidate) bool { return o.Via == c.Via }):
 		case len(out) == maxAddresses:
 			p.counters.TooMany++
 		default:
@@ -208,16 +208,16 @@ func (p *Prover) accepted(candidates []Candidate) []Candidate {
 	return out
 }
 
-func (p *Prover) allowed(c Candidate) bool {
-	return c.probeable(p.cfg.Loopback) && (p.cfg.Allowed == nil || c.Source == Relayed || c.Source == Lined || p.cfg.Allowed(c))
+func (p *Prober) allowed(c Candidate) bool {
+	return c.probeable(p.cfg.Loopback) && (p.cfg.Allowed == nil || c.Source == Relayed || c.Source == OverTLS || p.cfg.Allowed(c))
 }
 
 // RemovePeer forgets a peer. Its path is gone.
-func (p *Prover) RemovePeer(id trust.GatewayID) {
+func (p *Prober) RemovePeer(id trust.GatewayID) {
 	p.mu.Lock()
 	if pe := p.peers[id]; pe != nil {
 		delete(p.peers, id)
-		delete(p.lines, id)
+		delete(p.tlsPaths, id)
 		p.table.remove(pe)
 		for _, a := range pe.addresses {
 			p.waiters.remove(a)
@@ -231,9 +231,9 @@ func (p *Prover) RemovePeer(id trust.GatewayID) {
 	p.mu.Unlock()
 }
 
-// Kick probes a peer now at all its validated addresses, and once more at those others whose last try
+// ProbeAll probes a peer now at all its validated addresses, and once more at those others whose last try
 // is long enough ago. Call it when something may have changed.
-func (p *Prover) Kick(id trust.GatewayID) {
+func (p *Prober) ProbeAll(id trust.GatewayID) {
 	p.mu.Lock()
 	if pe := p.peers[id]; pe != nil {
 		now := time.Now()
@@ -244,13 +244,13 @@ func (p *Prover) Kick(id trust.GatewayID) {
 	p.mu.Unlock()
 }
 
-// Heard records an authenticated probe of a peer with the given boot ID. A peer that does not answer
+// OnProbe records an authenticated probe of a peer with the given boot ID. A peer that does not answer
 // is probed, once a second at most, at its current, former and announced addresses, never at the
 // source of the probe, which may be a replay. The first of these probes is subject only to the limits
 // of the peer and of the address, so that a gateway that has joined a large mesh reaches each peer as
 // soon as that knows it. A peer that answers and seems to have restarted is probed to confirm that:
 // only its reply proves it.
-func (p *Prover) Heard(id trust.GatewayID, boot trust.BootID) {
+func (p *Prober) OnProbe(id trust.GatewayID, boot trust.BootID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	pe := p.peers[id]
@@ -272,15 +272,15 @@ func (p *Prover) Heard(id trust.GatewayID, boot trust.BootID) {
 	p.pokeIfEarlier()
 }
 
-// Ask probes the current path of a peer that answers now, ahead of its turn, which in a large mesh may
+// ProbeCurrent probes the current path of a peer that answers now, ahead of its turn, which in a large mesh may
 // be 25 s away.
-func (p *Prover) Ask(id trust.GatewayID) {
+func (p *Prober) ProbeCurrent(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.probeNow(p.peers[id], time.Now())
 }
 
-func (p *Prover) probeNow(pe *peer, now time.Time) {
+func (p *Prober) probeNow(pe *peer, now time.Time) {
 	if pe != nil && pe.path != nil && pe.path.alive() && pe.path.burst == 0 {
 		pe.path.due = earliest(pe.path.due, now)
 		p.schedule(pe, now)
@@ -292,7 +292,7 @@ func (p *Prover) probeNow(pe *peer, now time.Time) {
 // be outstanding, for this peer and at most five seconds old. It validates the address that the
 // challenge was sent to, because only a host there could know it. The source of the reply proves
 // nothing, and a multihomed host may answer from another address. It does not block.
-func (p *Prover) Reply(from via.Way, id trust.GatewayID, challenge [16]byte, boot trust.BootID, observed netip.AddrPort) bool {
+func (p *Prober) Reply(from via.Path, id trust.GatewayID, challenge [16]byte, boot trust.BootID, observed netip.AddrPort) bool {
 	now := time.Now()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -332,18 +332,18 @@ func call[A, B any](f func(A, B), a A, b B) {
 }
 
 // event queues a callback for Run.
-func (p *Prover) event(f func()) { p.events = append(p.events, f) }
+func (p *Prober) event(f func()) { p.events = append(p.events, f) }
 
 // publish queues OnChange if what it last said about pe is no longer so.
-func (p *Prover) publish(pe *peer) {
+func (p *Prober) publish(pe *peer) {
 	now, ok := pe.current()
-	said := published{via: now.Way, alive: now.Alive, steady: now.Steady, mtu: now.MTU, ok: ok}
+	said := published{via: now.Via, alive: now.Alive, steady: now.Steady, mtu: now.MTU, ok: ok}
 	if said == pe.said {
 		return
 	}
 	pe.said = said
 	p.event(func() {
-		p.log.Debug("path changed", "peer", pe.id.Short(), "endpoint", now.Way, "rtt", now.RTT, "alive", now.Alive)
+		p.log.Debug("path changed", "peer", pe.id.Short(), "endpoint", now.Via, "rtt", now.RTT, "alive", now.Alive)
 		if p.cfg.OnChange != nil {
 			p.cfg.OnChange(pe.id, now, ok)
 		}
@@ -351,7 +351,7 @@ func (p *Prover) publish(pe *peer) {
 }
 
 // Path returns the path of a peer; false if there is none.
-func (p *Prover) Path(id trust.GatewayID) (Path, bool) {
+func (p *Prober) Path(id trust.GatewayID) (Path, bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	pe := p.peers[id]
@@ -363,7 +363,7 @@ func (p *Prover) Path(id trust.GatewayID) (Path, bool) {
 
 // Interval is the longest pause between two probes of the path of a peer. Those
 // that know as many gateways ask as often.
-func (p *Prover) Interval(id trust.GatewayID) time.Duration {
+func (p *Prober) Interval(id trust.GatewayID) time.Duration {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if pe := p.peers[id]; pe != nil {
@@ -385,7 +385,7 @@ type Address struct {
 
 // Addresses returns what is known about every address of a peer, in the order
 // in which they came.
-func (p *Prover) Addresses(id trust.GatewayID) []Address {
+func (p *Prober) Addresses(id trust.GatewayID) []Address {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	pe := p.peers[id]
@@ -395,7 +395,7 @@ func (p *Prover) Addresses(id trust.GatewayID) []Address {
 	var out []Address
 	for _, a := range pe.addresses {
 		out = append(out, Address{
-			Candidate: Candidate{Way: a.via, Source: a.source},
+			Candidate: Candidate{Via: a.via, Source: a.source},
 			Proven:    a.proven, InUse: a == pe.path, Alive: a.alive(), RTT: a.rtt, Loss: a.loss, Tries: a.tries,
 		})
 	}
@@ -403,7 +403,7 @@ func (p *Prover) Addresses(id trust.GatewayID) []Address {
 }
 
 // Counters returns the totals so far.
-func (p *Prover) Counters() Counters {
+func (p *Prober) Counters() Counters {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.counters

@@ -1,6 +1,6 @@
 //go:build !linux
 
-package line
+package tlstunnel
 
 import "net"
 

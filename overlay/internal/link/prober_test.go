@@ -11,17 +11,17 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
-// proving is a gateway whose paths a Prover finds, as in a mesh.
+// proving is a gateway whose paths a Prober finds, as in a mesh.
 type proving struct {
 	*gateway
-	prover *path.Prover
+	prover *path.Prober
 }
 
-func (p proving) Heard(peer trust.GatewayID, boot trust.BootID) { p.prover.Heard(peer, boot) }
+func (p proving) OnProbe(peer trust.GatewayID, boot trust.BootID) { p.prover.OnProbe(peer, boot) }
 
-func (p proving) Came(peer trust.GatewayID, from via.Way) { p.prover.Came(peer, from) }
+func (p proving) OnProbeFrom(peer trust.GatewayID, from via.Path) { p.prover.OnProbeFrom(peer, from) }
 
-func (p proving) Probe(from via.Way, peer trust.GatewayID, pr Probe) bool {
+func (p proving) Probe(from via.Path, peer trust.GatewayID, pr Probe) bool {
 	return p.prover.Reply(from, peer, pr.Challenge, pr.Boot, pr.Observed)
 }
 
@@ -31,7 +31,7 @@ func newProving(t *testing.T, n *memNet, number byte) proving {
 	p.prover = path.New(path.Config{
 		Send: g.Port,
 		OnChange: func(peer trust.GatewayID, way path.Path, _ bool) {
-			g.SetPath(peer, way.Way)
+			g.SetPath(peer, way.Via)
 		},
 		OnBoot: func(peer trust.GatewayID, boot trust.BootID) {
 			if err := g.SetBoot(peer, boot); err != nil {
@@ -54,8 +54,8 @@ func TestProverFindsPathOverPort(t *testing.T) {
 				t.Fatal(err)
 			}
 			side.from.prover.SetPeer(side.to.own.ID, []path.Candidate{
-				{Way: via.Named(netip.MustParseAddrPort("203.0.113.5:51820")), Source: path.Record}, // nobody
-				{Way: via.Named(side.to.addr), Source: path.Record},
+				{Via: via.Named(netip.MustParseAddrPort("203.0.113.5:51820")), Source: path.Record}, // nobody
+				{Via: via.Named(side.to.addr), Source: path.Record},
 			})
 		}
 		time.Sleep(time.Second)

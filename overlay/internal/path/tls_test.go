@@ -24,7 +24,7 @@ func (h *host) overTLS(peer trust.GatewayID, to netip.AddrPort, challenge [16]by
 	h.net.mu.Lock()
 	var other *host
 	for _, g := range h.net.hosts {
-		if g.id == peer && via.Line(g.addrs[0]).Name() == to {
+		if g.id == peer && via.TLS(g.addrs[0]).Name() == to {
 			other = g
 		}
 	}
@@ -33,8 +33,8 @@ func (h *host) overTLS(peer trust.GatewayID, to netip.AddrPort, challenge [16]by
 		return
 	}
 	h.net.stream(h, other, func() {
-		other.prover.Heard(h.id, h.start())
-		other.prover.Came(h.id, via.Line(h.addrs[0]))
+		other.prober.OnProbe(h.id, h.start())
+		other.prober.OnProbeFrom(h.id, via.TLS(h.addrs[0]))
 		h.net.stream(other, h, func() { h.deliver(reply{from: to, peer: peer, challenge: challenge, boot: other.start()}) })
 	})
 }
@@ -45,26 +45,26 @@ func TestSiteWithoutUDPUsesTLS(t *testing.T) {
 		n.mu.Lock()
 		n.loses = func(from, to netip.AddrPort) bool { return from == a.addrs[0] || to == a.addrs[0] }
 		n.mu.Unlock()
-		lines := [2]netip.AddrPort{via.Line(relays[0].addrs[0]).Name(), via.Line(relays[1].addrs[0]).Name()}
+		lines := [2]netip.AddrPort{via.TLS(relays[0].addrs[0]).Name(), via.TLS(relays[1].addrs[0]).Name()}
 		for _, h := range []*host{a, b} {
 			for i, r := range relays {
-				h.prover.SetLines(r.id, []via.Way{via.Named(lines[i])})
+				h.prober.SetTLSPaths(r.id, []via.Path{via.Named(lines[i])})
 			}
 		}
 		until(t, 10*time.Second, "a way to both relays", func() bool { return a.isAt(relays[0], lines[0])() && a.isAt(relays[1], lines[1])() })
-		until(t, 2*time.Second, "a way back", relays[0].isAt(a, via.Line(a.addrs[0]).Name()))
+		until(t, 2*time.Second, "a way back", relays[0].isAt(a, via.TLS(a.addrs[0]).Name()))
 		reached := func() bool {
-			p, ok := a.prover.Path(b.id)
-			q, back := b.prover.Path(a.id)
+			p, ok := a.prober.Path(b.id)
+			q, back := b.prober.Path(a.id)
 			return ok && back && p.Alive && q.Alive && p.Relay != trust.GatewayID{} && q.Relay != trust.GatewayID{}
 		}
 		until(t, 5*time.Second, "a way through a relay", reached)
-		if a.prover.CutOff() || b.prover.CutOff() {
+		if a.prober.NeedsTLS() || b.prober.NeedsTLS() {
 			t.Error("somebody still looks for TLS")
 		}
 		for _, r := range relays {
-			if p := b.path(r); p.Way.Name() != r.addrs[0] {
-				t.Errorf("a site with UDP reaches a relay at %v", p.Way.Name())
+			if p := b.path(r); p.Via.Name() != r.addrs[0] {
+				t.Errorf("a site with UDP reaches a relay at %v", p.Via.Name())
 			}
 		}
 		pass(time.Minute)
@@ -77,15 +77,15 @@ func TestSiteWithoutUDPUsesTLS(t *testing.T) {
 		n.loses = nil
 		n.mu.Unlock()
 		for _, h := range append(relays[:], b) {
-			a.prover.Kick(h.id)
+			a.prober.ProbeAll(h.id)
 		}
 		until(t, 5*time.Minute, "UDP again", func() bool {
 			return a.isAt(relays[0], relays[0].addrs[0])() && a.isAt(relays[1], relays[1].addrs[0])() && a.isAt(b, b.addrs[0])()
 		})
 		pass(time.Minute)
 		for _, r := range relays {
-			for _, at := range a.prover.Addresses(r.id) {
-				if at.Source == Lined {
+			for _, at := range a.prober.Addresses(r.id) {
+				if at.Source == OverTLS {
 					t.Errorf("TLS is still asked: %+v", at)
 				}
 			}
@@ -99,10 +99,10 @@ func TestLinesAreBelievedFromNobodyElse(t *testing.T) {
 		a, b := n.add(1, Config{}, "192.0.2.1:51820"), n.add(2, Config{}, "198.51.100.1:51820")
 		n.run(a)
 		for _, source := range []Source{Proven, Configured, Observed, Record, Local, Probed, Relayed} {
-			a.prover.SetPeer(b.id, []Candidate{{via.Line(b.addrs[0]), source}})
+			a.prober.SetPeer(b.id, []Candidate{{via.TLS(b.addrs[0]), source}})
 		}
 		pass(time.Minute)
-		if got := a.prover.Addresses(b.id); len(got) != 0 {
+		if got := a.prober.Addresses(b.id); len(got) != 0 {
 			t.Errorf("asked at %+v", got)
 		}
 	})

@@ -1,7 +1,7 @@
-// Package seam has the hooks through which simulations reach into a mesh: its device, its memberlist
+// Package simhook has the hooks through which simulations reach into a mesh: its device, its memberlist
 // traffic and its decisions. The hooks travel in the context that Open gets, so that they are not part
 // of the public configuration. Production programs never set any.
-package seam
+package simhook
 
 import (
 	"context"

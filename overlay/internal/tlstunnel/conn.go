@@ -1,4 +1,4 @@
-package line
+package tlstunnel
 
 import (
 	"bufio"
@@ -30,8 +30,8 @@ const (
 
 // tunnel is one TLS connection.
 type tunnel struct {
-	of   *Lines
-	path via.Way
+	of   *Pool
+	path via.Path
 	end  netip.AddrPort // the address of the other end
 
 	short, long chan *[]byte
@@ -39,7 +39,7 @@ type tunnel struct {
 
 var datagrams = sync.Pool{New: func() any { return new([]byte) }}
 
-func newTunnel(l *Lines, way via.Way, end netip.AddrPort) *tunnel {
+func newTunnel(l *Pool, way via.Path, end netip.AddrPort) *tunnel {
 	return &tunnel{of: l, path: way, end: end, short: make(chan *[]byte, shortQueue), long: make(chan *[]byte, longQueue)}
 }
 

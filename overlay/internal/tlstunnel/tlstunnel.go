@@ -1,10 +1,10 @@
-// Package line tunnels datagrams through TLS connections, as the fallback for sites that block
+// Package tlstunnel tunnels datagrams through TLS connections, as the fallback for sites that block
 // outbound UDP.
 //
 // The datagrams are already encrypted end to end, and their receiver authenticates them like those
 // that arrive over UDP. TLS is used only because firewalls expect it on such a port; no security
 // depends on it. Each datagram is framed by two bytes of length.
-package line
+package tlstunnel
 
 import (
 	"cmp"
@@ -43,11 +43,11 @@ const (
 	redialPause = time.Second
 )
 
-// Config is what Lines are made from.
+// Config is what a Pool is made from.
 type Config struct {
 	// Receive takes an incoming datagram, which is valid during the call only. from is the return
 	// path: see package via. It may block, and is called by several goroutines.
-	Receive func(b []byte, from via.Way)
+	Receive func(b []byte, from via.Path)
 	// Ours reports whether a datagram shows that its sender knows the mesh. Connections of
 	// others end unless they begin with one; nil: all do.
 	Ours func(b []byte) bool
@@ -55,9 +55,9 @@ type Config struct {
 	Logger *slog.Logger
 }
 
-// Lines are the connections of one gateway. Make them with New. All methods are safe for
+// Pool holds the connections of one gateway. Make one with New. All methods are safe for
 // concurrent use.
-type Lines struct {
+type Pool struct {
 	cfg  Config
 	log  *slog.Logger
 	ctx  context.Context // ends with Close
@@ -66,18 +66,18 @@ type Lines struct {
 
 	mu       sync.Mutex // guards the fields below
 	closed   bool
-	servers  map[via.Way]netip.AddrPort // the remote ends to dial, by path
-	older    map[via.Way]netip.AddrPort // servers, when that was full last
-	open     map[via.Way]*tunnel        // by path
-	accepted map[netip.Addr]int         // by client network
-	total    int                        // of accepted
+	servers  map[via.Path]netip.AddrPort // the remote ends to dial, by path
+	older    map[via.Path]netip.AddrPort // servers, when that was full last
+	open     map[via.Path]*tunnel        // by path
+	accepted map[netip.Addr]int          // by client network
+	total    int                         // of accepted
 }
 
-// New makes Lines without any connection.
-func New(cfg Config) *Lines {
-	l := &Lines{
+// New makes Pool without any connection.
+func New(cfg Config) *Pool {
+	l := &Pool{
 		cfg: cfg, log: cfg.Logger,
-		servers: make(map[via.Way]netip.AddrPort), open: make(map[via.Way]*tunnel), accepted: make(map[netip.Addr]int),
+		servers: make(map[via.Path]netip.AddrPort), open: make(map[via.Path]*tunnel), accepted: make(map[netip.Addr]int),
 	}
 	if l.log == nil {
 		l.log = slog.New(slog.DiscardHandler)
@@ -87,7 +87,7 @@ func New(cfg Config) *Lines {
 }
 
 // Close ends all connections. Idempotent.
-func (l *Lines) Close() {
+func (l *Pool) Close() {
 	l.mu.Lock()
 	l.closed = true
 	l.mu.Unlock()
@@ -96,20 +96,20 @@ func (l *Lines) Close() {
 }
 
 // To returns the path to a server. The connection is dialled when something is sent.
-func (l *Lines) To(server netip.AddrPort) via.Way {
+func (l *Pool) To(server netip.AddrPort) via.Path {
 	server = netip.AddrPortFrom(server.Addr().Unmap(), server.Port())
-	way := via.Line(server)
+	way := via.TLS(server)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.servers) >= maxServers {
-		l.older, l.servers = l.servers, make(map[via.Way]netip.AddrPort)
+		l.older, l.servers = l.servers, make(map[via.Path]netip.AddrPort)
 	}
 	l.servers[way] = server
 	return way
 }
 
 // End is the remote address of a path; the zero value if unknown.
-func (l *Lines) End(way via.Way) netip.AddrPort {
+func (l *Pool) End(way via.Path) netip.AddrPort {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if c := l.open[way]; c != nil {
@@ -120,7 +120,7 @@ func (l *Lines) End(way via.Way) netip.AddrPort {
 
 // Send sends datagrams, and reports whether the path exists. What exceeds the queue of the connection
 // is dropped, as in a network.
-func (l *Lines) Send(way via.Way, bufs [][]byte) bool {
+func (l *Pool) Send(way via.Path, bufs [][]byte) bool {
 	c := l.find(way)
 	if c == nil {
 		return false
@@ -134,7 +134,7 @@ func (l *Lines) Send(way via.Way, bufs [][]byte) bool {
 }
 
 // find returns the connection of a path, and dials it if this side is the client.
-func (l *Lines) find(way via.Way) *tunnel {
+func (l *Pool) find(way via.Path) *tunnel {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if c := l.open[way]; c != nil || l.closed {
@@ -160,7 +160,7 @@ func (l *Lines) find(way via.Way) *tunnel {
 	return c
 }
 
-func (l *Lines) forget(c *tunnel) {
+func (l *Pool) forget(c *tunnel) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if l.open[c.path] == c {
@@ -169,7 +169,7 @@ func (l *Lines) forget(c *tunnel) {
 }
 
 // Serve accepts connections until ctx ends, and closes the listener.
-func (l *Lines) Serve(ctx context.Context, listener net.Listener) error {
+func (l *Pool) Serve(ctx context.Context, listener net.Listener) error {
 	defer context.AfterFunc(ctx, func() { _ = listener.Close() })() // Accept reports it
 	defer func() { _ = listener.Close() }()
 	cfg, err := serverConfig()
@@ -198,7 +198,7 @@ func (l *Lines) Serve(ctx context.Context, listener net.Listener) error {
 }
 
 // take serves an accepted connection, within the limits.
-func (l *Lines) take(conn net.Conn, cfg *tls.Config) {
+func (l *Pool) take(conn net.Conn, cfg *tls.Config) {
 	remote, ok := conn.RemoteAddr().(*net.TCPAddr)
 	if !ok {
 		_ = conn.Close()
@@ -214,7 +214,7 @@ func (l *Lines) take(conn net.Conn, cfg *tls.Config) {
 	}
 	l.total++
 	l.accepted[who]++
-	c := newTunnel(l, via.Line(end), end)
+	c := newTunnel(l, via.TLS(end), end)
 	l.wg.Go(func() { // ends with the connection, or with Close
 		if err := c.serve(l.ctx, tls.Server(conn, cfg)); err != nil {
 			l.log.Debug("connection over TLS ended", "endpoint", end, "err", err)

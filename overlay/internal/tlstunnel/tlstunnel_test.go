@@ -1,4 +1,4 @@
-package line
+package tlstunnel
 
 import (
 	"bytes"
@@ -18,7 +18,7 @@ import (
 
 // end is one gateway's lines and what came in by them.
 type end struct {
-	*Lines
+	*Pool
 	mu  sync.Mutex // guards got
 	got []received
 }
@@ -31,7 +31,7 @@ type received struct {
 func newEnd(t *testing.T, ours func([]byte) bool) *end {
 	t.Helper()
 	e := new(end)
-	e.Lines = New(Config{Ours: ours, Receive: func(b []byte, from via.Way) {
+	e.Pool = New(Config{Ours: ours, Receive: func(b []byte, from via.Path) {
 		e.mu.Lock()
 		defer e.mu.Unlock()
 		e.got = append(e.got, received{string(b), from.Name()})
@@ -82,7 +82,7 @@ func TestDatagramsGoBothWays(t *testing.T) {
 	server, client := newEnd(t, nil), newEnd(t, nil)
 	at, _ := server.listen(t, "127.0.0.1:0")
 	way := client.To(at)
-	if !way.IsLine() || client.End(way) != at || client.End(via.Line(netip.MustParseAddrPort("192.0.2.1:1"))).IsValid() {
+	if !way.IsTLS() || client.End(way) != at || client.End(via.TLS(netip.MustParseAddrPort("192.0.2.1:1"))).IsValid() {
 		t.Fatalf("way %v leads to %v", way, client.End(way))
 	}
 	long := string(bytes.Repeat([]byte("long"), MaxDatagram/4))
@@ -142,7 +142,7 @@ func TestStrangersAreNotHeard(t *testing.T) {
 	if _, err := conn.Write(slices.Concat(frame("stranger"), frame("more"))); err != nil {
 		t.Fatal(err)
 	}
-	local := via.Line(netip.MustParseAddrPort(conn.LocalAddr().String()))
+	local := via.TLS(netip.MustParseAddrPort(conn.LocalAddr().String()))
 	await(t, "look at both", func() bool { return judged.Load() == 2 })
 	if server.Send(local, [][]byte{[]byte("x")}) || len(server.received()) != 0 {
 		t.Errorf("a stranger was heard: %+v", server.received())
@@ -175,9 +175,9 @@ func TestOneHostHasFewConnections(t *testing.T) {
 		_ = c.Close()
 	}
 	await(t, "room again", func() bool {
-		server.Lines.mu.Lock()
-		defer server.Lines.mu.Unlock()
-		return server.Lines.total == 0 && len(server.accepted) == 0
+		server.Pool.mu.Lock()
+		defer server.Pool.mu.Unlock()
+		return server.Pool.total == 0 && len(server.accepted) == 0
 	})
 }
 

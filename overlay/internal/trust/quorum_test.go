@@ -12,7 +12,7 @@ import (
 )
 
 func TestNoneOfACouncilRulesAlone(t *testing.T) {
-	must := func(m Motion, err error) Motion {
+	must := func(m Proposal, err error) Proposal {
 		t.Helper()
 		if err != nil {
 			t.Fatal(err)
@@ -25,18 +25,20 @@ func TestNoneOfACouncilRulesAlone(t *testing.T) {
 		keys = append(keys, ed25519.NewKeyFromSeed(bytes.Repeat([]byte{i}, 32)))
 		public = append(public, [32]byte(keys[i].Public().(ed25519.PublicKey)))
 	}
-	terms := func(name, numberOf string) Motion {
+	terms := func(name, numberOf string) Proposal {
 		return must(Delegation{
 			Kind: KindOrganisation, Number: NumberOf(numberOf), Organisation: name, SitePrefix: name,
 			Ranges: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}, NotBefore: time.Unix(1, 0), NotAfter: time.Unix(2, 0),
-		}.Motion())
+		}.Proposal())
 	}
-	genesis, _ := Genesis{Name: "m", Authority: public[3], RecoveryHash: RecoveryHash(public[3][:]), Council: public[:3], First: terms("a", "a").Terms}.Encode()
+	genesis, _ := Genesis{Name: "m", Authority: public[3], RecoveryHash: RecoveryHash(public[3][:]), RootKeys: public[:3], First: terms("a", "a").Terms}.Encode()
 	root, err := NewRoot(genesis, nil)
 	if err != nil {
 		t.Fatal(err)
 	}
-	both := func(m Motion, a, b int) Motion { return must(root.Endorse(must(root.Endorse(m, keys[a])), keys[b])) }
+	both := func(m Proposal, a, b int) Proposal {
+		return must(root.Endorse(must(root.Endorse(m, keys[a])), keys[b]))
+	}
 	wanted := terms("b", "b")
 	believed := func(key int, endorsements ...[]byte) bool {
 		var w wire.Writer
@@ -62,7 +64,7 @@ func TestNoneOfACouncilRulesAlone(t *testing.T) {
 	if _, _, err := root.Read(terms("b", "a")); err == nil {
 		t.Error("a request with the number of another organisation would be signed")
 	}
-	set, end := NewRevocations(root), must(Revocation{Kind: RevokeOrganisation, Target: []byte("a"), KeepUntil: time.Unix(2, 0), Number: 3}.Motion())
+	set, end := NewRevocations(root), must(Revocation{Kind: RevokeOrganisation, Target: []byte("a"), KeepUntil: time.Unix(2, 0), Number: 3}.Proposal())
 	for second := 1; second < 3; second++ {
 		if fresh, err := set.Add(both(end, 0, second).Signed, time.Time{}); err != nil || fresh != (second == 1) {
 			t.Errorf("one removal, signed for the %d. time: fresh %v, %v", second, fresh, err)
