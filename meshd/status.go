@@ -166,7 +166,7 @@ func countPeers(s ctl.Status) (up, members int) {
 // natWords say what a NAT means.
 var natWords = map[overlay.NATKind]string{
 	overlay.NATUnknown:   "a NAT",
-	overlay.NATCone:      "a NAT that shows everybody the same port",
+	overlay.NATCone:      "a NAT that uses one public port for all peers",
 	overlay.NATSymmetric: "a symmetric NAT: most sites behind NATs are reached through a relay",
 }
 

@@ -16,7 +16,7 @@ import (
 type Options struct {
 	// Mapping says which destinations see the same public port of a socket (section 4.1). Usual is EndpointIndependent.
 	Mapping Dependence
-	// Filtering says who may send to a public port: whoever likes, who has an address that was sent to, or who has an
+	// Filtering says who may send to a public port: any host, one with an address that was sent to, or one with an
 	// address and port that were sent to (section 5). Usual is AddressAndPortDependent.
 	Filtering Dependence
 	// Ports says how public ports are chosen (section 4.2.1).
@@ -173,7 +173,7 @@ func (b *Box) Out(f Flow, now time.Time) (Flow, Verdict) {
 		return f, Passed
 	}
 	f, v := b.In(f, now)
-	if v == Own { // whoever sent it has just seized the port that it was for
+	if v == Own { // the sender has just seized the port that it was for
 		v = Dropped
 	}
 	return f, v

@@ -293,7 +293,7 @@ func (p packet) adjustBody(was, is []byte) {
 	}
 }
 
-// seal computes the checksum of an ICMP message anew.
+// seal computes the checksum of an ICMP message again.
 func (p packet) seal() {
 	p.body[2], p.body[3] = 0, 0
 	binary.BigEndian.PutUint16(p.body[2:], ^sum(p.body))

@@ -195,7 +195,7 @@ const (
 	endPorts  = 1 << 16
 )
 
-// choose returns a free port for the one that is used inside; false if there is none. Zero is nobody's.
+// choose returns a free port for the one that is used inside; false if there is none. Zero is never used.
 func (t *table) choose(want socket, now time.Time) (socket, bool) {
 	if t.options.Ports != ChangePorts && want.port != 0 {
 		switch m := t.at(want, now); {

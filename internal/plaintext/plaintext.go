@@ -79,7 +79,7 @@ func Read(r io.Reader, limit int) ([]byte, error) {
 // Decode returns b in UTF-8, without a byte-order mark and with "\n" at the end
 // of lines. It knows UTF-8 and UTF-16, the latter by its mark or by the zero
 // bytes that Latin letters and digits have in it. What is neither gives an
-// *[EncodingError]: which of the many older code pages it is, nobody can see.
+// *[EncodingError]: the bytes do not say which of the older code pages it is.
 func Decode(b []byte) ([]byte, error) {
 	if order := utf16Order(b); order != nil {
 		var err error
@@ -200,7 +200,7 @@ func invalid(b []byte) int {
 func lineOf(b []byte, i int) int { return 1 + bytes.Count(b[:min(i, len(b))], []byte("\n")) }
 
 // Spaces returns s with a space for every other character that looks like one,
-// and without those that nobody sees. Lines stay lines, tabs stay tabs.
+// and without invisible ones. Lines stay lines, tabs stay tabs.
 func Spaces(s string) string {
 	return strings.Map(func(r rune) rune {
 		switch {

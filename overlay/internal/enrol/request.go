@@ -69,7 +69,7 @@ func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, i
 		defer cancel()
 		answer, err := streams.Enrol(ctx, seed, sealed)
 		if err != nil {
-			return nil, fmt.Errorf("%v: %w", seed, err)
+			return nil, err // it names the seed
 		}
 		reply, err := trust.OpenReply(t.Root.ID(), replyKey, sealed, answer)
 		if err != nil {

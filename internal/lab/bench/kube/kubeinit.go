@@ -92,7 +92,7 @@ func readResult(lines []byte) (f figure, initBegan time.Time, err error) {
 	return f, initBegan, nil
 }
 
-// finish fills in what both ways have: the time until the last node became ready,
+// finish fills in what both variants have: the time until the last node became ready,
 // which the API keeps to the second, and what the machines needed.
 func (f *figure) finish(ctx context.Context, w *kubelab.World, began time.Time, before kubelab.Usage) error {
 	plane := w.Host("master01")

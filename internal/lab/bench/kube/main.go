@@ -50,7 +50,7 @@ func main() {
 func run(ctx context.Context, args []string, out io.Writer) (err error) {
 	var o options
 	flags := flag.NewFlagSet("kube", flag.ContinueOnError)
-	flags.IntVar(&o.rounds, "rounds", 3, "measurements of each way, in turn")
+	flags.IntVar(&o.rounds, "rounds", 3, "measurements of each variant, in turn")
 	flags.StringVar(&o.doc, "doc", "", "`document` to write the tables into; empty writes none")
 	flags.StringVar(&o.kubeinit, "kubeinit", "bin/kubeinit", "kubeinit program of the operator")
 	flags.StringVar(&o.earlier, "earlier", "", "kubeinit `program` of another revision to measure beside it")
@@ -66,7 +66,7 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 		if o.doc != "" || o.earlier == "" {
 			return errors.New("-script=false: want -earlier, and no -doc")
 		}
-		ways = slices.DeleteFunc(ways, func(w way) bool { return w.name == "script" })
+		variants = slices.DeleteFunc(variants, func(w variant) bool { return w.name == "script" })
 	}
 	if o.kubeinit, err = filepath.Abs(o.kubeinit); err != nil {
 		return err
@@ -75,7 +75,7 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 		if o.earlier, err = filepath.Abs(o.earlier); err != nil {
 			return err
 		}
-		ways = append(ways, way{name: earlier, containerd: kubelab.ContainerdStock, build: func(ctx context.Context, w *kubelab.World, o options) (figure, error) {
+		variants = append(variants, variant{name: earlier, containerd: kubelab.ContainerdStock, build: func(ctx context.Context, w *kubelab.World, o options) (figure, error) {
 			o.kubeinit = o.earlier
 			return withKubeinit(ctx, w, o)
 		}})
@@ -97,20 +97,20 @@ func run(ctx context.Context, args []string, out io.Writer) (err error) {
 	return generated.Write(o.doc, target, text)
 }
 
-// earlier is the name of the way with another revision.
+// earlier is the name of the variant with another revision.
 const earlier = "kubeinit, earlier"
 
 // limit bounds one measurement.
 const limit = 15 * time.Minute
 
-// ways are the variants; every round begins with another one.
-var ways = []way{
+// variants are measured in turn; every round begins with another one.
+var variants = []variant{
 	{name: "kubeinit", containerd: kubelab.ContainerdStock, build: withKubeinit},
 	{name: "script", containerd: kubelab.ContainerdConfigured, build: withScript},
 }
 
-// way is how a cluster is built.
-type way struct {
+// variant is how a cluster is built.
+type variant struct {
 	name       string
 	containerd kubelab.ContainerdState
 	build      func(context.Context, *kubelab.World, options) (figure, error)
@@ -118,12 +118,12 @@ type way struct {
 
 // figure is what one measurement gave.
 type figure struct {
-	way    string
-	round  int
-	took   time.Duration // from the start of kubeadm init to the last node's becoming ready
-	usage  kubelab.Usage // of the machines: processor time since before, memory at the end
-	phases []phase       // of kubeinit
-	own    kubelab.Usage // of kubeinit's process; memory at its most
+	variant string
+	round   int
+	took    time.Duration // from the start of kubeadm init to the last node's becoming ready
+	usage   kubelab.Usage // of the machines: processor time since before, memory at the end
+	phases  []phase       // of kubeinit
+	own     kubelab.Usage // of kubeinit's process; memory at its most
 }
 
 // phase is a part of kubeinit's work.
@@ -135,7 +135,7 @@ type phase struct {
 func measureAll(ctx context.Context, o options, out io.Writer) ([]figure, error) {
 	var all []figure
 	for round := range o.rounds {
-		order := slices.Clone(ways)
+		order := slices.Clone(variants)
 		if round%2 == 1 {
 			slices.Reverse(order)
 		}
@@ -144,7 +144,7 @@ func measureAll(ctx context.Context, o options, out io.Writer) ([]figure, error)
 			if err != nil {
 				return nil, fmt.Errorf("round %d, %s: %w", round+1, w.name, err)
 			}
-			f.way, f.round = w.name, round
+			f.variant, f.round = w.name, round
 			fmt.Fprintf(out, "round %d, %-17s  %.0f s to seven nodes, %.0f s of the processors, %.0f MiB\n",
 				round+1, w.name, f.took.Seconds(), f.usage.CPU.Seconds(), float64(f.usage.Memory)/(1<<20))
 			all = append(all, f)
@@ -154,7 +154,7 @@ func measureAll(ctx context.Context, o options, out io.Writer) ([]figure, error)
 }
 
 // measure builds one cluster in a fresh laboratory.
-func measure(ctx context.Context, w way, o options) (f figure, err error) {
+func measure(ctx context.Context, w variant, o options) (f figure, err error) {
 	world, err := kubelab.Start(ctx, kubelab.Options{Meshd: o.meshd, Containerd: w.containerd})
 	if err != nil {
 		return figure{}, err

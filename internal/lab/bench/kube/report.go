@@ -14,7 +14,7 @@ func markdown(all []figure, day time.Time) string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "Command: `%s`, %s.\n\n", typed(), day.Format(time.DateOnly))
 	b.WriteString("| method | runs | init to seven nodes ready, s: median (smallest to largest) | CPU s of the machines | their memory, MiB |\n|---|---:|---:|---:|---:|\n")
-	for _, w := range ways {
+	for _, w := range variants {
 		mine := of(all, w.name)
 		fmt.Fprintf(&b, "| %s | %d | %s | %s | %s |\n", w.name, len(mine),
 			spread(mine, 0, func(f figure) float64 { return f.took.Seconds() }),
@@ -41,12 +41,12 @@ func markdown(all []figure, day time.Time) string {
 	return b.String()
 }
 
-// of are the figures of one way, by round.
-func of(all []figure, way string) []figure {
-	return slices.DeleteFunc(slices.Clone(all), func(f figure) bool { return f.way != way })
+// of are the figures of one variant, by round.
+func of(all []figure, variant string) []figure {
+	return slices.DeleteFunc(slices.Clone(all), func(f figure) bool { return f.variant != variant })
 }
 
-// ratios are those of two ways, round by round.
+// ratios are those of two variants, round by round.
 func ratios(a, b []figure, value func(figure) float64) []float64 {
 	out := make([]float64, len(a))
 	for i := range a {

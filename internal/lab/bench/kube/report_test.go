@@ -16,7 +16,7 @@ func TestReportComparesRoundByRound(t *testing.T) {
 	for name, seconds := range took {
 		for round, s := range seconds {
 			all = append(all, figure{
-				way: name, round: round, took: s * time.Second, usage: kubelab.Usage{CPU: time.Minute, Memory: 1 << 30},
+				variant: name, round: round, took: s * time.Second, usage: kubelab.Usage{CPU: time.Minute, Memory: 1 << 30},
 				phases: []phase{{"init", s * time.Second / 2}}, own: kubelab.Usage{CPU: time.Second, Memory: 50 << 20},
 			})
 		}
