@@ -117,7 +117,7 @@ func stateFix(err error, p *paths) string {
 	case errors.Is(err, overlay.ErrNoState):
 		return "meshd init" + p.flags() + " --mesh NAME --site SITE --prefix CIDR creates a mesh, meshd join" + p.flags() + " TICKET joins one"
 	case errors.Is(err, overlay.ErrStateExists):
-		return "meshd run" + p.flags() + " starts that gateway; " + secondGateway
+		return "meshd run" + p.flags() + " starts that gateway; if it was revoked, move " + shellWord(p.dir) + " away and join again; " + secondGateway
 	case errors.Is(err, overlay.ErrStateInUse):
 		return "meshd status shows the running daemon; " + secondGateway
 	case errors.Is(err, overlay.ErrStateExposed):
@@ -167,9 +167,11 @@ func hostFix(err error, _ *paths) string {
 	case errors.Is(err, fs.ErrPermission) && os.Geteuid() != 0:
 		return "run this as root (sudo)"
 	case errors.Is(err, fs.ErrPermission):
-		return "give the process CAP_NET_ADMIN and access to /dev/net/tun, or set \"device: netstack\", which needs neither"
+		return "give the process CAP_NET_ADMIN and access to /dev/net/tun, or set \"device: netstack\", which needs neither but routes no LAN"
+	case errors.Is(err, errors.ErrUnsupported) && strings.Contains(err.Error(), "datapath kernel:"):
+		return "modprobe wireguard; on a kernel without that module set \"datapath: wireguard-go\" or \"datapath: userspace\""
 	case errors.Is(err, errors.ErrUnsupported):
-		return "set \"device: netstack\", which needs no kernel support"
+		return "routing a LAN needs \"device: tun\" and a kernel with TUN support (modprobe tun)"
 	}
 	return ""
 }

@@ -37,7 +37,7 @@ func TestEveryKnownErrorHasAFix(t *testing.T) {
 		{&attach.Error{Name: "r30", Err: syscall.EADDRINUSE}, "\"listen:\" of r30"},
 		{&attach.Error{Name: "r30", Err: syscall.EADDRNOTAVAIL}, "\"listen:\" of r30"},
 		{&attach.Error{Name: "r30", Err: os.ErrExist}, "\"device:\" of r30"},
-		{&attach.Error{Name: "r30", Err: errors.ErrUnsupported}, "device: netstack"},
+		{&attach.Error{Name: "r30", Err: errors.ErrUnsupported}, "modprobe tun"},
 		{&overlay.OverlapError{Prefix: prefix, Other: prefix, Site: "20"}, "ask site 20 to release 10.0.0.0/8"},
 		{&overlay.SettingsError{Settings: []string{"a=1", "b=1"}, Err: syscall.EROFS}, "sysctl -w a=1 b=1, with"},
 		{&overlay.SettingsError{Settings: []string{"a=1", "b=1"}, Err: syscall.EROFS}, "docker run --sysctl a=1 --sysctl b=1"},
@@ -64,7 +64,8 @@ func TestEveryKnownErrorHasAFix(t *testing.T) {
 		{os.ErrExist, "ip link"},
 		{syscall.EBUSY, "ip link"},
 		{os.ErrPermission, "root"},
-		{errors.ErrUnsupported, "device: netstack"},
+		{errors.ErrUnsupported, "modprobe tun"},
+		{fmt.Errorf("datapath kernel: %w", errors.ErrUnsupported), "modprobe wireguard"},
 	} {
 		got := fix(fmt.Errorf("do it: %w", tt.err), p)
 		if os.Geteuid() == 0 && errors.Is(tt.err, os.ErrPermission) && tt.want == "root" {

@@ -27,11 +27,18 @@ func newIssuer() *cobra.Command {
 	add := withConfirmation(&p, &cobra.Command{
 		Use: "add GATEWAY", Short: "Make a gateway an issuer; run this on the gateway with the root CA key", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			s, err := p.client().Status(cmd.Context())
+			if err == nil && args[0] != s.Self.Gateway && !slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.Gateway == args[0] }) {
+				err = fmt.Errorf("%q: %w", args[0], overlay.ErrUnknownGateway)
+			}
+			if err != nil {
+				return explain(err, &p)
+			}
 			fmt.Fprintf(cmd.OutOrStdout(), "%s will be able to admit, renew and revoke any gateway of its organisation, and to grant its prefixes.\nOnly meshd recover undoes that.\n", args[0])
 			if err := confirm(cmd); err != nil {
 				return err
 			}
-			s, err := p.client().AddIssuer(cmd.Context(), args[0])
+			s, err = p.client().AddIssuer(cmd.Context(), args[0])
 			if err == nil {
 				fmt.Fprintln(cmd.OutOrStdout(), "issuers:", issuers(s))
 			}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -79,9 +80,9 @@ func recoverMesh(cmd *cobra.Command, p *paths, req ctl.RecoverRequest) (err erro
 	if err != nil {
 		return cli.Hint(err, "keep both secrets; restart meshd and run meshd recover again, which reports if the old secret is used up")
 	}
-	fmt.Fprintf(out, "the authority is here now, and %d of %d members have followed\n", len(done.Members)-len(done.Behind), len(done.Members))
-	behind("not followed", done.Behind)
-	if len(issuers) == 1 || len(done.Behind) > 0 {
+	fmt.Fprintf(out, "this gateway is the root CA now, and %d of %d members have switched to it\n", len(done.Members)-len(done.Behind), len(done.Members))
+	behind("not switched", done.Behind)
+	if len(issuers) == 1 || slices.ContainsFunc(issuers, func(name string) bool { return slices.Contains(done.Behind, name) }) {
 		fmt.Fprintln(out, "next: meshd issuer add GATEWAY")
 	}
 	return nil

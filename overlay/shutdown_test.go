@@ -29,7 +29,7 @@ func TestPlannedStopIsToldAsOne(t *testing.T) {
 func mustWarn(t *testing.T, m *overlay.Mesh, want bool) {
 	t.Helper()
 	told := func(line string) bool {
-		return strings.HasPrefix(line, "gateway gw-one of site one was stopped there, at ")
+		return strings.HasPrefix(line, "gateway gw-one of site one was shut down at ")
 	}
 	deadline := time.Now().Add(20 * time.Second)
 	for slices.ContainsFunc(m.Status().Warnings, told) != want {

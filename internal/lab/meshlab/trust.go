@@ -30,8 +30,8 @@ func (w *Internet) RollOver(ctx context.Context, from, to string) (gap time.Dura
 	}()
 	c := w.World().Host(founder).Command(ctx, w.meshd, "rotate", "authority", "--yes")
 	c.Stdin = strings.NewReader(regexp.MustCompile(`\n  \S{43}\n`).FindString(w.founded))
-	if out, err := c.Output(); err != nil || strings.Contains(string(out), "not followed") {
-		return 0, errors.Join(errors.New("not all have followed the new authority"), err)
+	if out, err := c.Output(); err != nil || strings.Contains(string(out), "not switched") {
+		return 0, errors.Join(errors.New("not all gateways have switched to the new root CA"), err)
 	}
 	for _, s := range w.Sites {
 		if _, err := w.Meshd(ctx, "gw-"+s.Name, "rotate", "gateway", "--yes"); err != nil {

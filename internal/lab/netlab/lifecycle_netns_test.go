@@ -215,7 +215,7 @@ func buildAndHang(t *testing.T) {
 		fmt.Println("pid", p.Pid())
 	}
 	fmt.Println("built")
-	select {}
+	time.Sleep(time.Hour) // until the parent kills it; select {} is a fatal deadlock without cgo
 }
 
 func readPids(t *testing.T, r *bufio.Reader) []int {

@@ -56,7 +56,7 @@ func (s *Service) HandleVerdict(_ context.Context, from trust.GatewayID, req pee
 			Organisation: registry.OrganisationOf(source), Site: source.Chain.Certificate.Site, Prefixes: []netip.Prefix{cidr.Host(flow.From)},
 		}}).Match(flow)
 	}
-	resp.Verdict = peerapi.Verdict{Allow: rule.Allow, Line: rule.Line, Rule: cmp.Or(rule.Text, "no rule fits")}
+	resp.Verdict = peerapi.Verdict{Allow: rule.Allow, Line: rule.Line, Rule: cmp.Or(rule.Text, "no rule matches")}
 	return nil
 }
 

@@ -125,6 +125,6 @@ func (p *Publisher) CheckMembership() {
 		p.cfg.Report.Audit(kind, c.Gateway, c.Site, "this gateway was %s", why)
 		why = "this gateway was " + why + ", and announces nothing: stop it, or join with a new ticket and an empty state"
 	}
-	p.cfg.Report.Warn("ousted", why)
+	p.cfg.Report.Warn("membership", why)
 	p.Trigger()
 }

@@ -167,7 +167,7 @@ func (i *Issuer) CancelTicket(id string) (TicketStatus, error) {
 	matches := slices.DeleteFunc(i.ticketsLocked(), func(t TicketStatus) bool { return id == "" || !strings.HasPrefix(t.ID, id) })
 	switch {
 	case len(matches) != 1:
-		return TicketStatus{}, fmt.Errorf("%w: the IDs of %d begin with %q", ErrUnknownTicket, len(matches), id)
+		return TicketStatus{}, fmt.Errorf("%w: %d tickets have an ID that begins with %q", ErrUnknownTicket, len(matches), id)
 	case !matches[0].Used.IsZero():
 		return matches[0], fmt.Errorf("%w: it made gateway %s", ErrTicketUsed, matches[0].Gateway)
 	}

@@ -33,7 +33,7 @@ func (s *Service) UpdateBypass(ctx context.Context) {
 		s.cfg.Listener.BypassChanged()
 		s.seedsChanged.Fire() // more seeds may be usable
 	}
-	s.cfg.Report.WarnIf("ways", "gateways with an endpoint inside a prefix of the mesh may be unreachable; fix: ip route add THEIR-ADDRESS via ROUTER", err)
+	s.cfg.Report.WarnIf("bypass routes", "gateways with an endpoint inside a prefix of the mesh may be unreachable; fix: ip route add THEIR-ADDRESS via ROUTER", err)
 }
 
 func (s *Service) probeRerouted(before, now map[netip.Addr]hostnet.BypassRoute) {

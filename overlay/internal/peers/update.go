@@ -246,7 +246,7 @@ func (t *Table) Stopped(id trust.GatewayID) {
 		return
 	}
 	c := r.Chain.Certificate
-	t.report.Warn(stoppedCause(id), fmt.Sprintf("gateway %s of site %s was stopped there, at %s", c.Gateway, c.Site, t.self.Now().Local().Format("2006-01-02 15:04 MST")))
+	t.report.Warn(stoppedCause(id), fmt.Sprintf("gateway %s of site %s was shut down at %s", c.Gateway, c.Site, t.self.Now().Local().Format("2006-01-02 15:04 MST")))
 	t.prober.ProbeCurrent(id)
 }
 

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"maps"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -49,6 +50,7 @@ func (r *Reporter) Count(name string) {
 
 // Warn sets the status warning for a cause and logs it if it is new. An empty text clears it.
 func (r *Reporter) Warn(cause, text string) {
+	text = strings.ReplaceAll(text, "\n", "; ") // a warning is one line, also for errors.Join
 	r.mu.Lock()
 	old := r.warnings[cause]
 	if text == "" {

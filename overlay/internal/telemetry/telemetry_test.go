@@ -1,8 +1,10 @@
 package telemetry
 
 import (
+	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -59,5 +61,13 @@ func TestSlowWatcherLosesEventsAndIsCounted(t *testing.T) {
 	}
 	if lost := r.Counters()[counterLost]; received != watchBuffer || lost != 3 {
 		t.Errorf("received %d and lost %d, want %d and 3", received, lost, watchBuffer)
+	}
+}
+
+func TestWarningOfJoinedErrorsIsOneLine(t *testing.T) {
+	r := newReporter(new(statetest.Store))
+	r.WarnIf("save", "not stored", errors.Join(errors.New("a"), errors.New("b")))
+	if got := r.Warnings(); !slices.Equal(got, []string{"not stored: a; b"}) {
+		t.Errorf("got %q", got)
 	}
 }

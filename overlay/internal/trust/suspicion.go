@@ -12,10 +12,10 @@ func EncodeSuspicion(gateway GatewayID) ([]byte, error) {
 
 // EncodeStandbyReport encodes a standby's failure report: a suspicion that names its reporter. It is not
 // forwarded.
-func EncodeStandbyReport(gateway, witness GatewayID) ([]byte, error) {
+func EncodeStandbyReport(gateway, standby GatewayID) ([]byte, error) {
 	var w wire.Writer
 	w.Field(1, gateway[:])
-	w.Optional(2, witness[:])
+	w.Optional(2, standby[:])
 	return encode(wire.Suspicion, MeshID{}, &w)
 }
 
@@ -26,18 +26,18 @@ func DecodeSuspicion(raw []byte) (GatewayID, error) {
 }
 
 // DecodeStandbyReport also returns the reporter; the zero ID if it names none.
-func DecodeStandbyReport(raw []byte) (gateway, witness GatewayID, err error) {
+func DecodeStandbyReport(raw []byte) (gateway, standby GatewayID, err error) {
 	o, err := wire.Decode(wire.Suspicion, raw)
 	if err != nil {
 		return GatewayID{}, GatewayID{}, err
 	}
 	r := wire.NewReader(o.Body)
 	r.RequiredFixed(1, gateway[:])
-	if id := r.Optional(2); len(id) == len(witness) {
-		witness = GatewayID(id)
+	if id := r.Optional(2); len(id) == len(standby) {
+		standby = GatewayID(id)
 	}
 	if err := r.Close(); err != nil {
 		return GatewayID{}, GatewayID{}, wrap("suspicion", err)
 	}
-	return gateway, witness, nil
+	return gateway, standby, nil
 }
