@@ -16,7 +16,7 @@ type TestBed struct{ m *Mesh }
 // TestBed returns the WAN emulation of this mesh.
 func (m *Mesh) TestBed() *TestBed { return &TestBed{m} }
 
-// Everywhere, "*", means every other site as Impairment.To, and every organisation in Config.ImpairAllow.
+// Everywhere is "*": every other site as Impairment.To, and every organisation in Config.ImpairAllow.
 const Everywhere = testbed.Everywhere
 
 // Limits of impairments.
