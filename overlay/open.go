@@ -29,7 +29,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/replicate"
 	"github.com/planetmesh/planetmesh/overlay/internal/router"
-	"github.com/planetmesh/planetmesh/overlay/internal/seam"
+	"github.com/planetmesh/planetmesh/overlay/internal/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
@@ -63,13 +63,14 @@ func Open(ctx context.Context, cfg Config) (*Mesh, error) {
 }
 
 func newMesh(ctx context.Context, cfg Config) *Mesh {
-	m := &Mesh{cfg: cfg, hooks: seam.FromContext(ctx), started: cfg.Now(), stopped: make(chan struct{}), lans: new(router.LANs)}
+	m := &Mesh{cfg: cfg, hooks: simhook.FromContext(ctx), started: cfg.Now(), stopped: make(chan struct{}), lans: new(router.LANs)}
+	m.trust = Trust{m}
 	_, _ = rand.Read(m.boot[:]) // never fails (crypto/rand)
 	return m
 }
 
 // open builds the components and applies the first state. Only the device runs yet. Everything that reads the store
-// comes before the host is touched, so that a bad state does not disturb a kernel interface that still forwards.
+// comes before the host is configured, so that a bad state does not disturb a kernel interface that still forwards.
 func (m *Mesh) open(ctx context.Context) (err error) {
 	last, err := m.load()
 	if err != nil {
@@ -189,7 +190,7 @@ func (m *Mesh) buildTransports() (err error) {
 	e, log := events{m}, m.report.Log
 	m.port.Handle(e)
 	m.prober = path.New(path.Config{
-		Send: m.port, KeepOpen: m.port.KeepOpen, Long: m.port.Long,
+		Send: m.port, Keepalive: m.port.SendKeepalive, Long: m.port.Long,
 		Self: m.self.ID, Seed: binary.BigEndian.Uint64(m.self.ID[8:]), Loopback: m.cfg.Device != DeviceTUN,
 		MTUSizes: mtu.ProbeSizes(m.cfg.MTU), MTURelayed: mtu.Relayed(m.cfg.MTU) + mtu.Overhead,
 		Allowed: e.candidateAllowed, OnChange: e.pathChanged, OnBoot: e.bootSeen, OnObserved: e.observed,
@@ -202,7 +203,7 @@ func (m *Mesh) buildTransports() (err error) {
 	m.streams, err = stream.New(stream.Config{
 		Conn: m.port.StreamConn(), Identity: m.self.Keys.Identity,
 		Introduce: e.introduction, Verify: e.introduced, Enrol: e.enrolment,
-		Way: e.streamPath, Proven: m.peers.IsLiveEndpoint, Stopped: m.peers.Stopped,
+		Path: e.streamPath, Proven: m.peers.IsLiveEndpoint, Stopped: m.peers.Stopped,
 		Handlers: map[byte]stream.Handler{stream.TypeAntiEntropy: e.antiEntropyStream, stream.TypeGossip: e.gossipStream, stream.TypeAPI: e.apiStream},
 		Logger:   log,
 	})
@@ -268,7 +269,7 @@ func (m *Mesh) buildServices(last lastRun) {
 	m.discovery = discovery.New(discovery.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Host: m.host, Port: m.port, Prober: m.prober, Device: m.device, Listener: e,
 		Endpoints: cfg.Endpoints, Seeds: cfg.Seeds, EndpointNames: cfg.EndpointNames, SeedNames: cfg.SeedNames, LookupHost: cfg.LookupHost,
-		PortMapping: cfg.PortMapping == PortMappingAuto, Virtual: cfg.ListenPacket != nil || cfg.LocalAddrs != nil,
+		PortMapping: cfg.PortMapping == PortMappingAuto, Virtual: cfg.virtualUnderlay(),
 	})
 	m.uplinks = uplink.New(uplink.Config{
 		Report: report, Registry: registry, Peers: m.peers, Prober: m.prober, Host: m.host, Discovery: m.discovery, KeepHost: cfg.KeepHost,

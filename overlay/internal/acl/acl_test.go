@@ -57,7 +57,7 @@ func TestNewerACLIsFetchedFromAPeerThatKnowsThisGateway(t *testing.T) {
 			t.Errorf("warnings %q, want the refusal", warnings)
 		}
 
-		two.Add(one.Gateway.Record(func(r *record.Record) { r.Capabilities = record.Polices }))
+		two.Add(one.Gateway.Record(func(r *record.Record) { r.Capabilities = record.EnforcesACL }))
 		two.Add(one.CA.Gateway("gw-old", "three").Record())
 		time.Sleep(2 * loop.Upkeep) // virtual
 		calls.Want(t, "afterwards", "changed")
@@ -77,7 +77,7 @@ func TestOnlyARunningIssuerSetsTheACL(t *testing.T) {
 	}
 	stopped := make(chan struct{})
 	close(stopped)
-	if err := New(Config{Stopped: stopped}).Set(""); !errors.Is(err, loop.ErrClosed) {
+	if err := New(Config{Stopped: stopped, Membership: new(membership.Service)}).Set(""); !errors.Is(err, loop.ErrClosed) {
 		t.Errorf("got %v, want %v", err, loop.ErrClosed)
 	}
 	calls.Want(t, "refused")
