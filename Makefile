@@ -68,7 +68,7 @@ unit: ## unit tests without the race detector: the quickest check
 	go test ./...
 
 # Shortest first. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-kube%).
-SUITES ?= demo demo-nat demo-planet demo-trust demo-vyos demo-kernel test fuzz e2e-released firewalls kernel openvpn \
+SUITES ?= demo demo-nat demo-planet demo-trust demo-vyos demo-kernel test fuzz e2e-released firewalls packages kernel openvpn \
 	e2e-openvpn-versions soak-openvpn e2e race sim sim-idle experiment-blocks \
 	demo-kube demo-kube,ENDPOINT=haproxy demo-kube,SITE30=openvpn demo-disaster sim-removal e2e-kubelab e2e-kube
 SKIP ?=
@@ -163,6 +163,10 @@ e2e-released: deps native ## rolling upgrade of a mesh from every release; root,
 
 firewalls: ## the suggested ufw and firewalld commands, against the real programs; root
 	.ci/deps gcc ip iptables nft ufw firewall-cmd dbus-daemon && .ci/netadmin go test -tags 'integration firewalls' -count=1 -v -run '^TestCuresForPrograms$$' ./overlay/internal/fw
+	.ci/netadmin go test -tags 'integration firewalls' -count=1 -v -timeout 30m -run 'RealFirewalls$$' ./kubeinit/internal/preflight
+
+packages: ## kubeinit against real apt and dnf, in a scratch root with repositories on loopback; root, Debian
+	.ci/deps ip gpg apt-ftparchive dnf rpmbuild createrepo_c && go test -tags 'integration packages' -count=1 -v -timeout 30m -run '^TestReal' ./kubeinit
 
 kernel: ## all tests of the kernel data path, in QEMU; root, minutes
 	.ci/kernel

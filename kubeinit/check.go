@@ -53,17 +53,17 @@ With --firewall it contacts no host, and prints the firewall rules that the clus
 	}
 	addInventory(cmd, &file)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
-	cmd.Flags().StringVar(&firewall, "firewall", "", "print rules for `KIND`: nft or vyos")
+	cmd.Flags().StringVar(&firewall, "firewall", "", "print rules for `KIND`: nft, ufw, firewalld or vyos")
 	return cmd
 }
 
 func printRules(out io.Writer, inv *inventory.Inventory, kind preflight.FirewallKind) error {
-	if kind != preflight.FirewallNFT && kind != preflight.FirewallVyOS {
-		return cli.Usage(fmt.Errorf("--firewall %s: want %s or %s", kind, preflight.FirewallNFT, preflight.FirewallVyOS))
-	}
 	rules, err := preflight.Firewall(inv, kind)
+	if err != nil {
+		return cli.Usage(fmt.Errorf("--%w", err))
+	}
 	fmt.Fprint(out, rules)
-	return err
+	return nil
 }
 
 // judge prints a report, with faults that are not in it. The error counts all faults.

@@ -38,7 +38,7 @@ func curedFaults() []injection {
 			id: "leftovers", hosts: "node03", text: "node03 has files of another cluster", cure: "kubeadm reset -f",
 		}}}.script("node03", "mkdir -p /etc/kubernetes/pki /var/lib/etcd/member; touch /etc/kubernetes/kubelet.conf", ""),
 		injection{name: "firewall that forwards nothing", batch: "cures", how: "a forward chain with the policy drop in /etc/nftables.conf of node01, which nftables.service loads", cured: true, want: []expected{{
-			id: "firewall-forward-drop", hosts: "node01", text: "chain forward of table inet filter has the policy drop",
+			id: "firewall-forward-drop", hosts: "node01", text: "chain forward of table inet filter drops or rejects by default",
 			cure: "'insert rule inet filter forward ip saddr 10.128.0.0/14 accept' 'insert rule inet filter forward ip daddr 10.128.0.0/14 accept' | tee -a /etc/nftables.conf | nft -f -",
 		}}}.script("node01", `cp /etc/nftables.conf /root 2>/dev/null || true
 printf '#!/usr/sbin/nft -f\nflush ruleset\ntable inet filter {\n\tchain forward {\n\t\ttype filter hook forward priority 0; policy drop;\n\t}\n}\n' > /etc/nftables.conf

@@ -36,7 +36,7 @@ mount -t tmpfs tmpfs /sys/module; printf '#!/bin/sh\nexit 1\n' > /usr/local/sbin
 			id: "module-missing", hosts: "node03", text: "node03 has a kernel without the module overlay", cure: "modprobe overlay",
 		}}}.script("node03", noOverlay, "umount /proc/filesystems /sys/module; rm /usr/local/sbin/modprobe"),
 		injection{name: "host name twice", batch: "names", how: "node02 is called node01", want: []expected{{
-			id: "hostname-duplicate", hosts: "node01 node02", text: "node01 and node02 have the same host name, node01", cure: "hostnamectl set-hostname",
+			id: "hostname-duplicate", severity: preflight.SeverityWarning, hosts: "node01 node02", text: "node01 and node02 have the same host name, node01", cure: "hostnamectl set-hostname",
 		}}}.script("node02", "hostname node01", "hostname node02"),
 		injection{name: "copied machine", batch: "copies", how: "node02 has node01's /etc/machine-id", want: []expected{{
 			id: "machine-id-duplicate", hosts: "node01 node02", text: "node01 and node02 have the same machine ID", cure: "systemd-machine-id-setup",
@@ -60,7 +60,7 @@ mount -t tmpfs tmpfs /sys/module; printf '#!/bin/sh\nexit 1\n' > /usr/local/sbin
 			id: "resolv-empty", hosts: "node01", text: "has no name server in /etc/resolv.conf", cure: "echo nameserver ADDRESS",
 		}}}.script("node01", "cp /etc/resolv.conf /root; echo > /etc/resolv.conf", "mv /root/resolv.conf /etc"),
 		injection{name: "forwarding dropped", batch: "names", how: "a forward chain with the policy drop on node03", want: []expected{{
-			id: "firewall-forward-drop", hosts: "node03", text: "chain c of table inet fault has the policy drop", cure: "nft insert rule inet fault c ip saddr 10.128.0.0/14 accept",
+			id: "firewall-forward-drop", hosts: "node03", text: "chain c of table inet fault drops or rejects by default", cure: "nft insert rule inet fault c ip saddr 10.128.0.0/14 accept",
 		}}}.nft("node03", "forward", "policy drop"),
 		injection{name: "route into the pods' range", batch: "copies", how: "a route to 10.130.0.0/16 on node01", want: []expected{{
 			id: "range-overlap", hosts: "node01", text: "podSupernet 10.128.0.0/14 overlaps the route to 10.130.0.0/16 that node01 has", cure: "on node01: ip route show 10.130.0.0/16",

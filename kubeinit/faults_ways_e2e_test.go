@@ -17,19 +17,19 @@ func portFaults() []injection {
 	return []injection{
 		injection{name: "API port blocked on a host", how: "nftables drops TCP port 6443 on master02", want: []expected{{
 			id: "port-filtered", hosts: "master02", text: "TCP port 6443 is filtered from all other hosts to master02: connections get no answer, so a firewall drops them",
-			cure: "on master02: nft insert rule inet filter input ip saddr { 192.168.10.101, 192.168.10.103, 192.168.20.101, 192.168.20.102, 192.168.30.101 } tcp dport 6443 accept",
+			cure: "on master02: nft insert rule inet fault c ip saddr { 192.168.10.101, 192.168.10.103, 192.168.20.101, 192.168.20.102, 192.168.30.101 } tcp dport 6443 accept",
 		}}}.nft("master02", "input", "tcp dport 6443 drop"),
 		injection{name: "etcd port refused on a host", how: "nftables rejects TCP port 2380 on master03 with a reset", want: []expected{{
 			id: "port-refused", hosts: "master03", text: "TCP port 2380 is refused from site site10 to master03 although the port is listening, so a firewall rejects it",
-			cure: "on master03: nft insert rule inet filter input ip saddr { 192.168.10.101, 192.168.10.102 } tcp dport 2380 accept",
+			cure: "on master03: nft insert rule inet fault c ip saddr { 192.168.10.101, 192.168.10.102 } tcp dport 2380 accept",
 		}}}.nft("master03", "input", "tcp dport 2380 reject with tcp reset"),
 		injection{name: "kubelet port blocked at a gateway", how: "gateway gw20 drops TCP port 10250 that it forwards", want: []expected{{
 			id: "port-filtered", hosts: "master01 master02 master03 node01 node02", text: "TCP port 10250 is filtered from site site10 to site site20",
-			cure: "on node01 and node02: nft insert rule",
+			cure: "to node01 and node02 in the forward chain of gw10 and gw20",
 		}}}.nft("gw20", "forward", "tcp dport 10250 drop"),
 		injection{name: "kubelet port forbidden by a router", how: "gateway gw30 rejects TCP port 10250 with an ICMP error", want: []expected{{
 			id: "port-unreachable", hosts: "node03", text: "TCP port 10250 is unreachable from site site10 to node03: a router or a firewall on the path reports this",
-			cure: "on node03: nft insert rule inet filter input ip saddr { 192.168.10.101, 192.168.10.102, 192.168.10.103 } tcp dport 10250 accept",
+			cure: "allow TCP port 10250 from 192.168.10.101, 192.168.10.102, 192.168.10.103 to node03 in the forward chain of gw10 and gw30",
 		}}}.nft("gw30", "forward", "tcp dport 10250 reject with icmpx type admin-prohibited"),
 		injection{name: "datagrams blocked on a host", how: "nftables drops UDP port 7443 on node03", want: []expected{{
 			id: "probe-filtered", severity: preflight.SeverityWarning, hosts: "node03", text: "no datagram to UDP port 7443 arrives from all other sites to node03",
@@ -130,7 +130,7 @@ table inet filter {
 		injection{name: "firewall without the rules", how: "on master02 a table of nftables that drops what it does not know, but SSH and answers", want: []expected{
 			closed(2379, "site site10"), closed(2380, "site site10"), closed(6443, "all other hosts"), closed(10250, "site site10"),
 			{id: "probe-filtered", severity: preflight.SeverityWarning, hosts: "master01 master02", text: "from master01 to master02", cure: "ip saddr { 192.168.10.101 } udp dport 7443 accept"}, // the others answer what master02 asks first
-			{id: "firewall-forward-drop", hosts: "master02", text: "chain forward of table inet filter has the policy drop", cure: "insert rule inet filter forward ip saddr 10.128.0.0/14 accept"},
+			{id: "firewall-forward-drop", hosts: "master02", text: "chain forward of table inet filter drops or rejects by default", cure: "insert rule inet filter forward ip saddr 10.128.0.0/14 accept"},
 		}}.script("master02", ownRules, "nft delete table inet filter"),
 		injection{name: "firewall with the rules", how: "the same, and the rules that `check --firewall nft` prints"}.by(func(d *desk) {
 			d.t.Helper()

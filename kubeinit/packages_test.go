@@ -162,6 +162,8 @@ func TestRuntimeOfANodeIsTheOneItWillHave(t *testing.T) {
 	} {
 		h := hosttest.NewFake("m")
 		h.OnOutput("apt-cache policy containerd", fmt.Sprintf(policy, tt.candidate))
+		h.OnOutput("apt-cache madison containerd", "")
+		h.OnOutput("sh -c *", "")
 		s, err := newSupply(newInventory(tt.source, "1.34", tt.file), map[string]host.Host{"m": h})
 		if err != nil {
 			t.Fatal(err)
@@ -193,13 +195,14 @@ func TestVersionThatTheSourceOffers(t *testing.T) {
 	}{
 		{"bundle", "1.34", "", inventory.SourceBundle, nil, "1.34.4"},
 		{"newest patch", "1.34", list, inventory.SourceAPT, nil, "1.34.10"},
-		{"no repository", "1.36", list, inventory.SourceAPT, nil, "no configured apt repository has packages of Kubernetes 1.36"},
+		{"no repository", "1.36", list, inventory.SourceAPT, nil, "no configured repository has packages of Kubernetes 1.36"},
 		{"patch is named", "1.34.2", "", inventory.SourceAPT, nil, ""},
 		{"decided before", "1.34", list, inventory.SourceAPT, &plan.Decisions{}, ""},
 		{"not our matter", "1.34", list, inventory.SourcePreinstalled, nil, ""},
 	} {
 		h := hosttest.NewFake("m")
 		h.OnOutput("apt-cache madison kubeadm", tt.list)
+		h.OnOutput("sh -c *", tt.list)
 		s, err := newSupply(newInventory(tt.source, tt.version, newFile(t, "")), map[string]host.Host{"m": h})
 		if err != nil {
 			t.Fatal(err)
@@ -210,6 +213,25 @@ func TestVersionThatTheSourceOffers(t *testing.T) {
 		}
 		if got != tt.want && (err == nil || !strings.Contains(got, tt.want)) {
 			t.Errorf("%s: %s, want %s", tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestBundleWithDockersContainerdBringsARuntime(t *testing.T) {
+	file := newFile(t, "", "containerd.io_2.1.5-1~debian.13~trixie_amd64.deb")
+	for _, f := range bundleFaults(newInventory(inventory.SourceBundle, "1.34", file), facts("x86_64", map[string]string{})) {
+		t.Error(f.Text)
+	}
+}
+
+func TestPodNetworkProgramsMustBeOnTheHostOrInTheBundle(t *testing.T) {
+	for want, debs := range map[int][]string{2: nil, 0: {"nftables_1.0.6-2_amd64.deb", "kubernetes-cni_1.7.1-1.1_amd64.deb"}} {
+		inv := newInventory(inventory.SourceBundle, "1.34", newFile(t, "2.3.7", debs...))
+		inv.Cluster.CNI.Mode = inventory.CNIRoutes
+		r := facts("x86_64", nil)
+		r.Hosts[0].Facts.MissingPlugins = []string{"bridge"}
+		if got := bundleFaults(inv, r); len(got) != want {
+			t.Errorf("with the packages %q: %+v", debs, got)
 		}
 	}
 }

@@ -99,7 +99,7 @@ func (s *supply) renewed(ctx context.Context, in *steps.Input, minor int) (map[s
 		refuse := func(err error) {
 			errs = append(errs, cli.Hint(fmt.Errorf("%s: %w", h.Name, err), "install a newer containerd there first, one host after another"))
 		}
-		if s.inv.Cluster.Containerd.Mode == inventory.ContainerdExisting || s.inv.Cluster.Source == inventory.SourcePreinstalled {
+		if s.inv.ContainerdMode(h) == inventory.ContainerdExisting || s.inv.Cluster.Source == inventory.SourcePreinstalled {
 			refuse(old)
 			continue
 		}
@@ -142,6 +142,6 @@ func notYet(faults []preflight.Fault) []preflight.Fault {
 	return append(faults, preflight.Fault{
 		ID: "package-version", Severity: preflight.SeverityFault, Hosts: old,
 		Text: "the binaries of the new version are not installed, and source is preinstalled: " + strings.Join(old, ", "),
-		Cure: "set source: apt or bundle in the inventory, and kubeinit replaces them host by host",
+		Cure: "set source: packages or bundle in the inventory, and kubeinit replaces them host by host",
 	})
 }

@@ -23,7 +23,7 @@ import (
 // Every action of this package.
 var _ = []phase.Action{
 	File{}, Absent{}, Directory{}, Block{}, Hosts{}, Sysctl{}, Module{}, Unit{}, Packages{}, Upload{}, Images{}, Check{}, Command{},
-	Fallback{}, Debs{}, Verified{},
+	Fallback{}, Debs{}, RPMs{}, Verified{},
 }
 
 // undo puts back what the journal kept for the step.

@@ -9,6 +9,7 @@ import (
 	"path"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
@@ -26,7 +27,13 @@ type Packages struct {
 	// back they stay in their new versions, with what came along. Archives give old
 	// versions up, and whoever leaves a cluster needs its programs until then.
 	Onward bool
+	// Env is the environment of the commands that download, as KEY=value.
+	Env []string
 }
+
+// holds says whether a package is held. Only Kubernetes needs an ordered upgrade; the runtime and
+// other tools must get their security updates.
+func holds(name string) bool { return name != "containerd" && name != "nftables" }
 
 // is tells whether a version is the one that is wanted.
 func is(version, want string) bool {
@@ -88,14 +95,22 @@ func (p Packages) Observe(ctx context.Context, h host.Host) ([]phase.Change, err
 	if err != nil {
 		return nil, err
 	}
+	return p.changes(h, in)
+}
+
+func (p Packages) changes(h host.Host, in installed) ([]phase.Change, error) {
 	var changes []phase.Change
 	for _, n := range p.names() {
 		if p.Onward && in.version[n] == "" {
 			return nil, cli.Hint(fmt.Errorf("%s: %s is not installed as a package, and cannot be upgraded as one", h.Name(), n),
 				"set source: in the inventory to how the program was installed: bundle or preinstalled")
 		}
-		if !is(in.version[n], p.Versions[n]) || !in.held[n] {
-			changes = append(changes, phase.Change{What: "package " + n, From: in.version[n], To: p.Versions[n] + ", held"})
+		if !is(in.version[n], p.Versions[n]) || holds(n) && !in.held[n] {
+			to := p.Versions[n]
+			if holds(n) {
+				to += ", held"
+			}
+			changes = append(changes, phase.Change{What: "package " + n, From: in.version[n], To: to})
 		}
 	}
 	return changes, nil
@@ -132,10 +147,34 @@ func (p Packages) Apply(ctx context.Context, h host.Host, log func(string)) erro
 		return err
 	}
 	install := append(slices.Clip(installing), p.specs(in)...)
-	if _, err := host.RunUnit(ctx, h, "apt", host.Command{Args: install, Output: log}); err != nil {
+	if _, err := host.RunUnit(ctx, h, "apt", host.Command{Args: install, Env: p.Env, Output: log}); err != nil {
 		return err
 	}
-	return run(ctx, h, log, append([]string{"apt-mark", "hold"}, p.names()...)...)
+	held := slices.DeleteFunc(p.names(), func(n string) bool { return !holds(n) })
+	if len(held) == 0 {
+		return nil
+	}
+	return run(ctx, h, log, append([]string{"apt-mark", "hold"}, held...)...)
+}
+
+// update refreshes apt's lists. DPkg::Lock::Timeout does not cover their lock (docker/docker-install#366),
+// which apt's daily run holds, so update waits for it as long.
+func (p Packages) update(ctx context.Context, h host.Host, log func(string)) error {
+	const pause, tries = 5 * time.Second, 60
+	for try := 1; ; try++ {
+		_, err := host.RunUnit(ctx, h, "apt-update", host.Command{
+			Args: append(slices.Clip(aptGet), "update"), Env: append([]string{"LC_ALL=C"}, p.Env...), Output: log,
+		})
+		exit, ran := errors.AsType[*host.ExitError](err)
+		if !ran || try == tries || !strings.Contains(strings.Join(exit.Tail, "\n"), "Could not get lock") {
+			return err
+		}
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(pause):
+		}
+	}
 }
 
 // simulate asks apt which packages it would install, and brings its lists up to
@@ -144,7 +183,7 @@ func (p Packages) simulate(ctx context.Context, h host.Host, log func(string), i
 	args := append(append(slices.Clip(installing), "--simulate"), p.specs(in)...)
 	out, err := h.Run(ctx, host.Command{Args: args})
 	if _, ran := errors.AsType[*host.ExitError](err); ran {
-		if _, err := host.RunUnit(ctx, h, "apt-update", host.Command{Args: append(slices.Clip(aptGet), "update"), Output: log}); err != nil {
+		if err := p.update(ctx, h, log); err != nil {
 			return nil, err
 		}
 		out, err = h.Run(ctx, host.Command{Args: args, Output: log})
@@ -171,7 +210,7 @@ func (p Packages) back(in installed, touched []string) [][]string {
 	for _, n := range p.names() {
 		if in.held[n] {
 			hold = append(hold, n)
-		} else {
+		} else if holds(n) {
 			unhold = append(unhold, n)
 		}
 	}

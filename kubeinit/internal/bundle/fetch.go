@@ -45,7 +45,7 @@ func NewClient(authorities *x509.CertPool) *http.Client {
 	if authorities != nil {
 		t.TLSClientConfig = &tls.Config{RootCAs: authorities, MinVersion: tls.VersionTLS12}
 	}
-	return &http.Client{Transport: t, CheckRedirect: func(r *http.Request, via []*http.Request) error {
+	return &http.Client{Transport: watchdog{t}, CheckRedirect: func(r *http.Request, via []*http.Request) error {
 		switch {
 		case r.URL.Scheme != "https":
 			return fmt.Errorf("redirect to %s, which is not https", r.URL)
@@ -109,7 +109,7 @@ func (r Release) get(ctx context.Context, w io.Writer, address string, limit int
 	}
 	defer answer.Body.Close()
 	if answer.StatusCode != http.StatusOK {
-		return fmt.Errorf("%s: %s", address, answer.Status)
+		return statusError{fmt.Errorf("%s: %s", address, answer.Status), answer.StatusCode}
 	}
 	n, err := io.Copy(w, io.LimitReader(answer.Body, limit+1))
 	if err == nil && n > limit {

@@ -51,7 +51,6 @@ RestartSec=5
 # Containers outlive a restart, and have cgroups and limits of their own.
 KillMode=process
 Delegate=yes
-LimitNOFILE=infinity
 LimitNPROC=infinity
 LimitCORE=infinity
 TasksMax=infinity

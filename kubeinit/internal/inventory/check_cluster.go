@@ -17,6 +17,9 @@ func (c *checker) cluster() {
 	case k.Source != SourceBundle && k.Bundle != "":
 		c.Fault("cluster.bundle", fmt.Sprintf("a bundle that is not used, because source is %s", k.Source), "source: bundle, or no bundle")
 	}
+	if k.PackageRepository != "" && !k.Source.Packaged() && !c.Broken("cluster.source") {
+		c.Fault("cluster.packageRepository", fmt.Sprintf("is not used, because source is %s", k.Source), "source: packages, or no packageRepository")
+	}
 	if k.Containerd.Mode == ContainerdExisting && k.Containerd.ExtraTOML != "" && !c.Broken("cluster.containerd") {
 		c.Fault("cluster.containerd.extraToml", "is not used, because mode existing leaves containerd's configuration alone", "mode: managed, or no extraToml")
 	}

@@ -2,6 +2,7 @@ package inventory
 
 import (
 	"net/netip"
+	"regexp"
 
 	"go.yaml.in/yaml/v3"
 
@@ -24,6 +25,13 @@ const (
 	wantVersion = "1.34, 1.35, 1.36 or 1.37, with or without a patch, such as 1.37 or 1.37.2"
 	wantJump    = "the name of a host, or user@address:port"
 	wantTaint   = "key=value:Effect or key:Effect, where Effect is NoSchedule, PreferNoSchedule or NoExecute"
+)
+
+// These values are written to unit files and source lists without quoting.
+var (
+	proxyURL      = regexp.MustCompile(`^https?://[][A-Za-z0-9.:-]+/?$`)
+	repositoryURL = regexp.MustCompile(`^https://[][A-Za-z0-9.:-]+(/[A-Za-z0-9._:~-]*)*$`)
+	noProxyForm   = regexp.MustCompile(`^[A-Za-z0-9.:/-]+$`)
 )
 
 func (p *parser) inventory(inv *Inventory, root *yaml.Node) {
@@ -51,7 +59,8 @@ func (p *parser) cluster(n *yaml.Node, field string, c *Cluster) {
 		yamldoc.Optional("podSupernet", p.families(p.prefix(&c.PodSupernet), p.prefix(&c.SecondPods))),
 		yamldoc.Optional("serviceSubnet", p.families(p.prefix(&c.ServiceSubnet), p.prefix(&c.SecondServices))),
 		yamldoc.Optional("dnsDomain", p.domain(&c.DNSDomain)),
-		yamldoc.Optional("source", yamldoc.Word(&p.Reader, &c.Source, SourcePreinstalled, SourceBundle, SourceAPT)),
+		yamldoc.Optional("source", yamldoc.Word(&p.Reader, &c.Source, SourcePreinstalled, SourceBundle, SourceAPT, SourcePackages)),
+		yamldoc.Optional("packageRepository", p.Matched(&c.PackageRepository, "an https URL, such as https://pkgs.k8s.io", repositoryURL.MatchString)),
 		yamldoc.Optional("bundle", p.path(&c.Bundle)),
 		yamldoc.Optional("imageRepository", p.repository(&c.ImageRepository)),
 		yamldoc.Optional("containerd", func(n *yaml.Node, f string) {
@@ -121,6 +130,14 @@ func (p *parser) site(n *yaml.Node, field string) (s Site) {
 			})
 		}),
 		yamldoc.Optional("mesh", yamldoc.Word(&p.Reader, &s.Mesh, MeshMeshd, MeshNode, MeshOpenVPN, MeshNone)),
+		yamldoc.Optional("httpProxy", p.Matched(&s.HTTPProxy, "a URL without user and password, such as http://proxy.example.org:3128", proxyURL.MatchString)),
+		yamldoc.Optional("noProxy", func(n *yaml.Node, f string) {
+			p.List(n, f, "a list of domains, addresses and prefixes", maxNames, func(n *yaml.Node, f string) {
+				var name string
+				p.Matched(&name, "a domain, an address or a prefix, such as .example.org", noProxyForm.MatchString)(n, f)
+				s.NoProxy = append(s.NoProxy, name)
+			})
+		}),
 		yamldoc.Optional("via", p.name(&s.Via)),
 		yamldoc.Optional("router", func(n *yaml.Node, f string) {
 			p.Mapping(n, f, "\"address:\" and \"interface:\" below it",
@@ -153,6 +170,7 @@ func (p *parser) host(n *yaml.Node, field string) (h Host) {
 			})
 		}),
 		yamldoc.Optional("ssh", func(n *yaml.Node, f string) { p.ssh(n, f, &h.SSH) }),
+		yamldoc.Optional("containerd", yamldoc.Word(&p.Reader, &h.Containerd, ContainerdManaged, ContainerdExisting)),
 		yamldoc.Optional("labels", func(n *yaml.Node, f string) { h.Labels = p.labels(n, f) }),
 		yamldoc.Optional("taints", func(n *yaml.Node, f string) {
 			p.List(n, f, "a list of "+wantTaint, maxPerHost, func(n *yaml.Node, f string) {

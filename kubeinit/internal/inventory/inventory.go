@@ -7,6 +7,7 @@
 package inventory
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 	"strconv"
@@ -47,6 +48,9 @@ type Cluster struct {
 	// Source says where packages come from; Bundle is the file for SourceBundle.
 	Source Source
 	Bundle string
+	// PackageRepository is the base URL of the Kubernetes package repositories that kubeinit
+	// sets up; empty if the hosts have theirs.
+	PackageRepository string `json:",omitzero"`
 	// ImageRepository is empty for kubeadm's default.
 	ImageRepository string
 	Containerd      Containerd
@@ -84,7 +88,16 @@ const (
 	SourcePreinstalled Source = "preinstalled"
 	SourceBundle       Source = "bundle"
 	SourceAPT          Source = "apt"
+	SourcePackages     Source = "packages" // apt or dnf, whichever a host has
 )
+
+// Packaged says whether the hosts' package managers install the programs.
+func (s Source) Packaged() bool { return s == SourceAPT || s == SourcePackages }
+
+// ContainerdMode says who configures containerd on a host.
+func (i *Inventory) ContainerdMode(h *Host) string {
+	return cmp.Or(h.Containerd, i.Cluster.Containerd.Mode)
+}
 
 // The modes of containerd.
 const (
@@ -165,6 +178,10 @@ type Site struct {
 	// Router, with MeshOpenVPN, is that router. It is nobody's host.
 	Router Router
 	Line   int `json:"-"` // in the file
+	// HTTPProxy is the URL of the proxy for containerd and the package manager, and NoProxy are
+	// further destinations that they reach directly.
+	HTTPProxy string   `json:",omitzero"`
+	NoProxy   []string `json:",omitzero"`
 }
 
 // Router is a router with OpenVPN, as its site sees it.
@@ -196,6 +213,8 @@ type Host struct {
 	Labels   map[string]string
 	Taints   []Taint
 	Line     int `json:"-"` // in the file
+	// Containerd overrides the cluster's containerd mode; see ContainerdMode.
+	Containerd string `json:",omitzero"`
 }
 
 // SSH says how a host is reached.

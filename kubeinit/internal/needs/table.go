@@ -27,7 +27,7 @@ var table = []Need{
 	{Kind: Program, Name: "mount", Package: "mount", Why: "kubelet mounts volumes with it", Source: kubeadmPrograms},
 	{Kind: Program, Name: "cp", Package: "coreutils", Why: "kubeadm copies the data of etcd with it", Source: kubeadmPrograms},
 
-	{Kind: Kernel, Name: "Linux", Least: "4.19", Why: "kubeadm refuses older versions", Source: kubeadmSystem},
+	{Kind: Kernel, Name: "Linux", Least: "4.19", Advice: true, Why: "kubeadm warns about older versions", Source: "kubernetes/system-validators validators/kernel_validator.go"},
 	{
 		Kind: Kernel, Name: "Linux", Least: "5.13", NFTables: true,
 		Why: "kube-proxy in nftables mode fails on older versions", Source: proxyKernel,

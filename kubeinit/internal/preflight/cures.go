@@ -54,6 +54,8 @@ func bootWith(f *Facts, parameter string) string {
 	switch {
 	case slices.Contains(cmdlineFiles, f.BootFile):
 		return fmt.Sprintf("sed -i '1s/$/ %s/' %s && reboot", parameter, f.BootFile)
+	case f.RPM():
+		return "grubby --update-kernel=ALL --args=" + parameter + " && reboot"
 	case f.BootFile == grubFile: // a shell script, of which the last line wins
 		return fmt.Sprintf(`echo 'GRUB_CMDLINE_LINUX="$GRUB_CMDLINE_LINUX %s"' >> %s && update-grub && reboot`, parameter, grubFile)
 	}
@@ -68,6 +70,8 @@ func withController(f *Facts, controller string) string {
 	switch {
 	case slices.Contains(cmdlineFiles, f.BootFile):
 		return bootWith(f, "cgroup_enable="+controller)
+	case f.RPM():
+		return "grubby --update-kernel=ALL --remove-args=" + off + " && reboot"
 	case f.BootFile == grubFile:
 		return fmt.Sprintf("grep -rl %s %s* | xargs -r sed -i 's/ *%s//g' && update-grub && reboot", off, grubFile, off)
 	}

@@ -5,6 +5,7 @@ import (
 	_ "embed" // the script
 	"fmt"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -20,6 +21,19 @@ type Facts struct {
 	PID1      string `json:"pid1"` // name of the first process
 	MachineID string `json:"machineID,omitempty"`
 	UUID      string `json:"uuid,omitempty"` // of the hardware; empty if it has none
+
+	// OSLike are the IDs of the distribution and of those that it derives from (os-release(5)).
+	OSLike []string `json:"osLike,omitempty"`
+	// SELinuxEnforcing says that SELinux denies what its policy does not allow.
+	SELinuxEnforcing bool `json:"selinuxEnforcing,omitempty"`
+	// HostsRewritten says that cloud-init rewrites /etc/hosts, from a template without kubeinit's block.
+	HostsRewritten bool `json:"hostsRewritten,omitempty"`
+	// ProxyUnused says that logins have an HTTPS proxy, and containerd has none.
+	ProxyUnused bool `json:"proxyUnused,omitempty"`
+	// Cgroupfs says that containerd's configuration does not select the systemd cgroup driver.
+	Cgroupfs bool `json:"cgroupfs,omitempty"`
+	// MissingPlugins are the CNI plug-ins of the pod network that /opt/cni/bin lacks.
+	MissingPlugins []string `json:"missingPlugins,omitempty"`
 
 	CgroupVersion int      `json:"cgroupVersion"` // 1 or 2
 	Controllers   []string `json:"controllers,omitempty"`
@@ -50,8 +64,14 @@ type Facts struct {
 
 	// Listening is what has TCP ports open.
 	Listening []Listener `json:"listening,omitempty"`
-	// ForwardDrops are chains that drop what they do not know on its way through the host.
+	// ForwardDrops are forward chains that drop or reject by default, by policy or with a last rule.
 	ForwardDrops []Chain `json:"forwardDrops,omitempty"`
+	// InputFilters are input chains that drop or reject some packets.
+	InputFilters []Chain `json:"inputFilters,omitempty"`
+	// IPTablesLegacy says that the chains of table ip filter are those of iptables-legacy.
+	IPTablesLegacy bool `json:"iptablesLegacy,omitempty"`
+	// IPTablesFiles are the files from which iptables rules are loaded at boot.
+	IPTablesFiles []string `json:"iptablesFiles,omitempty"`
 	// KeptTables are those of /etc/nftables.conf, such as "inet filter".
 	KeptTables []string `json:"keptTables,omitempty"`
 	// ForwardAccepts are those of their rules that accept whole ranges.
@@ -171,11 +191,8 @@ const (
 type factsParser struct {
 	f      *Facts
 	faults []string
-	table  Chain // of nftables, at the current line
-	drop   Chain // a forward chain that drops, of which the rules come
-	closed bool  // it has a rule that drops before those that come
+	chain  chainReader
 	entry  int
-	old    bool // an old forward chain drops
 }
 
 // parseFacts understands what it can and says what it could not.
@@ -219,11 +236,8 @@ func (p *factsParser) fault(line int, format string, args ...any) {
 
 // finish makes what needs all lines.
 func (p *factsParser) finish() {
-	if p.f.Units["firewalld"].Active == "active" {
+	if p.f.Units["firewalld"].Active == "active" || slices.ContainsFunc(p.f.InputFilters, func(c Chain) bool { return c.Table == "firewalld" }) {
 		p.f.Firewalls = append(p.f.Firewalls, "firewalld")
-	}
-	if p.old {
-		p.f.ForwardDrops = append(p.f.ForwardDrops, Chain{"ip", "filter", "FORWARD"})
 	}
 }
 
@@ -241,6 +255,22 @@ func (p *factsParser) line(key, value string) (err error) {
 		if name, ok := strings.CutPrefix(value, "PRETTY_NAME="); ok {
 			f.OS = strings.Trim(name, `"'`)
 		}
+		if key, ids, _ := strings.Cut(value, "="); (key == "ID" || key == "ID_LIKE") && len(f.OSLike) < maxEntry {
+			f.OSLike = append(f.OSLike, strings.Fields(strings.Trim(ids, `"'`))...)
+		}
+	case "selinux":
+		f.SELinuxEnforcing = value == "1"
+	case "cloudinit":
+		f.HostsRewritten = true
+	case "proxy":
+		f.ProxyUnused = true
+	case "cgroupfs":
+		f.Cgroupfs = true
+	case "noplugin", "iptableskept":
+		if !isName(strings.ReplaceAll(value, "/", "")) {
+			return fmt.Errorf("%.80q is not a file name", value)
+		}
+		err = add(map[string]*[]string{"noplugin": &f.MissingPlugins, "iptableskept": &f.IPTablesFiles}[key], value)
 	case "pid1":
 		f.PID1 = value
 	case "machineid":
@@ -293,7 +323,9 @@ func (p *factsParser) line(key, value string) (err error) {
 		f.Member = true
 	case "mesh":
 		f.Mesh, err = parseMesh([]byte(value))
-	case "nftrun", "end":
+	case "nftrun":
+		f.Versions["nft"] = ""
+	case "end":
 	case "missing":
 		err = fmt.Errorf("%.40q is not installed", value)
 	default:

@@ -16,7 +16,7 @@ say facts 1
 line hostname /proc/sys/kernel/hostname
 first kernel uname -r
 first arch uname -m
-each os grep -E '^(ID|VERSION_ID|PRETTY_NAME)=' /etc/os-release
+each os grep -E '^(ID|ID_LIKE|VERSION_ID|PRETTY_NAME)=' /etc/os-release
 line pid1 /proc/1/comm
 # The last mount is the one that is seen. stat -f would say so too, but not that of every coreutils.
 first cgroup awk '$5 == "/sys/fs/cgroup" { for (i = 6; i < NF; i++) if ($i == "-") { type = $(i + 1); break } } END { print type }' /proc/self/mountinfo
@@ -66,12 +66,31 @@ nft=no
 if have nft; then
 	chains=$(nft list chains 2>/dev/null) && nft=yes
 	say nft "$chains"
-	printf '%s\n' "$chains" | awk '$1 == "table" { f = $2; t = $3 } $1 == "chain" { c = $2 } /hook forward/ && /policy drop/ { print f, t, c }' |
+	# The base chains of other programs, and the chains in which ufw and firewalld keep the administrator's forward rules.
+	printf '%s\n' "$chains" | awk '$1 == "table" { f = $2; t = $3 } $1 == "chain" { c = $2 }
+		t !~ /^(kube|planetmesh)/ && /type filter hook (forward|input)/ || $1 == "chain" && c ~ /^(ufw6?-user-forward|filter_FWD_policy_kubeinit_allow)$/ { print f, t, c }' |
 		while read -r f t c; do each nftdrop nft list chain "$f" "$t" "$c"; done
 	say nftrun $nft
 fi
 each nftkept awk '$1 == "table" { print $2, $3 }' /etc/nftables.conf
-[ -s /proc/net/ip_tables_names ] && have iptables-legacy && first legacy sh -c 'iptables-legacy -S FORWARD | grep "^-P FORWARD DROP"'
+for f in /etc/iptables/rules.v4 /etc/iptables/rules.v6 /etc/sysconfig/iptables /etc/sysconfig/ip6tables; do
+	[ -s $f ] && say iptableskept $f
+done
+if grep -qsx filter /proc/net/ip_tables_names && have iptables-legacy; then
+	each legacy sh -c 'iptables-legacy -w -S | grep -E "^-[PA] (INPUT|FORWARD|ufw-user-forward) "'
+fi
+for p in bridge host-local loopback portmap; do
+	[ -x /opt/cni/bin/$p ] || say noplugin $p
+done
+line selinux /sys/fs/selinux/enforce
+grep -qs manage_etc_hosts /etc/hosts && ! grep -qs 'written by kubeinit' /etc/cloud/templates/hosts.*.tmpl && say cloudinit hosts
+# Only whether there is a proxy: its address may contain a password.
+if grep -Eqsi '^(export +)?https_proxy=["'\'']?[a-z0-9]' /etc/environment; then
+	systemctl cat containerd.service 2>/dev/null | grep -Eqi '^Environment(File=|=.*https_proxy=)' || say proxy unused
+fi
+if have containerd && ! grep -Eqs '^[[:space:]]*SystemdCgroup *= *true' /etc/containerd/config.toml /etc/containerd/conf.d/*.toml; then
+	say cgroupfs containerd
+fi
 for p in containerd runc kubelet kubeadm kubectl conntrack ethtool losetup mount cp; do
 	have $p || continue
 	printf '\n\003version\t%s \n' $p
@@ -116,7 +135,7 @@ if have systemctl; then
 	systemctl list-units --type=swap --state=active --plain --no-legend 2>/dev/null | head -n 100 |
 		while read -r u rest; do say swapunit "$u $(systemctl show -p FragmentPath --value "$u" 2>/dev/null)"; done
 fi
-grep -qs '^ENABLED=yes' /etc/ufw/ufw.conf && say ufw enabled
+grep -qs '^ENABLED=yes' /etc/ufw/ufw.conf && have ufw && say ufw enabled
 for f in /etc/kubernetes/*.conf /etc/kubernetes/manifests/* /etc/kubernetes/pki /var/lib/etcd/member /var/lib/kubelet/config.yaml /var/lib/kubelet/kubeadm-flags.env /etc/cni/net.d/*; do
 	[ -e "$f" ] && say leftover "$f"
 done

@@ -81,7 +81,7 @@ end	1
 			{netip.MustParseAddr("0.0.0.0"), 22, "sshd"}, {netip.MustParseAddr("127.0.0.53"), 53, "systemd-resolve"},
 			{netip.IPv6Unspecified(), 6443, "kube-apiserver"}, {netip.MustParseAddr("::1"), 631, ""},
 		},
-		ForwardDrops: []Chain{{"ip", "filter", "FORWARD"}, {"ip", "filter", "FORWARD"}},
+		ForwardDrops: []Chain{{"ip", "filter", "FORWARD"}}, InputFilters: []Chain{{"ip", "filter", "INPUT"}}, IPTablesLegacy: true, OSLike: []string{"debian"},
 		ForwardAccepts: []ForwardAccept{
 			{Chain{"ip", "filter", "FORWARD"}, true, prefix("10.128.0.0/14")}, {Chain{"ip", "filter", "FORWARD"}, true, prefix("192.168.0.1/32")},
 			{Chain{"ip", "filter", "FORWARD"}, false, prefix("fd00::/64")},
@@ -89,7 +89,7 @@ end	1
 		Filesystems: []Filesystem{{"/var/lib/etcd", 2000 << 10, 1000 << 10}},
 		Firewalls:   []string{"ufw", "firewalld"},
 		Versions: map[string]string{
-			"containerd": "2.1.4", "runc": "1.3.0", "kubelet": "1.37.2", "kubeadm": "1.37.2", "kubectl": "1.37.2", "conntrack": "1.4.7", "losetup": "2.41", "mount": "2.41", "cp": "0.0.30",
+			"containerd": "2.1.4", "runc": "1.3.0", "kubelet": "1.37.2", "kubeadm": "1.37.2", "kubectl": "1.37.2", "conntrack": "1.4.7", "losetup": "2.41", "mount": "2.41", "cp": "0.0.30", "nft": "",
 		},
 		Modules:   map[string]string{"overlay": "present", "br_netfilter": "loadable", "nf_tables": "present", "nf_conntrack": "present"},
 		Units:     map[string]Unit{"containerd": {"active", "enabled"}, "kubelet": {"inactive", "enabled"}, "systemd-timesyncd": {"active", "enabled"}, "firewalld": {"active", "enabled"}},

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
-	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -108,12 +107,10 @@ func (p *factsParser) network(key, value string) error {
 			return err
 		}
 		f.Listening = append(f.Listening, l)
-	case "nft":
-		p.chain(value)
-	case "nftdrop":
-		p.forwardRule(value)
+	case "nft", "nftdrop":
+		p.chain.nft(f, value)
 	case "legacy":
-		p.old = true
+		p.chain.legacy(f, value)
 	}
 	return nil
 }
@@ -251,63 +248,4 @@ func parseListener(line string) (Listener, error) {
 		l.Process, _, _ = strings.Cut(after, `"`)
 	}
 	return l, nil
-}
-
-// chain takes a line of "nft list chains": "table ip filter {", "chain FORWARD {"
-// and "type filter hook forward priority filter; policy drop;".
-func (p *factsParser) chain(line string) {
-	fields := strings.Fields(line)
-	for _, word := range fields[:min(len(fields), 3)] {
-		if word != "{" && word != "}" && fields[0] != "type" && !isName(word) {
-			p.table = Chain{Family: p.table.Family} // it drops all the same, without a name
-			return
-		}
-	}
-	switch {
-	case len(fields) >= 3 && fields[0] == "table":
-		p.table = Chain{Family: fields[1], Table: fields[2]}
-	case len(fields) >= 2 && fields[0] == "chain":
-		p.table.Chain = fields[1]
-	case strings.Contains(line, "hook forward") && strings.Contains(line, "policy drop") && len(p.f.ForwardDrops) < maxEntry:
-		p.f.ForwardDrops = append(p.f.ForwardDrops, p.table)
-	}
-}
-
-// forwardRule reads a line of a forward chain that drops what it does not know. Only rules
-// are understood that accept by one range of addresses alone:
-//
-//	ip saddr { 10.128.0.0/14, 192.168.20.0/24 } counter packets 0 bytes 0 accept comment "from pods"
-func (p *factsParser) forwardRule(line string) {
-	rule, _, _ := strings.Cut(line, " comment ")
-	fields := strings.FieldsFunc(rule, func(r rune) bool { return strings.ContainsRune(" \t{},", r) })
-	switch {
-	case len(fields) >= 3 && fields[0] == "table":
-		p.drop, p.closed = Chain{Family: fields[1], Table: fields[2]}, false
-		return
-	case len(fields) >= 2 && fields[0] == "chain":
-		p.drop.Chain = fields[1]
-		return
-	case slices.Contains(fields, "drop") || slices.Contains(fields, "reject"):
-		p.closed = p.closed || fields[0] != "type"
-	}
-	if n := len(fields) - 1; n < 3 || p.closed || fields[n] != "accept" || fields[0] != "ip" && fields[0] != "ip6" || fields[1] != "saddr" && fields[1] != "daddr" {
-		return
-	}
-	var accepts []ForwardAccept
-	for _, word := range fields[2 : len(fields)-1] {
-		if word == "counter" {
-			break
-		}
-		prefix, err := netip.ParsePrefix(word)
-		if a, addrErr := netip.ParseAddr(word); addrErr == nil {
-			prefix, err = netip.PrefixFrom(a, a.BitLen()), nil
-		}
-		if err != nil {
-			return // a further condition
-		}
-		accepts = append(accepts, ForwardAccept{p.drop, fields[1] == "saddr", prefix})
-	}
-	if len(p.f.ForwardAccepts)+len(accepts) <= maxEntry {
-		p.f.ForwardAccepts = append(p.f.ForwardAccepts, accepts...)
-	}
 }

@@ -60,6 +60,7 @@ func Faults(r *Report, inv *inventory.Inventory) []Fault {
 	j.mesh()
 	j.network()
 	j.clocks()
+	j.firewalls()
 	for i := range j.faults {
 		j.faults[i].Text, j.faults[i].Cure = plain(j.faults[i].Text), plain(j.faults[i].Cure)
 	}

@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strconv"
 	"time"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/podnet"
 )
 
 // round makes a time readable.
@@ -32,7 +34,7 @@ func (j *judge) duplicates() {
 		value          func(*inventory.Host, *Facts) string
 	}{
 		{
-			"hostname-duplicate", "have the same host name, %s", "on all but one of them: hostnamectl set-hostname NAME", SeverityFault,
+			"hostname-duplicate", "have the same host name, %s", "on all but one of them: hostnamectl set-hostname NAME", SeverityWarning,
 			func(_ *inventory.Host, f *Facts) string { return f.Hostname },
 		}, {
 			"machine-id-duplicate", "have the same machine ID, %s, as cloned machines do",
@@ -122,14 +124,14 @@ func (j *judge) overlaps() {
 			continue
 		}
 		for _, r := range f.Routes {
-			j.collide(h, r.Prefix, r.Protocol == "kernel", note)
+			j.collide(h, r.Prefix, r.Protocol == "kernel", j.foreignRoute(h, f, r), note)
 		}
 		if f.Mesh != nil {
 			for _, r := range f.Mesh.Routes {
-				j.collide(h, r.Prefix, false, note)
+				j.collide(h, r.Prefix, false, false, note)
 			}
 			for _, p := range f.Mesh.Announced {
-				j.collide(h, p, false, note)
+				j.collide(h, p, false, false, note)
 			}
 		}
 	}
@@ -140,15 +142,31 @@ func (j *judge) overlaps() {
 	}
 }
 
+// foreignRoute says whether a route certainly leads to another network than that of the pods.
+func (j *judge) foreignRoute(h *inventory.Host, f *Facts, r HostRoute) bool {
+	uplink := slices.ContainsFunc(f.Routes, func(d HostRoute) bool { return d.Prefix.Bits() == 0 && d.Device == r.Device })
+	switch {
+	case r.Protocol == meshProtocol || r.Protocol == strconv.Itoa(podnet.RouteProtocol) || r.Device == podnet.Bridge:
+		return false
+	case r.Protocol == "dhcp" || r.Protocol == "ra" || uplink && !r.Via.IsValid():
+		return true
+	case r.Protocol == "kernel": // other CNI plug-ins have interfaces of their own
+		return !f.Ours || j.inv.Cluster.CNI.Mode == inventory.CNIRoutes
+	}
+	// Administrators add routes to pods on gateways, and at sites without meshd.
+	s := j.inv.Site(h.Site)
+	return !f.Ours && !h.Is(inventory.Gateway) && s != nil && (s.Mesh == inventory.MeshMeshd || s.Mesh == inventory.MeshNode)
+}
+
 // collide notes what a route of a host collides with. Only the LAN of a host
 // itself (link) collides with that of another site: other routes may lead there.
-func (j *judge) collide(h *inventory.Host, p netip.Prefix, link bool, note func(what string, route netip.Prefix, host string)) {
+func (j *judge) collide(h *inventory.Host, p netip.Prefix, link, foreign bool, note func(what string, route netip.Prefix, host string)) {
 	if !p.IsValid() || p.Bits() == 0 || p.Addr().IsLinkLocalUnicast() || p.Addr().IsMulticast() {
 		return
 	}
 	c := &j.inv.Cluster
 	for _, pods := range []netip.Prefix{c.PodSupernet, c.SecondPods} {
-		own := (j.ours || h.Is(inventory.Gateway) && j.byHand() || j.stillGranted(p)) && pods.IsValid() && pods.Contains(p.Addr()) && p.Bits() >= pods.Bits()
+		own := !foreign && (j.ours || h.Is(inventory.Gateway) && j.byHand() || j.stillGranted(p)) && pods.IsValid() && pods.Contains(p.Addr()) && p.Bits() >= pods.Bits()
 		if pods.IsValid() && pods.Overlaps(p) && !own {
 			note(fmt.Sprintf("podSupernet %s", pods), p, h.Name)
 		}

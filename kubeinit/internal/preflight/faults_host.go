@@ -1,6 +1,7 @@
 package preflight
 
 import (
+	"cmp"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -128,44 +129,50 @@ func (k *hostJudge) hasDefaultRoute() bool {
 	})
 }
 
-// forwarding judges what stands in the way of packets for pods and for other sites.
+// forwarding finds firewall chains that drop packets of pods and of other sites.
 func (k *hostJudge) forwarding() {
 	for _, c := range k.f.ForwardDrops {
-		if c.Table == "" || c.Chain == "" {
-			k.say("firewall-forward-drop", SeverityFault, "nft list chains", "drops forwarded packets: a chain with an unusual name has the policy drop")
-			continue
-		}
-		var rules []string
+		var rules []rule
 		for _, prefix := range k.forwarded() {
-			family := "ip"
-			if prefix.Addr().Is6() {
-				family = "ip6"
+			if !c.sees(prefix.Addr()) {
+				continue
 			}
-			for _, source := range []bool{true, false} {
-				if !k.accepts(c, prefix, source) {
-					field := map[bool]string{true: "saddr", false: "daddr"}[source]
-					rules = append(rules, fmt.Sprintf("insert rule %s %s %s %s %s %s accept", c.Family, c.Table, c.Chain, family, field, prefix))
-				}
+			if !k.accepts(c, prefix, true) {
+				rules = append(rules, rule{forward: true, from: []netip.Prefix{prefix}})
+			}
+			if !k.accepts(c, prefix, false) {
+				rules = append(rules, rule{forward: true, to: []netip.Prefix{prefix}})
 			}
 		}
 		if len(rules) > 0 {
-			k.say("firewall-forward-drop", SeverityFault, k.withRules(c, rules),
-				"drops forwarded packets: chain %s of table %s %s has the policy drop", c.Chain, c.Family, c.Table)
+			k.say("firewall-forward-drop", SeverityFault, k.f.acceptIn(c, rules),
+				"drops forwarded packets: chain %s of table %s %s drops or rejects by default", cmp.Or(c.Chain, "?"), c.Family, cmp.Or(c.Table, "?"))
 		}
-	}
-	for _, name := range k.f.Firewalls {
-		k.say("firewall-active", SeverityWarning, "kubeinit check --firewall nft   # shows what has to be open; or: systemctl disable --now "+name,
-			"runs %s, which changes rules on its own", name)
 	}
 }
 
-// withRules is what to type so that a chain has rules, now and, where its file is known,
-// after the host started anew.
-func (k *hostJudge) withRules(c Chain, rules []string) string {
-	if slices.Contains(k.f.KeptTables, c.Family+" "+c.Table) {
-		return "printf '%s\\n' '" + strings.Join(rules, "' '") + "' | tee -a /etc/nftables.conf | nft -f -"
+// firewalls names ufw or firewalld on the hosts where other findings show blocked traffic.
+func (j *judge) firewalls() {
+	blocked := map[string]bool{}
+	for _, f := range j.faults {
+		if slices.Contains([]string{"firewall-forward-drop", "path-missing", "port-filtered", "port-refused", "port-unreachable", "probe-filtered", "mesh-port-closed"}, f.ID) {
+			for _, name := range f.Hosts {
+				blocked[name] = true
+			}
+		}
 	}
-	return "nft " + strings.Join(rules, " && nft ")
+	for _, program := range []string{"firewalld", "ufw"} {
+		var hosts []string
+		for _, h := range j.inv.Hosts {
+			if f := j.reports[h.Name].Facts; blocked[h.Name] && f != nil && slices.Contains(f.Firewalls, program) {
+				hosts = append(hosts, h.Name)
+			}
+		}
+		if len(hosts) > 0 {
+			j.add("firewall-active", SeverityWarning, hosts, fmt.Sprintf("%s is active on %s, where traffic of the cluster is blocked", program, list(hosts)),
+				"kubeinit check -f FILE --firewall "+program+"   # prints all commands for each host; run them there")
+		}
+	}
 }
 
 // forwarded are the ranges that the host has to forward.
@@ -193,8 +200,16 @@ func (k *hostJudge) system() {
 	if !slices.ContainsFunc([]string{"systemd-timesyncd", "chrony", "chronyd", "ntp", "ntpd", "ntpsec", "openntpd"}, func(u string) bool {
 		return k.f.Units[u].Active == "active"
 	}) {
-		k.say("time-sync-missing", SeverityNote, "apt-get install systemd-timesyncd && timedatectl set-ntp true",
+		k.say("time-sync-missing", SeverityNote, k.f.install("systemd-timesyncd")+" && timedatectl set-ntp true",
 			"has no time synchronisation service")
+	}
+	if k.f.SELinuxEnforcing { // kubernetes.io/docs/setup/production-environment/tools/kubeadm/install-kubeadm
+		k.say("selinux-enforcing", SeverityFault, "setenforce 0 && sed -i 's/^SELINUX=enforcing$/SELINUX=permissive/' /etc/selinux/config",
+			"enforces SELinux, but kubeadm and the API proxy need the permissive mode")
+	}
+	if k.f.HostsRewritten {
+		k.say("hosts-rewritten", SeverityNote, "kubeinit apply   # from the workstation; it adds the name to cloud-init's template",
+			"loses the API's name at each boot: cloud-init rewrites /etc/hosts")
 	}
 	if k.a != nil && k.a.ClockError != "" {
 		k.say("clock-unknown", SeverityWarning, "date +%s.%N", "does not report its time: %s", k.a.ClockError)
@@ -280,6 +295,15 @@ func (k *hostJudge) needs(path string) int64 {
 
 // runtime judges whether containerd runs.
 func (k *hostJudge) runtime() {
+	existing := k.inv.ContainerdMode(k.h) == inventory.ContainerdExisting
+	if existing && k.f.Cgroupfs {
+		k.say("containerd-cgroupfs", SeverityWarning, "set SystemdCgroup = true in the runc options of /etc/containerd/config.toml, then: systemctl restart containerd",
+			"runs containerd without SystemdCgroup = true: with two cgroup managers, pods restart at random")
+	}
+	if s := k.inv.Site(k.h.Site); k.f.ProxyUnused && s != nil && s.HTTPProxy == "" && k.inv.Cluster.Source != inventory.SourceBundle {
+		k.say("proxy-unused", SeverityWarning, "grep -i https_proxy /etc/environment   # then set this URL as httpProxy: of site "+s.Name+" in the inventory",
+			"has an HTTPS proxy for logins, but containerd would pull images without it")
+	}
 	u, known := k.f.Units["containerd"]
 	if _, there := k.f.Versions["containerd"]; !there || !known || u.Active == "active" {
 		return
@@ -288,7 +312,7 @@ func (k *hostJudge) runtime() {
 	switch {
 	case strings.HasPrefix(u.Enabled, "masked"):
 		severity, text = SeverityFault, "cannot run containerd: its unit is masked, and %s"
-	case k.inv.Cluster.Containerd.Mode == inventory.ContainerdExisting:
+	case existing:
 		severity, text = SeverityFault, "does not run containerd, it is %s, and containerd: {mode: existing} leaves it unchanged"
 	}
 	k.say("containerd-down", severity, "systemctl unmask containerd; systemctl enable --now containerd; journalctl -u containerd -n 20", text, quoteEmpty(u.Active))

@@ -1,7 +1,6 @@
 package preflight
 
 import (
-	"fmt"
 	"slices"
 	"strings"
 
@@ -47,46 +46,70 @@ func (k *hostJudge) kernel() {
 		if n.NFTables {
 			cure += "   # or set kubeProxy: {mode: iptables} in the inventory"
 		}
-		k.say("kernel-old", SeverityFault, cure, "has Linux %s, and %s: want %s or later", k.f.Kernel, n.Why, n.Least)
+		k.say("kernel-old", severityOf(n), cure, "has Linux %s, and %s: want %s or later", k.f.Kernel, n.Why, n.Least)
 		return
 	}
 }
+
+func severityOf(n needs.Need) Severity {
+	if n.Advice {
+		return SeverityWarning
+	}
+	return SeverityFault
+}
+
+// orSource is the alternative to installing a program by hand.
+const orSource = "   # or set source: packages or bundle in the inventory"
 
 // packages judges the programs, as far as they are to be there already.
 func (k *hostJudge) packages() {
 	c := &k.inv.Cluster
 	preinstalled := c.Source == inventory.SourcePreinstalled || c.Source == ""
+	if c.Source == inventory.SourceAPT && k.f.RPM() {
+		k.say("package-source", SeverityFault, "cat /etc/os-release   # then set source: packages in the inventory", "runs %s, which has no apt", k.f.OS)
+	}
 	for _, n := range k.asked() {
 		v, there := k.f.Versions[n.Name]
 		runtime := n.Name == "containerd" || n.Name == "runc"
 		switch {
-		case n.Kind != needs.Program || runtime && !preinstalled && c.Containerd.Mode != inventory.ContainerdExisting:
+		case n.Kind != needs.Program || runtime && !preinstalled && k.inv.ContainerdMode(k.h) != inventory.ContainerdExisting:
 		case n.Least == "" && !there && (preinstalled || !runtime):
-			cure := "apt-get install " + n.Package
+			cure := k.f.install(n.Package)
 			if runtime {
-				cure += "   # or set source: apt or bundle in the inventory"
+				cure += orSource
 			}
 			k.say("package-missing", SeverityFault, cure, "has no %s: %s", n.Name, n.Why)
 		case n.Least != "" && there && needs.Older(v, n.Least):
-			severity := SeverityFault
-			if n.Advice {
-				severity = SeverityWarning
-			}
-			k.say(n.Name+"-old", severity, "install "+n.Name+" "+n.Least+" or later, following its documentation", "has %s %s, and %s", n.Name, v, n.Why)
+			k.say(n.Name+"-old", severityOf(n), "install "+n.Name+" "+n.Least+" or later, following its documentation", "has %s %s, and %s", n.Name, v, n.Why)
 		}
+	}
+	if c.CNI.Mode == inventory.CNIRoutes {
+		k.podNetworkPrograms(preinstalled)
 	}
 	if !preinstalled {
 		return
 	}
-	for _, p := range []string{"kubelet", "kubeadm"} {
+	for _, p := range []string{"kubelet", "kubeadm", "kubectl"} {
 		v, there := k.f.Versions[p]
 		switch {
 		case !there:
-			k.say("package-missing", SeverityFault, "apt-get install "+p+"   # or set source: apt or bundle in the inventory", "has no %s", p)
-		case !k.wants(v):
-			k.say("package-version", SeverityFault, fmt.Sprintf("apt-get install %s=%s.*   # or correct version: in the inventory", p, c.Version),
+			k.say("package-missing", SeverityFault, k.f.installVersion(p, c.Version)+orSource, "has no %s", p)
+		case !k.wants(v) && p != "kubectl": // which works with a version skew
+			k.say("package-version", SeverityFault, k.f.installVersion(p, c.Version)+"   # or correct version: in the inventory",
 				"has %s %s, and the inventory says %s", p, v, c.Version)
 		}
+	}
+}
+
+// podNetworkPrograms finds what kubeinit's pod network runs and the source does not install.
+// The kubelet's package depends on the plug-ins; a bundle is compared with the hosts elsewhere.
+func (k *hostJudge) podNetworkPrograms(preinstalled bool) {
+	if _, there := k.f.Versions["nft"]; !there && preinstalled {
+		k.say("package-missing", SeverityFault, k.f.install("nftables"), "has no nft: the pod network loads its rules with it")
+	}
+	_, kubelet := k.f.Versions["kubelet"]
+	if len(k.f.MissingPlugins) > 0 && (preinstalled || kubelet && k.inv.Cluster.Source.Packaged()) {
+		k.say("package-missing", SeverityFault, k.f.InstallPlugins(), "has no %s in /opt/cni/bin: pods get their network from these CNI plug-ins", list(k.f.MissingPlugins))
 	}
 }
 

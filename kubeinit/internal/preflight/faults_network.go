@@ -168,18 +168,47 @@ func (n *networkJudge) routeCure(s *scope) string {
 	return fmt.Sprintf("on %s: ip route get %s && ping -c 3 %s   # across sites: meshd status on the gateways", d.From, n.inv.Host(d.To).NodeIP, n.inv.Host(d.To).NodeIP)
 }
 
-// openCure is the rule that lets the hosts of a scope in.
+// openCure opens a port for the senders of a scope, in each input filter of its targets. Without
+// any, the filter is on the path.
 func (n *networkJudge) openCure(s *scope, protocol string, port uint16) string {
-	var sources []netip.Addr
+	r := rule{protocol: protocol, port: port}
 	for _, d := range s.directions {
-		sources = append(sources, n.inv.Host(d.From).NodeIP)
+		a := n.inv.Host(d.From).NodeIP
+		r.from = append(r.from, netip.PrefixFrom(a, a.BitLen()))
 	}
-	also := ""
+	r = merge([]rule{r})[0]
+	var commands []string
+	hosts := map[string][]string{}
+	for _, name := range s.targets() {
+		f := n.reports[name].Facts
+		if f == nil {
+			continue
+		}
+		var all []string
+		for _, c := range f.InputFilters {
+			if c.sees(r.from[0].Addr()) {
+				all = append(all, f.acceptIn(c, []rule{r}))
+			}
+		}
+		if command := strings.Join(all, " && "); command != "" {
+			if hosts[command] == nil {
+				commands = append(commands, command)
+			}
+			hosts[command] = append(hosts[command], name)
+		}
+	}
+	onPath := "a router or provider firewall"
 	if routers := n.routersOf(s); len(routers) > 0 {
-		also = "or in the forward chain of " + list(routers) + ", or of a router in between; "
+		onPath = "the forward chain of " + list(routers) + ", or of a router in between"
 	}
-	return fmt.Sprintf("on %s: nft insert rule inet filter input ip saddr { %s } %s dport %d accept   # %skubeinit check --firewall nft shows all rules",
-		list(s.targets()), joinSources(sources), protocol, port, also)
+	if len(commands) == 0 {
+		return fmt.Sprintf("allow %s port %d from %s to %s in %s   # kubeinit check --firewall nft shows all rules",
+			strings.ToUpper(protocol), port, strings.Join(texts(r.from), ", "), list(s.targets()), onPath)
+	}
+	for i, c := range commands {
+		commands[i] = "on " + list(hosts[c]) + ": " + c
+	}
+	return strings.Join(commands, "; ") + "   # or in " + onPath + "; kubeinit check --firewall KIND shows all rules"
 }
 
 // routersOf are the gateways on the ways of a scope, where all of these lead to other sites: a firewall
@@ -198,15 +227,6 @@ func (n *networkJudge) routersOf(s *scope) []string {
 	}
 	slices.SortFunc(routers, func(a, b string) int { return n.order[a] - n.order[b] })
 	return slices.Compact(routers)
-}
-
-func joinSources(sources []netip.Addr) string {
-	slices.SortFunc(sources, netip.Addr.Compare)
-	var texts []string
-	for _, a := range slices.Compact(sources) {
-		texts = append(texts, a.String())
-	}
-	return strings.Join(texts, ", ")
 }
 
 // tcp judges ports, one by one. Where nothing passes at all, or nothing one way,

@@ -305,20 +305,33 @@ func TestFaults(t *testing.T) {
 		{"kernel too old for nftables", func(x *faulty) { x.facts("node01").Kernel = "5.10.0-28-amd64" }, "kernel-old", fault, "node01", "want 5.13 or later", "mode: iptables"},
 		{"kernel too old for kubeadm", func(x *faulty) {
 			x.facts("node01").Kernel, x.inv.Cluster.KubeProxy.Mode = "4.18.0-553.el8", inventory.KubeProxyIPTables
-		}, "kernel-old", fault, "node01", "want 4.19 or later", "install a kernel"},
+		}, "kernel-old", warning, "node01", "want 4.19 or later", "install a kernel"},
 		{"module missing", func(x *faulty) { x.facts("node01").Modules["overlay"] = "missing" }, "module-missing", fault, "node01", "overlay", "modprobe overlay"},
 		{"package missing", func(x *faulty) { delete(x.facts("node01").Versions, "runc") }, "package-missing", fault, "node01", "no runc", "apt-get install runc"},
 		{"minimal image", func(x *faulty) { delete(x.facts("node01").Versions, "losetup") }, "package-missing", fault, "node01", "no losetup: kubelet attaches block volumes", "apt-get install mount"},
 		{"package of another version", func(x *faulty) { x.facts("node01").Versions["kubelet"] = "1.36.4" }, "package-version", fault, "node01", "kubelet 1.36.4, and the inventory says 1.37", "kubelet=1.37"},
 		{"old containerd", func(x *faulty) { x.facts("node01").Versions["containerd"] = "1.7.28" }, "containerd-old", warning, "node01", "1.7.28, and Kubernetes 1.38 drops support for containerd 1", "containerd 2.0"},
 		{"leftovers", func(x *faulty) { x.facts("node01").Leftovers = []string{"/etc/kubernetes/kubelet.conf"} }, "leftovers", fault, "node01", "/etc/kubernetes/kubelet.conf", "kubeadm reset"},
-		{"same host name", func(x *faulty) { x.facts("node01").Hostname = "node02" }, "hostname-duplicate", fault, "node01,node02", "have the same host name, node02", "set-hostname"},
+		{"same host name", func(x *faulty) { x.facts("node01").Hostname = "node02" }, "hostname-duplicate", warning, "node01,node02", "have the same host name, node02", "set-hostname"},
 		{"same machine ID", func(x *faulty) { x.facts("node01").MachineID = x.facts("node04").MachineID }, "machine-id-duplicate", fault, "node01,node04", "machine ID", "systemd-machine-id-setup"},
 		{"same hardware UUID", func(x *faulty) { x.facts("node01").UUID = x.facts("node04").UUID }, "uuid-duplicate", warning, "node01,node04", "UUID", "virtual machine"},
 		{"same MAC address", func(x *faulty) { x.facts("node01").MACs["eth0"] = x.facts("node02").MACs["eth0"] }, "mac-duplicate", warning, "node01,node02", "MAC address", "virtual machine"},
 		{"foreign forward drop", func(x *faulty) { x.facts("gw20").ForwardDrops = []Chain{{"ip", "filter", "FORWARD"}} },
-			"firewall-forward-drop", fault, "gw20", "chain FORWARD of table ip filter has the policy drop", "nft insert rule ip filter FORWARD ip saddr 10.128.0.0/14 accept && nft insert rule ip filter FORWARD ip daddr 10.128.0.0/14 accept && nft insert rule ip filter FORWARD ip saddr 192.168.20.0/24 accept"},
-		{"firewalld", func(x *faulty) { x.facts("node01").Firewalls = []string{"firewalld"} }, "firewall-active", warning, "node01", "firewalld", "systemctl disable --now firewalld"},
+			"firewall-forward-drop", fault, "gw20", "chain FORWARD of table ip filter drops or rejects by default", "iptables -I FORWARD -s 10.128.0.0/14 -j ACCEPT && iptables -I FORWARD -d 10.128.0.0/14 -j ACCEPT && iptables -I FORWARD -s 192.168.20.0/24 -j ACCEPT"},
+		{"port filtered on the path", func(x *faulty) {
+			x.facts("node04").InputFilters = nil
+			x.pairs("master03", "node04", setPort(10250, PortFiltered))
+		}, "port-filtered", fault, "master03,node04", "", "allow TCP port 10250 from 192.168.10.103 to node04 in the forward chain of gw10 and gw30"},
+		{"SELinux", func(x *faulty) { x.withFacts("node01", "selinux\t1") }, "selinux-enforcing", fault, "node01", "permissive", "setenforce 0"},
+		{"cloud-init", func(x *faulty) { x.withFacts("node01", "cloudinit\thosts") }, "hosts-rewritten", note, "node01", "cloud-init", "kubeinit apply"},
+		{"proxy for logins only", func(x *faulty) { x.withFacts("node01", "proxy\tunused") }, "proxy-unused", warning, "node01", "containerd", "httpProxy: of site s20"},
+		{"CNI plug-ins missing", func(x *faulty) { x.withFacts("node01", "noplugin\tbridge", "noplugin\tportmap") },
+			"package-missing", fault, "node01", "no bridge and portmap in /opt/cni/bin", "ln -sf /usr/lib/cni/bridge /usr/lib/cni/portmap /opt/cni/bin/"},
+		{"existing containerd with cgroupfs", func(x *faulty) {
+			x.withFacts("node01", "cgroupfs\tcontainerd")
+			x.withFacts("node02", "cgroupfs\tcontainerd")
+			x.inv.Host("node01").Containerd = inventory.ContainerdExisting
+		}, "containerd-cgroupfs", warning, "node01", "SystemdCgroup", "restart containerd"},
 		{"little memory", func(x *faulty) { x.facts("master01").Memory = 1 << 30 }, "memory-small", fault, "master01", "1024 MiB of memory, and its roles need 1700", "free -m"},
 		{"one processor", func(x *faulty) { x.facts("master01").CPUs = 1 }, "cpu-few", fault, "master01", "1 CPU", "nproc"},
 		{"full disk", func(x *faulty) { x.facts("node01").DiskFree = 3 << 30 }, "disk-full", fault, "node01", "3.0 GiB free", "df -h"},
@@ -402,6 +415,9 @@ func TestFaults(t *testing.T) {
 		t.Run(tt.name, func(t *testing.T) {
 			inv := reference()
 			x := &faulty{inv, cleanReport(inv)}
+			for _, h := range x.r.Hosts {
+				h.Facts.InputFilters = []Chain{{"inet", "filter", "input"}}
+			}
 			tt.inject(x)
 			if tt.id == "quorum-two-sites" {
 				x.r = cleanReport(inv)

@@ -14,8 +14,10 @@ type FirewallKind string
 
 // The languages that Firewall knows.
 const (
-	FirewallNFT  FirewallKind = "nft"
-	FirewallVyOS FirewallKind = "vyos"
+	FirewallNFT       FirewallKind = "nft"
+	FirewallVyOS      FirewallKind = "vyos"
+	FirewallUFW       FirewallKind = "ufw"
+	FirewallFirewalld FirewallKind = "firewalld"
 )
 
 // meshPort is the UDP port of gateways (overlay.DefaultPort).
@@ -26,15 +28,17 @@ const meshPort = 17946
 // that they fit before any other rules. nft rules are for the hosts and go into a table
 // inet filter with the chains input and forward; vyos prints commands for the router of
 // each site, VyOS 1.4 or later, which let the same through to the hosts behind
-// it. The error names an unknown kind.
+// it. ufw and firewalld are commands for the hosts. The error names an unknown kind.
 func Firewall(inv *inventory.Inventory, kind FirewallKind) (string, error) {
 	switch kind {
 	case FirewallNFT:
 		return firewallNFT(inv), nil
 	case FirewallVyOS:
 		return firewallVyOS(inv), nil
+	case FirewallUFW, FirewallFirewalld:
+		return firewallCommands(inv, kind), nil
 	}
-	return "", fmt.Errorf("firewall %q: want nft or vyos", kind)
+	return "", fmt.Errorf("firewall %q: want nft, ufw, firewalld or vyos", kind)
 }
 
 func firewallNFT(inv *inventory.Inventory) string {

@@ -94,7 +94,7 @@ func TestFirewall(t *testing.T) {
 			golden.Check(t, "firewall-"+string(kind)+"-"+string(mode)+".txt", got)
 		}
 	}
-	if _, err := Firewall(reference(), "pf"); err == nil || !strings.Contains(err.Error(), "want nft or vyos") {
+	if _, err := Firewall(reference(), "pf"); err == nil || !strings.Contains(err.Error(), "want nft, ufw, firewalld or vyos") {
 		t.Errorf("unknown kind: %v", err)
 	}
 }

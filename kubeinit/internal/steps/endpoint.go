@@ -23,7 +23,7 @@ var loopback = netip.AddrFrom4([4]byte{127, 0, 0, 1})
 const (
 	hostsScript     = "/etc/kubeinit/restore-hosts.sh"
 	hostsDropIn     = "/etc/systemd/system/kubelet.service.d/20-kubeinit-hosts.conf"
-	hostsDropInText = "# written by kubeinit; changes are overwritten\n[Service]\nExecStartPre=-/bin/sh " + hostsScript + "\n"
+	hostsDropInText = generated + "[Service]\nExecStartPre=-/bin/sh " + hostsScript + "\n"
 )
 
 // proxy makes the endpoint's name resolve to an API server, before there is one.

@@ -16,13 +16,14 @@ import (
 var Programs = []string{"kubeadm", "kubelet", "kubectl"}
 
 // packages provides the Kubernetes binaries and the container runtime on a node: preinstalled,
-// from the bundle, or from apt.
+// from the bundle, or from its package manager.
 func (b *Builder) packages(h *inventory.Host) {
 	switch b.in.Inventory.Cluster.Source {
 	case inventory.SourceBundle:
 		b.fromBundle(h)
-	case inventory.SourceAPT:
-		b.fromAPT(h)
+	case inventory.SourceAPT, inventory.SourcePackages:
+		b.repository(h)
+		b.fromPackages(h)
 	default:
 		b.steps.Add(phase.Prepare, h.Name, "programs", Installed(fmt.Sprintf("v1.%d.", b.cluster.Version.Minor), Programs...))
 	}
@@ -42,9 +43,9 @@ func Installed(version string, names ...string) action.Check {
 	return action.Preinstalled(all...)
 }
 
-// fromAPT installs packages of the decided version, whatever their build, and
-// holds them. containerd comes along where there is none.
-func (b *Builder) fromAPT(h *inventory.Host) {
+// fromPackages installs packages of the decided version, whatever their build, and
+// holds them. containerd and nft come along where they are missing.
+func (b *Builder) fromPackages(h *inventory.Host) {
 	versions := map[string]string{}
 	for _, name := range Programs {
 		versions[name] = strings.TrimPrefix(b.cluster.Version.String(), "v") + "-*"
@@ -52,10 +53,45 @@ func (b *Builder) fromAPT(h *inventory.Host) {
 	if b.in.NoContainerd[h.Name] {
 		versions["containerd"] = "*"
 	}
+	if b.in.NoNFT[h.Name] {
+		versions["nftables"] = "*"
+	}
 	b.steps.Add(phase.Prepare, h.Name, "packages", action.Verified{
-		Action: action.Packages{Versions: versions}, Check: Installed(b.cluster.Version.String(), Programs...),
+		Action: b.Packages(h, action.Packages{Versions: versions}), Check: Installed(b.cluster.Version.String(), Programs...),
 	})
 }
+
+// Packages adapts p to the package manager and the HTTP proxy of a host.
+func (b *Builder) Packages(h *inventory.Host, p action.Packages) phase.Action {
+	p.Env = b.in.Inventory.ProxyEnv(h)
+	if b.in.RPM[h.Name] {
+		return action.RPMs(p)
+	}
+	return p
+}
+
+// repository sets up the package repository of the cluster's minor version, if the inventory asks
+// for it. The source files have the names of kubeadm's installation guide, and so replace one
+// made by hand: apt refuses to work if two entries give a repository different keys.
+func (b *Builder) repository(h *inventory.Host) {
+	r := bundle.Repository{Base: b.in.Inventory.Cluster.PackageRepository, Minor: b.cluster.Version.Minor}
+	if r.Base == "" {
+		return
+	}
+	rpm := b.in.RPM[h.Name]
+	key, file := "/etc/apt/keyrings/kubeinit-kubernetes.asc", "/etc/apt/sources.list.d/kubernetes.list"
+	text := "deb [signed-by=" + key + "] " + r.URL(rpm) + " /\n"
+	if rpm {
+		key, file = "/etc/pki/rpm-gpg/kubeinit-kubernetes.asc", "/etc/yum.repos.d/kubernetes.repo"
+		text = "[kubernetes]\nname=Kubernetes\nbaseurl=" + r.URL(rpm) + "\nenabled=1\ngpgcheck=1\ngpgkey=file://" + key +
+			"\nexclude=kubelet kubeadm kubectl cri-tools kubernetes-cni\n"
+	}
+	b.steps.Add(phase.Prepare, h.Name, "repository-key", action.File{Path: key, Content: b.in.RepositoryKeys[rpm]})
+	b.steps.Add(phase.Prepare, h.Name, "repository", action.File{Path: file, Content: []byte(generated + text)})
+}
+
+// generated heads the files that kubeinit writes.
+const generated = "# written by kubeinit; changes are overwritten\n"
 
 // Where the files of a bundle are installed on a host.
 const (
@@ -87,7 +123,7 @@ func (b *Builder) fromBundle(h *inventory.Host) {
 		b.fail(fmt.Errorf("the bundle has Kubernetes %s, and the cluster has %s: use kubeinit upgrade to change the version", b.in.Bundle.Kubernetes, b.cluster.Version))
 		return
 	}
-	if debs := b.in.Bundle.Of(bundle.Deb); len(debs) > 0 {
+	if debs := b.in.Bundle.Of(bundle.Deb); len(debs) > 0 && !b.in.RPM[h.Name] {
 		var files []action.Upload
 		for _, f := range debs {
 			files = append(files, b.Upload(f, action.DebDir+"/"+f.Name()))
@@ -98,12 +134,12 @@ func (b *Builder) fromBundle(h *inventory.Host) {
 		b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), b.Upload(f, pluginBin+"/"+f.Name()))
 	}
 	for _, f := range b.in.Bundle.Of(bundle.Binary) {
-		if a := b.program(f); a != nil {
+		if a := b.program(h, f); a != nil {
 			b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), a)
 		}
 	}
 	for _, f := range b.in.Bundle.Of(bundle.Unit) {
-		if a := b.unit(f); a != nil {
+		if a := b.unit(h, f); a != nil {
 			b.steps.Add(phase.Prepare, h.Name, strings.ReplaceAll(f.Path, "/", "-"), a)
 		}
 	}
@@ -118,18 +154,18 @@ func (b *Builder) Upload(f bundle.File, to string) action.Upload {
 }
 
 // installsRuntime says whether the bundle's containerd is for hosts without one.
-func (b *Builder) installsRuntime() bool {
-	return b.in.Bundle.Containerd != "" && b.in.Inventory.Cluster.Containerd.Mode != inventory.ContainerdExisting
+func (b *Builder) installsRuntime(h *inventory.Host) bool {
+	return b.in.Bundle.Containerd != "" && b.in.Inventory.ContainerdMode(h) != inventory.ContainerdExisting
 }
 
 // program is the action that puts a program in its place; nil if it is not wanted.
-func (b *Builder) program(f bundle.File) phase.Action {
+func (b *Builder) program(h *inventory.Host, f bundle.File) phase.Action {
 	name := f.Name()
 	switch name {
 	case "kubeadm", "kubectl", "kubelet":
 		return action.Verified{Action: b.Upload(f, path.Join(kubernetesBin, name)), Check: Installed(b.cluster.Version.String(), name)}
 	case "containerd", "containerd-shim-runc-v2", "ctr", "runc":
-		if !b.installsRuntime() {
+		if !b.installsRuntime(h) {
 			return nil
 		}
 	}
@@ -142,7 +178,7 @@ func (b *Builder) program(f bundle.File) phase.Action {
 
 // unit is the action that puts a file of a unit in its place; nil if it is not
 // wanted.
-func (b *Builder) unit(f bundle.File) phase.Action {
+func (b *Builder) unit(h *inventory.Host, f bundle.File) phase.Action {
 	switch f.Name() {
 	case bundle.KubeletUnit:
 		return action.Fallback{Upload: b.Upload(f, kubeletUnit), Elsewhere: pathsIn(unitDirs, bundle.KubeletUnit), Unit: bundle.KubeletUnit}
@@ -150,7 +186,7 @@ func (b *Builder) unit(f bundle.File) phase.Action {
 		name := bundle.KubeletUnit + ".d/" + bundle.DropIn
 		return action.Fallback{Upload: b.Upload(f, kubeletUnit+".d/"+bundle.DropIn), Elsewhere: pathsIn(unitDirs, name), Unit: bundle.KubeletUnit}
 	case bundle.ContainerdUnit:
-		if b.installsRuntime() {
+		if b.installsRuntime(h) {
 			// It names our containerd, and is of no use to another one.
 			theirs := append(pathsIn(unitDirs, bundle.ContainerdUnit), "/usr/sbin/containerd", "/usr/bin/containerd")
 			return action.Fallback{Upload: b.Upload(f, runtimeUnit), Elsewhere: theirs, Unit: bundle.ContainerdUnit}

@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
@@ -56,5 +57,39 @@ func TestBundleOfAnotherVersionThanTheClustersIsRefused(t *testing.T) {
 	in.Bundle = nil
 	if _, err := All(in); err == nil || !strings.Contains(fmt.Sprint(err), "no bundle was given") {
 		t.Errorf("without a bundle: %v", err)
+	}
+}
+
+func TestSiteProxyReachesContainerdAndThePackageManager(t *testing.T) {
+	in := newInput(t, func(i *inventory.Inventory) {
+		i.Cluster.Source = inventory.SourcePackages
+		i.Site("site20").HTTPProxy, i.Site("site20").NoProxy = "http://proxy.example.org:3128", []string{".example.org"}
+	})
+	for _, s := range mustAll(t, in) {
+		if !strings.HasSuffix(s.ID, "/containerd-proxy") && !strings.HasSuffix(s.ID, "/packages") {
+			continue
+		}
+		a := s.Action
+		if w, ok := a.(interface{ Unwrap() phase.Action }); ok {
+			a = w.Unwrap()
+		}
+		var env string
+		switch a := a.(type) {
+		case action.File:
+			env = string(a.Content)
+		case action.Verified:
+			env = strings.Join(a.Action.(action.Packages).Env, " ")
+		}
+		want := "https_proxy=http://proxy.example.org:3128 no_proxy=localhost,127.0.0.1,.svc,.cluster.local,.example.org,10.128.0.0/14,"
+		if strings.Contains(env, want) != (in.Inventory.Host(s.Host).Site == "site20") {
+			t.Errorf("%s: %q", s.ID, env)
+		}
+	}
+}
+
+func TestOneHostKeepsItsContainerdConfiguration(t *testing.T) {
+	all := mustAll(t, newInput(t, func(i *inventory.Inventory) { i.Host("node01").Containerd = inventory.ContainerdExisting }))
+	if slices.Contains(of(all, "node01"), "containerd.toml") || !slices.Contains(of(all, "node02"), "containerd.toml") {
+		t.Errorf("node01: %q\nnode02: %q", of(all, "node01"), of(all, "node02"))
 	}
 }

@@ -46,6 +46,9 @@ func forwarding(of ...netip.Addr) map[string]string {
 	return values
 }
 
+// proxyDropIn gives containerd the HTTP proxy of its site.
+const proxyDropIn = "/etc/systemd/system/containerd.service.d/kubeinit-proxy.conf"
+
 func (b *Builder) containerd(h *inventory.Host) {
 	unit := action.Unit{Name: "containerd.service", Enabled: action.Yes, Active: action.Yes}
 	version := b.in.Containerd[h.Name]
@@ -53,7 +56,7 @@ func (b *Builder) containerd(h *inventory.Host) {
 		b.fail(fmt.Errorf("%s: %w", h.Name, err))
 		return
 	}
-	if c := b.in.Inventory.Cluster.Containerd; c.Mode != inventory.ContainerdExisting {
+	if c := b.in.Inventory.Cluster.Containerd; b.in.Inventory.ContainerdMode(h) != inventory.ContainerdExisting {
 		text, err := containerd.Render(containerd.Config{
 			Version:   version,
 			Sandbox:   kubeadm.PauseImage(b.cluster.Version, b.cluster.ImageRepository),
@@ -63,6 +66,13 @@ func (b *Builder) containerd(h *inventory.Host) {
 		file := action.File{Path: containerd.File, Content: text, Unit: unit.Name}
 		b.steps.Add(phase.Prepare, h.Name, "containerd.toml", file)
 		unit.Files = []action.File{file}
+	}
+	if env := b.in.Inventory.ProxyEnv(h); env != nil {
+		file := action.File{Path: proxyDropIn, Content: []byte(generated + "[Service]\nEnvironment=" + strings.Join(env, " ") + "\n"), Unit: unit.Name}
+		b.steps.Add(phase.Prepare, h.Name, "containerd-proxy", file)
+		unit.Files = append(unit.Files, file)
+	} else {
+		b.steps.Add(phase.Prepare, h.Name, "containerd-proxy", action.Absent{Path: proxyDropIn})
 	}
 	// containerd makes these when it serves kubelets.
 	for _, d := range []string{"/opt/containerd", "/opt/containerd/bin", "/opt/containerd/lib"} {

@@ -31,6 +31,9 @@ func (b *Builder) BundleSteps(h *inventory.Host) []phase.Step {
 	return b.collect(b.fromBundle, h)
 }
 
+// RepositorySteps set up the package repository on a node, if the inventory asks for it.
+func (b *Builder) RepositorySteps(h *inventory.Host) []phase.Step { return b.collect(b.repository, h) }
+
 // ImageSteps import the images of the bundle on a node.
 func (b *Builder) ImageSteps(h *inventory.Host) []phase.Step { return b.collect(b.images, h) }
 

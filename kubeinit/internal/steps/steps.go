@@ -32,6 +32,10 @@ type Input struct {
 	// NoContainerd are the nodes that have none yet: Containerd is the version that
 	// they are going to have.
 	NoContainerd map[string]bool
+	// RPM are the nodes with dnf, and NoNFT those without the program nft.
+	RPM, NoNFT map[string]bool
+	// RepositoryKeys are the signing keys of Cluster.PackageRepository, by the value of RPM.
+	RepositoryKeys map[bool][]byte
 	// ResolvConf is the resolver file for the pods of each node.
 	ResolvConf map[string]string
 	// AcceptRA are the kernel parameters that keep each node's routes of IPv6.

@@ -32,7 +32,7 @@ func (u *builder) runtime(h *inventory.Host) {
 
 func (u *builder) upgradeRuntime(h *inventory.Host, version string) {
 	if u.in.Inventory.Cluster.Source != inventory.SourceBundle {
-		u.after(phase.Nodes, h.Name, "package-containerd", action.Packages{Versions: map[string]string{"containerd": version + "*"}, Onward: true})
+		u.after(phase.Nodes, h.Name, "package-containerd", u.install.Packages(h, action.Packages{Versions: map[string]string{"containerd": version + "*"}, Onward: true}))
 		return
 	}
 	u.after(phase.Nodes, h.Name, "whose-containerd", ownRuntime(version))

@@ -108,6 +108,7 @@ func (u *builder) prepare() {
 			}
 		}
 		u.steps = append(u.steps, u.install.ImageSteps(h)...)
+		u.steps = append(u.steps, u.install.RepositorySteps(h)...)
 	}
 	u.steps.Add(phase.Prepare, u.controlPlanes()[0].Name, "kubeadm-config", u.install.KubeadmConfig())
 }
@@ -131,14 +132,14 @@ func (u *builder) programs(p phase.Name, h *inventory.Host, names ...string) {
 				u.move(p, s)
 			}
 		}
-	case inventory.SourceAPT:
+	case inventory.SourceAPT, inventory.SourcePackages:
 		versions := map[string]string{}
 		for _, n := range names {
 			versions[n] = strings.TrimPrefix(version, "v") + "-*"
 		}
 		u.move(p, phase.Step{
 			ID: fmt.Sprintf("%s/%s/packages-%s", p, h.Name, names[0]), Host: h.Name,
-			Action: action.Verified{Action: action.Packages{Versions: versions, Onward: true}, Check: steps.Installed(version, names...)},
+			Action: action.Verified{Action: u.install.Packages(h, action.Packages{Versions: versions, Onward: true}), Check: steps.Installed(version, names...)},
 		})
 	default:
 		u.after(p, h.Name, "programs-"+names[0], steps.Installed(version, names...))

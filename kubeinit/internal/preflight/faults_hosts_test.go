@@ -1,0 +1,133 @@
+package preflight
+
+import (
+	"net/netip"
+	"path"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+)
+
+func cleanCluster() *faulty {
+	inv := reference()
+	return &faulty{inv, cleanReport(inv)}
+}
+
+func (x *faulty) finds(id string) bool {
+	return slices.ContainsFunc(x.said(), func(s string) bool { return strings.HasPrefix(s, id+":") })
+}
+
+func TestLANOfANewHostIsComparedWithThePods(t *testing.T) {
+	x := cleanCluster()
+	x.facts("master01").Ours = true // the cluster runs, and node04 is new
+	f := x.facts("node04")
+	f.Routes = append(f.Routes, HostRoute{Prefix: netip.MustParsePrefix("10.128.0.0/20"), Device: "eth1", Protocol: "kernel"})
+	if !x.finds("range-overlap") {
+		t.Errorf("a LAN inside podSupernet: %q", x.said())
+	}
+}
+
+// The pod network runs nft and the plug-ins bridge, host-local and portmap; every step of
+// the API runs kubectl.
+func TestProgramsThatKubeinitRunsAreRequired(t *testing.T) {
+	for _, what := range []string{"nft", "kubectl"} {
+		x := cleanCluster()
+		text := strings.NewReplacer("nftrun\tyes\n", "", "version\t"+what, "version\tother").Replace(cleanFacts(x.inv.Host("node01")))
+		x.r.Host("node01").Facts, _ = parseFacts(text)
+		if !x.finds("package-missing") {
+			t.Errorf("node01 has no %s, and check says %q", what, x.said())
+		}
+	}
+	for _, what := range []string{"/opt/cni/bin", "selinux", "manage_etc_hosts", "_proxy"} {
+		if !strings.Contains(strings.ToLower(factsScript), what) {
+			t.Errorf("no host is asked about %s", what)
+		}
+	}
+}
+
+func TestFixNamesAPackageVersionThatExists(t *testing.T) {
+	x := cleanCluster()
+	x.inv.Cluster.Version = "1.37.3"
+	for _, f := range Faults(x.r, x.inv) {
+		if _, rest, ok := strings.Cut(f.Cure, "kubelet="); ok {
+			if fits, _ := path.Match(strings.Fields(rest)[0], "1.37.3-1.1"); !fits {
+				t.Errorf("%s: no package has such a version", f.Cure)
+			}
+		}
+	}
+}
+
+func TestRockyLinuxIsNotTakenForDebian(t *testing.T) {
+	x := cleanCluster()
+	f := x.facts("node01")
+	f.OS, f.CgroupVersion, f.BootFile = "Rocky Linux 9.6 (Blue Onyx)", 1, grubFile
+	delete(f.Versions, "runc")
+	for _, s := range x.said() {
+		if strings.Contains(s, "apt-get") || strings.Contains(s, "update-grub") {
+			t.Error(s)
+		}
+	}
+	x = cleanCluster()
+	x.inv.Cluster.Source, x.facts("node01").OS = inventory.SourceAPT, f.OS
+	if len(x.said()) == 0 {
+		t.Error("nothing is said against source: apt")
+	}
+}
+
+// withFacts gives a host more lines of the script.
+func (x *faulty) withFacts(name string, lines ...string) {
+	text := strings.Replace(cleanFacts(x.inv.Host(name)), "nftrun\t", strings.Join(lines, "\n")+"\nnftrun\t", 1)
+	x.r.Host(name).Facts, _ = parseFacts(text)
+}
+
+// ufw makes this chain. nft refuses IPv4 rules in it: "conflicting protocols specified".
+func TestIPv6ChainDoesNotAffectAnIPv4Cluster(t *testing.T) {
+	x := cleanCluster()
+	x.withFacts("node01", "nft\ttable ip6 filter {", "nft\tchain FORWARD {", "nft\ttype filter hook forward priority filter; policy drop;")
+	for _, s := range x.said() {
+		t.Error(s)
+	}
+}
+
+// kubeadm warns of a kernel's version and goes on, and nodes have the inventory's names.
+func TestHostsThatKubeadmAcceptsAreNotRefused(t *testing.T) {
+	x := cleanCluster()
+	x.inv.Cluster.KubeProxy.Mode = inventory.KubeProxyIPTables
+	x.facts("node01").Kernel = "4.18.0-553.el8_10.x86_64"
+	x.facts("node02").Hostname, x.facts("node03").Hostname = "ubuntu", "ubuntu"
+	for _, f := range Faults(x.r, x.inv) {
+		if f.Severity == SeverityFault {
+			t.Error(f.Text)
+		}
+	}
+}
+
+func TestRoutesInsideThePodRangeAreJudgedByTheirOrigin(t *testing.T) {
+	pods, router := netip.MustParsePrefix("10.128.0.0/20"), netip.MustParseAddr("192.168.30.1")
+	for _, tt := range []struct {
+		name    string
+		cni     string
+		joined  bool
+		route   HostRoute
+		overlap bool
+	}{
+		{"cloud network", inventory.CNIRoutes, true, HostRoute{pods, router, "eth0", "dhcp"}, true},
+		{"on-link route of the uplink", inventory.CNINone, true, HostRoute{Prefix: pods, Device: "eth0"}, true},
+		{"Docker network", inventory.CNIRoutes, true, HostRoute{Prefix: pods, Device: "docker0", Protocol: "kernel"}, true},
+		{"static route of a new host", inventory.CNIRoutes, false, HostRoute{pods, router, "eth0", "static"}, true},
+		{"pod bridge", inventory.CNIRoutes, true, HostRoute{Prefix: pods, Device: "pmpods0", Protocol: "kernel"}, false},
+		{"pod network", inventory.CNIRoutes, true, HostRoute{pods, router, "eth0", "110"}, false},
+		{"meshd", inventory.CNIRoutes, false, HostRoute{Prefix: pods, Device: "mesh0", Protocol: "109"}, false},
+		{"Cilium", inventory.CNINone, true, HostRoute{Prefix: pods, Device: "cilium_host", Protocol: "kernel"}, false},
+		{"Calico", inventory.CNINone, true, HostRoute{pods, router, "eth0", "bird"}, false},
+	} {
+		x := cleanCluster()
+		f := x.facts("node04")
+		x.inv.Cluster.CNI.Mode, x.facts("master01").Ours, f.Ours, f.Routes = tt.cni, true, tt.joined, append(f.Routes, tt.route)
+		if x.finds("range-overlap") != tt.overlap {
+			t.Errorf("%s: %q", tt.name, x.said())
+		}
+	}
+}
