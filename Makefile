@@ -165,8 +165,8 @@ firewalls: ## the suggested ufw and firewalld commands, against the real program
 	.ci/deps gcc ip iptables nft ufw firewall-cmd dbus-daemon && .ci/netadmin go test -tags 'integration firewalls' -count=1 -v -run '^TestCuresForPrograms$$' ./overlay/internal/fw
 	.ci/netadmin go test -tags 'integration firewalls' -count=1 -v -timeout 30m -run 'RealFirewalls$$' ./kubeinit/internal/preflight
 
-packages: ## kubeinit against real apt and dnf, in a scratch root with repositories on loopback; root, Debian
-	.ci/deps ip gpg apt-ftparchive dnf rpmbuild createrepo_c && go test -tags 'integration packages' -count=1 -v -timeout 30m -run '^TestReal' ./kubeinit
+packages: ## kubeinit against real apt, dnf, registry and containerd, in a scratch root on loopback; root, Debian
+	.ci/deps ip gpg apt-ftparchive dnf rpmbuild createrepo_c docker-registry containerd && go test -tags 'integration packages' -count=1 -v -timeout 30m -run '^TestReal' ./kubeinit
 
 kernel: ## all tests of the kernel data path, in QEMU; root, minutes
 	.ci/kernel

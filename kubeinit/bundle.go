@@ -8,6 +8,7 @@ import (
 	"net/http"
 	"os"
 	"runtime"
+	"slices"
 	"strings"
 	"text/tabwriter"
 
@@ -29,7 +30,7 @@ func newBundle() *cobra.Command {
 func newBundleCreate() *cobra.Command {
 	c := creation{}
 	cmd := &cobra.Command{
-		Use:   "create --version 1.37.2 --out FILE [--binaries DIR] [--image FILE] [--deb FILE]",
+		Use:   "create --version 1.37.2 --out FILE [--pull] [--binaries DIR] [--image FILE] [--deb FILE]",
 		Short: "Create a bundle for sites without internet access",
 		Long: `Create writes the file for "source: bundle" in the inventory. The output is reproducible, bit for bit.
 
@@ -39,9 +40,9 @@ directory has them. Such a directory may also have
   - CNI plug-ins such as bridge, host-local, loopback and portmap, in DIR or DIR/cni
   - kubelet.service, 10-kubeadm.conf and containerd.service, to replace kubeinit's own
 
-kubeinit does not pull images: pass it image archives, made with
-  ctr -n k8s.io images pull NAME && ctr -n k8s.io images export FILE NAME
-  docker pull NAME && docker save -o FILE NAME
+--pull pulls the images that kubeadm needs from their registry, for the bundle's architecture, with the
+credentials of docker login. --pull-image pulls others. Failed downloads are retried, and end if they stall
+for a minute. --image adds archives from "ctr images export" or "docker save".
 Images that kubeadm needs and no archive has are listed at the end. Debian packages, such as runc and its
 dependencies, are installed on nodes that have no version of them.`,
 		Args: cobra.NoArgs,
@@ -53,10 +54,12 @@ dependencies, are installed on nodes that have no version of them.`,
 	flags.StringVar(&c.out, "out", "", "the bundle's `FILE`")
 	flags.StringArrayVar(&c.binaries, "binaries", nil, "`DIR` with binaries, CNI plug-ins and units; may be repeated")
 	flags.StringArrayVar(&c.images, "image", nil, "image archive `FILE`, or a directory of archives; may be repeated")
+	flags.BoolVar(&c.pull, "pull", false, "pull the images that kubeadm needs")
+	flags.StringArrayVar(&c.pulls, "pull-image", nil, "also pull the image `NAME`; may be repeated")
 	flags.StringArrayVar(&c.debs, "deb", nil, "Debian package `FILE`; may be repeated")
 	flags.StringVar(&c.from, "from", bundle.DefaultRelease, "base `URL` for binaries that no directory has: URL/vX/bin/linux/ARCH/NAME, and NAME.sha256")
-	flags.StringVar(&c.ca, "ca", "", "`FILE` with CA certificates to trust for URL, instead of the system's")
-	flags.StringVar(&c.repository, "image-repository", "", "the inventory's imageRepository (`NAME`), for the list of missing images")
+	flags.StringVar(&c.ca, "ca", "", "`FILE` with CA certificates to trust for URL and registries, instead of the system's")
+	flags.StringVar(&c.repository, "image-repository", "", "the inventory's imageRepository (`NAME`), for --pull and the list of missing images")
 	flags.StringVar(&c.containerd, "containerd-version", "", "containerd's `VERSION`, if its binary cannot run on this workstation")
 	for _, name := range []string{"version", "out"} {
 		if err := cmd.MarkFlagRequired(name); err != nil {
@@ -87,6 +90,11 @@ func (c *creation) run(cmd *cobra.Command) (err error) {
 		return err
 	}
 	fmt.Fprintf(std.Out, "%s: %s\n", c.out, summary(&m))
+	if missing := slices.DeleteFunc(slices.Clone(podNetworkPlugins), func(name string) bool {
+		return c.files[string(bundle.Plugin)+"/"+name] != ""
+	}); len(missing) > 0 {
+		fmt.Fprintf(std.Out, "the bundle lacks the CNI plug-ins %s; nodes must have them in /opt/cni/bin\n", strings.Join(missing, ", "))
+	}
 	return c.lacking(cmd.Context(), std.Out, &m)
 }
 

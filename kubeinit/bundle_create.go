@@ -3,6 +3,7 @@ package main
 import (
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"debug/elf"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 	"net/http"
 	"os"
 	"os/exec"
+	"path"
 	"path/filepath"
 	"regexp"
 	"runtime"
@@ -28,7 +30,8 @@ import (
 type creation struct {
 	version, arch, out, from, ca, repository, containerd string
 
-	binaries, images, debs []string
+	binaries, images, pulls, debs []string
+	pull                          bool
 
 	client  *http.Client
 	say     func(format string, args ...any)
@@ -78,8 +81,14 @@ func (c *creation) collect(ctx context.Context) error {
 		return err
 	}
 	c.units()
-	return errors.Join(c.archives(), c.packages())
+	if err := errors.Join(c.archives(), c.packages()); err != nil {
+		return err
+	}
+	return c.pullImages(ctx)
 }
+
+// podNetworkPlugins are the CNI plug-ins that kubeinit's pod network runs.
+var podNetworkPlugins = []string{"bridge", "host-local", "loopback", "portmap"}
 
 // plugins are the plug-ins for pod networks that the project of that name releases
 // (github.com/containernetworking/plugins), by which they are known beside programs.
@@ -182,23 +191,12 @@ func (c *creation) program(name string) string { return c.files[string(bundle.Bi
 
 // download fetches the programs that every bundle has and no directory had.
 func (c *creation) download(ctx context.Context) error {
-	r := bundle.Release{Base: c.from, Client: c.client}
 	for _, name := range bundle.Required {
 		if c.program(name) != "" {
 			continue
 		}
-		address, err := r.URL(c.about.Kubernetes, c.arch, name)
+		file, err := c.fetch(ctx, c.arch, name)
 		if err != nil {
-			return err
-		}
-		c.say("downloading %s", address)
-		file := filepath.Join(c.scratch, name)
-		f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o700) //nolint:gosec // a program, which is asked for its version
-		if err != nil {
-			return err
-		}
-		err = r.Fetch(ctx, f, c.about.Kubernetes, c.arch, name)
-		if err = errors.Join(err, f.Close()); err != nil {
 			return cli.Hint(err, "give "+name+" in a directory: --binaries DIR")
 		}
 		if err := c.add(bundle.Binary, name, file); err != nil {
@@ -206,6 +204,76 @@ func (c *creation) download(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// fetch downloads a program of the release, and returns its file.
+func (c *creation) fetch(ctx context.Context, arch, name string) (string, error) {
+	r := bundle.Release{Base: c.from, Client: c.client}
+	address, err := r.URL(c.about.Kubernetes, arch, name)
+	if err != nil {
+		return "", err
+	}
+	c.say("downloading %s", address)
+	return c.save(ctx, arch+"-"+name, func(w io.Writer) error { return r.Fetch(ctx, w, c.about.Kubernetes, arch, name) })
+}
+
+// save writes a download to a temporary file, with retries, and returns its path.
+func (c *creation) save(ctx context.Context, name string, download func(io.Writer) error) (string, error) {
+	file := filepath.Join(c.scratch, name)
+	return file, bundle.Retry(ctx, c.say, func() error {
+		f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_TRUNC, 0o700) //nolint:gosec // may be a program, which is asked for its version
+		if err != nil {
+			return err
+		}
+		return errors.Join(download(f), f.Close())
+	})
+}
+
+// pullImages adds the images of --pull and --pull-image.
+func (c *creation) pullImages(ctx context.Context) error {
+	refs := slices.Clone(c.pulls)
+	if c.pull {
+		needed, err := c.kubeadmImages(ctx)
+		if err != nil {
+			return cli.Hint(err, "run kubeadm config images list on a node, and pass each image with --pull-image instead of --pull")
+		}
+		refs = append(refs, needed...)
+	}
+	slices.Sort(refs)
+	p := bundle.Puller{Arch: c.arch, Client: c.client, Say: c.say}
+	for _, ref := range slices.Compact(refs) {
+		// A bundle's file names are short, and stay the same for the same image.
+		base, _, _ := strings.Cut(path.Base(ref), ":")
+		name := fmt.Sprintf("%.40s-%.4x.tar", base, sha256.Sum256([]byte(ref)))
+		file, err := c.save(ctx, name, func(w io.Writer) error { return p.Pull(ctx, w, ref) })
+		if err != nil {
+			return cli.Hint(err, "check the name and docker login, or add an archive of the image with --image")
+		}
+		if err := c.add(bundle.Image, name, file); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// kubeadmImages asks kubeadm which images it needs. The list is the same for all architectures.
+func (c *creation) kubeadmImages(ctx context.Context) ([]string, error) {
+	kubeadm := c.program("kubeadm")
+	if runtime.GOOS != "linux" {
+		return nil, errors.New("cannot determine which images kubeadm needs: it runs only on Linux")
+	}
+	if !c.runnable() {
+		var err error
+		if kubeadm, err = c.fetch(ctx, runtime.GOARCH, "kubeadm"); err != nil {
+			return nil, err
+		}
+	}
+	args := []string{"config", "images", "list", "--kubernetes-version", c.about.Kubernetes}
+	if c.repository != "" {
+		args = append(args, "--image-repository", c.repository)
+	}
+	text, err := output(ctx, kubeadm, args...)
+	return strings.Fields(text), err
 }
 
 // versions asks the programs of Kubernetes what they are, if they run here.
@@ -227,7 +295,11 @@ func (c *creation) versions(ctx context.Context) error {
 
 // ask runs a program of the bundle and returns what it prints.
 func (c *creation) ask(ctx context.Context, args ...string) (string, error) {
-	cmd := exec.CommandContext(ctx, c.program(args[0]), args[1:]...)
+	return output(ctx, c.program(args[0]), args[1:]...)
+}
+
+func output(ctx context.Context, program string, args ...string) (string, error) {
+	cmd := exec.CommandContext(ctx, program, args...)
 	var out, problem bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &problem
 	if err := cmd.Run(); err != nil {
@@ -325,15 +397,14 @@ func (c *creation) packages() error {
 
 // lacking prints the images that kubeadm wants and no archive has.
 func (c *creation) lacking(ctx context.Context, out io.Writer, m *bundle.Manifest) error {
+	if !c.runnable() && c.pull {
+		return nil
+	}
 	if !c.runnable() {
 		c.say("cannot determine on this workstation which images kubeadm needs; run kubeadm config images list on a machine of architecture %s", c.arch)
 		return nil
 	}
-	args := []string{"kubeadm", "config", "images", "list", "--kubernetes-version", m.Kubernetes}
-	if c.repository != "" {
-		args = append(args, "--image-repository", c.repository)
-	}
-	text, err := c.ask(ctx, args...)
+	needed, err := c.kubeadmImages(ctx)
 	if err != nil {
 		return err
 	}
@@ -341,12 +412,12 @@ func (c *creation) lacking(ctx context.Context, out io.Writer, m *bundle.Manifes
 	for _, f := range m.Of(bundle.Image) {
 		has = append(has, f.Images...)
 	}
-	missing := slices.DeleteFunc(strings.Fields(text), func(ref string) bool { return slices.Contains(has, ref) })
+	missing := slices.DeleteFunc(needed, func(ref string) bool { return slices.Contains(has, ref) })
 	if len(missing) == 0 {
 		fmt.Fprintln(out, "the bundle has all images that kubeadm needs")
 		return nil
 	}
-	fmt.Fprintln(out, "images that kubeadm needs and the bundle lacks; nodes must have them or reach their registry:")
+	fmt.Fprintln(out, "images that kubeadm needs and the bundle lacks; add --pull, unless nodes have them or reach their registry:")
 	for _, ref := range missing {
 		fmt.Fprintln(out, "  "+ref)
 	}

@@ -256,3 +256,20 @@ func TestListFindsDamage(t *testing.T) {
 		t.Errorf("says %q", problem)
 	}
 }
+
+// docker pull takes the images of the workstation's CPU architecture.
+func TestBundleRefusesImagesOfAnotherArchitecture(t *testing.T) {
+	var b bytes.Buffer
+	w := tar.NewWriter(&b)
+	for name, text := range map[string]string{
+		"manifest.json": `[{"Config":"c.json","RepoTags":["registry.k8s.io/pause:3.10.1"]}]`,
+		"c.json":        `{"architecture":"amd64","os":"linux"}`,
+	} {
+		_ = w.WriteHeader(&tar.Header{Name: name, Size: int64(len(text)), Mode: 0o644})
+		_, _ = w.Write([]byte(text))
+	}
+	_ = w.Close()
+	images := writeFiles(t, map[string]string{"pause.tar": b.String()})
+	mustRun(t, cli.ExitFailed, "bundle", "create", "--version", "1.34.4", "--arch", "arm64", "--out", filepath.Join(t.TempDir(), "a.bundle"),
+		"--binaries", writeFiles(t, kubernetes()), "--image", images)
+}

@@ -20,7 +20,10 @@ import (
 	"syscall"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube/kubetest"
@@ -260,4 +263,33 @@ func installAndUpgrade(t *testing.T, repositories, distribution, upgradeAll, lis
 	if left := shell(t, list+"; find /etc/apt /etc/yum.repos.d /etc/pki -name '*kubernetes*' 2>/dev/null || true"); left != "" {
 		t.Errorf("the rollback left %q", left)
 	}
+}
+
+func TestRealRegistryImageIsImportedWithItsDigestAndPinned(t *testing.T) {
+	if !inScratchRoot(t) {
+		return
+	}
+	config, err := containerd.Render(containerd.Config{Version: containerd.Version{Major: 1, Minor: 6}, Sandbox: "127.0.0.1:5000/k8s/pause:3.10.1"})
+	if err := errors.Join(err, (scratchHost{}).WriteFile(t.Context(), "/tmp/config.toml", config, 0o644)); err != nil {
+		t.Fatal(err)
+	}
+	// Both daemons end with the test's PID namespace.
+	shell(t, `printf 'version: 0.1\nstorage: {filesystem: {rootdirectory: /tmp/registry}}\nhttp: {addr: "127.0.0.1:5000"}\n' >/tmp/registry.yaml
+		docker-registry serve /tmp/registry.yaml >/tmp/registry.log 2>&1 &
+		containerd --config /tmp/config.toml --root /tmp/containerd >/tmp/containerd.log 2>&1 &
+		for i in $(seq 120); do ss -Htln | grep -q :5000 && ctr version && exit; sleep 1; done; cat /tmp/*.log; exit 1`)
+	const ref, out = "127.0.0.1:5000/k8s/pause:3.10.1", "/tmp/a.bundle"
+	index, _ := pushIndex(t, ref)
+	mustRun(t, cli.ExitDone, append(pullArgs(t, out, ref), "--pull")...)
+	b := must(bundle.Open(out))
+	f := b.Of(bundle.Image)[0]
+	images := action.Images{Name: f.Name(), SHA256: f.SHA256, Size: f.Size, Refs: f.Images, Open: func() (io.ReadCloser, error) { return b.Content(f) }}
+	e := &phase.Executor{Hosts: map[string]host.Host{"node01": scratchHost{}}}
+	if result, err := e.Apply(t.Context(), []phase.Step{{ID: "prepare/node01/image", Phase: phase.Prepare, Host: "node01", Action: images}}); err != nil {
+		t.Fatalf("%v\n%+v", err, result.Failures)
+	}
+	if got := shell(t, "ctr -n k8s.io images ls name=="+ref); !strings.Contains(got, index.String()) || !strings.Contains(got, "io.cri-containerd.pinned=pinned") {
+		t.Errorf("want %s, pinned:\n%s", index, got)
+	}
+	shell(t, "ctr plugins ls id==cri | grep -w ok || { cat /tmp/containerd.log; exit 1; }")
 }

@@ -33,10 +33,14 @@ var ctr = []string{"ctr", "-n", "k8s.io", "images"}
 // String names the archive.
 func (i Images) String() string { return "images of " + i.Name }
 
-// missing returns the images that containerd does not have: all, as long as it
+// pinned is the label that keeps the kubelet's garbage collection from an image, which a site
+// without internet access could not pull again (containerd, pkg/cri/labels; since 1.6.22 and 1.7.3).
+const pinnedKey, pinned = "io.cri-containerd.pinned", "pinned"
+
+// missing returns the images that containerd does not list with these filters: all, as long as it
 // does not run.
-func (i Images) missing(ctx context.Context, h host.Host) ([]string, error) {
-	out, err := h.Run(ctx, host.Command{Args: append(slices.Clip(ctr), "ls", "-q"), Limit: 8 << 20})
+func (i Images) missing(ctx context.Context, h host.Host, filters ...string) ([]string, error) {
+	out, err := h.Run(ctx, host.Command{Args: slices.Concat(ctr, []string{"ls", "-q"}, filters), Limit: 8 << 20})
 	if _, ran := errors.AsType[*host.ExitError](err); ran {
 		return i.Refs, nil
 	}
@@ -47,9 +51,9 @@ func (i Images) missing(ctx context.Context, h host.Host) ([]string, error) {
 	return slices.DeleteFunc(slices.Clone(i.Refs), func(ref string) bool { return slices.Contains(have, ref) }), nil
 }
 
-// Observe looks which images are missing.
+// Observe looks which images are missing or not pinned.
 func (i Images) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	missing, err := i.missing(ctx, h)
+	missing, err := i.missing(ctx, h, `labels."`+pinnedKey+`"==`+pinned)
 	var changes []phase.Change
 	for _, ref := range missing {
 		changes = append(changes, phase.Change{What: "image " + ref, To: "imported"})
@@ -57,17 +61,26 @@ func (i Images) Observe(ctx context.Context, h host.Host) ([]phase.Change, error
 	return changes, err
 }
 
-// Apply imports the archive.
+// Apply imports the archive if an image is missing, and pins the images.
 func (i Images) Apply(ctx context.Context, h host.Host, log func(string)) error {
+	missing, err := i.missing(ctx, h)
+	if err == nil && len(missing) > 0 {
+		err = i.load(ctx, h, log, missing)
+	}
+	for _, ref := range i.Refs {
+		if err == nil {
+			err = run(ctx, h, nil, append(slices.Clip(ctr), "label", ref, pinnedKey+"="+pinned)...)
+		}
+	}
+	return err
+}
+
+func (i Images) load(ctx context.Context, h host.Host, log func(string), missing []string) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
 		return err
 	}
 	if err := checkContent(i.Name, i.SHA256, i.Size, i.Open); err != nil {
-		return err
-	}
-	missing, err := i.missing(ctx, h)
-	if err != nil {
 		return err
 	}
 	// Whoever removed one of them, or containerd, meanwhile did it for us.

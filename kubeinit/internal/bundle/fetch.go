@@ -88,7 +88,7 @@ func (r Release) Fetch(ctx context.Context, w io.Writer, version, arch, name str
 		return err
 	}
 	if is := hex.EncodeToString(sum.Sum(nil)); is != strings.ToLower(want) {
-		return fmt.Errorf("%s has sha256 %s, but the published one is %s", address, is, want)
+		return unfit(fmt.Errorf("%s has sha256 %s, but the published one is %s", address, is, want))
 	}
 	return nil
 }

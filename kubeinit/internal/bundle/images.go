@@ -17,7 +17,11 @@ import (
 // knows what "docker save" writes (manifest.json) and the layout of the OCI
 // (index.json), which "ctr images export" writes, either also compressed by gzip.
 // Where an archive has both, the second one counts, as for ctr images import.
-func ArchiveImages(r io.Reader) ([]string, error) {
+func ArchiveImages(r io.Reader) ([]string, error) { return archiveImages(r, "") }
+
+// archiveImages also refuses an archive whose images are all for other CPU architectures than
+// arch, unless that is empty.
+func archiveImages(r io.Reader, arch string) ([]string, error) {
 	in := bufio.NewReader(r)
 	var archive io.Reader = in
 	if magic, err := in.Peek(2); err == nil && magic[0] == 0x1f && magic[1] == 0x8b { // RFC 1952
@@ -28,9 +32,12 @@ func ArchiveImages(r io.Reader) ([]string, error) {
 		defer z.Close()
 		archive = z
 	}
-	docker, layout, err := indexes(archive)
+	docker, layout, archs, err := indexes(archive)
 	if err != nil {
 		return nil, fmt.Errorf("not an image archive: %w", err)
+	}
+	if arch != "" && len(archs) > 0 && !slices.Contains(archs, arch) {
+		return nil, fmt.Errorf("its images are for %s, but the bundle for %s: pull them with --platform linux/%[2]s", archs[0], arch)
 	}
 	var names []string
 	switch {
@@ -64,36 +71,42 @@ const (
 	maxIndex   = 4 << 20
 )
 
-// indexes finds the two kinds of indexes; nil for one that is not there.
-func indexes(r io.Reader) (docker, layout []byte, err error) {
+// indexes finds the two kinds of indexes, nil for one that is not there, and the architectures
+// in the images' configurations (image-spec, config.md).
+func indexes(r io.Reader) (docker, layout []byte, archs []string, err error) {
 	t := tar.NewReader(r)
 	for range maxEntries {
 		h, err := t.Next()
 		if errors.Is(err, io.EOF) {
-			return docker, layout, nil
+			return docker, layout, archs, nil
 		}
 		if err != nil {
-			return nil, nil, err
+			return nil, nil, nil, err
 		}
-		var into *[]byte
-		switch path.Clean(h.Name) {
-		case "manifest.json":
-			into = &docker
-		case "index.json":
-			into = &layout
-		default:
+		name := path.Clean(h.Name)
+		if h.Size > maxIndex {
+			if name == "manifest.json" || name == "index.json" {
+				return nil, nil, nil, fmt.Errorf("%s has more than %d bytes", h.Name, maxIndex)
+			}
 			continue
 		}
-		text, err := io.ReadAll(io.LimitReader(t, maxIndex+1))
+		text, err := io.ReadAll(t)
 		if err != nil {
-			return nil, nil, err
+			return nil, nil, nil, err
 		}
-		if len(text) > maxIndex {
-			return nil, nil, fmt.Errorf("%s has more than %d bytes", h.Name, maxIndex)
+		var config struct {
+			Architecture string `json:"architecture"`
 		}
-		*into = text
+		switch {
+		case name == "manifest.json":
+			docker = text
+		case name == "index.json":
+			layout = text
+		case json.Unmarshal(text, &config) == nil && config.Architecture != "" && config.Architecture != "unknown": // unknown: an attestation
+			archs = append(archs, config.Architecture)
+		}
 	}
-	return nil, nil, fmt.Errorf("more than %d entries", maxEntries)
+	return nil, nil, nil, fmt.Errorf("more than %d entries", maxEntries)
 }
 
 func dockerNames(text []byte) ([]string, error) {

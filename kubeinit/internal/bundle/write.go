@@ -31,7 +31,7 @@ func Write(w io.Writer, about Manifest, sources []Source) (Manifest, error) {
 	about.Files = make([]File, len(sources))
 	open := map[string]func() (io.ReadCloser, error){}
 	for i, s := range sources {
-		f, err := s.describe()
+		f, err := s.describe(about.Arch)
 		if err != nil {
 			return Manifest{}, fmt.Errorf("%s %s: %w", s.Kind, s.Name, err)
 		}
@@ -65,7 +65,7 @@ func Write(w io.Writer, about Manifest, sources []Source) (Manifest, error) {
 }
 
 // describe reads a file and says what the manifest says of it.
-func (s Source) describe() (File, error) {
+func (s Source) describe(arch string) (File, error) {
 	t, known := kinds[s.Kind]
 	if !known {
 		return File{}, fmt.Errorf("unknown kind %q", s.Kind)
@@ -89,7 +89,7 @@ func (s Source) describe() (File, error) {
 		return File{}, err
 	}
 	defer again.Close()
-	f.Images, err = ArchiveImages(again)
+	f.Images, err = archiveImages(again, arch)
 	return f, err
 }
 

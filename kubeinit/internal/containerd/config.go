@@ -104,13 +104,18 @@ func (c Config) sections() []*section {
 	binaries := keyValue{"bin_dir", quote(c.CNIPlugins)}
 	if c.Version.Schema() < 3 {
 		const cri = `plugins."io.containerd.grpc.v1.cri"`
-		return []*section{
+		all := []*section{
 			{keys: []keyValue{{"version", "2"}}},
 			{name: cri, keys: []keyValue{{"sandbox_image", quote(c.Sandbox)}}},
 			{name: cri + ".cni", keys: []keyValue{binaries, {"conf_dir", quote(c.CNIConfigs)}}},
 			{name: cri + ".containerd.runtimes.runc", keys: []keyValue{{"runtime_type", runc}}},
 			{name: cri + ".containerd.runtimes.runc.options", keys: []keyValue{{"SystemdCgroup", "true"}}},
 		}
+		// The default of containerd 2. It conflicts with the older registry settings (docs/hosts.md).
+		if !strings.Contains(c.ExtraTOML, "registry") {
+			all = append(all, &section{name: cri + ".registry", keys: []keyValue{{"config_path", `"/etc/containerd/certs.d"`}}})
+		}
+		return all
 	}
 	if c.Version != (Version{2, 0, c.Version.Patch}) {
 		binaries = keyValue{"bin_dirs", "[" + quote(c.CNIPlugins) + "]"} // since 2.1, where bin_dir is deprecated

@@ -28,14 +28,15 @@ const (
 	engineDigest = "sha256:fa4a8a823da474dd6efa3bb80347b5ac58376370e1c179c5d3fa462e14b0e465"
 )
 
-// engineImage returns the image reference. An image from a bundle has no registry digest.
+// engineImage returns the image reference. Only the original registry is sure to have the
+// release's digest: a copy made with pull, tag and push has that of one platform.
 func engineImage(c *inventory.Cluster) string {
 	image := "registry.k8s.io/networking/" + engine
 	if c.ImageRepository != "" {
 		image = c.ImageRepository + "/" + engine
 	}
 	image += ":" + engineTag
-	if c.Source != inventory.SourceBundle {
+	if c.Source != inventory.SourceBundle && c.ImageRepository == "" {
 		image += "@" + engineDigest
 	}
 	return image

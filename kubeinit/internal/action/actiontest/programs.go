@@ -408,8 +408,10 @@ func (m *Machine) ctr(args []string, stdin []byte) (string, int) {
 	switch strings.Join(rest[:2], " ") {
 	case "images ls":
 		var out strings.Builder
-		for ref := range m.images {
-			out.WriteString(ref + "\n")
+		for ref, pinned := range m.images {
+			if pinned || len(rest) == 2 { // the only filter is the label
+				out.WriteString(ref + "\n")
+			}
 		}
 		return out.String(), 0
 	case "images import":
@@ -422,8 +424,14 @@ func (m *Machine) ctr(args []string, stdin []byte) (string, int) {
 			data = n.data
 		}
 		for ref := range strings.FieldsSeq(data) {
-			m.images[ref] = true
+			m.images[ref] = false
 		}
+		return "", 0
+	case "images label":
+		if _, found := m.images[rest[2]]; !found {
+			return "ctr: image not found", 1
+		}
+		m.images[rest[2]] = true
 		return "", 0
 	case "images rm":
 		for _, ref := range rest[2:] {

@@ -1,0 +1,127 @@
+package bundle
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+
+	"github.com/google/go-containerregistry/pkg/authn"
+	"github.com/google/go-containerregistry/pkg/name"
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/remote"
+	"github.com/google/go-containerregistry/pkg/v1/remote/transport"
+)
+
+// Puller pulls images from registries, with the credentials of "docker login".
+type Puller struct {
+	Arch   string // as in GOARCH
+	Client *http.Client
+	// Say reports progress.
+	Say func(format string, args ...any)
+}
+
+// Pull writes an image as an archive in the OCI layout (image-spec, image-layout.md). Like "ctr
+// images export", it keeps a multi-platform index unchanged and adds only the blobs of one
+// platform, so the image keeps its digest. After an error what was written is of no use.
+func (p Puller) Pull(ctx context.Context, w io.Writer, ref string) error {
+	err := p.pull(ctx, w, fullName(ref))
+	if refused, ok := errors.AsType[*transport.Error](err); ok {
+		err = statusError{err, refused.StatusCode}
+	}
+	if err != nil {
+		return fmt.Errorf("pull %s: %w", ref, err)
+	}
+	return nil
+}
+
+// unfit marks an error that a retry cannot fix.
+func unfit(err error) error { return statusError{err, http.StatusNotFound} }
+
+func (p Puller) pull(ctx context.Context, w io.Writer, ref string) error {
+	parsed, err := name.ParseReference(ref)
+	if err != nil {
+		return unfit(err)
+	}
+	top, err := remote.Get(parsed, remote.WithContext(ctx), remote.WithTransport(p.Client.Transport),
+		remote.WithAuthFromKeychain(authn.DefaultKeychain), remote.WithPlatform(v1.Platform{OS: "linux", Architecture: p.Arch}))
+	if err != nil {
+		return err
+	}
+	image, err := top.Image()
+	if err != nil {
+		return err
+	}
+	config, err := image.ConfigFile()
+	if err != nil {
+		return err
+	}
+	if config.Architecture != p.Arch {
+		return unfit(fmt.Errorf("the image is for %s, but the bundle for %s", config.Architecture, p.Arch))
+	}
+	entry := v1.Descriptor{MediaType: top.MediaType, Size: top.Size, Digest: top.Digest, Annotations: map[string]string{containerdName: ref}}
+	index, err1 := json.Marshal(v1.IndexManifest{SchemaVersion: 2, Manifests: []v1.Descriptor{entry}})
+	rawManifest, err2 := image.RawManifest()
+	rawConfig, err3 := image.RawConfigFile()
+	layers, err4 := image.Layers()
+	if err := errors.Join(err1, err2, err3, err4); err != nil {
+		return err
+	}
+	a := layout{w: w, written: map[v1.Hash]bool{}}
+	if err := errors.Join(a.file("oci-layout", []byte(`{"imageLayoutVersion":"1.0.0"}`)), a.file("index.json", index),
+		a.blob(top.Manifest), a.blob(rawManifest), a.blob(rawConfig)); err != nil {
+		return err
+	}
+	for i, layer := range layers {
+		size, err := layer.Size()
+		if err != nil {
+			return err
+		}
+		p.Say("pulling %s: layer %d of %d, %.1f MiB", ref, i+1, len(layers), float64(size)/(1<<20))
+		if err := a.layer(layer, size); err != nil {
+			return err
+		}
+	}
+	_, err = w.Write(make([]byte, end))
+	return err
+}
+
+// layout writes the files of an image archive, each blob once.
+type layout struct {
+	w       io.Writer
+	written map[v1.Hash]bool
+}
+
+func (a layout) file(path string, content []byte) error {
+	return put(a.w, path, int64(len(content)), 0o644, bytes.NewReader(content))
+}
+
+func (a layout) blob(content []byte) error {
+	digest, _, err := v1.SHA256(bytes.NewReader(content))
+	if err != nil || a.written[digest] {
+		return err
+	}
+	a.written[digest] = true
+	return a.file("blobs/sha256/"+digest.Hex, content)
+}
+
+func (a layout) layer(l v1.Layer, size int64) error {
+	digest, err := l.Digest()
+	if err != nil || a.written[digest] {
+		return err
+	}
+	a.written[digest] = true
+	r, err := l.Compressed()
+	if err != nil {
+		return err
+	}
+	defer r.Close()
+	if err := put(a.w, "blobs/"+digest.Algorithm+"/"+digest.Hex, size, 0o644, r); err != nil {
+		return err
+	}
+	_, err = io.Copy(io.Discard, r) // the reader verifies the digest when it reaches the end
+	return err
+}
