@@ -1,25 +1,20 @@
-# One Kubernetes cluster across the two sites of examples/two-sites. docs/kubeinit-inventory.md has every key.
-# The mesh is up, and hosts accept SSH, as root unless ssh: says otherwise.
-# Nodes have containerd, kubeadm, kubelet and kubectl installed.
+# One Kubernetes cluster on three empty machines in two sites; see docs/kubeinit-tutorial.md.
+# Replace the SSH addresses. Each nodeIP is any unused address: the host gets it inside the mesh.
 #
 #   kubeinit check -f cluster.yaml
-#   kubeinit plan  -f cluster.yaml
 #   kubeinit apply -f cluster.yaml
 
 cluster:
   name: planet
   version: "1.37"
+  source: packages
+  packageRepository: https://pkgs.k8s.io
 
 sites:
-  - {name: zurich, prefixes: [192.168.10.0/24], gateways: [gw-zurich]}
-  - {name: lagos, prefixes: [192.168.20.0/24], gateways: [gw-lagos]}
+  - {name: zurich, mesh: node}
+  - {name: lagos, mesh: node}
 
 hosts:
-  - {name: gw-zurich, site: zurich, nodeIP: 192.168.10.1, roles: [gateway]}
-  - {name: gw-lagos, site: lagos, nodeIP: 192.168.20.1, roles: [gateway]}
-  # All control planes are in one site: etcd is sensitive to latency.
-  - {name: cp1, site: zurich, nodeIP: 192.168.10.101, roles: [control-plane]}
-  - {name: cp2, site: zurich, nodeIP: 192.168.10.102, roles: [control-plane]}
-  - {name: cp3, site: zurich, nodeIP: 192.168.10.103, roles: [control-plane]}
-  - {name: worker1, site: zurich, nodeIP: 192.168.10.111, roles: [worker]}
-  - {name: worker2, site: lagos, nodeIP: 192.168.20.111, roles: [worker], ssh: {user: admin, sudo: true}}
+  - {name: cp1, site: zurich, nodeIP: 10.77.0.1, roles: [control-plane], ssh: {address: 203.0.113.10}}
+  - {name: worker1, site: zurich, nodeIP: 10.77.0.2, roles: [worker], ssh: {address: 203.0.113.11}}
+  - {name: worker2, site: lagos, nodeIP: 10.77.0.3, roles: [worker], ssh: {address: 198.51.100.9, user: ubuntu, sudo: true}}
