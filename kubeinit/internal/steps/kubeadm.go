@@ -269,6 +269,11 @@ func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error
 	if p == joined && !m.failed {
 		return m.repair(ctx, h, intent, s)
 	}
+	if p == empty {
+		if err := m.awaitName(ctx, log); err != nil {
+			return err
+		}
+	}
 	if err := m.recordCleanup(ctx, h, intent, s); err != nil {
 		return err
 	}
@@ -289,6 +294,35 @@ func (m *member) Apply(ctx context.Context, h host.Host, log func(string)) error
 	}
 	_, m.failed = errors.AsType[*host.ExitError](err)
 	return err
+}
+
+// awaitName waits until no Ready Node has the name of an empty host, which kubeadm join would
+// refuse. The Node of a host that was just reset or reinstalled stays Ready for 50 s
+// (kube-controller-manager's --node-monitor-grace-period). One that stays Ready is another
+// machine's, and must not be deleted by a rollback.
+func (m *member) awaitName(ctx context.Context, log func(string)) error {
+	for began, first := time.Now(), true; ; first = false {
+		ready, err := nodeReady(ctx, m.api, m.node.Name)
+		switch {
+		case errors.Is(err, kube.ErrNoCluster):
+			return nil
+		case err != nil || !ready:
+			return err
+		case time.Since(began) > memberWait:
+			return cli.Hint(fmt.Errorf("another machine is a Ready node named %s", m.node.Name), "give this host another name in the inventory, or switch that machine off")
+		case first:
+			log("waiting until the old Node " + m.node.Name + " is no longer Ready")
+		}
+		if err := host.Sleep(ctx, 3*memberPause); err != nil {
+			return err
+		}
+	}
+}
+
+// nodeReady reports whether a Node exists and is Ready.
+func nodeReady(ctx context.Context, api *kube.Client, name string) (bool, error) {
+	status, err := api.Kubectl(ctx, "get", "node", name, "--ignore-not-found", "-o", `jsonpath={.status.conditions[?(@.type=="Ready")].status}`)
+	return status == "True", err
 }
 
 // repair records the owner of a host that an older release installed, and registers a deleted

@@ -142,8 +142,8 @@ func (m *member) recordCleanup(ctx context.Context, h host.Host, intent *journal
 func Drain(ctx context.Context, left *inventory.Inventory, hosts map[string]host.Host, names []string, warn func(string)) error {
 	a := kube.NewClient(left, hosts, "")
 	for _, name := range names {
-		ready, err := a.Kubectl(ctx, "get", "node", name, "--ignore-not-found", "-o", `jsonpath={.status.conditions[?(@.type=="Ready")].status}`)
-		if err == nil && ready == "True" {
+		ready, err := nodeReady(ctx, a, name)
+		if ready {
 			warn("draining " + name)
 			_, err = a.Kubectl(ctx, "drain", name, "--ignore-daemonsets", "--delete-emptydir-data", "--force", "--timeout", "5m")
 		}

@@ -200,6 +200,17 @@ func TestApplyNeverResetsAHostOfAnotherCluster(t *testing.T) {
 	}
 }
 
+func TestJoinLeavesTheNodeOfAnotherMachineAlone(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		plane, empty := newPlane(t, journal.Done, true), &usedHost{Machine: actiontest.New("node01")}
+		plane.node = "True" // its condition Ready
+		_, err := applyStep(t, "join/node01/kubeadm", true, plane, empty)
+		if ran := append(plane.ran, empty.ran...); err == nil || !strings.Contains(err.Error(), "another machine") || len(ran) > 0 {
+			t.Errorf("apply runs %q, %v", ran, err)
+		}
+	})
+}
+
 // kubeadm would refuse the directory, and the rollback would then empty it.
 func TestKubeadmDoesNotStartBesideAnotherEtcd(t *testing.T) {
 	h := &usedHost{Machine: actiontest.New("master01"), observed: "data /var/lib/etcd/default\n"}

@@ -27,10 +27,10 @@ func deleted(object string) drift {
 	}
 }
 
-// moved is a file of the control plane without which apply has to stop.
-func moved(name string) drift {
+// lost is a file of the control plane without which apply has to stop.
+func lost(name, fix string) drift {
 	file := "/etc/kubernetes/" + name
-	return drift{name: file + " is moved away", host: oldPlane, change: "mv " + file + " /root", refusal: file + " is missing", after: "mv /root/" + name + " " + file}
+	return drift{name: file + " is moved away", host: oldPlane, change: "mv " + file + " /root", refusal: file + " is missing", after: fix}
 }
 
 const (
@@ -58,8 +58,8 @@ var drifts = []drift{
 		change: `printf '127.0.0.1 localhost\n192.168.20.102 node02\n' >/etc/hosts`, after: "getent hosts api.planet",
 	},
 	{name: "kubeadm reset is run by hand on a worker", host: "node02", change: "kubeadm reset --force", after: "test -e /etc/kubernetes/kubelet.conf"},
-	moved("kubelet.conf"),
-	moved("admin.conf"),
+	lost("kubelet.conf", "mv /root/kubelet.conf /etc/kubernetes"),
+	lost("admin.conf", "kubeadm init phase kubeconfig admin --kubernetes-version $(kubeadm version -o short) --control-plane-endpoint api.planet:7443"), // as apply prints it
 	{name: "a host of another cluster is added as a worker", host: foreign, role: "worker", refusal: foreign + " belongs to another cluster", after: "kubectl get secret theirs"},
 	{name: "a host of another cluster is added as a control plane", host: foreign, role: "control-plane", refusal: foreign + " belongs to another cluster", after: "kubectl get secret theirs"},
 }
