@@ -27,14 +27,20 @@ import (
 
 // masterScript runs ssh until its own standard input ends, which also happens if kubeinit is
 // killed, and then removes the directory $1. Ctrl-C must not end the connection: kubeinit
-// still needs it to stop commands and to release its lock.
+// still needs it to stop commands and to release its lock. SIGTERM is repeated, because
+// OpenSSH 9.2 misses one that arrives just before it polls.
 const masterScript = `trap '' INT
+trap : HUP
 dir=$1
 shift
 exec 3<&0
 "$@" </dev/null 3<&- &
 ssh=$!
-{ read -r _ <&3; kill "$ssh"; } 2>/dev/null &
+{
+	read -r _ <&3
+	trap 'kill $!; wait; exit' TERM
+	while kill "$ssh"; do sleep 0.2 & wait; done
+} 2>/dev/null &
 reader=$!
 exec >/dev/null 2>&1
 wait "$ssh"
