@@ -34,7 +34,7 @@ backup are lost. It shows the plan, asks for confirmation, and resumes if it was
 
 If all control planes are lost, name new or reinstalled machines in the inventory; their names and addresses may
 differ from the old ones. Restore rebuilds the first with the old CA, keys and data, and then does what apply does.
-Workers reconnect without a reset, and their pods keep running.
+Workers reconnect without a reset, and their pods keep running. Workers that are unreachable are left to a later apply.
 
 If control planes are left, restore replaces their etcd data and encryption keys, as etcd restore does with a
 snapshot; see there for --dead.`,
@@ -44,6 +44,7 @@ snapshot; see there for --dead.`,
 	r.addFlags(cmd, "`BACKUP` written by kubeinit backup")
 	addIdentity(cmd, &identity)
 	r.addDestructiveFlags(cmd)
+	r.selection.addIgnore(cmd)
 	return cmd
 }
 
@@ -51,7 +52,7 @@ func (r *restoring) fromBackup(cmd *cobra.Command, identity string) error {
 	var from *backup.Backup
 	o := r.opening()
 	o.check = func(inv *inventory.Inventory) (err error) {
-		if err := r.checkDead(inv); err != nil {
+		if err := errors.Join(r.checkDead(inv), r.selection.check(inv)); err != nil {
 			return err
 		}
 		from, err = openBackup(cli.StdOf(cmd).Env, r.from, identity, inv)
@@ -70,9 +71,10 @@ func (r *restoring) fromBackup(cmd *cobra.Command, identity string) error {
 		if len(r.dead) > 0 {
 			return cli.Usage(cli.Hint(errors.New("--dead needs a control plane that is left"), "delete the lost control planes from the inventory instead"))
 		}
+		s.skipped, s.ignored = map[string]bool{}, r.selection.ignore
 		for _, h := range s.inv.Hosts {
-			if s.hosts[h.Name] == nil {
-				return cli.Hint(fmt.Errorf("%s does not answer", h.Name), "make it reachable; or leave it out of the inventory now, and add it again before a later apply")
+			if s.hosts[h.Name] == nil { // reached has warned of it
+				s.skipped[h.Name] = true
 			}
 		}
 		if err := r.converge(ctx, cmd, s, building{restore: from}); err != nil {

@@ -28,7 +28,11 @@ func (l *selection) addFlags(cmd *cobra.Command) {
 	flags := cmd.Flags()
 	flags.StringSliceVar(&l.limit, "limit", nil, "change only these `HOSTS` or sites, separated by commas")
 	flags.BoolVar(&l.skipUnreachable, "skip-unreachable", false, "leave out hosts that are unreachable over SSH")
-	flags.StringSliceVar(&l.ignore, "ignore", nil, "treat the preflight error `FINDING-ID` as a warning; may be repeated")
+	l.addIgnore(cmd)
+}
+
+func (l *selection) addIgnore(cmd *cobra.Command) {
+	cmd.Flags().StringSliceVar(&l.ignore, "ignore", nil, "treat the preflight error `FINDING-ID` as a warning; may be repeated")
 }
 
 // neverIgnored are the findings that --ignore refuses, with the reason.

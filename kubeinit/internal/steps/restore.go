@@ -38,8 +38,10 @@ func Restore(in Input, from *backup.Backup) ([]phase.Step, error) {
 	b.backup = from
 	b.steps = mesh.Steps(in.Inventory, in.Hosts, in.Mesh)
 	for _, h := range in.Inventory.Hosts {
-		b.prepare(&h)
-		b.proxy(&h)
+		if !in.Skipped[h.Name] {
+			b.prepare(&h)
+			b.proxy(&h)
+		}
 	}
 	first := b.controlPlanes()[0]
 	b.steps.Add(phase.Decide, first.Name, "restoring", action.File{Path: RestoringFile, Content: []byte(from.Snapshot.SHA256)}, needsOf(first.Name)...)
@@ -47,7 +49,7 @@ func Restore(in Input, from *backup.Backup) ([]phase.Step, error) {
 	b.initialise()
 	lost := b.steps.Add(phase.Restore, first.Name, "lost-nodes", restoreAction{"Nodes of the lost control planes", "deleted", b.deleteLost}, b.joined(first))
 	for _, h := range in.Inventory.Nodes() {
-		if !h.Is(inventory.ControlPlane) {
+		if !h.Is(inventory.ControlPlane) && !in.Skipped[h.Name] {
 			b.steps.Add(phase.Restore, h.Name, "kubelet", restoreAction{"kubelet", "restarted; pods keep running", reconnect}, append(needsOf(h.Name), lost)...)
 		}
 	}
@@ -55,7 +57,7 @@ func Restore(in Input, from *backup.Backup) ([]phase.Step, error) {
 	b.steps.Add(phase.Restore, first.Name, "end", restoreAction{"restore", "finished", func(ctx context.Context, h host.Host, _ func(string)) error {
 		return h.Remove(ctx, RestoringFile)
 	}}, string(phase.Restore)+"/")
-	return b.steps, b.Err()
+	return b.withoutSkipped(b.steps), b.Err()
 }
 
 // restoreKeys installs the encryption keys of the backup. If it has none, the steps of All

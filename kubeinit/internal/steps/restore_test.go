@@ -29,6 +29,9 @@ func newBackup(in Input) *backup.Backup {
 
 func TestRestoreKeepsTheKeysAndJoinsNoHost(t *testing.T) {
 	in := newInput(t, func(i *inventory.Inventory) { i.Cluster.EncryptSecrets = true })
+	in.Skipped = map[string]bool{"node04": true, "gw30": true}
+	delete(in.Hosts, "node04")
+	delete(in.Hosts, "gw30")
 	all, err := Restore(in, newBackup(in))
 	if err != nil {
 		t.Fatal(err)
@@ -51,7 +54,7 @@ func TestRestoreKeepsTheKeysAndJoinsNoHost(t *testing.T) {
 			}
 		}
 	}
-	if !slices.Equal(kubeadm, []string{"init/master01/kubeadm"}) || len(kubelets) != 4 {
+	if !slices.Equal(kubeadm, []string{"init/master01/kubeadm"}) || len(kubelets) != 3 {
 		t.Errorf("kubeadm runs in %q; kubelets restart on %q", kubeadm, kubelets)
 	}
 	if p, err := (&phase.Executor{Hosts: in.Hosts}).Plan(t.Context(), all); len(p.Steps) == 0 || len(p.Destructive()) > 0 {
