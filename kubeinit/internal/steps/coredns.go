@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
@@ -36,7 +37,9 @@ func (b *Builder) CoreDNS() phase.Action {
 	for _, h := range b.in.Inventory.Nodes() {
 		sites[h.Site] = true
 	}
-	labels := map[string]any{"k8s-app": "kube-dns"}
+	// The pods that a rollout replaces must not count, neither here nor in kubeadm's anti-affinity:
+	// they are on the first control plane, and would keep new ones out of its site.
+	selector, sameRevision := map[string]any{"matchLabels": map[string]any{"k8s-app": "kube-dns"}}, []string{"pod-template-hash"}
 	return &objects{api: b.api, name: "CoreDNS in every site", amends: "deployment/coredns", text: kube.JSON(map[string]any{
 		"apiVersion": "apps/v1", "kind": "Deployment",
 		"metadata": map[string]any{"name": "coredns", "namespace": "kube-system"},
@@ -45,9 +48,12 @@ func (b *Builder) CoreDNS() phase.Action {
 			"template": map[string]any{"spec": map[string]any{
 				"topologySpreadConstraints": []any{map[string]any{
 					"maxSkew": 1, "topologyKey": kubeadm.ZoneLabel, "whenUnsatisfiable": "ScheduleAnyway",
-					"labelSelector":  map[string]any{"matchLabels": labels},
-					"matchLabelKeys": []string{"pod-template-hash"}, // the pods that a rollout replaces do not count
+					"labelSelector": selector, "matchLabelKeys": sameRevision,
 				}},
+				"affinity": map[string]any{"podAntiAffinity": map[string]any{"preferredDuringSchedulingIgnoredDuringExecution": []any{map[string]any{
+					"weight":          100,
+					"podAffinityTerm": map[string]any{"topologyKey": "kubernetes.io/hostname", "labelSelector": selector, "matchLabelKeys": sameRevision},
+				}}}},
 			}},
 		},
 	})}
@@ -57,6 +63,17 @@ func (b *Builder) CoreDNS() phase.Action {
 type whenZonesReady struct {
 	phase.Action
 	api *kube.Client
+	// changes is set once the action was seen to have changes.
+	changes *atomic.Bool
+}
+
+// Observe notes that there are changes.
+func (w *whenZonesReady) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
+	changes, err := w.Action.Observe(ctx, h)
+	if len(changes) > 0 {
+		w.changes.Store(true)
+	}
+	return changes, err
 }
 
 // zoneWait covers a kubelet that has just got its pod network: it looks every 5 s, and reports
@@ -88,6 +105,8 @@ func (w *whenZonesReady) Apply(ctx context.Context, h host.Host, log func(string
 type dnsSpread struct {
 	api  *kube.Client
 	warn func(string) // may be nil
+	// replaced is set if this run replaces the replicas: a plan cannot know where they will start.
+	replaced *atomic.Bool
 }
 
 // String is the title of the step.
@@ -143,6 +162,9 @@ func (s *dnsSpread) read(ctx context.Context) (dnsPlacement, error) {
 
 // Observe reports a change if a zone has no replica while another has several.
 func (s *dnsSpread) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
+	if s.replaced.Load() {
+		return []phase.Change{{What: s.String()}}, nil
+	}
 	p, err := s.read(ctx)
 	if errors.Is(err, kube.ErrNoCluster) {
 		return nil, nil

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 
@@ -102,7 +103,7 @@ func TestCoreDNSMovesToAZoneWithoutAReplica(t *testing.T) {
 				second = tt.lands
 				return hosttest.Result{}
 			})
-			s := &dnsSpread{api: kube.NewClient(kubetest.Planes(h)), warn: func(string) { warnings++ }}
+			s := &dnsSpread{api: kube.NewClient(kubetest.Planes(h)), warn: func(string) { warnings++ }, replaced: new(atomic.Bool)}
 			changes, err := s.Observe(t.Context(), h)
 			if err == nil && len(changes) > 0 {
 				err = s.Apply(t.Context(), h, func(string) {})
@@ -124,5 +125,13 @@ func TestRemovedAddonsStayRemoved(t *testing.T) {
 		if changes, err := a.Observe(t.Context(), h); err != nil || len(changes) > 0 {
 			t.Errorf("%s: %v, %v", a, changes, err)
 		}
+	}
+}
+
+func TestPlanOfANewClusterListsThePlacementOfCoreDNS(t *testing.T) {
+	in := newInput(t, nil)
+	p, _ := (&phase.Executor{Hosts: in.Hosts}).Plan(t.Context(), mustAll(t, in))
+	if !slices.ContainsFunc(p.Steps, func(s phase.PlanStep) bool { return s.ID == "prove/master01/coredns-spread" && len(s.Changes) == 1 }) {
+		t.Error("apply may move a replica, and the plan does not say so")
 	}
 }

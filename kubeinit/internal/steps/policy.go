@@ -54,7 +54,7 @@ func (b *Builder) policy() {
 	// The scheduler spreads the replicas over the nodes that are ready then.
 	dns := b.CoreDNS()
 	if b.in.Inventory.Cluster.CNI.Mode != inventory.CNINone {
-		dns = &whenZonesReady{dns, b.api}
+		dns = &whenZonesReady{dns, b.api, &b.dnsReplaced}
 	}
 	b.steps.Add(phase.Policy, first.Name, "coredns", dns, append(nodes, string(phase.PodNet)+"/")...)
 }

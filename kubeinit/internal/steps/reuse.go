@@ -67,6 +67,6 @@ func (b *Builder) WithVerification(list phase.List) phase.List {
 	if b.in.Inventory.Cluster.CNI.Mode == inventory.CNINone {
 		runs = string(phase.Verify) + "/"
 	}
-	list.Add(phase.Verify, first, "coredns-spread", &dnsSpread{api: b.api, warn: b.in.Warn}, runs)
+	list.Add(phase.Verify, first, "coredns-spread", &dnsSpread{api: b.api, warn: b.in.Warn, replaced: &b.dnsReplaced}, runs)
 	return list
 }

@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"sync/atomic"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/backup"
@@ -80,6 +81,8 @@ type Builder struct {
 	backup  *backup.Backup // nil unless the cluster is restored
 	steps   phase.List
 	errs    []error
+
+	dnsReplaced atomic.Bool // see dnsSpread
 }
 
 // All returns the steps that install the cluster. They are idempotent.
