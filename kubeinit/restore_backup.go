@@ -80,6 +80,7 @@ func (r *restoring) fromBackup(cmd *cobra.Command, identity string) error {
 		if err := r.converge(ctx, cmd, s, building{restore: from}); err != nil {
 			return err
 		}
+		s.watch = newStopwatch() // the second run has its own report
 		if err := r.converge(ctx, cmd, s, building{}); err != nil {
 			return cli.Hint(err, "the data is restored; finish with kubeinit apply -f "+r.file)
 		}
