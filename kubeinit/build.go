@@ -29,6 +29,7 @@ import (
 type build struct {
 	*session
 	report    preflight.Report
+	runs      plan.Running
 	decisions plan.Decisions
 	verdicts  []plan.Verdict
 	steps     []phase.Step
@@ -90,7 +91,7 @@ func newBuild(ctx context.Context, s *session, o building) (_ *build, err error)
 	if seen.Offered, err = supply.offered(ctx, decided); err != nil {
 		return nil, err
 	}
-	seen.Running = runs
+	seen.Running, b.runs = runs, runs
 	b.decisions, b.verdicts = plan.Decide(inv, seen, earlier, plan.Options{Redecide: o.redecide, Upgrade: b.upgrades})
 	if b.upgrades {
 		if err := s.checkUpgrade(runs, b.decisions.Versions.Kubernetes); err != nil {
@@ -218,6 +219,11 @@ func (b *build) makeSteps(ctx context.Context, supply *supply, program programs,
 	case options.restore != nil:
 		b.steps, err = steps.Restore(in, options.restore)
 	case options.upgrade != nil:
+		if err := supply.checkInstallable(ctx, b.decisions.Versions.Kubernetes, func(name string) bool {
+			return b.skipped[name] || b.runs.Kubelets[name] == b.decisions.Versions.Kubernetes
+		}); err != nil {
+			return cli.Faults(err)
+		}
 		o := *options.upgrade
 		if o.Runtimes, err = supply.renewed(ctx, &in, b.inv.MinorVersion()); err != nil {
 			return cli.Faults(err)

@@ -235,3 +235,25 @@ func TestPodNetworkProgramsMustBeOnTheHostOrInTheBundle(t *testing.T) {
 		}
 	}
 }
+
+func TestUpgradeAsksEveryNodeForItsPackages(t *testing.T) {
+	on := newSite(t, "1.35.1")
+	on.inv.Cluster.Source = inventory.SourceAPT
+	for name, h := range on.fakes {
+		list := "kubelet | 1.35.1-1.1 | https://packages.example\n"
+		if name == "n1" {
+			list = "kubelet | 1.35.10-1.1 | https://packages.example\n"
+		}
+		h.OnOutput("*", list)
+	}
+	s, err := newSupply(on.inv, on.hosts)
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := s.checkInstallable(t.Context(), "1.35.1", func(string) bool { return false }); err == nil || !strings.HasPrefix(err.Error(), "n1: no configured repository") {
+		t.Errorf("got %v", err)
+	}
+	if err := s.checkInstallable(t.Context(), "1.35.1", func(node string) bool { return node == "n1" }); err != nil {
+		t.Errorf("n1 is upgraded already: %v", err)
+	}
+}

@@ -83,6 +83,32 @@ func (u *upgrading) run(cmd *cobra.Command) error {
 	})
 }
 
+// checkInstallable refuses an upgrade for which a node's repositories have no packages: it would
+// otherwise stop halfway, at that node. done names the nodes that need none. A repository that
+// kubeinit sets up itself was asked already.
+func (s *supply) checkInstallable(ctx context.Context, version string, done func(node string) bool) error {
+	if c := s.inv.Cluster; !c.Source.Packaged() || c.PackageRepository != "" {
+		return nil
+	}
+	failed := map[string]error{}
+	eachHost(s.inv, len(s.inv.Hosts), func(h *inventory.Host) error {
+		if !h.IsNode() || done(h.Name) {
+			return nil
+		}
+		versions, err := s.available(ctx, h.Name, "kubelet", version+"-")
+		if err == nil && len(versions) == 0 {
+			err = cli.Hint(fmt.Errorf("%s: no configured repository has packages of Kubernetes %s", h.Name, version),
+				"set packageRepository: https://pkgs.k8s.io under cluster: in the inventory, or add the repository of that minor version to each node")
+		}
+		return err
+	}, failed)
+	var errs []error
+	for _, h := range s.inv.Hosts {
+		errs = append(errs, failed[h.Name])
+	}
+	return errors.Join(errs...)
+}
+
 // renewed finds the nodes whose containerd Kubernetes 1.minor does not bear, and the version
 // that their source has for them.
 func (s *supply) renewed(ctx context.Context, in *steps.Input, minor int) (map[string]string, error) {
