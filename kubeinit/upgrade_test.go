@@ -60,7 +60,7 @@ func TestProgramsOfTheNewVersionAreNoFaultOfAnUpgrade(t *testing.T) {
 		t.Errorf("got %+v", got)
 	}
 	got := notYet([]preflight.Fault{{ID: "package-version", Hosts: []string{"a", "b"}}, other, {ID: "package-version", Hosts: []string{"b"}}})
-	if len(got) != 2 || got[0].ID != "swap-on" || !strings.HasSuffix(got[1].Text, ": a, b") || !strings.Contains(got[1].Cure, "apt or bundle") {
+	if len(got) != 2 || got[0].ID != "swap-on" || !strings.HasSuffix(got[1].Text, ": a, b") || !strings.Contains(got[1].Cure, "packages or bundle") {
 		t.Errorf("got %+v", got)
 	}
 }

@@ -238,7 +238,7 @@ var cases = []struct {
 			_, _ = m.Run(context.Background(), host.Command{Args: []string{"ctr", "-n", "k8s.io", "images", "import", "/var/lib/theirs.tar"}})
 		},
 		images("registry/a:1", "registry/b:1", "registry/c:1"),
-		[]phase.Change{{What: "image registry/a:1", To: "imported"}, {What: "image registry/c:1", To: "imported"}},
+		[]phase.Change{{What: "image registry/a:1", To: "imported"}, {What: "image registry/b:1", To: "pinned"}, {What: "image registry/c:1", To: "imported"}},
 	},
 	{
 		"packages of any build of a version",
@@ -251,7 +251,7 @@ var cases = []struct {
 		},
 		action.Packages{Versions: map[string]string{"kubelet": "1.37.1-*", "kubeadm": "1.37.1-*", "containerd": "*"}},
 		[]phase.Change{
-			{What: "package containerd", To: "*, held"}, {What: "package kubeadm", From: "1.37.1-1.1", To: "1.37.1-*, held"},
+			{What: "package containerd", To: "*"}, {What: "package kubeadm", From: "1.37.1-1.1", To: "1.37.1-*, held"},
 			{What: "package kubelet", To: "1.37.1-*, held"},
 		},
 	},

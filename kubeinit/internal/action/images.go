@@ -53,10 +53,18 @@ func (i Images) missing(ctx context.Context, h host.Host, filters ...string) ([]
 
 // Observe looks which images are missing or not pinned.
 func (i Images) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	missing, err := i.missing(ctx, h, `labels."`+pinnedKey+`"==`+pinned)
+	unpinned, err := i.missing(ctx, h, `labels."`+pinnedKey+`"==`+pinned)
+	if err != nil || len(unpinned) == 0 {
+		return nil, err
+	}
+	missing, err := i.missing(ctx, h)
 	var changes []phase.Change
-	for _, ref := range missing {
-		changes = append(changes, phase.Change{What: "image " + ref, To: "imported"})
+	for _, ref := range unpinned {
+		to := pinned
+		if slices.Contains(missing, ref) {
+			to = "imported"
+		}
+		changes = append(changes, phase.Change{What: "image " + ref, To: to})
 	}
 	return changes, err
 }

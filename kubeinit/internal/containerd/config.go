@@ -111,7 +111,7 @@ func (c Config) sections() []*section {
 			{name: cri + ".containerd.runtimes.runc", keys: []keyValue{{"runtime_type", runc}}},
 			{name: cri + ".containerd.runtimes.runc.options", keys: []keyValue{{"SystemdCgroup", "true"}}},
 		}
-		// The default of containerd 2. It conflicts with the older registry settings (docs/hosts.md).
+		// The default of containerd 2. It conflicts with the older registry settings (containerd's hosts.md).
 		if !strings.Contains(c.ExtraTOML, "registry") {
 			all = append(all, &section{name: cri + ".registry", keys: []keyValue{{"config_path", `"/etc/containerd/certs.d"`}}})
 		}

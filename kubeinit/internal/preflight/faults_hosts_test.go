@@ -2,6 +2,8 @@ package preflight
 
 import (
 	"net/netip"
+	"os"
+	"os/exec"
 	"path"
 	"slices"
 	"strings"
@@ -129,5 +131,20 @@ func TestRoutesInsideThePodRangeAreJudgedByTheirOrigin(t *testing.T) {
 		if x.finds("range-overlap") != tt.overlap {
 			t.Errorf("%s: %q", tt.name, x.said())
 		}
+	}
+}
+
+func TestIPTablesFixIsAlsoWrittenToTheRulesFile(t *testing.T) {
+	const nat, reject = "*nat\nCOMMIT\n", "*filter\n-A FORWARD -j REJECT\n"
+	dir := t.TempDir()
+	if err := os.WriteFile(dir+"/rules.v4", []byte(reject+"COMMIT\n"+nat), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	f := &Facts{IPTablesFiles: []string{"rules.v4", "rules.v6"}}
+	fix := f.acceptIn(Chain{"ip", "filter", "FORWARD"}, []rule{{forward: true, from: []netip.Prefix{netip.MustParsePrefix("10.128.0.0/14")}}})
+	cmd := exec.CommandContext(t.Context(), "sh", "-c", "iptables() { :; }; "+fix+" && cat rules.v4")
+	cmd.Dir = dir
+	if got, err := cmd.CombinedOutput(); err != nil || string(got) != reject+"-I FORWARD -s 10.128.0.0/14 -j ACCEPT\nCOMMIT\n"+nat {
+		t.Errorf("%s: %v\n%s", fix, err, got)
 	}
 }
