@@ -34,7 +34,7 @@ var ctr = []string{"ctr", "-n", "k8s.io", "images"}
 func (i Images) String() string { return "images of " + i.Name }
 
 // pinned is the label that keeps the kubelet's garbage collection from an image, which a site
-// without internet access could not pull again (containerd, pkg/cri/labels; since 1.6.22 and 1.7.3).
+// without internet access could not pull again (containerd, pkg/cri/labels; 1.6.20 ignores it).
 const pinnedKey, pinned = "io.cri-containerd.pinned", "pinned"
 
 // missing returns the images that containerd does not list with these filters: all, as long as it

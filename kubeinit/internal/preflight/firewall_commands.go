@@ -79,22 +79,22 @@ func ufwCommands(rules []rule) []string {
 func firewalldCommands(rules []rule) []string {
 	var commands []string
 	for _, policy := range []struct{ name, egress string }{{"kubeinit-in", "HOST"}, {"kubeinit", "ANY"}} {
-		var options string
+		var options []string
 		for _, r := range rules {
 			if r.forward != (policy.egress == "ANY") {
 				continue
 			}
 			for _, m := range r.matches() {
-				options += " --add-rich-rule='" + richRule(r, m) + "'"
+				options = append(options, " --add-rich-rule='"+richRule(r, m)+"'")
 			}
 		}
-		if options == "" {
+		if options == nil {
 			continue
 		}
 		set := "firewall-cmd --permanent --policy=" + policy.name
 		commands = append(commands,
 			fmt.Sprintf("{ firewall-cmd --permanent --info-policy=%[1]s >/dev/null 2>&1 || firewall-cmd --permanent --new-policy=%[1]s; }", policy.name),
-			set+" --add-ingress-zone=ANY", set+" --add-egress-zone="+policy.egress, set+options)
+			set+" --add-ingress-zone=ANY", set+" --add-egress-zone="+policy.egress, set+strings.Join(options, ""))
 	}
 	return append(commands, "firewall-cmd --reload")
 }
