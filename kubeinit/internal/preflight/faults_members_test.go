@@ -71,6 +71,11 @@ func TestMembersOfTheMeshAreJudged(t *testing.T) {
 	if diff := cmp.Diff(want, x.said()); diff != "" {
 		t.Errorf("before they join (-want +got):\n%s", diff)
 	}
+	gw10 := x.facts("gw10").Mesh
+	gw10.Peers = append(gw10.Peers, MeshPeer{Gateway: "node03", Site: "node03", State: "down"})
+	if diff := cmp.Diff(want, x.said()); diff != "" {
+		t.Errorf("before they join again (-want +got):\n%s", diff)
+	}
 	x = newMembers()
 	x.facts("gw10").Mesh.ID, x.facts("gw10").Mesh.Name = strings.Repeat("5f", 32), "planet"
 	x.facts("node04").Mesh.ID, x.facts("node04").Mesh.Name = strings.Repeat("77", 32), "other"
@@ -148,6 +153,9 @@ func TestJoiningTheMeshHidesNoFault(t *testing.T) {
 		"leftovers": func(f *Facts) { f.Leftovers = []string{"/etc/kubernetes/kubelet.conf", "/var/lib/etcd/member"} },
 		"port-in-use": func(f *Facts) {
 			f.Listening = append(f.Listening, Listener{Addr: netip.IPv6Unspecified(), Port: KubeletPort, Process: "kubelet"})
+		},
+		"range-overlap": func(f *Facts) { // the default network of Google Cloud in us-central1
+			f.Routes = append(f.Routes, HostRoute{Prefix: netip.MustParsePrefix("10.128.0.0/20"), Device: "ens4", Protocol: "dhcp"})
 		},
 	} {
 		for _, ours := range []bool{false, true} {

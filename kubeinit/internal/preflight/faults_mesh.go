@@ -85,6 +85,9 @@ func (j *judge) unreached(m *Mesh, t *inventory.Site, announced map[string][]net
 			return "it has no route to " + h.NodeIP.String(), false
 		}
 	}
+	if len(t.Gateways) > 0 && !slices.ContainsFunc(t.Gateways, func(g string) bool { return !j.outside(g) }) {
+		return "", false // the mesh remembers members that were reset, and are about to join again
+	}
 	peers := j.peersIn(m, t)
 	if len(peers) > 0 && !slices.ContainsFunc(peers, func(p MeshPeer) bool { return p.State == "up" }) {
 		return "no gateway there answers", true
