@@ -58,7 +58,8 @@ func (e *Executor) PlanUndo(ctx context.Context, steps []Step, hosts []string) (
 		others := 0
 		for _, d := range log.ToUndo() {
 			loss := strings.Join(d.Deletes(), ", ")
-			if loss == "" {
+			// A step that ran twice destroys the same things.
+			if loss == "" || slices.ContainsFunc(p.Steps, func(s PlanStep) bool { return s.ID == d.Step }) {
 				others++
 				continue
 			}
