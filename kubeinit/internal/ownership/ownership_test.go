@@ -2,6 +2,7 @@ package ownership
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -34,7 +35,7 @@ func TestHostsOfOtherClustersAreConflicts(t *testing.T) {
 		{"empty", "", nil, ""},
 		{"ours", claimed("planet", ours), ours, ""},
 		{"ours, of 0.2.0", old("planet"), ours, ""},
-		{"ours, during a CA rotation", claimed("planet", ours), append(theirs[:len(theirs):len(theirs)], ours...), ""},
+		{"ours, during a CA rotation", claimed("planet", ours), slices.Concat(theirs, ours), ""},
 		{"reset by hand", claimed("planet", theirs), nil, ""},
 		{"no journal", "", theirs, "has files of another cluster"},
 		{"only in the mesh", `{"seq":1,"kind":"intent","step":"mesh/h/membership"}` + "\n", theirs, "has files of another cluster"},
