@@ -8,6 +8,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
@@ -137,7 +138,7 @@ func (m *membership) args() []string {
 const ticketTTL = "10m"
 
 func (m *membership) join(ctx context.Context, h host.Host, log func(string)) error {
-	if err := m.checkNameFree(ctx); err != nil {
+	if err := m.checkNameFree(ctx, time.Now().Add(downWait)); err != nil {
 		return err
 	}
 	out, err := m.issuer.Run(ctx, host.Command{Args: append([]string{"meshd", "ticket", "--ttl", ticketTTL}, m.args()...), Secret: true})
@@ -174,9 +175,13 @@ func firstLine(s string) string {
 	return line
 }
 
+// downWait is how long the issuer may still report a member as up that was just reset. Its
+// probes need about four seconds to fail (docs/decisions/0004-path-probes.md).
+const downWait = 15 * time.Second
+
 // checkNameFree fails if another member has the host's name. A member that also has its
-// address is this host before a reinstall; the ticket replaces it unless it is still up.
-func (m *membership) checkNameFree(ctx context.Context) error {
+// address is this host before a reinstall; the ticket replaces it unless it is still up at the deadline.
+func (m *membership) checkNameFree(ctx context.Context, deadline time.Time) error {
 	s, err := readStatus(ctx, m.issuer)
 	if err != nil {
 		return err
@@ -191,6 +196,14 @@ func (m *membership) checkNameFree(ctx context.Context) error {
 			slices.ContainsFunc(s.Routes, func(r meshRoute) bool { return r.Gateway == p.Gateway && r.Prefix == hostPrefix(m.host.NodeIP) })
 		if p.State != "up" && (itself || p.State == "left" || p.State == "expired" || p.State == "revoked") {
 			return nil
+		}
+		if itself && time.Now().Before(deadline) {
+			select {
+			case <-ctx.Done():
+				return context.Cause(ctx)
+			case <-time.After(reachPause):
+			}
+			return m.checkNameFree(ctx, deadline)
 		}
 	}
 	return cli.Hint(fmt.Errorf("the mesh has a member or a site %s already, and it is another machine than the host %s", m.host.Name, m.host.Name),
