@@ -2,7 +2,9 @@ package overlay
 
 import (
 	"errors"
+	"net/netip"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/failover"
 	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/loop"
@@ -46,9 +48,40 @@ var (
 )
 
 // GrantError says that a prefix lies outside what the gateway's certificate grants.
-// Its field Prefix is what was requested, and Granted lists the certificate's prefixes.
-type GrantError = state.GrantError
+type GrantError struct {
+	Prefix  netip.Prefix   // what was requested
+	Granted []netip.Prefix // what the certificate grants
+}
+
+// Error names the prefix and the grants.
+func (e *GrantError) Error() string { return (*state.GrantError)(e).Error() }
+
+// OverlapError says that a requested prefix overlaps one that another site holds.
+type OverlapError struct {
+	Prefix netip.Prefix // what was requested
+	Other  netip.Prefix // what it overlaps
+	Site   string       // the site that holds Other
+}
+
+// Error names both prefixes and the site.
+func (e *OverlapError) Error() string { return (*ca.OverlapError)(e).Error() }
 
 // SettingsError says that forwarding is off on this host and cannot be switched
 // on from here, as in most containers. It names the sysctls to set outside.
 type SettingsError = hostnet.SettingsError
+
+// publicError replaces the internal forms of GrantError and OverlapError, which come alone or within errors.Join.
+func publicError(err error) error {
+	switch e := err.(type) {
+	case *state.GrantError:
+		return (*GrantError)(e)
+	case *ca.OverlapError:
+		return (*OverlapError)(e)
+	case interface{ Unwrap() []error }:
+		_, grant := errors.AsType[*state.GrantError](err)
+		if _, overlap := errors.AsType[*ca.OverlapError](err); grant || overlap {
+			return errors.Join(convert(e.Unwrap(), publicError)...)
+		}
+	}
+	return err
+}

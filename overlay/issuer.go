@@ -21,9 +21,6 @@ var (
 	ErrRemovesItself = membership.ErrRevokesItself
 )
 
-// OverlapError says that a requested Prefix overlaps the prefix Other, which another Site holds.
-type OverlapError = ca.OverlapError
-
 // Issuer is the intermediate CA of a gateway that has an issuing key. It lists and revokes certificates, grants and
 // tickets. Safe for concurrent use; methods that change something return ErrClosed after the mesh has ended.
 type Issuer struct {
@@ -139,19 +136,19 @@ type Widened struct {
 // *OverlapError if another site holds a prefix, or what is wrong with the request.
 func (m *Mesh) WidenGrant(ctx context.Context, req WidenRequest) (Widened, error) {
 	change, err := m.membership.Widen(ctx, ca.WidenRequest(req))
-	return Widened(change), err
+	return Widened(change), publicError(err)
 }
 
 // WidenGrant is Mesh.WidenGrant for the state of a gateway that is not running. If that gateway is the member, it has
 // the new certificate on return. Errors are those of Mesh.WidenGrant, and ErrStateInUse if the gateway is running.
 func WidenGrant(store Store, req WidenRequest) (Widened, error) {
 	change, err := ca.WidenOffline(store, ca.WidenRequest(req))
-	return Widened(change), err
+	return Widened(change), publicError(err)
 }
 
 // Narrow withdraws whole grants from a member, as Mesh.WidenGrant adds them. They are free for other sites once the
 // member runs with its new certificate. A member that does not fetch it must be revoked.
 func (i *Issuer) Narrow(ctx context.Context, gateway string, prefixes []netip.Prefix) (Widened, error) {
 	change, err := i.service.Narrow(ctx, i.issuer, gateway, prefixes)
-	return Widened(change), err
+	return Widened(change), publicError(err)
 }

@@ -56,7 +56,7 @@ func Open(ctx context.Context, cfg Config) (*Mesh, error) {
 	m := newMesh(ctx, cfg)
 	m.unlock = unlock
 	if err := m.open(ctx); err != nil {
-		return nil, errors.Join(err, unlock())
+		return nil, errors.Join(publicError(err), unlock())
 	}
 	m.start()
 	return m, nil

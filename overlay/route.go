@@ -33,7 +33,7 @@ func (m *Mesh) SetRoutes(_ context.Context, routes []Route) error {
 	if err := cmp.Or(loop.Closed(m.stopped), validateRoutes(routes)); err != nil {
 		return err
 	}
-	return m.publisher.SetRoutes(recordRoutes(routes))
+	return publicError(m.publisher.SetRoutes(recordRoutes(routes)))
 }
 
 // SetAccept replaces the import filter, Config.Accept.
@@ -124,7 +124,7 @@ func (m *Mesh) CheckLANRoutes(routes []LANRoute) error {
 	if err := loop.Closed(m.stopped); err != nil {
 		return err
 	}
-	return m.reconciler.CheckLANRoutes(hostRoutes(routes))
+	return publicError(m.reconciler.CheckLANRoutes(hostRoutes(routes)))
 }
 
 // SetLANRoutes replaces the routes through hosts of the LANs: all, or none if
@@ -136,7 +136,7 @@ func (m *Mesh) SetLANRoutes(routes []LANRoute) error {
 	if err := loop.Closed(m.stopped); err != nil {
 		return err
 	}
-	return m.reconciler.SetLANRoutes(hostRoutes(routes))
+	return publicError(m.reconciler.SetLANRoutes(hostRoutes(routes)))
 }
 
 // LANRoutes returns the routes through hosts of the LANs.

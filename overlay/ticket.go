@@ -86,12 +86,12 @@ func ParseTicket(text string) (Ticket, error) {
 // seconds after Open waits until it is known whether the router forwards the port.
 func (m *Mesh) Ticket(req TicketRequest) (Ticket, error) {
 	t, err := m.membership.NewTicket(ca.TicketRequest(req))
-	return Ticket{Secret{t.Text}, t.Parsed}, err
+	return Ticket{Secret{t.Text}, t.Parsed}, publicError(err)
 }
 
 // NewTicket makes a ticket from the state of a gateway that is not running; seeds are the endpoints that it will
 // have. Errors are those of Mesh.Ticket, and ErrStateInUse if the gateway is running.
 func NewTicket(store Store, req TicketRequest, seeds []netip.AddrPort) (Ticket, error) {
 	t, err := ca.NewTicketOffline(store, ca.TicketRequest(req), seeds)
-	return Ticket{Secret{t.Text}, t.Parsed}, err
+	return Ticket{Secret{t.Text}, t.Parsed}, publicError(err)
 }

@@ -2,9 +2,13 @@ package overlay
 
 import (
 	"context"
+	"errors"
 	"net"
 	"net/netip"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/state"
 )
 
 func TestOwnSocketOrAddressesMakeTheUnderlayVirtual(t *testing.T) {
@@ -12,5 +16,15 @@ func TestOwnSocketOrAddressesMakeTheUnderlayVirtual(t *testing.T) {
 	addresses := Config{LocalAddrs: func() []netip.Addr { return nil }}
 	if !socket.virtualUnderlay() || !addresses.virtualUnderlay() || (Config{}).virtualUnderlay() {
 		t.Error("want a virtual underlay, and so no port mapping, exactly with ListenPacket or LocalAddrs")
+	}
+}
+
+func TestErrorsOfComponentsBecomePublicOnesWithTheSameText(t *testing.T) {
+	inner := errors.Join(ErrClosed, errors.Join(&state.GrantError{}, &ca.OverlapError{Site: "two"}))
+	err := publicError(inner)
+	_, grant := errors.AsType[*GrantError](err)
+	overlap, ok := errors.AsType[*OverlapError](err)
+	if !grant || !ok || overlap.Site != "two" || !errors.Is(err, ErrClosed) || err.Error() != inner.Error() || publicError(nil) != nil {
+		t.Errorf("got %#v", err)
 	}
 }
