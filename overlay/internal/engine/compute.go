@@ -1,7 +1,6 @@
 package engine
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
 	"net/netip"
@@ -78,7 +77,7 @@ func (c *computation) begin(in Inputs) {
 			c.known = append(c.known, a)
 		}
 	}
-	slices.SortFunc(c.known, func(a, b *Announcement) int { return compareID(a.ID, b.ID) })
+	slices.SortFunc(c.known, func(a, b *Announcement) int { return a.ID.Compare(b.ID) })
 	if i := slices.IndexFunc(c.known, func(a *Announcement) bool { return a.ID == in.Self }); i >= 0 {
 		c.self = c.known[i]
 	}
@@ -277,7 +276,7 @@ func compareOffers(a, b offer) int {
 		first(a.usable, b.usable),
 		first(a.alive, b.alive),
 		cmp.Compare(a.priority, b.priority),
-		compareID(a.from.ID, b.from.ID),
+		a.from.ID.Compare(b.from.ID),
 	)
 }
 
@@ -370,8 +369,6 @@ func first(a, b bool) int {
 	}
 	return 1
 }
-
-func compareID(a, b trust.GatewayID) int { return bytes.Compare(a[:], b[:]) }
 
 func hostPrefix(addr netip.Addr) netip.Prefix { return netip.PrefixFrom(addr, addr.BitLen()) }
 

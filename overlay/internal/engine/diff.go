@@ -115,7 +115,7 @@ func Diff(before, after Desired) Changes {
 func differing(before, after []Peer) (was, is []Peer) {
 	for len(before) > 0 && len(after) > 0 {
 		a, b := &before[0], &after[0]
-		switch c := compareID(a.ID, b.ID); {
+		switch c := a.ID.Compare(b.ID); {
 		case c == 0 && a.WireGuard == b.WireGuard && slices.Equal(a.Allowed, b.Allowed):
 			before, after = before[1:], after[1:]
 		case c <= 0:
@@ -129,7 +129,7 @@ func differing(before, after []Peer) (was, is []Peer) {
 
 func compareChanges(a, b Change) int {
 	return cmp.Or(
-		compareID(a.Peer, b.Peer),
+		a.Peer.Compare(b.Peer),
 		slices.Compare(a.Key[:], b.Key[:]),
 		a.Prefix.Compare(b.Prefix),
 	)

@@ -1,7 +1,6 @@
 package path
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/binary"
 	"net/netip"
@@ -159,7 +158,7 @@ func (p *Prober) notifyAll(now time.Time) {
 		}
 	}
 	slices.SortFunc(paths, func(a, b *address) int {
-		return cmp.Or(cmp.Compare(a.rtt, b.rtt), bytes.Compare(a.peer.id[:], b.peer.id[:]))
+		return cmp.Or(cmp.Compare(a.rtt, b.rtt), a.peer.id.Compare(b.peer.id))
 	})
 	at := now
 	for _, a := range paths {

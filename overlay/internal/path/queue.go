@@ -1,7 +1,6 @@
 package path
 
 import (
-	"bytes"
 	"cmp"
 	"container/heap"
 )
@@ -71,7 +70,7 @@ func (h *heapOf[T]) Pop() any {
 
 // before orders peers by the moment at which they want attention.
 func (pe *peer) before(other *peer) bool {
-	return cmp.Or(pe.wakes.Compare(other.wakes), bytes.Compare(pe.id[:], other.id[:])) < 0
+	return cmp.Or(pe.wakes.Compare(other.wakes), pe.id.Compare(other.id)) < 0
 }
 
 func (pe *peer) place() *int { return &pe.slot }
@@ -80,7 +79,7 @@ func (pe *peer) place() *int { return &pe.slot }
 // sources before others.
 func (a *address) before(b *address) bool {
 	return cmp.Or(cmp.Compare(a.tries, b.tries), cmp.Compare(a.source, b.source), a.due.Compare(b.due),
-		bytes.Compare(a.peer.id[:], b.peer.id[:]), a.via.Compare(b.via)) < 0
+		a.peer.id.Compare(b.peer.id), a.via.Compare(b.via)) < 0
 }
 
 func (a *address) place() *int { return &a.slot }

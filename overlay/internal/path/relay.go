@@ -1,7 +1,6 @@
 package path
 
 import (
-	"bytes"
 	"cmp"
 	"encoding/binary"
 	"slices"
@@ -220,7 +219,7 @@ func (p *Prober) relaysTo(pe *peer) []*peer {
 		}
 	}
 	slices.SortFunc(out, func(a, b *peer) int {
-		return cmp.Or(cmp.Compare(a.path.rtt, b.path.rtt), bytes.Compare(a.id[:], b.id[:]))
+		return cmp.Or(cmp.Compare(a.path.rtt, b.path.rtt), a.id.Compare(b.id))
 	})
 	return out
 }
@@ -322,7 +321,7 @@ func (p *Prober) unrelay(relay *peer, now time.Time) {
 			lost = append(lost, pe)
 		}
 	}
-	slices.SortFunc(lost, func(a, b *peer) int { return bytes.Compare(a.id[:], b.id[:]) })
+	slices.SortFunc(lost, func(a, b *peer) int { return a.id.Compare(b.id) })
 	for _, pe := range lost {
 		for _, a := range pe.addresses {
 			if a.relay == relay && a.alive() {

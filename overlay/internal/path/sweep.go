@@ -1,7 +1,6 @@
 package path
 
 import (
-	"bytes"
 	"slices"
 	"time"
 
@@ -61,7 +60,7 @@ func (p *Prober) sweepIfDue(now time.Time) {
 
 // ring sorts peers by their IDs, and returns them from an ID on and around the end.
 func ring(peers []*peer, from trust.GatewayID) []*peer {
-	slices.SortFunc(peers, func(a, b *peer) int { return bytes.Compare(a.id[:], b.id[:]) })
-	first, _ := slices.BinarySearchFunc(peers, from, func(pe *peer, id trust.GatewayID) int { return bytes.Compare(pe.id[:], id[:]) })
+	slices.SortFunc(peers, func(a, b *peer) int { return a.id.Compare(b.id) })
+	first, _ := slices.BinarySearchFunc(peers, from, func(pe *peer, id trust.GatewayID) int { return pe.id.Compare(id) })
 	return slices.Concat(peers[first:], peers[:first])
 }

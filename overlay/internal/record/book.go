@@ -343,8 +343,6 @@ func (b *Book) compareLocked(stands, r *Record) Verdict {
 	return Conflict
 }
 
-func compareIDs(x, y trust.GatewayID) int { return bytes.Compare(x[:], y[:]) }
-
 // putLocked makes r the record of its entry.
 func (b *Book) putLocked(e *entry, r *Record) {
 	b.dropNextLocked(e)
@@ -363,7 +361,7 @@ func (b *Book) putLocked(e *entry, r *Record) {
 
 // placeLocked is where a gateway stands in sorted, or would.
 func (b *Book) placeLocked(id trust.GatewayID) int {
-	at, _ := slices.BinarySearchFunc(b.sorted, id, func(r *Record, id trust.GatewayID) int { return compareIDs(r.ID, id) })
+	at, _ := slices.BinarySearchFunc(b.sorted, id, func(r *Record, id trust.GatewayID) int { return r.ID.Compare(id) })
 	return at
 }
 

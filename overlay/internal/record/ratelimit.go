@@ -4,6 +4,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
 // spend takes the right to one change, if there is one.
@@ -55,7 +57,7 @@ func (b *Book) ReleaseDeferred(tick time.Time) []*Record {
 		return nil
 	}
 	var out []*Record
-	for _, id := range slices.SortedFunc(maps.Keys(b.waiting), compareIDs) {
+	for _, id := range slices.SortedFunc(maps.Keys(b.waiting), trust.GatewayID.Compare) {
 		if e := b.entries[id]; e != nil { // else one before it has superseded it
 			if r := b.releaseLocked(e, tick); r != nil {
 				out = append(out, r)

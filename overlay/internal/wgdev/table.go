@@ -116,7 +116,7 @@ func (t *table) listWith(allowed map[trust.ExchangeKey][]netip.Prefix) []Peer {
 		out = append(out, Peer{ID: id, Key: key, Allowed: allowed[key]})
 	}
 	slices.SortFunc(out, func(a, b Peer) int {
-		if c := bytes.Compare(a.ID[:], b.ID[:]); c != 0 {
+		if c := a.ID.Compare(b.ID); c != 0 {
 			return c
 		}
 		return bytes.Compare(a.Key[:], b.Key[:])
