@@ -59,6 +59,13 @@ func (a *Client) Removed(ctx context.Context, object string) bool {
 	return err == nil && strings.TrimSpace(out) == ""
 }
 
+// The add-ons of kubeadm, which an administrator may remove.
+const (
+	KubeProxy  = "daemonset/kube-proxy"
+	CoreDNS    = "deployment/coredns"
+	DNSService = "service/kube-dns"
+)
+
 // Rollout is the state of a DaemonSet's rolling update.
 type Rollout struct {
 	// Outdated is set while a node that is up has an old pod; Updated counts the new pods.

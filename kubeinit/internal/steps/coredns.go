@@ -23,7 +23,7 @@ func (b *Builder) ZoneLocalDNS() phase.Action {
 	if b.cluster.Version.Minor < 35 {
 		near = "PreferClose"
 	}
-	return &objects{api: b.api, name: "zone-local DNS", amends: "service/kube-dns", text: kube.JSON(map[string]any{
+	return &objects{api: b.api, name: "zone-local DNS", amends: kube.DNSService, text: kube.JSON(map[string]any{
 		"apiVersion": "v1", "kind": "Service",
 		"metadata": map[string]any{"name": "kube-dns", "namespace": "kube-system"},
 		"spec":     map[string]any{"trafficDistribution": near},
@@ -40,7 +40,7 @@ func (b *Builder) CoreDNS() phase.Action {
 	// The pods that a rollout replaces must not count, neither here nor in kubeadm's anti-affinity:
 	// they are on the first control plane, and would keep new ones out of its site.
 	selector, sameRevision := map[string]any{"matchLabels": map[string]any{"k8s-app": "kube-dns"}}, []string{"pod-template-hash"}
-	return &objects{api: b.api, name: "CoreDNS in every site", amends: "deployment/coredns", text: kube.JSON(map[string]any{
+	return &objects{api: b.api, name: "CoreDNS in every site", amends: kube.CoreDNS, text: kube.JSON(map[string]any{
 		"apiVersion": "apps/v1", "kind": "Deployment",
 		"metadata": map[string]any{"name": "coredns", "namespace": "kube-system"},
 		"spec": map[string]any{

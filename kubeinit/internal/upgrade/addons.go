@@ -56,7 +56,17 @@ func (a *addons) Apply(ctx context.Context, h host.Host, log func(string)) error
 	if old, err := a.old(ctx); err != nil || !old {
 		return err
 	}
-	return kubeadmUpgrade(ctx, h, a.cluster, log, "node", "phase", "addon", "all")
+	which := "all"
+	if dnsRemoved(ctx, a.api) {
+		which = "kube-proxy"
+	}
+	return kubeadmUpgrade(ctx, h, a.cluster, log, "node", "phase", "addon", which)
+}
+
+// dnsRemoved reports whether an administrator removed CoreDNS or its Service. kubeadm would create a
+// removed add-on again (cmd/kubeadm/app/cmd/phases/upgrade/addons.go).
+func dnsRemoved(ctx context.Context, api *kube.Client) bool {
+	return api.Removed(ctx, kube.CoreDNS) || api.Removed(ctx, kube.DNSService)
 }
 
 // Verify waits until all pods of kube-proxy are new.

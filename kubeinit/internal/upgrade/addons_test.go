@@ -11,6 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
@@ -77,4 +78,19 @@ func TestNoNodeIsDrainedWhileKubeProxyIsStuck(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestUpgradeLeavesRemovedAddonsRemoved(t *testing.T) {
+	for _, removed := range [][]string{{kube.KubeProxy}, {kube.CoreDNS}, {kube.KubeProxy, kube.CoreDNS}} {
+		synctest.Test(t, func(t *testing.T) {
+			in, c := newUpgrade(t)
+			c.removed = removed
+			if _, err := (&phase.Executor{Hosts: in.Hosts}).Apply(t.Context(), mustUpgrade(t, in)); err != nil {
+				t.Errorf("without %q: %v", removed, err)
+			}
+			if !slices.Contains(removed, kube.KubeProxy) && c.proxy != "v1.34.4" {
+				t.Errorf("without %q: kube-proxy has %s", removed, c.proxy)
+			}
+		})
+	}
 }

@@ -92,13 +92,13 @@ func (p *planeUpgrade) Apply(ctx context.Context, h host.Host, log func(string))
 			return err
 		}
 	}
-	verb := p.verb()
-	if proxy, err := kube.Get[kube.DaemonSet](ctx, p.api, "daemonset", "kube-proxy", "-n", "kube-system"); err != nil {
-		return err
-	} else if proxy != nil { // otherwise a later run could not tell whether the add-ons were upgraded
-		verb = append(verb, "--skip-phases", "addon")
+	// The add-ons have a step of their own, which goes by the version of kube-proxy. Without kube-proxy,
+	// kubeadm upgrades CoreDNS together with the last control plane.
+	skip := "addon"
+	if p.api.Removed(ctx, kube.KubeProxy) && !dnsRemoved(ctx, p.api) {
+		skip = "addon/kube-proxy"
 	}
-	if err := kubeadmUpgrade(ctx, h, p.cluster, log, verb...); err != nil {
+	if err := kubeadmUpgrade(ctx, h, p.cluster, log, append(p.verb(), "--skip-phases", skip)...); err != nil {
 		return err
 	}
 	return kube.WaitReady(ctx, kube.ReadyTimeout, p.of, h)

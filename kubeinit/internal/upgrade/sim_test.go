@@ -40,6 +40,8 @@ type simCluster struct {
 	alone   string   // a node with a pod that nothing starts again
 	changed []string // what happened, in its order
 
+	removed []string // add-ons that an administrator deleted
+
 	down   int      // nodes outside the inventory that are down
 	limits []string // the values that kube-proxy's maxUnavailable was given
 
@@ -254,15 +256,24 @@ func (h *simHost) upgrade(ctx context.Context, args []string) (string, int) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	n := c.nodes[h.Name()]
-	switch verb := strings.Join(args[:len(args)-2], " "); {
-	case verb == "apply --yes --skip-phases addon":
+	verb, skipped, _ := strings.Cut(strings.Join(args[:len(args)-2], " "), " --skip-phases ")
+	for addon, object := range map[string]string{"kube-proxy": kube.KubeProxy, "coredns": kube.CoreDNS} {
+		phases := []string{"apply --yes", "node", "node phase addon all", "node phase addon " + addon}
+		if n.server != "" && slices.Contains(phases, verb) && skipped != "addon" && skipped != "addon/"+addon && slices.Contains(c.removed, object) {
+			c.t.Errorf("kubeadm upgrade %s creates %s again", verb, object)
+		}
+	}
+	switch {
+	case verb == "apply --yes":
 		c.setServer(h.Machine, version)
 		c.record, n.config, c.leader = version, version, 2
-	case verb == "node --skip-phases addon" && c.record == version:
+	case verb == "node" && n.server != "" && c.record == version:
 		c.setServer(h.Machine, version)
 		n.config = version
 	case verb == "node" && n.server == "":
 		n.config = version
+	case verb == "node phase addon kube-proxy":
+		c.proxy = version
 	case verb == "node phase addon all":
 		for name, s := range c.nodes {
 			if s.server != "" && s.server != version {
@@ -286,6 +297,8 @@ func (c *simCluster) kubectl(plane string, args []string, stdin string) (string,
 		return !slices.ContainsFunc(parts, func(p string) bool { return !strings.Contains(text, p) })
 	}
 	switch {
+	case slices.ContainsFunc(c.removed, func(o string) bool { return has("get "+o) || has("get "+strings.Replace(o, "/", " ", 1)) }):
+		return "", 0
 	case has("get --raw /version"):
 		return `{"gitVersion":"` + c.nodes[plane].server + `"}`, 0
 	case has("get --raw", "/proxy/pods"):

@@ -102,7 +102,7 @@ func (n *nodeCheck) kubeletReachable(ctx context.Context, plane host.Host) error
 		return fmt.Errorf("node %s: %w", n.name, err)
 	}
 	pods := strings.Fields(out.Stdout)
-	if len(pods) == 0 && n.addons.removed(ctx, kubeProxy) {
+	if len(pods) == 0 && n.addons.removed(ctx, kube.KubeProxy) {
 		return nil
 	}
 	if len(pods) == 0 {

@@ -8,13 +8,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 )
 
-// The add-ons of kubeadm, which an administrator may remove.
-const (
-	kubeProxy  = "daemonset/kube-proxy"
-	coreDNS    = "deployment/coredns"
-	dnsService = "service/kube-dns"
-)
-
 // addons knows which add-ons were removed. It asks the API once for each.
 type addons struct {
 	api  *kube.Client

@@ -69,9 +69,9 @@ func (b *checker) addAll() {
 		}
 	}
 	replicas := func(ctx context.Context, _ host.Host) error { return checkCoreDNS(ctx, b.cfg.API) }
-	before = append(before, b.add(first, "coredns", "verification of CoreDNS", addons.needing(replicas, kubeProxy, coreDNS), all))
+	before = append(before, b.add(first, "coredns", "verification of CoreDNS", addons.needing(replicas, kube.KubeProxy, kube.CoreDNS), all))
 	for _, h := range b.cfg.Inventory.Nodes() {
-		b.addAfter(h, "services", "verification of DNS and API on node "+h.Name, addons.needing(b.serviceCheck().run, kubeProxy, coreDNS, dnsService), all, before)
+		b.addAfter(h, "services", "verification of DNS and API on node "+h.Name, addons.needing(b.serviceCheck().run, kube.KubeProxy, kube.CoreDNS, kube.DNSService), all, before)
 	}
 }
 

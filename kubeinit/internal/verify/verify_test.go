@@ -244,10 +244,10 @@ func TestChecksOfRemovedAddonsAreSkippedWithAWarning(t *testing.T) {
 	plane.OnOutput("kubectl * get daemonset/kube-proxy *", "")
 	plane.OnOutput("kubectl * get deployment/coredns *", "deployment.apps/coredns")
 	fails := func(context.Context, host.Host) error { return errors.New("no answer") }
-	if err := errors.Join(p.run(t.Context(), node), p.addons.needing(fails, coreDNS, kubeProxy)(t.Context(), node)); err != nil || len(warnings) != 1 {
+	if err := errors.Join(p.run(t.Context(), node), p.addons.needing(fails, kube.CoreDNS, kube.KubeProxy)(t.Context(), node)); err != nil || len(warnings) != 1 {
 		t.Errorf("%v, warnings %q", err, warnings)
 	}
-	if p.addons.needing(fails, coreDNS)(t.Context(), node) == nil {
+	if p.addons.needing(fails, kube.CoreDNS)(t.Context(), node) == nil {
 		t.Error("the check of an add-on that exists is skipped")
 	}
 }
