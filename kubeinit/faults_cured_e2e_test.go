@@ -21,6 +21,18 @@ chmod 755 /usr/local/sbin/firmware /usr/local/sbin/reboot
 systemctl daemon-reload
 systemctl enable --now firmware`
 
+// uninstall removes a package, and leaves it in a repository on the machine, which has no internet.
+func uninstall(name string) string {
+	return "p=" + name + `
+mkdir -p /srv/debs/$p/DEBIAN && cd /srv/debs
+dpkg -s $p | grep -E '^(Package|Version|Architecture|Maintainer|Description):' > $p/DEBIAN/control
+dpkg -L $p | while read -r f; do [ ! -f "$f" ] || cp -a --parents "$f" $p; done
+dpkg-deb -Znone -b $p $p.deb
+{ cat $p/DEBIAN/control; echo "Filename: ./$p.deb"; echo "Size: $(stat -c %s $p.deb)"; echo "SHA256: $(sha256sum $p.deb | cut -c -64)"; } > Packages
+echo 'deb [trusted=yes] file:/srv/debs ./' > /etc/apt/sources.list
+dpkg --purge $p && apt-get update`
+}
+
 // curedFaults are those whose cure is typed as check prints it. Then the fault is gone, also
 // after the machine has started anew.
 func curedFaults() []injection {
@@ -37,6 +49,12 @@ func curedFaults() []injection {
 		injection{name: "leftovers, taken away", batch: "cures", how: "files of another cluster on node03", cured: true, want: []expected{{
 			id: "leftovers", hosts: "node03", text: "node03 has files of another cluster", cure: "kubeadm reset -f",
 		}}}.script("node03", "mkdir -p /etc/kubernetes/pki /var/lib/etcd/member; touch /etc/kubernetes/kubelet.conf", ""),
+		injection{name: "no nft", batch: "cures", how: "nftables is not installed on master02", cured: true, want: []expected{{
+			id: "package-missing", hosts: "master02", text: "has no nft", cure: "apt-get install nftables",
+		}}}.script("master02", uninstall("nftables"), ""),
+		injection{name: "no CNI plug-ins", batch: "cures", how: "master03 has neither /opt/cni nor Debian's package of the plug-ins", cured: true, want: []expected{{
+			id: "package-missing", hosts: "master03", text: "in /opt/cni/bin", cure: "apt-get install containernetworking-plugins",
+		}}}.script("master03", uninstall("containernetworking-plugins")+"\nrm -r /opt/cni", ""),
 		injection{name: "firewall that forwards nothing", batch: "cures", how: "a forward chain with the policy drop in /etc/nftables.conf of node01, which nftables.service loads", cured: true, want: []expected{{
 			id: "firewall-forward-drop", hosts: "node01", text: "chain forward of table inet filter drops or rejects by default",
 			cure: "'insert rule inet filter forward ip saddr 10.128.0.0/14 accept' 'insert rule inet filter forward ip daddr 10.128.0.0/14 accept' | tee -a /etc/nftables.conf | nft -f -",

@@ -15,8 +15,19 @@ import (
 func TestOptionsOfTheInventoryTakeEffect(t *testing.T) {
 	d := newWorld(t, kubelab.Options{Hosts: []string{"master01", "master02", "node01"}})
 	plain := string(forVersion(d.world.Assets().Version())) + "  - {name: master02, site: site10, nodeIP: 192.168.10.102, roles: [control-plane]}\n"
+	// Logins get a proxy that refuses every connection, as a campus proxy refuses private addresses.
+	const proxy = "http://127.0.0.1:3128"
+	for _, h := range []string{"master01", "master02", "node01"} {
+		d.on(h, "printf '%s_proxy="+proxy+"\\n' http https >> /etc/environment")
+	}
+	d.must("sh", "-ec", "ssh root@192.168.10.101 printenv https_proxy")
+	d.before = d.snapshots()
+	plain = strings.Replace(plain, "gateways: [gw10]", `gateways: [gw10], httpProxy: "`+proxy+`"`, 1)
 	d.writeInventory([]byte(plain))
 	d.mustKubeinit("apply", "--yes")
+	if env := d.on("master01", "tr '\\0' '\\n' < /proc/$(pidof containerd)/environ"); !strings.Contains(env, "https_proxy="+proxy) {
+		t.Errorf("containerd has no proxy:\n%s", env)
+	}
 	d.kubectl("create", "secret", "generic", "early", "--from-literal=a=visible")
 	if got := d.storedSecret("early"); !strings.Contains(got, "visible") {
 		t.Fatalf("etcd has %q", got)
