@@ -39,14 +39,39 @@ func (s *session) checkOwnership(ctx context.Context) (err error) {
 	if s.owned, err = ownership.Inspect(ctx, s.inv, s.hosts); err != nil {
 		return err
 	}
+	return refuse(s.owned.Conflicts())
+}
+
+func refuse(conflicts []*ownership.Conflict) error {
 	var errs []error
-	for _, c := range s.owned.Conflicts() {
+	for _, c := range conflicts {
 		errs = append(errs, c.Err())
 	}
-	if len(errs) > 0 {
-		return cli.Faults(errors.Join(errs...))
+	return cli.Faults(errors.Join(errs...))
+}
+
+// conflicts is for commands that also work while hosts are down: it compares those hosts of inv that answer.
+func (s *session) conflicts(ctx context.Context, inv *inventory.Inventory) []*ownership.Conflict {
+	ctx, cancel := context.WithTimeout(ctx, reachWait)
+	defer cancel()
+	c, _ := ownership.Inspect(ctx, inv, s.hosts) // the command itself reports a host that it needs and cannot reach
+	return c.Conflicts()
+}
+
+// skipForeignPlanes keeps a read-only command from taking data or credentials from another cluster. If
+// no control plane is proven to be ours it only warns, so that a lost journal does not prevent a backup.
+func (s *session) skipForeignPlanes(ctx context.Context) {
+	only := *s.inv
+	only.Hosts = slices.DeleteFunc(slices.Clone(only.Hosts), func(h inventory.Host) bool { return !h.Is(inventory.ControlPlane) })
+	conflicts := s.conflicts(ctx, &only)
+	for _, c := range conflicts {
+		if len(conflicts) == len(only.Hosts) {
+			s.warn(c.Text)
+			continue
+		}
+		s.warn(c.Text + "; it is skipped")
+		s.inv = without(s.inv, []string{c.Host})
 	}
-	return nil
 }
 
 // ownershipFaults are the hosts that kubeinit installed for another cluster. Package preflight

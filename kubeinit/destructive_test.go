@@ -3,6 +3,10 @@ package main
 import (
 	"bytes"
 	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
 	"strings"
 	"testing"
 
@@ -110,5 +114,61 @@ func TestResetRefusesAGatewayThatIsANodeElsewhere(t *testing.T) {
 	s, _ := on.session(consent{})
 	if err := (&applying{yes: true}).reset(t.Context(), s, nil, true); err == nil || !strings.Contains(err.Error(), "only as a gateway") {
 		t.Errorf("reset: %v", err)
+	}
+}
+
+func TestResetLeavesTheRoutesOfAnotherClusterOnAGateway(t *testing.T) {
+	on := newSite(t, "1.36")
+	on.inv.Host("n1").Roles[0] = "gateway"
+	var entries string
+	for i, cluster := range []string{"planet", "other"} {
+		entries += fmt.Sprintf(`{"seq":%[1]d,"kind":"intent","step":"pod-network/n1/routeset","action":"route set kubeinit-%[2]s of meshd"}
+{"seq":%[1]d,"kind":"before","before":{"type":"command","name":"route set","commands":[["meshd","routeset","delete","kubeinit-%[2]s"]]}}
+{"seq":%[1]d,"kind":"done"}
+`, i+1, cluster)
+	}
+	on.write(journal.File, entries, "n1")
+	var ran []string
+	on.hosts["n1"] = journalWriter{on.fakes["n1"], &ran}
+	on.fakes["n1"].OnOutput("*", "")
+	s, _ := on.session(consent{})
+	if err := (&applying{yes: true}).reset(t.Context(), s, []string{"n1"}, false); err != nil {
+		t.Fatal(err)
+	}
+	if all := strings.Join(ran, "\n"); !strings.Contains(all, "delete kubeinit-planet") || strings.Contains(all, "kubeinit-other") || strings.Contains(all, "rm -rf") {
+		t.Errorf("reset ran:\n%s", all)
+	}
+}
+
+// journalWriter is a fake host that records its commands, and runs the one that appends to the journal.
+type journalWriter struct {
+	host.Host
+	ran *[]string
+}
+
+func (h journalWriter) Run(ctx context.Context, c host.Command) (host.Output, error) {
+	*h.ran = append(*h.ran, strings.Join(c.Args, " "))
+	if !slices.Contains(c.Args, "kubeinit-journal") {
+		return h.Host.Run(ctx, c)
+	}
+	old, errOld := h.ReadFile(ctx, journal.File)
+	more, errMore := io.ReadAll(c.Stdin)
+	return host.Output{}, errors.Join(errOld, errMore, h.WriteFile(ctx, journal.File, append(old, more...), 0o600))
+}
+
+func TestCommandsThatTolerateDeadHostsCheckOwnership(t *testing.T) {
+	on := newSite(t, "1.36")
+	on.installed("m1")
+	on.write(kube.AdminConf, "x", "m2") // without a journal
+	s := &session{inv: on.inv, hosts: on.hosts, warn: func(string) {}}
+	if err := refuse(s.conflicts(t.Context(), s.inv)); err == nil || !strings.Contains(err.Error(), "m2 has files of another cluster") {
+		t.Errorf("a command that changes hosts: %v", err)
+	}
+	if s.skipForeignPlanes(t.Context()); s.inv.Host("m2") != nil || s.inv.Host("m1") == nil {
+		t.Errorf("a read-only command uses %v", s.inv.Hosts)
+	}
+	s.inv = without(on.inv, []string{"m1", "m3"})
+	if s.skipForeignPlanes(t.Context()); s.inv.Host("m2") == nil {
+		t.Error("the only control plane cannot be backed up without its journal")
 	}
 }

@@ -102,7 +102,7 @@ func without(inv *inventory.Inventory, names []string) *inventory.Inventory {
 
 // reset shows what is lost on the named hosts, on all if there are none, and resets them.
 func (a *applying) reset(ctx context.Context, s *session, names []string, drain bool) error {
-	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Parallel: a.parallel}
+	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Parallel: a.parallel, Foreign: mesh.OfOtherClusters(s.inv.Cluster.Name)}
 	leaving := slices.Concat(groups(s.inv, names)...)
 	for _, name := range leaving {
 		if h := s.inv.Host(name); !h.IsNode() && !h.Is(inventory.LoadBalancer) {
@@ -176,13 +176,15 @@ func groups(inv *inventory.Inventory, names []string) (out [][]string) {
 	return out
 }
 
-// forget ends the journal of a host, the last that kubeinit leaves there.
+// forget removes the journal of a host, unless other clusters still have entries in it.
 func forget(ctx context.Context, h host.Host) error {
 	log, err := journal.Open(ctx, h)
 	if err != nil {
 		return err
 	}
-	if err := log.End(ctx, false); err != nil {
+	if err := log.End(ctx, false); errors.Is(err, journal.ErrNotUndone) {
+		return nil
+	} else if err != nil {
 		return err
 	}
 	if err := journal.CheckUnmounted(ctx, h, host.UnitDir); err != nil {

@@ -92,10 +92,16 @@ func (o opening) use(cmd *cobra.Command, work func(context.Context, *session) er
 	for _, text := range early {
 		s.warn(text)
 	}
-	if o.reach != nil && (o.locked || o.shown) {
-		if err := s.checkOwnership(ctx); err != nil {
-			return err
-		}
+	switch {
+	case o.reach != nil && (o.locked || o.shown):
+		err = s.checkOwnership(ctx)
+	case o.locked:
+		err = refuse(s.conflicts(ctx, s.inv))
+	case o.reach == nil:
+		s.skipForeignPlanes(ctx)
+	}
+	if err != nil {
+		return err
 	}
 	if o.locked {
 		var release func() error

@@ -9,10 +9,12 @@ import (
 	"io"
 	"net/netip"
 	"reflect"
+	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/podnet"
@@ -95,8 +97,17 @@ type routeSet struct {
 	set  podnet.RouteSet
 }
 
+// routeSetTitle begins the step's title. Journals store the title, so it must not change.
+const routeSetTitle = "route set "
+
 // String is the title of the step.
-func (r *routeSet) String() string { return "route set " + r.name + " of meshd" }
+func (r *routeSet) String() string { return routeSetTitle + r.name + " of meshd" }
+
+// OfOtherClusters selects the journal entries that other clusters have made on a shared gateway.
+func OfOtherClusters(cluster string) func(journal.Deed) bool {
+	own := (&routeSet{name: podnet.RouteSetName(cluster)}).String()
+	return func(d journal.Deed) bool { return strings.HasPrefix(d.Action, routeSetTitle) && d.Action != own }
+}
 
 // Observe compares the set.
 func (r *routeSet) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {

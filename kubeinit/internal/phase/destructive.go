@@ -56,7 +56,7 @@ func (e *Executor) PlanUndo(ctx context.Context, steps []Step, hosts []string) (
 			return p, err
 		}
 		others := 0
-		for _, d := range log.ToUndo() {
+		for _, d := range e.toUndo(log) {
 			loss := strings.Join(d.Deletes(), ", ")
 			// A step that ran twice destroys the same things.
 			if loss == "" || slices.ContainsFunc(p.Steps, func(s PlanStep) bool { return s.ID == d.Step }) {

@@ -23,6 +23,8 @@ type Executor struct {
 	Parallel int
 	// Command is what goes on where a run stopped; empty means kubeinit apply.
 	Command string
+	// Foreign selects the journal entries of other clusters, which Undo leaves in place. May be nil.
+	Foreign func(journal.Deed) bool
 
 	approved []string   // IDs of the steps that may destroy data
 	mu       sync.Mutex // one event at a time

@@ -64,7 +64,7 @@ func (e *Executor) undoHost(ctx context.Context, h host.Host, byID map[string]St
 		r.Failures = append(r.Failures, e.newFailure(Step{ID: "journal", Host: h.Name()}, err, nil))
 		return
 	}
-	for _, d := range log.ToUndo() {
+	for _, d := range e.toUndo(log) {
 		s, known := byID[d.Step]
 		if !known {
 			s = Step{ID: d.Step, Host: h.Name(), Action: kept(d.Action)}
@@ -86,10 +86,15 @@ func (e *Executor) undoHost(ctx context.Context, h host.Host, byID map[string]St
 	}
 }
 
+// toUndo returns this cluster's entries of a journal, the newest first.
+func (e *Executor) toUndo(log *journal.Log) []journal.Deed {
+	return slices.DeleteFunc(log.ToUndo(), func(d journal.Deed) bool { return e.Foreign != nil && e.Foreign(d) })
+}
+
 // undoStep takes the newest deed of a step back, and writes that into the journal.
 func (e *Executor) undoStep(ctx context.Context, log *journal.Log, s Step) error {
 	began := time.Now()
-	err := undoNewest(ctx, log, s, e.Hosts[s.Host])
+	err := undoNewest(ctx, log, e.toUndo(log), s, e.Hosts[s.Host])
 	if err != nil {
 		e.emit(s, Event{Kind: Failed, Text: "roll back: " + err.Error(), Duration: time.Since(began)})
 		return err
@@ -98,8 +103,8 @@ func (e *Executor) undoStep(ctx context.Context, log *journal.Log, s Step) error
 	return nil
 }
 
-func undoNewest(ctx context.Context, log *journal.Log, s Step, h host.Host) error {
-	for _, d := range log.ToUndo() {
+func undoNewest(ctx context.Context, log *journal.Log, deeds []journal.Deed, s Step, h host.Host) error {
+	for _, d := range deeds {
 		if d.Step != s.ID {
 			continue
 		}
