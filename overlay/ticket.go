@@ -1,6 +1,8 @@
 package overlay
 
 import (
+	"cmp"
+	"encoding/hex"
 	"net/netip"
 	"slices"
 	"time"
@@ -11,6 +13,9 @@ import (
 
 // DefaultTicketTTL is the lifetime of a ticket whose request sets none: 24 hours.
 const DefaultTicketTTL = ca.DefaultTicketTTL
+
+// UnlimitedUses as TicketRequest.Uses admits any number of gateways until the ticket expires.
+const UnlimitedUses = trust.UnlimitedUses
 
 // TicketRequest says what a ticket is for.
 type TicketRequest struct {
@@ -33,7 +38,7 @@ type TicketRequest struct {
 	SitePrefix string
 }
 
-// Ticket is a single-use join token. Its text is all that a machine needs to join, so it prints as "[redacted]"
+// Ticket is a join token, for one use unless Uses says otherwise. Its text is all that a machine needs to join, so it prints as "[redacted]"
 // except through Text.
 type Ticket struct {
 	Secret
@@ -43,7 +48,24 @@ type Ticket struct {
 // Text returns the ticket for the operator of the new site.
 func (t Ticket) Text() string { return t.Reveal() }
 
-// Gateway returns the name of the new gateway.
+// ID returns what Issuer.Tickets lists and Issuer.Cancel takes. It is not secret.
+func (t Ticket) ID() string { return hex.EncodeToString(t.t.ID[:]) }
+
+// Uses returns how many gateways can join with the ticket in all, or UnlimitedUses.
+func (t Ticket) Uses() int { return cmp.Or(t.t.Uses, 1) }
+
+// Ephemeral reports whether its gateways are ephemeral members; see TicketRequest.
+func (t Ticket) Ephemeral() bool { return t.t.Ephemeral }
+
+// Pool returns the prefix of which each gateway is granted one address; the zero value if there is none.
+func (t Ticket) Pool() netip.Prefix {
+	if !t.t.Pooled {
+		return netip.Prefix{}
+	}
+	return t.t.Prefixes[0]
+}
+
+// Gateway returns the name of the new gateway, or how the names begin if the ticket is reusable.
 func (t Ticket) Gateway() string { return t.t.Gateway }
 
 // Site returns the site of that gateway.
@@ -58,7 +80,7 @@ func (t Ticket) Mesh() string { return t.t.Root.Genesis.Name }
 // MeshID returns the ID of the mesh.
 func (t Ticket) MeshID() MeshID { return t.t.Root.ID() }
 
-// Prefixes returns what the new gateway may announce.
+// Prefixes returns what the new gateway may announce, or the pool.
 func (t Ticket) Prefixes() []netip.Prefix { return slices.Clone(t.t.Prefixes) }
 
 // Expiry returns when the ticket expires, by the clock of its issuer.

@@ -57,14 +57,15 @@ type Capabilities uint64
 
 // The capabilities.
 const (
-	CarriesData    Capabilities = 1 << 0 // has a device for packets
-	Relays         Capabilities = 1 << 1 // forwards for others
-	Reassembles    Capabilities = 1 << 2 // reassembles fragmented packets
-	Rests          Capabilities = 1 << 3 // knows that a path without packets is seldom asked for
-	Recovers       Capabilities = 1 << 4 // renews at any issuer, and takes in epochs while it runs
-	Preshares      Capabilities = 1 << 5 // agrees on preshared keys by ML-KEM
-	EnforcesACL    Capabilities = 1 << 6 // follows the policy of its organisation
-	ReportsFailure Capabilities = 1 << 7 // as a standby, reports the failure of the active gateway to all peers
+	CarriesData     Capabilities = 1 << 0  // has a device for packets
+	Relays          Capabilities = 1 << 1  // forwards for others
+	Reassembles     Capabilities = 1 << 2  // reassembles fragmented packets
+	Rests           Capabilities = 1 << 3  // knows that a path without packets is seldom asked for
+	Recovers        Capabilities = 1 << 4  // renews at any issuer, and takes in epochs while it runs
+	Preshares       Capabilities = 1 << 5  // agrees on preshared keys by ML-KEM
+	EnforcesACL     Capabilities = 1 << 6  // follows the policy of its organisation
+	ReportsFailure  Capabilities = 1 << 7  // as a standby, reports the failure of the active gateway to all peers
+	RenewsEphemeral Capabilities = 1 << 12 // as an issuer, keeps ephemeral certificates ephemeral
 )
 
 // Limits (docs/protocol.md, section 2).
@@ -99,7 +100,7 @@ func (r *Record) Order() Order {
 // tolerance for clocks.
 func (r *Record) ValidAt(now time.Time) bool {
 	c := r.Chain.Certificate
-	return !now.Before(c.NotBefore.Add(-trust.Tolerance)) && !now.After(c.NotAfter.Add(trust.Tolerance))
+	return !now.Before(c.NotBefore.Add(-trust.Tolerance)) && !now.After(c.AcceptedUntil())
 }
 
 // Sign returns the record object, signed by the identity of its certificate.

@@ -74,6 +74,8 @@ type Certificate struct {
 	Delegation  [32]byte    // hash of the delegation object
 	Ticket      [16]byte    // zero: none
 	Origin      IdentityKey // that it has joined with, and is revoked by; zero: Identity
+	Ephemeral   bool        // short-lived, in no ledger, and not renewed once it has expired
+	Use         uint64      // which use of a reusable ticket made the gateway; zero: not known
 	raw         []byte
 	hash        [32]byte
 	object      wire.Object
@@ -88,6 +90,18 @@ const (
 
 // Tolerance is how far two clocks may differ (docs/security.md, Clocks).
 const Tolerance = 2 * time.Hour
+
+// EphemeralTolerance replaces Tolerance at the expiry of an ephemeral certificate, whose name and address wait for it.
+// It is the clock skew that Kerberos accepts (RFC 4120, section 1.6).
+const EphemeralTolerance = 5 * time.Minute
+
+// AcceptedUntil returns the last time at which peers accept the certificate.
+func (c *Certificate) AcceptedUntil() time.Time {
+	if c.Ephemeral {
+		return c.NotAfter.Add(EphemeralTolerance)
+	}
+	return c.NotAfter.Add(Tolerance)
+}
 
 func (d Delegation) terms() *wire.Writer {
 	var w wire.Writer
@@ -182,6 +196,12 @@ func (c Certificate) Sign(mesh MeshID, d *Delegation, issuer ed25519.PrivateKey)
 	if c.Origin != (IdentityKey{}) {
 		w.Optional(12, c.Origin[:])
 	}
+	if c.Ephemeral {
+		w.Optional(13, []byte{1})
+	}
+	if c.Use != 0 {
+		w.Optional(14, binary.BigEndian.AppendUint64(nil, c.Use))
+	}
 	raw, err := encode(wire.Certificate, mesh, &w, issuer)
 	if err != nil {
 		return nil, wrap("certificate", err)
@@ -211,6 +231,11 @@ func DecodeCertificate(raw []byte) (*Certificate, error) {
 	r.RequiredFixed(10, c.Delegation[:])
 	r.OptionalNonZero(11, c.Ticket[:])
 	r.OptionalNonZero(12, c.Origin[:])
+	var use [8]byte
+	c.Ephemeral = r.OptionalNonZero(13, use[:1])
+	if r.OptionalNonZero(14, use[:]) {
+		c.Use = binary.BigEndian.Uint64(use[:])
+	}
 	if err := r.Close(); err != nil {
 		return nil, wrap("certificate", err)
 	}
@@ -383,7 +408,9 @@ func (root *Root) ValidAt(ch Chain, now time.Time) error {
 	switch {
 	case now.Before(c.NotBefore.Add(-Tolerance)) && !root.issues(ch.Delegation):
 		return fmt.Errorf("certificate of %s begins %s: %w", c.Gateway, c.NotBefore.Format(time.RFC3339), ErrNotYetValid)
-	case now.After(c.NotAfter.Add(Tolerance)):
+	case now.After(c.AcceptedUntil()) && c.Ephemeral:
+		return fmt.Errorf("%s, until %s: %w", c.Gateway, c.NotAfter.Format(time.RFC3339), ErrEphemeralExpired)
+	case now.After(c.AcceptedUntil()):
 		return fmt.Errorf("certificate of %s ended %s: %w", c.Gateway, c.NotAfter.Format(time.RFC3339), ErrExpired)
 	case !until.IsZero() && now.After(until.Add(Tolerance)):
 		return fmt.Errorf("authority epoch %d of %s ended: %w", ch.Delegation.Epoch, c.Gateway, ErrExpired)

@@ -7,8 +7,6 @@ import (
 	"crypto/hpke"
 	"crypto/sha256"
 	"fmt"
-	"net/netip"
-	"slices"
 	"strings"
 	"unicode/utf8"
 
@@ -45,6 +43,8 @@ const (
 	EnrolRefused EnrolStatus = 5
 	// EnrolDelegated answers the ticket of an organisation, with a delegation for the key that asked.
 	EnrolDelegated EnrolStatus = 6
+	// EnrolExhausted says that the ticket has no free name or address now.
+	EnrolExhausted EnrolStatus = 7
 )
 
 // Labels of the sealing (docs/protocol.md, section 2).
@@ -218,7 +218,7 @@ func decodeReply(raw []byte) (*EnrolReply, error) {
 func (reply EnrolReply) checkForm() error {
 	granted := reply.Status == EnrolGranted
 	switch {
-	case reply.Status < EnrolGranted, reply.Status > EnrolDelegated:
+	case reply.Status < EnrolGranted, reply.Status > EnrolExhausted:
 		return fmt.Errorf("%w: status %d", ErrFormat, reply.Status)
 	case (reply.Delegation != nil) != (granted || reply.Status == EnrolDelegated), (reply.Certificate != nil) != granted:
 		return fmt.Errorf("%w: status %d with %d bytes of chain", ErrFormat, reply.Status, len(reply.Delegation)+len(reply.Certificate))
@@ -240,18 +240,21 @@ func VerifyReply(t *Ticket, identity IdentityKey, reply *EnrolReply) (Chain, err
 		return Chain{}, err
 	}
 	c, d := ch.Certificate, ch.Delegation
+	name, grants := t.admits(c)
 	switch {
 	case c.Identity != identity:
 		return Chain{}, fmt.Errorf("certificate is for another identity: %w", ErrTicketMismatch)
 	case c.Ticket != t.ID:
 		return Chain{}, fmt.Errorf("certificate is for another ticket: %w", ErrTicketMismatch)
-	case c.Gateway != t.Gateway, c.Site != t.Site:
+	case !name, c.Site != t.Site:
 		return Chain{}, fmt.Errorf("certificate is for %s at %s: %w", c.Gateway, c.Site, ErrTicketMismatch)
 	case c.Permissions != t.Permissions:
 		return Chain{}, fmt.Errorf("certificate has permissions %#x: %w", c.Permissions, ErrTicketMismatch)
 	case d.Number != t.Delegation.Number, d.Organisation != t.Delegation.Organisation:
 		return Chain{}, fmt.Errorf("certificate is by another issuer than the ticket: %w", ErrTicketMismatch)
-	case !slices.EqualFunc(c.Grants, t.Prefixes, func(g Grant, p netip.Prefix) bool { return g.Prefix == p }):
+	case c.Ephemeral != t.Ephemeral:
+		return Chain{}, fmt.Errorf("certificate and ticket are not both ephemeral: %w", ErrTicketMismatch)
+	case !grants:
 		return Chain{}, fmt.Errorf("certificate grants other prefixes: %w", ErrTicketMismatch)
 	}
 	return ch, nil

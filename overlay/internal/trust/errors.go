@@ -2,6 +2,7 @@ package trust
 
 import (
 	"errors"
+	"fmt"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
@@ -21,6 +22,8 @@ var (
 	ErrGrant = errors.New("prefix not allowed")
 	// ErrExpired says that validity is over, by this host's clock.
 	ErrExpired = errors.New("no longer valid (or the clock here is ahead)")
+	// ErrEphemeralExpired is ErrExpired for an ephemeral certificate, which ends its membership.
+	ErrEphemeralExpired = fmt.Errorf("ephemeral certificate is %w", ErrExpired)
 	// ErrNotYetValid says that validity has not begun, by this host's clock.
 	ErrNotYetValid = errors.New("not yet valid (or the clock here is behind)")
 	// ErrRevoked says that a certificate, identity or organisation was withdrawn.

@@ -13,7 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
 
-// Ticket lets one gateway enrol with one redeemer. It holds the seed of the ticket key, so it prints
+// Ticket lets gateways enrol with one redeemer. It holds the seed of the ticket key, so it prints
 // as "[redacted]". A parsed one is immutable; safe for concurrent use.
 type Ticket struct {
 	ID               [16]byte
@@ -33,6 +33,7 @@ type Ticket struct {
 	Permissions      Permissions
 	// SitePrefix makes it one for an organisation, whose name is Site and whose ranges are Prefixes.
 	SitePrefix string
+	Admission
 	// seed is in a function, because package fmt prints what others hold in
 	// unexported fields without asking our methods, but no function's variables.
 	seed func() [32]byte
@@ -100,6 +101,7 @@ func (t *Ticket) encode(issuer ed25519.PrivateKey) ([]byte, error) {
 	w.Field(14, concat(t.Epochs))
 	w.Uint32(15, uint32(t.Permissions))
 	w.Field(16, []byte(t.SitePrefix))
+	t.Admission.encode(&w)
 	return encode(wire.Ticket, t.Root.id, &w, issuer)
 }
 
@@ -166,6 +168,7 @@ func (t *Ticket) decode(o wire.Object) error {
 	r.Fail(err)
 	t.Permissions = Permissions(r.Uint32(15))
 	t.SitePrefix = string(r.Field(16))
+	t.decodeAdmission(r)
 	if err := r.Close(); err != nil {
 		return err
 	}
