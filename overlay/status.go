@@ -58,6 +58,9 @@ type SelfStatus struct {
 	// Organisation is missing for the founder's.
 	Organisation string `json:"organisation,omitempty"`
 
+	// Excluded is missing while this gateway is a member, as far as it knows.
+	Excluded Exclusion `json:"excluded,omitempty"`
+
 	// NAT is missing until a peer has answered over IPv4.
 	NAT NATKind `json:"nat,omitempty"`
 
@@ -70,6 +73,16 @@ type SelfStatus struct {
 	// Relaying is what this gateway relayed in the last minutes.
 	Relaying []RelayStatus `json:"relaying,omitempty"`
 }
+
+// Exclusion says why a gateway is no member any more; the values are stable. Such a gateway announces nothing, and
+// needs a new ticket and an empty store to return.
+type Exclusion string
+
+// The causes of an exclusion.
+const (
+	ExcludedRemoved  Exclusion = "removed"  // its certificate was revoked, or it has left
+	ExcludedReplaced Exclusion = "replaced" // another machine runs with its name
+)
 
 // PortMappingStatus is the state of the port mapping on the NAT router in front of this gateway.
 type PortMappingStatus struct {
@@ -105,6 +118,8 @@ type PeerStatus struct {
 	Sequence      uint64           `json:"sequence"`
 	NotAfter      time.Time        `json:"notAfter"`
 
+	// Issuer says that it is an intermediate CA of its organisation.
+	Issuer bool `json:"issuer,omitempty"`
 	// PostQuantum says that the WireGuard session has a preshared key from ML-KEM-768.
 	PostQuantum bool `json:"postQuantum,omitempty"`
 	// Organisation is missing for the founder's.
@@ -264,7 +279,7 @@ func (m *Mesh) selfStatus() SelfStatus {
 	if m.cfg.Device == DeviceTUN {
 		s.Interface, s.Datapath, s.DatapathWhy = m.device.Name(), Datapath(m.datapath.Kind), m.datapath.Why
 	}
-	if m.publisher.Excluded() {
+	if s.Excluded = Exclusion(m.publisher.Exclusion()); s.Excluded != "" {
 		s.Routes = []Route{}
 	}
 	if p, enabled := m.discovery.Mapping(); enabled {
@@ -289,6 +304,7 @@ func (m *Mesh) peerStatuses(now time.Time) []PeerStatus {
 			Gateway: c.Gateway, Site: c.Site, ID: r.ID.String(), Overlay: r.Overlay, State: PeerKnown, Organisation: r.Chain.Delegation.Organisation,
 			Endpoints: r.Endpoints, Software: r.Software, Generation: c.Generation, Sequence: r.Sequence, NotAfter: c.NotAfter,
 		}
+		p.Issuer = m.registry.IsIssuer(r)
 		if to, ok := m.prober.Path(r.ID); ok {
 			p.Path, p.RTT, p.Loss, p.LastSeen, p.TLS = m.peers.NextHop(to), to.RTT, to.Loss, to.Proven, to.Via.IsTLS()
 			if p.Relayed = !to.Relay.IsZero(); p.Relayed {
@@ -307,6 +323,8 @@ func (m *Mesh) peerStatuses(now time.Time) []PeerStatus {
 			p.State = PeerExpired
 		case r.Left:
 			p.State = PeerLeft
+		case alive && m.peers.StoppedSince(r.ID, p.LastSeen):
+			p.State, p.Since = PeerUnreachable, p.LastSeen
 		case alive && m.reconciler.HasPeer(r.ID):
 			p.State = PeerUp
 		case validated:

@@ -48,6 +48,26 @@ func (t *Trust) AddIssuer(ctx context.Context, gateway string) error {
 // ErrRotated.
 func (t *Trust) Rotate(ctx context.Context) error { return t.m.membership.Rotate(ctx) }
 
+// RootCA is what a gateway knows about the root CA. Nothing in it is secret. JSON-stable.
+type RootCA struct {
+	// KeyHere says that the state of this gateway has the root CA key. Gateways do not tell each other that.
+	KeyHere bool `json:"keyHere"`
+	// Parties is the number of keys of a multi-party root CA, which has no recovery secret; otherwise zero.
+	Parties int `json:"parties,omitempty"`
+	// PendingKey is the Paper.Key of this gateway's signing request, until that is installed.
+	PendingKey string `json:"pendingKey,omitempty"`
+	// Organisations are those of the known gateways, except the founder's if that has no constraints.
+	Organisations []Organisation `json:"organisations,omitempty"`
+	// Revoked names the organisations of known gateways that were revoked as a whole.
+	Revoked []string `json:"revoked,omitempty"`
+}
+
+// RootCA describes the root CA. It reads the store.
+func (t *Trust) RootCA() RootCA {
+	r := t.m.membership.DescribeRootCA()
+	return RootCA{r.KeyHere, r.Parties, r.PendingKey, convert(r.Organisations, func(o ca.Organisation) Organisation { return Organisation(o) }), r.Revoked}
+}
+
 // Authority exports the root CA key, or returns ErrNoAuthority.
 func (t *Trust) Authority() (AuthorityKey, error) {
 	key, err := t.m.membership.ExportRootKey()

@@ -51,6 +51,7 @@ func (e events) GatewayRemoved(id GatewayID) {
 		c := r.Chain.Certificate
 		m.report.Log.Warn("gateway was removed from the mesh", "peer", c.Gateway, "site", c.Site)
 		m.report.Emit(telemetry.Event{Kind: telemetry.Removed, Gateway: c.Gateway, Site: c.Site, Text: "its certificate is revoked"})
+		m.site.NotifyRevoked(r)
 	}
 	m.peers.Remove(id)
 	m.saver.Dirty.Fire()

@@ -10,7 +10,6 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/cidr"
@@ -64,14 +63,14 @@ type Publisher struct {
 	cfg   Config
 	stale loop.Trigger
 
-	excluded   atomic.Bool // revoked or replaced
-	publishing sync.Mutex  // held from taking a sequence number until the registry has the record
+	publishing sync.Mutex // held from taking a sequence number until the registry has the record
 
 	mu        sync.Mutex // guards all below and cfg.Sequence
 	routes    []record.Route
 	allGrants bool // routes follow the grant
 	published *record.Record
 	duplicate duplicateDetector
+	exclusion Exclusion
 }
 
 // New returns a Publisher that has not published yet.

@@ -101,30 +101,3 @@ func routesTo(prefixes []netip.Prefix) (out []record.Route) {
 	}
 	return out
 }
-
-// Excluded reports whether this gateway announces nothing because it was revoked or replaced.
-func (p *Publisher) Excluded() bool { return p.excluded.Load() }
-
-// CheckMembership finds out whether this gateway was revoked, or another machine has taken its name.
-func (p *Publisher) CheckMembership() {
-	own, kind, why := &record.Record{Chain: p.cfg.Self.Chain()}, telemetry.Replaced, ""
-	c := own.Chain.Certificate
-	for _, r := range p.cfg.Registry.All() {
-		if r.ID != p.cfg.Self.ID && r.Chain.Certificate.Gateway == c.Gateway && r.Supersedes(own) {
-			why = "replaced by " + r.ID.Short() + ", another machine with its name"
-		}
-	}
-	if p.cfg.Registry.Revoked(own.Chain) {
-		kind, why = telemetry.Removed, "removed from the mesh"
-	}
-	excluded := why != ""
-	if p.excluded.Swap(excluded) == excluded {
-		return
-	}
-	if excluded {
-		p.cfg.Report.Audit(kind, c.Gateway, c.Site, "this gateway was %s", why)
-		why = "this gateway was " + why + ", and announces nothing: stop it, or join with a new ticket and an empty state"
-	}
-	p.cfg.Report.Warn("membership", why)
-	p.Trigger()
-}

@@ -8,6 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/gossip"
 	"github.com/planetmesh/planetmesh/overlay/internal/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
@@ -70,6 +71,16 @@ func (s *Site) Notify(object []byte, pause time.Duration) {
 			_ = s.cfg.Listener.SendGossip(id, packet) // the port counts errors
 		}
 		<-time.After(pause)
+	}
+}
+
+// NotifyRevoked sends a peer its revocation, before it is removed from the port. If the datagram is lost, the peer
+// learns it after its next introduction is refused.
+func (s *Site) NotifyRevoked(r *record.Record) {
+	if revocations := s.cfg.Registry.RevocationsAgainst(r.Chain); len(revocations) > 0 && s.cfg.Peers.Alive(r.ID) {
+		if packet, err := gossip.Datagram(revocations[0]); err == nil {
+			_ = s.cfg.Listener.SendGossip(r.ID, packet) // the port counts errors
+		}
 	}
 }
 

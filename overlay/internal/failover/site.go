@@ -163,10 +163,10 @@ func (s *Site) candidates() map[netip.Prefix][]candidate {
 	return out
 }
 
-// livePeers returns the peers that answer probes, sorted.
+// livePeers returns the peers that answer probes, sorted. An identity that was rotated or replaced has no record.
 func (s *Site) livePeers() (ids []trust.GatewayID) {
 	for id, alive := range s.cfg.Peers.All() {
-		if alive {
+		if _, current := s.cfg.Registry.Get(id); alive && current {
 			ids = append(ids, id)
 		}
 	}

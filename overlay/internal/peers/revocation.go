@@ -16,6 +16,11 @@ const fileRevocations = "revocations"
 // Revoked reports whether a certificate is revoked.
 func (g *Registry) Revoked(chain trust.Chain) bool { return g.revocations.Revoked(chain) }
 
+// RevocationsAgainst returns the signed revocations of a certificate.
+func (g *Registry) RevocationsAgainst(chain trust.Chain) [][]byte {
+	return g.revocations.Against(chain)
+}
+
 // RevokedUntil reports whether an identity stays revoked under d for as long as a certificate that ends then is valid.
 func (g *Registry) RevokedUntil(d *trust.Delegation, identity trust.IdentityKey, end time.Time) bool {
 	return g.revocations.Outlasts(d, identity, end)

@@ -36,6 +36,7 @@ type Table struct {
 	peers     map[trust.GatewayID]*peer
 	validated map[trust.GatewayID]netip.AddrPort // the last validated endpoint of each peer, also from earlier runs
 	observed  map[trust.GatewayID]netip.AddrPort // this gateway's reflexive address, as each peer reports it
+	stopped   map[trust.GatewayID]time.Time      // when a peer announced its shutdown
 }
 
 type peer struct {
@@ -103,6 +104,7 @@ func OpenTable(registry *Registry, port Port, prober Prober, l TableListener) (*
 		peers:     make(map[trust.GatewayID]*peer),
 		validated: make(map[trust.GatewayID]netip.AddrPort),
 		observed:  make(map[trust.GatewayID]netip.AddrPort),
+		stopped:   make(map[trust.GatewayID]time.Time),
 	}
 	var stored map[string]netip.AddrPort
 	if err := state.LoadJSON(t.self.Store, filePeers, &stored); err != nil {

@@ -2,8 +2,10 @@ package peers
 
 import (
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/link"
@@ -16,6 +18,7 @@ import (
 
 // Set configures the port and the prober for the gateway of an accepted record, or removes it.
 func (t *Table) Set(r *record.Record) {
+	t.clearSuperseded()
 	if r.Left || t.registry.Revoked(r.Chain) {
 		t.Remove(r.ID)
 		return
@@ -245,12 +248,40 @@ func (t *Table) Stopped(id trust.GatewayID) {
 	if !ok {
 		return
 	}
+	t.mu.Lock()
+	t.stopped[id] = time.Now()
+	t.mu.Unlock()
 	c := r.Chain.Certificate
 	t.report.Warn(stoppedCause(id), fmt.Sprintf("gateway %s of site %s was shut down at %s", c.Gateway, c.Site, t.self.Now().Local().Format("2006-01-02 15:04 MST")))
 	t.prober.ProbeCurrent(id)
 }
 
-// ClearStopped clears the warning of Stopped, for a peer that answers again or was removed.
-func (t *Table) ClearStopped(id trust.GatewayID) { t.report.Warn(stoppedCause(id), "") }
+// StoppedSince reports whether a peer has announced its shutdown since its last reply to a probe.
+func (t *Table) StoppedSince(id trust.GatewayID, reply time.Time) bool {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	at, stopped := t.stopped[id]
+	return stopped && !at.Before(reply)
+}
+
+// ClearStopped undoes Stopped, for a peer that answers again or was removed.
+func (t *Table) ClearStopped(id trust.GatewayID) {
+	t.mu.Lock()
+	delete(t.stopped, id)
+	t.mu.Unlock()
+	t.report.Warn(stoppedCause(id), "")
+}
+
+// clearSuperseded calls ClearStopped for the identities that a key rotation or a replacement has superseded.
+func (t *Table) clearSuperseded() {
+	t.mu.Lock()
+	stopped := slices.Collect(maps.Keys(t.stopped))
+	t.mu.Unlock()
+	for _, id := range stopped {
+		if _, current := t.registry.Get(id); !current {
+			t.ClearStopped(id)
+		}
+	}
+}
 
 func stoppedCause(id trust.GatewayID) string { return "stopped " + id.Short() }

@@ -256,6 +256,24 @@ func (s *Revocations) Revoked(ch Chain) bool {
 		ch.Delegation.Organisation != "" && ch.withdrawnBy(s.targets[target{RevokeOrganisation, ch.Delegation.Organisation}])
 }
 
+// Against returns the signed entries for which Revoked is true: the proof for the holder of a chain.
+func (s *Revocations) Against(ch Chain) (raws [][]byte) {
+	c := ch.Certificate
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for _, key := range []target{
+		{RevokeIdentity, string(c.Identity[:])}, {RevokeIdentity, string(c.Origin[:])}, {RevokeSerial, string(c.Serial[:])},
+		{RevokeTicket, string(c.Ticket[:])}, {RevokeOrganisation, ch.Delegation.Organisation}, {RevokeEpoch, string(EpochTarget(ch.Delegation.Epoch))},
+	} {
+		for _, v := range s.targets[key] {
+			if v.signer.over(ch.Delegation) {
+				raws = append(raws, v.raw)
+			}
+		}
+	}
+	return raws
+}
+
 // EpochTarget is the Target of RevokeEpoch.
 func EpochTarget(epoch uint32) []byte {
 	return binary.BigEndian.AppendUint32(make([]byte, 0, 4), epoch)
