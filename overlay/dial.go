@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -148,39 +149,25 @@ func (m *Mesh) awaitRoute(ctx context.Context, host string, limited bool) (netip
 // lookUp returns the current address of host, whether it is reachable, and whether a known gateway has it.
 func (m *Mesh) lookUp(host string) (addr netip.Addr, reached, known bool) {
 	addr, named := m.owners(host)
-	if m.isLocal(host, addr) {
-		if !addr.IsValid() {
-			addr = m.self.Overlay
-		}
+	if addr.IsValid() && m.isLocal(addr) {
 		return addr, true, true
 	}
 	for _, r := range named {
-		if m.isUp(r.ID) && (!addr.IsValid() || m.routesVia(r.ID, addr)) {
-			if !addr.IsValid() {
-				addr = r.Overlay
-			}
-			return addr, true, true
+		if r.ID == m.self.ID || m.isUp(r.ID) && (!addr.IsValid() || m.routesVia(r.ID, addr)) {
+			return cmp.Or(addr, r.Overlay), true, true
 		}
 	}
 	return addr, false, len(named) > 0
 }
 
-// owners returns the address, if host is one, and the gateways that have it, or
-// those whose name or site it is.
-func (m *Mesh) owners(host string) (addr netip.Addr, named []*record.Record) {
+// owners returns the address, if host is one, and the peers that have it; else the gateways of that name.
+func (m *Mesh) owners(host string) (netip.Addr, []*record.Record) {
 	addr, err := netip.ParseAddr(host)
-	addr = addr.Unmap()
-	for _, r := range m.registry.Members() {
-		c := r.Chain.Certificate
-		switch {
-		case r.ID == m.self.ID:
-		case err != nil && (c.Gateway == host || r.ID.String() == host):
-			return netip.Addr{}, []*record.Record{r}
-		case err != nil && c.Site == host, err == nil && announces(r, addr):
-			named = append(named, r)
-		}
+	if err != nil {
+		return addr, m.named(host)
 	}
-	return addr, named
+	addr = addr.Unmap()
+	return addr, slices.DeleteFunc(m.registry.Members(), func(r *record.Record) bool { return r.ID == m.self.ID || !announces(r, addr) })
 }
 
 func announces(r *record.Record, addr netip.Addr) bool {
@@ -195,12 +182,8 @@ func announces(r *record.Record, addr netip.Addr) bool {
 	return false
 }
 
-// isLocal reports whether host is this gateway itself, or behind it.
-func (m *Mesh) isLocal(host string, addr netip.Addr) bool {
-	if !addr.IsValid() {
-		c := m.self.Certificate()
-		return host == c.Gateway || host == m.self.ID.String()
-	}
+// isLocal reports whether addr is that of this gateway, or behind it.
+func (m *Mesh) isLocal(addr netip.Addr) bool {
 	return addr == m.self.Overlay || addr.IsUnspecified() ||
 		slices.ContainsFunc(m.publisher.Routes(), func(r record.Route) bool { return r.Prefix.Contains(addr) })
 }
@@ -252,6 +235,8 @@ func (m *Mesh) unreachable(host string, cause error) error {
 		e.is, e.Reason = ErrUnknownGateway, "no gateway or site of the mesh has this name"
 		if addr.IsValid() {
 			e.Reason = "no gateway of the mesh announces this address"
+		} else if m.isAmbiguous(host) {
+			e.Reason = "several other organisations use this name; use the ID or an address of the gateway"
 		}
 		return e
 	}

@@ -241,6 +241,8 @@ func TestEachRuleRefusesAnImport(t *testing.T) {
 		{"overlay/openvpn/tls.go", module + "/internal/version", true},
 		{"overlay/openvpn/tls_test.go", module + "/internal/lab/netlab", false},
 		{"overlay/wireguard/endpoint.go", module + "/overlay/internal/wgdev", false},
+		{"overlay/meshnet/start.go", module + "/overlay", false},
+		{"overlay/meshnet/start.go", module + "/overlay/internal/state", true},
 		{"overlay/overlaytest/world.go", module + "/overlay", false},
 		{"overlay/overlaytest/nat.go", module + "/internal/natbox", false},
 		{"overlay/endpoints.go", module + "/internal/natbox", true},

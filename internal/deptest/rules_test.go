@@ -65,8 +65,12 @@ var rules = []rule{
 	},
 	{
 		name:  "the library's packages do not import its public packages: overlay wires them together",
-		scope: []string{"overlay/..."}, except: testSupport, local: true,
-		deny: []string{"overlay", "overlay/openvpn", "overlay/wireguard"},
+		scope: []string{"overlay/..."}, except: append([]string{"overlay/meshnet"}, testSupport...), local: true,
+		deny: []string{"overlay", "overlay/meshnet", "overlay/openvpn", "overlay/wireguard"},
+	},
+	{
+		name:  "meshnet uses only the public API of overlay",
+		scope: []string{"overlay/meshnet"}, local: true, allow: []string{"overlay"},
 	},
 	{
 		name:  "openvpn uses sockets and TUN interfaces only, nothing of the mesh",

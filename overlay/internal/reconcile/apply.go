@@ -28,7 +28,9 @@ func (c *Reconciler) apply(ctx context.Context) error {
 	had := c.Desired()
 	changes := engine.Diff(had, want)
 	filter := c.updateFilter(in, want, len(changes) > 0)
+	c.switching.Lock()
 	if err := c.cfg.Device.Apply(ctx, changes); err != nil {
+		c.switching.Unlock()
 		return fmt.Errorf("configure device: %w", err)
 	}
 	routeMTU := c.routeMTUs(want)
@@ -41,6 +43,7 @@ func (c *Reconciler) apply(ctx context.Context) error {
 	c.cfg.Peers.Configured(want.Peers)
 	lan := c.LANRoutes()
 	c.applied.Store(&applied{desired: want})
+	c.switching.Unlock()
 	c.cfg.Listener.Applied(want)
 	c.monitorActive(want, buf)
 	c.reportChanges(had, want, added)

@@ -49,6 +49,14 @@ func (c *Reconciler) PeerFor(addr netip.Addr) (trust.GatewayID, bool) {
 	return a.allowed.Lookup(addr)
 }
 
+// Sender returns the peer from which the device accepts packets with a source address. Unlike PeerFor it waits for a
+// change of the device that is under way, so it never lags behind a packet that has arrived.
+func (c *Reconciler) Sender(addr netip.Addr) (trust.GatewayID, bool) {
+	c.switching.RLock()
+	defer c.switching.RUnlock()
+	return c.PeerFor(addr)
+}
+
 // Owner is PeerFor, but returns this gateway for its overlay address and its grants if no peer matches.
 func (c *Reconciler) Owner(addr netip.Addr) (trust.GatewayID, bool) {
 	if id, ok := c.PeerFor(addr); ok {

@@ -75,6 +75,8 @@ type Reconciler struct {
 	adopted adoptedSessions
 	applied atomic.Pointer[applied] // never nil
 
+	switching sync.RWMutex // held for writing while the device is ahead of applied
+
 	// Used by apply only.
 	announcements announcementCache
 	drains        drains

@@ -1,0 +1,31 @@
+// Package meshnet makes a Go program a member of a mesh. It needs no root, no network interface and no daemon.
+//
+// Get a ticket from a gateway of the mesh (meshd ticket --site app), and start with it:
+//
+//	g, err := meshnet.Start(ctx, meshnet.Config{Dir: "state", Ticket: os.Getenv("MESH_TICKET")})
+//	if err != nil {
+//		return err
+//	}
+//	defer g.Close()
+//
+// The first start joins the mesh and stores keys and a certificate in Dir; later starts need no ticket.
+//
+// # Connections
+//
+// [Gateway.DialContext], [Gateway.Listen] and [Gateway.ListenPacket] work like those of package net, and reach only
+// the mesh. A host is the name of a site or a gateway, or an address in the LAN of any site. To exchange IPv4
+// packets the program needs an IPv4 address, which its ticket grants.
+//
+//	response, err := g.HTTPClient().Get("http://zurich/")
+//	listener, err := g.Listen("tcp", ":80")
+//
+// # The caller's identity
+//
+// [Gateway.WhoIs] names the gateway, site and organisation behind a remote address, from its certificate. A server
+// can authorise requests with it, without passwords or TLS certificates of its own.
+//
+// # Everything else
+//
+// [Gateway.Mesh] returns the [overlay.Mesh] beneath, for status, events, tickets and ACLs. Errors are those of package
+// overlay. docs/library.md is the guide.
+package meshnet

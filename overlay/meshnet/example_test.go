@@ -1,0 +1,214 @@
+package meshnet_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"net/netip"
+	"os"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/meshnet"
+)
+
+// An HTTP server at one site and a client at another.
+//
+// All examples run on an in-memory network (newTestMesh, in world_test.go), and must and check panic on an error.
+func Example() {
+	mesh := newTestMesh()
+	defer mesh.close()
+	zurich, lagos := mesh.zurich, mesh.join("lagos")
+
+	listener := must(zurich.Listen("tcp", ":80"))
+	defer listener.Close()
+	go http.Serve(listener, http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) { //nolint:errcheck // ends with the listener
+		fmt.Fprintln(w, "hello from zurich")
+	}))
+
+	response := must(lagos.HTTPClient().Get("http://zurich/"))
+	defer response.Body.Close()
+	must(io.Copy(os.Stdout, response.Body))
+	// Output: hello from zurich
+}
+
+// The first start joins with a ticket. A restart finds the keys and the certificate in the directory, needs no
+// ticket, and keeps the program's name and address.
+func ExampleStart_restart() {
+	mesh := newTestMesh()
+	defer mesh.close()
+	dir := must(os.MkdirTemp("", "state"))
+	defer os.RemoveAll(dir)
+	ctx := context.Background()
+	host := mesh.host() // a real program leaves Config.Overlay out
+
+	first := must(meshnet.Start(ctx, meshnet.Config{Dir: dir, Ticket: mesh.ticket("lagos"), Overlay: host}))
+	address := first.Addrs()[0]
+	check(first.Close())
+
+	second := must(meshnet.Start(ctx, meshnet.Config{Dir: dir, Overlay: host}))
+	defer second.Close()
+	fmt.Println("same address:", second.Addrs()[0] == address)
+	fmt.Println("reaches zurich:", second.Mesh().WaitReachable(ctx, "zurich") == nil)
+	// Output:
+	// same address: true
+	// reaches zurich: true
+}
+
+// A program can create a mesh too, without meshd, and make the tickets for the others.
+func ExampleStart_newMesh() {
+	dir := must(os.MkdirTemp("", "state"))
+	defer os.RemoveAll(dir)
+
+	created := must(overlay.Init(overlay.OpenDir(dir), overlay.InitRequest{Mesh: "planet", Site: "kyoto"}))
+	fmt.Println("recovery secret:", created.Recovery) // show Recovery.Reveal() to the operator, once
+
+	loopback := func() []netip.Addr { return []netip.Addr{netip.MustParseAddr("127.0.0.1")} } // a real program sets Port instead
+	g := must(meshnet.Start(context.Background(), meshnet.Config{Dir: dir, Overlay: overlay.Config{LocalAddrs: loopback}}))
+	defer g.Close()
+	ticket := must(g.Mesh().Ticket(overlay.TicketRequest{Site: "lima"}))
+	fmt.Println("ticket for", ticket.Gateway(), "of mesh", ticket.Mesh()) // hand over ticket.Text()
+	// Output:
+	// recovery secret: [redacted]
+	// ticket for gw-lima of mesh planet
+}
+
+// A TCP connection to a site by its name.
+func ExampleGateway_DialContext() {
+	mesh := newTestMesh()
+	defer mesh.close()
+	zurich, lagos := mesh.zurich, mesh.join("lagos")
+
+	listener := must(zurich.Listen("tcp", ":17"))
+	defer listener.Close()
+	go func() {
+		conn := must(listener.Accept())
+		defer conn.Close()
+		fmt.Fprintln(conn, "quote of the day")
+	}()
+
+	conn := must(lagos.DialContext(context.Background(), "tcp", "zurich:17"))
+	defer conn.Close()
+	must(io.Copy(os.Stdout, conn))
+	// Output: quote of the day
+}
+
+// A failed dial says what is missing.
+func ExampleGateway_DialContext_unreachable() {
+	mesh := newTestMesh()
+	defer mesh.close()
+	ctx, cancel := context.WithTimeout(context.Background(), 10*time.Millisecond)
+	defer cancel()
+
+	_, err := mesh.zurich.DialContext(ctx, "tcp", "atlantis:80")
+	if e, ok := errors.AsType[*overlay.UnreachableError](err); ok {
+		fmt.Printf("%s: %s\n", e.Host, e.Reason)
+	}
+	// Output: atlantis: no gateway or site of the mesh has this name
+}
+
+// UDP. WriteTo takes an address, which Lookup finds for a name.
+func ExampleGateway_ListenPacket() {
+	mesh := newTestMesh()
+	defer mesh.close()
+	zurich, lagos := mesh.zurich, mesh.join("lagos")
+
+	server := must(zurich.ListenPacket("udp", ":514"))
+	defer server.Close()
+
+	client := must(lagos.ListenPacket("udp", ":0"))
+	defer client.Close()
+	to := net.UDPAddrFromAddrPort(netip.AddrPortFrom(must(lagos.Lookup(context.Background(), "zurich")), 514))
+	must(client.WriteTo([]byte("disk is full"), to))
+
+	buffer := make([]byte, 1500)
+	n, from, err := server.ReadFrom(buffer)
+	check(err)
+	fmt.Printf("%s: %s\n", must(zurich.WhoIs(from.String())).Site, buffer[:n])
+	// Output: lagos: disk is full
+}
+
+// A server admits callers by their certificates.
+func ExampleGateway_WhoIs() {
+	mesh := newTestMesh()
+	defer mesh.close()
+	zurich := mesh.zurich
+
+	listener := must(zurich.Listen("tcp", ":80"))
+	defer listener.Close()
+	go http.Serve(listener, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { //nolint:errcheck // ends with the listener
+		caller, err := zurich.WhoIs(r.RemoteAddr)
+		if err != nil || caller.Organisation != "example" || caller.Site != "lagos" {
+			http.Error(w, "only for lagos", http.StatusForbidden)
+			return
+		}
+		fmt.Fprintln(w, "welcome,", caller.Gateway)
+	}))
+
+	for _, site := range []string{"lagos", "lima"} {
+		response := must(mesh.join(site).HTTPClient().Get("http://zurich/"))
+		fmt.Print(response.StatusCode, " ", string(must(io.ReadAll(response.Body))))
+		check(response.Body.Close())
+	}
+	// Output:
+	// 200 welcome, gw-lagos
+	// 403 only for lagos
+}
+
+// A host in a LAN has the identity of the gateway that routes its address.
+func ExampleGateway_WhoIs_lanHost() {
+	mesh := newTestMesh()
+	defer mesh.close()
+	mesh.join("lagos", "192.168.20.0/24")
+
+	fmt.Printf("%+v\n", must(mesh.zurich.WhoIs("192.168.20.5:49152")))
+	_, err := mesh.zurich.WhoIs("192.168.30.5:49152")
+	fmt.Println(errors.Is(err, overlay.ErrUnknownGateway))
+	// Output:
+	// {Gateway:gw-lagos Site:lagos Organisation:example LAN:true}
+	// true
+}
+
+// The mesh beneath reports peers as they come and go.
+func ExampleGateway_Mesh() {
+	mesh := newTestMesh()
+	defer mesh.close()
+	events := mesh.zurich.Mesh().Watch(context.Background())
+
+	mesh.join("lagos")
+	for event := range events {
+		if event.Kind == overlay.EventPeerUp {
+			fmt.Println(event.Gateway, "is up")
+			break
+		}
+	}
+	// Output: gw-lagos is up
+}
+
+// A test in virtual time: ten minutes of a network partition pass without waiting. Connections need real time, so
+// the gateways have no network stack here. Package overlaytest also has NATs, loss, crashes and clock skew.
+func Example_virtualTime() {
+	t := new(testing.T) // a test passes its own
+	synctest.Test(t, func(*testing.T) {
+		mesh := newTestMeshOf(overlay.DeviceNone)
+		defer mesh.close()
+		lagos := mesh.join("lagos")
+		zurichIsUp := func() bool { return lagos.Mesh().Status().Peers[0].State == overlay.PeerUp }
+
+		mesh.network.Partition([]netip.Addr{lagos.Mesh().Status().Self.Endpoints[0].Addr()})
+		time.Sleep(10 * time.Minute)
+		fmt.Println("up during the partition:", zurichIsUp())
+
+		mesh.network.Heal()
+		time.Sleep(time.Minute)
+		fmt.Println("up after it:", zurichIsUp())
+	})
+	// Output:
+	// up during the partition: false
+	// up after it: true
+}

@@ -1,0 +1,76 @@
+package meshnet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// joinTimeout bounds a join whose context has no deadline.
+const joinTimeout = time.Minute
+
+// Config says where a gateway keeps its state and how it joins.
+type Config struct {
+	// Dir is the state directory, for keys and certificate; Start creates it. Leave it empty with Overlay.Store.
+	Dir string
+	// Ticket is the text of a ticket. It is redeemed only if there is no state yet.
+	Ticket string
+	// Overlay has the optional settings, such as Logger, Port, or a Store in place of Dir.
+	Overlay overlay.Config
+}
+
+// Start joins the mesh if there is no state yet, and starts the gateway. It does not wait for peers; a dial does.
+// ctx bounds Start alone. Without a deadline, a join gives up after a minute.
+//
+// Errors are those of [overlay.Join] and [overlay.Open]: [overlay.ErrNoState] with neither state nor ticket, and
+// [overlay.ErrStateExists] if the state belongs to another mesh than the ticket.
+func Start(ctx context.Context, cfg Config) (*Gateway, error) {
+	mesh, err := open(ctx, cfg)
+	if err != nil {
+		return nil, err
+	}
+	return newGateway(mesh), nil
+}
+
+func open(ctx context.Context, cfg Config) (*overlay.Mesh, error) {
+	ticket, ticketErr := overlay.ParseTicket(cfg.Ticket)
+	c := cfg.Overlay
+	switch {
+	case cfg.Dir != "" && c.Store != nil:
+		return nil, errors.New("meshnet: set Config.Dir or Config.Overlay.Store, not both")
+	case cfg.Dir != "":
+		c.Store = overlay.OpenDir(cfg.Dir)
+	case c.Store == nil:
+		return nil, errors.New("meshnet: set Config.Dir")
+	}
+	mesh, err := overlay.Open(ctx, c)
+	switch {
+	case err == nil && ticketErr == nil && mesh.Status().Mesh.ID != ticket.MeshID().String():
+		err = fmt.Errorf("meshnet: the ticket is for mesh %s (%v), and the state for another one; use an empty directory: %w", ticket.Mesh(), ticket.MeshID(), overlay.ErrStateExists)
+		return nil, errors.Join(err, mesh.Close())
+	case !errors.Is(err, overlay.ErrNoState):
+		return mesh, err
+	case strings.TrimSpace(cfg.Ticket) == "":
+		return nil, fmt.Errorf("meshnet: the first start needs Config.Ticket, from meshd ticket: %w", err)
+	case ticketErr != nil:
+		return nil, fmt.Errorf("meshnet: Config.Ticket: %w", ticketErr)
+	}
+	if err := join(ctx, c, ticket); err != nil {
+		return nil, err
+	}
+	return overlay.Open(ctx, c)
+}
+
+func join(ctx context.Context, c overlay.Config, ticket overlay.Ticket) error {
+	if _, ok := ctx.Deadline(); !ok {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, joinTimeout)
+		defer cancel()
+	}
+	_, err := overlay.Join(ctx, c.Store, ticket, overlay.JoinOptions{Port: c.Port, ListenPacket: c.ListenPacket, Logger: c.Logger, Now: c.Now})
+	return err
+}
