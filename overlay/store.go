@@ -2,6 +2,7 @@ package overlay
 
 import (
 	"bytes"
+	"crypto/rand"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -36,8 +37,15 @@ func secretFile(name string) bool { return strings.HasSuffix(name, ".key") }
 
 // DirStore keeps state in a directory of mode 0700, one file a name, mode
 // 0600. Every file begins with a line that holds the SHA-256 of the rest.
+//
+// Load refuses a key that other users can read. On a Kubernetes volume it
+// accepts the group access that fsGroup adds, and removes it. On Windows, files
+// have an ACL for their user, the system and the administrators in place of a
+// mode.
 type DirStore struct {
 	dir string
+
+	replacing sync.RWMutex // Windows cannot replace or remove a file that Load has open
 }
 
 // OpenDir returns the store in dir. The directory is made by the first Save.
@@ -48,6 +56,8 @@ func (s *DirStore) Dir() string { return s.dir }
 
 // Load implements Store. Errors name the file.
 func (s *DirStore) Load(name string) ([]byte, error) {
+	s.replacing.RLock()
+	defer s.replacing.RUnlock()
 	path := filepath.Join(s.dir, name)
 	f, err := os.Open(path)
 	if err != nil {
@@ -58,8 +68,10 @@ func (s *DirStore) Load(name string) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	if secretFile(name) && info.Mode().Perm()&0o077 != 0 {
-		return nil, fmt.Errorf("%s has mode %04o, want 0600: %w", path, info.Mode().Perm(), ErrStateExposed)
+	if secretFile(name) {
+		if err := checkPrivate(f, info); err != nil {
+			return nil, err
+		}
 	}
 	if info.Size() > maxStateFile {
 		return nil, fmt.Errorf("%s is larger than %d bytes: %w", path, maxStateFile, ErrStateCorrupt)
@@ -86,7 +98,7 @@ func (s *DirStore) Save(name string, b []byte) (err error) {
 		return fmt.Errorf("make state directory: %w", err)
 	}
 	path := filepath.Join(s.dir, name)
-	f, err := os.CreateTemp(s.dir, "."+name+".*")
+	f, err := createPrivate(filepath.Join(s.dir, "."+name+"."+rand.Text()))
 	if err != nil {
 		return fmt.Errorf("store %s: %w", path, err)
 	}
@@ -106,19 +118,42 @@ func (s *DirStore) Save(name string, b []byte) (err error) {
 	if err := f.Close(); err != nil {
 		return err
 	}
-	if err := os.Rename(f.Name(), path); err != nil {
-		return err
-	}
-	return syncDir(s.dir)
+	s.replacing.Lock()
+	defer s.replacing.Unlock()
+	return renameDurably(f.Name(), path)
 }
 
 // Delete implements Store.
 func (s *DirStore) Delete(name string) error {
+	s.replacing.Lock()
+	defer s.replacing.Unlock()
 	err := os.Remove(filepath.Join(s.dir, name))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil
+}
+
+// Lock implements Store with a lock of the operating system on a file of the
+// directory: a killed process leaves no lock behind.
+func (s *DirStore) Lock() (func() error, error) {
+	if err := os.MkdirAll(s.dir, 0o700); err != nil {
+		return nil, fmt.Errorf("make state directory: %w", err)
+	}
+	path := filepath.Join(s.dir, "lock")
+	f, err := os.OpenFile(path, os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return nil, fmt.Errorf("lock state: %w", err)
+	}
+	unlock, err := lockFile(f)
+	if err != nil {
+		_ = f.Close()
+		if errors.Is(err, ErrStateInUse) {
+			return nil, fmt.Errorf("%s: %w", s.dir, err)
+		}
+		return nil, fmt.Errorf("lock %s: %w", path, err)
+	}
+	return unlock, nil
 }
 
 // addChecksum prepends the header line that verifyChecksum checks.

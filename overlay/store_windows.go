@@ -1,0 +1,108 @@
+package overlay
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"os"
+	"time"
+	"unsafe"
+
+	"golang.org/x/sys/windows"
+)
+
+// lockFile takes an exclusive lock, or returns ErrStateInUse. unlock closes f. Windows releases the lock of a process
+// that ends, but not always at once, so unlock releases it first (documentation of LockFileEx).
+func lockFile(f *os.File) (unlock func() error, err error) {
+	handle := windows.Handle(f.Fd())
+	err = windows.LockFileEx(handle, windows.LOCKFILE_EXCLUSIVE_LOCK|windows.LOCKFILE_FAIL_IMMEDIATELY, 0, 1, 0, new(windows.Overlapped))
+	if errors.Is(err, windows.ERROR_LOCK_VIOLATION) {
+		err = ErrStateInUse
+	}
+	return func() error {
+		return errors.Join(windows.UnlockFileEx(windows.Handle(f.Fd()), 0, 1, 0, new(windows.Overlapped)), f.Close())
+	}, err
+}
+
+func currentUser() (*windows.SID, error) {
+	token, err := windows.GetCurrentProcessToken().GetTokenUser()
+	if err != nil {
+		return nil, fmt.Errorf("find the user of this process: %w", err)
+	}
+	return token.User.Sid, nil
+}
+
+// createPrivate creates a file for this user, the system and the administrators. It inherits nothing from its
+// directory: below C:\ProgramData, for example, all users could read it.
+func createPrivate(path string) (*os.File, error) {
+	self, err := currentUser()
+	if err != nil {
+		return nil, err
+	}
+	descriptor, err := windows.SecurityDescriptorFromString("D:P(A;;FA;;;" + self.String() + ")(A;;FA;;;SY)(A;;FA;;;BA)")
+	if err != nil {
+		return nil, err
+	}
+	name, err := windows.UTF16PtrFromString(path)
+	if err != nil {
+		return nil, err
+	}
+	attributes := &windows.SecurityAttributes{Length: uint32(unsafe.Sizeof(windows.SecurityAttributes{})), SecurityDescriptor: descriptor}
+	handle, err := windows.CreateFile(name, windows.GENERIC_WRITE, 0, attributes, windows.CREATE_NEW, windows.FILE_ATTRIBUTE_NORMAL, 0)
+	if err != nil {
+		return nil, &fs.PathError{Op: "create", Path: path, Err: err}
+	}
+	return os.NewFile(uintptr(handle), path), nil
+}
+
+// renameDurably replaces a file, and returns when that survives a crash. It tries for two seconds, because virus
+// scanners and indexers hold new files open for a moment.
+func renameDurably(from, to string) error {
+	source, err := windows.UTF16PtrFromString(from)
+	if err != nil {
+		return err
+	}
+	target, err := windows.UTF16PtrFromString(to)
+	if err != nil {
+		return err
+	}
+	for pause := time.Millisecond; ; pause *= 2 {
+		err := windows.MoveFileEx(source, target, windows.MOVEFILE_REPLACE_EXISTING|windows.MOVEFILE_WRITE_THROUGH)
+		if busy := errors.Is(err, windows.ERROR_ACCESS_DENIED) || errors.Is(err, windows.ERROR_SHARING_VIOLATION); !busy || pause > 2*time.Second {
+			return err
+		}
+		time.Sleep(pause)
+	}
+}
+
+// checkPrivate returns ErrStateExposed if the ACL of a key file lets any account read or write it that createPrivate
+// does not name.
+func checkPrivate(f *os.File, _ fs.FileInfo) error {
+	const access = windows.FILE_READ_DATA | windows.FILE_WRITE_DATA | windows.WRITE_DAC | windows.GENERIC_READ | windows.GENERIC_WRITE | windows.GENERIC_ALL
+	self, err := currentUser()
+	if err != nil {
+		return err
+	}
+	descriptor, err := windows.GetSecurityInfo(windows.Handle(f.Fd()), windows.SE_FILE_OBJECT, windows.DACL_SECURITY_INFORMATION)
+	if err != nil {
+		return fmt.Errorf("read the ACL of %s: %w", f.Name(), err)
+	}
+	acl, _, err := descriptor.DACL()
+	if err != nil || acl == nil {
+		return fmt.Errorf("%s has no ACL; keep the state on NTFS: %w", f.Name(), ErrStateExposed)
+	}
+	for i := range uint32(acl.AceCount) {
+		var entry *windows.ACCESS_ALLOWED_ACE
+		if err := windows.GetAce(acl, i, &entry); err != nil {
+			return fmt.Errorf("read the ACL of %s: %w", f.Name(), err)
+		}
+		if entry.Header.AceType == windows.ACCESS_DENIED_ACE_TYPE || entry.Mask&access == 0 {
+			continue
+		}
+		sid := (*windows.SID)(unsafe.Pointer(&entry.SidStart)) //nolint:gosec // the SID begins at this field
+		if !sid.Equals(self) && !sid.IsWellKnown(windows.WinLocalSystemSid) && !sid.IsWellKnown(windows.WinBuiltinAdministratorsSid) {
+			return fmt.Errorf(`%s is open to %[2]v; run icacls "%[1]s" /inheritance:r /grant:r *%[3]v:F /remove *%[2]v: %[4]w`, f.Name(), sid, self, ErrStateExposed)
+		}
+	}
+	return nil
+}
