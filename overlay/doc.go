@@ -1,5 +1,9 @@
 // Package overlay is a site-to-site mesh VPN on WireGuard, with no central server.
 //
+// A program that only joins a mesh, to dial and listen in it, should start with
+// package [github.com/planetmesh/planetmesh/overlay/meshnet], which is much smaller.
+// This package has everything beneath it, and is what meshd is built on.
+//
 // A mesh consists of sites. At each site one or more gateways run a [Mesh] and
 // announce the prefixes that their certificates grant. Every other gateway routes
 // these prefixes to them over WireGuard: directly where NAT traversal succeeds,
@@ -19,7 +23,8 @@
 // work like those of package net and need no privilege. Site and gateway names
 // are host names, so "http://lagos" is an address for a client. A dial right after
 // [Open] waits until the other gateway is reachable, as does [Mesh.WaitReachable];
-// an [UnreachableError] says which gateway is down, and why.
+// an [UnreachableError] says which gateway is down, and why. [Mesh.WhoIs] names
+// the owner of a caller's address.
 //
 // # Observing and administering
 //

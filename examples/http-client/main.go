@@ -1,6 +1,6 @@
 // Http-client fetches a URL through a mesh. It needs no privileges and creates no network interface.
 //
-//	gateway$ meshd ticket --site laptop
+//	gateway$ meshd ticket --site laptop --prefix 10.99.0.1/32
 //	laptop$  go run . -join http://192.168.10.5/    (paste the ticket)
 //	laptop$  go run . http://192.168.10.5/
 //
@@ -16,61 +16,40 @@ import (
 	"io"
 	"net/http"
 	"os"
-	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
 func main() {
-	state := flag.String("state", "state", "`directory` for this gateway's keys and certificate")
-	first := flag.Bool("join", false, "first join a mesh, with a ticket from standard input")
+	var config meshnet.Config
+	flag.StringVar(&config.Dir, "state", "state", "`directory` for this gateway's keys and certificate")
+	join := flag.Bool("join", false, "first join a mesh, with a ticket from standard input")
 	flag.Parse()
 	if flag.NArg() != 1 {
 		fmt.Fprintln(os.Stderr, "usage: http-client [-state DIR] [-join] URL")
 		os.Exit(2)
 	}
-	config := overlay.Config{Store: overlay.OpenDir(*state)}
-	var err error
-	if *first {
+	if *join { // a ticket is a secret, so it is not taken from the command line
 		fmt.Fprintln(os.Stderr, "paste the ticket:")
-		err = join(context.Background(), config, os.Stdin)
+		config.Ticket, _ = bufio.NewReader(os.Stdin).ReadString('\n') // Start reports a missing one
 	}
-	if err == nil {
-		err = fetch(context.Background(), config, flag.Arg(0), os.Stdout)
-	}
-	if err != nil {
+	if err := fetch(context.Background(), config, flag.Arg(0), os.Stdout); err != nil {
 		fmt.Fprintln(os.Stderr, "http-client:", err)
 		os.Exit(1)
 	}
 }
 
-// join exchanges a ticket for a certificate, once. A ticket is a secret, so it is not taken from the command line.
-func join(ctx context.Context, config overlay.Config, in io.Reader) error {
-	line, err := bufio.NewReader(in).ReadString('\n')
-	if err != nil && line == "" {
-		return fmt.Errorf("read the ticket: %w", err)
-	}
-	ticket, err := overlay.ParseTicket(strings.TrimSpace(line))
-	if err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
-	defer cancel()
-	_, err = overlay.Join(ctx, config.Store, ticket, overlay.JoinOptions{ListenPacket: config.ListenPacket})
-	return err
-}
-
 // fetch starts the gateway, copies the body of url to out, and stops the gateway.
-func fetch(ctx context.Context, config overlay.Config, url string, out io.Writer) (err error) {
-	mesh, err := overlay.Open(ctx, config)
+func fetch(ctx context.Context, config meshnet.Config, url string, out io.Writer) (err error) {
+	g, err := meshnet.Start(ctx, config)
 	if err != nil {
 		return err
 	}
-	defer func() { err = errors.Join(err, mesh.Close()) }()
+	defer func() { err = errors.Join(err, g.Close()) }()
 
-	client := &http.Client{Transport: &http.Transport{DialContext: mesh.DialContext}, Timeout: time.Minute}
-	defer client.CloseIdleConnections()
+	client := g.HTTPClient()
+	client.Timeout = time.Minute
 	response, err := client.Get(url)
 	if err != nil {
 		return err

@@ -7,6 +7,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/meshnet"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
@@ -40,13 +41,12 @@ func TestJoinsAndFetches(t *testing.T) {
 
 	ticket, err := mesh.Ticket(overlay.TicketRequest{Site: "laptop"})
 	must(err)
-	must(join(t.Context(), laptop, strings.NewReader(ticket.Text())))
 	var body strings.Builder
-	must(fetch(t.Context(), laptop, "http://office/hello", &body))
+	must(fetch(t.Context(), meshnet.Config{Ticket: ticket.Text(), Overlay: laptop}, "http://office/hello", &body))
 	if body.String() != "hello" {
 		t.Errorf("body = %q, want hello", body.String())
 	}
-	if err := fetch(t.Context(), laptop, "http://office/missing", io.Discard); err == nil || !strings.Contains(err.Error(), "404") {
+	if err := fetch(t.Context(), meshnet.Config{Overlay: laptop}, "http://office/missing", io.Discard); err == nil || !strings.Contains(err.Error(), "404") {
 		t.Errorf("a missing page gave %v, want 404", err)
 	}
 }

@@ -84,6 +84,7 @@ var checks = []struct {
 	{"*/meshd.service", equalTo(meshunit.Text(meshunit.Program))}, // meshd's integration tests run systemd-analyze on it
 	{"*/keepalived.conf", equalTo(meshlab.Keepalived)},            // meshlab's integration tests run keepalived with it
 	{"experiment/*.yaml", isExperimentDeployment},
+	{"kubernetes-secret/*.yaml", setsTheVariablesOfItsProgram},
 	{"planets/*.json", func(t *testing.T, _, name, text string) {
 		_, err := planet.Parse(name, []byte(text))
 		must(t, err)
@@ -152,5 +153,17 @@ func isExperimentDeployment(t *testing.T, _, _, text string) {
 	containers := d.Spec.Template.Spec.Containers
 	if d.Kind != "Deployment" || d.Metadata.Name != "experiment" || d.Spec.Replicas != "$COUNT" || len(containers) == 0 || containers[0].Image != "$IMAGE" {
 		t.Errorf("got %+v, want a Deployment named experiment with $COUNT replicas of $IMAGE", d)
+	}
+}
+
+// setsTheVariablesOfItsProgram checks that a manifest is YAML, and has the environment that main.go beside it reads.
+func setsTheVariablesOfItsProgram(t *testing.T, _, name, text string) {
+	for document := range strings.SplitSeq(text, "\n---\n") {
+		must(t, yaml.Unmarshal([]byte(document), new(yaml.Node)))
+	}
+	for _, m := range regexp.MustCompile(`Getenv\("(\w+)"\)`).FindAllStringSubmatch(read(t, "examples/"+path.Dir(name)+"/main.go"), -1) {
+		if !strings.HasPrefix(m[1], "KUBERNETES_") && !strings.Contains(text, "- name: "+m[1]) {
+			t.Errorf("does not set %s", m[1])
+		}
 	}
 }

@@ -15,7 +15,8 @@ const joinTimeout = time.Minute
 
 // Config says where a gateway keeps its state and how it joins.
 type Config struct {
-	// Dir is the state directory, for keys and certificate; Start creates it. Leave it empty with Overlay.Store.
+	// Dir is the state directory, for keys and certificate; Start creates it. Without Dir and Overlay.Store the state
+	// is kept in memory, and the ticket must be an ephemeral one.
 	Dir string
 	// Ticket is the text of a ticket. It is redeemed only if there is no state yet.
 	Ticket string
@@ -44,8 +45,13 @@ func open(ctx context.Context, cfg Config) (*overlay.Mesh, error) {
 		return nil, errors.New("meshnet: set Config.Dir or Config.Overlay.Store, not both")
 	case cfg.Dir != "":
 		c.Store = overlay.OpenDir(cfg.Dir)
-	case c.Store == nil:
-		return nil, errors.New("meshnet: set Config.Dir")
+	case c.Store != nil:
+	case ticketErr == nil && ticket.Ephemeral():
+		c.Store = new(overlay.MemStore)
+	case ticketErr != nil && cfg.Ticket != "":
+		return nil, fmt.Errorf("meshnet: Config.Ticket: %w", ticketErr)
+	default:
+		return nil, errors.New("meshnet: set Config.Dir, or set Config.Ticket to an ephemeral ticket, which needs no state")
 	}
 	mesh, err := overlay.Open(ctx, c)
 	switch {
