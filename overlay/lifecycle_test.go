@@ -525,8 +525,6 @@ func TestOpenThatCannotWorkLeavesNothing(t *testing.T) {
 		d := newDirectory(t, w.stores[0])
 		good := w.config(0)
 		good.Store = overlay.OpenDir(d.path)
-		full := good
-		full.Store = &powerCut{MemStore: w.stores[0].Clone(), name: "sequence"}
 		with := func(change func(*overlay.Config)) overlay.Config {
 			c := good
 			change(&c)
@@ -553,7 +551,6 @@ func TestOpenThatCannotWorkLeavesNothing(t *testing.T) {
 			{"tun device without a directory", with(func(c *overlay.Config) {
 				c.Device, c.Store = overlay.DeviceTUN, w.stores[0].Clone()
 			}), func(err error) bool { return strings.Contains(err.Error(), "directory") }},
-			{"full disk", full, is(syscall.ENOSPC)},
 		} {
 			if err := w.mustNotOpen(c.name, c.cfg); err != nil && !c.ok(err) {
 				t.Errorf("%s: got %v", c.name, err)

@@ -161,6 +161,7 @@ func (m *Mesh) start() {
 		{"ledger replication", m.membership.Run},
 		{"acl", m.acl.Run},
 		{"preshared keys", m.psk.Run},
+		{"unfinished recovery", m.membership.RunRecovery},
 		{"rotate", m.membership.AwaitRotation},
 		{"upkeep", m.upkeep},
 	} {
@@ -179,13 +180,18 @@ func (m *Mesh) start() {
 	}()
 }
 
+// save stores what changes in the background. It returns the first error.
+func (m *Mesh) save() error {
+	return cmp.Or(m.self.Flush(), m.registry.Save(), m.peers.Save(), m.self.SaveTime())
+}
+
 // finish saves the state, undoes Open in reverse order and wakes Wait.
 func (m *Mesh) finish(cause error) {
 	errs := []error{cause}
 	if cause != nil {
 		m.restarts.Store(true) // a service manager restarts it
 	}
-	if err := errors.Join(m.saver.Save(), m.report.AuditSaver().Save()); err != nil {
+	if err := errors.Join(m.save(), m.report.AuditSaver().Save()); err != nil {
 		errs = append(errs, fmt.Errorf("save state: %w", err))
 	}
 	if next := m.membership.NextRecord(); next != nil {

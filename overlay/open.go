@@ -1,6 +1,7 @@
 package overlay
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/binary"
@@ -18,7 +19,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/gossip"
 	"github.com/planetmesh/planetmesh/overlay/internal/introduce"
 	"github.com/planetmesh/planetmesh/overlay/internal/link"
-	"github.com/planetmesh/planetmesh/overlay/internal/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/measure"
 	"github.com/planetmesh/planetmesh/overlay/internal/membership"
 	"github.com/planetmesh/planetmesh/overlay/internal/mtu"
@@ -112,7 +112,7 @@ func (m *Mesh) open(ctx context.Context) (err error) {
 	}
 	m.buildServices(last)
 
-	if err := m.membership.RenewIfNotYetValid(); err != nil {
+	if err := m.membership.Resume(); err != nil {
 		return err
 	}
 	if err := m.publisher.PublishFirst(); err != nil {
@@ -134,17 +134,17 @@ type lastRun struct {
 
 // load reads the store and checks the configured routes against the certificate.
 func (m *Mesh) load() (last lastRun, err error) {
-	store := m.cfg.Store
-	if m.self, err = state.Load(store, m.cfg.Now); err != nil {
+	if m.self, err = state.Load(m.cfg.Store, m.cfg.Now); err != nil {
 		return last, err
 	}
+	store := m.self.Store
 	m.report = telemetry.New(m.cfg.Logger.With("gateway", m.self.Certificate().Gateway), m.cfg.Now, store)
 	if m.registry, err = peers.OpenRegistry(m.self, m.report, m.hooks.Records, events{m}); err != nil {
 		return last, err
 	}
 	m.saver = state.Saver{
-		Dirty: loop.NewTrigger(),
-		Save:  func() error { return errors.Join(m.registry.Save(), m.peers.Save(), m.self.SaveTime()) },
+		Dirty: m.self.Unsaved(),
+		Save:  func() error { return cmp.Or(m.save(), m.self.Checkpoint()) },
 		Pause: func() time.Duration { return m.registry.Scale(state.SavePause) },
 		Report: func(err error) {
 			m.report.WarnIf("save", "records are not stored; after a restart this gateway may not find its peers, or miss a revocation", err)

@@ -123,15 +123,22 @@ func (s *DirStore) Save(name string, b []byte) (err error) {
 	return renameDurably(f.Name(), path)
 }
 
-// Delete implements Store.
+// Delete implements Store. It also deletes the temporary files of name that a
+// killed Save has left, which may hold a key.
 func (s *DirStore) Delete(name string) error {
 	s.replacing.Lock()
 	defer s.replacing.Unlock()
-	err := os.Remove(filepath.Join(s.dir, name))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
+	entries, err := os.ReadDir(s.dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
 	}
-	return nil
+	for _, e := range entries {
+		suffix, temporary := strings.CutPrefix(e.Name(), "."+name+".")
+		if e.Name() == name || temporary && strings.Trim(suffix, "0123456789") == "" { // as os.CreateTemp names them
+			err = errors.Join(err, os.Remove(filepath.Join(s.dir, e.Name())))
+		}
+	}
+	return errors.Join(err, syncDir(s.dir))
 }
 
 // Lock implements Store with a lock of the operating system on a file of the

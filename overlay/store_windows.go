@@ -106,3 +106,6 @@ func checkPrivate(f *os.File, _ fs.FileInfo) error {
 	}
 	return nil
 }
+
+// syncDir does nothing: Windows cannot sync a directory.
+func syncDir(string) error { return nil }

@@ -16,6 +16,10 @@ var (
 	// ErrRecoverySecret says that a secret is not the one that can replace the root CA key now.
 	ErrRecoverySecret = ca.ErrRecoverySecret
 
+	// ErrRecoveryUnfinished says that the disk failed after a recovery was stored. RecoverRequest.Next is the secret
+	// now, and the gateway finishes the recovery by itself, also after a restart.
+	ErrRecoveryUnfinished = membership.ErrRecoveryUnfinished
+
 	// ErrRotated is what a mesh ends with after Trust.Rotate. Open it again at once.
 	ErrRotated = membership.ErrRotated
 )
@@ -93,7 +97,7 @@ type RecoverRequest struct {
 	// Without are gateways to revoke.
 	Without []string
 	// Stolen revokes all that the old keys have signed or will sign, after ten seconds at most. Members that have
-	// not renewed by then need new tickets. Without it they have the lifetime of a certificate.
+	// not renewed by then need new tickets. Without it they renew when they return.
 	Stolen bool
 	// KeepIssuers gives the other issuers of this organisation new keys. Those of other organisations always get them.
 	KeepIssuers bool
@@ -117,7 +121,8 @@ type Recovery struct {
 // Recover replaces the root CA key. This gateway becomes the root CA and the only issuer of its organisation. The
 // members that it knows, and no others, get new certificates while they run. Open tickets become invalid.
 //
-// After an error of the store it may still take effect at the next start: keep both secrets.
+// After any error but ErrRecoveryUnfinished nothing has changed. If the process is killed, the recovery has either
+// not begun or is finished at the next start, with all its revocations: keep both secrets until a preview accepts one.
 func (t *Trust) Recover(ctx context.Context, req RecoverRequest) (Recovery, error) {
 	r, err := t.m.membership.Recover(ctx, membership.RecoverRequest{
 		Secret: req.Secret.text, Next: req.Next.text, Without: req.Without, Stolen: req.Stolen, KeepIssuers: req.KeepIssuers, Plan: req.Plan,

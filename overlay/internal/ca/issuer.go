@@ -118,7 +118,7 @@ func offline[T any](store state.Store, f func(*state.Identity, *Issuer) (T, erro
 	if err != nil {
 		return none, err
 	}
-	i, err := Load(Config{Store: store, Root: self.Root})
+	i, err := Load(Config{Store: self.Store, Root: self.Root})
 	if err != nil {
 		return none, err
 	}

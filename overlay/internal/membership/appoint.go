@@ -104,8 +104,9 @@ func (s *Service) HandleAppoint(ctx context.Context, from trust.GatewayID, req p
 	return s.listener.Deliver(ctx, from)
 }
 
-// becomeIssuer installs an issuing key. A gateway that is an issuer already keeps its ledger. The caller holds keyMu.
-func (s *Service) becomeIssuer(ctx context.Context, key ed25519.PrivateKey, d *trust.Delegation, kept []*record.Record, by string) error {
+// becomeIssuer installs an issuing key, in one commit with more. A gateway that is an issuer already keeps its
+// ledger. The caller holds keyMu.
+func (s *Service) becomeIssuer(ctx context.Context, key ed25519.PrivateKey, d *trust.Delegation, kept []*record.Record, by string, more ...state.File) error {
 	if key == nil || d.Key != state.PublicKey(key) {
 		return fmt.Errorf("this is no delegation for this gateway: %w", ca.ErrOtherKey)
 	}
@@ -116,14 +117,15 @@ func (s *Service) becomeIssuer(ctx context.Context, key ed25519.PrivateKey, d *t
 	if previous := s.Issuer(); previous != nil {
 		i = i.WithLedgerOf(previous)
 	}
-	if err := i.Save(s.self); err != nil {
+	if err := i.Save(s.self, more...); err != nil {
 		return err
 	}
 	s.activate(i)
 	c := s.self.Certificate()
 	s.report.Audit(telemetry.Issuer, c.Gateway, c.Site, "appointed by %s", by)
 	if err := s.renew(ctx); err != nil && s.outdated() { // else a concurrent renewal was faster
-		return err
+		s.stale.Fire()
+		return fmt.Errorf("the issuing key is stored, and takes effect once the gateway can store a new certificate: %w", err)
 	}
 	return nil
 }

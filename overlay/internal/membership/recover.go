@@ -1,28 +1,22 @@
 package membership
 
 import (
-	"cmp"
 	"context"
 	"crypto/ed25519"
 	"crypto/sha256"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"slices"
 	"time"
 
-	"golang.org/x/sync/errgroup"
-
 	"github.com/planetmesh/planetmesh/overlay/internal/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
-
-// recoveryWait is how long members have to renew before Recover reports them as behind.
-const recoveryWait = 10 * time.Second
 
 // RecoverRequest says how the root CA key is replaced. overlay.RecoverRequest documents the fields.
 type RecoverRequest struct {
@@ -69,22 +63,20 @@ func (s *Service) Recover(ctx context.Context, req RecoverRequest) (Recovery, er
 		return out, errors.New("want a new secret for the next recovery")
 	}
 	e := epoch{state.NewSigningKey(), s.self.Root.Epoch() + 1, s.self.Now()}
-	if err := s.beginEpoch(e, recovery, next, kept); err != nil {
+	rest, err := s.remainingSteps(e, kept[1:], dropped, issuers, req.Stolen)
+	if err != nil {
 		return out, err
 	}
-	for _, r := range dropped {
-		c := r.Chain.Certificate
-		err = errors.Join(err, s.revokeAsRoot(e, trust.RevokeIdentity, c.Identity[:]), s.revokeAsRoot(e, trust.RevokeIdentity, new(cmp.Or(c.Origin, c.Identity))[:]))
+	if err := s.beginEpoch(e, recovery, next, kept, rest); err != nil {
+		return out, fmt.Errorf("nothing was changed, and the old secret stays valid: %w", err)
 	}
-	ctx = context.WithoutCancel(ctx) // there is no rollback, and stolen keys must be revoked
-	if failed := s.renew(ctx); failed != nil && s.outdated() {
-		return out, errors.Join(err, failed)
+	// There is no rollback, and stolen keys must be revoked.
+	behind, err := s.finishRecovery(context.WithoutCancel(ctx), rest, kept[1:], recoveryWait)
+	if out.Behind = peers.Names(behind); err != nil {
+		s.recovering.Fire()
+		return out, fmt.Errorf("%w: %w", ErrRecoveryUnfinished, err)
 	}
-	out.Behind = s.awaitMembers(ctx, e, kept[1:], issuers)
-	for old := uint32(0); old < e.number && req.Stolen; old++ {
-		err = errors.Join(err, s.revokeAsRoot(e, trust.RevokeEpoch, trust.EpochTarget(old)))
-	}
-	return out, err
+	return out, nil
 }
 
 func (s *Service) recoveryKey(secret ca.Secret) (ed25519.PrivateKey, error) {
@@ -176,8 +168,13 @@ type epoch struct {
 // overlapUntil is when the last legitimate certificate of the previous epoch has expired.
 func (e epoch) overlapUntil() time.Time { return e.now.Add(ca.CertificateLifetime + ca.Backdate) }
 
-// beginEpoch stores the epoch with its root CA key and a new issuer, and distributes it.
-func (s *Service) beginEpoch(e epoch, recovery, next ed25519.PrivateKey, kept []*record.Record) error {
+// beginEpoch stores the epoch, its root CA key, a new issuer and the remaining steps in one commit, and then
+// distributes the epoch. After an error nothing has changed.
+func (s *Service) beginEpoch(e epoch, recovery, next ed25519.PrivateKey, kept []*record.Record, rest recoverySteps) error {
+	steps, err := json.Marshal(rest)
+	if err != nil {
+		return err
+	}
 	signed, err := trust.Epoch{
 		Number: e.number, Key: state.PublicKey(e.rootKey), OverlapUntil: e.overlapUntil(),
 		NextRecovery: trust.RecoveryHash(next.Public().(ed25519.PublicKey)), Recovery: state.PublicKey(recovery),
@@ -192,58 +189,10 @@ func (s *Service) beginEpoch(e epoch, recovery, next ed25519.PrivateKey, kept []
 	}
 	i := ca.New(s.issuerConfig(), key, d, kept)
 	epochs := state.File{Name: state.FileEpochs, Data: state.EncodeList(append(s.self.Root.Epochs(), signed))}
-	if err := i.Save(s.self, epochs, state.KeyFile(state.FileAuthority, e.rootKey.Seed())); err != nil {
+	if err := i.Save(s.self, epochs, state.KeyFile(state.FileAuthority, e.rootKey.Seed()), state.File{Name: fileRecovery, Data: steps}); err != nil {
 		return err
 	}
 	s.activate(i)
-	return s.registry.MergeRevocations([][]byte{signed})
-}
-
-func (s *Service) revokeAsRoot(e epoch, kind trust.RevocationKind, target []byte) error {
-	// Over the quota the lowest numbers stay, so those are for the revocations of epochs.
-	v := trust.Revocation{Kind: kind, Target: target, KeepUntil: e.overlapUntil().Add(2 * trust.Tolerance), Number: 2}
-	if kind == trust.RevokeEpoch {
-		v.Number = 1
-	}
-	raw, err := v.Sign(s.self.Mesh, e.rootKey)
-	if err != nil {
-		return err
-	}
-	return s.registry.MergeRevocations([][]byte{raw})
-}
-
-// awaitMembers notifies the other members until all that are up have renewed, and once more so that they have each
-// other's new records. It returns the names of those that have not renewed.
-func (s *Service) awaitMembers(ctx context.Context, e epoch, members []*record.Record, issuers map[trust.GatewayID]bool) []string {
-	notify := func(ctx context.Context, records []*record.Record) {
-		var g errgroup.Group
-		g.SetLimit(32)
-		for _, r := range records {
-			if s.peers.Alive(r.ID) {
-				g.Go(func() error {
-					if err := s.listener.Deliver(ctx, r.ID); err != nil || !issuers[r.ID] {
-						return err
-					}
-					return s.appoint(ctx, r.ID)
-				})
-			}
-		}
-		_ = g.Wait() // the members' records show the result
-	}
-	waiting, cancel := context.WithTimeout(ctx, recoveryWait)
-	defer cancel()
-	behind := slices.Clone(members)
-	for waiting.Err() == nil && slices.ContainsFunc(behind, func(r *record.Record) bool { return s.peers.Alive(r.ID) }) {
-		notify(waiting, behind)
-		loop.Sleep(waiting, roundPause)
-		behind = slices.DeleteFunc(behind, func(r *record.Record) bool {
-			now, ok := s.registry.Get(r.ID)
-			return ok && now.Chain.Delegation.Epoch == e.number && (now.Issues || !issuers[r.ID])
-		})
-	}
-	ctx, cancel = context.WithTimeout(ctx, peerapi.Timeout)
-	defer cancel()
-	notify(ctx, members)
-	loop.Sleep(ctx, roundPause)
-	return peers.Names(behind)
+	_ = s.registry.MergeRevocations([][]byte{signed}) // it is valid and stored
+	return nil
 }

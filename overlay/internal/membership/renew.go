@@ -32,26 +32,33 @@ func (s *Service) renewIfDue(ctx context.Context) {
 	s.renewMu.Lock()
 	defer s.renewMu.Unlock()
 	c := s.self.Certificate()
-	urgent := s.listener.SequenceExhausted() || s.outdated()
 	now := s.self.Now()
-	if s.self.SelfIssued() && ca.NotYetValid(c, now) {
-		urgent = true // it was signed here while the clock was ahead
-	}
+	urgent := s.listener.SequenceExhausted() || s.unusable(now)
 	lifetime := c.NotAfter.Sub(c.NotBefore)
 	old := !now.Before(c.NotBefore.Add(lifetime / 2))
 	if !urgent && (!old || time.Since(s.lastRenewal) < min(renewPause, lifetime/4)) {
 		s.report.Warn("renew", "") // it may have been renewed for another reason
 		return
 	}
-	if err := s.renew(ctx); err != nil {
-		if now.After(c.NotAfter) { // then those of all issuers may seem expired too, and none is asked
-			err = fmt.Errorf("%w; it has expired by the clock here, which says %s", err, now.UTC().Format(time.DateTime))
-		}
-		s.report.Warn("renew", fmt.Sprintf("certificate ends %s and could not be renewed yet: %v", c.NotAfter.Format(time.DateTime), err))
-		return
+	err := s.renew(ctx)
+	if err == nil {
+		s.lastRenewal = time.Now()
 	}
-	s.lastRenewal = time.Now()
-	s.report.Warn("renew", "")
+	s.warnUnrenewed(err)
+}
+
+// warnUnrenewed shows the result of a renewal in the status.
+func (s *Service) warnUnrenewed(err error) {
+	c, now := s.self.Certificate(), s.self.Now()
+	if err != nil && now.After(c.NotAfter) {
+		err = fmt.Errorf("%w; it has expired by the clock here, which says %s", err, now.UTC().Format(time.DateTime))
+	}
+	s.report.WarnIf("renew", fmt.Sprintf("certificate ends %s and could not be renewed yet", c.NotAfter.Format(time.DateTime)), err)
+}
+
+// unusable reports whether this gateway's certificate is outdated, or was signed here while the clock was ahead.
+func (s *Service) unusable(now time.Time) bool {
+	return s.outdated() || s.self.SelfIssued() && ca.NotYetValid(s.self.Certificate(), now)
 }
 
 // outdated reports whether this gateway's certificate is from a replaced root CA. An issuer's certificate must also
@@ -61,18 +68,23 @@ func (s *Service) outdated() bool {
 	return d.Epoch < s.self.Root.Epoch() || i != nil && d.Key != i.Delegation().Key
 }
 
-// RenewIfNotYetValid replaces a certificate that this gateway signed for itself while its clock was ahead, which
-// peers would reject. Call it before the first record is published; it does not call the listener.
-func (s *Service) RenewIfNotYetValid() error {
+// Resume completes what the last run left unfinished, and lets an issuer replace its own certificate if peers would
+// reject it. Call it before the first record is published; it does not call the listener. A full disk is no error.
+func (s *Service) Resume() error {
+	if err := s.resumeRecovery(); err != nil {
+		return err
+	}
+	s.finishRotation()
 	now, i := s.self.Now(), s.Issuer()
-	if !s.self.SelfIssued() || i == nil || !ca.NotYetValid(s.self.Certificate(), now) {
+	if i == nil || !s.unusable(now) {
 		return nil
 	}
 	chain, err := i.Renew(s.self.Chain(), now)
-	if err != nil {
-		return fmt.Errorf("own certificate: %w", err)
+	if err == nil {
+		err = s.store(s.self.ID, chain)
 	}
-	return s.self.Adopt(chain.Delegation.Raw(), chain.Certificate.Raw())
+	s.warnUnrenewed(err) // Upkeep retries
+	return nil
 }
 
 // renew gets the next certificate from this gateway's issuing key, or else from any issuer.
@@ -111,13 +123,21 @@ func (s *Service) fetchChain(ctx context.Context, issuer trust.GatewayID, req pe
 // adopt verifies a renewed certificate and makes it the current one.
 func (s *Service) adopt(from trust.GatewayID, chain trust.Chain) error {
 	before := s.self.Granted()
+	if err := s.store(from, chain); err != nil {
+		return err
+	}
+	return s.listener.CertificateChanged(before)
+}
+
+// store is adopt without the listener.
+func (s *Service) store(from trust.GatewayID, chain trust.Chain) error {
 	if err := s.self.Adopt(chain.Delegation.Raw(), chain.Certificate.Raw()); err != nil {
 		return err
 	}
 	c := s.self.Certificate()
 	s.report.Log.Info("certificate renewed", "generation", c.Generation)
 	s.report.Audit(telemetry.Certified, c.Gateway, c.Site, "renewed by %s until %s", s.registry.NameOf(from), c.NotAfter.UTC().Format(time.RFC3339))
-	return s.listener.CertificateChanged(before)
+	return nil
 }
 
 // tryIssuers calls ask for the other issuers until it succeeds, first for those that answer probes.
@@ -188,7 +208,9 @@ func (s *Service) HandleRenew(_ context.Context, from trust.GatewayID, req peera
 	}
 	identity, kind := r.Chain.Certificate.Identity, telemetry.Certified
 	if n := len(identity); req.Op == peerapi.OpRotate {
-		if len(req.Object) < n || !ed25519.Verify(req.Object[:n], trust.RotationProof(s.self.Mesh, identity), req.Object[n:]) {
+		// The zero key means "none" in certificates and the ledger. It has a small order, so a signature proves nothing.
+		if len(req.Object) < n || trust.IdentityKey(req.Object) == (trust.IdentityKey{}) ||
+			!ed25519.Verify(req.Object[:n], trust.RotationProof(s.self.Mesh, identity), req.Object[n:]) {
 			s.report.Count("api.refused")
 			s.report.Refuse(name, "it asked for a key that it does not have")
 			return trust.ErrSignature

@@ -140,11 +140,11 @@ func (s *Service) Install(ctx context.Context, r ca.SigningRequest) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	if err := s.becomeIssuer(ctx, key, d, nil, "a signed file"); err != nil {
+	if err := s.becomeIssuer(ctx, key, d, nil, "a signed file", state.Deleted(fileCandidate)); err != nil {
 		return err
 	}
 	s.ledgerChanged()
-	return s.self.Store.Delete(fileCandidate)
+	return nil
 }
 
 // RevokeOrganisation requests, signs and installs the revocation of another organisation, with the stored root CA key.

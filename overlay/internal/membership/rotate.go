@@ -17,14 +17,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
-// fileNextIdentity is kept until its certificate is stored, because the issuer's response may be lost.
+// fileNextIdentity is kept until the rotation is finished, because the issuer's response may be lost.
 const fileNextIdentity = "next-identity.key"
 
 // ErrRotated is overlay.ErrRotated.
 var ErrRotated = errors.New("this gateway has new keys")
 
 // Rotate generates new identity, link and WireGuard keys, has them certified and stores them for the next run.
-// AwaitRotation then ends this run.
+// AwaitRotation then ends this run. After an error the old keys stay in use.
 func (s *Service) Rotate(ctx context.Context) error {
 	s.keyMu.Lock()
 	defer s.keyMu.Unlock()
@@ -63,8 +63,25 @@ func (s *Service) Rotate(ctx context.Context) error {
 	}
 	s.report.Audit(telemetry.Rotated, c.Gateway, c.Site, "%s is %s now", s.self.ID.Short(), trust.IDOf(s.self.Mesh, c.Identity).Short())
 	s.nextRecord.Store(&raw)
-	defer s.rotated.Fire()
-	return s.self.Store.Delete(fileNextIdentity)
+	s.finishRotation()
+	s.rotated.Fire()
+	return nil
+}
+
+// finishRotation cancels an issuer's open tickets, which name its old keys, once the new keys are stored. If that
+// fails, the next start repeats it.
+func (s *Service) finishRotation() {
+	next, err := state.LoadSigningKey(s.self.Store, fileNextIdentity)
+	if current, _ := state.LoadSigningKey(s.self.Store, state.FileIdentity); err != nil || !next.Equal(current) {
+		return
+	}
+	if i := s.Issuer(); i != nil {
+		err = i.Release(nil, slices.DeleteFunc(i.Tickets(), func(t ca.TicketStatus) bool { return !t.Used.IsZero() }))
+	}
+	s.report.WarnIf("rotate", "tickets from before the key rotation do not work, but still reserve their names and prefixes", err)
+	if err == nil {
+		_ = s.self.SaveOrRetry(state.Deleted(fileNextIdentity)) // the status shows a failure
+	}
 }
 
 // AwaitRotation returns ErrRotated after Rotate, or nil when ctx ends.
@@ -99,8 +116,7 @@ func nextKeys(store state.Store) (state.Keys, error) {
 	return keys, err
 }
 
-// certifyNext gets a certificate for the new identity key. An issuer signs its own, and cancels its open tickets,
-// which name its old keys.
+// certifyNext gets a certificate for the new identity key. An issuer signs its own.
 func (s *Service) certifyNext(ctx context.Context, identity ed25519.PrivateKey) (chain trust.Chain, err error) {
 	i := s.Issuer()
 	if i == nil {
@@ -115,9 +131,6 @@ func (s *Service) certifyNext(ctx context.Context, identity ed25519.PrivateKey) 
 		if s.registry.SameOrganisation(r) && r.Capabilities&record.Recovers == 0 {
 			return chain, fmt.Errorf("the version of %s knows its issuer by the old key alone: upgrade it first", r.Chain.Certificate.Gateway)
 		}
-	}
-	if err := i.Release(nil, slices.DeleteFunc(i.Tickets(), func(t ca.TicketStatus) bool { return !t.Used.IsZero() })); err != nil {
-		return chain, err
 	}
 	return i.RenewAs(s.self.Chain(), state.PublicKey(identity), s.self.Now())
 }

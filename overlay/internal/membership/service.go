@@ -64,6 +64,8 @@ type Service struct {
 	unreplicated atomic.Bool  // the other issuers should pull this ledger
 	merged       sync.Map     // the hash of the last snapshot of each other issuer, by gateway ID
 
+	recovering loop.Trigger // fileRecovery exists, and RunRecovery must finish it
+
 	rotated    loop.Trigger
 	nextRecord atomic.Pointer[[]byte] // signed with the keys of the next run; nil until Rotate
 
@@ -81,7 +83,7 @@ type Service struct {
 func Open(cfg Config) (*Service, error) {
 	s := &Service{
 		self: cfg.Self, report: cfg.Report, registry: cfg.Registry, peers: cfg.Peers, api: cfg.API, listener: cfg.Listener,
-		lifetime: cfg.Lifetime, stopped: cfg.Stopped, stale: loop.NewTrigger(), rotated: loop.NewTrigger(),
+		lifetime: cfg.Lifetime, stopped: cfg.Stopped, stale: loop.NewTrigger(), rotated: loop.NewTrigger(), recovering: loop.NewTrigger(),
 	}
 	i, err := ca.Load(s.issuerConfig())
 	if err != nil {

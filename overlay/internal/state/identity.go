@@ -18,7 +18,7 @@ import (
 // Identity is this gateway as its store describes it, verified. The exported fields never change; renewals replace
 // the certificate chain. Safe for concurrent use.
 type Identity struct {
-	Store   Store
+	Store   Store // all reads and writes go through it, not through the argument of Load
 	Keys    Keys
 	Mesh    trust.MeshID
 	ID      trust.GatewayID
@@ -27,21 +27,24 @@ type Identity struct {
 	Block   netip.Prefix     // of all overlay addresses of the mesh
 	Seeds   []netip.AddrPort // from the ticket
 
+	journal *journal // Store
 	wall    func() time.Time
 	clock   clock
 	issuing atomic.Pointer[ed25519.PrivateKey] // nil unless this gateway is an issuer
 	chain   atomic.Pointer[trust.Chain]
 
 	mu      sync.Mutex // guards all below; held while signed objects are written
-	epochs  int        // how many epochs of Root are on disk
+	epochs  int        // how many epochs of Root the journal has
 	retired bool       // the store has the keys of the next run
 }
 
 // Load reads and verifies the gateway in a store. wall reads the host's clock.
 func Load(store Store, wall func() time.Time) (*Identity, error) {
-	if err := finishPending(store); err != nil {
+	j, err := openJournal(store)
+	if err != nil {
 		return nil, err
 	}
+	store = j
 	certificate, err := store.Load(FileCertificate)
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil, ErrEmpty
@@ -49,7 +52,7 @@ func Load(store Store, wall func() time.Time) (*Identity, error) {
 	if err != nil {
 		return nil, err
 	}
-	s := &Identity{Store: store, wall: wall}
+	s := &Identity{Store: store, journal: j, wall: wall}
 	if s.Keys, err = LoadKeys(store); err != nil {
 		return nil, err
 	}
@@ -168,12 +171,13 @@ func (s *Identity) Adopt(delegation, certificate []byte) error {
 func (s *Identity) Retire(files []File) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.retired = true
-	return s.saveSignedLocked(files...)
+	err := s.saveSignedLocked(files...)
+	s.retired = err == nil
+	return err
 }
 
-// SaveSigned atomically stores files that the next start verifies against the root CA. It first stores the CA's
-// epochs if an earlier write of them failed: without its epoch such a file would keep the gateway from starting.
+// SaveSigned stores all files, or none if it returns an error; change memory only afterwards. New epochs of the root
+// CA are part of the commit, because the next start verifies the files against them.
 func (s *Identity) SaveSigned(files ...File) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -182,16 +186,33 @@ func (s *Identity) SaveSigned(files ...File) error {
 
 func (s *Identity) saveSignedLocked(files ...File) error {
 	if epochs := s.Root.Epochs(); len(epochs) > s.epochs {
-		if err := SaveList(s.Store, FileEpochs, epochs); err != nil {
-			return err
-		}
+		s.journal.enqueue(File{FileEpochs, EncodeList(epochs)})
 		s.epochs = len(epochs)
 	}
-	if len(files) > 1 {
-		return SaveAtomic(s.Store, files...)
-	}
-	return SaveFiles(s.Store, files...)
+	return s.journal.commit(files...)
 }
+
+// SaveOrRetry is SaveSigned for what must take effect even with a full disk, such as a revocation. After an error
+// the files are part of every later commit until one succeeds, and Unsaved fires.
+func (s *Identity) SaveOrRetry(files ...File) error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.journal.enqueue(files...)
+	err := s.saveSignedLocked()
+	if err != nil {
+		s.journal.dirty.Fire()
+	}
+	return err
+}
+
+// Flush returns nil when the disk has all that SaveOrRetry was given.
+func (s *Identity) Flush() error { return s.journal.commit() }
+
+// Checkpoint is Flush, and also fails while committed files cannot be copied out of the write-ahead log.
+func (s *Identity) Checkpoint() error { return s.journal.checkpoint() }
+
+// Unsaved fires when Checkpoint has work to do. It is meant for Saver.Dirty.
+func (s *Identity) Unsaved() loop.Trigger { return s.journal.dirty }
 
 // GrantError is overlay.GrantError.
 type GrantError struct {

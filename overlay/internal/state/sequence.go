@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"time"
 )
 
 const fileSequence = "sequence"
@@ -49,7 +50,9 @@ func SequenceFile(generation, next uint64) File {
 	return File{fileSequence, b}
 }
 
-// Take returns the next number of a generation, once it is reserved on disk.
+// Take returns the next number of a generation. If the disk is too full to reserve it, the number is at least the
+// time in microseconds, so that a gateway can start and no two runs use one number. A later run that begins below it
+// learns that from its peers, as after a restore (SkipPast).
 func (s *Sequence) Take(generation uint64) (uint64, error) {
 	s.enter(generation)
 	if s.next >= maxSequence {
@@ -57,10 +60,11 @@ func (s *Sequence) Take(generation uint64) (uint64, error) {
 	}
 	if s.next >= s.reserved {
 		upTo := min(s.next+sequenceBlock, maxSequence)
-		if err := SaveJSON(s.store, fileSequence, storedSequence{generation, upTo}); err != nil {
-			return 0, err
+		if SaveJSON(s.store, fileSequence, storedSequence{generation, upTo}) == nil {
+			s.reserved = upTo
+		} else {
+			s.next = max(s.next, uint64(max(0, time.Now().UnixMicro())))
 		}
-		s.reserved = upTo
 	}
 	s.next++
 	return s.next - 1, nil

@@ -1,5 +1,6 @@
 // Package state reads and writes the state directory of a gateway: keys, certificate chain, sequence numbers and
-// the last known time. Identity is the verified result. docs/protocol.md has the file formats.
+// the last known time. Identity is the verified result, and its Store the one write path (journal.go).
+// docs/protocol.md has the file formats.
 package state
 
 import (
@@ -8,7 +9,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"slices"
 )
 
 // Store is overlay.Store, which has the contract and the implementations.
@@ -41,9 +41,6 @@ const (
 	FileRedeemer    = "redeemer"
 )
 
-// filePending is the write-ahead file of SaveAtomic. It may contain keys.
-const filePending = "pending.key"
-
 // File is a name in the store and its content.
 type File struct {
 	Name string
@@ -60,44 +57,16 @@ func SaveFiles(store Store, files ...File) error {
 	return nil
 }
 
-// SaveAtomic stores all files or none, as seen by the next start. Calls must not overlap.
-func SaveAtomic(store Store, files ...File) error {
-	if err := finishPending(store); err != nil {
-		return err
-	}
-	var list [][]byte
-	for _, f := range files {
-		list = append(list, []byte(f.Name), f.Data)
-	}
-	if err := SaveList(store, filePending, list); err != nil {
-		return err
-	}
-	return finishPending(store)
-}
-
-// finishPending completes an interrupted SaveAtomic.
-func finishPending(store Store) error {
-	list, err := LoadList(store, filePending)
-	if len(list) == 0 {
-		return err
-	}
-	if len(list)%2 != 0 {
-		return fmt.Errorf("%s: truncated: %w", filePending, ErrCorrupt)
-	}
-	for f := range slices.Chunk(list, 2) {
-		if err := store.Save(string(f[0]), f[1]); err != nil {
-			return err
-		}
-	}
-	return store.Delete(filePending)
-}
-
 // LockEmpty locks a store that holds no gateway, or returns ErrExists.
 func LockEmpty(store Store) (unlock func() error, err error) {
 	if unlock, err = store.Lock(); err != nil {
 		return nil, err
 	}
-	if err = finishPending(store); err == nil {
+	j, err := openJournal(store)
+	if err == nil {
+		err = j.checkpoint()
+	}
+	if err == nil {
 		_, err = store.Load(FileCertificate)
 	}
 	if errors.Is(err, fs.ErrNotExist) {
