@@ -38,18 +38,23 @@ func (f *Firewall) chains(d Desired, others translation) []chainRules {
 		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)
 	}
 	if d.Policy.Denies() {
-		all = append(all, aclChains(f.link, d.Policy)...)
+		all = append(all, aclChains(f.link, d.Policy, *nftables.ChainPriorityMangle)...)
 	}
-	return all
+	return append(all, expiryChains(f.link, d.Expiries)...)
+}
+
+// baseChain is a filter that accepts what no rule drops.
+func baseChain(name string, hook *nftables.ChainHook, priority nftables.ChainPriority) *nftables.Chain {
+	return &nftables.Chain{Name: name, Type: nftables.ChainTypeFilter, Policy: new(nftables.ChainPolicyAccept), Hooknum: hook, Priority: &priority}
+}
+
+func jumpTo(chain string) []expr.Any {
+	return []expr.Any{&expr.Verdict{Kind: expr.VerdictJump, Chain: chain}}
 }
 
 func (f *Firewall) forwarding(d Desired, others translation) []chainRules {
-	accept := nftables.ChainPolicyAccept
 	forward := chainRules{
-		chain: &nftables.Chain{
-			Name: "forward", Type: nftables.ChainTypeFilter, Policy: &accept,
-			Hooknum: nftables.ChainHookForward, Priority: nftables.ChainPriorityMangle,
-		},
+		chain: baseChain("forward", nftables.ChainHookForward, *nftables.ChainPriorityMangle),
 		rules: [][]expr.Any{
 			slices.Concat(matchLink(expr.MetaKeyOIFNAME, f.link), matchSYN(), clampToRoute()),
 			slices.Concat(matchLink(expr.MetaKeyIIFNAME, f.link), matchSYN(), clampToRoute()),
@@ -66,30 +71,32 @@ func (f *Firewall) forwarding(d Desired, others translation) []chainRules {
 	if !d.Restrict {
 		return []chainRules{forward}
 	}
-	jump := func(link, chain string) {
-		forward.rules = append(forward.rules,
-			append(matchLink(expr.MetaKeyIIFNAME, link), &expr.Verdict{Kind: expr.VerdictJump, Chain: chain}))
-	}
-	jump(f.link, "inbound")
-	var came [][]expr.Any
+	jumps, restricted := restrictions(f.link, d, others)
+	forward.rules = append(forward.rules, jumps...)
 	all := []chainRules{forward}
-	if others.any {
-		came = cameTo(d)
-	}
 	if c := f.sources(d, others); len(c.rules) > 0 {
 		all = append(all, c)
 	}
-	all = append(all, restrictTo("inbound", nil, d.Prefixes, came))
-	if len(d.Attached) == 0 {
-		return all
+	return append(all, restricted...)
+}
+
+// restrictions returns the chains that limit forwarding to d.Prefixes, and the rules of a forward chain that jump there.
+func restrictions(link string, d Desired, others translation) (jumps [][]expr.Any, chains []chainRules) {
+	var came [][]expr.Any
+	if others.any {
+		came = cameTo(d)
 	}
-	links := []string{f.link}
+	jumps = append(jumps, slices.Concat(matchLink(expr.MetaKeyIIFNAME, link), jumpTo("inbound")))
+	chains = append(chains, restrictTo("inbound", nil, d.Prefixes, came))
+	if len(d.Attached) == 0 {
+		return jumps, chains
+	}
+	links := []string{link}
 	for _, a := range d.Attached {
 		links = append(links, a.Link)
-		jump(a.Link, "attached")
+		jumps = append(jumps, slices.Concat(matchLink(expr.MetaKeyIIFNAME, a.Link), jumpTo("attached")))
 	}
-	all[0] = forward
-	return append(all, restrictTo("attached", links, d.Prefixes, came))
+	return jumps, append(chains, restrictTo("attached", links, d.Prefixes, came))
 }
 
 // clampAttached are the clamps of an attached interface.

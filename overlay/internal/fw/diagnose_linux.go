@@ -50,7 +50,7 @@ func (k kernel) diagnose(link string) ([]Finding, error) {
 	var found []Finding
 	rs := newRuleset(c, chains)
 	for _, base := range chains {
-		if !forwards(base) || base.Table.Name == TableName(link) {
+		if !forwards(base) || isOurs(base.Table.Name, link) {
 			continue
 		}
 		if f, ok := diagnoseChain(rs, base, link); ok {

@@ -36,6 +36,10 @@
 // of the gateway (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
 //
 // An ACL that denies something adds the chains "arriving", "judged", and one for each name in it.
+// A second table has a copy of these and of "inbound" and "attached", which no other process can delete
+// (docs/decisions/0010-acl-in-an-owned-table.md).
+//
+// The chains "expiry-in" and "expiry-out" end a peer's access at a given time, also without this process.
 //
 // There are no named sets: old programs that list all sets, as in images of kube-proxy, crash on those
 // of newer ones.
@@ -53,6 +57,7 @@ import (
 	"log/slog"
 	"net/netip"
 	"strings"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/policy"
 )
@@ -108,8 +113,16 @@ type Desired struct {
 	Unjoined []netip.AddrPort
 	// Policy is the ACL for connections out of the overlay, also to this host.
 	Policy policy.Filter
+	// Expiries end the access of peers to and from the overlay.
+	Expiries []Expiry
 
 	masqueraded []netip.Prefix // those of Guests that a foreign rule masquerades
+}
+
+// Expiry says that packets from and to prefixes in the overlay are dropped after a time of the host's clock.
+type Expiry struct {
+	At       time.Time
+	Prefixes []netip.Prefix
 }
 
 // Attached is an interface with a router behind it that may use the overlay.
@@ -172,6 +185,9 @@ func (d Desired) digest() string {
 		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.masqueraded, d.Ports, d.Unjoined))
 	if d.Policy.Denies() {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy))
+	}
+	for _, e := range d.Expiries {
+		sum = sha256.Sum256(fmt.Append(sum[:], e.At.Unix(), e.Prefixes))
 	}
 	return fmt.Sprintf("%x", sum[:6])
 }

@@ -21,12 +21,14 @@ type Firewall struct {
 	log   *slog.Logger
 	kernel
 
-	turn    chan struct{} // holds one token: its holder may change the table
-	closed  bool          // guarded by turn, as all below
-	desired *Desired      // as it was applied last
-	made    []string      // comments of the rules as we made them
-	backoff backoff
-	noNAT   bool // the kernel cannot translate in tables of family inet
+	turn      chan struct{} // holds one token: its holder may change the table
+	closed    bool          // guarded by turn, as all below
+	desired   *Desired      // as it was applied last
+	made      []string      // comments of the rules as we made them
+	backoff   backoff
+	others    translation // at the last listing
+	protected protectedACL
+	noNAT     bool // the kernel cannot translate in tables of family inet
 }
 
 // Open deletes a table that an earlier run left for this interface, or keeps it. It fails
@@ -94,6 +96,10 @@ func (f *Firewall) repair() error {
 
 func (f *Firewall) apply(d Desired) error {
 	have, err := f.look()
+	if err == nil {
+		f.others = have.others
+	}
+	f.protect(d) // also if the main table cannot be read or set
 	if err != nil {
 		return err
 	}
@@ -105,7 +111,7 @@ func (f *Firewall) apply(d Desired) error {
 		return nil
 	}
 	if f.made != nil && !slices.Equal(have.comments, f.made) {
-		if wait := f.backoff.lost(time.Now()); wait > 0 {
+		if wait := f.backoff.lost(time.Now()); wait > 0 && f.protected.err == nil { // the only copy of the ACL does not wait
 			return &ContestedError{Table: f.table, Wait: wait}
 		}
 	}
@@ -156,7 +162,7 @@ func (f *Firewall) set(chains []chainRules, comments []string) error {
 	return nil
 }
 
-// Close deletes our table. It is idempotent; later calls of Apply return
+// Close deletes our tables. It is idempotent; later calls of Apply return
 // ErrClosed.
 func (f *Firewall) Close() error {
 	f.turn <- struct{}{}
@@ -164,7 +170,7 @@ func (f *Firewall) Close() error {
 	if f.closed {
 		return nil
 	}
-	if err := f.remove(); err != nil {
+	if err := errors.Join(f.protected.close(), f.remove()); err != nil {
 		return fmt.Errorf("firewall: %w", err)
 	}
 	f.closed = true

@@ -21,6 +21,9 @@ func (*Firewall) Apply(Desired) error { return unsupported() }
 // Repair returns an error that matches errors.ErrUnsupported.
 func (*Firewall) Repair() error { return unsupported() }
 
+// Unprotected has no ACL to report on.
+func (*Firewall) Unprotected() error { return nil }
+
 // Watch returns an error that matches errors.ErrUnsupported.
 func Watch(context.Context, func()) error { return unsupported() }
 

@@ -34,17 +34,23 @@ func roomy(c *netlink.Conn) error {
 	return nil
 }
 
+func (k kernel) dial() (*netlink.Conn, error) {
+	if k.fake != nil {
+		return nltest.Dial(k.fake), nil
+	}
+	c, err := netlink.Dial(unix.NETLINK_NETFILTER, nil)
+	return c, kernelError(err)
+}
+
 // ask sends a request and returns the answers.
 func (k kernel) ask(kind uint16, flags netlink.HeaderFlags, family nftables.TableFamily, attributes ...netlink.Attribute) ([]netlink.Message, error) {
 	data, err := netlink.MarshalAttributes(attributes)
 	if err != nil {
 		return nil, err
 	}
-	var c *netlink.Conn
-	if k.fake != nil {
-		c = nltest.Dial(k.fake)
-	} else if c, err = netlink.Dial(unix.NETLINK_NETFILTER, nil); err != nil {
-		return nil, kernelError(err)
+	c, err := k.dial()
+	if err != nil {
+		return nil, err
 	}
 	defer func() { _ = c.Close() }()
 	answers, err := c.Execute(netlink.Message{

@@ -16,6 +16,8 @@ import (
 	"github.com/mdlayher/netlink"
 	"github.com/mdlayher/netlink/nltest"
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/policy"
 )
 
 // fakeKernel answers as nftables does, without a table of ours.
@@ -156,5 +158,39 @@ func TestListingsAreOfOneMoment(t *testing.T) {
 	}
 	if err := f.Apply(someDesired); !errors.Is(err, errUnsteady) || k.asked[tables] != 2*steadyTries {
 		t.Errorf("Apply = %v after %d listings", err, k.asked[tables])
+	}
+}
+
+// mustFilter returns the filter of an ACL in which site far has 192.168.20.0/24.
+func mustFilter(t *testing.T, text string) policy.Filter {
+	t.Helper()
+	rules, err := policy.Parse("policy", text)
+	if err != nil {
+		t.Fatal(err)
+	}
+	return policy.At("here", rules, []policy.Sender{{Site: "far", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}}})
+}
+
+func TestKernelWithoutOwnedTablesIsNamedAndGetsItsACLBackAtOnce(t *testing.T) {
+	k := &fakeKernel{generations: []uint32{1}, change: func(batch []byte) error {
+		if bytes.Contains(batch, []byte(protectedName("pm0"))) {
+			return unix.EINVAL
+		}
+		return nil
+	}}
+	f, err := open(Config{Link: "pm0"}, k.kernel())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := f.Apply(Desired{Policy: mustFilter(t, "deny from any to any")}); err != nil {
+		t.Fatal(err)
+	}
+	if err := f.Unprotected(); !errors.Is(err, errors.ErrUnsupported) || !strings.Contains(err.Error(), "Linux 5.12") {
+		t.Errorf("Unprotected = %v", err)
+	}
+	for n := range 2 * freeLosses { // this kernel forgets every table
+		if err := f.Repair(); !bytes.Contains(k.made, []byte("judged")) {
+			t.Fatalf("loss %d is not repaired: %v", n+1, err)
+		}
 	}
 }

@@ -59,7 +59,7 @@ func (k kernel) marks(link string) (uint32, error) {
 	rs := newRuleset(c, chains)
 	var bits uint32
 	for _, ch := range chains {
-		if ch.Table.Name == TableName(link) {
+		if isOurs(ch.Table.Name, link) {
 			continue
 		}
 		for _, r := range rs.rulesOf(ch) {

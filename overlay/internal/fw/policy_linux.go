@@ -18,16 +18,10 @@ const confirmed = 1 << 3
 // aclChains applies the ACL to the first packet of each connection out of the overlay: after
 // conntrack, and before foreign DNAT. Names have chains of their own, so that the number of rules is
 // the sum of ACL lines and prefixes, not their product.
-func aclChains(link string, f policy.Filter) []chainRules {
-	verdict := func(kind expr.VerdictKind, chain string) []expr.Any {
-		return []expr.Any{&expr.Verdict{Kind: kind, Chain: chain}}
-	}
+func aclChains(link string, f policy.Filter, priority nftables.ChainPriority) []chainRules {
 	all := []chainRules{{
-		chain: &nftables.Chain{
-			Name: "arriving", Type: nftables.ChainTypeFilter, Policy: new(nftables.ChainPolicyAccept),
-			Hooknum: nftables.ChainHookPrerouting, Priority: nftables.ChainPriorityMangle,
-		},
-		rules: [][]expr.Any{slices.Concat(matchLink(expr.MetaKeyIIFNAME, link), verdict(expr.VerdictJump, "judged"))},
+		chain: baseChain("arriving", nftables.ChainHookPrerouting, priority),
+		rules: [][]expr.Any{slices.Concat(matchLink(expr.MetaKeyIIFNAME, link), jumpTo("judged"))},
 	}, {
 		chain: &nftables.Chain{Name: "judged"},
 		rules: [][]expr.Any{{
@@ -39,9 +33,9 @@ func aclChains(link string, f policy.Filter) []chainRules {
 	}}
 	groups := make(map[policy.Rule]string)
 	for _, r := range f.Rules {
-		then := verdict(expr.VerdictAccept, "")
+		then := []expr.Any{&expr.Verdict{Kind: expr.VerdictAccept}}
 		if !r.Allow {
-			then = append([]expr.Any{&expr.Counter{}}, verdict(expr.VerdictDrop, "")...)
+			then = []expr.Any{&expr.Counter{}, &expr.Verdict{Kind: expr.VerdictDrop}}
 		}
 		if key := (policy.Rule{From: r.From, Allow: r.Allow}); r.From.Named() {
 			if groups[key] == "" {
@@ -52,7 +46,7 @@ func aclChains(link string, f policy.Filter) []chainRules {
 				}
 				all = append(all, group)
 			}
-			then = verdict(expr.VerdictJump, groups[key])
+			then = jumpTo(groups[key])
 		}
 		all[1].rules = append(all[1].rules, slices.Concat(matchRule(r), then))
 		if r.Protocol == policy.ICMP {

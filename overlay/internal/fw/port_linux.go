@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"time"
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
@@ -32,11 +33,7 @@ const (
 
 // joinPorts are the chains that join the ports.
 func joinPorts(p Ports, unjoined ...netip.AddrPort) []chainRules {
-	accept := nftables.ChainPolicyAccept
-	chain := func(name string, hook *nftables.ChainHook, priority nftables.ChainPriority) *nftables.Chain {
-		return &nftables.Chain{Name: name, Type: nftables.ChainTypeFilter, Policy: &accept, Hooknum: hook, Priority: &priority}
-	}
-	in := chainRules{chain: chain("port-in", nftables.ChainHookInput, afterFilters)}
+	in := chainRules{chain: baseChain("port-in", nftables.ChainHookInput, afterFilters)}
 	for _, from := range unjoined {
 		in.rules = append(in.rules, slices.Concat(matchAddress(netip.PrefixFrom(from.Addr(), from.Addr().BitLen()), source),
 			matchPort(udpSource, from.Port()), []expr.Any{&expr.Verdict{Kind: expr.VerdictReturn}}))
@@ -49,7 +46,7 @@ func joinPorts(p Ports, unjoined ...netip.AddrPort) []chainRules {
 			}, setPort(udpTarget, p.Inner, sum == expr.CmpOpNeq)))
 	}
 	out := chainRules{
-		chain: chain("port-out", nftables.ChainHookOutput, beforeTracking),
+		chain: baseChain("port-out", nftables.ChainHookOutput, beforeTracking),
 		rules: [][]expr.Any{slices.Concat(matchPort(udpSource, p.Inner), setPort(udpSource, p.Outer, true))},
 	}
 	return []chainRules{in, out}
@@ -86,10 +83,11 @@ func setPort(field uint32, port uint16, sum bool) []expr.Any {
 	return []expr.Any{&expr.Immediate{Register: 1, Data: binary.BigEndian.AppendUint16(nil, port)}, write}
 }
 
-// CanJoin reports whether this host can join ports. Errors are those of Open.
+// CanJoin reports whether this host can join ports and match the time, as the kernel's WireGuard needs. Errors are those of Open.
 func CanJoin(link string) error {
 	f := &Firewall{table: TableName(link) + "-try"}
 	chains := joinPorts(Ports{Outer: 1, Inner: 1}) // a rule for a port that is unused here
+	chains = append(chains, expiryChains(link, []Expiry{{At: time.Now()}})...)
 	var comments []string
 	for _, c := range chains {
 		for range c.rules {

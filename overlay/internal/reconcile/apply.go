@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/mtu"
 	"github.com/planetmesh/planetmesh/overlay/internal/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/router"
@@ -60,6 +61,7 @@ func (c *Reconciler) apply(ctx context.Context) error {
 		RouteMTU:  routeMTU,
 		LAN:       lan,
 		Filter:    filter,
+		Expiries:  func() []fw.Expiry { return c.expiries(want) },
 		Held:      func() []netip.Prefix { return c.held(want) },
 	})
 	c.cfg.Discovery.CheckRoaming()
@@ -134,6 +136,20 @@ func (c *Reconciler) held(d engine.Desired) []netip.Prefix {
 		return slices.ContainsFunc(cidr.Within(p, addrs, host), func(a netip.AddrPort) bool { return !c.cfg.Host.Keeps(host(a), p) })
 	})
 	return append(held, c.cfg.Self.Block)
+}
+
+// expiries returns when all traffic ends with this gateway's certificate, and the peers whose certificates end earlier.
+func (c *Reconciler) expiries(d engine.Desired) []fw.Expiry {
+	own := c.cfg.Self.Certificate().AcceptedUntil()
+	out := []fw.Expiry{{At: own, Prefixes: []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 0), netip.PrefixFrom(netip.IPv6Unspecified(), 0)}}}
+	for _, p := range d.Peers {
+		if r, ok := c.cfg.Registry.Get(p.ID); ok {
+			if end := r.Chain.Certificate.AcceptedUntil(); end.Before(own) {
+				out = append(out, fw.Expiry{At: end, Prefixes: p.Allowed})
+			}
+		}
+	}
+	return out
 }
 
 // updateFilter returns the ACL for a desired state. If the device is about to change, it first installs a filter for

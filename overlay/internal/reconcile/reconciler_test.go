@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"net/netip"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -194,5 +195,22 @@ func TestOnlyEstablishedSessionsAreAdoptedAndTheyExpire(t *testing.T) {
 	}
 	if new(adoptedSessions).has(trust.ExchangeKey{1}) {
 		t.Error("the zero value has a session")
+	}
+}
+
+func TestHostIsToldWhenCertificatesExpire(t *testing.T) {
+	f, prefix, end := newFixture(t), netip.MustParsePrefix("10.3.0.0/16"), time.Now().Add(time.Hour).Truncate(time.Second)
+	three := f.CA.Gateway("gw-three", "three", prefix.String())
+	three.Renew(func(c *trust.Certificate) { c.NotAfter = end })
+	r := f.Add(three.Record(func(r *record.Record) {
+		r.Routes, r.Capabilities = []record.Route{{Prefix: prefix}}, record.CarriesData
+	}))
+	f.SetPath(r.ID, "192.0.2.9:17946", true)
+	f.Table.KeyValidated(r.ID, r.WireGuard)
+	f.mustApply(t)
+	got := f.host.got.Expiries()
+	if len(got) != 2 || !got[0].At.Equal(f.Self.Certificate().NotAfter.Add(trust.Tolerance)) || got[0].Prefixes[0].Bits() != 0 ||
+		!got[1].At.Equal(end.Add(trust.Tolerance)) || !slices.Contains(got[1].Prefixes, prefix) {
+		t.Errorf("got %v, want everything with this gateway's certificate and %v with that of its owner", got, prefix)
 	}
 }

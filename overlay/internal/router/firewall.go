@@ -88,14 +88,24 @@ func (f *firewall) warnUnenforced(err error) {
 
 // warn sets or clears the warnings about a missing table. It returns the pause until a retry, or 0 for none.
 func (f *firewall) warn(err error) time.Duration {
-	f.warnUnenforced(err)
+	unenforced, unprotected := err, error(nil)
+	if f.table != nil {
+		unprotected = f.table.Unprotected()
+	}
+	contested, isContested := errors.AsType[*fw.ContestedError](err)
+	if isContested && unprotected == nil { // the owned table enforces the ACL
+		unenforced = nil
+	}
+	f.warnUnenforced(unenforced)
+	f.report.WarnIf("firewall flush", "a firewall reload (nft flush ruleset) would let denied connections in; "+
+		"stop meshd before one, or reload without a flush", unprotected)
 	f.report.WarnIf("firewall", "tcp segments are not clamped, so hosts with broken path mtu discovery may stall, "+
 		"and other sites can reach networks that this gateway does not announce", err)
-	if err == nil {
+	if err == nil && (unprotected == nil || errors.Is(unprotected, errors.ErrUnsupported)) {
 		return 0
 	}
-	if c, ok := errors.AsType[*fw.ContestedError](err); ok {
-		return c.Wait
+	if isContested {
+		return contested.Wait
 	}
 	return rulesRetry
 }

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"net/netip"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
@@ -73,6 +74,9 @@ type State struct {
 	RouteMTU  map[netip.Prefix]int // of the routes whose MTU is below the interface's
 	LAN       []hostnet.LANRoute
 	Filter    policy.Filter
+	// Expiries returns when the certificates of this gateway and its peers expire. Apply calls it only for the
+	// kernel's WireGuard, which keeps its peers when this process is killed.
+	Expiries func() []fw.Expiry
 	// Held returns the prefixes that are unreachable unless the overlay has a route. Apply calls it after it has
 	// read the host again.
 	Held func() []netip.Prefix

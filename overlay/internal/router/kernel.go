@@ -177,6 +177,7 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 	rules := fw.Desired{MTU: want.MTU, Restrict: true, Prefixes: want.Announced, Address: want.Overlay, Attached: clampRules(attached)}
 	if inner := h.kernelPort.Load(); inner != nil {
 		rules.Ports = fw.Ports{Outer: h.cfg.Port.LocalPort(), Inner: *inner}
+		rules.Expiries = want.Expiries()
 	}
 	rules.Unjoined, rules.Policy = h.cfg.Port.FragmentedPeers(), want.Filter
 	if h.updateOwnAddresses(facts, want.Announced) && v4.IsValid() {

@@ -1,0 +1,140 @@
+package fw
+
+import (
+	"encoding/binary"
+	"errors"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// tableOwner is NFT_TABLE_F_OWNER of linux/netfilter/nf_tables.h, since Linux 5.12.
+const tableOwner = 2
+
+// ownedTable is a table that belongs to one netlink socket: no other process can change it, `nft flush ruleset` skips
+// it, and the kernel deletes it when the socket is closed. The library cannot set a table's flags, so this type encodes
+// the messages itself.
+type ownedTable struct {
+	conn   *netlink.Conn
+	family nftables.TableFamily
+	name   string
+	err    error // of encoding
+}
+
+// openOwned creates an empty table.
+func (k kernel) openOwned(family nftables.TableFamily, name string) (*ownedTable, error) {
+	conn, err := k.dial()
+	if err != nil {
+		return nil, err
+	}
+	t := &ownedTable{conn: conn, family: family, name: name}
+	if err := errors.Join(roomy(conn), t.commit(t.create())); err != nil {
+		return nil, errors.Join(err, conn.Close())
+	}
+	return t, nil
+}
+
+func (t *ownedTable) close() error { return t.conn.Close() }
+
+// replace sets the content of the table, in one transaction.
+func (t *ownedTable) replace(chains []chainRules) error {
+	batch := []netlink.Message{t.message(unix.NFT_MSG_DELTABLE, 0, func(*netlink.AttributeEncoder) {}), t.create()}
+	for _, c := range chains {
+		batch = append(batch, t.chain(c.chain))
+	}
+	for _, c := range chains {
+		for _, exprs := range c.rules {
+			batch = append(batch, t.rule(c.chain.Name, exprs))
+		}
+	}
+	return t.commit(batch...)
+}
+
+func (t *ownedTable) create() netlink.Message {
+	return t.message(unix.NFT_MSG_NEWTABLE, netlink.Create|netlink.Excl, func(a *netlink.AttributeEncoder) { a.Uint32(unix.NFTA_TABLE_FLAGS, tableOwner) })
+}
+
+// chain adds a chain; a base chain is of type filter, with the policy accept.
+func (t *ownedTable) chain(c *nftables.Chain) netlink.Message {
+	return t.message(unix.NFT_MSG_NEWCHAIN, netlink.Create, func(a *netlink.AttributeEncoder) {
+		a.String(unix.NFTA_CHAIN_NAME, c.Name)
+		if c.Hooknum == nil {
+			return
+		}
+		a.String(unix.NFTA_CHAIN_TYPE, string(nftables.ChainTypeFilter))
+		a.Nested(unix.NFTA_CHAIN_HOOK, func(a *netlink.AttributeEncoder) error {
+			a.Uint32(unix.NFTA_HOOK_HOOKNUM, uint32(*c.Hooknum))
+			a.Int32(unix.NFTA_HOOK_PRIORITY, int32(*c.Priority))
+			if c.Device != "" {
+				a.String(unix.NFTA_HOOK_DEV, c.Device)
+			}
+			return nil
+		})
+	})
+}
+
+// rule appends a rule to a chain. last encode expressions that the library does not know.
+func (t *ownedTable) rule(chain string, exprs []expr.Any, last ...func(*netlink.AttributeEncoder) error) netlink.Message {
+	return t.message(unix.NFT_MSG_NEWRULE, netlink.Create|netlink.Append, func(a *netlink.AttributeEncoder) {
+		a.String(unix.NFTA_RULE_CHAIN, chain)
+		a.Nested(unix.NFTA_RULE_EXPRESSIONS, func(a *netlink.AttributeEncoder) error {
+			for _, e := range exprs {
+				a.Do(netlink.Nested|unix.NFTA_LIST_ELEM, func() ([]byte, error) { return expr.Marshal(byte(t.family), e) })
+			}
+			for _, encode := range last {
+				a.Nested(unix.NFTA_LIST_ELEM, encode)
+			}
+			return nil
+		})
+	})
+}
+
+// message is about this table, whose name is attribute 1 of tables, chains and rules.
+func (t *ownedTable) message(kind uint16, flags netlink.HeaderFlags, fill func(*netlink.AttributeEncoder)) netlink.Message {
+	a := netlink.NewAttributeEncoder()
+	a.ByteOrder = binary.BigEndian
+	a.String(unix.NFTA_TABLE_NAME, t.name)
+	fill(a)
+	data, err := a.Encode()
+	t.err = errors.Join(t.err, err)
+	return netlink.Message{
+		Header: netlink.Header{Type: nftablesMessage(kind), Flags: netlink.Request | flags},
+		Data:   append([]byte{byte(t.family), 0, 0, 0}, data...),
+	}
+}
+
+// commit makes all changes or none. The kernel answers before the write returns: with an error for each message that
+// fails, or else with the one acknowledgement that is requested.
+func (t *ownedTable) commit(batch ...netlink.Message) error {
+	edge := func(kind netlink.HeaderType) []netlink.Message {
+		return []netlink.Message{{Header: netlink.Header{Type: kind, Flags: netlink.Request}, Data: []byte{0, 0, 0, unix.NFNL_SUBSYS_NFTABLES}}}
+	}
+	if t.err != nil {
+		return t.err
+	}
+	batch[len(batch)-1].Header.Flags |= netlink.Acknowledge
+	if _, err := t.conn.SendMessages(slices.Concat(edge(unix.NFNL_MSG_BATCH_BEGIN), batch, edge(unix.NFNL_MSG_BATCH_END))); err != nil {
+		return err
+	}
+	_, err := t.conn.Receive()
+	if err != nil {
+		t.discardAnswers()
+	}
+	return err
+}
+
+// discardAnswers empties the socket, so that the next transaction does not read the answers to a failed one.
+func (t *ownedTable) discardAnswers() {
+	raw, err := t.conn.SyscallConn()
+	if err != nil {
+		return
+	}
+	_ = raw.Control(func(fd uintptr) {
+		for err == nil || errors.Is(err, unix.ENOBUFS) {
+			_, _, err = unix.Recvfrom(int(fd), make([]byte, 1), unix.MSG_DONTWAIT)
+		}
+	})
+}

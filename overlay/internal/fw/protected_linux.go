@@ -1,0 +1,78 @@
+package fw
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/google/nftables"
+	"golang.org/x/sys/unix"
+)
+
+// protectedACL is a second copy of the ACL and of the restriction to announced prefixes, in an owned table. It keeps
+// filtering, and keeps connection tracking on, while another process has flushed the main table. The main table cannot
+// be owned itself: with the kernel's WireGuard it has to outlive this process.
+type protectedACL struct {
+	table  *ownedTable // nil while the ACL denies nothing
+	digest string      // of its content
+	err    error       // of the last change
+}
+
+// protect makes the copy as desired.
+func (f *Firewall) protect(d Desired) {
+	p := &f.protected
+	if !d.Policy.Denies() {
+		p.err = p.close()
+		return
+	}
+	digest := fmt.Sprint(d.digest(), f.others.any)
+	if p.err = nil; digest == p.digest {
+		return
+	}
+	if p.table == nil {
+		p.table, p.err = f.openOwned(nftables.TableFamilyINet, protectedName(f.link))
+		if errors.Is(p.err, unix.EINVAL) || errors.Is(p.err, unix.EOPNOTSUPP) { // an unknown flag (nf_tables_newtable)
+			p.err = fmt.Errorf("owned nftables tables need Linux 5.12 or newer: %w", errors.ErrUnsupported)
+		}
+	}
+	if p.err == nil {
+		p.err = p.table.replace(protectedChains(f.link, d, f.others))
+	}
+	if p.digest = digest; p.err != nil {
+		p.digest, p.err = "", fmt.Errorf("set table inet %s: %w", protectedName(f.link), p.err)
+	}
+}
+
+// protectedChains come just after those of the main table, whose counters therefore show the drops.
+func protectedChains(link string, d Desired, others translation) []chainRules {
+	priority := *nftables.ChainPriorityMangle + 1
+	all := aclChains(link, d.Policy, priority)
+	if !d.Restrict {
+		return all
+	}
+	forward := chainRules{chain: baseChain("forward", nftables.ChainHookForward, priority)}
+	var restricted []chainRules
+	forward.rules, restricted = restrictions(link, d, others)
+	return append(append(all, forward), restricted...)
+}
+
+func (p *protectedACL) close() error {
+	t := p.table
+	if *p = (protectedACL{}); t == nil {
+		return nil
+	}
+	return t.close()
+}
+
+// Unprotected says why another process can suspend the ACL by flushing the ruleset. It returns nil if none can, or if
+// the ACL denies nothing.
+func (f *Firewall) Unprotected() error {
+	f.turn <- struct{}{}
+	defer func() { <-f.turn }()
+	return f.protected.err
+}
+
+// protectedName is the name of the table with the copy. No interface name has a slash.
+func protectedName(link string) string { return TableName(link) + "/acl" }
+
+// isOurs reports whether a table is one of the two of an overlay interface.
+func isOurs(table, link string) bool { return table == TableName(link) || table == protectedName(link) }
