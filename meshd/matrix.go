@@ -30,7 +30,7 @@ Rows are sources, columns destinations. ✗ means no path, ? that the row's gate
 within 2 s, – is the gateway itself, and ~ after a number marks a relayed path.
 
 With --hosts every gateway also measures the hosts in FILE ("-" is standard input), one address per
-line.`,
+line. A host that its ACL does not let this gateway ping shows ? in the rows of other gateways.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if hostsFile != "" {

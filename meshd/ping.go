@@ -81,7 +81,11 @@ func ping(cmd *cobra.Command, p *paths, req ctl.PingRequest, count int, interval
 	}
 	total.print(out)
 	if total.answered < total.sent {
-		return cli.Hint(fmt.Errorf("%d of %d probes were not answered", total.sent-total.answered, total.sent), "meshd status shows the state of every path")
+		hint := "meshd status shows the state of every path"
+		if total.denied {
+			hint = `the path works; ping needs "allow from any to any icmp" before that rule in the ACL (meshd policy set, on an issuer of that organisation)`
+		}
+		return cli.Hint(fmt.Errorf("%d of %d probes were not answered", total.sent-total.answered, total.sent), hint)
 	}
 	return nil
 }
@@ -111,10 +115,12 @@ func printProbe(w io.Writer, n int, p ctl.Probe) {
 type tally struct {
 	sent, answered   int
 	least, most, sum time.Duration // of answered probes
+	denied           bool          // an ACL dropped a probe
 }
 
 func (t *tally) add(p ctl.Probe) {
 	t.sent++
+	t.denied = t.denied || p.Denied
 	if p.Error != "" {
 		return
 	}

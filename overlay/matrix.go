@@ -25,7 +25,8 @@ type PingResult struct {
 // Ping measures the round-trip time to a gateway: through the device and WireGuard if this host can send an ICMP
 // echo, else with a probe on the current path.
 //
-// Errors: ErrNoPath without a validated path, ErrUnknownGateway, or the error of ctx.
+// Errors: ErrNoPath without a validated path, ErrUnknownGateway, ErrDenied, or the error of ctx. After a lost echo
+// request, Ping takes up to 2 s longer than ctx allows, to ask the gateway whether its ACL is the cause.
 func (m *Mesh) Ping(ctx context.Context, id GatewayID) (PingResult, error) {
 	result, err := m.measure.Ping(ctx, id)
 	return PingResult(result), err
@@ -38,7 +39,7 @@ type CellState string
 const (
 	CellUp      CellState = "up"
 	CellDown    CellState = "down"
-	CellUnknown CellState = "unknown" // the row's gateway did not answer in time
+	CellUnknown CellState = "unknown" // the row's gateway did not answer in time, or may not ping the host for this one
 	CellSelf    CellState = "self"
 )
 

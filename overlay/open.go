@@ -303,7 +303,7 @@ func (m *Mesh) buildServices(last lastRun) {
 	})
 	measuring := measure.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Port: m.port, Prober: m.prober, API: m.api,
-		Reconciler: m.reconciler, TestBed: m.testbed, Stopped: m.stopped, MTU: cfg.MTU,
+		Reconciler: m.reconciler, ACL: m.acl, TestBed: m.testbed, Stopped: m.stopped, MTU: cfg.MTU,
 	}
 	if cfg.Device == DeviceTUN {
 		measuring.Echo = measure.ICMPEcho

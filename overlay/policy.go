@@ -5,12 +5,22 @@ import (
 	"net/netip"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/acl"
+	"github.com/planetmesh/planetmesh/overlay/internal/measure"
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/policy"
 )
 
 // MaxPolicy is the maximum length of an ACL in bytes.
 const MaxPolicy = policy.MaxText
+
+var (
+	// ErrDenied is returned by Mesh.Ping if the ACL of the destination denies ICMP from this gateway.
+	ErrDenied = measure.ErrDenied
+
+	// ErrInvalidFlow says that a Flow has an unknown protocol, or a port that does not go with it.
+	ErrInvalidFlow = acl.ErrInvalidFlow
+)
 
 // Policy is the ACL of an organisation: which sources may open connections to its sites (docs/policy.md). JSON-stable.
 type Policy struct {

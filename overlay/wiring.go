@@ -242,6 +242,8 @@ func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request,
 		return m.testbed.HandleImpair(ctx, from, req, resp)
 	case peerapi.OpPolicy:
 		return m.acl.HandlePolicy(ctx, from, req, resp)
+	case peerapi.OpPingable:
+		return m.acl.HandlePingable(ctx, from, req, resp)
 	case peerapi.OpVerdict:
 		return m.acl.HandleVerdict(ctx, from, req, resp)
 	}
@@ -308,6 +310,7 @@ func (e events) CertificateChanged(before []netip.Prefix) error {
 }
 
 func (e events) PolicyChanged() {
+	e.m.saver.Dirty.Fire()
 	e.m.reconciler.Trigger()
 	e.m.publisher.Trigger()
 }

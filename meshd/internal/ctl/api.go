@@ -139,7 +139,8 @@ type Ping struct {
 // Probe is what came of one probe. Error is empty if it was answered.
 type Probe struct {
 	overlay.PingResult
-	Error string `json:"error,omitempty"`
+	Error  string `json:"error,omitempty"`
+	Denied bool   `json:"denied,omitempty"` // the cause is the ACL of the destination
 }
 
 // TicketRequest asks for a ticket; see overlay.TicketRequest.

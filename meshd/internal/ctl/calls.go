@@ -1,6 +1,7 @@
 package ctl
 
 import (
+	"cmp"
 	"context"
 	"net/http"
 	"strings"
@@ -53,6 +54,9 @@ var (
 		return warnings, badRequest(err)
 	}}
 	SetPolicy = Call[Text, None]{"PUT " + pathPolicy, func(_ context.Context, t *overlay.Trust, in Text) (None, error) {
+		if _, err := t.CheckPolicy(cmp.Or(in.File, "policy"), in.Text); err != nil {
+			return None{}, badRequest(err)
+		}
 		return None{}, t.SetPolicy(in.Text)
 	}}
 	TestPolicy = Call[overlay.Flow, overlay.Verdict]{"POST /v1/verdict", func(ctx context.Context, t *overlay.Trust, in overlay.Flow) (overlay.Verdict, error) {

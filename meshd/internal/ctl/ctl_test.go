@@ -51,6 +51,9 @@ func serve(t testing.TB, m Mesh) (client *Client, dir string, stop func() error)
 		RouteSets: new(fakeKeeper),
 		Origin:    func(p netip.Prefix) string { return "origin of " + p.String() },
 	}
+	if mesh, ok := m.(*overlay.Mesh); ok {
+		s.Trust = mesh.Trust()
+	}
 	ctx, cancel := context.WithCancel(context.Background())
 	ended := make(chan error, 1)
 	go func() { ended <- s.Serve(ctx, l) }() // ends with stop

@@ -2,6 +2,7 @@ package ctl
 
 import (
 	"net"
+	"net/http"
 	"net/netip"
 	"testing"
 
@@ -39,4 +40,14 @@ func TestRealMeshKeepsTheContract(t *testing.T) {
 		}
 	}()
 	contract(t, m)
+
+	_, dir, _ := serve(t, m)
+	for _, bad := range [][3]string{
+		{"PUT", "/v1/policy", `{"text":"permit all"}`},
+		{"POST", "/v1/verdict", `{"from":"10.0.0.1","to":"10.0.0.2","protocol":"gre"}`},
+	} {
+		if status, f := raw(t, dir, bad[0], bad[1], bad[2]); status != http.StatusBadRequest {
+			t.Errorf("%v: status %d, %+v", bad, status, f)
+		}
+	}
 }

@@ -298,7 +298,7 @@ func (s *Server) probe(ctx context.Context, id overlay.GatewayID, timeout time.D
 	if err == nil {
 		return Probe{PingResult: result}
 	}
-	p := Probe{PingResult: overlay.PingResult{Gateway: id.String()}, Error: err.Error()}
+	p := Probe{PingResult: overlay.PingResult{Gateway: id.String()}, Error: err.Error(), Denied: errors.Is(err, overlay.ErrDenied)}
 	if errors.Is(err, context.DeadlineExceeded) {
 		p.Error = fmt.Sprintf("no answer within %v", timeout)
 	}
@@ -474,7 +474,7 @@ func statusOf(err error) int {
 		return http.StatusNotFound
 	case errors.Is(err, overlay.ErrNoStandby), errors.Is(err, overlay.ErrRemovesItself), errors.Is(err, overlay.ErrTicketUsed):
 		return http.StatusConflict
-	case errors.Is(err, overlay.ErrImpairment):
+	case errors.Is(err, overlay.ErrImpairment), errors.Is(err, overlay.ErrInvalidFlow):
 		return http.StatusBadRequest
 	case errors.Is(err, overlay.ErrNotIssuer), errors.Is(err, overlay.ErrNoAuthority), errors.Is(err, overlay.ErrRecoverySecret):
 		return http.StatusForbidden

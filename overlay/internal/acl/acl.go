@@ -35,7 +35,7 @@ var errOtherOrganisation = errors.New("that is the policy of another organisatio
 
 // Listener receives the changes of the ACL. overlay/wiring.go implements it.
 type Listener interface {
-	// PolicyChanged reports that the registry may have a new ACL, to be enforced and advertised in the own record.
+	// PolicyChanged reports that the registry may have a new ACL, to be enforced, stored and advertised in the own record.
 	PolicyChanged()
 }
 
@@ -119,13 +119,19 @@ func (s *Service) Set(text string) error {
 	if err := loop.Closed(s.cfg.Stopped); err != nil {
 		return err
 	}
+	last := s.cfg.Registry.Policy().Time
+	for _, r := range s.cfg.Registry.Issuers() { // also replaces a version that no gateway can fetch any more
+		if r.Policy.Epoch() == s.cfg.Self.Root.Epoch() {
+			last = state.Latest(last, r.Policy.Time())
+		}
+	}
 	return s.sign(trust.Policy{
-		Text: plaintext.Typed(text), By: s.cfg.Self.Certificate().Gateway,
-		Time: state.Latest(s.cfg.Self.Now(), s.cfg.Registry.Policy().Time.Add(time.Second)),
-	})
+		Text: plaintext.Typed(text), By: s.cfg.Self.Certificate().Gateway, Time: state.Latest(s.cfg.Self.Now(), last.Add(time.Second)),
+	}, s.cfg.Registry.StorePolicy)
 }
 
-func (s *Service) sign(next trust.Policy) error {
+// sign signs an ACL and gives it to the registry through accept.
+func (s *Service) sign(next trust.Policy, accept func(raw []byte) error) error {
 	issuer := s.cfg.Membership.Issuer()
 	if issuer == nil {
 		return ca.ErrNotIssuer
@@ -135,11 +141,12 @@ func (s *Service) sign(next trust.Policy) error {
 		return err
 	}
 	defer s.cfg.Listener.PolicyChanged()
-	return s.cfg.Registry.OfferPolicy(raw)
+	return accept(raw)
 }
 
 // Run fetches the ACL from peers whose records advertise a newer one, with exponential backoff, until ctx ends.
 func (s *Service) Run(ctx context.Context) error {
+	denying := false
 	for backoff := time.Second; ; {
 		select {
 		case <-ctx.Done():
@@ -150,21 +157,30 @@ func (s *Service) Run(ctx context.Context) error {
 			backoff = min(2*backoff, loop.Upkeep)
 		}
 		s.cfg.Report.WarnIf("policy", "the policy here may not be the newest", s.update(ctx))
+		missing := s.cfg.Registry.PolicyMissing()
+		s.cfg.Report.WarnIf("policy missing", "all new connections from the mesh are denied until this gateway has the current policy "+
+			"(bring back a gateway that has it, or run meshd policy set on an issuer)", missing)
+		if denying != (missing != nil) {
+			denying = !denying
+			s.cfg.Reconciler.Trigger()
+		}
 		loop.Sleep(ctx, syncPause)
 	}
 }
 
 func (s *Service) update(ctx context.Context) (err error) {
-	current := s.cfg.Registry.Policy().Policy
-	if current.Raw != nil && current.Delegation.Epoch < s.cfg.Self.Root.Epoch() && s.cfg.Membership.Issuer() != nil {
+	current, root, issues := s.cfg.Registry.Policy().Policy, s.cfg.Self.Root, s.cfg.Membership.Issuer() != nil
+	if current.Raw != nil && current.Delegation.Epoch < root.Epoch() && issues {
 		// Gateways refuse an ACL that was signed under a replaced root CA, so sign it again.
 		if current.Time.After(s.cfg.Self.Now()) { // an attacker with the old key may have set the latest possible time
 			current.Time = s.cfg.Self.Now()
 		}
-		return s.sign(current)
+		defer s.Trigger()
+		return s.sign(current, s.cfg.Registry.OfferPolicy)
 	}
 	ahead := slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
-		return !r.Policy.After(current.Stamp) || !s.cfg.Registry.SameOrganisation(r) || !s.cfg.Peers.Alive(r.ID)
+		newer := r.Policy.After(current.Stamp) || issues && root.MissedPolicy(r.Policy, current.Stamp)
+		return !newer || !s.cfg.Registry.SameOrganisation(r) || !s.cfg.Peers.Alive(r.ID)
 	})
 	for _, r := range peers.Sample(ahead, fetchTries) {
 		if err = s.fetch(ctx, r); err == nil {
@@ -182,13 +198,26 @@ func (s *Service) fetch(ctx context.Context, from *record.Record) error {
 	name := from.Chain.Certificate.Gateway
 	resp, err := s.cfg.API.Ask(ctx, from.ID, peerapi.Request{Op: peerapi.OpPolicy})
 	if err == nil {
-		if err = s.cfg.Registry.OfferPolicy(resp.Object); err == nil {
+		if err = s.accept(resp.Object); err == nil {
 			return nil
 		}
 		s.cfg.Report.Count("policy.refused")
 		s.cfg.Report.Refuse(name, "%v", err)
 	}
 	return fmt.Errorf("from %s: %w", name, err)
+}
+
+// accept makes a fetched ACL the current one. An issuer signs it again if a recovery has missed it.
+func (s *Service) accept(raw []byte) error {
+	err := s.cfg.Registry.OfferPolicy(raw)
+	if err == nil || s.cfg.Membership.Issuer() == nil {
+		return err
+	}
+	defer s.cfg.Membership.HoldKeys()() // a recovery that is still running may declare the old keys stolen
+	if missed, ok := s.cfg.Registry.MissedPolicy(raw); ok {
+		return s.sign(missed, s.cfg.Registry.OfferPolicy)
+	}
+	return err
 }
 
 // HandlePolicy answers peerapi.OpPolicy, for gateways of this organisation only.

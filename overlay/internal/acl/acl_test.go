@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi/peerapitest"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers/peerstest"
+	"github.com/planetmesh/planetmesh/overlay/internal/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/state/statetest"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
@@ -32,6 +33,7 @@ func newService(t *testing.T, l *peerstest.Local, network peerapitest.Network) (
 	})
 	s = New(Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Membership: new(membership.Service), Listener: listener{calls},
+		Reconciler: reconcile.New(reconcile.Config{Self: l.Self}),
 	})
 	return s, calls
 }
@@ -53,8 +55,9 @@ func TestNewerACLIsFetchedFromAPeerThatKnowsThisGateway(t *testing.T) {
 
 		time.Sleep(time.Minute) // virtual
 		calls.Want(t, "while the peer has no record of this gateway")
-		if warnings := one.Report.Warnings(); len(warnings) != 1 || !strings.Contains(warnings[0], errOtherOrganisation.Error()) {
-			t.Errorf("warnings %q, want the refusal", warnings)
+		if warnings := one.Report.Warnings(); len(warnings) != 2 || !strings.Contains(warnings[0], errOtherOrganisation.Error()) ||
+			!strings.Contains(warnings[1], "connections from the mesh are denied") {
+			t.Errorf("warnings %q, want the refusal and its effect", warnings)
 		}
 
 		two.Add(one.Gateway.Record(func(r *record.Record) { r.Capabilities = record.EnforcesACL }))
@@ -98,7 +101,7 @@ func TestCheckNamesTheLineOfErrorsAndUnknownNames(t *testing.T) {
 
 func TestFlowHasAPortOnlyIfItsProtocolDoes(t *testing.T) {
 	for _, f := range []peerapi.Flow{{Protocol: "tcp"}, {Protocol: "icmp", Port: 22}, {Protocol: "gre"}} {
-		if _, err := New(Config{}).Evaluate(t.Context(), f); err == nil {
+		if _, err := New(Config{}).Evaluate(t.Context(), f); !errors.Is(err, ErrInvalidFlow) {
 			t.Errorf("%+v was evaluated", f)
 		}
 	}

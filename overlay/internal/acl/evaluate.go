@@ -15,6 +15,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
+// ErrInvalidFlow is overlay.ErrInvalidFlow.
+var ErrInvalidFlow = errors.New("invalid flow")
+
 // Evaluate asks the gateway of a flow's destination, which may be this one, whether its ACL allows the flow.
 func (s *Service) Evaluate(ctx context.Context, f peerapi.Flow) (peerapi.Verdict, error) {
 	f.From, f.To = f.From.Unmap(), f.To.Unmap()
@@ -74,5 +77,8 @@ func parseFlow(f peerapi.Flow) (policy.Flow, error) {
 	if err == nil && protocol.HasPorts() != (f.Port != 0) {
 		err = errors.New("want a port for tcp, udp and sctp, and none for icmp")
 	}
-	return policy.Flow{From: f.From, To: f.To, Protocol: protocol, Port: f.Port}, err
+	if err != nil {
+		return policy.Flow{}, fmt.Errorf("%w: %w", ErrInvalidFlow, err)
+	}
+	return policy.Flow{From: f.From, To: f.To, Protocol: protocol, Port: f.Port}, nil
 }

@@ -24,7 +24,7 @@ const (
 )
 
 const (
-	maxHosts    = 256
+	maxHosts    = peerapi.MaxHosts
 	hostTimeout = time.Second // how long a gateway waits for echo replies
 )
 
@@ -85,18 +85,20 @@ func (s *Service) HandleRow(_ context.Context, _ trust.GatewayID, _ peerapi.Requ
 	return nil
 }
 
-// HandleHosts answers peerapi.OpHosts. It pings only hosts in the mesh, so that peers cannot use it to scan others.
-func (s *Service) HandleHosts(ctx context.Context, _ trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+// HandleHosts answers peerapi.OpHosts. It pings only hosts in the mesh that the ACLs would let the requester ping
+// itself, so that peers cannot use it to scan others.
+func (s *Service) HandleHosts(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	if len(req.Hosts) > maxHosts {
 		return errTooManyHosts
 	}
+	allowed := s.cfg.ACL.Pingable(ctx, from, req.Hosts)
 	ctx, cancel := context.WithTimeout(ctx, hostTimeout)
 	defer cancel()
 	out := make([]peerapi.Cell, len(req.Hosts))
 	var wg sync.WaitGroup
 	for i, host := range req.Hosts {
 		out[i] = peerapi.Cell{Host: host, State: stateUnknown}
-		if !s.inMesh(host) {
+		if !s.inMesh(host) || !slices.Contains(allowed, host) {
 			continue
 		}
 		if s.echoes.Add(1) > maxHosts { // concurrent requests share the sockets of one

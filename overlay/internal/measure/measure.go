@@ -32,6 +32,12 @@ type Prober interface {
 	Path(trust.GatewayID) (path.Path, bool)
 }
 
+// ACL is the part of acl.Service that says which echo requests are allowed.
+type ACL interface {
+	Pingable(ctx context.Context, requester trust.GatewayID, hosts []netip.Addr) []netip.Addr
+	Evaluate(context.Context, peerapi.Flow) (peerapi.Verdict, error)
+}
+
 // Config has the dependencies of a Service.
 type Config struct {
 	Self       *state.Identity
@@ -42,6 +48,7 @@ type Config struct {
 	Prober     Prober
 	API        *peerapi.API
 	Reconciler *reconcile.Reconciler
+	ACL        ACL
 	TestBed    *testbed.Service
 	Stopped    <-chan struct{} // closed when the mesh has ended
 	MTU        int             // of the device

@@ -47,6 +47,17 @@ func (u underlay) SendProbe(id trust.GatewayID, _ via.Path, challenge [16]byte, 
 	return nil
 }
 
+// denying is an ACL that denies ICMP to the addresses in it.
+type denying []netip.Addr
+
+func (d denying) Pingable(_ context.Context, _ trust.GatewayID, hosts []netip.Addr) []netip.Addr {
+	return slices.DeleteFunc(slices.Clone(hosts), func(host netip.Addr) bool { return slices.Contains(d, host) })
+}
+
+func (d denying) Evaluate(ctx context.Context, f peerapi.Flow) (peerapi.Verdict, error) {
+	return peerapi.Verdict{Allow: !slices.Contains(d, f.To), Line: 3, Rule: "deny from any to any", Organisation: "planet"}, ctx.Err()
+}
+
 // newService returns the service of site one. Site two answers probes, site three does not; neither has a peer API.
 func newService(t *testing.T, echo func(context.Context, netip.Addr) (time.Duration, error)) (s *Service, two, three trust.GatewayID) {
 	l := peerstest.New()
@@ -63,7 +74,7 @@ func newService(t *testing.T, echo func(context.Context, netip.Addr) (time.Durat
 		return s.HandleMeasure(ctx, from, req, resp)
 	})
 	s = New(Config{
-		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, Port: u, Prober: u, API: api, MTU: 1420, Echo: echo,
+		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, Port: u, Prober: u, API: api, MTU: 1420, Echo: echo, ACL: denying{},
 		Reconciler: reconcile.New(reconcile.Config{}), TestBed: testbed.New(testbed.Config{Self: l.Self, Report: l.Report, Registry: l.Registry}),
 	})
 	go func() { // ends with the test
@@ -160,6 +171,47 @@ func TestSurveyFindsLatencyLossAndMTU(t *testing.T) {
 		err = s.HandleMeasure(t.Context(), two, peerapi.Request{Survey: planet.Survey{Bandwidth: true}}, new(peerapi.Response))
 		if err == nil || !strings.Contains(err.Error(), "not allowed") {
 			t.Errorf("bandwidth without permission: %v", err)
+		}
+	})
+}
+
+func TestHostsThatTheACLDeniesAreNotPinged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		open, closed := netip.MustParseAddr("10.1.0.7"), netip.MustParseAddr("10.1.0.8")
+		s, two, _ := newService(t, func(_ context.Context, to netip.Addr) (time.Duration, error) {
+			if to == closed {
+				t.Errorf("%v was pinged", to)
+			}
+			return rtt, nil
+		})
+		s.cfg.ACL = denying{closed}
+		var resp peerapi.Response
+		err := s.HandleHosts(t.Context(), two, peerapi.Request{Hosts: []netip.Addr{open, closed}}, &resp)
+		if err != nil || resp.Cells[0].State != stateUp || resp.Cells[1].State != stateUnknown {
+			t.Errorf("got %+v, %v", resp.Cells, err)
+		}
+	})
+}
+
+func TestPingNamesTheRuleThatDeniesIt(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		s, two, _ := newService(t, func(ctx context.Context, _ netip.Addr) (time.Duration, error) {
+			<-ctx.Done()
+			return 0, ctx.Err()
+		})
+		ping := func() error {
+			ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+			defer cancel()
+			_, err := s.Ping(ctx, two)
+			return err
+		}
+		if err := ping(); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("allowed and lost: %v", err)
+		}
+		r, _ := s.cfg.Registry.Get(two)
+		s.cfg.ACL = denying{r.Overlay}
+		if err := ping(); !errors.Is(err, ErrDenied) || !strings.HasSuffix(err.Error(), "ACL of planet: line 3: deny from any to any") {
+			t.Errorf("denied: %v", err)
 		}
 	})
 }

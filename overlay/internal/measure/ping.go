@@ -10,9 +10,13 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/link"
 	"github.com/planetmesh/planetmesh/overlay/internal/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
+
+// ErrDenied is overlay.ErrDenied.
+var ErrDenied = errors.New("denied by the ACL")
 
 // PingResult is overlay.PingResult.
 type PingResult struct {
@@ -51,9 +55,24 @@ func (s *Service) Ping(ctx context.Context, id trust.GatewayID) (PingResult, err
 		out.RTT, out.Via = data, "data"
 	case errors.Is(err, errors.ErrUnsupported):
 	default:
-		return out, fmt.Errorf("ping %s: the path answers, the data path does not: %w", c.Gateway, err)
+		return out, fmt.Errorf("ping %s: %w", c.Gateway, s.explainLoss(ctx, r.Overlay, err))
 	}
 	return out, nil
+}
+
+// explainLoss asks a gateway that did not answer echo requests whether its ACL is the cause. ctx has usually expired.
+func (s *Service) explainLoss(ctx context.Context, to netip.Addr, loss error) error {
+	if !errors.Is(loss, context.Canceled) {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), peerapi.Timeout)
+		defer cancel()
+		if v, err := s.cfg.ACL.Evaluate(ctx, peerapi.Flow{From: s.cfg.Self.Overlay, To: to, Protocol: "icmp"}); err == nil && !v.Allow {
+			if v.Line != 0 {
+				v.Rule = fmt.Sprintf("line %d: %s", v.Line, v.Rule)
+			}
+			return fmt.Errorf("%w of %s: %s", ErrDenied, v.Organisation, v.Rule)
+		}
+	}
+	return fmt.Errorf("the path answers, the data path does not: %w", loss)
 }
 
 // probe measures one round trip on the current path.

@@ -32,9 +32,13 @@ const (
 	OpImpair = "impair" // changes and lists impairments
 
 	// Package acl.
-	OpPolicy  = "policy"  // requests the signed ACL, within an organisation
-	OpVerdict = "verdict" // evaluates the ACL for a flow
+	OpPolicy   = "policy"   // requests the signed ACL, within an organisation
+	OpVerdict  = "verdict"  // evaluates the ACL for a flow
+	OpPingable = "pingable" // asks which of Hosts the gateway whose ID is Object may ping
 )
+
+// MaxHosts is the maximum length of Request.Hosts.
+const MaxHosts = 256
 
 // Request is the wire format of all requests. Op says which fields are used.
 type Request struct {
@@ -63,6 +67,7 @@ type Response struct {
 	Object  []byte          `json:"object,omitempty"` // a public key, a ciphertext, a revocation or an ACL
 	Ledger  json.RawMessage `json:"ledger,omitempty"`
 	Verdict Verdict         `json:"verdict,omitzero"`
+	Hosts   []netip.Addr    `json:"hosts,omitempty"`
 }
 
 // Cell is an overlay.MatrixCell with its destination, a gateway or a host.

@@ -56,8 +56,7 @@ type Registry struct {
 	revocations *trust.Revocations
 	stored      [][]byte                    // records of the last run, until Restore
 	replaced    atomic.Pointer[replacement] // the latest; an earlier gateway introduces itself again
-	policy      atomic.Pointer[Policy]      // never nil
-	noPolicy    atomic.Bool                 // issuers were seen without an ACL, so the first one blocks nothing while it is in transit
+	policy      policyState
 
 	saving  sync.Mutex // guards unsaved; keeps an older version of a file from being written last
 	unsaved bool       // the last write of the revocations failed
@@ -120,7 +119,7 @@ func (g *Registry) Save() error {
 	for _, r := range g.book.All() {
 		raws = append(raws, r.Raw)
 	}
-	return errors.Join(g.FlushRevocations(), state.SaveList(g.self.Store, state.FileRecords, raws))
+	return errors.Join(g.FlushRevocations(), g.FlushPolicy(), state.SaveList(g.self.Store, state.FileRecords, raws))
 }
 
 // Offer verifies a received record, keeps it if it is the newest of its gateway, and notifies the listener.

@@ -68,3 +68,25 @@ func (f Filter) Match(c Flow) Rule {
 	}
 	return Rule{Allow: true}
 }
+
+// AllowsPing reports whether every address of from may send ICMP to an address. It errs towards false if several rules
+// allow a part of from each.
+func (f Filter) AllowsPing(from netip.Prefix, to netip.Addr) bool {
+	covers := func(p netip.Prefix) bool { return p.Bits() <= from.Bits() && p.Contains(from.Addr()) }
+	for _, r := range f.Rules {
+		if r.Protocol != 0 && r.Protocol != ICMP || r.To.Prefix.IsValid() && !r.To.Prefix.Contains(to) {
+			continue
+		}
+		sources := f.Groups[r.From]
+		if r.From.Prefix.IsValid() {
+			sources = []netip.Prefix{r.From.Prefix}
+		}
+		if r.From == (Who{}) || slices.ContainsFunc(sources, covers) {
+			return r.Allow
+		}
+		if !r.Allow && slices.ContainsFunc(sources, from.Overlaps) {
+			return false
+		}
+	}
+	return true
+}

@@ -27,6 +27,31 @@ type PolicyStamp [4 + 8 + 8]byte
 // After reports whether s takes the place of other.
 func (s PolicyStamp) After(other PolicyStamp) bool { return bytes.Compare(s[:], other[:]) > 0 }
 
+// Epoch is that of the delegation that signed the policy.
+func (s PolicyStamp) Epoch() uint32 { return binary.BigEndian.Uint32(s[:4]) }
+
+// Time is that of the policy.
+func (s PolicyStamp) Time() time.Time { return time.Unix(int64(binary.BigEndian.Uint64(s[4:12])), 0) }
+
+// SameText reports whether two policies have the same rules.
+func (s PolicyStamp) SameText(other PolicyStamp) bool { return bytes.Equal(s[12:], other[12:]) }
+
+// epochOverlap is how long after its start an epoch's OverlapUntil lies (docs/protocol.md, Policy).
+const epochOverlap = 31 * 24 * time.Hour
+
+// MissedPolicy reports whether a recovery has missed a policy: it was signed under a root CA that is now replaced,
+// before the replacement, and is later than kept.
+func (root *Root) MissedPolicy(missed, kept PolicyStamp) bool {
+	_, until, _ := root.authority(missed.Epoch())
+	return !until.IsZero() && missed.Time().After(kept.Time()) && !missed.Time().After(until.Add(-epochOverlap))
+}
+
+// Honoured reports whether the root CA of an epoch is the current one, or was replaced less than epochOverlap ago.
+func (root *Root) Honoured(epoch uint32, now time.Time) bool {
+	_, until, ok := root.authority(epoch)
+	return ok && (until.IsZero() || now.Before(until))
+}
+
 // Sign returns what VerifyPolicy reads.
 func (p Policy) Sign(mesh MeshID, issuer ed25519.PrivateKey) ([]byte, error) {
 	var w wire.Writer

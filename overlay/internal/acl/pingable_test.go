@@ -1,0 +1,59 @@
+package acl
+
+import (
+	"net/netip"
+	"slices"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peerapi/peerapitest"
+	"github.com/planetmesh/planetmesh/overlay/internal/peers/peerstest"
+	"github.com/planetmesh/planetmesh/overlay/internal/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+)
+
+func TestHostsArePingedOnlyForAGatewayThatMayPingThemItself(t *testing.T) {
+	host := []netip.Addr{netip.MustParseAddr("10.1.0.7")}
+	for text, want := range map[string]bool{
+		"":                                                    true,
+		"deny from any to any":                                false,
+		"deny from any to any tcp":                            true,
+		"deny from any to 10.1.0.8":                           true,
+		"deny from any to site:three":                         true,
+		"deny from site:two to any":                           false,
+		"deny from org:planet to any icmp":                    false,
+		"deny from 10.2.3.0/24 to any":                        false,
+		"deny from 10.9.0.0/16 to any":                        true,
+		"allow from any to any icmp\ndeny from any to any":    true,
+		"allow from 10.0.0.0/8 to any\ndeny from any to any":  true,
+		"allow from 10.2.0.0/24 to any\ndeny from any to any": false,
+	} {
+		l := peerstest.New()
+		statetest.Must(l.Registry.PutOwn(l.Gateway.Record()))
+		s, _ := newService(t, l, peerapitest.Network{})
+		two, standby := l.Add(l.CA.Gateway("gw-two", "two", "10.2.0.0/16").Record()).ID, l.Add(l.CA.Gateway("gw-one-2", "one").Record()).ID
+		signed := trust.Policy{Delegation: l.CA.Delegation, Time: time.Now(), By: "gw-two", Text: text}
+		if err := l.Registry.OfferPolicy(statetest.Must(signed.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
+			t.Fatal(err)
+		}
+		if got := s.Pingable(t.Context(), two, host); slices.Equal(got, host) != want {
+			t.Errorf("%q: for another site: %v", text, got)
+		}
+		if got := s.Pingable(t.Context(), standby, host); !slices.Equal(got, host) {
+			t.Errorf("%q: for its own site: %v", text, got)
+		}
+		if got := s.Pingable(t.Context(), trust.GatewayID{9}, host); got != nil {
+			t.Errorf("%q: for an unknown gateway: %v", text, got)
+		}
+		for _, ids := range [][2]trust.GatewayID{{standby, two}, {two, standby}} {
+			var resp peerapi.Response
+			if err := s.HandlePingable(t.Context(), ids[0], peerapi.Request{Object: ids[1][:], Hosts: host}, &resp); err != nil || slices.Equal(resp.Hosts, host) != want {
+				t.Errorf("%q: asked by a third gateway: %v, %v", text, resp.Hosts, err)
+			}
+		}
+		if err := s.HandlePingable(t.Context(), two, peerapi.Request{Object: []byte{1}}, new(peerapi.Response)); err == nil {
+			t.Error("a short ID was accepted")
+		}
+	}
+}
