@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -17,7 +18,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/policy"
-	"github.com/planetmesh/planetmesh/overlay/internal/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
@@ -39,6 +39,12 @@ type Listener interface {
 	PolicyChanged()
 }
 
+// Reconciler is the part of reconcile.Reconciler that knows the routes and enforces the ACL.
+type Reconciler interface {
+	Owner(netip.Addr) (trust.GatewayID, bool)
+	Trigger()
+}
+
 // Config has the dependencies of a Service.
 type Config struct {
 	Self       *state.Identity
@@ -46,7 +52,7 @@ type Config struct {
 	Registry   *peers.Registry
 	Peers      *peers.Table
 	API        *peerapi.API
-	Reconciler *reconcile.Reconciler
+	Reconciler Reconciler
 	Membership *membership.Service
 	Listener   Listener
 	Stopped    <-chan struct{} // closed when the mesh has ended

@@ -3,6 +3,7 @@ package acl
 import (
 	"context"
 	"errors"
+	"net/netip"
 	"slices"
 	"strings"
 	"testing"
@@ -15,7 +16,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi/peerapitest"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers/peerstest"
-	"github.com/planetmesh/planetmesh/overlay/internal/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/state/statetest"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
@@ -25,15 +25,32 @@ type listener struct{ calls *peerstest.Calls }
 
 func (l listener) PolicyChanged() { l.calls.Add("changed") }
 
-// newService returns the service of a gateway that is no issuer and answers peerapi.OpPolicy.
+// grants is a Reconciler that routes every granted prefix.
+type grants struct{ l *peerstest.Local }
+
+func (grants) Trigger() {}
+
+func (g grants) Owner(addr netip.Addr) (trust.GatewayID, bool) {
+	for _, r := range g.l.Registry.All() {
+		if slices.ContainsFunc(r.Chain.Certificate.Prefixes(), func(p netip.Prefix) bool { return p.Contains(addr) }) {
+			return r.ID, true
+		}
+	}
+	return trust.GatewayID{}, false
+}
+
+// newService returns the service of a gateway that is no issuer and answers peerapi.OpPolicy and OpPingable.
 func newService(t *testing.T, l *peerstest.Local, network peerapitest.Network) (s *Service, _ *peerstest.Calls) {
 	calls := new(peerstest.Calls)
 	api := network.Add(t.Context(), l.Self, l.Report, func(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+		if req.Op == peerapi.OpPingable {
+			return s.HandlePingable(ctx, from, req, resp)
+		}
 		return s.HandlePolicy(ctx, from, req, resp)
 	})
 	s = New(Config{
 		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Membership: new(membership.Service), Listener: listener{calls},
-		Reconciler: reconcile.New(reconcile.Config{Self: l.Self}),
+		Reconciler: grants{l},
 	})
 	return s, calls
 }

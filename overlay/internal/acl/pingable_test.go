@@ -4,11 +4,13 @@ import (
 	"net/netip"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi/peerapitest"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers/peerstest"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/state/statetest"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
@@ -56,4 +58,36 @@ func TestHostsArePingedOnlyForAGatewayThatMayPingThemItself(t *testing.T) {
 			t.Error("a short ID was accepted")
 		}
 	}
+}
+
+func TestHostsOfAnotherOrganisationArePingedOnlyIfItsGatewayAgrees(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		one, network := peerstest.New(), peerapitest.Network{}
+		kyoto, d := *one.CA, *one.CA.Delegation
+		d.Kind, d.Organisation, d.Number, d.SitePrefix = trust.KindOrganisation, "kyoto", trust.NumberOf("kyoto"), "k"
+		kyoto.Delegation = statetest.Must(d.Sign(one.Self.Mesh, one.CA.Authority))
+		far, requester := peerstest.Open(&kyoto, kyoto.Gateway("gw-k", "k", "10.9.0.0/16")), one.CA.Gateway("gw-two", "two", "10.2.0.0/16")
+		signed := trust.Policy{Delegation: kyoto.Delegation, Time: time.Now(), By: "gw-k", Text: "deny from site:two to 10.9.0.2"}
+		if err := far.Registry.OfferPolicy(statetest.Must(signed.Sign(one.Self.Mesh, kyoto.Issuing))); err != nil {
+			t.Fatal(err)
+		}
+		statetest.Must(far.Registry.PutOwn(far.Gateway.Record()))
+		far.Add(one.Gateway.Record())
+		far.Add(requester.Record())
+		one.Add(requester.Record())
+		s, _ := newService(t, one, network)
+		hosts := []netip.Addr{netip.MustParseAddr("10.9.0.1"), netip.MustParseAddr("10.9.0.2")}
+		check := func(when string, want []netip.Addr) {
+			t.Helper()
+			if got := s.Pingable(t.Context(), requester.ID, hosts); !slices.Equal(got, want) {
+				t.Errorf("%s: got %v, want %v", when, got, want)
+			}
+		}
+		one.Add(far.Gateway.Record())
+		check("without an ACL", hosts)
+		one.Add(far.Gateway.Record(func(r *record.Record) { r.Policy = far.Registry.Policy().Stamp }))
+		check("without an answer", nil)
+		newService(t, far, network)
+		check("with an answer", hosts[:1])
+	})
 }
