@@ -310,7 +310,6 @@ func (e events) CertificateChanged(before []netip.Prefix) error {
 }
 
 func (e events) PolicyChanged() {
-	e.m.saver.Dirty.Fire()
 	e.m.reconciler.Trigger()
 	e.m.publisher.Trigger()
 }

@@ -35,7 +35,7 @@ var errOtherOrganisation = errors.New("that is the policy of another organisatio
 
 // Listener receives the changes of the ACL. overlay/wiring.go implements it.
 type Listener interface {
-	// PolicyChanged reports that the registry may have a new ACL, to be enforced, stored and advertised in the own record.
+	// PolicyChanged reports that the registry may have a new ACL, to be enforced and advertised in the own record.
 	PolicyChanged()
 }
 

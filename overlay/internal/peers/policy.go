@@ -31,9 +31,7 @@ type Policy struct {
 type policyState struct {
 	current atomic.Pointer[Policy] // never nil
 	loaded  time.Time              // when this run began
-
-	mu      sync.Mutex // guards unsaved and changes of current
-	unsaved bool       // the disk has an older ACL than current
+	mu      sync.Mutex             // keeps an older ACL from being written last
 }
 
 // Policy returns the current ACL, never nil. Do not change it.
@@ -83,7 +81,7 @@ func (g *Registry) inTransit(s trust.PolicyStamp) bool {
 }
 
 // OfferPolicy verifies a signed ACL and, if it is newer, makes it the current one. A restriction does not wait for the
-// disk: the caller has FlushPolicy called until it succeeds.
+// disk: a failed write is retried.
 func (g *Registry) OfferPolicy(raw []byte) error { return g.acceptPolicy(raw, false) }
 
 // StorePolicy is OfferPolicy for an ACL that an operator has just set. It takes effect only if it is on disk.
@@ -102,27 +100,14 @@ func (g *Registry) acceptPolicy(raw []byte, storeFirst bool) error {
 	case g.missed(have, p):
 		return fmt.Errorf("an old policy, of %s: a recovery has missed that of %s", formatTime(p.Time), formatTime(have.Time))
 	}
-	if storeFirst {
-		if err := g.self.SaveSigned(state.File{Name: filePolicy, Data: raw}); err != nil {
-			return err
-		}
+	if file := (state.File{Name: filePolicy, Data: raw}); !storeFirst {
+		_ = g.self.SaveOrRetry(file) // the status warns until it is written
+	} else if err := g.self.SaveSigned(file); err != nil {
+		return err
 	}
 	g.policy.current.Store(p)
-	g.policy.unsaved = !storeFirst
 	g.report.Audit(telemetry.Policy, p.By, "", "its policy of %s with %d rules is in effect here", formatTime(p.Time), len(p.Rules))
 	return nil
-}
-
-// FlushPolicy writes the current ACL if the disk does not have it.
-func (g *Registry) FlushPolicy() (err error) {
-	g.policy.mu.Lock()
-	defer g.policy.mu.Unlock()
-	if g.policy.unsaved {
-		err = g.self.SaveSigned(state.File{Name: filePolicy, Data: g.Policy().Raw})
-		g.policy.unsaved = err != nil
-	}
-	g.report.WarnIf("save policy", "the policy is enforced but not stored, so a restart has to fetch it again", err)
-	return err
 }
 
 // MissedPolicy returns the ACL in raw if a recovery has missed it and an issuer may sign it again.

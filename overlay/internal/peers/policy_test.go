@@ -3,7 +3,6 @@ package peers_test
 import (
 	"crypto/ed25519"
 	"errors"
-	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -92,13 +91,12 @@ func TestFetchedACLIsEnforcedWithAFullDiskAndStoredLater(t *testing.T) {
 		t.Errorf("the operator's change took effect without the disk: %v", err)
 	}
 	mustOfferPolicy(t, l, signPolicy(l, tightACL, time.Now()))
-	err := l.Registry.Save()
-	if warnings := strings.Join(l.Report.Warnings(), "\n"); err == nil || l.Registry.Policy().Text != tightACL || !strings.Contains(warnings, "enforced but not stored") {
-		t.Errorf("Save = %v, policy %q, warnings %q", err, l.Registry.Policy().Text, warnings)
+	if err := l.Self.Flush(); err == nil || l.Registry.Policy().Text != tightACL {
+		t.Errorf("Flush = %v, policy %q", err, l.Registry.Policy().Text)
 	}
 	l.Store.Full.Store(false)
-	if err := l.Registry.Save(); err != nil || l.Report.Warnings() != nil {
-		t.Errorf("with space: Save = %v, warnings %q", err, l.Report.Warnings())
+	if err := l.Self.Flush(); err != nil {
+		t.Errorf("with space: Flush = %v", err)
 	}
 	if l.Restart(); l.Registry.Policy().Text != tightACL {
 		t.Errorf("after a restart: %q", l.Registry.Policy().Text)

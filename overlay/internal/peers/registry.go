@@ -119,7 +119,7 @@ func (g *Registry) Save() error {
 	for _, r := range g.book.All() {
 		raws = append(raws, r.Raw)
 	}
-	return errors.Join(g.FlushRevocations(), g.FlushPolicy(), state.SaveList(g.self.Store, state.FileRecords, raws))
+	return errors.Join(g.FlushRevocations(), state.SaveList(g.self.Store, state.FileRecords, raws))
 }
 
 // Offer verifies a received record, keeps it if it is the newest of its gateway, and notifies the listener.
