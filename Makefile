@@ -187,6 +187,9 @@ GATEWAYS ?= 30
 sim: ## the simulator with SEEDS (50) fault schedules from SEED (random) on, and GATEWAYS (30) gateways
 	go run ./internal/lab/sim -seeds $(SEEDS) -seed $(SEED) -gateways $(GATEWAYS)
 
+sim-trust: ## the membership simulator: years of commands and faults for SEEDS (50) seeds from SEED (random) on
+	go run ./internal/lab/sim/trust -seeds $(SEEDS) -seed $(SEED)
+
 sim-idle: ## idle traffic and failure detection time of 400 simulated gateways; five minutes
 	go test -tags crowd -count=1 -v -timeout 60m -run LargeMeshIsQuiet ./overlay/overlaytest
 	go test -tags crowd -count=1 -v -run LargeMeshIsQuiet ./overlay/overlaytest -gateways 100 -hidden 25

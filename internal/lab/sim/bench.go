@@ -32,7 +32,7 @@ type bench struct {
 // newBench builds the program.
 func newBench(ctx context.Context, dir string, out io.Writer) (*bench, error) {
 	fmt.Fprintln(out, "building the simulator")
-	overlay, err := steady.Overlay(dir)
+	overlay, err := steady.Overlay(dir, nil)
 	if err != nil {
 		return nil, err
 	}

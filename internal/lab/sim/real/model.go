@@ -20,7 +20,7 @@ type model struct {
 }
 
 func newModel(ctx context.Context, dir string) (*model, error) {
-	overlay, err := steady.Overlay(dir)
+	overlay, err := steady.Overlay(dir, nil)
 	if err != nil {
 		return nil, err
 	}

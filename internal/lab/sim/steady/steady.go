@@ -16,6 +16,7 @@ package steady
 import (
 	"encoding/json"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -66,7 +67,35 @@ var edits = []edit{
 		"mgcscavenge.go", "if lastHeapGoal == 0 {", "if true {",
 		"speed: what is given back to the kernel would be wanted again at once",
 	},
+	{
+		"synctest.go", "var bubbleGen atomic.Uint64", skipTime + "var bubbleGen atomic.Uint64",
+		"years: waiting for a day costs millions of timer events",
+	},
 }
+
+// skipTime adds runtime.SkipTime. It advances both clocks of the caller's bubble by d nanoseconds, as if all
+// goroutines had been stopped for that long. A timer that expires meanwhile fires once, after delay of the time
+// that it had left. delay must not decrease, so that the timer heap stays ordered. Call it after synctest.Wait.
+const skipTime = `func SkipTime(d int64, delay func(left int64) int64) {
+	b := getg().bubble
+	later := func(when int64) int64 {
+		if when <= 0 {
+			return when
+		}
+		return max(when, b.now+d+delay(max(when-b.now, 0)))
+	}
+	b.timers.lock()
+	for i := range b.timers.heap {
+		entry := &b.timers.heap[i]
+		entry.when, entry.timer.when = later(entry.when), later(entry.timer.when)
+	}
+	b.timers.updateMinWhenHeap()
+	b.timers.minWhenModified.Store(later(b.timers.minWhenModified.Load()))
+	b.now += d
+	b.timers.unlock()
+}
+
+`
 
 // Env are the variables that a program needs besides its Overlay: one
 // processor, no interruptions, and garbage collections only where it calls
@@ -76,9 +105,9 @@ func Env() []string {
 }
 
 // Overlay writes the copies and their list into dir and returns the file for
-// the flag -overlay of go build. It fails if the runtime of the go command is
-// not one that it knows.
-func Overlay(dir string) (string, error) {
+// the flag -overlay of go build. more are further replacements, by the path that they
+// replace. It fails if the runtime of the go command is not one that it knows.
+func Overlay(dir string, more map[string]string) (string, error) {
 	out, err := exec.Command("go", "env", "GOROOT").Output()
 	if err != nil {
 		return "", fmt.Errorf("go env GOROOT: %w", err)
@@ -100,6 +129,7 @@ func Overlay(dir string) (string, error) {
 		texts[e.file] = strings.Replace(text, e.old, e.new, 1)
 	}
 	replace := make(map[string]string)
+	maps.Copy(replace, more)
 	for file, text := range texts {
 		to := filepath.Join(dir, file)
 		if err := os.WriteFile(to, []byte(text), 0o600); err != nil {

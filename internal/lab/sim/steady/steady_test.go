@@ -61,7 +61,7 @@ func main() {
 
 func TestProgramsRepeatTheirRuns(t *testing.T) {
 	dir := t.TempDir()
-	list, err := Overlay(dir)
+	list, err := Overlay(dir, nil)
 	if err != nil {
 		t.Fatal(err)
 	}

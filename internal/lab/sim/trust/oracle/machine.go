@@ -1,0 +1,255 @@
+package oracle
+
+import (
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/lab/sim/trust/release"
+)
+
+// View is what a running gateway says, and its circumstances.
+type View struct {
+	release.Status
+	Machine  int
+	Part     int           // its side of the partition
+	Clock    time.Duration // the error of its wall clock
+	DiskFull bool
+	Previous bool // it runs the previous release
+}
+
+// The values of overlay.PeerState that the oracle tells apart.
+const (
+	up      = "up"
+	revoked = "revoked"
+)
+
+// accepts reports whether the gateway would exchange packets with an identity.
+func (v *View) accepts(id string) bool {
+	return slices.Contains([]string{"known", up, "unreachable"}, v.Peers[id])
+}
+
+// clockRight reports whether any two such clocks are within the product's tolerance of two hours.
+func (v *View) clockRight() bool { return v.Clock.Abs() < time.Hour }
+
+func (v *View) sound() bool { return v.clockRight() && !v.DiskFull }
+
+// Backup is what a copy of a disk knows.
+type Backup struct {
+	disk     knowledge
+	notAfter time.Time
+}
+
+// Backup returns the knowledge of a machine's disk.
+func (o *Oracle) Backup(machine int) Backup {
+	m := o.member(machine)
+	return Backup{m.disk, m.notAfter}
+}
+
+// Restored sets a stopped machine back to a backup.
+func (o *Oracle) Restored(machine int, b Backup) {
+	m := o.member(machine)
+	m.memory, m.disk, m.notAfter = b.disk, b.disk, b.notAfter
+}
+
+// Stopped records that a gateway has stopped or crashed.
+func (o *Oracle) Stopped(now time.Time, machine int) {
+	m := o.member(machine)
+	m.memory, m.view, m.settled, m.stopped = m.disk, nil, false, now
+	if m.ephemeral() {
+		m.exclude(EphemeralEnd)
+	}
+}
+
+// Repartitioned records that the network has changed.
+func (o *Oracle) Repartitioned() {
+	for _, m := range o.members {
+		m.settled = false
+	}
+}
+
+// StartFailed checks whether a gateway was allowed not to start. v has its circumstances.
+func (o *Oracle) StartFailed(now time.Time, v View, err error) {
+	m := o.member(v.Machine)
+	switch why := o.exclusion(now, m, m.memory); {
+	case len(m.removals) > 0 || why == replaced:
+	case why != "":
+		o.Excluded[why]++
+	case !v.sound():
+		o.Excluded[Faulty]++
+	case v.Previous && now.Add(v.Clock).After(m.notAfter):
+		o.Excluded[ExpiredOld]++
+	default:
+		o.fail(Renewal, "%v does not start: %v", m, err)
+	}
+}
+
+// Observe takes the views of all running gateways, and checks what must hold at every moment.
+func (o *Oracle) Observe(now time.Time, views []View) {
+	for i := range views {
+		o.member(views[i].Machine).view = &views[i]
+	}
+	for _, m := range o.running() {
+		o.follow(now, m)
+	}
+	for _, m := range o.running() {
+		if text := o.acceptsRemoved(m, m.memory); text != "" {
+			o.fail(Removal, "%s", text)
+		}
+	}
+}
+
+func (o *Oracle) running() []*member {
+	return slices.DeleteFunc(slices.Clone(o.members), func(m *member) bool { return m.view == nil })
+}
+
+// follow derives facts from a gateway's view.
+func (o *Oracle) follow(now time.Time, m *member) {
+	v := m.view
+	if m.ran == 0 {
+		m.ran = o.newFact()
+		for _, old := range o.members[:slices.Index(o.members, m)] {
+			if old.name == m.name {
+				old.exclude(replaced)
+			}
+		}
+	}
+	m.learn(m.ran)
+	if i := slices.Index(m.ids, v.ID); i < 0 {
+		m.ids = append(m.ids, v.ID)
+	} else if i < len(m.ids)-1 {
+		m.exclude(OldKeys)
+	}
+	if !v.NotAfter.Equal(m.notAfter) {
+		o.renewed(m)
+	}
+	if !v.Issuer {
+		foreign := o.ledger.minus(m.own)
+		m.memory, m.disk = m.memory.minus(foreign), m.disk.minus(foreign)
+	}
+	o.followGrants(m)
+	for _, other := range o.members {
+		if n := len(other.removals); n > 0 && !other.removedIn(m.memory) && v.Peers[other.ids[len(other.ids)-1]] == revoked {
+			m.memory = m.memory.with(other.removals[n-1].fact) // also after a command that failed
+		}
+	}
+	if v.Previous {
+		stale := o.droppedByPrevious(now)
+		m.memory, m.disk = m.memory.minus(stale), m.disk.minus(stale)
+	}
+}
+
+// renewed records that a member has a new certificate.
+func (o *Oracle) renewed(m *member) {
+	known := o.connected(m)
+	if m.ephemeral() {
+		o.Checked[TicketUse]++
+		if !slices.ContainsFunc(o.running(), func(i *member) bool {
+			return i.view.Issuer && i.view.Part == m.view.Part && !i.memory.hasAny(m.ticket.cancelled)
+		}) && m.settled {
+			o.fail(TicketUse, "%v was renewed after t%d was cancelled", m, m.ticket.number)
+		}
+	}
+	m.certificate, m.notAfter = o.newFact(), m.view.NotAfter
+	m.learn(m.certificate)
+	for _, next := range o.members[slices.Index(o.members, m)+1:] {
+		if next.name == m.name && !known.has(next.joined) && !slices.Contains(next.rivals, m) {
+			next.rivals = append(next.rivals, m)
+		}
+	}
+}
+
+// followGrants records the grants and releases that have reached a member's certificate.
+func (o *Oracle) followGrants(m *member) {
+	for i, c := range m.claims {
+		same := func(other *claim) bool { return other.prefix == c.prefix }
+		pending := func(old *claim) bool { return same(old) && !m.memory.hasAny(old.released) }
+		switch has := slices.Contains(m.view.Granted, c.prefix); {
+		case has && !slices.ContainsFunc(m.claims[:i], pending) && !slices.ContainsFunc(m.claims[i+1:], same):
+			m.show(c.granted)
+		case !has && len(c.released) > 0 && m.memory.has(c.granted) && m.own.has(c.granted):
+			m.show(c.released[0])
+		}
+	}
+}
+
+// droppedByPrevious returns the removals that a gateway of the previous release may have dropped.
+func (o *Oracle) droppedByPrevious(now time.Time) (stale knowledge) {
+	for _, m := range o.members {
+		for _, r := range m.removals {
+			if now.Sub(r.at) > previousRemoval || len(o.recoveries) > 0 {
+				stale = stale.with(r.fact)
+			}
+		}
+	}
+	return stale
+}
+
+// group returns the running gateways that a relation connects with m, directly or not.
+func (o *Oracle) group(m *member, linked func(a, b *member) bool) []*member {
+	group := []*member{m}
+	for i := 0; i < len(group) && m.view != nil; i++ {
+		for _, other := range o.members {
+			if other.view != nil && other.view.Part == m.view.Part && !slices.Contains(group, other) && linked(group[i], other) {
+				group = append(group, other)
+			}
+		}
+	}
+	return group
+}
+
+// talk reports whether two gateways see each other as up.
+func talk(a, b *member) bool { return a.view.Peers[b.view.ID] == up && b.view.Peers[a.view.ID] == up }
+
+func knowledgeOf(group []*member) (k knowledge) {
+	for _, m := range group {
+		k = k.union(m.memory)
+	}
+	return k
+}
+
+// connected returns what the gateways know that talk with m, directly or not.
+func (o *Oracle) connected(m *member) knowledge { return knowledgeOf(o.group(m, talk)) }
+
+// reachable returns what an issuer can know when it runs a command: it must first ask the gateways that it has met,
+// unless they have only just become reachable.
+func (o *Oracle) reachable(issuer *member) knowledge {
+	k := issuer.memory
+	if issuer.view == nil || !issuer.view.sound() || issuer.view.Previous {
+		return k
+	}
+	for _, m := range o.running() {
+		if m.settled && m.view.Part == issuer.view.Part && m.view.sound() && issuer.memory.has(m.ran) && m.view.accepts(issuer.view.ID) && issuer.view.accepts(m.view.ID) {
+			k = k.union(m.disk)
+		}
+	}
+	return k
+}
+
+// Converged records that the mesh has been quiet for long enough to replicate what its gateways know.
+func (o *Oracle) Converged(now time.Time) {
+	running, learnt := o.running(), make(map[*member]knowledge)
+	for _, m := range running {
+		if learnt[m] = o.connected(m); !m.view.Issuer || m.view.DiskFull {
+			learnt[m] = learnt[m].minus(o.ledger)
+		}
+	}
+	for _, m := range running {
+		if m.settled = true; m.view.clockRight() {
+			m.memory = m.memory.union(learnt[m])
+		}
+		if m.view.Previous {
+			m.memory = m.memory.minus(o.droppedByPrevious(now))
+		}
+		if !m.view.DiskFull {
+			m.disk = m.memory
+		}
+	}
+	o.count(now)
+}
+
+// Ended records that a gateway has ended by itself.
+func (o *Oracle) Ended(machine int) {
+	if m := o.member(machine); m.ephemeral() && m.excluded == "" && len(m.ticket.cancelled)+len(m.removals) == 0 {
+		o.fail(Renewal, "the ephemeral %v has ended although its issuer was reachable", m)
+	}
+}
