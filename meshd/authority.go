@@ -13,7 +13,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/plaintext"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -25,29 +24,25 @@ const shortestPassphrase = 12
 
 func newAuthority() *cobra.Command {
 	var p paths
-	export := withConfirmation(&p, &cobra.Command{
+	export := changing(&p, &cobra.Command{
 		Use: "export FILE", Short: "Move the root CA key into a passphrase-encrypted file", Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			return explain(exportAuthority(cmd, p.client(), args[0]), &p)
-		},
-	})
+	}, checkExport)
+	show := &cobra.Command{
+		Use: "show", Short: "Show whether the root CA key is on this gateway, and list the organisations", Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error { return explain(showAuthority(cmd, &p), &p) },
+	}
 	restore := &cobra.Command{
 		Use: "import FILE", Short: "Import the root CA key on this gateway", Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			key, err := decryptRootKey(cmd, args[0])
-			if err != nil {
-				return err
-			}
-			if _, err = ctl.ImportAuthority.Do(cmd.Context(), p.client(), ctl.Text{Text: key.Reveal()}); err == nil {
-				fmt.Fprintln(cmd.OutOrStdout(), "the key of the authority is here now")
-			}
-			return explain(err, &p)
-		},
+		RunE: func(cmd *cobra.Command, args []string) error { return explain(importAuthority(cmd, &p, args[0]), &p) },
 	}
+	p.addRun(show)
 	p.addRun(restore)
 	draw := &cobra.Command{
 		Use: "new FILE", Short: "Generate one key of a multi-party root CA, for init --authority", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := checkNewFile(args[0]); err != nil {
+				return err
+			}
 			key := overlay.NewAuthorityKey()
 			err := encryptRootKey(cmd, args[0], key)
 			if err == nil {
@@ -57,26 +52,83 @@ func newAuthority() *cobra.Command {
 		},
 	}
 	cmd := &cobra.Command{Use: "authority", Short: "Keep the key of the root CA (the authority) offline"}
-	cmd.AddCommand(export, restore, draw)
+	cmd.AddCommand(show, export, restore, draw)
 	return cmd
 }
 
-func exportAuthority(cmd *cobra.Command, client *ctl.Client, file string) error {
-	fmt.Fprintf(cmd.OutOrStdout(), "The root CA key will be moved to %s and deleted here.\nAdding an issuer or an organisation then needs that file; tickets and renewals do not.\n", file)
-	if err := confirm(cmd); err != nil {
-		return err
-	}
-	key, err := ctl.ExportAuthority.Do(cmd.Context(), client, ctl.None{})
+func showAuthority(cmd *cobra.Command, p *paths) error {
+	t, err := newTarget(cmd, p)
 	if err != nil {
 		return err
 	}
-	if err := encryptRootKey(cmd, file, overlay.AuthorityKeyOf(key.Text)); err != nil {
+	out := cmd.OutOrStdout()
+	switch {
+	case t.RootCA == nil:
+		return ctl.ErrOldDaemon
+	case t.MultiParty():
+		fmt.Fprintf(out, "the root CA has %d keys, all offline; %d of them sign\n", t.RootCA.Parties, t.RootCA.Parties/2+1)
+	case t.hasRootKey():
+		fmt.Fprintln(out, "the root CA key is on this gateway; meshd authority export FILE moves it offline")
+	default:
+		fmt.Fprintln(out, "the root CA key is not on this gateway: it is offline, or where meshd init, recover, rotate authority or authority import ran last")
+	}
+	for _, o := range t.RootCA.Organisations {
+		fmt.Fprintln(out, "organisation", bounds(o))
+	}
+	for _, name := range t.RootCA.Revoked {
+		fmt.Fprintf(out, "organisation %s: revoked\n", name)
+	}
+	return nil
+}
+
+func checkExport(t *target, args []string) (change, error) {
+	ctx, file := t.cmd.Context(), args[0]
+	if err := t.CheckRootKey("there is nothing to export"); err != nil {
+		return change{}, err
+	}
+	return change{
+		effects: []string{
+			fmt.Sprintf("The root CA key will be moved to %s and deleted here.", file),
+			"Adding an issuer or an organisation then needs that file and its passphrase; tickets and renewals do not.",
+		},
+		act: func() error {
+			key, err := ctl.ExportAuthority.Do(ctx, t.client, ctl.None{})
+			if err != nil {
+				return err
+			}
+			if err := encryptRootKey(t.cmd, file, overlay.AuthorityKeyOf(key.Text)); err != nil {
+				return err
+			}
+			if _, err = ctl.DeleteAuthority.Do(ctx, t.client, key); err != nil {
+				return fmt.Errorf("the key is in %s, and still on this gateway: %w", file, err)
+			}
+			return nil
+		},
+		verify: acknowledged("it has moved; backups of the state directory still have it"),
+	}, checkNewFile(file)
+}
+
+func importAuthority(cmd *cobra.Command, p *paths, file string) error {
+	t, err := newTarget(cmd, p)
+	if err != nil {
 		return err
 	}
-	if _, err = ctl.DeleteAuthority.Do(cmd.Context(), client, key); err == nil {
-		fmt.Fprintln(cmd.OutOrStdout(), "it has moved; backups of the state directory still have it")
+	if t.MultiParty() {
+		return cli.Hint(errors.New("no gateway may hold a key of a multi-party root CA"), "sign offline: meshd certificate sign REQUEST --authority "+shellWord(file))
 	}
-	return err
+	key, err := decryptRootKey(cmd, file)
+	if err != nil {
+		return err
+	}
+	if _, err = ctl.ImportAuthority.Do(cmd.Context(), t.client, ctl.Text{Text: key.Reveal()}); err != nil {
+		return cli.Hint(fmt.Errorf("%s: %w", file, err), "the file must be of this mesh, and newer than the last meshd recover or meshd rotate authority")
+	}
+	report := "the key of the authority is here now"
+	if t.hasRootKey() {
+		report = "the key of the authority is here already; nothing was changed"
+	}
+	fmt.Fprintln(cmd.OutOrStdout(), report)
+	return nil
 }
 
 func encryptRootKey(cmd *cobra.Command, file string, key overlay.AuthorityKey) error {
@@ -88,8 +140,11 @@ func encryptRootKey(cmd *cobra.Command, file string, key overlay.AuthorityKey) e
 	if err != nil {
 		return err
 	}
-	if len(passphrase) < shortestPassphrase || again != passphrase {
-		return fmt.Errorf("want a passphrase of %d characters or more: on standard input, or typed twice", shortestPassphrase)
+	if again != passphrase {
+		return errors.New("the two passphrases differ; nothing was changed")
+	}
+	if len(passphrase) < shortestPassphrase {
+		return fmt.Errorf("want a passphrase of %d characters or more, typed or on standard input; nothing was changed", shortestPassphrase)
 	}
 	recipient, err := agefile.NewScryptRecipient(passphrase)
 	if err != nil {
@@ -107,6 +162,14 @@ func encryptRootKey(cmd *cobra.Command, file string, key overlay.AuthorityKey) e
 		return err
 	}
 	return createDurably(file, b.Bytes())
+}
+
+// checkNewFile finds what would make createDurably fail, before the user has typed a passphrase.
+func checkNewFile(file string) error {
+	if err := createDurably(file, nil); err != nil {
+		return err
+	}
+	return os.Remove(file)
 }
 
 // createDurably creates a new file and syncs it, so that removable media can be unplugged.
@@ -127,7 +190,7 @@ func createDurably(file string, b []byte) error {
 }
 
 func decryptRootKey(cmd *cobra.Command, file string) (none overlay.AuthorityKey, _ error) {
-	b, err := plaintext.ReadFile(file, maxTicket)
+	b, err := readText(file, maxTicket)
 	if err != nil {
 		return none, err
 	}

@@ -11,7 +11,6 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/plaintext"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -78,35 +77,52 @@ func newSign() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "sign FILE --authority KEYFILE", Short: "Sign a request with a root CA key; needs no running gateway", Args: cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
-			request, err := showRequest(cmd, args[0])
+			c, err := checkSign(cmd, args[0], keyFile)
 			if err != nil {
 				return err
 			}
-			fmt.Fprintln(cmd.OutOrStdout(), "\nThis request is not authenticated: verify it with its sender. A signature cannot be withdrawn.")
-			if err := confirm(cmd); err != nil {
-				return err
-			}
-			key, err := decryptRootKey(cmd, keyFile)
-			if err != nil {
-				return err
-			}
-			if request, err = request.Sign(key); err != nil {
-				return fmt.Errorf("%s with %s: %w", args[0], keyFile, err)
-			}
-			next := fmt.Sprint(args[0], ".", os.Getpid())
-			if err := createDurably(next, []byte(request.Text())); err != nil {
-				return err
-			}
-			if err = os.Rename(next, args[0]); err == nil {
-				fmt.Fprintln(cmd.OutOrStdout(), "signed;", signatures(request))
-			}
-			return err
+			return c.run(cmd)
 		},
 	}
 	cmd.Flags().StringVar(&keyFile, "authority", "", "`KEYFILE` written by meshd authority export or meshd authority new")
 	cmd.Flags().Bool("yes", false, "do not ask for confirmation")
 	require(cmd, "authority")
 	return cmd
+}
+
+func checkSign(cmd *cobra.Command, file, keyFile string) (change, error) {
+	request, err := showRequest(cmd, file)
+	if err != nil {
+		return change{}, err
+	}
+	if request.Missing == 0 {
+		return change{unchanged: "the request has all its signatures already"}, nil
+	}
+	signed := request
+	_, err = readText(keyFile, maxTicket)
+	return change{
+		effects: []string{"\nThis request is not authenticated: verify it with its sender. A signature cannot be withdrawn."},
+		act: func() error {
+			key, err := decryptRootKey(cmd, keyFile)
+			if err != nil {
+				return err
+			}
+			if signed, err = request.Sign(key); err != nil {
+				return fmt.Errorf("%s with %s: %w", file, keyFile, err)
+			}
+			next := fmt.Sprint(file, ".", os.Getpid())
+			if err := createDurably(next, []byte(signed.Text())); err != nil {
+				return err
+			}
+			return os.Rename(next, file)
+		},
+		verify: func() (string, error) {
+			if signed.Missing == request.Missing {
+				return "this key had signed already; nothing was changed; " + signatures(signed), nil
+			}
+			return "signed; " + signatures(signed), nil
+		},
+	}, err
 }
 
 func newInstall() *cobra.Command {
@@ -121,16 +137,9 @@ func newInstall() *cobra.Command {
 			if err := errors.Join(err, first.parse()); err != nil {
 				return err
 			}
-			if err := confirm(cmd); err != nil {
-				return err
-			}
-			if first.Site != "" {
-				return explain(joinSigned(cmd, &p, request, first.FirstGateway), &p)
-			}
-			if _, err = ctl.Install.Do(cmd.Context(), p.client(), ctl.Text{Text: request.Text()}); errors.Is(err, ctl.ErrNotRunning) {
-				return cli.Hint(err, "start the daemon (meshd run); or, for a new organisation, add --site SITE --prefix CIDR")
-			} else if err == nil {
-				fmt.Fprintln(cmd.OutOrStdout(), "it is in effect")
+			c, err := checkInstall(cmd, &p, request, first.FirstGateway)
+			if err == nil {
+				err = c.run(cmd)
 			}
 			return explain(err, &p)
 		},
@@ -140,20 +149,65 @@ func newInstall() *cobra.Command {
 	return cmd
 }
 
-func joinSigned(cmd *cobra.Command, p *paths, request *overlay.Paper, first overlay.FirstGateway) error {
+func checkInstall(cmd *cobra.Command, p *paths, request *overlay.Paper, first overlay.FirstGateway) (change, error) {
+	if request.Missing > 0 {
+		return change{}, cli.Hint(fmt.Errorf("signatures are missing: %d", request.Missing), "at the authority: meshd certificate sign FILE --authority KEYFILE")
+	}
+	if first.Site != "" {
+		return checkJoinSigned(cmd, p, request, first)
+	}
+	t, err := newTarget(cmd, p)
+	if errors.Is(err, ctl.ErrNotRunning) {
+		return change{}, cli.Hint(err, "for a new organisation, add --site SITE --prefix CIDR; otherwise start the daemon")
+	}
+	switch name := request.Organisation.Name; {
+	case err != nil || t.CheckMember() != nil:
+		return change{}, cmp.Or(err, t.CheckMember())
+	case request.MeshID.String() != t.Mesh.ID:
+		return change{}, fmt.Errorf("the request is for mesh %s, and this gateway belongs to another one (%.16s)", request.Mesh, t.Mesh.ID)
+	case request.Key == "" && isRevokedOrganisation(t.Status, name):
+		return change{unchanged: "organisation " + name + " was removed already"}, nil
+	case request.Key == "" && name == t.Self.Organisation:
+		return change{}, errors.New("this gateway cannot distribute its own removal; install it at another organisation")
+	case request.Key != "" && t.RootCA != nil && request.Key != t.RootCA.PendingKey:
+		return change{}, cli.Hint(errors.New("the request is for a key that was not made here, or is installed already"),
+			"install it on the gateway that ran meshd certificate request; meshd issuer list shows the issuers")
+	}
+	return change{
+		effects: []string{when(request.Key != "", "\nThis gateway becomes an issuer with these constraints.")},
+		act: func() error {
+			_, err := ctl.Install.Do(cmd.Context(), t.client, ctl.Text{Text: request.Text()})
+			return err
+		},
+		verify: t.revocationOf(func(p overlay.PeerStatus) bool {
+			return request.Key == "" && p.Organisation == request.Organisation.Name
+		}, "it is in effect"),
+	}, nil
+}
+
+func checkJoinSigned(cmd *cobra.Command, p *paths, request *overlay.Paper, first overlay.FirstGateway) (change, error) {
 	c, err := p.load()
 	if err != nil {
-		return err
+		return change{}, err
 	}
-	result, err := overlay.JoinSigned(overlay.OpenDir(c.State), request, first)
-	if err == nil {
-		printJoined(cmd, p, c, result)
+	store := overlay.OpenDir(c.State)
+	if _, err := store.Load("certificate"); err == nil {
+		return change{}, fmt.Errorf("%s: %w", c.State, overlay.ErrStateExists)
 	}
-	return err
+	return change{
+		act: func() error {
+			result, err := overlay.JoinSigned(store, request, first)
+			if err == nil {
+				printJoined(cmd, p, c, result)
+			}
+			return err
+		},
+		verify: acknowledged(""),
+	}, nil
 }
 
 func showRequest(cmd *cobra.Command, file string) (*overlay.Paper, error) {
-	b, err := plaintext.ReadFile(file, overlay.MaxPaper)
+	b, err := readText(file, overlay.MaxPaper)
 	if err != nil {
 		return nil, err
 	}

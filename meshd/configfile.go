@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/plaintext"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 )
 
@@ -33,6 +34,9 @@ func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) 
 		name := filepath.Join(filepath.Dir(output), f.name)
 		if err = writeNew(name, f.data, mode); errors.Is(err, os.ErrExist) {
 			return cli.Hint(fmt.Errorf("%s exists already; nothing was written", name), "use another -o FILE, in an empty directory")
+		}
+		if errors.Is(err, os.ErrNotExist) {
+			return cli.Hint(err, "mkdir -p "+shellWord(filepath.Dir(output)))
 		}
 		if err != nil {
 			return err
@@ -91,4 +95,13 @@ func readBounded(name string, limit int64) ([]byte, error) {
 	}
 	defer f.Close()
 	return io.ReadAll(io.LimitReader(f, limit+1))
+}
+
+// readText is plaintext.ReadFile with the file's name in every error.
+func readText(file string, limit int) ([]byte, error) {
+	b, err := plaintext.ReadFile(file, limit)
+	if _, named := errors.AsType[*os.PathError](err); err != nil && !named {
+		return nil, fmt.Errorf("%s: %w", file, err)
+	}
+	return b, err
 }

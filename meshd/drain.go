@@ -41,9 +41,16 @@ fail meanwhile, it becomes active again.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			out := cmd.OutOrStdout()
+			before, err := p.client().Status(cmd.Context())
+			if err != nil {
+				return explain(err, &p)
+			}
 			s, err := p.client().Drain(cmd.Context(), !undo)
 			if err != nil {
 				return explain(err, &p)
+			}
+			if before.Self.Drained == s.Self.Drained {
+				fmt.Fprintf(out, "this gateway was %sdrained%s; nothing was changed\n", when(undo, "not "), when(!undo, " already"))
 			}
 			printActiveGateways(out, s)
 			if undo || wait <= 0 {

@@ -28,7 +28,9 @@ func newHealth() *cobra.Command {
 		Short: "Health check for keepalived and load balancers",
 		Long: `Health prints one line. It succeeds while this gateway is not drained and at least one peer answers,
 or there is no peer. With --prefix it succeeds while this is the active gateway of its site for that
-prefix; then the LAN's virtual IP address belongs here (docs/keepalived.md).`,
+prefix; then the LAN's virtual IP address belongs here (docs/keepalived.md).
+
+It always fails on a gateway that was removed or replaced, has left, or whose certificate has expired.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			prefixes, err := parsePrefixes(words)
@@ -43,7 +45,7 @@ prefix; then the LAN's virtual IP address belongs here (docs/keepalived.md).`,
 			}
 			line, err := health(s, prefixes)
 			if err != nil {
-				return err
+				return explain(err, &p)
 			}
 			fmt.Fprintln(cmd.OutOrStdout(), line)
 			return nil
@@ -56,6 +58,12 @@ prefix; then the LAN's virtual IP address belongs here (docs/keepalived.md).`,
 
 // health returns the line to print, or why the check fails.
 func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
+	if err := s.CheckMember(); err != nil {
+		return "", err
+	}
+	if end := s.Self.NotAfter; !end.IsZero() && s.Time.After(end) {
+		return "", fmt.Errorf("the certificate of this gateway expired at %s", end.Local().Format(cli.TimeLayout))
+	}
 	up, members := countPeers(s)
 	var carried []string
 	for _, prefix := range prefixes {

@@ -26,6 +26,9 @@ func explain(err error, p *paths) error {
 	if err == nil || errors.Is(err, context.Canceled) {
 		return err
 	}
+	if errors.Is(err, ctl.ErrOldDaemon) { // no hint of the command applies
+		return cli.Hint(errors.New(err.Error()), "restart the daemon with this version: systemctl restart meshd")
+	}
 	if remote, ok := errors.AsType[*ctl.Error](err); ok {
 		return cli.Hint(err, remote.Hint) // the daemon knows its own paths
 	}
@@ -45,7 +48,7 @@ func fix(err error, p *paths) string {
 		if attached, ok := errors.AsType[*attach.Error](err); ok {
 			list = "the prefixes of " + attached.Name
 		}
-		return fmt.Sprintf("remove %v from %s; to announce it, run meshd ticket --gateway NAME --prefix %v on an issuer, and add it again once this gateway is running and has the grant",
+		return fmt.Sprintf("remove %v from %s; to announce it, run meshd ticket --gateway NAME --prefix %v on an issuer, and try again",
 			grant.Prefix, list, grant.Prefix)
 	}
 	if overlap, ok := errors.AsType[*overlay.OverlapError](err); ok {
@@ -148,7 +151,7 @@ func ticketFix(err error, _ *paths) string {
 	case errors.Is(err, overlay.ErrNotIssuer):
 		return "run this on an issuer: where meshd init was run, or a gateway that meshd issuer list names"
 	case errors.Is(err, overlay.ErrNoAuthority):
-		return "run this where meshd init or meshd recover ran last; if the root CA key is offline: meshd certificate request; if it is lost: meshd recover"
+		return "run this on the gateway where meshd authority show finds the root CA key; if the key is offline: meshd certificate request --help"
 	case errors.Is(err, overlay.ErrUnknownGateway):
 		return "meshd status lists sites and gateways"
 	case errors.Is(err, overlay.ErrNoPath):

@@ -49,7 +49,7 @@ func (f *impairFlags) ask(cmd *cobra.Command) error {
 	if f.asJSON {
 		err = printJSON(cmd.OutOrStdout(), answer)
 	} else {
-		printImpaired(cmd, answer.Gateways)
+		printImpaired(cmd, answer.Gateways, f.request.All)
 	}
 	return cmp.Or(err, impairErrors(answer.Gateways))
 }
@@ -172,10 +172,12 @@ func newImpairClear() *cobra.Command {
 	return cmd
 }
 
-func printImpaired(cmd *cobra.Command, gateways []overlay.Impaired) {
+func printImpaired(cmd *cobra.Command, gateways []overlay.Impaired, all bool) {
+	var asked []string
 	t, rows := new(table), 0
 	t.head("GATEWAY", "TO", "LEFT", "BY", "PACKETS", "LOST", "OVERFLOW", "LINK")
 	for _, g := range gateways {
+		asked = append(asked, g.Gateway)
 		for _, i := range g.Impairments {
 			link := i.Link.String()
 			if i.Control {
@@ -189,7 +191,7 @@ func printImpaired(cmd *cobra.Command, gateways []overlay.Impaired) {
 	if rows > 0 {
 		t.print(cmd.OutOrStdout(), coloured(cmd))
 	} else if impairErrors(gateways) == nil {
-		fmt.Fprintln(cmd.OutOrStdout(), "nothing is impaired")
+		fmt.Fprintln(cmd.OutOrStdout(), "nothing is impaired"+when(!all, " at "+abbreviate(asked)+"; --all also asks the other gateways"))
 	}
 }
 

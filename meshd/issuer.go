@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -24,30 +25,67 @@ func newIssuer() *cobra.Command {
 		},
 	}
 	p.addRun(list)
-	add := withConfirmation(&p, &cobra.Command{
+	add := changing(&p, &cobra.Command{
 		Use: "add GATEWAY", Short: "Make a gateway an issuer; run this on the gateway with the root CA key", Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			s, err := p.client().Status(cmd.Context())
-			if err == nil && args[0] != s.Self.Gateway && !slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.Gateway == args[0] }) {
-				err = fmt.Errorf("%q: %w", args[0], overlay.ErrUnknownGateway)
-			}
-			if err != nil {
-				return explain(err, &p)
-			}
-			fmt.Fprintf(cmd.OutOrStdout(), "%s will be able to admit, renew and revoke any gateway of its organisation, and to grant its prefixes.\nOnly meshd recover undoes that.\n", args[0])
-			if err := confirm(cmd); err != nil {
-				return err
-			}
-			s, err = p.client().AddIssuer(cmd.Context(), args[0])
-			if err == nil {
-				fmt.Fprintln(cmd.OutOrStdout(), "issuers:", issuers(s))
-			}
-			return explain(err, &p)
-		},
-	})
+	}, checkAddIssuer)
 	cmd := &cobra.Command{Use: "issuer", Short: "List or add issuers (intermediate CAs), which issue tickets and renew certificates"}
 	cmd.AddCommand(list, add)
 	return cmd
+}
+
+func checkAddIssuer(t *target, args []string) (change, error) {
+	name := args[0]
+	if err := t.CheckMember(); err != nil {
+		return change{}, err
+	}
+	named := func(p overlay.PeerStatus) bool { return p.Gateway == name && p.State != overlay.PeerRevoked }
+	candidates := peers(t.Status, named)
+	switch {
+	case slices.Contains(t.Self.Issuers, name) || len(candidates) == 1 && candidates[0].Issuer:
+		return change{unchanged: name + " is an issuer already"}, nil
+	case name != t.Self.Gateway && len(candidates) == 0:
+		return change{}, cmp.Or(t.notOurs(name), fmt.Errorf("%q: %w", name, overlay.ErrUnknownGateway))
+	}
+	if err := cmp.Or(t.CheckRootKey("on "+name+", meshd certificate request"), t.CheckIssuer()); err != nil {
+		return change{}, err
+	}
+	if err := t.await(peerWait, func(s ctl.Status) error {
+		if isUp(s, name) {
+			return nil
+		}
+		return fmt.Errorf("%s does not answer: %w", name, overlay.ErrNoPath)
+	}); err != nil {
+		return change{}, err
+	}
+	return change{
+		effects: []string{
+			name + " will be able to admit, renew and revoke any gateway of its organisation, and to grant its prefixes.",
+			"Only meshd recover undoes that.",
+		},
+		act: func() error {
+			_, err := t.client.AddIssuer(t.cmd.Context(), name)
+			return err
+		},
+		verify: t.shownBy(func(s ctl.Status) (string, error) {
+			if slices.Contains(s.Self.Issuers, name) {
+				return "issuers: " + issuers(s), nil
+			}
+			for _, p := range peers(s, named) {
+				if p.Organisation != s.Self.Organisation && (p.Issuer || s.RootCA == nil) { // a daemon of an earlier release does not say
+					return fmt.Sprintf("%s is an issuer of organisation %s now", name, cmp.Or(p.Organisation, s.Mesh.Name)), nil
+				}
+			}
+			return "", fmt.Errorf("%s has its issuing key, but does not announce that it is an issuer", name)
+		}),
+	}, nil
+}
+
+// addIssuerCommand is how this mesh gets another issuer.
+func addIssuerCommand(s ctl.Status) string {
+	if s.MultiParty() {
+		return "meshd certificate request, on the future issuer"
+	}
+	return "meshd issuer add GATEWAY"
 }
 
 // isUp reports whether a gateway is this one, or answers.
@@ -65,13 +103,23 @@ func issuers(s ctl.Status) string {
 			names[i] += " (does not answer)"
 		}
 	}
+	// Only the founder's organisation has the recovery secret.
+	add, replace := "meshd issuer add", "meshd recover"
+	if s.MultiParty() {
+		add = "meshd certificate request"
+	}
+	if s.Self.Organisation != "" {
+		replace = "meshd certificate request"
+	}
 	switch list := strings.Join(names, ", "); {
+	case s.Self.Excluded != "":
+		return "none: this gateway was " + string(s.Self.Excluded)
 	case len(names) == 0:
-		return "none is known: the founder is of an earlier version, or long gone (meshd recover)"
+		return "none is known: the founder is of an earlier version, or long gone (" + replace + ")"
 	case up == 0:
-		return list + "; if that is for good: meshd recover"
+		return list + "; if that is for good: " + replace
 	case len(names) == 1:
-		return "warning: only " + list + " renews certificates (meshd issuer add)"
+		return "warning: only " + list + " renews certificates (" + add + ")"
 	default:
 		return list
 	}

@@ -158,11 +158,15 @@ func fold(widths []int) (lines [][2]int) {
 }
 
 // wrapped breaks text into lines of a page. The first stands behind label, the
-// others below its end.
+// others below its end. A command that ends the text is not broken if it fits a line, so that it can be pasted.
 func wrapped(label, text string) string {
 	indent := utf8.RuneCountInString(label)
 	lines, length := []string{""}, indent
-	for i, word := range strings.Split(text, " ") {
+	words := strings.Split(text, " ")
+	if i := strings.LastIndex(text, ": meshd "); i >= 0 && !strings.ContainsAny(text[i:], ";,") && indent+len(text[i+2:]) <= pageWidth {
+		words = append(strings.Split(text[:i+1], " "), text[i+2:])
+	}
+	for i, word := range words {
 		n := utf8.RuneCountInString(word)
 		last := len(lines) - 1
 		switch {

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -17,10 +18,9 @@ import (
 
 func newPolicy() *cobra.Command {
 	var p paths
-	set := withConfirmation(&p, &cobra.Command{
+	set := changing(&p, &cobra.Command{
 		Use: "set FILE", Short: "Replace the ACL of this organisation; run this on one of its issuers", Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error { return explain(setPolicy(cmd, p.client(), args[0]), &p) },
-	})
+	}, checkSetPolicy)
 	show := &cobra.Command{
 		Use: "show", Short: "Print the ACL of this organisation and the gateways that lack it", Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error { return explain(showPolicy(cmd, p.client()), &p) },
@@ -45,36 +45,60 @@ organisation. The first matching rule decides; if none matches, the connection i
 	return cmd
 }
 
-func setPolicy(cmd *cobra.Command, client *ctl.Client, file string) error {
-	b, err := plaintext.ReadFile(file, overlay.MaxPolicy)
-	if err != nil {
-		return err
+func checkSetPolicy(t *target, args []string) (change, error) {
+	ctx := t.cmd.Context()
+	if err := t.CheckIssuer(); err != nil {
+		return change{}, err
 	}
-	next, out := ctl.Text{Text: string(b), File: file}, cmd.OutOrStdout()
-	warnings, err := ctl.CheckPolicy.Do(cmd.Context(), client, next)
+	b, err := readText(args[0], overlay.MaxPolicy)
 	if err != nil {
-		return err
+		return change{}, err
 	}
-	now, err := ctl.Policy.Do(cmd.Context(), client, ctl.None{})
+	next := ctl.Text{Text: string(b), File: args[0]}
+	warnings, err := ctl.CheckPolicy.Do(ctx, t.client, next)
 	if err != nil {
-		return err
+		return change{}, err
 	}
-	for _, side := range [][3]string{{"-", now.Text, next.Text}, {"+", next.Text, now.Text}} {
-		for line := range strings.SplitSeq(side[1], "\n") {
-			if line != "" && !strings.Contains("\n"+side[2]+"\n", "\n"+line+"\n") {
-				fmt.Fprintln(out, side[0], policyLine(line))
-			}
+	now, err := ctl.Policy.Do(ctx, t.client, ctl.None{})
+	if err != nil {
+		return change{}, err
+	}
+	printLines(t.cmd.ErrOrStderr(), append(warnings, unenforced(now)...), false)
+	// The same rules are signed again all the same: that overrides a version from an issuer behind a partition.
+	same := now.By != "" && now.Text == plaintext.Typed(next.Text)
+	return change{
+		effects: append(policyDiff(now.Text, next.Text),
+			fmt.Sprintf("This replaces the policy of all sites of %s. Established connections are kept.", now.Organisation)),
+		act: func() error {
+			_, err := ctl.SetPolicy.Do(ctx, t.client, next)
+			return err
+		},
+		verify: acknowledged("it is signed" + when(same, " again, and no rule has changed") + "; meshd policy show names gateways that do not have it yet"),
+	}, nil
+}
+
+// policyDiff lists the removed and the added lines. The first matching rule decides, so a moved line is both.
+func policyDiff(before, after string) (diff []string) {
+	lines := func(text string) []string {
+		return slices.DeleteFunc(strings.Split(plaintext.Typed(text), "\n"), func(line string) bool { return line == "" })
+	}
+	old := lines(before)
+	var added []string
+	for _, line := range lines(after) {
+		i := slices.Index(old, line)
+		if i < 0 {
+			added = append(added, "+ "+policyLine(line))
+			continue
 		}
+		for _, gone := range old[:i] {
+			diff = append(diff, "- "+policyLine(gone))
+		}
+		old = old[i+1:]
 	}
-	printLines(cmd.ErrOrStderr(), append(warnings, unenforced(now)...), false)
-	fmt.Fprintf(out, "This replaces the policy of all sites of %s. Established connections are kept.\n", now.Organisation)
-	if err := confirm(cmd); err != nil {
-		return err
+	for _, gone := range old {
+		diff = append(diff, "- "+policyLine(gone))
 	}
-	if _, err = ctl.SetPolicy.Do(cmd.Context(), client, next); err == nil {
-		fmt.Fprintln(out, "it is signed; meshd policy show names gateways that do not have it yet")
-	}
-	return err
+	return append(diff, added...)
 }
 
 func policyLine(line string) string {

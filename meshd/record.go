@@ -62,6 +62,9 @@ func (r *recording) run(cmd *cobra.Command) error {
 		return cli.Hint(fmt.Errorf("%s exists", r.file), "--force replaces it")
 	}
 	p, err := r.obtain(cmd)
+	if p == nil && cmd.Context().Err() != nil {
+		return fmt.Errorf("%s was not written: the first %v were not complete: %w", r.file, min(r.For, planet.Window), err)
+	}
 	if p == nil {
 		return err
 	}

@@ -1,6 +1,7 @@
 package main
 
 import (
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
@@ -13,10 +14,7 @@ import (
 )
 
 func newRecover() *cobra.Command {
-	var (
-		p   paths
-		req ctl.RecoverRequest
-	)
+	var req ctl.RecoverRequest
 	cmd := &cobra.Command{
 		Use:   "recover",
 		Short: "Create a new root CA on this gateway, after loss or theft of the old key",
@@ -27,63 +25,89 @@ its organisation. The members get new certificates without a restart. Unused tic
 It prints the next recovery secret. Run it on one gateway only.`,
 		Example: "  meshd recover --without gw-zurich\n  meshd recover --without gw-zurich --stolen",
 		Args:    cobra.NoArgs,
-		RunE:    func(cmd *cobra.Command, _ []string) error { return recoverMesh(cmd, &p, req) },
 	}
 	cmd.Flags().StringSliceVar(&req.Without, "without", nil, "`GATEWAY`,… to revoke")
 	cmd.Flags().BoolVar(&req.Stolen, "stolen", false, "invalidate the old keys at once; members that are offline then need new tickets")
-	return withConfirmation(&p, cmd)
+	return changing(new(paths), cmd, func(t *target, _ []string) (change, error) { return checkRecover(t, req) })
 }
 
-func recoverMesh(cmd *cobra.Command, p *paths, req ctl.RecoverRequest) (err error) {
-	if req.Secret, err = readSecret(cmd, "recovery secret"); err != nil {
-		return err
+func checkRecover(t *target, req ctl.RecoverRequest) (_ change, err error) {
+	if t.MultiParty() {
+		return change{}, cli.Hint(errors.New("a multi-party root CA has no recovery secret, and its keys cannot be replaced"),
+			"for a new issuer: "+addIssuerCommand(t.Status))
 	}
-	plan, err := p.client().Recover(cmd.Context(), req)
+	if !req.Stolen { // an attacker with an issuing key may have revoked every gateway
+		if err := t.CheckMember(); err != nil {
+			return change{}, err
+		}
+	}
+	if req.Secret, err = readSecret(t.cmd, "recovery secret"); err != nil {
+		return change{}, err
+	}
+	plan, err := t.client.Recover(t.cmd.Context(), req)
 	if err != nil {
-		return explain(err, p)
+		return change{}, err
 	}
-	out := cmd.OutOrStdout()
-	behind := func(what string, names []string) {
-		fate := "they are migrated if they reconnect before their certificates expire"
-		if req.Stolen {
-			fate = "they need new tickets"
-		}
-		if len(names) > 0 {
-			fmt.Fprintf(out, "%s: %s; %s\n", what, strings.Join(names, ", "), fate)
-		}
-	}
-	printListing(cmd, ctl.Listing{Members: plan.Members})
+	out := t.cmd.OutOrStdout()
+	printListing(t.cmd, ctl.Listing{Members: plan.Members})
 	for _, o := range plan.Organisations {
 		fmt.Fprintln(out, "organisation", bounds(o))
 	}
-	var issuers []string
-	for _, m := range plan.Members {
+	var done overlay.Recovery
+	return change{
+		effects: recoveryEffects(t, req, plan),
+		act: func() (err error) {
+			// Printed before it takes effect: a secret that was never shown would make later recovery impossible.
+			req.Plan, req.Next = plan.Plan, overlay.NewRecoverySecret().Reveal()
+			if _, err := fmt.Fprintf(out, "\nNEXT RECOVERY SECRET, shown this once and stored nowhere:\n\n  %s\n\n", req.Next); err != nil {
+				return err
+			}
+			done, err = t.client.Recover(t.cmd.Context(), req)
+			return cli.Hint(err, "keep both secrets; restart meshd and run meshd recover again, which reports if the old secret is used up")
+		},
+		verify: func() (string, error) { return recoveryReport(req, done), nil },
+	}, nil
+}
+
+func recoveryEffects(t *target, req ctl.RecoverRequest, plan overlay.Recovery) []string {
+	after := issuerNames(plan.Members)
+	demoted := slices.DeleteFunc(t.otherIssuers(), func(name string) bool { return slices.Contains(after, name) || slices.Contains(req.Without, name) })
+	return []string{
+		"\nThese stay members, and unused tickets become invalid. It cannot be undone.",
+		when(len(req.Without) > 0, "Revoked: "+strings.Join(req.Without, ", ")),
+		"Issuers afterwards: " + strings.Join(after, ", "),
+		when(len(demoted) > 0, "No longer issuers: "+strings.Join(demoted, ", ")),
+		"The new root CA key is stored on this gateway, online. The old key becomes invalid, also in files of meshd authority export.",
+		when(t.Self.Excluded != "", "WARNING: this gateway was "+string(t.Self.Excluded)+". Continue only if the attacker did that."),
+		when(req.Stolen, "A stolen gateway among them, or one that the attacker has added, stays too: name it with --without."),
+		membersBehind("no answer now", plan.Behind, req),
+	}
+}
+
+func recoveryReport(req ctl.RecoverRequest, done overlay.Recovery) string {
+	issuers := issuerNames(done.Members)
+	lines := []string{
+		fmt.Sprintf("this gateway is the root CA now, and %d of %d members have switched to it", len(done.Members)-len(done.Behind), len(done.Members)),
+		membersBehind("not switched", done.Behind, req),
+		when(len(issuers) == 1 || slices.ContainsFunc(issuers, func(name string) bool { return slices.Contains(done.Behind, name) }), "next: meshd issuer add GATEWAY"),
+		"to keep the new root CA key offline: meshd authority export FILE",
+	}
+	return strings.Join(slices.DeleteFunc(lines, func(line string) bool { return line == "" }), "\n")
+}
+
+func membersBehind(what string, names []string, req ctl.RecoverRequest) string {
+	fate := "they are migrated if they reconnect before their certificates expire"
+	if req.Stolen {
+		fate = "they need new tickets"
+	}
+	return when(len(names) > 0, fmt.Sprintf("%s: %s; %s", what, strings.Join(names, ", "), fate))
+}
+
+func issuerNames(members []overlay.Member) (names []string) {
+	for _, m := range members {
 		if m.Issuer {
-			issuers = append(issuers, m.Gateway)
+			names = append(names, m.Gateway)
 		}
 	}
-	fmt.Fprintf(out, "\nThese stay members, and unused tickets become invalid. It cannot be undone.\nIssuers afterwards: %s\n", strings.Join(issuers, ", "))
-	if req.Stolen {
-		fmt.Fprintln(out, "A stolen gateway among them, or one that the attacker has added, stays too: name it with --without.")
-	}
-	behind("no answer now", plan.Behind)
-	if err := confirm(cmd); err != nil {
-		return err
-	}
-	// Printed before it takes effect: a secret that was never shown would make later recovery
-	// impossible.
-	req.Plan, req.Next = plan.Plan, overlay.NewRecoverySecret().Reveal()
-	if _, err := fmt.Fprintf(out, "\nNEXT RECOVERY SECRET, shown this once and stored nowhere:\n\n  %s\n\n", req.Next); err != nil {
-		return err
-	}
-	done, err := p.client().Recover(cmd.Context(), req)
-	if err != nil {
-		return cli.Hint(err, "keep both secrets; restart meshd and run meshd recover again, which reports if the old secret is used up")
-	}
-	fmt.Fprintf(out, "this gateway is the root CA now, and %d of %d members have switched to it\n", len(done.Members)-len(done.Behind), len(done.Members))
-	behind("not switched", done.Behind)
-	if len(issuers) == 1 || slices.ContainsFunc(issuers, func(name string) bool { return slices.Contains(done.Behind, name) }) {
-		fmt.Fprintln(out, "next: meshd issuer add GATEWAY")
-	}
-	return nil
+	return names
 }

@@ -1,20 +1,22 @@
 package main
 
 import (
+	"cmp"
+	"errors"
 	"fmt"
+	"net/http"
+	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
 )
 
 func newRemove() *cobra.Command {
-	var (
-		p           paths
-		stolen, org bool
-	)
+	var stolen, org bool
 	cmd := &cobra.Command{
 		Use:     "remove GATEWAY|SITE",
 		Aliases: []string{"revoke"},
@@ -26,66 +28,115 @@ Within seconds all gateways reject packets from the revoked keys, also from an a
 copy of them. A disconnected gateway learns of the revocation when it reconnects. The names and
 prefixes can be reused at once.`,
 		Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error {
-			if org {
-				return explain(removeOrganisation(cmd, p.client(), args[0]), &p)
-			}
-			out := cmd.OutOrStdout()
-			h, err := p.client().Removal(cmd.Context(), args[0])
-			if err != nil {
-				return explainIssuer(err, &p, "meshd grants lists them", "revoke the other gateways of this site by name: meshd remove GATEWAY")
-			}
-			printListing(cmd, h)
-			for _, m := range h.Members {
-				if m.Issuer && stolen {
-					return cli.Hint(fmt.Errorf("%s is an issuer: an attacker with its keys could issue new certificates; nothing was changed", m.Gateway),
-						"meshd recover --stolen --without "+m.Gateway)
-				} else if m.Issuer {
-					fmt.Fprintf(out, "\n%s is an issuer: %s.\n", m.Gateway, issuerKeyStaysValid)
-				}
-			}
-			fmt.Fprintln(out, "\nThese will be revoked, and their routes withdrawn.", irreversible)
-			if err := confirm(cmd); err != nil {
-				return err
-			}
-			if _, err := p.client().Remove(cmd.Context(), args[0]); err != nil {
-				return explain(err, &p)
-			}
-			fmt.Fprintf(out, "%s is removed\n", args[0])
-			return nil
-		},
 	}
 	cmd.Flags().BoolVar(&stolen, "stolen", false, "its keys were stolen: refuse if revoking would not lock the attacker out")
 	cmd.Flags().BoolVar(&org, "org", false, "revoke an organisation; run this on the gateway with the root CA key")
-	return withConfirmation(&p, cmd)
+	return changing(new(paths), cmd, func(t *target, args []string) (change, error) {
+		if org {
+			return checkRemoveOrganisation(t, args[0])
+		}
+		return checkRemove(t, args[0], stolen)
+	})
 }
 
-const (
-	irreversible        = "It cannot be undone: rejoining needs a new ticket and an empty state directory."
-	issuerKeyStaysValid = "its issuing key stays valid until meshd recover, so wipe its state directory"
-)
+const irreversible = "It cannot be undone: rejoining needs a new ticket and an empty state directory."
 
-func removeOrganisation(cmd *cobra.Command, client *ctl.Client, name string) error {
-	s, err := client.Status(cmd.Context())
-	if err != nil {
-		return err
+func checkRemove(t *target, name string, stolen bool) (change, error) {
+	if err := t.CheckIssuer(); err != nil {
+		return change{}, err
 	}
-	var gateways []string
-	for _, p := range s.Peers {
-		if p.Organisation == name {
-			gateways = append(gateways, p.Gateway)
+	removal, err := t.client.Removal(t.cmd.Context(), name)
+	if err != nil {
+		return change{}, explainRemoval(t, name, err)
+	}
+	printListing(t.cmd, removal)
+	effects := []string{"\nThese will be revoked, and their routes withdrawn. " + irreversible}
+	for _, m := range removal.Members {
+		if m.Issuer && stolen {
+			return change{}, cli.Hint(fmt.Errorf("%s is an issuer: an attacker with its keys could issue new certificates; nothing was changed", m.Gateway),
+				stolenIssuerFix(t.Status, m.Gateway))
+		} else if m.Issuer {
+			effects = append(effects, t.issuerLosses(m.Gateway)...)
 		}
 	}
-	if gateways == nil {
-		gateways = []string{"NONE is known"}
+	revoked := func(p overlay.PeerStatus) bool {
+		return slices.ContainsFunc(removal.Members, func(m overlay.Member) bool { return m.ID == p.ID })
 	}
-	out := cmd.OutOrStdout()
-	fmt.Fprintf(out, "Organisation %q will be revoked with its gateways: %s.\nIt cannot be undone. Its address ranges can be reused; its name cannot.\n", name, strings.Join(gateways, ", "))
-	if err := confirm(cmd); err != nil {
-		return err
+	for _, relay := range peers(t.Status, revoked) {
+		users := peers(t.Status, func(p overlay.PeerStatus) bool { return p.Relay == relay.Gateway && !revoked(p) })
+		effects = append(effects, when(len(users) > 0, fmt.Sprintf("%s is the relay to %s, which then need another one.", relay.Gateway, abbreviate(gatewayNames(users)))))
 	}
-	if _, err = ctl.RemoveOrganisation.Do(cmd.Context(), client, ctl.Text{Text: name}); err == nil {
-		fmt.Fprintln(out, name, "is removed")
+	report := name + " is removed"
+	if len(removal.Members) == 0 {
+		effects, report = []string{"\nNo gateway has joined with these tickets. They will be cancelled."}, "the tickets of "+name+" are cancelled"
+	}
+	return change{
+		effects: effects,
+		act: func() error {
+			_, err := t.client.Remove(t.cmd.Context(), name)
+			return err
+		},
+		verify: t.revocationOf(revoked, report),
+	}, nil
+}
+
+func explainRemoval(t *target, name string, err error) error {
+	remote, ok := errors.AsType[*ctl.Error](err)
+	switch {
+	case ok && remote.Status == http.StatusNotFound:
+		return cmp.Or(t.notOurs(name), cli.Hint(err, "meshd grants lists them"))
+	case ok && remote.Status == http.StatusConflict && name == t.Self.Gateway:
+		return cli.Hint(err, "meshd leave, once another gateway is an issuer")
+	case ok && remote.Status == http.StatusConflict:
+		return cli.Hint(err, "revoke the other gateways of this site by name: meshd remove GATEWAY")
 	}
 	return err
+}
+
+// revocationOf verifies that some peers are revoked, and names the gateways that cannot know it yet.
+func (t *target) revocationOf(match func(overlay.PeerStatus) bool, report string) func() (string, error) {
+	return t.shownBy(func(s ctl.Status) (string, error) {
+		if left := peers(s, func(p overlay.PeerStatus) bool { return match(p) && p.State != overlay.PeerRevoked }); len(left) > 0 {
+			return "", fmt.Errorf("not revoked: %s", abbreviate(gatewayNames(left)))
+		}
+		down := peers(s, func(p overlay.PeerStatus) bool {
+			return p.State == overlay.PeerUnreachable || p.State == overlay.PeerKnown
+		})
+		return report + when(len(down) > 0 && len(peers(s, match)) > 0,
+			"\nthese gateways do not answer, and enforce it only when they reconnect: "+abbreviate(gatewayNames(down))), nil
+	})
+}
+
+func checkRemoveOrganisation(t *target, name string) (change, error) {
+	ctx := t.cmd.Context()
+	if err := cmp.Or(t.CheckMember(), t.CheckRootKey("meshd certificate request --remove --org "+shellWord(name))); err != nil {
+		return change{}, err
+	}
+	if isRevokedOrganisation(t.Status, name) {
+		return change{unchanged: "organisation " + name + " was removed already"}, nil
+	}
+	// Writing the signing request checks the name, and changes nothing.
+	if _, err := ctl.Request.Do(ctx, t.client, overlay.PaperRequest{Organisation: overlay.Organisation{Name: name}, Remove: true}); err != nil {
+		return change{}, cli.Hint(err, "meshd authority show lists the organisations")
+	}
+	theirs := func(p overlay.PeerStatus) bool { return p.Organisation == name }
+	gateways, report := strings.Join(gatewayNames(peers(t.Status, theirs)), ", "), name+" is removed"
+	if gateways == "" {
+		gateways, report = "NONE is known", "the name "+name+" is revoked; no known gateway was removed\nif it is mistyped: meshd authority show lists the organisations"
+	}
+	return change{
+		effects: []string{
+			fmt.Sprintf("Organisation %q will be revoked with its gateways: %s.", name, gateways),
+			"It cannot be undone. Its address ranges can be reused; its name cannot.",
+		},
+		act: func() error {
+			_, err := ctl.RemoveOrganisation.Do(ctx, t.client, ctl.Text{Text: name})
+			return err
+		},
+		verify: t.revocationOf(theirs, report),
+	}, nil
+}
+
+func isRevokedOrganisation(s ctl.Status, name string) bool {
+	return s.RootCA != nil && slices.Contains(s.RootCA.Revoked, name)
 }

@@ -3,7 +3,7 @@ package main
 import (
 	"errors"
 	"fmt"
-	"slices"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -16,40 +16,72 @@ func newReplace() *cobra.Command {
 	var p paths
 	cmd := &cobra.Command{
 		Use: "replace GATEWAY", Short: "Print a ticket for a machine that replaces a gateway", Args: cobra.ExactArgs(1),
-		RunE: func(cmd *cobra.Command, args []string) error { return replace(cmd, &p, args[0]) },
+		Long: `Replace prints a ticket with the name, site and prefixes of a gateway, and cancels this issuer's
+earlier unused tickets for that name. The old machine keeps forwarding until the new one runs.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			t, err := newTarget(cmd, &p)
+			if err == nil {
+				err = replace(t, args[0])
+			}
+			return explain(err, &p)
+		},
 	}
 	p.addRun(cmd)
 	return cmd
 }
 
-func replace(cmd *cobra.Command, p *paths, name string) error {
-	h, err := p.client().Grants(cmd.Context())
+func replace(t *target, name string) error {
+	ctx := t.cmd.Context()
+	machines, err := t.members(name)
 	if err != nil {
-		return explain(err, p)
+		return err
 	}
-	s, err := p.client().Status(cmd.Context())
+	if name == t.Self.Gateway {
+		return cli.Hint(errors.New("an issuer cannot replace itself: the new machine would not be an issuer"), "run this on another issuer; to add one: "+addIssuerCommand(t.Status))
+	}
+	// Listed first and cancelled last, so that a refused request changes nothing.
+	earlier, err := t.client.Tickets(ctx)
 	if err != nil {
-		return explain(err, p)
+		return err
 	}
-	named := slices.DeleteFunc(h.Members, func(m overlay.Member) bool { return m.Gateway != name })
-	if len(named) == 0 {
-		return cli.Hint(fmt.Errorf("no member is called %q", name), "meshd grants lists them")
-	}
-	if name == s.Self.Gateway {
-		return cli.Hint(errors.New("an issuer cannot replace itself: the new machine would not be an issuer"), "run this on another issuer; meshd issuer add GATEWAY adds one")
-	}
-	m, state := named[len(named)-1], "does not answer now"
-	t, err := p.client().Ticket(cmd.Context(), ctl.TicketRequest{Site: m.Site, Gateway: name, Prefixes: m.Prefixes, Relay: m.Relay})
+	m := machines[len(machines)-1]
+	ticket, err := t.client.Ticket(ctx, ctl.TicketRequest{Site: m.Site, Gateway: name, Prefixes: m.Prefixes, Relay: m.Relay})
 	if err != nil {
-		return explain(err, p)
+		return err
 	}
-	if isUp(s, name) {
-		state = "is up now, and keeps forwarding until the new one runs"
+	notes := replacementEffects(t, machines)
+	for _, old := range earlier.Tickets {
+		if old.Gateway != name || !old.Used.IsZero() || time.Now().After(old.Expiry) {
+			continue
+		}
+		note := fmt.Sprintf("The earlier ticket %.8s for %s is cancelled.", old.ID, name)
+		if _, err := t.client.Cancel(ctx, old.ID); err != nil {
+			note = fmt.Sprintf("WARNING: the earlier ticket %.8[1]s for %[2]s is not cancelled: %[3]v; meshd tickets cancel %.8[1]s", old.ID, name, err)
+		}
+		notes = append(notes, note)
 	}
-	fmt.Fprintf(cmd.ErrOrStderr(), "the old %s %s; copy its meshd.yaml and route sets yourself\n", name, state)
-	if m.Issuer {
-		fmt.Fprintln(cmd.ErrOrStderr(), "the new gateway is not an issuer until you run meshd issuer add; as for the old one,", issuerKeyStaysValid)
-	}
-	printTicket(cmd, t)
+	printEffects(t.cmd.ErrOrStderr(), notes)
+	printTicket(t.cmd, ticket)
 	return nil
+}
+
+func replacementEffects(t *target, machines []overlay.Member) []string {
+	old := machines[0]
+	state := "does not answer now; if it returns, it forwards"
+	if isUp(t.Status, old.Gateway) {
+		state = "is up now; it forwards"
+	}
+	effects := []string{
+		fmt.Sprintf("The old %s %s and renews its certificate until the new one runs.", old.Gateway, state),
+		when(len(machines) > 1, "Another machine has joined under this name and has not run yet. Wipe it: this ticket does not revoke it."),
+		"The new machine gets its own ID and overlay address. These stay on the old one; copy what you need:",
+		"  /etc/meshd, with meshd.yaml and the keys of OpenVPN routers",
+		"  wireguard-*.key and openvpn-*.time in the state directory; without them WireGuard peers need new configurations",
+		"  its route sets (meshd routeset list --json) and its audit log (meshd events)",
+	}
+	if old.Issuer {
+		effects = append(effects, "The new gateway is not an issuer until: "+addIssuerCommand(t.Status))
+		effects = append(effects, t.issuerLosses("the old "+old.Gateway)...)
+	}
+	return effects
 }

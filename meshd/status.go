@@ -123,14 +123,18 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	if len(self.Relaying) > 0 {
 		field("relays", relaying(self.Relaying))
 	}
-	field("certified", fmt.Sprintf("until %s (%s)", self.NotAfter.Local().Format(cli.TimeLayout), remaining(s.Time, self.NotAfter)))
+	if self.Excluded == "" {
+		field("certified", fmt.Sprintf("until %s (%s)", self.NotAfter.Local().Format(cli.TimeLayout), remaining(s.Time, self.NotAfter)))
+	} else {
+		field("certified", "no: this gateway was "+string(self.Excluded))
+	}
 	if line := postQuantum(s.Peers); line != "" {
 		field("secrecy", line)
 	}
 	if self.Organisation != "" {
 		field("belongs to", self.Organisation)
 	}
-	if len(self.Issuers) > 0 {
+	if len(self.Issuers) > 0 && self.Excluded == "" {
 		field("issuers", issuers(s))
 	}
 	if len(s.Peers) > 0 {
@@ -171,7 +175,7 @@ var natWords = map[overlay.NATKind]string{
 }
 
 func role(self overlay.SelfStatus) string {
-	if self.Issuer {
+	if self.Issuer && self.Excluded == "" {
 		return "  makes tickets"
 	}
 	return ""

@@ -16,6 +16,9 @@ const (
 
 // peerProblems says why gateways are missing, and what to check next.
 func peerProblems(s ctl.Status) (lines []string, next string) {
+	if s.Self.Excluded != "" {
+		return nil, s.Decommission()
+	}
 	up := 0
 	var missing []overlay.PeerStatus
 	for _, p := range s.Peers {
@@ -32,7 +35,7 @@ func peerProblems(s ctl.Status) (lines []string, next string) {
 	for _, p := range missing[:min(len(missing), maxReasons)] {
 		line := fmt.Sprintf("gateway %s of site %s: %s", p.Gateway, p.Site, p.Trouble(s.Time))
 		if p.State == overlay.PeerExpired {
-			line += fmt.Sprintf("; it needs a new ticket: meshd ticket --site %s --gateway %s", p.Site, p.Gateway)
+			line += "; if it does not renew when it runs again, it needs a new ticket: meshd replace " + p.Gateway
 		}
 		lines = append(lines, line)
 	}

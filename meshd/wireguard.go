@@ -42,12 +42,15 @@ fields of OPNsense. Keys are printed only with --show-key or --qr.
 For a router with tunnels to two gateways, run it with --pair on each gateway. If the router cannot
 fail over by itself, install the script that --check-script prints.
 
+A key that meshd has generated is retired when its entry leaves the configuration. --restore-key undoes
+that within 7 days; --new-key replaces the key of an entry. Both take several names.
+
 With --import it converts this machine's existing wg-quick file to a meshd configuration.`,
 		Example: `  meshd wireguard phone-anna --qr
   meshd wireguard r30 --for vyos-1.4 --pair preferred
   meshd wireguard --check-script --tunnel wg1=10.90.0.1 --tunnel wg2=10.91.0.1 > meshd-check
   meshd wireguard --import /etc/wireguard/wg0.conf -o wg0/meshd.yaml`,
-		Args: cobra.MaximumNArgs(1),
+		Args: cobra.ArbitraryArgs,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			if err := w.usage(cmd, args); err != nil {
 				return cli.Hint(err, "meshd wireguard --help")
@@ -57,6 +60,8 @@ With --import it converts this machine's existing wg-quick file to a meshd confi
 				return w.importQuick(cmd)
 			case w.checkScript:
 				return w.printScript(cmd)
+			case w.newKey || w.restoreKey:
+				return explain(w.replaceKeys(cmd, args), &w.paths)
 			}
 			return w.printRemote(cmd, args[0])
 		},
@@ -73,9 +78,11 @@ With --import it converts this machine's existing wg-quick file to a meshd confi
 	flags.StringArrayVar(&w.prefixWords, "prefix", nil, "`CIDR` of the mesh (default: the routes of the running daemon); with --import, a prefix behind the peer; may be repeated")
 	flags.StringVar(&w.importFile, "import", "", "read the wg-quick `FILE` of this machine (\"-\" is standard input)")
 	flags.StringVarP(&w.output, "output", "o", "", "write the imported configuration to `FILE`, and its key files beside it; nothing is overwritten")
+	flags.BoolVar(&w.newKey, "new-key", false, "replace the generated key of the peer, as after the loss of a phone")
+	flags.BoolVar(&w.restoreKey, "restore-key", false, "give the peer the key back that was retired when its entry was removed")
+	cmd.MarkFlagsMutuallyExclusive("new-key", "restore-key")
 	w.paths.addState(cmd)
-	w.paths.addRun(cmd)
-	return cmd
+	return withConfirmation(&w.paths, cmd)
 }
 
 // wireguardCommand is the flags of one call.
@@ -85,6 +92,7 @@ type wireguardCommand struct {
 	gateway, device      string
 	qr, showKey          bool
 	checkScript          bool
+	newKey, restoreKey   bool
 	tunnels, prefixWords []string
 	importFile, output   string
 
@@ -109,14 +117,19 @@ func (w *wireguardCommand) usage(cmd *cobra.Command, args []string) error {
 	}
 	switch {
 	case w.importFile != "":
-		refuse("cannot be used with --import", "for", "qr", "show-key", "gateway", "interface", "pair", "check-script", "tunnel", "config", "state", "run")
+		refuse("cannot be used with --import", "for", "qr", "show-key", "gateway", "interface", "pair", "check-script", "tunnel", "config", "state", "run", "new-key", "restore-key")
 	case w.checkScript:
-		refuse("cannot be used with --check-script", "for", "qr", "show-key", "gateway", "interface", "pair", "config", "state", "output")
+		refuse("cannot be used with --check-script", "for", "qr", "show-key", "gateway", "interface", "pair", "config", "state", "output", "new-key", "restore-key")
 		w.parseTunnels(&errs)
+	case w.newKey || w.restoreKey:
+		refuse("cannot be used with --new-key and --restore-key", "for", "qr", "show-key", "gateway", "interface", "pair", "tunnel", "prefix", "output")
+		if len(args) == 0 {
+			errs.add("want the NAME of a peer")
+		}
 	default:
 		refuse("needs --import", "output")
 		refuse("needs --check-script", "tunnel")
-		if len(args) == 0 {
+		if len(args) != 1 {
 			errs.add("want the NAME of a peer, --check-script or --import FILE")
 		}
 	}
@@ -414,6 +427,14 @@ func (w *wireguardCommand) printScript(cmd *cobra.Command) error {
 	return err
 }
 
+// maxImportErrors bounds the output for a file of another kind, in which every line is an error.
+const maxImportErrors = 20
+
+// withoutLines returns the errors of a generated configuration without their line numbers, which the user cannot look up.
+func withoutLines(err error) string {
+	return regexp.MustCompile(`(?m)^generated configuration(:\d+)?: `).ReplaceAllString(err.Error(), "")
+}
+
 // importQuick converts a wg-quick file to a configuration.
 func (w *wireguardCommand) importQuick(cmd *cobra.Command) error {
 	var text []byte
@@ -436,16 +457,19 @@ func (w *wireguardCommand) importQuick(cmd *cobra.Command) error {
 	}
 	if errs, ok := errors.AsType[wgpeer.Faults](err); ok {
 		var all []error
-		for _, f := range errs {
+		for _, f := range errs[:min(len(errs), maxImportErrors)] {
 			all = append(all, cli.Hint(fmt.Errorf("%s: %w", place(f), f), f.Fix))
+		}
+		if more := len(errs) - maxImportErrors; more > 0 {
+			all = append(all, fmt.Errorf("%s has %d more errors; is it a wg-quick file?", w.importFile, more))
 		}
 		return errors.Join(all...)
 	}
 	if err != nil {
 		return err
 	}
-	if _, err := conf.Parse(cmp.Or(w.output, "the result"), im.Config); err != nil {
-		return cli.Hint(err, "change the lines of "+w.importFile+" that these came from")
+	if _, err := conf.Parse("generated configuration", im.Config); err != nil {
+		return cli.Hint(fmt.Errorf("%s gives an invalid configuration; nothing was written:\n%s", w.importFile, withoutLines(err)), "change these peers in "+w.importFile)
 	}
 	for _, f := range im.Notes {
 		fmt.Fprintf(notes, "note: %s: %s: %s\n", place(f), oneLine(f.Problem), oneLine(f.Fix))

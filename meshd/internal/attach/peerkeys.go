@@ -45,8 +45,12 @@ func PortKey(store overlay.Store, port uint16) (wireguard.Secret, error) {
 // PeerKey is the private key of a peer whose configuration meshd generates. It too is created
 // on first use.
 func PeerKey(store overlay.Store, name string) (wireguard.Secret, error) {
-	return loadOrCreateKey(store, "wireguard-peer-"+name+".key")
+	return loadOrCreateKey(store, peerKeyFile(name))
 }
+
+const peerKeyPrefix = "wireguard-peer-"
+
+func peerKeyFile(name string) string { return peerKeyPrefix + name + ".key" }
 
 func loadOrCreateKey(store overlay.Store, file string) (wireguard.Secret, error) {
 	b, err := store.Load(file)

@@ -13,6 +13,7 @@ import (
 	"net/netip"
 	"net/url"
 	"path/filepath"
+	"strings"
 	"syscall"
 	"time"
 
@@ -22,6 +23,9 @@ import (
 
 // ErrNotRunning says that no daemon answers on the socket.
 var ErrNotRunning = errors.New("meshd is not running here")
+
+// ErrOldDaemon says that the daemon does not know a request.
+var ErrOldDaemon = errors.New("the running meshd is older than this command")
 
 // clientGrace is how much longer a client waits than an answer may take.
 const clientGrace = 5 * time.Second
@@ -219,6 +223,9 @@ func (c *Client) send(ctx context.Context, method, path string, in any) (*http.R
 	var f failure
 	if err := json.NewDecoder(io.LimitReader(resp.Body, maxBody)).Decode(&f); err != nil || f.Error == "" {
 		f.Error = "meshd answered " + resp.Status
+	}
+	if resp.StatusCode == http.StatusNotFound && strings.HasPrefix(f.Error, noSuchRequest) {
+		return nil, fmt.Errorf("%w: %s", ErrOldDaemon, f.Error)
 	}
 	return nil, &Error{Status: resp.StatusCode, Message: f.Error, Hint: f.Hint}
 }

@@ -27,7 +27,7 @@ func readReference(t *testing.T) string {
 
 func TestReferenceListsExactlyTheRoutes(t *testing.T) {
 	full := &Server{
-		RouteSets: struct{ RouteSetStore }{}, Trust: new(overlay.Trust), TestBed: new(overlay.TestBed),
+		RouteSets: struct{ RouteSetStore }{}, PeerKeys: struct{ PeerKeyStore }{}, Trust: new(overlay.Trust), TestBed: new(overlay.TestBed),
 		Issuer: func() (*overlay.Issuer, error) { return nil, overlay.ErrNotIssuer },
 		Drain:  func(context.Context, bool) error { return nil },
 	}

@@ -11,7 +11,6 @@ import (
 	"net/http"
 	"net/netip"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
@@ -59,6 +58,8 @@ type Server struct {
 	// RouteSets keeps the route sets; nil means that there are none and can be
 	// none.
 	RouteSets RouteSetStore
+	// PeerKeys keeps the keys of WireGuard peers; nil means that there are no such requests.
+	PeerKeys PeerKeyStore
 	// Origin says what makes this gateway announce a prefix; nil or an empty
 	// answer means that it is not known.
 	Origin func(netip.Prefix) string
@@ -114,6 +115,9 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 func (s *Server) handler(ctx context.Context) http.Handler {
 	mux := http.NewServeMux()
 	for pattern, f := range s.endpoints() {
+		if slices.Contains(membersOnly, pattern) {
+			f = s.forMembers(f)
+		}
 		mux.HandleFunc(pattern, func(w http.ResponseWriter, r *http.Request) {
 			limit := boundsOf(r.URL.Path)
 			bounded, cancel := context.WithTimeout(r.Context(), limit.time)
@@ -129,10 +133,23 @@ func (s *Server) handler(ctx context.Context) http.Handler {
 	}
 	mux.HandleFunc(routeEvents, func(w http.ResponseWriter, r *http.Request) { s.events(ctx, w, r) })
 	mux.HandleFunc("/", func(w http.ResponseWriter, r *http.Request) {
-		s.fail(w, &requestError{http.StatusNotFound, fmt.Sprintf("no such request: %s %s", r.Method, r.URL.Path)})
+		s.fail(w, &requestError{http.StatusNotFound, fmt.Sprintf("%s: %s %s", noSuchRequest, r.Method, r.URL.Path)})
 	})
 	return mux
 }
+
+// forMembers makes an endpoint refuse while this gateway is excluded.
+func (s *Server) forMembers(f endpoint) endpoint {
+	return func(r *http.Request) (any, error) {
+		if err := s.standing().CheckMember(); err != nil {
+			return nil, err
+		}
+		return f(r)
+	}
+}
+
+// noSuchRequest begins the error for an unknown route, in every release.
+const noSuchRequest = "no such request"
 
 // routeEvents is the only route with a streamed response.
 const routeEvents = "GET /v1/events"
@@ -179,6 +196,10 @@ func (s *Server) endpoints() map[string]endpoint {
 		add("PUT /v1/drain", s.drain)
 		add("DELETE /v1/drain", s.drain)
 	}
+	if s.PeerKeys != nil {
+		add("GET /v1/peerkeys", func(*http.Request) (any, error) { return s.PeerKeys.PeerKeys(), nil })
+		add("POST /v1/peerkeys/{name}", s.replacePeerKey)
+	}
 	if s.RouteSets != nil {
 		add("GET /v1/routesets", s.listSets)
 		add("GET /v1/routesets/{name}", s.getSet)
@@ -188,8 +209,17 @@ func (s *Server) endpoints() map[string]endpoint {
 	return all
 }
 
-func (s *Server) status() Status {
+// standing is the part of the status that the checks need.
+func (s *Server) standing() Status {
 	out := Status{Status: s.Mesh.Status()}
+	if s.Trust != nil {
+		out.RootCA = new(s.Trust.RootCA())
+	}
+	return out
+}
+
+func (s *Server) status() Status {
+	out := s.standing()
 	out.Routes = s.explained(out.Routes)
 	if s.RouteSets != nil {
 		out.RouteSets = s.RouteSets.List()
@@ -444,16 +474,24 @@ func (s *Server) fail(w http.ResponseWriter, err error) {
 	if s.Hint != nil {
 		body.Hint = s.Hint(err)
 	}
-	if errors.Is(err, overlay.ErrNotIssuer) {
-		if names := s.Mesh.Status().Self.Issuers; len(names) > 0 {
-			body.Hint = "run this on an issuer: " + strings.Join(names, ", ")
+	switch refused, checked := errors.AsType[*Error](err); {
+	case checked:
+		body.Hint = refused.Hint
+	case errors.Is(err, overlay.ErrNotIssuer):
+		if now := s.standing(); len(now.Self.Issuers) > 0 {
+			body.Hint = now.issuerHint()
 		}
+	case errors.Is(err, overlay.ErrNoAuthority):
+		body.Hint = s.standing().rootKeyHint("meshd certificate request --help")
 	}
 	s.write(w, statusOf(err), body)
 }
 
 // statusOf is the HTTP status that says most about err.
 func statusOf(err error) int {
+	if e, ok := errors.AsType[*Error](err); ok {
+		return e.Status
+	}
 	if e, ok := errors.AsType[*requestError](err); ok {
 		return e.code
 	}

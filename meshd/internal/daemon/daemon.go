@@ -128,6 +128,7 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 
 		Attachments: g.attachments.Status,
 		RouteSets:   g,
+		PeerKeys:    g,
 		Origin:      g.origin,
 		Issuer:      g.mesh.Issuer,
 		TestBed:     g.mesh.TestBed(),

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync/atomic"
+	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
@@ -21,10 +22,12 @@ type gateway struct {
 	mesh        *overlay.Mesh
 	attachments *attach.Set
 	store       overlay.Store
+	peerKeys    attach.PeerKeys
 	log         *slog.Logger
 
-	changing chan struct{}        // semaphore of one: its holder may replace current
-	current  atomic.Pointer[plan] // in effect; readers need no lock
+	changing chan struct{}            // semaphore of one: its holder may replace current
+	current  atomic.Pointer[plan]     // in effect; readers need no lock
+	keyState atomic.Pointer[keyState] // never nil
 }
 
 // openGateway opens the mesh, and applies the attachments of c and the stored route sets.
@@ -35,6 +38,11 @@ func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*g
 		config.Routes = []overlay.Route{}
 	}
 	mesh, err := overlay.Open(ctx, config)
+	if refused, ok := errors.AsType[*overlay.GrantError](err); ok {
+		usable, _ := grantedPart(c, refused.Granted)
+		config.Routes = usable.Announce
+		mesh, err = overlay.Open(ctx, config)
+	}
 	if err != nil {
 		return nil, err
 	}
@@ -42,9 +50,12 @@ func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*g
 		mesh:        mesh,
 		attachments: attach.New(attach.Config{Mesh: mesh, Dir: c.State, Store: config.Store, Logger: config.Logger}),
 		store:       config.Store,
+		peerKeys:    attach.PeerKeys{Store: config.Store, Dir: c.State},
 		log:         config.Logger,
 		changing:    make(chan struct{}, 1),
 	}
+	g.keyState.Store(new(keyState))
+	_ = g.syncKeys(c) // the status warns
 	sets, err := routeset.Load(g.store)
 	if err == nil {
 		err = g.apply(ctx, g.plan(c, sets, ""))
@@ -78,13 +89,16 @@ func (g *gateway) plan(c *conf.Config, sets []routeset.Set, last string) *plan {
 	return newPlan(c, g.mesh.Status().Self.Granted, sets, last)
 }
 
-// apply puts p into effect and logs the route sets that it leaves out. It is for the
+// apply puts p into effect and logs the prefixes and route sets that it leaves out. It is for the
 // start and for a new grant, which cannot be refused.
 func (g *gateway) apply(ctx context.Context, p *plan) error {
 	if err := g.attachments.Apply(ctx, p.desired()); err != nil {
 		return err
 	}
 	g.current.Store(p)
+	for _, u := range p.ungranted {
+		g.log.Error("configured prefix is left out until it is granted", "err", u.err(p.granted))
+	}
 	for _, name := range slices.Sorted(maps.Keys(p.refused)) {
 		g.log.Error("route set is not in effect", "set", name, "err", p.refused[name])
 	}
@@ -113,11 +127,15 @@ func (g *gateway) origin(prefix netip.Prefix) string {
 	return g.current.Load().origin(prefix, g.mesh.Status().Self.Granted)
 }
 
-// warnings reports announced prefixes that the host has no route to.
+// warnings reports ungranted prefixes, retired keys, and announced prefixes that the host has no route to.
 func (g *gateway) warnings() []string {
-	if g.current.Load().conf.Device != overlay.DeviceTUN {
+	p, self := g.current.Load(), g.mesh.Status().Self
+	if self.Excluded != "" { // none of their fixes would help
 		return nil
 	}
-	self := g.mesh.Status().Self
-	return lancheck.Warnings(prefixesOf(self.Routes), self.Interface, self.Gateway)
+	lines := append(p.warnings(self.Gateway), g.keyState.Load().warnings(time.Now())...)
+	if p.conf.Device != overlay.DeviceTUN {
+		return lines
+	}
+	return append(lines, lancheck.Warnings(prefixesOf(self.Routes), self.Interface, self.Gateway)...)
 }

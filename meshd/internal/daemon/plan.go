@@ -15,17 +15,20 @@ import (
 
 // plan is the desired state of a gateway. It is immutable.
 type plan struct {
-	conf     *conf.Config
-	granted  []netip.Prefix
-	sets     []routeset.Set   // all stored sets, sorted by name
-	accepted []routeset.Set   // those that are in effect, sorted by name
-	refused  map[string]error // why each of the others is not
+	conf      *conf.Config
+	granted   []netip.Prefix
+	usable    attach.Desired // conf without the ungranted prefixes
+	ungranted []ungranted
+	sets      []routeset.Set   // all stored sets, sorted by name
+	accepted  []routeset.Set   // those that are in effect, sorted by name
+	refused   map[string]error // why each of the others is not
 }
 
 // newPlan decides which route sets are compatible with the configuration, the grant and
 // each other. The set named last loses every conflict with another set.
 func newPlan(c *conf.Config, granted []netip.Prefix, sets []routeset.Set, last string) *plan {
 	p := &plan{conf: c, granted: granted, sets: sets}
+	p.usable, p.ungranted = grantedPart(c, granted)
 	limits := routeset.Constraints{Granted: granted, Announced: prefixesOf(p.desired().Base(granted))}
 	for _, o := range c.OpenVPN {
 		limits.Attached = append(limits.Attached, routeset.Attached{Name: o.Name, Prefixes: o.Prefixes})
@@ -47,7 +50,9 @@ func newPlan(c *conf.Config, granted []netip.Prefix, sets []routeset.Set, last s
 
 // desired is the part of the plan that package attach applies.
 func (p *plan) desired() attach.Desired {
-	return attach.Desired{Announce: p.conf.Announce, OpenVPN: p.conf.OpenVPN, WireGuard: p.conf.WireGuard, Sets: p.accepted}
+	d := p.usable
+	d.Sets = p.accepted
+	return d
 }
 
 // breaks returns the error of the first route set that old accepts and p refuses.

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -22,6 +23,9 @@ func (d *Daemon) reload(ctx context.Context, g *gateway) {
 	}
 	warning := fmt.Sprintf("the configuration reload at %s failed; the previous configuration is in effect: %s",
 		time.Now().Format(cli.TimeLayout), strings.ReplaceAll(err.Error(), "\n", "; "))
+	if hint := d.cfg.Hint(err); hint != "" {
+		warning += "; fix: " + hint
+	}
 	d.reloadWarning.Store(&warning)
 }
 
@@ -50,7 +54,7 @@ func (d *Daemon) loadAndApply(ctx context.Context, g *gateway) error {
 }
 
 // reconfigure applies all settings of c that can change at run time, or none. It refuses
-// a configuration that conflicts with a route set in effect.
+// a configuration that adds an ungranted prefix, or conflicts with a route set in effect.
 func (g *gateway) reconfigure(ctx context.Context, c *conf.Config) error {
 	unlock, err := g.lock(ctx)
 	if err != nil {
@@ -62,7 +66,7 @@ func (g *gateway) reconfigure(ctx context.Context, c *conf.Config) error {
 	merged.Announce, merged.Accept, merged.ImpairAllow = c.Announce, c.Accept, c.ImpairAllow
 	merged.OpenVPN, merged.WireGuard = c.OpenVPN, c.WireGuard
 	next := g.plan(&merged, old.sets, "")
-	if err := next.breaks(old); err != nil {
+	if err := cmp.Or(next.addsUngranted(old), next.breaks(old), g.checkKeysRetired(old.conf, &merged)); err != nil {
 		return err
 	}
 	if err := g.attachments.Apply(ctx, next.desired()); err != nil {
@@ -73,6 +77,7 @@ func (g *gateway) reconfigure(ctx context.Context, c *conf.Config) error {
 	}
 	g.mesh.TestBed().SetAllow(c.ImpairAllow)
 	g.current.Store(next)
+	_ = g.syncKeys(&merged) // the status warns; a removed peer has lost its access all the same
 	return nil
 }
 

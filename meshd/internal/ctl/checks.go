@@ -1,0 +1,73 @@
+package ctl
+
+import (
+	"fmt"
+	"net/http"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// The checks in this file say from a Status whether its gateway can do something. Commands call them before they ask
+// for confirmation, and the server before it acts. Each returns nil or an *Error with a hint.
+
+// membersOnly are the routes that an excluded gateway refuses: peers would ignore what it signs. Recovery is not
+// among them, because an attacker with an issuing key may have revoked every gateway.
+var membersOnly = []string{
+	"POST /v1/tickets", "POST /v1/grants", "DELETE /v1/grants", "DELETE /v1/members/{name}", "PUT /v1/issuers/{name}",
+	"PUT /v1/drain", SetPolicy.pattern, Request.pattern, Install.pattern, RemoveOrganisation.pattern, Rotate.pattern,
+}
+
+// CheckMember refuses a gateway that was removed or replaced.
+func (s Status) CheckMember() error {
+	what := "removed from the mesh"
+	switch s.Self.Excluded {
+	case "":
+		return nil
+	case overlay.ExcludedReplaced:
+		what = "replaced by another machine"
+	}
+	return &Error{Status: http.StatusConflict, Message: "this gateway was " + what, Hint: s.Decommission()}
+}
+
+// Decommission says what to do with a gateway that is no member any more.
+func (s Status) Decommission() string {
+	const steps = "stop meshd, and delete its state directory; to rejoin, run meshd join with a new ticket"
+	if s.RootCA != nil && s.RootCA.KeyHere {
+		return "save the root CA key with meshd authority export FILE; only then " + steps
+	}
+	return steps
+}
+
+// CheckIssuer refuses a gateway that is not an issuer.
+func (s Status) CheckIssuer() error {
+	if err := s.CheckMember(); err != nil || s.Self.Issuer {
+		return err
+	}
+	return &Error{Status: http.StatusForbidden, Message: overlay.ErrNotIssuer.Error(), Hint: s.issuerHint()}
+}
+
+func (s Status) issuerHint() string {
+	if len(s.Self.Issuers) == 0 {
+		return "run this on an issuer: where meshd init was run, or a gateway that meshd issuer list names"
+	}
+	return "run this on an issuer: " + strings.Join(s.Self.Issuers, ", ")
+}
+
+// MultiParty reports whether the root CA has several keys, and so no recovery secret.
+func (s Status) MultiParty() bool { return s.RootCA != nil && s.RootCA.Parties > 0 }
+
+// CheckRootKey refuses a gateway without the root CA key. offline is what to do if no gateway has that key.
+func (s Status) CheckRootKey(offline string) error {
+	if s.RootCA == nil || s.RootCA.KeyHere { // a daemon of an earlier release does not say, and refuses later
+		return nil
+	}
+	return &Error{Status: http.StatusForbidden, Message: overlay.ErrNoAuthority.Error(), Hint: s.rootKeyHint(offline)}
+}
+
+func (s Status) rootKeyHint(offline string) string {
+	if s.MultiParty() {
+		return fmt.Sprintf("the %d keys of this root CA are offline: %s", s.RootCA.Parties, offline)
+	}
+	return "run this on the gateway where meshd authority show finds the key; if the key is offline: " + offline + "; if it is lost: meshd recover"
+}

@@ -1,0 +1,102 @@
+package daemon
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/attach"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// warnRetired is how long the status warns of a retired key.
+const warnRetired = 24 * time.Hour
+
+// keyState is the result of the last syncKeys. It is immutable.
+type keyState struct {
+	retired []attach.Retired
+	err     error
+}
+
+// syncKeys retires the generated keys of the WireGuard peers that c does not have. The caller holds the lock of g,
+// or has not published g yet.
+func (g *gateway) syncKeys(c *conf.Config) error {
+	if c.Device != overlay.DeviceTUN { // such a configuration cannot name peers, so it has removed none
+		return nil
+	}
+	now := time.Now()
+	retired, err := g.peerKeys.Sync(c.WireGuard, now)
+	g.keyState.Store(&keyState{retired, err})
+	if err != nil {
+		g.log.Error("keys of WireGuard peers are not up to date", "err", err)
+	}
+	for _, r := range retired {
+		if r.Time.Equal(now) {
+			g.log.Warn("key of a WireGuard peer was retired with its entry", "peer", r.Name)
+		}
+	}
+	return err
+}
+
+// checkKeysRetired refuses to add a peer while the key of a removed one could still pass for its key.
+func (g *gateway) checkKeysRetired(old, next *conf.Config) error {
+	added := func(w conf.WireGuard) bool {
+		return w.PublicKey.IsZero() && !attach.HasGeneratedKey(old.WireGuard, w.Name)
+	}
+	if g.keyState.Load().err == nil || !slices.ContainsFunc(next.WireGuard, added) {
+		return nil
+	}
+	return g.syncKeys(old)
+}
+
+// PeerKeys implements ctl.PeerKeyStore.
+func (g *gateway) PeerKeys() ctl.PeerKeys {
+	out := ctl.PeerKeys{Version: ctl.Version, Retired: g.keyState.Load().retired}
+	for _, w := range g.current.Load().conf.WireGuard {
+		if w.PublicKey.IsZero() {
+			out.Generated = append(out.Generated, w.Name)
+		}
+	}
+	return out
+}
+
+// ReplacePeerKey implements ctl.PeerKeyStore.
+func (g *gateway) ReplacePeerKey(ctx context.Context, name string, restore bool) error {
+	unlock, err := g.lock(ctx)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	p := g.current.Load()
+	if err := g.PeerKeys().Check(name, restore); err != nil {
+		return err
+	}
+	if err := g.peerKeys.Replace(name, restore, time.Now()); err != nil {
+		return err
+	}
+	if err := g.attachments.Apply(context.WithoutCancel(ctx), p.desired()); err != nil {
+		return fmt.Errorf("the key is stored, and takes effect at the next reload: %w", err)
+	}
+	return g.syncKeys(p.conf)
+}
+
+func (k *keyState) warnings(now time.Time) []string {
+	if k.err != nil {
+		return []string{fmt.Sprintf("the keys of removed WireGuard peers may still be stored: %v; fix that, and reload", k.err)}
+	}
+	var names []string
+	for _, r := range k.retired {
+		if now.Sub(r.Time) < warnRetired {
+			names = append(names, r.Name)
+		}
+	}
+	if len(names) == 0 {
+		return nil
+	}
+	return []string{"the keys of WireGuard peers were retired with their entries; if that was a mistake, put the entries back, reload, and run: " +
+		"meshd wireguard --restore-key " + strings.Join(names, " ")}
+}

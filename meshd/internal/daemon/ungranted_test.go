@@ -1,0 +1,40 @@
+package daemon
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+)
+
+func TestUngrantedPrefixesAreLeftOutAndOnlyNewOnesRefuseAReload(t *testing.T) {
+	c, err := conf.Parse("meshd.yaml", []byte(`
+announce: [10.9.0.0/24]
+wireguard:
+  - {name: anna, prefixes: [10.1.0.1/32, 10.8.0.1/32]}
+  - {name: ben, prefixes: [10.8.0.2/32]}
+`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	granted := []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16")}
+	p := newPlan(c, granted, nil, "")
+	d := p.desired()
+	if len(d.Base(granted)) > 0 || len(d.WireGuard) != 1 || fmt.Sprint(d.WireGuard[0].Prefixes) != "[10.1.0.1/32]" || len(c.WireGuard[0].Prefixes) != 2 {
+		t.Errorf("desired %+v of %+v, want only anna's granted address", d, c.WireGuard)
+	}
+	if got := p.warnings("gw"); len(got) != 3 || !strings.HasSuffix(got[2], "meshd ticket --gateway gw --prefix 10.8.0.2/32") {
+		t.Errorf("warnings %q", got)
+	}
+	fewer := *c
+	fewer.WireGuard = c.WireGuard[:1]
+	less := newPlan(&fewer, granted, nil, "")
+	if err := less.addsUngranted(p); err != nil {
+		t.Errorf("reload that removes a peer: %v", err)
+	}
+	if err := p.addsUngranted(less); err == nil || !strings.HasPrefix(err.Error(), "wireguard ben: prefix 10.8.0.2/32 is not granted") {
+		t.Errorf("reload that adds an ungranted prefix: %v", err)
+	}
+}

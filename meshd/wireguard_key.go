@@ -1,0 +1,43 @@
+package main
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+)
+
+// replaceKeys is wireguard --new-key and --restore-key.
+func (w *wireguardCommand) replaceKeys(cmd *cobra.Command, names []string) error {
+	ctx, client := cmd.Context(), w.paths.client()
+	names = slices.Compact(slices.Sorted(slices.Values(names)))
+	keys, err := client.PeerKeys(ctx)
+	if err != nil {
+		return err
+	}
+	for _, name := range names {
+		if err := keys.Check(name, w.restoreKey); err != nil {
+			return err
+		}
+	}
+	list := strings.Join(names, ", ")
+	effect, report := "A device with the present key of %s loses access at once. It cannot be undone.", "new key in effect: %s\nnext, for each device: meshd wireguard NAME --qr"
+	if w.restoreKey {
+		effect, report = "A device with the retired key of %s gets access again, even a lost one. The present key is deleted.", "retired key in effect again: %s"
+	}
+	return change{
+		effects: []string{fmt.Sprintf(effect, list)},
+		act: func() error {
+			for i, name := range names {
+				if err := client.ReplacePeerKey(ctx, name, ctl.PeerKeyRequest{Restore: w.restoreKey}); err != nil {
+					return fmt.Errorf("%s%s: %w", when(i > 0, "done for "+strings.Join(names[:i], ", ")+"; "), name, err)
+				}
+			}
+			return nil
+		},
+		verify: acknowledged(fmt.Sprintf(report, list)),
+	}.run(cmd)
+}
