@@ -147,7 +147,7 @@ func (m *Mesh) load() (last lastRun, err error) {
 		Save:  func() error { return cmp.Or(m.save(), m.self.Checkpoint()) },
 		Pause: func() time.Duration { return m.registry.Scale(state.SavePause) },
 		Report: func(err error) {
-			m.report.WarnIf("save", "records are not stored; after a restart this gateway may not find its peers, or miss a revocation", err)
+			m.report.WarnIf("save", "records are not stored; after a restart this gateway may not find its peers, or miss a revocation or the newest ACL", err)
 		},
 	}
 	if err := announce.CheckGranted(m.self, recordRoutes(m.cfg.Routes)); err != nil {
