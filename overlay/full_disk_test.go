@@ -55,3 +55,27 @@ func TestRevocationReceivedWithAFullDiskSurvivesARestart(t *testing.T) {
 		}
 	})
 }
+
+// docs/security.md: "A ticket is good for one gateway … once".
+func TestTicketRedeemedWithAFullDiskIsGoodOnce(t *testing.T) {
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		disk := w.onADiskThatFills(0)
+		ticket, first := w.mustTicket(overlay.TicketRequest{Site: "new", Prefixes: mustPrefixes(t, "10.9.0.0/16")}), new(overlay.MemStore)
+		disk.full.Store(true)
+		defer disk.full.Store(false) // for Close
+		_, err := w.join(joiner, first, ticket)
+		t.Logf("first try: %v", err)
+		a, err := w.join(joiner, first, ticket)
+		if err != nil {
+			return // nothing has left the issuer
+		}
+		t.Error("the second try got a certificate that is in no ledger on disk")
+		disk.full.Store(false)
+		time.Sleep(time.Minute) // virtual
+		w.restart(0)
+		w.startAll()
+		if b, err := w.join(joiner+1, new(overlay.MemStore), ticket); err == nil {
+			t.Errorf("one ticket made %s and %s", a.GatewayID.Short(), b.GatewayID.Short())
+		}
+	})
+}

@@ -31,9 +31,7 @@ func (e events) RecordAccepted(r *record.Record, from peers.Source) {
 		m.hooks.Accepted(r)
 	}
 	m.peers.Set(r)
-	if r.Issues {
-		m.membership.Trigger()
-	}
+	m.membership.RecordAccepted(r)
 	if r.Policy != (trust.PolicyStamp{}) {
 		m.acl.Trigger()
 	}
@@ -63,8 +61,12 @@ func (e events) RevocationsAdded(raws [][]byte) {
 	e.m.membership.Trigger()
 }
 
-func (e events) RevocationsUnsaved()            { e.m.saver.Dirty.Fire() }
-func (e events) OwnRecordSeen(r *record.Record) { e.m.publisher.Supersede(r) }
+func (e events) RevocationsUnsaved() { e.m.saver.Dirty.Fire() }
+
+func (e events) OwnRecordSeen(r *record.Record) {
+	e.m.membership.OwnRecordSeen(r)
+	e.m.publisher.Supersede(r)
+}
 
 // From the peer table: peers.TableListener.
 

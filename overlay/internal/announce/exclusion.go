@@ -29,7 +29,7 @@ func (p *Publisher) CheckMembership() {
 	own := &record.Record{Chain: p.cfg.Self.Chain()}
 	c, exclusion, kind, why := own.Chain.Certificate, Exclusion(""), telemetry.Replaced, ""
 	for _, r := range p.cfg.Registry.All() {
-		if r.ID != p.cfg.Self.ID && r.Chain.Certificate.Gateway == c.Gateway && r.Supersedes(own) {
+		if r.ID != p.cfg.Self.ID && r.Chain.Certificate.Gateway == c.Gateway && p.cfg.Registry.Supersedes(r, own) {
 			exclusion, why = Replaced, "replaced by "+r.ID.Short()+", another machine with its name"
 		}
 	}

@@ -13,6 +13,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
+// successorLead is how far the generation of a new machine is ahead of the last one with its name. The old machine
+// is renewed until the new one runs, or longer behind a partition, and must not supersede it by that.
+const successorLead = 10000
+
+var errRemoved = errors.New("these keys were removed from the mesh; join with an empty state directory")
+
 // certifyRequest says what a certificate is for.
 type certifyRequest struct {
 	gateway, site string
@@ -23,68 +29,95 @@ type certifyRequest struct {
 	ticket        [16]byte // zero means none
 }
 
-// Renew signs the next certificate for the holder of a chain. Name, site and permissions stay; the grants follow
-// the changes in the ledger.
+// Renew signs the next certificate for the holder of a chain, which may have expired up to state.RenewalGrace ago.
+// Name, site and permissions stay; the grants follow the ledger.
 func (i *Issuer) Renew(chain trust.Chain, now time.Time) (trust.Chain, error) {
 	return i.RenewAs(chain, chain.Certificate.Identity, now)
 }
 
-// RenewAs is Renew for the identity key that the gateway has from now on.
-func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time.Time) (trust.Chain, error) {
-	c, origin := chain.Certificate, chain.Certificate.Origin
-	if identity != c.Identity {
-		origin = cmp.Or(origin, c.Identity)
-	}
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	if !i.renewsLocked(chain) {
-		return trust.Chain{}, errors.New("certificate was issued by another key")
-	}
-	g := i.ledger.Gateways[c.Gateway]
-	if g != nil && !g.is(c.Identity) && !g.is(identity) {
-		return trust.Chain{}, fmt.Errorf("gateway %s was enrolled again with another identity", c.Gateway)
-	}
-	prefixes := c.Prefixes()
-	if g != nil {
-		prefixes = g.grantsWith(prefixes)
-	}
-	return i.certifyLocked(certifyRequest{
-		gateway: c.Gateway, site: c.Site, prefixes: prefixes, identity: identity, origin: origin,
-		relay: c.Permissions&trust.MayRelay != 0, ticket: c.Ticket,
-	}, now, nil)
-}
-
-// certifyLocked signs a certificate of the next generation and marks the ticket, if any, as redeemed. The ledger is
-// on disk before the certificate is returned.
-func (i *Issuer) certifyLocked(req certifyRequest, now time.Time, ticket *ledgerTicket) (trust.Chain, error) {
-	if i.IsRevoked(req.identity) || i.IsRevoked(req.origin) {
-		return trust.Chain{}, errors.New("these keys were removed from the mesh; join with an empty state directory")
-	}
-	generation := i.ledger.Removed[req.gateway] + 1
-	if g := i.ledger.Gateways[req.gateway]; g != nil {
-		generation = max(generation, g.Generation+1)
-	}
-	for _, r := range i.records() {
-		if c := r.Chain.Certificate; c.Gateway == req.gateway && (i.sharesLedger(r.Chain.Delegation) || c.Identity == req.identity && i.renewsLocked(r.Chain)) {
-			generation = max(generation, c.Generation+1)
+// RenewAs is Renew for a new identity key. The old one is renewed too, until the member has shown the new one.
+func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time.Time) (next trust.Chain, err error) {
+	c, origin := chain.Certificate, originOf(chain.Certificate)
+	err = i.update(now, func(l *ledger) error {
+		if !i.renewsLocked(chain) {
+			return errors.New("certificate was issued by another key")
 		}
-	}
-	chain, err := i.signLocked(req, generation, now)
+		if i.sharesLedger(chain.Delegation) {
+			l.learn(c, now)
+		}
+		if err := i.checkRenewalLocked(chain, identity, now); err != nil {
+			return err
+		}
+		m := l.members.rows[origin]
+		req := certifyRequest{gateway: m.Gateway, site: m.Site, prefixes: i.nextGrantsLocked(m, c, now), identity: identity, relay: m.Relay, ticket: c.Ticket}
+		if key(identity) != origin {
+			req.origin = trust.IdentityKey(origin)
+		}
+		if next, err = i.signLocked(req, max(m.Generation, c.Generation)+1, now); err != nil {
+			return err
+		}
+		signed := &member{Generation: next.Certificate.Generation, Until: next.Certificate.NotAfter.UTC(), Grants: make(map[netip.Prefix]grant)}
+		for _, g := range next.Certificate.Grants {
+			signed.Grants[g.Prefix] = grant{Turn: m.Grants[g.Prefix].Turn, Number: g.Number}
+		}
+		l.members.put(origin, signed)
+		return nil
+	})
 	if err != nil {
 		return trust.Chain{}, err
 	}
-	next := entryOf(chain.Certificate)
-	if g := i.ledger.Gateways[req.gateway]; g.is(req.identity) || g.joinedAs(req.origin) {
-		next.Issuer, next.Toggles, next.Until = g.Issuer, g.Toggles, state.Latest(g.Until, next.Until)
-	}
-	i.ledger.Gateways[req.gateway] = next
-	if ticket != nil {
-		ticket.Identity, ticket.Redeemed, ticket.Certificate = req.identity[:], now, chain.Certificate.Raw()
-	}
-	return chain, i.ledger.save(i.cfg.Store)
+	return next, nil
 }
 
-// signLocked signs a certificate. It allocates the numbers of its grants but stores nothing.
+// checkRenewalLocked refuses the holder of a chain that is no longer a member.
+func (i *Issuer) checkRenewalLocked(chain trust.Chain, identity trust.IdentityKey, now time.Time) error {
+	l, c := i.ledger, chain.Certificate
+	m, expired := l.members.rows[originOf(c)], now.After(c.NotAfter.Add(trust.Tolerance))
+	if m == nil || m.removed() || l.members.rows[key(identity)].removed() || l.members.rows[key(c.Identity)].removed() ||
+		expired && c.Generation <= l.removedNames.rows[c.Gateway].Generation {
+		return errRemoved
+	}
+	if now.After(c.NotAfter.Add(state.RenewalGrace)) && !i.isOwn(c) {
+		return fmt.Errorf("the certificate of %s expired more than a year ago; join with a new ticket", c.Gateway)
+	}
+	holder := l.members.rows[l.holders()[m.Gateway]]
+	if m.ended() || holder != m && (holder.Ran || holder.Generation <= max(m.Generation, c.Generation)+1) ||
+		m.Identity != key(c.Identity) && m.Identity != key(identity) {
+		return fmt.Errorf("gateway %s was enrolled again with another identity", c.Gateway)
+	}
+	return nil
+}
+
+// isOwn reports whether a certificate is for the gateway that has this issuing key.
+func (i *Issuer) isOwn(c *trust.Certificate) bool {
+	identity, err := state.LoadSigningKey(i.cfg.Store, state.FileIdentity)
+	return err == nil && state.PublicKey(identity) == c.Identity
+}
+
+// certifyLocked signs the first certificate of a gateway, and makes it a member.
+func (i *Issuer) certifyLocked(req certifyRequest, now time.Time) (trust.Chain, error) {
+	l, origin := i.ledger, key(req.identity)
+	if l.members.rows[origin].ended() || i.IsRevoked(req.identity) {
+		return trust.Chain{}, errRemoved
+	}
+	generation := l.removedNames.rows[req.gateway].Generation
+	for other, m := range l.members.rows {
+		if other == origin || m.Gateway == req.gateway {
+			generation = max(generation, m.Generation)
+		}
+	}
+	if generation > 0 {
+		generation += successorLead
+	}
+	chain, err := i.signLocked(req, generation+1, now)
+	if err != nil {
+		return trust.Chain{}, err
+	}
+	l.members.put(origin, l.members.rows[origin].differences(chain.Certificate, now))
+	return chain, nil
+}
+
+// signLocked signs a certificate. It allocates the numbers of its grants and changes no row.
 func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time) (trust.Chain, error) {
 	lifetime := cmp.Or(i.cfg.Lifetime, CertificateLifetime)
 	begin := state.Latest(now.Add(-lifetime/(CertificateLifetime/Backdate)), i.delegation.NotBefore)
@@ -107,16 +140,8 @@ func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 	if _, err := rand.Read(c.Serial[:]); err != nil {
 		return trust.Chain{}, err
 	}
-	for _, r := range i.records() { // another issuer may have numbered the grants, or the ledger may have lost them
-		if r.Chain.Certificate.Site == req.site && i.sharesLedger(r.Chain.Delegation) {
-			i.ledger.learnGrants(r.Chain.Certificate)
-		}
-	}
-	// A grant number is the time followed by a part of the key. So the earlier of two partitioned issuers wins,
-	// and a ledger that was reset repeats no number.
-	i.ledger.NextGrant = max(i.ledger.NextGrant, uint64(now.Unix())<<24|uint64(i.delegation.Key[0])<<16|uint64(i.delegation.Key[1])<<8)
-	for _, g := range i.ledger.grantNumbers(req.site, cidr.Sorted(req.prefixes)) {
-		c.Grants = append(c.Grants, trust.Grant(g))
+	for _, p := range cidr.Sorted(req.prefixes) {
+		c.Grants = append(c.Grants, trust.Grant{Prefix: p, Number: i.grantNumberLocked(key(cmp.Or(req.origin, req.identity)), req.site, p, now)})
 	}
 	signed, err := c.Sign(i.cfg.Root.ID(), i.delegation, i.key)
 	if err != nil {
@@ -132,7 +157,7 @@ func (i *Issuer) sharesLedger(d *trust.Delegation) bool {
 }
 
 // Renews reports whether this issuer accepts a chain for renewal. A replaced key may have been stolen, so a
-// certificate that it signed counts only if the recovery carried that very certificate over.
+// certificate that it signed counts only for an identity that the recovery kept, and only the ledger says for what.
 func (i *Issuer) Renews(chain trust.Chain) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -140,14 +165,16 @@ func (i *Issuer) Renews(chain trust.Chain) bool {
 }
 
 func (i *Issuer) renewsLocked(chain trust.Chain) bool {
-	return i.sharesLedger(chain.Delegation) || chain.Delegation.Kin(i.delegation) && i.ledger.Carried[chainKey(chain)]
+	c, d := chain.Certificate, chain.Delegation
+	m := i.ledger.members.rows[originOf(c)]
+	return i.sharesLedger(d) || d.Kin(i.delegation) && d.Epoch < i.delegation.Epoch && m != nil && m.Identity == key(c.Identity) && i.cfg.Root.VerifyDelegation(d) == nil
 }
 
 // CarriedOver reports whether the last recovery kept a certificate of the replaced root CA.
 func (i *Issuer) CarriedOver(chain trust.Chain) bool {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	return i.ledger.Carried[chainKey(chain)]
+	return bool(i.ledger.carried.rows[chainKey(chain)]) || chain.Delegation.Epoch < i.delegation.Epoch && i.renewsLocked(chain)
 }
 
 // NotYetValid reports whether peers, with their clock skew, may find that a certificate is not valid yet.

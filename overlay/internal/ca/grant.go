@@ -67,93 +67,144 @@ func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.Iden
 			return GrantChange{}, none, err
 		}
 	}
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	g, err := i.memberLocked(req.Gateway)
+	var out GrantChange
+	var identity trust.IdentityKey
+	err := i.update(now, func(l *ledger) error {
+		origin, m, err := l.holder(req.Gateway)
+		if err != nil {
+			return err
+		}
+		if req.Site != "" && req.Site != m.Site {
+			return fmt.Errorf("gateway %s is of site %s, not of site %s", req.Gateway, m.Site, req.Site)
+		}
+		identity = trust.IdentityKey(m.Identity)
+		out = GrantChange{Gateway: req.Gateway, Site: m.Site, Added: cidr.Without(cidr.Normalize(req.Prefixes), m.prefixes())}
+		if err := i.checkFreeLocked(m.Site, out.Added, now); err != nil {
+			return err
+		}
+		out.Prefixes = cidr.Normalize(slices.Concat(m.prefixes(), out.Added))
+		if n := len(out.Prefixes); n > trust.MaxGrants {
+			return fmt.Errorf("gateway %s would have %d prefixes, want at most %d", req.Gateway, n, trust.MaxGrants)
+		}
+		if len(out.Added) == 0 {
+			return nil
+		}
+		// A dry run: the ledger must not hold grants that cannot be signed.
+		chain, err := i.signLocked(certifyRequest{
+			gateway: req.Gateway, site: m.Site, prefixes: out.Prefixes, identity: identity, origin: trust.IdentityKey(origin), relay: m.Relay,
+		}, m.Generation+1, now)
+		if err != nil {
+			return err
+		}
+		change := m.withdrawal(slices.DeleteFunc(m.prefixes(), func(p netip.Prefix) bool { return slices.Contains(out.Prefixes, p) }), now)
+		for _, g := range chain.Certificate.Grants {
+			if slices.Contains(out.Added, g.Prefix) {
+				change.Grants[g.Prefix] = grant{Turn: m.Grants[g.Prefix].nextTurn(false, now), Number: g.Number}
+			}
+		}
+		l.members.put(origin, change)
+		return nil
+	})
 	if err != nil {
-		return GrantChange{}, none, err
-	}
-	if req.Site != "" && req.Site != g.Site {
-		return GrantChange{}, none, fmt.Errorf("gateway %s is of site %s, not of site %s", req.Gateway, g.Site, req.Site)
-	}
-	identity := trust.IdentityKey(g.Identity)
-	out := GrantChange{Gateway: req.Gateway, Site: g.Site, Added: cidr.Without(cidr.Normalize(req.Prefixes), g.Prefixes)}
-	if err := i.checkFreeLocked(g.Site, out.Added, now); err != nil {
-		return GrantChange{}, none, err
-	}
-	out.Prefixes = cidr.Normalize(slices.Concat(g.Prefixes, out.Added))
-	if n := len(out.Prefixes); n > trust.MaxGrants {
-		return GrantChange{}, none, fmt.Errorf("gateway %s would have %d prefixes, want at most %d", req.Gateway, n, trust.MaxGrants)
-	}
-	if len(out.Added) == 0 {
-		return out, identity, nil
-	}
-	// A dry run: the ledger must not hold grants that cannot be signed.
-	if _, err := i.signLocked(certifyRequest{
-		gateway: req.Gateway, site: g.Site, prefixes: out.Prefixes, identity: identity, relay: g.Relay,
-	}, g.Generation+1, now); err != nil {
-		return GrantChange{}, none, err
-	}
-	wider := *g
-	wider.Prefixes = out.Prefixes
-	wider.setWithdrawn(out.Added, false)
-	if err := i.ledger.update(i.cfg.Store, func(l *ledger) { l.Gateways[req.Gateway] = &wider }); err != nil {
 		return GrantChange{}, none, err
 	}
 	return out, identity, nil
 }
 
 // Narrow is the opposite of Widen: it withdraws whole grants.
-func (i *Issuer) Narrow(gateway string, prefixes []netip.Prefix) (GrantChange, trust.IdentityKey, error) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	g, err := i.memberLocked(gateway)
+func (i *Issuer) Narrow(gateway string, prefixes []netip.Prefix) (out GrantChange, identity trust.IdentityKey, _ error) {
+	now := i.now()
+	err := i.update(now, func(l *ledger) error {
+		origin, m, err := l.holder(gateway)
+		if err != nil {
+			return err
+		}
+		granted := cidr.Normalize(m.prefixes())
+		for _, p := range prefixes {
+			if !slices.Contains(granted, p) {
+				return fmt.Errorf("gateway %s has no grant %v: want one of %v", gateway, p, granted)
+			}
+		}
+		l.members.put(origin, m.withdrawal(slices.DeleteFunc(m.prefixes(), func(p netip.Prefix) bool { return !cidr.CoveredBy(p, prefixes) }), now))
+		out, identity = GrantChange{Gateway: gateway, Site: m.Site, Prefixes: l.members.rows[origin].prefixes()}, trust.IdentityKey(m.Identity)
+		return nil
+	})
 	if err != nil {
 		return GrantChange{}, trust.IdentityKey{}, err
 	}
+	return out, identity, nil
+}
+
+// withdrawal returns the row that withdraws prefixes of m, under any number that an issuer has given them until now.
+func (m *member) withdrawal(prefixes []netip.Prefix, now time.Time) *member {
+	out := &member{Grants: make(map[netip.Prefix]grant)}
 	for _, p := range prefixes {
-		if !slices.Contains(g.Prefixes, p) {
-			return GrantChange{}, trust.IdentityKey{}, fmt.Errorf("gateway %s has no grant %v: want one of %v", gateway, p, g.Prefixes)
+		g := m.Grants[p]
+		out.Grants[p] = grant{Turn: g.nextTurn(true, now), Number: max(g.Number, firstGrantNumber(now.Add(time.Second))-1), At: now.UTC()}
+	}
+	return out
+}
+
+// firstGrantNumber is the lowest number of a second. So the earlier of two partitioned issuers wins, and a ledger
+// that was reset repeats no number.
+func firstGrantNumber(now time.Time) uint64 { return uint64(now.Unix()) << 24 }
+
+// grantNumberLocked returns the number of a member's grant: the lowest that a gateway of its site has for the
+// prefix, or a new one. It is above any number that was withdrawn from this member.
+func (i *Issuer) grantNumberLocked(origin key, site string, p netip.Prefix, now time.Time) uint64 {
+	l := i.ledger
+	var own, lowest grant
+	if m := l.members.rows[origin]; m != nil {
+		own = m.Grants[p]
+	}
+	if !own.withdrawn() && own.Number != 0 {
+		return own.Number
+	}
+	for _, m := range l.members.rows {
+		if g := m.Grants[p]; m.live() && m.Site == site && !g.withdrawn() && g.Number > own.Number {
+			lowest = lowest.join(grant{Number: g.Number})
 		}
 	}
-	less := *g
-	less.setWithdrawn(prefixes, true)
-	less.Prefixes = less.grantsWith(nil)
-	err = i.ledger.update(i.cfg.Store, func(l *ledger) { l.Gateways[gateway] = &less })
-	return GrantChange{Gateway: gateway, Site: g.Site, Prefixes: less.Prefixes}, trust.IdentityKey(g.Identity), err
+	if lowest.Number != 0 {
+		return lowest.Number
+	}
+	number := max(l.nextGrant, own.Number+1, firstGrantNumber(now)|uint64(i.delegation.Key[0])<<16|uint64(i.delegation.Key[1])<<8)
+	l.nextGrant = number + 1
+	return number
 }
 
 // NextGrants returns what the next certificate after c would grant.
 func (i *Issuer) NextGrants(c *trust.Certificate) []netip.Prefix {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	g := i.ledger.Gateways[c.Gateway]
-	if !g.is(c.Identity) {
+	m := i.ledger.members.rows[originOf(c)]
+	if !m.live() || m.Identity != key(c.Identity) {
 		return c.Prefixes()
 	}
-	return g.grantsWith(c.Prefixes())
+	now := i.now()
+	if !m.has(c) {
+		m = m.join(m.differences(c, now))
+	}
+	return i.nextGrantsLocked(m, c, now)
 }
 
-// memberLocked returns what was last certified for a name, with all grants of its certificate. The gateway's record
-// supplies what a ledger lacks after a restore or a reset.
-func (i *Issuer) memberLocked(name string) (*ledgerGateway, error) {
-	g := i.ledger.Gateways[name]
-	for _, r := range i.records() {
-		c := r.Chain.Certificate
-		if c.Gateway != name || !i.renewsLocked(r.Chain) {
-			continue
-		}
-		if g == nil {
-			g = entryOf(c)
-		}
-		if g.is(c.Identity) {
-			more := *g
-			more.Prefixes = cidr.Normalize(g.grantsWith(c.Prefixes()))
-			g = &more
-		}
+// nextGrantsLocked returns the grants of m for the certificate after c. What c does not grant now is left out if
+// another site uses it: the ledger may be from a backup, and the member may have been away for months.
+func (i *Issuer) nextGrantsLocked(m *member, c *trust.Certificate, now time.Time) []netip.Prefix {
+	var held []netip.Prefix
+	if !now.After(c.NotAfter.Add(trust.Tolerance)) {
+		held = c.Prefixes()
 	}
-	if g == nil {
-		return nil, fmt.Errorf("no gateway %q was certified here: %w", name, peers.ErrUnknownGateway)
+	out := slices.DeleteFunc(m.prefixes(), func(p netip.Prefix) bool { return !slices.Contains(held, p) && i.inUseLocked(m.Site, p, now) })
+	slices.SortStableFunc(out, func(a, b netip.Prefix) int { return compareBools(m.Grants[a].Shown == 0, m.Grants[b].Shown == 0) })
+	return cidr.Sorted(out[:min(len(out), trust.MaxGrants)]) // two issuers may each have granted up to the limit
+}
+
+// holder returns the member that has a name.
+func (l *ledger) holder(name string) (key, *member, error) {
+	origin, ok := l.holders()[name]
+	if !ok {
+		return key{}, nil, fmt.Errorf("no gateway %q was certified here: %w", name, peers.ErrUnknownGateway)
 	}
-	return g, nil
+	return origin, l.members.rows[origin], nil
 }

@@ -116,13 +116,12 @@ func (f FirstGateway) Certify(cfg Config, key ed25519.PrivateKey, d *trust.Deleg
 	if err := errors.Join(err, f.Check(cfg.Root, o)); err != nil {
 		return nil, nil, err
 	}
-	i, err := withStoredLedger(cfg, key, d)
-	if err != nil {
-		return nil, nil, err
-	}
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	chain, err := i.certifyLocked(certifyRequest{gateway: f.name(), site: f.Site, prefixes: f.Prefixes, identity: state.PublicKey(keys.Identity), relay: o.Relay}, now, nil)
+	i := New(cfg, key, d, nil) // not with the ledger of an interrupted attempt, whose gateway had other keys
+	var chain trust.Chain
+	err = i.update(now, func(*ledger) (err error) {
+		chain, err = i.certifyLocked(certifyRequest{gateway: f.name(), site: f.Site, prefixes: f.Prefixes, identity: state.PublicKey(keys.Identity), relay: o.Relay}, now)
+		return err
+	})
 	if err != nil {
 		return nil, nil, err
 	}

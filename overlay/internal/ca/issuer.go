@@ -7,7 +7,6 @@ package ca
 
 import (
 	"crypto/ed25519"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -41,13 +40,15 @@ type Listener interface {
 	TicketRefused(reason string)
 }
 
-// Config is what an Issuer works with. A gateway that is not running sets only Store and Root.
+// Config is what an Issuer works with. Store and Root are required.
 type Config struct {
 	Store    state.Store
 	Root     *trust.Root
-	Registry *peers.Registry // the records and revocations of the mesh; nil means that none are known
-	Listener Listener        // required by Redeem
-	Lifetime time.Duration   // of certificates; zero means CertificateLifetime
+	Registry *peers.Registry  // the records and revocations of the mesh; nil means that none are known
+	Listener Listener         // required by Redeem
+	Lifetime time.Duration    // of certificates; zero means CertificateLifetime
+	Now      func() time.Time // for the methods that are not given the time; nil means time.Now
+	Previous *Issuer          // the issuer that this one replaces in a running gateway, if any
 }
 
 // Issuer is an intermediate CA: an issuing key, its delegation by the root CA, and a ledger. Safe for concurrent use.
@@ -64,9 +65,11 @@ type Issuer struct {
 // New returns an issuer with an empty ledger. It renews the certificates of the records in kept even if a replaced
 // root CA signed them. Nothing is stored until Save.
 func New(cfg Config, key ed25519.PrivateKey, d *trust.Delegation, kept []*record.Record) *Issuer {
-	l := newLedger()
-	l.carryOver(d, kept)
-	return &Issuer{cfg: cfg, key: key, delegation: d, mu: new(sync.Mutex), ledger: l}
+	i := &Issuer{cfg: cfg, key: key, delegation: d, mu: new(sync.Mutex), ledger: newLedger(d)}
+	if i.ledger.carryOver(d, kept); cfg.Previous != nil {
+		i.mu = cfg.Previous.mu
+	}
+	return i
 }
 
 // Load returns the issuer in the store, or nil if there is none or its root CA was replaced.
@@ -92,18 +95,11 @@ func Load(cfg Config) (*Issuer, error) {
 	if d.Epoch < cfg.Root.Epoch() {
 		return nil, nil //nolint:nilnil // its root CA was replaced
 	}
-	i, err := withStoredLedger(cfg, key, d)
-	if err == nil {
-		cfg.Root.Issue(d)
-	}
-	return i, err
-}
-
-func withStoredLedger(cfg Config, key ed25519.PrivateKey, d *trust.Delegation) (*Issuer, error) {
-	l, err := loadLedger(cfg.Store)
+	l, err := loadLedger(cfg.Store, d)
 	if err != nil {
 		return nil, err
 	}
+	cfg.Root.Issue(d)
 	return &Issuer{cfg: cfg, key: key, delegation: d, mu: new(sync.Mutex), ledger: l}, nil
 }
 
@@ -118,7 +114,11 @@ func offline[T any](store state.Store, f func(*state.Identity, *Issuer) (T, erro
 	if err != nil {
 		return none, err
 	}
-	i, err := Load(Config{Store: self.Store, Root: self.Root})
+	registry, err := peers.ReadRegistry(self)
+	if err != nil {
+		return none, err
+	}
+	i, err := Load(Config{Store: self.Store, Root: self.Root, Registry: registry, Now: self.Now})
 	if err != nil {
 		return none, err
 	}
@@ -133,19 +133,46 @@ func (i *Issuer) WithLedgerOf(previous *Issuer) *Issuer {
 	return &Issuer{cfg: i.cfg, key: i.key, delegation: i.delegation, mu: previous.mu, ledger: previous.ledger}
 }
 
-// Save stores key, delegation, ledger and the given files atomically.
+// Save stores key, delegation, ledger and the given files atomically. A new ledger inherits the tombstones of the
+// one in the store, which can no longer be changed afterwards. A recovery calls Save before it extends the root.
 func (i *Issuer) Save(self *state.Identity, more ...state.File) error {
 	i.mu.Lock()
 	defer i.mu.Unlock()
-	b, err := json.Marshal(i.ledger)
+	l := i.ledger.clone()
+	old, err := loadLedger(i.cfg.Store, i.delegation)
 	if err != nil {
 		return err
 	}
-	return self.SaveSigned(append(more,
+	if old.id != l.id {
+		l.inherit(rows{Members: old.members.rows}, i.now())
+		l.removedNames.putAll(old.removedNames.rows)
+	}
+	if c := self.Certificate(); i.delegation.Epoch > i.cfg.Root.Epoch() { // an attacker may have removed this gateway
+		l.members.put(originOf(c), &member{Recovered: l.term - 1})
+	}
+	b, err := l.encode()
+	if err != nil {
+		return err
+	}
+	if err := self.SaveSigned(append(more,
 		state.File{Name: fileLedger, Data: b},
 		state.File{Name: state.FileIssuing, Data: i.delegation.Raw()},
 		state.KeyFile(state.FileIssuer, i.key.Seed()),
-	)...)
+	)...); err != nil {
+		return err
+	}
+	if previous := i.cfg.Previous; previous != nil && previous.ledger != i.ledger {
+		previous.ledger.retired = true
+	}
+	*i.ledger = *l
+	return nil
+}
+
+func (i *Issuer) now() time.Time {
+	if i.cfg.Now == nil {
+		return time.Now()
+	}
+	return i.cfg.Now()
 }
 
 // Key returns the issuing key.

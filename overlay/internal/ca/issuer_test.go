@@ -109,7 +109,7 @@ func TestIssuerRefusesPrefixesOfOtherSitesTicketsAndRecords(t *testing.T) {
 	f, keys := newFounder(t), newKeys()
 	f.mustTicket("two", "10.2.0.0/16")
 	_, seen := f.redeem(f.mustTicket("three", "10.3.0.0/16"), keys)
-	delete(f.ledger.Gateways, "gw-three") // as in a ledger that was restored from a backup
+	delete(f.ledger.members.rows, originOf(seen.Certificate)) // as in a ledger that was restored from a backup
 	r := record.Record{
 		Chain: seen, Sequence: 1, Endpoints: seeds,
 		WireGuard: trust.ExchangeKey(keys.WireGuard.PublicKey().Bytes()), Link: trust.ExchangeKey(keys.Link.PublicKey().Bytes()),
@@ -171,7 +171,7 @@ func TestMergedSnapshotReservesNamesAndPrefixes(t *testing.T) {
 	f.mustTicket("three", "10.3.0.0/16")
 	other := New(Config{Store: new(statetest.Store), Root: f.local.Self.Root}, f.key, f.delegation, nil)
 	for range 2 {
-		if conflicts := statetest.Must(other.Merge(f.local.Self.ID, statetest.Must(f.Snapshot(f.now)))); len(conflicts) > 0 {
+		if conflicts := statetest.Must(other.Merge(f.local.Self.ID, statetest.Must(f.Snapshot(f.now)))).Conflicts; len(conflicts) > 0 {
 			t.Errorf("conflicts: %v", conflicts)
 		}
 	}

@@ -8,231 +8,233 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
-	"net/netip"
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
 const fileLedger = "issuer.ledger"
 
-// ledger is the database of an issuer: the names and grant numbers that it assigned, and which identity redeemed
-// which ticket. It is on disk before anything that depends on it leaves the machine.
+// ledger is the database of an issuer. Its tables are a state-based CRDT that the issuers of an organisation
+// replicate (docs/decisions/0012-replicated-ledger.md). Issuer.update is the only function that changes it.
 type ledger struct {
-	Epoch     string                    `json:"epoch"`     // 16 random bytes in hex; tickets of another epoch are invalid
-	NextGrant uint64                    `json:"nextGrant"` // the next grant number
-	Grants    map[string][]ledgerGrant  `json:"grants"`    // by site
-	Gateways  map[string]*ledgerGateway `json:"gateways"`  // by gateway name
-	Tickets   map[string]*ledgerTicket  `json:"tickets"`   // by ticket ID in hex
+	members       table[key, *member]
+	tickets       table[string, *ledgerTicket] // by ID in hex
+	organisations table[string, organisation]
+	removedNames  table[string, removedName]
+	carried       table[string, flag] // the chains of a replaced root CA that a recovery kept, by chainKey
 
-	// Removed is the last generation of each name whose gateway was revoked. The next gateway of that name needs
-	// a higher one, or a record of the old one could supersede it.
-	Removed map[string]uint64 `json:"removed,omitempty"`
-	// Promised are the open tickets of other issuers, by their gateway IDs. Only its own issuer redeems a ticket.
+	// Not replicated.
+	id        string                    // 16 random bytes in hex; a ledger that was lost gets another one
+	nextGrant uint64                    // the next grant number
+	promised  map[string][]TicketStatus // the open tickets of issuers of release 0.2.0, by their gateway IDs
+	clock     pruneClock
+
+	// Not stored.
+	term    uint32  // of the issuing key
+	session string  // random; versions count within it
+	version *uint64 // increases with every change
+	retired bool    // the store has the ledger of a later issuing key
+}
+
+// rows is the encoding of a ledger's tables, or of a part of them.
+type rows struct {
+	Members       map[key]*member          `json:"members,omitempty"`
+	Tickets       map[string]*ledgerTicket `json:"tickets,omitempty"`
+	Organisations map[string]organisation  `json:"organisations,omitempty"`
+	RemovedNames  map[string]removedName   `json:"removedNames,omitempty"`
+	Carried       map[string]flag          `json:"carried,omitempty"`
+}
+
+// ledgerFile is the content of fileLedger: the format of release 0.2.0, which can still read it, and the tables.
+type ledgerFile struct {
+	ID        string `json:"epoch"`
+	NextGrant uint64 `json:"nextGrant"`
+	legacyLedger
+	Tickets  map[string]*ledgerTicket  `json:"tickets"` // those of this ledger that are not cancelled
 	Promised map[string][]TicketStatus `json:"promised,omitempty"`
-	// Carried are the chains of a replaced root CA that may be renewed, by chainKey.
-	Carried map[string]bool `json:"carried,omitempty"`
+	Clock    pruneClock                `json:"clock,omitzero"`
+	Rows     rows                      `json:"rows"`
 }
 
-type ledgerGrant struct {
-	Prefix netip.Prefix `json:"prefix"`
-	Number uint64       `json:"number"`
-}
-
-type ledgerGateway struct {
-	Site       string         `json:"site"`
-	Identity   []byte         `json:"identity"`
-	Generation uint64         `json:"generation"`
-	Prefixes   []netip.Prefix `json:"prefixes"`
-	Relay      bool           `json:"relay,omitempty"`
-	Until      time.Time      `json:"until,omitzero"` // the latest expiry of its certificates
-	// Toggles count how often a prefix was withdrawn (odd) or granted again (even). In a merge the higher count wins.
-	Toggles map[netip.Prefix]uint32 `json:"turns,omitempty"`
-	Origin  trust.IdentityKey       `json:"origin,omitzero"` // as in certificates
-	// Issuer says that the gateway has shown an issuing key, whatever its record says now.
-	Issuer bool `json:"issuer,omitempty"`
-}
-
-type ledgerTicket struct {
-	Gateway     string         `json:"gateway"`
-	Site        string         `json:"site"`
-	Prefixes    []netip.Prefix `json:"prefixes"`
-	Relay       bool           `json:"relay,omitempty"`
-	Key         []byte         `json:"key"` // the ticket's public key
-	Expiry      time.Time      `json:"expiry"`
-	Bound       []byte         `json:"bound,omitempty"`    // the only identity that may redeem it
-	Identity    []byte         `json:"identity,omitempty"` // the identity that redeemed it
-	Redeemed    time.Time      `json:"redeemed,omitzero"`
-	Certificate []byte         `json:"certificate,omitempty"` // what that identity was given
-	SitePrefix  string         `json:"sitePrefix,omitempty"`  // of an organisation, whose name is Site
-}
-
-// loadLedger reads the ledger. It replaces a missing or damaged one by an empty one with a new epoch, which
-// invalidates all tickets. What can be read of a damaged one is kept under another name.
-func loadLedger(store state.Store) (*ledger, error) {
-	b, err := store.Load(fileLedger)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-	case errors.Is(err, state.ErrCorrupt):
-	case err != nil:
-		return nil, err
-	default:
-		l := new(ledger)
-		if err := json.Unmarshal(b, l); err == nil && len(l.Epoch) == 32 {
-			return l, nil
-		}
-		if err := store.Save(fileLedger+".damaged", b); err != nil {
-			return nil, err
-		}
-	}
-	l := newLedger()
-	return l, l.save(store)
-}
-
-func newLedger() *ledger {
-	var epoch [16]byte
-	_, _ = rand.Read(epoch[:]) // never fails (crypto/rand)
+func newLedger(d *trust.Delegation) *ledger {
+	v := new(uint64)
 	return &ledger{
-		Epoch:     hex.EncodeToString(epoch[:]),
-		NextGrant: 1,
-		Grants:    make(map[string][]ledgerGrant),
-		Gateways:  make(map[string]*ledgerGateway),
-		Tickets:   make(map[string]*ledgerTicket),
+		members: newTable[key, *member](v), tickets: newTable[string, *ledgerTicket](v), organisations: newTable[string, organisation](v),
+		removedNames: newTable[string, removedName](v), carried: newTable[string, flag](v),
+		id: randomHex(), nextGrant: 1, promised: make(map[string][]TicketStatus), term: termOf(d), session: randomHex(), version: v,
 	}
 }
 
-func (l *ledger) save(store state.Store) error {
-	b, err := json.MarshalIndent(l, "", "  ")
+func randomHex() string {
+	var b [16]byte
+	_, _ = rand.Read(b[:]) // never fails (crypto/rand)
+	return hex.EncodeToString(b[:])
+}
+
+// loadLedger reads the ledger of any release. In place of a missing or damaged one it returns an empty one with a
+// new ID, which redeems no earlier ticket. What can be read of a damaged one is kept under another name.
+func loadLedger(store state.Store, d *trust.Delegation) (*ledger, error) {
+	b, err := store.Load(fileLedger)
+	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, state.ErrCorrupt) {
+		return newLedger(d), nil
+	}
 	if err != nil {
-		return err
+		return nil, err
 	}
-	return store.Save(fileLedger, b)
+	l, err := decodeLedger(b, d)
+	if err != nil {
+		_ = store.Save(fileLedger+".damaged", b) // a full disk must not keep the gateway from starting
+		return newLedger(d), nil
+	}
+	return l, nil
 }
 
-// update adds or deletes map entries in a copy of the ledger, and keeps the copy only if it reaches the disk.
-func (l *ledger) update(store state.Store, change func(*ledger)) error {
-	next := *l
-	next.Gateways, next.Tickets, next.Removed = cloned(next.Gateways), cloned(next.Tickets), cloned(next.Removed)
-	next.Grants, next.Promised, next.Carried = cloned(next.Grants), cloned(next.Promised), cloned(next.Carried)
-	change(&next)
-	if err := next.save(store); err != nil {
-		return err
+func decodeLedger(b []byte, d *trust.Delegation) (*ledger, error) {
+	var f ledgerFile
+	if err := json.Unmarshal(b, &f); err != nil {
+		return nil, err
 	}
-	*l = next
+	if id, err := hex.DecodeString(f.ID); err != nil || len(id) != 16 {
+		return nil, errors.New("the ledger has no ID")
+	}
+	if err := errors.Join(f.Rows.check(), rows{Tickets: f.Tickets}.check(), f.check()); err != nil {
+		return nil, err
+	}
+	l := newLedger(d)
+	l.id, l.nextGrant, l.promised, l.clock = f.ID, f.NextGrant, cloned(f.Promised), f.Clock
+	l.merge(f.Rows)
+	l.mergeLegacy(f.legacyLedger)
+	for id, t := range f.Tickets {
+		t.Owner = l.id
+		if l.tickets.put(id, t); t.SitePrefix != "" && t.Identity != nil {
+			l.organisations.put(t.Site, organisation{t.SitePrefix, t.Prefixes})
+		}
+	}
+	return l, nil
+}
+
+func (l *ledger) encode() ([]byte, error) {
+	own := maps.Clone(l.tickets.rows)
+	maps.DeleteFunc(own, func(_ string, t *ledgerTicket) bool { return t.Owner != l.id || t.Cancelled })
+	return json.Marshal(ledgerFile{
+		ID: l.id, NextGrant: l.nextGrant, legacyLedger: l.legacy(), Tickets: own, Promised: l.promised, Clock: l.clock,
+		Rows: rows{l.members.rows, l.tickets.rows, l.organisations.rows, l.removedNames.rows, l.carried.rows},
+	})
+}
+
+// check refuses rows that the other methods cannot work with.
+func (r rows) check() error {
+	for origin, m := range r.Members {
+		if m == nil || origin == (key{}) {
+			return errors.New("a member has no identity")
+		}
+		for p := range m.Grants {
+			if !p.IsValid() {
+				return fmt.Errorf("gateway %.64q has an invalid prefix", m.Gateway)
+			}
+		}
+	}
+	for id, t := range r.Tickets {
+		if raw, err := hex.DecodeString(id); err != nil || len(raw) != 16 || t == nil || len(t.Key) != len(key{}) || t.Identity != nil && len(t.Identity) != len(key{}) {
+			return fmt.Errorf("ticket %.64q has an invalid ID or key", id)
+		}
+	}
 	return nil
 }
 
-// cloned is maps.Clone, but never returns nil.
-func cloned[K comparable, V any](m map[K]V) map[K]V { return maps.Collect(maps.All(m)) }
+func (l *ledger) merge(r rows) {
+	l.members.putAll(r.Members)
+	l.tickets.putAll(r.Tickets)
+	l.organisations.putAll(r.Organisations)
+	l.removedNames.putAll(r.RemovedNames)
+	l.carried.putAll(r.Carried)
+}
 
-func chainKey(chain trust.Chain) string { return fmt.Sprintf("%x", chain.Key()) }
-
-// carryOver fills a new ledger with the members that a recovery keeps.
-func (l *ledger) carryOver(own *trust.Delegation, kept []*record.Record) {
-	l.Carried = make(map[string]bool)
-	for _, r := range kept {
-		l.Carried[chainKey(r.Chain)] = true
-		if c := r.Chain.Certificate; r.Chain.Delegation.Kin(own) {
-			l.Gateways[c.Gateway] = entryOf(c)
-			l.learnGrants(c)
-		}
+// between returns the rows that last changed after one version and not after another.
+func (l *ledger) between(after, last uint64) rows {
+	return rows{
+		l.members.between(after, last), l.tickets.between(after, last), l.organisations.between(after, last),
+		l.removedNames.between(after, last), l.carried.between(after, last),
 	}
 }
 
-// grantNumbers returns the number of each prefix of a site, and allocates missing ones. No number is used twice.
-func (l *ledger) grantNumbers(site string, prefixes []netip.Prefix) []ledgerGrant {
-	var out []ledgerGrant
-	for _, p := range prefixes {
-		i := slices.IndexFunc(l.Grants[site], func(g ledgerGrant) bool { return g.Prefix == p })
-		if i < 0 {
-			i = len(l.Grants[site])
-			l.Grants[site] = append(l.Grants[site], ledgerGrant{Prefix: p, Number: l.NextGrant})
-			l.NextGrant++
+// versions returns the version of each row, ascending.
+func (l *ledger) versions() []uint64 {
+	out := slices.Collect(maps.Values(l.members.versions))
+	for _, versions := range []map[string]uint64{l.tickets.versions, l.organisations.versions, l.removedNames.versions, l.carried.versions} {
+		out = slices.AppendSeq(out, maps.Values(versions))
+	}
+	slices.Sort(out)
+	return out
+}
+
+func (l *ledger) clone() *ledger {
+	c, v := *l, new(*l.version)
+	c.members, c.tickets, c.organisations = l.members.clone(v), l.tickets.clone(v), l.organisations.clone(v)
+	c.removedNames, c.carried, c.promised, c.version = l.removedNames.clone(v), l.carried.clone(v), maps.Clone(l.promised), v
+	return &c
+}
+
+// update is the write path of the ledger. It merges what the mesh has signed, calls change, prunes, and writes the
+// result at most once. After any error the ledger is as it was, so memory is never ahead of the disk. change may
+// call the methods that need the lock; the caller acts on its results only if update returns nil.
+func (i *Issuer) update(now time.Time, change func(*ledger) error) (err error) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	l, before := i.ledger, *i.ledger
+	if l.retired {
+		return ErrNotIssuer
+	}
+	*l = *l.clone()
+	defer func() {
+		if err != nil {
+			*l = before
 		}
-		out = append(out, l.Grants[site][i])
+	}()
+	i.catchUpLocked(now)
+	if err := change(l); err != nil {
+		return err
+	}
+	if i.pruneLocked(now); *l.version == *before.version {
+		return nil
+	}
+	b, err := l.encode()
+	if err != nil {
+		return err
+	}
+	return i.cfg.Store.Save(fileLedger, b)
+}
+
+// holders returns, for each name in use, the member that has it.
+func (l *ledger) holders() map[string]key {
+	out := make(map[string]key)
+	for origin, m := range l.members.rows {
+		if other, taken := out[m.Gateway]; m.live() && (!taken || m.outranks(l.members.rows[other])) {
+			out[m.Gateway] = origin
+		}
 	}
 	return out
 }
 
-// learnGrant records the number of a grant. Of two numbers for one prefix the lower stays.
-func (l *ledger) learnGrant(site string, g ledgerGrant) {
-	grants := slices.Clone(l.Grants[site])
-	if i := slices.IndexFunc(grants, func(had ledgerGrant) bool { return had.Prefix == g.Prefix }); i >= 0 {
-		grants[i].Number = min(grants[i].Number, g.Number)
-	} else {
-		grants = append(grants, g)
-	}
-	l.Grants[site] = grants
+// open reports whether a ticket can be redeemed, and so reserves its name and prefixes.
+func (l *ledger) open(t *ledgerTicket, now time.Time) bool {
+	return t.Identity == nil && !t.Cancelled && !now.After(t.Expiry) && (t.Owner == l.id || !l.members.rows[t.By].ended())
 }
 
-func (l *ledger) learnGrants(c *trust.Certificate) {
-	for _, g := range c.Grants {
-		l.learnGrant(c.Site, ledgerGrant(g))
-	}
-}
-
-func (l *ledger) promised() []TicketStatus {
-	return slices.Concat(slices.Collect(maps.Values(l.Promised))...)
-}
-
-func (l *ledger) hasName(name string) bool {
-	if _, ok := l.Gateways[name]; ok {
-		return true
-	}
-	for _, t := range l.Tickets {
-		if t.Gateway == name {
-			return true
+// openTickets returns those of all issuers.
+func (l *ledger) openTickets(now time.Time) (out []TicketStatus) {
+	for id, t := range l.tickets.rows {
+		if l.open(t, now) {
+			out = append(out, t.status(id))
 		}
 	}
-	return slices.ContainsFunc(l.promised(), func(t TicketStatus) bool { return t.Gateway == name })
-}
-
-// prune deletes unused tickets a week after their expiry. Until then a join learns that its ticket has expired.
-func (l *ledger) prune(now time.Time) {
-	for id, t := range l.Tickets {
-		if t.Identity == nil && now.After(t.Expiry.Add(7*24*time.Hour)) {
-			delete(l.Tickets, id)
-		}
+	for _, tickets := range l.promised {
+		out = append(out, slices.DeleteFunc(slices.Clone(tickets), func(t TicketStatus) bool { return now.After(t.Expiry) })...)
 	}
+	return out
 }
 
-func entryOf(c *trust.Certificate) *ledgerGateway {
-	return &ledgerGateway{
-		Site: c.Site, Identity: c.Identity[:], Generation: c.Generation, Prefixes: c.Prefixes(),
-		Relay: c.Permissions&trust.MayRelay != 0, Until: c.NotAfter, Origin: c.Origin,
-	}
-}
-
-func (g *ledgerGateway) is(identity trust.IdentityKey) bool {
-	return g != nil && slices.Equal(g.Identity, identity[:])
-}
-
-// joinedAs reports whether the gateway joined with an identity, whichever it has now.
-func (g *ledgerGateway) joinedAs(origin trust.IdentityKey) bool {
-	return g != nil && origin != trust.IdentityKey{} && (g.Origin == origin || g.is(origin))
-}
-
-// grantsWith returns the union of prefixes and those of the entry, without the withdrawn ones.
-func (g *ledgerGateway) grantsWith(prefixes []netip.Prefix) []netip.Prefix {
-	kept := func(list []netip.Prefix) []netip.Prefix {
-		return slices.DeleteFunc(slices.Clone(list), func(p netip.Prefix) bool { return g.Toggles[p]%2 == 1 })
-	}
-	if prefixes = kept(prefixes); len(cidr.Without(kept(g.Prefixes), prefixes)) > 0 {
-		return cidr.Normalize(slices.Concat(prefixes, kept(g.Prefixes)))
-	}
-	return prefixes
-}
-
-// setWithdrawn records that prefixes are withdrawn, or granted again.
-func (g *ledgerGateway) setWithdrawn(prefixes []netip.Prefix, withdrawn bool) {
-	g.Toggles = cloned(g.Toggles)
-	for _, p := range prefixes {
-		if (g.Toggles[p]%2 == 1) != withdrawn {
-			g.Toggles[p]++
-		}
-	}
-}
+func chainKey(chain trust.Chain) string { return fmt.Sprintf("%x", chain.Key()) }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"time"
 
@@ -123,13 +124,17 @@ func (t *ledgerTicket) organisation() Organisation {
 	return Organisation{t.Site, t.SitePrefix, t.Prefixes, t.Relay}
 }
 
-// otherOrganisationsLocked includes those that so far have only a ticket from this issuer, other than except.
+// otherOrganisationsLocked includes those that so far have only a ticket, other than except.
 func (i *Issuer) otherOrganisationsLocked(except *ledgerTicket, now time.Time) (out []Organisation) {
-	for _, t := range i.ledger.Tickets {
-		if t != except && t.SitePrefix != "" && (t.Identity != nil || now.Before(t.Expiry)) && !i.organisationRevoked(t.organisation()) {
+	for name, o := range i.ledger.organisations.rows {
+		out = append(out, Organisation{Name: name, SitePrefix: o.SitePrefix, Ranges: o.Ranges})
+	}
+	for _, t := range i.ledger.tickets.rows {
+		if t != except && t.SitePrefix != "" && i.ledger.open(t, now) {
 			out = append(out, t.organisation())
 		}
 	}
+	out = slices.DeleteFunc(out, i.organisationRevoked)
 	for _, r := range i.unrevokedRecords() {
 		if !r.Chain.Delegation.Kin(i.delegation) {
 			out = append(out, OrganisationOf(r.Chain.Delegation))
@@ -151,14 +156,15 @@ func (i *Issuer) delegateLocked(t *ledgerTicket, key [32]byte, now time.Time) (*
 		return nil, err
 	}
 	errs := []error{root.CheckTerms(d), o.CheckFree(i.unrevokedRecords())}
-	if i.organisationRevoked(o) {
+	if i.cfg.Registry != nil && i.cfg.Registry.OrganisationRemoved(o.Name) {
 		errs = append(errs, ErrOrganisationRevoked)
 	}
 	for _, other := range i.otherOrganisationsLocked(t, now) {
 		errs = append(errs, o.checkDisjoint(other))
 	}
-	for _, g := range i.ledger.Gateways {
-		errs = append(errs, o.checkOutside(g.Site, g.Prefixes))
+	for _, origin := range i.ledger.holders() {
+		m := i.ledger.members.rows[origin]
+		errs = append(errs, o.checkOutside(m.Site, m.prefixes()))
 	}
 	if e := i.ledger.overlap(o.Name, o.Ranges, now); e != nil {
 		errs = append(errs, e)

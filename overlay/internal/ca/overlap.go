@@ -3,7 +3,10 @@ package ca
 import (
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
 // OverlapError is overlay.OverlapError.
@@ -34,7 +37,7 @@ func (i *Issuer) checkFreeLocked(site string, prefixes []netip.Prefix, now time.
 	}
 	for _, r := range i.unrevokedRecords() {
 		c := r.Chain.Certificate
-		if c.Site == site || !r.ValidAt(now) {
+		if c.Site == site || !r.ValidAt(now) || i.ledger.members.rows[originOf(c)].removed() {
 			continue
 		}
 		if e := firstOverlap(c.Site, c.Prefixes(), prefixes); e != nil {
@@ -52,24 +55,36 @@ func (l *ledger) overlap(site string, prefixes []netip.Prefix, now time.Time) *O
 		}
 		return firstOverlap(otherSite, others, prefixes)
 	}
-	for _, g := range l.Gateways {
-		if e := check(g.Site, g.Prefixes); e != nil {
+	for _, origin := range l.holders() {
+		m := l.members.rows[origin]
+		if e := check(m.Site, m.prefixes()); e != nil {
 			return e
 		}
 	}
-	for _, t := range l.promised() {
-		if e := check(t.Site, t.Prefixes); e != nil && now.Before(t.Expiry) {
+	for _, t := range l.openTickets(now) {
+		if e := check(t.Site, t.Prefixes); e != nil {
 			return e
-		}
-	}
-	for _, t := range l.Tickets {
-		if t.Identity == nil && now.Before(t.Expiry) {
-			if e := check(t.Site, t.Prefixes); e != nil {
-				return e
-			}
 		}
 	}
 	return nil
+}
+
+// inUseLocked reports whether a prefix overlaps the range of another organisation, or a grant in the unexpired
+// certificate of another site.
+func (i *Issuer) inUseLocked(site string, p netip.Prefix, now time.Time) bool {
+	for _, o := range i.ledger.organisations.rows {
+		if slices.ContainsFunc(o.Ranges, p.Overlaps) {
+			return true
+		}
+	}
+	for _, m := range i.ledger.members.rows {
+		for other, g := range m.Grants {
+			if other.Overlaps(p) && m.Site != site && g.Shown != 0 && m.live() && now.Before(m.Until.Add(trust.Tolerance)) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func firstOverlap(site string, held, requested []netip.Prefix) *OverlapError {

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"crypto/ed25519"
 	"encoding/hex"
+	"errors"
 	"fmt"
 	"time"
 
@@ -29,12 +30,36 @@ func (i *Issuer) Redeem(sealed []byte, self *state.Identity, now time.Time) ([]b
 	return trust.SealReply(self.Mesh, req, sealed, reply)
 }
 
-// decide verifies a request and its ticket, and certifies the new gateway.
-func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) trust.EnrolReply {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	entry, ok := i.ledger.Tickets[hex.EncodeToString(req.TicketID[:])]
-	if !ok {
+// decide verifies a request and its ticket, and certifies the new gateway. A certificate leaves the machine only
+// after the ledger is on disk.
+func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) (reply trust.EnrolReply) {
+	id := hex.EncodeToString(req.TicketID[:])
+	var before, after *ledgerTicket
+	err := i.update(now, func(l *ledger) error {
+		before = l.tickets.rows[id]
+		reply = i.decideLocked(id, req, now)
+		if after = l.tickets.rows[id]; reply.Delegation == nil {
+			return errRefused
+		}
+		return nil
+	})
+	switch {
+	case errors.Is(err, errRefused):
+	case err != nil:
+		return refuse(err.Error())
+	case before != after:
+		i.cfg.Listener.TicketRedeemed(after.Gateway, after.Site)
+	}
+	return reply
+}
+
+// errRefused makes update discard the changes of a request that is refused.
+var errRefused = errors.New("refused")
+
+func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time) trust.EnrolReply {
+	l := i.ledger
+	entry := l.tickets.rows[id]
+	if entry == nil || entry.Owner != l.id || l.void(entry) {
 		return trust.EnrolReply{Status: trust.EnrolVoid, Reason: "the issuer does not know this ticket: its ledger was reset, or the ticket expired long ago or was cancelled"}
 	}
 	// Only the holder of the ticket's seed and of the identity key learns more.
@@ -44,7 +69,7 @@ func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) trust.EnrolReply
 	if entry.Bound != nil && !bytes.Equal(entry.Bound, req.Identity[:]) {
 		return refuse("the ticket is bound to another identity")
 	}
-	if by, at := i.usedBy(entry, req.TicketID); by != nil && !bytes.Equal(by, req.Identity[:]) {
+	if by, at := entry.Identity, entry.Redeemed; by != nil && !bytes.Equal(by, req.Identity[:]) {
 		return trust.EnrolReply{Status: trust.EnrolUsed, Reason: fmt.Sprintf("used by %s at %s",
 			trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(by)).Short(), at.UTC().Format(time.DateTime))}
 	}
@@ -56,7 +81,7 @@ func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) trust.EnrolReply
 			entry.Expiry.UTC().Format(time.DateTime), now.UTC().Format(time.DateTime))}
 	}
 	if entry.SitePrefix != "" {
-		return i.admitOrganisationLocked(entry, req.Identity, now)
+		return i.admitOrganisationLocked(id, entry, req.Identity, now)
 	}
 	if err := i.checkFreeLocked(entry.Site, entry.Prefixes, now); err != nil {
 		return refuse(err.Error())
@@ -64,44 +89,27 @@ func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) trust.EnrolReply
 	chain, err := i.certifyLocked(certifyRequest{
 		gateway: entry.Gateway, site: entry.Site, prefixes: entry.Prefixes, identity: req.Identity,
 		relay: entry.Relay, ticket: req.TicketID,
-	}, now, entry)
+	}, now)
 	if err != nil {
 		return refuse(err.Error())
 	}
-	i.cfg.Listener.TicketRedeemed(entry.Gateway, entry.Site)
+	l.tickets.put(id, &ledgerTicket{Identity: req.Identity[:], Redeemed: now.UTC(), Certificate: chain.Certificate.Raw()})
 	return i.grant(chain.Certificate.Raw())
 }
 
 // admitOrganisationLocked redeems the ticket of an organisation: the key of the request becomes its issuing key.
-func (i *Issuer) admitOrganisationLocked(t *ledgerTicket, key trust.IdentityKey, now time.Time) trust.EnrolReply {
+func (i *Issuer) admitOrganisationLocked(id string, t *ledgerTicket, issuing trust.IdentityKey, now time.Time) trust.EnrolReply {
 	if t.Certificate == nil {
-		d, err := i.delegateLocked(t, key, now)
+		d, err := i.delegateLocked(t, issuing, now)
 		if err != nil {
 			return refuse(err.Error())
 		}
-		t.Identity, t.Redeemed, t.Certificate = key[:], now, d.Raw()
-		i.cfg.Listener.TicketRedeemed(t.Gateway, t.Site)
-	}
-	if err := i.ledger.save(i.cfg.Store); err != nil {
-		return refuse(err.Error())
+		i.ledger.tickets.put(id, &ledgerTicket{Identity: issuing[:], Redeemed: now.UTC(), Certificate: d.Raw()})
+		i.ledger.organisations.put(t.Site, organisation{t.SitePrefix, t.Prefixes})
 	}
 	reply := i.grant(nil)
-	reply.Status, reply.Delegation = trust.EnrolDelegated, t.Certificate
+	reply.Status, reply.Delegation = trust.EnrolDelegated, i.ledger.tickets.rows[id].Certificate
 	return reply
-}
-
-// usedBy returns the identity that redeemed a ticket: from the ledger or, if that was restored from a backup, from
-// a certificate that names the ticket.
-func (i *Issuer) usedBy(entry *ledgerTicket, id [16]byte) (identity []byte, at time.Time) {
-	if entry.Identity != nil {
-		return entry.Identity, entry.Redeemed
-	}
-	for _, r := range i.records() {
-		if c := r.Chain.Certificate; c.Ticket == id {
-			return c.Identity[:], c.NotAfter.Add(-CertificateLifetime)
-		}
-	}
-	return nil, time.Time{}
 }
 
 func (i *Issuer) grant(certificate []byte) trust.EnrolReply {

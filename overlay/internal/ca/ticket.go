@@ -75,11 +75,30 @@ func (i *Issuer) NewTicket(req TicketRequest, self *state.Identity, seeds []neti
 	if len(seeds) == 0 {
 		return Ticket{}, errors.New("ticket: no endpoint of this gateway is known; name one that the new site can reach")
 	}
-	prefixes := cidr.Sorted(req.Prefixes)
+	var ticket Ticket
+	err = i.update(now, func(*ledger) (err error) {
+		ticket, err = i.newTicketLocked(req, bound, self, seeds, now)
+		return err
+	})
+	if err != nil {
+		return Ticket{}, err
+	}
+	return ticket, nil
+}
 
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	entry := &ledgerTicket{Site: req.Site, Prefixes: prefixes, Relay: req.Relay, SitePrefix: req.SitePrefix}
+func (i *Issuer) newTicketLocked(req TicketRequest, bound trust.IdentityKey, self *state.Identity, seeds []netip.AddrPort, now time.Time) (Ticket, error) {
+	prefixes := cidr.Sorted(req.Prefixes)
+	entry := &ledgerTicket{Site: req.Site, Prefixes: prefixes, Relay: req.Relay, SitePrefix: req.SitePrefix, Owner: i.ledger.id, By: originOf(self.Certificate())}
+	switch {
+	case i.ledger.members.rows[entry.By].removed():
+		return Ticket{}, errors.New("this gateway was removed from the mesh; make the ticket at another issuer")
+	case i.ledger.members.rows[key(bound)].ended():
+		return Ticket{}, errRemoved
+	}
+	err := i.checkCapacityLocked(now)
+	if err != nil {
+		return Ticket{}, err
+	}
 	if req.SitePrefix != "" {
 		req.Gateway = req.Site
 		_, err = i.delegateLocked(entry, i.delegation.Key, now) // a dry run
@@ -90,9 +109,9 @@ func (i *Issuer) NewTicket(req TicketRequest, self *state.Identity, seeds []neti
 		return Ticket{}, err
 	}
 	if req.Gateway == "" {
-		req.Gateway = i.freeNameLocked(req.Site)
+		req.Gateway = i.freeNameLocked(req.Site, now)
 	}
-	epoch, err := hex.DecodeString(i.ledger.Epoch)
+	epoch, err := hex.DecodeString(i.ledger.id)
 	if err != nil {
 		return Ticket{}, fmt.Errorf("%s: %w", fileLedger, state.ErrCorrupt)
 	}
@@ -122,20 +141,17 @@ func (i *Issuer) NewTicket(req TicketRequest, self *state.Identity, seeds []neti
 	if bound != (trust.IdentityKey{}) {
 		entry.Bound = bound[:]
 	}
-	id := hex.EncodeToString(t.ID[:])
-	i.ledger.prune(now)
-	i.ledger.Tickets[id] = entry
-	if err := i.ledger.save(i.cfg.Store); err != nil {
-		delete(i.ledger.Tickets, id)
-		return Ticket{}, err
-	}
+	i.ledger.tickets.put(hex.EncodeToString(t.ID[:]), entry)
 	return Ticket{Secret(text), t}, nil
 }
 
 // freeNameLocked returns the first of gw-SITE, gw-SITE-2, gw-SITE-3 and so on that is in no ledger entry or record.
-func (i *Issuer) freeNameLocked(site string) string {
-	name, records := "gw-"+site, peers.Names(i.unrevokedRecords())
-	for n := 2; i.ledger.hasName(name) || slices.Contains(records, name); n++ {
+func (i *Issuer) freeNameLocked(site string, now time.Time) string {
+	name, holders, taken := "gw-"+site, i.ledger.holders(), peers.Names(i.unrevokedRecords())
+	for _, t := range i.ledger.openTickets(now) {
+		taken = append(taken, t.Gateway)
+	}
+	for n := 2; holders[name] != (key{}) || slices.Contains(taken, name); n++ {
 		name = fmt.Sprintf("gw-%s-%d", site, n)
 	}
 	return name
@@ -149,27 +165,43 @@ func (i *Issuer) Tickets() []TicketStatus {
 }
 
 func (i *Issuer) ticketsLocked() []TicketStatus {
-	out := make([]TicketStatus, 0, len(i.ledger.Tickets))
-	for id, t := range i.ledger.Tickets {
-		var raw [16]byte
-		_, _ = hex.Decode(raw[:], []byte(id[:min(len(id), 2*len(raw))])) // a damaged ID matches no certificate
-		_, used := i.usedBy(t, raw)
-		out = append(out, TicketStatus{ID: id, Gateway: t.Gateway, Site: t.Site, Prefixes: slices.Clone(t.Prefixes), Expiry: t.Expiry, Used: used})
+	return i.ledger.listTickets(func(t *ledgerTicket) bool { return t.Owner == i.ledger.id })
+}
+
+// listTickets returns the tickets that match and are not void, sorted by expiry.
+func (l *ledger) listTickets(match func(*ledgerTicket) bool) []TicketStatus {
+	out := []TicketStatus{}
+	for id, t := range l.tickets.rows {
+		if match(t) && !l.void(t) {
+			out = append(out, t.status(id))
+		}
 	}
 	slices.SortFunc(out, func(a, b TicketStatus) int { return cmp.Or(a.Expiry.Compare(b.Expiry), cmp.Compare(a.ID, b.ID)) })
 	return out
 }
 
-// CancelTicket invalidates the one ticket whose ID begins with id.
-func (i *Issuer) CancelTicket(id string) (TicketStatus, error) {
-	i.mu.Lock()
-	defer i.mu.Unlock()
-	matches := slices.DeleteFunc(i.ticketsLocked(), func(t TicketStatus) bool { return id == "" || !strings.HasPrefix(t.ID, id) })
-	switch {
-	case len(matches) != 1:
-		return TicketStatus{}, fmt.Errorf("%w: %d tickets have an ID that begins with %q", ErrUnknownTicket, len(matches), id)
-	case !matches[0].Used.IsZero():
-		return matches[0], fmt.Errorf("%w: it made gateway %s", ErrTicketUsed, matches[0].Gateway)
-	}
-	return matches[0], i.ledger.update(i.cfg.Store, func(l *ledger) { delete(l.Tickets, matches[0].ID) })
+// void reports whether a ticket was cancelled, or made a gateway that was removed since.
+func (l *ledger) void(t *ledgerTicket) bool {
+	return t.Cancelled || t.Identity != nil && l.members.rows[key(t.Identity)].removed()
+}
+
+func (t *ledgerTicket) status(id string) TicketStatus {
+	return TicketStatus{ID: id, Gateway: t.Gateway, Site: t.Site, Prefixes: slices.Clone(t.Prefixes), Expiry: t.Expiry, Used: t.Redeemed}
+}
+
+// CancelTicket invalidates the one ticket whose ID begins with id, whichever issuer made it.
+func (i *Issuer) CancelTicket(id string) (t TicketStatus, _ error) {
+	err := i.update(i.now(), func(l *ledger) error {
+		all := l.listTickets(func(*ledgerTicket) bool { return true })
+		matches := slices.DeleteFunc(all, func(t TicketStatus) bool { return id == "" || !strings.HasPrefix(t.ID, id) })
+		if len(matches) != 1 {
+			return fmt.Errorf("%w: %d tickets have an ID that begins with %q", ErrUnknownTicket, len(matches), id)
+		}
+		if t = matches[0]; !t.Used.IsZero() {
+			return fmt.Errorf("%w: it made gateway %s", ErrTicketUsed, t.Gateway)
+		}
+		l.cancel(t.ID)
+		return nil
+	})
+	return t, err
 }

@@ -3,7 +3,6 @@ package enrol
 import (
 	"context"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/membership"
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
@@ -39,10 +38,10 @@ func (s *Server) Handle(ctx context.Context, sealed []byte, _ via.Path) ([]byte,
 		return nil, err
 	}
 	if redeemer == self.ID {
-		issuer := s.cfg.Membership.Issuer()
-		if issuer == nil {
+		issuer, err := s.cfg.Membership.ReadyIssuer(ctx)
+		if err != nil {
 			report.Count("enrol.no-issuer")
-			return nil, ca.ErrNotIssuer
+			return nil, err
 		}
 		report.Count("enrol.judged")
 		return issuer.Redeem(sealed, self, self.Now())

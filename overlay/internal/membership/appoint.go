@@ -23,7 +23,7 @@ func (s *Service) AddIssuer(ctx context.Context, gateway string) error {
 	if err != nil {
 		return err
 	}
-	if s.registry.NameOf(ids[0]) != gateway {
+	if s.registry.NameOf(ids[0]) != gateway && ids[0].String() != gateway {
 		return fmt.Errorf("%q: %w", gateway, peers.ErrUnknownGateway)
 	}
 	return s.appoint(ctx, ids[0])

@@ -21,14 +21,15 @@ func (s *Service) Widen(ctx context.Context, req ca.WidenRequest) (ca.GrantChang
 	if err := loop.Closed(s.stopped); err != nil {
 		return ca.GrantChange{}, err
 	}
+	i, err := s.ReadyIssuer(ctx)
+	if err != nil {
+		return ca.GrantChange{}, err
+	}
 	s.pullLedgers(ctx)
 	defer s.ledgerChanged()
-	i := s.Issuer()
-	if i == nil {
-		return ca.GrantChange{}, ca.ErrNotIssuer
-	}
 	for _, r := range s.registry.All() {
-		if r.Chain.Certificate.Gateway == req.Gateway && s.registry.SameOrganisation(r) && s.registry.Revoked(r.Chain) {
+		if r.Chain.Certificate.Gateway == req.Gateway && s.registry.SameOrganisation(r) && s.registry.Revoked(r.Chain) &&
+			!slices.ContainsFunc(i.Members(), func(m ca.Member) bool { return m.Gateway == req.Gateway && m.ID != r.ID.String() }) {
 			return ca.GrantChange{}, fmt.Errorf("gateway %s: its certificate was revoked: %w", req.Gateway, peers.ErrUnknownGateway)
 		}
 	}

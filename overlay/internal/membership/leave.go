@@ -2,7 +2,6 @@ package membership
 
 import (
 	"context"
-	"errors"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/ca"
@@ -40,7 +39,7 @@ func (s *Service) Leave(ctx context.Context) error {
 
 // HandleLeave answers peerapi.OpLeave with the revocation of the gateway that asks. It stores the revocation;
 // enforcing it now would close the stream before the response is sent.
-func (s *Service) HandleLeave(_ context.Context, from trust.GatewayID, _ peerapi.Request, resp *peerapi.Response) (err error) {
+func (s *Service) HandleLeave(_ context.Context, from trust.GatewayID, _ peerapi.Request, resp *peerapi.Response) error {
 	s.leaveMu.Lock()
 	defer s.leaveMu.Unlock()
 	i := s.Issuer()
@@ -52,17 +51,19 @@ func (s *Service) HandleLeave(_ context.Context, from trust.GatewayID, _ peerapi
 		return peers.ErrUnknownGateway
 	}
 	c := r.Chain.Certificate
-	if resp.Object, err = i.SignRevocation(c.Identity, c.NotAfter, s.self.Now()); err != nil {
+	if err := i.Release([]ca.Member{{Gateway: c.Gateway, Site: c.Site, Identity: c.Identity, Origin: c.Origin, NotAfter: c.NotAfter}}, nil); err != nil {
 		return err
 	}
-	fresh, err := s.registry.StoreRevocations([][]byte{resp.Object})
-	if len(fresh) == 0 {
-		return errors.Join(err, errRevocationQuota)
-	}
+	fresh, err := s.signRevocations(i)
 	s.leaving = append(s.leaving, fresh...)
+	s.ledgerChanged()
+	proof := s.registry.RevocationsAgainst(r.Chain)
+	if len(proof) == 0 {
+		return err
+	}
+	resp.Object = proof[0]
 	s.report.Audit(telemetry.Removed, c.Gateway, c.Site, "it has left")
-	s.stale.Fire()
-	return err
+	return nil
 }
 
 // enforceLeaves enforces the revocations of HandleLeave, after a pause for the responses to arrive.

@@ -103,10 +103,12 @@ func (s *Service) recoveryKey(secret ca.Secret) (ed25519.PrivateKey, error) {
 
 // splitMembers returns the members that stay, this gateway first, and those that are revoked.
 func (s *Service) splitMembers(without []string) (kept, dropped []*record.Record, err error) {
-	for _, r := range s.registry.Members() {
+	members := s.registry.Members()
+	excluded, err := s.resolveOthers(members, without)
+	for _, r := range members {
 		switch name := r.Chain.Certificate.Gateway; {
 		case r.ID == s.self.ID:
-		case slices.Contains(without, name), s.registry.SameOrganisation(r) && name == s.self.Certificate().Gateway:
+		case excluded[r.ID], s.registry.SameOrganisation(r) && name == s.self.Certificate().Gateway:
 			dropped = append(dropped, r)
 		case r.Capabilities&record.Recovers == 0:
 			err = errors.Join(err, fmt.Errorf("the version of %s cannot follow a recovery: upgrade it first, or go on without it", name))
@@ -114,12 +116,30 @@ func (s *Service) splitMembers(without []string) (kept, dropped []*record.Record
 			kept = append(kept, r)
 		}
 	}
-	for _, name := range without {
-		if !slices.Contains(peers.Names(dropped), name) {
+	return slices.Insert(kept, 0, &record.Record{ID: s.self.ID, Chain: s.self.Chain()}), dropped, err
+}
+
+// resolveOthers returns the other gateways that have these names or IDs. Each organisation names its own gateways,
+// so a name means one of this organisation if it has one.
+func (s *Service) resolveOthers(members []*record.Record, names []string) (_ map[trust.GatewayID]bool, err error) {
+	ids := make(map[trust.GatewayID]bool)
+	for _, name := range names {
+		named := slices.DeleteFunc(slices.Clone(members), func(r *record.Record) bool {
+			return r.ID == s.self.ID || r.Chain.Certificate.Gateway != name && r.ID.String() != name
+		})
+		if slices.ContainsFunc(named, s.registry.SameOrganisation) {
+			named = slices.DeleteFunc(named, func(r *record.Record) bool { return !s.registry.SameOrganisation(r) })
+		}
+		if len(named) == 0 {
 			err = errors.Join(err, fmt.Errorf("no other member is called %q: %w", name, peers.ErrUnknownGateway))
 		}
+		for _, r := range named {
+			if ids[r.ID] = true; !r.Chain.Delegation.Kin(named[0].Chain.Delegation) {
+				err = errors.Join(err, fmt.Errorf("%q is a name at several organisations, want an ID such as %s: %w", name, r.ID, peers.ErrUnknownGateway))
+			}
+		}
 	}
-	return slices.Insert(kept, 0, &record.Record{ID: s.self.ID, Chain: s.self.Chain()}), dropped, err
+	return ids, err
 }
 
 // issuersAfter returns the other gateways that get new issuing keys.

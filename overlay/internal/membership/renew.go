@@ -191,10 +191,10 @@ func (s *Service) enrolledBy() (trust.GatewayID, bool) {
 }
 
 // HandleRenew answers peerapi.OpRenew and peerapi.OpRotate with the member's next certificate.
-func (s *Service) HandleRenew(_ context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
-	i := s.Issuer()
-	if i == nil {
-		return ca.ErrNotIssuer
+func (s *Service) HandleRenew(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+	i, err := s.ReadyIssuer(ctx)
+	if err != nil {
+		return err
 	}
 	r, ok := s.registry.Get(from)
 	if !ok || !s.registry.SameOrganisation(r) || s.registry.Revoked(r.Chain) {

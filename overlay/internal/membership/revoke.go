@@ -1,103 +1,120 @@
 package membership
 
 import (
-	"cmp"
+	"context"
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
+	"sync"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
 // ErrRevokesItself is overlay.ErrRemovesItself.
-var ErrRevokesItself = errors.New("this gateway renews the certificates of all others, and cannot remove itself")
+var ErrRevokesItself = ca.ErrRemovesItself
 
-var errRevocationQuota = errors.New("this issuing key has used up its quota of revocations for one certificate lifetime")
+// errFlooded cannot follow from tickets, which stop before the quota does.
+var errFlooded = errors.New("peers drop its revocation, because an issuing key of this organisation has signed too many others: recover the mesh")
 
 // Revocation is overlay.Removal.
-type Revocation struct {
-	Members []ca.Member
-	Tickets []ca.TicketStatus // unused ones
-}
+type Revocation = ca.Removal
 
 // PlanRevocation returns what Revoke would do. name is that of a gateway or, if no gateway has it, of a site.
 func (s *Service) PlanRevocation(i *ca.Issuer, name string) (Revocation, error) {
-	members := i.Members()
-	single := slices.ContainsFunc(members, func(m ca.Member) bool { return m.Gateway == name })
-	stays := func(gateway, site string) bool { return gateway != name && (single || site != name) }
-	r := Revocation{
-		Members: slices.DeleteFunc(members, func(m ca.Member) bool { return stays(m.Gateway, m.Site) }),
-		Tickets: slices.DeleteFunc(i.Tickets(), func(t ca.TicketStatus) bool { return !t.Used.IsZero() || stays(t.Gateway, t.Site) }),
+	return i.PlanRemoval(name, s.self.Certificate().Identity)
+}
+
+// Revoke removes a gateway or a site with the key of i, and frees its names and prefixes. The tombstones in the
+// ledger are the removal: after an error of the store nothing has changed, and the revocations follow from them.
+func (s *Service) Revoke(i *ca.Issuer, name string) (Revocation, error) {
+	if err := s.checkCurrent(i); err != nil {
+		return Revocation{}, err
 	}
-	switch {
-	case len(r.Members)+len(r.Tickets) == 0:
-		return Revocation{}, fmt.Errorf("no gateway or site %q was certified here: %w", name, peers.ErrUnknownGateway)
-	case slices.ContainsFunc(r.Members, func(m ca.Member) bool { return m.ID == s.self.ID.String() }):
-		return Revocation{}, ErrRevokesItself
+	r, err := i.Remove(name, s.self.Certificate().Identity, s.self.Now())
+	if err != nil {
+		return Revocation{}, err
+	}
+	defer s.ledgerChanged()
+	err = s.publishRevocations(i)
+	for _, m := range r.Members {
+		s.report.Audit(telemetry.Removed, m.Gateway, m.Site, "removed here")
+	}
+	for _, m := range r.Members {
+		if !i.IsRevoked(m.Identity) {
+			return Revocation{}, fmt.Errorf("gateway %s is no longer renewed, but: %w", m.Gateway, errors.Join(err, errFlooded))
+		}
 	}
 	return r, nil
 }
 
-// Revoke revokes a gateway or a site with the key of i, and frees its names and prefixes. After an error of the
-// store, another call does the rest.
-func (s *Service) Revoke(i *ca.Issuer, name string) (Revocation, error) {
-	defer s.ledgerChanged()
-	r, err := s.PlanRevocation(i, name)
-	if err := errors.Join(err, s.checkCurrent(i)); err != nil {
-		return Revocation{}, err
-	}
-	// Cancel the tickets and then plan again: one may have been redeemed meanwhile.
-	if err := i.Release(nil, r.Tickets); err != nil {
-		return Revocation{}, err
-	}
-	if again, err := s.PlanRevocation(i, name); err == nil {
-		r.Members = again.Members
-	}
-	var raws [][]byte
-	for _, m := range r.Members {
-		// The identity with which it joined covers all keys that it has rotated to at other issuers.
-		for _, identity := range slices.Compact([]trust.IdentityKey{m.Identity, cmp.Or(m.Origin, m.Identity)}) {
-			raw, err := i.SignRevocation(identity, m.NotAfter, s.self.Now())
-			if err != nil {
-				return Revocation{}, err
+// publishRevocations signs and enforces the missing revocations, and waits until a peer that is up has them, or for
+// peerapi.Timeout. They then survive the loss of this gateway's disk.
+func (s *Service) publishRevocations(i *ca.Issuer) error {
+	fresh, err := s.signRevocations(i)
+	s.registry.EnforceRevocations(fresh)
+	ctx, cancel := context.WithTimeout(context.Background(), peerapi.Timeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, id := range s.registry.Draw(catchUpPeers, s.peers.Alive) {
+		wg.Go(func() {
+			if s.listener.Deliver(ctx, id) == nil {
+				cancel()
 			}
-			raws = append(raws, raw)
-		}
+		})
 	}
-	// Flush in any case: in a second call after a full disk the revocations are not new, and the merge writes nothing.
-	if err := errors.Join(s.registry.MergeRevocations(raws), s.registry.FlushRevocations()); err != nil {
-		return Revocation{}, err
-	}
-	for _, m := range r.Members {
-		if !i.IsRevoked(m.Identity) {
-			return Revocation{}, fmt.Errorf("gateway %s is not removed: %w", m.Gateway, errRevocationQuota)
-		}
-		s.report.Audit(telemetry.Removed, m.Gateway, m.Site, "removed here")
-	}
-	return r, i.Release(r.Members, nil)
+	wg.Wait()
+	return err
 }
 
-// releaseRevoked frees the names and prefixes of revoked gateways. One that renewed here before its revocation
-// arrived is revoked again, until that certificate expires.
-func (s *Service) releaseRevoked(i *ca.Issuer) error {
-	members := i.RevokedMembers()
-	if len(members) == 0 || i.IsRevoked(s.self.Certificate().Identity) {
+// reconcile merges what the mesh has signed into the ledger, and publishes the revocations that the ledger calls for.
+func (s *Service) reconcile(i *ca.Issuer) {
+	conflicts, err := i.CatchUp(s.self.Now())
+	s.reportConflicts(conflicts)
+	if !errors.Is(err, ca.ErrNotIssuer) { // a recovery has just replaced it
+		s.report.WarnIf("ledger", "the ledger is behind the mesh", err)
+	}
+	if err != nil {
+		s.retryLedger.Store(true)
+	}
+	if i.IsRevoked(s.self.Certificate().Identity) {
+		return // a removed issuer signs nothing
+	}
+	fresh, err := s.signRevocations(i)
+	s.report.WarnIf("revocations", "removed gateways are not revoked", err)
+	s.registry.EnforceRevocations(fresh)
+}
+
+// signRevocations signs and stores the missing revocations, for the caller to enforce. A failed write is no error:
+// the registry repeats it, and after a restart they are signed again.
+func (s *Service) signRevocations(i *ca.Issuer) (fresh [][]byte, _ error) {
+	s.signMu.Lock()
+	defer s.signMu.Unlock()
+	raws, err := i.SignRevocations(s.self.Now())
+	if len(raws) == 0 {
+		return nil, err
+	}
+	if fresh, _ = s.registry.StoreRevocations(raws); len(fresh) < len(raws) {
+		err = errFlooded
+	}
+	return fresh, err
+}
+
+// oldQuotaWarning names the gateways whose release keeps too few revocations to enforce further removals.
+func (s *Service) oldQuotaWarning(i *ca.Issuer) []string {
+	n := len(s.registry.RevocationsUnder(i.Delegation()))
+	if n < trust.OldRevocationQuota*4/5 {
 		return nil
 	}
-	for _, m := range members {
-		if s.registry.RevokedUntil(i.Delegation(), m.Identity, m.NotAfter) {
-			continue
-		}
-		raw, err := i.SignRevocation(m.Identity, m.NotAfter, s.self.Now())
-		if err == nil {
-			err = s.registry.MergeRevocations([][]byte{raw})
-		}
-		if err != nil {
-			return err
-		}
+	old := slices.DeleteFunc(s.registry.Members(), func(r *record.Record) bool { return r.Capabilities&record.Tombstones != 0 })
+	if len(old) == 0 {
+		return nil
 	}
-	return i.Release(members, nil)
+	return []string{fmt.Sprintf("%d revocations, and %d gateways of an earlier release ignore those beyond %d: upgrade %.200s",
+		n, len(old), trust.OldRevocationQuota, strings.Join(peers.Names(old), ", "))}
 }

@@ -96,7 +96,7 @@ func (s *Service) encodeProposal(p Proposal) (trust.Proposal, error) {
 		return trust.Proposal{}, err
 	}
 	d := o.Delegation(key, s.self.Root.Epoch(), s.self.Now())
-	if s.registry.Revoked(ca.AnyChain(d)) {
+	if s.registry.OrganisationRemoved(o.Name) {
 		return trust.Proposal{}, ca.ErrOrganisationRevoked
 	}
 	return d.Proposal()

@@ -62,7 +62,11 @@ type Service struct {
 
 	stale        loop.Trigger // issuers, their ledgers or revocations may have changed
 	unreplicated atomic.Bool  // the other issuers should pull this ledger
-	merged       sync.Map     // the hash of the last snapshot of each other issuer, by gateway ID
+	merged       sync.Map     // the position in the ledger of each other issuer, by gateway ID
+	retryLedger  atomic.Bool  // a write of the ledger has failed
+	opened       time.Time
+	caughtUp     atomic.Bool // see ReadyIssuer
+	signMu       sync.Mutex  // held while revocations are signed and stored, so that each is signed once
 
 	recovering loop.Trigger // fileRecovery exists, and RunRecovery must finish it
 
@@ -84,6 +88,7 @@ func Open(cfg Config) (*Service, error) {
 	s := &Service{
 		self: cfg.Self, report: cfg.Report, registry: cfg.Registry, peers: cfg.Peers, api: cfg.API, listener: cfg.Listener,
 		lifetime: cfg.Lifetime, stopped: cfg.Stopped, stale: loop.NewTrigger(), rotated: loop.NewTrigger(), recovering: loop.NewTrigger(),
+		opened: time.Now(),
 	}
 	i, err := ca.Load(s.issuerConfig())
 	if err != nil {
@@ -92,11 +97,14 @@ func Open(cfg Config) (*Service, error) {
 	if i != nil {
 		s.activate(i)
 	}
+	s.caughtUp.Store(i == nil || s.alone(i))
 	return s, nil
 }
 
 func (s *Service) issuerConfig() ca.Config {
-	return ca.Config{Store: s.self.Store, Root: s.self.Root, Registry: s.registry, Listener: s, Lifetime: s.lifetime}
+	return ca.Config{
+		Store: s.self.Store, Root: s.self.Root, Registry: s.registry, Listener: s, Lifetime: s.lifetime, Now: s.self.Now, Previous: s.issuer.Load(),
+	}
 }
 
 // activate makes this gateway an issuer.
@@ -115,12 +123,11 @@ func (s *Service) Issuer() *ca.Issuer {
 	return nil
 }
 
-// SyncedIssuer is Issuer after pulling the ledgers of the other issuers, for up to peerapi.Timeout. It returns
-// ca.ErrNotIssuer in place of nil.
+// SyncedIssuer is ReadyIssuer after pulling the ledgers of the other issuers, for up to peerapi.Timeout.
 func (s *Service) SyncedIssuer() (*ca.Issuer, error) {
-	i := s.Issuer()
-	if i == nil {
-		return nil, ca.ErrNotIssuer
+	i, err := s.ReadyIssuer(context.Background())
+	if err != nil {
+		return nil, err
 	}
 	if loop.Closed(s.stopped) == nil {
 		s.pullLedgers(context.Background())
@@ -167,8 +174,11 @@ func (s *Service) Run(ctx context.Context) error {
 		} else {
 			backoff = loop.Upkeep
 		}
-		s.pullLedgers(ctx)
-		loop.Sleep(ctx, roundPause)
+		s.collectTombstones(ctx)
+		if s.pullLedgers(ctx); s.retryLedger.Swap(false) {
+			backoff = min(backoff, loop.Retry)
+		}
+		loop.Sleep(ctx, s.registry.Scale(roundPause))
 	}
 }
 

@@ -33,6 +33,7 @@ func (s *Service) CancelTicket(i *ca.Issuer, id string) (ca.TicketStatus, error)
 	if err == nil {
 		s.report.Log.Info("ticket cancelled", "peer", t.Gateway, "site", t.Site)
 		s.report.Audit(telemetry.Ticket, t.Gateway, t.Site, "%.8s cancelled", t.ID)
+		s.report.WarnIf("revocations", "removed gateways are not revoked", s.publishRevocations(i))
 		s.ledgerChanged()
 	}
 	return t, err

@@ -48,6 +48,7 @@ type Request struct {
 	Survey planet.Survey `json:"survey,omitzero"`
 
 	Object  []byte `json:"object,omitempty"` // a hash, a key or a delegation
+	Cursor  string `json:"cursor,omitempty"` // of the last page of the ledger that was merged
 	Back    bool   `json:"back,omitempty"`   // the receiver should send the same request in return
 	Flow    Flow   `json:"flow,omitzero"`
 	Carried []byte `json:"carried,omitempty"` // keys of certificate chains, 32 bytes each

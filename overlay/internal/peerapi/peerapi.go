@@ -24,9 +24,10 @@ import (
 const Timeout = 2 * time.Second
 
 const (
-	version     = 1
-	maxRequest  = 64 << 10
-	maxResponse = 1 << 20
+	version    = 1
+	maxRequest = 64 << 10
+	// MaxResponse is the size limit of a response.
+	MaxResponse = 1 << 20
 )
 
 // Handler passes a request to the component that implements its operation. overlay/wiring.go implements it.
@@ -75,7 +76,7 @@ func (a *API) Ask(ctx context.Context, id trust.GatewayID, req Request) (Respons
 	if err := wire.WriteFrame(conn, b); err != nil {
 		return Response{}, err
 	}
-	if b, err = wire.ReadFrame(conn, maxResponse); err != nil {
+	if b, err = wire.ReadFrame(conn, MaxResponse); err != nil {
 		return Response{}, err
 	}
 	var resp Response

@@ -23,6 +23,12 @@ func (g *Registry) All() []*record.Record { return g.book.All() }
 // Len returns the number of records.
 func (g *Registry) Len() int { return g.book.Len() }
 
+// Running returns how many gateways of d's organisation answer probes.
+func (g *Registry) Running(d *trust.Delegation) int { return g.book.Running(d) }
+
+// Supersedes reports whether r takes the place of another gateway with its name.
+func (g *Registry) Supersedes(r, other *record.Record) bool { return g.book.Supersedes(r, other) }
+
 // Draw returns up to n random other gateways for which fits is true.
 func (g *Registry) Draw(n int, fits func(trust.GatewayID) bool) []trust.GatewayID {
 	return g.book.Draw(n, fits)

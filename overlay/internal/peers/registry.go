@@ -72,6 +72,7 @@ type replacement struct {
 func OpenRegistry(self *state.Identity, report *telemetry.Reporter, memo *record.Memo, l RegistryListener) (*Registry, error) {
 	g := &Registry{self: self, report: report, listener: l, book: record.NewBook(self.Root, self.ID), revocations: trust.NewRevocations(self.Root)}
 	g.book.Share(memo)
+	g.book.Consult(g.revocations)
 	if err := g.loadRevocations(); err != nil {
 		return nil, err
 	}
@@ -134,9 +135,15 @@ func (g *Registry) Verify(raw []byte) (*record.Record, error) {
 	return g.book.Verify(raw, g.self.Now())
 }
 
-// OfferVerified is Offer for the result of Verify.
+// OfferVerified is Offer for the result of Verify, from the gateway itself. That gateway is running, so it takes
+// the place of one that is not if its organisation has too many.
 func (g *Registry) OfferVerified(r *record.Record, from Source) error {
+	evicted, ok := g.book.MakeRoom(r)
 	verdict, current, err := g.book.OfferVerified(r, time.Now())
+	if ok {
+		g.report.Count("record.evicted")
+		g.listener.GatewayRemoved(evicted)
+	}
 	if current != nil && current.ID != r.ID {
 		g.replaced.Store(&replacement{r.ID, current})
 	}

@@ -21,9 +21,19 @@ func (g *Registry) RevocationsAgainst(chain trust.Chain) [][]byte {
 	return g.revocations.Against(chain)
 }
 
-// RevokedUntil reports whether an identity stays revoked under d for as long as a certificate that ends then is valid.
-func (g *Registry) RevokedUntil(d *trust.Delegation, identity trust.IdentityKey, end time.Time) bool {
-	return g.revocations.Outlasts(d, identity, end)
+// RevokedUntil reports whether a target stays revoked under d for as long as a certificate that ends then is valid.
+func (g *Registry) RevokedUntil(d *trust.Delegation, kind trust.RevocationKind, target []byte, end time.Time) bool {
+	return g.revocations.Outlasts(d, kind, target, end)
+}
+
+// RevocationsUnder returns the revocations that the root CA or d's organisation has signed in d's epoch.
+func (g *Registry) RevocationsUnder(d *trust.Delegation) []*trust.Revocation {
+	return g.revocations.Under(d)
+}
+
+// OrganisationRemoved reports whether an organisation of this name was removed, under any root CA key.
+func (g *Registry) OrganisationRemoved(name string) bool {
+	return g.revocations.Names(trust.RevokeOrganisation, []byte(name))
 }
 
 // Revocations returns all signed revocations. The caller may reorder the slice.

@@ -67,6 +67,7 @@ func fragmentAbove(r *record.Record, pathMTU int) int {
 
 // Remove drops a gateway that left, was revoked or has expired.
 func (t *Table) Remove(id trust.GatewayID) {
+	t.registry.book.SetRunning(id, false)
 	t.prober.RemovePeer(id)
 	t.port.RemovePeer(id)
 	t.listener.PeerRemoved(id)
@@ -139,6 +140,7 @@ func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
 		t.port.SetPath(id, to.Via)
 	}
 	if alive != wasAlive {
+		t.registry.book.SetRunning(id, alive)
 		t.listener.PeerAlive(id, alive)
 	}
 	if first {

@@ -18,9 +18,10 @@ import (
 
 // Book is the store of accepted records: the newest of every gateway. It is safe for concurrent use.
 type Book struct {
-	root *trust.Root
-	self trust.GatewayID
-	memo *Memo // nil: none
+	root        *trust.Root
+	self        trust.GatewayID
+	memo        *Memo              // nil: none
+	revocations *trust.Revocations // nil: none
 
 	mu         sync.Mutex // guards all below
 	entries    map[trust.GatewayID]*entry
@@ -36,10 +37,11 @@ type Book struct {
 
 // entry is what the book knows of one gateway.
 type entry struct {
-	record *Record
-	next   *Record   // newer, held back by the rate limit; nil: none
-	tokens float64   // changes that may come at once
-	refill time.Time // when tokens was right
+	record  *Record
+	next    *Record   // newer, held back by the rate limit; nil: none
+	running bool      // it answers probes
+	tokens  float64   // changes that may come at once
+	refill  time.Time // when tokens was right
 }
 
 // Verdict is what became of an offered record.
@@ -71,14 +73,6 @@ const (
 	changesPerSecond = 1
 	changesBurst     = 10
 )
-
-// maxPerDelegation bounds how many gateways one delegation may have, so that a
-// stolen issuing key cannot fill the memory of all others. PlanetLab had
-// 1,353 machines.
-const maxPerDelegation = 2048
-
-// ErrFull says that a delegation has more gateways than the book takes.
-var ErrFull = errors.New("too many gateways of one delegation")
 
 // NewBook returns an empty book for the gateway self.
 func NewBook(root *trust.Root, self trust.GatewayID) *Book {
@@ -240,7 +234,7 @@ func (b *Book) takeLocked(r *Record, tick time.Time) (Verdict, *Record, error) {
 	}
 	e := b.entries[r.ID]
 	if e == nil {
-		if len(losers) == 0 && b.fullLocked(r.Chain.Delegation) {
+		if len(losers) == 0 && !b.admitLocked(r) {
 			return Refused, nil, fmt.Errorf("record of %s: %w", r.name(), ErrFull)
 		}
 		e = &entry{tokens: changesBurst, refill: tick}
@@ -276,9 +270,9 @@ func (b *Book) rivalsLocked(r *Record) (holder *Record, losers []trust.GatewayID
 	for _, id := range b.names[r.name()] {
 		switch other := b.entries[id].record; {
 		case id == r.ID:
-		case other.Supersedes(r):
+		case b.Supersedes(other, r):
 			return other, nil
-		case id != b.self && r.Supersedes(other):
+		case id != b.self && b.Supersedes(r, other):
 			losers = append(losers, id)
 		}
 	}
@@ -294,7 +288,7 @@ func (r *Record) name() string { return r.Chain.Certificate.Gateway }
 func (r *Record) Supersedes(other *Record) bool {
 	c, d := r.Chain.Certificate, r.Chain.Delegation
 	oc, od := other.Chain.Certificate, other.Chain.Delegation
-	if d.Number != od.Number && (d.Organisation != od.Organisation || !strings.HasPrefix(oc.Site, d.SitePrefix)) {
+	if !r.mayReplace(other) {
 		return false
 	}
 	if d.Epoch != od.Epoch {
@@ -306,18 +300,23 @@ func (r *Record) Supersedes(other *Record) bool {
 	return bytes.Compare(c.Identity[:], oc.Identity[:]) < 0
 }
 
-func (b *Book) fullLocked(d *trust.Delegation) bool {
-	if len(b.entries) < maxPerDelegation {
-		return false
-	}
-	n := 0
-	for _, e := range b.entries {
-		if other := e.record.Chain.Delegation; other.Number == d.Number && other.Epoch == d.Epoch {
-			n++
-		}
-	}
-	return n >= maxPerDelegation
+func (r *Record) mayReplace(other *Record) bool {
+	d, od := r.Chain.Delegation, other.Chain.Delegation
+	return d.Number == od.Number || d.Organisation == od.Organisation && strings.HasPrefix(other.Chain.Certificate.Site, d.SitePrefix)
 }
+
+// Supersedes is Record.Supersedes, except that a revoked record loses against one that is not.
+func (b *Book) Supersedes(r, other *Record) bool {
+	if revoked := b.revoked(other); revoked != b.revoked(r) {
+		return revoked && r.mayReplace(other)
+	}
+	return r.Supersedes(other)
+}
+
+// Consult tells the book which records are revoked. Call it before any other method.
+func (b *Book) Consult(revocations *trust.Revocations) { b.revocations = revocations }
+
+func (b *Book) revoked(r *Record) bool { return b.revocations != nil && b.revocations.Revoked(r.Chain) }
 
 // compareLocked says what r is to the record that stands in its place, nil for
 // none, before limits. Of two bodies of one order the smaller hash wins

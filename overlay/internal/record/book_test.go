@@ -510,7 +510,7 @@ func TestGatewaysOfOneDelegationAreBounded(t *testing.T) {
 	b := NewBook(w.root, noSelf)
 	// Entries as if a stolen key had filled the book: certificates for real would
 	// take seconds.
-	for n := range maxPerDelegation {
+	for n := range MaxPerDelegation {
 		id := trust.GatewayID{1, byte(n >> 8), byte(n)}
 		c := certificate(0)
 		c.Gateway = fmt.Sprint("stolen-", n)

@@ -65,6 +65,7 @@ const (
 	Preshares       Capabilities = 1 << 5  // agrees on preshared keys by ML-KEM
 	EnforcesACL     Capabilities = 1 << 6  // follows the policy of its organisation
 	ReportsFailure  Capabilities = 1 << 7  // as a standby, reports the failure of the active gateway to all peers
+	Tombstones      Capabilities = 1 << 8  // keeps trust.RevocationQuota revocations, and replicates its ledger in pages
 	RenewsEphemeral Capabilities = 1 << 12 // as an issuer, keeps ephemeral certificates ephemeral
 )
 

@@ -77,7 +77,9 @@ func (e *AntiEntropy) sync(ctx context.Context, peer trust.GatewayID) ([]trust.G
 		return nil, err
 	}
 	defer conn.Close()
-	wanted, err := e.newExchange(peer, conn).initiate()
+	x := e.newExchange(peer, conn)
+	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Now()) })()
+	wanted, err := x.initiate()
 	if err != nil {
 		return nil, fmt.Errorf("anti-entropy with %s: %w", peer.Short(), err)
 	}

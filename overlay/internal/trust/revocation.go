@@ -17,7 +17,8 @@ import (
 // Revocations is the revocation list, a grow-only set: lists merge by union, and a revocation cannot
 // be undone. It is safe for concurrent use.
 type Revocations struct {
-	root *Root
+	root  *Root
+	quota int // RevocationQuota
 
 	mu      sync.Mutex // guards all below
 	entries map[[32]byte]*Revocation
@@ -32,7 +33,7 @@ type Revocation struct {
 	Target     []byte      // 16 bytes, 32 bytes, or a name, by Kind
 	KeepUntil  time.Time   // latest expiry of the target plus Tolerance
 	Delegation *Delegation // of the signer; nil: the authority
-	Number     uint64      // per signer, ascending from 1
+	Number     uint64      // not zero; beyond the quota the lowest stay
 	raw        []byte
 	id         [32]byte // SHA-256 of raw
 	object     wire.Object
@@ -52,9 +53,13 @@ const (
 	RevokeEpoch        RevocationKind = 5 // all that stands on a replaced authority key
 )
 
-// revocationQuota bounds how many entries one signer may have, so that a
-// stolen organisation key cannot fill every disk.
-const revocationQuota = 512
+const (
+	// RevocationQuota bounds how many entries one signer may have, so that a stolen organisation key cannot fill
+	// every disk.
+	RevocationQuota = 8192
+	// OldRevocationQuota is that of releases up to 0.2.0.
+	OldRevocationQuota = 512
+)
 
 // target is what an entry is looked up by.
 type target struct {
@@ -92,6 +97,7 @@ func (v Revocation) Sign(mesh MeshID, key ed25519.PrivateKey) ([]byte, error) {
 func NewRevocations(root *Root) *Revocations {
 	return &Revocations{
 		root:    root,
+		quota:   RevocationQuota,
 		entries: make(map[[32]byte]*Revocation),
 		targets: make(map[target][]*Revocation),
 		signers: make(map[signer][]*Revocation),
@@ -132,7 +138,7 @@ func (s *Revocations) Add(raw []byte, now time.Time) (fresh bool, err error) {
 func (s *Revocations) addLocked(v *Revocation) bool {
 	list := s.signers[v.signer]
 	at, known := slices.BinarySearchFunc(list, v, (*Revocation).rank)
-	if known || at >= revocationQuota {
+	if known || at >= s.quota {
 		return false
 	}
 	s.signers[v.signer] = slices.Insert(list, at, v)
@@ -140,8 +146,8 @@ func (s *Revocations) addLocked(v *Revocation) bool {
 	s.digest = nil
 	key := v.target()
 	s.targets[key] = append(s.targets[key], v)
-	if list = s.signers[v.signer]; len(list) > revocationQuota {
-		s.removeLocked(list[revocationQuota])
+	if list = s.signers[v.signer]; len(list) > s.quota {
+		s.removeLocked(list[s.quota])
 	}
 	return true
 }
@@ -279,11 +285,25 @@ func EpochTarget(epoch uint32) []byte {
 	return binary.BigEndian.AppendUint32(make([]byte, 0, 4), epoch)
 }
 
-// Outlasts reports whether an identity stays revoked under d for as long as a certificate that ends then counts.
-func (s *Revocations) Outlasts(d *Delegation, identity IdentityKey, end time.Time) bool {
+// Under returns the entries that the authority or an issuer of d's organisation has signed in d's epoch.
+func (s *Revocations) Under(d *Delegation) []*Revocation {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return slices.ContainsFunc(s.targets[target{RevokeIdentity, string(identity[:])}], func(v *Revocation) bool {
+	return slices.Concat(s.signers[signer{d.Number, d.Epoch}], s.signers[signer{0, d.Epoch}])
+}
+
+// Names reports whether an entry of any signer and epoch has this target.
+func (s *Revocations) Names(kind RevocationKind, what []byte) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.targets[target{kind, string(what)}]) > 0
+}
+
+// Outlasts reports whether a target stays revoked under d for as long as a certificate that ends then counts.
+func (s *Revocations) Outlasts(d *Delegation, kind RevocationKind, what []byte, end time.Time) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.ContainsFunc(s.targets[target{kind, string(what)}], func(v *Revocation) bool {
 		return v.signer.over(d) && !v.KeepUntil.Before(end.Add(Tolerance))
 	})
 }

@@ -1,0 +1,75 @@
+package ca
+
+import (
+	"bytes"
+	"encoding/json"
+	"maps"
+)
+
+// row is an element of a join-semilattice: join is commutative, associative and idempotent, and changes neither
+// operand. So the order in which an issuer learns things, and how often, does not matter.
+type row[V any] interface{ join(other V) V }
+
+// table is a replicated map. Its rows are immutable.
+type table[K comparable, V row[V]] struct {
+	rows     map[K]V
+	versions map[K]uint64 // when each row last changed, for incremental replication; not stored
+	version  *uint64      // the number of changes to all tables of the ledger
+}
+
+func newTable[K comparable, V row[V]](version *uint64) table[K, V] {
+	return table[K, V]{make(map[K]V), make(map[K]uint64), version}
+}
+
+// put joins v with the row of k.
+func (t table[K, V]) put(k K, v V) {
+	if old, ok := t.rows[k]; ok {
+		if v = old.join(v); sameJSON(old, v) {
+			return
+		}
+	}
+	t.set(k, v)
+}
+
+func (t table[K, V]) putAll(rows map[K]V) {
+	for k, v := range rows {
+		t.put(k, v)
+	}
+}
+
+// set replaces a row. Like deleteFunc it is for pruning alone: it is not replicated.
+func (t table[K, V]) set(k K, v V) {
+	*t.version++
+	t.rows[k], t.versions[k] = v, *t.version
+}
+
+func (t table[K, V]) deleteFunc(obsolete func(K, V) bool) {
+	for k, v := range t.rows {
+		if obsolete(k, v) {
+			*t.version++
+			delete(t.rows, k)
+			delete(t.versions, k)
+		}
+	}
+}
+
+// between returns the rows that last changed after one version and not after another.
+func (t table[K, V]) between(after, last uint64) map[K]V {
+	out := make(map[K]V)
+	for k, version := range t.versions {
+		if version > after && version <= last {
+			out[k] = t.rows[k]
+		}
+	}
+	return out
+}
+
+func (t table[K, V]) clone(version *uint64) table[K, V] {
+	return table[K, V]{maps.Clone(t.rows), maps.Clone(t.versions), version}
+}
+
+func sameJSON[V any](a, b V) bool {
+	x, errX := json.Marshal(a)
+	y, errY := json.Marshal(b)
+	return errX == nil && errY == nil && bytes.Equal(x, y)
+}

@@ -1,0 +1,28 @@
+package peers
+
+import (
+	"log/slog"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+)
+
+// ReadRegistry returns the records and revocations in the store of a gateway that is not running.
+func ReadRegistry(self *state.Identity) (*Registry, error) {
+	g, err := OpenRegistry(self, telemetry.New(slog.New(slog.DiscardHandler), self.Now, self.Store), nil, noListener{})
+	if err != nil {
+		return nil, err
+	}
+	g.Restore()
+	return g, nil
+}
+
+type noListener struct{}
+
+func (noListener) RecordAccepted(*record.Record, Source) {}
+func (noListener) OwnRecordSeen(*record.Record)          {}
+func (noListener) GatewayRemoved(trust.GatewayID)        {}
+func (noListener) RevocationsAdded([][]byte)             {}
+func (noListener) RevocationsUnsaved()                   {}

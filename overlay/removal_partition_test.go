@@ -1,0 +1,79 @@
+package overlay_test
+
+import (
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// docs/trust.md, Take back: "one that is cut off does so when it is back".
+func TestRemovalOutlastsARotationOfTheAuthorityBehindAPartition(t *testing.T) {
+	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
+		w.must(w.meshes[0].Trust().AddIssuer(t.Context(), "gw-site1"))
+		w.startAll()
+		w.network.Partition([]netip.Addr{underlay(1)})
+		time.Sleep(time.Minute) // virtual
+		_, err := w.issuer(1).Remove("site3")
+		w.must(err)
+		w.mustRecover(0, overlay.RecoverRequest{Secret: secret, KeepIssuers: true}, "gw-site1")
+		w.network.Heal()
+		time.Sleep(5 * time.Minute) // virtual
+		for i := range 3 {
+			if got := carrier(w.meshes[i], "10.3.0.0/16"); got != "" {
+				t.Errorf("gateway %d routes to %s, which was removed; warnings %q", i, got, w.meshes[i].Status().Warnings)
+			}
+		}
+	})
+}
+
+// docs/security.md: a removed gateway can do "nothing"; docs/trust.md: "Names and prefixes are free at once".
+func TestRemovedGatewayDoesNotPutOutItsSuccessor(t *testing.T) {
+	withTwoIssuers(t, func(t *testing.T, w *world) {
+		w.network.Partition([]netip.Addr{underlay(1), underlay(3)})
+		time.Sleep(time.Minute) // virtual
+		_, err := w.issuer(0).Remove("site3")
+		w.must(err)
+		next := w.letIn(0, "site3", "", "10.3.0.0/16")
+		w.routesTo("10.3.0.0/16", "gw-site3", 0, 2)
+		// Two new certificates behind the partition; after one, the smaller key would decide.
+		for _, p := range []string{"10.33.0.0/16", "10.34.0.0/16"} {
+			_, err := w.meshes[1].WidenGrant(t.Context(), overlay.WidenRequest{Gateway: "gw-site3", Prefixes: mustPrefixes(t, p)})
+			w.must(err)
+		}
+		w.network.Heal()
+		time.Sleep(10 * time.Minute) // virtual
+		for i := range 3 {
+			if got := carrier(w.meshes[i], "10.3.0.0/16"); got == "" {
+				t.Errorf("gateway %d has no route to the successor", i)
+			}
+		}
+		if w.audited(next, overlay.EventReplaced, "replaced by") {
+			t.Errorf("the successor: %q", w.meshes[next].Status().Warnings)
+		}
+	})
+}
+
+// docs/security.md: it "stays valid until the partition heals or its certificate ends (30 days by default)".
+func TestRemovalOutlastsAPartitionOfFiveWeeks(t *testing.T) {
+	withTwoIssuers(t, func(t *testing.T, w *world) {
+		w.network.Partition([]netip.Addr{underlay(1), underlay(3)})
+		_, err := w.issuer(0).Remove("site3")
+		w.must(err)
+		for _, days := range []time.Duration{16, 16, 3} {
+			w.sleepUntil(time.Now().Add(days * day))
+			for i := range 4 {
+				w.start(i)
+			}
+			time.Sleep(3 * time.Minute) // virtual: renewals
+		}
+		w.network.Heal()
+		time.Sleep(5 * time.Minute) // virtual
+		for i := range 3 {
+			if got := carrier(w.meshes[i], "10.3.0.0/16"); got != "" {
+				t.Errorf("gateway %d routes to %s, which was removed", i, got)
+			}
+		}
+	})
+}

@@ -1,0 +1,71 @@
+package overlay_test
+
+import (
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func (w *world) restoreFrom(i int, backup *overlay.MemStore) {
+	w.lose(i)
+	w.stores[i] = backup
+	w.start(i)
+	time.Sleep(3 * time.Minute) // virtual
+}
+
+// docs/security.md, Who owns a prefix; docs/trust.md, New hardware, new addresses.
+func TestRestoredIssuerDoesNotGiveAReleasedPrefixBack(t *testing.T) {
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		backup := w.stores[0].Clone()
+		w.mustWiden("gw-site2", "10.22.0.0/16")
+		_, err := w.issuer(0).Narrow(t.Context(), "gw-site2", mustPrefixes(t, "10.2.0.0/16"))
+		w.must(err)
+		time.Sleep(10 * time.Second) // virtual
+		w.letIn(0, "heir", "", "10.2.0.0/16")
+		w.routesTo("10.2.0.0/16", "gw-heir", 0, 1, 3)
+		w.restoreFrom(0, backup)
+		for _, i := range []int{0, 1, 3} {
+			if got := carrier(w.meshes[i], "10.2.0.0/16"); got != "gw-heir" {
+				t.Errorf("gateway %d sends the packets for the heir to %q", i, got)
+			}
+		}
+	})
+}
+
+func TestRestoredIssuerRenewsWhoGotNewKeysSince(t *testing.T) {
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		backup := w.stores[0].Clone()
+		w.rotate(2)
+		w.lose(3)
+		replaced := w.letIn(0, "site3", "gw-site3", "10.3.0.0/16")
+		time.Sleep(2 * time.Minute) // virtual
+		w.restoreFrom(0, backup)
+		w.sleepUntil(time.Now().Add(20 * day))
+		w.startAll(0, 1, 2, replaced)
+		time.Sleep(5 * time.Minute) // virtual
+		for _, i := range []int{1, 2, replaced} {
+			if s := w.meshes[i].Status(); time.Until(s.Self.NotAfter) < 29*day {
+				t.Errorf("%s is not renewed: %q", s.Self.Gateway, s.Warnings)
+			}
+		}
+	})
+}
+
+// docs/trust.md, Take back: "meshd tickets cancel ID # one that leaked".
+func TestCancelledTicketStaysVoidAfterARestore(t *testing.T) {
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		ticket := w.mustTicket(overlay.TicketRequest{Site: "leaked", Prefixes: mustPrefixes(t, "10.9.0.0/16")})
+		backup := w.stores[0].Clone()
+		for _, open := range w.issuer(0).Tickets() {
+			if open.Site == "leaked" {
+				_, err := w.issuer(0).Cancel(open.ID)
+				w.must(err)
+			}
+		}
+		w.restoreFrom(0, backup)
+		if _, err := w.join(joiner, new(overlay.MemStore), ticket); err == nil {
+			t.Error("the cancelled ticket made a gateway")
+		}
+	})
+}
