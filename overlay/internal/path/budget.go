@@ -117,6 +117,9 @@ const (
 	startBurst = 3
 	// recallPause is the least pause between probes to a silent address.
 	recallPause = time.Second
+	// retryPause is the least pause before a peer that has just come to know this gateway is probed again. The first
+	// probe after an introduction usually arrives before the peer has our record, and a program's first dial waits for it.
+	retryPause = 5 * time.Millisecond
 	// hurryFor is how long a silent address is probed every recallPause after a sign that its peer may
 	// be back: four times, to survive packet loss.
 	hurryFor = 3 * time.Second

@@ -266,7 +266,7 @@ func (p *Prober) OnProbe(id trust.GatewayID, boot trust.BootID) {
 		pe.restarted(now, p.limits.budget.KickPause)
 	} else {
 		pe.hurry(now, p.limits.budget.KickPause)
-		pe.retry(now, p.limits.budget.Gaps[0])
+		pe.retry(now, retryPause)
 	}
 	p.schedule(pe, now)
 	p.pokeIfEarlier()
