@@ -65,6 +65,7 @@ const inboxLength = 256
 type inbox struct {
 	lane  int // its number
 	queue chan delivery
+	held  delivery // begins the next batch, if b is set; used by the holder of the lane
 
 	mu         sync.Mutex // guards the fields below
 	stop       chan struct{}
@@ -109,6 +110,10 @@ func (i *inbox) receiver() (conn.ReceiveFunc, uint64, error) {
 			return 0, net.ErrClosed
 		default:
 		}
+		if d := i.held; d.b != nil {
+			i.held = delivery{}
+			return i.fill(d, bufs, sizes, eps), nil
+		}
 		select {
 		case <-stop:
 			return 0, net.ErrClosed
@@ -118,8 +123,8 @@ func (i *inbox) receiver() (conn.ReceiveFunc, uint64, error) {
 	}, i.generation, nil
 }
 
-// fill hands out a datagram and those behind it. One that is too long for its buffer is
-// handed out with the size zero, as what is not for the reader.
+// fill hands out a datagram and those behind it. One that is too long for the first buffer is
+// handed out with the size zero, as what is not for the reader. One that is too long for a later buffer is held.
 func (i *inbox) fill(d delivery, bufs [][]byte, sizes []int, eps []conn.Endpoint) int {
 	for n := 0; ; {
 		sizes[n], eps[n] = 0, d.from
@@ -132,6 +137,10 @@ func (i *inbox) fill(d delivery, bufs [][]byte, sizes []int, eps []conn.Endpoint
 		}
 		select {
 		case d = <-i.queue:
+			if len(*d.b) > len(bufs[n]) {
+				i.held = d
+				return n
+			}
 		default:
 			return n
 		}

@@ -58,11 +58,11 @@ func (b *Bind) Open(port uint16) ([]conn.ReceiveFunc, uint16, error) {
 	return fns, c.LocalAddr().Port(), nil
 }
 
-// receive is a conn.ReceiveFunc. A datagram longer than its buffer is cut off. What
-// does not fit into bufs is given away by the next call.
+// receive is a conn.ReceiveFunc. A datagram longer than the first buffer is cut off. One that does not
+// fit into a later buffer begins the next call.
 func (r *Reader) receive(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
 	for n := range bufs {
-		if n > 0 && !r.More() {
+		if n > 0 && !r.nextFits(len(bufs[n])) {
 			return n, nil
 		}
 		b, from, err := r.Next()

@@ -84,6 +84,11 @@ func (r *Reader) Next() ([]byte, *Endpoint, error) {
 // More reports whether Next has a datagram without waiting.
 func (r *Reader) More() bool { return r.next < r.read }
 
+// nextFits is More for a datagram of at most size bytes.
+func (r *Reader) nextFits(size int) bool {
+	return r.More() && min(r.segment, int(r.messages[r.next].n)-r.at) <= size
+}
+
 // fill reads messages.
 func (r *Reader) fill() error {
 	r.reset()

@@ -72,5 +72,7 @@ func (r *Reader) Next() ([]byte, *Endpoint, error) {
 // More reports whether Next has a datagram without waiting.
 func (*Reader) More() bool { return false }
 
+func (*Reader) nextFits(int) bool { return false }
+
 // single has nothing to switch off.
 func single(*net.UDPConn) error { return nil }

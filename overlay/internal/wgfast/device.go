@@ -21,6 +21,9 @@ type Config struct {
 	Interface tun.Device
 	// Bind sends and receives messages.
 	Bind conn.Bind
+	// Compact sizes the packet buffers by the MTU of Interface, which must not change then. Bind must end a batch
+	// before a datagram that does not fit its buffer. Otherwise each buffer takes the largest packet.
+	Compact bool
 	// Private is our static key.
 	Private Key
 	// Trouble is called for errors that no call can return, often many in a row. It may be nil.
@@ -37,6 +40,7 @@ type Device struct {
 	bind     conn.Bind
 	report   func(string, error)
 	began    time.Time
+	longest  int // packet that the interface gives
 	mtu      atomic.Int32
 	ending   atomic.Bool // errors are of no interest any more
 	running  atomic.Bool // the bind is open
@@ -84,6 +88,9 @@ func New(c Config) (*Device, error) {
 	d := &Device{
 		identity: id, guard: newGuard(&id.public), tun: c.Interface, bind: c.Bind, report: c.Trouble,
 		began: time.Now(), index: index{owners: make(map[uint32]owner)}, calls: make(chan call, maxCalls), peers: make(map[Key]*Peer),
+	}
+	if d.longest = maxPacket; c.Compact {
+		d.longest = mtu
 	}
 	d.mtu.Store(int32(mtu))
 	d.limiter.Init()

@@ -46,7 +46,7 @@ const apart = 1536
 // buffers returns n of them for packets of a size, in one piece of memory of which
 // only what is used becomes resident.
 func buffers(n, size int) [][]byte {
-	stride := (size+4095)&^4095 + apart
+	stride := (size-apart+4095)&^4095 + apart
 	all, out := make([]byte, n*stride), make([][]byte, n)
 	for i := range out {
 		out[i] = all[i*stride:][:size:size]

@@ -29,9 +29,14 @@ type receiver struct {
 	heard, filled bool
 }
 
+// jumboFrame is the least size of a receive buffer: package link reassembles packets of up to link.MaxProbe bytes in it.
+const jumboFrame = 9000
+
 // run reads until the socket is closed.
 func (r *receiver) run(receive conn.ReceiveFunc, count int) {
-	bufs, sizes, from := buffers(count, maxPacket), make([]int, count), make([]conn.Endpoint, count)
+	// The first buffer takes any datagram: a peer may have a larger MTU.
+	bufs := append(buffers(1, maxPacket), buffers(count-1, min(max(r.device.longest+overhead, jumboFrame), maxPacket))...)
+	sizes, from := make([]int, count), make([]conn.Endpoint, count)
 	for failed := 0; ; {
 		n, err := receive(bufs, sizes, from)
 		if err != nil {

@@ -138,7 +138,7 @@ func (d *Device) readInterface() {
 		in    = newReader(d.tun)
 		count = min(d.tun.BatchSize(), maxBatch)
 		sizes = make([]int, count)
-		bufs  = buffers(count, headerSize+maxPacket+padding+tagSize)
+		bufs  = buffers(count, headerSize+d.longest+padding+tagSize)
 		batch = make([][]byte, 0, count)
 	)
 	for {
