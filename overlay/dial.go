@@ -49,6 +49,10 @@ func (e *UnreachableError) Timeout() bool { return len(e.Gateways) > 0 || isTime
 // Temporary is Timeout, as in net.Error.
 func (e *UnreachableError) Temporary() bool { return e.Timeout() }
 
+// ErrNoIPv4 says that a program cannot send to an IPv4 address, because its gateway announces no IPv4 prefix and so
+// has no source address. It is also syscall.ENETUNREACH.
+var ErrNoIPv4 = netstack.ErrNoIPv4
+
 // How long a dial waits for a route, if its context allows.
 const (
 	// dialTimeout is for a gateway that is known and not reached: an
@@ -70,7 +74,10 @@ const (
 // After Open it waits until the gateway is reached, for ten seconds at most.
 // Errors are *net.OpError. In it is an *UnreachableError, which is also the
 // error of ctx, where no gateway has the host, or the one that has it does not
-// answer; else a syscall.Errno, such as ECONNREFUSED.
+// answer; else ErrNoIPv4, or a syscall.Errno such as ECONNREFUSED.
+//
+// The connection behaves like a *net.TCPConn or a *net.UDPConn and has their methods, except those that need a file
+// descriptor. Keep-alive is on, as with net.Dial.
 func (m *Mesh) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
 	stack, err := m.stack()
 	if err != nil {
@@ -85,7 +92,8 @@ func (m *Mesh) DialContext(ctx context.Context, network, address string) (net.Co
 		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
 	}
 	conn, err := stack.DialContext(ctx, network, net.JoinHostPort(to.String(), port))
-	if isTimeout(err) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH) {
+	noAnswer := isTimeout(err) || errors.Is(err, syscall.EHOSTUNREACH) || errors.Is(err, syscall.ENETUNREACH)
+	if noAnswer && !errors.Is(err, ErrNoIPv4) && !m.isLocal(to) {
 		op := &net.OpError{Op: "dial", Net: network, Err: m.unreachable(host, errors.Unwrap(err))}
 		if inner, ok := errors.AsType[*net.OpError](err); ok {
 			op.Addr = inner.Addr
@@ -196,8 +204,9 @@ func isTimeout(err error) bool {
 	return ok && e.Timeout()
 }
 
-// Listen listens for TCP connections from the mesh, on the overlay address
-// unless address names another. Errors as DialContext.
+// Listen listens for TCP connections from the mesh. The host of address is the overlay address or any address of an
+// announced prefix. An empty host means all of them; the listener's Addr is then the overlay address, or with
+// "tcp4" the gateway's IPv4 address. Errors as DialContext.
 func (m *Mesh) Listen(network, address string) (net.Listener, error) {
 	stack, err := m.stack()
 	if err != nil {

@@ -93,10 +93,14 @@ type MeshID = trust.MeshID
 
 // Close stops the gateway, waits for its goroutines and restores the host.
 // It may be called more than once; every call returns the same.
+//
+// With DeviceNetstack it first closes the program's sockets, and waits up to 5 s until the peers have
+// acknowledged what was written to them. If they have not, it returns ErrUndelivered.
 func (m *Mesh) Close() error {
+	undelivered := m.drain()
 	m.stop()
 	<-m.stopped
-	return m.err
+	return cmp.Or(m.err, undelivered)
 }
 
 // CloseToRestart is Close for a gateway that starts again at once, as for an

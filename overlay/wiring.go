@@ -80,6 +80,7 @@ func (e events) PeerRemoved(id GatewayID) {
 	e.m.streams.Disconnect(id)
 	e.m.antiEntropy.Forget(id)
 	e.m.psk.Forget(id)
+	e.m.resetOrphans()
 }
 
 func (e events) PeerAlive(id GatewayID, alive bool) {
@@ -97,6 +98,7 @@ func (e events) PeerRestarted(id GatewayID, key trust.ExchangeKey) {
 	if err := e.m.device.Restart(key); err != nil && !errors.Is(err, wgdev.ErrNoPeer) {
 		e.m.report.Log.Debug("session of a restarted peer not renewed", "peer", id.Short(), "err", err)
 	}
+	e.m.probeConnections(id)
 }
 
 func (e events) PeersChanged(idle bool) {
@@ -277,7 +279,11 @@ func (e events) BypassChanged() {
 func (e events) Endpoints() []netip.AddrPort      { return e.m.discovery.Endpoints() }
 func (e events) TLSPort() uint16                  { return e.m.introducer.TLSPort() }
 func (e events) RecordPublished(r *record.Record) { e.m.broadcaster.SendRecord(r) }
-func (e events) LocalRoutesChanged()              { e.m.reconciler.Trigger() }
+
+func (e events) LocalRoutesChanged() {
+	_ = e.m.reconciler.UpdateStack() // the next pass reports an error
+	e.m.reconciler.Trigger()
+}
 
 // From the introducer: introduce.Listener.
 

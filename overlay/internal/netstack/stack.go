@@ -1,38 +1,43 @@
 // Package netstack is a userspace TCP/IP stack (gVisor) behind a WireGuard device, for
-// programs that join a mesh without privileges. Programs get sockets with the errors of
+// programs that join a mesh without privileges. Programs get sockets that behave like those of
 // package net; the device gets a tun.Device; the mesh's ACL is enforced between the two.
+//
+// Paths in comments that begin with pkg/ are gVisor's.
 package netstack
 
 import (
 	"errors"
 	"fmt"
-	"net"
+	"math"
 	"net/netip"
-	"os"
-	"slices"
 	"sync"
+	"sync/atomic"
+	"time"
 
 	"golang.zx2c4.com/wireguard/tun"
-	"gvisor.dev/gvisor/pkg/buffer"
 	"gvisor.dev/gvisor/pkg/tcpip"
 	"gvisor.dev/gvisor/pkg/tcpip/header"
-	"gvisor.dev/gvisor/pkg/tcpip/link/channel"
 	"gvisor.dev/gvisor/pkg/tcpip/network/ipv4"
 	"gvisor.dev/gvisor/pkg/tcpip/network/ipv6"
 	"gvisor.dev/gvisor/pkg/tcpip/stack"
 	"gvisor.dev/gvisor/pkg/tcpip/transport/icmp"
 	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
 	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/loop"
 )
 
 const (
 	// nic is the only interface of the stack.
 	nic tcpip.NICID = 1
-	// stackQueue is how many packets may wait for wireguard-go: more than a
-	// TCP sender has in flight with gVisor's largest send buffer (4 MiB).
-	stackQueue = 4096
-	// stackBatch is how many packets wireguard-go takes at once.
-	stackBatch = 128
+	// windowScale is the TCP window scale (RFC 7323) that results from maxBuffer.
+	windowScale = 8
+	// maxBuffer is what the send and the receive buffer of a connection may grow to, 16 MiB. gVisor
+	// offers half of it as its window: 440 Mbit/s at a round trip of 150 ms.
+	maxBuffer = math.MaxUint16 << windowScale
+	// timeWait replaces gVisor's 60 s, for which it keeps the whole endpoint of 7 kB. It is long enough
+	// to acknowledge a repeated FIN. Timestamps (RFC 7323, section 5) reject older duplicates.
+	timeWait = 3 * time.Second
 )
 
 // Stack is a network stack inside of this process, with TCP and UDP over IPv4 and IPv6. It answers
@@ -41,28 +46,32 @@ const (
 //
 // It uses gVisor directly. The wrapper that comes with wireguard-go cannot change its addresses, and
 // panics when it is closed while it sends.
-//
-// It does not work in a testing/synctest bubble: gVisor keeps goroutines outside of it waiting.
 type Stack struct {
-	stack *stack.Stack
-	link  *channel.Endpoint
-	mtu   int
-	acl   acl
+	stack      *stack.Stack
+	link       *link
+	ipv4, ipv6 stack.NetworkEndpoint
+	acl        acl
+	stepper    *stepper // nil outside of a testing/synctest bubble
 
-	queued wakeup // the stack has something to send
-	closed chan struct{}
-	events chan tun.Event // never used, closed with the stack
+	closing     chan struct{} // closed when the sockets end; packets still flow
+	closed      chan struct{} // closed with the device
+	shutdown    sync.Once
+	undelivered error // result of Shutdown
 
 	// opening is held for reading while an endpoint is made, and for writing
-	// to close: what is made after that would never end.
+	// to close closing: what is made after that would never end.
 	opening sync.RWMutex
 
-	mu        sync.Mutex // guards addresses; held while they are changed
-	addresses []netip.Addr
+	addressing sync.Mutex // held while local is replaced
+	local      atomic.Pointer[localAddresses]
+
+	mu        sync.Mutex                  // guards the rest; gVisor is not called under it
+	conns     map[tcpip.Endpoint]*tcpConn // open, or closed and still sending
+	listeners map[*tcpListener]struct{}
 }
 
 // ErrClosed is returned by a closed stack and its sockets. It also matches net.ErrClosed.
-var ErrClosed = fmt.Errorf("network stack: %w", net.ErrClosed)
+var ErrClosed = loop.ErrClosed
 
 // New returns a stack with an MTU in bytes and with addresses as in SetAddresses.
 // Closing its TUN closes it.
@@ -71,28 +80,58 @@ func New(mtu int, addresses []netip.Addr) (*Stack, error) {
 		stack: stack.New(stack.Options{
 			NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, ipv6.NewProtocol},
 			TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol, icmp.NewProtocol4, icmp.NewProtocol6},
-			HandleLocal:        true,
 		}),
-		link:   channel.New(stackQueue, uint32(mtu), ""),
-		mtu:    mtu,
-		queued: make(wakeup, 1),
-		closed: make(chan struct{}),
-		events: make(chan tun.Event),
+		link:      newLink(mtu),
+		closing:   make(chan struct{}),
+		closed:    make(chan struct{}),
+		conns:     make(map[tcpip.Endpoint]*tcpConn),
+		listeners: make(map[*tcpListener]struct{}),
 	}
-	s.link.AddNotify(s.queued)
-	// gVisor leaves SACK off; loss recovery at high latency needs it.
-	sack := tcpip.TCPSACKEnabled(true)
-	if err := s.stack.SetTransportProtocolOption(tcp.ProtocolNumber, &sack); err != nil {
-		return nil, errors.Join(stackError("enable sack", err), s.close())
+	s.local.Store(newLocalAddresses(nil, nil, nil))
+	s.stepper = startStepper(s.stack)
+	if err := s.configure(); err != nil {
+		return nil, errors.Join(fmt.Errorf("configure: %w", errno(err)), s.close())
 	}
-	if err := s.stack.CreateNIC(nic, s.link); err != nil {
-		return nil, errors.Join(stackError("create interface", err), s.close())
-	}
-	s.SetRouteMTUs(nil)
 	if err := s.SetAddresses(addresses); err != nil {
 		return nil, errors.Join(err, s.close())
 	}
 	return s, nil
+}
+
+func (s *Stack) configure() (err tcpip.Error) {
+	for _, option := range []tcpip.SettableTransportProtocolOption{
+		new(tcpip.TCPSACKEnabled(true)),
+		// No RACK: gVisor's loses a quarter of the throughput at a bottleneck (TestBottleneckIsFilled), and much CPU time.
+		new(tcpip.TCPRecovery(0)),
+		new(tcpip.TCPTimeWaitTimeoutOption(timeWait)),
+		&tcpip.TCPSendBufferSizeRangeOption{Min: tcp.MinBufferSize, Default: tcp.DefaultSendBufferSize, Max: maxBuffer},
+		&tcpip.TCPReceiveBufferSizeRangeOption{Min: tcp.MinBufferSize, Default: tcp.DefaultReceiveBufferSize, Max: maxBuffer},
+	} {
+		if err := s.stack.SetTransportProtocolOption(tcp.ProtocolNumber, option); err != nil {
+			return err
+		}
+	}
+	if err := s.stack.SetOption(stack.TCPInvalidRateLimitOption(firstProbePause / 2)); err != nil {
+		return err
+	}
+	s.stack.SetTransportProtocolHandler(tcp.ProtocolNumber, s.unclaimedTCP)
+	s.stack.SetTransportProtocolHandler(udp.ProtocolNumber, s.unclaimedUDP)
+	if err := s.stack.CreateNIC(nic, s.link); err != nil {
+		return err
+	}
+	// gVisor takes any address for its own. localAddresses decides which packets it sees.
+	if err := s.stack.SetPromiscuousMode(nic, true); err != nil {
+		return err
+	}
+	if err := s.stack.SetSpoofing(nic, true); err != nil {
+		return err
+	}
+	s.SetRouteMTUs(nil)
+	if s.ipv4, err = s.stack.GetNetworkEndpoint(nic, ipv4.ProtocolNumber); err != nil {
+		return err
+	}
+	s.ipv6, err = s.stack.GetNetworkEndpoint(nic, ipv6.ProtocolNumber)
+	return err
 }
 
 // TUN returns the link of the stack, for one WireGuard device.
@@ -103,7 +142,7 @@ func (s *Stack) TUN() tun.Device { return &stackDevice{s: s} }
 func (s *Stack) SetRouteMTUs(mtus map[netip.Prefix]int) {
 	var routes []tcpip.Route
 	for p, mtu := range mtus {
-		to := tcpip.AddressWithPrefix{Address: tcpip.AddrFromSlice(p.Addr().AsSlice()), PrefixLen: p.Bits()}
+		to := tcpip.AddressWithPrefix{Address: stackAddr(p.Addr()), PrefixLen: p.Bits()}
 		head := header.IPv6MinimumSize // the MTU of a route is without it (Route.MTU, pkg/tcpip/stack/route.go)
 		if p.Addr().Is4() {
 			head = header.IPv4MinimumSize
@@ -116,180 +155,33 @@ func (s *Stack) SetRouteMTUs(mtus map[netip.Prefix]int) {
 		tcpip.Route{Destination: header.IPv6EmptySubnet, NIC: nic}))
 }
 
-// SetAddresses sets the addresses of the stack: the overlay address of the gateway and its addresses
-// within the prefixes that it announces. The first of a family is the default source address.
-// Connections of removed addresses end; others are not disturbed. An address that is not valid for a
-// host is refused, and then nothing changes.
-func (s *Stack) SetAddresses(addresses []netip.Addr) error {
-	for _, a := range addresses {
-		if !a.IsValid() || a.Is4In6() || a.Zone() != "" || a.IsUnspecified() || a.IsMulticast() || a.IsLoopback() {
-			return fmt.Errorf("address %v: want one of a host", a)
-		}
-	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.isClosed() {
-		return ErrClosed
-	}
-	for _, a := range s.addresses {
-		if !slices.Contains(addresses, a) {
-			if err := s.stack.RemoveAddress(nic, tcpip.AddrFromSlice(a.AsSlice())); err != nil {
-				return stackError(fmt.Sprintf("remove address %v", a), err)
-			}
-		}
-	}
-	kept := slices.DeleteFunc(slices.Clone(s.addresses), func(a netip.Addr) bool { return !slices.Contains(addresses, a) })
-	s.addresses = kept
-	for _, a := range addresses {
-		if slices.Contains(s.addresses, a) {
-			continue
-		}
-		err := s.stack.AddProtocolAddress(nic, tcpip.ProtocolAddress{
-			Protocol:          protocol(a),
-			AddressWithPrefix: tcpip.AddrFromSlice(a.AsSlice()).WithPrefix(),
-		}, stack.AddressProperties{})
-		if err != nil {
-			return stackError(fmt.Sprintf("add address %v", a), err)
-		}
-		s.addresses = append(s.addresses, a)
-	}
-	return nil
-}
-
-// Addresses returns the addresses of the stack.
-func (s *Stack) Addresses() []netip.Addr {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Clone(s.addresses)
-}
-
-// close ends all connections and waits for gVisor's goroutines. It is called
-// once.
+// close ends all connections and waits for gVisor's goroutines. It is called once.
 func (s *Stack) close() error {
-	s.opening.Lock()
+	s.endSockets()
 	close(s.closed)
-	s.opening.Unlock()
+	s.stepper.stop()
 	s.stack.RemoveNIC(nic) // nothing comes in any more
 	s.stack.Close()
 	s.link.Close()
 	s.stack.Wait()
-	close(s.events)
+	close(s.link.events)
 	return nil
 }
 
-func (s *Stack) isClosed() bool {
+// endSockets makes all calls on sockets return ErrClosed, and refuses new sockets.
+func (s *Stack) endSockets() {
+	s.opening.Lock()
+	defer s.opening.Unlock()
+	if !isDone(s.closing) {
+		close(s.closing)
+	}
+}
+
+func isDone(c <-chan struct{}) bool {
 	select {
-	case <-s.closed:
+	case <-c:
 		return true
 	default:
 		return false
 	}
 }
-
-// wakeup has capacity 1.
-type wakeup chan struct{}
-
-// WriteNotify is called by gVisor when there is a packet to send.
-func (w wakeup) WriteNotify() {
-	select {
-	case w <- struct{}{}:
-	default:
-	}
-}
-
-func protocol(a netip.Addr) tcpip.NetworkProtocolNumber {
-	if a.Is4() {
-		return ipv4.ProtocolNumber
-	}
-	return ipv6.ProtocolNumber
-}
-
-func stackError(act string, err tcpip.Error) error { return fmt.Errorf("%s: %w", act, errno(err)) }
-
-// stackDevice is the stack as wireguard-go sees it: a tun.Device.
-type stackDevice struct {
-	s          *Stack
-	zeroWindow zeroWindowFix
-}
-
-// Read hands over what the stack sends. One goroutine of wireguard-go calls it.
-func (d *stackDevice) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
-	for {
-		if n := d.take(bufs, sizes, offset); n > 0 {
-			return n, nil
-		}
-		select {
-		case <-d.s.queued:
-		case <-d.s.closed:
-			return 0, os.ErrClosed
-		}
-	}
-}
-
-// take returns how many packets there were, without waiting for one.
-func (d *stackDevice) take(bufs [][]byte, sizes []int, offset int) (n int) {
-	for n < len(bufs) {
-		pkt := d.s.link.Read()
-		if pkt == nil {
-			break
-		}
-		if pkt.Size() <= len(bufs[n])-offset {
-			sizes[n] = copyPacket(bufs[n][offset:], pkt)
-			d.s.acl.sent(bufs[n][offset:][:sizes[n]])
-			n++
-		}
-		pkt.DecRef()
-	}
-	return n
-}
-
-func copyPacket(to []byte, pkt *stack.PacketBuffer) int {
-	n := 0
-	for _, part := range pkt.AsSlices() {
-		n += copy(to[n:], part)
-	}
-	return n
-}
-
-// Write gives the stack what came from a peer. What is neither IPv4 nor IPv6 is
-// dropped.
-func (d *stackDevice) Write(bufs [][]byte, offset int) (int, error) {
-	if d.s.isClosed() {
-		return 0, os.ErrClosed
-	}
-	for _, b := range bufs {
-		b = b[offset:]
-		if len(b) == 0 || !d.s.acl.admits(b) {
-			continue
-		}
-		if first := d.zeroWindow.acknowledgement(b); first != nil {
-			d.inject(first)
-		}
-		d.inject(b)
-	}
-	return len(bufs), nil
-}
-
-func (d *stackDevice) inject(packet []byte) {
-	var number tcpip.NetworkProtocolNumber
-	switch packet[0] >> 4 {
-	case 4:
-		number = header.IPv4ProtocolNumber
-	case 6:
-		number = header.IPv6ProtocolNumber
-	default:
-		return
-	}
-	pkt := stack.NewPacketBuffer(stack.PacketBufferOptions{Payload: buffer.MakeWithData(packet)})
-	d.s.link.InjectInbound(number, pkt)
-	pkt.DecRef()
-}
-
-func (d *stackDevice) File() *os.File           { return nil }
-func (d *stackDevice) MTU() (int, error)        { return d.s.mtu, nil }
-func (d *stackDevice) Name() (string, error)    { return "netstack", nil }
-func (d *stackDevice) Events() <-chan tun.Event { return d.s.events }
-func (d *stackDevice) BatchSize() int           { return stackBatch }
-
-// Close is called once, by wireguard-go.
-func (d *stackDevice) Close() error { return d.s.close() }

@@ -45,6 +45,9 @@ func (c *Reconciler) apply(ctx context.Context) error {
 	lan := c.LANRoutes()
 	c.applied.Store(&applied{desired: want})
 	c.switching.Unlock()
+	if err := c.UpdateStack(); err != nil {
+		return fmt.Errorf("configure network stack: %w", err)
+	}
 	c.cfg.Listener.Applied(want)
 	c.monitorActive(want, buf)
 	c.reportChanges(had, want, added)

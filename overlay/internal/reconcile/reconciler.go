@@ -75,7 +75,8 @@ type Reconciler struct {
 	adopted adoptedSessions
 	applied atomic.Pointer[applied] // never nil
 
-	switching sync.RWMutex // held for writing while the device is ahead of applied
+	switching     sync.RWMutex // held for writing while the device is ahead of applied
+	updatingStack sync.Mutex   // held by UpdateStack
 
 	// Used by apply only.
 	announcements announcementCache

@@ -1,0 +1,170 @@
+package netstack
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"strings"
+	"syscall"
+
+	"gvisor.dev/gvisor/pkg/tcpip"
+	"gvisor.dev/gvisor/pkg/tcpip/network/ipv4"
+	"gvisor.dev/gvisor/pkg/tcpip/network/ipv6"
+	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
+	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
+	"gvisor.dev/gvisor/pkg/waiter"
+)
+
+// ErrNoIPv4 is returned for an IPv4 destination by a stack without an IPv4 address. It also matches
+// syscall.ENETUNREACH.
+var ErrNoIPv4 = fmt.Errorf("%w: this gateway has no IPv4 address, because it announces no IPv4 prefix; "+
+	"grant it one on an issuer: meshd ticket --gateway NAME --prefix ADDRESS/32", syscall.ENETUNREACH)
+
+// DialContext connects to an address through the device. Networks are tcp, udp and both with 4 or 6 added. The
+// host of the address is an IP address, or empty for the stack itself: names give a *net.DNSError. Errors are
+// *net.OpError, with ErrClosed, ErrNoIPv4, the error of ctx or a syscall.Errno inside.
+func (s *Stack) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	to, err := resolve(network, address)
+	if err != nil {
+		return nil, &net.OpError{Op: "dial", Net: network, Err: err}
+	}
+	conn, err := s.dial(ctx, network, to)
+	if err != nil {
+		return nil, &net.OpError{Op: "dial", Net: network, Addr: netAddr(network, to), Err: err}
+	}
+	return conn, nil
+}
+
+func (s *Stack) dial(ctx context.Context, network string, to netip.AddrPort) (net.Conn, error) {
+	if err := ctx.Err(); err != nil {
+		return nil, err
+	}
+	to, err := s.destination(network, to)
+	if err != nil {
+		return nil, err
+	}
+	queue := new(waiter.Queue)
+	ready, connected := waiter.NewChannelEntry(waiter.WritableEvents)
+	queue.EventRegister(&ready)
+	defer queue.EventUnregister(&ready)
+	ep, err := s.endpoint(network, to.Addr(), queue, func(ep tcpip.Endpoint) error {
+		err := ep.Connect(fullAddress(to))
+		if _, started := err.(*tcpip.ErrConnectStarted); started {
+			return nil
+		}
+		return syscallError("connect", err)
+	})
+	if err != nil {
+		return nil, err
+	}
+	if isUDP(network) {
+		local, _ := ep.GetLocalAddress() // never fails
+		return s.newUDPConn(ep, queue, network, addrPort(local), to), nil
+	}
+	select {
+	case <-ctx.Done():
+		err = ctx.Err()
+	case <-s.closing:
+	case <-connected:
+		err = syscallError("connect", ep.LastError())
+	}
+	if isDone(s.closing) {
+		err = ErrClosed
+	}
+	if err != nil {
+		ep.Close()
+		return nil, err
+	}
+	return s.newTCPConn(ep, queue, network, to), nil
+}
+
+// destination checks that the stack can send to an address. As in package net, the wildcard is this host.
+func (s *Stack) destination(network string, to netip.AddrPort) (netip.AddrPort, error) {
+	local := s.local.Load()
+	v4 := to.Addr().Is4() || strings.HasSuffix(network, "4")
+	if isWildcard(to.Addr()) {
+		v4 = strings.HasSuffix(network, "4") || v4 && local.first(true).IsValid()
+		to = netip.AddrPortFrom(local.first(v4), to.Port())
+	}
+	switch {
+	case local.first(v4).IsValid():
+		return to, nil
+	case v4:
+		return to, ErrNoIPv4
+	}
+	return to, syscall.ENETUNREACH
+}
+
+// endpoint makes an endpoint for the family of addr, and closes it again if prepare fails.
+func (s *Stack) endpoint(network string, addr netip.Addr, queue *waiter.Queue, prepare func(tcpip.Endpoint) error) (tcpip.Endpoint, error) {
+	s.opening.RLock()
+	defer s.opening.RUnlock()
+	if isDone(s.closing) {
+		return nil, ErrClosed
+	}
+	transport := tcp.ProtocolNumber
+	if isUDP(network) {
+		transport = udp.ProtocolNumber
+	}
+	number := ipv6.ProtocolNumber
+	if addr.Is4() && !addr.IsUnspecified() || strings.HasSuffix(network, "4") {
+		number = ipv4.ProtocolNumber
+	}
+	ep, err := s.stack.NewEndpoint(transport, number, queue)
+	if err != nil {
+		return nil, syscallError("socket", err)
+	}
+	ep.SocketOptions().SetV6Only(strings.HasSuffix(network, "6"))
+	if err := prepare(ep); err != nil {
+		ep.Close()
+		return nil, err
+	}
+	return ep, nil
+}
+
+// resolve parses an address. An empty host gives the zero Addr with the port.
+func resolve(network, address string) (netip.AddrPort, error) {
+	if !isTCP(network) && !isUDP(network) {
+		return netip.AddrPort{}, net.UnknownNetworkError(network)
+	}
+	if address == "" {
+		return netip.AddrPort{}, nil
+	}
+	host, service, err := net.SplitHostPort(address)
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	port, err := net.LookupPort(network, service)
+	if err != nil {
+		return netip.AddrPort{}, err
+	}
+	if host == "" {
+		return netip.AddrPortFrom(netip.Addr{}, uint16(port)), nil
+	}
+	addr, err := netip.ParseAddr(host)
+	if err != nil {
+		return netip.AddrPort{}, &net.DNSError{Err: "names are not looked up inside of the mesh; use an address", Name: host, IsNotFound: true}
+	}
+	if addr.Zone() != "" {
+		return netip.AddrPort{}, &net.AddrError{Err: "zones mean nothing inside of the mesh", Addr: host}
+	}
+	return netip.AddrPortFrom(addr.Unmap(), uint16(port)), checkFamily(network, addr.Unmap())
+}
+
+func checkFamily(network string, addr netip.Addr) error {
+	if addr != netip.IPv6Unspecified() && (strings.HasSuffix(network, "4") && !addr.Is4() || strings.HasSuffix(network, "6") && !addr.Is6()) {
+		return &net.AddrError{Err: "not an address of " + network, Addr: addr.String()}
+	}
+	return nil
+}
+
+func netAddr(network string, a netip.AddrPort) net.Addr {
+	if isUDP(network) {
+		return net.UDPAddrFromAddrPort(a)
+	}
+	return net.TCPAddrFromAddrPort(a)
+}
+
+func isTCP(network string) bool { return network == "tcp" || network == "tcp4" || network == "tcp6" }
+func isUDP(network string) bool { return network == "udp" || network == "udp4" || network == "udp6" }

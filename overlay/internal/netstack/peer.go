@@ -1,0 +1,102 @@
+package netstack
+
+import (
+	"iter"
+	"net/netip"
+	"time"
+
+	"gvisor.dev/gvisor/pkg/buffer"
+	"gvisor.dev/gvisor/pkg/tcpip/header"
+	"gvisor.dev/gvisor/pkg/tcpip/stack"
+	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
+	"gvisor.dev/gvisor/pkg/waiter"
+)
+
+// Probes are repeated after pauses that double, because a peer that has just started may not have a session
+// or its routes yet.
+const (
+	firstProbePause = 50 * time.Millisecond
+	lastProbePause  = 10 * time.Second
+)
+
+// connection is a TCP endpoint that has a remote address.
+type connection struct {
+	ep            *tcp.Endpoint
+	local, remote netip.AddrPort
+	conn          *tcpConn // nil while it is dialled or waits to be accepted
+}
+
+func (s *Stack) connections() iter.Seq[connection] {
+	return func(yield func(connection) bool) {
+		for _, registered := range s.stack.RegisteredEndpoints() {
+			ep, ok := registered.(*tcp.Endpoint)
+			if !ok {
+				continue
+			}
+			id := ep.Info().(*stack.TransportEndpointInfo).ID
+			s.mu.Lock()
+			c := connection{ep, netip.AddrPortFrom(netipAddr(id.LocalAddress), id.LocalPort), netip.AddrPortFrom(netipAddr(id.RemoteAddress), id.RemotePort), s.conns[ep]}
+			s.mu.Unlock()
+			if c.remote.IsValid() && !yield(c) {
+				return
+			}
+		}
+	}
+}
+
+// Probe makes the connections to the hosts of a gateway that restarted send a segment. A host that has lost
+// its connection answers with a reset. One that has kept it, such as a host of a LAN, is not disturbed.
+func (s *Stack) Probe(behindGateway func(netip.Addr) bool) {
+	var doubted []connection
+	for c := range s.connections() {
+		if behindGateway(c.remote.Addr()) {
+			doubted = append(doubted, c)
+			if c.conn != nil {
+				c.conn.doubted.Store(true)
+			}
+		}
+	}
+	s.probe(doubted, firstProbePause)
+}
+
+// probe gives each connection a SYN, which makes it send a challenge ACK (RFC 5961, section 4.2). gVisor
+// has no call that sends an ACK, and no keep-alive while data is in flight.
+func (s *Stack) probe(list []connection, pause time.Duration) {
+	if len(list) == 0 || isDone(s.closed) {
+		return
+	}
+	var open []connection
+	for _, c := range list {
+		switch c.ep.EndpointState() {
+		case tcp.StateEstablished, tcp.StateFinWait1, tcp.StateFinWait2, tcp.StateCloseWait, tcp.StateClosing, tcp.StateLastAck:
+			s.inject(buffer.MakeWithData(tcpPacket(c.remote, c.local, header.TCPFlagSyn|header.TCPFlagAck)), c.local.Addr().Is4(), true)
+			open = append(open, c)
+		default:
+		}
+	}
+	if pause < lastProbePause {
+		time.AfterFunc(pause, func() { s.probe(open, 2*pause) })
+	}
+}
+
+// Reset ends the connections to hosts that the mesh has no more. Their readers get what has arrived, and then
+// ECONNRESET.
+func (s *Stack) Reset(gone func(netip.Addr) bool) {
+	s.reset(func(_, remote netip.Addr) bool { return gone(remote) })
+}
+
+func (s *Stack) reset(ends func(local, remote netip.Addr) bool) {
+	for c := range s.connections() {
+		if c.ep.EndpointState() == tcp.StateTimeWait || !ends(c.local.Addr(), c.remote.Addr()) {
+			continue
+		}
+		if c.conn != nil {
+			c.conn.doubted.Store(true)
+			c.conn.broken.Store(true)
+			c.conn.socket.NotifyEvent(waiter.EventErr)
+		}
+		if c.conn == nil || c.conn.closedError() != nil { // Abort drops unread data
+			c.ep.Abort()
+		}
+	}
+}

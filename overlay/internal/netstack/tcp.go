@@ -1,0 +1,219 @@
+package netstack
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"gvisor.dev/gvisor/pkg/tcpip"
+	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
+	"gvisor.dev/gvisor/pkg/waiter"
+)
+
+// The keep-alive of package net (net.KeepAliveConfig).
+const (
+	keepAliveTime  = 15 * time.Second
+	keepAliveCount = 9
+)
+
+// tcpConn is a TCP connection with the methods of *net.TCPConn.
+type tcpConn struct {
+	conn
+	source bytes.Reader      // of the Write that has the turn
+	sink   tcpip.SliceWriter // of the Read that has the turn
+
+	readClosed atomic.Bool
+	doubted    atomic.Bool // the peer restarted or was removed
+	broken     atomic.Bool // the peer was removed
+
+	sendClosed sync.Once
+	backlog    atomic.Bool // data was not yet acknowledged when the sending half was closed
+}
+
+// newTCPConn wraps an endpoint that has been connected to remote.
+func (s *Stack) newTCPConn(ep tcpip.Endpoint, queue *waiter.Queue, network string, remote netip.AddrPort) *tcpConn {
+	local, _ := ep.GetLocalAddress() // never fails
+	c := &tcpConn{conn: conn{s.newSocket(ep, network, net.TCPAddrFromAddrPort(addrPort(local)), net.TCPAddrFromAddrPort(remote))}}
+	c.watch(queue, c)
+	_ = c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true}) // fails only if the stack is closed
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.conns[ep] = c
+	return c
+}
+
+// NotifyEvent implements waiter.EventListener.
+func (c *tcpConn) NotifyEvent(events waiter.EventMask) {
+	c.socket.NotifyEvent(events)
+	if events&waiter.EventHUp != 0 {
+		c.forgetIfEnded()
+	}
+}
+
+func (c *tcpConn) forgetIfEnded() {
+	if c.closing.Load() && c.ended() {
+		c.stack.mu.Lock()
+		defer c.stack.mu.Unlock()
+		delete(c.stack.conns, c.ep)
+	}
+}
+
+func (c *tcpConn) state() tcp.EndpointState { return tcp.EndpointState(c.ep.State()) }
+
+// ended reports whether both halves are closed, or the connection has failed.
+func (c *tcpConn) ended() bool {
+	state := c.state()
+	return state == tcp.StateTimeWait || state == tcp.StateClose || state == tcp.StateError
+}
+
+// sending reports whether a connection whose sending half is closed still has data to deliver.
+func (c *tcpConn) sending() bool {
+	return c.backlog.Load() && !c.ended() && c.state() != tcp.StateFinWait2
+}
+
+func (c *tcpConn) Read(b []byte) (n int, err error) {
+	if len(b) == 0 {
+		return 0, c.opError("read", c.closedError())
+	}
+	err = c.await(&c.reading, func() error {
+		c.sink = b
+		got, err := c.ep.Read(&c.sink, tcpip.ReadOptions{})
+		c.sink = nil
+		switch err.(type) {
+		case nil:
+			n = got.Count
+			c.ep.ModerateRecvBuf(n)
+		case *tcpip.ErrClosedForReceive:
+			return io.EOF
+		case *tcpip.ErrWouldBlock:
+			if c.broken.Load() {
+				return os.NewSyscallError("read", syscall.ECONNRESET)
+			}
+			if c.readClosed.Load() {
+				return io.EOF
+			}
+		}
+		return result("read", err)
+	})
+	if errors.Is(err, io.EOF) {
+		return 0, io.EOF
+	}
+	return n, c.opError("read", err)
+}
+
+func (c *tcpConn) Write(b []byte) (n int, err error) {
+	err = c.await(&c.writing, func() error {
+		if c.broken.Load() {
+			return os.NewSyscallError("write", syscall.EPIPE)
+		}
+		defer c.source.Reset(nil)
+		for {
+			c.source.Reset(b[n:])
+			written, err := c.ep.Write(&c.source, tcpip.WriteOptions{})
+			if n += int(written); err != nil || n == len(b) {
+				return result("write", err)
+			}
+		}
+	})
+	return n, c.opError("write", err)
+}
+
+// CloseRead makes Read return io.EOF instead of waiting. gVisor is not told: unlike Linux, it would reset a
+// connection with unread data at CloseWrite.
+func (c *tcpConn) CloseRead() error {
+	c.readClosed.Store(true)
+	c.reading.ready.Fire()
+	return c.opError("close", c.closedError())
+}
+
+func (c *tcpConn) CloseWrite() error {
+	if err := c.closedError(); err != nil {
+		return c.opError("close", err)
+	}
+	return c.opError("close", syscallError("shutdown", c.closeWrite()))
+}
+
+func (c *tcpConn) closeWrite() tcpip.Error {
+	c.sendClosed.Do(c.noteBacklog)
+	return c.ep.Shutdown(tcpip.ShutdownWrite)
+}
+
+// noteBacklog finds out whether data is not yet acknowledged. gVisor has no SIOCOUTQ, but a socket with a send
+// buffer of one byte is writable only if it is empty.
+func (c *tcpConn) noteBacklog() {
+	ep := c.ep.(*tcp.Endpoint)
+	ep.LockUser() // stops the tuning of the buffer
+	defer ep.UnlockUser()
+	size := ep.SocketOptions().GetSendBufferSize()
+	ep.SocketOptions().SetSendBufferSize(1, false)
+	c.backlog.Store(ep.Readiness(waiter.WritableEvents)&waiter.WritableEvents == 0)
+	ep.SocketOptions().SetSendBufferSize(size, false)
+}
+
+// Close returns at once, and the stack goes on to deliver what was written; see Stack.Shutdown. With a positive
+// SetLinger it waits that long. It returns ErrUndelivered if data is left then, or if the peer was removed.
+func (c *tcpConn) Close() error {
+	var lost bool
+	err := c.close(func() {
+		c.sendClosed.Do(c.noteBacklog)
+		if c.broken.Load() {
+			lost = c.sending()
+			c.ep.Abort()
+		}
+		c.ep.Close()
+		if linger := c.ep.SocketOptions().GetLinger(); linger.Enabled {
+			c.stack.poll(linger.Timeout, func() bool { return !c.sending() })
+			lost = lost || c.sending()
+		}
+		c.forgetIfEnded()
+	})
+	if lost {
+		return c.opError("close", ErrUndelivered)
+	}
+	return err
+}
+
+func (c *tcpConn) SetLinger(sec int) error {
+	return c.set(func() {
+		c.ep.SocketOptions().SetLinger(tcpip.LingerOption{Enabled: sec >= 0, Timeout: time.Duration(sec) * time.Second})
+	})
+}
+
+func (c *tcpConn) SetNoDelay(noDelay bool) error {
+	return c.set(func() { c.ep.SocketOptions().SetDelayOption(!noDelay) })
+}
+
+func (c *tcpConn) SetKeepAlive(keepalive bool) error {
+	return c.set(func() { c.ep.SocketOptions().SetKeepAlive(keepalive) })
+}
+
+func (c *tcpConn) SetKeepAlivePeriod(d time.Duration) error {
+	return c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: c.ep.SocketOptions().GetKeepAlive(), Idle: d, Interval: -1, Count: -1})
+}
+
+// SetKeepAliveConfig takes zero for the default and a negative value for no change, and rounds up to seconds.
+func (c *tcpConn) SetKeepAliveConfig(config net.KeepAliveConfig) error {
+	seconds := func(d time.Duration) time.Duration {
+		return (cmp.Or(d, keepAliveTime) + time.Second - 1).Truncate(time.Second)
+	}
+	return c.set(func() { // gVisor takes any value
+		if config.Idle >= 0 {
+			_ = c.ep.SetSockOpt(new(tcpip.KeepaliveIdleOption(seconds(config.Idle))))
+		}
+		if config.Interval >= 0 {
+			_ = c.ep.SetSockOpt(new(tcpip.KeepaliveIntervalOption(seconds(config.Interval))))
+		}
+		if config.Count >= 0 {
+			_ = c.ep.SetSockOptInt(tcpip.KeepaliveCountOption, cmp.Or(config.Count, keepAliveCount))
+		}
+		c.ep.SocketOptions().SetKeepAlive(config.Enable)
+	})
+}
