@@ -31,6 +31,8 @@ mount -t tmpfs tmpfs /sys/module; printf '#!/bin/sh\nexit 1\n' > /usr/local/sbin
 		}}}.script("node01", "mv /usr/sbin/runc /root", "mv /root/runc /usr/sbin"),
 		injection{name: "containerd stopped", batch: "more of hosts", how: "`systemctl stop containerd` on node02, and mode existing", replace: []string{"mode: managed", "mode: existing"}, want: []expected{{
 			id: "containerd-down", hosts: "node02", text: "node02 does not run containerd, it is inactive", cure: "systemctl enable --now containerd",
+		}, { // the laboratory's containerd has the distribution's configuration
+			id: "containerd-cgroupfs", severity: preflight.SeverityWarning, hosts: "master01 master02 master03 node01 node02 node03", text: "without SystemdCgroup = true", cure: "set SystemdCgroup = true",
 		}}}.script("node02", "systemctl stop containerd", "systemctl start containerd"),
 		injection{name: "kernel without overlay", batch: "hosts", how: "overlay is hidden on node03: in /proc/filesystems, /sys/module, and for modprobe", want: []expected{{
 			id: "module-missing", hosts: "node03", text: "node03 has a kernel without the module overlay", cure: "modprobe overlay",
