@@ -67,7 +67,7 @@ their etcd member.`,
 				left := without(s.inv, args)
 				var err error
 				if dead {
-					err = etcd.RemoveDead(ctx, left, s.hosts, args)
+					err = etcd.RemoveDead(ctx, s.inv, s.hosts, args)
 				} else {
 					err = a.reset(ctx, s, args, !noDrain)
 				}
@@ -125,18 +125,21 @@ func (a *applying) reset(ctx context.Context, s *session, names []string, drain 
 	if err := s.backupBefore(ctx, p); err != nil {
 		return err
 	}
-	if drain && survives {
+	if !survives {
+		return takeBack(ctx, e, steps.ResetSteps(s.inv, nil), groups(s.inv, names))
+	}
+	if drain {
 		if err := steps.Drain(ctx, without(s.inv, names), s.hosts, leaving, s.warn); err != nil {
 			return err
 		}
 	}
-	return takeBack(ctx, e, s.inv, names)
+	return takeBack(ctx, e, steps.ResetSteps(s.inv, s.hosts), groups(s.inv, names))
 }
 
-// takeBack undoes everything on the named hosts, on all if there are none.
-func takeBack(ctx context.Context, e *phase.Executor, inv *inventory.Inventory, names []string) error {
-	for _, group := range groups(inv, names) {
-		if _, err := e.Undo(ctx, steps.ResetSteps(inv, e.Hosts), group); err != nil {
+// takeBack rolls everything back on one group of hosts after another.
+func takeBack(ctx context.Context, e *phase.Executor, all []phase.Step, groups [][]string) error {
+	for _, group := range groups {
+		if _, err := e.Undo(ctx, all, group); err != nil {
 			return err
 		}
 		for _, name := range group {

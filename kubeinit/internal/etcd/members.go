@@ -5,12 +5,19 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 )
+
+// PeerURL is where a member listens for the other members.
+func PeerURL(address netip.Addr) string {
+	const port = 2380 // EtcdListenPeerPort of kubeadm
+	return "https://" + netip.AddrPortFrom(address, port).String()
+}
 
 // clusterState is the state that the etcd members report.
 type clusterState struct {

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
@@ -16,34 +18,49 @@ import (
 // through a working control plane.
 func RemoveDead(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, names []string) error {
 	a := kube.NewClient(inv, hosts, "")
-	h, err := a.Plane(ctx)
-	if err != nil {
-		return err
-	}
 	var errs []error
 	for _, name := range names {
-		if err := removeMember(ctx, a, h, name); err != nil {
-			errs = append(errs, fmt.Errorf("etcd member %s: %w", name, err))
-			continue
+		err := RemoveMember(ctx, a, name, inv.Host(name).NodeIP)
+		if err == nil {
+			_, err = a.Kubectl(ctx, "delete", "node", name, "--ignore-not-found")
 		}
-		_, err := h.Run(ctx, kube.Kubectl("delete", "node", name, "--ignore-not-found"))
 		errs = append(errs, err)
 	}
 	return errors.Join(errs...)
 }
 
-// removeMember removes a host from etcd, if it is there.
-func removeMember(ctx context.Context, a *kube.Client, h host.Host, name string) error {
-	out, err := a.Etcdctl(ctx, h, "member", "list")
-	if err != nil {
+// removeWait covers an election, and the 5 s for which etcd wants its members connected before it
+// allows a change (HealthInterval in server/etcdserver/server.go).
+const removeWait = time.Minute
+
+// RemoveMember removes a host from etcd through another control plane, unless it is no member or
+// the only one. The error matches kube.ErrNoCluster if there is no other control plane.
+func RemoveMember(ctx context.Context, a *kube.Client, name string, address netip.Addr) error {
+	others := a.Without(name)
+	if _, err := others.Plane(ctx); err != nil {
 		return err
 	}
-	for line := range strings.Lines(out.Stdout) {
-		fields := strings.Split(strings.TrimSpace(line), ", ")
-		if len(fields) > 2 && fields[2] == name {
-			_, err := a.Etcdctl(ctx, h, "member", "remove", fields[0])
+	// A member that was added and has not started has no name.
+	peer := ", " + PeerURL(address) + ", "
+	err := kube.Poll(ctx, removeWait, func() error {
+		plane, err := others.Plane(ctx)
+		if err != nil {
 			return err
 		}
+		out, err := others.Etcdctl(ctx, plane, "member", "list")
+		members := strings.Split(strings.TrimSpace(out.Stdout), "\n")
+		if err != nil || len(members) == 1 {
+			return err
+		}
+		for _, line := range members {
+			if fields := strings.Split(line, ", "); len(fields) > 2 && (fields[2] == name || fields[2] == "" && strings.Contains(line, peer)) {
+				_, err = others.Etcdctl(ctx, plane, "member", "remove", fields[0])
+			}
+		}
+		return err
+	})
+	if err != nil {
+		return fmt.Errorf("remove etcd member %s: %w", name, err)
 	}
 	return nil
 }

@@ -51,6 +51,12 @@ func ControlPlanes(inv *inventory.Inventory, first string) []*inventory.Host {
 // Hosts returns the connected control planes. The caller must not change the slice.
 func (a *Client) Hosts() []host.Host { return a.planes }
 
+// Without returns a client that does not use the named control plane.
+func (a *Client) Without(name string) *Client {
+	planes := slices.DeleteFunc(slices.Clone(a.planes), func(h host.Host) bool { return h.Name() == name })
+	return &Client{planes: planes, ipv6: a.ipv6, servers: a.servers}
+}
+
 // cachedPlane is a control plane whose API responded.
 type cachedPlane struct {
 	plane host.Host

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
@@ -37,8 +38,38 @@ func (m *member) reset(ctx context.Context, h host.Host, log func(string)) error
 	if err := releaseVolumes(ctx, h, kubeletFiles, etcdFiles, kube.Dir+"/manifests/*", kube.Dir+"/pki/*"); err != nil {
 		return err
 	}
+	if err := m.leaveEtcd(ctx, h); err != nil {
+		return err
+	}
+	if err := m.deleteNode(ctx); err != nil { // kubeadm join refuses the name of a Ready Node
+		return err
+	}
 	_, err := h.Run(ctx, host.Command{Args: resetCommand(m.node.ControlPlane), Output: log})
 	return err
+}
+
+// leaveEtcd removes a control plane from etcd before its data is deleted. kubeadm reset only warns
+// if it cannot do that, and deletes the data anyway (kubeadm 1.34, phases/reset/removeetcdmember.go),
+// which costs a cluster of two its quorum. Without admin.conf it does not try.
+func (m *member) leaveEtcd(ctx context.Context, h host.Host) error {
+	if !m.node.ControlPlane {
+		return nil
+	}
+	if err := etcd.RemoveMember(ctx, m.api, m.node.Name, m.node.Address); errors.Is(err, kube.ErrNoCluster) {
+		return nil // kubeadm may still find members that the inventory lacks
+	} else if err != nil {
+		return cli.Hint(fmt.Errorf("%w; %s keeps its data", err, m.node.Name),
+			"repeat the command when kubeinit status shows a healthy etcd; after a loss of quorum: kubeinit etcd restore")
+	}
+	return h.Remove(ctx, kube.AdminConf)
+}
+
+func (m *member) deleteNode(ctx context.Context) error {
+	_, err := m.api.Without(m.node.Name).Kubectl(ctx, "delete", "node", m.node.Name, "--ignore-not-found")
+	if err != nil && !errors.Is(err, kube.ErrNoCluster) {
+		return fmt.Errorf("remove node %s: %w", m.node.Name, err)
+	}
+	return nil
 }
 
 // unmountScript detaches a busy mount lazily, which also takes its files out of the directory.
@@ -90,14 +121,13 @@ func (m *member) Undo(ctx context.Context, h host.Host) error {
 	if err := releaseVolumes(ctx, h, deed.Deletes()...); err != nil {
 		return err
 	}
-	// kubeadm reset takes a control plane out of etcd while the API answers.
+	if err := m.leaveEtcd(ctx, h); err != nil {
+		return err
+	}
 	if err := intent.Restore(ctx); err != nil {
 		return err
 	}
-	if _, err := m.api.Kubectl(ctx, "delete", "node", m.node.Name, "--ignore-not-found"); err != nil && !errors.Is(err, kube.ErrNoCluster) {
-		return fmt.Errorf("remove node %s: %w", m.node.Name, err)
-	}
-	return nil
+	return m.deleteNode(ctx)
 }
 
 // observeHost runs observeScript. It fails if a rollback would delete a file that foreign says
@@ -156,7 +186,8 @@ func Drain(ctx context.Context, left *inventory.Inventory, hosts map[string]host
 }
 
 // ResetSteps returns the steps with which hosts leave a cluster whose decisions are unknown.
-// They are only for phase.Executor.Undo and PlanUndo.
+// They are only for phase.Executor.Undo and PlanUndo. Nodes and etcd members are removed through
+// hosts, which is nil if the whole cluster goes: then no API is needed.
 func ResetSteps(inv *inventory.Inventory, hosts map[string]host.Host) []phase.Step {
 	a := kube.NewClient(inv, hosts, "")
 	var out []phase.Step

@@ -28,6 +28,8 @@ type usedHost struct {
 	*actiontest.Machine
 	node, addons string // what kubectl prints
 	observed     string // what observeScript prints
+	members      string // what etcdctl member list prints
+	noQuorum     bool   // etcd refuses to remove a member
 	dead         bool   // the kubelet does not register
 	ran          []string
 }
@@ -41,6 +43,13 @@ func (h *usedHost) StopUnit(context.Context, string) error { return nil }
 func (h *usedHost) Run(ctx context.Context, c host.Command) (host.Output, error) {
 	text := strings.Join(c.Args, " ")
 	switch {
+	case strings.HasSuffix(text, "member list"):
+		return host.Output{Stdout: h.members}, nil
+	case strings.Contains(text, "member remove"):
+		if h.noQuorum {
+			return host.Output{}, &host.ExitError{Code: 1, Tail: []string{"etcdserver: unhealthy cluster"}}
+		}
+		h.ran = append(h.ran, "remove member "+c.Args[len(c.Args)-1])
 	case c.Args[0] == "kubectl" && strings.Contains(text, "get node"):
 		return host.Output{Stdout: h.node}, nil
 	case c.Args[0] == "kubectl" && strings.Contains(text, "daemonset/kube-proxy"):
@@ -233,5 +242,30 @@ func TestPlanOfAResetNamesTheLoss(t *testing.T) {
 	p, err := (&phase.Executor{Hosts: in.Hosts}).PlanUndo(t.Context(), ResetSteps(in.Inventory, in.Hosts), []string{"master01", "node01"})
 	if d := p.Destructive(); err != nil || len(d) != 1 || !strings.Contains(d[0].Changes[0].Destroys, "etcd data") {
 		t.Errorf("plan %+v, %v", p, err)
+	}
+}
+
+func TestControlPlaneKeepsItsDataUntilItHasLeftEtcd(t *testing.T) {
+	const other = "2b, started, master02, https://192.168.10.102:2380, https://192.168.10.102:2379, false\n"
+	for _, tt := range []struct {
+		name, member string
+		noQuorum     bool
+		want         []string
+	}{
+		{"voter", "1a, started, master01, https://192.168.10.101:2380, https://192.168.10.101:2379, false\n", false, []string{"remove member 1a", "delete node", "rollback"}},
+		{"learner that never started", "1a, unstarted, , https://192.168.10.101:2380, , true\n", false, []string{"remove member 1a", "delete node", "rollback"}},
+		{"no member", "", false, []string{"delete node", "rollback"}},
+		{"removal fails", "1a, started, master01, https://192.168.10.101:2380, https://192.168.10.101:2379, false\n", true, nil},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			leaving := newPlane(t, journal.Done, true)
+			staying := &usedHost{Machine: actiontest.New("master02"), members: tt.member + other, noQuorum: tt.noQuorum}
+			staying.Put(kube.AdminConf, "x", 0o600, 0, 0)
+			hosts := map[string]host.Host{"master01": leaving, "master02": staying}
+			_, err := (&phase.Executor{Hosts: hosts}).Undo(t.Context(), ResetSteps(newInput(t, nil).Inventory, hosts), []string{"master01"})
+			if ran := append(staying.ran, leaving.ran...); (err != nil) != tt.noQuorum || !slices.Equal(ran, tt.want) {
+				t.Errorf("%s: reset runs %q, %v; want %q", tt.name, ran, err, tt.want)
+			}
+		})
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"io/fs"
-	"net/netip"
 	"slices"
 	"strings"
 
@@ -98,8 +97,7 @@ func (m *member) seed(ctx context.Context, h host.Host, config string, log func(
 			return err
 		}
 	}
-	const peerPort = 2380 // EtcdListenPeerPort of kubeadm
-	return etcd.Seed(ctx, h, m.backup.Snapshot, "https://"+netip.AddrPortFrom(m.node.Address, peerPort).String(), images[at], log)
+	return etcd.Seed(ctx, h, m.backup.Snapshot, etcd.PeerURL(m.node.Address), images[at], log)
 }
 
 // deleteLost deletes the Nodes and pods of all other control planes. kubeadm join refuses the name
