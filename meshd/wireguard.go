@@ -60,6 +60,8 @@ With --import it converts this machine's existing wg-quick file to a meshd confi
 				return w.importQuick(cmd)
 			case w.checkScript:
 				return w.printScript(cmd)
+			case w.retired:
+				return explain(w.listRetired(cmd), &w.paths)
 			case w.newKey || w.restoreKey:
 				return explain(w.replaceKeys(cmd, args), &w.paths)
 			}
@@ -80,7 +82,8 @@ With --import it converts this machine's existing wg-quick file to a meshd confi
 	flags.StringVarP(&w.output, "output", "o", "", "write the imported configuration to `FILE`, and its key files beside it; nothing is overwritten")
 	flags.BoolVar(&w.newKey, "new-key", false, "replace the generated key of the peer, as after the loss of a phone")
 	flags.BoolVar(&w.restoreKey, "restore-key", false, "give the peer the key back that was retired when its entry was removed")
-	cmd.MarkFlagsMutuallyExclusive("new-key", "restore-key")
+	flags.BoolVar(&w.retired, "retired", false, "list the peers whose keys were retired and can be restored")
+	cmd.MarkFlagsMutuallyExclusive("new-key", "restore-key", "retired")
 	w.paths.addState(cmd)
 	return withConfirmation(&w.paths, cmd)
 }
@@ -93,6 +96,7 @@ type wireguardCommand struct {
 	qr, showKey          bool
 	checkScript          bool
 	newKey, restoreKey   bool
+	retired              bool
 	tunnels, prefixWords []string
 	importFile, output   string
 
@@ -117,14 +121,14 @@ func (w *wireguardCommand) usage(cmd *cobra.Command, args []string) error {
 	}
 	switch {
 	case w.importFile != "":
-		refuse("cannot be used with --import", "for", "qr", "show-key", "gateway", "interface", "pair", "check-script", "tunnel", "config", "state", "run", "new-key", "restore-key")
+		refuse("cannot be used with --import", "for", "qr", "show-key", "gateway", "interface", "pair", "check-script", "tunnel", "config", "state", "run", "new-key", "restore-key", "retired")
 	case w.checkScript:
-		refuse("cannot be used with --check-script", "for", "qr", "show-key", "gateway", "interface", "pair", "config", "state", "output", "new-key", "restore-key")
+		refuse("cannot be used with --check-script", "for", "qr", "show-key", "gateway", "interface", "pair", "config", "state", "output", "new-key", "restore-key", "retired")
 		w.parseTunnels(&errs)
-	case w.newKey || w.restoreKey:
-		refuse("cannot be used with --new-key and --restore-key", "for", "qr", "show-key", "gateway", "interface", "pair", "tunnel", "prefix", "output")
-		if len(args) == 0 {
-			errs.add("want the NAME of a peer")
+	case w.newKey || w.restoreKey || w.retired:
+		refuse("cannot be used with --new-key, --restore-key and --retired", "for", "qr", "show-key", "gateway", "interface", "pair", "tunnel", "prefix", "output")
+		if w.retired != (len(args) == 0) {
+			errs.add("want the NAME of a peer with --new-key and --restore-key, and none with --retired")
 		}
 	default:
 		refuse("needs --import", "output")

@@ -7,8 +7,31 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
+
+// listRetired is wireguard --retired.
+func (w *wireguardCommand) listRetired(cmd *cobra.Command) error {
+	keys, err := w.paths.client().PeerKeys(cmd.Context())
+	if err != nil {
+		return err
+	}
+	out := cmd.OutOrStdout()
+	if len(keys.Retired) == 0 {
+		fmt.Fprintln(out, "no retired keys")
+		return nil
+	}
+	t := new(table)
+	t.head("PEER", "RETIRED", "RESTORABLE UNTIL")
+	for _, r := range keys.Retired {
+		t.add(text(r.Name), text(r.Time.Local().Format(cli.TimeLayout)), text(r.Time.Add(attach.KeepRetired).Local().Format(cli.TimeLayout)))
+	}
+	t.print(out, coloured(cmd))
+	fmt.Fprintln(out, "\nto restore one, put its entry back, reload, and run: meshd wireguard --restore-key NAME")
+	return nil
+}
 
 // replaceKeys is wireguard --new-key and --restore-key.
 func (w *wireguardCommand) replaceKeys(cmd *cobra.Command, names []string) error {

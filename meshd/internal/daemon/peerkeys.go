@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
@@ -88,15 +87,8 @@ func (k *keyState) warnings(now time.Time) []string {
 	if k.err != nil {
 		return []string{fmt.Sprintf("the keys of removed WireGuard peers may still be stored: %v; fix that, and reload", k.err)}
 	}
-	var names []string
-	for _, r := range k.retired {
-		if now.Sub(r.Time) < warnRetired {
-			names = append(names, r.Name)
-		}
-	}
-	if len(names) == 0 {
+	if !slices.ContainsFunc(k.retired, func(r attach.Retired) bool { return now.Sub(r.Time) < warnRetired }) {
 		return nil
 	}
-	return []string{"the keys of WireGuard peers were retired with their entries; if that was a mistake, put the entries back, reload, and run: " +
-		"meshd wireguard --restore-key " + strings.Join(names, " ")}
+	return []string{"keys of WireGuard peers were retired with their entries; if that was a mistake, see: meshd wireguard --retired"}
 }

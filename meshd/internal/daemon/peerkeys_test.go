@@ -42,5 +42,5 @@ func TestKeyThatCouldNotBeRetiredIsNotUsedAgain(t *testing.T) {
 	if err := g.checkKeysRetired(without, with); err != nil {
 		t.Error(err)
 	}
-	warns("meshd wireguard --restore-key phone")
+	warns("meshd wireguard --retired")
 }
