@@ -3,6 +3,7 @@ package peers_test
 import (
 	"net/netip"
 	"testing"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
@@ -111,4 +112,15 @@ func TestFailureOfAnUnusedPathIsReportedAsIdle(t *testing.T) {
 	l.Calls.Take()
 	l.Table.PathChanged(two.ID, path.Path{Via: via.Direct(netip.MustParseAddrPort("192.0.2.9:17946")), IdleDown: true}, true)
 	l.Calls.Want(t, "unused path is down", "changed, idle", "set path 192.0.2.9:17946", "alive false", "changed, idle")
+}
+
+func TestReplyDuringAShutdownDoesNotDisproveIt(t *testing.T) {
+	l := peerstest.New()
+	two := l.CA.Gateway("gw-two", "two")
+	l.Add(two.Record())
+	before := time.Now()
+	l.Table.Stopped(two.ID)
+	if !l.Table.StoppedSince(two.ID, before.Add(time.Second)) || l.Table.StoppedSince(two.ID, time.Now().Add(time.Minute)) {
+		t.Error("want the peer stopped after a reply within a second, and running after one a minute later")
+	}
 }

@@ -258,12 +258,15 @@ func (t *Table) Stopped(id trust.GatewayID) {
 	t.prober.ProbeCurrent(id)
 }
 
-// StoppedSince reports whether a peer has announced its shutdown since its last reply to a probe.
+// shutdownTime is how long a peer may still answer probes after its shutdown notice.
+const shutdownTime = 2 * time.Second
+
+// StoppedSince reports whether a peer has announced its shutdown, and its last reply to a probe does not disprove that.
 func (t *Table) StoppedSince(id trust.GatewayID, reply time.Time) bool {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	at, stopped := t.stopped[id]
-	return stopped && !at.Before(reply)
+	return stopped && reply.Sub(at) < shutdownTime
 }
 
 // ClearStopped undoes Stopped, for a peer that answers again or was removed.
