@@ -5,6 +5,7 @@ package main
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/netip"
 	"os/exec"
@@ -149,6 +150,31 @@ func TestPlainWireGuardPeersAreInTheMesh(t *testing.T) {
 	}
 	// The laptop may speak for itself alone.
 	sh("laptop", "ip address add 192.168.30.77/32 dev lo; ! ping -q -c 2 -i 0.2 -W 1 -I 192.168.30.77 192.168.20.101; ip address del 192.168.30.77/32 dev lo")
+
+	// The laptop is lost, and its entry is removed while meshd is stopped. The next entry of that name has another key.
+	publicKey := func() string {
+		t.Helper()
+		var s ctl.Status
+		if err := json.Unmarshal([]byte(meshd("status", "--json")), &s); err != nil {
+			t.Fatal(err)
+		}
+		return s.Attachments[0].PublicKey
+	}
+	lost := publicKey()
+	for _, text := range []string{"", text} {
+		if err := errors.Join(lab.Stop(ctx, "gw10"), lab.World().Host("gw10").WriteFile("meshd.yaml", []byte(text), 0o600), lab.Run(ctx, "gw10", "--config", config)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if retired := meshd("wireguard", "--retired"); publicKey() == lost || !strings.Contains(retired, "laptop") {
+		t.Errorf("the key of the lost laptop is valid, or not among the retired ones:\n%s", retired)
+	}
+	if meshd("wireguard", "--restore-key", "laptop", "--yes"); publicKey() != lost {
+		t.Error("the key was not restored")
+	}
+	if meshd("wireguard", "--new-key", "laptop", "--yes"); publicKey() == lost {
+		t.Error("the key was not replaced")
+	}
 }
 
 // The router has what docs/wireguard.md says for two gateways. The preferred one is killed, and comes back.
