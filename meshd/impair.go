@@ -108,7 +108,7 @@ func newImpairSet() *cobra.Command {
 					return err
 				}
 				if n := len(p.Changes); n > 0 && p.Changes[n-1].At > 0 {
-					fmt.Fprintf(cmd.ErrOrStderr(), "applied the initial state of %s; meshd impair replay also applies its changes\n", file.name)
+					fmt.Fprintf(cmd.ErrOrStderr(), "this applies only the initial state of %s; meshd impair replay also applies its changes\n", file.name)
 				}
 				f.request.Impairments = file.impairments(p.At(0))
 				return f.ask(cmd)
