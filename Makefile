@@ -68,7 +68,7 @@ unit: ## unit tests without the race detector: the quickest check
 	go test ./...
 
 # Shortest first. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-kube%).
-SUITES ?= demo demo-nat demo-planet demo-trust demo-vyos demo-kernel test fuzz e2e-released firewalls packages kernel openvpn \
+SUITES ?= demo demo-nat demo-planet demo-trust demo-vyos demo-kernel test fuzz e2e-embed e2e-released firewalls packages kernel openvpn \
 	e2e-openvpn-versions soak-openvpn e2e race sim sim-idle experiment-blocks \
 	demo-kube demo-kube,ENDPOINT=haproxy demo-kube,SITE30=openvpn demo-disaster sim-removal e2e-kubelab e2e-kube
 SKIP ?=
@@ -154,6 +154,9 @@ race: ## all unit tests with the race detector; minutes
 
 e2e: deps ## end-to-end tests of meshd in network namespaces, three times each; root, minutes
 	.ci/netadmin go test -tags integration -count=3 -timeout 30m ./internal/lab/meshlab
+
+e2e-embed: ## nettest, gRPC and raft on the sockets of the Go library, and a program against a LAN; root, a minute
+	.ci/deps ip nft && .ci/netadmin go -C internal/lab/embedtest test -count=1 ./...
 
 e2e-released: deps native ## rolling upgrade of a mesh from every release; root, minutes
 	for release in $$(.ci/release); do \

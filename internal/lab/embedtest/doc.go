@@ -1,0 +1,3 @@
+// Package embedtest runs nettest, gRPC and hashicorp/raft on the sockets of package overlay, and a program against the
+// kernel of a LAN. make e2e-embed runs it.
+package embedtest
