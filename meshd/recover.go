@@ -63,7 +63,7 @@ func checkRecover(t *target, req ctl.RecoverRequest) (_ change, err error) {
 				return err
 			}
 			done, err = t.client.Recover(t.cmd.Context(), req)
-			return cli.Hint(err, "keep both secrets; restart meshd and run meshd recover again, which reports if the old secret is used up")
+			return cli.Hint(err, "keep both secrets, and run meshd recover again with the old one: if it was used, the new one is valid and meshd finishes the recovery by itself")
 		},
 		verify: func() (string, error) { return recoveryReport(req, done), nil },
 	}, nil
@@ -96,7 +96,7 @@ func recoveryReport(req ctl.RecoverRequest, done overlay.Recovery) string {
 }
 
 func membersBehind(what string, names []string, req ctl.RecoverRequest) string {
-	fate := "they are migrated if they reconnect before their certificates expire"
+	fate := "they are migrated if they reconnect within a year"
 	if req.Stolen {
 		fate = "they need new tickets"
 	}

@@ -36,7 +36,7 @@ func checkRotateGateway(t *target, _ []string) (change, error) {
 		},
 		act: func() error {
 			_, err := ctl.Rotate.Do(t.cmd.Context(), t.client, ctl.None{})
-			return cli.Hint(err, "retry until it succeeds: an issuer that has seen the new key no longer renews the old one")
+			return cli.Hint(err, "meshd status shows which ID is in use; if it is the old one, repeat the command")
 		},
 		verify: t.shownBy(func(s ctl.Status) (string, error) {
 			if s.Self.ID == t.Self.ID {

@@ -1044,19 +1044,12 @@ func TestExpiredPeerLosesItsRoutesWhateverItSays(t *testing.T) {
 	})
 }
 
-func TestGatewayWithAnExpiredCertificateDoesNotOpen(t *testing.T) {
+func TestExpiredCertificateDoesNotOpenWithAClockThatWasSetBack(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		birth := time.Now()
 		w := newIssuer(t)
 		w.sleepUntil(birth.Add(30*day + 3*time.Hour))
-		d := newDirectory(t, w.stores[0])
 		cfg := w.config(0)
-		cfg.Store = overlay.OpenDir(d.path)
-		err := w.mustNotOpen("expired", cfg)
-		if err != nil && (!strings.Contains(err.Error(), "own certificate") || !strings.Contains(err.Error(), "ended 2000-01-31")) {
-			t.Errorf("got %v, want an error about the own certificate with its end", err)
-		}
-		d.mustBe("expired", d.files)
 		// A clock that was set back does not bring it to life again: what it showed
 		// before is on disk.
 		before := w.stores[0].Clone()

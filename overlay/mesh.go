@@ -154,6 +154,7 @@ func (m *Mesh) start() {
 		{"port mapping", m.discovery.RunPortMapping},
 		{"suspend", m.discovery.RunSuspendWatch},
 		{"one-way paths", m.introducer.RunOneWay},
+		{"renewal after expiry", m.introducer.RunRenewal},
 		{"tls listener", m.introducer.RunTLSListener},
 		{"introduce over tls", m.introducer.RunTLS},
 		{"uplink failover", m.uplinks.Run},

@@ -39,7 +39,8 @@ import (
 )
 
 // Open starts the gateway that Init or Join made and returns when it is ready
-// to talk to peers; it does not wait until one answers. ctx bounds Open alone.
+// to talk to peers; it does not wait until one answers, nor until a certificate
+// that expired within the last year is renewed. ctx bounds Open alone.
 // What Open created is removed again if it returns an error: ErrNoState,
 // ErrStateInUse, ErrStateCorrupt, ErrStateExposed, a *GrantError for a route that
 // is not granted, ErrUnsupported, an error of the socket (a port in use is
@@ -284,7 +285,7 @@ func (m *Mesh) buildServices(last lastRun) {
 	})
 	m.introducer = introduce.New(introduce.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Port: m.port, Prober: m.prober, Streams: m.streams,
-		Discovery: m.discovery, Publisher: m.publisher, Listener: e, Boot: m.boot, TLSPort: cfg.Relaying.TLS,
+		Discovery: m.discovery, Publisher: m.publisher, Renewer: m.membership, Listener: e, Boot: m.boot, TLSPort: cfg.Relaying.TLS,
 	})
 	replication := replicate.Config{Self: self, Report: report, Registry: registry, Peers: m.peers, Prober: m.prober, Streams: m.streams, Gossip: m.gossip}
 	m.antiEntropy, m.broadcaster = replicate.NewAntiEntropy(replication), replicate.NewBroadcaster(replication)

@@ -178,6 +178,9 @@ func (e events) introduced(identity trust.IdentityKey, b []byte, from via.Path) 
 }
 
 func (e events) enrolment(ctx context.Context, request []byte, from via.Path) ([]byte, error) {
+	if trust.IsRenewalRequest(request) {
+		return e.m.membership.HandleRenewalRequest(ctx, request)
+	}
 	return e.m.enrol.Handle(ctx, request, from)
 }
 
@@ -222,6 +225,8 @@ func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request,
 	switch m := e.m; req.Op {
 	case peerapi.OpRenew, peerapi.OpRotate:
 		return m.membership.HandleRenew(ctx, from, req, resp)
+	case peerapi.OpRenewExpired:
+		return m.membership.HandleRenewExpired(ctx, from, req, resp)
 	case peerapi.OpWidened:
 		return m.membership.HandleWidened(ctx, from, req, resp)
 	case peerapi.OpLedger:

@@ -113,10 +113,7 @@ func (i *Issuer) SignRevocations(now time.Time) (raws [][]byte, err error) {
 		if i.cfg.Registry.RevokedUntil(i.delegation, kind, target, covered) {
 			return
 		}
-		raw, failed := trust.Revocation{
-			Kind: kind, Target: target, Delegation: i.delegation, KeepUntil: until.Add(revocationMargin).Truncate(time.Second),
-			Number: uint64(max(1, now.Unix())), // increases even if the ledger is lost
-		}.Sign(i.cfg.Root.ID(), i.key)
+		raw, failed := i.signRevocation(kind, target, until, now)
 		raws, err = append(raws, raw), cmp.Or(err, failed)
 	}
 	l := i.ledger
@@ -147,6 +144,28 @@ func (i *Issuer) SignRevocations(now time.Time) (raws [][]byte, err error) {
 		return nil, err
 	}
 	return raws, nil
+}
+
+// ProveRemoval returns a new revocation for the holder of a certificate if it has a tombstone, else nil. It tells a
+// gateway of its removal after the revocations in the mesh have expired.
+func (i *Issuer) ProveRemoval(c *trust.Certificate, now time.Time) [][]byte {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if !i.ledger.members.rows[originOf(c)].removed() {
+		return nil
+	}
+	raw, err := i.signRevocation(trust.RevokeIdentity, c.Identity[:], now.Add(CertificateLifetime), now)
+	if err != nil {
+		return nil
+	}
+	return [][]byte{raw}
+}
+
+func (i *Issuer) signRevocation(kind trust.RevocationKind, target []byte, until, now time.Time) ([]byte, error) {
+	return trust.Revocation{
+		Kind: kind, Target: target, Delegation: i.delegation, KeepUntil: until.Add(revocationMargin).Truncate(time.Second),
+		Number: uint64(max(1, now.Unix())), // increases even if the ledger is lost
+	}.Sign(i.cfg.Root.ID(), i.key)
 }
 
 // cancellation is the target of the revocation that tells a restored issuer of a cancelled ticket. No certificate

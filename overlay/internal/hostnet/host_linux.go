@@ -32,6 +32,7 @@ type Host struct {
 
 	turn    chan struct{} // holds one token: its holder may change the host
 	journal *journal      // guarded by turn; what is on disk
+	unsaved bool          // guarded by turn; the disk was full, and journal is ahead of it
 	bypass  []BypassRoute // guarded by turn; those that stand, replaced whole
 
 	preferred atomic.Pointer[map[netip.Addr]BypassRoute]
@@ -148,7 +149,7 @@ func (h *Host) undo(link string) error {
 	settings, err := h.restore(h.journal.settings)
 	rest.settings, errs = settings, append(errs, err)
 	h.journal = rest
-	return errors.Join(append(errs, h.store.save(rest))...)
+	return errors.Join(append(errs, h.save(rest))...)
 }
 
 // Apply makes the host as desired and changes nothing that is so already. It
@@ -179,6 +180,9 @@ func (h *Host) apply(ctx context.Context, d Desired) error {
 		return err
 	}
 	errs := []error{h.follow()}
+	if h.unsaved {
+		errs = append(errs, h.save(h.journal))
+	}
 	h.journal.index = link.Attrs().Index // on disk with the first address
 	if !h.sys.ipv6(h.cfg.Link) {
 		var err error
@@ -264,11 +268,24 @@ func (h *Host) keep(next *journal) error {
 		slices.Equal(next.lan, h.journal.lan) {
 		return nil
 	}
-	if err := h.store.save(next); err != nil {
+	if err := h.save(next); err != nil {
 		return err
 	}
 	h.journal = next
 	return nil
+}
+
+// save stores a journal. With Config.AllowFullDisk a full disk is no error, and the next Apply repeats the write.
+func (h *Host) save(j *journal) error {
+	err := h.store.save(j)
+	full := h.cfg.AllowFullDisk && (errors.Is(err, unix.ENOSPC) || errors.Is(err, unix.EDQUOT))
+	if full && !h.unsaved {
+		h.log.Warn("changes to the host are not journaled; a crash would leave them in place", "err", err)
+	}
+	if h.unsaved = full; full {
+		return nil
+	}
+	return err
 }
 
 // Close undoes everything that this Host did: routes and addresses are removed, settings restored in

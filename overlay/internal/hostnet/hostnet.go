@@ -130,6 +130,9 @@ type Config struct {
 	// Keep takes over what an earlier run left on the interface, if that is still the same:
 	// addresses, routes and settings stay as they are until Apply.
 	Keep bool
+	// AllowFullDisk changes the host even if the disk has no space for the journal. Close
+	// still undoes the changes; the next Open after a crash does not.
+	AllowFullDisk bool
 	// Logger gets what is worth telling; nil discards it.
 	Logger *slog.Logger
 }

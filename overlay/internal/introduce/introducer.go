@@ -5,6 +5,8 @@ package introduce
 
 import (
 	"context"
+	"errors"
+	"maps"
 	"math/rand/v2"
 	"net"
 	"slices"
@@ -18,6 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
@@ -39,8 +42,9 @@ const (
 	maxStored = 4
 )
 
-// Streams is the part of stream.Transport that dials an introduction.
+// Streams is the part of stream.Transport that dials introductions and renewal requests.
 type Streams interface {
+	Enrol(ctx context.Context, to via.Path, request []byte) ([]byte, error)
 	Introduce(ctx context.Context, to via.Path) (trust.GatewayID, error)
 }
 
@@ -77,6 +81,7 @@ type Config struct {
 	Streams   Streams
 	Discovery *discovery.Service
 	Publisher *announce.Publisher
+	Renewer   Renewer
 	Listener  Listener
 
 	Boot    trust.BootID
@@ -87,12 +92,13 @@ type Config struct {
 type Introducer struct {
 	cfg       Config
 	oneWay    map[trust.GatewayID]*backoff // used by RunOneWay only
+	callers   chan via.Path                // for RunRenewal
 	listening atomic.Bool                  // on cfg.TLSPort
 }
 
 // New returns an Introducer.
 func New(cfg Config) *Introducer {
-	return &Introducer{cfg: cfg, oneWay: make(map[trust.GatewayID]*backoff)}
+	return &Introducer{cfg: cfg, oneWay: make(map[trust.GatewayID]*backoff), callers: make(chan via.Path, maxStored)}
 }
 
 // Run introduces this gateway to all seeds and some stored peers at once, and then with backoff to those that do not
@@ -139,15 +145,24 @@ func each(ctx context.Context, paths []via.Path, dial func(context.Context, via.
 	_ = g.Wait() // no function returns an error
 }
 
+// introduce sends a renewal request first if this gateway's certificate has expired, or afterwards if the other
+// gateway refuses: the reply then says why.
 func (i *Introducer) introduce(ctx context.Context, to via.Path) {
-	if id, ok := i.dial(ctx, to); ok {
+	if i.cfg.Self.Expired() && !i.requestRenewal(ctx, to) && i.cfg.Self.Expired() {
+		return
+	}
+	id, err := i.dial(ctx, to)
+	if errors.Is(err, stream.ErrRefused) && i.requestRenewal(ctx, to) {
+		id, err = i.dial(ctx, to)
+	}
+	if err == nil {
 		i.cfg.Report.Log.Debug("introduced", "peer", id.Short(), "endpoint", to)
 		i.cfg.Listener.IntroductionAnswered(ctx, id)
 	}
 }
 
 // dial performs one introduction. If it succeeds, both sides have each other's record.
-func (i *Introducer) dial(ctx context.Context, to via.Path) (trust.GatewayID, bool) {
+func (i *Introducer) dial(ctx context.Context, to via.Path) (trust.GatewayID, error) {
 	ctx, cancel := context.WithTimeout(ctx, Timeout)
 	defer cancel()
 	id, err := i.cfg.Streams.Introduce(ctx, to)
@@ -155,14 +170,21 @@ func (i *Introducer) dial(ctx context.Context, to via.Path) (trust.GatewayID, bo
 		i.cfg.Report.Count("introduction.failed")
 		i.cfg.Report.Log.Debug("introduction not answered", "endpoint", to, "err", err)
 	}
-	return id, err == nil
+	return id, err
 }
 
 // unreachable returns the paths to the seeds and to some stored endpoints at which no peer answers probes.
 func (i *Introducer) unreachable() []via.Path {
 	live, down := i.cfg.Peers.EndpointsByLiveness()
-	out := peers.Sample(down, maxStored)
-	for _, addr := range i.cfg.Discovery.RemoteSeeds() {
+	stored, expired := maxStored, 1
+	if i.cfg.Self.Expired() { // any gateway can forward the renewal request
+		live, down, stored = nil, slices.AppendSeq(down, maps.Keys(live)), maxConcurrent/2
+	}
+	if len(live) == 0 { // the whole mesh may have been off
+		expired = maxConcurrent / 2
+	}
+	out := peers.Sample(down, stored)
+	for _, addr := range append(peers.Sample(i.cfg.Peers.ExpiredEndpoints(), expired), i.cfg.Discovery.RemoteSeeds()...) {
 		if !live[addr] && !slices.Contains(out, addr) {
 			out = append(out, addr)
 		}

@@ -45,6 +45,8 @@ func (s stub) Introduce(context.Context, via.Path) (trust.GatewayID, error) {
 	return trust.GatewayID{}, nil
 }
 
+func (stub) Enrol(context.Context, via.Path, []byte) ([]byte, error) { return nil, net.ErrClosed }
+
 // newIntroducer returns the Introducer of a gateway that has one peer.
 func newIntroducer(seeds ...netip.AddrPort) (*Introducer, *peerstest.Local, *statetest.Gateway) {
 	l := peerstest.New()

@@ -60,6 +60,13 @@ func (i *Introducer) Verify(identity trust.IdentityKey, b []byte, from via.Path)
 		report.Count("introduction.self")
 		return trust.GatewayID{}, errors.New("introduction of ourselves")
 	}
+	if i.cfg.Self.Expired() {
+		select {
+		case i.callers <- from:
+		default:
+		}
+		return trust.GatewayID{}, errExpired
+	}
 	if err := registry.OfferVerified(r, peers.FromIntroduction); err != nil {
 		return trust.GatewayID{}, err
 	}

@@ -63,5 +63,5 @@ func (i *Introducer) oneWayDue(now time.Time) (out []via.Path) {
 
 func (i *Introducer) reintroduce(ctx context.Context, to via.Path) {
 	i.cfg.Report.Count("introduction.knocks")
-	i.dial(ctx, to)
+	_, _ = i.dial(ctx, to) // dial counts a failure
 }

@@ -74,7 +74,8 @@ func (i *Introducer) RunTLS(ctx context.Context) error {
 	return nil
 }
 
-// unreachableTLS returns the TLS paths to the relays that do not answer, and to the seeds if no peer answers.
+// unreachableTLS returns the TLS paths to the relays that do not answer, and to the seeds and expired relays if
+// no peer answers.
 func (i *Introducer) unreachableTLS() (out []via.Path) {
 	isolated := true
 	for _, r := range i.cfg.Registry.All() {
@@ -86,6 +87,9 @@ func (i *Introducer) unreachableTLS() (out []via.Path) {
 	}
 	if isolated {
 		out = append(out, i.cfg.Discovery.SeedTLSPaths()...)
+		for _, r := range i.cfg.Registry.Expired() {
+			out = append(out, i.cfg.Discovery.TLSPaths(r)...)
+		}
 	}
 	slices.SortFunc(out, via.Path.Compare)
 	return slices.Compact(out)

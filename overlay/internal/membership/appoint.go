@@ -17,6 +17,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
+var errNotCertified = errors.New("the issuing key is stored, and takes effect once the gateway can store a new certificate")
+
 // AddIssuer makes a member an issuer of its organisation. This gateway needs the root CA key.
 func (s *Service) AddIssuer(ctx context.Context, gateway string) error {
 	ids, err := s.registry.Resolve(gateway)
@@ -125,7 +127,7 @@ func (s *Service) becomeIssuer(ctx context.Context, key ed25519.PrivateKey, d *t
 	s.report.Audit(telemetry.Issuer, c.Gateway, c.Site, "appointed by %s", by)
 	if err := s.renew(ctx); err != nil && s.outdated() { // else a concurrent renewal was faster
 		s.stale.Fire()
-		return fmt.Errorf("the issuing key is stored, and takes effect once the gateway can store a new certificate: %w", err)
+		return fmt.Errorf("%w: %w", errNotCertified, err)
 	}
 	return nil
 }

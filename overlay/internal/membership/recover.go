@@ -101,16 +101,17 @@ func (s *Service) recoveryKey(secret ca.Secret) (ed25519.PrivateKey, error) {
 	return nil, fmt.Errorf("%w: %s", ca.ErrRecoverySecret, why)
 }
 
-// splitMembers returns the members that stay, this gateway first, and those that are revoked.
+// splitMembers returns the members that stay, this gateway first, and those that are revoked. A member
+// whose certificate has expired is one of them for as long as it can be renewed.
 func (s *Service) splitMembers(without []string) (kept, dropped []*record.Record, err error) {
-	members := s.registry.Members()
+	members := append(s.registry.Members(), s.registry.Expired()...)
 	excluded, err := s.resolveOthers(members, without)
 	for _, r := range members {
 		switch name := r.Chain.Certificate.Gateway; {
 		case r.ID == s.self.ID:
 		case excluded[r.ID], s.registry.SameOrganisation(r) && name == s.self.Certificate().Gateway:
 			dropped = append(dropped, r)
-		case r.Capabilities&record.Recovers == 0:
+		case r.Capabilities&record.Recovers == 0 && r.ValidAt(s.self.Now()):
 			err = errors.Join(err, fmt.Errorf("the version of %s cannot follow a recovery: upgrade it first, or go on without it", name))
 		default:
 			kept = append(kept, r)
@@ -146,12 +147,12 @@ func (s *Service) resolveOthers(members []*record.Record, names []string) (_ map
 func (s *Service) issuersAfter(kept []*record.Record, req RecoverRequest) (map[trust.GatewayID]bool, error) {
 	issuers, served := make(map[trust.GatewayID]bool), map[string]bool{s.registry.OrganisationOf(kept[0]): true}
 	for _, r := range kept {
-		if r.Issues && (req.KeepIssuers || !s.registry.SameOrganisation(r)) {
+		if r.Issues && r.ValidAt(s.self.Now()) && (req.KeepIssuers || !s.registry.SameOrganisation(r)) {
 			issuers[r.ID], served[s.registry.OrganisationOf(r)] = true, true
 		}
 	}
 	for _, r := range kept {
-		if name := s.registry.OrganisationOf(r); req.Stolen && !served[name] {
+		if name := s.registry.OrganisationOf(r); req.Stolen && !served[name] && r.ValidAt(s.self.Now()) {
 			return nil, fmt.Errorf("organisation %s would have no issuer: recover at one of its gateways, or without them", name)
 		}
 	}

@@ -40,6 +40,10 @@ func (s *Service) renewIfDue(ctx context.Context) {
 		s.report.Warn("renew", "") // it may have been renewed for another reason
 		return
 	}
+	if s.self.Expired() && s.Issuer() == nil {
+		s.warnUnrenewed(s.errExpired()) // the introducer sends the requests
+		return
+	}
 	err := s.renew(ctx)
 	if err == nil {
 		s.lastRenewal = time.Now()
@@ -56,9 +60,9 @@ func (s *Service) warnUnrenewed(err error) {
 	s.report.WarnIf("renew", fmt.Sprintf("certificate ends %s and could not be renewed yet", c.NotAfter.Format(time.DateTime)), err)
 }
 
-// unusable reports whether this gateway's certificate is outdated, or was signed here while the clock was ahead.
+// unusable reports whether this gateway's certificate is outdated, has expired, or was signed here while the clock was ahead.
 func (s *Service) unusable(now time.Time) bool {
-	return s.outdated() || s.self.SelfIssued() && ca.NotYetValid(s.self.Certificate(), now)
+	return s.outdated() || s.self.Expired() || s.self.SelfIssued() && ca.NotYetValid(s.self.Certificate(), now)
 }
 
 // outdated reports whether this gateway's certificate is from a replaced root CA. An issuer's certificate must also
@@ -81,7 +85,7 @@ func (s *Service) Resume() error {
 	}
 	chain, err := i.Renew(s.self.Chain(), now)
 	if err == nil {
-		err = s.store(s.self.ID, chain)
+		err = s.store(s.self.Certificate().Gateway, chain)
 	}
 	s.warnUnrenewed(err) // Upkeep retries
 	return nil
@@ -94,7 +98,7 @@ func (s *Service) renew(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
-		return s.adopt(s.self.ID, chain)
+		return s.adopt(s.self.Certificate().Gateway, chain)
 	}
 	return s.tryIssuers(func(id trust.GatewayID) error { return s.renewAt(ctx, id) })
 }
@@ -104,7 +108,7 @@ func (s *Service) renewAt(ctx context.Context, issuer trust.GatewayID) error {
 	if err != nil {
 		return err
 	}
-	return s.adopt(issuer, chain)
+	return s.adopt(s.registry.NameOf(issuer), chain)
 }
 
 // fetchChain requests a certificate chain and does not verify it.
@@ -121,7 +125,7 @@ func (s *Service) fetchChain(ctx context.Context, issuer trust.GatewayID, req pe
 }
 
 // adopt verifies a renewed certificate and makes it the current one.
-func (s *Service) adopt(from trust.GatewayID, chain trust.Chain) error {
+func (s *Service) adopt(from string, chain trust.Chain) error {
 	before := s.self.Granted()
 	if err := s.store(from, chain); err != nil {
 		return err
@@ -130,13 +134,13 @@ func (s *Service) adopt(from trust.GatewayID, chain trust.Chain) error {
 }
 
 // store is adopt without the listener.
-func (s *Service) store(from trust.GatewayID, chain trust.Chain) error {
+func (s *Service) store(from string, chain trust.Chain) error {
 	if err := s.self.Adopt(chain.Delegation.Raw(), chain.Certificate.Raw()); err != nil {
 		return err
 	}
 	c := s.self.Certificate()
 	s.report.Log.Info("certificate renewed", "generation", c.Generation)
-	s.report.Audit(telemetry.Certified, c.Gateway, c.Site, "renewed by %s until %s", s.registry.NameOf(from), c.NotAfter.UTC().Format(time.RFC3339))
+	s.report.Audit(telemetry.Certified, c.Gateway, c.Site, "renewed by %s until %s", from, c.NotAfter.UTC().Format(time.RFC3339))
 	return nil
 }
 
@@ -201,10 +205,8 @@ func (s *Service) HandleRenew(ctx context.Context, from trust.GatewayID, req pee
 		return peers.ErrUnknownGateway
 	}
 	name := r.Chain.Certificate.Gateway
-	limit, _ := s.renewals.LoadOrStore(name, rate.NewLimiter(rate.Every(time.Minute), renewBurst))
-	if !limit.(*rate.Limiter).Allow() {
-		s.report.Count("api.limited")
-		return errors.New("too many renewals; there is one more each minute")
+	if err := s.limitRenewals(name); err != nil {
+		return err
 	}
 	identity, kind := r.Chain.Certificate.Identity, telemetry.Certified
 	if n := len(identity); req.Op == peerapi.OpRotate {
@@ -227,5 +229,15 @@ func (s *Service) HandleRenew(ctx context.Context, from trust.GatewayID, req pee
 	s.report.Audit(kind, c.Gateway, c.Site, "renewed here until %s", c.NotAfter.UTC().Format(time.RFC3339))
 	resp.Delegation = base64.StdEncoding.EncodeToString(chain.Delegation.Raw())
 	resp.Certificate = base64.StdEncoding.EncodeToString(c.Raw())
+	return nil
+}
+
+// limitRenewals returns an error if a member has had too many certificates.
+func (s *Service) limitRenewals(name string) error {
+	limit, _ := s.renewals.LoadOrStore(name, rate.NewLimiter(rate.Every(time.Minute), renewBurst))
+	if !limit.(*rate.Limiter).Allow() {
+		s.report.Count("api.limited")
+		return errors.New("too many renewals; there is one more each minute")
+	}
 	return nil
 }

@@ -73,8 +73,9 @@ type Service struct {
 	rotated    loop.Trigger
 	nextRecord atomic.Pointer[[]byte] // signed with the keys of the next run; nil until Rotate
 
-	renewMu     sync.Mutex // held by renewIfDue; guards lastRenewal
+	renewMu     sync.Mutex // held by renewIfDue; guards lastRenewal and refusal
 	lastRenewal time.Time
+	refusal     error // the last reply to a renewal request, while the certificate is expired
 
 	leaveMu sync.Mutex // guards leaving
 	leaving [][]byte   // revocations that are stored, and enforced once their gateways have the response

@@ -19,6 +19,8 @@ const (
 	OpCandidate = "candidate" // requests the public half of a new issuing key
 	OpAppoint   = "appoint"   // delivers the delegation of that key
 
+	OpRenewExpired = "renew-expired" // forwards a renewal request (Object) to an issuer; the response has the reply
+
 	// Package psk.
 	OpEncapsulate = "encapsulate" // sends an ML-KEM-768 encapsulation key; the response has the ciphertext
 	OpPreshare    = "preshare"    // confirms that the ciphertext has arrived

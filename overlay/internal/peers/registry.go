@@ -58,6 +58,9 @@ type Registry struct {
 	replaced    atomic.Pointer[replacement] // the latest; an earlier gateway introduces itself again
 	policy      policyState
 
+	expiredMu sync.Mutex // guards expired
+	expired   []*record.Record
+
 	saving  sync.Mutex // guards unsaved; keeps an older version of a file from being written last
 	unsaved bool       // the last write of the revocations failed
 }
@@ -80,8 +83,10 @@ func OpenRegistry(self *state.Identity, report *telemetry.Reporter, memo *record
 		return nil, err
 	}
 	var err error
-	g.stored, err = state.LoadList(self.Store, state.FileRecords)
-	return g, err
+	if g.stored, err = state.LoadList(self.Store, state.FileRecords); err != nil {
+		return nil, err
+	}
+	return g, g.loadExpired()
 }
 
 // Stored returns the records of the last run, unverified, until Restore is called.
@@ -90,7 +95,7 @@ func (g *Registry) Stored() [][]byte { return g.stored }
 // Restore offers the records of the last run. Call it once the listener is ready.
 func (g *Registry) Restore() {
 	for _, raw := range g.stored {
-		_, _ = g.Offer(raw, FromDisk) // one that has expired meanwhile is refused and counted
+		_, _ = g.Offer(raw, FromDisk) // the registry counts a bad one
 	}
 	g.stored = nil
 }
@@ -117,7 +122,7 @@ func (g *Registry) LastPort() (most uint16) {
 // Save stores all records, and the revocations if their last write failed.
 func (g *Registry) Save() error {
 	var raws [][]byte
-	for _, r := range g.book.All() {
+	for _, r := range append(g.book.All(), g.Expired()...) {
 		raws = append(raws, r.Raw)
 	}
 	return errors.Join(g.FlushRevocations(), state.SaveList(g.self.Store, state.FileRecords, raws))
@@ -161,6 +166,9 @@ func (g *Registry) ReplacedBy(id trust.GatewayID) (*record.Record, bool) {
 
 // PutOwn verifies a record that this gateway signed and makes it the current one.
 func (g *Registry) PutOwn(raw []byte) (*record.Record, error) {
+	if g.self.Expired() {
+		return g.book.PutOwnExpired(raw, g.self.Now())
+	}
 	return g.book.PutOwn(raw, g.self.Now())
 }
 
@@ -207,7 +215,7 @@ func (g *Registry) Run(ctx context.Context) error {
 // Expire drops expired records and revocations.
 func (g *Registry) Expire() {
 	now := g.self.Now()
-	for _, id := range g.book.Expire(now) {
+	for _, id := range g.expireRecords(now) {
 		g.listener.GatewayRemoved(id)
 	}
 	g.revocations.Expire(now)

@@ -124,9 +124,9 @@ func (t *Table) Save() error {
 	validated := maps.Clone(t.validated)
 	t.mu.Unlock()
 	stored := make(map[string]netip.AddrPort, len(validated))
-	for id, addr := range validated {
-		if _, known := t.registry.Get(id); known {
-			stored[id.String()] = addr
+	for _, r := range append(t.registry.All(), t.registry.Expired()...) {
+		if addr, ok := validated[r.ID]; ok {
+			stored[r.ID.String()] = addr
 		}
 	}
 	return state.SaveJSON(t.self.Store, filePeers, stored)

@@ -392,13 +392,23 @@ func (b *Book) supersedeLocked(ids []trust.GatewayID) {
 }
 
 // PutOwn verifies and takes in a record that this gateway made.
-func (b *Book) PutOwn(raw []byte, now time.Time) (*Record, error) {
+func (b *Book) PutOwn(raw []byte, now time.Time) (*Record, error) { return b.putOwn(raw, now, false) }
+
+// PutOwnExpired is PutOwn for a gateway that runs with an expired certificate until it is renewed.
+func (b *Book) PutOwnExpired(raw []byte, now time.Time) (*Record, error) {
+	return b.putOwn(raw, now, true)
+}
+
+func (b *Book) putOwn(raw []byte, now time.Time, expired bool) (*Record, error) {
 	r, err := Decode(raw)
 	if err != nil {
 		return nil, err
 	}
 	r.sum = sha256.Sum256(raw)
-	if err := b.verify(r, now); err != nil {
+	if err = b.verify(r, now); expired && errors.Is(err, trust.ErrExpired) {
+		err = r.verifyContent(b.root)
+	}
+	if err != nil {
 		return nil, err
 	}
 	if r.ID != b.self {

@@ -247,6 +247,11 @@ func (r *Record) verify(root *trust.Root, now time.Time) error {
 	if err := root.ValidAt(r.Chain, now); err != nil {
 		return fmt.Errorf("record: %w", err)
 	}
+	return r.verifyContent(root)
+}
+
+// verifyContent is verify without the validity of the certificate.
+func (r *Record) verifyContent(root *trust.Root) error {
 	c := r.Chain.Certificate
 	if !r.object.Verify(root.ID(), 0, c.Identity[:]) {
 		return fmt.Errorf("record of %s: %w", c.Gateway, trust.ErrSignature)

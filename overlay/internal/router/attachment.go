@@ -119,7 +119,7 @@ func (a *attachments) cleanUp() error {
 
 func (a *attachments) open(name string) (*hostnet.Host, error) {
 	return hostnet.Open(hostnet.Config{
-		Link: name, Journal: filepath.Join(a.dir, journalPrefix+name+journalSuffix), Logger: a.log.With("interface", name),
+		Link: name, Journal: filepath.Join(a.dir, journalPrefix+name+journalSuffix), AllowFullDisk: true, Logger: a.log.With("interface", name),
 	})
 }
 

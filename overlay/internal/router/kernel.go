@@ -36,7 +36,7 @@ func openKernel(cfg Config) (Host, error) {
 		return nil, errors.New("device tun: want a store in a directory, for the journal of host settings")
 	}
 	dir, log := filepath.Clean(cfg.Dir), cfg.Report.Log
-	host, err := hostnet.Open(hostnet.Config{Link: cfg.Interface, Journal: filepath.Join(dir, "hostnet.journal"), Keep: cfg.Adopt, Logger: log})
+	host, err := hostnet.Open(hostnet.Config{Link: cfg.Interface, Journal: filepath.Join(dir, "hostnet.journal"), Keep: cfg.Adopt, AllowFullDisk: true, Logger: log})
 	if err != nil {
 		return nil, err
 	}

@@ -16,9 +16,11 @@ const fileTime = "time"
 // corrected later; then the stored time is wrong. NotBefore of the gateway's certificate, signed by another
 // machine, tells the two apart: an earlier wall clock is wrong, a later one is trusted.
 type clock struct {
-	stored     time.Time // the latest time of an earlier run
-	loaded     time.Time // when that was read, by the monotonic clock
-	selfIssued bool      // this gateway signed its certificate, by this same clock
+	stored     time.Time          // the latest time of an earlier run
+	loaded     time.Time          // when that was read, by the monotonic clock
+	issuer     bool               // the store has an issuing key
+	expired    *trust.Certificate // the certificate with which this run started, if it had expired
+	selfIssued bool               // this gateway signed its certificate, by this same clock
 }
 
 func loadClock(store Store, chain trust.Chain) (clock, error) {
@@ -26,7 +28,12 @@ func loadClock(store Store, chain trust.Chain) (clock, error) {
 	if err := LoadJSON(store, fileTime, &c.stored); err != nil {
 		return c, err
 	}
+	key, err := LoadOptional(store, FileIssuer)
+	if err != nil {
+		return c, err
+	}
 	issuing, err := LoadOptional(store, FileIssuing)
+	c.issuer = key != nil
 	c.selfIssued = bytes.Equal(issuing, chain.Delegation.Raw())
 	return c, err
 }
@@ -47,17 +54,48 @@ func (s *Identity) Now() time.Time {
 // SelfIssued reports whether the certificate with which this run started was signed by this gateway.
 func (s *Identity) SelfIssued() bool { return s.clock.selfIssued }
 
-// SaveTime stores the current time, for a host whose clock resets at boot.
-func (s *Identity) SaveTime() error { return SaveJSON(s.Store, fileTime, s.Now()) }
+// Expired reports whether this gateway's certificate has expired. Peers then accept nothing from it but a renewal request.
+func (s *Identity) Expired() bool {
+	return errors.Is(s.Root.ValidAt(s.Chain(), s.Now()), trust.ErrExpired)
+}
 
-// checkExpiry refuses to start with an expired certificate, even if the clock was set back since.
+// SaveTime stores the current time, for a host whose clock resets at boot. A run that started with an expired
+// certificate stores none until the renewal: its clock may be ahead, and checkExpiry would refuse the next start.
+func (s *Identity) SaveTime() error {
+	if s.clock.expired == s.Certificate() {
+		return nil
+	}
+	return SaveJSON(s.Store, fileTime, s.Now())
+}
+
+// checkExpiry refuses to start with an expired certificate that cannot be renewed, or that only a clock which was set
+// back makes valid.
 func (s *Identity) checkExpiry(chain trust.Chain, now time.Time) error {
-	err := s.verify(chain, Latest(Latest(now, s.clock.stored), chain.Certificate.NotBefore))
-	if errors.Is(err, trust.ErrExpired) && s.Root.ValidAt(chain, now) == nil {
+	c := chain.Certificate
+	latest := Latest(Latest(now, s.clock.stored), c.NotBefore)
+	err := s.verify(chain, latest)
+	switch {
+	case !errors.Is(err, trust.ErrExpired):
+		return err
+	case s.Root.ValidAt(chain, now) == nil:
 		return fmt.Errorf("%w; the clock here says %s, but it has been %s here: if that was wrong, remove the file %q of the state",
 			err, now.UTC().Format(time.DateTime), s.clock.stored.UTC().Format(time.DateTime), fileTime)
+	case c.Ephemeral:
+		return err
+	case !s.clock.issuer && latest.After(c.NotAfter.Add(RenewalGrace)):
+		return fmt.Errorf("%w, and is not renewed after more than a year; fix: if it is not %s now, set the clock; else get a new ticket on an issuer"+
+			" (meshd ticket --site %s --gateway %s%s), move this state directory away, and run meshd join",
+			err, latest.UTC().Format(time.DateOnly), c.Site, c.Gateway, prefixFlags(c))
 	}
-	return err
+	s.clock.expired = c
+	return nil
+}
+
+func prefixFlags(c *trust.Certificate) (flags string) {
+	for _, p := range c.Prefixes() {
+		flags += " --prefix " + p.String()
+	}
+	return flags
 }
 
 // Latest returns the later of two times.

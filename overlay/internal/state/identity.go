@@ -120,11 +120,11 @@ func (s *Identity) SetIssuingKey(key ed25519.PrivateKey) { s.issuing.Store(&key)
 
 // verify checks that a chain is valid and certifies this gateway's key.
 func (s *Identity) verify(chain trust.Chain, now time.Time) error {
-	if err := s.Root.VerifyChain(chain, now); err != nil {
-		return fmt.Errorf("own certificate: %w", err)
-	}
 	if chain.Certificate.Identity != PublicKey(s.Keys.Identity) {
 		return fmt.Errorf("%s: is for another identity than %s: %w", FileCertificate, FileIdentity, ErrCorrupt)
+	}
+	if err := s.Root.VerifyChain(chain, now); err != nil {
+		return fmt.Errorf("own certificate: %w", err)
 	}
 	return nil
 }

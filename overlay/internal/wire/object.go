@@ -22,6 +22,9 @@ const (
 	Introduction Type = 10
 	Suspicion    Type = 11
 	Policy       Type = 12
+
+	RenewalRequest Type = 20
+	RenewalReply   Type = 21
 )
 
 // Version is the version of every object (docs/protocol.md, section 2).
@@ -50,6 +53,9 @@ var kinds = map[Type]kind{
 	Introduction: {"introduction", 0, 16 << 10},
 	Suspicion:    {"suspicion", 0, 64},
 	Policy:       {"policy", 1, 4 << 10},
+
+	RenewalRequest: {"renewal-request", 1, 4 << 10},
+	RenewalReply:   {"renewal-reply", 0, 64 << 10},
 }
 
 // Object is an object taken apart. Its slices point into the raw bytes.

@@ -20,7 +20,9 @@ import (
 
 // Store is a state.Store in memory whose disk can fill up. The zero value is empty.
 type Store struct {
-	Full  atomic.Bool // Save fails with ENOSPC
+	Full atomic.Bool // Save fails with ENOSPC
+	// Fail is asked before each Save and Delete, and fails it with ENOSPC; nil fails none. Set it while nothing writes.
+	Fail  func() bool
 	files sync.Map
 	lock  sync.Mutex
 }
@@ -35,7 +37,7 @@ func (s *Store) Load(name string) ([]byte, error) {
 
 // Save implements state.Store.
 func (s *Store) Save(name string, b []byte) error {
-	if s.Full.Load() {
+	if s.Full.Load() || s.Fail != nil && s.Fail() {
 		return syscall.ENOSPC
 	}
 	s.files.Store(name, string(b))
@@ -44,6 +46,9 @@ func (s *Store) Save(name string, b []byte) error {
 
 // Delete implements state.Store.
 func (s *Store) Delete(name string) error {
+	if s.Fail != nil && s.Fail() {
+		return syscall.ENOSPC
+	}
 	s.files.Delete(name)
 	return nil
 }
