@@ -4,7 +4,10 @@ import (
 	"context"
 	"net"
 	"net/netip"
+	"slices"
 	"testing"
+
+	"golang.zx2c4.com/wireguard/conn"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
@@ -64,5 +67,23 @@ func TestEverythingGoesOverTLS(t *testing.T) {
 	buf := make([]byte, 100)
 	if n, from, err := readWithin(gb.StreamConn(), buf); err != nil || string(buf[:n]) != "stream" || netAddrPort(from) != back {
 		t.Errorf("stream: %q from %v, error %v", buf[:n], from, err)
+	}
+}
+
+func TestInboxBeginsABatchWithALongDatagram(t *testing.T) {
+	in, want := newInbox(0), []int{10, 500, 20, 600}
+	for _, size := range want {
+		in.put(make([]byte, size), via.Path{})
+	}
+	receive, _, err := in.receiver()
+	bufs, sizes := [][]byte{make([]byte, 1000), make([]byte, 100), make([]byte, 100)}, make([]int, 3)
+	var got []int
+	for err == nil && len(got) < len(want) {
+		var n int
+		n, err = receive(bufs, sizes, make([]conn.Endpoint, 3))
+		got = append(got, sizes[:n]...)
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %v, %v, want %v", got, err, want)
 	}
 }

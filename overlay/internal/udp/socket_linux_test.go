@@ -3,12 +3,14 @@ package udp
 import (
 	"errors"
 	"net/netip"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
 	"unsafe"
 
 	"golang.org/x/sys/unix"
+	"golang.zx2c4.com/wireguard/conn"
 )
 
 // setOffload switches segmentation on, if the system has it, or off. Call it before
@@ -183,4 +185,28 @@ func FuzzParseControl(f *testing.F) {
 			t.Errorf("source %v, segment %d", source, segment)
 		}
 	})
+}
+
+func TestBindBeginsABatchWithALongDatagram(t *testing.T) {
+	b, want := New(), []int{10, 500, 500, 20, 600}
+	receivers, port, err := b.Open(0)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer b.Close()
+	var datagrams [][]byte
+	for _, size := range want {
+		datagrams = append(datagrams, make([]byte, size))
+	}
+	err = b.Send(datagrams, EndpointOf(netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), port)))
+	bufs, sizes := [][]byte{make([]byte, 1000), make([]byte, 100), make([]byte, 100)}, make([]int, 3)
+	var got []int
+	for err == nil && len(got) < len(want) {
+		var n int
+		n, err = receivers[0](bufs, sizes, make([]conn.Endpoint, 3))
+		got = append(got, sizes[:n]...)
+	}
+	if !slices.Equal(got, want) {
+		t.Errorf("got %v, %v, want %v", got, err, want)
+	}
 }

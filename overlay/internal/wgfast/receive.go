@@ -29,13 +29,22 @@ type receiver struct {
 	heard, filled bool
 }
 
-// jumboFrame is the least size of a receive buffer: package link reassembles packets of up to link.MaxProbe bytes in it.
-const jumboFrame = 9000
+// The receive buffers with Config.Compact.
+const (
+	// jumboFrame is their least size: package link reassembles packets of up to link.MaxProbe bytes in them.
+	jumboFrame = 9000
+	// idleBatch is their number until a socket fills them all. Most programs use one of their three sockets.
+	idleBatch = 8
+)
 
 // run reads until the socket is closed.
 func (r *receiver) run(receive conn.ReceiveFunc, count int) {
+	size, first := min(max(r.device.longest+overhead, jumboFrame), maxPacket), count
+	if size < maxPacket {
+		first = min(count, idleBatch)
+	}
 	// The first buffer takes any datagram: a peer may have a larger MTU.
-	bufs := append(buffers(1, maxPacket), buffers(count-1, min(max(r.device.longest+overhead, jumboFrame), maxPacket))...)
+	bufs := append(buffers(1, maxPacket), buffers(first-1, size)...)
 	sizes, from := make([]int, count), make([]conn.Endpoint, count)
 	for failed := 0; ; {
 		n, err := receive(bufs, sizes, from)
@@ -53,6 +62,9 @@ func (r *receiver) run(receive conn.ReceiveFunc, count int) {
 			r.take(bufs[i][:size], from[i])
 		}
 		r.finish()
+		if n == len(bufs) && n < count {
+			bufs = append(bufs, buffers(count-n, size)...)
+		}
 	}
 }
 
