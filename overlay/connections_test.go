@@ -39,19 +39,25 @@ type programs struct {
 func withPrograms(t *testing.T, a, b []string, test func(*testing.T, *programs)) {
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(10 * time.Second) }) // virtual; see world.stop
-		p := &programs{t: t, network: overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: 10 * time.Millisecond}}), storeB: new(overlay.MemStore)}
+		p := &programs{t: t, network: overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: 10 * time.Millisecond}})}
 		p.a = p.open(0, mustInit(t, "a", a...))
-		ticket, err := p.a.Ticket(overlay.TicketRequest{Site: "b", Prefixes: mustPrefixes(t, b...)})
-		if err != nil {
-			t.Fatal(err)
-		}
-		if _, err := overlay.Join(t.Context(), p.storeB, ticket, overlay.JoinOptions{ListenPacket: p.network.Host(underlay(1)).ListenPacket}); err != nil {
-			t.Fatal(err)
-		}
+		p.storeB = p.join(1, "b", b...)
 		p.b = p.open(1, p.storeB)
 		mustReach(t, p.a, p.b)
 		test(t, p)
 	})
+}
+
+func (p *programs) join(i int, site string, prefixes ...string) overlay.Store {
+	store := new(overlay.MemStore)
+	ticket, err := p.a.Ticket(overlay.TicketRequest{Site: site, Prefixes: mustPrefixes(p.t, prefixes...)})
+	if err == nil {
+		_, err = overlay.Join(p.t.Context(), store, ticket, overlay.JoinOptions{ListenPacket: p.network.Host(underlay(i)).ListenPacket})
+	}
+	if err != nil {
+		p.t.Fatal(err)
+	}
+	return store
 }
 
 func (p *programs) open(i int, store overlay.Store) *overlay.Mesh {
@@ -157,6 +163,32 @@ func TestAddrOfAWildcardListenerCanBeDialled(t *testing.T) {
 					t.Error(err)
 				}
 			}
+		}
+	})
+}
+
+func TestListenTakesTheOwnName(t *testing.T) {
+	withPrograms(t, nil, nil, func(t *testing.T, p *programs) {
+		for address, own := range map[string]bool{"a:80": true, "GW-A:81": true, "b:82": false} {
+			if _, err := p.a.Listen("tcp", address); (err == nil) != own {
+				t.Errorf("listen on %s: %v", address, err)
+			}
+			if _, err := p.b.DialContext(t.Context(), "tcp", address); (err == nil) != own {
+				t.Errorf("dial %s: %v", address, err)
+			}
+		}
+	})
+}
+
+// No timer of a retry may lie between the first Open and the first answer.
+func TestFirstRequestWaitsForNoRetry(t *testing.T) {
+	withPrograms(t, nil, nil, func(t *testing.T, p *programs) {
+		p.network.SetDefault(overlaytest.Link{Delay: 100 * time.Microsecond})
+		mustGreet(t, p.a)
+		store := p.join(2, "c")
+		start := time.Now()
+		if _, err := greeting(t.Context(), p.open(2, store), "a:80"); err != nil || time.Since(start) > 100*time.Millisecond {
+			t.Errorf("after %v of virtual time: %v", time.Since(start), err)
 		}
 	})
 }

@@ -204,15 +204,15 @@ func isTimeout(err error) bool {
 	return ok && e.Timeout()
 }
 
-// Listen listens for TCP connections from the mesh. The host of address is the overlay address or any address of an
-// announced prefix. An empty host means all of them; the listener's Addr is then the overlay address, or with
-// "tcp4" the gateway's IPv4 address. Errors as DialContext.
+// Listen listens for TCP connections from the mesh. The host of address is the overlay address, a name of this
+// gateway for it, or any address of an announced prefix. An empty host means all of them; the listener's Addr is then
+// the overlay address, or with "tcp4" the gateway's IPv4 address. Errors as DialContext.
 func (m *Mesh) Listen(network, address string) (net.Listener, error) {
 	stack, err := m.stack()
 	if err != nil {
 		return nil, err
 	}
-	return stack.Listen(network, address)
+	return stack.Listen(network, m.withoutOwnName(address))
 }
 
 // ListenPacket listens for UDP datagrams from the mesh, as Listen.
@@ -221,7 +221,16 @@ func (m *Mesh) ListenPacket(network, address string) (net.PacketConn, error) {
 	if err != nil {
 		return nil, err
 	}
-	return stack.ListenPacket(network, address)
+	return stack.ListenPacket(network, m.withoutOwnName(address))
+}
+
+// withoutOwnName replaces a name of this gateway in an address by the overlay address.
+func (m *Mesh) withoutOwnName(address string) string {
+	host, port, err := net.SplitHostPort(address)
+	if err != nil || !slices.ContainsFunc(m.named(host), func(r *record.Record) bool { return r.ID == m.self.ID }) {
+		return address
+	}
+	return net.JoinHostPort(m.self.Overlay.String(), port)
 }
 
 // stack returns the network stack inside of this process.

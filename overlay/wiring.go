@@ -81,6 +81,7 @@ func (e events) PeerRemoved(id GatewayID) {
 	e.m.antiEntropy.Forget(id)
 	e.m.psk.Forget(id)
 	e.m.resetOrphans()
+	e.m.probeConnections(id) // another machine may have its addresses now
 }
 
 func (e events) PeerAlive(id GatewayID, alive bool) {

@@ -30,12 +30,14 @@ func coalesce(bufs [][]byte, offset int) (packet buffer.Buffer, n int) {
 	}
 	setLength(first, size)
 	header.TCP(first[network:]).SetFlags(uint8(header.TCP(last[network:]).Flags()))
-	view := buffer.NewView(size)
-	_, _ = view.Write(first) // never fails
-	for _, b := range bufs[1:n] {
-		_, _ = view.Write(b[offset+headers:])
+	// The headers get a view of their own: gVisor copies a shared view whenever it reads one (PullUp in pkg/buffer).
+	payload := buffer.NewView(size - headers)
+	for _, b := range bufs[:n] {
+		_, _ = payload.Write(b[offset+headers:]) // never fails
 	}
-	return buffer.MakeWithView(view), n
+	packet = buffer.MakeWithData(first[:headers])
+	packet.Merge(new(buffer.MakeWithView(payload)))
+	return packet, n
 }
 
 // dataSegment returns the length of the IP header and of both headers, if a packet is a TCP segment with data, ACK
