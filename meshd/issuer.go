@@ -38,10 +38,15 @@ func checkAddIssuer(t *target, args []string) (change, error) {
 	if err := t.CheckMember(); err != nil {
 		return change{}, err
 	}
-	named := func(p overlay.PeerStatus) bool { return p.Gateway == name && p.State != overlay.PeerRevoked }
+	named := func(p overlay.PeerStatus) bool {
+		return (p.Gateway == args[0] || p.ID == args[0]) && p.State != overlay.PeerRevoked
+	}
 	candidates := peers(t.Status, named)
+	if len(candidates) == 1 {
+		name = candidates[0].Gateway
+	}
 	switch {
-	case slices.Contains(t.Self.Issuers, name) || len(candidates) == 1 && candidates[0].Issuer:
+	case slices.Contains(t.Self.Issuers, args[0]) || len(candidates) == 1 && candidates[0].Issuer:
 		return change{unchanged: name + " is an issuer already"}, nil
 	case name != t.Self.Gateway && len(candidates) == 0:
 		return change{}, cmp.Or(t.notOurs(name), fmt.Errorf("%q: %w", name, overlay.ErrUnknownGateway))
@@ -63,11 +68,11 @@ func checkAddIssuer(t *target, args []string) (change, error) {
 			"Only meshd recover undoes that.",
 		},
 		act: func() error {
-			_, err := t.client.AddIssuer(t.cmd.Context(), name)
+			_, err := t.client.AddIssuer(t.cmd.Context(), args[0])
 			return err
 		},
 		verify: t.shownBy(func(s ctl.Status) (string, error) {
-			if slices.Contains(s.Self.Issuers, name) {
+			if slices.Contains(s.Self.Issuers, name) && (name == args[0] || candidates[0].Organisation == s.Self.Organisation) {
 				return "issuers: " + issuers(s), nil
 			}
 			for _, p := range peers(s, named) {

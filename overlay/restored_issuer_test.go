@@ -69,3 +69,25 @@ func TestCancelledTicketStaysVoidAfterARestore(t *testing.T) {
 		}
 	})
 }
+
+// The revocation has expired, and the only issuer has lost the tombstone. The other gateways still know.
+func TestRemovalOutlastsARestoreAfterItsRevocationHasExpired(t *testing.T) {
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		backup := w.stores[0].Clone()
+		w.lose(3)
+		_, err := w.issuer(0).Remove("site3")
+		w.must(err)
+		time.Sleep(10 * time.Second) // virtual: all hear of it
+		w.sleepUntil(time.Now().Add(40 * day))
+		w.stores[0] = backup
+		for i := range 4 {
+			w.start(i)
+		}
+		time.Sleep(3 * time.Minute) // virtual: renewals
+		w.routesTo("10.2.0.0/16", "gw-site2", 0, 1)
+		w.routesTo("10.3.0.0/16", "", 0, 1, 2)
+		if members := w.issuer(0).Members(); len(members) != 3 {
+			t.Errorf("members %v, want 3", members)
+		}
+	})
+}

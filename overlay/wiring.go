@@ -61,8 +61,6 @@ func (e events) RevocationsAdded(raws [][]byte) {
 	e.m.membership.Trigger()
 }
 
-func (e events) RevocationsUnsaved() { e.m.saver.Dirty.Fire() }
-
 func (e events) OwnRecordSeen(r *record.Record) {
 	e.m.membership.OwnRecordSeen(r)
 	e.m.publisher.Supersede(r)

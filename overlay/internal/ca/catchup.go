@@ -130,7 +130,7 @@ func (m *member) differences(c *trust.Certificate, now time.Time) *member {
 func (l *ledger) endReplaced(now time.Time) {
 	holders := l.holders()
 	for origin, m := range l.members.rows {
-		if h := l.members.rows[holders[m.Gateway]]; m.live() && h.Ran && h.Generation-m.Generation > successorLead/2 && now.Before(h.Until) {
+		if h := l.members.rows[holders[m.Gateway]]; m.live() && h != nil && h.Ran && h.Generation-m.Generation > successorLead/2 && now.Before(h.Until) {
 			l.members.put(origin, &member{Replaced: l.term, Ended: now.UTC()})
 		}
 	}

@@ -81,7 +81,7 @@ func (i *Issuer) checkRenewalLocked(chain trust.Chain, identity trust.IdentityKe
 		return fmt.Errorf("the certificate of %s expired more than a year ago; join with a new ticket", c.Gateway)
 	}
 	holder := l.members.rows[l.holders()[m.Gateway]]
-	if m.ended() || holder != m && (holder.Ran || holder.Generation <= max(m.Generation, c.Generation)+1) ||
+	if m.ended() || holder == nil || holder != m && (holder.Ran || holder.Generation <= max(m.Generation, c.Generation)+1) ||
 		m.Identity != key(c.Identity) && m.Identity != key(identity) {
 		return fmt.Errorf("gateway %s was enrolled again with another identity", c.Gateway)
 	}

@@ -212,7 +212,7 @@ func (i *Issuer) update(now time.Time, change func(*ledger) error) (err error) {
 func (l *ledger) holders() map[string]key {
 	out := make(map[string]key)
 	for origin, m := range l.members.rows {
-		if other, taken := out[m.Gateway]; m.live() && (!taken || m.outranks(l.members.rows[other])) {
+		if other, taken := out[m.Gateway]; m.live() && m.Identity != (key{}) && (!taken || m.outranks(l.members.rows[other])) {
 			out[m.Gateway] = origin
 		}
 	}

@@ -34,7 +34,7 @@ func (i *Issuer) membersLocked() []Member {
 	l, all := i.ledger, make(map[key]Member)
 	holders := l.holders()
 	for origin, m := range l.members.rows {
-		if h := l.members.rows[holders[m.Gateway]]; m.live() && (h == m || !h.Ran && h.Generation-m.Generation > successorLead/2) {
+		if h := l.members.rows[holders[m.Gateway]]; m.live() && h != nil && (h == m || !h.Ran && h.Generation-m.Generation > successorLead/2) {
 			all[origin] = Member{
 				Gateway: m.Gateway, Site: m.Site, Prefixes: m.prefixes(), Relay: m.Relay, Issuer: m.Issued == l.term,
 				Identity: trust.IdentityKey(m.Identity), generation: m.Generation,

@@ -188,7 +188,7 @@ func (i *Issuer) learnRevocationsLocked(now time.Time) {
 			rotated[m.Identity] = origin
 		}
 	}
-	for _, v := range i.cfg.Registry.RevocationsUnder(i.delegation) {
+	for _, v := range slices.Concat(i.cfg.Registry.RevocationsUnder(i.delegation), i.cfg.Registry.ExpiredRevocationsUnder(i.delegation)) {
 		switch v.Kind {
 		case trust.RevokeTicket:
 			cancelled[string(v.Target)] = true

@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"golang.org/x/time/rate"
+
 	"github.com/planetmesh/planetmesh/overlay/internal/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
@@ -149,6 +151,21 @@ func (s *Service) checkCurrent(i *ca.Issuer) error {
 func (s *Service) Upkeep(ctx context.Context) {
 	s.renewIfDue(ctx)
 	s.remind(ctx)
+	s.forgetIdle()
+}
+
+// forgetIdle drops unused rate limits, and the positions in the ledgers of issuers that are gone.
+func (s *Service) forgetIdle() {
+	for name, limit := range s.renewals.Range {
+		if limit.(*rate.Limiter).Tokens() >= renewBurst {
+			s.renewals.Delete(name)
+		}
+	}
+	for id := range s.merged.Range {
+		if _, known := s.registry.Get(id.(trust.GatewayID)); !known {
+			s.merged.Delete(id)
+		}
+	}
 }
 
 // Trigger tells Run that an issuer's record or the revocations have changed.

@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi/peerapitest"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers/peerstest"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/state/statetest"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
@@ -223,6 +224,23 @@ func TestRecoverNeedsTheSecretAndTheReviewedPlan(t *testing.T) {
 		issuer.local.Restart()
 		if epoch := issuer.local.Self.Chain().Delegation.Epoch; epoch != 1 || !issuer.local.Registry.Revoked(member.self.Chain()) {
 			t.Errorf("after a restart: certificate of epoch %d, want 1 and gw-two revoked", epoch)
+		}
+	})
+}
+
+func TestLedgerThatCannotBeMergedIsAWarning(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		issuer, member := newPair(t) // the member answers that it does not know the operation
+		issuer.local.SetPath(member.self.ID, "192.0.2.2:17946", true)
+		r, _ := issuer.registry.Get(member.self.ID)
+		for n := 1; n <= warnAfter; n++ {
+			if issuer.pullLedger(t.Context(), r.ID, false, issuer.Issuer().Merge) == nil {
+				t.Fatal("no error")
+			}
+			issuer.warnOfLedger(issuer.Issuer(), []*record.Record{r})
+			if warnings := issuer.report.Warnings(); (len(warnings) == 1 && strings.Contains(warnings[0], "issuer gw-two")) != (n == warnAfter) {
+				t.Errorf("after %d failures: %q", n, warnings)
+			}
 		}
 	})
 }

@@ -25,4 +25,3 @@ func (noListener) RecordAccepted(*record.Record, Source) {}
 func (noListener) OwnRecordSeen(*record.Record)          {}
 func (noListener) GatewayRemoved(trust.GatewayID)        {}
 func (noListener) RevocationsAdded([][]byte)             {}
-func (noListener) RevocationsUnsaved()                   {}

@@ -41,8 +41,6 @@ type RegistryListener interface {
 	GatewayRemoved(trust.GatewayID)
 	// RevocationsAdded reports new revocations and CA epochs, after GatewayRemoved for those they affect.
 	RevocationsAdded([][]byte)
-	// RevocationsUnsaved reports a failed write; Registry.Save repeats it.
-	RevocationsUnsaved()
 }
 
 // Registry holds the newest record of every gateway, this one included. It verifies everything that it is offered,
@@ -54,6 +52,7 @@ type Registry struct {
 
 	book        *record.Book
 	revocations *trust.Revocations
+	archive     *trust.Revocations          // see fileExpired
 	stored      [][]byte                    // records of the last run, until Restore
 	replaced    atomic.Pointer[replacement] // the latest; an earlier gateway introduces itself again
 	policy      policyState
@@ -61,8 +60,8 @@ type Registry struct {
 	expiredMu sync.Mutex // guards expired
 	expired   []*record.Record
 
-	saving  sync.Mutex // guards unsaved; keeps an older version of a file from being written last
-	unsaved bool       // the last write of the revocations failed
+	saving       sync.Mutex // guards archiveSaved; keeps an older version of a file from being written last
+	archiveSaved [32]byte   // the digest of fileExpired
 }
 
 // replacement is a gateway that introduced itself after another took its name, and the record of that other.
@@ -75,7 +74,8 @@ type replacement struct {
 func OpenRegistry(self *state.Identity, report *telemetry.Reporter, memo *record.Memo, l RegistryListener) (*Registry, error) {
 	g := &Registry{self: self, report: report, listener: l, book: record.NewBook(self.Root, self.ID), revocations: trust.NewRevocations(self.Root)}
 	g.book.Share(memo)
-	g.book.Consult(g.revocations)
+	g.archive = g.revocations.Archive(state.RenewalGrace)
+	g.book.Consult(g)
 	if err := g.loadRevocations(); err != nil {
 		return nil, err
 	}
@@ -195,6 +195,7 @@ func (g *Registry) handle(verdict record.Verdict, r *record.Record, err error, f
 func (g *Registry) accept(r *record.Record, from Source) {
 	if r.ID != g.self.ID {
 		g.listener.RecordAccepted(r, from)
+		g.reportExpired(r)
 	}
 }
 
@@ -219,4 +220,7 @@ func (g *Registry) Expire() {
 		g.listener.GatewayRemoved(id)
 	}
 	g.revocations.Expire(now)
+	for _, r := range g.book.All() {
+		g.reportExpired(r)
+	}
 }

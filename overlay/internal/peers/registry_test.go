@@ -102,7 +102,7 @@ func TestRevocationAndEpochAreWrittenOnceTheDiskHasRoom(t *testing.T) {
 	if !errors.Is(err, syscall.ENOSPC) || !l.Registry.Revoked(two.Chain) {
 		t.Errorf("full disk: error %v, revoked %v", err, l.Registry.Revoked(two.Chain))
 	}
-	l.Calls.Want(t, "full disk", "unsaved", "revocations")
+	l.Calls.Want(t, "full disk", "revocations")
 	l.Store.Full.Store(false)
 	if err := l.Registry.Save(); err != nil {
 		t.Fatal(err)

@@ -5,20 +5,28 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
 
-const fileRevocations = "revocations"
+const (
+	fileRevocations = "revocations"
+	// fileExpired has the revocations of identities that have expired, for as long as their certificates could still
+	// be renewed. They are not replicated, but they stop a gateway that an issuer has renewed from an old backup.
+	fileExpired = "revocations.expired"
+)
 
 // Revoked reports whether a certificate is revoked.
-func (g *Registry) Revoked(chain trust.Chain) bool { return g.revocations.Revoked(chain) }
+func (g *Registry) Revoked(chain trust.Chain) bool {
+	return g.revocations.Revoked(chain) || g.archive.Revoked(chain)
+}
 
 // RevocationsAgainst returns the signed revocations of a certificate.
 func (g *Registry) RevocationsAgainst(chain trust.Chain) [][]byte {
-	return g.revocations.Against(chain)
+	return append(g.revocations.Against(chain), g.archive.Against(chain)...)
 }
 
 // RevokedUntil reports whether a target stays revoked under d for as long as a certificate that ends then is valid.
@@ -29,6 +37,18 @@ func (g *Registry) RevokedUntil(d *trust.Delegation, kind trust.RevocationKind, 
 // RevocationsUnder returns the revocations that the root CA or d's organisation has signed in d's epoch.
 func (g *Registry) RevocationsUnder(d *trust.Delegation) []*trust.Revocation {
 	return g.revocations.Under(d)
+}
+
+// ExpiredRevocationsUnder is RevocationsUnder for those of identities that expired less than state.RenewalGrace ago.
+func (g *Registry) ExpiredRevocationsUnder(d *trust.Delegation) []*trust.Revocation {
+	return g.archive.Under(d)
+}
+
+// reportExpired sends the expired revocations of a valid certificate to the mesh: an issuer has forgotten them.
+func (g *Registry) reportExpired(r *record.Record) {
+	if g.archive.Revoked(r.Chain) && !g.revocations.Revoked(r.Chain) && r.ValidAt(g.self.Now()) {
+		g.listener.RevocationsAdded(g.archive.Against(r.Chain))
+	}
 }
 
 // OrganisationRemoved reports whether an organisation of this name was removed, under any root CA key.
@@ -69,11 +89,7 @@ func (g *Registry) StoreRevocations(raws [][]byte) (fresh [][]byte, err error) {
 	if len(fresh) == 0 {
 		return nil, err
 	}
-	if unsaved := g.saveRevocations(true); unsaved != nil {
-		g.listener.RevocationsUnsaved()
-		err = errors.Join(err, unsaved)
-	}
-	return fresh, err
+	return fresh, errors.Join(err, g.saveRevocations())
 }
 
 func (g *Registry) add(raw []byte) (fresh bool, err error) {
@@ -103,24 +119,36 @@ func (g *Registry) EnforceRevocations(fresh [][]byte) {
 }
 
 // FlushRevocations repeats a failed write. When it returns nil, all revocations and epochs merged before are on disk.
-func (g *Registry) FlushRevocations() error { return g.saveRevocations(false) }
-
-func (g *Registry) saveRevocations(changed bool) error {
+func (g *Registry) FlushRevocations() error {
 	g.saving.Lock()
 	defer g.saving.Unlock()
-	if !changed && !g.unsaved {
-		return nil
+	return g.self.Flush()
+}
+
+// saveRevocations stores the revocations and epochs. After an error the journal keeps trying.
+func (g *Registry) saveRevocations() error {
+	g.saving.Lock()
+	defer g.saving.Unlock()
+	files := []state.File{{Name: fileRevocations, Data: state.EncodeList(g.revocations.Raw())}}
+	if digest := g.archive.Digest(); digest != g.archiveSaved {
+		files, g.archiveSaved = append(files, state.File{Name: fileExpired, Data: state.EncodeList(g.archive.Raw())}), digest
 	}
-	err := g.self.SaveSigned(state.File{Name: fileRevocations, Data: state.EncodeList(g.revocations.Raw())})
-	g.unsaved = err != nil
-	return err
+	return g.self.SaveOrRetry(files...)
 }
 
 func (g *Registry) loadRevocations() error {
-	raws, err := state.LoadList(g.self.Store, fileRevocations)
+	if err := g.loadRevocationFile(fileExpired); err != nil {
+		return err
+	}
+	g.archiveSaved = g.archive.Digest()
+	return g.loadRevocationFile(fileRevocations)
+}
+
+func (g *Registry) loadRevocationFile(name string) error {
+	raws, err := state.LoadList(g.self.Store, name)
 	for _, raw := range raws {
 		if _, err := g.revocations.Add(raw, g.self.Now()); err != nil {
-			return fmt.Errorf("%s: %w: %w", fileRevocations, err, state.ErrCorrupt)
+			return fmt.Errorf("%s: %w: %w", name, err, state.ErrCorrupt)
 		}
 	}
 	return err

@@ -127,8 +127,14 @@ func (t *Table) Save() error {
 	for _, r := range append(t.registry.All(), t.registry.Expired()...) {
 		if addr, ok := validated[r.ID]; ok {
 			stored[r.ID.String()] = addr
+			delete(validated, r.ID)
 		}
 	}
+	t.mu.Lock()
+	for id := range validated { // those that have no record any more
+		delete(t.validated, id)
+	}
+	t.mu.Unlock()
 	return state.SaveJSON(t.self.Store, filePeers, stored)
 }
 

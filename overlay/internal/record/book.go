@@ -20,8 +20,8 @@ import (
 type Book struct {
 	root        *trust.Root
 	self        trust.GatewayID
-	memo        *Memo              // nil: none
-	revocations *trust.Revocations // nil: none
+	memo        *Memo       // nil: none
+	revocations Revocations // nil: none
 
 	mu         sync.Mutex // guards all below
 	entries    map[trust.GatewayID]*entry
@@ -313,8 +313,11 @@ func (b *Book) Supersedes(r, other *Record) bool {
 	return r.Supersedes(other)
 }
 
+// Revocations says which certificates are revoked. It must not call the book.
+type Revocations interface{ Revoked(trust.Chain) bool }
+
 // Consult tells the book which records are revoked. Call it before any other method.
-func (b *Book) Consult(revocations *trust.Revocations) { b.revocations = revocations }
+func (b *Book) Consult(revocations Revocations) { b.revocations = revocations }
 
 func (b *Book) revoked(r *Record) bool { return b.revocations != nil && b.revocations.Revoked(r.Chain) }
 

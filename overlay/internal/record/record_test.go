@@ -2,6 +2,7 @@ package record
 
 import (
 	"bytes"
+	"crypto/ed25519"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -290,6 +291,10 @@ func TestGoldenRecords(t *testing.T) {
 		"record.hex":            g.sign(t, 7),
 		"record-left.hex":       g.sign(t, 8, left),
 		"record-key-change.hex": g.sign(t, MaxSequence, rolling),
+		"record-issuer.hex": g.sign(t, 9, func(r *Record) {
+			r.TLS, r.Policy = 443, trust.PolicyStamp{11: 1, 19: 2}
+			r.IssuerProof = ed25519.Sign(newKey("issuer"), trust.IssuerProof(g.world.root.ID(), r.Chain.Certificate.Identity))
+		}),
 	} {
 		r := g.recordAt(t, raw)
 		var b strings.Builder

@@ -3,6 +3,7 @@ package replicate
 import (
 	"net"
 	"net/netip"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -137,4 +138,37 @@ func TestRevocationsBeyondOneMessageTakeSeveralExchanges(t *testing.T) {
 	if err != nil || rounds < 2 || rounds == 50 {
 		t.Errorf("after %d exchanges: %v", rounds, err)
 	}
+}
+
+func TestPeerIsSentOnlyTheBucketsOfRevocationsThatDiffer(t *testing.T) {
+	ca, a, b := newPair()
+	var raws [][]byte
+	for n := range uint64(200) {
+		v := trust.Revocation{Kind: trust.RevokeIdentity, Target: make([]byte, 32), KeepUntil: time.Now().Add(time.Hour), Delegation: ca.Delegation, Number: n + 1}
+		raws = append(raws, statetest.Must(v.Sign(ca.Root.ID(), ca.Issuing)))
+	}
+	statetest.Must(a.cfg.Registry.StoreRevocations(raws[1:]))
+	statetest.Must(b.cfg.Registry.StoreRevocations(raws[:len(raws)-1]))
+	current, _ := a.cfg.Registry.Get(b.cfg.Self.ID)
+	r := *current
+	r.Sequence, r.Capabilities = r.Sequence+1, record.Tombstones
+	statetest.Must(a.cfg.Registry.Offer(statetest.Must(r.Sign(ca.Root.ID(), b.cfg.Self.Keys.Identity)), peers.FromGossip))
+	var traffic atomic.Int64
+	a.cfg.Streams = peerapitest.Pipe(func(_ trust.GatewayID, c net.Conn) { b.Serve(a.cfg.Self.ID, countingConn{c, &traffic}) })
+	if err := a.Sync(t.Context(), b.cfg.Self.ID); err != nil || a.cfg.Registry.RevocationSummary() != b.cfg.Registry.RevocationSummary() {
+		t.Errorf("the revocations differ after an exchange: %v", err)
+	}
+	if sent, all := traffic.Load(), len(raws)*len(raws[0]); sent > int64(all/4) {
+		t.Errorf("the responder sent %d bytes for one revocation; all have %d", sent, all)
+	}
+}
+
+type countingConn struct {
+	net.Conn
+	written *atomic.Int64
+}
+
+func (c countingConn) Write(b []byte) (int, error) {
+	c.written.Add(int64(len(b)))
+	return c.Conn.Write(b)
 }

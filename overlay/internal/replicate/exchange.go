@@ -24,6 +24,7 @@ const (
 	kindRecords     = 3
 	kindWant        = 4
 	kindRevocations = 5
+	kindBuckets     = 6
 )
 
 const (
@@ -44,6 +45,9 @@ type exchange struct {
 	peer     trust.GatewayID
 	conn     net.Conn
 	in       io.Reader // conn, limited to maxExchange
+
+	sameRevocations bool   // the summaries say so
+	buckets         []byte // the peer's; nil if it has not sent them
 }
 
 func (e *AntiEntropy) newExchange(peer trust.GatewayID, conn net.Conn) *exchange {
@@ -59,6 +63,9 @@ func (x *exchange) initiate() (wanted []trust.GatewayID, _ error) {
 	}
 	theirs, err := x.receive(kindSummary)
 	if err != nil || bytes.Equal(mine, theirs) {
+		return nil, err
+	}
+	if err := x.compareRevocations(mine, theirs); err != nil {
 		return nil, err
 	}
 	if err := x.sendRevocations(); err != nil {
@@ -99,6 +106,7 @@ func (x *exchange) respond() error {
 	if err := x.send(kindSummary, mine); err != nil || bytes.Equal(mine, theirs) {
 		return err
 	}
+	x.sameRevocations = sameRevocations(mine, theirs)
 	if err := x.receiveRevocations(); err != nil {
 		return err
 	}
@@ -192,29 +200,6 @@ func (x *exchange) receiveRecords() error {
 			_, _ = x.registry.Offer(raw, peers.FromAntiEntropy) // an invalid one is counted, and the exchange goes on
 		}
 	}
-}
-
-// sendRevocations sends the CA epochs and the revocations. If these exceed one message, it sends a random subset.
-func (x *exchange) sendRevocations() error {
-	b, all := bytes.Join(x.of.cfg.Self.Root.Epochs(), nil), x.registry.Revocations()
-	for _, raw := range peers.Sample(all, len(all)) {
-		if len(b)+len(raw) < maxMessage {
-			b = append(b, raw...)
-		}
-	}
-	return x.send(kindRevocations, b)
-}
-
-func (x *exchange) receiveRevocations() error {
-	b, err := x.receive(kindRevocations)
-	if err != nil {
-		return err
-	}
-	raws, err := wire.SplitObjects(b)
-	if err != nil {
-		return err
-	}
-	return x.registry.MergeRevocations(raws)
 }
 
 // digestEntrySize is gateway ID ‖ generation ‖ sequence ‖ 16 bytes of hash.

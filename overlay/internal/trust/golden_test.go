@@ -60,7 +60,19 @@ func TestGoldenObjects(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	policy, err := Policy{Delegation: w.issuer, Time: ch.Certificate.NotBefore, By: "gw-m", Text: "allow from any to any\n"}.Sign(w.root.id, newKey("issuer"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	numbered := *w.org
+	numbered.Number = NumberOf(numbered.Organisation)
+	organisation, err := numbered.Sign(w.root.id, w.authority)
+	if err != nil {
+		t.Fatal(err)
+	}
 	for name, raw := range map[string][]byte{
+		"policy.hex":                  policy,
+		"delegation-numbered.hex":     organisation.Raw(),
 		"genesis.hex":                 w.root.Genesis.Raw(),
 		"epoch-1.hex":                 w.epoch(t, 1),
 		"epoch-2.hex":                 w.epoch(t, 2),

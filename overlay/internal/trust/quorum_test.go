@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/overlay/internal/wire"
 )
 
@@ -52,6 +53,8 @@ func TestNoneOfACouncilRulesAlone(t *testing.T) {
 	if !believed(1, both(wanted, 0, 1).Endorsements) {
 		t.Error("two are not believed")
 	}
+	golden.Check(t, "genesis-quorum.hex", asHex(genesis))
+	golden.Check(t, "delegation-quorum.hex", asHex(both(wanted, 0, 1).Signed))
 	for name, in := range map[string]bool{
 		"the founder": believed(3), "one": believed(0, own), "one twice": believed(0, own, own), "one in two places": believed(0, []byte{1}, own[1:], own),
 		"with what another has signed elsewhere":  believed(0, must(root.Endorse(terms("c", "c"), keys[1])).Endorsements, own),

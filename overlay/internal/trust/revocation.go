@@ -17,8 +17,10 @@ import (
 // Revocations is the revocation list, a grow-only set: lists merge by union, and a revocation cannot
 // be undone. It is safe for concurrent use.
 type Revocations struct {
-	root  *Root
-	quota int // RevocationQuota
+	root    *Root
+	quota   int           // RevocationQuota
+	archive *Revocations  // see Archive; nil: none
+	grace   time.Duration // of the archive
 
 	mu      sync.Mutex // guards all below
 	entries map[[32]byte]*Revocation
@@ -104,11 +106,28 @@ func NewRevocations(root *Root) *Revocations {
 	}
 }
 
+// Archive returns a second set, in which revocations of identities stay for grace after they have expired in this
+// one. Call it once, before any other method.
+func (s *Revocations) Archive(grace time.Duration) *Revocations {
+	s.archive, s.grace = NewRevocations(s.root), grace
+	return s.archive
+}
+
+// toArchive reports whether the archive has taken an expired entry as new.
+func (s *Revocations) toArchive(v *Revocation, now time.Time) bool {
+	if s.archive == nil || v.Kind != RevokeIdentity || now.After(v.KeepUntil.Add(s.grace)) {
+		return false
+	}
+	s.archive.mu.Lock()
+	defer s.archive.mu.Unlock()
+	return s.archive.addLocked(v)
+}
+
 // Add verifies an entry and takes it in. fresh says that the set changed: the
 // entry was not there, and its signer's quota has room for it. Errors:
 // ErrFormat, ErrSignature, ErrChain if the signer may not revoke this.
 //
-// An expired entry is not added. Gateways call Expire at different times, so they would
+// An expired entry is added only to the archive. Gateways call Expire at different times, so they would
 // otherwise send it back to each other for ever, and it would use up its signer's quota.
 func (s *Revocations) Add(raw []byte, now time.Time) (fresh bool, err error) {
 	id := sha256.Sum256(raw)
@@ -126,7 +145,7 @@ func (s *Revocations) Add(raw []byte, now time.Time) (fresh bool, err error) {
 		return false, wrap("revocation", err)
 	}
 	if now.After(v.KeepUntil) {
-		return false, nil
+		return s.toArchive(v, now), nil
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -360,7 +379,11 @@ func (s *Revocations) Expire(now time.Time) {
 	defer s.mu.Unlock()
 	for _, v := range s.entries {
 		if now.After(v.KeepUntil) {
+			s.toArchive(v, now)
 			s.removeLocked(v)
 		}
+	}
+	if s.archive != nil {
+		s.archive.Expire(now.Add(-s.grace))
 	}
 }

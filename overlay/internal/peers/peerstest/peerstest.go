@@ -105,7 +105,6 @@ func (s stub) RecordAccepted(r *record.Record, _ peers.Source) {
 func (s stub) OwnRecordSeen(*record.Record)   { s.calls.Add("own record") }
 func (s stub) GatewayRemoved(trust.GatewayID) { s.calls.Add("gateway removed") }
 func (s stub) RevocationsAdded([][]byte)      { s.calls.Add("revocations") }
-func (s stub) RevocationsUnsaved()            { s.calls.Add("unsaved") }
 
 func (s stub) PeerUpdated(*record.Record)              { s.calls.Add("updated") }
 func (s stub) PeerIntroduced(*record.Record)           { s.calls.Add("introduced") }

@@ -1,0 +1,93 @@
+package overlay_test
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/overlaytest"
+)
+
+// releasedWorld returns the stopped gateways that a release wrote to testdata in virtual time, and an open ticket
+// for 10.9.0.0/16. Gateways 0 to 2 have run, and 3 has only joined; 2 was granted 10.22.0.0/16 while it was down.
+// With 0.2.0, gateway 1 is an issuer, 2 has rotated its keys and given up 10.23.0.0/16, 4 was removed, and an
+// organisation has 10.20.0.0/16.
+func releasedWorld(t *testing.T, release string) (*world, overlay.Ticket) {
+	w := &world{t: t, network: overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: 20 * time.Millisecond}})}
+	b, err := os.ReadFile("testdata/state-" + release + ".json")
+	w.must(err)
+	var saved struct {
+		Ticket string
+		Stores []map[string][]byte
+	}
+	w.must(json.Unmarshal(b, &saved))
+	for _, files := range saved.Stores {
+		store := w.stores[w.oneMore()]
+		for name, content := range files {
+			w.must(store.Save(name, content))
+		}
+	}
+	ticket, err := overlay.ParseTicket(saved.Ticket)
+	w.must(err)
+	time.Sleep(time.Hour) // virtual: past the time of the files
+	return w, ticket
+}
+
+func TestStateOfEveryReleaseOpensWhole(t *testing.T) {
+	for _, release := range []string{"0.1.0", "0.2.0"} {
+		t.Run(release, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				w, ticket := releasedWorld(t, release)
+				defer w.stop()
+				w.start(0)
+				var got []string
+				for _, m := range w.issuer(0).Members() {
+					got = append(got, fmt.Sprint(m.Gateway, " ", texts(m.Prefixes)))
+				}
+				want := []string{"gw-site0 10.0.0.0/16", "gw-site1 10.1.0.0/16", "gw-site2 10.2.0.0/16 10.22.0.0/16", "gw-site3 10.3.0.0/16"}
+				if release == "0.2.0" {
+					want[2] += " 10.23.0.0/16" // it stopped before the issuer had its record without that prefix
+				}
+				if !slices.Equal(got, want) {
+					t.Errorf("members %q, want %q", got, want)
+				}
+				w.restart(0) // from the new format
+				w.start(1)
+				w.start(2)
+				for _, taken := range []string{"10.3.0.0/24", "10.9.0.0/24", "10.22.0.0/24"} {
+					if _, err := w.meshes[0].Ticket(overlay.TicketRequest{Site: "other", Prefixes: mustPrefixes(t, taken)}); !errors.As(err, new(*overlay.OverlapError)) {
+						t.Errorf("ticket for %s: %v", taken, err)
+					}
+				}
+				_, err := w.join(joiner, new(overlay.MemStore), ticket)
+				w.must(err)
+				w.until(2*time.Minute, "the pending grant arrives", func() bool { return texts(w.meshes[2].Status().Self.Granted) == "10.2.0.0/16 10.22.0.0/16" })
+			})
+		})
+	}
+}
+
+// Release 0.2.0 kept only the name of a removed gateway, and forgot an organisation with its last certificate.
+func TestRemovalAndOrganisationOfTheLastReleaseOutlastTheirCertificates(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w, _ := releasedWorld(t, "0.2.0")
+		defer w.stop()
+		time.Sleep(100 * day) // virtual
+		for _, i := range []int{0, 1, 2, 4} {
+			w.start(i)
+		}
+		w.routesTo("10.2.0.0/16", "gw-site2", 0, 1)
+		time.Sleep(90 * time.Second) // virtual
+		if end := w.meshes[4].Status().Self.NotAfter; end.After(time.Now()) {
+			t.Errorf("the removed gateway was renewed until %v", end)
+		}
+		_, err := w.meshes[1].Ticket(overlay.TicketRequest{Site: "other", Prefixes: mustPrefixes(t, "10.20.7.0/24")})
+		w.refuses(err, "overlaps range")
+	})
+}
