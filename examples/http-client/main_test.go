@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
-// The network is in memory, but the time is real: DeviceNetstack does not run under testing/synctest.
+// The network is in memory.
 func TestJoinsAndFetches(t *testing.T) {
 	must := func(err error) {
 		t.Helper()

@@ -1,8 +1,5 @@
 // Package simulated shows how to test code that uses a mesh. Package overlaytest runs real gateways over an in-memory
 // network, and testing/synctest runs them in virtual time: no sockets, no privileges, and no waiting.
-//
-// DeviceNetstack does not run under testing/synctest. To test DialContext or Listen, use the in-memory network in real
-// time, as examples/http-client does.
 package simulated
 
 import (

@@ -9,12 +9,14 @@ import (
 	"net/http"
 	"net/netip"
 	"os"
+	"syscall"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
+	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
 // An HTTP server at one site and a client at another.
@@ -190,25 +192,43 @@ func ExampleGateway_Mesh() {
 	// Output: gw-lagos is up
 }
 
-// A test in virtual time: ten minutes of a network partition pass without waiting. Connections need real time, so
-// the gateways have no network stack here. Package overlaytest also has NATs, loss, crashes and clock skew.
+// A test in virtual time: the minutes until keep-alive ends a connection across a network partition pass without
+// waiting. Package overlaytest also has NATs, loss, crashes and clock skew.
 func Example_virtualTime() {
 	t := new(testing.T) // a test passes its own
 	synctest.Test(t, func(*testing.T) {
-		mesh := newTestMeshOf(overlay.DeviceNone)
+		defer time.Sleep(10 * time.Second) // for the last timers of the closed gateways
+		mesh := newTestMesh()
 		defer mesh.close()
 		lagos := mesh.join("lagos")
-		zurichIsUp := func() bool { return lagos.Mesh().Status().Peers[0].State == overlay.PeerUp }
+		must(mesh.zurich.Listen("tcp", ":80"))
+		conn := must(lagos.DialContext(context.Background(), "tcp", "zurich:80"))
 
-		mesh.network.Partition([]netip.Addr{lagos.Mesh().Status().Self.Endpoints[0].Addr()})
-		time.Sleep(10 * time.Minute)
-		fmt.Println("up during the partition:", zurichIsUp())
+		mesh.network.Partition([]netip.Addr{overlaytest.Underlay(0)})
+		began := time.Now()
+		_, err := conn.Read(make([]byte, 1))
+		fmt.Println("timed out:", errors.Is(err, syscall.ETIMEDOUT), "after", time.Since(began).Round(10*time.Second))
 
 		mesh.network.Heal()
 		time.Sleep(time.Minute)
-		fmt.Println("up after it:", zurichIsUp())
+		_, err = lagos.DialContext(context.Background(), "tcp", "zurich:80")
+		fmt.Println("connects again:", err == nil)
 	})
 	// Output:
-	// up during the partition: false
-	// up after it: true
+	// timed out: true after 2m30s
+	// connects again: true
+}
+
+// A ticket with an IPv4 prefix gives the program an IPv4 address, with which it reaches the IPv4 hosts of all LANs.
+func ExampleGateway_Addrs() {
+	mesh := newTestMesh()
+	defer mesh.close()
+	app := mesh.join("app", "10.99.0.1/32")
+
+	addrs := app.Addrs()
+	fmt.Println("overlay address is IPv6:", addrs[0].Is6())
+	fmt.Println("granted:", addrs[1:])
+	// Output:
+	// overlay address is IPv6: true
+	// granted: [10.99.0.1]
 }

@@ -90,7 +90,8 @@ func (g *Gateway) WhoIs(remoteAddr string) (Caller, error) {
 // Mesh returns the gateway beneath, for everything that this package leaves out.
 func (g *Gateway) Mesh() *overlay.Mesh { return g.mesh }
 
-// Close stops the gateway and closes its listeners and connections. It may be called more than once.
+// Close stops the gateway and closes its listeners and connections. It waits up to five seconds until written data is
+// acknowledged, and else returns [overlay.ErrUndelivered]. It may be called more than once.
 func (g *Gateway) Close() error {
 	g.transport.CloseIdleConnections()
 	return g.mesh.Close()

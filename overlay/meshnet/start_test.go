@@ -5,15 +5,17 @@ import (
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/meshnet"
 )
 
-// inVirtualTime runs a test on a mesh without network stacks.
+// inVirtualTime runs a test on a new mesh.
 func inVirtualTime(t *testing.T, test func(t *testing.T, mesh *testMesh)) {
 	synctest.Test(t, func(t *testing.T) {
-		mesh := newTestMeshOf(overlay.DeviceNone)
+		defer time.Sleep(10 * time.Second) // for the last timers of the closed gateways
+		mesh := newTestMesh()
 		defer mesh.close()
 		test(t, mesh)
 	})
@@ -35,7 +37,7 @@ func TestStartRedeemsItsTicketOnce(t *testing.T) {
 
 func TestStartSaysWhatIsWrong(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, mesh *testMesh) {
-		other := newTestMeshOf(overlay.DeviceNone)
+		other := newTestMesh()
 		defer other.close()
 		used, joined, running := mesh.ticket("lagos"), t.TempDir(), t.TempDir()
 		check(mesh.start(meshnet.Config{Dir: joined, Ticket: used, Overlay: mesh.host()}).Close())

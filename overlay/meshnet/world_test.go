@@ -13,16 +13,13 @@ import (
 type testMesh struct {
 	zurich *meshnet.Gateway
 
-	device   overlay.DeviceKind
 	network  *overlaytest.Network
 	hosts    int
 	gateways []*meshnet.Gateway
 }
 
-func newTestMesh() *testMesh { return newTestMeshOf(overlay.DeviceNetstack) }
-
-func newTestMeshOf(device overlay.DeviceKind) *testMesh {
-	m := &testMesh{device: device, network: overlaytest.NewNetwork(overlaytest.Options{})}
+func newTestMesh() *testMesh {
+	m := &testMesh{network: overlaytest.NewNetwork(overlaytest.Options{})}
 	cfg := m.host()
 	cfg.Store = new(overlay.MemStore)
 	must(overlay.Init(cfg.Store, overlay.InitRequest{Mesh: "example", Site: "zurich"}))
@@ -34,7 +31,7 @@ func newTestMeshOf(device overlay.DeviceKind) *testMesh {
 func (m *testMesh) host() overlay.Config {
 	host := m.network.Host(overlaytest.Underlay(m.hosts))
 	m.hosts++
-	return overlay.Config{Device: m.device, ListenPacket: host.ListenPacket, LocalAddrs: host.Addrs}
+	return overlay.Config{ListenPacket: host.ListenPacket, LocalAddrs: host.Addrs}
 }
 
 // ticket is what meshd ticket --site SITE --prefix PREFIX prints.
