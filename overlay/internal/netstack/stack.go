@@ -65,6 +65,8 @@ type Stack struct {
 	addressing sync.Mutex // held while local is replaced
 	local      atomic.Pointer[localAddresses]
 
+	lan atomic.Pointer[lanProxy] // nil: none
+
 	mu        sync.Mutex                  // guards the rest; gVisor is not called under it
 	conns     map[tcpip.Endpoint]*tcpConn // open, or closed and still sending
 	listeners map[*tcpListener]struct{}
@@ -158,6 +160,7 @@ func (s *Stack) SetRouteMTUs(mtus map[netip.Prefix]int) {
 // close ends all connections and waits for gVisor's goroutines. It is called once.
 func (s *Stack) close() error {
 	s.endSockets()
+	s.lan.Load().stop()
 	close(s.closed)
 	s.stepper.stop()
 	s.stack.RemoveNIC(nic) // nothing comes in any more

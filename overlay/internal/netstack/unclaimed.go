@@ -13,25 +13,42 @@ import (
 func (s *Stack) unclaimedTCP(id stack.TransportEndpointID, pkt *stack.PacketBuffer) bool {
 	segment := header.TCP(pkt.TransportHeader().Slice())
 	opens := segment.Flags()&(header.TCPFlagSyn|header.TCPFlagAck|header.TCPFlagRst) == header.TCPFlagSyn
+	if lan := s.lan.Load(); opens && lan.serves(id) {
+		return lan.handleSYN(id, pkt)
+	}
 	return opens && s.rejectUnused(id, pkt)
 }
 
 func (s *Stack) unclaimedUDP(id stack.TransportEndpointID, pkt *stack.PacketBuffer) bool {
+	if lan := s.lan.Load(); lan.serves(id) {
+		return lan.handleDatagram(id, pkt)
+	}
 	return s.rejectUnused(id, pkt)
 }
 
 // rejectUnused answers "host unreachable" for an address of an announced prefix that is not in use, as the
 // router of a LAN does, and reports whether it did.
 func (s *Stack) rejectUnused(id stack.TransportEndpointID, pkt *stack.PacketBuffer) bool {
-	to := netipAddr(id.LocalAddress)
-	if s.local.Load().inUse(to) {
-		return false
+	unused := !s.local.Load().inUse(netipAddr(id.LocalAddress))
+	if unused {
+		s.rejectHost(pkt)
 	}
-	// An ICMP error is not sent again.
-	if to.Is4() {
-		_ = s.stack.NetworkProtocolInstance(ipv4.ProtocolNumber).(stack.RejectIPv4WithHandler).SendRejectionError(pkt, stack.RejectIPv4WithICMPHostUnreachable, true)
+	return unused
+}
+
+func (s *Stack) rejectHost(pkt *stack.PacketBuffer) {
+	s.reject(pkt, stack.RejectIPv4WithICMPHostUnreachable, stack.RejectIPv6WithICMPAddrUnreachable)
+}
+
+func (s *Stack) rejectPort(pkt *stack.PacketBuffer) {
+	s.reject(pkt, stack.RejectIPv4WithICMPPortUnreachable, stack.RejectIPv6WithICMPPortUnreachable)
+}
+
+// reject answers a packet with an ICMP error, which is not sent again.
+func (s *Stack) reject(pkt *stack.PacketBuffer, v4 stack.RejectIPv4WithICMPType, v6 stack.RejectIPv6WithICMPType) {
+	if pkt.NetworkProtocolNumber == ipv4.ProtocolNumber {
+		_ = s.stack.NetworkProtocolInstance(ipv4.ProtocolNumber).(stack.RejectIPv4WithHandler).SendRejectionError(pkt, v4, true)
 	} else {
-		_ = s.stack.NetworkProtocolInstance(ipv6.ProtocolNumber).(stack.RejectIPv6WithHandler).SendRejectionError(pkt, stack.RejectIPv6WithICMPAddrUnreachable, true)
+		_ = s.stack.NetworkProtocolInstance(ipv6.ProtocolNumber).(stack.RejectIPv6WithHandler).SendRejectionError(pkt, v6, true)
 	}
-	return true
 }

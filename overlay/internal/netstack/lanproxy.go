@@ -1,0 +1,198 @@
+package netstack
+
+import (
+	"context"
+	"errors"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"gvisor.dev/gvisor/pkg/tcpip/stack"
+	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
+	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
+	"gvisor.dev/gvisor/pkg/waiter"
+
+	"github.com/planetmesh/planetmesh/internal/netcopy"
+)
+
+const (
+	// maxProxiedTCP bounds the proxied TCP connections; further ones are reset.
+	maxProxiedTCP = 4096
+	// maxProxiedUDP bounds the proxied UDP flows; a further one replaces the oldest.
+	maxProxiedUDP = 1024
+	// lanDialTimeout bounds the wait for a host of the LAN.
+	lanDialTimeout = 30 * time.Second
+)
+
+// lanProxy terminates the connections to some prefixes, and makes its own to the same addresses. It gets only packets
+// that have passed the ACL, are for an announced address, and belong to no socket.
+type lanProxy struct {
+	stack    *Stack
+	prefixes []netip.Prefix
+	dial     func(ctx context.Context, network, address string) (net.Conn, error)
+
+	mu       sync.Mutex // guards the rest
+	tcp, udp map[stack.TransportEndpointID]*proxiedFlow
+	started  uint64
+	stopped  bool
+}
+
+type proxiedFlow struct {
+	number uint64 // in the order of their start
+	cancel context.CancelFunc
+}
+
+// ProxyLAN is overlay.Mesh.ProxyLAN.
+func (s *Stack) ProxyLAN(prefixes []netip.Prefix, dial func(ctx context.Context, network, address string) (net.Conn, error)) (stop func(), err error) {
+	p := &lanProxy{
+		stack: s, prefixes: prefixes, dial: dial,
+		tcp: make(map[stack.TransportEndpointID]*proxiedFlow), udp: make(map[stack.TransportEndpointID]*proxiedFlow),
+	}
+	if !s.lan.CompareAndSwap(nil, p) {
+		return nil, errors.New("a LAN proxy is running already")
+	}
+	return p.stop, nil
+}
+
+// stop ends all flows; it does nothing on nil.
+func (p *lanProxy) stop() {
+	if p == nil {
+		return
+	}
+	p.stack.lan.CompareAndSwap(p, nil)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.stopped = true
+	for _, f := range p.tcp {
+		f.cancel()
+	}
+	for _, f := range p.udp {
+		f.cancel()
+	}
+}
+
+// serves reports whether a packet is for a proxied host; never on nil.
+func (p *lanProxy) serves(id stack.TransportEndpointID) bool {
+	to := netipAddr(id.LocalAddress)
+	return p != nil && to.IsGlobalUnicast() && slices.ContainsFunc(p.prefixes, func(q netip.Prefix) bool { return q.Contains(to) })
+}
+
+// beginLocked registers a flow. Its context ends with end or with the proxy.
+func (p *lanProxy) beginLocked(flows map[stack.TransportEndpointID]*proxiedFlow, id stack.TransportEndpointID) (_ context.Context, end func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	if p.stopped {
+		cancel()
+	}
+	p.started++
+	f := &proxiedFlow{p.started, cancel}
+	flows[id] = f
+	return ctx, func() {
+		cancel()
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		if flows[id] == f {
+			delete(flows, id)
+		}
+	}
+}
+
+// handleSYN reports whether it takes a connection. It completes the handshake only when the host has accepted, so the
+// client sees a closed port and a missing host as it would through a router.
+func (p *lanProxy) handleSYN(id stack.TransportEndpointID, pkt *stack.PacketBuffer) bool {
+	p.mu.Lock()
+	if repeated := p.tcp[id] != nil; repeated || len(p.tcp) >= maxProxiedTCP {
+		p.mu.Unlock()
+		return repeated
+	}
+	ctx, end := p.beginLocked(p.tcp, id)
+	p.mu.Unlock()
+
+	syn := pkt.Clone()
+	taken := tcp.NewForwarder(p.stack.stack, 0, 1, func(r *tcp.ForwarderRequest) { // in a goroutine, which ends with ctx
+		defer end()
+		host, err := p.connect(ctx, "tcp", id)
+		if err != nil && !netcopy.IsRefused(err) {
+			p.stack.rejectHost(syn)
+		}
+		syn.DecRef()
+		if err != nil {
+			r.Complete(netcopy.IsRefused(err))
+			return
+		}
+		queue := new(waiter.Queue)
+		ep, failed := r.CreateEndpoint(queue)
+		r.Complete(failed != nil)
+		if failed != nil {
+			netcopy.Reset(host)
+			return
+		}
+		netcopy.TCP(ctx, p.stack.newTCPConn(ep, queue, "tcp", remoteOf(id)), host)
+	}).HandlePacket(id, pkt)
+	if !taken {
+		syn.DecRef()
+		end()
+	}
+	return taken
+}
+
+// handleDatagram starts a flow, whose endpoint gets the later datagrams.
+func (p *lanProxy) handleDatagram(id stack.TransportEndpointID, pkt *stack.PacketBuffer) bool {
+	return udp.NewForwarder(p.stack.stack, func(r *udp.ForwarderRequest) {
+		queue := new(waiter.Queue)
+		ep, failed := r.CreateEndpoint(queue)
+		if failed != nil { // another datagram of the flow came first
+			return
+		}
+		client := p.stack.newUDPConn(ep, queue, "udp", localOf(id), remoteOf(id))
+		p.mu.Lock()
+		if len(p.udp) >= maxProxiedUDP {
+			p.evictOldestLocked()
+		}
+		ctx, end := p.beginLocked(p.udp, id)
+		p.mu.Unlock()
+		first := pkt.Clone()
+		go func() { // ends with ctx
+			defer end()
+			defer first.DecRef()
+			host, err := p.connect(ctx, "udp", id)
+			if err == nil {
+				err = netcopy.UDP(ctx, client, host)
+			} else {
+				_ = client.Close()
+			}
+			if netcopy.IsRefused(err) {
+				p.stack.rejectPort(first)
+			} else if host == nil {
+				p.stack.rejectHost(first)
+			}
+		}()
+	}).HandlePacket(id, pkt)
+}
+
+func (p *lanProxy) evictOldestLocked() {
+	var oldest stack.TransportEndpointID
+	number := p.started
+	for id, f := range p.udp {
+		if f.number <= number {
+			oldest, number = id, f.number
+		}
+	}
+	p.udp[oldest].cancel()
+	delete(p.udp, oldest)
+}
+
+func (p *lanProxy) connect(ctx context.Context, network string, id stack.TransportEndpointID) (net.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, lanDialTimeout)
+	defer cancel()
+	return p.dial(ctx, network, localOf(id).String())
+}
+
+func localOf(id stack.TransportEndpointID) netip.AddrPort {
+	return netip.AddrPortFrom(netipAddr(id.LocalAddress), id.LocalPort)
+}
+
+func remoteOf(id stack.TransportEndpointID) netip.AddrPort {
+	return netip.AddrPortFrom(netipAddr(id.RemoteAddress), id.RemotePort)
+}
