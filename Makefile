@@ -13,7 +13,7 @@ MODULE   := github.com/planetmesh/planetmesh
 STAMP    := -X $(MODULE)/internal/version.linkedVersion=$(VERSION) -X $(MODULE)/internal/version.linkedCommit=$(COMMIT) -X $(MODULE)/internal/version.linkedDate=$(DATE)
 STATIC   := CGO_ENABLED=0 go build -trimpath -buildvcs=false
 NATIVE   := $(shell go env GOOS)-$(shell go env GOARCH)
-COMMANDS := $(if $(filter linux-%,$(NATIVE)),./meshd) ./kubeinit
+COMMANDS := ./meshd ./kubeinit
 # The CPU architectures of the hosts that kubeinit can manage, beside a Linux workstation's own.
 AGENTS   ?= amd64 arm64
 PLATFORMS := linux/arm64 darwin/arm64 windows/amd64
@@ -31,7 +31,7 @@ KUBE_FAULTS ?= $(CURDIR)/kubeinit/testdata/injected-faults.md
 
 build: native agents ## static, reproducible meshd and kubeinit in bin/, and the agents
 
-native: ## meshd (on Linux) and kubeinit for this machine alone
+native: ## meshd and kubeinit for this machine alone
 	$(STATIC) -ldflags '-buildid= $(STAMP)' -o bin/ $(COMMANDS)
 
 # Agents keep their build ID, which is a hash of the inputs: with it, go build leaves an up-to-date file alone.
@@ -100,8 +100,8 @@ lint: $(LINTER) ## gofmt, vet, staticcheck and the other linters of .golangci.ym
 $(LINTER): internal/tools/go.mod internal/tools/go.sum
 	CGO_ENABLED=0 go -C internal/tools build -trimpath -ldflags=-s -gcflags='github.com/...=-l -dwarf=false' -o ../../$@ github.com/golangci/golangci-lint/v2/cmd/golangci-lint && touch $@
 
-cross: ## cross-compile the library and examples/embed for the other platforms, and kubeinit for macOS
-	for p in $(PLATFORMS); do echo "cross: $$p" && CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -gcflags='all=-N -l -dwarf=false' ./overlay/... ./examples/embed; done
+cross: ## cross-compile the library, meshd and examples/embed for the other platforms, and kubeinit for macOS
+	for p in $(PLATFORMS); do echo "cross: $$p" && CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -gcflags='all=-N -l -dwarf=false' ./overlay/... ./meshd ./examples/embed; done
 	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -trimpath -gcflags='all=-N -l -dwarf=false' -o /dev/null ./kubeinit
 
 released: ## the exported Go API is compatible with every release

@@ -65,7 +65,7 @@ func writeNew(name string, data []byte, mode os.FileMode) error {
 
 func configName(c *conf.Config) string {
 	if c.File == "" {
-		return "the configuration (there is no " + conf.DefaultFile + ")"
+		return "the configuration (there is no " + defaultLocations().config + ")"
 	}
 	return c.File
 }
@@ -75,7 +75,7 @@ func configName(c *conf.Config) string {
 func parseConfig(file string) (*conf.Config, error) {
 	name := file
 	if name == "" {
-		name = conf.DefaultFile
+		name = defaultLocations().config
 	}
 	b, err := readBounded(name, conf.MaxSize)
 	if file == "" && errors.Is(err, os.ErrNotExist) {

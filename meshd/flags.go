@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,35 +15,40 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
 )
 
 // paths holds the flags that locate the configuration, the state and the control socket. A
 // command has those that it registered.
 type paths struct {
-	config string // empty means conf.DefaultFile, if it exists
+	config string // empty means the default file, if it exists
 	state  string // empty means the state directory of the configuration
 	run    string
 
 	dir string // the state directory that load chose
 }
 
+const configUsage = "configuration `FILE` (default " + conf.DefaultFile + " if it exists; without root ~/.config/meshd/meshd.yaml)"
+
 func (p *paths) addState(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&p.config, "config", "", "configuration `FILE` (default "+conf.DefaultFile+" if it exists)")
-	cmd.Flags().StringVar(&p.state, "state", "", "state `DIR` with keys and certificate (default "+conf.DefaultState+")")
+	cmd.Flags().StringVar(&p.config, "config", "", configUsage)
+	cmd.Flags().StringVar(&p.state, "state", "", "state `DIR` with keys and certificate (default "+conf.DefaultState+"; without root ~/.local/state/meshd)")
 }
 
 func (p *paths) addRun(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&p.run, "run", ctl.DefaultDir, "run `DIR` with the control socket")
+	cmd.Flags().StringVar(&p.run, "run", defaultLocations().run, "run `DIR` with the control socket; without root ~/.local/state/meshd/run")
+	cmd.Flags().Lookup("run").DefValue = ctl.DefaultDir // one help text for all users
 }
 
 // load reads the configuration and applies --state to it.
 func (p *paths) load() (*conf.Config, error) {
-	var c *conf.Config
-	var err error
-	if p.config == "" {
-		c, err = conf.LoadDefault()
-	} else {
-		c, err = conf.Load(p.config)
+	defaults := defaultLocations()
+	c, err := conf.LoadWithState(cmp.Or(p.config, defaults.config), defaults.state)
+	if p.config == "" && errors.Is(err, os.ErrNotExist) {
+		c, err = conf.Default(), nil
+		if c.State = defaults.state; defaults != systemLocations && p.state == "" {
+			c.Device = overlay.DeviceNetstack // a user with CAP_NET_ADMIN names a state or a configuration
+		}
 	}
 	if err != nil {
 		return nil, explain(err, p)

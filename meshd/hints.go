@@ -16,6 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/proxy"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -61,7 +62,7 @@ func fix(err error, p *paths) string {
 	if errors.Is(err, overlay.ErrNoStandby) {
 		return "meshd status shows whether the standby gateway is up; it must announce the same prefixes, have a link to the LAN, and not be drained itself"
 	}
-	for _, c := range []func(error, *paths) string{attachmentFix, routeSetFix, socketFix, stateFix, ticketFix, hostFix} {
+	for _, c := range []func(error, *paths) string{proxyFix, attachmentFix, routeSetFix, socketFix, stateFix, ticketFix, hostFix} {
 		if hint := c(err, p); hint != "" {
 			return hint
 		}
@@ -70,6 +71,18 @@ func fix(err error, p *paths) string {
 }
 
 const secondGateway = "a second gateway on this host needs its own --state and --run, and its own \"port:\" and \"interface:\" in --config FILE"
+
+// proxyFix covers the listeners of the proxy and of forwarded ports.
+func proxyFix(err error, _ *paths) string {
+	e, ok := errors.AsType[*proxy.Error](err)
+	switch {
+	case !ok:
+		return ""
+	case errors.Is(err, fs.ErrPermission):
+		return "ports below 1024 need root; use a higher one for " + e.Key
+	}
+	return "give " + e.Key + " a port that no other process uses, on an address of this host"
+}
 
 // attachmentFix covers the interface and the socket of an attachment.
 func attachmentFix(err error, _ *paths) string {
@@ -170,7 +183,7 @@ func hostFix(err error, _ *paths) string {
 	case errors.Is(err, fs.ErrPermission) && os.Geteuid() != 0:
 		return "run this as root (sudo)"
 	case errors.Is(err, fs.ErrPermission):
-		return "give the process CAP_NET_ADMIN and access to /dev/net/tun, or set \"device: netstack\", which needs neither but routes no LAN"
+		return "give the process CAP_NET_ADMIN and access to /dev/net/tun, or set \"device: netstack\", which needs neither and offers a proxy"
 	case errors.Is(err, errors.ErrUnsupported) && strings.Contains(err.Error(), "datapath kernel:"):
 		return "modprobe wireguard; on a kernel without that module set \"datapath: wireguard-go\" or \"datapath: userspace\""
 	case errors.Is(err, errors.ErrUnsupported):
@@ -181,7 +194,7 @@ func hostFix(err error, _ *paths) string {
 
 // runFlag returns the --run flag if the run directory is not the default.
 func runFlag(p *paths) string {
-	if p.run == "" || p.run == ctl.DefaultDir {
+	if p.run == "" || p.run == defaultLocations().run {
 		return ""
 	}
 	return " --run " + shellWord(p.run)

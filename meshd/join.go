@@ -13,6 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/lancheck"
+	"github.com/planetmesh/planetmesh/meshd/internal/proxy"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -110,6 +111,9 @@ func printJoined(cmd *cobra.Command, p *paths, c *conf.Config, result overlay.Jo
 func warnUnrouted(cmd *cobra.Command, c *conf.Config, prefixes []netip.Prefix, gateway string) {
 	if c.Device == overlay.DeviceTUN {
 		printLines(cmd.ErrOrStderr(), lancheck.Warnings(prefixes, cmp.Or(c.Interface, overlay.DefaultInterface), gateway), false)
+	}
+	if c.Device == overlay.DeviceNetstack {
+		printLines(cmd.ErrOrStderr(), proxy.Warnings(c, prefixes), false)
 	}
 }
 

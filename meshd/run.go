@@ -38,8 +38,13 @@ SIGTERM and SIGINT stop it and undo its changes to the host. SIGUSR2 stops it fo
 runs again, packets for other sites are rejected instead of leaving unencrypted by the default route
 (systemd sends it with RestartKillSignal=SIGUSR2). SIGHUP reloads the configuration: announced and
 accepted prefixes, attached routers and the log level change at once; an invalid file changes nothing.
-A reload keeps the route sets (meshd routeset).`,
-		Args: cobra.NoArgs,
+A reload keeps the route sets (meshd routeset).
+
+With device netstack it needs no root and creates no interface. Programs then reach the mesh through its
+SOCKS5 and HTTP proxy or through forwarded ports. That device is the default on macOS and Windows, and for
+an ordinary user without --state and without a configuration.`,
+		Example: "  meshd run --proxy 1080 &\n  curl --proxy socks5h://127.0.0.1:1080 http://zurich/",
+		Args:    cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			c, err := flags.load(p)
 			if err != nil {
@@ -52,6 +57,8 @@ A reload keeps the route sets (meshd routeset).`,
 			return explain(runDaemon(cmd.Context(), p, flags, c, cmd.ErrOrStderr()), &p)
 		},
 	}
+	cmd.Flags().StringVar(&flags.device, "device", "", "tun, netstack (needs no root) or none")
+	cmd.Flags().StringVar(&flags.proxy, "proxy", "", "`[ADDRESS:]PORT` of a SOCKS5 and HTTP proxy into the mesh, on loopback by default; needs device netstack")
 	cmd.Flags().StringVar(&flags.datapath, "datapath", "", "WireGuard implementation: auto, kernel, userspace or wireguard-go (default userspace)")
 	cmd.Flags().Uint16Var(&flags.relayTLS, "relay-tls", 0, "TCP `PORT` on which to accept gateways whose UDP is blocked, usually 443 (default none)")
 	cmd.Flags().StringVar(&flags.level, "log-level", "", "debug, info, warn or error (default info)")
@@ -67,7 +74,7 @@ func runDaemon(ctx context.Context, p paths, flags runFlags, c *conf.Config, log
 	signal.Notify(reload, syscall.SIGHUP) // before the start, or SIGHUP would kill a daemon that is starting
 	defer signal.Stop(reload)
 	restart := make(chan os.Signal, 1)
-	signal.Notify(restart, syscall.SIGUSR2)
+	notifyRestart(restart)
 	defer signal.Stop(restart)
 
 	ctx, cancel := context.WithCancelCause(ctx)
@@ -92,6 +99,7 @@ func runDaemon(ctx context.Context, p paths, flags runFlags, c *conf.Config, log
 
 // runFlags override the configuration.
 type runFlags struct {
+	device, proxy           string
 	datapath, level, format string
 	relayTLS                uint16
 }
@@ -106,7 +114,33 @@ func (f runFlags) load(p paths) (*conf.Config, error) {
 	return c, f.apply(c)
 }
 
+// applyDevice applies --device and --proxy.
+func (f runFlags) applyDevice(c *conf.Config) (err error) {
+	switch device := overlay.DeviceKind(f.device); {
+	case device == "" || device == c.Device:
+	case device != overlay.DeviceTUN && device != overlay.DeviceNetstack && device != overlay.DeviceNone:
+		return cli.Usage(fmt.Errorf("--device %q; want tun, netstack or none", f.device))
+	case len(c.OpenVPN)+len(c.WireGuard) > 0 || !c.Proxies.IsZero():
+		return cli.Usage(fmt.Errorf("--device %s: %s has keys that need device: %s", device, c.File, c.Device))
+	default:
+		c.Device = device
+	}
+	if f.proxy == "" {
+		return nil
+	}
+	if c.Proxies.Listen, err = conf.ParseListen(f.proxy); err != nil {
+		return cli.Usage(fmt.Errorf("--proxy %q; want %s", f.proxy, conf.WantListen))
+	}
+	if c.Device != overlay.DeviceNetstack {
+		return cli.Usage(fmt.Errorf("--proxy does not work with device %s; add --device netstack", c.Device))
+	}
+	return nil
+}
+
 func (f runFlags) apply(c *conf.Config) error {
+	if err := f.applyDevice(c); err != nil {
+		return err
+	}
 	switch path := overlay.Datapath(f.datapath); path {
 	case "":
 	case overlay.DatapathAuto, overlay.DatapathKernel, overlay.DatapathUserspace, overlay.DatapathWireGuardGo:

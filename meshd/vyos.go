@@ -51,7 +51,7 @@ If such a line may affect the tunnel protocol, it writes nothing.`,
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&v.version, "vyos-version", "", "`VERSION` of the router: 1.2, 1.3, 1.4 or 1.5")
-	flags.StringVar(&v.paths.config, "config", "", "configuration `FILE` (default "+conf.DefaultFile+" if it exists)")
+	flags.StringVar(&v.paths.config, "config", "", configUsage)
 	flags.StringVar(&v.second, "second-config", "", "configuration `FILE` of the second gateway, copied from there")
 	flags.StringArrayVar(&v.gateways, "gateway", nil, "`ADDRESS` at which the router reaches the gateway; once for each NAME, in their order")
 	flags.StringArrayVar(&v.interfaces, "interface", nil, "`vtunN` on the router; once for each NAME (default vtun1 and vtun2); with --import, the one to import")

@@ -5,12 +5,12 @@
 package conf
 
 import (
-	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"net/netip"
 	"os"
+	"runtime"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
@@ -52,6 +52,7 @@ type Config struct {
 	Accept                   []netip.Prefix     // nil means all that is authorised
 	OpenVPN                  []OpenVPN          // routers attached to this gateway
 	WireGuard                []WireGuard        // plain WireGuard peers
+	Proxies                  Proxies            // for device netstack
 	KeepHost                 bool               // leave sysctls and nftables of the host alone
 	Log                      Log
 
@@ -84,9 +85,13 @@ const (
 
 // Default is the configuration without any file.
 func Default() *Config {
+	device := overlay.DeviceTUN
+	if runtime.GOOS != "linux" {
+		device = overlay.DeviceNetstack
+	}
 	return &Config{
 		State:     DefaultState,
-		Device:    overlay.DeviceTUN,
+		Device:    device,
 		Datapath:  overlay.DatapathUserspace,
 		Interface: overlay.DefaultInterface,
 		MTU:       overlay.DefaultMTU,
@@ -99,7 +104,10 @@ func Default() *Config {
 
 // Load reads the file at path, and the key files that it names. The error is a
 // Faults if the file could be read but says something wrong.
-func Load(path string) (*Config, error) {
+func Load(path string) (*Config, error) { return LoadWithState(path, DefaultState) }
+
+// LoadWithState is Load with another default for the key state.
+func LoadWithState(path, state string) (*Config, error) {
 	f, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("read configuration: %w", err)
@@ -109,16 +117,7 @@ func Load(path string) (*Config, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read configuration: %w", err)
 	}
-	return parse(path, b, true)
-}
-
-// LoadDefault reads DefaultFile, or gives Default if there is no such file.
-func LoadDefault() (*Config, error) {
-	c, err := Load(DefaultFile)
-	if errors.Is(err, os.ErrNotExist) {
-		return Default(), nil
-	}
-	return c, err
+	return parse(path, b, state, true)
 }
 
 // Overlay is the part of c that package overlay knows, without a store, a

@@ -109,11 +109,11 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"key of another program", "listenPort: 1\n", "f:1: listenPort: unknown key; want port"},
 		{
 			"unknown key far from all", "colour: blue\n",
-			"f:1: colour: unknown key; want one of state, interface, port, mtu, device, datapath, portMapping, relay, relayTLS, endpoints, seeds, announce, accept, openvpn, wireguard, impair, certificateLifetime, keepHost, log",
+			"f:1: colour: unknown key; want one of state, interface, port, mtu, device, datapath, portMapping, relay, relayTLS, endpoints, seeds, announce, accept, openvpn, wireguard, impair, certificateLifetime, keepHost, log, proxy, forward, expose, proxyLAN",
 		},
 		{"unknown key below another", "log:\n  levle: info\n", "f:2: log.levle: unknown key; want level"},
 		{"duplicate key", "port: 1\nmtu: 1400\nport: 2\n", "f:3: port: is already in line 1; want each key once"},
-		{"key that is a list", "[a]: 1\n", "f:1: a key that is a list; want one of state, interface, port, mtu, device, datapath, portMapping, relay, relayTLS, endpoints, seeds, announce, accept, openvpn, wireguard, impair, certificateLifetime, keepHost, log"},
+		{"key that is a list", "[a]: 1\n", "f:1: a key that is a list; want one of state, interface, port, mtu, device, datapath, portMapping, relay, relayTLS, endpoints, seeds, announce, accept, openvpn, wireguard, impair, certificateLifetime, keepHost, log, proxy, forward, expose, proxyLAN"},
 
 		{"port too large", "port: 65536\n", "f:1: port: 65536; want a number from 1 to 65535"},
 		{"port zero", "port: 0\n", "f:1: port: 0; want a number from 1 to 65535"},

@@ -38,7 +38,7 @@ func (p *parser) config(c *Config, root *yaml.Node) {
 	r := &p.Reader
 	var attachments []*attachment
 	var peers []*wireguardPeer
-	p.Mapping(root, "", "",
+	p.Mapping(root, "", "", append([]yamldoc.Key{
 		yamldoc.Optional("state", p.state(&c.State)),
 		yamldoc.Optional("interface", p.interfaceName(&c.Interface)),
 		yamldoc.Optional("port", yamldoc.Number(r, &c.Port, 1, 65535)),
@@ -66,10 +66,11 @@ func (p *parser) config(c *Config, root *yaml.Node) {
 				yamldoc.Optional("format", yamldoc.Word(r, &c.Log.Format, LogText, LogJSON)),
 			)
 		}),
-	)
+	}, p.proxyKeys(&c.Proxies)...)...)
 	if c.Datapath == overlay.DatapathKernel && c.Device != overlay.DeviceTUN {
 		p.Fault("datapath", fmt.Sprintf("kernel does not work with device: %s", c.Device), "device: tun, or datapath: auto")
 	}
+	p.checkProxies(c)
 	p.checkAnnounced(c, attachments)
 	p.checkDevices(c, attachments)
 	p.checkWireGuard(c, peers, attachments)

@@ -22,13 +22,13 @@ type parser struct {
 // relative paths begin in its directory. The error is always a Faults. Key
 // files are not read.
 func Parse(name string, b []byte) (*Config, error) {
-	return parse(name, b, false)
+	return parse(name, b, DefaultState, false)
 }
 
-func parse(name string, b []byte, files bool) (*Config, error) {
+func parse(name string, b []byte, state string, files bool) (*Config, error) {
 	p := &parser{yamldoc.Reader{Report: yamldoc.Report{File: name}, Meant: synonyms}, files}
 	c := Default()
-	c.File = name
+	c.File, c.State = name, state
 	if len(b) > MaxSize {
 		p.Fault("", fmt.Sprintf("larger than %d bytes", MaxSize), "a configuration of a few kilobytes")
 	} else if root := p.Document(b, "lines such as \"port: 17946\""); root != nil {
@@ -42,6 +42,9 @@ func parse(name string, b []byte, files bool) (*Config, error) {
 
 // synonyms maps keys that users know from other programs to the keys of meshd.yaml.
 var synonyms = map[string]string{
+	"socks":       "proxy",
+	"socks5":      "proxy",
+	"httpproxy":   "proxy",
 	"routes":      "announce",
 	"prefixes":    "announce",
 	"prefix":      "announce",

@@ -17,6 +17,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/netcopy"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -84,7 +85,8 @@ func dial(ctx context.Context, path string) (net.Conn, error) {
 
 // isAbsent reports whether no process listens on a socket.
 func isAbsent(err error) bool {
-	return errors.Is(err, fs.ErrNotExist) || errors.Is(err, syscall.ECONNREFUSED)
+	const wsaenetdown = syscall.Errno(10050) // Windows' error for a socket in a missing directory
+	return errors.Is(err, fs.ErrNotExist) || netcopy.IsRefused(err) || errors.Is(err, wsaenetdown)
 }
 
 // About says which daemon answers.

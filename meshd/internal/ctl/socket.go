@@ -7,6 +7,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"runtime"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay"
@@ -45,7 +46,7 @@ func Listen(dir string) (net.Listener, error) {
 	if err != nil {
 		return nil, fmt.Errorf("run directory: %w", err)
 	}
-	if perm := info.Mode().Perm(); perm&0o077 != 0 {
+	if perm := info.Mode().Perm(); perm&0o077 != 0 && runtime.GOOS != "windows" { // there the user's profile has an ACL instead
 		return nil, fmt.Errorf("%s has mode %04o, want 0700: %w", dir, perm, ErrExposed)
 	}
 	// Reuse the lock of a state directory: it is released when the process ends, so two daemons

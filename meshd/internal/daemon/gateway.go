@@ -13,6 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/lancheck"
+	"github.com/planetmesh/planetmesh/meshd/internal/proxy"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -21,6 +22,7 @@ import (
 type gateway struct {
 	mesh        *overlay.Mesh
 	attachments *attach.Set
+	proxies     *proxy.Set
 	store       overlay.Store
 	peerKeys    attach.PeerKeys
 	log         *slog.Logger
@@ -46,7 +48,12 @@ func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*g
 	if err != nil {
 		return nil, err
 	}
+	proxies, err := proxy.Start(mesh, c.Proxies, config.Logger)
+	if err != nil {
+		return nil, errors.Join(err, mesh.Close())
+	}
 	g := &gateway{
+		proxies:     proxies,
 		mesh:        mesh,
 		attachments: attach.New(attach.Config{Mesh: mesh, Dir: c.State, Store: config.Store, Logger: config.Logger}),
 		store:       config.Store,
@@ -66,8 +73,9 @@ func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*g
 	return g, nil
 }
 
-// close stops the attachments and the mesh; for a restart if ErrRestart cancelled ctx.
+// close stops the proxies, the attachments and the mesh; for a restart if ErrRestart cancelled ctx.
 func (g *gateway) close(ctx context.Context) error {
+	g.proxies.Close()
 	if errors.Is(context.Cause(ctx), ErrRestart) {
 		return errors.Join(g.attachments.Close(), g.mesh.CloseToRestart())
 	}
@@ -127,13 +135,16 @@ func (g *gateway) origin(prefix netip.Prefix) string {
 	return g.current.Load().origin(prefix, g.mesh.Status().Self.Granted)
 }
 
-// warnings reports ungranted prefixes, retired keys, and announced prefixes that the host has no route to.
+// warnings reports ungranted prefixes, retired keys, and announced prefixes that the host has no route to or no proxy serves.
 func (g *gateway) warnings() []string {
 	p, self := g.current.Load(), g.mesh.Status().Self
 	if self.Excluded != "" { // none of their fixes would help
 		return nil
 	}
 	lines := append(p.warnings(self.Gateway), g.keyState.Load().warnings(time.Now())...)
+	if p.conf.Device == overlay.DeviceNetstack {
+		return append(lines, proxy.Warnings(p.conf, prefixesOf(self.Routes))...)
+	}
 	if p.conf.Device != overlay.DeviceTUN {
 		return lines
 	}

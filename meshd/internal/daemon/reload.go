@@ -100,6 +100,10 @@ func needRestart(old, next *conf.Config) []string {
 		{"endpoints", [2]any{old.Endpoints, old.EndpointNames}, [2]any{next.Endpoints, next.EndpointNames}},
 		{"seeds", [2]any{old.Seeds, old.SeedNames}, [2]any{next.Seeds, next.SeedNames}},
 		{"certificateLifetime", old.CertificateLifetime, next.CertificateLifetime},
+		{"proxy", old.Proxies.Listen, next.Proxies.Listen},
+		{"forward", old.Proxies.Forward, next.Proxies.Forward},
+		{"expose", old.Proxies.Expose, next.Proxies.Expose},
+		{"proxyLAN", old.Proxies.LAN, next.Proxies.LAN},
 		{"keepHost", old.KeepHost, next.KeepHost},
 		{"log.format", old.Log.Format, next.Log.Format},
 	} {

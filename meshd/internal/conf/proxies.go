@@ -1,0 +1,143 @@
+package conf
+
+import (
+	"cmp"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"strconv"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// Proxies are the keys that connect a gateway with device netstack to its host.
+type Proxies struct {
+	Listen  netip.AddrPort // of the SOCKS5 and HTTP proxy; not valid: none
+	Forward []Forward
+	Expose  []Expose
+	LAN     []netip.Prefix // what is served through sockets of the host
+}
+
+// IsZero reports whether none of the keys is set.
+func (p Proxies) IsZero() bool {
+	return !p.Listen.IsValid() && len(p.Forward)+len(p.Expose)+len(p.LAN) == 0
+}
+
+// Forward passes a port of this host on into the mesh, as ssh -L does.
+type Forward struct {
+	Protocol string // tcp or udp
+	Listen   netip.AddrPort
+	To       string // HOST:PORT in the mesh
+}
+
+// Expose passes a port of this gateway in the mesh on to an address that the host reaches, as ssh -R does.
+type Expose struct {
+	Protocol string // tcp or udp
+	Port     uint16
+	To       string // HOST:PORT
+}
+
+// WantListen describes what ParseListen reads.
+const WantListen = "a port on loopback, such as 1080, or ADDRESS:PORT"
+
+const maxForwards = 256
+
+var loopback = netip.AddrFrom4([4]byte{127, 0, 0, 1})
+
+// ParseListen reads a port, which means loopback, or an address with a port.
+func ParseListen(text string) (netip.AddrPort, error) {
+	if port, err := portNumber(strings.TrimPrefix(strings.TrimPrefix(text, "localhost:"), ":")); err == nil {
+		return netip.AddrPortFrom(loopback, port), nil
+	}
+	addr, err := netip.ParseAddrPort(text)
+	if err != nil || addr.Port() == 0 || addr.Addr().IsMulticast() {
+		return netip.AddrPort{}, os.ErrInvalid
+	}
+	return netip.AddrPortFrom(addr.Addr().Unmap(), addr.Port()), nil
+}
+
+// proxyKeys returns the keys of Proxies.
+func (p *parser) proxyKeys(out *Proxies) []yamldoc.Key {
+	return []yamldoc.Key{
+		yamldoc.Optional("proxy", yamldoc.Parsed(&p.Reader, &out.Listen, WantListen, ParseListen)),
+		yamldoc.Optional("forward", func(n *yaml.Node, f string) { out.Forward = p.forwards(n, f) }),
+		yamldoc.Optional("expose", func(n *yaml.Node, f string) { out.Expose = p.exposed(n, f) }),
+		yamldoc.Optional("proxyLAN", func(n *yaml.Node, field string) {
+			var seen []lan
+			p.List(n, field, "a list of prefixes", maxRoutes, func(n *yaml.Node, field string) {
+				if prefix, ok := p.Prefix(n, field); ok && p.lan(&seen, field, prefix) {
+					out.LAN = append(out.LAN, prefix)
+				}
+			})
+		}),
+	}
+}
+
+func (p *parser) forwards(n *yaml.Node, field string) (list []Forward) {
+	const want = `"listen:" and "to:"`
+	p.List(n, field, "a list of ports, each with "+want, maxForwards, func(n *yaml.Node, field string) {
+		f := Forward{Protocol: "tcp"}
+		p.Mapping(n, field, want,
+			yamldoc.Required("listen", `"listen:" with `+WantListen, yamldoc.Parsed(&p.Reader, &f.Listen, WantListen, ParseListen)),
+			yamldoc.Required("to", `"to:" with HOST:PORT in the mesh`, p.target(&f.To, "HOST:PORT in the mesh, such as zurich:22 or 192.168.10.5:6443")),
+			yamldoc.Optional("protocol", yamldoc.Word(&p.Reader, &f.Protocol, "tcp", "udp")),
+		)
+		list = append(list, f)
+	})
+	return list
+}
+
+func (p *parser) exposed(n *yaml.Node, field string) (list []Expose) {
+	first := map[string]string{}
+	p.List(n, field, `a list of ports, each with "port:"`, maxForwards, func(n *yaml.Node, field string) {
+		e := Expose{Protocol: "tcp"}
+		p.Mapping(n, field, `"port:", and optionally "to:"`,
+			yamldoc.Required("port", `"port:" with the port in the mesh`, yamldoc.Number(&p.Reader, &e.Port, 1, 65535)),
+			yamldoc.Optional("to", p.target(&e.To, "HOST:PORT, such as 127.0.0.1:8080")),
+			yamldoc.Optional("protocol", yamldoc.Word(&p.Reader, &e.Protocol, "tcp", "udp")),
+		)
+		e.To = cmp.Or(e.To, netip.AddrPortFrom(loopback, e.Port).String())
+		if !p.Broken(field) {
+			p.Unique(first, e.Protocol+" port "+strconv.Itoa(int(e.Port)), field, "each port once")
+		}
+		list = append(list, e)
+	})
+	return list
+}
+
+// target reads HOST:PORT. A site's name may be a number, unlike a name in DNS.
+func (p *parser) target(out *string, want string) yamldoc.Read {
+	return p.Matched(out, want, func(text string) bool {
+		host, port, err := net.SplitHostPort(text)
+		if _, portErr := portNumber(port); err != nil || portErr != nil {
+			return false
+		}
+		if addr, err := netip.ParseAddr(host); err == nil {
+			return !addr.IsUnspecified() && !addr.IsMulticast()
+		}
+		return host != "" && len(host) <= maxHost && strings.Trim(strings.ToLower(host), "abcdefghijklmnopqrstuvwxyz0123456789.-_") == ""
+	})
+}
+
+// checkProxies reports conflicts with the rest of the configuration.
+func (p *parser) checkProxies(c *Config) {
+	for _, key := range []string{"proxy", "forward", "expose", "proxyLAN"} {
+		if p.Written(key) && c.Device != overlay.DeviceNetstack {
+			p.Fault(key, fmt.Sprintf("does not work with device: %s", c.Device), "device: netstack")
+		}
+	}
+	first := map[string]string{}
+	if c.Proxies.Listen.IsValid() {
+		p.Unique(first, "tcp "+c.Proxies.Listen.String(), "proxy", "")
+	}
+	for i, f := range c.Proxies.Forward {
+		if field := fmt.Sprintf("forward[%d]", i); !p.Broken(field) {
+			p.Unique(first, f.Protocol+" "+f.Listen.String(), field, "each port once")
+		}
+	}
+}

@@ -1,0 +1,117 @@
+package proxy
+
+import (
+	"bufio"
+	"context"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/http/httputil"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/netcopy"
+)
+
+const (
+	// requestTimeout is for a client to send its request.
+	requestTimeout = 30 * time.Second
+	// idleTimeout closes unused HTTP connections, as http.DefaultTransport does.
+	idleTimeout = 90 * time.Second
+)
+
+// serveProxy serves SOCKS5 and HTTP on one listener. The first byte tells them apart.
+func (s *Set) serveProxy(ctx context.Context, l net.Listener, dial dialFunc) {
+	httpClients := &connQueue{Listener: l, conns: make(chan net.Conn), closed: ctx.Done()}
+	transport := &http.Transport{DialContext: dial, DisableCompression: true, IdleConnTimeout: idleTimeout}
+	server := &http.Server{
+		Handler: s.httpHandler(ctx, transport, dial), ReadHeaderTimeout: requestTimeout, IdleTimeout: idleTimeout,
+		BaseContext: func(net.Listener) context.Context { return ctx },
+		ErrorLog:    slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
+	}
+	s.running.Go(func() {
+		_ = server.Serve(httpClients) // ends with ctx
+		_ = server.Close()
+		transport.CloseIdleConnections()
+	})
+	s.accept(ctx, l, func(conn net.Conn) {
+		r := bufio.NewReader(conn)
+		client := bufferedConn{conn.(*net.TCPConn), r}
+		defer context.AfterFunc(ctx, func() { netcopy.Reset(conn) })()
+		_ = conn.SetReadDeadline(time.Now().Add(requestTimeout))
+		switch first, err := r.Peek(1); {
+		case err != nil || first[0] < socksVersion: // SOCKS4 would wait for an answer, and HTTP for the end of a line
+		case first[0] == socksVersion:
+			if target, err := socksConnect(ctx, r, conn, dial); err == nil {
+				_ = conn.SetReadDeadline(time.Time{})
+				netcopy.TCP(ctx, client, target)
+			}
+		default:
+			select {
+			case httpClients.conns <- client:
+				return
+			case <-ctx.Done():
+			}
+		}
+		_ = conn.Close()
+	})
+}
+
+// httpHandler serves CONNECT and requests for http:// URLs (RFC 9112, section 3.2). Every web page can make a browser
+// send any other request to a loopback port, so those are refused.
+func (s *Set) httpHandler(ctx context.Context, transport http.RoundTripper, dial dialFunc) http.HandlerFunc {
+	badGateway := func(w http.ResponseWriter, _ *http.Request, err error) {
+		http.Error(w, "meshd: "+err.Error(), http.StatusBadGateway)
+	}
+	plain := &httputil.ReverseProxy{
+		Rewrite:   func(r *httputil.ProxyRequest) { r.Out.URL.RawQuery = r.In.URL.RawQuery }, // also what Go cannot parse
+		Transport: transport, FlushInterval: -1, ErrorHandler: badGateway,
+		ErrorLog: slog.NewLogLogger(s.log.Handler(), slog.LevelDebug),
+	}
+	return func(w http.ResponseWriter, r *http.Request) {
+		switch {
+		case r.Method == http.MethodConnect:
+			target, err := dial(ctx, "tcp", r.URL.Host) // the request's context ends if the client half-closes
+			if err != nil {
+				badGateway(w, r, err)
+				return
+			}
+			conn, buffered, err := http.NewResponseController(w).Hijack()
+			if err != nil {
+				netcopy.Reset(target)
+				return
+			}
+			_, _ = io.WriteString(conn, "HTTP/1.1 200 Connection established\r\n\r\n") // the copy sees an error too
+			early := io.LimitReader(buffered, int64(buffered.Reader.Buffered()))
+			netcopy.TCP(ctx, bufferedConn{conn.(bufferedConn).TCPConn, io.MultiReader(early, struct{ io.Reader }{conn})}, target)
+		case r.URL.Scheme == "http" && r.URL.Host != "":
+			plain.ServeHTTP(w, r)
+		default:
+			http.Error(w, "meshd: this is a SOCKS5 and HTTP proxy; use it with curl --proxy", http.StatusBadRequest)
+		}
+	}
+}
+
+// bufferedConn is a connection whose first bytes are in a buffer.
+type bufferedConn struct {
+	*net.TCPConn
+	reader io.Reader
+}
+
+func (c bufferedConn) Read(b []byte) (int, error) { return c.reader.Read(b) }
+
+// connQueue is a listener that yields the connections that are sent to it.
+type connQueue struct {
+	net.Listener
+	conns  chan net.Conn
+	closed <-chan struct{}
+}
+
+func (q *connQueue) Accept() (net.Conn, error) {
+	select {
+	case conn := <-q.conns:
+		return conn, nil
+	case <-q.closed:
+		return nil, net.ErrClosed
+	}
+}

@@ -1,0 +1,104 @@
+package proxy
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"io"
+	"net"
+	"net/netip"
+	"slices"
+	"strconv"
+
+	"github.com/planetmesh/planetmesh/internal/netcopy"
+)
+
+// SOCKS version 5 (RFC 1928), with the command CONNECT and no authentication.
+const (
+	socksVersion = 5
+
+	methodNone         = 0 // section 3
+	methodUnacceptable = 0xff
+
+	commandConnect = 1 // section 4
+	addressIPv4    = 1
+	addressName    = 3
+	addressIPv6    = 4
+
+	replySucceeded          = 0 // section 6
+	replyHostUnreachable    = 4
+	replyRefused            = 5
+	replyCommandUnsupported = 7
+	replyAddressUnsupported = 8
+)
+
+var errSOCKSRequest = errors.New("unsupported SOCKS request")
+
+// socksConnect answers a client's handshake, and returns the connection that it asked for.
+func socksConnect(ctx context.Context, r *bufio.Reader, w io.Writer, dial dialFunc) (net.Conn, error) {
+	target, err := readSOCKSRequest(r, w)
+	if err != nil {
+		return nil, err
+	}
+	server, err := dial(ctx, "tcp", target)
+	switch {
+	case err == nil:
+		socksReply(w, replySucceeded)
+	case netcopy.IsRefused(err):
+		socksReply(w, replyRefused)
+	default:
+		socksReply(w, replyHostUnreachable)
+	}
+	return server, err
+}
+
+// readSOCKSRequest negotiates the method and returns the HOST:PORT of a CONNECT. It answers any other request.
+func readSOCKSRequest(r *bufio.Reader, w io.Writer) (target string, err error) {
+	read := func(n int) []byte { // after an error it gives zeros
+		b := make([]byte, n)
+		if err == nil {
+			_, err = io.ReadFull(r, b)
+		}
+		return b
+	}
+	methods := read(int(read(2)[1]))
+	if err != nil {
+		return "", err
+	}
+	if !slices.Contains(methods, methodNone) {
+		_, _ = w.Write([]byte{socksVersion, methodUnacceptable})
+		return "", errSOCKSRequest
+	}
+	_, err = w.Write([]byte{socksVersion, methodNone})
+
+	head := read(4) // version, command, reserved, address type
+	var host string
+	switch {
+	case err != nil:
+		return "", err
+	case head[3] == addressIPv4:
+		host = netip.AddrFrom4([4]byte(read(4))).String()
+	case head[3] == addressIPv6:
+		host = netip.AddrFrom16([16]byte(read(16))).String()
+	case head[3] == addressName:
+		host = string(read(int(read(1)[0])))
+	default:
+		socksReply(w, replyAddressUnsupported)
+		return "", errSOCKSRequest
+	}
+	port := binary.BigEndian.Uint16(read(2))
+	if err != nil {
+		return "", err
+	}
+	if head[0] != socksVersion || head[1] != commandConnect {
+		socksReply(w, replyCommandUnsupported)
+		return "", errSOCKSRequest
+	}
+	return net.JoinHostPort(host, strconv.Itoa(int(port))), nil
+}
+
+// socksReply gives 0.0.0.0:0 as the bound address, which only BIND needs. If the write fails, so does the next read.
+func socksReply(w io.Writer, code byte) {
+	_, _ = w.Write([]byte{socksVersion, code, 0, addressIPv4, 0, 0, 0, 0, 0, 0})
+}
