@@ -41,6 +41,10 @@ func (f *fast) sender() func([][]byte)  { return f.dev.Sender() }
 func (f *fast) write(w io.Writer) error { return f.dev.WriteState(w) }
 
 func (f *fast) Set(changes engine.Changes) error {
+	return f.dev.Configure(func() error { return f.set(changes) })
+}
+
+func (f *fast) set(changes engine.Changes) error {
 	for _, c := range changes {
 		key := wgfast.Key(c.Key)
 		switch c.Op {

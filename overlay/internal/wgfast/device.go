@@ -52,6 +52,8 @@ type Device struct {
 	loaded  atomic.Int64
 	limiter ratelimiter.Ratelimiter
 
+	configuring sync.RWMutex // held by Configure
+
 	mu     sync.Mutex // guards the rest
 	peers  map[Key]*Peer
 	up     bool
@@ -195,6 +197,21 @@ func (d *Device) Close() error {
 	d.background.Wait()
 	d.limiter.Close()
 	return err
+}
+
+// Configure runs change, and answers no initiation meanwhile. A peer that had a session before its prefixes
+// would lose its first packets.
+func (d *Device) Configure(change func() error) error {
+	d.configuring.Lock()
+	defer d.configuring.Unlock()
+	return change()
+}
+
+// configuredPeer is peer after a Configure that is in progress.
+func (d *Device) configuredPeer(public Key) *Peer {
+	d.configuring.RLock()
+	defer d.configuring.RUnlock()
+	return d.peer(public)
 }
 
 // AddPeer adds a peer, or changes the endpoint of one. Packets go there only,

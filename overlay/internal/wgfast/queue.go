@@ -63,7 +63,7 @@ func (d *Device) answer() {
 		switch typeOf(c.b) {
 		case typeInitiation:
 			if who, ok := d.identity.consumeInitiation(c.b); ok {
-				if p := d.peer(who.public); p != nil {
+				if p := d.configuredPeer(who.public); p != nil {
 					p.called(who, len(c.b))
 				}
 			}
