@@ -12,6 +12,11 @@ bench-openvpn: deps ## our OpenVPN endpoint compared with OpenVPN; root, minutes
 bench-engine: deps ## our WireGuard implementation compared with wireguard-go; root, minutes
 	.ci/netadmin go run ./internal/lab/bench -out $(DOCS)/performance.md -suite engine
 
+bench-embed: ## the Go library compared with wireguard-go's netstack and tsnet; root, four minutes once they are built
+	.ci/deps ip nft && $(STATIC) -o bin/tools/embed/ ./internal/lab/bench/embed/planetmesh
+	cd internal/lab/bench/embed/rivals && $(STATIC) -o $(CURDIR)/bin/tools/embed/ ./...
+	.ci/netadmin go run ./internal/lab/bench/embed -doc $(DOCS)/performance.md
+
 bench-crowd: build ## memory and CPU time of a meshd with 1,000 idle peers; root, four minutes
 	.ci/deps ip nft && MESHD=$(CURDIR)/bin/meshd .ci/netadmin go test -tags crowd -run '^$$' -bench Crowd -benchtime 1x -timeout 20m ./overlay
 

@@ -1,0 +1,1 @@
+../../planetmesh/agent.go
