@@ -23,7 +23,7 @@ type stepper struct {
 // startStepper returns nil outside of a bubble.
 func startStepper(gvisor *stack.Stack) *stepper {
 	// In a bubble time.Now has no monotonic reading (time_runtimeNow in runtime/time.go), which Round(0) strips.
-	if now := time.Now(); now != now.Round(0) { //nolint:staticcheck // Equal ignores the difference
+	if now := time.Now(); now != now.Round(0) {
 		return nil
 	}
 	p := &stepper{due: loop.NewTrigger(), stopped: make(chan struct{}), done: make(chan struct{})}
