@@ -80,9 +80,10 @@ func (i *Issuer) checkRenewalLocked(chain trust.Chain, identity trust.IdentityKe
 	if now.After(c.NotAfter.Add(state.RenewalGrace)) && !i.isOwn(c) {
 		return fmt.Errorf("the certificate of %s expired more than a year ago; join with a new ticket", c.Gateway)
 	}
-	holder := l.members.rows[l.holders()[m.Gateway]]
-	if m.ended() || holder == nil || holder != m && (holder.Ran || holder.Generation <= max(m.Generation, c.Generation)+1) ||
-		m.Identity != key(c.Identity) && m.Identity != key(identity) {
+	// Until its successor runs, a replaced machine is renewed, but not early: that would use up the successor's lead.
+	holder, aged := l.members.rows[l.holders()[m.Gateway]], now.Sub(c.NotBefore) >= c.NotAfter.Sub(c.NotBefore)/3
+	standsIn := holder != nil && !holder.Ran && aged && holder.Generation > max(m.Generation, c.Generation)+1
+	if m.ended() || holder != m && !standsIn || m.Identity != key(c.Identity) && m.Identity != key(identity) {
 		return fmt.Errorf("gateway %s was enrolled again with another identity", c.Gateway)
 	}
 	return nil

@@ -160,11 +160,18 @@ func TestReplacedMachineIsRenewedUntilItsSuccessorRuns(t *testing.T) {
 	f := newFounder(t)
 	_, old := f.redeem(f.mustTicket("two", "10.2.0.0/16"), newKeys())
 	_, next := f.redeem(statetest.Must(f.NewTicket(TicketRequest{Site: "two", Gateway: "gw-two", Prefixes: two}, f.local.Self, seeds, f.now)), newKeys())
-	old = statetest.Must(f.Renew(statetest.Must(f.Renew(old, f.now)), f.now))
+	if _, err := f.Renew(old, f.now); err == nil {
+		t.Error("renewed before it is due")
+	}
+	for range 3 {
+		f.now = f.now.Add(CertificateLifetime / 2)
+		old = statetest.Must(f.Renew(old, f.now))
+	}
 	if old.Certificate.Generation >= next.Certificate.Generation || len(f.Members()) != 3 {
 		t.Errorf("generation %d against the successor's %d; members %v", old.Certificate.Generation, next.Certificate.Generation, f.Members())
 	}
 	statetest.Must(f.Renew(next, f.now))
+	f.now = f.now.Add(CertificateLifetime / 2)
 	if _, err := f.Renew(old, f.now); err == nil {
 		t.Error("renewed after its successor has run")
 	}

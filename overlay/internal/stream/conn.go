@@ -350,3 +350,9 @@ func (t *Transport) openStream(ctx context.Context, c *conn, typ byte) (Stream, 
 	t.count.add(streamsOpened)
 	return st, nil
 }
+
+// Replaced reports whether a stream failed because a newer connection took the place of its own. Another try uses that.
+func Replaced(err error) bool {
+	closed, ok := errors.AsType[*quic.ApplicationError](err)
+	return ok && closed.ErrorCode == codeReplaced
+}
