@@ -98,6 +98,13 @@ func (s *session) showJoining(ctx context.Context, out string) (bool, error) {
 	if out != "" {
 		return true, cli.Hint(fmt.Errorf("cannot save a plan: %s", j.first()), "kubeinit apply -f "+s.file)
 	}
+	b := &build{session: s}
+	if _, _, err = b.preflight(ctx); b.takeBack != nil {
+		err = errors.Join(err, b.takeBack(context.WithoutCancel(ctx)))
+	}
+	if err != nil {
+		return true, err
+	}
 	s.view.Plan(j.plan)
 	s.warn(j.first())
 	return true, nil

@@ -46,6 +46,9 @@ func TestSingleMachinesWithoutGatewaysAreACluster(t *testing.T) {
 	if code, out := d.kubeinit("check"); code != 0 || !strings.Contains(out, "master01, node01 and node03 are not in the mesh yet") {
 		t.Errorf("check before there is a mesh: exit code %d\n%s", code, out)
 	}
+	if code, out := d.kubeinit("plan", "--ignore", "typo"); code != 0 || !strings.Contains(out, "--ignore typo matches no finding") {
+		t.Errorf("plan runs no preflight: exit code %d\n%s", code, out)
+	}
 	if out := d.mustKubeinit("plan"); !strings.Contains(out, "foundation of mesh planet") || strings.Contains(out, "kubeadm init") {
 		t.Errorf("plan before there is a mesh:\n%s", out)
 	}

@@ -206,7 +206,7 @@ func CheckSnapshot(open func() (io.ReadCloser, error)) (action.Content, error) {
 		return action.Content{}, err
 	}
 	if err := sum.check(); err != nil {
-		return action.Content{}, cli.Hint(err, "use a file written by kubeinit etcd snapshot or etcdctl snapshot save; a database copied from a data directory has no digest")
+		return action.Content{}, cli.Hint(err, "use a file written by kubeinit etcd snapshot or etcdctl snapshot save; a database copied from a data directory has no digest, and a file of kubeinit backup is for kubeinit restore")
 	}
 	return action.Content{SHA256: hex.EncodeToString(sum.all.Sum(nil)), Size: size, Open: open}, nil
 }

@@ -33,6 +33,7 @@ var (
 	logChanged   = regexp.MustCompile(`ost key for (\S+) has changed`)
 	logOffending = regexp.MustCompile(`Offending \S+ key in (.+):([0-9]+)`)
 	logRevoked   = regexp.MustCompile(`host key for (\S+) is marked as revoked`)
+	logBadKey    = regexp.MustCompile(`(?m)^(?:Load key|no such identity:|Warning: Identity file) [^\r\n]*`)
 	logNetwork   = regexp.MustCompile(`connect to host|Could not resolve|open failed|forwarding request failed|Host key verification failed`)
 )
 
@@ -98,6 +99,9 @@ func (h *SSH) loginError(to target, log string, cause error) error {
 		where += " through " + h.config.Via.Name()
 	}
 	refused := func(err error) error {
+		if unusable := logBadKey.FindString(log); unusable != "" {
+			err = fmt.Errorf("%w (%s)", err, unusable)
+		}
 		return promptError{fmt.Errorf("user %s at %s %w; add one to its authorized_keys, name another as ssh.key, or unlock one with ssh-add: %s", to.user, where, err, said)}
 	}
 	switch {

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -19,6 +20,9 @@ func (c *checker) cluster() {
 	}
 	if k.PackageRepository != "" && !k.Source.Packaged() && !c.Broken("cluster.source") {
 		c.Fault("cluster.packageRepository", fmt.Sprintf("is not used, because source is %s", k.Source), "source: packages, or no packageRepository")
+	}
+	if base, _, full := strings.Cut(k.PackageRepository, "/core:"); full {
+		c.Fault("cluster.packageRepository", "names the repository of one version", base+", to which kubeinit adds the path of each version")
 	}
 	if k.Containerd.Mode == ContainerdExisting && k.Containerd.ExtraTOML != "" && !c.Broken("cluster.containerd") {
 		c.Fault("cluster.containerd.extraToml", "is not used, because mode existing leaves containerd's configuration alone", "mode: managed, or no extraToml")

@@ -38,7 +38,7 @@ func (j *judge) duplicates() {
 			func(_ *inventory.Host, f *Facts) string { return f.Hostname },
 		}, {
 			"machine-id-duplicate", "have the same machine ID, %s, as cloned machines do",
-			"on all but one of them: rm /etc/machine-id && systemd-machine-id-setup && reboot", SeverityFault,
+			"on all but one of them: rm /etc/machine-id && systemd-machine-id-setup && reboot   # unless the inventory lists one machine twice", SeverityFault,
 			func(_ *inventory.Host, f *Facts) string { return f.MachineID },
 		}, {
 			"uuid-duplicate", "have the same hardware UUID, %s, as cloned virtual machines do",

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
 
@@ -112,7 +113,17 @@ func (j *judge) awayHost(h *inventory.Host, r *HostReport) {
 			cure = r.Cure + "   # only if the machine was reinstalled; otherwise this may be a man-in-the-middle attack"
 		}
 	case ReasonLogin:
-		id, text, cure = "host-login", "refuses the SSH login", fmt.Sprintf("ssh-copy-id %s   # or name another key as ssh.key in the inventory", sshTarget(h))
+		id, text, cure = "host-login", "refuses the SSH login", "ssh-copy-id "+sshTarget(h)
+		switch key := host.Quote(h.SSH.Key); {
+		case h.SSH.Key == "":
+		case strings.Contains(r.Error, "bad permissions"):
+			cure = "chmod 600 " + key
+		case strings.Contains(r.Error, "No such file"):
+			cure = "ls -l " + key
+		default:
+			cure = "ssh-copy-id -i " + key + " " + sshTarget(h)
+		}
+		cure += "   # or name another key as ssh.key in the inventory"
 	case ReasonSudo:
 		id, text = "host-sudo", "does not let the SSH user become root"
 		user, rule := h.SSH.User, "%s ALL=(ALL) NOPASSWD: ALL"

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/etcdtune"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
 
@@ -354,8 +355,13 @@ func allLoopback(servers []string) bool {
 }
 
 func (k *hostJudge) leftovers() {
-	if len(k.f.Leftovers) > 0 && !k.f.Member {
-		k.say("leftovers", SeverityFault, "kubeadm reset -f && rm -rf /etc/cni/net.d/* /etc/kubernetes /var/lib/etcd   # only if that cluster is no longer needed",
-			"has files of another cluster: %s", list(k.f.Leftovers))
+	if len(k.f.Leftovers) == 0 || k.f.Member {
+		return
 	}
+	reset := "kubeadm reset -f"
+	if !slices.ContainsFunc(k.f.Leftovers, func(file string) bool { return strings.HasPrefix(file, "/var/lib/etcd/") }) {
+		reset += " --skip-phases=remove-etcd-member" // that phase empties /var/lib/etcd
+	}
+	k.say("leftovers", SeverityFault, reset+" && rm -rf --one-file-system "+host.Quote(k.f.Leftovers...)+"   # only if that cluster is no longer needed",
+		"has files of another cluster: %s", list(k.f.Leftovers))
 }

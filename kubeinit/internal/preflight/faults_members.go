@@ -3,6 +3,7 @@ package preflight
 import (
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
@@ -29,13 +30,27 @@ func (j *judge) closedToMeshd() {
 		case p.To == first:
 			j.add("mesh-port-closed", SeverityFault, []string{p.To},
 				fmt.Sprintf("%s does not reach its issuer %s on UDP port %d", p.From, p.To, meshPort),
-				fmt.Sprintf("allow inbound UDP port %d on %s, also in its provider's firewall   # kubeinit check --firewall nft has the rule for the host", meshPort, p.To))
+				j.openMeshPort(p.To, p.To))
 		case p.From != first && back > i && dead(&j.report.Outside[back]):
 			j.add("mesh-port-closed", SeverityFault, []string{p.From, p.To},
 				fmt.Sprintf("%s and %s do not reach each other on UDP port %d, so the mesh will have no path between them", p.From, p.To, meshPort),
-				fmt.Sprintf("allow inbound UDP port %d on one of them, also in its provider's firewall   # kubeinit check --firewall nft has the rule for the host", meshPort))
+				j.openMeshPort(p.To, "one of them"))
 		}
 	}
+}
+
+// openMeshPort is the fix for a closed UDP port of meshd: the commands for a host's own firewall, if it has one.
+func (j *judge) openMeshPort(name, where string) string {
+	var commands []string
+	if f := j.reports[name].Facts; f != nil {
+		for _, c := range f.InputFilters {
+			commands = append(commands, f.acceptIn(c, []rule{meshRule()}))
+		}
+	}
+	if commands == nil {
+		return fmt.Sprintf("allow inbound UDP port %d on %s, also in its provider's firewall   # kubeinit check --firewall nft has the rule for the host", meshPort, where)
+	}
+	return fmt.Sprintf("on %s: %s   # allow it in the provider's firewall too", name, strings.Join(slices.Compact(commands), " && "))
 }
 
 // foreignMesh finds hosts that are in another mesh than the first one that is in any:

@@ -168,3 +168,21 @@ func TestJoiningTheMeshHidesNoFault(t *testing.T) {
 		}
 	}
 }
+
+func TestFixForAClosedMeshPortUsesTheHostsFirewall(t *testing.T) {
+	x := newMembers()
+	x.r.Outside = []Pair{{From: "node03", To: "node04", Sent: 20, Hops: -1}, {From: "node04", To: "node03", Sent: 20, Hops: -1}}
+	x.facts("node04").InputFilters = []Chain{{"ip", "filter", "INPUT"}}
+	if said := strings.Join(x.said(), "\n"); !strings.Contains(said, "on node04: iptables -I INPUT -p udp --dport 17946 -j ACCEPT") {
+		t.Error(said)
+	}
+}
+
+func TestFixForLeftoversDeletesOnlyWhatItNames(t *testing.T) {
+	x := newMembers()
+	x.facts("node04").Leftovers = []string{"/var/lib/kubelet/config.yaml"}
+	const want = "kubeadm reset -f --skip-phases=remove-etcd-member && rm -rf --one-file-system /var/lib/kubelet/config.yaml   #"
+	if said := strings.Join(x.said(), "\n"); !strings.Contains(said, want) {
+		t.Error(said)
+	}
+}

@@ -121,7 +121,10 @@ func iptablesCommands(f *Facts, c Chain, rules []rule) []string {
 	var lines string
 	for _, r := range rules {
 		for _, m := range r.matches() {
-			args := "-I " + c.Chain + m.pick(" -s ", " -d ")
+			args := "-I " + c.Chain
+			if m.prefix.IsValid() {
+				args += m.pick(" -s ", " -d ")
+			}
 			if !r.forward {
 				args += fmt.Sprintf(" -p %s --dport %d", r.protocol, r.port)
 			}
