@@ -198,7 +198,7 @@ func checkJoinSigned(cmd *cobra.Command, p *paths, request *overlay.Paper, first
 		act: func() error {
 			result, err := overlay.JoinSigned(store, request, first)
 			if err == nil {
-				printJoined(cmd, p, c, result)
+				printJoined(cmd, p, c, result, false)
 			}
 			return err
 		},

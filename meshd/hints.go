@@ -161,6 +161,10 @@ func ticketFix(err error, _ *paths) string {
 	switch {
 	case errors.Is(err, overlay.ErrTicketExpired), errors.Is(err, overlay.ErrTicketUsed), errors.Is(err, overlay.ErrTicketRefused):
 		return "ask for a new ticket (meshd ticket on an issuer)"
+	case errors.Is(err, overlay.ErrPoolExhausted):
+		return "try again when members have stopped, or ask for a ticket with a larger pool"
+	case errors.Is(err, overlay.ErrEphemeralEnded):
+		return "join again: meshd join TICKET && meshd run"
 	case errors.Is(err, overlay.ErrNotIssuer):
 		return "run this on an issuer: where meshd init was run, or a gateway that meshd issuer list names"
 	case errors.Is(err, overlay.ErrNoAuthority):

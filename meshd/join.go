@@ -35,7 +35,10 @@ the state directory. Then start the gateway with meshd run.
 
 With "-" it prompts for the ticket or reads it from standard input, which keeps it out of the
 process list and the shell history. Quoting and line breaks added by mail or chat programs are
-ignored.`,
+ignored.
+
+With a reusable or ephemeral ticket, join can precede every start: it keeps a gateway that has joined
+with that ticket, and replaces an ephemeral one that has expired.`,
 		Example: "  meshd join - < ticket.txt",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -47,7 +50,7 @@ ignored.`,
 			if args[0] == "-" {
 				ticket, err = readTicket(cmd)
 			} else {
-				ticket, err = parseTicket(args[0])
+				ticket, err = ticketArgument(args[0])
 			}
 			if err := cmp.Or(err, first.parse()); err != nil {
 				return err
@@ -93,18 +96,20 @@ func join(cmd *cobra.Command, p *paths, ticket overlay.Ticket, first overlay.Fir
 	if result.err != nil {
 		return explainJoin(result.err, p)
 	}
-	printJoined(cmd, p, c, result.JoinResult)
+	printJoined(cmd, p, c, result.JoinResult, ticket.Pool().IsValid())
 	return nil
 }
 
-func printJoined(cmd *cobra.Command, p *paths, c *conf.Config, result overlay.JoinResult) {
+func printJoined(cmd *cobra.Command, p *paths, c *conf.Config, result overlay.JoinResult, pooled bool) {
 	w := cmd.OutOrStdout()
-	fmt.Fprintf(w, "joined mesh %s as gateway %s of site %s with %s\n\n", result.Mesh, result.Gateway, result.Site, joinPrefixes(result.Prefixes))
+	fmt.Fprintf(w, "joined mesh %s as %s with %s\n\n", result.Mesh, ticketHolders(result.Gateway, result.Site, 0, result.Ephemeral), ticketGrant(result.Prefixes, false))
 	fmt.Fprintf(w, "  mesh ID      %s\n", result.MeshID)
 	fmt.Fprintf(w, "  certificate  until %s\n", result.NotAfter.Local().Format(cli.TimeLayout))
 	fmt.Fprintf(w, "  state        %s\n\n", c.State)
 	fmt.Fprintf(w, "next: meshd run%s\n", p.flags())
-	warnUnrouted(cmd, c, result.Prefixes, result.Gateway)
+	if !pooled {
+		warnUnrouted(cmd, c, result.Prefixes, result.Gateway)
+	}
 }
 
 // warnUnrouted warns of a mistyped prefix at once; the status would only do so later.

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 
 	"github.com/spf13/cobra"
 
@@ -64,6 +65,14 @@ func ticketIn(b []byte) (overlay.Ticket, error) {
 		return overlay.Ticket{}, errors.New("standard input is empty; want a ticket")
 	}
 	return parseTicket(string(text))
+}
+
+// ticketArgument reads a ticket from the command line.
+func ticketArgument(arg string) (overlay.Ticket, error) {
+	if info, err := os.Stat(arg); err == nil && !info.IsDir() {
+		return overlay.Ticket{}, cli.Hint(fmt.Errorf("%s is a file; want the ticket itself, or - for standard input", arg), "meshd join - < "+shellWord(arg))
+	}
+	return parseTicket(arg)
 }
 
 func parseTicket(text string) (overlay.Ticket, error) {

@@ -55,13 +55,7 @@ func printListing(cmd *cobra.Command, h ctl.Listing) {
 		t := new(table)
 		t.head("TICKET", "SITE", "GATEWAY", "STATE", "PREFIXES")
 		for _, ticket := range h.Tickets {
-			state := "open until " + at(ticket.Expiry)
-			if !ticket.Used.IsZero() {
-				state = "used " + at(ticket.Used)
-			} else if time.Now().After(ticket.Expiry) {
-				state = "ended " + at(ticket.Expiry)
-			}
-			t.add(text(fmt.Sprintf("%.8s", ticket.ID)), text(ticket.Site), text(ticket.Gateway), text(state), text(joinPrefixes(ticket.Prefixes)))
+			t.add(text(fmt.Sprintf("%.8s", ticket.ID)), text(ticket.Site), text(ticket.Gateway), text(ticketState(ticket, time.Now())), text(ticketGrant(ticket.Prefixes, ticket.Pooled)))
 		}
 		t.print(cmd.OutOrStdout(), coloured(cmd))
 	}

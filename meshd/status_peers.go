@@ -26,7 +26,9 @@ func peerProblems(s ctl.Status) (lines []string, next string) {
 		case overlay.PeerUp:
 			up++
 		case overlay.PeerKnown, overlay.PeerUnreachable, overlay.PeerExpired:
-			missing = append(missing, p)
+			if !p.Ephemeral { // it may stop at any time
+				missing = append(missing, p)
+			}
 		}
 	}
 	if len(missing) == 0 || s.Time.Sub(s.Self.Started) < settling {

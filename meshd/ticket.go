@@ -11,7 +11,6 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
-	"time"
 
 	"github.com/spf13/cobra"
 
@@ -28,10 +27,15 @@ func newTicket() *cobra.Command {
 		prefixes, endpoints []string
 	)
 	cmd := &cobra.Command{
-		Use:   "ticket --site SITE --prefix CIDR... | ticket --gateway NAME --prefix CIDR...",
+		Use:   "ticket --site SITE --prefix CIDR... | ticket --site SITE --pool CIDR | ticket --gateway NAME --prefix CIDR...",
 		Short: "Issue a join ticket for a new gateway, or grant a member more prefixes",
 		Long: `Ticket prints a single-use join token for one gateway, valid for exactly this site and these
 prefixes. Keep it secret until it is used. Run this on an issuer.
+
+With --uses, one ticket serves a Deployment, an autoscaling group or a CI matrix. Its gateways are
+named SITE-1, SITE-2 and so on. With --pool, each is granted one address of the pool. With
+--ephemeral, each has a certificate of ten minutes, renews it while it runs, and disappears from
+the mesh when it stops.
 
 The running daemon issues the ticket. If none runs, it is issued from the state directory and needs
 the addresses at which this gateway will be reachable: "endpoints" in the configuration, or
@@ -42,9 +46,15 @@ needed: the prefixes are added to its grant. Nothing is removed from the grant; 
 others replaces them. The member gets its new certificate at once and without interruption, or when
 it reconnects. With --site, the name of an existing member gives a ticket that replaces that member.`,
 		Example: `  meshd ticket --site 20 --prefix 192.168.20.0/24 --ttl 2h
+  meshd ticket --site ci --uses unlimited --ephemeral --pool 10.200.0.0/24 --ttl 90d
   meshd ticket --gateway gw-20 --prefix 10.128.64.0/18
   meshd ticket --org kyoto-u --site-prefix kyoto- --prefix 10.20.0.0/16`,
 		Args: cobra.NoArgs,
+		PreRun: func(cmd *cobra.Command, _ []string) {
+			if !req.Pool.IsValid() && !req.Ephemeral {
+				require(cmd, "prefix")
+			}
+		},
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			var err error
 			if req.Prefixes, err = parsePrefixes(prefixes); err != nil {
@@ -73,26 +83,34 @@ it reconnects. With --site, the name of an existing member gives a ticket that r
 				return explain(err, &p)
 			}
 			printTicket(cmd, t)
+			if req.SitePrefix == "" {
+				printTicketNotes(cmd.ErrOrStderr(), t)
+			}
 			return nil
 		},
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&req.Site, "site", "", "name of the new gateway's `SITE`")
 	flags.StringArrayVar(&prefixes, "prefix", nil, "`CIDR` of a LAN of that site; may be repeated")
-	flags.StringVar(&req.Gateway, "gateway", "", "`NAME` of the new gateway (default gw-SITE, gw-SITE-2, …), or of a member")
-	flags.DurationVar(&req.TTL, "ttl", 24*time.Hour, "how long the ticket is valid")
+	flags.StringVar(&req.Gateway, "gateway", "", "`NAME` of the new gateway (default gw-SITE, gw-SITE-2, …), or of a member; with --uses, how the names begin")
+	req.TTL = overlay.DefaultTicketTTL
+	flags.Var((*daysFlag)(&req.TTL), "ttl", "how long gateways can join with the ticket, such as 2h or 90d")
+	flags.Var((*usesFlag)(&req.Uses), "uses", "let `N` gateways join in all, or \"unlimited\" (default 1)")
+	flags.BoolVar(&req.Ephemeral, "ephemeral", false, "make members that disappear when they stop")
+	flags.Var((*poolFlag)(&req.Pool), "pool", "grant each gateway one address of this `CIDR`, in place of --prefix")
 	flags.BoolVar(&req.Relay, "relay", false, "allow the new gateway to relay between gateways without a direct path; it needs a public address")
 	flags.StringVar(&req.For, "for", "", "bind the ticket to an identity `KEY`, which meshd key prints on the new gateway")
 	flags.StringArrayVar(&endpoints, "endpoint", nil, "`ADDRESS:PORT` or NAME:PORT of this gateway, if no daemon runs; may be repeated")
 	p.addState(cmd)
 	p.addRun(cmd)
-	require(cmd, "prefix")
 	flags.StringVar(&req.Site, "org", "", "`NAME` of a new organisation, which gets the prefixes as its address range and its own issuer")
 	flags.StringVar(&req.SitePrefix, "site-prefix", "", sitePrefixHelp)
 	cmd.MarkFlagsOneRequired("site", "gateway", "org")
 	cmd.MarkFlagsRequiredTogether("org", "site-prefix")
-	cmd.MarkFlagsMutuallyExclusive("org", "site")
-	cmd.MarkFlagsMutuallyExclusive("org", "gateway")
+	for _, other := range []string{"site", "gateway", "uses", "ephemeral", "pool"} {
+		cmd.MarkFlagsMutuallyExclusive("org", other)
+	}
+	cmd.MarkFlagsMutuallyExclusive("pool", "prefix")
 	return cmd
 }
 
@@ -124,7 +142,7 @@ func makeTicket(ctx context.Context, p *paths, req ctl.TicketRequest, seeds []ne
 
 // widen adds prefixes to the grant of a member and prints the result.
 func widen(cmd *cobra.Command, p *paths, req ctl.GrantRequest) error {
-	for _, name := range []string{"ttl", "relay", "for", "endpoint"} {
+	for _, name := range []string{"ttl", "relay", "for", "endpoint", "uses", "ephemeral", "pool"} {
 		if cmd.Flags().Changed(name) {
 			return cli.Hint(cli.Usage(fmt.Errorf("--%s applies only to tickets, which need --site", name)), "meshd ticket --help")
 		}
@@ -208,19 +226,4 @@ func offlineTicket(ctx context.Context, c *conf.Config, req ctl.TicketRequest, s
 		return ctl.Ticket{}, err
 	}
 	return ctl.TicketOf(t), nil
-}
-
-// printTicket prints only the secret on standard output, and its description on standard
-// error.
-func printTicket(cmd *cobra.Command, t ctl.Ticket) {
-	fmt.Fprintln(cmd.OutOrStdout(), t.Text)
-	w := cmd.ErrOrStderr()
-	if prefix, _ := cmd.Flags().GetString("site-prefix"); prefix != "" {
-		fmt.Fprintf(w, "ticket for organisation %s with %s, good until %s, for one use\n", t.Site, joinPrefixes(t.Prefixes), t.Expiry.Local().Format(cli.TimeLayout))
-		fmt.Fprintf(w, "next, on its first gateway: meshd join TICKET --site %sNAME --prefix CIDR && meshd run\n", prefix)
-		return
-	}
-	fmt.Fprintf(w, "ticket for gateway %s of site %s with %s, good until %s, for one use\n",
-		t.Gateway, t.Site, joinPrefixes(t.Prefixes), t.Expiry.Local().Format(cli.TimeLayout))
-	fmt.Fprintln(w, "next, on the other gateway: meshd join TICKET && meshd run")
 }

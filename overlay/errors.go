@@ -8,6 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/failover"
 	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/membership"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
@@ -18,8 +19,12 @@ var (
 	// ErrClosed says that the Mesh was closed. It is also net.ErrClosed.
 	ErrClosed = loop.ErrClosed
 
-	// ErrNoState says that the store holds no gateway yet: Init or Join come first.
+	// ErrNoState says that the store holds no gateway yet, or an ephemeral one that has expired: Init or Join come first.
 	ErrNoState = state.ErrEmpty
+
+	// ErrEphemeralEnded says that an ephemeral member has stopped by itself, because its certificate has expired
+	// without renewal or was revoked. Mesh.Wait and Mesh.Close return it. To go on, join again.
+	ErrEphemeralEnded = membership.ErrEphemeralEnded
 
 	// ErrStateExists says that the store holds a gateway already.
 	ErrStateExists = state.ErrExists

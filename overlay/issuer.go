@@ -46,13 +46,15 @@ type Member struct {
 	Prefixes []netip.Prefix `json:"prefixes"`
 	Relay    bool           `json:"relay,omitempty"`
 	Issuer   bool           `json:"issuer,omitempty"`
+	// Ephemeral says that it is a member only while it runs.
+	Ephemeral bool `json:"ephemeral,omitempty"`
 	// NotAfter is the expiry of the certificate that it runs with. It is missing if the gateway never ran, or
 	// has been down past that expiry.
 	NotAfter time.Time `json:"notAfter,omitzero"`
 }
 
 func publicMember(m ca.Member) Member {
-	return Member{Gateway: m.Gateway, Site: m.Site, ID: m.ID, Prefixes: m.Prefixes, Relay: m.Relay, Issuer: m.Issuer, NotAfter: m.NotAfter}
+	return Member{Gateway: m.Gateway, Site: m.Site, ID: m.ID, Prefixes: m.Prefixes, Relay: m.Relay, Issuer: m.Issuer, NotAfter: m.NotAfter, Ephemeral: m.Ephemeral}
 }
 
 // Members returns the gateways that this or another issuer of the organisation certified, by site and name.
@@ -65,16 +67,27 @@ type TicketStatus struct {
 	Site     string         `json:"site"`
 	Prefixes []netip.Prefix `json:"prefixes"`
 	Expiry   time.Time      `json:"expiry"`
-	Used     time.Time      `json:"used,omitzero"`
+	Used     time.Time      `json:"used,omitzero"` // when its last use was spent
+
+	// Uses, Ephemeral and Pooled are as in TicketRequest. Uses is missing for one; Prefixes has the pool.
+	Uses      int  `json:"uses,omitempty"`
+	Ephemeral bool `json:"ephemeral,omitempty"`
+	Pooled    bool `json:"pooled,omitempty"`
+	// Joins is how many uses of such a ticket are spent, and Members how many of those gateways are in the mesh.
+	Joins   uint64 `json:"joins,omitempty"`
+	Members int    `json:"members,omitempty"`
 }
 
 func publicTicketStatus(t ca.TicketStatus) TicketStatus { return TicketStatus(t) }
 
-// Tickets returns the open, expired and used tickets that this gateway made, by expiry.
+// Tickets returns the open, expired and used tickets that this gateway made, and the reusable and ephemeral ones of
+// the other issuers, by expiry.
 func (i *Issuer) Tickets() []TicketStatus { return convert(i.issuer.Tickets(), publicTicketStatus) }
 
 // Cancel invalidates a ticket, and frees the name and prefixes that it reserved. id is its ID, or a unique start of
-// it. Errors: ErrUnknownTicket, ErrTicketUsed, or an error of the store.
+// it. The members of an ephemeral ticket are revoked with it; permanent members stay.
+//
+// Errors: ErrUnknownTicket, ErrTicketUsed, or an error of the store.
 func (i *Issuer) Cancel(id string) (TicketStatus, error) {
 	t, err := i.service.CancelTicket(i.issuer, id)
 	return TicketStatus(t), err

@@ -16,7 +16,11 @@ var (
 	// ErrTicketExpired says that the ticket has expired by the clock of its issuer.
 	ErrTicketExpired = enrol.ErrTicketExpired
 
-	// ErrTicketUsed says that another identity has redeemed the ticket.
+	// ErrPoolExhausted says that every name or address of the ticket is in use. One is free again a quarter of an
+	// hour after its ephemeral member has stopped, or when its permanent member is removed.
+	ErrPoolExhausted = enrol.ErrPoolExhausted
+
+	// ErrTicketUsed says that other identities have spent all uses of the ticket.
 	ErrTicketUsed = ca.ErrTicketUsed
 
 	// ErrTicketRefused says that the issuer rejects the ticket for another reason.
@@ -46,14 +50,18 @@ type JoinResult struct {
 	GatewayID GatewayID
 	Prefixes  []netip.Prefix
 	NotAfter  time.Time
+	Ephemeral bool // see TicketRequest
 }
 
 // Join enrols a new gateway: it generates keys, has them certified with a ticket, and stores a gateway that Open can
 // start. Private keys never leave the store. It tries all seeds of the ticket until one leads to the ticket's issuer
 // or ctx ends.
 //
-// Errors: ErrStateExists, ErrTicketUsed, ErrTicketExpired, ErrTicketRefused, ErrNoPath if no seed answered, or an
-// error of the store. A second call after a lost reply uses the same keys and gets the same certificate.
+// Errors: ErrStateExists, ErrTicketUsed, ErrTicketExpired, ErrTicketRefused, ErrPoolExhausted, ErrNoPath if no seed
+// answered, or an error of the store. A second call after a lost reply uses the same keys and spends no further use.
+//
+// With a reusable or ephemeral ticket, Join can precede every Open: if the gateway in the store has joined with that
+// ticket, Join changes nothing and describes it. The store of an ephemeral member that has expired counts as empty.
 func Join(ctx context.Context, store Store, ticket Ticket, opts JoinOptions) (JoinResult, error) {
 	if opts.Now == nil {
 		opts.Now = time.Now

@@ -202,6 +202,12 @@ func (m *Mesh) finish(cause error) {
 	if next := m.membership.NextRecord(); next != nil {
 		m.site.Notify(next, 0)
 	}
+	if m.self.Certificate().Ephemeral && !m.restarts.Load() {
+		left, err := m.publisher.LeftRecord()
+		if m.report.WarnIf("leave", "peers drop this gateway only when its certificate expires", err); err == nil {
+			m.site.Notify(left, 0)
+		}
+	}
 	errs = append(errs, m.device.Close(), m.host.Close(m.restarts.Load()), m.port.Close(), m.unlock())
 	m.report.Close()
 	m.err = errors.Join(errs...)
@@ -227,6 +233,9 @@ func (m *Mesh) upkeep(ctx context.Context) error {
 		m.publisher.CheckMembership()
 		m.reconciler.Trigger()
 		m.membership.Upkeep(ctx)
+		if err := m.membership.CheckEphemeral(m.publisher.Excluded()); err != nil {
+			return err
+		}
 	}
 	return nil
 }

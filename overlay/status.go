@@ -60,6 +60,11 @@ type SelfStatus struct {
 
 	// Excluded is missing while this gateway is a member, as far as it knows.
 	Excluded Exclusion `json:"excluded,omitempty"`
+	// Ephemeral says that this gateway is a member only while it runs; see TicketRequest.
+	Ephemeral bool `json:"ephemeral,omitempty"`
+
+	// Address is the grant that it has from a pool; missing without one.
+	Address netip.Addr `json:"address,omitzero"`
 
 	// NAT is missing until a peer has answered over IPv4.
 	NAT NATKind `json:"nat,omitempty"`
@@ -120,6 +125,8 @@ type PeerStatus struct {
 
 	// Issuer says that it is an intermediate CA of its organisation.
 	Issuer bool `json:"issuer,omitempty"`
+	// Ephemeral says that it is a member only while it runs, and is not listed afterwards.
+	Ephemeral bool `json:"ephemeral,omitempty"`
 	// PostQuantum says that the WireGuard session has a preshared key from ML-KEM-768.
 	PostQuantum bool `json:"postQuantum,omitempty"`
 	// Organisation is missing for the founder's.
@@ -275,6 +282,7 @@ func (m *Mesh) selfStatus() SelfStatus {
 		Port: m.port.LocalPort(), MTU: m.cfg.MTU, Endpoints: slices.Clone(own.Endpoints), Routes: m.Routes(), Granted: c.Prefixes(),
 		NotAfter: c.NotAfter, Started: m.started, Issuer: m.membership.Issuer() != nil, Issuers: peers.Names(m.registry.Issuers()),
 		Sequence: own.Sequence, NAT: NATKind(m.discovery.NAT()), Drained: m.lans.Drained(),
+		Ephemeral: c.Ephemeral, Address: c.Address.Addr(),
 	}
 	if m.cfg.Device == DeviceTUN {
 		s.Interface, s.Datapath, s.DatapathWhy = m.device.Name(), Datapath(m.datapath.Kind), m.datapath.Why
@@ -296,13 +304,13 @@ func (m *Mesh) peerStatuses(now time.Time) []PeerStatus {
 	out, stats, records := []PeerStatus{}, m.device.Stats(), m.registry.All()
 	slices.SortFunc(records, peers.ByName)
 	for _, r := range records {
-		if r.ID == m.self.ID {
+		c := r.Chain.Certificate
+		if r.ID == m.self.ID || c.Ephemeral && (r.Left || !r.ValidAt(now) || m.registry.Revoked(r.Chain)) {
 			continue
 		}
-		c := r.Chain.Certificate
 		p := PeerStatus{
 			Gateway: c.Gateway, Site: c.Site, ID: r.ID.String(), Overlay: r.Overlay, State: PeerKnown, Organisation: r.Chain.Delegation.Organisation,
-			Endpoints: r.Endpoints, Software: r.Software, Generation: c.Generation, Sequence: r.Sequence, NotAfter: c.NotAfter,
+			Endpoints: r.Endpoints, Software: r.Software, Generation: c.Generation, Sequence: r.Sequence, NotAfter: c.NotAfter, Ephemeral: c.Ephemeral,
 		}
 		p.Issuer = m.registry.IsIssuer(r)
 		if to, ok := m.prober.Path(r.ID); ok {

@@ -17,6 +17,9 @@ const DefaultTicketTTL = ca.DefaultTicketTTL
 // UnlimitedUses as TicketRequest.Uses admits any number of gateways until the ticket expires.
 const UnlimitedUses = trust.UnlimitedUses
 
+// ErrTicketRequest says that a TicketRequest is invalid, or describes a ticket that cannot work.
+var ErrTicketRequest = ca.ErrTicketRequest
+
 // TicketRequest says what a ticket is for.
 type TicketRequest struct {
 	// Site is the site of the new gateway. Required.
@@ -36,13 +39,24 @@ type TicketRequest struct {
 	// names begin with SitePrefix. The gateway that joins with it is the organisation's first issuer. The root CA
 	// key must stay on this gateway until then.
 	SitePrefix string
+
+	// Uses is how many gateways can join with the ticket in all, or UnlimitedUses; zero means one. With more than
+	// one, Gateway is how their names begin, by default the site: "ci" gives ci-1, ci-2 and so on.
+	Uses int
+	// Ephemeral makes gateways that are members only while they run. Their certificates last ten minutes. Peers drop
+	// one at once after Close, and within a quarter of an hour after a crash. Issuer.Cancel revokes them all.
+	Ephemeral bool
+	// Pool, in place of Prefixes, grants each gateway one address of this prefix. The site must have no other
+	// kind of gateway.
+	Pool netip.Prefix
 }
 
 // Ticket is a join token, for one use unless Uses says otherwise. Its text is all that a machine needs to join, so it prints as "[redacted]"
 // except through Text.
 type Ticket struct {
 	Secret
-	t *trust.Ticket
+	t        *trust.Ticket
+	existing *[]Member // a pointer keeps Ticket comparable
 }
 
 // Text returns the ticket for the operator of the new site.
@@ -74,6 +88,15 @@ func (t Ticket) Site() string { return t.t.Site }
 // SitePrefix is empty unless it is the ticket of an organisation; see TicketRequest.
 func (t Ticket) SitePrefix() string { return t.t.SitePrefix }
 
+// Existing returns the permanent members that had the ticket's site or gateway name when it was made. Its use replaces
+// the one with that name. The result of ParseTicket has none.
+func (t Ticket) Existing() []Member {
+	if t.existing == nil {
+		return nil
+	}
+	return slices.Clone(*t.existing)
+}
+
 // Mesh returns the name of the mesh.
 func (t Ticket) Mesh() string { return t.t.Root.Genesis.Name }
 
@@ -100,20 +123,25 @@ func ParseTicket(text string) (Ticket, error) {
 	if err != nil {
 		return Ticket{}, err
 	}
-	return Ticket{Secret{ca.Secret(text)}, t}, nil
+	return Ticket{Secret: Secret{ca.Secret(text)}, t: t}, nil
 }
 
 // Ticket makes a ticket for a new gateway; only this gateway can redeem it. It returns ErrNotIssuer without an issuing
-// key, and an *OverlapError if another site holds one of the prefixes. With PortMappingAuto, a call in the first
-// seconds after Open waits until it is known whether the router forwards the port.
+// key, ErrTicketRequest for a ticket that cannot work, and an *OverlapError if another site holds one of the prefixes.
+// With PortMappingAuto, a call in the first seconds after Open waits until it is known whether the router forwards the port.
 func (m *Mesh) Ticket(req TicketRequest) (Ticket, error) {
-	t, err := m.membership.NewTicket(ca.TicketRequest(req))
-	return Ticket{Secret{t.Text}, t.Parsed}, publicError(err)
+	return publicTicket(m.membership.NewTicket(ca.TicketRequest(req)))
 }
 
 // NewTicket makes a ticket from the state of a gateway that is not running; seeds are the endpoints that it will
 // have. Errors are those of Mesh.Ticket, and ErrStateInUse if the gateway is running.
 func NewTicket(store Store, req TicketRequest, seeds []netip.AddrPort) (Ticket, error) {
-	t, err := ca.NewTicketOffline(store, ca.TicketRequest(req), seeds)
-	return Ticket{Secret{t.Text}, t.Parsed}, publicError(err)
+	return publicTicket(ca.NewTicketOffline(store, ca.TicketRequest(req), seeds))
+}
+
+func publicTicket(t ca.Ticket, err error) (Ticket, error) {
+	if err != nil {
+		return Ticket{}, publicError(err)
+	}
+	return Ticket{Secret{t.Text}, t.Parsed, new(convert(t.Existing, publicMember))}, nil
 }

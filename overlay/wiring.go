@@ -46,9 +46,10 @@ func (e events) RecordAccepted(r *record.Record, from peers.Source) {
 func (e events) GatewayRemoved(id GatewayID) {
 	m := e.m
 	if r, ok := m.registry.Get(id); ok && m.peers.Knows(id) { // an expired gateway has no record any more
-		c := r.Chain.Certificate
-		m.report.Log.Warn("gateway was removed from the mesh", "peer", c.Gateway, "site", c.Site)
-		m.report.Emit(telemetry.Event{Kind: telemetry.Removed, Gateway: c.Gateway, Site: c.Site, Text: "its certificate is revoked"})
+		if c := r.Chain.Certificate; !c.Ephemeral { // one cancelled ticket may have hundreds
+			m.report.Log.Warn("gateway was removed from the mesh", "peer", c.Gateway, "site", c.Site)
+			m.report.Emit(telemetry.Event{Kind: telemetry.Removed, Gateway: c.Gateway, Site: c.Site, Text: "its certificate is revoked"})
+		}
 		m.site.NotifyRevoked(r)
 	}
 	m.peers.Remove(id)

@@ -154,11 +154,15 @@ type TicketRequest struct {
 	For      string         `json:"for,omitempty"`
 
 	SitePrefix string `json:"sitePrefix,omitempty"` // Site is an organisation
+
+	Uses      int          `json:"uses,omitempty"`
+	Ephemeral bool         `json:"ephemeral,omitempty"`
+	Pool      netip.Prefix `json:"pool,omitzero"`
 }
 
 // Overlay is the request as package overlay has it.
 func (r TicketRequest) Overlay() overlay.TicketRequest {
-	return overlay.TicketRequest{Site: r.Site, Gateway: r.Gateway, Prefixes: r.Prefixes, TTL: r.TTL, Relay: r.Relay, For: r.For, SitePrefix: r.SitePrefix}
+	return overlay.TicketRequest(r)
 }
 
 // Ticket is a ticket and what it says. Text is a secret.
@@ -170,11 +174,17 @@ type Ticket struct {
 	Prefixes []netip.Prefix   `json:"prefixes"`
 	Expiry   time.Time        `json:"expiry"`
 	Seeds    []netip.AddrPort `json:"seeds"`
+
+	ID        string           `json:"id"`
+	Uses      int              `json:"uses,omitempty"` // missing for one
+	Ephemeral bool             `json:"ephemeral,omitempty"`
+	Pooled    bool             `json:"pooled,omitempty"`
+	Existing  []overlay.Member `json:"existing,omitempty"`
 }
 
 // TicketOf is the JSON form of t, secret included.
 func TicketOf(t overlay.Ticket) Ticket {
-	return Ticket{
+	out := Ticket{
 		Version:  Version,
 		Text:     t.Text(),
 		Gateway:  t.Gateway(),
@@ -182,7 +192,13 @@ func TicketOf(t overlay.Ticket) Ticket {
 		Prefixes: t.Prefixes(),
 		Expiry:   t.Expiry(),
 		Seeds:    t.Seeds(),
+
+		ID: t.ID(), Ephemeral: t.Ephemeral(), Pooled: t.Pool().IsValid(), Existing: t.Existing(),
 	}
+	if t.Uses() != 1 {
+		out.Uses = t.Uses()
+	}
+	return out
 }
 
 // failure is the body of an error.

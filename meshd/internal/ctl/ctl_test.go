@@ -401,6 +401,7 @@ func TestWrongRequestsAreRefusedInJSON(t *testing.T) {
 		{"unknown field", "POST", "/v1/ping", `{"too":"20"}`, 400, `unknown field "too"`},
 		{"two values", "POST", "/v1/ping", `{"to":"20"}{"to":"30"}`, 400, "trailing data"},
 		{"bad prefix", "POST", "/v1/tickets", `{"site":"20","prefixes":["lan"]}`, 400, "lan"},
+		{"bad site name", "POST", "/v1/tickets", `{"site":"Two"}`, 400, `site: malformed: name "Two"`},
 		{"huge body", "POST", "/v1/ping", `{"to":"` + strings.Repeat("x", maxBody) + `"}`, 413, "larger than 65536 bytes"},
 		{"no hosts", "POST", "/v1/matrix/hosts", `{"hosts":[]}`, 400, "0 hosts: want 1 to 256"},
 		{"too many hosts", "POST", "/v1/matrix/hosts", tooMany, 400, "257 hosts: want 1 to 256"},

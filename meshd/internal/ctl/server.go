@@ -512,7 +512,7 @@ func statusOf(err error) int {
 		return http.StatusNotFound
 	case errors.Is(err, overlay.ErrNoStandby), errors.Is(err, overlay.ErrRemovesItself), errors.Is(err, overlay.ErrTicketUsed):
 		return http.StatusConflict
-	case errors.Is(err, overlay.ErrImpairment), errors.Is(err, overlay.ErrInvalidFlow):
+	case errors.Is(err, overlay.ErrImpairment), errors.Is(err, overlay.ErrInvalidFlow), errors.Is(err, overlay.ErrTicketRequest):
 		return http.StatusBadRequest
 	case errors.Is(err, overlay.ErrNotIssuer), errors.Is(err, overlay.ErrNoAuthority), errors.Is(err, overlay.ErrRecoverySecret):
 		return http.StatusForbidden

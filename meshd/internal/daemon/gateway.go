@@ -148,5 +148,6 @@ func (g *gateway) warnings() []string {
 	if p.conf.Device != overlay.DeviceTUN {
 		return lines
 	}
-	return append(lines, lancheck.Warnings(prefixesOf(self.Routes), self.Interface, self.Gateway)...)
+	lans := slices.DeleteFunc(prefixesOf(self.Routes), func(p netip.Prefix) bool { return p.IsSingleIP() && p.Addr() == self.Address })
+	return append(lines, lancheck.Warnings(lans, self.Interface, self.Gateway)...)
 }

@@ -63,6 +63,7 @@ func (i *Issuer) Warnings(now time.Time) (out []string) {
 	if end := i.delegation.NotAfter; end.Sub(now) < 3*CertificateLifetime {
 		out = append(out, fmt.Sprintf("the issuing key of this gateway expires on %s: rotate the authority", end.UTC().Format(time.DateOnly)))
 	}
+	out = append(out, i.ticketWarningsLocked(now)...)
 	var lost []string
 	for _, m := range i.ledger.members.rows {
 		if m.live() && m.Issued == i.ledger.term && !m.Until.IsZero() && now.Sub(m.Until) > CertificateLifetime {

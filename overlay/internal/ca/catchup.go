@@ -57,7 +57,7 @@ func (l *ledger) learnRecord(r *record.Record, now time.Time) {
 
 // learn merges a certificate that its holder has shown.
 func (l *ledger) learn(c *trust.Certificate, now time.Time) {
-	if c.Ephemeral {
+	if l.countUse(c, now); c.Ephemeral {
 		return
 	}
 	origin := originOf(c)
@@ -67,7 +67,7 @@ func (l *ledger) learn(c *trust.Certificate, now time.Time) {
 		l.members.put(origin, news)
 	}
 	id := hex.EncodeToString(c.Ticket[:])
-	if t := l.tickets.rows[id]; t != nil && t.Identity == nil {
+	if t := l.tickets.rows[id]; t != nil && t.Identity == nil && t.plain() {
 		l.tickets.put(id, &ledgerTicket{Identity: origin[:], Redeemed: now.UTC()})
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/cidr"
@@ -27,6 +28,9 @@ type certifyRequest struct {
 	origin        trust.IdentityKey // the identity with which the gateway joined; zero means identity
 	relay         bool
 	ticket        [16]byte // zero means none
+	ephemeral     bool
+	use           uint64
+	address       netip.Prefix
 }
 
 // Renew signs the next certificate for the holder of a chain, which may have expired up to state.RenewalGrace ago.
@@ -39,6 +43,10 @@ func (i *Issuer) Renew(chain trust.Chain, now time.Time) (trust.Chain, error) {
 func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time.Time) (next trust.Chain, err error) {
 	c, origin := chain.Certificate, originOf(chain.Certificate)
 	err = i.update(now, func(l *ledger) error {
+		if c.Ephemeral {
+			next, err = i.renewEphemeralLocked(chain, identity, now)
+			return err
+		}
 		if !i.renewsLocked(chain) {
 			return errors.New("certificate was issued by another key")
 		}
@@ -49,7 +57,10 @@ func (i *Issuer) RenewAs(chain trust.Chain, identity trust.IdentityKey, now time
 			return err
 		}
 		m := l.members.rows[origin]
-		req := certifyRequest{gateway: m.Gateway, site: m.Site, prefixes: i.nextGrantsLocked(m, c, now), identity: identity, relay: m.Relay, ticket: c.Ticket}
+		req := certifyRequest{gateway: m.Gateway, site: m.Site, prefixes: i.nextGrantsLocked(m, c, now), identity: identity, relay: m.Relay, ticket: c.Ticket, use: c.Use}
+		if slices.Contains(req.prefixes, c.Address) {
+			req.address = c.Address
+		}
 		if key(identity) != origin {
 			req.origin = trust.IdentityKey(origin)
 		}
@@ -121,6 +132,9 @@ func (i *Issuer) certifyLocked(req certifyRequest, now time.Time) (trust.Chain, 
 // signLocked signs a certificate. It allocates the numbers of its grants and changes no row.
 func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time) (trust.Chain, error) {
 	lifetime := cmp.Or(i.cfg.Lifetime, CertificateLifetime)
+	if req.ephemeral {
+		lifetime = EphemeralLifetime
+	}
 	begin := state.Latest(now.Add(-lifetime/(CertificateLifetime/Backdate)), i.delegation.NotBefore)
 	c := trust.Certificate{
 		Gateway:    req.gateway,
@@ -131,6 +145,9 @@ func (i *Issuer) signLocked(req certifyRequest, generation uint64, now time.Time
 		NotAfter:   now.Add(lifetime).Truncate(time.Second),
 		Ticket:     req.ticket,
 		Origin:     req.origin,
+		Ephemeral:  req.ephemeral,
+		Use:        req.use,
+		Address:    req.address,
 	}
 	if c.NotAfter.After(i.delegation.NotAfter) {
 		c.NotAfter = i.delegation.NotAfter

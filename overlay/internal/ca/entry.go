@@ -130,22 +130,29 @@ type ledgerTicket struct {
 	SitePrefix string         `json:"sitePrefix,omitempty"` // of an organisation, whose name is Site
 	Owner      string         `json:"owner,omitempty"`      // the ID of the only ledger that redeems it
 	By         key            `json:"by,omitzero"`          // the member that has that ledger
+	Made       time.Time      `json:"made,omitzero"`        // of a reusable one
+	trust.Admission
 
 	Identity    []byte    `json:"identity,omitempty"` // the identity that redeemed it
 	Redeemed    time.Time `json:"redeemed,omitzero"`
 	Certificate []byte    `json:"certificate,omitempty"` // what that identity was given
 	Cancelled   bool      `json:"cancelled,omitempty"`
+	// Joins counts the uses of a ticket with an Admission. That has no Identity, and is Redeemed with its last use.
+	Joins uint64 `json:"joins,omitempty"`
 }
 
 func (t *ledgerTicket) join(other *ledgerTicket) *ledgerTicket {
 	out := *t
-	out.Cancelled = t.Cancelled || other.Cancelled
+	out.Cancelled, out.Joins = t.Cancelled || other.Cancelled, max(t.Joins, other.Joins)
 	if cmp.Or(compareBools(other.Identity != nil, t.Identity != nil), compareBools(other.Certificate != nil, t.Certificate != nil),
 		other.Redeemed.Compare(t.Redeemed), bytes.Compare(other.Identity, t.Identity), bytes.Compare(other.Certificate, t.Certificate)) > 0 {
 		out.Identity, out.Redeemed, out.Certificate = other.Identity, other.Redeemed, other.Certificate
 	}
 	return &out
 }
+
+// plain reports whether the ticket is for one permanent gateway with its prefixes, as all are in release 0.2.0.
+func (t *ledgerTicket) plain() bool { return t.Admission == trust.Admission{} }
 
 // organisation is the row of another organisation, under its name. It reserves the organisation's names and
 // addresses while none of its gateways has a valid certificate.

@@ -70,6 +70,9 @@ func (i *Issuer) Widen(req WidenRequest, now time.Time) (GrantChange, trust.Iden
 	var out GrantChange
 	var identity trust.IdentityKey
 	err := i.update(now, func(l *ledger) error {
+		if slices.ContainsFunc(i.membersLocked(), func(m Member) bool { return m.Ephemeral && m.Gateway == req.Gateway }) {
+			return fmt.Errorf("%s is an ephemeral member, and has only what its ticket grants", req.Gateway)
+		}
 		origin, m, err := l.holder(req.Gateway)
 		if err != nil {
 			return err

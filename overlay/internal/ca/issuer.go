@@ -36,7 +36,7 @@ var ErrNotIssuer = errors.New("this gateway holds no issuing key")
 
 // Listener receives the outcome of Issuer.Redeem and must not call the Issuer. membership.Service implements it.
 type Listener interface {
-	TicketRedeemed(gateway, site string)
+	TicketRedeemed(gateway, site string, ephemeral bool)
 	TicketRefused(reason string)
 }
 

@@ -33,16 +33,16 @@ func prefixes(texts ...string) (out []netip.Prefix) {
 // founder is gw-one, with 10.1.0.0/16 and the issuer that Init made.
 type founder struct {
 	*Issuer
-	t     *testing.T
+	t     testing.TB
 	local *peerstest.Local
 	now   time.Time
 	calls peerstest.Calls
 }
 
-func (f *founder) TicketRedeemed(gateway, _ string) { f.calls.Add("redeemed " + gateway) }
-func (f *founder) TicketRefused(string)             { f.calls.Add("refused") }
+func (f *founder) TicketRedeemed(gateway, _ string, _ bool) { f.calls.Add("redeemed " + gateway) }
+func (f *founder) TicketRefused(string)                     { f.calls.Add("refused") }
 
-func newFounder(t *testing.T) *founder {
+func newFounder(t testing.TB) *founder {
 	f := &founder{t: t, local: &peerstest.Local{Store: new(statetest.Store)}, now: time.Now()}
 	statetest.Must(Init(f.local.Store, InitRequest{Mesh: "planet", First: FirstGateway{Site: "one", Prefixes: prefixes("10.1.0.0/16")}, Now: time.Now}))
 	f.restart()
@@ -51,17 +51,22 @@ func newFounder(t *testing.T) *founder {
 
 func (f *founder) restart() {
 	f.local.Restart()
-	f.Issuer = statetest.Must(Load(Config{Store: f.local.Store, Root: f.local.Self.Root, Registry: f.local.Registry, Listener: f}))
+	f.Issuer = statetest.Must(Load(Config{Store: f.local.Store, Root: f.local.Self.Root, Registry: f.local.Registry, Listener: f, Now: f.local.Now}))
 }
 
 func (f *founder) mustTicket(site string, texts ...string) Ticket {
 	return statetest.Must(f.NewTicket(TicketRequest{Site: site, Prefixes: prefixes(texts...)}, f.local.Self, seeds, f.now))
 }
 
-func (f *founder) redeem(ticket Ticket, keys state.Keys) (*trust.EnrolReply, trust.Chain) {
+func (f *founder) ask(ticket Ticket, keys state.Keys) *trust.EnrolReply {
 	replyKey := statetest.Must(ecdh.X25519().GenerateKey(rand.Reader))
 	sealed := statetest.Must(trust.SealRequest(ticket.Parsed, keys.Identity, replyKey))
-	reply := statetest.Must(trust.OpenReply(f.local.Self.Mesh, replyKey, sealed, statetest.Must(f.Redeem(sealed, f.local.Self, f.now))))
+	answer, _, err := f.Redeem(sealed, f.local.Self, f.now)
+	return statetest.Must(trust.OpenReply(f.local.Self.Mesh, replyKey, sealed, statetest.Must(answer, err)))
+}
+
+func (f *founder) redeem(ticket Ticket, keys state.Keys) (*trust.EnrolReply, trust.Chain) {
+	reply := f.ask(ticket, keys)
 	if reply.Status != trust.EnrolGranted {
 		return reply, trust.Chain{}
 	}

@@ -31,6 +31,7 @@ type ledger struct {
 	nextGrant uint64                    // the next grant number
 	promised  map[string][]TicketStatus // the open tickets of issuers of release 0.2.0, by their gateway IDs
 	clock     pruneClock
+	leases    []lease
 
 	// Not stored.
 	term    uint32  // of the issuing key
@@ -53,9 +54,10 @@ type ledgerFile struct {
 	ID        string `json:"epoch"`
 	NextGrant uint64 `json:"nextGrant"`
 	legacyLedger
-	Tickets  map[string]*ledgerTicket  `json:"tickets"` // those of this ledger that are not cancelled
+	Tickets  map[string]*ledgerTicket  `json:"tickets"` // the plain ones of this ledger that are not cancelled
 	Promised map[string][]TicketStatus `json:"promised,omitempty"`
 	Clock    pruneClock                `json:"clock,omitzero"`
+	Leases   []lease                   `json:"leases,omitempty"`
 	Rows     rows                      `json:"rows"`
 }
 
@@ -104,7 +106,7 @@ func decodeLedger(b []byte, d *trust.Delegation) (*ledger, error) {
 		return nil, err
 	}
 	l := newLedger(d)
-	l.id, l.nextGrant, l.promised, l.clock = f.ID, f.NextGrant, cloned(f.Promised), f.Clock
+	l.id, l.nextGrant, l.promised, l.clock, l.leases = f.ID, f.NextGrant, cloned(f.Promised), f.Clock, f.Leases
 	l.merge(f.Rows)
 	l.mergeLegacy(f.legacyLedger)
 	for id, t := range f.Tickets {
@@ -118,9 +120,9 @@ func decodeLedger(b []byte, d *trust.Delegation) (*ledger, error) {
 
 func (l *ledger) encode() ([]byte, error) {
 	own := maps.Clone(l.tickets.rows)
-	maps.DeleteFunc(own, func(_ string, t *ledgerTicket) bool { return t.Owner != l.id || t.Cancelled })
+	maps.DeleteFunc(own, func(_ string, t *ledgerTicket) bool { return t.Owner != l.id || t.Cancelled || !t.plain() })
 	return json.Marshal(ledgerFile{
-		ID: l.id, NextGrant: l.nextGrant, legacyLedger: l.legacy(), Tickets: own, Promised: l.promised, Clock: l.clock,
+		ID: l.id, NextGrant: l.nextGrant, legacyLedger: l.legacy(), Tickets: own, Promised: l.promised, Clock: l.clock, Leases: l.leases,
 		Rows: rows{l.members.rows, l.tickets.rows, l.organisations.rows, l.removedNames.rows, l.carried.rows},
 	})
 }
@@ -140,6 +142,9 @@ func (r rows) check() error {
 	for id, t := range r.Tickets {
 		if raw, err := hex.DecodeString(id); err != nil || len(raw) != 16 || t == nil || len(t.Key) != len(key{}) || t.Identity != nil && len(t.Identity) != len(key{}) {
 			return fmt.Errorf("ticket %.64q has an invalid ID or key", id)
+		}
+		if t.Pooled && (len(t.Prefixes) != 1 || !t.Prefixes[0].IsValid() || t.Prefixes[0] != t.Prefixes[0].Masked()) {
+			return fmt.Errorf("ticket %.64q has an invalid pool", id)
 		}
 	}
 	return nil
@@ -175,6 +180,7 @@ func (l *ledger) clone() *ledger {
 	c, v := *l, new(*l.version)
 	c.members, c.tickets, c.organisations = l.members.clone(v), l.tickets.clone(v), l.organisations.clone(v)
 	c.removedNames, c.carried, c.promised, c.version = l.removedNames.clone(v), l.carried.clone(v), maps.Clone(l.promised), v
+	c.leases = slices.Clone(l.leases)
 	return &c
 }
 
@@ -219,9 +225,14 @@ func (l *ledger) holders() map[string]key {
 	return out
 }
 
-// open reports whether a ticket can be redeemed, and so reserves its name and prefixes.
+// open reports whether a ticket can be redeemed, and so reserves its name and prefixes. An ephemeral one reserves them
+// until its last member has run, which no row says.
 func (l *ledger) open(t *ledgerTicket, now time.Time) bool {
-	return t.Identity == nil && !t.Cancelled && !now.After(t.Expiry) && (t.Owner == l.id || !l.members.rows[t.By].ended())
+	if t.Ephemeral {
+		now = now.Add(-EphemeralLifetime - trust.EphemeralTolerance)
+	}
+	spent := t.Identity != nil || !t.Redeemed.IsZero() && (!t.Ephemeral || now.After(t.Redeemed))
+	return !spent && !t.Cancelled && !now.After(t.Expiry) && (t.Owner == l.id || !l.members.rows[t.By].ended())
 }
 
 // openTickets returns those of all issuers.

@@ -16,6 +16,7 @@ type Member struct {
 	Prefixes          []netip.Prefix
 	Relay, Issuer     bool
 	NotAfter          time.Time
+	Ephemeral         bool
 
 	Identity   trust.IdentityKey
 	Origin     trust.IdentityKey // as in certificates
@@ -42,11 +43,16 @@ func (i *Issuer) membersLocked() []Member {
 		}
 	}
 	for _, r := range i.unrevokedRecords() {
-		if c := r.Chain.Certificate; r.Chain.Delegation.Kin(i.delegation) && !l.members.rows[originOf(c)].removed() {
+		c := r.Chain.Certificate
+		if c.Ephemeral && (r.Left || !r.ValidAt(i.now())) {
+			continue
+		}
+		if r.Chain.Delegation.Kin(i.delegation) && !l.members.rows[originOf(c)].removed() {
 			stored := all[originOf(c)]
 			all[originOf(c)] = Member{
 				Gateway: c.Gateway, Site: c.Site, Prefixes: cidr.Normalize(slices.Concat(stored.Prefixes, c.Prefixes())), Relay: c.Permissions&trust.MayRelay != 0,
 				NotAfter: c.NotAfter, Issuer: r.Issues || stored.Issuer, Identity: c.Identity, generation: max(stored.generation, c.Generation),
+				Ephemeral: c.Ephemeral,
 			}
 		}
 	}

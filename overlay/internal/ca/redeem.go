@@ -17,22 +17,23 @@ import (
 const replyRecords = 4
 
 // Redeem answers an encrypted enrolment request for the gateway self. The reply, which may be a refusal, is encrypted
-// too. An error means that the request cannot be answered at all.
-func (i *Issuer) Redeem(sealed []byte, self *state.Identity, now time.Time) ([]byte, error) {
+// too. admitted says that it has spent a use of a ticket. An error means that the request cannot be answered at all.
+func (i *Issuer) Redeem(sealed []byte, self *state.Identity, now time.Time) (answer []byte, admitted bool, _ error) {
 	req, err := trust.OpenRequest(self.Mesh, self.Keys.Link, sealed)
 	if err != nil {
-		return nil, err
+		return nil, false, err
 	}
-	reply := i.decide(req, now)
+	reply, admitted := i.decide(req, now)
 	if reply.Delegation == nil {
 		i.cfg.Listener.TicketRefused(fmt.Sprintf("ticket %.4x: %s", req.TicketID[:], reply.Reason))
 	}
-	return trust.SealReply(self.Mesh, req, sealed, reply)
+	answer, err = trust.SealReply(self.Mesh, req, sealed, reply)
+	return answer, admitted, err
 }
 
 // decide verifies a request and its ticket, and certifies the new gateway. A certificate leaves the machine only
 // after the ledger is on disk.
-func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) (reply trust.EnrolReply) {
+func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) (reply trust.EnrolReply, admitted bool) {
 	id := hex.EncodeToString(req.TicketID[:])
 	var before, after *ledgerTicket
 	err := i.update(now, func(l *ledger) error {
@@ -46,11 +47,16 @@ func (i *Issuer) decide(req *trust.EnrolRequest, now time.Time) (reply trust.Enr
 	switch {
 	case errors.Is(err, errRefused):
 	case err != nil:
-		return refuse(err.Error())
+		return refuse(err.Error()), false
 	case before != after:
-		i.cfg.Listener.TicketRedeemed(after.Gateway, after.Site)
+		admitted = true
+		if c, err := trust.DecodeCertificate(reply.Certificate); err == nil {
+			i.cfg.Listener.TicketRedeemed(c.Gateway, c.Site, c.Ephemeral)
+		} else {
+			i.cfg.Listener.TicketRedeemed(after.Gateway, after.Site, false) // an organisation
+		}
 	}
-	return reply
+	return reply, admitted
 }
 
 // errRefused makes update discard the changes of a request that is refused.
@@ -69,6 +75,9 @@ func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time)
 	if entry.Bound != nil && !bytes.Equal(entry.Bound, req.Identity[:]) {
 		return refuse("the ticket is bound to another identity")
 	}
+	if !entry.plain() {
+		return i.admitLocked(id, entry, req, now)
+	}
 	if by, at := entry.Identity, entry.Redeemed; by != nil && !bytes.Equal(by, req.Identity[:]) {
 		return trust.EnrolReply{Status: trust.EnrolUsed, Reason: fmt.Sprintf("used by %s at %s",
 			trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(by)).Short(), at.UTC().Format(time.DateTime))}
@@ -77,8 +86,7 @@ func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time)
 		return i.grant(entry.Certificate) // the reply was lost: the same identity gets the same certificate
 	}
 	if entry.Certificate == nil && now.After(entry.Expiry) {
-		return trust.EnrolReply{Status: trust.EnrolExpired, Reason: fmt.Sprintf("ended %s, it is %s here",
-			entry.Expiry.UTC().Format(time.DateTime), now.UTC().Format(time.DateTime))}
+		return expired(entry, now)
 	}
 	if entry.SitePrefix != "" {
 		return i.admitOrganisationLocked(id, entry, req.Identity, now)
@@ -88,7 +96,7 @@ func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time)
 	}
 	chain, err := i.certifyLocked(certifyRequest{
 		gateway: entry.Gateway, site: entry.Site, prefixes: entry.Prefixes, identity: req.Identity,
-		relay: entry.Relay, ticket: req.TicketID,
+		relay: entry.Relay, ticket: req.TicketID, address: i.addressLocked(entry),
 	}, now)
 	if err != nil {
 		return refuse(err.Error())
@@ -120,6 +128,11 @@ func (i *Issuer) grant(certificate []byte) trust.EnrolReply {
 		}
 	}
 	return reply
+}
+
+func expired(t *ledgerTicket, now time.Time) trust.EnrolReply {
+	return trust.EnrolReply{Status: trust.EnrolExpired, Reason: fmt.Sprintf("ended %s, it is %s here",
+		t.Expiry.UTC().Format(time.DateTime), now.UTC().Format(time.DateTime))}
 }
 
 func refuse(reason string) trust.EnrolReply {

@@ -11,7 +11,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
@@ -26,21 +25,11 @@ var (
 	ErrTicketUsed    = errors.New("ticket was used")
 )
 
-// TicketRequest is overlay.TicketRequest.
-type TicketRequest struct {
-	Site       string
-	Gateway    string
-	Prefixes   []netip.Prefix
-	TTL        time.Duration
-	Relay      bool
-	For        string
-	SitePrefix string
-}
-
 // Ticket is a join token. Its holder passes it to enrol.Join, whose request arrives at Issuer.Redeem.
 type Ticket struct {
-	Text   Secret
-	Parsed *trust.Ticket
+	Text     Secret
+	Parsed   *trust.Ticket
+	Existing []Member // see overlay.Ticket.Existing
 }
 
 // TicketStatus is overlay.TicketStatus. Its JSON form is part of ledger and snapshot.
@@ -51,6 +40,12 @@ type TicketStatus struct {
 	Prefixes []netip.Prefix `json:"prefixes"`
 	Expiry   time.Time      `json:"expiry"`
 	Used     time.Time      `json:"used,omitzero"`
+
+	Uses      int    `json:"uses,omitempty"`
+	Ephemeral bool   `json:"ephemeral,omitempty"`
+	Pooled    bool   `json:"pooled,omitempty"`
+	Joins     uint64 `json:"joins,omitempty"`
+	Members   int    `json:"members,omitempty"`
 }
 
 // NewTicketOffline is Issuer.NewTicket for the store of a gateway that is not running.
@@ -62,22 +57,16 @@ func NewTicketOffline(store state.Store, req TicketRequest, seeds []netip.AddrPo
 
 // NewTicket signs and stores a ticket that only the gateway self can redeem. seeds are that gateway's endpoints.
 func (i *Issuer) NewTicket(req TicketRequest, self *state.Identity, seeds []netip.AddrPort, now time.Time) (Ticket, error) {
-	bound, err := ParsePublicKey(req.For)
+	entry, err := req.row(i.delegation, i.cfg.Root.ID(), now)
 	if err != nil {
 		return Ticket{}, err
-	}
-	if req.TTL == 0 {
-		req.TTL = DefaultTicketTTL
-	}
-	if req.TTL < 0 {
-		return Ticket{}, fmt.Errorf("ticket lifetime %v: want more than zero", req.TTL)
 	}
 	if len(seeds) == 0 {
 		return Ticket{}, errors.New("ticket: no endpoint of this gateway is known; name one that the new site can reach")
 	}
 	var ticket Ticket
 	err = i.update(now, func(*ledger) (err error) {
-		ticket, err = i.newTicketLocked(req, bound, self, seeds, now)
+		ticket, err = i.newTicketLocked(entry, self, seeds, now)
 		return err
 	})
 	if err != nil {
@@ -86,9 +75,10 @@ func (i *Issuer) NewTicket(req TicketRequest, self *state.Identity, seeds []neti
 	return ticket, nil
 }
 
-func (i *Issuer) newTicketLocked(req TicketRequest, bound trust.IdentityKey, self *state.Identity, seeds []netip.AddrPort, now time.Time) (Ticket, error) {
-	prefixes := cidr.Sorted(req.Prefixes)
-	entry := &ledgerTicket{Site: req.Site, Prefixes: prefixes, Relay: req.Relay, SitePrefix: req.SitePrefix, Owner: i.ledger.id, By: originOf(self.Certificate())}
+func (i *Issuer) newTicketLocked(entry *ledgerTicket, self *state.Identity, seeds []netip.AddrPort, now time.Time) (Ticket, error) {
+	var bound trust.IdentityKey
+	copy(bound[:], entry.Bound)
+	entry.Owner, entry.By = i.ledger.id, originOf(self.Certificate())
 	switch {
 	case i.ledger.members.rows[entry.By].removed():
 		return Ticket{}, errors.New("this gateway was removed from the mesh; make the ticket at another issuer")
@@ -99,17 +89,17 @@ func (i *Issuer) newTicketLocked(req TicketRequest, bound trust.IdentityKey, sel
 	if err != nil {
 		return Ticket{}, err
 	}
-	if req.SitePrefix != "" {
-		req.Gateway = req.Site
+	if entry.SitePrefix != "" {
+		entry.Gateway = entry.Site
 		_, err = i.delegateLocked(entry, i.delegation.Key, now) // a dry run
-	} else {
-		err = i.checkFreeLocked(req.Site, prefixes, now)
+	} else if err = i.checkFreeLocked(entry.Site, entry.Prefixes, now); err == nil {
+		if entry.Gateway == "" {
+			entry.Gateway = i.freeNameLocked(entry.Site, now)
+		}
+		err = i.checkAdmissionLocked(entry, self.ID, now)
 	}
 	if err != nil {
 		return Ticket{}, err
-	}
-	if req.Gateway == "" {
-		req.Gateway = i.freeNameLocked(req.Site, now)
 	}
 	epoch, err := hex.DecodeString(i.ledger.id)
 	if err != nil {
@@ -119,30 +109,31 @@ func (i *Issuer) newTicketLocked(req TicketRequest, bound trust.IdentityKey, sel
 		RedeemerIdentity: state.PublicKey(self.Keys.Identity),
 		RedeemerLink:     trust.ExchangeKey(self.Keys.Link.PublicKey().Bytes()),
 		LedgerEpoch:      [16]byte(epoch),
-		Gateway:          req.Gateway,
-		Site:             req.Site,
-		Prefixes:         prefixes,
-		Expiry:           now.Add(req.TTL).Truncate(time.Second),
+		Gateway:          entry.Gateway,
+		Site:             entry.Site,
+		Prefixes:         entry.Prefixes,
+		Expiry:           entry.Expiry,
 		Root:             i.cfg.Root,
 		Delegation:       i.delegation,
 		Seeds:            seeds[:min(len(seeds), trust.MaxEndpoints)],
 		Bound:            bound,
 		Epochs:           i.cfg.Root.Epochs(),
-		SitePrefix:       req.SitePrefix,
+		SitePrefix:       entry.SitePrefix,
+		Admission:        entry.Admission,
 	}
-	if req.Relay {
+	if entry.Relay {
 		t.Permissions |= trust.MayRelay
 	}
 	text, err := t.Sign(i.key, rand.Reader)
 	if err != nil {
 		return Ticket{}, err
 	}
-	entry.Gateway, entry.Key, entry.Expiry = t.Gateway, t.Key[:], t.Expiry
-	if bound != (trust.IdentityKey{}) {
-		entry.Bound = bound[:]
-	}
+	entry.Key = t.Key[:]
 	i.ledger.tickets.put(hex.EncodeToString(t.ID[:]), entry)
-	return Ticket{Secret(text), t}, nil
+	existing := slices.DeleteFunc(i.membersLocked(), func(m Member) bool {
+		return m.Ephemeral || m.Site != t.Site && (m.Gateway != t.Gateway || t.Reusable())
+	})
+	return Ticket{Secret(text), t, existing}, nil
 }
 
 // freeNameLocked returns the first of gw-SITE, gw-SITE-2, gw-SITE-3 and so on that is in no ledger entry or record.
@@ -157,7 +148,8 @@ func (i *Issuer) freeNameLocked(site string, now time.Time) string {
 	return name
 }
 
-// Tickets returns the open, expired and used tickets of this issuer, sorted by expiry.
+// Tickets returns the open, expired and used tickets of this issuer, and the reusable and ephemeral ones of the others,
+// sorted by expiry.
 func (i *Issuer) Tickets() []TicketStatus {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -165,7 +157,7 @@ func (i *Issuer) Tickets() []TicketStatus {
 }
 
 func (i *Issuer) ticketsLocked() []TicketStatus {
-	return i.ledger.listTickets(func(t *ledgerTicket) bool { return t.Owner == i.ledger.id })
+	return i.describeLocked(i.ledger.listTickets(func(t *ledgerTicket) bool { return t.Owner == i.ledger.id || t.Reusable() || t.Ephemeral }))
 }
 
 // listTickets returns the tickets that match and are not void, sorted by expiry.
@@ -186,7 +178,10 @@ func (l *ledger) void(t *ledgerTicket) bool {
 }
 
 func (t *ledgerTicket) status(id string) TicketStatus {
-	return TicketStatus{ID: id, Gateway: t.Gateway, Site: t.Site, Prefixes: slices.Clone(t.Prefixes), Expiry: t.Expiry, Used: t.Redeemed}
+	return TicketStatus{
+		ID: id, Gateway: t.Gateway, Site: t.Site, Prefixes: slices.Clone(t.Prefixes), Expiry: t.Expiry, Used: t.Redeemed,
+		Uses: t.Uses, Ephemeral: t.Ephemeral, Pooled: t.Pooled, Joins: t.Joins,
+	}
 }
 
 // CancelTicket invalidates the one ticket whose ID begins with id, whichever issuer made it.
@@ -197,7 +192,11 @@ func (i *Issuer) CancelTicket(id string) (t TicketStatus, _ error) {
 		if len(matches) != 1 {
 			return fmt.Errorf("%w: %d tickets have an ID that begins with %q", ErrUnknownTicket, len(matches), id)
 		}
-		if t = matches[0]; !t.Used.IsZero() {
+		switch t = i.describeLocked(matches)[0]; {
+		case t.Used.IsZero() || t.Ephemeral:
+		case t.Uses != 0:
+			return fmt.Errorf("%w: it made %d gateways of site %s", ErrTicketUsed, t.Joins, t.Site)
+		default:
 			return fmt.Errorf("%w: it made gateway %s", ErrTicketUsed, t.Gateway)
 		}
 		l.cancel(t.ID)

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
@@ -40,7 +41,9 @@ func (i *Issuer) planRemovalLocked(name string, self trust.IdentityKey) (Removal
 	stays := func(gateway, site string) bool { return gateway != name && (single || site != name) }
 	r := Removal{
 		Members: slices.DeleteFunc(members, func(m Member) bool { return stays(m.Gateway, m.Site) }),
-		Tickets: i.ledger.listTickets(func(t *ledgerTicket) bool { return t.Identity == nil && !stays(t.Gateway, t.Site) }),
+		Tickets: i.ledger.listTickets(func(t *ledgerTicket) bool {
+			return t.Identity == nil && (t.Redeemed.IsZero() || t.Ephemeral) && !stays(t.Gateway, t.Site)
+		}),
 	}
 	switch {
 	case len(r.Members)+len(r.Tickets) == 0:
@@ -136,8 +139,8 @@ func (i *Issuer) SignRevocations(now time.Time) (raws [][]byte, err error) {
 		}
 	}
 	for id, t := range l.tickets.rows {
-		if t.Cancelled && now.Before(t.Expiry) {
-			sign(trust.RevokeTicket, cancellation(id), t.Expiry, t.Expiry)
+		if until := state.Latest(t.Expiry, now); t.Cancelled && (now.Before(t.Expiry) || t.Ephemeral && i.hasMembersLocked(id, now)) {
+			sign(trust.RevokeTicket, t.cancellation(id), until, until)
 		}
 	}
 	if err != nil {
@@ -168,10 +171,13 @@ func (i *Issuer) signRevocation(kind trust.RevocationKind, target []byte, until,
 	}.Sign(i.cfg.Root.ID(), i.key)
 }
 
-// cancellation is the target of the revocation that tells a restored issuer of a cancelled ticket. No certificate
-// names it, so gateways that have joined with the ticket stay.
-func cancellation(id string) []byte {
+// cancellation is the target of the revocation that tells a restored issuer of a cancelled ticket. It revokes the
+// members of an ephemeral one. No other certificate names it, so permanent members stay.
+func (t *ledgerTicket) cancellation(id string) []byte {
 	raw, _ := hex.DecodeString(id) // rows.check has verified it
+	if t.Ephemeral {
+		return raw
+	}
 	sum := sha256.Sum256(append([]byte("planetmesh/1/cancel\x00"), raw...))
 	return sum[:16]
 }
@@ -202,7 +208,7 @@ func (i *Issuer) learnRevocationsLocked(now time.Time) {
 		}
 	}
 	for id, t := range l.tickets.rows {
-		if len(cancelled) > 0 && !t.Cancelled && cancelled[string(cancellation(id))] {
+		if len(cancelled) > 0 && !t.Cancelled && cancelled[string(t.cancellation(id))] {
 			l.cancel(id)
 		}
 	}

@@ -336,11 +336,11 @@ func (c *computation) standby(a *Announcement, p netip.Prefix, why string) {
 	c.behind = append(c.behind, Standby{p, a.ID, a.Name, a.Site, why})
 }
 
-// ofOwnSite reports whether a is a gateway of this gateway's site, itself
-// included. Without an own announcement the name decides alone.
+// ofOwnSite reports whether a is a gateway on the LAN of this gateway's site,
+// itself included. Without an own announcement the name decides alone.
 func (c *computation) ofOwnSite(a *Announcement) bool {
 	if c.self != nil {
-		return sameSite(a, c.self)
+		return a == c.self || sameSite(a, c.self) && !a.Pooled && !c.self.Pooled
 	}
 	return a.ID == c.in.Self || a.Site == c.in.Site
 }

@@ -26,6 +26,7 @@ import (
 var (
 	ErrTicketExpired = errors.New("ticket has expired")
 	ErrTicketRefused = errors.New("ticket was refused")
+	ErrPoolExhausted = errors.New("the ticket's pool is exhausted")
 )
 
 // Options are overlay.JoinOptions. Now is required.
@@ -46,12 +47,13 @@ type Result struct {
 	GatewayID trust.GatewayID
 	Prefixes  []netip.Prefix
 	NotAfter  time.Time
+	Ephemeral bool
 }
 
 func resultOf(root *trust.Root, c *trust.Certificate) Result {
 	return Result{
 		Mesh: root.Genesis.Name, MeshID: root.ID(), Gateway: c.Gateway, Site: c.Site,
-		GatewayID: trust.IDOf(root.ID(), c.Identity), Prefixes: c.Prefixes(), NotAfter: c.NotAfter,
+		GatewayID: trust.IDOf(root.ID(), c.Identity), Prefixes: c.Prefixes(), NotAfter: c.NotAfter, Ephemeral: c.Ephemeral,
 	}
 }
 
@@ -68,11 +70,14 @@ func Join(ctx context.Context, store state.Store, t *trust.Ticket, opts Options)
 	if err != nil {
 		return Result{}, err
 	}
-	unlock, err := state.LockEmpty(store)
+	joined, unlock, err := state.LockForJoin(store, t, opts.Now())
 	if err != nil {
 		return Result{}, err
 	}
 	defer func() { err = errors.Join(err, unlock()) }()
+	if joined != nil {
+		return resultOf(t.Root, joined), nil
+	}
 	keys, err := loadOrCreateKeys(store)
 	if err != nil {
 		return Result{}, err
@@ -90,6 +95,10 @@ func Join(ctx context.Context, store state.Store, t *trust.Ticket, opts Options)
 	chain, err := trust.VerifyReply(t, state.PublicKey(keys.Identity), reply)
 	if err != nil {
 		return Result{}, fmt.Errorf("reply of the issuer: %w", err)
+	}
+	if c := chain.Certificate; state.CheckEphemeral(c, opts.Now()) != nil { // else every start would spend a use
+		return Result{}, fmt.Errorf("the new certificate ends %s, and the clock here says %s: correct this clock or the issuer's",
+			c.NotAfter.Format(time.DateTime), opts.Now().UTC().Format(time.DateTime))
 	}
 	if err := save(store, t, chain, reply); err != nil {
 		return Result{}, err
@@ -129,6 +138,8 @@ func refusal(reply *trust.EnrolReply) error {
 		return nil
 	case trust.EnrolUsed:
 		return fmt.Errorf("%w: %s", ca.ErrTicketUsed, reply.Reason)
+	case trust.EnrolExhausted:
+		return fmt.Errorf("%w: %s", ErrPoolExhausted, reply.Reason)
 	case trust.EnrolExpired:
 		return fmt.Errorf("%w: %s", ErrTicketExpired, reply.Reason)
 	}

@@ -23,6 +23,14 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
+// credits counts the calls of Credit.
+type credits struct {
+	Streams
+	n int
+}
+
+func (c *credits) Credit(via.Path) { c.n++ }
+
 // newServer returns the server of a new mesh's first gateway, and a ticket from it.
 func newServer() (*Server, *trust.Ticket) {
 	l := &peerstest.Local{Store: new(statetest.Store)}
@@ -30,7 +38,7 @@ func newServer() (*Server, *trust.Ticket) {
 	ticket := statetest.Must(ca.NewTicketOffline(l.Store, ca.TicketRequest{Site: "two"}, []netip.AddrPort{netip.MustParseAddrPort("192.0.2.1:17946")}))
 	l.Restart()
 	m := statetest.Must(membership.Open(membership.Config{Self: l.Self, Report: l.Report, Registry: l.Registry}))
-	return New(Config{Self: l.Self, Report: l.Report, Prober: path.New(path.Config{Self: l.Self.ID}), Membership: m}), ticket.Parsed
+	return New(Config{Self: l.Self, Report: l.Report, Prober: path.New(path.Config{Self: l.Self.ID}), Streams: new(credits), Membership: m}), ticket.Parsed
 }
 
 // exchange is one request and its reply, without a network.
@@ -59,7 +67,11 @@ func TestTicketBecomesOneGateway(t *testing.T) {
 	if err := refusal(statetest.Must(exchange(t.Context(), s, ticket, state.NewSigningKey()))); !errors.Is(err, ca.ErrTicketUsed) {
 		t.Errorf("second machine: %v, want %v", err, ca.ErrTicketUsed)
 	}
-	if _, err := Join(t.Context(), store, ticket, Options{}); !errors.Is(err, state.ErrExists) {
+	statetest.Must(exchange(t.Context(), s, ticket, keys.Identity))
+	if n := s.cfg.Streams.(*credits).n; n != 1 {
+		t.Errorf("%d credits for a join, a refusal and a retry, want 1", n)
+	}
+	if _, err := Join(t.Context(), store, ticket, Options{Now: time.Now}); !errors.Is(err, state.ErrExists) {
 		t.Errorf("second join: %v, want %v", err, state.ErrExists)
 	}
 }

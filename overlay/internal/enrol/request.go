@@ -7,6 +7,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"fmt"
+	mathrand "math/rand/v2"
 	"sync"
 	"time"
 
@@ -24,7 +25,7 @@ import (
 const (
 	seedStagger = 500 * time.Millisecond // the head start of each seed over the next
 	seedTimeout = 5 * time.Second        // for one seed
-	roundPause  = 500 * time.Millisecond // between two rounds over all seeds
+	roundPause  = 500 * time.Millisecond // between two rounds over all seeds, on average
 )
 
 // request opens a temporary port and returns the issuer's reply.
@@ -82,7 +83,7 @@ func askSeeds(ctx context.Context, streams *stream.Transport, t *trust.Ticket, i
 		if last == nil {
 			return reply, nil
 		}
-		if !loop.Sleep(ctx, roundPause) {
+		if !loop.Sleep(ctx, roundPause/2+mathrand.N(roundPause)) {
 			return nil, fmt.Errorf("no answer from %v: %w: %w", t.Seeds, peers.ErrNoPath, last)
 		}
 	}

@@ -7,18 +7,23 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
-	"github.com/planetmesh/planetmesh/overlay/internal/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
+
+// Streams is the part of stream.Transport that a Server uses.
+type Streams interface {
+	Enrol(ctx context.Context, to via.Path, sealed []byte) ([]byte, error)
+	Credit(from via.Path)
+}
 
 // Config is what a Server works with.
 type Config struct {
 	Self       *state.Identity
 	Report     *telemetry.Reporter
 	Prober     *path.Prober
-	Streams    *stream.Transport
+	Streams    Streams
 	Membership *membership.Service
 }
 
@@ -30,7 +35,7 @@ func New(cfg Config) *Server { return &Server{cfg} }
 
 // Handle is stream.Config.Enrol. It answers an encrypted request for one of this gateway's tickets, and forwards
 // any other to the ticket's issuer.
-func (s *Server) Handle(ctx context.Context, sealed []byte, _ via.Path) ([]byte, error) {
+func (s *Server) Handle(ctx context.Context, sealed []byte, from via.Path) ([]byte, error) {
 	self, report := s.cfg.Self, s.cfg.Report
 	redeemer, err := trust.Redeemer(sealed)
 	if err != nil {
@@ -44,7 +49,11 @@ func (s *Server) Handle(ctx context.Context, sealed []byte, _ via.Path) ([]byte,
 			return nil, err
 		}
 		report.Count("enrol.judged")
-		return issuer.Redeem(sealed, self, self.Now())
+		reply, admitted, err := issuer.Redeem(sealed, self, self.Now())
+		if admitted {
+			s.cfg.Streams.Credit(from)
+		}
+		return reply, err
 	}
 	// One hop, straight to the issuer. This gateway cannot decrypt the request or the reply.
 	to, ok := s.cfg.Prober.Path(redeemer)

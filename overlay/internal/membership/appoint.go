@@ -45,6 +45,12 @@ func (s *Service) appoint(ctx context.Context, id trust.GatewayID) error {
 	if s.registry.IsIssuer(r) {
 		return nil
 	}
+	if r.Chain.Certificate.Ephemeral {
+		return fmt.Errorf("%s is an ephemeral member, and cannot be an issuer", r.Chain.Certificate.Gateway)
+	}
+	if r.Capabilities&record.RenewsPooled == 0 && slices.ContainsFunc(i.Tickets(), func(t ca.TicketStatus) bool { return t.Ephemeral || t.Pooled }) {
+		return fmt.Errorf("%s runs an earlier release, which cannot renew ephemeral members or addresses of a pool: upgrade it first", r.Chain.Certificate.Gateway)
+	}
 	rootKey, err := ca.LoadRootKey(s.self.Store, s.self.Root)
 	if err != nil {
 		return err

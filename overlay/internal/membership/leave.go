@@ -18,6 +18,9 @@ func (s *Service) Leave(ctx context.Context) error {
 	if err := loop.Closed(s.stopped); err != nil {
 		return err
 	}
+	if s.self.Certificate().Ephemeral {
+		return errEphemeral
+	}
 	if !s.registry.Revoked(s.self.Chain()) {
 		err := s.tryIssuers(func(id trust.GatewayID) error {
 			ctx, cancel := context.WithTimeout(ctx, peerapi.Timeout)
@@ -51,6 +54,9 @@ func (s *Service) HandleLeave(_ context.Context, from trust.GatewayID, _ peerapi
 		return peers.ErrUnknownGateway
 	}
 	c := r.Chain.Certificate
+	if c.Ephemeral {
+		return errEphemeral
+	}
 	if err := i.Release([]ca.Member{{Gateway: c.Gateway, Site: c.Site, Identity: c.Identity, Origin: c.Origin, NotAfter: c.NotAfter}}, nil); err != nil {
 		return err
 	}

@@ -39,6 +39,9 @@ type Recovery struct {
 func (s *Service) Recover(ctx context.Context, req RecoverRequest) (Recovery, error) {
 	s.keyMu.Lock()
 	defer s.keyMu.Unlock()
+	if s.self.Certificate().Ephemeral {
+		return Recovery{}, errEphemeral
+	}
 	recovery, err := s.recoveryKey(req.Secret)
 	if err != nil {
 		return Recovery{}, err
@@ -111,6 +114,7 @@ func (s *Service) splitMembers(without []string) (kept, dropped []*record.Record
 		case r.ID == s.self.ID:
 		case excluded[r.ID], s.registry.SameOrganisation(r) && name == s.self.Certificate().Gateway:
 			dropped = append(dropped, r)
+		case r.Chain.Certificate.Ephemeral: // it ends with its ticket
 		case r.Capabilities&record.Recovers == 0 && r.ValidAt(s.self.Now()):
 			err = errors.Join(err, fmt.Errorf("the version of %s cannot follow a recovery: upgrade it first, or go on without it", name))
 		default:

@@ -139,7 +139,7 @@ func (s *Service) retryRecovery(ctx context.Context) error {
 	if err := state.LoadJSON(s.self.Store, fileRecovery, &steps); err != nil || steps.Epoch == 0 {
 		return err
 	}
-	members := slices.DeleteFunc(s.registry.Members(), func(r *record.Record) bool { return r.ID == s.self.ID })
+	members := slices.DeleteFunc(s.registry.Members(), func(r *record.Record) bool { return r.ID == s.self.ID || r.Chain.Certificate.Ephemeral })
 	_, err := s.finishRecovery(ctx, steps, members, resumedWait)
 	return err
 }

@@ -35,7 +35,8 @@ func (s *Service) renewIfDue(ctx context.Context) {
 	now := s.self.Now()
 	urgent := s.listener.SequenceExhausted() || s.unusable(now)
 	lifetime := c.NotAfter.Sub(c.NotBefore)
-	old := !now.Before(c.NotBefore.Add(lifetime / 2))
+	// An ephemeral certificate would expire unrenewed if the clock here were some minutes behind.
+	old := !now.Before(c.NotBefore.Add(lifetime/2)) || c.Ephemeral && time.Since(s.lastRenewal) >= lifetime/2
 	if !urgent && (!old || time.Since(s.lastRenewal) < min(renewPause, lifetime/4)) {
 		s.report.Warn("renew", "") // it may have been renewed for another reason
 		return
@@ -139,6 +140,9 @@ func (s *Service) store(from string, chain trust.Chain) error {
 		return err
 	}
 	c := s.self.Certificate()
+	if c.Ephemeral {
+		return nil // too often for log and audit log
+	}
 	s.report.Log.Info("certificate renewed", "generation", c.Generation)
 	s.report.Audit(telemetry.Certified, c.Gateway, c.Site, "renewed by %s until %s", from, c.NotAfter.UTC().Format(time.RFC3339))
 	return nil
@@ -226,7 +230,9 @@ func (s *Service) HandleRenew(ctx context.Context, from trust.GatewayID, req pee
 		return err
 	}
 	c := chain.Certificate
-	s.report.Audit(kind, c.Gateway, c.Site, "renewed here until %s", c.NotAfter.UTC().Format(time.RFC3339))
+	if !c.Ephemeral {
+		s.report.Audit(kind, c.Gateway, c.Site, "renewed here until %s", c.NotAfter.UTC().Format(time.RFC3339))
+	}
 	resp.Delegation = base64.StdEncoding.EncodeToString(chain.Delegation.Raw())
 	resp.Certificate = base64.StdEncoding.EncodeToString(c.Raw())
 	return nil

@@ -31,6 +31,9 @@ func (s *Service) Rotate(ctx context.Context) error {
 	if loop.Closed(s.stopped) != nil || s.nextRecord.Load() != nil {
 		return loop.ErrClosed
 	}
+	if s.self.Certificate().Ephemeral {
+		return errEphemeral
+	}
 	keys, err := nextKeys(s.self.Store)
 	if err != nil {
 		return err

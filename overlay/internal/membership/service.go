@@ -72,6 +72,8 @@ type Service struct {
 
 	recovering loop.Trigger // fileRecovery exists, and RunRecovery must finish it
 
+	incomplete time.Time // when an issuer last missed a round of Run, which alone uses it
+
 	rotated    loop.Trigger
 	nextRecord atomic.Pointer[[]byte] // signed with the keys of the next run; nil until Rotate
 
@@ -193,7 +195,7 @@ func (s *Service) Run(ctx context.Context) error {
 			backoff = loop.Upkeep
 		}
 		s.collectTombstones(ctx)
-		if s.pullLedgers(ctx); s.retryLedger.Swap(false) {
+		if s.expireLeases(s.pullLedgers(ctx)); s.retryLedger.Swap(false) {
 			backoff = min(backoff, loop.Retry)
 		}
 		loop.Sleep(ctx, s.registry.Scale(roundPause))

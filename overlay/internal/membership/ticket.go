@@ -39,10 +39,12 @@ func (s *Service) CancelTicket(i *ca.Issuer, id string) (ca.TicketStatus, error)
 	return t, err
 }
 
-// TicketRedeemed implements ca.Listener.
-func (s *Service) TicketRedeemed(gateway, site string) {
+// TicketRedeemed implements ca.Listener. Ephemeral members are too many for the audit log.
+func (s *Service) TicketRedeemed(gateway, site string, ephemeral bool) {
 	s.report.Log.Info("ticket redeemed", "peer", gateway, "site", site)
-	s.report.Emit(telemetry.Event{Kind: telemetry.Redeemed, Gateway: gateway, Site: site})
+	if !ephemeral {
+		s.report.Emit(telemetry.Event{Kind: telemetry.Redeemed, Gateway: gateway, Site: site})
+	}
 	s.ledgerChanged()
 }
 

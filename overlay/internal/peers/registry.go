@@ -188,7 +188,9 @@ func (g *Registry) handle(verdict record.Verdict, r *record.Record, err error, f
 		g.listener.OwnRecordSeen(r)
 	case record.Refused:
 		g.report.Log.Debug("record refused", "from", string(from), "err", err)
-		g.report.Refuse("", "by %s: %v", from, err)
+		if !errors.Is(err, trust.ErrEphemeralExpired) { // release 0.2.0 passes these on for two more hours
+			g.report.Refuse("", "by %s: %v", from, err)
+		}
 	}
 }
 

@@ -1,7 +1,9 @@
 package peers
 
 import (
+	"context"
 	"fmt"
+	"log/slog"
 	"maps"
 	"net/netip"
 	"slices"
@@ -19,6 +21,10 @@ import (
 // Set configures the port and the prober for the gateway of an accepted record, or removes it.
 func (t *Table) Set(r *record.Record) {
 	t.clearSuperseded()
+	if r.Left && t.Alive(r.ID) {
+		e := t.emit(telemetry.PeerDown, r, path.Path{})
+		t.report.Log.Info("peer left", "peer", e.Gateway, "site", e.Site)
+	}
 	if r.Left || t.registry.Revoked(r.Chain) {
 		t.Remove(r.ID)
 		return
@@ -155,7 +161,11 @@ func (t *Table) PathChanged(id trust.GatewayID, to path.Path, ok bool) {
 		t.ReportUp(r, to)
 	case !alive && wasAlive:
 		e := t.emit(telemetry.PeerDown, r, to)
-		t.report.Log.Warn("peer does not answer", "peer", e.Gateway, "site", e.Site, "path", e.Path)
+		level := slog.LevelWarn
+		if r.Chain.Certificate.Ephemeral { // it may stop at any time
+			level = slog.LevelInfo
+		}
+		t.report.Log.Log(context.Background(), level, "peer does not answer", "peer", e.Gateway, "site", e.Site, "path", e.Path)
 	case moved:
 		e := t.emit(telemetry.PathChanged, r, to)
 		t.report.Log.Info("path changed", "peer", e.Gateway, "site", e.Site, "path", e.Path, "relay", e.Relay, "rtt", to.RTT)
@@ -247,7 +257,7 @@ func (t *Table) Introduced(id trust.GatewayID, from via.Path) {
 // the status shows a planned stop instead of a crash. Everything else follows from the unanswered probes.
 func (t *Table) Stopped(id trust.GatewayID) {
 	r, ok := t.registry.Get(id)
-	if !ok {
+	if !ok || r.Chain.Certificate.Ephemeral { // its last record says that it has left
 		return
 	}
 	t.mu.Lock()

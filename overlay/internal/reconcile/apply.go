@@ -61,6 +61,7 @@ func (c *Reconciler) apply(ctx context.Context) error {
 		MTU:       c.cfg.MTU,
 		Routes:    hostRoutes(want),
 		Announced: announced,
+		Address:   c.cfg.Self.Certificate().Address,
 		RouteMTU:  routeMTU,
 		LAN:       lan,
 		Filter:    filter,

@@ -102,6 +102,7 @@ func announcement(r *record.Record) engine.Announcement {
 		WireGuard: r.WireGuard,
 		Overlay:   r.Overlay,
 		Left:      r.Left,
+		Pooled:    c.Address.IsValid(),
 	}
 	for _, g := range c.Grants {
 		a.Grants = append(a.Grants, engine.Grant{Prefix: g.Prefix, Claim: r.Chain.Claim(g)})

@@ -57,16 +57,16 @@ type Capabilities uint64
 
 // The capabilities.
 const (
-	CarriesData     Capabilities = 1 << 0  // has a device for packets
-	Relays          Capabilities = 1 << 1  // forwards for others
-	Reassembles     Capabilities = 1 << 2  // reassembles fragmented packets
-	Rests           Capabilities = 1 << 3  // knows that a path without packets is seldom asked for
-	Recovers        Capabilities = 1 << 4  // renews at any issuer, and takes in epochs while it runs
-	Preshares       Capabilities = 1 << 5  // agrees on preshared keys by ML-KEM
-	EnforcesACL     Capabilities = 1 << 6  // follows the policy of its organisation
-	ReportsFailure  Capabilities = 1 << 7  // as a standby, reports the failure of the active gateway to all peers
-	Tombstones      Capabilities = 1 << 8  // keeps trust.RevocationQuota revocations, and replicates its ledger in pages
-	RenewsEphemeral Capabilities = 1 << 12 // as an issuer, keeps ephemeral certificates ephemeral
+	CarriesData    Capabilities = 1 << 0  // has a device for packets
+	Relays         Capabilities = 1 << 1  // forwards for others
+	Reassembles    Capabilities = 1 << 2  // reassembles fragmented packets
+	Rests          Capabilities = 1 << 3  // knows that a path without packets is seldom asked for
+	Recovers       Capabilities = 1 << 4  // renews at any issuer, and takes in epochs while it runs
+	Preshares      Capabilities = 1 << 5  // agrees on preshared keys by ML-KEM
+	EnforcesACL    Capabilities = 1 << 6  // follows the policy of its organisation
+	ReportsFailure Capabilities = 1 << 7  // as a standby, reports the failure of the active gateway to all peers
+	Tombstones     Capabilities = 1 << 8  // keeps trust.RevocationQuota revocations, and replicates its ledger in pages
+	RenewsPooled   Capabilities = 1 << 12 // as an issuer, keeps Ephemeral and Address of a certificate when it renews
 )
 
 // Limits (docs/protocol.md, section 2).

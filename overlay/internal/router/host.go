@@ -71,6 +71,7 @@ type State struct {
 	MTU       int
 	Routes    []netip.Prefix       // routed into the overlay
 	Announced []netip.Prefix       // behind this gateway
+	Address   netip.Prefix         // from a pool, for the interface if it is announced; zero: none
 	RouteMTU  map[netip.Prefix]int // of the routes whose MTU is below the interface's
 	LAN       []hostnet.LANRoute
 	Filter    policy.Filter

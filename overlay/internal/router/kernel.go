@@ -154,6 +154,14 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 		d.Addresses = append(d.Addresses, cidr.Host(own))
 	}
 	v4, v6 := ownSources(facts, want.Announced)
+	lans := slices.DeleteFunc(slices.Clone(want.Announced), func(p netip.Prefix) bool { return p == want.Address })
+	switch a := want.Address.Addr(); {
+	case len(lans) == len(want.Announced):
+	case a.Is4():
+		d.Addresses, v4 = append(d.Addresses, want.Address), a
+	case facts.IPv6:
+		d.Addresses, v6 = append(d.Addresses, want.Address), a
+	}
 	for _, p := range want.Routes {
 		if p.Addr().Is6() && !facts.IPv6 {
 			continue
@@ -170,7 +178,7 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 		}
 	}
 	if !h.cfg.KeepHost {
-		enableForwarding(&d, facts, want.Announced)
+		enableForwarding(&d, facts, lans)
 	}
 	errs = append(errs, h.setUnreachable(facts, want), h.net.Apply(ctx, d))
 	h.leaks.flushMisrouted(slices.Concat(want.Routes, want.Announced), append(slices.Clone(want.Announced), d.Addresses...))

@@ -68,6 +68,9 @@ func Load(store Store, wall func() time.Time) (*Identity, error) {
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w: %w", FileCertificate, err, ErrCorrupt)
 	}
+	if err := CheckEphemeral(chain.Certificate, wall()); err != nil {
+		return nil, err
+	}
 	if s.clock, err = loadClock(store, chain); err != nil {
 		return nil, err
 	}

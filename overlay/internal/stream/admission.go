@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/quic-go/quic-go"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
 
 var (
@@ -141,7 +143,7 @@ func newLimiter(rate int) *limiter {
 
 // allow counts an event of a source and reports whether it is within the rate.
 func (l *limiter) allow(source netip.Addr) bool {
-	bucket := &l.buckets[maphash.Comparable(l.seed, source)%limiterBuckets]
+	bucket := l.bucket(source)
 	now := int64(time.Since(l.start))
 	for {
 		full := bucket.Load()
@@ -153,6 +155,20 @@ func (l *limiter) allow(source netip.Addr) bool {
 			return true
 		}
 	}
+}
+
+// creditPackets is what a new member needs for its join and its introduction, with some retransmissions.
+const creditPackets = 16
+
+// Credit lets the source of a path begin further handshakes at once, because one from there has made a member. So
+// the joins of many machines behind one NAT are limited by their ticket, and not by the rate for unknown hosts.
+func (t *Transport) Credit(from via.Path) {
+	l := t.guard.rate
+	l.bucket(sourceOf(from.Name().Addr())).Add(-creditPackets * int64(l.interval))
+}
+
+func (l *limiter) bucket(source netip.Addr) *atomic.Int64 {
+	return &l.buckets[maphash.Comparable(l.seed, source)%limiterBuckets]
 }
 
 // sourceOf returns what is one source: an IPv4 address or an IPv6 /64.

@@ -71,11 +71,12 @@ type Certificate struct {
 	NotAfter    time.Time
 	Serial      [16]byte
 	Permissions Permissions
-	Delegation  [32]byte    // hash of the delegation object
-	Ticket      [16]byte    // zero: none
-	Origin      IdentityKey // that it has joined with, and is revoked by; zero: Identity
-	Ephemeral   bool        // short-lived, in no ledger, and not renewed once it has expired
-	Use         uint64      // which use of a reusable ticket made the gateway; zero: not known
+	Delegation  [32]byte     // hash of the delegation object
+	Ticket      [16]byte     // zero: none
+	Origin      IdentityKey  // that it has joined with, and is revoked by; zero: Identity
+	Ephemeral   bool         // short-lived, in no ledger, and not renewed once it has expired
+	Use         uint64       // which use of a reusable ticket made the gateway; zero: not known
+	Address     netip.Prefix // the grant that is the gateway's own address from a pool, not a LAN; zero: none
 	raw         []byte
 	hash        [32]byte
 	object      wire.Object
@@ -202,6 +203,9 @@ func (c Certificate) Sign(mesh MeshID, d *Delegation, issuer ed25519.PrivateKey)
 	if c.Use != 0 {
 		w.Optional(14, binary.BigEndian.AppendUint64(nil, c.Use))
 	}
+	if c.Address.IsValid() {
+		w.Optional(15, wire.AppendPrefix(nil, c.Address))
+	}
 	raw, err := encode(wire.Certificate, mesh, &w, issuer)
 	if err != nil {
 		return nil, wrap("certificate", err)
@@ -235,6 +239,10 @@ func DecodeCertificate(raw []byte) (*Certificate, error) {
 	c.Ephemeral = r.OptionalNonZero(13, use[:1])
 	if r.OptionalNonZero(14, use[:]) {
 		c.Use = binary.BigEndian.Uint64(use[:])
+	}
+	address, err := wire.DecodePrefixes(r.Optional(15), 1)
+	if r.Fail(err); len(address) == 1 {
+		c.Address = address[0]
 	}
 	if err := r.Close(); err != nil {
 		return nil, wrap("certificate", err)

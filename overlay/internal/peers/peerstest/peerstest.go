@@ -30,7 +30,8 @@ type Local struct {
 	Report   *telemetry.Reporter
 	Registry *peers.Registry
 	Table    *peers.Table
-	Calls    *Calls // of Registry and Table to listener, port and prober
+	Calls    *Calls           // of Registry and Table to listener, port and prober
+	Now      func() time.Time // the wall clock from the next Restart on; nil means time.Now
 }
 
 // New returns the gateway of a new mesh.
@@ -49,8 +50,11 @@ func Open(ca *statetest.CA, g *statetest.Gateway) *Local {
 
 // Restart loads everything again from Store. It does not call Registry.Restore.
 func (l *Local) Restart() {
-	l.Self, l.Calls = statetest.Must(state.Load(l.Store, time.Now)), new(Calls)
-	l.Report = telemetry.New(slog.New(slog.DiscardHandler), time.Now, l.Store)
+	if l.Now == nil {
+		l.Now = time.Now
+	}
+	l.Self, l.Calls = statetest.Must(state.Load(l.Store, l.Now)), new(Calls)
+	l.Report = telemetry.New(slog.New(slog.DiscardHandler), l.Now, l.Store)
 	l.Registry = statetest.Must(peers.OpenRegistry(l.Self, l.Report, nil, stub{l.Calls}))
 	l.Table = statetest.Must(peers.OpenTable(l.Registry, stub{l.Calls}, stub{l.Calls}, stub{l.Calls}))
 }
