@@ -1,6 +1,7 @@
 package overlay_test
 
 import (
+	"errors"
 	"net/netip"
 	"testing"
 	"time"
@@ -78,4 +79,60 @@ func TestTicketRedeemedWithAFullDiskIsGoodOnce(t *testing.T) {
 			t.Errorf("one ticket made %s and %s", a.GatewayID.Short(), b.GatewayID.Short())
 		}
 	})
+}
+
+func TestGatewayStartsOnAFullDisk(t *testing.T) {
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		for _, i := range []int{0, 0, 2} {
+			w.lose(i)
+			cfg, disk := w.config(i), &fullDisk{MemStore: w.stores[i]}
+			cfg.Store = disk
+			disk.full.Store(true)
+			var err error
+			w.meshes[i], err = overlay.Open(t.Context(), cfg)
+			w.must(err)
+			w.startAll()
+			w.warns(i, "no space left")
+			_ = w.meshes[i].Close() // it cannot save
+			w.startAll(i)
+		}
+	})
+}
+
+// The disk takes the commit of the recovery and nothing after it.
+func TestKilledRecoveryAfterATheftKeepsMembersAndRevokesTheRest(t *testing.T) {
+	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
+		w.lose(3)
+		w.lose(1)
+		cfg, disk := w.config(1), &fullAfter{fullDisk{MemStore: w.stores[1]}, "pending.key"}
+		cfg.Store = disk
+		var err error
+		w.meshes[1], err = overlay.Open(t.Context(), cfg)
+		w.must(err)
+		w.routesTo("10.2.0.0/16", "gw-site2", 1)
+		req := w.planned(1, overlay.RecoverRequest{Secret: secret, Without: []string{"gw-site0"}, Stolen: true})
+		if _, err := w.meshes[1].Trust().Recover(t.Context(), req); !errors.Is(err, overlay.ErrRecoveryUnfinished) {
+			t.Errorf("got %v, want %v", err, overlay.ErrRecoveryUnfinished)
+		}
+		_ = w.meshes[1].Close() // it cannot save
+		w.start(1)
+		w.routesTo("10.0.0.0/16", "", 1, 2)
+		w.until(2*time.Minute, "the old keys are revoked", func() bool { return peerStatus(w.meshes[2], "gw-site3").State == overlay.PeerRevoked })
+		w.routesTo("10.2.0.0/16", "gw-site2", 1)
+		w.planned(1, overlay.RecoverRequest{Secret: req.Next})
+	})
+}
+
+// fullAfter is a disk that is full once a file is stored.
+type fullAfter struct {
+	fullDisk
+	name string
+}
+
+func (s *fullAfter) Save(name string, b []byte) error {
+	err := s.fullDisk.Save(name, b)
+	if name == s.name {
+		s.full.Store(true)
+	}
+	return err
 }

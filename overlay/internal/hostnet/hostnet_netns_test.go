@@ -895,22 +895,47 @@ func TestLeftoverOfSavingIsNoTrap(t *testing.T) {
 	}
 }
 
-func TestFullDiskKeepsSettingsAsTheyAre(t *testing.T) {
-	if !isolated(t) {
-		return
-	}
-	cfg := newHost(t)
+// onAFullDisk opens a Host whose journal has no space until the file filler is removed.
+func onAFullDisk(t *testing.T, cfg Config) (h *Host, filler string) {
 	dir := filepath.Dir(cfg.Journal)
 	if err := unix.Mount("tmpfs", dir, "tmpfs", 0, "size=16k,mode=0700"); err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = unix.Unmount(dir, 0) })
-	before := settled(t)
-	h := mustOpen(t, cfg, sysctls{})
-	filler := filepath.Join(dir, "filler")
+	filler = filepath.Join(dir, "filler")
 	if err := os.WriteFile(filler, make([]byte, 64<<10), 0o600); !errors.Is(err, unix.ENOSPC) {
 		t.Fatalf("disk is not full: %v", err)
 	}
+	return mustOpen(t, cfg, sysctls{}), filler
+}
+
+func TestAllowedFullDiskGetsTheJournalLater(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	cfg := newHost(t)
+	cfg.AllowFullDisk = true
+	before := settled(t)
+	h, filler := onAFullDisk(t, cfg)
+	mustApply(t, h, fullDesired())
+	if err := os.Remove(filler); err != nil {
+		t.Fatal(err)
+	}
+	mustApply(t, h, fullDesired())
+	if _, err := os.Stat(cfg.Journal); err != nil {
+		t.Error(err)
+	}
+	mustClose(t, h)
+	mustEqual(t, before)
+}
+
+func TestFullDiskKeepsSettingsAsTheyAre(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	cfg := newHost(t)
+	before := settled(t)
+	h, filler := onAFullDisk(t, cfg)
 	d := fullDesired()
 	d.Routes = nil
 	if err := h.Apply(t.Context(), d); !errors.Is(err, unix.ENOSPC) {
