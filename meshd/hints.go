@@ -140,6 +140,8 @@ func stateFix(err error, p *paths) string {
 		return "chmod 600 " + shellWord(p.dir) + "/*.key; if another user may have read the keys, move the state away and join again with a new ticket"
 	case errors.Is(err, overlay.ErrStateCorrupt), isStateFile(err, p.dir) && errors.Is(err, fs.ErrNotExist):
 		return "restore " + shellWord(p.dir) + " from a backup, or move it away and join again with a new ticket"
+	case errors.Is(err, overlay.ErrRecoveryUnfinished):
+		return "free space in " + shellWord(p.dir) + "; meshd status warns until the recovery is finished"
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
 		return "df -h " + shellWord(p.dir) + " shows the file system that is full; nothing was changed"
 	case errors.Is(err, syscall.EROFS):

@@ -56,6 +56,7 @@ func TestEveryKnownErrorHasAFix(t *testing.T) {
 		{&fs.PathError{Op: "open", Path: "/srv/s/link.key", Err: syscall.EACCES}, "owner of /srv/s"},
 		{&fs.PathError{Op: "write", Path: "/srv/s/.records.1", Err: syscall.ENOSPC}, "df -h /srv/s"},
 		{&fs.PathError{Op: "write", Path: "/srv/s/.records.1", Err: syscall.EDQUOT}, "df -h /srv/s"},
+		{errors.Join(overlay.ErrRecoveryUnfinished, syscall.ENOSPC), "until the recovery is finished"},
 		{syscall.EROFS, "writable"},
 		{overlay.ErrTicketExpired, "new ticket"},
 		{overlay.ErrTicketUsed, "new ticket"},

@@ -1,8 +1,11 @@
 package overlay_test
 
 import (
+	"crypto/rand"
 	"errors"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"testing"
 	"time"
 
@@ -135,4 +138,17 @@ func (s *fullAfter) Save(name string, b []byte) error {
 		s.full.Store(true)
 	}
 	return err
+}
+
+func TestDeletedKeyLeavesNoTemporaryFile(t *testing.T) {
+	dir := t.TempDir()
+	for _, name := range []string{"authority.key", ".authority.key." + rand.Text(), ".authority.key.123", ".authority.key.bak"} {
+		if err := os.WriteFile(filepath.Join(dir, name), nil, 0o600); err != nil {
+			t.Fatal(err)
+		}
+	}
+	err := overlay.OpenDir(dir).Delete("authority.key")
+	if left, _ := os.ReadDir(dir); err != nil || len(left) != 1 || left[0].Name() != ".authority.key.bak" {
+		t.Errorf("%v; left are %v, want only the operator's file", err, left)
+	}
 }

@@ -76,6 +76,16 @@ func TestExpiredMemberRenewsThroughAnotherMember(t *testing.T) {
 	})
 }
 
+// As with an issuer behind a NAT, only the issuer can make the first contact.
+func TestExpiredMemberRenewsAtAGatewayThatCallsIt(t *testing.T) {
+	withSecret(t, func(_ *testing.T, w *world, _ overlay.Secret) {
+		w.sleepUntil(time.Now().Add(100 * day))
+		w.must(w.stores[1].Delete("peers"))
+		w.must(w.stores[1].Delete("seeds"))
+		w.startAll(1, 0)
+	})
+}
+
 func TestCertificateThatExpiresInAPartitionIsRenewedAfterIt(t *testing.T) {
 	withSecret(t, func(_ *testing.T, w *world, _ overlay.Secret) {
 		w.sleepUntil(time.Now().Add(30*day + 2*time.Hour - time.Minute))

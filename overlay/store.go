@@ -123,6 +123,9 @@ func (s *DirStore) Save(name string, b []byte) (err error) {
 	return renameDurably(f.Name(), path)
 }
 
+// temporaryLetters are those of rand.Text, and the digits of earlier releases.
+const temporaryLetters = "ABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789"
+
 // Delete implements Store. It also deletes the temporary files of name that a
 // killed Save has left, which may hold a key.
 func (s *DirStore) Delete(name string) error {
@@ -134,7 +137,7 @@ func (s *DirStore) Delete(name string) error {
 	}
 	for _, e := range entries {
 		suffix, temporary := strings.CutPrefix(e.Name(), "."+name+".")
-		if e.Name() == name || temporary && strings.Trim(suffix, "0123456789") == "" { // as os.CreateTemp names them
+		if e.Name() == name || temporary && strings.Trim(suffix, temporaryLetters) == "" {
 			err = errors.Join(err, os.Remove(filepath.Join(s.dir, e.Name())))
 		}
 	}

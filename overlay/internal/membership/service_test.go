@@ -2,6 +2,7 @@ package membership
 
 import (
 	"context"
+	"crypto/ed25519"
 	"errors"
 	"net/netip"
 	"slices"
@@ -85,6 +86,39 @@ func TestMemberFetchesItsNextCertificate(t *testing.T) {
 		if again, err := state.Load(member.self.Store, time.Now); err != nil || again.Certificate().Generation != 2 {
 			t.Errorf("on disk: %v", err)
 		}
+	})
+}
+
+func TestRenewalRequestNeedsTheKeyOfAnExpiredCertificate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		issuer, member := newPair(t)
+		ask := func(request []byte) error {
+			reply, err := issuer.HandleRenewalRequest(t.Context(), request)
+			if err != nil {
+				return err
+			}
+			return member.AcceptRenewalReply(reply)
+		}
+		refused := func(request []byte, want string) {
+			t.Helper()
+			if err := ask(request); err == nil || !strings.Contains(err.Error(), want) {
+				t.Errorf("got %v, want %q", err, want)
+			}
+		}
+		sign := func(chain trust.Chain, key ed25519.PrivateKey) []byte {
+			return statetest.Must(trust.RenewalRequest{Chain: chain, Time: time.Now()}.Sign(member.self.Mesh, key))
+		}
+		early, foreign := statetest.Must(member.RenewalRequest()), statetest.NewCA().Gateway("gw-two", "two")
+		refused(early, "has not expired")
+		time.Sleep(100 * 24 * time.Hour) // virtual
+		refused(early, "the clock of gw-one")
+		refused(sign(member.self.Chain(), state.NewSigningKey()), "invalid signature")
+		refused(sign(foreign.Chain, foreign.Keys.Identity), "invalid signature")
+		if err := ask(statetest.Must(member.RenewalRequest())); err != nil || member.self.Expired() {
+			t.Errorf("not renewed: %v", err)
+		}
+		time.Sleep(400 * 24 * time.Hour) // virtual
+		refused(statetest.Must(member.RenewalRequest()), "more than a year")
 	})
 }
 
