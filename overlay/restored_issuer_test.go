@@ -80,11 +80,15 @@ func TestRemovalOutlastsARestoreAfterItsRevocationHasExpired(t *testing.T) {
 		time.Sleep(10 * time.Second) // virtual: all hear of it
 		w.sleepUntil(time.Now().Add(40 * day))
 		w.stores[0] = backup
-		for i := range 4 {
+		for i := range 3 {
 			w.start(i)
 		}
-		time.Sleep(3 * time.Minute) // virtual: renewals
 		w.routesTo("10.2.0.0/16", "gw-site2", 0, 1)
+		w.start(3)
+		time.Sleep(100 * time.Second) // virtual: it asks for a renewal
+		if end := w.meshes[3].Status().Self.NotAfter; end.After(time.Now()) {
+			t.Errorf("the removed gateway was renewed until %v", end)
+		}
 		w.routesTo("10.3.0.0/16", "", 0, 1, 2)
 		if members := w.issuer(0).Members(); len(members) != 3 {
 			t.Errorf("members %v, want 3", members)

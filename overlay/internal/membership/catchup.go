@@ -9,6 +9,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
 
 const (
@@ -17,6 +20,8 @@ const (
 	catchUpWait = 5 * time.Second
 	// catchUpPeers is how many peers it asks for records and revocations: one may have been restored with it.
 	catchUpPeers = 3
+	// revocationPeers is how many it asks for an expired revocation, which those that joined later never had.
+	revocationPeers = 8
 )
 
 // ReadyIssuer is Issuer for a caller that is about to grant or renew. After a start it first waits until the issuer
@@ -48,6 +53,20 @@ func (s *Service) catchUp(ctx context.Context) bool {
 	}
 	wg.Wait()
 	return slices.Contains(synced, true) && s.pullLedgers(ctx)
+}
+
+// fetchRevocations passes the renewal request of an expired gateway to some members, which answer with the
+// revocations of it that they have. Expired ones are not replicated, and a restored ledger may lack the tombstone.
+func (s *Service) fetchRevocations(ctx context.Context, request []byte) {
+	members := slices.DeleteFunc(s.registry.Members(), func(r *record.Record) bool {
+		return r.Issues || r.Chain.Certificate.Ephemeral || !s.peers.Alive(r.ID)
+	})
+	ask := peerapi.Same(peerapi.Request{Op: peerapi.OpRenewExpired, Object: request})
+	for _, result := range s.api.AskAll(ctx, peerapi.Timeout/2, peers.Sample(members, revocationPeers), ask) {
+		if reply, err := trust.DecodeRenewalReply(result.Response.Object); err == nil {
+			_ = s.registry.MergeRevocations(reply.Revocations) // the registry counts a bad one
+		}
+	}
 }
 
 // alone reports whether the store names no other gateway that could be asked. Call it before Registry.Restore.

@@ -97,11 +97,11 @@ func (s *Service) answerRenewal(ctx context.Context, raw []byte, forward bool) (
 	switch i := s.Issuer(); {
 	case err != nil:
 	case i != nil && i.Delegation().Kin(q.Chain.Delegation) && !s.registry.Revoked(s.self.Chain()):
-		reply, err = s.renewExpired(ctx, q.Chain)
+		reply, err = s.renewExpired(ctx, q.Chain, raw)
 	case forward:
 		reply, err = s.forwardRenewal(ctx, q.Chain, raw)
-	default:
-		err = ca.ErrNotIssuer
+	default: // no refusal: an issuer may only want to know of revocations
+		reply.Reason = ca.ErrNotIssuer.Error()
 	}
 	if err != nil {
 		s.report.Count("renewal.refused")
@@ -137,7 +137,7 @@ func (s *Service) checkRenewal(q *trust.RenewalRequest) (trust.RenewalReply, err
 }
 
 // renewExpired signs the next certificate, unless the ledger says that the gateway is no member.
-func (s *Service) renewExpired(ctx context.Context, old trust.Chain) (reply trust.RenewalReply, err error) {
+func (s *Service) renewExpired(ctx context.Context, old trust.Chain, request []byte) (reply trust.RenewalReply, err error) {
 	name := old.Certificate.Gateway
 	if err := s.limitRenewals(name); err != nil {
 		return reply, err
@@ -146,6 +146,7 @@ func (s *Service) renewExpired(ctx context.Context, old trust.Chain) (reply trus
 	if err != nil {
 		return reply, err
 	}
+	s.fetchRevocations(ctx, request)
 	chain, err := i.Renew(old, s.self.Now())
 	if err != nil {
 		s.report.Refuse(name, "no renewal of its expired certificate: %v", err)
