@@ -42,7 +42,7 @@ func TestGatewayJoinsAfterThreeWeeksOfJobs(t *testing.T) {
 	})
 }
 
-// docs/trust.md: "Issuers tell each other what they have granted and promised."
+// The ledger is larger than one response of the peer API.
 func TestIssuersStillAgreeAfterManyJobs(t *testing.T) {
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		// One job joins for real; its entries in the ledger are copied for the others.

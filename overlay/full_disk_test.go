@@ -60,7 +60,7 @@ func TestRevocationReceivedWithAFullDiskSurvivesARestart(t *testing.T) {
 	})
 }
 
-// docs/security.md: "A ticket is good for one gateway … once".
+// No certificate leaves the issuer before its ledger is on disk.
 func TestTicketRedeemedWithAFullDiskIsGoodOnce(t *testing.T) {
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		disk := w.onADiskThatFills(0)

@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// docs/trust.md, Take back: "one that is cut off does so when it is back".
+// The former issuer hands its tombstone over when the partition heals.
 func TestRemovalOutlastsARotationOfTheAuthorityBehindAPartition(t *testing.T) {
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		w.must(w.meshes[0].Trust().AddIssuer(t.Context(), "gw-site1"))
@@ -28,7 +28,7 @@ func TestRemovalOutlastsARotationOfTheAuthorityBehindAPartition(t *testing.T) {
 	})
 }
 
-// docs/security.md: a removed gateway can do "nothing"; docs/trust.md: "Names and prefixes are free at once".
+// The removed gateway is renewed behind a partition, and must not supersede the machine that got its name.
 func TestRemovedGatewayDoesNotPutOutItsSuccessor(t *testing.T) {
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		w.network.Partition([]netip.Addr{underlay(1), underlay(3)})
@@ -55,7 +55,7 @@ func TestRemovedGatewayDoesNotPutOutItsSuccessor(t *testing.T) {
 	})
 }
 
-// docs/security.md: it "stays valid until the partition heals or its certificate ends (30 days by default)".
+// The partition outlasts the first revocation, and the other issuer goes on renewing.
 func TestRemovalOutlastsAPartitionOfFiveWeeks(t *testing.T) {
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		w.network.Partition([]netip.Addr{underlay(1), underlay(3)})

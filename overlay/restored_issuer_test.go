@@ -14,7 +14,7 @@ func (w *world) restoreFrom(i int, backup *overlay.MemStore) {
 	time.Sleep(3 * time.Minute) // virtual
 }
 
-// docs/security.md, Who owns a prefix; docs/trust.md, New hardware, new addresses.
+// The certificates in the mesh are newer than the restored ledger.
 func TestRestoredIssuerDoesNotGiveAReleasedPrefixBack(t *testing.T) {
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		backup := w.stores[0].Clone()
@@ -52,7 +52,7 @@ func TestRestoredIssuerRenewsWhoGotNewKeysSince(t *testing.T) {
 	})
 }
 
-// docs/trust.md, Take back: "meshd tickets cancel ID # one that leaked".
+// Peers keep the cancellation, and tell the restored issuer.
 func TestCancelledTicketStaysVoidAfterARestore(t *testing.T) {
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		ticket := w.mustTicket(overlay.TicketRequest{Site: "leaked", Prefixes: mustPrefixes(t, "10.9.0.0/16")})
