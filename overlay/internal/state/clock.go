@@ -16,43 +16,48 @@ const fileTime = "time"
 // corrected later; then the stored time is wrong. NotBefore of the gateway's certificate, signed by another
 // machine, tells the two apart: an earlier wall clock is wrong, a later one is trusted.
 type clock struct {
-	stored     time.Time          // the latest time of an earlier run
-	loaded     time.Time          // when that was read, by the monotonic clock
-	issuer     bool               // the store has an issuing key
-	expired    *trust.Certificate // the certificate with which this run started, if it had expired
-	selfIssued bool               // this gateway signed its certificate, by this same clock
+	stored  time.Time          // the latest time of an earlier run
+	loaded  time.Time          // when that was read, by the monotonic clock
+	issuer  bool               // the store has an issuing key
+	expired *trust.Certificate // the certificate with which this run started, if it had expired
 }
 
-func loadClock(store Store, chain trust.Chain) (clock, error) {
+// adoption is what Now has to know of the current certificate.
+type adoption struct {
+	at         time.Time // when it was loaded or adopted, by the monotonic clock
+	selfIssued bool      // this gateway signed it, by this same clock
+}
+
+func adoptionOf(store Store, chain trust.Chain) (*adoption, error) {
+	issuing, err := LoadOptional(store, FileIssuing)
+	return &adoption{at: time.Now(), selfIssued: bytes.Equal(issuing, chain.Delegation.Raw())}, err
+}
+
+func loadClock(store Store) (clock, error) {
 	c := clock{loaded: time.Now()}
 	if err := LoadJSON(store, fileTime, &c.stored); err != nil {
 		return c, err
 	}
 	key, err := LoadOptional(store, FileIssuer)
-	if err != nil {
-		return c, err
-	}
-	issuing, err := LoadOptional(store, FileIssuing)
 	c.issuer = key != nil
-	c.selfIssued = bytes.Equal(issuing, chain.Delegation.Raw())
 	return c, err
 }
 
 // Now returns the time by which this gateway checks validity.
 func (s *Identity) Now() time.Time {
-	chain, now := s.chain.Load(), s.wall()
+	chain, adopted, now := s.chain.Load(), s.adopted.Load(), s.wall()
 	earliest := chain.Certificate.NotBefore
-	if s.clock.selfIssued {
+	if adopted.selfIssued {
 		earliest = chain.Delegation.NotBefore
 	}
 	if !now.Before(earliest.Add(-trust.Tolerance)) {
 		return now
 	}
-	return Latest(s.clock.stored, chain.Certificate.NotBefore).Add(time.Since(s.clock.loaded))
+	return Latest(s.clock.stored.Add(time.Since(s.clock.loaded)), chain.Certificate.NotBefore.Add(time.Since(adopted.at)))
 }
 
-// SelfIssued reports whether the certificate with which this run started was signed by this gateway.
-func (s *Identity) SelfIssued() bool { return s.clock.selfIssued }
+// SelfIssued reports whether this gateway has signed its own certificate.
+func (s *Identity) SelfIssued() bool { return s.adopted.Load().selfIssued }
 
 // Expired reports whether this gateway's certificate has expired. Peers then accept nothing from it but a renewal request.
 func (s *Identity) Expired() bool {

@@ -30,6 +30,7 @@ type Identity struct {
 	journal *journal // Store
 	wall    func() time.Time
 	clock   clock
+	adopted atomic.Pointer[adoption]
 	issuing atomic.Pointer[ed25519.PrivateKey] // nil unless this gateway is an issuer
 	chain   atomic.Pointer[trust.Chain]
 
@@ -71,7 +72,12 @@ func Load(store Store, wall func() time.Time) (*Identity, error) {
 	if err := CheckEphemeral(chain.Certificate, wall()); err != nil {
 		return nil, err
 	}
-	if s.clock, err = loadClock(store, chain); err != nil {
+	adopted, err := adoptionOf(store, chain)
+	if err != nil {
+		return nil, err
+	}
+	s.adopted.Store(adopted)
+	if s.clock, err = loadClock(store); err != nil {
 		return nil, err
 	}
 	if err := s.checkExpiry(chain, wall()); err != nil {
@@ -155,6 +161,10 @@ func (s *Identity) Adopt(delegation, certificate []byte) error {
 	if c, was := chain.Certificate, old.Certificate; c.Gateway != was.Gateway || c.Generation <= was.Generation {
 		return fmt.Errorf("renewed certificate is for %s generation %d, want %s above %d", c.Gateway, c.Generation, was.Gateway, was.Generation)
 	}
+	adopted, err := adoptionOf(s.Store, chain)
+	if err != nil {
+		return err
+	}
 	switch {
 	case slices.Equal(old.Delegation.Raw(), delegation):
 		err = s.saveSignedLocked(File{FileCertificate, certificate})
@@ -166,6 +176,7 @@ func (s *Identity) Adopt(delegation, certificate []byte) error {
 	if err != nil {
 		return err
 	}
+	s.adopted.Store(adopted)
 	s.chain.Store(&chain)
 	return nil
 }
