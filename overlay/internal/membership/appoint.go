@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
@@ -121,6 +122,9 @@ func (s *Service) becomeIssuer(ctx context.Context, key ed25519.PrivateKey, d *t
 	i, root := ca.New(s.issuerConfig(), key, d, kept), s.self.Root
 	if d.Epoch != root.Epoch() || root.VerifyDelegation(d) != nil || !i.Renews(s.self.Chain()) {
 		return errors.New("this is no delegation of the authority that has certified this gateway")
+	}
+	if now := s.self.Now(); d.NotBefore.After(now.Add(trust.Tolerance)) { // this gateway's clock would follow it
+		return fmt.Errorf("the delegation begins %s, and it is %s here: correct the wrong clock", d.NotBefore.UTC().Format(time.DateTime), now.UTC().Format(time.DateTime))
 	}
 	if previous := s.Issuer(); previous != nil {
 		i = i.WithLedgerOf(previous)
