@@ -77,14 +77,14 @@ type Service struct {
 	rotated    loop.Trigger
 	nextRecord atomic.Pointer[[]byte] // signed with the keys of the next run; nil until Rotate
 
-	renewMu     sync.Mutex // held by renewIfDue; guards lastRenewal and refusal
+	renewMu     lock // held by renewIfDue; guards lastRenewal and refusal
 	lastRenewal time.Time
 	refusal     error // the last reply to a renewal request, while the certificate is expired
 
 	leaveMu sync.Mutex // guards leaving
 	leaving [][]byte   // revocations that are stored, and enforced once their gateways have the response
 
-	keyMu     sync.Mutex         // allows one change of keys at a time; guards candidate
+	keyMu     lock               // allows one change of keys at a time; guards candidate
 	candidate ed25519.PrivateKey // the issuing key that HandleCandidate offered; nil before
 }
 
@@ -93,7 +93,7 @@ func Open(cfg Config) (*Service, error) {
 	s := &Service{
 		self: cfg.Self, report: cfg.Report, registry: cfg.Registry, peers: cfg.Peers, api: cfg.API, listener: cfg.Listener,
 		lifetime: cfg.Lifetime, stopped: cfg.Stopped, stale: loop.NewTrigger(), rotated: loop.NewTrigger(), recovering: loop.NewTrigger(),
-		opened: time.Now(),
+		opened: time.Now(), renewMu: newLock(), keyMu: newLock(),
 	}
 	i, err := ca.Load(s.issuerConfig())
 	if err != nil {
