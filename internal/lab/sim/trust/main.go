@@ -3,7 +3,7 @@
 //
 //	go run ./internal/lab/sim/trust -seeds 200
 //	go run ./internal/lab/sim/trust -seeds 1 -seed 4711 -v     # that seed again, with its steps
-//	go run ./internal/lab/sim/trust -schedule FILE -log        # a shrunk schedule, with the gateways' logs
+//	go run ./internal/lab/sim/trust -log FILE...               # shrunk schedules, with the gateways' logs
 //	go run ./internal/lab/sim/trust -defects                   # does it find the defects in ./defects?
 //
 // docs/simulator.md describes the invariants and their exclusions.
@@ -24,14 +24,14 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/sim/trust/play"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/trust/schedule"
 )
 
 type options struct {
 	seeds, steps, jobs int
 	seed               uint64
-	file, keep         string
+	files              []string // schedules to run in place of seeds
+	keep               string
 	shrink             time.Duration
 	defects            bool
 	verbose, log       bool
@@ -52,7 +52,6 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	flags.Uint64Var(&o.seed, "seed", 0, "the first seed; 0 draws one")
 	flags.IntVar(&o.steps, "steps", 40, "about how many steps each seed draws")
 	flags.IntVar(&o.jobs, "jobs", runtime.NumCPU(), "runs at a time")
-	flags.StringVar(&o.file, "schedule", "", "run the schedule in this `file` instead")
 	flags.StringVar(&o.keep, "keep", "bin/sim", "`directory` for the schedules that broke an invariant")
 	flags.DurationVar(&o.shrink, "shrink", 2*time.Minute, "how long to shrink each of them; 0 does not")
 	flags.BoolVar(&o.defects, "defects", false, "put each known defect back, and fail unless one of the seeds finds it")
@@ -61,11 +60,11 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	if err := flags.Parse(args); err != nil {
 		return 2
 	}
-	if o.seeds < 1 || o.steps < 1 || o.steps > 400 || o.jobs < 1 || flags.NArg() > 0 {
-		fmt.Fprintln(stderr, "error: want -seeds and -jobs above zero, -steps 1 to 400, and no arguments")
+	if o.seeds < 1 || o.steps < 1 || o.steps > 400 || o.jobs < 1 {
+		fmt.Fprintln(stderr, "error: want -seeds and -jobs above zero, and -steps 1 to 400")
 		return 2
 	}
-	if o.seed == 0 {
+	if o.files = flags.Args(); o.seed == 0 {
 		o.seed = 1 + rand.Uint64N(1_000_000_000) //nolint:gosec // any will do; it is printed
 	}
 	check := simulate
@@ -153,26 +152,26 @@ func findDefects(ctx context.Context, o options, out io.Writer) (bool, error) {
 
 // schedules returns those to run.
 func (o options) schedules() ([]schedule.Schedule, error) {
-	if o.file != "" {
+	var out []schedule.Schedule
+	for _, file := range o.files {
 		var s schedule.Schedule
-		b, err := os.ReadFile(o.file)
+		b, err := os.ReadFile(file)
 		if err == nil {
 			err = json.Unmarshal(b, &s)
 		}
 		if err != nil {
-			return nil, fmt.Errorf("schedule %s: %w", o.file, err)
+			return nil, fmt.Errorf("schedule %s: %w", file, err)
 		}
-		return []schedule.Schedule{s}, nil
+		out = append(out, s)
 	}
-	var out []schedule.Schedule
-	for seed := o.seed; len(out) < o.seeds; seed++ {
+	for seed := o.seed; len(o.files) == 0 && len(out) < o.seeds; seed++ {
 		out = append(out, schedule.Schedule{Seed: seed, Previous: seed%8 == 0, Draw: o.steps})
 	}
 	return out, nil
 }
 
 // report shrinks the schedule of a failed run, prints it and keeps it.
-func report(ctx context.Context, r *runner, failed play.Result, out io.Writer) {
+func report(ctx context.Context, r *runner, failed schedule.Result, out io.Writer) {
 	small := r.shrink(ctx, failed)
 	fmt.Fprintf(out, "seed %d broke an invariant at step %d; shrunk to %d steps\n", failed.Schedule.Seed, len(failed.Trace), len(small.Trace))
 	printSteps(out, small)
@@ -187,11 +186,11 @@ func report(ctx context.Context, r *runner, failed play.Result, out io.Writer) {
 	if err != nil {
 		fmt.Fprintln(out, "  not kept:", err)
 	} else if !r.options.defects {
-		fmt.Fprintf(out, "  run it again: go run ./%s -schedule %s -log\n", home, path)
+		fmt.Fprintf(out, "  run it again: go run ./%s -shrink 0 -log %s\n", home, path)
 	}
 }
 
-func printSteps(out io.Writer, r play.Result) {
+func printSteps(out io.Writer, r schedule.Result) {
 	if r.Schedule.Previous {
 		fmt.Fprintln(out, "  m0 runs the previous release")
 	}

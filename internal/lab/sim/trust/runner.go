@@ -9,6 +9,7 @@ import (
 	"iter"
 	"os"
 	"os/exec"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -17,7 +18,6 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/sim/steady"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/trust/oracle"
-	"github.com/planetmesh/planetmesh/internal/lab/sim/trust/play"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/trust/schedule"
 )
 
@@ -51,7 +51,7 @@ func (r *runner) close() { _ = os.RemoveAll(r.dir) }
 func (r *runner) cpuTime() time.Duration { return time.Duration(r.cpu.Load()) }
 
 // run runs one schedule. The process sees the same arguments and environment each time, so that it repeats.
-func (r *runner) run(ctx context.Context, s schedule.Schedule) (result play.Result) {
+func (r *runner) run(ctx context.Context, s schedule.Schedule) (result schedule.Result) {
 	ctx, cancel := context.WithTimeout(ctx, runTimeout)
 	defer cancel()
 	input, _ := json.Marshal(s) // it has no type that can fail
@@ -71,25 +71,26 @@ func (r *runner) run(ctx context.Context, s schedule.Schedule) (result play.Resu
 		err = json.Unmarshal(stdout.Bytes(), &result)
 	}
 	if err != nil {
-		lines := strings.Split(stdout.String()+stderr.String(), "\n")
-		text := fmt.Sprintf("%v\n%s", err, strings.Join(lines[:min(len(lines), 30)], "\n"))
-		return play.Result{Schedule: s, Violation: &oracle.Violation{Invariant: noPanic, Text: text}}
+		// Of a dump of all goroutines, those that wait for a channel or a timer explain nothing.
+		parts := slices.DeleteFunc(strings.Split(stdout.String()+stderr.String(), "\n\n"), func(part string) bool { return strings.Contains(part, "(durable)") })
+		text := fmt.Sprintf("%v\n%.3000s", err, strings.Join(parts, "\n\n"))
+		return schedule.Result{Schedule: s, Violation: &oracle.Violation{Invariant: noPanic, Text: text}}
 	}
 	return result
 }
 
 // runAll runs schedules, several at a time, and yields their results in order until ctx ends.
-func (r *runner) runAll(ctx context.Context, schedules []schedule.Schedule) iter.Seq[play.Result] {
-	return func(yield func(play.Result) bool) {
+func (r *runner) runAll(ctx context.Context, schedules []schedule.Schedule) iter.Seq[schedule.Result] {
+	return func(yield func(schedule.Result) bool) {
 		var wg sync.WaitGroup
 		defer wg.Wait()
 		ctx, cancel := context.WithCancel(ctx)
 		defer cancel()
-		started := make(chan chan play.Result, r.options.jobs-1)
+		started := make(chan chan schedule.Result, r.options.jobs-1)
 		wg.Go(func() {
 			defer close(started)
 			for _, s := range schedules {
-				result := make(chan play.Result, 1)
+				result := make(chan schedule.Result, 1)
 				select {
 				case started <- result:
 					wg.Go(func() { result <- r.run(ctx, s) })
@@ -107,7 +108,7 @@ func (r *runner) runAll(ctx context.Context, schedules []schedule.Schedule) iter
 }
 
 // shrink returns the run of a short schedule that breaks the same invariant.
-func (r *runner) shrink(ctx context.Context, failed play.Result) play.Result {
+func (r *runner) shrink(ctx context.Context, failed schedule.Result) schedule.Result {
 	ctx, cancel := context.WithTimeout(ctx, r.options.shrink)
 	defer cancel()
 	schedule.Shrink(failed.Schedule, func(s schedule.Schedule) (schedule.Schedule, bool) {

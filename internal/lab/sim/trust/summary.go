@@ -7,7 +7,6 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/sim/trust/play"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/trust/schedule"
 )
 
@@ -18,7 +17,7 @@ type summary struct {
 	tried, worked, checked, excluded map[string]int
 }
 
-func (s *summary) add(r play.Result) {
+func (s *summary) add(r schedule.Result) {
 	if s.seeds++; r.Violation != nil {
 		s.broken++
 	}

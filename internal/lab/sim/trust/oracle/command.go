@@ -39,13 +39,13 @@ func (o *Oracle) Joined(now time.Time, machine, at, number int, id release.Ident
 	for _, c := range m.claims {
 		issuer.learn(c.granted)
 	}
-	m.learn(issuer.ran)
+	m.met[issuer] = now
 	for _, old := range o.members {
 		if old != m && old.name == m.name && !old.ephemeral() && !known.has(old.certificate) {
 			m.rivals = append(m.rivals, old)
 		}
 	}
-	if n := len(o.recoveries); n > 0 && !known.has(o.recoveries[n-1]) {
+	if m.epoch = o.epochIn(known); m.epoch < len(o.recoveries) {
 		m.excluded = NotRecovered
 	}
 }
@@ -83,7 +83,7 @@ func (o *Oracle) checkFree(now time.Time, issuer *member, known knowledge, name 
 		}
 		for _, c := range m.claims {
 			switch {
-			case c.prefix != p || len(c.released) > 0:
+			case c.prefix != p || len(c.released) > 0 || c.doubtful:
 			case known.has(c.granted):
 				o.fail(Ownership, "%v granted %v to %s, but %v holds it", issuer, p, name, m)
 			default:
@@ -114,6 +114,7 @@ func (o *Oracle) Widened(now time.Time, at, of int, p netip.Prefix, ok bool) {
 			issuer.learn(c.granted)
 		}
 		m.claims = append(m.claims, c)
+		o.doubt(c, o.epochIn(issuer.memory) < len(o.recoveries))
 	}
 }
 
@@ -128,6 +129,7 @@ func (o *Oracle) Narrowed(at, of int, p netip.Prefix, ok bool) {
 			}
 			f := o.newLedgerFact()
 			c.released = append(c.released, f)
+			o.doubt(c, o.epochIn(issuer.memory) < len(o.recoveries))
 			if ok && m == members[len(members)-1] && known.has(c.granted) {
 				issuer.learn(f)
 			}
@@ -178,12 +180,12 @@ func (o *Oracle) remove(now time.Time, at, m *member, ok bool) {
 func (o *Oracle) Recovered(now time.Time, at int, r release.Recovery, without []int, stolen bool) {
 	root, f := o.member(at), o.newFact()
 	known := o.reachable(root)
-	o.recoveries = append(o.recoveries, f)
+	o.recoveries = append(o.recoveries, recovery{f, now})
+	root.epoch = len(o.recoveries)
 	root.learn(f)
 	for _, t := range o.tickets {
 		t.cancelled = append(t.cancelled, f)
 	}
-	var undelivered knowledge
 	for _, m := range o.members {
 		id := m.ids[len(m.ids)-1]
 		kept := slices.ContainsFunc(r.Members, func(k release.Member) bool { return k.ID == id })
@@ -200,18 +202,36 @@ func (o *Oracle) Recovered(now time.Time, at int, r release.Recovery, without []
 		case stolen && slices.Contains(r.Behind, m.name):
 			m.exclude(StolenOffline)
 		}
-		// The new ledger begins with what the certificates say.
-		for _, c := range m.claims {
-			for _, change := range append([]fact{c.granted}, c.released...) {
-				if !m.own.has(change) || !root.memory.has(m.certificate) && m != root {
-					undelivered = undelivered.with(change)
-				}
-			}
+		if kept && !slices.Contains(r.Behind, m.name) {
+			m.epoch = root.epoch
+		}
+		for _, c := range m.claims { // the new ledger begins with the certificates that the root knows
+			delivered := m.own.has(c.granted) && (len(c.released) == 0 || m.own.hasAny(c.released))
+			o.doubt(c, !delivered || !root.memory.has(c.shownIn))
 		}
 	}
-	for _, m := range o.members {
-		m.memory, m.disk = m.memory.minus(undelivered), m.disk.minus(undelivered)
+}
+
+func (o *Oracle) doubt(c *claim, undone bool) {
+	if undone && !c.doubtful {
+		c.doubtful = true
+		o.Excluded[GrantUndone]++
 	}
+}
+
+// epochIn returns the number of the last recovery that is known.
+func (o *Oracle) epochIn(known knowledge) (epoch int) {
+	for i, r := range o.recoveries {
+		if known.has(r.fact) {
+			epoch = i + 1
+		}
+	}
+	return epoch
+}
+
+// expired reports whether a member's certificate, or the root CA key behind it, is no longer valid.
+func (o *Oracle) expired(now time.Time, m *member) bool {
+	return now.After(m.notAfter) || m.epoch < len(o.recoveries) && now.Sub(o.recoveries[m.epoch].at) > overlap
 }
 
 func (m *member) exclude(why Exclusion) {
@@ -219,6 +239,3 @@ func (m *member) exclude(why Exclusion) {
 		m.excluded = why
 	}
 }
-
-// JoinFailed records a join after which the issuer may have stored a member that does not exist.
-func (o *Oracle) JoinFailed(number int) { o.tickets[number].failed++ }

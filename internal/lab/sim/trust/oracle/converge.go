@@ -58,7 +58,7 @@ func (o *Oracle) acceptsRemoved(m *member, known knowledge) string {
 
 func (o *Oracle) listsEphemeral(now time.Time, m *member) string {
 	for _, e := range o.members {
-		if e.ephemeral() && e.view == nil && !e.stopped.IsZero() && now.Sub(e.stopped) > ephemeralGone &&
+		if e.ephemeral() && e.view == nil && now.Sub(e.seen) > ephemeralGone &&
 			m.view.Peers[e.ids[0]] != "" && !m.view.Previous && now.Add(m.view.Clock).Sub(e.notAfter) > ephemeralGone {
 			return fmt.Sprintf("%v still lists the ephemeral %v as %s", m, e, m.view.Peers[e.ids[0]])
 		}
@@ -75,6 +75,8 @@ func (o *Oracle) exclusion(now time.Time, m *member, known knowledge) Exclusion 
 		return EphemeralEnd
 	case !m.notAfter.IsZero() && now.Sub(m.notAfter) > grace:
 		return AwayTooLong
+	case m.notAfter.Sub(now) > future && (!m.issuer || m.epoch < len(o.recoveries)):
+		return FromTheFuture
 	case slices.ContainsFunc(m.rivals, func(r *member) bool { return !r.removedIn(known) }):
 		return NameTwice
 	}
@@ -100,7 +102,7 @@ func (o *Oracle) unserved(now time.Time, m *member) Exclusion {
 		return Faulty
 	}
 	issuers := o.issuersOf(now, m)
-	switch expired := now.After(m.notAfter); {
+	switch expired := o.expired(now, m); {
 	case len(issuers) == 0:
 		return NoIssuer
 	case expired && (m.view.Previous || !slices.ContainsFunc(issuers, func(i *member) bool { return !i.view.Previous })):
@@ -112,12 +114,12 @@ func (o *Oracle) unserved(now time.Time, m *member) Exclusion {
 // issuersOf returns the working issuers that a member can find through gateways that have met.
 func (o *Oracle) issuersOf(now time.Time, m *member) []*member {
 	group := o.group(m, func(a, b *member) bool {
-		return b.view.sound() && o.inGoodStanding(now, b, b.memory) && (a.memory.has(b.ran) || b.memory.has(a.ran)) &&
-			!(b.view.Previous && now.After(b.notAfter))
+		return b.view.sound() && o.inGoodStanding(now, b, b.memory) && (a.dials(now, b) || b.dials(now, a)) &&
+			(!b.view.Previous || !o.expired(now, b))
 	})
 	known := knowledgeOf(group)
 	return slices.DeleteFunc(group, func(i *member) bool {
-		superseded := slices.ContainsFunc(o.recoveries, func(f fact) bool { return known.has(f) && !i.memory.has(f) })
+		superseded := o.epochIn(i.memory) < o.epochIn(known)
 		return !i.view.Issuer || superseded || m.ephemeral() && !i.memory.has(m.joined)
 	})
 }
@@ -146,7 +148,7 @@ func (o *Oracle) notServed(now time.Time, m *member, known knowledge) string {
 
 // owns reports whether a claim is the only one on its prefix that can still count.
 func (o *Oracle) owns(m *member, c *claim, known knowledge) bool {
-	if len(c.released) > 0 || !known.has(c.granted) {
+	if len(c.released) > 0 || c.doubtful || !known.has(c.granted) {
 		return false
 	}
 	for _, other := range o.members {
@@ -154,7 +156,7 @@ func (o *Oracle) owns(m *member, c *claim, known knowledge) bool {
 			continue
 		}
 		for _, rival := range other.claims {
-			if rival.prefix == c.prefix && !(known.hasAny(rival.released) && other.own.hasAny(rival.released) && known.has(other.certificate)) {
+			if rival.prefix == c.prefix && (rival.doubtful || !known.hasAny(rival.released) || !other.own.hasAny(rival.released) || !known.has(rival.shownIn)) {
 				return false
 			}
 		}
@@ -183,7 +185,7 @@ func (o *Oracle) misrouted(now time.Time, m *member, group []*member, known know
 // member fetches its next one.
 func (o *Oracle) mayHold(now time.Time, m *member, p netip.Prefix, group []*member, known knowledge) bool {
 	delivered := slices.Contains(group, m) && o.unserved(now, m) == ""
-	return slices.ContainsFunc(m.claims, func(c *claim) bool { return c.prefix == p && !(delivered && known.hasAny(c.released)) })
+	return slices.ContainsFunc(m.claims, func(c *claim) bool { return c.prefix == p && (c.doubtful || !delivered || !known.hasAny(c.released)) })
 }
 
 // count counts the checks and exclusions of a mesh that has converged.
@@ -200,11 +202,13 @@ func (o *Oracle) count(now time.Time) {
 		for _, gone := range o.running() {
 			switch {
 			case gone == m || len(gone.removals) == 0 || len(m.removals) > 0 || gone.view.Part != m.view.Part:
-			case gone.removedIn(m.memory):
+			case !m.view.accepts(gone.view.ID) && gone.removedIn(o.connected(m)):
 				o.Checked[Removal]++
 			case !m.view.accepts(gone.view.ID):
 			case m.view.Previous && gone.removedIn(o.connected(m)):
 				o.Excluded[RemovalPrevious]++
+			case now.Sub(gone.removals[0].at) > revocationLasts && gone.removedIn(o.heard):
+				o.Excluded[RemovalExpired]++
 			default:
 				o.Excluded[RemovalUnknown]++
 			}

@@ -8,8 +8,10 @@ type Exclusion string
 // The exclusions of Removal, Ownership and TicketUse.
 const (
 	RemovalUnknown  Exclusion = "removal: no reachable gateway knows of it"
-	RemovalPrevious Exclusion = "removal: the previous release drops it after 30 days or a recovery"
+	RemovalExpired  Exclusion = "removal: older than 13 months, and no reachable issuer has it in its ledger"
+	RemovalPrevious Exclusion = "removal: the previous release drops it after 30 days, or at a recovery"
 	GrantUnknown    Exclusion = "prefix granted twice: no reachable issuer knew of the first grant"
+	GrantUndone     Exclusion = "grant or release: unknown to the gateway that ran a recovery"
 	UseUnknown      Exclusion = "ticket: no reachable gateway knew of its use or cancellation"
 )
 
@@ -19,6 +21,7 @@ const (
 	Faulty        Exclusion = "its disk is full, or its clock or its issuer's is wrong"
 	ExpiredOld    Exclusion = "expired, and it or every reachable issuer runs the previous release"
 	AwayTooLong   Exclusion = "expired for more than a year"
+	FromTheFuture Exclusion = "certified by a clock that was more than four weeks ahead"
 	NameTwice     Exclusion = "its name was given twice by issuers that could not reach each other"
 	OldKeys       Exclusion = "restored from before its key rotation"
 	NotRecovered  Exclusion = "unknown to the gateway that ran a recovery"
@@ -35,8 +38,16 @@ const (
 	fresh = 14 * day
 	// grace is how long after its certificate has expired a member renews by itself.
 	grace = 365 * day
-	// previousRemoval is how long the previous release keeps a revocation.
-	previousRemoval = 30 * day
+	// future is the time left on a certificate that begins so late that all others look expired to its holder.
+	future = 58 * day
+	// retention is how long after a member's last certificate, or its removal, nothing of it is stored.
+	retention = 450 * day
+	// revocationLasts is how long gateways keep a revocation. After that only the issuers' ledgers have the removal.
+	revocationLasts = 395 * day
+	// previousRevocationLasts is that time in the previous release.
+	previousRevocationLasts = 30 * day
+	// overlap is how long a recovery leaves the old root CA key valid.
+	overlap = 30 * day
 	// ephemeralGone is how long after it has stopped an ephemeral member has disappeared.
 	ephemeralGone = 30 * time.Minute
 )

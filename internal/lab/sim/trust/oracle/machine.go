@@ -1,6 +1,7 @@
 package oracle
 
 import (
+	"maps"
 	"slices"
 	"time"
 
@@ -36,25 +37,26 @@ func (v *View) sound() bool { return v.clockRight() && !v.DiskFull }
 // Backup is what a copy of a disk knows.
 type Backup struct {
 	disk     knowledge
+	met      map[*member]time.Time
 	notAfter time.Time
 }
 
 // Backup returns the knowledge of a machine's disk.
 func (o *Oracle) Backup(machine int) Backup {
 	m := o.member(machine)
-	return Backup{m.disk, m.notAfter}
+	return Backup{m.disk, maps.Clone(m.met), m.notAfter}
 }
 
 // Restored sets a stopped machine back to a backup.
 func (o *Oracle) Restored(machine int, b Backup) {
 	m := o.member(machine)
-	m.memory, m.disk, m.notAfter = b.disk, b.disk, b.notAfter
+	m.memory, m.disk, m.met, m.notAfter, m.interrupted = b.disk, b.disk, maps.Clone(b.met), b.notAfter, true
 }
 
 // Stopped records that a gateway has stopped or crashed.
 func (o *Oracle) Stopped(now time.Time, machine int) {
 	m := o.member(machine)
-	m.memory, m.view, m.settled, m.stopped = m.disk, nil, false, now
+	m.memory, m.view, m.settled, m.seen = m.disk, nil, false, now
 	if m.ephemeral() {
 		m.exclude(EphemeralEnd)
 	}
@@ -76,7 +78,7 @@ func (o *Oracle) StartFailed(now time.Time, v View, err error) {
 		o.Excluded[why]++
 	case !v.sound():
 		o.Excluded[Faulty]++
-	case v.Previous && now.Add(v.Clock).After(m.notAfter):
+	case v.Previous && o.expired(now, m):
 		o.Excluded[ExpiredOld]++
 	default:
 		o.fail(Renewal, "%v does not start: %v", m, err)
@@ -85,6 +87,13 @@ func (o *Oracle) StartFailed(now time.Time, v View, err error) {
 
 // Observe takes the views of all running gateways, and checks what must hold at every moment.
 func (o *Oracle) Observe(now time.Time, views []View) {
+	for _, m := range o.members {
+		for _, r := range m.removals {
+			if now.Sub(r.at) > revocationLasts {
+				o.ledger = o.ledger.with(r.fact)
+			}
+		}
+	}
 	for i := range views {
 		o.member(views[i].Machine).view = &views[i]
 	}
@@ -114,6 +123,9 @@ func (o *Oracle) follow(now time.Time, m *member) {
 		}
 	}
 	m.learn(m.ran)
+	m.interrupted = m.interrupted || !m.seen.IsZero() && now.Sub(m.seen) > fresh || !v.clockRight()
+	m.issuer = v.Issuer
+	m.seen, m.issued, m.latestExpiry = now, m.issued || v.Issuer, later(m.latestExpiry, v.NotAfter)
 	if i := slices.Index(m.ids, v.ID); i < 0 {
 		m.ids = append(m.ids, v.ID)
 	} else if i < len(m.ids)-1 {
@@ -128,7 +140,8 @@ func (o *Oracle) follow(now time.Time, m *member) {
 	}
 	o.followGrants(m)
 	for _, other := range o.members {
-		if n := len(other.removals); n > 0 && !other.removedIn(m.memory) && v.Peers[other.ids[len(other.ids)-1]] == revoked {
+		if n := len(other.removals); n > 0 && !other.removedIn(m.memory) && (v.Issuer || !o.ledger.has(other.removals[n-1].fact)) &&
+			v.Peers[other.ids[len(other.ids)-1]] == revoked {
 			m.memory = m.memory.with(other.removals[n-1].fact) // also after a command that failed
 		}
 	}
@@ -151,6 +164,7 @@ func (o *Oracle) renewed(m *member) {
 	}
 	m.certificate, m.notAfter = o.newFact(), m.view.NotAfter
 	m.learn(m.certificate)
+	m.epoch = max(m.epoch, o.epochIn(known))
 	for _, next := range o.members[slices.Index(o.members, m)+1:] {
 		if next.name == m.name && !known.has(next.joined) && !slices.Contains(next.rivals, m) {
 			next.rivals = append(next.rivals, m)
@@ -165,18 +179,25 @@ func (o *Oracle) followGrants(m *member) {
 		pending := func(old *claim) bool { return same(old) && !m.memory.hasAny(old.released) }
 		switch has := slices.Contains(m.view.Granted, c.prefix); {
 		case has && !slices.ContainsFunc(m.claims[:i], pending) && !slices.ContainsFunc(m.claims[i+1:], same):
-			m.show(c.granted)
+			m.showChange(c, c.granted)
 		case !has && len(c.released) > 0 && m.memory.has(c.granted) && m.own.has(c.granted):
-			m.show(c.released[0])
+			m.showChange(c, c.released[0])
 		}
 	}
+}
+
+func (m *member) showChange(c *claim, change fact) {
+	if !m.own.has(change) {
+		c.shownIn = m.certificate
+	}
+	m.show(change)
 }
 
 // droppedByPrevious returns the removals that a gateway of the previous release may have dropped.
 func (o *Oracle) droppedByPrevious(now time.Time) (stale knowledge) {
 	for _, m := range o.members {
 		for _, r := range m.removals {
-			if now.Sub(r.at) > previousRemoval || len(o.recoveries) > 0 {
+			if now.Sub(r.at) > previousRevocationLasts || len(o.recoveries) > 0 && o.recoveries[len(o.recoveries)-1].at.Sub(r.at) > -overlap {
 				stale = stale.with(r.fact)
 			}
 		}
@@ -218,7 +239,7 @@ func (o *Oracle) reachable(issuer *member) knowledge {
 		return k
 	}
 	for _, m := range o.running() {
-		if m.settled && m.view.Part == issuer.view.Part && m.view.sound() && issuer.memory.has(m.ran) && m.view.accepts(issuer.view.ID) && issuer.view.accepts(m.view.ID) {
+		if m.settled && m.view.Part == issuer.view.Part && m.view.sound() && !issuer.met[m].IsZero() && m.view.accepts(issuer.view.ID) && issuer.view.accepts(m.view.ID) {
 			k = k.union(m.disk)
 		}
 	}
@@ -240,8 +261,16 @@ func (o *Oracle) Converged(now time.Time) {
 		if m.view.Previous {
 			m.memory = m.memory.minus(o.droppedByPrevious(now))
 		}
-		if !m.view.DiskFull {
-			m.disk = m.memory
+		if m.view.DiskFull {
+			continue
+		}
+		if m.disk = m.memory; !m.view.Issuer {
+			o.heard = o.heard.union(m.disk)
+		}
+		for _, peer := range running {
+			if peer.view.Part == m.view.Part && talk(m, peer) {
+				m.met[peer] = now
+			}
 		}
 	}
 	o.count(now)

@@ -44,7 +44,8 @@ type Oracle struct {
 
 	members    []*member // in the order of their joins
 	tickets    map[int]*ticket
-	recoveries []fact
+	recoveries []recovery
+	heard      knowledge // what a gateway without an issuing key has stored
 	facts      int
 	ledger     knowledge // the facts that only issuers replicate
 	violation  *Violation
@@ -108,18 +109,24 @@ type member struct {
 	ticket     *ticket  // nil for the founder
 
 	memory, disk knowledge
-	own          knowledge // ledger facts that its certificates show
-	view         *View     // nil: does not run
-	settled      bool      // it has run, in the same partition, since the mesh last converged
-	stopped      time.Time
+	met          map[*member]time.Time // when it last stored the address of a peer that answered
+	own          knowledge             // ledger facts that its certificates show
+	view         *View                 // nil: does not run
+	settled      bool                  // it has run, in the same partition, since the mesh last converged
+	seen         time.Time             // when it last ran
+	interrupted  bool                  // it was off for weeks, or had a wrong clock: that delays its pruning
+	issuer       bool                  // when it last ran
+	issued       bool                  // it has been an issuer
 
-	joined      fact // in the ledger
-	ran         fact // its first record
-	certificate fact // its latest one
-	notAfter    time.Time
-	claims      []*claim
-	removals    []removal
-	rivals      []*member // that may keep its name
+	joined       fact      // in the ledger
+	ran          fact      // its first record
+	certificate  fact      // its latest one
+	notAfter     time.Time // of the certificate on its disk
+	epoch        int       // how many recoveries that certificate has followed
+	latestExpiry time.Time
+	claims       []*claim
+	removals     []removal
+	rivals       []*member // that may keep its name
 
 	excluded Exclusion // why nothing is promised to it any more
 }
@@ -128,6 +135,9 @@ func (m *member) String() string { return fmt.Sprintf("m%d (%s)", m.machine, m.n
 
 // learn adds a fact that is on the member's disk.
 func (m *member) learn(f fact) { m.memory, m.disk = m.memory.with(f), m.disk.with(f) }
+
+// dials reports whether m introduces itself to another member. It does so only at addresses that have answered.
+func (m *member) dials(now time.Time, other *member) bool { return now.Sub(m.met[other]) < grace }
 
 func (m *member) ephemeral() bool { return m.ticket != nil && m.ticket.Ephemeral }
 
@@ -140,11 +150,18 @@ type removal struct {
 	at   time.Time
 }
 
+type recovery struct {
+	fact fact
+	at   time.Time
+}
+
 // claim is one grant of a prefix to a member.
 type claim struct {
 	prefix   netip.Prefix
 	granted  fact
 	released []fact
+	shownIn  fact // the certificate with its last change
+	doubtful bool // a recovery may have undone that change
 }
 
 type ticket struct {
@@ -153,7 +170,6 @@ type ticket struct {
 	expiry    time.Time
 	uses      []fact
 	cancelled []fact
-	failed    int
 }
 
 func (o *Oracle) member(machine int) *member {
@@ -162,13 +178,13 @@ func (o *Oracle) member(machine int) *member {
 
 func (o *Oracle) add(machine int, id release.Identity) *member {
 	m := &member{
-		machine: machine, name: id.Name, site: id.Site, ids: []string{id.ID}, notAfter: id.NotAfter,
-		joined: o.newLedgerFact(), certificate: o.newFact(),
+		machine: machine, name: id.Name, site: id.Site, ids: []string{id.ID}, notAfter: id.NotAfter, latestExpiry: id.NotAfter,
+		met: make(map[*member]time.Time), joined: o.newLedgerFact(), certificate: o.newFact(),
 	}
 	m.learn(m.certificate)
 	m.show(m.joined)
 	for _, p := range id.Prefixes {
-		c := &claim{prefix: p, granted: o.newLedgerFact()}
+		c := &claim{prefix: p, granted: o.newLedgerFact(), shownIn: m.certificate}
 		m.claims = append(m.claims, c)
 		m.show(c.granted)
 	}

@@ -45,11 +45,12 @@ func draw(w *world, seed uint64, n int) {
 		{1, d.oldBackup}, {1, d.lose},
 	})
 	for range 2 + d.rand.IntN(2) {
-		d.admit()
+		d.admitAs(d.machine(0), d.next(), d.next())
 	}
 	if d.chance(2) {
 		d.appoint()
 	}
+	d.budget = n
 	for idle := 0; d.budget > 0 && idle < 100 && w.oracle.Violation() == nil; idle++ {
 		d.one(d.episodes)
 		d.repair()
@@ -178,7 +179,7 @@ func (d *drawer) joinWith(t int, start bool) *machine {
 	if d.chance(10) && !s.Previous {
 		d.step(schedule.Step{Op: oneOf(d, schedule.CrashAt, schedule.FailWrite), At: n, Write: 1 + d.rand.IntN(8)})
 	}
-	ok := d.step(s) || d.chance(2) && d.step(s)
+	ok := d.step(s) || (!slices.Contains(d.used, t) || d.chance(4)) && d.step(s)
 	d.machine(n).disk.arm("", 0)
 	if !slices.Contains(d.used, t) {
 		d.used = append(d.used, t)
@@ -353,13 +354,17 @@ func (d *drawer) diskFault() {
 	case d.chance(6):
 		d.idle()
 	default:
-		d.nested(1)
+		oneOf(d, d.removeOne, d.recoverRoot, d.command, func() { d.nested(1) })()
 	}
 	if d.chance(2) {
 		d.on(m, schedule.FreeDisk)
 	}
 	if !d.chance(4) {
 		d.on(m, oneOf(d, schedule.Crash, schedule.Crash, schedule.Stop))
+	}
+	if d.chance(4) { // it starts with nothing but its disk
+		d.step(schedule.Step{Op: schedule.Partition, Side: []int{m.number}, Hurry: true})
+		defer d.step(schedule.Step{Op: schedule.Heal})
 	}
 	d.step(schedule.Step{Op: schedule.FreeDisk, At: m.number, Hurry: true})
 	if d.on(m, schedule.Start); joins {
@@ -378,7 +383,8 @@ func (d *drawer) rollBack() {
 		d.used = append(d.used, t)
 		d.step(schedule.Step{Op: schedule.Cancel, At: m.number, Ticket: t})
 	}
-	if d.nested(1 + d.rand.IntN(2)); d.chance(4) {
+	oneOf(d, d.handOver, d.rotate, d.replace, d.removeOne, d.command)()
+	if d.nested(d.rand.IntN(2)); d.chance(4) {
 		d.idle()
 	}
 	if d.step(schedule.Step{Op: schedule.Restore, At: m.number, Backup: b, Hurry: d.chance(3)}); open {
@@ -407,8 +413,13 @@ func (d *drawer) split() {
 			s.Side = append(s.Side, m.number)
 		}
 	}
-	d.step(s)
-	if d.nested(1 + d.rand.IntN(3)); d.chance(2) {
+	if d.step(s); d.chance(2) {
+		d.removeOne()
+	}
+	if d.chance(4) {
+		d.recoverRoot()
+	}
+	if d.nested(d.rand.IntN(3)); d.chance(2) {
 		d.idle()
 	}
 	d.step(schedule.Step{Op: schedule.Heal})
@@ -440,6 +451,10 @@ func (d *drawer) wrongClock() {
 }
 
 func (d *drawer) idle() {
+	if d.chance(30) { // longer than any tombstone is kept; it costs as much as all other steps
+		d.step(schedule.Step{Op: schedule.Wait, For: 500 * schedule.Day})
+		return
+	}
 	d.step(schedule.Step{Op: schedule.Wait, For: oneOf[time.Duration](d, 3, 16, 20, 35, 40, 50) * schedule.Day})
 }
 

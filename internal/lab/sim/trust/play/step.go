@@ -130,7 +130,6 @@ func (w *world) join(m *machine, s schedule.Step) error {
 	defer cancel()
 	id, err := m.release().Join(ctx, w.host(m), t.Text)
 	if w.reap(); err != nil {
-		w.oracle.JoinFailed(s.Ticket)
 		return err
 	}
 	m.name, m.ephemeral = id.Name, t.ephemeral

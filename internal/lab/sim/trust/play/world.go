@@ -22,22 +22,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
-// Result is what came of a schedule.
-type Result struct {
-	// Schedule has the steps that were run, up to the violation.
-	Schedule schedule.Schedule `json:"schedule"`
-	// Trace describes each of them, with its time and its error.
-	Trace     []string          `json:"trace"`
-	Violation *oracle.Violation `json:"violation,omitempty"`
-	Simulated time.Duration     `json:"simulated"`
-	// Tried counts the steps, and Worked the commands that succeeded and the faults that hit.
-	Tried    map[schedule.Op]int      `json:"tried"`
-	Worked   map[schedule.Op]int      `json:"worked"`
-	Previous int                      `json:"previous"` // machines that ran the previous release
-	Checked  map[oracle.Invariant]int `json:"checked"`
-	Excluded map[oracle.Exclusion]int `json:"excluded"`
-}
-
 // world is one mesh and its operator.
 type world struct {
 	random   *rand.Rand // of the steps' details; draw.go has its own
@@ -49,7 +33,7 @@ type world struct {
 	tickets  map[int]*ticket
 	backups  map[int]backup
 	secret   string // for the next recovery
-	result   Result
+	result   schedule.Result
 }
 
 type machine struct {
@@ -80,19 +64,19 @@ type backup struct {
 
 // Run runs a schedule until an invariant breaks. log gets the log of all gateways; it may be nil. The gateways
 // keep running: the process is expected to end.
-func Run(s schedule.Schedule, log *slog.Logger) (Result, error) {
+func Run(s schedule.Schedule, log *slog.Logger) (schedule.Result, error) {
 	w := &world{
 		random: rand.New(rand.NewPCG(s.Seed, 1)), //nolint:gosec // repeatable on purpose
 		log:    log, began: time.Now(),
 		network:  overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: s.Seed}),
 		machines: make(map[int]*machine), tickets: make(map[int]*ticket), backups: make(map[int]backup),
-		result: Result{
+		result: schedule.Result{
 			Schedule: schedule.Schedule{Seed: s.Seed, Previous: s.Previous},
 			Tried:    make(map[schedule.Op]int), Worked: make(map[schedule.Op]int),
 		},
 	}
 	if err := w.found(s.Previous); err != nil {
-		return Result{}, err
+		return schedule.Result{}, err
 	}
 	for _, step := range s.Steps {
 		w.do(step)

@@ -1,0 +1,125 @@
+package oracle
+
+import (
+	"errors"
+	"net/netip"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/lab/sim/trust/release"
+)
+
+// mesh is three gateways a, b and c whose views the test writes; a is the issuer. All is well at first.
+type mesh struct {
+	*Oracle
+	now   time.Time
+	views []View
+}
+
+func prefix(n int) netip.Prefix {
+	return netip.PrefixFrom(netip.AddrFrom4([4]byte{10, byte(n), 0, 0}), 16)
+}
+
+func (m *mesh) identity(name string, n int) release.Identity {
+	return release.Identity{ID: name, Name: name, Site: name, Prefixes: []netip.Prefix{prefix(n)}, NotAfter: m.now.Add(30 * day)}
+}
+
+func (m *mesh) ticket(number int, name string, n int) {
+	m.TicketMade(number, release.TicketRequest{Site: name, Prefixes: []netip.Prefix{prefix(n)}}, m.now.Add(day))
+}
+
+func newMesh() *mesh {
+	m := &mesh{now: time.Date(2030, 1, 1, 0, 0, 0, 0, time.UTC)}
+	for i, name := range []string{"a", "b", "c"} {
+		id := m.identity(name, i)
+		if i == 0 {
+			m.Oracle = New(id)
+		} else {
+			m.ticket(i, name, i)
+			m.Joined(m.now, i, 0, i, id)
+		}
+		m.views = append(m.views, View{Machine: i, Status: release.Status{
+			ID: name, Issuer: i == 0, NotAfter: id.NotAfter, Granted: id.Prefixes,
+			Peers:  map[string]string{"a": up, "b": up, "c": up},
+			Routes: map[netip.Prefix]string{prefix(0): "a", prefix(1): "b", prefix(2): "c"},
+		}})
+		m.Observe(m.now, m.views)
+	}
+	m.converge()
+	return m
+}
+
+func (m *mesh) converge() {
+	m.Observe(m.now, m.views)
+	if v := m.Pending(m.now); v != nil {
+		m.Fail(v)
+	}
+	m.Converged(m.now)
+}
+
+// removeC removes c, and has the gateways at enforce that.
+func (m *mesh) removeC(at ...int) {
+	m.Removed(m.now, 0, 2, []string{"c"}, true)
+	for _, i := range at {
+		m.views[i].Peers["c"] = revoked
+		delete(m.views[i].Routes, prefix(2))
+	}
+}
+
+func (m *mesh) restore(machine int, b Backup) {
+	m.Stopped(m.now, machine)
+	m.Restored(machine, b)
+}
+
+func TestOracleFindsEachViolationAndExcusesOnlyWhatNoGatewayCouldKnow(t *testing.T) {
+	for _, c := range []struct {
+		name string
+		run  func(*mesh)
+		want Invariant // empty: none breaks
+	}{
+		{"nothing happens", func(*mesh) {}, ""},
+		{"a removal is enforced", func(m *mesh) { m.removeC(0, 1) }, ""},
+		{"a removal does not spread", func(m *mesh) { m.removeC(0) }, Removal},
+		{"a removal does not cross a partition", func(m *mesh) { m.views[1].Part, m.views[2].Part = 1, 1; m.removeC(0) }, ""},
+		{"a removal is undone", func(m *mesh) {
+			m.removeC(0, 1)
+			m.converge()
+			m.views[1].Part, m.views[1].Peers["c"] = 1, up
+		}, Removal},
+		{"only a lost disk knew of a removal", func(m *mesh) {
+			b := m.Backup(0)
+			m.removeC()
+			m.restore(0, b)
+		}, ""},
+		{"a restored issuer ignores a removal that a peer knows", func(m *mesh) {
+			b := m.Backup(0)
+			m.removeC(0, 1)
+			m.converge()
+			m.restore(0, b)
+			m.views[0].Peers["c"] = up
+		}, Removal},
+		{"a ticket is used twice", func(m *mesh) { m.Joined(m.now, 3, 0, 2, m.identity("c", 2)) }, TicketUse},
+		{"a cancelled ticket is used", func(m *mesh) {
+			m.ticket(3, "d", 3)
+			m.Cancelled(0, 3, true)
+			m.Joined(m.now, 3, 0, 3, m.identity("d", 3))
+		}, TicketUse},
+		{"a ticket gives another prefix", func(m *mesh) { m.ticket(3, "d", 3); m.Joined(m.now, 3, 0, 3, m.identity("d", 4)) }, TicketUse},
+		{"a prefix is granted twice", func(m *mesh) { m.Widened(m.now, 0, 1, prefix(2), true) }, Ownership},
+		{"a released prefix is still routed", func(m *mesh) { m.Narrowed(0, 2, prefix(2), true) }, Ownership},
+		{"a route leads to another member", func(m *mesh) { m.views[0].Routes[prefix(2)] = "b" }, Ownership},
+		{"a route is missing", func(m *mesh) { delete(m.views[0].Routes, prefix(2)) }, Renewal},
+		{"no certificate is renewed", func(m *mesh) { m.now = m.now.Add(17 * day) }, Renewal},
+		{"no issuer runs", func(m *mesh) { m.now, m.views = m.now.Add(17*day), m.views[1:]; m.Stopped(m.now, 0) }, ""},
+		{"a member does not start", func(m *mesh) { m.StartFailed(m.now.Add(300*day), View{Machine: 1}, errors.New("expired")) }, Renewal},
+		{"a member was away for two years", func(m *mesh) { m.StartFailed(m.now.Add(730*day), View{Machine: 1}, errors.New("expired")) }, ""},
+		{"the state has grown", func(m *mesh) { m.Stored(m.now, 0, map[string][]byte{"ledger": make([]byte, 1<<16)}) }, Bounded},
+	} {
+		m := newMesh()
+		c.run(m)
+		m.converge()
+		if got := m.Violation(); (got == nil) != (c.want == "") || got != nil && got.Invariant != c.want {
+			t.Errorf("%s: got %v, want %q", c.name, got, c.want)
+		}
+	}
+}
