@@ -95,6 +95,9 @@ func userFile(env []string, variable, inHome, name string) (string, error) {
 
 // saveBackup writes a backup for the recipients or, without any, for the key in the identity file.
 func (s *session) saveBackup(ctx context.Context, out, identity string, to []age.Recipient) (info backup.Info, err error) {
+	if err := checkOverwrite(out); err != nil {
+		return info, err
+	}
 	if len(to) == 0 {
 		if identity, err = identityFile(s.env, identity); err != nil {
 			return info, err
@@ -116,6 +119,20 @@ func (s *session) saveBackup(ctx context.Context, out, identity string, to []age
 		return err
 	})
 	return info, err
+}
+
+// checkOverwrite refuses to replace a file that is neither empty nor an earlier backup.
+func checkOverwrite(file string) error {
+	f, err := os.Open(file)
+	if err != nil {
+		return nil //nolint:nilerr // writing reports what is wrong with the path
+	}
+	defer f.Close()
+	const intro = "age-encryption.org/" // c2sp.org/age, "Version line"
+	if head, _ := io.ReadAll(io.LimitReader(f, int64(len(intro)))); len(head) > 0 && string(head) != intro {
+		return cli.Usage(cli.Hint(fmt.Errorf("--out %s would overwrite the backup key or another file that is not a backup", file), "choose another name"))
+	}
+	return nil
 }
 
 func sameFile(a, b string) bool {

@@ -62,6 +62,11 @@ func newBuild(ctx context.Context, s *session, o building) (_ *build, err error)
 	if err != nil {
 		return nil, err
 	}
+	if earlier != nil && o.restore == nil {
+		if _, err := kube.NewClient(inv, hosts, "").FindPlane(ctx); err != nil && !errors.Is(err, kube.ErrNoCluster) {
+			s.warn("no API server is ready, so this may take minutes and fail; after a loss of etcd's quorum, use kubeinit restore")
+		}
+	}
 	runs := running(ctx, inv, hosts)
 	runs.Skipped = s.skipped
 	if v := o.version(inv, runs, earlier); v != nil {

@@ -6,11 +6,15 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
@@ -170,5 +174,48 @@ func TestCommandsThatTolerateDeadHostsCheckOwnership(t *testing.T) {
 	s.inv = without(on.inv, []string{"m1", "m3"})
 	if s.skipForeignPlanes(t.Context()); s.inv.Host("m2") == nil {
 		t.Error("the only control plane cannot be backed up without its journal")
+	}
+}
+
+func TestStaleEtcdDataIsNoSecondCopy(t *testing.T) {
+	on := newSite(t, "1.36")
+	on.installed("m1")
+	on.installed("m2")
+	on.fakes["m1"].OnOutput("kubectl * /readyz*", "ok")
+	on.fakes["m1"].OnOutput("kubectl * member list -w json", `{"members":[{"ID":1,"name":"m1"}]}`)
+	s, _ := on.session(consent{})
+	if err := (&applying{}).reset(t.Context(), s, []string{"m1"}, true); err == nil || !strings.Contains(err.Error(), "destroys the whole cluster") {
+		t.Errorf("reset of the only member: %v", err)
+	}
+	if survives, err := s.clusterSurvives(t.Context(), []string{"m2"}); !survives || err != nil {
+		t.Errorf("without the stale host: %t, %v", survives, err)
+	}
+}
+
+func TestHostThatIsNotNeededMayBeDown(t *testing.T) {
+	on := newSite(t, "1.36")
+	for name, f := range on.fakes {
+		f.On("true", func(context.Context, hosttest.Call) hosttest.Result {
+			return hosttest.Result{Code: map[string]int{"n1": 255}[name]}
+		})
+	}
+	s := &session{inv: on.inv, hosts: on.hosts, warn: func(string) {}}
+	if err := everybody(t.Context(), s); err == nil {
+		t.Error("a needed host is down, and the command goes on")
+	}
+	if err := s.require(t.Context(), func(h *inventory.Host) bool { return h.Name == "m1" }); err != nil || s.hosts["n1"] != nil {
+		t.Errorf("%v; hosts %v", err, s.hosts)
+	}
+}
+
+func TestBackupReplacesOnlyBackups(t *testing.T) {
+	for content, refused := range map[string]bool{"": false, "age-encryption.org/v1\n": false, "my thesis": true} {
+		file := filepath.Join(t.TempDir(), "out")
+		if err := os.WriteFile(file, []byte(content), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		if err := checkOverwrite(file); (err != nil) != refused {
+			t.Errorf("over %q: %v", content, err)
+		}
 	}
 }

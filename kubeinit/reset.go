@@ -14,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
@@ -57,11 +58,15 @@ their etcd member.`,
 					delete(s.hosts, name)
 				}
 			}
-			if dead {
-				o.reach = func(ctx context.Context, s *session) error {
+			o.reach = func(ctx context.Context, s *session) error {
+				if dead {
 					leave(s)
-					return everybody(ctx, s)
 				}
+				// Only all control planes together show where the data is.
+				plane := slices.ContainsFunc(args, func(name string) bool { return s.inv.Host(name).Is(inventory.ControlPlane) })
+				return s.require(ctx, func(h *inventory.Host) bool {
+					return len(args) == 0 || slices.Contains(args, h.Name) || plane && h.Is(inventory.ControlPlane)
+				})
 			}
 			return o.use(cmd, func(ctx context.Context, s *session) error {
 				left := without(s.inv, args)
@@ -74,7 +79,9 @@ their etcd member.`,
 				if err != nil || len(args) == 0 {
 					return err
 				}
-				leave(s)
+				if leave(s); len(s.hosts) < len(left.Hosts) {
+					return nil // a host that is down may be an issuer
+				}
 				if lost := mesh.LostIssuer(ctx, left, s.hosts); lost != "" {
 					s.warn(lost)
 				}
@@ -117,9 +124,12 @@ func (a *applying) reset(ctx context.Context, s *session, names []string, drain 
 	}
 	s.view.Destructive(p)
 	data := s.owned.DataHosts()
-	survives := slices.ContainsFunc(data, func(name string) bool { return !slices.Contains(leaving, name) })
+	survives, err := s.clusterSurvives(ctx, leaving)
+	if err != nil {
+		return err
+	}
 	if len(data) > 0 && !survives && !a.yes {
-		return cli.Usage(cli.Hint(fmt.Errorf("this destroys the whole cluster: only %s has its etcd data; nothing was changed", strings.Join(data, ", ")),
+		return cli.Usage(cli.Hint(errors.New("this destroys the whole cluster: no other control plane has its etcd data; nothing was changed"),
 			"kubeinit reset -f "+a.file+" "+strings.Join(names, " ")+" --yes"))
 	}
 	if err := s.backupBefore(ctx, p); err != nil {
@@ -134,6 +144,28 @@ func (a *applying) reset(ctx context.Context, s *session, names []string, drain 
 		}
 	}
 	return takeBack(ctx, e, steps.ResetSteps(s.inv, s.hosts), groups(s.inv, names))
+}
+
+// clusterSurvives reports whether an etcd member stays when the hosts leave. Data on a disk is no proof:
+// it may be of a member that was removed, or from before a restore.
+func (s *session) clusterSurvives(ctx context.Context, leaving []string) (bool, error) {
+	data := s.owned.DataHosts()
+	staying := slices.DeleteFunc(slices.Clone(data), func(name string) bool { return slices.Contains(leaving, name) })
+	if len(staying) == len(data) {
+		return len(data) > 0, nil
+	}
+	api := kube.NewClient(s.inv, s.hosts, "")
+	for _, name := range staying {
+		is, err := etcd.IsMember(ctx, api, name)
+		if err != nil {
+			return false, cli.Hint(fmt.Errorf("cannot tell whether %s has the cluster's data: %w; nothing was changed", name, err),
+				"after a loss of quorum: kubeinit etcd restore; to give the cluster up: kubeinit reset -f "+s.file+" --yes")
+		}
+		if is {
+			return true, nil
+		}
+	}
+	return false, nil
 }
 
 // takeBack rolls everything back on one group of hosts after another.

@@ -139,21 +139,36 @@ func (s *session) answers(ctx context.Context) map[string]error {
 
 // everybody wants all hosts to answer.
 func everybody(ctx context.Context, s *session) error {
+	return s.require(ctx, func(*inventory.Host) bool { return true })
+}
+
+// require fails if a needed host does not answer. Others that do not answer are left out, with a warning.
+func (s *session) require(ctx context.Context, needed func(*inventory.Host) bool) error {
 	away := s.answers(ctx)
 	var errs []error
 	for _, h := range s.inv.Hosts {
-		if err := away[h.Name]; err != nil {
+		switch err := away[h.Name]; {
+		case err == nil:
+		case needed(&h):
 			errs = append(errs, fmt.Errorf("connect to %s: %w", h.Name, err))
+		default:
+			delete(s.hosts, h.Name)
+			s.warn(fmt.Sprintf("skipping %v", err))
 		}
+	}
+	if len(errs) == 0 && len(planes(s.inv, s.hosts)) == 0 {
+		return errNoPlane
 	}
 	return errors.Join(errs...)
 }
+
+var errNoPlane = errors.New("no control plane is left to work with")
 
 // lock keeps others away from the cluster as long as the context lasts.
 func (s *session) lock(ctx context.Context, takeOver bool) (context.Context, func() error, error) {
 	there := planes(s.inv, s.hosts)
 	if len(there) == 0 {
-		return nil, nil, errors.New("no control plane is left to work with")
+		return nil, nil, errNoPlane
 	}
 	l, warning, err := phase.Acquire(ctx, there[0], phase.LockOptions{Cluster: s.inv.Cluster.Name, Holder: holder(), Break: takeOver})
 	if err != nil {

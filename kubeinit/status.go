@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/status"
 )
@@ -26,7 +27,10 @@ func newStatus() *cobra.Command {
 		Short: "Show nodes, etcd members, the API endpoint and certificate expiry",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return opening{file: file, reach: everybody}.use(cmd, func(ctx context.Context, on *session) (err error) {
+			reach := func(ctx context.Context, s *session) error {
+				return s.require(ctx, func(*inventory.Host) bool { return false })
+			}
+			return opening{file: file, reach: reach}.use(cmd, func(ctx context.Context, on *session) (err error) {
 				s := status.Read(ctx, on.inv, on.hosts)
 				if s.Manual, err = byHand(ctx, on.inv, on.hosts); err != nil {
 					return err

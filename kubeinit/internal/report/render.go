@@ -42,7 +42,7 @@ func Summary(r *Run) string {
 	}
 	for _, u := range r.Undo {
 		if u.Host == "" {
-			fmt.Fprintf(&b, "  undo:  %s\n", u.Command)
+			fmt.Fprintf(&b, "  undo:  %s   # destroys the whole cluster\n", u.Command)
 		}
 	}
 	return b.String()

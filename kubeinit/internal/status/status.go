@@ -95,6 +95,10 @@ func UnlistedNodes(ctx context.Context, inv *inventory.Inventory, hosts map[stri
 
 // inspect asks the host itself.
 func (n *Node) inspect(ctx context.Context, h host.Host) {
+	if h == nil {
+		n.EndpointError = "the host is unreachable over SSH"
+		return
+	}
 	began := time.Now()
 	_, err := h.Run(ctx, host.Command{Args: []string{"kubectl", "--kubeconfig", "/etc/kubernetes/kubelet.conf", "--request-timeout", "5s", "get", "--raw", "/readyz"}})
 	if err != nil {

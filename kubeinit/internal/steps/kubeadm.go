@@ -213,14 +213,14 @@ func (m *member) checkJoined(ctx context.Context, s ownership.State) (bool, erro
 			"if the control planes are lost: kubeinit restore -f FILE --from BACKUP; to give that cluster up: kubeinit reset -f FILE "+name)
 	case err != nil:
 		return false, err
-	case address == "" && m.node.ControlPlane && len(m.api.Hosts()) > 1:
+	case address != "" && address != m.node.Addresses():
+		return false, cli.Hint(fmt.Errorf("node %s has InternalIP %s, want %s", name, address, m.node.Addresses()),
+			"correct nodeIP in the inventory; or, unless this is the only control plane: "+rejoin)
+	case m.node.ControlPlane && len(m.api.Hosts()) > 1:
 		// Unlike a deleted Node, a removed etcd member cannot come back with its data.
 		if is, err := etcd.IsMember(ctx, m.api, name); err == nil && !is {
 			return false, cli.Hint(fmt.Errorf("%s was removed from etcd, and still has its old data", name), rejoin)
 		}
-	case address != "" && address != m.node.Addresses():
-		return false, cli.Hint(fmt.Errorf("node %s has InternalIP %s, want %s", name, address, m.node.Addresses()),
-			"correct nodeIP in the inventory; or, unless this is the only control plane: "+rejoin)
 	}
 	return address != "", nil
 }
