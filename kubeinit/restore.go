@@ -102,7 +102,7 @@ func (r *restoring) replaceData(ctx context.Context, cmd *cobra.Command, s *sess
 	if err != nil {
 		return err
 	}
-	result, began, err := s.change(ctx, &phase.Executor{Hosts: s.hosts}, all, func(p phase.Plan) error {
+	result, began, err := s.change(ctx, &phase.Executor{Hosts: s.hosts, Command: "the same " + cmd.CommandPath()}, all, func(p phase.Plan) error {
 		return r.agree(cmd, s, p, "the same command with --yes")
 	})
 	if began {

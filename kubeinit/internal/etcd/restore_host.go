@@ -88,15 +88,22 @@ func (r *restoreRun) stopped(ctx context.Context, h host.Host) (bool, error) {
 }
 
 // stopScript parks the manifests and waits until the processes have exited: they close their
-// ports before they have flushed everything.
+// ports before they have flushed everything. A process must stay away for three polls: the kubelet
+// still restarts a container that it was killing for a failed liveness probe.
 const stopScript = kube.ProcessesFunc + `set -u
 etc=$1 left=$4
 shift 4
 for p; do
 	[ ! -e "$etc/manifests/$p.yaml" ] || mv -f "$etc/manifests/$p.yaml" "$etc/kubeinit-$p.yaml" || exit
-	while [ -n "$(processes "$p" "=$etc/pki/")" ]; do
-		[ "$left" -gt 0 ] || { echo "$p did not stop" >&2; exit 1; }
-		left=$((left - 1))
+	gone=0
+	while :; do
+		if [ -z "$(processes "$p" "=$etc/pki/")" ]; then
+			gone=$((gone + 1))
+			[ "$gone" -lt 3 ] || break
+		else
+			[ "$left" -gt 0 ] || { echo "$p did not stop" >&2; exit 1; }
+			gone=0 left=$((left - 1))
+		fi
 		sleep 1
 	done
 done
