@@ -80,7 +80,7 @@ func TestProxyLAN(t *testing.T) {
 	if err := gateway.Trust().SetPolicy("deny from site:client to any tcp 22\ndeny from site:client to any udp 22"); err != nil {
 		t.Fatal(err)
 	}
-	client := mustOpen(t, overlay.Config{Store: mustJoin(t, gateway, "client", "10.99.0.1/32"), LocalAddrs: loopback})
+	client := mustOpen(t, overlay.Config{Store: mustJoin(t, gateway, "client", "10.99.0.1/32", "192.168.30.0/24"), LocalAddrs: loopback})
 	lan := newFakeLAN(t)
 	stop, err := gateway.ProxyLAN(mustPrefixes(t, "192.168.20.0/24", "2001:db8:20::/64"), lan.dial)
 	if err := errors.Join(err, gateway.WaitReachable(ctx, "10.99.0.1")); err != nil {
@@ -117,6 +117,9 @@ func TestProxyLAN(t *testing.T) {
 	open, err := echoes(ctx, t, client, "tcp", "192.168.20.1:7") // arrives after the denied packets
 	if err != nil {
 		t.Fatal(err)
+	}
+	if source := open.LocalAddr().(*net.TCPAddr).IP.String(); source != "10.99.0.1" {
+		t.Errorf("source address %s, want the client's own and not that of a host in its LAN", source)
 	}
 	for _, address := range []string{"192.168.20.1:22", "192.168.21.2:7", net.JoinHostPort(gateway.Addrs()[0].String(), "7")} {
 		if _, dialled := lan.dialled.Load(address); dialled {

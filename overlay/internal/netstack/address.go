@@ -69,6 +69,15 @@ func (l *localAddresses) first(v4 bool) netip.Addr {
 	return netip.Addr{}
 }
 
+// properties makes the first IPv4 address the only source address of that family. gVisor would choose the one most
+// like the destination, which may belong to a host of a proxied LAN.
+func (l *localAddresses) properties(a netip.Addr) stack.AddressProperties {
+	if a.Is4() && a != l.first(true) {
+		return stack.AddressProperties{PEB: stack.NeverPrimaryEndpoint}
+	}
+	return stack.AddressProperties{}
+}
+
 func isHost(a netip.Addr) bool {
 	return a.IsValid() && !a.Is4In6() && a.Zone() == "" && !a.IsUnspecified() && !a.IsMulticast() && !a.IsLoopback()
 }
@@ -107,13 +116,13 @@ func (s *Stack) setLocalLocked(next *localAddresses) error {
 	old := s.local.Load()
 	next.bound = slices.DeleteFunc(slices.Clone(old.bound), func(a netip.Addr) bool { return !next.contains(a) })
 	for _, a := range old.assigned {
-		if !slices.Contains(next.assigned, a) {
+		if !slices.Contains(next.assigned, a) || old.properties(a) != next.properties(a) {
 			_ = s.stack.RemoveAddress(nic, stackAddr(a)) // fails only if it is gone
 		}
 	}
 	for _, a := range next.assigned {
 		address := tcpip.ProtocolAddress{Protocol: protocol(a), AddressWithPrefix: stackAddr(a).WithPrefix()}
-		switch err := s.stack.AddProtocolAddress(nic, address, stack.AddressProperties{}); err.(type) {
+		switch err := s.stack.AddProtocolAddress(nic, address, next.properties(a)); err.(type) {
 		case nil, *tcpip.ErrDuplicateAddress:
 		default:
 			return fmt.Errorf("add address %v: %w", a, errno(err))
