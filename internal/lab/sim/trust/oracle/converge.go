@@ -1,6 +1,7 @@
 package oracle
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"net/netip"
@@ -19,7 +20,7 @@ func (o *Oracle) Pending(now time.Time) *Violation {
 		if text := o.acceptsRemoved(m, known); text != "" && m.view.clockRight() {
 			return &Violation{Removal, text}
 		}
-		if text := o.listsEphemeral(now, m); text != "" {
+		if text := cmp.Or(o.listsEphemeral(now, m), o.storesTooMuch(now, m)); text != "" {
 			return &Violation{Bounded, text}
 		}
 		if why := o.unserved(now, m); why != "" {
@@ -191,6 +192,12 @@ func (o *Oracle) mayHold(now time.Time, m *member, p netip.Prefix, group []*memb
 // count counts the checks and exclusions of a mesh that has converged.
 func (o *Oracle) count(now time.Time) {
 	for _, m := range o.running() {
+		if !m.view.Previous && m.view.sound() {
+			o.Checked[Bounded]++
+		}
+		if o.keepsLeases(now, m) && slices.ContainsFunc(o.members, (*member).ephemeral) {
+			o.Excluded[LeaseKept]++
+		}
 		switch why := o.unserved(now, m); why {
 		case "":
 			o.Checked[Renewal]++

@@ -5,13 +5,14 @@ import "time"
 // Exclusion is a case in which a promise cannot be kept. docs/simulator.md explains each.
 type Exclusion string
 
-// The exclusions of Removal, Ownership and TicketUse.
+// The exclusions of Removal, Ownership, TicketUse and Bounded.
 const (
 	RemovalUnknown  Exclusion = "removal: no reachable gateway knows of it"
 	RemovalExpired  Exclusion = "removal: older than 13 months, and no reachable issuer has it in its ledger"
 	RemovalPrevious Exclusion = "removal: the previous release drops it after 30 days, or at a recovery"
 	GrantUnknown    Exclusion = "prefix granted twice: no reachable issuer knew of the first grant"
 	GrantUndone     Exclusion = "grant or release: unknown to the gateway that ran a recovery"
+	LeaseKept       Exclusion = "ephemeral members stay in a ledger: another issuer is missing, or its own key was replaced"
 	UseUnknown      Exclusion = "ticket: no reachable gateway knew of its use or cancellation"
 )
 

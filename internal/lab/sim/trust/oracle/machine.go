@@ -12,8 +12,9 @@ import (
 type View struct {
 	release.Status
 	Machine  int
-	Part     int           // its side of the partition
-	Clock    time.Duration // the error of its wall clock
+	Part     int               // its side of the partition
+	Clock    time.Duration     // the error of its wall clock
+	Files    map[string][]byte // its state
 	DiskFull bool
 	Previous bool // it runs the previous release
 }

@@ -113,7 +113,7 @@ func TestOracleFindsEachViolationAndExcusesOnlyWhatNoGatewayCouldKnow(t *testing
 		{"no issuer runs", func(m *mesh) { m.now, m.views = m.now.Add(17*day), m.views[1:]; m.Stopped(m.now, 0) }, ""},
 		{"a member does not start", func(m *mesh) { m.StartFailed(m.now.Add(300*day), View{Machine: 1}, errors.New("expired")) }, Renewal},
 		{"a member was away for two years", func(m *mesh) { m.StartFailed(m.now.Add(730*day), View{Machine: 1}, errors.New("expired")) }, ""},
-		{"the state has grown", func(m *mesh) { m.Stored(m.now, 0, map[string][]byte{"ledger": make([]byte, 1<<16)}) }, Bounded},
+		{"the state has grown", func(m *mesh) { m.views[0].Files = map[string][]byte{"ledger": make([]byte, 1<<16)} }, Bounded},
 	} {
 		m := newMesh()
 		c.run(m)

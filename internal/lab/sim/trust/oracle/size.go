@@ -2,6 +2,7 @@ package oracle
 
 import (
 	"bytes"
+	"fmt"
 	"maps"
 	"slices"
 	"time"
@@ -15,14 +16,13 @@ const (
 	bytesChange = 512 // a ticket, a grant, a release, a removal, a key rotation or a recovery
 )
 
-// Stored checks the state of a running gateway, after the mesh has converged. The audit log has a limit of its own.
-func (o *Oracle) Stored(now time.Time, machine int, files map[string][]byte) {
-	m := o.member(machine)
-	if m.view == nil || m.view.Previous || !m.view.sound() {
-		return
+// storesTooMuch describes what a running gateway should have deleted.
+func (o *Oracle) storesTooMuch(now time.Time, m *member) string {
+	if m.view.Previous || !m.view.sound() {
+		return ""
 	}
-	delete(files, "audit")
-	o.Checked[Bounded]++
+	files := maps.Clone(m.view.Files)
+	delete(files, "audit") // it has a limit of its own
 	size, limit := 0, bytesBase+bytesChange*(len(o.tickets)+len(o.recoveries))
 	for _, b := range files {
 		size += len(b)
@@ -32,19 +32,19 @@ func (o *Oracle) Stored(now time.Time, machine int, files map[string][]byte) {
 			limit += bytesMember + bytesChange*(len(other.claims)+len(other.removals)+len(other.ids)-2)
 			continue
 		}
-		o.Checked[Bounded]++
 		if slices.ContainsFunc(o.members, func(same *member) bool { return same.name == other.name && !o.forgotten(now, m, same) }) {
 			continue
 		}
 		for _, name := range slices.Sorted(maps.Keys(files)) {
 			if bytes.Contains(files[name], []byte(other.name)) {
-				o.fail(Bounded, "%v still has %v in its file %s", m, other, name)
+				return fmt.Sprintf("%v still has %v in its file %s", m, other, name)
 			}
 		}
 	}
 	if size > limit {
-		o.fail(Bounded, "%v stores %d bytes, more than %d", m, size, limit)
+		return fmt.Sprintf("%v stores %d bytes, more than %d", m, size, limit)
 	}
+	return ""
 }
 
 // forgotten reports whether m must have deleted all that it knew of another member.
@@ -53,7 +53,7 @@ func (o *Oracle) forgotten(now time.Time, m, other *member) bool {
 	case other == m || other.view != nil:
 		return false
 	case other.ephemeral():
-		return now.Sub(other.latestExpiry) > day
+		return now.Sub(other.latestExpiry) > day && !o.keepsLeases(now, m)
 	case other.issued || m.interrupted:
 		return false
 	}
@@ -64,6 +64,14 @@ func (o *Oracle) forgotten(now time.Time, m, other *member) bool {
 		last = later(last, r.at)
 	}
 	return !absent && now.Sub(last) > retention
+}
+
+// keepsLeases reports whether m cannot free the addresses of ephemeral members: it is no issuer any more, or an
+// issuer that it cannot reach may have renewed them.
+func (o *Oracle) keepsLeases(now time.Time, m *member) bool {
+	return m.issued && (!m.issuer || slices.ContainsFunc(o.members, func(i *member) bool {
+		return i != m && i.issued && now.Sub(i.latestExpiry) < day && !i.removedIn(m.memory) && (i.view == nil || !i.issuer || !talk(m, i))
+	}))
 }
 
 func later(a, b time.Time) time.Time {

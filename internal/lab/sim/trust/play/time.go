@@ -68,9 +68,6 @@ func (w *world) await() {
 		}
 	}
 	w.oracle.Converged(time.Now())
-	for _, m := range w.all((*machine).runs) {
-		w.oracle.Stored(time.Now(), m.number, m.disk.snapshot())
-	}
 }
 
 // wait lets the running gateways live through d.

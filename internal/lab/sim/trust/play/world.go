@@ -153,7 +153,10 @@ func (w *world) host(m *machine) release.Host {
 
 func (m *machine) view() oracle.View {
 	full, _ := m.disk.state()
-	return oracle.View{Status: m.status, Machine: m.number, Part: m.part, Clock: time.Duration(m.clock.Load()), DiskFull: full, Previous: m.previous}
+	return oracle.View{
+		Status: m.status, Machine: m.number, Part: m.part, Clock: time.Duration(m.clock.Load()),
+		Files: m.disk.snapshot(), DiskFull: full, Previous: m.previous,
+	}
 }
 
 func (w *world) start(m *machine) error {
