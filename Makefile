@@ -69,7 +69,7 @@ unit: ## unit tests without the race detector: the quickest check
 
 # Shortest first. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-kube%).
 SUITES ?= demo demo-nat demo-planet demo-trust demo-vyos demo-kernel test fuzz e2e-embed e2e-released firewalls packages kernel openvpn \
-	e2e-openvpn-versions soak-openvpn e2e race sim sim-idle experiment-blocks \
+	e2e-openvpn-versions soak-openvpn e2e race sim sim-trust sim-trust-defects sim-idle experiment-blocks \
 	demo-kube demo-kube,ENDPOINT=haproxy demo-kube,SITE30=openvpn demo-disaster sim-removal e2e-kubelab e2e-kube
 SKIP ?=
 
@@ -110,8 +110,9 @@ released: ## the exported Go API is compatible with every release
 tidy-check: ## go.mod and go.sum are tidy
 	go mod tidy -diff
 
-sim-ci: ## the simulator with 50 fixed fault schedules
+sim-ci: ## the simulator with 50 fixed fault schedules, and the membership simulator with ten
 	CGO_ENABLED=0 go run ./internal/lab/sim -seeds 50 -seed 1 -gateways 12 -longest 15m -shrink 1m
+	CGO_ENABLED=0 go run ./internal/lab/sim/trust -seeds 10 -seed 101 -shrink 1m
 
 ##@ Demos
 
@@ -192,6 +193,9 @@ sim: ## the simulator with SEEDS (50) fault schedules from SEED (random) on, and
 
 sim-trust: ## the membership simulator: years of commands and faults for SEEDS (50) seeds from SEED (random) on
 	go run ./internal/lab/sim/trust -seeds $(SEEDS) -seed $(SEED)
+
+sim-trust-defects: ## the membership simulator finds each of the defects that are put back into its build; minutes
+	go run ./internal/lab/sim/trust -defects -seeds 200 -seed $(SEED) -shrink 30s
 
 sim-idle: ## idle traffic and failure detection time of 400 simulated gateways; five minutes
 	go test -tags crowd -count=1 -v -timeout 60m -run LargeMeshIsQuiet ./overlay/overlaytest
