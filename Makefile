@@ -68,7 +68,7 @@ unit: ## unit tests without the race detector: the quickest check
 	go test ./...
 
 # Shortest first. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-kube%).
-SUITES ?= demo demo-nat demo-planet demo-trust demo-vyos demo-kernel test fuzz e2e-embed e2e-released firewalls packages kernel openvpn \
+SUITES ?= demo demo-nat demo-planet demo-trust demo-embed demo-vyos demo-kernel test fuzz e2e-embed e2e-released firewalls packages kernel openvpn \
 	e2e-openvpn-versions soak-openvpn e2e race sim sim-trust sim-trust-defects sim-idle experiment-blocks \
 	demo-kube demo-kube,ENDPOINT=haproxy demo-kube,SITE30=openvpn demo-disaster sim-removal e2e-kubelab e2e-kube
 SKIP ?=
@@ -127,6 +127,10 @@ demo-planet: native ## emulate the latency between Kyoto, Zurich and São Paulo,
 
 demo-trust: native ## sites join and renew after the first issuer is lost; a stolen key is revoked; root or user namespaces, two minutes
 	.ci/deps ip nft && .ci/netadmin go run ./internal/lab/demo/trust -meshd bin/meshd
+
+demo-embed: native ## members without root: a Go program, curl through meshd's proxy, and a raft cluster; root or user namespaces
+	CGO_ENABLED=0 go -C internal/lab/embedtest build -trimpath -o $(CURDIR)/bin/lab/demomember ./demomember
+	.ci/deps curl ip nft setpriv && .ci/netadmin go run ./internal/lab/demo/embed -meshd bin/meshd -member bin/lab/demomember
 
 demo-kernel: native ## kernel WireGuard in QEMU; meshd is killed during a transfer; root, minutes
 	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && go run ./internal/lab/demo/kernel -meshd bin/meshd
