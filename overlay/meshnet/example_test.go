@@ -62,6 +62,24 @@ func ExampleStart_restart() {
 	// reaches zurich: true
 }
 
+// Ephemeral members store nothing, and share one ticket. Each gets a name and an address of its own.
+func ExampleStart_ephemeral() {
+	mesh := newTestMesh()
+	defer mesh.close()
+	ticket := must(mesh.zurich.Mesh().Ticket(overlay.TicketRequest{
+		Site: "ci", Uses: overlay.UnlimitedUses, Ephemeral: true, Pool: netip.MustParsePrefix("10.200.0.0/24"),
+	}))
+
+	for range 2 {
+		job := must(meshnet.Start(context.Background(), meshnet.Config{Ticket: ticket.Text(), Overlay: mesh.host()}))
+		fmt.Println(job.Mesh().Status().Self.Gateway, "has an address of the pool:", ticket.Pool().Contains(job.Addrs()[1]))
+		check(job.Close()) // it leaves the mesh
+	}
+	// Output:
+	// ci-1 has an address of the pool: true
+	// ci-2 has an address of the pool: true
+}
+
 // A program can create a mesh too, without meshd, and make the tickets for the others.
 func ExampleStart_newMesh() {
 	dir := must(os.MkdirTemp("", "state"))
