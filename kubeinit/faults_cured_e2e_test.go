@@ -26,7 +26,7 @@ func uninstall(name string) string {
 	return "p=" + name + `
 mkdir -p /srv/debs/$p/DEBIAN && cd /srv/debs
 dpkg -s $p | grep -E '^(Package|Version|Architecture|Maintainer|Description):' > $p/DEBIAN/control
-dpkg -L $p | while read -r f; do [ ! -f "$f" ] || cp -a --parents "$f" $p; done
+dpkg -L $p | while read -r f; do [ ! -f "$f" ] || echo "$f"; done | tar -c -T - | tar -x -C $p
 dpkg-deb -Znone -b $p $p.deb
 { cat $p/DEBIAN/control; echo "Filename: ./$p.deb"; echo "Size: $(stat -c %s $p.deb)"; echo "SHA256: $(sha256sum $p.deb | cut -c -64)"; } > Packages
 echo 'deb [trusted=yes] file:/srv/debs ./' > /etc/apt/sources.list
