@@ -48,8 +48,12 @@ func newService(t *testing.T, l *peerstest.Local, network peerapitest.Network) (
 		}
 		return s.HandlePolicy(ctx, from, req, resp)
 	})
+	members, err := membership.Open(membership.Config{Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api})
+	if err != nil {
+		t.Fatal(err)
+	}
 	s = New(Config{
-		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Membership: new(membership.Service), Listener: listener{calls},
+		Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Membership: members, Listener: listener{calls},
 		Reconciler: grants{l},
 	})
 	return s, calls
@@ -97,7 +101,7 @@ func TestOnlyARunningIssuerSetsTheACL(t *testing.T) {
 	}
 	stopped := make(chan struct{})
 	close(stopped)
-	if err := New(Config{Stopped: stopped, Membership: new(membership.Service)}).Set(""); !errors.Is(err, loop.ErrClosed) {
+	if err := New(Config{Stopped: stopped, Membership: s.cfg.Membership}).Set(""); !errors.Is(err, loop.ErrClosed) {
 		t.Errorf("got %v, want %v", err, loop.ErrClosed)
 	}
 	calls.Want(t, "refused")
