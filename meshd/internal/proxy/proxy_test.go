@@ -69,10 +69,8 @@ func must[T any](v T, err error) T {
 
 func newMesh(hosts map[string]string) *fakeMesh { return &fakeMesh{hosts, map[string]string{}} }
 
-func start(t *testing.T, mesh Mesh, c conf.Proxies) *Set {
-	s := must(Start(mesh, c, slog.New(slog.DiscardHandler)))
-	t.Cleanup(s.Close)
-	return s
+func start(t *testing.T, mesh Mesh, c conf.Proxies) {
+	t.Cleanup(must(Start(mesh, c, slog.New(slog.DiscardHandler))).Close)
 }
 
 // startProxy returns the address of a SOCKS5 and HTTP proxy.

@@ -75,7 +75,7 @@ func (w *world) wait(d time.Duration) {
 	for end := time.Now().Add(d); time.Now().Before(end) && w.oracle.Violation() == nil; {
 		if d < time.Hour {
 			w.skip(hop)
-			w.oracle.Pending(time.Now())
+			_ = w.oracle.Pending(time.Now()) // only to observe: the mesh need not have converged yet
 			continue
 		}
 		w.skip(min(time.Until(end), stride))

@@ -242,7 +242,7 @@ func (w *world) do(s schedule.Step) bool {
 	}
 	line := fmt.Sprintf("day %d\t%v", time.Since(w.began)/schedule.Day, s)
 	if w.log != nil {
-		w.log.Info("STEP " + line)
+		w.log.Info("STEP", "step", line)
 	}
 	err := run()
 	w.result.Tried[s.Op]++

@@ -23,8 +23,10 @@ func Shrink(s Schedule, fails func(Schedule) (Schedule, bool)) Schedule {
 		}
 	}
 	for i := 0; i < len(s.Steps); i++ {
-		for i < len(s.Steps) && (s.Steps[i].Op == Wait || s.Steps[i].Op == Pause) && s.Steps[i].For > 2*Day &&
-			try(func(steps []Step) []Step { steps[i].For /= 2; return steps }) {
+		for i < len(s.Steps) && (s.Steps[i].Op == Wait || s.Steps[i].Op == Pause) && s.Steps[i].For > 2*Day {
+			if !try(func(steps []Step) []Step { steps[i].For /= 2; return steps }) {
+				break
+			}
 		}
 	}
 	return s
