@@ -126,6 +126,28 @@ func TestKilledRecoveryAfterATheftKeepsMembersAndRevokesTheRest(t *testing.T) {
 	})
 }
 
+// The disk takes the tombstone, and not the revocation.
+func TestIssuerStartsWithTheRevocationsOfItsTombstones(t *testing.T) {
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		w.lose(0)
+		cfg, disk := w.config(0), &fullAfter{fullDisk{MemStore: w.stores[0]}, "issuer.ledger"}
+		cfg.Store = disk
+		var err error
+		w.meshes[0], err = overlay.Open(t.Context(), cfg)
+		w.must(err)
+		time.Sleep(time.Minute) // virtual
+		disk.full.Store(false)
+		_, err = w.issuer(0).Remove("site3")
+		w.must(err)
+		_ = w.meshes[0].Close() // it cannot save
+		w.meshes[0], err = overlay.Open(t.Context(), w.config(0))
+		w.must(err)
+		if p := peerStatus(w.meshes[0], "gw-site3"); p.State != overlay.PeerRevoked {
+			t.Errorf("right after Open the removed gateway is %q", p.State)
+		}
+	})
+}
+
 // fullAfter is a disk that is full once a file is stored.
 type fullAfter struct {
 	fullDisk

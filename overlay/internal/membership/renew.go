@@ -81,6 +81,9 @@ func (s *Service) Resume() error {
 	}
 	s.finishRotation()
 	now, i := s.self.Now(), s.Issuer()
+	if i != nil && !i.IsRevoked(s.self.Certificate().Identity) {
+		_, _ = s.signRevocations(i) // for tombstones whose revocations missed the disk; reconcile repeats it and warns
+	}
 	if i == nil || !s.unusable(now) {
 		return nil
 	}
