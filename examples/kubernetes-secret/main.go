@@ -1,7 +1,7 @@
 // Kubernetes-secret is a web server in a pod that keeps its mesh identity in a Secret, so it needs no volume. It
 // tells each caller who the caller is.
 //
-//	meshd ticket --site app > ticket
+//	meshd ticket --site app --prefix 10.99.0.1/32 > ticket
 //	kubectl create secret generic app-ticket --from-file ticket
 //	kubectl apply -f statefulset.yaml
 //

@@ -1,6 +1,6 @@
 // Package meshnet makes a Go program a member of a mesh. It needs no root, no network interface and no daemon.
 //
-// Get a ticket from a gateway of the mesh (meshd ticket --site app), and start with it:
+// Get a ticket from a gateway of the mesh (meshd ticket --site app --prefix 10.99.0.1/32), and start with it:
 //
 //	g, err := meshnet.Start(ctx, meshnet.Config{Dir: "state", Ticket: os.Getenv("MESH_TICKET")})
 //	if err != nil {

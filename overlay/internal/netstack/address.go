@@ -78,6 +78,16 @@ func (l *localAddresses) properties(a netip.Addr) stack.AddressProperties {
 	return stack.AddressProperties{}
 }
 
+// source returns the address to which a dial must bind; not valid if gVisor can choose. While a connection to any
+// address of an announced prefix is open, gVisor counts that address as its own, and may prefer it as a source.
+func (l *localAddresses) source(to netip.Addr) netip.Addr {
+	hasHosts := func(p netip.Prefix) bool { return p.Addr().Is4() == to.Is4() && !p.IsSingleIP() }
+	if l.contains(to) || !slices.ContainsFunc(l.announced, hasHosts) {
+		return netip.Addr{}
+	}
+	return l.first(to.Is4())
+}
+
 func isHost(a netip.Addr) bool {
 	return a.IsValid() && !a.Is4In6() && a.Zone() == "" && !a.IsUnspecified() && !a.IsMulticast() && !a.IsLoopback()
 }

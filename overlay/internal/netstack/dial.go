@@ -49,6 +49,11 @@ func (s *Stack) dial(ctx context.Context, network string, to netip.AddrPort) (ne
 	queue.EventRegister(&ready)
 	defer queue.EventUnregister(&ready)
 	ep, err := s.endpoint(network, to.Addr(), queue, func(ep tcpip.Endpoint) error {
+		if from := s.local.Load().source(to.Addr()); from.IsValid() {
+			if err := ep.Bind(fullAddress(netip.AddrPortFrom(from, 0))); err != nil {
+				return syscallError("bind", err)
+			}
+		}
 		err := ep.Connect(fullAddress(to))
 		if _, started := err.(*tcpip.ErrConnectStarted); started {
 			return nil
