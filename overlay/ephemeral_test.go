@@ -162,6 +162,64 @@ func TestAnyIssuerRenewsAndCancelsEphemeralMembers(t *testing.T) {
 	})
 }
 
+func TestJoinBeforeEveryStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newIssuer(t)
+		defer w.stop()
+		first := w.mustTicket(ciTicket(overlay.UnlimitedUses, "10.200.0.0/24"))
+		second := w.mustTicket(ciTicket(overlay.UnlimitedUses, "10.200.0.0/24"))
+		member := w.startWith(first)
+		joinsAs := func(store overlay.Store, want string) {
+			t.Helper()
+			if got, err := w.join(member, store, second); err != nil || got.Gateway != want {
+				t.Fatalf("join: %+v, %v, want %s", got, err, want)
+			}
+		}
+		remove := func(prefix, gateway string) {
+			t.Helper()
+			w.routesTo(prefix, gateway, 0)
+			time.Sleep(5 * time.Second)
+			_, err := w.issuer(0).Remove(gateway)
+			w.must(err)
+			time.Sleep(5 * time.Second)
+		}
+		w.lose(member)
+		joinsAs(w.stores[member], "ci-2") // the secret was changed
+		w.start(member)
+
+		remove("10.200.0.2/32", "ci-2")
+		killed := w.stores[member].Clone()
+		w.awaitEnd(member, time.Minute)
+		mustHoldNoGateway(t, w.stores[member])
+		joinsAs(w.stores[member], "ci-3")
+		joinsAs(killed, "ci-4")
+
+		laptops := w.mustTicket(overlay.TicketRequest{Site: "laptop", Uses: 5, Pool: netip.MustParsePrefix("10.201.0.0/24")})
+		laptop := w.startWith(laptops)
+		remove("10.201.0.1/32", "laptop-1")
+		w.lose(laptop)
+		if got, err := w.join(laptop, w.stores[laptop], laptops); !errors.Is(err, overlay.ErrStateExists) {
+			t.Errorf("join of a removed permanent member: %+v, %v", got, err)
+		}
+	})
+}
+
+func TestKeyRotationKeepsTheTicketsOfOtherIssuers(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}})
+		defer w.stop()
+		w.startAll(1)
+		w.must(w.meshes[0].Trust().AddIssuer(t.Context(), "gw-site1"))
+		w.mustConverge(2, time.Minute)
+		ticket := w.mustTicket(ciTicket(10, "10.200.0.0/24"))
+		w.until(2*time.Minute, "the other issuer has the ticket", func() bool { return len(w.issuer(1).Tickets()) == 1 })
+		w.rotate(1)
+		time.Sleep(2 * time.Minute)
+		_, err := w.join(joiner, new(overlay.MemStore), ticket)
+		w.must(err)
+	})
+}
+
 func TestEphemeralMemberWithoutAnIssuerStops(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)

@@ -61,7 +61,8 @@ type JoinResult struct {
 // answered, or an error of the store. A second call after a lost reply uses the same keys and spends no further use.
 //
 // With a reusable or ephemeral ticket, Join can precede every Open: if the gateway in the store has joined with that
-// ticket, Join changes nothing and describes it. The store of an ephemeral member that has expired counts as empty.
+// ticket, Join changes nothing and describes it. The store of an ephemeral member counts as empty if it has expired or
+// was revoked, or if the ticket is another ephemeral one. That of a revoked permanent member gives ErrStateExists.
 func Join(ctx context.Context, store Store, ticket Ticket, opts JoinOptions) (JoinResult, error) {
 	if opts.Now == nil {
 		opts.Now = time.Now

@@ -208,6 +208,9 @@ func (m *Mesh) finish(cause error) {
 			m.site.Notify(left, 0)
 		}
 	}
+	if m.self.Certificate().Ephemeral && m.publisher.Excluded() {
+		errs = append(errs, m.self.Forget()) // the next start joins again
+	}
 	errs = append(errs, m.device.Close(), m.host.Close(m.restarts.Load()), m.port.Close(), m.unlock())
 	m.report.Close()
 	m.err = errors.Join(errs...)

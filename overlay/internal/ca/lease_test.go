@@ -253,6 +253,7 @@ func TestTicketThatCannotWorkIsRefused(t *testing.T) {
 		"of an organisation":               {Site: "two", SitePrefix: "two-", Prefixes: two, Ephemeral: true},
 		"for 2 permanent members":          {Site: "two", Pool: pool, Uses: 3},
 		"a site of its own":                {Site: "one", Pool: pool},
+		"site ci has the pool":             {Site: "ci", Prefixes: two},
 		"neither replaces":                 {Site: "one", Gateway: "gw-one", Ephemeral: true},
 		"belongs to the ephemeral ticket ": {Site: "two", Gateway: "ci-7"},
 	} {

@@ -184,12 +184,25 @@ func (t *ledgerTicket) status(id string) TicketStatus {
 	}
 }
 
+// CancelOwnTickets invalidates the tickets with uses left that this issuer made. Those of other issuers stay.
+func (i *Issuer) CancelOwnTickets() error {
+	return i.update(i.now(), func(l *ledger) error {
+		for _, t := range l.listTickets(func(t *ledgerTicket) bool { return t.Owner == l.id && t.Redeemed.IsZero() }) {
+			l.cancel(t.ID)
+		}
+		return nil
+	})
+}
+
 // CancelTicket invalidates the one ticket whose ID begins with id, whichever issuer made it.
 func (i *Issuer) CancelTicket(id string) (t TicketStatus, _ error) {
 	err := i.update(i.now(), func(l *ledger) error {
 		all := l.listTickets(func(*ledgerTicket) bool { return true })
 		matches := slices.DeleteFunc(all, func(t TicketStatus) bool { return id == "" || !strings.HasPrefix(t.ID, id) })
-		if len(matches) != 1 {
+		if len(matches) == 0 {
+			return fmt.Errorf("%w %q: it is mistyped, was cancelled already, or expired long ago", ErrUnknownTicket, id)
+		}
+		if len(matches) > 1 {
 			return fmt.Errorf("%w: %d tickets have an ID that begins with %q", ErrUnknownTicket, len(matches), id)
 		}
 		switch t = i.describeLocked(matches)[0]; {

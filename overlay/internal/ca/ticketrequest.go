@@ -112,11 +112,14 @@ func (t *ledgerTicket) checkForm(mesh trust.MeshID) error {
 // ticket if it cannot work in this mesh.
 func (i *Issuer) checkAdmissionLocked(t *ledgerTicket, self trust.GatewayID, now time.Time) error {
 	l := i.ledger
+	_, replaces := l.holders()[t.Gateway]
 	for id, other := range l.tickets.rows {
 		switch {
 		case !l.open(other, now):
 		case other.Ephemeral && !t.Reusable() && other.names(t.Gateway):
 			return invalid("the name %s belongs to the ephemeral ticket %.8s", t.Gateway, id)
+		case other.Pooled && !t.Pooled && other.Site == t.Site && (!replaces || t.Reusable()):
+			return invalid("site %s has the pool of ticket %.8s, and a pool needs a site of its own", t.Site, id)
 		case other.Owner == l.id: // one ledger has the leases of both
 		case t.Reusable() && other.Reusable() && t.Gateway == other.Gateway, t.Pooled && other.Pooled && t.Prefixes[0].Overlaps(other.Prefixes[0]):
 			return invalid("ticket %.8s of another issuer has the same names or addresses: make this ticket there, or cancel that one", id)

@@ -18,6 +18,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
@@ -76,7 +77,17 @@ func Join(ctx context.Context, store state.Store, t *trust.Ticket, opts Options)
 	}
 	defer func() { err = errors.Join(err, unlock()) }()
 	if joined != nil {
-		return resultOf(t.Root, joined), nil
+		switch removed, err := isRemoved(store, opts.Now); {
+		case err != nil:
+			return Result{}, err
+		case !removed:
+			return resultOf(t.Root, joined), nil
+		case !joined.Ephemeral:
+			return Result{}, fmt.Errorf("%w: %s, which was removed from the mesh", state.ErrExists, joined.Gateway)
+		}
+		if err := state.Forget(store); err != nil {
+			return Result{}, err
+		}
 	}
 	keys, err := loadOrCreateKeys(store)
 	if err != nil {
@@ -104,6 +115,19 @@ func Join(ctx context.Context, store state.Store, t *trust.Ticket, opts Options)
 		return Result{}, err
 	}
 	return resultOf(t.Root, chain.Certificate), nil
+}
+
+// isRemoved reports whether the gateway in a store has received its own revocation.
+func isRemoved(store state.Store, now func() time.Time) (bool, error) {
+	self, err := state.Load(store, now)
+	if err != nil {
+		return false, err
+	}
+	registry, err := peers.ReadRegistry(self)
+	if err != nil {
+		return false, err
+	}
+	return registry.Revoked(self.Chain()), nil
 }
 
 // PublicKey returns the identity key with which Join will ask from an empty store, in base64.

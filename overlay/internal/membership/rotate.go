@@ -6,9 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"slices"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
@@ -79,7 +77,7 @@ func (s *Service) finishRotation() {
 		return
 	}
 	if i := s.Issuer(); i != nil {
-		err = i.Release(nil, slices.DeleteFunc(i.Tickets(), func(t ca.TicketStatus) bool { return !t.Used.IsZero() }))
+		err = i.CancelOwnTickets()
 	}
 	s.report.WarnIf("rotate", "tickets from before the key rotation do not work, but still reserve their names and prefixes", err)
 	if err == nil {

@@ -18,7 +18,8 @@ func CheckEphemeral(c *trust.Certificate, now time.Time) error {
 }
 
 // LockForJoin is LockEmpty, but also accepts a store that holds a gateway which joined with t, if t is reusable or
-// ephemeral, and returns its certificate. It empties the store of an expired ephemeral member of the same mesh.
+// ephemeral, and returns its certificate. It empties the store of an ephemeral member of the same mesh that has
+// expired, or if t is another ephemeral ticket.
 func LockForJoin(store Store, t *trust.Ticket, now time.Time) (joined *trust.Certificate, unlock func() error, _ error) {
 	unlock, exists := LockEmpty(store)
 	if !errors.Is(exists, ErrExists) {
@@ -34,8 +35,8 @@ func LockForJoin(store Store, t *trust.Ticket, now time.Time) (joined *trust.Cer
 	switch {
 	case errors.Join(unreadable, malformed, damaged) != nil || root.ID() != t.Root.ID():
 		err = exists
-	case CheckEphemeral(c, now) != nil:
-		c, err = nil, forget(store)
+	case CheckEphemeral(c, now) != nil, c.Ephemeral && t.Ephemeral && c.Ticket != t.ID:
+		c, err = nil, Forget(store)
 	case c.Ticket != t.ID || !t.Reusable() && !t.Ephemeral:
 		err = exists
 	}
@@ -45,11 +46,28 @@ func LockForJoin(store Store, t *trust.Ticket, now time.Time) (joined *trust.Cer
 	return c, unlock, nil
 }
 
-// forget replaces the keys of a gateway and deletes its certificate.
-func forget(store Store) error {
-	keys, err := NewKeys()
+// Forget replaces the keys of a gateway that does not run, and deletes its certificate.
+func Forget(store Store) error {
+	files, err := emptyFiles()
 	if err != nil {
 		return err
 	}
-	return SaveAtomic(store, append(keys.Files(), Deleted(fileSequence), Deleted(FileCertificate))...)
+	return SaveAtomic(store, files...)
+}
+
+// Forget is the function Forget for a gateway that is stopping.
+func (s *Identity) Forget() error {
+	files, err := emptyFiles()
+	if err != nil {
+		return err
+	}
+	return s.Retire(files)
+}
+
+func emptyFiles() ([]File, error) {
+	keys, err := NewKeys()
+	if err != nil {
+		return nil, err
+	}
+	return append(keys.Files(), Deleted(fileSequence), Deleted(FileCertificate)), nil
 }
