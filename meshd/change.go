@@ -128,6 +128,17 @@ func (t *target) shownBy(effect func(ctl.Status) (string, error)) func() (string
 	}
 }
 
+// ticketsEnd is the effect on tickets when the keys that made them are replaced.
+const ticketsEnd = "open tickets become invalid, reusable ones too, and the ephemeral members that joined with them stop."
+
+// checkPermanent refuses at an ephemeral member.
+func (t *target) checkPermanent() error {
+	if t.Self.Ephemeral {
+		return cli.Hint(fmt.Errorf("%s is an ephemeral member, and has no lasting identity", t.Self.Gateway), "to leave the mesh, stop meshd")
+	}
+	return nil
+}
+
 // checkOtherIssuer refuses unless an issuer other than this gateway answers.
 func (t *target) checkOtherIssuer() error {
 	others := t.otherIssuers()

@@ -161,6 +161,8 @@ func isStateFile(err error, dir string) bool {
 // ticketFix covers joining and the CA.
 func ticketFix(err error, _ *paths) string {
 	switch {
+	case errors.Is(err, overlay.ErrTicketRefused) && strings.Contains(err.Error(), "no space left on device"): // the issuer sends only text
+		return "the issuer's disk is full; when it has space, join again with the same ticket"
 	case errors.Is(err, overlay.ErrTicketExpired), errors.Is(err, overlay.ErrTicketUsed), errors.Is(err, overlay.ErrTicketRefused):
 		return "ask for a new ticket (meshd ticket on an issuer)"
 	case errors.Is(err, overlay.ErrPoolExhausted):

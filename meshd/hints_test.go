@@ -42,6 +42,7 @@ func TestEveryKnownErrorHasAFix(t *testing.T) {
 		{&overlay.OverlapError{Prefix: prefix, Other: prefix, Site: "20"}, "ask site 20 to release 10.0.0.0/8"},
 		{&overlay.SettingsError{Settings: []string{"a=1", "b=1"}, Err: syscall.EROFS}, "sysctl -w a=1 b=1, with"},
 		{&overlay.SettingsError{Settings: []string{"a=1", "b=1"}, Err: syscall.EROFS}, "docker run --sysctl a=1 --sysctl b=1"},
+		{fmt.Errorf("%w: write: no space left on device", overlay.ErrTicketRefused), "with the same ticket"},
 		{ctl.ErrNotRunning, "meshd run --config m.yaml --state s --run r"},
 		{ctl.ErrInUse, "meshd status --run r"},
 		{ctl.ErrExposed, "chmod 700 r"},

@@ -48,6 +48,8 @@ func checkAddIssuer(t *target, args []string) (change, error) {
 	switch {
 	case slices.Contains(t.Self.Issuers, args[0]) || len(candidates) == 1 && candidates[0].Issuer:
 		return change{unchanged: name + " is an issuer already"}, nil
+	case len(candidates) == 1 && candidates[0].Ephemeral:
+		return change{}, fmt.Errorf("%s is an ephemeral member, and cannot be an issuer", name)
 	case name != t.Self.Gateway && len(candidates) == 0:
 		return change{}, cmp.Or(t.notOurs(name), fmt.Errorf("%q: %w", name, overlay.ErrUnknownGateway))
 	}

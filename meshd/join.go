@@ -38,7 +38,7 @@ process list and the shell history. Quoting and line breaks added by mail or cha
 ignored.
 
 With a reusable or ephemeral ticket, join can precede every start: it keeps a gateway that has joined
-with that ticket, and replaces an ephemeral one that has expired.`,
+with that ticket, and replaces an ephemeral one that has expired, was revoked or had another ticket.`,
 		Example: "  meshd join - < ticket.txt",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {

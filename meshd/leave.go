@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -21,7 +22,7 @@ func checkLeave(t *target, _ []string) (change, error) {
 		return change{unchanged: "this gateway was removed from the mesh already"}, nil
 	}
 	if !removed { // a removed issuer still deletes its key
-		if err := t.CheckMember(); err != nil {
+		if err := cmp.Or(t.CheckMember(), t.checkPermanent()); err != nil {
 			return change{}, err
 		}
 		if err := t.checkOtherIssuer(); err != nil {
@@ -35,7 +36,7 @@ func checkLeave(t *target, _ []string) (change, error) {
 			when(len(t.Self.Routes) > 0, "It stops announcing "+routeList(t.Self.Routes)+"."),
 			when(len(t.Attachments) > 0, fmt.Sprintf("Its %d attached routers and WireGuard peers lose access to the mesh.", len(t.Attachments))),
 			when(len(t.Self.Relaying) > 0, "It relays for other sites, which then need another relay."),
-			when(t.Self.Issuer, "Its issuing key is deleted, and its unused tickets become invalid. Issuers afterwards: "+abbreviate(others)),
+			when(t.Self.Issuer, "Its issuing key is deleted, and its open tickets become invalid, reusable ones too. Issuers afterwards: "+abbreviate(others)),
 			when(t.hasRootKey(), "WARNING: its state directory has the root CA key, possibly the only copy. Save it with meshd authority export FILE."),
 			irreversible,
 		},

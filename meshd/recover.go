@@ -63,7 +63,7 @@ func checkRecover(t *target, req ctl.RecoverRequest) (_ change, err error) {
 				return err
 			}
 			done, err = t.client.Recover(t.cmd.Context(), req)
-			return cli.Hint(err, "keep both secrets, and run meshd recover again with the old one: if it was used, the new one is valid and meshd finishes the recovery by itself")
+			return cli.Hint(err, "keep both secrets, and run the same command again with the old one: if it was used, the new one is valid and meshd finishes the recovery by itself")
 		},
 		verify: func() (string, error) { return recoveryReport(req, done), nil },
 	}, nil
@@ -73,7 +73,8 @@ func recoveryEffects(t *target, req ctl.RecoverRequest, plan overlay.Recovery) [
 	after := issuerNames(plan.Members)
 	demoted := slices.DeleteFunc(t.otherIssuers(), func(name string) bool { return slices.Contains(after, name) || slices.Contains(req.Without, name) })
 	return []string{
-		"\nThese stay members, and unused tickets become invalid. It cannot be undone.",
+		"\nThese stay members. It cannot be undone.",
+		"All " + ticketsEnd,
 		when(len(req.Without) > 0, "Revoked: "+strings.Join(req.Without, ", ")),
 		"Issuers afterwards: " + strings.Join(after, ", "),
 		when(len(demoted) > 0, "No longer issuers: "+strings.Join(demoted, ", ")),

@@ -7,6 +7,7 @@ import (
 	"net/http"
 	"slices"
 	"strings"
+	"time"
 
 	"github.com/spf13/cobra"
 
@@ -50,7 +51,11 @@ func checkRemove(t *target, name string, stolen bool) (change, error) {
 		return change{}, explainRemoval(t, name, err)
 	}
 	printListing(t.cmd, removal)
-	effects := []string{"\nThese will be revoked, and their routes withdrawn. " + irreversible}
+	tickets, err := t.client.Tickets(t.cmd.Context())
+	if err != nil {
+		return change{}, err
+	}
+	effects := append([]string{"\nThese will be revoked, and their routes withdrawn. " + irreversible}, ticketsThatStay(tickets.Tickets, removal)...)
 	for _, m := range removal.Members {
 		if m.Issuer && stolen {
 			return change{}, cli.Hint(fmt.Errorf("%s is an issuer: an attacker with its keys could issue new certificates; nothing was changed", m.Gateway),
@@ -78,6 +83,18 @@ func checkRemove(t *target, name string, stolen bool) (change, error) {
 		},
 		verify: t.revocationOf(revoked, report),
 	}, nil
+}
+
+// ticketsThatStay warns of the reusable tickets with which a removed machine can join its site again.
+func ticketsThatStay(all []overlay.TicketStatus, removal ctl.Listing) (warnings []string) {
+	for _, t := range all {
+		open := t.Uses != 0 && t.Used.IsZero() && time.Now().Before(t.Expiry)
+		cancelled := slices.ContainsFunc(removal.Tickets, func(c overlay.TicketStatus) bool { return c.ID == t.ID })
+		if open && !cancelled && slices.ContainsFunc(removal.Members, func(m overlay.Member) bool { return m.Site == t.Site }) {
+			warnings = append(warnings, fmt.Sprintf("WARNING: a machine that has the reusable ticket of site %s can join again with it. To prevent that: meshd tickets cancel %.8s", t.Site, t.ID))
+		}
+	}
+	return warnings
 }
 
 func explainRemoval(t *target, name string, err error) error {

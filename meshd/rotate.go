@@ -1,6 +1,7 @@
 package main
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -24,14 +25,15 @@ func newRotate() *cobra.Command {
 }
 
 func checkRotateGateway(t *target, _ []string) (change, error) {
-	err := t.CheckMember()
+	err := cmp.Or(t.CheckMember(), t.checkPermanent())
 	if err == nil && !t.Self.Issuer {
 		err = t.checkOtherIssuer()
 	}
 	return change{
 		effects: []string{
 			t.Self.Gateway + " gets new keys, and with them another ID and overlay address. It cannot be undone.",
-			"Its traffic pauses for a few round trips, attached routers reconnect, and its unused tickets become invalid.",
+			"Its traffic pauses for a few round trips, and attached routers reconnect.",
+			when(t.Self.Issuer, "Its "+ticketsEnd),
 			"Its impairments end, and earlier backups of its state directory no longer work.",
 		},
 		act: func() error {
