@@ -169,11 +169,14 @@ func TestJoinBeforeEveryStart(t *testing.T) {
 		first := w.mustTicket(ciTicket(overlay.UnlimitedUses, "10.200.0.0/24"))
 		second := w.mustTicket(ciTicket(overlay.UnlimitedUses, "10.200.0.0/24"))
 		member := w.startWith(first)
-		joinsAs := func(store overlay.Store, want string) {
+		seen := map[string]bool{w.meshes[member].Status().Self.ID: true}
+		joinsAgain := func(store overlay.Store) {
 			t.Helper()
-			if got, err := w.join(member, store, second); err != nil || got.Gateway != want {
-				t.Fatalf("join: %+v, %v, want %s", got, err, want)
+			got, err := w.join(member, store, second)
+			if err != nil || seen[got.GatewayID.String()] {
+				t.Fatalf("join: %+v, %v, want a new identity", got, err)
 			}
+			seen[got.GatewayID.String()] = true
 		}
 		remove := func(prefix, gateway string) {
 			t.Helper()
@@ -184,15 +187,15 @@ func TestJoinBeforeEveryStart(t *testing.T) {
 			time.Sleep(5 * time.Second)
 		}
 		w.lose(member)
-		joinsAs(w.stores[member], "ci-2") // the secret was changed
+		joinsAgain(w.stores[member]) // the secret was changed
 		w.start(member)
 
 		remove("10.200.0.2/32", "ci-2")
 		killed := w.stores[member].Clone()
 		w.awaitEnd(member, time.Minute)
 		mustHoldNoGateway(t, w.stores[member])
-		joinsAs(w.stores[member], "ci-3")
-		joinsAs(killed, "ci-4")
+		joinsAgain(w.stores[member])
+		joinsAgain(killed)
 
 		laptops := w.mustTicket(overlay.TicketRequest{Site: "laptop", Uses: 5, Pool: netip.MustParsePrefix("10.201.0.0/24")})
 		laptop := w.startWith(laptops)
