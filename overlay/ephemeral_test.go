@@ -277,3 +277,20 @@ func TestManyMembersJoinAtOnceFromOneAddress(t *testing.T) {
 		}
 	})
 }
+
+func TestEphemeralMemberThatExpiredDuringAPauseLeavesTheDisk(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newIssuer(t)
+		defer w.stop()
+		job := w.startWith(w.mustTicket(ciTicket(3, "10.200.0.0/24")))
+		w.routesTo("10.200.0.1/32", "ci-1", 0)
+		w.kill(job)
+		w.lose(0)
+		time.Sleep(time.Hour)
+		w.start(0)
+		time.Sleep(time.Minute)
+		if records := w.stores[0].Files()["records"]; bytes.Contains(records, []byte("ci-1")) {
+			t.Errorf("records: %q", records)
+		}
+	})
+}

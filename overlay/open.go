@@ -123,6 +123,7 @@ func (m *Mesh) open(ctx context.Context) (err error) {
 		m.hooks.Opened(inside{m})
 	}
 	m.registry.Restore()
+	m.saver.Dirty.Fire() // the stored records may have expired while this gateway was off
 	m.publisher.CheckMembership()
 	return m.reconciler.ApplyFirst(ctx)
 }
