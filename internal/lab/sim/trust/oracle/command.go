@@ -180,8 +180,8 @@ func (o *Oracle) remove(now time.Time, at, m *member, ok bool) {
 func (o *Oracle) Recovered(now time.Time, at int, r release.Recovery, without []int, stolen bool) {
 	root, f := o.member(at), o.newFact()
 	known := o.reachable(root)
-	o.recoveries = append(o.recoveries, recovery{f, now})
-	root.epoch = len(o.recoveries)
+	o.recoveries = append(o.recoveries, recovery{f, now, stolen})
+	root.epoch, root.stolenCA = len(o.recoveries), false
 	root.learn(f)
 	for _, t := range o.tickets {
 		t.cancelled = append(t.cancelled, f)

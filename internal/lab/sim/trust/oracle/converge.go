@@ -72,6 +72,8 @@ func (o *Oracle) exclusion(now time.Time, m *member, known knowledge) Exclusion 
 	switch {
 	case m.excluded != "":
 		return m.excluded
+	case m.stolenCA:
+		return StolenBackup
 	case m.ephemeral() && len(m.ticket.cancelled) > 0:
 		return EphemeralEnd
 	case !m.notAfter.IsZero() && now.Sub(m.notAfter) > grace:
@@ -108,8 +110,18 @@ func (o *Oracle) unserved(now time.Time, m *member) Exclusion {
 		return NoIssuer
 	case expired && (m.view.Previous || !slices.ContainsFunc(issuers, func(i *member) bool { return !i.view.Previous })):
 		return ExpiredOld
+	case expired && !slices.Contains(issuers, m) && !o.hasForwarder(now, m):
+		return NoForwarder
 	}
 	return ""
+}
+
+// hasForwarder reports whether a member has met a reachable gateway that takes a renewal request. The previous
+// release has no such request, and tells an expired member of no other gateway.
+func (o *Oracle) hasForwarder(now time.Time, m *member) bool {
+	return slices.ContainsFunc(o.running(), func(f *member) bool {
+		return f != m && f.view.Part == m.view.Part && !f.view.Previous && (m.dials(now, f) || f.dials(now, m))
+	})
 }
 
 // issuersOf returns the working issuers that a member can find through gateways that have met.

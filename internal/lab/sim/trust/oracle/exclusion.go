@@ -21,12 +21,14 @@ const (
 	NoIssuer      Exclusion = "no issuer is reachable"
 	Faulty        Exclusion = "its disk is full, or its clock or its issuer's is wrong"
 	ExpiredOld    Exclusion = "expired, and it or every reachable issuer runs the previous release"
+	NoForwarder   Exclusion = "expired, and every reachable gateway that it has met runs the previous release"
 	AwayTooLong   Exclusion = "expired for more than a year"
 	FromTheFuture Exclusion = "certified by a clock that was more than four weeks ahead"
 	NameTwice     Exclusion = "its name was given twice by issuers that could not reach each other"
 	OldKeys       Exclusion = "restored from before its key rotation"
 	NotRecovered  Exclusion = "unknown to the gateway that ran a recovery"
 	StolenOffline Exclusion = "offline during a recovery with --stolen"
+	StolenBackup  Exclusion = "restored from before a recovery with --stolen"
 	EphemeralEnd  Exclusion = "ephemeral, and stopped, cancelled or without its issuer"
 
 	replaced Exclusion = "replaced" // as intended: not counted

@@ -37,21 +37,24 @@ func (v *View) sound() bool { return v.clockRight() && !v.DiskFull }
 
 // Backup is what a copy of a disk knows.
 type Backup struct {
-	disk     knowledge
-	met      map[*member]time.Time
-	notAfter time.Time
+	disk       knowledge
+	met        map[*member]time.Time
+	notAfter   time.Time
+	recoveries int // how many had run
+	stolenCA   bool
 }
 
 // Backup returns the knowledge of a machine's disk.
 func (o *Oracle) Backup(machine int) Backup {
 	m := o.member(machine)
-	return Backup{m.disk, maps.Clone(m.met), m.notAfter}
+	return Backup{m.disk, maps.Clone(m.met), m.notAfter, len(o.recoveries), m.stolenCA}
 }
 
 // Restored sets a stopped machine back to a backup.
 func (o *Oracle) Restored(machine int, b Backup) {
 	m := o.member(machine)
 	m.memory, m.disk, m.met, m.notAfter, m.interrupted = b.disk, b.disk, maps.Clone(b.met), b.notAfter, true
+	m.stolenCA = b.stolenCA || slices.ContainsFunc(o.recoveries[b.recoveries:], func(r recovery) bool { return r.stolen })
 }
 
 // Stopped records that a gateway has stopped or crashed.

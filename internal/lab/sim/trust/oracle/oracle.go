@@ -123,6 +123,7 @@ type member struct {
 	certificate  fact      // its latest one
 	notAfter     time.Time // of the certificate on its disk
 	epoch        int       // how many recoveries that certificate has followed
+	stolenCA     bool      // a restore has brought back a certificate of a CA that was declared stolen
 	latestExpiry time.Time
 	claims       []*claim
 	removals     []removal
@@ -151,8 +152,9 @@ type removal struct {
 }
 
 type recovery struct {
-	fact fact
-	at   time.Time
+	fact   fact
+	at     time.Time
+	stolen bool
 }
 
 // claim is one grant of a prefix to a member.

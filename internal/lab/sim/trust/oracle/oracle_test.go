@@ -123,3 +123,39 @@ func TestOracleFindsEachViolationAndExcusesOnlyWhatNoGatewayCouldKnow(t *testing
 		}
 	}
 }
+
+func TestOnlyABackupFromBeforeAStolenRecoveryIsExcluded(t *testing.T) {
+	for _, stolen := range []bool{false, true} {
+		m := newMesh()
+		before := m.Backup(1)
+		m.Recovered(m.now, 0, release.Recovery{Members: []release.Member{{ID: "b"}, {ID: "c"}}}, nil, stolen)
+		after := m.Backup(1)
+		m.restore(1, before)
+		m.StartFailed(m.now, View{Machine: 1}, errors.New("revoked"))
+		if (m.Violation() == nil) != stolen || (m.Excluded[StolenBackup] == 1) != stolen {
+			t.Errorf("stolen %v: violation %v, exclusions %v", stolen, m.Violation(), m.Excluded)
+		}
+		if m.restore(1, after); !m.InGoodStanding(m.now, 1) {
+			t.Errorf("stolen %v: a backup from after the recovery is excluded", stolen)
+		}
+	}
+}
+
+func TestAnExpiredMemberIsExcludedOnlyIfAllThatItHasMetRunThePreviousRelease(t *testing.T) {
+	for _, previous := range []bool{false, true} {
+		m := newMesh()
+		m.views[0].Previous, m.views[1].Issuer = previous, true
+		m.ticket(3, "d", 3)
+		id := m.identity("d", 3)
+		m.Joined(m.now, 3, 0, 3, id)
+		m.now = m.now.Add(40 * day)
+		for i := range m.views {
+			m.views[i].NotAfter = m.now.Add(30 * day)
+		}
+		m.views = append(m.views, View{Machine: 3, Status: release.Status{ID: "d", NotAfter: id.NotAfter, Granted: id.Prefixes}})
+		m.converge()
+		if (m.Violation() == nil) != previous || (m.Excluded[NoForwarder] == 1) != previous {
+			t.Errorf("previous %v: violation %v, exclusions %v", previous, m.Violation(), m.Excluded)
+		}
+	}
+}
