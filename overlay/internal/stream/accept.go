@@ -15,6 +15,10 @@ import (
 // serveAccepted serves an accepted connection: first its introduction, then its streams, or one
 // enrolment.
 func (t *Transport) serveAccepted(q *quic.Conn) {
+	if pausedInHandshake(q) {
+		t.drop(q, codeClosed, "idle")
+		return
+	}
 	if !t.track(q) {
 		t.drop(q, codeClosed, "closed")
 		return

@@ -214,6 +214,10 @@ func (t *Transport) dial(ctx context.Context, to netip.AddrPort) (*quic.Conn, er
 	if err != nil {
 		return nil, t.translate(err)
 	}
+	if pausedInHandshake(q) {
+		t.drop(q, codeClosed, "idle")
+		return nil, errPaused
+	}
 	if !t.track(q) {
 		t.drop(q, codeClosed, "closed")
 		return nil, ErrClosed

@@ -235,7 +235,7 @@ func (t *Transport) listen() (*quic.Listener, error) {
 	t.running = true
 	// The token key stays nil: quic-go draws one, so that tokens of an earlier start are worthless.
 	t.quic = &quic.Transport{
-		Conn:                             t.guard,
+		Conn:                             &idleCloser{guard: t.guard, closeAll: t.closeIdle, last: time.Now()},
 		ConnectionIDGenerator:            t.guard.ids,
 		StatelessResetKey:                resetKey(t.cfg.Identity),
 		MaxTokenAge:                      2 * handshakeIdle,
