@@ -42,15 +42,16 @@ func draw(w *world, seed uint64, n int) {
 	})
 	d.episodes = d.vary([]choice{
 		{6, d.command}, {7, d.diskFault}, {6, d.rollBack}, {6, d.split}, {3, d.absence}, {2, d.wrongClock}, {3, d.idle}, {2, d.longPause},
-		{1, d.oldBackup}, {1, d.lose},
+		{1, d.oldBackup}, {1, d.lose}, {3, d.scenario},
 	})
 	for range 2 + d.rand.IntN(2) {
 		d.admitAs(d.machine(0), d.next(), d.next())
 	}
-	if d.chance(2) {
+	d.budget = n
+	d.scenario() // before other faults and a second issuer can hide its effect
+	if d.repair(); d.chance(2) {
 		d.appoint()
 	}
-	d.budget = n
 	for idle := 0; d.budget > 0 && idle < 100 && w.oracle.Violation() == nil; idle++ {
 		d.one(d.episodes)
 		d.repair()
