@@ -170,7 +170,7 @@ func (o *Oracle) Left(now time.Time, machine int, ok bool) {
 
 func (o *Oracle) remove(now time.Time, at, m *member, ok bool) {
 	f := o.newFact()
-	m.removals = append(m.removals, removal{f, now})
+	m.removals = append(m.removals, removal{fact: f, at: now, by: at, previous: at != nil && at.view != nil && at.view.Previous})
 	if ok {
 		at.learn(f)
 	}
@@ -201,6 +201,15 @@ func (o *Oracle) Recovered(now time.Time, at int, r release.Recovery, without []
 			m.exclude(NotRecovered)
 		case stolen && slices.Contains(r.Behind, m.name):
 			m.exclude(StolenOffline)
+		}
+		for i, gone := range m.removals {
+			if !kept || gone.by == nil || gone.undoneIn != 0 || root.memory.has(gone.fact) {
+				continue
+			}
+			dropped := slices.ContainsFunc(without, func(n int) bool { return o.member(n) == gone.by })
+			if stolen || dropped || gone.previous || root.view.Previous {
+				m.removals[i].undoneIn = root.epoch
+			}
 		}
 		if kept && !slices.Contains(r.Behind, m.name) {
 			m.epoch = root.epoch

@@ -45,7 +45,7 @@ func (o *Oracle) Fail(v *Violation) { o.fail(v.Invariant, "%s", v.Text) }
 // acceptsRemoved describes a gateway that m accepts although its removal is known.
 func (o *Oracle) acceptsRemoved(m *member, known knowledge) string {
 	for _, gone := range o.members {
-		if gone == m || !gone.removedIn(known) {
+		if gone == m || !gone.refusedIn(known) {
 			continue
 		}
 		for _, id := range gone.ids {
@@ -224,6 +224,8 @@ func (o *Oracle) count(now time.Time) {
 			case !m.view.accepts(gone.view.ID) && gone.removedIn(o.connected(m)):
 				o.Checked[Removal]++
 			case !m.view.accepts(gone.view.ID):
+			case gone.removedIn(o.connected(m)) && !gone.refusedIn(o.connected(m)):
+				o.Excluded[RemovalUndone]++
 			case m.view.Previous && gone.removedIn(o.connected(m)):
 				o.Excluded[RemovalPrevious]++
 			case now.Sub(gone.removals[0].at) > revocationLasts && gone.removedIn(o.heard):

@@ -10,6 +10,8 @@ const (
 	RemovalUnknown  Exclusion = "removal: no reachable gateway knows of it"
 	RemovalExpired  Exclusion = "removal: older than 13 months, and no reachable issuer has it in its ledger"
 	RemovalPrevious Exclusion = "removal: the previous release drops it after 30 days, or at a recovery"
+	RemovalUnsaved  Exclusion = "removal: a crash came before the retry of a failed write"
+	RemovalUndone   Exclusion = "removal: a recovery missed it, and cannot take it over from its issuer"
 	GrantUnknown    Exclusion = "prefix granted twice: no reachable issuer knew of the first grant"
 	GrantUndone     Exclusion = "grant or release: unknown to the gateway that ran a recovery"
 	LeaseKept       Exclusion = "ephemeral members stay in a ledger: another issuer is missing, or its own key was replaced"
@@ -24,6 +26,7 @@ const (
 	NoForwarder   Exclusion = "expired, and every reachable gateway that it has met runs the previous release"
 	AwayTooLong   Exclusion = "expired for more than a year"
 	FromTheFuture Exclusion = "certified by a clock that was more than four weeks ahead"
+	StoppedAhead  Exclusion = "stopped while its clock was far ahead: starts once the stored time is removed"
 	NameTwice     Exclusion = "its name was given twice by issuers that could not reach each other"
 	OldKeys       Exclusion = "restored from before its key rotation"
 	NotRecovered  Exclusion = "unknown to the gateway that ran a recovery"
@@ -51,6 +54,8 @@ const (
 	previousRevocationLasts = 30 * day
 	// overlap is how long a recovery leaves the old root CA key valid.
 	overlap = 30 * day
+	// writeRetry is how soon a failed write is repeated: after 5 s, and a short delay that merges writes.
+	writeRetry = 5100 * time.Millisecond
 	// ephemeralGone is how long after it has stopped an ephemeral member has disappeared.
 	ephemeralGone = 30 * time.Minute
 )

@@ -3,6 +3,7 @@ package oracle
 import (
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/sim/trust/release"
@@ -11,12 +12,13 @@ import (
 // View is what a running gateway says, and its circumstances.
 type View struct {
 	release.Status
-	Machine  int
-	Part     int               // its side of the partition
-	Clock    time.Duration     // the error of its wall clock
-	Files    map[string][]byte // its state
-	DiskFull bool
-	Previous bool // it runs the previous release
+	Machine     int
+	Part        int               // its side of the partition
+	Clock       time.Duration     // the error of its wall clock
+	Files       map[string][]byte // its state
+	DiskFull    bool
+	WriteFailed time.Time // when a write last failed
+	Previous    bool      // it runs the previous release
 }
 
 // The values of overlay.PeerState that the oracle tells apart.
@@ -34,6 +36,9 @@ func (v *View) accepts(id string) bool {
 func (v *View) clockRight() bool { return v.Clock.Abs() < time.Hour }
 
 func (v *View) sound() bool { return v.clockRight() && !v.DiskFull }
+
+// retrying reports whether a write that has failed need not have been repeated yet.
+func (v *View) retrying(now time.Time) bool { return now.Sub(v.WriteFailed) < writeRetry }
 
 // Backup is what a copy of a disk knows.
 type Backup struct {
@@ -57,10 +62,19 @@ func (o *Oracle) Restored(machine int, b Backup) {
 	m.stolenCA = b.stolenCA || slices.ContainsFunc(o.recoveries[b.recoveries:], func(r recovery) bool { return r.stolen })
 }
 
+// Crashed is Stopped for a gateway that could not repeat its failed writes.
+func (o *Oracle) Crashed(now time.Time, machine int) {
+	if m := o.member(machine); m.view != nil && m.view.retrying(now) && m.unsaved.set().Sign() != 0 {
+		m.disk = m.disk.minus(m.unsaved)
+		o.Excluded[RemovalUnsaved]++
+	}
+	o.Stopped(now, machine)
+}
+
 // Stopped records that a gateway has stopped or crashed.
 func (o *Oracle) Stopped(now time.Time, machine int) {
 	m := o.member(machine)
-	m.memory, m.view, m.settled, m.seen = m.disk, nil, false, now
+	m.memory, m.view, m.settled, m.seen, m.unsaved = m.disk, nil, false, now, knowledge{}
 	if m.ephemeral() {
 		m.exclude(EphemeralEnd)
 	}
@@ -71,6 +85,17 @@ func (o *Oracle) Repartitioned() {
 	for _, m := range o.members {
 		m.settled = false
 	}
+}
+
+// MayRemoveTime reports whether a start has failed with the advice to remove the stored time, and the gateway has
+// indeed run with a clock that was past the end of its certificate and has been set back since.
+func (o *Oracle) MayRemoveTime(now time.Time, v View, err error) bool {
+	m := o.member(v.Machine)
+	if !strings.Contains(err.Error(), `remove the file "time"`) || !m.latestClock.After(later(m.notAfter, now.Add(v.Clock))) {
+		return false
+	}
+	o.Excluded[StoppedAhead]++
+	return true
 }
 
 // StartFailed checks whether a gateway was allowed not to start. v has its circumstances.
@@ -128,7 +153,7 @@ func (o *Oracle) follow(now time.Time, m *member) {
 	}
 	m.learn(m.ran)
 	m.interrupted = m.interrupted || !m.seen.IsZero() && now.Sub(m.seen) > fresh || !v.clockRight()
-	m.issuer = v.Issuer
+	m.issuer, m.latestClock = v.Issuer, later(m.latestClock, now.Add(v.Clock))
 	m.seen, m.issued, m.latestExpiry = now, m.issued || v.Issuer, later(m.latestExpiry, v.NotAfter)
 	if i := slices.Index(m.ids, v.ID); i < 0 {
 		m.ids = append(m.ids, v.ID)
@@ -268,6 +293,7 @@ func (o *Oracle) Converged(now time.Time) {
 		if m.view.DiskFull {
 			continue
 		}
+		o.trackUnsaved(now, m)
 		if m.disk = m.memory; !m.view.Issuer {
 			o.heard = o.heard.union(m.disk)
 		}
@@ -278,6 +304,21 @@ func (o *Oracle) Converged(now time.Time) {
 		}
 	}
 	o.count(now)
+}
+
+// trackUnsaved records the removals that a gateway has heard of while it could not write.
+func (o *Oracle) trackUnsaved(now time.Time, m *member) {
+	if !m.view.retrying(now) {
+		m.unsaved = knowledge{}
+		return
+	}
+	for _, gone := range o.members {
+		for _, r := range gone.removals {
+			if m.memory.has(r.fact) && !m.disk.has(r.fact) {
+				m.unsaved = m.unsaved.with(r.fact)
+			}
+		}
+	}
 }
 
 // Ended records that a gateway has ended by itself.

@@ -109,6 +109,7 @@ type member struct {
 	ticket     *ticket  // nil for the founder
 
 	memory, disk knowledge
+	unsaved      knowledge             // the removals in disk that still wait for the retry of a write
 	met          map[*member]time.Time // when it last stored the address of a peer that answered
 	own          knowledge             // ledger facts that its certificates show
 	view         *View                 // nil: does not run
@@ -125,6 +126,7 @@ type member struct {
 	epoch        int       // how many recoveries that certificate has followed
 	stolenCA     bool      // a restore has brought back a certificate of a CA that was declared stolen
 	latestExpiry time.Time
+	latestClock  time.Time // the latest time that its clock has shown while it ran
 	claims       []*claim
 	removals     []removal
 	rivals       []*member // that may keep its name
@@ -146,9 +148,17 @@ func (m *member) removedIn(k knowledge) bool {
 	return slices.ContainsFunc(m.removals, func(r removal) bool { return k.has(r.fact) })
 }
 
+// refusedIn is removedIn without the removals that do not cover the member's certificate since a recovery.
+func (m *member) refusedIn(k knowledge) bool {
+	return slices.ContainsFunc(m.removals, func(r removal) bool { return k.has(r.fact) && (r.undoneIn == 0 || m.epoch < r.undoneIn) })
+}
+
 type removal struct {
-	fact fact
-	at   time.Time
+	fact     fact
+	at       time.Time
+	by       *member // nil: not known
+	previous bool    // by ran the previous release, which keeps no tombstone
+	undoneIn int     // the number of the recovery that has undone it; zero: none
 }
 
 type recovery struct {

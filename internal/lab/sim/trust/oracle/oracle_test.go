@@ -71,6 +71,23 @@ func (m *mesh) restore(machine int, b Backup) {
 	m.Restored(machine, b)
 }
 
+// crashAfterFailedWrite has b hear of a removal while a write fails, crash after d, and start without the removal.
+func (m *mesh) crashAfterFailedWrite(d time.Duration) {
+	m.removeC(0, 1)
+	m.views[1].WriteFailed = m.now
+	m.converge()
+	m.now = m.now.Add(d)
+	m.Crashed(m.now, 1)
+	m.views[1].Part, m.views[1].Peers["c"] = 1, up
+}
+
+// recoverWithoutRemoval has b run a recovery that keeps c, whose removal only a knows. a then accepts c again.
+func (m *mesh) recoverWithoutRemoval(stolen bool) {
+	m.removeC(0)
+	m.Recovered(m.now, 1, release.Recovery{Members: []release.Member{{ID: "a"}, {ID: "b"}, {ID: "c"}}}, nil, stolen)
+	m.views[0].Peers["c"], m.views[0].Routes[prefix(2)] = up, "c"
+}
+
 func TestOracleFindsEachViolationAndExcusesOnlyWhatNoGatewayCouldKnow(t *testing.T) {
 	for _, c := range []struct {
 		name string
@@ -86,6 +103,10 @@ func TestOracleFindsEachViolationAndExcusesOnlyWhatNoGatewayCouldKnow(t *testing
 			m.converge()
 			m.views[1].Part, m.views[1].Peers["c"] = 1, up
 		}, Removal},
+		{"a crash precedes the retry of a write", func(m *mesh) { m.crashAfterFailedWrite(4 * time.Second) }, ""},
+		{"a write is not retried", func(m *mesh) { m.crashAfterFailedWrite(6 * time.Second) }, Removal},
+		{"a recovery loses a removal", func(m *mesh) { m.recoverWithoutRemoval(false) }, Removal},
+		{"a recovery from theft ignores a removal", func(m *mesh) { m.recoverWithoutRemoval(true) }, ""},
 		{"only a lost disk knew of a removal", func(m *mesh) {
 			b := m.Backup(0)
 			m.removeC()

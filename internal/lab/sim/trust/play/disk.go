@@ -8,6 +8,7 @@ import (
 	"slices"
 	"sync"
 	"syscall"
+	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/sim/trust/schedule"
 )
@@ -23,6 +24,7 @@ type disk struct {
 	writes  int
 	full    bool
 	crashed bool
+	failed  time.Time // of the last write that failed
 	hits    map[schedule.Op]int
 }
 
@@ -62,6 +64,19 @@ func (d *disk) state() (full, crashed bool) {
 	return d.full, d.crashed
 }
 
+func (d *disk) lastFailure() time.Time {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	return d.failed
+}
+
+// remove deletes a file as the operator does: no fault hits it.
+func (d *disk) remove(name string) {
+	d.mu.Lock()
+	defer d.mu.Unlock()
+	delete(d.files, name)
+}
+
 func (d *disk) snapshot() map[string][]byte {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -97,6 +112,7 @@ func (s store) Save(name string, b []byte) error {
 		return err
 	}
 	if s.full {
+		s.failed = time.Now()
 		return fmt.Errorf("store %s: %w", name, syscall.ENOSPC)
 	}
 	s.files[name] = slices.Clone(b)
@@ -135,5 +151,6 @@ func (s store) writeLocked() error {
 		s.full = true
 		return nil
 	}
+	s.failed = time.Now()
 	return syscall.EIO
 }

@@ -37,6 +37,7 @@ func (d *drawer) removeDuringDiskFault() {
 	}
 	d.step(schedule.Step{Op: schedule.Remove, At: at.number, Of: of.number})
 	d.on(m, schedule.FreeDisk)
+	d.step(schedule.Step{Op: schedule.Wait, For: hop}) // for the retry of the write
 	d.on(m, oneOf(d, schedule.Crash, schedule.Stop))
 	d.step(schedule.Step{Op: schedule.Partition, Side: []int{m.number}, Hurry: true})
 	d.on(m, schedule.Start)

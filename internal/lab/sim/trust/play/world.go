@@ -155,7 +155,7 @@ func (m *machine) view() oracle.View {
 	full, _ := m.disk.state()
 	return oracle.View{
 		Status: m.status, Machine: m.number, Part: m.part, Clock: time.Duration(m.clock.Load()),
-		Files: m.disk.snapshot(), DiskFull: full, Previous: m.previous,
+		Files: m.disk.snapshot(), DiskFull: full, WriteFailed: m.disk.lastFailure(), Previous: m.previous,
 	}
 }
 
@@ -165,6 +165,9 @@ func (w *world) start(m *machine) error {
 		return err
 	}
 	if err != nil {
+		if w.oracle.MayRemoveTime(time.Now(), m.view(), err) {
+			m.disk.remove("time")
+		}
 		if g, err = m.release().Open(context.Background(), w.host(m)); err != nil { // a single write may have failed
 			w.oracle.StartFailed(time.Now(), m.view(), err)
 			return err
@@ -188,7 +191,7 @@ func (w *world) crash(m *machine) {
 		m.disk.crash()
 		go m.gateway.Close() //nolint:errcheck // it has neither disk nor network
 		m.gateway = nil
-		w.oracle.Stopped(time.Now(), m.number)
+		w.oracle.Crashed(time.Now(), m.number)
 	}
 }
 
