@@ -148,19 +148,21 @@ func TestPortInUseIsNamed(t *testing.T) {
 func TestFullDiskChangesNothing(t *testing.T) {
 	w := netlabtest.Start(t, newTopology())
 	netlabtest.Snapshots(t, w, "gw10")
-	// A gateway of which some kilobytes remain free, and one that never had room.
+	// A gateway on a full disk runs and warns, and fails when it cannot save at the stop. Another never had room.
 	const script = `
 mkdir small; mount -t tmpfs -o size=256k tmpfs small
 "$meshd" init --mesh planet --site 10 --prefix 192.168.10.0/24 --state small/state >recovery
 dd if=/dev/zero of=small/filler bs=1k 2>dd.err || true
 sha256sum small/state/* >before
 set +e
-"$meshd" run --state small/state 2>run.err; echo run $?
+"$meshd" run --state small/state 2>run.err &
+until "$meshd" status --json 2>&1 | grep -q 'no space left' || ! kill -0 $!; do sleep 0.1; done
+kill $!; wait $!; echo run $?
 "$meshd" init --mesh planet --site 10 --prefix 192.168.10.0/24 --state small/other >out 2>init.err; echo init $?
 set -e
 sha256sum -c --quiet before
 ls small/other 2>/dev/null | grep -v lock || true
-grep -h '' run.err init.err >&2
+grep -hv level= run.err init.err >&2
 umount small
 `
 	code, stdout, stderr := shell(t, w.Host("gw10"), program(t), script)

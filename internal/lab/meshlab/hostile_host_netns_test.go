@@ -60,8 +60,10 @@ func TestBadHostGivesOneClearLineAndChangesNothing(t *testing.T) {
 		{"damaged records", `head -c 100 /dev/urandom > "$2/records"; "$1" run --state "$2"; c=$?; rm "$2/records"; exit $c`, []string{"records", "damaged"}},
 		{"full disk at init", `mkdir /run/full; mount -t tmpfs -o size=16k none /run/full; head -c 20k /dev/zero > /run/full/fill 2>/dev/null; ` +
 			`"$1" init --mesh m --site s --prefix 10.1.0.0/16 --state /run/full/state; c=$?; test -e /run/full/state/certificate && c=9; umount /run/full; exit $c`, []string{"no space left"}},
+		// meshd runs and warns, and fails when it cannot save at the stop.
 		{"full disk at run", `cp -r "$2" /run/copy; mkdir /run/full2; mount -t tmpfs -o size=64k none /run/full2; cp -r /run/copy /run/full2/state; ` +
-			`head -c 100k /dev/zero > /run/full2/fill 2>/dev/null; "$1" run --state /run/full2/state; c=$?; umount /run/full2; exit $c`, []string{"no space left"}},
+			`head -c 100k /dev/zero > /run/full2/fill 2>/dev/null; "$1" run --state /run/full2/state & ` +
+			`until "$1" status --json 2>&1 | grep -q 'no space left' || ! kill -0 $!; do sleep 0.1; done; kill $!; wait $!; c=$?; umount /run/full2; exit $c`, []string{"no space left"}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			before, err := gw10.Snapshot(t.Context())
