@@ -123,7 +123,9 @@ func (m *Mesh) open(ctx context.Context) (err error) {
 		m.hooks.Opened(inside{m})
 	}
 	m.registry.Restore()
-	m.saver.Dirty.Fire() // the stored records may have expired while this gateway was off
+	if m.registry.ExpiredWhileOff() { // only then: a write delays the next, which stores the first peers
+		m.saver.Dirty.Fire()
+	}
 	m.publisher.CheckMembership()
 	return m.reconciler.ApplyFirst(ctx)
 }

@@ -74,6 +74,7 @@ func (g *Registry) loadExpired() error {
 	if len(expired) == 0 {
 		return nil
 	}
+	g.expiredWhileOff = true
 	// The revocation of a record may have expired with it, while this gateway was off.
 	raws, err := state.LoadList(g.self.Store, fileRevocations)
 	revocations := trust.NewRevocations(g.self.Root)
@@ -83,6 +84,9 @@ func (g *Registry) loadExpired() error {
 	g.updateExpired(slices.DeleteFunc(expired, func(r *record.Record) bool { return revocations.Revoked(r.Chain) }))
 	return err
 }
+
+// ExpiredWhileOff reports whether records of the last run had expired at this start.
+func (g *Registry) ExpiredWhileOff() bool { return g.expiredWhileOff }
 
 // ExpiredEndpoints returns the last validated endpoints of the members of Registry.Expired.
 func (t *Table) ExpiredEndpoints() (out []netip.AddrPort) {

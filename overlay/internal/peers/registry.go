@@ -50,12 +50,13 @@ type Registry struct {
 	report   *telemetry.Reporter
 	listener RegistryListener
 
-	book        *record.Book
-	revocations *trust.Revocations
-	archive     *trust.Revocations          // see fileExpired
-	stored      [][]byte                    // records of the last run, until Restore
-	replaced    atomic.Pointer[replacement] // the latest; an earlier gateway introduces itself again
-	policy      policyState
+	book            *record.Book
+	revocations     *trust.Revocations
+	archive         *trust.Revocations // see fileExpired
+	stored          [][]byte           // records of the last run, until Restore
+	expiredWhileOff bool
+	replaced        atomic.Pointer[replacement] // the latest; an earlier gateway introduces itself again
+	policy          policyState
 
 	expiredMu sync.Mutex // guards expired
 	expired   []*record.Record
