@@ -249,6 +249,7 @@ func (m *Mesh) openDevice() (wgdev.Device, error) {
 		MTU:          m.cfg.MTU,
 		Addresses:    []netip.Addr{m.self.Overlay},
 		Bind:         m.port.Bind(),
+		ShortBuffers: true,
 		PrivateKey:   m.self.Keys.WireGuard,
 		EndpointText: m.port.EndpointText,
 		Library:      m.cfg.Datapath == DatapathWireGuardGo,

@@ -147,6 +147,9 @@ type Config struct {
 	Bubble bool
 	// Library selects wireguard-go as the driver instead of package wgfast.
 	Library bool
+	// ShortBuffers says that Bind accepts few and short receive buffers, as that of package link does.
+	// wireguard-go's needs a whole batch of 64 KiB each.
+	ShortBuffers bool
 	// Logger receives log messages; nil discards them.
 	Logger *slog.Logger
 }

@@ -25,7 +25,7 @@ type fast struct {
 func newFast(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
 	log := newLogger(c.Logger)
 	dev, err := wgfast.New(wgfast.Config{
-		Interface: t, Bind: bind, Compact: c.Kind == InProcess, Private: wgfast.Key(c.PrivateKey.Bytes()),
+		Interface: t, Bind: bind, Compact: c.Kind == InProcess && c.ShortBuffers, Private: wgfast.Key(c.PrivateKey.Bytes()),
 		Trouble: func(what string, err error) { log.Errorf("%s: %v", what, err) },
 	})
 	if err != nil {
