@@ -3,6 +3,7 @@ package overlay_test
 import (
 	"fmt"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -105,14 +106,14 @@ func TestGatewayStoppedWhileItsClockWasFarAhead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
 		defer w.stop()
-		ahead := time.Duration(0)
+		var ahead atomic.Int64
 		cfg := w.config(1)
-		cfg.Now = func() time.Time { return time.Now().Add(ahead) }
+		cfg.Now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
 		m, err := overlay.Open(t.Context(), cfg)
 		if err != nil {
 			t.Fatal(err)
 		}
-		ahead = 40 * day
+		ahead.Store(int64(40 * day))
 		if err := m.Close(); err != nil {
 			t.Fatal(err)
 		}
