@@ -2,6 +2,7 @@ package overlay_test
 
 import (
 	"net/netip"
+	"strings"
 	"testing"
 	"time"
 
@@ -25,6 +26,31 @@ func TestRemovalOutlastsARotationOfTheAuthorityBehindAPartition(t *testing.T) {
 				t.Errorf("gateway %d routes to %s, which was removed; warnings %q", i, got, w.meshes[i].Status().Warnings)
 			}
 		}
+		if warnsOfMissedRemoval(w.meshes[0]) {
+			t.Errorf("warnings %q", w.meshes[0].Status().Warnings)
+		}
+	})
+}
+
+func warnsOfMissedRemoval(m *overlay.Mesh) bool {
+	return strings.Contains(strings.Join(m.Status().Warnings, " "), "the recovery kept it")
+}
+
+// The issuer that removed the gateway is left out, so only its revocation arrives, through another gateway.
+func TestIssuerWarnsOfARemovalThatARecoveryMissed(t *testing.T) {
+	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
+		w.network.Partition([]netip.Addr{underlay(0), underlay(2)})
+		time.Sleep(10 * time.Second) // virtual
+		_, err := w.issuer(0).Remove("site3")
+		w.must(err)
+		time.Sleep(10 * time.Second) // virtual
+		w.lose(0)
+		w.mustRecover(1, overlay.RecoverRequest{Secret: secret, Without: []string{"gw-site0"}}, "gw-site2")
+		w.network.Heal()
+		w.warns(1, "gateway gw-site3 was removed under a replaced root CA key", "fix: meshd remove gw-site3")
+		_, err = w.issuer(1).Remove("gw-site3")
+		w.must(err)
+		w.until(time.Minute, "the warning ends", func() bool { return !warnsOfMissedRemoval(w.meshes[1]) })
 	})
 }
 

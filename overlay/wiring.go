@@ -87,10 +87,12 @@ func (e events) PeerAlive(id GatewayID, alive bool) {
 	if e.m.hooks.Reachable != nil {
 		e.m.hooks.Reachable(id, alive)
 	}
-	if !alive {
-		e.m.broadcaster.SendSuspicion(id)
-		e.m.uplinks.Trigger()
+	if alive {
+		e.m.membership.PeerUp(id)
+		return
 	}
+	e.m.broadcaster.SendSuspicion(id)
+	e.m.uplinks.Trigger()
 }
 
 func (e events) PeerRestarted(id GatewayID, key trust.ExchangeKey) {

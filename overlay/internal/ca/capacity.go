@@ -51,7 +51,8 @@ func (i *Issuer) checkCapacityLocked(now time.Time) error {
 	return nil
 }
 
-// Warnings names the limits that are used to four fifths, and the issuers that keep the ledger from being pruned.
+// Warnings names the limits that are used to four fifths, the removals that a recovery has missed, and the issuers that
+// keep the ledger from being pruned.
 func (i *Issuer) Warnings(now time.Time) (out []string) {
 	i.mu.Lock()
 	defer i.mu.Unlock()
@@ -64,6 +65,9 @@ func (i *Issuer) Warnings(now time.Time) (out []string) {
 		out = append(out, fmt.Sprintf("the issuing key of this gateway expires on %s: rotate the authority", end.UTC().Format(time.DateOnly)))
 	}
 	out = append(out, i.ticketWarningsLocked(now)...)
+	for _, name := range i.missedRemovalsLocked() {
+		out = append(out, fmt.Sprintf("gateway %s was removed under a replaced root CA key, and the recovery kept it; fix: meshd remove %[1]s", name))
+	}
 	var lost []string
 	for _, m := range i.ledger.members.rows {
 		if m.live() && m.Issued == i.ledger.term && !m.Until.IsZero() && now.Sub(m.Until) > CertificateLifetime {

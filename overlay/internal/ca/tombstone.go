@@ -214,6 +214,23 @@ func (i *Issuer) learnRevocationsLocked(now time.Time) {
 	}
 }
 
+// missedRemovalsLocked returns the names of the members that were revoked under a replaced root CA key. Whoever finds
+// that key later can sign such a revocation, so the operator decides. Keys that were declared stolen are ignored.
+func (i *Issuer) missedRemovalsLocked() (names []string) {
+	for old := *i.delegation; old.Epoch > 0 && i.cfg.Registry != nil; {
+		if old.Epoch--; i.revoked(AnyChain(old)) {
+			break
+		}
+		for _, v := range slices.Concat(i.cfg.Registry.RevocationsUnder(&old), i.cfg.Registry.ExpiredRevocationsUnder(&old)) {
+			if v.Kind == trust.RevokeIdentity && i.ledger.members.rows[key(v.Target)].live() {
+				names = append(names, i.ledger.members.rows[key(v.Target)].Gateway)
+			}
+		}
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
 // inherit merges the tombstones of a ledger from before the root CA key was replaced. Nothing else of it is
 // trusted, since its issuing key may have been stolen.
 func (l *ledger) inherit(old rows, now time.Time) {

@@ -41,6 +41,14 @@ func (s *Service) RecordAccepted(r *record.Record) {
 	}
 }
 
+// PeerUp starts a round of Run if a peer is a former issuer: until its tombstones are fetched, the gateways that it
+// has removed keep their access.
+func (s *Service) PeerUp(id trust.GatewayID) {
+	if i := s.Issuer(); i != nil && i.Delegation().Epoch > 0 && slices.Contains(i.FormerIssuers(), id) {
+		s.stale.Fire()
+	}
+}
+
 // OwnRecordSeen takes a record of this gateway that is newer than its state, as after a restore.
 func (s *Service) OwnRecordSeen(r *record.Record) {
 	if i := s.Issuer(); i != nil && !i.Knows(r) {

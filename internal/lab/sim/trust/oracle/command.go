@@ -1,6 +1,7 @@
 package oracle
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
 	"time"
@@ -203,13 +204,12 @@ func (o *Oracle) Recovered(now time.Time, at int, r release.Recovery, without []
 			m.exclude(StolenOffline)
 		}
 		for i, gone := range m.removals {
-			if !kept || gone.by == nil || gone.undoneIn != 0 || root.memory.has(gone.fact) {
+			if !kept || gone.by == nil || (gone.undoneIn != 0 && !gone.awaited) || (gone.undoneIn == 0 && root.memory.has(gone.fact)) {
 				continue
 			}
 			dropped := slices.ContainsFunc(without, func(n int) bool { return o.member(n) == gone.by })
-			if stolen || dropped || gone.previous || root.view.Previous {
-				m.removals[i].undoneIn = root.epoch
-			}
+			m.removals[i].undoneIn = cmp.Or(gone.undoneIn, root.epoch)
+			m.removals[i].awaited = !stolen && !dropped && !gone.previous && !root.view.Previous
 		}
 		if kept && !slices.Contains(r.Behind, m.name) {
 			m.epoch = root.epoch

@@ -17,7 +17,7 @@ func (o *Oracle) Pending(now time.Time) *Violation {
 		if m.view.Previous {
 			known = known.minus(o.droppedByPrevious(now))
 		}
-		if text := o.acceptsRemoved(m, known); text != "" && m.view.clockRight() {
+		if text := cmp.Or(o.acceptsRemoved(m, known), o.ignoresTombstone(m, group)); text != "" && m.view.clockRight() {
 			return &Violation{Removal, text}
 		}
 		if text := cmp.Or(o.listsEphemeral(now, m), o.storesTooMuch(now, m)); text != "" {
@@ -48,13 +48,60 @@ func (o *Oracle) acceptsRemoved(m *member, known knowledge) string {
 		if gone == m || !gone.refusedIn(known) {
 			continue
 		}
-		for _, id := range gone.ids {
-			if m.view.accepts(id) {
-				return fmt.Sprintf("%v has the removed %v as %s", m, gone, m.view.Peers[id])
+		if text := accepts(m, gone); text != "" {
+			return text
+		}
+	}
+	return ""
+}
+
+func accepts(m, gone *member) string {
+	for _, id := range gone.ids {
+		if m.view.accepts(id) {
+			return fmt.Sprintf("%v has the removed %v as %s", m, gone, m.view.Peers[id])
+		}
+	}
+	return ""
+}
+
+// ignoresTombstone describes a gateway that m accepts although a former issuer can hand over its tombstone.
+func (o *Oracle) ignoresTombstone(m *member, group []*member) string {
+	for _, gone := range o.members {
+		if gone != m && slices.ContainsFunc(gone.removals, func(r removal) bool { return o.heir(r, group) != nil }) {
+			if text := accepts(m, gone); text != "" {
+				return text
 			}
 		}
 	}
 	return ""
+}
+
+// heir returns the issuer in a group that must fetch a removal which a recovery has missed; nil if there is none.
+func (o *Oracle) heir(r removal, group []*member) *member {
+	if !r.awaited || r.by.view == nil || !slices.Contains(group, r.by) || !r.by.disk.has(r.fact) || !r.by.view.sound() {
+		return nil
+	}
+	for _, i := range group {
+		if i.view.Issuer && i.view.sound() && !i.view.Previous && i.epoch == len(o.recoveries) && o.epochIn(i.memory) == i.epoch && (i == r.by || talk(i, r.by)) {
+			return i
+		}
+	}
+	return nil
+}
+
+// handOver records the removals that issuers of a new root CA have fetched.
+func (o *Oracle) handOver() {
+	for _, gone := range o.members {
+		for n, r := range gone.removals {
+			if !r.awaited {
+				continue
+			}
+			if i := o.heir(r, o.group(r.by, talk)); i != nil {
+				gone.removals[n].awaited = false
+				o.remove(r.at, i, gone, true)
+			}
+		}
+	}
 }
 
 func (o *Oracle) listsEphemeral(now time.Time, m *member) string {

@@ -130,10 +130,26 @@ func (o *Oracle) Observe(now time.Time, views []View) {
 		o.follow(now, m)
 	}
 	for _, m := range o.running() {
-		if text := o.acceptsRemoved(m, m.memory); text != "" {
+		switch text := o.acceptsRemoved(m, m.memory); {
+		case text == "":
+		case m.view.Clock <= -time.Hour && o.acceptsRemoved(m, m.memory.minus(m.late)) == "":
+			o.Excluded[RemovalClock]++
+		default:
 			o.fail(Removal, "%s", text)
 		}
 	}
+}
+
+// expiredRevocations returns the removals in k whose revocations are no longer replicated.
+func (o *Oracle) expiredRevocations(now time.Time, k knowledge) (expired knowledge) {
+	for _, m := range o.members {
+		for _, r := range m.removals {
+			if k.has(r.fact) && now.Sub(r.at) > previousRevocationLasts {
+				expired = expired.with(r.fact)
+			}
+		}
+	}
+	return expired
 }
 
 func (o *Oracle) running() []*member {
@@ -277,6 +293,7 @@ func (o *Oracle) reachable(issuer *member) knowledge {
 
 // Converged records that the mesh has been quiet for long enough to replicate what its gateways know.
 func (o *Oracle) Converged(now time.Time) {
+	o.handOver()
 	running, learnt := o.running(), make(map[*member]knowledge)
 	for _, m := range running {
 		if learnt[m] = o.connected(m); !m.view.Issuer || m.view.DiskFull {
@@ -285,6 +302,7 @@ func (o *Oracle) Converged(now time.Time) {
 	}
 	for _, m := range running {
 		if m.settled = true; m.view.clockRight() {
+			m.late = m.late.union(o.expiredRevocations(now, learnt[m].minus(m.memory)))
 			m.memory = m.memory.union(learnt[m])
 		}
 		if m.view.Previous {

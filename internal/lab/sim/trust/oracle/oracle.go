@@ -110,6 +110,7 @@ type member struct {
 
 	memory, disk knowledge
 	unsaved      knowledge             // the removals in disk that still wait for the retry of a write
+	late         knowledge             // the removals whose revocations had expired when it could first hear of them
 	met          map[*member]time.Time // when it last stored the address of a peer that answered
 	own          knowledge             // ledger facts that its certificates show
 	view         *View                 // nil: does not run
@@ -158,7 +159,8 @@ type removal struct {
 	at       time.Time
 	by       *member // nil: not known
 	previous bool    // by ran the previous release, which keeps no tombstone
-	undoneIn int     // the number of the recovery that has undone it; zero: none
+	undoneIn int     // the number of the recovery that has missed it; zero: none
+	awaited  bool    // by has yet to hand its tombstone to an issuer of the new root CA
 }
 
 type recovery struct {

@@ -86,6 +86,16 @@ func (m *mesh) recoverWithoutRemoval(stolen bool) {
 	m.removeC(0)
 	m.Recovered(m.now, 1, release.Recovery{Members: []release.Member{{ID: "a"}, {ID: "b"}, {ID: "c"}}}, nil, stolen)
 	m.views[0].Peers["c"], m.views[0].Routes[prefix(2)] = up, "c"
+	m.views[0].Issuer, m.views[1].Issuer = false, true
+}
+
+// setBackClock has b meet a after a removal that is d old, and then accept c by a clock that is 40 days behind.
+func (m *mesh) setBackClock(d time.Duration) {
+	m.removeC(0)
+	m.views[1].Peers["c"], m.now = "", m.now.Add(d)
+	m.views[0].NotAfter, m.views[1].NotAfter = m.now.Add(30*day), m.now.Add(30*day)
+	m.converge()
+	m.views[1].Clock, m.views[1].Peers["c"] = -40*day, up
 }
 
 func TestOracleFindsEachViolationAndExcusesOnlyWhatNoGatewayCouldKnow(t *testing.T) {
@@ -107,6 +117,15 @@ func TestOracleFindsEachViolationAndExcusesOnlyWhatNoGatewayCouldKnow(t *testing
 		{"a write is not retried", func(m *mesh) { m.crashAfterFailedWrite(6 * time.Second) }, Removal},
 		{"a recovery loses a removal", func(m *mesh) { m.recoverWithoutRemoval(false) }, Removal},
 		{"a recovery from theft ignores a removal", func(m *mesh) { m.recoverWithoutRemoval(true) }, ""},
+		{"the former issuer is still behind a partition", func(m *mesh) { m.recoverWithoutRemoval(false); m.views[1].Part = 1 }, ""},
+		{"a tombstone that was handed over is lost", func(m *mesh) {
+			m.recoverWithoutRemoval(false)
+			m.views[0].Peers["c"], m.views[1].Peers["c"] = revoked, revoked
+			m.converge()
+			m.views[1].Part, m.views[1].Peers["c"] = 1, up
+		}, Removal},
+		{"a clock that is set back undoes a revocation", func(m *mesh) { m.setBackClock(0) }, Removal},
+		{"a clock is set back at a gateway that never had the revocation", func(m *mesh) { m.setBackClock(35 * day) }, ""},
 		{"only a lost disk knew of a removal", func(m *mesh) {
 			b := m.Backup(0)
 			m.removeC()
