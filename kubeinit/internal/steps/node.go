@@ -80,7 +80,11 @@ func (n *nodeObject) patch(is *kube.Node) (patch []byte, diffs []string) {
 		managed = append(managed, taintID(t))
 		if !slices.ContainsFunc(taints, func(o kube.Taint) bool { return taintID(o) == taintID(t) && o.Value == t.Value }) {
 			taints = append(slices.DeleteFunc(taints, func(o kube.Taint) bool { return taintID(o) == taintID(t) }), t)
-			diffs = append(diffs, "taint "+t.Key+"="+t.Value+":"+t.Effect)
+			diff := "taint " + t.Key + "=" + t.Value + ":" + t.Effect
+			if t.Effect == "NoExecute" {
+				diff += " (EVICTS the pods that do not tolerate it, with their emptyDir volumes)"
+			}
+			diffs = append(diffs, diff)
 		}
 	}
 	taints = slices.DeleteFunc(taints, func(t kube.Taint) bool {

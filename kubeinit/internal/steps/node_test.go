@@ -63,6 +63,15 @@ func TestLabelsAndTaintsOfTheInventoryReachARunningNode(t *testing.T) {
 	}
 }
 
+func TestPlanSaysThatATaintEvictsPods(t *testing.T) {
+	in := newInput(t, func(i *inventory.Inventory) {
+		i.Host("node01").Taints = []inventory.Taint{{Key: "gpu", Effect: "NoExecute"}}
+	})
+	if _, diffs := patchOf(t, in, "node01", `{}`); !strings.Contains(diffs, "taint gpu=:NoExecute (EVICTS") {
+		t.Error(diffs)
+	}
+}
+
 // Read as a Node, the patch for an empty Node is the Node that it leads to.
 func TestControlPlaneGetsItsRoleBackAndThenMatches(t *testing.T) {
 	in := newInput(t, nil)
