@@ -66,8 +66,7 @@ const (
 )
 
 // DialContext connects through the mesh. The host of address is a gateway's
-// name, a site's name (its first gateway that is up),
-// or an address: the
+// name, a site's name (its first gateway that is up), or an address: the
 // overlay address of a gateway, or one behind it. It needs DeviceNetstack: else
 // ErrUnsupported, since the host's own sockets do it.
 //
@@ -133,6 +132,9 @@ func (m *Mesh) awaitRoute(ctx context.Context, host string, limited bool) (netip
 		addr, reached, known := m.lookUp(host)
 		if reached {
 			return addr, nil
+		}
+		if limited && m.publisher.Excluded() {
+			return addr, m.unreachable(host, nil)
 		}
 		select {
 		case <-m.stopped:
@@ -248,6 +250,10 @@ func (m *Mesh) stack() (*netstack.Stack, error) {
 // unreachable says why a host is not reached. cause ended the waiting, or is nil.
 func (m *Mesh) unreachable(host string, cause error) error {
 	e := &UnreachableError{Host: host, Err: cause}
+	if why := m.publisher.Exclusion(); why != "" {
+		e.is, e.Reason = ErrNoPath, "this gateway was "+string(why)+", and needs a new ticket and an empty store"
+		return e
+	}
 	addr, named := m.owners(host)
 	if len(named) == 0 {
 		e.is, e.Reason = ErrUnknownGateway, "no gateway or site of the mesh has this name"

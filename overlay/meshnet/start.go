@@ -28,7 +28,7 @@ type Config struct {
 // ctx bounds Start alone. Without a deadline, a join gives up after a minute.
 //
 // Errors are those of [overlay.Join] and [overlay.Open]: [overlay.ErrNoState] with neither state nor ticket, and
-// [overlay.ErrStateExists] if the state belongs to another mesh than the ticket.
+// [overlay.ErrStateExists] if the state belongs to another mesh than the ticket, or to a member that was removed.
 func Start(ctx context.Context, cfg Config) (*Gateway, error) {
 	mesh, err := open(ctx, cfg)
 	if err != nil {
@@ -57,6 +57,9 @@ func open(ctx context.Context, cfg Config) (*overlay.Mesh, error) {
 	switch {
 	case err == nil && ticketErr == nil && mesh.Status().Mesh.ID != ticket.MeshID().String():
 		err = fmt.Errorf("meshnet: the ticket is for mesh %s (%v), and the state for another one; use an empty directory: %w", ticket.Mesh(), ticket.MeshID(), overlay.ErrStateExists)
+		return nil, errors.Join(err, mesh.Close())
+	case err == nil && mesh.Status().Self.Excluded != "":
+		err = fmt.Errorf("meshnet: this member was %s; to join again, use a new ticket and an empty directory: %w", mesh.Status().Self.Excluded, overlay.ErrStateExists)
 		return nil, errors.Join(err, mesh.Close())
 	case !errors.Is(err, overlay.ErrNoState):
 		return mesh, err

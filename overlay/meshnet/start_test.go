@@ -35,6 +35,25 @@ func TestStartRedeemsItsTicketOnce(t *testing.T) {
 	})
 }
 
+func TestRemovedMemberIsToldByDialsAndByStart(t *testing.T) {
+	inVirtualTime(t, func(t *testing.T, mesh *testMesh) {
+		cfg := meshnet.Config{Dir: t.TempDir(), Ticket: mesh.ticket("lagos"), Overlay: mesh.host()}
+		g := mesh.start(cfg)
+		must(g.Lookup(t.Context(), "zurich"))
+		must(must(mesh.zurich.Mesh().Issuer()).Remove("lagos"))
+		time.Sleep(time.Minute) // virtual
+		began := time.Now()
+		if _, err := g.DialContext(t.Context(), "tcp", "zurich:80"); err == nil || !strings.Contains(err.Error(), "this gateway was removed") || time.Since(began) > 0 {
+			t.Errorf("dial after %v: %v", time.Since(began), err)
+		}
+		check(g.Close())
+		cfg.Ticket = mesh.ticket("lagos")
+		if _, err := meshnet.Start(t.Context(), cfg); !errors.Is(err, overlay.ErrStateExists) || !strings.Contains(err.Error(), "was removed") {
+			t.Errorf("Start: %v", err)
+		}
+	})
+}
+
 func TestStartSaysWhatIsWrong(t *testing.T) {
 	inVirtualTime(t, func(t *testing.T, mesh *testMesh) {
 		other := newTestMesh()
