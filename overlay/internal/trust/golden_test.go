@@ -70,7 +70,20 @@ func TestGoldenObjects(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
+	renewal, err := RenewalRequest{Chain: ch, Time: ch.Certificate.NotAfter}.Sign(w.root.id, newKey("identity a-1"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	renewed, err := RenewalReply{
+		Reason: "welcome", Delegation: ch.Delegation.Raw(), Certificate: ch.Certificate.Raw(), Epochs: [][]byte{w.epoch(t, 1)},
+		Revocations: [][]byte{w.revoke(t, Revocation{Kind: RevokeOrganisation, Target: []byte("uni-a")}, w.authority)},
+	}.Encode()
+	if err != nil {
+		t.Fatal(err)
+	}
 	for name, raw := range map[string][]byte{
+		"renewal-request.hex":         renewal,
+		"renewal-reply.hex":           renewed,
 		"policy.hex":                  policy,
 		"delegation-numbered.hex":     organisation.Raw(),
 		"genesis.hex":                 w.root.Genesis.Raw(),
