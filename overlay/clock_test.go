@@ -128,6 +128,24 @@ func TestGatewayStoppedWhileItsClockWasFarAhead(t *testing.T) {
 	})
 }
 
+func TestGatewayStoppedWhileItsClockWasYearsAheadRenewsAfterItsExpiry(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
+		defer w.stop()
+		var ahead atomic.Int64
+		cfg := w.config(1)
+		cfg.Now = func() time.Time { return time.Now().Add(time.Duration(ahead.Load())) }
+		m, err := overlay.Open(t.Context(), cfg)
+		w.must(err)
+		time.Sleep(10 * time.Second) // virtual: they meet
+		ahead.Store(int64(730 * day))
+		w.must(m.Close())
+		w.sleepUntil(time.Now().Add(50 * day))
+		w.startAll()
+		w.mustConverge(2, 5*time.Minute)
+	})
+}
+
 // TestHostWithoutABatteryGoesByWhatItHasSeen: its clock begins in 1970 at every
 // start. The time goes on from the latest that is known.
 func TestHostWithoutABatteryGoesByWhatItHasSeen(t *testing.T) {

@@ -232,7 +232,9 @@ func (m *Mesh) upkeep(ctx context.Context) error {
 	audited := make(map[string]uint64)
 	for loop.Sleep(ctx, loop.Upkeep) {
 		m.report.AuditFloods(audited, m.streams.Counters(), m.gossip.Counters())
-		m.registry.Expire()
+		if m.registry.Expire() {
+			m.saver.Dirty.Fire()
+		}
 		m.publisher.CheckMembership()
 		m.reconciler.Trigger()
 		m.membership.Upkeep(ctx)

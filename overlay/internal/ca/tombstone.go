@@ -222,8 +222,11 @@ func (i *Issuer) missedRemovalsLocked() (names []string) {
 			break
 		}
 		for _, v := range slices.Concat(i.cfg.Registry.RevocationsUnder(&old), i.cfg.Registry.ExpiredRevocationsUnder(&old)) {
-			if v.Kind == trust.RevokeIdentity && i.ledger.members.rows[key(v.Target)].live() {
-				names = append(names, i.ledger.members.rows[key(v.Target)].Gateway)
+			if v.Kind != trust.RevokeIdentity {
+				continue
+			}
+			if m := i.ledger.members.rows[key(v.Target)]; m.live() && m.Recovered < termOf(&old) {
+				names = append(names, m.Gateway)
 			}
 		}
 	}

@@ -58,8 +58,9 @@ type Registry struct {
 	replaced        atomic.Pointer[replacement] // the latest; an earlier gateway introduces itself again
 	policy          policyState
 
-	expiredMu sync.Mutex // guards expired
-	expired   []*record.Record
+	expiredMu    sync.Mutex // guards expired
+	expired      []*record.Record
+	expiredSaved atomic.Int64 // how many of them the file of records has
 
 	saving       sync.Mutex // guards archiveSaved; keeps an older version of a file from being written last
 	archiveSaved [32]byte   // the digest of fileExpired
@@ -123,9 +124,11 @@ func (g *Registry) LastPort() (most uint16) {
 // Save stores all records, and the revocations if their last write failed.
 func (g *Registry) Save() error {
 	var raws [][]byte
-	for _, r := range append(g.book.All(), g.Expired()...) {
+	expired := g.Expired()
+	for _, r := range append(g.book.All(), expired...) {
 		raws = append(raws, r.Raw)
 	}
+	g.expiredSaved.Store(int64(len(expired))) // the caller repeats a failed write
 	return errors.Join(g.FlushRevocations(), state.SaveList(g.self.Store, state.FileRecords, raws))
 }
 
@@ -216,8 +219,8 @@ func (g *Registry) Run(ctx context.Context) error {
 	return nil
 }
 
-// Expire drops expired records and revocations.
-func (g *Registry) Expire() {
+// Expire drops expired records and revocations. It reports whether Save has records to delete.
+func (g *Registry) Expire() (unsaved bool) {
 	now := g.self.Now()
 	for _, id := range g.expireRecords(now) {
 		g.listener.GatewayRemoved(id)
@@ -226,4 +229,5 @@ func (g *Registry) Expire() {
 	for _, r := range g.book.All() {
 		g.reportExpired(r)
 	}
+	return int64(len(g.Expired())) < g.expiredSaved.Load()
 }

@@ -78,6 +78,9 @@ func (s *Identity) SaveTime() error {
 func (s *Identity) checkExpiry(chain trust.Chain, now time.Time) error {
 	c := chain.Certificate
 	latest := Latest(Latest(now, s.clock.stored), c.NotBefore)
+	if now.After(c.NotAfter) {
+		latest = now // it has expired by both, and the issuer decides: the stored time may be of a clock that was ahead
+	}
 	err := s.verify(chain, latest)
 	switch {
 	case !errors.Is(err, trust.ErrExpired):

@@ -113,13 +113,23 @@ func (s *Revocations) Archive(grace time.Duration) *Revocations {
 	return s.archive
 }
 
-// toArchive reports whether the archive has taken an expired entry as new.
+// toArchive reports whether the archive has taken an expired entry as new. Of a signer's entries for one target it
+// keeps the last: an issuer signs one every few weeks while another issuer is out of reach.
 func (s *Revocations) toArchive(v *Revocation, now time.Time) bool {
 	if s.archive == nil || v.Kind != RevokeIdentity || now.After(v.KeepUntil.Add(s.grace)) {
 		return false
 	}
 	s.archive.mu.Lock()
 	defer s.archive.mu.Unlock()
+	for _, old := range slices.Clone(s.archive.targets[v.target()]) {
+		switch {
+		case old.signer != v.signer:
+		case old.KeepUntil.Before(v.KeepUntil):
+			s.archive.removeLocked(old)
+		default:
+			return false
+		}
+	}
 	return s.archive.addLocked(v)
 }
 

@@ -328,3 +328,24 @@ func FuzzDecodeRevocation(f *testing.F) {
 		mustBeCanonical(t, raw, again)
 	})
 }
+
+func TestArchiveKeepsOneRevocationPerSignerAndIdentity(t *testing.T) {
+	w := newWorld(t)
+	ch, s := w.chain(t, w.certificate()), NewRevocations(w.root)
+	archive, end := s.Archive(365*24*time.Hour), ch.Certificate.NotAfter
+	signed := func(weeks time.Duration) []byte {
+		raw, err := Revocation{Kind: RevokeIdentity, Target: ch.Certificate.Identity[:], KeepUntil: end.Add(weeks * 7 * 24 * time.Hour), Number: 1}.Sign(w.root.id, w.authority)
+		if err != nil {
+			t.Fatal(err)
+		}
+		return raw
+	}
+	for _, weeks := range []time.Duration{3, 9, 6} {
+		if _, err := s.Add(signed(weeks), end.Add(100*24*time.Hour)); err != nil {
+			t.Fatal(err)
+		}
+	}
+	if got := archive.Raw(); len(got) != 1 || !bytes.Equal(got[0], signed(9)) || !archive.Revoked(ch) {
+		t.Errorf("%d entries, want the last alone", len(got))
+	}
+}
