@@ -28,6 +28,35 @@ import "runtime"
 func skipTime(d int64, delay func(left int64) int64) { runtime.SkipTime(d, delay) }
 `
 
+// mutexSource replaces sync.Mutex in the last release, which holds some during requests to peers. testing/synctest stops
+// the clock while a goroutine waits for a sync.Mutex, but not for a sync.Cond.
+const mutexSource = `package overlay
+
+import "sync"
+
+type condMutex struct {
+	mu   sync.Mutex
+	free sync.Cond
+	held bool
+}
+
+func (m *condMutex) Lock() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for m.free.L = &m.mu; m.held; {
+		m.free.Wait()
+	}
+	m.held = true
+}
+
+func (m *condMutex) Unlock() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.held = false
+	m.free.Signal()
+}
+`
+
 // build compiles the program that runs one schedule into dir. It has a deterministic runtime, the last release next
 // to this tree, and the defect in the file patch, unless that is empty. The tree is not changed.
 func build(ctx context.Context, dir, patch string) (program string, err error) {
@@ -79,10 +108,16 @@ func addPreviousRelease(ctx context.Context, dir string) (modfile string, err er
 			return err
 		}
 		return copyFile(path, path, func(b []byte) []byte {
+			if mutex := []byte(" sync.Mutex"); filepath.Dir(path) == filepath.Join(source, "overlay") && bytes.Contains(b, mutex) {
+				b = append(bytes.ReplaceAll(b, mutex, []byte(" condMutex")), "\nvar _ sync.Locker\n"...)
+			}
 			return bytes.ReplaceAll(b, []byte(`"`+module+"/"), []byte(`"`+previousModule+"/"))
 		})
 	})
 	if err != nil {
+		return "", err
+	}
+	if err := os.WriteFile(filepath.Join(source, "overlay", "condmutex.go"), []byte(mutexSource), 0o600); err != nil {
 		return "", err
 	}
 	// Without requirements of its own, it is built with the dependencies of this tree.

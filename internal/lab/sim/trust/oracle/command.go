@@ -1,7 +1,7 @@
 package oracle
 
 import (
-	"cmp"
+	"maps"
 	"net/netip"
 	"slices"
 	"time"
@@ -12,8 +12,8 @@ import (
 // In this file, ok says that the command reported success. A command that did not may have had its effect.
 
 // TicketMade records a ticket.
-func (o *Oracle) TicketMade(number int, req release.TicketRequest, expiry time.Time) {
-	o.tickets[number] = &ticket{TicketRequest: req, number: number, expiry: expiry}
+func (o *Oracle) TicketMade(at, number int, req release.TicketRequest, expiry time.Time) {
+	o.tickets[number] = &ticket{TicketRequest: req, number: number, issuer: o.member(at), expiry: expiry}
 }
 
 // Cancelled records the cancellation of a ticket.
@@ -22,6 +22,15 @@ func (o *Oracle) Cancelled(at, number int, ok bool) {
 	t.cancelled = append(t.cancelled, f)
 	if ok {
 		o.member(at).learn(f)
+	}
+}
+
+// Rotates records that a gateway begins to rotate its keys, which cancels the tickets that it has made.
+func (o *Oracle) Rotates(machine int) {
+	for _, number := range slices.Sorted(maps.Keys(o.tickets)) {
+		if o.tickets[number].issuer.machine == machine {
+			o.Cancelled(machine, number, false)
+		}
 	}
 }
 
@@ -170,10 +179,12 @@ func (o *Oracle) Left(now time.Time, machine int, ok bool) {
 }
 
 func (o *Oracle) remove(now time.Time, at, m *member, ok bool) {
-	f := o.newFact()
-	m.removals = append(m.removals, removal{fact: f, at: now, by: at, previous: at != nil && at.view != nil && at.view.Previous})
-	if ok {
-		at.learn(f)
+	r := removal{fact: o.newFact(), at: now, by: at, previous: at != nil && at.view != nil && at.view.Previous}
+	if at != nil && o.epochIn(at.memory) < len(o.recoveries) { // it signs under a root CA key that was replaced
+		r.undoneIn = o.epochIn(at.memory) + 1
+	}
+	if m.removals = append(m.removals, r); ok {
+		at.learn(r.fact)
 	}
 }
 
@@ -181,7 +192,7 @@ func (o *Oracle) remove(now time.Time, at, m *member, ok bool) {
 func (o *Oracle) Recovered(now time.Time, at int, r release.Recovery, without []int, stolen bool) {
 	root, f := o.member(at), o.newFact()
 	known := o.reachable(root)
-	o.recoveries = append(o.recoveries, recovery{f, now, stolen})
+	o.recoveries = append(o.recoveries, recovery{f, now, stolen, root, root.view.Previous, without})
 	root.epoch, root.stolenCA = len(o.recoveries), false
 	root.learn(f)
 	for _, t := range o.tickets {
@@ -204,12 +215,9 @@ func (o *Oracle) Recovered(now time.Time, at int, r release.Recovery, without []
 			m.exclude(StolenOffline)
 		}
 		for i, gone := range m.removals {
-			if !kept || gone.by == nil || (gone.undoneIn != 0 && !gone.awaited) || (gone.undoneIn == 0 && root.memory.has(gone.fact)) {
-				continue
+			if kept && gone.by != nil && gone.undoneIn == 0 && !root.memory.has(gone.fact) {
+				m.removals[i].undoneIn = root.epoch
 			}
-			dropped := slices.ContainsFunc(without, func(n int) bool { return o.member(n) == gone.by })
-			m.removals[i].undoneIn = cmp.Or(gone.undoneIn, root.epoch)
-			m.removals[i].awaited = !stolen && !dropped && !gone.previous && !root.view.Previous
 		}
 		if kept && !slices.Contains(r.Behind, m.name) {
 			m.epoch = root.epoch

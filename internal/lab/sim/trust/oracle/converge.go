@@ -67,7 +67,7 @@ func accepts(m, gone *member) string {
 // ignoresTombstone describes a gateway that m accepts although a former issuer can hand over its tombstone.
 func (o *Oracle) ignoresTombstone(m *member, group []*member) string {
 	for _, gone := range o.members {
-		if gone != m && slices.ContainsFunc(gone.removals, func(r removal) bool { return o.heir(r, group) != nil }) {
+		if gone != m && slices.ContainsFunc(gone.removals, func(r removal) bool { return o.heir(gone, r, group) != nil }) {
 			if text := accepts(m, gone); text != "" {
 				return text
 			}
@@ -77,9 +77,14 @@ func (o *Oracle) ignoresTombstone(m *member, group []*member) string {
 }
 
 // heir returns the issuer in a group that must fetch a removal which a recovery has missed; nil if there is none.
-func (o *Oracle) heir(r removal, group []*member) *member {
-	if !r.awaited || r.by.view == nil || !slices.Contains(group, r.by) || !r.by.disk.has(r.fact) || !r.by.view.sound() {
+func (o *Oracle) heir(gone *member, r removal, group []*member) *member {
+	if r.undoneIn == 0 || r.fetched || r.previous || r.by.view == nil || !slices.Contains(group, r.by) || !r.by.disk.has(r.fact) || !r.by.view.sound() {
 		return nil
+	}
+	for _, missed := range o.recoveries[r.undoneIn-1:] {
+		if missed.stolen || missed.previous || missed.by == gone || slices.Contains(missed.without, r.by.machine) {
+			return nil
+		}
 	}
 	for _, i := range group {
 		if i.view.Issuer && i.view.sound() && !i.view.Previous && i.epoch == len(o.recoveries) && o.epochIn(i.memory) == i.epoch && (i == r.by || talk(i, r.by)) {
@@ -93,11 +98,11 @@ func (o *Oracle) heir(r removal, group []*member) *member {
 func (o *Oracle) handOver() {
 	for _, gone := range o.members {
 		for n, r := range gone.removals {
-			if !r.awaited {
+			if r.undoneIn == 0 {
 				continue
 			}
-			if i := o.heir(r, o.group(r.by, talk)); i != nil {
-				gone.removals[n].awaited = false
+			if i := o.heir(gone, r, o.group(r.by, talk)); i != nil {
+				gone.removals[n].fetched = true
 				o.remove(r.at, i, gone, true)
 			}
 		}

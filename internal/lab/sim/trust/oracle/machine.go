@@ -209,7 +209,9 @@ func (o *Oracle) renewed(m *member) {
 	}
 	m.certificate, m.notAfter = o.newFact(), m.view.NotAfter
 	m.learn(m.certificate)
-	m.epoch = max(m.epoch, o.epochIn(known))
+	if m.epoch = max(m.epoch, o.epochIn(known)); m.epoch < len(o.recoveries) && o.recoveries[len(o.recoveries)-1].previous {
+		m.exclude(RenewedBehind)
+	}
 	for _, next := range o.members[slices.Index(o.members, m)+1:] {
 		if next.name == m.name && !known.has(next.joined) && !slices.Contains(next.rivals, m) {
 			next.rivals = append(next.rivals, m)

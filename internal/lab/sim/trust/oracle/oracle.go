@@ -159,14 +159,17 @@ type removal struct {
 	at       time.Time
 	by       *member // nil: not known
 	previous bool    // by ran the previous release, which keeps no tombstone
-	undoneIn int     // the number of the recovery that has missed it; zero: none
-	awaited  bool    // by has yet to hand its tombstone to an issuer of the new root CA
+	undoneIn int     // the number of the first recovery that has missed it; zero: none
+	fetched  bool    // an issuer of a later root CA has made a removal of its own from it
 }
 
 type recovery struct {
-	fact   fact
-	at     time.Time
-	stolen bool
+	fact     fact
+	at       time.Time
+	stolen   bool
+	by       *member
+	previous bool  // it ran on the previous release
+	without  []int // the machines that it left out
 }
 
 // claim is one grant of a prefix to a member.
@@ -181,6 +184,7 @@ type claim struct {
 type ticket struct {
 	release.TicketRequest
 	number    int
+	issuer    *member
 	expiry    time.Time
 	uses      []fact
 	cancelled []fact

@@ -25,7 +25,7 @@ func (m *mesh) identity(name string, n int) release.Identity {
 }
 
 func (m *mesh) ticket(number int, name string, n int) {
-	m.TicketMade(number, release.TicketRequest{Site: name, Prefixes: []netip.Prefix{prefix(n)}}, m.now.Add(day))
+	m.TicketMade(0, number, release.TicketRequest{Site: name, Prefixes: []netip.Prefix{prefix(n)}}, m.now.Add(day))
 }
 
 func newMesh() *mesh {
@@ -118,6 +118,11 @@ func TestOracleFindsEachViolationAndExcusesOnlyWhatNoGatewayCouldKnow(t *testing
 		{"a recovery loses a removal", func(m *mesh) { m.recoverWithoutRemoval(false) }, Removal},
 		{"a recovery from theft ignores a removal", func(m *mesh) { m.recoverWithoutRemoval(true) }, ""},
 		{"the former issuer is still behind a partition", func(m *mesh) { m.recoverWithoutRemoval(false); m.views[1].Part = 1 }, ""},
+		{"an issuer that has missed a recovery removes a member", func(m *mesh) {
+			m.Recovered(m.now, 1, release.Recovery{Members: []release.Member{{ID: "a"}, {ID: "b"}, {ID: "c"}}}, nil, false)
+			m.views[0].Issuer, m.views[1].Issuer = false, true
+			m.removeC()
+		}, Removal},
 		{"a tombstone that was handed over is lost", func(m *mesh) {
 			m.recoverWithoutRemoval(false)
 			m.views[0].Peers["c"], m.views[1].Peers["c"] = revoked, revoked

@@ -45,6 +45,7 @@ func (w *world) prepare(s schedule.Step) func() error {
 		})
 	case schedule.Rotate:
 		return when(m.runs(), func() error {
+			w.oracle.Rotates(m.number)
 			return w.command(m, func(ctx context.Context, g release.Gateway) error { return g.Rotate(ctx) })
 		})
 	case schedule.Recover:
@@ -107,7 +108,7 @@ func (w *world) makeTicket(m *machine, s schedule.Step) error {
 	})
 	if err == nil {
 		w.tickets[s.Ticket] = t
-		w.oracle.TicketMade(s.Ticket, req, t.Expiry)
+		w.oracle.TicketMade(m.number, s.Ticket, req, t.Expiry)
 	}
 	return err
 }
