@@ -107,6 +107,8 @@ func (h *SSH) loginError(to target, log string, cause error) error {
 	switch {
 	case errors.Is(cause, ErrStalled):
 		return cause
+	case shown == nil && strings.Contains(log, "Host key verification failed"): // said by the ssh that is the proxy
+		return fmt.Errorf("the host key of a jump host in ssh_config is unknown or has changed; ssh names the host and shows the key: %s", Quote("ssh", h.config.Address, "true"))
 	case shown != nil && strings.Contains(log, "Too many authentication failures"):
 		return refused(errTooManyKeys)
 	case shown != nil && strings.Contains(log, "Permission denied ("):
