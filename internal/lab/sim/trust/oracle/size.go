@@ -54,7 +54,7 @@ func (o *Oracle) forgotten(now time.Time, m, other *member) bool {
 		return false
 	case other.ephemeral():
 		return now.Sub(other.latestExpiry) > day && !o.keepsLeases(now, m)
-	case other.issued || m.interrupted:
+	case other.issued || m.interrupted || m.issued && !m.issuer: // the ledger of a former issuer never changes
 		return false
 	}
 	// An issuer that is out of reach may still renew it.
