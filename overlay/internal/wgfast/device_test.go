@@ -2,6 +2,7 @@ package wgfast
 
 import (
 	"encoding/binary"
+	"errors"
 	"math"
 	"net/netip"
 	"runtime"
@@ -47,6 +48,25 @@ func TestUnderLoadSendersShowWhereTheyAre(t *testing.T) {
 		p.deliver(letter{9, 2, second[0].b})
 		if got := types(p.took()); !slices.Equal(got, []byte{typeInitiation, typeCookie}) {
 			t.Errorf("messages %v, want a cookie for the other address", got)
+		}
+	})
+}
+
+func TestInitiationWaitsForThePrefixesOfANewPeer(t *testing.T) {
+	inBubble(t, func(t *testing.T, p *post, a, _ *station) {
+		c := p.station(t, 3)
+		err := c.Configure(func() error {
+			err := errors.Join(c.AddPeer(a.identity.public, Key{}, place(a.n)), a.AddPeer(c.identity.public, Key{}, place(c.n)))
+			a.Allow(c.identity.public, netip.PrefixFrom(address(c.n), 32))
+			a.send(c)
+			for range 50_000 { // synctest.Wait would not return while a goroutine waits for the mutex
+				runtime.Gosched()
+			}
+			c.Allow(a.identity.public, netip.PrefixFrom(address(a.n), 32))
+			return err
+		})
+		if n := c.arrived(); err != nil || n != 1 {
+			t.Errorf("%d packets arrived, error %v; want the first packet", n, err)
 		}
 	})
 }
