@@ -20,7 +20,8 @@ func TestOptionsOfTheInventoryTakeEffect(t *testing.T) {
 	for _, h := range []string{"master01", "master02", "node01"} {
 		d.on(h, "printf '%s_proxy="+proxy+"\\n' http https >> /etc/environment")
 	}
-	d.must("sh", "-ec", "ssh root@192.168.10.101 printenv https_proxy")
+	operator := d.world.Operator() // ssh takes its home directory from the user database, not from $HOME
+	d.must("ssh", "-i", operator.KeyFile(), "-oUserKnownHostsFile="+operator.KnownHostsFile(), "root@192.168.10.101", "printenv", "https_proxy")
 	d.before = d.snapshots()
 	plain = strings.Replace(plain, "gateways: [gw10]", `gateways: [gw10], httpProxy: "`+proxy+`"`, 1)
 	d.writeInventory([]byte(plain))
