@@ -157,3 +157,18 @@ func (s withoutFile) Save(name string, b []byte) error {
 	}
 	return s.Store.Save(name, b)
 }
+
+// The recovery would keep the old identity, and the next run has the new one: the mesh would have no issuer.
+func TestRecoveryIsRefusedBetweenAKeyRotationAndTheRestart(t *testing.T) {
+	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
+		req := w.planned(1, overlay.RecoverRequest{Secret: secret})
+		w.must(w.meshes[1].Trust().Rotate(t.Context()))
+		if _, err := w.meshes[1].Trust().Recover(t.Context(), req); !errors.Is(err, overlay.ErrClosed) || errors.Is(err, overlay.ErrRecoveryUnfinished) {
+			t.Errorf("got %v, want %v", err, overlay.ErrClosed)
+		}
+		if err := w.meshes[1].Close(); !errors.Is(err, overlay.ErrRotated) {
+			w.must(err)
+		}
+		w.meshes[1] = nil
+	})
+}

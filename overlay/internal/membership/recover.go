@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
@@ -47,7 +46,7 @@ func (s *Service) Recover(ctx context.Context, req RecoverRequest) (Recovery, er
 		return Recovery{}, err
 	}
 	kept, dropped, err := s.splitMembers(req.Without)
-	if err := errors.Join(err, loop.Closed(s.stopped)); err != nil {
+	if err := errors.Join(err, s.ending()); err != nil {
 		return Recovery{}, err
 	}
 	issuers, err := s.issuersAfter(kept, req)

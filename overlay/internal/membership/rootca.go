@@ -37,7 +37,7 @@ func (s *Service) KeepRootKey(rootKey ca.Secret, here bool) error {
 	text := "its key has left this machine"
 	key, err := rootKey.SigningKey()
 	switch {
-	case loop.Closed(s.stopped) != nil:
+	case s.ending() != nil:
 		return loop.ErrClosed
 	case s.self.Root.Genesis.RootKeys != nil:
 		return errors.New("in a mesh of equals no gateway holds the authority")
@@ -65,7 +65,7 @@ type Proposal struct {
 func (s *Service) NewSigningRequest(p Proposal) (ca.SigningRequest, error) {
 	s.keyMu.Lock()
 	defer s.keyMu.Unlock()
-	if err := loop.Closed(s.stopped); err != nil {
+	if err := s.ending(); err != nil {
 		return ca.SigningRequest{}, err
 	}
 	m, err := s.encodeProposal(p)
@@ -119,7 +119,7 @@ func (s *Service) storedCandidate() ([32]byte, error) {
 func (s *Service) Install(ctx context.Context, r ca.SigningRequest) error {
 	s.keyMu.Lock()
 	defer s.keyMu.Unlock()
-	if err := errors.Join(r.CheckSigned(), loop.Closed(s.stopped)); err != nil {
+	if err := errors.Join(r.CheckSigned(), s.ending()); err != nil {
 		return err
 	}
 	if r.Root.ID() != s.self.Mesh || r.Root.Epoch() != s.self.Root.Epoch() {

@@ -26,8 +26,8 @@ var ErrRotated = errors.New("this gateway has new keys")
 func (s *Service) Rotate(ctx context.Context) error {
 	s.keyMu.Lock()
 	defer s.keyMu.Unlock()
-	if loop.Closed(s.stopped) != nil || s.nextRecord.Load() != nil {
-		return loop.ErrClosed
+	if err := s.ending(); err != nil {
+		return err
 	}
 	if s.self.Certificate().Ephemeral {
 		return errEphemeral
@@ -67,6 +67,14 @@ func (s *Service) Rotate(ctx context.Context) error {
 	s.finishRotation()
 	s.rotated.Fire()
 	return nil
+}
+
+// ending returns loop.ErrClosed once this run may change no keys: it has stopped, or the store has the keys of the next one.
+func (s *Service) ending() error {
+	if s.nextRecord.Load() != nil {
+		return loop.ErrClosed
+	}
+	return loop.Closed(s.stopped)
 }
 
 // finishRotation cancels an issuer's open tickets, which name its old keys, once the new keys are stored. If that
