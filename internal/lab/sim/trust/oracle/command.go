@@ -54,6 +54,9 @@ func (o *Oracle) Joined(now time.Time, machine, at, number int, id release.Ident
 		if old != m && old.name == m.name && !old.ephemeral() && !known.has(old.certificate) {
 			m.rivals = append(m.rivals, old)
 		}
+		if old != m && old.name == m.name && issuer.view != nil && issuer.view.Previous {
+			old.exclude(replaced) // the previous release stops its renewals at the join, not at the first start
+		}
 	}
 	if m.epoch = o.epochIn(known); m.epoch < len(o.recoveries) {
 		m.excluded = NotRecovered
@@ -167,7 +170,7 @@ func (o *Oracle) Left(now time.Time, machine int, ok bool) {
 	m := o.member(machine)
 	var issuers []*member
 	for _, other := range o.members {
-		if other != m && other.view != nil && other.view.Issuer && other.view.Part == m.view.Part {
+		if other != m && m.view != nil && other.view != nil && other.view.Issuer && other.view.Part == m.view.Part {
 			issuers = append(issuers, other)
 		}
 	}

@@ -31,7 +31,7 @@ const (
 	NameTwice     Exclusion = "its name was given twice by issuers that could not reach each other"
 	OldKeys       Exclusion = "restored from before its key rotation"
 	NotRecovered  Exclusion = "unknown to the gateway that ran a recovery"
-	RenewedBehind Exclusion = "renewed under the old root CA after a recovery that the previous release ran"
+	RenewedBehind Exclusion = "the previous release ran a recovery, and did not know its latest certificate"
 	StolenOffline Exclusion = "offline during a recovery with --stolen"
 	StolenBackup  Exclusion = "restored from before a recovery with --stolen"
 	EphemeralEnd  Exclusion = "ephemeral, and stopped, cancelled or without its issuer"

@@ -168,7 +168,7 @@ func (o *Oracle) follow(now time.Time, m *member) {
 		}
 	}
 	m.learn(m.ran)
-	m.interrupted = m.interrupted || !m.seen.IsZero() && now.Sub(m.seen) > fresh || !v.clockRight()
+	m.interrupted = m.interrupted || !m.seen.IsZero() && now.Sub(m.seen) > fresh || !v.clockRight() || v.Issuer && v.Previous
 	m.issuer, m.latestClock = v.Issuer, later(m.latestClock, now.Add(v.Clock))
 	m.seen, m.issued, m.latestExpiry = now, m.issued || v.Issuer, later(m.latestExpiry, v.NotAfter)
 	if i := slices.Index(m.ids, v.ID); i < 0 {
@@ -178,6 +178,10 @@ func (o *Oracle) follow(now time.Time, m *member) {
 	}
 	if !v.NotAfter.Equal(m.notAfter) {
 		o.renewed(m)
+	}
+	if slices.ContainsFunc(o.recoveries, func(r recovery) bool { return r.previous }) &&
+		strings.Contains(strings.Join(v.Warnings, " "), "certificate was issued by another key") {
+		m.exclude(RenewedBehind)
 	}
 	if !v.Issuer {
 		foreign := o.ledger.minus(m.own)
@@ -209,9 +213,7 @@ func (o *Oracle) renewed(m *member) {
 	}
 	m.certificate, m.notAfter = o.newFact(), m.view.NotAfter
 	m.learn(m.certificate)
-	if m.epoch = max(m.epoch, o.epochIn(known)); m.epoch < len(o.recoveries) && o.recoveries[len(o.recoveries)-1].previous {
-		m.exclude(RenewedBehind)
-	}
+	m.epoch = max(m.epoch, o.epochIn(known))
 	for _, next := range o.members[slices.Index(o.members, m)+1:] {
 		if next.name == m.name && !known.has(next.joined) && !slices.Contains(next.rivals, m) {
 			next.rivals = append(next.rivals, m)
@@ -320,6 +322,8 @@ func (o *Oracle) Converged(now time.Time) {
 		for _, peer := range running {
 			if peer.view.Part == m.view.Part && talk(m, peer) {
 				m.met[peer] = now
+			} else if m.issuer && peer.issuer && !m.met[peer].IsZero() && now.Sub(m.met[peer]) > fresh {
+				m.interrupted = true
 			}
 		}
 	}

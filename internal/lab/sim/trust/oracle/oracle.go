@@ -116,7 +116,7 @@ type member struct {
 	view         *View                 // nil: does not run
 	settled      bool                  // it has run, in the same partition, since the mesh last converged
 	seen         time.Time             // when it last ran
-	interrupted  bool                  // it was off for weeks, or had a wrong clock: that delays its pruning
+	interrupted  bool                  // its pruning is delayed: it was off or partitioned for weeks, had a wrong clock, or issued with the previous release
 	issuer       bool                  // when it last ran
 	issued       bool                  // it has been an issuer
 
