@@ -95,3 +95,21 @@ func TestRemovalOutlastsARestoreAfterItsRevocationHasExpired(t *testing.T) {
 		}
 	})
 }
+
+// Its peers have a later certificate of its old key than the backup.
+func TestRestoredIssuerRotatesItsKeysRightAfterItsStart(t *testing.T) {
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		backup := w.stores[0].Clone()
+		w.mustWiden("gw-site0", "10.20.0.0/16")
+		w.mustWiden("gw-site0", "10.21.0.0/16")
+		time.Sleep(10 * time.Second) // virtual
+		w.lose(0)
+		w.stores[0] = backup
+		w.start(0)
+		w.rotate(0)
+		time.Sleep(time.Minute) // virtual
+		if s := w.meshes[0].Status(); s.Self.Excluded != "" {
+			t.Errorf("it was %s: %q", s.Self.Excluded, s.Warnings)
+		}
+	})
+}

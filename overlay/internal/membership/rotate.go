@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
@@ -127,13 +128,15 @@ func nextKeys(store state.Store) (state.Keys, error) {
 
 // certifyNext gets a certificate for the new identity key. An issuer signs its own.
 func (s *Service) certifyNext(ctx context.Context, identity ed25519.PrivateKey) (chain trust.Chain, err error) {
-	i := s.Issuer()
-	if i == nil {
+	i, err := s.ReadyIssuer(ctx) // after a restore, peers may have a later certificate of the old key
+	if errors.Is(err, ca.ErrNotIssuer) {
 		proof := append(new(state.PublicKey(identity))[:], ed25519.Sign(identity, trust.RotationProof(s.self.Mesh, s.self.Certificate().Identity))...)
 		err = s.tryIssuers(func(id trust.GatewayID) (err error) {
 			chain, err = s.fetchChain(ctx, id, peerapi.Request{Op: peerapi.OpRotate, Object: proof})
 			return err
 		})
+	}
+	if i == nil {
 		return chain, err
 	}
 	for _, r := range s.registry.Members() {
