@@ -27,6 +27,7 @@ func (o *Oracle) Cancelled(at, number int, ok bool) {
 
 // Rotates records that a gateway begins to rotate its keys, which cancels the tickets that it has made.
 func (o *Oracle) Rotates(machine int) {
+	o.member(machine).rotatedIn = o.member(machine).epoch
 	for _, number := range slices.Sorted(maps.Keys(o.tickets)) {
 		if o.tickets[number].issuer.machine == machine {
 			o.Cancelled(machine, number, false)
@@ -127,7 +128,7 @@ func (o *Oracle) Widened(now time.Time, at, of int, p netip.Prefix, ok bool) {
 			issuer.learn(c.granted)
 		}
 		m.claims = append(m.claims, c)
-		o.doubt(c, o.epochIn(issuer.memory) < len(o.recoveries))
+		o.doubt(c, o.mayLoseChange(issuer, m))
 	}
 }
 
@@ -142,7 +143,7 @@ func (o *Oracle) Narrowed(at, of int, p netip.Prefix, ok bool) {
 			}
 			f := o.newLedgerFact()
 			c.released = append(c.released, f)
-			o.doubt(c, o.epochIn(issuer.memory) < len(o.recoveries))
+			o.doubt(c, o.mayLoseChange(issuer, m))
 			if ok && m == members[len(members)-1] && known.has(c.granted) {
 				issuer.learn(f)
 			}
@@ -230,6 +231,15 @@ func (o *Oracle) Recovered(now time.Time, at int, r release.Recovery, without []
 			o.doubt(c, !delivered || !root.memory.has(c.shownIn))
 		}
 	}
+}
+
+// mayLoseChange reports whether an issuer's change of a member's grants need not last: the issuer has missed a recovery,
+// or it runs the previous release and cannot deliver the change.
+func (o *Oracle) mayLoseChange(issuer, m *member) bool {
+	if issuer.view != nil && issuer.view.Previous && m != issuer && (m.view == nil || m.view.Part != issuer.view.Part) {
+		return true
+	}
+	return o.epochIn(issuer.memory) < len(o.recoveries)
 }
 
 func (o *Oracle) doubt(c *claim, undone bool) {

@@ -14,7 +14,7 @@ const (
 	RemovalUndone   Exclusion = "removal: a recovery missed it, and no issuer can fetch it from the former one"
 	RemovalClock    Exclusion = "removal: a gateway never had the revocation, and its clock is set back before the certificate's end"
 	GrantUnknown    Exclusion = "prefix granted twice: no reachable issuer knew of the first grant"
-	GrantUndone     Exclusion = "grant or release: unknown to the gateway that ran a recovery"
+	GrantUndone     Exclusion = "grant or release: unknown to the gateway that ran a recovery, or not delivered by the previous release"
 	LeaseKept       Exclusion = "ephemeral members stay in a ledger: another issuer is missing, or its own key was replaced"
 	UseUnknown      Exclusion = "ticket: no reachable gateway knew of its use or cancellation"
 )
@@ -32,6 +32,7 @@ const (
 	OldKeys       Exclusion = "restored from before its key rotation"
 	NotRecovered  Exclusion = "unknown to the gateway that ran a recovery"
 	RenewedBehind Exclusion = "the previous release ran a recovery, and did not know its latest certificate"
+	RotatedBehind Exclusion = "rotated its keys, and a recovery did not know the new ones"
 	StolenOffline Exclusion = "offline during a recovery with --stolen"
 	StolenBackup  Exclusion = "restored from before a recovery with --stolen"
 	EphemeralEnd  Exclusion = "ephemeral, and stopped, cancelled or without its issuer"

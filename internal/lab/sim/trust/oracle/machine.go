@@ -46,19 +46,23 @@ type Backup struct {
 	met        map[*member]time.Time
 	notAfter   time.Time
 	recoveries int // how many had run
+	epoch      int
 	stolenCA   bool
 }
 
 // Backup returns the knowledge of a machine's disk.
 func (o *Oracle) Backup(machine int) Backup {
 	m := o.member(machine)
-	return Backup{m.disk, maps.Clone(m.met), m.notAfter, len(o.recoveries), m.stolenCA}
+	return Backup{m.disk, maps.Clone(m.met), m.notAfter, len(o.recoveries), m.epoch, m.stolenCA}
 }
 
 // Restored sets a stopped machine back to a backup.
 func (o *Oracle) Restored(machine int, b Backup) {
 	m := o.member(machine)
 	m.memory, m.disk, m.met, m.notAfter, m.interrupted = b.disk, b.disk, maps.Clone(b.met), b.notAfter, true
+	if len(m.removals) == 0 { // else its later certificate decides what a revocation covers
+		m.epoch = b.epoch
+	}
 	m.stolenCA = b.stolenCA || slices.ContainsFunc(o.recoveries[b.recoveries:], func(r recovery) bool { return r.stolen })
 }
 
@@ -172,7 +176,9 @@ func (o *Oracle) follow(now time.Time, m *member) {
 	m.issuer, m.latestClock = v.Issuer, later(m.latestClock, now.Add(v.Clock))
 	m.seen, m.issued, m.latestExpiry = now, m.issued || v.Issuer, later(m.latestExpiry, v.NotAfter)
 	if i := slices.Index(m.ids, v.ID); i < 0 {
-		m.ids = append(m.ids, v.ID)
+		if m.ids = append(m.ids, v.ID); m.rotatedIn < len(o.recoveries) {
+			m.exclude(RotatedBehind)
+		}
 	} else if i < len(m.ids)-1 {
 		m.exclude(OldKeys)
 	}

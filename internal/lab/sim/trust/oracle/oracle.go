@@ -125,6 +125,7 @@ type member struct {
 	certificate  fact      // its latest one
 	notAfter     time.Time // of the certificate on its disk
 	epoch        int       // how many recoveries that certificate has followed
+	rotatedIn    int       // epoch when its last key rotation began
 	stolenCA     bool      // a restore has brought back a certificate of a CA that was declared stolen
 	latestExpiry time.Time
 	latestClock  time.Time // the latest time that its clock has shown while it ran
