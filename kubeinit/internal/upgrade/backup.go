@@ -34,18 +34,24 @@ func (e *etcdBackup) file() string {
 // String is the title of the step.
 func (e *etcdBackup) String() string { return "etcd snapshot" }
 
-// Observe asks for a fresh snapshot until the first control plane is upgraded: an earlier attempt
+// Observe asks for a fresh snapshot until kubeadm upgrades the first control plane: an earlier attempt
 // may be months old. From then on a snapshot that exists is kept, as the last one of the old version.
+// kubeadm outlives an interrupted run, and restarts etcd meanwhile.
 func (e *etcdBackup) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	p := planeUpgrade{api: e.api, cluster: e.cluster, of: e.of}
 	if from, err := p.runs(ctx, h); err != nil || from == "" {
 		return nil, err
 	}
-	from, err := p.runs(ctx, e.api.Hosts()[0])
+	first := e.api.Hosts()[0]
+	from, err := p.runs(ctx, first)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := h.Stat(ctx, e.file()); from == "" && !errors.Is(err, fs.ErrNotExist) {
+	running, err := kube.UnitActive(ctx, first, "kubeadm-upgrade")
+	if err != nil {
+		return nil, err
+	}
+	if _, err := h.Stat(ctx, e.file()); (from == "" || running) && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	return []phase.Change{{What: e.String(), To: e.file()}}, nil

@@ -88,3 +88,25 @@ func TestSnapshotBeforeAnUpgradeIsFresh(t *testing.T) {
 		}
 	})
 }
+
+func TestSnapshotIsKeptWhileKubeadmOfAnInterruptedRunUpgrades(t *testing.T) {
+	in := newInput(t, nil)
+	newSim(t, &in, "v1.34.3")
+	for _, s := range mustUpgrade(t, in) {
+		if s.Phase != phase.Backup {
+			continue
+		}
+		h := in.Hosts[s.Host]
+		if err := h.WriteFile(t.Context(), BackupDir+"/before-v1.34.4.db", []byte("snapshot"), 0o600); err != nil {
+			t.Fatal(err)
+		}
+		for _, upgrading := range []bool{false, true} {
+			in.Hosts[in.Decisions.First].(*simHost).upgrading = upgrading
+			if changes, err := s.Action.Observe(t.Context(), h); err != nil || (len(changes) == 0) != upgrading {
+				t.Errorf("%s, kubeadm runs: %v: changes %v, error %v", s.Host, upgrading, changes, err)
+			}
+		}
+		return
+	}
+	t.Fatal("no step takes a snapshot")
+}

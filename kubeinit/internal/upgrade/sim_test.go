@@ -63,7 +63,8 @@ type simNode struct {
 // simHost is a machine of it.
 type simHost struct {
 	*actiontest.Machine
-	c *simCluster
+	c         *simCluster
+	upgrading bool // kubeadm still runs, from an interrupted run
 }
 
 const simRecord = `apiVersion: kubeadm.k8s.io/v1beta4
@@ -76,7 +77,7 @@ func newSim(t *testing.T, in *steps.Input, version string) *simCluster {
 	c := &simCluster{t: t, nodes: map[string]*simNode{}, record: version, config: simRecord, proxy: version, leader: 1, left: -1}
 	for _, h := range in.Inventory.Hosts {
 		m := actiontest.New(h.Name)
-		in.Hosts[h.Name] = &simHost{m, c}
+		in.Hosts[h.Name] = &simHost{Machine: m, c: c}
 		if !h.IsNode() {
 			continue
 		}
@@ -209,6 +210,8 @@ func (h *simHost) command(ctx context.Context, c host.Command) (out string, know
 	case args[0] == "kubeadm" && args[1] == "upgrade":
 		out, code = h.upgrade(ctx, args[2:])
 		return out, true, code
+	case h.upgrading && strings.Join(args, " ") == "systemctl is-active --quiet kubeinit-kubeadm-upgrade.service":
+		return "", true, 0
 	case slices.Contains(steps.Programs, args[0]):
 		return "Kubernetes " + h.installed(ctx, args[0]) + "\n", true, 0
 	case strings.Join(args, " ") == "systemctl restart kubelet.service":
