@@ -128,7 +128,7 @@ func TestKernelKeepsItsPolicyOverNewKeys(t *testing.T) {
 	w.must(w.Police(ctx, "b", "# one port", 4711))
 	_, err := w.RollOver(ctx, "a", "b")
 	w.must(err)
-	if _, err := w.World().Host("a").Dial(within(t, 2*time.Second), "tcp", "10.0.1.9:4711"); !os.IsTimeout(err) && !errors.Is(err, context.DeadlineExceeded) {
+	if _, err := w.World().Host("a").Dial(within(t, 2*time.Second), "tcp", "10.0.1.9:4711"); !errors.Is(err, os.ErrDeadlineExceeded) && !errors.Is(err, context.DeadlineExceeded) {
 		t.Errorf("a port that is denied: %v", err)
 	}
 }
