@@ -47,7 +47,7 @@ func (e *etcdBackup) Observe(ctx context.Context, h host.Host) ([]phase.Change, 
 	if err != nil {
 		return nil, err
 	}
-	running, err := kube.UnitActive(ctx, first, "kubeadm-upgrade")
+	running, err := kube.UnitActive(ctx, first, kubeadmUnit)
 	if err != nil {
 		return nil, err
 	}

@@ -16,6 +16,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
+// kubeadmUnit is the transient unit in which kubeadm upgrades a host.
+const kubeadmUnit = "kubeadm-upgrade"
+
 // planeUpgrade has kubeadm upgrade a control plane: etcd, API server, controller manager and
 // scheduler, with their certificates. If one does not come up, kubeadm rolls back itself.
 type planeUpgrade struct {
@@ -85,7 +88,7 @@ func (p *planeUpgrade) Apply(ctx context.Context, h host.Host, log func(string))
 	if _, err := journal.From(ctx); err != nil {
 		return err
 	}
-	if running, err := kube.UnitActive(ctx, h, "kubeadm-upgrade"); err != nil {
+	if running, err := kube.UnitActive(ctx, h, kubeadmUnit); err != nil {
 		return err
 	} else if !running {
 		if err := kube.Poll(ctx, kube.ReadyTimeout, func() error { return p.api.CheckEtcd(ctx) }); err != nil {
