@@ -214,8 +214,8 @@ func (i *Issuer) learnRevocationsLocked(now time.Time) {
 	}
 }
 
-// missedRemovalsLocked returns the names of the members that were revoked under a replaced root CA key. Whoever finds
-// that key later can sign such a revocation, so the operator decides. Keys that were declared stolen are ignored.
+// missedRemovalsLocked returns the names of the members that were revoked under a replaced root CA key. An attacker
+// who gets that key later can sign such a revocation, so the operator decides. Keys that were declared stolen are ignored.
 func (i *Issuer) missedRemovalsLocked() (names []string) {
 	for old := *i.delegation; old.Epoch > 0 && i.cfg.Registry != nil; {
 		if old.Epoch--; i.revoked(AnyChain(old)) {
