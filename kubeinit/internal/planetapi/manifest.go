@@ -1,0 +1,26 @@
+package planetapi
+
+import (
+	"bytes"
+	_ "embed"
+	"encoding/json"
+)
+
+// Names of objects in the manifest.
+const (
+	Namespace  = "planet-system"
+	Agent      = "planet-agent"      // DaemonSet, and the label app.kubernetes.io/name of its pods
+	Controller = "planet-controller" // Deployment, Service and ValidatingWebhookConfiguration
+	Info       = "planet-info"       // ConfigMap with the key "image"
+	EditRole   = "planet-edit"       // ClusterRole, aggregated to edit and admin
+)
+
+//go:embed manifest.yaml
+var manifest []byte
+
+// Manifest returns the objects that install the resource, its controller and its agents, as YAML documents.
+// The entry point of the image is planet-agent.
+func Manifest(image string) []byte {
+	quoted, _ := json.Marshal(image) // a JSON string is a YAML string
+	return bytes.ReplaceAll(manifest, []byte("IMAGE"), quoted)
+}

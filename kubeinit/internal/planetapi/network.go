@@ -1,0 +1,178 @@
+package planetapi
+
+import (
+	"bytes"
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+// Network is a valid Spec: the links between its sites over time.
+type Network struct {
+	file       *planet.Planet
+	partitions []partition
+	steps      []time.Duration // the times of all changes, ascending from 0
+}
+
+type partition struct {
+	from, until time.Duration
+	sites       map[string]bool
+}
+
+// forever is the end of a partition that has none, and the latest time that a partition may name.
+const forever = 100 * 365 * 24 * time.Hour
+
+// Compile validates the spec. Errors and warnings begin with the field that they are about.
+func (s Spec) Compile() (_ *Network, warnings []string, _ error) {
+	text, fields := s.file()
+	switch {
+	case len(s.Sites) < 2 || len(s.Sites) > MaxSites:
+		return nil, nil, fmt.Errorf("spec.sites: %d sites: want 2 to %d; meshd planet import --pick N takes some of many", len(s.Sites), MaxSites)
+	case len(text) > MaxSpecSize:
+		return nil, nil, fmt.Errorf("spec.links: %d bytes: want at most %d; use fewer sites or changes", len(text), MaxSpecSize)
+	case len(s.Partitions) > MaxPartitions:
+		return nil, nil, fmt.Errorf("spec.partitions: %d partitions: want at most %d", len(s.Partitions), MaxPartitions)
+	case s.MinPods < 0 || s.MinPods > MaxPods:
+		return nil, nil, fmt.Errorf("spec.minPods: %d: want 0 to %d", s.MinPods, MaxPods)
+	case s.DelayMode != "" && s.DelayMode != Target && s.DelayMode != Add:
+		return nil, nil, fmt.Errorf("spec.delayMode: %.40q: want %s or %s", s.DelayMode, Target, Add)
+	}
+	file, warnings, err := planet.ParseWithWarnings("spec", text)
+	if err != nil {
+		return nil, nil, errors.New(linesToFields(err.Error(), fields))
+	}
+	for i, w := range warnings {
+		warnings[i] = linesToFields(w, fields)
+	}
+	if i := slices.IndexFunc(s.Links, func(l Link) bool { return l.Duplicate != "" || l.MTU != 0 }); i >= 0 {
+		warnings = append(warnings, fmt.Sprintf("spec.links[%d]: duplicate and mtu have no effect between pods; only gateways emulate them", i))
+	}
+	n := &Network{file: file, steps: []time.Duration{0, file.Duration}}
+	for i := range file.Changes {
+		c := &file.Changes[i]
+		c.Link.Duplicate, c.Link.MTU = 0, 0
+		n.steps = append(n.steps, c.At)
+	}
+	for i, p := range s.Partitions {
+		if err := n.addPartition(p); err != nil {
+			return nil, nil, fmt.Errorf("spec.partitions[%d].%w", i, err)
+		}
+	}
+	slices.Sort(n.steps)
+	n.steps = slices.DeleteFunc(slices.Compact(n.steps), func(at time.Duration) bool { return at == forever || n.Ended(at-1) })
+	return n, warnings, nil
+}
+
+// file returns the spec as a planet file with one site or link on each line, and the field of each line.
+func (s Spec) file() (text []byte, fields []string) {
+	head, _ := json.Marshal(Spec{Version: cmp.Or(s.Version, planet.Version), Duration: s.Duration, Stretch: s.Stretch})
+	text, fields = bytes.TrimSuffix(head, []byte("}")), []string{"spec"}
+	text, fields = appendList(text, fields, "sites", s.Sites)
+	text, fields = appendList(text, fields, "links", s.Links)
+	return append(text, '}'), fields
+}
+
+func appendList[T Site | Link](text []byte, fields []string, key string, list []T) ([]byte, []string) {
+	text = fmt.Appendf(text, ",%q:[", key)
+	for i, entry := range list {
+		if i > 0 {
+			text = append(text, ',')
+		}
+		line, _ := json.Marshal(entry) // fails only for NaN, and leaves a syntax error on this line
+		text, fields = append(append(text, '\n'), line...), append(fields, fmt.Sprintf("spec.%s[%d]", key, i))
+	}
+	return append(text, ']'), fields
+}
+
+// lineNumber finds the lines that messages of package planet name.
+var lineNumber = regexp.MustCompile(`^spec:(\d+)|line (\d+)( replaces it at the same time)`)
+
+func linesToFields(message string, fields []string) string {
+	return lineNumber.ReplaceAllStringFunc(message, func(found string) string {
+		m := lineNumber.FindStringSubmatch(found)
+		if line, _ := strconv.Atoi(m[1] + m[2]); line >= 1 && line <= len(fields) {
+			return fields[line-1] + m[3]
+		}
+		return found
+	})
+}
+
+func (n *Network) addPartition(p Partition) error {
+	at, err := time.ParseDuration(cmp.Or(p.At, "0s"))
+	if err != nil || at < 0 || at >= forever || n.Ended(at) {
+		return fmt.Errorf("at: %.40q: want a time since the beginning and before the end, such as 90s", p.At)
+	}
+	added := partition{from: at, until: forever, sites: make(map[string]bool)}
+	if p.For != "" {
+		length, err := time.ParseDuration(p.For)
+		if err != nil || length <= 0 || length >= forever {
+			return fmt.Errorf("for: %.40q: want a duration, such as 30s", p.For)
+		}
+		added.until = at + length
+	}
+	names := n.Sites()
+	for i, name := range p.Sites {
+		if !slices.Contains(names, name) {
+			return fmt.Errorf("sites[%d]: no site %.64q: want one of spec.sites", i, name)
+		}
+		added.sites[name] = true
+	}
+	if len(added.sites) == 0 || len(added.sites) == len(names) {
+		return errors.New("sites: the partition separates nothing: want some of spec.sites, and not all")
+	}
+	n.partitions, n.steps = append(n.partitions, added), append(n.steps, added.from, added.until)
+	return nil
+}
+
+// Sites returns the names of the sites.
+func (n *Network) Sites() []string { return n.file.Names() }
+
+// Ended reports whether the duration is over at a time of the timeline.
+func (n *Network) Ended(at time.Duration) bool { return n.file.Duration > 0 && at >= n.file.Duration }
+
+// Step returns the time of the last change up to at, and that of the next, or 0 if none follows. The end is a change.
+func (n *Network) Step(at time.Duration) (last, next time.Duration) {
+	i, _ := slices.BinarySearch(n.steps, max(at, 0)+1)
+	if i < len(n.steps) {
+		next = n.steps[i]
+	}
+	return n.steps[i-1], next
+}
+
+// At returns the links at a time of the timeline. Pods of one site have no link: agents leave their packets alone.
+func (n *Network) At(at time.Duration) planet.Table {
+	if n.Ended(at) {
+		return nil
+	}
+	table := n.file.At(at)
+	names := n.Sites()
+	for _, p := range n.partitions {
+		if at < p.from || at >= p.until {
+			continue
+		}
+		for inside := range p.sites {
+			for _, other := range names {
+				if !p.sites[other] {
+					table[planet.Pair{From: inside, To: other}] = planet.Link{Loss: 1}
+					table[planet.Pair{From: other, To: inside}] = planet.Link{Loss: 1}
+				}
+			}
+		}
+	}
+	return table
+}
+
+// Elapsed returns the time on the timeline: 0 until it has started.
+func (s Status) Elapsed(now time.Time) time.Duration {
+	if s.StartTime.IsZero() {
+		return 0
+	}
+	return max(0, now.Sub(s.StartTime))
+}

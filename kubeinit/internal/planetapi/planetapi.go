@@ -1,0 +1,194 @@
+// Package planetapi defines the Kubernetes resource Planet, and holds the manifest that installs it.
+// It needs no Kubernetes library, so kubeinit, kubectl-planet and planet-agent all use it.
+// docs/planet-resource.md describes the resource.
+package planetapi
+
+import "time"
+
+// Names of the resource.
+const (
+	Group      = "planetmesh.io"
+	Version    = "v1alpha1"
+	APIVersion = Group + "/" + Version
+	Kind       = "Planet"
+	Resource   = "planets"
+)
+
+// Names on pods.
+const (
+	// LocationLabel assigns a pod to a site of the Planet.
+	LocationLabel = Group + "/location"
+	// InEffect is an annotation that holds the pod's site once its network is in effect. It is also a readiness gate.
+	InEffect = Group + "/in-effect"
+)
+
+// Limits of a Planet. Every agent keeps a table of all pairs of sites, and etcd stores 1.5 MiB for an object.
+const (
+	MaxSites      = 256
+	MaxPartitions = 256
+	MaxPods       = 2000
+	MaxSpecSize   = 1_000_000 // bytes of JSON
+)
+
+// Planet is the network between the pods of one namespace.
+type Planet struct {
+	APIVersion string   `json:"apiVersion"`
+	Kind       string   `json:"kind"`
+	Metadata   Metadata `json:"metadata"`
+	Spec       Spec     `json:"spec"`
+	Status     Status   `json:"status,omitzero"`
+}
+
+// Metadata is the part of Kubernetes' ObjectMeta that we use.
+type Metadata struct {
+	Name              string            `json:"name"`
+	Namespace         string            `json:"namespace,omitempty"`
+	UID               string            `json:"uid,omitempty"`
+	ResourceVersion   string            `json:"resourceVersion,omitempty"`
+	Generation        int64             `json:"generation,omitempty"`
+	CreationTimestamp time.Time         `json:"creationTimestamp,omitzero"`
+	Labels            map[string]string `json:"labels,omitempty"`
+	Annotations       map[string]string `json:"annotations,omitempty"`
+}
+
+// Spec has the keys of a planet file, and some of its own. Compile validates it.
+type Spec struct {
+	Version  int     `json:"version,omitempty"`
+	Note     string  `json:"note,omitempty"`
+	Duration string  `json:"duration,omitempty"`
+	Stretch  float64 `json:"stretch,omitempty"`
+	Sites    []Site  `json:"sites,omitempty"`
+	Links    []Link  `json:"links,omitempty"`
+
+	Partitions  []Partition `json:"partitions,omitempty"`
+	PodSelector Selector    `json:"podSelector,omitzero"`
+	DelayMode   DelayMode   `json:"delayMode,omitempty"`
+	MinPods     int         `json:"minPods,omitempty"` // the timeline starts when so many pods are in effect
+}
+
+// Site is a location.
+type Site struct {
+	Name      string   `json:"name"`
+	Latitude  *float64 `json:"latitude,omitempty"`
+	Longitude *float64 `json:"longitude,omitempty"`
+}
+
+// Link is an entry of a planet file's links.
+type Link struct {
+	At           string  `json:"at,omitempty"`
+	From         string  `json:"from"`
+	To           string  `json:"to"`
+	OneWay       bool    `json:"oneWay,omitempty"`
+	Delay        string  `json:"delay,omitempty"`
+	Jitter       string  `json:"jitter,omitempty"`
+	Distribution string  `json:"distribution,omitempty"`
+	Loss         string  `json:"loss,omitempty"`
+	Burst        float64 `json:"burst,omitempty"`
+	Duplicate    string  `json:"duplicate,omitempty"`
+	Reorder      string  `json:"reorder,omitempty"`
+	Rate         string  `json:"rate,omitempty"`
+	Queue        string  `json:"queue,omitempty"`
+	MTU          int     `json:"mtu,omitempty"`
+}
+
+// Partition drops all packets between its sites and the other sites, for a time.
+type Partition struct {
+	At    string   `json:"at,omitempty"`
+	For   string   `json:"for,omitempty"` // empty: to the end
+	Sites []string `json:"sites"`
+}
+
+// Selector selects the pods that have all its labels.
+type Selector struct {
+	MatchLabels map[string]string `json:"matchLabels,omitempty"`
+}
+
+// Matches reports whether the selector selects a pod with these labels.
+func (s Selector) Matches(labels map[string]string) bool {
+	for key, want := range s.MatchLabels {
+		if value, ok := labels[key]; !ok || value != want {
+			return false
+		}
+	}
+	return true
+}
+
+// DelayMode says whether the latency of the real path counts towards a link's delay.
+type DelayMode string
+
+// The delay modes. Empty is Target.
+const (
+	Target DelayMode = "Target" // agents add what the real path lacks
+	Add    DelayMode = "Add"    // agents add the whole delay
+)
+
+// State sums up a Status.
+type State string
+
+// The states.
+const (
+	Pending  State = "Pending"  // waiting for pods, or for agents to apply a change
+	Active   State = "Active"   // in effect for all pods
+	Degraded State = "Degraded" // some pods have another network; the message says why
+	Ended    State = "Ended"    // the duration is over
+)
+
+// Status is written by the controller, and is the input of the agents.
+type Status struct {
+	ObservedGeneration int64     `json:"observedGeneration,omitempty"`
+	Revision           int64     `json:"revision,omitempty"` // counts changes of the spec, of Pods and of Services
+	State              State     `json:"state,omitempty"`
+	Message            string    `json:"message,omitempty"`
+	InEffect           string    `json:"inEffect,omitempty"` // pods, as in "18/20"
+	StartTime          time.Time `json:"startTime,omitzero"`
+	Step               string    `json:"step,omitempty"`          // the time on the timeline of the last change
+	PairsDown          int       `json:"pairsDown"`               // directions between sites that lose all packets
+	Interruptions      int       `json:"interruptions,omitempty"` // restarts of agents since StartTime
+
+	SlowPairCount int         `json:"slowPairCount"`
+	SlowPairs     []SlowPair  `json:"slowPairs,omitempty"` // the worst of them
+	Pods          []Pod       `json:"pods,omitempty"`
+	Services      []string    `json:"services,omitempty"` // the cluster IPs of the namespace
+	Nodes         []Node      `json:"nodes,omitempty"`
+	Conditions    []Condition `json:"conditions,omitempty"`
+}
+
+// Pod is a pod and its location.
+type Pod struct {
+	Name        string   `json:"name"`
+	UID         string   `json:"uid"`
+	Addresses   []string `json:"addresses"`
+	Node        string   `json:"node"`
+	NodeAddress string   `json:"nodeAddress"`
+	Location    string   `json:"location"`
+	Revision    int64    `json:"revision"` // the first that has the pod as it is here
+	InEffect    bool     `json:"inEffect,omitempty"`
+}
+
+// Node is a node with pods of the Planet.
+type Node struct {
+	Name         string    `json:"name"`
+	AgentStarted time.Time `json:"agentStarted,omitzero"`
+	Problem      string    `json:"problem,omitempty"`
+}
+
+// SlowPair is a pair of sites whose pods have a real path that is slower than the target.
+type SlowPair struct {
+	From       string  `json:"from"`
+	To         string  `json:"to"`
+	TargetMs   float64 `json:"targetMs"`   // round trip
+	MeasuredMs float64 `json:"measuredMs"` // round trip between their nodes
+}
+
+// Condition is Kubernetes' metav1.Condition. A Planet has one, Ready, which is true in the state Active.
+type Condition struct {
+	Type               string    `json:"type"`
+	Status             string    `json:"status"`
+	Reason             string    `json:"reason,omitempty"`
+	Message            string    `json:"message,omitempty"`
+	ObservedGeneration int64     `json:"observedGeneration,omitempty"`
+	LastTransitionTime time.Time `json:"lastTransitionTime,omitzero"`
+}
+
+// Tolerance is by how much a round-trip time may differ from its target: 1 ms or 2 %, whichever is more.
+func Tolerance(target time.Duration) time.Duration { return max(time.Millisecond, target/50) }
