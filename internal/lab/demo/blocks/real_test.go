@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/examples/plot"
+	"github.com/planetmesh/planetmesh/internal/blocks"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/planet"
@@ -40,7 +41,7 @@ func TestMain(m *testing.M) {
 		neighbours = append(neighbours, at(netip.MustParseAddr(a)))
 	}
 	fmt.Println("listening")
-	Node(conn, neighbours, func(block byte) { fmt.Println(block, time.Now().UnixNano()) })
+	blocks.Node(conn, neighbours, func(block byte, _ time.Time) { fmt.Println(block, time.Now().UnixNano()) })
 }
 
 func onTheMesh(ctx context.Context, t *testing.T, w *meshlab.Internet, p *planet.Planet) []time.Duration {
@@ -49,7 +50,7 @@ func onTheMesh(ctx context.Context, t *testing.T, w *meshlab.Internet, p *planet
 	must(t, err)
 	var nodes []*netlab.Process
 	names := p.Names()
-	for i, others := range Neighbours(len(names)) {
+	for i, others := range blocks.Neighbours(len(names)) {
 		args := []string{"node"}
 		for _, other := range others {
 			args = append(args, w.World().Host(names[other]).Addr().String())
@@ -64,7 +65,7 @@ func onTheMesh(ctx context.Context, t *testing.T, w *meshlab.Internet, p *planet
 	for i, name := range names {
 		conn, err := w.World().Host(name).Dial(ctx, "udp", fmt.Sprint("127.0.0.1:", port))
 		must(t, err)
-		_, err = conn.Write(Mine(byte(i)))
+		_, err = conn.Write(blocks.Mine(byte(i)))
 		must(t, err)
 		conn.Close()
 		time.Sleep(pause) // the timetable of virtual time: each block meets the same moment of the planet

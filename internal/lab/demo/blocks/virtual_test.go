@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/blocks"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 	"github.com/planetmesh/planetmesh/planet"
 )
@@ -54,7 +55,7 @@ func inVirtualTime(t *testing.T, p *planet.Planet) (out []time.Duration) {
 		n := len(p.Sites)
 		network, hosts, sightings := overlaytest.NewNetwork(overlaytest.Options{}), make(map[string][]netip.Addr), make(chan sighting, n*n)
 		var conns []net.PacketConn
-		for i, others := range Neighbours(n) {
+		for i, others := range blocks.Neighbours(n) {
 			hosts[p.Sites[i].Name] = []netip.Addr{overlaytest.Underlay(i)}
 			conn, err := network.Host(overlaytest.Underlay(i)).ListenPacket(t.Context(), port)
 			must(t, err)
@@ -64,7 +65,7 @@ func inVirtualTime(t *testing.T, p *planet.Planet) (out []time.Duration) {
 				neighbours = append(neighbours, at(overlaytest.Underlay(other)))
 			}
 			conns = append(conns, conn)
-			go Node(conn, neighbours, func(block byte) { sightings <- sighting{block, time.Now()} })
+			go blocks.Node(conn, neighbours, func(block byte, _ time.Time) { sightings <- sighting{block, time.Now()} })
 		}
 		go func() {
 			if err := p.Play(t.Context(), 0, func(_ time.Duration, links planet.Table) error { return network.SetDistances(links, hosts) }); err != nil && t.Context().Err() == nil {
@@ -73,7 +74,7 @@ func inVirtualTime(t *testing.T, p *planet.Planet) (out []time.Duration) {
 		}()
 		synctest.Wait()
 		for i, conn := range conns {
-			_, err := conn.WriteTo(Mine(byte(i)), conn.LocalAddr())
+			_, err := conn.WriteTo(blocks.Mine(byte(i)), conn.LocalAddr())
 			must(t, err)
 			time.Sleep(pause) // virtual
 		}

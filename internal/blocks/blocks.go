@@ -1,17 +1,18 @@
 // Package blocks is a peer-to-peer experiment: nodes spread blocks by gossip, as those of Bitcoin
 // do. One that has a block announces it to its neighbours, and sends it to those who ask.
 //
-// make experiment-blocks runs a node at each site of a recorded planet, as processes on the real
-// mesh and in virtual time. It is a test because only tests have virtual time.
+// examples/experiments/blocks.yaml runs it in pods, make experiment-blocks on a mesh and in virtual time.
 package blocks
 
 import (
+	"encoding/binary"
 	"math/bits"
 	"math/rand/v2"
 	"net"
+	"time"
 )
 
-// Messages are kind ‖ number of the block ‖ number of the piece ‖ content.
+// Messages are kind ‖ number of the block ‖ number of the piece ‖ content. The content begins with the time of mining.
 const (
 	mine = iota // from the experimenter
 	announce
@@ -37,8 +38,9 @@ func Mine(block byte) []byte { return []byte{mine, block, 0} }
 
 // Node runs until its socket is closed, and tells of each block when it has all of it. It asks
 // everybody who announces a block that it lacks, which makes up for lost datagrams.
-func Node(conn net.PacketConn, neighbours []net.Addr, has func(block byte)) {
-	var got [256]uint16 // a bit for each piece
+func Node(conn net.PacketConn, neighbours []net.Addr, has func(block byte, mined time.Time)) {
+	var got [256]uint16   // a bit for each piece
+	var mined [256]uint64 // Unix nanoseconds
 	whole := func(block byte) bool { return bits.OnesCount16(got[block]) == pieces }
 	send := func(to net.Addr, message ...byte) { _, _ = conn.WriteTo(message, to) } // as good as lost
 	b := make([]byte, 3+pieceSize)
@@ -50,15 +52,17 @@ func Node(conn net.PacketConn, neighbours []net.Addr, has func(block byte)) {
 			send(from, ask, block, 0)
 		case kind == ask && had:
 			for i := range byte(pieces) {
-				send(from, append([]byte{piece, block, i}, make([]byte, pieceSize)...)...)
+				message := binary.BigEndian.AppendUint64([]byte{piece, block, i}, mined[block])
+				send(from, append(message, make([]byte, pieceSize-8)...)...)
 			}
-		case kind == piece:
+		case kind == piece && n == len(b):
 			got[block] |= 1 << b[2]
+			mined[block] = binary.BigEndian.Uint64(b[3:])
 		case kind == mine:
-			got[block] = 1<<pieces - 1
+			got[block], mined[block] = 1<<pieces-1, uint64(time.Now().UnixNano())
 		}
 		if !had && whole(block) {
-			has(block)
+			has(block, time.Unix(0, int64(mined[block])))
 			for _, to := range neighbours {
 				send(to, announce, block, 0)
 			}

@@ -1,0 +1,214 @@
+package sidecar
+
+import (
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Port is the UDP port of the echo server.
+const Port = 17947
+
+// Timeout is how long a probe waits for its reply, as in meshd record.
+const Timeout = 3 * time.Second
+
+// A probe is
+//
+//	"PMRT" (4) ‖ request or reply (1) ‖ sequence number (8)
+//
+// The sender reads its clock in user space. SO_TIMESTAMP would be too early: the kernel stamps a packet when it enters
+// the pod's interface, and the agent delays it after that. The median removes the waits for a CPU.
+const (
+	request   = "PMRT?"
+	reply     = "PMRT!"
+	seqAt     = len(request)
+	probeSize = seqAt + 8
+)
+
+// Sample is the result of one probe. As text it is "ADDRESS,SENT,RTT", with Unix time and RTT in microseconds.
+type Sample struct {
+	To   netip.Addr
+	Sent time.Time
+	RTT  time.Duration // 0: lost
+}
+
+func (s Sample) String() string {
+	return fmt.Sprintf("%s,%d,%d", s.To, s.Sent.UnixMicro(), s.RTT.Microseconds())
+}
+
+// ParseSamples reads a Sample from each line. It leaves out a last line without a line end, which was still being written.
+func ParseSamples(text []byte) (samples []Sample, err error) {
+	for line := range strings.Lines(string(text[:bytes.LastIndexByte(text, '\n')+1])) {
+		address, rest, _ := strings.Cut(strings.TrimSuffix(line, "\n"), ",")
+		sentText, rttText, _ := strings.Cut(rest, ",")
+		to, badAddress := netip.ParseAddr(address)
+		sent, badSent := strconv.ParseUint(sentText, 10, 60)
+		rtt, badRTT := strconv.ParseUint(rttText, 10, 32)
+		if errors.Join(badAddress, badSent, badRTT) != nil {
+			return nil, fmt.Errorf("line %d: want ADDRESS,MICROSECONDS,MICROSECONDS", len(samples)+1)
+		}
+		samples = append(samples, Sample{to, time.UnixMicro(int64(sent)), time.Duration(rtt) * time.Microsecond})
+	}
+	return samples, nil
+}
+
+// socket sends and receives probes.
+type socket struct {
+	*net.UDPConn
+	packet [probeSize + 1]byte
+}
+
+func listen(at netip.AddrPort) (*socket, error) {
+	conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(at))
+	return &socket{UDPConn: conn}, err
+}
+
+// receive returns the next probe of a kind, which is valid until the next call.
+func (s *socket) receive(kind string) ([]byte, netip.AddrPort, error) {
+	for {
+		n, from, err := s.ReadFromUDPAddrPort(s.packet[:])
+		if err != nil {
+			return nil, from, err
+		}
+		if n == probeSize && string(s.packet[:seqAt]) == kind {
+			return s.packet[:n], from, nil
+		}
+	}
+}
+
+// echo answers probes until ctx ends, and closes the socket.
+func (s *socket) echo(ctx context.Context) error {
+	defer s.Close()
+	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
+	for {
+		packet, from, err := s.receive(request)
+		if err != nil {
+			return err
+		}
+		copy(packet, reply)
+		_, _ = s.WriteToUDPAddrPort(packet, from) // the sender counts it as lost
+	}
+}
+
+// round is one probe to each address, spread evenly over the interval.
+type round struct {
+	to       []netip.Addr
+	interval time.Duration
+}
+
+// rounds returns count equal rounds, and then io.EOF.
+func rounds(count int, to []netip.Addr, interval time.Duration) func() (round, error) {
+	return func() (round, error) {
+		if count--; count < 0 {
+			return round{}, io.EOF
+		}
+		return round{to, interval}, nil
+	}
+}
+
+// prober matches replies to the probes that it has sent.
+type prober struct {
+	socket  *socket
+	pending map[uint64]Sample // by sequence number
+	report  func(Sample) error
+}
+
+// probe sends rounds until next returns io.EOF, and reports every probe once.
+func probe(ctx context.Context, port uint16, next func() (round, error), report func(Sample) error) error {
+	s, err := listen(netip.AddrPort{})
+	if err != nil {
+		return err
+	}
+	defer s.Close()
+	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
+	p := prober{s, map[uint64]Sample{}, report}
+	packet, seq, due := make([]byte, probeSize), uint64(0), time.Now()
+	copy(packet, request)
+	r, err := next()
+	for ; err == nil; r, err = next() {
+		for i := range max(1, len(r.to)) {
+			if i < len(r.to) {
+				seq++
+				binary.BigEndian.PutUint64(packet[seqAt:], seq)
+				sent := time.Now()
+				_, _ = s.WriteToUDPAddrPort(packet, netip.AddrPortFrom(r.to[i], port)) // counts as lost
+				p.pending[seq] = Sample{To: r.to[i], Sent: sent}
+			}
+			// After a stall, the probes that are overdue do not leave in a burst.
+			if due = due.Add(r.interval / time.Duration(max(1, len(r.to)))); time.Since(due) > r.interval {
+				due = time.Now()
+			}
+			if err := p.receiveUntil(due); err != nil {
+				return err
+			}
+		}
+	}
+	if !errors.Is(err, io.EOF) {
+		return err
+	}
+	for len(p.pending) > 0 {
+		if err := p.receiveUntil(time.Now().Add(50 * time.Millisecond)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// receiveUntil reports the replies that arrive until the deadline, and then the probes that have timed out.
+func (p *prober) receiveUntil(deadline time.Time) error {
+	for {
+		// A deadline in the past would leave the replies in the socket's queue unread.
+		if err := p.socket.SetReadDeadline(time.Now().Add(max(time.Until(deadline), time.Millisecond))); err != nil {
+			return err
+		}
+		packet, from, err := p.socket.receive(reply)
+		if errors.Is(err, os.ErrDeadlineExceeded) {
+			break
+		}
+		if err != nil {
+			return err
+		}
+		seq := binary.BigEndian.Uint64(packet[seqAt:])
+		if s, ok := p.pending[seq]; ok && s.To == from.Addr().Unmap() {
+			delete(p.pending, seq)
+			s.RTT = max(time.Microsecond, time.Since(s.Sent))
+			if err := p.report(s); err != nil {
+				return err
+			}
+		}
+	}
+	for _, seq := range slices.Sorted(maps.Keys(p.pending)) {
+		if s := p.pending[seq]; deadline.Sub(s.Sent) > Timeout {
+			delete(p.pending, seq)
+			if err := p.report(s); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// Median returns the median RTT of the probes that were answered, 0 if none was, and how many were lost.
+func Median(samples []Sample) (rtt time.Duration, lost int) {
+	var rtts []time.Duration
+	for _, s := range samples {
+		if s.RTT > 0 {
+			rtts = append(rtts, s.RTT)
+		}
+	}
+	if slices.Sort(rtts); len(rtts) > 0 {
+		rtt = (rtts[(len(rtts)-1)/2] + rtts[len(rtts)/2]) / 2
+	}
+	return rtt, len(samples) - len(rtts)
+}

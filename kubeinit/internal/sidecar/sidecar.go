@@ -1,0 +1,189 @@
+// Package sidecar is what runs inside the pods of an experiment, from the planet-agent image: waiting for the network,
+// a UDP echo server and RTT probe, handing out output files, and the workloads of examples/experiments. It needs no
+// privileges and no access to the Kubernetes API. kubectl-planet adds it to pods.
+package sidecar
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"os"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+)
+
+// Paths inside a pod.
+const (
+	Program      = "/planet-agent"
+	InfoDir      = "/planet"             // a downward API volume
+	LocationFile = InfoDir + "/location" // the pod's site; empty until its network is in effect
+	PeersFile    = InfoDir + "/peers"    // a line "POD ADDRESS" for each pod of the run
+	OutputDir    = "/outputs"
+)
+
+// Files in OutputDir.
+const (
+	MetricsFile = "metrics.csv"    // lines "NAME,VALUE", written by the workload
+	SamplesFile = "planet-rtt.csv" // a Sample on each line
+)
+
+// Commands returns the subcommands of planet-agent that run inside the pods of an experiment.
+func Commands() []*cobra.Command {
+	return []*cobra.Command{newWait(), newEcho(), newProbe(), newOutputs(), newBlocks(), newPing()}
+}
+
+func newWait() *cobra.Command {
+	return &cobra.Command{
+		Use:   "wait [FILE...]",
+		Short: "In a pod: wait until files of the downward API are not empty (default " + LocationFile + ")",
+		RunE: func(cmd *cobra.Command, files []string) error {
+			if len(files) == 0 {
+				files = []string{LocationFile}
+			}
+			for _, name := range files {
+				err := poll(cmd.Context(), func() (bool, error) {
+					text, err := os.ReadFile(name)
+					return len(text) > 0, cli.Hint(err, "mount the pod's annotation there with a downwardAPI volume")
+				})
+				if err != nil {
+					return err
+				}
+			}
+			return nil
+		},
+	}
+}
+
+func newEcho() *cobra.Command {
+	var record bool
+	cmd := &cobra.Command{
+		Use:   "echo",
+		Short: fmt.Sprintf("In a pod: answer RTT probes on UDP port %d", Port),
+		Args:  cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			s, err := listen(netip.AddrPortFrom(netip.Addr{}, Port))
+			if err != nil {
+				return err
+			}
+			group, ctx := errgroup.WithContext(cmd.Context())
+			group.Go(func() error { return s.echo(ctx) })
+			if record {
+				group.Go(func() error { return recordPeers(ctx) })
+			}
+			if err := group.Wait(); cmd.Context().Err() == nil {
+				return err
+			}
+			return nil
+		},
+	}
+	cmd.Flags().BoolVar(&record, "record", false, "also probe the pods in "+PeersFile+", into "+OutputDir+"/"+SamplesFile)
+	return cmd
+}
+
+func newProbe() *cobra.Command {
+	var count int
+	cmd := &cobra.Command{
+		Use:   "probe ADDRESS...",
+		Short: "In a pod: probe pods that run echo, and print address, Unix time and RTT in microseconds (0: lost)",
+		Args:  cobra.MinimumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			var to []netip.Addr
+			for _, arg := range args {
+				a, err := netip.ParseAddr(arg)
+				if err != nil {
+					return cli.Usage(err)
+				}
+				to = append(to, a)
+			}
+			// Probes are 5 ms apart or more, so that none queues behind another.
+			interval := max(50*time.Millisecond, time.Duration(len(to))*5*time.Millisecond)
+			return probe(cmd.Context(), Port, rounds(count, to, interval), func(s Sample) error {
+				_, err := fmt.Fprintln(cmd.OutOrStdout(), s)
+				return err
+			})
+		},
+	}
+	cmd.Flags().IntVar(&count, "count", 11, "probes for each address")
+	return cmd
+}
+
+// MaxProbed is how many pods of a run probe each other: the first ones of PeersFile.
+const MaxProbed = 32
+
+// recordPeers probes the other pods until ctx ends. It sends at most 20 probes a second, and fewer as the run goes on.
+func recordPeers(ctx context.Context) error {
+	f, err := os.OpenFile(OutputDir+"/"+SamplesFile, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	began := time.Now()
+	return probe(ctx, Port, func() (round, error) {
+		all, self, err := readPeers()
+		if err != nil || self < 0 || self >= MaxProbed {
+			return round{interval: time.Second}, err
+		}
+		to := without(all[:min(len(all), MaxProbed)], self)
+		return round{to, max(200*time.Millisecond, time.Duration(len(to))*50*time.Millisecond, min(time.Since(began)/100, 5*time.Second))}, nil
+	}, func(s Sample) error {
+		_, err := fmt.Fprintln(f, s)
+		return err
+	})
+}
+
+// readPeers returns the addresses in PeersFile, and the index of this pod's own or -1.
+func readPeers() (all []netip.Addr, self int, err error) {
+	text, err := os.ReadFile(PeersFile)
+	if err != nil {
+		return nil, 0, err
+	}
+	local, err := net.InterfaceAddrs()
+	if err != nil {
+		return nil, 0, err
+	}
+	self = -1
+	for line := range strings.Lines(string(text)) {
+		_, address, _ := strings.Cut(strings.TrimSpace(line), " ")
+		a, err := netip.ParseAddr(address)
+		if err != nil {
+			return nil, 0, fmt.Errorf("%s:%d: %w", PeersFile, len(all)+1, err)
+		}
+		for _, l := range local {
+			if p, err := netip.ParsePrefix(l.String()); err == nil && p.Addr() == a {
+				self = len(all)
+			}
+		}
+		all = append(all, a)
+	}
+	return all, self, nil
+}
+
+func without(all []netip.Addr, i int) []netip.Addr { return append(all[:i:i], all[i+1:]...) }
+
+func poll(ctx context.Context, done func() (bool, error)) error {
+	for {
+		if ok, err := done(); ok || err != nil {
+			return err
+		}
+		if err := sleep(ctx, 50*time.Millisecond); err != nil {
+			return err
+		}
+	}
+}
+
+func sleep(ctx context.Context, d time.Duration) error {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-ctx.Done():
+		return ctx.Err()
+	case <-t.C:
+		return nil
+	}
+}

@@ -1,0 +1,156 @@
+package sidecar
+
+import (
+	"archive/tar"
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"io"
+	"io/fs"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"testing/fstest"
+	"testing/synctest"
+	"time"
+)
+
+var loopback = netip.MustParseAddr("127.0.0.1")
+
+func must(t testing.TB, err error) {
+	t.Helper()
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func mustListen(t *testing.T) (*socket, uint16) {
+	t.Helper()
+	s, err := listen(netip.AddrPortFrom(loopback, 0))
+	must(t, err)
+	t.Cleanup(func() { s.Close() })
+	return s, s.LocalAddr().(*net.UDPAddr).AddrPort().Port()
+}
+
+func TestWaitEndsWhenEveryFileHasContent(t *testing.T) {
+	a, b := filepath.Join(t.TempDir(), "a"), filepath.Join(t.TempDir(), "b")
+	must(t, errors.Join(os.WriteFile(a, []byte("zurich"), 0o644), os.WriteFile(b, nil, 0o644)))
+	synctest.Test(t, func(t *testing.T) {
+		cmd, done := newWait(), make(chan error, 1)
+		cmd.SetContext(t.Context())
+		go func() { done <- cmd.RunE(cmd, []string{a, b}) }()
+		if time.Sleep(time.Minute + time.Millisecond); len(done) > 0 {
+			t.Fatalf("ended early: %v", <-done)
+		}
+		must(t, os.WriteFile(b, []byte("x"), 0o644))
+		must(t, <-done)
+		if err := cmd.RunE(cmd, []string{a + "-typo"}); !errors.Is(err, fs.ErrNotExist) {
+			t.Errorf("a file that is not mounted: %v", err)
+		}
+	})
+}
+
+func TestEveryProbeIsReportedOnce(t *testing.T) {
+	s, port := mustListen(t)
+	go func() { _ = s.echo(t.Context()) }()
+	var samples []Sample
+	must(t, probe(t.Context(), port, rounds(5, []netip.Addr{loopback}, time.Millisecond), func(s Sample) error {
+		samples = append(samples, s)
+		return nil
+	}))
+	if rtt, _ := Median(samples); len(samples) != 5 || rtt == 0 {
+		t.Errorf("got %v", samples)
+	}
+}
+
+func TestReplyCountsOnceAndSilenceIsLoss(t *testing.T) {
+	s, port := mustListen(t)
+	server, _ := mustListen(t)
+	now := time.Now()
+	var got []Sample
+	p := prober{s, map[uint64]Sample{1: {To: loopback, Sent: now.Add(-time.Minute)}, 2: {To: loopback, Sent: now.Add(time.Hour)}},
+		func(s Sample) error { got = append(got, s); return nil }}
+	packet := binary.BigEndian.AppendUint64([]byte(reply), 1)
+	for _, b := range [][]byte{packet[:probeSize-1], packet, packet} {
+		_, err := server.WriteToUDPAddrPort(b, netip.AddrPortFrom(loopback, port))
+		must(t, err)
+	}
+	for len(got) == 0 {
+		must(t, p.receiveUntil(now.Add(-2*time.Hour)))
+	}
+	if len(got) != 1 || got[0].RTT < time.Minute {
+		t.Errorf("got %v, want one RTT of a minute", got)
+	}
+	p.pending[3] = Sample{To: loopback, Sent: now.Add(-2 * Timeout)}
+	must(t, p.receiveUntil(now))
+	if len(got) != 2 || got[1].RTT != 0 || len(p.pending) != 1 {
+		t.Errorf("got %v, pending %v; want the old probe lost", got, p.pending)
+	}
+}
+
+func TestEchoAnswersOnlyRequests(t *testing.T) {
+	s, port := mustListen(t)
+	go func() { _ = s.echo(t.Context()) }()
+	client, _ := mustListen(t)
+	for seq, kind := range []string{reply, "other", request} {
+		packet := binary.BigEndian.AppendUint64([]byte(kind), uint64(seq))
+		_, err := client.WriteToUDPAddrPort(packet, netip.AddrPortFrom(loopback, port))
+		must(t, err)
+	}
+	packet, _, err := client.receive(reply)
+	must(t, err)
+	if seq := binary.BigEndian.Uint64(packet[seqAt:]); seq != 2 {
+		t.Errorf("packet %d was answered", seq)
+	}
+}
+
+func TestProbeEndsWithItsContext(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	if probe(ctx, Port, func() (round, error) { cancel(); return round{interval: time.Hour}, nil }, nil) == nil {
+		t.Error("no error")
+	}
+}
+
+func TestSamplesSurviveAsText(t *testing.T) {
+	random := rand.New(rand.NewPCG(1, 2))
+	var want []Sample
+	var text string
+	for range 100 {
+		s := Sample{netip.AddrFrom4([4]byte{10, 0, 0, byte(random.Int())}), time.UnixMicro(random.Int64N(1 << 55)), time.Duration(random.IntN(3e6)) * time.Microsecond}
+		want, text = append(want, s), text+s.String()+"\n"
+	}
+	if got, err := ParseSamples([]byte(text + "10.0.0.1,17")); err != nil || !slices.Equal(got, want) {
+		t.Errorf("got %v, %v", got, err)
+	}
+	if _, err := ParseSamples([]byte(text + "10.0.0.1,17,-1\n")); err == nil || !strings.Contains(err.Error(), "line 101") {
+		t.Errorf("got %v", err)
+	}
+}
+
+func FuzzParseSamples(f *testing.F) {
+	f.Add([]byte("10.0.0.1,1700000000000000,1500\nfd00::1,1,0\n"))
+	f.Fuzz(func(t *testing.T, text []byte) {
+		samples, _ := ParseSamples(text)
+		if rtt, lost := Median(samples); rtt < 0 || lost > len(samples) {
+			t.Errorf("median %v, %d lost", rtt, lost)
+		}
+	})
+}
+
+func TestOutputsAreRegularFilesOnly(t *testing.T) {
+	var out, warnings bytes.Buffer
+	must(t, writeOutputs(fstest.MapFS{"a/b.txt": {Data: []byte("b")}, "link": {Data: []byte("a/b.txt"), Mode: fs.ModeSymlink}}, &out, &warnings))
+	r := tar.NewReader(&out)
+	h, err := r.Next()
+	must(t, err)
+	text, _ := io.ReadAll(r)
+	if _, err := r.Next(); h.Name != "a/b.txt" || string(text) != "b" || !errors.Is(err, io.EOF) || !strings.Contains(warnings.String(), "/outputs/link") {
+		t.Errorf("got %s with %q, then %v; warnings %q", h.Name, text, err, &warnings)
+	}
+}
