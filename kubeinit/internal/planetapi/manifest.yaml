@@ -64,12 +64,12 @@ spec:
                       jitter: {type: string, description: "Variation of the delay, such as 10ms."}
                       distribution: {type: string, description: "Of the jitter: uniform, normal or pareto."}
                       loss: {type: string, description: "Share of lost packets, such as 0.5%."}
-                      burst: {type: number, description: Mean number of packets lost in a row.}
+                      burst: {x-kubernetes-preserve-unknown-fields: true, description: Mean number of packets lost in a row.}
                       reorder: {type: string, description: "Share of reordered packets, such as 1%."}
                       rate: {type: string, description: "Bandwidth for each pair of pods, such as 100mbit."}
                       queue: {type: string, description: "Longest queueing delay at the rate. Default: 100ms."}
                       duplicate: {type: string, description: No effect between pods.}
-                      mtu: {type: integer, description: No effect between pods.}
+                      mtu: {x-kubernetes-preserve-unknown-fields: true, description: No effect between pods.}
                 partitions:
                   type: array
                   description: Each entry drops all packets between its sites and the others, for a time.

@@ -51,7 +51,7 @@ func (s Spec) Compile() (_ *Network, warnings []string, _ error) {
 	for i, w := range warnings {
 		warnings[i] = linesToFields(w, fields)
 	}
-	if i := slices.IndexFunc(s.Links, func(l Link) bool { return l.Duplicate != "" || l.MTU != 0 }); i >= 0 {
+	if i := slices.IndexFunc(s.Links, func(l Link) bool { return l.Duplicate != "" || l.MTU != "" }); i >= 0 {
 		warnings = append(warnings, fmt.Sprintf("spec.links[%d]: duplicate and mtu have no effect between pods; only gateways emulate them", i))
 	}
 	n := &Network{file: file, steps: []time.Duration{0, file.Duration}}

@@ -3,7 +3,10 @@
 // docs/planet-resource.md describes the resource.
 package planetapi
 
-import "time"
+import (
+	"bytes"
+	"time"
+)
 
 // Names of the resource.
 const (
@@ -27,6 +30,8 @@ const (
 	MaxSites      = 256
 	MaxPartitions = 256
 	MaxPods       = 2000
+	MaxServices   = 2000      // cluster IPs
+	MaxSlowPairs  = 200       // that a status lists
 	MaxSpecSize   = 1_000_000 // bytes of JSON
 )
 
@@ -75,20 +80,29 @@ type Site struct {
 
 // Link is an entry of a planet file's links.
 type Link struct {
-	At           string  `json:"at,omitempty"`
-	From         string  `json:"from"`
-	To           string  `json:"to"`
-	OneWay       bool    `json:"oneWay,omitempty"`
-	Delay        string  `json:"delay,omitempty"`
-	Jitter       string  `json:"jitter,omitempty"`
-	Distribution string  `json:"distribution,omitempty"`
-	Loss         string  `json:"loss,omitempty"`
-	Burst        float64 `json:"burst,omitempty"`
-	Duplicate    string  `json:"duplicate,omitempty"`
-	Reorder      string  `json:"reorder,omitempty"`
-	Rate         string  `json:"rate,omitempty"`
-	Queue        string  `json:"queue,omitempty"`
-	MTU          int     `json:"mtu,omitempty"`
+	At           string `json:"at,omitempty"`
+	From         string `json:"from"`
+	To           string `json:"to"`
+	OneWay       bool   `json:"oneWay,omitempty"`
+	Delay        string `json:"delay,omitempty"`
+	Jitter       string `json:"jitter,omitempty"`
+	Distribution string `json:"distribution,omitempty"`
+	Loss         string `json:"loss,omitempty"`
+	Burst        Number `json:"burst,omitempty"`
+	Duplicate    string `json:"duplicate,omitempty"`
+	Reorder      string `json:"reorder,omitempty"`
+	Rate         string `json:"rate,omitempty"`
+	Queue        string `json:"queue,omitempty"`
+	MTU          Number `json:"mtu,omitempty"`
+}
+
+// Number is a number with or without quotes, as planet files have both. Compile checks it.
+type Number string
+
+// UnmarshalJSON takes any value as text.
+func (n *Number) UnmarshalJSON(text []byte) error {
+	*n = Number(bytes.Trim(text, `"`))
+	return nil
 }
 
 // Partition drops all packets between its sites and the other sites, for a time.
