@@ -12,6 +12,7 @@ DATE    ?= $(shell git show -s --format=%cI HEAD 2>/dev/null)
 MODULE   := github.com/planetmesh/planetmesh
 STAMP    := -X $(MODULE)/internal/version.linkedVersion=$(VERSION) -X $(MODULE)/internal/version.linkedCommit=$(COMMIT) -X $(MODULE)/internal/version.linkedDate=$(DATE)
 STATIC   := CGO_ENABLED=0 go build -trimpath -buildvcs=false
+PLANET_AGENT := $(subst go build,go -C kubeinit/planet-agent build,$(STATIC))
 NATIVE   := $(shell go env GOOS)-$(shell go env GOARCH)
 COMMANDS := ./meshd ./kubeinit
 # The CPU architectures of the hosts that kubeinit can manage, beside a Linux workstation's own.
@@ -34,8 +35,9 @@ KUBE_FAULTS ?= $(CURDIR)/kubeinit/testdata/injected-faults.md
 
 build: native agents ## static, reproducible meshd and kubeinit in bin/, and the agents
 
-native: ## meshd and kubeinit for this machine alone
+native: ## the commands for this machine alone
 	$(STATIC) -ldflags '-buildid= $(STAMP)' -o bin/ $(COMMANDS)
+	GOOS=linux $(PLANET_AGENT) -ldflags '-buildid= $(STAMP)' -o $(CURDIR)/bin/ .
 
 # Agents keep their build ID, which is a hash of the inputs: with it, go build leaves an up-to-date file alone.
 agents: ## kubeinit and meshd for hosts of other platforms, as bin/NAME-linux-ARCH (AGENTS="amd64 arm64")

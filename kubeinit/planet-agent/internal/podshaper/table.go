@@ -1,0 +1,168 @@
+package podshaper
+
+import (
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"github.com/google/nftables/xt"
+	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
+)
+
+const (
+	tableName  = "planetmesh"
+	tableOwner = 2    // NFT_TABLE_F_OWNER of linux/netfilter/nf_tables.h, since Linux 5.12
+	loopback   = 1    // LOOPBACK_IFINDEX of include/net/flow.h
+	setChunk   = 1024 // elements that fit the 64 KiB of a netlink attribute
+)
+
+// family is IPv4 or IPv6.
+type family struct {
+	id      nftables.TableFamily
+	address nftables.SetDatatype
+	source  uint32 // offset in the IP header; the destination follows
+}
+
+func familyOf(address netip.Addr) family {
+	if address.Is4() {
+		return family{nftables.TableFamilyIPv4, nftables.TypeIPAddr, sourceOffset4}
+	}
+	return family{nftables.TableFamilyIPv6, nftables.TypeIP6Addr, sourceOffset6}
+}
+
+// table is an nftables table in a pod's namespace that sends the packets of some source addresses to the queue.
+// The kernel deletes it when its socket is closed, so an agent that is killed leaves nothing behind.
+type table struct {
+	family
+	conn    *nftables.Conn
+	peers   *nftables.Set
+	sources map[netip.Addr]bool
+}
+
+// openTable creates the table in the namespace of the calling thread.
+func openTable(f family) (*table, error) {
+	// A kernel without nft_queue may have iptables' target. This is struct xt_NFQ_info_v2 of
+	// linux/netfilter/xt_NFQUEUE.h: number, count and bypass, padded to 8 bytes.
+	info, _ := binary.Append(nil, binary.NativeEndian, [4]uint16{queueNumber, 1, 1})
+	var failure error
+	for _, queue := range []expr.Any{
+		&expr.Queue{Num: queueNumber, Flag: expr.QueueFlagBypass},
+		&expr.Target{Name: "NFQUEUE", Rev: 2, Info: new(xt.Unknown(info))},
+	} {
+		conn, err := nftables.New(nftables.AsLasting(), nftables.WithSockOptions(f.createOwned))
+		if err != nil {
+			return nil, fmt.Errorf("create the nftables table %s (needs Linux 5.12): %w", tableName, err)
+		}
+		t := &table{family: f, conn: conn}
+		if err = t.fill(queue); err == nil {
+			return t, nil
+		}
+		failure = errors.Join(err, t.close())
+	}
+	return nil, fmt.Errorf("add nftables rules (needs the kernel modules nft_queue and nft_dup_ipv4 or nft_dup_ipv6): %w", failure)
+}
+
+// createOwned creates an empty table that belongs to the socket. The library cannot set the flags of a table.
+func (f family) createOwned(conn *netlink.Conn) error {
+	attributes := netlink.NewAttributeEncoder()
+	attributes.ByteOrder = binary.BigEndian
+	attributes.String(unix.NFTA_TABLE_NAME, tableName)
+	attributes.Uint32(unix.NFTA_TABLE_FLAGS, tableOwner)
+	data, err := attributes.Encode()
+	batch := []byte{0, 0, 0, unix.NFNL_SUBSYS_NFTABLES}
+	if err == nil {
+		_, err = conn.SendMessages([]netlink.Message{
+			{Header: netlink.Header{Type: unix.NFNL_MSG_BATCH_BEGIN, Flags: netlink.Request}, Data: batch},
+			{
+				Header: netlink.Header{Type: unix.NFNL_SUBSYS_NFTABLES<<8 | unix.NFT_MSG_NEWTABLE, Flags: netlink.Request | netlink.Create | netlink.Excl | netlink.Acknowledge},
+				Data:   append([]byte{byte(f.id), 0, 0, 0}, data...),
+			},
+			{Header: netlink.Header{Type: unix.NFNL_MSG_BATCH_END, Flags: netlink.Request}, Data: batch},
+		})
+	}
+	if err == nil {
+		_, err = conn.Receive()
+	}
+	if err != nil {
+		return errors.Join(err, conn.Close())
+	}
+	return nil
+}
+
+// fill adds two chains at the input hook. A packet that leaves the queue goes on with the second.
+//
+//	hold:    iif != lo ip saddr @peers queue
+//	restamp: iif != lo ip saddr @peers meta l4proto != tcp meta pkttype host dup to ip daddr drop
+//
+// The kernel has taken the receive timestamp, from which ping computes the RTT, before the queue. A copy that passes
+// the loopback interface gets a new one (loopback_xmit in drivers/net/loopback.c). TCP does not need that.
+// Neighbor discovery passes both chains, as ARP does.
+func (t *table) fill(queue expr.Any) error {
+	own := &nftables.Table{Family: t.id, Name: tableName}
+	t.peers = &nftables.Set{Table: own, Name: "peers", KeyType: t.address}
+	if err := t.conn.AddSet(t.peers, nil); err != nil {
+		return err
+	}
+	meta := func(key expr.MetaKey, op expr.CmpOp, value ...byte) []expr.Any {
+		return []expr.Any{&expr.Meta{Key: key, Register: 1}, &expr.Cmp{Op: op, Register: 1, Data: value}}
+	}
+	address := func(offset uint32) expr.Any {
+		return &expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: t.address.Bytes}
+	}
+	fromPeer := slices.Concat(meta(expr.MetaKeyIIF, expr.CmpOpNeq, binary.NativeEndian.AppendUint32(nil, loopback)...),
+		[]expr.Any{address(t.source), &expr.Lookup{SourceRegister: 1, SetName: t.peers.Name, SetID: t.peers.ID}})
+	neighborDiscovery := slices.Concat(meta(expr.MetaKeyL4PROTO, expr.CmpOpEq, unix.IPPROTO_ICMPV6), []expr.Any{ // RFC 4861
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Len: 1},
+		&expr.Range{Op: expr.CmpOpEq, Register: 1, FromData: []byte{133}, ToData: []byte{137}},
+		&expr.Verdict{Kind: expr.VerdictAccept},
+	})
+	for i, c := range []struct {
+		name string
+		rule []expr.Any
+	}{
+		{"hold", slices.Concat(fromPeer, []expr.Any{queue})},
+		{"restamp", slices.Concat(fromPeer, meta(expr.MetaKeyL4PROTO, expr.CmpOpNeq, unix.IPPROTO_TCP), meta(expr.MetaKeyPKTTYPE, expr.CmpOpEq, unix.PACKET_HOST),
+			[]expr.Any{address(t.source + t.address.Bytes), &expr.Dup{RegAddr: 1}, &expr.Verdict{Kind: expr.VerdictDrop}})},
+	} {
+		priority := nftables.ChainPriorityRef(*nftables.ChainPriorityRaw + nftables.ChainPriority(i))
+		chain := t.conn.AddChain(&nftables.Chain{Table: own, Name: c.name, Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookInput, Priority: priority})
+		if t.id == nftables.TableFamilyIPv6 {
+			t.conn.AddRule(&nftables.Rule{Table: own, Chain: chain, Exprs: neighborDiscovery})
+		}
+		t.conn.AddRule(&nftables.Rule{Table: own, Chain: chain, Exprs: c.rule})
+	}
+	return t.conn.Flush()
+}
+
+// set makes these the source addresses. After an error the table is of no use.
+func (t *table) set(sources map[netip.Addr]bool) error {
+	if err := t.change(t.conn.SetAddElements, sources, t.sources); err != nil {
+		return err
+	}
+	err := t.change(t.conn.SetDeleteElements, t.sources, sources)
+	t.sources = sources
+	return err
+}
+
+// change applies an operation to the addresses of the table's family that are in a and not in b.
+func (t *table) change(operation func(*nftables.Set, []nftables.SetElement) error, a, b map[netip.Addr]bool) error {
+	var elements []nftables.SetElement
+	for address := range a {
+		if !b[address] && familyOf(address).id == t.id {
+			elements = append(elements, nftables.SetElement{Key: address.AsSlice()})
+		}
+	}
+	for chunk := range slices.Chunk(elements, setChunk) {
+		if err := errors.Join(operation(t.peers, chunk), t.conn.Flush()); err != nil {
+			return fmt.Errorf("update the nftables set: %w", err)
+		}
+	}
+	return nil
+}
+
+func (t *table) close() error { return t.conn.CloseLasting() }

@@ -1,0 +1,115 @@
+// Package rtt measures the round-trip time to other nodes, with ICMP echo.
+package rtt
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"net"
+	"net/netip"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/net/icmp"
+	"golang.org/x/net/ipv4"
+	"golang.org/x/net/ipv6"
+)
+
+const (
+	// The RTT is the lowest of the last samples, so it follows a route change within window seconds and ignores queues.
+	window     = 8
+	minSamples = 3
+	interval   = time.Second
+	timeout    = 2 * time.Second
+	unused     = 30 * time.Second // a node is probed for so long after the last question
+)
+
+// Prober probes the nodes that it is asked about.
+type Prober struct {
+	ctx   context.Context
+	mu    sync.Mutex
+	nodes map[netip.Addr]*node
+}
+
+type node struct {
+	asked   time.Time
+	samples []time.Duration
+	err     error // of the last probe
+}
+
+// NewProber returns a prober that works until ctx ends.
+func NewProber(ctx context.Context) *Prober {
+	return &Prober{ctx: ctx, nodes: make(map[netip.Addr]*node)}
+}
+
+// RTT returns the round-trip time to an address. It is 0 until there are enough samples, with an error if probes fail.
+// A node that stops answering keeps its last value.
+func (p *Prober) RTT(address netip.Addr) (time.Duration, error) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	n := p.nodes[address]
+	if n == nil {
+		n = new(node)
+		p.nodes[address] = n
+		go p.probe(address, n)
+	}
+	if n.asked = time.Now(); len(n.samples) < minSamples {
+		return 0, n.err
+	}
+	return slices.Min(n.samples), nil
+}
+
+// probe fills the window with one probe after the other, and then sends one at each interval.
+func (p *Prober) probe(address netip.Addr, n *node) {
+	for {
+		sample, err := ping(address)
+		p.mu.Lock()
+		if n.err = err; err == nil {
+			n.samples = append(n.samples[max(0, len(n.samples)+1-window):], sample)
+		}
+		hurry, done := err == nil && len(n.samples) < window, time.Since(n.asked) > unused || p.ctx.Err() != nil
+		if done {
+			delete(p.nodes, address)
+		}
+		p.mu.Unlock()
+		if done {
+			return
+		} else if !hurry {
+			time.Sleep(interval)
+		}
+	}
+}
+
+// ping uses a connected raw socket, which gets only the packets of that address.
+func ping(address netip.Addr) (time.Duration, error) {
+	network, request, reply := "ip4:icmp", icmp.Type(ipv4.ICMPTypeEcho), icmp.Type(ipv4.ICMPTypeEchoReply)
+	if address.Is6() {
+		network, request, reply = "ip6:ipv6-icmp", ipv6.ICMPTypeEchoRequest, ipv6.ICMPTypeEchoReply
+	}
+	conn, err := net.DialIP(network, nil, &net.IPAddr{IP: address.AsSlice()})
+	if err != nil {
+		return 0, err
+	}
+	defer conn.Close()
+	echo := &icmp.Echo{ID: rand.N(1 << 16), Seq: rand.N(1 << 16)}
+	packet, err := (&icmp.Message{Type: request, Body: echo}).Marshal(nil)
+	if err != nil {
+		return 0, err
+	}
+	_ = conn.SetDeadline(time.Now().Add(timeout)) // fails only after Close
+	buf := make([]byte, 128)
+	sent := time.Now()
+	_, err = conn.Write(packet)
+	for err == nil {
+		var n int
+		n, _, err = conn.ReadFrom(buf) // unlike Read, it removes the IPv4 header
+		elapsed := time.Since(sent)
+		if m, bad := icmp.ParseMessage(reply.Protocol(), buf[:n]); bad == nil && m.Type == reply {
+			if got, ok := m.Body.(*icmp.Echo); ok && got.ID == echo.ID && got.Seq == echo.Seq {
+				return elapsed, nil
+			}
+		}
+	}
+	return 0, fmt.Errorf("%s does not answer ICMP echo", address)
+}
