@@ -107,12 +107,16 @@ func (s *agentServer) run(r agentRequest) {
 		s.mu.Lock()
 		delete(s.running, r.ID)
 		s.mu.Unlock()
-		code := c.ProcessState.ExitCode()
-		if w, ok := c.ProcessState.Sys().(syscall.WaitStatus); ok && w.Signaled() {
-			code = 128 + int(w.Signal())
-		}
-		s.reply(agentReply{ID: r.ID, End: true, Code: code})
+		s.reply(agentReply{ID: r.ID, End: true, Code: exitCode(c.ProcessState)})
 	}()
+}
+
+// exitCode is ExitError.Code of a process.
+func exitCode(p *os.ProcessState) int {
+	if w, ok := p.Sys().(syscall.WaitStatus); ok && w.Signaled() {
+		return 128 + int(w.Signal())
+	}
+	return p.ExitCode()
 }
 
 // end kills a command's process group.

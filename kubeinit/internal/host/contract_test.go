@@ -414,3 +414,7 @@ func TestUnitNamesAreChecked(t *testing.T) {
 func TestSSHKeepsTheContract(t *testing.T) { contract(t, host.OpenSSH) }
 
 func TestAgentKeepsTheContract(t *testing.T) { contract(t, host.OpenAgent) }
+
+func TestLocalKeepsTheContract(t *testing.T) {
+	contract(t, func(t *testing.T) (host.Host, string) { return host.NewLocal("node01", nil), t.TempDir() + "/own" })
+}

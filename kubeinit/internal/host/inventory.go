@@ -60,8 +60,8 @@ func Login(ctx context.Context, hosts iter.Seq[Host]) {
 	wg.Wait()
 }
 
-// clusterAddresses are the names and addresses that hosts must reach without an HTTP proxy.
-func clusterAddresses(inv *inventory.Inventory) []string {
+// ClusterAddresses are the names and addresses that hosts must reach without an HTTP proxy.
+func ClusterAddresses(inv *inventory.Inventory) []string {
 	c := &inv.Cluster
 	all := []string{c.EndpointName(), ".svc", "." + c.DNSDomain}
 	for _, p := range []netip.Prefix{c.PodSupernet, c.ServiceSubnet, c.SecondPods, c.SecondServices} {
@@ -114,7 +114,7 @@ func (f *fleet) machine(name string, s inventory.SSH, address string, depth int)
 	c := Config{
 		Name: name, Address: address, Port: s.Port, User: s.User, Sudo: s.Sudo,
 		Key: s.Key, KnownHosts: s.KnownHosts, Home: f.user.Home, AgentSocket: f.user.AgentSocket,
-		Builtin: f.user.Builtin, Prompter: f.user.Prompter, NoProxy: clusterAddresses(f.inv),
+		Builtin: f.user.Builtin, Prompter: f.user.Prompter, NoProxy: ClusterAddresses(f.inv),
 	}
 	if s.PortOmitted {
 		c.Port = 0
