@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/lent"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
@@ -33,6 +34,7 @@ type build struct {
 	decisions plan.Decisions
 	verdicts  []plan.Verdict
 	steps     []phase.Step
+	lent      []lent.Record
 	kept      bool // an earlier run decided
 	upgrades  bool // it is brought to another version, instead of built
 	// takeBack removes the program from the hosts, if nothing is built.
@@ -69,6 +71,9 @@ func newBuild(ctx context.Context, s *session, o building) (_ *build, err error)
 	}
 	runs := running(ctx, inv, hosts)
 	runs.Skipped = s.skipped
+	if earlier != nil {
+		runs.Lent = earlier.Lent
+	}
 	if v := o.version(inv, runs, earlier); v != nil {
 		return nil, cli.Faults(cli.Hint(errors.New(v.Reason), v.Cure))
 	}
@@ -122,7 +127,6 @@ func newBuild(ctx context.Context, s *session, o building) (_ *build, err error)
 // measures; b.takeBack, unless nil, removes that again.
 func (b *build) preflight(ctx context.Context) (supply *supply, program programs, err error) {
 	inv, hosts := b.inv, b.hosts
-	var errs []error
 	supply, err = newSupply(inv, hosts)
 	if err != nil {
 		return nil, program, err
@@ -146,17 +150,20 @@ func (b *build) preflight(ctx context.Context) (supply *supply, program programs
 	if b.upgrades {
 		faults = notYet(faults)
 	}
-	for _, f := range b.tolerate(faults) {
+	return supply, program, b.judge(faults)
+}
+
+// judge prints the warnings among the findings, and returns the errors.
+func (s *session) judge(faults []preflight.Fault) error {
+	var errs []error
+	for _, f := range s.tolerate(faults) {
 		if f.Severity != preflight.SeverityFault {
-			b.warn(f.Text + "; " + f.Cure)
+			s.warn(f.Text + "; " + f.Cure)
 			continue
 		}
 		errs = append(errs, cli.Hint(fmt.Errorf("%s: %s [%s]", strings.Join(f.Hosts, ", "), f.Text, f.ID), f.Cure))
 	}
-	if len(errs) > 0 {
-		return nil, program, cli.Faults(errors.Join(errs...))
-	}
-	return supply, program, nil
+	return cli.Faults(errors.Join(errs...))
 }
 
 // decided returns the decisions that the cluster was built with, nil if there is none.
@@ -184,7 +191,7 @@ func (o *building) version(inv *inventory.Inventory, runs plan.Running, earlier 
 	return plan.Upgrade(inv, runs, earlier, o.redecide)
 }
 
-// strangers names the nodes that the inventory does not: nothing removes them.
+// strangers names the nodes that are neither in the inventory nor lent: nothing removes them.
 // Of hosts that are in neither, what was decided is given up. A cluster that does
 // not say which nodes it has is found out by the steps.
 func (b *build) strangers(ctx context.Context, earlier *plan.Decisions) {
@@ -192,8 +199,15 @@ func (b *build) strangers(ctx context.Context, earlier *plan.Decisions) {
 	if err != nil {
 		return
 	}
+	if len(earlier.Lent) > 0 {
+		if b.lent, err = lentNodes(ctx, kube.NewClient(b.inv, b.hosts, ""), earlier, names); err != nil {
+			b.warn(fmt.Sprintf("the configuration of lent nodes is not updated: %v", err))
+		}
+	}
 	for _, name := range names {
-		b.warn(fmt.Sprintf("node %s is not in the inventory; to remove it, add it again and run kubeinit reset %s", name, name))
+		if _, isLent := earlier.Lent[name]; !isLent {
+			b.warn(fmt.Sprintf("node %s is not in the inventory; to remove it, add it again and run kubeinit reset %s", name, name))
+		}
 	}
 	for name := range earlier.NodeRanges {
 		if b.inv.Host(name) == nil && !slices.Contains(names, name) {
@@ -205,7 +219,7 @@ func (b *build) strangers(ctx context.Context, earlier *plan.Decisions) {
 func (b *build) makeSteps(ctx context.Context, supply *supply, program programs, options building) error {
 	in := steps.Input{
 		Inventory: b.inv, Decisions: b.decisions, Program: program.of, Hosts: b.hosts, Skipped: b.skipped,
-		Random: rand.Reader, Warn: b.warn,
+		Random: rand.Reader, Warn: b.warn, Lent: b.lent,
 	}
 	if c := b.inv.Cluster.CNI; c.Mode == inventory.CNIManifest {
 		var err error

@@ -42,7 +42,7 @@ their etcd member.`,
 			o.check = func(inv *inventory.Inventory) error {
 				for _, name := range args {
 					if inv.Host(name) == nil {
-						return cli.Usage(fmt.Errorf("%s is not in %s", name, a.file))
+						return cli.Usage(cli.Hint(fmt.Errorf("%s is not in %s", name, a.file), "if it is a lent node: kubeinit invite revoke "+name+" -f "+a.file))
 					}
 				}
 				if dead && len(args) == 0 {
@@ -136,6 +136,7 @@ func (a *applying) reset(ctx context.Context, s *session, names []string, drain 
 		return err
 	}
 	if !survives {
+		s.revokeLentMembers(ctx)
 		return takeBack(ctx, e, steps.ResetSteps(s.inv, nil), groups(s.inv, names))
 	}
 	if drain {

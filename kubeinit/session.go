@@ -222,11 +222,16 @@ func (s *session) change(ctx context.Context, e *phase.Executor, all []phase.Ste
 // confirm shows a plan and asks. otherwise is what to type where nobody can answer.
 func (s *session) confirm(cmd *cobra.Command, p phase.Plan, otherwise string) error {
 	s.view.Plan(p)
+	return askYes(cmd, fmt.Sprintf("Make these %d changes on %d hosts?", p.Changes(), len(s.hosts)), otherwise)
+}
+
+// askYes fails unless the user answers yes. otherwise is what to type without a terminal.
+func askYes(cmd *cobra.Command, question, otherwise string) error {
 	std := cli.StdOf(cmd)
 	if !cli.IsTerminal(std.In) {
 		return cli.Usage(cli.Hint(errors.New("cannot ask for confirmation: standard input is not a terminal"), otherwise))
 	}
-	fmt.Fprintf(cmd.ErrOrStderr(), "Make these %d changes on %d hosts? [y/N] ", p.Changes(), len(s.hosts))
+	fmt.Fprint(cmd.ErrOrStderr(), question+" [y/N] ")
 	answer, err := bufio.NewReader(std.In).ReadString('\n')
 	if err != nil && !errors.Is(err, io.EOF) {
 		return err

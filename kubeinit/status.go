@@ -75,6 +75,9 @@ func printStatus(cmd *cobra.Command, s status.Cluster) {
 		case !n.Ready:
 			state = "not ready"
 		}
+		if n.Lent {
+			state += ", lent"
+		}
 		api, end := "–", "–"
 		if n.Endpoint > 0 {
 			api = n.Endpoint.Round(time.Millisecond).String()

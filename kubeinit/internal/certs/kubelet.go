@@ -98,34 +98,48 @@ func (k Kubelet) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	if err != nil {
 		return err
 	}
-	plane, err := k.API.Plane(ctx)
+	ca, err := readCA(ctx, k.API)
 	if err != nil {
 		return err
 	}
-	certText, errCert := plane.ReadFile(ctx, caCertificate)
-	keyText, errKey := plane.ReadFile(ctx, caKey)
-	if err := errors.Join(errCert, errKey); err != nil {
-		return err
-	}
-	ca, err := tls.X509KeyPair(certText, keyText)
-	if err != nil {
-		return fmt.Errorf("%s: %s: %w", plane.Name(), caKey, err)
-	}
-	template := &x509.Certificate{
-		Subject:  pkix.Name{CommonName: "system:node:" + k.Node.Name, Organization: []string{"system:nodes"}},
-		DNSNames: []string{k.Node.Name}, IPAddresses: k.addresses(),
-		NotBefore: ca.Leaf.NotBefore, NotAfter: time.Now().Add(kubeletLifetime), // the workstation's clock may be ahead
-		KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
-		BasicConstraintsValid: true,
-	}
-	if template.NotAfter.After(ca.Leaf.NotAfter) {
-		template.NotAfter = ca.Leaf.NotAfter
-	}
-	der, err := x509.CreateCertificate(rand.Reader, template, ca.Leaf, old.PublicKey, ca.PrivateKey)
+	der, err := x509.CreateCertificate(rand.Reader, k.template(ca.Leaf), ca.Leaf, old.PublicKey, ca.PrivateKey)
 	if err != nil {
 		return err
 	}
 	return h.WriteFile(ctx, kubeletCertificate, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o644)
+}
+
+// readCA reads the CA with its key from a control plane.
+func readCA(ctx context.Context, api *kube.Client) (tls.Certificate, error) {
+	plane, err := api.Plane(ctx)
+	if err != nil {
+		return tls.Certificate{}, err
+	}
+	certText, errCert := plane.ReadFile(ctx, caCertificate)
+	keyText, errKey := plane.ReadFile(ctx, caKey)
+	if err := errors.Join(errCert, errKey); err != nil {
+		return tls.Certificate{}, err
+	}
+	ca, err := tls.X509KeyPair(certText, keyText)
+	if err != nil {
+		return ca, fmt.Errorf("%s: %s: %w", plane.Name(), caKey, err)
+	}
+	return ca, nil
+}
+
+// template describes the serving certificate.
+func (k Kubelet) template(ca *x509.Certificate) *x509.Certificate {
+	template := &x509.Certificate{
+		Subject:  pkix.Name{CommonName: "system:node:" + k.Node.Name, Organization: []string{"system:nodes"}},
+		DNSNames: []string{k.Node.Name}, IPAddresses: k.addresses(),
+		NotBefore: ca.NotBefore, NotAfter: time.Now().Add(kubeletLifetime), // the workstation's clock may be ahead
+		KeyUsage: x509.KeyUsageDigitalSignature | x509.KeyUsageKeyEncipherment, ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth},
+		BasicConstraintsValid: true,
+	}
+	if template.NotAfter.After(ca.NotAfter) {
+		template.NotAfter = ca.NotAfter
+	}
+	return template
 }
 
 // Verify observes again.

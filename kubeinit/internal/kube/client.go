@@ -22,6 +22,7 @@ type Client struct {
 	planes  []host.Host                 // the first control plane first
 	ipv6    bool                        // etcd members have IPv6 addresses
 	servers map[string]string           // URL of each control plane's API server, by host name
+	kubelet bool                        // it has the credentials of a kubelet, not admin.conf
 	last    atomic.Pointer[cachedPlane] // nil: none is known
 }
 
@@ -37,6 +38,25 @@ func NewClient(inv *inventory.Inventory, hosts map[string]host.Host, first strin
 		}
 	}
 	return a
+}
+
+// NodeClient returns a client that runs kubectl on a node, with the credentials of its kubelet. It fails
+// with ErrNoCluster until the node has joined.
+func NodeClient(h host.Host) *Client { return &Client{planes: []host.Host{h}, kubelet: true} }
+
+func (a *Client) kubeconfig() string {
+	if a.kubelet {
+		return KubeletConf
+	}
+	return AdminConf
+}
+
+// runOn runs a command that Kubectl made, with the client's credentials.
+func (a *Client) runOn(ctx context.Context, h host.Host, c host.Command) (host.Output, error) {
+	if at := slices.Index(c.Args, AdminConf); at >= 0 {
+		c.Args = slices.Replace(slices.Clone(c.Args), at, at+1, a.kubeconfig())
+	}
+	return h.Run(ctx, c)
 }
 
 // ControlPlanes returns the control planes of inv, beginning with the one named first.
@@ -110,12 +130,12 @@ func (a *Client) FindPlane(ctx context.Context) (host.Host, error) {
 	var errs []error
 	var other host.Host
 	for _, h := range a.planes {
-		_, err := h.Stat(ctx, AdminConf)
+		_, err := h.Stat(ctx, a.kubeconfig())
 		if errors.Is(err, fs.ErrNotExist) {
 			continue
 		}
 		if err == nil {
-			_, err = h.Run(ctx, Kubectl("get", "--raw", "/readyz"))
+			_, err = a.runOn(ctx, h, Kubectl("get", "--raw", "/readyz"))
 		}
 		if err == nil && len(a.planes) > 1 {
 			if _, ownErr := h.Run(ctx, Kubectl("get", "--raw", "/readyz", "--server", a.servers[h.Name()])); ownErr != nil {
@@ -177,7 +197,7 @@ func (a *Client) Run(ctx context.Context, command func() host.Command) (host.Out
 		if err != nil {
 			return host.Output{}, err
 		}
-		out, err := h.Run(ctx, command())
+		out, err := a.runOn(ctx, h, command())
 		if err == nil {
 			a.last.Store(&cachedPlane{h, time.Now()})
 			return out, nil

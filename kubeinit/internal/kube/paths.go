@@ -8,6 +8,8 @@ const (
 	Dir = "/etc/kubernetes"
 	// AdminConf is the administrator's kubeconfig.
 	AdminConf = Dir + "/admin.conf"
+	// KubeletConf is the kubeconfig of the kubelet, on every node.
+	KubeletConf = Dir + "/kubelet.conf"
 	// EtcdData is the data directory of the etcd member.
 	EtcdData = "/var/lib/etcd"
 	// DecisionsFile records how the cluster was built.

@@ -102,6 +102,8 @@ type Node struct {
 	// ResolvConf is the file with the name servers for its pods. Empty: the one that
 	// kubeadm chose on the first control plane, for all nodes.
 	ResolvConf string
+	// ConfigDir is a directory of files that override the kubelet's configuration; empty: none.
+	ConfigDir string
 }
 
 // Addresses are what the API lists as InternalIP, with a space between two.
@@ -161,20 +163,34 @@ type Discovery struct {
 	File string
 	// Key is needed by control planes only.
 	Key CertificateKey
+	// Client, unless empty, takes the place of Token.
+	Client KeyPair
 }
 
-// Kubeconfig is the way to the cluster, without any secret.
+// Kubeconfig is the way to the cluster. Its only secret is Client.
 func (d Discovery) Kubeconfig(c Cluster) ([]byte, error) {
 	k := kubeconfig{APIVersion: "v1", Kind: "Config", Clusters: []namedCluster{{Cluster: clusterAccess{
 		Server: "https://" + c.Endpoint, CertificateAuthorityData: base64.StdEncoding.EncodeToString(d.CA),
 	}}}}
+	if len(d.Client.Key) > 0 {
+		const name = "join"
+		k.Clusters[0].Name, k.CurrentContext = name, name
+		k.Contexts = []namedContext{{name, map[string]string{"cluster": name, "user": name}}}
+		k.Users = []namedUser{{name, map[string]string{
+			"client-certificate-data": base64.StdEncoding.EncodeToString(d.Client.Certificate),
+			"client-key-data":         base64.StdEncoding.EncodeToString(d.Client.Key),
+		}}}
+	}
 	return documents(k)
 }
 
 // Join returns the configuration of "kubeadm join" for a control plane or a
 // worker. It holds secrets and belongs into a file with mode 0600.
 func Join(c Cluster, n Node, d Discovery) ([]byte, error) {
-	err := errors.Join(c.check(), n.check(c), d.Token.check())
+	err := errors.Join(c.check(), n.check(c))
+	if len(d.Client.Key) == 0 {
+		err = errors.Join(err, d.Token.check())
+	}
 	if !path.IsAbs(d.File) {
 		err = errors.Join(err, fmt.Errorf("discovery file %q: want an absolute path", d.File))
 	}
@@ -263,6 +279,9 @@ func (c Cluster) registration(n Node) nodeRegistration {
 	}
 	if n.ResolvConf != "" { // deprecated in favour of the file that all nodes share
 		args = append(args, arg{"resolv-conf", n.ResolvConf})
+	}
+	if n.ConfigDir != "" {
+		args = append(args, arg{"config-dir", n.ConfigDir})
 	}
 	return nodeRegistration{
 		Name:                  n.Name,

@@ -104,6 +104,15 @@ func (CertificateKey) Format(s fmt.State, _ rune) { io.WriteString(s, redacted) 
 // LogValue logs [redacted].
 func (CertificateKey) LogValue() slog.Value { return slog.StringValue(redacted) }
 
+// KeyPair is a certificate and its private key, in PEM. Printing one shows nothing of it.
+type KeyPair struct {
+	Certificate []byte `json:"certificate"`
+	Key         []byte `json:"key"`
+}
+
+// Format prints [redacted].
+func (KeyPair) Format(s fmt.State, _ rune) { io.WriteString(s, redacted) }
+
 // Authority returns what a joining host recognises the cluster by: the first
 // certificate of the file ca.crt, in PEM.
 func Authority(caCrt []byte) ([]byte, error) {

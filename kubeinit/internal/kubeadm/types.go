@@ -109,7 +109,7 @@ type joinConfiguration struct {
 
 type discovery struct {
 	File              fileDiscovery `yaml:"file"`
-	TLSBootstrapToken string        `yaml:"tlsBootstrapToken"`
+	TLSBootstrapToken string        `yaml:"tlsBootstrapToken,omitempty"`
 }
 
 type fileDiscovery struct {
@@ -122,6 +122,20 @@ type kubeconfig struct {
 	APIVersion string         `yaml:"apiVersion"`
 	Kind       string         `yaml:"kind"`
 	Clusters   []namedCluster `yaml:"clusters"`
+	// The rest is for a node that joins with a client certificate.
+	Users          []namedUser    `yaml:"users,omitempty"`
+	Contexts       []namedContext `yaml:"contexts,omitempty"`
+	CurrentContext string         `yaml:"current-context,omitempty"`
+}
+
+type namedUser struct {
+	Name string            `yaml:"name"`
+	User map[string]string `yaml:"user"`
+}
+
+type namedContext struct {
+	Name    string            `yaml:"name"`
+	Context map[string]string `yaml:"context"`
 }
 
 type namedCluster struct {

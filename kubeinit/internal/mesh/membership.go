@@ -96,6 +96,9 @@ func (m *membership) Apply(ctx context.Context, h host.Host, log func(string)) e
 	if m.founds() {
 		return m.found(ctx, h)
 	}
+	if m.mesh.Issuer == "" {
+		return m.joinWithTicket(ctx, h)
+	}
 	return m.join(ctx, h, log)
 }
 

@@ -28,7 +28,9 @@ func PodRoutes(inv *inventory.Inventory, hosts map[string]host.Host, d plan.Deci
 	for _, s := range inv.Sites {
 		switch s.Mesh {
 		case inventory.MeshMeshd:
-			errs = append(errs, b.routeSets(s, network, second))
+			if d.PodBlocks[s.Name].IsValid() { // a site that never had a node has no block
+				errs = append(errs, b.routeSets(s, network, second))
+			}
 		case inventory.MeshNode:
 			b.memberRanges(s, d)
 		case inventory.MeshOpenVPN:

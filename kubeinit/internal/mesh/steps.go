@@ -21,6 +21,8 @@ import (
 type Config struct {
 	// Issuer is the host that issues tickets, or that will found the mesh.
 	Issuer string
+	// Ticket is that of an invitation, with which a lent node joins; Issuer is empty then.
+	Ticket string
 	// Founds says that there is no mesh yet.
 	Founds bool
 	// Founder has the root CA key, and makes SecondIssuer an issuer unless that is empty.

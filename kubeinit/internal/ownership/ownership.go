@@ -25,7 +25,7 @@ import (
 // Files that make a host a part of a cluster.
 const (
 	CAFile      = kube.Dir + "/pki/ca.crt"
-	KubeletConf = kube.Dir + "/kubelet.conf"
+	KubeletConf = kube.KubeletConf
 	EtcdMember  = kube.EtcdData + "/member"
 )
 

@@ -83,6 +83,7 @@ func Decide(inv *inventory.Inventory, o Observed, earlier *Decisions, opt Option
 	d := &decider{inv: inv, seen: o, earlier: earlier, redecide: opt.Redecide, upgrade: opt.Upgrade}
 	d.out = Decisions{Format: Format, Cluster: inv.Cluster.Name, InventoryHash: Hash(inv)}
 	d.addresses()
+	d.keepLent()
 	d.blocks()
 	d.second()
 	d.names()
@@ -179,13 +180,19 @@ const (
 	zoneLabel   = "topology.kubernetes.io/zone"
 )
 
+// SiteLabels returns the labels of the nodes of a site: region, zone and geography.
+func SiteLabels(s *inventory.Site) map[string]string {
+	labels := s.Geography.Labels()
+	labels[regionLabel], labels[zoneLabel] = s.Region, s.Zone
+	return labels
+}
+
 func (d *decider) labels() {
 	d.out.Labels = map[string]map[string]string{}
 	for _, h := range d.inv.Nodes() {
 		labels := map[string]string{}
 		if s := d.inv.Site(h.Site); s != nil {
-			labels = s.Geography.Labels()
-			labels[regionLabel], labels[zoneLabel] = s.Region, s.Zone
+			labels = SiteLabels(s)
 		}
 		maps.Copy(labels, h.Labels) // may replace the geography; region and zone are refused there
 		d.out.Labels[h.Name] = labels

@@ -77,6 +77,9 @@ type Decisions struct {
 	// Second are the ranges of the other family of addresses; nil if there is one.
 	Second *Ranges `json:"second,omitempty"`
 
+	// Lent are the invited and the joined lent nodes, by name.
+	Lent map[string]LentNode `json:"lent,omitempty"`
+
 	// Labels are those of each node: region, zone and geography of its site, and its own.
 	Labels map[string]map[string]string `json:"labels"`
 }
@@ -104,6 +107,7 @@ func (r *Ranges) String() string {
 func (d *Decisions) InSecond() Decisions {
 	out, r := *d, d.Second
 	out.PodSupernet, out.PodBlocks, out.NodeRanges, out.NodeAddresses = r.PodSupernet, r.PodBlocks, r.NodeRanges, r.NodeAddresses
+	out.Lent = nil
 	out.MemberRanges, out.ServiceSubnet, out.DNSService, out.Second = nil, r.ServiceSubnet, tenth(r.ServiceSubnet), nil
 	return out
 }
@@ -167,7 +171,7 @@ func DecodeDecisions(b []byte) (*Decisions, error) {
 	if err := decode(b, d); err != nil {
 		return nil, fmt.Errorf("decisions: %w", err)
 	}
-	if err := d.check(); err != nil {
+	if err := d.Check(); err != nil {
 		return nil, fmt.Errorf("decisions: %w", err)
 	}
 	return d, nil
@@ -191,8 +195,8 @@ func decode(b []byte, v any) error {
 	return strictjson.Decode(b, MaxSize, v)
 }
 
-// check refuses decisions that later ones could not be built on.
-func (d *Decisions) check() error {
+// Check refuses decisions that later ones could not be built on.
+func (d *Decisions) Check() error {
 	switch {
 	case d.Cluster == "" || d.First == "" || d.Endpoint.Name == "" || d.Endpoint.Port == 0:
 		return errors.New("cluster, first host or endpoint is missing")
@@ -223,14 +227,14 @@ func (d *Decisions) check() error {
 			return fmt.Errorf("address %s of %s is invalid or has no pod range", a, host)
 		}
 	}
-	if err := errors.Join(distinct(d.PodBlocks), distinct(d.NodeRanges)); err != nil || d.Second == nil {
+	if err := errors.Join(distinct(d.PodBlocks), d.checkLent()); err != nil || d.Second == nil {
 		return err
 	}
 	if d.Second.PodSupernet.Addr().Is4() == d.PodSupernet.Addr().Is4() {
 		return fmt.Errorf("pods have %s and %s, which are of one family", d.PodSupernet, d.Second.PodSupernet)
 	}
 	other := d.InSecond()
-	return other.check()
+	return other.Check()
 }
 
 // Forget gives up the range of a host that is gone for good, and the blocks of

@@ -57,7 +57,7 @@ func DecodeFile(b []byte) (*File, error) {
 	if f.Decisions.Format != Format {
 		return nil, fmt.Errorf("plan: decisions of format %d", f.Decisions.Format)
 	}
-	if err := f.Decisions.check(); err != nil {
+	if err := f.Decisions.Check(); err != nil {
 		return nil, fmt.Errorf("plan: decisions: %w", err)
 	}
 	if f.InventoryHash != f.Decisions.InventoryHash {
@@ -214,5 +214,6 @@ func (d *Decisions) fields() []fieldText {
 		{"dnsDomain", d.DNSDomain},
 		{"labels", fmt.Sprint(d.Labels)},
 		{"second", d.Second.String()},
+		{"lent", fmt.Sprint(d.Lent)},
 	}
 }

@@ -641,7 +641,7 @@ func TestGrowthNeverMovesAnybody(t *testing.T) {
 				t.Fatalf("%s moved from %s to %s", name, r, next.NodeRanges[name])
 			}
 		}
-		if err := next.check(); err != nil {
+		if err := next.Check(); err != nil {
 			t.Fatal(err)
 		}
 		d = next

@@ -49,9 +49,12 @@ func (d *decider) blocks() {
 	}
 }
 
-// taken are the ranges that the mesh keeps for other members than a host.
+// taken are the ranges that the mesh keeps for other members than a host, and those of lent nodes.
 func (d *decider) taken(host string) []netip.Prefix {
 	var out []netip.Prefix
+	for _, n := range d.out.Lent {
+		out = append(out, n.Pods)
+	}
 	for name, p := range d.out.MemberRanges {
 		if name != host {
 			out = append(out, p)

@@ -84,13 +84,15 @@ func (r *rollout) servers() *Verdict {
 
 // kubelets judges nodes whose kubelets API servers of the new version would not bear.
 func (r *rollout) kubelets() *Verdict {
-	var old, strange, ahead []string
+	var old, strange, lent, ahead []string
 	for _, name := range slices.Sorted(maps.Keys(r.now.Kubelets)) {
 		v := r.now.Kubelets[name]
 		switch {
 		case !fits(v, r.to) && minorOf(v) > minorOf(r.to):
 			ahead = append(ahead, name)
 		case minorOf(r.to)-minorOf(v) <= kubeletSkew:
+		case r.now.Lent[name].Pods.IsValid():
+			lent = append(lent, name)
 		case r.inv.Host(name) == nil:
 			strange = append(strange, name)
 		default:
@@ -102,6 +104,9 @@ func (r *rollout) kubelets() *Verdict {
 	case len(ahead) > 0:
 		return refusal(fmt.Sprintf("version: %q in the inventory, or an older kubelet there", minor(newest(r.now.Kubelets))),
 			"the kubelet of %s runs %s, and none may be newer than the API servers, which get %s", strings.Join(ahead, ", "), newest(r.now.Kubelets), r.to)
+	case len(lent) > 0:
+		return refusal("their owners run kubeinit node upgrade; or for each: kubeinit invite revoke -f FILE NAME",
+			"%s lent, and too old for API servers of Kubernetes %s: their kubelets may be %d minor versions behind", isAre(lent), r.to, kubeletSkew)
 	case len(strange) > 0:
 		return refusal(fmt.Sprintf("put %s into the inventory, or kubectl delete node %s", strings.Join(strange, ", "), strings.Join(strange, " ")),
 			"%s not in the inventory, and too old for API servers of Kubernetes %s: their kubelets may be %d minor versions behind", isAre(strange), r.to, kubeletSkew)

@@ -18,6 +18,8 @@ type Running struct {
 	APIServers, Kubelets map[string]string
 	// Skipped are the hosts that this run leaves out. Their kubelets may be behind, or missing.
 	Skipped map[string]bool
+	// Lent is Decisions.Lent.
+	Lent map[string]LentNode
 }
 
 // of is what runs on hosts of an inventory.

@@ -10,7 +10,7 @@ import (
 
 // NetworkOf is the pod network that was decided on.
 func NetworkOf(inv *inventory.Inventory, d plan.Decisions) Network {
-	n := Network{Cluster: d.Cluster, Supernet: d.PodSupernet, Services: d.ServiceSubnet, MTU: d.MTU}
+	n := Network{Cluster: d.Cluster, Supernet: d.PodSupernet, Services: d.ServiceSubnet, MTU: d.MTU, Lent: map[string]bool{}}
 	for _, s := range inv.Sites {
 		site := Site{Name: s.Name, LANs: s.Prefixes, Block: d.PodBlocks[s.Name]}
 		switch {
@@ -25,6 +25,12 @@ func NetworkOf(inv *inventory.Inventory, d plan.Decisions) Network {
 	}
 	for _, h := range inv.Nodes() {
 		n.Nodes = append(n.Nodes, Node{Name: h.Name, Site: h.Site, Address: h.NodeIP, Range: d.NodeRanges[h.Name]})
+	}
+	for _, name := range slices.Sorted(maps.Keys(d.Lent)) {
+		n.Lent[name] = true
+		if l := d.Lent[name]; !l.InMesh() && inv.Host(name) == nil { // its own inventory has it
+			n.Nodes = append(n.Nodes, Node{Name: name, Site: l.Site, Address: l.Address, Range: l.Pods})
+		}
 	}
 	// Nodes that the inventory does not have any more keep their routes.
 	for _, name := range slices.Sorted(maps.Keys(d.NodeAddresses)) {

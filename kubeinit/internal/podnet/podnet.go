@@ -64,6 +64,9 @@ type Network struct {
 	MTU   int
 	Sites []Site
 	Nodes []Node
+	// Lent names the nodes that their owners install. Between such a node and the others of its site, pod
+	// traffic goes through the gateway, so that no node changes when another joins or leaves.
+	Lent map[string]bool
 }
 
 // Site is a place with LANs of its own.
@@ -142,7 +145,8 @@ func (n Network) Check() error {
 	// 576 is the least of IPv4 (RFC 791), 65535 the most of it.
 	add(n.MTU >= 576 && n.MTU <= 65535, "mtu %d: want 576 to 65535", n.MTU)
 	for _, s := range n.Sites {
-		add(usable(s.Block) && contains(n.Supernet, s.Block), "site %s: pod block %s is not inside %s", s.Name, s.Block, n.Supernet)
+		empty := s.Block == netip.Prefix{} && !slices.ContainsFunc(n.Nodes, func(h Node) bool { return h.Site == s.Name })
+		add(empty || usable(s.Block) && contains(n.Supernet, s.Block), "site %s: pod block %s is not inside %s", s.Name, s.Block, n.Supernet)
 		add(!s.Gateway.IsValid() || s.inLAN(s.Gateway), "site %s: gateway %s is in none of its LANs", s.Name, s.Gateway)
 		for _, p := range slices.Concat(s.LANs, s.Foreign) {
 			add(usable(p), "site %s: %s: want a prefix without host bits", s.Name, p)
@@ -154,7 +158,7 @@ func (n Network) Check() error {
 		names[h.Name] = true
 		s, ok := n.site(h.Site)
 		add(ok, "node %s: there is no site %q", h.Name, h.Site)
-		add(!ok || s.inLAN(h.Address), "node %s: address %s is in no LAN of site %s", h.Name, h.Address, h.Site)
+		add(!ok || s.inLAN(h.Address) || n.Lent[h.Name] && s.Members, "node %s: address %s is in no LAN of site %s", h.Name, h.Address, h.Site)
 		// host-local needs a network, a gateway, a pod and a broadcast address.
 		add(usable(h.Range) && h.Range.Bits() <= h.Range.Addr().BitLen()-2, "node %s: range %s: want room for pods", h.Name, h.Range)
 		add(!ok || contains(s.Block, h.Range), "node %s: range %s is not inside %s of site %s", h.Name, h.Range, s.Block, h.Site)

@@ -37,7 +37,7 @@ func Routes(n Network, node string) ([]Route, error) {
 		return append([]Route{{Prefix: n.Supernet}}, out...), nil
 	}
 	for _, h := range n.Nodes {
-		if h.Site == me.Site && h.Name != me.Name && sameFamily(h.Range, h.Address) {
+		if h.Site == me.Site && h.Name != me.Name && !n.Lent[h.Name] && !n.Lent[me.Name] && sameFamily(h.Range, h.Address) {
 			out = append(out, Route{Prefix: h.Range, Via: h.Address})
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/lent"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
 )
 
@@ -35,7 +36,8 @@ type Cluster struct {
 // the inventory.
 type Node struct {
 	Name    string `json:"name"`
-	Listed  bool   `json:"listed"` // in the inventory
+	Listed  bool   `json:"listed"`         // in the inventory
+	Lent    bool   `json:"lent,omitempty"` // installed by its owner, with an invitation
 	Joined  bool   `json:"joined"`
 	Ready   bool   `json:"ready"`
 	Address string `json:"address,omitempty"` // InternalIP
@@ -129,8 +131,11 @@ func (s *Cluster) readNodes(ctx context.Context, plane host.Host) error {
 	}
 	var list struct {
 		Items []struct {
-			Metadata struct{ Name string }
-			Status   struct {
+			Metadata struct {
+				Name   string
+				Labels map[string]string
+			}
+			Status struct {
 				Addresses  []struct{ Type, Address string }
 				Conditions kube.Conditions
 				NodeInfo   struct{ KubeletVersion string }
@@ -147,6 +152,7 @@ func (s *Cluster) readNodes(ctx context.Context, plane host.Host) error {
 			at = len(s.Nodes) - 1
 		}
 		n := &s.Nodes[at]
+		n.Lent = !n.Listed && item.Metadata.Labels[lent.Label] == "true"
 		n.Joined, n.Kubelet, n.Ready = true, item.Status.NodeInfo.KubeletVersion, item.Status.Conditions.Ready()
 		for _, address := range item.Status.Addresses {
 			if address.Type == "InternalIP" {
@@ -179,6 +185,7 @@ func (s *Cluster) Findings() []string {
 	}
 	for _, n := range s.Nodes {
 		switch {
+		case n.Lent: // its owner may switch it off
 		case !n.Listed:
 			out = append(out, fmt.Sprintf("node %s is not in the inventory", n.Name))
 		case s.Problem == "" && !n.Joined:

@@ -20,6 +20,8 @@ type credentials struct {
 	cluster kubeadm.Cluster
 	node    kubeadm.Node // the first control plane
 	random  io.Reader
+	// invited, unless nil, returns what a lent node joins with; nothing else is used then.
+	invited func(context.Context) (kubeadm.Discovery, error)
 
 	mu    sync.Mutex // guards all below
 	token kubeadm.Token
@@ -54,6 +56,9 @@ func (c *credentials) config(n kubeadm.Node) ([]byte, error) {
 // discovery makes a token and the certificates known to the cluster, once in
 // this run, and returns what hosts need to join.
 func (c *credentials) discovery(ctx context.Context) (kubeadm.Discovery, error) {
+	if c.invited != nil {
+		return c.invited(ctx)
+	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.ready != nil {

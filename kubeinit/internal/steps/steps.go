@@ -18,6 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/lent"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
@@ -54,6 +55,10 @@ type Input struct {
 	Hosts map[string]host.Host
 	// Skipped are the hosts that this run does not change. Hosts may lack them.
 	Skipped map[string]bool
+	// Lent are the records of the cluster's lent nodes.
+	Lent []lent.Record
+	// Owner is nil except on a lent server.
+	Owner *Owner
 	// Random is where secrets come from: crypto/rand.Reader.
 	Random io.Reader
 	// Warn receives warnings, from any goroutine. It may be nil.
@@ -102,7 +107,7 @@ func All(in Input) ([]phase.Step, error) {
 	b.join(b.initialise())
 	b.podNetwork()
 	b.policy()
-	b.steps = b.WithVerification(b.withoutSkipped(b.steps))
+	b.steps = b.WithLentNodes(b.WithVerification(b.withoutSkipped(b.steps)))
 	if err := b.Err(); err != nil {
 		return nil, err
 	}
@@ -126,6 +131,9 @@ func NewBuilder(in Input) (*Builder, error) {
 		}
 	}
 	b.api = kube.NewClient(in.Inventory, in.Hosts, in.Decisions.First)
+	if in.Owner != nil {
+		b.api = kube.NodeClient(in.Hosts[in.Owner.Settings.Config.Name])
+	}
 	return b, b.network.Check()
 }
 

@@ -48,6 +48,7 @@ func Steps(in steps.Input, o Options) ([]phase.Step, error) {
 	u.chain()
 	u.moveLeader()
 	u.storeDecisions()
+	u.steps = b.WithLentNodes(u.steps)
 	if err := errors.Join(append(u.errs, b.Err())...); err != nil {
 		return nil, err
 	}
