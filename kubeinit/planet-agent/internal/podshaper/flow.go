@@ -9,10 +9,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Offsets of the source address in the headers of RFC 791 and RFC 8200.
+// From the headers of RFC 791 and RFC 8200.
 const (
-	sourceOffset4 = 12
-	sourceOffset6 = 8
+	fragmentOffset = 0x1fff
+	sourceOffset4  = 12
+	sourceOffset6  = 8
 )
 
 // flow identifies the packets of one direction of a connection. Without ports, its protocol is 0.
@@ -34,10 +35,16 @@ func parseHeader(b []byte) (h header, ok bool) {
 	switch {
 	case len(b) >= 20 && b[0]>>4 == 4:
 		from, to = netip.AddrFrom4([4]byte(b[sourceOffset4:])), netip.AddrFrom4([4]byte(b[sourceOffset4+4:]))
-		h.length, protocol, b = int(binary.BigEndian.Uint16(b[2:])), b[9], b[min(len(b), 4*int(b[0]&15)):]
+		if binary.BigEndian.Uint16(b[6:])&fragmentOffset == 0 {
+			protocol = b[9]
+		}
+		h.length, b = int(binary.BigEndian.Uint16(b[2:])), b[min(len(b), 4*int(b[0]&15)):]
 	case len(b) >= 40 && b[0]>>4 == 6:
 		from, to = netip.AddrFrom16([16]byte(b[sourceOffset6:])), netip.AddrFrom16([16]byte(b[sourceOffset6+16:]))
 		h.length, protocol, b = 40+int(binary.BigEndian.Uint16(b[4:])), b[6], b[40:]
+		if protocol == unix.IPPROTO_FRAGMENT && len(b) >= 8 && binary.BigEndian.Uint16(b[2:])>>3 == 0 { // the first
+			protocol, b = b[0], b[8:]
+		}
 	default:
 		return h, false
 	}
@@ -59,7 +66,7 @@ const (
 type backends struct {
 	conntrack *conntrack.Conn
 	cache     map[flow]netip.Addr
-	last      map[netip.Addr]netip.Addr // by Service, for packets without ports: IPv6 fragments and ICMP errors
+	last      map[netip.Addr]netip.Addr // by Service, for packets without ports: later fragments and ICMP errors
 	cleared   time.Time
 }
 

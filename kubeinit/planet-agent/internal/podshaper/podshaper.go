@@ -1,6 +1,6 @@
 // Package podshaper delays and drops the packets that one pod receives from some others.
 //
-// It holds them in NFQUEUE at the input hook of the pod's own network namespace. Every packet for the pod passes there
+// It holds them in NFQUEUE at the prerouting hook of the pod's own network namespace. Every packet for the pod passes there
 // exactly once, with any CNI plug-in, from the same node or another, and through a Service. On the node, a held packet
 // would still count against its sender's socket, and the first packets of a flow would race for their conntrack entry.
 package podshaper

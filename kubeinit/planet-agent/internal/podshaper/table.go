@@ -94,7 +94,7 @@ func (f family) createOwned(conn *netlink.Conn) error {
 	return nil
 }
 
-// fill adds two chains at the input hook. A packet that leaves the queue goes on with the second.
+// fill adds two chains at the prerouting hook, where fragments are still apart. A packet that leaves the queue goes on with the second.
 //
 //	hold:    iif != lo ip saddr @peers queue
 //	restamp: iif != lo ip saddr @peers meta l4proto != tcp meta pkttype host dup to ip daddr drop
@@ -130,7 +130,7 @@ func (t *table) fill(queue expr.Any) error {
 			[]expr.Any{address(t.source + t.address.Bytes), &expr.Dup{RegAddr: 1}, &expr.Verdict{Kind: expr.VerdictDrop}})},
 	} {
 		priority := nftables.ChainPriorityRef(*nftables.ChainPriorityRaw + nftables.ChainPriority(i))
-		chain := t.conn.AddChain(&nftables.Chain{Table: own, Name: c.name, Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookInput, Priority: priority})
+		chain := t.conn.AddChain(&nftables.Chain{Table: own, Name: c.name, Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookPrerouting, Priority: priority})
 		if t.id == nftables.TableFamilyIPv6 {
 			t.conn.AddRule(&nftables.Rule{Table: own, Chain: chain, Exprs: neighborDiscovery})
 		}
