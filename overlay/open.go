@@ -343,7 +343,7 @@ func (m *Mesh) buildServices(last lastRun) {
 		Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Reconciler: m.reconciler, Membership: m.membership,
 		Listener: e, Stopped: m.stopped,
 	})
-	syncing := connsync.Config{Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Routes: m.reconciler}
+	syncing := connsync.Config{Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Routes: m.reconciler, Map: cfg.Map.table()}
 	if cfg.Device == DeviceTUN && !cfg.KeepHost {
 		syncing.Table = hostnet.Conntrack{}
 	}

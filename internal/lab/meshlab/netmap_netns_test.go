@@ -4,6 +4,7 @@ package meshlab_test
 
 import (
 	"io"
+	"net"
 	"net/netip"
 	"strings"
 	"testing"
@@ -83,6 +84,118 @@ func TestSitesWithTheSameLANReachEachOther(t *testing.T) {
 	for _, table := range []string{"planetmesh-pm0", "planetmesh-pm0/acl"} {
 		mustPrint(t, lab, "zurich", `iifname "pm0" ip daddr 192.168.1.0/24 counter`, "nft list chain inet "+table+" map-guard")
 	}
+}
+
+// lima has two gateways and a mapped LAN, and its ACL admits only port 22.
+func TestMappedConnectionsSurviveDrainAndFailoverUnderAnACL(t *testing.T) {
+	lab := newLab(t, lanTopology(
+		lanSite{host: "nas", lan: "192.168.2", gateways: []string{"zurich"}},
+		lanSite{host: "pc", lan: "192.168.1", gateways: []string{"lima-a", "lima-b"}},
+	))
+	world, ctx := lab.World(), within(t, 5*time.Minute)
+	const lima = "map: {192.168.1.0/24: 10.200.7.0/24}\n"
+	mustEnrol(t, lab, "zurich", "zurich", "192.168.2.0/24", "")
+	mustEnrol(t, lab, "lima-a", "lima", "10.200.7.0/24", lima)
+	mustEnrol(t, lab, "lima-b", "lima", "10.200.7.0/24", lima+"announce: [{prefix: 10.200.7.0/24, priority: 9}]")
+	setACL := func(ports string) {
+		mustRun(t, lab, "zurich", meshd, "policy", "set", "--yes",
+			mustWrite(t, lab, "zurich", "acl", "allow from any to any icmp\nallow from any to site:lima tcp "+ports+"\ndeny from any to site:lima\n"))
+	}
+	setACL("22,50000")
+	for _, host := range []string{"lima-a", "lima-b"} {
+		mustPrint(t, lab, host, "50000", "nft list chain inet planetmesh-pm0 judged")
+	}
+	mustPrint(t, lab, "pc", " 0% packet loss", "ping -c1 -W1 192.168.2.5")
+
+	must := func(c net.Conn, err error) net.Conn {
+		t.Helper()
+		if err != nil {
+			t.Fatal(err)
+		}
+		t.Cleanup(func() { _ = c.Close() })
+		return c
+	}
+	// Each connection is its end at nas, and that at pc.
+	connect := func(from, to, address, port string) (client, server net.Conn) {
+		listener, err := world.Host(to).Listen(ctx, "tcp", ":"+port)
+		if err != nil {
+			t.Fatal(err)
+		}
+		defer listener.Close()
+		return must(world.Host(from).Dial(ctx, "tcp", address+":"+port)), must(listener.Accept())
+	}
+	allowed := make(map[string][2]net.Conn)
+	for _, port := range []string{"80", "50051"} {
+		pc, nas := connect("pc", "nas", "192.168.2.5", port)
+		allowed["outbound to port "+port] = [2]net.Conn{nas, pc}
+	}
+	nas, pc := connect("nas", "pc", "10.200.7.5", "22")
+	allowed["inbound"] = [2]net.Conn{nas, pc}
+	deniedNAS, deniedPC := connect("nas", "pc", "10.200.7.5", "50000")
+	feed, err := world.Host("nas").ListenPacket(ctx, "udp", ":5004")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer feed.Close()
+	listener := must(world.Host("pc").Dial(ctx, "udp", "192.168.2.5:5004"))
+	_, _ = listener.Write([]byte{1}) // its only datagram
+	_ = feed.SetDeadline(time.Now().Add(time.Minute))
+	_, subscriber, err := feed.ReadFrom(make([]byte, 1))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_ = feed.SetDeadline(time.Time{})
+
+	passes := func(from, to net.Conn, size int, limit time.Duration) error {
+		go func() { _, _ = from.Write(make([]byte, size)) }() // ends with the connection; the read fails too
+		_ = to.SetDeadline(time.Now().Add(limit))
+		_, err := io.ReadFull(to, make([]byte, size))
+		return err
+	}
+	check := func(when string, step byte) {
+		t.Helper()
+		eventually(t, time.Minute, func() string {
+			_, _ = feed.WriteTo([]byte{step}, subscriber)
+			b := make([]byte, 1)
+			_ = listener.SetDeadline(time.Now().Add(100 * time.Millisecond))
+			for b[0] != step {
+				if _, err := listener.Read(b); err != nil {
+					return when + ": the UDP feed has stopped"
+				}
+			}
+			return ""
+		})
+		for name, c := range allowed {
+			if err := passes(c[0], c[1], 1<<20, time.Minute); err != nil { // more than the window that the other gateway knows
+				t.Fatalf("%s: %s: %v", when, name, err)
+			}
+		}
+		if _, _ = deniedPC.Write([]byte{1}); passes(deniedNAS, deniedPC, 1, 300*time.Millisecond) == nil {
+			t.Fatalf("%s: a denied connection goes on", when)
+		}
+	}
+	setACL("22")
+	eventually(t, time.Minute, func() string {
+		if passes(deniedNAS, deniedPC, 1, 300*time.Millisecond) == nil {
+			return "a connection outlives the rule that denies it"
+		}
+		return ""
+	})
+	check("after a change of the ACL", 1)
+	for _, port := range []string{"5004", "50051"} {
+		mustPrint(t, lab, "lima-b", "sport="+port, "conntrack -L")
+	}
+	mustRun(t, lab, "pc", "ip", "route", "replace", "default", "via", "192.168.1.2")
+	mustRun(t, lab, "lima-a", meshd, "drain", "--wait", "0")
+	check("after the drain", 2)
+	mustRun(t, lab, "lima-a", meshd, "drain", "--undo")
+	mustRun(t, lab, "pc", "ip", "route", "replace", "default", "via", "192.168.1.1")
+	check("after the drain has ended", 3)
+	if err := lab.Kill("lima-a"); err != nil {
+		t.Fatal(err)
+	}
+	mustRun(t, lab, "pc", "ip", "route", "replace", "default", "via", "192.168.1.2")
+	check("after the failover", 4)
 }
 
 // A ping that began before its route existed has a conntrack entry without NAT.

@@ -3,6 +3,7 @@
 package connsync
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"net/netip"
@@ -12,6 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/policy"
@@ -39,6 +41,7 @@ var errOtherSite = errors.New("flows are given only to gateways of this site")
 type Table interface {
 	Flows(each func(hostnet.Flow)) error
 	Add([]hostnet.Flow) error
+	Revise([]netip.Prefix, func(hostnet.Connection) hostnet.Revision) (int, error)
 }
 
 // Routes is the part of reconcile.Reconciler that knows the addresses of other sites.
@@ -54,6 +57,7 @@ type Config struct {
 	Peers    *peers.Table
 	API      *peerapi.API
 	Routes   Routes
+	Map      netmap.Table
 	Table    Table // nil: the ACL does not use conntrack on this gateway
 }
 
@@ -75,7 +79,7 @@ func (s *Service) Run(ctx context.Context) error {
 	for pause := interval; loop.Sleep(ctx, pause); {
 		began := time.Now()
 		answered, err := s.copy(ctx)
-		s.cfg.Report.WarnIf("conntrack sync", "UDP flows through the other gateways of this site may stall after a failover", err)
+		s.cfg.Report.WarnIf("conntrack sync", "connections through the gateways of this site may stall after a failover", errors.Join(err, s.loosenMapped()))
 		if pause = min(max(interval, share*time.Since(began)), maxInterval); !answered {
 			pause = maxInterval
 		}
@@ -96,6 +100,9 @@ func (s *Service) copy(ctx context.Context) (answered bool, err error) {
 		answered = answered || result.Err == nil
 		for _, f := range result.Response.Flows[:min(len(result.Response.Flows), maxFlows)] {
 			flow := hostnet.Flow{From: f.From, To: f.To, TCP: f.TCP, Timeout: min(time.Duration(f.Seconds)*time.Second, maxTimeout)}
+			if mapped := s.cfg.Map.ToMesh(f.From.Addr()); mapped != f.From.Addr() {
+				flow.NATFrom = mapped
+			}
 			if s.needed(flow, granted) {
 				flows = append(flows, flow)
 			}
@@ -113,20 +120,31 @@ func (s *Service) sharesLAN(r *record.Record) bool {
 		return false
 	}
 	granted := s.cfg.Self.Granted()
-	return slices.ContainsFunc(grantsOf(r), func(p netip.Prefix) bool { return slices.ContainsFunc(granted, p.Overlaps) })
+	return slices.ContainsFunc(r.Chain.Certificate.Prefixes(), func(p netip.Prefix) bool { return slices.ContainsFunc(granted, p.Overlaps) })
 }
 
-func grantsOf(r *record.Record) (out []netip.Prefix) {
-	for _, g := range r.Chain.Certificate.Grants {
-		out = append(out, g.Prefix)
+// loosenMapped turns the check of sequence numbers off for mapped connections, if another gateway may forward them
+// for a while. When they come back they are outside of the window that conntrack knows, and would not be translated.
+func (s *Service) loosenMapped() error {
+	if len(s.cfg.Map) == 0 || !slices.ContainsFunc(s.cfg.Registry.All(), s.sharesLAN) {
+		return nil
 	}
-	return out
+	_, err := s.cfg.Table.Revise(s.cfg.Self.Granted(), func(c hostnet.Connection) hostnet.Revision {
+		mapped := c.From != c.NATFrom && s.cfg.Map.ToMesh(c.From) == c.NATFrom || c.To != c.NATTo && s.cfg.Map.ToLAN(c.To) == c.NATTo
+		if mapped && policy.Protocol(c.Protocol) == policy.TCP {
+			return hostnet.Loosen
+		}
+		return hostnet.Keep
+	})
+	return err
 }
 
-// needed reports whether a flow leads from the prefixes to another site, and its replies need a conntrack entry.
+// needed reports whether a flow leads from the prefixes to another site, without other NAT than Config.Map, and its
+// replies need a conntrack entry.
 func (s *Service) needed(f hostnet.Flow, from []netip.Prefix) bool {
-	if f.TCP && f.From.Port() >= policy.EphemeralPorts || f.Timeout < time.Second ||
-		f.From.Addr().Is4() != f.To.Addr().Is4() || !cidr.CoveredBy(cidr.Host(f.From.Addr()), from) {
+	source := s.cfg.Map.ToMesh(f.From.Addr())
+	if f.TCP && policy.IsClient(f.From.Port(), f.To.Port()) || f.Timeout < time.Second || source != cmp.Or(f.NATFrom, f.From.Addr()) ||
+		source.Is4() != f.To.Addr().Is4() || !cidr.CoveredBy(cidr.Host(source), from) {
 		return false
 	}
 	_, remote := s.cfg.Routes.PeerFor(f.To.Addr())
@@ -149,7 +167,7 @@ func (s *Service) HandleFlows(ctx context.Context, from trust.GatewayID, _ peera
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	granted := grantsOf(r)
+	granted := r.Chain.Certificate.Prefixes()
 	return s.cfg.Table.Flows(func(f hostnet.Flow) {
 		switch {
 		case !s.needed(f, granted):

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi/peerapitest"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers/peerstest"
@@ -29,6 +30,10 @@ func (t *table) Flows(each func(hostnet.Flow)) error {
 	return nil
 }
 
+func (*table) Revise([]netip.Prefix, func(hostnet.Connection) hostnet.Revision) (int, error) {
+	return 0, nil
+}
+
 func (*table) PeerFor(a netip.Addr) (trust.GatewayID, bool) {
 	return trust.GatewayID{}, netip.MustParsePrefix("10.2.0.0/16").Contains(a) || netip.MustParsePrefix("fd02::/16").Contains(a)
 }
@@ -46,7 +51,10 @@ func newPair(t *testing.T) (locals [2]*peerstest.Local, services [2]*Service, ta
 			return services[i].HandleFlows(ctx, from, req, resp)
 		})
 		locals[i], tables[i] = l, new(table)
-		services[i] = New(Config{Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Routes: tables[i], Table: tables[i]})
+		services[i] = New(Config{
+			Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Routes: tables[i], Table: tables[i],
+			Map: netmap.Table{{LAN: netip.MustParsePrefix("192.168.1.0/24"), Mesh: netip.MustParsePrefix("10.7.7.0/24")}},
+		})
 	}
 	for i, l := range locals {
 		l.SetPath(l.Add(locals[1-i].Gateway.Record()).ID, "192.0.2.9:17946", true)
@@ -56,13 +64,22 @@ func newPair(t *testing.T) (locals [2]*peerstest.Local, services [2]*Service, ta
 
 func TestStandbyCopiesOutboundFlowsWhileTheACLDenies(t *testing.T) {
 	locals, services, tables := newPair(t)
+	translated := func(from, as string) hostnet.Flow {
+		f := flow(from, "10.2.0.9:5004", false, time.Minute)
+		f.NATFrom = netip.MustParseAddr(as)
+		return f
+	}
 	tables[0].flows = []hostnet.Flow{
 		flow("10.7.0.5:40000", "10.2.0.9:5004", false, time.Minute),
 		flow("10.7.0.5:700", "10.2.0.9:2049", true, 100*time.Hour),
-		flow("10.7.0.5:40000", "10.2.0.9:22", true, time.Hour),   // needs no entry
-		flow("10.2.0.9:40000", "10.7.0.5:53", false, time.Hour),  // inbound: the rules decide
-		flow("10.7.0.5:40000", "192.0.2.1:53", false, time.Hour), // not into the mesh
-		flow("10.8.0.5:40000", "10.2.0.9:53", false, time.Hour),  // not granted
+		flow("10.7.0.5:40000", "10.2.0.9:50051", true, time.Hour),
+		translated("192.168.1.5:40000", "10.7.7.5"),
+		translated("10.7.0.6:40000", "10.7.0.1"),                       // masqueraded
+		flow("192.168.1.6:40000", "10.2.0.9:5004", false, time.Minute), // should be mapped
+		flow("10.7.0.5:40000", "10.2.0.9:22", true, time.Hour),         // needs no entry
+		flow("10.2.0.9:40000", "10.7.0.5:53", false, time.Hour),        // inbound: the rules decide
+		flow("10.7.0.5:40000", "192.0.2.1:53", false, time.Hour),       // not into the mesh
+		flow("10.8.0.5:40000", "10.2.0.9:53", false, time.Hour),        // not granted
 		flow("10.7.0.5:40000", "[fd02::9]:53", false, time.Hour),
 	}
 	if _, err := services[1].copy(t.Context()); err != nil || tables[1].flows != nil {
@@ -73,7 +90,7 @@ func TestStandbyCopiesOutboundFlowsWhileTheACLDenies(t *testing.T) {
 	if err := l.Registry.OfferPolicy(statetest.Must(signed.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
 		t.Fatal(err)
 	}
-	want := []hostnet.Flow{tables[0].flows[0], flow("10.7.0.5:700", "10.2.0.9:2049", true, maxTimeout)}
+	want := []hostnet.Flow{tables[0].flows[0], flow("10.7.0.5:700", "10.2.0.9:2049", true, maxTimeout), tables[0].flows[2], tables[0].flows[3]}
 	if answered, err := services[1].copy(t.Context()); err != nil || !answered || !slices.Equal(tables[1].flows, want) {
 		t.Errorf("got %v, %v, %v; want %v", tables[1].flows, answered, err, want)
 	}

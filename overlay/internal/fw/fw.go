@@ -35,7 +35,8 @@
 // Two more chains, "port-in" and "port-out", join the socket of the kernel's WireGuard with the port
 // of the gateway (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
 //
-// An ACL that denies something adds the chains "arriving", "ongoing", "judged", and one for each name in it.
+// An ACL that denies something adds the chains "arriving", "ongoing", "judged", "leaving", "rejections", and one for
+// each name in it.
 // A second table has a copy of these and of "inbound" and "attached", which no other process can delete
 // (docs/decisions/0010-acl-in-an-owned-table.md).
 //
@@ -204,7 +205,7 @@ func (d Desired) digest() string {
 }
 
 // tableVersion changes whenever the same desired state is made into other rules.
-const tableVersion = "3"
+const tableVersion = "4"
 
 // commentPrefix begins the comment of every rule of ours.
 const commentPrefix = "planetmesh "

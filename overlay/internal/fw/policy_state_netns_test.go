@@ -10,6 +10,9 @@ import (
 	"testing"
 	"time"
 
+	"gvisor.dev/gvisor/pkg/tcpip"
+	"gvisor.dev/gvisor/pkg/tcpip/header"
+
 	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
 )
 
@@ -50,15 +53,112 @@ func TestFirstDenyRuleKeepsOutboundConnectionsAndEndsDeniedOnes(t *testing.T) {
 	client4, server4 := mustDial(t, lan, far, "192.168.10.2:40000", "192.168.20.2:7000")
 	client6, server6 := mustDial(t, lan, far, "[fd10::2]:40000", "[fd20::2]:7000")
 	deniedClient, deniedServer := mustDial(t, far, lan, "192.168.20.2:40001", "192.168.10.2:7001")
-	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any")})
+	highClient, highServer := mustDial(t, far, lan, "192.168.20.2:40003", "192.168.10.2:50000")
+	allowedClient, allowedServer := mustDial(t, far, lan, "192.168.20.2:40004", "192.168.10.2:22")
+	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "allow from any to any tcp 22\ndeny from any to any")})
+	if !passes(allowedServer, allowedClient, 10*time.Second) || !passes(allowedClient, allowedServer, 10*time.Second) {
+		t.Error("an allowed connection ends")
+	}
+	if passes(highClient, highServer, 200*time.Millisecond) {
+		t.Error("a denied connection to an ephemeral port goes on")
+	}
+	if passes(deniedServer, deniedClient, 10*time.Second); passes(deniedClient, deniedServer, 200*time.Millisecond) {
+		t.Error("a denied connection goes on after its server has sent")
+	}
 	if !passes(server4, client4, 10*time.Second) || !passes(server6, client6, 10*time.Second) {
 		t.Error("a client that only listens gets nothing")
 	}
-	if passes(deniedClient, deniedServer, 200*time.Millisecond) {
-		t.Error("a denied connection goes on")
-	}
 	if _, _, err := connect(t, far, lan, "192.168.10.2:40002"); err == nil {
 		t.Error("an ephemeral port is reached")
+	}
+}
+
+// answered sends TCP segments without SYN from the far host, and reports whether a reset or an ICMP error comes back.
+func answered(t *testing.T, far *peer, to string, from uint16) bool {
+	t.Helper()
+	addr, families := netip.MustParseAddr(to), []string{"ip4:tcp", "ip4:icmp"}
+	source := netip.MustParseAddr("192.168.20.2")
+	if addr.Is6() {
+		families, source = []string{"ip6:tcp", "ip6:ipv6-icmp"}, netip.MustParseAddr("fd20::2")
+	}
+	var sockets []net.PacketConn
+	for _, network := range families {
+		if err := far.do(func() error {
+			c, err := net.ListenPacket(network, source.String())
+			sockets = append(sockets, c)
+			return err
+		}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, flags := range []header.TCPFlags{header.TCPFlagAck, header.TCPFlagAck, header.TCPFlagAck | header.TCPFlagFin, header.TCPFlagAck | header.TCPFlagSyn} {
+		segment := header.TCP(make([]byte, header.TCPMinimumSize))
+		segment.Encode(&header.TCPFields{SrcPort: from, DstPort: 50000, SeqNum: 1, AckNum: 1, DataOffset: header.TCPMinimumSize, Flags: flags, WindowSize: 1000})
+		pseudo := header.PseudoHeaderChecksum(header.TCPProtocolNumber, tcpip.AddrFromSlice(source.AsSlice()), tcpip.AddrFromSlice(addr.AsSlice()), header.TCPMinimumSize)
+		segment.SetChecksum(^segment.CalculateChecksum(pseudo))
+		if _, err := sockets[0].WriteTo(segment, &net.IPAddr{IP: addr.AsSlice()}); err != nil {
+			t.Fatal(err)
+		}
+	}
+	heard := false
+	for i, c := range sockets {
+		_ = c.SetDeadline(time.Now().Add(100 * time.Millisecond))
+		for b := make([]byte, 1500); ; {
+			if _, _, err := c.ReadFrom(b); err != nil {
+				break
+			}
+			heard = heard || i == 0 || b[0] < 128 // not neighbour discovery
+		}
+		_ = c.Close()
+	}
+	return heard
+}
+
+func TestDeniedSiteCannotDetectHostsWithSegmentsWithoutSYN(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	_, far := newWorld(t)
+	sh(t, `ip route add unreachable 192.168.10.3; ip route add unreachable fd10::3
+		echo 0 >/proc/sys/net/ipv4/icmp_ratelimit; echo 0 >/proc/sys/net/ipv6/icmp/ratelimit`)
+	hosts := []string{"192.168.10.2", "fd10::2", "192.168.10.1", "192.168.10.3", "fd10::3"} // a host, the gateway, no host
+	for _, to := range hosts {
+		for began := time.Now(); !answered(t, far, to, 79); {
+			if time.Since(began) > 20*time.Second {
+				t.Fatalf("no answer for %s without an ACL", to)
+			}
+		}
+	}
+	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any")})
+	for _, to := range hosts {
+		for _, port := range []uint16{80, 40000} {
+			if answered(t, far, to, port) {
+				t.Errorf("a segment from port %d to %s is answered", port, to)
+			}
+		}
+	}
+}
+
+func TestRecheckedConnectionFollowsTheRules(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	f, before := mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any udp")}
+	mustApply(t, f, before)
+	client, server := mustDial(t, far, lan, "192.168.20.2:80", "192.168.10.2:50000")
+	mustApply(t, f, Desired{Policy: mustFilter(t, "deny from any to any")})
+	for _, want := range []int{1, 0} {
+		n, err := hostnet.Conntrack{}.Revise([]netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}, func(hostnet.Connection) hostnet.Revision { return hostnet.Recheck })
+		if n != want || err != nil {
+			t.Fatalf("%d entries changed, want %d: %v", n, want, err)
+		}
+	}
+	if passes(server, client, 10*time.Second); passes(client, server, 200*time.Millisecond) {
+		t.Error("a denied connection goes on")
+	}
+	if mustApply(t, f, before); !passes(client, server, time.Minute) {
+		t.Error("it does not go on when it is allowed again")
 	}
 }
 

@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// forgetMost bounds what ForgetMisrouted keeps in memory at a time.
+// forgetMost bounds what Revise keeps in memory at a time.
 const forgetMost = 1 << 16
 
 // ForgetMisrouted deletes the conntrack entries of connections to the given prefixes that began while
@@ -29,18 +29,28 @@ func ForgetMisrouted(to, own []netip.Prefix) (int, error) {
 // Forget deletes the conntrack entries for which stale is true, in the address families of some prefixes. It returns
 // how many were deleted.
 func Forget(to []netip.Prefix, stale func(Connection) bool) (int, error) {
+	return Conntrack{}.Revise(to, func(c Connection) Revision {
+		if stale(c) {
+			return Delete
+		}
+		return Keep
+	})
+}
+
+// Revise changes the entries in the address families of some prefixes as decide says. It returns how many it changed.
+func (Conntrack) Revise(to []netip.Prefix, decide func(Connection) Revision) (int, error) {
 	total := 0
 	for _, family := range []uint8{unix.AF_INET, unix.AF_INET6} {
 		if !slices.ContainsFunc(to, func(p netip.Prefix) bool { return p.Addr().Is4() == (family == unix.AF_INET) }) {
 			continue
 		}
 		for {
-			n, more, err := forgetSome(family, stale)
+			n, more, err := reviseSome(family, decide)
 			total += n
 			if err != nil {
-				return total, fmt.Errorf("delete conntrack entries of misrouted connections: %w", err)
+				return total, fmt.Errorf("change conntrack entries: %w", err)
 			}
-			if !more {
+			if !more || n == 0 {
 				break
 			}
 		}
@@ -48,28 +58,42 @@ func Forget(to []netip.Prefix, stale func(Connection) bool) (int, error) {
 	return total, nil
 }
 
-// forgetSome does so for one family, and reports whether there are more.
-func forgetSome(family uint8, stale func(Connection) bool) (n int, more bool, err error) {
-	var wrong [][]byte
+// reviseSome does so for one family, and reports whether there are more.
+func reviseSome(family uint8, decide func(Connection) Revision) (n int, more bool, err error) {
+	type request struct {
+		operation int
+		data      []byte
+	}
+	var requests []request
 	err = conntrack(family, nl.IPCTNL_MSG_CT_GET, unix.NLM_F_DUMP, nil, func(m []byte) bool {
 		m = m[min(len(m), nl.SizeofNfgenmsg):]
-		asked, answered := attribute(m, nl.CTA_TUPLE_ORIG), attribute(m, nl.CTA_TUPLE_REPLY)
-		var c Connection
-		c.From, c.To = addresses(asked)
-		c.NATTo, c.NATFrom = addresses(answered)
-		if !c.From.IsValid() || !c.NATFrom.IsValid() || !stale(c) {
+		e := parseFlow(m)
+		c := e.connection()
+		if !c.From.IsValid() || !c.NATFrom.IsValid() {
 			return true
 		}
-		if more = len(wrong) == forgetMost; !more {
-			wrong = append(wrong, slices.Concat(whole(nl.CTA_TUPLE_ORIG, asked), whole(nl.CTA_ZONE, attribute(m, nl.CTA_ZONE))))
+		r := request{operation: nl.IPCTNL_MSG_CT_NEW}
+		switch revision := decide(c); {
+		case revision == Delete:
+			r.operation = nl.IPCTNL_MSG_CT_DELETE
+		case revision == Recheck && !e.recheck:
+			r.data = encodeMark(MarkRecheck)
+		case revision == Loosen && !e.liberal:
+			r.data = encodeTCP()
+		default:
+			return true
+		}
+		if more = len(requests) == forgetMost; !more {
+			r.data = slices.Concat(whole(nl.CTA_TUPLE_ORIG, attribute(m, nl.CTA_TUPLE_ORIG)), whole(nl.CTA_ZONE, attribute(m, nl.CTA_ZONE)), r.data)
+			requests = append(requests, r)
 		}
 		return true
 	})
 	if err != nil {
 		return 0, false, err
 	}
-	for _, id := range wrong {
-		switch err := conntrack(family, nl.IPCTNL_MSG_CT_DELETE, unix.NLM_F_ACK, id, nil); {
+	for _, r := range requests {
+		switch err := conntrack(family, r.operation, unix.NLM_F_ACK, r.data, nil); {
 		case err == nil:
 			n++
 		case !errors.Is(err, unix.ENOENT): // that one has ended by itself

@@ -9,7 +9,9 @@ import (
 type Flow struct {
 	// From has sent the first packet.
 	From, To netip.AddrPort
-	TCP      bool
+	// NATFrom replaces the address of From on the way to To. The zero value is no translation.
+	NATFrom netip.Addr
+	TCP     bool
 	// Timeout is how long the entry stays without another packet.
 	Timeout time.Duration
 }

@@ -3,6 +3,7 @@ package hostnet
 import (
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
@@ -20,16 +21,31 @@ const (
 	tcpLiberal     = 0x08
 )
 
+// CTA_NAT_SRC, CTA_MARK_MASK, CTA_NAT_V4_MINIP and CTA_NAT_V6_MINIP of linux/netfilter/nfnetlink_conntrack.h.
+const (
+	ctaNATSource = 6
+	ctaMarkMask  = 21
+	ctaNATAddr4  = 1
+	ctaNATAddr6  = 4
+)
+
 // Conntrack is the kernel's connection tracking table, zone 0.
 type Conntrack struct{}
 
 // flowKey is a conntrack tuple.
 type flowKey struct {
 	from, to netip.AddrPort
-	tcp      bool
+	protocol uint8
 }
 
-func (k flowKey) reversed() flowKey { return flowKey{k.to, k.from, k.tcp} }
+func (k flowKey) reversed() flowKey { return flowKey{k.to, k.from, k.protocol} }
+
+func (f Flow) key() flowKey {
+	if f.TCP {
+		return flowKey{f.From, f.To, unix.IPPROTO_TCP}
+	}
+	return flowKey{f.From, f.To, unix.IPPROTO_UDP}
+}
 
 // flowEntry is an entry of the table.
 type flowEntry struct {
@@ -37,50 +53,68 @@ type flowEntry struct {
 	timeout         time.Duration
 	established     bool // both sides have sent; for TCP, neither has closed
 	liberal         bool // sequence numbers are not checked
+	recheck         bool // it has MarkRecheck
 }
 
-// Flows calls each for the established flows without address translation. Those that Add has made are among them only
-// after a reply has passed this host.
+func (e flowEntry) connection() Connection {
+	return Connection{
+		From: e.original.from.Addr(), To: e.original.to.Addr(), NATFrom: e.reply.to.Addr(), NATTo: e.reply.from.Addr(),
+		FromPort: e.original.from.Port(), ToPort: e.original.to.Port(), Protocol: e.original.protocol, Liberal: e.liberal,
+	}
+}
+
+// Flows calls each for the established flows that have no MarkRecheck, and no translation but of the source address.
+// Those that Add has made are among them only after a reply has passed this host.
 func (Conntrack) Flows(each func(Flow)) error {
 	return listFlows(func(e flowEntry) {
-		if e.established && e.reply == e.original.reversed() {
-			each(Flow{From: e.original.from, To: e.original.to, TCP: e.original.tcp, Timeout: e.timeout})
+		f := Flow{From: e.original.from, To: e.original.to, TCP: e.original.protocol == unix.IPPROTO_TCP, Timeout: e.timeout}
+		if source := e.reply.to.Addr(); source != f.From.Addr() {
+			f.NATFrom = source
+		}
+		if e.established && !e.recheck && e.reply.from == f.To && e.reply.to.Port() == f.From.Port() {
+			each(f)
 		}
 	})
 }
 
 // Add makes the kernel track flows that another host has seen, so TCP sequence numbers are not checked. An existing
-// entry never gets a shorter timeout. It goes on after an error, and returns the first.
+// entry loses MarkRecheck, and never gets a shorter timeout. It goes on after an error, and returns the first.
 func (Conntrack) Add(flows []Flow) error {
-	missing := make(map[flowKey]time.Duration, len(flows))
+	missing, outdated := make(map[flowKey]Flow, len(flows)), make(map[flowKey]Flow)
 	for _, f := range flows {
-		missing[flowKey{f.From, f.To, f.TCP}] = f.Timeout
+		missing[f.key()] = f
 	}
 	first := listFlows(func(e flowEntry) {
 		for _, key := range [...]flowKey{e.original, e.reply} {
-			switch timeout, wanted := missing[key]; {
-			case !wanted:
-			case e.timeout >= timeout/2 && (e.liberal || !key.tcp):
-				delete(missing, key)
-			default:
-				missing[key] = max(timeout, e.timeout)
+			f, wanted := missing[key]
+			delete(missing, key)
+			if wanted && (e.timeout < f.Timeout/2 || f.TCP && !e.liberal || e.recheck) {
+				f.Timeout, f.NATFrom = max(f.Timeout, e.timeout), netip.Addr{} // the kernel refuses to change a translation
+				outdated[key] = f
 			}
 		}
 	})
 	if first != nil {
 		return first
 	}
-	for key, timeout := range missing {
-		if err := conntrack(uint8(familyOf(key.from.Addr())), nl.IPCTNL_MSG_CT_NEW, unix.NLM_F_CREATE|unix.NLM_F_ACK, encodeFlow(key, timeout), nil); err != nil {
-			first = cmp.Or(first, fmt.Errorf("add conntrack entry from %v to %v: %w", key.from, key.to, err))
+	set := func(flows map[flowKey]Flow, flags int, overtaken error) {
+		for _, f := range flows {
+			if err := conntrack(uint8(familyOf(f.From.Addr())), nl.IPCTNL_MSG_CT_NEW, flags|unix.NLM_F_ACK, encodeFlow(f), nil); err != nil && !errors.Is(err, overtaken) {
+				first = cmp.Or(first, fmt.Errorf("add conntrack entry from %v to %v: %w", f.From, f.To, err))
+			}
 		}
 	}
+	set(missing, unix.NLM_F_CREATE|unix.NLM_F_EXCL, unix.EEXIST)
+	set(outdated, 0, unix.ENOENT)
 	return first
 }
 
+// listFlows calls each for TCP and UDP in zone 0.
 func listFlows(each func(flowEntry)) error {
 	err := conntrack(unix.AF_UNSPEC, nl.IPCTNL_MSG_CT_GET, unix.NLM_F_DUMP, nil, func(m []byte) bool {
-		if e, ok := parseFlow(m[min(len(m), nl.SizeofNfgenmsg):]); ok {
+		m = m[min(len(m), nl.SizeofNfgenmsg):]
+		e := parseFlow(m)
+		if p := e.original.protocol; (p == unix.IPPROTO_TCP || p == unix.IPPROTO_UDP) && attribute(m, nl.CTA_ZONE) == nil {
 			each(e)
 		}
 		return true
@@ -92,28 +126,25 @@ func listFlows(each func(flowEntry)) error {
 }
 
 // parseFlow reads the attributes of linux/netfilter/nfnetlink_conntrack.h.
-func parseFlow(m []byte) (e flowEntry, ok bool) {
-	if e.original, ok = parseTuple(attribute(m, nl.CTA_TUPLE_ORIG)); !ok || attribute(m, nl.CTA_ZONE) != nil {
-		return e, false
-	}
-	e.reply, ok = parseTuple(attribute(m, nl.CTA_TUPLE_REPLY))
+func parseFlow(m []byte) (e flowEntry) {
+	e.original, e.reply = parseTuple(attribute(m, nl.CTA_TUPLE_ORIG)), parseTuple(attribute(m, nl.CTA_TUPLE_REPLY))
 	tcp := attribute(attribute(m, nl.CTA_PROTOINFO), nl.CTA_PROTOINFO_TCP)
 	e.timeout = time.Duration(bigEndian(attribute(m, nl.CTA_TIMEOUT))) * time.Second
 	e.established = bigEndian(attribute(m, nl.CTA_STATUS))&seenReply != 0 &&
-		(!e.original.tcp || bigEndian(attribute(tcp, nl.CTA_PROTOINFO_TCP_STATE)) == tcpEstablished)
+		(e.original.protocol != unix.IPPROTO_TCP || bigEndian(attribute(tcp, nl.CTA_PROTOINFO_TCP_STATE)) == tcpEstablished)
 	e.liberal = bigEndian(attribute(tcp, nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL))>>8&tcpLiberal != 0 // flags, mask
-	return e, ok
+	e.recheck = bigEndian(attribute(m, nl.CTA_MARK))&MarkMask == MarkRecheck
+	return e
 }
 
-func parseTuple(tuple []byte) (flowKey, bool) {
+func parseTuple(tuple []byte) flowKey {
 	from, to := addresses(tuple)
 	ports := attribute(tuple, nl.CTA_TUPLE_PROTO)
-	protocol := bigEndian(attribute(ports, nl.CTA_PROTO_NUM))
 	return flowKey{
-		from: netip.AddrPortFrom(from, uint16(bigEndian(attribute(ports, nl.CTA_PROTO_SRC_PORT)))),
-		to:   netip.AddrPortFrom(to, uint16(bigEndian(attribute(ports, nl.CTA_PROTO_DST_PORT)))),
-		tcp:  protocol == unix.IPPROTO_TCP,
-	}, protocol == unix.IPPROTO_TCP || protocol == unix.IPPROTO_UDP
+		from:     netip.AddrPortFrom(from, uint16(bigEndian(attribute(ports, nl.CTA_PROTO_SRC_PORT)))),
+		to:       netip.AddrPortFrom(to, uint16(bigEndian(attribute(ports, nl.CTA_PROTO_DST_PORT)))),
+		protocol: uint8(bigEndian(attribute(ports, nl.CTA_PROTO_NUM))),
+	}
 }
 
 func bigEndian(b []byte) (n uint32) {
@@ -130,15 +161,32 @@ func nested(kind uint16, attributes ...[]byte) []byte {
 	return leaf(kind|unix.NLA_F_NESTED, slices.Concat(attributes...))
 }
 
-func encodeFlow(key flowKey, timeout time.Duration) []byte {
-	b := slices.Concat(encodeTuple(nl.CTA_TUPLE_ORIG, key), encodeTuple(nl.CTA_TUPLE_REPLY, key.reversed()),
-		leaf(nl.CTA_TIMEOUT, binary.BigEndian.AppendUint32(nil, uint32(timeout/time.Second))))
-	if !key.tcp {
+// encodeFlow has the reply tuple without translation. The kernel changes it for CTA_NAT_SRC.
+func encodeFlow(f Flow) []byte {
+	b := slices.Concat(encodeTuple(nl.CTA_TUPLE_ORIG, f.key()), encodeTuple(nl.CTA_TUPLE_REPLY, f.key().reversed()),
+		leaf(nl.CTA_TIMEOUT, binary.BigEndian.AppendUint32(nil, uint32(f.Timeout/time.Second))))
+	switch {
+	case f.NATFrom.Is4():
+		b = append(b, nested(ctaNATSource, leaf(ctaNATAddr4, f.NATFrom.AsSlice()))...)
+	case f.NATFrom.Is6():
+		b = append(b, nested(ctaNATSource, leaf(ctaNATAddr6, f.NATFrom.AsSlice()))...)
+	}
+	if !f.TCP {
 		return b
 	}
+	return slices.Concat(b, encodeMark(0), encodeTCP(leaf(nl.CTA_PROTOINFO_TCP_STATE, []byte{tcpEstablished})))
+}
+
+// encodeTCP turns the check of sequence numbers off.
+func encodeTCP(more ...[]byte) []byte {
 	liberal := []byte{tcpLiberal, tcpLiberal}
-	return append(b, nested(nl.CTA_PROTOINFO, nested(nl.CTA_PROTOINFO_TCP, leaf(nl.CTA_PROTOINFO_TCP_STATE, []byte{tcpEstablished}),
-		leaf(nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, liberal), leaf(nl.CTA_PROTOINFO_TCP_FLAGS_REPLY, liberal)))...)
+	return nested(nl.CTA_PROTOINFO, nested(nl.CTA_PROTOINFO_TCP,
+		append(more, leaf(nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL, liberal), leaf(nl.CTA_PROTOINFO_TCP_FLAGS_REPLY, liberal))...))
+}
+
+// encodeMark sets the bits of MarkMask.
+func encodeMark(mark uint32) []byte {
+	return slices.Concat(leaf(nl.CTA_MARK, binary.BigEndian.AppendUint32(nil, mark)), leaf(ctaMarkMask, binary.BigEndian.AppendUint32(nil, MarkMask)))
 }
 
 func encodeTuple(kind uint16, key flowKey) []byte {
@@ -146,13 +194,9 @@ func encodeTuple(kind uint16, key flowKey) []byte {
 	if key.from.Addr().Is6() {
 		source, destination = nl.CTA_IP_V6_SRC, nl.CTA_IP_V6_DST
 	}
-	protocol := byte(unix.IPPROTO_UDP)
-	if key.tcp {
-		protocol = unix.IPPROTO_TCP
-	}
 	return nested(kind,
 		nested(nl.CTA_TUPLE_IP, leaf(source, key.from.Addr().AsSlice()), leaf(destination, key.to.Addr().AsSlice())),
-		nested(nl.CTA_TUPLE_PROTO, leaf(nl.CTA_PROTO_NUM, []byte{protocol}),
+		nested(nl.CTA_TUPLE_PROTO, leaf(nl.CTA_PROTO_NUM, []byte{key.protocol}),
 			leaf(nl.CTA_PROTO_SRC_PORT, binary.BigEndian.AppendUint16(nil, key.from.Port())),
 			leaf(nl.CTA_PROTO_DST_PORT, binary.BigEndian.AppendUint16(nil, key.to.Port()))))
 }

@@ -17,10 +17,10 @@ func TestEncodedFlowIsParsed(t *testing.T) {
 			}
 			return netip.AddrPortFrom(addr, uint16(random.Uint32()))
 		}
-		key, timeout := flowKey{end(), end(), n%3 == 0}, time.Duration(random.IntN(1<<20))*time.Second
-		want := flowEntry{original: key, reply: key.reversed(), timeout: timeout, liberal: key.tcp}
-		if got, ok := parseFlow(encodeFlow(key, timeout)); !ok || got != want {
-			t.Fatalf("got %+v, %v; want %+v", got, ok, want)
+		f := Flow{From: end(), To: end(), TCP: n%3 == 0, Timeout: time.Duration(random.IntN(1<<20)) * time.Second}
+		want := flowEntry{original: f.key(), reply: f.key().reversed(), timeout: f.Timeout, liberal: f.TCP}
+		if got := parseFlow(encodeFlow(f)); got != want {
+			t.Fatalf("got %+v, want %+v", got, want)
 		}
 	}
 }

@@ -2,6 +2,8 @@
 
 package hostnet
 
+import "net/netip"
+
 // Conntrack does not exist on this system.
 type Conntrack struct{}
 
@@ -10,3 +12,8 @@ func (Conntrack) Flows(func(Flow)) error { return unsupported() }
 
 // Add returns an error that matches errors.ErrUnsupported.
 func (Conntrack) Add([]Flow) error { return unsupported() }
+
+// Revise returns an error that matches errors.ErrUnsupported.
+func (Conntrack) Revise([]netip.Prefix, func(Connection) Revision) (int, error) {
+	return 0, unsupported()
+}

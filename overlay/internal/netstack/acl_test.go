@@ -2,11 +2,15 @@ package netstack
 
 import (
 	"encoding/binary"
+	"net"
 	"net/netip"
 	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"gvisor.dev/gvisor/pkg/tcpip"
+	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/policy"
 )
@@ -51,6 +55,33 @@ func TestACLAdmitsRepliesForAWhile(t *testing.T) {
 			t.Errorf("before the question %v, then %v, long after %v", before, then, after)
 		}
 	})
+}
+
+func TestNewRuleEndsInboundConnectionsOnly(t *testing.T) {
+	end := func(port uint16) net.Addr {
+		return net.TCPAddrFromAddrPort(netip.AddrPortFrom(netip.MustParseAddr("fd00::1"), port))
+	}
+	s := &Stack{conns: map[tcpip.Endpoint]*tcpConn{
+		new(tcp.Endpoint): {inbound: true, conn: conn{&socket{local: end(22), remote: end(9)}}},
+		new(tcp.Endpoint): {conn: conn{&socket{local: end(23), remote: end(9)}}},
+	}}
+	segment := func(port byte) []byte { return over6(6, []byte{0, 9, 0, port, 12: 0x50, 16, 19: 0}...) }
+	for _, tt := range []struct {
+		name    string
+		rule    policy.Rule
+		inbound bool
+	}{
+		{"allowed", policy.Rule{Line: 1, Protocol: policy.ICMP}, true},
+		{"while the policy is fetched", policy.Rule{}, true},
+		{"denied", policy.Rule{Line: 1}, false},
+		{"allowed again", policy.Rule{Line: 1, Protocol: policy.ICMP}, true},
+	} {
+		s.SetFilter(policy.Filter{Rules: []policy.Rule{tt.rule}})
+		in, out, udp := s.acl.admits(segment(22)), s.acl.admits(segment(23)), s.acl.admits(over6(17, 0, 9, 0, 53, 0, 8, 0, 0))
+		if in != tt.inbound || udp != tt.inbound || !out {
+			t.Errorf("%s: inbound TCP passes: %v, inbound UDP: %v, outbound TCP: %v", tt.name, in, udp, out)
+		}
+	}
 }
 
 func FuzzACL(f *testing.F) {

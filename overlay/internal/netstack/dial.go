@@ -81,7 +81,7 @@ func (s *Stack) dial(ctx context.Context, network string, to netip.AddrPort) (ne
 		ep.Close()
 		return nil, err
 	}
-	return s.newTCPConn(ep, queue, network, to), nil
+	return s.newTCPConn(ep, queue, network, to, false), nil
 }
 
 // destination checks that the stack can send to an address. As in package net, the wildcard is this host.

@@ -128,7 +128,7 @@ func (p *lanProxy) handleSYN(id stack.TransportEndpointID, pkt *stack.PacketBuff
 			netcopy.Reset(host)
 			return
 		}
-		netcopy.TCP(ctx, p.stack.newTCPConn(ep, queue, "tcp", remoteOf(id)), host)
+		netcopy.TCP(ctx, p.stack.newTCPConn(ep, queue, "tcp", remoteOf(id), true), host)
 	}).HandlePacket(id, pkt)
 	if !taken {
 		syn.DecRef()

@@ -117,7 +117,7 @@ func (l *tcpListener) Accept() (accepted net.Conn, err error) {
 		var from tcpip.FullAddress
 		ep, queue, err := l.ep.Accept(&from)
 		if err == nil {
-			accepted = l.stack.newTCPConn(ep, queue, l.network, addrPort(from))
+			accepted = l.stack.newTCPConn(ep, queue, l.network, addrPort(from), true)
 		}
 		return result("accept", err)
 	})

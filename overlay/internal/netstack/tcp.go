@@ -30,6 +30,7 @@ type tcpConn struct {
 	source bytes.Reader      // of the Write that has the turn
 	sink   tcpip.SliceWriter // of the Read that has the turn
 
+	inbound    bool // the peer has opened it
 	readClosed atomic.Bool
 	doubted    atomic.Bool // the peer restarted or was removed
 	broken     atomic.Bool // the peer was removed
@@ -39,9 +40,9 @@ type tcpConn struct {
 }
 
 // newTCPConn wraps an endpoint that has been connected to remote.
-func (s *Stack) newTCPConn(ep tcpip.Endpoint, queue *waiter.Queue, network string, remote netip.AddrPort) *tcpConn {
+func (s *Stack) newTCPConn(ep tcpip.Endpoint, queue *waiter.Queue, network string, remote netip.AddrPort, inbound bool) *tcpConn {
 	local, _ := ep.GetLocalAddress() // never fails
-	c := &tcpConn{conn: conn{s.newSocket(ep, network, net.TCPAddrFromAddrPort(addrPort(local)), net.TCPAddrFromAddrPort(remote))}}
+	c := &tcpConn{inbound: inbound, conn: conn{s.newSocket(ep, network, net.TCPAddrFromAddrPort(addrPort(local)), net.TCPAddrFromAddrPort(remote))}}
 	c.watch(queue, c)
 	_ = c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true}) // fails only if the stack is closed
 	s.mu.Lock()

@@ -6,8 +6,11 @@ import (
 )
 
 // EphemeralPorts is the lowest port that Linux gives to clients (ip_local_port_range). Windows and macOS begin at
-// 49152 (RFC 6335). From here on, TCP segments without SYN need no conntrack entry to pass the ACL.
+// 49152 (RFC 6335).
 const EphemeralPorts = 32768
+
+// IsClient reports whether the ports of a TCP connection show which end has opened it, and that end has port own.
+func IsClient(own, other uint16) bool { return own >= EphemeralPorts && other < EphemeralPorts }
 
 // Sender is a gateway, with the sources that its packets may have.
 type Sender struct {
@@ -48,6 +51,12 @@ func At(site string, rules []Rule, senders []Sender) Filter {
 // Denies reports whether anything may be kept out.
 func (f Filter) Denies() bool {
 	return slices.ContainsFunc(f.Rules, func(r Rule) bool { return !r.Allow })
+}
+
+// EndsConnections reports whether the filter also applies to established connections. The rule without a line, which
+// denies everything while the policy is being fetched, does not.
+func (f Filter) EndsConnections() bool {
+	return slices.ContainsFunc(f.Rules, func(r Rule) bool { return !r.Allow && r.Line != 0 })
 }
 
 // Flow is the first packet of a connection.

@@ -19,16 +19,17 @@ import (
 
 // kernel is the Host of a gateway with a TUN device. It uses netlink and nftables.
 type kernel struct {
-	cfg        Config
-	net        *hostnet.Host
-	fw         *firewall
-	attached   attachments
-	leaks      leakGuard
-	own        ownAddresses
-	kernelPort atomic.Pointer[uint16] // nil unless the kernel's WireGuard is the data path
-	applied    atomic.Pointer[State]  // nil before the first Apply
-	checking   sync.Mutex             // held by Check, so that an older result is never reported last
-	mapFlushed mapFlush               // guarded by checking
+	cfg         Config
+	net         *hostnet.Host
+	fw          *firewall
+	attached    attachments
+	leaks       leakGuard
+	own         ownAddresses
+	kernelPort  atomic.Pointer[uint16] // nil unless the kernel's WireGuard is the data path
+	applied     atomic.Pointer[State]  // nil before the first Apply
+	checking    sync.Mutex             // held by Check, so that an older result is never reported last
+	mapFlushed  mapFlush               // guarded by checking
+	deniedEnded State                  // what the conntrack entries were last checked against; guarded by checking
 
 	mu     sync.Mutex // guards all below
 	facts  hostnet.Facts
