@@ -80,11 +80,10 @@ bin/tools/etcd:
 RUNS     ?= 5
 COUNTS   ?= 4,20,100
 DELAYS   ?= 100ms,300ms,500ms
-MANIFEST ?= examples/experiment/deployment.yaml
+MANIFEST ?= internal/lab/experiment/deployment.yaml
 OUT      ?= results
 experiment: build ## start time of COUNTS containers at DELAYS in a real cluster, RUNS times, into OUT; root, 45 minutes
-	.ci/deps ip nft && $(STATIC) -o bin/tools/ ./examples/experiment
-	go run ./internal/lab/experiment bin/tools/experiment -image lab.planetmesh/web:1 -runs $(RUNS) -counts $(COUNTS) -delays $(DELAYS) -manifest $(MANIFEST) -out $(OUT)
+	.ci/deps ip nft && go run ./internal/lab/experiment -runs $(RUNS) -counts $(COUNTS) -delays $(DELAYS) -manifest $(MANIFEST:examples/experiment/%=internal/lab/experiment/%) -out $(OUT)
 
 SIZES ?= 50 100 200 400 717 1353
 planet: ## simulate meshes of SIZES gateways with real-world latencies, into OUT; docs/performance.md gives the durations

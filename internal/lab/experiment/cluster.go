@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
@@ -46,10 +47,16 @@ func (c *cluster) start(ctx context.Context) error {
 	return nil
 }
 
-func (c *cluster) run(ctx context.Context, call Call) ([]byte, error) {
-	cmd := c.world.Host(hosts[call.Args[0]]).Command(ctx, call.Args...)
-	cmd.Stdin = bytes.NewReader(call.Stdin)
-	return cmd.CombinedOutput()
+// do runs meshd on a gateway, or kubectl on a control plane.
+func (c *cluster) do(ctx context.Context, stdin, command string) error {
+	args := strings.Fields(command)
+	host := map[string]string{"meshd": "gw10", "kubectl": "master01"}[args[0]]
+	cmd := c.world.Host(host).Command(ctx, args...)
+	cmd.Stdin = strings.NewReader(stdin)
+	if output, err := cmd.CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", command, err, output)
+	}
+	return nil
 }
 
 func (c *cluster) close() error {

@@ -1,144 +1,120 @@
-// Experiment runs examples/experiment against a cluster in the Kubernetes lab; this is make experiment.
-//
-//	go run ./internal/lab/experiment PROGRAM [ARGUMENT...]
-//
-// The example runs meshd and kubectl from its PATH, as it does on a real gateway. Here both are links to this program,
-// which forwards each call over a Unix socket to the lab's host that has the real one. The cluster is built at the first
-// call, so a wrong flag or a finished experiment costs no time.
+// Experiment is make experiment: it measures how long containers take to start when the mesh delays all packets between
+// the sites of the lab's cluster, those of the kubelets too. That needs root on a gateway, so kubectl planet run cannot do
+// it. An interrupted experiment resumes at the first missing run.
 package main
 
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
-	"io"
-	"net"
-	"net/rpc"
 	"os"
-	"os/exec"
 	"os/signal"
-	"path/filepath"
-	"sync"
+	"strconv"
+	"strings"
 	"syscall"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 )
 
-// hosts names, for each forwarded program, the lab's host that runs it.
-var hosts = map[string]string{"meshd": "gw10", "kubectl": "master01"}
+var (
+	runs     = flag.Int("runs", 5, "runs for each count and delay")
+	counts   = flag.String("counts", "4,20,100", "numbers of containers")
+	delays   = flag.String("delays", "100ms,300ms,500ms", "one-way delays between sites")
+	manifest = flag.String("manifest", "internal/lab/experiment/deployment.yaml", "a Deployment named and labelled experiment, with $COUNT and $IMAGE in it")
+	out      = flag.String("out", "results", "directory for runs.csv, table.md and plot.svg")
+	image    = flag.String("image", kubelab.WebImage, "container image")
+)
 
-const socketVariable = "PLANETMESH_LAB_SOCKET"
-
-// Call is one run of a forwarded program.
-type Call struct {
-	Args  []string
-	Stdin []byte
+// trial is one run.
+type trial struct {
+	delay      time.Duration
+	count, run int
 }
 
-// Result is the outcome of a Call.
-type Result struct {
-	Output []byte
-	Error  string // empty after success
+// measure is the experiment.
+func (c *cluster) measure(ctx context.Context, t trial, manifest string) (time.Duration, error) {
+	if err := c.do(ctx, "", "meshd impair set --all --to * --for 20m --delay "+t.delay.String()); err != nil {
+		return 0, err
+	}
+	began := time.Now()
+	if err := c.do(ctx, strings.ReplaceAll(manifest, "$COUNT", strconv.Itoa(t.count)), "kubectl apply -f -"); err != nil {
+		return 0, err
+	}
+	err := c.do(ctx, "", "kubectl rollout status deployment/experiment --timeout 15m")
+	return time.Since(began), err
 }
 
-// Forwarder is the RPC service.
-type Forwarder struct{ run func(Call) ([]byte, error) }
+// cleanUp removes the delay first: the time to delete pods is not measured.
+func (c *cluster) cleanUp(ctx context.Context) error {
+	return errors.Join(c.do(ctx, "", "meshd impair clear --all --to *"),
+		c.do(ctx, "", "kubectl delete deployment/experiment --ignore-not-found --cascade=foreground --timeout 10m"))
+}
 
-// Run runs a call. Its failure goes into the result, because package rpc drops the result of a method that fails.
-func (f Forwarder) Run(call Call, result *Result) error { //nolint:unparam // the signature that package rpc requires
-	var err error
-	if result.Output, err = f.run(call); err != nil {
-		result.Error = err.Error()
+func repeat(ctx context.Context, trials []trial, r *results) (err error) {
+	var c cluster
+	defer func() { err = errors.Join(err, c.close()) }()
+	if err := c.start(ctx); err != nil {
+		return err
+	}
+	for i, t := range trials {
+		fmt.Printf("%d of %d: %v, %d containers, run %d: ", i+1, len(trials), t.delay, t.count, t.run)
+		took, err := c.measure(ctx, t, r.manifest)
+		if err == nil {
+			fmt.Printf("%.1f s\n", took.Seconds())
+			err = r.add(t, took.Seconds())
+		}
+		if err := errors.Join(err, c.cleanUp(context.WithoutCancel(ctx))); err != nil {
+			return err
+		}
 	}
 	return nil
 }
 
-// forward is what this program does under the name of a forwarded one.
-func forward(args []string) error {
-	stdin, err := io.ReadAll(os.Stdin)
-	if err != nil {
-		return err
-	}
-	client, err := rpc.Dial("unix", os.Getenv(socketVariable))
-	if err != nil {
-		return err
-	}
-	defer client.Close()
-	var result Result
-	if err := client.Call("Forwarder.Run", Call{args, stdin}, &result); err != nil {
-		return err
-	}
-	if _, err := os.Stdout.Write(result.Output); err != nil || result.Error == "" {
-		return err
-	}
-	return errors.New(result.Error)
-}
-
-// serve runs a program to its end, and passes its calls of meshd and kubectl to run.
-func serve(ctx context.Context, program []string, run func(Call) ([]byte, error)) (err error) {
-	self, err := os.Executable()
-	if err != nil {
-		return err
-	}
-	dir, err := os.MkdirTemp("", "experiment")
-	if err != nil {
-		return err
-	}
-	defer func() { err = errors.Join(err, os.RemoveAll(dir)) }()
-	for name := range hosts {
-		if err := os.Symlink(self, filepath.Join(dir, name)); err != nil {
-			return err
-		}
-	}
-	server := rpc.NewServer()
-	if err := server.Register(Forwarder{run}); err != nil {
-		return err
-	}
-	listener, err := net.Listen("unix", filepath.Join(dir, "socket"))
-	if err != nil {
-		return err
-	}
-	var calls sync.WaitGroup
-	defer calls.Wait()
-	defer listener.Close()
-	calls.Go(func() {
-		for {
-			conn, err := listener.Accept()
-			if err != nil {
-				return
+// missing lists the trials without a result. They are interleaved, so that a drift in performance affects all equally.
+func missing(r *results) (trials []trial, err error) {
+	for run := 1; run <= *runs; run++ {
+		for d := range strings.SplitSeq(*delays, ",") {
+			for c := range strings.SplitSeq(*counts, ",") {
+				t := trial{run: run}
+				if t.delay, err = time.ParseDuration(d); err != nil || t.delay < 0 || t.delay%time.Millisecond != 0 {
+					return nil, fmt.Errorf("delay %q: want whole milliseconds, such as 100ms", d)
+				}
+				if t.count, err = strconv.Atoi(c); err != nil || t.count < 1 {
+					return nil, fmt.Errorf("count %q: want a number from 1 on", c)
+				}
+				if _, done := r.seconds[t]; !done {
+					trials = append(trials, t)
+				}
 			}
-			calls.Go(func() { server.ServeConn(conn) })
 		}
-	})
-
-	cmd := exec.CommandContext(ctx, program[0], program[1:]...)
-	cmd.Cancel = func() error { return cmd.Process.Signal(syscall.SIGTERM) } // it still writes its table
-	cmd.Env = append(os.Environ(), "PATH="+dir+string(os.PathListSeparator)+os.Getenv("PATH"), socketVariable+"="+listener.Addr().String())
-	cmd.Stdout, cmd.Stderr = os.Stdout, os.Stderr
-	return cmd.Run()
+	}
+	return trials, nil
 }
 
-func run(args []string) error {
-	if name := filepath.Base(args[0]); hosts[name] != "" {
-		return forward(append([]string{name}, args[1:]...))
-	}
-	if len(args) < 2 {
-		return errors.New("usage: experiment PROGRAM [ARGUMENT...]")
-	}
+func run() error {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	defer stop()
-	var c cluster
-	start := sync.OnceValue(func() error { return c.start(ctx) })
-	err := serve(ctx, args[1:], func(call Call) ([]byte, error) {
-		if err := start(); err != nil {
-			return nil, err
-		}
-		return c.run(ctx, call)
-	})
-	return errors.Join(err, c.close())
+	r, err := openResults(*out, *manifest, *image)
+	if err != nil {
+		return err
+	}
+	trials, err := missing(r)
+	if err != nil {
+		return err
+	}
+	fmt.Printf("%d runs are in %s, %d to go\n", len(r.seconds), *out, len(trials))
+	if len(trials) > 0 {
+		err = repeat(ctx, trials, r)
+	}
+	return errors.Join(err, r.report())
 }
 
 func main() {
-	if err := run(os.Args); err != nil {
-		fmt.Fprintln(os.Stderr, "lab:", err)
+	flag.Parse()
+	if err := run(); err != nil {
+		fmt.Fprintln(os.Stderr, "experiment:", err)
 		os.Exit(1)
 	}
 }

@@ -13,10 +13,10 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/examples/plot"
 	"github.com/planetmesh/planetmesh/internal/blocks"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/plot"
 	"github.com/planetmesh/planetmesh/planet"
 )
 

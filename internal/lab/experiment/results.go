@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/examples/plot"
+	"github.com/planetmesh/planetmesh/internal/plot"
 )
 
 // reference are the seconds that the hand-built test bed needed, by milliseconds and containers.
