@@ -14,7 +14,7 @@ STAMP    := -X $(MODULE)/internal/version.linkedVersion=$(VERSION) -X $(MODULE)/
 STATIC   := CGO_ENABLED=0 go build -trimpath -buildvcs=false
 PLANET_AGENT := $(subst go build,go -C kubeinit/planet-agent build,$(STATIC))
 NATIVE   := $(shell go env GOOS)-$(shell go env GOARCH)
-COMMANDS := ./meshd ./kubeinit
+COMMANDS := ./meshd ./kubeinit ./kubeinit/kubectl-planet
 # The CPU architectures of the hosts that kubeinit can manage, beside a Linux workstation's own.
 AGENTS   ?= amd64 arm64
 PLATFORMS := linux/arm64 darwin/arm64 windows/amd64
@@ -112,9 +112,9 @@ lint: $(LINTER) ## gofmt, vet, staticcheck and the other linters of .golangci.ym
 $(LINTER): internal/tools/go.mod internal/tools/go.sum
 	CGO_ENABLED=0 go -C internal/tools build -trimpath -ldflags=-s -gcflags='github.com/...=-l -dwarf=false' -o ../../$@ github.com/golangci/golangci-lint/v2/cmd/golangci-lint && touch $@
 
-cross: ## cross-compile the library, meshd and examples/embed for the other platforms, and kubeinit for macOS
+cross: ## cross-compile the library, meshd and examples/embed for the other platforms, and kubeinit and kubectl-planet for macOS
 	for p in $(PLATFORMS); do echo "cross: $$p" && CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -gcflags='all=-N -l -dwarf=false' ./overlay/... ./meshd ./examples/embed; done
-	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -trimpath -gcflags='all=-N -l -dwarf=false' -o /dev/null ./kubeinit
+	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -trimpath -gcflags='all=-N -l -dwarf=false' -o /dev/null ./kubeinit ./kubeinit/kubectl-planet
 
 released: ## the exported Go API is compatible with every release
 	.ci/released

@@ -81,7 +81,7 @@ var checks = []struct {
 	{"*/cluster.yaml", parsedIn("kubeinit/internal/inventory")},
 	{"*/meshd.service", equalTo(meshunit.Text(meshunit.Program))}, // meshd's integration tests run systemd-analyze on it
 	{"*/keepalived.conf", equalTo(meshlab.Keepalived)},            // meshlab's integration tests run keepalived with it
-	{"experiment/*.yaml", isExperimentDeployment},
+	{"experiments/*.yaml", parsedIn("kubeinit/kubectl-planet")},
 	{"kubernetes-secret/*.yaml", setsTheVariablesOfItsProgram},
 	{"monitoring/*", parsedIn("meshd/internal/metrics")},
 	{"planets/*.json", func(t *testing.T, _, name, text string) {
@@ -133,25 +133,6 @@ func equalTo(want string) func(*testing.T, string, string, string) {
 		if comment.ReplaceAllString(text, "") != comment.ReplaceAllString(want, "") {
 			t.Errorf("apart from comments, want\n%s", want)
 		}
-	}
-}
-
-// isExperimentDeployment checks what the experiment relies on. Only make experiment shows a manifest to Kubernetes.
-func isExperimentDeployment(t *testing.T, _, _, text string) {
-	var d struct {
-		Kind     string
-		Metadata struct{ Name string }
-		Spec     struct {
-			Replicas string
-			Template struct {
-				Spec struct{ Containers []struct{ Image string } }
-			}
-		}
-	}
-	must(t, yaml.Unmarshal([]byte(text), &d))
-	containers := d.Spec.Template.Spec.Containers
-	if d.Kind != "Deployment" || d.Metadata.Name != "experiment" || d.Spec.Replicas != "$COUNT" || len(containers) == 0 || containers[0].Image != "$IMAGE" {
-		t.Errorf("got %+v, want a Deployment named experiment with $COUNT replicas of $IMAGE", d)
 	}
 }
 

@@ -1,0 +1,119 @@
+package manifest
+
+import (
+	"encoding/json"
+	"fmt"
+	"math"
+	"regexp"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/planetmesh/planetmesh/internal/yamldoc"
+)
+
+var (
+	// reference has the syntax of Tekton. Unlike ${name}, it is valid in YAML's flow style, and no shell script has it.
+	reference = regexp.MustCompile(`\$\((?:params|planet)\.[^()\s]*\)`)
+	// isNumber matches the numbers that are written in only one way: not 010, 1.10 or 1e3.
+	isNumber = regexp.MustCompile(`^(0|-?[1-9][0-9]{0,14}|-?(0|[1-9][0-9]{0,6})\.[0-9]{0,6}[1-9])$`).MatchString
+)
+
+// expander turns YAML into JSON values, and replaces references within single values. It works on the parsed document
+// and never parses a parameter's value, which therefore cannot add or remove a key.
+type expander struct {
+	file   string
+	values map[string]string // by reference
+	used   map[string]bool
+	budget int // bytes; aliases and references make a document grow
+}
+
+const (
+	maxExpanded = 4 * MaxSize
+	maxDepth    = 100
+)
+
+func (x *expander) errorf(n *yaml.Node, format string, args ...any) error {
+	return fmt.Errorf("%s:%d: %w", x.file, n.Line, fmt.Errorf(format, args...))
+}
+
+func (x *expander) value(n *yaml.Node, depth int) (any, error) {
+	if x.budget -= 16 + len(n.Value); x.budget < 0 || depth > maxDepth {
+		return nil, x.errorf(n, "the objects are too large or too deeply nested; want at most %d MiB and %d levels", maxExpanded>>20, maxDepth)
+	}
+	switch n.Kind {
+	case yaml.AliasNode:
+		return x.value(n.Alias, depth+1)
+	case yaml.MappingNode:
+		return x.mapping(n, depth)
+	case yaml.SequenceNode:
+		list := make([]any, len(n.Content))
+		for i, item := range n.Content {
+			var err error
+			if list[i], err = x.value(item, depth+1); err != nil {
+				return nil, err
+			}
+		}
+		return list, nil
+	}
+	switch n.ShortTag() {
+	case "!!null", "!!bool", "!!int", "!!float":
+		var v any
+		err := n.Decode(&v)
+		if f, ok := v.(float64); err != nil || ok && (math.IsInf(f, 0) || math.IsNaN(f)) {
+			return nil, x.errorf(n, "%s is not a value of JSON; put it in quotes", yamldoc.Quote(n.Value))
+		}
+		return v, nil
+	}
+	return x.text(n)
+}
+
+func (x *expander) mapping(n *yaml.Node, depth int) (Object, error) {
+	out, seen := Object{}, map[string]bool{}
+	for i := 0; i+1 < len(n.Content); i += 2 {
+		key := n.Content[i]
+		if key.Kind != yaml.ScalarNode || reference.MatchString(key.Value) || seen[key.Value] {
+			return nil, x.errorf(key, "key %s; want plain text without parameters, and each key once", yamldoc.Describe(key))
+		}
+		seen[key.Value] = true
+		x.budget -= len(key.Value)
+		v, err := x.value(n.Content[i+1], depth+1)
+		if err != nil {
+			return nil, err
+		}
+		if key.ShortTag() != "!!merge" {
+			out[key.Value] = v
+			continue
+		}
+		merged, ok := v.(Object)
+		if !ok {
+			return nil, x.errorf(key, "<< merges something else than one mapping")
+		}
+		for k, v := range merged {
+			out.setDefault(k, v)
+		}
+	}
+	return out, nil
+}
+
+// text replaces references. One that stands alone and without quotes gives a number if its value is one.
+func (x *expander) text(n *yaml.Node) (_ any, err error) {
+	text := reference.ReplaceAllStringFunc(n.Value, func(name string) string {
+		value, ok := x.values[name]
+		if !ok {
+			err = x.errorf(n, "unknown reference %s; want $(params.NAME) with a name in spec.parameters, $(planet.image) or $(planet.run)", yamldoc.Short(name))
+		}
+		if x.budget -= len(value); x.budget < 0 {
+			return "" // the next value fails
+		}
+		x.used[name] = true
+		return value
+	})
+	if x.budget < 0 {
+		return x.value(n, 0)
+	}
+	if _, alone := x.values[n.Value]; alone && n.Style == 0 && isNumber(text) {
+		return json.Number(text), err
+	}
+	return strings.ToValidUTF8(text, "\uFFFD"), err
+}

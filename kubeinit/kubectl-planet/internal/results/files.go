@@ -1,0 +1,106 @@
+package results
+
+import (
+	"archive/tar"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"strings"
+	"unicode"
+)
+
+// Limits for what is collected from one pod in one run.
+const (
+	MaxPodSize  = 1 << 30 // bytes of logs and output files
+	maxPodFiles = 10_000  // files and directories
+	maxParsed   = 64 << 20
+)
+
+// Files is a directory for files from an untrusted source. It confines their names and limits their size.
+type Files struct {
+	Path string // for messages
+
+	root *os.Root
+	dir  string
+	left int64 // bytes
+}
+
+// Pod returns the directory of a pod, which has a limit of its own. Different pods may be written to at the same time.
+func (f *Files) Pod(name string) (*Files, error) {
+	if !validName(name) || strings.Contains(name, "/") {
+		return nil, fmt.Errorf("invalid name of a pod: %.100q", name)
+	}
+	dir := path.Join("pods", name)
+	return &Files{Path: path.Join(f.Path, dir), root: f.root, dir: path.Join(f.dir, dir), left: MaxPodSize}, nil
+}
+
+// validName accepts a relative path that stays below its directory on every system that may unpack the archive.
+func validName(name string) bool {
+	return fs.ValidPath(name) && name != "." && len(name) <= 512 && !strings.ContainsFunc(name, func(r rune) bool { return r == '\\' || unicode.IsControl(r) })
+}
+
+var errTooLarge = fmt.Errorf("logs and output files exceed %d MiB for one pod", MaxPodSize>>20)
+
+// Create writes a new file.
+func (f *Files) Create(name string, content io.Reader) error {
+	if !validName(name) {
+		return fmt.Errorf("invalid name of a file: %.100q", name)
+	}
+	name = path.Join(f.dir, name)
+	if err := f.root.MkdirAll(path.Dir(name), 0o755); err != nil {
+		return err
+	}
+	out, err := f.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+	if err != nil {
+		return err
+	}
+	n, err := io.Copy(out, io.LimitReader(content, f.left+1))
+	if f.left -= n; f.left < 0 {
+		err = errTooLarge
+	}
+	return cmp.Or(err, out.Sync(), out.Close())
+}
+
+// Extract unpacks a tar archive of regular files into a subdirectory.
+func (f *Files) Extract(dir string, archive io.Reader) error {
+	entries := map[string]bool{}
+	for r := tar.NewReader(archive); ; {
+		h, err := r.Next()
+		switch {
+		case errors.Is(err, io.EOF):
+			return nil
+		case err != nil:
+			return err
+		case h.Typeflag != tar.TypeReg || !validName(h.Name):
+			return fmt.Errorf("%.100q is not a regular file with a relative name", h.Name)
+		case h.Size > f.left:
+			return errTooLarge
+		}
+		for name := h.Name; name != "."; name = path.Dir(name) {
+			entries[name] = true
+		}
+		if len(entries) > maxPodFiles {
+			return fmt.Errorf("more than %d output files and directories", maxPodFiles)
+		}
+		if err := f.Create(dir+"/"+h.Name, r); err != nil {
+			return err
+		}
+	}
+}
+
+// Read returns the content of a file, and nothing if it does not exist.
+func (f *Files) Read(name string) ([]byte, error) {
+	name = path.Join(f.dir, name)
+	info, err := f.root.Stat(name)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, nil
+	case err == nil && info.Size() > maxParsed:
+		return nil, fmt.Errorf("larger than %d MiB", maxParsed>>20)
+	}
+	return f.root.ReadFile(name)
+}
