@@ -12,7 +12,9 @@ DATE    ?= $(shell git show -s --format=%cI HEAD 2>/dev/null)
 MODULE   := github.com/planetmesh/planetmesh
 STAMP    := -X $(MODULE)/internal/version.linkedVersion=$(VERSION) -X $(MODULE)/internal/version.linkedCommit=$(COMMIT) -X $(MODULE)/internal/version.linkedDate=$(DATE)
 STATIC   := CGO_ENABLED=0 go build -trimpath -buildvcs=false
-PLANET_AGENT := $(subst go build,go -C kubeinit/planet-agent build,$(STATIC))
+# planet-agent runs only on Linux, and is a module of its own because of client-go.
+AGENT_MODULE := kubeinit/planet-agent
+PLANET_AGENT := $(subst go build,go -C $(AGENT_MODULE) build,$(STATIC))
 NATIVE   := $(shell go env GOOS)-$(shell go env GOARCH)
 COMMANDS := ./meshd ./kubeinit ./kubeinit/kubectl-planet
 # The CPU architectures of the hosts that kubeinit can manage, beside a Linux workstation's own.
@@ -98,15 +100,18 @@ cover: ## statement coverage: the profile in cover.out, and the total
 
 tests: ## unit tests, with the race detector except those in .ci/long-tests
 	.ci/unit
+	CGO_ENABLED=0 go -C $(AGENT_MODULE) test -vet=off ./...
 
 integration: ## tests in network namespaces; root or user namespaces
 	.ci/netadmin .ci/tagged integration -race -parallel 4 -timeout 10m
+	.ci/netadmin go -C $(AGENT_MODULE) test -tags integration -race -count=1 ./internal/podshaper ./internal/rtt
 
 kernel-smoke: native ## data paths kernel and auto forward packets, in one short QEMU boot; root
 	MESHD=$(CURDIR)/bin/meshd .ci/kernel --smoke
 
 lint: $(LINTER) ## gofmt, vet, staticcheck and the other linters of .golangci.yml
 	CGO_ENABLED=0 $(LINTER) run
+	cd $(AGENT_MODULE) && CGO_ENABLED=0 GOOS=linux $(CURDIR)/$(LINTER) run
 
 # With -trimpath it shares what make build has compiled; the other flags, here and in cross, save the compiler work.
 $(LINTER): internal/tools/go.mod internal/tools/go.sum
@@ -120,7 +125,7 @@ released: ## the exported Go API is compatible with every release
 	.ci/released
 
 tidy-check: ## go.mod and go.sum are tidy
-	go mod tidy -diff
+	go mod tidy -diff && go -C $(AGENT_MODULE) mod tidy -diff
 
 sim-ci: ## the simulator with 50 fixed fault schedules, and the membership simulator with ten
 	CGO_ENABLED=0 go run ./internal/lab/sim -seeds 50 -seed 1 -gateways 12 -longest 15m -shrink 1m
