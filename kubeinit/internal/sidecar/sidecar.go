@@ -35,7 +35,7 @@ const (
 
 // Commands returns the subcommands of planet-agent that run inside the pods of an experiment.
 func Commands() []*cobra.Command {
-	return []*cobra.Command{newWait(), newEcho(), newProbe(), newOutputs(), newBlocks(), newPing()}
+	return []*cobra.Command{newWait(), newEcho(), newProbe(), newOutputs(), newSource(), newDownload(), newBlocks(), newPing()}
 }
 
 func newWait() *cobra.Command {
