@@ -45,6 +45,10 @@ native: ## the commands for this machine alone
 agents: ## kubeinit and meshd for hosts of other platforms, as bin/NAME-linux-ARCH (AGENTS="amd64 arm64")
 	for p in $(filter-out $(NATIVE),$(addprefix linux-,$(AGENTS))); do for c in kubeinit meshd; do GOOS=linux GOARCH=$${p#*-} $(STATIC) -ldflags '$(STAMP)' -o bin/$$c-$$p ./$$c; done; done
 
+# Not part of build: client-go takes minutes to cross-compile.
+planet-agents: ## planet-agent for test bed nodes of other platforms, as bin/planet-agent-linux-ARCH (AGENTS="amd64 arm64")
+	for p in $(filter-out $(NATIVE),$(addprefix linux-,$(AGENTS))); do GOOS=linux GOARCH=$${p#*-} $(PLANET_AGENT) -ldflags '$(STAMP)' -o $(CURDIR)/bin/planet-agent-$$p .; done
+
 # The binaries for this machine print the unit and the completions. packaging/ is a module of its own.
 dist: ## reproducible packages, tarballs, container images, SBOMs and checksums in dist/ (DIST_PLATFORMS=linux/amd64)
 	for p in $(sort $(NATIVE) $(subst /,-,$(DIST_PLATFORMS))); do \

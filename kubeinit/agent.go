@@ -14,6 +14,7 @@ import (
 func newAgent() *cobra.Command {
 	agent := &cobra.Command{Use: "agent", Short: "Internal commands that kubeinit runs on hosts", Hidden: true}
 	agent.AddCommand(
+		newAgentTenants(),
 		&cobra.Command{
 			Use: "probe", Short: "Probe the paths to other hosts, as requested on standard input", Args: cobra.NoArgs,
 			RunE: func(cmd *cobra.Command, _ []string) error {

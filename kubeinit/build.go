@@ -230,6 +230,11 @@ func (b *build) makeSteps(ctx context.Context, supply *supply, program programs,
 	if err := supply.runtimes(ctx, &b.report, &in); err != nil {
 		return err
 	}
+	if options.upgrade == nil { // an upgrade leaves the test bed as it is
+		if err := addAgentImages(ctx, b.inv, b.hosts, &in); err != nil {
+			return err
+		}
+	}
 	var err error
 	if in.Mesh, err = meshOf(ctx, b.session, ""); err != nil {
 		return err

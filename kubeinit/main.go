@@ -52,7 +52,7 @@ Exit codes: 0 success, 1 failure, 2 wrong command line, 3 checks found errors.`,
 		}
 	}
 	group("Install", newCheck(), newPlan(), newApply(), newBundle())
-	group("Access and inspect", newKubeconfig(), newStatus(), newReport())
+	group("Access and inspect", newKubeconfig(), newTenant(), newStatus(), newReport())
 	group("Maintain", newUpgrade(), newBackup(), newRestore(), newCerts(), newEtcd(), newSecrets(), newReset())
 	group("Lend servers", newInvite(), newNode())
 	root.AddCommand(newAgent())

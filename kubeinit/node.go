@@ -189,7 +189,7 @@ func (s *server) findPrograms(ctx context.Context, alone *inventory.Inventory, i
 		meshd, errs = w.programs(ctx, "meshd", alone, s.hosts)
 		in.Owner.Meshd = action.Content(meshd[s.host.Name()])
 	}
-	return joinByHost(errs)
+	return errors.Join(joinByHost(errs), addAgentImages(ctx, alone, s.hosts, in))
 }
 
 // carryOut shows the plan of the steps and intro, asks, stores the settings and makes the changes. It

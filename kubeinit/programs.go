@@ -19,6 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/planetapi"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
@@ -102,7 +103,10 @@ func (w workstation) find(name, arch string) (steps.Program, error) {
 	target := "build"
 	switch platform := "linux-" + arch; {
 	case platform != w.platform:
-		name, target = name+"-"+platform, "agents AGENTS="+arch
+		if target = "agents AGENTS=" + arch; name == planetapi.Agent {
+			target = "planet-" + target
+		}
+		name += "-" + platform
 	case name == "kubeinit":
 		return programAt(w.executable)
 	}

@@ -65,10 +65,7 @@ func Kubeconfig(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 	if err != nil {
 		return nil, err
 	}
-	if err := checkServerName(ctx, plane, server); err != nil {
-		return nil, err
-	}
-	ca, err := plane.ReadFile(ctx, "/etc/kubernetes/pki/ca.crt")
+	ca, err := serverCA(ctx, plane, server)
 	if err != nil {
 		return nil, err
 	}
@@ -88,6 +85,28 @@ func Kubeconfig(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 		return nil, err
 	}
 	return kubeconfig(inv.Cluster.Name, o.User, "https://"+server, ca, cert, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})), nil
+}
+
+// Server returns the URL of the API under a name, as in KubeconfigOptions, and the CA of its certificate in PEM.
+func Server(ctx context.Context, inv *inventory.Inventory, api *kube.Client, name string) (url string, ca []byte, err error) {
+	server, err := serverOf(inv, name)
+	if err != nil {
+		return "", nil, err
+	}
+	plane, err := api.Plane(ctx)
+	if err != nil {
+		return "", nil, err
+	}
+	ca, err = serverCA(ctx, plane, server)
+	return "https://" + server, ca, err
+}
+
+// serverCA returns the cluster's CA, if a client that trusts it accepts the API at NAME:PORT.
+func serverCA(ctx context.Context, plane host.Host, server string) ([]byte, error) {
+	if err := checkServerName(ctx, plane, server); err != nil {
+		return nil, err
+	}
+	return plane.ReadFile(ctx, "/etc/kubernetes/pki/ca.crt")
 }
 
 // serverOf returns NAME:PORT of the API.

@@ -8,6 +8,7 @@ import (
 
 func (c *checker) site(s *Site, field string) {
 	c.geography(field)
+	c.tenantAccess(s, field)
 	if s.Mesh == MeshNode {
 		c.attachment(s, field)
 		return
@@ -23,6 +24,19 @@ func (c *checker) site(s *Site, field string) {
 	c.attachment(s, field)
 	if s.Mesh == MeshMeshd && len(c.inv.Sites) > 1 && len(s.Gateways) == 0 && !c.Broken(field+".gateways") && !c.Broken(field+".mesh") {
 		c.Fault(field, fmt.Sprintf("site %s has no gateways, and its mesh is meshd", s.Name), "\"gateways:\" with a host of role gateway, or mesh: node, openvpn or none")
+	}
+}
+
+// tenantAccess checks that a site opens only its own LANs to tenants.
+func (c *checker) tenantAccess(s *Site, field string) {
+	if (len(s.TenantPrefixes) > 0 || s.TenantInternet) && !c.inv.Cluster.Testbed && !c.Broken("cluster.testbed") {
+		c.Warn(field, fmt.Sprintf("site %s has settings for tenants, and the cluster has no test bed", s.Name), "testbed: true under cluster")
+	}
+	for i, p := range s.TenantPrefixes {
+		inside := func(lan netip.Prefix) bool { return !lan.IsValid() || lan.Bits() <= p.Bits() && lan.Contains(p.Addr()) }
+		if p.IsValid() && !slices.ContainsFunc(s.Prefixes, inside) && !c.Broken(field+".prefixes") {
+			c.Fault(fmt.Sprintf("%s.tenantPrefixes[%d]", field, i), fmt.Sprintf("%s is in no prefix of site %s", p, s.Name), "a part of the site's own prefixes")
+		}
 	}
 }
 

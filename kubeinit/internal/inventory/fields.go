@@ -88,6 +88,7 @@ func (p *parser) cluster(n *yaml.Node, field string, c *Cluster) {
 		yamldoc.Optional("workerLatency", yamldoc.Word(&p.Reader, &c.WorkerLatency, "medium", "low", "default")),
 		yamldoc.Optional("networkPolicy", p.Bool(&c.NetworkPolicy)),
 		yamldoc.Optional("encryptSecrets", p.Bool(&c.EncryptSecrets)),
+		yamldoc.Optional("testbed", p.Bool(&c.Testbed)),
 		yamldoc.Optional("apiServer", p.options(apiServerOptions, &c.APIServer)),
 		yamldoc.Optional("kubelet", p.options(kubeletOptions, &c.Kubelet)),
 	)
@@ -118,13 +119,9 @@ func (p *parser) site(n *yaml.Node, field string) (s Site) {
 		yamldoc.Optional("country", p.country(&s.Geography.Country)),
 		yamldoc.Optional("latitude", p.degrees(&s.Geography.Latitude, 90, "degrees north from -90 to 90, such as 47.38")),
 		yamldoc.Optional("longitude", p.degrees(&s.Geography.Longitude, 180, "degrees east from -180 to 180, such as -46.63")),
-		yamldoc.Optional("prefixes", func(n *yaml.Node, f string) {
-			p.List(n, f, "a list of prefixes", maxPrefixes, func(n *yaml.Node, f string) {
-				var prefix netip.Prefix
-				p.prefix(&prefix)(n, f)
-				s.Prefixes = append(s.Prefixes, prefix)
-			})
-		}),
+		yamldoc.Optional("prefixes", p.prefixes(&s.Prefixes)),
+		yamldoc.Optional("tenantPrefixes", p.prefixes(&s.TenantPrefixes)),
+		yamldoc.Optional("tenantInternet", p.Bool(&s.TenantInternet)),
 		yamldoc.Optional("podBlock", p.families(p.prefix(&s.PodBlock), p.prefix(&s.SecondBlock))),
 		yamldoc.Optional("gateways", func(n *yaml.Node, f string) {
 			p.List(n, f, "a list of hosts", maxHosts, func(n *yaml.Node, f string) {
@@ -158,6 +155,16 @@ func (p *parser) site(n *yaml.Node, field string) (s Site) {
 		p.Missing(field, "prefixes", "the prefixes of its LANs, such as [192.168.10.0/24]")
 	}
 	return s
+}
+
+func (p *parser) prefixes(out *[]netip.Prefix) yamldoc.Read {
+	return func(n *yaml.Node, f string) {
+		p.List(n, f, "a list of prefixes", maxPrefixes, func(n *yaml.Node, f string) {
+			var prefix netip.Prefix
+			p.prefix(&prefix)(n, f)
+			*out = append(*out, prefix)
+		})
+	}
 }
 
 func (p *parser) host(n *yaml.Node, field string) (h Host) {

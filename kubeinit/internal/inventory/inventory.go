@@ -69,6 +69,8 @@ type Cluster struct {
 	NetworkPolicy bool
 	// EncryptSecrets has API servers encrypt Secrets before etcd gets them.
 	EncryptSecrets bool
+	// Testbed installs the Planet resource and the isolation of tenants.
+	Testbed bool `json:",omitzero"`
 }
 
 // Endpoint says who serves the endpoint of the API.
@@ -183,6 +185,10 @@ type Site struct {
 	// further destinations that they reach directly.
 	HTTPProxy string   `json:",omitzero"`
 	NoProxy   []string `json:",omitzero"`
+	// TenantPrefixes are the parts of Prefixes that tenants may reach, and TenantInternet lets
+	// their pods in this site reach public addresses.
+	TenantPrefixes []netip.Prefix `json:",omitzero"`
+	TenantInternet bool           `json:",omitzero"`
 }
 
 // Router is a router with OpenVPN, as its site sees it.

@@ -261,6 +261,9 @@ func (p *parser) optionsFit(c *Cluster, field string) {
 	if mode := cmp.Or(c.CNI.Mode, CNIRoutes); c.NetworkPolicy && mode != CNIRoutes {
 		p.Fault(yamldoc.Join(field, "networkPolicy"), "is for cni: routes, and the pod network here is "+mode, "the engine that comes with that pod network, and no networkPolicy")
 	}
+	if mode := cmp.Or(c.CNI.Mode, CNIRoutes); c.Testbed && mode != CNIRoutes {
+		p.Fault(yamldoc.Join(field, "testbed"), "isolates tenants with cni: routes, and the pod network here is "+mode, "cni: routes, or no testbed")
+	}
 	six := c.PodSupernet.IsValid() && c.PodSupernet.Addr().Is6()
 	if n, _ := c.Kubelet["maxPods"].(int); n > nodeAddresses && !six && cmp.Or(c.CNI.Mode, CNIRoutes) == CNIRoutes {
 		p.Warn(yamldoc.Join(field, "kubelet.maxPods"), fmt.Sprintf("%d pods, and a node has %d addresses for them", n, nodeAddresses), fmt.Sprintf("%d or less", nodeAddresses))

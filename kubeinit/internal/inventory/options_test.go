@@ -73,6 +73,7 @@ func TestOptionsThatAreWrongAreNamedWithLineAndCure(t *testing.T) {
 		{"apiServer: {tls-curve-preferences: X25519}\n  version: '1.35'", "Kubernetes 1.35 does not know it; want version 1.36 or later"},
 		{"apiServer: 7", `cluster.apiServer: "7"; want lines such as`},
 		{"networkPolicy: true\n  cni: none", "cluster.networkPolicy: is for cni: routes"},
+		{"testbed: true\n  cni: none", "cluster.testbed: isolates tenants with cni: routes"},
 		{"kubelet: {maxPods: many}", `"many"; want a whole number`},
 		{"kubelet: {maxpods: 3}", "want maxPods"},
 		{"kubelet: {cpuManagerPolicy: static}", "needs a drained node"},

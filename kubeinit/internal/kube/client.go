@@ -235,8 +235,13 @@ func (a *Client) Kubectl(ctx context.Context, args ...string) (string, error) {
 
 // Apply creates or updates API objects with server-side apply.
 func (a *Client) Apply(ctx context.Context, objects []byte) error {
+	return a.Input(ctx, objects, "apply", "--server-side", "--field-manager", "kubeinit", "--force-conflicts")
+}
+
+// Input runs a kubectl command that reads objects from its standard input.
+func (a *Client) Input(ctx context.Context, objects []byte, args ...string) error {
 	_, err := a.Run(ctx, func() host.Command {
-		c := Kubectl("apply", "--server-side", "--field-manager", "kubeinit", "--force-conflicts", "-f", "-")
+		c := Kubectl(slices.Concat(args, []string{"-f", "-"})...)
 		c.Stdin = bytes.NewReader(objects)
 		return c
 	})

@@ -10,7 +10,7 @@ import (
 
 // NetworkOf is the pod network that was decided on.
 func NetworkOf(inv *inventory.Inventory, d plan.Decisions) Network {
-	n := Network{Cluster: d.Cluster, Supernet: d.PodSupernet, Services: d.ServiceSubnet, MTU: d.MTU, Lent: map[string]bool{}}
+	n := Network{Cluster: d.Cluster, Supernet: d.PodSupernet, Services: d.ServiceSubnet, MTU: d.MTU, Lent: map[string]bool{}, Tenants: inv.Cluster.Testbed}
 	for _, s := range inv.Sites {
 		site := Site{Name: s.Name, LANs: s.Prefixes, Block: d.PodBlocks[s.Name]}
 		switch {

@@ -14,35 +14,35 @@ const header = "# written by kubeinit; changes are overwritten\n"
 
 // conflist is the CNI configuration: the reference plugins bridge, host-local
 // and portmap, without any NAT of theirs for what pods send.
-func conflist(pods []netip.Prefix, mtu int) []byte {
+func conflist(pods []netip.Prefix, n Network) []byte {
 	var ranges []any // of each a pod gets an address
 	for _, p := range pods {
 		ranges = append(ranges, []any{map[string]any{"subnet": p.String()}})
 	}
-	return indented(map[string]any{
-		"cniVersion": "1.0.0",
-		"name":       "planetmesh",
-		"plugins": []any{
-			map[string]any{
-				"type":             "bridge",
-				"bridge":           Bridge,
-				"isGateway":        true,
-				"isDefaultGateway": true,
-				"ipMasq":           false,
-				"hairpinMode":      true,
-				"mtu":              mtu,
-				"ipam": map[string]any{
-					"type":   "host-local",
-					"ranges": ranges,
-				},
-			},
-			map[string]any{
-				"type":         "portmap",
-				"capabilities": map[string]any{"portMappings": true},
-				"snat":         true,
+	plugins := []any{
+		map[string]any{
+			"type":             "bridge",
+			"bridge":           Bridge,
+			"isGateway":        true,
+			"isDefaultGateway": true,
+			"ipMasq":           false,
+			"hairpinMode":      true,
+			"mtu":              n.MTU,
+			"ipam": map[string]any{
+				"type":   "host-local",
+				"ranges": ranges,
 			},
 		},
-	})
+		map[string]any{
+			"type":         "portmap",
+			"capabilities": map[string]any{"portMappings": true},
+			"snat":         true,
+		},
+	}
+	if n.Tenants {
+		plugins = append(plugins, map[string]any{"type": TenantPlugin})
+	}
+	return indented(map[string]any{"cniVersion": "1.0.0", "name": "planetmesh", "plugins": plugins})
 }
 
 // indented is JSON with its keys in order. The values are ours and can always

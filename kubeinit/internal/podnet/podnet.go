@@ -36,6 +36,9 @@ const (
 	RouteMetric = 2050
 )
 
+// TenantPlugin is the CNI plug-in of package isolation.
+const TenantPlugin = "kubeinit-tenants"
+
 // Files on a node.
 const (
 	ConflistFile = "/etc/cni/net.d/10-planetmesh.conflist"
@@ -67,6 +70,8 @@ type Network struct {
 	// Lent names the nodes that their owners install. Between such a node and the others of its site, pod
 	// traffic goes through the gateway, so that no node changes when another joins or leaves.
 	Lent map[string]bool
+	// Tenants adds TenantPlugin to the CNI configuration.
+	Tenants bool
 }
 
 // Site is a place with LANs of its own.
@@ -127,7 +132,7 @@ func Files(n Network, node string, second ...Network) ([]File, error) {
 		{ScriptFile, script(mark), 0o755},
 		{ServiceFile, []byte(service), 0o644},
 		{TimerFile, []byte(timer), 0o644},
-		{ConflistFile, conflist(pods, n.MTU), 0o644},
+		{ConflistFile, conflist(pods, n), 0o644},
 	}, nil
 }
 

@@ -65,8 +65,9 @@ func (b *Builder) nodeNetwork(h *inventory.Host) {
 	// The node becomes Ready with this. The timer, which only repairs, starts
 	// network-online.target, whose previous state the kubeadm rollback must have recorded by then.
 	up := fmt.Sprintf("%s/%s/up", phase.PodNet, h.Name)
-	b.steps.Add(phase.PodNet, h.Name, path.Base(conflist.Path), conflist, joined, up)
+	configured := b.steps.Add(phase.PodNet, h.Name, path.Base(conflist.Path), conflist, append([]string{joined, up}, b.tenantPlugin(h, before)...)...)
 	b.steps.Add(phase.PodNet, h.Name, "timer", action.Unit{Name: podnet.Timer, Files: others, Enabled: action.Yes, Active: action.Yes}, joined)
+	b.tenantUnits(h, configured)
 }
 
 // networkUp puts routes and SNAT of a node into the kernel.

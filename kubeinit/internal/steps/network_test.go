@@ -59,6 +59,7 @@ podnet/node03/up: pod network
 podnet/node03/service: unit kubeinit-podnet.service
 podnet/node03/10-planetmesh.conflist: file /etc/cni/net.d/10-planetmesh.conflist
 podnet/node03/timer: unit kubeinit-podnet.timer
+podnet/node03/testbed: no test bed on the node
 `
 	if diff := cmp.Diff(want, got.String()); diff != "" {
 		t.Errorf("steps (-want +got):\n%s", diff)

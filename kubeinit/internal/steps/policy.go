@@ -57,4 +57,5 @@ func (b *Builder) policy() {
 		dns = &whenZonesReady{dns, b.api, &b.dnsReplaced}
 	}
 	b.steps.Add(phase.Policy, first.Name, "coredns", dns, append(nodes, string(phase.PodNet)+"/")...)
+	b.testbed(last)
 }

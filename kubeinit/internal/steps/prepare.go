@@ -29,6 +29,7 @@ func (b *Builder) prepare(h *inventory.Host) {
 	b.packages(h)
 	b.containerd(h)
 	b.images(h)
+	b.agentImage(h)
 	add("kubelet", action.Unit{Name: "kubelet.service", Enabled: action.Yes})
 }
 

@@ -46,6 +46,8 @@ type Input struct {
 	Bundle *bundle.Bundle
 	// Program returns kubeinit for a host's CPU architecture.
 	Program func(host string) Program
+	// Agent is the image of planet-agent for each node of a test bed.
+	Agent map[string]action.Images
 	// Mesh is about hosts that are members of the mesh themselves; nil if there are none.
 	Mesh *mesh.Config
 	// Manifest is the content of the file of Cluster.CNI.
