@@ -18,6 +18,7 @@ const (
 	announce
 	ask
 	piece
+	repeat // from the experimenter
 
 	pieces, pieceSize = 16, 1000
 )
@@ -36,6 +37,9 @@ func Neighbours(n int) [][]int {
 // Mine is the message that makes a node the first to have a block.
 func Mine(block byte) []byte { return []byte{mine, block, 0} }
 
+// Repeat is the message that makes a node announce all its blocks again, in case announcements were lost.
+func Repeat() []byte { return []byte{repeat, 0, 0} }
+
 // Node runs until its socket is closed, and tells of each block when it has all of it. It asks
 // everybody who announces a block that it lacks, which makes up for lost datagrams.
 func Node(conn net.PacketConn, neighbours []net.Addr, has func(block byte, mined time.Time)) {
@@ -43,6 +47,11 @@ func Node(conn net.PacketConn, neighbours []net.Addr, has func(block byte, mined
 	var mined [256]uint64 // Unix nanoseconds
 	whole := func(block byte) bool { return bits.OnesCount16(got[block]) == pieces }
 	send := func(to net.Addr, message ...byte) { _, _ = conn.WriteTo(message, to) } // as good as lost
+	announceToAll := func(block byte) {
+		for _, to := range neighbours {
+			send(to, announce, block, 0)
+		}
+	}
 	b := make([]byte, 3+pieceSize)
 	for n, from, err := conn.ReadFrom(b); err == nil; n, from, err = conn.ReadFrom(b) {
 		kind, block, had := b[0], b[1], whole(b[1])
@@ -58,14 +67,18 @@ func Node(conn net.PacketConn, neighbours []net.Addr, has func(block byte, mined
 		case kind == piece && n == len(b):
 			got[block] |= 1 << b[2]
 			mined[block] = binary.BigEndian.Uint64(b[3:])
+		case kind == repeat:
+			for block := range len(got) {
+				if whole(byte(block)) {
+					announceToAll(byte(block))
+				}
+			}
 		case kind == mine:
 			got[block], mined[block] = 1<<pieces-1, uint64(time.Now().UnixNano())
 		}
 		if !had && whole(block) {
 			has(block, time.Unix(0, int64(mined[block])))
-			for _, to := range neighbours {
-				send(to, announce, block, 0)
-			}
+			announceToAll(block)
 		}
 	}
 }

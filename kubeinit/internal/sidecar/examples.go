@@ -16,26 +16,27 @@ import (
 )
 
 const (
-	barrierPort = Port + 1
-	blocksPort  = 8333
+	startPort  = Port + 1
+	endPort    = Port + 2
+	blocksPort = 8333
 )
 
 // barrier returns the addresses of the run's pods and this pod's index, once all of them have called it. It goes on
-// answering probes on barrierPort until ctx ends.
-func barrier(ctx context.Context) (all []netip.Addr, self int, err error) {
+// answering probes on the port until ctx ends.
+func barrier(ctx context.Context, port uint16) (all []netip.Addr, self int, err error) {
 	if all, self, err = readPeers(); err != nil {
 		return nil, 0, err
 	}
 	if self < 0 || len(all) < 2 {
 		return nil, 0, fmt.Errorf("%s has %d pods; want this pod and at least one other", PeersFile, len(all))
 	}
-	s, err := listen(netip.AddrPortFrom(netip.Addr{}, barrierPort))
+	s, err := listen(netip.AddrPortFrom(netip.Addr{}, port))
 	if err != nil {
 		return nil, 0, err
 	}
 	go func() { _ = s.echo(ctx) }()
 	silent, complete := without(all, self), errors.New("all pods have answered")
-	err = probe(ctx, barrierPort, func() (round, error) { return round{slices.Clone(silent), 200 * time.Millisecond}, nil }, func(s Sample) error {
+	err = probe(ctx, port, func() (round, error) { return round{slices.Clone(silent), 200 * time.Millisecond}, nil }, func(s Sample) error {
 		if silent = slices.DeleteFunc(silent, func(a netip.Addr) bool { return a == s.To && s.RTT > 0 }); len(silent) == 0 {
 			return complete
 		}
@@ -52,7 +53,13 @@ func finish(ctx context.Context, metrics []byte) error {
 	if err := os.WriteFile(OutputDir+"/"+MetricsFile, metrics, 0o644); err != nil {
 		return err
 	}
-	return sleep(ctx, 2*time.Second)
+	// A pod that has missed the last reply of another one would wait for ever.
+	limited, cancel := context.WithTimeout(ctx, 30*time.Second)
+	defer cancel()
+	if _, _, err := barrier(limited, endPort); limited.Err() == nil && err != nil {
+		return err
+	}
+	return sleep(ctx, time.Second)
 }
 
 func newBlocks() *cobra.Command {
@@ -69,7 +76,7 @@ func newBlocks() *cobra.Command {
 				return err
 			}
 			defer conn.Close()
-			all, self, err := barrier(ctx)
+			all, self, err := barrier(ctx, startPort)
 			if err != nil {
 				return err
 			}
@@ -88,6 +95,11 @@ func newBlocks() *cobra.Command {
 					delays <- took
 				}
 			})
+			go func() { // until ctx ends
+				for sleep(ctx, 3*time.Second) == nil {
+					_, _ = conn.WriteTo(blocks.Repeat(), at(self)) // the next one will do
+				}
+			}()
 			if err := sleep(ctx, time.Second+time.Duration(self)*interval); err != nil {
 				return err
 			}
@@ -120,12 +132,12 @@ func newPing() *cobra.Command {
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			ctx, cancel := context.WithCancel(cmd.Context())
 			defer cancel()
-			all, self, err := barrier(ctx)
+			all, self, err := barrier(ctx, startPort)
 			if err != nil {
 				return err
 			}
 			samples := map[netip.Addr][]Sample{}
-			err = probe(ctx, barrierPort, rounds(int(duration/interval), without(all, self), interval), func(s Sample) error {
+			err = probe(ctx, startPort, rounds(int(duration/interval), without(all, self), interval), func(s Sample) error {
 				samples[s.To] = append(samples[s.To], s)
 				return nil
 			})
