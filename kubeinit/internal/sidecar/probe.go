@@ -15,6 +15,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // Port is the UDP port of the echo server.
@@ -25,15 +27,16 @@ const Timeout = 3 * time.Second
 
 // A probe is
 //
-//	"PMRT" (4) ‖ request or reply (1) ‖ sequence number (8)
+//	"PMRT" (4) ‖ request or reply (1) ‖ sequence number (8) ‖ nanoseconds that the echo server held it (8)
 //
-// The sender reads its clock in user space. SO_TIMESTAMP would be too early: the kernel stamps a packet when it enters
-// the pod's interface, and the agent delays it after that. The median removes the waits for a CPU.
+// As in STAMP (RFC 8762), the sender subtracts that time, and both ends take the time of arrival from the kernel. So
+// the RTT does not include the time that either process waited for a CPU, and needs no synchronised clocks.
 const (
 	request   = "PMRT?"
 	reply     = "PMRT!"
 	seqAt     = len(request)
-	probeSize = seqAt + 8
+	heldAt    = seqAt + 8
+	probeSize = heldAt + 8
 )
 
 // Sample is the result of one probe. As text it is "ADDRESS,SENT,RTT", with Unix time and RTT in microseconds.
@@ -63,27 +66,49 @@ func ParseSamples(text []byte) (samples []Sample, err error) {
 	return samples, nil
 }
 
-// socket sends and receives probes.
+// socket is a UDP socket with receive timestamps.
 type socket struct {
 	*net.UDPConn
-	packet [probeSize + 1]byte
+	packet  [probeSize + 1]byte
+	control [64]byte
 }
 
 func listen(at netip.AddrPort) (*socket, error) {
 	conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(at))
-	return &socket{UDPConn: conn}, err
+	if err != nil {
+		return nil, err
+	}
+	raw, err := conn.SyscallConn()
+	if err == nil {
+		var set error
+		err = raw.Control(func(fd uintptr) { set = unix.SetsockoptInt(int(fd), unix.SOL_SOCKET, unix.SO_TIMESTAMP, 1) })
+		err = errors.Join(err, set)
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("set SO_TIMESTAMP: %w", err), conn.Close())
+	}
+	return &socket{UDPConn: conn}, nil
 }
 
-// receive returns the next probe of a kind, which is valid until the next call.
-func (s *socket) receive(kind string) ([]byte, netip.AddrPort, error) {
+// receive returns the next probe of a kind, which is valid until the next call, and when the kernel received it.
+func (s *socket) receive(kind string) (packet []byte, from netip.AddrPort, at time.Time, err error) {
 	for {
-		n, from, err := s.ReadFromUDPAddrPort(s.packet[:])
+		n, controlSize, _, from, err := s.ReadMsgUDPAddrPort(s.packet[:], s.control[:])
 		if err != nil {
-			return nil, from, err
+			return nil, from, at, err
 		}
-		if n == probeSize && string(s.packet[:seqAt]) == kind {
-			return s.packet[:n], from, nil
+		if n != probeSize || string(s.packet[:seqAt]) != kind {
+			continue
 		}
+		at = time.Now() // if the kernel gives no timestamp
+		messages, _ := unix.ParseSocketControlMessage(s.control[:controlSize])
+		for _, m := range messages {
+			var stamp unix.Timeval
+			if _, err := binary.Decode(m.Data, binary.NativeEndian, &stamp); err == nil && m.Header.Type == unix.SCM_TIMESTAMP {
+				at = time.Unix(stamp.Unix())
+			}
+		}
+		return s.packet[:n], from, at, nil
 	}
 }
 
@@ -92,11 +117,12 @@ func (s *socket) echo(ctx context.Context) error {
 	defer s.Close()
 	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
 	for {
-		packet, from, err := s.receive(request)
+		packet, from, at, err := s.receive(request)
 		if err != nil {
 			return err
 		}
 		copy(packet, reply)
+		binary.BigEndian.PutUint64(packet[heldAt:], uint64(max(0, time.Since(at))))
 		_, _ = s.WriteToUDPAddrPort(packet, from) // the sender counts it as lost
 	}
 }
@@ -172,17 +198,17 @@ func (p *prober) receiveUntil(deadline time.Time) error {
 		if err := p.socket.SetReadDeadline(time.Now().Add(max(time.Until(deadline), time.Millisecond))); err != nil {
 			return err
 		}
-		packet, from, err := p.socket.receive(reply)
+		packet, from, at, err := p.socket.receive(reply)
 		if errors.Is(err, os.ErrDeadlineExceeded) {
 			break
 		}
 		if err != nil {
 			return err
 		}
-		seq := binary.BigEndian.Uint64(packet[seqAt:])
+		seq, held := binary.BigEndian.Uint64(packet[seqAt:]), time.Duration(binary.BigEndian.Uint64(packet[heldAt:]))
 		if s, ok := p.pending[seq]; ok && s.To == from.Addr().Unmap() {
 			delete(p.pending, seq)
-			s.RTT = max(time.Microsecond, time.Since(s.Sent))
+			s.RTT = max(time.Microsecond, at.Sub(s.Sent)-max(0, held))
 			if err := p.report(s); err != nil {
 				return err
 			}

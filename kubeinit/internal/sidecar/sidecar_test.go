@@ -69,14 +69,14 @@ func TestEveryProbeIsReportedOnce(t *testing.T) {
 	}
 }
 
-func TestReplyCountsOnceAndSilenceIsLoss(t *testing.T) {
+func TestTimeInTheEchoServerIsSubtractedAndSilenceIsLoss(t *testing.T) {
 	s, port := mustListen(t)
 	server, _ := mustListen(t)
 	now := time.Now()
 	var got []Sample
-	p := prober{s, map[uint64]Sample{1: {To: loopback, Sent: now.Add(-time.Minute)}, 2: {To: loopback, Sent: now.Add(time.Hour)}},
+	p := prober{s, map[uint64]Sample{1: {To: loopback, Sent: now.Add(-time.Hour - time.Minute)}, 2: {To: loopback, Sent: now.Add(time.Hour)}},
 		func(s Sample) error { got = append(got, s); return nil }}
-	packet := binary.BigEndian.AppendUint64([]byte(reply), 1)
+	packet := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64([]byte(reply), 1), uint64(time.Hour))
 	for _, b := range [][]byte{packet[:probeSize-1], packet, packet} {
 		_, err := server.WriteToUDPAddrPort(b, netip.AddrPortFrom(loopback, port))
 		must(t, err)
@@ -84,7 +84,7 @@ func TestReplyCountsOnceAndSilenceIsLoss(t *testing.T) {
 	for len(got) == 0 {
 		must(t, p.receiveUntil(now.Add(-2*time.Hour)))
 	}
-	if len(got) != 1 || got[0].RTT < time.Minute {
+	if len(got) != 1 || got[0].RTT < time.Minute-time.Second || got[0].RTT > time.Hour {
 		t.Errorf("got %v, want one RTT of a minute", got)
 	}
 	p.pending[3] = Sample{To: loopback, Sent: now.Add(-2 * Timeout)}
@@ -99,11 +99,11 @@ func TestEchoAnswersOnlyRequests(t *testing.T) {
 	go func() { _ = s.echo(t.Context()) }()
 	client, _ := mustListen(t)
 	for seq, kind := range []string{reply, "other", request} {
-		packet := binary.BigEndian.AppendUint64([]byte(kind), uint64(seq))
+		packet := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64([]byte(kind), uint64(seq)), 0)
 		_, err := client.WriteToUDPAddrPort(packet, netip.AddrPortFrom(loopback, port))
 		must(t, err)
 	}
-	packet, _, err := client.receive(reply)
+	packet, _, _, err := client.receive(reply)
 	must(t, err)
 	if seq := binary.BigEndian.Uint64(packet[seqAt:]); seq != 2 {
 		t.Errorf("packet %d was answered", seq)
