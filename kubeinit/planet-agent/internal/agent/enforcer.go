@@ -21,7 +21,7 @@ const (
 	refresh = time.Second           // new measurements of the real paths are applied so often
 	retry   = 25 * time.Millisecond // while a revision is incomplete
 	// An attach fails for a moment when a pod has ended and its status is behind, or moves to another Planet.
-	grace = 3 * time.Second
+	grace = 5 * time.Second
 )
 
 // enforcer keeps the shapers of one Planet's local pods up to date.
@@ -37,10 +37,11 @@ type enforcer struct {
 	step       time.Duration // of links
 	links      planet.Table
 
-	shapers map[netip.Addr]*podshaper.Shaper // by the first address of the pod
-	applied int64
-	failing time.Time // since when a shaper is missing
-	load    loadMeter
+	shapers  map[netip.Addr]*podshaper.Shaper // by the first address of the pod
+	attached map[string]bool                  // the pods that have had a shaper, by UID
+	applied  int64
+	failing  time.Time // since when a shaper is missing
+	load     loadMeter
 }
 
 func newEnforcer(node string, namespaces *podshaper.Namespaces, prober Prober, log *slog.Logger) *enforcer {
@@ -150,7 +151,7 @@ func (e *enforcer) measure(v *view) (complete bool, failure error) {
 
 // shape gives each local pod a shaper with its rules, and closes the shapers of other pods.
 func (e *enforcer) shape(v *view, slow map[planet.Pair]planetapi.SlowPair) (failure error) {
-	keep := make(map[netip.Addr]bool)
+	keep, attached := make(map[netip.Addr]bool), make(map[string]bool)
 	for _, p := range v.pods {
 		if p.Node != e.node || len(p.addresses) == 0 {
 			continue
@@ -166,10 +167,12 @@ func (e *enforcer) shape(v *view, slow map[planet.Pair]planetapi.SlowPair) (fail
 			err = s.Set(v.rules(p, slow))
 		}
 		// The kubelet removes the namespace of a pod some seconds before it says that the pod has ended.
-		if keep[address] = err == nil; err != nil && !(p.InEffect && errors.Is(err, podshaper.ErrNoNamespace)) {
+		ended := e.attached[p.UID] && errors.Is(err, podshaper.ErrNoNamespace)
+		if keep[address], attached[p.UID] = err == nil, err == nil || e.attached[p.UID]; err != nil && !ended {
 			failure = fmt.Errorf("cannot shape the traffic to pod %s: %w", p.Name, err)
 		}
 	}
+	e.attached = attached
 	e.closeShapers(keep)
 	return failure
 }
