@@ -16,14 +16,18 @@ import (
 	"github.com/planetmesh/planetmesh/internal/version"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/sidecar"
 	"github.com/planetmesh/planetmesh/kubeinit/planet-agent/internal/agent"
+	"github.com/planetmesh/planetmesh/kubeinit/planet-agent/internal/cnicache"
 	"github.com/planetmesh/planetmesh/kubeinit/planet-agent/internal/controller"
 	"github.com/planetmesh/planetmesh/kubeinit/planet-agent/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/planet-agent/internal/podshaper"
 	"github.com/planetmesh/planetmesh/kubeinit/planet-agent/internal/rtt"
 )
 
-// netnsDir is where the DaemonSet mounts the directory in which containerd and CRI-O keep the network namespaces of pods.
-const netnsDir = "/run/netns"
+// Directories of containerd and CRI-O, which the DaemonSet mounts.
+const (
+	netnsDir = "/run/netns"
+	cniDir   = "/var/lib/cni/results"
+)
 
 func main() {
 	ctx, stop := cli.Signals(context.Background())
@@ -55,7 +59,7 @@ func agentCommand(log *slog.Logger) *cobra.Command {
 			if err != nil {
 				return err
 			}
-			return agent.New(self, client, podshaper.NewNamespaces(netnsDir), rtt.NewProber(cmd.Context()), log).Run(cmd.Context())
+			return agent.New(self, client, podshaper.NewNamespaces(netnsDir), cnicache.New(cniDir), rtt.NewProber(cmd.Context()), log).Run(cmd.Context())
 		},
 	}
 }

@@ -66,11 +66,13 @@ func newPlanet(n *namespace) (seconds []float64) {
 	return seconds
 }
 
-// newPod measures from the first line in a container's log to the pod's annotation.
+// newPod measures from the first line in a container's log until the Planet's status has the pod in effect; that can come first.
 func newPod(n *namespace) (seconds []float64) {
 	for i := range 2 * rounds {
+		n.awaitActive(locations)
+		time.Sleep(rand.N(time.Second)) // the kubelet looks at its containers once a second
 		n.apply(n.pod("new", "s0", i%2, "source"))
-		inEffect := n.await("pod/new", `{.metadata.annotations.planetmesh\.io/in-effect}`, "s0")
+		inEffect := n.await("planet/p", `{.status.pods[?(@.name=="new")].inEffect}`, "true")
 		n.address("new")
 		stamp, _, _ := strings.Cut(n.kubectl("logs", "--timestamps", "new"), " ")
 		started, err := time.Parse(time.RFC3339Nano, stamp)

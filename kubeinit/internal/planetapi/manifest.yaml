@@ -199,8 +199,10 @@ spec:
             appArmorProfile: {type: Unconfined}
           volumeMounts:
             - {name: netns, mountPath: /run/netns, readOnly: true, mountPropagation: HostToContainer}
+            - {name: cni, mountPath: /var/lib/cni, readOnly: true}
       volumes:
         - {name: netns, hostPath: {path: /var/run/netns, type: DirectoryOrCreate}}
+        - {name: cni, hostPath: {path: /var/lib/cni, type: DirectoryOrCreate}}
 ---
 apiVersion: v1
 kind: ServiceAccount

@@ -177,6 +177,7 @@ type Pod struct {
 	Location    string   `json:"location"`
 	Revision    int64    `json:"revision"` // the first that has the pod as it is here
 	InEffect    bool     `json:"inEffect,omitempty"`
+	Starting    bool     `json:"starting,omitempty"` // its agent has reported the addresses, and its kubelet not yet
 }
 
 // Node is a node with pods of the Planet.

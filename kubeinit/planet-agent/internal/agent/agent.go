@@ -9,9 +9,13 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/planetapi"
+	"github.com/planetmesh/planetmesh/kubeinit/planet-agent/internal/cnicache"
 	"github.com/planetmesh/planetmesh/kubeinit/planet-agent/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/planet-agent/internal/podshaper"
 )
+
+// cniInterval is how often the agent looks for new pods while the cluster has a Planet.
+const cniInterval = 100 * time.Millisecond
 
 // Identity names the agent's node and pod.
 type Identity struct{ Node, Pod, PodUID string }
@@ -26,13 +30,14 @@ type Agent struct {
 	self       Identity
 	client     *kube.Client
 	namespaces *podshaper.Namespaces
+	cni        *cnicache.Cache
 	prober     Prober
 	log        *slog.Logger
 }
 
 // New returns an agent that is not yet running.
-func New(self Identity, client *kube.Client, namespaces *podshaper.Namespaces, prober Prober, log *slog.Logger) *Agent {
-	return &Agent{self: self, client: client, namespaces: namespaces, prober: prober, log: log}
+func New(self Identity, client *kube.Client, namespaces *podshaper.Namespaces, cni *cnicache.Cache, prober Prober, log *slog.Logger) *Agent {
+	return &Agent{self: self, client: client, namespaces: namespaces, cni: cni, prober: prober, log: log}
 }
 
 // Run works until ctx ends, and then leaves all traffic unshaped.
@@ -72,7 +77,19 @@ func (a *Agent) Run(ctx context.Context) error {
 		for _, e := range old {
 			close(e.updates)
 		}
+		var poll <-chan time.Time
+		if len(enforcers) > 0 {
+			poll = time.After(cniInterval)
+		}
+		addresses := make(map[string][]string)
+		for _, pod := range a.cni.Pods() {
+			if len(planets.In(pod.Namespace)) > 0 {
+				addresses[pod.UID] = pod.Addresses
+			}
+		}
+		reporter.setAddresses(addresses)
 		select {
+		case <-poll:
 		case <-changed:
 		case <-ctx.Done():
 		}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"log/slog"
 	"maps"
+	"slices"
 	"sync"
 	"time"
 
@@ -27,8 +28,9 @@ type reporter struct {
 	started time.Time
 	changed chan struct{}
 
-	mu      sync.Mutex
-	planets map[string]report.Planet
+	mu        sync.Mutex
+	planets   map[string]report.Planet
+	addresses map[string][]string
 }
 
 func newReporter(self Identity, client *kube.Client, log *slog.Logger) *reporter {
@@ -48,16 +50,26 @@ func (r *reporter) set(uid string, p *report.Planet) {
 	}
 }
 
+// setAddresses replaces report.Report.Addresses.
+func (r *reporter) setAddresses(addresses map[string][]string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !maps.EqualFunc(addresses, r.addresses, slices.Equal) {
+		r.addresses = addresses
+		offer(r.changed, struct{}{})
+	}
+}
+
 func (r *reporter) run(ctx context.Context) {
 	for {
 		r.mu.Lock()
-		planets := maps.Clone(r.planets)
+		next := report.Report{Started: r.started, Time: time.Now().UTC(), Planets: maps.Clone(r.planets), Addresses: r.addresses}
 		r.mu.Unlock()
 		var again <-chan time.Time
-		if err := r.write(ctx, planets); err != nil && ctx.Err() == nil {
+		if err := r.write(ctx, next); err != nil && ctx.Err() == nil {
 			r.log.Error("cannot report to the controller; trying again", "error", err)
 			again = time.After(refresh)
-		} else if len(planets) > 0 {
+		} else if len(next.Planets) > 0 {
 			again = time.After(report.Interval)
 		}
 		select {
@@ -69,14 +81,14 @@ func (r *reporter) run(ctx context.Context) {
 	}
 }
 
-func (r *reporter) write(ctx context.Context, planets map[string]report.Planet) error {
+func (r *reporter) write(ctx context.Context, next report.Report) error {
 	ctx, cancel := context.WithTimeout(ctx, report.Interval)
 	defer cancel()
 	// Kubernetes deletes the Lease with the pod that owns it.
 	lease := metav1.PartialObjectMetadata{
 		TypeMeta: metav1.TypeMeta{APIVersion: kube.Leases.GroupVersion().String(), Kind: "Lease"},
 		ObjectMeta: metav1.ObjectMeta{
-			Name: r.self.Node, Annotations: map[string]string{report.Annotation: encode(report.Report{Started: r.started, Time: time.Now().UTC(), Planets: planets})},
+			Name: r.self.Node, Annotations: map[string]string{report.Annotation: encode(next)},
 			OwnerReferences: []metav1.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: r.self.Pod, UID: types.UID(r.self.PodUID)}},
 		},
 	}

@@ -17,24 +17,24 @@ func byAge(a, b planetapi.Metadata) int {
 	return cmp.Or(a.CreationTimestamp.Compare(b.CreationTimestamp), cmp.Compare(a.Name, b.Name))
 }
 
-// assign gives each running pod that p selects a location, and says why it leaves any out. owners has the Planet of
-// each pod that an older one selects, by UID; assign adds its own.
-func assign(p *planetapi.Planet, sites []string, pods []*pod, owners map[string]string) (members []planetapi.Pod, problems []string) {
+// assign gives each running pod that p selects a location, and says why it leaves any out.
+func (ns *namespace) assign(p *planetapi.Planet, sites []string) (members []planetapi.Pod, problems []string) {
 	previous := make(map[string]string)
 	for _, m := range p.Status.Pods {
 		previous[m.UID] = m.Location
 	}
 	load := make(map[string]int)
-	for _, pod := range pods {
-		meta := pod.Metadata
-		if !pod.running() || !p.Spec.PodSelector.Matches(meta.Labels) {
+	for _, pod := range ns.pods {
+		meta, local := pod.Metadata, ns.agents[pod.Spec.NodeName]
+		addresses := pod.addresses(local)
+		if len(addresses) == 0 || !p.Spec.PodSelector.Matches(meta.Labels) {
 			continue
 		}
 		location, labelled := meta.Labels[planetapi.LocationLabel]
 		var problem string
 		switch {
-		case owners[meta.UID] != "":
-			problem = fmt.Sprintf("belongs to the older Planet %s; delete one, or give both a podSelector", owners[meta.UID])
+		case ns.owners[meta.UID] != "":
+			problem = fmt.Sprintf("belongs to the older Planet %s; delete one, or give both a podSelector", ns.owners[meta.UID])
 		case pod.Spec.HostNetwork:
 			problem = "has hostNetwork, which is never shaped; leave it out with a podSelector"
 		case labelled && !slices.Contains(sites, location):
@@ -42,8 +42,8 @@ func assign(p *planetapi.Planet, sites []string, pods []*pod, owners map[string]
 		case len(members) == planetapi.MaxPods:
 			problem = fmt.Sprintf("exceeds the limit of %d pods", planetapi.MaxPods)
 		}
-		if owners[meta.UID] == "" {
-			owners[meta.UID] = p.Metadata.Name
+		if ns.owners[meta.UID] == "" {
+			ns.owners[meta.UID] = p.Metadata.Name
 		}
 		if problem != "" {
 			problems = append(problems, "pod "+meta.Name+" "+problem)
@@ -58,11 +58,10 @@ func assign(p *planetapi.Planet, sites []string, pods []*pod, owners map[string]
 		if !pod.terminating() { // its successor takes its site
 			load[location]++
 		}
-		m := planetapi.Pod{Name: meta.Name, UID: meta.UID, Node: pod.Spec.NodeName, NodeAddress: pod.Status.HostIP, Location: location}
-		for _, address := range pod.Status.PodIPs {
-			m.Addresses = append(m.Addresses, address.IP)
-		}
-		members = append(members, m)
+		members = append(members, planetapi.Pod{
+			Name: meta.Name, UID: meta.UID, Addresses: addresses, Location: location, Starting: len(pod.Status.PodIPs) == 0,
+			Node: pod.Spec.NodeName, NodeAddress: cmp.Or(pod.Status.HostIP, local.nodeAddress),
+		})
 	}
 	for i := range members {
 		if m := &members[i]; m.Location == "" {

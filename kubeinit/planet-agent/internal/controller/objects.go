@@ -27,9 +27,18 @@ type pod struct {
 	}
 }
 
-// running reports whether the pod holds addresses. A finished pod still lists those that it has given back.
-func (p *pod) running() bool {
-	return len(p.Status.PodIPs) > 0 && p.Status.Phase != "Succeeded" && p.Status.Phase != "Failed"
+// addresses returns the addresses that the pod holds, sorted. Until its kubelet reports them, its agent does.
+func (p *pod) addresses(a agent) (addresses []string) {
+	if p.Status.Phase == "Succeeded" || p.Status.Phase == "Failed" { // it still lists those that it has given back
+		return nil
+	}
+	for _, address := range p.Status.PodIPs {
+		addresses = append(addresses, address.IP)
+	}
+	if addresses == nil {
+		addresses = a.Addresses[p.Metadata.UID]
+	}
+	return slices.Sorted(slices.Values(addresses))
 }
 
 func (p *pod) terminating() bool { return !p.Metadata.DeletionTimestamp.IsZero() }
@@ -65,17 +74,23 @@ func (l *lease) UnmarshalJSON(text []byte) error {
 	return json.Unmarshal([]byte(object.Metadata.Annotations[report.Annotation]), &l.report)
 }
 
-// runningAgents returns the last report of each agent whose pod is ready, by node.
-func runningAgents(systemPods []*pod, leases []*lease) map[string]report.Report {
-	agents := make(map[string]report.Report)
+// agent is the last report of an agent, and the address of its node.
+type agent struct {
+	report.Report
+	nodeAddress string
+}
+
+// runningAgents returns the agents whose pod is ready, by node.
+func runningAgents(systemPods []*pod, leases []*lease) map[string]agent {
+	agents := make(map[string]agent)
 	for _, p := range systemPods {
 		if p.Metadata.Labels["app.kubernetes.io/name"] == planetapi.Agent && p.ready() {
-			agents[p.Spec.NodeName] = report.Report{}
+			agents[p.Spec.NodeName] = agent{nodeAddress: p.Status.HostIP}
 		}
 	}
 	for _, l := range leases {
-		if _, running := agents[l.node]; running {
-			agents[l.node] = l.report
+		if a, running := agents[l.node]; running {
+			agents[l.node] = agent{l.report, a.nodeAddress}
 		}
 	}
 	return agents

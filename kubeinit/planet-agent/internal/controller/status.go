@@ -15,11 +15,11 @@ import (
 
 // namespace is all that the status of its Planets depends on.
 type namespace struct {
-	pods     []*pod                   // the oldest first
-	services []string                 // cluster IPs
-	agents   map[string]report.Report // that run, by node
+	pods     []*pod           // the oldest first
+	services []string         // cluster IPs
+	agents   map[string]agent // that run, by node
 	now      time.Time
-	owners   map[string]string // see assign
+	owners   map[string]string // the oldest Planet that selects each pod, by UID; assign fills it
 }
 
 // network is a compiled spec. It remembers what is expensive to compute for each status.
@@ -59,7 +59,7 @@ func (ns *namespace) status(p *planetapi.Planet, n *network) planetapi.Status {
 		s.StartTime, s.Interruptions = old.StartTime, old.Interruptions
 	}
 	var problems []string
-	s.Pods, problems = assign(p, n.Sites(), ns.pods, ns.owners)
+	s.Pods, problems = ns.assign(p, n.Sites())
 	if s.Services = ns.services; len(s.Services) > planetapi.MaxServices {
 		s.Services = s.Services[:planetapi.MaxServices]
 		problems = append(problems, fmt.Sprintf("the namespace has more than %d cluster IPs", planetapi.MaxServices))
@@ -134,22 +134,22 @@ func (ns *namespace) addReports(s *planetapi.Status, p *planetapi.Planet) map[st
 	}
 	for _, name := range slices.Sorted(maps.Keys(applied)) {
 		node := planetapi.Node{Name: name, AgentStarted: started[name]}
-		agent, running := ns.agents[name]
-		r, reported := agent.Planets[p.Metadata.UID]
+		a, running := ns.agents[name]
+		r, reported := a.Planets[p.Metadata.UID]
 		switch {
 		case !running:
 			node.Problem = "the agent is not running, so traffic to its pods is unshaped"
 		case !reported:
-		case ns.now.Sub(agent.Time) > report.Lifetime:
+		case ns.now.Sub(a.Time) > report.Lifetime:
 			node.Problem = "the agent has stopped reporting, so traffic to its pods may be unshaped"
 		default:
 			if node.Problem = cmp.Or(r.Problem, r.Overload); r.Problem == "" {
 				applied[name] = r.Revision
 			}
-			if !s.StartTime.IsZero() && !node.AgentStarted.IsZero() && !node.AgentStarted.Equal(agent.Started) {
+			if !s.StartTime.IsZero() && !node.AgentStarted.IsZero() && !node.AgentStarted.Equal(a.Started) {
 				s.Interruptions++
 			}
-			node.AgentStarted = agent.Started
+			node.AgentStarted = a.Started
 			for _, pair := range r.SlowPairs {
 				if key := (planet.Pair{From: pair.From, To: pair.To}); pair.MeasuredMs > slow[key].MeasuredMs {
 					slow[key] = pair
@@ -162,8 +162,8 @@ func (ns *namespace) addReports(s *planetapi.Status, p *planetapi.Planet) map[st
 	return applied
 }
 
-// markInEffect marks the pods that all nodes know, and counts them. Such a pod stays in effect while the agent of its
-// own node works, so that a new pod does not hold up the others.
+// markInEffect marks the pods that all nodes know, and counts those that have started. Such a pod stays in effect while
+// the agent of its own node works, so that a new pod does not hold up the others.
 func markInEffect(s *planetapi.Status, applied map[string]int64) (count int) {
 	everywhere := s.Revision
 	for _, revision := range applied {
@@ -171,7 +171,7 @@ func markInEffect(s *planetapi.Status, applied map[string]int64) (count int) {
 	}
 	for i := range s.Pods {
 		m := &s.Pods[i]
-		if m.InEffect = m.Revision <= everywhere || m.InEffect && m.Revision <= applied[m.Node]; m.InEffect {
+		if m.InEffect = m.Revision <= everywhere || m.InEffect && m.Revision <= applied[m.Node]; m.InEffect && !m.Starting {
 			count++
 		}
 	}
@@ -224,7 +224,7 @@ func annotations(statuses []planetapi.Status, pods []*pod) map[string]string {
 	}
 	for _, s := range statuses {
 		for _, m := range s.Pods {
-			if m.InEffect && !s.StartTime.IsZero() || has[m.UID] == m.Location {
+			if m.InEffect && !m.Starting && !s.StartTime.IsZero() || has[m.UID] == m.Location {
 				want[m.UID] = m.Location
 			}
 		}

@@ -24,7 +24,7 @@ type cluster struct {
 }
 
 func newCluster(t *testing.T) *cluster {
-	c := &cluster{T: t, namespace: namespace{now: time.Unix(1e9, 0), agents: map[string]report.Report{"n1": {}, "n2": {}}}}
+	c := &cluster{T: t, namespace: namespace{now: time.Unix(1e9, 0), agents: map[string]agent{"n1": {}, "n2": {}}}}
 	c.planet.Metadata = planetapi.Metadata{Name: "p", UID: "p", Generation: 1}
 	c.planet.Spec.Sites = []planetapi.Site{{Name: "a"}, {Name: "b"}, {Name: "c"}}
 	return c
@@ -64,7 +64,9 @@ func (c *cluster) apply(nodes ...string) {
 	c.Helper()
 	c.update()
 	for _, node := range nodes {
-		c.agents[node] = report.Report{Started: time.Unix(1, 0).UTC(), Time: c.now, Planets: map[string]report.Planet{"p": {Revision: c.planet.Status.Revision}}}
+		a := c.agents[node]
+		a.Started, a.Time, a.Planets = time.Unix(1, 0).UTC(), c.now, map[string]report.Planet{"p": {Revision: c.planet.Status.Revision}}
+		c.agents[node] = a
 	}
 	c.update()
 }
@@ -101,6 +103,23 @@ func TestPodsWaitForAllAgentsAndForEachOther(t *testing.T) {
 	if left := annotations(nil, c.pods); len(left) > 0 {
 		t.Errorf("annotations without a Planet: %v", left)
 	}
+}
+
+func TestOnlyItsOwnAgentMayReportAStartingPod(t *testing.T) {
+	c := newCluster(t)
+	p := c.addPod("new", "n1", nil)
+	fromKubelet, early := p.Status.PodIPs, agent{Report: report.Report{Addresses: map[string][]string{"new": {p.Status.PodIPs[0].IP}}}}
+	p.Status.PodIPs, c.agents["n2"] = nil, early
+	if c.apply("n1", "n2"); len(c.planet.Status.Pods) > 0 {
+		t.Fatalf("the agent of another node added %v", c.planet.Status.Pods)
+	}
+	c.agents["n1"] = early
+	if c.apply("n1"); !c.planet.Status.Pods[0].InEffect {
+		t.Fatalf("not shaped: %v", c.planet.Status.Pods)
+	}
+	c.expect(planetapi.Pending, "0 of 1", "-") // it may still be pulling its image
+	p.Status.PodIPs = fromKubelet
+	c.expect(planetapi.Active, "", "a")
 }
 
 func TestLocations(t *testing.T) {
@@ -150,7 +169,7 @@ func TestStatusShowsAgentsThatFail(t *testing.T) {
 	c.addPod("new", "n1", nil)
 	c.apply("n1")
 	c.expect(planetapi.Degraded, "node n2", "ab-")
-	c.agents["n2"] = report.Report{Started: c.now.UTC(), Time: c.now, Planets: c.agents["n1"].Planets}
+	c.agents["n2"] = agent{Report: report.Report{Started: c.now.UTC(), Time: c.now, Planets: c.agents["n1"].Planets}}
 	c.expect(planetapi.Active, "an agent has restarted", "abc")
 	c.agents["n1"].Planets["p"] = report.Planet{Revision: c.planet.Status.Revision, Overload: "cannot keep up"}
 	c.expect(planetapi.Degraded, "cannot keep up", "abc")
