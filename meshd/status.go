@@ -141,6 +141,9 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	if m := self.PortMapping; m != nil {
 		field("forwarded", forwarded(s.Time, *m))
 	}
+	if line := meteredLine(s.Status); line != "" {
+		field("metered", line)
+	}
 	if len(self.Relaying) > 0 {
 		field("relays", relaying(self.Relaying))
 	}
@@ -173,6 +176,24 @@ func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
 	if next := nextStep(s); next != "" {
 		fmt.Fprintf(w, "\n%s %s\n", paint("next:", bold, colour), wrapped("next: ", next))
 	}
+}
+
+// meteredLine names the gateways with a metered uplink; "" if there are none.
+func meteredLine(s overlay.Status) string {
+	var names []string
+	if s.Self.Metered {
+		names = append(names, "this gateway")
+	}
+	for _, p := range s.Peers {
+		if p.Metered {
+			names = append(names, p.Gateway)
+		}
+	}
+	line := strings.Join(names, ", ")
+	if older := s.Self.MeteredIgnoredBy; len(older) > 0 {
+		line += "; upgrade " + strings.Join(older, ", ") + ": older releases ignore the setting"
+	}
+	return line
 }
 
 // countPeers says how many other gateways answer, and how many should.

@@ -123,6 +123,10 @@ type Config struct {
 	// ListenPacket.
 	PortMapping PortMapping
 
+	// Metered says that the uplink is paid by volume. This gateway and its peers then send each other little
+	// while no packets flow, and notice the failure of an idle path later (docs/nat.md).
+	Metered bool
+
 	// Seeds are underlay addresses of other gateways to contact at the start,
 	// besides those of the ticket and of stored records.
 	Seeds []netip.AddrPort

@@ -238,6 +238,7 @@ func (m *Mesh) buildTransports() (err error) {
 		Self: m.self.ID, Seed: binary.BigEndian.Uint64(m.self.ID[8:]), Loopback: m.cfg.Device != DeviceTUN,
 		MTUSizes: mtu.ProbeSizes(m.cfg.MTU), MTURelayed: mtu.Relayed(m.cfg.MTU) + mtu.Overhead,
 		Allowed: e.candidateAllowed, OnChange: e.pathChanged, OnBoot: e.bootSeen, OnObserved: e.observed,
+		Metered: m.cfg.Metered, Untranslated: e.untranslated,
 		Logger: log,
 	})
 	m.prober.SetRules(proberRules(m.cfg.Paths))
@@ -255,8 +256,9 @@ func (m *Mesh) buildTransports() (err error) {
 	if err != nil {
 		return err
 	}
+	crowd := replicate.Crowd{Registry: m.registry, Peers: m.peers}
 	m.gossip, err = gossip.New(gossip.Config{
-		Self: m.self.ID, Addr: m.registry.OverlayAddr, Crowd: replicate.Crowd{Registry: m.registry, Peers: m.peers},
+		Self: m.self.ID, Addr: m.registry.OverlayAddr, Crowd: crowd, Monitored: crowd.Monitored,
 		Send: e.SendGossip, Open: e.openGossipStream, OnUser: e.gossipReceived, OnHint: e.memberChanged,
 		Logger: log,
 	})
@@ -320,7 +322,7 @@ func (m *Mesh) buildServices(last lastRun) {
 	})
 	m.publisher = announce.New(announce.Config{
 		Self: self, Report: report, Registry: registry, Sequence: last.sequence, LANs: m.lans, Host: m.host, Port: m.port, Listener: e,
-		Routes: recordRoutes(cfg.Routes), Relay: cfg.Relaying.limits(), Preshares: preshares, Software: cfg.Software,
+		Routes: recordRoutes(cfg.Routes), Relay: cfg.Relaying.limits(), Preshares: preshares, Software: cfg.Software, Metered: cfg.Metered,
 		CarriesData: cfg.Device != DeviceNone || m.hooks.Device != nil,
 		Names:       e.namesDigest,
 		ECN:         cfg.Datapath != DatapathWireGuardGo,

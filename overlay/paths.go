@@ -101,7 +101,10 @@ func proberRules(rules []PathRule) (out []path.Rule) {
 
 func traitsOf(r *record.Record) path.Traits {
 	c := r.Chain.Certificate
-	return path.Traits{Gateway: c.Gateway, Site: c.Site, ReportsDefects: r.Capabilities&record.ReportsDefects != 0}
+	return path.Traits{
+		Gateway: c.Gateway, Site: c.Site, ReportsDefects: r.Capabilities&record.ReportsDefects != 0,
+		Metered: r.Capabilities&record.Metered != 0, KnowsMetered: r.Capabilities&record.KnowsMetered != 0,
+	}
 }
 
 var (

@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/mtu"
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
 )
 
@@ -79,6 +80,11 @@ type SelfStatus struct {
 
 	// NAT is missing until a peer has answered over IPv4.
 	NAT NATKind `json:"nat,omitempty"`
+
+	// Metered is Config.Metered.
+	Metered bool `json:"metered,omitempty"`
+	// MeteredIgnoredBy names the peers of older releases, which send to a metered gateway as to any other.
+	MeteredIgnoredBy []string `json:"meteredIgnoredBy,omitempty"`
 
 	// Drained says that the other gateways of the site are preferred: see Mesh.SetDrained.
 	Drained bool `json:"drained,omitempty"`
@@ -153,6 +159,8 @@ type PeerStatus struct {
 	Issuer bool `json:"issuer,omitempty"`
 	// Ephemeral says that it is a member only while it runs, and is not listed afterwards.
 	Ephemeral bool `json:"ephemeral,omitempty"`
+	// Metered says that its uplink is paid by volume.
+	Metered bool `json:"metered,omitempty"`
 	// PostQuantum says that the WireGuard session has a preshared key from ML-KEM-768.
 	PostQuantum bool `json:"postQuantum,omitempty"`
 	// Organisation is missing for the founder's.
@@ -325,6 +333,11 @@ func (m *Mesh) selfStatus() SelfStatus {
 	if m.cfg.Device == DeviceTUN {
 		s.Interface, s.Datapath, s.DatapathWhy = m.device.Name(), Datapath(m.datapath.Kind), m.datapath.Why
 	}
+	if s.Metered = m.cfg.Metered; s.Metered {
+		s.MeteredIgnoredBy = peers.Names(slices.DeleteFunc(m.registry.Members(), func(r *record.Record) bool {
+			return r.Capabilities&record.KnowsMetered != 0
+		}))
+	}
 	if m.cfg.ListenPacket == nil {
 		s.OffloadsOff = m.cfg.Offload.switches().Resolve().Names()
 	}
@@ -354,7 +367,7 @@ func (m *Mesh) peerStatuses(now time.Time) []PeerStatus {
 			Gateway: c.Gateway, Site: c.Site, ID: r.ID.String(), Overlay: r.Overlay, State: PeerKnown, Organisation: r.Chain.Delegation.Organisation,
 			Endpoints: r.Endpoints, Software: r.Software, Generation: c.Generation, Sequence: r.Sequence, NotAfter: c.NotAfter, Ephemeral: c.Ephemeral,
 		}
-		p.Issuer = m.registry.IsIssuer(r)
+		p.Issuer, p.Metered = m.registry.IsIssuer(r), r.Capabilities&record.Metered != 0
 		if to, ok := m.prober.Path(r.ID); ok {
 			p.Path, p.RTT, p.Loss, p.LastSeen, p.TLS = m.peers.NextHop(to), to.RTT, to.Loss, to.Proven, to.Via.IsTLS()
 			if p.Relayed = !to.Relay.IsZero(); p.Relayed {

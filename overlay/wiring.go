@@ -182,6 +182,7 @@ func (e events) bootSeen(id GatewayID, boot trust.BootID) {
 }
 
 func (e events) observed(id GatewayID, reflexive netip.AddrPort) { e.m.peers.Observed(id, reflexive) }
+func (e events) untranslated(a netip.AddrPort) bool              { return e.m.discovery.Untranslated(a) }
 func (e events) candidateAllowed(c path.Candidate) bool          { return e.m.discovery.Allowed(c) }
 
 func (e events) secondPort(id GatewayID, to netip.AddrPort) via.Path {

@@ -63,6 +63,8 @@ type Config struct {
 	Offload overlay.Offload
 	// CopyDSCP copies the DSCP of packets to the outer header.
 	CopyDSCP bool
+	// Metered says that the uplink is paid by volume.
+	Metered bool
 	// PortMapping says whether the router is asked to forward Port.
 	PortMapping overlay.PortMapping
 	// Shaping limits the rate at which this gateway sends.
@@ -142,6 +144,7 @@ func (c *Config) Overlay() overlay.Config {
 		Datapath:      c.Datapath,
 		Offload:       c.Offload,
 		CopyDSCP:      c.CopyDSCP,
+		Metered:       c.Metered,
 		Interface:     c.Interface,
 		MTU:           c.MTU,
 		Port:          c.Port,

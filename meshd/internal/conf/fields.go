@@ -47,6 +47,7 @@ func (p *parser) config(c *Config, root *yaml.Node) {
 		yamldoc.Optional("datapath", yamldoc.Word(r, &c.Datapath, overlay.DatapathAuto, overlay.DatapathKernel, overlay.DatapathUserspace, overlay.DatapathWireGuardGo)),
 		yamldoc.Optional("offload", p.offload(&c.Offload)),
 		yamldoc.Optional("copyDSCP", p.Bool(&c.CopyDSCP)),
+		yamldoc.Optional("metered", p.Bool(&c.Metered)),
 		yamldoc.Optional("portMapping", yamldoc.Word(r, &c.PortMapping, overlay.PortMappingAuto, overlay.PortMappingOff)),
 		yamldoc.Optional("relay", yamldoc.Word(r, &c.Relay, RelayAuto, RelayOff)),
 		yamldoc.Optional("relayTLS", yamldoc.Number(r, &c.RelayTLS, 1, 65535)),

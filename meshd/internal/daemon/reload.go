@@ -105,6 +105,7 @@ func needRestart(old, next *conf.Config) []string {
 		{"datapath", old.Datapath, next.Datapath},
 		{"offload", old.Offload, next.Offload},
 		{"copyDSCP", old.CopyDSCP, next.CopyDSCP},
+		{"metered", old.Metered, next.Metered},
 		{"portMapping", old.PortMapping, next.PortMapping},
 		{"relay", old.Relay, next.Relay},
 		{"relayTLS", old.RelayTLS, next.RelayTLS},

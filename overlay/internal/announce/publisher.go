@@ -56,6 +56,7 @@ type Config struct {
 	CarriesData bool              // false: control plane only
 	ECN         bool              // the device passes CE marks inwards
 	Preshares   bool              // the device takes preshared keys
+	Metered     bool              // the uplink is paid by volume
 	Software    string
 	Names       func() [32]byte // returns record.Record.Names; may be nil
 }
@@ -207,7 +208,7 @@ func (p *Publisher) Draft() record.Record {
 		Routes:    p.cfg.Host.WithOwnAddresses(p.EffectiveRoutes()),
 		Software:  p.cfg.Software,
 
-		Capabilities: record.Reassembles | record.Tombstones | record.Rests | record.Recovers | record.EnforcesACL | record.ReportsFailure | record.ReportsDefects | record.RenewsPooled,
+		Capabilities: record.Reassembles | record.Tombstones | record.Rests | record.Recovers | record.EnforcesACL | record.ReportsFailure | record.ReportsDefects | record.RenewsPooled | record.KnowsMetered,
 		Policy:       p.cfg.Registry.Policy().Stamp,
 	}
 	if p.cfg.Names != nil {
@@ -215,6 +216,9 @@ func (p *Publisher) Draft() record.Record {
 	}
 	if p.cfg.ECN {
 		r.Capabilities |= record.PropagatesECN
+	}
+	if p.cfg.Metered {
+		r.Capabilities |= record.Metered
 	}
 	if p.cfg.Preshares {
 		r.Capabilities |= record.Preshares

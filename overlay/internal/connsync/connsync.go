@@ -78,22 +78,23 @@ func (s *Service) Run(ctx context.Context) error {
 	}
 	for pause := interval; loop.Sleep(ctx, pause); {
 		began := time.Now()
-		answered, err := s.copy(ctx)
+		often, err := s.copy(ctx)
 		s.cfg.Report.WarnIf("conntrack sync", "connections through the gateways of this site may stall after a failover", errors.Join(err, s.loosenMapped()))
-		if pause = min(max(interval, share*time.Since(began)), maxInterval); !answered {
+		if pause = min(max(interval, share*time.Since(began)), maxInterval); !often {
 			pause = maxInterval
 		}
 	}
 	return nil
 }
 
-// copy asks each gateway once. answered is false if there are some and none answers, as with earlier releases.
-func (s *Service) copy(ctx context.Context) (answered bool, err error) {
+// copy asks each gateway once. often is false if there are some and none answers, as with earlier releases, or if
+// the requests cross a metered uplink.
+func (s *Service) copy(ctx context.Context) (often bool, err error) {
 	if !(policy.Filter{Rules: s.cfg.Registry.Rules()}).Denies() {
 		return true, nil
 	}
 	others := slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool { return !s.sharesLAN(r) || !s.cfg.Peers.Alive(r.ID) })
-	answered = len(others) == 0
+	answered := len(others) == 0
 	granted := s.cfg.Self.Granted()
 	var flows []hostnet.Flow
 	for _, result := range s.cfg.API.AskAll(ctx, peerapi.Timeout, others, peerapi.Same(peerapi.Request{Op: peerapi.OpFlows})) {
@@ -108,10 +109,11 @@ func (s *Service) copy(ctx context.Context) (answered bool, err error) {
 			}
 		}
 	}
+	often = answered && !slices.ContainsFunc(others, func(r *record.Record) bool { return s.cfg.Registry.Metered(r.ID) })
 	if len(flows) == 0 {
-		return answered, nil
+		return often, nil
 	}
-	return answered, s.cfg.Table.Add(flows)
+	return often, s.cfg.Table.Add(flows)
 }
 
 // sharesLAN reports whether r is that of another gateway of this site with a prefix in common.

@@ -3,6 +3,7 @@ package discovery
 import (
 	"context"
 	"fmt"
+	"net/netip"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
@@ -27,6 +28,11 @@ func (s *Service) CheckRoaming() {
 		s.cfg.Prober.Moved()
 	}
 	s.uplinks = uplinks
+}
+
+// Untranslated reports whether a reflexive address is one of this host, whose changes CheckRoaming sees.
+func (s *Service) Untranslated(reflexive netip.AddrPort) bool {
+	return s.cfg.Host.Managed() && !s.cfg.Virtual && s.isOwn(reflexive)
 }
 
 // Device is the part of wgdev.Device whose sessions are restarted after a suspend.

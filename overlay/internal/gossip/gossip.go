@@ -56,6 +56,9 @@ type Config struct {
 	Open func(ctx context.Context, peer trust.GatewayID) (net.Conn, error)
 	// Crowd may be nil: the mesh is small.
 	Crowd Crowd
+	// Monitored reports whether the caller knows that a peer is up, and would notice its failure. Such a peer gets
+	// neither pings nor periodic state exchanges; the caller must Join it if it is not among Members. nil: none is.
+	Monitored func(peer trust.GatewayID) bool
 	// OnUser gets the messages that peers broadcast, with the peer that passed it on, one at a time; b is the callee's. nil ignores them.
 	OnUser func(peer trust.GatewayID, b []byte)
 	// OnHint is called when a member seems to have come or gone, one at a time. Of hints that come
@@ -151,6 +154,9 @@ func New(cfg Config) (*Gossip, error) {
 		log = slog.New(slog.DiscardHandler)
 	}
 	cfg.Tuning = cfg.Tuning.withDefaults()
+	if cfg.Monitored == nil {
+		cfg.Monitored = func(trust.GatewayID) bool { return false }
+	}
 	g := &Gossip{
 		cfg:      cfg,
 		log:      log,
@@ -327,7 +333,9 @@ func (g *Gossip) compare(ctx context.Context) {
 		}
 		members := g.Members()
 		if n := len(members); n > 0 {
-			g.Join([]trust.GatewayID{members[rand.N(n)]})
+			if id := members[rand.N(n)]; !g.cfg.Monitored(id) {
+				g.Join([]trust.GatewayID{id})
+			}
 			n = max(n, g.crowd())
 			pause = max(least, least/(smallMesh*smallMesh)*time.Duration(n*n))
 		}

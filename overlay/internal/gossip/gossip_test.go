@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"runtime"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -96,6 +97,25 @@ func TestTwentyMembersWithLossFindEachOther(t *testing.T) {
 			t.Error("members that live are taken for dead")
 		}
 		mustBeHonest(t, nodes...)
+	})
+}
+
+func TestMonitoredMembersAreSentNothing(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var monitored atomic.Bool
+		monitored.Store(true)
+		nodes := newMesh(newNetwork(t, 50*time.Millisecond), 2, func(c *Config) {
+			c.Monitored = func(trust.GatewayID) bool { return monitored.Load() }
+		})
+		time.Sleep(time.Minute) // virtual
+		before := average(nodes)
+		time.Sleep(2 * time.Minute) // virtual
+		if sent := average(nodes) - before; sent > 0 || !complete(nodes) {
+			t.Errorf("each sent %d bytes; all are members: %v", sent, complete(nodes))
+		}
+		nodes[1].crash()
+		monitored.Store(false)
+		until(t, 2*time.Minute, "crash noticed", func() bool { return len(nodes[0].Members()) == 0 })
 	})
 }
 

@@ -153,8 +153,14 @@ func (t *transport) WriteToAddress(b []byte, to memberlist.Address) (time.Time, 
 	if t.isClosed() {
 		return time.Time{}, errStopped
 	}
-	t.rememberPing(b)
+	seq, isPing, alone := pingIn(b)
+	if isPing {
+		t.rememberPing(seq)
+	}
 	peer, err := t.destination(to)
+	if err == nil && isPing && alone && t.cfg.Monitored(peer) && t.acknowledge(seq) {
+		return time.Now(), nil
+	}
 	if err == nil {
 		err = t.send(peer, b)
 	}
@@ -186,27 +192,42 @@ func (t *transport) destination(to memberlist.Address) (trust.GatewayID, error) 
 	return trust.ParseGatewayID(to.Name)
 }
 
-// rememberPing keeps the sequence number of a ping, for close. memberlist puts
-// a ping first in a packet.
-func (t *transport) rememberPing(b []byte) {
+// pingIn finds the ping in a packet of memberlist, which puts it first. alone says that nothing else is in the packet.
+func pingIn(b []byte) (seq uint32, found, alone bool) {
 	if len(b) > 5 && b[0] == typeChecksum {
 		b = b[5:]
 	}
-	if len(b) > 4 && b[0] == typeCompound {
+	if alone = len(b) <= 4 || b[0] != typeCompound; !alone {
 		first := 2 + 2*int(b[1])
 		b = b[min(first, len(b)):]
 	}
-	if len(b) == 0 || b[0] != typePing {
-		return
-	}
 	var p ping
-	if d := newDecoder(b[1:]); d.message(p.fields()) != nil {
-		return
+	if len(b) == 0 || b[0] != typePing {
+		return 0, false, false
 	}
+	if d := newDecoder(b[1:]); d.message(p.fields()) != nil {
+		return 0, false, false
+	}
+	return p.seq, true, alone
+}
+
+// rememberPing keeps the sequence number of a ping, for close.
+func (t *transport) rememberPing(seq uint32) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.pings[t.pinged%len(t.pings)] = p.seq
+	t.pings[t.pinged%len(t.pings)] = seq
 	t.pinged++
+}
+
+// acknowledge answers a ping of memberlist in the place of the peer. It fails if the queue is full.
+func (t *transport) acknowledge(seq uint32) bool {
+	b := appendFields([]byte{typeAck}, (&ack{seq}).fields())
+	select {
+	case t.packets <- &memberlist.Packet{Buf: b, From: &net.UDPAddr{IP: t.self.AsSlice(), Port: Port}, Timestamp: time.Now()}:
+		return true
+	default:
+		return false
+	}
 }
 
 // PacketCh is where memberlist takes packets from.

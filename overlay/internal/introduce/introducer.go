@@ -107,11 +107,12 @@ func (i *Introducer) Run(ctx context.Context) error {
 	var rounds errgroup.Group
 	rounds.SetLimit(2)                   // new seeds do not wait for silent ones
 	defer func() { _ = rounds.Wait() }() // no round returns an error
+	var metered meteredRounds
 	for wait := minPause; ; wait = min(2*wait, maxPause) {
-		over := make(chan struct{})
+		over, paths := make(chan struct{}), metered.thin(i, wait, i.unreachable())
 		rounds.Go(func() error { // ends with ctx
 			defer close(over)
-			each(ctx, i.unreachable(), i.introduce)
+			each(ctx, paths, i.introduce)
 			return nil
 		})
 		select {

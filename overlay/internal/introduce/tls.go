@@ -64,12 +64,13 @@ func (i *Introducer) RunTLSListener(ctx context.Context) error {
 
 // RunTLS introduces this gateway over TLS, with backoff, while no relay answers over UDP.
 func (i *Introducer) RunTLS(ctx context.Context) error {
+	var metered meteredRounds
 	for wait := tlsAfter; loop.Sleep(ctx, wait); wait = min(2*wait, maxPause) {
 		if !i.cfg.Prober.NeedsTLS() {
 			wait = tlsAfter
 			continue
 		}
-		each(ctx, i.unreachableTLS(), i.introduce)
+		each(ctx, metered.thin(i, wait, i.unreachableTLS()), i.introduce)
 	}
 	return nil
 }

@@ -16,6 +16,7 @@ func (pe *peer) choose(now time.Time) {
 		pe.measure(now)
 	}
 	pe.watch.needed = (pe.wary || pe.guarded) && pe.busy(now)
+	pe.watch.paused = pe.meteredIdle(now)
 	pe.watch.busy = pe.guarded && pe.watch.needed
 	pe.watch.note(a != nil && a.alive(), now)
 	switch {

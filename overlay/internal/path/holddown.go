@@ -22,6 +22,7 @@ type watch struct {
 
 	busy     bool // it is guarded, and carries packets
 	needed   bool // it carries packets, and there is an alternative path
+	paused   bool // it is metered and idle
 	recheck  recheck
 	twin     time.Time // until then two machines are taken to have the peer's identity; zero: one has
 	relaying int       // paths that are relayed through the peer
@@ -56,7 +57,7 @@ const (
 
 // urgent reports whether the path is probed at the pace of watched ones.
 func (w *watch) urgent() bool {
-	return w.on || w.needed || w.relaying > 0 || w.recheck.open || w.alive && !w.steady || !w.twin.IsZero()
+	return (w.on || w.relaying > 0) && !w.paused || w.needed || w.recheck.open || w.alive && !w.steady || !w.twin.IsZero()
 }
 
 // twins records that an earlier boot ID of the peer answered again: two machines have its identity. An

@@ -13,8 +13,6 @@ const (
 	Large = 48
 	// sweepMost is how long a sweep may take.
 	sweepMost = 3 * time.Second
-	// idleReflectorPause is reflectorPause while all paths are idle.
-	idleReflectorPause = 5 * time.Second
 )
 
 func (p *Prober) large() bool { return len(p.peers) > Large }

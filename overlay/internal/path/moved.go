@@ -21,6 +21,8 @@ import (
 const (
 	// reflectorPause is the interval of probes to the reflector.
 	reflectorPause = time.Second
+	// idleReflectorPause takes its place while all paths are idle, in a large mesh or without a NAT.
+	idleReflectorPause = 5 * time.Second
 	// reflectorTurn is the number of its replies after which another peer may take over.
 	reflectorTurn = 60
 
@@ -116,23 +118,33 @@ func (pe *peer) endRecheck(at *attempt) {
 }
 
 // probeReflector advances the next probe of a path if its peer is the reflector. A peer that answers
-// on its path becomes the reflector when there is none.
+// on its path becomes the reflector when there is none, or if it would be probed more often.
 func (p *Prober) probeReflector(at *attempt) {
 	l, pe := &p.reflector, at.peer
 	if at.at != pe.path || at.at.waiting != nil || at.at.sought() {
 		return
 	}
-	if l.peer == nil || l.peer.removed || !l.peer.watch.alive || l.answers >= reflectorTurn && l.peer != pe {
+	pause := pe.asReflector(at.sent)
+	if l.peer == nil || l.peer.removed || !l.peer.watch.alive {
+		l.peer, l.answers = pe, 0
+	} else if other := l.peer.asReflector(at.sent); l.peer != pe && (pause < other || pause == other && l.answers >= reflectorTurn) {
 		l.peer, l.answers = pe, 0
 	}
 	if l.peer == pe {
 		l.answers++
-		pause := reflectorPause
-		if p.large() && at.sent.Sub(p.used) >= busyFor {
-			pause = idleReflectorPause
-		}
 		at.at.due = earliest(at.at.due, at.sent.Add(pause))
 	}
+}
+
+// asReflector is the interval of probes to a peer that has a path, if it is the reflector.
+func (pe *peer) asReflector(now time.Time) time.Duration {
+	switch p := pe.prober; {
+	case pe.meteredIdle(now):
+		return pathMost
+	case now.Sub(p.used) >= busyFor && (p.large() || pe.path.noNAT):
+		return idleReflectorPause
+	}
+	return reflectorPause
 }
 
 // sawUs records the reflexive address that a peer reported, and notifies all peers when it has
@@ -142,7 +154,7 @@ func (p *Prober) sawUs(at *attempt, observed netip.AddrPort, now time.Time) {
 	if !observed.IsValid() || observed == before {
 		return
 	}
-	at.at.observed = observed
+	at.at.observed, at.at.noNAT = observed, p.cfg.Untranslated != nil && p.cfg.Untranslated(observed)
 	p.event(func() { call(p.cfg.OnObserved, at.peer.id, observed) })
 	if !before.IsValid() || p.reflector.told.wait(now, movedRate, movedBurst) > 0 {
 		return

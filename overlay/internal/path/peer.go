@@ -99,6 +99,7 @@ type address struct {
 	hurried  time.Time // until then the pause is recallPause, if it is silent
 	waiting  *attempt  // the latest probe whose answer is awaited; never of a dead address
 	observed netip.AddrPort
+	noNAT    bool // see Config.Untranslated
 	mtu      int
 	dice     uint64 // spreads the probes of many addresses over time
 
@@ -412,6 +413,9 @@ func (a *address) deadInterval(now time.Time) time.Duration {
 		silent = now.Sub(a.last)
 	}
 	most := max(pathLeast, time.Duration(len(a.peer.prober.peers))*deadShare)
+	if a.peer.meteredIdle(now) {
+		most = max(most, pathMost)
+	}
 	if silent >= lostAfter {
 		most *= lostFactor
 		return most

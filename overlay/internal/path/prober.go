@@ -45,6 +45,13 @@ type Config struct {
 	// Self is this gateway, from which OnSuspicion counts its neighbours.
 	Self trust.GatewayID
 
+	// Metered says that this gateway's uplink is paid by volume; see metered.go.
+	Metered bool
+
+	// Untranslated reports whether a reflexive address is one of this host, and the caller calls Moved when that
+	// changes; nil: never. It must not call the Prober.
+	Untranslated func(netip.AddrPort) bool
+
 	// Seed should differ between gateways, so that they do not all probe a peer at the same time.
 	Seed uint64
 

@@ -47,6 +47,9 @@ func (p *Prober) OnSuspicion(id trust.GatewayID) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	now := time.Now()
+	if pe := p.peers[id]; pe != nil && pe.watch.paused && pe.watch.alive && (pe.watch.on || pe.watch.relaying > 0) {
+		pe.watch.recheck.open = true // a failover waits for the result
+	}
 	p.probeNow(p.peers[id], now)
 	if len(p.peers) <= restAbove || now.Sub(p.rollCall) < rollCallPause {
 		return
@@ -66,14 +69,21 @@ func (p *Prober) Used(id trust.GatewayID) {
 		return
 	}
 	now := time.Now()
+	p.use(pe, now)
+	if pe.path != nil && pe.path.relay != nil && pe.path.relay.metered() && !pe.path.relay.removed {
+		p.use(pe.path.relay, now)
+	}
+}
+
+func (p *Prober) use(pe *peer, now time.Time) {
 	was := pe.busy(now)
 	pe.used, p.used = now, now
 	if was {
 		return
 	}
-	pe.watch.needed = pe.wary || pe.guarded
+	pe.watch.needed, pe.watch.paused = pe.wary || pe.guarded, false
 	for _, a := range pe.addresses {
-		if a.proven && a.burst == 0 && (!a.dead || p.large()) {
+		if a.proven && a.burst == 0 && (!a.dead || p.large() || pe.metered()) {
 			a.due = earliest(a.due, a.last.Add(pe.interval(a, now)))
 		}
 	}
@@ -81,7 +91,13 @@ func (p *Prober) Used(id trust.GatewayID) {
 	p.pokeIfEarlier()
 }
 
-func (pe *peer) busy(now time.Time) bool { return now.Sub(pe.used) < busyFor }
+// busy reports whether packets were sent to a peer lately. A metered path is idle as early as is safe: after two probes.
+func (pe *peer) busy(now time.Time) bool {
+	if pe.metered() {
+		return now.Sub(pe.used) < 2*pe.prober.pathInterval()
+	}
+	return now.Sub(pe.used) < busyFor
+}
 
 // restInterval is the longest pause between probes of the path of a peer.
 func (pe *peer) restInterval() time.Duration {
@@ -89,17 +105,23 @@ func (pe *peer) restInterval() time.Duration {
 	if !pe.mayRest {
 		return p.pathInterval()
 	}
-	return max(p.pathInterval(), time.Duration(len(p.peers)-restAbove+max(0, len(p.peers)-restTwiceAbove))*restShare)
+	return max(p.pathInterval(), pe.meteredInterval(), time.Duration(len(p.peers)-restAbove+max(0, len(p.peers)-restTwiceAbove))*restShare)
 }
 
 // rested is the pause between probes of an address that has the pause d while packets are sent.
 // A connection over TLS and a second port are closed if they are not probed, and a relay has to work
-// when it is needed.
+// when it is needed, unless the probes are metered.
 func (a *address) rested(d time.Duration, now time.Time) time.Duration {
-	if pe := a.peer; !pe.busy(now) && !pe.relayed && !a.via.IsTLS() && !a.via.IsSecondPort() {
+	switch pe := a.peer; {
+	case pe.busy(now):
+		return d
+	case a.via.IsTLS(), a.via.IsSecondPort():
+		return max(d, min(pe.meteredInterval(), pathMost))
+	case pe.relayed:
+		return max(d, pe.meteredInterval())
+	default:
 		return max(d, pe.restInterval())
 	}
-	return d
 }
 
 // keepaliveDue is when an address needs a keepalive; the zero time if the next probe comes soon

@@ -37,6 +37,8 @@ type Traits struct {
 	Gateway, Site string
 	// ReportsDefects says that it answers framed probes, and follows the defects that replies report.
 	ReportsDefects bool
+	// Metered says that its uplink is paid by volume, and KnowsMetered that it expects few probes on such a path.
+	Metered, KnowsMetered bool
 }
 
 // SetTraits describes a peer. Call it before the first SetPeer, or a forbidden path may be probed.

@@ -56,6 +56,15 @@ func (g *Registry) Equivocators() int { return len(g.book.Equivocations()) }
 // Large reports whether the settings of docs/decisions/0009-large-meshes.md apply.
 func (g *Registry) Large() bool { return g.book.Len()-1 > path.Large }
 
+// Metered reports whether the traffic with a gateway is paid by volume, at that gateway or at this one.
+func (g *Registry) Metered(id trust.GatewayID) bool {
+	metered := func(id trust.GatewayID) bool {
+		r, ok := g.book.Get(id)
+		return ok && r.Capabilities&record.Metered != 0
+	}
+	return metered(id) || metered(g.self.ID)
+}
+
 // Scale is loop.Scale for the size of this mesh.
 func (g *Registry) Scale(d time.Duration) time.Duration { return loop.Scale(d, g.book.Len()) }
 

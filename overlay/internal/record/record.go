@@ -70,6 +70,8 @@ const (
 	ReportsDefects Capabilities = 1 << 9  // answers framed probes, follows the defects in probe replies, and resolves a preshared key in doubt as the initiator
 	RenewsPooled   Capabilities = 1 << 12 // as an issuer, keeps Ephemeral and Address of a certificate when it renews
 	PropagatesECN  Capabilities = 1 << 13 // does not discard a CE mark of the outer header (RFC 6040), also as a relay
+	KnowsMetered   Capabilities = 1 << 14 // sends and expects few probes on an idle path if either end is Metered
+	Metered        Capabilities = 1 << 15 // its uplink is paid by volume
 )
 
 // Limits (docs/protocol.md, section 2).

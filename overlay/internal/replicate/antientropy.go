@@ -136,6 +136,9 @@ func (e *AntiEntropy) Forget(id trust.GatewayID) {
 // Run opens exchanges until ctx ends. Partners come from the registry, whatever memberlist's view is.
 func (e *AntiEntropy) Run(ctx context.Context) error {
 	var wg sync.WaitGroup
+	if e.cfg.Registry.Metered(e.cfg.Self.ID) {
+		wg.Go(func() { e.runMetered(ctx) })
+	}
 	for range loops {
 		wg.Go(func() { e.loop(ctx) })
 	}
@@ -146,11 +149,12 @@ func (e *AntiEntropy) Run(ctx context.Context) error {
 func (e *AntiEntropy) loop(ctx context.Context) {
 	registry := e.cfg.Registry
 	var partners []trust.GatewayID
-	keepOrDraw := func(left int) int { // returns how many exchanges the partner stays for
-		if left > 0 && len(partners) == 1 && e.alive(partners[0]) {
+	unmetered := func(id trust.GatewayID) bool { return !registry.Metered(id) && e.alive(id) }
+	keepOrDraw := func(left int, fits func(trust.GatewayID) bool) int { // returns how many exchanges the partner stays for
+		if left > 0 && len(partners) == 1 && fits(partners[0]) {
 			return left
 		}
-		partners, left = registry.Draw(1, e.alive), min(registry.Len()/gatewaysPerReuse, maxReuse)
+		partners, left = registry.Draw(1, fits), min(registry.Len()/gatewaysPerReuse, maxReuse)
 		return left/2 + rand.N(left+1)
 	}
 	for left := 0; ; left-- {
@@ -158,26 +162,35 @@ func (e *AntiEntropy) loop(ctx context.Context) {
 		case <-ctx.Done():
 			return
 		case <-time.After(e.pause()):
-			left = keepOrDraw(left)
+			left = keepOrDraw(left, unmetered)
 		case <-e.trigger:
 			if loop.Sleep(ctx, registry.Scale(triggerDelay)); registry.Large() {
-				left = keepOrDraw(left)
+				left = keepOrDraw(left, e.alive)
 			} else {
 				partners, left = registry.Draw(triggerPartners, e.alive), 0
 			}
 		}
-		for _, peer := range partners {
-			before := registry.Len()
-			if err := e.Sync(ctx, peer); err != nil && ctx.Err() == nil {
-				left = 0
-				e.cfg.Report.Count("entropy.failed")
-				e.cfg.Report.Log.Debug("anti-entropy failed", "peer", peer.Short(), "err", err)
-			}
-			if registry.Large() && registry.Len() > before { // more gateways may be joining
-				e.Trigger()
-			}
+		if !e.syncAll(ctx, partners) {
+			left = 0
 		}
 	}
+}
+
+// syncAll runs an exchange with each partner, and reports whether all succeeded.
+func (e *AntiEntropy) syncAll(ctx context.Context, partners []trust.GatewayID) bool {
+	registry, ok := e.cfg.Registry, true
+	for _, peer := range partners {
+		before := registry.Len()
+		if err := e.Sync(ctx, peer); err != nil && ctx.Err() == nil {
+			ok = false
+			e.cfg.Report.Count("entropy.failed")
+			e.cfg.Report.Log.Debug("anti-entropy failed", "peer", peer.Short(), "err", err)
+		}
+		if registry.Large() && registry.Len() > before { // more gateways may be joining
+			e.Trigger()
+		}
+	}
+	return ok
 }
 
 // pause is the time until a loop's next exchange. The largest meshes double it, which the connection outlasts.

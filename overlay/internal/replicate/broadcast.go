@@ -128,7 +128,7 @@ func (b *Broadcaster) Run(ctx context.Context) error {
 			switch {
 			case alive && !members[id] && gossip.Near(b.cfg.Self.ID, id, size):
 				absent = append(absent, id)
-			case !alive && members[id]:
+			case !alive && members[id] && !b.cfg.Registry.Metered(id):
 				down = append(down, id)
 			}
 		}
@@ -161,3 +161,8 @@ func (c Crowd) Size() int {
 
 // Draw returns up to n random peers that answer probes.
 func (c Crowd) Draw(n int) []trust.GatewayID { return c.Registry.Draw(n, c.Peers.Alive) }
+
+// Monitored is gossip.Config.Monitored. Probes find a failure sooner than memberlist does, except in a large mesh.
+func (c Crowd) Monitored(id trust.GatewayID) bool {
+	return c.Peers.Alive(id) && (!c.Registry.Large() || c.Registry.Metered(id))
+}

@@ -7,6 +7,7 @@ device: netstack
 datapath: auto
 offload: {udpGSO: off, udpGRO: on, tunGSO: auto}
 copyDSCP: true
+metered: true
 portMapping: off
 relay: off
 paths:

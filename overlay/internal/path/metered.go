@@ -1,0 +1,27 @@
+package path
+
+import "time"
+
+// A path is metered if the gateway at either end pays for its uplink by volume. While it carries packets it is probed
+// like any other. While it is idle it rests (rest.go) in a mesh of any size, also if it is watched.
+// docs/decisions/0004-path-probes.md has the arithmetic.
+const (
+	// meteredLeast and meteredShare give the pause between probes of an idle metered path: meteredShare for each
+	// peer, so that probes and replies are 6 MB a day at most, but at least meteredLeast.
+	meteredLeast = time.Minute
+	meteredShare = 10 * time.Second
+)
+
+func (pe *peer) metered() bool { return pe.prober.cfg.Metered || pe.traits.Metered }
+
+// meteredIdle reports whether the path of a peer is metered and carries no packets.
+func (pe *peer) meteredIdle(now time.Time) bool { return pe.metered() && !pe.busy(now) }
+
+// meteredInterval is the pause between probes of an idle metered path; 0 for other paths, and for an older peer, which
+// would answer the silence with introductions that cost more than the probes.
+func (pe *peer) meteredInterval() time.Duration {
+	if !pe.metered() || !pe.traits.KnowsMetered {
+		return 0
+	}
+	return max(meteredLeast, time.Duration(len(pe.prober.peers))*meteredShare)
+}
