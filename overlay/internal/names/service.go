@@ -57,6 +57,8 @@ type Service struct {
 	own      *zone
 	previous *zone // for peers that do not have the newest record yet
 	fetched  map[trust.GatewayID]*cached
+	byLabel  map[string][]*record.Record // of the other gateways
+	indexed  [32]byte                    // the summary of the registry that byLabel has
 }
 
 // New returns a Service.
@@ -98,7 +100,7 @@ func (s *Service) origin(r *record.Record) string { return label(r) + "." + s.do
 // delegation number owns the name, as with prefixes.
 func (s *Service) site(name string) (gateways []*record.Record) {
 	now := s.cfg.Self.Now()
-	for _, r := range append(slices.DeleteFunc(s.cfg.Registry.All(), s.isSelf), s.self()) {
+	for _, r := range append(s.labelled(name), s.self()) {
 		switch {
 		case label(r) != name || r.Left || !r.ValidAt(now) || s.cfg.Registry.Revoked(r.Chain):
 		case len(gateways) == 0 || r.Chain.Delegation.Number < gateways[0].Chain.Delegation.Number:
@@ -108,6 +110,20 @@ func (s *Service) site(name string) (gateways []*record.Record) {
 		}
 	}
 	return gateways
+}
+
+// labelled returns the records of the other gateways whose site has a label. The caller may append to it.
+func (s *Service) labelled(name string) []*record.Record {
+	summary := s.cfg.Registry.Summary()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.indexed != summary {
+		s.indexed, s.byLabel = summary, make(map[string][]*record.Record)
+		for _, r := range slices.DeleteFunc(s.cfg.Registry.All(), s.isSelf) {
+			s.byLabel[label(r)] = append(s.byLabel[label(r)], r)
+		}
+	}
+	return slices.Clip(s.byLabel[name])
 }
 
 func (s *Service) isSelf(r *record.Record) bool { return r.ID == s.cfg.Self.ID }
