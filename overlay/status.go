@@ -295,7 +295,7 @@ func (m *Mesh) Status() Status {
 		Version:  StatusVersion,
 		Time:     m.self.Now(),
 		Mesh:     MeshStatus{Name: m.self.Root.Genesis.Name, ID: m.self.Mesh.String()},
-		Self:     m.selfStatus(),
+		Self:     m.Self(),
 		Warnings: m.report.Warnings(),
 		Counters: m.report.Counters(),
 	}
@@ -320,7 +320,8 @@ func (m *Mesh) Status() Status {
 	return s
 }
 
-func (m *Mesh) selfStatus() SelfStatus {
+// Self returns Status().Self without Shaping and Queue, and without the cost of describing every peer and route.
+func (m *Mesh) Self() SelfStatus {
 	chain, own := m.self.Chain(), m.publisher.Own()
 	c := chain.Certificate
 	s := SelfStatus{

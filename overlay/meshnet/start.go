@@ -58,8 +58,8 @@ func open(ctx context.Context, cfg Config) (*overlay.Mesh, error) {
 	case err == nil && ticketErr == nil && mesh.Status().Mesh.ID != ticket.MeshID().String():
 		err = fmt.Errorf("meshnet: the ticket is for mesh %s (%v), and the state for another one; use an empty directory: %w", ticket.Mesh(), ticket.MeshID(), overlay.ErrStateExists)
 		return nil, errors.Join(err, mesh.Close())
-	case err == nil && mesh.Status().Self.Excluded != "":
-		err = fmt.Errorf("meshnet: this member was %s; to join again, use a new ticket and an empty directory: %w", mesh.Status().Self.Excluded, overlay.ErrStateExists)
+	case err == nil && mesh.Self().Excluded != "":
+		err = fmt.Errorf("meshnet: this member was %s; to join again, use a new ticket and an empty directory: %w", mesh.Self().Excluded, overlay.ErrStateExists)
 		return nil, errors.Join(err, mesh.Close())
 	case !errors.Is(err, overlay.ErrNoState):
 		return mesh, err

@@ -17,7 +17,7 @@ type Names struct {
 const pathNames = "/v1/names"
 
 func (s *Server) names(r *http.Request) (any, error) {
-	return Names{Version: Version, Sites: s.Names(r.Context()), Map: s.Mesh.Status().Self.Map}, nil
+	return Names{Version: Version, Sites: s.Names(r.Context()), Map: s.Map}, nil
 }
 
 // Names lists the host names of all sites.

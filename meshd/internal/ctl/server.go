@@ -71,6 +71,8 @@ type Server struct {
 	TestBed *overlay.TestBed
 	// Names is overlay.DNS.List; nil means that there is no such request.
 	Names func(context.Context) []overlay.SiteNames
+	// Map is overlay.Config.Map, which is shown with the names.
+	Map overlay.PrefixMap
 	// Drain is overlay.Mesh.SetDrained; nil means that there is no such request.
 	Drain func(ctx context.Context, drained bool) error
 	// Reload applies the configuration file; nil means that there is no such request.

@@ -143,6 +143,7 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 		Trust:       g.mesh.Trust(),
 		Drain:       g.mesh.SetDrained,
 		Names:       g.mesh.DNS().List,
+		Map:         g.mesh.Self().Map,
 		Reload:      func() (ctl.Reloaded, error) { return d.reload(ctx, g) },
 		Diagnoser:   g.mesh,
 		Warnings:    func() []overlay.Finding { return d.warnings(g) },

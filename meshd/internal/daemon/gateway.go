@@ -57,7 +57,7 @@ func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*g
 	}
 	g := &gateway{
 		proxies:     proxies,
-		dns:         dnsd.Start(mesh.DNS(), c.DNS, mesh.Status().Self.Interface, config.Logger),
+		dns:         dnsd.Start(mesh.DNS(), c.DNS, mesh.Self().Interface, config.Logger),
 		mesh:        mesh,
 		attachments: attach.New(attach.Config{Mesh: mesh, Dir: c.State, Store: config.Store, Logger: config.Logger}),
 		store:       config.Store,
@@ -99,7 +99,7 @@ func (g *gateway) lock(ctx context.Context) (unlock func(), err error) {
 
 // plan is newPlan with the grant of this moment.
 func (g *gateway) plan(c *conf.Config, sets []routeset.Set, last string) *plan {
-	return newPlan(c, g.mesh.Status().Self.Granted, sets, last)
+	return newPlan(c, g.mesh.Self().Granted, sets, last)
 }
 
 // apply puts p into effect and logs the prefixes and route sets that it leaves out. It is for the
@@ -143,7 +143,7 @@ func (g *gateway) origin(prefix netip.Prefix) string {
 
 // warnings reports ungranted prefixes, retired keys, and announced prefixes that the host has no route to or no proxy serves.
 func (g *gateway) warnings() []overlay.Finding {
-	p, self := g.current.Load(), g.mesh.Status().Self
+	p, self := g.current.Load(), g.mesh.Self()
 	if self.Excluded != "" { // none of their fixes would help
 		return nil
 	}
