@@ -93,15 +93,18 @@ func (i *planetImport) run(cmd *cobra.Command, files []string) error {
 	if err != nil {
 		return err
 	}
-	text := p.Text()
-	if len(text) > planet.MaxSize {
-		return dataset.ErrTooLarge
-	}
 	if i.output == stdio {
+		text := p.Text()
+		if len(text) > planet.MaxSize {
+			return dataset.ErrTooLarge
+		}
 		_, err := cmd.OutOrStdout().Write(text)
 		return err
 	}
 	if err := p.Save(i.output); err != nil {
+		if len(p.Text()) > planet.MaxSize { // Save does not know the flags that help
+			return dataset.ErrTooLarge
+		}
 		return err
 	}
 	fmt.Fprintf(cmd.OutOrStdout(), "%s: %d sites (%s), %d links and changes\n", i.output, len(p.Sites), abbreviate(p.Names()), len(p.Changes))
