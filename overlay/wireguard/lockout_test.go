@@ -35,6 +35,12 @@ func TestOnlyARunningClockIsALockout(t *testing.T) {
 	}
 }
 
+// timestamp is the time as an initiation has it: without the low 24 bits of the nanoseconds (wireguard-go, tai64n.go).
+func timestamp() time.Time {
+	now := time.Now()
+	return time.Unix(now.Unix(), int64(now.Nanosecond()&^(1<<24-1)))
+}
+
 // Initiations that were made before the last handshake are those of a peer whose clock went back.
 func TestPeerWhoseClockWentBackIsNamedAndSetPeersLetsItIn(t *testing.T) {
 	t.Parallel()
@@ -58,7 +64,9 @@ func TestPeerWhoseClockWentBackIsNamedAndSetPeersLetsItIn(t *testing.T) {
 			t.Fatal(err)
 		}
 		early[i], _ = buf[:n], router.Close()
-		time.Sleep(20 * time.Millisecond) // timestamps have a resolution of 17 ms
+		for sent := timestamp(); timestamp().Equal(sent); {
+			time.Sleep(time.Millisecond)
+		}
 	}
 	peers := []Peer{{Name: "router", PublicKey: b.Public(), Allowed: prefixes("10.9.0.2/32")}}
 	server := newEnd(t, "pmt-f", port, a, peers...)

@@ -26,27 +26,26 @@ func TestProbeBehindWireGuardStaysAtThePort(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	listen := func(port int) *net.UDPConn {
+	type arrival struct {
+		port int
+		data bool
+	}
+	arrivals := make(chan arrival, 64) // more than are sent
+	for _, port := range []int{outer, inner} {
 		c, err := net.ListenUDP("udp4", &net.UDPAddr{Port: port})
 		if err != nil {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { _ = c.Close() })
-		return c
-	}
-	count := func(c *net.UDPConn) (probes, data int) {
-		for b := make([]byte, 2000); ; {
-			_ = c.SetReadDeadline(time.Now().Add(200 * time.Millisecond))
-			if _, err := c.Read(b); err != nil {
-				return probes, data
-			} else if b[0] == 4 {
-				data++
-			} else {
-				probes++
+		go func() { // until c is closed
+			for b := make([]byte, 2000); ; {
+				if _, err := c.Read(b); err != nil {
+					return
+				}
+				arrivals <- arrival{port, b[0] == 4}
 			}
-		}
+		}()
 	}
-	gateway, wireGuard := listen(outer), listen(inner)
 	var peer net.Conn
 	if err := lan.do(func() (err error) { peer, err = net.Dial("udp4", "192.168.10.1:17946"); return err }); err != nil {
 		t.Fatal(err)
@@ -60,13 +59,20 @@ func TestProbeBehindWireGuardStaysAtThePort(t *testing.T) {
 		if err := host.Apply(t.Context(), hostnet.Desired{NoGROList: true}); err != nil { // as after every change of an interface
 			t.Fatal(err)
 		}
+		count := make(map[arrival]int)
 		for range 10 {
 			_, _ = peer.Write(append([]byte{4}, make([]byte, 1451)...))
 			_, _ = peer.Write(append([]byte{0x80, 1}, make([]byte, 126)...))
-			time.Sleep(10 * time.Millisecond)
+			for range 2 { // the next pair must not share a poll with this one
+				select {
+				case a := <-arrivals:
+					count[a]++
+				case <-time.After(time.Minute):
+					t.Fatalf("rx-gro-list %s: a datagram is missing after %v", list, count)
+				}
+			}
 		}
-		probes, _ := count(gateway)
-		astray, data := count(wireGuard)
+		probes, astray, data := count[arrival{outer, false}], count[arrival{inner, false}], count[arrival{inner, true}]
 		if probes != 10 || data != 10 {
 			t.Errorf("rx-gro-list %s: of 10 probes %d came to the gateway and %d to WireGuard", list, probes, astray)
 		}
