@@ -109,6 +109,21 @@ func TestRelayedPairsAreNamedMostFirst(t *testing.T) {
 	}
 }
 
+func TestStatusNamesMeteredGateways(t *testing.T) {
+	peers := []overlay.PeerStatus{{Gateway: "gw-a"}, {Gateway: "gw-b", Metered: true}}
+	for want, s := range map[string]overlay.Status{
+		"":                   {Peers: peers[:1]},
+		"this gateway, gw-b": {Self: overlay.SelfStatus{Metered: true}, Peers: peers},
+		"this gateway; upgrade gw-a: older releases ignore the setting": {
+			Self: overlay.SelfStatus{Metered: true, MeteredIgnoredBy: []string{"gw-a"}}, Peers: peers[:1],
+		},
+	} {
+		if got := meteredLine(s); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
 func TestForwardedPortForPeople(t *testing.T) {
 	router, outer := netip.MustParseAddr("192.168.1.1"), netip.MustParseAddrPort("203.0.113.10:17946")
 	for want, m := range map[string]overlay.PortMappingStatus{
