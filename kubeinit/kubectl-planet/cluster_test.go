@@ -78,6 +78,7 @@ func (c *fakeCluster) Run(ctx context.Context, stdin []byte, out io.Writer, args
 	case args[0] == "annotate":
 		c.released = time.Now()
 	case args[0] == "delete":
+		before := len(c.objects)
 		maps.DeleteFunc(c.objects, func(name string, o fakeObject) bool {
 			selected := args[2] == "--selector="+manifest.IDLabel+"="+o.Metadata.Labels[manifest.IDLabel] && strings.Contains(args[1], strings.ToLower(o.Kind))
 			if selected {
@@ -85,6 +86,9 @@ func (c *fakeCluster) Run(ctx context.Context, stdin []byte, out io.Writer, args
 			}
 			return selected
 		})
+		if len(c.objects) == before {
+			fmt.Fprintln(out, "No resources found") // kubectl prints this on standard output
+		}
 	case args[0] == "exec":
 		return "", c.exec(out, args[5:])
 	case strings.HasSuffix(command, "/planet-info"):

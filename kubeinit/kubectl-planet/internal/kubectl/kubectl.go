@@ -172,10 +172,11 @@ func (c *Client) Delete(ctx context.Context, resources []string, label, value st
 		if err := c.Run(ctx, nil, &names, "delete", strings.Join(resources, ","), "--selector="+label+"="+value, "--ignore-not-found", "--output=name"); err != nil {
 			return deleted, err
 		}
-		if names.Len() == 0 {
+		found := slices.DeleteFunc(strings.Fields(names.String()), func(word string) bool { return !strings.Contains(word, "/") }) // not "No resources found"
+		if len(found) == 0 {
 			return slices.Compact(slices.Sorted(slices.Values(deleted))), nil
 		}
-		deleted = append(deleted, strings.Fields(names.String())...)
+		deleted = append(deleted, found...)
 	}
 }
 
