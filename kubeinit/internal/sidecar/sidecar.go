@@ -9,6 +9,7 @@ import (
 	"net"
 	"net/netip"
 	"os"
+	"slices"
 	"strings"
 	"time"
 
@@ -164,7 +165,7 @@ func readPeers() (all []netip.Addr, self int, err error) {
 	return all, self, nil
 }
 
-func without(all []netip.Addr, i int) []netip.Addr { return append(all[:i:i], all[i+1:]...) }
+func without(all []netip.Addr, i int) []netip.Addr { return slices.Concat(all[:i], all[i+1:]) }
 
 func poll(ctx context.Context, done func() (bool, error)) error {
 	for {

@@ -154,3 +154,13 @@ func TestOutputsAreRegularFilesOnly(t *testing.T) {
 		t.Errorf("got %s with %q, then %v; warnings %q", h.Name, text, err, &warnings)
 	}
 }
+
+// The barrier deletes from the list of the other pods.
+func TestListOfOtherPodsIsACopy(t *testing.T) {
+	for self := range 2 {
+		all := []netip.Addr{loopback, loopback}
+		if clear(without(all, self)); slices.Contains(all, netip.Addr{}) {
+			t.Errorf("pod %d: got %v", self, all)
+		}
+	}
+}
