@@ -52,7 +52,10 @@ planet-agents: ## planet-agent for test bed nodes of other platforms, as bin/pla
 # The binaries for this machine print the unit and the completions. packaging/ is a module of its own.
 dist: ## reproducible packages, tarballs, container images, SBOMs and checksums in dist/ (DIST_PLATFORMS=linux/amd64)
 	for p in $(sort $(NATIVE) $(subst /,-,$(DIST_PLATFORMS))); do \
-		GOOS=$${p%-*} GOARCH=$${p#*-} GOARM=7 $(STATIC) -ldflags '-s -w -buildid= $(STAMP)' -o bin/dist/$$p/ $$([ $${p%-*} = linux ] || [ $$p = $(NATIVE) ] && echo ./meshd) ./kubeinit; \
+		GOOS=$${p%-*} GOARCH=$${p#*-} GOARM=7 $(STATIC) -ldflags '-s -w -buildid= $(STAMP)' -o bin/dist/$$p/ $$([ $${p%-*} = linux ] || [ $$p = $(NATIVE) ] && echo ./meshd) ./kubeinit ./kubeinit/kubectl-planet; \
+	done
+	for p in $(subst /,-,$(filter linux/amd64 linux/arm64,$(DIST_PLATFORMS))); do \
+		GOOS=linux GOARCH=$${p#*-} $(PLANET_AGENT) -ldflags '-s -w -buildid= $(STAMP)' -o $(CURDIR)/bin/dist/$$p/ .; \
 	done
 	CGO_ENABLED=0 go -C packaging run -trimpath . -bin $(CURDIR)/bin/dist -out $(abspath $(DIST)) -date '$(DATE)' $(DIST_PLATFORMS)
 

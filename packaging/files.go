@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"slices"
 	"strings"
 )
 
@@ -30,10 +31,18 @@ func (r *release) files(prog program, p platform) ([]file, error) {
 	}
 	name, doc := prog.name, "share/doc/"+prog.name+"/"
 	add("bin/"+name, 0o755)(os.ReadFile(r.binary(prog, p)))
-	add("share/bash-completion/completions/"+name, 0o644)(r.ask(prog, "completion", "bash"))
-	add("share/zsh/site-functions/_"+name, 0o644)(r.ask(prog, "completion", "zsh"))
-	add("share/fish/vendor_completions.d/"+name+".fish", 0o644)(r.ask(prog, "completion", "fish"))
-	add(fmt.Sprintf("share/man/man%s/%s.%[1]s.gz", prog.section, name), 0o644)(r.manPage(name, prog.section, prog.summary, name+"-commands.md"))
+	if prog == kubeinit && p.runsNodes() {
+		add("bin/"+planetAgent.name, 0o755)(os.ReadFile(r.binary(planetAgent, p)))
+	}
+	if i := slices.IndexFunc(r.platforms, platform.runsNodes); prog == kubeinit && i >= 0 { // a tarball may have it for other platforms
+		add(doc+noticesFile+"-"+planetAgent.name, 0o644)(r.notices(planetAgent, r.platforms[i]))
+	}
+	if prog.section != "" {
+		add("share/bash-completion/completions/"+name, 0o644)(r.ask(prog, "completion", "bash"))
+		add("share/zsh/site-functions/_"+name, 0o644)(r.ask(prog, "completion", "zsh"))
+		add("share/fish/vendor_completions.d/"+name+".fish", 0o644)(r.ask(prog, "completion", "fish"))
+		add(fmt.Sprintf("share/man/man%s/%s.%[1]s.gz", prog.section, name), 0o644)(r.manPage(name, prog.section, prog.summary, name+"-commands.md"))
+	}
 	if prog == meshd {
 		add("share/man/man5/meshd.yaml.5.gz", 0o644)(r.manPage("meshd.yaml", "5", "configuration of meshd", "configuration.md"))
 	}
@@ -70,7 +79,11 @@ func (r *release) notices(prog program, p platform) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	list := exec.Command("go", "list", "-C", r.source, "-m", "-f", "{{.Path}} {{.Dir}}")
+	module := r.source
+	if prog == planetAgent {
+		module = filepath.Join(r.source, "kubeinit", planetAgent.name)
+	}
+	list := exec.Command("go", "list", "-C", module, "-m", "-f", "{{.Path}} {{.Dir}}")
 	for _, m := range info.Deps {
 		list.Args = append(list.Args, m.Path)
 	}

@@ -14,26 +14,32 @@ import (
 	oci "github.com/opencontainers/image-spec/specs-go/v1"
 )
 
-// images adds the container image of meshd for each Linux platform.
+// images adds the container images of meshd and planet-agent for each platform that runs them.
 func (r *release) images() error {
+	var errs []error
 	for _, p := range r.platforms {
-		if p.os != "linux" {
-			continue
+		if p.os == "linux" {
+			errs = append(errs, r.image(meshd, p, oci.ImageConfig{
+				Entrypoint: []string{"/usr/bin/meshd"}, Cmd: []string{"run"}, Env: []string{"PATH=/usr/bin"},
+				Volumes: map[string]struct{}{"/var/lib/meshd": {}}, ExposedPorts: map[string]struct{}{"17946/udp": {}},
+			}))
 		}
-		archive, err := r.image(p)
-		if err != nil {
-			return err
+		if p.runsNodes() {
+			errs = append(errs, r.sbom(planetAgent, p), r.image(planetAgent, p, oci.ImageConfig{Entrypoint: []string{"/planet-agent"}}))
 		}
-		r.out[fmt.Sprintf("meshd_%s_linux_%s.oci.tar", r.version, p.arch)] = archive
 	}
-	return nil
+	return errors.Join(errs...)
 }
 
-// image returns an OCI image layout as an archive. It also has the manifest.json that docker load needs.
-func (r *release) image(p platform) ([]byte, error) {
-	layer, err := r.layer(p)
+// image adds an OCI image layout as an archive. It also has the manifest.json that docker load needs.
+func (r *release) image(prog program, p platform, run oci.ImageConfig) error {
+	layer, err := r.layer(prog, p, run.Entrypoint[0])
 	if err != nil {
-		return nil, err
+		return err
+	}
+	run.Labels = map[string]string{
+		oci.AnnotationTitle: prog.name, oci.AnnotationDescription: prog.summary, oci.AnnotationVersion: r.version,
+		oci.AnnotationSource: homepage, oci.AnnotationLicenses: licence,
 	}
 	var files []file
 	var errs []error
@@ -54,21 +60,14 @@ func (r *release) image(p platform) ([]byte, error) {
 	}
 	config := blob(oci.MediaTypeImageConfig, encode(oci.Image{
 		Created: &r.date, Platform: target, RootFS: oci.RootFS{Type: "layers", DiffIDs: []digest.Digest{digestOf(layer)}},
-		Config: oci.ImageConfig{
-			Entrypoint: []string{"/usr/bin/meshd"}, Cmd: []string{"run"}, Env: []string{"PATH=/usr/bin"},
-			Volumes: map[string]struct{}{"/var/lib/meshd": {}}, ExposedPorts: map[string]struct{}{"17946/udp": {}},
-			Labels: map[string]string{
-				oci.AnnotationTitle: meshd.name, oci.AnnotationDescription: meshd.summary, oci.AnnotationVersion: r.version,
-				oci.AnnotationSource: homepage, oci.AnnotationLicenses: licence,
-			},
-		},
+		Config: run,
 	}))
 	packed := blob(oci.MediaTypeImageLayerGzip, compress(layer, gzip.DefaultCompression))
 	version2 := specs.Versioned{SchemaVersion: 2}
 	manifest := blob(oci.MediaTypeImageManifest, encode(oci.Manifest{
 		Versioned: version2, MediaType: oci.MediaTypeImageManifest, Config: config, Layers: []oci.Descriptor{packed},
 	}))
-	name := "localhost/meshd:" + strings.ReplaceAll(r.version, "+", "_")
+	name := "localhost/" + prog.name + ":" + strings.ReplaceAll(r.version, "+", "_")
 	manifest.Platform, manifest.Annotations = &target, map[string]string{oci.AnnotationRefName: name, "io.containerd.image.name": name}
 	files = append(files,
 		file{"blobs", os.ModeDir | 0o755, nil}, file{"blobs/sha256", os.ModeDir | 0o755, nil},
@@ -77,7 +76,8 @@ func (r *release) image(p platform) ([]byte, error) {
 		file{"manifest.json", 0o644, encode([]dockerManifest{{pathOf(config), []string{name}, []string{pathOf(packed)}}})},
 	)
 	archive, err := r.tar(files)
-	return archive, errors.Join(append(errs, err)...)
+	r.out[fmt.Sprintf("%s_%s_linux_%s.oci.tar", prog.name, r.version, p.arch)] = archive
+	return errors.Join(append(errs, err)...)
 }
 
 // dockerManifest is an entry of manifest.json (Docker Image Specification v1.3).
@@ -90,22 +90,24 @@ func digestOf(data []byte) digest.Digest {
 	return digest.Digest(fmt.Sprintf("sha256:%x", sha256.Sum256(data)))
 }
 
-// layer is the root file system: meshd, its licences and its directories.
-func (r *release) layer(p platform) ([]byte, error) {
-	binary, err := os.ReadFile(r.binary(meshd, p))
+// layer is the root file system: the program at entry, its licences and its directories.
+func (r *release) layer(prog program, p platform, entry string) ([]byte, error) {
+	binary, err := os.ReadFile(r.binary(prog, p))
 	if err != nil {
 		return nil, err
 	}
-	notices, err := r.notices(meshd, p)
+	notices, err := r.notices(prog, p)
 	if err != nil {
 		return nil, err
 	}
-	files := []file{
-		{"usr/bin/meshd", 0o755, binary}, {"usr/share/doc/meshd/copyright", 0o644, []byte(copyright)},
-		{"usr/share/doc/meshd/" + noticesFile, 0o644, notices},
-		{"var/lib/meshd", os.ModeDir | 0o700, nil}, {"var/run", os.ModeSymlink | 0o777, []byte("../run")},
+	doc := "usr/share/doc/" + prog.name
+	files := []file{{entry[1:], 0o755, binary}, {doc + "/copyright", 0o644, []byte(copyright)}, {doc + "/" + noticesFile, 0o644, notices}}
+	dirs := "usr usr/share usr/share/doc " + doc
+	if prog == meshd {
+		files = append(files, file{"var/lib/meshd", os.ModeDir | 0o700, nil}, file{"var/run", os.ModeSymlink | 0o777, []byte("../run")})
+		dirs += " etc etc/meshd run usr/bin var var/lib"
 	}
-	for dir := range strings.FieldsSeq("etc etc/meshd run usr usr/bin usr/share usr/share/doc usr/share/doc/meshd var var/lib") {
+	for dir := range strings.FieldsSeq(dirs) {
 		files = append(files, file{dir, os.ModeDir | 0o755, nil})
 	}
 	return r.tar(files)

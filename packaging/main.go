@@ -31,7 +31,7 @@ const (
 
 // program is a command that gets a package.
 type program struct {
-	name, section, summary, description string
+	name, section, summary, description string // without a section, it has no man page and no completion
 }
 
 var (
@@ -43,10 +43,19 @@ var (
 		"kubeinit", "1", "kubeadm installer for Kubernetes clusters across sites",
 		"It builds and upgrades one cluster on servers in several sites, over SSH, from\nan inventory file. The sites are connected by Planetmesh.",
 	}
+	kubectlPlanet = program{
+		"kubectl-planet", "", "kubectl plug-in that runs experiments on an emulated network",
+		"It runs a workload under a Planet resource for each combination of parameters,\ncollects the results, and repeats an experiment from its archive.",
+	}
+	// planetAgent has an image, and is part of kubeinit's package.
+	planetAgent = program{name: "planet-agent", summary: "agent and controller of the Planet resource"}
 )
 
 // platform is a GOOS and a GOARCH.
 type platform struct{ os, arch string }
+
+// runsNodes reports whether Kubernetes has builds for the platform.
+func (p platform) runsNodes() bool { return p.os == "linux" && p.arch != "arm" }
 
 // archNames are Debian's and RPM's names of a GOARCH; arm is ARMv7.
 var archNames = map[string]struct{ deb, rpm string }{"amd64": {"amd64", "x86_64"}, "arm64": {"arm64", "aarch64"}, "arm": {"armhf", "armv7hl"}}
@@ -108,7 +117,7 @@ func (r *release) run(platforms []string, out string) error {
 				return err
 			}
 		}
-		if err := r.pack(kubeinit, p); err != nil {
+		if err := errors.Join(r.pack(kubeinit, p), r.pack(kubectlPlanet, p)); err != nil {
 			return err
 		}
 	}

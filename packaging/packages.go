@@ -82,7 +82,8 @@ func (r *release) nfpm(format nfpm.Packager, name string, prog program, arch str
 		add("", "/etc/meshd", contents.TypeDir, 0o755)
 		script := func(name string) string { return filepath.Join(r.source, "packaging", "scripts", name) }
 		info.Scripts = nfpm.Scripts{PostInstall: script("postinstall"), PreRemove: script("preremove"), PostRemove: script("postremove")}
-	} else {
+	}
+	if prog == kubeinit {
 		info.Recommends = []string{meshd.name} // which it uploads to hosts
 	}
 	var b bytes.Buffer

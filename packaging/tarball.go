@@ -28,12 +28,12 @@ func (r *release) tarball(prog program, p platform, files []file) error {
 		files = append(files, file{unitPath, 0o644, unit})
 	}
 	for _, host := range r.platforms {
-		if prog != kubeinit || host.os != "linux" || host.arch == "arm" { // Kubernetes has no 32-bit builds
+		if prog != kubeinit || !host.runsNodes() {
 			continue
 		}
 		agents := map[string]program{"meshd": meshd}
 		if host != p {
-			agents = map[string]program{"meshd-linux-" + host.arch: meshd, "kubeinit-linux-" + host.arch: kubeinit}
+			agents = map[string]program{"meshd-linux-" + host.arch: meshd, "kubeinit-linux-" + host.arch: kubeinit, "planet-agent-linux-" + host.arch: planetAgent}
 		}
 		for name, agent := range agents {
 			data, err := os.ReadFile(r.binary(agent, host))
