@@ -63,7 +63,7 @@ func openLending(ctx context.Context, s *session) (l *lending, err error) {
 func (l *lending) store(ctx context.Context, site string) error {
 	all, err := steps.Reservation(l.inv, l.hosts, *l.decisions, site)
 	if err == nil {
-		_, err = (&phase.Executor{Hosts: l.hosts, Command: "kubeinit invite"}).Apply(ctx, all)
+		_, err = (&phase.Executor{Hosts: l.hosts}).Apply(ctx, all)
 	}
 	return err
 }

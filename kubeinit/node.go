@@ -195,7 +195,7 @@ func (s *server) findPrograms(ctx context.Context, alone *inventory.Inventory, i
 // carryOut shows the plan of the steps and intro, asks, stores the settings and makes the changes. It
 // reports whether it began.
 func (s *server) carryOut(ctx context.Context, all []phase.Step, intro string) (began bool, err error) {
-	e := &phase.Executor{Hosts: s.hosts, Command: s.cmd.CommandPath()}
+	e := &phase.Executor{Hosts: s.hosts, Command: s.cmd.CommandPath(), Rollback: "kubeinit node leave"}
 	p, err := e.Plan(ctx, all)
 	if err != nil {
 		return false, err
@@ -216,10 +216,8 @@ func (s *server) carryOut(ctx context.Context, all []phase.Step, intro string) (
 		return false, err
 	}
 	e.Approve(p)
-	e.Events = func(ev phase.Event) {
-		if ev.Kind != phase.Unchanged || p.Changes() > 0 {
-			s.view.Event(ev)
-		}
+	if p.Changes() > 0 {
+		e.Events = s.view.Event
 	}
 	r, err := e.Apply(ctx, all)
 	if err != nil && !errors.Is(err, lent.ErrRefused) {

@@ -138,7 +138,7 @@ func (s *server) join(ctx context.Context, i *lent.Invitation) error {
 		s.warn("rolling this server back")
 		return errors.Join(err, s.rollBack(ctx))
 	}
-	return cli.Hint(err, "repeat the command to resume; kubeinit node leave rolls everything back")
+	return err
 }
 
 // spent reports whether the server may hold something that its invitation cannot give again.

@@ -75,7 +75,7 @@ func (n Node) check(c Cluster) error {
 	}
 	for _, p := range []netip.Prefix{c.PodSubnet, c.ServiceSubnet, c.SecondPods, c.SecondServices} {
 		for _, a := range []netip.Addr{n.Address, n.Second} {
-			if p.Contains(a) {
+			if p.Contains(a) && (p != c.PodSubnet || !n.InPodRange) {
 				errs = append(errs, fmt.Errorf("node %s: address %s is inside %s of the cluster", n.Name, a, p))
 			}
 		}

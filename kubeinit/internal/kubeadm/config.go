@@ -102,6 +102,8 @@ type Node struct {
 	// ResolvConf is the file with the name servers for its pods. Empty: the one that
 	// kubeadm chose on the first control plane, for all nodes.
 	ResolvConf string
+	// InPodRange says that Address is the first of the node's own pod range, which no pod gets.
+	InPodRange bool
 	// ConfigDir is a directory of files that override the kubelet's configuration; empty: none.
 	ConfigDir string
 }

@@ -65,7 +65,8 @@ func (i *Invitation) ID() string { return i.Token[:6] }
 // ErrRefused is in the error of an invitation that can never be used again.
 var ErrRefused = errors.New("the invitation is no longer valid")
 
-func refused(why string) error {
+// Refused returns an error that matches ErrRefused.
+func Refused(why string) error {
 	return cli.Hint(fmt.Errorf("%w: %s", ErrRefused, why), "ask the cluster's operator for a new one")
 }
 
@@ -74,7 +75,7 @@ func (i *Invitation) CheckExpiry(now time.Time) error {
 	if now.Before(i.Expires) {
 		return nil
 	}
-	return refused("it expired on " + i.Expires.Local().Format(cli.TimeLayout))
+	return Refused("it expired on " + i.Expires.Local().Format(cli.TimeLayout))
 }
 
 // Credentials are the key pairs of a kubelet: see certs.NodePairs.
@@ -169,7 +170,7 @@ func (r *Redeemer) requestTo(ctx context.Context, method string, server netip.Ad
 	case http.StatusOK:
 		return io.ReadAll(io.LimitReader(resp.Body, MaxInvitation))
 	case http.StatusUnauthorized, http.StatusForbidden, http.StatusNotFound: // the server caches a token for 10 s
-		return nil, refused("it was used or revoked, or has expired")
+		return nil, Refused("it was used or revoked, or has expired")
 	}
 	return nil, fmt.Errorf("%s: %s", server, resp.Status)
 }

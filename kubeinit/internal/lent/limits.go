@@ -70,6 +70,7 @@ func (r Resources) With(cpu, memory string) (Resources, error) {
 // kubeadm upgrade leaves alone. The name of the slice's drop-in sorts after those that the kubelet makes.
 const (
 	KubeletConfigDir = "/etc/kubeinit/kubelet.d"
+	kubeletLimits    = KubeletConfigDir + "/limits.conf"
 	sliceDropIn      = "/etc/systemd/system/kubepods.slice.d/99-kubeinit-limits.conf"
 	appliedFile      = stateDir + "/limits-applied"
 )
@@ -85,7 +86,7 @@ func LimitSteps(node string, limits, capacity Resources, after ...string) (phase
 	}
 	const header = "# written by kubeinit; change it with: kubeinit node limit\n"
 	var l phase.List
-	l.Add(phase.Prepare, node, "limits-kubelet", action.File{Path: KubeletConfigDir + "/limits.conf", Content: fmt.Appendf(nil,
+	l.Add(phase.Prepare, node, "limits-kubelet", action.File{Path: kubeletLimits, Content: fmt.Appendf(nil,
 		header+"apiVersion: kubelet.config.k8s.io/v1beta1\nkind: KubeletConfiguration\nsystemReserved: {cpu: \"%dm\", memory: \"%d\"}\nkubeReserved: {cpu: \"0\", memory: \"0\"}\n",
 		capacity.MilliCPU-limits.MilliCPU, capacity.Memory-limits.Memory)})
 	l.Add(phase.Prepare, node, "limits-slice", action.File{Path: sliceDropIn, Content: fmt.Appendf(nil,
@@ -129,9 +130,13 @@ func (e enforcement) Observe(ctx context.Context, h host.Host) ([]phase.Change, 
 	return []phase.Change{{What: e.String(), From: string(applied), To: e.limits.String()}}, nil
 }
 
-// Apply restarts the kubelet; pods keep running.
+// reloadScript restarts the kubelet, unless that has just joined with these limits: a restart would
+// interrupt its first pods.
+const reloadScript = "systemctl daemon-reload && { [ ! -e " + appliedFile + " ] && [ " + kubeletLimits + " -ot " + kube.KubeletConf + " ] || systemctl restart kubelet.service; }"
+
+// Apply has systemd and the kubelet read the limits; pods keep running.
 func (e enforcement) Apply(ctx context.Context, h host.Host, _ func(string)) error {
-	if _, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", "systemctl daemon-reload && systemctl restart kubelet.service"}}); err != nil {
+	if _, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", reloadScript}}); err != nil {
 		return err
 	}
 	if err := kube.Poll(ctx, time.Minute, func() error { return e.inKernel(ctx, h) }); err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/lent"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
@@ -111,11 +112,13 @@ func (m *membership) joinWithTicket(ctx context.Context, h host.Host) error {
 	if _, ended := errors.AsType[*host.ExitError](err); !ended {
 		return err
 	}
-	hint := "ask the cluster's operator for a new invitation"
-	if issuerUnreachable.MatchString(out.Stderr) {
-		hint = fmt.Sprintf("allow outbound UDP port %d, then repeat the command", meshPort)
+	switch {
+	case strings.Contains(out.Stderr, "ticket was refused"):
+		return lent.Refused("its mesh ticket was used or revoked, or has expired")
+	case issuerUnreachable.MatchString(out.Stderr):
+		return cli.Hint(err, fmt.Sprintf("allow outbound UDP port %d, then repeat the command", meshPort))
 	}
-	return cli.Hint(fmt.Errorf("cannot join the mesh with the invitation's ticket: %s", strings.TrimPrefix(firstLine(out.Stderr), "error: ")), hint)
+	return err
 }
 
 // IsMember reports whether a host has the state of a mesh member.

@@ -23,6 +23,8 @@ type Executor struct {
 	Parallel int
 	// Command is what goes on where a run stopped; empty means kubeinit apply.
 	Command string
+	// Rollback is the command that rolls a host back; empty means kubeinit reset HOST.
+	Rollback string
 	// Foreign selects the journal entries of other clusters, which Undo leaves in place. May be nil.
 	Foreign func(journal.Deed) bool
 

@@ -128,7 +128,8 @@ func (e *Executor) newFailure(s Step, err error, lines []string) Failure {
 	}
 	f.Tail = f.Tail[max(0, len(f.Tail)-tailLines):]
 	if f.Hint == "" {
-		f.Hint = fmt.Sprintf("%s resumes where this run stopped; kubeinit reset %s rolls back everything on that host", cmp.Or(e.Command, "kubeinit apply"), s.Host)
+		f.Hint = fmt.Sprintf("%s resumes where this run stopped; %s rolls back everything on that host",
+			cmp.Or(e.Command, "kubeinit apply"), cmp.Or(e.Rollback, "kubeinit reset "+s.Host))
 	}
 	return f
 }

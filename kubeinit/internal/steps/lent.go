@@ -54,7 +54,7 @@ func LentNode(in Input) ([]phase.Step, error) {
 	b.prepare(h)
 	b.proxy(h)
 	node := b.node(h)
-	node.ConfigDir, node.ResolvConf = lent.KubeletConfigDir, in.ResolvConf[h.Name]
+	node.ConfigDir, node.ResolvConf, node.InPodRange = lent.KubeletConfigDir, in.ResolvConf[h.Name], config.Node().InMesh()
 	c := &credentials{cluster: b.cluster, invited: func(ctx context.Context) (kubeadm.Discovery, error) {
 		pairs, err := lent.ReadCredentials(ctx, in.Hosts[h.Name])
 		return kubeadm.Discovery{CA: o.Settings.CA, File: kube.ConfigFile("discovery"), Client: pairs.Client}, err
