@@ -45,6 +45,12 @@ func (n Node) Down() bool {
 	return c.Status == "Unknown"
 }
 
+// LentLabel has the value "true" on nodes that their owners lend.
+const LentLabel = "planetmesh/lent"
+
+// Lent reports whether the node has LentLabel.
+func (n Node) Lent() bool { return n.Metadata.Labels[LentLabel] != "" }
+
 // Taint is a taint of a Node.
 type Taint struct {
 	Key       string `json:"key"`

@@ -86,14 +86,28 @@ func (a *Client) Rollout(ctx context.Context, name string) (Rollout, error) {
 		return Rollout{Outdated: true}, nil // the counts are of the previous rollout
 	}
 	if s.Status.NumberUnavailable > 0 {
-		nodes, err := List[Node](ctx, a, "nodes")
-		if err != nil {
+		if r.Down, err = a.countDown(ctx, name); err != nil {
 			return r, err
 		}
-		r.Down = len(slices.DeleteFunc(nodes, func(n Node) bool { return !n.Down() }))
 	}
 	r.Outdated, r.Starting = r.Updated < s.Status.DesiredNumberScheduled-r.Down, max(0, s.Status.NumberUnavailable-r.Down)
 	return r, nil
+}
+
+// countDown counts the nodes that a rollout does not wait for: those that are down, and lent nodes without a
+// ready pod. Only its owner can give such a node an image that is in no registry.
+func (a *Client) countDown(ctx context.Context, name string) (down int, err error) {
+	nodes, err := List[Node](ctx, a, "nodes")
+	var pods []Pod
+	if slices.ContainsFunc(nodes, Node.Lent) {
+		pods, err = List[Pod](ctx, a, "pods", "-n", "kube-system", "-l", "k8s-app="+name)
+	}
+	for _, n := range nodes {
+		if n.Down() || n.Lent() && !slices.ContainsFunc(pods, func(p Pod) bool { return p.Spec.NodeName == n.Metadata.Name && p.Status.Conditions.Ready() }) {
+			down++
+		}
+	}
+	return down, err
 }
 
 // WaitRollout waits until a DaemonSet in kube-system has its new pod on every node that is up, for

@@ -15,11 +15,12 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 )
 
 // Label has the value "true" on lent nodes.
-const Label = "planetmesh/lent"
+const Label = kube.LentLabel
 
 // format is the version of the JSON forms of this package.
 const format = 1

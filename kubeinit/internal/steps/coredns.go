@@ -31,7 +31,8 @@ func (b *Builder) ZoneLocalDNS() phase.Action {
 }
 
 // CoreDNS asks for as many replicas as there are sites, at least two, spread over the zones. The
-// constraint is a preference, so that the replica of a site that is down runs elsewhere.
+// constraint is a preference, so that the replica of a site that is down runs elsewhere. No replica runs on a
+// lent node, whose owner could then answer the queries of other nodes.
 func (b *Builder) CoreDNS() phase.Action {
 	sites := map[string]bool{}
 	for _, h := range b.in.Inventory.Nodes() {
@@ -40,6 +41,9 @@ func (b *Builder) CoreDNS() phase.Action {
 	// The pods that a rollout replaces must not count, neither here nor in kubeadm's anti-affinity:
 	// they are on the first control plane, and would keep new ones out of its site.
 	selector, sameRevision := map[string]any{"matchLabels": map[string]any{"k8s-app": "kube-dns"}}, []string{"pod-template-hash"}
+	notLent := map[string]any{"requiredDuringSchedulingIgnoredDuringExecution": map[string]any{"nodeSelectorTerms": []any{
+		map[string]any{"matchExpressions": []any{map[string]any{"key": kube.LentLabel, "operator": "DoesNotExist"}}},
+	}}}
 	return &objects{api: b.api, name: "CoreDNS in every site", amends: kube.CoreDNS, text: kube.JSON(map[string]any{
 		"apiVersion": "apps/v1", "kind": "Deployment",
 		"metadata": map[string]any{"name": "coredns", "namespace": "kube-system"},
@@ -50,7 +54,7 @@ func (b *Builder) CoreDNS() phase.Action {
 					"maxSkew": 1, "topologyKey": kubeadm.ZoneLabel, "whenUnsatisfiable": "ScheduleAnyway",
 					"labelSelector": selector, "matchLabelKeys": sameRevision,
 				}},
-				"affinity": map[string]any{"podAntiAffinity": map[string]any{"preferredDuringSchedulingIgnoredDuringExecution": []any{map[string]any{
+				"affinity": map[string]any{"nodeAffinity": notLent, "podAntiAffinity": map[string]any{"preferredDuringSchedulingIgnoredDuringExecution": []any{map[string]any{
 					"weight":          100,
 					"podAffinityTerm": map[string]any{"topologyKey": "kubernetes.io/hostname", "labelSelector": selector, "matchLabelKeys": sameRevision},
 				}}}},
@@ -122,7 +126,7 @@ type dnsPlacement struct {
 // takesDNS reports whether CoreDNS can be scheduled on a node. The tolerations are kubeadm's
 // (phases/addons/dns/manifests.go).
 func takesDNS(n kube.Node) bool {
-	return n.Status.Conditions.Ready() && !n.Spec.Unschedulable && !slices.ContainsFunc(n.Spec.Taints, func(t kube.Taint) bool {
+	return n.Status.Conditions.Ready() && !n.Spec.Unschedulable && !n.Lent() && !slices.ContainsFunc(n.Spec.Taints, func(t kube.Taint) bool {
 		return t.Effect != "PreferNoSchedule" && t.Key != "CriticalAddonsOnly" && taintID(t) != taintID(controlPlaneTaint)
 	})
 }
