@@ -18,7 +18,11 @@ const maxFlows = 4096
 // flowsBetween returns flows from SRC to DST that together meet every rule of a policy that applies between them.
 // Overlay addresses are used only if the routes of the two have no address family in common.
 func flowsBetween(s ctl.Status, policy, src, dst string) (flows []overlay.Flow, _ error) {
-	edges := ruleEdges(policy)
+	var routes []netip.Prefix
+	for _, r := range s.Routes {
+		routes = append(routes, r.Prefix)
+	}
+	edges := overlay.PolicyBoundaries(policy, routes...)
 	sources, sourceGateways, badSource := hostAddresses(s, edges, src)
 	destinations, destinationGateways, badDestination := hostAddresses(s, edges, dst)
 	if err := errors.Join(badSource, badDestination); err != nil {
@@ -42,31 +46,6 @@ func flowsBetween(s ctl.Status, policy, src, dst string) (flows []overlay.Flow, 
 	return nil, cli.Hint(fmt.Errorf("%s and %s have no address family in common", src, dst), "meshd routes lists the prefixes of each site")
 }
 
-// ruleEdges returns the addresses at which a verdict may change: the first of each prefix in a policy, and the first after it.
-func ruleEdges(policy string) (edges []netip.Addr) {
-	for line := range strings.Lines(policy) {
-		rule, _, _ := strings.Cut(line, "#")
-		for word := range strings.FieldsSeq(rule) {
-			if addr, err := netip.ParseAddr(word); err == nil {
-				edges = append(edges, addr, addr.Next())
-			} else if p, err := netip.ParsePrefix(word); err == nil {
-				edges = append(edges, p.Addr(), firstAfter(p))
-			}
-		}
-	}
-	return edges
-}
-
-// firstAfter returns the address after the last of a prefix, or the zero value.
-func firstAfter(p netip.Prefix) netip.Addr {
-	b := p.Addr().AsSlice()
-	for bit := p.Bits(); bit < 8*len(b); bit++ {
-		b[bit/8] |= 0x80 >> (bit % 8)
-	}
-	last, _ := netip.AddrFromSlice(b)
-	return last.Next()
-}
-
 // hostAddresses returns an address as it is. For a name it returns the first host address of each route of the site,
 // the edges within those, and the overlay addresses of its gateways.
 func hostAddresses(s ctl.Status, edges []netip.Addr, word string) (hosts, overlays []netip.Addr, _ error) {
@@ -78,9 +57,8 @@ func hostAddresses(s ctl.Status, edges []netip.Addr, word string) (hosts, overla
 		return nil, nil, err
 	}
 	var own []netip.Prefix
-	edges = slices.Clone(edges)
 	for _, r := range s.Routes {
-		if edges = append(edges, r.Prefix.Addr(), firstAfter(r.Prefix)); r.Site == site {
+		if r.Site == site {
 			own = append(own, r.Prefix)
 		}
 	}

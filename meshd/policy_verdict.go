@@ -121,9 +121,9 @@ func flowsToTest(cmd *cobra.Command, client *ctl.Client, draft *ctl.Text, src, d
 		return nil, err
 	}
 	src, dst = inMesh(cmd.ErrOrStderr(), s.Self.Map, src), inMesh(cmd.ErrOrStderr(), s.Self.Map, dst)
-	from, srcIsName := netip.ParseAddr(src)
-	to, dstIsName := netip.ParseAddr(dst)
-	if srcIsName == nil && dstIsName == nil {
+	from, srcErr := netip.ParseAddr(src)
+	to, dstErr := netip.ParseAddr(dst)
+	if srcErr == nil && dstErr == nil {
 		return []overlay.Flow{{From: from, To: to}}, nil
 	}
 	if draft == nil {

@@ -3,9 +3,11 @@ package overlay
 import (
 	"context"
 	"net/netip"
+	"slices"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/acl"
+	"github.com/planetmesh/planetmesh/overlay/internal/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/measure"
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/policy"
@@ -77,4 +79,24 @@ func (t *Trust) Judge(ctx context.Context, f Flow) (Verdict, error) {
 func (t *Trust) TryPolicy(file, text string, f Flow) (Verdict, error) {
 	verdict, err := t.m.acl.Try(file, text, peerapi.Flow(f))
 	return Verdict(verdict), err
+}
+
+// PolicyBoundaries returns the addresses at which the verdict of an ACL may change: the first of each prefix that a
+// rule or one of routes names, and the first after it. A text with syntax errors has none of its own.
+func PolicyBoundaries(text string, routes ...netip.Prefix) (boundaries []netip.Addr) {
+	rules, _ := policy.Parse("", text) // CheckPolicy and TryPolicy report them
+	prefixes := slices.Clone(routes)
+	for _, r := range rules {
+		prefixes = append(prefixes, r.From.Prefix, r.To.Prefix)
+	}
+	for _, p := range prefixes {
+		if !p.IsValid() {
+			continue
+		}
+		boundaries = append(boundaries, p.Addr())
+		if after := cidr.Last(p).Next(); after.IsValid() {
+			boundaries = append(boundaries, after)
+		}
+	}
+	return boundaries
 }

@@ -51,3 +51,13 @@ func Within[T any](p netip.Prefix, sorted []T, addr func(T) netip.Addr) []T {
 	}
 	return sorted[first:end]
 }
+
+// Last returns the last address of a valid prefix.
+func Last(p netip.Prefix) netip.Addr {
+	b := p.Addr().AsSlice()
+	for bit := p.Bits(); bit < 8*len(b); bit++ {
+		b[bit/8] |= 0x80 >> (bit % 8)
+	}
+	last, _ := netip.AddrFromSlice(b)
+	return last
+}

@@ -7,6 +7,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/cidr"
 )
 
 // natChain is a foreign base chain of type nat.
@@ -51,14 +53,10 @@ func masqueraded(chains []natChain, d Desired, link string) []netip.Prefix {
 // lastHost is an address that a guest may have. Hosts tend to have the first ones
 // themselves, and rules about them.
 func lastHost(p netip.Prefix) netip.Addr {
-	b := p.Addr().As4()
-	for bit := p.Bits(); bit < 32; bit++ {
-		b[bit/8] |= 0x80 >> (bit % 8)
-	}
 	if p.Bits() < 31 {
-		b[3]-- // the last one is for all
+		return cidr.Last(p).Prev() // the last one is for all
 	}
-	return netip.AddrFrom4(b)
+	return cidr.Last(p)
 }
 
 // then is where a packet goes after a rule.

@@ -6,6 +6,8 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/cidr"
 )
 
 // The mapping comes before all other NAT, because the first chain that translates decides. Destinations are
@@ -55,10 +57,8 @@ func mapGuard(link string, d Desired, priority nftables.ChainPriority) []chainRu
 // mapTo translates an address to the one with the same host bits in p.
 func mapTo(p netip.Prefix, f field, kind expr.NATType) []expr.Any {
 	network := p.Addr().AsSlice()
-	host := make([]byte, len(network))
-	for bit := p.Bits(); bit < p.Addr().BitLen(); bit++ {
-		host[bit/8] |= 0x80 >> (bit % 8)
-	}
+	zero, _ := netip.AddrFromSlice(make([]byte, len(network)))
+	host := cidr.Last(netip.PrefixFrom(zero, p.Bits())).AsSlice()
 	return []expr.Any{
 		loadAddress(familyOf(p), f),
 		&expr.Bitwise{SourceRegister: 1, DestRegister: 1, Len: uint32(len(network)), Mask: host, Xor: network},
