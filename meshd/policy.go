@@ -82,7 +82,7 @@ func replacePolicy(t *target, next ctl.Text) (change, error) {
 	same := now.By != "" && now.Text == plaintext.Typed(next.Text)
 	return change{
 		effects: append(policyDiff(now.Text, next.Text),
-			fmt.Sprintf("This replaces the policy of all sites of %s. Established connections are kept.", now.Organisation),
+			fmt.Sprintf("This replaces the policy of all sites of %s. Established connections that it denies stop.", now.Organisation),
 			when(strings.TrimSpace(next.Text) == "", "It has no rules: every connection from the mesh will be allowed.")),
 		act: func() error {
 			_, err := ctl.SetPolicy.Do(ctx, t.client, next)
