@@ -155,6 +155,9 @@ type Config struct {
 	// those of the mesh. It needs DeviceTUN, without KeepHost.
 	Map PrefixMap
 
+	// Routing exchanges routes with a routing daemon on this host.
+	Routing Routing
+
 	// Names are the host names that this gateway publishes for its site. DNS.Publish changes them later.
 	Names Names
 
@@ -261,7 +264,7 @@ func (c Config) Validate() error {
 		}
 	}
 	errs = append(errs, validateRoutes(c.Routes), c.Offload.check(), validatePaths(c.Paths))
-	errs = append(errs, c.Names.settings().Validate(), c.checkMap())
+	errs = append(errs, c.Names.settings().Validate(), c.checkMap(), c.checkRouting())
 	for _, p := range c.Accept {
 		if !p.IsValid() || p != p.Masked() {
 			invalid("accept %v: want a prefix without host bits", p)

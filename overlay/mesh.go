@@ -172,6 +172,7 @@ func (m *Mesh) start() {
 		{"introduce over tls", m.introducer.RunTLS},
 		{"uplink failover", m.uplinks.Run},
 		{"handover", m.site.Run},
+		{"route export", m.site.RunExport},
 		{"failure reports", m.site.ReportFailures},
 		{"memberlist join", m.broadcaster.Run},
 		{"deferred records", m.registry.Run},

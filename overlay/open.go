@@ -144,6 +144,7 @@ func (m *Mesh) open(ctx context.Context) (err error) {
 	if err := m.membership.Resume(); err != nil {
 		return err
 	}
+	m.reconciler.Learn()
 	if err := m.publisher.PublishFirst(); err != nil {
 		return err
 	}
@@ -276,7 +277,7 @@ func (m *Mesh) buildTransports() (err error) {
 
 func (m *Mesh) openHost() (router.Host, error) {
 	return router.Open(router.Config{
-		Report: m.report, Port: m.port, LANs: m.lans, Listener: events{m}, Map: m.cfg.Map.table(),
+		Report: m.report, Port: m.port, LANs: m.lans, Listener: events{m}, Map: m.cfg.Map.table(), Distance: m.cfg.Routing.Distance,
 		TUN: m.cfg.Device == DeviceTUN, Interface: m.cfg.Interface, KeepHost: m.cfg.KeepHost, Adopt: m.datapath.Adopted,
 		Virtual: m.cfg.ListenPacket != nil, LocalAddrs: m.cfg.LocalAddrs, Dir: stateDir(m.cfg.Store), Files: m.fds,
 	})
@@ -325,11 +326,13 @@ func (m *Mesh) buildServices(last lastRun) {
 		Routes: recordRoutes(cfg.Routes), Relay: cfg.Relaying.limits(), Preshares: preshares, Software: cfg.Software, Metered: cfg.Metered,
 		CarriesData: cfg.Device != DeviceNone || m.hooks.Device != nil,
 		Names:       e.namesDigest,
-		ECN:         cfg.Datapath != DatapathWireGuardGo,
+
+		LearnedPriority: cfg.Routing.Priority,
+		ECN:             cfg.Datapath != DatapathWireGuardGo,
 	})
 	m.site = failover.New(failover.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Publisher: m.publisher, LANs: m.lans, Host: m.host, Listener: e,
-		Started: m.started, Drained: last.drained,
+		Started: m.started, Drained: last.drained, Redistribute: cfg.Routing.Redistribute, Adopted: m.datapath.Adopted,
 	})
 	m.introducer = introduce.New(introduce.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Port: m.port, Prober: m.prober, Streams: m.streams,
@@ -340,6 +343,7 @@ func (m *Mesh) buildServices(last lastRun) {
 	m.reconciler = reconcile.New(reconcile.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Prober: m.prober, Host: m.host, LANs: m.lans, Device: m.device,
 		Discovery: m.discovery, Publisher: m.publisher, Listener: e, MTU: cfg.MTU, Accept: cfg.Accept, Adopted: m.datapath.Adopted,
+		Exports: m.site.Exports, Learn: cfg.Routing.Learn,
 	})
 	m.acl = acl.New(acl.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Reconciler: m.reconciler, Membership: m.membership,

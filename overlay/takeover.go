@@ -11,6 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/announce"
 	"github.com/planetmesh/planetmesh/overlay/internal/fdset"
 	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
@@ -58,7 +59,8 @@ const (
 func (m *Mesh) saveTakeover() error {
 	s := takeoverState{
 		Version: takeoverVersion, Gateway: m.self.ID.String(), Interface: m.cfg.Interface, Datapath: m.cfg.Datapath, KeepHost: m.cfg.KeepHost,
-		Routes: m.Routes(), LAN: convert(m.reconciler.LANRoutes(), func(r hostnet.LANRoute) takeoverRoute { return takeoverRoute(r) }),
+		Routes: convert(m.publisher.Configured(), func(r record.Route) Route { return Route(r) }),
+		LAN:    convert(m.reconciler.LANRoutes(), func(r hostnet.LANRoute) takeoverRoute { return takeoverRoute(r) }),
 	}
 	for _, p := range m.reconciler.Desired().Peers {
 		if m.peers.Alive(p.ID) {

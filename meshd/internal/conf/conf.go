@@ -51,6 +51,7 @@ type Config struct {
 	Announce                 []overlay.Route    // nil means all that is granted, empty means nothing
 	Accept                   []netip.Prefix     // nil means all that is authorised
 	Map                      overlay.PrefixMap  // LANs that have other prefixes in the mesh
+	Routing                  overlay.Routing    // exchange of routes with a routing daemon
 	OpenVPN                  []OpenVPN          // routers attached to this gateway
 	WireGuard                []WireGuard        // plain WireGuard peers
 	Proxies                  Proxies            // for device netstack
@@ -155,6 +156,7 @@ func (c *Config) Overlay() overlay.Config {
 		Routes:        c.Announce,
 		Accept:        c.Accept,
 		Map:           c.Map,
+		Routing:       c.Routing,
 		KeepHost:      c.KeepHost,
 		PortMapping:   c.PortMapping,
 		Paths:         c.Paths,

@@ -57,6 +57,7 @@ func (p *parser) config(c *Config, root *yaml.Node) {
 		yamldoc.Optional("announce", func(n *yaml.Node, f string) { c.Announce = p.routes(n, f) }),
 		yamldoc.Optional("accept", func(n *yaml.Node, f string) { c.Accept = p.accept(n, f) }),
 		yamldoc.Optional("map", p.prefixMap(&c.Map)),
+		yamldoc.Optional("routing", p.routing(&c.Routing)),
 		yamldoc.Optional("dns", p.dns(&c.DNS)),
 		yamldoc.Optional("openvpn", func(n *yaml.Node, f string) { attachments = p.openvpn(n, f) }),
 		yamldoc.Optional("wireguard", func(n *yaml.Node, f string) { peers = p.wireguard(n, f) }),
@@ -100,6 +101,7 @@ func (p *parser) config(c *Config, root *yaml.Node) {
 		c.WireGuard = append(c.WireGuard, w.WireGuard)
 	}
 	p.checkMap(c)
+	p.checkRouting(c)
 }
 
 func (p *parser) offload(out *overlay.Offload) yamldoc.Read {

@@ -119,6 +119,7 @@ func needRestart(old, next *conf.Config) []string {
 		{"metrics", old.Metrics, next.Metrics},
 		{"keepHost", old.KeepHost, next.KeepHost},
 		{"map", old.Map, next.Map},
+		{"routing", old.Routing, next.Routing},
 		{"log.format", old.Log.Format, next.Log.Format},
 	} {
 		if !reflect.DeepEqual(setting.a, setting.b) {

@@ -59,6 +59,8 @@ type Config struct {
 	Metered     bool              // the uplink is paid by volume
 	Software    string
 	Names       func() [32]byte // returns record.Record.Names; may be nil
+
+	LearnedPriority uint16 // of the routes that Learn finds
 }
 
 // Publisher keeps this gateway's record up to date. Safe for concurrent use.
@@ -70,7 +72,8 @@ type Publisher struct {
 
 	mu        sync.Mutex // guards all below and cfg.Sequence
 	routes    []record.Route
-	allGrants bool // routes follow the grant
+	learned   []record.Route // see Learn
+	allGrants bool           // routes follow the grant
 	published *record.Record
 	duplicate duplicateDetector
 	exclusion Exclusion

@@ -22,8 +22,21 @@ func CheckGranted(self *state.Identity, routes []record.Route) error {
 	return nil
 }
 
-// Routes returns the announced routes with their configured priorities.
+// Routes returns the announced routes, configured and learned, with their configured priorities.
 func (p *Publisher) Routes() []record.Route {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	routes := slices.Clone(p.routes)
+	for _, r := range p.learned { // the configured ones may have changed since Learn
+		if len(routes) < record.MaxRoutes && !covers(p.routes, r.Prefix) {
+			routes = append(routes, r)
+		}
+	}
+	return routes
+}
+
+// Configured is Routes without the learned ones.
+func (p *Publisher) Configured() []record.Route {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return slices.Clone(p.routes)
@@ -60,10 +73,12 @@ func (p *Publisher) RoutesChanged() {
 func (p *Publisher) SetPriority(which func(netip.Prefix) bool, priority uint16) (changed []netip.Prefix) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	for i, r := range p.routes {
-		if which(r.Prefix) {
-			p.allGrants, p.routes[i].Priority = false, priority
-			changed = append(changed, r.Prefix)
+	for _, routes := range [][]record.Route{p.routes, p.learned} {
+		for i, r := range routes {
+			if which(r.Prefix) {
+				p.allGrants, routes[i].Priority = false, priority
+				changed = append(changed, r.Prefix)
+			}
 		}
 	}
 	return changed
@@ -86,7 +101,8 @@ func (p *Publisher) followGrant(before []netip.Prefix) {
 	if p.allGrants {
 		p.routes = routesTo(granted)
 	}
-	p.routes = slices.DeleteFunc(p.routes, func(r record.Route) bool { return !cidr.CoveredBy(r.Prefix, granted) })
+	outside := func(r record.Route) bool { return !cidr.CoveredBy(r.Prefix, granted) }
+	p.routes, p.learned = slices.DeleteFunc(p.routes, outside), slices.DeleteFunc(p.learned, outside)
 	p.mu.Unlock()
 	c := p.cfg.Self.Certificate()
 	p.cfg.Report.Log.Info("grant changed", "routes", granted)

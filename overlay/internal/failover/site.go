@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/announce"
@@ -42,14 +43,17 @@ type Config struct {
 	Host      interface{ WithdrawOwnAddresses() } // router.Host
 	Listener  Listener
 
-	Started time.Time // of this run, by the wall clock
-	Drained bool      // the result of LoadDrained
+	Started      time.Time // of this run, by the wall clock
+	Redistribute bool      // see Exports
+	Adopted      bool      // the data path of the last run has kept forwarding
+	Drained      bool      // the result of LoadDrained
 }
 
 // Site is this gateway's view of the gateways of its site. Safe for concurrent use.
 type Site struct {
 	cfg      Config
 	down     chan trust.GatewayID // gateways of this site whose failure is to be reported
+	probed   atomic.Bool          // the other gateways of this site have had time to answer
 	draining sync.Mutex           // held from the write of fileDrained until the record is published
 }
 
@@ -60,6 +64,7 @@ const pendingReports = 4
 func New(cfg Config) *Site {
 	s := &Site{cfg: cfg, down: make(chan trust.GatewayID, pendingReports)}
 	s.markDrained(cfg.Drained)
+	cfg.LANs.SetIsolated(cfg.Redistribute && !cfg.Adopted)
 	return s
 }
 
@@ -80,13 +85,19 @@ func (s *Site) Active(prefix netip.Prefix) string {
 }
 
 // eligible reports whether other sites use this gateway if its priority is the best.
-func (s *Site) eligible() bool {
-	self := s.cfg.Self
-	if self.Now().Sub(s.cfg.Started) < holdDown {
-		if _, err := self.Store.Load(fileHandedOver); err != nil {
-			return false
-		}
+func (s *Site) eligible() bool { return !s.heldDown() && s.reachesOtherSite() }
+
+// heldDown reports whether peers avoid this gateway because it may have crashed.
+func (s *Site) heldDown() bool {
+	if s.cfg.Self.Now().Sub(s.cfg.Started) >= holdDown {
+		return false
 	}
+	_, err := s.cfg.Self.Store.Load(fileHandedOver)
+	return err != nil
+}
+
+func (s *Site) reachesOtherSite() bool {
+	self := s.cfg.Self
 	return slices.ContainsFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
 		return r.ID != self.ID && r.Chain.Certificate.Site != self.Certificate().Site && s.cfg.Peers.Alive(r.ID)
 	})

@@ -27,6 +27,8 @@ type Facts struct {
 	// IPv6 is false if the host has no IPv6 or has it switched off, for all
 	// interfaces or for the overlay interface.
 	IPv6 bool
+	// Distance is that of Config.
+	Distance uint8
 }
 
 // Interface is a network interface of the host.
@@ -144,7 +146,7 @@ func isDynamic(protocol int) bool {
 // Collision returns what on this host a route for p through the overlay would
 // collide with: a network of an address of this host that is p or has p inside,
 // a next hop inside p that no longer route leads to, or a route for exactly p
-// whose metric is not above RouteMetric. Networks and routes inside p do not
+// whose metric is not above ours. Networks and routes inside p do not
 // collide: the longest prefix wins, so they stay as they are. Default routes,
 // shorter routes and backup routes do not collide either, nor do the overlay's
 // own addresses, nor the routes of routing daemons (see Preferred).
@@ -160,10 +162,26 @@ func (f Facts) Preferred(p netip.Prefix) (HostRoute, bool) {
 	return f.rival(p, func(r HostRoute) bool { return isDynamic(r.Protocol) })
 }
 
+// Learned returns up to limit destinations within p that a routing daemon has a route to, outside of the overlay and
+// not within each other. Its blackhole and unreachable routes do not count.
+func (f Facts) Learned(p netip.Prefix, limit int) (found []netip.Prefix) {
+	for r := range f.Routes.Within(p) {
+		if !isDynamic(r.Protocol) || len(found) > 0 && cidr.Covers(found[len(found)-1], r.Prefix) {
+			continue
+		}
+		if i, ok := f.Interface(r.Interface); ok && !i.Ours && !i.Loopback {
+			if found = append(found, r.Prefix); len(found) == limit {
+				break
+			}
+		}
+	}
+	return found
+}
+
 // rival returns the best route of some kind for exactly p, if it wins over ours.
 func (f Facts) rival(p netip.Prefix, kind func(HostRoute) bool) (HostRoute, bool) {
 	for _, r := range f.Routes.to(p.Masked()) {
-		if r.Metric <= RouteMetric && r.Protocol != ProtocolKernel && isSpecific(r) && kind(r) {
+		if r.Metric <= overlayMetric(f.Distance) && r.Protocol != ProtocolKernel && isSpecific(r) && kind(r) {
 			return r, true
 		}
 	}
@@ -234,7 +252,7 @@ func (f Facts) collides(r Route) (HostRoute, bool) {
 		}
 	}
 	for _, h := range f.Routes.to(r.Prefix) {
-		if h.Metric <= RouteMetric && !isDynamic(h.Protocol) && !f.ours(h.Interface) {
+		if h.Metric <= overlayMetric(f.Distance) && !isDynamic(h.Protocol) && !f.ours(h.Interface) {
 			return h, true
 		}
 	}

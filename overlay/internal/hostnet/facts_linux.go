@@ -27,7 +27,7 @@ func (h *Host) Facts() (Facts, error) {
 }
 
 func (h *Host) facts() (Facts, error) {
-	f := Facts{IPv6: h.sys.ipv6(h.cfg.Link), Bypass: h.bypass}
+	f := Facts{IPv6: h.sys.ipv6(h.cfg.Link), Bypass: h.bypass, Distance: h.cfg.Distance}
 	links, err := retry(h.nl.LinkList)
 	if err != nil {
 		return Facts{}, fmt.Errorf("list interfaces: %w", err)

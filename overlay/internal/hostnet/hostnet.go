@@ -75,11 +75,30 @@ import (
 // 84, 99, 186–189, 192) nor by iproute2's rt_protos, nor by FRRouting (186–198).
 const RouteProtocol = 109
 
-// RouteMetric is the metric of every route of ours. It is above what people and
+// RouteMetric is the metric of every route of ours, without Config.Distance. It is above what people and
 // programs give routes without a thought (0 for IPv4, 1024 for IPv6, which is
 // the kernel's IP6_RT_PRIO_USER; 100 to 1024 by network managers), so that a
 // route typed by an operator wins over ours.
 const RouteMetric = 2048
+
+// MaxDistance bounds Config.Distance, so that the metric fits an int of 32 bits.
+const MaxDistance = 127
+
+// distanceShift is where FRRouting reads the administrative distance in the metric of a kernel route (its manual,
+// Zebra, Administrative Distance).
+const distanceShift = 24
+
+// overlayMetric is the metric of the routes through the overlay interface.
+func overlayMetric(distance uint8) int { return int(distance)<<distanceShift | RouteMetric }
+
+// exportHop is the next hop of a route with Export. No packet goes there, because the overlay interface has no link
+// layer. Of a kernel route's attributes, it is the only one that the filters of both FRRouting and BIRD can match.
+func exportHop(p netip.Prefix) netip.Addr {
+	if p.Addr().Is4() {
+		return netip.MustParseAddr("169.254.0.109")
+	}
+	return netip.MustParseAddr("fe80::109")
+}
 
 // minMTU and maxMTU bound Desired.MTU: 576 is what every IPv4 host must be able
 // to receive (RFC 791, section 3.1), 65535 the largest IP packet.
@@ -130,6 +149,8 @@ type Config struct {
 	// Keep takes over what an earlier run left on the interface, if that is still the same:
 	// addresses, routes and settings stay as they are until Apply.
 	Keep bool
+	// Distance is the top byte of the metric of the routes through the overlay interface, up to MaxDistance.
+	Distance uint8
 	// AllowFullDisk changes the host even if the disk has no space for the journal. Close
 	// still undoes the changes; the next Open after a crash does not.
 	AllowFullDisk bool
@@ -211,6 +232,8 @@ type Route struct {
 	// Guest says that Prefix is one host that has an address of a LAN and is not in
 	// it, as a phone that calls from outside: the route may be a part of that network.
 	Guest bool
+	// Export marks the route for redistribution by a routing daemon (docs/routing.md).
+	Export bool
 }
 
 // LANRoute is a prefix that is reached through a host of a LAN. The interface

@@ -562,7 +562,7 @@ func TestFactsAreThoseOfTheHost(t *testing.T) {
 		t.Fatal(err)
 	}
 	var routes []string
-	for r := range f.Routes.All() {
+	for r := range f.Routes.all() {
 		if !r.Prefix.Addr().IsLinkLocalUnicast() && !r.Prefix.Addr().IsMulticast() {
 			routes = append(routes, r.String())
 		}

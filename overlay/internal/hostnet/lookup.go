@@ -38,7 +38,7 @@ func (r HostRoute) DeleteCommand() string {
 // Overrides returns the longest route of this host to addr that wins over a route for p through the overlay.
 func (f Facts) Overrides(addr netip.Addr, p netip.Prefix) (HostRoute, bool) {
 	for r := range f.Routes.Covering(cidr.Host(addr)) {
-		if bits := r.Prefix.Bits(); (bits > p.Bits() || bits == p.Bits() && r.Metric <= RouteMetric) && !f.ours(r.Interface) {
+		if bits := r.Prefix.Bits(); (bits > p.Bits() || bits == p.Bits() && r.Metric <= overlayMetric(f.Distance)) && !f.ours(r.Interface) {
 			return r, true
 		}
 	}

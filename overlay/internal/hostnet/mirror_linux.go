@@ -49,12 +49,14 @@ func (h *Host) SetScope(prefixes []netip.Prefix) {
 	if slices.Equal(prefixes, m.scoped) {
 		return
 	}
+	m.scoped = slices.Clone(prefixes)
 	scope := new(bart.Lite)
 	for _, p := range prefixes {
 		scope.Insert(p)
 	}
-	m.scope.Store(scope)
-	m.scoped, m.listed = slices.Clone(prefixes), time.Time{}
+	if before := m.scope.Swap(scope); before == nil || !before.Equal(scope) {
+		m.listed = time.Time{}
+	}
 }
 
 // reads reports whether a foreign route belongs into the copy.
@@ -159,7 +161,7 @@ func (m *mirror) apply(message netlinkMessage) bool {
 		return true
 	}
 	replaces := message.kind == unix.RTM_NEWROUTE && message.flags&unix.NLM_F_REPLACE != 0
-	if r.protocol == RouteProtocol || replaces && (r.metric == RouteMetric || r.metric >= guardMetrics) {
+	if r.protocol == RouteProtocol || replaces && (r.metric%(1<<distanceShift) == RouteMetric || r.metric >= guardMetrics) {
 		clear(m.own)
 	}
 	all := m.foreign.to(r.prefix)

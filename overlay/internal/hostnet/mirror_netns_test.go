@@ -82,7 +82,7 @@ func TestMirrorFollowsTheKernel(t *testing.T) {
 				}
 			}
 		}
-		if diff := cmp.Diff(slices.Collect(NewRouteTable(want...).All()), slices.Collect(got.All()), cmpopts.EquateComparable(HostRoute{})); diff != "" {
+		if diff := cmp.Diff(slices.Collect(NewRouteTable(want...).all()), slices.Collect(got.all()), cmpopts.EquateComparable(HostRoute{})); diff != "" {
 			t.Fatalf("%s (-kernel +copy):\n%s", step.command, diff)
 		}
 	}

@@ -36,7 +36,7 @@ func (h *Host) applyRoutes(l netlink.Link, wanted []Route) error {
 	for _, r := range have {
 		p := prefixOf(r.Dst, r.Family)
 		_, twice := present[p]
-		if _, ok := want[p]; ok && r.Priority == RouteMetric && !twice {
+		if _, ok := want[p]; ok && r.Priority == overlayMetric(h.cfg.Distance) && !twice {
 			present[p] = r
 			continue
 		}
@@ -56,45 +56,47 @@ func (h *Host) applyRoutes(l netlink.Link, wanted []Route) error {
 // in the meantime makes it fail. Changing replaces the route in one step, so that no packet goes
 // elsewhere.
 func (h *Host) ensureRoute(l netlink.Link, r Route, old netlink.Route, exists bool) error {
-	next := kernelRoute(l, r)
+	next := kernelRoute(l, r, overlayMetric(h.cfg.Distance))
 	if exists {
 		if sameRoute(old, next) {
 			return nil
 		}
 		if err := h.nl.RouteReplace(&next); err != nil {
-			return routeError("change", r, err)
+			return routeError("change", r, next.Priority, err)
 		}
-		h.log.Info("route changed", "route", r.Prefix, "source", r.Source, "mtu", r.MTU)
+		h.log.Info("route changed", "route", r.Prefix, "source", r.Source, "mtu", r.MTU, "export", r.Export)
 		return nil
 	}
 	if err := h.nl.RouteAdd(&next); err != nil {
-		return routeError("add", r, err)
+		return routeError("add", r, next.Priority, err)
 	}
 	h.log.Info("route added", "route", r.Prefix, "source", r.Source, "mtu", r.MTU)
 	return nil
 }
 
-func routeError(act string, r Route, err error) error {
+func routeError(act string, r Route, metric int, err error) error {
 	switch {
 	case errors.Is(err, unix.EINVAL) && r.Source.IsValid():
 		return fmt.Errorf("%s route %v: %v is not a usable address of this host: %w", act, r.Prefix, r.Source, err)
 	case errors.Is(err, fs.ErrExist):
-		return fmt.Errorf("%s route %v: another program has one with metric %d: %w", act, r.Prefix, RouteMetric, err)
+		return fmt.Errorf("%s route %v: another program has one with metric %d: %w", act, r.Prefix, metric, err)
 	}
 	return fmt.Errorf("%s route %v: %w", act, r.Prefix, err)
 }
 
-func kernelRoute(l netlink.Link, r Route) netlink.Route {
+func kernelRoute(l netlink.Link, r Route, metric int) netlink.Route {
 	k := netlink.Route{
 		LinkIndex: l.Attrs().Index,
 		Dst:       ipNet(r.Prefix),
 		Protocol:  RouteProtocol,
-		Priority:  RouteMetric,
+		Priority:  metric,
 		Table:     unix.RT_TABLE_MAIN,
 		Type:      unix.RTN_UNICAST,
 		MTU:       r.MTU,
 	}
-	if r.Prefix.Addr().Is4() {
+	if r.Export {
+		k.Gw, k.Flags = exportHop(r.Prefix).AsSlice(), int(netlink.FLAG_ONLINK)
+	} else if r.Prefix.Addr().Is4() {
 		k.Scope = netlink.SCOPE_LINK // as for every route without a next hop
 	}
 	if r.Source.IsValid() {
@@ -106,7 +108,7 @@ func kernelRoute(l netlink.Link, r Route) netlink.Route {
 // sameRoute compares what we set; the link and the metric are known to be equal.
 func sameRoute(a, b netlink.Route) bool {
 	return a.Src.Equal(b.Src) && a.MTU == b.MTU && a.Type == b.Type && a.Scope == b.Scope &&
-		a.Gw == nil && a.Via == nil && len(a.MultiPath) == 0
+		a.Gw.Equal(b.Gw) && a.Via == nil && len(a.MultiPath) == 0
 }
 
 func (h *Host) removeRoutes(l netlink.Link) error {

@@ -9,7 +9,7 @@ import (
 	"github.com/gaissmai/bart"
 )
 
-// RouteTable is an immutable set of routes. Only All takes time in proportion to its size. The zero value is empty.
+// RouteTable is an immutable set of routes. No lookup takes time in proportion to its size. The zero value is empty.
 type RouteTable struct {
 	byPrefix *bart.Table[[]HostRoute] // ascending by metric, otherwise in the kernel's order
 	byHop    []hopRoutes              // ascending
@@ -96,9 +96,6 @@ func (t RouteTable) to(p netip.Prefix) []HostRoute {
 	routes, _ := t.trie().Get(p)
 	return routes
 }
-
-// All yields every route, ascending by prefix.
-func (t RouteTable) All() iter.Seq[HostRoute] { return flatten(t.trie().AllSorted()) }
 
 // Covering yields the routes to all of p in the kernel's order of preference: by prefix length, then by metric.
 func (t RouteTable) Covering(p netip.Prefix) iter.Seq[HostRoute] {

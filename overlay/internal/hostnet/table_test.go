@@ -1,6 +1,7 @@
 package hostnet
 
 import (
+	"iter"
 	"math/rand/v2"
 	"net/netip"
 	"slices"
@@ -22,9 +23,9 @@ func TestChangedTableEqualsANewOneAndLeavesTheOldOneAlone(t *testing.T) {
 		table = table.replace(p, next)
 		for _, pair := range [][2]RouteTable{{table, NewRouteTable(routes...)}, {old, NewRouteTable(before...)}} {
 			got, want := pair[0], pair[1]
-			if !slices.Equal(slices.Collect(got.All()), slices.Collect(want.All())) || !slices.Equal(slices.Collect(got.hops()), slices.Collect(want.hops())) ||
+			if !slices.Equal(slices.Collect(got.all()), slices.Collect(want.all())) || !slices.Equal(slices.Collect(got.hops()), slices.Collect(want.hops())) ||
 				!slices.Equal(slices.Collect(got.StaticWithin(p)), slices.Collect(want.StaticWithin(p))) {
-				t.Fatalf("got %v, want %v", slices.Collect(got.All()), slices.Collect(want.All()))
+				t.Fatalf("got %v, want %v", slices.Collect(got.all()), slices.Collect(want.all()))
 			}
 		}
 	}
@@ -55,6 +56,36 @@ func TestKernelsOrderDecidesBetweenAForeignRouteAndOurs(t *testing.T) {
 		_, preferred := f.Preferred(p)
 		if guarded := f.NeedsGuard(p); collides != tt.collides || preferred != tt.preferred || guarded != tt.guarded {
 			t.Errorf("%s: collides %v, preferred %v, guarded %v", tt.name, collides, preferred, guarded)
+		}
+	}
+}
+
+// all yields every route, ascending by prefix.
+func (t RouteTable) all() iter.Seq[HostRoute] { return flatten(t.trie().AllSorted()) }
+
+func TestDistanceMovesTheMetricAtWhichOtherRoutesWin(t *testing.T) {
+	p := netip.MustParsePrefix("192.168.20.0/24")
+	f := Facts{Routes: NewRouteTable(HostRoute{Prefix: p, Interface: "eth1", Protocol: 188, Metric: RouteMetric + 1})}
+	_, before := f.Preferred(p)
+	f.Distance = MaxDistance
+	if _, after := f.Preferred(p); before || !after {
+		t.Errorf("preferred without a distance: %v, with one: %v", before, after)
+	}
+}
+
+func TestLearnedRoutesAreThoseOfDaemonsWithinAPrefix(t *testing.T) {
+	const static, ospf = 4, 188
+	route := func(p, link string, protocol int) HostRoute {
+		return HostRoute{Prefix: netip.MustParsePrefix(p), Interface: link, Protocol: protocol}
+	}
+	f := Facts{Interfaces: []Interface{{Name: "eth1"}, {Name: "pm0", Ours: true}}, Routes: NewRouteTable(
+		route("10.0.0.0/8", "eth1", ospf), route("10.30.0.0/16", "", ospf), route("10.30.1.0/24", "eth1", ospf), route("10.30.1.0/25", "eth1", ospf),
+		route("10.30.2.0/24", "eth1", static), route("10.30.3.0/24", "pm0", ospf), route("10.30.4.0/24", "eth1", ospf), route("10.99.0.0/24", "eth1", ospf),
+	)}
+	want := []netip.Prefix{netip.MustParsePrefix("10.30.1.0/24"), netip.MustParsePrefix("10.30.4.0/24")}
+	for _, limit := range []int{1, 9} {
+		if got := f.Learned(netip.MustParsePrefix("10.30.0.0/16"), limit); !slices.Equal(got, want[:min(limit, 2)]) {
+			t.Errorf("limit %d: got %v", limit, got)
 		}
 	}
 }

@@ -55,10 +55,15 @@ func (c *Reconciler) apply(ctx context.Context) error {
 	for _, r := range c.cfg.Publisher.Routes() {
 		announced = append(announced, r.Prefix)
 	}
+	var exported []netip.Prefix
+	if c.cfg.Exports != nil && c.cfg.Exports() {
+		exported = routedPrefixes(want, 0)
+	}
 	err := c.cfg.Host.Apply(ctx, router.State{
 		Overlay:   c.cfg.Self.Overlay,
 		MTU:       c.cfg.MTU,
 		Routes:    hostRoutes(want),
+		Exported:  exported,
 		Announced: announced,
 		Address:   c.cfg.Self.Certificate().Address,
 		RouteMTU:  routeMTU,

@@ -39,6 +39,7 @@ func (c *Reconciler) inputs(buf *scratch) engine.Inputs {
 	})
 	buf.announcements = c.announcements.appendAll(buf.announcements[:0], records)
 	c.refreshHost(buf.announcements)
+	c.learn()
 	buf.states = c.cfg.Peers.States(records, buf.states)
 	clear(buf.validated)
 	clear(buf.alive)
@@ -80,7 +81,22 @@ func (c *Reconciler) refreshHost(all []engine.Announcement) {
 			granted = append(granted, g.Prefix)
 		}
 	}
-	_ = c.cfg.Host.Refresh(cidr.Sorted(granted)) // Host.Apply reads again, and returns the error
+	_ = c.cfg.Host.Refresh(granted) // Host.Apply reads again, and returns the error
+}
+
+// Learn has the publisher announce what routing daemons know, before the first record: after a takeover, that must
+// not withdraw it.
+func (c *Reconciler) Learn() {
+	if c.cfg.Learn {
+		c.refreshHost(nil)
+		c.learn()
+	}
+}
+
+func (c *Reconciler) learn() {
+	if c.cfg.Learn {
+		c.cfg.Publisher.Learn(c.cfg.Host.Facts().Learned)
+	}
 }
 
 // announcementCache keeps the engine's form of each record until the record is replaced.

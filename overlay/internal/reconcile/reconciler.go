@@ -62,7 +62,11 @@ type Config struct {
 	Publisher *announce.Publisher
 	Listener  Listener
 
+	// Exports reports whether the site is to learn the routes of the mesh from this gateway. Nil means never.
+	Exports func() bool
+
 	MTU     int
+	Learn   bool           // announce the routes of routing daemons
 	Accept  []netip.Prefix // the initial value of SetAccept
 	Adopted bool           // router.Datapath.Adopted: Device has the sessions of the last run
 }

@@ -21,7 +21,7 @@ func (h *kernel) endDenied(want State, facts hostnet.Facts) {
 	if want.Filter.EndsConnections() {
 		_, err = hostnet.Conntrack{}.Revise(want.Routes, reviseDenied(want, facts))
 	}
-	h.cfg.Report.WarnIf("firewall connections", "connections that are older than the ACL rule that denies them may continue", err)
+	h.cfg.Report.WarnIf("firewall connections", "connections that are older than the ACL rule that denies them may continue; load the module nf_conntrack_netlink", err)
 	if err == nil {
 		h.deniedEnded = want
 	}

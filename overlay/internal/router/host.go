@@ -79,6 +79,7 @@ type State struct {
 	Overlay   netip.Addr
 	MTU       int
 	Routes    []netip.Prefix       // routed into the overlay
+	Exported  []netip.Prefix       // those of Routes that a routing daemon is to redistribute
 	Announced []netip.Prefix       // behind this gateway
 	Address   netip.Prefix         // from a pool, for the interface if it is announced; zero: none
 	RouteMTU  map[netip.Prefix]int // of the routes whose MTU is below the interface's
@@ -120,6 +121,7 @@ type Config struct {
 	Dir        string              // the state directory, for the journals; empty if the store is not a directory
 	KeepHost   bool                // leave sysctls and nftables alone
 	Map        netmap.Table        // translated where its mesh side is announced
+	Distance   uint8               // hostnet.Config.Distance
 	Adopt      bool                // Datapath.Adopted: the configuration of the last run stays until Apply replaces it
 	Files      *fdset.Set          // keeps the ACL's table across a takeover; may be nil
 	Virtual    bool                // the program supplies the socket, so the host's addresses do not apply

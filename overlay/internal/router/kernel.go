@@ -46,7 +46,7 @@ func openKernel(cfg Config) (Host, error) {
 		return nil, errNoDir
 	}
 	dir, log := filepath.Clean(cfg.Dir), cfg.Report.Log
-	host, err := hostnet.Open(hostnet.Config{Link: cfg.Interface, Journal: filepath.Join(dir, hostJournal), Keep: cfg.Adopt, AllowFullDisk: true, Logger: log})
+	host, err := hostnet.Open(hostnet.Config{Link: cfg.Interface, Journal: filepath.Join(dir, hostJournal), Keep: cfg.Adopt, Distance: cfg.Distance, AllowFullDisk: true, Logger: log})
 	if err != nil {
 		return nil, err
 	}
@@ -197,6 +197,10 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 	}
 	// Our route would not only lose against that of a routing daemon: FRRouting would withdraw its own for it.
 	routed := slices.DeleteFunc(slices.Clone(want.Routes), func(p netip.Prefix) bool { _, lost := facts.Preferred(p); return lost })
+	exported := make(map[netip.Prefix]bool, len(want.Exported))
+	for _, p := range want.Exported {
+		exported[p] = true
+	}
 	for _, p := range routed {
 		if p.Addr().Is6() && !facts.IPv6 {
 			continue
@@ -205,7 +209,7 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 		if p.Addr().Is6() {
 			source = v6
 		}
-		d.Routes = append(d.Routes, hostnet.Route{Prefix: p, Source: mapped.ToLAN(source), MTU: want.RouteMTU[p]})
+		d.Routes = append(d.Routes, hostnet.Route{Prefix: p, Source: mapped.ToLAN(source), MTU: want.RouteMTU[p], Export: exported[p]})
 	}
 	for _, r := range want.LAN {
 		if r.Prefix.Addr().Is4() || facts.IPv6 {

@@ -33,7 +33,7 @@ const (
 // LANs tracks the link state behind each announced prefix, and from it the priority to announce.
 // The zero value is ready. Safe for concurrent use.
 type LANs struct {
-	drained atomic.Bool
+	drained, isolated atomic.Bool
 
 	mu   sync.Mutex // guards all below
 	lans map[netip.Prefix]*lanState
@@ -125,11 +125,14 @@ func (l *LANs) SetDrained(drained bool) { l.drained.Store(drained) }
 // Drained returns what SetDrained set.
 func (l *LANs) Drained() bool { return l.drained.Load() }
 
+// SetIsolated sets whether other sites cannot use this gateway, and reports whether that is a change.
+func (l *LANs) SetIsolated(isolated bool) bool { return l.isolated.Swap(isolated) != isolated }
+
 // Priority returns the priority with which a prefix is announced now.
 func (l *LANs) Priority(p netip.Prefix, configured uint16) uint16 {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	if s := l.lans[p]; s != nil && s.lost {
+	if s := l.lans[p]; s != nil && s.lost || l.isolated.Load() {
 		return LastResort
 	}
 	if l.Drained() {
@@ -155,6 +158,8 @@ func (l *LANs) Why(p netip.Prefix) string {
 	switch s := l.lans[p]; {
 	case (s == nil || !s.lost) && l.Drained():
 		return "announced as a last resort: this gateway is drained"
+	case (s == nil || !s.lost) && l.isolated.Load():
+		return "announced as a last resort: this gateway has just started, or reaches no other site"
 	case s == nil || !s.lost:
 		return "announced here"
 	case s.problem == "":

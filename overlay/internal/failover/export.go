@@ -1,0 +1,57 @@
+package failover
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/record"
+)
+
+// exportPause is the interval of RunExport.
+const exportPause = 250 * time.Millisecond
+
+// Exports reports whether the site's routers are to learn the mesh's routes from this gateway: it is the active one
+// for the first prefix that it shares with a live gateway. All gateways of the site decide by the same records.
+func (s *Site) Exports() bool {
+	own := s.cfg.Publisher.Own()
+	if !s.cfg.Redistribute || own == nil {
+		return false
+	}
+	others := slices.DeleteFunc(s.others(), func(r *record.Record) bool { return s.probed.Load() && !s.cfg.Peers.Alive(r.ID) })
+	for _, route := range slices.SortedFunc(slices.Values(own.Routes), func(a, b record.Route) int { return a.Prefix.Compare(b.Prefix) }) {
+		shared := false
+		for _, r := range others {
+			i := slices.IndexFunc(r.Routes, func(theirs record.Route) bool { return theirs.Prefix == route.Prefix })
+			if i < 0 {
+				continue
+			}
+			if shared = true; (candidate{id: r.ID, priority: r.Routes[i].Priority}).compare(candidate{id: own.ID, priority: route.Priority}) < 0 {
+				return false
+			}
+		}
+		if shared {
+			break
+		}
+	}
+	return len(own.Routes) > 0
+}
+
+// RunExport announces the worst priority while other sites cannot use this gateway, until ctx ends. The standby may
+// still reach it over the LAN, and would else not know that it has to export.
+func (s *Site) RunExport(ctx context.Context) error {
+	if !s.cfg.Redistribute {
+		<-ctx.Done()
+		return nil
+	}
+	for exported := s.Exports(); loop.Sleep(ctx, exportPause); {
+		s.probed.Store(true)
+		isolated := len(s.others()) > 0 && (!s.reachesOtherSite() || !s.cfg.Adopted && s.heldDown())
+		if exports := s.Exports(); s.cfg.LANs.SetIsolated(isolated) || exports != exported {
+			exported = exports
+			s.cfg.Publisher.RoutesChanged()
+		}
+	}
+	return nil
+}
