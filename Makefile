@@ -89,7 +89,7 @@ unit: ## unit tests without the race detector: the quickest check
 	go test ./...
 
 # Shortest first. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-kube%).
-SUITES ?= demo demo-nat demo-planet demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages test fuzz e2e-embed e2e-released e2e-monitoring e2e-dns firewalls packages kernel openvpn \
+SUITES ?= demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages test fuzz e2e-embed e2e-released e2e-monitoring e2e-dns e2e-routing firewalls packages kernel openvpn \
 	e2e-openvpn-versions soak-openvpn e2e race sim sim-trust sim-trust-defects sim-idle experiment-blocks \
 	demo-kube demo-kube,ENDPOINT=haproxy demo-kube,SITE30=openvpn demo-disaster sim-removal e2e-kubelab e2e-kube
 SKIP ?=
@@ -148,6 +148,9 @@ demo-nat: native ## NAT traversal: symmetric NATs, blocked UDP, relay failover d
 
 demo-planet: native ## emulate the latency between Kyoto, Zurich and São Paulo, record it and replay it; root or user namespaces
 	.ci/deps ip nft && .ci/netadmin go run ./internal/lab/demo/planet -meshd bin/meshd
+
+demo-campus: native ## overlapping LANs, DNS names, and the failover of two gateways behind FRR under an ACL; root, Debian
+	.ci/deps curl dig ip nft vtysh && go run ./internal/lab/demo/campus -meshd bin/meshd
 
 demo-trust: native ## sites join and renew after the first issuer is lost; a stolen key is revoked; root or user namespaces, two minutes
 	.ci/deps ip nft && .ci/netadmin go run ./internal/lab/demo/trust -meshd bin/meshd
@@ -213,6 +216,9 @@ e2e-dns: ## the recipes of docs/dns.md with the real dig, dnsmasq, Unbound and s
 	.ci/deps curl dbus-daemon dig dnsmasq ip nft systemd-analyze unbound && rm -rf bin/lab/resolved && mkdir -p bin/lab/resolved
 	cd bin/lab/resolved && apt-get download systemd-resolved=$$(dpkg-query -Wf '$${Version}' systemd) && dpkg-deb -x *.deb . && { [ -e lib ] || ln -s usr/lib lib; }
 	RESOLVED_ROOT=$(CURDIR)/bin/lab/resolved PATH=$(CURDIR)/bin/lab/resolved/usr/bin:$$PATH .ci/netadmin go test -tags 'integration dns' -count=1 -v -run RealResolvers ./internal/lab/meshlab
+
+e2e-routing: ## the OSPF and BGP recipes of docs/routing.md with the real FRR and BIRD; root, Debian, minutes
+	.ci/deps bird ip nft ping vtysh && go test -tags 'integration routing' -count=1 -v -timeout 30m -run RealRoutingDaemons ./internal/lab/meshlab
 
 firewalls: ## the suggested ufw and firewalld commands, against the real programs; root
 	.ci/deps gcc ip iptables nft ufw firewall-cmd dbus-daemon && .ci/netadmin go test -tags 'integration firewalls' -count=1 -v -run '^TestCuresForPrograms$$' ./overlay/internal/fw

@@ -18,12 +18,10 @@ import (
 // recipe returns the block of docs/dns.md with a language tag.
 func recipe(t *testing.T, tag string) string {
 	t.Helper()
-	page, err := os.ReadFile("../../../docs/dns.md")
-	_, rest, found := strings.Cut(string(page), "```"+tag+"\n")
-	if !found {
-		t.Fatalf("docs/dns.md has no block %s: %v", tag, err)
+	block, err := meshlab.Recipe("../../../docs/dns.md", tag)
+	if err != nil {
+		t.Fatal(err)
 	}
-	block, _, _ := strings.Cut(rest, "```")
 	return block
 }
 
