@@ -47,10 +47,7 @@ func BenchmarkPlanets(b *testing.B) {
 	}
 	report("s/new-planet", newPlanet(first))
 	report("s/new-pod", newPod(first))
-	within, total, errors := accuracy(first)
-	b.ReportMetric(float64(within), "pairs-within-tolerance")
-	b.ReportMetric(float64(total), "pairs")
-	report("ms/RTT-error", errors)
+	report("ms/RTT-error", accuracy(b, first))
 	neighbour(b, first)
 }
 
@@ -85,20 +82,25 @@ func newPod(n *namespace) (seconds []float64) {
 	return seconds
 }
 
-func accuracy(n *namespace) (within, total int, errors []float64) {
+// accuracy counts the pairs within the tolerance and the lost probes, and returns the error of each pair.
+func accuracy(b *testing.B, n *namespace) (errors []float64) {
 	n.awaitActive(locations)
 	out, err := try("", "kubectl-planet", "rtt", "p", "-n", n.name, "--json") // exit code 3: a pair is outside
 	var result struct {
 		Total, WithinTolerance int
-		Pairs                  []struct{ TargetMs, RTTMs float64 }
+		Pairs                  []struct{ TargetMs, RTTMs, Lost float64 }
 	}
 	if json.Unmarshal([]byte(out), &result) != nil {
 		n.Fatal(out, err)
 	}
+	var lost float64
 	for _, p := range result.Pairs {
-		errors = append(errors, math.Abs(p.RTTMs-p.TargetMs))
+		errors, lost = append(errors, math.Abs(p.RTTMs-p.TargetMs)), lost+p.Lost
 	}
-	return result.WithinTolerance, result.Total, errors
+	b.ReportMetric(float64(result.WithinTolerance), "pairs-within-tolerance")
+	b.ReportMetric(float64(result.Total), "pairs")
+	b.ReportMetric(lost, "lost-probes")
+	return errors
 }
 
 // neighbour measures a second namespace in alternating rounds: beside the first, which then has its Planet and a
