@@ -164,13 +164,18 @@ func (c *Campus) startDaemon(ctx context.Context, host, socket, program string, 
 	return nil
 }
 
-// StopRouting ends the routing daemons, which remove their routes.
+// StopRouting ends the routing daemons, which remove their routes. zebra 8.4 may leave unused next-hop objects, which
+// it then deletes by their protocol, RTPROT_ZEBRA.
 func (c *Campus) StopRouting(ctx context.Context) error {
 	var g errgroup.Group
 	for _, p := range c.daemons {
 		g.Go(func() error { return p.Stop(ctx) })
 	}
-	return g.Wait()
+	err := g.Wait()
+	for _, gateway := range CampusGateways {
+		err = errors.Join(err, c.Shell(ctx, gateway.Host, "ip nexthop flush protocol 11"))
+	}
+	return err
 }
 
 // SetCables cuts or restores both links of a gateway. Its neighbours keep their carrier, as behind a switch.
