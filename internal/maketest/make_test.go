@@ -150,7 +150,7 @@ func TestFuzzGoesOnAfterAFailure(t *testing.T) {
 	tr := newTree(t)
 	tr.write("a/a_test.go", "func FuzzBad(\nfunc FuzzGood(\n")
 	tr.write("b/b_test.go", "func FuzzBadToo(\n")
-	tr.write("stubs/go", "#!/bin/sh\n[ \"$*\" = 'test -run ^$ -fuzz ^FuzzGood$ -fuzztime 3s ./a' ]\n")
+	tr.write("stubs/go", "#!/bin/sh\n[ \"$*\" = '-C ./a test -run ^$ -fuzz ^FuzzGood$ -fuzztime 3s' ]\n")
 	out, ok := tr.make("fuzz", "FUZZTIME=3s")
 	want := []string{"a/FuzzBad FAILED", "a/FuzzGood passed", "b/FuzzBadToo FAILED"}
 	if diff := cmp.Diff(want, table(out)); diff != "" || ok {
