@@ -185,7 +185,7 @@ func Kubectl(args ...string) host.Command {
 // balancer reloads, etcd elects a leader, or a server starts.
 var transientErrors = []string{
 	"The connection to the server", "Unable to connect to the server", "(ServiceUnavailable)", "(Timeout)",
-	"etcdserver: leader changed", "etcdserver: request timed out", "TLS handshake timeout", "unexpected EOF",
+	"etcdserver: leader changed", "etcdserver: request timed out", "TLS handshake timeout", "unexpected EOF", "failed to download openapi",
 }
 
 // Run runs a kubectl command on a control plane and retries transient errors. command is

@@ -35,6 +35,10 @@ func TestAPIThatDoesNotAnswerJustNowIsAskedAgain(t *testing.T) {
 		if got, err := a.Kubectl(t.Context(), "get", "node"); err != nil || got != "yes" || asked != 3 {
 			t.Errorf("got %q, %v after %d questions", got, err, asked)
 		}
+		asked, said = 0, `error: error validating "STDIN": error validating data: failed to download openapi: connect: connection refused`
+		if err := a.Apply(t.Context(), nil); err != nil || asked != 3 {
+			t.Errorf("apply while the API proxy restarts: %v after %d questions", err, asked)
+		}
 		asked, said = 0, `Error from server (Forbidden): nodes is forbidden`
 		if _, err := a.Kubectl(t.Context(), "get", "node"); err == nil || asked != 1 {
 			t.Errorf("a refusal: %v after %d questions", err, asked)
