@@ -69,7 +69,7 @@ func (d *Daemon) Run(ctx context.Context) error {
 	wg.Go(func() { d.watch(ctx) }) // ends with ctx
 	tick := time.NewTicker(repairInterval)
 	defer tick.Stop()
-	report := d.reporter("cannot update the isolation of tenants")
+	report := unlessRepeated(func(err error) { d.log.Warn("cannot update the isolation of tenants", "err", err) })
 	for repair := true; ; {
 		report(d.reconcile(ctx, repair))
 		select {
@@ -90,21 +90,23 @@ func (d *Daemon) notify() {
 	}
 }
 
-// reporter returns a function that logs an error unless it repeats the last one.
-func (d *Daemon) reporter(message string) func(error) {
+// unlessRepeated returns a function that passes an error on to log, unless it is nil or the same as the last one.
+func unlessRepeated(log func(error)) func(error) {
 	last := ""
 	return func(err error) {
 		if err == nil {
 			last = ""
 		} else if err.Error() != last {
 			last = err.Error()
-			d.log.Warn(message, "err", err)
+			log(err)
 		}
 	}
 }
 
 func (d *Daemon) watch(ctx context.Context) {
-	report := d.reporter("cannot watch the nodes; tenants do not reach new pods on other nodes")
+	report := unlessRepeated(func(err error) {
+		d.log.Warn("cannot watch the nodes; tenants do not reach new pods on other nodes", "err", err)
+	})
 	for {
 		err := d.nodes.Watch(ctx, func(all map[string]string) {
 			d.mu.Lock()
