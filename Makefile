@@ -91,7 +91,7 @@ unit: ## unit tests without the race detector: the quickest check
 # Shortest first. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-kube%).
 SUITES ?= demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages test fuzz e2e-embed e2e-released e2e-monitoring e2e-dns e2e-routing firewalls packages kernel openvpn \
 	e2e-openvpn-versions soak-openvpn e2e race sim sim-trust sim-trust-defects sim-idle experiment-blocks \
-	demo-kube demo-kube,ENDPOINT=haproxy demo-kube,SITE30=openvpn demo-disaster sim-removal e2e-kubelab e2e-kube
+	demo-kube demo-kube,ENDPOINT=haproxy demo-kube,SITE30=openvpn demo-testbed demo-disaster sim-removal e2e-kubelab e2e-kube
 SKIP ?=
 
 test-all: ## CI, every demo, heavy suite and fuzz target, with a table of results (SUITES=, SKIP=, LOGS=DIR); root, hours
@@ -182,6 +182,9 @@ SITE30   ?= meshd
 demo-kube: native ## kubeinit builds a cluster across three sites (ENDPOINT=haproxy, SITE30=openvpn); root, 5 minutes, 30 the first time
 	.ci/deps ip nft $(if $(filter openvpn,$(SITE30)),openvpn) && go run ./internal/lab/demo/kube -endpoint $(ENDPOINT) -site30 $(SITE30)
 
+demo-testbed: native ## an owner lends a server, two tenants run experiments at once, an archive is repeated; root, an idle machine, 8 minutes
+	.ci/deps ip nft && go run ./internal/lab/demo/testbed
+
 demo-disaster: native ## a cluster survives administrators' changes and the loss of its control plane (BUILT_BY=older kubeinit); root
 	.ci/deps ip nft && go run ./internal/lab/demo/disaster -built-by '$(BUILT_BY)'
 
@@ -266,7 +269,7 @@ e2e-kubelab: native ## the Kubernetes lab itself, with plain kubeadm (KUBE_VERSI
 	.ci/deps ip nft openvpn && MESHD=$(CURDIR)/bin/meshd go test -tags e2ekube -count=1 -v -timeout 40m ./internal/lab/kubelab
 
 e2e-kube: native ## kubeinit end to end: crashes, failures, scaling, lost control planes, reset (KUBE_VERSION=1.37: a short run); root, an hour
-	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(KUBE_FAULTS) go test -tags e2ekube -count=1 -p 1 -v -timeout 180m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/podnet ./kubeinit/internal/steps
+	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(KUBE_FAULTS) go test -tags e2ekube -count=1 -p 1 -v -timeout 180m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/isolation ./kubeinit/internal/podnet ./kubeinit/internal/steps
 
 include internal/lab/measurements.mk
 

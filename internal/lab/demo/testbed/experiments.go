@@ -1,0 +1,92 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"path/filepath"
+	"strings"
+	"sync"
+)
+
+// summary is what kubectl planet run --json prints.
+type summary struct {
+	Runs, Pairs, PairsWithinTolerance, PartitionedPairs int
+	Replay                                              *struct{ DeviationPercent float64 }
+}
+
+// runPlanet shows a run of a tenant when it has ended. The same command with --json then finds every run done, and
+// only prints the figures.
+func (l *lab) runPlanet(ctx context.Context, u user, arguments string) (s summary, err error) {
+	line := "kubectl planet run " + arguments
+	var shown bytes.Buffer
+	err = l.show(ctx, &shown, u, line)
+	if _, writeErr := l.out.Write(shown.Bytes()); err != nil || writeErr != nil {
+		return s, errors.Join(err, writeErr)
+	}
+	text, err := l.output(ctx, u, "", strings.Fields(line+" --json")...)
+	if err == nil {
+		err = json.Unmarshal([]byte(text), &s)
+	}
+	return s, err
+}
+
+// experiment has both tenants run at the same time, and then alice repeat her archive.
+func (l *lab) experiment(ctx context.Context, examples string, r *result) error {
+	watch, err := l.world.Operator().Net().StartCommand(l.command(ctx, operator, "kubectl", "get", "planets", "--all-namespaces", "--watch", "--output-watch-events",
+		"-o", `jsonpath={.object.metadata.namespace} {.type} {.object.status.state}{"\n"}`))
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(l.out, "\nalice and bob start at the same time.")
+	var (
+		runs [3]summary
+		errs [3]error
+		wg   sync.WaitGroup
+	)
+	wg.Go(func() {
+		runs[0], errs[0] = l.runPlanet(ctx, alice, filepath.Join(examples, "blocks.yaml")+" --runs 2 --set nodes=4")
+	})
+	wg.Go(func() {
+		runs[1], errs[1] = l.runPlanet(ctx, bob, filepath.Join(examples, "partition.yaml")+" --runs 1")
+	})
+	wg.Wait()
+	if err := errors.Join(errs[0], errs[1], watch.Kill()); err != nil {
+		return err
+	}
+	runs[2], errs[2] = l.runPlanet(ctx, alice, "blocks-results/blocks.tar.gz")
+	switch {
+	case errs[2] != nil:
+		return errs[2]
+	case runs[2].Replay == nil:
+		return errors.New("the replay was not compared with its archive")
+	case runs[1].PartitionedPairs == 0:
+		return errors.New("no pair of bob's pods was measured as partitioned")
+	case mostActive(watch.Log()) < 2:
+		return fmt.Errorf("the two Planets were never active at the same time:\n%s", watch.Log())
+	}
+	r.replayPercent = runs[2].Replay.DeviationPercent
+	for i, s := range runs {
+		r.pairs, r.within = r.pairs+s.Pairs, r.within+s.PairsWithinTolerance
+		if i < 2 {
+			r.tenants++
+			r.finished += min(1, s.Runs)
+		}
+	}
+	return nil
+}
+
+// mostActive returns how many namespaces had an active Planet at one time, from lines of namespace, event and state.
+func mostActive(events string) (most int) {
+	active := map[string]bool{}
+	for line := range strings.Lines(events) {
+		namespace, event, _ := strings.Cut(strings.TrimSpace(line), " ")
+		if delete(active, namespace); event == "MODIFIED Active" || event == "MODIFIED Degraded" {
+			active[namespace] = true
+		}
+		most = max(most, len(active))
+	}
+	return most
+}
