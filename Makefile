@@ -91,7 +91,7 @@ unit: ## unit tests without the race detector: the quickest check
 # Shortest first. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-kube%).
 SUITES ?= demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages test fuzz e2e-embed e2e-released e2e-monitoring e2e-dns e2e-routing firewalls packages kernel openvpn \
 	e2e-openvpn-versions soak-openvpn e2e race sim sim-trust sim-trust-defects sim-idle experiment-blocks \
-	demo-kube demo-kube,ENDPOINT=haproxy demo-kube,SITE30=openvpn demo-testbed demo-disaster sim-removal e2e-kubelab e2e-kube
+	demo-kube demo-kube,ENDPOINT=haproxy demo-kube,SITE30=openvpn demo-testbed e2e-testbed demo-disaster sim-removal e2e-kubelab e2e-kube
 SKIP ?=
 
 test-all: ## CI, every demo, heavy suite and fuzz target, with a table of results (SUITES=, SKIP=, LOGS=DIR); root, hours
@@ -267,6 +267,12 @@ experiment-blocks: native ## block gossip over recorded latencies, on a real mes
 
 e2e-kubelab: native ## the Kubernetes lab itself, with plain kubeadm (KUBE_VERSION=1.37); root
 	.ci/deps ip nft openvpn && MESHD=$(CURDIR)/bin/meshd go test -tags e2ekube -count=1 -v -timeout 40m ./internal/lab/kubelab
+
+# go test runs the test binary as the operator of the cluster of demo-testbed.
+TESTBED_TEST = .ci/deps ip nft && go build -o bin/lab/testbed ./internal/lab/demo/testbed && \
+	go test -tags e2ekube -count=1 -v -timeout 40m -exec '$(CURDIR)/bin/lab/testbed -bin $(CURDIR)/bin -exec' ./internal/lab/testbedtest
+e2e-testbed: native ## Planets on a real cluster: Services, partitions, target delays, a killed agent; root, six minutes
+	$(TESTBED_TEST)
 
 e2e-kube: native ## kubeinit end to end: crashes, failures, scaling, lost control planes, reset (KUBE_VERSION=1.37: a short run); root, an hour
 	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(KUBE_FAULTS) go test -tags e2ekube -count=1 -p 1 -v -timeout 180m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/isolation ./kubeinit/internal/podnet ./kubeinit/internal/steps

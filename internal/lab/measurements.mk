@@ -23,6 +23,9 @@ bench-crowd: build ## memory and CPU time of a meshd with 1,000 idle peers; root
 bench-monitoring: native ## time of a scrape and CPU time of an open status page, with 1,000 peers; root, five minutes
 	.ci/deps ip nft && MESHD=$(CURDIR)/bin/meshd .ci/netadmin go test -tags crowd -run '^$$' -bench Monitoring -benchtime 1x -timeout 20m ./overlay
 
+bench-testbed: native ## accuracy of a Planet with 20 locations, time until it is in effect, effect on another namespace; root, eight minutes
+	$(TESTBED_TEST) -run '^$$' -bench . -benchtime 1x
+
 bench-ephemeral: ## state, memory and join time of an issuer over a year of 1,000 ephemeral joins a day; four minutes
 	go test -run '^$$' -bench YearOfEphemeralJoins -benchtime 1x -timeout 60m ./overlay/internal/ca
 
