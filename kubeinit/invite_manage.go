@@ -89,7 +89,7 @@ func (s *session) revokeLentMembers(ctx context.Context) {
 		return // damaged decisions must not prevent a reset
 	}
 	for _, name := range slices.Sorted(maps.Keys(d.Lent)) {
-		s.warn(fmt.Sprintf("the lent server %s is not reset; its owner runs: kubeinit node leave --offline", name))
+		s.warn(fmt.Sprintf("the lent server %s is not reset; unless it has left since the last apply, its owner runs: kubeinit node leave --offline", name))
 		if err := s.revokeMember(ctx, name, d.Lent[name]); err != nil {
 			s.warn(fmt.Sprintf("%s is still in the mesh: %v; on an issuer: meshd remove %s", name, err, name))
 		}
