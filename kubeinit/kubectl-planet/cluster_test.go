@@ -20,7 +20,7 @@ import (
 )
 
 // fakeCluster answers kubectl's commands as for a tenant who may not list nodes. The pods of a Job finish two seconds
-// after they have been told their peers. Pod i has the address 10.0.0.i, and is at site i.
+// after the Planet is created. Pod i has the address 10.0.0.i, and is at site i.
 type fakeCluster struct {
 	server    string
 	imageID   string
@@ -76,7 +76,6 @@ func (c *fakeCluster) Run(ctx context.Context, stdin []byte, out io.Writer, args
 	case args[0] == "create":
 		return "", c.create(stdin)
 	case args[0] == "annotate":
-		c.released = time.Now()
 	case args[0] == "delete":
 		before := len(c.objects)
 		maps.DeleteFunc(c.objects, func(name string, o fakeObject) bool {
@@ -120,6 +119,9 @@ func (c *fakeCluster) create(text []byte) error {
 		} else {
 			c.objects[name] = o
 		}
+		if o.Kind == planetapi.Kind {
+			c.released = time.Now()
+		}
 	}
 	return err
 }
@@ -139,6 +141,7 @@ func (c *fakeCluster) pods() (pods []fields) {
 		pods = append(pods, fields{
 			"metadata": fields{"name": fmt.Sprint("app-", i), "uid": fmt.Sprint(i), "annotations": annotations}, "spec": job.Template.Spec,
 			"status": fields{"podIP": fmt.Sprint("10.0.0.", i), "containerStatuses": []fields{
+				{"name": manifest.WaitContainer, "state": fields{"running": fields{}}},
 				{"name": "app", "imageID": c.imageID, "state": state}, {"name": manifest.SidecarContainer, "state": fields{"running": fields{}}},
 			}},
 		})

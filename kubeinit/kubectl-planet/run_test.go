@@ -123,7 +123,7 @@ func TestKillAtAnyCommandIsResumed(t *testing.T) {
 			c.fail = func(args []string) error {
 				c.mu.Lock()
 				defer c.mu.Unlock()
-				if args[0] == at && len(c.objects) > 1 {
+				if args[0] == at && len(c.objects) > 1 { // the Job exists
 					kill()
 				}
 				if ctx.Err() != nil {
@@ -208,7 +208,7 @@ func TestReplayPinsImagesAndCompares(t *testing.T) {
 		if r := s.Replay; s.Runs != 1 || !r.SameImages || !r.SamePlacement || len(r.Results) != 1 || r.DeviationPercent < 4.99 || r.DeviationPercent > 5.01 {
 			t.Errorf("got %+v, %+v", s, r)
 		}
-		if job := c.created[1]; !strings.Contains(job, `"image": "example.org/app@sha256:1111"`) || !strings.Contains(job, `"nodeSelector": {}`) {
+		if job := c.created[0]; !strings.Contains(job, `"image": "example.org/app@sha256:1111"`) || !strings.Contains(job, `"nodeSelector": {}`) {
 			t.Errorf("created %s", job)
 		}
 		mustExit(ctx, t, c, 3, "run --tolerance 4 "+archive, "differs from the archive by 5.0 %")
@@ -225,9 +225,9 @@ func TestRTTFailsOutsideTheTolerance(t *testing.T) {
 	inDirectory(t, func(t *testing.T) {
 		c, ctx := newCluster(), t.Context()
 		mustRun(t, c, "test.yaml --runs 1 --set pods=3")
-		must(t, c.create([]byte(c.created[0])))
-		mustExit(ctx, t, c, 1, "rtt test", "--probe-pods")
 		must(t, c.create([]byte(c.created[1])))
+		mustExit(ctx, t, c, 1, "rtt test", "--probe-pods")
+		must(t, c.create([]byte(c.created[0])))
 		c.rtt = 102 * time.Millisecond
 		if out := mustExit(ctx, t, c, 0, "rtt test"); !strings.Contains(out, "3/3 pairs within tolerance") {
 			t.Errorf("got %s", out)

@@ -117,7 +117,8 @@ func newProbe() *cobra.Command {
 // MaxProbed is how many pods of a run probe each other: the first ones of PeersFile.
 const MaxProbed = 32
 
-// recordPeers probes the other pods until ctx ends. It sends at most 20 probes a second, and fewer as the run goes on.
+// recordPeers probes the other pods until ctx ends. It sends at most 20 probes a second, and fewer as the run goes on,
+// so that the file stays below 10 MB in a year.
 func recordPeers(ctx context.Context) error {
 	f, err := os.OpenFile(OutputDir+"/"+SamplesFile, os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	if err != nil {
@@ -131,7 +132,8 @@ func recordPeers(ctx context.Context) error {
 			return round{interval: time.Second}, err
 		}
 		to := without(all[:min(len(all), MaxProbed)], self)
-		return round{to, max(200*time.Millisecond, time.Duration(len(to))*50*time.Millisecond, min(time.Since(began)/100, 5*time.Second))}, nil
+		age := time.Since(began)
+		return round{to, max(200*time.Millisecond, time.Duration(len(to))*50*time.Millisecond, min(age/100, 5*time.Second), age/1000)}, nil
 	}, func(s Sample) error {
 		_, err := fmt.Fprintln(f, s)
 		return err

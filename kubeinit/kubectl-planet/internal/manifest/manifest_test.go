@@ -144,7 +144,7 @@ func TestEverythingThatARunCausesHasItsLabel(t *testing.T) {
 }
 
 func TestOnlyPodsOfThePlanetWaitForIt(t *testing.T) {
-	r := mustRender(t, header+strings.Replace(world, "spec: {", "spec: {podSelector: {matchLabels: {in: x}}, ", 1)+pod+strings.Replace(pod, "name: p", "name: q, labels: {in: x}", 1), nil)
+	r := mustRender(t, header+strings.Replace(world, "spec: {", "spec: {podSelector: {matchLabels: {in: x}}, ", 1)+pod+strings.Replace(pod, "name: p}, spec: {", "name: q, labels: {in: x}}, spec: {initContainers: [{name: own}], ", 1), nil)
 	for i, want := range []string{`["wait","/planet/peers"]`, `["wait","/planet/peers","/planet/location"]`} {
 		if got := compact(r.Workloads[i].containers()[0]["args"]); got != want {
 			t.Errorf("pod %d: %s", i, got)

@@ -310,19 +310,27 @@ func (e *Experiment) Check() (c Checked, _ error) {
 				return c, fmt.Errorf("%s: nothing uses the parameter %s; write $(params.%[2]s) where its value belongs", e.file, p.Name)
 			}
 		}
-		fmt.Fprintf(sum, "%q%s%s", map[string]string(values), r.SupportList(), r.WorkloadList())
+		fmt.Fprintf(sum, "%q%s", map[string]string(values), r.Lists())
 		c.Resources, c.Warnings = union(c.Resources, r.Resources), union(c.Warnings, r.Warnings)
 	}
 	c.Hash = fmt.Sprintf("%x", sum.Sum(nil))
 	return c, nil
 }
 
-// SupportList returns the Planet and the other objects without pods as a List in JSON, or nil if there are none.
+// Lists returns all objects, in a form that kubectl create takes.
+func (r *Run) Lists() []byte { return slices.Concat(r.PlanetList(), r.SupportList(), r.WorkloadList()) }
+
+// PlanetList returns the Planet as a List in JSON, or nil if there is none.
+func (r *Run) PlanetList() []byte {
+	if r.Planet == nil {
+		return nil
+	}
+	return listOf([]any{r.Planet})
+}
+
+// SupportList returns the other objects without pods as a List in JSON, or nil if there are none.
 func (r *Run) SupportList() []byte {
 	var items []any
-	if r.Planet != nil {
-		items = append(items, r.Planet)
-	}
 	for _, o := range r.Support {
 		items = append(items, o)
 	}

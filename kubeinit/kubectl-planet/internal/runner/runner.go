@@ -140,8 +140,7 @@ func (r *Runner) runOne(ctx context.Context, c cluster, record results.Record) e
 	if err != nil {
 		return err
 	}
-	// Both lists in one file, which kubectl create takes as it is.
-	if err := files.Create("manifests.json", bytes.NewReader(append(run.SupportList(), run.WorkloadList()...))); err != nil {
+	if err := files.Create("manifests.json", bytes.NewReader(run.Lists())); err != nil {
 		return err
 	}
 	w := newWatcher(r, run)

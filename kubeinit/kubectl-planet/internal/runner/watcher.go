@@ -29,6 +29,7 @@ type watcher struct {
 	began        time.Time
 	ready, ended time.Duration // since began; 0: not yet
 	peers        string        // the pods that have been told of each other
+	hasPlanet    bool
 	reported     map[string]bool
 }
 
@@ -57,6 +58,9 @@ func (w *watcher) createAndWait(ctx context.Context) error {
 		w.reported[e.Metadata.UID] = true
 	}
 	err := w.Client.Create(ctx, w.run.SupportList())
+	if err == nil && !w.Experiment.Sidecar {
+		err = w.createPlanet(ctx)
+	}
 	if err == nil {
 		w.began = time.Now()
 		err = w.Client.Create(ctx, w.run.WorkloadList())
@@ -95,13 +99,14 @@ func (w *watcher) wait(ctx context.Context, snapshots <-chan snapshot) error {
 	ticker := time.NewTicker(5 * time.Second)
 	defer ticker.Stop()
 	var end <-chan time.Time
-	for shown := (count{}); ; {
+	var shown count
+	// At the end, a pod may be missing that is being replaced, or that a restarted watch has not listed yet.
+	for over := false; !over || w.count().ready < w.run.Pods(); {
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-end:
-			w.ended += w.Experiment.Duration
-			return nil
+			w.ended, over = w.ended+w.Experiment.Duration, true
 		case <-ticker.C:
 			if c := w.count(); c != shown {
 				shown = c
@@ -118,7 +123,30 @@ func (w *watcher) wait(ctx context.Context, snapshots <-chan snapshot) error {
 			}
 		}
 		w.publishPeers(ctx)
+		if w.allWaiting() {
+			if err := w.createPlanet(ctx); err != nil {
+				return err
+			}
+		}
 	}
+	return nil
+}
+
+// allWaiting reports whether every pod has started its first container and been told its peers. The Planet is created
+// only then, so that its timeline does not run while the kubelets are still setting up the pods.
+func (w *watcher) allWaiting() bool {
+	return w.peers != "" && !slices.ContainsFunc(w.pods, func(p kubectl.Pod) bool {
+		s := p.Container(manifest.WaitContainer).State
+		return s.Running == nil && s.Terminated == nil
+	})
+}
+
+func (w *watcher) createPlanet(ctx context.Context) error {
+	if w.hasPlanet || w.run.Planet == nil {
+		return nil
+	}
+	w.hasPlanet = true
+	return w.Client.Create(ctx, w.run.PlanetList())
 }
 
 func (w *watcher) workload(p kubectl.Pod) int {
@@ -210,7 +238,7 @@ func (w *watcher) count() count {
 	return c
 }
 
-// publishPeers tells the pods each other's addresses, once all have one. That also releases them.
+// publishPeers tells the pods each other's addresses, once all have one. planet-wait waits for that.
 func (w *watcher) publishPeers(ctx context.Context) {
 	var peers, published strings.Builder
 	for _, p := range w.pods {
@@ -243,7 +271,7 @@ func (w *watcher) explain(ctx context.Context) {
 			w.warnOnce(ctx, e.InvolvedObject.Kind+"/"+e.InvolvedObject.Name+": "+e.Message)
 		}
 	}
-	if w.run.Planet == nil {
+	if !w.hasPlanet {
 		return
 	}
 	if p, err := w.Client.Planet(ctx, w.run.Planet.Metadata.Name); err == nil && p.Status.State != planetapi.Active {
