@@ -22,7 +22,9 @@ func (p *Publisher) Learn(within func(p netip.Prefix, limit int) []netip.Prefix)
 		})
 	}
 	p.cfg.Report.Set("learned-routes", warnings...)
+	unlearned := !slices.ContainsFunc(p.cfg.Self.Granted(), func(g netip.Prefix) bool { return len(within(g, 1)) > 0 })
 	p.mu.Lock()
+	p.unlearned = unlearned
 	same := slices.EqualFunc(p.learned, prefixes, func(r record.Route, p netip.Prefix) bool { return r.Prefix == p })
 	if !same {
 		p.learned = nil
@@ -35,6 +37,17 @@ func (p *Publisher) Learn(within func(p netip.Prefix, limit int) []netip.Prefix)
 		p.cfg.Report.Log.Info("learned routes changed", "routes", prefixes)
 		p.RoutesChanged()
 	}
+}
+
+// LearnsNoneOf reports whether Learn has found no route at all, although the routes of another gateway of the site
+// have a subnet that this one would announce too. Then its routing daemon is down or has lost its neighbours.
+func (p *Publisher) LearnsNoneOf(theirs []record.Route) bool {
+	granted := p.cfg.Self.Granted()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.unlearned && slices.ContainsFunc(theirs, func(r record.Route) bool {
+		return !r.Prefix.IsSingleIP() && cidr.CoveredBy(r.Prefix, granted) && !covers(p.routes, r.Prefix)
+	})
 }
 
 // maxLearned bounds the routes that are read for one granted prefix. Configured aggregates may cover most of them.

@@ -73,6 +73,7 @@ type Publisher struct {
 	mu        sync.Mutex // guards all below and cfg.Sequence
 	routes    []record.Route
 	learned   []record.Route // see Learn
+	unlearned bool           // the last Learn found no route within the grant
 	allGrants bool           // routes follow the grant
 	published *record.Record
 	duplicate duplicateDetector

@@ -16,7 +16,7 @@ const exportPause = 250 * time.Millisecond
 // for the first prefix that it shares with a live gateway. All gateways of the site decide by the same records.
 func (s *Site) Exports() bool {
 	own := s.cfg.Publisher.Own()
-	if !s.cfg.Redistribute || own == nil {
+	if !s.cfg.Redistribute || own == nil || s.cutOff() {
 		return false
 	}
 	others := slices.DeleteFunc(s.others(), func(r *record.Record) bool { return s.probed.Load() && !s.cfg.Peers.Alive(r.ID) })
@@ -38,17 +38,37 @@ func (s *Site) Exports() bool {
 	return len(own.Routes) > 0
 }
 
-// RunExport announces the worst priority while other sites cannot use this gateway, until ctx ends. The standby may
-// still reach it over the LAN, and would else not know that it has to export.
+// cutOff reports whether the site has another gateway, and no peer at all answers. Then this gateway's uplink has
+// failed and the other one exports, or there is no site to route to.
+func (s *Site) cutOff() bool {
+	if !s.probed.Load() || s.cfg.Adopted && s.cfg.Self.Now().Sub(s.cfg.Started) < holdDown {
+		return false
+	}
+	others := s.others()
+	return len(others) > 0 && !s.reachesOtherSite() &&
+		!slices.ContainsFunc(others, func(r *record.Record) bool { return s.cfg.Peers.Alive(r.ID) })
+}
+
+// updateIsolation announces the worst priority while this gateway cannot connect its site to the others, and reports
+// whether that has changed. The standby may still reach it, and would else not know that it has to export.
+func (s *Site) updateIsolation() bool {
+	s.probed.Store(true)
+	others := s.others()
+	lacksRoutes := slices.ContainsFunc(others, func(r *record.Record) bool {
+		return s.cfg.Peers.Alive(r.ID) && s.cfg.Publisher.LearnsNoneOf(r.Routes)
+	})
+	return s.cfg.LANs.SetIsolated(len(others) > 0 && (lacksRoutes || !s.reachesOtherSite() || !s.cfg.Adopted && s.heldDown()))
+}
+
+// RunExport keeps the priority and the exported routes up to date, until ctx ends.
 func (s *Site) RunExport(ctx context.Context) error {
 	if !s.cfg.Redistribute {
 		<-ctx.Done()
 		return nil
 	}
 	for exported := s.Exports(); loop.Sleep(ctx, exportPause); {
-		s.probed.Store(true)
-		isolated := len(s.others()) > 0 && (!s.reachesOtherSite() || !s.cfg.Adopted && s.heldDown())
-		if exports := s.Exports(); s.cfg.LANs.SetIsolated(isolated) || exports != exported {
+		changed := s.updateIsolation()
+		if exports := s.Exports(); changed || exports != exported {
 			exported = exports
 			s.cfg.Publisher.RoutesChanged()
 		}

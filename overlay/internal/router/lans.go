@@ -125,7 +125,7 @@ func (l *LANs) SetDrained(drained bool) { l.drained.Store(drained) }
 // Drained returns what SetDrained set.
 func (l *LANs) Drained() bool { return l.drained.Load() }
 
-// SetIsolated sets whether other sites cannot use this gateway, and reports whether that is a change.
+// SetIsolated sets whether this gateway cannot connect its site to the others, and reports whether that is a change.
 func (l *LANs) SetIsolated(isolated bool) bool { return l.isolated.Swap(isolated) != isolated }
 
 // Priority returns the priority with which a prefix is announced now.
@@ -159,7 +159,7 @@ func (l *LANs) Why(p netip.Prefix) string {
 	case (s == nil || !s.lost) && l.Drained():
 		return "announced as a last resort: this gateway is drained"
 	case (s == nil || !s.lost) && l.isolated.Load():
-		return "announced as a last resort: this gateway has just started, or reaches no other site"
+		return "announced as a last resort: this gateway has just started, reaches no other site, or has learned no route of its own site"
 	case s == nil || !s.lost:
 		return "announced here"
 	case s.problem == "":
