@@ -153,6 +153,8 @@ func (m *mirror) apply(message netlinkMessage) bool {
 	case unix.RTM_NEWROUTE, unix.RTM_DELROUTE:
 	case unix.RTM_NEWLINK, unix.RTM_DELLINK, unix.RTM_DELADDR, unix.RTM_DELNEXTHOP, unix.NLMSG_ERROR:
 		return false // IPv4 routes go with these without a notification (fib_flush in net/ipv4/fib_frontend.c)
+	case unix.RTM_NEWNETCONF:
+		return false // ignore_routes_with_linkdown sets RTNH_F_DEAD only in listings (fib_nexthop_info in net/ipv4/fib_semantics.c)
 	default:
 		return true
 	}

@@ -88,6 +88,26 @@ func TestMirrorFollowsTheKernel(t *testing.T) {
 	}
 }
 
+func TestRouteWithoutCarrierGivesWayWhenTheKernelIgnoresIt(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	h := mustOpen(t, newHost(t), sysctls{})
+	settled(t)
+	for _, command := range []string{"link add leased type veth peer name far", "link set leased up", "route add 10.2.0.0/16 dev leased"} {
+		ip(t, command)
+	}
+	settled(t)
+	p := netip.MustParsePrefix("10.2.0.0/16")
+	if _, collides := mustFacts(t, h).Collision(p); !collides {
+		t.Fatal("a route that the kernel uses does not collide")
+	}
+	run(t, "sh", "-c", "echo 1 >/proc/sys/net/ipv4/conf/leased/ignore_routes_with_linkdown")
+	if with, collides := mustFacts(t, h).Collision(p); collides {
+		t.Errorf("collides with %v, which the kernel ignores", with)
+	}
+}
+
 func TestMirrorRecoversFromLostNotifications(t *testing.T) {
 	if !isolated(t) {
 		return
