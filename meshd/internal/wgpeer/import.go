@@ -62,7 +62,7 @@ func Import(text string, o Options) (*Imported, error) {
 	if !f.key.IsZero() {
 		im.Keys = append(im.Keys, KeyFile{base + ".key", f.key})
 	}
-	names := make(map[string]bool)
+	names := map[string]bool{"list": true} // "meshd wireguard list" could not print that peer
 	for i, p := range f.peers {
 		first := cmp.Or(p.comment.name, fmt.Sprintf("%.20s-peer%d", base, i+1))
 		name := first

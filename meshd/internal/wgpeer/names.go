@@ -96,7 +96,7 @@ func (n *namer) offer(c candidate, place nameRank) {
 
 var (
 	endOfPeer = regexp.MustCompile(`(?i)^(\[disabled\][# ]*)?(\[peer\]|(publickey|presharedkey|allowedips)\s*=|end(_peer)?(\s|$))`)
-	named     = regexp.MustCompile(`(?i)^(?:-WGP- )?(?:(?:friendly|display|client|peer|user|device)[_ ]?)?name#?(?:\s*[:=]\s*|\s+)(.*)`)
+	named     = regexp.MustCompile(`(?i)^(?:-WGP- |_)?(?:(?:friendly|display|client|peer|user|device)[_ ]?)?name#?(?:\s*[:=]\s*|\s+)(.*)`)
 	jsonName  = regexp.MustCompile(`^friendly_json\s*=.*"(?:user_?)?name"\s*:\s*"([^"]*)"`)
 	labelled  = regexp.MustCompile(`(?i)^(?:begin(?:_peer)?|client|peer|user|device)(?:\s*[:=]\s*|\s+)(.*)`)
 	// details follow a name: an ID in parentheses, or an address and dates after a slash.

@@ -19,6 +19,7 @@ var layouts = map[string]string{
 	"wireguard-ui": "\n# ID:           cn1q2\n# Name:         NAME\n# Email:        x@example.org\n# Created at:   2026-01-02 03:04:05\n\n# Notes:\n# old phone\n[Peer]\nSETTINGS\n",
 	"with dates":   "\n# NAME / x@example.org / Updated: 2026-01-02\n[Peer]\nSETTINGS\n",
 	"exporter":     "[Peer]\n# friendly_name = NAME\nSETTINGS\n",
+	"underscore":   "[Peer]\n#_Name = NAME\nSETTINGS\n",
 	"JSON":         "[Peer]\n# friendly_json={\"name\": \"NAME\"}\nSETTINGS\n",
 	"above":        "# NAME\n[Peer]\nSETTINGS\n",
 	"heading":      "\n# Phones\n[Peer]\n# NAME\nSETTINGS\n",
@@ -76,6 +77,13 @@ func TestEqualNamesAreNumbered(t *testing.T) {
 	c, _ := importPeers(t, "10.13.0.1/24", "# anna\n[Peer]\nSETTINGS\n", "# Anna\n[Peer]\nSETTINGS\n", "# null\n[Peer]\nSETTINGS\n")
 	if got := c.WireGuard[1].Name + " " + c.WireGuard[2].Name; got != "Anna-2 null" {
 		t.Errorf("got %q", got)
+	}
+}
+
+func TestNoPeerIsNamedLikeTheListCommand(t *testing.T) {
+	c, im := importPeers(t, "10.13.0.1/24", "# list\n[Peer]\nSETTINGS\n")
+	if got := c.WireGuard[0].Name; got != "list-1" || !strings.Contains(Faults(im.Notes).Error(), "imported as list-1") {
+		t.Errorf("got %q and notes %q", got, Faults(im.Notes))
 	}
 }
 
