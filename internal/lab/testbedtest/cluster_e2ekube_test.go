@@ -129,10 +129,10 @@ func (n *namespace) await(object, template, want string) time.Time {
 }
 
 // awaitActive waits until the Planet is in effect for so many pods.
-func (n *namespace) awaitActive(pods int) time.Time {
+func (n *namespace) awaitActive(pods int) {
 	n.Helper()
 	generation := n.kubectl("get", "planet/p", "-o", "jsonpath={.metadata.generation}")
-	return n.await("planet/p", "{.status.observedGeneration} {.status.state} {.status.inEffect}", fmt.Sprintf("%s Active %d/%[2]d", generation, pods))
+	n.await("planet/p", "{.status.observedGeneration} {.status.state} {.status.inEffect}", fmt.Sprintf("%s Active %d/%[2]d", generation, pods))
 }
 
 // address waits until the pod runs.

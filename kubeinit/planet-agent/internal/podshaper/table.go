@@ -129,7 +129,7 @@ func (t *table) fill(queue expr.Any) error {
 		{"restamp", slices.Concat(fromPeer, meta(expr.MetaKeyL4PROTO, expr.CmpOpNeq, unix.IPPROTO_TCP), meta(expr.MetaKeyPKTTYPE, expr.CmpOpEq, unix.PACKET_HOST),
 			[]expr.Any{address(t.source + t.address.Bytes), &expr.Dup{RegAddr: 1}, &expr.Verdict{Kind: expr.VerdictDrop}})},
 	} {
-		priority := nftables.ChainPriorityRef(*nftables.ChainPriorityRaw + nftables.ChainPriority(i))
+		priority := new(*nftables.ChainPriorityRaw + nftables.ChainPriority(i))
 		chain := t.conn.AddChain(&nftables.Chain{Table: own, Name: c.name, Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookPrerouting, Priority: priority})
 		if t.id == nftables.TableFamilyIPv6 {
 			t.conn.AddRule(&nftables.Rule{Table: own, Chain: chain, Exprs: neighborDiscovery})
