@@ -28,6 +28,8 @@ type fakeCluster struct {
 	exitCode  int
 	installed bool
 	rtt       time.Duration
+	// restarts is the number of times that agents restart during a run.
+	restarts int
 	// fail, if not nil, may fail a command.
 	fail func(args []string) error
 
@@ -98,6 +100,9 @@ func (c *fakeCluster) Run(ctx context.Context, stdin []byte, out io.Writer, args
 		fmt.Fprintln(out, "hello")
 	case strings.Contains(command, "/pods?"):
 		return "", reply(fields{"items": c.pods()})
+	case strings.HasSuffix(command, "/planets"):
+		planets := slices.DeleteFunc(slices.Collect(maps.Values(c.objects)), func(o fakeObject) bool { return o.Kind != planetapi.Kind })
+		return "", reply(fields{"items": planets})
 	case strings.Contains(command, "/planets/"):
 		return "", reply(c.planet())
 	case args[1] == "--filename=-" && c.installed:
@@ -151,7 +156,7 @@ func (c *fakeCluster) pods() (pods []fields) {
 
 func (c *fakeCluster) planet() (p planetapi.Planet) {
 	_ = json.Unmarshal(c.objects["Planet/test"].Spec, &p.Spec) // the test fails without sites
-	p.Status = planetapi.Status{State: planetapi.Active, StartTime: time.Now().Add(-time.Minute)}
+	p.Status = planetapi.Status{State: planetapi.Active, Interruptions: c.restarts, StartTime: time.Now().Add(-time.Minute)}
 	for i := range c.pods() {
 		p.Status.Pods = append(p.Status.Pods, planetapi.Pod{Name: fmt.Sprint("app-", i), UID: fmt.Sprint(i), Location: p.Spec.Sites[i].Name, InEffect: true})
 	}

@@ -75,7 +75,9 @@ func load(name string) (*manifest.Experiment, *results.Archive, error) {
 	if err != nil {
 		return nil, nil, cli.Hint(fmt.Errorf("%s: %w", name, err), "name an experiment file, or an archive NAME.tar.gz")
 	}
-	e, err := manifest.Parse(name, text, func(path string) ([]byte, error) { return plaintext.ReadFile(path, planet.MaxSize) })
+	e, err := manifest.Parse(name, text, func(path string) ([]byte, error) {
+		return plaintext.ReadFile(cmp.Or(results.PlanetFileOf(name), path), planet.MaxSize)
+	})
 	return e, nil, err
 }
 
@@ -192,7 +194,8 @@ type summary struct {
 	Directory            string              `json:"directory"`
 	Archive              string              `json:"archive"`
 	Runs                 int                 `json:"runs"`
-	Resumed              int                 `json:"resumed"` // of Runs, those that an earlier command made
+	Resumed              int                 `json:"resumed"`      // of Runs, those that an earlier command made
+	DegradedRuns         int                 `json:"degradedRuns"` // of Runs, those whose Planet was not in effect all the time
 	Pairs                int                 `json:"pairs"`
 	PairsWithinTolerance int                 `json:"pairsWithinTolerance"`
 	PartitionedPairs     int                 `json:"partitionedPairs"` // of PairsWithinTolerance
@@ -203,6 +206,9 @@ type summary struct {
 func (s *summary) add(records []results.Record, original *results.Archive) {
 	s.Runs, s.Results = len(records), results.Summarise(records)
 	for _, r := range records {
+		if r.Degraded() {
+			s.DegradedRuns++
+		}
 		within, total := rtt.Count(r.Network)
 		s.Pairs, s.PairsWithinTolerance = s.Pairs+total, s.PairsWithinTolerance+within
 		for _, p := range r.Network {
@@ -238,6 +244,9 @@ func (s summary) print(out io.Writer) error {
 	}
 	if s.Pairs > 0 {
 		fmt.Fprintf(w, "network: %d/%d pairs within tolerance\n", s.PairsWithinTolerance, s.Pairs)
+	}
+	if s.DegradedRuns > 0 {
+		fmt.Fprintf(w, "warning: in %d of %d runs the Planet was not in effect all the time; see planet_state in runs.csv\n", s.DegradedRuns, s.Runs)
 	}
 	fmt.Fprintf(w, "results: %s\narchive: %s\n", s.Directory, s.Archive)
 	return w.Flush()

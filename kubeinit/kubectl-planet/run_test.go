@@ -166,6 +166,62 @@ func TestObjectOfTheSameNameIsNeitherChangedNorDeleted(t *testing.T) {
 	})
 }
 
+func TestRunRefusesTheNetworkOfAnotherPlanet(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c, other := newCluster(), fakeObject{Kind: "Planet", Spec: json.RawMessage(`{}`)}
+		other.Metadata.Name = "older"
+		c.objects["Planet/older"] = other
+		if mustExit(t.Context(), t, c, 1, "run test.yaml", "Job/app would get the network of the existing Planet older"); len(c.created) > 0 {
+			t.Errorf("created %v", c.created)
+		}
+		other.Spec = json.RawMessage(`{"podSelector": {"matchLabels": {"app": "other"}}}`)
+		c.objects["Planet/older"] = other
+		mustRun(t, c, "test.yaml --runs 1")
+	})
+}
+
+func TestSummaryCountsDegradedRunsOfEarlierCommands(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := newCluster()
+		c.restarts = 1
+		mustRun(t, c, "test.yaml --set pods=2 --runs 1")
+		c.restarts = 0
+		if out := mustExit(t.Context(), t, c, 0, "run test.yaml --set pods=2"); !strings.Contains(out, "in 1 of 2 runs the Planet was not in effect") {
+			t.Errorf("got %s", out)
+		}
+	})
+}
+
+func TestRunEndsWhenTheKubeconfigExpires(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		must(t, os.WriteFile("test.yaml", []byte(strings.Replace(experiment, "6s", "24h", 1)), 0o644))
+		c, began := newCluster(), time.Now()
+		refuseWatches := func(until time.Time) {
+			c.fail = func(args []string) error {
+				if strings.Contains(args[1], "watch=true") && time.Now().Before(until) {
+					return errors.New("You must be logged in to the server (Unauthorized)")
+				}
+				return nil
+			}
+		}
+		refuseWatches(began.Add(10 * time.Second))
+		mustRun(t, c, "test.yaml --set pods=2 --runs 1")
+		refuseWatches(began.Add(48 * time.Hour))
+		if mustExit(t.Context(), t, c, 1, "run test.yaml --set pods=2", "the kubeconfig has expired"); time.Since(began) > 2*time.Minute {
+			t.Errorf("took %v of virtual time", time.Since(began))
+		}
+	})
+}
+
+// The directory of the results has the same files as an unpacked archive.
+func TestUnpackedArchiveRunsWithItsOwnPlanetFile(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		mustRun(t, newCluster(), "test.yaml --runs 1 --set pods=2")
+		must(t, os.Remove("world.json"))
+		mustRun(t, newCluster(), "test-results/experiment.yaml --runs 1 --set pods=3 --out other")
+	})
+}
+
 func TestFailedRunKeepsItsLogsAndDoesNotCount(t *testing.T) {
 	inDirectory(t, func(t *testing.T) {
 		c := newCluster()

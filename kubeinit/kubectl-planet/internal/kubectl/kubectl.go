@@ -92,11 +92,19 @@ func Open(ctx context.Context, program Program, o Options, warnings io.Writer) (
 	return c, nil
 }
 
+// Unauthorized reports whether the API server has refused the credentials (HTTP 401), in kubectl's words.
+func Unauthorized(err error) bool {
+	return err != nil && strings.Contains(err.Error(), "You must be logged in")
+}
+
 // Run runs kubectl.
 func (c *Client) Run(ctx context.Context, stdin []byte, stdout io.Writer, args ...string) error {
 	warnings, err := c.program.Run(ctx, stdin, stdout, slices.Concat(c.flags, args)...)
 	for line := range strings.Lines(warnings) {
 		fmt.Fprintln(c.warnings, " ", cli.Plain(strings.TrimSpace(line)))
+	}
+	if Unauthorized(err) {
+		err = cli.Hint(err, "the kubeconfig has expired or was revoked; ask the cluster's operator for a new one")
 	}
 	return err
 }
@@ -146,10 +154,21 @@ func (c *Client) Image(ctx context.Context) (string, error) {
 	return info.Data.Image, err
 }
 
+func (c *Client) planetsPath() string {
+	return "/apis/" + planetapi.APIVersion + "/namespaces/" + url.PathEscape(c.Namespace) + "/" + planetapi.Resource
+}
+
+// Planets lists the Planets of the namespace.
+func (c *Client) Planets(ctx context.Context) ([]planetapi.Planet, error) {
+	var list struct{ Items []planetapi.Planet }
+	err := c.Get(ctx, c.planetsPath(), &list)
+	return list.Items, err
+}
+
 // Planet reads a Planet.
 func (c *Client) Planet(ctx context.Context, name string) (*planetapi.Planet, error) {
 	p := new(planetapi.Planet)
-	return p, c.Get(ctx, "/apis/"+planetapi.APIVersion+"/namespaces/"+url.PathEscape(c.Namespace)+"/"+planetapi.Resource+"/"+url.PathEscape(name), p)
+	return p, c.Get(ctx, c.planetsPath()+"/"+url.PathEscape(name), p)
 }
 
 // Create creates the objects in a List, which may be nil. Unlike apply, it never takes over an object that exists.

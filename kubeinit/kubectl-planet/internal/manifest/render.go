@@ -255,14 +255,16 @@ func (e *Experiment) completePlanet(r *Run, id string) (err error) {
 }
 
 func (r *Run) selects(w Workload) bool {
-	if r.Planet == nil {
-		return false
-	}
+	return r.Planet != nil && w.SelectedBy(r.Planet.Spec.PodSelector)
+}
+
+// SelectedBy reports whether a Planet's selector selects the workload's pods.
+func (w Workload) SelectedBy(s planetapi.Selector) bool {
 	labels := map[string]string{}
 	for key, value := range w.pod.at("metadata", "labels") {
 		labels[key] = fmt.Sprint(value)
 	}
-	return r.Planet.Spec.PodSelector.Matches(labels)
+	return s.Matches(labels)
 }
 
 // locate makes the location of each pod independent of the order in which pods start, so that a run can be repeated.

@@ -12,6 +12,7 @@ import (
 	"io/fs"
 	"maps"
 	"math"
+	"os"
 	"path"
 	"path/filepath"
 	"strings"
@@ -75,6 +76,16 @@ func (d *Directory) pack(w *tar.Writer, top, name string) error {
 	}
 	_, err = io.Copy(w, f)
 	return err
+}
+
+// PlanetFileOf returns the planet file that belongs to the experiment file of an unpacked archive, whose
+// spec.planetFile is a path on its author's machine. For any other file it returns "".
+func PlanetFileOf(name string) string {
+	dir := filepath.Dir(name)
+	if _, err := os.Stat(filepath.Join(dir, indexFile)); err != nil || filepath.Base(name) != experimentFile {
+		return ""
+	}
+	return filepath.Join(dir, planetFile)
 }
 
 // Archive is a finished experiment.

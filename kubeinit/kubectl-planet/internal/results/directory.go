@@ -82,7 +82,7 @@ func (d *Directory) load() error {
 	if err := d.readJSON(stateFile, &d.State); errors.Is(err, fs.ErrNotExist) {
 		names, err := d.lock.Readdirnames(0)
 		if slices.ContainsFunc(names, func(name string) bool { return name != temporaryFile }) {
-			return cli.Hint(errors.New("the directory has other files than results"), "name a new or empty one with --out")
+			return cli.Hint(errors.New("the directory has other files than results"), "for run, name a new or empty one with --out; for clean, the one of the killed run")
 		}
 		return err
 	} else if err != nil || d.State.ID == "" {
@@ -119,7 +119,7 @@ func (d *Directory) readJSON(name string, into any) error {
 func (d *Directory) CheckTarget(t kubectl.Target) error {
 	if d.State.ID != "" && d.State.Target != t {
 		return cli.Hint(fmt.Errorf("%s belongs to namespace %s of %s, not to %s of %s", d.Path, d.State.Namespace, d.State.Server, t.Namespace, t.Server),
-			"use that kubeconfig and namespace, or name another directory with --out")
+			"use that kubeconfig and namespace, or give run another directory with --out")
 	}
 	return nil
 }

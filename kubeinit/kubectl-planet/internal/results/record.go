@@ -130,6 +130,12 @@ func isTiming(metric string) bool { return metric == Seconds || metric == ReadyS
 // Name is that of the run's directory.
 func (r Record) Name() string { return fmt.Sprintf("%03d-%03d", r.Combination, r.Repetition) }
 
+// Degraded reports whether the run had a Planet that was not in effect all the time.
+func (r Record) Degraded() bool {
+	state := planetapi.State(r.PlanetState())
+	return r.Planet != nil && state != planetapi.Active && state != planetapi.Ended
+}
+
 // Image returns the pinned image of a container, or "" if the run had none of that name.
 func (r Record) Image(workload, container string) string {
 	for _, p := range r.Pods {

@@ -15,7 +15,6 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/version"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/planetapi"
 	"github.com/planetmesh/planetmesh/kubeinit/kubectl-planet/internal/kubectl"
 	"github.com/planetmesh/planetmesh/kubeinit/kubectl-planet/internal/manifest"
 	"github.com/planetmesh/planetmesh/kubeinit/kubectl-planet/internal/results"
@@ -136,6 +135,9 @@ func (r *Runner) runOne(ctx context.Context, c cluster, record results.Record) e
 	if err != nil {
 		return err
 	}
+	if err := r.checkOtherPlanets(ctx, run); err != nil {
+		return err
+	}
 	files, err := r.Directory.Start()
 	if err != nil {
 		return err
@@ -166,6 +168,24 @@ func (r *Runner) runOne(ctx context.Context, c cluster, record results.Record) e
 		return err
 	}
 	r.printResult(record)
+	return nil
+}
+
+// checkOtherPlanets refuses a run whose pods would get the network of a Planet that is not the experiment's: a pod
+// belongs to the oldest Planet that selects it.
+func (r *Runner) checkOtherPlanets(ctx context.Context, run *manifest.Run) error {
+	planets, err := r.Client.Planets(ctx)
+	if err != nil {
+		return err
+	}
+	for _, p := range planets {
+		for _, w := range run.Workloads {
+			if w.SelectedBy(p.Spec.PodSelector) {
+				return cli.Hint(fmt.Errorf("the pods of %s would get the network of the existing Planet %s", w.Name, p.Metadata.Name),
+					"give that Planet a podSelector for its own pods, or: kubectl delete planet "+p.Metadata.Name)
+			}
+		}
+	}
 	return nil
 }
 
@@ -214,8 +234,8 @@ func (r *Runner) printResult(record results.Record) {
 	if status == nil {
 		return
 	}
-	if state := planetapi.State(record.PlanetState()); state != planetapi.Active && state != planetapi.Ended {
-		r.printf("  warning: the Planet was not in effect for the whole run: %s %s", state, status.Message)
+	if record.Degraded() {
+		r.printf("  warning: the Planet was not in effect for the whole run: %s %s", record.PlanetState(), status.Message)
 	}
 	if len(status.SlowPairs) > 0 {
 		p := status.SlowPairs[0]

@@ -47,11 +47,12 @@ func newWatcher(r *Runner, run *manifest.Run) *watcher {
 func (w *watcher) createAndWait(ctx context.Context) error {
 	timedOut := errors.New("timeout")
 	ctx, cancel := context.WithTimeoutCause(ctx, w.Experiment.Timeout+w.Experiment.Duration, timedOut)
+	ctx, abort := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
 	snapshots := make(chan snapshot, 1)
-	watching.Go(func() { w.watch(ctx, snapshots) })
+	watching.Go(func() { abort(w.watch(ctx, snapshots)) })
 
 	old, _ := w.Client.Warnings(ctx) // events only explain, so a user may lack the right to list them
 	for _, e := range old {
@@ -74,9 +75,13 @@ func (w *watcher) createAndWait(ctx context.Context) error {
 	return err
 }
 
-// watch keeps the latest state in snapshots until ctx ends. It outlasts restarts of the API server.
-func (w *watcher) watch(ctx context.Context, snapshots chan snapshot) {
-	for failed := false; ctx.Err() == nil; {
+// maxRefusals is how many watches in a row, a second apart, may be refused before the credentials count as invalid.
+const maxRefusals = 30
+
+// watch keeps the latest state in snapshots until ctx ends or the credentials are invalid, and returns the cause.
+// It outlasts restarts of the API server.
+func (w *watcher) watch(ctx context.Context, snapshots chan snapshot) error {
+	for failed, refusals := false, 0; ctx.Err() == nil; {
 		err := w.Client.WatchPods(ctx, w.selector, func(pods map[string]kubectl.Pod) {
 			select {
 			case <-snapshots:
@@ -84,6 +89,11 @@ func (w *watcher) watch(ctx context.Context, snapshots chan snapshot) {
 			}
 			snapshots <- snapshot{slices.Collect(maps.Values(pods)), time.Now()}
 		})
+		if refusals++; !kubectl.Unauthorized(err) {
+			refusals = 0
+		} else if refusals > maxRefusals {
+			return err
+		}
 		if err != nil && ctx.Err() == nil && !failed {
 			w.printf("  warning: timings may be too long, because the watch of the pods failed: %v", err)
 			failed = true
@@ -93,6 +103,7 @@ func (w *watcher) watch(ctx context.Context, snapshots chan snapshot) {
 		case <-time.After(time.Second):
 		}
 	}
+	return context.Cause(ctx)
 }
 
 func (w *watcher) wait(ctx context.Context, snapshots <-chan snapshot) error {
