@@ -7,10 +7,13 @@ import (
 	"fmt"
 	"io"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
+	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
@@ -59,7 +62,37 @@ func (g *granting) check(cmd *cobra.Command, name string) error {
 	if cmd.Flag("ttl").Changed && (g.ttl < tenant.MinTTL || g.ttl > tenant.MaxTTL) {
 		errs = append(errs, fmt.Errorf("--ttl %v: want 10m to 3650d", g.ttl))
 	}
+	if g.ttl != 0 {
+		errs = append(errs, g.checkOut(tenant.Tenant{Name: name}))
+	}
 	return cli.Usage(errors.Join(errs...))
+}
+
+func (g *granting) kubeconfigFile(t tenant.Tenant) string { return cmp.Or(g.out, t.Name+".kubeconfig") }
+
+// checkOut refuses to replace anything but an empty file or an earlier kubeconfig of the tenant.
+func (g *granting) checkOut(t tenant.Tenant) error {
+	file := g.kubeconfigFile(t)
+	info, err := os.Stat(file)
+	if err != nil {
+		if _, err := os.Stat(filepath.Dir(file)); err != nil {
+			return fmt.Errorf("--out: %w", err)
+		}
+		return nil
+	}
+	if info.Mode().IsRegular() {
+		var config struct {
+			Contexts []struct{ Context struct{ Namespace string } }
+		}
+		text, err := os.ReadFile(file)
+		if err != nil || len(text) == 0 {
+			return err
+		}
+		if yaml.Unmarshal(text, &config) == nil && len(config.Contexts) == 1 && config.Contexts[0].Context.Namespace == t.Namespace() {
+			return nil
+		}
+	}
+	return fmt.Errorf("%s exists, and is not a kubeconfig of tenant %s alone; name another file with --out", file, t.Name)
 }
 
 // outsideServer is an address of the API for a client that is no node: only nodes resolve the endpoint's name.
@@ -97,7 +130,7 @@ func (g *granting) grant(ctx context.Context, s *session, api *kube.Client, t te
 	if err != nil {
 		return err
 	}
-	file := cmp.Or(g.out, t.Name+".kubeconfig")
+	file := g.kubeconfigFile(t)
 	t.Expires = time.Now().Add(g.ttl).Truncate(time.Second)
 	if err := replaceFile(file, 0o600, func(w io.Writer) error { // nothing is granted unless the file can be created
 		if err := put(); err != nil {

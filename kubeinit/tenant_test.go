@@ -2,11 +2,13 @@ package main
 
 import (
 	"net/netip"
+	"os"
 	"strings"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/tenant"
 )
 
 func TestTenantFlagsAreCheckedBeforeAnyHostIsAsked(t *testing.T) {
@@ -22,6 +24,27 @@ func TestTenantFlagsAreCheckedBeforeAnyHostIsAsked(t *testing.T) {
 		"add alice --cpu 1 --memory 1Gi --ttl 9m":   "--ttl",
 		"update alice":                              "want a limit to change",
 		"update alice --cpu 2 --out new.kubeconfig": "need --ttl",
+	} {
+		if _, problem := mustRun(t, cli.ExitUsage, strings.Fields("tenant "+line+" -f missing.yaml")...); !strings.Contains(problem, want) {
+			t.Errorf("tenant %s: got %q, want %q", line, problem, want)
+		}
+	}
+}
+
+func TestTenantKubeconfigReplacesNoOtherFile(t *testing.T) {
+	t.Chdir(t.TempDir())
+	alice := tenant.Tenant{Name: "alice"}
+	if err := os.WriteFile("alice.kubeconfig", alice.Kubeconfig("planet", "https://192.0.2.1", nil, tenant.Token{}), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	if err := (&granting{}).checkOut(alice); err != nil {
+		t.Errorf("the tenant's own kubeconfig: %v", err)
+	}
+	for line, want := range map[string]string{
+		"add bob --cpu 1 --memory 1Gi --out alice.kubeconfig": "not a kubeconfig of tenant bob",
+		"update bob --ttl 1d --out alice.kubeconfig":          "not a kubeconfig of tenant bob",
+		"update bob --ttl 1d --out .":                         "not a kubeconfig of tenant bob",
+		"update bob --ttl 1d --out missing/bob":               "--out: stat missing:",
 	} {
 		if _, problem := mustRun(t, cli.ExitUsage, strings.Fields("tenant "+line+" -f missing.yaml")...); !strings.Contains(problem, want) {
 			t.Errorf("tenant %s: got %q, want %q", line, problem, want)
