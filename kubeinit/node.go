@@ -39,11 +39,13 @@ type owning struct {
 	cpu, memory, bundle string
 	ignore              []string
 	yes, dryRun         bool
+	breakLock           bool
 }
 
 func (o *owning) addFlags(cmd *cobra.Command) {
 	cmd.Flags().BoolVar(&o.yes, "yes", false, "do not ask for confirmation")
 	cmd.Flags().BoolVar(&o.dryRun, "dry-run", false, "show what would be changed, and change nothing")
+	cmd.Flags().BoolVar(&o.breakLock, "break-lock", false, "take this server's lock even if another run holds it")
 }
 
 func (o *owning) addLimitFlags(cmd *cobra.Command) {
@@ -115,7 +117,7 @@ func (o *owning) use(cmd *cobra.Command, settings *lent.Settings, work func(cont
 	}}
 	defer s.view.Close()
 	s.warn = s.view.Warn
-	lock, warning, err := phase.Acquire(ctx, h, phase.LockOptions{Cluster: "lent-node", Holder: holder()})
+	lock, warning, err := phase.Acquire(ctx, h, phase.LockOptions{Cluster: "lent-node", Holder: holder(), Break: o.breakLock})
 	if err != nil {
 		return err
 	}

@@ -121,7 +121,7 @@ func Acquire(ctx context.Context, h host.Host, o LockOptions) (l *Lock, warning 
 	other := parseLock(h.Name(), out)
 	switch {
 	case isLocked(err) && other != nil:
-		return nil, "", cli.Hint(other, fmt.Sprintf("wait for that run to finish; the lock of a killed run expires after %v; kubeinit --break-lock takes the lock by force", other.Lease))
+		return nil, "", cli.Hint(other, fmt.Sprintf("wait for that run to finish; the lock of a killed run expires after %v; with --break-lock, the command takes the lock by force", other.Lease))
 	case err != nil:
 		return nil, "", fmt.Errorf("lock the cluster: %w", err)
 	case other != nil && other.Age < other.Lease:
