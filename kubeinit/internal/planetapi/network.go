@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"regexp"
 	"slices"
 	"strconv"
@@ -48,6 +49,9 @@ func (s Spec) Compile() (_ *Network, warnings []string, _ error) {
 	if err != nil {
 		return nil, nil, errors.New(linesToFields(err.Error(), fields))
 	}
+	if err := s.checkLabels(); err != nil {
+		return nil, nil, err
+	}
 	for i, w := range warnings {
 		warnings[i] = linesToFields(w, fields)
 	}
@@ -68,6 +72,30 @@ func (s Spec) Compile() (_ *Network, warnings []string, _ error) {
 	slices.Sort(n.steps)
 	n.steps = slices.DeleteFunc(slices.Compact(n.steps), func(at time.Duration) bool { return at == forever || n.Ended(at-1) })
 	return n, warnings, nil
+}
+
+// The syntax of labels (Kubernetes: Labels and Selectors).
+const labelName = `[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?`
+
+var (
+	labelKey   = regexp.MustCompile(`^([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?` + labelName + `$`)
+	labelValue = regexp.MustCompile(`^(` + labelName + `)?$`)
+)
+
+// checkLabels refuses what no label of a pod could match.
+func (s Spec) checkLabels() error {
+	const want = `want ASCII letters and digits, with "-", "_" or "." between them`
+	for i, site := range s.Sites {
+		if !labelValue.MatchString(site.Name) {
+			return fmt.Errorf("spec.sites[%d]: name %q cannot be the value of the label %s: %s", i, site.Name, LocationLabel, want)
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(s.PodSelector.MatchLabels)) {
+		if value := s.PodSelector.MatchLabels[key]; !labelKey.MatchString(key) || !labelValue.MatchString(value) {
+			return fmt.Errorf("spec.podSelector.matchLabels: %.70q: %.70q is no label: %s", key, value, want)
+		}
+	}
+	return nil
 }
 
 // file returns the spec as a planet file with one site or link on each line, and the field of each line.
