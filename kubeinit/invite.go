@@ -118,7 +118,9 @@ func (i *inviting) checkAddress(inv *inventory.Inventory, site *inventory.Site) 
 		return nil
 	case site.Mesh != inventory.MeshMeshd || len(site.Gateways) == 0:
 		return fmt.Errorf("site %s has no gateway with meshd, so kubeinit cannot route a pod range there", site.Name)
-	case !slices.ContainsFunc(site.Prefixes, func(p netip.Prefix) bool { return p.Contains(i.address) }):
+	case !slices.ContainsFunc(site.Prefixes, func(p netip.Prefix) bool {
+		return p.Contains(i.address) && !inventory.IsNetworkOrBroadcast(i.address, p)
+	}):
 		return cli.Hint(fmt.Errorf("--address: want the server's address in %v, the LAN of site %s", site.Prefixes, site.Name), "for a server elsewhere, name a site with mesh: node")
 	case taken >= 0:
 		return fmt.Errorf("--address %s is that of the host %s", i.address, inv.Hosts[taken].Name)

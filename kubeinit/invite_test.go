@@ -36,6 +36,7 @@ hosts:
 		{func(i *inviting) { i.site = "kioto" }, `no site "kioto"`},
 		{func(i *inviting) { i.address = netip.Addr{} }, "want the server's address"},
 		{func(i *inviting) { i.address = netip.MustParseAddr("192.168.30.57") }, "want the server's address"},
+		{func(i *inviting) { i.address = netip.MustParseAddr("192.168.20.255") }, "want the server's address"},
 		{func(i *inviting) { i.address = netip.MustParseAddr("192.168.20.1") }, "that of the host gw20"},
 		{func(i *inviting) { i.name = "master01" }, "is a host of the inventory"},
 		{func(i *inviting) { i.name = "Lab 7" }, "lower-case letters"},

@@ -62,7 +62,7 @@ func (c *checker) place(h *Host, field string) {
 		}
 		return
 	}
-	if p := site.Prefixes[i]; p.Addr().Is4() && p.Bits() < 31 && (h.NodeIP == p.Addr() || h.NodeIP == broadcast(p)) {
+	if p := site.Prefixes[i]; IsNetworkOrBroadcast(h.NodeIP, p) {
 		c.Fault(field+".nodeIP", fmt.Sprintf("%s is the first or last address of %s, which no host can have", h.NodeIP, p), "one between them")
 	}
 	if pods := c.inv.Cluster.PodSupernet; h.IsNode() && !c.Broken("cluster.podSupernet") && !c.Broken("cluster.serviceSubnet") && h.NodeIP.Is4() != pods.Addr().Is4() {
@@ -76,6 +76,11 @@ func list(prefixes []netip.Prefix) string {
 		out[i] = p.String()
 	}
 	return strings.Join(out, " or ")
+}
+
+// IsNetworkOrBroadcast reports whether an address is the first or the last of an IPv4 subnet, which no host can have.
+func IsNetworkOrBroadcast(a netip.Addr, p netip.Prefix) bool {
+	return p.Addr().Is4() && p.Bits() < 31 && (a == p.Addr() || a == broadcast(p))
 }
 
 // broadcast is the last address of an IPv4 prefix.
