@@ -1,5 +1,5 @@
-// Package connsync copies conntrack entries between the gateways of one site, so that the ACL of a standby admits the
-// replies to connections that began through the active gateway (docs/policy.md).
+// Package connsync copies conntrack entries between the gateways of one site, so that the ACL of a standby knows who
+// opened the connections that began through the active gateway (docs/policy.md).
 package connsync
 
 import (
@@ -100,11 +100,7 @@ func (s *Service) copy(ctx context.Context) (often bool, err error) {
 	for _, result := range s.cfg.API.AskAll(ctx, peerapi.Timeout, others, peerapi.Same(peerapi.Request{Op: peerapi.OpFlows})) {
 		answered = answered || result.Err == nil
 		for _, f := range result.Response.Flows[:min(len(result.Response.Flows), maxFlows)] {
-			flow := hostnet.Flow{From: f.From, To: f.To, TCP: f.TCP, Timeout: min(time.Duration(f.Seconds)*time.Second, maxTimeout)}
-			if mapped := s.cfg.Map.ToMesh(f.From.Addr()); mapped != f.From.Addr() {
-				flow.NATFrom = mapped
-			}
-			if s.needed(flow, granted) {
+			if flow := s.entryFor(f, granted); s.needed(flow, granted) {
 				flows = append(flows, flow)
 			}
 		}
@@ -114,6 +110,19 @@ func (s *Service) copy(ctx context.Context) (often bool, err error) {
 		return often, nil
 	}
 	return often, s.cfg.Table.Add(flows)
+}
+
+// entryFor returns the local copy of a flow. That of an inbound connection admits nothing: each segment meets the rules.
+func (s *Service) entryFor(f peerapi.TrackedFlow, local []netip.Prefix) hostnet.Flow {
+	flow := hostnet.Flow{From: f.From, To: f.To, TCP: f.TCP, Timeout: min(time.Duration(f.Seconds)*time.Second, maxTimeout)}
+	if mapped := s.cfg.Map.ToMesh(f.From.Addr()); mapped != f.From.Addr() {
+		flow.NATFrom = mapped
+	}
+	if mapped := s.cfg.Map.ToLAN(f.To.Addr()); mapped != f.To.Addr() {
+		flow.NATTo = mapped
+	}
+	flow.Recheck = !s.between(cmp.Or(flow.NATFrom, f.From.Addr()), f.To.Addr(), local)
+	return flow
 }
 
 // sharesLAN reports whether r is that of another gateway of this site with a prefix in common.
@@ -141,16 +150,30 @@ func (s *Service) loosenMapped() error {
 	return err
 }
 
-// needed reports whether a flow leads from the prefixes to another site, without other NAT than Config.Map, and its
-// replies need a conntrack entry.
-func (s *Service) needed(f hostnet.Flow, from []netip.Prefix) bool {
-	source := s.cfg.Map.ToMesh(f.From.Addr())
-	if f.TCP && policy.IsClient(f.From.Port(), f.To.Port()) || f.Timeout < time.Second || source != cmp.Or(f.NATFrom, f.From.Addr()) ||
-		source.Is4() != f.To.Addr().Is4() || !cidr.CoveredBy(cidr.Host(source), from) {
+// needed reports whether a flow is between the local prefixes and another site, without other NAT than Config.Map, and
+// the ACL would take the wrong end for its client without a conntrack entry.
+func (s *Service) needed(f hostnet.Flow, local []netip.Prefix) bool {
+	from, to := s.cfg.Map.ToMesh(f.From.Addr()), f.To.Addr()
+	if f.Timeout < time.Second || from.Is4() != to.Is4() || from != cmp.Or(f.NATFrom, f.From.Addr()) || s.cfg.Map.ToLAN(to) != cmp.Or(f.NATTo, to) {
 		return false
 	}
-	_, remote := s.cfg.Routes.PeerFor(f.To.Addr())
-	return remote
+	switch {
+	case s.between(from, to, local):
+		return !f.Recheck && (!f.TCP || !policy.IsClient(f.From.Port(), f.To.Port()))
+	case s.between(to, from, local):
+		// Without the mark, an entry towards a client port may be that of an outbound connection which began with a reply.
+		return f.TCP && f.From.Port() < policy.EphemeralPorts && (f.Recheck || f.To.Port() < policy.EphemeralPorts)
+	}
+	return false
+}
+
+// between reports whether near is in the local prefixes and this gateway routes far into the mesh.
+func (s *Service) between(near, far netip.Addr, local []netip.Prefix) bool {
+	if !cidr.CoveredBy(cidr.Host(near), local) {
+		return false
+	}
+	_, routed := s.cfg.Routes.PeerFor(far)
+	return routed
 }
 
 // HandleFlows implements peerapi.OpFlows.

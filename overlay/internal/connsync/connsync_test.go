@@ -62,6 +62,14 @@ func newPair(t *testing.T) (locals [2]*peerstest.Local, services [2]*Service, ta
 	return locals, services, tables
 }
 
+func denyAll(t *testing.T, l *peerstest.Local) {
+	t.Helper()
+	signed := trust.Policy{Delegation: l.CA.Delegation, Time: time.Now(), By: "gw-a", Text: "deny from any to any"}
+	if err := l.Registry.OfferPolicy(statetest.Must(signed.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
+		t.Fatal(err)
+	}
+}
+
 func TestStandbyCopiesOutboundFlowsWhileTheACLDenies(t *testing.T) {
 	locals, services, tables := newPair(t)
 	translated := func(from, as string) hostnet.Flow {
@@ -85,14 +93,33 @@ func TestStandbyCopiesOutboundFlowsWhileTheACLDenies(t *testing.T) {
 	if _, err := services[1].copy(t.Context()); err != nil || tables[1].flows != nil {
 		t.Errorf("without an ACL: %v, %v", tables[1].flows, err)
 	}
-	l := locals[1]
-	signed := trust.Policy{Delegation: l.CA.Delegation, Time: time.Now(), By: "gw-a", Text: "deny from any to any"}
-	if err := l.Registry.OfferPolicy(statetest.Must(signed.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
-		t.Fatal(err)
-	}
+	denyAll(t, locals[1])
 	want := []hostnet.Flow{tables[0].flows[0], flow("10.7.0.5:700", "10.2.0.9:2049", true, maxTimeout), tables[0].flows[2], tables[0].flows[3]}
 	if answered, err := services[1].copy(t.Context()); err != nil || !answered || !slices.Equal(tables[1].flows, want) {
 		t.Errorf("got %v, %v, %v; want %v", tables[1].flows, answered, err, want)
+	}
+}
+
+func TestStandbyCopiesInboundConnectionsFromLowPortsForRecheck(t *testing.T) {
+	locals, services, tables := newPair(t)
+	marked := func(f hostnet.Flow) hostnet.Flow { f.Recheck = true; return f }
+	mapped := flow("10.2.0.9:701", "10.7.7.5:2049", true, time.Hour)
+	mapped.NATTo = netip.MustParseAddr("192.168.1.5")
+	tables[0].flows = []hostnet.Flow{
+		flow("10.2.0.9:701", "10.7.0.5:2049", true, time.Hour),
+		marked(flow("10.2.0.9:702", "10.7.0.5:50000", true, time.Hour)),
+		mapped,
+		flow("10.2.0.9:443", "10.7.0.5:40000", true, time.Hour),           // may have begun with a reply
+		marked(flow("10.2.0.9:40000", "10.7.0.5:22", true, time.Hour)),    // the ports tell
+		marked(flow("10.7.0.5:50000", "10.2.0.9:40000", true, time.Hour)), // began with a reply
+		flow("10.2.0.9:123", "10.7.0.5:123", false, time.Hour),
+		flow("10.2.0.9:701", "10.7.7.6:2049", true, time.Hour), // should be mapped
+		flow("10.2.0.9:701", "10.8.0.5:2049", true, time.Hour), // not granted
+	}
+	denyAll(t, locals[1])
+	want := []hostnet.Flow{marked(tables[0].flows[0]), tables[0].flows[1], marked(mapped)}
+	if _, err := services[1].copy(t.Context()); err != nil || !slices.Equal(tables[1].flows, want) {
+		t.Errorf("got %v, %v; want %v", tables[1].flows, err, want)
 	}
 }
 

@@ -162,6 +162,30 @@ func TestRecheckedConnectionFollowsTheRules(t *testing.T) {
 	}
 }
 
+func TestCopyOfInboundConnectionFollowsTheRules(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	deniedClient, deniedServer := mustDial(t, far, lan, "192.168.20.2:701", "192.168.10.2:2049")
+	allowedClient, allowedServer := mustDial(t, far, lan, "192.168.20.2:702", "192.168.10.2:22")
+	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "allow from any to any tcp 22\ndeny from any to any")})
+	var copies []hostnet.Flow
+	for _, c := range []net.Conn{deniedClient, allowedClient} {
+		from, to := netip.MustParseAddrPort(c.LocalAddr().String()), netip.MustParseAddrPort(c.RemoteAddr().String())
+		copies = append(copies, hostnet.Flow{From: from, To: to, TCP: true, Recheck: true, Timeout: time.Hour})
+	}
+	if err := (hostnet.Conntrack{}).Add(copies); err != nil {
+		t.Fatal(err)
+	}
+	if !passes(allowedServer, allowedClient, 10*time.Second) || !passes(allowedClient, allowedServer, 10*time.Second) {
+		t.Error("an allowed connection ends")
+	}
+	if passes(deniedServer, deniedClient, 10*time.Second); passes(deniedClient, deniedServer, 200*time.Millisecond) {
+		t.Error("a denied connection goes on after its server has sent")
+	}
+}
+
 func TestConntrackEntryAdmitsRepliesButNoNewConnection(t *testing.T) {
 	if !isolated(t) {
 		return

@@ -9,9 +9,11 @@ import (
 type Flow struct {
 	// From has sent the first packet.
 	From, To netip.AddrPort
-	// NATFrom replaces the address of From on the way to To. The zero value is no translation.
-	NATFrom netip.Addr
-	TCP     bool
+	// NATFrom and NATTo replace the addresses of From and To. The zero value is no translation.
+	NATFrom, NATTo netip.Addr
+	TCP            bool
+	// Recheck says that the entry has MarkRecheck.
+	Recheck bool
 	// Timeout is how long the entry stays without another packet.
 	Timeout time.Duration
 }

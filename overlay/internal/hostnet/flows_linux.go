@@ -21,9 +21,10 @@ const (
 	tcpLiberal     = 0x08
 )
 
-// CTA_NAT_SRC, CTA_MARK_MASK, CTA_NAT_V4_MINIP and CTA_NAT_V6_MINIP of linux/netfilter/nfnetlink_conntrack.h.
+// CTA_NAT_SRC, CTA_NAT_DST, CTA_MARK_MASK, CTA_NAT_V4_MINIP and CTA_NAT_V6_MINIP of linux/netfilter/nfnetlink_conntrack.h.
 const (
 	ctaNATSource = 6
+	ctaNATTarget = 13
 	ctaMarkMask  = 21
 	ctaNATAddr4  = 1
 	ctaNATAddr6  = 4
@@ -63,22 +64,26 @@ func (e flowEntry) connection() Connection {
 	}
 }
 
-// Flows calls each for the established flows that have no MarkRecheck, and no translation but of the source address.
+// Flows calls each for the established flows whose ports are not translated.
 // Those that Add has made are among them only after a reply has passed this host.
 func (Conntrack) Flows(each func(Flow)) error {
 	return listFlows(func(e flowEntry) {
-		f := Flow{From: e.original.from, To: e.original.to, TCP: e.original.protocol == unix.IPPROTO_TCP, Timeout: e.timeout}
+		f := Flow{From: e.original.from, To: e.original.to, TCP: e.original.protocol == unix.IPPROTO_TCP, Recheck: e.recheck, Timeout: e.timeout}
 		if source := e.reply.to.Addr(); source != f.From.Addr() {
 			f.NATFrom = source
 		}
-		if e.established && !e.recheck && e.reply.from == f.To && e.reply.to.Port() == f.From.Port() {
+		if target := e.reply.from.Addr(); target != f.To.Addr() {
+			f.NATTo = target
+		}
+		if e.established && e.reply.from.Port() == f.To.Port() && e.reply.to.Port() == f.From.Port() {
 			each(f)
 		}
 	})
 }
 
 // Add makes the kernel track flows that another host has seen, so TCP sequence numbers are not checked. An existing
-// entry loses MarkRecheck, and never gets a shorter timeout. It goes on after an error, and returns the first.
+// entry never gets a shorter timeout. A flow without Recheck removes MarkRecheck from it; one with Recheck only extends
+// an entry of the same direction. Add goes on after an error, and returns the first.
 func (Conntrack) Add(flows []Flow) error {
 	missing, outdated := make(map[flowKey]Flow, len(flows)), make(map[flowKey]Flow)
 	for _, f := range flows {
@@ -88,8 +93,14 @@ func (Conntrack) Add(flows []Flow) error {
 		for _, key := range [...]flowKey{e.original, e.reply} {
 			f, wanted := missing[key]
 			delete(missing, key)
-			if wanted && (e.timeout < f.Timeout/2 || f.TCP && !e.liberal || e.recheck) {
-				f.Timeout, f.NATFrom = max(f.Timeout, e.timeout), netip.Addr{} // the kernel refuses to change a translation
+			expires := e.timeout < f.Timeout/2
+			update := expires || f.TCP && !e.liberal || e.recheck
+			if f.Recheck {
+				update = expires && key == e.original
+			}
+			if wanted && update {
+				f.Timeout = max(f.Timeout, e.timeout)
+				f.NATFrom, f.NATTo = netip.Addr{}, netip.Addr{} // the kernel refuses to change a translation
 				outdated[key] = f
 			}
 		}
@@ -161,20 +172,30 @@ func nested(kind uint16, attributes ...[]byte) []byte {
 	return leaf(kind|unix.NLA_F_NESTED, slices.Concat(attributes...))
 }
 
-// encodeFlow has the reply tuple without translation. The kernel changes it for CTA_NAT_SRC.
+// encodeFlow has the reply tuple without translation. The kernel changes it for CTA_NAT_SRC and CTA_NAT_DST.
 func encodeFlow(f Flow) []byte {
 	b := slices.Concat(encodeTuple(nl.CTA_TUPLE_ORIG, f.key()), encodeTuple(nl.CTA_TUPLE_REPLY, f.key().reversed()),
-		leaf(nl.CTA_TIMEOUT, binary.BigEndian.AppendUint32(nil, uint32(f.Timeout/time.Second))))
-	switch {
-	case f.NATFrom.Is4():
-		b = append(b, nested(ctaNATSource, leaf(ctaNATAddr4, f.NATFrom.AsSlice()))...)
-	case f.NATFrom.Is6():
-		b = append(b, nested(ctaNATSource, leaf(ctaNATAddr6, f.NATFrom.AsSlice()))...)
-	}
+		leaf(nl.CTA_TIMEOUT, binary.BigEndian.AppendUint32(nil, uint32(f.Timeout/time.Second))),
+		encodeNAT(ctaNATSource, f.NATFrom), encodeNAT(ctaNATTarget, f.NATTo))
 	if !f.TCP {
 		return b
 	}
-	return slices.Concat(b, encodeMark(0), encodeTCP(leaf(nl.CTA_PROTOINFO_TCP_STATE, []byte{tcpEstablished})))
+	var mark uint32
+	if f.Recheck {
+		mark = MarkRecheck
+	}
+	return slices.Concat(b, encodeMark(mark), encodeTCP(leaf(nl.CTA_PROTOINFO_TCP_STATE, []byte{tcpEstablished})))
+}
+
+// encodeNAT returns nothing for the zero address.
+func encodeNAT(kind uint16, to netip.Addr) []byte {
+	switch {
+	case to.Is4():
+		return nested(kind, leaf(ctaNATAddr4, to.AsSlice()))
+	case to.Is6():
+		return nested(kind, leaf(ctaNATAddr6, to.AsSlice()))
+	}
+	return nil
 }
 
 // encodeTCP turns the check of sequence numbers off.
