@@ -12,6 +12,7 @@ import (
 	"math/rand/v2"
 	"net/netip"
 	"os"
+	"runtime"
 	"sync/atomic"
 	"time"
 
@@ -154,6 +155,9 @@ func (s *Shaper) Close() error {
 
 // loop waits in ppoll(2), because Go's timers wake an idle program only in whole milliseconds.
 func (s *Shaper) loop() error {
+	// By default a thread's timers expire up to 50 µs late (PR_SET_TIMERSLACK(2const)). The thread ends with the goroutine.
+	runtime.LockOSThread()
+	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0) // the default works too
 	fds := []unix.PollFd{{Fd: int32(s.queue.fd), Events: unix.POLLIN}, {Fd: int32(s.stop), Events: unix.POLLIN}}
 	for fds[1].Revents == 0 {
 		var timeout *unix.Timespec
