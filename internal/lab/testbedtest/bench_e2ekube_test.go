@@ -16,6 +16,8 @@ import (
 const (
 	locations = 20
 	rounds    = 7
+	// probes for each pair take four seconds. The default of 11 ends while the next kubectl exec still keeps a CPU busy.
+	probes = "41"
 )
 
 // world returns a Planet whose links have one-way delays from 5 to 150 ms.
@@ -85,10 +87,13 @@ func newPod(n *namespace) (seconds []float64) {
 // accuracy counts the pairs within the tolerance and the lost probes, and returns the error of each pair.
 func accuracy(b *testing.B, n *namespace) (errors []float64) {
 	n.awaitActive(locations)
-	out, err := try("", "kubectl-planet", "rtt", "p", "-n", n.name, "--json") // exit code 3: a pair is outside
+	out, err := try("", "kubectl-planet", "rtt", "p", "-n", n.name, "--count", probes, "--json") // exit code 3: a pair is outside
 	var result struct {
 		Total, WithinTolerance int
-		Pairs                  []struct{ TargetMs, RTTMs, Lost float64 }
+		Pairs                  []struct {
+			From, To              string
+			TargetMs, RTTMs, Lost float64
+		}
 	}
 	if json.Unmarshal([]byte(out), &result) != nil {
 		n.Fatal(out, err)
@@ -96,6 +101,9 @@ func accuracy(b *testing.B, n *namespace) (errors []float64) {
 	var lost float64
 	for _, p := range result.Pairs {
 		errors, lost = append(errors, math.Abs(p.RTTMs-p.TargetMs)), lost+p.Lost
+		if math.Abs(p.RTTMs-p.TargetMs) > max(1, 0.02*p.TargetMs) {
+			b.Logf("%s to %s: %.2f ms, want %.0f ms", p.From, p.To, p.RTTMs, p.TargetMs)
+		}
 	}
 	b.ReportMetric(float64(result.WithinTolerance), "pairs-within-tolerance")
 	b.ReportMetric(float64(result.Total), "pairs")
