@@ -16,7 +16,7 @@ import (
 const (
 	locations = 20
 	rounds    = 7
-	// probes for each pair take four seconds. The default of 11 ends while the next kubectl exec still keeps a CPU busy.
+	// probes for each pair take two to four seconds. The default of 11 ends while the next kubectl exec still keeps a CPU busy.
 	probes = "41"
 )
 
@@ -125,7 +125,7 @@ func neighbour(b *testing.B, first *namespace) {
 	var rtt, throughput [2][]float64
 	measure := func(i int) {
 		time.Sleep(2 * time.Second)
-		rtt[i], throughput[i] = append(rtt[i], second.rtt("b", a)), append(throughput[i], number(b, run(b, "", download(second, "b", a, "4s")...)))
+		rtt[i], throughput[i] = append(rtt[i], second.rtt("b", a, "--count", probes)), append(throughput[i], number(b, run(b, "", download(second, "b", a, "4s")...)))
 	}
 	for range 5 {
 		first.kubectl("delete", "planet/p")
@@ -133,7 +133,7 @@ func neighbour(b *testing.B, first *namespace) {
 		first.apply(world())
 		first.awaitActive(locations)
 		done := make(chan error, 1)
-		go func() { _, err := try("", download(first, "p1", p0, "9s")...); done <- err }()
+		go func() { _, err := try("", download(first, "p1", p0, "11s")...); done <- err }()
 		if measure(1); <-done != nil {
 			b.Fatal("the download of the first namespace failed")
 		}

@@ -143,10 +143,10 @@ func (n *namespace) address(pod string) string {
 }
 
 // rtt returns the median RTT from a pod to an address in milliseconds, or 0 if most probes are lost.
-func (n *namespace) rtt(pod, address string) float64 {
+func (n *namespace) rtt(pod, address string, flags ...string) float64 {
 	n.Helper()
 	var samples []float64
-	for line := range strings.Lines(n.kubectl("exec", pod, "-c", "echo", "--", "/planet-agent", "probe", address)) {
+	for line := range strings.Lines(n.kubectl(append([]string{"exec", pod, "-c", "echo", "--", "/planet-agent", "probe", address}, flags...)...)) {
 		samples = append(samples, number(n, line[strings.LastIndex(line, ",")+1:])/1000)
 	}
 	return median(samples)

@@ -17,12 +17,12 @@ import (
 )
 
 const (
-	// The RTT is the lowest of the last samples, so it follows a route change within window seconds and ignores queues.
-	window     = 8
+	window     = 8 // samples, so the RTT follows a route change within as many seconds
 	minSamples = 3
 	interval   = time.Second
 	timeout    = 2 * time.Second
 	unused     = 30 * time.Second // a node is probed for so long after the last question
+	maxJitter  = time.Millisecond // the least tolerance of a target delay
 )
 
 // Prober probes the nodes that it is asked about.
@@ -57,7 +57,14 @@ func (p *Prober) RTT(address netip.Addr) (time.Duration, error) {
 	if n.asked = time.Now(); len(n.samples) < minSamples {
 		return 0, n.err
 	}
-	return slices.Min(n.samples), nil
+	return typical(n.samples), nil
+}
+
+// typical returns the median, but at most maxJitter above the lowest sample. More than that is a queue: subtracted from
+// a delay, it would put the RTT below its target when the queue drains.
+func typical(samples []time.Duration) time.Duration {
+	sorted := slices.Sorted(slices.Values(samples))
+	return min(sorted[len(sorted)/2], sorted[0]+maxJitter)
 }
 
 // probe fills the window with one probe after the other, and then sends one at each interval.
