@@ -121,8 +121,8 @@ func newLab(t testing.TB) *lab {
 	}
 	n := int(labCount.Add(1))
 	l := &lab{t: t, n: n, dir: t.TempDir(), bin: bin}
-	holder := exec.Command("unshare", "--net", "sleep", "1000")
-	holder.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	holder := exec.Command("sleep", "1000")
+	holder.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL, Cloneflags: syscall.CLONE_NEWNET}
 	if err := holder.Start(); err != nil {
 		t.Fatal(err)
 	}
@@ -130,11 +130,6 @@ func newLab(t testing.TB) *lab {
 	t.Cleanup(func() {
 		_ = holder.Process.Kill()
 		_ = holder.Wait()
-	})
-	self, _ := os.Readlink("/proc/self/ns/net")
-	eventuallyLab(t, "namespace of the peer", func() bool {
-		other, err := os.Readlink(fmt.Sprintf("/proc/%d/ns/net", l.pid))
-		return err == nil && other != self
 	})
 	va := fmt.Sprintf("va%d", n)
 	l.run("ip", "link", "add", va, "type", "veth", "peer", "name", "vb", "netns", strconv.Itoa(l.pid))
