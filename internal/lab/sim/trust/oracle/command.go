@@ -35,6 +35,9 @@ func (o *Oracle) Rotates(machine int) {
 	}
 }
 
+// Rotated records that a rotation has succeeded. The new keys show only at the next start.
+func (o *Oracle) Rotated(machine int) { o.member(machine).rotations++ }
+
 // Joined records that the issuer at has certified a machine, and checks that the ticket allowed it.
 func (o *Oracle) Joined(now time.Time, machine, at, number int, id release.Identity) {
 	issuer, t := o.member(at), o.tickets[number]

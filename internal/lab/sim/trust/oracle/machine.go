@@ -47,13 +47,14 @@ type Backup struct {
 	notAfter   time.Time
 	recoveries int // how many had run
 	epoch      int
+	rotations  int
 	stolenCA   bool
 }
 
 // Backup returns the knowledge of a machine's disk.
 func (o *Oracle) Backup(machine int) Backup {
 	m := o.member(machine)
-	return Backup{m.disk, maps.Clone(m.met), m.notAfter, len(o.recoveries), m.epoch, m.stolenCA}
+	return Backup{m.disk, maps.Clone(m.met), m.notAfter, len(o.recoveries), m.epoch, m.rotations, m.stolenCA}
 }
 
 // Restored sets a stopped machine back to a backup.
@@ -62,6 +63,9 @@ func (o *Oracle) Restored(machine int, b Backup) {
 	m.memory, m.disk, m.met, m.notAfter, m.interrupted = b.disk, b.disk, maps.Clone(b.met), b.notAfter, true
 	if len(m.removals) == 0 { // else its later certificate decides what a revocation covers
 		m.epoch = b.epoch
+	}
+	if b.rotations < m.rotations {
+		m.exclude(OldKeys)
 	}
 	m.stolenCA = b.stolenCA || slices.ContainsFunc(o.recoveries[b.recoveries:], func(r recovery) bool { return r.stolen })
 }
@@ -194,7 +198,11 @@ func (o *Oracle) follow(now time.Time, m *member) {
 		m.memory, m.disk = m.memory.minus(foreign), m.disk.minus(foreign)
 	}
 	o.followGrants(m)
+	stolen := slices.ContainsFunc(o.recoveries, func(r recovery) bool { return r.stolen })
 	for _, other := range o.members {
+		if stolen && !m.memory.has(other.certificate) {
+			continue // it may show as revoked only because m knows a certificate of the stolen CA
+		}
 		if n := len(other.removals); n > 0 && !other.removedIn(m.memory) && (v.Issuer || !o.ledger.has(other.removals[n-1].fact)) &&
 			v.Peers[other.ids[len(other.ids)-1]] == revoked {
 			m.memory = m.memory.with(other.removals[n-1].fact) // also after a command that failed

@@ -126,6 +126,7 @@ type member struct {
 	notAfter     time.Time // of the certificate on its disk
 	epoch        int       // how many recoveries that certificate has followed
 	rotatedIn    int       // epoch when its last key rotation began
+	rotations    int       // that have succeeded
 	stolenCA     bool      // a restore has brought back a certificate of a CA that was declared stolen
 	latestExpiry time.Time
 	latestClock  time.Time // the latest time that its clock has shown while it ran

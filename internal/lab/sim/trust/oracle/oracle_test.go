@@ -129,6 +129,15 @@ func TestOracleFindsEachViolationAndExcusesOnlyWhatNoGatewayCouldKnow(t *testing
 			m.converge()
 			m.views[1].Part, m.views[1].Peers["c"] = 1, up
 		}, Removal},
+		{"a gateway that missed a removal gets the certificate that followed a recovery from theft", func(m *mesh) {
+			m.Recovered(m.now, 0, release.Recovery{Members: []release.Member{{ID: "a"}, {ID: "b"}, {ID: "c"}}}, nil, true)
+			m.views[1].Part, m.views[1].Peers["c"] = 1, revoked // its certificate of the stolen CA
+			m.views[2].NotAfter = m.now.Add(31 * day)
+			m.Observe(m.now, m.views)
+			m.removeC(0)
+			m.Observe(m.now, m.views)
+			m.views[1].Peers["c"] = "known"
+		}, ""},
 		{"a clock that is set back undoes a revocation", func(m *mesh) { m.setBackClock(0) }, Removal},
 		{"a clock is set back at a gateway that never had the revocation", func(m *mesh) { m.setBackClock(35 * day) }, ""},
 		{"only a lost disk knew of a removal", func(m *mesh) {
@@ -143,6 +152,13 @@ func TestOracleFindsEachViolationAndExcusesOnlyWhatNoGatewayCouldKnow(t *testing
 			m.restore(0, b)
 			m.views[0].Peers["c"] = up
 		}, Removal},
+		{"a gateway is restored before it has run with its new keys", func(m *mesh) {
+			b := m.Backup(1)
+			m.Rotated(1)
+			m.restore(1, b)
+			m.views[0].Peers["b"] = ""
+		}, ""},
+		{"a gateway is not accepted after a restore", func(m *mesh) { m.Rotated(1); m.restore(1, m.Backup(1)); m.views[0].Peers["b"] = "" }, Renewal},
 		{"a ticket is used twice", func(m *mesh) { m.Joined(m.now, 3, 0, 2, m.identity("c", 2)) }, TicketUse},
 		{"a cancelled ticket is used", func(m *mesh) {
 			m.ticket(3, "d", 3)

@@ -46,7 +46,11 @@ func (w *world) prepare(s schedule.Step) func() error {
 	case schedule.Rotate:
 		return when(m.runs(), func() error {
 			w.oracle.Rotates(m.number)
-			return w.command(m, func(ctx context.Context, g release.Gateway) error { return g.Rotate(ctx) })
+			err := w.command(m, func(ctx context.Context, g release.Gateway) error { return g.Rotate(ctx) })
+			if err == nil {
+				w.oracle.Rotated(m.number)
+			}
+			return err
 		})
 	case schedule.Recover:
 		known := !slices.ContainsFunc(s.Without, func(n int) bool { return !w.machine(n).joined() })
