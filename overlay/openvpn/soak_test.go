@@ -244,11 +244,12 @@ func soakOne(t *testing.T, m soakMode) {
 	s := newSoak(ctx, t, m)
 	s.measureUnderlay(ctx)
 	client, server := s.connect(ctx)
-	stop := context.AfterFunc(ctx, func() {
+	disconnect := func() {
 		_ = client.Close()
 		_ = server.Close()
-	})
-	defer stop()
+	}
+	defer disconnect()
+	defer context.AfterFunc(ctx, disconnect)()
 	least := soakStaticTime
 	if m.tls {
 		least = soakTLSTime
