@@ -3,8 +3,10 @@
 package meshlab_test
 
 import (
+	"context"
 	"fmt"
 	"net/netip"
+	"sync"
 	"testing"
 	"time"
 
@@ -86,35 +88,35 @@ func TestHiddenSitesReachEachOtherThroughRelays(t *testing.T) {
 	if first == "" {
 		t.Fatal("no relay between the hidden gateways")
 	}
-	// Packets as long as the host may send them, while the relay in use dies.
-	type result struct {
-		netlab.Throughput
-		err error
-	}
-	copied := make(chan result, 1)
-	go func() {
-		r, err := lab.World().Throughput(within(t, 40*time.Second), netlab.ThroughputOptions{From: "h1", To: "h2", Streams: 1, Duration: 4 * time.Second})
-		copied <- result{r, err}
-	}()
-	eventually(t, 10*time.Second, func() string {
-		s, err := lab.Status(within(t, 10*time.Second), first[:2]+first[3:])
+	// One TCP connection sends packets as long as the host may, while the relay in use dies.
+	transfer, stop := context.WithCancel(t.Context())
+	var copying sync.WaitGroup
+	defer copying.Wait()
+	defer stop()
+	copying.Go(func() {
+		_, err := lab.World().Throughput(transfer, netlab.ThroughputOptions{From: "h1", To: "h2", Streams: 1, Duration: time.Minute})
+		if transfer.Err() == nil {
+			t.Errorf("the transfer has ended: %v", err)
+		}
+	})
+	relays := func(gateway string) string {
+		s, err := lab.Status(within(t, 10*time.Second), gateway[:2]+gateway[3:])
 		for _, r := range s.Self.Relaying {
 			if r.Bytes > 1<<20 {
 				return ""
 			}
 		}
-		return fmt.Sprintf("%s relays %+v, %v", first, s.Self.Relaying, err)
-	})
+		return fmt.Sprintf("%s relays %+v, %v", gateway, s.Self.Relaying, err)
+	}
+	eventually(t, 10*time.Second, func() string { return relays(first) })
 	if err := lab.Kill(first[:2] + first[3:]); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, 10*time.Second, func() string {
-		if now := relayOf(t, lab, "gw1", "gw-2"); now == "" || now == first {
+		now := relayOf(t, lab, "gw1", "gw-2")
+		if now == "" || now == first {
 			return fmt.Sprintf("the relay is %q", now)
 		}
-		return ""
+		return relays(now)
 	})
-	if r := <-copied; r.err != nil || r.Bytes < 4<<20 {
-		t.Errorf("%d bytes copied through relays: %v", r.Bytes, r.err)
-	}
 }
