@@ -8,6 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 )
 
 const twoSites = `sites: [{name: a}, {name: b}], links: [{from: a, to: b, delay: 200ms}]`
@@ -89,6 +90,10 @@ func TestDelayIsATargetOnARealPath(t *testing.T) {
 	n := newNamespace(t)
 	n.apply(planet(twoSites), n.pod("a", "a", 0, "echo"), n.pod("b", "b", 1, "echo"))
 	n.awaitActive(2)
+	// The agents may have probed the path before it became slow. They follow it within eight probes.
+	for began := time.Now(); n.rtt("a", n.address("b")) > 450 && time.Since(began) < 20*time.Second; {
+		t.Log("the agents subtract the earlier RTT")
+	}
 	n.once("a", n.address("b"))
 
 	n.apply(planet(strings.Replace(twoSites, "200ms", "20ms", 1)))
