@@ -70,7 +70,9 @@ func onTheMesh(ctx context.Context, t *testing.T, w *meshlab.Internet, p *planet
 		conn.Close()
 		time.Sleep(pause) // the timetable of virtual time: each block meets the same moment of the planet
 	}
-	must(t, replay.Stop(ctx))
+	if err := replay.Stop(ctx); err != nil {
+		t.Fatalf("meshd impair replay: %v\n%s", err, replay.Log())
+	}
 	var seen []sighting
 	for _, node := range nodes {
 		for line := range strings.Lines(strings.TrimPrefix(node.Log(), "listening\n")) {
