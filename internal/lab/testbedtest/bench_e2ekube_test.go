@@ -16,7 +16,7 @@ import (
 const (
 	locations = 20
 	rounds    = 7
-	// probes for each pair take two to four seconds. The default of 11 ends while the next kubectl exec still keeps a CPU busy.
+	// probes for each pair take two to four seconds. The median of the default 11 varies more.
 	probes = "41"
 )
 
@@ -91,7 +91,7 @@ func accuracy(b *testing.B, n *namespace) (errors []float64) {
 	var result struct {
 		Total, WithinTolerance int
 		Pairs                  []struct {
-			From, To              string
+			From, To, Verdict     string
 			TargetMs, RTTMs, Lost float64
 		}
 	}
@@ -101,7 +101,7 @@ func accuracy(b *testing.B, n *namespace) (errors []float64) {
 	var lost float64
 	for _, p := range result.Pairs {
 		errors, lost = append(errors, math.Abs(p.RTTMs-p.TargetMs)), lost+p.Lost
-		if math.Abs(p.RTTMs-p.TargetMs) > max(1, 0.02*p.TargetMs) {
+		if p.Verdict == "outside" {
 			b.Logf("%s to %s: %.2f ms, want %.0f ms", p.From, p.To, p.RTTMs, p.TargetMs)
 		}
 	}
