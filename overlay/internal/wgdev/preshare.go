@@ -40,7 +40,12 @@ func (d *userspace) Preshare(id trust.GatewayID, secret [32]byte) error {
 	if d.isClosed() {
 		return ErrClosed
 	}
-	return d.secrets.note(d.table.Load(), id, secret, d.preshare)
+	return d.secrets.note(d.table.Load(), id, secret, func(key trust.ExchangeKey, secret [32]byte) error {
+		if secret != [32]byte{} {
+			defer d.retrier.onPresharedKey(key)
+		}
+		return d.preshare(key, secret)
+	})
 }
 
 func (d *userspace) preshare(key trust.ExchangeKey, secret [32]byte) error {

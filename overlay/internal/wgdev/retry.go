@@ -48,10 +48,11 @@ type retrier struct {
 	// on the other; not changed once there are peers.
 	first, second time.Duration
 
-	mu       sync.Mutex                 // guards the three below
+	mu       sync.Mutex                 // guards the four below
 	wanted   map[trust.ExchangeKey]bool // true: discard the old session
 	begun    map[trust.ExchangeKey]bool // the device has initiated by itself
 	answered map[trust.ExchangeKey]bool // the peer has initiated
+	newPSK   map[trust.ExchangeKey]bool // the peer's preshared key has changed
 
 	// Used by run only.
 	pending  map[trust.ExchangeKey]*attempt
@@ -100,6 +101,7 @@ func newRetrier(dev handshaker, own trust.ExchangeKey) *retrier {
 		wanted:   make(map[trust.ExchangeKey]bool),
 		begun:    make(map[trust.ExchangeKey]bool),
 		answered: make(map[trust.ExchangeKey]bool),
+		newPSK:   make(map[trust.ExchangeKey]bool),
 		pending:  make(map[trust.ExchangeKey]*attempt),
 		incoming: make(map[trust.ExchangeKey]*incoming),
 	}
@@ -130,6 +132,23 @@ func (r *retrier) onResponseSent(key trust.ExchangeKey) {
 	r.answered[key] = true
 	r.mu.Unlock()
 	r.wakeUp()
+}
+
+// onPresharedKey is called when a peer gets a new preshared key. A handshake in progress may have failed
+// because the keys differed, so it is retried at once.
+func (r *retrier) onPresharedKey(key trust.ExchangeKey) {
+	r.mu.Lock()
+	r.newPSK[key] = true
+	r.mu.Unlock()
+	r.wakeUp()
+}
+
+func (r *retrier) expedite(keys map[trust.ExchangeKey]bool) {
+	for key := range keys {
+		if a := r.pending[key]; a != nil {
+			a.due, a.retries = time.Now(), 0
+		}
+	}
 }
 
 func (r *retrier) postpone(answered map[trust.ExchangeKey]bool) {
@@ -180,11 +199,12 @@ func (r *retrier) run(closing <-chan struct{}) {
 			r.inspect(b)
 		case <-r.wake:
 			r.mu.Lock()
-			wanted, begun, answered := r.wanted, r.begun, r.answered
+			wanted, begun, answered, newPSK := r.wanted, r.begun, r.answered, r.newPSK
 			r.wanted, r.begun = make(map[trust.ExchangeKey]bool), make(map[trust.ExchangeKey]bool)
-			r.answered = make(map[trust.ExchangeKey]bool)
+			r.answered, r.newPSK = make(map[trust.ExchangeKey]bool), make(map[trust.ExchangeKey]bool)
 			r.mu.Unlock()
 			r.postpone(answered)
+			r.expedite(newPSK)
 			r.beginAll(wanted, begun)
 		case <-timer.C:
 			r.retry(time.Now())
@@ -210,8 +230,12 @@ func (r *retrier) beginAll(wanted, begun map[trust.ExchangeKey]bool) {
 	}
 	for _, key := range ascending(wanted) {
 		last, known := latest(key)
-		if a := r.pending[key]; known && (a == nil || !last.Equal(a.before)) {
+		switch a := r.pending[key]; {
+		case !known:
+		case a == nil || !last.Equal(a.before):
 			r.begin(key, wanted[key], last)
+		case wanted[key]: // the retries so far went to the peer's previous run
+			a.retries = 0
 		}
 	}
 	now := time.Now()

@@ -51,3 +51,39 @@ func TestHandshakeIsTriedAgainSoonAlsoAfterTheClockWasSetBack(t *testing.T) {
 		})
 	}
 }
+
+// A cause of failure may end when the retries are nearly used up. WireGuard's own timer would then take 5 s.
+func TestRetriesStartOverWhenTheCauseOfFailureMayHaveEnded(t *testing.T) {
+	peer := trust.ExchangeKey{1}
+	for name, tt := range map[string]struct {
+		event        func(*retrier)
+		atOnce, want int
+	}{
+		"nothing":                  {func(*retrier) {}, 0, 0},
+		"the peer restarted again": {func(r *retrier) { r.request(peer, true) }, 0, maxRetries},
+		"a new preshared key":      {func(r *retrier) { r.onPresharedKey(peer) }, 1, maxRetries},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				d := &silent{last: time.Now(), starts: make(chan bool, 10)}
+				r := newRetrier(d, trust.ExchangeKey{})
+				closing := make(chan struct{})
+				defer close(closing)
+				go r.run(closing)
+				r.request(peer, true)
+				for range 1 + maxRetries {
+					<-d.starts
+				}
+				tt.event(r)
+				synctest.Wait()
+				if got := len(d.starts); got != tt.atOnce {
+					t.Errorf("%d handshakes at once, want %d", got, tt.atOnce)
+				}
+				time.Sleep(rekeyTimeout) // virtual
+				if got := len(d.starts); got != tt.want {
+					t.Errorf("%d handshakes, want %d", got, tt.want)
+				}
+			})
+		})
+	}
+}
