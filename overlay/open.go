@@ -250,7 +250,7 @@ func (m *Mesh) buildTransports() (err error) {
 	m.streams, err = stream.New(stream.Config{
 		Conn: m.port.StreamConn(), Identity: m.self.Keys.Identity,
 		Introduce: e.introduction, Verify: e.introduced, Enrol: e.enrolment,
-		Path: e.streamPath, Proven: m.peers.IsLiveEndpoint, Stopped: m.peers.Stopped,
+		Path: e.streamPath, Proven: m.peers.IsLiveEndpoint, Stopped: e.peerStopped,
 		Handlers: map[byte]stream.Handler{stream.TypeAntiEntropy: e.antiEntropyStream, stream.TypeGossip: e.gossipStream, stream.TypeAPI: e.apiStream},
 		Logger:   log,
 	})

@@ -181,6 +181,16 @@ func (e events) bootSeen(id GatewayID, boot trust.BootID) {
 	e.m.peers.ClearStopped(id)
 }
 
+// peerStopped takes a shutdown notice. If two machines have the peer's identity, the session and the preshared key may
+// be those of the one that stopped, and the other one's boot ID would not show that.
+func (e events) peerStopped(id GatewayID) {
+	e.m.peers.Stopped(id)
+	p, _ := e.m.prober.Path(id)
+	if r, known := e.m.registry.Get(id); known && p.Duplicate {
+		e.PeerRestarted(id, r.WireGuard)
+	}
+}
+
 func (e events) observed(id GatewayID, reflexive netip.AddrPort) { e.m.peers.Observed(id, reflexive) }
 func (e events) untranslated(a netip.AddrPort) bool              { return e.m.discovery.Untranslated(a) }
 func (e events) candidateAllowed(c path.Candidate) bool          { return e.m.discovery.Allowed(c) }

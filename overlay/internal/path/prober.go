@@ -109,6 +109,8 @@ type Path struct {
 	// IdleDown says that the path does not answer and that this is not urgent: the mesh is large, and
 	// the path is idle and not watched.
 	IdleDown bool
+	// Duplicate says that two machines with the peer's identity have answered recently.
+	Duplicate bool
 	// Relay is the gateway through which the path leads; the zero ID: none.
 	Relay trust.GatewayID
 	// Leg is the path without a relay that was left for a defect. It still carries what the peer relays,

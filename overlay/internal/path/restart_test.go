@@ -74,6 +74,9 @@ func TestTwoMachinesWithOneIdentityAreAskedAtASteadyPace(t *testing.T) {
 			if sum > 600 {
 				t.Errorf("%d probes in a minute to two machines, want at most 5 a second for each", sum)
 			}
+			if !a.path(original).Duplicate || original.path(a).Duplicate {
+				t.Errorf("paths %+v and back %+v, want only the first marked as duplicate", a.path(original), original.path(a))
+			}
 			n.setDark("203.0.113.1", true)
 			pass(1500 * time.Millisecond)
 			if got := a.path(original); got.Via.Name() != original.addrs[0] || !got.Alive {
