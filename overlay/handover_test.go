@@ -149,3 +149,22 @@ func TestDrainedGatewayIsTheLastResortUntilItIsToldOtherwise(t *testing.T) {
 		moved(t, w, prefix, owner.Name, 200*time.Millisecond)
 	})
 }
+
+// The first stream to a peer that has restarted may be on a connection of its previous run.
+func TestDrainRightAfterTheStandbyRestarted(t *testing.T) {
+	for _, after := range []time.Duration{0, 50 * time.Millisecond, 200 * time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			w, owner, standby := pair(t, 20*time.Millisecond, 0)
+			defer w.Close()
+			if err := owner.Mesh().SetDrained(t.Context(), true); err != nil { // opens a connection to the standby
+				t.Fatal(err)
+			}
+			standby.Crash()
+			w.StartAll()
+			time.Sleep(after) // virtual
+			if err := owner.Mesh().SetDrained(t.Context(), false); err != nil {
+				t.Errorf("%v after the restart: %v", after, err)
+			}
+		})
+	}
+}

@@ -12,7 +12,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 )
@@ -114,9 +113,6 @@ func (s *Service) askToRenew(ctx context.Context, id trust.GatewayID) error {
 	ctx, cancel := context.WithTimeout(ctx, 2*peerapi.Timeout) // the member makes its own request before it responds
 	defer cancel()
 	_, err := s.api.Ask(ctx, id, peerapi.Request{Op: peerapi.OpWidened})
-	if stream.Replaced(err) {
-		_, err = s.api.Ask(ctx, id, peerapi.Request{Op: peerapi.OpWidened})
-	}
 	return err
 }
 

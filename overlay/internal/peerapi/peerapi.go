@@ -55,8 +55,17 @@ type API struct{ cfg Config }
 // New returns an API.
 func New(cfg Config) *API { return &API{cfg} }
 
-// Ask sends one request to a peer and returns its response.
+// Ask sends a request to a peer and returns its response. If the connection turns out to be outdated, it sends the
+// request once more, so handlers must tolerate a repeated request.
 func (a *API) Ask(ctx context.Context, id trust.GatewayID, req Request) (Response, error) {
+	resp, err := a.askOnce(ctx, id, req)
+	if stream.Retryable(err) {
+		return a.askOnce(ctx, id, req)
+	}
+	return resp, err
+}
+
+func (a *API) askOnce(ctx context.Context, id trust.GatewayID, req Request) (Response, error) {
 	conn, err := a.cfg.Streams.OpenStream(ctx, id, stream.TypeAPI)
 	if err != nil {
 		return Response{}, err

@@ -11,6 +11,8 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/quic-go/quic-go"
+
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/peerapi/peerapitest"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers/peerstest"
@@ -115,5 +117,29 @@ func roundTrip[T peerapi.Request | peerapi.Response](t *testing.T, want string) 
 	}
 	if got := statetest.Must(json.Marshal(message)); string(got) != want {
 		t.Errorf("got  %s\nwant %s", got, want)
+	}
+}
+
+// failing is a transport whose streams fail with each of errs in turn.
+type failing struct{ errs []error }
+
+func (f *failing) OpenStream(context.Context, trust.GatewayID, byte) (stream.Stream, error) {
+	err := f.errs[0]
+	f.errs = f.errs[1:]
+	return nil, err
+}
+
+func TestAskRetriesOnceAfterAStatelessReset(t *testing.T) {
+	var reset error = &quic.StatelessResetError{}
+	for name, attempts := range map[string][]error{
+		"no path":             {stream.ErrNoPath},
+		"reset, then no path": {reset, stream.ErrNoPath},
+		"two resets":          {reset, reset},
+	} {
+		streams := &failing{errs: append(attempts, errors.New("one attempt too many"))}
+		_, err := peerapi.New(peerapi.Config{Streams: streams}).Ask(t.Context(), trust.GatewayID{1}, peerapi.Request{Op: peerapi.OpRow})
+		if want := attempts[len(attempts)-1]; !errors.Is(err, want) || len(streams.errs) != 1 {
+			t.Errorf("%s: got %v after %d attempts, want %v after %d", name, err, len(attempts)+1-len(streams.errs), want, len(attempts))
+		}
 	}
 }

@@ -92,6 +92,9 @@ func (e *AntiEntropy) sync(ctx context.Context, peer trust.GatewayID) ([]trust.G
 func (e *AntiEntropy) Deliver(ctx context.Context, peer trust.GatewayID) error {
 	for try := range time.Duration(5) {
 		wanted, err := e.sync(ctx, peer)
+		if stream.Retryable(err) {
+			wanted, err = e.sync(ctx, peer)
+		}
 		if err != nil || !slices.Contains(wanted, e.cfg.Self.ID) {
 			return err
 		}

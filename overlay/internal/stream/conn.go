@@ -351,8 +351,12 @@ func (t *Transport) openStream(ctx context.Context, c *conn, typ byte) (Stream, 
 	return st, nil
 }
 
-// Replaced reports whether a stream failed because a newer connection took the place of its own. Another try uses that.
-func Replaced(err error) bool {
+// Retryable reports whether a stream failed because its connection was outdated: a newer one replaced it, or the peer
+// has restarted and sent a stateless reset (RFC 9000, section 10.3). Another try uses a new connection.
+func Retryable(err error) bool {
+	if _, reset := errors.AsType[*quic.StatelessResetError](err); reset {
+		return true
+	}
 	closed, ok := errors.AsType[*quic.ApplicationError](err)
 	return ok && closed.ErrorCode == codeReplaced
 }
