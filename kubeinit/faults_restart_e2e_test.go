@@ -104,7 +104,8 @@ install "$2" usr/local/bin/kubeinit
 func boot(t *testing.T, image, script string) [][]preflight.Fault {
 	t.Helper()
 	c := exec.CommandContext(context.WithoutCancel(t.Context()), "../.ci/guest", "-d", image, script)
-	c.Env = append(os.Environ(), "GUEST_MEMORY=1024")
+	// On the host's clock, an SSH login on an emulated CPU can take longer than kubeinit's connect timeout.
+	c.Env = append(os.Environ(), "GUEST_MEMORY=1024", "GUEST_ACCEL=icount")
 	out, err := c.CombinedOutput()
 	t.Logf("%s", out)
 	if err != nil {
