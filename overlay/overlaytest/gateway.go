@@ -6,6 +6,7 @@ import (
 	"maps"
 	"net/netip"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"testing/synctest"
 	"time"
@@ -36,6 +37,7 @@ type Gateway struct {
 
 	mesh     *overlay.Mesh  // nil: does not run
 	inside   simhook.Inside // of mesh
+	run      *observedRun
 	id       trust.GatewayID
 	began    time.Time // when mesh was started
 	attacker *attacker // nil: honest
@@ -66,23 +68,45 @@ func (g *Gateway) config() overlay.Config {
 	return c
 }
 
+// observedRun passes the events of one run of a gateway to the invariants. A crashed run shuts down in the
+// background, and its events must not count for the next one.
+type observedRun struct {
+	mu      sync.Mutex
+	crashed bool
+}
+
+func (r *observedRun) report(event func()) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !r.crashed {
+		event()
+	}
+}
+
+func (r *observedRun) crash() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.crashed = true
+}
+
 // Start starts the gateway with the state on its disk. A running one is left
 // alone.
 func (g *Gateway) Start() error {
 	if g.mesh != nil {
 		return nil
 	}
-	w := g.world
+	w, run := g.world, new(observedRun)
+	g.run = run
 	hooks := &simhook.Hooks{
 		Opened: func(i simhook.Inside) {
 			g.inside = i
 			g.id = i.ID()
 			w.invariants.identified(g, g.id)
 		},
-		Accepted:  func(r *record.Record) { w.invariants.accepted(g, r) },
-		Applied:   func(d engine.Desired) { w.invariants.applied(g, d) },
+		Accepted:  func(r *record.Record) { run.report(func() { w.invariants.accepted(g, r) }) },
+		Applied:   func(d engine.Desired) { run.report(func() { w.invariants.applied(g, d) }) },
 		GossipIn:  func(peer trust.GatewayID, b []byte) [][]byte { return w.gossip.hear(w, peer, b) },
-		Reachable: func(peer trust.GatewayID, alive bool) { w.invariants.reachable(g, peer, alive) },
+		Reachable: func(peer trust.GatewayID, alive bool) { run.report(func() { w.invariants.reachable(g, peer, alive) }) },
 	}
 	w.share(hooks)
 	g.lied = false
@@ -127,6 +151,7 @@ func (g *Gateway) Crash() {
 		return
 	}
 	w := g.world
+	g.run.crash()
 	w.invariants.stopped(g)
 	g.host.Crash()
 	g.disk.crash()
