@@ -43,7 +43,8 @@ func read(t *testing.T, name string) string {
 }
 
 // Each example becomes a module of its own that depends on this one, so the compiler refuses internal imports. In one
-// workspace with this module, and with make build's flags, nothing is downloaded and the library is not compiled again.
+// workspace with this module, and with make build's flags, the library is not compiled again. A workspace loads the
+// whole module graph, so go may download go.mod files that a build of this module alone does not need.
 func TestGoExamplesWorkOutsideTheModule(t *testing.T) {
 	source, err := filepath.Abs(root)
 	must(t, err)
@@ -64,7 +65,7 @@ func TestGoExamplesWorkOutsideTheModule(t *testing.T) {
 	must(t, os.WriteFile(filepath.Join(dir, "go.work"), []byte(work), 0o644))
 	cmd := exec.CommandContext(t.Context(), "go", args...)
 	cmd.Dir = dir
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOFLAGS=", "GOPROXY=off", "GOWORK="+filepath.Join(dir, "go.work"))
+	cmd.Env = append(os.Environ(), "CGO_ENABLED=0", "GOFLAGS=", "GOWORK="+filepath.Join(dir, "go.work"))
 	if out, err := cmd.CombinedOutput(); err != nil {
 		t.Errorf("go test in a copy: %v\n%s", err, out)
 	}
