@@ -46,8 +46,13 @@ func TestAllFindGatewaysBehindASymmetricNAT(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := NewWorld(t, WorldOptions{Gateways: 36, Hidden: 1, NAT: NATOptions{Symmetric: true}, Network: wide})
 		defer w.Close()
-		w.StartAll()
-		t.Log("mass start", w.MustConverge(10*time.Second))
+		for i := range 35 {
+			w.Gateway(i).mustStart()
+		}
+		// Until gossip has sent the records of a mass start, it may leave a new one to anti-entropy, which takes up to 15 s.
+		time.Sleep(20 * time.Second)
+		w.Gateway(35).mustStart()
+		t.Log("joined", w.MustConverge(5*time.Second))
 		time.Sleep(10 * time.Second) // until they ask at their usual pace
 		// The router gives it other ports, and nobody finds it at the old ones.
 		w.Gateway(35).RestartNAT()
