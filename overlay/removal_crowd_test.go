@@ -27,6 +27,7 @@ func TestRemovalReachesAHundredGateways(t *testing.T) {
 			w.StartAll()
 			w.MustConverge(time.Minute)
 			victim := w.Gateway(1 + rand.New(rand.NewPCG(seed, 0)).IntN(n-1))
+			began := time.Now() // Remove returns only when a peer has the revocation
 			issuer, err := w.Gateway(0).Mesh().Issuer()
 			if err == nil {
 				_, err = issuer.Remove(victim.Site)
@@ -34,7 +35,6 @@ func TestRemovalReachesAHundredGateways(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			began := time.Now()
 			for _, g := range w.Gateways() {
 				for g != victim && time.Since(began) < time.Minute &&
 					!slices.ContainsFunc(g.Mesh().Trust().Events(began), func(e overlay.Event) bool { return e.Kind == overlay.EventRemoved }) {
