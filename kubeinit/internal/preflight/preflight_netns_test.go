@@ -322,6 +322,17 @@ func TestRouterThatSaysSoIsNoBlackHole(t *testing.T) {
 	l.want(faults, "mtu-one-way: m1 m2 m3 w1 w2")
 }
 
+// The first long packet of w1 begins an outage of 3 s, which outlasts the search for a limit.
+func TestOutageDuringTheSearchIsNoBlackHole(t *testing.T) {
+	l := newLab(t)
+	l.run("r", "nft", "add table ip t; add chain ip t f { type filter hook forward priority 0; }; "+
+		"add set ip t down { type ipv4_addr; flags dynamic, timeout; timeout 3s; }; add set ip t done { type ipv4_addr; flags dynamic; }; "+
+		"add rule ip t f ip saddr 10.2.0.21 ip length 1500 ip daddr != @done add @done { ip daddr } add @down { ip daddr }; "+
+		"add rule ip t f ip saddr 10.2.0.21 ip daddr @down meta l4proto udp drop")
+	_, faults := l.check()
+	l.want(faults)
+}
+
 func TestIPv6IsMeasuredToo(t *testing.T) {
 	l := newLab(t)
 	l.toIPv6()

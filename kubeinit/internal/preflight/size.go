@@ -3,6 +3,7 @@ package preflight
 import (
 	"context"
 	"errors"
+	"fmt"
 	"sync"
 	"syscall"
 	"time"
@@ -14,6 +15,9 @@ const (
 	meshMTU = 1420 // inside a WireGuard path of 1500, the likely one between sites
 	copies  = 3    // of each size, so that a bit of loss does not look like a limit
 )
+
+// maxStall is how long one search waits for a path that passes nothing.
+const maxStall = 10 * time.Second
 
 // sizeRun waits for the acknowledgements of sizes.
 type sizeRun struct {
@@ -74,13 +78,14 @@ func (a *agent) size(ctx context.Context, job *sizeJob) (*sizeResult, error) {
 
 // sizeSearch is one search.
 type sizeSearch struct {
-	a    *agent
-	job  *sizeJob
-	run  *sizeRun
-	peer *peerState
-	seq  uint32
-	wait time.Duration
-	link int // MTU of the interface
+	a       *agent
+	job     *sizeJob
+	run     *sizeRun
+	peer    *peerState
+	seq     uint32
+	wait    time.Duration
+	link    int           // MTU of the interface
+	stalled time.Duration // the sum of the waits in which no packet was acknowledged
 }
 
 // told returns the path MTU if a router has said it, now or in the last minutes, else 0.
@@ -111,38 +116,58 @@ func (s *sizeSearch) mtu(ctx context.Context, link int) (int, error) {
 	return low, nil
 }
 
-// try says whether a packet of so many bytes arrives.
+// try says whether a packet of so many bytes arrives. Each copy is followed by a short packet, and the size counts as
+// lost only if that one is acknowledged: otherwise the path or the peer is stalled, and try repeats.
 func (s *sizeSearch) try(ctx context.Context, size int) (bool, error) {
-	p := s.peer
+	long, longAck := s.probe(size)
+	for {
+		short, shortAck := s.probe(0)
+		limit := time.Now().Add(s.wait)
+		for sent := 0; time.Now().Before(limit); sent++ {
+			if sent < copies {
+				if errors.Is(s.a.sock.write(long, s.peer.addr), syscall.EMSGSIZE) {
+					return false, nil
+				}
+				s.a.sock.write(short, s.peer.addr) //nolint:errcheck // the same as a loss
+			}
+			select {
+			case <-longAck:
+				return true, nil
+			case <-time.After(max(s.wait/16, time.Millisecond)):
+				if told := s.told(); told != 0 && told < size {
+					return false, nil
+				}
+			case <-ctx.Done():
+				return false, ctx.Err()
+			}
+		}
+		if closed(shortAck) {
+			return closed(longAck), nil
+		}
+		if s.stalled += s.wait; s.stalled > maxStall {
+			return false, fmt.Errorf("path MTU not measured: short packets got no answer either for %v; run check again", maxStall)
+		}
+	}
+}
+
+// probe returns an IP packet of size bytes, or the shortest there is, and a channel that its acknowledgement closes.
+func (s *sizeSearch) probe(size int) ([]byte, <-chan struct{}) {
 	s.seq++
 	header := 20 + 8 // IPv4 and UDP
-	if p.addr.Addr().Is6() && !p.addr.Addr().Is4In6() {
+	if addr := s.peer.addr.Addr(); addr.Is6() && !addr.Is4In6() {
 		header = 40 + 8
 	}
+	size = max(size, header+packetLen)
 	d := packet{kind: kindSize, from: s.a.self, to: s.job.Peer, size: uint16(size), run: s.job.Run, seq: s.seq, padding: size - header - packetLen}
-	bytes := d.append(make([]byte, 0, size), p.key)
-	ack := s.run.expect(s.seq)
-	limit := time.NewTimer(s.wait)
-	defer limit.Stop()
-	tick := time.NewTicker(max(s.wait/16, time.Millisecond))
-	defer tick.Stop()
-	for sent := 0; ; {
-		if sent < copies && errors.Is(s.a.sock.write(bytes, p.addr), syscall.EMSGSIZE) {
-			return false, nil
-		}
-		sent++
-		select {
-		case <-ack:
-			return true, nil
-		case <-tick.C:
-			if told := s.told(); told != 0 && told < size {
-				return false, nil
-			}
-		case <-limit.C:
-			return false, nil
-		case <-ctx.Done():
-			return false, ctx.Err()
-		}
+	return d.append(make([]byte, 0, size), s.peer.key), s.run.expect(s.seq)
+}
+
+func closed(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
 	}
 }
 
