@@ -161,8 +161,8 @@ func (s *Service) needed(f hostnet.Flow, local []netip.Prefix) bool {
 	case s.between(from, to, local):
 		return !f.Recheck && (!f.TCP || !policy.IsClient(f.From.Port(), f.To.Port()))
 	case s.between(to, from, local):
-		// Without the mark, an entry towards a client port may be that of an outbound connection which began with a reply.
-		return f.TCP && f.From.Port() < policy.EphemeralPorts && (f.Recheck || f.To.Port() < policy.EphemeralPorts)
+		beganWithReply := f.Midstream && !f.Recheck && policy.IsClient(f.To.Port(), f.From.Port())
+		return f.TCP && f.From.Port() < policy.EphemeralPorts && !beganWithReply
 	}
 	return false
 }

@@ -103,21 +103,23 @@ func TestStandbyCopiesOutboundFlowsWhileTheACLDenies(t *testing.T) {
 func TestStandbyCopiesInboundConnectionsFromLowPortsForRecheck(t *testing.T) {
 	locals, services, tables := newPair(t)
 	marked := func(f hostnet.Flow) hostnet.Flow { f.Recheck = true; return f }
+	midstream := func(f hostnet.Flow) hostnet.Flow { f.Midstream = true; return f }
 	mapped := flow("10.2.0.9:701", "10.7.7.5:2049", true, time.Hour)
 	mapped.NATTo = netip.MustParseAddr("192.168.1.5")
 	tables[0].flows = []hostnet.Flow{
 		flow("10.2.0.9:701", "10.7.0.5:2049", true, time.Hour),
-		marked(flow("10.2.0.9:702", "10.7.0.5:50000", true, time.Hour)),
+		marked(midstream(flow("10.2.0.9:702", "10.7.0.5:50000", true, time.Hour))),
 		mapped,
-		flow("10.2.0.9:443", "10.7.0.5:40000", true, time.Hour),           // may have begun with a reply
-		marked(flow("10.2.0.9:40000", "10.7.0.5:22", true, time.Hour)),    // the ports tell
-		marked(flow("10.7.0.5:50000", "10.2.0.9:40000", true, time.Hour)), // began with a reply
+		flow("10.2.0.9:20", "10.7.0.5:40000", true, time.Hour),
+		midstream(flow("10.2.0.9:443", "10.7.0.5:40000", true, time.Hour)), // may have begun with a reply
+		marked(flow("10.2.0.9:40000", "10.7.0.5:22", true, time.Hour)),     // the ports tell
+		marked(flow("10.7.0.5:50000", "10.2.0.9:40000", true, time.Hour)),  // began with a reply
 		flow("10.2.0.9:123", "10.7.0.5:123", false, time.Hour),
 		flow("10.2.0.9:701", "10.7.7.6:2049", true, time.Hour), // should be mapped
 		flow("10.2.0.9:701", "10.8.0.5:2049", true, time.Hour), // not granted
 	}
 	denyAll(t, locals[1])
-	want := []hostnet.Flow{marked(tables[0].flows[0]), tables[0].flows[1], marked(mapped)}
+	want := []hostnet.Flow{marked(tables[0].flows[0]), marked(flow("10.2.0.9:702", "10.7.0.5:50000", true, time.Hour)), marked(mapped), marked(tables[0].flows[3])}
 	if _, err := services[1].copy(t.Context()); err != nil || !slices.Equal(tables[1].flows, want) {
 		t.Errorf("got %v, %v; want %v", tables[1].flows, err, want)
 	}

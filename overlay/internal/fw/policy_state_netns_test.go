@@ -4,6 +4,7 @@ package fw
 
 import (
 	"io"
+	"maps"
 	"net"
 	"net/netip"
 	"strings"
@@ -162,6 +163,29 @@ func TestRecheckedConnectionFollowsTheRules(t *testing.T) {
 	}
 }
 
+func TestOnlyEntriesWithoutSYNAreMidstream(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	client, server := mustDial(t, lan, far, "192.168.10.2:50001", "192.168.20.2:81")
+	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any udp")})
+	if !passes(server, client, 10*time.Second) {
+		t.Fatal("a reply does not pass")
+	}
+	mustDial(t, far, lan, "192.168.20.2:80", "192.168.10.2:50000")
+	for _, revision := range []hostnet.Revision{hostnet.Loosen, hostnet.Keep} {
+		midstream := make(map[uint16]bool)
+		_, err := hostnet.Conntrack{}.Revise([]netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}, func(c hostnet.Connection) hostnet.Revision {
+			midstream[c.FromPort] = c.Midstream
+			return revision
+		})
+		if want := map[uint16]bool{80: false, 81: true}; err != nil || !maps.Equal(midstream, want) {
+			t.Errorf("by source port: got %v, %v; want %v", midstream, err, want)
+		}
+	}
+}
+
 func TestCopyOfInboundConnectionFollowsTheRules(t *testing.T) {
 	if !isolated(t) {
 		return
@@ -177,6 +201,10 @@ func TestCopyOfInboundConnectionFollowsTheRules(t *testing.T) {
 	}
 	if err := (hostnet.Conntrack{}).Add(copies); err != nil {
 		t.Fatal(err)
+	}
+	listed := 0
+	if err := (hostnet.Conntrack{}).Flows(func(hostnet.Flow) { listed++ }); err != nil || listed != len(copies) {
+		t.Errorf("a rebooted gateway would get %d of %d copies back: %v", listed, len(copies), err)
 	}
 	if !passes(allowedServer, allowedClient, 10*time.Second) || !passes(allowedClient, allowedServer, 10*time.Second) {
 		t.Error("an allowed connection ends")

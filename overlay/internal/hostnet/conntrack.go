@@ -16,8 +16,8 @@ type Connection struct {
 	From, To, NATFrom, NATTo netip.Addr
 	FromPort, ToPort         uint16
 	Protocol                 uint8
-	// Liberal says that TCP sequence numbers are not checked, as in an entry that began in midstream.
-	Liberal bool
+	// Midstream says that conntrack has not seen the SYN of a TCP connection, so From may be its server.
+	Midstream bool
 }
 
 // Revision is a change of a conntrack entry.

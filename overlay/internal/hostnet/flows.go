@@ -14,6 +14,8 @@ type Flow struct {
 	TCP            bool
 	// Recheck says that the entry has MarkRecheck.
 	Recheck bool
+	// Midstream is Connection.Midstream. Add ignores it.
+	Midstream bool
 	// Timeout is how long the entry stays without another packet.
 	Timeout time.Duration
 }

@@ -13,11 +13,12 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// IPS_SEEN_REPLY of linux/netfilter/nf_conntrack_common.h; TCP_CONNTRACK_ESTABLISHED and IP_CT_TCP_FLAG_BE_LIBERAL of
-// nf_conntrack_tcp.h.
+// IPS_SEEN_REPLY of linux/netfilter/nf_conntrack_common.h; TCP_CONNTRACK_ESTABLISHED, IP_CT_TCP_FLAG_WINDOW_SCALE and
+// IP_CT_TCP_FLAG_BE_LIBERAL of nf_conntrack_tcp.h.
 const (
 	seenReply      = 1 << 1
 	tcpEstablished = 3
+	tcpWindowScale = 0x01
 	tcpLiberal     = 0x08
 )
 
@@ -52,30 +53,32 @@ func (f Flow) key() flowKey {
 type flowEntry struct {
 	original, reply flowKey
 	timeout         time.Duration
-	established     bool // both sides have sent; for TCP, neither has closed
+	open            bool // for TCP: established, and neither side has closed
+	replied         bool // both sides have sent
 	liberal         bool // sequence numbers are not checked
+	midstream       bool // conntrack has not seen the SYN
 	recheck         bool // it has MarkRecheck
 }
 
 func (e flowEntry) connection() Connection {
 	return Connection{
 		From: e.original.from.Addr(), To: e.original.to.Addr(), NATFrom: e.reply.to.Addr(), NATTo: e.reply.from.Addr(),
-		FromPort: e.original.from.Port(), ToPort: e.original.to.Port(), Protocol: e.original.protocol, Liberal: e.liberal,
+		FromPort: e.original.from.Port(), ToPort: e.original.to.Port(), Protocol: e.original.protocol, Midstream: e.midstream,
 	}
 }
 
 // Flows calls each for the established flows whose ports are not translated.
-// Those that Add has made are among them only after a reply has passed this host.
+// Those that Add has made without Recheck are among them only after a reply has passed this host.
 func (Conntrack) Flows(each func(Flow)) error {
 	return listFlows(func(e flowEntry) {
-		f := Flow{From: e.original.from, To: e.original.to, TCP: e.original.protocol == unix.IPPROTO_TCP, Recheck: e.recheck, Timeout: e.timeout}
+		f := Flow{From: e.original.from, To: e.original.to, TCP: e.original.protocol == unix.IPPROTO_TCP, Recheck: e.recheck, Midstream: e.midstream, Timeout: e.timeout}
 		if source := e.reply.to.Addr(); source != f.From.Addr() {
 			f.NATFrom = source
 		}
 		if target := e.reply.from.Addr(); target != f.To.Addr() {
 			f.NATTo = target
 		}
-		if e.established && e.reply.from.Port() == f.To.Port() && e.reply.to.Port() == f.From.Port() {
+		if e.open && (e.replied || e.recheck) && e.reply.from.Port() == f.To.Port() && e.reply.to.Port() == f.From.Port() {
 			each(f)
 		}
 	})
@@ -141,9 +144,13 @@ func parseFlow(m []byte) (e flowEntry) {
 	e.original, e.reply = parseTuple(attribute(m, nl.CTA_TUPLE_ORIG)), parseTuple(attribute(m, nl.CTA_TUPLE_REPLY))
 	tcp := attribute(attribute(m, nl.CTA_PROTOINFO), nl.CTA_PROTOINFO_TCP)
 	e.timeout = time.Duration(bigEndian(attribute(m, nl.CTA_TIMEOUT))) * time.Second
-	e.established = bigEndian(attribute(m, nl.CTA_STATUS))&seenReply != 0 &&
-		(e.original.protocol != unix.IPPROTO_TCP || bigEndian(attribute(tcp, nl.CTA_PROTOINFO_TCP_STATE)) == tcpEstablished)
-	e.liberal = bigEndian(attribute(tcp, nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL))>>8&tcpLiberal != 0 // flags, mask
+	e.replied = bigEndian(attribute(m, nl.CTA_STATUS))&seenReply != 0
+	e.open = e.original.protocol != unix.IPPROTO_TCP || bigEndian(attribute(tcp, nl.CTA_PROTOINFO_TCP_STATE)) == tcpEstablished
+	flags := bigEndian(attribute(tcp, nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL)) >> 8 // flags, mask
+	e.liberal = flags&tcpLiberal != 0
+	// tcp_new of nf_conntrack_proto_tcp.c makes an entry without a SYN liberal. So does Loosen, but only a SYN has the
+	// window scale option.
+	e.midstream = e.liberal && flags&tcpWindowScale == 0
 	e.recheck = bigEndian(attribute(m, nl.CTA_MARK))&MarkMask == MarkRecheck
 	return e
 }

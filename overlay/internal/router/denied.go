@@ -48,7 +48,7 @@ func reviseDenied(want State, facts hostnet.Facts) func(hostnet.Connection) host
 			return hostnet.Keep
 		case flow.Protocol != policy.TCP:
 			return hostnet.Delete
-		case c.Liberal && policy.IsClient(c.ToPort, c.FromPort): // the entry began with a reply
+		case c.Midstream && policy.IsClient(c.ToPort, c.FromPort): // the entry began with a reply
 			return hostnet.Keep
 		}
 		return hostnet.Recheck

@@ -20,7 +20,7 @@ func TestOnlyDeniedInboundConnectionsAreEnded(t *testing.T) {
 	for _, tt := range []struct {
 		name, from, to string
 		protocol       policy.Protocol
-		liberal        bool
+		midstream      bool
 		want           hostnet.Revision
 	}{
 		{"allowed", "10.2.0.9:40000", "10.1.0.5:22", policy.TCP, false, hostnet.Keep},
@@ -34,7 +34,7 @@ func TestOnlyDeniedInboundConnectionsAreEnded(t *testing.T) {
 		{"from the internet", "192.0.2.1:40000", "10.1.0.5:80", policy.TCP, false, hostnet.Keep},
 	} {
 		from, to := netip.MustParseAddrPort(tt.from), netip.MustParseAddrPort(tt.to)
-		c := hostnet.Connection{From: from.Addr(), FromPort: from.Port(), To: to.Addr(), ToPort: to.Port(), Protocol: uint8(tt.protocol), Liberal: tt.liberal}
+		c := hostnet.Connection{From: from.Addr(), FromPort: from.Port(), To: to.Addr(), ToPort: to.Port(), Protocol: uint8(tt.protocol), Midstream: tt.midstream}
 		if got := decide(c); got != tt.want {
 			t.Errorf("%s: got %v, want %v", tt.name, got, tt.want)
 		}
