@@ -2,6 +2,7 @@ package overlay_test
 
 import (
 	"bytes"
+	"math"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -58,6 +59,35 @@ func TestOriginalWorksOnAfterItsCloneStopped(t *testing.T) {
 		w.mustConverge(3, time.Second)
 		w.mustAnnounce("10.1.0.0/17", 5*time.Second)
 	})
+}
+
+// A clone that stops withdraws its routes or hands them over, in a record that peers take for the original's.
+func TestOriginalRestoresRoutesThatItsCloneGaveUp(t *testing.T) {
+	half := mustPrefixes(t, "10.1.0.0/17")[0]
+	for _, last := range [][]overlay.Route{{{Prefix: half, Priority: math.MaxUint16}}, {}} {
+		synctest.Test(t, func(t *testing.T) {
+			w := newClone(t)
+			defer w.stop()
+			announce := func(routes ...overlay.Route) {
+				if err := w.meshes[3].SetRoutes(t.Context(), routes); err != nil {
+					t.Fatal(err)
+				}
+				time.Sleep(3 * time.Second) // virtual
+			}
+			for i := uint16(0); !namesDuplicate(w.meshes[1]); i++ {
+				if announce(overlay.Route{Prefix: half, Priority: i}); i == 40 {
+					t.Fatal("the original has not noticed the clone")
+				}
+			}
+			announce(last...)
+			if err := w.meshes[3].Close(); err != nil {
+				t.Fatal(err)
+			}
+			w.meshes[3] = nil
+			// If the broadcast of that record went to the clone, the original gets it by anti-entropy.
+			w.until(20*time.Second, "the prefix is back", func() bool { return carrier(w.meshes[0], "10.1.0.0/16") == "gw-site1" })
+		})
+	}
 }
 
 // TestOriginalHasTheLastWord without any news too: where the clone was is not

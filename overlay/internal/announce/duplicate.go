@@ -5,14 +5,16 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 )
 
-const duplicateWarning = "duplicate identity: another machine uses this gateway's keys; stop it, or enrol this one again with a new ticket"
+const duplicateWarning = "duplicate identity: another machine uses this gateway's keys; stop it, or enrol this one again with a new ticket. This warning ends five minutes after the other machine"
 
 // A cloned machine and its original each take the other's record for a lost one of their own and supersede it.
 // Once is a restored backup; duplicateRecords times within duplicateWindow is a clone. From then on each publishes
-// only on a change or after duplicatePause. The state ends when such a record is no longer superseded.
+// only on a change, after duplicatePause, or if the other's record has fewer routes in service, as when that machine
+// stops. Only one of two can have fewer, so they do not loop. The state ends when such a record is no longer superseded.
 const (
 	duplicateRecords = 5
 	duplicateWindow  = 5 * time.Minute
@@ -24,6 +26,7 @@ type duplicateDetector struct {
 	foreign   []time.Time  // when foreign records arrived, within duplicateWindow
 	last      record.Order // the highest of them; a repeated one does not count
 	behind    bool         // the current record is the other machine's
+	degraded  bool         // and has fewer routes in service than this machine's
 	clone     bool
 	seenClone bool // there was a clone before, so one foreign record is enough
 }
@@ -54,9 +57,10 @@ func (d *duplicateDetector) next() time.Time {
 	return d.foreign[len(d.foreign)-1].Add(duplicateWindow)
 }
 
-// due reports whether to supersede a foreign record now: at once, or after duplicatePause if there is a clone.
+// due reports whether to supersede a foreign record now: at once, or after duplicatePause if it is that of a
+// clone and not degraded.
 func (d *duplicateDetector) due(now time.Time) bool {
-	return d.behind && (!d.clone || !now.Before(d.next()))
+	return d.behind && (!d.clone || d.degraded || !now.Before(d.next()))
 }
 
 // expire ends the state if the clone was silent for long enough, and reports whether it did.
@@ -66,6 +70,16 @@ func (d *duplicateDetector) expire(now time.Time) bool {
 	}
 	d.clone, d.foreign = false, nil
 	return true
+}
+
+// inService counts the routes of a record that it does not hand over to other gateways.
+func inService(r *record.Record) (n int) {
+	for _, route := range r.Routes {
+		if route.Priority < router.DrainedPriority {
+			n++
+		}
+	}
+	return n
 }
 
 // duplicateTimer fires at duplicateDetector.next.
@@ -100,6 +114,9 @@ func (p *Publisher) Supersede(r *record.Record) {
 	p.mu.Lock()
 	if r.Order().Generation == self.Certificate().Generation {
 		p.cfg.Sequence.SkipPast(r.Order().Generation, r.Sequence)
+	}
+	if p.published != nil && r.Order().Compare(p.duplicate.last) > 0 {
+		p.duplicate.degraded = inService(r) < inService(p.published)
 	}
 	first := !p.duplicate.clone
 	clone := p.duplicate.observe(r.Order(), time.Now())

@@ -41,7 +41,9 @@ type Table struct {
 
 type peer struct {
 	boot       trust.BootID
-	validated  bool // it answered a challenge in this run
+	lastBoot   trust.BootID // the one before
+	flaps      int          // how often in a row boot has changed back to lastBoot
+	validated  bool         // it answered a challenge in this run
 	alive      bool
 	steady     bool                // alive and out of hold-down
 	direct     bool                // reached by UDP without a relay

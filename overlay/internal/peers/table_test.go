@@ -10,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/via"
 )
@@ -79,6 +80,20 @@ func TestRestartOfAPeerIsReportedOnce(t *testing.T) {
 	l.Calls.Want(t, "second start", "restarted", "probe all")
 	if l.Table.BootSeen(trust.GatewayID{9}, trust.BootID{1}) {
 		t.Error("start of an unknown gateway is new")
+	}
+}
+
+func TestBootIDsOfACloneAreNotReportedAsRestarts(t *testing.T) {
+	l, two := withPeer(t)
+	events := telemetry.Watch(t.Context(), l.Report, func(e telemetry.Event) telemetry.Kind { return e.Kind })
+	for i := range byte(20) {
+		l.Table.BootSeen(two.ID, trust.BootID{1 + i%2})
+	}
+	if len(events) != 3 {
+		t.Errorf("%d events for two boot IDs that alternate, want 3", len(events))
+	}
+	if l.Table.BootSeen(two.ID, trust.BootID{3}); len(events) != 4 {
+		t.Error("a restart after that is not reported")
 	}
 }
 

@@ -194,6 +194,9 @@ func (t *Table) emit(kind telemetry.Kind, r *record.Record, p path.Path) telemet
 	return e
 }
 
+// cloneFlaps is how often a peer's boot ID changes back before that counts as a clone, not as reordered packets.
+const cloneFlaps = 3
+
 // BootSeen takes an authenticated boot ID of a peer and reports whether it is new.
 func (t *Table) BootSeen(id trust.GatewayID, boot trust.BootID) bool {
 	t.mu.Lock()
@@ -203,7 +206,11 @@ func (t *Table) BootSeen(id trust.GatewayID, boot trust.BootID) bool {
 		return false
 	}
 	restarted, key := p.boot != trust.BootID{}, p.configured
-	p.boot = boot
+	if p.flaps++; boot != p.lastBoot {
+		p.flaps = 0
+	}
+	flaps := p.flaps
+	p.boot, p.lastBoot = boot, p.boot
 	t.mu.Unlock()
 
 	if err := t.port.SetBoot(id, boot); err != nil {
@@ -215,7 +222,11 @@ func (t *Table) BootSeen(id trust.GatewayID, boot trust.BootID) bool {
 	// The peer has lost its WireGuard session. Without a new handshake it would drop our packets until ours times out.
 	t.listener.PeerRestarted(id, key)
 	t.prober.ProbeAll(id)
-	if r, ok := t.registry.Get(id); ok {
+	switch r, known := t.registry.Get(id); {
+	case !known:
+	case flaps == cloneFlaps:
+		t.report.Log.Warn("duplicate identity: two machines answer with the keys of one peer; stop the copy", "peer", r.Chain.Certificate.Gateway)
+	case flaps < cloneFlaps:
 		c := r.Chain.Certificate
 		t.report.Emit(telemetry.Event{Kind: telemetry.PeerRestart, Gateway: c.Gateway, Site: c.Site})
 		t.report.Log.Info("peer restarted", "peer", c.Gateway, "site", c.Site)
