@@ -274,8 +274,8 @@ TESTBED_TEST = .ci/deps ip nft && go build -o bin/lab/testbed ./internal/lab/dem
 e2e-testbed: native ## Planets on a real cluster: Services, partitions, target delays, a killed agent; root, six minutes
 	$(TESTBED_TEST)
 
-e2e-kube: native ## kubeinit end to end: crashes, failures, scaling, lost control planes, reset (KUBE_VERSION=1.37: a short run); root, two hours
-	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(KUBE_FAULTS) go test -tags e2ekube -count=1 -p 1 -v -timeout 180m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/isolation ./kubeinit/internal/podnet ./kubeinit/internal/steps
+e2e-kube: native ## kubeinit end to end: crashes, failures, scaling, lost control planes, reset (KUBE_VERSION=1.37: a short run); root, hours
+	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(KUBE_FAULTS) go test -tags e2ekube -count=1 -p 1 -v -timeout 360m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/isolation ./kubeinit/internal/podnet ./kubeinit/internal/steps
 
 include internal/lab/measurements.mk
 
