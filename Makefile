@@ -197,7 +197,7 @@ fuzz: ## every fuzz target for FUZZTIME (10s), with a table of results
 # One CPU per test: with Go 1.26.8 the race detector can crash in a testing/synctest bubble whose timers fire on two CPUs
 # at once. It finds the same races, because it compares happens-before order.
 race: ## all unit tests with the race detector; minutes
-	go test -race -cpu 1 ./...
+	go test -race -cpu 1 -timeout 40m ./...
 
 e2e: deps ## end-to-end tests of meshd in network namespaces, three times each; root, minutes
 	.ci/netadmin go test -tags integration -count=3 -timeout 30m ./internal/lab/meshlab
