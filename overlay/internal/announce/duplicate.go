@@ -9,7 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 )
 
-const duplicateWarning = "duplicate identity: another machine uses this gateway's keys; stop it, or enrol this one again with a new ticket. This warning ends five minutes after the other machine"
+const duplicateWarning = "duplicate identity: another machine uses this gateway's keys; stop it, or enrol this one again with a new ticket. This warning ends five minutes after the other machine stops"
 
 // A cloned machine and its original each take the other's record for a lost one of their own and supersede it.
 // Once is a restored backup; duplicateRecords times within duplicateWindow is a clone. From then on each publishes
