@@ -29,6 +29,12 @@ const (
 
 // Check implements Host.
 func (h *kernel) Check() {
+	_ = h.refresh() // the last facts remain, and Apply reports the error
+	h.check()
+}
+
+// check is Check with the facts as they were last read.
+func (h *kernel) check() {
 	h.checking.Lock()
 	defer h.checking.Unlock()
 	want := h.applied.Load()

@@ -63,8 +63,8 @@ type Host interface {
 	// SetUplinks overrides the next hop of the gateway's own packets to some addresses, from the next SetBypass on.
 	SetUplinks(map[netip.Addr]hostnet.BypassRoute)
 
-	// Check looks for what keeps packets from passing on this host, and reports it (checks.go). Run calls it after
-	// every Apply and every change of the firewall.
+	// Check reads the interfaces and routes again, and reports what keeps packets from passing on this host
+	// (checks.go). Run does the same checks after every Apply and every change of the firewall.
 	Check()
 	// Run reports changes of addresses and routes and repairs the nftables table, until ctx ends.
 	Run(ctx context.Context) error

@@ -27,7 +27,8 @@ type kernel struct {
 	own         ownAddresses
 	kernelPort  atomic.Pointer[uint16] // nil unless the kernel's WireGuard is the data path
 	applied     atomic.Pointer[State]  // nil before the first Apply
-	checking    sync.Mutex             // held by Check, so that an older result is never reported last
+	reading     sync.Mutex             // held by refresh, so that older facts are never stored last
+	checking    sync.Mutex             // held by check, so that an older result is never reported last
 	mapFlushed  mapFlush               // guarded by checking
 	deniedEnded State                  // what the conntrack entries were last checked against; guarded by checking
 
@@ -79,6 +80,8 @@ func (h *kernel) Refresh(granted []netip.Prefix) error {
 
 // refresh reads the interfaces and routes again.
 func (h *kernel) refresh() error {
+	h.reading.Lock()
+	defer h.reading.Unlock()
 	facts, err := h.net.Facts()
 	if err != nil {
 		return err
@@ -265,7 +268,7 @@ func (h *kernel) Run(ctx context.Context) error {
 	defer wg.Wait()
 	ctx, stop := context.WithCancel(ctx)
 	defer stop()
-	wg.Go(func() { h.fw.run(ctx, h.Check) })
+	wg.Go(func() { h.fw.run(ctx, h.check) })
 	return h.net.Watch(ctx, h.cfg.Listener.HostChanged)
 }
 
