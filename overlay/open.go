@@ -316,7 +316,7 @@ func (m *Mesh) buildServices(last lastRun) {
 	m.discovery = discovery.New(discovery.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Host: m.host, Port: m.port, Prober: m.prober, Device: m.device, Listener: e,
 		Endpoints: cfg.Endpoints, Seeds: cfg.Seeds, EndpointNames: cfg.EndpointNames, SeedNames: cfg.SeedNames, LookupHost: cfg.LookupHost,
-		PortMapping: cfg.PortMapping == PortMappingAuto, Virtual: cfg.virtualUnderlay(),
+		PortMapping: cfg.PortMapping == PortMappingAuto, Map: cfg.Map.table(), Virtual: cfg.virtualUnderlay(),
 	})
 	m.uplinks = uplink.New(uplink.Config{
 		Report: report, Registry: registry, Peers: m.peers, Prober: m.prober, Host: m.host, Discovery: m.discovery, KeepHost: cfg.KeepHost,

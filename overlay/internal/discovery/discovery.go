@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/portmap"
@@ -57,6 +58,7 @@ type Config struct {
 	EndpointNames, SeedNames []string                                                     // valid for ParseHostPort
 	LookupHost               func(ctx context.Context, host string) ([]netip.Addr, error) // nil: the host's resolver
 	PortMapping              bool
+	Map                      netmap.Table
 	// Virtual is set if the program supplies the socket or the local addresses, so that the host's routes do not apply.
 	Virtual bool
 }

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/record"
@@ -69,6 +70,19 @@ func TestOwnEndpointsAreConfiguredThenLocalThenReflexive(t *testing.T) {
 	l.Table.Observed(two.ID, reflexive)
 	if got, want := s.Endpoints(), []netip.AddrPort{public, netip.MustParseAddrPort("203.0.113.1:17946"), reflexive}; !slices.Equal(got, want) {
 		t.Errorf("endpoints %v, want %v: not the address inside the gateway's own prefix", got, want)
+	}
+}
+
+// The peer of a pair would choose the virtual router address, which moves; at other sites it belongs to another host.
+func TestAddressInAMappedLANIsNoEndpoint(t *testing.T) {
+	s, _, _, _ := newService(Config{
+		Virtual: true, Map: netmap.Table{{LAN: netip.MustParsePrefix("192.168.1.0/24"), Mesh: netip.MustParsePrefix("10.1.7.0/24")}},
+		Host: statetest.Must(router.Open(router.Config{LocalAddrs: func() []netip.Addr {
+			return []netip.Addr{netip.MustParseAddr("203.0.113.1"), netip.MustParseAddr("192.168.1.1")}
+		}})),
+	})
+	if got, want := s.Endpoints(), []netip.AddrPort{netip.MustParseAddrPort("203.0.113.1:17946")}; !slices.Equal(got, want) {
+		t.Errorf("endpoints %v, want %v", got, want)
 	}
 }
 

@@ -14,10 +14,10 @@ import (
 func (s *Service) Endpoints() []netip.AddrPort {
 	local := s.cfg.Host.Candidates()
 	sources := s.uplinkSources(local)
-	// Addresses in this gateway's own prefixes are unreachable from outside, unless the uplink is in that prefix, as
-	// on a gateway with one interface.
+	// Addresses in this gateway's own prefixes and mapped LANs are unreachable from outside, unless the uplink is in
+	// that prefix, as on a gateway with one interface.
 	outer := slices.DeleteFunc(slices.Clone(local), func(a netip.Addr) bool {
-		return !slices.Contains(sources, a) && slices.ContainsFunc(s.cfg.Self.Granted(), func(p netip.Prefix) bool { return p.Contains(a) })
+		return !slices.Contains(sources, a) && slices.ContainsFunc(s.cfg.Self.Granted(), func(p netip.Prefix) bool { return p.Contains(s.cfg.Map.ToMesh(a)) })
 	})
 	if len(outer) > 0 {
 		local = outer
