@@ -29,6 +29,12 @@ const (
 	interval    = time.Second
 	share       = 10
 	maxInterval = 10 * time.Second
+	// slowRounds is how many copies in a row must be slow or fail for that. A single one does at any restart or change of path.
+	slowRounds = 3
+	// startRounds is for how many answers after its start a gateway also asks for the other's copies, which after a
+	// reboot are all that is left of its idle connections. Doing so for ever would bring closed connections back.
+	// One answer is too few, because the routes to other sites may come later.
+	startRounds = 30
 	// maxFlows fit into peerapi.MaxResponse with the longest addresses.
 	maxFlows = 6000
 	// maxTimeout bounds the life of a copy, which is not deleted when its connection ends.
@@ -65,6 +71,7 @@ type Config struct {
 type Service struct {
 	cfg     Config
 	listing chan struct{} // holds one token: its holder lists the table for a peer
+	answers int           // copies in this run that got an answer; only Run uses it
 }
 
 // New returns a Service.
@@ -76,13 +83,15 @@ func (s *Service) Run(ctx context.Context) error {
 		<-ctx.Done()
 		return nil
 	}
-	for pause := interval; loop.Sleep(ctx, pause); {
+	for pauses := slices.Repeat([]time.Duration{interval}, slowRounds); loop.Sleep(ctx, slices.Min(pauses)); {
 		began := time.Now()
 		often, err := s.copy(ctx)
 		s.cfg.Report.WarnIf("conntrack sync", "connections through the gateways of this site may stall after a failover", errors.Join(err, s.loosenMapped()))
-		if pause = min(max(interval, share*time.Since(began)), maxInterval); !often {
+		pause := min(max(interval, share*time.Since(began)), maxInterval)
+		if !often {
 			pause = maxInterval
 		}
+		pauses = append(pauses[1:], pause)
 	}
 	return nil
 }
@@ -94,10 +103,10 @@ func (s *Service) copy(ctx context.Context) (often bool, err error) {
 		return true, nil
 	}
 	others := slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool { return !s.sharesLAN(r) || !s.cfg.Peers.Alive(r.ID) })
-	answered := len(others) == 0
+	answered := false
 	granted := s.cfg.Self.Granted()
 	var flows []hostnet.Flow
-	for _, result := range s.cfg.API.AskAll(ctx, peerapi.Timeout, others, peerapi.Same(peerapi.Request{Op: peerapi.OpFlows})) {
+	for _, result := range s.cfg.API.AskAll(ctx, peerapi.Timeout, others, peerapi.Same(peerapi.Request{Op: peerapi.OpFlows, Copies: s.answers < startRounds})) {
 		answered = answered || result.Err == nil
 		for _, f := range result.Response.Flows[:min(len(result.Response.Flows), maxFlows)] {
 			if flow := s.entryFor(f, granted); s.needed(flow, granted) {
@@ -105,7 +114,10 @@ func (s *Service) copy(ctx context.Context) (often bool, err error) {
 			}
 		}
 	}
-	often = answered && !slices.ContainsFunc(others, func(r *record.Record) bool { return s.cfg.Registry.Metered(r.ID) })
+	if answered {
+		s.answers++
+	}
+	often = (answered || len(others) == 0) && !slices.ContainsFunc(others, func(r *record.Record) bool { return s.cfg.Registry.Metered(r.ID) })
 	if len(flows) == 0 {
 		return often, nil
 	}
@@ -177,7 +189,7 @@ func (s *Service) between(near, far netip.Addr, local []netip.Prefix) bool {
 }
 
 // HandleFlows implements peerapi.OpFlows.
-func (s *Service) HandleFlows(ctx context.Context, from trust.GatewayID, _ peerapi.Request, resp *peerapi.Response) error {
+func (s *Service) HandleFlows(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
 	r, known := s.cfg.Registry.Get(from)
 	if !known || !s.sharesLAN(r) {
 		s.cfg.Report.Count("api.refused")
@@ -193,13 +205,20 @@ func (s *Service) HandleFlows(ctx context.Context, from trust.GatewayID, _ peera
 		return ctx.Err()
 	}
 	granted := r.Chain.Certificate.Prefixes()
-	return s.cfg.Table.Flows(func(f hostnet.Flow) {
-		switch {
+	var copies []peerapi.TrackedFlow // they get the room that is left
+	err := s.cfg.Table.Flows(func(f hostnet.Flow) {
+		switch tracked := (peerapi.TrackedFlow{From: f.From, To: f.To, TCP: f.TCP, Seconds: uint32(f.Timeout / time.Second)}); {
 		case !s.needed(f, granted):
+		case f.Unreplied && !f.Recheck:
+			if req.Copies && len(copies) < maxFlows {
+				copies = append(copies, tracked)
+			}
 		case len(resp.Flows) == maxFlows:
 			s.cfg.Report.Count("connsync.overflow")
 		default:
-			resp.Flows = append(resp.Flows, peerapi.TrackedFlow{From: f.From, To: f.To, TCP: f.TCP, Seconds: uint32(f.Timeout / time.Second)})
+			resp.Flows = append(resp.Flows, tracked)
 		}
 	})
+	resp.Flows = append(resp.Flows, copies[:min(len(copies), maxFlows-len(resp.Flows))]...)
+	return err
 }

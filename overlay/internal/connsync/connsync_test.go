@@ -6,7 +6,9 @@ import (
 	"errors"
 	"net/netip"
 	"slices"
+	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
@@ -144,4 +146,45 @@ func TestFlowsAreRefusedToOtherSitesAndLimited(t *testing.T) {
 	if size := len(statetest.Must(json.Marshal(peerapi.TrackedFlow{From: end, To: end, TCP: true, Seconds: 1 << 31}))); (size+1)*maxFlows > peerapi.MaxResponse {
 		t.Errorf("%d flows of %d bytes do not fit", maxFlows, size)
 	}
+}
+
+func TestGatewayGetsCopiesBackOnlyAfterItsStart(t *testing.T) {
+	locals, services, tables := newPair(t)
+	idle := flow("10.7.0.5:700", "10.2.0.9:2049", true, time.Hour)
+	tables[0].flows = []hostnet.Flow{idle}
+	tables[0].flows[0].Unreplied = true
+	denyAll(t, locals[1])
+	for round := range startRounds + 1 {
+		tables[1].flows = nil
+		if _, err := services[1].copy(t.Context()); err != nil || slices.Contains(tables[1].flows, idle) != (round < startRounds) {
+			t.Fatalf("round %d: got %v, %v", round, tables[1].flows, err)
+		}
+	}
+}
+
+// failing is a table that cannot be listed, and counts the attempts.
+type failing struct {
+	*table
+	attempts atomic.Int32
+}
+
+func (f *failing) Flows(func(hostnet.Flow)) error {
+	f.attempts.Add(1)
+	return errors.ErrUnsupported
+}
+
+func TestOnlyRepeatedFailuresSlowTheCopiesDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		locals, services, tables := newPair(t)
+		active := &failing{table: tables[0]}
+		services[0].cfg.Table = active
+		denyAll(t, locals[1])
+		go func() { _ = services[1].Run(t.Context()) }() // it returns nil
+		for _, pause := range []time.Duration{slowRounds*interval + interval/2, maxInterval - interval} {
+			time.Sleep(pause) // virtual
+			if got := active.attempts.Load(); got != slowRounds {
+				t.Errorf("%d requests, want %d", got, slowRounds)
+			}
+		}
+	})
 }

@@ -243,7 +243,11 @@ func TestConntrackEntryAdmitsRepliesButNoNewConnection(t *testing.T) {
 	}
 	var table hostnet.Conntrack
 	established := func() (n int) {
-		if err := table.Flows(func(hostnet.Flow) { n++ }); err != nil {
+		if err := table.Flows(func(f hostnet.Flow) {
+			if !f.Unreplied {
+				n++
+			}
+		}); err != nil {
 			t.Fatal(err)
 		}
 		return n

@@ -16,6 +16,8 @@ type Flow struct {
 	Recheck bool
 	// Midstream is Connection.Midstream. Add ignores it.
 	Midstream bool
+	// Unreplied says that no reply has passed this host, as with an entry that Add has made. Add ignores it.
+	Unreplied bool
 	// Timeout is how long the entry stays without another packet.
 	Timeout time.Duration
 }

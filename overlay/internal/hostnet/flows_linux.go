@@ -67,18 +67,20 @@ func (e flowEntry) connection() Connection {
 	}
 }
 
-// Flows calls each for the established flows whose ports are not translated.
-// Those that Add has made without Recheck are among them only after a reply has passed this host.
+// Flows calls each for the UDP flows and established TCP connections whose ports are not translated.
 func (Conntrack) Flows(each func(Flow)) error {
 	return listFlows(func(e flowEntry) {
-		f := Flow{From: e.original.from, To: e.original.to, TCP: e.original.protocol == unix.IPPROTO_TCP, Recheck: e.recheck, Midstream: e.midstream, Timeout: e.timeout}
+		f := Flow{
+			From: e.original.from, To: e.original.to, TCP: e.original.protocol == unix.IPPROTO_TCP,
+			Recheck: e.recheck, Midstream: e.midstream, Unreplied: !e.replied, Timeout: e.timeout,
+		}
 		if source := e.reply.to.Addr(); source != f.From.Addr() {
 			f.NATFrom = source
 		}
 		if target := e.reply.from.Addr(); target != f.To.Addr() {
 			f.NATTo = target
 		}
-		if e.open && (e.replied || e.recheck) && e.reply.from.Port() == f.To.Port() && e.reply.to.Port() == f.From.Port() {
+		if e.open && e.reply.from.Port() == f.To.Port() && e.reply.to.Port() == f.From.Port() {
 			each(f)
 		}
 	})

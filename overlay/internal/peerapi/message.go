@@ -65,6 +65,7 @@ type Request struct {
 	Back    bool   `json:"back,omitempty"`   // the receiver should send the same request in return
 	Flow    Flow   `json:"flow,omitzero"`
 	Carried []byte `json:"carried,omitempty"` // keys of certificate chains, 32 bytes each
+	Copies  bool   `json:"copies,omitempty"`  // OpFlows: also the entries that the receiver has copied
 }
 
 // Response is the wire format of all responses. API sets V and Error.
