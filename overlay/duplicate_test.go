@@ -44,6 +44,22 @@ func (w *world) mustAnnounce(prefix string, limit time.Duration) {
 	})
 }
 
+func TestPeersWarnOfACloneUntilItHasStopped(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := newClone(t)
+		defer w.stop()
+		w.until(time.Minute, "a peer names the clone", func() bool { return namesDuplicate(w.meshes[0]) })
+		time.Sleep(time.Minute) // virtual
+		if err := w.meshes[3].Close(); err != nil {
+			t.Fatal(err)
+		}
+		w.meshes[3] = nil
+		w.until(time.Minute, "the peers have no warning, nor one of a shutdown", func() bool {
+			return len(w.meshes[0].Status().Warnings)+len(w.meshes[2].Status().Warnings) == 0
+		})
+	})
+}
+
 func TestOriginalWorksOnAfterItsCloneStopped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		w := newClone(t)

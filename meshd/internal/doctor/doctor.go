@@ -170,7 +170,7 @@ func setMTUCommand(file string, mtu int) string {
 
 // fixes has the fix of those warnings of the daemon that do not say it.
 var fixes = map[string]string{
-	"duplicate-identity": "stop the copy; the warning ends five minutes later. If the copy is not yours: meshd remove --stolen on an issuer, and rejoin",
+	"duplicate-identity": "stop the copy; the warning ends within five minutes. If the copy is not yours: meshd remove --stolen on an issuer, and rejoin",
 	"renew":              "bring an issuer back and check both clocks; if all issuers are lost: meshd recover",
 	"save":               "free space in the state directory; meshd writes again within seconds",
 	"save-audit":         "free space in the state directory; meshd writes again within seconds",

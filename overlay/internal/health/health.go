@@ -79,7 +79,7 @@ func (m *Monitor) Restarted(id trust.GatewayID) {
 	}
 }
 
-// PathChanged takes the prober's report, and keeps the warning about the peer up to date.
+// PathChanged takes the prober's report, and keeps the warnings about the peer up to date.
 func (m *Monitor) PathChanged(id trust.GatewayID, p path.Path, ok bool) {
 	m.mu.Lock()
 	switch s := m.sessions[id]; {
@@ -89,9 +89,11 @@ func (m *Monitor) PathChanged(id trust.GatewayID, p path.Path, ok bool) {
 		s.restartTimers()
 	}
 	m.mu.Unlock()
-	text := ""
+	text, duplicate := "", ""
 	switch {
 	case !p.Alive:
+	case p.Duplicate:
+		duplicate = fmt.Sprintf("duplicate identity: two machines answer with the keys of gateway %s, so packets to it are lost; stop the copy", m.cfg.Registry.NameOf(id))
 	case p.Defect == path.Blocked:
 		text = fmt.Sprintf("WireGuard packets to or from gateway %s do not pass, although probes do, and no other path works; "+
 			"fix: allow WireGuard in the firewalls between the sites, or add a relay, with relayTLS if %[1]s is the relay", m.cfg.Registry.NameOf(id))
@@ -100,6 +102,7 @@ func (m *Monitor) PathChanged(id trust.GatewayID, p path.Path, ok bool) {
 			"fix: allow WireGuard in the firewalls between the sites", m.cfg.Registry.NameOf(id))
 	}
 	m.cfg.Report.Warn("blocked-path/"+id.Short(), text)
+	m.cfg.Report.Warn("duplicate identity/"+id.Short(), duplicate)
 }
 
 // Run reads the counters of the device while peers are in use, until ctx ends.

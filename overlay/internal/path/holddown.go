@@ -45,7 +45,7 @@ const (
 	watchedGap       = 30 * time.Millisecond
 
 	// A hold-down lasts firstHold, or twice as long as the last one, at most longestHold, if the path
-	// was steady for less than holdMemory since.
+	// was steady for less than holdMemory since and the peer has not restarted.
 	firstHold   = 5 * time.Second
 	longestHold = 20 * time.Second
 	holdMemory  = 2 * time.Minute
@@ -63,6 +63,12 @@ func (w *watch) urgent() bool {
 // twins records that an earlier boot ID of the peer answered again: two machines have its identity. An
 // operator will stop one of them, perhaps the one at the end of the path.
 func (w *watch) twins(now time.Time) { w.twin = now.Add(twinsFor) }
+
+// restarted ends the doubling of the hold-down. A gateway that has crashed takes its LAN's router address back after
+// firstHold (failover.holdDown), however often that has happened.
+func (w *watch) restarted(now time.Time) {
+	w.hold, w.until = min(w.hold, firstHold), earliest(w.until, now.Add(firstHold))
+}
 
 // wakes is the end of the hold-down; the zero time if there is none.
 func (w *watch) wakes() time.Time {

@@ -55,6 +55,7 @@ type peer struct {
 type published struct {
 	via           via.Path
 	alive, steady bool
+	duplicate     bool
 	mtu           int
 	ok            bool
 	leg           via.Path
@@ -305,6 +306,8 @@ func (pe *peer) learnBoot(boot trust.BootID, sent time.Time) bool {
 	if changed {
 		if boot == pe.former {
 			pe.watch.twins(sent)
+		} else {
+			pe.watch.restarted(sent)
 		}
 		pe.boot, pe.former = boot, pe.boot
 	}

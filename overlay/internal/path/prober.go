@@ -404,7 +404,7 @@ func (p *Prober) event(f func()) { p.events = append(p.events, f) }
 // publish queues OnChange if what it last said about pe is no longer so.
 func (p *Prober) publish(pe *peer) {
 	now, ok := pe.current()
-	said := published{via: now.Via, alive: now.Alive, steady: now.Steady, mtu: now.MTU, ok: ok, leg: now.Leg, defect: now.Defect, avoided: now.Avoided}
+	said := published{via: now.Via, alive: now.Alive, steady: now.Steady, duplicate: now.Duplicate, mtu: now.MTU, ok: ok, leg: now.Leg, defect: now.Defect, avoided: now.Avoided}
 	if said == pe.said {
 		return
 	}

@@ -33,6 +33,30 @@ func TestPathFollowsANewStartAtOnce(t *testing.T) {
 	})
 }
 
+// keepalived moves the router address back 6 s after each start, so a longer hold-down would cut the site off.
+func TestHoldDownAfterRepeatedCrashesDoesNotGrow(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		a := n.add(1, Config{}, "192.0.2.1:51820")
+		b := n.add(2, Config{}, "198.51.100.1:51820")
+		n.run(a)
+		a.knows(b)
+		a.watches(b)
+		for crash := range byte(3) {
+			pass(30 * time.Second)
+			n.setDark("198.51.100.1", true)
+			pass(10 * time.Second)
+			b.restart(trust.BootID{2, 2 + crash})
+			n.setDark("198.51.100.1", false)
+			a.prober.ProbeAll(b.id)
+			until(t, time.Second, "an answer", func() bool { return a.path(b).Alive })
+			if took := until(t, time.Minute, "the end of the hold-down", func() bool { return a.path(b).Steady }); (took - firstHold).Abs() > 10*time.Millisecond {
+				t.Errorf("crash %d: hold-down of %v, want %v", crash, took, firstHold)
+			}
+		}
+	})
+}
+
 // One that starts again where it was keeps its path.
 func TestPathStaysWhereANewStartAnswers(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

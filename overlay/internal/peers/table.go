@@ -42,7 +42,6 @@ type Table struct {
 type peer struct {
 	boot       trust.BootID
 	lastBoot   trust.BootID // the one before
-	flaps      int          // how often in a row boot has changed back to lastBoot
 	validated  bool         // it answered a challenge in this run
 	alive      bool
 	steady     bool                // alive and out of hold-down

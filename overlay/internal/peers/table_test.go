@@ -89,10 +89,10 @@ func TestBootIDsOfACloneAreNotReportedAsRestarts(t *testing.T) {
 	for i := range byte(20) {
 		l.Table.BootSeen(two.ID, trust.BootID{1 + i%2})
 	}
-	if len(events) != 3 {
-		t.Errorf("%d events for two boot IDs that alternate, want 3", len(events))
+	if len(events) != 1 {
+		t.Errorf("%d events for two boot IDs that alternate, want 1", len(events))
 	}
-	if l.Table.BootSeen(two.ID, trust.BootID{3}); len(events) != 4 {
+	if l.Table.BootSeen(two.ID, trust.BootID{3}); len(events) != 2 {
 		t.Error("a restart after that is not reported")
 	}
 }

@@ -194,9 +194,6 @@ func (t *Table) emit(kind telemetry.Kind, r *record.Record, p path.Path) telemet
 	return e
 }
 
-// cloneFlaps is how often a peer's boot ID changes back before that counts as a clone, not as reordered packets.
-const cloneFlaps = 3
-
 // BootSeen takes an authenticated boot ID of a peer and reports whether it is new.
 func (t *Table) BootSeen(id trust.GatewayID, boot trust.BootID) bool {
 	t.mu.Lock()
@@ -206,10 +203,7 @@ func (t *Table) BootSeen(id trust.GatewayID, boot trust.BootID) bool {
 		return false
 	}
 	restarted, key := p.boot != trust.BootID{}, p.configured
-	if p.flaps++; boot != p.lastBoot {
-		p.flaps = 0
-	}
-	flaps := p.flaps
+	clone := boot == p.lastBoot // two machines answer in turn
 	p.boot, p.lastBoot = boot, p.boot
 	t.mu.Unlock()
 
@@ -222,11 +216,7 @@ func (t *Table) BootSeen(id trust.GatewayID, boot trust.BootID) bool {
 	// The peer has lost its WireGuard session. Without a new handshake it would drop our packets until ours times out.
 	t.listener.PeerRestarted(id, key)
 	t.prober.ProbeAll(id)
-	switch r, known := t.registry.Get(id); {
-	case !known:
-	case flaps == cloneFlaps:
-		t.report.Log.Warn("duplicate identity: two machines answer with the keys of one peer; stop the copy", "peer", r.Chain.Certificate.Gateway)
-	case flaps < cloneFlaps:
+	if r, known := t.registry.Get(id); known && !clone {
 		c := r.Chain.Certificate
 		t.report.Emit(telemetry.Event{Kind: telemetry.PeerRestart, Gateway: c.Gateway, Site: c.Site})
 		t.report.Log.Info("peer restarted", "peer", c.Gateway, "site", c.Site)

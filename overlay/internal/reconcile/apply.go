@@ -24,7 +24,7 @@ func (c *Reconciler) apply(ctx context.Context) error {
 	defer scratchPool.Put(buf)
 	in := c.inputs(buf)
 	want := engine.Compute(in)
-	wgdev.Share(c.cfg.Device, c.drains.senders(in, want, time.Now())) // before the routes move
+	wgdev.Share(c.cfg.Device, c.drains.senders(in, want, buf.heldDown, time.Now())) // before the routes move
 	had := c.Desired()
 	changes := engine.Diff(had, want)
 	filter := c.updateFilter(in, want, len(changes) > 0)

@@ -24,6 +24,8 @@ type scratch struct {
 	standbyReports           map[netip.Prefix]bool
 }
 
+func (s *scratch) heldDown(id trust.GatewayID) bool { return s.alive[id] && !s.steady[id] }
+
 var scratchPool = sync.Pool{New: func() any {
 	return &scratch{
 		validated: make(map[trust.GatewayID]bool), alive: make(map[trust.GatewayID]bool), steady: make(map[trust.GatewayID]bool),

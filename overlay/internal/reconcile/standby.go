@@ -56,18 +56,19 @@ func preferred(a, b *record.Record, p netip.Prefix) (shared, ahead bool) {
 	return true, cmp.Or(cmp.Compare(a.Routes[i].Priority, b.Routes[j].Priority), a.ID.Compare(b.ID)) < 0
 }
 
-// drainGrace is how long a drain still counts after its end: the longest hold-down of a restarted gateway, plus
+// drainGrace is how long a drain or a hold-down still counts after its end: the longest hold-down, plus
 // keepalived's failover. The next pass after that, within resync, ends it.
 const drainGrace = 30 * time.Second
 
-// drains maps the prefixes of drained gateways to the end of the drain, which is zero while it lasts.
+// drains maps the prefixes of gateways that are drained or in hold-down to the end of that, which is zero while it lasts.
 type drains map[netip.Prefix]time.Time
 
-// senders returns the gateways that may send from each prefix that a drain moves, because other sites and the hosts
-// of the LAN do not switch at the same moment. Any other prefix is accepted only from its active gateway.
-func (ds *drains) senders(in engine.Inputs, d engine.Desired, now time.Time) map[netip.Prefix][]trust.ExchangeKey {
+// senders returns the gateways that may send from each prefix that a drain or a failback moves, because other sites
+// and the hosts of the LAN do not switch at the same moment. Any other prefix is accepted only from its active gateway.
+func (ds *drains) senders(in engine.Inputs, d engine.Desired, heldDown func(trust.GatewayID) bool, now time.Time) map[netip.Prefix][]trust.ExchangeKey {
 	drained := func(r engine.AnnouncedRoute) bool { return r.Priority == router.DrainedPriority }
-	if len(*ds) == 0 && !slices.ContainsFunc(in.Announcements, func(a engine.Announcement) bool { return slices.ContainsFunc(a.Routes, drained) }) {
+	moves := func(a engine.Announcement) bool { return heldDown(a.ID) || slices.ContainsFunc(a.Routes, drained) }
+	if len(*ds) == 0 && !slices.ContainsFunc(in.Announcements, moves) {
 		return nil
 	}
 	all, next := redundantGateways(d), make(drains)
@@ -78,7 +79,7 @@ func (ds *drains) senders(in engine.Inputs, d engine.Desired, now time.Time) map
 	}
 	for _, a := range in.Announcements {
 		for _, r := range a.Routes {
-			if drained(r) && slices.Contains(all[r.Prefix], a.WireGuard) {
+			if (drained(r) || heldDown(a.ID)) && slices.Contains(all[r.Prefix], a.WireGuard) {
 				next[r.Prefix] = time.Time{}
 			}
 		}

@@ -12,7 +12,7 @@ import (
 )
 
 // All four announce one prefix. The third has no grant for it, the fourth a later one, in another site.
-func TestOnlyAStandbyMaySendFromADrainedPrefix(t *testing.T) {
+func TestOnlyAStandbyMaySendFromAPrefixThatMoves(t *testing.T) {
 	lan := netip.MustParsePrefix("10.1.0.0/24")
 	in := engine.Inputs{Site: "here", Proven: make(map[trust.GatewayID]bool)}
 	for i, site := range []string{"there", "there", "there", "yonder"} {
@@ -35,19 +35,26 @@ func TestOnlyAStandbyMaySendFromADrainedPrefix(t *testing.T) {
 		after    time.Duration
 		gateway  int
 		priority uint16
+		heldDown bool
 		want     int
 	}{
-		{"no gateway is drained", 0, 0, 0, 0},
-		{"one without the grant says it is", 0, 2, router.DrainedPriority, 0},
-		{"one of another site says it is", 0, 3, router.DrainedPriority, 0},
-		{"the active one is drained", 0, 0, router.DrainedPriority, 2},
-		{"undone", time.Hour, 0, 0, 2},
-		{"within the grace", drainGrace - 1, 0, 0, 2},
-		{"after it", 1, 0, 0, 0},
+		{"no gateway is drained", 0, 0, 0, false, 0},
+		{"one without the grant says it is", 0, 2, router.DrainedPriority, false, 0},
+		{"one of another site says it is", 0, 3, router.DrainedPriority, false, 0},
+		{"the active one is drained", 0, 0, router.DrainedPriority, false, 2},
+		{"undone", time.Hour, 0, 0, false, 2},
+		{"within the grace", drainGrace - 1, 0, 0, false, 2},
+		{"after it", 1, 0, 0, false, 0},
+		{"one without the grant is in hold-down", 0, 2, 0, true, 0},
+		{"one of another site is", 0, 3, 0, true, 0},
+		{"one of the pair is", 0, 0, 0, true, 2},
+		{"the hold-down has ended", time.Second, 0, 0, false, 2},
+		{"and the grace", drainGrace, 0, 0, false, 0},
 	} {
 		now = now.Add(step.after)
 		in.Announcements[step.gateway].Routes[0].Priority = step.priority
-		if got := ds.senders(in, engine.Compute(in), now); len(got[lan]) != step.want {
+		heldDown := func(id trust.GatewayID) bool { return step.heldDown && id == in.Announcements[step.gateway].ID }
+		if got := ds.senders(in, engine.Compute(in), heldDown, now); len(got[lan]) != step.want {
 			t.Errorf("%s: %v, want %d senders", step.name, got, step.want)
 		}
 	}
