@@ -212,7 +212,7 @@ proxyLAN: [10.0.3.0/24]
 
 func (d *demo) proxy(ctx context.Context) error {
 	meshlab.Section(d.out, "A laptop behind a NAT runs meshd without root")
-	fmt.Fprintln(d.out, laptopConfig)
+	fmt.Fprint(d.out, laptopConfig+"\n")
 	ticket, err := d.ticket(ctx, "laptop", netip.MustParsePrefix("10.0.3.0/24"))
 	err = errors.Join(err, d.install(ctx, "laptop", d.meshd), d.World().Host("gw-laptop").WriteFile("meshd.yaml", []byte(laptopConfig), 0o644),
 		d.serve(ctx, "gw-laptop", "127.0.0.1:8888"), d.serve(ctx, "laptop", "10.0.3.9:80"))
