@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -138,6 +139,8 @@ func issuers(s ctl.Status) string {
 		return "none: this gateway was " + string(s.Self.Excluded)
 	case len(names) == 0:
 		return "none is known: the founder is of an earlier version, or long gone (" + replace + ")"
+	case up == 0 && doctor.Starting(s):
+		return strings.Join(s.Self.Issuers, ", ") + " (no answer yet)"
 	case up == 0:
 		return list + "; if that is for good: " + replace
 	case len(names) == 1:

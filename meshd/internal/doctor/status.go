@@ -61,11 +61,14 @@ func OfRoutes(conflicts []overlay.ConflictStatus, refused []overlay.RefusedStatu
 
 // Missing returns the permanent members that do not answer. It is empty while the gateway is starting.
 func Missing(s ctl.Status) []overlay.PeerStatus {
-	if s.Self.Excluded != "" || s.Time.Sub(s.Self.Started) < settling {
+	if s.Self.Excluded != "" || Starting(s) {
 		return nil
 	}
 	return silent(s)
 }
+
+// Starting reports whether peers may not have had the time to answer.
+func Starting(s ctl.Status) bool { return s.Time.Sub(s.Self.Started) < settling }
 
 func silent(s ctl.Status) []overlay.PeerStatus {
 	return slices.DeleteFunc(slices.Clone(s.Peers), func(p overlay.PeerStatus) bool {
