@@ -29,18 +29,19 @@ func (s *Service) UpdateBypass(ctx context.Context) {
 		return
 	}
 	if changed {
-		s.probeRerouted(hostRoutes(facts.Bypass), hostRoutes(s.cfg.Host.Facts().Bypass))
+		before, now := hostRoutes(facts.Bypass), hostRoutes(s.cfg.Host.Facts().Bypass)
+		rerouted := func(a netip.Addr) bool { return before[a.Unmap()] != now[a.Unmap()] }
+		s.cfg.Port.ResetSources(rerouted)
+		s.probeRerouted(rerouted)
 		s.cfg.Listener.BypassChanged()
 		s.seedsChanged.Fire() // more seeds may be usable
 	}
 	s.cfg.Report.WarnIf("bypass routes", "gateways with an endpoint inside a prefix of the mesh may be unreachable; fix: ip route add THEIR-ADDRESS via ROUTER", err)
 }
 
-func (s *Service) probeRerouted(before, now map[netip.Addr]hostnet.BypassRoute) {
+func (s *Service) probeRerouted(rerouted func(netip.Addr) bool) {
 	for _, r := range s.cfg.Registry.All() {
-		if slices.ContainsFunc(slices.Concat(r.Endpoints, s.seenAt(r.ID)), func(e netip.AddrPort) bool {
-			return before[e.Addr().Unmap()] != now[e.Addr().Unmap()]
-		}) {
+		if slices.ContainsFunc(slices.Concat(r.Endpoints, s.seenAt(r.ID)), func(e netip.AddrPort) bool { return rerouted(e.Addr()) }) {
 			s.UpdateCandidates(r)
 			s.cfg.Prober.ProbeUnreachable(r.ID)
 		}

@@ -32,6 +32,7 @@ type Prober interface {
 type Port interface {
 	LocalPort() uint16
 	TLSPath(netip.AddrPort) via.Path
+	ResetSources(rerouted func(netip.Addr) bool)
 }
 
 // Listener receives the changes of a Service, which holds no lock meanwhile. overlay/wiring.go implements it.

@@ -25,6 +25,7 @@ func (c candidates) SetPeer(id trust.GatewayID, list []path.Candidate) { c[id] =
 func (candidates) ProbeUnreachable(trust.GatewayID)                    {}
 func (candidates) Moved()                                              {}
 func (candidates) LocalPort() uint16                                   { return 17946 }
+func (candidates) ResetSources(func(netip.Addr) bool)                  {}
 func (candidates) TLSPath(netip.AddrPort) via.Path                     { return via.Path{} }
 func (candidates) EndpointsChanged()                                   {}
 func (candidates) BypassChanged()                                      {}

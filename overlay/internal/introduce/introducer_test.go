@@ -30,6 +30,7 @@ func (s stub) LastProbed(trust.GatewayID) time.Time                { return s.pr
 func (stub) HasTLS() bool                                          { return true }
 func (stub) ServeTLS(context.Context, net.Listener) error          { return nil }
 func (stub) LocalPort() uint16                                     { return 17946 }
+func (stub) ResetSources(func(netip.Addr) bool)                    {}
 func (stub) TLSPath(netip.AddrPort) via.Path                       { return via.Path{} }
 func (stub) NeedsTLS() bool                                        { return false }
 func (stub) Interval(trust.GatewayID) time.Duration                { return 25 * time.Second }

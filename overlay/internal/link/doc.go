@@ -31,5 +31,5 @@
 // A path is an address of the peer and one of ours. Replies leave from the local address that the
 // request arrived at. So does everything else to a peer, once a reply to a probe has come in there;
 // where the kernel picks that address anyway, the choice stays with it. On systems other than Linux it
-// always is the kernel's.
+// always is the kernel's. An uplink failover resets the choice ([Port.ResetSources]).
 package link

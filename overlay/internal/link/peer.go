@@ -292,6 +292,23 @@ func (p *Port) ClearSources() {
 	p.sources.invalidate()
 }
 
+// ResetSources leaves the source address for these remote addresses to the kernel again, because their packets
+// take another uplink now. That uplink would drop packets from the address of the last one (RFC 2827), and with them
+// the ARP requests that they cause (arp_announce in the kernel's ip-sysctl.rst). Safe for concurrent use.
+func (p *Port) ResetSources(rerouted func(netip.Addr) bool) {
+	p.stream.forgetSources()
+	p.sources.forget(rerouted)
+	p.mu.RLock()
+	defer p.mu.RUnlock()
+	for _, e := range p.endpoints {
+		for _, current := range [...]*atomic.Pointer[route]{&e.path, &e.leg} {
+			if r := current.Load(); r != nil && rerouted(r.path.Name().Addr()) {
+				current.CompareAndSwap(r, &route{path: r.path, endpoint: p.sock.endpoint(r.path.Name())}) // else a reply was faster
+			}
+		}
+	}
+}
+
 // route is where a virtual endpoint leads. Immutable.
 type route struct {
 	path     via.Path

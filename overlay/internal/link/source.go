@@ -1,6 +1,7 @@
 package link
 
 import (
+	"maps"
 	"net/netip"
 	"sync"
 
@@ -144,6 +145,13 @@ func (w *sourceTable) entryLocked(addr netip.AddrPort) *sourceEntry {
 	a := new(sourceEntry)
 	w.at[addr] = a
 	return a
+}
+
+// forget removes the entries of some remote addresses.
+func (w *sourceTable) forget(remote func(netip.Addr) bool) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	maps.DeleteFunc(w.at, func(to netip.AddrPort, _ *sourceEntry) bool { return remote(to.Addr()) })
 }
 
 // invalidate has all endpoints rebuilt with the next datagram, since the kernel may pick other

@@ -92,6 +92,24 @@ func TestProbesTryOtherSources(t *testing.T) {
 	}
 }
 
+func TestUplinkFailoverResetsTheSourceOfThatPathOnly(t *testing.T) {
+	a, b := newGateway(t, nil, 1), newGateway(t, nil, 2)
+	a.run(t)
+	b.run(t)
+	introduce(t, a, b)
+	backup := b.at("127.0.0.7")
+	mustProbe(t, a, b, backup)
+	mustProbe(t, b, a, a.addr)
+	b.ResetSources(func(remote netip.Addr) bool { return remote != a.addr.Addr() })
+	if got := b.source(t, a); got != backup.Addr() {
+		t.Errorf("after a failover for other peers, the path leaves from %v, want %v", got, backup.Addr())
+	}
+	b.ResetSources(func(remote netip.Addr) bool { return remote == a.addr.Addr() })
+	if path, probe := b.source(t, a), b.sources.forProbe(b.sock, a.addr).SrcIP(); path.IsValid() || probe.IsValid() {
+		t.Errorf("the path leaves from %v and its probe from %v, want the kernel's choice", path, probe)
+	}
+}
+
 // Somebody recorded a probe and sends it to another address of ours.
 func TestReplayedProbeDoesNotMoveSource(t *testing.T) {
 	a, b := newGateway(t, nil, 1), newGateway(t, nil, 2)

@@ -41,6 +41,7 @@ type stub struct{ applied atomic.Bool }
 func (*stub) Watch([]trust.GatewayID)                {}
 func (*stub) WatchWhileBusy([]trust.GatewayID)       {}
 func (*stub) LocalPort() uint16                      { return 17946 }
+func (*stub) ResetSources(func(netip.Addr) bool)     {}
 func (*stub) TLSPath(netip.AddrPort) via.Path        { return via.Path{} }
 func (*stub) Path(trust.GatewayID) (path.Path, bool) { return path.Path{}, false }
 func (s *stub) Applied(engine.Desired)               { s.applied.Store(true) }

@@ -31,6 +31,7 @@ func (*fakeHost) ProbeUnreachable(trust.GatewayID)                   {}
 func (*fakeHost) Revalidate(trust.GatewayID)                         {}
 func (*fakeHost) SetBackupUplink(trust.GatewayID, bool)              {}
 func (*fakeHost) LocalPort() uint16                                  { return 17946 }
+func (*fakeHost) ResetSources(func(netip.Addr) bool)                 {}
 func (*fakeHost) TLSPath(netip.AddrPort) via.Path                    { return via.Path{} }
 
 func newFailover(uplinks ...string) (*Failover, *peerstest.Local, *fakeHost) {
