@@ -69,13 +69,9 @@ type attempt struct {
 
 // dialOpenSSH logs in without prompts, which works for many hosts in parallel. If that is
 // not enough and a user is there, ssh runs again and may prompt, for one host at a time.
-func (h *SSH) dialOpenSSH(ctx context.Context, program string) (*connection, error) {
+func (h *SSH) dialOpenSSH(ctx context.Context, program string, via *connection) (*connection, error) {
 	a := attempt{program: program}
-	if h.config.Via != nil {
-		via, err := h.config.Via.connected(ctx)
-		if err != nil {
-			return nil, err
-		}
+	if via != nil {
 		a.control = via.control
 	}
 	c, err := h.login(ctx, a)

@@ -36,6 +36,7 @@ type server struct {
 	sessions int // now
 	most     int // of sessions
 	refuse   int // sessions
+	resets   int // of requests to forward: the server closes the connection instead
 	commands []string
 	running  map[int]*os.Process // with a process group of its own
 }
@@ -193,6 +194,12 @@ func (s *server) connection(conn net.Conn, wg *sync.WaitGroup) {
 		case "session":
 			wg.Go(func() { s.session(c) })
 		case "direct-tcpip":
+			reset := false
+			s.locked(func() { reset, s.resets = s.resets > 0, max(0, s.resets-1) })
+			if reset {
+				conn.Close()
+				continue
+			}
 			wg.Go(func() { forward(c) })
 		default:
 			_ = c.Reject(ssh.UnknownChannelType, "unknown")

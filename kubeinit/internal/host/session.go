@@ -5,6 +5,7 @@ import (
 	"crypto/rand"
 	"errors"
 	"io"
+	"net"
 	"strconv"
 	"strings"
 	"sync"
@@ -45,7 +46,7 @@ func (h *SSH) session(ctx context.Context) (*ssh.Session, *connection, error) {
 		if err != nil {
 			return nil, nil, err
 		}
-		session, err := newSession(ctx, c.client)
+		session, err := c.newSession(ctx)
 		if err == nil {
 			return session, c, nil
 		}
@@ -66,25 +67,27 @@ func (h *SSH) session(ctx context.Context) (*ssh.Session, *connection, error) {
 			return nil, nil, h.errorf("%w: %w", ErrLost, err)
 		}
 		lost = true
-		_ = c.client.Close() // it is broken already
-		<-c.gone
+		c.discard()
 	}
 }
 
-// newSession is client.NewSession with a context.
-func newSession(ctx context.Context, client *ssh.Client) (*ssh.Session, error) {
+// newSession is client.NewSession with a context. It also watches the connection: a channel that
+// is opened while the connection closes never gets an answer (mux.loop in x/crypto/ssh).
+func (c *connection) newSession(ctx context.Context) (*ssh.Session, error) {
 	type opened struct {
 		session *ssh.Session
 		err     error
 	}
 	done := make(chan opened, 1)
 	go func() { // ends with the server's answer, or the connection
-		s, err := client.NewSession()
+		s, err := c.client.NewSession()
 		done <- opened{s, err}
 	}()
 	select {
 	case o := <-done:
 		return o.session, o.err
+	case <-c.gone:
+		return nil, net.ErrClosed
 	case <-ctx.Done():
 		go func() { // ends as the one before
 			if o := <-done; o.err == nil {
@@ -259,7 +262,7 @@ func (r *run) signal(ctx context.Context, name string, group int) {
 		return
 	}
 	// Errors are dropped: the caller reports that its context ended.
-	session, err := newSession(ctx, r.conn.client)
+	session, err := r.conn.newSession(ctx)
 	if err != nil {
 		return
 	}

@@ -182,12 +182,51 @@ func (h *SSH) connected(ctx context.Context) (*connection, error) {
 	return c, nil
 }
 
-// dial makes a connection: with the user's OpenSSH client, if there is one.
+// dial makes a connection. If that to the jump host proves to be broken, it reconnects to the
+// jump host and tries once more.
 func (h *SSH) dial(ctx context.Context) (*connection, error) {
-	if program, err := exec.LookPath("ssh"); err == nil && !h.config.Builtin {
-		return h.dialOpenSSH(ctx, program)
+	if h.config.Via == nil {
+		return h.dialVia(ctx, nil)
 	}
-	client, err := h.dialBuiltin(ctx)
+	for again := false; ; again = true {
+		via, err := h.config.Via.connected(ctx)
+		if err != nil {
+			return nil, err
+		}
+		c, err := h.dialVia(ctx, via)
+		if err == nil || again || !via.broken(ctx) {
+			return c, err
+		}
+		via.discard()
+	}
+}
+
+// broken tests the connection by opening a session. A refusal shows that it works.
+func (c *connection) broken(ctx context.Context) bool {
+	ctx, cancel := context.WithTimeout(ctx, connectTimeout)
+	defer cancel()
+	session, err := c.newSession(ctx)
+	if err == nil {
+		_ = session.Close() // it was only opened
+		return false
+	}
+	_, refused := errors.AsType[*ssh.OpenChannelError](err)
+	return !refused && ctx.Err() == nil
+}
+
+// discard closes a broken connection, so that connected makes a new one.
+func (c *connection) discard() {
+	_ = c.client.Close() // it is broken already
+	<-c.gone
+}
+
+// dialVia connects through via, or directly if that is nil: with the user's OpenSSH client, if
+// there is one.
+func (h *SSH) dialVia(ctx context.Context, via *connection) (*connection, error) {
+	if program, err := exec.LookPath("ssh"); err == nil && !h.config.Builtin {
+		return h.dialOpenSSH(ctx, program, via)
+	}
+	client, err := h.dialBuiltin(ctx, via)
 	if err != nil {
 		return nil, err
 	}
@@ -195,7 +234,7 @@ func (h *SSH) dial(ctx context.Context) (*connection, error) {
 }
 
 // dialBuiltin connects with the built-in client.
-func (h *SSH) dialBuiltin(ctx context.Context) (*ssh.Client, error) {
+func (h *SSH) dialBuiltin(ctx context.Context, via *connection) (*ssh.Client, error) {
 	ctx, cancel := context.WithTimeoutCause(ctx, connectTimeout, fmt.Errorf("no answer in %s", connectTimeout))
 	defer cancel()
 	config, release, err := h.clientConfig(ctx)
@@ -203,7 +242,7 @@ func (h *SSH) dialBuiltin(ctx context.Context) (*ssh.Client, error) {
 		return nil, fmt.Errorf("%s: %w", h.config.Name, err)
 	}
 	defer release()
-	conn, err := h.dialTCP(ctx)
+	conn, err := h.dialTCP(ctx, via)
 	if err != nil {
 		return nil, h.errorf("connect to %s: %w", h.address(), because(ctx, err))
 	}
@@ -220,13 +259,9 @@ func (h *SSH) dialBuiltin(ctx context.Context) (*ssh.Client, error) {
 	return ssh.NewClient(c, chans, requests), nil
 }
 
-func (h *SSH) dialTCP(ctx context.Context) (net.Conn, error) {
-	if h.config.Via == nil {
+func (h *SSH) dialTCP(ctx context.Context, via *connection) (net.Conn, error) {
+	if via == nil {
 		return new(net.Dialer).DialContext(ctx, "tcp", h.address())
-	}
-	via, err := h.config.Via.connected(ctx)
-	if err != nil {
-		return nil, err
 	}
 	conn, err := via.client.DialContext(ctx, "tcp", h.address())
 	if err != nil {

@@ -323,6 +323,43 @@ func TestJumpHostsAreChained(t *testing.T) {
 	}
 }
 
+func TestJumpHostIsReconnected(t *testing.T) { testJumpHostIsReconnected(t, true) }
+
+// After a reboot of a jump host, the first packet shows that the connection to it is broken.
+func testJumpHostIsReconnected(t *testing.T, builtin bool) {
+	for name, c := range map[string]struct {
+		resets, refuse int
+		targetDown     bool
+		connections    int // to the jump host
+		ok             bool
+	}{
+		"broken once":                       {resets: 1, connections: 2, ok: true},
+		"broken every time":                 {resets: 9, connections: 2},
+		"target down":                       {targetDown: true, connections: 1},
+		"target down, and no session on it": {targetDown: true, refuse: 9, connections: 1},
+	} {
+		t.Run(name, func(t *testing.T) {
+			jump, target := newSite(t), newSite(t)
+			jump.server.locked(func() { jump.server.resets, jump.server.refuse = c.resets, c.refuse })
+			first, second := jump.config(), target.config()
+			first.Name, first.Builtin, second.Builtin = "gw1", builtin, builtin
+			second.Via = open(t, first)
+			if c.targetDown {
+				second.Port = 1
+			}
+			err := open(t, second).Connect(t.Context())
+			if c.ok && err != nil || !c.ok && (err == nil || !strings.Contains(err.Error(), "through gw1")) {
+				t.Errorf("error %v; success wanted: %t", err, c.ok)
+			}
+			jump.server.locked(func() {
+				if n := len(jump.server.conns); n != c.connections {
+					t.Errorf("%d connections to the jump host, want %d", n, c.connections)
+				}
+			})
+		})
+	}
+}
+
 func TestInventoryBecomesHosts(t *testing.T) {
 	a, b := newSite(t), newSite(t)
 	lines, err := os.ReadFile(a.knownHosts)
