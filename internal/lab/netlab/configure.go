@@ -328,7 +328,7 @@ func linkReady(name string) (bool, error) {
 		return true, nil // no IPv6 on this interface: the MTU is too small, or it is switched off
 	}
 	addrs, err := netlink.AddrList(link, netlink.FAMILY_V6)
-	if err != nil {
+	if err != nil && !errors.Is(err, netlink.ErrDumpInterrupted) { // an address that this dump lacks is in the next one
 		return false, err
 	}
 	return slices.ContainsFunc(addrs, func(a netlink.Addr) bool {

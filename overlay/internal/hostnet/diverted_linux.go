@@ -182,7 +182,9 @@ func (q *question) refuses(rule netlink.Rule, to netip.Addr, answer error) bool 
 	if to.Is6() {
 		family = netlink.FAMILY_V6
 	}
-	routes, err := q.nl.RouteListFiltered(family, &netlink.Route{Table: rule.Table}, netlink.RT_FILTER_TABLE)
+	routes, err := retry(func() ([]netlink.Route, error) {
+		return q.nl.RouteListFiltered(family, &netlink.Route{Table: rule.Table}, netlink.RT_FILTER_TABLE)
+	})
 	if err != nil {
 		return false
 	}
