@@ -89,7 +89,7 @@ type grant struct {
 	// Zero means unknown.
 	Number uint64    `json:"number,omitempty"`
 	Shown  uint64    `json:"shown,omitempty"` // a generation in which the member had it; zero: it has yet to fetch it
-	At     time.Time `json:"at,omitzero"`     // of the withdrawal
+	At     time.Time `json:"at,omitzero"`     // of the withdrawal; see ledger.renewWithdrawals
 }
 
 func (g grant) withdrawn() bool { return g.Turn%2 == 1 }

@@ -210,6 +210,29 @@ func TestTombstoneIsPrunedOnlyWhenNoIssuerCanRenewItsMember(t *testing.T) {
 	}
 }
 
+func TestWithdrawalOutlastsAPartitionBetweenIssuers(t *testing.T) {
+	f := newFounder(t)
+	_, chain := f.redeem(f.mustTicket("two", "10.2.0.0/16", "10.22.0.0/16"), newKeys())
+	if _, _, err := f.Narrow("gw-two", two); err != nil {
+		t.Fatal(err)
+	}
+	otherIssuerValidFor := func(d time.Duration) {
+		f.ledger.members.put(key{9}, &member{terms: terms{Gateway: "other"}, Issued: 1, Until: f.now.Add(d).UTC()})
+	}
+	kept := func() bool { return f.ledger.members.rows[originOf(chain.Certificate)].Grants[two[0]].withdrawn() }
+	otherIssuerValidFor(day)
+	f.pass(72)
+	// The partition heals. The other issuer has renewed the member with the prefix until now.
+	otherIssuerValidFor(1000 * day)
+	f.ledger.members.put(originOf(chain.Certificate), &member{Until: f.now.Add(1000 * day).UTC()})
+	if f.pass(52); !kept() {
+		t.Error("the withdrawal was pruned while a certificate with its prefix can be renewed")
+	}
+	if f.pass(13); kept() {
+		t.Error("the withdrawal is kept 15 months after the partition")
+	}
+}
+
 func TestLaterCertificateCorrectsTheGrantsOfABackup(t *testing.T) {
 	f := newFounder(t)
 	_, chain := f.redeem(f.mustTicket("two", "10.2.0.0/16", "10.22.0.0/16"), newKeys())

@@ -76,7 +76,11 @@ func (i *Issuer) pruneLocked(now time.Time) {
 			l.removedNames.put(name, removedName{Since: now.UTC()})
 		}
 	}
-	cutoff := l.horizon(l.clock.Time).Add(-retention)
+	horizon := l.horizon(l.clock.Time)
+	if horizon.Before(l.clock.Time) {
+		l.renewWithdrawals(horizon)
+	}
+	cutoff := horizon.Add(-retention)
 	l.members.deleteFunc(func(_ key, m *member) bool { return l.validUntil(m).Before(cutoff) })
 	l.removedNames.deleteFunc(func(_ string, r removedName) bool { return r.Since.Add(CertificateLifetime).Before(cutoff) })
 	l.organisations.deleteFunc(func(name string, _ organisation) bool { return i.organisationRevoked(Organisation{Name: name}) })
@@ -102,6 +106,19 @@ func (i *Issuer) pruneLocked(now time.Time) {
 	maps.DeleteFunc(l.promised, func(_ string, tickets []TicketStatus) bool {
 		return !slices.ContainsFunc(tickets, func(t TicketStatus) bool { return now.Before(t.Expiry.Add(trust.Tolerance)) })
 	})
+}
+
+// renewWithdrawals restarts the retention of the withdrawals that an issuer out of reach may not have heard of. That
+// issuer still signs certificates with their prefixes, so they must not be pruned as soon as it returns.
+func (l *ledger) renewWithdrawals(horizon time.Time) {
+	for origin, m := range l.members.rows {
+		for p, g := range m.Grants {
+			if g.withdrawn() && g.At.Before(l.clock.Time) && g.At.Add(CertificateLifetime).After(horizon) {
+				g.At = l.clock.Time
+				l.members.put(origin, &member{Grants: map[netip.Prefix]grant{p: g}})
+			}
+		}
+	}
 }
 
 // pruneGrants drops the grants of a tombstone, and withdrawals that no renewable certificate predates.
