@@ -184,13 +184,14 @@ func (d *demo) follow(ctx context.Context, gateway string, r report, wanted func
 		}
 		host := d.hostOf(gateway, f.host)
 		fmt.Fprintf(d.out, "%s$ %s\n", host, f.command)
-		if f.command != "meshd doctor" {
+		args, isDoctor := strings.CutPrefix(f.command, "meshd doctor")
+		if !isDoctor {
 			if err := d.paste(ctx, host, f.command); err != nil {
 				return err
 			}
 			continue
 		}
-		there, err := d.doctor(ctx, host, "")
+		there, err := d.doctor(ctx, host, args)
 		fmt.Fprintln(d.out, there.text)
 		if err == nil {
 			err = d.follow(ctx, host, there, func(check string) bool { return check != "peer-down" })
