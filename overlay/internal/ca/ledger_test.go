@@ -304,3 +304,22 @@ func FuzzMerge(f *testing.F) {
 		}
 	})
 }
+
+func TestWithdrawalOfAnIssuerThatWasSwitchedOffIsApplied(t *testing.T) {
+	f := newFounder(t)
+	_, chain := f.redeem(f.mustTicket("two", "10.2.0.0/16", "10.22.0.0/16"), newKeys())
+	origin := originOf(chain.Certificate)
+	// The other issuer withdraws the prefix and is switched off before it has replicated that.
+	had := f.ledger.members.rows[origin].Grants[two[0]]
+	withdrawal := &member{Grants: map[netip.Prefix]grant{two[0]: {Turn: had.nextTurn(true, f.now), Number: had.Number, At: f.now.UTC()}}}
+	for range 18 {
+		f.pass(4)
+		chain = statetest.Must(f.Renew(chain, f.now))
+	}
+	f.cfg.Now = func() time.Time { return f.now }
+	statetest.Must(f.Merge(trust.GatewayID{1}, statetest.Must(json.Marshal(page{Rows: rows{Members: map[key]*member{origin: withdrawal}}}))))
+	f.pass(1)
+	if got := statetest.Must(f.Renew(chain, f.now)).Certificate.Grants; len(got) != 1 || got[0].Prefix == two[0] {
+		t.Errorf("after the withdrawal of %v the certificate grants %v", two[0], got)
+	}
+}

@@ -121,6 +121,23 @@ func (l *ledger) renewWithdrawals(horizon time.Time) {
 	}
 }
 
+// renewLateWithdrawals restarts the retention of the withdrawals in another issuer's rows that are new to this ledger.
+// This issuer has signed their prefixes until now, however long the other one was switched off.
+func (l *ledger) renewLateWithdrawals(theirs map[key]*member) {
+	for origin, m := range theirs {
+		own := l.members.rows[origin]
+		if !own.live() {
+			continue
+		}
+		for p, g := range m.Grants {
+			if had, ok := own.Grants[p]; ok && !had.withdrawn() && g.withdrawn() && g.At.Before(l.clock.Time) {
+				g.At = l.clock.Time
+				l.members.put(origin, &member{Grants: map[netip.Prefix]grant{p: g}})
+			}
+		}
+	}
+}
+
 // pruneGrants drops the grants of a tombstone, and withdrawals that no renewable certificate predates.
 func (l *ledger) pruneGrants(origin key, m *member, cutoff time.Time) {
 	obsolete := func(_ netip.Prefix, g grant) bool {

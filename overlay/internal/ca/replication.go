@@ -83,6 +83,7 @@ func (i *Issuer) Merge(from trust.GatewayID, raw []byte) (Merged, error) {
 		g.Issuer = g.Issuer || trust.IDOf(i.cfg.Root.ID(), trust.IdentityKey(g.Identity)) == from
 	}
 	conflicts, err := i.updateNames(i.now(), func(l *ledger) error {
+		l.renewLateWithdrawals(in.Rows.Members)
 		l.merge(in.Rows)
 		l.mergeLegacy(in.legacyLedger)
 		if id := from.String(); len(in.Open)+len(l.promised[id]) > 0 && !sameJSON(in.Open, l.promised[id]) {
