@@ -89,8 +89,14 @@ func testRecipe(t *testing.T, daemon, protocol string) {
 
 	next("a leased line wins, and the mesh is its backup")
 	nextHop("10.200.7.0/24", "10.30.0.2")
+	if daemon == "frr" && protocol == "ospf" {
+		// The standby announces the prefix too, as after a failback until its withdrawal arrives.
+		shell("gw-b", "ip route add 10.200.7.0/24 via 169.254.0.109 dev pm0 onlink")
+		shell("gw-a", `timeout 60 sh -c "until vtysh -c 'show ip route 10.200.7.0/24' | grep -qF 10.30.0.3; do sleep 0.2; done"`)
+	}
 	shell("router", "ip address add 10.200.7.254/24 dev more")
 	mustPrint(t, c.Lab, "gw-a", "via 10.30.0.1", "ip route get 10.200.7.5")
+	shell("gw-b", "ip route flush 10.200.7.0/24 proto boot")
 	shell("router", "ip address del 10.200.7.254/24 dev more")
 	mustPrint(t, c.Lab, "pc", " 0% packet loss", "ping -c1 -W1 10.200.7.5")
 
