@@ -224,7 +224,7 @@ e2e-routing: ## the OSPF and BGP recipes of docs/routing.md with the real FRR an
 	.ci/deps bird ip nft ping vtysh && go test -tags 'integration routing' -count=1 -v -timeout 30m -run RealRoutingDaemons ./internal/lab/meshlab
 
 firewalls: ## the suggested ufw and firewalld commands, against the real programs; root
-	.ci/deps gcc ip iptables nft ufw firewall-cmd dbus-daemon && .ci/netadmin go test -tags 'integration firewalls' -count=1 -v -run '^TestCuresForPrograms$$' ./overlay/internal/fw
+	.ci/deps gcc ip iptables nft ufw firewall-cmd dbus-daemon && .ci/netadmin go test -tags 'integration firewalls' -count=1 -v -run '^TestCuresForPrograms$$' ./overlay/internal/routing/fw
 	.ci/netadmin go test -tags 'integration firewalls' -count=1 -v -timeout 30m -run 'RealFirewalls$$' ./kubeinit/internal/preflight
 
 packages: ## kubeinit against real apt, dnf, registry and containerd, in a scratch root on loopback; root, Debian

@@ -3,8 +3,8 @@ package overlay
 import (
 	"net/netip"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // Attachment is an interface of this host with a part of its site behind it:

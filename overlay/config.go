@@ -12,11 +12,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/discovery"
-	"github.com/planetmesh/planetmesh/overlay/internal/link"
-	"github.com/planetmesh/planetmesh/overlay/internal/mtu"
-	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/discovery"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/mtu"
 )
 
 // DeviceKind is the kind of network device through which a Mesh sends and receives packets.

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/netstack"
-	"github.com/planetmesh/planetmesh/overlay/internal/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 )
 
 // ErrUndelivered says that a peer did not acknowledge what was written to a TCP connection before it was closed.

@@ -16,13 +16,13 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/overlay/internal/simhook"
-	"github.com/planetmesh/planetmesh/overlay/internal/state"
-	"github.com/planetmesh/planetmesh/overlay/internal/stream"
-	"github.com/planetmesh/planetmesh/overlay/internal/via"
-	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
-	"github.com/planetmesh/planetmesh/overlay/internal/wgmodel"
-	"github.com/planetmesh/planetmesh/overlay/internal/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/simhook"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
 const (

@@ -6,7 +6,7 @@ import (
 	"net"
 	"net/netip"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/diagnose"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/diagnose"
 )
 
 // Diagnosis is the result of Mesh.Diagnose or Mesh.Trace. JSON-stable.

@@ -12,10 +12,10 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/introduce"
-	"github.com/planetmesh/planetmesh/overlay/internal/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/netstack"
-	"github.com/planetmesh/planetmesh/overlay/internal/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/introduce"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // UnreachableError says why a host of the mesh is unreachable. It matches ErrNoPath if its

@@ -9,8 +9,8 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/names"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // DNS publishes the host names of this site, and answers for those of all sites: HOST.SITE.MESH.internal

@@ -4,14 +4,14 @@ import (
 	"errors"
 	"net/netip"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/failover"
-	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/membership"
-	"github.com/planetmesh/planetmesh/overlay/internal/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/router"
-	"github.com/planetmesh/planetmesh/overlay/internal/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/failover"
 )
 
 // The conditions that a caller may want to branch on. Test with errors.Is.

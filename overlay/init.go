@@ -4,8 +4,8 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 )
 
 // InitRequest describes the mesh that Init creates.

@@ -5,8 +5,8 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/membership"
 )
 
 // Errors of Issuer, Mesh.Ticket and Mesh.WidenGrant. Test with errors.Is.

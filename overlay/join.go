@@ -9,9 +9,9 @@ import (
 	"net/netip"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/enrol"
-	"github.com/planetmesh/planetmesh/overlay/internal/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/enrol"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
 )
 
 // Errors of Join. Test with errors.Is.

@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // Lookup returns the address that DialContext uses for a host: the overlay address of a gateway, or of the first

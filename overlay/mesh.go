@@ -10,38 +10,38 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/acl"
-	"github.com/planetmesh/planetmesh/overlay/internal/announce"
-	"github.com/planetmesh/planetmesh/overlay/internal/connsync"
-	"github.com/planetmesh/planetmesh/overlay/internal/diagnose"
-	"github.com/planetmesh/planetmesh/overlay/internal/discovery"
-	"github.com/planetmesh/planetmesh/overlay/internal/enrol"
-	"github.com/planetmesh/planetmesh/overlay/internal/failover"
-	"github.com/planetmesh/planetmesh/overlay/internal/fdset"
-	"github.com/planetmesh/planetmesh/overlay/internal/gossip"
-	"github.com/planetmesh/planetmesh/overlay/internal/health"
-	"github.com/planetmesh/planetmesh/overlay/internal/introduce"
-	"github.com/planetmesh/planetmesh/overlay/internal/link"
-	"github.com/planetmesh/planetmesh/overlay/internal/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/measure"
-	"github.com/planetmesh/planetmesh/overlay/internal/membership"
-	"github.com/planetmesh/planetmesh/overlay/internal/names"
-	"github.com/planetmesh/planetmesh/overlay/internal/path"
-	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/psk"
-	"github.com/planetmesh/planetmesh/overlay/internal/reconcile"
-	"github.com/planetmesh/planetmesh/overlay/internal/replicate"
-	"github.com/planetmesh/planetmesh/overlay/internal/router"
-	"github.com/planetmesh/planetmesh/overlay/internal/shaping"
-	"github.com/planetmesh/planetmesh/overlay/internal/simhook"
-	"github.com/planetmesh/planetmesh/overlay/internal/state"
-	"github.com/planetmesh/planetmesh/overlay/internal/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/psk"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/shaping"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/enrol"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/announce"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/gossip"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/introduce"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/replicate"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/acl"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/connsync"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
-	"github.com/planetmesh/planetmesh/overlay/internal/testbed"
-	"github.com/planetmesh/planetmesh/overlay/internal/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/uplink"
-	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/diagnose"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/measure"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/wanemu"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/discovery"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/failover"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/health"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/uplink"
 )
 
 // Mesh is a running gateway: this site's end of the network of all sites. All
@@ -84,7 +84,7 @@ type Mesh struct {
 	psk         *psk.Service
 	shaping     *shaping.Service
 	health      *health.Monitor
-	testbed     *testbed.Service
+	wanemu      *wanemu.Service
 	measure     *measure.Service
 	diagnose    *diagnose.Service
 
@@ -177,7 +177,7 @@ func (m *Mesh) start() {
 		{"memberlist join", m.broadcaster.Run},
 		{"deferred records", m.registry.Run},
 		{"shaping", m.shaping.Run},
-		{"impairments", m.testbed.Run},
+		{"impairments", m.wanemu.Run},
 		{"ledger replication", m.membership.Run},
 		{"acl", m.acl.Run},
 		{"conntrack sync", m.connsync.Run},

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/offload"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
 )
 
 // OffloadMode is the switch of one offload; empty means OffloadAuto.

@@ -10,37 +10,37 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/acl"
-	"github.com/planetmesh/planetmesh/overlay/internal/announce"
-	"github.com/planetmesh/planetmesh/overlay/internal/connsync"
-	"github.com/planetmesh/planetmesh/overlay/internal/diagnose"
-	"github.com/planetmesh/planetmesh/overlay/internal/discovery"
-	"github.com/planetmesh/planetmesh/overlay/internal/enrol"
-	"github.com/planetmesh/planetmesh/overlay/internal/failover"
-	"github.com/planetmesh/planetmesh/overlay/internal/gossip"
-	"github.com/planetmesh/planetmesh/overlay/internal/health"
-	"github.com/planetmesh/planetmesh/overlay/internal/hostnet"
-	"github.com/planetmesh/planetmesh/overlay/internal/introduce"
-	"github.com/planetmesh/planetmesh/overlay/internal/link"
-	"github.com/planetmesh/planetmesh/overlay/internal/measure"
-	"github.com/planetmesh/planetmesh/overlay/internal/membership"
-	"github.com/planetmesh/planetmesh/overlay/internal/mtu"
-	"github.com/planetmesh/planetmesh/overlay/internal/names"
-	"github.com/planetmesh/planetmesh/overlay/internal/path"
-	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/psk"
-	"github.com/planetmesh/planetmesh/overlay/internal/reconcile"
-	"github.com/planetmesh/planetmesh/overlay/internal/replicate"
-	"github.com/planetmesh/planetmesh/overlay/internal/router"
-	"github.com/planetmesh/planetmesh/overlay/internal/shaping"
-	"github.com/planetmesh/planetmesh/overlay/internal/simhook"
-	"github.com/planetmesh/planetmesh/overlay/internal/state"
-	"github.com/planetmesh/planetmesh/overlay/internal/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/psk"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/shaping"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/enrol"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/announce"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/gossip"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/introduce"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/replicate"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/acl"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/connsync"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/simhook"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
-	"github.com/planetmesh/planetmesh/overlay/internal/testbed"
-	"github.com/planetmesh/planetmesh/overlay/internal/uplink"
-	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/diagnose"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/measure"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/wanemu"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/discovery"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/failover"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/health"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/mtu"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/uplink"
 )
 
 // Open starts the gateway that Init or Join made and returns when it is ready
@@ -363,13 +363,13 @@ func (m *Mesh) buildServices(last lastRun) {
 		Report: report, Registry: registry, Prober: m.prober, Port: m.port, Queues: wgdev.QueuesOf(m.device),
 	}, shaping.Setting(cfg.Shaping))
 	m.health = health.New(health.Config{Report: report, Registry: registry, Device: m.device, Prober: m.prober, Keys: m.psk})
-	m.testbed = testbed.New(testbed.Config{
+	m.wanemu = wanemu.New(wanemu.Config{
 		Self: self, Report: report, Registry: registry, Port: m.port, Device: m.device, API: m.api, Reconciler: m.reconciler,
 		Allow: cfg.ImpairAllow, Virtual: cfg.ListenPacket != nil,
 	})
 	measuring := measure.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Port: m.port, Prober: m.prober, API: m.api,
-		Reconciler: m.reconciler, ACL: m.acl, TestBed: m.testbed, Stopped: m.stopped, MTU: cfg.MTU,
+		Reconciler: m.reconciler, ACL: m.acl, WANEmu: m.wanemu, Stopped: m.stopped, MTU: cfg.MTU,
 	}
 	if cfg.Device == DeviceTUN {
 		measuring.Echo = func(ctx context.Context, to netip.Addr) (time.Duration, error) {

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/acl"
-	"github.com/planetmesh/planetmesh/overlay/internal/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/measure"
-	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/acl"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/measure"
 )
 
 // MaxPolicy is the maximum length of an ACL in bytes.

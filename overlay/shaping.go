@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/fq"
-	"github.com/planetmesh/planetmesh/overlay/internal/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/shaping"
-	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/fq"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/shaping"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/planet"
 )
 

@@ -8,12 +8,12 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/link"
-	"github.com/planetmesh/planetmesh/overlay/internal/mtu"
-	"github.com/planetmesh/planetmesh/overlay/internal/path"
-	"github.com/planetmesh/planetmesh/overlay/internal/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/mtu"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/path"
 )
 
 // Status is a snapshot of what this gateway knows. It does not change after

@@ -8,7 +8,7 @@ import (
 	"reflect"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 )
 
 func TestInterfaceIsTakenOverOnlyByTheSameGateway(t *testing.T) {

@@ -4,8 +4,8 @@ import (
 	"context"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/membership"
 )
 
 // Errors of Trust. Test with errors.Is.

@@ -6,17 +6,17 @@ import (
 	"net"
 	"net/netip"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/engine"
-	"github.com/planetmesh/planetmesh/overlay/internal/link"
-	"github.com/planetmesh/planetmesh/overlay/internal/path"
-	"github.com/planetmesh/planetmesh/overlay/internal/peerapi"
-	"github.com/planetmesh/planetmesh/overlay/internal/peers"
-	"github.com/planetmesh/planetmesh/overlay/internal/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
-	"github.com/planetmesh/planetmesh/overlay/internal/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/via"
-	"github.com/planetmesh/planetmesh/overlay/internal/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
 // events is the listener of every component. A component calls those below it directly; whatever goes up or
@@ -285,7 +285,7 @@ func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request,
 	case peerapi.OpTrace:
 		return m.diagnose.HandleTrace(ctx, from, req, resp)
 	case peerapi.OpImpair:
-		return m.testbed.HandleImpair(ctx, from, req, resp)
+		return m.wanemu.HandleImpair(ctx, from, req, resp)
 	case peerapi.OpNames:
 		return m.names.HandleNames(ctx, from, req, resp)
 	case peerapi.OpResolve:
@@ -349,11 +349,11 @@ func (e events) PeerStarted() { e.m.antiEntropy.Trigger() }
 
 func (e events) Path(id GatewayID) (path.Path, bool) {
 	p, ok := e.m.prober.Path(id)
-	return e.m.testbed.LimitMTU(id, p), ok
+	return e.m.wanemu.LimitMTU(id, p), ok
 }
 
 func (e events) Applied(d engine.Desired) {
-	e.m.testbed.Trigger()
+	e.m.wanemu.Trigger()
 	if e.m.hooks.Applied != nil {
 		e.m.hooks.Applied(d)
 	}

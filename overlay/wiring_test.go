@@ -7,8 +7,8 @@ import (
 	"net/netip"
 	"testing"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/ca"
-	"github.com/planetmesh/planetmesh/overlay/internal/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
 )
 
 func TestOwnSocketOrAddressesMakeTheUnderlayVirtual(t *testing.T) {

@@ -24,8 +24,8 @@ var testSupport = []string{
 
 // pure lists the packages whose results depend on their arguments only: no socket, file or clock.
 var pure = []string{
-	"overlay/internal/engine", "overlay/internal/policy", "overlay/internal/record", "overlay/internal/trust", "overlay/internal/wire",
-	"overlay/internal/codel", "overlay/internal/fq", "overlay/internal/autorate", "overlay/internal/netmap",
+	"overlay/internal/routing/engine", "overlay/internal/routing/policy", "overlay/internal/records/record", "overlay/internal/identity/trust", "overlay/internal/records/wire",
+	"overlay/internal/datapath/codel", "overlay/internal/datapath/fq", "overlay/internal/datapath/autorate", "overlay/internal/support/netmap",
 	"kubeinit/internal/plan", "kubeinit/internal/etcdtune", "internal/natbox", "internal/shaper",
 }
 
@@ -76,12 +76,12 @@ var rules = []rule{
 	{
 		name:  "openvpn uses sockets and TUN interfaces only, nothing of the mesh",
 		scope: []string{"overlay/openvpn/..."}, except: testSupport, local: true,
-		allow: []string{"overlay/openvpn/...", "overlay/internal/udp", "overlay/internal/tunif"},
+		allow: []string{"overlay/openvpn/...", "overlay/internal/datapath/udp", "overlay/internal/datapath/tunif"},
 	},
 	{
 		name:  "udp and tunif import only offload, codel and nonblock from this module",
-		scope: []string{"overlay/internal/udp", "overlay/internal/tunif", "overlay/internal/offload"}, local: true,
-		allow: []string{"overlay/internal/offload", "overlay/internal/codel", "overlay/internal/nonblock"},
+		scope: []string{"overlay/internal/datapath/udp", "overlay/internal/datapath/tunif", "overlay/internal/datapath/offload"}, local: true,
+		allow: []string{"overlay/internal/datapath/offload", "overlay/internal/datapath/codel", "overlay/internal/datapath/nonblock"},
 	},
 	{
 		name:  "shared packages and the network lab do not import the library",
@@ -99,10 +99,10 @@ var rules = []rule{
 	},
 	{
 		name:   "only hostnet and the lab use netlink",
-		except: []string{"overlay/internal/hostnet/...", "internal/lab/..."}, tests: true, deny: []string{"github.com/vishvananda/..."},
+		except: []string{"overlay/internal/routing/hostnet/...", "internal/lab/..."}, tests: true, deny: []string{"github.com/vishvananda/..."},
 	},
 	{
 		name:   "only gossip, and the baseline that it is measured against, use memberlist",
-		except: []string{"overlay/internal/gossip/...", "internal/lab/sim/baseline"}, tests: true, deny: []string{"github.com/hashicorp/memberlist/..."},
+		except: []string{"overlay/internal/records/gossip/...", "internal/lab/sim/baseline"}, tests: true, deny: []string{"github.com/hashicorp/memberlist/..."},
 	},
 }

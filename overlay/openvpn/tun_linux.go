@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/tun"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/tunif"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/tunif"
 )
 
 // TUN is a kernel network interface, created by [OpenTUN]. Its methods are safe for concurrent use.

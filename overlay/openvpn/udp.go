@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/udp"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
 // udpTransport is one UDP port.

@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/udp"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
 // collector is a receiver that copies packets into a channel.

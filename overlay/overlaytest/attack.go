@@ -9,10 +9,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/stream"
-	"github.com/planetmesh/planetmesh/overlay/internal/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/wire"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/wire"
 )
 
 // Lie is an attack by a malicious gateway with a valid certificate.

@@ -8,10 +8,10 @@ import (
 	"sync"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/engine"
-	"github.com/planetmesh/planetmesh/overlay/internal/record"
-	"github.com/planetmesh/planetmesh/overlay/internal/trust"
-	"github.com/planetmesh/planetmesh/overlay/internal/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/wgmodel"
 )
 
 // Fault is a violation of an invariant by a gateway.

@@ -5,7 +5,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/udp"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
 // port is the part of udp.Bind that countingBind needs.

@@ -6,7 +6,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/udp"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
 // fullPort has room for one message of each batch.

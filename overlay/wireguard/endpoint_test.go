@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/wgmodel"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/wgmodel"
 )
 
 // end is an Endpoint over a device in memory.

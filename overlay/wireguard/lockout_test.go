@@ -6,7 +6,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 )
 
 func TestOnlyARunningClockIsALockout(t *testing.T) {

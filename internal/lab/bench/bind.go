@@ -21,7 +21,7 @@ type bindSample struct{ ns, mbps, bytes, allocs float64 }
 
 const (
 	// bindPackage has BenchmarkBind, which runs the library's Bind and ours in turn.
-	bindPackage = "github.com/planetmesh/planetmesh/overlay/internal/link"
+	bindPackage = "github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
 	// bindRuns is how often it runs, as a whole each time, so that the two are interleaved.
 	bindRuns = 6
 	// bindBatch is the number of packets of one operation in it.

@@ -20,7 +20,7 @@ const (
 	engineOurs  = "ours"
 )
 
-// engines compares package overlay/internal/wgfast with the device of wireguard-go,
+// engines compares package overlay/internal/datapath/wgfast with the device of wireguard-go,
 // both over our sockets.
 var engines = suite{
 	name: "engine", target: "make bench-engine", small: true,
@@ -36,7 +36,7 @@ var engines = suite{
 }
 
 // wgbenchPackage is the program that is a gateway with either device.
-const wgbenchPackage = "github.com/planetmesh/planetmesh/overlay/internal/wgbench"
+const wgbenchPackage = "github.com/planetmesh/planetmesh/overlay/internal/support/wgbench"
 
 // engine is a way to connect the sites: the first so many sides are ours.
 type engine struct{ ours int }

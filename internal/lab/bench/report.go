@@ -25,7 +25,7 @@ func (r report) markdown() string {
 		b.WriteString(r.group(g))
 	}
 	if len(r.bind) > 0 {
-		fmt.Fprintf(&b, "\nOur Bind against the library's own, batches of %d full packets over loopback, medians of %d interleaved runs of `go test -bench '^BenchmarkBind$' ./overlay/internal/link`:\n\n",
+		fmt.Fprintf(&b, "\nOur Bind against the library's own, batches of %d full packets over loopback, medians of %d interleaved runs of `go test -bench '^BenchmarkBind$' ./overlay/internal/datapath/link`:\n\n",
 			bindBatch, len(r.bind["ours"]))
 		b.WriteString(bindTable(r.bind))
 	}

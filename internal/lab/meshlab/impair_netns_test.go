@@ -17,7 +17,7 @@ func TestImpairmentsWithBothDevicesOfTheProcess(t *testing.T) {
 	for _, datapath := range []string{"userspace", "wireguard-go"} {
 		t.Run(datapath, func(t *testing.T) {
 			ctx := within(t, 2*time.Minute)
-			w := newInternet(ctx, t, meshd, meshlab.TestBed([]string{"a", "b"}, "--datapath", datapath)...)
+			w := newInternet(ctx, t, meshd, meshlab.ImpairableSites([]string{"a", "b"}, "--datapath", datapath)...)
 			w.impairs(ctx)
 			w.must(errors.Join(w.Kill("gw-a"), w.Run(ctx, "gw-a")))
 			w.arrive(ctx, 10, 0)
@@ -28,7 +28,7 @@ func TestImpairmentsWithBothDevicesOfTheProcess(t *testing.T) {
 func TestRecordingIsReplayedWhereItIsAllowed(t *testing.T) {
 	t.Parallel()
 	ctx, there := within(t, 2*time.Minute), planet.Pair{From: "a", To: "b"}
-	w := newInternet(ctx, t, meshd, meshlab.TestBed([]string{"a", "b"})...)
+	w := newInternet(ctx, t, meshd, meshlab.ImpairableSites([]string{"a", "b"})...)
 	w.must(w.SetDistances(planet.Table{there: {Delay: 80 * time.Millisecond}}))
 	p, err := w.Record(ctx, time.Second, 50*time.Millisecond)
 	w.must(errors.Join(err, w.SetDistances(nil)))

@@ -134,7 +134,7 @@ func TestKernelKeepsItsPolicyOverNewKeys(t *testing.T) {
 }
 
 func TestKernelIsImpairedUntilMeshdIsKilled(t *testing.T) {
-	ctx, w := newKernelInternet(t, meshlab.TestBed([]string{"a", "b"}, inKernel...)...)
+	ctx, w := newKernelInternet(t, meshlab.ImpairableSites([]string{"a", "b"}, inKernel...)...)
 	w.impairs(ctx)
 	w.must(w.Kill("gw-a"))
 	w.arrive(ctx, 10, 0)

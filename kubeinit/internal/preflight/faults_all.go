@@ -192,7 +192,7 @@ func (j *judge) collide(h *inventory.Host, p netip.Prefix, link, foreign bool, n
 	}
 }
 
-// meshProtocol marks the routes of meshd (rtm_protocol; overlay/internal/hostnet).
+// meshProtocol marks the routes of meshd (rtm_protocol; overlay/internal/routing/hostnet).
 const meshProtocol = "109"
 
 // stillGranted says whether a prefix is one that a gateway of the inventory announces though

@@ -27,7 +27,7 @@ func readReference(t *testing.T) string {
 
 func TestReferenceListsExactlyTheRoutes(t *testing.T) {
 	full := &Server{
-		RouteSets: struct{ RouteSetStore }{}, PeerKeys: struct{ PeerKeyStore }{}, Trust: new(overlay.Trust), TestBed: new(overlay.TestBed),
+		RouteSets: struct{ RouteSetStore }{}, PeerKeys: struct{ PeerKeyStore }{}, Trust: new(overlay.Trust), WANEmu: new(overlay.TestBed),
 		Issuer:    func() (*overlay.Issuer, error) { return nil, overlay.ErrNotIssuer },
 		Reload:    func() (Reloaded, error) { return Reloaded{}, nil },
 		Drain:     func(context.Context, bool) error { return nil },

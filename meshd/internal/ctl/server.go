@@ -67,8 +67,8 @@ type Server struct {
 	Issuer func() (*overlay.Issuer, error)
 	// Trust is that of the mesh; nil means that there are no such requests.
 	Trust *overlay.Trust
-	// TestBed is that of the mesh; nil means that there are no such requests.
-	TestBed *overlay.TestBed
+	// WANEmu is the WAN emulation of the mesh; nil means that there are no such requests.
+	WANEmu *overlay.TestBed
 	// Names is overlay.DNS.List; nil means that there is no such request.
 	Names func(context.Context) []overlay.SiteNames
 	// Map is overlay.Config.Map, which is shown with the names.
@@ -199,7 +199,7 @@ func (s *Server) endpoints() map[string]endpoint {
 			add(c.route(s.Trust))
 		}
 	}
-	if s.TestBed != nil {
+	if s.WANEmu != nil {
 		add("POST "+pathImpair, s.impair)
 		add("POST "+pathMeasure, s.measure)
 	}

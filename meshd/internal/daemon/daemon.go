@@ -139,7 +139,7 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 		PeerKeys:    g,
 		Origin:      g.origin,
 		Issuer:      g.mesh.Issuer,
-		TestBed:     g.mesh.TestBed(),
+		WANEmu:      g.mesh.TestBed(),
 		Trust:       g.mesh.Trust(),
 		Drain:       g.mesh.SetDrained,
 		Names:       g.mesh.DNS().List,

@@ -11,8 +11,8 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
-	"github.com/planetmesh/planetmesh/overlay/internal/loop"
-	"github.com/planetmesh/planetmesh/overlay/internal/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
 // Reporter receives the telemetry of all components. No method blocks or calls back, so any may be called under a lock.

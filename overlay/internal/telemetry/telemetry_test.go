@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/state/statetest"
 )
 
 func newReporter(store *statetest.Store) *Reporter {

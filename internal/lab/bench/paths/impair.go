@@ -65,7 +65,7 @@ func (b bench) netem(ctx context.Context) (string, error) {
 func (b bench) truth(ctx context.Context, rate int64, impairers ...impairer) (string, error) {
 	var text strings.Builder
 	fmt.Fprintf(&text, "| by | base latency | delay 50ms: median error (quartiles) | loss 5%%: lost (99 %% interval) | %v: off by |\n|---|---:|---:|---:|---:|\n", planet.Link{Rate: rate})
-	_, err := meshlab.Visit(ctx, b.meshd, meshlab.TestBed([]string{"a", "b"}), func(w *meshlab.Internet) error {
+	_, err := meshlab.Visit(ctx, b.meshd, meshlab.ImpairableSites([]string{"a", "b"}), func(w *meshlab.Internet) error {
 		for _, by := range impairers {
 			row, err := by.row(ctx, w, rate)
 			if err != nil {

@@ -44,7 +44,7 @@ func (b bench) replay(ctx context.Context) (string, error) {
 	defer cancel()
 	var recorded *planet.Planet
 	var first, second felt
-	sites := meshlab.TestBed(hidden.Names())
+	sites := meshlab.ImpairableSites(hidden.Names())
 	_, err := meshlab.Visit(ctx, b.meshd, sites, func(w *meshlab.Internet) (err error) {
 		if err := w.SetDistances(hidden.At(0)); err != nil {
 			return err

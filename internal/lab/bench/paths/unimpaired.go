@@ -26,7 +26,7 @@ const (
 
 // unhooked builds a meshd into dir whose packets never meet an impairment.
 func unhooked(ctx context.Context, dir string) (string, error) {
-	const file, hook = "overlay/internal/wgfast/send.go", "take := d.take.Load()"
+	const file, hook = "overlay/internal/datapath/wgfast/send.go", "take := d.take.Load()"
 	text, err := os.ReadFile(file)
 	if err != nil {
 		return "", err

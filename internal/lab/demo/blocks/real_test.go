@@ -91,7 +91,7 @@ func TestBlocksOnTheMeshAndInVirtualTime(t *testing.T) {
 	p, err := planet.Load(*file)
 	must(t, err)
 	p = p.Only(p.Names()[:min(*sites, len(p.Sites))]...)
-	w, err := meshlab.StartInternet(ctx, os.Getenv("MESHD"), meshlab.TestBed(p.Names())...)
+	w, err := meshlab.StartInternet(ctx, os.Getenv("MESHD"), meshlab.ImpairableSites(p.Names())...)
 	must(t, err)
 	defer w.Close()
 	must(t, w.Connect(ctx))

@@ -40,7 +40,7 @@ func run(ctx context.Context, meshd string, out io.Writer) (err error) {
 	}
 	fmt.Fprintf(out, "Three sites, each a LAN with one host and a gateway whose meshd.yaml says: %s\n%s", meshlab.ImpairAllow, d.planet.Text())
 	var leftovers []string
-	sites := meshlab.TestBed(d.planet.Names())
+	sites := meshlab.ImpairableSites(d.planet.Names())
 	for _, act := range []func(context.Context, *meshlab.Internet) error{d.record, d.replay} {
 		left, err := meshlab.Visit(ctx, meshd, sites, func(w *meshlab.Internet) error { return act(ctx, w) })
 		if err != nil {

@@ -1,0 +1,148 @@
+package link
+
+import (
+	"encoding/binary"
+	"sync"
+
+	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+)
+
+// Hosts adapt to the path MTU, but never below 1,280 bytes in IPv6: a link with a smaller MTU must
+// fragment and reassemble packets itself (RFC 8200, section 5). IP fragmentation would not do: MTU
+// black holes send no ICMP, and NATs drop IP fragments.
+//
+//	0      1         2                10        18       20       21      22
+//	+------+---------+-----------------+---------+--------+--------+-------+------
+//	| 0xA1 | version |   mesh tag[8]   | name[8] | length | number | count | …
+//	+------+---------+-----------------+---------+--------+--------+-------+------
+//
+// The name is the end of the packet, a part of WireGuard's authentication tag. Nothing here is
+// trusted: WireGuard authenticates the reassembled packet.
+const (
+	typeFragment = 0xA1
+
+	fragmentNameLen  = 8
+	fragmentLengthAt = headerLen + fragmentNameLen
+	fragmentNumberAt = fragmentLengthAt + 2
+	fragmentCountAt  = fragmentNumberAt + 1
+	fragmentAt       = fragmentCountAt + 1
+
+	maxFragments = 16
+	// maxReassemblies is how many packets may be incomplete at a time. The fragments of one packet are
+	// sent back to back.
+	maxReassemblies = 64
+)
+
+// SetFragmentSize sets the longest datagram on the path of a peer, in bytes. Longer packets are fragmented,
+// which the peer must support. 0 turns fragmentation off. Safe for concurrent use.
+func (p *Port) SetFragmentSize(id trust.GatewayID, size int) {
+	if size > 0 {
+		size = min(max(size, longPacket), MaxProbe)
+	}
+	if pe := p.peer(id); pe != nil {
+		pe.endpoint.fits.Store(int32(size)) //nolint:gosec // bounded above
+	}
+}
+
+// fragmentBounds is the range of a fragment in its packet.
+func fragmentBounds(length, number, count int) (from, to int) {
+	return length * number / count, length * (number + 1) / count
+}
+
+// sendFragmented sends packets, fragmenting those that are longer than fits. A packet is taken if all its
+// fragments are. They are not ECN-capable, since reassembly would lose a mark.
+func (p *Port) sendFragmented(bufs [][]byte, fits int, to conn.Endpoint, o udp.Options) (udp.Result, error) {
+	e := manyEnvelopes.Get().(*envelopes)
+	defer e.put()
+	for _, b := range bufs {
+		count := fragmentCount(len(b), fits)
+		if count == 1 {
+			e.list = append(e.list, b)
+			continue
+		}
+		for number := range count {
+			start := len(e.data)
+			e.data = append(e.data, make([]byte, headerLen)...)
+			e.data = append(e.data, b[len(b)-fragmentNameLen:]...)
+			e.data = binary.BigEndian.AppendUint16(e.data, uint16(len(b))) //nolint:gosec // at most MaxProbe
+			from, until := fragmentBounds(len(b), number, count)
+			e.data = append(append(e.data, byte(number), byte(count)), b[from:until]...)
+			d := e.data[start:len(e.data):len(e.data)]
+			begin(d, typeFragment)
+			p.tags.put(d[:fragmentAt])
+			e.list = append(e.list, d)
+		}
+	}
+	o.TOS &^= udp.ECNMask
+	fragments, err := p.sock.write(e.list, to, o)
+	var r udp.Result
+	for _, b := range bufs {
+		if fragments.Taken -= fragmentCount(len(b), fits); fragments.Taken >= 0 {
+			r.Taken++
+		}
+	}
+	r.Lost = min(fragments.Lost, r.Taken)
+	return r, err
+}
+
+// fragmentCount is the number of datagrams that a packet is sent in.
+func fragmentCount(length, fits int) int {
+	if length <= fits || length > MaxProbe {
+		return 1
+	}
+	return (length-1)/(fits-fragmentAt) + 1
+}
+
+// reassembler holds incomplete packets. A new one evicts the old one in its slot.
+type reassembler struct {
+	mu    sync.Mutex // guards slots
+	slots [maxReassemblies]reassembly
+}
+
+type reassembly struct {
+	name    uint64
+	count   int
+	missing uint32 // a bit for each fragment
+	packet  []byte
+}
+
+// reassemble takes a fragment. If that completes a WireGuard packet, it writes the packet to into,
+// which may overlap the fragment, and returns its size.
+func (p *Port) reassemble(fragment, into []byte) int {
+	c := &p.counters
+	if !p.headed(fragment, fragmentAt) {
+		return 0
+	}
+	name, length := binary.BigEndian.Uint64(fragment[headerLen:]), int(binary.BigEndian.Uint16(fragment[fragmentLengthAt:]))
+	number, count := int(fragment[fragmentNumberAt]), int(fragment[fragmentCountAt])
+	if number >= count || count > maxFragments || length > min(MaxProbe, len(into)) {
+		c.format.Add(1)
+		return 0
+	}
+	from, to := fragmentBounds(length, number, count)
+	if len(fragment)-fragmentAt != to-from {
+		c.format.Add(1)
+		return 0
+	}
+	p.reassembler.mu.Lock()
+	defer p.reassembler.mu.Unlock()
+	s := &p.reassembler.slots[name%maxReassemblies]
+	if s.missing == 0 || s.name != name || s.count != count || len(s.packet) != length {
+		if s.missing != 0 {
+			c.incomplete.Add(1)
+		}
+		*s = reassembly{name, count, 1<<count - 1, append(s.packet[:0], make([]byte, length)...)}
+	}
+	copy(s.packet[from:], fragment[fragmentAt:])
+	if s.missing &^= 1 << number; s.missing != 0 {
+		return 0
+	}
+	if !isWireGuard(s.packet) {
+		c.format.Add(1)
+		return 0
+	}
+	return copy(into, s.packet)
+}

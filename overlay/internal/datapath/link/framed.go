@@ -1,0 +1,79 @@
+package link
+
+import (
+	"sync/atomic"
+
+	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+)
+
+// A framed probe has the header and the length of a WireGuard message, so that a firewall which filters
+// WireGuard drops it too. Its reply has the same frame.
+//
+//	0      1         4                      132
+//	+------+---------+----------------------+------------------------------------+
+//	| type | 0, 0, 0 | probe or reply [128] | zeros: 16 for type 1, 12 for type 4 |
+//	+------+---------+----------------------+------------------------------------+
+//
+// Package fw has the same layout in the rule that keeps these datagrams from the kernel's WireGuard.
+type frame byte
+
+const (
+	unframed       frame = 0
+	handshakeFrame frame = 1 // a handshake initiation without a cookie (WireGuard paper, section 5.4.2)
+	dataFrame      frame = typeTransport
+
+	framedAt  = 4
+	framedEnd = framedAt + ProbeSize
+)
+
+func (f frame) length() int {
+	switch f {
+	case handshakeFrame:
+		return 148
+	case dataFrame:
+		return 144
+	case unframed:
+	}
+	return 0
+}
+
+// isFramedProbe reports whether b, which begins like a WireGuard message, is a framed probe or reply.
+func (p *Port) isFramedProbe(b []byte) bool {
+	return len(b) == frame(b[0]).length() && b[framedAt] == typeProbe && b[framedAt+1] == version &&
+		[12]byte(b[framedEnd:]) == [12]byte{} && p.tags.holds(b[framedAt:framedEnd])
+}
+
+// SendFramedProbe is SendProbe in the frame of a handshake initiation, or else of a transport message. It is
+// for validated addresses of a peer with the capability for it.
+func (p *Port) SendFramedProbe(id trust.GatewayID, to via.Path, challenge [16]byte, handshake bool) error {
+	pe := p.peer(id)
+	if pe == nil {
+		return ErrUnknownPeer
+	}
+	f := dataFrame
+	if handshake {
+		f = handshakeFrame
+	}
+	pr := &Probe{Challenge: challenge, Boot: p.own.Boot}
+	return p.sendInFrame(id, pe.sendKeys(), kindProbe, pr, f, p.sources.to(p.sock, to.Name()), &p.counters.probesSent)
+}
+
+// sendInFrame sends a probe or a reply of ProbeSize bytes.
+func (p *Port) sendInFrame(id trust.GatewayID, keys *pairKeys, kind byte, pr *Probe, f frame, to conn.Endpoint, sent *atomic.Uint64) error {
+	pk := packets.Get().(*packet)
+	defer packets.Put(pk)
+	b, inner := pk.data[:ProbeSize], pk.data[:ProbeSize]
+	if f != unframed {
+		b, inner = pk.data[:f.length()], pk.data[framedAt:framedEnd]
+	}
+	clear(b)
+	b[0] = byte(f)
+	p.sealProbe(inner, keys, kind, pr)
+	if p.held(id, measures(pr.Challenge), b, to, sent) {
+		return nil
+	}
+	return p.write(pk, b, to, sent)
+}

@@ -1,0 +1,100 @@
+package link
+
+import (
+	"net/netip"
+
+	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+)
+
+// multiSocket is a socket that also sends through relays, over TLS and from second ports, and delivers what
+// arrives on the last two as one more lane.
+type multiSocket struct {
+	socket
+	of    *Port
+	inbox *inbox // nil: nothing goes over TLS
+}
+
+func (o *multiSocket) endpoint(to netip.AddrPort) conn.Endpoint {
+	switch way := via.Named(to); {
+	case way.IsRelayed():
+		return o.of.relayEndpoints.find(to)
+	case way.IsTLS(), way.IsSecondPort():
+		return &tlsEndpoint{to}
+	}
+	return o.socket.endpoint(to)
+}
+
+func (o *multiSocket) back(from conn.Endpoint) conn.Endpoint {
+	switch from.(type) {
+	case *relayed, *tlsEndpoint:
+		return from
+	}
+	return o.socket.back(from)
+}
+
+func (o *multiSocket) send(bufs [][]byte, to conn.Endpoint) error { return sendControl(o, bufs, to) }
+
+func (o *multiSocket) write(bufs [][]byte, to conn.Endpoint, options udp.Options) (udp.Result, error) {
+	switch e := to.(type) {
+	case *relayed:
+		return o.of.sendRelayed(bufs, e, options)
+	case *tlsEndpoint:
+		if path := via.Named(e.addr); path.IsSecondPort() {
+			return udp.Result{Taken: len(bufs), Lost: o.of.secondPorts.send(path, bufs)}, nil
+		}
+		if o.of.tunnels == nil || !o.of.tunnels.Send(via.Named(e.addr), bufs) {
+			o.of.counters.noPath.Add(uint64(len(bufs)))
+		}
+		return udp.All(len(bufs), nil)
+	}
+	return o.socket.write(bufs, to, options)
+}
+
+func (o *multiSocket) wait(to conn.Endpoint, flow uint64) {
+	if e, ok := to.(*relayed); ok {
+		relay, _ := o.of.direct(e.relay)
+		to, flow = relay.endpoint, flowOf(e.peer)
+	}
+	o.socket.wait(to, flow)
+}
+
+func (o *multiSocket) sendWhole(b []byte, to conn.Endpoint) error {
+	switch to.(type) {
+	case *relayed, *tlsEndpoint: // fragmentation is up to the relay or to TCP
+		return o.send([][]byte{b}, to)
+	}
+	return o.socket.sendWhole(b, to)
+}
+
+func (o *multiSocket) lanes() int {
+	if o.inbox == nil {
+		return o.socket.lanes()
+	}
+	return o.inbox.lane + 1
+}
+
+func (o *multiSocket) receiver(lane int) (conn.ReceiveFunc, uint64, error) {
+	if o.inbox != nil && lane == o.inbox.lane {
+		return o.inbox.receiver()
+	}
+	return o.socket.receiver(lane)
+}
+
+func (o *multiSocket) renew() error {
+	if o.inbox != nil {
+		o.inbox.renew()
+	}
+	return o.socket.renew()
+}
+
+func (o *multiSocket) close() error {
+	if o.inbox != nil {
+		o.inbox.close()
+		o.of.tunnels.Close()
+		o.of.secondPorts.close()
+	}
+	return o.socket.close()
+}

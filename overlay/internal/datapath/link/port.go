@@ -1,0 +1,358 @@
+package link
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net"
+	"sync"
+	"sync/atomic"
+	"syscall"
+
+	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/tlstunnel"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+)
+
+// Errors that callers branch on.
+var (
+	ErrNoPath      = errors.New("no path to peer")
+	ErrUnknownPeer = errors.New("unknown peer")
+	ErrNoBoot      = errors.New("boot id of peer not known yet")
+	ErrOversize    = fmt.Errorf("datagram too long: %w", syscall.EMSGSIZE)
+)
+
+// Config is what a Port is made from. None of it can change later.
+type Config struct {
+	Mesh trust.MeshID
+	Own  OwnKeys
+
+	// Port is the UDP port; 0 lets the system choose.
+	Port uint16
+
+	// ListenPacket, if not nil, is used instead of real UDP. Its connection
+	// must honour read deadlines, and its addresses are *net.UDPAddr.
+	ListenPacket func(ctx context.Context, port uint16) (net.PacketConn, error)
+
+	// Shared says that WireGuard's packets to the port go to the kernel.
+	Shared bool
+
+	// Offload has the switches of UDP GSO and GRO.
+	Offload offload.Switches
+
+	// DSCP copies the DSCP of packets to the outer header, also that of relayed datagrams.
+	DSCP bool
+
+	// ECN says that the device reads udp.TOSOf and passes CE marks inwards. Otherwise the Port drops
+	// marked packets, so that their sender slows down all the same.
+	ECN bool
+
+	// TLS enables paths over TLS, see TLSPath. Not with ListenPacket, which they would bypass.
+	TLS bool
+
+	// Files is udp.Config.Files.
+	Files udp.Files
+
+	// Logger may be nil for silence.
+	Logger *slog.Logger
+}
+
+// Handler gets what arrives for this gateway. Its methods are called from
+// receive goroutines, several at a time, and must not block.
+type Handler interface {
+	// Probe is called for an authenticated probe reply and reports whether it
+	// answered a challenge that is outstanding. Only then it may change
+	// anything. from is unauthenticated.
+	Probe(from via.Path, peer trust.GatewayID, p Probe) (counts bool)
+	// OnProbe is called for an authenticated probe of a peer, which is answered
+	// whatever it does. boot is the start of the peer that sent it. The probe may
+	// be a replay: it is a hint only.
+	OnProbe(peer trust.GatewayID, boot trust.BootID)
+	// OnProbeFrom is called after OnProbe with the address that the probe came from.
+	OnProbeFrom(peer trust.GatewayID, from via.Path)
+	// Gossip is called for an authenticated gossip datagram that was not seen
+	// before. b may be used and changed during the call only.
+	Gossip(peer trust.GatewayID, boot trust.BootID, b []byte)
+}
+
+// Port is the one UDP port of a gateway. Make one with Open. All methods are
+// safe for concurrent use.
+type Port struct {
+	mesh  trust.MeshID
+	own   OwnKeys
+	log   *slog.Logger
+	sock  socket
+	batch int
+	ecn   bool // Config.ECN
+	tags  *tagger
+	rtts  *rttCache
+	bind  bind
+	lanes []*lane
+
+	reading atomic.Int32 // lanes that Run reads from
+
+	handler atomic.Pointer[Handler]
+
+	users  atomic.Pointer[Users]
+	holder atomic.Pointer[Holder]
+
+	sources        sourceTable
+	relayEndpoints relayEndpoints
+	forwarder      forwarder
+	reassembler    reassembler
+	hops           *hops           // nil unless Shared
+	tunnels        *tlstunnel.Pool // nil: no paths over TLS
+	secondPorts    *secondPorts    // nil like tunnels
+	stream         streamConn
+	counters       counters
+
+	closeOnce sync.Once
+	closeErr  error
+	done      chan struct{} // closed by Close
+
+	mu             sync.RWMutex // guards the fields below
+	peers          map[trust.GatewayID]*peer
+	endpoints      map[trust.GatewayID]*Endpoint      // only ever grows: WireGuard holds on to them
+	gossipCounters map[trust.GatewayID]*gossipCounter // only ever grows
+	index          map[keyID]keyOwner
+
+	deviceMu sync.Mutex    // guards the fields below
+	device   bool          // the bind is open
+	idle     chan struct{} // closed while device is false
+}
+
+// Open opens the port. From then on the socket takes in packets; they are read
+// by Run, or by a WireGuard device once it has opened the Bind. A port in use is
+// reported with its number and is syscall.EADDRINUSE. A host without IPv6, or
+// without IPv4, is fine. ctx bounds Open only.
+func Open(ctx context.Context, cfg Config) (*Port, error) {
+	rtts := newRTTCache()
+	sock, err := openSocket(ctx, &cfg, rtts)
+	if err != nil {
+		return nil, fmt.Errorf("udp port %d: %w", cfg.Port, err)
+	}
+	p := &Port{
+		mesh: cfg.Mesh, own: cfg.Own, log: cfg.Logger, ecn: cfg.ECN,
+		batch: sock.batchSize(), tags: newTagger(cfg.Mesh), rtts: rtts,
+		done:           make(chan struct{}),
+		peers:          make(map[trust.GatewayID]*peer),
+		endpoints:      make(map[trust.GatewayID]*Endpoint),
+		gossipCounters: make(map[trust.GatewayID]*gossipCounter),
+		index:          make(map[keyID]keyOwner),
+		idle:           make(chan struct{}),
+	}
+	if p.log == nil {
+		p.log = slog.New(slog.DiscardHandler)
+	}
+	out := &multiSocket{socket: sock, of: p}
+	if cfg.TLS && cfg.ListenPacket == nil {
+		out.inbox = newInbox(sock.lanes())
+		p.secondPorts = &secondPorts{inbox: out.inbox, of: make(map[via.Path]*secondPort)}
+		p.tunnels = tlstunnel.New(tlstunnel.Config{Receive: out.inbox.put, Ours: p.tagged, Logger: p.log})
+	}
+	p.sock = out
+	if cfg.Shared {
+		p.hops = newHops()
+	}
+	close(p.idle)
+	p.bind.port = p
+	p.stream.init(p)
+	for range p.sock.lanes() {
+		p.lanes = append(p.lanes, newLane())
+	}
+	return p, nil
+}
+
+func openSocket(ctx context.Context, cfg *Config, rtts *rttCache) (socket, error) {
+	if cfg.ListenPacket == nil {
+		options := udp.Config{Offload: cfg.Offload, DSCP: cfg.DSCP, IsData: isData, RTT: rtts.of, Files: cfg.Files}
+		if cfg.Shared { // some of the datagrams that the kernel would coalesce are for another socket
+			options.Offload.UDPGRO = offload.Off
+		}
+		return openReal(cfg.Port, func() conn.Bind { return udp.NewBind(options) })
+	}
+	pc, err := cfg.ListenPacket(ctx, cfg.Port)
+	if err != nil {
+		return nil, err
+	}
+	return newPacketSocket(pc)
+}
+
+// Close closes the socket. Everything that waits on the Port returns
+// net.ErrClosed; Run returns nil. Idempotent.
+func (p *Port) Close() error {
+	p.closeOnce.Do(func() {
+		close(p.done)
+		p.closeErr = p.sock.close()
+		p.hops.close()
+	})
+	return p.closeErr
+}
+
+func (p *Port) isClosed() bool {
+	select {
+	case <-p.done:
+		return true
+	default:
+		return false
+	}
+}
+
+// LocalPort is the UDP port that we have.
+func (p *Port) LocalPort() uint16 { return p.sock.port() }
+
+// Handle sets the receiver of replies and gossip. With nil they are counted and dropped.
+func (p *Port) Handle(h Handler) {
+	if h == nil {
+		p.handler.Store(nil)
+		return
+	}
+	p.handler.Store(&h)
+}
+
+// setDevice notes whether a device reads from the socket.
+func (p *Port) setDevice(open bool) {
+	p.deviceMu.Lock()
+	defer p.deviceMu.Unlock()
+	if open == p.device {
+		return
+	}
+	p.device = open
+	if open {
+		p.idle = make(chan struct{})
+	} else {
+		close(p.idle)
+	}
+}
+
+// whenIdle returns a channel that is closed while no device is open.
+func (p *Port) whenIdle() <-chan struct{} {
+	p.deviceMu.Lock()
+	defer p.deviceMu.Unlock()
+	return p.idle
+}
+
+func (p *Port) deviceOpen() bool {
+	p.deviceMu.Lock()
+	defer p.deviceMu.Unlock()
+	return p.device
+}
+
+// write sends one datagram of ours. sent, if not nil, counts it.
+func (p *Port) write(pk *packet, b []byte, to conn.Endpoint, sent *atomic.Uint64) error {
+	pk.list[0] = b
+	err := p.sock.send(pk.list[:], to)
+	pk.list[0] = nil
+	return p.sent(err, sent)
+}
+
+// sent counts a datagram of ours and what became of it.
+func (p *Port) sent(err error, sent *atomic.Uint64) error {
+	if err != nil {
+		p.counters.sendErrors.Add(1)
+		if p.isClosed() {
+			return net.ErrClosed
+		}
+		return err
+	}
+	if sent != nil {
+		sent.Add(1)
+	}
+	return nil
+}
+
+// demux handles the mesh's own datagrams in a batch and removes them by setting their size to zero.
+// WireGuard packets that came through a relay stay, without the relay header.
+func (p *Port) demux(bufs [][]byte, sizes []int, eps []conn.Endpoint) {
+	var e *envelopes
+	for i, size := range sizes {
+		b := bufs[i][:size]
+		if isWireGuard(b) {
+			if p.isFramedProbe(b) {
+				sizes[i] = 0
+				p.receiveProbe(b[framedAt:framedEnd], frame(b[0]), eps[i])
+			}
+			continue
+		}
+		sizes[i] = 0
+		switch {
+		case size == 0, size == 1 && b[0] == keepalive:
+		case b[0] == typeFragment:
+			sizes[i] = p.reassemble(b, bufs[i])
+		case b[0] == typeRelay:
+			if e == nil {
+				e = manyEnvelopes.Get().(*envelopes)
+			}
+			if n, from := p.relay(e, b, udp.TOSOf(eps[i])); n > 0 {
+				if b[0] == typeFragment {
+					n = p.reassemble(b[:n], bufs[i])
+				}
+				sizes[i], eps[i] = n, from
+			}
+		default:
+			p.divert(b, eps[i])
+		}
+	}
+	if e != nil {
+		p.release(e)
+		e.put()
+	}
+	if !p.ecn {
+		p.dropMarked(sizes, eps)
+	}
+}
+
+// dropMarked removes the packets with a CE mark from a batch.
+func (p *Port) dropMarked(sizes []int, eps []conn.Endpoint) {
+	for i, size := range sizes {
+		if size > 0 && udp.TOSOf(eps[i])&udp.ECNMask == udp.CE {
+			sizes[i] = 0
+			p.counters.congestionMark.Add(1)
+		}
+	}
+}
+
+// headed reports whether a datagram is ours whose tag covers a header of n bytes alone, and
+// counts it if not.
+func (p *Port) headed(b []byte, n int) bool {
+	switch c := &p.counters; {
+	case len(b) <= n:
+		c.short.Add(1)
+	case !p.tags.holds(b[:n]):
+		c.tag.Add(1)
+	case b[1] != version:
+		c.version.Add(1)
+	default:
+		return true
+	}
+	return false
+}
+
+// divert handles one datagram that is not WireGuard. The tag is checked before anything that costs
+// more than a length check.
+func (p *Port) divert(b []byte, from conn.Endpoint) {
+	c := &p.counters
+	switch {
+	case len(b) < headerLen:
+		c.short.Add(1)
+	case len(b) > MaxDatagram && (b[0] != typeProbe || len(b) > MaxProbe):
+		c.oversize.Add(1)
+	case !p.tags.holds(b):
+		c.tag.Add(1)
+	case b[1] != version:
+		c.version.Add(1)
+	case b[0] == typeProbe:
+		p.receiveProbe(b, unframed, from)
+	case b[0] == typeGossip:
+		p.receiveGossip(b)
+	case b[0] == typeStream:
+		p.stream.push(b[headerLen:], from)
+	default:
+		c.typ.Add(1)
+	}
+}

@@ -1,0 +1,52 @@
+package link
+
+import (
+	"hash/maphash"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+)
+
+// rttCache has the RTTs of the direct paths that were probed last, for the AQM of the receive buffer. Paths with
+// traffic are probed most often; one that was displaced gets the AQM's default.
+type rttCache struct {
+	seed maphash.Seed
+
+	mu    sync.Mutex
+	slots [64]rttSlot
+}
+
+type rttSlot struct {
+	addr netip.AddrPort
+	rtt  time.Duration
+}
+
+func newRTTCache() *rttCache { return &rttCache{seed: maphash.MakeSeed()} }
+
+func (c *rttCache) slot(addr netip.AddrPort) *rttSlot {
+	return &c.slots[maphash.Comparable(c.seed, addr)%uint64(len(c.slots))]
+}
+
+// of implements udp.Config.RTT. The RTT to a relay says nothing about the flows that it forwards.
+func (c *rttCache) of(datagram []byte, from netip.AddrPort) time.Duration {
+	if len(datagram) == 0 || datagram[0] == typeRelay {
+		return 0
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if s := c.slot(from); s.addr == from {
+		return s.rtt
+	}
+	return 0
+}
+
+// SetRTT notes the smoothed RTT of a path. Safe for concurrent use.
+func (p *Port) SetRTT(way via.Path, rtt time.Duration) {
+	if c := p.rtts; way.IsDirect() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		*c.slot(way.Addr()) = rttSlot{way.Addr(), rtt}
+	}
+}

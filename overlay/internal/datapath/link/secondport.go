@@ -1,0 +1,157 @@
+package link
+
+import (
+	"errors"
+	"net"
+	"net/netip"
+	"os"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+)
+
+// A filter may match the gateway's UDP port, or a flow that it has classified. The path from a second port is
+// another flow: a socket with an ephemeral port, connected to one peer. It has no batching and no offloads.
+
+const (
+	// secondPortIdle is how long a socket stays open after its last probe. The prober's longest pause is 25 s.
+	secondPortIdle = time.Minute
+	// secondPortWait bounds the time that a full send buffer delays the sender.
+	secondPortWait = 5 * time.Millisecond
+)
+
+// secondPorts are those of a Port that has an inbox.
+type secondPorts struct {
+	inbox   *inbox
+	running sync.WaitGroup
+
+	mu     sync.Mutex // guards all below, and secondPort.conn
+	of     map[via.Path]*secondPort
+	closed bool
+}
+
+type secondPort struct {
+	peer   trust.GatewayID
+	remote netip.AddrPort
+	conn   *net.UDPConn // nil while it is not probed
+}
+
+// SecondPort returns the path to an address of a peer from another UDP port, and forgets an earlier one to
+// another address. The socket is open while the path is probed. Without real sockets there is no such path.
+func (p *Port) SecondPort(id trust.GatewayID, to netip.AddrPort) via.Path {
+	s := p.secondPorts
+	if s == nil {
+		return via.Path{}
+	}
+	path := via.SecondPort(id, to)
+	s.forget(id, path)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.of[path] == nil {
+		s.of[path] = &secondPort{peer: id, remote: to}
+	}
+	return path
+}
+
+// find returns a copy of the state of a path; the zero value if it is unknown.
+func (s *secondPorts) find(path via.Path) secondPort {
+	if s == nil || !path.IsSecondPort() {
+		return secondPort{}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if sp := s.of[path]; sp != nil {
+		return *sp
+	}
+	return secondPort{}
+}
+
+// keepOpen opens the socket of a path if necessary, and keeps it open for secondPortIdle.
+func (s *secondPorts) keepOpen(path via.Path) error {
+	if s == nil || !path.IsSecondPort() {
+		return nil
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	sp := s.of[path]
+	switch {
+	case s.closed:
+		return net.ErrClosed
+	case sp == nil:
+		return ErrNoPath
+	case sp.conn == nil:
+		c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(sp.remote))
+		if err != nil {
+			return err
+		}
+		_ = c.SetReadBuffer(hopBuffer) // what the host allows
+		sp.conn = c
+		s.running.Go(func() { s.read(sp, c, path) }) // ends with the socket or its deadline
+	}
+	return sp.conn.SetReadDeadline(time.Now().Add(secondPortIdle))
+}
+
+func (s *secondPorts) read(sp *secondPort, c *net.UDPConn, path via.Path) {
+	buf := make([]byte, 1<<16)
+	for {
+		n, err := c.Read(buf)
+		if errors.Is(err, net.ErrClosed) || errors.Is(err, os.ErrDeadlineExceeded) {
+			break
+		}
+		if err == nil { // else ICMP about a datagram of ours
+			s.inbox.put(buf[:n], path)
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	sp.conn = nil
+	_ = c.Close() // datagrams leave nothing behind
+}
+
+// send returns how many datagrams were not sent.
+func (s *secondPorts) send(path via.Path, bufs [][]byte) (lost int) {
+	c := s.find(path).conn
+	if c == nil || c.SetWriteDeadline(time.Now().Add(secondPortWait)) != nil {
+		return len(bufs)
+	}
+	for _, b := range bufs {
+		if _, err := c.Write(b); err != nil {
+			lost++
+		}
+	}
+	return lost
+}
+
+// forget closes the paths to a peer, except one.
+func (s *secondPorts) forget(id trust.GatewayID, except via.Path) {
+	if s == nil {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for path, sp := range s.of {
+		if sp.peer == id && path != except {
+			sp.close()
+			delete(s.of, path)
+		}
+	}
+}
+
+func (sp *secondPort) close() {
+	if sp.conn != nil {
+		_ = sp.conn.Close() // datagrams leave nothing behind
+	}
+}
+
+// close closes all sockets. The inbox must be closed, or a reader may wait for it.
+func (s *secondPorts) close() {
+	s.mu.Lock()
+	s.closed = true
+	for _, sp := range s.of {
+		sp.close()
+	}
+	s.mu.Unlock()
+	s.running.Wait()
+}

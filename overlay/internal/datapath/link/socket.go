@@ -1,0 +1,395 @@
+package link
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"sync"
+	"syscall"
+	"time"
+
+	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
+)
+
+// socket is what a Port reads from and writes to.
+type socket interface {
+	// receiver returns the receive function of a lane and the generation it
+	// belongs to. renew ends the functions of all earlier generations: they
+	// return net.ErrClosed, also those that are blocked.
+	receiver(lane int) (conn.ReceiveFunc, uint64, error)
+	lanes() int
+	renew() error
+	endpoint(to netip.AddrPort) conn.Endpoint
+	// back is the endpoint for what leads back to where a datagram came from, from
+	// the address of ours that it came to.
+	back(from conn.Endpoint) conn.Endpoint
+	// send is write for control datagrams.
+	send(bufs [][]byte, to conn.Endpoint) error
+	// write never blocks; see udp.Conn.Write.
+	write(bufs [][]byte, to conn.Endpoint, o udp.Options) (udp.Result, error)
+	// wait returns when write may have room again.
+	wait(to conn.Endpoint, flow uint64)
+	// sendWhole sends a datagram with fragmentation forbidden, as far as the system supports that.
+	sendWhole(b []byte, to conn.Endpoint) error
+	counters() udp.Counters
+	setMark(mark uint32) error
+	batchSize() int
+	port() uint16
+	close() error
+}
+
+// How long another process may hold the port during a renewal before the port counts as lost.
+const (
+	reopenTries = 40
+	reopenPause = 50 * time.Millisecond
+)
+
+// udpSocket is real UDP, with batches and offloads. It has one lane per address
+// family.
+type udpSocket struct {
+	bind conn.Bind
+	num  uint16
+
+	mu         sync.Mutex // guards the fields below
+	fns        []conn.ReceiveFunc
+	generation uint64
+	mark       uint32
+	err        error // why there are no receive functions
+	closed     bool
+	renewing   chan struct{} // closed at the end of the renewal in progress; nil: none
+}
+
+// openReal opens UDP on port for every address family that the kernel has. The
+// error is syscall.EADDRINUSE if the port is taken.
+func openReal(port uint16, newBind func() conn.Bind) (socket, error) {
+	s := &udpSocket{bind: newBind()}
+	fns, num, err := s.bind.Open(port)
+	if err != nil {
+		return nil, err
+	}
+	s.fns, s.num, s.generation = fns, num, 1
+	return s, nil
+}
+
+func (s *udpSocket) receiver(lane int) (conn.ReceiveFunc, uint64, error) {
+	s.lockIdle()
+	defer s.mu.Unlock()
+	switch {
+	case s.closed:
+		return nil, 0, net.ErrClosed
+	case s.err != nil:
+		return nil, 0, s.err
+	case lane >= len(s.fns):
+		return nil, 0, fmt.Errorf("udp port %d: address family went away", s.num)
+	}
+	return s.fns[lane], s.generation, nil
+}
+
+// lockIdle locks s.mu while no renewal is in progress.
+func (s *udpSocket) lockIdle() {
+	for {
+		s.mu.Lock()
+		busy := s.renewing
+		if busy == nil {
+			return
+		}
+		s.mu.Unlock()
+		<-busy
+	}
+}
+
+func (s *udpSocket) lanes() int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return len(s.fns)
+}
+
+// renew closes and opens the bind on the same port. Another process may take the port in between (it
+// can be in the ephemeral range), so renew tries for two seconds.
+func (s *udpSocket) renew() error {
+	s.lockIdle()
+	if s.closed {
+		s.mu.Unlock()
+		return net.ErrClosed
+	}
+	busy := make(chan struct{})
+	s.renewing = busy
+	s.mu.Unlock()
+
+	closeErr := s.bind.Close()
+	fns, err := s.reopen()
+
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.fns = fns
+	s.generation++
+	if s.err = err; err != nil {
+		s.err = fmt.Errorf("reopen udp port %d: %w", s.num, err)
+	} else if s.mark != 0 {
+		s.err = s.bind.SetMark(s.mark)
+	}
+	s.renewing = nil
+	close(busy)
+	return errors.Join(closeErr, s.err)
+}
+
+func (s *udpSocket) reopen() (fns []conn.ReceiveFunc, err error) {
+	for try := range reopenTries {
+		if try > 0 {
+			<-time.After(reopenPause)
+		}
+		fns, _, err = s.bind.Open(s.num)
+		if !errors.Is(err, syscall.EADDRINUSE) {
+			break
+		}
+	}
+	return fns, err
+}
+
+func (*udpSocket) endpoint(to netip.AddrPort) conn.Endpoint {
+	return udp.EndpointOf(to)
+}
+
+// back leaves the source to the kernel where it picks the same anyway: then packets
+// follow the routes of the host at once.
+func (*udpSocket) back(from conn.Endpoint) conn.Endpoint {
+	if e, ok := from.(*udp.Endpoint); ok && e.SrcIP().IsValid() && e.SrcIP() == udp.SourceTo(e.AddrPort()) {
+		return udp.EndpointOf(e.AddrPort())
+	}
+	return from
+}
+
+func (s *udpSocket) sendWhole(b []byte, to conn.Endpoint) error {
+	if w, ok := s.bind.(interface {
+		SendWhole([]byte, conn.Endpoint) error
+	}); ok {
+		return w.SendWhole(b, to)
+	}
+	return s.bind.Send([][]byte{b}, to)
+}
+
+func (s *udpSocket) send(bufs [][]byte, to conn.Endpoint) error { return sendControl(s, bufs, to) }
+
+// sendControl implements socket.send.
+func sendControl(s socket, bufs [][]byte, to conn.Endpoint) error {
+	r, err := s.write(bufs, to, udp.Options{Class: udp.Control})
+	if err == nil && r.Taken < len(bufs) {
+		return udp.ErrFull
+	}
+	return err
+}
+
+func (s *udpSocket) write(bufs [][]byte, to conn.Endpoint, o udp.Options) (udp.Result, error) {
+	if b, ok := s.bind.(*udp.Bind); ok {
+		return b.Write(bufs, to, o)
+	}
+	return udp.All(len(bufs), s.bind.Send(bufs, to))
+}
+
+func (s *udpSocket) wait(to conn.Endpoint, flow uint64) {
+	if b, ok := s.bind.(*udp.Bind); ok {
+		b.WaitFlow(to, flow)
+	}
+}
+
+func (s *udpSocket) counters() udp.Counters {
+	if b, ok := s.bind.(*udp.Bind); ok {
+		return b.Counters()
+	}
+	return udp.Counters{}
+}
+
+func (s *udpSocket) setMark(mark uint32) error {
+	s.lockIdle()
+	defer s.mu.Unlock()
+	s.mark = mark
+	return s.bind.SetMark(mark)
+}
+
+func (s *udpSocket) batchSize() int { return s.bind.BatchSize() }
+
+func (s *udpSocket) port() uint16 { return s.num }
+
+func (s *udpSocket) close() error {
+	s.lockIdle()
+	defer s.mu.Unlock()
+	if s.closed {
+		return nil
+	}
+	s.closed = true
+	return s.bind.Close()
+}
+
+// packetSocket is any net.PacketConn, as the in-memory network of a simulation. One
+// lane, one packet at a time.
+type packetSocket struct {
+	pc  net.PacketConn
+	num uint16
+
+	mu      sync.Mutex // guards the fields below
+	current *packetReader
+	number  uint64
+	closed  bool
+}
+
+func newPacketSocket(pc net.PacketConn) (*packetSocket, error) {
+	local := netAddrPort(pc.LocalAddr())
+	if local.Port() == 0 {
+		return nil, errors.Join(fmt.Errorf("packet connection has no port: %v", pc.LocalAddr()), pc.Close())
+	}
+	s := &packetSocket{pc: pc, num: local.Port(), number: 1}
+	s.current = &packetReader{socket: s, stop: make(chan struct{})}
+	return s, nil
+}
+
+// packetReader is one generation of a packetSocket. Only one goroutine reads at
+// a time, over all generations: the one that holds the lane.
+type packetReader struct {
+	socket  *packetSocket
+	stop    chan struct{} // closed by renew
+	started bool
+}
+
+func (r *packetReader) stopped() bool {
+	select {
+	case <-r.stop:
+		return true
+	default:
+		return false
+	}
+}
+
+func (r *packetReader) receive(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
+	if !r.started {
+		// Clear the deadline that stopped the previous generation. renew marks a reader stopped before
+		// it sets a deadline, so none is lost.
+		if err := r.socket.pc.SetReadDeadline(time.Time{}); err != nil {
+			return 0, err
+		}
+		r.started = true
+	}
+	if r.stopped() {
+		return 0, net.ErrClosed
+	}
+	n, from, err := r.socket.pc.ReadFrom(bufs[0])
+	if err != nil {
+		if r.stopped() {
+			return 0, net.ErrClosed
+		}
+		return 0, err
+	}
+	sizes[0] = n
+	eps[0] = r.socket.endpoint(netAddrPort(from))
+	return 1, nil
+}
+
+func (s *packetSocket) receiver(lane int) (conn.ReceiveFunc, uint64, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed || lane > 0 {
+		return nil, 0, net.ErrClosed
+	}
+	return s.current.receive, s.number, nil
+}
+
+func (*packetSocket) lanes() int { return 1 }
+
+func (s *packetSocket) renew() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
+		return net.ErrClosed
+	}
+	close(s.current.stop)
+	s.current = &packetReader{socket: s, stop: make(chan struct{})}
+	s.number++
+	return s.pc.SetReadDeadline(time.Unix(1, 0))
+}
+
+func (*packetSocket) endpoint(to netip.AddrPort) conn.Endpoint {
+	return &packetEndpoint{addr: to, udp: net.UDPAddrFromAddrPort(to)}
+}
+
+func (*packetSocket) back(from conn.Endpoint) conn.Endpoint { return from }
+
+func (s *packetSocket) sendWhole(b []byte, to conn.Endpoint) error { return s.send([][]byte{b}, to) }
+
+func (s *packetSocket) send(bufs [][]byte, to conn.Endpoint) error {
+	e, ok := to.(*packetEndpoint)
+	if !ok {
+		return conn.ErrWrongEndpointType
+	}
+	for _, b := range bufs {
+		if _, err := s.pc.WriteTo(b, e.udp); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (s *packetSocket) write(bufs [][]byte, to conn.Endpoint, _ udp.Options) (udp.Result, error) {
+	return udp.All(len(bufs), s.send(bufs, to))
+}
+
+func (*packetSocket) wait(conn.Endpoint, uint64) {}
+
+func (*packetSocket) counters() udp.Counters { return udp.Counters{} }
+
+func (*packetSocket) setMark(uint32) error { return nil }
+
+func (*packetSocket) batchSize() int { return 1 }
+
+func (s *packetSocket) port() uint16 { return s.num }
+
+func (s *packetSocket) close() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.closed {
+		return nil
+	}
+	s.closed = true
+	return s.pc.Close()
+}
+
+// packetEndpoint is an address of a packetSocket. Immutable.
+type packetEndpoint struct {
+	addr netip.AddrPort
+	udp  *net.UDPAddr
+}
+
+func (*packetEndpoint) ClearSrc()             {}
+func (*packetEndpoint) SrcToString() string   { return "" }
+func (e *packetEndpoint) DstToString() string { return e.addr.String() }
+func (e *packetEndpoint) DstToBytes() []byte  { return addrPortBytes(e.addr) }
+func (e *packetEndpoint) DstIP() netip.Addr   { return e.addr.Addr() }
+func (*packetEndpoint) SrcIP() netip.Addr     { return netip.Addr{} }
+
+// addrPortBytes is what WireGuard's cookies are bound to.
+func addrPortBytes(a netip.AddrPort) []byte {
+	b, _ := a.MarshalBinary() // never fails
+	return b
+}
+
+// netAddrPort converts an address of package net. The result is unmapped and
+// not valid if there is no address in a.
+func netAddrPort(a net.Addr) netip.AddrPort {
+	if u, ok := a.(*net.UDPAddr); ok {
+		return unmap(u.AddrPort())
+	}
+	if a == nil {
+		return netip.AddrPort{}
+	}
+	ap, err := netip.ParseAddrPort(a.String())
+	if err != nil {
+		return netip.AddrPort{}
+	}
+	return unmap(ap)
+}
+
+// unmap turns an IPv4-mapped IPv6 address into the IPv4 address that it is.
+func unmap(a netip.AddrPort) netip.AddrPort {
+	return netip.AddrPortFrom(a.Addr().Unmap(), a.Port())
+}

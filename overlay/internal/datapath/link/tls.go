@@ -1,0 +1,169 @@
+package link
+
+import (
+	"context"
+	"net"
+	"net/netip"
+	"sync"
+
+	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+)
+
+// tlsEndpoint is the endpoint at the other end of a TLS connection or of a second port. Immutable.
+type tlsEndpoint struct{ addr netip.AddrPort }
+
+func (*tlsEndpoint) ClearSrc()             {}
+func (*tlsEndpoint) SrcToString() string   { return "" }
+func (*tlsEndpoint) SrcIP() netip.Addr     { return netip.Addr{} }
+func (e *tlsEndpoint) DstToString() string { return e.addr.String() }
+func (e *tlsEndpoint) DstToBytes() []byte  { return addrPortBytes(e.addr) }
+func (e *tlsEndpoint) DstIP() netip.Addr   { return e.addr.Addr() }
+
+// TLSPath returns the path over TLS to a gateway that listens at an address; the zero value if this Port
+// has TLS off. The connection is dialled on first use.
+func (p *Port) TLSPath(server netip.AddrPort) via.Path {
+	if p.tunnels == nil {
+		return via.Path{}
+	}
+	return p.tunnels.To(server)
+}
+
+// HasTLS reports whether paths over TLS are enabled.
+func (p *Port) HasTLS() bool { return p.tunnels != nil }
+
+// Remote is the remote address of a path over TLS or from a second port; the zero value if unknown.
+func (p *Port) Remote(way via.Path) netip.AddrPort {
+	if p.tunnels == nil || way.IsSecondPort() {
+		return p.secondPorts.find(way).remote
+	}
+	return p.tunnels.End(way)
+}
+
+// ServeTLS accepts TLS connections of other gateways until ctx ends, and closes the listener.
+func (p *Port) ServeTLS(ctx context.Context, listener net.Listener) error {
+	return p.tunnels.Serve(ctx, listener)
+}
+
+// tagged reports whether a datagram that is not WireGuard's has the tag of the mesh.
+func (p *Port) tagged(b []byte) bool {
+	switch {
+	case len(b) < headerLen || isWireGuard(b):
+		return false
+	case b[0] == typeRelay:
+		return len(b) > relayAt && p.tags.holds(b[:relayAt])
+	default:
+		return p.tags.holds(b)
+	}
+}
+
+// inboxLength is how many datagrams wait for the reader. Then the connections wait.
+const inboxLength = 256
+
+// inbox is a lane for what does not come from the socket.
+type inbox struct {
+	lane  int // its number
+	queue chan delivery
+	held  delivery // begins the next batch, if b is set; used by the holder of the lane
+
+	mu         sync.Mutex // guards the fields below
+	stop       chan struct{}
+	generation uint64
+	closed     bool
+	ended      chan struct{} // closed by close
+}
+
+// delivery is a datagram; its memory is from deliveries.
+type delivery struct {
+	b    *[]byte
+	from *tlsEndpoint
+}
+
+var deliveries = sync.Pool{New: func() any { return new([]byte) }}
+
+func newInbox(lane int) *inbox {
+	return &inbox{lane: lane, queue: make(chan delivery, inboxLength), stop: make(chan struct{}), generation: 1, ended: make(chan struct{})}
+}
+
+// put queues a datagram, and waits if there are too many.
+func (i *inbox) put(b []byte, from via.Path) {
+	d := delivery{deliveries.Get().(*[]byte), &tlsEndpoint{from.Name()}}
+	*d.b = append((*d.b)[:0], b...)
+	select {
+	case i.queue <- d:
+	case <-i.ended:
+	}
+}
+
+// receiver is that of a socket.
+func (i *inbox) receiver() (conn.ReceiveFunc, uint64, error) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.closed {
+		return nil, 0, net.ErrClosed
+	}
+	stop := i.stop
+	return func(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
+		select {
+		case <-stop:
+			return 0, net.ErrClosed
+		default:
+		}
+		if d := i.held; d.b != nil {
+			i.held = delivery{}
+			return i.fill(d, bufs, sizes, eps), nil
+		}
+		select {
+		case <-stop:
+			return 0, net.ErrClosed
+		case d := <-i.queue:
+			return i.fill(d, bufs, sizes, eps), nil
+		}
+	}, i.generation, nil
+}
+
+// fill hands out a datagram and those behind it. One that is too long for the first buffer is
+// handed out with the size zero, as what is not for the reader. One that is too long for a later buffer is held.
+func (i *inbox) fill(d delivery, bufs [][]byte, sizes []int, eps []conn.Endpoint) int {
+	for n := 0; ; {
+		sizes[n], eps[n] = 0, d.from
+		if len(*d.b) <= len(bufs[n]) {
+			sizes[n] = copy(bufs[n], *d.b)
+		}
+		deliveries.Put(d.b)
+		if n++; n == len(bufs) {
+			return n
+		}
+		select {
+		case d = <-i.queue:
+			if len(*d.b) > len(bufs[n]) {
+				i.held = d
+				return n
+			}
+		default:
+			return n
+		}
+	}
+}
+
+// renew ends the receivers so far.
+func (i *inbox) renew() {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if !i.closed {
+		close(i.stop)
+		i.stop = make(chan struct{})
+		i.generation++
+	}
+}
+
+func (i *inbox) close() {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if !i.closed {
+		i.closed = true
+		close(i.stop)
+		close(i.ended)
+	}
+}

@@ -1,0 +1,67 @@
+package link
+
+import (
+	"sync/atomic"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+)
+
+// use is what the traffic to a peer says about its path: that it is in use, and that its MTU matters.
+type use struct {
+	any, long atomic.Bool   // reported; not again until they are read
+	longs     atomic.Uint32 // times that long was reported
+}
+
+// longPacket is the least length of packets for which the MTU of a path matters, in bytes:
+// the smallest that paths are measured for, 1,024, in WireGuard.
+const longPacket = 1024 + 32
+
+// Users are called for packets to a peer, by the sending goroutine. They must not block.
+type Users struct {
+	// Any is called for the first packet after each probe.
+	Any func(trust.GatewayID)
+	// Long is called for the first long packet after each call of Port.Long.
+	Long func(trust.GatewayID)
+}
+
+// OnUse sets the callbacks.
+func (p *Port) OnUse(u Users) { p.users.Store(&u) }
+
+// Sent notes that packets of up to so many bytes went to the peer. It is for a device that
+// does not send through the Bind.
+func (e *Endpoint) Sent(longest int) {
+	u, users := &e.use, e.port.users.Load()
+	if !u.any.Load() && !u.any.Swap(true) && users != nil {
+		users.Any(e.peer)
+	}
+	if longest >= longPacket && !u.long.Load() && !u.long.Swap(true) {
+		u.longs.Add(1)
+		if users != nil {
+			users.Long(e.peer)
+		}
+	}
+}
+
+// Long returns a counter that changes if long packets were sent to a peer since the last call. Safe
+// for concurrent use.
+func (p *Port) Long(peer trust.GatewayID) uint32 {
+	pe := p.peer(peer)
+	if pe == nil {
+		return 0
+	}
+	defer pe.endpoint.use.long.Store(false)
+	return pe.endpoint.use.longs.Load()
+}
+
+// keepalive is the NAT keepalive of RFC 3948, section 2.3.
+const keepalive = 0xFF
+
+// SendKeepalive sends a one-byte NAT keepalive to a validated address. It gets no reply, and keeps NAT
+// mappings and firewall state alive. Safe for concurrent use.
+func (p *Port) SendKeepalive(to via.Path) {
+	pk := packets.Get().(*packet)
+	defer packets.Put(pk)
+	pk.data[0] = keepalive
+	_ = p.write(pk, pk.data[:1], p.sources.to(p.sock, to.Name()), nil) // counted
+}

@@ -1,0 +1,185 @@
+package netstack
+
+import (
+	"net/netip"
+	"os"
+	"sync/atomic"
+
+	"golang.zx2c4.com/wireguard/tun"
+	"gvisor.dev/gvisor/pkg/buffer"
+	"gvisor.dev/gvisor/pkg/tcpip/checksum"
+	"gvisor.dev/gvisor/pkg/tcpip/header"
+	"gvisor.dev/gvisor/pkg/tcpip/link/channel"
+	"gvisor.dev/gvisor/pkg/tcpip/stack"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+)
+
+const (
+	// linkQueue is how many packets, of up to maxPacket bytes each, may wait for the WireGuard device.
+	linkQueue = 4096
+	// linkBatch is how many packets the device takes at once.
+	linkBatch = 128
+	// maxPacket is the size of the largest IP packet (RFC 791), before GSO and after GRO.
+	maxPacket = 65535
+)
+
+// link is the interface of the stack as gVisor sees it: a queue of outgoing packets, with segmentation offload.
+type link struct {
+	*channel.Endpoint
+	queued loop.Trigger
+	idle   atomic.Bool    // the device has sent what it took, and waits
+	events chan tun.Event // never used, closed with the stack
+}
+
+func newLink(mtu int) *link {
+	l := &link{Endpoint: channel.New(linkQueue, uint32(mtu), ""), queued: loop.NewTrigger(), events: make(chan tun.Event)} //nolint:gosec // an MTU
+	l.SupportedGSOKind = stack.HostGSOSupported
+	l.AddNotify(l)
+	return l
+}
+
+// GSOMaxSize implements stack.GSOEndpoint.
+func (*link) GSOMaxSize() uint32 { return maxPacket }
+
+// WriteNotify is called by gVisor when there is a packet to send.
+func (l *link) WriteNotify() { l.queued.Fire() }
+
+func (l *link) flushed() bool { return l.NumQueued() == 0 && l.idle.Load() }
+
+// stackDevice is the stack as the WireGuard device sees it: a tun.Device.
+type stackDevice struct {
+	s          *Stack
+	segmenter  segmenter // used by Read only
+	zeroWindow zeroWindowFix
+}
+
+// Read hands over what the stack sends. One goroutine calls it.
+func (d *stackDevice) Read(bufs [][]byte, sizes []int, offset int) (int, error) {
+	for {
+		if n := d.take(bufs, sizes, offset); n > 0 {
+			return n, nil
+		}
+		d.s.link.idle.Store(true)
+		select {
+		case <-d.s.link.queued:
+			d.s.link.idle.Store(false)
+		case <-d.s.closed:
+			return 0, os.ErrClosed
+		}
+	}
+}
+
+// take returns how many packets there were, without waiting for one.
+func (d *stackDevice) take(bufs [][]byte, sizes []int, offset int) (n int) {
+	for n < len(bufs) {
+		if d.segmenter.more() {
+			if sizes[n] = d.segmenter.next(bufs[n][offset:]); sizes[n] > 0 {
+				d.s.acl.sent(bufs[n][offset:][:sizes[n]])
+				n++
+			}
+			continue
+		}
+		pkt := d.s.link.Read()
+		if pkt == nil {
+			break
+		}
+		if to := netipAddr(pkt.Network().DestinationAddress()); d.s.local.Load().contains(to) {
+			d.s.inject(pkt.ToBuffer(), to.Is4(), true) // loopback
+			pkt.DecRef()
+			continue
+		}
+		d.segmenter.begin(pkt)
+	}
+	return n
+}
+
+// Write gives the stack what came from peers, and may change it. It drops what is not for a local address.
+func (d *stackDevice) Write(bufs [][]byte, offset int) (int, error) {
+	if isDone(d.s.closed) {
+		return 0, os.ErrClosed
+	}
+	local := d.s.local.Load()
+	for rest := bufs; len(rest) > 0; {
+		b, n := rest[0][offset:], 1
+		if flow, transport, later := dissect(b); local.accepts(flow, transport, later) && d.s.acl.admits(b) {
+			v4 := flow.To.Is4()
+			if flow.Protocol == policy.ICMPv6 && !later {
+				generalizeUnreachable(transport)
+			}
+			if ack := d.zeroWindow.acknowledgement(b); ack != nil {
+				d.s.inject(buffer.MakeWithData(ack), v4, false)
+			}
+			var packet buffer.Buffer
+			packet, n = coalesce(rest, offset)
+			d.s.inject(packet, v4, n > 1)
+		}
+		rest = rest[n:]
+	}
+	return len(bufs), nil
+}
+
+// accepts reports whether a packet from a peer is for this stack, and does not claim to be from it. Only an
+// address in use answers a ping.
+func (l *localAddresses) accepts(flow policy.Flow, transport []byte, later bool) bool {
+	if !l.contains(flow.To) || l.inUse(flow.From) {
+		return false
+	}
+	ping := !later && len(transport) > 0 && (flow.Protocol == policy.ICMP && transport[0] == byte(header.ICMPv4Echo) ||
+		flow.Protocol == policy.ICMPv6 && transport[0] == byte(header.ICMPv6EchoRequest))
+	return !ping || l.inUse(flow.To)
+}
+
+// generalizeUnreachable turns an ICMPv6 "destination unreachable" that gVisor would ignore into "no route"
+// (handleICMP in pkg/tcpip/network/ipv6). A dial to a host that is off would else wait for its timeout.
+func generalizeUnreachable(message header.ICMPv6) {
+	if len(message) >= header.ICMPv6MinimumSize && message.Type() == header.ICMPv6DstUnreachable && message.Code() != header.ICMPv6PortUnreachable {
+		message.SetChecksum(checksum.Combine(message.Checksum(), uint16(message.Code()))) // RFC 1624
+		message.SetCode(header.ICMPv6NetworkUnreachable)
+	}
+}
+
+// inject gives an IP packet to gVisor, which does not verify the checksums of a verified one. The path through the
+// interface could only say that for all packets.
+func (s *Stack) inject(packet buffer.Buffer, v4, verified bool) {
+	pkt := stack.NewPacketBuffer(stack.PacketBufferOptions{Payload: packet})
+	pkt.RXChecksumValidated = verified
+	if v4 {
+		s.ipv4.HandlePacket(pkt)
+	} else {
+		s.ipv6.HandlePacket(pkt)
+	}
+	pkt.DecRef()
+	s.stepper.step()
+}
+
+// tcpPacket returns an IP packet with a TCP segment that has flags and nothing else, without checksums.
+func tcpPacket(from, to netip.AddrPort, flags header.TCPFlags) []byte {
+	segment := make(header.TCP, header.TCPMinimumSize)
+	segment.Encode(&header.TCPFields{SrcPort: from.Port(), DstPort: to.Port(), DataOffset: header.TCPMinimumSize, Flags: flags})
+	if to.Addr().Is4() {
+		ip := make(header.IPv4, header.IPv4MinimumSize)
+		ip.Encode(&header.IPv4Fields{
+			TotalLength: header.IPv4MinimumSize + header.TCPMinimumSize, TTL: 1, Protocol: uint8(header.TCPProtocolNumber),
+			SrcAddr: stackAddr(from.Addr()), DstAddr: stackAddr(to.Addr()),
+		})
+		ip.SetChecksum(^ip.CalculateChecksum())
+		return append(ip, segment...)
+	}
+	ip := make(header.IPv6, header.IPv6MinimumSize)
+	ip.Encode(&header.IPv6Fields{
+		PayloadLength: header.TCPMinimumSize, HopLimit: 1, TransportProtocol: header.TCPProtocolNumber,
+		SrcAddr: stackAddr(from.Addr()), DstAddr: stackAddr(to.Addr()),
+	})
+	return append(ip, segment...)
+}
+
+func (d *stackDevice) File() *os.File           { return nil }
+func (d *stackDevice) MTU() (int, error)        { return int(d.s.link.MTU()), nil }
+func (d *stackDevice) Name() (string, error)    { return "netstack", nil }
+func (d *stackDevice) Events() <-chan tun.Event { return d.s.link.events }
+func (d *stackDevice) BatchSize() int           { return linkBatch }
+
+// Close is called once, by the WireGuard device.
+func (d *stackDevice) Close() error { return d.s.close() }

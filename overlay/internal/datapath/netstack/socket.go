@@ -1,0 +1,175 @@
+package netstack
+
+import (
+	"errors"
+	"net"
+	"os"
+	"sync/atomic"
+	"time"
+
+	"gvisor.dev/gvisor/pkg/tcpip"
+	"gvisor.dev/gvisor/pkg/waiter"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+)
+
+// socket is what connections and listeners have in common: blocking calls with deadlines on a non-blocking
+// endpoint of gVisor, and the errors of package net. gVisor's own adapter (gonet) turns errors into strings,
+// loses the addresses of a connection that ended, and interleaves concurrent writes.
+type socket struct {
+	stack         *Stack
+	ep            tcpip.Endpoint
+	network       string
+	local, remote net.Addr // remote is nil if it is not connected
+
+	reading, writing direction
+	events           waiter.Entry
+	closing          atomic.Bool
+	closed           chan struct{}
+}
+
+// direction is the reading or the writing half of a socket.
+type direction struct {
+	turn     chan struct{} // a mutex that a testing/synctest bubble can wait for
+	ready    loop.Trigger
+	deadline deadline
+}
+
+// errWouldBlock is returned by a try of socket.await.
+var errWouldBlock = errors.New("operation would block")
+
+func (s *Stack) newSocket(ep tcpip.Endpoint, network string, local, remote net.Addr) *socket {
+	return &socket{
+		stack: s, ep: ep, network: network, local: local, remote: remote, closed: make(chan struct{}),
+		reading: direction{turn: make(chan struct{}, 1), ready: loop.NewTrigger()},
+		writing: direction{turn: make(chan struct{}, 1), ready: loop.NewTrigger()},
+	}
+}
+
+// watch passes the events of the endpoint to listener, which must call NotifyEvent. The queue ends with the endpoint.
+func (c *socket) watch(queue *waiter.Queue, listener waiter.EventListener) {
+	c.events.Init(listener, waiter.ReadableEvents|waiter.WritableEvents|waiter.EventErr|waiter.EventHUp)
+	queue.EventRegister(&c.events)
+}
+
+// NotifyEvent implements waiter.EventListener.
+func (c *socket) NotifyEvent(events waiter.EventMask) {
+	if events&^waiter.WritableEvents != 0 {
+		c.reading.ready.Fire()
+	}
+	if events&^waiter.ReadableEvents != 0 {
+		c.writing.ready.Fire()
+	}
+}
+
+// await repeats try while it returns errWouldBlock. One call at a time runs in each direction.
+func (c *socket) await(d *direction, try func() error) error {
+	d.turn <- struct{}{} // its holder ends for the same reasons as this call
+	defer func() { <-d.turn }()
+	for {
+		expired := d.deadline.done()
+		if err := c.closedError(); err != nil {
+			return err
+		}
+		if isDone(expired) {
+			return os.ErrDeadlineExceeded
+		}
+		switch err := try(); {
+		case err == nil:
+			return nil
+		case !errors.Is(err, errWouldBlock) && c.closedError() == nil:
+			return err
+		}
+		select {
+		case <-d.ready:
+		case <-expired:
+		case <-c.closed:
+		case <-c.stack.closing:
+		}
+	}
+}
+
+// result converts the error of a call of gVisor for await.
+func result(call string, err tcpip.Error) error {
+	if _, blocks := err.(*tcpip.ErrWouldBlock); blocks {
+		return errWouldBlock
+	}
+	return syscallError(call, err)
+}
+
+func (c *socket) closedError() error {
+	switch {
+	case c.closing.Load():
+		return net.ErrClosed
+	case isDone(c.stack.closing):
+		return ErrClosed
+	}
+	return nil
+}
+
+// opError wraps an error as package net does; nil stays nil.
+func (c *socket) opError(op string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return &net.OpError{Op: op, Net: c.network, Source: c.local, Addr: c.remote, Err: err}
+}
+
+// close wakes the calls that wait and runs release, the first time.
+func (c *socket) close(release func()) error {
+	if c.closing.Swap(true) {
+		return c.opError("close", net.ErrClosed)
+	}
+	close(c.closed)
+	c.reading.deadline.set(time.Time{})
+	c.writing.deadline.set(time.Time{})
+	release()
+	return nil
+}
+
+// set changes an option of a socket that is open.
+func (c *socket) set(change func()) error {
+	if err := c.closedError(); err != nil {
+		return c.opError("set", err)
+	}
+	change()
+	return nil
+}
+
+// conn has the methods that *net.TCPConn and *net.UDPConn share.
+type conn struct{ *socket }
+
+func (c conn) LocalAddr() net.Addr  { return c.local }
+func (c conn) RemoteAddr() net.Addr { return c.remote }
+
+func (c conn) SetDeadline(t time.Time) error {
+	return c.set(func() {
+		c.reading.deadline.set(t)
+		c.writing.deadline.set(t)
+	})
+}
+
+func (c conn) SetReadDeadline(t time.Time) error  { return c.set(func() { c.reading.deadline.set(t) }) }
+func (c conn) SetWriteDeadline(t time.Time) error { return c.set(func() { c.writing.deadline.set(t) }) }
+
+func (c conn) SetReadBuffer(bytes int) error {
+	return c.set(func() {
+		least, _ := c.ep.SocketOptions().ReceiveBufferLimits()
+		c.ep.SocketOptions().SetReceiveBufferSize(bufferSize(bytes, least), true)
+	})
+}
+
+func (c conn) SetWriteBuffer(bytes int) error {
+	return c.set(func() {
+		least, _ := c.ep.SocketOptions().SendBufferLimits()
+		c.ep.SocketOptions().SetSendBufferSize(bufferSize(bytes, least), true)
+	})
+}
+
+// bufferSize doubles and limits a requested size as Linux does (SO_RCVBUF in socket(7)).
+func bufferSize(bytes int, least int64) int64 {
+	if bytes < 0 || bytes > maxBuffer/2 {
+		return maxBuffer
+	}
+	return max(2*int64(bytes), least)
+}

@@ -1,0 +1,190 @@
+// Package netstack is a userspace TCP/IP stack (gVisor) behind a WireGuard device, for
+// programs that join a mesh without privileges. Programs get sockets that behave like those of
+// package net; the device gets a tun.Device; the mesh's ACL is enforced between the two.
+//
+// Paths in comments that begin with pkg/ are gVisor's.
+package netstack
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.zx2c4.com/wireguard/tun"
+	"gvisor.dev/gvisor/pkg/tcpip"
+	"gvisor.dev/gvisor/pkg/tcpip/header"
+	"gvisor.dev/gvisor/pkg/tcpip/network/ipv4"
+	"gvisor.dev/gvisor/pkg/tcpip/network/ipv6"
+	"gvisor.dev/gvisor/pkg/tcpip/stack"
+	"gvisor.dev/gvisor/pkg/tcpip/transport/icmp"
+	"gvisor.dev/gvisor/pkg/tcpip/transport/tcp"
+	"gvisor.dev/gvisor/pkg/tcpip/transport/udp"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+)
+
+const (
+	// nic is the only interface of the stack.
+	nic tcpip.NICID = 1
+	// windowScale is the TCP window scale (RFC 7323) that results from maxBuffer.
+	windowScale = 8
+	// maxBuffer is what the send and the receive buffer of a connection may grow to, 16 MiB. gVisor
+	// offers half of it as its window: 440 Mbit/s at a round trip of 150 ms.
+	maxBuffer = math.MaxUint16 << windowScale
+	// timeWait replaces gVisor's 60 s, for which it keeps the whole endpoint of 7 kB. It is long enough
+	// to acknowledge a repeated FIN. Timestamps (RFC 7323, section 5) reject older duplicates.
+	timeWait = 3 * time.Second
+)
+
+// Stack is a network stack inside of this process, with TCP and UDP over IPv4 and IPv6. It answers
+// ICMP echo requests. It reaches only what the peers of its device reach, and nothing on this host
+// reaches it. Safe for concurrent use; everything that it handed out is closed with the device.
+//
+// It uses gVisor directly. The wrapper that comes with wireguard-go cannot change its addresses, and
+// panics when it is closed while it sends.
+type Stack struct {
+	stack      *stack.Stack
+	link       *link
+	ipv4, ipv6 stack.NetworkEndpoint
+	acl        acl
+	stepper    *stepper // nil outside of a testing/synctest bubble
+
+	closing     chan struct{} // closed when the sockets end; packets still flow
+	closed      chan struct{} // closed with the device
+	shutdown    sync.Once
+	undelivered error // result of Shutdown
+
+	// opening is held for reading while an endpoint is made, and for writing
+	// to close closing: what is made after that would never end.
+	opening sync.RWMutex
+
+	addressing sync.Mutex // held while local is replaced
+	local      atomic.Pointer[localAddresses]
+
+	lan atomic.Pointer[lanProxy] // nil: none
+
+	mu        sync.Mutex                  // guards the rest; gVisor is not called under it
+	conns     map[tcpip.Endpoint]*tcpConn // open, or closed and still sending
+	listeners map[*tcpListener]struct{}
+}
+
+// ErrClosed is returned by a closed stack and its sockets. It also matches net.ErrClosed.
+var ErrClosed = loop.ErrClosed
+
+// New returns a stack with an MTU in bytes and with addresses as in SetAddresses.
+// Closing its TUN closes it.
+func New(mtu int, addresses []netip.Addr) (*Stack, error) {
+	s := &Stack{
+		stack: stack.New(stack.Options{
+			NetworkProtocols:   []stack.NetworkProtocolFactory{ipv4.NewProtocol, ipv6.NewProtocol},
+			TransportProtocols: []stack.TransportProtocolFactory{tcp.NewProtocol, udp.NewProtocol, icmp.NewProtocol4, icmp.NewProtocol6},
+		}),
+		link:      newLink(mtu),
+		closing:   make(chan struct{}),
+		closed:    make(chan struct{}),
+		conns:     make(map[tcpip.Endpoint]*tcpConn),
+		listeners: make(map[*tcpListener]struct{}),
+	}
+	s.local.Store(newLocalAddresses(nil, nil, nil))
+	s.stepper = startStepper(s.stack)
+	if err := s.configure(); err != nil {
+		return nil, errors.Join(fmt.Errorf("configure: %w", errno(err)), s.close())
+	}
+	if err := s.SetAddresses(addresses); err != nil {
+		return nil, errors.Join(err, s.close())
+	}
+	return s, nil
+}
+
+func (s *Stack) configure() (err tcpip.Error) {
+	for _, option := range []tcpip.SettableTransportProtocolOption{
+		new(tcpip.TCPSACKEnabled(true)),
+		// No RACK: gVisor's loses a quarter of the throughput at a bottleneck (TestBottleneckIsFilled), and much CPU time.
+		new(tcpip.TCPRecovery(0)),
+		new(tcpip.TCPTimeWaitTimeoutOption(timeWait)),
+		&tcpip.TCPSendBufferSizeRangeOption{Min: tcp.MinBufferSize, Default: tcp.DefaultSendBufferSize, Max: maxBuffer},
+		&tcpip.TCPReceiveBufferSizeRangeOption{Min: tcp.MinBufferSize, Default: tcp.DefaultReceiveBufferSize, Max: maxBuffer},
+	} {
+		if err := s.stack.SetTransportProtocolOption(tcp.ProtocolNumber, option); err != nil {
+			return err
+		}
+	}
+	if err := s.stack.SetOption(stack.TCPInvalidRateLimitOption(firstProbePause / 2)); err != nil {
+		return err
+	}
+	s.stack.SetTransportProtocolHandler(tcp.ProtocolNumber, s.unclaimedTCP)
+	s.stack.SetTransportProtocolHandler(udp.ProtocolNumber, s.unclaimedUDP)
+	if err := s.stack.CreateNIC(nic, s.link); err != nil {
+		return err
+	}
+	// gVisor takes any address for its own. localAddresses decides which packets it sees.
+	if err := s.stack.SetPromiscuousMode(nic, true); err != nil {
+		return err
+	}
+	if err := s.stack.SetSpoofing(nic, true); err != nil {
+		return err
+	}
+	s.SetRouteMTUs(nil)
+	if s.ipv4, err = s.stack.GetNetworkEndpoint(nic, ipv4.ProtocolNumber); err != nil {
+		return err
+	}
+	s.ipv6, err = s.stack.GetNetworkEndpoint(nic, ipv6.ProtocolNumber)
+	return err
+}
+
+// TUN returns the link of the stack, for one WireGuard device.
+func (s *Stack) TUN() tun.Device { return &stackDevice{s: s} }
+
+// SetRouteMTUs sets the MTU of the routes whose path MTU is below that of the stack. Existing connections
+// keep their segment size.
+func (s *Stack) SetRouteMTUs(mtus map[netip.Prefix]int) {
+	var routes []tcpip.Route
+	for p, mtu := range mtus {
+		to := tcpip.AddressWithPrefix{Address: stackAddr(p.Addr()), PrefixLen: p.Bits()}
+		head := header.IPv6MinimumSize // the MTU of a route is without it (Route.MTU, pkg/tcpip/stack/route.go)
+		if p.Addr().Is4() {
+			head = header.IPv4MinimumSize
+		}
+		routes = append(routes, tcpip.Route{Destination: to.Subnet(), NIC: nic, MTU: uint32(mtu - head)}) //nolint:gosec // an MTU
+	}
+	// The stack puts longer prefixes first.
+	s.stack.SetRouteTable(append(routes,
+		tcpip.Route{Destination: header.IPv4EmptySubnet, NIC: nic},
+		tcpip.Route{Destination: header.IPv6EmptySubnet, NIC: nic}))
+}
+
+// close ends all connections and waits for gVisor's goroutines. It is called once.
+func (s *Stack) close() error {
+	s.endSockets()
+	s.lan.Load().stop()
+	close(s.closed)
+	s.stepper.stop()
+	s.stack.RemoveNIC(nic) // nothing comes in any more
+	s.stack.Close()
+	s.link.Close()
+	s.stack.Wait()
+	close(s.link.events)
+	return nil
+}
+
+// endSockets makes all calls on sockets return ErrClosed, and refuses new sockets.
+func (s *Stack) endSockets() {
+	s.opening.Lock()
+	defer s.opening.Unlock()
+	if !isDone(s.closing) {
+		close(s.closing)
+	}
+}
+
+func isDone(c <-chan struct{}) bool {
+	select {
+	case <-c:
+		return true
+	default:
+		return false
+	}
+}

@@ -1,0 +1,188 @@
+package tlstunnel
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+)
+
+const (
+	// shortDatagram is the length up to which datagrams go first: probes, gossip,
+	// acknowledgements and keystrokes, not full packets.
+	shortDatagram = 300
+	// shortQueue and longQueue are how many wait for the connection: what a path of 100 ms
+	// carries at 50 Mbit/s. More would only be late.
+	shortQueue = 128
+	longQueue  = 512
+
+	bufferSize = 16 << 10 // the longest record of TLS
+)
+
+// tunnel is one TLS connection.
+type tunnel struct {
+	of   *Pool
+	path via.Path
+	end  netip.AddrPort // the address of the other end
+
+	short, long chan *[]byte
+}
+
+var datagrams = sync.Pool{New: func() any { return new([]byte) }}
+
+func newTunnel(l *Pool, way via.Path, end netip.AddrPort) *tunnel {
+	return &tunnel{of: l, path: way, end: end, short: make(chan *[]byte, shortQueue), long: make(chan *[]byte, longQueue)}
+}
+
+// push queues a datagram. Of the short ones the newest are kept, of the others the oldest.
+func (c *tunnel) push(b []byte) {
+	d := datagrams.Get().(*[]byte)
+	*d = append((*d)[:0], b...)
+	if len(b) > shortDatagram {
+		select {
+		case c.long <- d:
+		default:
+			c.of.dropped.Add(1)
+			datagrams.Put(d)
+		}
+		return
+	}
+	for {
+		select {
+		case c.short <- d:
+			return
+		default:
+		}
+		select {
+		case old := <-c.short:
+			c.of.dropped.Add(1)
+			datagrams.Put(old)
+		default:
+		}
+	}
+}
+
+// dial connects and forwards until the connection ends.
+func (c *tunnel) dial(ctx context.Context) error {
+	making, cancel := context.WithTimeout(ctx, dialTime)
+	defer cancel()
+	conn, err := (&net.Dialer{}).DialContext(making, "tcp", c.end.String())
+	if err != nil {
+		return err
+	}
+	secured := tls.Client(conn, clientConfig())
+	if err := errors.Join(secured.HandshakeContext(making), conn.SetReadDeadline(time.Now().Add(idleTime))); err != nil {
+		return errors.Join(err, conn.Close())
+	}
+	return c.pump(ctx, secured, func([]byte) bool { return true })
+}
+
+// serve is dial for an accepted connection. It becomes a return path once the client has sent a
+// datagram with the tag of the mesh.
+func (c *tunnel) serve(ctx context.Context, conn *tls.Conn) error {
+	if err := conn.SetDeadline(time.Now().Add(greetTime)); err != nil {
+		return errors.Join(err, conn.Close())
+	}
+	if err := conn.HandshakeContext(ctx); err != nil {
+		return errors.Join(err, conn.Close())
+	}
+	known := false
+	return c.pump(ctx, conn, func(b []byte) bool {
+		if !known && (c.of.cfg.Ours == nil || c.of.cfg.Ours(b)) {
+			known = true
+			c.of.mu.Lock()
+			c.of.open[c.path] = c
+			c.of.mu.Unlock()
+		}
+		return known
+	})
+}
+
+// pump reads and writes until one of them fails or ctx ends.
+func (c *tunnel) pump(ctx context.Context, conn *tls.Conn, admit func([]byte) bool) error {
+	tune(conn.NetConn())
+	ctx, stop := context.WithCancel(ctx)
+	var writer sync.WaitGroup
+	writer.Go(func() { // ends with ctx or the connection
+		defer stop()
+		c.write(ctx, conn)
+	})
+	context.AfterFunc(ctx, func() { _ = conn.NetConn().Close() }) // ends what reads and writes
+	err := c.read(conn, admit)
+	stop()
+	writer.Wait()
+	return err
+}
+
+// read hands on what comes in. Until the first datagram is admitted, the deadline of the
+// greeting holds.
+func (c *tunnel) read(conn *tls.Conn, admit func([]byte) bool) error {
+	r := bufio.NewReaderSize(conn, bufferSize)
+	var length [2]byte
+	var b []byte
+	var extended time.Time
+	for {
+		if _, err := io.ReadFull(r, length[:]); err != nil {
+			return err
+		}
+		n := int(binary.BigEndian.Uint16(length[:]))
+		if n > cap(b) {
+			b = make([]byte, n)
+		}
+		b = b[:n]
+		if _, err := io.ReadFull(r, b); err != nil {
+			return fmt.Errorf("datagram cut short: %w", err)
+		}
+		if !admit(b) {
+			continue
+		}
+		if now := time.Now(); now.Sub(extended) > idleTime/4 {
+			extended = now
+			if err := errors.Join(conn.SetReadDeadline(now.Add(idleTime)), conn.SetWriteDeadline(time.Time{})); err != nil {
+				return err
+			}
+		}
+		c.of.cfg.Receive(b, c.path)
+	}
+}
+
+// write sends what is queued, the short ones first. An error ends the connection, and the
+// reader reports why.
+func (c *tunnel) write(ctx context.Context, conn *tls.Conn) {
+	w := bufio.NewWriterSize(conn, bufferSize)
+	var length [2]byte
+	for {
+		var d *[]byte
+		select {
+		case d = <-c.short:
+		default:
+			select {
+			case <-ctx.Done():
+				return
+			case d = <-c.short:
+			case d = <-c.long:
+			}
+		}
+		binary.BigEndian.PutUint16(length[:], uint16(len(*d))) //nolint:gosec // Send refuses what is longer
+		_, err := w.Write(length[:])
+		if err == nil {
+			_, err = w.Write(*d)
+		}
+		datagrams.Put(d)
+		if err == nil && len(c.short)+len(c.long) == 0 {
+			err = w.Flush()
+		}
+		if err != nil {
+			return
+		}
+	}
+}

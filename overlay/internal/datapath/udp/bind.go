@@ -1,0 +1,193 @@
+package udp
+
+import (
+	"net"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/offload"
+)
+
+// Config is what a Bind is made from. The zero value has the defaults.
+type Config struct {
+	// Offload has the switches of UDP GSO and GRO.
+	Offload offload.Switches
+	// DSCP lets the DSCP of a batch into the outer header. Without it only the ECN field gets there.
+	DSCP bool
+	// Files keeps the receiving sockets open for the next process, and has those of the previous one. It may be nil.
+	Files Files
+	// IsData tells data from control datagrams. With it, data that stands in the receive buffer is marked
+	// with CE or dropped, on Linux. It may be nil.
+	IsData func(datagram []byte) bool
+	// RTT is the round-trip time to the sender of a datagram, 0 if it is not known. It may be nil.
+	RTT func(datagram []byte, from netip.AddrPort) time.Duration
+
+	counters *counters
+}
+
+// Counters are what happened in the receive buffers of a Bind since it was made.
+type Counters struct {
+	Delayed    uint64 // datagrams dropped for the time that they waited
+	Marked     uint64 // datagrams marked with CE for it
+	BufferFull uint64 // messages that the kernel dropped; a coalesced one counts once
+}
+
+type counters struct{ delayed, marked, bufferFull atomic.Uint64 }
+
+// Bind is a UDP port over both address families, as wireguard-go wants it, and a Sender. Make
+// one with New. All methods are safe for concurrent use; a receive function is
+// for one goroutine at a time.
+type Bind struct {
+	listen opener
+	cfg    Config
+
+	mu   sync.Mutex           // held by Open and Close
+	open atomic.Pointer[Conn] // nil: closed
+}
+
+// New makes a Bind with the defaults, which is closed.
+func New() *Bind { return NewBind(Config{}) }
+
+// NewBind makes a Bind, which is closed.
+func NewBind(cfg Config) *Bind {
+	cfg.counters = new(counters)
+	return &Bind{listen: keptIn(cfg.Files), cfg: cfg}
+}
+
+// Counters returns the totals so far.
+func (b *Bind) Counters() Counters {
+	c := b.cfg.counters
+	return Counters{Delayed: c.delayed.Load(), Marked: c.marked.Load(), BufferFull: c.bufferFull.Load()}
+}
+
+// Open opens the port for every address family that the host has, and returns a
+// receive function for each. Port and errors are those of Listen.
+func (b *Bind) Open(port uint16) ([]conn.ReceiveFunc, uint16, error) {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.open.Load() != nil {
+		return nil, 0, conn.ErrBindAlreadyOpen
+	}
+	c, err := openConn(b.listen, netip.AddrPortFrom(netip.Addr{}, port), &b.cfg)
+	if err != nil {
+		return nil, 0, err
+	}
+	var fns []conn.ReceiveFunc
+	for _, r := range c.Readers() {
+		fns = append(fns, r.receive)
+	}
+	b.open.Store(c)
+	return fns, c.LocalAddr().Port(), nil
+}
+
+// receive is a conn.ReceiveFunc. A datagram longer than the first buffer is cut off. One that does not
+// fit into a later buffer begins the next call.
+func (r *Reader) receive(bufs [][]byte, sizes []int, eps []conn.Endpoint) (int, error) {
+	for n := range bufs {
+		if n > 0 && !r.nextFits(len(bufs[n]), len(bufs)-n) {
+			return n, nil
+		}
+		b, from, err := r.Next()
+		if err != nil {
+			return 0, err // the first: the others do not wait
+		}
+		sizes[n], eps[n] = copy(bufs[n], b), from
+	}
+	return len(bufs), nil
+}
+
+// Close closes the port. Receive functions return net.ErrClosed, also those that
+// wait. Closing a closed one does nothing.
+func (b *Bind) Close() error {
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	c := b.open.Swap(nil)
+	if c == nil {
+		return nil
+	}
+	return c.Close()
+}
+
+// SetMark marks what is sent with a firewall mark, on Linux.
+func (b *Bind) SetMark(mark uint32) error {
+	c := b.open.Load()
+	if c == nil {
+		return nil
+	}
+	return c.setMark(mark)
+}
+
+// Write is Conn.Write to an Endpoint.
+func (b *Bind) Write(bufs [][]byte, to conn.Endpoint, o Options) (Result, error) {
+	c, e, err := b.resolve(to)
+	if err != nil {
+		return All(len(bufs), err)
+	}
+	if !b.cfg.DSCP {
+		o.TOS &= ECNMask
+	}
+	return c.Write(bufs, e, o)
+}
+
+// Send sends WireGuard messages. It drops those for which the buffer has no room, as a network does.
+// That is no error, because wireguard-go would log each.
+func (b *Bind) Send(bufs [][]byte, to conn.Endpoint) error {
+	_, err := b.Write(bufs, to, Options{Class: ClassOf(bufs)})
+	return err
+}
+
+// SendBatch implements Sender.
+func (b *Bind) SendBatch(bufs [][]byte, to conn.Endpoint, tos byte) (int, error) {
+	r, err := b.Write(bufs, to, Options{Class: Queued, TOS: tos})
+	return r.Taken, err
+}
+
+// WaitWritable implements Sender.
+func (b *Bind) WaitWritable(to conn.Endpoint) { b.WaitFlow(to, 0) }
+
+// WaitFlow is WaitWritable for an Options.Flow.
+func (b *Bind) WaitFlow(to conn.Endpoint, flow uint64) {
+	if c, e, err := b.resolve(to); err == nil {
+		if s, err := c.family(e); err == nil {
+			s.waitWritable(e, flow)
+		}
+	}
+}
+
+// SendWhole is Conn.SendWhole to an Endpoint.
+func (b *Bind) SendWhole(p []byte, to conn.Endpoint) error {
+	c, e, err := b.resolve(to)
+	if err != nil {
+		return err
+	}
+	return c.SendWhole(p, e)
+}
+
+func (b *Bind) resolve(to conn.Endpoint) (*Conn, *Endpoint, error) {
+	e, ok := to.(*Endpoint)
+	if !ok {
+		return nil, nil, conn.ErrWrongEndpointType
+	}
+	c := b.open.Load()
+	if c == nil {
+		return nil, nil, net.ErrClosed
+	}
+	return c, e, nil
+}
+
+// ParseEndpoint reads an address and port.
+func (*Bind) ParseEndpoint(s string) (conn.Endpoint, error) {
+	to, err := netip.ParseAddrPort(s)
+	if err != nil {
+		return nil, err
+	}
+	return EndpointOf(to), nil
+}
+
+// BatchSize is the most datagrams that one call of a receive function returns,
+// and that Send is meant for.
+func (*Bind) BatchSize() int { return batchSize }

@@ -1,0 +1,69 @@
+package wgdev
+
+import (
+	"io"
+	"time"
+
+	"golang.zx2c4.com/wireguard/conn"
+	"golang.zx2c4.com/wireguard/tun"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+)
+
+// Driver is a WireGuard implementation in this process. The Device around it validates
+// changes, retries handshakes and ends it in order. Its methods must be safe for concurrent use.
+type Driver interface {
+	// Up starts forwarding.
+	Up() error
+	// Set applies validated changes.
+	Set(changes engine.Changes) error
+	// Stats reports the bytes received and sent and the last handshake (zero: none) of each peer.
+	Stats(report func(key trust.ExchangeKey, rx, tx uint64, handshake time.Time)) error
+	// LastHandshakes returns a lookup of a peer's last handshake, which reports false for an unknown peer.
+	LastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error)
+	// Initiate starts a handshake: with restart after discarding the session, else only if
+	// there is no session. It reports false for an unknown peer.
+	Initiate(key trust.ExchangeKey, restart bool) bool
+	// Rekey starts a handshake and keeps the current session meanwhile.
+	Rekey(key trust.ExchangeKey)
+	// Initiator returns the sender of a handshake initiation, false if it is not valid for this device.
+	Initiator(initiation []byte) (trust.ExchangeKey, bool)
+	// Close closes the tun.Device and the conn.Bind, and waits for the driver's goroutines.
+	Close()
+}
+
+// driverFactory makes a Driver that owns t and bind, also when it fails.
+type driverFactory func(c Config, t tun.Device, bind conn.Bind) (Driver, error)
+
+// fullDriver is what wgfast and wireguard-go offer beyond Driver.
+type fullDriver interface {
+	Driver
+	preshare(key trust.ExchangeKey, secret [32]byte) error
+	states() (map[trust.ExchangeKey]*state, error)
+	// write writes the state as wg(8) reads it.
+	write(w io.Writer) error
+	// divert and sender are the two ends of an Interceptor.
+	divert(*takeFunc)
+	sender() func([][]byte)
+}
+
+// reportStats implements Driver.Stats.
+func reportStats(d fullDriver, report func(trust.ExchangeKey, uint64, uint64, time.Time)) error {
+	states, err := d.states()
+	for key, s := range states {
+		report(key, s.stats.Rx, s.stats.Tx, s.stats.LastHandshake)
+	}
+	return err
+}
+
+// lastHandshakes implements Driver.LastHandshakes.
+func lastHandshakes(d fullDriver) (func(trust.ExchangeKey) (time.Time, bool), error) {
+	states, err := d.states()
+	return func(key trust.ExchangeKey) (time.Time, bool) {
+		if s := states[key]; s != nil {
+			return s.stats.LastHandshake, true
+		}
+		return time.Time{}, false
+	}, err
+}

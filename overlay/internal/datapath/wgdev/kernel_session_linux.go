@@ -1,0 +1,143 @@
+package wgdev
+
+import (
+	"net/netip"
+	"time"
+
+	"golang.zx2c4.com/wireguard/conn"
+	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+)
+
+// syncEndpoints sets the kernel's endpoints to the validated paths. Without a path, as after a
+// restart, the kernel's endpoint stays.
+func (d *kernel) syncEndpoints(have []wgtypes.Peer) {
+	p := &kernelBatch{dummy: d.dummy}
+	d.endpointsMu.Lock()
+	for _, peer := range have {
+		to := kernelEndpoint(d.endpoints[trust.ExchangeKey(peer.PublicKey)])
+		if to != nil && (peer.Endpoint == nil || to.AddrPort() != unmapped(peer)) {
+			p.steps = append(p.steps, wgtypes.PeerConfig{PublicKey: peer.PublicKey, UpdateOnly: true, Endpoint: to})
+		}
+	}
+	d.endpointsMu.Unlock()
+	if err := d.configure(p); err != nil {
+		d.log.Debug("endpoints not updated", "err", err)
+	}
+}
+
+// reportSent tells endpoints about their traffic. The kernel counts only bytes, so all of them may
+// have been one packet.
+func (d *kernel) reportSent(have []wgtypes.Peer) {
+	sent := make(map[wgtypes.Key]int64, len(have))
+	for _, peer := range have {
+		sent[peer.PublicKey] = peer.TransmitBytes
+		d.endpointsMu.Lock()
+		end, ok := d.endpoints[trust.ExchangeKey(peer.PublicKey)].(externalEndpoint)
+		d.endpointsMu.Unlock()
+		if more := peer.TransmitBytes - d.sent[peer.PublicKey]; ok && more > 0 {
+			end.Sent(int(min(more, maxMTU)))
+		}
+	}
+	d.sent = sent
+}
+
+// checkSuspects keeps a suspect session that has received something since, and restarts one that has
+// not.
+func (d *kernel) checkSuspects(have []wgtypes.Peer) {
+	d.applying.Lock()
+	defer d.applying.Unlock()
+	for _, peer := range have {
+		key := trust.ExchangeKey(peer.PublicKey)
+		suspect, in := d.suspects[key]
+		if !in {
+			continue
+		}
+		now := statsOf(peer).with(d.before[key])
+		switch {
+		case now.Rx > suspect.had.Rx, now.LastHandshake.After(suspect.had.LastHandshake):
+			delete(d.suspects, key)
+		case time.Since(suspect.since) >= suspectTime:
+			delete(d.suspects, key)
+			d.retrier.request(key, true)
+		}
+	}
+}
+
+// The methods below implement handshaker.
+
+func (d *kernel) lastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
+	have, err := d.client.Device(d.name)
+	if err != nil {
+		return nil, err
+	}
+	at := make(map[trust.ExchangeKey]time.Time, len(have.Peers))
+	for _, peer := range have.Peers {
+		at[trust.ExchangeKey(peer.PublicKey)] = peer.LastHandshakeTime
+	}
+	return func(key trust.ExchangeKey) (time.Time, bool) {
+		last, known := at[key]
+		return last, known
+	}, nil
+}
+
+// initiate recreates a peer to discard its session: the kernel offers nothing else for a single peer,
+// or for a second handshake within 5 s.
+func (d *kernel) initiate(key trust.ExchangeKey, restart bool) bool {
+	if restart {
+		d.recreate(key)
+	}
+	if d.has(key) != nil {
+		return false
+	}
+	p := &kernelBatch{dummy: d.dummy}
+	p.keepalive(wgtypes.Key(key))
+	return d.configure(p) == nil
+}
+
+func (d *kernel) recreate(key trust.ExchangeKey) {
+	d.applying.Lock()
+	defer d.applying.Unlock()
+	now := d.table.Load()
+	changes := now.recreation(key)
+	if len(changes) == 0 {
+		return
+	}
+	for _, peer := range d.readPeers() {
+		if trust.ExchangeKey(peer.PublicKey) == key {
+			d.before[key] = statsOf(peer).with(d.before[key])
+		}
+	}
+	d.endpointsMu.Lock()
+	end := d.endpoints[key]
+	d.endpointsMu.Unlock()
+	p := &kernelBatch{dummy: d.dummy, secrets: d.secrets}
+	p.add(now, changes, map[trust.GatewayID]conn.Endpoint{changes[0].Peer: end})
+	if err := d.configure(p); err != nil {
+		d.log.Debug("peer not recreated", "err", err)
+	}
+}
+
+// rekey and initiator do nothing: the kernel does not expose incoming initiations.
+func (d *kernel) rekey(trust.ExchangeKey)                        {}
+func (d *kernel) initiator([]byte) (_ trust.ExchangeKey, _ bool) { return trust.ExchangeKey{}, false }
+
+// unmapped is where the kernel sends packets for a peer.
+func unmapped(p wgtypes.Peer) netip.AddrPort {
+	to := p.Endpoint.AddrPort()
+	return netip.AddrPortFrom(to.Addr().Unmap().WithZone(""), to.Port())
+}
+
+func (d *kernel) Preshare(id trust.GatewayID, secret [32]byte) error {
+	d.applying.Lock()
+	defer d.applying.Unlock()
+	if d.isClosed() {
+		return ErrClosed
+	}
+	return d.secrets.note(d.table.Load(), id, secret, func(key trust.ExchangeKey, secret [32]byte) error {
+		return d.configure(&kernelBatch{steps: []wgtypes.PeerConfig{{PublicKey: wgtypes.Key(key), UpdateOnly: true, PresharedKey: new(wgtypes.Key(secret))}}})
+	})
+}
+
+func (d *kernel) Rekey(trust.ExchangeKey) {}

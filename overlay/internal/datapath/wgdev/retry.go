@@ -1,0 +1,367 @@
+package wgdev
+
+import (
+	"bytes"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/time/rate"
+	"golang.zx2c4.com/wireguard/device"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+)
+
+// Timers of WireGuard (whitepaper, section 6.1).
+const (
+	rekeyTimeout    = device.RekeyTimeout
+	rejectAfterTime = device.RejectAfterTime
+)
+
+// Retries of a handshake that was requested, or that starts when there is no session. WireGuard itself
+// waits 5 s (RekeyTimeout), also after two simultaneous handshakes have collided; so the two sides use
+// different delays here. Both exceed the longest RTT on earth by cable and satellite, 0.7 s.
+const (
+	firstRetry  = time.Second             // of the side with the smaller public key
+	secondRetry = 1700 * time.Millisecond // of the other side
+	maxRetries  = 3                       // then WireGuard's own timer takes over
+)
+
+// Burst and rate per second of incoming initiations that are inspected. Each costs two X25519
+// operations (0.1 ms).
+const (
+	maxArrived = 100
+	arriveRate = 100
+)
+
+// retrier starts and retries handshakes in a goroutine of its own: its callers must not wait for the
+// device, because the device may be waiting for them.
+type retrier struct {
+	dev  handshaker
+	own  trust.ExchangeKey
+	wake chan struct{} // capacity 1
+	// Incoming initiations to inspect. When it is full they are dropped; the peer retransmits.
+	arrived chan []byte
+	allowed *rate.Limiter // of arrived
+	// How long to wait for a handshake, on the side with the smaller key and
+	// on the other; not changed once there are peers.
+	first, second time.Duration
+
+	mu       sync.Mutex                 // guards the four below
+	wanted   map[trust.ExchangeKey]bool // true: discard the old session
+	begun    map[trust.ExchangeKey]bool // the device has initiated by itself
+	answered map[trust.ExchangeKey]bool // the peer has initiated
+	newPSK   map[trust.ExchangeKey]bool // the peer's preshared key has changed
+
+	// Used by run only.
+	pending  map[trust.ExchangeKey]*attempt
+	incoming map[trust.ExchangeKey]*incoming
+}
+
+// incoming tracks the initiations of a peer that has a session with this device.
+type incoming struct {
+	since    time.Time // the first one that was not answered
+	answered time.Time // the last response
+}
+
+// handshaker is a device that can start handshakes.
+type handshaker interface {
+	// lastHandshakes returns a lookup of a peer's last handshake, which reports false for an unknown
+	// peer.
+	lastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error)
+	// initiate starts a handshake: with restart after discarding the session, else only if there is
+	// none. It reports false for an unknown peer.
+	initiate(key trust.ExchangeKey, restart bool) bool
+	// initiator returns the sender of an incoming initiation, false if it is not valid.
+	initiator(initiation []byte) (trust.ExchangeKey, bool)
+	// rekey starts a handshake and keeps the current session meanwhile.
+	rekey(key trust.ExchangeKey)
+	// recreate removes and adds a peer. Its prefixes and counters stay.
+	recreate(key trust.ExchangeKey)
+}
+
+// attempt is a handshake in progress.
+type attempt struct {
+	before        time.Time // the previous handshake; a different time means success
+	due           time.Time
+	retries       int
+	peerInitiates bool // the peer is initiating too
+}
+
+func newRetrier(dev handshaker, own trust.ExchangeKey) *retrier {
+	return &retrier{
+		dev:      dev,
+		own:      own,
+		wake:     make(chan struct{}, 1),
+		arrived:  make(chan []byte, maxArrived),
+		allowed:  rate.NewLimiter(arriveRate, maxArrived),
+		first:    firstRetry,
+		second:   secondRetry,
+		wanted:   make(map[trust.ExchangeKey]bool),
+		begun:    make(map[trust.ExchangeKey]bool),
+		answered: make(map[trust.ExchangeKey]bool),
+		newPSK:   make(map[trust.ExchangeKey]bool),
+		pending:  make(map[trust.ExchangeKey]*attempt),
+		incoming: make(map[trust.ExchangeKey]*incoming),
+	}
+}
+
+// request asks for a session and returns at once. Repeated requests are merged until the handshake
+// starts.
+func (r *retrier) request(key trust.ExchangeKey, restart bool) {
+	r.mu.Lock()
+	r.wanted[key] = r.wanted[key] || restart
+	r.mu.Unlock()
+	r.wakeUp()
+}
+
+// onInitiationSent is called when the device starts sending initiations to a peer, by itself or on
+// request.
+func (r *retrier) onInitiationSent(key trust.ExchangeKey) {
+	r.mu.Lock()
+	r.begun[key] = true
+	r.mu.Unlock()
+	r.wakeUp()
+}
+
+// onResponseSent is called when the device answers an initiation. The resulting session must not be
+// discarded before the peer can use it.
+func (r *retrier) onResponseSent(key trust.ExchangeKey) {
+	r.mu.Lock()
+	r.answered[key] = true
+	r.mu.Unlock()
+	r.wakeUp()
+}
+
+// onPresharedKey is called when a peer gets a new preshared key. A handshake in progress may have failed
+// because the keys differed, so it is retried at once.
+func (r *retrier) onPresharedKey(key trust.ExchangeKey) {
+	r.mu.Lock()
+	r.newPSK[key] = true
+	r.mu.Unlock()
+	r.wakeUp()
+}
+
+func (r *retrier) expedite(keys map[trust.ExchangeKey]bool) {
+	for key := range keys {
+		if a := r.pending[key]; a != nil {
+			a.due, a.retries = time.Now(), 0
+		}
+	}
+}
+
+func (r *retrier) postpone(answered map[trust.ExchangeKey]bool) {
+	now := time.Now()
+	for key := range answered {
+		if a := r.pending[key]; a != nil {
+			a.due = now.Add(r.wait(key))
+		}
+		r.incomingOf(key).answered = now
+	}
+}
+
+// onInitiationReceived is called for incoming initiations. Those of a peer with a session need no
+// attention while the device answers them.
+//
+// A gateway whose clock was set back cannot initiate to peers that know its later timestamps, and they
+// drop its initiations silently. So those peers initiate instead, keeping any session they still have.
+// If both clocks were set back, neither side can initiate until its clock catches up; so a peer that
+// keeps initiating while our own attempts fail is recreated, which clears its timestamp. An attacker
+// could then have a recorded initiation accepted a second time, and would gain nothing: no session
+// results without the peer's keys, and no usable session is given up.
+func (r *retrier) onInitiationReceived(initiation []byte) {
+	if !r.allowed.Allow() {
+		return
+	}
+	select {
+	case r.arrived <- initiation:
+	default:
+	}
+}
+
+func (r *retrier) wakeUp() {
+	select {
+	case r.wake <- struct{}{}:
+	default:
+	}
+}
+
+// run starts and retries handshakes until closing is closed.
+func (r *retrier) run(closing <-chan struct{}) {
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for {
+		select {
+		case <-closing:
+			return
+		case b := <-r.arrived:
+			r.inspect(b)
+		case <-r.wake:
+			r.mu.Lock()
+			wanted, begun, answered, newPSK := r.wanted, r.begun, r.answered, r.newPSK
+			r.wanted, r.begun = make(map[trust.ExchangeKey]bool), make(map[trust.ExchangeKey]bool)
+			r.answered, r.newPSK = make(map[trust.ExchangeKey]bool), make(map[trust.ExchangeKey]bool)
+			r.mu.Unlock()
+			r.postpone(answered)
+			r.expedite(newPSK)
+			r.beginAll(wanted, begun)
+		case <-timer.C:
+			r.retry(time.Now())
+		}
+		if next, some := r.next(); some {
+			timer.Reset(time.Until(next))
+		}
+	}
+}
+
+// expired reports whether the session of a handshake is too old to use. The device reports wall-clock
+// times, so one in the future predates a clock step and its age is unknown; it counts as expired,
+// which costs one handshake at worst.
+func expired(handshake, now time.Time) bool {
+	age := now.Sub(handshake)
+	return age >= rejectAfterTime || age < 0
+}
+
+func (r *retrier) beginAll(wanted, begun map[trust.ExchangeKey]bool) {
+	latest, err := r.dev.lastHandshakes()
+	if err != nil {
+		return
+	}
+	for _, key := range ascending(wanted) {
+		last, known := latest(key)
+		switch a := r.pending[key]; {
+		case !known:
+		case a == nil || !last.Equal(a.before):
+			r.begin(key, wanted[key], last)
+		case wanted[key]: // the retries so far went to the peer's previous run
+			a.retries = 0
+		}
+	}
+	now := time.Now()
+	for key := range begun {
+		// Never discard a usable session.
+		if last, known := latest(key); known && r.pending[key] == nil && expired(last, now) {
+			r.pending[key] = &attempt{before: last, due: now.Add(r.wait(key))}
+		}
+	}
+}
+
+// inspect gives a peer that initiates time to finish, and initiates from this side if it does not.
+func (r *retrier) inspect(initiation []byte) {
+	key, ok := r.dev.initiator(initiation)
+	if !ok {
+		return
+	}
+	latest, err := r.dev.lastHandshakes()
+	if err != nil {
+		return
+	}
+	now := time.Now()
+	last, known := latest(key)
+	if !known {
+		delete(r.incoming, key)
+		return
+	}
+	if !expired(last, now) {
+		if r.unanswered(key, now) {
+			r.dev.rekey(key)
+		}
+		return
+	}
+	a := r.pending[key]
+	if a == nil {
+		a = &attempt{before: last, due: now.Add(r.wait(key))}
+		r.pending[key] = a
+	}
+	a.peerInitiates = true
+}
+
+// unansweredLimit is how long the initiations of a peer with a session may go unanswered. WireGuard
+// repeats them every 5 s at least.
+const unansweredLimit = rekeyTimeout - time.Second
+
+// unanswered reports whether a peer keeps initiating without a response from the device.
+func (r *retrier) unanswered(key trust.ExchangeKey, now time.Time) bool {
+	c := r.incomingOf(key)
+	// A response may be reported a moment before its initiation.
+	if c.since.IsZero() || !c.answered.Before(c.since.Add(-time.Second)) || now.Sub(c.since) > quietTime {
+		c.since = now
+		return false
+	}
+	if now.Sub(c.since) < unansweredLimit {
+		return false
+	}
+	c.since = now
+	return true
+}
+
+func (r *retrier) incomingOf(key trust.ExchangeKey) *incoming {
+	c := r.incoming[key]
+	if c == nil {
+		c = new(incoming)
+		r.incoming[key] = c
+	}
+	return c
+}
+
+func (r *retrier) begin(key trust.ExchangeKey, restart bool, last time.Time) {
+	now := time.Now()
+	delete(r.pending, key)
+	// Without restart, any session that is not too old to send is good enough.
+	if r.dev.initiate(key, restart) && (restart || expired(last, now)) {
+		r.pending[key] = &attempt{before: last, due: now.Add(r.wait(key))}
+	}
+}
+
+// retry handles the attempts that are due.
+func (r *retrier) retry(now time.Time) {
+	latest, err := r.dev.lastHandshakes()
+	if err != nil {
+		return
+	}
+	for _, key := range ascending(r.pending) {
+		a := r.pending[key]
+		if now.Before(a.due) {
+			continue
+		}
+		last, known := latest(key)
+		if !known || !last.Equal(a.before) {
+			delete(r.pending, key)
+			continue
+		}
+		if a.retries == maxRetries {
+			delete(r.pending, key)
+			if a.peerInitiates {
+				r.dev.recreate(key)
+				r.dev.initiate(key, false)
+			}
+			continue
+		}
+		a.retries++
+		a.due = now.Add(r.wait(key))
+		r.dev.initiate(key, true)
+	}
+}
+
+// ascending makes the order the same in every run of a simulation.
+func ascending[V any](m map[trust.ExchangeKey]V) []trust.ExchangeKey {
+	return slices.SortedFunc(maps.Keys(m), func(a, b trust.ExchangeKey) int { return bytes.Compare(a[:], b[:]) })
+}
+
+func (r *retrier) wait(key trust.ExchangeKey) time.Duration {
+	if bytes.Compare(r.own[:], key[:]) < 0 {
+		return r.first
+	}
+	return r.second
+}
+
+// next is when the first attempt is due.
+func (r *retrier) next() (next time.Time, some bool) {
+	for _, a := range r.pending {
+		if !some || a.due.Before(next) {
+			next, some = a.due, true
+		}
+	}
+	return next, some
+}

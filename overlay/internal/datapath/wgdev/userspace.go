@@ -1,0 +1,279 @@
+package wgdev
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"golang.zx2c4.com/wireguard/tun"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+)
+
+// userspace is a Device in this process, around a Driver.
+type userspace struct {
+	name     string
+	mtu      int
+	bind     *handshakeObserver
+	endpoint func(trust.GatewayID) string
+	driver   Driver
+	tun      *guard
+	stack    *netstack.Stack // nil unless in process
+	uapi     *uapiServer     // nil without a control socket
+	table    atomic.Pointer[table]
+	retrier  *retrier
+
+	counting sync.Mutex                      // guards before
+	before   map[trust.ExchangeKey]PeerStats // counters of peers from before they were recreated
+
+	applying  sync.Mutex // one Apply at a time; guards secrets
+	secrets   secrets
+	beginning sync.WaitGroup // retrier.run and startAfter
+	answering sync.WaitGroup // uapi.run
+	closing   chan struct{}
+	once      sync.Once
+	done      chan struct{}
+	err       error // of Close; valid once done is closed
+}
+
+// openUserspace takes over t, also when it fails.
+func openUserspace(c Config, t tun.Device, stack *netstack.Stack, mtu int, newDriver driverFactory) (Device, error) {
+	d := &userspace{
+		mtu:      mtu,
+		endpoint: c.EndpointText,
+		stack:    stack,
+		secrets:  make(secrets),
+		tun:      newGuard(t),
+		closing:  make(chan struct{}),
+		done:     make(chan struct{}),
+		before:   make(map[trust.ExchangeKey]PeerStats),
+	}
+	d.table.Store(&table{own: trust.ExchangeKey(c.PrivateKey.PublicKey().Bytes())})
+	if c.Kind == TUN {
+		d.name = c.Name
+	}
+	if c.Start != nil {
+		d.tun.started = make(chan struct{})
+	}
+	d.retrier = newRetrier(d, d.table.Load().own)
+	d.bind = newHandshakeObserver(c.Bind, d.retrier)
+	var err error
+	if d.driver, err = newDriver(c, d.tun, d.bind); err != nil {
+		return nil, err
+	}
+	// The interface of a TUN device is still down; the driver starts when it comes up.
+	if c.Kind != TUN {
+		if err := d.driver.Up(); err != nil {
+			d.driver.Close()
+			return nil, fmt.Errorf("start wireguard: %w", err)
+		}
+	}
+	if full, ok := d.driver.(fullDriver); ok && c.ControlSocket && c.Name != "" {
+		if d.uapi, err = listenUAPI(uapiDir, c.Name, full.write); err != nil {
+			c.Logger.Warn("no control socket for wg", "err", err)
+		}
+	}
+	// All end in Close; the last one closes the device if its interface goes away.
+	d.beginning.Go(func() { d.retrier.run(d.closing) })
+	if c.Start != nil {
+		d.beginning.Go(func() { d.startAfter(c.Start) })
+	}
+	if d.uapi != nil {
+		d.answering.Go(d.uapi.run)
+	}
+	go d.watch()
+	return d, nil
+}
+
+// startAfter opens the port before the first packet is read, because a driver that is down drops packets.
+func (d *userspace) startAfter(start <-chan struct{}) {
+	select {
+	case <-start:
+		_ = d.driver.Up() // the event of the interface repeats it, and logs an error
+		close(d.tun.started)
+	case <-d.closing:
+	}
+}
+
+// Resume prepares a TUN device that was taken over for the handshakes that its peers start when they see the restart.
+// Call it before any path is validated. It opens the port, so that no initiation is lost. It also sends this side's
+// initiations, which have no path yet: WireGuard then holds back further ones, which would collide with the peers'.
+func Resume(d Device) {
+	if u, ok := d.(*userspace); ok && u.driver.Up() == nil { // the event of the interface logs an error
+		for key := range u.table.Load().peers {
+			u.driver.Initiate(key, false)
+		}
+	}
+}
+
+func (d *userspace) Apply(ctx context.Context, changes engine.Changes) error {
+	d.applying.Lock()
+	defer d.applying.Unlock()
+	if d.isClosed() {
+		return ErrClosed
+	}
+	if err := ctx.Err(); err != nil {
+		return err
+	}
+	next, err := d.table.Load().with(changes)
+	if err != nil {
+		return err
+	}
+	endpoints, err := parseEndpoints(d.bind, d.endpoint, changes)
+	if err != nil {
+		return err
+	}
+	d.bind.trackEndpoints(changes, endpoints)
+	if err := d.set(changes); err != nil {
+		if d.isClosed() {
+			return ErrClosed
+		}
+		return err
+	}
+	d.table.Store(next)
+	d.counting.Lock()
+	defer d.counting.Unlock()
+	for _, c := range changes {
+		if c.Op == engine.RemovePeer {
+			delete(d.before, c.Key)
+		}
+	}
+	return nil
+}
+
+// Peers reads the allowed IPs back from a driver that can list them.
+func (d *userspace) Peers() []Peer {
+	if d.isClosed() {
+		return nil
+	}
+	full, ok := d.driver.(fullDriver)
+	if !ok {
+		return d.table.Load().list()
+	}
+	states, err := full.states()
+	if err != nil {
+		return nil
+	}
+	allowed := make(map[trust.ExchangeKey][]netip.Prefix, len(states))
+	ids := make(map[trust.ExchangeKey]trust.GatewayID, len(states))
+	known := d.table.Load()
+	for key, s := range states {
+		ids[key], allowed[key] = known.peers[key], s.allowed
+	}
+	return (&table{peers: ids}).listWith(allowed)
+}
+
+func (d *userspace) Stats() map[trust.ExchangeKey]PeerStats {
+	out := d.driverStats()
+	d.counting.Lock()
+	defer d.counting.Unlock()
+	for key, s := range out {
+		out[key] = s.with(d.before[key])
+	}
+	return out
+}
+
+// driverStats is empty when the driver is closed.
+func (d *userspace) driverStats() map[trust.ExchangeKey]PeerStats {
+	out := make(map[trust.ExchangeKey]PeerStats, len(d.table.Load().peers))
+	_ = d.driver.Stats(func(key trust.ExchangeKey, rx, tx uint64, handshake time.Time) {
+		out[key] = PeerStats{rx, tx, handshake}
+	})
+	return out
+}
+
+// The next five methods implement handshaker.
+
+func (d *userspace) lastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
+	return d.driver.LastHandshakes()
+}
+
+func (d *userspace) initiator(b []byte) (trust.ExchangeKey, bool) { return d.driver.Initiator(b) }
+func (d *userspace) initiate(key trust.ExchangeKey, restart bool) bool {
+	return d.driver.Initiate(key, restart)
+}
+func (d *userspace) rekey(key trust.ExchangeKey) { d.driver.Rekey(key) }
+
+func (d *userspace) recreate(key trust.ExchangeKey) {
+	d.applying.Lock()
+	defer d.applying.Unlock()
+	changes := d.table.Load().recreation(key)
+	stats, known := d.driverStats()[key]
+	if len(changes) == 0 || !known {
+		return
+	}
+	d.counting.Lock()
+	d.before[key] = stats.with(d.before[key])
+	d.counting.Unlock()
+	_ = d.set(changes) // fails only when the device is closed
+}
+
+func (d *userspace) Restart(key trust.ExchangeKey) error  { return d.session(key, true) }
+func (d *userspace) Initiate(key trust.ExchangeKey) error { return d.session(key, false) }
+
+func (d *userspace) session(key trust.ExchangeKey, restart bool) error {
+	if d.isClosed() {
+		return ErrClosed
+	}
+	if _, known := d.table.Load().peers[key]; !known {
+		return ErrNoPeer
+	}
+	d.retrier.request(key, restart)
+	return nil
+}
+
+func (d *userspace) Netstack() *netstack.Stack { return d.stack }
+func (d *userspace) Name() string              { return d.name }
+func (d *userspace) MTU() int                  { return d.mtu }
+func (d *userspace) Done() <-chan struct{}     { return d.done }
+
+func (d *userspace) Err() error {
+	select {
+	case <-d.tun.failed:
+		return fmt.Errorf("interface %s went away: %w", d.name, d.tun.cause)
+	default:
+		return nil
+	}
+}
+
+// Close stops what uses the device before the device: a handshake that is begun
+// while wireguard-go closes would write to a closed queue.
+func (d *userspace) Close() error {
+	d.once.Do(func() {
+		close(d.closing)
+		d.beginning.Wait()
+		var errs []error
+		if d.uapi != nil {
+			errs = append(errs, d.uapi.close())
+		}
+		d.driver.Close()
+		d.answering.Wait()
+		d.err = errors.Join(append(errs, d.tun.closeErr)...)
+		close(d.done)
+	})
+	<-d.done
+	return d.err
+}
+
+func (d *userspace) isClosed() bool {
+	select {
+	case <-d.closing:
+		return true
+	default:
+		return false
+	}
+}
+
+func (d *userspace) watch() {
+	select {
+	case <-d.tun.failed:
+		_ = d.Close() // later calls return its error
+	case <-d.closing:
+	}
+}

@@ -1,0 +1,134 @@
+package wgdev
+
+import (
+	"crypto/ecdh"
+	"io"
+	"net/netip"
+	"time"
+
+	"golang.zx2c4.com/wireguard/conn"
+	"golang.zx2c4.com/wireguard/tun"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgfast"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+)
+
+// fast is the driver over package wgfast.
+type fast struct {
+	dev      *wgfast.Device
+	bind     conn.Bind
+	endpoint func(trust.GatewayID) string
+	private  *ecdh.PrivateKey
+}
+
+func newFast(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
+	log := newLogger(c.Logger)
+	dev, err := wgfast.New(wgfast.Config{
+		Interface: t, Bind: bind, Compact: c.Kind == InProcess && c.ShortBuffers, Private: wgfast.Key(c.PrivateKey.Bytes()),
+		Offload: c.Offload,
+		Trouble: func(what string, err error) { log.Errorf("%s: %v", what, err) },
+	})
+	if err != nil {
+		return nil, err
+	}
+	return &fast{dev, bind, c.EndpointText, c.PrivateKey}, nil
+}
+
+func (f *fast) Up() error               { return f.dev.Up() }
+func (f *fast) Close()                  { _ = f.dev.Close() } // the guard around the interface keeps the error
+func (f *fast) divert(t *takeFunc)      { f.dev.Divert(t) }
+func (f *fast) sender() func([][]byte)  { return f.dev.Sender() }
+func (f *fast) write(w io.Writer) error { return f.dev.WriteState(w) }
+
+func (f *fast) Set(changes engine.Changes) error {
+	return f.dev.Configure(func() error { return f.set(changes) })
+}
+
+func (f *fast) set(changes engine.Changes) error {
+	for _, c := range changes {
+		key := wgfast.Key(c.Key)
+		switch c.Op {
+		case engine.AddPeer:
+			to, err := f.bind.ParseEndpoint(f.endpoint(c.Peer))
+			if err != nil {
+				return err
+			}
+			if err := f.dev.AddPeer(key, wgfast.Key{}, to); err != nil {
+				return err
+			}
+		case engine.RemovePeer:
+			f.dev.RemovePeer(key)
+		case engine.AddPrefix:
+			f.dev.Allow(key, c.Prefix)
+		case engine.RemovePrefix:
+			f.dev.Disallow(key, c.Prefix)
+		}
+	}
+	return nil
+}
+
+func (f *fast) Initiator(b []byte) (trust.ExchangeKey, bool) { return initiationSender(f.private, b) }
+
+func (f *fast) Stats(report func(trust.ExchangeKey, uint64, uint64, time.Time)) error {
+	return reportStats(f, report)
+}
+
+func (f *fast) LastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
+	return lastHandshakes(f)
+}
+
+func (f *fast) states() (map[trust.ExchangeKey]*state, error) {
+	peers, err := f.dev.Peers()
+	if err != nil {
+		return nil, err
+	}
+	out := make(map[trust.ExchangeKey]*state, len(peers))
+	for _, p := range peers {
+		out[trust.ExchangeKey(p.Public)] = &state{p.Endpoint, PeerStats{p.Rx, p.Tx, p.Handshake}, p.Allowed}
+	}
+	return out, nil
+}
+
+func (f *fast) Initiate(key trust.ExchangeKey, restart bool) bool {
+	if restart {
+		return f.dev.Restart(wgfast.Key(key))
+	}
+	return f.dev.Initiate(wgfast.Key(key))
+}
+
+func (f *fast) Rekey(key trust.ExchangeKey) { f.dev.Renew(wgfast.Key(key)) }
+
+// Share replaces the set of peers that may send from a prefix in addition to its owner. Only wgfast
+// supports this; other WireGuard implementations have one peer for an address in both directions, and
+// Share does nothing for them.
+func Share(d Device, senders map[netip.Prefix][]trust.ExchangeKey) {
+	u, ok := d.(*userspace)
+	if !ok {
+		return
+	}
+	if f, ok := u.driver.(*fast); ok {
+		keys := make(map[netip.Prefix][]wgfast.Key, len(senders))
+		for prefix, list := range senders {
+			for _, key := range list {
+				keys[prefix] = append(keys[prefix], wgfast.Key(key))
+			}
+		}
+		f.dev.Share(keys)
+	}
+}
+
+// Drops returns how many packets a device has dropped, by reason. Only wgfast counts them.
+func Drops(d Device) map[string]uint64 {
+	if u, ok := d.(*userspace); ok {
+		if f, ok := u.driver.(*fast); ok {
+			return f.dev.Drops()
+		}
+	}
+	return nil
+}
+
+func (f *fast) preshare(key trust.ExchangeKey, secret [32]byte) error {
+	f.dev.Preshare(wgfast.Key(key), secret)
+	return nil
+}

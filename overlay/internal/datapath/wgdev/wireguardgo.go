@@ -1,0 +1,114 @@
+package wgdev
+
+import (
+	"bytes"
+	"crypto/ecdh"
+	"fmt"
+	"io"
+	"time"
+
+	"golang.zx2c4.com/wireguard/conn"
+	"golang.zx2c4.com/wireguard/device"
+	"golang.zx2c4.com/wireguard/tun"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+)
+
+// wireguardGo is the driver over wireguard-go.
+type wireguardGo struct {
+	dev      *device.Device
+	tun      *interceptTUN
+	endpoint func(trust.GatewayID) string
+	private  *ecdh.PrivateKey
+	bubble   bool // see Config.Bubble
+}
+
+func newWireGuardGo(c Config, t tun.Device, bind conn.Bind) (Driver, error) {
+	j := newInterceptTUN(t)
+	l := &wireguardGo{tun: j, dev: device.NewDevice(j, bind, newLogger(c.Logger)), endpoint: c.EndpointText, private: c.PrivateKey, bubble: c.Bubble}
+	l.dev.DisableSomeRoamingForBrokenMobileSemantics()
+	if err := l.dev.SetPrivateKey(device.NoisePrivateKey(c.PrivateKey.Bytes())); err != nil {
+		l.dev.Close()
+		return nil, fmt.Errorf("set private key: %w", err)
+	}
+	return l, nil
+}
+
+func (l *wireguardGo) Up() error               { return l.dev.Up() }
+func (l *wireguardGo) Close()                  { l.dev.Close() }
+func (l *wireguardGo) divert(t *takeFunc)      { l.tun.take.Store(t) }
+func (l *wireguardGo) sender() func([][]byte)  { return l.tun.send }
+func (l *wireguardGo) write(w io.Writer) error { return l.dev.IpcGetOperation(w) }
+
+func (l *wireguardGo) Set(changes engine.Changes) error {
+	if l.bubble {
+		return l.setInBubble(changes)
+	}
+	if len(changes) == 0 {
+		return nil
+	}
+	return l.dev.IpcSet(render(changes, l.endpoint))
+}
+
+// setInBubble clears the finalizers of each new peer before a later change can remove it.
+func (l *wireguardGo) setInBubble(changes engine.Changes) error {
+	for _, c := range changes {
+		if err := l.dev.IpcSet(render(engine.Changes{c}, l.endpoint)); err != nil {
+			return err
+		}
+		if c.Op != engine.AddPeer {
+			continue
+		}
+		if p := l.dev.LookupPeer(device.NoisePublicKey(c.Key)); p != nil {
+			if err := disarm(p); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func (l *wireguardGo) Initiator(b []byte) (trust.ExchangeKey, bool) {
+	return initiationSender(l.private, b)
+}
+
+func (l *wireguardGo) Stats(report func(trust.ExchangeKey, uint64, uint64, time.Time)) error {
+	return reportStats(l, report)
+}
+
+func (l *wireguardGo) LastHandshakes() (func(trust.ExchangeKey) (time.Time, bool), error) {
+	return lastHandshakes(l)
+}
+
+func (l *wireguardGo) states() (map[trust.ExchangeKey]*state, error) {
+	var b bytes.Buffer
+	if err := l.dev.IpcGetOperation(&b); err != nil {
+		return nil, err
+	}
+	return parse(b.Bytes())
+}
+
+func (l *wireguardGo) Initiate(key trust.ExchangeKey, restart bool) bool {
+	peer := l.dev.LookupPeer(device.NoisePublicKey(key))
+	if peer == nil {
+		return false
+	}
+	if restart {
+		peer.ExpireCurrentKeypairs()
+		_ = peer.SendHandshakeInitiation(false) // logged there, and tried again by timers
+	} else {
+		peer.SendKeepalive() // begins a handshake if there is none
+	}
+	return true
+}
+
+func (l *wireguardGo) Rekey(key trust.ExchangeKey) {
+	if peer := l.dev.LookupPeer(device.NoisePublicKey(key)); peer != nil {
+		_ = peer.SendHandshakeInitiation(false) // logged there, and tried again by timers
+	}
+}
+
+func (l *wireguardGo) preshare(key trust.ExchangeKey, secret [32]byte) error {
+	return l.dev.IpcSet(fmt.Sprintf("public_key=%x\nupdate_only=true\npreshared_key=%x\n", key[:], secret[:]))
+}

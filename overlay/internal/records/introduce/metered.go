@@ -1,0 +1,37 @@
+package introduce
+
+import (
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+)
+
+// meteredPause takes the place of maxPause for introductions over a metered uplink that the gateway can do without,
+// because it is connected to the mesh. Each costs kilobytes, whether it is answered or not.
+const meteredPause = 30 * time.Minute
+
+// meteredRounds thins out the rounds of one loop of introductions.
+type meteredRounds struct{ last time.Time } // of the last round that left nothing out
+
+// thin returns the paths of a round, without those over metered uplinks once the backoff has reached maxPause.
+func (m *meteredRounds) thin(i *Introducer, backoff time.Duration, paths []via.Path) []via.Path {
+	if backoff < maxPause || time.Since(m.last) >= meteredPause || i.cfg.Self.Expired() {
+		m.last = time.Now()
+		return paths
+	}
+	connected := make(map[netip.AddrPort]bool) // metered peers that answer, perhaps through a relay
+	for _, r := range i.cfg.Registry.All() {
+		switch {
+		case !i.cfg.Peers.Alive(r.ID):
+		case i.cfg.Registry.Metered(i.cfg.Self.ID):
+			return nil
+		case r.Capabilities&record.Metered != 0:
+			at, _, _ := i.cfg.Peers.EndpointsOf(r.ID)
+			connected[at] = true
+		}
+	}
+	return slices.DeleteFunc(paths, func(to via.Path) bool { return connected[to.Name()] })
+}

@@ -1,0 +1,97 @@
+package introduce
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+)
+
+// A gateway whose network blocks UDP reaches the relays over TLS, if they accept that. The port holds the connections
+// and the prober decides when to use them. This file has the relay's listener and the introductions over TLS.
+
+const (
+	// tlsAfter is how long UDP is tried before TLS.
+	tlsAfter = time.Second
+	// listenRetry is the pause after the TCP port could not be opened, as when it is in use.
+	listenRetry = 30 * time.Second
+)
+
+// TLSPort returns the TCP port on which this gateway accepts peers now, or 0.
+func (i *Introducer) TLSPort() uint16 {
+	if i.listening.Load() {
+		return i.cfg.TLSPort
+	}
+	return 0
+}
+
+// RunTLSListener accepts peers on Config.TLSPort. It returns at once if there is none, or if it cannot be used.
+func (i *Introducer) RunTLSListener(ctx context.Context) error {
+	report := i.cfg.Report
+	switch {
+	case i.cfg.TLSPort == 0:
+		return nil
+	case !i.cfg.Port.HasTLS():
+		report.Warn("tls", "relayTLS has no effect: this program has a network of its own")
+		return nil
+	case !i.cfg.Publisher.Relays():
+		report.Warn("tls", "relayTLS has no effect: this gateway may not relay; fix: relay: auto, and a ticket made with --relay")
+		return nil
+	}
+	for {
+		l, err := new(net.ListenConfig).Listen(ctx, "tcp", ":"+strconv.Itoa(int(i.cfg.TLSPort)))
+		if err == nil {
+			report.Warn("tls", "")
+			i.listening.Store(true)
+			i.cfg.Publisher.Trigger()
+			err = i.cfg.Port.ServeTLS(ctx, l)
+			i.listening.Store(false)
+		}
+		if ctx.Err() != nil {
+			return nil
+		}
+		report.Warn("tls", fmt.Sprintf("sites that block UDP cannot connect over TLS: %v; fix: stop the process that uses TCP port %d, or set relayTLS to another one", err, i.cfg.TLSPort))
+		if !loop.Sleep(ctx, listenRetry) {
+			return nil
+		}
+	}
+}
+
+// RunTLS introduces this gateway over TLS, with backoff, while no relay answers over UDP.
+func (i *Introducer) RunTLS(ctx context.Context) error {
+	var metered meteredRounds
+	for wait := tlsAfter; loop.Sleep(ctx, wait); wait = min(2*wait, maxPause) {
+		if !i.cfg.Prober.NeedsTLS() {
+			wait = tlsAfter
+			continue
+		}
+		each(ctx, metered.thin(i, wait, i.unreachableTLS()), i.introduce)
+	}
+	return nil
+}
+
+// unreachableTLS returns the TLS paths to the relays that do not answer, and to the seeds and expired relays if
+// no peer answers.
+func (i *Introducer) unreachableTLS() (out []via.Path) {
+	isolated := true
+	for _, r := range i.cfg.Registry.All() {
+		if i.cfg.Peers.Alive(r.ID) {
+			isolated = false
+		} else if i.cfg.Peers.Knows(r.ID) {
+			out = append(out, i.cfg.Discovery.TLSPaths(r)...)
+		}
+	}
+	if isolated {
+		out = append(out, i.cfg.Discovery.SeedTLSPaths()...)
+		for _, r := range i.cfg.Registry.Expired() {
+			out = append(out, i.cfg.Discovery.TLSPaths(r)...)
+		}
+	}
+	slices.SortFunc(out, via.Path.Compare)
+	return slices.Compact(out)
+}

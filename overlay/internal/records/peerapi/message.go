@@ -1,0 +1,160 @@
+package peerapi
+
+import (
+	"encoding/json"
+	"net/netip"
+	"time"
+
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+// The operations, by the package that implements them.
+const (
+	// Package membership.
+	OpRenew     = "renew"     // requests the next certificate from an issuer
+	OpRotate    = "rotate"    // requests it for a new identity key; Object is that key and its signature
+	OpWidened   = "widened"   // tells a gateway to fetch a certificate with a wider grant
+	OpLedger    = "ledger"    // replicates the ledger between issuers
+	OpLeave     = "leave"     // tells an issuer that the sender leaves the mesh
+	OpCandidate = "candidate" // requests the public half of a new issuing key
+	OpAppoint   = "appoint"   // delivers the delegation of that key
+
+	OpRenewExpired = "renew-expired" // forwards a renewal request (Object) to an issuer; the response has the reply
+
+	// Package psk.
+	OpEncapsulate = "encapsulate" // sends an ML-KEM-768 encapsulation key; the response has the ciphertext
+	OpPreshare    = "preshare"    // confirms that the ciphertext has arrived
+
+	// Package measure.
+	OpRow     = "row"     // requests the state of the paths to all other gateways
+	OpHosts   = "hosts"   // requests pings to hosts
+	OpMeasure = "measure" // requests latency, loss or bandwidth to all other sites
+
+	// Package diagnose.
+	OpTime  = "time"  // requests the time of the host's clock
+	OpTrace = "trace" // asks whether Flow stops at the gateway of its destination
+
+	// Package wanemu.
+	OpImpair = "impair" // changes and lists impairments
+
+	// Package names.
+	OpNames   = "names"   // requests the zone whose SHA-256 is Object
+	OpResolve = "resolve" // passes a DNS query (Object) to the DNS server of the receiver's site
+
+	// Package acl.
+	OpPolicy   = "policy"   // requests the signed ACL, within an organisation
+	OpVerdict  = "verdict"  // evaluates the ACL for a flow
+	OpPingable = "pingable" // asks which of Hosts the gateway whose ID is Object may ping
+
+	// Package connsync.
+	OpFlows = "flows" // requests the outbound flows in the conntrack table, within a site
+)
+
+// MaxHosts is the maximum length of Request.Hosts.
+const MaxHosts = 256
+
+// Request is the wire format of all requests. Op says which fields are used.
+type Request struct {
+	Op     string        `json:"op"`
+	Hosts  []netip.Addr  `json:"hosts,omitempty"`
+	Impair ImpairRequest `json:"impair,omitzero"`
+	Survey planet.Survey `json:"survey,omitzero"`
+
+	Object  []byte `json:"object,omitempty"` // a hash, a key or a delegation
+	Cursor  string `json:"cursor,omitempty"` // of the last page of the ledger that was merged
+	Back    bool   `json:"back,omitempty"`   // the receiver should send the same request in return
+	Flow    Flow   `json:"flow,omitzero"`
+	Carried []byte `json:"carried,omitempty"` // keys of certificate chains, 32 bytes each
+	Copies  bool   `json:"copies,omitempty"`  // OpFlows: also the entries that the receiver has copied
+}
+
+// Response is the wire format of all responses. API sets V and Error.
+type Response struct {
+	V           int    `json:"v"`
+	Error       string `json:"error,omitempty"`
+	Cells       []Cell `json:"cells,omitempty"`
+	Delegation  string `json:"delegation,omitempty"`  // base64
+	Certificate string `json:"certificate,omitempty"` // base64
+
+	Impairments []ImpairmentStatus `json:"impairments,omitempty"`
+	Series      []planet.Series    `json:"series,omitempty"`
+
+	Object  []byte          `json:"object,omitempty"` // a public key, a ciphertext, a revocation or an ACL
+	Ledger  json.RawMessage `json:"ledger,omitempty"`
+	Verdict Verdict         `json:"verdict,omitzero"`
+	Hosts   []netip.Addr    `json:"hosts,omitempty"`
+
+	Time  time.Time `json:"time,omitzero"`
+	Trace Trace     `json:"trace,omitzero"`
+
+	Flows []TrackedFlow `json:"flows,omitempty"`
+}
+
+// TrackedFlow is a conntrack entry of a TCP connection or a UDP flow.
+type TrackedFlow struct {
+	From    netip.AddrPort `json:"from"`
+	To      netip.AddrPort `json:"to"`
+	TCP     bool           `json:"tcp,omitempty"`
+	Seconds uint32         `json:"seconds"` // until it expires
+}
+
+// Trace is what a gateway knows about a flow to its site. Another organisation gets only Blocked.
+type Trace struct {
+	Blocked bool       `json:"blocked,omitempty"` // the gateway may drop the flow or its replies
+	Checks  []string   `json:"checks,omitempty"`  // the names of the checks that say so
+	Absent  bool       `json:"absent,omitempty"`  // the destination does not answer ARP or NDP
+	NextHop netip.Addr `json:"nextHop,omitzero"`  // to which the destination must send its replies
+}
+
+// Cell is an overlay.MatrixCell with its destination, a gateway or a host.
+type Cell struct {
+	Gateway string        `json:"gateway,omitempty"` // ID
+	Host    netip.Addr    `json:"host,omitzero"`
+	State   string        `json:"state"`
+	RTT     time.Duration `json:"rttNanos,omitempty"`
+	Relayed bool          `json:"relayed,omitempty"`
+	Loss    *float64      `json:"loss,omitempty"` // since 0.3.0
+}
+
+// ImpairRequest is overlay.ImpairRequest.
+type ImpairRequest struct {
+	Impairments []Impairment  `json:"impairments,omitempty"`
+	For         time.Duration `json:"forNanos,omitempty"`
+	Clear       bool          `json:"clear,omitempty"`
+	All         bool          `json:"all,omitempty"`
+}
+
+// Impairment is overlay.Impairment.
+type Impairment struct {
+	From    string      `json:"from,omitempty"`
+	To      string      `json:"to"`
+	Link    planet.Link `json:"link"`
+	Control bool        `json:"control,omitempty"`
+}
+
+// ImpairmentStatus is overlay.ImpairmentStatus.
+type ImpairmentStatus struct {
+	Impairment
+	By       string        `json:"by"`
+	Left     time.Duration `json:"leftNanos"`
+	Packets  uint64        `json:"packets"`
+	Lost     uint64        `json:"lost"`
+	Overflow uint64        `json:"overflow"`
+}
+
+// Flow is overlay.Flow.
+type Flow struct {
+	From     netip.Addr `json:"from"`
+	To       netip.Addr `json:"to"`
+	Protocol string     `json:"protocol"`
+	Port     uint16     `json:"port,omitempty"`
+}
+
+// Verdict is overlay.Verdict.
+type Verdict struct {
+	Allow        bool   `json:"allow"`
+	Line         int    `json:"line,omitempty"`
+	Rule         string `json:"rule"`
+	Organisation string `json:"organisation"`
+	Gateway      string `json:"gateway"`
+}

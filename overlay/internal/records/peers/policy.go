@@ -1,0 +1,152 @@
+package peers
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+)
+
+const (
+	filePolicy = "policy"
+	// policyTransit is how long a running gateway keeps enforcing its ACL after an issuer has signed the next, so that
+	// an ordinary change refuses no connection that both allow.
+	policyTransit = 10 * time.Second
+)
+
+// Policy is the verified ACL of this gateway's organisation. The zero value means that none was ever received.
+type Policy struct {
+	trust.Policy
+	Rules []policy.Rule
+}
+
+// policyState is the part of a Registry that holds the ACL.
+type policyState struct {
+	current atomic.Pointer[Policy] // never nil
+	loaded  time.Time              // when this run began
+	mu      sync.Mutex             // keeps an older ACL from being written last
+}
+
+// Policy returns the current ACL, never nil. Do not change it.
+func (g *Registry) Policy() *Policy { return g.policy.current.Load() }
+
+// Rules returns the ACL to enforce, which denies everything while PolicyMissing returns an error.
+func (g *Registry) Rules() []policy.Rule {
+	if g.PolicyMissing() != nil {
+		return []policy.Rule{{Text: "the policy has not arrived yet"}}
+	}
+	return g.Policy().Rules
+}
+
+// PolicyMissing says why this gateway must assume that its ACL is not the current one, or returns nil. Any member can
+// advertise any version, so other members count only for a gateway that knows neither an ACL nor an issuer.
+func (g *Registry) PolicyMissing() error {
+	have := g.Policy()
+	var issuer, colleague, foreign bool
+	var holder *record.Record
+	for _, r := range g.book.All() {
+		switch {
+		case !g.SameOrganisation(r):
+			foreign = true
+		case g.IsIssuer(r):
+			if issuer = true; r.Policy.After(have.Stamp) && !r.Policy.SameText(have.Stamp) && !g.inTransit(r.Policy) {
+				return fmt.Errorf("issuer %s has another one, of %s", r.Chain.Certificate.Gateway, formatTime(r.Policy.Time()))
+			}
+		case r.ID != g.self.ID || r.Issues:
+			if colleague = true; have.Raw == nil && r.Policy.After(have.Stamp) && !g.Revoked(r.Chain) {
+				holder = r
+			}
+		}
+	}
+	switch {
+	case have.Raw != nil || issuer:
+	case holder != nil:
+		return fmt.Errorf("%s has one, of %s", holder.Chain.Certificate.Gateway, formatTime(holder.Policy.Time()))
+	case foreign && !colleague:
+		return errors.New("no other gateway of this organisation is known yet")
+	}
+	return nil
+}
+
+// inTransit reports whether an ACL was signed during this run, and less than policyTransit ago.
+func (g *Registry) inTransit(s trust.PolicyStamp) bool {
+	return s.Time().After(g.policy.loaded) && g.self.Now().Sub(s.Time()).Abs() < policyTransit
+}
+
+// OfferPolicy verifies a signed ACL and, if it is newer, makes it the current one. A restriction does not wait for the
+// disk: a failed write is retried.
+func (g *Registry) OfferPolicy(raw []byte) error { return g.acceptPolicy(raw, false) }
+
+// StorePolicy is OfferPolicy for an ACL that an operator has just set. It takes effect only if it is on disk.
+func (g *Registry) StorePolicy(raw []byte) error { return g.acceptPolicy(raw, true) }
+
+func (g *Registry) acceptPolicy(raw []byte, storeFirst bool) error {
+	p, err := g.verifyPolicy(raw)
+	if err != nil {
+		return err
+	}
+	g.policy.mu.Lock()
+	defer g.policy.mu.Unlock()
+	switch have := g.Policy(); {
+	case p.Delegation.Epoch < g.self.Root.Epoch() || !p.Stamp.After(have.Stamp):
+		return fmt.Errorf("an old policy, of %s", formatTime(p.Time))
+	case g.missed(have, p):
+		return fmt.Errorf("an old policy, of %s: a recovery has missed that of %s", formatTime(p.Time), formatTime(have.Time))
+	}
+	if file := (state.File{Name: filePolicy, Data: raw}); !storeFirst {
+		_ = g.self.SaveOrRetry(file) // the status warns until it is written
+	} else if err := g.self.SaveSigned(file); err != nil {
+		return err
+	}
+	g.policy.current.Store(p)
+	g.report.Audit(telemetry.Policy, p.By, "", "its policy of %s with %d rules is in effect here", formatTime(p.Time), len(p.Rules))
+	return nil
+}
+
+// MissedPolicy returns the ACL in raw if a recovery has missed it and an issuer may sign it again.
+func (g *Registry) MissedPolicy(raw []byte) (trust.Policy, bool) {
+	p, err := g.verifyPolicy(raw)
+	if err != nil || !g.missed(p, g.Policy()) || !g.self.Root.Honoured(p.Delegation.Epoch, g.self.Now()) {
+		return trust.Policy{}, false
+	}
+	return p.Policy, true
+}
+
+// missed reports whether a recovery has kept an ACL in place of the later p, whose key was not declared stolen.
+func (g *Registry) missed(p, kept *Policy) bool {
+	return g.self.Root.MissedPolicy(p.Stamp, kept.Stamp) && !g.Revoked(trust.Chain{Delegation: p.Delegation, Certificate: g.self.Certificate()})
+}
+
+func formatTime(t time.Time) string { return t.UTC().Format(time.RFC3339) }
+
+func (g *Registry) verifyPolicy(raw []byte) (*Policy, error) {
+	p, err := g.self.Root.VerifyPolicy(raw)
+	if err != nil {
+		return nil, err
+	}
+	if !p.Delegation.Kin(g.self.Chain().Delegation) {
+		return nil, errors.New("policy of another organisation")
+	}
+	rules, err := policy.Parse("policy", p.Text)
+	return &Policy{p, rules}, err
+}
+
+func (g *Registry) loadPolicy() error {
+	p := new(Policy)
+	raw, err := state.LoadOptional(g.self.Store, filePolicy)
+	if raw != nil {
+		if p, err = g.verifyPolicy(raw); err != nil {
+			return fmt.Errorf("%s: %w: %w", filePolicy, err, state.ErrCorrupt)
+		}
+	}
+	g.policy.current.Store(p)
+	g.policy.loaded = g.self.Now()
+	return err
+}

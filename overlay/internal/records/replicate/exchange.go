@@ -1,0 +1,252 @@
+package replicate
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/wire"
+)
+
+// The kinds of anti-entropy messages (docs/protocol.md, section 4).
+const (
+	kindSummary     = 1
+	kindDigest      = 2
+	kindRecords     = 3
+	kindWant        = 4
+	kindRevocations = 5
+	kindBuckets     = 6
+)
+
+const (
+	maxMessage = 256 << 10
+	// maxBatch limits the records in one message, unless a single one is longer. A joining gateway can then contact
+	// the first peers before the last records arrive.
+	maxBatch        = 16 << 10
+	maxExchange     = 16 << 20
+	exchangeTimeout = 30 * time.Second
+)
+
+var errOrder = errors.New("anti-entropy: message out of order")
+
+// exchange is one run of the anti-entropy protocol on a stream.
+type exchange struct {
+	of       *AntiEntropy
+	registry *peers.Registry
+	peer     trust.GatewayID
+	conn     net.Conn
+	in       io.Reader // conn, limited to maxExchange
+
+	sameRevocations bool   // the summaries say so
+	buckets         []byte // the peer's; nil if it has not sent them
+}
+
+func (e *AntiEntropy) newExchange(peer trust.GatewayID, conn net.Conn) *exchange {
+	_ = conn.SetDeadline(time.Now().Add(exchangeTimeout))
+	return &exchange{of: e, registry: e.cfg.Registry, peer: peer, conn: conn, in: io.LimitReader(conn, maxExchange)}
+}
+
+// initiate is the side that opened the stream. It returns the gateways whose records the peer requested.
+func (x *exchange) initiate() (wanted []trust.GatewayID, _ error) {
+	mine := x.summary()
+	if err := x.send(kindSummary, mine); err != nil {
+		return nil, err
+	}
+	theirs, err := x.receive(kindSummary)
+	if err != nil || bytes.Equal(mine, theirs) {
+		return nil, err
+	}
+	if err := x.compareRevocations(mine, theirs); err != nil {
+		return nil, err
+	}
+	if err := x.sendRevocations(); err != nil {
+		return nil, err
+	}
+	if err := x.send(kindDigest, encodeDigest(x.registry.Digest())); err != nil {
+		return nil, err
+	}
+	if err := x.receiveRevocations(); err != nil {
+		return nil, err
+	}
+	if err := x.receiveRecords(); err != nil {
+		return nil, err
+	}
+	want, err := x.receive(kindWant)
+	if err != nil {
+		return nil, err
+	}
+	if wanted, err = decodeWant(want); err != nil {
+		return nil, err
+	}
+	var records []*record.Record
+	for _, id := range wanted {
+		if r, ok := x.registry.Get(id); ok {
+			records = append(records, r)
+		}
+	}
+	return wanted, x.sendRecords(records)
+}
+
+// respond is the side that accepted the stream.
+func (x *exchange) respond() error {
+	theirs, err := x.receive(kindSummary)
+	if err != nil {
+		return err
+	}
+	mine := x.summary()
+	if err := x.send(kindSummary, mine); err != nil || bytes.Equal(mine, theirs) {
+		return err
+	}
+	x.sameRevocations = sameRevocations(mine, theirs)
+	if err := x.receiveRevocations(); err != nil {
+		return err
+	}
+	b, err := x.receive(kindDigest)
+	if err != nil {
+		return err
+	}
+	digest, err := decodeDigest(b)
+	if err != nil {
+		return err
+	}
+	records, want := x.registry.Newer(digest)
+	if err := x.sendRevocations(); err != nil {
+		return err
+	}
+	if err := x.sendRecords(records); err != nil {
+		return err
+	}
+	if err := x.send(kindWant, encodeWant(want)); err != nil {
+		return err
+	}
+	return x.receiveRecords()
+}
+
+// summary is the hashes that both sides compare first.
+func (x *exchange) summary() []byte {
+	records, revocations := x.registry.Summary(), x.registry.RevocationSummary()
+	return append(records[:], revocations[:]...)
+}
+
+func (x *exchange) send(kind byte, body []byte) error {
+	return wire.WriteFrame(x.conn, append([]byte{kind}, body...))
+}
+
+// receive reads one message, which must be of the given kind.
+func (x *exchange) receive(kind byte) ([]byte, error) {
+	b, err := wire.ReadFrame(x.in, maxMessage)
+	if err != nil {
+		return nil, err
+	}
+	if len(b) == 0 || b[0] != kind {
+		return nil, errOrder
+	}
+	return b[1:], nil
+}
+
+// sendRecords sends records in batches, and then an empty message. It starts at a random one, so that a new gateway
+// that syncs with several peers has all records when each peer has sent a part.
+func (x *exchange) sendRecords(records []*record.Record) error {
+	if n := len(records); n > 0 {
+		from := rand.IntN(n)
+		records = slices.Concat(records[from:], records[:from])
+	}
+	if n := x.of.takeQuota(x.peer, len(records)); n < len(records) {
+		x.of.cfg.Report.Count("entropy.limited")
+		records = records[:n]
+	}
+	if by, ok := x.registry.ReplacedBy(x.peer); ok {
+		records = append(records, by)
+	}
+	var batch []byte
+	for _, r := range records {
+		if len(batch) > 0 && len(batch)+len(r.Raw) > maxBatch {
+			if err := x.send(kindRecords, batch); err != nil {
+				return err
+			}
+			batch = batch[:0]
+		}
+		batch = append(batch, r.Raw...)
+	}
+	if len(batch) > 0 {
+		if err := x.send(kindRecords, batch); err != nil {
+			return err
+		}
+	}
+	return x.send(kindRecords, nil)
+}
+
+// receiveRecords reads messages up to the empty one and offers their records to the registry.
+func (x *exchange) receiveRecords() error {
+	for {
+		b, err := x.receive(kindRecords)
+		if err != nil || len(b) == 0 {
+			return err
+		}
+		raws, err := wire.SplitObjects(b)
+		if err != nil {
+			return err
+		}
+		for _, raw := range raws {
+			_, _ = x.registry.Offer(raw, peers.FromAntiEntropy) // an invalid one is counted, and the exchange goes on
+		}
+	}
+}
+
+// digestEntrySize is gateway ID ‖ generation ‖ sequence ‖ 16 bytes of hash.
+const digestEntrySize = 16 + 8 + 8 + 16
+
+func encodeDigest(entries []record.DigestEntry) []byte {
+	b := make([]byte, 0, len(entries)*digestEntrySize)
+	for _, e := range entries {
+		b = append(b, e.ID[:]...)
+		b = binary.BigEndian.AppendUint64(b, e.Order.Generation)
+		b = binary.BigEndian.AppendUint64(b, e.Order.Sequence)
+		b = append(b, e.Hash[:]...)
+	}
+	return b
+}
+
+func decodeDigest(b []byte) ([]record.DigestEntry, error) {
+	if len(b)%digestEntrySize != 0 {
+		return nil, fmt.Errorf("digest of %d bytes: want a multiple of %d", len(b), digestEntrySize)
+	}
+	out := make([]record.DigestEntry, 0, len(b)/digestEntrySize)
+	for ; len(b) > 0; b = b[digestEntrySize:] {
+		var e record.DigestEntry
+		copy(e.ID[:], b)
+		e.Order.Generation = binary.BigEndian.Uint64(b[16:])
+		e.Order.Sequence = binary.BigEndian.Uint64(b[24:])
+		copy(e.Hash[:], b[32:])
+		out = append(out, e)
+	}
+	return out, nil
+}
+
+func encodeWant(ids []trust.GatewayID) []byte {
+	b := make([]byte, 0, len(ids)*16)
+	for _, id := range ids {
+		b = append(b, id[:]...)
+	}
+	return b
+}
+
+func decodeWant(b []byte) ([]trust.GatewayID, error) {
+	if len(b)%16 != 0 {
+		return nil, fmt.Errorf("want of %d bytes: want a multiple of 16", len(b))
+	}
+	out := make([]trust.GatewayID, 0, len(b)/16)
+	for ; len(b) > 0; b = b[16:] {
+		out = append(out, trust.GatewayID(b[:16]))
+	}
+	return out, nil
+}

@@ -1,0 +1,237 @@
+// Package acl signs an organisation's ACL, distributes it among that organisation's gateways, and evaluates it for
+// operators (docs/policy.md). Package policy has the language, peers.Registry the current version, and package
+// reconcile enforces it.
+package acl
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/plaintext"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/membership"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+)
+
+const (
+	// syncPause lets many changes share one pass.
+	syncPause = 200 * time.Millisecond
+	// fetchTries is how many peers one pass asks, because a peer may advertise a version that it does not have.
+	fetchTries = 3
+)
+
+var errOtherOrganisation = errors.New("that is the policy of another organisation")
+
+// Listener receives the changes of the ACL. overlay/wiring.go implements it.
+type Listener interface {
+	// PolicyChanged reports that the registry may have a new ACL, to be enforced and advertised in the own record.
+	PolicyChanged()
+}
+
+// Reconciler is the part of reconcile.Reconciler that knows the routes and enforces the ACL.
+type Reconciler interface {
+	Owner(netip.Addr) (trust.GatewayID, bool)
+	Trigger()
+}
+
+// Config has the dependencies of a Service.
+type Config struct {
+	Self       *state.Identity
+	Report     *telemetry.Reporter
+	Registry   *peers.Registry
+	Peers      *peers.Table
+	API        *peerapi.API
+	Reconciler Reconciler
+	Membership *membership.Service
+	Listener   Listener
+	Stopped    <-chan struct{} // closed when the mesh has ended
+}
+
+// Service keeps the ACL of this gateway current. Safe for concurrent use.
+type Service struct {
+	cfg     Config
+	trigger loop.Trigger
+}
+
+// New returns a Service.
+func New(cfg Config) *Service { return &Service{cfg: cfg, trigger: loop.NewTrigger()} }
+
+// Trigger reports that a peer may have a newer ACL, or that this gateway's certificate has changed.
+func (s *Service) Trigger() { s.trigger.Fire() }
+
+// Status is overlay.Policy.
+type Status struct {
+	Organisation string
+	Text         string
+	By           string
+	Time         time.Time
+	Behind       []string
+	TooOld       []string
+}
+
+// Status returns the current ACL and the gateways of the organisation that do not enforce it.
+func (s *Service) Status() Status {
+	registry := s.cfg.Registry
+	p := registry.Policy()
+	out := Status{Text: p.Text, By: p.By, Time: p.Time}
+	for _, r := range registry.Members() {
+		switch name := r.Chain.Certificate.Gateway; {
+		case r.ID == s.cfg.Self.ID:
+			out.Organisation = registry.OrganisationOf(r)
+		case !registry.SameOrganisation(r):
+		case r.Capabilities&record.EnforcesACL == 0:
+			out.TooOld = append(out.TooOld, name)
+		case p.Stamp.After(r.Policy):
+			out.Behind = append(out.Behind, name)
+		}
+	}
+	return out
+}
+
+// Check returns the syntax errors of an ACL, and a warning for each name in it that the mesh does not have.
+func (s *Service) Check(file, text string) (warnings []string, _ error) {
+	registry := s.cfg.Registry
+	rules, err := policy.Parse(file, plaintext.Typed(text))
+	senders, own := make(map[policy.Who]bool), make(map[string]bool)
+	for _, r := range registry.Members() {
+		site := r.Chain.Certificate.Site
+		senders[policy.Who{Site: site}], senders[policy.Who{Organisation: registry.OrganisationOf(r)}] = true, true
+		own[site] = own[site] || registry.SameOrganisation(r)
+	}
+	for _, r := range rules {
+		if r.From.Named() && !senders[r.From] {
+			warnings = append(warnings, fmt.Sprintf("%s:%d: the mesh has no site or organisation %s now", file, r.Line, r.From.Organisation+r.From.Site))
+		} else if r.To.Named() && !own[r.To.Site] {
+			warnings = append(warnings, fmt.Sprintf("%s:%d: this organisation has no site %s now", file, r.Line, r.To.Site))
+		}
+	}
+	return slices.Compact(warnings), err
+}
+
+// Set signs a new ACL and makes it the current one. Only an issuer can.
+func (s *Service) Set(text string) error {
+	defer s.cfg.Membership.HoldKeys()() // also gives each version a later time
+	if err := loop.Closed(s.cfg.Stopped); err != nil {
+		return err
+	}
+	last := s.cfg.Registry.Policy().Time
+	for _, r := range s.cfg.Registry.Issuers() { // also replaces a version that no gateway can fetch any more
+		if r.Policy.Epoch() == s.cfg.Self.Root.Epoch() {
+			last = state.Latest(last, r.Policy.Time())
+		}
+	}
+	return s.sign(trust.Policy{
+		Text: plaintext.Typed(text), By: s.cfg.Self.Certificate().Gateway, Time: state.Latest(s.cfg.Self.Now(), last.Add(time.Second)),
+	}, s.cfg.Registry.StorePolicy)
+}
+
+// sign signs an ACL and gives it to the registry through accept.
+func (s *Service) sign(next trust.Policy, accept func(raw []byte) error) error {
+	issuer := s.cfg.Membership.Issuer()
+	if issuer == nil {
+		return ca.ErrNotIssuer
+	}
+	raw, err := issuer.SignPolicy(next)
+	if err != nil {
+		return err
+	}
+	defer s.cfg.Listener.PolicyChanged()
+	return accept(raw)
+}
+
+// Run fetches the ACL from peers whose records advertise a newer one, with exponential backoff, until ctx ends.
+func (s *Service) Run(ctx context.Context) error {
+	denying := false
+	for backoff := time.Second; ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-s.trigger:
+			backoff = time.Second
+		case <-time.After(backoff):
+			backoff = min(2*backoff, loop.Upkeep)
+		}
+		s.cfg.Report.WarnIf("policy", "the policy here may not be the newest", s.update(ctx))
+		missing := s.cfg.Registry.PolicyMissing()
+		s.cfg.Report.WarnIf("policy missing", "all new connections from the mesh are denied until this gateway has the current policy "+
+			"(bring back a gateway that has it, or run meshd policy set on an issuer)", missing)
+		if denying != (missing != nil) {
+			denying = !denying
+			s.cfg.Reconciler.Trigger()
+		}
+		loop.Sleep(ctx, syncPause)
+	}
+}
+
+func (s *Service) update(ctx context.Context) (err error) {
+	current, root, issues := s.cfg.Registry.Policy().Policy, s.cfg.Self.Root, s.cfg.Membership.Issuer() != nil
+	if current.Raw != nil && current.Delegation.Epoch < root.Epoch() && issues {
+		// Gateways refuse an ACL that was signed under a replaced root CA, so sign it again.
+		if current.Time.After(s.cfg.Self.Now()) { // an attacker with the old key may have set the latest possible time
+			current.Time = s.cfg.Self.Now()
+		}
+		defer s.Trigger()
+		return s.sign(current, s.cfg.Registry.OfferPolicy)
+	}
+	ahead := slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
+		newer := r.Policy.After(current.Stamp) || issues && root.MissedPolicy(r.Policy, current.Stamp)
+		return !newer || !s.cfg.Registry.SameOrganisation(r) || !s.cfg.Peers.Alive(r.ID)
+	})
+	for _, r := range peers.Sample(ahead, fetchTries) {
+		if err = s.fetch(ctx, r); err == nil {
+			s.cfg.Listener.PolicyChanged()
+			s.Trigger()
+			break
+		}
+	}
+	return err
+}
+
+func (s *Service) fetch(ctx context.Context, from *record.Record) error {
+	ctx, cancel := context.WithTimeout(ctx, 5*peerapi.Timeout)
+	defer cancel()
+	name := from.Chain.Certificate.Gateway
+	resp, err := s.cfg.API.Ask(ctx, from.ID, peerapi.Request{Op: peerapi.OpPolicy})
+	if err == nil {
+		if err = s.accept(resp.Object); err == nil {
+			return nil
+		}
+		s.cfg.Report.Count("policy.refused")
+		s.cfg.Report.Refuse(name, "%v", err)
+	}
+	return fmt.Errorf("from %s: %w", name, err)
+}
+
+// accept makes a fetched ACL the current one. An issuer signs it again if a recovery has missed it.
+func (s *Service) accept(raw []byte) error {
+	err := s.cfg.Registry.OfferPolicy(raw)
+	if err == nil || s.cfg.Membership.Issuer() == nil {
+		return err
+	}
+	defer s.cfg.Membership.HoldKeys()() // a recovery that is still running may declare the old keys stolen
+	if missed, ok := s.cfg.Registry.MissedPolicy(raw); ok {
+		return s.sign(missed, s.cfg.Registry.OfferPolicy)
+	}
+	return err
+}
+
+// HandlePolicy answers peerapi.OpPolicy, for gateways of this organisation only.
+func (s *Service) HandlePolicy(_ context.Context, from trust.GatewayID, _ peerapi.Request, resp *peerapi.Response) error {
+	if r, ok := s.cfg.Registry.Get(from); !ok || !s.cfg.Registry.SameOrganisation(r) {
+		s.cfg.Report.Count("api.refused")
+		return errOtherOrganisation
+	}
+	resp.Object = s.cfg.Registry.Policy().Raw
+	return nil
+}

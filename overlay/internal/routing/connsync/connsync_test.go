@@ -1,0 +1,190 @@
+package connsync
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi/peerapitest"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peers/peerstest"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
+)
+
+// table is a conntrack table, on a gateway that routes fd02::/16 and 10.2.0.0/16 into the mesh.
+type table struct{ flows []hostnet.Flow }
+
+func (t *table) Add(flows []hostnet.Flow) error { t.flows = append(t.flows, flows...); return nil }
+
+func (t *table) Flows(each func(hostnet.Flow)) error {
+	for _, f := range t.flows {
+		each(f)
+	}
+	return nil
+}
+
+func (*table) Revise([]netip.Prefix, func(hostnet.Connection) hostnet.Revision) (int, error) {
+	return 0, nil
+}
+
+func (*table) PeerFor(a netip.Addr) (trust.GatewayID, bool) {
+	return trust.GatewayID{}, netip.MustParsePrefix("10.2.0.0/16").Contains(a) || netip.MustParsePrefix("fd02::/16").Contains(a)
+}
+
+func flow(from, to string, tcp bool, timeout time.Duration) hostnet.Flow {
+	return hostnet.Flow{From: netip.MustParseAddrPort(from), To: netip.MustParseAddrPort(to), TCP: tcp, Timeout: timeout}
+}
+
+// newPair returns two gateways of one site that know each other.
+func newPair(t *testing.T) (locals [2]*peerstest.Local, services [2]*Service, tables [2]*table) {
+	ca, network := peerstest.New().CA, peerapitest.Network{}
+	for i, name := range []string{"gw-a", "gw-b"} {
+		l := peerstest.Open(ca, ca.Gateway(name, "pair", "10.7.0.0/16"))
+		api := network.Add(t.Context(), l.Self, l.Report, func(ctx context.Context, from trust.GatewayID, req peerapi.Request, resp *peerapi.Response) error {
+			return services[i].HandleFlows(ctx, from, req, resp)
+		})
+		locals[i], tables[i] = l, new(table)
+		services[i] = New(Config{
+			Self: l.Self, Report: l.Report, Registry: l.Registry, Peers: l.Table, API: api, Routes: tables[i], Table: tables[i],
+			Map: netmap.Table{{LAN: netip.MustParsePrefix("192.168.1.0/24"), Mesh: netip.MustParsePrefix("10.7.7.0/24")}},
+		})
+	}
+	for i, l := range locals {
+		l.SetPath(l.Add(locals[1-i].Gateway.Record()).ID, "192.0.2.9:17946", true)
+	}
+	return locals, services, tables
+}
+
+func denyAll(t *testing.T, l *peerstest.Local) {
+	t.Helper()
+	signed := trust.Policy{Delegation: l.CA.Delegation, Time: time.Now(), By: "gw-a", Text: "deny from any to any"}
+	if err := l.Registry.OfferPolicy(statetest.Must(signed.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestStandbyCopiesOutboundFlowsWhileTheACLDenies(t *testing.T) {
+	locals, services, tables := newPair(t)
+	translated := func(from, as string) hostnet.Flow {
+		f := flow(from, "10.2.0.9:5004", false, time.Minute)
+		f.NATFrom = netip.MustParseAddr(as)
+		return f
+	}
+	tables[0].flows = []hostnet.Flow{
+		flow("10.7.0.5:40000", "10.2.0.9:5004", false, time.Minute),
+		flow("10.7.0.5:700", "10.2.0.9:2049", true, 100*time.Hour),
+		flow("10.7.0.5:40000", "10.2.0.9:50051", true, time.Hour),
+		translated("192.168.1.5:40000", "10.7.7.5"),
+		translated("10.7.0.6:40000", "10.7.0.1"),                       // masqueraded
+		flow("192.168.1.6:40000", "10.2.0.9:5004", false, time.Minute), // should be mapped
+		flow("10.7.0.5:40000", "10.2.0.9:22", true, time.Hour),         // needs no entry
+		flow("10.2.0.9:40000", "10.7.0.5:53", false, time.Hour),        // inbound: the rules decide
+		flow("10.7.0.5:40000", "192.0.2.1:53", false, time.Hour),       // not into the mesh
+		flow("10.8.0.5:40000", "10.2.0.9:53", false, time.Hour),        // not granted
+		flow("10.7.0.5:40000", "[fd02::9]:53", false, time.Hour),
+	}
+	if _, err := services[1].copy(t.Context()); err != nil || tables[1].flows != nil {
+		t.Errorf("without an ACL: %v, %v", tables[1].flows, err)
+	}
+	denyAll(t, locals[1])
+	want := []hostnet.Flow{tables[0].flows[0], flow("10.7.0.5:700", "10.2.0.9:2049", true, maxTimeout), tables[0].flows[2], tables[0].flows[3]}
+	if answered, err := services[1].copy(t.Context()); err != nil || !answered || !slices.Equal(tables[1].flows, want) {
+		t.Errorf("got %v, %v, %v; want %v", tables[1].flows, answered, err, want)
+	}
+}
+
+func TestStandbyCopiesInboundConnectionsFromLowPortsForRecheck(t *testing.T) {
+	locals, services, tables := newPair(t)
+	marked := func(f hostnet.Flow) hostnet.Flow { f.Recheck = true; return f }
+	midstream := func(f hostnet.Flow) hostnet.Flow { f.Midstream = true; return f }
+	mapped := flow("10.2.0.9:701", "10.7.7.5:2049", true, time.Hour)
+	mapped.NATTo = netip.MustParseAddr("192.168.1.5")
+	tables[0].flows = []hostnet.Flow{
+		flow("10.2.0.9:701", "10.7.0.5:2049", true, time.Hour),
+		marked(midstream(flow("10.2.0.9:702", "10.7.0.5:50000", true, time.Hour))),
+		mapped,
+		flow("10.2.0.9:20", "10.7.0.5:40000", true, time.Hour),
+		midstream(flow("10.2.0.9:443", "10.7.0.5:40000", true, time.Hour)), // may have begun with a reply
+		marked(flow("10.2.0.9:40000", "10.7.0.5:22", true, time.Hour)),     // the ports tell
+		marked(flow("10.7.0.5:50000", "10.2.0.9:40000", true, time.Hour)),  // began with a reply
+		flow("10.2.0.9:123", "10.7.0.5:123", false, time.Hour),
+		flow("10.2.0.9:701", "10.7.7.6:2049", true, time.Hour), // should be mapped
+		flow("10.2.0.9:701", "10.8.0.5:2049", true, time.Hour), // not granted
+	}
+	denyAll(t, locals[1])
+	want := []hostnet.Flow{marked(tables[0].flows[0]), marked(flow("10.2.0.9:702", "10.7.0.5:50000", true, time.Hour)), marked(mapped), marked(tables[0].flows[3])}
+	if _, err := services[1].copy(t.Context()); err != nil || !slices.Equal(tables[1].flows, want) {
+		t.Errorf("got %v, %v; want %v", tables[1].flows, err, want)
+	}
+}
+
+func TestFlowsAreRefusedToOtherSitesAndLimited(t *testing.T) {
+	locals, services, tables := newPair(t)
+	l := locals[0]
+	tables[0].flows = slices.Repeat([]hostnet.Flow{flow("10.7.0.5:1", "10.2.0.9:1", false, time.Minute)}, maxFlows+1)
+	var resp peerapi.Response
+	for _, id := range []trust.GatewayID{
+		{9}, l.Add(l.CA.Gateway("gw-two", "two", "10.7.0.0/16").Record()).ID, l.Add(l.CA.Gateway("gw-c", "pair", "10.9.0.0/16").Record()).ID,
+	} {
+		if err := services[0].HandleFlows(t.Context(), id, peerapi.Request{}, &resp); !errors.Is(err, errOtherSite) || resp.Flows != nil {
+			t.Errorf("%v got %d flows, %v", id, len(resp.Flows), err)
+		}
+	}
+	if err := services[0].HandleFlows(t.Context(), locals[1].Self.ID, peerapi.Request{}, &resp); err != nil || len(resp.Flows) != maxFlows {
+		t.Errorf("the standby got %d flows, %v", len(resp.Flows), err)
+	}
+	end := netip.MustParseAddrPort("[fd02:ffff:ffff:ffff:ffff:ffff:ffff:ffff]:65535")
+	if size := len(statetest.Must(json.Marshal(peerapi.TrackedFlow{From: end, To: end, TCP: true, Seconds: 1 << 31}))); (size+1)*maxFlows > peerapi.MaxResponse {
+		t.Errorf("%d flows of %d bytes do not fit", maxFlows, size)
+	}
+}
+
+func TestGatewayGetsCopiesBackOnlyAfterItsStart(t *testing.T) {
+	locals, services, tables := newPair(t)
+	idle := flow("10.7.0.5:700", "10.2.0.9:2049", true, time.Hour)
+	tables[0].flows = []hostnet.Flow{idle}
+	tables[0].flows[0].Unreplied = true
+	denyAll(t, locals[1])
+	for round := range startRounds + 1 {
+		tables[1].flows = nil
+		if _, err := services[1].copy(t.Context()); err != nil || slices.Contains(tables[1].flows, idle) != (round < startRounds) {
+			t.Fatalf("round %d: got %v, %v", round, tables[1].flows, err)
+		}
+	}
+}
+
+// failing is a table that cannot be listed, and counts the attempts.
+type failing struct {
+	*table
+	attempts atomic.Int32
+}
+
+func (f *failing) Flows(func(hostnet.Flow)) error {
+	f.attempts.Add(1)
+	return errors.ErrUnsupported
+}
+
+func TestOnlyRepeatedFailuresSlowTheCopiesDown(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		locals, services, tables := newPair(t)
+		active := &failing{table: tables[0]}
+		services[0].cfg.Table = active
+		denyAll(t, locals[1])
+		go func() { _ = services[1].Run(t.Context()) }() // it returns nil
+		for _, pause := range []time.Duration{slowRounds*interval + interval/2, maxInterval - interval} {
+			time.Sleep(pause) // virtual
+			if got := active.attempts.Load(); got != slowRounds {
+				t.Errorf("%d requests, want %d", got, slowRounds)
+			}
+		}
+	})
+}

@@ -1,0 +1,133 @@
+package names
+
+import (
+	"context"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+)
+
+const (
+	// fetchPause is how long a gateway is not asked again after a failure.
+	fetchPause = 2 * time.Second
+	// parallelFetches bounds the streams that one query opens.
+	parallelFetches = 16
+)
+
+// cached is the last zone of another gateway.
+type cached struct {
+	zone  atomic.Pointer[zone] // nil before the first fetch
+	turn  chan struct{}        // holds one token: its holder fetches
+	after time.Time            // guarded by turn: no fetch before
+}
+
+// source is a gateway with its zone, which is never nil.
+type source struct {
+	*record.Record
+	zone *zone
+}
+
+// Forget drops the zone of a gateway that is no peer any more.
+func (s *Service) Forget(id trust.GatewayID) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.fetched, id)
+}
+
+func (s *Service) cache(id trust.GatewayID) *cached {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.fetched[id] == nil {
+		s.fetched[id] = &cached{turn: make(chan struct{}, 1)}
+	}
+	return s.fetched[id]
+}
+
+// load returns the zones of a site's gateways, and whether all are current. It fetches those that are not; where that
+// fails, the last one stays in use (as in RFC 8767).
+func (s *Service) load(ctx context.Context, gateways []*record.Record) (sources []source, complete bool) {
+	sources, missing := s.known(gateways)
+	if len(missing) == 0 {
+		return sources, true
+	}
+	var group errgroup.Group
+	group.SetLimit(parallelFetches)
+	for _, r := range missing {
+		if s.cfg.Peers.Alive(r.ID) {
+			group.Go(func() error { s.fetch(ctx, r); return nil })
+		}
+	}
+	_ = group.Wait()
+	sources, missing = s.known(gateways)
+	return sources, len(missing) == 0
+}
+
+// known is load without fetching. Gateways of a site that publish the same zone stand in for each other.
+func (s *Service) known(gateways []*record.Record) (sources []source, missing []*record.Record) {
+	for _, r := range gateways {
+		z := new(zone)
+		if s.isSelf(r) {
+			z = s.published()
+		} else if r.Names != [32]byte{} {
+			if last := s.cache(r.ID).zone.Load(); last != nil {
+				z = last
+			}
+		}
+		sources = append(sources, source{r, z})
+	}
+	for i, g := range sources {
+		if s.isSelf(g.Record) || g.zone.digest == g.Names {
+			continue
+		}
+		if at := slices.IndexFunc(sources, func(other source) bool { return other.zone.digest == g.Names }); at >= 0 {
+			sources[i].zone = sources[at].zone
+		} else {
+			missing = append(missing, g.Record)
+		}
+	}
+	return sources, missing
+}
+
+// fetch gets the zone that a record stands for. Concurrent queries share one request.
+func (s *Service) fetch(ctx context.Context, r *record.Record) {
+	c := s.cache(r.ID)
+	select {
+	case c.turn <- struct{}{}:
+		defer func() { <-c.turn }()
+	case <-ctx.Done():
+		return
+	}
+	if z := c.zone.Load(); z != nil && z.digest == r.Names || time.Now().Before(c.after) {
+		return
+	}
+	resp, err := s.cfg.API.Ask(ctx, r.ID, peerapi.Request{Op: peerapi.OpNames, Object: r.Names[:]})
+	if err == nil {
+		var z *zone
+		if z, err = decodeZone(resp.Object, r.Names); err == nil {
+			c.zone.Store(z)
+			return
+		}
+		s.cfg.Report.Count("dns.zone-refused")
+	}
+	c.after = time.Now().Add(fetchPause)
+	s.cfg.Report.Log.Debug("names not fetched", "peer", r.Chain.Certificate.Gateway, "err", err)
+}
+
+// hosts yields the names of a gateway: those that it publishes for its own addresses, and then its own name.
+func (g source) hosts(yield func(Host) bool) {
+	c := g.Chain.Certificate
+	for _, h := range g.zone.Hosts {
+		if holds(g.Record, h.Addr) && !yield(h) {
+			return
+		}
+	}
+	if yield(Host{c.Gateway, g.Overlay}) && c.Address.IsValid() {
+		yield(Host{c.Gateway, c.Address.Addr()})
+	}
+}

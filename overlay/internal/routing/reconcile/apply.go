@@ -1,0 +1,214 @@
+package reconcile
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/mtu"
+)
+
+// apply is one pass: it computes the desired state and applies the difference.
+func (c *Reconciler) apply(ctx context.Context) error {
+	buf := scratchPool.Get().(*scratch)
+	defer scratchPool.Put(buf)
+	in := c.inputs(buf)
+	want := engine.Compute(in)
+	wgdev.Share(c.cfg.Device, c.drains.senders(in, want, buf.heldDown, time.Now())) // before the routes move
+	had := c.Desired()
+	changes := engine.Diff(had, want)
+	filter := c.updateFilter(in, want, len(changes) > 0)
+	c.switching.Lock()
+	if err := c.cfg.Device.Apply(ctx, changes); err != nil {
+		c.switching.Unlock()
+		return fmt.Errorf("configure device: %w", err)
+	}
+	routeMTU := c.routeMTUs(want)
+	if stack := c.cfg.Device.Netstack(); stack != nil {
+		stack.SetRouteMTUs(routeMTU)
+		stack.SetFilter(filter)
+	}
+	added := newPeers(had, want)
+	c.initiate(added)
+	c.cfg.Peers.Configured(want.Peers)
+	lan := c.LANRoutes()
+	c.applied.Store(&applied{desired: want})
+	c.switching.Unlock()
+	if err := c.UpdateStack(); err != nil {
+		return fmt.Errorf("configure network stack: %w", err)
+	}
+	c.cfg.Listener.Applied(want)
+	c.monitorActive(want, buf)
+	c.reportChanges(had, want, added)
+
+	var announced []netip.Prefix
+	for _, r := range c.cfg.Publisher.Routes() {
+		announced = append(announced, r.Prefix)
+	}
+	var exported []netip.Prefix
+	if c.cfg.Exports != nil && c.cfg.Exports() {
+		exported = routedPrefixes(want, 0)
+	}
+	err := c.cfg.Host.Apply(ctx, router.State{
+		Overlay:   c.cfg.Self.Overlay,
+		MTU:       c.cfg.MTU,
+		Routes:    hostRoutes(want),
+		Exported:  exported,
+		Announced: announced,
+		Address:   c.cfg.Self.Certificate().Address,
+		RouteMTU:  routeMTU,
+		LAN:       lan,
+		Filter:    filter,
+		Expiries:  func() []fw.Expiry { return c.expiries(want) },
+		Held:      func() []netip.Prefix { return c.held(in, want) },
+	})
+	c.cfg.Discovery.CheckRoaming()
+	if err != nil {
+		return fmt.Errorf("configure host: %w", err)
+	}
+	return nil
+}
+
+func newPeers(had, want engine.Desired) (out []engine.Peer) {
+	for _, p := range want.Peers {
+		if _, found := findPeer(had, p.ID); !found {
+			out = append(out, p)
+		}
+	}
+	return out
+}
+
+// initiate starts a handshake with each new peer. Both sides do so: the handshake of the side that was configured
+// last reaches a device that knows its key, so no packet waits for WireGuard's retry after 5 s.
+func (c *Reconciler) initiate(added []engine.Peer) {
+	for _, p := range added {
+		if err := c.cfg.Device.Initiate(p.WireGuard); err != nil {
+			c.cfg.Report.Log.Debug("handshake not started", "peer", p.Name, "err", err)
+		}
+	}
+}
+
+// hostRoutes returns the routed prefixes and the peers' overlay addresses, at which the gateways reach each other.
+func hostRoutes(d engine.Desired) []netip.Prefix {
+	out := routedPrefixes(d, len(d.Peers))
+	for _, p := range d.Peers {
+		if p.Overlay.IsValid() {
+			out = append(out, netip.PrefixFrom(p.Overlay, 128))
+		}
+	}
+	return out
+}
+
+// routeMTUs returns the MTU of each route whose path has a lower one than the interface.
+func (c *Reconciler) routeMTUs(d engine.Desired) map[netip.Prefix]int {
+	out := make(map[netip.Prefix]int)
+	add := func(id trust.GatewayID, p netip.Prefix) {
+		to, ok := c.cfg.Listener.Path(id)
+		inner := mtu.Inner(c.cfg.MTU, to)
+		if !ok || inner == c.cfg.MTU {
+			return
+		}
+		if p.Addr().Is6() {
+			inner = max(mtu.Min, inner) // the gateways fragment what does not fit
+		}
+		out[p] = inner
+	}
+	for _, r := range d.Routes {
+		add(r.Peer, r.Prefix)
+	}
+	for _, p := range d.Peers {
+		if p.Overlay.IsValid() {
+			add(p.ID, netip.PrefixFrom(p.Overlay, 128))
+		}
+	}
+	return out
+}
+
+// expiries returns when all traffic ends with this gateway's certificate, and the peers whose certificates end earlier.
+func (c *Reconciler) expiries(d engine.Desired) []fw.Expiry {
+	own := c.cfg.Self.Certificate().AcceptedUntil()
+	out := []fw.Expiry{{At: own, Prefixes: []netip.Prefix{netip.PrefixFrom(netip.IPv4Unspecified(), 0), netip.PrefixFrom(netip.IPv6Unspecified(), 0)}}}
+	for _, p := range d.Peers {
+		if r, ok := c.cfg.Registry.Get(p.ID); ok {
+			if end := r.Chain.Certificate.AcceptedUntil(); end.Before(own) {
+				out = append(out, fw.Expiry{At: end, Prefixes: p.Allowed})
+			}
+		}
+	}
+	return out
+}
+
+// updateFilter returns the ACL for a desired state. If the device is about to change, it first installs a filter for
+// both the old and the new peers, so that no packet is evaluated with an unknown source site.
+func (c *Reconciler) updateFilter(in engine.Inputs, want engine.Desired, changes bool) policy.Filter {
+	rules, before := c.cfg.Registry.Rules(), c.senders
+	if c.senders = nil; len(rules) == 0 {
+		return policy.Filter{}
+	}
+	for _, a := range in.Announcements {
+		if i, ok := findPeer(want, a.ID); ok {
+			c.senders = append(c.senders, policy.Sender{Organisation: cmp.Or(a.Org, c.cfg.Self.Root.Genesis.Name), Site: a.Site, Prefixes: want.Peers[i].Allowed})
+		}
+	}
+	if changes {
+		both := policy.At(in.Site, rules, slices.Concat(before, c.senders))
+		c.cfg.Host.SetFilter(both)
+		if stack := c.cfg.Device.Netstack(); stack != nil {
+			stack.SetFilter(both)
+		}
+	}
+	return policy.At(in.Site, rules, c.senders)
+}
+
+// reportChanges logs and emits the changes of peers, routes and conflicts.
+func (c *Reconciler) reportChanges(had, want engine.Desired, added []engine.Peer) {
+	report := c.cfg.Report
+	for _, p := range added {
+		to, ok := c.cfg.Listener.Path(p.ID)
+		if r, known := c.cfg.Registry.Get(p.ID); known && ok {
+			c.cfg.Peers.ReportUp(r, to)
+		}
+	}
+	for _, r := range want.Routes {
+		at, existed := findRoute(had, r.Prefix)
+		e := telemetry.Event{Kind: telemetry.RouteAdded, Gateway: r.Name, Site: r.Site, Prefix: r.Prefix, Text: r.Why}
+		switch {
+		case !existed:
+			report.Log.Info("route added", "route", r.Prefix, "peer", r.Name, "site", r.Site)
+		case had.Routes[at].Peer != r.Peer:
+			e.Kind = telemetry.RouteMoved
+			report.Log.Info("route moved", "route", r.Prefix, "peer", r.Name, "site", r.Site)
+		default:
+			continue
+		}
+		report.Emit(e)
+	}
+	for _, r := range had.Routes {
+		if _, stays := findRoute(want, r.Prefix); !stays {
+			report.Emit(telemetry.Event{Kind: telemetry.RouteRemoved, Gateway: r.Name, Site: r.Site, Prefix: r.Prefix})
+			report.Log.Info("route removed", "route", r.Prefix, "peer", r.Name, "site", r.Site)
+		}
+	}
+	for _, conflict := range want.Conflicts {
+		if !slices.Contains(had.Conflicts, conflict) {
+			report.Emit(telemetry.Event{Kind: telemetry.Conflict, Prefix: conflict.Prefix, Gateway: conflict.Loser, Text: conflict.Reason})
+			report.Log.Warn("overlapping grants", "route", conflict.Prefix, "peer", conflict.Loser, "err", conflict.Reason)
+		}
+	}
+	for _, r := range want.Refused {
+		if !slices.Contains(had.Refused, r) {
+			report.Emit(telemetry.Event{Kind: telemetry.Refused, Prefix: r.Prefix, Gateway: r.Name, Text: r.Reason})
+			report.Log.Warn("route not installed", "route", r.Prefix, "peer", r.Name, "err", r.Reason)
+		}
+	}
+}

@@ -1,0 +1,220 @@
+package reconcile
+
+import (
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+)
+
+// scratch is the memory of one pass, reused by the next. Nothing in it is valid after the pass.
+type scratch struct {
+	announcements            []engine.Announcement
+	validated, alive, steady map[trust.GatewayID]bool
+	states                   []peers.State
+	endpoints                []endpoint
+	standbyReports           map[netip.Prefix]bool
+}
+
+func (s *scratch) heldDown(id trust.GatewayID) bool { return s.alive[id] && !s.steady[id] }
+
+var scratchPool = sync.Pool{New: func() any {
+	return &scratch{
+		validated: make(map[trust.GatewayID]bool), alive: make(map[trust.GatewayID]bool), steady: make(map[trust.GatewayID]bool),
+		standbyReports: make(map[netip.Prefix]bool),
+	}
+}}
+
+// inputs collects what the engine computes the desired state from.
+func (c *Reconciler) inputs(buf *scratch) engine.Inputs {
+	now := c.cfg.Self.Now()
+	records := slices.DeleteFunc(c.cfg.Registry.All(), func(r *record.Record) bool {
+		return c.cfg.Registry.Revoked(r.Chain) || !r.ValidAt(now)
+	})
+	buf.announcements = c.announcements.appendAll(buf.announcements[:0], records)
+	c.refreshHost(buf.announcements)
+	c.learn()
+	buf.states = c.cfg.Peers.States(records, buf.states)
+	clear(buf.validated)
+	clear(buf.alive)
+	clear(buf.steady)
+	in := engine.Inputs{
+		Self:          c.cfg.Self.ID,
+		Site:          c.cfg.Self.Certificate().Site,
+		Overlay:       c.cfg.Self.Block,
+		Announcements: buf.announcements,
+		Proven:        buf.validated,
+	}
+	c.mu.Lock()
+	in.Accept = slices.Clone(c.accept)
+	c.mu.Unlock()
+	for i, s := range buf.states {
+		id := records[i].ID
+		buf.validated[id], buf.alive[id], buf.steady[id] = s.Validated, s.Alive, s.Steady
+		in.Announcements[i].WireGuard = s.Key
+		for _, key := range [...]trust.ExchangeKey{records[i].PreviousWireGuard, records[i].WireGuard} {
+			if !s.Validated && c.adopted.has(key) {
+				buf.validated[id], buf.alive[id], buf.steady[id] = true, true, true
+				in.Announcements[i].WireGuard = key
+			}
+		}
+	}
+	in.Alive = eligible(in.Announcements, buf.alive, buf.steady)
+	in.Local = c.unroutable(in.Announcements, buf)
+	return in
+}
+
+// refreshHost has the host read again, so that the pass after a change of its routes already acts on it.
+func (c *Reconciler) refreshHost(all []engine.Announcement) {
+	if !c.cfg.Host.Managed() {
+		return
+	}
+	granted := slices.Clone(c.cfg.Self.Granted())
+	for _, a := range all {
+		for _, g := range a.Grants {
+			granted = append(granted, g.Prefix)
+		}
+	}
+	_ = c.cfg.Host.Refresh(granted) // Host.Apply reads again, and returns the error
+}
+
+// Learn has the publisher announce what routing daemons know, before the first record: after a takeover, that must
+// not withdraw it.
+func (c *Reconciler) Learn() {
+	if c.cfg.Learn {
+		c.refreshHost(nil)
+		c.learn()
+	}
+}
+
+func (c *Reconciler) learn() {
+	if c.cfg.Learn {
+		c.cfg.Publisher.Learn(c.cfg.Host.Facts().Learned)
+	}
+}
+
+// announcementCache keeps the engine's form of each record until the record is replaced.
+type announcementCache map[trust.GatewayID]cachedAnnouncement
+
+type cachedAnnouncement struct {
+	record       *record.Record
+	announcement engine.Announcement
+}
+
+// appendAll appends the announcement of each record to out. Their slices are shared and must not be changed.
+func (c *announcementCache) appendAll(out []engine.Announcement, records []*record.Record) []engine.Announcement {
+	if *c == nil || len(*c) > 2*len(records) { // more than half of the entries are stale
+		*c = make(announcementCache, len(records))
+	}
+	for _, r := range records {
+		cached := (*c)[r.ID]
+		if cached.record != r {
+			cached = cachedAnnouncement{r, announcement(r)}
+			(*c)[r.ID] = cached
+		}
+		out = append(out, cached.announcement)
+	}
+	return out
+}
+
+func announcement(r *record.Record) engine.Announcement {
+	c := r.Chain.Certificate
+	a := engine.Announcement{
+		ID:        r.ID,
+		Name:      c.Gateway,
+		Site:      c.Site,
+		Org:       r.Chain.Delegation.Organisation,
+		WireGuard: r.WireGuard,
+		Overlay:   r.Overlay,
+		Left:      r.Left,
+		Pooled:    c.Address.IsValid(),
+	}
+	for _, g := range c.Grants {
+		a.Grants = append(a.Grants, engine.Grant{Prefix: g.Prefix, Claim: r.Chain.Claim(g)})
+	}
+	for _, route := range r.Routes {
+		a.Routes = append(a.Routes, engine.AnnouncedRoute{Prefix: route.Prefix, Priority: route.Priority})
+	}
+	return a
+}
+
+// endpoint is the underlay address of a peer's direct path.
+type endpoint struct {
+	addr    netip.Addr
+	gateway string
+}
+
+// unroutable returns the peers' prefixes that this host cannot route into the overlay: it has a route of its own for
+// them, or the route would capture the packets to a peer's endpoint.
+func (c *Reconciler) unroutable(all []engine.Announcement, buf *scratch) []engine.Local {
+	endpoints := buf.endpoints[:0]
+	for _, a := range all {
+		if to, ok := c.cfg.Listener.Path(a.ID); ok && a.ID != c.cfg.Self.ID && to.Via.IsDirect() {
+			endpoints = append(endpoints, endpoint{to.Via.Addr().Addr(), a.Name})
+		}
+	}
+	buf.endpoints = endpoints
+	slices.SortFunc(endpoints, func(a, b endpoint) int {
+		if c := a.addr.Compare(b.addr); c != 0 {
+			return c
+		}
+		return strings.Compare(a.gateway, b.gateway)
+	})
+	var out []engine.Local
+	for _, a := range all {
+		if a.ID == c.cfg.Self.ID {
+			continue
+		}
+		for _, r := range a.Routes {
+			reason, collides := c.cfg.Host.Collision(r.Prefix)
+			for _, e := range cidr.Within(r.Prefix, endpoints, func(e endpoint) netip.Addr { return e.addr }) {
+				if !collides && !c.cfg.Host.Keeps(e.addr, r.Prefix) {
+					reason, collides = "covers the endpoint of "+e.gateway, true
+				}
+			}
+			if collides {
+				out = append(out, engine.Local{Prefix: r.Prefix, Reason: reason})
+			}
+		}
+	}
+	return out
+}
+
+// adoptionTime is how long a session of the last run counts as a validated path. A peer that is still up answers a
+// probe within seconds.
+const adoptionTime = 15 * time.Second
+
+// adoptedSessions are the sessions that the kernel kept while no gateway process ran, or that the previous process had
+// before a takeover. The zero value has none.
+type adoptedSessions struct {
+	until time.Time
+	keys  map[trust.ExchangeKey]bool
+}
+
+func adoptSessions(stats map[trust.ExchangeKey]wgdev.PeerStats) adoptedSessions {
+	a := adoptedSessions{until: time.Now().Add(adoptionTime), keys: make(map[trust.ExchangeKey]bool)}
+	for key, s := range stats {
+		a.keys[key] = !s.LastHandshake.IsZero()
+	}
+	return a
+}
+
+// Adopt counts the peers with these keys as reachable until they are probed. Call it before ApplyFirst.
+func (c *Reconciler) Adopt(keys []trust.ExchangeKey) {
+	c.adopted = adoptSessions(nil)
+	for _, key := range keys {
+		c.adopted.keys[key] = true
+	}
+}
+
+func (a *adoptedSessions) has(key trust.ExchangeKey) bool {
+	return a.keys[key] && time.Now().Before(a.until)
+}

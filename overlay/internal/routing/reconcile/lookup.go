@@ -1,0 +1,83 @@
+package reconcile
+
+import (
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/gaissmai/bart"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+)
+
+// applied is a desired state that the device has.
+type applied struct {
+	desired engine.Desired
+
+	index   sync.Once // the first lookup builds allowed; most states never get one
+	allowed *bart.Table[trust.GatewayID]
+}
+
+// Desired returns the state that was applied last; it is empty before ApplyFirst. Do not change it.
+func (c *Reconciler) Desired() engine.Desired { return c.applied.Load().desired }
+
+// HasPeer reports whether the device has a peer.
+func (c *Reconciler) HasPeer(id trust.GatewayID) bool {
+	_, found := findPeer(c.Desired(), id)
+	return found
+}
+
+// Routes returns the prefixes that are routed into the mesh.
+func (c *Reconciler) Routes() []netip.Prefix { return routedPrefixes(c.Desired(), 0) }
+
+// PeerFor returns the peer to which the device sends packets for addr: the longest match among the allowed IPs.
+func (c *Reconciler) PeerFor(addr netip.Addr) (trust.GatewayID, bool) {
+	if addr.Zone() != "" { // no prefix contains it
+		return trust.GatewayID{}, false
+	}
+	a := c.applied.Load()
+	a.index.Do(func() {
+		a.allowed = new(bart.Table[trust.GatewayID])
+		for _, peer := range slices.Backward(a.desired.Peers) { // of equal prefixes the first peer's stays
+			for _, p := range peer.Allowed {
+				a.allowed.Insert(p, peer.ID)
+			}
+		}
+	})
+	return a.allowed.Lookup(addr)
+}
+
+// Sender returns the peer from which the device accepts packets with a source address. Unlike PeerFor it waits for a
+// change of the device that is under way, so it never lags behind a packet that has arrived.
+func (c *Reconciler) Sender(addr netip.Addr) (trust.GatewayID, bool) {
+	c.switching.RLock()
+	defer c.switching.RUnlock()
+	return c.PeerFor(addr)
+}
+
+// Owner is PeerFor, but returns this gateway for its overlay address and its grants if no peer matches.
+func (c *Reconciler) Owner(addr netip.Addr) (trust.GatewayID, bool) {
+	if id, ok := c.PeerFor(addr); ok {
+		return id, true
+	}
+	return c.cfg.Self.ID, addr == c.cfg.Self.Overlay || cidr.CoveredBy(cidr.Host(addr), c.cfg.Self.Granted())
+}
+
+// routedPrefixes returns the prefixes of the routes, with capacity for extra more.
+func routedPrefixes(d engine.Desired, extra int) []netip.Prefix {
+	out := slices.Grow([]netip.Prefix(nil), len(d.Routes)+extra)
+	for _, r := range d.Routes {
+		out = append(out, r.Prefix)
+	}
+	return out
+}
+
+func findPeer(d engine.Desired, id trust.GatewayID) (int, bool) {
+	return slices.BinarySearchFunc(d.Peers, id, func(p engine.Peer, id trust.GatewayID) int { return p.ID.Compare(id) })
+}
+
+func findRoute(d engine.Desired, p netip.Prefix) (int, bool) {
+	return slices.BinarySearchFunc(d.Routes, p, func(r engine.Route, p netip.Prefix) int { return r.Prefix.Compare(p) })
+}

@@ -1,0 +1,72 @@
+package reconcile
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"golang.org/x/time/rate"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+)
+
+// A pass visits all gateways, so the pause between passes grows with the mesh. That bounds the CPU time while changes
+// keep coming, as when a whole mesh starts. The first change after a quiet period is applied at once.
+const (
+	pausePerGateway = time.Millisecond
+	burstPause      = 250 * time.Millisecond
+	burstPasses     = 6 // passes in a row whose pause is cut to burstPause
+	maxPause        = 3 * time.Second
+)
+
+// maxDeferral is how long the loss of an unused path may wait for a pass. When a large mesh is partitioned, such
+// paths time out one by one for minutes.
+const maxDeferral = 10 * time.Second
+
+// pace is the rate limit of passes.
+type pace struct {
+	urgent   loop.Trigger
+	limit    *rate.Limiter
+	deferred atomic.Bool  // a change was deferred since the last pass
+	later    loop.Trigger // deferred became true
+}
+
+func newPace() *pace {
+	return &pace{urgent: loop.NewTrigger(), limit: rate.NewLimiter(rate.Inf, burstPasses), later: loop.NewTrigger()}
+}
+
+// wait is the pause after a pass.
+func (p *pace) wait(ctx context.Context, gateways int) {
+	pause := time.Duration(gateways) * pausePerGateway
+	if pause > burstPause {
+		pause = min(loop.Scale(pause, gateways), maxPause)
+		if p.limit.SetLimit(rate.Every(pause)); p.limit.Allow() {
+			pause = burstPause
+		}
+	}
+	select {
+	case <-ctx.Done():
+	case <-p.urgent:
+		loop.Sleep(ctx, min(pause, 2*loop.Debounce))
+	case <-time.After(pause):
+	}
+}
+
+// TriggerLater schedules a pass within maxDeferral, for a change that affects no traffic.
+func (c *Reconciler) TriggerLater() {
+	if !c.pace.deferred.Swap(true) {
+		c.pace.later.Fire()
+	}
+}
+
+// Expedite cuts the pause before the next pass short, because a route has to fail over. It schedules no pass.
+func (c *Reconciler) Expedite() { c.pace.urgent.Fire() }
+
+// PeerUsed takes the report of packets to a peer. If the peer is down and that change was deferred, it is urgent now.
+func (c *Reconciler) PeerUsed(id trust.GatewayID) {
+	if c.pace.deferred.Load() && !c.cfg.Peers.Alive(id) {
+		c.Trigger()
+		c.Expedite()
+	}
+}

@@ -1,0 +1,155 @@
+// Package reconcile is the control loop of a gateway. It computes the desired peers, routes and ACL from the records
+// and the peers' liveness (package engine), and applies them to the WireGuard device and to the host.
+package reconcile
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/announce"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/discovery"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/path"
+)
+
+const (
+	// resync is the interval of passes without an event. They repair what other processes changed on the host.
+	resync = 30 * time.Second
+	// firstRetry is half of the pause after a failed pass. The pause doubles up to resync.
+	firstRetry = 250 * time.Millisecond
+	// firstTries is how often ApplyFirst tries. Interfaces come and go while containers start beside the gateway.
+	firstTries = 3
+)
+
+// Prober is the part of path.Prober that selects the peers with fast failure detection.
+type Prober interface {
+	Watch([]trust.GatewayID)          // always
+	WatchWhileBusy([]trust.GatewayID) // while they are sent packets
+}
+
+// Listener connects a Reconciler to the components above it. overlay/wiring.go implements it.
+type Listener interface {
+	// Path returns the prober's path to a peer, with the MTU that an impairment may have lowered.
+	Path(trust.GatewayID) (path.Path, bool)
+	// Applied reports the state that the device has from now on.
+	Applied(engine.Desired)
+}
+
+// Config has the dependencies and settings of a Reconciler.
+type Config struct {
+	Self      *state.Identity
+	Report    *telemetry.Reporter
+	Registry  *peers.Registry
+	Peers     *peers.Table
+	Prober    Prober
+	Host      router.Host
+	LANs      *router.LANs
+	Device    wgdev.Device
+	Discovery *discovery.Service
+	Publisher *announce.Publisher
+	Listener  Listener
+
+	// Exports reports whether the site is to learn the routes of the mesh from this gateway. Nil means never.
+	Exports func() bool
+
+	MTU     int
+	Learn   bool           // announce the routes of routing daemons
+	Accept  []netip.Prefix // the initial value of SetAccept
+	Adopted bool           // router.Datapath.Adopted: Device has the sessions of the last run
+}
+
+// Reconciler is the only component that changes the peers and routes of the device. Safe for concurrent use.
+type Reconciler struct {
+	cfg     Config
+	dirty   loop.Trigger
+	pace    *pace
+	adopted adoptedSessions
+	applied atomic.Pointer[applied] // never nil
+
+	switching     sync.RWMutex // held for writing while the device is ahead of applied
+	updatingStack sync.Mutex   // held by UpdateStack
+
+	// Used by apply only.
+	announcements announcementCache
+	drains        drains
+	senders       []policy.Sender
+
+	mu     sync.Mutex // guards all below; nothing is called under it
+	lan    []hostnet.LANRoute
+	accept []netip.Prefix
+}
+
+// New returns a Reconciler that has applied nothing yet.
+func New(cfg Config) *Reconciler {
+	c := &Reconciler{cfg: cfg, dirty: loop.NewTrigger(), pace: newPace(), accept: slices.Clone(cfg.Accept)}
+	c.applied.Store(new(applied))
+	if cfg.Adopted {
+		c.adopted = adoptSessions(cfg.Device.Stats())
+	}
+	return c
+}
+
+// Trigger schedules a pass. A missed event only delays its effect until the next resync.
+func (c *Reconciler) Trigger() { c.dirty.Fire() }
+
+// ApplyFirst applies the first state. Call it before Run.
+func (c *Reconciler) ApplyFirst(ctx context.Context) error {
+	for try := 1; ; try++ {
+		err := c.apply(ctx)
+		if err == nil || try == firstTries || ctx.Err() != nil {
+			return err
+		}
+		c.cfg.Report.Log.Debug("first state not applied, trying again", "err", err)
+		loop.Sleep(ctx, loop.Debounce)
+	}
+}
+
+// Run applies the desired state after each Trigger and at every resync, until ctx ends.
+func (c *Reconciler) Run(ctx context.Context) error {
+	again, last := resync, ""
+	for {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-c.dirty:
+		case <-c.pace.later:
+			if c.pace.deferred.Load() {
+				again = min(again, maxDeferral)
+			}
+			continue
+		case <-time.After(c.cfg.LANs.Due(time.Now(), again)):
+		}
+		if !loop.Sleep(ctx, loop.Debounce) {
+			return nil
+		}
+		c.pace.deferred.Store(false)
+		text := ""
+		if err := c.apply(ctx); err != nil && ctx.Err() == nil {
+			if text = err.Error(); text != last {
+				c.cfg.Report.Log.Error("desired state not wholly applied", "err", err)
+			}
+			if last == "" {
+				again = firstRetry
+			}
+			again = min(2*again, resync)
+		} else {
+			again = resync
+		}
+		c.cfg.Report.Warn("apply", text)
+		last = text
+		c.pace.wait(ctx, c.cfg.Registry.Len())
+	}
+}

@@ -1,0 +1,217 @@
+package reconcile
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/state/statetest"
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/announce/announcetest"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peers/peerstest"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/discovery"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/path"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+)
+
+// failingHost records the state that it is given and returns err.
+type failingHost struct {
+	router.Host
+	got router.State
+	err error
+}
+
+func (h *failingHost) Apply(_ context.Context, want router.State) error { h.got = want; return h.err }
+
+// stub is prober, port and listener.
+type stub struct{ applied atomic.Bool }
+
+func (*stub) Watch([]trust.GatewayID)                {}
+func (*stub) WatchWhileBusy([]trust.GatewayID)       {}
+func (*stub) LocalPort() uint16                      { return 17946 }
+func (*stub) ResetSources(func(netip.Addr) bool)     {}
+func (*stub) TLSPath(netip.AddrPort) via.Path        { return via.Path{} }
+func (*stub) Path(trust.GatewayID) (path.Path, bool) { return path.Path{}, false }
+func (s *stub) Applied(engine.Desired)               { s.applied.Store(true) }
+
+// fixture is a gateway that knows one peer and has not reached it.
+type fixture struct {
+	*peerstest.Local
+	c    *Reconciler
+	two  *record.Record
+	host *failingHost
+	stub *stub
+}
+
+func newFixture(t *testing.T) *fixture {
+	f := &fixture{Local: peerstest.New(), stub: new(stub), host: &failingHost{Host: statetest.Must(router.Open(router.Config{Virtual: true}))}}
+	f.two = f.Add(f.CA.Gateway("gw-two", "two", "10.2.0.0/16").Record(func(r *record.Record) {
+		r.Routes, r.Capabilities = []record.Route{{Prefix: netip.MustParsePrefix("10.2.0.0/16")}}, record.CarriesData
+	}))
+	device, lans := statetest.Must(wgdev.Open(wgdev.Config{Kind: wgdev.None, MTU: 1420})), new(router.LANs)
+	t.Cleanup(func() { _ = device.Close() })
+	f.c = New(Config{
+		Self: f.Self, Report: f.Report, Registry: f.Registry, Peers: f.Table, Prober: f.stub, Host: f.host, LANs: lans, Device: device,
+		Discovery: discovery.New(discovery.Config{Self: f.Self, Host: f.host, Port: f.stub}),
+		Publisher: announcetest.New(f.Local, lans, nil), Listener: f.stub, MTU: 1420,
+	})
+	return f
+}
+
+func (f *fixture) mustApply(t *testing.T) {
+	t.Helper()
+	if err := f.c.apply(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+}
+
+func TestOnlyAValidatedPeerIsConfigured(t *testing.T) {
+	f, prefix := newFixture(t), netip.MustParsePrefix("10.2.0.0/16")
+	f.mustApply(t)
+	if f.c.HasPeer(f.two.ID) || len(f.c.cfg.Device.Peers()) != 0 || len(f.host.got.Routes) != 0 {
+		t.Errorf("before it answered: device has %v, host %v", f.c.cfg.Device.Peers(), f.host.got.Routes)
+	}
+	events := telemetry.Watch(t.Context(), f.Report, func(e telemetry.Event) telemetry.Kind { return e.Kind })
+	f.SetPath(f.two.ID, "192.0.2.9:17946", true)
+	f.Table.KeyValidated(f.two.ID, f.two.WireGuard)
+	f.mustApply(t)
+	if got := f.c.Routes(); !f.c.HasPeer(f.two.ID) || len(got) != 1 || got[0] != prefix {
+		t.Errorf("after it answered: routes %v, want %v", got, prefix)
+	}
+	if id, ok := f.c.PeerFor(netip.MustParseAddr("10.2.3.4")); !ok || id != f.two.ID {
+		t.Errorf("an address in its prefix belongs to %v, %v", id, ok)
+	}
+	seen := make(map[telemetry.Kind]int)
+	for len(events) > 0 {
+		seen[<-events]++
+	}
+	if seen[telemetry.RouteAdded] != 1 {
+		t.Errorf("events %v, want one of a new route", seen)
+	}
+
+	f.c.SetAccept([]netip.Prefix{netip.MustParsePrefix("192.168.0.0/16")})
+	f.mustApply(t)
+	if got := f.c.Routes(); len(got) != 0 {
+		t.Errorf("routes that the operator does not accept: %v", got)
+	}
+	if _, ok := f.c.PeerFor(netip.MustParseAddr("10.2.3.4")); ok {
+		t.Error("the lookup uses the state before")
+	}
+}
+
+func TestLossOfAnUnusedPathIsDeferredUntilTheFirstPacket(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := newFixture(t)
+		go func() { _ = f.c.Run(t.Context()) }() // ends with the test, without an error
+		after := func(what string, wait time.Duration, want bool) {
+			t.Helper()
+			time.Sleep(wait) // virtual
+			if got := f.stub.applied.Swap(false); got != want {
+				t.Errorf("%s: applied %v, want %v", what, got, want)
+			}
+		}
+		fails := func(trigger func()) {
+			f.SetPath(f.two.ID, "192.0.2.9:17946", true)
+			f.c.Trigger()
+			after("it answers", time.Second, true)
+			f.SetPath(f.two.ID, "192.0.2.9:17946", false)
+			trigger()
+		}
+		fails(f.c.Trigger)
+		after("a used path", 2*loop.Debounce, true)
+		fails(f.c.TriggerLater)
+		after("an unused path", maxDeferral-time.Second, false)
+		after("a while later", 2*time.Second, true)
+		fails(f.c.TriggerLater)
+		after("before a packet", time.Second, false)
+		f.c.PeerUsed(f.two.ID)
+		after("after a packet", 2*loop.Debounce, true)
+		f.c.PeerUsed(f.two.ID)
+		after("after another one", maxDeferral+time.Second, false)
+	})
+}
+
+func TestHostErrorIsReturnedAndTheDeviceStateKept(t *testing.T) {
+	f := newFixture(t)
+	before := f.c.applied.Load()
+	f.host.err = errors.New("no space")
+	if err := f.c.apply(t.Context()); !errors.Is(err, f.host.err) {
+		t.Errorf("got %v, want %v", err, f.host.err)
+	}
+	if f.c.applied.Load() == before {
+		t.Error("the state of the device was not stored")
+	}
+	f.host.err = nil
+	if err := f.c.ApplyFirst(t.Context()); err != nil {
+		t.Error(err)
+	}
+}
+
+func TestOwnerIsTheLongestMatchOrThisGateway(t *testing.T) {
+	f, prefix := newFixture(t), netip.MustParsePrefix
+	wide, narrow, none := trust.GatewayID{1}, trust.GatewayID{2}, trust.GatewayID{}
+	f.c.applied.Store(&applied{desired: engine.Desired{Peers: []engine.Peer{
+		{ID: wide, Allowed: []netip.Prefix{prefix("10.2.0.0/16"), prefix("fd02::/64")}},
+		{ID: narrow, Allowed: []netip.Prefix{prefix("10.2.0.9/32"), prefix("10.1.0.9/32"), prefix("fd02::/64")}},
+	}}})
+	for text, want := range map[string]trust.GatewayID{
+		"10.2.0.8": wide, "10.2.0.9": narrow, "fd02::1": wide, "10.1.0.9": narrow, "10.1.0.8": f.Self.ID, f.Self.Overlay.String(): f.Self.ID,
+		"10.3.0.1": none, "::ffff:10.2.0.8": none, "fd02::1%eth0": none, "no address": none,
+	} {
+		addr, _ := netip.ParseAddr(text)
+		if got, ok := f.c.Owner(addr); ok != (want != none) || ok && got != want {
+			t.Errorf("%s: got %v, %v, want %v", text, got, ok, want)
+		}
+	}
+}
+
+func TestLANRoutesNeedAManagedHost(t *testing.T) {
+	f := newFixture(t)
+	routes := []hostnet.LANRoute{{Prefix: netip.MustParsePrefix("10.1.1.0/24"), Via: netip.MustParseAddr("10.1.0.9")}}
+	if err := f.c.SetLANRoutes(routes); !errors.Is(err, router.ErrUnsupported) || len(f.c.LANRoutes()) != 0 {
+		t.Errorf("got %v and routes %v", err, f.c.LANRoutes())
+	}
+}
+
+func TestOnlyEstablishedSessionsAreAdoptedAndTheyExpire(t *testing.T) {
+	a := adoptSessions(map[trust.ExchangeKey]wgdev.PeerStats{{1}: {LastHandshake: time.Now().Add(-time.Minute)}, {2}: {}})
+	if !a.has(trust.ExchangeKey{1}) || a.has(trust.ExchangeKey{2}) || a.has(trust.ExchangeKey{4}) {
+		t.Errorf("got %v, want only the first", a.keys)
+	}
+	a.until = time.Now()
+	if a.has(trust.ExchangeKey{1}) {
+		t.Error("the adoption does not expire")
+	}
+	if new(adoptedSessions).has(trust.ExchangeKey{1}) {
+		t.Error("the zero value has a session")
+	}
+}
+
+func TestHostIsToldWhenCertificatesExpire(t *testing.T) {
+	f, prefix, end := newFixture(t), netip.MustParsePrefix("10.3.0.0/16"), time.Now().Add(time.Hour).Truncate(time.Second)
+	three := f.CA.Gateway("gw-three", "three", prefix.String())
+	three.Renew(func(c *trust.Certificate) { c.NotAfter = end })
+	r := f.Add(three.Record(func(r *record.Record) {
+		r.Routes, r.Capabilities = []record.Route{{Prefix: prefix}}, record.CarriesData
+	}))
+	f.SetPath(r.ID, "192.0.2.9:17946", true)
+	f.Table.KeyValidated(r.ID, r.WireGuard)
+	f.mustApply(t)
+	got := f.host.got.Expiries()
+	if len(got) != 2 || !got[0].At.Equal(f.Self.Certificate().NotAfter.Add(trust.Tolerance)) || got[0].Prefixes[0].Bits() != 0 ||
+		!got[1].At.Equal(end.Add(trust.Tolerance)) || !slices.Contains(got[1].Prefixes, prefix) {
+		t.Errorf("got %v, want everything with this gateway's certificate and %v with that of its owner", got, prefix)
+	}
+}

@@ -1,0 +1,54 @@
+package reconcile
+
+import (
+	"errors"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+)
+
+// SetAccept replaces the prefixes within which routes of peers are accepted (overlay.Config.Accept).
+func (c *Reconciler) SetAccept(accept []netip.Prefix) {
+	c.mu.Lock()
+	c.accept = slices.Clone(accept)
+	c.mu.Unlock()
+	c.Trigger()
+}
+
+// SetAttachments replaces the attached interfaces.
+func (c *Reconciler) SetAttachments(list []router.Attachment) error {
+	if err := c.cfg.Host.SetAttachments(list); err != nil {
+		return err
+	}
+	c.Trigger()
+	return nil
+}
+
+// CheckLANRoutes reports why routes are invalid or cannot be installed now. It changes nothing.
+func (c *Reconciler) CheckLANRoutes(routes []hostnet.LANRoute) error {
+	return errors.Join(router.ValidateLANRoutes(routes, c.cfg.Self.Granted()), c.cfg.Host.CheckLAN(routes))
+}
+
+// SetLANRoutes replaces the routes through hosts of the LANs. It accepts routes that cannot be installed yet.
+func (c *Reconciler) SetLANRoutes(routes []hostnet.LANRoute) error {
+	if !c.cfg.Host.Managed() && len(routes) > 0 {
+		return c.cfg.Host.CheckLAN(routes) // router.ErrUnsupported
+	}
+	if err := router.ValidateLANRoutes(routes, c.cfg.Self.Granted()); err != nil {
+		return err
+	}
+	c.mu.Lock()
+	c.lan = slices.Clone(routes)
+	c.mu.Unlock()
+	c.Trigger()
+	return nil
+}
+
+// LANRoutes returns what SetLANRoutes set.
+func (c *Reconciler) LANRoutes() []hostnet.LANRoute {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return slices.Clone(c.lan)
+}

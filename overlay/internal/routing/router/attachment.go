@@ -1,0 +1,212 @@
+package router
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/mtu"
+)
+
+// Attachment is overlay.Attachment, which documents the fields: the interface of a tunnel to a router of the site.
+type Attachment struct {
+	Interface    string
+	MTU          int
+	ClampMTU     int
+	Local, Peers []netip.Addr
+	Prefixes     []netip.Prefix
+}
+
+// validateAttachments reports every error in the list. mesh is the name of the overlay interface.
+func validateAttachments(list []Attachment, mesh string) error {
+	var errs []error
+	for i, a := range list {
+		fail := func(format string, args ...any) {
+			errs = append(errs, fmt.Errorf("attachment %q: "+format, append([]any{a.Interface}, args...)...))
+		}
+		if a.Interface == "" || len(a.Interface) > 15 || strings.ContainsAny(a.Interface, "/: \t\n*") {
+			fail("not the name of an interface")
+		}
+		if a.Interface == mesh || slices.ContainsFunc(list[:i], func(b Attachment) bool { return b.Interface == a.Interface }) {
+			fail("interface is in use")
+		}
+		if a.MTU < 576 || a.MTU > mtu.Max || slices.ContainsFunc(a.Local, netip.Addr.Is6) && a.MTU < mtu.Min {
+			fail("mtu %d: want 576 to %d, with ipv6 at least %d", a.MTU, mtu.Max, mtu.Min)
+		}
+		if a.ClampMTU != 0 && (a.ClampMTU < 576 || a.ClampMTU > a.MTU) {
+			fail("clamp to mtu %d: want 576 to %d", a.ClampMTU, a.MTU)
+		}
+		for _, addr := range slices.Concat(a.Local, a.Peers) {
+			if !addr.IsValid() || addr.Is4In6() || addr.Zone() != "" || addr.IsUnspecified() || addr.IsMulticast() {
+				fail("address %v: want that of one host", addr)
+			}
+		}
+		for _, p := range a.Prefixes {
+			if !p.IsValid() || p.Addr().Is4In6() || p != p.Masked() {
+				fail("prefix %v: want a prefix without host bits", p)
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// desired returns the configuration of the interface. The remote end gets a host route, which has the effect of a
+// point-to-point address.
+func (a Attachment) desired(ipv6 bool) hostnet.Desired {
+	d := hostnet.Desired{MTU: a.MTU}
+	source := func(p netip.Prefix) netip.Addr {
+		i := slices.IndexFunc(a.Local, func(addr netip.Addr) bool { return addr.Is4() == p.Addr().Is4() })
+		if i < 0 {
+			return netip.Addr{}
+		}
+		return a.Local[i]
+	}
+	for _, addr := range a.Local {
+		if addr.Is4() || ipv6 {
+			d.Addresses = append(d.Addresses, cidr.Host(addr))
+		}
+	}
+	var prefixes []netip.Prefix
+	for _, addr := range a.Peers {
+		if !slices.Contains(a.Prefixes, cidr.Host(addr)) {
+			prefixes = append(prefixes, cidr.Host(addr))
+		}
+	}
+	for _, p := range slices.Concat(prefixes, a.Prefixes) {
+		if p.Addr().Is4() || ipv6 {
+			d.Routes = append(d.Routes, hostnet.Route{Prefix: p, Source: source(p), Guest: slices.Contains(a.Prefixes, p) && p.IsSingleIP()})
+		}
+	}
+	return d
+}
+
+// proxies returns the proxy ARP and NDP entries for attached hosts that have an address of a LAN, as phones often do.
+// A host whose route was refused gets none: its address is that of this host or of a router.
+func proxies(f hostnet.Facts, list []Attachment) (out []hostnet.Proxy) {
+	for _, a := range list {
+		for _, p := range a.Prefixes {
+			if !p.IsSingleIP() {
+				continue
+			}
+			lan, err := f.OnLink(p.Addr())
+			if err == nil && slices.ContainsFunc(f.InterfaceFor(p), func(i hostnet.Interface) bool { return i.Name == a.Interface }) {
+				out = append(out, hostnet.Proxy{Addr: p.Addr(), Link: lan.Name})
+			}
+		}
+	}
+	return out
+}
+
+// attachments configures the attached interfaces. Not safe for concurrent use.
+type attachments struct {
+	dir   string // of the journals
+	log   *slog.Logger
+	mesh  *hostnet.Host // of the overlay interface; may be nil
+	hosts map[string]*hostnet.Host
+}
+
+const (
+	journalPrefix = "hostnet-"
+	journalSuffix = ".journal"
+)
+
+// cleanUp rolls back the journals of a run that was killed, because their interfaces may not be attached again.
+func (a *attachments) cleanUp() error {
+	journals, err := filepath.Glob(filepath.Join(a.dir, journalPrefix+"*"+journalSuffix))
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, path := range journals {
+		h, err := a.open(strings.TrimSuffix(strings.TrimPrefix(filepath.Base(path), journalPrefix), journalSuffix))
+		if err == nil {
+			err = h.Close()
+		}
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}
+
+func (a *attachments) open(name string) (*hostnet.Host, error) {
+	return hostnet.Open(hostnet.Config{
+		Link: name, Journal: filepath.Join(a.dir, journalPrefix+name+journalSuffix), AllowFullDisk: true, Beside: a.mesh, Logger: a.log.With("interface", name),
+	})
+}
+
+// apply configures the wanted interfaces and restores the others. It continues after errors.
+func (a *attachments) apply(ctx context.Context, want []Attachment, ipv6 bool) error {
+	var errs []error
+	for _, name := range slices.Sorted(maps.Keys(a.hosts)) {
+		if !slices.ContainsFunc(want, func(w Attachment) bool { return w.Interface == name }) {
+			errs = append(errs, a.hosts[name].Close())
+			delete(a.hosts, name)
+		}
+	}
+	for _, w := range want {
+		h := a.hosts[w.Interface]
+		if h == nil {
+			var err error
+			if h, err = a.open(w.Interface); err != nil {
+				errs = append(errs, err)
+				continue
+			}
+			a.hosts[w.Interface] = h
+		}
+		if err := h.Apply(ctx, w.desired(ipv6)); err != nil {
+			errs = append(errs, fmt.Errorf("attachment %s: %w", w.Interface, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (a *attachments) close() error {
+	var errs []error
+	for _, h := range a.hosts {
+		errs = append(errs, h.Close())
+	}
+	clear(a.hosts)
+	return errors.Join(errs...)
+}
+
+// clampRules returns the interfaces with the MTU to which TCP segments are clamped.
+func clampRules(list []Attachment) []fw.Attached {
+	var out []fw.Attached
+	for _, a := range list {
+		out = append(out, fw.Attached{Link: a.Interface, MTU: cmp.Or(a.ClampMTU, a.MTU)})
+	}
+	return out
+}
+
+// withoutAttached leaves out the attached interfaces: a tunnel to a router is neither an uplink nor a LAN.
+func withoutAttached(f hostnet.Facts, list []Attachment) hostnet.Facts {
+	f.Interfaces = slices.DeleteFunc(slices.Clone(f.Interfaces), func(i hostnet.Interface) bool {
+		return slices.ContainsFunc(list, func(a Attachment) bool { return a.Interface == i.Name })
+	})
+	return f
+}
+
+func (h *kernel) SetAttachments(list []Attachment) error {
+	if err := validateAttachments(list, h.cfg.Interface); err != nil {
+		return err
+	}
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.wanted = slices.Clone(list)
+	return nil
+}
+
+func (h *kernel) attachments() []Attachment {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.wanted
+}

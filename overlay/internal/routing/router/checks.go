@@ -1,0 +1,291 @@
+package router
+
+import (
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+)
+
+// The names of the checks of the host. They are stable.
+const (
+	CheckFirewall      = "foreign-firewall"
+	CheckPolicyRouting = "policy-routing"
+	CheckForwarding    = "forwarding"
+	CheckReversePath   = "rp-filter"
+	CheckConntrack     = "conntrack"
+	CheckLANLink       = "lan"
+	CheckPort          = "udp-port-filtered"
+	CheckUplink        = "uplink-down"
+	CheckOverride      = "route-override"
+)
+
+// Check implements Host.
+func (h *kernel) Check() {
+	_ = h.refresh() // the last facts remain, and Apply reports the error
+	h.check()
+}
+
+// check is Check with the facts as they were last read.
+func (h *kernel) check() {
+	h.checking.Lock()
+	defer h.checking.Unlock()
+	want := h.applied.Load()
+	if want == nil {
+		return
+	}
+	report, facts := h.cfg.Report, h.Facts()
+	onHost := *want
+	onHost.Announced = h.mapped(*want).OnHost(want.Announced)
+	c := hostChecks{link: h.cfg.Interface, facts: facts, want: onHost, sysctls: os.DirFS("/proc/sys"), routeTo: hostnet.RouteTo}
+	c.neighbours, _ = facts.Neighbours() // without them fewer sources are tried
+	h.endDenied(*want, facts)
+	h.fw.checkForeignRules()
+	h.fw.checkPolicyRouting(onHost.Announced)
+	h.fw.checkPort(h.cfg.Port.LocalPort(), c.uplinks())
+	h.checkMap(*want)
+	if h.cfg.KeepHost { // otherwise Apply enables it, or returns why it cannot
+		report.Set(CheckForwarding, c.forwarding()...)
+	}
+	report.Set(CheckReversePath, c.reversePath()...)
+	report.Set(CheckConntrack, c.conntrack()...)
+	report.Set(CheckUplink, c.downUplinks()...)
+	report.Set(CheckOverride, c.overrides()...)
+}
+
+// hostChecks finds the settings and routes of the host that keep packets from or to the mesh from passing.
+type hostChecks struct {
+	link       string
+	facts      hostnet.Facts
+	neighbours []hostnet.Neighbour
+	want       State
+	sysctls    fs.FS // /proc/sys
+	routeTo    func(to, from netip.Addr) (hostnet.HostRoute, error)
+}
+
+// sysctl returns a numeric setting, or -1 if the kernel does not have it.
+func (c hostChecks) sysctl(path string) int {
+	b, _ := fs.ReadFile(c.sysctls, path)
+	n, err := strconv.Atoi(strings.TrimSpace(string(b)))
+	if err != nil {
+		return -1
+	}
+	return n
+}
+
+// sysctlCommand sets paths below /proc/sys. sysctl(8) swaps dots and slashes, also those in interface names.
+func sysctlCommand(value int, paths ...string) string {
+	words := []string{"sysctl", "-w"}
+	for _, path := range paths {
+		words = append(words, strings.NewReplacer("/", ".", ".", "/").Replace(path)+"="+strconv.Itoa(value))
+	}
+	return finding.Command(words...)
+}
+
+// lans returns the forwarding that the announced networks need. An address of this host needs none.
+func (c hostChecks) lans() hostnet.Desired {
+	d := hostnet.Desired{LAN: c.want.LAN}
+	enableForwarding(&d, c.facts, slices.DeleteFunc(slices.Clone(c.want.Announced), func(p netip.Prefix) bool {
+		return p == c.want.Address || p.IsSingleIP() && ownAddress(c.facts, p).IsValid()
+	}))
+	return d
+}
+
+func (c hostChecks) forwarding() []finding.Finding {
+	d := c.lans()
+	if len(d.Forward) == 0 {
+		return nil
+	}
+	const all6 = "net/ipv6/conf/all/forwarding"
+	var links, off []string
+	for _, link := range append(d.Forward, c.link) {
+		before := len(off)
+		if path := "net/ipv4/conf/" + link + "/forwarding"; d.Forward4 && c.sysctl(path) == 0 {
+			off = append(off, path)
+		}
+		if path := "net/ipv6/conf/" + link + "/force_forwarding"; d.Forward6 && c.sysctl(all6) == 0 && c.sysctl(path) <= 0 {
+			if c.sysctl(path) < 0 { // before Linux 6.17
+				path = all6
+			}
+			off = append(off, path)
+		}
+		if len(off) > before {
+			links = append(links, link)
+		}
+	}
+	if len(off) == 0 {
+		return nil
+	}
+	slices.Sort(off)
+	return []finding.Finding{{
+		Cause:   "IP forwarding is off on " + strings.Join(links, ", ") + ", and keepHost forbids meshd to enable it",
+		Fix:     "enable it, also in /etc/sysctl.d; or remove keepHost",
+		Command: sysctlCommand(1, slices.Compact(off)...),
+	}}
+}
+
+// maxSources bounds the route lookups for one interface.
+const maxSources = 32
+
+// internetHost stands for any host behind a default route (RFC 5737). No packet is sent to it.
+var internetHost = netip.MustParseAddr("198.51.100.1")
+
+// reversePath finds the interfaces on which strict reverse path filtering (RFC 3704) drops what is expected there.
+// The higher of the interface's value and that of "all" counts, and 2 is loose (Documentation/networking/ip-sysctl.rst).
+func (c hostChecks) reversePath() (found []finding.Finding) {
+	lans := c.lans().Forward
+	for _, i := range c.facts.Interfaces {
+		path := "net/ipv4/conf/" + i.Name + "/rp_filter"
+		if i.Ours || i.Loopback || !i.Running || i.Reach != hostnet.ReachWire || max(c.sysctl("net/ipv4/conf/all/rp_filter"), c.sysctl(path)) != 1 {
+			continue
+		}
+		if source, back, ok := c.asymmetric(i); ok {
+			from := source.String()
+			if source == internetHost {
+				from = "the internet"
+			}
+			found = append(found, finding.Finding{
+				Note:    source == internetHost || !slices.Contains(lans, i.Name),
+				Cause:   fmt.Sprintf("strict rp_filter on %s drops packets from %s, because the route back leaves through %s", i.Name, from, back),
+				Fix:     "use loose mode, also in /etc/sysctl.d; or correct that route",
+				Command: sysctlCommand(2, path),
+			})
+		}
+	}
+	return found
+}
+
+// asymmetric returns a source of packets on an interface for which the route back has another interface.
+func (c hostChecks) asymmetric(i hostnet.Interface) (source netip.Addr, back string, ok bool) {
+	at := slices.IndexFunc(i.Addresses, func(a hostnet.Address) bool { return a.Prefix.Addr().Is4() })
+	if at < 0 {
+		return source, "", false
+	}
+	own := i.Addresses[at].Prefix
+	var sources []netip.Addr
+	for _, n := range c.neighbours {
+		if n.Interface == i.Name && n.Addr.Is4() && !n.Failed && len(sources) < maxSources {
+			sources = append(sources, n.Addr)
+		}
+	}
+	if first := own.Masked().Addr().Next(); own.Bits() < 31 {
+		sources = append(sources, first, first.Next()) // one of them may be this host
+	}
+	if c.isBackupUplink(i.Name) {
+		sources = append(sources, internetHost)
+	}
+	for _, source := range sources {
+		r, err := c.routeTo(source, own.Addr())
+		// A host of the LAN that is routed into a tunnel is an attached device or a standby gateway.
+		if other, known := c.facts.Interface(r.Interface); err == nil && known && other.Name != i.Name && !other.Loopback && !other.Ours && other.Reach != hostnet.ReachTunnel {
+			return source, other.Name, true
+		}
+	}
+	return source, "", false
+}
+
+// isBackupUplink reports whether an interface has an IPv4 default route, and another one a better one.
+func (c hostChecks) isBackupUplink(link string) bool {
+	best, own := -1, -1
+	for _, r := range c.facts.Routes.Defaults() {
+		if !r.Prefix.Addr().Is4() {
+			continue
+		}
+		if best < 0 || r.Metric < best {
+			best = r.Metric
+		}
+		if r.Interface == link && (own < 0 || r.Metric < own) {
+			own = r.Metric
+		}
+	}
+	return own > best
+}
+
+// conntrack warns from nine tenths of the table on. The limit is that of the machine, the count that of the network
+// namespace (net/netfilter/nf_conntrack_standalone.c).
+func (c hostChecks) conntrack() []finding.Finding {
+	const path = "net/netfilter/nf_conntrack_max"
+	count, limit := c.sysctl("net/netfilter/nf_conntrack_count"), c.sysctl(path)
+	if limit <= 0 || count < limit-limit/10 {
+		return nil
+	}
+	return []finding.Finding{{
+		Cause:   fmt.Sprintf("the conntrack table has used over 90%% of its %d entries; when it is full, the kernel drops new connections", limit),
+		Fix:     "raise the limit, also in /etc/sysctl.d; for a container, on its host",
+		Command: sysctlCommand(4*limit, path),
+	}}
+}
+
+// outside returns the interfaces that may lead to peers: those with a default route or, if there is none, those that
+// lead to no announced prefix.
+func (c hostChecks) outside() []hostnet.Interface {
+	all := slices.DeleteFunc(slices.Clone(c.facts.Interfaces), func(i hostnet.Interface) bool { return i.Ours || i.Loopback })
+	if routed := slices.DeleteFunc(slices.Clone(all), func(i hostnet.Interface) bool { return !isUplink(c.facts, i.Name) }); len(routed) > 0 {
+		return routed
+	}
+	lans := c.lans().Forward
+	return slices.DeleteFunc(all, func(i hostnet.Interface) bool { return i.Reach != hostnet.ReachWire || slices.Contains(lans, i.Name) })
+}
+
+// uplinks returns one address of each family for each interface that may lead to peers.
+func (c hostChecks) uplinks() (out []fw.Uplink) {
+	for _, i := range c.outside() {
+		for _, v4 := range []bool{true, false} {
+			usable := func(a hostnet.Address) bool { return a.Prefix.Addr().Is4() == v4 && a.Prefix.Addr().IsGlobalUnicast() }
+			if at := slices.IndexFunc(i.Addresses, usable); at >= 0 {
+				out = append(out, fw.Uplink{Name: i.Name, Index: i.Index, Addr: i.Addresses[at].Prefix.Addr()})
+			}
+		}
+	}
+	return out
+}
+
+func (c hostChecks) downUplinks() (found []finding.Finding) {
+	for _, i := range c.outside() {
+		switch {
+		case len(i.Addresses) == 0 || i.Running:
+		case i.Up:
+			found = append(found, finding.Finding{Note: true, Cause: "uplink " + i.Name + " has no carrier", Fix: "check its cable and the device at the other end"})
+		default:
+			found = append(found, finding.Finding{
+				Note: true, Cause: "uplink " + i.Name + " is switched off", Fix: "switch it on, and restore its default route", Command: linkUpCommand(i.Name),
+			})
+		}
+	}
+	return found
+}
+
+func linkUpCommand(link string) string {
+	return finding.Command("ip", "link", "set", "dev", link, "up")
+}
+
+// maxOverrides bounds the findings about static routes, of which a router may have thousands.
+const maxOverrides = 8
+
+// overrides finds static routes for a part of a prefix of the mesh. Host routes are left out: they are the usual way
+// to reach a gateway inside a routed subnet.
+func (c hostChecks) overrides() (found []finding.Finding) {
+	seen := make(map[hostnet.HostRoute]bool) // prefixes of one site may overlap
+	for _, p := range c.want.Routes {
+		for r := range c.facts.Routes.StaticWithin(p) {
+			if len(found) == maxOverrides {
+				return found
+			}
+			if r.Prefix == p || r.Prefix.IsSingleIP() || r.Interface == c.link || seen[r] {
+				continue
+			}
+			seen[r], found = true, append(found, finding.Finding{
+				Note: true, Cause: fmt.Sprintf("route %v of this host takes a part of %v away from the mesh", r, p),
+				Fix: "delete that route, unless those hosts are meant to be reached without the mesh", Command: r.DeleteCommand(),
+			})
+		}
+	}
+	return found
+}

@@ -1,0 +1,53 @@
+package router
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"path/filepath"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+)
+
+// CleanupConfig names a gateway that does not run. The fields are those of Config and DatapathConfig.
+type CleanupConfig struct {
+	Interface, Owner, Dir string
+	KeepHost              bool
+	Restart               bool // the unreachable routes stay, as in Host.Close
+	Log                   *slog.Logger
+}
+
+// Cleanup restores the host after a run that did not. It returns fs.ErrExist if another process has the interface,
+// because routes and rules with that name are then the other's.
+func Cleanup(cfg CleanupConfig) error {
+	if cfg.Dir == "" {
+		return errNoDir
+	}
+	if err := hostnet.RemoveWireGuard(cfg.Interface, cfg.Owner); err != nil {
+		return err
+	}
+	if _, err := net.InterfaceByName(cfg.Interface); err == nil {
+		return fmt.Errorf("interface %s belongs to another process: %w", cfg.Interface, fs.ErrExist)
+	}
+	host, err := hostnet.Open(hostnet.Config{Link: cfg.Interface, Journal: filepath.Join(cfg.Dir, hostJournal), AllowFullDisk: true, Logger: cfg.Log})
+	if err != nil {
+		return err
+	}
+	attached := attachments{dir: cfg.Dir, log: cfg.Log}
+	errs := []error{host.Close(), attached.cleanUp()}
+	if !cfg.Restart {
+		errs = append(errs, hostnet.NewGuard(cfg.Interface, cfg.Log).Set(nil))
+	}
+	if !cfg.KeepHost {
+		if _, err := fw.Open(fw.Config{Link: cfg.Interface, Logger: cfg.Log}); !errors.Is(err, errors.ErrUnsupported) { // deletes the table
+			errs = append(errs, err)
+		}
+	}
+	if err := errors.Join(errs...); err != nil || cfg.Restart {
+		return err
+	}
+	return removeLastRun(cfg.Dir)
+}

@@ -1,0 +1,103 @@
+package router
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+)
+
+// DatapathKind is overlay.Datapath, which documents the values.
+type DatapathKind string
+
+// The data paths. Any other value asks for the kernel's if it is available.
+const (
+	DatapathKernel      DatapathKind = "kernel"
+	DatapathUserspace   DatapathKind = "userspace"
+	DatapathWireGuardGo DatapathKind = "wireguard-go"
+)
+
+// DatapathConfig is what the choice of data path depends on.
+type DatapathConfig struct {
+	Want      DatapathKind
+	Device    string // overlay.DeviceKind
+	Interface string
+	MTU       int
+	Owner     string // the gateway's ID, which marks the interface as ours
+	KeepHost  bool
+	Virtual   bool // the program supplies the socket
+	Simulated bool // a simulation supplies the device
+	Shaping   bool
+	Inherited bool // the TUN device of the previous process is taken over
+}
+
+// Datapath is the WireGuard implementation of this run.
+type Datapath struct {
+	Kind    DatapathKind // empty without a TUN device
+	Why     string
+	Adopted bool // the interface of the last run still exists, with its addresses and routes
+
+	link, owner string
+}
+
+// ChooseDatapath selects the kernel's WireGuard if that is wanted and supports the configuration, and creates its
+// interface. Otherwise it deletes the interface that an earlier run may have left.
+func ChooseDatapath(cfg DatapathConfig) (Datapath, error) {
+	d := Datapath{link: cfg.Interface, owner: cfg.Owner}
+	if cfg.Device != "tun" || cfg.Simulated {
+		if cfg.Want == DatapathKernel {
+			return d, fmt.Errorf("datapath kernel: want device tun, not %s", cfg.Device)
+		}
+		return d, nil
+	}
+	d.Kind = DatapathUserspace
+	err := errors.New("the configuration says so")
+	d.Adopted = cfg.Inherited
+	switch {
+	case cfg.Want == DatapathUserspace:
+	case cfg.Want == DatapathWireGuardGo:
+		d.Kind = DatapathWireGuardGo
+	case cfg.Inherited:
+		err = errors.New("the TUN device of the previous process was taken over")
+	default:
+		d.Adopted, err = addKernelInterface(cfg)
+	}
+	switch {
+	case err == nil:
+		d.Kind, d.Why = DatapathKernel, "the kernel has WireGuard"
+		return d, nil
+	case cfg.Want == DatapathKernel:
+		return d, fmt.Errorf("datapath kernel: %w", err)
+	}
+	d.Why = err.Error()
+	return d, hostnet.RemoveWireGuard(cfg.Interface, cfg.Owner)
+}
+
+// Undo deletes the interface if ChooseDatapath created it. It is for a start that fails.
+func (d Datapath) Undo() error {
+	if d.Kind != DatapathKernel || d.Adopted {
+		return nil
+	}
+	return hostnet.RemoveWireGuard(d.link, d.owner)
+}
+
+// addKernelInterface creates the interface or finds that of the last run. The error says why the kernel's WireGuard
+// does not support the configuration.
+func addKernelInterface(cfg DatapathConfig) (found bool, err error) {
+	switch {
+	case cfg.Virtual:
+		return false, errors.New("the program has a network of its own")
+	case cfg.Shaping:
+		return false, errors.New("the kernel's WireGuard cannot shape")
+	case cfg.KeepHost:
+		return false, errors.New("it needs nftables rules, which keepHost forbids")
+	}
+	if found, err = hostnet.AddWireGuard(cfg.Interface, cfg.Owner, cfg.MTU); err != nil || found {
+		return found, err
+	}
+	if err := fw.CanJoin(cfg.Interface); err != nil {
+		return false, errors.Join(err, hostnet.RemoveWireGuard(cfg.Interface, cfg.Owner))
+	}
+	return false, nil
+}

@@ -1,0 +1,226 @@
+package router
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+)
+
+// firewall maintains the mesh's nftables table and warns of foreign rules that block the mesh. A failure degrades the
+// gateway without stopping it: a missing kernel feature shows only with the first rule, and contention is transient.
+type firewall struct {
+	link   string
+	report *telemetry.Reporter
+	table  *fw.Firewall // nil: nftables is left alone
+
+	repair, diagnose loop.Trigger
+	denies           atomic.Bool // the ACL has a deny rule
+	last             *fw.Desired // used by apply and setFilter only
+}
+
+const (
+	// rulesPause is the minimum interval between two checks of the ruleset.
+	rulesPause = 100 * time.Millisecond
+	// rulesRetry is the pause after a failure.
+	rulesRetry = 5 * time.Second
+	// rulesShare bounds the CPU time for large rulesets: the pause is this many times the duration of the last check.
+	rulesShare = 20
+)
+
+// openFirewall deletes the table of the last run or, with cfg.Adopt, keeps it until it is replaced.
+func openFirewall(cfg Config) (*firewall, error) {
+	f := &firewall{link: cfg.Interface, report: cfg.Report, repair: loop.NewTrigger(), diagnose: loop.NewTrigger()}
+	if cfg.KeepHost {
+		return f, nil
+	}
+	table, err := fw.Open(fw.Config{Link: f.link, Keep: cfg.Adopt, Files: cfg.Files, Logger: f.report.Log})
+	switch {
+	case errors.Is(err, errors.ErrUnsupported):
+		f.warn(err)
+	case err != nil:
+		return nil, err
+	default:
+		f.table = table
+	}
+	return f, nil
+}
+
+// apply installs the table. run keeps it intact.
+func (f *firewall) apply(want fw.Desired) {
+	f.last = &want
+	f.denies.Store(want.Policy.Denies())
+	if f.table != nil {
+		f.warn(f.table.Apply(want))
+	} else {
+		f.warnUnenforced(errors.New("it needs nftables, without keepHost"))
+	}
+	f.diagnose.Fire()
+}
+
+// setFilter changes only the ACL.
+func (f *firewall) setFilter(filter policy.Filter) {
+	if f.last != nil && filter.Denies() {
+		want := *f.last
+		want.Policy = filter
+		f.apply(want)
+	}
+}
+
+func (f *firewall) warnUnenforced(err error) {
+	if !f.denies.Load() {
+		err = nil
+	}
+	f.report.WarnIf("firewall policy", "the policy of this organisation is NOT enforced here", err)
+}
+
+// warn sets or clears the warnings about a missing table. It returns the pause until a retry, or 0 for none.
+func (f *firewall) warn(err error) time.Duration {
+	unenforced, unprotected := err, error(nil)
+	if f.table != nil {
+		unprotected = f.table.Unprotected()
+	}
+	contested, isContested := errors.AsType[*fw.ContestedError](err)
+	if isContested && unprotected == nil { // the owned table enforces the ACL
+		unenforced = nil
+	}
+	f.warnUnenforced(unenforced)
+	f.report.WarnIf("firewall flush", "a firewall reload (nft flush ruleset) would let denied connections in; "+
+		"stop meshd before one, or reload without a flush", unprotected)
+	f.report.WarnIf("firewall", "tcp segments are not clamped, so hosts with broken path mtu discovery may stall, "+
+		"and other sites can reach networks that this gateway does not announce", err)
+	if err == nil && (unprotected == nil || errors.Is(unprotected, errors.ErrUnsupported)) {
+		return 0
+	}
+	if isContested {
+		return contested.Wait
+	}
+	return rulesRetry
+}
+
+// run repairs the table and calls check after each apply and whenever the ruleset changes, until ctx ends.
+func (f *firewall) run(ctx context.Context, check func()) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() {
+		err := fw.Watch(ctx, func() { f.repair.Fire(); f.diagnose.Fire() })
+		if ctx.Err() == nil {
+			f.report.Log.Warn("cannot watch the firewall; changes are detected late", "err", err)
+		}
+	})
+	wg.Go(func() {
+		for {
+			began := time.Now()
+			check()
+			if !waitForRules(ctx, f.diagnose, max(rulesPause, rulesShare*time.Since(began)), 0) {
+				return
+			}
+		}
+	})
+	if f.table == nil {
+		return
+	}
+	for waitForRules(ctx, f.repair, rulesPause, f.warn(f.table.Repair())) {
+	}
+}
+
+// waitForRules waits for changed, or for retry unless that is 0, but at least for pause. It returns false if ctx ends.
+func waitForRules(ctx context.Context, changed loop.Trigger, pause, retry time.Duration) bool {
+	var again <-chan time.Time
+	if retry > 0 {
+		again = time.After(retry)
+	}
+	if !loop.Sleep(ctx, pause) {
+		return false
+	}
+	select {
+	case <-ctx.Done():
+		return false
+	case <-changed:
+	case <-again:
+	}
+	return true
+}
+
+// checkForeignRules warns of other firewalls that drop what this gateway forwards.
+func (f *firewall) checkForeignRules() {
+	findings, err := fw.Diagnose(f.link)
+	if err != nil {
+		f.report.Log.Debug("cannot read foreign firewalls", "err", err)
+		if len(findings) == 0 {
+			return // keep the last warning
+		}
+	}
+	f.report.Set(CheckFirewall, chainFindings("a firewall of this host drops forwarded packets", false, findings)...)
+}
+
+// checkPort notes other firewalls that drop the gateway's UDP. That is no warning, because behind a stateful firewall
+// a gateway still reaches all peers that accept its first packet.
+func (f *firewall) checkPort(port uint16, uplinks []fw.Uplink) {
+	findings, err := fw.DiagnosePort(f.link, port, uplinks)
+	if err != nil {
+		f.report.Log.Debug("cannot read foreign firewalls", "err", err)
+		return
+	}
+	f.report.Set(CheckPort, chainFindings("a firewall of this host blocks the mesh's UDP port", true, findings)...)
+}
+
+func chainFindings(heading string, note bool, chains []fw.Finding) (found []finding.Finding) {
+	for _, c := range chains {
+		found = append(found, finding.Finding{
+			Note: note, Cause: fmt.Sprintf("%s: %s %s %s: %s", heading, c.Family, c.Table, c.Chain, c.Why),
+			Fix: "accept these packets, also in the firewall's saved rules", Command: c.Fix,
+		})
+	}
+	return found
+}
+
+// checkPolicyRouting warns of routing rules that divert packets from the overlay.
+func (f *firewall) checkPolicyRouting(lans []netip.Prefix) {
+	diversions, err := hostnet.Diverted(f.link, lans, f.marks)
+	if err != nil {
+		f.report.Log.Debug("cannot read policy routing", "err", err)
+		return
+	}
+	var found []finding.Finding
+	for _, d := range diversions {
+		found = append(found, finding.Finding{
+			Cause: "policy routing of this host leads packets past the mesh: " + d.Cause(),
+			Fix:   "give the main table's specific routes precedence, also where that rule is created at boot", Command: d.Fix,
+		})
+	}
+	f.report.Set(CheckPolicyRouting, found...)
+}
+
+// marks returns the fwmark bits that rules of this host can set.
+func (f *firewall) marks() uint32 {
+	bits, err := fw.Marks(f.link)
+	if err != nil {
+		f.report.Log.Debug("cannot read packet marks", "err", err)
+	}
+	return bits
+}
+
+func (f *firewall) close() error {
+	if f.table == nil {
+		return nil
+	}
+	return f.table.Close()
+}
+
+func (f *firewall) detach() error {
+	if f.table == nil {
+		return nil
+	}
+	return f.table.Detach()
+}

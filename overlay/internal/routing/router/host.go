@@ -1,0 +1,141 @@
+// Package router configures the machine that a gateway runs on: addresses, routes, forwarding and nftables rules.
+// It decides what the host needs; packages hostnet and fw talk to the kernel.
+package router
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
+)
+
+// ErrUnsupported is overlay.ErrUnsupported.
+var ErrUnsupported = fmt.Errorf("not supported here: %w", errors.ErrUnsupported)
+
+// Host is the network configuration of the machine. With a TUN device it is the kernel's (kernel.go); with any other
+// device the mesh changes nothing on the machine (unmanaged.go).
+type Host interface {
+	// Managed reports whether the mesh installs routes on this host.
+	Managed() bool
+	// Refresh reads the interfaces and routes again. granted are the prefixes of all gateways (hostnet.Host.SetScope).
+	Refresh(granted []netip.Prefix) error
+	// Facts returns the interfaces and routes as they were last read. They are empty unless Managed.
+	Facts() hostnet.Facts
+	// Candidates returns the local addresses that peers may try as endpoints.
+	Candidates() []netip.Addr
+	// OnLink reports whether addr is in a directly connected network.
+	OnLink(addr netip.Addr) bool
+	// Collision reports whether a route of the host prevents an overlay route for p, and which.
+	Collision(p netip.Prefix) (reason string, collides bool)
+	// Keeps reports whether packets for addr stay out of the overlay even if p is routed into it.
+	Keeps(addr netip.Addr, p netip.Prefix) bool
+	// Bypasses reports whether packets for addr stay out of the overlay whatever is routed into it: addr is directly
+	// connected, has a bypass route, or has a host route that the mesh did not install.
+	Bypasses(addr netip.Addr) bool
+	// CheckLAN reports which LAN routes cannot be installed now.
+	CheckLAN(routes []hostnet.LANRoute) error
+
+	// WithOwnAddresses adds to the announced routes the host routes that a standby gateway needs (standby.go).
+	WithOwnAddresses(announced []record.Route) []record.Route
+	// WithdrawOwnAddresses drops those host routes until the next Apply.
+	WithdrawOwnAddresses()
+
+	// SetKernelPort sets the listen port of the kernel's WireGuard device, which is opened after the host.
+	SetKernelPort(port uint16)
+	// SetAttachments validates and replaces the attached interfaces. The next Apply configures them.
+	SetAttachments(list []Attachment) error
+	// SetFilter installs an ACL ahead of Apply.
+	SetFilter(policy.Filter)
+	// Apply configures the host. Calls of Apply and SetFilter must not overlap.
+	Apply(ctx context.Context, want State) error
+
+	// SetBypass installs the routes that keep the gateway's own packets to endpoints and prefixes out of the overlay.
+	// If changed, Facts has the new routes.
+	SetBypass(ctx context.Context, facts hostnet.Facts, endpoints []netip.Addr, prefixes []netip.Prefix) (changed bool, err error)
+	// SetUplinks overrides the next hop of the gateway's own packets to some addresses, from the next SetBypass on.
+	SetUplinks(map[netip.Addr]hostnet.BypassRoute)
+
+	// Check reads the interfaces and routes again, and reports what keeps packets from passing on this host
+	// (checks.go). Run does the same checks after every Apply and every change of the firewall.
+	Check()
+	// Run reports changes of addresses and routes and repairs the nftables table, until ctx ends.
+	Run(ctx context.Context) error
+	// Close restores the host. With restart the unreachable routes stay, so that nothing leaks until the next run.
+	Close(restart bool) error
+	// Detach is Close for a takeover: it restores only the attached interfaces, which end with this process.
+	Detach() error
+}
+
+// State is the configuration that the mesh wants on the host.
+type State struct {
+	Overlay   netip.Addr
+	MTU       int
+	Routes    []netip.Prefix       // routed into the overlay
+	Exported  []netip.Prefix       // those of Routes that a routing daemon is to redistribute
+	Announced []netip.Prefix       // behind this gateway
+	Address   netip.Prefix         // from a pool, for the interface if it is announced; zero: none
+	RouteMTU  map[netip.Prefix]int // of the routes whose MTU is below the interface's
+	LAN       []hostnet.LANRoute
+	Filter    policy.Filter
+	// Expiries returns when the certificates of this gateway and its peers expire. Apply calls it only for the
+	// kernel's WireGuard, which keeps its peers when this process is killed.
+	Expiries func() []fw.Expiry
+	// Held returns the prefixes that are unreachable unless the overlay has a route. Apply calls it after it has
+	// read the host again.
+	Held func() []netip.Prefix
+}
+
+// Port is the part of link.Port that routes and nftables rules depend on.
+type Port interface {
+	LocalPort() uint16
+	FragmentedPeers() []netip.AddrPort // endpoints whose packets pass through this process on their way to the kernel's WireGuard
+}
+
+// Listener receives the changes of a Host, which holds no lock meanwhile. overlay/wiring.go implements it.
+type Listener interface {
+	// HostChanged reports a change of the host's addresses or routes.
+	HostChanged()
+	// AnnouncementChanged reports that LANs.Priority or Host.WithOwnAddresses has another result.
+	AnnouncementChanged()
+	// Rank reports whether another gateway of the site announces a prefix with addr, and whether this one is preferred.
+	Rank(addr netip.Addr) (shared, first bool)
+}
+
+// Config is the configuration of a Host.
+type Config struct {
+	Report   *telemetry.Reporter
+	Port     Port
+	LANs     *LANs
+	Listener Listener
+
+	TUN        bool                // the device is a network interface of the host
+	Interface  string              // its name
+	Dir        string              // the state directory, for the journals; empty if the store is not a directory
+	KeepHost   bool                // leave sysctls and nftables alone
+	Map        netmap.Table        // translated where its mesh side is announced
+	Distance   uint8               // hostnet.Config.Distance
+	Adopt      bool                // Datapath.Adopted: the configuration of the last run stays until Apply replaces it
+	Files      *fdset.Set          // keeps the ACL's table across a takeover; may be nil
+	Virtual    bool                // the program supplies the socket, so the host's addresses do not apply
+	LocalAddrs func() []netip.Addr // replaces the host's addresses; may be nil
+}
+
+// Open returns the Host for the device of cfg.
+func Open(cfg Config) (Host, error) {
+	if cfg.TUN {
+		return openKernel(cfg)
+	}
+	h := &unmanaged{link: cfg.Interface, addrs: cfg.LocalAddrs}
+	if h.addrs == nil && !cfg.Virtual {
+		h.addrs = interfaceAddrs
+	}
+	return h, nil
+}

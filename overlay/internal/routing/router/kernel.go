@@ -1,0 +1,287 @@
+package router
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+)
+
+// kernel is the Host of a gateway with a TUN device. It uses netlink and nftables.
+type kernel struct {
+	cfg         Config
+	net         *hostnet.Host
+	fw          *firewall
+	attached    attachments
+	leaks       leakGuard
+	own         ownAddresses
+	kernelPort  atomic.Pointer[uint16] // nil unless the kernel's WireGuard is the data path
+	applied     atomic.Pointer[State]  // nil before the first Apply
+	reading     sync.Mutex             // held by refresh, so that older facts are never stored last
+	checking    sync.Mutex             // held by check, so that an older result is never reported last
+	mapFlushed  mapFlush               // guarded by checking
+	deniedEnded State                  // what the conntrack entries were last checked against; guarded by checking
+
+	mu     sync.Mutex // guards all below
+	facts  hostnet.Facts
+	wanted []Attachment
+}
+
+// hostJournal is the file in the state directory with the changes to the host.
+const hostJournal = "hostnet.journal"
+
+var errNoDir = errors.New("device tun: want a store in a directory, for the journal of host settings")
+
+func openKernel(cfg Config) (Host, error) {
+	if cfg.Dir == "" {
+		return nil, errNoDir
+	}
+	dir, log := filepath.Clean(cfg.Dir), cfg.Report.Log
+	host, err := hostnet.Open(hostnet.Config{Link: cfg.Interface, Journal: filepath.Join(dir, hostJournal), Keep: cfg.Adopt, Distance: cfg.Distance, AllowFullDisk: true, Logger: log})
+	if err != nil {
+		return nil, err
+	}
+	h := &kernel{
+		cfg: cfg, net: host, attached: attachments{dir: dir, log: log, mesh: host, hosts: make(map[string]*hostnet.Host)},
+		leaks: leakGuard{guard: host.Guard(), log: log, adopted: cfg.Adopt},
+	}
+	if err := h.attached.cleanUp(); err != nil {
+		return nil, errors.Join(err, host.Close())
+	}
+	if err := thisRun(cfg.Interface, cfg.KeepHost).save(dir); err != nil { // a full disk does not stop the gateway
+		log.Warn("name of the interface is not stored; after a crash, run meshd cleanup before you change it", "err", err)
+	}
+	if h.fw, err = openFirewall(cfg); err != nil {
+		return nil, errors.Join(err, host.Close())
+	}
+	if err := h.refresh(); err != nil {
+		return nil, errors.Join(err, h.Close(false))
+	}
+	return h, nil
+}
+
+func (h *kernel) Refresh(granted []netip.Prefix) error {
+	for _, e := range h.cfg.Map {
+		granted = append(slices.Clip(granted), e.LAN)
+	}
+	h.net.SetScope(granted)
+	return h.refresh()
+}
+
+// refresh reads the interfaces and routes again.
+func (h *kernel) refresh() error {
+	h.reading.Lock()
+	defer h.reading.Unlock()
+	facts, err := h.net.Facts()
+	if err != nil {
+		return err
+	}
+	h.mu.Lock()
+	h.facts = facts
+	h.mu.Unlock()
+	return nil
+}
+
+func (h *kernel) Facts() hostnet.Facts {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return h.facts
+}
+
+func (h *kernel) Managed() bool                                    { return true }
+func (h *kernel) Keeps(addr netip.Addr, p netip.Prefix) bool       { return h.Facts().Keeps(addr, p) }
+func (h *kernel) SetFilter(f policy.Filter)                        { h.fw.setFilter(f) }
+func (h *kernel) SetUplinks(to map[netip.Addr]hostnet.BypassRoute) { h.net.PreferBypass(to) }
+
+func (h *kernel) SetKernelPort(port uint16) {
+	if port != 0 {
+		h.kernelPort.Store(&port)
+	}
+}
+
+func (h *kernel) Candidates() []netip.Addr {
+	if h.cfg.LocalAddrs != nil {
+		return h.cfg.LocalAddrs()
+	}
+	return withoutAttached(h.Facts(), h.attachments()).Candidates()
+}
+
+func (h *kernel) OnLink(addr netip.Addr) bool {
+	for _, i := range h.Facts().Interfaces {
+		if i.Ours || i.Loopback {
+			continue
+		}
+		for _, a := range i.Addresses {
+			if a.Prefix.Masked().Contains(addr) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (h *kernel) Collision(p netip.Prefix) (string, bool) {
+	for _, e := range h.cfg.Map {
+		if cidr.Covers(e.LAN, p) {
+			return fmt.Sprintf("collides with the mapped LAN %v of this site", e.LAN), true
+		}
+	}
+	r, collides := h.Facts().Collision(p)
+	if !collides {
+		return "", false
+	}
+	if r.Interface == "" { // such as a blackhole route
+		return fmt.Sprintf("collides with a route for %v of this host", r.Prefix), true
+	}
+	return fmt.Sprintf("collides with %v on %s of this host", r.Prefix, r.Interface), true
+}
+
+func (h *kernel) Bypasses(addr netip.Addr) bool {
+	f := h.Facts()
+	return f.HasBypass(addr) || f.Alone(addr)
+}
+
+func (h *kernel) SetBypass(ctx context.Context, facts hostnet.Facts, endpoints []netip.Addr, prefixes []netip.Prefix) (bool, error) {
+	ports := []uint16{h.cfg.Port.LocalPort()}
+	if inner := h.kernelPort.Load(); inner != nil {
+		ports = append(ports, *inner)
+	}
+	changed, err := h.net.SetBypass(ctx, facts, ports, endpoints, prefixes)
+	if changed && ctx.Err() == nil && !errors.Is(err, hostnet.ErrClosed) {
+		err = errors.Join(err, h.refresh())
+	}
+	return changed, err
+}
+
+func (h *kernel) Apply(ctx context.Context, want State) error {
+	if err := h.refresh(); err != nil {
+		return err
+	}
+	attached := h.attachments()
+	errs := []error{h.attached.apply(ctx, attached, h.Facts().IPv6)}
+	if len(attached) > 0 { // announced prefixes may lie behind them
+		if err := h.refresh(); err != nil {
+			return errors.Join(append(errs, err)...)
+		}
+	}
+	mapped := h.mapped(want)
+	facts := withMapped(h.Facts(), mapped)
+	d := hostnet.Desired{MTU: want.MTU}
+	if facts.IPv6 {
+		d.Addresses = []netip.Prefix{netip.PrefixFrom(want.Overlay, 128)}
+		h.cfg.Report.Warn("ipv6", "")
+	} else {
+		h.cfg.Report.Set("ipv6", finding.Finding{
+			Cause:   "ipv6 is switched off on this host: overlay addresses and ipv6 prefixes do not work here; ipv4 does",
+			Command: sysctlCommand(0, "net/ipv6/conf/all/disable_ipv6"),
+		})
+	}
+	if own := overlaySource(facts, want.Announced); own.IsValid() {
+		d.Addresses = append(d.Addresses, cidr.Host(own))
+	}
+	v4, v6 := ownSources(facts, want.Announced)
+	lans := slices.DeleteFunc(slices.Clone(want.Announced), func(p netip.Prefix) bool { return p == want.Address })
+	switch a := want.Address.Addr(); {
+	case len(lans) == len(want.Announced):
+	case a.Is4():
+		d.Addresses, v4 = append(d.Addresses, want.Address), a
+	case facts.IPv6:
+		d.Addresses, v6 = append(d.Addresses, want.Address), a
+	}
+	// Our route would not only lose against that of a routing daemon: FRRouting would withdraw its own for it.
+	routed := slices.DeleteFunc(slices.Clone(want.Routes), func(p netip.Prefix) bool { _, lost := facts.Preferred(p); return lost })
+	exported := make(map[netip.Prefix]bool, len(want.Exported))
+	for _, p := range want.Exported {
+		exported[p] = true
+	}
+	for _, p := range routed {
+		if p.Addr().Is6() && !facts.IPv6 {
+			continue
+		}
+		source := v4
+		if p.Addr().Is6() {
+			source = v6
+		}
+		d.Routes = append(d.Routes, hostnet.Route{Prefix: p, Source: mapped.ToLAN(source), MTU: want.RouteMTU[p], Export: exported[p]})
+	}
+	for _, r := range want.LAN {
+		if r.Prefix.Addr().Is4() || facts.IPv6 {
+			d.LAN = append(d.LAN, r)
+		}
+	}
+	if !h.cfg.KeepHost {
+		enableForwarding(&d, facts, lans)
+		d.Proxy = proxies(facts, attached)
+	}
+	// The rules that sort datagrams between our socket and that of the kernel's WireGuard see only the first of a GRO list.
+	d.NoGROList = h.kernelPort.Load() != nil
+	errs = append(errs, h.setUnreachable(facts, want), h.net.Apply(ctx, d))
+	h.leaks.flushMisrouted(slices.Concat(routed, want.Announced), append(slices.Clone(want.Announced), d.Addresses...))
+	rules := fw.Desired{MTU: want.MTU, Restrict: true, Prefixes: mapped.OnHost(want.Announced), Map: mapped, Address: want.Overlay, Attached: clampRules(attached)}
+	if inner := h.kernelPort.Load(); inner != nil {
+		rules.Ports = fw.Ports{Outer: h.cfg.Port.LocalPort(), Inner: *inner}
+		rules.Expiries = want.Expiries()
+	}
+	rules.Unjoined, rules.Policy = h.cfg.Port.FragmentedPeers(), want.Filter
+	if h.updateOwnAddresses(facts, want.Announced) && v4.IsValid() {
+		rules.Source, rules.Guests, rules.Far = v4, connectedIPv4(facts), firstIPv4(want.Routes)
+	}
+	h.applied.Store(&want)
+	h.fw.apply(rules)
+	return errors.Join(errs...)
+}
+
+// enableForwarding adds forwarding between the overlay and the interfaces that lead to the announced prefixes or to
+// the next hops of LAN routes.
+func enableForwarding(d *hostnet.Desired, facts hostnet.Facts, announced []netip.Prefix) {
+	add := func(i hostnet.Interface) {
+		if !slices.Contains(d.Forward, i.Name) {
+			d.Forward = append(d.Forward, i.Name)
+		}
+	}
+	for _, p := range announced {
+		for _, i := range facts.InterfaceFor(p) {
+			add(i)
+		}
+		d.Forward4 = d.Forward4 || p.Addr().Is4()
+		d.Forward6 = d.Forward6 || p.Addr().Is6() && facts.IPv6
+	}
+	for _, r := range d.LAN {
+		if i, err := facts.OnLink(r.Via); err == nil {
+			add(i)
+		}
+	}
+}
+
+func (h *kernel) Run(ctx context.Context) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, stop := context.WithCancel(ctx)
+	defer stop()
+	wg.Go(func() { h.fw.run(ctx, h.check) })
+	return h.net.Watch(ctx, h.cfg.Listener.HostChanged)
+}
+
+func (h *kernel) Close(restart bool) error {
+	err := errors.Join(h.fw.close(), h.attached.close(), h.leaks.close(restart), h.net.Close())
+	if err != nil || restart || !h.leaks.owned {
+		return err
+	}
+	return removeLastRun(h.cfg.Dir)
+}
+
+func (h *kernel) Detach() error {
+	err := errors.Join(h.fw.detach(), h.attached.close())
+	h.net.Detach()
+	return err
+}

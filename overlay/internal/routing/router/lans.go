@@ -1,0 +1,236 @@
+package router
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+)
+
+const (
+	// LastResort is the priority of a prefix whose LAN is down: every other gateway of the site is preferred. The
+	// prefix is not withdrawn, because the other sites would then send its packets along their default routes.
+	LastResort = ^uint16(0)
+	// DrainedPriority is that of a drained gateway, which is still preferred to one whose LAN is down.
+	DrainedPriority = LastResort - 1
+)
+
+// Flap damping. A LAN is lost after lanGrace, so that reconfiguring an interface causes no failover. It is back after
+// a hold-down of lanHold, which doubles with each further loss within lanForget, up to lanHoldMax.
+const (
+	lanGrace   = time.Second
+	lanHold    = 5 * time.Second
+	lanHoldMax = 5 * time.Minute
+	lanForget  = 15 * time.Minute
+)
+
+// LANs tracks the link state behind each announced prefix, and from it the priority to announce.
+// The zero value is ready. Safe for concurrent use.
+type LANs struct {
+	drained, isolated atomic.Bool
+
+	mu   sync.Mutex // guards all below
+	lans map[netip.Prefix]*lanState
+	next time.Time // when the next timer expires; zero if none runs
+}
+
+type lanState struct {
+	links   string    // the interfaces behind which the prefix was last seen
+	static  bool      // only our own LAN routes led there
+	problem string    // with those interfaces; empty if there is none
+	since   time.Time // when the problem began or ended
+	lost    bool
+	hold    time.Duration // the current hold-down
+	last    time.Time     // of the last loss
+}
+
+// update takes the current link states. It returns the lost prefixes and whether that set has changed.
+func (l *LANs) update(now time.Time, announced []netip.Prefix, facts hostnet.Facts) (lost []netip.Prefix, changed bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	before := l.lans
+	l.lans, l.next = make(map[netip.Prefix]*lanState, len(announced)), time.Time{}
+	for _, p := range announced {
+		s := before[p]
+		if s == nil {
+			s = &lanState{since: now.Add(-lanGrace)} // a link that is down from the start gets no grace
+			s.links, s.problem = linkState(facts, p, "")
+		}
+		l.lans[p] = s
+		was := s.lost
+		if due := s.step(now, facts, p); !due.IsZero() && (l.next.IsZero() || due.Before(l.next)) {
+			l.next = due
+		}
+		changed = changed || was != s.lost
+		if s.lost {
+			lost = append(lost, p)
+		}
+	}
+	return lost, changed
+}
+
+// step takes the current link state and returns when its grace or hold-down expires; zero if neither runs.
+func (s *lanState) step(now time.Time, facts hostnet.Facts, p netip.Prefix) (due time.Time) {
+	if s.static && isUsable(facts, s.links) {
+		s.links = "" // without those routes, which the operator may delete, the prefix has no link state
+	}
+	links, problem := linkState(facts, p, s.links)
+	if foreign := (hostnet.Facts{Interfaces: facts.Interfaces, Routes: facts.Routes}); problem == "" {
+		s.static = links != "" && len(foreign.InterfaceFor(p)) == 0
+	}
+	if (problem == "") != (s.problem == "") {
+		s.since = now
+		if s.lost && problem != "" {
+			s.penalise(now) // down again during the hold-down
+		}
+	}
+	s.links, s.problem = links, problem
+	switch {
+	case s.lost == (problem != ""):
+		return time.Time{}
+	case s.lost:
+		due = s.since.Add(s.hold)
+	default:
+		due = s.since.Add(lanGrace)
+	}
+	if now.Before(due) {
+		return due
+	}
+	s.lost = !s.lost
+	if s.lost {
+		s.penalise(now)
+	}
+	return time.Time{}
+}
+
+// penalise sets the hold-down for a loss.
+func (s *lanState) penalise(now time.Time) {
+	if s.hold == 0 || now.Sub(s.last) > lanForget {
+		s.hold = lanHold
+	} else {
+		s.hold = min(2*s.hold, lanHoldMax)
+	}
+	s.last = now
+}
+
+// SetDrained sets whether the other gateways of the site are preferred although the LANs work.
+func (l *LANs) SetDrained(drained bool) { l.drained.Store(drained) }
+
+// Drained returns what SetDrained set.
+func (l *LANs) Drained() bool { return l.drained.Load() }
+
+// SetIsolated sets whether this gateway cannot connect its site to the others, and reports whether that is a change.
+func (l *LANs) SetIsolated(isolated bool) bool { return l.isolated.Swap(isolated) != isolated }
+
+// Priority returns the priority with which a prefix is announced now.
+func (l *LANs) Priority(p netip.Prefix, configured uint16) uint16 {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if s := l.lans[p]; s != nil && s.lost || l.isolated.Load() {
+		return LastResort
+	}
+	if l.Drained() {
+		return max(configured, DrainedPriority)
+	}
+	return configured
+}
+
+// Due returns the time until Host.Apply must run for a grace or hold-down to expire, at most limit.
+func (l *LANs) Due(now time.Time, limit time.Duration) time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.next.IsZero() {
+		return limit
+	}
+	return max(0, min(limit, l.next.Sub(now)))
+}
+
+// Why explains the result of Priority, for the status.
+func (l *LANs) Why(p netip.Prefix) string {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	switch s := l.lans[p]; {
+	case (s == nil || !s.lost) && l.Drained():
+		return "announced as a last resort: this gateway is drained"
+	case (s == nil || !s.lost) && l.isolated.Load():
+		return "announced as a last resort: this gateway has just started, reaches no other site, or has learned no route of its own site"
+	case s == nil || !s.lost:
+		return "announced here"
+	case s.problem == "":
+		return fmt.Sprintf("announced as a last resort: %s is back, and must stay for %v", s.links, s.hold)
+	default:
+		return "announced as a last resort: " + s.problem
+	}
+}
+
+// warnings names the lost prefixes.
+func (l *LANs) warnings(facts hostnet.Facts) (found []finding.Finding) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for p, s := range l.lans {
+		if !s.lost || s.problem == "" {
+			continue
+		}
+		f := finding.Finding{
+			Cause: fmt.Sprintf("%v is not reached from here: %s; if this site has other gateways, they are preferred until the LAN is back", p, s.problem),
+			Fix:   "check the interface, its address and its cable",
+		}
+		if i, ok := facts.Interface(s.links); ok && !i.Up {
+			f.Fix, f.Command = "", linkUpCommand(i.Name)
+		}
+		found = append(found, f)
+	}
+	slices.SortFunc(found, func(a, b finding.Finding) int { return strings.Compare(a.Cause, b.Cause) })
+	return found
+}
+
+// linkState names the interfaces that lead to a prefix, and the problem if none of them is running. A prefix that
+// never had an interface lies behind a router, and has no link state.
+func linkState(facts hostnet.Facts, p netip.Prefix, before string) (links, problem string) {
+	found := facts.InterfaceFor(p)
+	if inner := slices.DeleteFunc(slices.Clone(found), func(i hostnet.Interface) bool { return isUplink(facts, i.Name) }); len(inner) > 0 {
+		found = inner // an uplink may have an address within a large prefix too
+	}
+	switch {
+	case len(found) > 0:
+	case before != "" && slices.ContainsFunc(facts.Interfaces, func(i hostnet.Interface) bool { return i.Name == before }):
+		return before, before + " has no address or route for it any more"
+	case before != "":
+		return before, before + " is gone"
+	default:
+		return "", ""
+	}
+	var names []string
+	up, running := false, false
+	for _, i := range found {
+		names = append(names, i.Name)
+		up, running = up || i.Up, running || i.Up && i.Running
+	}
+	links = strings.Join(names, ", ")
+	switch {
+	case running:
+		return links, ""
+	case up:
+		return links, links + " has no carrier"
+	}
+	return links, links + " is switched off"
+}
+
+// isUsable reports whether one of the interfaces that linkState has named is running and has an address.
+func isUsable(facts hostnet.Facts, links string) bool {
+	return slices.ContainsFunc(facts.Interfaces, func(i hostnet.Interface) bool {
+		return slices.Contains(strings.Split(links, ", "), i.Name) && i.Up && i.Running &&
+			slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool { return !a.Prefix.Addr().IsLinkLocalUnicast() })
+	})
+}
+
+// isUplink reports whether an interface has a default route.
+func isUplink(facts hostnet.Facts, link string) bool {
+	return slices.ContainsFunc(facts.Routes.Defaults(), func(r hostnet.HostRoute) bool { return r.Interface == link })
+}

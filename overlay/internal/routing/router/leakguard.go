@@ -1,0 +1,70 @@
+package router
+
+import (
+	"log/slog"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+)
+
+// leakGuard keeps packets for the mesh from leaving through an uplink, unencrypted and with the uplink's source
+// address. Not safe for concurrent use.
+type leakGuard struct {
+	guard   *hostnet.Guard
+	log     *slog.Logger
+	owned   bool                  // the unreachable routes are those of this run
+	flushed map[netip.Prefix]bool // prefixes without misrouted connections
+	adopted bool                  // the routes are those of the last run, and flushMisrouted has not been called yet
+}
+
+// setUnreachable installs unreachable routes for the prefixes of other sites, and for local ones whose LAN is lost.
+// They apply only while a prefix has no other route.
+func (h *kernel) setUnreachable(facts hostnet.Facts, want State) error {
+	lost, changed := h.cfg.LANs.update(time.Now(), want.Announced, facts)
+	h.cfg.Report.Set(CheckLANLink, h.cfg.LANs.warnings(facts)...)
+	if changed {
+		h.cfg.Listener.AnnouncementChanged()
+	}
+	lost = h.mapped(want).OnHost(lost)
+	for _, e := range h.mapped(want) { // no route leads there: only packets out of the overlay are translated
+		lost = append(lost, e.Mesh)
+	}
+	h.leaks.owned = true
+	return h.leaks.guard.Set(slices.DeleteFunc(append(want.Held(), lost...), func(p netip.Prefix) bool {
+		return p.Addr().Is6() && !facts.IPv6
+	}))
+}
+
+// flushMisrouted deletes the conntrack entries of connections that took another route before their prefix was routed.
+// sources are the valid source prefixes of packets into the mesh.
+func (l *leakGuard) flushMisrouted(routed, sources []netip.Prefix) {
+	if l.adopted { // reading the conntrack table takes 20 ms or more, and packets wait for the first pass
+		l.adopted = false
+		return
+	}
+	fresh := slices.DeleteFunc(slices.Clone(routed), func(p netip.Prefix) bool { return l.flushed[p] })
+	if len(fresh) > 0 {
+		n, err := hostnet.ForgetMisrouted(fresh, sources)
+		if err != nil { // usually a kernel without conntrack
+			l.log.Debug("cannot read conntrack entries", "err", err)
+		}
+		if n > 0 {
+			l.log.Info("deleted conntrack entries of connections that bypassed the mesh", "connections", n)
+		}
+	}
+	l.flushed = make(map[netip.Prefix]bool, len(routed))
+	for _, p := range routed {
+		l.flushed[p] = true
+	}
+}
+
+// close deletes the unreachable routes unless the gateway restarts. Those of an earlier run stay if this run never
+// installed its own.
+func (l *leakGuard) close(restart bool) error {
+	if restart || !l.owned {
+		return nil
+	}
+	return l.guard.Set(nil)
+}

@@ -1,0 +1,93 @@
+package router
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
+)
+
+// CheckMap is the name of the warnings about Config.Map.
+const CheckMap = "map"
+
+// mapped returns the parts of Config.Map that are in effect: those that are announced.
+func (h *kernel) mapped(want State) netmap.Table { return h.cfg.Map.Within(want.Announced...) }
+
+// withMapped returns the facts as the mesh sees them: interfaces also have the mapped form of their addresses, and
+// lead to the mapped prefixes. What goes by announced prefixes then works for mapped LANs as for others.
+func withMapped(facts hostnet.Facts, table netmap.Table) hostnet.Facts {
+	if len(table) == 0 {
+		return facts
+	}
+	seen := facts
+	seen.Interfaces, seen.LAN = slices.Clone(facts.Interfaces), slices.Clone(facts.LAN)
+	for _, e := range table {
+		for _, i := range facts.InterfaceFor(e.LAN) {
+			seen.LAN = append(seen.LAN, hostnet.HostRoute{Prefix: e.Mesh, Interface: i.Name})
+		}
+		for n, i := range facts.Interfaces {
+			for _, a := range i.Addresses {
+				if !i.Ours && e.LAN.Contains(a.Prefix.Addr()) {
+					a.Prefix = netip.PrefixFrom(table.ToMesh(a.Prefix.Addr()), max(a.Prefix.Bits(), e.Mesh.Bits()))
+					seen.Interfaces[n].Addresses = append(slices.Clip(seen.Interfaces[n].Addresses), a)
+				}
+			}
+		}
+	}
+	return seen
+}
+
+// mapWarnings finds entries that are not announced, and ACL rules that name a mapped LAN and so never match.
+func mapWarnings(table netmap.Table, want State) (found []finding.Finding) {
+	for _, e := range table {
+		if !slices.ContainsFunc(want.Announced, e.Mesh.Overlaps) {
+			found = append(found, finding.Finding{
+				Cause: fmt.Sprintf("%v is not mapped, because this gateway does not announce %v", e.LAN, e.Mesh),
+				Fix:   fmt.Sprintf("grant it with meshd grants add GATEWAY %v on an issuer, and name it in announce in place of %v", e.Mesh, e.LAN),
+			})
+		}
+		for _, r := range want.Filter.Rules {
+			if to := r.To.Prefix; to.IsValid() && to.Overlaps(e.LAN) && !cidr.Covers(to, e.Mesh) {
+				found = append(found, finding.Finding{
+					Cause: fmt.Sprintf("line %d of the ACL names %v, and does not match this site's hosts in %v: they are mapped", r.Line, to, e.LAN),
+					Fix:   fmt.Sprintf("if it is meant for them, name their addresses in %v", e.Mesh),
+				})
+				break
+			}
+		}
+	}
+	return found
+}
+
+// mapFlush is what the conntrack entries were last checked for.
+type mapFlush struct {
+	generation uint64
+	routes     []netip.Prefix
+}
+
+// checkMap warns, and deletes the conntrack entries of connections that began while the table or their route was
+// missing. The kernel decides about NAT with the first packet, so they would stay untranslated while packets flow.
+func (h *kernel) checkMap(want State) {
+	h.cfg.Report.Set(CheckMap, mapWarnings(h.cfg.Map, want)...)
+	table := h.mapped(want)
+	if len(table) == 0 || h.fw.table == nil {
+		return
+	}
+	now := mapFlush{h.fw.table.Generation(), want.Routes}
+	if now.generation == h.mapFlushed.generation && slices.Equal(now.routes, h.mapFlushed.routes) {
+		return
+	}
+	_, err := hostnet.Forget(want.Announced, func(c hostnet.Connection) bool {
+		outbound := table.ToMesh(c.From) != c.From && c.NATFrom != table.ToMesh(c.From) && cidr.CoveredBy(cidr.Host(c.To), want.Routes)
+		return outbound || table.ToLAN(c.To) != c.To && c.NATTo != table.ToLAN(c.To)
+	})
+	if err != nil {
+		h.cfg.Report.Log.Debug("cannot read conntrack entries", "err", err)
+		return
+	}
+	h.mapFlushed = now
+}

@@ -1,0 +1,105 @@
+package router
+
+import (
+	"net/netip"
+	"slices"
+	"sync"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+)
+
+// ownAddresses are the host routes that a standby gateway announces for itself.
+//
+// Other sites accept a source address only from the active gateway of its prefix, so they would drop the packets of
+// a standby and of its containers. The standby therefore announces its own addresses in the shared prefixes as host
+// routes. The longest prefix wins in every release, and only a holder of the grant can announce them
+// (docs/decisions/0007-addresses-of-a-standby.md).
+type ownAddresses struct {
+	mu     sync.Mutex // guards routes; nothing is called under it
+	routes []netip.Prefix
+}
+
+// updateOwnAddresses recomputes the host routes and reports whether the site has another gateway for their prefixes.
+func (h *kernel) updateOwnAddresses(facts hostnet.Facts, announced []netip.Prefix) bool {
+	var own []netip.Addr
+	for _, p := range announced {
+		if a := ownAddress(facts, p); a.IsValid() && !slices.Contains(own, a) {
+			own = append(own, a)
+		}
+	}
+	paired, changed := h.own.update(h.cfg.Listener.Rank, own)
+	if changed {
+		h.cfg.Listener.AnnouncementChanged()
+	}
+	return paired
+}
+
+func (h *kernel) WithOwnAddresses(announced []record.Route) []record.Route {
+	return h.own.with(announced)
+}
+func (h *kernel) WithdrawOwnAddresses() { h.own.set(nil) }
+
+// update reports whether another gateway shares a prefix with this one, and whether the host routes have changed.
+// An address stays announced for as long as its prefix is shared, so that connections survive a failover.
+func (o *ownAddresses) update(rank func(netip.Addr) (shared, first bool), own []netip.Addr) (paired, changed bool) {
+	var now []netip.Prefix
+	last := o.get()
+	for _, a := range own {
+		shared, first := rank(a)
+		paired = paired || shared
+		if p := cidr.Host(a); shared && (!first || slices.Contains(last, p)) {
+			now = append(now, p)
+		}
+	}
+	o.set(now)
+	return paired, !slices.Equal(last, now)
+}
+
+// with adds the host routes that lie within an announced prefix, as far as they fit into a record.
+func (o *ownAddresses) with(announced []record.Route) []record.Route {
+	out := slices.Clone(announced)
+	for _, p := range o.get() {
+		i := slices.IndexFunc(announced, func(r record.Route) bool { return cidr.Covers(r.Prefix, p) })
+		same := slices.ContainsFunc(announced, func(r record.Route) bool { return r.Prefix == p })
+		if i >= 0 && !same && len(out) < record.MaxRoutes {
+			out = append(out, record.Route{Prefix: p, Priority: announced[i].Priority})
+		}
+	}
+	return out
+}
+
+func (o *ownAddresses) get() []netip.Prefix {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.routes
+}
+
+func (o *ownAddresses) set(routes []netip.Prefix) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	o.routes = routes
+}
+
+// firstIPv4 returns the address of the first IPv4 prefix.
+func firstIPv4(prefixes []netip.Prefix) netip.Addr {
+	i := slices.IndexFunc(prefixes, func(p netip.Prefix) bool { return p.Addr().Is4() })
+	if i < 0 {
+		return netip.Addr{}
+	}
+	return prefixes[i].Addr()
+}
+
+// connectedIPv4 returns the directly connected IPv4 networks, such as container bridges.
+func connectedIPv4(facts hostnet.Facts) []netip.Prefix {
+	var found []netip.Prefix
+	for _, i := range facts.Interfaces {
+		for _, a := range i.Addresses {
+			if p := a.Prefix.Masked(); i.Up && !i.Ours && !i.Loopback && p.Addr().Is4() && !p.IsSingleIP() {
+				found = append(found, p)
+			}
+		}
+	}
+	return cidr.Sorted(found)
+}

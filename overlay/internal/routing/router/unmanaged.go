@@ -1,0 +1,96 @@
+package router
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+)
+
+// unmanaged is the Host of a gateway without a TUN device, whose packets never meet the host's routes.
+type unmanaged struct {
+	link  string
+	addrs func() []netip.Addr // nil: none
+}
+
+func (h *unmanaged) Candidates() []netip.Addr {
+	if h.addrs == nil {
+		return nil
+	}
+	return h.addrs()
+}
+
+func (h *unmanaged) SetAttachments(list []Attachment) error {
+	if err := validateAttachments(list, h.link); err != nil || len(list) == 0 {
+		return err
+	}
+	return fmt.Errorf("attachments without device tun: %w", ErrUnsupported)
+}
+
+func (*unmanaged) CheckLAN(routes []hostnet.LANRoute) error {
+	if len(routes) == 0 {
+		return nil
+	}
+	return fmt.Errorf("routes through hosts of a lan without device tun: %w", ErrUnsupported)
+}
+
+// OnLink is true because the host's networks are not read, so no address can be ruled out.
+func (*unmanaged) OnLink(netip.Addr) bool { return true }
+
+func (*unmanaged) Managed() bool                                    { return false }
+func (*unmanaged) Facts() hostnet.Facts                             { return hostnet.Facts{} }
+func (*unmanaged) Collision(netip.Prefix) (string, bool)            { return "", false }
+func (*unmanaged) Keeps(netip.Addr, netip.Prefix) bool              { return false }
+func (*unmanaged) Bypasses(netip.Addr) bool                         { return false }
+func (*unmanaged) WithOwnAddresses(r []record.Route) []record.Route { return r }
+func (*unmanaged) Refresh([]netip.Prefix) error                     { return nil }
+func (*unmanaged) Check()                                           {}
+func (*unmanaged) WithdrawOwnAddresses()                            {}
+func (*unmanaged) SetKernelPort(uint16)                             {}
+func (*unmanaged) SetFilter(policy.Filter)                          {}
+func (*unmanaged) SetUplinks(map[netip.Addr]hostnet.BypassRoute)    {}
+func (*unmanaged) Apply(context.Context, State) error               { return nil }
+func (*unmanaged) Run(ctx context.Context) error                    { <-ctx.Done(); return nil }
+func (*unmanaged) Detach() error                                    { return nil }
+func (*unmanaged) Close(bool) error                                 { return nil }
+
+func (*unmanaged) SetBypass(context.Context, hostnet.Facts, []netip.Addr, []netip.Prefix) (bool, error) {
+	return false, nil
+}
+
+// interfaceAddrs returns the global unicast addresses of all interfaces that are up, or the loopback addresses if
+// there are no others.
+func interfaceAddrs() []netip.Addr {
+	interfaces, err := net.Interfaces()
+	if err != nil {
+		return nil
+	}
+	var found, loopback []netip.Addr
+	for _, i := range interfaces {
+		if i.Flags&net.FlagUp == 0 {
+			continue
+		}
+		addrs, err := i.Addrs()
+		if err != nil {
+			continue
+		}
+		for _, a := range addrs {
+			p, err := netip.ParsePrefix(a.String())
+			switch {
+			case err != nil:
+			case p.Addr().IsLoopback():
+				loopback = append(loopback, p.Addr())
+			case p.Addr().IsGlobalUnicast():
+				found = append(found, p.Addr())
+			}
+		}
+	}
+	if len(found) == 0 {
+		return loopback
+	}
+	return found
+}

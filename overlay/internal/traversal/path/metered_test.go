@@ -1,0 +1,120 @@
+package path
+
+import (
+	"net/netip"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
+)
+
+// idlePair returns a gateway that has been idle for minutes, and its only peer.
+func idlePair(t *testing.T, cfg Config, traits Traits) (a, b *host) {
+	n := newNetwork(t)
+	a, b = n.add(1, cfg, "192.0.2.1:51820"), n.add(2, Config{}, "192.0.2.2:51820")
+	n.run(a, b)
+	a.prober.SetTraits(b.id, traits)
+	a.knows(b)
+	a.prober.SetRests(b.id, true)
+	pass(3 * time.Minute)
+	return a, b
+}
+
+func probesIn(h *host, d time.Duration) uint64 {
+	before := h.prober.Counters().Proven
+	pass(d)
+	return h.prober.Counters().Proven - before
+}
+
+func TestProbeRateOfAnIdlePath(t *testing.T) {
+	noNAT := func(netip.AddrPort) bool { return true }
+	for name, row := range map[string]struct {
+		cfg         Config
+		traits      Traits
+		watched     bool
+		least, most uint64 // in 100 s
+	}{
+		"behind a NAT":        {least: 99, most: 101},
+		"without a NAT":       {cfg: Config{Untranslated: noNAT}, least: 20, most: 23},
+		"metered here":        {cfg: Config{Metered: true}, traits: Traits{KnowsMetered: true}, least: 4, most: 5},
+		"metered there":       {traits: Traits{Metered: true, KnowsMetered: true}, least: 4, most: 5},
+		"metered and watched": {traits: Traits{Metered: true, KnowsMetered: true}, watched: true, least: 4, most: 5},
+		"to an older peer":    {cfg: Config{Metered: true}, least: 20, most: 23},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			a, b := idlePair(t, row.cfg, row.traits)
+			if row.watched {
+				a.prober.Watch([]trust.GatewayID{b.id})
+				pass(time.Second)
+			}
+			if got := probesIn(a, 100*time.Second); got < row.least || got > row.most {
+				t.Errorf("%s: %d probes in 100 s, want %d to %d", name, got, row.least, row.most)
+			}
+		})
+	}
+}
+
+func TestMeteredPathsKeepNATMappingsOpen(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		var keepalives atomic.Int64
+		a := n.add(1, Config{Metered: true, Keepalive: func(via.Path) { keepalives.Add(1) }}, "192.0.2.1:51820")
+		others := n.group(2, 3)
+		n.run(append(others, a)...)
+		for _, o := range others {
+			a.prober.SetTraits(o.id, Traits{KnowsMetered: true})
+			a.knows(o)
+			a.prober.SetRests(o.id, true)
+		}
+		for range 600 {
+			pass(time.Second)
+			a.prober.mu.Lock()
+			for _, pe := range a.prober.peers {
+				if silence := time.Since(pe.path.kept); silence > pathMost {
+					t.Errorf("nothing was sent to %v for %v", pe.path.via, silence)
+				}
+			}
+			a.prober.mu.Unlock()
+		}
+		if keepalives.Load() == 0 {
+			t.Error("probes did the job of keepalives")
+		}
+	})
+}
+
+func TestFirstPacketFindsADeadMeteredPath(t *testing.T) {
+	for watched, limit := range map[bool]time.Duration{true: 500 * time.Millisecond, false: 3100 * time.Millisecond} {
+		synctest.Test(t, func(t *testing.T) {
+			a, b := idlePair(t, Config{Metered: true}, Traits{KnowsMetered: true})
+			if watched {
+				a.prober.Watch([]trust.GatewayID{b.id})
+			}
+			pass(time.Until(a.path(b).Proven.Add(pathMost + 2*pathLeast)))
+			a.net.setDark("192.0.2.2", true)
+			a.prober.Used(b.id)
+			start := time.Now()
+			until(t, limit, "the failure", func() bool { return !a.path(b).Alive })
+			t.Logf("watched %v: found after %v", watched, time.Since(start))
+		})
+	}
+}
+
+func TestPeerThatSeesANATBecomesTheReflector(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNetwork(t)
+		var replies atomic.Int64 // the first comes from a peer that sees no NAT
+		a := n.add(1, Config{Untranslated: func(netip.AddrPort) bool { return replies.Add(1) == 1 }}, "192.0.2.1:51820")
+		others := n.group(2, 2)
+		n.run(append(others, a)...)
+		for _, o := range others {
+			a.knows(o)
+			pass(10 * time.Second)
+		}
+		if got := probesIn(a, 200*time.Second); got < 200 {
+			t.Errorf("%d probes in 200 s, want one a second at least", got)
+		}
+	})
+}
