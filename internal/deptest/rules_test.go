@@ -18,7 +18,7 @@ type rule struct {
 
 // testSupport is the code that only tests, benchmarks and demos use. Name a new package of fakes xxxtest.
 var testSupport = []string{
-	"internal/lab/...", "*test", "*/wgmodel", "*/wgbench", "internal/golden", "internal/natbox",
+	"internal/lab/...", "*test", "*/wgmodel", "*/wgbench", "internal/golden", "internal/natbox", "internal/testwait",
 	"!kubeinit/internal/smoketest", // part of kubeinit: it tests the user's cluster
 }
 
