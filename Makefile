@@ -28,7 +28,7 @@ LINTER   := bin/tools/golangci-lint
 # Where targets write their tables and plots. make test-all points DOCS at a copy, and writes no INTEROP_LOG or KUBE_FAULTS.
 DOCS        ?= docs
 INTEROP_LOG ?= $(CURDIR)/overlay/openvpn/testdata/interop-log.md
-KUBE_FAULTS ?= $(CURDIR)/kubeinit/testdata/injected-faults.md
+KUBE_FAULTS ?= $(CURDIR)/kubeinit/internal/e2etest/testdata/injected-faults.md
 
 .DEFAULT_GOAL := check
 .NOTPARALLEL: # two of these at once slow each other down
@@ -228,7 +228,7 @@ firewalls: ## the suggested ufw and firewalld commands, against the real program
 	.ci/netadmin go test -tags 'integration firewalls' -count=1 -v -timeout 30m -run 'RealFirewalls$$' ./kubeinit/internal/preflight
 
 packages: ## kubeinit against real apt, dnf, registry and containerd, in a scratch root on loopback; root, Debian
-	.ci/deps ip gpg apt-ftparchive dnf rpmbuild createrepo_c docker-registry containerd && go test -tags 'integration packages' -count=1 -v -timeout 30m -run '^TestReal' ./kubeinit
+	.ci/deps ip gpg apt-ftparchive dnf rpmbuild createrepo_c docker-registry containerd && go test -tags 'integration packages' -count=1 -v -timeout 30m -run '^TestReal' ./kubeinit/internal/command
 
 kernel: ## all tests of the kernel data path, in QEMU; root, minutes
 	.ci/kernel
@@ -275,7 +275,7 @@ e2e-testbed: native ## Planets on a real cluster: Services, partitions, target d
 	$(TESTBED_TEST)
 
 e2e-kube: native ## kubeinit end to end: crashes, failures, scaling, lost control planes, reset (KUBE_VERSION=1.37: a short run); root, hours
-	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(KUBE_FAULTS) go test -tags e2ekube -count=1 -p 1 -v -timeout 360m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit ./kubeinit/internal/isolation ./kubeinit/internal/podnet ./kubeinit/internal/steps
+	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(KUBE_FAULTS) go test -tags e2ekube -count=1 -p 1 -v -timeout 360m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit/internal/e2etest ./kubeinit/internal/isolation ./kubeinit/internal/podnet ./kubeinit/internal/steps
 
 include internal/lab/measurements.mk
 

@@ -1,72 +1,11 @@
 // Meshd is the gateway daemon and command line of Planetmesh, a site-to-site mesh VPN on
-// WireGuard. Each command is in the file of its name; the daemon that "meshd run" starts is in
+// WireGuard. The commands are in internal/command, and the daemon that "meshd run" starts is in
 // internal/daemon.
 //
 // docs/meshd-commands.md is the command reference, and docs/configuration.md describes
 // meshd.yaml.
 package main
 
-import (
-	"context"
-	"io"
-	"os"
+import "github.com/planetmesh/planetmesh/meshd/internal/command"
 
-	"github.com/spf13/cobra"
-
-	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/version"
-)
-
-func main() {
-	ctx, stop := cli.Signals(context.Background())
-	defer stop()
-	os.Exit(run(ctx, os.Args[1:], os.Environ(), os.Stdin, os.Stdout, os.Stderr))
-}
-
-// run is the whole program without its process. It returns the exit code.
-func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
-	return cli.Main(ctx, newRoot(), args, cli.Std{In: stdin, Out: stdout, Err: stderr, Env: env})
-}
-
-func newRoot() *cobra.Command {
-	root := &cobra.Command{
-		Use:   "meshd",
-		Short: "Connect the LANs of many sites in a mesh VPN on WireGuard",
-		Long: `Meshd is a site-to-site mesh VPN on WireGuard. It connects the LANs of many sites without a central
-server.
-
-One site creates the mesh; every other site joins it with a ticket:
-
-  site 10$ meshd init --mesh planet --site 10 --prefix 192.168.10.0/24
-  site 10$ meshd run &
-  site 10$ meshd ticket --site 20 --prefix 192.168.20.0/24
-  site 20$ meshd join TICKET
-  site 20$ meshd run &
-
-Commands that print data take --json. In place of a file, "-" is standard input. Durations take days,
-as in 7d.
-
-Tab completion in bash (other shells: meshd completion --help):
-
-  source <(meshd completion bash)
-
-Exit codes: 0 success, 1 failure, 2 wrong command line, 3 check or doctor found problems.`,
-		Version: version.String(),
-	}
-	group := func(title string, commands ...*cobra.Command) {
-		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
-		for _, cmd := range commands {
-			cmd.GroupID = title
-		}
-		root.AddCommand(commands...)
-	}
-	group("Set up and run a gateway", newInit(), newTicket(), newJoin(), newRun(), newCheck(), newReload(), newUnit(), newCleanup())
-	group("Monitor and troubleshoot", newStatus(), newDoctor(), newHealth(), withList(newRoutes), withList(newNames), withList(newMatrix), newPing(), withList(newEvents), newBugreport(), newVersion())
-	group("Routing, failover and access control", newRouteSet(), newDrain(), newPolicy())
-	group("Membership", withList(newTickets), withList(newGrants), withList(newOrganisations), withList(newKey), newRemove(), newReplace(), newLeave())
-	group("Certificate authority and keys", newIssuer(), newAuthority(), newCertificate(), newRotate(), newRecover())
-	group("Attach routers and devices", newVyOS(), newWireGuard())
-	group("WAN emulation", newImpair(), newRecord(), newPlanet())
-	addSpellings(root)
-	return root
-}
+func main() { command.Main() }

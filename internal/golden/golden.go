@@ -2,7 +2,7 @@
 //
 // To rewrite the files of a package, run its tests with -update and review the diff:
 //
-//	go test ./meshd -update
+//	go test ./meshd/internal/command -update
 package golden
 
 import (

@@ -33,7 +33,7 @@ func Reference(t *testing.T, root *cobra.Command, file string, update bool) {
 }
 
 func updateCommand(root *cobra.Command) string {
-	return fmt.Sprintf("go test ./%s -run CommandReference -update", root.Name())
+	return fmt.Sprintf("go test ./%s/internal/command -run CommandReference -update", root.Name())
 }
 
 // reference is the whole page: the root's description, an index by group, and a section for each command.

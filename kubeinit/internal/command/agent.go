@@ -1,0 +1,44 @@
+package command
+
+import (
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/apiproxy"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/smoketest"
+)
+
+// newAgent is what kubeinit runs on hosts.
+func newAgent() *cobra.Command {
+	agent := &cobra.Command{Use: "agent", Short: "Internal commands that kubeinit runs on hosts", Hidden: true}
+	agent.AddCommand(
+		newAgentTenants(),
+		&cobra.Command{
+			Use: "probe", Short: "Probe the paths to other hosts, as requested on standard input", Args: cobra.NoArgs,
+			RunE: func(cmd *cobra.Command, _ []string) error {
+				return preflight.Serve(cmd.Context(), cmd.InOrStdin(), cli.StdOf(cmd).Out)
+			},
+		},
+		&cobra.Command{
+			Use: "work", Short: "Run commands and write files, as requested on standard input", Args: cobra.NoArgs,
+			RunE: func(cmd *cobra.Command, _ []string) error {
+				return host.ServeAgent(cmd.InOrStdin(), cli.StdOf(cmd).Out)
+			},
+		},
+		&cobra.Command{
+			Use: "prove", Short: "Run smoke tests on this node, as requested on standard input", Args: cobra.NoArgs,
+			RunE: func(cmd *cobra.Command, _ []string) error {
+				return smoketest.Serve(cmd.Context(), cmd.InOrStdin(), cli.StdOf(cmd).Out)
+			},
+		},
+		&cobra.Command{
+			Use: "apiproxy FILE | apiproxy learn FILE | apiproxy status SOCKET", Short: "Proxy connections to the nearest API server", Args: cobra.RangeArgs(1, 2),
+			RunE: func(cmd *cobra.Command, args []string) error {
+				return apiproxy.Main(cmd.Context(), args, cmd.OutOrStdout(), cmd.ErrOrStderr())
+			},
+		},
+	)
+	return agent
+}

@@ -1,0 +1,120 @@
+package command
+
+import (
+	"context"
+	"encoding/json"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+)
+
+// mustCheck runs check --json, which finds faults, and returns them.
+func mustCheck(t *testing.T, inventory string) []preflight.Fault {
+	t.Helper()
+	file := filepath.Join(t.TempDir(), "cluster.yaml")
+	if err := os.WriteFile(file, []byte(inventory), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	out, problem := mustRun(t, cli.ExitFaults, "check", "--json", "-f", file)
+	var got struct {
+		Version int
+		Faults  []preflight.Fault
+	}
+	if err := json.Unmarshal([]byte(out), &got); err != nil || got.Version != preflight.ReportVersion {
+		t.Fatalf("version %d, %v\n%s%s", got.Version, err, out, problem)
+	}
+	return got.Faults
+}
+
+func TestCheckGoesOnWithoutHostsThatAreAway(t *testing.T) {
+	got := mustCheck(t, `cluster: {name: planet, version: "1.34.4"}
+sites: [{name: a, prefixes: [192.168.10.0/24], mesh: none}]
+hosts:
+  - {name: m, site: a, nodeIP: 192.168.10.1, roles: [control-plane], ssh: {address: 127.0.0.1, port: 1}}
+  - {name: n, site: a, nodeIP: 192.168.10.2, roles: [worker], ssh: {address: 127.0.0.1, port: 2}}
+`)
+	for i, name := range []string{"m", "n"} {
+		if len(got) != 2 || got[i].ID != "host-unreachable" || got[i].Hosts[0] != name || !strings.Contains(got[i].Cure, "ssh -p ") {
+			t.Errorf("faults %+v", got)
+		}
+	}
+}
+
+func TestCheckPrintsFaultsOfTheInventoryAsJSON(t *testing.T) {
+	got := mustCheck(t, `cluster: {name: planet, version: "1.34.4", podSupernet: 192.168.0.0/16}
+sites: [{name: a, prefixes: [192.168.10.0/24], mesh: none}]
+hosts: [{name: m, site: a, nodeIP: 192.168.10.1, roles: [control-plane]}]
+`)
+	if len(got) != 1 || got[0].ID != "inventory" || !strings.Contains(got[0].Text, "192.168.10.0/24 overlaps 192.168.0.0/16") || got[0].Cure == "" {
+		t.Errorf("faults %+v", got)
+	}
+}
+
+// drip gives so many bytes for each window that passes, and then waits for ever.
+type drip struct{ perWindow chan int }
+
+func (d *drip) Read(p []byte) (int, error) { return min(len(p), <-d.perWindow), nil }
+
+func (d *drip) Close() error { return nil }
+
+func TestUploadThatStallsIsGivenUp(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancelCause(t.Context())
+		defer cancel(nil)
+		d := &drip{perWindow: make(chan int, 1)}
+		w := &watchedFile{ReadCloser: d}
+		go w.watch(ctx, cancel)
+		p := make([]byte, uploadLeast)
+		for range 3 { // slow, and enough
+			d.perWindow <- len(p)
+			if _, err := w.Read(p); err != nil {
+				t.Fatal(err)
+			}
+			<-afterWindow()
+			synctest.Wait()
+			if ctx.Err() != nil {
+				t.Fatal(context.Cause(ctx))
+			}
+		}
+		d.perWindow <- 1024
+		if _, err := w.Read(p); err != nil {
+			t.Fatal(err)
+		}
+		<-ctx.Done()
+		if got := context.Cause(ctx).Error(); got != "1 KiB transferred in the last 15s" {
+			t.Errorf("says %q", got)
+		}
+	})
+}
+
+func TestUploadThatIsReadToItsEndHasTimeToArrive(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithCancelCause(t.Context())
+		defer cancel(nil)
+		w := &watchedFile{ReadCloser: io.NopCloser(strings.NewReader("little"))}
+		go w.watch(ctx, cancel)
+		if _, err := io.ReadAll(w); err != nil {
+			t.Fatal(err)
+		}
+		<-afterWindow()
+		synctest.Wait()
+		if ctx.Err() != nil {
+			t.Errorf("given up in the first window: %v", context.Cause(ctx))
+		}
+		<-ctx.Done() // and not for ever
+	})
+}
+
+// afterWindow is closed when the watch has looked once more.
+func afterWindow() <-chan struct{} {
+	done := make(chan struct{})
+	time.AfterFunc(uploadWindow, func() { close(done) })
+	return done
+}

@@ -1,0 +1,12 @@
+package command
+
+import (
+	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/cli/clitest"
+	"github.com/planetmesh/planetmesh/internal/golden"
+)
+
+func TestCommandReferenceIsCurrent(t *testing.T) {
+	clitest.Reference(t, newRoot(), "../../../docs/kubeinit-commands.md", golden.Updating())
+}

@@ -1,0 +1,60 @@
+// Package command is the command line of kubeinit: flags, prompts and output. Each command is in the file of its name.
+package command
+
+import (
+	"context"
+	"io"
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/version"
+)
+
+// Main runs the command that the arguments of the process name, and exits.
+func Main() {
+	ctx, stop := cli.Signals(context.Background())
+	defer stop()
+	os.Exit(run(ctx, os.Args[1:], os.Environ(), os.Stdin, os.Stdout, os.Stderr))
+}
+
+// run is the whole program without its process. It returns the exit code.
+func run(ctx context.Context, args, env []string, stdin io.Reader, stdout, stderr io.Writer) int {
+	return cli.Main(ctx, newRoot(), args, cli.Std{In: stdin, Out: stdout, Err: stderr, Env: env})
+}
+
+func newRoot() *cobra.Command {
+	root := &cobra.Command{
+		Use:   "kubeinit",
+		Short: "Install one Kubernetes cluster across the sites of a mesh",
+		Long: `Kubeinit installs a highly available Kubernetes cluster with kubeadm, over SSH, from one inventory file. It is
+idempotent: each run changes only what differs from the inventory.
+
+A first cluster:
+
+  kubeinit check -f cluster.yaml
+  kubeinit plan -f cluster.yaml
+  kubeinit apply -f cluster.yaml
+  kubeinit kubeconfig -f cluster.yaml --out admin.conf
+
+In bash, the Tab key completes commands and flags after: source <(kubeinit completion bash)
+Other shells: kubeinit completion --help.
+
+Exit codes: 0 success, 1 failure, 2 wrong command line, 3 checks found errors.`,
+		Version: version.String(),
+	}
+	group := func(title string, commands ...*cobra.Command) {
+		root.AddGroup(&cobra.Group{ID: title, Title: title + ":"})
+		for _, cmd := range commands {
+			cmd.GroupID = title
+			root.AddCommand(cmd)
+		}
+	}
+	group("Install", newCheck(), newPlan(), newApply(), newBundle())
+	group("Access and inspect", newKubeconfig(), newTenant(), newStatus(), newReport())
+	group("Maintain", newUpgrade(), newBackup(), newRestore(), newCerts(), newEtcd(), newSecrets(), newReset())
+	group("Lend servers", newInvite(), newNode())
+	root.AddCommand(newAgent())
+	return root
+}

@@ -1,0 +1,42 @@
+package command
+
+import (
+	"context"
+	"crypto/rand"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/encryption"
+)
+
+func newSecrets() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "secrets",
+		Short: "Manage the encryption of Secrets at rest",
+	}
+	cmd.AddCommand(newSecretsRotate())
+	return cmd
+}
+
+func newSecretsRotate() *cobra.Command {
+	var (
+		file      string
+		breakLock bool
+	)
+	cmd := &cobra.Command{
+		Use:   "rotate -f FILE",
+		Short: "Encrypt all Secrets with a new key",
+		Long: `Rotate gives the API servers a new key, rewrites every Secret with it, and removes the old key. Each stage starts
+when all API servers have loaded the previous one; they reload once a minute. An interrupted rotation resumes when it
+is run again. Older etcd snapshots need the old key: keep ` + "/etc/kubernetes/kubeinit/encryption.yaml" + ` with them.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return opening{file: file, locked: true, breakLock: breakLock}.use(cmd, func(ctx context.Context, s *session) error {
+				return encryption.Rotate(ctx, s.inv, s.hosts, rand.Reader, lineTo(cmd))
+			})
+		},
+	}
+	addInventory(cmd, &file)
+	cmd.Flags().BoolVar(&breakLock, "break-lock", false, "take the cluster lock even if another run holds it")
+	return cmd
+}

@@ -1,0 +1,109 @@
+package command
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"text/tabwriter"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/status"
+)
+
+func newStatus() *cobra.Command {
+	var (
+		file   string
+		asJSON bool
+	)
+	cmd := &cobra.Command{
+		Use:   "status -f FILE",
+		Short: "Show nodes, etcd members, the API endpoint and certificate expiry",
+		Args:  cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			reach := func(ctx context.Context, s *session) error {
+				return s.require(ctx, func(*inventory.Host) bool { return false })
+			}
+			return opening{file: file, reach: reach}.use(cmd, func(ctx context.Context, on *session) (err error) {
+				s := status.Read(ctx, on.inv, on.hosts)
+				if s.Manual, err = byHand(ctx, on.inv, on.hosts); err != nil {
+					return err
+				}
+				if asJSON {
+					if err := printJSON(cmd.OutOrStdout(), s); err != nil {
+						return err
+					}
+				} else {
+					printStatus(cmd, s)
+				}
+				var faults []error
+				for _, f := range s.Findings() {
+					faults = append(faults, errors.New(f))
+				}
+				return cli.Faults(errors.Join(faults...))
+			})
+		},
+	}
+	addInventory(cmd, &file)
+	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
+	return cmd
+}
+
+// printJSON prints a value for programs, and for people who look.
+func printJSON(w io.Writer, v any) error {
+	e := json.NewEncoder(w)
+	e.SetIndent("", "  ")
+	return e.Encode(v)
+}
+
+// printStatus prints what nodes and members of etcd say of themselves, so none of
+// it may drive a terminal or begin a line.
+func printStatus(cmd *cobra.Command, s status.Cluster) {
+	w := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 8, 2, ' ', 0)
+	fmt.Fprintln(w, "NODE\tSTATE\tADDRESS\tKUBELET\tAPI\tCERTIFICATES")
+	for _, n := range s.Nodes {
+		state := "ready"
+		switch {
+		case !n.Joined:
+			state = "absent"
+		case !n.Ready:
+			state = "not ready"
+		}
+		if n.Lent {
+			state += ", lent"
+		}
+		api, end := "–", "–"
+		if n.Endpoint > 0 {
+			api = n.Endpoint.Round(time.Millisecond).String()
+		}
+		if !n.Certificate.IsZero() {
+			end = fmt.Sprintf("until %s (%d days)", n.Certificate.Format(time.DateOnly), int(time.Until(n.Certificate).Hours()/24))
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", report.New(n.Name), state, orDash(n.Address), orDash(n.Kubelet), api, end)
+	}
+	fmt.Fprintln(w, "\nETCD MEMBER\tID\tROLE")
+	for _, m := range s.Members {
+		role := "voter"
+		if m.Learner {
+			role = "learner"
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\n", report.New(m.Name), report.New(m.ID), role)
+	}
+	_ = w.Flush() // cli remembers what goes wrong
+	for _, h := range s.Manual {
+		fmt.Fprintf(cmd.OutOrStdout(), "\n%s\n%s\n", byHandTitle(h), h.Text)
+	}
+}
+
+func orDash(s string) string {
+	if s == "" {
+		return "–"
+	}
+	return string(report.New(s))
+}

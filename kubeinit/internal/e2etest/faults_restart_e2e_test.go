@@ -1,0 +1,127 @@
+//go:build e2ekube
+
+package e2etest
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+)
+
+// swapReturns is a machine that swaps to two places. In the laboratory systemd has no units of swap, because its machines share a
+// kernel; so this one is booted by itself.
+var swapReturns = injection{name: "swap that comes back", alone: true,
+	how: "on a machine in QEMU a line in /etc/fstab, of which systemd generates a unit as it does for zram, and a unit that somebody wrote",
+	want: []expected{{
+		id: "swap-on", hosts: "alone", text: "alone has swap on ",
+		cure: "swapoff -a && systemctl mask 'var-swap1.swap' && systemctl disable 'var-swap2.swap'",
+	}},
+}
+
+const lonely = `cluster:
+  name: alone
+  version: "1.34"
+  containerd: {mode: managed}
+sites:
+  - {name: here, mesh: none, prefixes: [192.168.10.0/24]}
+hosts:
+  - {name: alone, site: here, nodeIP: 192.168.10.101, roles: [control-plane, worker]}
+`
+
+// In the guest: what check says, before and after its cure was typed as it is printed.
+const (
+	guestNetwork = `ip link set lo up; ip link add lan type dummy && ip address add 192.168.10.101/24 dev lan && ip link set lan up && ip route add default via 192.168.10.1
+check() { kubeinit check --json -f cluster.yaml >checked; echo "faults $(jq -c .faults checked)"; cat /proc/swaps; }
+check
+`
+	guestCure = `jq -r '.faults[] | select(.id == "swap-on").cure' checked | sed 's/^on [^:]*: //; s/   #.*//' >cure
+cat cure; sh -e cure; echo "exit status $?"
+check
+`
+)
+
+func TestSwapDoesNotComeBackOnceItWasCured(t *testing.T) {
+	image := filepath.Join(t.TempDir(), "disk")
+	if err := kubelab.Disk(t.Context(), image, t.Logf, func(root string) error { return swapping(t, root) }); err != nil {
+		t.Fatal(err)
+	}
+	before := boot(t, image, guestNetwork+guestCure)
+	if len(before) != 2 {
+		t.Fatalf("%d checks", len(before))
+	}
+	after := boot(t, image, guestNetwork)
+	table := faultTable{}
+	row := table.row(swapReturns)
+	at := slices.IndexFunc(before[0], swapReturns.want[0].is)
+	if at < 0 {
+		t.Fatalf("not named: %+v", swapReturns.want[0])
+	}
+	row.add(before[0][at])
+	for when, faults := range map[string][]preflight.Fault{"after the cure": before[1], "after a restart": after[0]} {
+		if slices.ContainsFunc(faults, func(f preflight.Fault) bool { return f.ID == "swap-on" }) {
+			t.Errorf("%s it swaps: %+v", when, faults)
+		}
+	}
+	row.after = "gone, also after a restart"
+	t.Log(row.line())
+	table.write(t, everyFault())
+}
+
+// swapping makes a machine of a root that swaps to two places when it has started, and on which its root logs in to itself.
+func swapping(t *testing.T, root string) error {
+	t.Helper()
+	const script = `cd "$1"
+# A file that is swapped to has no holes, and the image would get one for each block of zeros.
+for n in 1 2; do dd if=/dev/urandom of=var/swap$n bs=1M count=16 status=none && chmod 600 var/swap$n && mkswap -q var/swap$n; done
+echo '/var/swap1 none swap sw 0 0' >>etc/fstab
+printf '[Swap]\nWhat=/var/swap2\n[Install]\nWantedBy=swap.target\n' >etc/systemd/system/var-swap2.swap
+chroot . systemctl --quiet enable var-swap2.swap
+echo alone >etc/hostname
+mkdir -p -m 700 root/.ssh
+ssh-keygen -q -t ed25519 -N '' -f etc/ssh/ssh_host_ed25519_key
+ssh-keygen -q -t ed25519 -N '' -f root/.ssh/id_ed25519
+cp root/.ssh/id_ed25519.pub root/.ssh/authorized_keys
+echo "192.168.10.101 $(cat etc/ssh/ssh_host_ed25519_key.pub)" >root/.ssh/known_hosts
+install "$2" usr/local/bin/kubeinit
+`
+	out, err := exec.CommandContext(t.Context(), "bash", "-ec", script, "swapping", root, program(t, "kubeinit")).CombinedOutput()
+	if len(out) > 0 {
+		t.Logf("%s", out)
+	}
+	return errors.Join(err, os.WriteFile(filepath.Join(root, "root/cluster.yaml"), []byte(lonely), 0o600))
+}
+
+// boot starts the machine, runs a script there, and returns the faults that each check in it named.
+func boot(t *testing.T, image, script string) [][]preflight.Fault {
+	t.Helper()
+	c := exec.CommandContext(context.WithoutCancel(t.Context()), "../../../.ci/guest", "-d", image, script)
+	// On the host's clock, an SSH login on an emulated CPU can take longer than kubeinit's connect timeout.
+	c.Env = append(os.Environ(), "GUEST_MEMORY=1024", "GUEST_ACCEL=icount")
+	out, err := c.CombinedOutput()
+	t.Logf("%s", out)
+	if err != nil {
+		t.Fatal(err)
+	}
+	var checks [][]preflight.Fault
+	for line := range strings.Lines(string(out)) {
+		text, found := strings.CutPrefix(line, "faults ")
+		if !found {
+			continue
+		}
+		var faults []preflight.Fault
+		if err := json.Unmarshal([]byte(text), &faults); err != nil {
+			t.Fatal(err)
+		}
+		checks = append(checks, faults)
+	}
+	return checks
+}

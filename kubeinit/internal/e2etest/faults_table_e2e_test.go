@@ -1,0 +1,100 @@
+//go:build e2ekube
+
+package e2etest
+
+import (
+	"fmt"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/lab/generated"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+)
+
+// faultsPage names the page whose table TestCheckNamesInjectedFaults writes, if all went
+// well. Rows of what was not run stay as they are.
+const faultsPage = "KUBE_FAULTS"
+
+// faultRow is what a run found out about one injection.
+type faultRow struct {
+	name, how        string
+	ids, says, cures []string
+	after            string // what became of it when its cures were typed
+}
+
+// faultTable has the rows of a run by the names of the injections.
+type faultTable map[string]*faultRow
+
+func (t faultTable) row(i injection) *faultRow {
+	if t[i.name] == nil {
+		t[i.name] = &faultRow{name: i.name, how: i.how}
+	}
+	return t[i.name]
+}
+
+// varying are parts of messages that are others in the next run.
+var varying = []struct {
+	form *regexp.Regexp
+	to   string
+}{
+	{regexp.MustCompile(`SHA256:[A-Za-z0-9+/]+`), "SHA256:…"},
+	{regexp.MustCompile(`\b([0-9a-f]{2}:){5}[0-9a-f]{2}\b`), "02:00:…"},
+	{regexp.MustCompile(`\b[0-9a-f]{32}\b`), "3af0…"},
+	{regexp.MustCompile(`kubeinit-[0-9a-f]{16}`), "kubeinit-…"},
+	{regexp.MustCompile(`/[^ ]*/known_hosts`), "~/.ssh/known_hosts"},
+}
+
+func (r *faultRow) add(f preflight.Fault) {
+	text, cure := f.Text, strings.ReplaceAll(f.Cure, "   #", " #")
+	for _, c := range varying {
+		text, cure = c.form.ReplaceAllString(text, c.to), c.form.ReplaceAllString(cure, c.to)
+	}
+	if f.Severity != preflight.SeverityFault {
+		text = "(" + string(f.Severity) + ") " + text
+	}
+	if id := "`" + f.ID + "`"; !slices.Contains(r.ids, id) {
+		r.ids = append(r.ids, id)
+	}
+	r.says = append(r.says, strings.ReplaceAll(text, "|", `\|`))
+	if cure = "`" + strings.ReplaceAll(cure, "|", `\|`) + "`"; !slices.Contains(r.cures, cure) {
+		r.cures = append(r.cures, cure)
+	}
+}
+
+func (r *faultRow) line() string {
+	name, says := r.name, strings.Join(r.says, "<br>")
+	if len(r.ids) > 0 {
+		name += " (" + strings.Join(r.ids, ", ") + ")"
+	} else {
+		says = "nothing"
+	}
+	return fmt.Sprintf("| %s | %s | %s | %s | %s |\n", name, r.how, says, strings.Join(r.cures, "<br>"), r.after)
+}
+
+// write puts the table into the page that the environment names.
+func (t faultTable) write(tb testing.TB, order []injection) {
+	tb.Helper()
+	page := os.Getenv(faultsPage)
+	if page == "" || tb.Failed() {
+		return
+	}
+	old, err := os.ReadFile(page)
+	if err != nil {
+		tb.Fatal(err)
+	}
+	var b strings.Builder
+	b.WriteString("| fault | injected | check names | cure | typed as printed |\n|---|---|---|---|---|\n")
+	for _, i := range order {
+		if r := t[i.name]; r != nil && i.how != "" {
+			b.WriteString(r.line())
+			continue
+		}
+		b.WriteString(regexp.MustCompile(`(?m)^\| ` + regexp.QuoteMeta(i.name) + ` [|(].*\n`).FindString(string(old)))
+	}
+	if err := generated.Write(page, "make e2e-kube", b.String()); err != nil {
+		tb.Error(err)
+	}
+}

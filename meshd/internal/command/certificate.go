@@ -1,0 +1,287 @@
+package command
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func newCertificate() *cobra.Command {
+	cmd := &cobra.Command{
+		Use: "certificate", Short: "Have an offline root CA sign for an issuer or an organisation",
+		Long: `Carry a signing request to the offline root CA (the authority) and back. The file contains no secret.
+
+  gateway$  meshd certificate request > stick/request
+  offline$  meshd certificate sign stick/request --authority planet.age
+  gateway$  meshd certificate install stick/request`,
+	}
+	cmd.AddCommand(newRequest(), newSign(), newInstall(), withJSON(&cobra.Command{
+		Use: "show FILE", Short: "Show a signing request and its signatures", Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			_, err := showRequest(cmd, args[0])
+			return err
+		},
+	}))
+	return cmd
+}
+
+func newRequest() *cobra.Command {
+	var (
+		p      paths
+		req    overlay.PaperRequest
+		ranges []string
+	)
+	cmd := &cobra.Command{
+		Use: "request", Short: "Print a signing request: to become an issuer, or to add or revoke an organisation", Args: cobra.NoArgs,
+		Example: `  meshd certificate request
+  meshd certificate request --org kyoto-u --site-prefix kyoto- --prefix 10.20.0.0/16 --for KEY
+  meshd certificate request --org kyoto-u --remove`,
+		RunE: func(cmd *cobra.Command, _ []string) (err error) {
+			if req.Organisation.Ranges, err = parsePrefixes(ranges); err != nil {
+				return err
+			}
+			request, err := ctl.Request.Do(cmd.Context(), p.client(), req)
+			if err == nil {
+				fmt.Fprint(cmd.OutOrStdout(), request.Text)
+				fmt.Fprintln(cmd.ErrOrStderr(), "next, at the authority: meshd certificate sign FILE --authority KEYFILE")
+			}
+			return explain(err, &p)
+		},
+	}
+	flags := cmd.Flags()
+	flags.StringVar(&req.Organisation.Name, "org", "", "`NAME` of another organisation")
+	flags.StringVar(&req.Organisation.SitePrefix, "site-prefix", "", sitePrefixHelp)
+	flags.StringArrayVar(&ranges, "prefix", nil, "`CIDR` of its address range; without --org, an additional range for this organisation; may be repeated")
+	flags.BoolVar(&req.Organisation.Relay, "relay", false, "allow its gateways to be relays")
+	flags.StringVar(&req.For, "for", "", "`KEY` that meshd key prints on its first machine")
+	flags.BoolVar(&req.Remove, "remove", false, "revoke the organisation")
+	cmd.MarkFlagsRequiredTogether("site-prefix", "for")
+	cmd.MarkFlagsMutuallyExclusive("remove", "prefix")
+	p.addRun(cmd)
+	return cmd
+}
+
+const sitePrefixHelp = "`TEXT` with which all site names of the organisation begin"
+
+func newSign() *cobra.Command {
+	var keyFile string
+	cmd := &cobra.Command{
+		Use: "sign FILE --authority KEYFILE", Short: "Sign a request with a root CA key; needs no running gateway", Args: cobra.ExactArgs(1),
+		Long: `Sign shows a signing request, asks for confirmation and for the passphrase of KEYFILE, and adds the
+signature to FILE. With "-" as FILE it prints the signed request, and everything else on standard
+error.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			out := cmd.OutOrStdout()
+			if args[0] == stdio && keyFile == stdio {
+				return cli.Usage(errors.New("only one of FILE and KEYFILE can be standard input"))
+			} else if args[0] == stdio {
+				cmd.SetOut(cmd.ErrOrStderr())
+			}
+			c, err := checkSign(cmd, args[0], keyFile, out)
+			if err != nil {
+				return err
+			}
+			return c.run(cmd)
+		},
+	}
+	cmd.Flags().StringVar(&keyFile, "authority", "", "`KEYFILE` written by meshd authority export or meshd authority new")
+	cmd.Flags().Bool("yes", false, "do not ask for confirmation")
+	require(cmd, "authority")
+	return cmd
+}
+
+// checkSign prepares the signing of file. A request from standard input goes to out.
+func checkSign(cmd *cobra.Command, file, keyFile string, out io.Writer) (change, error) {
+	request, err := showRequest(cmd, file)
+	if err != nil {
+		return change{}, err
+	}
+	if request.Missing == 0 {
+		fmt.Fprint(out, when(file == stdio, request.Text()))
+		return change{unchanged: "the request has all its signatures already"}, nil
+	}
+	signed := request
+	encrypted, err := readPEM(cmd, keyFile, maxTicket)
+	return change{
+		effects: []string{"\nThis request is not authenticated: verify it with its sender. A signature cannot be withdrawn."},
+		act: func() error {
+			key, err := decryptRootKey(cmd, inputName(keyFile), encrypted)
+			if err != nil {
+				return err
+			}
+			if signed, err = request.Sign(key); err != nil {
+				return fmt.Errorf("%s with %s: %w", inputName(file), inputName(keyFile), err)
+			}
+			if file == stdio {
+				_, err := io.WriteString(out, signed.Text())
+				return err
+			}
+			next := fmt.Sprint(file, ".", os.Getpid())
+			if err := createDurably(next, []byte(signed.Text())); err != nil {
+				return err
+			}
+			return os.Rename(next, file)
+		},
+		verify: func() (string, error) {
+			if signed.Missing == request.Missing {
+				return "this key had signed already; nothing was changed; " + signatures(signed), nil
+			}
+			return "signed; " + signatures(signed), nil
+		},
+	}, err
+}
+
+func newInstall() *cobra.Command {
+	var (
+		p     paths
+		first firstFlags
+	)
+	cmd := withConfirmation(&p, &cobra.Command{
+		Use: "install FILE", Short: "Install a signed request; with --site, on the first gateway of a new organisation", Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			request, err := showRequest(cmd, args[0])
+			if err := errors.Join(err, first.parse()); err != nil {
+				return err
+			}
+			c, err := checkInstall(cmd, &p, request, first.FirstGateway)
+			if err == nil {
+				err = c.run(cmd)
+			}
+			return explain(err, &p)
+		},
+	})
+	first.add(cmd)
+	p.addState(cmd)
+	return cmd
+}
+
+func checkInstall(cmd *cobra.Command, p *paths, request *overlay.Paper, first overlay.FirstGateway) (change, error) {
+	if request.Missing > 0 {
+		return change{}, cli.Hint(fmt.Errorf("signatures are missing: %d", request.Missing), "at the authority: meshd certificate sign FILE --authority KEYFILE")
+	}
+	if first.Site != "" {
+		return checkJoinSigned(cmd, p, request, first)
+	}
+	t, err := newTarget(cmd, p)
+	if errors.Is(err, ctl.ErrNotRunning) {
+		return change{}, cli.Hint(err, "for a new organisation, add --site SITE --prefix CIDR; otherwise start the daemon")
+	}
+	switch name := request.Organisation.Name; {
+	case err != nil || t.CheckMember() != nil:
+		return change{}, cmp.Or(err, t.CheckMember())
+	case request.MeshID.String() != t.Mesh.ID:
+		return change{}, fmt.Errorf("the request is for mesh %s, and this gateway belongs to another one (%.16s)", request.Mesh, t.Mesh.ID)
+	case request.Key == "" && isRevokedOrganisation(t.Status, name):
+		return change{unchanged: "organisation " + name + " was removed already"}, nil
+	case request.Key == "" && name == t.Self.Organisation:
+		return change{}, errors.New("this gateway cannot distribute its own removal; install it at another organisation")
+	case request.Key != "" && t.RootCA != nil && request.Key != t.RootCA.PendingKey:
+		return change{}, cli.Hint(errors.New("the request is for a key that was not made here, or is installed already"),
+			"install it on the gateway that ran meshd certificate request; meshd issuer list shows the issuers")
+	}
+	return change{
+		effects: []string{when(request.Key != "", "\nThis gateway becomes an issuer with these constraints.")},
+		act: func() error {
+			_, err := ctl.Install.Do(cmd.Context(), t.client, ctl.Text{Text: request.Text()})
+			return err
+		},
+		verify: t.revocationOf(func(p overlay.PeerStatus) bool {
+			return request.Key == "" && p.Organisation == request.Organisation.Name
+		}, "it is in effect"),
+	}, nil
+}
+
+func checkJoinSigned(cmd *cobra.Command, p *paths, request *overlay.Paper, first overlay.FirstGateway) (change, error) {
+	c, err := p.load()
+	if err != nil {
+		return change{}, err
+	}
+	store := overlay.OpenDir(c.State)
+	if _, err := store.Load("certificate"); err == nil {
+		return change{}, fmt.Errorf("%s: %w", c.State, overlay.ErrStateExists)
+	}
+	return change{
+		act: func() error {
+			result, err := overlay.JoinSigned(store, request, first)
+			if err == nil {
+				printJoined(cmd, p, c, result, false, false)
+			}
+			return err
+		},
+		verify: acknowledged(""),
+	}, nil
+}
+
+func showRequest(cmd *cobra.Command, file string) (*overlay.Paper, error) {
+	b, err := readPEM(cmd, file, overlay.MaxPaper)
+	if err != nil {
+		return nil, err
+	}
+	p, err := overlay.ParsePaper(string(b))
+	if err != nil {
+		return nil, cli.Hint(fmt.Errorf("%s: %w", inputName(file), err), "copy the file again, or create a new request: meshd certificate request")
+	}
+	return p, printResult(cmd, signingRequest{
+		Version: ctl.Version, Mesh: p.Mesh, MeshID: p.MeshID.String(), Key: p.Key, Remove: p.Key == "", Organisation: p.Organisation,
+		Founder: p.Founder, Until: p.Until, Missing: p.Missing, Authorities: p.Authorities, Signers: p.Signers,
+	}, func(w io.Writer, _ signingRequest, _ bool) { printRequest(w, p) })
+}
+
+// signingRequest is the JSON form of an overlay.Paper.
+type signingRequest struct {
+	Version      int                  `json:"version"`
+	Mesh         string               `json:"mesh"`
+	MeshID       string               `json:"meshId"`
+	Key          string               `json:"key,omitempty"`
+	Remove       bool                 `json:"remove,omitempty"`
+	Organisation overlay.Organisation `json:"organisation"`
+	Founder      overlay.Organisation `json:"founder,omitzero"`
+	Until        time.Time            `json:"until"`
+	Missing      int                  `json:"missing"`
+	Authorities  []string             `json:"authorities,omitempty"`
+	Signers      []string             `json:"signers,omitempty"`
+}
+
+func printRequest(w io.Writer, p *overlay.Paper) {
+	field := func(name string, words ...any) { fmt.Fprintf(w, "%-11s%s", name, fmt.Sprintln(words...)) }
+	field("mesh", p.Mesh, p.MeshID)
+	if p.Founder.Name != "" {
+		field("founder", bounds(p.Founder))
+	}
+	if p.Key == "" {
+		field("removes", "organisation", p.Organisation.Name, "with all its gateways; it cannot be undone")
+	} else {
+		field("lets key", p.Key)
+		field("issue for", bounds(p.Organisation))
+	}
+	field("until", p.Until.Local().Format(cli.TimeLayout))
+	for _, key := range p.Authorities {
+		field("authority", key, map[bool]string{true: "has signed", false: "has not signed"}[slices.Contains(p.Signers, key)])
+	}
+	field("state", signatures(p))
+}
+
+func signatures(p *overlay.Paper) string {
+	if p.Missing == 0 {
+		return "it is complete, for meshd certificate install"
+	}
+	return fmt.Sprintf("%d more must sign", p.Missing)
+}
+
+func bounds(o overlay.Organisation) string {
+	text := fmt.Sprintf("%s: sites %s*, in %s", cmp.Or(o.Name, "THE WHOLE MESH"), o.SitePrefix, joinPrefixes(o.Ranges))
+	if o.Relay {
+		text += ", with relays"
+	}
+	return text
+}

@@ -1,0 +1,88 @@
+package command
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+)
+
+// checked is the output of meshd check.
+type checked struct {
+	Version int           `json:"version"`
+	File    string        `json:"file"`
+	Missing bool          `json:"missing,omitempty"` // the default file does not exist
+	Errors  []configError `json:"errors"`
+}
+
+type configError struct {
+	Line int    `json:"line,omitempty"`
+	Text string `json:"text"`
+}
+
+func newCheck() *cobra.Command {
+	var file string
+	cmd := &cobra.Command{
+		Use:   "check [FILE]",
+		Short: "Validate a configuration file",
+		Long: `Check reads a configuration file as meshd run would, and prints every error with its line number.
+Without FILE it checks the default one. It needs no daemon and changes nothing. Exit code 3 means
+that the file has errors.`,
+		Example: "  meshd check && meshd reload",
+		Args:    cobra.MaximumNArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if len(args) == 1 && cmd.Flags().Changed("config") {
+				return cli.Usage(errors.New("want FILE or --config, not both"))
+			}
+			if len(args) == 1 {
+				file = args[0]
+			}
+			if file == "" && (len(args) == 1 || cmd.Flags().Changed("config")) { // such as an unset variable
+				return errors.New("read configuration: the file name is empty")
+			}
+			return checkConfig(cmd, file, defaultLocations().config)
+		},
+	}
+	cmd.Flags().StringVar(&file, "config", "", configUsage)
+	return withJSON(cmd)
+}
+
+// checkConfig checks file, or defaultFile if that is empty.
+func checkConfig(cmd *cobra.Command, file, defaultFile string) error {
+	result := checked{Version: ctl.Version, File: inputName(cmp.Or(file, defaultFile)), Errors: []configError{}}
+	var err error
+	if file == stdio {
+		var text []byte
+		if text, err = readInput(cmd, file, conf.MaxSize); err == nil {
+			_, err = conf.Read(result.File, text)
+		}
+	} else {
+		_, err = conf.Load(result.File)
+	}
+	errs, invalid := errors.AsType[conf.Faults](err)
+	switch {
+	case invalid:
+		for _, e := range errs {
+			result.Errors = append(result.Errors, configError{e.Line, e.Error()})
+		}
+		err = cli.Faults(explainDefaultRoute(errs))
+	case file == "" && errors.Is(err, fs.ErrNotExist):
+		result.Missing, err = true, nil
+	case err != nil:
+		return explain(err, &paths{config: file})
+	}
+	return cmp.Or(err, printResult(cmd, result, func(w io.Writer, c checked, _ bool) {
+		if c.Missing {
+			fmt.Fprintf(w, "%s does not exist: meshd run uses the defaults\n", c.File)
+		} else if !invalid {
+			fmt.Fprintf(w, "%s: no faults\n", c.File)
+		}
+	}))
+}

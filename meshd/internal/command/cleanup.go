@@ -1,0 +1,45 @@
+package command
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func newCleanup() *cobra.Command {
+	var p paths
+	cmd := &cobra.Command{
+		Use:   "cleanup",
+		Short: "Remove the routes and rules that a crashed gateway left on the host",
+		Long: `Cleanup restores the host after the gateway was killed or stopped for a restart, and will not start
+again: it removes the gateway's routes, nftables table and kernel WireGuard interface, and restores
+sysctls. Packets for other sites then follow the default route, unencrypted. Keys and configuration stay.
+
+A normal stop and every start do this by themselves. Cleanup refuses while the gateway runs.`,
+		Example: "  systemctl stop meshd && meshd cleanup",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			c, err := p.load()
+			if err != nil {
+				return err
+			}
+			config := c.Overlay()
+			config.Store = overlay.OpenDir(c.State)
+			switch err := overlay.Cleanup(config); {
+			case errors.Is(err, overlay.ErrStateInUse), errors.Is(err, fs.ErrExist):
+				return cli.Hint(err, "stop the gateway that has the interface first: systemctl stop meshd")
+			case err != nil:
+				return explain(err, &p)
+			}
+			fmt.Fprintln(cmd.OutOrStdout(), "the host has no routes, rules or sysctls of this gateway")
+			return nil
+		},
+	}
+	p.addState(cmd)
+	return cmd
+}

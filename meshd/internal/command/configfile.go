@@ -1,0 +1,106 @@
+package command
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+)
+
+// newFile is a file to create beside a configuration.
+type newFile struct {
+	name string
+	data []byte
+}
+
+// writeConfig writes a configuration and the keys that it names, all or none. It creates
+// their directory, and overwrites nothing.
+func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) (err error) {
+	if err := os.MkdirAll(filepath.Dir(output), 0o750); err != nil {
+		return err
+	}
+	var done []string
+	defer func() {
+		if err != nil {
+			for _, name := range done {
+				err = errors.Join(err, os.Remove(name))
+			}
+		}
+	}()
+	mode := os.FileMode(0o644)
+	for _, f := range append([]newFile{{filepath.Base(output), config}}, keys...) {
+		name := filepath.Join(filepath.Dir(output), f.name)
+		if err = writeNew(name, f.data, mode); errors.Is(err, os.ErrExist) {
+			return cli.Hint(fmt.Errorf("%s exists already; nothing was written", name), "use another -o FILE, in an empty directory")
+		}
+		if err != nil {
+			return err
+		}
+		done, mode = append(done, name), 0o600
+	}
+	for _, name := range done {
+		fmt.Fprintf(notes, "wrote %s\n", name)
+	}
+	fmt.Fprintf(notes, "next: meshd check %s\n", shellWord(output))
+	return nil
+}
+
+// writeNew creates a new file, and removes it again if writing fails.
+func writeNew(name string, data []byte, mode os.FileMode) error {
+	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(data)
+	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
+		return errors.Join(err, os.Remove(name))
+	}
+	return nil
+}
+
+func configName(c *conf.Config) string {
+	if c.File == "" {
+		return "the configuration (there is no " + defaultLocations().config + ")"
+	}
+	return c.File
+}
+
+// parseConfig reads a configuration without its key files, which the user may not be allowed
+// to read.
+func parseConfig(cmd *cobra.Command, file string) (*conf.Config, error) {
+	if file == stdio {
+		b, err := readInput(cmd, file, conf.MaxSize)
+		if err != nil {
+			return nil, err
+		}
+		return conf.Parse(inputName(file), b)
+	}
+	name := file
+	if name == "" {
+		name = defaultLocations().config
+	}
+	b, err := readBounded(name, conf.MaxSize)
+	if file == "" && errors.Is(err, os.ErrNotExist) {
+		return conf.Default(), nil
+	}
+	if err != nil {
+		return nil, fmt.Errorf("read configuration: %w", err)
+	}
+	return conf.Parse(name, b)
+}
+
+// readBounded reads a file and at most one byte more than limit of it.
+func readBounded(name string, limit int64) ([]byte, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	return io.ReadAll(io.LimitReader(f, limit+1))
+}

@@ -1,0 +1,157 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func newDoctor() *cobra.Command {
+	var (
+		p   paths
+		req ctl.DiagnoseRequest
+	)
+	cmd := &cobra.Command{
+		Use:   "doctor",
+		Short: "Diagnose this gateway or one destination, and print the fixes",
+		Long: `Doctor checks this gateway, and prints the cause of each problem with its fix. It changes nothing. It
+checks forwarding, rp_filter, firewalls, conntrack, routes, UDP reachability, NAT, MTU, clocks, the
+return routes of LAN hosts, certificates, issuers and the disk, and shows every warning of the daemon.
+For that it pings peers and the LAN hosts in the neighbour cache. If meshd is not running, it says what
+keeps it from starting.
+
+With --to it follows a ping, or with --port a TCP connection, from this gateway to one host: route,
+forwarding, ACL, path, the far gateway and the far LAN. It names the stage at which packets stop.
+
+Exit code 0 means no warnings (notes do not count), 3 warnings, and 1 that it could not check.`,
+		Example: "  meshd doctor\n  meshd doctor --to 192.168.20.7 --port 22",
+		Args: func(_ *cobra.Command, args []string) error {
+			if len(args) > 0 {
+				return cli.Usage(fmt.Errorf("%q: name a destination with --to HOST, and its port with --port PORT", args[0]))
+			}
+			return nil
+		},
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if flags := cmd.Flags(); req.To == "" && (flags.Changed("to") || flags.Changed("port")) {
+				return cli.Usage(errors.New("want --to HOST: an address, a host name, a gateway or a site"))
+			} else if req.Port == 0 && flags.Changed("port") {
+				return cli.Usage(errors.New("--port 0: want 1 to 65535"))
+			}
+			if _, _, err := net.SplitHostPort(req.To); err == nil || strings.Contains(req.To, "/") {
+				return cli.Usage(fmt.Errorf("--to %q: want one host, without prefix length or port; give a port with --port PORT", req.To))
+			}
+			report, err := examine(cmd.Context(), &p, req)
+			if err != nil {
+				return explain(err, &p)
+			}
+			if err := printResult(cmd, report, printReport); err != nil || report.Warnings() == 0 {
+				return err
+			}
+			return cli.Faults(errors.New(counted(report.Warnings(), "problem") + " found"))
+		},
+	}
+	cmd.Flags().StringVar(&req.To, "to", "", "follow packets to `HOST`: an address, a host name, a gateway or a site")
+	cmd.Flags().Uint16Var(&req.Port, "port", 0, "TCP `PORT` of that host to connect to (default: ping it)")
+	p.addState(cmd)
+	p.addRun(cmd)
+	return withJSON(cmd)
+}
+
+// examine runs the checks. A destination that is no name in the mesh is looked up in DNS.
+func examine(ctx context.Context, p *paths, req ctl.DiagnoseRequest) (doctor.Report, error) {
+	d := doctor.Doctor{
+		Daemon:   p.client(),
+		Software: software(),
+		Load: func(file string) (*conf.Config, error) {
+			with := *p
+			with.config = cmp.Or(p.config, file)
+			c, err := with.load()
+			p.dir = with.dir
+			return c, err
+		},
+		Hint:  func(err error) string { return fix(err, p) },
+		Start: "meshd run" + p.flags() + runFlag(p) + " &",
+	}
+	if usesSystemd(os.DirFS("/")) && p.flags()+runFlag(p) == "" {
+		d.Start, d.Restart = p.startCommand(), ctl.RestartCommand
+	}
+	report, err := d.Examine(ctx, req)
+	if remote, ok := errors.AsType[*ctl.Error](err); ok && remote.Status == http.StatusNotFound {
+		addrs, lookupErr := net.DefaultResolver.LookupNetIP(ctx, "ip", req.To)
+		if lookupErr != nil || len(addrs) == 0 {
+			return report, cli.Hint(fmt.Errorf("%q is no address, no gateway or site of the mesh, and no name in DNS", req.To), "meshd status lists sites and gateways")
+		}
+		req.To = addrs[0].Unmap().String()
+		return d.Examine(ctx, req)
+	}
+	return report, err
+}
+
+func printReport(w io.Writer, r doctor.Report, colour bool) {
+	field := func(label string, st style, text string) {
+		fmt.Fprintf(w, "%s%s\n", paint(fmt.Sprintf("%-9s", label), st, colour), wrapped(strings.Repeat(" ", 9), printable(text)))
+	}
+	if len(r.Stages) > 0 {
+		printStages(w, r.Diagnosis, colour)
+	}
+	for _, f := range r.Findings {
+		if f.Note {
+			field("note", dim, f.Check)
+		} else {
+			field("warning", poor, f.Check)
+		}
+		field("  cause", plain, f.Cause)
+		if f.Fix != "" {
+			field("  fix", plain, f.Fix)
+		}
+		if f.Command != "" { // on a line of its own and never wrapped, to be pasted
+			field("  run on", plain, cmp.Or(f.Host, "this gateway")+":")
+			fmt.Fprintf(w, "           %s\n", paint(printable(f.Command), bold, colour))
+		}
+		fmt.Fprintln(w)
+	}
+	for _, text := range r.Skipped {
+		field("skipped", dim, text)
+	}
+	if r.Warnings() == 0 {
+		fmt.Fprintf(w, "%s: %s\n", printable(r.Gateway), paint("no problems found", good, colour))
+	}
+}
+
+func printStages(w io.Writer, d overlay.Diagnosis, colour bool) {
+	what := "ping"
+	if d.Flow.Port != 0 {
+		what = fmt.Sprintf("TCP port %d", d.Flow.Port)
+	}
+	if d.Flow.From.IsValid() {
+		what += " from " + d.Flow.From.String()
+	}
+	fmt.Fprintf(w, "%s to %v\n\n", what, d.Flow.To)
+	for _, s := range d.Stages {
+		state := paint(fmt.Sprintf("%-9s", printable(s.State)), map[string]style{"ok": good, "failed": bad, "unknown": poor}[s.State], colour)
+		fmt.Fprintf(w, "%s%-13s%s\n", state, printable(s.Name), wrapped(strings.Repeat(" ", 22), printable(s.Text)))
+	}
+	fmt.Fprintln(w)
+}
+
+// counted returns a number with its noun.
+func counted(n int, noun string) string {
+	if n == 1 {
+		return "1 " + noun
+	}
+	return fmt.Sprintf("%d %ss", n, noun)
+}

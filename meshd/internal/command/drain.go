@@ -1,0 +1,118 @@
+package command
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+)
+
+const (
+	// drainQuiet is how long there must be no traffic. keepalived needs half of it to run its
+	// check and move the virtual IP address.
+	drainQuiet = 3 * time.Second
+	// drainPoll is the interval at which the traffic counters are read.
+	drainPoll = 250 * time.Millisecond
+	// drainNoise is WireGuard's own traffic per poll, in bytes: a keepalive in each direction.
+	drainNoise = 64
+)
+
+func newDrain() *cobra.Command {
+	var (
+		p    paths
+		undo bool
+		wait time.Duration
+	)
+	cmd := &cobra.Command{
+		Use:   "drain",
+		Short: "Fail over to the other gateways of this site, before maintenance",
+		Long: `Drain makes other sites send to another gateway of this site, and makes "meshd health" fail here, so
+that keepalived moves the LAN's virtual IP address. It returns when this gateway forwards no more
+traffic; then the machine can be stopped. It changes nothing if no other gateway can take over.
+
+The gateway stays drained, also across restarts, until "meshd drain --undo". If the other gateways
+fail meanwhile, it becomes active again.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			out := cmd.OutOrStdout()
+			before, err := p.client().Status(cmd.Context())
+			if err != nil {
+				return explain(err, &p)
+			}
+			s, err := p.client().Drain(cmd.Context(), !undo)
+			if err != nil {
+				return explain(err, &p)
+			}
+			if before.Self.Drained == s.Self.Drained {
+				fmt.Fprintf(out, "this gateway was %sdrained%s; nothing was changed\n", when(undo, "not "), when(!undo, " already"))
+			}
+			printActiveGateways(out, s)
+			if undo || wait <= 0 {
+				return nil
+			}
+			if err := awaitQuiet(cmd.Context(), p.client().Status, s, wait); err != nil {
+				return explain(err, &p)
+			}
+			if len(s.Self.Relaying) > 0 {
+				fmt.Fprintln(out, "this gateway still relays for other sites, which need another relay when it stops")
+			}
+			fmt.Fprintln(out, "drained: no packets of this site pass here; afterwards: meshd drain --undo")
+			return nil
+		},
+	}
+	cmd.Flags().BoolVar(&undo, "undo", false, "end the drain and restore the configured priority")
+	cmd.Flags().DurationVar(&wait, "wait", 30*time.Second, "how long to wait for traffic to stop; 0 does not wait")
+	p.addRun(cmd)
+	return cmd
+}
+
+func printActiveGateways(w io.Writer, s ctl.Status) {
+	for _, r := range s.Self.Routes {
+		fmt.Fprintf(w, "%s carries %v\n", printable(activeGateway(s, r.Prefix)), r.Prefix)
+	}
+}
+
+// awaitQuiet returns when traffic has stopped for drainQuiet, or names the peers that still
+// have some.
+func awaitQuiet(ctx context.Context, status func(context.Context) (ctl.Status, error), before ctl.Status, wait time.Duration) error {
+	began := time.Now()
+	for last := began; time.Since(last) < drainQuiet; {
+		select {
+		case <-ctx.Done():
+			return ctx.Err()
+		case <-time.After(drainPoll):
+		}
+		now, err := status(ctx)
+		if err != nil {
+			return err
+		}
+		if with := activePeers(before, now); len(with) > 0 {
+			if last = time.Now(); last.Sub(began) > wait {
+				return cli.Hint(fmt.Errorf("drained, but after %v packets still pass between here and %s", wait, printable(strings.Join(with, ", "))),
+					"LAN hosts still use this machine as their router, or it sends traffic itself: tcpdump -ni "+shellWord(now.Self.Interface))
+			}
+		}
+		before = now
+	}
+	return nil
+}
+
+// activePeers returns the gateways with traffic between two polls.
+func activePeers(before, now ctl.Status) (names []string) {
+	had := make(map[string]uint64)
+	for _, p := range before.Peers {
+		had[p.ID] = p.RxBytes + p.TxBytes
+	}
+	for _, p := range now.Peers {
+		if p.RxBytes+p.TxBytes > had[p.ID]+drainNoise {
+			names = append(names, p.Gateway)
+		}
+	}
+	return names
+}

@@ -1,0 +1,6 @@
+//go:build !integration
+
+package command
+
+// elevate does nothing: these tests need no rights.
+func elevate() error { return nil }

@@ -1,0 +1,162 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// paths holds the flags that locate the configuration, the state and the control socket. A
+// command has those that it registered.
+type paths struct {
+	config string // empty means the default file, if it exists
+	state  string // empty means the state directory of the configuration
+	run    string
+
+	dir string // the state directory that load chose
+}
+
+const configUsage = "configuration `FILE` (default " + conf.DefaultFile + " if it exists; without root ~/.config/meshd/meshd.yaml)"
+
+func (p *paths) addState(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&p.config, "config", "", configUsage)
+	cmd.Flags().StringVar(&p.state, "state", "", "state `DIR` with keys and certificate (default "+conf.DefaultState+"; without root ~/.local/state/meshd)")
+}
+
+func (p *paths) addRun(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&p.run, "run", defaultLocations().run, "run `DIR` with the control socket; without root ~/.local/state/meshd/run")
+	cmd.Flags().Lookup("run").DefValue = ctl.DefaultDir // one help text for all users
+}
+
+// load reads the configuration and applies --state to it.
+func (p *paths) load() (*conf.Config, error) {
+	if p.config == stdio {
+		return nil, cli.Usage(errors.New("--config -: want a file, because the daemon reads it again at every reload; meshd check - reads standard input"))
+	}
+	defaults := defaultLocations()
+	c, err := conf.LoadWithState(cmp.Or(p.config, defaults.config), defaults.state)
+	if p.config == "" && errors.Is(err, os.ErrNotExist) {
+		c, err = conf.Default(), nil
+		if c.State = defaults.state; defaults != systemLocations && p.state == "" {
+			c.Device = overlay.DeviceNetstack // a user with CAP_NET_ADMIN names a state or a configuration
+		}
+	}
+	if err != nil {
+		return nil, explain(err, p)
+	}
+	if p.state != "" {
+		if c.State, err = filepath.Abs(p.state); err != nil {
+			return nil, err
+		}
+	}
+	p.dir = c.State
+	return c, nil
+}
+
+// client is a client of the daemon of this host.
+func (p *paths) client() *ctl.Client { return ctl.NewClient(p.run) }
+
+// flags returns the non-default --config and --state, each after a space, for a suggested
+// command.
+func (p *paths) flags() string {
+	var b strings.Builder
+	if p.config != "" {
+		b.WriteString(" --config " + shellWord(p.config))
+	}
+	if p.state != "" {
+		b.WriteString(" --state " + shellWord(p.state))
+	}
+	return b.String()
+}
+
+// shellWord quotes word for a shell where that is needed.
+func shellWord(word string) string { return finding.Command(word) }
+
+// parsePrefixes reads the arguments of --prefix, and reports all invalid ones as a usage
+// error.
+func parsePrefixes(words []string) ([]netip.Prefix, error) {
+	var out []netip.Prefix
+	var errs usageErrors
+	for _, word := range words {
+		prefix, err := netip.ParsePrefix(strings.TrimSpace(word))
+		switch {
+		case err != nil:
+			errs.add("--prefix %q: want a prefix, such as 192.168.10.0/24", word)
+			continue
+		case prefix.Addr().Is4In6():
+			errs.add("--prefix %v: want the IPv4 prefix, not its IPv6 form", prefix)
+			continue
+		case prefix != prefix.Masked():
+			errs.add("--prefix %v has host bits; want %v", prefix, prefix.Masked())
+			continue
+		}
+		for _, other := range out {
+			if other.Overlaps(prefix) {
+				errs.add("--prefix %v overlaps --prefix %v; want prefixes that do not overlap", prefix, other)
+			}
+		}
+		out = append(out, prefix)
+	}
+	return out, errs.usage()
+}
+
+// usageErrors collects mistakes on a command line.
+type usageErrors []string
+
+func (f *usageErrors) add(format string, args ...any) { *f = append(*f, fmt.Sprintf(format, args...)) }
+
+// usage returns nil, or an error with a line for each mistake.
+func (f usageErrors) usage() error {
+	if len(f) == 0 {
+		return nil
+	}
+	return cli.Usage(fmt.Errorf("%s", strings.Join(f, "\n")))
+}
+
+// require marks flags of cmd as required. An unknown name is a programming error.
+func require(cmd *cobra.Command, flags ...string) {
+	for _, name := range flags {
+		if err := cmd.MarkFlagRequired(name); err != nil {
+			panic(err)
+		}
+	}
+}
+
+// daemon returns a client of the daemon that uses the state directory, or nil if none runs.
+func (p *paths) daemon(ctx context.Context) (*ctl.Client, error) {
+	client := p.client()
+	about, err := client.About(ctx)
+	switch {
+	case errors.Is(err, ctl.ErrNotRunning):
+		return nil, nil //nolint:nilnil // there is none
+	case err != nil:
+		return nil, err
+	case p.state != "" && !sameDir(p.state, about.State):
+		return nil, nil //nolint:nilnil // it has another state
+	}
+	return client, nil
+}
+
+// sameDir reports whether two paths are one directory.
+func sameDir(a, b string) bool {
+	infoA, errA := os.Stat(a)
+	infoB, errB := os.Stat(b)
+	if errA == nil && errB == nil {
+		return os.SameFile(infoA, infoB)
+	}
+	a, errA = filepath.Abs(a)
+	return errA == nil && a == filepath.Clean(b)
+}

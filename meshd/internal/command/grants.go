@@ -1,0 +1,201 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/http"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func newGrants() *cobra.Command {
+	cmd := newListing("grants", "List the prefixes granted to each gateway, add some, or release some", (*ctl.Client).Grants)
+	cmd.AddCommand(newGrantsAdd(), changing(new(paths), &cobra.Command{
+		Use: "release GATEWAY|SITE CIDR...", Short: "Remove prefixes from a gateway's grant; it stays a member", Args: nameAndPrefixes,
+		SuggestFor: []string{"remove", "delete"},
+	}, checkRelease))
+	return cmd
+}
+
+var nameAndPrefixes = cobra.MatchAll(cobra.MinimumNArgs(2), func(_ *cobra.Command, args []string) error {
+	if _, err := parsePrefixes(args[1:]); err != nil {
+		return errors.New(strings.ReplaceAll(err.Error(), "--prefix ", "")) // these are no flags
+	}
+	return nil
+})
+
+// addedGrants is the output of meshd grants add.
+type addedGrants struct {
+	Version int         `json:"version"`
+	Grants  []ctl.Grant `json:"grants"`
+}
+
+func newGrantsAdd() *cobra.Command {
+	var p paths
+	cmd := &cobra.Command{
+		Use: "add GATEWAY|SITE CIDR...", Short: "Grant a member, or every gateway of a site, more prefixes", Args: nameAndPrefixes,
+		Long: `Add extends the grant of an existing member, which may be this gateway. Run it on an issuer. Nothing
+is removed from the grant; a prefix that covers others replaces them. The member gets its new
+certificate at once and without interruption, or when it reconnects.
+
+If no daemon runs, it works on the state directory, and takes only the name of a gateway.`,
+		Example: "  meshd grants add gw-20 10.128.64.0/18",
+		RunE: func(cmd *cobra.Command, args []string) error {
+			prefixes, _ := parsePrefixes(args[1:]) // Args has checked them
+			done, err := addGrants(cmd.Context(), &p, args[0], prefixes)
+			if errors.Is(err, overlay.ErrUnknownGateway) || isUnknown(err) {
+				err = cli.Hint(err, "meshd grants lists the members; a new gateway needs a ticket: meshd ticket --help")
+			} else {
+				err = explain(err, &p)
+			}
+			if len(done) == 0 {
+				return err
+			}
+			return cmp.Or(err, printResult(cmd, addedGrants{ctl.Version, done}, func(w io.Writer, added addedGrants, _ bool) {
+				for _, g := range added.Grants {
+					printGrant(w, g)
+				}
+			}))
+		},
+	}
+	p.addState(cmd)
+	p.addRun(cmd)
+	return withJSON(cmd)
+}
+
+// membersNamed returns the members that the name of a gateway or a site means. Without a daemon it returns the name.
+func membersNamed(ctx context.Context, p *paths, name string) ([]string, error) {
+	var all ctl.Listing
+	client, err := p.daemon(ctx)
+	if client != nil {
+		all, err = client.Grants(ctx)
+	}
+	return memberResolver(all.Members).gateways(name), err
+}
+
+// addGrants extends the grant of each gateway that name means. With an error it returns those that were extended.
+func addGrants(ctx context.Context, p *paths, name string, prefixes []netip.Prefix) (done []ctl.Grant, _ error) {
+	names, err := membersNamed(ctx, p, name)
+	if err != nil {
+		return nil, err
+	}
+	for _, gateway := range names {
+		g, err := makeGrant(ctx, p, ctl.GrantRequest{Gateway: gateway, Prefixes: prefixes})
+		if err != nil {
+			return done, err
+		}
+		done = append(done, g)
+	}
+	return done, nil
+}
+
+// isUnknown reports whether a daemon said that there is no such gateway.
+func isUnknown(err error) bool {
+	remote, ok := errors.AsType[*ctl.Error](err)
+	return ok && remote.Status == http.StatusNotFound
+}
+
+// makeGrant asks the daemon, or works on the state itself if no daemon has it.
+func makeGrant(ctx context.Context, p *paths, req ctl.GrantRequest) (ctl.Grant, error) {
+	client, err := p.daemon(ctx)
+	if err != nil {
+		return ctl.Grant{}, err
+	}
+	if client != nil {
+		return client.Grant(ctx, req)
+	}
+	c, err := p.load()
+	if err != nil {
+		return ctl.Grant{}, err
+	}
+	w, err := overlay.WidenGrant(overlay.OpenDir(c.State), overlay.WidenRequest{Gateway: req.Gateway, Prefixes: req.Prefixes})
+	if errors.Is(err, overlay.ErrStateInUse) {
+		return ctl.Grant{}, cli.Hint(err, "give the run directory of the daemon that uses this state: --run DIR")
+	}
+	return ctl.GrantOf(w), err
+}
+
+func printGrant(w io.Writer, g ctl.Grant) {
+	if len(g.Added) == 0 {
+		fmt.Fprintf(w, "gateway %s of site %s had that already: %s\n", g.Gateway, g.Site, joinPrefixes(g.Prefixes))
+	} else {
+		fmt.Fprintf(w, "granted %s to gateway %s of site %s, which has now %s\n",
+			joinPrefixes(g.Added), g.Gateway, g.Site, joinPrefixes(g.Prefixes))
+	}
+	printPending(w, g)
+}
+
+func printPending(w io.Writer, g ctl.Grant) {
+	if g.Pending == "" {
+		fmt.Fprintln(w, "the gateway has its certificate; nothing is left to do")
+		return
+	}
+	fmt.Fprintf(w, "the gateway does not have its certificate yet: %s\n", printable(g.Pending))
+	fmt.Fprintln(w, "it gets it within two minutes after it is reached again, at the latest when it renews; nothing is left to do")
+}
+
+func checkRelease(t *target, args []string) (change, error) {
+	prefixes, _ := parsePrefixes(args[1:]) // Args has checked them
+	named, err := t.members(args[0])
+	if err != nil {
+		return change{}, err
+	}
+	granted := make(map[string][]netip.Prefix)
+	for _, m := range named {
+		granted[m.Gateway] = m.Prefixes // that of the newest machine stays
+	}
+	all := slices.Compact(slices.SortedFunc(slices.Values(slices.Concat(slices.Collect(maps.Values(granted))...)), netip.Prefix.Compare))
+	for _, p := range prefixes {
+		if !slices.Contains(all, p) {
+			return change{}, cli.Hint(fmt.Errorf("%s has no grant %v: want one of %v", args[0], p, all), "only whole grants are released; meshd grants lists them")
+		}
+	}
+	var requests []ctl.GrantRequest
+	var effects, report []string
+	for _, name := range slices.Sorted(maps.Keys(granted)) {
+		lost := slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool { return !slices.Contains(granted[name], p) })
+		if len(lost) == 0 {
+			continue
+		}
+		requests = append(requests, ctl.GrantRequest{Gateway: name, Prefixes: lost})
+		effects = append(effects,
+			fmt.Sprintf("%s will lose %s, and stop announcing it. Another site can then be granted it.", name, joinPrefixes(lost)),
+			when(len(lost) == len(granted[name]), "It has no other prefix."),
+			"Its route sets and attached routers within that stop working, and its status warns while its meshd.yaml names it.")
+	}
+	return change{
+		effects: effects,
+		act: func() error {
+			for _, req := range requests {
+				g, err := t.client.Narrow(t.cmd.Context(), req)
+				if err != nil {
+					printEffects(t.cmd.OutOrStdout(), report)
+					return err
+				}
+				report = append(report, releaseReport(g))
+			}
+			return nil
+		},
+		verify: func() (string, error) { return strings.Join(report, "\n"), nil },
+	}, nil
+}
+
+func releaseReport(g ctl.Grant) string {
+	report := fmt.Sprintf("gateway %s of site %s has now %v\n", g.Gateway, g.Site, g.Prefixes)
+	if g.Pending == "" {
+		return report + "the gateway has its certificate; nothing is left to do"
+	}
+	return report + "the gateway does not have its certificate yet: " + printable(g.Pending) +
+		"\nit can announce the released prefixes until it is reached again; to end that now: meshd remove " + g.Gateway
+}

@@ -1,0 +1,253 @@
+package command
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/attach"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/monitor"
+	"github.com/planetmesh/planetmesh/meshd/internal/proxy"
+	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// explain adds a hint to err. p holds the paths that the command was given, for the hint to
+// repeat.
+func explain(err error, p *paths) error {
+	if err == nil || errors.Is(err, context.Canceled) {
+		return err
+	}
+	if errors.Is(err, ctl.ErrOldDaemon) { // no hint of the command applies
+		return cli.Hint(errors.New(err.Error()), ctl.RestartCommand)
+	}
+	err = explainDefaultRoute(err)
+	if remote, ok := errors.AsType[*ctl.Error](err); ok {
+		return cli.Hint(err, remote.Hint) // the daemon knows its own paths
+	}
+	return cli.Hint(err, fix(err, p))
+}
+
+// refusedDefaultRoute matches the refusal of a default route, or of a half of one. It matches text, because the
+// errors come from the configuration, from route sets and from the CA, also through the control socket.
+var refusedDefaultRoute = regexp.MustCompile(`(^|[ "])(0\.0\.0\.0/[01]|128\.0\.0\.0/1|::/[01]|8000::/1|2000::/3)"? is `)
+
+func explainDefaultRoute(err error) error {
+	if !refusedDefaultRoute.MatchString(err.Error()) {
+		return err
+	}
+	return cli.Hint(err, "a default route through another site (an exit node) is not supported: each site uses its own uplink for the internet; name the prefixes of the LANs instead")
+}
+
+// fix returns what to type or do about err, or "" if no fix is known.
+func fix(err error, p *paths) string {
+	if errs, ok := errors.AsType[conf.Faults](err); ok {
+		return "meshd check " + shellWord(errs[0].File)
+	}
+	if grant, ok := errors.AsType[*overlay.GrantError](err); ok {
+		list := "\"announce\""
+		if set, ok := errors.AsType[*routeset.Error](err); ok {
+			list = "route set " + set.Name
+		}
+		if attached, ok := errors.AsType[*attach.Error](err); ok {
+			list = "the prefixes of " + attached.Name
+		}
+		return fmt.Sprintf("remove %v from %s; to announce it, run meshd ticket --gateway NAME --prefix %v on an issuer, and try again",
+			grant.Prefix, list, grant.Prefix)
+	}
+	if overlap, ok := errors.AsType[*overlay.OverlapError](err); ok {
+		return fmt.Sprintf("renumber the LAN, or ask site %s to release %v; to keep both LANs, grant each site an unused prefix of that length, "+
+			"and put \"map: {%v: THAT_PREFIX}\" into its meshd.yaml (docs/overlapping-lans.md)", overlap.Site, overlap.Other, overlap.Prefix)
+	}
+	if settings, ok := errors.AsType[*overlay.SettingsError](err); ok {
+		return "on the host: nsenter -t PID -n sysctl -w " + strings.Join(settings.Settings, " ") +
+			", with the PID of a process of this container; permanently: docker run --sysctl " + strings.Join(settings.Settings, " --sysctl ")
+	}
+	if errors.Is(err, overlay.ErrNoStandby) {
+		return "meshd status shows whether the standby gateway is up; it must announce the same prefixes, have a link to the LAN, and not be drained itself"
+	}
+	for _, c := range []func(error, *paths) string{proxyFix, attachmentFix, routeSetFix, socketFix, stateFix, ticketFix, hostFix} {
+		if hint := c(err, p); hint != "" {
+			return hint
+		}
+	}
+	return ""
+}
+
+const secondGateway = "a second gateway on this host needs its own --state and --run, and its own \"port:\" and \"interface:\" in --config FILE"
+
+// proxyFix covers the listeners of the proxy and of forwarded ports.
+func proxyFix(err error, _ *paths) string {
+	e, ok := errors.AsType[*proxy.Error](err)
+	switch {
+	case !ok:
+		return ""
+	case errors.Is(err, fs.ErrPermission):
+		return "ports below 1024 need root; use a higher one for " + e.Key
+	}
+	return "give " + e.Key + " a port that no other process uses, on an address of this host"
+}
+
+// attachmentFix covers the interface and the socket of an attachment.
+func attachmentFix(err error, _ *paths) string {
+	attached, ok := errors.AsType[*attach.Error](err)
+	switch {
+	case !ok:
+	case errors.Is(err, syscall.EADDRINUSE):
+		return "ss -lunpt shows which process has the port; or change \"listen:\" of " + attached.Name
+	case errors.Is(err, syscall.EADDRNOTAVAIL):
+		return "ip address lists the addresses of this host; use one in \"listen:\" of " + attached.Name + ", or \":PORT\" for all of them"
+	case errors.Is(err, fs.ErrExist):
+		return "ip link shows the existing interface; change \"device:\" of " + attached.Name
+	}
+	return ""
+}
+
+// routeSetFix covers route sets.
+func routeSetFix(err error, _ *paths) string {
+	_, invalid := errors.AsType[*routeset.Fault](err)
+	_, conflict := errors.AsType[*routeset.Error](err)
+	switch {
+	case invalid:
+		return "meshd routeset --help shows the format"
+	case conflict:
+		return "nothing was changed; meshd routeset list shows the existing sets, ip route the routes of this host"
+	case errors.Is(err, routeset.ErrUnknown):
+		return "meshd routeset list"
+	}
+	return ""
+}
+
+// socketFix covers the control socket and its directory.
+func socketFix(err error, p *paths) string {
+	switch {
+	case errors.Is(err, ctl.ErrNotRunning):
+		if runFlag(p) == "" {
+			return p.startCommand()
+		}
+		return "meshd run" + p.flags() + runFlag(p)
+	case errors.Is(err, ctl.ErrInUse):
+		return "meshd status" + runFlag(p) + " shows the running daemon; " + secondGateway
+	case errors.Is(err, ctl.ErrExposed):
+		return "use a dedicated directory, such as --run " + shellWord(filepath.Join(p.run, "meshd")) + ", or: chmod 700 " + shellWord(p.run)
+	}
+	return ""
+}
+
+// stateFix covers the state directory.
+func stateFix(err error, p *paths) string {
+	switch {
+	case errors.Is(err, overlay.ErrNoState):
+		return "meshd init" + p.flags() + " --mesh NAME --site SITE --prefix CIDR creates a mesh, meshd join" + p.flags() + " TICKET joins one"
+	case errors.Is(err, overlay.ErrStateExists):
+		return "meshd run" + p.flags() + " starts that gateway; if it was revoked, move " + shellWord(p.dir) + " away and join again; " + secondGateway
+	case errors.Is(err, overlay.ErrStateInUse):
+		return "meshd status shows the running daemon; " + secondGateway
+	case errors.Is(err, overlay.ErrStateExposed):
+		return "chmod 600 " + shellWord(p.dir) + "/*.key; if another user may have read the keys, move the state away and join again with a new ticket"
+	case errors.Is(err, overlay.ErrStateCorrupt), isStateFile(err, p.dir) && errors.Is(err, fs.ErrNotExist):
+		return "restore " + shellWord(p.dir) + " from a backup, or move it away and join again with a new ticket"
+	case errors.Is(err, overlay.ErrRecoveryUnfinished):
+		return "free space in " + shellWord(p.dir) + "; meshd status warns until the recovery is finished"
+	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
+		return "df -h " + shellWord(p.dir) + " shows the file system that is full; nothing was changed"
+	case errors.Is(err, syscall.EROFS) && os.Getenv("INVOCATION_ID") != "": // set by systemd
+		return "the unit makes the file system read-only; add ReadWritePaths=" + p.dir + " to [Service] with systemctl edit meshd"
+	case errors.Is(err, syscall.EROFS):
+		return "use a writable --state DIR"
+	case isStateFile(err, p.dir) && errors.Is(err, fs.ErrPermission):
+		return "run this as the owner of " + shellWord(p.dir) + ", usually root (sudo)"
+	}
+	return ""
+}
+
+// isStateFile reports whether err is about dir or a file in it.
+func isStateFile(err error, dir string) bool {
+	e, ok := errors.AsType[*fs.PathError](err)
+	return ok && dir != "" && (e.Path == dir || filepath.Dir(e.Path) == dir)
+}
+
+// ticketFix covers joining and the CA.
+func ticketFix(err error, _ *paths) string {
+	switch {
+	case errors.Is(err, overlay.ErrTicketRefused) && strings.Contains(err.Error(), "no space left on device"): // the issuer sends only text
+		return "the issuer's disk is full; when it has space, join again with the same ticket"
+	case errors.Is(err, overlay.ErrTicketExpired), errors.Is(err, overlay.ErrTicketUsed), errors.Is(err, overlay.ErrTicketRefused):
+		return "ask for a new ticket (meshd ticket on an issuer)"
+	case errors.Is(err, overlay.ErrPoolExhausted):
+		return "try again when members have stopped, or ask for a ticket with a larger pool"
+	case errors.Is(err, overlay.ErrEphemeralEnded):
+		return "join again: meshd join TICKET && meshd run"
+	case errors.Is(err, overlay.ErrNotIssuer):
+		return "run this on an issuer: where meshd init was run, or a gateway that meshd issuer list names"
+	case errors.Is(err, overlay.ErrNoAuthority):
+		return "run this on the gateway where meshd authority show finds the root CA key; if the key is offline: meshd certificate request --help"
+	case errors.Is(err, overlay.ErrUnknownGateway):
+		return "meshd status lists sites and gateways"
+	case errors.Is(err, overlay.ErrNoPath):
+		return "check that the gateway runs (meshd status there) and that no firewall blocks UDP to its address"
+	}
+	return ""
+}
+
+// hostFix covers errors of the operating system.
+func hostFix(err error, _ *paths) string {
+	switch {
+	case errors.Is(err, monitor.ErrListen):
+		return "ss -ltnp lists the TCP ports in use; give \"metrics:\" or --metrics a free port above 1023"
+	case errors.Is(err, syscall.EADDRINUSE):
+		return "ss -lunp shows which process has the port; or set another \"port:\" in the configuration"
+	case errors.Is(err, fs.ErrExist), errors.Is(err, syscall.EBUSY):
+		return "ip link shows the existing interface; set another \"interface:\" in the configuration"
+	case errors.Is(err, fs.ErrPermission) && os.Geteuid() != 0:
+		return "run this as root (sudo)"
+	case errors.Is(err, fs.ErrPermission):
+		return "give the process CAP_NET_ADMIN and access to /dev/net/tun, or set \"device: netstack\", which needs neither and offers a proxy"
+	case errors.Is(err, errors.ErrUnsupported) && strings.Contains(err.Error(), "datapath kernel:"):
+		return "modprobe wireguard; on a kernel without that module set \"datapath: wireguard-go\" or \"datapath: userspace\""
+	case errors.Is(err, errors.ErrUnsupported) && strings.Contains(err.Error(), "shaping:"):
+		return "set \"datapath: userspace\" and restart meshd; a reload does not change the data path"
+	case errors.Is(err, errors.ErrUnsupported):
+		return "routing a LAN needs \"device: tun\" and a kernel with TUN support (modprobe tun)"
+	}
+	return ""
+}
+
+// runFlag returns the --run flag if the run directory is not the default.
+func runFlag(p *paths) string {
+	if p.run == "" || p.run == defaultLocations().run {
+		return ""
+	}
+	return " --run " + shellWord(p.run)
+}
+
+// isTimeout reports whether err is a network timeout.
+func isTimeout(err error) bool {
+	e, ok := errors.AsType[net.Error](err)
+	return ok && e.Timeout()
+}
+
+// explainIssuer is explain with hints for the daemon's responses 404 (notFound) and 409
+// (conflict).
+func explainIssuer(err error, p *paths, notFound, conflict string) error {
+	if remote, ok := errors.AsType[*ctl.Error](err); ok {
+		switch remote.Status {
+		case http.StatusNotFound:
+			return cli.Hint(err, notFound)
+		case http.StatusConflict:
+			return cli.Hint(err, conflict)
+		}
+	}
+	return explain(err, p)
+}

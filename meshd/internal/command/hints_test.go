@@ -1,0 +1,104 @@
+package command
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net"
+	"net/netip"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/attach"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/monitor"
+	"github.com/planetmesh/planetmesh/meshd/internal/proxy"
+	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func TestEveryKnownErrorHasAFix(t *testing.T) {
+	p := &paths{config: "m.yaml", state: "s", run: "r", dir: "/srv/s"}
+	prefix := netip.MustParsePrefix("10.0.0.0/8")
+	for _, tt := range []struct {
+		err  error
+		want string // in the hint
+	}{
+		{conf.Faults{{File: "m.yaml", Problem: "wrong"}}, "meshd check m.yaml"},
+		{&overlay.GrantError{Prefix: prefix}, "remove 10.0.0.0/8 from"},
+		{&attach.Error{Name: "r30", Err: &overlay.GrantError{Prefix: prefix}}, "remove 10.0.0.0/8 from the prefixes of r30"},
+		{&routeset.Error{Name: "pods", Err: &overlay.GrantError{Prefix: prefix}}, "remove 10.0.0.0/8 from route set pods; to announce it, run meshd ticket --gateway NAME --prefix 10.0.0.0/8"},
+		{&routeset.Error{Name: "pods", Err: errors.New("x")}, "nothing was changed"},
+		{&routeset.Fault{Name: "pods"}, "meshd routeset --help"},
+		{routeset.ErrUnknown, "meshd routeset list"},
+		{&attach.Error{Name: "r30", Err: syscall.EADDRINUSE}, "\"listen:\" of r30"},
+		{&attach.Error{Name: "r30", Err: syscall.EADDRNOTAVAIL}, "\"listen:\" of r30"},
+		{&attach.Error{Name: "r30", Err: os.ErrExist}, "\"device:\" of r30"},
+		{&attach.Error{Name: "r30", Err: errors.ErrUnsupported}, "modprobe tun"},
+		{&overlay.OverlapError{Prefix: prefix, Other: prefix, Site: "20"}, "ask site 20 to release 10.0.0.0/8"},
+		{&overlay.SettingsError{Settings: []string{"a=1", "b=1"}, Err: syscall.EROFS}, "sysctl -w a=1 b=1, with"},
+		{&overlay.SettingsError{Settings: []string{"a=1", "b=1"}, Err: syscall.EROFS}, "docker run --sysctl a=1 --sysctl b=1"},
+		{fmt.Errorf("%w: write: no space left on device", overlay.ErrTicketRefused), "with the same ticket"},
+		{ctl.ErrNotRunning, "meshd run --config m.yaml --state s --run r"},
+		{ctl.ErrInUse, "meshd status --run r"},
+		{ctl.ErrExposed, "chmod 700 r"},
+		{overlay.ErrNoState, "meshd join --config m.yaml --state s TICKET joins one"},
+		{overlay.ErrStateExists, "meshd run --config m.yaml --state s"},
+		{overlay.ErrStateInUse, "its own --state and --run, and its own \"port:\" and \"interface:\""},
+		{errors.Join(monitor.ErrListen, syscall.EADDRINUSE), "--metrics a free port"},
+		{&proxy.Error{Key: "forward[0]", Err: syscall.EADDRINUSE}, "give forward[0] a port"},
+		{&proxy.Error{Key: "proxy", Err: syscall.EACCES}, "use a higher one for proxy"},
+		{overlay.ErrStateExposed, "chmod 600 /srv/s/*.key"},
+		{overlay.ErrStateCorrupt, "restore /srv/s"},
+		{&fs.PathError{Op: "open", Path: "/srv/s/link.key", Err: syscall.ENOENT}, "restore /srv/s"},
+		{&fs.PathError{Op: "open", Path: "/srv/s/link.key", Err: syscall.EACCES}, "owner of /srv/s"},
+		{&fs.PathError{Op: "write", Path: "/srv/s/.records.1", Err: syscall.ENOSPC}, "df -h /srv/s"},
+		{&fs.PathError{Op: "write", Path: "/srv/s/.records.1", Err: syscall.EDQUOT}, "df -h /srv/s"},
+		{errors.Join(overlay.ErrRecoveryUnfinished, syscall.ENOSPC), "until the recovery is finished"},
+		{syscall.EROFS, "writable"},
+		{overlay.ErrTicketExpired, "new ticket"},
+		{overlay.ErrTicketUsed, "new ticket"},
+		{overlay.ErrTicketRefused, "new ticket"},
+		{overlay.ErrNotIssuer, "where meshd init was run"},
+		{overlay.ErrUnknownGateway, "meshd status lists"},
+		{overlay.ErrNoPath, "meshd status there"},
+		{&net.OpError{Op: "listen", Err: os.NewSyscallError("bind", syscall.EADDRINUSE)}, "ss -lunp"},
+		{os.ErrExist, "ip link"},
+		{syscall.EBUSY, "ip link"},
+		{os.ErrPermission, "root"},
+		{errors.ErrUnsupported, "modprobe tun"},
+		{fmt.Errorf("shaping: %w", overlay.ErrUnsupported), "\"datapath: userspace\" and restart"},
+		{fmt.Errorf("datapath kernel: %w", errors.ErrUnsupported), "modprobe wireguard"},
+	} {
+		got := fix(fmt.Errorf("do it: %w", tt.err), p)
+		if os.Geteuid() == 0 && errors.Is(tt.err, os.ErrPermission) && tt.want == "root" {
+			tt.want = "CAP_NET_ADMIN"
+		}
+		if !strings.Contains(got, tt.want) {
+			t.Errorf("fix of %v is %q, want %q in it", tt.err, got, tt.want)
+		}
+	}
+}
+
+func TestExplainLeavesAloneWhatNeedsNoFix(t *testing.T) {
+	p := new(paths)
+	if err := explain(nil, p); err != nil {
+		t.Errorf("no error became %v", err)
+	}
+	if err := explain(context.Canceled, p); !errors.Is(err, context.Canceled) {
+		t.Errorf("interruption became %v", err)
+	}
+	if got := fix(errors.New("something"), p); got != "" {
+		t.Errorf("unknown error has the fix %q", got)
+	}
+	remote := explain(&ctl.Error{Message: "m", Hint: "from there"}, p)
+	hinted, ok := errors.AsType[*cli.Error](remote)
+	if !ok || hinted.Hint != "from there" {
+		t.Errorf("error of the daemon became %#v, want its own hint", remote)
+	}
+}

@@ -1,0 +1,86 @@
+package command
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func newInit() *cobra.Command {
+	var (
+		p                paths
+		req              overlay.InitRequest
+		prefixes, ranges []string
+	)
+	cmd := &cobra.Command{
+		Use:   "init --mesh NAME --site SITE --prefix CIDR...",
+		Short: "Create a mesh with this machine as its first gateway",
+		Long: `Init creates a mesh with this machine as its first gateway. It writes the keys of the root CA (the
+authority) and of the gateway to the state directory, and prints the recovery secret once.
+
+The prefixes are the subnets of the LANs behind this gateway.`,
+		Example: "  meshd init --mesh planet --site 10 --prefix 192.168.10.0/24",
+		Args:    cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			var err error
+			if req.Prefixes, err = parsePrefixes(prefixes); err != nil {
+				return cli.Hint(err, "meshd init --help")
+			}
+			if req.Organisation.Ranges, err = parsePrefixes(ranges); err != nil {
+				return cli.Hint(err, "meshd init --help")
+			}
+			req.Organisation.Relay = true
+			c, err := p.load()
+			if err != nil {
+				return err
+			}
+			result, err := overlay.Init(overlay.OpenDir(c.State), req)
+			if err != nil {
+				return explain(err, &p)
+			}
+			printInit(cmd.OutOrStdout(), &p, c.State, req, result)
+			warnUnrouted(cmd, c, req.Prefixes, result.Gateway)
+			return nil
+		},
+	}
+	flags := cmd.Flags()
+	flags.StringVar(&req.Mesh, "mesh", "", "`NAME` of the mesh")
+	flags.StringVar(&req.Site, "site", "", "name of this `SITE`")
+	flags.StringArrayVar(&prefixes, "prefix", nil, "`CIDR` of a LAN of this site; may be repeated")
+	flags.StringVar(&req.Gateway, "gateway", "", "`NAME` of this gateway (default gw-SITE)")
+	flags.StringArrayVar(&req.Authorities, "authority", nil, "for a multi-party root CA, 3 to 7 times: `KEY` printed by meshd authority new")
+	flags.StringVar(&req.Organisation.Name, "org", "", "for a multi-party root CA: `NAME` of this organisation")
+	flags.StringVar(&req.Organisation.SitePrefix, "site-prefix", "", sitePrefixHelp)
+	flags.StringArrayVar(&ranges, "range", nil, "`CIDR` of an address range of the organisation; may be repeated")
+	cmd.MarkFlagsRequiredTogether("authority", "org", "site-prefix", "range")
+	p.addState(cmd)
+	require(cmd, "mesh", "site", "prefix")
+	return cmd
+}
+
+func printInit(w io.Writer, p *paths, dir string, req overlay.InitRequest, result overlay.InitResult) {
+	fmt.Fprintf(w, "mesh %s is founded, and this is its gateway %s of site %s\n\n", req.Mesh, result.Gateway, req.Site)
+	fmt.Fprintf(w, "  mesh ID   %s\n", result.MeshID)
+	fmt.Fprintf(w, "  prefixes  %s\n", joinPrefixes(req.Prefixes))
+	fmt.Fprintf(w, "  state     %s\n\n", dir)
+	if n := len(req.Authorities); n > 0 {
+		fmt.Fprintf(w, "%d of its %d authorities sign for every further organisation and issuer. There is no recovery secret.\n\n", n/2+1, n)
+		fmt.Fprintf(w, "next: %s\n      meshd certificate request --help\n", p.startCommand())
+		return
+	}
+	fmt.Fprintf(w, `RECOVERY SECRET, shown this once and stored nowhere:
+
+  %s
+
+Write it down now and keep it away from this machine. It alone can replace the
+keys of the authority if they are lost or stolen: meshd recover.
+
+`, result.Recovery.Reveal())
+	fmt.Fprintf(w, "next: %s\n", p.startCommand())
+	fmt.Fprintf(w, "      meshd ticket%s --site SITE --prefix CIDR   for every further site\n", p.flags())
+	fmt.Fprintln(w, "      meshd issuer add GATEWAY   once one has joined, so that the mesh outlives this machine")
+}

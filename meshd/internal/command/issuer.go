@@ -1,0 +1,151 @@
+package command
+
+import (
+	"cmp"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func newIssuer() *cobra.Command {
+	list := querying(&cobra.Command{Use: "list", Short: "List the issuers and whether they are reachable", Args: cobra.NoArgs}, listIssuers,
+		func(w io.Writer, l issuerList, _ bool) { fmt.Fprintln(w, l.summary) })
+	add := changing(new(paths), &cobra.Command{
+		Use: "add GATEWAY|SITE", Short: "Make a gateway an issuer; run this on the gateway with the root CA key", Args: cobra.ExactArgs(1),
+	}, checkAddIssuer)
+	cmd := &cobra.Command{Use: "issuer", Short: "List or add issuers (intermediate CAs), which issue tickets and renew certificates"}
+	cmd.AddCommand(list, add)
+	return cmd
+}
+
+// issuerList is the output of meshd issuer list.
+type issuerList struct {
+	Version int           `json:"version"`
+	Issuers []issuerState `json:"issuers"`
+	summary string
+}
+
+type issuerState struct {
+	Gateway string `json:"gateway"`
+	Up      bool   `json:"up"`
+}
+
+func listIssuers(cmd *cobra.Command, p *paths, _ []string) (issuerList, error) {
+	s, err := p.client().Status(cmd.Context())
+	list := issuerList{Version: ctl.Version, Issuers: []issuerState{}, summary: issuers(s)}
+	if s.Self.Excluded == "" {
+		for _, name := range s.Self.Issuers {
+			list.Issuers = append(list.Issuers, issuerState{name, isUp(s, name)})
+		}
+	}
+	return list, err
+}
+
+func checkAddIssuer(t *target, args []string) (change, error) {
+	nameOrID, err := meshResolver(t.Status).gateway(args[0])
+	if err := cmp.Or(t.CheckMember(), err); err != nil {
+		return change{}, err
+	}
+	name := nameOrID
+	named := func(p overlay.PeerStatus) bool {
+		return (p.Gateway == nameOrID || p.ID == nameOrID) && p.State != overlay.PeerRevoked
+	}
+	candidates := peers(t.Status, named)
+	if len(candidates) == 1 {
+		name = candidates[0].Gateway
+	}
+	switch {
+	case slices.Contains(t.Self.Issuers, nameOrID) || len(candidates) == 1 && candidates[0].Issuer:
+		return change{unchanged: name + " is an issuer already"}, nil
+	case len(candidates) == 1 && candidates[0].Ephemeral:
+		return change{}, fmt.Errorf("%s is an ephemeral member, and cannot be an issuer", name)
+	case name != t.Self.Gateway && len(candidates) == 0:
+		return change{}, cmp.Or(t.notOurs(name), fmt.Errorf("%q: %w", name, overlay.ErrUnknownGateway))
+	}
+	if err := cmp.Or(t.CheckRootKey("on "+name+", meshd certificate request"), t.CheckIssuer()); err != nil {
+		return change{}, err
+	}
+	if err := t.await(peerWait, func(s ctl.Status) error {
+		if isUp(s, name) {
+			return nil
+		}
+		return fmt.Errorf("%s does not answer: %w", name, overlay.ErrNoPath)
+	}); err != nil {
+		return change{}, err
+	}
+	return change{
+		effects: []string{
+			name + " will be able to admit, renew and revoke any gateway of its organisation, and to grant its prefixes.",
+			"Only meshd recover undoes that.",
+		},
+		act: func() error {
+			_, err := t.client.AddIssuer(t.cmd.Context(), nameOrID)
+			return err
+		},
+		verify: t.shownBy(func(s ctl.Status) (string, error) {
+			if slices.Contains(s.Self.Issuers, name) && (name == nameOrID || candidates[0].Organisation == s.Self.Organisation) {
+				return "issuers: " + issuers(s), nil
+			}
+			for _, p := range peers(s, named) {
+				if p.Organisation != s.Self.Organisation && (p.Issuer || s.RootCA == nil) { // a daemon of an earlier release does not say
+					return fmt.Sprintf("%s is an issuer of organisation %s now", name, cmp.Or(p.Organisation, s.Mesh.Name)), nil
+				}
+			}
+			return "", fmt.Errorf("%s has its issuing key, but does not announce that it is an issuer", name)
+		}),
+	}, nil
+}
+
+// addIssuerCommand is how this mesh gets another issuer.
+func addIssuerCommand(s ctl.Status) string {
+	if s.MultiParty() {
+		return "meshd certificate request, on the future issuer"
+	}
+	return "meshd issuer add GATEWAY"
+}
+
+// isUp reports whether a gateway is this one, or answers.
+func isUp(s ctl.Status, gateway string) bool {
+	return gateway == s.Self.Gateway ||
+		slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.Gateway == gateway && p.State == overlay.PeerUp })
+}
+
+func issuers(s ctl.Status) string {
+	names, up := slices.Clone(s.Self.Issuers), 0
+	for i, name := range names {
+		if isUp(s, name) {
+			up++
+		} else {
+			names[i] += " (does not answer)"
+		}
+	}
+	// Only the founder's organisation has the recovery secret.
+	add, replace := "meshd issuer add", "meshd recover"
+	if s.MultiParty() {
+		add = "meshd certificate request"
+	}
+	if s.Self.Organisation != "" {
+		replace = "meshd certificate request"
+	}
+	switch list := strings.Join(names, ", "); {
+	case s.Self.Excluded != "":
+		return "none: this gateway was " + string(s.Self.Excluded)
+	case len(names) == 0:
+		return "none is known: the founder is of an earlier version, or long gone (" + replace + ")"
+	case up == 0 && doctor.Starting(s):
+		return strings.Join(s.Self.Issuers, ", ") + " (no answer yet)"
+	case up == 0:
+		return list + "; if that is for good: " + replace
+	case len(names) == 1:
+		return "warning: only " + list + " renews certificates (" + add + ")"
+	default:
+		return list
+	}
+}

@@ -1,0 +1,168 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/lancheck"
+	"github.com/planetmesh/planetmesh/meshd/internal/proxy"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// joinQuiet is how long a join waits before it prints progress: several intercontinental round
+// trips.
+const joinQuiet = 2 * time.Second
+
+const joinTimeout = 30 * time.Second
+
+func newJoin() *cobra.Command {
+	var (
+		p       paths
+		timeout time.Duration
+		first   firstFlags
+	)
+	cmd := &cobra.Command{
+		Use:   "join TICKET|-",
+		Short: "Join a mesh with a ticket",
+		Long: `Join generates the keys of this gateway, redeems the ticket for a certificate, and stores both in
+the state directory. It prints the command that starts the gateway.
+
+With "-" it prompts for the ticket or reads it from standard input, which keeps it out of the
+process list and the shell history. Quoting and line breaks added by mail or chat programs are
+ignored.
+
+Join is idempotent, also while the gateway runs: if this machine has joined with the same ticket, it
+changes nothing, prints "already joined" and succeeds. It replaces an ephemeral gateway that has
+expired, was revoked or had another ticket, and never any other.`,
+		Example: "  meshd join - < ticket.txt",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if timeout <= 0 {
+				return cli.Usage(fmt.Errorf("--timeout %v: want a time above zero, such as 30s", timeout))
+			}
+			var ticket overlay.Ticket
+			var err error
+			if args[0] == "-" {
+				ticket, err = readTicket(cmd)
+			} else {
+				ticket, err = ticketArgument(args[0])
+			}
+			if err := cmp.Or(err, first.parse()); err != nil {
+				return err
+			}
+			if ticket.SitePrefix() != "" && first.Site == "" {
+				return cli.Usage(fmt.Errorf("this ticket is for organisation %s: want --site %sNAME, and --prefix within %s",
+					ticket.Site(), printable(ticket.SitePrefix()), joinPrefixes(ticket.Prefixes())))
+			}
+			return join(cmd, &p, ticket, first.FirstGateway, timeout)
+		},
+	}
+	cmd.Flags().DurationVar(&timeout, "timeout", joinTimeout, "how long to wait for the issuer")
+	first.add(cmd)
+	p.addState(cmd)
+	return cmd
+}
+
+func join(cmd *cobra.Command, p *paths, ticket overlay.Ticket, first overlay.FirstGateway, timeout time.Duration) error {
+	c, err := p.load()
+	if err != nil {
+		return err
+	}
+	result, already, err := redeem(cmd, c, ticket, first, timeout)
+	if errors.Is(err, overlay.ErrStateInUse) {
+		return cli.Hint(err, "a gateway runs here that has joined with another ticket, or was revoked (meshd status); to replace it, stop it, move "+
+			shellWord(c.State)+" away and join with a new ticket; "+secondGateway)
+	}
+	if err != nil {
+		return explainJoin(err, p)
+	}
+	printJoined(cmd, p, c, result, already, ticket.Pool().IsValid())
+	return nil
+}
+
+// redeem joins with the ticket, unless the state has a gateway that already did.
+func redeem(cmd *cobra.Command, c *conf.Config, ticket overlay.Ticket, first overlay.FirstGateway, timeout time.Duration) (_ overlay.JoinResult, already bool, _ error) {
+	if result, ok := overlay.Joined(overlay.OpenDir(c.State), ticket); ok && (first.Site == "" || first.Site == result.Site) {
+		return result, true, nil
+	}
+	ctx, cancel := context.WithTimeout(cmd.Context(), timeout)
+	defer cancel()
+	type answer struct {
+		overlay.JoinResult
+		err error
+	}
+	answered := make(chan answer, 1)
+	go func() { // ends with ctx at the latest
+		result, err := overlay.Join(ctx, overlay.OpenDir(c.State), ticket, overlay.JoinOptions{Port: c.Port, First: first})
+		answered <- answer{result, err}
+	}()
+	var result answer
+	select {
+	case result = <-answered:
+	case <-time.After(joinQuiet):
+		// Without a message, an issuer that is down looks like a hung program.
+		fmt.Fprintf(cmd.ErrOrStderr(), "waiting for the gateway that made the ticket, at %s, for up to %v: meshd must run there and be reachable over UDP\n",
+			endpointList(ticket.Seeds()), timeout)
+		result = <-answered
+	}
+	return result.JoinResult, false, result.err
+}
+
+func printJoined(cmd *cobra.Command, p *paths, c *conf.Config, result overlay.JoinResult, already, pooled bool) {
+	w := cmd.OutOrStdout()
+	if already {
+		fmt.Fprint(w, "already ")
+	}
+	fmt.Fprintf(w, "joined mesh %s as %s with %s\n\n", result.Mesh, ticketHolders(result.Gateway, result.Site, 0, result.Ephemeral), ticketGrant(result.Prefixes, false))
+	fmt.Fprintf(w, "  mesh ID      %s\n", result.MeshID)
+	fmt.Fprintf(w, "  certificate  until %s\n", result.NotAfter.Local().Format(cli.TimeLayout))
+	fmt.Fprintf(w, "  state        %s\n\n", c.State)
+	fmt.Fprintf(w, "next: %s\n", p.startCommand())
+	if !pooled {
+		warnUnrouted(cmd, c, result.Prefixes, result.Gateway)
+	}
+}
+
+// warnUnrouted warns of a mistyped prefix at once; the status would only do so later.
+func warnUnrouted(cmd *cobra.Command, c *conf.Config, prefixes []netip.Prefix, gateway string) {
+	if c.Device == overlay.DeviceTUN {
+		printLines(cmd.ErrOrStderr(), lancheck.Warnings(c.Map.Behind(prefixes), cmp.Or(c.Interface, overlay.DefaultInterface), gateway), false)
+	}
+	if c.Device == overlay.DeviceNetstack {
+		printLines(cmd.ErrOrStderr(), proxy.Warnings(c, prefixes), false)
+	}
+}
+
+// explainJoin is explain with a hint for an issuer that does not answer.
+func explainJoin(err error, p *paths) error {
+	if errors.Is(err, overlay.ErrNoPath) || errors.Is(err, context.DeadlineExceeded) || isTimeout(err) {
+		return cli.Hint(err, "check that meshd runs there (meshd status) and that no firewall blocks UDP to these addresses")
+	}
+	return explain(err, p)
+}
+
+// firstFlags describe the first gateway of an organisation.
+type firstFlags struct {
+	overlay.FirstGateway
+	prefixes []string
+}
+
+func (f *firstFlags) add(cmd *cobra.Command) {
+	cmd.Flags().StringVar(&f.Site, "site", "", "for a new organisation: name of this `SITE`")
+	cmd.Flags().StringArrayVar(&f.prefixes, "prefix", nil, "for a new organisation: `CIDR` of a LAN of this site; may be repeated")
+	cmd.Flags().StringVar(&f.Gateway, "gateway", "", "for a new organisation: `NAME` of this gateway (default gw-SITE)")
+	cmd.MarkFlagsRequiredTogether("site", "prefix")
+}
+
+func (f *firstFlags) parse() (err error) {
+	f.Prefixes, err = parsePrefixes(f.prefixes)
+	return err
+}

@@ -1,0 +1,81 @@
+package command
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/plaintext"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// maxTicket bounds what is read from standard input: a ticket object of 8 KiB
+// (docs/protocol.md, section 2) and a seed in base64, doubled.
+const maxTicket = 32 << 10
+
+// readTicket reads standard input until it holds a complete ticket, so that a user who pastes
+// one need not end the input.
+func readTicket(cmd *cobra.Command) (overlay.Ticket, error) {
+	asked := cli.IsTerminal(cmd.InOrStdin())
+	if asked {
+		fmt.Fprintln(cmd.ErrOrStderr(), "paste the ticket, from pm1- to its end, and press Enter (three times to give up):")
+	}
+	return awaitInput(cmd, func(in io.Reader) (overlay.Ticket, error) {
+		return findTicket(in, asked, func(missing error) { fmt.Fprintf(cmd.ErrOrStderr(), "not yet: %v\n", missing) })
+	})
+}
+
+// findTicket reads r until a ticket is complete or r ends. After a prompt (asked), one empty
+// line makes it report what is missing, and two end the input.
+func findTicket(r io.Reader, asked bool, say func(error)) (overlay.Ticket, error) {
+	var got []byte
+	chunk := make([]byte, 4<<10)
+	for {
+		n, err := r.Read(chunk)
+		got = append(got, chunk[:n]...)
+		ended := errors.Is(err, io.EOF) || asked && bytes.HasSuffix(got, []byte("\n\n\n"))
+		switch {
+		case err != nil && !ended:
+			return overlay.Ticket{}, fmt.Errorf("read ticket: %w", err)
+		case len(got) > maxTicket:
+			return overlay.Ticket{}, fmt.Errorf("standard input has more than %d bytes; want a ticket alone", maxTicket)
+		}
+		ticket, err := ticketIn(got)
+		if err == nil || ended {
+			return ticket, err
+		}
+		if asked && bytes.HasSuffix(got, []byte("\n\n")) {
+			say(err)
+		}
+	}
+}
+
+// ticketIn is the ticket in what was pasted or saved.
+func ticketIn(b []byte) (overlay.Ticket, error) {
+	text, err := plaintext.Decode(b)
+	if err != nil {
+		return overlay.Ticket{}, fmt.Errorf("standard input: %w", err)
+	}
+	if len(bytes.TrimSpace(text)) == 0 {
+		return overlay.Ticket{}, errors.New("standard input is empty; want a ticket")
+	}
+	return parseTicket(string(text))
+}
+
+// ticketArgument reads a ticket from the command line.
+func ticketArgument(arg string) (overlay.Ticket, error) {
+	if info, err := os.Stat(arg); err == nil && !info.IsDir() {
+		return overlay.Ticket{}, cli.Hint(fmt.Errorf("%s is a file; want the ticket itself, or - for standard input", arg), "meshd join - < "+shellWord(arg))
+	}
+	return parseTicket(arg)
+}
+
+func parseTicket(text string) (overlay.Ticket, error) {
+	ticket, err := overlay.ParseTicket(text)
+	return ticket, cli.Hint(err, "copy the ticket again, or ask for a new one (meshd ticket on an issuer)")
+}

@@ -1,0 +1,77 @@
+package command
+
+import (
+	"encoding/json"
+	"net/netip"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// carries is how scripts on gateways read the routes.
+const carries = `#!/bin/sh
+meshd routes --json | tr -d ' \n' | grep -q '"prefix":"192.168.2.0/24"[^}]*"gateway":"\([^"]*\)","local":true[^}]*"carrier":"\1"'
+`
+
+// Both ways to ask succeed on the gateway that carries the prefix.
+func TestCheckForKeepalived(t *testing.T) {
+	if !strings.Contains(readDoc(t, "keepalived.md"), "meshd health --prefix 192.168.2.0/24") {
+		t.Error("docs/keepalived.md has another check")
+	}
+	dir := t.TempDir()
+	fake := "#!/bin/sh\n[ \"$*\" = 'routes --json' ] && cat " + filepath.Join(dir, "routes") + "\n"
+	if err := os.WriteFile(filepath.Join(dir, "meshd"), []byte(fake), 0o700); err != nil {
+		t.Fatal(err)
+	}
+	shared, other := netip.MustParsePrefix("192.168.2.0/24"), netip.MustParsePrefix("192.168.3.0/24")
+	for _, tt := range []struct {
+		name   string
+		routes []overlay.RouteStatus
+		ok     bool
+	}{
+		{"here", []overlay.RouteStatus{{Prefix: shared, Gateway: "gw-a", Local: true, Carrier: "gw-a"}}, true},
+		{"at the other one", []overlay.RouteStatus{{Prefix: shared, Gateway: "gw-a", Local: true, Carrier: "gw-a2"}, {Prefix: other, Gateway: "gw-a", Local: true, Carrier: "gw-a"}}, false},
+		{"another prefix", []overlay.RouteStatus{{Prefix: other, Gateway: "gw-a", Local: true, Carrier: "gw-a"}}, false},
+		{"of another site", []overlay.RouteStatus{{Prefix: shared, Gateway: "gw-b", Carrier: "gw-b"}}, false},
+	} {
+		b, err := json.MarshalIndent(ctl.Routes{Version: 1, Routes: tt.routes}, "", "  ")
+		if err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(filepath.Join(dir, "routes"), b, 0o600); err != nil {
+			t.Fatal(err)
+		}
+		cmd := exec.Command("sh", "-c", carries)
+		cmd.Env = append(os.Environ(), "PATH="+dir+":"+os.Getenv("PATH"))
+		if out, err := cmd.CombinedOutput(); (err == nil) != tt.ok {
+			t.Errorf("%s: %v, want success %t\n%s", tt.name, err, tt.ok, out)
+		}
+		s := ctl.Status{Status: overlay.Status{Self: overlay.SelfStatus{Gateway: "gw-a"}, Routes: tt.routes}}
+		if line, err := health(s, []netip.Prefix{shared}); (err == nil) != tt.ok {
+			t.Errorf("%s: health says %q, %v, want success %t", tt.name, line, err, tt.ok)
+		}
+	}
+}
+
+func TestHealthWithoutPrefix(t *testing.T) {
+	peer := func(states ...overlay.PeerState) (s ctl.Status) {
+		for _, state := range states {
+			s.Peers = append(s.Peers, overlay.PeerStatus{State: state})
+		}
+		return s
+	}
+	for want, s := range map[string]ctl.Status{
+		"0 of 0 other gateways up": peer(),
+		"1 of 2 other gateways up": peer(overlay.PeerUp, overlay.PeerUnreachable),
+		"":                         peer(overlay.PeerUnreachable),
+	} {
+		if line, err := health(s, nil); line != want || (err == nil) != (want != "") {
+			t.Errorf("health %q, %v, want %q", line, err, want)
+		}
+	}
+}

@@ -1,0 +1,56 @@
+package command
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func newLeave() *cobra.Command {
+	return changing(new(paths), &cobra.Command{Use: "leave", Short: "Remove this gateway from the mesh permanently", Args: cobra.NoArgs}, checkLeave)
+}
+
+func checkLeave(t *target, _ []string) (change, error) {
+	removed := t.Self.Excluded == overlay.ExcludedRemoved
+	if removed && !t.Self.Issuer {
+		return change{unchanged: "this gateway was removed from the mesh already"}, nil
+	}
+	if !removed { // a removed issuer still deletes its key
+		if err := cmp.Or(t.CheckMember(), t.checkPermanent()); err != nil {
+			return change{}, err
+		}
+		if err := t.checkOtherIssuer(); err != nil {
+			return change{}, err
+		}
+	}
+	others := t.otherIssuers()
+	return change{
+		effects: []string{
+			fmt.Sprintf("%s will leave mesh %s; its name and prefixes can then be reused.", t.Self.Gateway, t.Mesh.Name),
+			when(len(t.Self.Routes) > 0, "It stops announcing "+routeList(t.Self.Routes)+"."),
+			when(len(t.Attachments) > 0, fmt.Sprintf("Its %d attached routers and WireGuard peers lose access to the mesh.", len(t.Attachments))),
+			when(len(t.Self.Relaying) > 0, "It relays for other sites, which then need another relay."),
+			when(t.Self.Issuer, "Its issuing key is deleted, and its open tickets become invalid, reusable ones too. Issuers afterwards: "+abbreviate(others)),
+			when(t.hasRootKey(), "WARNING: its state directory has the root CA key, possibly the only copy. Save it with meshd authority export FILE."),
+			irreversible,
+		},
+		act: func() error {
+			return cli.Hint(t.client.Leave(t.cmd.Context()), "another gateway must be a reachable issuer: meshd issuer list")
+		},
+		verify: t.shownBy(func(s ctl.Status) (string, error) {
+			if s.RootCA == nil { // a daemon of an earlier release says neither
+				return "it has left\nnext: if this is the founder, meshd authority export FILE; then " + s.Decommission(), nil
+			}
+			if s.Self.Excluded == "" {
+				return "", errors.New("an issuer has answered, but this gateway does not have its revocation")
+			}
+			return "it has left\nnext: " + s.Decommission(), nil
+		}),
+	}, nil
+}

@@ -1,0 +1,65 @@
+package command
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// members returns the machines that this issuer has certified for a gateway or a site. A gateway has two, the newest
+// last, while a replacement has joined and not run.
+func (t *target) members(name string) ([]overlay.Member, error) {
+	if err := t.CheckIssuer(); err != nil {
+		return nil, err
+	}
+	all, err := t.client.Grants(t.cmd.Context())
+	if err != nil {
+		return nil, err
+	}
+	names := memberResolver(all.Members).gateways(name)
+	named := slices.DeleteFunc(all.Members, func(m overlay.Member) bool { return !slices.Contains(names, m.Gateway) })
+	if len(named) == 0 {
+		return nil, cmp.Or(t.notOurs(name), cli.Hint(fmt.Errorf("no member is called %q", name), "meshd grants lists them"))
+	}
+	return named, nil
+}
+
+// notOurs says why an issuer does not know a gateway or a site that its status lists, or returns nil.
+func (t *target) notOurs(name string) error {
+	for _, p := range peers(t.Status, func(p overlay.PeerStatus) bool { return p.Gateway == name || p.Site == name }) {
+		switch {
+		case p.State == overlay.PeerRevoked:
+			return cli.Hint(fmt.Errorf("%s was removed already; nothing was changed", name), "meshd grants lists the members")
+		case p.Organisation != t.Self.Organisation:
+			theirs := peers(t.Status, func(o overlay.PeerStatus) bool { return o.Issuer && o.Organisation == p.Organisation })
+			return cli.Hint(fmt.Errorf("%s belongs to organisation %s", name, cmp.Or(p.Organisation, t.Mesh.Name)),
+				"run this on an issuer of that organisation"+when(len(theirs) > 0, ": "+abbreviate(gatewayNames(theirs))))
+		}
+	}
+	return nil
+}
+
+// issuerLosses says what stays on the machine of an issuer that is removed or replaced from here.
+func (t *target) issuerLosses(gateway string) []string {
+	until := " until meshd recover"
+	if t.MultiParty() {
+		until = " for as long as its organisation is a member"
+	}
+	return []string{
+		when(!t.hasRootKey() && !t.MultiParty(), fmt.Sprintf(
+			"WARNING: %s may have the only copy of the root CA key. If meshd authority show there says so, first run meshd authority export FILE there.", gateway)),
+		fmt.Sprintf("%s is an issuer: its issuing key stays valid%s, so wipe its state directory afterwards.", gateway, until),
+	}
+}
+
+// stolenIssuerFix is what locks out an attacker who has an issuing key.
+func stolenIssuerFix(s ctl.Status, gateway string) string {
+	if s.MultiParty() {
+		return "revoke this organisation from another one, and rejoin under a new name: meshd certificate request --remove --org " + s.Self.Organisation
+	}
+	return "meshd recover --stolen --without " + gateway
+}

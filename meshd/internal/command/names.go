@@ -1,0 +1,41 @@
+package command
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+)
+
+func newNames() *cobra.Command {
+	return querying(&cobra.Command{
+		Use: "names", Short: "List the DNS names of the hosts and gateways of all sites", Args: cobra.NoArgs,
+	}, func(cmd *cobra.Command, p *paths, _ []string) (ctl.Names, error) {
+		return p.client().Names(cmd.Context())
+	}, printNames)
+}
+
+func printNames(w io.Writer, n ctl.Names, colour bool) {
+	t := new(table)
+	t.head("NAME", "ADDRESS")
+	var warnings []string
+	for _, site := range n.Sites {
+		for _, h := range site.Hosts {
+			addr := h.Addr.String()
+			if lan := n.Map.ToLAN(h.Addr); lan != h.Addr {
+				addr += fmt.Sprintf(" (%v here)", lan)
+			}
+			t.add(text(h.Name+"."+site.Zone), text(addr))
+		}
+		if site.Server {
+			t.add(text("*."+site.Zone), text("from the site's DNS server"))
+		}
+		if site.Incomplete {
+			warnings = append(warnings, fmt.Sprintf("names of site %s may be missing or out of date: a gateway of it does not answer", site.Site))
+		}
+	}
+	t.print(w, colour)
+	printLines(w, warnings, colour)
+}

@@ -1,0 +1,280 @@
+package command
+
+import (
+	"fmt"
+	"io"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+	"unicode/utf8"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+)
+
+// table is aligned text output. The first row is its head.
+type table struct {
+	rows  [][]cell
+	right []bool // columns aligned to the right
+	fits  bool   // into the width of a page: see fold
+}
+
+// pageWidth is the default width of a terminal, in characters.
+const pageWidth = 80
+
+// foldIndent is in front of the columns that did not fit beside the others.
+const foldIndent = "    "
+
+// cell is one field of a table.
+type cell struct {
+	text  string
+	style style
+}
+
+// style is an SGR sequence of a terminal (ECMA-48); empty is plain text.
+type style string
+
+const (
+	plain style = ""
+	bold  style = "\x1b[1m"
+	dim   style = "\x1b[2m"
+	good  style = "\x1b[32m"
+	poor  style = "\x1b[33m"
+	bad   style = "\x1b[31m"
+	reset style = "\x1b[0m"
+)
+
+// head sets the head; a name that begins with ">" makes a column that is
+// aligned to the right.
+func (t *table) head(names ...string) {
+	row := make([]cell, len(names))
+	t.right = make([]bool, len(names))
+	for i, name := range names {
+		name, t.right[i] = strings.CutPrefix(name, ">")
+		row[i] = cell{name, dim}
+	}
+	t.rows = append(t.rows, row)
+}
+
+func (t *table) add(row ...cell) { t.rows = append(t.rows, row) }
+
+// noValue is what a cell shows that has nothing to show.
+const noValue = "–"
+
+// text is a cell in plain text. What comes from other machines ends up on a
+// terminal, so control characters are replaced.
+func text(s string) cell { return styled(s, plain) }
+
+func styled(s string, st style) cell {
+	s = printable(s)
+	if s == "" {
+		s = noValue
+	}
+	return cell{s, st}
+}
+
+// print writes t with two spaces between columns.
+func (t *table) print(w io.Writer, colour bool) {
+	if t.fits {
+		t.dropEmpty()
+	}
+	widths := t.widths()
+	lines := [][2]int{{0, len(widths)}}
+	if t.fits {
+		lines = fold(widths)
+	}
+	var b strings.Builder
+	for _, row := range t.rows {
+		for n, part := range lines {
+			if n > 0 && !slices.ContainsFunc(row[part[0]:part[1]], func(c cell) bool { return c.text != noValue }) {
+				continue
+			}
+			var line strings.Builder
+			for i := part[0]; i < part[1]; i++ {
+				c := row[i]
+				pad := strings.Repeat(" ", widths[i]-utf8.RuneCountInString(c.text))
+				shown := paint(c.text, c.style, colour)
+				if i < len(t.right) && t.right[i] {
+					shown, pad = pad+shown, ""
+				}
+				switch {
+				case i > part[0]:
+					line.WriteString("  ")
+				case i > 0:
+					line.WriteString(foldIndent)
+				}
+				line.WriteString(shown + pad)
+			}
+			b.WriteString(strings.TrimRight(line.String(), " ") + "\n")
+		}
+	}
+	_, _ = io.WriteString(w, b.String())
+}
+
+func (t *table) widths() []int {
+	var widths []int
+	for _, row := range t.rows {
+		for i, c := range row {
+			if i == len(widths) {
+				widths = append(widths, 0)
+			}
+			widths[i] = max(widths[i], utf8.RuneCountInString(c.text))
+		}
+	}
+	return widths
+}
+
+// dropEmpty removes columns without any value.
+func (t *table) dropEmpty() {
+	for i := len(t.rows[0]) - 1; i >= 0 && len(t.rows) > 1; i-- {
+		if slices.ContainsFunc(t.rows[1:], func(row []cell) bool { return row[i].text != noValue }) {
+			continue
+		}
+		for n := range t.rows {
+			t.rows[n] = slices.Delete(t.rows[n], i, i+1)
+		}
+		t.right = slices.Delete(t.right, i, i+1)
+	}
+}
+
+// fold divides columns among as many lines as a page needs: from and to of each.
+func fold(widths []int) (lines [][2]int) {
+	from, length := 0, 0
+	for i, width := range widths {
+		if i > from && length+2+width > pageWidth {
+			lines = append(lines, [2]int{from, i})
+			from, length = i, len(foldIndent)-2
+		}
+		if i > 0 {
+			length += 2
+		}
+		length += width
+	}
+	return append(lines, [2]int{from, len(widths)})
+}
+
+// wrapped breaks text into lines of a page. The first stands behind label, the
+// others below its end. A command that ends the text is not broken if it fits a line, so that it can be pasted.
+func wrapped(label, text string) string {
+	indent := utf8.RuneCountInString(label)
+	lines, length := []string{""}, indent
+	words := strings.Split(text, " ")
+	if i := strings.LastIndex(text, ": meshd "); i >= 0 && !strings.ContainsAny(text[i:], ";,") && indent+len(text[i+2:]) <= pageWidth {
+		words = append(strings.Split(text[:i+1], " "), text[i+2:])
+	}
+	for i := len(words) - 2; i > 0; i-- { // in a list of counts, a number stays with what it counts
+		if strings.HasSuffix(words[i-1], ",") && words[i] != "" && strings.Trim(words[i], "0123456789") == "" {
+			words = slices.Replace(words, i, i+2, words[i]+" "+words[i+1])
+		}
+	}
+	for i, word := range words {
+		n := utf8.RuneCountInString(word)
+		last := len(lines) - 1
+		switch {
+		case i == 0:
+			lines[0], length = word, length+n
+		case length+1+n > pageWidth:
+			lines, length = append(lines, word), indent+n
+		default:
+			lines[last], length = lines[last]+" "+word, length+1+n
+		}
+	}
+	for i, line := range lines {
+		lines[i] = strings.TrimRight(line, " ")
+	}
+	return strings.Join(lines, "\n"+strings.Repeat(" ", indent))
+}
+
+// printable replaces control characters, including line breaks.
+func printable(s string) string {
+	return strings.Map(func(r rune) rune {
+		if !strconv.IsPrint(r) {
+			return utf8.RuneError
+		}
+		return r
+	}, s)
+}
+
+func paint(s string, st style, colour bool) string {
+	if !colour || st == plain {
+		return s
+	}
+	return string(st) + s + string(reset)
+}
+
+// coloured reports whether standard output is a terminal that accepts colours
+// (https://no-color.org).
+func coloured(cmd *cobra.Command) bool {
+	std := cli.StdOf(cmd)
+	return cli.IsTerminal(std.Out) && std.Getenv("NO_COLOR") == "" && std.Getenv("TERM") != "dumb"
+}
+
+// milliseconds shows a round trip time: 0.42, 23.4, 156.
+func milliseconds(d time.Duration) string {
+	ms := float64(d) / float64(time.Millisecond)
+	switch {
+	case ms < 9.995:
+		return strconv.FormatFloat(ms, 'f', 2, 64)
+	case ms < 99.95:
+		return strconv.FormatFloat(ms, 'f', 1, 64)
+	default:
+		return strconv.FormatFloat(ms, 'f', 0, 64)
+	}
+}
+
+// size shows a number of bytes in powers of 1000: 0 B, 999 B, 1.2 kB, 34 MB.
+func size(n uint64) string {
+	if n < 1000 {
+		return strconv.FormatUint(n, 10) + " B"
+	}
+	value, unit := float64(n), 0
+	for value >= 999.5 && unit < 6 {
+		value /= 1000
+		unit++
+	}
+	digits := 0
+	if value < 9.95 {
+		digits = 1
+	}
+	return strconv.FormatFloat(value, 'f', digits, 64) + " " + string("BkMGTPE"[unit]) + "B"
+}
+
+// age shows how long ago t was, in its two largest units; "–" for no time.
+func age(now, t time.Time) string {
+	if t.IsZero() {
+		return "–"
+	}
+	d := max(now.Sub(t), 0)
+	switch {
+	case d < time.Minute:
+		return fmt.Sprintf("%ds", int(d.Seconds()))
+	case d < time.Hour:
+		return fmt.Sprintf("%dm%02ds", int(d.Minutes()), int(d.Seconds())%60)
+	case d < 24*time.Hour:
+		return fmt.Sprintf("%dh%02dm", int(d.Hours()), int(d.Minutes())%60)
+	default:
+		return fmt.Sprintf("%dd%02dh", int(d.Hours())/24, int(d.Hours())%24)
+	}
+}
+
+// printLines prints warnings, if there are any.
+func printLines(w io.Writer, lines []string, colour bool) {
+	if len(lines) == 0 {
+		return
+	}
+	fmt.Fprintln(w)
+	for _, line := range lines {
+		fmt.Fprintf(w, "%s %s\n", paint("warning:", poor, colour), wrapped("warning: ", printable(line)))
+	}
+}
+
+func joinPrefixes(prefixes []netip.Prefix) string {
+	words := make([]string, len(prefixes))
+	for i, prefix := range prefixes {
+		words[i] = prefix.String()
+	}
+	return strings.Join(words, ", ")
+}

@@ -1,0 +1,59 @@
+package command
+
+import (
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+)
+
+// runPackageScript runs a maintainer script with all its paths below a new directory, which it returns with the
+// output. files are created there first. Stubs of systemctl and deb-systemd-invoke print their arguments.
+func runPackageScript(t *testing.T, name, argument string, files map[string]string) (root, output string) {
+	t.Helper()
+	root = t.TempDir()
+	script, err := os.ReadFile(filepath.Join("../../..", "packaging", "scripts", name))
+	if err != nil {
+		t.Fatal(err)
+	}
+	files["script"] = regexp.MustCompile(`([ =(])/(etc|run|usr|var)/`).ReplaceAllString(string(script), "${1}"+root+"/${2}/")
+	files["bin/systemctl"], files["bin/deb-systemd-invoke"] = `echo "called: $*"`, `echo "called: $*"`
+	files["run/systemd/system/unit"] = ""
+	for file, text := range files {
+		path := filepath.Join(root, file)
+		if err := os.MkdirAll(filepath.Dir(path), 0o700); err != nil {
+			t.Fatal(err)
+		}
+		if err := os.WriteFile(path, []byte("#!/bin/sh\n"+text+"\n"), 0o700); err != nil {
+			t.Fatal(err)
+		}
+	}
+	c := exec.CommandContext(t.Context(), "sh", filepath.Join(root, "script"), argument)
+	c.Env = []string{"PATH=" + root + "/bin:/usr/bin:/bin"}
+	out, err := c.CombinedOutput()
+	if err != nil {
+		t.Fatalf("%s %s: %v\n%s", name, argument, err, out)
+	}
+	return root, string(out)
+}
+
+func TestPurgeKeepsCAKeys(t *testing.T) {
+	for key, want := range map[string]bool{"identity.key": false, "authority.key": true, "issuer.key": true} {
+		file := "var/lib/meshd/" + key
+		root, out := runPackageScript(t, "postremove", "purge", map[string]string{file: ""})
+		if _, err := os.Stat(filepath.Join(root, file)); (err == nil) != want {
+			t.Errorf("%s is kept: %v, want %v\n%s", key, err == nil, want, out)
+		}
+	}
+}
+
+func TestUpgradeRestartsOnlyWithAValidConfiguration(t *testing.T) {
+	for check, want := range map[string]bool{"exit 0": true, "echo unknown key; exit 3": false} {
+		_, out := runPackageScript(t, "postinstall", "configure", map[string]string{"usr/bin/meshd": check})
+		if strings.Contains(out, "called: restart") != want || strings.Contains(out, "unknown key") == want {
+			t.Errorf("meshd check does %q, want a restart: %v\n%s", check, want, out)
+		}
+	}
+}

@@ -1,0 +1,145 @@
+package command
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/plaintext"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func newPolicy() *cobra.Command {
+	var p paths
+	set := changing(&p, &cobra.Command{
+		Use: "set FILE", Short: "Replace the ACL of this organisation; run this on one of its issuers", Args: cobra.ExactArgs(1),
+	}, checkSetPolicy)
+	clearAll := changing(&p, &cobra.Command{
+		Use: "clear", Short: "Remove all rules of the ACL, which allows every connection", Args: cobra.NoArgs,
+	}, checkClearPolicy)
+	show := &cobra.Command{Use: "show", Short: "Print the ACL of this organisation and the gateways that lack it", Args: cobra.NoArgs}
+	querying(show, func(cmd *cobra.Command, p *paths, _ []string) (overlay.Policy, error) {
+		return ctl.Policy.Do(cmd.Context(), p.client(), ctl.None{})
+	}, func(w io.Writer, p overlay.Policy, _ bool) { printPolicy(w, show.ErrOrStderr(), p) })
+	cmd := &cobra.Command{
+		Use: "policy", Short: "Manage the access control list (ACL) of this organisation",
+		Long: `A policy is a stateful firewall: it says which sources may open connections to the sites of this
+organisation. The first matching rule decides; if none matches, the connection is allowed.
+
+  allow from org:kyoto-u to site:zurich tcp 22,8000-8080
+  allow from 10.30.0.0/24 to 192.168.10.53 udp 53
+  deny from any to site:zurich`,
+	}
+	cmd.AddCommand(set, clearAll, show, newPolicyVerdict())
+	return cmd
+}
+
+func checkSetPolicy(t *target, args []string) (change, error) {
+	if err := t.CheckIssuer(); err != nil {
+		return change{}, err
+	}
+	next, err := readPolicy(t.cmd, args[0])
+	if err != nil {
+		return change{}, err
+	}
+	return replacePolicy(t, next)
+}
+
+func checkClearPolicy(t *target, _ []string) (change, error) {
+	if err := t.CheckIssuer(); err != nil {
+		return change{}, err
+	}
+	return replacePolicy(t, ctl.Text{})
+}
+
+func readPolicy(cmd *cobra.Command, file string) (ctl.Text, error) {
+	b, err := readInput(cmd, file, overlay.MaxPolicy)
+	if err == nil && file == stdio && len(bytes.TrimSpace(b)) == 0 { // the command before the pipe may have failed
+		err = cli.Hint(errors.New("standard input is empty; want a policy"), "to remove all rules: meshd policy clear")
+	}
+	return ctl.Text{Text: string(b), File: inputName(file)}, err
+}
+
+func replacePolicy(t *target, next ctl.Text) (change, error) {
+	ctx := t.cmd.Context()
+	warnings, err := ctl.CheckPolicy.Do(ctx, t.client, next)
+	if err != nil {
+		return change{}, err
+	}
+	now, err := ctl.Policy.Do(ctx, t.client, ctl.None{})
+	if err != nil {
+		return change{}, err
+	}
+	printLines(t.cmd.ErrOrStderr(), append(warnings, unenforced(now)...), false)
+	// The same rules are signed again all the same: that overrides a version from an issuer behind a partition.
+	same := now.By != "" && now.Text == plaintext.Typed(next.Text)
+	return change{
+		effects: append(policyDiff(now.Text, next.Text),
+			fmt.Sprintf("This replaces the policy of all sites of %s. Established connections that it denies stop.", now.Organisation),
+			when(strings.TrimSpace(next.Text) == "", "It has no rules: every connection from the mesh will be allowed.")),
+		act: func() error {
+			_, err := ctl.SetPolicy.Do(ctx, t.client, next)
+			return err
+		},
+		verify: acknowledged("it is signed" + when(same, " again, and no rule has changed") + "; meshd policy show names gateways that do not have it yet"),
+	}, nil
+}
+
+// policyDiff lists the removed and the added lines. The first matching rule decides, so a moved line is both.
+func policyDiff(before, after string) (diff []string) {
+	lines := func(text string) []string {
+		return slices.DeleteFunc(strings.Split(plaintext.Typed(text), "\n"), func(line string) bool { return line == "" })
+	}
+	old := lines(before)
+	var added []string
+	for _, line := range lines(after) {
+		i := slices.Index(old, line)
+		if i < 0 {
+			added = append(added, "+ "+policyLine(line))
+			continue
+		}
+		for _, gone := range old[:i] {
+			diff = append(diff, "- "+policyLine(gone))
+		}
+		old = old[i+1:]
+	}
+	for _, gone := range old {
+		diff = append(diff, "- "+policyLine(gone))
+	}
+	return append(diff, added...)
+}
+
+func policyLine(line string) string {
+	return printable(strings.ReplaceAll(strings.TrimRight(line, "\r\n"), "\t", " "))
+}
+
+func unenforced(p overlay.Policy) []string {
+	if len(p.TooOld) == 0 {
+		return nil
+	}
+	return []string{"these gateways enforce no policy until they are upgraded: " + strings.Join(p.TooOld, ", ")}
+}
+
+// printPolicy prints only the rules on out, so that they can be saved, edited and set again.
+func printPolicy(out, notes io.Writer, p overlay.Policy) {
+	if p.By == "" {
+		fmt.Fprintf(notes, "%s has no policy: all connections are allowed\n", p.Organisation)
+		return
+	}
+	for line := range strings.Lines(p.Text) {
+		fmt.Fprintln(out, policyLine(line))
+	}
+	fmt.Fprintf(notes, "policy of %s, signed by %s at %s%s\n", p.Organisation, p.By, p.Time.Local().Format(cli.TimeLayout),
+		when(strings.TrimSpace(p.Text) == "", "; it has no rules: all connections are allowed"))
+	if len(p.Behind) > 0 {
+		fmt.Fprintln(notes, "not yet at:", strings.Join(p.Behind, ", "))
+	}
+	printLines(notes, unenforced(p), false)
+}

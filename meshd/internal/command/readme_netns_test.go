@@ -1,0 +1,141 @@
+//go:build integration
+
+package command
+
+import (
+	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+)
+
+// newReadmeTopology is the world that the README speaks of, with a host on each
+// LAN:
+//
+//	desk10 ── zurich ── internet ── lagos ── desk20
+//	192.168.10.0/24  203.0.113.0/24  192.168.20.0/24
+func newReadmeTopology() netlab.Topology {
+	prefixes := func(s string) []netip.Prefix { return []netip.Prefix{netip.MustParsePrefix(s)} }
+	router := func(name, lan, outside, inside string) netlab.HostSpec {
+		return netlab.HostSpec{Name: name, Interfaces: []netlab.Iface{
+			{Net: "internet", Name: "eth0", Addrs: prefixes(outside)}, {Net: lan, Name: "eth1", Addrs: prefixes(inside)},
+		}}
+	}
+	desk := func(name, lan, addr, gateway string) netlab.HostSpec {
+		return netlab.HostSpec{
+			Name: name, Interfaces: []netlab.Iface{{Net: lan, Name: "eth0", Addrs: prefixes(addr)}}, Gateways: []netip.Addr{netip.MustParseAddr(gateway)},
+		}
+	}
+	return netlab.Topology{
+		Nets: []netlab.Net{
+			{Name: "internet", Prefixes: prefixes("203.0.113.0/24")}, {Name: "lan10", Prefixes: prefixes("192.168.10.0/24")}, {Name: "lan20", Prefixes: prefixes("192.168.20.0/24")},
+		},
+		Hosts: []netlab.HostSpec{
+			router("zurich", "lan10", "203.0.113.10/24", "192.168.10.1/24"), router("lagos", "lan20", "203.0.113.20/24", "192.168.20.1/24"),
+			desk("desk10", "lan10", "192.168.10.50/24", "192.168.10.1"), desk("desk20", "lan20", "192.168.20.50/24", "192.168.20.1"),
+		},
+	}
+}
+
+// stranger types what a page says, and knows nothing else.
+type stranger struct {
+	t     *testing.T
+	meshd string
+}
+
+// prepare gives a host a disk of its own, with the program installed.
+func (s stranger) prepare(h *netlab.Host) {
+	s.t.Helper()
+	code, _, stderr := shell(s.t, h, s.meshd, `for d in /var/lib /var/log /etc; do mount -t tmpfs tmpfs $d; done; mkdir bin; ln -s "$meshd" bin/meshd`)
+	if code != 0 {
+		s.t.Fatalf("prepare %s: %s", h.Name(), stderr)
+	}
+}
+
+// types runs commands with input and returns all that a terminal would show.
+func (s stranger) types(h *netlab.Host, commands, input string) string {
+	s.t.Helper()
+	if err := h.WriteFile("typed", []byte(commands), 0o600); err != nil {
+		s.t.Fatal(err)
+	}
+	if err := h.WriteFile("input", []byte(input), 0o600); err != nil {
+		s.t.Fatal(err)
+	}
+	// What goes on in the background keeps the screen, which is a file here.
+	_, out, _ := shell(s.t, h, s.meshd, `PATH="$PWD/bin:$PATH"; sh typed <input >screen 2>&1 || true; cat screen`)
+	return out
+}
+
+var (
+	manySpaces = regexp.MustCompile(` +`)
+	figures    = regexp.MustCompile(`\b[0-9.]+(ms|s|k?B)\b|\([0-9a-f]{16}\)|fd[0-9a-f:]{20,}|20[0-9-]+ [0-9:]+ UTC \([0-9dhms]+ left\)`)
+)
+
+// shows reports whether every line of a page is on a screen, in this order.
+// Measured figures differ, and so do columns with them.
+func shows(screen, page string) (missing string) {
+	plain := func(s string) string {
+		return strings.TrimSpace(manySpaces.ReplaceAllString(figures.ReplaceAllString(s, "N"), " "))
+	}
+	lines := strings.Split(screen, "\n")
+	for want := range strings.Lines(page) {
+		for len(lines) > 0 && plain(lines[0]) != plain(want) {
+			lines = lines[1:]
+		}
+		if len(lines) == 0 {
+			return want
+		}
+	}
+	return ""
+}
+
+func TestStrangerJoinsTwoSitesByTheReadme(t *testing.T) {
+	b, err := os.ReadFile(filepath.Join("../../..", "README.md"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	_, part, _ := strings.Cut(string(b), "\n## Two sites in five minutes\n")
+	part, _, _ = strings.Cut(part, "\n## ")
+	var blocks []string
+	for _, block := range regexp.MustCompile(`(?m)(^    .*\n)+`).FindAllString(part, -1) {
+		blocks = append(blocks, regexp.MustCompile(`(?m)^    `).ReplaceAllString(block, ""))
+	}
+	if len(blocks) != 5 {
+		t.Fatalf("%d blocks, want the first site, join, the start, and the status in two:\n%q", len(blocks), blocks)
+	}
+	w := netlabtest.Start(t, newReadmeTopology())
+	s := stranger{t, program(t)}
+	s.prepare(w.Host("zurich"))
+	s.prepare(w.Host("lagos"))
+
+	screen := s.types(w.Host("zurich"), blocks[0], "")
+	ticket := regexp.MustCompile(`(?m)^pm1-.*$`).FindString(screen)
+	if ticket == "" || !strings.Contains(screen, "RECOVERY SECRET") {
+		t.Fatalf("no ticket or no recovery secret:\n%s", screen)
+	}
+	screen = s.types(w.Host("lagos"), blocks[1], ticket+"\n")
+	if !strings.Contains(screen, "joined mesh planet as gateway gw-lagos of site lagos with 192.168.20.0/24\n") {
+		t.Fatalf("not joined:\n%s", screen)
+	}
+	screen = s.types(w.Host("lagos"), blocks[2], "")
+	status := blocks[3] + blocks[4]
+	for end := time.Now().Add(20 * time.Second); shows(screen, status) != ""; {
+		if time.Now().After(end) {
+			t.Fatalf("the page shows %q, the screen:\n%s", shows(screen, status), screen)
+		}
+		screen = s.types(w.Host("lagos"), "meshd status\n", "")
+	}
+	t.Logf("the screen at the end:\n%s", screen)
+	if strings.Count(screen, "warning") != 1 || !strings.Contains(screen, "warning: only gw-zurich renews") {
+		t.Errorf("want the warning about a single issuer, and no other:\n%s", screen)
+	}
+	if _, err := w.Host("desk10").Ping(t.Context(), netip.MustParseAddr("192.168.20.50")); err != nil {
+		t.Errorf("hosts of both LANs do not reach each other: %v", err)
+	}
+}

@@ -1,0 +1,34 @@
+package command
+
+import (
+	"os"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/cli/clitest"
+)
+
+func TestReleasedCommandsAndFlagsStay(t *testing.T) {
+	clitest.Released(t, newRoot(), "testdata/released.txt")
+}
+
+// The file has the exit codes of meshd 0.2.0 in an empty directory, without a daemon.
+func TestReleasedExitCodesStay(t *testing.T) {
+	text, err := os.ReadFile("testdata/released-exit-codes.txt")
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Chdir(t.TempDir())
+	var running sync.WaitGroup // at once, because each waits a second for a daemon
+	for line := range strings.Lines(string(text)) {
+		running.Go(func() {
+			words := strings.Fields(line)
+			if code, output := meshd(t, words[2:]...); strconv.Itoa(code) != words[0] {
+				t.Errorf("exit code %d, want %s%s", code, line, output)
+			}
+		})
+	}
+	running.Wait()
+}

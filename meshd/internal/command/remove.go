@@ -1,0 +1,159 @@
+package command
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func newRemove() *cobra.Command {
+	var stolen, org bool
+	cmd := &cobra.Command{
+		Use:     "remove GATEWAY|SITE",
+		Aliases: []string{"revoke"},
+		Short:   "Revoke a gateway or a site (alias: revoke)",
+		Long: `Remove revokes the certificate of a gateway, or of all gateways of a site, and cancels their
+tickets. Run it on an issuer. It shows what it will revoke and asks for confirmation.
+
+Within seconds all gateways reject packets from the revoked keys, also from an attacker who has a
+copy of them. A disconnected gateway learns of the revocation when it reconnects. The names and
+prefixes can be reused at once.`,
+		Args: cobra.ExactArgs(1),
+	}
+	cmd.Flags().BoolVar(&stolen, "stolen", false, "its keys were stolen: refuse if revoking would not lock the attacker out")
+	cmd.Flags().BoolVar(&org, "org", false, "revoke an organisation; run this on the gateway with the root CA key")
+	return changing(new(paths), cmd, func(t *target, args []string) (change, error) {
+		if org {
+			return checkRemoveOrganisation(t, args[0])
+		}
+		return checkRemove(t, args[0], stolen)
+	})
+}
+
+const irreversible = "It cannot be undone: rejoining needs a new ticket and an empty state directory."
+
+func checkRemove(t *target, name string, stolen bool) (change, error) {
+	if err := t.CheckIssuer(); err != nil {
+		return change{}, err
+	}
+	removal, err := t.client.Removal(t.cmd.Context(), name)
+	if err != nil {
+		return change{}, explainRemoval(t, name, err)
+	}
+	printListing(t.cmd.OutOrStdout(), removal, coloured(t.cmd))
+	tickets, err := t.client.Tickets(t.cmd.Context())
+	if err != nil {
+		return change{}, err
+	}
+	effects := append([]string{"\nThese will be revoked, and their routes withdrawn. " + irreversible}, ticketsThatStay(tickets.Tickets, removal)...)
+	for _, m := range removal.Members {
+		if m.Issuer && stolen {
+			return change{}, cli.Hint(fmt.Errorf("%s is an issuer: an attacker with its keys could issue new certificates; nothing was changed", m.Gateway),
+				stolenIssuerFix(t.Status, m.Gateway))
+		} else if m.Issuer {
+			effects = append(effects, t.issuerLosses(m.Gateway)...)
+		}
+	}
+	revoked := func(p overlay.PeerStatus) bool {
+		return slices.ContainsFunc(removal.Members, func(m overlay.Member) bool { return m.ID == p.ID })
+	}
+	for _, relay := range peers(t.Status, revoked) {
+		users := peers(t.Status, func(p overlay.PeerStatus) bool { return p.Relay == relay.Gateway && !revoked(p) })
+		effects = append(effects, when(len(users) > 0, fmt.Sprintf("%s is the relay to %s, which then need another one.", relay.Gateway, abbreviate(gatewayNames(users)))))
+	}
+	report := name + " is removed"
+	if len(removal.Members) == 0 {
+		effects, report = []string{"\nNo gateway has joined with these tickets. They will be cancelled."}, "the tickets of "+name+" are cancelled"
+	}
+	return change{
+		effects: effects,
+		act: func() error {
+			_, err := t.client.Remove(t.cmd.Context(), name)
+			return err
+		},
+		verify: t.revocationOf(revoked, report),
+	}, nil
+}
+
+// ticketsThatStay warns of the reusable tickets with which a removed machine can join its site again.
+func ticketsThatStay(all []overlay.TicketStatus, removal ctl.Listing) (warnings []string) {
+	for _, t := range all {
+		open := t.Uses != 0 && t.Used.IsZero() && time.Now().Before(t.Expiry)
+		cancelled := slices.ContainsFunc(removal.Tickets, func(c overlay.TicketStatus) bool { return c.ID == t.ID })
+		if open && !cancelled && slices.ContainsFunc(removal.Members, func(m overlay.Member) bool { return m.Site == t.Site }) {
+			warnings = append(warnings, fmt.Sprintf("WARNING: a machine that has the reusable ticket of site %s can join again with it. To prevent that: meshd tickets cancel %.8s", t.Site, t.ID))
+		}
+	}
+	return warnings
+}
+
+func explainRemoval(t *target, name string, err error) error {
+	remote, ok := errors.AsType[*ctl.Error](err)
+	switch {
+	case ok && remote.Status == http.StatusNotFound:
+		return cmp.Or(t.notOurs(name), cli.Hint(err, "meshd grants lists them"))
+	case ok && remote.Status == http.StatusConflict && name == t.Self.Gateway:
+		return cli.Hint(err, "meshd leave, once another gateway is an issuer")
+	case ok && remote.Status == http.StatusConflict:
+		return cli.Hint(err, "revoke the other gateways of this site by name: meshd remove GATEWAY")
+	}
+	return err
+}
+
+// revocationOf verifies that some peers are revoked, and names the gateways that cannot know it yet.
+func (t *target) revocationOf(match func(overlay.PeerStatus) bool, report string) func() (string, error) {
+	return t.shownBy(func(s ctl.Status) (string, error) {
+		if left := peers(s, func(p overlay.PeerStatus) bool { return match(p) && p.State != overlay.PeerRevoked }); len(left) > 0 {
+			return "", fmt.Errorf("not revoked: %s", abbreviate(gatewayNames(left)))
+		}
+		down := peers(s, func(p overlay.PeerStatus) bool {
+			return p.State == overlay.PeerUnreachable || p.State == overlay.PeerKnown
+		})
+		return report + when(len(down) > 0 && len(peers(s, match)) > 0,
+			"\nthese gateways do not answer, and enforce it only when they reconnect: "+abbreviate(gatewayNames(down))), nil
+	})
+}
+
+func checkRemoveOrganisation(t *target, name string) (change, error) {
+	ctx := t.cmd.Context()
+	if err := cmp.Or(t.CheckMember(), t.CheckRootKey("meshd certificate request --remove --org "+shellWord(name))); err != nil {
+		return change{}, err
+	}
+	if isRevokedOrganisation(t.Status, name) {
+		return change{unchanged: "organisation " + name + " was removed already"}, nil
+	}
+	// Writing the signing request checks the name, and changes nothing.
+	if _, err := ctl.Request.Do(ctx, t.client, overlay.PaperRequest{Organisation: overlay.Organisation{Name: name}, Remove: true}); err != nil {
+		return change{}, cli.Hint(err, "meshd organisations lists them")
+	}
+	theirs := func(p overlay.PeerStatus) bool { return p.Organisation == name }
+	gateways, report := strings.Join(gatewayNames(peers(t.Status, theirs)), ", "), name+" is removed"
+	if gateways == "" {
+		gateways, report = "NONE is known", "the name "+name+" is revoked; no known gateway was removed\nif it is mistyped: meshd organisations lists them"
+	}
+	return change{
+		effects: []string{
+			fmt.Sprintf("Organisation %q will be revoked with its gateways: %s.", name, gateways),
+			"It cannot be undone. Its address ranges can be reused; its name cannot.",
+		},
+		act: func() error {
+			_, err := ctl.RemoveOrganisation.Do(ctx, t.client, ctl.Text{Text: name})
+			return err
+		},
+		verify: t.revocationOf(theirs, report),
+	}, nil
+}
+
+func isRevokedOrganisation(s ctl.Status, name string) bool {
+	return s.RootCA != nil && slices.Contains(s.RootCA.Revoked, name)
+}

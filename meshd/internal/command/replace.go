@@ -1,0 +1,89 @@
+package command
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func newReplace() *cobra.Command {
+	var p paths
+	cmd := &cobra.Command{
+		Use: "replace GATEWAY|SITE", Short: "Print a ticket for a machine that replaces a gateway", Args: cobra.ExactArgs(1),
+		Long: `Replace prints a ticket with the name, site and prefixes of a gateway, and cancels this issuer's
+earlier unused tickets for that name. The old machine keeps forwarding until the new one runs.`,
+		RunE: func(cmd *cobra.Command, args []string) error {
+			t, err := newTarget(cmd, &p)
+			if err == nil {
+				err = replace(t, args[0])
+			}
+			return explain(err, &p)
+		},
+	}
+	p.addRun(cmd)
+	return withJSON(cmd)
+}
+
+func replace(t *target, name string) error {
+	ctx := t.cmd.Context()
+	machines, err := t.members(name)
+	if err != nil {
+		return err
+	}
+	if name, err = memberResolver(machines).gateway(name); err != nil {
+		return err
+	}
+	if name == t.Self.Gateway {
+		return cli.Hint(errors.New("an issuer cannot replace itself: the new machine would not be an issuer"), "run this on another issuer; to add one: "+addIssuerCommand(t.Status))
+	}
+	// Listed first and cancelled last, so that a refused request changes nothing.
+	earlier, err := t.client.Tickets(ctx)
+	if err != nil {
+		return err
+	}
+	m := machines[len(machines)-1]
+	ticket, err := t.client.Ticket(ctx, ctl.TicketRequest{Site: m.Site, Gateway: name, Prefixes: m.Prefixes, Relay: m.Relay})
+	if err != nil {
+		return err
+	}
+	notes := replacementEffects(t, machines)
+	for _, old := range earlier.Tickets {
+		if old.Gateway != name || !old.Used.IsZero() || time.Now().After(old.Expiry) {
+			continue
+		}
+		note := fmt.Sprintf("The earlier ticket %.8s for %s is cancelled.", old.ID, name)
+		if _, err := t.client.Cancel(ctx, old.ID); err != nil {
+			note = fmt.Sprintf("WARNING: the earlier ticket %.8[1]s for %[2]s is not cancelled: %[3]v; meshd tickets cancel %.8[1]s", old.ID, name, err)
+		}
+		notes = append(notes, note)
+	}
+	printEffects(t.cmd.ErrOrStderr(), notes)
+	return printTicket(t.cmd, ticket)
+}
+
+func replacementEffects(t *target, machines []overlay.Member) []string {
+	old := machines[0]
+	state := "does not answer now; if it returns, it forwards"
+	if isUp(t.Status, old.Gateway) {
+		state = "is up now; it forwards"
+	}
+	effects := []string{
+		fmt.Sprintf("The old %s %s and renews its certificate until the new one runs.", old.Gateway, state),
+		when(len(machines) > 1, "Another machine has joined under this name and has not run yet. Wipe it: this ticket does not revoke it."),
+		"The new machine gets its own ID and overlay address. These stay on the old one; copy what you need:",
+		"  /etc/meshd, with meshd.yaml and the keys of OpenVPN routers",
+		"  wireguard-*.key and openvpn-*.time in the state directory; without them WireGuard peers need new configurations",
+		"  its route sets (meshd routeset list --json) and its audit log (meshd events)",
+	}
+	if old.Issuer {
+		effects = append(effects, "The new gateway is not an issuer until: "+addIssuerCommand(t.Status))
+		effects = append(effects, t.issuerLosses("the old "+old.Gateway)...)
+	}
+	return effects
+}

@@ -1,0 +1,88 @@
+package command
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// gateways returns this gateway and its peers that are not revoked.
+func gateways(s ctl.Status) []overlay.PeerStatus {
+	self := overlay.PeerStatus{
+		Gateway: s.Self.Gateway, Site: s.Self.Site, ID: s.Self.ID, Organisation: s.Self.Organisation, Overlay: s.Self.Overlay,
+		Issuer: s.Self.Issuer, Ephemeral: s.Self.Ephemeral,
+	}
+	return slices.Insert(peers(s, func(p overlay.PeerStatus) bool { return p.State != overlay.PeerRevoked }), 0, self)
+}
+
+// resolver translates between the names of sites and gateways, so that a command takes either. A name that is both
+// means what the command needs. A name that is neither is passed on, for the daemon to refuse.
+type resolver struct {
+	known []overlay.PeerStatus
+	own   string // the organisation of this gateway
+}
+
+// meshResolver knows the gateways of a status.
+func meshResolver(s ctl.Status) resolver { return resolver{gateways(s), s.Self.Organisation} }
+
+// memberResolver knows the permanent members of an issuer, also those that have never run.
+func memberResolver(members []overlay.Member) (r resolver) {
+	for _, m := range members {
+		if !m.Ephemeral {
+			r.known = append(r.known, overlay.PeerStatus{Gateway: m.Gateway, Site: m.Site})
+		}
+	}
+	return r
+}
+
+// gateways returns the gateways of the site of that name, or else the name. Those of another organisation are given
+// by ID, because a gateway's name is unique only within its organisation.
+func (r resolver) gateways(name string) (names []string) {
+	for _, g := range r.known {
+		switch {
+		case g.Gateway == name:
+			return []string{name}
+		case g.Site != name:
+		case g.Organisation != r.own:
+			names = append(names, g.ID)
+		case !slices.Contains(names, g.Gateway):
+			names = append(names, g.Gateway)
+		}
+	}
+	if names == nil {
+		return []string{name}
+	}
+	return names
+}
+
+// gateway is gateways for a command that acts on exactly one.
+func (r resolver) gateway(name string) (string, error) {
+	names := r.gateways(name)
+	if len(names) > 1 {
+		return "", cli.Hint(fmt.Errorf("site %s has %d gateways", name, len(names)), "name one of them: "+abbreviate(names))
+	}
+	return names[0], nil
+}
+
+// site returns the site of the gateway of that name or ID, or else the name. A gateway of this organisation goes first.
+func (r resolver) site(name string) (string, error) {
+	var own, others []string
+	for _, g := range r.known {
+		switch {
+		case g.Site == name:
+			return name, nil
+		case g.Gateway != name && g.ID != name:
+		case g.Organisation == r.own:
+			own = []string{g.Site}
+		default:
+			others = append(others, g.Site)
+		}
+	}
+	if own == nil && len(others) > 1 {
+		return "", cli.Hint(fmt.Errorf("%d organisations have a gateway %s", len(others), name), "name its site: "+abbreviate(others))
+	}
+	return slices.Concat(own, others, []string{name})[0], nil
+}

@@ -1,0 +1,444 @@
+package command
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// watchInterval is how often --watch refreshes.
+const watchInterval = time.Second
+
+func newStatus() *cobra.Command {
+	var (
+		p     paths
+		watch bool
+	)
+	cmd := &cobra.Command{
+		Use:   "status",
+		Short: "Show this gateway, its peers and their paths",
+		Long: `Status shows this gateway, every peer with its path, attached routers, and warnings. With --watch it
+refreshes every second, and RX and TX are rates.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if watch {
+				return watchStatus(cmd, &p, wantsJSON(cmd))
+			}
+			s, err := statusWithMismatch(cmd.Context(), p.client())
+			if err != nil {
+				return explain(err, &p)
+			}
+			return printResult(cmd, s, func(w io.Writer, s ctl.Status, colour bool) { printStatus(w, s, nil, colour) })
+		},
+	}
+	withJSON(cmd).Flag("json").Usage += "; with --watch, one object per line"
+	cmd.Flags().BoolVar(&watch, "watch", false, "refresh every second until interrupted")
+	p.addRun(cmd)
+	return cmd
+}
+
+// statusWithMismatch adds a warning to the status if the daemon has another version than this program.
+func statusWithMismatch(ctx context.Context, client *ctl.Client) (ctl.Status, error) {
+	about, err := client.About(ctx)
+	if err != nil {
+		return ctl.Status{}, err
+	}
+	s, err := client.Status(ctx)
+	s.Warnings = append(s.Warnings, mismatch(about)...)
+	return s, err
+}
+
+// watchStatus prints the status every second. An interrupt is not an error.
+func watchStatus(cmd *cobra.Command, p *paths, asJSON bool) error {
+	out := cmd.OutOrStdout()
+	tick := time.NewTicker(watchInterval)
+	defer tick.Stop()
+	var before *ctl.Status
+	for {
+		s, err := statusWithMismatch(cmd.Context(), p.client())
+		switch {
+		case cmd.Context().Err() != nil:
+			return nil
+		case err != nil:
+			return explain(err, p)
+		case asJSON:
+			b, err := json.Marshal(s)
+			if err != nil {
+				return err
+			}
+			fmt.Fprintf(out, "%s\n", b)
+		default:
+			if cli.IsTerminal(out) {
+				fmt.Fprint(out, "\x1b[H\x1b[2J") // ECMA-48: to the upper left corner, erase all
+			} else if before != nil {
+				fmt.Fprintln(out)
+			}
+			printStatus(out, s, before, coloured(cmd))
+		}
+		before = &s
+		select {
+		case <-cmd.Context().Done():
+			return nil
+		case <-tick.C:
+		}
+	}
+}
+
+// printStatus prints s for people. With an earlier status, traffic is shown as
+// rates between the two.
+func printStatus(w io.Writer, s ctl.Status, before *ctl.Status, colour bool) {
+	// Names and addresses of peers are validated on receipt. Control characters are replaced here
+	// all the same.
+	field := func(name, text string) {
+		fmt.Fprintf(w, "%s%s\n", paint(fmt.Sprintf("%-11s", name), dim, colour), wrapped(strings.Repeat(" ", 11), printable(text)))
+	}
+	self := s.Self
+	up, members := countPeers(s)
+	field("mesh", fmt.Sprintf("%s (%.16s)  %d of %d other gateways up", s.Mesh.Name, s.Mesh.ID, up, members))
+	field("gateway", fmt.Sprintf("%s of site %s  up %s%s", self.Gateway, self.Site, age(s.Time, self.Started), role(self)))
+	field("overlay", fmt.Sprintf("%s  %s", self.Overlay, device(self)))
+	if self.Datapath != "" {
+		field("data path", fmt.Sprintf("%s: %s", self.Datapath, self.DatapathWhy))
+	}
+	if line := queueLine(s.Status); line != "" {
+		field("queue", line)
+	}
+	if len(self.OffloadsOff) > 0 {
+		field("offloads", "off: "+strings.Join(self.OffloadsOff, ", "))
+	}
+	if line := packetDrops(s.Counters); line != "" {
+		field("dropped", line)
+	}
+	field("announces", routeList(self.Routes))
+	for _, m := range self.Map {
+		field("maps", fmt.Sprintf("%v as %v", m.LAN, m.Mesh))
+	}
+	if len(s.RouteSets) > 0 {
+		words := make([]string, len(s.RouteSets))
+		for i, set := range s.RouteSets {
+			words[i] = set.Name + " (" + contents(set.Set) + ")"
+		}
+		field("route sets", strings.Join(words, ", "))
+	}
+	field("reached", fmt.Sprintf("udp port %d at %s", self.Port, endpointList(self.Endpoints)))
+	if kind := natWords[self.NAT]; kind != "" {
+		field("behind", kind)
+	}
+	if m := self.PortMapping; m != nil {
+		field("forwarded", forwarded(s.Time, *m))
+	}
+	if line := meteredLine(s.Status); line != "" {
+		field("metered", line)
+	}
+	if len(self.Relaying) > 0 {
+		field("relays", relaying(self.Relaying))
+	}
+	if self.Excluded == "" {
+		field("certified", fmt.Sprintf("until %s (%s)", self.NotAfter.Local().Format(cli.TimeLayout), remaining(s.Time, self.NotAfter)))
+	} else {
+		field("certified", "no: this gateway was "+string(self.Excluded))
+	}
+	if line := postQuantum(s.Peers); line != "" {
+		field("secrecy", line)
+	}
+	if self.Organisation != "" {
+		field("belongs to", self.Organisation)
+	}
+	if len(self.Issuers) > 0 && self.Excluded == "" {
+		field("issuers", issuers(s))
+	}
+	if len(s.Peers) > 0 {
+		fmt.Fprintln(w)
+		t := peerTable(s, before)
+		t.print(w, colour)
+		printPathReasons(w, s.Peers)
+	}
+	if len(s.Attachments) > 0 {
+		fmt.Fprintln(w)
+		t := attachmentTable(s, before)
+		t.print(w, colour)
+	}
+	printLines(w, slices.Concat(s.Warnings, doctor.Causes(doctor.OfStatus(s))), colour)
+	if next := nextStep(s); next != "" {
+		fmt.Fprintf(w, "\n%s %s\n", paint("next:", bold, colour), wrapped("next: ", next))
+	}
+}
+
+// meteredLine names the gateways with a metered uplink; "" if there are none.
+func meteredLine(s overlay.Status) string {
+	var names []string
+	if s.Self.Metered {
+		names = append(names, "this gateway")
+	}
+	for _, p := range s.Peers {
+		if p.Metered {
+			names = append(names, p.Gateway)
+		}
+	}
+	line := strings.Join(names, ", ")
+	if older := s.Self.MeteredIgnoredBy; len(older) > 0 {
+		line += "; upgrade " + strings.Join(older, ", ") + ": older releases ignore the setting"
+	}
+	return line
+}
+
+// countPeers says how many other gateways answer, and how many should.
+func countPeers(s ctl.Status) (up, members int) {
+	for _, peer := range s.Peers {
+		if peer.State == overlay.PeerUp {
+			up++
+		}
+		if peer.State != overlay.PeerRevoked {
+			members++
+		}
+	}
+	return up, members
+}
+
+// natWords say what a NAT means.
+var natWords = map[overlay.NATKind]string{
+	overlay.NATUnknown:   "a NAT",
+	overlay.NATCone:      "a NAT that uses one public port for all peers",
+	overlay.NATSymmetric: "a symmetric NAT: most sites behind NATs are reached through a relay",
+}
+
+func role(self overlay.SelfStatus) string {
+	if self.Issuer && self.Excluded == "" {
+		return "  makes tickets"
+	}
+	return ""
+}
+
+func device(self overlay.SelfStatus) string {
+	if self.Interface == "" {
+		return fmt.Sprintf("mtu %d", self.MTU)
+	}
+	return fmt.Sprintf("on %s  mtu %d", self.Interface, self.MTU)
+}
+
+func routeList(routes []overlay.Route) string {
+	if len(routes) == 0 {
+		return "nothing"
+	}
+	words := make([]string, len(routes))
+	for i, r := range routes {
+		words[i] = r.Prefix.String()
+		if r.Priority != 0 {
+			words[i] += fmt.Sprintf(" (priority %d)", r.Priority)
+		}
+	}
+	return strings.Join(words, ", ")
+}
+
+func endpointList(endpoints []netip.AddrPort) string {
+	if len(endpoints) == 0 {
+		return "no known address"
+	}
+	words := make([]string, len(endpoints))
+	for i, e := range endpoints {
+		words[i] = e.String()
+	}
+	return strings.Join(words, ", ")
+}
+
+// forwarded says whether the router forwards the port.
+func forwarded(now time.Time, m overlay.PortMappingStatus) string {
+	switch {
+	case !m.External.IsValid():
+		return "no: " + cmp.Or(m.Why, "the router is being asked")
+	case m.Why != "":
+		return fmt.Sprintf("from %s (%s), but not renewed: %s", m.External, m.Method, m.Why)
+	case m.Until.IsZero():
+		return fmt.Sprintf("from %s by router %s (%s)", m.External, m.Router, m.Method)
+	}
+	return fmt.Sprintf("from %s by router %s (%s), %s", m.External, m.Router, m.Method, remaining(now, m.Until))
+}
+
+// mostRelayed is how many pairs the status names.
+const mostRelayed = 5
+
+// relaying lists the pairs that this gateway relays for, the busiest first.
+func relaying(pairs []overlay.RelayStatus) string {
+	pairs = slices.Clone(pairs)
+	slices.SortStableFunc(pairs, func(a, b overlay.RelayStatus) int { return cmp.Compare(b.Bytes, a.Bytes) })
+	var words []string
+	for _, p := range pairs[:min(len(pairs), mostRelayed)] {
+		words = append(words, fmt.Sprintf("%s for %s to %s", size(p.Bytes), p.From, p.To))
+	}
+	if more := len(pairs) - len(words); more > 0 {
+		words = append(words, fmt.Sprintf("and %d more", more))
+	}
+	return strings.Join(words, ", ")
+}
+
+// remaining says how long until t.
+func remaining(now, t time.Time) string {
+	if !t.After(now) {
+		return "over"
+	}
+	return age(t, now) + " left"
+}
+
+// peerTable has a line for every other gateway.
+func peerTable(s ctl.Status, before *ctl.Status) *table {
+	t := &table{fits: true}
+	rx, tx := ">RX", ">TX"
+	if before != nil {
+		rx, tx = ">RX/s", ">TX/s"
+	}
+	t.head("SITE", "GATEWAY", "STATE", ">AGE", ">RTT", ">LOSS", ">MTU", rx, tx, "PATH")
+	losses := slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp && p.Loss > 0 })
+	for _, p := range s.Peers {
+		rtt, loss, mtu := text(""), text(""), text("")
+		if p.MTU > 0 && p.MTU < s.Self.MTU {
+			mtu = text(strconv.Itoa(p.MTU))
+		}
+		if p.State == overlay.PeerUp {
+			rtt = text(milliseconds(p.RTT) + "ms")
+		}
+		if p.State == overlay.PeerUp && losses {
+			loss = lossCell(p.Loss)
+		}
+		received, sent := traffic(p, s, before)
+		t.add(text(p.Site), text(p.Gateway), stateCell(p), text(age(s.Time, p.Since)), rtt, loss, mtu,
+			text(short(received)), text(short(sent)), text(pathOf(p)))
+	}
+	return t
+}
+
+// short is a size without the space before its unit, for tables.
+func short(size string) string { return strings.ReplaceAll(size, " ", "") }
+
+func stateCell(p overlay.PeerStatus) cell {
+	switch p.State {
+	case overlay.PeerUp:
+		return styled(string(p.State), good)
+	case overlay.PeerKnown, overlay.PeerLeft:
+		return styled(string(p.State), poor)
+	default:
+		return styled(string(p.State), bad)
+	}
+}
+
+// printPathReasons says why a path is not simply the best one that answers. A blocked path has a warning.
+func printPathReasons(w io.Writer, peers []overlay.PeerStatus) {
+	for _, reason := range []struct {
+		is   overlay.PathReason
+		text string
+	}{
+		{overlay.PathPinned, "pinned by the configuration"},
+		{overlay.PathLoss, "chosen for less packet loss"},
+		{overlay.PathLatency, "chosen for lower latency"},
+	} {
+		var names []string
+		for _, p := range peers {
+			if p.PathReason == reason.is {
+				names = append(names, p.Gateway)
+			}
+		}
+		if len(names) > 0 {
+			fmt.Fprintf(w, "path %s\n", wrapped("path ", printable(reason.text+": "+strings.Join(names, ", "))))
+		}
+	}
+}
+
+func pathOf(p overlay.PeerStatus) string {
+	switch {
+	case p.Relay != "":
+		return "through " + p.Relay
+	case !p.Path.IsValid():
+		return ""
+	case p.Relayed:
+		return p.Path.String() + " relayed"
+	case p.TLS:
+		return p.Path.String() + " over TLS"
+	default:
+		return p.Path.String()
+	}
+}
+
+func lossCell(loss float64) cell {
+	shown := strconv.FormatFloat(100*loss, 'f', 0, 64) + "%"
+	switch {
+	case loss >= 0.1:
+		return styled(shown, bad)
+	case loss > 0:
+		return styled(shown, poor)
+	}
+	return text(shown)
+}
+
+// traffic returns the byte counts of p since its start, or its rates since before.
+func traffic(p overlay.PeerStatus, s ctl.Status, before *ctl.Status) (received, sent string) {
+	if before == nil {
+		return size(p.RxBytes), size(p.TxBytes)
+	}
+	i := slices.IndexFunc(before.Peers, func(old overlay.PeerStatus) bool { return old.ID == p.ID })
+	seconds := s.Time.Sub(before.Time).Seconds()
+	if i < 0 || seconds <= 0 {
+		return "", ""
+	}
+	old := before.Peers[i]
+	return rate(old.RxBytes, p.RxBytes, seconds), rate(old.TxBytes, p.TxBytes, seconds)
+}
+
+func rate(before, now uint64, seconds float64) string {
+	if now < before { // the counters were reset
+		before = 0
+	}
+	return size(uint64(float64(now-before) / seconds))
+}
+
+// nextStep says what to do about a gateway that is no member, or misses peers.
+func nextStep(s ctl.Status) string {
+	switch up, _ := countPeers(s); {
+	case s.Self.Excluded != "":
+		return s.Decommission()
+	case len(doctor.Missing(s)) == 0:
+		return ""
+	case !slices.ContainsFunc(doctor.Missing(s), func(p overlay.PeerStatus) bool { return p.PathReason != overlay.PathPinned }):
+		return "change or remove the rule under \"paths:\" in the configuration and run meshd reload; if that does not help, check that meshd runs at that site"
+	case up > 0:
+		return "meshd matrix shows whether other gateways reach the missing one. If they do, UDP is blocked between it and this gateway; if none does, check that meshd runs at that site"
+	}
+	return fmt.Sprintf("check that no firewall here blocks UDP port %d, then that meshd runs at the other sites", s.Self.Port)
+}
+
+// postQuantum says which sessions have a post-quantum key; "" if there are no sessions.
+func postQuantum(peers []overlay.PeerStatus) string {
+	var with, without []string
+	for _, p := range peers {
+		switch {
+		case p.State != overlay.PeerUp || p.LastHandshake.IsZero():
+		case p.PostQuantum:
+			with = append(with, p.Gateway)
+		default:
+			without = append(without, p.Gateway)
+		}
+	}
+	switch {
+	case len(with)+len(without) == 0:
+		return ""
+	case len(without) == 0:
+		return "post-quantum in every session"
+	case len(with) == 0:
+		return "post-quantum in no session yet"
+	case len(with) < len(without):
+		return "post-quantum only with " + strings.Join(with, ", ")
+	}
+	return "post-quantum, but not with " + strings.Join(without, ", ")
+}

@@ -1,0 +1,49 @@
+package command
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// mostShaped is how many peers the status names with their automatic rate.
+const mostShaped = 5
+
+// queueLine describes shaping and the send queues; empty if the data path has none.
+func queueLine(s overlay.Status) string {
+	q := s.Self.Queue
+	if q == nil {
+		return ""
+	}
+	line := fmt.Sprintf("%s; delay %v, %d dropped, %d ECN-marked", shapingText(s), q.Delay.Round(100*time.Microsecond), q.Drops, q.Marks)
+	if s.Self.Shaping != "" && len(s.Self.Relaying) > 0 {
+		line += "; relayed traffic is not shaped"
+	}
+	return line
+}
+
+func shapingText(s overlay.Status) string {
+	switch s.Self.Shaping {
+	case "":
+		return "no shaping"
+	case "auto":
+	default:
+		return "shaped to " + s.Self.Shaping
+	}
+	var rates []string
+	for _, p := range s.Peers {
+		if p.Queue != nil && p.Queue.Rate > 0 {
+			rates = append(rates, fmt.Sprintf("%.1fmbit to %s", float64(p.Queue.Rate)/1e6, p.Gateway))
+		}
+	}
+	if len(rates) == 0 {
+		return "shaping auto, no limit needed now"
+	}
+	if more := len(rates) - mostShaped; more > 0 {
+		rates = slices.Concat(rates[:mostShaped], []string{fmt.Sprintf("%d more", more)})
+	}
+	return "shaping auto: " + strings.Join(rates, ", ")
+}

@@ -1,0 +1,34 @@
+package command
+
+import (
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func TestQueueForPeople(t *testing.T) {
+	const figures = "; delay 4.3ms, 12 dropped, 3 ECN-marked"
+	queue := &overlay.QueueStatus{Delay: 4321 * time.Microsecond, Drops: 12, Marks: 3}
+	peers := []overlay.PeerStatus{{Gateway: "gw-a"}, {Gateway: "gw-b", Queue: &overlay.QueueStatus{Rate: 47_520_000}}}
+	for want, s := range map[string]overlay.Status{
+		"":                     {},
+		"no shaping" + figures: {Self: overlay.SelfStatus{Queue: queue}},
+		"shaping auto, no limit needed now" + figures: {Self: overlay.SelfStatus{Queue: queue, Shaping: "auto"}},
+		"shaping auto: 47.5mbit to gw-b" + figures:    {Self: overlay.SelfStatus{Queue: queue, Shaping: "auto"}, Peers: peers},
+		"shaped to 47mbit" + figures + "; relayed traffic is not shaped": {
+			Self: overlay.SelfStatus{Queue: queue, Shaping: "47mbit", Relaying: make([]overlay.RelayStatus, 1)},
+		},
+	} {
+		if got := queueLine(s); got != want {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
+func TestCountStaysOnTheLineOfItsCounter(t *testing.T) {
+	got := wrapped("dropped    ", "5 datapath.congestion_mark, 2 datapath.handshake_invalid, 3 queue.no_route")
+	if want := "5 datapath.congestion_mark, 2 datapath.handshake_invalid,\n           3 queue.no_route"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}

@@ -1,0 +1,194 @@
+package command
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func newTicket() *cobra.Command {
+	var (
+		p                   paths
+		req                 ctl.TicketRequest
+		prefixes, endpoints []string
+	)
+	cmd := &cobra.Command{
+		Use:   "ticket --site SITE --prefix CIDR... | ticket --site SITE --pool CIDR | ticket --gateway NAME|SITE --prefix CIDR...",
+		Short: "Issue a join ticket for a new gateway, or grant a member more prefixes",
+		Long: `Ticket prints a single-use join token for one gateway, valid for exactly this site and these
+prefixes. Keep it secret until it is used. Run this on an issuer.
+
+With --uses, one ticket serves a Deployment, an autoscaling group or a CI matrix. Its gateways are
+named SITE-1, SITE-2 and so on. With --pool, each is granted one address of the pool. With
+--ephemeral, each has a certificate of ten minutes, renews it while it runs, and disappears from
+the mesh when it stops.
+
+The running daemon issues the ticket. If none runs, it is issued from the state directory and needs
+the addresses at which this gateway will be reachable: "endpoints" in the configuration, or
+--endpoint.
+
+With the name of an existing member, --site and --gateway give a ticket that replaces that member.
+Without --site, --gateway and --prefix do the same as meshd grants add, for one gateway; a site
+stands for its only gateway.
+
+"meshd ticket list" and "meshd ticket cancel" are other spellings of the commands of meshd tickets.`,
+		Example: `  meshd ticket --site 20 --prefix 192.168.20.0/24 --ttl 2h
+  meshd ticket --site ci --uses unlimited --ephemeral --pool 10.200.0.0/24 --ttl 90d
+  meshd ticket --org kyoto-u --site-prefix kyoto- --prefix 10.20.0.0/16`,
+		Args: cobra.NoArgs,
+		PreRun: func(cmd *cobra.Command, _ []string) {
+			if !req.Pool.IsValid() && !req.Ephemeral {
+				require(cmd, "prefix")
+			}
+		},
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			var err error
+			if req.Prefixes, err = parsePrefixes(prefixes); err != nil {
+				return cli.Hint(err, "meshd ticket --help")
+			}
+			if cmd.Flags().Changed("org") && (req.Site == "" || req.SitePrefix == "") {
+				return cli.Usage(errors.New("--org and --site-prefix must not be empty"))
+			}
+			if req.Site == "" {
+				return widen(cmd, &p, ctl.GrantRequest{Gateway: req.Gateway, Prefixes: req.Prefixes})
+			}
+			if req.TTL <= 0 {
+				return cli.Usage(fmt.Errorf("--ttl %v: want a time to live above zero, such as 24h", req.TTL))
+			}
+			seeds, names, err := parseEndpoints(endpoints)
+			if err != nil {
+				return cli.Hint(err, "meshd ticket --help")
+			}
+			found, err := lookUp(cmd.Context(), names)
+			if err != nil {
+				return err
+			}
+			seeds = append(seeds, found...)
+			t, err := makeTicket(cmd.Context(), &p, req, seeds)
+			if err != nil {
+				return explain(err, &p)
+			}
+			err = printTicket(cmd, t)
+			if req.SitePrefix == "" {
+				printTicketNotes(cmd.ErrOrStderr(), t)
+			}
+			return err
+		},
+	}
+	flags := cmd.Flags()
+	flags.StringVar(&req.Site, "site", "", "name of the new gateway's `SITE`")
+	flags.StringArrayVar(&prefixes, "prefix", nil, "`CIDR` of a LAN of that site; may be repeated")
+	flags.StringVar(&req.Gateway, "gateway", "", "`NAME` of the new gateway (default gw-SITE, gw-SITE-2, …), or of a member; with --uses, how the names begin")
+	flags.DurationVar(&req.TTL, "ttl", overlay.DefaultTicketTTL, "how long gateways can join with the ticket, such as 2h or 90d")
+	flags.Var((*usesFlag)(&req.Uses), "uses", "let `N` gateways join in all, or \"unlimited\" (default 1)")
+	flags.BoolVar(&req.Ephemeral, "ephemeral", false, "make members that disappear when they stop")
+	flags.Var((*poolFlag)(&req.Pool), "pool", "grant each gateway one address of this `CIDR`, in place of --prefix")
+	flags.BoolVar(&req.Relay, "relay", false, "allow the new gateway to relay between gateways without a direct path; it needs a public address")
+	flags.StringVar(&req.For, "for", "", "bind the ticket to an identity `KEY`, which meshd key prints on the new gateway")
+	flags.StringArrayVar(&endpoints, "endpoint", nil, "`ADDRESS:PORT` or NAME:PORT of this gateway, if no daemon runs; may be repeated")
+	p.addState(cmd)
+	p.addRun(cmd)
+	flags.StringVar(&req.Site, "org", "", "`NAME` of a new organisation, which gets the prefixes as its address range and its own issuer")
+	flags.StringVar(&req.SitePrefix, "site-prefix", "", sitePrefixHelp)
+	cmd.MarkFlagsOneRequired("site", "gateway", "org")
+	cmd.MarkFlagsRequiredTogether("org", "site-prefix")
+	for _, other := range []string{"site", "gateway", "uses", "ephemeral", "pool"} {
+		cmd.MarkFlagsMutuallyExclusive("org", other)
+	}
+	cmd.MarkFlagsMutuallyExclusive("pool", "prefix")
+	for _, spelling := range []*cobra.Command{newTicketList("list"), newTicketCancel()} {
+		spelling.Hidden = true
+		cmd.AddCommand(spelling)
+	}
+	return withJSON(cmd)
+}
+
+// makeTicket asks the daemon, or works on the state itself if no daemon has it.
+func makeTicket(ctx context.Context, p *paths, req ctl.TicketRequest, seeds []netip.AddrPort) (ctl.Ticket, error) {
+	client, err := p.daemon(ctx)
+	if err != nil {
+		return ctl.Ticket{}, err
+	}
+	if client != nil {
+		if len(seeds) > 0 {
+			return ctl.Ticket{}, cli.Hint(
+				errors.New("--endpoint is only for tickets issued while no daemon runs; the running daemon knows its addresses"),
+				"\"endpoints:\" in the configuration adds an address that the daemon cannot know",
+			)
+		}
+		return client.Ticket(ctx, req)
+	}
+	c, err := p.load()
+	if err != nil {
+		return ctl.Ticket{}, err
+	}
+	// Report a missing mesh first: starting a daemon or giving an address would not help.
+	if _, err := os.Stat(filepath.Join(c.State, "certificate")); errors.Is(err, fs.ErrNotExist) {
+		return ctl.Ticket{}, fmt.Errorf("%s: %w", c.State, overlay.ErrNoState)
+	}
+	return offlineTicket(ctx, c, req, seeds)
+}
+
+// widen adds prefixes to the grant of a member and prints the result.
+func widen(cmd *cobra.Command, p *paths, req ctl.GrantRequest) error {
+	for _, name := range []string{"ttl", "relay", "for", "endpoint", "uses", "ephemeral", "pool"} {
+		if cmd.Flags().Changed(name) {
+			return cli.Hint(cli.Usage(fmt.Errorf("--%s applies only to tickets, which need --site", name)), "meshd ticket --help")
+		}
+	}
+	names, err := membersNamed(cmd.Context(), p, req.Gateway)
+	if err != nil {
+		return explain(err, p)
+	}
+	if len(names) > 1 { // the output is one grant
+		return cli.Hint(fmt.Errorf("site %s has %d gateways", req.Gateway, len(names)),
+			"name one of them: "+abbreviate(names)+"; or extend all: meshd grants add "+req.Gateway+" CIDR")
+	}
+	req.Gateway = names[0]
+	g, err := makeGrant(cmd.Context(), p, req)
+	if errors.Is(err, overlay.ErrUnknownGateway) || isUnknown(err) {
+		return cli.Hint(err, "meshd status lists gateways; a ticket for a new one needs --site SITE")
+	}
+	if err != nil {
+		return explain(err, p)
+	}
+	return printResult(cmd, g, func(w io.Writer, g ctl.Grant, _ bool) { printGrant(w, g) })
+}
+
+// offlineTicket makes a ticket from the state directory.
+func offlineTicket(ctx context.Context, c *conf.Config, req ctl.TicketRequest, seeds []netip.AddrPort) (ctl.Ticket, error) {
+	if len(seeds) == 0 {
+		found, err := lookUp(ctx, c.EndpointNames)
+		if err != nil {
+			return ctl.Ticket{}, err
+		}
+		seeds = slices.Concat(c.Endpoints, found)
+	}
+	if len(seeds) == 0 {
+		return ctl.Ticket{}, cli.Hint(
+			errors.New("the addresses of this gateway are unknown because no daemon runs"),
+			"start it (meshd run), or give the address at which it will be reachable: --endpoint ADDRESS:PORT",
+		)
+	}
+	t, err := overlay.NewTicket(overlay.OpenDir(c.State), req.Overlay(), seeds)
+	if errors.Is(err, overlay.ErrStateInUse) {
+		return ctl.Ticket{}, cli.Hint(err, "give the run directory of the daemon that uses this state: --run DIR")
+	}
+	if err != nil {
+		return ctl.Ticket{}, err
+	}
+	return ctl.TicketOf(t), nil
+}

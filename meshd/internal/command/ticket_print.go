@@ -1,0 +1,90 @@
+package command
+
+import (
+	"fmt"
+	"io"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// printTicket prints only the secret on standard output, and its description on standard
+// error.
+func printTicket(cmd *cobra.Command, t ctl.Ticket) error {
+	if err := printResult(cmd, t, func(w io.Writer, t ctl.Ticket, _ bool) { fmt.Fprintln(w, t.Text) }); err != nil {
+		return err
+	}
+	w := cmd.ErrOrStderr()
+	start := " && meshd run"
+	if !cmd.Flags().Changed("run") && usesSystemd(os.DirFS("/")) { // the other machine is probably set up like this one
+		start = " && " + enableUnit
+	}
+	who, next := ticketHolders(t.Gateway, t.Site, t.Uses, t.Ephemeral), "on the other gateway: meshd join TICKET"+start
+	if prefix, _ := cmd.Flags().GetString("site-prefix"); prefix != "" {
+		who, next = "organisation "+t.Site, "on its first gateway: meshd join TICKET --site "+prefix+"NAME --prefix CIDR"+start
+	}
+	uses := "one use"
+	if t.Uses != 0 {
+		uses, next = usesText(t.Uses)+" uses", "on each of them: meshd join TICKET"+start
+	}
+	fmt.Fprintf(w, "ticket for %s with %s, good until %s, for %s\n", who, ticketGrant(t.Prefixes, t.Pooled), t.Expiry.Local().Format(cli.TimeLayout), uses)
+	if t.ID != "" { // a daemon of 0.2.0 sends none
+		fmt.Fprintf(w, "its ID is %.8s; to cancel it: meshd tickets cancel %.8s\n", t.ID, t.ID)
+	}
+	fmt.Fprintln(w, "next,", next)
+	return nil
+}
+
+// ticketHolders names the gateways that join with a ticket.
+func ticketHolders(gateway, site string, uses int, ephemeral bool) string {
+	who := "gateway " + gateway
+	if uses != 0 {
+		who = fmt.Sprintf("gateways %s-1, %s-2, …", gateway, gateway)
+	}
+	if ephemeral {
+		who = "ephemeral " + who
+	}
+	return who + " of site " + site
+}
+
+func ticketGrant(prefixes []netip.Prefix, pooled bool) string {
+	switch {
+	case pooled:
+		return "one address of " + joinPrefixes(prefixes)
+	case len(prefixes) == 0:
+		return "no prefix"
+	}
+	return joinPrefixes(prefixes)
+}
+
+func usesText(uses int) string {
+	if uses == overlay.UnlimitedUses {
+		return "unlimited"
+	}
+	return fmt.Sprint(uses)
+}
+
+// printTicketNotes says what the use of a ticket does that the operator may not expect.
+func printTicketNotes(w io.Writer, t ctl.Ticket) {
+	var site []string
+	for _, m := range t.Existing {
+		site = append(site, m.Gateway)
+	}
+	if i := slices.Index(site, t.Gateway); i >= 0 && t.Uses == 0 {
+		fmt.Fprintf(w, "warning: %s is a member of site %s; the machine that joins with this ticket replaces it, and the old one is out of the mesh\n", t.Gateway, t.Existing[i].Site)
+		fmt.Fprintf(w, "to grant %s a further prefix instead, cancel the ticket and run: meshd grants add %s CIDR\n", t.Gateway, t.Gateway)
+	} else if len(site) > 0 && !t.Pooled {
+		fmt.Fprintf(w, "note: site %s exists, with %s; gateways of one site share a LAN, and do not route to each other's prefixes\n", t.Site, strings.Join(site, ", "))
+	}
+	if !slices.ContainsFunc(t.Prefixes, func(p netip.Prefix) bool { return p.Addr().Is4() }) {
+		fmt.Fprintln(w, "note: without an IPv4 grant, a program that joins with this ticket has no IPv4 address in the mesh and will not reach IPv4 hosts")
+		fmt.Fprintln(w, "to grant it one address, make the ticket with an unused one, such as --prefix 10.200.0.1/32, or with an IPv4 pool, such as --pool 10.200.0.0/24")
+	}
+}

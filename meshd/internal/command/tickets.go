@@ -1,0 +1,144 @@
+package command
+
+import (
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+func newTickets() *cobra.Command {
+	cmd := newTicketList("tickets")
+	cmd.AddCommand(newTicketCancel())
+	return cmd
+}
+
+func newTicketList(name string) *cobra.Command {
+	cmd := newListing("tickets", "List the tickets, or cancel one", (*ctl.Client).Tickets)
+	cmd.Use = name
+	return cmd
+}
+
+func newTicketCancel() *cobra.Command {
+	var p paths
+	cancel := &cobra.Command{
+		Use:   "cancel ID|GATEWAY|SITE|-",
+		Short: "Cancel a ticket",
+		Long: `Cancel invalidates a ticket. Name it by its ID or a unique start of that, by the gateway or site
+that it is for, or with "-" by the ticket itself on standard input. Run this on an issuer.
+
+Permanent members that have joined with a reusable ticket stay. The members of an ephemeral ticket
+are revoked with it, and stop.`,
+		Example: `  meshd tickets cancel 3fa8
+  meshd tickets cancel gw-20
+  meshd tickets cancel - < ticket.txt`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			id, err := ticketID(cmd, &p, args[0])
+			if err != nil {
+				return err
+			}
+			h, err := p.client().Cancel(cmd.Context(), id)
+			if err != nil {
+				return explainIssuer(err, &p, whereTicketsAre(cmd, &p), "if the wrong machine used it: meshd remove GATEWAY")
+			}
+			return printResult(cmd, h, func(w io.Writer, h ctl.Listing, _ bool) {
+				for _, t := range h.Tickets {
+					printCancelled(w, t)
+				}
+			})
+		},
+	}
+	p.addRun(cancel)
+	return withJSON(cancel)
+}
+
+// whereTicketsAre is the hint for an unknown ticket. An issuer lists, and finds by name, only those that it made.
+func whereTicketsAre(cmd *cobra.Command, p *paths) string {
+	const hint = "meshd tickets lists them"
+	if t, err := newTarget(cmd, p); err == nil && len(t.otherIssuers()) > 0 {
+		return hint + "; if another issuer made it, give its ID, or run this there: " + abbreviate(t.otherIssuers())
+	}
+	return hint
+}
+
+// ticketID returns the ID, or the start of one, that the argument of cancel means. A name goes before an ID.
+func ticketID(cmd *cobra.Command, p *paths, arg string) (string, error) {
+	if arg == "-" {
+		t, err := readTicket(cmd)
+		if err != nil {
+			return "", err
+		}
+		return t.ID(), nil
+	}
+	if len(arg) > maxTicketArgument { // so that no error repeats the secret
+		t, err := parseTicket(arg)
+		if err != nil {
+			return "", err
+		}
+		return t.ID(), nil
+	}
+	h, err := p.client().Tickets(cmd.Context())
+	if err != nil {
+		return "", explain(err, p)
+	}
+	var named resolver
+	for _, t := range h.Tickets {
+		named.known = append(named.known, overlay.PeerStatus{Gateway: t.Gateway, Site: t.Site})
+	}
+	names := named.gateways(arg)
+	var ids []string
+	for _, t := range h.Tickets {
+		if slices.Contains(names, t.Gateway) && (t.Gateway == arg || t.Site == arg) && (t.Used.IsZero() || t.Members > 0 && t.Ephemeral) {
+			ids = append(ids, t.ID)
+		}
+	}
+	switch {
+	case len(ids) > 1:
+		return "", cli.Hint(fmt.Errorf("%d tickets are for %s: %s", len(ids), arg, strings.Join(ids, ", ")), "name one by its ID; meshd tickets lists them")
+	case len(ids) == 1:
+		return ids[0], nil
+	}
+	if i := slices.IndexFunc(h.Tickets, func(t overlay.TicketStatus) bool { return t.Gateway == arg || t.Site == arg && !t.Used.IsZero() }); i >= 0 {
+		return h.Tickets[i].ID, nil // the issuer says that it was used
+	}
+	return arg, nil
+}
+
+// maxTicketArgument is the length of the longest name; an ID is shorter.
+const maxTicketArgument = 63
+
+func printCancelled(w io.Writer, t overlay.TicketStatus) {
+	fmt.Fprintf(w, "the ticket for %s is void\n", ticketHolders(t.Gateway, t.Site, t.Uses, t.Ephemeral))
+	switch {
+	case t.Ephemeral && t.Members > 0:
+		fmt.Fprintf(w, "its members (%d) are revoked, and stop\n", t.Members)
+	case !t.Ephemeral && t.Joins > 0:
+		fmt.Fprintf(w, "the gateways that joined with it (%d) stay members; meshd grants lists them, meshd remove GATEWAY revokes one\n", t.Joins)
+	}
+}
+
+// ticketState is the column STATE of a listing.
+func ticketState(t overlay.TicketStatus, now time.Time) string {
+	at := func(t time.Time) string { return t.Local().Format(cli.TimeLayout) }
+	state := "open until " + at(t.Expiry)
+	if !t.Used.IsZero() {
+		state = "used " + at(t.Used)
+	} else if now.After(t.Expiry) {
+		state = "ended " + at(t.Expiry)
+	}
+	if t.Uses != 0 {
+		state += fmt.Sprintf(", %d of %s uses", t.Joins, usesText(t.Uses))
+	}
+	if t.Ephemeral {
+		state += fmt.Sprintf(", ephemeral, %d running", t.Members)
+	}
+	return state
+}

@@ -1,0 +1,111 @@
+package command
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/plaintext"
+	"github.com/planetmesh/planetmesh/meshd/internal/vyos"
+)
+
+// importRouter writes a configuration out of a router's.
+func (v *vyosCommand) importRouter(cmd *cobra.Command) error {
+	text, err := v.readRouter(cmd)
+	if err != nil {
+		return err
+	}
+	o := vyos.ImportOptions{Version: v.release, Router: v.router, Prefixes: v.prefixes, Now: time.Now(), File: v.importFile}
+	if len(v.interfaces) > 0 {
+		o.Interface = v.interfaces[0]
+	}
+	im, err := vyos.Import(text, o)
+	notes := cmd.ErrOrStderr()
+	v.printWarnings(notes, im)
+	v.printPassed(notes, im)
+	switch {
+	case errors.Is(err, vyos.ErrNoCommands):
+		return cli.Hint(fmt.Errorf("%s: %w", v.importFile, err), "on the router: show configuration commands; or a copy of /config/config.boot, or the .ovpn file of another router")
+	case err != nil:
+		return cli.Hint(fmt.Errorf("%s: %w", v.importFile, err), "see the warnings; the relevant part of a router's configuration is \"interfaces openvpn\"")
+	}
+	if v.output == "" {
+		fmt.Fprintf(cmd.OutOrStdout(), "%s", im.Config)
+		for _, f := range im.Files {
+			fmt.Fprintf(notes, "note: %v is in the router's configuration; -o FILE writes it beside FILE\n", f)
+		}
+	} else if err := v.writeImported(notes, im); err != nil {
+		return err
+	}
+	for _, m := range im.Missing {
+		fmt.Fprintf(notes, "note: %s is needed beside the configuration (mode 0600): %s\n", m.Name, oneLine(m.From))
+	}
+	return nil
+}
+
+func (v *vyosCommand) readRouter(cmd *cobra.Command) (string, error) {
+	text, err := readInput(cmd, v.importFile, vyos.MaxSize)
+	if _, large := errors.AsType[*plaintext.SizeError](err); large {
+		return "", cli.Hint(fmt.Errorf("read the router's configuration: %w", err),
+			"remove the unrelated sections: grep -vE '^set (firewall|nat|policy) ' FILE > SMALLER")
+	}
+	if err != nil {
+		return "", fmt.Errorf("read the router's configuration: %w", err)
+	}
+	return string(text), nil
+}
+
+func (v *vyosCommand) printWarnings(w io.Writer, im *vyos.Imported) {
+	for _, warning := range im.Warnings {
+		place := v.importFile
+		if warning.Line > 0 {
+			place = fmt.Sprintf("%s:%d", place, warning.Line)
+		}
+		fmt.Fprintf(w, "warning: %s: %s", place, oneLine(warning.Text))
+		if warning.Fix != "" {
+			fmt.Fprintf(w, " (%s)", oneLine(warning.Fix))
+		}
+		fmt.Fprintln(w)
+	}
+}
+
+// printPassed lists in one line the settings that were understood and need no counterpart in
+// the configuration.
+func (v *vyosCommand) printPassed(w io.Writer, im *vyos.Imported) {
+	var order []string
+	lines := make(map[string][]string)
+	for _, p := range im.Passed {
+		if lines[p.What] == nil {
+			order = append(order, p.What)
+		}
+		lines[p.What] = append(lines[p.What], strconv.Itoa(p.Line))
+	}
+	for i, what := range order {
+		all := lines[what]
+		if len(all) > 5 {
+			all = append(all[:4:4], fmt.Sprintf("%d more", len(all)-4))
+		}
+		order[i] = fmt.Sprintf("%s (%s)", what, strings.Join(all, ", "))
+	}
+	if len(order) > 0 {
+		fmt.Fprintf(w, "note: %s: these change nothing at the gateway's end (lines): %s\n", v.importFile, oneLine(strings.Join(order, ", ")))
+	}
+}
+
+// oneLine replaces control characters.
+func oneLine(s string) string { return text(s).text }
+
+// writeImported writes all files or none. It overwrites nothing.
+func (v *vyosCommand) writeImported(notes io.Writer, im *vyos.Imported) error {
+	var keys []newFile
+	for _, f := range im.Files {
+		keys = append(keys, newFile{f.Name, f.Data})
+	}
+	return writeConfig(notes, v.output, im.Config, keys)
+}

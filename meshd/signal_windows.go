@@ -1,6 +1,0 @@
-package main
-
-import "os"
-
-// notifyRestart does nothing: Windows has no SIGUSR2.
-func notifyRestart(chan<- os.Signal) {}
