@@ -12,9 +12,10 @@ DATE    ?= $(shell git show -s --format=%cI HEAD 2>/dev/null)
 MODULE   := github.com/planetmesh/planetmesh
 STAMP    := -X $(MODULE)/internal/version.linkedVersion=$(VERSION) -X $(MODULE)/internal/version.linkedCommit=$(COMMIT) -X $(MODULE)/internal/version.linkedDate=$(DATE)
 STATIC   := CGO_ENABLED=0 go build -trimpath -buildvcs=false
-# planet-agent runs only on Linux, and is a module of its own because of client-go.
-AGENT_MODULE := kubeinit/planet-agent
-PLANET_AGENT := $(subst go build,go -C $(AGENT_MODULE) build,$(STATIC))
+# planet-agent runs only on Linux, and its packages and its main are modules of their own because of client-go.
+AGENT_MODULE := internal/testbed/agent
+AGENT_MAIN   := kubeinit/planet-agent
+PLANET_AGENT := $(subst go build,go -C $(AGENT_MAIN) build,$(STATIC))
 NATIVE   := $(shell go env GOOS)-$(shell go env GOARCH)
 COMMANDS := ./meshd ./kubeinit ./kubeinit/kubectl-planet
 # The CPU architectures of the hosts that kubeinit can manage, beside a Linux workstation's own.
@@ -111,7 +112,7 @@ tests: ## unit tests, with the race detector except those in .ci/long-tests
 
 integration: ## tests in network namespaces; root or user namespaces
 	.ci/netadmin .ci/tagged integration -race -parallel 4 -timeout 10m
-	.ci/netadmin go -C $(AGENT_MODULE) test -tags integration -race -count=1 ./internal/podshaper ./internal/rtt
+	.ci/netadmin go -C $(AGENT_MODULE) test -tags integration -race -count=1 ./podshaper ./rtt
 
 kernel-smoke: native ## data paths kernel and auto forward packets, in one short QEMU boot; root
 	MESHD=$(CURDIR)/bin/meshd .ci/kernel --smoke
@@ -132,7 +133,7 @@ released: ## the exported Go API is compatible with every release
 	.ci/released
 
 tidy-check: ## go.mod and go.sum are tidy
-	go mod tidy -diff && go -C $(AGENT_MODULE) mod tidy -diff
+	go mod tidy -diff && go -C $(AGENT_MODULE) mod tidy -diff && go -C $(AGENT_MAIN) mod tidy -diff
 
 sim-ci: ## the simulator with 50 fixed fault schedules, and the membership simulator with ten
 	CGO_ENABLED=0 go run ./internal/lab/sim -seeds 50 -seed 1 -gateways 12 -longest 15m -shrink 1m

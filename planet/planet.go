@@ -1,6 +1,6 @@
 // Package planet describes the network between sites over time: latency, loss, bandwidth and outages.
 // A Planet is such a trace. It is recorded in a mesh or written by hand, and replayed in a mesh, in
-// network namespaces or in virtual time. docs/testbed.md describes its file.
+// network namespaces or in virtual time. docs/wan-emulation.md describes its file.
 package planet
 
 import (

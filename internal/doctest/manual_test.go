@@ -68,7 +68,7 @@ func TestStandardTermsLeadToTheirPage(t *testing.T) {
 		"docs/troubleshooting.md": {[]string{"troubleshooting", "clock skew", "latency", "MTU"}, []string{"fix"}},
 		"docs/operations.md":      {[]string{"systemd", "monitor", "logs", "subnet", "back up"}, nil},
 		"docs/upgrading.md":       {[]string{"rolling upgrade", "downgrade", "rollback"}, nil},
-		"docs/testbed.md":         {[]string{"WAN emulation", "latency", "loss", "bandwidth"}, nil},
+		"docs/wan-emulation.md":   {[]string{"WAN emulation", "latency", "loss", "bandwidth"}, nil},
 		"docs/performance.md":     {[]string{"throughput", "latency", "CPU", "scalability"}, nil},
 		"docs/comparison.md":      {[]string{"Tailscale", "NetBird", "Nebula", "kubespray"}, nil},
 		"docs/protocol.md":        {nil, []string{"fragment", "failure report", "encrypted"}},
@@ -201,7 +201,7 @@ func TestLibraryGuideNamesRealIdentifiers(t *testing.T) {
 	declared := tokens(t, token.IDENT, "overlay", "planet")
 	used := regexp.MustCompile(`\b(?:overlay|overlaytest|meshnet|planet|[Mm]esh|g|w)\.([A-Z]\w*)`)
 	pages := manual(t)
-	for _, name := range []string{"README.md", "docs/library.md", "docs/testbed.md"} {
+	for _, name := range []string{"README.md", "docs/library.md", "docs/wan-emulation.md"} {
 		for _, m := range used.FindAllStringSubmatch(pages[name], -1) {
 			if !slices.Contains(declared, m[1]) {
 				t.Errorf("%s names %s, which is not in the code", name, m[0])

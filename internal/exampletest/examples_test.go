@@ -82,7 +82,7 @@ var checks = []struct {
 	{"*/cluster.yaml", parsedIn("kubeinit/internal/inventory")},
 	{"*/meshd.service", equalTo(meshunit.Text(meshunit.Program))}, // meshd's integration tests run systemd-analyze on it
 	{"*/keepalived.conf", equalTo(meshlab.Keepalived)},            // meshlab's integration tests run keepalived with it
-	{"experiments/*.yaml", parsedIn("kubeinit/kubectl-planet")},
+	{"experiments/*.yaml", parsedIn("internal/testbed/plugin")},
 	{"kubernetes-secret/*.yaml", setsTheVariablesOfItsProgram},
 	{"monitoring/*", parsedIn("meshd/internal/metrics")},
 	{"planets/*.json", func(t *testing.T, _, name, text string) {

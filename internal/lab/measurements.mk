@@ -62,20 +62,20 @@ openvpn-table: deps ## make openvpn, with its results into INTEROP_LOG; root, mi
 
 ##@ Measurements: network emulation
 
-TESTBED := .ci/deps ip nft && .ci/netadmin go run ./internal/lab/bench/paths -meshd bin/meshd -doc $(DOCS)/performance.md -beside 6
+PATHS_BENCH := .ci/deps ip nft && .ci/netadmin go run ./internal/lab/bench/paths -meshd bin/meshd -doc $(DOCS)/performance.md -beside 6
 
 bench-impair: build ## accuracy of emulated latency, loss and rate; root, three minutes
-	$(TESTBED) $@
+	$(PATHS_BENCH) $@
 
 bench-unimpaired: build ## overhead of the impairment hook on other packets; root, three minutes
-	$(TESTBED) $@
+	$(PATHS_BENCH) $@
 
 bench-netem: build ## bench-impair compared with tc netem, in QEMU; root, three minutes
 	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && $(STATIC) -o bin/tools/ ./internal/lab/bench/paths
 	GUEST_ACCEL=$${GUEST_ACCEL:-icount} GUEST_MEMORY=1024 .ci/guest -p ip -p nft -p tc -f bin/meshd:/meshd -f bin/tools/paths:/paths '/paths -meshd /meshd $@'
 
 bench-replay: build bin/tools/etcd ## a recorded network compared with its replay, with etcd in both; root, two minutes
-	$(TESTBED) $@
+	$(PATHS_BENCH) $@
 
 bin/tools/etcd:
 	CGO_ENABLED=0 go -C internal/lab/kubelab/mod/kubernetes134 build -trimpath -gcflags=all=-dwarf=false -o $(CURDIR)/$@ go.etcd.io/etcd/server/v3

@@ -1,80 +1,8 @@
 // Planet-agent enforces Planet resources in a Kubernetes cluster. It is the entry point of the test bed's
 // only image: the DaemonSet, the controller and the sidecars of experiments run its subcommands.
-// docs/planet-resource.md describes it.
+// docs/planet-resource.md describes the program.
 package main
 
-import (
-	"context"
-	"errors"
-	"log/slog"
-	"os"
+import "github.com/planetmesh/planetmesh/internal/testbed/agent"
 
-	"github.com/spf13/cobra"
-	"k8s.io/klog/v2"
-
-	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/version"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/sidecar"
-	"github.com/planetmesh/planetmesh/kubeinit/planet-agent/internal/agent"
-	"github.com/planetmesh/planetmesh/kubeinit/planet-agent/internal/cnicache"
-	"github.com/planetmesh/planetmesh/kubeinit/planet-agent/internal/controller"
-	"github.com/planetmesh/planetmesh/kubeinit/planet-agent/internal/kube"
-	"github.com/planetmesh/planetmesh/kubeinit/planet-agent/internal/podshaper"
-	"github.com/planetmesh/planetmesh/kubeinit/planet-agent/internal/rtt"
-)
-
-// Directories of containerd and CRI-O, which the DaemonSet mounts.
-const (
-	netnsDir = "/run/netns"
-	cniDir   = "/var/lib/cni/results"
-)
-
-func main() {
-	ctx, stop := cli.Signals(context.Background())
-	defer stop()
-	log := slog.New(slog.NewTextHandler(os.Stderr, nil))
-	klog.SetSlogLogger(log)
-	root := &cobra.Command{
-		Use:     "planet-agent",
-		Short:   "Enforce Planet resources; runs inside a Kubernetes cluster",
-		Version: version.String(),
-	}
-	root.AddCommand(agentCommand(log), controllerCommand(log))
-	root.AddCommand(sidecar.Commands()...)
-	os.Exit(cli.Main(ctx, root, os.Args[1:], cli.OS()))
-}
-
-func agentCommand(log *slog.Logger) *cobra.Command {
-	return &cobra.Command{
-		Use:   "agent",
-		Short: "Shape the traffic to the pods of this node",
-		Args:  cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			env := cli.StdOf(cmd).Getenv
-			self := agent.Identity{Node: env("NODE_NAME"), Pod: env("POD_NAME"), PodUID: env("POD_UID")}
-			if self.Node == "" || self.Pod == "" || self.PodUID == "" {
-				return cli.Hint(errors.New("NODE_NAME, POD_NAME or POD_UID is not set: the agent runs in its DaemonSet"), "kubectl planet install --help")
-			}
-			client, err := kube.InCluster(log)
-			if err != nil {
-				return err
-			}
-			return agent.New(self, client, podshaper.NewNamespaces(netnsDir), cnicache.New(cniDir), rtt.NewProber(cmd.Context()), log).Run(cmd.Context())
-		},
-	}
-}
-
-func controllerCommand(log *slog.Logger) *cobra.Command {
-	return &cobra.Command{
-		Use:   "controller",
-		Short: "Validate Planets, assign pods to locations and write the status",
-		Args:  cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error {
-			client, err := kube.InCluster(log)
-			if err != nil {
-				return err
-			}
-			return controller.New(client, log).Run(cmd.Context())
-		},
-	}
-}
+func main() { agent.Main() }

@@ -15,7 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/plot"
 )
 
-// reference are the seconds that the hand-built test bed needed, by milliseconds and containers.
+// reference are the seconds that the hand-built cluster needed, by milliseconds and containers.
 var reference = map[int64]map[int]float64{
 	100: {4: 24.9, 20: 38.2, 100: 125.4},
 	300: {4: 24.6, 20: 37.4, 100: 133},

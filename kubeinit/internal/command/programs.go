@@ -17,9 +17,9 @@ import (
 	"sync"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/planetapi"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 

@@ -5,10 +5,10 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/planetapi"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 

@@ -12,6 +12,7 @@ import (
 	"path"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
@@ -20,7 +21,6 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/planetapi"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/tenant"
 )
 

@@ -1,0 +1,83 @@
+package controller
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+)
+
+// indexLabels hold the index of a pod of a StatefulSet and of an indexed Job (Kubernetes: Well-Known Labels).
+var indexLabels = []string{"apps.kubernetes.io/pod-index", "batch.kubernetes.io/job-completion-index"}
+
+// byAge orders objects, the oldest first.
+func byAge(a, b planetapi.Metadata) int {
+	return cmp.Or(a.CreationTimestamp.Compare(b.CreationTimestamp), cmp.Compare(a.Name, b.Name))
+}
+
+// assign gives each running pod that p selects a location, and says why it leaves any out.
+func (ns *namespace) assign(p *planetapi.Planet, sites []string) (members []planetapi.Pod, problems []string) {
+	previous := make(map[string]string)
+	for _, m := range p.Status.Pods {
+		previous[m.UID] = m.Location
+	}
+	load := make(map[string]int)
+	for _, pod := range ns.pods {
+		meta, local := pod.Metadata, ns.agents[pod.Spec.NodeName]
+		addresses := pod.addresses(local)
+		if len(addresses) == 0 || !p.Spec.PodSelector.Matches(meta.Labels) {
+			continue
+		}
+		location, labelled := meta.Labels[planetapi.LocationLabel]
+		var problem string
+		switch {
+		case ns.owners[meta.UID] != "":
+			problem = fmt.Sprintf("belongs to the older Planet %s; delete one, or give both a podSelector", ns.owners[meta.UID])
+		case pod.Spec.HostNetwork:
+			problem = "has hostNetwork, which is never shaped; leave it out with a podSelector"
+		case labelled && !slices.Contains(sites, location):
+			problem = fmt.Sprintf("has the label %s=%s, which is not in spec.sites", planetapi.LocationLabel, location)
+		case len(members) == planetapi.MaxPods:
+			problem = fmt.Sprintf("exceeds the limit of %d pods", planetapi.MaxPods)
+		}
+		if ns.owners[meta.UID] == "" {
+			ns.owners[meta.UID] = p.Metadata.Name
+		}
+		if problem != "" {
+			problems = append(problems, "pod "+meta.Name+" "+problem)
+			continue
+		}
+		if !labelled {
+			location = byIndex(meta.Labels, sites)
+		}
+		if location == "" && slices.Contains(sites, previous[meta.UID]) {
+			location = previous[meta.UID]
+		}
+		if !pod.terminating() { // its successor takes its site
+			load[location]++
+		}
+		members = append(members, planetapi.Pod{
+			Name: meta.Name, UID: meta.UID, Addresses: addresses, Location: location, Starting: len(pod.Status.PodIPs) == 0,
+			Node: pod.Spec.NodeName, NodeAddress: cmp.Or(pod.Status.HostIP, local.nodeAddress),
+		})
+	}
+	for i := range members {
+		if m := &members[i]; m.Location == "" {
+			m.Location = slices.MinFunc(sites, func(a, b string) int { return load[a] - load[b] })
+			load[m.Location]++
+		}
+	}
+	return members, problems
+}
+
+// byIndex returns the site of a pod that has an index, so that it has the same one in every run.
+func byIndex(labels map[string]string, sites []string) string {
+	for _, label := range indexLabels {
+		if index, err := strconv.Atoi(labels[label]); err == nil && index >= 0 {
+			return sites[index%len(sites)]
+		}
+	}
+	return ""
+}

@@ -1,0 +1,197 @@
+// Package controller validates Planets, assigns pods to locations, and tells pods and users what is in effect.
+// It keeps no state of its own: the status of a Planet is both its output and the input of the agents.
+package controller
+
+import (
+	"context"
+	"log/slog"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	apierrors "k8s.io/apimachinery/pkg/api/errors"
+	"k8s.io/apimachinery/pkg/types"
+	"k8s.io/client-go/util/workqueue"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/agent/kube"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+)
+
+const (
+	workers       = 8  // namespaces in progress at once
+	parallelPods  = 16 // patches in flight for one namespace: each takes an etcd round trip between sites
+	resync        = time.Second
+	updateTimeout = 30 * time.Second
+)
+
+// Controller updates one namespace at a time, whenever one of its objects or an agent's report changes.
+type Controller struct {
+	client *kube.Client
+	log    *slog.Logger
+	queue  *workqueue.Typed[string]
+
+	planets  *kube.Cache[planetapi.Planet]
+	pods     *kube.Cache[pod]
+	services *kube.Cache[service]
+	leases   *kube.Cache[lease]
+
+	mu       sync.Mutex
+	networks map[string]map[string]*network // by namespace and UID
+}
+
+// New returns a controller that is not yet running.
+func New(client *kube.Client, log *slog.Logger) *Controller {
+	return &Controller{client: client, log: log, queue: workqueue.NewTyped[string](), networks: make(map[string]map[string]*network)}
+}
+
+// Run works until ctx ends.
+func (c *Controller) Run(ctx context.Context) error {
+	g, ctx := errgroup.WithContext(ctx)
+	context.AfterFunc(ctx, c.queue.ShutDown)
+	g.Go(func() error {
+		if err := c.watch(ctx); err != nil {
+			return err
+		}
+		g.Go(func() error { return serveWebhook(ctx, c.client, c.log) })
+		for range workers {
+			g.Go(func() error { c.work(ctx); return nil })
+		}
+		for tick := time.Tick(resync); ctx.Err() == nil; <-tick { // timelines advance and reports expire without an event
+			c.queue.Add(planetapi.Namespace)
+		}
+		return nil
+	})
+	return g.Wait()
+}
+
+func (c *Controller) watch(ctx context.Context) (err error) {
+	if c.planets, err = kube.Watch[planetapi.Planet](ctx, c.client, kube.Planets, "", c.queue.Add); err != nil {
+		return err
+	}
+	if c.pods, err = kube.Watch[pod](ctx, c.client, kube.Pods, "", c.queue.Add); err != nil {
+		return err
+	}
+	if c.services, err = kube.Watch[service](ctx, c.client, kube.Services, "", c.queue.Add); err != nil {
+		return err
+	}
+	c.leases, err = kube.Watch[lease](ctx, c.client, kube.Leases, planetapi.Namespace, c.queue.Add)
+	return err
+}
+
+func (c *Controller) work(ctx context.Context) {
+	for {
+		name, stopped := c.queue.Get()
+		if stopped {
+			return
+		}
+		if name == planetapi.Namespace { // the agents concern every Planet
+			for _, p := range c.planets.All() {
+				if p.Metadata.Namespace != planetapi.Namespace {
+					c.queue.Add(p.Metadata.Namespace)
+				}
+			}
+		}
+		// After a conflict the cache was behind, and its update queues the namespace again.
+		if err := c.update(ctx, name); err != nil && ctx.Err() == nil && !apierrors.IsConflict(err) && !apierrors.IsNotFound(err) {
+			c.log.Error("cannot update a namespace; trying again", "namespace", name, "error", err)
+			time.AfterFunc(resync, func() { c.queue.Add(name) })
+		}
+		c.queue.Done(name)
+	}
+}
+
+// update writes the status of the Planets of a namespace, and then the annotations of its pods.
+func (c *Controller) update(ctx context.Context, name string) error {
+	ctx, cancel := context.WithTimeout(ctx, updateTimeout)
+	defer cancel()
+	planets, pods := c.planets.In(name), c.pods.In(name)
+	slices.SortFunc(planets, func(a, b *planetapi.Planet) int { return byAge(a.Metadata, b.Metadata) })
+	slices.SortFunc(pods, func(a, b *pod) int { return byAge(a.Metadata.Metadata, b.Metadata.Metadata) })
+	ns := namespace{
+		pods: pods, services: clusterIPs(c.services.In(name)), now: time.Now(), owners: make(map[string]string),
+		agents: runningAgents(c.pods.In(planetapi.Namespace), c.leases.All()),
+	}
+	networks := c.compiled(name, planets)
+	var statuses []planetapi.Status
+	for _, p := range planets {
+		status := ns.status(p, networks[p.Metadata.UID])
+		if err := c.writeStatus(ctx, p, status); err != nil {
+			return err
+		}
+		statuses = append(statuses, status)
+	}
+	var g errgroup.Group
+	g.SetLimit(parallelPods)
+	want := annotations(statuses, pods)
+	for _, p := range pods {
+		if location := want[p.Metadata.UID]; location != p.Metadata.Annotations[planetapi.InEffect] {
+			g.Go(func() error { return c.annotate(ctx, p, location) })
+		}
+	}
+	return g.Wait()
+}
+
+// compiled returns the networks of the Planets of a namespace, and forgets those of deleted ones.
+func (c *Controller) compiled(namespace string, planets []*planetapi.Planet) map[string]*network {
+	c.mu.Lock()
+	old := c.networks[namespace]
+	delete(c.networks, namespace)
+	c.mu.Unlock()
+	networks := make(map[string]*network)
+	for _, p := range planets {
+		n := old[p.Metadata.UID]
+		if n == nil || n.generation != p.Metadata.Generation {
+			n = compile(p)
+		}
+		networks[p.Metadata.UID] = n
+	}
+	if len(networks) > 0 {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		c.networks[namespace] = networks
+	}
+	return networks
+}
+
+// operation is one of a JSON patch (RFC 6902).
+type operation struct {
+	Op    string `json:"op"`
+	Path  string `json:"path"`
+	Value any    `json:"value"`
+}
+
+// writeStatus fails with a conflict unless p is the current version.
+func (c *Controller) writeStatus(ctx context.Context, p *planetapi.Planet, status planetapi.Status) error {
+	if reflect.DeepEqual(p.Status, status) {
+		return nil
+	}
+	target := kube.Target{Resource: kube.Planets, Namespace: p.Metadata.Namespace, Name: p.Metadata.Name, Status: true}
+	return kube.Patch(ctx, c.client, target, types.JSONPatchType, []operation{
+		{"replace", "/metadata/resourceVersion", p.Metadata.ResourceVersion}, {"add", "/status", status},
+	})
+}
+
+// annotate sets the annotation and the condition of a pod, or removes both if location is empty. The status
+// subresource takes annotations too, and gives the controller no right to change a pod's spec.
+func (c *Controller) annotate(ctx context.Context, p *pod, location string) error {
+	var patch struct {
+		Metadata struct {
+			UID         string             `json:"uid"` // a pod that has replaced p refuses the patch
+			Annotations map[string]*string `json:"annotations"`
+		} `json:"metadata"`
+		Status struct {
+			Conditions [1]map[string]string `json:"conditions"`
+		} `json:"status"`
+	}
+	patch.Metadata.UID = p.Metadata.UID
+	patch.Metadata.Annotations = map[string]*string{planetapi.InEffect: nil}
+	patch.Status.Conditions[0] = map[string]string{"type": planetapi.InEffect, "$patch": "delete"}
+	if location != "" {
+		patch.Metadata.Annotations[planetapi.InEffect] = &location
+		patch.Status.Conditions[0] = map[string]string{"type": planetapi.InEffect, "status": "True", "lastTransitionTime": time.Now().UTC().Format(time.RFC3339)}
+	}
+	target := kube.Target{Resource: kube.Pods, Namespace: p.Metadata.Namespace, Name: p.Metadata.Name, Status: true}
+	return kube.Patch(ctx, c.client, target, types.StrategicMergePatchType, patch)
+}

@@ -1,0 +1,97 @@
+package controller
+
+import (
+	"encoding/json"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/agent/report"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+)
+
+// pod is the part of a Pod that the controller reads.
+type pod struct {
+	Metadata struct {
+		planetapi.Metadata
+		DeletionTimestamp time.Time
+	}
+	Spec struct {
+		NodeName    string
+		HostNetwork bool
+	}
+	Status struct {
+		Phase      string
+		HostIP     string
+		PodIPs     []struct{ IP string }
+		Conditions []struct{ Type, Status string }
+	}
+}
+
+// addresses returns the addresses that the pod holds, sorted. Until its kubelet reports them, its agent does.
+func (p *pod) addresses(a agent) (addresses []string) {
+	if p.Status.Phase == "Succeeded" || p.Status.Phase == "Failed" { // it still lists those that it has given back
+		return nil
+	}
+	for _, address := range p.Status.PodIPs {
+		addresses = append(addresses, address.IP)
+	}
+	if addresses == nil {
+		addresses = a.Addresses[p.Metadata.UID]
+	}
+	return slices.Sorted(slices.Values(addresses))
+}
+
+func (p *pod) terminating() bool { return !p.Metadata.DeletionTimestamp.IsZero() }
+
+func (p *pod) ready() bool {
+	return !p.terminating() && slices.Contains(p.Status.Conditions, struct{ Type, Status string }{"Ready", "True"})
+}
+
+// service is the part of a Service that the controller reads.
+type service struct{ Spec struct{ ClusterIPs []string } }
+
+// clusterIPs returns the addresses of the Services, sorted.
+func clusterIPs(services []*service) (addresses []string) {
+	for _, s := range services {
+		addresses = append(addresses, s.Spec.ClusterIPs...)
+	}
+	slices.Sort(addresses)
+	return slices.DeleteFunc(addresses, func(a string) bool { return a == "None" })
+}
+
+// lease is the Lease of an agent.
+type lease struct {
+	node   string
+	report report.Report
+}
+
+func (l *lease) UnmarshalJSON(text []byte) error {
+	var object struct{ Metadata planetapi.Metadata }
+	if err := json.Unmarshal(text, &object); err != nil {
+		return err
+	}
+	l.node = object.Metadata.Name
+	return json.Unmarshal([]byte(object.Metadata.Annotations[report.Annotation]), &l.report)
+}
+
+// agent is the last report of an agent, and the address of its node.
+type agent struct {
+	report.Report
+	nodeAddress string
+}
+
+// runningAgents returns the agents whose pod is ready, by node.
+func runningAgents(systemPods []*pod, leases []*lease) map[string]agent {
+	agents := make(map[string]agent)
+	for _, p := range systemPods {
+		if p.Metadata.Labels["app.kubernetes.io/name"] == planetapi.Agent && p.ready() {
+			agents[p.Spec.NodeName] = agent{nodeAddress: p.Status.HostIP}
+		}
+	}
+	for _, l := range leases {
+		if a, running := agents[l.node]; running {
+			agents[l.node] = agent{l.report, a.nodeAddress}
+		}
+	}
+	return agents
+}

@@ -1,0 +1,109 @@
+// Package nodeagent enforces the Planets of a cluster for the pods of one node, and reports to the controller.
+package nodeagent
+
+import (
+	"context"
+	"log/slog"
+	"net/netip"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/agent/cnicache"
+	"github.com/planetmesh/planetmesh/internal/testbed/agent/kube"
+	"github.com/planetmesh/planetmesh/internal/testbed/agent/podshaper"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+)
+
+// cniInterval is how often the agent looks for new pods while the cluster has a Planet.
+const cniInterval = 100 * time.Millisecond
+
+// Identity names the agent's node and pod.
+type Identity struct{ Node, Pod, PodUID string }
+
+// Prober measures the real paths to other nodes, as rtt.Prober does.
+type Prober interface {
+	RTT(node netip.Addr) (time.Duration, error)
+}
+
+// Agent runs one enforcer for each Planet, so that a large one does not delay the timeline of another.
+type Agent struct {
+	self       Identity
+	client     *kube.Client
+	namespaces *podshaper.Namespaces
+	cni        *cnicache.Cache
+	prober     Prober
+	log        *slog.Logger
+}
+
+// New returns an agent that is not yet running.
+func New(self Identity, client *kube.Client, namespaces *podshaper.Namespaces, cni *cnicache.Cache, prober Prober, log *slog.Logger) *Agent {
+	return &Agent{self: self, client: client, namespaces: namespaces, cni: cni, prober: prober, log: log}
+}
+
+// Run works until ctx ends, and then leaves all traffic unshaped.
+func (a *Agent) Run(ctx context.Context) error {
+	changed := make(chan struct{}, 1)
+	planets, err := kube.Watch[planetapi.Planet](ctx, a.client, kube.Planets, "", func(string) { offer(changed, struct{}{}) })
+	if err != nil {
+		return err
+	}
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	reporter := newReporter(a.self, a.client, a.log)
+	wg.Go(func() { reporter.run(ctx) })
+	type running struct {
+		planet  *planetapi.Planet
+		updates chan *planetapi.Planet
+	}
+	enforcers := make(map[string]running) // by UID
+	for ctx.Err() == nil {
+		old := enforcers
+		enforcers = make(map[string]running)
+		for _, p := range planets.All() {
+			e, ok := old[p.Metadata.UID]
+			if delete(old, p.Metadata.UID); !ok {
+				e.updates = make(chan *planetapi.Planet, 1)
+				log := a.log.With("namespace", p.Metadata.Namespace, "planet", p.Metadata.Name)
+				wg.Go(func() {
+					newEnforcer(a.self.Node, a.namespaces, a.prober, log).run(ctx, p.Metadata.UID, e.updates, reporter)
+				})
+			}
+			// Until the controller has assigned the pods for a new spec, the old one stays in effect.
+			if p != e.planet && p.Status.ObservedGeneration == p.Metadata.Generation {
+				offer(e.updates, p)
+			}
+			enforcers[p.Metadata.UID] = running{p, e.updates}
+		}
+		for _, e := range old {
+			close(e.updates)
+		}
+		var poll <-chan time.Time
+		if len(enforcers) > 0 {
+			poll = time.After(cniInterval)
+		}
+		addresses := make(map[string][]string)
+		for _, pod := range a.cni.Pods() {
+			if len(planets.In(pod.Namespace)) > 0 {
+				addresses[pod.UID] = pod.Addresses
+			}
+		}
+		reporter.setAddresses(addresses)
+		select {
+		case <-poll:
+		case <-changed:
+		case <-ctx.Done():
+		}
+	}
+	return nil
+}
+
+// offer replaces the value in a channel of capacity 1.
+func offer[T any](c chan T, value T) {
+	for {
+		select {
+		case c <- value:
+			return
+		case <-c:
+		}
+	}
+}

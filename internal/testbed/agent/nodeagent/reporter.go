@@ -1,0 +1,109 @@
+package nodeagent
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	metav1 "k8s.io/apimachinery/pkg/apis/meta/v1"
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/agent/kube"
+	"github.com/planetmesh/planetmesh/internal/testbed/agent/report"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+)
+
+// maxReport leaves a margin below the 256 KiB that Kubernetes allows for the annotations of an object.
+const maxReport = 200 << 10
+
+// reporter writes the agent's Lease: at once after a change, and at each interval while it enforces anything.
+type reporter struct {
+	self    Identity
+	client  *kube.Client
+	log     *slog.Logger
+	started time.Time
+	changed chan struct{}
+
+	mu        sync.Mutex
+	planets   map[string]report.Planet
+	addresses map[string][]string
+}
+
+func newReporter(self Identity, client *kube.Client, log *slog.Logger) *reporter {
+	return &reporter{self: self, client: client, log: log, started: time.Now().UTC(), changed: make(chan struct{}, 1), planets: make(map[string]report.Planet)}
+}
+
+// set replaces the report of a Planet; nil removes it. New figures alone wait for the next interval.
+func (r *reporter) set(uid string, p *report.Planet) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	old, had := r.planets[uid]
+	if delete(r.planets, uid); p != nil {
+		r.planets[uid] = *p
+	}
+	if had != (p != nil) || p != nil && (p.Revision != old.Revision || p.Problem != old.Problem || p.Overload != old.Overload || len(p.SlowPairs) != len(old.SlowPairs)) {
+		offer(r.changed, struct{}{})
+	}
+}
+
+// setAddresses replaces report.Report.Addresses.
+func (r *reporter) setAddresses(addresses map[string][]string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if !maps.EqualFunc(addresses, r.addresses, slices.Equal) {
+		r.addresses = addresses
+		offer(r.changed, struct{}{})
+	}
+}
+
+func (r *reporter) run(ctx context.Context) {
+	for {
+		r.mu.Lock()
+		next := report.Report{Started: r.started, Time: time.Now().UTC(), Planets: maps.Clone(r.planets), Addresses: r.addresses}
+		r.mu.Unlock()
+		var again <-chan time.Time
+		if err := r.write(ctx, next); err != nil && ctx.Err() == nil {
+			r.log.Error("cannot report to the controller; trying again", "error", err)
+			again = time.After(refresh)
+		} else if len(next.Planets) > 0 {
+			again = time.After(report.Interval)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-again:
+		case <-r.changed:
+		}
+	}
+}
+
+func (r *reporter) write(ctx context.Context, next report.Report) error {
+	ctx, cancel := context.WithTimeout(ctx, report.Interval)
+	defer cancel()
+	// Kubernetes deletes the Lease with the pod that owns it.
+	lease := metav1.PartialObjectMetadata{
+		TypeMeta: metav1.TypeMeta{APIVersion: kube.Leases.GroupVersion().String(), Kind: "Lease"},
+		ObjectMeta: metav1.ObjectMeta{
+			Name: r.self.Node, Annotations: map[string]string{report.Annotation: encode(next)},
+			OwnerReferences: []metav1.OwnerReference{{APIVersion: "v1", Kind: "Pod", Name: r.self.Pod, UID: types.UID(r.self.PodUID)}},
+		},
+	}
+	return kube.Patch(ctx, r.client, kube.Target{Resource: kube.Leases, Namespace: planetapi.Namespace, Name: r.self.Node}, types.ApplyPatchType, lease)
+}
+
+// encode shortens the lists of slow pairs until the report fits.
+func encode(r report.Report) string {
+	for limit := planetapi.MaxSlowPairs; ; limit /= 2 {
+		for uid, p := range r.Planets {
+			p.SlowPairs = p.SlowPairs[:min(limit, len(p.SlowPairs))]
+			r.Planets[uid] = p
+		}
+		if text, _ := json.Marshal(r); len(text) <= maxReport || limit == 0 { // its types cannot fail
+			return string(text)
+		}
+	}
+}

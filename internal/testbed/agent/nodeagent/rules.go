@@ -1,0 +1,55 @@
+package nodeagent
+
+import (
+	"net/netip"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/agent/podshaper"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+// view is a Planet at one moment, as one node sees it.
+type view struct {
+	pods     []member
+	services []netip.Addr
+	links    planet.Table
+	realRTT  map[string]time.Duration // to other nodes; empty if delays are added whole
+}
+
+type member struct {
+	planetapi.Pod
+	addresses []netip.Addr
+}
+
+// parseAddresses leaves out what is no address. The API server has validated them.
+func parseAddresses(texts []string) (addresses []netip.Addr) {
+	for _, text := range texts {
+		if address, err := netip.ParseAddr(text); err == nil {
+			addresses = append(addresses, address.Unmap())
+		}
+	}
+	return addresses
+}
+
+// rules returns the rules for the traffic to a pod, and adds the pairs whose real path is too slow.
+func (v *view) rules(to member, slow map[planet.Pair]planetapi.SlowPair) podshaper.Rules {
+	rules := podshaper.Rules{Services: v.services}
+	for _, from := range v.pods {
+		if from.Location == to.Location {
+			continue
+		}
+		link, back := v.links[planet.Pair{From: from.Location, To: to.Location}], v.links[planet.Pair{From: to.Location, To: from.Location}]
+		target, measured := link.Delay+back.Delay, v.realRTT[from.Node]
+		// The real path is taken to be symmetric. If it exceeds the reverse target, this direction makes up for it.
+		link.Delay = max(0, min(link.Delay-measured/2, target-measured))
+		rules.Peers = append(rules.Peers, podshaper.Peer{Addresses: from.addresses, Link: link})
+		pair := planet.Pair{From: min(from.Location, to.Location), To: max(from.Location, to.Location)}
+		if target > 0 && measured > target+planetapi.Tolerance(target) && milliseconds(measured) > slow[pair].MeasuredMs {
+			slow[pair] = planetapi.SlowPair{From: pair.From, To: pair.To, TargetMs: milliseconds(target), MeasuredMs: milliseconds(measured)}
+		}
+	}
+	return rules
+}
+
+func milliseconds(d time.Duration) float64 { return float64(d.Round(100*time.Microsecond)) / 1e6 }

@@ -1,0 +1,47 @@
+// Package report is what an agent tells the controller. Each agent keeps its report in a Lease that has the name of
+// its node. Only the controller watches Leases, so a report causes no traffic to the other agents.
+package report
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+// Annotation holds the Report of a Lease, as JSON.
+const Annotation = planetapi.Group + "/report"
+
+// An agent that enforces a Planet renews its Lease at the Interval. After Lifetime without that, it counts as down.
+const (
+	Interval = 5 * time.Second
+	Lifetime = 4 * Interval
+)
+
+// Report is the state of one agent.
+type Report struct {
+	Started time.Time         `json:"started"`
+	Time    time.Time         `json:"time"`
+	Planets map[string]Planet `json:"planets,omitempty"` // by UID; those with pods on the node
+	// Addresses has the node's pods in namespaces with a Planet, by UID.
+	Addresses map[string][]string `json:"addresses,omitempty"`
+}
+
+// Planet is the state of one Planet on one node.
+type Planet struct {
+	Revision  int64                `json:"revision"`           // of the Planet's status; the last that was fully applied
+	Problem   string               `json:"problem,omitempty"`  // why traffic is not shaped as specified
+	Overload  string               `json:"overload,omitempty"` // how the agent fails to keep up
+	SlowPairs []planetapi.SlowPair `json:"slowPairs,omitempty"`
+}
+
+// Worst returns the pairs that miss their target by most, as many as a status lists.
+func Worst(pairs map[planet.Pair]planetapi.SlowPair) []planetapi.SlowPair {
+	sorted := slices.SortedFunc(maps.Values(pairs), func(a, b planetapi.SlowPair) int {
+		return cmp.Or(cmp.Compare(b.MeasuredMs-b.TargetMs, a.MeasuredMs-a.TargetMs), cmp.Compare(a.From, b.From), cmp.Compare(a.To, b.To))
+	})
+	return sorted[:min(len(sorted), planetapi.MaxSlowPairs)]
+}

@@ -1,0 +1,198 @@
+package plugin
+
+import (
+	"archive/tar"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+// fakeCluster answers kubectl's commands as for a tenant who may not list nodes. The pods of a Job finish two seconds
+// after the Planet is created. Pod i has the address 10.0.0.i, and is at site i.
+type fakeCluster struct {
+	server    string
+	imageID   string
+	metrics   string // the file that each pod writes
+	exitCode  int
+	installed bool
+	rtt       time.Duration
+	// restarts is the number of times that agents restart during a run.
+	restarts int
+	// fail, if not nil, may fail a command.
+	fail func(args []string) error
+
+	mu       sync.Mutex // guards all below
+	objects  map[string]fakeObject
+	released time.Time
+	created  []string // the lists given to create
+}
+
+type fakeObject struct {
+	Kind     string
+	Metadata struct {
+		Name   string
+		Labels map[string]string
+	}
+	Spec json.RawMessage
+}
+
+type fields = map[string]any
+
+func newCluster() *fakeCluster {
+	return &fakeCluster{server: "https://one", imageID: "example.org/app@sha256:1111", metrics: "latency_ms,10\nlatency_ms,30\n", rtt: 100 * time.Millisecond, objects: map[string]fakeObject{}}
+}
+
+func (c *fakeCluster) Run(ctx context.Context, stdin []byte, out io.Writer, args ...string) (string, error) {
+	args = args[slices.IndexFunc(args, func(arg string) bool { return !strings.HasPrefix(arg, "--") }):]
+	if c.fail != nil {
+		if err := c.fail(args); err != nil {
+			return "", err
+		}
+	}
+	if ctx.Err() != nil {
+		return "", context.Cause(ctx)
+	}
+	if strings.Contains(args[1], "watch=true") {
+		return "", c.watch(ctx, out)
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	reply := json.NewEncoder(out).Encode
+	switch command := strings.Join(args, " "); {
+	case args[0] == "config":
+		return "", reply(fields{"clusters": []fields{{"cluster": fields{"server": c.server}}}, "contexts": []fields{{"name": "c", "context": fields{"namespace": "tenant"}}}})
+	case args[0] == "version":
+		return "", reply(fields{"serverVersion": fields{"gitVersion": "v1.34.4"}})
+	case args[0] == "create":
+		return "", c.create(stdin)
+	case args[0] == "annotate":
+	case args[0] == "delete":
+		before := len(c.objects)
+		maps.DeleteFunc(c.objects, func(name string, o fakeObject) bool {
+			selected := args[2] == "--selector="+manifest.IDLabel+"="+o.Metadata.Labels[manifest.IDLabel] && strings.Contains(args[1], strings.ToLower(o.Kind))
+			if selected {
+				fmt.Fprintln(out, name)
+			}
+			return selected
+		})
+		if len(c.objects) == before {
+			fmt.Fprintln(out, "No resources found") // kubectl prints this on standard output
+		}
+	case args[0] == "exec":
+		return "", c.exec(out, args[5:])
+	case strings.HasSuffix(command, "/planet-info"):
+		return "", reply(fields{"data": fields{"image": "planet-agent:1"}})
+	case strings.HasSuffix(command, "/nodes"), strings.Contains(command, "/events?"):
+		return "", errors.New("(Forbidden)")
+	case strings.Contains(command, "/log?"):
+		fmt.Fprintln(out, "hello")
+	case strings.Contains(command, "/pods?"):
+		return "", reply(fields{"items": c.pods()})
+	case strings.HasSuffix(command, "/planets"):
+		planets := slices.DeleteFunc(slices.Collect(maps.Values(c.objects)), func(o fakeObject) bool { return o.Kind != planetapi.Kind })
+		return "", reply(fields{"items": planets})
+	case strings.Contains(command, "/planets/"):
+		return "", reply(c.planet())
+	case args[1] == "--filename=-" && c.installed:
+		fmt.Fprintln(out, "customresourcedefinition.apiextensions.k8s.io/planets.planetmesh.io")
+	case args[0] != "get":
+		return "", errors.New("unknown command " + command)
+	}
+	return "", nil
+}
+
+func (c *fakeCluster) create(text []byte) error {
+	var list struct{ Items []fakeObject }
+	err := json.Unmarshal(text, &list)
+	c.created, c.released = append(c.created, string(text)), time.Time{}
+	for _, o := range list.Items {
+		name := o.Kind + "/" + o.Metadata.Name
+		if _, exists := c.objects[name]; exists {
+			err = errors.New("(AlreadyExists): " + name)
+		} else {
+			c.objects[name] = o
+		}
+		if o.Kind == planetapi.Kind {
+			c.released = time.Now()
+		}
+	}
+	return err
+}
+
+func (c *fakeCluster) pods() (pods []fields) {
+	var job struct {
+		Parallelism int
+		Template    struct{ Metadata, Spec fields }
+	}
+	_ = json.Unmarshal(c.objects["Job/app"].Spec, &job) // no Job, no pods
+	state := fields{"running": fields{}}
+	if !c.released.IsZero() && time.Since(c.released) >= 2*time.Second {
+		state = fields{"terminated": fields{"exitCode": c.exitCode}}
+	}
+	for i := range job.Parallelism {
+		annotations := fields{manifest.WorkloadAnnotation: "Job/app", "batch.kubernetes.io/job-completion-index": fmt.Sprint(i)}
+		pods = append(pods, fields{
+			"metadata": fields{"name": fmt.Sprint("app-", i), "uid": fmt.Sprint(i), "annotations": annotations}, "spec": job.Template.Spec,
+			"status": fields{"podIP": fmt.Sprint("10.0.0.", i), "containerStatuses": []fields{
+				{"name": manifest.WaitContainer, "state": fields{"running": fields{}}},
+				{"name": "app", "imageID": c.imageID, "state": state}, {"name": manifest.SidecarContainer, "state": fields{"running": fields{}}},
+			}},
+		})
+	}
+	return pods
+}
+
+func (c *fakeCluster) planet() (p planetapi.Planet) {
+	_ = json.Unmarshal(c.objects["Planet/test"].Spec, &p.Spec) // the test fails without sites
+	p.Status = planetapi.Status{State: planetapi.Active, Interruptions: c.restarts, StartTime: time.Now().Add(-time.Minute)}
+	for i := range c.pods() {
+		p.Status.Pods = append(p.Status.Pods, planetapi.Pod{Name: fmt.Sprint("app-", i), UID: fmt.Sprint(i), Location: p.Spec.Sites[i].Name, InEffect: true})
+	}
+	return p
+}
+
+func (c *fakeCluster) watch(ctx context.Context, out io.Writer) error {
+	for ; ctx.Err() == nil; time.Sleep(700 * time.Millisecond) {
+		c.mu.Lock()
+		pods := c.pods()
+		c.mu.Unlock()
+		for _, p := range pods {
+			if err := json.NewEncoder(out).Encode(fields{"type": "MODIFIED", "object": p}); err != nil {
+				return err
+			}
+		}
+	}
+	return context.Cause(ctx)
+}
+
+func (c *fakeCluster) exec(out io.Writer, args []string) error {
+	probes := func(to netip.Addr) string {
+		return strings.Repeat(sidecar.Sample{To: to, Sent: time.Now(), RTT: c.rtt}.String()+"\n", 11)
+	}
+	if args[0] == "probe" {
+		for _, to := range args[2:] {
+			fmt.Fprint(out, probes(netip.MustParseAddr(to)))
+		}
+		return nil
+	}
+	w := tar.NewWriter(out)
+	for name, text := range map[string]string{sidecar.MetricsFile: c.metrics, sidecar.SamplesFile: probes(netip.MustParseAddr("10.0.0.0")), "deep/file.txt": "data"} {
+		if err := w.WriteHeader(&tar.Header{Name: name, Size: int64(len(text))}); err != nil {
+			return err
+		}
+		fmt.Fprint(w, text)
+	}
+	return w.Close()
+}

@@ -1,0 +1,20 @@
+package plugin
+
+import (
+	"path/filepath"
+	"testing"
+)
+
+func TestExamplesAreValid(t *testing.T) {
+	files, err := filepath.Glob("../../../examples/experiments/*.yaml")
+	if err != nil || len(files) == 0 {
+		t.Fatalf("found no example: %v", err)
+	}
+	for _, file := range files {
+		e, _, err := load(file)
+		must(t, err)
+		if checked, err := e.Check(); err != nil || len(checked.Warnings) > 0 {
+			t.Errorf("%s: %v %v", file, err, checked.Warnings)
+		}
+	}
+}

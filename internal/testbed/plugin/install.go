@@ -1,0 +1,110 @@
+package plugin
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
+)
+
+// openSystem returns a client for the namespace of the agents.
+func (c *connection) openSystem(cmd *cobra.Command) (*kubectl.Client, io.Writer, error) {
+	if c.options.Namespace != "" && c.options.Namespace != planetapi.Namespace {
+		return nil, nil, cli.Usage(errors.New("--namespace: the test bed is always in " + planetapi.Namespace))
+	}
+	c.options.Namespace = planetapi.Namespace
+	return c.open(cmd)
+}
+
+func newInstall(c *connection) *cobra.Command {
+	var image string
+	var printOnly bool
+	var timeout time.Duration
+	cmd := &cobra.Command{
+		Use:   "install --image IMAGE",
+		Short: "Install or upgrade the Planet resource, its controller and its agents",
+		Long: `Install or upgrade the Planet resource, its controller, and an agent on every node, and wait until they are ready.
+This needs a cluster administrator. A cluster whose inventory enables the test bed gets them from kubeinit instead.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			if len(strings.Fields(image)) != 1 {
+				return cli.Usage(errors.New("--image: want the name of the planet-agent image, which every node has or can pull"))
+			}
+			if printOnly {
+				_, err := cmd.OutOrStdout().Write(planetapi.Manifest(image))
+				return err
+			}
+			client, progress, err := c.openSystem(cmd)
+			if err != nil {
+				return err
+			}
+			if err := client.Run(cmd.Context(), planetapi.Manifest(image), progress, "apply", "--server-side", "--field-manager=kubectl-planet", "--filename=-"); err != nil {
+				if strings.Contains(err.Error(), "conflict") {
+					err = cli.Hint(err, "another program manages this installation; if it is kubeinit, run kubeinit apply")
+				}
+				return err
+			}
+			for _, name := range []string{"deployment/" + planetapi.Controller, "daemonset/" + planetapi.Agent} {
+				if err := client.Run(cmd.Context(), nil, progress, "rollout", "status", name, "--timeout="+timeout.String()); err != nil {
+					return cli.Hint(fmt.Errorf("%s: %w", name, err), "kubectl -n "+planetapi.Namespace+" describe pods")
+				}
+			}
+			fmt.Fprintln(cmd.OutOrStdout(), "the test bed is ready in", client.Server)
+			return nil
+		},
+	}
+	cmd.Flags().StringVar(&image, "image", "", "the planet-agent `IMAGE`")
+	cmd.Flags().BoolVar(&printOnly, "print", false, "print the manifest, and change nothing")
+	cmd.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, "how long to wait for the pods")
+	return cmd
+}
+
+func newUninstall(c *connection) *cobra.Command {
+	var yes bool
+	cmd := &cobra.Command{
+		Use:   "uninstall",
+		Short: "Remove what install made, and all Planets",
+		Long:  "List what install made and the Planets of all namespaces, and delete them with --yes. Pods go on with the real network.",
+		Args:  cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			client, progress, err := c.openSystem(cmd)
+			if err != nil {
+				return err
+			}
+			// In reverse order the resource definition goes last, so an interrupted command can be repeated.
+			separator := []byte("\n---\n")
+			documents := bytes.Split(planetapi.Manifest("unused"), separator)
+			slices.Reverse(documents)
+			manifest := bytes.Join(documents, separator)
+			var objects, planets strings.Builder
+			if err := client.Run(cmd.Context(), manifest, &objects, "get", "--filename=-", "--ignore-not-found", "--output=name"); err != nil {
+				return err
+			}
+			const resource = planetapi.Resource + "." + planetapi.Group
+			if !strings.Contains(objects.String(), "/"+resource+"\n") {
+				fmt.Fprintln(cmd.OutOrStdout(), "the test bed is not installed in", client.Server)
+				return nil
+			}
+			const names = `--output=jsonpath={range .items[*]}planet/{.metadata.name} in namespace {.metadata.namespace}{"\n"}{end}`
+			if err := client.Run(cmd.Context(), nil, &planets, "get", resource, "--all-namespaces", names); err != nil {
+				return err
+			}
+			fmt.Fprintf(cmd.OutOrStdout(), "to be deleted in %s, with all else in namespace %s:\n%s%s", client.Server, planetapi.Namespace, &planets, &objects)
+			if !yes {
+				return cli.Hint(errors.New("nothing was deleted"), "add --yes")
+			}
+			return client.Run(cmd.Context(), manifest, progress, "delete", "--filename=-", "--ignore-not-found", "--timeout=5m")
+		},
+	}
+	cmd.Flags().BoolVar(&yes, "yes", false, "delete; without it, only list")
+	return cmd
+}

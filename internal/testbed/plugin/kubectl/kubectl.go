@@ -1,0 +1,210 @@
+// Package kubectl reaches a cluster through the user's kubectl, which knows the kubeconfig and its ways to log in.
+package kubectl
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"os/exec"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+)
+
+// Program runs kubectl. Its error has what kubectl wrote to standard error; after success that is the first result.
+type Program interface {
+	Run(ctx context.Context, stdin []byte, stdout io.Writer, args ...string) (stderr string, err error)
+}
+
+// InPath is the kubectl in PATH.
+type InPath struct{}
+
+// Run implements Program.
+func (InPath) Run(ctx context.Context, stdin []byte, stdout io.Writer, args ...string) (string, error) {
+	cmd, stderr := exec.CommandContext(ctx, "kubectl", args...), &head{}
+	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = bytes.NewReader(stdin), stdout, stderr, 5*time.Second
+	err := cmd.Run()
+	message := strings.TrimSpace(string(stderr.text))
+	switch {
+	case err == nil:
+		return message, nil
+	case ctx.Err() != nil:
+		return "", context.Cause(ctx)
+	case message != "":
+		return "", errors.New(strings.TrimPrefix(message, "error: "))
+	}
+	return "", fmt.Errorf("kubectl: %w", err)
+}
+
+// head keeps the beginning of what is written to it. A pod can write any amount to kubectl's standard error.
+type head struct{ text []byte }
+
+func (h *head) Write(b []byte) (int, error) {
+	h.text = append(h.text, b[:min(len(b), 8192-len(h.text))]...)
+	return len(b), nil
+}
+
+// Target is where a Client works.
+type Target struct {
+	Server    string `json:"server"`
+	Namespace string `json:"namespace"`
+}
+
+// Options are kubectl's flags of these names; each may be empty.
+type Options struct{ Kubeconfig, Context, Namespace string }
+
+// Client works in one namespace of one cluster, even if the kubeconfig's current context changes meanwhile.
+type Client struct {
+	Target
+	program  Program
+	flags    []string
+	warnings io.Writer
+}
+
+// Open reads the kubeconfig. The warnings of kubectl and of the API server go to warnings, from several goroutines.
+func Open(ctx context.Context, program Program, o Options, warnings io.Writer) (*Client, error) {
+	c := &Client{program: program, flags: []string{"--kubeconfig=" + o.Kubeconfig, "--context=" + o.Context}, warnings: warnings}
+	var config struct {
+		Clusters []struct{ Cluster struct{ Server string } }
+		Contexts []struct {
+			Name    string
+			Context struct{ Namespace string }
+		}
+	}
+	err := c.JSON(ctx, &config, "config", "view", "--minify", "--output=json")
+	if err == nil && (len(config.Clusters) != 1 || len(config.Contexts) != 1) {
+		err = errors.New("no current context")
+	}
+	if err != nil {
+		return nil, cli.Hint(fmt.Errorf("read the kubeconfig: %w", err), "install kubectl, and name a kubeconfig with --kubeconfig or KUBECONFIG")
+	}
+	c.Target = Target{config.Clusters[0].Cluster.Server, cmp.Or(o.Namespace, config.Contexts[0].Context.Namespace, "default")}
+	c.flags[1] = "--context=" + config.Contexts[0].Name
+	c.flags = append(c.flags, "--namespace="+c.Namespace)
+	return c, nil
+}
+
+// Unauthorized reports whether the API server has refused the credentials (HTTP 401), in kubectl's words.
+func Unauthorized(err error) bool {
+	return err != nil && strings.Contains(err.Error(), "You must be logged in")
+}
+
+// Run runs kubectl.
+func (c *Client) Run(ctx context.Context, stdin []byte, stdout io.Writer, args ...string) error {
+	warnings, err := c.program.Run(ctx, stdin, stdout, slices.Concat(c.flags, args)...)
+	for line := range strings.Lines(warnings) {
+		fmt.Fprintln(c.warnings, " ", cli.Plain(strings.TrimSpace(line)))
+	}
+	if Unauthorized(err) {
+		err = cli.Hint(err, "the kubeconfig has expired or was revoked; ask the cluster's operator for a new one")
+	}
+	return err
+}
+
+// Stream runs kubectl, and passes its output to read. An error of read ends kubectl.
+func (c *Client) Stream(ctx context.Context, read func(io.Reader) error, args ...string) error {
+	ctx, cancel := context.WithCancel(ctx)
+	r, w := io.Pipe()
+	ended := make(chan struct{})
+	go func() {
+		defer close(ended)
+		w.CloseWithError(c.Run(ctx, nil, w, args...))
+	}()
+	defer func() {
+		cancel()
+		r.CloseWithError(context.Canceled)
+		<-ended
+	}()
+	if err := read(r); err != nil {
+		return err
+	}
+	_, err := io.Copy(io.Discard, io.LimitReader(r, 1<<20)) // up to kubectl's exit status
+	return err
+}
+
+// JSON runs kubectl, and decodes its output.
+func (c *Client) JSON(ctx context.Context, into any, args ...string) error {
+	return c.Stream(ctx, func(r io.Reader) error { return json.NewDecoder(r).Decode(into) }, args...)
+}
+
+// Get reads a path of the API. That costs kubectl less than a command that needs discovery.
+func (c *Client) Get(ctx context.Context, path string, into any) error {
+	return c.JSON(ctx, into, "get", "--raw="+path)
+}
+
+func (c *Client) path(resource string, query url.Values) string {
+	return "/api/v1/namespaces/" + url.PathEscape(c.Namespace) + "/" + resource + "?" + query.Encode()
+}
+
+// Image returns the cluster's planet-agent image.
+func (c *Client) Image(ctx context.Context) (string, error) {
+	var info struct{ Data struct{ Image string } }
+	err := c.Get(ctx, "/api/v1/namespaces/"+planetapi.Namespace+"/configmaps/"+planetapi.Info, &info)
+	if err != nil && (strings.Contains(err.Error(), "(NotFound)") || strings.Contains(err.Error(), "(Forbidden)")) {
+		err = cli.Hint(fmt.Errorf("the test bed is not installed in this cluster: %w", err), "as an administrator: kubectl planet install --image IMAGE")
+	}
+	return info.Data.Image, err
+}
+
+func (c *Client) planetsPath() string {
+	return "/apis/" + planetapi.APIVersion + "/namespaces/" + url.PathEscape(c.Namespace) + "/" + planetapi.Resource
+}
+
+// Planets lists the Planets of the namespace.
+func (c *Client) Planets(ctx context.Context) ([]planetapi.Planet, error) {
+	var list struct{ Items []planetapi.Planet }
+	err := c.Get(ctx, c.planetsPath(), &list)
+	return list.Items, err
+}
+
+// Planet reads a Planet.
+func (c *Client) Planet(ctx context.Context, name string) (*planetapi.Planet, error) {
+	p := new(planetapi.Planet)
+	return p, c.Get(ctx, c.planetsPath()+"/"+url.PathEscape(name), p)
+}
+
+// Create creates the objects in a List, which may be nil. Unlike apply, it never takes over an object that exists.
+func (c *Client) Create(ctx context.Context, list []byte) error {
+	if list == nil {
+		return nil
+	}
+	err := c.Run(ctx, list, io.Discard, "create", "--filename=-")
+	if err != nil && strings.Contains(err.Error(), "(AlreadyExists)") {
+		err = cli.Hint(err, "rename or delete that object; if a killed experiment left it: kubectl planet clean DIRECTORY")
+	}
+	return err
+}
+
+// Delete deletes the objects with a label until none is left, and returns their names.
+func (c *Client) Delete(ctx context.Context, resources []string, label, value string) (deleted []string, err error) {
+	// A controller may replace a pod before it learns that it is deleted itself, so it takes a pass that finds nothing.
+	for {
+		var names bytes.Buffer
+		if err := c.Run(ctx, nil, &names, "delete", strings.Join(resources, ","), "--selector="+label+"="+value, "--ignore-not-found", "--output=name"); err != nil {
+			return deleted, err
+		}
+		found := slices.DeleteFunc(strings.Fields(names.String()), func(word string) bool { return !strings.Contains(word, "/") }) // not "No resources found"
+		if len(found) == 0 {
+			return slices.Compact(slices.Sorted(slices.Values(deleted))), nil
+		}
+		deleted = append(deleted, found...)
+	}
+}
+
+// Exec runs a command in a container, and passes its output to read.
+func (c *Client) Exec(ctx context.Context, pod, container string, read func(io.Reader) error, command ...string) error {
+	return c.Stream(ctx, read, append([]string{"exec", pod, "--container=" + container, "--"}, command...)...)
+}
+
+// Log passes the log of a container to read.
+func (c *Client) Log(ctx context.Context, pod, container string, read func(io.Reader) error) error {
+	return c.Stream(ctx, read, "get", "--raw="+c.path("pods/"+pod+"/log", url.Values{"container": {container}}))
+}

@@ -1,0 +1,357 @@
+package manifest
+
+import (
+	"bytes"
+	"cmp"
+	"crypto/sha256"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+)
+
+// Names on the objects of a run.
+const (
+	IDLabel            = planetapi.Group + "/experiment" // on all of them; only objects with it are deleted
+	WorkloadAnnotation = planetapi.Group + "/workload"   // on pods: Workload.Name
+	PeersAnnotation    = planetapi.Group + "/peers"      // on pods: the content of sidecar.PeersFile
+)
+
+const planetsResource = planetapi.Resource + "." + planetapi.Group
+
+// kinds are those that an experiment may create. All are namespaced, and none grants a right: an archive comes from
+// another person, and may be run by an administrator.
+var kinds = map[string]struct{ apiVersion, resource string }{
+	"Pod":                   {"v1", "pods"},
+	"Job":                   {"batch/v1", "jobs.batch"},
+	"StatefulSet":           {"apps/v1", "statefulsets.apps"},
+	"Deployment":            {"apps/v1", "deployments.apps"},
+	"Service":               {"v1", "services"},
+	"ConfigMap":             {"v1", "configmaps"},
+	"PersistentVolumeClaim": {"v1", "persistentvolumeclaims"},
+	"NetworkPolicy":         {"networking.k8s.io/v1", "networkpolicies.networking.k8s.io"},
+	planetapi.Kind:          {planetapi.APIVersion, planetsResource},
+}
+
+// Input is what differs between the runs of an experiment.
+type Input struct {
+	ID         string // the value of IDLabel
+	Image      string // the cluster's planet-agent image
+	Values     Values
+	Repetition int // from 1
+}
+
+// Run holds the objects of one run.
+type Run struct {
+	Planet    *planetapi.Planet // nil: the pods have the real network
+	Network   *planetapi.Network
+	Support   []Object // the objects without pods, but for the Planet
+	Workloads []Workload
+	Resources []string // as kubectl names them: every kind of object that the run causes to exist
+	Warnings  []string
+
+	used map[string]bool // references
+}
+
+// Workload is an object that has pods.
+type Workload struct {
+	Object
+	Name     string // "Kind/name"
+	Pods     int
+	Finishes bool // its containers exit; otherwise they become ready
+
+	pod     Object // metadata and spec
+	indexed bool
+	line    int
+}
+
+// Pods is the number of pods.
+func (r *Run) Pods() (n int) {
+	for _, w := range r.Workloads {
+		n += w.Pods
+	}
+	return n
+}
+
+// Render returns the objects of a run. Errors name file and line.
+func (e *Experiment) Render(in Input) (*Run, error) {
+	r := &Run{Resources: []string{"pods"}, used: map[string]bool{}}
+	x := &expander{e.file, map[string]string{"$(planet.image)": in.Image, "$(planet.run)": strconv.Itoa(in.Repetition)}, r.used, maxExpanded}
+	for name, value := range in.Values {
+		x.values["$(params."+name+")"] = value
+	}
+	planetLine, names := 1, map[string]bool{}
+	for _, document := range e.documents {
+		o, err := x.object(document)
+		if err != nil {
+			return nil, err
+		}
+		if names[o.String()] {
+			return nil, x.errorf(document, "%s is in the file twice", o)
+		}
+		names[o.String()] = true
+		if o.text("kind") == planetapi.Kind {
+			planetLine = document.Line
+		}
+		if err := r.add(o, document.Line, in.ID); err != nil {
+			return nil, x.errorf(document, "%s: %w", o, err)
+		}
+	}
+	if n := r.Pods(); n == 0 || n > planetapi.MaxPods {
+		return nil, fmt.Errorf("%s: %d pods; want 1 to %d, in Jobs, Pods, StatefulSets or Deployments after the first document", e.file, n, planetapi.MaxPods)
+	}
+	if err := e.completePlanet(r, in.ID); err != nil {
+		return nil, fmt.Errorf("%s:%d: Planet: %w", e.file, planetLine, err)
+	}
+	if err := r.locate(e.file); err != nil {
+		return nil, err
+	}
+	for _, w := range r.Workloads {
+		if e.Sidecar {
+			w.addSidecar(in.Image, r.selects(w))
+		}
+	}
+	return r, nil
+}
+
+func (x *expander) object(document *yaml.Node) (Object, error) {
+	kind := scalarOf(document, "kind")
+	if _, ok := kinds[kind]; !ok {
+		return nil, x.errorf(document, "kind %.40q; want one of %s. Create other objects, such as Secrets, before the experiment",
+			kind, strings.Join(slices.Sorted(maps.Keys(kinds)), ", "))
+	}
+	o, err := x.mapping(document, 0)
+	switch metadata := o.at("metadata"); {
+	case err != nil:
+		return nil, err
+	case o.text("kind") != kind || o.text("apiVersion") != kinds[kind].apiVersion:
+		return nil, x.errorf(document, "%s: apiVersion; want %s", o, kinds[kind].apiVersion)
+	case o["items"] != nil: // kubectl takes any object with items for a list, and creates the items
+		return nil, x.errorf(document, "%s: unknown key items", o)
+	case metadata.text("name") == "":
+		return nil, x.errorf(document, "%s has no metadata.name", kind)
+	case metadata["namespace"] != nil:
+		return nil, x.errorf(document, "%s: remove metadata.namespace; an experiment runs in the namespace of the kubeconfig or of --namespace", o)
+	}
+	return o, nil
+}
+
+func (r *Run) add(o Object, line int, id string) (err error) {
+	kind, spec := o.text("kind"), o.at("spec")
+	r.Resources = append(r.Resources, kinds[kind].resource)
+	o.ensure("metadata", "labels")[IDLabel] = id
+	w := Workload{Object: o, Name: o.String(), pod: spec.at("template"), line: line}
+	switch kind {
+	case planetapi.Kind:
+		return r.setPlanet(o)
+	case "Pod":
+		w.pod, w.Pods, w.Finishes = o, 1, cmp.Or(spec.text("restartPolicy"), "Always") != "Always"
+	case "Job":
+		err = w.readJob(spec)
+	case "StatefulSet":
+		w.indexed = true
+		w.Pods, err = spec.count("replicas", 1)
+		for _, claim := range spec.list("volumeClaimTemplates") {
+			claim.ensure("metadata", "labels")[IDLabel] = id
+			r.Resources = append(r.Resources, kinds["PersistentVolumeClaim"].resource)
+		}
+	case "Deployment":
+		w.Pods, err = spec.count("replicas", 1)
+		r.Resources = append(r.Resources, "replicasets.apps")
+	default:
+		r.Support = append(r.Support, o)
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if len(w.pod.at("spec").list("containers")) == 0 {
+		return errors.New("its pods have no containers")
+	}
+	w.pod.ensure("metadata", "labels")[IDLabel] = id
+	w.pod.ensure("metadata", "annotations")[WorkloadAnnotation] = w.Name
+	if spec.at("selector") != nil {
+		// Otherwise the controller would adopt, and later delete, the user's other pods with the same labels.
+		spec.ensure("selector", "matchLabels")[IDLabel] = id
+	}
+	if kind == "StatefulSet" {
+		// The pods wait for each other, so one at a time would never end.
+		if spec.setDefault("podManagementPolicy", "Parallel"); spec.text("podManagementPolicy") != "Parallel" {
+			return errors.New("spec.podManagementPolicy; want Parallel, because all pods of a run start together")
+		}
+	}
+	r.Workloads = append(r.Workloads, w)
+	return nil
+}
+
+func (w *Workload) readJob(spec Object) (err error) {
+	if spec == nil {
+		return nil // reported as a workload without containers
+	}
+	if w.Pods, err = spec.count("parallelism", 1); err != nil {
+		return err
+	}
+	if completions, err := spec.count("completions", w.Pods); err != nil || completions != w.Pods {
+		return cmp.Or(err, fmt.Errorf("spec.completions is %d and spec.parallelism %d; want the same, because all pods of a run start together", completions, w.Pods))
+	}
+	spec.setDefault("completions", w.Pods)
+	spec.setDefault("completionMode", "Indexed")
+	w.Finishes, w.indexed = true, spec.text("completionMode") == "Indexed"
+	return nil
+}
+
+func (r *Run) setPlanet(o Object) error {
+	if r.Planet != nil {
+		return errors.New("a second Planet; want at most one")
+	}
+	text, err := json.Marshal(o)
+	if err != nil {
+		return err
+	}
+	decoder := json.NewDecoder(bytes.NewReader(text))
+	decoder.DisallowUnknownFields()
+	return decoder.Decode(&r.Planet)
+}
+
+// completePlanet merges the planet file into the Planet, and restricts that to the pods of the run.
+func (e *Experiment) completePlanet(r *Run, id string) (err error) {
+	if r.Planet == nil && e.PlanetText == nil {
+		return nil
+	}
+	if r.Planet == nil {
+		r.Planet = &planetapi.Planet{APIVersion: planetapi.APIVersion, Kind: planetapi.Kind, Metadata: planetapi.Metadata{Name: e.Name, Labels: map[string]string{IDLabel: id}}}
+		r.Resources = append(r.Resources, planetsResource)
+	}
+	spec := &r.Planet.Spec
+	if file := e.planetFile; e.PlanetText != nil {
+		if len(spec.Sites) > 0 {
+			return errors.New("spec.sites and the experiment's spec.planetFile both give the sites; remove one")
+		}
+		spec.Sites, spec.Links = file.Sites, slices.Concat(file.Links, spec.Links)
+		spec.Note, spec.Duration, spec.Stretch = cmp.Or(spec.Note, file.Note), cmp.Or(spec.Duration, file.Duration), cmp.Or(spec.Stretch, file.Stretch)
+	}
+	if spec.PodSelector.MatchLabels == nil {
+		spec.PodSelector.MatchLabels = map[string]string{}
+	}
+	spec.PodSelector.MatchLabels[IDLabel] = id
+	selected := 0
+	for _, w := range r.Workloads {
+		if r.selects(w) {
+			selected += w.Pods
+		}
+	}
+	if spec.MinPods = cmp.Or(spec.MinPods, selected); selected == 0 || spec.MinPods > selected {
+		return fmt.Errorf("spec.podSelector selects %d pods of the experiment; want at least %d", selected, max(1, spec.MinPods))
+	}
+	r.Network, r.Warnings, err = spec.Compile()
+	return err
+}
+
+func (r *Run) selects(w Workload) bool {
+	return r.Planet != nil && w.SelectedBy(r.Planet.Spec.PodSelector)
+}
+
+// SelectedBy reports whether a Planet's selector selects the workload's pods.
+func (w Workload) SelectedBy(s planetapi.Selector) bool {
+	labels := map[string]string{}
+	for key, value := range w.pod.at("metadata", "labels") {
+		labels[key] = fmt.Sprint(value)
+	}
+	return s.Matches(labels)
+}
+
+// locate makes the location of each pod independent of the order in which pods start, so that a run can be repeated.
+func (r *Run) locate(file string) error {
+	selected := slices.DeleteFunc(slices.Clone(r.Workloads), func(w Workload) bool { return !r.selects(w) || w.Pods == 0 })
+	next := 0
+	for _, w := range selected {
+		sites, labels := r.Network.Sites(), w.pod.ensure("metadata", "labels")
+		switch location := labels[planetapi.LocationLabel]; {
+		case location != nil && !slices.Contains(sites, fmt.Sprint(location)):
+			return fmt.Errorf("%s:%d: %s: the Planet has no site %.64q; correct the label %s", file, w.line, w.Name, fmt.Sprint(location), planetapi.LocationLabel)
+		case location != nil || w.indexed:
+		case w.text("kind") == "Pod":
+			labels[planetapi.LocationLabel] = sites[next%len(sites)]
+			next++
+		case len(selected) > 1:
+			return fmt.Errorf("%s:%d: %s: beside other workloads, its pods would get other locations in each run; give them the label %s, or use a StatefulSet",
+				file, w.line, w.Name, planetapi.LocationLabel)
+		}
+	}
+	return nil
+}
+
+// Checked is what all runs of a valid experiment have together.
+type Checked struct {
+	Hash                string // of all that decides the results
+	Resources, Warnings []string
+}
+
+// Check renders every combination of parameters.
+func (e *Experiment) Check() (c Checked, _ error) {
+	union := func(a, b []string) []string { return slices.Compact(slices.Sorted(slices.Values(append(a, b...)))) }
+	sum := sha256.New()
+	fmt.Fprintln(sum, e.Name, e.Duration)
+	for _, values := range e.Combinations() {
+		r, err := e.Render(Input{ID: "id", Image: "image", Values: values, Repetition: 1})
+		if err != nil {
+			if len(values) > 0 {
+				err = fmt.Errorf("%w (with %s)", err, values)
+			}
+			return c, err
+		}
+		for _, p := range e.Parameters {
+			if !r.used["$(params."+p.Name+")"] {
+				return c, fmt.Errorf("%s: nothing uses the parameter %s; write $(params.%[2]s) where its value belongs", e.file, p.Name)
+			}
+		}
+		fmt.Fprintf(sum, "%q%s", map[string]string(values), r.Lists())
+		c.Resources, c.Warnings = union(c.Resources, r.Resources), union(c.Warnings, r.Warnings)
+	}
+	c.Hash = fmt.Sprintf("%x", sum.Sum(nil))
+	return c, nil
+}
+
+// Lists returns all objects, in a form that kubectl create takes.
+func (r *Run) Lists() []byte { return slices.Concat(r.PlanetList(), r.SupportList(), r.WorkloadList()) }
+
+// PlanetList returns the Planet as a List in JSON, or nil if there is none.
+func (r *Run) PlanetList() []byte {
+	if r.Planet == nil {
+		return nil
+	}
+	return listOf([]any{r.Planet})
+}
+
+// SupportList returns the other objects without pods as a List in JSON, or nil if there are none.
+func (r *Run) SupportList() []byte {
+	var items []any
+	for _, o := range r.Support {
+		items = append(items, o)
+	}
+	return listOf(items)
+}
+
+// WorkloadList returns the workloads as a List in JSON.
+func (r *Run) WorkloadList() []byte {
+	var items []any
+	for _, w := range r.Workloads {
+		items = append(items, w.Object)
+	}
+	return listOf(items)
+}
+
+func listOf(items []any) []byte {
+	if len(items) == 0 {
+		return nil
+	}
+	text, _ := json.MarshalIndent(Object{"apiVersion": "v1", "kind": "List", "items": items}, "", "  ") // the expander gives only JSON values
+	return append(text, '\n')
+}

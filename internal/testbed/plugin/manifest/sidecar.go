@@ -1,0 +1,97 @@
+package manifest
+
+import (
+	"fmt"
+	"path"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+// The containers that are added to the pods of an experiment.
+const (
+	WaitContainer    = "planet-wait"
+	SidecarContainer = "planet-sidecar"
+)
+
+// ProbeLabel is on the pods of ProbePods.
+const ProbeLabel = planetapi.Group + "/probe"
+
+const nonRoot = 65532 // the user "nonroot" of distroless images
+
+// container runs planet-agent. It passes Pod Security "restricted", and has the requests and limits that quotas need.
+func container(name, image string, user any, args ...string) Object {
+	return Object{
+		"name": name, "image": image, "imagePullPolicy": "IfNotPresent", "command": []string{sidecar.Program}, "args": args,
+		// The probe needs far less CPU than its limit, which is there so that it is not throttled.
+		"resources": Object{"requests": Object{"cpu": "10m", "memory": "16Mi"}, "limits": Object{"cpu": "200m", "memory": "64Mi"}},
+		"securityContext": Object{
+			"runAsUser": user, "runAsNonRoot": fmt.Sprint(user) != "0", "allowPrivilegeEscalation": false, "readOnlyRootFilesystem": true,
+			"capabilities": Object{"drop": []string{"ALL"}}, "seccompProfile": Object{"type": "RuntimeDefault"},
+		},
+	}
+}
+
+// addSidecar makes the pods wait for each other and for their network, and adds the container that measures the network
+// and hands out the output files. That is an ordinary container: the kubelet would stop a native sidecar, and delete the
+// files, when the workload exits.
+func (w Workload) addSidecar(image string, inPlanet bool) {
+	spec := w.pod.at("spec")
+	var user any = nonRoot // the workload's user if it names one, whose files only that user may be able to read
+	for _, o := range []Object{spec, spec.list("containers")[0]} {
+		if id := o.at("securityContext")["runAsUser"]; id != nil {
+			user = id
+		}
+	}
+	wait := []string{"wait", sidecar.PeersFile}
+	if inPlanet {
+		wait = append(wait, sidecar.LocationFile)
+	}
+	// The first one, because the user's init containers may wait for other pods.
+	spec.add("initContainers", container(WaitContainer, image, user, wait...))
+	if list, ok := spec["initContainers"].([]any); ok {
+		spec["initContainers"] = slices.Concat(list[len(list)-1:], list[:len(list)-1])
+	}
+	spec.add("containers", container(SidecarContainer, image, user, "echo", "--record"))
+	annotation := func(file, name string) Object {
+		return Object{"path": path.Base(file), "fieldRef": Object{"fieldPath": "metadata.annotations['" + name + "']"}}
+	}
+	spec.add("volumes", Object{"name": "planet-outputs", "emptyDir": Object{}}, Object{"name": "planet-info", "downwardAPI": Object{
+		"items": []Object{annotation(sidecar.PeersFile, PeersAnnotation), annotation(sidecar.LocationFile, planetapi.InEffect)},
+	}})
+	for _, c := range w.containers() {
+		c.add("volumeMounts", Object{"name": "planet-info", "mountPath": sidecar.InfoDir}, Object{"name": "planet-outputs", "mountPath": sidecar.OutputDir})
+	}
+}
+
+func (w Workload) containers() []Object {
+	return slices.Concat(w.pod.at("spec").list("initContainers"), w.pod.at("spec").list("containers"))
+}
+
+// ProbePods returns a List in JSON with a pod for each site of a Planet. The pods answer probes.
+func ProbePods(p *planetapi.Planet, id, image string) []byte {
+	var pods []any
+	for i, site := range p.Spec.Sites {
+		labels := Object{}
+		for key, value := range p.Spec.PodSelector.MatchLabels {
+			labels[key] = value
+		}
+		labels[ProbeLabel], labels[planetapi.LocationLabel] = id, site.Name
+		pods = append(pods, Object{
+			"apiVersion": "v1", "kind": "Pod",
+			"metadata": Object{
+				"name": fmt.Sprintf("probe-%s-%d", id, i), "labels": labels,
+				// With the owner and the deadline, pods do not stay for ever if this program is killed.
+				"ownerReferences": []Object{{"apiVersion": p.APIVersion, "kind": p.Kind, "name": p.Metadata.Name, "uid": p.Metadata.UID}},
+			},
+			"spec": Object{
+				"activeDeadlineSeconds": 1800, "automountServiceAccountToken": false,
+				// The pod is never ready, so that a Service that selects the same labels does not use it.
+				"readinessGates": []Object{{"conditionType": ProbeLabel}},
+				"containers":     []Object{container(SidecarContainer, image, nonRoot, "echo")},
+			},
+		})
+	}
+	return listOf(pods)
+}

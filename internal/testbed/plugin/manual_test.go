@@ -1,0 +1,28 @@
+package plugin
+
+import (
+	"os"
+	"strings"
+	"testing"
+)
+
+func TestExperimentsOfTheManualAreValid(t *testing.T) {
+	for _, page := range []string{"experiments.md", "first-experiment.md"} {
+		text, err := os.ReadFile("../../../docs/" + page)
+		must(t, err)
+		found := false
+		for _, block := range strings.Split(string(text), "```yaml\n")[1:] {
+			if block, _, _ = strings.Cut(block, "```"); !strings.Contains(block, "kind: Experiment") {
+				continue
+			}
+			found = true
+			e, _, err := load(writeFile(t, page, block))
+			must(t, err)
+			_, err = e.Check()
+			must(t, err)
+		}
+		if !found {
+			t.Errorf("%s has no experiment", page)
+		}
+	}
+}

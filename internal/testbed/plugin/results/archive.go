@@ -1,0 +1,223 @@
+package results
+
+import (
+	"archive/tar"
+	"bufio"
+	"cmp"
+	"compress/gzip"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"math"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+// format is the version of the archive's layout.
+const format = 1
+
+// index is the file experiment.json: what the command line may have changed in the experiment file.
+type index struct {
+	Format     int                  `json:"format"`
+	Runs       int                  `json:"runs"`
+	Parameters []manifest.Parameter `json:"parameters"`
+}
+
+// WriteArchive packs the experiment, its runs and the reports into NAME.tar.gz, and returns that file's path.
+func (d *Directory) WriteArchive(e *manifest.Experiment, reports []string) (string, error) {
+	if err := d.writeJSON(indexFile, index{format, e.Runs, e.Parameters}); err != nil {
+		return "", err
+	}
+	names := append([]string{indexFile, experimentFile}, reports...)
+	if e.PlanetText != nil {
+		names = append(names, planetFile)
+	}
+	err := fs.WalkDir(d.root.FS(), runsDir, func(name string, entry fs.DirEntry, err error) error {
+		if err == nil && entry.Type().IsRegular() {
+			names = append(names, name)
+		}
+		return err
+	})
+	if err != nil {
+		return "", err
+	}
+	return filepath.Join(d.Path, e.Name+".tar.gz"), d.replace(e.Name+".tar.gz", func(out io.Writer) error {
+		compressor := gzip.NewWriter(out)
+		w := tar.NewWriter(compressor)
+		for _, name := range names {
+			if err := d.pack(w, e.Name, name); err != nil {
+				return err
+			}
+		}
+		return cmp.Or(w.Close(), compressor.Close())
+	})
+}
+
+func (d *Directory) pack(w *tar.Writer, top, name string) error {
+	f, err := d.root.Open(name)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	if err := w.WriteHeader(&tar.Header{Name: top + "/" + name, Size: info.Size(), Mode: 0o644, ModTime: info.ModTime()}); err != nil {
+		return err
+	}
+	_, err = io.Copy(w, f)
+	return err
+}
+
+// PlanetFileOf returns the planet file that belongs to the experiment file of an unpacked archive, whose
+// spec.planetFile is a path on its author's machine. For any other file it returns "".
+func PlanetFileOf(name string) string {
+	dir := filepath.Dir(name)
+	if _, err := os.Stat(filepath.Join(dir, indexFile)); err != nil || filepath.Base(name) != experimentFile {
+		return ""
+	}
+	return filepath.Join(dir, planetFile)
+}
+
+// Archive is a finished experiment.
+type Archive struct {
+	Experiment *manifest.Experiment
+	Records    []Record // at least one for each combination
+}
+
+// IsArchive reports whether a file begins like one of gzip (RFC 1952).
+func IsArchive(r *bufio.Reader) bool {
+	magic, _ := r.Peek(2)
+	return string(magic) == "\x1f\x8b"
+}
+
+// Limits for reading an archive.
+const (
+	maxRecordSize = 8 << 20
+	maxKept       = 256 << 20 // the files that a replay needs, together
+)
+
+// ReadArchive reads what a replay needs. It writes nothing to disk, and follows no path that the archive names.
+func ReadArchive(name string, content io.Reader) (*Archive, error) {
+	files, err := readNeeded(content)
+	if err == nil && files[indexFile] == nil {
+		err = errors.New("it has no " + indexFile)
+	}
+	var in index
+	if err == nil {
+		err = json.Unmarshal(files[indexFile], &in)
+	}
+	if err != nil {
+		return nil, fmt.Errorf("%s is not a whole archive of kubectl planet run: %w", name, err)
+	}
+	if in.Format != format {
+		return nil, fmt.Errorf("%s has format %d; want %d, or a newer kubectl-planet", name, in.Format, format)
+	}
+	e, err := manifest.Parse(name+":"+experimentFile, files[experimentFile], func(string) ([]byte, error) {
+		if files[planetFile] == nil {
+			return nil, errors.New("the archive has no " + planetFile)
+		}
+		return files[planetFile], nil
+	})
+	if err != nil {
+		return nil, err
+	}
+	a := &Archive{Experiment: e}
+	if err := a.load(in, files); err != nil {
+		return nil, fmt.Errorf("%s: %w", name, err)
+	}
+	return a, nil
+}
+
+// readNeeded returns files by their path below the archive's top directory.
+func readNeeded(content io.Reader) (map[string][]byte, error) {
+	decompressor, err := gzip.NewReader(content)
+	if err != nil {
+		return nil, err
+	}
+	files, kept := map[string][]byte{}, int64(0)
+	for r := tar.NewReader(decompressor); ; {
+		h, err := r.Next()
+		if errors.Is(err, io.EOF) {
+			_, err := io.Copy(io.Discard, io.LimitReader(decompressor, 1<<20)) // verifies the checksum
+			return files, err
+		} else if err != nil {
+			return nil, err
+		}
+		_, name, _ := strings.Cut(path.Clean(h.Name), "/")
+		limit := map[string]int64{indexFile: manifest.MaxSize, experimentFile: manifest.MaxSize, planetFile: planet.MaxSize}[name]
+		if isRecord(name) {
+			limit = maxRecordSize
+		}
+		if limit == 0 {
+			continue
+		}
+		if kept += h.Size + int64(len(name)) + 512; h.Size > limit || kept > maxKept {
+			return nil, fmt.Errorf("%.100q is too large", name)
+		}
+		if _, twice := files[name]; twice || h.Typeflag != tar.TypeReg {
+			return nil, fmt.Errorf("%.100q is there twice, or is not a regular file", name)
+		}
+		if files[name], err = io.ReadAll(r); err != nil {
+			return nil, err
+		}
+	}
+}
+
+func isRecord(name string) bool {
+	ok, _ := path.Match(runsDir+"/*/"+recordFile, name)
+	return ok
+}
+
+func (a *Archive) load(in index, files map[string][]byte) error {
+	e := a.Experiment
+	if e.Runs = in.Runs; e.Runs < 1 || e.Runs > manifest.MaxRuns {
+		return fmt.Errorf("%s: %d runs; want 1 to %d", indexFile, e.Runs, manifest.MaxRuns)
+	}
+	if err := e.Set(in.Parameters...); err != nil {
+		return fmt.Errorf("%s: %w", indexFile, err)
+	}
+	combinations, seen := e.Combinations(), map[int]bool{}
+	for name, text := range files {
+		if !isRecord(name) {
+			continue
+		}
+		var r Record
+		if err := json.Unmarshal(text, &r); err != nil {
+			return fmt.Errorf("%.100q: %w", name, err)
+		}
+		if r.Combination < 1 || r.Combination > len(combinations) || !maps.Equal(r.Parameters, combinations[r.Combination-1]) {
+			return fmt.Errorf("%.100q has other parameters than the experiment", name)
+		}
+		for metric, value := range r.Metrics {
+			if !manifest.IsIdentifier(metric) || math.Abs(value) >= maxMetricValue {
+				return fmt.Errorf("%.100q: invalid metric %.64q", name, metric)
+			}
+		}
+		a.Records, seen[r.Combination] = append(a.Records, r), true
+	}
+	if len(seen) < len(combinations) {
+		return fmt.Errorf("it has runs for %d of %d combinations of parameters", len(seen), len(combinations))
+	}
+	sortRecords(a.Records)
+	return nil
+}
+
+// Original returns the run that a run of the replay repeats: the same repetition, or else the combination's first.
+func (a *Archive) Original(combination, repetition int) (original Record) {
+	for _, r := range a.Records {
+		if r.Combination == combination && (original.Combination == 0 || r.Repetition == repetition) {
+			original = r
+		}
+	}
+	return original
+}

@@ -1,0 +1,201 @@
+package results
+
+import (
+	"cmp"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+)
+
+// Names in a directory and in its archive.
+const (
+	stateFile      = "state.json" // not in the archive: it has the address of the API server
+	indexFile      = "experiment.json"
+	experimentFile = "experiment.yaml"
+	planetFile     = "planet.json"
+	runsDir        = "runs"
+	recordFile     = "run.json"
+	unfinishedDir  = "unfinished" // the current run, or the last one if it failed
+	temporaryFile  = ".new"
+)
+
+// State is what a directory needs to resume and to clean up. It is on disk before any object is created.
+type State struct {
+	kubectl.Target
+	ID        string   `json:"id"`   // the value of manifest.IDLabel
+	Hash      string   `json:"hash"` // of all that decides the results
+	Resources []string `json:"resources"`
+}
+
+// Directory holds the results of one experiment. One process at a time can have it open.
+type Directory struct {
+	Path    string
+	State   State    // empty until Begin, in a new directory
+	Records []Record // by combination and repetition
+
+	root *os.Root
+	lock *os.File
+}
+
+// NewID returns a random label value.
+func NewID() string { return strings.ToLower(rand.Text()[:12]) }
+
+// Open opens a directory that is empty or holds an experiment.
+func Open(dir string) (_ *Directory, err error) {
+	d := &Directory{Path: dir}
+	if d.root, err = os.OpenRoot(dir); err != nil {
+		return nil, err
+	}
+	if d.lock, err = d.root.Open("."); err != nil {
+		return nil, errors.Join(err, d.root.Close())
+	}
+	if err = unix.Flock(int(d.lock.Fd()), unix.LOCK_EX|unix.LOCK_NB); errors.Is(err, unix.EWOULDBLOCK) {
+		err = errors.New("another kubectl planet is using it")
+	}
+	if err == nil {
+		err = d.load()
+	}
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("%s: %w", dir, err), d.Close())
+	}
+	return d, nil
+}
+
+// Close releases the directory.
+func (d *Directory) Close() error { return errors.Join(d.lock.Close(), d.root.Close()) }
+
+func (d *Directory) load() error {
+	if err := d.readJSON(stateFile, &d.State); errors.Is(err, fs.ErrNotExist) {
+		names, err := d.lock.Readdirnames(0)
+		if slices.ContainsFunc(names, func(name string) bool { return name != temporaryFile }) {
+			return cli.Hint(errors.New("the directory has other files than results"), "for run, name a new or empty one with --out; for clean, the one of the killed run")
+		}
+		return err
+	} else if err != nil || d.State.ID == "" {
+		return cmp.Or(err, errors.New(stateFile+" has no ID"))
+	}
+	names, err := fs.Glob(d.root.FS(), runsDir+"/*/"+recordFile)
+	for _, name := range names {
+		var r Record
+		if err := d.readJSON(name, &r); err != nil {
+			return cli.Hint(err, "delete that run's directory, and the run is repeated")
+		}
+		d.Records = append(d.Records, r)
+	}
+	sortRecords(d.Records)
+	return err
+}
+
+func sortRecords(records []Record) {
+	slices.SortFunc(records, func(a, b Record) int { return cmp.Or(a.Combination-b.Combination, a.Repetition-b.Repetition) })
+}
+
+func (d *Directory) readJSON(name string, into any) error {
+	text, err := d.root.ReadFile(name)
+	if err != nil {
+		return err
+	}
+	if err := json.Unmarshal(text, into); err != nil {
+		return fmt.Errorf("%s: %w", name, err)
+	}
+	return nil
+}
+
+// CheckTarget refuses another cluster or namespace than the one that has this experiment's objects.
+func (d *Directory) CheckTarget(t kubectl.Target) error {
+	if d.State.ID != "" && d.State.Target != t {
+		return cli.Hint(fmt.Errorf("%s belongs to namespace %s of %s, not to %s of %s", d.Path, d.State.Namespace, d.State.Server, t.Namespace, t.Server),
+			"use that kubeconfig and namespace, or give run another directory with --out")
+	}
+	return nil
+}
+
+// Begin starts or resumes an experiment. Once the directory has a finished run, the hash must stay the same.
+func (d *Directory) Begin(e *manifest.Experiment, s State) error {
+	if err := d.CheckTarget(s.Target); err != nil {
+		return err
+	}
+	if len(d.Records) > 0 && d.State.Hash != s.Hash {
+		return cli.Hint(fmt.Errorf("%s has runs with another workload, Planet or parameters", d.Path), "name another directory with --out")
+	}
+	s.ID = cmp.Or(d.State.ID, NewID())
+	if err := d.writeJSON(stateFile, s); err != nil {
+		return err
+	}
+	d.State = s
+	if err := d.write(experimentFile, e.Text); err != nil || e.PlanetText == nil {
+		return err
+	}
+	return d.write(planetFile, e.PlanetText)
+}
+
+// Has reports whether a run is finished.
+func (d *Directory) Has(combination, repetition int) bool {
+	return slices.ContainsFunc(d.Records, func(r Record) bool { return r.Combination == combination && r.Repetition == repetition })
+}
+
+func (d *Directory) writeJSON(name string, value any) error {
+	text, err := json.MarshalIndent(value, "", "  ")
+	if err != nil {
+		return err
+	}
+	return d.write(name, append(text, '\n'))
+}
+
+func (d *Directory) write(name string, text []byte) error {
+	return d.replace(name, func(w io.Writer) error {
+		_, err := w.Write(text)
+		return err
+	})
+}
+
+// replace replaces a file as a whole or not at all.
+func (d *Directory) replace(name string, write func(io.Writer) error) error {
+	f, err := d.root.Create(temporaryFile)
+	if err == nil {
+		err = cmp.Or(write(f), f.Sync(), f.Close())
+	}
+	if err == nil {
+		err = cmp.Or(d.root.Rename(temporaryFile, name), d.lock.Sync())
+	}
+	if err != nil {
+		return fmt.Errorf("write %s: %w", filepath.Join(d.Path, name), err)
+	}
+	return nil
+}
+
+// Start returns an empty place for the files of the next run.
+func (d *Directory) Start() (*Files, error) {
+	if err := cmp.Or(d.root.RemoveAll(unfinishedDir), d.root.MkdirAll(unfinishedDir, 0o755)); err != nil {
+		return nil, err
+	}
+	return &Files{Path: filepath.Join(d.Path, unfinishedDir), root: d.root, dir: unfinishedDir, left: MaxPodSize}, nil
+}
+
+// Finish adds the run that Start began. One rename makes it count, so a kill leaves it whole or missing.
+func (d *Directory) Finish(r Record) error {
+	name := path.Join(runsDir, r.Name())
+	if err := d.writeJSON(path.Join(unfinishedDir, recordFile), r); err != nil {
+		return err
+	}
+	if err := cmp.Or(d.root.MkdirAll(runsDir, 0o755), d.root.RemoveAll(name), d.root.Rename(unfinishedDir, name)); err != nil {
+		return err
+	}
+	d.Records = append(d.Records, r)
+	sortRecords(d.Records)
+	return nil
+}

@@ -1,0 +1,183 @@
+// Package results holds what an experiment has produced: its directory, from which it resumes, the tables and the plot,
+// and the archive, from which it is repeated. docs/experiments.md lists the files.
+package results
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
+)
+
+// The metrics that every run has, in seconds since its workloads were created.
+const (
+	ReadySeconds = "ready_seconds" // until all pods were ready
+	Seconds      = "seconds"       // until the run ended
+)
+
+// Record is the result of one run: the file run.json.
+type Record struct {
+	Combination int             `json:"combination"` // from 1
+	Repetition  int             `json:"repetition"`  // from 1
+	Parameters  manifest.Values `json:"parameters"`
+	Started     time.Time       `json:"started"`
+	// Metrics has the timings, and the mean of each metric over all values that the pods wrote.
+	Metrics  map[string]float64 `json:"metrics"`
+	Versions Versions           `json:"versions"`
+	Nodes    map[string]Node    `json:"nodes,omitempty"` // missing if the user may not list nodes
+	Pods     []Pod              `json:"pods"`
+	Planet   *planetapi.Status  `json:"planet,omitempty"` // at the end of the run
+	Network  []rtt.Pair         `json:"network,omitempty"`
+}
+
+// Versions are those of the programs that made a run.
+type Versions struct {
+	Plugin      string `json:"plugin"`
+	Kubectl     string `json:"kubectl"`
+	Kubernetes  string `json:"kubernetes"`
+	PlanetAgent string `json:"planetAgent"` // the image
+}
+
+// Node describes a node that had pods of a run.
+type Node struct {
+	Labels                  map[string]string `json:"labels"`
+	Architecture            string            `json:"architecture"`
+	OSImage                 string            `json:"osImage"`
+	KernelVersion           string            `json:"kernelVersion"`
+	ContainerRuntimeVersion string            `json:"containerRuntimeVersion"`
+	KubeletVersion          string            `json:"kubeletVersion"`
+}
+
+// Pod is a pod of a run.
+type Pod struct {
+	Name       string            `json:"name"`
+	Workload   string            `json:"workload"`        // "Kind/name"
+	Index      *int              `json:"index,omitempty"` // in its Job or StatefulSet
+	Location   string            `json:"location,omitempty"`
+	Node       string            `json:"node"`
+	Address    string            `json:"address"`
+	Containers []Container       `json:"containers"` // the user's own
+	Metrics    map[string]Metric `json:"metrics,omitempty"`
+}
+
+// Container is a container of a pod.
+type Container struct {
+	Name     string `json:"name"`
+	Image    string `json:"image"`   // as in the pod's spec
+	ImageID  string `json:"imageID"` // as the kubelet reports it
+	Restarts int    `json:"restarts"`
+}
+
+// Pinned returns a reference to exactly the image that ran. An image that was loaded from a file has no such
+// reference; then it is the name, and only Digest tells whether the image is the same.
+func (c Container) Pinned() string {
+	if id := strings.TrimPrefix(c.ImageID, "docker-pullable://"); strings.Contains(id, "@") {
+		return id
+	}
+	return c.Image
+}
+
+// Digest is the digest of the image.
+func (c Container) Digest() string { return c.ImageID[strings.LastIndexAny(c.ImageID, "@/")+1:] }
+
+// Metric sums up the values that one pod wrote under one name.
+type Metric struct {
+	Count int     `json:"count"`
+	Mean  float64 `json:"mean"`
+}
+
+// Add adds count values with a mean.
+func (m Metric) Add(count int, mean float64) Metric {
+	total := m.Count + count
+	return Metric{total, m.Mean + (mean-m.Mean)*float64(count)/float64(total)}
+}
+
+// Limits of the metrics of a pod.
+const (
+	maxMetrics     = 100
+	maxMetricValue = 1e100 // so that no sum overflows
+)
+
+// ParseMetrics reads the lines "NAME,VALUE" that a pod has written.
+func ParseMetrics(text []byte) (map[string]Metric, error) {
+	metrics, number := map[string]Metric{}, 0
+	for line := range strings.Lines(string(text)) {
+		number++
+		if line = strings.TrimSpace(line); line == "" || number == 1 && line == "name,value" {
+			continue
+		}
+		name, valueText, _ := strings.Cut(line, ",")
+		value, err := strconv.ParseFloat(strings.TrimSpace(valueText), 64)
+		if err != nil || !(math.Abs(value) < maxMetricValue) || !manifest.IsIdentifier(name) || isTiming(name) {
+			return nil, fmt.Errorf("line %d: %.60q; want NAME,NUMBER with a name of letters, digits and underscores, other than %s and %s", number, line, Seconds, ReadySeconds)
+		}
+		if metrics[name] = metrics[name].Add(1, value); len(metrics) > maxMetrics {
+			return nil, fmt.Errorf("line %d: too many names; want at most %d", number, maxMetrics)
+		}
+	}
+	return metrics, nil
+}
+
+func isTiming(metric string) bool { return metric == Seconds || metric == ReadySeconds }
+
+// Name is that of the run's directory.
+func (r Record) Name() string { return fmt.Sprintf("%03d-%03d", r.Combination, r.Repetition) }
+
+// Degraded reports whether the run had a Planet that was not in effect all the time.
+func (r Record) Degraded() bool {
+	state := planetapi.State(r.PlanetState())
+	return r.Planet != nil && state != planetapi.Active && state != planetapi.Ended
+}
+
+// Image returns the pinned image of a container, or "" if the run had none of that name.
+func (r Record) Image(workload, container string) string {
+	for _, p := range r.Pods {
+		for _, c := range p.Containers {
+			if p.Workload == workload && c.Name == container {
+				return c.Pinned()
+			}
+		}
+	}
+	return ""
+}
+
+// Digests lists "WORKLOAD CONTAINER DIGEST", sorted and without repetitions.
+func (r Record) Digests() (digests []string) {
+	for _, p := range r.Pods {
+		for _, c := range p.Containers {
+			digests = append(digests, p.Workload+" "+c.Name+" "+c.Digest())
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(digests)))
+}
+
+// placement lists the workload, index and location of each pod, sorted.
+func (r Record) placement() (pods []string) {
+	for _, p := range r.Pods {
+		pods = append(pods, p.Workload+" "+p.index()+" "+p.Location)
+	}
+	return slices.Sorted(slices.Values(pods))
+}
+
+func (p Pod) index() string {
+	if p.Index == nil {
+		return ""
+	}
+	return strconv.Itoa(*p.Index)
+}
+
+// metricNames lists the pods' metrics by name, and then the timings.
+func metricNames(records []Record) []string {
+	names := map[string]float64{}
+	for _, r := range records {
+		maps.Copy(names, r.Metrics)
+	}
+	return append(slices.DeleteFunc(slices.Sorted(maps.Keys(names)), isTiming), Seconds, ReadySeconds)
+}

@@ -1,0 +1,172 @@
+// Package rtt compares the round-trip times between pods with the targets of their Planet.
+package rtt
+
+import (
+	"cmp"
+	"maps"
+	"math"
+	"net/netip"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+// Pod is a pod and the probes that it has sent.
+type Pod struct {
+	Name, Location string
+	Address        netip.Addr
+	Samples        []sidecar.Sample
+}
+
+// Pair is what was measured between two pods, in both directions, while their link had one setting.
+type Pair struct {
+	From         string  `json:"from"`
+	To           string  `json:"to"`
+	FromLocation string  `json:"fromLocation"`
+	ToLocation   string  `json:"toLocation"`
+	AtSeconds    float64 `json:"atSeconds"` // the first step of the timeline in which it was measured
+	TargetMs     float64 `json:"targetMs"`
+	RTTMs        float64 `json:"rttMs"` // the median; 0: no reply
+	Sent         int     `json:"sent"`
+	Lost         int     `json:"lost"`
+	Partitioned  bool    `json:"partitioned"` // the target is that no probe is answered
+	Verdict      Verdict `json:"verdict"`
+}
+
+// Verdict says whether a pair meets its target.
+type Verdict string
+
+// The verdicts.
+const (
+	OK      Verdict = "ok"
+	Outside Verdict = "outside"
+	None    Verdict = "none" // the pair has no target, or too few probes
+)
+
+// Count returns how many pairs are within the tolerance, and how many have a verdict.
+func Count(pairs []Pair) (within, total int) {
+	for _, p := range pairs {
+		if p.Verdict == OK {
+			within++
+		}
+		if p.Verdict != None {
+			total++
+		}
+	}
+	return within, total
+}
+
+// Timeline is the target. The zero value has none.
+type Timeline struct {
+	Network *planetapi.Network
+	Mode    planetapi.DelayMode
+	Start   time.Time
+}
+
+// margin is the time before and after a change of the timeline whose probes do not count: they may have met either
+// setting, and the clocks of nodes differ.
+const margin = 250 * time.Millisecond
+
+// latest is later than any real probe. Times come from pods, and a timeline may not have started.
+const latest = 50 * 365 * 24 * time.Hour
+
+// minProbes is the fewest that give a verdict.
+const minProbes = 3
+
+// setting is a pair of pods, by their indexes, and its target.
+type setting struct {
+	a, b        int
+	there, back planet.Link
+	hasTarget   bool
+}
+
+type probe struct {
+	a, b int
+	sidecar.Sample
+}
+
+// Compare returns an entry for each pair of pods and each setting of their link.
+func Compare(t Timeline, pods []Pod) []Pair {
+	samples, first := map[setting][]sidecar.Sample{}, map[setting]time.Duration{}
+	steps := t.byStep(pods)
+	for _, step := range slices.Sorted(maps.Keys(steps)) {
+		var links planet.Table
+		var next time.Duration
+		if t.Network != nil {
+			links = t.Network.At(step)
+			_, next = t.Network.Step(step)
+		}
+		for _, p := range steps[step] {
+			from, to := pods[p.a].Location, pods[p.b].Location
+			s := setting{a: p.a, b: p.b, back: links[planet.Pair{From: to, To: from}]}
+			s.there, s.hasTarget = links[planet.Pair{From: from, To: to}]
+			if next != 0 && p.Sent.Sub(t.Start)+s.there.Delay+s.back.Delay+margin > next {
+				continue
+			}
+			if samples[s] == nil {
+				first[s] = step
+			}
+			samples[s] = append(samples[s], p.Sample)
+		}
+	}
+	pairs := []Pair{}
+	for _, s := range slices.SortedFunc(maps.Keys(samples), func(x, y setting) int { return cmp.Or(x.a-y.a, x.b-y.b, cmp.Compare(first[x], first[y])) }) {
+		p := Pair{From: pods[s.a].Name, To: pods[s.b].Name, FromLocation: pods[s.a].Location, ToLocation: pods[s.b].Location, AtSeconds: first[s].Seconds()}
+		p.judge(s, t.Mode, samples[s])
+		pairs = append(pairs, p)
+	}
+	return pairs
+}
+
+// byStep sorts the probes by the step of the timeline in which they were sent.
+func (t Timeline) byStep(pods []Pod) map[time.Duration][]probe {
+	index := map[netip.Addr]int{}
+	for i, p := range pods {
+		index[p.Address] = i
+	}
+	steps := map[time.Duration][]probe{}
+	for from, p := range pods {
+		for _, s := range p.Samples {
+			to, known := index[s.To]
+			var step time.Duration
+			if t.Network != nil {
+				at := s.Sent.Sub(t.Start)
+				step, _ = t.Network.Step(min(at, latest))
+				known = known && at >= step+margin && at < latest
+			}
+			if known && to != from {
+				steps[step] = append(steps[step], probe{min(from, to), max(from, to), s})
+			}
+		}
+	}
+	return steps
+}
+
+func (p *Pair) judge(s setting, mode planetapi.DelayMode, samples []sidecar.Sample) {
+	target := s.there.Delay + s.back.Delay
+	median, lost := sidecar.Median(samples)
+	loss := 1 - (1-s.there.Loss)*(1-s.back.Loss)
+	p.TargetMs, p.RTTMs, p.Sent, p.Lost, p.Partitioned = milliseconds(target), milliseconds(median), len(samples), lost, loss == 1
+	// The median of a few probes varies with the jitter.
+	tolerance := planetapi.Tolerance(target) + s.there.Jitter + s.back.Jitter
+	var ok bool
+	switch {
+	case !s.hasTarget || p.Sent < minProbes, median == 0 && !p.Partitioned && math.Pow(loss, float64(p.Sent)) > 0.01:
+		p.Verdict = None
+		return
+	case p.Partitioned || median == 0:
+		ok = p.Partitioned && median == 0
+	case mode == planetapi.Add: // the real path comes on top, and is not known here
+		ok = median >= target-tolerance
+	default:
+		ok = (median - target).Abs() <= tolerance
+	}
+	if p.Verdict = Outside; ok {
+		p.Verdict = OK
+	}
+}
+
+func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }

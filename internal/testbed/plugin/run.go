@@ -1,0 +1,281 @@
+package plugin
+
+import (
+	"bufio"
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"slices"
+	"strings"
+	"text/tabwriter"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/plaintext"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/runner"
+	"github.com/planetmesh/planetmesh/planet"
+)
+
+type runFlags struct {
+	out            string
+	runs           int
+	set            []string
+	tolerance      float64
+	unpinned, json bool
+}
+
+func newRun(c *connection) *cobra.Command {
+	var f runFlags
+	cmd := &cobra.Command{
+		Use:   "run FILE|ARCHIVE",
+		Short: "Run an experiment, or repeat one from its archive",
+		Long: `Run an experiment: for each combination of its parameters, create the Planet and the workload, wait for the pods,
+collect logs, output files and timings, and delete the objects. At the end, write CSV files, a plot and an archive.
+After a failure or a kill, the same command resumes with the first missing run.
+
+Given an archive, repeat its experiment with the same image digests and locations, and compare the results.
+An archive runs its author's containers in your namespace.`,
+		Example: `  kubectl planet run blocks.yaml --runs 1 --set nodes=4,8
+  kubectl planet run blocks-results/blocks.tar.gz --tolerance 10`,
+		Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error { return run(cmd, c, args[0], f) },
+	}
+	flags := cmd.Flags()
+	flags.StringVar(&f.out, "out", "", "`DIRECTORY` for the results (default NAME-results, for an archive NAME-replay)")
+	flags.IntVar(&f.runs, "runs", 0, "`N` runs for each combination, instead of spec.runs")
+	flags.StringArrayVar(&f.set, "set", nil, "replace the values of a parameter: `NAME=VALUE,...`")
+	flags.Float64Var(&f.tolerance, "tolerance", 0, "exit with 3 if a result differs from the archive's by more than `PERCENT`")
+	flags.BoolVar(&f.unpinned, "unpinned", false, "take the images of an archive by their names, not by their digests")
+	flags.BoolVar(&f.json, "json", false, "print the summary as JSON")
+	return cmd
+}
+
+// load reads an experiment file or an archive.
+func load(name string) (*manifest.Experiment, *results.Archive, error) {
+	f, err := os.Open(name)
+	if err != nil {
+		return nil, nil, err
+	}
+	defer f.Close()
+	r := bufio.NewReader(f)
+	if results.IsArchive(r) {
+		a, err := results.ReadArchive(name, r)
+		if err != nil {
+			return nil, nil, err
+		}
+		return a.Experiment, a, nil
+	}
+	text, err := plaintext.Read(r, manifest.MaxSize)
+	if err != nil {
+		return nil, nil, cli.Hint(fmt.Errorf("%s: %w", name, err), "name an experiment file, or an archive NAME.tar.gz")
+	}
+	e, err := manifest.Parse(name, text, func(path string) ([]byte, error) {
+		return plaintext.ReadFile(cmp.Or(results.PlanetFileOf(name), path), planet.MaxSize)
+	})
+	return e, nil, err
+}
+
+// apply checks the flags, and changes the experiment as they say.
+func (f runFlags) apply(changed func(flag string) bool, e *manifest.Experiment, replay bool) error {
+	switch {
+	case replay && len(f.set) > 0:
+		return cli.Hint(errors.New("--set: a replay has the parameters of its archive"), "unpack the archive, and run its experiment.yaml")
+	case !replay && (f.unpinned || changed("tolerance")):
+		return errors.New("--unpinned and --tolerance are for archives")
+	case !(f.tolerance >= 0):
+		return errors.New("--tolerance: want a percentage, such as 10")
+	case changed("runs") && (f.runs < 1 || f.runs > manifest.MaxRuns):
+		return fmt.Errorf("--runs: want 1 to %d", manifest.MaxRuns)
+	}
+	e.Runs = cmp.Or(f.runs, e.Runs)
+	var parameters []manifest.Parameter
+	for _, s := range f.set {
+		name, values, ok := strings.Cut(s, "=")
+		if !ok || slices.ContainsFunc(parameters, func(p manifest.Parameter) bool { return p.Name == name }) {
+			return fmt.Errorf("--set %s: want NAME=VALUE,VALUE, and each name once", s)
+		}
+		parameters = append(parameters, manifest.Parameter{Name: name, Values: strings.Split(values, ",")})
+	}
+	if err := e.Set(parameters...); err != nil {
+		return fmt.Errorf("--set: %w", err)
+	}
+	return nil
+}
+
+func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
+	e, original, err := load(file)
+	if err != nil {
+		return err
+	}
+	if err := f.apply(cmd.Flags().Changed, e, original != nil); err != nil {
+		return cli.Usage(err)
+	}
+	checked, err := e.Check()
+	if err != nil {
+		return err
+	}
+	client, progress, err := c.open(cmd)
+	if err != nil {
+		return err
+	}
+	for _, warning := range checked.Warnings {
+		fmt.Fprintln(progress, "warning: Planet:", cli.Plain(warning))
+	}
+	image, err := client.Image(cmd.Context())
+	if err != nil {
+		return err
+	}
+	// Create nothing that could not be found again.
+	if err := client.Run(cmd.Context(), nil, io.Discard, "get", strings.Join(checked.Resources, ","), "--selector="+manifest.IDLabel, "--output=name"); err != nil {
+		return err
+	}
+	out, state := cmp.Or(f.out, e.Name+"-results"), results.State{Target: client.Target, Hash: checked.Hash, Resources: checked.Resources}
+	if original != nil {
+		out, state.Hash = cmp.Or(f.out, e.Name+"-replay"), fmt.Sprintf("%s, replay of %d, unpinned %t", state.Hash, original.Records[0].Started.UnixNano(), f.unpinned)
+	}
+	if err := os.MkdirAll(out, 0o755); err != nil {
+		return err
+	}
+	d, err := results.Open(out)
+	if err != nil {
+		return err
+	}
+	defer d.Close()
+	if deleted, err := runner.Clean(cmd.Context(), client, d); err != nil {
+		return err
+	} else if len(deleted) > 0 {
+		fmt.Fprintf(progress, "deleted %d objects of an interrupted run\n", len(deleted))
+	}
+	if err := d.Begin(e, state); err != nil {
+		return err
+	}
+	s := summary{Name: e.Name, Directory: out, Resumed: len(d.Records)}
+	r := runner.Runner{Client: client, Image: image, Experiment: e, Directory: d, Original: original, Unpinned: f.unpinned, Progress: progress}
+	err = r.Run(cmd.Context())
+	if len(d.Records) == 0 {
+		return err
+	}
+	reports, reportErr := d.WriteReports(e, original)
+	if err := errors.Join(err, reportErr); err != nil {
+		return err
+	}
+	if s.Archive, err = d.WriteArchive(e, reports); err != nil {
+		return err
+	}
+	s.add(d.Records, original)
+	if y := e.Plot.Y; y != "" && !slices.ContainsFunc(s.Results, func(s results.Summary) bool { return s.Metric == y }) {
+		fmt.Fprintf(progress, "warning: the plot is empty: no pod wrote the metric %s of spec.plot.y\n", y)
+	}
+	if f.json {
+		err = printJSON(cmd.OutOrStdout(), s)
+	} else {
+		err = s.print(cmd.OutOrStdout())
+	}
+	switch {
+	case err != nil || s.Replay == nil:
+		return err
+	case !s.Replay.SamePlacement:
+		return cli.Faults(errors.New("the pods had other locations than in the archive; compare the two files pods.csv"))
+	case cmd.Flags().Changed("tolerance") && s.Replay.DeviationPercent > f.tolerance:
+		return cli.Faults(fmt.Errorf("the replay differs from the archive by %.1f %%, more than %g %%", s.Replay.DeviationPercent, f.tolerance))
+	}
+	return nil
+}
+
+// summary is the output of run.
+type summary struct {
+	Name                 string              `json:"name"`
+	Directory            string              `json:"directory"`
+	Archive              string              `json:"archive"`
+	Runs                 int                 `json:"runs"`
+	Resumed              int                 `json:"resumed"`      // of Runs, those that an earlier command made
+	DegradedRuns         int                 `json:"degradedRuns"` // of Runs, those whose Planet was not in effect all the time
+	Pairs                int                 `json:"pairs"`
+	PairsWithinTolerance int                 `json:"pairsWithinTolerance"`
+	PartitionedPairs     int                 `json:"partitionedPairs"` // of PairsWithinTolerance
+	Results              []results.Summary   `json:"results"`
+	Replay               *results.Comparison `json:"replay,omitempty"`
+}
+
+func (s *summary) add(records []results.Record, original *results.Archive) {
+	s.Runs, s.Results = len(records), results.Summarise(records)
+	for _, r := range records {
+		if r.Degraded() {
+			s.DegradedRuns++
+		}
+		within, total := rtt.Count(r.Network)
+		s.Pairs, s.PairsWithinTolerance = s.Pairs+total, s.PairsWithinTolerance+within
+		for _, p := range r.Network {
+			if p.Partitioned && p.Verdict == rtt.OK {
+				s.PartitionedPairs++
+			}
+		}
+	}
+	if original != nil {
+		s.Replay = original.Compare(records)
+	}
+}
+
+func (s summary) print(out io.Writer) error {
+	w := tabwriter.NewWriter(out, 0, 0, 3, ' ', 0)
+	if s.Replay == nil {
+		fmt.Fprintln(w, "METRIC\tPARAMETERS\tRUNS\tMEAN\tMIN\tMAX")
+		for _, r := range s.Results {
+			fmt.Fprintf(w, "%s\t%s\t%d\t%.5g\t%.5g\t%.5g\n", r.Metric, cmp.Or(r.Parameters.String(), "-"), r.Runs, r.Mean, r.Min, r.Max)
+		}
+		fmt.Fprintln(w)
+	} else {
+		fmt.Fprintln(w, "METRIC\tPARAMETERS\tARCHIVE\tREPLAY\tDEVIATION")
+		for _, r := range s.Replay.Results {
+			replay := "missing"
+			if r.Replay != nil {
+				replay = fmt.Sprintf("%.5g", *r.Replay)
+			}
+			fmt.Fprintf(w, "%s\t%s\t%.5g\t%s\t%.1f %%\n", r.Metric, cmp.Or(r.Parameters.String(), "-"), r.Archive, replay, r.DeviationPercent)
+		}
+		same := map[bool]string{true: "the same", false: "other"}
+		fmt.Fprintf(w, "\nreplay:  within %.1f %% of the archive, with %s locations and %s images\n", s.Replay.DeviationPercent, same[s.Replay.SamePlacement], same[s.Replay.SameImages])
+	}
+	if s.Pairs > 0 {
+		fmt.Fprintf(w, "network: %d/%d pairs within tolerance\n", s.PairsWithinTolerance, s.Pairs)
+	}
+	if s.DegradedRuns > 0 {
+		fmt.Fprintf(w, "warning: in %d of %d runs the Planet was not in effect all the time; see planet_state in runs.csv\n", s.DegradedRuns, s.Runs)
+	}
+	fmt.Fprintf(w, "results: %s\narchive: %s\n", s.Directory, s.Archive)
+	return w.Flush()
+}
+
+func newClean(c *connection) *cobra.Command {
+	return &cobra.Command{
+		Use:   "clean DIRECTORY",
+		Short: "Delete the objects that a killed run left in the cluster",
+		Long:  "Delete the objects that carry the label of the experiment whose results are in DIRECTORY. The results stay.",
+		Args:  cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			d, err := results.Open(args[0])
+			if err != nil {
+				return err
+			}
+			defer d.Close()
+			client, _, err := c.open(cmd)
+			if err != nil {
+				return err
+			}
+			deleted, err := runner.Clean(cmd.Context(), client, d)
+			for _, name := range deleted {
+				fmt.Fprintln(cmd.OutOrStdout(), name, "deleted")
+			}
+			if err == nil && len(deleted) == 0 {
+				fmt.Fprintln(cmd.OutOrStdout(), "nothing to delete")
+			}
+			return err
+		},
+	}
+}
