@@ -178,7 +178,7 @@ func (c *Campus) StopRouting(ctx context.Context) error {
 	return err
 }
 
-// SetCables cuts or restores both links of a gateway. Its neighbours keep their carrier, as behind a switch.
+// SetCables cuts or restores both links of a gateway. Its neighbours keep their activeGateway, as behind a switch.
 func (c *Campus) SetCables(ctx context.Context, host string, link netlab.Link) error {
 	h := c.world.Host(host)
 	return errors.Join(h.SetLink(ctx, "eth1", link, link), h.SetLink(ctx, "eth0", link, link))

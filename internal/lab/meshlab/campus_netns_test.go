@@ -139,14 +139,14 @@ func TestGatewaysInsideTheLANsThatTheyAnnounce(t *testing.T) {
 
 	mustRun(t, lab, "router", "ip", "addr", "add", "10.20.1.254/24", "dev", "eth1") // for gw1b, and for how it was
 	mustRun(t, lab, "gw1", "ip", "route", "replace", "default", "via", "10.20.1.254")
-	// One without any way to the other site says what it needs.
+	// A gateway without a route to the other site says what it needs.
 	mustRun(t, lab, "gw1b", "sh", "-ec", "ip route del default; ip -6 addr flush dev eth0 scope global")
 	second(t, lab, gateways, 1)
 	eventually(t, 10*time.Second, func() string {
 		warnings := mustStatus(t, lab, "gw1b").Warnings
 		for _, w := range warnings {
-			if _, cure, ok := strings.Cut(w, "no other route of this host leads there; fix: "); ok {
-				mustRun(t, lab, "gw1b", "sh", "-ec", strings.Replace(cure, "ROUTER", "10.20.1.254", 1))
+			if _, fix, ok := strings.Cut(w, "no other route of this host leads there; fix: "); ok {
+				mustRun(t, lab, "gw1b", "sh", "-ec", strings.Replace(fix, "ROUTER", "10.20.1.254", 1))
 				return ""
 			}
 		}

@@ -97,19 +97,21 @@ func TestContainersOfBothGatewaysOfAPairReachOtherSites(t *testing.T) {
 	}
 	mustBeFull(t, lab, netlab.PingOptions{Hosts: netlab.ReferenceHosts()}, 15*time.Second)
 
-	mustReach := func(carrier string) {
+	mustReach := func(activeGateway string) {
 		t.Helper()
 		eventually(t, 10*time.Second, func() string {
 			routes := mustStatus(t, lab, "gw20").Routes
-			if slices.ContainsFunc(routes, func(r overlay.RouteStatus) bool { return r.Prefix == gateways[0].Prefixes[0] && r.Gateway == carrier }) {
+			if slices.ContainsFunc(routes, func(r overlay.RouteStatus) bool {
+				return r.Prefix == gateways[0].Prefixes[0] && r.Gateway == activeGateway
+			}) {
 				return ""
 			}
-			return fmt.Sprintf("%s does not carry the LAN: %+v", carrier, routes)
+			return fmt.Sprintf("%s is not active for the LAN: %+v", activeGateway, routes)
 		})
 		for _, from := range []string{"box10", "box11", "gw10", "gw11"} {
 			answers(from)
 			if err := lab.World().CheckTCP(within(t, 10*time.Second), from, "node01", node, 1<<20); err != nil {
-				t.Errorf("while %s carries the LAN, tcp from %s: %v", carrier, from, err)
+				t.Errorf("while %s is active for the LAN, tcp from %s: %v", activeGateway, from, err)
 			}
 		}
 	}
@@ -122,7 +124,7 @@ func TestContainersOfBothGatewaysOfAPairReachOtherSites(t *testing.T) {
 	}
 	mustReach("gw-10-2")
 	lasting()
-	mustNotBeBelieved(t, lab, "gw30", netip.MustParseAddr("192.168.10.2"), "node01", node)
+	mustDropSpoofedSource(t, lab, "gw30", netip.MustParseAddr("192.168.10.2"), "node01", node)
 
 	for range 3 { // the first may come just before the gateway looks anyway
 		mustRun(t, lab, "gw10", "nft", "flush", "ruleset")
@@ -171,9 +173,9 @@ func newConversation(t *testing.T, lab *meshlab.Lab, from, to string, addr netip
 	}
 }
 
-// mustNotBeBelieved lets a gateway send with an address of another site's gateway: only
+// mustDropSpoofedSource lets a gateway send with an address of another site's gateway: only
 // what it sends with its own arrives.
-func mustNotBeBelieved(t *testing.T, lab *meshlab.Lab, from string, claimed netip.Addr, to string, addr netip.Addr) {
+func mustDropSpoofedSource(t *testing.T, lab *meshlab.Lab, from string, claimed netip.Addr, to string, addr netip.Addr) {
 	t.Helper()
 	receiver, err := lab.World().Host(to).ListenPacket(within(t, 5*time.Second), "udp", netip.AddrPortFrom(addr, 7001).String())
 	if err != nil {
@@ -183,7 +185,7 @@ func mustNotBeBelieved(t *testing.T, lab *meshlab.Lab, from string, claimed neti
 	mustRun(t, lab, from, "ip", "addr", "add", claimed.String()+"/32", "dev", "lo")
 	defer mustRun(t, lab, from, "ip", "addr", "del", claimed.String()+"/32", "dev", "lo")
 	own := lab.World().Host(from).Spec().Interfaces[1].Addrs[0].Addr()
-	for _, source := range []netip.Addr{claimed, own} { // one after the other on the same way
+	for _, source := range []netip.Addr{claimed, own} { // one after the other on the same path
 		c, err := lab.World().Host(from).ListenPacket(within(t, 5*time.Second), "udp", netip.AddrPortFrom(source, 7001).String())
 		if err != nil {
 			t.Fatal(err)

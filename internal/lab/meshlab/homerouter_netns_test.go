@@ -13,7 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 )
 
-// TestSiteBehindItsOwnRouterIsReached founds a mesh behind a home router that lets nothing in. Somebody in the internet
+// TestSiteBehindItsOwnRouterIsReached founds a mesh behind a home router that lets nothing in. A gateway on the internet
 // joins by the ticket; no address was typed anywhere.
 func TestSiteBehindItsOwnRouterIsReached(t *testing.T) {
 	lab := newLab(t, netlabtest.HomeTopology())

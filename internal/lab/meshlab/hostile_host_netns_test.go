@@ -108,7 +108,7 @@ func TestBadHostGivesOneClearLineAndChangesNothing(t *testing.T) {
 	})
 }
 
-func TestHostWithoutIPv6CarriesIPv4(t *testing.T) {
+func TestHostWithoutIPv6ForwardsIPv4(t *testing.T) {
 	topology := netlab.Reference()
 	topology.Host("gw20").NoIPv6 = true
 	lab := newMesh(t, topology)
@@ -137,8 +137,8 @@ func TestForeignFirewallIsNamedWithTheRuleToAdd(t *testing.T) {
 	if m.Reached() != 0 {
 		t.Fatalf("the firewall does not drop:\n%v", m)
 	}
-	_, cure, _ := strings.Cut(warning, "fix: ")
-	if _, err := lab.World().Host("gw20").Run(t.Context(), "sh", "-c", cure); err != nil {
+	_, fix, _ := strings.Cut(warning, "fix: ")
+	if _, err := lab.World().Host("gw20").Run(t.Context(), "sh", "-c", fix); err != nil {
 		t.Fatal(err)
 	}
 	mustBeFull(t, lab, netlab.PingOptions{}, 10*time.Second)
@@ -146,11 +146,11 @@ func TestForeignFirewallIsNamedWithTheRuleToAdd(t *testing.T) {
 	// A script for two uplinks marks what the LAN sends, and leads it to one of them.
 	mustRun(t, lab, "gw20", "sh", "-ec", "ip route add default via 10.4.0.90 table 100; ip rule add fwmark 1 lookup 100; "+
 		"iptables -t mangle -A PREROUTING -i eth1 -j MARK --set-mark 1")
-	cure = ""
+	fix = ""
 	eventually(t, 10*time.Second, func() string {
 		for _, w := range mustStatus(t, lab, "gw20").Warnings {
 			if strings.Contains(w, "fwmark 0x1 lookup 100 sends packets for 192.168.") {
-				_, cure, _ = strings.Cut(w, "fix: ")
+				_, fix, _ = strings.Cut(w, "fix: ")
 				return ""
 			}
 		}
@@ -159,7 +159,7 @@ func TestForeignFirewallIsNamedWithTheRuleToAdd(t *testing.T) {
 	if m, err = lab.World().PingAll(t.Context(), netlab.PingOptions{Hosts: []string{"master01", "node01"}}); err != nil || m.Reached() != 0 {
 		t.Fatalf("the rule does not lead past the mesh: %v\n%v", err, m)
 	}
-	mustRun(t, lab, "gw20", "sh", "-ec", cure)
+	mustRun(t, lab, "gw20", "sh", "-ec", fix)
 	mustBeFull(t, lab, netlab.PingOptions{}, 10*time.Second)
 }
 

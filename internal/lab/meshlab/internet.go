@@ -149,8 +149,8 @@ func (w *Internet) Connect(ctx context.Context) error {
 	return err
 }
 
-// Way is what the gateway of one site says about that of another one.
-func (w *Internet) Way(ctx context.Context, from, to string) (overlay.PeerStatus, error) {
+// Peer returns the status that the gateway of site from reports for the gateway of site to.
+func (w *Internet) Peer(ctx context.Context, from, to string) (overlay.PeerStatus, error) {
 	s, err := w.Status(ctx, "gw-"+from)
 	if err != nil {
 		return overlay.PeerStatus{}, err
@@ -163,16 +163,16 @@ func (w *Internet) Way(ctx context.Context, from, to string) (overlay.PeerStatus
 	return overlay.PeerStatus{}, fmt.Errorf("gw-%s does not know gw-%s", from, to)
 }
 
-// Carrier waits until one and the same gateway of a pair is sent its prefix by the first site,
+// ActiveGateway waits until one and the same gateway of a pair is sent its prefix by the first site,
 // knows that, and alone has the router's address.
-func (w *Internet) Carrier(ctx context.Context, site string) (host string, err error) {
+func (w *Internet) ActiveGateway(ctx context.Context, site string) (host string, err error) {
 	i := slices.IndexFunc(w.Sites, func(s Site) bool { return s.Name == site })
 	lan := prefixf("10.0.%d.0/24", i+1)
 	err = Await(ctx, func() error {
 		s, err := w.Status(ctx, w.Sites[0].Gateways()[0])
 		at := slices.IndexFunc(s.Routes, func(r overlay.RouteStatus) bool { return r.Prefix == lan && len(r.Standby) > 0 })
 		if at < 0 {
-			return errors.Join(err, fmt.Errorf("nobody stands by for %v", lan))
+			return errors.Join(err, fmt.Errorf("%v has no standby gateway", lan))
 		}
 		host = s.Routes[at].Gateway
 		has := fmt.Sprintf("ip -o address show to %v | grep -q .", lan.Addr().Next())
@@ -182,7 +182,7 @@ func (w *Internet) Carrier(ctx context.Context, site string) (host string, err e
 	return host, err
 }
 
-// Logs are the ends of what all gateways said, for an error.
+// Logs are the last log lines of all gateways, for an error.
 func (l *Lab) Logs() error {
 	var errs []error
 	for _, h := range l.world.Topology().Hosts {
@@ -191,11 +191,11 @@ func (l *Lab) Logs() error {
 	return errors.Join(errs...)
 }
 
-// Await asks until nothing is wrong any more. If ctx ends before, it returns what was wrong last.
-func Await(ctx context.Context, wrong func() error) error {
+// Await polls until check returns nil, or returns the last error when ctx ends. Tests use package testwait.
+func Await(ctx context.Context, check func() error) error {
 	var last error
 	for {
-		err := wrong()
+		err := check()
 		switch {
 		case err == nil:
 			return nil

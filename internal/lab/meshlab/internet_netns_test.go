@@ -12,14 +12,14 @@ import (
 )
 
 // How long each takes is measured by make bench-failover.
-func TestTransferSurvivesEveryMishap(t *testing.T) {
+func TestTransferSurvivesEveryFault(t *testing.T) {
 	t.Parallel()
-	for _, m := range meshlab.Mishaps() {
+	for _, m := range meshlab.Faults() {
 		t.Run(m.Name, func(t *testing.T) {
 			t.Parallel()
 			ctx := within(t, 2*time.Minute)
 			w := newInternet(ctx, t, meshd, m.Sites...)
-			gap, err := m.Try(ctx, w.Internet, 0)
+			gap, err := m.Measure(ctx, w.Internet, 0)
 			w.must(err)
 			t.Logf("gap of %v", gap)
 		})
@@ -46,25 +46,25 @@ func TestDrainBehindKeepalivedLosesNothing(t *testing.T) {
 		refuses(host, "health", "drained")
 		_, err := w.Meshd(ctx, host, "drain", "--undo")
 		w.must(err)
-		for carrier := ""; carrier != host; {
-			carrier, err = w.Carrier(ctx, "b")
+		for activeGateway := ""; activeGateway != host; {
+			activeGateway, err = w.ActiveGateway(ctx, "b")
 			w.must(err)
 		}
 	})
 }
 
-// The line leaves less than IPv6 needs, and through a relay less again.
-func TestNarrowLineBearsIPv6AndRelays(t *testing.T) {
+// The tunnel MTU on this link is below the minimum of IPv6, and lower still through a relay.
+func TestLowMTULinkPassesIPv6AndRelayedTraffic(t *testing.T) {
 	t.Parallel()
 	ctx := within(t, 2*time.Minute)
 	w := newInternet(ctx, t, meshd, meshlab.Site{Name: "relay"},
 		meshlab.Site{Name: "a", NATs: meshlab.Symmetric}, meshlab.Site{Name: "b", NATs: meshlab.Symmetric})
 	w.copies(ctx, "a", "b")
-	w.must(w.World().Host("b-nat0").SetLink(ctx, "wan0", narrow, narrow))
+	w.must(w.World().Host("b-nat0").SetLink(ctx, "wan0", lowMTU, lowMTU))
 	w.copies(ctx, "a", "b")
 	w.copiesOverIPv6(ctx, "a", "b")
 	w.copiesOverIPv6(ctx, "relay", "b")
-	if way, err := w.Way(ctx, "a", "b"); err != nil || way.MTU != 1120 {
-		t.Errorf("MTU %d, want 1120: %v", way.MTU, err)
+	if peer, err := w.Peer(ctx, "a", "b"); err != nil || peer.MTU != 1120 {
+		t.Errorf("MTU %d, want 1120: %v", peer.MTU, err)
 	}
 }

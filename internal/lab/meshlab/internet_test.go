@@ -73,17 +73,17 @@ func (w internet) copies(ctx context.Context, from, to string) {
 // copiesOverIPv6 does so between the overlay addresses of two gateways.
 func (w internet) copiesOverIPv6(ctx context.Context, from, to string) {
 	w.t.Helper()
-	way, err := w.Way(ctx, from, to)
+	peer, err := w.Peer(ctx, from, to)
 	w.must(err)
-	w.must(w.World().CheckTCP(ctx, "gw-"+from, "gw-"+to, way.Overlay, 1<<20))
+	w.must(w.World().CheckTCP(ctx, "gw-"+from, "gw-"+to, peer.Overlay, 1<<20))
 }
 
-var narrow = netlab.Link{MTU: 1280}
+var lowMTU = netlab.Link{MTU: 1280}
 
-// drains takes the gateway of the pair b that carries out of service, and returns it.
+// drains takes the active gateway of the pair b out of service, and returns it.
 func (w internet) drains(ctx context.Context) (host string) {
 	w.t.Helper()
-	host, err := w.Carrier(ctx, "b")
+	host, err := w.ActiveGateway(ctx, "b")
 	w.must(err)
 	w.losesNothing(ctx, "drain and stop", func() {
 		out, err := w.Meshd(ctx, host, "drain")
@@ -98,8 +98,8 @@ func (w internet) drains(ctx context.Context) (host string) {
 func (w internet) postQuantum(ctx context.Context, a, b string) {
 	w.t.Helper()
 	w.must(meshlab.Await(ctx, func() error {
-		there, err := w.Way(ctx, a, b)
-		back, errBack := w.Way(ctx, b, a)
+		there, err := w.Peer(ctx, a, b)
+		back, errBack := w.Peer(ctx, b, a)
 		if !there.PostQuantum || !back.PostQuantum {
 			time.Sleep(500 * time.Millisecond)
 			return errors.Join(errors.New(a+" and "+b+" are not post-quantum"), err, errBack)

@@ -35,8 +35,8 @@ func TestKernelGoesThroughRelaysAndTLS(t *testing.T) {
 	w.copies(ctx, "a", "b")
 }
 
-func TestKernelMeasuresANarrowLine(t *testing.T) {
-	ctx, w := newKernelInternet(t, meshlab.Site{Name: "a", Args: inKernel}, meshlab.Site{Name: "b", Line: narrow, Args: inKernel})
+func TestKernelMeasuresALowPathMTU(t *testing.T) {
+	ctx, w := newKernelInternet(t, meshlab.Site{Name: "a", Args: inKernel}, meshlab.Site{Name: "b", Link: lowMTU, Args: inKernel})
 	w.copies(ctx, "a", "b")
 	w.copiesOverIPv6(ctx, "a", "b")
 	// The kernel answers to where the last packet came from, also a short one.
@@ -66,7 +66,7 @@ func TestKernelPairHandsOver(t *testing.T) {
 
 	// The other one loses its power.
 	w.must(w.Run(ctx, drained, inKernel...))
-	other, err := w.Carrier(ctx, "b")
+	other, err := w.ActiveGateway(ctx, "b")
 	w.must(err)
 	w.must(w.Shell(ctx, other, "ip link set wan0 down; ip link set lan0 down"))
 	w.must(w.Kill(other))
@@ -88,9 +88,9 @@ func TestKernelRenewsKeysUnderLoad(t *testing.T) {
 		}
 		for to, transfer := range transfers {
 			for renewed := false; !renewed; {
-				way, err := w.Way(ctx, "a", to)
+				peer, err := w.Peer(ctx, "a", to)
 				w.must(err)
-				renewed = way.LastHandshake.Sub(began) > time.Minute
+				renewed = peer.LastHandshake.Sub(began) > time.Minute
 				w.must(transfer.Await(ctx, 1_000_000))
 			}
 			_, err := transfer.Finish()
@@ -109,7 +109,7 @@ func TestKernelSharesAMeshWithTheRelease(t *testing.T) {
 	w.must(err)
 	w.copies(ctx, "a", "b")
 
-	// It believes an organisation, with a policy and after new keys.
+	// The release accepts an organisation, with a policy and after new keys.
 	w.must(w.Destroy(ctx, "gw-c"))
 	w.must(w.Shell(ctx, "gw-a", os.Getenv("MESHD")+" remove c --yes"))
 	ticket, err := w.Meshd(ctx, "gw-a", "ticket", "--org", "third", "--site-prefix", "c", "--prefix", "10.0.3.0/24")
@@ -125,7 +125,7 @@ func TestKernelSharesAMeshWithTheRelease(t *testing.T) {
 
 func TestKernelKeepsItsPolicyOverNewKeys(t *testing.T) {
 	ctx, w := newKernelInternet(t, meshlab.Site{Name: "b", Args: inKernel}, meshlab.Site{Name: "a", Args: inKernel})
-	w.must(w.Police(ctx, "b", "# one port", 4711))
+	w.must(w.SetACL(ctx, "b", "# one port", 4711))
 	_, err := w.RollOver(ctx, "a", "b")
 	w.must(err)
 	if _, err := w.World().Host("a").Dial(within(t, 2*time.Second), "tcp", "10.0.1.9:4711"); !errors.Is(err, os.ErrDeadlineExceeded) && !errors.Is(err, context.DeadlineExceeded) {

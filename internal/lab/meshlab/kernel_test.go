@@ -83,7 +83,7 @@ func TestKernelAndAutoForwardPackets(t *testing.T) {
 	})
 }
 
-func TestKernelCarriesTheMesh(t *testing.T) {
+func TestKernelForwardsWhileMeshdRestarts(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
 	defer cancel()
 	lab := newKernelLab(ctx, t)

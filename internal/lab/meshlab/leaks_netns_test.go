@@ -14,8 +14,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// wayTo is where a host sends packets for addr: an interface, or "nowhere".
-func wayTo(t *testing.T, lab *meshlab.Lab, host, addr string) string {
+// routeTo is where a host sends packets for addr: an interface, or "nowhere".
+func routeTo(t *testing.T, lab *meshlab.Lab, host, addr string) string {
 	t.Helper()
 	out := mustRun(t, lab, host, "sh", "-c", "ip route get "+addr+" 2>&1 || true")
 	if _, after, ok := strings.Cut(out, " dev "); ok {
@@ -24,15 +24,15 @@ func wayTo(t *testing.T, lab *meshlab.Lab, host, addr string) string {
 	return "nowhere"
 }
 
-func mustGo(t *testing.T, lab *meshlab.Lab, host, addr, want, when string) {
+func mustRoute(t *testing.T, lab *meshlab.Lab, host, addr, want, when string) {
 	t.Helper()
-	if got := wayTo(t, lab, host, addr); got != want {
+	if got := routeTo(t, lab, host, addr); got != want {
 		t.Errorf("%s, packets of %s for %s go to %s, want %s", when, host, addr, got, want)
 	}
 }
 
 // gw10 has a provider. Whatever happens to the gateways, packets for site 20
-// are not for it, until somebody stops meshd for good.
+// are not for it, until the operator stops meshd for good.
 func TestPacketsForOtherSitesNeverGoToTheProvider(t *testing.T) {
 	topology := netlab.Reference()
 	lab := newMesh(t, topology)
@@ -45,18 +45,18 @@ func TestPacketsForOtherSitesNeverGoToTheProvider(t *testing.T) {
 		}
 	}
 	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
-	mustGo(t, lab, "gw10", node, overlay.DefaultInterface, "in a whole mesh")
+	mustRoute(t, lab, "gw10", node, overlay.DefaultInterface, "in a whole mesh")
 	if err := lab.Kill("gw20"); err != nil {
 		t.Fatal(err)
 	}
-	mustGo(t, lab, "gw10", node, overlay.DefaultInterface, "without the other gateway")
+	mustRoute(t, lab, "gw10", node, overlay.DefaultInterface, "without the other gateway")
 
 	if err := lab.Kill("gw10"); err != nil {
 		t.Fatal(err)
 	}
-	mustGo(t, lab, "gw10", node, "nowhere", "after kill -9")
+	mustRoute(t, lab, "gw10", node, "nowhere", "after kill -9")
 	run()
-	mustGo(t, lab, "gw10", node, "nowhere", "after the next start")
+	mustRoute(t, lab, "gw10", node, "nowhere", "after the next start")
 	if err := lab.Run(within(t, 10*time.Second), "gw20"); err != nil {
 		t.Fatal(err)
 	}
@@ -65,7 +65,7 @@ func TestPacketsForOtherSitesNeverGoToTheProvider(t *testing.T) {
 	if err := lab.Stop(within(t, 10*time.Second), "gw10"); err != nil {
 		t.Fatal(err)
 	}
-	mustGo(t, lab, "gw10", node, "eth0", "after a stop")
+	mustRoute(t, lab, "gw10", node, "eth0", "after a stop")
 
 	run()
 	if err := lab.Process("gw10").Signal(syscall.SIGUSR2); err != nil {
@@ -74,9 +74,9 @@ func TestPacketsForOtherSitesNeverGoToTheProvider(t *testing.T) {
 	if err := lab.Process("gw10").Wait(); err != nil {
 		t.Error(err)
 	}
-	mustGo(t, lab, "gw10", node, "nowhere", "between the two halves of a restart")
+	mustRoute(t, lab, "gw10", node, "nowhere", "between the two halves of a restart")
 	mustRun(t, lab, "gw10", "ip", "route", "flush", "proto", "109")
-	mustGo(t, lab, "gw10", node, "eth0", "after the documented cure")
+	mustRoute(t, lab, "gw10", node, "eth0", "after the documented fix")
 }
 
 // Containers on gw20 have a part of what site 30 announces. The rest is reached.
@@ -88,7 +88,7 @@ func TestContainerNetworkInsideAForeignPrefix(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
-	mustGo(t, lab, "gw20", "192.168.30.200", "ct0", "beside the mesh")
+	mustRoute(t, lab, "gw20", "192.168.30.200", "ct0", "beside the mesh")
 	if s := mustStatus(t, lab, "gw20"); len(s.Refused) > 0 {
 		t.Errorf("refused %+v", s.Refused)
 	}
@@ -98,7 +98,7 @@ func TestContainerNetworkInsideAForeignPrefix(t *testing.T) {
 func TestGatewayWithoutItsLANLetsTheOtherGoFirst(t *testing.T) {
 	lab := newPods(t)
 	addSecond(t, lab)
-	carrier := func() string {
+	activeGateway := func() string {
 		for _, r := range mustStatus(t, lab, "gw30").Routes {
 			if r.Prefix.String() == "192.168.10.0/24" && len(r.Standby) == 1 {
 				return r.Gateway
@@ -108,14 +108,14 @@ func TestGatewayWithoutItsLANLetsTheOtherGoFirst(t *testing.T) {
 	}
 	var first string
 	eventually(t, 15*time.Second, func() string {
-		// The second one carries for a moment if its path is proven sooner.
+		// The standby is active for a moment if its path is validated sooner.
 		for _, p := range mustStatus(t, lab, "gw30").Peers {
 			if p.State != overlay.PeerUp {
 				return "site 30 does not reach " + p.Gateway
 			}
 		}
 		before := first
-		if first = carrier(); first == "" || first != before {
+		if first = activeGateway(); first == "" || first != before {
 			return "site 30 does not know both gateways of site 10"
 		}
 		return ""
@@ -128,15 +128,15 @@ func TestGatewayWithoutItsLANLetsTheOtherGoFirst(t *testing.T) {
 		t.Helper()
 		eventually(t, 15*time.Second, func() string {
 			warnings := strings.Join(mustStatus(t, lab, host).Warnings, "\n")
-			if now := carrier(); !want(now) || strings.Contains(warnings, "192.168.10.0/24 is not reached from here: eth1") != warned {
-				return fmt.Sprintf("%s carries the LAN of site 10; %s warns: %s", now, host, warnings)
+			if now := activeGateway(); !want(now) || strings.Contains(warnings, "192.168.10.0/24 is not reached from here: eth1") != warned {
+				return fmt.Sprintf("%s is active for the LAN of site 10; %s warns: %s", now, host, warnings)
 			}
 			return ""
 		})
 	}
 	mustRun(t, lab, host, "ip", "link", "set", "eth1", "down")
 	becomes(func(now string) bool { return now != "" && now != first }, true)
-	mustGo(t, lab, host, "192.168.10.101", "nowhere", "without its LAN")
+	mustRoute(t, lab, host, "192.168.10.101", "nowhere", "without its LAN")
 	mustRun(t, lab, host, "ip", "link", "set", "eth1", "up")
 	becomes(func(now string) bool { return now == first }, false)
 }

@@ -56,9 +56,9 @@ func TestSingleMachinesReachEachOtherAndTheirPods(t *testing.T) {
 					continue
 				}
 				// A node speaks by its own address, not by that of its bridge.
-				way, err := lab.World().Host(g.Host).Run(t.Context(), "ip", "route", "get", fmt.Sprintf("10.128.%d.1", j+1))
-				if want := "dev pm0 src " + g.Prefixes[0].Addr().String(); !strings.Contains(way, want) {
-					return fmt.Sprintf("%s to the pods of %s: %s, %v", g.Host, o.Host, way, err)
+				route, err := lab.World().Host(g.Host).Run(t.Context(), "ip", "route", "get", fmt.Sprintf("10.128.%d.1", j+1))
+				if want := "dev pm0 src " + g.Prefixes[0].Addr().String(); !strings.Contains(route, want) {
+					return fmt.Sprintf("%s to the pods of %s: %s, %v", g.Host, o.Host, route, err)
 				}
 				for _, pair := range [][2]string{
 					{g.Prefixes[0].Addr().String(), o.Prefixes[0].Addr().String()},

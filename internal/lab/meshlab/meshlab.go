@@ -150,7 +150,7 @@ func (l *Lab) RunProgram(ctx context.Context, host, meshd string, more ...string
 	}
 }
 
-// datapath lets the variable DATAPATH say who encrypts, where nobody else does.
+// datapath returns the flag for the variable DATAPATH. A later flag overrides that flag.
 func datapath() []string {
 	if name := os.Getenv("DATAPATH"); name != "" {
 		return []string{"--datapath", name}

@@ -105,8 +105,8 @@ func announced(t *testing.T, m *meshlab.Mixed, host string) bool {
 	return false
 }
 
-// carrier is the gateway that gw10 sends packets for the router's prefix to, empty if it has no route.
-func carrier(t *testing.T, m *meshlab.Mixed) string {
+// activeGateway is the gateway that gw10 sends packets for the router's prefix to, empty if it has no route.
+func activeGateway(t *testing.T, m *meshlab.Mixed) string {
 	t.Helper()
 	for _, r := range mustStatus(t, m.Lab, "gw10").Routes {
 		if r.Prefix == prefix30 {
@@ -122,13 +122,13 @@ func nameOf(t *testing.T, m *meshlab.Mixed, host string) string {
 	return mustStatus(t, m.Lab, host).Self.Gateway
 }
 
-// mustCarry waits until gw10 sends by the gateway on the host, and the router too.
-func mustCarry(t *testing.T, m *meshlab.Mixed, host string) {
+// mustBeActive waits until gw10 sends by the gateway on the host, and the router too.
+func mustBeActive(t *testing.T, m *meshlab.Mixed, host string) {
 	t.Helper()
 	name := nameOf(t, m, host)
 	start := time.Now()
 	eventually(t, 60*time.Second, func() string {
-		if got := carrier(t, m); got != name {
+		if got := activeGateway(t, m); got != name {
 			return fmt.Sprintf("gw10 sends to %q, want %s", got, name)
 		}
 		return ""
@@ -171,7 +171,7 @@ func TestMixedDeploymentBecomesOneNetwork(t *testing.T) {
 	}
 
 	m = newMixed(t)
-	mustCarry(t, m, "gw30a")
+	mustBeActive(t, m, "gw30a")
 	mustTransfer(t, m)
 	for _, host := range netlab.MixedGateways {
 		a := meshlab.AttachmentOf(host)
@@ -197,7 +197,7 @@ func TestMixedDeploymentBecomesOneNetwork(t *testing.T) {
 	}
 }
 
-func TestMixedDeploymentBearsAPoorLine(t *testing.T) {
+func TestMixedDeploymentToleratesALossyLink(t *testing.T) {
 	m := newMixed(t)
 	poor := netlab.Link{Delay: 15 * time.Millisecond, Jitter: 3 * time.Millisecond, Loss: 0.01, Reorder: 0.01}
 	if err := m.World().Host("gw30").SetLink(t.Context(), "eth0", poor, poor); err != nil {
@@ -242,7 +242,7 @@ func TestRestartedRouterIsBackAtOnce(t *testing.T) {
 
 func TestKilledGatewayOfARouterIsReplaced(t *testing.T) {
 	m := newMixed(t)
-	mustCarry(t, m, "gw30a")
+	mustBeActive(t, m, "gw30a")
 	if err := m.Kill("gw30a"); err != nil {
 		t.Fatal(err)
 	}
@@ -251,19 +251,19 @@ func TestKilledGatewayOfARouterIsReplaced(t *testing.T) {
 	if err != nil {
 		t.Fatalf("%v\n%v", err, table)
 	}
-	mustCarry(t, m, "gw30b")
+	mustBeActive(t, m, "gw30b")
 	mustTransfer(t, m)
 	// It comes back, heals what it left, and takes over again.
 	if err := m.RunAttached(within(t, 10*time.Second), "gw30a"); err != nil {
 		t.Fatal(err)
 	}
-	mustCarry(t, m, "gw30a")
+	mustBeActive(t, m, "gw30a")
 	mustBeFull(t, m.Lab, meshlab.Pings(), 30*time.Second)
 }
 
 func TestSilentRouterLosesItsPrefix(t *testing.T) {
 	m := newMixed(t)
-	mustCarry(t, m, "gw30a")
+	mustBeActive(t, m, "gw30a")
 	// The first tunnel is blocked between router and gateway; gw30a itself stays in the mesh.
 	mustRun(t, m.Lab, "gw30", "nft", "add table inet block; add chain inet block in { type filter hook input priority 0; }; add rule inet block in ip saddr 10.4.0.93 udp sport 1195 drop")
 	mustRun(t, m.Lab, "gw30", "nft", "add chain inet block out { type filter hook output priority 0; }; add rule inet block out ip daddr 10.4.0.93 udp dport 1195 drop")
@@ -275,14 +275,14 @@ func TestSilentRouterLosesItsPrefix(t *testing.T) {
 		return ""
 	})
 	t.Logf("withdrawn after %v", time.Since(start).Round(10*time.Millisecond))
-	mustCarry(t, m, "gw30b")
+	mustBeActive(t, m, "gw30b")
 	mustBeFull(t, m.Lab, meshlab.Pings(), 30*time.Second)
 	// Without any tunnel nobody announces it.
 	if err := m.Router.Tunnel("vtun2").Kill(); err != nil {
 		t.Fatal(err)
 	}
 	eventually(t, 60*time.Second, func() string {
-		if name := carrier(t, m); name != "" {
+		if name := activeGateway(t, m); name != "" {
 			return "gw10 still has a route to " + name
 		}
 		return ""
@@ -299,12 +299,12 @@ func TestSilentRouterLosesItsPrefix(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustBeFull(t, m.Lab, meshlab.Pings(), 40*time.Second)
-	mustCarry(t, m, "gw30a")
+	mustBeActive(t, m, "gw30a")
 }
 
 func TestRouterCannotSendForOthers(t *testing.T) {
 	m := newMixed(t)
-	mustCarry(t, m, "gw30a")
+	mustBeActive(t, m, "gw30a")
 	const count = 20
 	for _, foreign := range []string{"192.168.20.77", "10.4.0.91", "203.0.113.9"} {
 		before, refused := echoes(t, m), sourceDrops(t, m, "gw30a")

@@ -42,7 +42,7 @@ func TestEveryKindOfDeviceJoinsAMesh(t *testing.T) {
 	w.must(w.RunAll(ctx))
 	for _, site := range w.Sites[1:] {
 		w.must(meshlab.Await(ctx, func() error {
-			peer, err := w.Way(ctx, "tun", site.Name)
+			peer, err := w.Peer(ctx, "tun", site.Name)
 			switch {
 			case err != nil:
 				return err

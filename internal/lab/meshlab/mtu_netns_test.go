@@ -10,8 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 )
 
-// A line between two gateways swallows long packets without a word, as where somebody blocks ICMP. A copy does not hang.
-func TestCopyOverANarrowLineDoesNotHang(t *testing.T) {
+// A link between two gateways drops large packets without an ICMP error.
+func TestTCPPassesAPMTUBlackHole(t *testing.T) {
 	topology, gateways := behindRelays()
 	topology.Host("gw4").Interfaces[0].Out, topology.Host("gw4").Interfaces[0].In = netlab.Link{MTU: 1300}, netlab.Link{MTU: 1300}
 	lab := newLab(t, topology)
@@ -28,7 +28,7 @@ func TestCopyOverANarrowLineDoesNotHang(t *testing.T) {
 	if err != nil || copied.Bytes < 1<<20 {
 		t.Errorf("%d bytes copied: %v", copied.Bytes, err)
 	}
-	if way := mustRun(t, lab, "gw3", "ip", "route", "show", "192.168.4.0/24"); !strings.Contains(way, "mtu 1216") {
-		t.Errorf("the route is %s", way)
+	if route := mustRun(t, lab, "gw3", "ip", "route", "show", "192.168.4.0/24"); !strings.Contains(route, "mtu 1216") {
+		t.Errorf("the route is %s", route)
 	}
 }

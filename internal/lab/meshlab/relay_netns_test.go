@@ -68,7 +68,7 @@ func relayOf(t *testing.T, lab *meshlab.Lab, from, to string) string {
 	return ""
 }
 
-func TestHiddenSitesReachEachOtherThroughRelays(t *testing.T) {
+func TestSitesBehindSymmetricNATsUseRelays(t *testing.T) {
 	topology, gateways := behindRelays()
 	lab := newLab(t, topology)
 	if err := lab.Up(within(t, 30*time.Second), "planet", gateways[:1]); err != nil {

@@ -61,7 +61,7 @@ func TestReleasedMeshIsUpgradedWithoutAStep(t *testing.T) {
 		}
 		says("gw-a", "remove c --stolen --yes", "gw-c")
 		w.must(meshlab.Await(ctx, func() error {
-			if p, err := w.Way(ctx, "b", "c"); p.State != overlay.PeerRevoked {
+			if p, err := w.Peer(ctx, "b", "c"); p.State != overlay.PeerRevoked {
 				return fmt.Errorf("the release takes the removed gateway for %s: %w", p.State, err)
 			}
 			return nil

@@ -299,7 +299,7 @@ func TestTwoGatewaysOfASiteHoldTheSameSet(t *testing.T) {
 		mustMeshd(t, lab, host, podSet, "routeset", "put", "pods")
 		mustHaveLANRoutes(t, lab, host, podRoutes)
 	}
-	carrier := func() (via string, standby []string) {
+	activeGateway := func() (via string, standby []string) {
 		var routes struct {
 			Routes []struct {
 				Prefix, Gateway string
@@ -327,12 +327,12 @@ func TestTwoGatewaysOfASiteHoldTheSameSet(t *testing.T) {
 		}
 	}
 	eventually(t, 10*time.Second, func() string {
-		if via, standby := carrier(); via == "" || len(standby) != 1 || slices.Contains(standby, via) {
-			return fmt.Sprintf("the block is carried by %q with %v in reserve, want one of each", via, standby)
+		if via, standby := activeGateway(); via == "" || len(standby) != 1 || slices.Contains(standby, via) {
+			return fmt.Sprintf("the block is routed to %q with the standbys %v, want one of each", via, standby)
 		}
 		return ""
 	})
-	via, _ := carrier()
+	via, _ := activeGateway()
 	answerThrough(via)
 	mustReachPods(t, lab)
 	for _, host := range []string{"gw10", "gw10b"} {
@@ -344,8 +344,8 @@ func TestTwoGatewaysOfASiteHoldTheSameSet(t *testing.T) {
 	answerThrough("gw-10-2")
 	mustMeshd(t, lab, "gw10", "", "routeset", "delete", "pods")
 	eventually(t, 10*time.Second, func() string {
-		if via, standby := carrier(); via != "gw-10-2" || len(standby) != 0 {
-			return fmt.Sprintf("the block is carried by %q with %v in reserve, want gw-10-2 alone", via, standby)
+		if via, standby := activeGateway(); via != "gw-10-2" || len(standby) != 0 {
+			return fmt.Sprintf("the block is routed to %q with the standbys %v, want gw-10-2 alone", via, standby)
 		}
 		return ""
 	})

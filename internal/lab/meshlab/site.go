@@ -9,7 +9,7 @@ import (
 )
 
 // Site is one of an [Internet]: a LAN with one host, which has the name of the site, and the
-// way of its gateway to the others. That of number N, from 1 on:
+// uplink of its gateway. Site number N, from 1 on:
 //
 //	NAME .9 ─ 10.0.N.0/24 ─ gw-NAME ─ (192.168.N.0/24 ─ NAME-nat1 ─ 100.64.N.0/24 ─ NAME-nat0) ─ 203.0.113.N
 type Site struct {
@@ -20,7 +20,7 @@ type Site struct {
 	NoUDP bool
 	// Stack is what a gateway without NATs has; zero means IPv4.
 	Stack netlab.Stack
-	// NAT64 gives it IPv6 alone, and a way to IPv4 through the distribution's tayga.
+	// NAT64 gives it IPv6 alone, and access to IPv4 through the distribution's tayga.
 	NAT64 bool
 	// Backup is a second uplink, wan1, through a NAT of its own; the first one needs one too.
 	Backup bool
@@ -28,8 +28,8 @@ type Site struct {
 	Pair bool
 	// Relays lets it relay, also over TLS. The first site founds the mesh, and may anyway.
 	Relays bool
-	// Line is the link to the internet, in both directions.
-	Line netlab.Link
+	// Link is the link to the internet, in both directions.
+	Link netlab.Link
 	// Args are further ones of "meshd run".
 	Args []string
 	// Config is the text of meshd.yaml; empty means that there is none.
@@ -97,7 +97,7 @@ func topologyOf(sites []Site) netlab.Topology {
 
 // uplink adds the routers before a gateway, and returns its interface and its next hop.
 func (s Site) uplink(t *netlab.Topology, name string, n int) (wan netlab.Iface, next []netip.Addr) {
-	wan = netlab.Iface{Net: "internet", Name: "wan0", Out: s.Line, In: s.Line}
+	wan = netlab.Iface{Net: "internet", Name: "wan0", Out: s.Link, In: s.Link}
 	if s.Stack != netlab.IPv6 {
 		wan.Addrs = append(wan.Addrs, prefixf("203.0.113.%d/24", n))
 	}

@@ -47,9 +47,9 @@ func (w *Internet) RollOver(ctx context.Context, from, to string) (gap time.Dura
 	return 0, nil
 }
 
-// Police sets a policy, and waits until the table of a site shows its last line: a port that is
+// SetACL sets an ACL, and waits until the table of a site shows its last line: a port that is
 // denied, and that the policy before must not have had. An empty text sets an empty policy.
-func (w *Internet) Police(ctx context.Context, site, text string, port int) error {
+func (w *Internet) SetACL(ctx context.Context, site, text string, port int) error {
 	founder, sign := w.Sites[0].Gateways()[0], "chain judged"
 	if text != "" {
 		text, sign = fmt.Sprintf("%s\ndeny from any to any tcp %d\n", text, port), fmt.Sprint(port, " counter")
@@ -69,8 +69,8 @@ func (w *Internet) Police(ctx context.Context, site, text string, port int) erro
 	})
 }
 
-// Misses are n rules of a policy that fit nothing in a laboratory.
-func Misses(n int) string {
+// UnmatchedRules returns n ACL rules that match no traffic in a laboratory.
+func UnmatchedRules(n int) string {
 	var text strings.Builder
 	for i := range n {
 		fmt.Fprintf(&text, "deny from org:planet to 172.16.%d.%d tcp\n", i>>8, i&0xff)

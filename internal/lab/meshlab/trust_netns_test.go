@@ -71,7 +71,7 @@ func TestSessionsArePostQuantumAgainAfterACrash(t *testing.T) {
 	t.Parallel()
 	ctx := within(t, 2*time.Minute)
 	w := newInternet(ctx, t, meshd, meshlab.Site{Name: "a"}, meshlab.Site{Name: "b", Args: []string{"--datapath", "wireguard-go"}})
-	secret := func() string { // as the device of somebody else has it
+	secret := func() string { // as wireguard-go has it
 		out, err := w.World().Host("gw-b").Run(ctx, "wg", "show", "pm0", "preshared-keys")
 		if w.must(err); strings.Count(out, "=") != 2 {
 			t.Fatal("no preshared key")
@@ -90,13 +90,13 @@ func TestKernelEnforcesWhatPolicyTestSays(t *testing.T) {
 	t.Parallel()
 	ctx := within(t, 2*time.Minute)
 	w := newInternet(ctx, t, meshd, meshlab.Site{Name: "a"}, meshlab.Site{Name: "b"}, meshlab.Site{Name: "c"})
-	w.must(w.Police(ctx, "b", meshlab.Misses(1990)+`allow from site:a to site:b tcp 22,8000-8080
+	w.must(w.SetACL(ctx, "b", meshlab.UnmatchedRules(1990)+`allow from site:a to site:b tcp 22,8000-8080
 allow from 10.0.3.0/24 to 10.0.2.9 tcp 80
 allow from site:c to any icmp
 deny from org:planet to site:b`, 4711))
-	gateway, err := w.Way(ctx, "a", "b")
+	gateway, err := w.Peer(ctx, "a", "b")
 	w.must(err)
-	knock := func(from, to string, allowed bool) {
+	connect := func(from, to string, allowed bool) {
 		t.Helper()
 		wait := map[bool]time.Duration{true: time.Minute, false: 300 * time.Millisecond}[allowed]
 		if _, err := w.World().Host(from).Dial(within(t, wait), "tcp", to); errors.Is(err, syscall.ECONNREFUSED) != allowed {
@@ -108,16 +108,16 @@ deny from org:planet to site:b`, 4711))
 		"c 10.0.2.9 80": true, "c 10.0.2.9 22": false, "c 10.0.2.1 80": false, "b 10.0.3.9 1": true,
 	} {
 		f := strings.Fields(flow)
-		knock(f[0], f[1]+":"+f[2], allowed)
+		connect(f[0], f[1]+":"+f[2], allowed)
 		if said, err := w.Meshd(ctx, "gw-c", "policy", "test", w.World().Host(f[0]).Addr().String(), f[1], "tcp", f[2]); err != nil || strings.HasPrefix(said, "allowed") != allowed {
 			t.Errorf("%s: %s, %v", flow, said, err)
 		}
 	}
-	knock("gw-a", netip.AddrPortFrom(gateway.Overlay, 22).String(), true)
-	knock("gw-c", netip.AddrPortFrom(gateway.Overlay, 22).String(), false)
+	connect("gw-a", netip.AddrPortFrom(gateway.Overlay, 22).String(), true)
+	connect("gw-c", netip.AddrPortFrom(gateway.Overlay, 22).String(), false)
 	_, err = w.World().Host("gw-c").Ping(ctx, gateway.Overlay)
 	w.must(err)
 	w.copies(ctx, "b", "a")
-	w.must(w.Police(ctx, "b", "", 0))
-	knock("c", "10.0.2.9:22", true)
+	w.must(w.SetACL(ctx, "b", "", 0))
+	connect("c", "10.0.2.9:22", true)
 }

@@ -37,7 +37,7 @@ func uplinks() (netlab.Topology, []meshlab.Gateway) {
 		t.Hosts = append(t.Hosts, netlab.HostSpec{
 			Name: provider.name, Forward: true, NAT: []netlab.NAT{{Out: "wan0"}},
 			Interfaces: []netlab.Iface{iface(provider.name, "cust", provider.network+"1/24"), iface("wan", "wan0", provider.own+"/24")},
-			// A line without next hops: who is at its other end answers for everybody.
+			// A link without next hops: who is at its other end answers for everybody.
 			Sysctls: map[string]string{"net.ipv4.conf.all.rp_filter": "1", "net.ipv4.conf.cust.proxy_arp": "1"},
 		})
 	}
@@ -56,14 +56,14 @@ func uplinks() (netlab.Topology, []meshlab.Gateway) {
 	return t, gateways
 }
 
-func TestDetoursTakeEveryKindOfUplink(t *testing.T) {
+func TestUplinkFailoverUsesEveryKindOfUplink(t *testing.T) {
 	topology, gateways := uplinks()
 	lab := newLab(t, topology)
 	if err := lab.Up(within(t, 30*time.Second), "planet", gateways); err != nil {
 		t.Fatal(err)
 	}
 	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
-	mustGoBy := func(want string) {
+	mustUseUplink := func(want string) {
 		t.Helper()
 		mustSend(t, lab, "gw1", "192.0.2.2", want)
 		mustBeFull(t, lab, netlab.PingOptions{}, 30*time.Second)
@@ -72,23 +72,23 @@ func TestDetoursTakeEveryKindOfUplink(t *testing.T) {
 	// One table for each uplink, and what comes from its address goes there.
 	mustRun(t, lab, "gw1", "sh", "-ec", "ip route add default via 203.0.113.1 table 2; ip rule add from 203.0.113.2 lookup 2")
 	mustRun(t, lab, "pa", "sysctl", "-qw", "net.ipv4.ip_forward=0")
-	mustGoBy("via 203.0.113.1 dev wan2")
-	// A line without next hop, as that of a modem.
+	mustUseUplink("via 203.0.113.1 dev wan2")
+	// A link without next hop, as that of a modem.
 	mustRun(t, lab, "gw1", "sh", "-ec", "ip route add default dev ppp0 metric 200; ip rule del from 203.0.113.2 lookup 2")
 	mustRun(t, lab, "pb", "sysctl", "-qw", "net.ipv4.ip_forward=0")
-	mustGoBy("dev ppp0")
-	// The detour dies, and the way that the host prefers is back.
+	mustUseUplink("dev ppp0")
+	// The backup uplink fails, and the route that the host prefers is back.
 	mustRun(t, lab, "pa", "sysctl", "-qw", "net.ipv4.ip_forward=1")
 	mustRun(t, lab, "pc", "sysctl", "-qw", "net.ipv4.ip_forward=0")
-	mustGoBy("dev wan1")
+	mustUseUplink("dev wan1")
 }
 
-// mustSend waits until packets of the mesh from a gateway to addr take this way.
+// mustSend waits until packets of the mesh from a gateway to addr take this route.
 func mustSend(t *testing.T, lab *meshlab.Lab, host, addr, want string) {
 	t.Helper()
 	eventually(t, 30*time.Second, func() string {
-		if way := mustRun(t, lab, host, "ip", "route", "get", addr, "ipproto", "udp", "sport", "17946"); !strings.Contains(way, want) {
-			return fmt.Sprintf("packets of the mesh go %s, want %s", way, want)
+		if route := mustRun(t, lab, host, "ip", "route", "get", addr, "ipproto", "udp", "sport", "17946"); !strings.Contains(route, want) {
+			return fmt.Sprintf("packets of the mesh go %s, want %s", route, want)
 		}
 		return ""
 	})

@@ -28,7 +28,7 @@ var traffic = flag.Duration("traffic", time.Second, "how long data is sent befor
 
 func TestPageFollowsALinkThatIsCutAndHealed(t *testing.T) {
 	w := newMesh(t, meshlab.Site{Name: "zurich", Args: []string{"--metrics", "9946"}}, meshlab.Site{Name: "kyoto"},
-		meshlab.Site{Name: "lagos", Line: netlab.Link{Delay: 20 * time.Millisecond}})
+		meshlab.Site{Name: "lagos", Link: netlab.Link{Delay: 20 * time.Millisecond}})
 	b := newBrowser(t, w.First(), pageURL)
 	healthy := func() {
 		t.Helper()

@@ -12,11 +12,11 @@ import (
 // settle is after how long new paths are asked at their lasting pace, and have their spares.
 const settle = 4 * time.Second
 
-// failover lets each mishap happen in many worlds.
+// failover lets each fault happen in many worlds.
 func (b bench) failover(ctx context.Context) (string, error) {
 	var text, goals strings.Builder
 	text.WriteString("| failure | trials | p50 | p99 | longest |\n|---|---:|---:|---:|---:|\n")
-	for _, m := range meshlab.Mishaps() {
+	for _, m := range meshlab.Faults() {
 		if !strings.Contains(m.Name, *only) {
 			continue
 		}
@@ -26,7 +26,7 @@ func (b bench) failover(ctx context.Context) (string, error) {
 				if err := w.Connect(ctx); err != nil {
 					return err
 				}
-				gaps[i], err = m.Try(ctx, w, settle)
+				gaps[i], err = m.Measure(ctx, w, settle)
 				fmt.Fprintf(b.out, "%s, %d of %d: %.2f s\n", m.Name, i+1, len(gaps), gaps[i].Seconds())
 				if gaps[i] > m.Goal {
 					fmt.Fprintln(b.out, w.Logs())

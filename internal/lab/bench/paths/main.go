@@ -1,5 +1,5 @@
 // Paths measures with real gateways in network namespaces how sites find each other, what
-// mishaps cost, what a relay carries, how true impairments are, and what new keys and policies
+// faults cost, what a relay carries, how true impairments are, and what new keys and policies
 // cost. It writes its figures into docs/.
 package main
 
@@ -21,10 +21,10 @@ import (
 
 var (
 	doc    = flag.String("doc", "", "page to write the table into; empty means none")
-	trials = flag.Int("trials", 100, "of each mishap")
+	trials = flag.Int("trials", 100, "of each fault")
 	beside = flag.Int("beside", 4, "worlds at a time")
 	etcd   = flag.String("etcd", "bin/tools/etcd", "program for bench-replay")
-	only   = flag.String("only", "", "a part of the names of the mishaps or places to try; empty means all")
+	only   = flag.String("only", "", "a part of the names of the faults or places to try; empty means all")
 )
 
 // line is that of each site to the internet: 20 ms there and back between two.
@@ -69,7 +69,7 @@ func (b bench) world(ctx context.Context, sites []meshlab.Site, link netlab.Link
 	defer cancel()
 	sites = slices.Clone(sites)
 	for i := range sites {
-		sites[i].Line = link
+		sites[i].Link = link
 	}
 	w, err := meshlab.StartInternet(ctx, b.meshd, sites...)
 	if err != nil {

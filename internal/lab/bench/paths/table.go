@@ -75,8 +75,8 @@ func (b bench) meet(ctx context.Context, x, y place) (first time.Duration, direc
 		}
 		until := time.Now().Add(search)
 		return meshlab.Await(ctx, func() error {
-			there, err := w.Way(ctx, "a", "b")
-			back, other := w.Way(ctx, "b", "a")
+			there, err := w.Peer(ctx, "a", "b")
+			back, other := w.Peer(ctx, "b", "a")
 			if direct = !there.Relayed && !back.Relayed; !direct && punchable(x, y) && time.Now().Before(until) {
 				return errors.New("no direct path")
 			}

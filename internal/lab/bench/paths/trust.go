@@ -43,7 +43,7 @@ func (b bench) policy(ctx context.Context) (string, error) {
 			var rates [2]float64
 			for turn := 0; err == nil && turn < 2; turn++ {
 				with := (round + turn) % 2
-				if err = w.Police(ctx, "b", meshlab.Misses(999*with), 4711); err == nil {
+				if err = w.SetACL(ctx, "b", meshlab.UnmatchedRules(999*with), 4711); err == nil {
 					rates[with], err = slowest(ctx, w.World(), "a", "b")
 				}
 			}

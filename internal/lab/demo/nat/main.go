@@ -23,7 +23,7 @@ var sites = []meshlab.Site{
 	{Name: "zurich", Relays: true},
 	{Name: "kyoto", Relays: true},
 	{Name: "lagos", NATs: meshlab.Symmetric},
-	{Name: "lima", NATs: meshlab.Symmetric, Line: netlab.Link{MTU: 1280}},
+	{Name: "lima", NATs: meshlab.Symmetric, Link: netlab.Link{MTU: 1280}},
 	{Name: "campus", NATs: meshlab.Home, NoUDP: true},
 }
 

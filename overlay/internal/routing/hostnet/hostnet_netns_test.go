@@ -505,7 +505,7 @@ func TestTwoLinksDoNotDisturbEachOther(t *testing.T) {
 	mustEqual(t, before)
 }
 
-func TestHostWithoutIPv6CarriesIPv4(t *testing.T) {
+func TestHostWithoutIPv6ForwardsIPv4(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
