@@ -11,6 +11,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
+	"runtime/debug"
 	"slices"
 	"strings"
 )
@@ -73,6 +74,14 @@ Licensed under the Apache License, Version 2.0. On Debian systems its text is in
 /usr/share/common-licenses/Apache-2.0. The licences of the other software in the
 program are in the file ` + noticesFile + ".\n"
 
+// dependencies returns the modules in a binary, without the nested modules of this repository. A nested module has no
+// version or licence file of its own.
+func dependencies(info *buildinfo.BuildInfo) []*debug.Module {
+	return slices.DeleteFunc(slices.Clone(info.Deps), func(m *debug.Module) bool {
+		return strings.HasPrefix(m.Path, "github.com/planetmesh/planetmesh/")
+	})
+}
+
 // notices returns the licences and notices of Go and of every module in the binary.
 func (r *release) notices(prog program, p platform) ([]byte, error) {
 	info, err := buildinfo.ReadFile(r.binary(prog, p))
@@ -84,7 +93,7 @@ func (r *release) notices(prog program, p platform) ([]byte, error) {
 		module = filepath.Join(r.source, "kubeinit", planetAgent.name)
 	}
 	list := exec.Command("go", "list", "-C", module, "-m", "-f", "{{.Path}} {{.Dir}}")
-	for _, m := range info.Deps {
+	for _, m := range dependencies(info) {
 		list.Args = append(list.Args, m.Path)
 	}
 	modules, err := output(list)

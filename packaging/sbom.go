@@ -30,7 +30,7 @@ func (r *release) sbom(prog program, p platform) error {
 	own.Hashes = &[]cdx.Hash{{Algorithm: cdx.HashAlgoSHA256, Value: fmt.Sprintf("%x", sha256.Sum256(binary))}}
 	own.Licenses = &cdx.Licenses{{License: &cdx.License{ID: licence}}}
 	components := []cdx.Component{component(cdx.ComponentTypeLibrary, "stdlib", strings.TrimPrefix(info.GoVersion, "go"))}
-	for _, m := range info.Deps {
+	for _, m := range dependencies(info) {
 		components = append(components, component(cdx.ComponentTypeLibrary, m.Path, m.Version))
 	}
 	var refs []string
