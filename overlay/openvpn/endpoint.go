@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/sleep"
 )
 
 // Endpoint is one side of a site-to-site connection. All methods are safe for concurrent use.
@@ -221,17 +223,8 @@ func (e *Endpoint) connect(ctx context.Context, l *link) {
 			pause = restartPause
 		}
 		l = nil
-		sleep(ctx, pause)
+		_ = sleep.For(ctx, pause)
 		pause = max(pause, restartPause)
-	}
-}
-
-func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-ctx.Done():
-	case <-t.C:
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
@@ -68,7 +69,7 @@ func (t *udpTransport) read(ctx context.Context, from *udp.Reader, r receiver) {
 		case errors.Is(err, net.ErrClosed):
 			return
 		case err != nil:
-			sleep(ctx, readPause)
+			_ = sleep.For(ctx, readPause)
 			continue
 		case len(p) > t.max:
 			r.drop(ReasonOversize)

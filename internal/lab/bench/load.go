@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/sleep"
 )
 
 // load is an upload of four TCP streams, with pings beside it.
@@ -64,7 +65,7 @@ func (b bed) load(ctx context.Context, l load) ([]part, error) {
 	g.Go(func() error {
 		defer stop()
 		for received.Load() == 0 {
-			if err := sleepUntil(ctx, time.Now().Add(time.Millisecond)); err != nil {
+			if err := sleep.For(ctx, time.Millisecond); err != nil {
 				return err
 			}
 		}
@@ -80,7 +81,7 @@ func (b bed) load(ctx context.Context, l load) ([]part, error) {
 					return err
 				}
 			}
-			if err := sleepUntil(ctx, began.Add(d)); err != nil {
+			if err := sleep.For(ctx, time.Until(began.Add(d))); err != nil {
 				return err
 			}
 			now, bytes := time.Now(), received.Load()

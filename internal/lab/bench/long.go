@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/sleep"
 )
 
 // longRTTs are the round-trip times of the long lines.
@@ -54,7 +56,7 @@ func (l longLine) measure(ctx context.Context, o options, p programs, out io.Wri
 		for _, name := range rotated(o.variants, round) {
 			parts, err := all[slices.Index(o.variants, name)].load(ctx, load{warmUp: l.warmUp, parts: []time.Duration{l.window}})
 			// What is in flight costs CPU time for one more round trip.
-			if err := errors.Join(err, sleepUntil(ctx, time.Now().Add(l.rtt))); err != nil {
+			if err := errors.Join(err, sleep.For(ctx, l.rtt)); err != nil {
 				return fmt.Errorf("round %d, %s: %w", round+1, name, err)
 			}
 			s := longSample{parts[0], parts[1]}

@@ -15,6 +15,8 @@ import (
 	"golang.org/x/net/icmp"
 	"golang.org/x/net/ipv4"
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/sleep"
 )
 
 const (
@@ -92,7 +94,7 @@ func sendRequests(ctx context.Context, c *net.IPConn, sent []time.Time, interval
 	began := time.Now()
 	for i := range sent {
 		request, err := (&icmp.Message{Type: ipv4.ICMPTypeEcho, Body: &icmp.Echo{Seq: i, Data: make([]byte, 56)}}).Marshal(nil)
-		if err := errors.Join(err, sleepUntil(ctx, began.Add(time.Duration(i)*interval))); err != nil {
+		if err := errors.Join(err, sleep.For(ctx, time.Until(began.Add(time.Duration(i)*interval)))); err != nil {
 			return err
 		}
 		sent[i] = time.Now()
@@ -126,13 +128,4 @@ func readReplies(c *net.IPConn, arrived []time.Time) error {
 		}
 	}
 	return nil
-}
-
-func sleepUntil(ctx context.Context, t time.Time) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(time.Until(t)):
-		return nil
-	}
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/blocks"
+	"github.com/planetmesh/planetmesh/internal/sleep"
 )
 
 const (
@@ -59,7 +60,7 @@ func finish(ctx context.Context, metrics []byte) error {
 	if _, _, err := barrier(limited, endPort); limited.Err() == nil && err != nil {
 		return err
 	}
-	return sleep(ctx, time.Second)
+	return sleep.For(ctx, time.Second)
 }
 
 func newBlocks() *cobra.Command {
@@ -96,11 +97,11 @@ func newBlocks() *cobra.Command {
 				}
 			})
 			go func() { // until ctx ends
-				for sleep(ctx, 3*time.Second) == nil {
+				for sleep.For(ctx, 3*time.Second) == nil {
 					_, _ = conn.WriteTo(blocks.Repeat(), at(self)) // the next one will do
 				}
 			}()
-			if err := sleep(ctx, time.Second+time.Duration(self)*interval); err != nil {
+			if err := sleep.For(ctx, time.Second+time.Duration(self)*interval); err != nil {
 				return err
 			}
 			if _, err := conn.WriteTo(blocks.Mine(byte(self)), at(self)); err != nil {

@@ -25,6 +25,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/sleep"
 )
 
 // patient looks often, and waits long for what must not depend on the speed of
@@ -150,7 +152,7 @@ func start(t testing.TB, upstreams []Upstream, change func(*proxy, *Config)) *ru
 	r.slow(nil)
 	dial := r.dial
 	r.dial = func(ctx context.Context, network, address string) (net.Conn, error) {
-		pause(ctx, (*r.lost.Load())[netip.MustParseAddrPort(address)])
+		_ = sleep.For(ctx, (*r.lost.Load())[netip.MustParseAddrPort(address)])
 		return dial(ctx, network, address)
 	}
 	r.listen = freePort(t)
@@ -221,7 +223,7 @@ func eventually(t testing.TB, what string, state func() (string, bool)) {
 		if time.Now().After(limit) {
 			t.Fatalf("%s: never; at last %s", what, last)
 		}
-		pause(context.Background(), 5*time.Millisecond)
+		time.Sleep(5 * time.Millisecond)
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"net/netip"
 	"sync"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/sleep"
 )
 
 // session is one connection of a client.
@@ -40,7 +42,7 @@ func (p *proxy) accept(ctx context.Context, l net.Listener) {
 			// Out of file descriptors, most likely: more of the same does not help.
 			wait = min(max(2*wait, 10*time.Millisecond), time.Second)
 			p.log.Warn("connection not accepted", "err", err, "wait", wait)
-			pause(ctx, wait)
+			_ = sleep.For(ctx, wait)
 			continue
 		}
 		wait = 0
@@ -53,13 +55,6 @@ func (p *proxy) accept(ctx context.Context, l net.Listener) {
 		p.accepted.Add(1)
 		p.group.Go(func() { p.serve(ctx, s) })
 	}
-}
-
-// pause waits, or until ctx ends.
-func pause(ctx context.Context, d time.Duration) {
-	ctx, cancel := context.WithTimeout(ctx, d)
-	defer cancel()
-	<-ctx.Done()
 }
 
 func sourceOf(c net.Conn) netip.Addr {

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"strings"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/sleep"
 )
 
 // UnitDir is the directory of the files of units. It is in memory: after a
@@ -245,7 +247,7 @@ func (u *unitRun) follow(ctx context.Context) (Output, error) {
 		case err == nil && !l.running:
 			return u.ended(ctx, l, stdout, all)
 		}
-		if err := Sleep(ctx, u.pause<<max(lost-1, 0)); err != nil {
+		if err := sleep.For(ctx, u.pause<<max(lost-1, 0)); err != nil {
 			return u.done(stdout), fmt.Errorf("%s: unit kubeinit-%s is still running on the host: %w", u.h.Name(), u.name, err)
 		}
 	}
@@ -285,16 +287,4 @@ func (u *unitRun) stop(ctx context.Context) error {
 		return fmt.Errorf("stop unit kubeinit-%s: %w", u.name, err)
 	}
 	return nil
-}
-
-// Sleep waits, or returns why ctx ended.
-func Sleep(ctx context.Context, d time.Duration) error {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return nil
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	}
 }

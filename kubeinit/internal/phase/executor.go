@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 )
@@ -104,7 +105,7 @@ const (
 func persist(ctx context.Context, do func() error) error {
 	for n := range lostTries {
 		err := do()
-		if !errors.Is(err, host.ErrLost) || host.Sleep(ctx, lostWait<<n) != nil {
+		if !errors.Is(err, host.ErrLost) || sleep.For(ctx, lostWait<<n) != nil {
 			return err
 		}
 	}
@@ -167,7 +168,7 @@ func (a *attempt) once(ctx context.Context) (err error) {
 			break
 		}
 		a.line(fmt.Sprintf("try %d of %d: %v", a.out.Tries, a.step.Retry+1, err))
-		if host.Sleep(ctx, min(time.Duration(a.out.Tries)*waitStep, waitMost)) != nil {
+		if sleep.For(ctx, min(time.Duration(a.out.Tries)*waitStep, waitMost)) != nil {
 			break
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
@@ -195,7 +196,7 @@ func (s *dnsSpread) Apply(ctx context.Context, _ host.Host, log func(string)) er
 		if _, err := s.api.Kubectl(ctx, "-n", "kube-system", "delete", "pod", p.surplus[0], "--ignore-not-found", "--wait=false"); err != nil {
 			return err
 		}
-		if err := host.Sleep(ctx, time.Second); err != nil { // for its successor to be created
+		if err := sleep.For(ctx, time.Second); err != nil { // for its successor to be created
 			return err
 		}
 		err = kube.Poll(ctx, kube.ReadyTimeout, func() (err error) {

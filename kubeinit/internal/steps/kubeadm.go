@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
@@ -313,7 +314,7 @@ func (m *member) awaitName(ctx context.Context, log func(string)) error {
 		case first:
 			log("waiting until the old Node " + m.node.Name + " is no longer Ready")
 		}
-		if err := host.Sleep(ctx, 3*memberPause); err != nil {
+		if err := sleep.For(ctx, 3*memberPause); err != nil {
 			return err
 		}
 	}

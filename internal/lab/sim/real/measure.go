@@ -19,6 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/figures"
+	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -140,10 +141,10 @@ func (f *field) massStart(ctx context.Context, meshd string) (figures.Figure, er
 // heal lets the gateways be for a while, cuts them into parts, and ends that.
 func (f *field) heal(ctx context.Context, o options) (figures.Figure, error) {
 	c := figures.Case{System: figures.Real, Scenario: figures.Heal, N: len(f.gateways), Seed: f.seed}
-	if err := sleep(ctx, o.settle); err != nil {
+	if err := sleep.For(ctx, o.settle); err != nil {
 		return figures.Figure{}, err
 	}
-	idle, err := f.traffic(func() error { return sleep(ctx, o.idle) })
+	idle, err := f.traffic(func() error { return sleep.For(ctx, o.idle) })
 	if err != nil {
 		return figures.Figure{}, err
 	}
@@ -153,7 +154,7 @@ func (f *field) heal(ctx context.Context, o options) (figures.Figure, error) {
 	if err := f.cut(ctx); err != nil {
 		return figures.Figure{}, err
 	}
-	if err := sleep(ctx, f.setup.Lasts); err != nil {
+	if err := sleep.For(ctx, f.setup.Lasts); err != nil {
 		return figures.Figure{}, err
 	}
 	out, err := f.until(ctx, c, func() error { return f.nft(ctx, func(int) string { return "delete table inet sim\n" }) })
@@ -300,13 +301,4 @@ func (f *field) sent() (int64, error) {
 		}
 	}
 	return total, nil
-}
-
-func sleep(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-		return nil
-	case <-ctx.Done():
-		return ctx.Err()
-	}
 }

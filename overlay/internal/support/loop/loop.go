@@ -6,6 +6,8 @@ import (
 	"fmt"
 	"net"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/sleep"
 )
 
 const (
@@ -44,16 +46,8 @@ func (t Trigger) Fire() {
 	}
 }
 
-// Sleep waits for d or until ctx ends, and reports whether ctx is still live.
-func Sleep(ctx context.Context, d time.Duration) bool {
-	if d > 0 {
-		select {
-		case <-ctx.Done():
-		case <-time.After(d):
-		}
-	}
-	return ctx.Err() == nil
-}
+// Sleep is sleep.For as the condition of a loop: it reports whether ctx is still live.
+func Sleep(ctx context.Context, d time.Duration) bool { return sleep.For(ctx, d) == nil }
 
 // scaleAbove is the number of gateways up to which a pass over all of them costs next to nothing.
 const scaleAbove = 200
