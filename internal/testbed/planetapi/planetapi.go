@@ -6,6 +6,8 @@ package planetapi
 import (
 	"bytes"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 )
 
 // Names of the resource.
@@ -37,23 +39,11 @@ const (
 
 // Planet is the network between the pods of one namespace.
 type Planet struct {
-	APIVersion string   `json:"apiVersion"`
-	Kind       string   `json:"kind"`
-	Metadata   Metadata `json:"metadata"`
-	Spec       Spec     `json:"spec"`
-	Status     Status   `json:"status,omitzero"`
-}
-
-// Metadata is the part of Kubernetes' ObjectMeta that we use.
-type Metadata struct {
-	Name              string            `json:"name"`
-	Namespace         string            `json:"namespace,omitempty"`
-	UID               string            `json:"uid,omitempty"`
-	ResourceVersion   string            `json:"resourceVersion,omitempty"`
-	Generation        int64             `json:"generation,omitempty"`
-	CreationTimestamp time.Time         `json:"creationTimestamp,omitzero"`
-	Labels            map[string]string `json:"labels,omitempty"`
-	Annotations       map[string]string `json:"annotations,omitempty"`
+	APIVersion string           `json:"apiVersion"`
+	Kind       string           `json:"kind"`
+	Metadata   kubeobj.Metadata `json:"metadata"`
+	Spec       Spec             `json:"spec"`
+	Status     Status           `json:"status,omitzero"`
 }
 
 // Spec has the keys of a planet file, and some of its own. Compile validates it.

@@ -14,6 +14,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
@@ -84,11 +85,11 @@ func (s survey) probers(ctx context.Context) (*planetapi.Planet, []prober, error
 	var probers []prober
 	for _, pod := range pods {
 		member := slices.IndexFunc(p.Status.Pods, func(m planetapi.Pod) bool { return m.UID == pod.Metadata.UID && m.InEffect })
-		echo := slices.IndexFunc(pod.Spec.Containers, func(c kubectl.Container) bool {
+		echo := slices.IndexFunc(pod.Spec.Containers, func(c kubeobj.Container) bool {
 			command := slices.DeleteFunc(slices.Concat(c.Command, c.Args), func(arg string) bool { return arg == sidecar.Program })
 			return len(command) > 0 && command[0] == "echo" && pod.Container(c.Name).State.Running != nil
 		})
-		if member >= 0 && echo >= 0 && pod.Metadata.DeletionTimestamp == nil {
+		if member >= 0 && echo >= 0 && !pod.Metadata.Terminating() {
 			probers = append(probers, prober{rtt.Pod{Name: pod.Metadata.Name, Location: p.Status.Pods[member].Location, Address: pod.Status.PodIP}, pod.Spec.Containers[echo].Name})
 		}
 	}

@@ -3,7 +3,6 @@ package apiproxy
 import (
 	"bytes"
 	"context"
-	"crypto/tls"
 	"crypto/x509"
 	"encoding/json"
 	"errors"
@@ -12,12 +11,14 @@ import (
 	"io/fs"
 	"log/slog"
 	"net"
-	"net/http"
 	"net/netip"
 	"os"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubehttp"
 )
 
 // learner brings the file of learned servers up to date, once. A timer runs it on
@@ -81,7 +82,7 @@ func (l *learner) run(ctx context.Context, path string) error {
 	if err != nil {
 		return err
 	}
-	named, err := l.ask(ctx, c, roots)
+	named, err := l.ask(ctx, c)
 	if err != nil {
 		l.log.Warn("cannot read the api servers from the cluster", "err", brief(err))
 		return nil
@@ -102,40 +103,22 @@ func readRoots(path string) (*x509.CertPool, error) {
 }
 
 // ask asks through the proxy, for the name that clients ask for.
-func (l *learner) ask(ctx context.Context, c Config, roots *x509.CertPool) ([]netip.AddrPort, error) {
-	text, err := readFile(c.Identity)
-	if err != nil {
-		return nil, err
-	}
-	identity, err := tls.X509KeyPair(text, text)
-	if err != nil {
-		return nil, fmt.Errorf("%s: %w", c.Identity, err)
-	}
-	transport := &http.Transport{
-		TLSClientConfig: &tls.Config{RootCAs: roots, Certificates: []tls.Certificate{identity}, MinVersion: tls.VersionTLS12},
-		DialContext: func(ctx context.Context, network, _ string) (net.Conn, error) {
+func (l *learner) ask(ctx context.Context, c Config) ([]netip.AddrPort, error) {
+	client := kubehttp.New(kubehttp.Config{
+		Endpoint: c.Endpoint, CAFile: c.CA, IdentityFile: c.Identity, UserAgent: "kubeinit-apiproxy",
+		Dial: func(ctx context.Context, network, _ string) (net.Conn, error) {
 			return l.dial(ctx, network, c.Listen[0].String())
 		},
-		DisableKeepAlives: true,
-	}
+	})
+	defer client.CloseIdleConnections()
 	ctx, cancel := context.WithTimeout(ctx, learnLimit)
 	defer cancel()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "https://"+c.Endpoint+endpointsPath, nil)
+	response, err := client.Get(ctx, endpointsPath, "application/json")
 	if err != nil {
 		return nil, err
 	}
-	req.Header.Set("Accept", "application/json")
-	req.Header.Set("User-Agent", "kubeinit-apiproxy")
-	client := &http.Client{Transport: transport, CheckRedirect: func(*http.Request, []*http.Request) error { return errors.New("unexpected redirect") }}
-	res, err := client.Do(req)
-	if err != nil {
-		return nil, err
-	}
-	defer res.Body.Close()
-	if res.StatusCode != http.StatusOK {
-		return nil, fmt.Errorf("GET %s: %s", endpointsPath, res.Status)
-	}
-	body, err := io.ReadAll(io.LimitReader(res.Body, maxFile+1))
+	defer response.Close()
+	body, err := io.ReadAll(io.LimitReader(response, maxFile+1))
 	if err != nil {
 		return nil, err
 	}
@@ -150,7 +133,7 @@ func parseEndpoints(text []byte) ([]netip.AddrPort, error) {
 	}
 	var e struct {
 		Kind     string
-		Metadata struct{ Name, Namespace string }
+		Metadata kubeobj.Metadata
 		Subsets  []struct {
 			Addresses []struct{ IP string }
 			Ports     []struct {

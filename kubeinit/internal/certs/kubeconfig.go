@@ -21,6 +21,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
@@ -203,7 +204,7 @@ func issuedCertificate(ctx context.Context, plane host.Host, name string) ([]byt
 	var request struct {
 		Status struct {
 			Certificate []byte
-			Conditions  kube.Conditions
+			Conditions  kubeobj.Conditions
 		}
 	}
 	if err := json.Unmarshal([]byte(out.Stdout), &request); err != nil {

@@ -14,6 +14,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
@@ -136,7 +137,7 @@ func (i *inviting) checkFree(ctx context.Context, l *lending) error {
 				fmt.Sprintf("to replace it, first: kubeinit invite revoke %s -f %s", r.Config.Name, i.file))
 		}
 	}
-	node, err := kube.Get[kube.Node](ctx, l.api, "node", i.name)
+	node, err := kube.Get[kubeobj.Node](ctx, l.api, "node", i.name)
 	if node != nil {
 		return fmt.Errorf("the cluster has a node named %s already", i.name)
 	}

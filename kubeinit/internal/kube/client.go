@@ -11,6 +11,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
@@ -56,7 +58,11 @@ func (a *Client) runOn(ctx context.Context, h host.Host, c host.Command) (host.O
 	if at := slices.Index(c.Args, AdminConf); at >= 0 {
 		c.Args = slices.Replace(slices.Clone(c.Args), at, at+1, a.kubeconfig())
 	}
-	return h.Run(ctx, c)
+	out, err := h.Run(ctx, c)
+	if exit, ran := errors.AsType[*host.ExitError](err); ran {
+		err = kubeobj.KubectlError(err, strings.Join(exit.Tail, "\n"))
+	}
+	return out, err
 }
 
 // ControlPlanes returns the control planes of inv, beginning with the one named first.
@@ -115,10 +121,8 @@ func (a *Client) Plane(ctx context.Context) (host.Host, error) {
 		if err == nil || errors.Is(err, ErrNoCluster) || try == planeTries {
 			return h, err
 		}
-		select {
-		case <-ctx.Done():
+		if sleep.For(ctx, RetryInterval) != nil {
 			return nil, err
-		case <-time.After(RetryInterval):
 		}
 	}
 }
@@ -189,7 +193,7 @@ var transientErrors = []string{
 }
 
 // Run runs a kubectl command on a control plane and retries transient errors. command is
-// called for each attempt; it must be idempotent.
+// called for each attempt; it must be idempotent. The error matches the kubeobj.Reason of the API server.
 func (a *Client) Run(ctx context.Context, command func() host.Command) (host.Output, error) {
 	for try := 1; ; try++ {
 		known := a.cached()
@@ -219,10 +223,8 @@ func (a *Client) Run(ctx context.Context, command func() host.Command) (host.Out
 		}) {
 			return out, err
 		}
-		select {
-		case <-ctx.Done():
+		if sleep.For(ctx, RetryInterval) != nil {
 			return out, err
-		case <-time.After(RetryInterval):
 		}
 	}
 }

@@ -9,12 +9,13 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 )
 
 // DaemonSet is the rollout state of a DaemonSet.
 type DaemonSet struct {
-	Metadata struct{ Generation int64 }
+	Metadata kubeobj.Metadata
 	Spec     struct {
 		Template struct {
 			Spec struct{ Containers []struct{ Image string } }
@@ -97,13 +98,13 @@ func (a *Client) Rollout(ctx context.Context, name string) (Rollout, error) {
 // countDown counts the nodes that a rollout does not wait for: those that are down, and lent nodes without a
 // ready pod. Only its owner can give such a node an image that is in no registry.
 func (a *Client) countDown(ctx context.Context, name string) (down int, err error) {
-	nodes, err := List[Node](ctx, a, "nodes")
-	var pods []Pod
-	if slices.ContainsFunc(nodes, Node.Lent) {
-		pods, err = List[Pod](ctx, a, "pods", "-n", "kube-system", "-l", "k8s-app="+name)
+	nodes, err := List[kubeobj.Node](ctx, a, "nodes")
+	var pods []kubeobj.Pod
+	if slices.ContainsFunc(nodes, kubeobj.Node.Lent) {
+		pods, err = List[kubeobj.Pod](ctx, a, "pods", "-n", "kube-system", "-l", "k8s-app="+name)
 	}
 	for _, n := range nodes {
-		if n.Down() || n.Lent() && !slices.ContainsFunc(pods, func(p Pod) bool { return p.Spec.NodeName == n.Metadata.Name && p.Status.Conditions.Ready() }) {
+		if n.Down() || n.Lent() && !slices.ContainsFunc(pods, func(p kubeobj.Pod) bool { return p.Spec.NodeName == n.Metadata.Name && p.Status.Conditions.Ready() }) {
 			down++
 		}
 	}

@@ -14,13 +14,13 @@ import (
 	"regexp"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 )
 
 // Label has the value "true" on lent nodes.
-const Label = kube.LentLabel
+const Label = kubeobj.LentLabel
 
 // format is the version of the JSON forms of this package.
 const format = 1

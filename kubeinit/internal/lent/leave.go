@@ -5,31 +5,23 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 )
 
-// pod is the part of a Pod that a drain reads.
-type pod struct {
-	Metadata struct {
-		Name, Namespace string
-		OwnerReferences []struct{ Kind string }
-	}
+// recreated reports whether the pod would come back at once: that of a DaemonSet, or a static pod.
+func recreated(p kubeobj.Pod) bool {
+	return slices.ContainsFunc(p.Metadata.OwnerReferences, func(o kubeobj.OwnerReference) bool { return o.Kind == "DaemonSet" || o.Kind == "Node" })
 }
 
-// bound reports whether the pod would come back at once: that of a DaemonSet, or a static pod.
-func (p pod) bound() bool {
-	return slices.ContainsFunc(p.Metadata.OwnerReferences, func(o struct{ Kind string }) bool { return o.Kind == "DaemonSet" || o.Kind == "Node" })
+func podsOn(ctx context.Context, api *kube.Client, node string) ([]kubeobj.Pod, error) {
+	return kube.List[kubeobj.Pod](ctx, api, "pods", "--all-namespaces", "--field-selector", "spec.nodeName="+node)
 }
 
-func podsOn(ctx context.Context, api *kube.Client, node string) ([]pod, error) {
-	return kube.List[pod](ctx, api, "pods", "--all-namespaces", "--field-selector", "spec.nodeName="+node)
-}
-
-func deletePods(ctx context.Context, api *kube.Client, pods []pod, options ...string) error {
+func deletePods(ctx context.Context, api *kube.Client, pods []kubeobj.Pod, options ...string) error {
 	names := map[string][]string{}
 	for _, p := range pods {
 		names[p.Metadata.Namespace] = append(names[p.Metadata.Namespace], p.Metadata.Name)
@@ -51,7 +43,7 @@ const drainWait = 2 * time.Minute
 // PodDisruptionBudgets are not consulted: a tenant cannot hold the owner's server.
 func Drain(ctx context.Context, api *kube.Client, node string, log func(string)) error {
 	pods, err := podsOn(ctx, api, node)
-	if pods = slices.DeleteFunc(pods, pod.bound); err != nil || len(pods) == 0 {
+	if pods = slices.DeleteFunc(pods, recreated); err != nil || len(pods) == 0 {
 		return err
 	}
 	log(fmt.Sprintf("stopping %d pods", len(pods)))
@@ -60,7 +52,7 @@ func Drain(ctx context.Context, api *kube.Client, node string, log func(string))
 	}
 	if err := kube.Poll(ctx, drainWait, func() error {
 		pods, err := podsOn(ctx, api, node)
-		if pods = slices.DeleteFunc(pods, pod.bound); len(pods) > 0 {
+		if pods = slices.DeleteFunc(pods, recreated); len(pods) > 0 {
 			return fmt.Errorf("%d pods have not terminated", len(pods))
 		}
 		return err
@@ -72,7 +64,7 @@ func Drain(ctx context.Context, api *kube.Client, node string, log func(string))
 
 // Vacate cordons and drains a node whose kubelet is Ready. Others cannot stop their pods.
 func Vacate(ctx context.Context, api *kube.Client, node string, log func(string)) error {
-	n, err := kube.Get[kube.Node](ctx, api, "node", node)
+	n, err := kube.Get[kubeobj.Node](ctx, api, "node", node)
 	if n == nil || !n.Status.Conditions.Ready() {
 		return err
 	}
@@ -108,9 +100,9 @@ func Leave(ctx context.Context, h host.Host, log func(string)) error {
 	if err == nil {
 		_, err = api.Kubectl(ctx, "delete", "clusterrole", objectName(node), "--ignore-not-found", "--wait=false")
 	}
-	if exit, ran := errors.AsType[*host.ExitError](err); ran && strings.Contains(strings.Join(exit.Tail, "\n"), "(Forbidden)") {
+	if errors.Is(err, kubeobj.ErrForbidden) {
 		// The rights went with the record, in an earlier attempt or by a revocation.
-		if n, getErr := kube.Get[kube.Node](ctx, api, "node", node); n == nil {
+		if n, getErr := kube.Get[kubeobj.Node](ctx, api, "node", node); n == nil {
 			return getErr
 		}
 	}

@@ -9,6 +9,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
 )
@@ -51,11 +52,8 @@ type object = map[string]any
 
 // stored is the part of a ConfigMap, a Secret or a ClusterRole that is read.
 type stored struct {
-	Metadata struct {
-		Name, UID       string
-		OwnerReferences []struct{ UID string }
-	}
-	Data map[string]string
+	Metadata kubeobj.Metadata
+	Data     map[string]string
 }
 
 // List returns the records by name, with their state at now.

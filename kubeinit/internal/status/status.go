@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
@@ -129,19 +130,7 @@ func (s *Cluster) readNodes(ctx context.Context, plane host.Host) error {
 	if err != nil {
 		return err
 	}
-	var list struct {
-		Items []struct {
-			Metadata struct {
-				Name   string
-				Labels map[string]string
-			}
-			Status struct {
-				Addresses  []struct{ Type, Address string }
-				Conditions kube.Conditions
-				NodeInfo   struct{ KubeletVersion string }
-			}
-		}
-	}
+	var list struct{ Items []kubeobj.Node }
 	if err := json.Unmarshal([]byte(out.Stdout), &list); err != nil {
 		return fmt.Errorf("%s: kubectl get nodes: %w", plane.Name(), err)
 	}

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
@@ -43,7 +44,7 @@ func (b *Builder) CoreDNS() phase.Action {
 	// they are on the first control plane, and would keep new ones out of its site.
 	selector, sameRevision := map[string]any{"matchLabels": map[string]any{"k8s-app": "kube-dns"}}, []string{"pod-template-hash"}
 	notLent := map[string]any{"requiredDuringSchedulingIgnoredDuringExecution": map[string]any{"nodeSelectorTerms": []any{
-		map[string]any{"matchExpressions": []any{map[string]any{"key": kube.LentLabel, "operator": "DoesNotExist"}}},
+		map[string]any{"matchExpressions": []any{map[string]any{"key": kubeobj.LentLabel, "operator": "DoesNotExist"}}},
 	}}}
 	return &objects{api: b.api, name: "CoreDNS in every site", amends: kube.CoreDNS, text: kube.JSON(map[string]any{
 		"apiVersion": "apps/v1", "kind": "Deployment",
@@ -88,12 +89,12 @@ const zoneWait = 20 * time.Second
 // Apply waits, and then applies the action in any case.
 func (w *whenZonesReady) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	if err := kube.Poll(ctx, zoneWait, func() error {
-		nodes, err := kube.List[kube.Node](ctx, w.api, "nodes")
+		nodes, err := kube.List[kubeobj.Node](ctx, w.api, "nodes")
 		for _, n := range nodes {
 			zone := n.Metadata.Labels[kubeadm.ZoneLabel]
-			if !n.Down() && !slices.ContainsFunc(nodes, func(o kube.Node) bool {
+			if !n.Down() && !slices.ContainsFunc(nodes, func(o kubeobj.Node) bool {
 				return o.Metadata.Labels[kubeadm.ZoneLabel] == zone && o.Status.Conditions.Ready() &&
-					!slices.ContainsFunc(o.Spec.Taints, func(t kube.Taint) bool { return t.Key == "node.kubernetes.io/not-ready" })
+					!slices.ContainsFunc(o.Spec.Taints, func(t kubeobj.Taint) bool { return t.Key == "node.kubernetes.io/not-ready" })
 			}) {
 				return errors.New("no node is ready in zone " + zone)
 			}
@@ -126,19 +127,19 @@ type dnsPlacement struct {
 
 // takesDNS reports whether CoreDNS can be scheduled on a node. The tolerations are kubeadm's
 // (phases/addons/dns/manifests.go).
-func takesDNS(n kube.Node) bool {
-	return n.Status.Conditions.Ready() && !n.Spec.Unschedulable && !n.Lent() && !slices.ContainsFunc(n.Spec.Taints, func(t kube.Taint) bool {
+func takesDNS(n kubeobj.Node) bool {
+	return n.Status.Conditions.Ready() && !n.Spec.Unschedulable && !n.Lent() && !slices.ContainsFunc(n.Spec.Taints, func(t kubeobj.Taint) bool {
 		return t.Effect != "PreferNoSchedule" && t.Key != "CriticalAddonsOnly" && taintID(t) != taintID(controlPlaneTaint)
 	})
 }
 
 func (s *dnsSpread) read(ctx context.Context) (dnsPlacement, error) {
 	p := dnsPlacement{settled: true}
-	pods, err := kube.List[kube.Pod](ctx, s.api, "pods", "-n", "kube-system", "-l", "k8s-app=kube-dns")
+	pods, err := kube.List[kubeobj.Pod](ctx, s.api, "pods", "-n", "kube-system", "-l", "k8s-app=kube-dns")
 	if len(pods) == 0 {
 		return p, err
 	}
-	nodes, err := kube.List[kube.Node](ctx, s.api, "nodes")
+	nodes, err := kube.List[kubeobj.Node](ctx, s.api, "nodes")
 	zoneOf, missing, served := map[string]string{}, map[string]bool{}, map[string]bool{}
 	for _, n := range nodes {
 		zone := n.Metadata.Labels[kubeadm.ZoneLabel]
@@ -147,7 +148,7 @@ func (s *dnsSpread) read(ctx context.Context) (dnsPlacement, error) {
 		}
 	}
 	for _, pod := range pods {
-		if pod.Metadata.DeletionTimestamp != "" || pod.Status.Phase == "Failed" || pod.Status.Phase == "Succeeded" {
+		if pod.Metadata.Terminating() || pod.Status.Phase == "Failed" || pod.Status.Phase == "Succeeded" {
 			continue
 		}
 		zone := zoneOf[pod.Spec.NodeName]

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
@@ -26,11 +27,11 @@ type nodeObject struct {
 	api    *kube.Client
 	name   string
 	labels map[string]string
-	taints []kube.Taint
+	taints []kubeobj.Taint
 	ranges []string
 }
 
-var controlPlaneTaint = kube.Taint{Key: kubeadm.ControlPlaneTaint, Effect: "NoSchedule"}
+var controlPlaneTaint = kubeobj.Taint{Key: kubeadm.ControlPlaneTaint, Effect: "NoSchedule"}
 
 func (b *Builder) nodeObject(h *inventory.Host) *nodeObject {
 	d := b.in.Decisions
@@ -43,7 +44,7 @@ func (b *Builder) nodeObject(h *inventory.Host) *nodeObject {
 		}
 	}
 	for _, t := range h.Taints {
-		n.taints = append(n.taints, kube.Taint{Key: t.Key, Value: t.Value, Effect: t.Effect})
+		n.taints = append(n.taints, kubeobj.Taint{Key: t.Key, Value: t.Value, Effect: t.Effect})
 	}
 	// The controller manager allocates no ranges. flannel and others read them; our network does not.
 	if r := d.NodeRanges[h.Name]; r.IsValid() {
@@ -58,10 +59,10 @@ func (b *Builder) nodeObject(h *inventory.Host) *nodeObject {
 // String is the title of the step.
 func (n *nodeObject) String() string { return "labels, taints and pod range of node " + n.name }
 
-func taintID(t kube.Taint) string { return t.Key + ":" + t.Effect }
+func taintID(t kubeobj.Taint) string { return t.Key + ":" + t.Effect }
 
 // patch returns the merge patch for a Node, and its differences in kubectl's notation.
-func (n *nodeObject) patch(is *kube.Node) (patch []byte, diffs []string) {
+func (n *nodeObject) patch(is *kubeobj.Node) (patch []byte, diffs []string) {
 	before := strings.Fields(is.Metadata.Annotations[managedAnnotation])
 	managed := slices.Sorted(maps.Keys(n.labels))
 	labels := map[string]any{}
@@ -78,8 +79,8 @@ func (n *nodeObject) patch(is *kube.Node) (patch []byte, diffs []string) {
 	taints, labelDiffs := slices.Clone(is.Spec.Taints), len(diffs)
 	for _, t := range n.taints {
 		managed = append(managed, taintID(t))
-		if !slices.ContainsFunc(taints, func(o kube.Taint) bool { return taintID(o) == taintID(t) && o.Value == t.Value }) {
-			taints = append(slices.DeleteFunc(taints, func(o kube.Taint) bool { return taintID(o) == taintID(t) }), t)
+		if !slices.ContainsFunc(taints, func(o kubeobj.Taint) bool { return taintID(o) == taintID(t) && o.Value == t.Value }) {
+			taints = append(slices.DeleteFunc(taints, func(o kubeobj.Taint) bool { return taintID(o) == taintID(t) }), t)
 			diff := "taint " + t.Key + "=" + t.Value + ":" + t.Effect
 			if t.Effect == "NoExecute" {
 				diff += " (EVICTS the pods that do not tolerate it, with their emptyDir volumes)"
@@ -87,7 +88,7 @@ func (n *nodeObject) patch(is *kube.Node) (patch []byte, diffs []string) {
 			diffs = append(diffs, diff)
 		}
 	}
-	taints = slices.DeleteFunc(taints, func(t kube.Taint) bool {
+	taints = slices.DeleteFunc(taints, func(t kubeobj.Taint) bool {
 		id := taintID(t)
 		dropped := (slices.Contains(before, id) || id == taintID(controlPlaneTaint)) && !slices.Contains(managed, id)
 		if dropped {
@@ -112,7 +113,7 @@ func (n *nodeObject) patch(is *kube.Node) (patch []byte, diffs []string) {
 
 // Observe compares the Node.
 func (n *nodeObject) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
-	is, err := kube.Get[kube.Node](ctx, n.api, "node", n.name)
+	is, err := kube.Get[kubeobj.Node](ctx, n.api, "node", n.name)
 	if err != nil && !errors.Is(err, kube.ErrNoCluster) {
 		return nil, err
 	}
@@ -131,13 +132,13 @@ const patchTries = 5
 // Apply patches the Node.
 func (n *nodeObject) Apply(ctx context.Context, _ host.Host, _ func(string)) error {
 	for try := 1; ; try++ {
-		is, err := kube.Get[kube.Node](ctx, n.api, "node", n.name)
+		is, err := kube.Get[kubeobj.Node](ctx, n.api, "node", n.name)
 		if is == nil {
 			return errors.Join(fmt.Errorf("cannot read the Node %s", n.name), err)
 		}
 		patch, _ := n.patch(is)
 		_, err = n.api.Kubectl(ctx, "patch", "node", n.name, "--type", "merge", "-p", string(patch))
-		if err == nil || try == patchTries || !strings.Contains(err.Error(), "(Conflict)") {
+		if err == nil || try == patchTries || !errors.Is(err, kubeobj.ErrConflict) {
 			return err
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
@@ -20,7 +21,7 @@ import (
 // patchOf returns the patch that the inventory has for a Node.
 func patchOf(t *testing.T, in Input, name, node string) (patch, diffs string) {
 	t.Helper()
-	var is kube.Node
+	var is kubeobj.Node
 	if err := json.Unmarshal([]byte(node), &is); err != nil {
 		t.Fatal(err)
 	}

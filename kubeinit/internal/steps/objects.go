@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
@@ -71,15 +72,10 @@ func (o *objects) differs(ctx context.Context) (differs, moved bool, _ error) {
 		return c
 	})
 	exit, ran := errors.AsType[*host.ExitError](err)
-	if ran && (exit.Code == 1 || o.missing(exit)) {
+	if ran && (exit.Code == 1 || errors.Is(err, kubeobj.ErrNotFound)) { // a Node does not exist before its join
 		return true, out.Truncated || strings.Contains(out.Stdout, movedLine), nil
 	}
 	return false, false, err
-}
-
-// missing reports whether the object does not exist yet, such as a Node before its join.
-func (*objects) missing(exit *host.ExitError) bool {
-	return strings.Contains(strings.Join(exit.Tail, "\n"), "(NotFound)")
 }
 
 // Apply sets what differs.

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
@@ -51,12 +52,12 @@ const samplePlanet = `{"apiVersion":"planetmesh.io/v1alpha1","kind":"Planet","me
 
 func (t *testbedReady) check(ctx context.Context) error {
 	hint := "kubectl -n " + planetapi.Namespace + " describe pods"
-	pods, err := kube.List[kube.Pod](ctx, t.api, "pods", "-n", planetapi.Namespace, "-l", "app.kubernetes.io/name="+planetapi.Agent)
+	pods, err := kube.List[kubeobj.Pod](ctx, t.api, "pods", "-n", planetapi.Namespace, "-l", "app.kubernetes.io/name="+planetapi.Agent)
 	if err != nil {
 		return err
 	}
 	for done, node := range t.nodes {
-		if !slices.ContainsFunc(pods, func(p kube.Pod) bool { return p.Spec.NodeName == node && p.Status.Conditions.Ready() }) {
+		if !slices.ContainsFunc(pods, func(p kubeobj.Pod) bool { return p.Spec.NodeName == node && p.Status.Conditions.Ready() }) {
 			return kube.Progress(done, cli.Hint(fmt.Errorf("%s is not ready on %s", planetapi.Agent, node), hint))
 		}
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 )
@@ -35,12 +36,9 @@ func kubectl(ctx context.Context, api API, args ...string) (string, error) {
 
 // object is what is read of a Namespace, ResourceQuota or Node.
 type object struct {
-	Metadata struct {
-		Name, Namespace, DeletionTimestamp string
-		Labels, Annotations                map[string]string
-	}
-	Spec   struct{ Hard map[string]string }
-	Status struct{ Hard, Used map[string]string }
+	Metadata kubeobj.Metadata
+	Spec     struct{ Hard map[string]string }
+	Status   struct{ Hard, Used map[string]string }
 }
 
 func list(ctx context.Context, api API, args ...string) ([]object, error) {

@@ -68,7 +68,7 @@ func statusOf(namespace, quota object, now time.Time) Status {
 	s.Expires, err = time.Parse(time.RFC3339, note("expires"))
 	ended, suspended := err == nil && !now.Before(s.Expires), quota.Spec.Hard["pods"] == "0"
 	switch {
-	case namespace.Metadata.DeletionTimestamp != "":
+	case namespace.Metadata.Terminating():
 		s.State = Removing
 	case ended && suspended && used["pods"] == "0":
 		s.State = Expired

@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
@@ -48,28 +49,18 @@ type nodeUpgrade struct {
 	plane         bool // it is a control plane
 }
 
-// nodeState is what the API says of a node.
-type nodeState struct {
-	Metadata struct{ Annotations map[string]string }
-	Spec     struct{ Unschedulable bool }
-	Status   struct {
-		NodeInfo   struct{ KubeletVersion string }
-		Conditions kube.Conditions
-	}
-}
-
 // cordonAnnotation marks a node that an upgrade has cordoned. A node that an administrator
 // cordoned stays cordoned.
 const cordonAnnotation = "kubeinit/upgrading"
 
-func (s *nodeState) ours() bool { return s.Metadata.Annotations[cordonAnnotation] != "" }
+func cordonedByUpgrade(s *kubeobj.Node) bool { return s.Metadata.Annotations[cordonAnnotation] != "" }
 
-func (n *nodeUpgrade) read(ctx context.Context) (*nodeState, error) {
+func (n *nodeUpgrade) read(ctx context.Context) (*kubeobj.Node, error) {
 	text, err := n.api.Kubectl(ctx, "get", "node", n.name, "-o", "json")
 	if err != nil {
 		return nil, err
 	}
-	s := new(nodeState)
+	s := new(kubeobj.Node)
 	if err := json.Unmarshal([]byte(text), s); err != nil {
 		return nil, fmt.Errorf("node %s: %w", n.name, err)
 	}
@@ -77,7 +68,9 @@ func (n *nodeUpgrade) read(ctx context.Context) (*nodeState, error) {
 }
 
 // behind reports whether the running kubelet is not at the target version.
-func (n *nodeUpgrade) behind(s *nodeState) bool { return s.Status.NodeInfo.KubeletVersion != n.version }
+func (n *nodeUpgrade) behind(s *kubeobj.Node) bool {
+	return s.Status.NodeInfo.KubeletVersion != n.version
+}
 
 // differs returns a change as long as the kubelet is to be replaced.
 func (n *nodeUpgrade) differs(ctx context.Context, c phase.Change) ([]phase.Change, error) {
@@ -180,7 +173,7 @@ func (*drainNode) Verify(context.Context, host.Host) error { return nil }
 // Undo uncordons the node; pods that were not evicted stay.
 func (d *drainNode) Undo(ctx context.Context, _ host.Host) error {
 	s, err := d.read(ctx)
-	if err != nil || !s.ours() {
+	if err != nil || !cordonedByUpgrade(s) {
 		return err
 	}
 	return d.setSchedulable(ctx, true)
@@ -195,7 +188,7 @@ func (u *uncordonNode) String() string { return "node " + u.name + " is uncordon
 // Observe checks whether the upgrade has cordoned the node, or will.
 func (u *uncordonNode) Observe(ctx context.Context, _ host.Host) ([]phase.Change, error) {
 	s, err := u.read(ctx)
-	if err != nil || !s.ours() && (s.Spec.Unschedulable || !u.behind(s)) {
+	if err != nil || !cordonedByUpgrade(s) && (s.Spec.Unschedulable || !u.behind(s)) {
 		return nil, err
 	}
 	return []phase.Change{{What: u.String()}}, nil
@@ -212,7 +205,7 @@ func (u *uncordonNode) Apply(ctx context.Context, _ host.Host, _ func(string)) e
 // Verify observes again.
 func (u *uncordonNode) Verify(ctx context.Context, _ host.Host) error {
 	s, err := u.read(ctx)
-	if err == nil && s.ours() {
+	if err == nil && cordonedByUpgrade(s) {
 		err = fmt.Errorf("node %s is still cordoned", u.name)
 	}
 	return err

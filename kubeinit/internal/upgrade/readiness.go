@@ -9,23 +9,14 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 )
 
 // podList is what the API, or a kubelet, says of pods.
-type podList struct{ Items []listedPod }
+type podList struct{ Items []kubeobj.Pod }
 
-type listedPod struct {
-	Metadata struct {
-		Name, UID           string
-		Labels, Annotations map[string]string
-	}
-	Status struct {
-		Conditions kube.Conditions
-	}
-}
-
-func listPods(ctx context.Context, a *kube.Client, args ...string) ([]listedPod, error) {
+func listPods(ctx context.Context, a *kube.Client, args ...string) ([]kubeobj.Pod, error) {
 	text, err := a.Kubectl(ctx, args...)
 	if err != nil {
 		return nil, err
@@ -46,7 +37,7 @@ func staticPodsReady(ctx context.Context, a *kube.Client, node string) error {
 	if err != nil {
 		return err
 	}
-	wanted = slices.DeleteFunc(wanted, func(p listedPod) bool {
+	wanted = slices.DeleteFunc(wanted, func(p kubeobj.Pod) bool {
 		return p.Metadata.Labels["tier"] != "control-plane" || p.Metadata.Annotations["kubernetes.io/config.source"] != "file"
 	})
 	if len(wanted) == 0 {
@@ -57,7 +48,7 @@ func staticPodsReady(ctx context.Context, a *kube.Client, node string) error {
 		return err
 	}
 	for _, w := range wanted {
-		if !slices.ContainsFunc(mirrors, func(m listedPod) bool {
+		if !slices.ContainsFunc(mirrors, func(m kubeobj.Pod) bool {
 			return m.Metadata.Annotations["kubernetes.io/config.mirror"] == w.Metadata.UID && m.Status.Conditions.Ready()
 		}) {
 			return cli.Hint(fmt.Errorf("pod %s is not ready", w.Metadata.Name), "on "+node+": journalctl -u kubelet")

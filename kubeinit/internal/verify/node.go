@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 )
@@ -46,12 +47,7 @@ func (n *nodeCheck) registered(ctx context.Context, plane host.Host) error {
 	if strings.TrimSpace(out.Stdout) == "" {
 		return fmt.Errorf("node %s is not registered %s", n.name, said)
 	}
-	var node struct {
-		Status struct {
-			Addresses  []struct{ Type, Address string }
-			Conditions kube.Conditions
-		}
-	}
+	var node kubeobj.Node
 	if err := json.Unmarshal([]byte(out.Stdout), &node); err != nil {
 		return fmt.Errorf("node %s: %w %s", n.name, err, said)
 	}

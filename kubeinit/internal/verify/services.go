@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/smoketest"
@@ -76,7 +77,7 @@ func checkCoreDNS(ctx context.Context, a *kube.Client) error {
 	}
 	said := fmt.Sprintf("(%s: %s)", plane.Name(), strings.Join(c.Args, " "))
 	var d struct {
-		Metadata struct{ Generation int64 }
+		Metadata kubeobj.Metadata
 		Spec     struct{ Replicas int }
 		Status   struct {
 			ObservedGeneration                 int64

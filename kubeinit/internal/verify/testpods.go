@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
@@ -45,7 +46,7 @@ func (p *testPods) run(ctx context.Context, _ host.Host) (err error) {
 		return fmt.Errorf("create the test pods: %w", err)
 	}
 	return kube.Poll(ctx, checkTimeout, func() error {
-		pods, err := kube.List[kube.Pod](ctx, p.api, "pods", "-n", "kube-system", "-l", testPodLabel+"="+id)
+		pods, err := kube.List[kubeobj.Pod](ctx, p.api, "pods", "-n", "kube-system", "-l", testPodLabel+"="+id)
 		if err != nil {
 			return err
 		}
@@ -81,8 +82,8 @@ func (p *testPods) objects(id string) []byte {
 
 // stateOn says why a node's test pod has not run; it is empty if it has. A node that is full
 // (OutOfpods) starts pods well enough.
-func stateOn(node string, pods []kube.Pod) string {
-	at := slices.IndexFunc(pods, func(p kube.Pod) bool { return p.Spec.NodeName == node })
+func stateOn(node string, pods []kubeobj.Pod) string {
+	at := slices.IndexFunc(pods, func(p kubeobj.Pod) bool { return p.Spec.NodeName == node })
 	if at < 0 {
 		return "it was deleted"
 	}
@@ -92,7 +93,9 @@ func stateOn(node string, pods []kube.Pod) string {
 	}
 	words := []string{s.Phase, s.Reason, s.Message}
 	for _, c := range s.ContainerStatuses {
-		words = append(words, c.State.Waiting.Reason, c.State.Waiting.Message)
+		if w := c.State.Waiting; w != nil {
+			words = append(words, w.Reason, w.Message)
+		}
 	}
 	return "its state is " + strings.Join(strings.Fields(strings.Join(words, " ")), " ")
 }

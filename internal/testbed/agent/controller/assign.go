@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strconv"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 )
 
@@ -13,7 +14,7 @@ import (
 var indexLabels = []string{"apps.kubernetes.io/pod-index", "batch.kubernetes.io/job-completion-index"}
 
 // byAge orders objects, the oldest first.
-func byAge(a, b planetapi.Metadata) int {
+func byAge(a, b kubeobj.Metadata) int {
 	return cmp.Or(a.CreationTimestamp.Compare(b.CreationTimestamp), cmp.Compare(a.Name, b.Name))
 }
 
@@ -55,7 +56,7 @@ func (ns *namespace) assign(p *planetapi.Planet, sites []string) (members []plan
 		if location == "" && slices.Contains(sites, previous[meta.UID]) {
 			location = previous[meta.UID]
 		}
-		if !pod.terminating() { // its successor takes its site
+		if !pod.Metadata.Terminating() { // its successor takes its site
 			load[location]++
 		}
 		members = append(members, planetapi.Pod{

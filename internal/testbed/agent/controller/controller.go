@@ -108,7 +108,7 @@ func (c *Controller) update(ctx context.Context, name string) error {
 	defer cancel()
 	planets, pods := c.planets.In(name), c.pods.In(name)
 	slices.SortFunc(planets, func(a, b *planetapi.Planet) int { return byAge(a.Metadata, b.Metadata) })
-	slices.SortFunc(pods, func(a, b *pod) int { return byAge(a.Metadata.Metadata, b.Metadata.Metadata) })
+	slices.SortFunc(pods, func(a, b *pod) int { return byAge(a.Metadata, b.Metadata) })
 	ns := namespace{
 		pods: pods, services: clusterIPs(c.services.In(name)), now: time.Now(), owners: make(map[string]string),
 		agents: runningAgents(c.pods.In(planetapi.Namespace), c.leases.All()),

@@ -3,19 +3,16 @@ package controller
 import (
 	"encoding/json"
 	"slices"
-	"time"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/agent/report"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 )
 
-// pod is the part of a Pod that the controller reads.
+// pod is the part of a Pod that the controller reads. It is smaller than kubeobj.Pod, because all pods are cached.
 type pod struct {
-	Metadata struct {
-		planetapi.Metadata
-		DeletionTimestamp time.Time
-	}
-	Spec struct {
+	Metadata kubeobj.Metadata
+	Spec     struct {
 		NodeName    string
 		HostNetwork bool
 	}
@@ -23,7 +20,7 @@ type pod struct {
 		Phase      string
 		HostIP     string
 		PodIPs     []struct{ IP string }
-		Conditions []struct{ Type, Status string }
+		Conditions kubeobj.Conditions
 	}
 }
 
@@ -41,10 +38,8 @@ func (p *pod) addresses(a agent) (addresses []string) {
 	return slices.Sorted(slices.Values(addresses))
 }
 
-func (p *pod) terminating() bool { return !p.Metadata.DeletionTimestamp.IsZero() }
-
 func (p *pod) ready() bool {
-	return !p.terminating() && slices.Contains(p.Status.Conditions, struct{ Type, Status string }{"Ready", "True"})
+	return !p.Metadata.Terminating() && p.Status.Conditions.Ready()
 }
 
 // service is the part of a Service that the controller reads.
@@ -66,7 +61,7 @@ type lease struct {
 }
 
 func (l *lease) UnmarshalJSON(text []byte) error {
-	var object struct{ Metadata planetapi.Metadata }
+	var object struct{ Metadata kubeobj.Metadata }
 	if err := json.Unmarshal(text, &object); err != nil {
 		return err
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/agent/report"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 )
@@ -25,7 +26,7 @@ type cluster struct {
 
 func newCluster(t *testing.T) *cluster {
 	c := &cluster{T: t, namespace: namespace{now: time.Unix(1e9, 0), agents: map[string]agent{"n1": {}, "n2": {}}}}
-	c.planet.Metadata = planetapi.Metadata{Name: "p", UID: "p", Generation: 1}
+	c.planet.Metadata = kubeobj.Metadata{Name: "p", UID: "p", Generation: 1}
 	c.planet.Spec.Sites = []planetapi.Site{{Name: "a"}, {Name: "b"}, {Name: "c"}}
 	return c
 }

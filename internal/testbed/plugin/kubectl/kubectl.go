@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 )
 
@@ -92,18 +93,16 @@ func Open(ctx context.Context, program Program, o Options, warnings io.Writer) (
 	return c, nil
 }
 
-// Unauthorized reports whether the API server has refused the credentials (HTTP 401), in kubectl's words.
-func Unauthorized(err error) bool {
-	return err != nil && strings.Contains(err.Error(), "You must be logged in")
-}
-
-// Run runs kubectl.
+// Run runs kubectl. The error matches the kubeobj.Reason of the API server.
 func (c *Client) Run(ctx context.Context, stdin []byte, stdout io.Writer, args ...string) error {
 	warnings, err := c.program.Run(ctx, stdin, stdout, slices.Concat(c.flags, args)...)
 	for line := range strings.Lines(warnings) {
 		fmt.Fprintln(c.warnings, " ", cli.Plain(strings.TrimSpace(line)))
 	}
-	if Unauthorized(err) {
+	if err != nil {
+		err = kubeobj.KubectlError(err, err.Error())
+	}
+	if errors.Is(err, kubeobj.ErrUnauthorized) {
 		err = cli.Hint(err, "the kubeconfig has expired or was revoked; ask the cluster's operator for a new one")
 	}
 	return err
@@ -148,7 +147,7 @@ func (c *Client) path(resource string, query url.Values) string {
 func (c *Client) Image(ctx context.Context) (string, error) {
 	var info struct{ Data struct{ Image string } }
 	err := c.Get(ctx, "/api/v1/namespaces/"+planetapi.Namespace+"/configmaps/"+planetapi.Info, &info)
-	if err != nil && (strings.Contains(err.Error(), "(NotFound)") || strings.Contains(err.Error(), "(Forbidden)")) {
+	if errors.Is(err, kubeobj.ErrNotFound) || errors.Is(err, kubeobj.ErrForbidden) {
 		err = cli.Hint(fmt.Errorf("the test bed is not installed in this cluster: %w", err), "as an administrator: kubectl planet install --image IMAGE")
 	}
 	return info.Data.Image, err
@@ -177,7 +176,7 @@ func (c *Client) Create(ctx context.Context, list []byte) error {
 		return nil
 	}
 	err := c.Run(ctx, list, io.Discard, "create", "--filename=-")
-	if err != nil && strings.Contains(err.Error(), "(AlreadyExists)") {
+	if errors.Is(err, kubeobj.ErrAlreadyExists) {
 		err = cli.Hint(err, "rename or delete that object; if a killed experiment left it: kubectl planet clean DIRECTORY")
 	}
 	return err

@@ -14,6 +14,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 )
 
@@ -226,7 +227,7 @@ func (e *Experiment) completePlanet(r *Run, id string) (err error) {
 		return nil
 	}
 	if r.Planet == nil {
-		r.Planet = &planetapi.Planet{APIVersion: planetapi.APIVersion, Kind: planetapi.Kind, Metadata: planetapi.Metadata{Name: e.Name, Labels: map[string]string{IDLabel: id}}}
+		r.Planet = &planetapi.Planet{APIVersion: planetapi.APIVersion, Kind: planetapi.Kind, Metadata: kubeobj.Metadata{Name: e.Name, Labels: map[string]string{IDLabel: id}}}
 		r.Resources = append(r.Resources, planetsResource)
 	}
 	spec := &r.Planet.Spec

@@ -12,8 +12,8 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
-	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
@@ -26,7 +26,7 @@ const (
 )
 
 // collect saves the logs and output files of the pods, and completes the record. After a failed run it saves what it can.
-func (r *Runner) collect(ctx context.Context, run *manifest.Run, pods []kubectl.Pod, files *results.Files, record *results.Record, failed bool) error {
+func (r *Runner) collect(ctx context.Context, run *manifest.Run, pods []kubeobj.Pod, files *results.Files, record *results.Record, failed bool) error {
 	ctx, cancel := context.WithTimeoutCause(ctx, max(r.Experiment.Timeout, 10*time.Minute), errors.New("no end within spec.timeout"))
 	defer cancel()
 	timeline, locations := rtt.Timeline{Network: run.Network}, map[string]string{}
@@ -73,7 +73,7 @@ func (r *Runner) collect(ctx context.Context, run *manifest.Run, pods []kubectl.
 	return nil
 }
 
-func describe(p kubectl.Pod, location string) results.Pod {
+func describe(p kubeobj.Pod, location string) results.Pod {
 	if location == "" { // a pod that has ended is no longer in the Planet's status
 		location = p.Metadata.Annotations[planetapi.InEffect]
 	}
@@ -90,7 +90,7 @@ func describe(p kubectl.Pod, location string) results.Pod {
 }
 
 // collectPod saves the files of a pod, fills in its metrics, and returns its probes.
-func (r *Runner) collectPod(ctx context.Context, p kubectl.Pod, samples int, run *results.Files, out *results.Pod) ([]sidecar.Sample, error) {
+func (r *Runner) collectPod(ctx context.Context, p kubeobj.Pod, samples int, run *results.Files, out *results.Pod) ([]sidecar.Sample, error) {
 	files, err := run.Pod(out.Name)
 	if err != nil {
 		return nil, err

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
@@ -111,14 +112,11 @@ func (r *Runner) describeCluster(ctx context.Context) (c cluster, _ error) {
 	c.versions = results.Versions{Plugin: version.String(), Kubectl: v.ClientVersion.GitVersion, Kubernetes: v.ServerVersion.GitVersion, PlanetAgent: r.Image}
 	var nodes struct {
 		Items []struct {
-			Metadata struct {
-				Name   string
-				Labels map[string]string
-			}
-			Status struct{ NodeInfo results.Node }
+			Metadata kubeobj.Metadata
+			Status   struct{ NodeInfo results.Node }
 		}
 	}
-	if err := r.Client.Get(ctx, "/api/v1/nodes", &nodes); err != nil && !strings.Contains(err.Error(), "(Forbidden)") {
+	if err := r.Client.Get(ctx, "/api/v1/nodes", &nodes); err != nil && !errors.Is(err, kubeobj.ErrForbidden) {
 		return c, err
 	}
 	c.nodes = map[string]results.Node{}

@@ -14,8 +14,8 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
-	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 )
 
@@ -25,7 +25,7 @@ type watcher struct {
 	run      *manifest.Run
 	selector string
 
-	pods         []kubectl.Pod // in the order of the file, and of their indexes
+	pods         []kubeobj.Pod // in the order of the file, and of their indexes
 	began        time.Time
 	ready, ended time.Duration // since began; 0: not yet
 	peers        string        // the pods that have been told of each other
@@ -35,7 +35,7 @@ type watcher struct {
 
 // snapshot is the state of the pods at one time.
 type snapshot struct {
-	pods []kubectl.Pod
+	pods []kubeobj.Pod
 	at   time.Time
 }
 
@@ -82,14 +82,14 @@ const maxRefusals = 30
 // It outlasts restarts of the API server.
 func (w *watcher) watch(ctx context.Context, snapshots chan snapshot) error {
 	for failed, refusals := false, 0; ctx.Err() == nil; {
-		err := w.Client.WatchPods(ctx, w.selector, func(pods map[string]kubectl.Pod) {
+		err := w.Client.WatchPods(ctx, w.selector, func(pods map[string]kubeobj.Pod) {
 			select {
 			case <-snapshots:
 			default:
 			}
 			snapshots <- snapshot{slices.Collect(maps.Values(pods)), time.Now()}
 		})
-		if refusals++; !kubectl.Unauthorized(err) {
+		if refusals++; !errors.Is(err, kubeobj.ErrUnauthorized) {
 			refusals = 0
 		} else if refusals > maxRefusals {
 			return err
@@ -146,7 +146,7 @@ func (w *watcher) wait(ctx context.Context, snapshots <-chan snapshot) error {
 // allWaiting reports whether every pod has started its first container and been told its peers. The Planet is created
 // only then, so that its timeline does not run while the kubelets are still setting up the pods.
 func (w *watcher) allWaiting() bool {
-	return w.peers != "" && !slices.ContainsFunc(w.pods, func(p kubectl.Pod) bool {
+	return w.peers != "" && !slices.ContainsFunc(w.pods, func(p kubeobj.Pod) bool {
 		s := p.Container(manifest.WaitContainer).State
 		return s.Running == nil && s.Terminated == nil
 	})
@@ -160,12 +160,12 @@ func (w *watcher) createPlanet(ctx context.Context) error {
 	return w.Client.Create(ctx, w.run.PlanetList())
 }
 
-func (w *watcher) workload(p kubectl.Pod) int {
+func (w *watcher) workload(p kubeobj.Pod) int {
 	return slices.IndexFunc(w.run.Workloads, func(wl manifest.Workload) bool { return wl.Name == p.Metadata.Annotations[manifest.WorkloadAnnotation] })
 }
 
 // indexOf returns a pod's index in its Job or StatefulSet, or -1.
-func indexOf(p kubectl.Pod) int {
+func indexOf(p kubeobj.Pod) int {
 	i, err := strconv.Atoi(cmp.Or(p.Metadata.Annotations["batch.kubernetes.io/job-completion-index"], p.Metadata.Labels["apps.kubernetes.io/pod-index"]))
 	if err != nil {
 		return -1
@@ -174,8 +174,8 @@ func indexOf(p kubectl.Pod) int {
 }
 
 func (w *watcher) update(s snapshot) error {
-	w.pods = slices.DeleteFunc(s.pods, func(p kubectl.Pod) bool { return w.workload(p) < 0 })
-	slices.SortFunc(w.pods, func(a, b kubectl.Pod) int {
+	w.pods = slices.DeleteFunc(s.pods, func(p kubeobj.Pod) bool { return w.workload(p) < 0 })
+	slices.SortFunc(w.pods, func(a, b kubeobj.Pod) int {
 		return cmp.Or(w.workload(a)-w.workload(b), indexOf(a)-indexOf(b), cmp.Compare(a.Metadata.Name, b.Metadata.Name))
 	})
 	for _, p := range w.pods {
@@ -194,7 +194,7 @@ func (w *watcher) update(s snapshot) error {
 }
 
 // failure returns why a pod will never be done.
-func (w *watcher) failure(p kubectl.Pod) error {
+func (w *watcher) failure(p kubeobj.Pod) error {
 	for _, s := range slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses) {
 		if t := s.State.Terminated; t != nil && t.ExitCode != 0 && p.Spec.RestartPolicy == "Never" {
 			return fmt.Errorf("container %s exited with code %d (%s)", s.Name, t.ExitCode, t.Reason)
@@ -232,7 +232,7 @@ func (w *watcher) count() count {
 		}
 	}
 	for _, p := range w.pods {
-		finished := w.run.Workloads[w.workload(p)].Finishes && !slices.ContainsFunc(p.Spec.Containers, func(c kubectl.Container) bool {
+		finished := w.run.Workloads[w.workload(p)].Finishes && !slices.ContainsFunc(p.Spec.Containers, func(c kubeobj.Container) bool {
 			s := p.Container(c.Name)
 			if c.Name == manifest.SidecarContainer {
 				return s.State.Running == nil
