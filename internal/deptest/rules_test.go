@@ -102,7 +102,7 @@ var rules = []rule{
 		except: []string{"overlay/internal/routing/hostnet/...", "internal/lab/..."}, tests: true, deny: []string{"github.com/vishvananda/..."},
 	},
 	{
-		name:   "only gossip, and the baseline that it is measured against, use memberlist",
-		except: []string{"overlay/internal/records/gossip/...", "internal/lab/sim/baseline"}, tests: true, deny: []string{"github.com/hashicorp/memberlist/..."},
+		name:   "only gossip uses memberlist",
+		except: []string{"overlay/internal/records/gossip/..."}, tests: true, deny: []string{"github.com/hashicorp/memberlist/..."},
 	},
 }

@@ -32,7 +32,7 @@ bench-ephemeral: ## state, memory and join time of an issuer over a year of 1,00
 bench-kube: build ## kubeinit compared with a script of kubeadm commands (EARLIER=PROGRAM: and with another kubeinit); root, 15 minutes
 	.ci/deps ip nft && go run ./internal/lab/bench/kube $(if $(EARLIER),-earlier $(EARLIER),-doc $(DOCS)/performance.md)
 
-sim-report: ## convergence and scaling in the simulator, compared with memberlist; two hours, less what docs/sim-figures.jsonl has
+sim-report: ## convergence and scaling in the simulator; up to two hours, less what docs/sim-figures.jsonl has
 	go run -buildvcs=true ./internal/lab/sim -report $(DOCS)/performance.md
 
 sim-real: build ## twelve real gateways compared with the simulator's model of them; root, minutes

@@ -2,17 +2,15 @@
 package plot
 
 import (
-	"bytes"
 	"cmp"
 	"fmt"
-	"html"
 	"math"
 	"os"
 	"slices"
 	"strings"
 )
 
-// Plot is lines between two axes that include zero.
+// Plot is a line chart whose axes include zero.
 type Plot struct {
 	Title, X, Y string
 	Ticks       []Tick // on the x axis; none: round numbers
@@ -25,7 +23,7 @@ type Tick struct {
 	Label string
 }
 
-// Line leads through points.
+// Line is one data series.
 type Line struct {
 	Name   string // empty: not in the legend
 	Colour int    // lines with the same number belong together
@@ -34,12 +32,12 @@ type Line struct {
 	Ranges [][2]float64 // none, or the least and the greatest y of each point
 }
 
-// colours are of Okabe and Ito: the colour-blind tell them apart.
+// colours is the palette of Okabe and Ito, which suits colour-blind readers.
 var colours = []string{"#0072b2", "#d55e00", "#009e73", "#cc79a7", "#000", "#e69f00", "#56b4e9"}
 
 const (
 	left, top, width, height = 70, 36, 440, 260
-	letter                   = 7 // the width of one, about
+	letter                   = 7 // the approximate width of a letter
 )
 
 // axis returns round ticks that include zero and all points.
@@ -70,21 +68,40 @@ func (p Plot) axis(which int) (ticks []Tick) {
 
 // SVG returns the picture.
 func (p Plot) SVG() []byte {
-	var b bytes.Buffer
-	text := func(x, y float64, attributes, s string) {
-		fmt.Fprintf(&b, "<text x='%.1f' y='%.1f' %s>%s</text>\n", x, y, attributes, html.EscapeString(strings.Map(printable, s)))
+	c := newCanvas(p.size())
+	p.draw(c)
+	return c.end()
+}
+
+// Stack returns one picture with the plots from top to bottom.
+func Stack(plots ...Plot) []byte {
+	var widest, tallest int
+	for _, p := range plots {
+		w, h := p.size()
+		widest, tallest = max(widest, w), max(tallest, h)
 	}
-	const middle = "text-anchor='middle'"
+	c := newCanvas(widest, len(plots)*tallest)
+	for i, p := range plots {
+		c.printf("<g transform='translate(0 %d)'>\n", i*tallest)
+		p.draw(c)
+		c.printf("</g>\n")
+	}
+	return c.end()
+}
+
+func (p Plot) size() (w, h int) {
 	legend := 0
 	for _, l := range p.Lines {
 		legend = max(legend, letter*len(l.Name))
 	}
-	fmt.Fprintf(&b, "<svg xmlns='http://www.w3.org/2000/svg' viewBox='0 0 %d %d' font-family='Arial,Helvetica,sans-serif' font-size='12'>\n",
-		left+width+50+legend, top+max(height+44, 18*len(p.Lines)))
-	b.WriteString("<rect width='100%' height='100%' fill='#fff'/>\n")
-	text(left, 20, "font-weight='bold'", p.Title)
-	text(left+width/2, top+height+36, middle, p.X)
-	text(-top-height/2, 16, middle+" transform='rotate(-90)'", p.Y)
+	return left + width + 50 + legend, top + max(height+44, 18*len(p.Lines))
+}
+
+func (p Plot) draw(c *canvas) {
+	const middle = "text-anchor='middle'"
+	c.text(left, 20, "font-weight='bold'", p.Title)
+	c.text(left+width/2, top+height+36, middle, p.X)
+	c.text(-top-height/2, 16, middle+" transform='rotate(-90)'", p.Y)
 	xTicks, yTicks, margin := p.axis(0), p.axis(1), 0.0
 	if len(p.Ticks) > 0 {
 		xTicks, margin = slices.SortedFunc(slices.Values(p.Ticks), func(a, b Tick) int { return cmp.Compare(a.At, b.At) }), 30
@@ -94,36 +111,35 @@ func (p Plot) SVG() []byte {
 	free := 0.0 // where the last label ends
 	for _, t := range xTicks {
 		if half := float64(letter*len(t.Label)) / 2; x(t.At)-half > free || free == 0 {
-			fmt.Fprintf(&b, "<path d='M%.1f %dv%d' stroke='#ddd'/>\n", x(t.At), top, height)
-			text(x(t.At), top+height+16, middle, t.Label)
+			c.printf("<path d='M%.1f %dv%d' stroke='#ddd'/>\n", x(t.At), top, height)
+			c.text(x(t.At), top+height+16, middle, t.Label)
 			free = x(t.At) + half + 2
 		}
 	}
 	for _, t := range yTicks {
-		fmt.Fprintf(&b, "<path d='M%d %.1fh%d' stroke='#ddd'/>\n", left, y(t.At), width)
-		text(left-6, y(t.At)+4, "text-anchor='end'", t.Label)
+		c.printf("<path d='M%d %.1fh%d' stroke='#ddd'/>\n", left, y(t.At), width)
+		c.text(left-6, y(t.At)+4, "text-anchor='end'", t.Label)
 	}
 	for i, l := range p.Lines {
 		dashes, points := "none", []string(nil)
 		if l.Dashed {
 			dashes = "5 4"
 		}
-		fmt.Fprintf(&b, "<g fill='none' stroke='%s' stroke-width='1.5'>\n", colours[l.Colour%len(colours)])
+		c.printf("<g fill='none' stroke='%s' stroke-width='1.5'>\n", colours[l.Colour%len(colours)])
 		for k, point := range l.Points {
 			points = append(points, fmt.Sprintf("%.1f,%.1f", x(point[0]), y(point[1])))
-			fmt.Fprintf(&b, "<circle cx='%.1f' cy='%.1f' r='2'/>\n", x(point[0]), y(point[1]))
+			c.printf("<circle cx='%.1f' cy='%.1f' r='2'/>\n", x(point[0]), y(point[1]))
 			if k < len(l.Ranges) && l.Ranges[k][0] < l.Ranges[k][1] {
-				fmt.Fprintf(&b, "<path d='M%.1f %.1fh8m-4 0V%.1fm-4 0h8'/>\n", x(point[0])-4, y(l.Ranges[k][0]), y(l.Ranges[k][1]))
+				c.printf("<path d='M%.1f %.1fh8m-4 0V%.1fm-4 0h8'/>\n", x(point[0])-4, y(l.Ranges[k][0]), y(l.Ranges[k][1]))
 			}
 		}
-		fmt.Fprintf(&b, "<polyline points='%s' stroke-dasharray='%s'/>", strings.Join(points, " "), dashes)
+		c.printf("<polyline points='%s' stroke-dasharray='%s'/>", strings.Join(points, " "), dashes)
 		if l.Name != "" {
-			fmt.Fprintf(&b, "<path d='M%d %dh24' stroke-dasharray='%s'/>", left+width+16, top+6+18*i, dashes)
+			c.printf("<path d='M%d %dh24' stroke-dasharray='%s'/>", left+width+16, top+6+18*i, dashes)
 		}
-		b.WriteString("</g>\n")
-		text(left+width+46, float64(top+10+18*i), "", l.Name)
+		c.printf("</g>\n")
+		c.text(left+width+46, float64(top+10+18*i), "", l.Name)
 	}
-	return append(b.Bytes(), "</svg>\n"...)
 }
 
 // share is the position of a value between the first and the last tick, from 0 to 1.
@@ -134,9 +150,6 @@ func share(ticks []Tick, v float64) float64 {
 	}
 	return (v - first) / (last - first)
 }
-
-// printable replaces the control characters, which XML does not allow.
-func printable(r rune) rune { return max(r, ' ') }
 
 // Save writes the file.
 func (p Plot) Save(name string) error { return os.WriteFile(name, p.SVG(), 0o644) }

@@ -84,9 +84,7 @@ func TestReportHasEveryGoalAndSize(t *testing.T) {
 		if count[c.Scenario] == nil {
 			count[c.Scenario] = make(map[int]int)
 		}
-		if c.System == figures.Planetmesh {
-			count[c.Scenario][c.N]++
-		}
+		count[c.Scenario][c.N]++
 	}
 	for _, g := range figures.Goals {
 		if len(count[g.Scenario]) == 0 || g.N != 0 && count[g.Scenario][g.N] == 0 {

@@ -1,7 +1,6 @@
 package main
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,27 +19,13 @@ import (
 // growth are the sizes of the growth table.
 var growth = []int{25, 50, 100, 200, 400}
 
-// systems are those that the report compares.
-var systems = []figures.System{figures.Planetmesh, figures.MemberlistLAN, figures.MemberlistWAN}
-
-// cases are those of the report: those of memberlist first, which a change of
-// ours does not touch, then the small ones. Where a goal speaks of a
-// share of runs there are a hundred of ours and twenty of each baseline; the
-// sizes of the growth table have as many as fit into two hours.
+// cases returns the cases of the report, the smallest first. A goal for a percentile has a hundred seeds, and the large
+// sizes of the growth table have few.
 func cases(quick bool) []figures.Case {
 	var out []figures.Case
 	add := func(s figures.Scenario, n, seeds int) {
-		for _, system := range systems {
-			if s == figures.CrashRoutes && system != figures.Planetmesh {
-				continue // memberlist has no routes
-			}
-			count := seeds
-			if system != figures.Planetmesh && seeds > fewer {
-				count = fewer
-			}
-			for seed := range uint64(count) { //nolint:gosec // small
-				out = append(out, figures.Case{System: system, Scenario: s, N: n, Seed: seed + 1})
-			}
+		for seed := range uint64(seeds) { //nolint:gosec // small
+			out = append(out, figures.Case{System: figures.Planetmesh, Scenario: s, N: n, Seed: seed + 1})
 		}
 	}
 	if quick {
@@ -62,20 +47,9 @@ func cases(quick bool) []figures.Case {
 			}
 		}
 	}
-	slices.SortStableFunc(out, func(a, b figures.Case) int { return cmp.Or(ours(a)-ours(b), a.N-b.N) })
+	slices.SortStableFunc(out, func(a, b figures.Case) int { return a.N - b.N })
 	return out
 }
-
-// ours is 1 for the cases of this project.
-func ours(c figures.Case) int {
-	if c.System == figures.Planetmesh {
-		return 1
-	}
-	return 0
-}
-
-// fewer is how many runs a baseline has at most.
-const fewer = 20
 
 // large is from how many gateways on at most two cases are measured at a time:
 // 400 need up to 8 GB.
@@ -132,18 +106,12 @@ func measureAll(ctx context.Context, todo []figures.Case, o options, out io.Writ
 	}
 	defer file.Close()
 	m := &measuring{bench: b, file: file, out: out, total: len(todo), start: time.Now()}
-	isLarge := func(c figures.Case) bool { return c.N >= large }
-	for len(todo) > 0 {
-		n, jobs := slices.IndexFunc(todo, isLarge), o.jobs
-		if n == 0 {
-			n, jobs = slices.IndexFunc(todo, func(c figures.Case) bool { return !isLarge(c) }), min(2, o.jobs)
-		}
-		if n < 0 {
-			n = len(todo)
-		}
-		m.all(ctx, todo[:n], jobs)
-		todo = todo[n:]
+	small := len(todo) // the cases are sorted by size
+	if at := slices.IndexFunc(todo, func(c figures.Case) bool { return c.N >= large }); at >= 0 {
+		small = at
 	}
+	m.all(ctx, todo[:small], o.jobs)
+	m.all(ctx, todo[small:], min(2, o.jobs))
 	return m.figures, errors.Join(append(m.errs, ctx.Err())...)
 }
 

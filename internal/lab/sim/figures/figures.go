@@ -48,9 +48,7 @@ type System string
 
 // The systems.
 const (
-	Planetmesh    System = "planetmesh"
-	MemberlistLAN System = "memberlist-lan" // its DefaultLANConfig
-	MemberlistWAN System = "memberlist-wan" // its DefaultWANConfig
+	Planetmesh System = "planetmesh"
 	// Model is Planetmesh in virtual time on the network of Real.
 	Model System = "planetmesh-model"
 	// Real is meshd processes in network namespaces, in real time.
@@ -72,14 +70,14 @@ const (
 	Heal Scenario = "heal"
 	// CrashViews takes a tenth of the gateways away without a word. Until views are full and identical.
 	CrashViews Scenario = "crash-views"
-	// CrashRoutes is the same event. Until every route of a crashed gateway with a standby leads through that, at everybody.
+	// CrashRoutes is the same event. Until every route of a crashed gateway with a standby leads through that, at every gateway.
 	CrashRoutes Scenario = "crash-routes"
 	// Idle lets nothing happen: Idle is the result and Took means nothing.
 	Idle Scenario = "idle"
 )
 
 var (
-	systems   = []System{Planetmesh, MemberlistLAN, MemberlistWAN, Model, Real}
+	systems   = []System{Planetmesh, Model, Real}
 	scenarios = []Scenario{MassStart, Join, Heal, CrashViews, CrashRoutes, Idle}
 )
 

@@ -141,35 +141,30 @@ func (g Goal) sizes(figures []Figure) []int {
 	return sizes(slices.DeleteFunc(slices.Clone(figures), func(f Figure) bool { return f.System != Planetmesh }), g.Scenario)
 }
 
-// simulated are the systems of the tables and the plot.
-var simulated = []System{Planetmesh, MemberlistLAN, MemberlistWAN}
-
 // scenarioTable shows how a scenario grows with the number of gateways.
 func scenarioTable(figures []Figure, s Scenario) string {
 	var rows strings.Builder
 	for _, n := range sizes(figures, s) {
-		for _, system := range simulated {
-			sum := Summarise(pick(figures, s, system, n))
-			switch {
-			case sum.Count == 0:
-			case s == Idle:
-				row(&rows, strconv.Itoa(n), string(system), strconv.Itoa(sum.Count), rate(sum.Idle))
-			default:
-				p99 := none
-				if sum.Count >= enoughForP99 {
-					p99 = sum.text(s, 0.99)
-				}
-				row(&rows, strconv.Itoa(n), string(system), strconv.Itoa(sum.Count), sum.text(s, 0.5), p99, sum.text(s, 1),
-					misses(sum), rate(sum.Idle), rate(sum.During))
+		sum := Summarise(pick(figures, s, Planetmesh, n))
+		switch {
+		case sum.Count == 0:
+		case s == Idle:
+			row(&rows, strconv.Itoa(n), strconv.Itoa(sum.Count), rate(sum.Idle))
+		default:
+			p99 := none
+			if sum.Count >= enoughForP99 {
+				p99 = sum.text(s, 0.99)
 			}
+			row(&rows, strconv.Itoa(n), strconv.Itoa(sum.Count), sum.text(s, 0.5), p99, sum.text(s, 1),
+				misses(sum), rate(sum.Idle), rate(sum.During))
 		}
 	}
 	if rows.Len() == 0 {
 		return ""
 	}
-	columns := []string{"gateways", "system", "seeds", "p50", "p99", "max", "not reached", "idle B/s", "during B/s"}
+	columns := []string{"gateways", "seeds", "p50", "p99", "max", "not reached", "idle B/s", "during B/s"}
 	if s == Idle {
-		columns = []string{"gateways", "system", "runs", "idle B/s"}
+		columns = []string{"gateways", "runs", "idle B/s"}
 	}
 	return "\n" + strings.ToUpper(title(s)[:1]) + title(s)[1:] + ":\n" + heading(columns...) + rows.String()
 }
@@ -184,18 +179,16 @@ func lengthTable(figures []Figure) string {
 	slices.Sort(lasted)
 	var rows strings.Builder
 	for _, l := range slices.Compact(lasted) {
-		for _, system := range simulated {
-			sum := Summarise(slices.DeleteFunc(slices.Clone(healed), func(f Figure) bool { return f.Lasted != l || f.System != system }))
-			if sum.Count > 0 {
-				row(&rows, l.String(), string(system), strconv.Itoa(sum.Count), sum.text(Heal, 0.5), sum.text(Heal, 1), misses(sum))
-			}
+		sum := Summarise(slices.DeleteFunc(slices.Clone(healed), func(f Figure) bool { return f.Lasted != l || f.System != Planetmesh }))
+		if sum.Count > 0 {
+			row(&rows, l.String(), strconv.Itoa(sum.Count), sum.text(Heal, 0.5), sum.text(Heal, 1), misses(sum))
 		}
 	}
 	if rows.Len() == 0 {
 		return ""
 	}
 	return "\nHealing by how long the partition was, all numbers of gateways together:\n" +
-		heading("partition", "system", "seeds", "p50", "max", "not reached") + rows.String()
+		heading("partition", "seeds", "p50", "max", "not reached") + rows.String()
 }
 
 // title is what a scenario is called in a table.

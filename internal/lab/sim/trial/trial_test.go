@@ -12,7 +12,6 @@ import (
 	"testing/cryptotest"
 	"testing/synctest"
 
-	"github.com/planetmesh/planetmesh/internal/lab/sim/baseline"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/figures"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/play"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/schedule"
@@ -69,11 +68,7 @@ func TestCase(t *testing.T) {
 	}
 	cryptotest.SetGlobalRandom(t, c.Seed)
 	var f figures.Figure
-	measure := baseline.Measure
-	if c.System == figures.Planetmesh {
-		measure = play.Measure
-	}
-	synctest.Test(t, func(t *testing.T) { f = measure(t, c) })
+	synctest.Test(t, func(t *testing.T) { f = play.Measure(t, c) })
 	if *resultFile == "" {
 		t.Logf("%+v", f)
 		if !f.Reached {
