@@ -95,18 +95,6 @@ func (l *Lab) Tidily(ctx context.Context, f func() error) (leftovers []string, e
 	return leftovers, nil
 }
 
-// Conclude prints the last line of a demonstration, and fails if something is left over.
-func Conclude(out io.Writer, result string, leftovers []string) error {
-	for _, l := range leftovers {
-		fmt.Fprintln(out, "left over:", l)
-	}
-	fmt.Fprintf(out, "\n%s leftovers %d\n", result, len(leftovers))
-	if len(leftovers) > 0 {
-		return errors.New("something is left over")
-	}
-	return nil
-}
-
 // Destroy kills a gateway and deletes its state. Tidily does not look at its machine any more.
 func (l *Lab) Destroy(ctx context.Context, host string) error {
 	err := errors.Join(l.Kill(host), l.Shell(ctx, host, "rm -r state"))

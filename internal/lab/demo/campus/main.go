@@ -13,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 )
@@ -38,8 +39,8 @@ allow from site:zurich to site:campus udp   # the datagrams that measure the fai
 deny from any to any
 `
 
-// goal is the longest failover that counts as a success.
-const goal = 3 * time.Second
+// maxFailover is the budget for the failover.
+const maxFailover = 3 * time.Second
 
 // demo has the measurements.
 type demo struct {
@@ -73,21 +74,16 @@ func run(ctx context.Context, meshd string, out io.Writer) error {
 			}
 			defer func() { _ = server.Close() }() // a socket that stays is a leftover
 		}
-		for _, step := range []func(context.Context) error{d.connect, d.setACL, d.killActive, d.restore, c.StopRouting} {
-			if err := step(ctx); err != nil {
-				return err
-			}
-		}
-		return nil
+		return harness.Steps(ctx, d.connect, d.setACL, d.killActive, d.restore, c.StopRouting)
 	})
 	if err != nil {
 		return err
 	}
-	err = meshlab.Conclude(out, fmt.Sprintf("demo-campus: pairs %v, names %v, failover %.1f s, connections lost %d,", d.pairs, d.names, d.failover.Seconds(), d.lost), leftovers)
-	if d.pairs.right < d.pairs.all || d.names.right < d.names.all || d.failover > goal || d.lost > 0 {
-		err = errors.Join(err, fmt.Errorf("want all pairs and names, a failover within %v, and no connection lost", goal))
+	result := fmt.Sprintf("demo-campus: pairs %v, names %v, failover %.1f s, connections lost %d,", d.pairs, d.names, d.failover.Seconds(), d.lost)
+	if d.pairs.right < d.pairs.all || d.names.right < d.names.all || d.lost > 0 {
+		err = errors.New("want all pairs and names, and no connection lost")
 	}
-	return err
+	return errors.Join(err, harness.Budget(out, "failover", d.failover, maxFailover), harness.Conclude(out, result, leftovers))
 }
 
 func (d *demo) connect(ctx context.Context) error {

@@ -13,11 +13,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 )
 
-// The file is sent in pieces with pauses, so that its download takes 12 s or more.
+// The file is sent in chunks with pauses, so that its download takes 12 s or more.
 const (
-	pieces     = 600
-	pieceSize  = 16 << 10
-	piecePause = 20 * time.Millisecond
+	chunks     = 600
+	chunkSize  = 16 << 10
+	chunkPause = 20 * time.Millisecond
 )
 
 const deniedPort = ":8080"
@@ -39,13 +39,13 @@ func serve(ctx context.Context, h *netlab.Host) (*http.Server, error) {
 		fmt.Fprintln(w, greeting(h.Spec().Name, client))
 	})
 	mux.HandleFunc("/file", func(w http.ResponseWriter, _ *http.Request) {
-		file, piece := newFile(), make([]byte, pieceSize)
-		for range pieces {
-			_, _ = file.Read(piece) // never fails
-			if _, err := w.Write(piece); err != nil {
+		file, chunk := newFile(), make([]byte, chunkSize)
+		for range chunks {
+			_, _ = file.Read(chunk) // never fails
+			if _, err := w.Write(chunk); err != nil {
 				return
 			}
-			time.Sleep(piecePause)
+			time.Sleep(chunkPause)
 		}
 	})
 	server := &http.Server{Handler: mux, ReadHeaderTimeout: time.Minute}
@@ -108,8 +108,8 @@ func (l *download) Write(b []byte) (int, error) {
 
 // wait returns why the file has not arrived whole.
 func (l *download) wait() error {
-	if <-l.done; l.err == nil && l.received != pieces*pieceSize {
-		return fmt.Errorf("%d of %d bytes", l.received, pieces*pieceSize)
+	if <-l.done; l.err == nil && l.received != chunks*chunkSize {
+		return fmt.Errorf("%d of %d bytes", l.received, chunks*chunkSize)
 	}
 	return l.err
 }

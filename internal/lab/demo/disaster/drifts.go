@@ -89,7 +89,7 @@ func (d *demo) drift(ctx context.Context) error {
 	if !built {
 		return ctx.Err()
 	}
-	_, err := d.say(ctx, d.kubeinit, "reset", "-f", "other.yaml", "--yes")
+	_, err := d.operate(ctx, d.kubeinit, "reset", "-f", "other.yaml", "--yes")
 	return err
 }
 
@@ -98,7 +98,7 @@ func (d *demo) buildForeign(ctx context.Context) error {
 	if err := d.writeInventory("other.yaml", foreignInventory); err != nil {
 		return err
 	}
-	if _, err := d.say(ctx, d.builder, "apply", "-f", "other.yaml", "--yes"); err != nil {
+	if _, err := d.operate(ctx, d.builder, "apply", "-f", "other.yaml", "--yes"); err != nil {
 		return err
 	}
 	_, err := d.sh(ctx, foreign, "kubectl create secret generic theirs")
@@ -122,7 +122,7 @@ func (d *demo) survive(ctx context.Context, x drift) error {
 	if x.refusal != "" {
 		err = d.refused(ctx, x.refusal)
 	} else {
-		_, err = d.say(ctx, d.kubeinit, "apply", "-f", "cluster.yaml", "--yes")
+		_, err = d.operate(ctx, d.kubeinit, "apply", "-f", "cluster.yaml", "--yes")
 	}
 	_, afterErr := d.sh(ctx, x.host, x.after)
 	return errors.Join(err, afterErr, d.writeInventory("cluster.yaml", d.inventory("")), d.intact(ctx))
@@ -130,7 +130,7 @@ func (d *demo) survive(ctx context.Context, x drift) error {
 
 // refused runs an apply that has to fail, and say why.
 func (d *demo) refused(ctx context.Context, reason string) error {
-	if printed, err := d.say(ctx, d.kubeinit, "apply", "-f", "cluster.yaml", "--yes"); err == nil || !strings.Contains(printed, reason) {
+	if printed, err := d.operate(ctx, d.kubeinit, "apply", "-f", "cluster.yaml", "--yes"); err == nil || !strings.Contains(printed, reason) {
 		return fmt.Errorf("apply did not stop with %q", reason)
 	}
 	return nil

@@ -13,29 +13,27 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"os"
-	"os/signal"
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness/kubeharness"
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 )
 
-func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	if err := run(ctx, os.Args[1:], os.Stdout); err != nil {
-		fmt.Fprintln(os.Stderr, "demo-disaster:", err)
-		stop()
-		os.Exit(1)
-	}
-}
+var (
+	config   = kubeharness.Config{Options: kubelab.Options{Meshd: "bin/meshd"}, Timeout: 40 * time.Minute}
+	kubeinit = flag.String("kubeinit", "bin/kubeinit", "kubeinit program for the operator")
+	builder  = flag.String("built-by", "", "kubeinit of an earlier release that builds the cluster, to show its adoption")
+	only     = flag.String("drifts", "", "make only the changes that match this regular expression")
+)
 
-// limit is how long the demo may take once the machines' programs are built.
-const limit = 40 * time.Minute
+func main() {
+	config.AddFlags()
+	harness.Main("demo-disaster", run)
+}
 
 // The machines.
 const (
@@ -60,17 +58,7 @@ type demo struct {
 	leftovers                        []string
 }
 
-func run(ctx context.Context, args []string, out io.Writer) error {
-	flags := flag.NewFlagSet("demo-disaster", flag.ContinueOnError)
-	meshd := flags.String("meshd", "bin/meshd", "meshd program for the routers")
-	kubeinit := flags.String("kubeinit", "bin/kubeinit", "kubeinit program for the operator")
-	builder := flags.String("built-by", "", "kubeinit of an earlier release that builds the cluster, to show its adoption")
-	only := flags.String("drifts", "", "make only the changes that match this regular expression")
-	collect := flags.String("collect", "", "folder for the logs of all machines if something does not work")
-	err := flags.Parse(args)
-	if err != nil {
-		return err
-	}
+func run(ctx context.Context, out io.Writer) (err error) {
 	d := &demo{out: out, plane: oldPlane}
 	if d.only, err = regexp.Compile(*only); err != nil {
 		return err
@@ -83,35 +71,21 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 			return err
 		}
 	}
-	d.world, err = kubelab.Start(ctx, kubelab.Options{
-		Hosts: append([]string{oldPlane, newPlane, foreign}, workers...), Meshd: *meshd, Containerd: kubelab.ContainerdStock,
-		Logf: func(format string, args ...any) { fmt.Fprintf(out, format+"\n", args...) },
-	})
+	config.Hosts = append([]string{oldPlane, newPlane, foreign}, workers...)
+	leftovers, err := config.Run(ctx, out, d.show)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	if err = d.show(ctx); (err != nil || d.survived < d.drifts) && *collect != "" {
-		err = errors.Join(err, d.world.Collect(context.WithoutCancel(ctx), *collect))
+	if d.survived < d.drifts || d.kept < len(workers) {
+		err = errors.New("want every drift survived and every worker kept")
 	}
-	err = errors.Join(err, d.world.Close())
-	d.leftovers = append(d.leftovers, d.world.Leftovers()...)
-	for _, l := range d.leftovers {
-		fmt.Fprintln(out, "left over:", l)
-	}
-	if err != nil {
-		return err
-	}
-	fmt.Fprintf(out, "demo-disaster: drifts %d/%d survived, restored %d/1, workers kept %d/%d, leftovers %d\n",
-		d.survived, d.drifts, d.restored, d.kept, len(workers), len(d.leftovers))
-	if d.survived < d.drifts || d.kept < len(workers) || len(d.leftovers) > 0 {
-		return errors.New("not everything works")
-	}
-	return nil
+	result := fmt.Sprintf("demo-disaster: drifts %d/%d survived, restored %d/1, workers kept %d/%d,",
+		d.survived, d.drifts, d.restored, d.kept, len(workers))
+	return errors.Join(err, harness.Conclude(out, result, append(d.leftovers, leftovers...)))
 }
 
-func (d *demo) show(ctx context.Context) error {
+func (d *demo) show(ctx context.Context, world *kubelab.World) error {
+	d.world = world
 	if err := d.world.StartMesh(ctx, "planet"); err != nil {
 		return err
 	}
@@ -119,10 +93,8 @@ func (d *demo) show(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, step := range []func(context.Context) error{d.build, d.drift, d.restore, d.reset} {
-		if err := step(ctx); err != nil {
-			return err
-		}
+	if err := harness.Steps(ctx, d.build, d.drift, d.restore, d.reset); err != nil {
+		return err
 	}
 	after, err := d.world.Snapshots(ctx)
 	if err != nil {
@@ -130,6 +102,9 @@ func (d *demo) show(ctx context.Context) error {
 	}
 	delete(before, oldPlane)
 	d.leftovers = kubelab.DiffAll(before, after)
+	if d.survived < d.drifts {
+		return config.CollectLogs(ctx, world)
+	}
 	return nil
 }
 
@@ -138,7 +113,7 @@ func (d *demo) build(ctx context.Context) (err error) {
 	if err := d.writeInventory("cluster.yaml", d.inventory("")); err != nil {
 		return err
 	}
-	if _, err := d.say(ctx, d.builder, "apply", "-f", "cluster.yaml", "--yes"); err != nil {
+	if _, err := d.operate(ctx, d.builder, "apply", "-f", "cluster.yaml", "--yes"); err != nil {
 		return err
 	}
 	if d.ca, err = d.sh(ctx, d.plane, "cat /etc/kubernetes/pki/ca.crt"); err != nil {
@@ -150,7 +125,7 @@ func (d *demo) build(ctx context.Context) (err error) {
 	if _, err := d.sh(ctx, d.plane, "kubectl create -f - <<'END'\n"+canaries+"\nEND\nkubectl wait --for=condition=Ready pod/canary --timeout=180s"); err != nil {
 		return err
 	}
-	if plan, err := d.say(ctx, d.kubeinit, "plan", "-f", "cluster.yaml"); err != nil || strings.Contains(plan, "DESTRUCTIVE") {
+	if plan, err := d.operate(ctx, d.kubeinit, "plan", "-f", "cluster.yaml"); err != nil || strings.Contains(plan, "DESTRUCTIVE") {
 		return errors.Join(errors.New("the plan for a healthy cluster fails or is destructive"), err)
 	}
 	return d.intact(ctx)
@@ -158,7 +133,7 @@ func (d *demo) build(ctx context.Context) (err error) {
 
 // restore loses the control plane for good, and rebuilds it on another machine.
 func (d *demo) restore(ctx context.Context) error {
-	if _, err := d.say(ctx, d.kubeinit, "backup", "-f", "cluster.yaml", "--out", "planet.age"); err != nil {
+	if _, err := d.operate(ctx, d.kubeinit, "backup", "-f", "cluster.yaml", "--out", "planet.age"); err != nil {
 		return err
 	}
 	identities := map[string]string{}
@@ -180,7 +155,7 @@ func (d *demo) restore(ctx context.Context) error {
 	if err := d.refused(ctx, "kubeinit restore"); err != nil {
 		return err
 	}
-	if _, err := d.say(ctx, d.kubeinit, "restore", "-f", "cluster.yaml", "--from", "planet.age", "--yes"); err != nil {
+	if _, err := d.operate(ctx, d.kubeinit, "restore", "-f", "cluster.yaml", "--from", "planet.age", "--yes"); err != nil {
 		return err
 	}
 	if err := d.intact(ctx); err != nil {
@@ -202,7 +177,7 @@ kubectl wait --for=condition=Ready pod/on-%[1]s --timeout=120s`, name, kubelab.W
 
 // reset takes the cluster down while the volume is mounted. The file has to outlive that.
 func (d *demo) reset(ctx context.Context) error {
-	printed, err := d.say(ctx, d.kubeinit, "reset", "-f", "cluster.yaml", "--yes")
+	printed, err := d.operate(ctx, d.kubeinit, "reset", "-f", "cluster.yaml", "--yes")
 	if err != nil {
 		return err
 	}
@@ -213,9 +188,9 @@ func (d *demo) reset(ctx context.Context) error {
 	return err
 }
 
-// say shows a command of the operator, runs it and returns what it printed. Of a run that
+// operate shows a command of the operator, runs it and returns what it printed. Of a run that
 // succeeds, the lines of single steps are left out.
-func (d *demo) say(ctx context.Context, program string, args ...string) (string, error) {
+func (d *demo) operate(ctx context.Context, program string, args ...string) (string, error) {
 	fmt.Fprintf(d.out, "\noperator$ kubeinit %s\n", strings.Join(args, " "))
 	c := d.world.Operator().Command(ctx, program, args...)
 	var printed bytes.Buffer

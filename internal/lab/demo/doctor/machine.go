@@ -10,6 +10,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // systemctl stands in for systemd, which a network namespace does not have, so that doctor's commands run as printed.
@@ -66,7 +67,7 @@ const setPath = `PATH=$PWD/bin:$PATH:/usr/sbin:/sbin; `
 
 // sh runs commands on a host, up to the first that fails.
 func (d *demo) sh(ctx context.Context, host, commands string) (string, error) {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, testwait.Deadline)
 	defer cancel()
 	return d.World().Host(host).Run(ctx, "sh", "-ec", setPath+commands)
 }

@@ -17,8 +17,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 var (
@@ -29,8 +31,8 @@ var (
 const (
 	drawn       = 10
 	healthyRuns = 20
-	// patience is how long a fault may take to show, and to end after its fix.
-	patience = 90 * time.Second
+	// maxWait is the budget for a fault to show, and to end after its fix.
+	maxWait = 90 * time.Second
 )
 
 func main() { meshlab.Main("demo-doctor", run) }
@@ -39,6 +41,7 @@ type demo struct {
 	*meshlab.Internet
 	out                  io.Writer
 	named, fixed, alarms int
+	longest              time.Duration // of the waits
 }
 
 func run(ctx context.Context, meshd string, out io.Writer) (err error) {
@@ -68,6 +71,7 @@ func run(ctx context.Context, meshd string, out io.Writer) (err error) {
 	for i := 0; err == nil && i < len(rest); i++ {
 		err = d.try(ctx, rest[i])
 	}
+	err = errors.Join(err, harness.Budget(out, "longest wait", d.longest, maxWait))
 	fmt.Fprintf(out, "\ndemo-doctor: named %d/%d, fixed %d/%d, false alarms %d/%d\n", d.named, len(chosen), d.fixed, len(chosen), d.alarms, healthyRuns)
 	if err == nil && (d.fixed < len(chosen) || d.alarms > 0) {
 		err = errors.New("doctor was wrong")
@@ -221,8 +225,11 @@ func (d *demo) connected(ctx context.Context) error {
 	return err
 }
 
-func (d *demo) await(ctx context.Context, wrong func() error) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+func (d *demo) await(ctx context.Context, check func() error) error {
+	ctx, cancel := context.WithTimeout(ctx, testwait.Deadline)
 	defer cancel()
-	return meshlab.Await(ctx, wrong)
+	began := time.Now()
+	err := meshlab.Await(ctx, check)
+	d.longest = max(d.longest, time.Since(began))
+	return err
 }

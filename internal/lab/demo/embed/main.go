@@ -21,8 +21,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 var sites = []meshlab.Site{{Name: "zurich"}, {Name: "app", NATs: meshlab.Home}, {Name: "laptop", NATs: meshlab.Home}, {Name: "r1"}, {Name: "r2"}, {Name: "r3"}}
@@ -42,6 +44,7 @@ type demo struct {
 	processes     map[string]*netlab.Process // by site
 	servers       []io.Closer
 	passed, tried int
+	longest       time.Duration // of the checks
 }
 
 func run(ctx context.Context, meshd, member string, out io.Writer) error {
@@ -61,11 +64,7 @@ func run(ctx context.Context, meshd, member string, out io.Writer) error {
 				_ = server.Close()
 			}
 		}()
-		for _, act := range []func(context.Context) error{d.found, d.program, d.proxy, d.raft, d.stop} {
-			if err = act(ctx); err != nil {
-				break
-			}
-		}
+		err = harness.Steps(ctx, d.found, d.program, d.proxy, d.raft, d.stop)
 		if err != nil || d.passed < d.tried {
 			for site, p := range d.processes {
 				fmt.Fprintln(os.Stderr, meshlab.LogEnd(site, p))
@@ -76,17 +75,20 @@ func run(ctx context.Context, meshd, member string, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	err = meshlab.Conclude(out, fmt.Sprintf("demo-embed: checks %d/%d,", d.passed, d.tried), leftovers)
+	err = errors.Join(harness.Budget(out, "longest check", d.longest, 30*time.Second),
+		harness.Conclude(out, fmt.Sprintf("demo-embed: checks %d/%d,", d.passed, d.tried), leftovers))
 	if d.passed < d.tried {
 		return errors.Join(err, errors.New("a check failed"))
 	}
 	return err
 }
 
-// check repeats try for half a minute, until it succeeds, and counts the result.
+// check repeats try until it succeeds, and counts the result.
 func (d *demo) check(ctx context.Context, what string, try func(context.Context) error) {
-	ctx, cancel := context.WithTimeout(ctx, 30*time.Second)
+	ctx, cancel := context.WithTimeout(ctx, testwait.Deadline)
 	defer cancel()
+	began := time.Now()
+	defer func() { d.longest = max(d.longest, time.Since(began)) }()
 	d.tried++
 	if err := meshlab.Await(ctx, func() error { return try(ctx) }); err != nil {
 		fmt.Fprintf(d.out, "FAILED  %s: %v\n", what, err)

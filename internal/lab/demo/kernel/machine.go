@@ -65,8 +65,8 @@ func (m *machine) run(ctx context.Context, commands string) (string, error) {
 	defer conn.Close()
 	defer context.AfterFunc(ctx, func() { _ = conn.Close() })() // the reader reports it
 	fmt.Fprintf(conn, "(set -e; %s\n) </dev/null 2>&1; echo status $?; exit\n", commands)
-	said, err := io.ReadAll(conn)
-	text, ok := strings.CutSuffix(string(said), "status 0\n")
+	output, err := io.ReadAll(conn)
+	text, ok := strings.CutSuffix(string(output), "status 0\n")
 	if !ok {
 		return "", errors.Join(err, fmt.Errorf("%s: %s", m.site, text))
 	}

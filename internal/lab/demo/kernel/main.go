@@ -15,11 +15,12 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 )
 
-// The copy is slower than emulated processors can be: packets that their queues lose would count
+// The copy is slower than emulated CPUs can be: packets that their queues lose would count
 // as lost by the restart.
 const (
 	size = 100_000_000
@@ -63,7 +64,7 @@ func run(ctx context.Context, meshd string, out io.Writer) error {
 	if err := errors.Join(err, d.Close()); err != nil {
 		return err
 	}
-	return meshlab.Conclude(out, result, append(leftovers, d.World().Leftovers()...))
+	return harness.Conclude(out, result, append(leftovers, d.World().Leftovers()...))
 }
 
 func (d *demo) show(ctx context.Context, meshd string) (result string, leftovers []string, err error) {

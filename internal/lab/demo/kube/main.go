@@ -15,33 +15,31 @@ import (
 	"flag"
 	"fmt"
 	"io"
-	"os"
-	"os/signal"
 	"path/filepath"
 	"strings"
-	"syscall"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness/kubeharness"
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 )
 
 //go:embed inventory.yaml
 var inventory []byte
 
+var (
+	config   = kubeharness.Config{Options: kubelab.Options{Meshd: "bin/meshd"}, Timeout: 20 * time.Minute}
+	kubeinit = flag.String("kubeinit", "bin/kubeinit", "kubeinit program for the operator")
+	endpoint = flag.String("endpoint", "proxy", "the load balancer of the API endpoint: proxy or haproxy")
+	site30   = flag.String("site30", "meshd", "what takes site 30 into the mesh: meshd, or openvpn, on a router without meshd")
+)
+
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	if err := run(ctx, os.Args[1:], os.Stdout); err != nil {
-		fmt.Fprintln(os.Stderr, "demo-kube:", err)
-		stop()
-		os.Exit(1)
-	}
+	config.AddFlags()
+	harness.Main("demo-kube", run)
 }
 
-// limit is how long all of it may take once the machines' programs are built.
-const limit = 20 * time.Minute
-
-// demo is one showing.
+// demo is one run.
 type demo struct {
 	out       io.Writer
 	kubeinit  string
@@ -53,60 +51,30 @@ type demo struct {
 	ready, nodes, pods, sites, pairs, reached int
 }
 
-func run(ctx context.Context, args []string, out io.Writer) error {
-	flags := flag.NewFlagSet("demo-kube", flag.ContinueOnError)
-	meshd := flags.String("meshd", "bin/meshd", "meshd program for the routers")
-	kubeinit := flags.String("kubeinit", "bin/kubeinit", "kubeinit program for the operator")
-	endpoint := flags.String("endpoint", "proxy", "who serves the API's endpoint: proxy or haproxy")
-	site30 := flags.String("site30", "meshd", "what takes site 30 into the mesh: meshd, or openvpn, on a router without meshd")
-	collect := flags.String("collect", "", "folder for the logs of all machines if something does not work")
-	if err := flags.Parse(args); err != nil {
-		return err
-	}
+func run(ctx context.Context, out io.Writer) (err error) {
 	d := &demo{out: out, inventory: bytes.Replace(inventory, []byte("endpoint: proxy"), []byte("endpoint: "+*endpoint), 1)}
-	options := kubelab.Options{Meshd: *meshd, Containerd: kubelab.ContainerdStock, Logf: func(format string, args ...any) {
-		fmt.Fprintf(out, format+"\n", args...)
-	}}
 	switch *site30 {
 	case "meshd":
 	case "openvpn":
-		options.OpenVPN = "gw10"
+		config.OpenVPN = "gw10"
 		d.inventory = behindOpenVPN(d.inventory)
 	default:
 		return fmt.Errorf("-site30 %s: want meshd or openvpn", *site30)
 	}
-	var err error
 	if d.kubeinit, err = filepath.Abs(*kubeinit); err != nil {
 		return err
 	}
-	d.world, err = kubelab.Start(ctx, options)
+	leftovers, err := config.Run(ctx, out, d.show)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, limit)
-	defer cancel()
-	err = d.show(ctx)
-	if err != nil && *collect != "" {
-		err = errors.Join(err, d.world.Collect(context.WithoutCancel(ctx), *collect))
-	}
-	err = errors.Join(err, d.world.Close())
-	d.leftovers = append(d.leftovers, d.world.Leftovers()...)
-	for _, l := range d.leftovers {
-		fmt.Fprintln(out, "left over:", l)
-	}
-	if err != nil {
-		return err
-	}
-	last := fmt.Sprintf("demo-kube: nodes %d/%d ready, pods %d/4 across %d sites, pairs %d/%d, leftovers %d",
-		d.ready, d.nodes, d.pods, d.sites, d.reached, d.pairs, len(d.leftovers))
-	fmt.Fprintln(out, last)
-	if last != "demo-kube: nodes 7/7 ready, pods 4/4 across 2 sites, pairs 12/12, leftovers 0" {
-		return errors.New("not everything works")
-	}
-	return nil
+	result := fmt.Sprintf("demo-kube: nodes %d/%d ready, pods %d/4 across %d sites, pairs %d/%d,",
+		d.ready, d.nodes, d.pods, d.sites, d.reached, d.pairs)
+	return errors.Join(harness.Conclude(out, result, append(d.leftovers, leftovers...)),
+		harness.Expect(result, "demo-kube: nodes 7/7 ready, pods 4/4 across 2 sites, pairs 12/12,"))
 }
 
-// behindOpenVPN is an inventory in which the router of site 30 runs no meshd and is no host.
+// behindOpenVPN is an inventory in which the router of site 30 runs no meshd and is not a host.
 func behindOpenVPN(inventory []byte) []byte {
 	site := []byte("gateways: [gw30]")
 	attached := fmt.Appendf(nil, "mesh: openvpn, via: gw10, router: {address: 192.168.30.1, interface: %s}", kubelab.OpenVPNInterface)
@@ -119,7 +87,8 @@ func behindOpenVPN(inventory []byte) []byte {
 	return out
 }
 
-func (d *demo) show(ctx context.Context) error {
+func (d *demo) show(ctx context.Context, world *kubelab.World) error {
+	d.world = world
 	if err := d.world.StartMesh(ctx, "planet"); err != nil {
 		return err
 	}
@@ -132,8 +101,8 @@ func (d *demo) show(ctx context.Context) error {
 	if err := d.world.Operator().Net().WriteFile(file, d.inventory, 0o644); err != nil {
 		return err
 	}
-	fmt.Fprintf(d.out, "\nThe inventory, at the operator's desk:\n\n%s\n", d.inventory)
-	plan, err := d.say(ctx, "plan", "-f", "cluster.yaml")
+	fmt.Fprintf(d.out, "\nThe inventory, on the operator's workstation:\n\n%s\n", d.inventory)
+	plan, err := d.operate(ctx, "plan", "-f", "cluster.yaml")
 	if err != nil {
 		return err
 	}
@@ -144,14 +113,14 @@ func (d *demo) show(ctx context.Context) error {
 		}
 	}
 	for range 2 {
-		if _, err := d.say(ctx, "apply", "-f", "cluster.yaml", "--yes"); err != nil {
+		if _, err := d.operate(ctx, "apply", "-f", "cluster.yaml", "--yes"); err != nil {
 			return err
 		}
 	}
 	if err := d.workload(ctx); err != nil {
 		return err
 	}
-	if _, err := d.say(ctx, "reset", "-f", "cluster.yaml", "--yes"); err != nil {
+	if _, err := d.operate(ctx, "reset", "-f", "cluster.yaml", "--yes"); err != nil {
 		return err
 	}
 	after, err := d.world.Snapshots(ctx)
@@ -162,8 +131,8 @@ func (d *demo) show(ctx context.Context) error {
 	return nil
 }
 
-// say shows a command of the operator, runs it and returns what it printed.
-func (d *demo) say(ctx context.Context, args ...string) (string, error) {
+// operate shows a command of the operator, runs it and returns what it printed.
+func (d *demo) operate(ctx context.Context, args ...string) (string, error) {
 	fmt.Fprintf(d.out, "\noperator$ kubeinit %s\n", strings.Join(args, " "))
 	c := d.world.Operator().Command(ctx, d.kubeinit, args...)
 	var printed bytes.Buffer
@@ -220,7 +189,7 @@ func (d *demo) workload(ctx context.Context) error {
 	return d.pairsOf(ctx)
 }
 
-// pairsOf has every pod ask every other one.
+// pairsOf has every pod send a request to every other pod.
 func (d *demo) pairsOf(ctx context.Context) error {
 	text, err := d.kubectl(ctx, "", "get", "pods", "-l", "app=web", "-o", `jsonpath={range .items[*]}{.metadata.name} {.status.podIP} {.spec.nodeName}{"\n"}{end}`)
 	if err != nil {
@@ -246,7 +215,7 @@ func (d *demo) pairsOf(ctx context.Context) error {
 				fmt.Fprintf(d.out, "%s (%s) to %s (%s): %v\n", from[0], from[2], to[0], to[2], err)
 				continue
 			}
-			fmt.Fprintf(d.out, "%s (%s) asks %s: %s\n", from[0], from[2], to[1], strings.TrimSpace(answer))
+			fmt.Fprintf(d.out, "%s (%s) requests %s: %s\n", from[0], from[2], to[1], strings.TrimSpace(answer))
 			d.reached++
 		}
 	}

@@ -13,6 +13,7 @@ import (
 	"io"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 )
@@ -31,7 +32,7 @@ const story = `Five sites, each a LAN with one host and a gateway. None has a co
 
   zurich, kyoto  public addresses; they may relay, and run as: meshd run --relay-tls 443
   lagos          behind a symmetric NAT
-  lima           behind another one, on a line that swallows all above 1280 bytes without a word
+  lima           behind a symmetric NAT, on an uplink that silently drops packets above 1280 bytes
   campus         behind a firewall that lets no UDP out
 `
 
@@ -59,7 +60,7 @@ func run(ctx context.Context, meshd string, out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	return meshlab.Conclude(out, result, leftovers)
+	return harness.Conclude(out, result, leftovers)
 }
 
 // copyAndKill kills the relay after a third of the copy, and starts it again after the end.

@@ -14,24 +14,23 @@ import (
 	"errors"
 	"flag"
 	"fmt"
+	"io"
 	"net/netip"
 	"os"
-	"os/signal"
 	"path/filepath"
 	"regexp"
 	"strings"
-	"syscall"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
-	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
-const (
-	maxGap   = 300 * time.Millisecond
-	patience = 2 * time.Minute // for anything that happens by itself
-)
+// maxGap is the budget for the pause of the traffic during an upgrade.
+const maxGap = 300 * time.Millisecond
 
 var joiners = []string{"gw20", "gw30"}
 
@@ -49,16 +48,10 @@ func main() {
 	flag.StringVar(&d.old, "old", "", "`DIR` of make dist with the version to install")
 	flag.StringVar(&d.next, "new", "", "`DIR` of make dist with the version to upgrade to")
 	flag.StringVar(&d.released, "released", "", "meshd `PROGRAM` of a release without packages; empty leaves that step out")
-	flag.Parse()
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	defer stop()
-	if err := d.run(ctx); err != nil {
-		fmt.Fprintln(os.Stderr, "demo-packages:", err)
-		os.Exit(1)
-	}
+	harness.Main("demo-packages", d.run)
 }
 
-func (d *demo) run(ctx context.Context) (err error) {
+func (d *demo) run(ctx context.Context, out io.Writer) (err error) {
 	topology := netlab.Topology{Nets: []netlab.Net{{Name: "underlay", Prefixes: []netip.Prefix{netlab.Underlay4}}}}
 	for _, site := range []netlab.Site{
 		{Number: 10},
@@ -83,11 +76,10 @@ func (d *demo) run(ctx context.Context) (err error) {
 		return err
 	}
 	result := fmt.Sprintf("demo-packages: joined %d/%d, upgrade gap %d ms, connections lost %d,", d.joined, len(joiners), d.gap.Milliseconds(), d.lost)
-	err = meshlab.Conclude(os.Stdout, result, d.leftovers)
-	if d.gap > maxGap || d.lost > 0 {
-		err = errors.Join(err, fmt.Errorf("want a gap of at most %v and no lost connection", maxGap))
+	if d.lost > 0 {
+		err = errors.New("the upgrade broke a connection")
 	}
-	return err
+	return errors.Join(err, harness.Budget(out, "upgrade gap", d.gap, maxGap), harness.Conclude(out, result, d.leftovers))
 }
 
 func (d *demo) play(ctx context.Context) (err error) {
@@ -97,10 +89,8 @@ func (d *demo) play(ctx context.Context) (err error) {
 			return err
 		}
 	}
-	for _, step := range []func(context.Context) error{d.install, d.reboot, d.upgrade, d.container, d.migrate, d.purge} {
-		if err := step(ctx); err != nil {
-			return err
-		}
+	if err := harness.Steps(ctx, d.install, d.reboot, d.upgrade, d.container, d.migrate, d.purge); err != nil {
+		return err
 	}
 	for host, was := range before {
 		after, err := d.snapshot(ctx, host)
@@ -185,7 +175,7 @@ func (d *demo) ticket(ctx context.Context, host string) error {
 
 // awaitPing waits until a host reaches the LAN address of another.
 func (d *demo) awaitPing(ctx context.Context, from, to string) error {
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, testwait.Deadline)
 	defer cancel()
 	interfaces := d.world.Net().Host(to).Spec().Interfaces
 	for {
@@ -194,10 +184,8 @@ func (d *demo) awaitPing(ctx context.Context, from, to string) error {
 			fmt.Printf("%s reaches %s\n", from, to)
 			return nil
 		}
-		select {
-		case <-ctx.Done():
+		if sleep.For(ctx, 100*time.Millisecond) != nil {
 			return fmt.Errorf("%s does not reach %s: %w", from, to, err)
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 }

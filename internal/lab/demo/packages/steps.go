@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // dpkg installs the package of a directory.
@@ -51,7 +52,7 @@ func (d *demo) install(ctx context.Context) error {
 
 func (d *demo) reboot(ctx context.Context) error {
 	meshlab.Section(os.Stdout, "reboot")
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, testwait.Deadline)
 	defer cancel()
 	for _, host := range joiners {
 		if err := d.world.Host(host).Reboot(ctx); err != nil {

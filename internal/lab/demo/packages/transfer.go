@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // The transfer sends about 100 Mbit/s, which leaves CPU time for the package manager on a small machine.
@@ -82,7 +83,7 @@ func (t *transfer) receive() {
 // stop ends the transfer. The error says that the connection broke.
 func (t *transfer) stop() (bytes int64, stall time.Duration, err error) {
 	close(t.done)
-	end := time.Now().Add(patience)
+	end := time.Now().Add(testwait.Deadline)
 	_, _ = t.near.SetDeadline(end), t.far.SetDeadline(end) // fails only if it is closed
 	t.running.Wait()
 	if err = errors.Join(t.sendErr, t.readErr, t.near.Close()); err == nil && t.received != t.sent {

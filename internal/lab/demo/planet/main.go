@@ -13,6 +13,7 @@ import (
 	"net/http"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/planet"
@@ -54,12 +55,12 @@ func run(ctx context.Context, meshd string, out io.Writer) (err error) {
 			largest = max(largest, (rtt - d.second.RTT[from][to]).Abs())
 		}
 	}
-	return meshlab.Conclude(out, fmt.Sprintf("demo-planet: pairs %d/%d, largest RTT difference %.2f ms,",
+	return harness.Conclude(out, fmt.Sprintf("demo-planet: pairs %d/%d, largest RTT difference %.2f ms,",
 		d.second.Reached(), d.second.Total(), float64(largest)/1e6), leftovers)
 }
 
 func (d *demo) record(ctx context.Context, w *meshlab.Internet) (err error) {
-	if _, err := d.feel(ctx, w, "Before"); err != nil {
+	if _, err := d.measure(ctx, w, "Before"); err != nil {
 		return err
 	}
 	err = errors.Join(w.First().WriteFile("three-cities.json", d.planet.Text(), 0o644),
@@ -67,7 +68,7 @@ func (d *demo) record(ctx context.Context, w *meshlab.Internet) (err error) {
 	if err != nil {
 		return err
 	}
-	if d.first, err = d.feel(ctx, w, "After"); err != nil {
+	if d.first, err = d.measure(ctx, w, "After"); err != nil {
 		return err
 	}
 	meshlab.Section(d.out, "%s$ meshd record --for 20s --every 100ms %s", w.First().Name(), meshlab.PlanetFile)
@@ -84,12 +85,12 @@ func (d *demo) replay(ctx context.Context, w *meshlab.Internet) error {
 		return err
 	}
 	fmt.Fprint(d.out, replay.Log())
-	d.second, err = d.feel(ctx, w, "Replayed")
+	d.second, err = d.measure(ctx, w, "Replayed")
 	return errors.Join(err, replay.Stop(ctx))
 }
 
-// feel shows what hosts notice.
-func (d *demo) feel(ctx context.Context, w *meshlab.Internet, when string) (*netlab.Matrix, error) {
+// measure prints the RTTs between hosts, and the time of a download.
+func (d *demo) measure(ctx context.Context, w *meshlab.Internet, when string) (*netlab.Matrix, error) {
 	meshlab.Section(d.out, "%s: every host pings every other host (ms, medians of %d)", when, rounds)
 	m, err := w.Medians(ctx, rounds)
 	if err != nil {

@@ -9,48 +9,36 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
 	"fmt"
 	"io"
 	"os"
-	"os/exec"
-	"os/signal"
 	"path/filepath"
-	"syscall"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness/kubeharness"
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 )
 
+var (
+	config   = kubeharness.Config{Options: kubelab.Options{Hosts: []string{"master01", "node01", "node03", spare}}, Timeout: 30 * time.Minute}
+	bin      = flag.String("bin", "bin", "directory with kubeinit, planet-agent, kubectl-planet and the default meshd")
+	examples = flag.String("examples", "examples/experiments", "directory with the experiments")
+	keep     = flag.Bool("keep", false, "only build the cluster, and keep it until SIGINT or SIGTERM")
+	execute  = flag.Bool("exec", false, "only build the cluster, and run the program in the arguments as its operator")
+)
+
 func main() {
-	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
-	err := run(ctx, os.Args[1:], os.Stdout)
-	stop()
-	if err != nil {
-		fmt.Fprintln(os.Stderr, "demo-testbed:", err)
-		if exit, ok := errors.AsType[*exec.ExitError](err); ok {
-			os.Exit(max(1, exit.ExitCode()))
-		}
-		os.Exit(1)
-	}
+	config.AddFlags()
+	harness.Main("demo-testbed", run)
 }
 
-// limit is how long the demo may take once the machines have booted.
-const limit = 30 * time.Minute
-
-func run(ctx context.Context, args []string, out io.Writer) error {
-	flags := flag.NewFlagSet("demo-testbed", flag.ContinueOnError)
-	bin := flags.String("bin", "bin", "directory with meshd, kubeinit, planet-agent and kubectl-planet")
-	examples := flags.String("examples", "examples/experiments", "directory with the experiments")
-	collect := flags.String("collect", "", "directory for the logs of all machines if something does not work")
-	keep := flags.Bool("keep", false, "only build the cluster, and keep it until SIGINT or SIGTERM")
-	execute := flags.Bool("exec", false, "only build the cluster, and run the program in the arguments as its operator")
-	if err := flags.Parse(args); err != nil {
-		return err
-	}
-	if *execute != (flags.NArg() > 0) || *execute && *keep {
+func run(ctx context.Context, out io.Writer) (err error) {
+	if *execute != (flag.NArg() > 0) || *execute && *keep {
 		return errors.New("want -exec with a program, -keep, or neither")
 	}
 	here, err := os.Getwd()
@@ -64,30 +52,26 @@ func run(ctx context.Context, args []string, out io.Writer) error {
 		return filepath.Join(here, dir)
 	}
 	l := &lab{out: out, bin: absolute(*bin)}
-	if l.world, err = kubelab.Start(ctx, kubelab.Options{
-		Hosts: []string{"master01", "node01", "node03", spare}, Meshd: filepath.Join(l.bin, "meshd"), Containerd: kubelab.ContainerdStock,
-		Logf: func(format string, args ...any) { fmt.Fprintf(out, format+"\n", args...) },
-	}); err != nil {
-		return err
+	config.Meshd = cmp.Or(config.Meshd, filepath.Join(l.bin, "meshd"))
+	if *keep || *execute {
+		config.Timeout = 0
 	}
 	var r result
-	switch {
-	case *keep:
-		err = l.keep(ctx)
-	case *execute:
-		err = l.exec(ctx, here, flags.Args())
-	default:
-		limited, cancel := context.WithTimeout(ctx, limit)
-		defer cancel()
-		r, err = l.demo(limited, absolute(*examples))
-	}
-	if err != nil && *collect != "" {
-		err = errors.Join(err, l.world.Collect(context.WithoutCancel(ctx), *collect))
-	}
-	if err := errors.Join(err, l.world.Close()); err != nil || *keep || *execute {
+	leftovers, err := config.Run(ctx, out, func(ctx context.Context, world *kubelab.World) (err error) {
+		l.world = world
+		switch {
+		case *keep:
+			return l.keep(ctx)
+		case *execute:
+			return l.exec(ctx, here, flag.Args())
+		}
+		r, err = l.demo(ctx, absolute(*examples))
+		return err
+	})
+	if err != nil || *keep || *execute {
 		return err
 	}
-	r.leftovers = append(r.leftovers, l.world.Leftovers()...)
+	r.leftovers = append(r.leftovers, leftovers...)
 	return r.report(out)
 }
 
@@ -102,15 +86,14 @@ type result struct {
 const replayTolerance = 10 // percent
 
 func (r result) report(out io.Writer) error {
-	for _, l := range r.leftovers {
-		fmt.Fprintln(out, "left over:", l)
+	err := errors.Join(harness.Budget(out, "pairs outside the RTT tolerance of 1 ms or 2 %", r.pairs-r.within, 0),
+		harness.Budget(out, "deviation of the replay in percent", r.replayPercent, replayTolerance))
+	if r.finished < r.tenants || r.pairs == 0 {
+		err = errors.Join(err, errors.New("want a finished run of every tenant, with measured pairs"))
 	}
-	fmt.Fprintf(out, "\ndemo-testbed: tenants %d/%d, pairs %d/%d within tolerance, replay within %.1f %%, leftovers %d\n",
-		r.finished, r.tenants, r.within, r.pairs, r.replayPercent, len(r.leftovers))
-	if r.finished < r.tenants || r.pairs == 0 || r.within < r.pairs || r.replayPercent > replayTolerance || len(r.leftovers) > 0 {
-		return errors.New("not everything works")
-	}
-	return nil
+	line := fmt.Sprintf("demo-testbed: tenants %d/%d, pairs %d/%d within tolerance, replay within %.1f %%,",
+		r.finished, r.tenants, r.within, r.pairs, r.replayPercent)
+	return errors.Join(err, harness.Conclude(out, line, r.leftovers))
 }
 
 // demo shows everything, and takes the cluster down again.
@@ -119,14 +102,12 @@ func (l *lab) demo(ctx context.Context, examples string) (r result, err error) {
 	if err != nil {
 		return r, err
 	}
-	for _, step := range []func(context.Context) error{
+	if err := harness.Steps(ctx,
 		l.build, l.lend, l.addTenants, l.showIsolation,
 		func(ctx context.Context) error { return l.experiment(ctx, examples, &r) },
 		func(ctx context.Context) error { return l.takeDown(ctx, &r) },
-	} {
-		if err := step(ctx); err != nil {
-			return r, err
-		}
+	); err != nil {
+		return r, err
 	}
 	after, err := l.world.Snapshots(ctx)
 	r.leftovers = append(r.leftovers, kubelab.DiffAll(before, after)...)

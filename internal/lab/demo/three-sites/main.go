@@ -19,6 +19,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 )
@@ -26,7 +27,8 @@ import (
 func main() { meshlab.Main("three-sites", run) }
 
 func run(ctx context.Context, meshd string, out io.Writer) error {
-	ctx, cancel := context.WithTimeout(ctx, 55*time.Second)
+	began := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, 5*time.Minute)
 	defer cancel()
 
 	topology := netlab.Reference()
@@ -46,10 +48,8 @@ func run(ctx context.Context, meshd string, out io.Writer) error {
 		return err
 	}
 	result := fmt.Sprintf("demo: before %s after %s", ratio(before), ratio(after))
-	if result != "demo: before 16/56 after 56/56" {
-		err = errors.New("that is not what it should be: before 16/56 after 56/56")
-	}
-	return errors.Join(err, meshlab.Conclude(out, result, leftovers))
+	return errors.Join(harness.Budget(out, "the whole demo", time.Since(began).Round(time.Millisecond), 55*time.Second),
+		harness.Conclude(out, result, leftovers), harness.Expect(result, "demo: before 16/56 after 56/56"))
 }
 
 func ratio(m *netlab.Matrix) string { return fmt.Sprintf("%d/%d", m.Reached(), m.Total()) }

@@ -14,6 +14,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/overlay"
@@ -21,7 +22,7 @@ import (
 
 const short = "certificateLifetime: 2m\n"
 
-var sites = []meshlab.Site{{Name: "zurich", Config: short}, {Name: "kyoto", Config: short}, {Name: "lagos"}, {Name: "lima"}, {Name: "oslo"}, {Name: "thief"}}
+var sites = []meshlab.Site{{Name: "zurich", Config: short}, {Name: "kyoto", Config: short}, {Name: "lagos"}, {Name: "lima"}, {Name: "oslo"}, {Name: "attacker"}}
 
 func main() { meshlab.Main("demo-trust", run) }
 
@@ -40,17 +41,12 @@ func run(ctx context.Context, meshd string, out io.Writer) error {
 	}
 	d := demo{w, out, "demo-trust:"}
 	leftovers, err := w.Tidily(ctx, func() error {
-		for _, act := range []func(context.Context) error{d.found, d.outlive, d.steal, d.lockOut, d.passOn} {
-			if err := act(ctx); err != nil {
-				return err
-			}
-		}
-		return nil
+		return harness.Steps(ctx, d.found, d.outlive, d.steal, d.lockOut, d.passOn)
 	})
 	if err != nil {
 		return err
 	}
-	return meshlab.Conclude(out, d.result, leftovers)
+	return harness.Conclude(out, d.result, leftovers)
 }
 
 func (d *demo) show(ctx context.Context, host, command string) error {
@@ -98,28 +94,28 @@ func (d *demo) outlive(ctx context.Context) error {
 }
 
 func (d *demo) steal(ctx context.Context) error {
-	meshlab.Section(d.out, "A thief takes the state directory of gw-lagos, and runs it at home")
-	loot, err := d.World().Host("gw-lagos").Command(ctx, "tar", "-c", "state").Output()
-	if err := errors.Join(err, d.Destroy(ctx, "gw-lagos"), d.World().Host("gw-thief").WriteFile("loot", loot, 0o600),
-		d.Shell(ctx, "gw-thief", "tar -xf loot"), d.Run(ctx, "gw-thief")); err != nil {
+	meshlab.Section(d.out, "An attacker copies the state directory of gw-lagos, and runs it at home")
+	stolen, err := d.World().Host("gw-lagos").Command(ctx, "tar", "-c", "state").Output()
+	if err := errors.Join(err, d.Destroy(ctx, "gw-lagos"), d.World().Host("gw-attacker").WriteFile("state.tar", stolen, 0o600),
+		d.Shell(ctx, "gw-attacker", "tar -xf state.tar"), d.Run(ctx, "gw-attacker")); err != nil {
 		return err
 	}
-	err = d.thief(ctx, true, "gw-kyoto", "gw-lima", "gw-oslo")
-	fmt.Fprintln(d.out, "every gateway takes him for lagos")
+	err = d.awaitAttacker(ctx, true, "gw-kyoto", "gw-lima", "gw-oslo")
+	fmt.Fprintln(d.out, "every gateway accepts the attacker as lagos")
 	return err
 }
 
-// thief waits until gateways talk to him, or have no route to him any more.
-func (d *demo) thief(ctx context.Context, in bool, gateways ...string) error {
+// awaitAttacker waits until the gateways have the attacker as a peer with routes, or no longer do.
+func (d *demo) awaitAttacker(ctx context.Context, in bool, gateways ...string) error {
 	return meshlab.Await(ctx, func() error {
 		for _, host := range gateways {
 			s, err := d.Status(ctx, host)
-			talks := slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool {
-				return p.State == overlay.PeerUp && p.Path.Addr() == d.World().Host("gw-thief").Addr()
+			up := slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool {
+				return p.State == overlay.PeerUp && p.Path.Addr() == d.World().Host("gw-attacker").Addr()
 			})
 			routes := routesToLagos(s)
-			if err != nil || talks != in || routes != in {
-				return errors.Join(err, fmt.Errorf("%s talks to the thief: %v, routes to him: %v", host, talks, routes))
+			if err != nil || up != in || routes != in {
+				return errors.Join(err, fmt.Errorf("%s has the attacker as a peer: %v, with routes: %v", host, up, routes))
 			}
 		}
 		return nil
@@ -131,26 +127,26 @@ func routesToLagos(s overlay.Status) bool {
 }
 
 func (d *demo) lockOut(ctx context.Context) error {
-	line := func(l netlab.Link) error { return d.World().Host("gw-oslo").SetLink(ctx, "wan0", l, l) }
-	if err := line(netlab.Cut); err != nil {
+	setUplink := func(l netlab.Link) error { return d.World().Host("gw-oslo").SetLink(ctx, "wan0", l, l) }
+	if err := setUplink(netlab.Cut); err != nil {
 		return err
 	}
 	began := time.Now()
 	if err := d.show(ctx, "gw-kyoto", "remove gw-lagos --stolen --yes"); err != nil {
 		return err
 	}
-	err := d.thief(ctx, false, "gw-kyoto", "gw-lima")
+	err := d.awaitAttacker(ctx, false, "gw-kyoto", "gw-lima")
 	took := time.Since(began)
-	time.Sleep(10 * time.Second) // until gossip has nothing more to say
+	time.Sleep(10 * time.Second) // until gossip has stopped retransmitting
 	if s, _ := d.Status(ctx, "gw-oslo"); !routesToLagos(s) {
 		return errors.New("oslo has dropped lagos though it is cut off")
 	}
 	began = time.Now()
-	if err := errors.Join(err, line(netlab.Link{})); err != nil {
+	if err := errors.Join(err, setUplink(netlab.Link{})); err != nil {
 		return err
 	}
-	err = d.thief(ctx, false, "gw-oslo")
-	fmt.Fprintf(d.out, "he is out after %.1f s; at oslo, which was cut off, %.1f s after its line is back\n", took.Seconds(), time.Since(began).Seconds())
+	err = d.awaitAttacker(ctx, false, "gw-oslo")
+	fmt.Fprintf(d.out, "the attacker is locked out after %.1f s; at oslo, which was cut off, %.1f s after its uplink is back\n", took.Seconds(), time.Since(began).Seconds())
 	d.result += fmt.Sprintf(" locked out after %.1f s,", took.Seconds())
 	return err
 }

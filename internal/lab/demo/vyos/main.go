@@ -18,8 +18,10 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/sleep"
 )
 
 func main() { meshlab.Main("demo-vyos", run) }
@@ -36,21 +38,12 @@ func run(ctx context.Context, meshd string, out io.Writer) error {
 	}
 	d := &demo{Mixed: world, out: out}
 	fmt.Fprintf(out, "The world: three LANs behind gw10, gw20 and gw30. gw30 is a VyOS router, gw30a and gw30b are machines beside it.\n\n%s\n", world.World().Topology())
-	err = d.show(ctx)
-	closeErr := world.Close()
-	d.leftovers = append(d.leftovers, world.World().Leftovers()...)
-	for _, l := range d.leftovers {
-		fmt.Fprintln(out, "left over:", l)
-	}
-	if err := errors.Join(err, closeErr); err != nil {
+	if err := errors.Join(d.show(ctx), world.Close()); err != nil {
 		return err
 	}
-	last := fmt.Sprintf("demo-vyos: before %s after %s failover %s leftovers %d", ratio(d.before), ratio(d.after), ratio(d.failover), len(d.leftovers))
-	fmt.Fprintln(out, last)
-	if want := "demo-vyos: before 16/56 after 56/56 failover 56/56 leftovers 0"; last != want {
-		return errors.New("that is not what it should be: " + want)
-	}
-	return nil
+	result := fmt.Sprintf("demo-vyos: before %s after %s failover %s", ratio(d.before), ratio(d.after), ratio(d.failover))
+	return errors.Join(harness.Conclude(out, result, append(d.leftovers, world.World().Leftovers()...)),
+		harness.Expect(result, "demo-vyos: before 16/56 after 56/56 failover 56/56"))
 }
 
 func ratio(m *netlab.Matrix) string { return fmt.Sprintf("%d/%d", m.Reached(), m.Total()) }
@@ -69,10 +62,8 @@ func (d *demo) show(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	for _, step := range []func(context.Context) error{d.ask, d.connect, d.configure, d.complete, d.tour, d.kill, d.heal, d.stop} {
-		if err := step(ctx); err != nil {
-			return errors.Join(err, d.logs())
-		}
+	if err := harness.Steps(ctx, d.pingBefore, d.connect, d.configure, d.complete, d.tour, d.kill, d.heal, d.stop); err != nil {
+		return errors.Join(err, d.logs())
 	}
 	left, err := d.snapshots(ctx)
 	if err != nil {
@@ -99,8 +90,8 @@ func (d *demo) snapshots(ctx context.Context) (map[string]string, error) {
 	return out, nil
 }
 
-// ask pings all pairs before anything is there.
-func (d *demo) ask(ctx context.Context) (err error) {
+// pingBefore pings all pairs before the mesh exists.
+func (d *demo) pingBefore(ctx context.Context) (err error) {
 	meshlab.Section(d.out, "Before: every host pings every other host (ms, ✗ = no answer)")
 	d.before, err = d.World().PingAll(ctx, meshlab.Pings())
 	if err == nil {
@@ -154,7 +145,7 @@ func (d *demo) configure(ctx context.Context) error {
 // several times.
 const checkPause = time.Second
 
-// withoutKeys shortens what nobody wants to read.
+// withoutKeys shortens the keys in the router's commands.
 func withoutKeys(commands string) string {
 	var b strings.Builder
 	for line := range strings.Lines(commands) {
@@ -200,19 +191,16 @@ func (d *demo) tour(ctx context.Context) error {
 	if err := d.World().CheckTCP(ctx, "node03", "master01", d.World().Host("master01").Addr(), 8<<20); err != nil {
 		return err
 	}
-	fmt.Fprintln(d.out, "8 MiB went there and back unharmed")
+	fmt.Fprintln(d.out, "8 MiB were echoed intact")
 	return d.look(ctx, "gw30a", "status")
 }
 
 // look shows one command of meshd, the routes of the mesh and those of the router.
 func (d *demo) look(ctx context.Context, host, command string) error {
 	for _, c := range [][2]string{{host, command}, {"gw10", "routes"}} {
-		meshlab.Section(d.out, "%s$ meshd %s", c[0], c[1])
-		text, err := d.Meshd(ctx, c[0], c[1])
-		if err != nil {
+		if err := d.Show(ctx, d.out, c[0], c[1]); err != nil {
 			return err
 		}
-		fmt.Fprint(d.out, text)
 	}
 	meshlab.Section(d.out, "gw30$ ip route")
 	text, err := d.World().Host("gw30").Run(ctx, "ip", "route")
@@ -220,7 +208,7 @@ func (d *demo) look(ctx context.Context, host, command string) error {
 	return err
 }
 
-// kill is the accident.
+// kill kills the active gateway and waits for the failover.
 func (d *demo) kill(ctx context.Context) error {
 	meshlab.Section(d.out, "gw30a# kill -9 $(pidof meshd)")
 	if err := d.Kill("gw30a"); err != nil {
@@ -248,10 +236,8 @@ func (d *demo) heal(ctx context.Context) error {
 	}
 	start := time.Now()
 	for !strings.Contains(d.Router.TaskLog(), "vtun1 is up") {
-		select {
-		case <-ctx.Done():
+		if sleep.For(ctx, 100*time.Millisecond) != nil {
 			return fmt.Errorf("the router does not come back to gw30a: %w", ctx.Err())
-		case <-time.After(100 * time.Millisecond):
 		}
 	}
 	if _, err := d.wait(ctx); err != nil {
@@ -273,7 +259,7 @@ func (d *demo) stop(ctx context.Context) error {
 
 // logs collects the end of every daemon's log, for the error.
 func (d *demo) logs() error {
-	errs := []error{fmt.Errorf("the check script said:\n%s", d.Router.TaskLog())}
+	errs := []error{fmt.Errorf("log of the check script:\n%s", d.Router.TaskLog())}
 	for _, g := range meshlab.MixedGateways() {
 		errs = append(errs, meshlab.LogEnd(g.Host, d.Process(g.Host)))
 	}
