@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/natbox"
+	"github.com/planetmesh/planetmesh/internal/sleep"
 )
 
 // Fault is a failure that is injected while the hosts of the sites "a" and "b" exchange traffic.
@@ -69,18 +70,9 @@ func suspend(ctx context.Context, w *Internet, host string) error {
 	if err := w.Process(host).Signal(syscall.SIGSTOP); err != nil {
 		return err
 	}
-	err := pause(ctx, suspendTime)
+	err := sleep.For(ctx, suspendTime)
 	w.world.Host("b-nat0").RestartNAT()
 	return errors.Join(err, w.Process(host).Signal(syscall.SIGCONT))
-}
-
-func pause(ctx context.Context, d time.Duration) error {
-	select {
-	case <-ctx.Done():
-		return ctx.Err()
-	case <-time.After(d):
-		return nil
-	}
 }
 
 // Relay is the gateway through which one site reaches another.
@@ -109,10 +101,10 @@ func (f Fault) Measure(ctx context.Context, w *Internet, settle time.Duration) (
 		err = errors.Join(err, broken)
 	}()
 	host := "gw-b"
-	if err = pause(ctx, settle); err == nil && f.target != nil {
+	if err = sleep.For(ctx, settle); err == nil && f.target != nil {
 		host, err = f.target(ctx, w)
 	}
-	if err = errors.Join(err, pause(ctx, rand.N(time.Second))); err != nil {
+	if err = errors.Join(err, sleep.For(ctx, rand.N(time.Second))); err != nil {
 		return 0, err
 	}
 	pulse, err := w.world.StartPulse(ctx, "a", "b", 20*time.Millisecond)

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -202,7 +203,7 @@ func Await(ctx context.Context, check func() error) error {
 		case ctx.Err() == nil, last == nil:
 			last = err
 		}
-		if err := pause(ctx, 250*time.Millisecond); err != nil {
+		if err := sleep.For(ctx, 250*time.Millisecond); err != nil {
 			return fmt.Errorf("%w: %w", last, err)
 		}
 	}
