@@ -247,7 +247,7 @@ webhooks:
     matchConditions:
       - {name: spec-changes, expression: "oldObject == null || object.spec != oldObject.spec"}
 ---
-# It reads all pods, so it runs on a control plane and never on a server that somebody has lent.
+# It reads all pods, so it runs on a control plane and never on a lent server.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: planet-controller, namespace: planet-system}

@@ -92,7 +92,7 @@ func (s Spec) checkLabels() error {
 	}
 	for _, key := range slices.Sorted(maps.Keys(s.PodSelector.MatchLabels)) {
 		if value := s.PodSelector.MatchLabels[key]; !labelKey.MatchString(key) || !labelValue.MatchString(value) {
-			return fmt.Errorf("spec.podSelector.matchLabels: %.70q: %.70q is no label: %s", key, value, want)
+			return fmt.Errorf("spec.podSelector.matchLabels: %.70q: %.70q is not a label: %s", key, value, want)
 		}
 	}
 	return nil

@@ -100,7 +100,7 @@ func TestTenantReachesOnlyItsPodsAndWhatSitesAllow(t *testing.T) {
 	}
 	script := []string{nodeScript, `
 jobs=
-passes() { n=$1; shift; { on $n ping -nqc 1 -w 30 "$@" >/dev/null || echo "$stage: $n does not reach $*"; } & jobs="$jobs $!"; }
+passes() { n=$1; shift; { on $n ping -nqc 1 -w 120 "$@" >/dev/null || echo "$stage: $n does not reach $*"; } & jobs="$jobs $!"; }
 blocked() { n=$1; shift; { ! on $n ping -nqc 1 -W 0.5 "$@" >/dev/null 2>&1 || echo "$stage: $n reaches $*"; } & jobs="$jobs $!"; }
 load() { [ -z "$jobs" ] || wait $jobs; jobs=; stage=$1; nft -f $1; }
 on 3 ip addr add 10.128.16.99/32 dev eth0

@@ -112,7 +112,7 @@ func (t *Table) update(ctx context.Context, change func(*state)) (Members, error
 // socket is where the daemon learns that the pods of this node have changed.
 func (t *Table) socket() string { return filepath.Join(t.dir, "changed") }
 
-// NFT is the Kernel of this process, by way of the program nft.
+// NFT is the Kernel of this process, through the program nft.
 type NFT struct{}
 
 // Load implements Kernel.

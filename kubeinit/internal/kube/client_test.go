@@ -20,14 +20,14 @@ func TestAPIThatDoesNotAnswerJustNowIsAskedAgain(t *testing.T) {
 		if err := h.WriteFile(t.Context(), AdminConf, []byte("a"), 0o600); err != nil {
 			t.Fatal(err)
 		}
-		said := "The connection to the server api.planet:6443 was refused - did you specify the right host or port?"
+		stderr := "The connection to the server api.planet:6443 was refused - did you specify the right host or port?"
 		asked, fail := 0, 2
 		h.On("kubectl *", func(_ context.Context, c hosttest.Call) hosttest.Result {
 			if slices.Contains(c.Args, "--raw") {
 				return hosttest.Result{}
 			}
 			if asked++; asked <= fail {
-				return hosttest.Result{Code: 1, Stderr: said}
+				return hosttest.Result{Code: 1, Stderr: stderr}
 			}
 			return hosttest.Result{Stdout: "yes"}
 		})
@@ -35,15 +35,15 @@ func TestAPIThatDoesNotAnswerJustNowIsAskedAgain(t *testing.T) {
 		if got, err := a.Kubectl(t.Context(), "get", "node"); err != nil || got != "yes" || asked != 3 {
 			t.Errorf("got %q, %v after %d questions", got, err, asked)
 		}
-		asked, said = 0, `error: error validating "STDIN": error validating data: failed to download openapi: connect: connection refused`
+		asked, stderr = 0, `error: error validating "STDIN": error validating data: failed to download openapi: connect: connection refused`
 		if err := a.Apply(t.Context(), nil); err != nil || asked != 3 {
 			t.Errorf("apply while the API proxy restarts: %v after %d questions", err, asked)
 		}
-		asked, said = 0, `Error from server (Forbidden): nodes is forbidden`
+		asked, stderr = 0, `Error from server (Forbidden): nodes is forbidden`
 		if _, err := a.Kubectl(t.Context(), "get", "node"); err == nil || asked != 1 {
 			t.Errorf("a refusal: %v after %d questions", err, asked)
 		}
-		asked, fail, said = 0, 100, "Unable to connect to the server: EOF"
+		asked, fail, stderr = 0, 100, "Unable to connect to the server: EOF"
 		if _, err := a.Kubectl(t.Context(), "get", "node"); err == nil || asked != planeTries {
 			t.Errorf("an API that is away: %v after %d questions", err, asked)
 		}
@@ -89,20 +89,20 @@ func TestPlaneThatAnsweredIsAskedAgainAtOnce(t *testing.T) {
 			h.OnOutput("kubectl *", h.Name())
 		}
 		a := NewClient(kubetest.Planes(master01, master02))
-		ask := func(want string) {
+		expectPlane := func(want string) {
 			t.Helper()
 			if got, err := a.Kubectl(t.Context(), "get", "node"); err != nil || got != want {
 				t.Errorf("got %q, %v; want an answer of %s", got, err, want)
 			}
 		}
 		for range 5 {
-			ask("master01")
+			expectPlane("master01")
 		}
 		if n := kubetest.Calls(master01, "/readyz --server"); n != 1 {
 			t.Errorf("%d looks whether the API answers, want 1", n)
 		}
 		time.Sleep(cacheTTL)
-		ask("master01")
+		expectPlane("master01")
 		if n := kubetest.Calls(master01, "/readyz --server"); n != 2 {
 			t.Errorf("%d looks after a while, want 2", n)
 		}
@@ -124,11 +124,11 @@ func TestPlaneThatAnsweredIsAskedAgainAtOnce(t *testing.T) {
 		} {
 			master01.Break(fails)
 			for range 3 {
-				ask("master02")
+				expectPlane("master02")
 			}
 			master01.Break(nil)
 			master02.Break(func(string, string) error { return host.ErrLost })
-			ask("master01")
+			expectPlane("master01")
 			master02.Break(nil)
 		}
 	})

@@ -19,7 +19,7 @@ const ReadyTimeout = 5 * time.Minute
 // pollInterval is the pause between two attempts of Poll.
 const pollInterval = 2 * time.Second
 
-// progressError is the error of a check that is not finished, but has come some way.
+// progressError is the error of a check that is not finished, but has made progress.
 type progressError struct {
 	error
 	done int

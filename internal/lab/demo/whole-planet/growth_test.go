@@ -35,9 +35,9 @@ func wall() time.Duration {
 	return time.Duration(now.Nano())
 }
 
-// roomy lets the heap grow to three quarters of the machine's memory unless GOMEMLIMIT is set, in
+// reserveHeap lets the heap grow to three quarters of the machine's memory unless GOMEMLIMIT is set, in
 // huge pages if the kernel has them: gateways take turns, and each finds its memory cold.
-func roomy() {
+func reserveHeap() {
 	var machine syscall.Sysinfo_t
 	_ = syscall.Sysinfo(&machine) // never fails
 	limit := min(debug.SetMemoryLimit(-1), int64(machine.Totalram)*int64(machine.Unit)/4*3)
@@ -63,14 +63,14 @@ func TestGrowth(t *testing.T) {
 	file := filepath.Join(*out, "planet.json")
 	mine, done := load(t, file)[*size]
 	if !done {
-		roomy()
+		reserveHeap()
 		began := wall()
 		synctest.Test(t, func(t *testing.T) {
-			live(t, *size, func(f figures) {
+			runScenario(t, *size, func(f figures) {
 				var used syscall.Rusage
 				_ = syscall.Getrusage(syscall.RUSAGE_SELF, &used) // never fails
 				f.Wall, f.Memory = wall()-began, used.Maxrss<<10
-				f.Processor = time.Duration(used.Utime.Nano() + used.Stime.Nano())
+				f.CPU = time.Duration(used.Utime.Nano() + used.Stime.Nano())
 				mine = f
 				fmt.Print(f.row())
 			})
@@ -81,7 +81,7 @@ func TestGrowth(t *testing.T) {
 	}
 	all := load(t, file) // another size may have ended meanwhile
 	all[*size] = mine
-	table := "| gateways | sites | cold start | join | routes moved | healed | idle B/s | with headers | wall time | processor | GiB | missed |\n|" + strings.Repeat("---:|", 11) + "---|\n"
+	table := "| gateways | sites | cold start | join | routes moved | healed | idle B/s | with headers | wall time | CPU time | GiB | missed |\n|" + strings.Repeat("---:|", 11) + "---|\n"
 	lines := []plot.Line{{Name: "cold start, s"}, {Name: "join, s", Colour: 1}, {Name: "routes moved, s", Colour: 2}, {Name: "healed, s", Colour: 3}, {Name: "idle, kbit/s", Colour: 4, Dashed: true}}
 	for _, n := range slices.Sorted(maps.Keys(all)) {
 		f := all[n]
@@ -100,5 +100,5 @@ func TestGrowth(t *testing.T) {
 
 func (f figures) row() string {
 	return fmt.Sprintf("| %d | %d | %v | %v | %v | %v | %.0f | %.0f | %v | %v | %.1f | %s |\n", f.Gateways, f.Sites, f.Start, f.Join, f.Moved, f.Healed,
-		f.Idle, f.IdleWithHeaders, f.Wall.Round(time.Second), f.Processor.Round(time.Second), float64(f.Memory)/(1<<30), strings.Join(f.missed(idleGoal), ", "))
+		f.Idle, f.IdleWithHeaders, f.Wall.Round(time.Second), f.CPU.Round(time.Second), float64(f.Memory)/(1<<30), strings.Join(f.missed(idleGoal), ", "))
 }

@@ -37,11 +37,11 @@ func (m *loadMeter) overload(now time.Time, shapers map[netip.Addr]*podshaper.Sh
 		sum.Late += c.Late - last.Late
 		sum.Dropped += c.Dropped - min(c.Dropped, last.Dropped)
 	}
-	m.since, m.last, m.verdict = now, current, judge(sum)
+	m.since, m.last, m.verdict = now, current, describeOverload(sum)
 	return m.verdict
 }
 
-func judge(c podshaper.Counters) string {
+func describeOverload(c podshaper.Counters) string {
 	if c.Dropped == 0 && (c.Late < minLate || c.Late <= c.Delivered/lateShare) {
 		return ""
 	}

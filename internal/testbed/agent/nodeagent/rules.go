@@ -22,7 +22,7 @@ type member struct {
 	addresses []netip.Addr
 }
 
-// parseAddresses leaves out what is no address. The API server has validated them.
+// parseAddresses leaves out invalid addresses, which the API server does not accept.
 func parseAddresses(texts []string) (addresses []netip.Addr) {
 	for _, text := range texts {
 		if address, err := netip.ParseAddr(text); err == nil {

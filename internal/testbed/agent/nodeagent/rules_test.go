@@ -48,7 +48,7 @@ func TestOverload(t *testing.T) {
 	for counters, want := range map[podshaper.Counters]bool{
 		{}: false, {Delivered: 10, Late: 10}: false, {Delivered: 1000, Late: 100}: false, {Delivered: 1000, Late: 101}: true, {Dropped: 1}: true,
 	} {
-		if got := judge(counters); (got != "") != want {
+		if got := describeOverload(counters); (got != "") != want {
 			t.Errorf("%+v: %q", counters, got)
 		}
 	}

@@ -20,6 +20,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -148,7 +149,7 @@ func echo(t *testing.T, h *netlab.Host) {
 func (n *node) dial(t *testing.T, network string, to netip.Addr) net.Conn {
 	conn := must[net.Conn](t)(n.a.Dial(t.Context(), network, netip.AddrPortFrom(to, 7).String()))
 	t.Cleanup(func() { conn.Close() })
-	_ = conn.SetDeadline(time.Now().Add(time.Minute))
+	_ = conn.SetDeadline(time.Now().Add(testwait.Deadline))
 	return conn
 }
 
@@ -163,6 +164,7 @@ func roundTrip(t *testing.T, conn net.Conn, size int) time.Duration {
 }
 
 func TestEachPacketOfAPeerIsDelayedOnce(t *testing.T) {
+	t.Parallel()
 	n := startNode(t)
 	n.set(t, planet.Link{Delay: delay})
 	for _, to := range append(addresses(n.b), services[:2]...) {
@@ -184,6 +186,7 @@ func TestEachPacketOfAPeerIsDelayedOnce(t *testing.T) {
 }
 
 func TestPingShowsTheDelay(t *testing.T) {
+	t.Parallel()
 	n := startNode(t)
 	n.set(t, planet.Link{Delay: delay})
 	for _, to := range addresses(n.b) {
@@ -196,6 +199,7 @@ func TestPingShowsTheDelay(t *testing.T) {
 }
 
 func TestPartitionSparesOtherPodsAndTheirServices(t *testing.T) {
+	t.Parallel()
 	n := startNode(t)
 	n.set(t, planet.Link{Loss: 1})
 	cut := n.dial(t, "udp", services[0])
@@ -216,6 +220,7 @@ func TestPartitionSparesOtherPodsAndTheirServices(t *testing.T) {
 }
 
 func TestRateLimitsATransfer(t *testing.T) {
+	t.Parallel()
 	n := startNode(t)
 	n.set(t, planet.Link{Rate: 8_000_000})
 	if took := roundTrip(t, n.dial(t, "tcp", n.b.Addr()), 100_000); took < 100*time.Millisecond {
@@ -223,6 +228,7 @@ func TestRateLimitsATransfer(t *testing.T) {
 	}
 }
 
+// This test is serial, because its flood could overflow the kernel's backlog, which all namespaces share.
 func TestFullQueueIsCountedAndCloseDeliversWhatIsHeld(t *testing.T) {
 	n := startNode(t)
 	n.set(t, planet.Link{Delay: planet.MaxDelay})
@@ -250,6 +256,7 @@ func TestFullQueueIsCountedAndCloseDeliversWhatIsHeld(t *testing.T) {
 }
 
 func TestEndedPodIsNoticed(t *testing.T) {
+	t.Parallel()
 	n := startNode(t)
 	if err := os.Remove(filepath.Join(n.dir, "cni-a")); err != nil {
 		t.Fatal(err)

@@ -21,11 +21,11 @@ const (
 	minSamples = 3
 	interval   = time.Second
 	timeout    = 2 * time.Second
-	unused     = 30 * time.Second // a node is probed for so long after the last question
+	unused     = 30 * time.Second // a node is probed for so long after the last call of RTT
 	maxJitter  = time.Millisecond // the least tolerance of a target delay
 )
 
-// Prober probes the nodes that it is asked about.
+// Prober probes the nodes whose RTT is requested.
 type Prober struct {
 	ctx   context.Context
 	mu    sync.Mutex
@@ -33,9 +33,9 @@ type Prober struct {
 }
 
 type node struct {
-	asked   time.Time
-	samples []time.Duration
-	err     error // of the last probe
+	requested time.Time
+	samples   []time.Duration
+	err       error // of the last probe
 }
 
 // NewProber returns a prober that works until ctx ends.
@@ -54,7 +54,7 @@ func (p *Prober) RTT(address netip.Addr) (time.Duration, error) {
 		p.nodes[address] = n
 		go p.probe(address, n)
 	}
-	if n.asked = time.Now(); len(n.samples) < minSamples {
+	if n.requested = time.Now(); len(n.samples) < minSamples {
 		return 0, n.err
 	}
 	return typical(n.samples), nil
@@ -75,14 +75,14 @@ func (p *Prober) probe(address netip.Addr, n *node) {
 		if n.err = err; err == nil {
 			n.samples = append(n.samples[max(0, len(n.samples)+1-window):], sample)
 		}
-		hurry, done := err == nil && len(n.samples) < window, time.Since(n.asked) > unused || p.ctx.Err() != nil
+		filling, done := err == nil && len(n.samples) < window, time.Since(n.requested) > unused || p.ctx.Err() != nil
 		if done {
 			delete(p.nodes, address)
 		}
 		p.mu.Unlock()
 		if done {
 			return
-		} else if !hurry {
+		} else if !filling {
 			time.Sleep(interval)
 		}
 	}

@@ -10,7 +10,8 @@ import (
 	"strings"
 	"syscall"
 	"testing"
-	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // TestMain runs the tests again in a new network namespace, because a Prober opens its sockets on any thread.
@@ -33,12 +34,12 @@ func TestMain(m *testing.M) {
 func TestProberMeasuresOrSaysWhyNot(t *testing.T) {
 	p := NewProber(t.Context())
 	for address, want := range map[string]string{"127.0.0.1": "", "::1": "", "127.0.0.2": "127.0.0.2 does not answer ICMP echo"} {
-		rtt, err := p.RTT(netip.MustParseAddr(address))
-		for ; rtt == 0 && err == nil; rtt, err = p.RTT(netip.MustParseAddr(address)) {
-			time.Sleep(time.Millisecond)
-		}
-		if (rtt > 0) != (want == "") || want != "" && !strings.Contains(err.Error(), want) {
-			t.Errorf("%s: %v, %v; want the error %q", address, rtt, err, want)
-		}
+		testwait.Until(t, func() error {
+			rtt, err := p.RTT(netip.MustParseAddr(address))
+			if want == "" && rtt > 0 || want != "" && rtt == 0 && err != nil && strings.Contains(err.Error(), want) {
+				return nil
+			}
+			return fmt.Errorf("%s: RTT %v, error %v; want the error %q", address, rtt, err, want)
+		})
 	}
 }

@@ -115,7 +115,7 @@ func Compare(t Timeline, pods []Pod) []Pair {
 	pairs := []Pair{}
 	for _, s := range slices.SortedFunc(maps.Keys(samples), func(x, y setting) int { return cmp.Or(x.a-y.a, x.b-y.b, cmp.Compare(first[x], first[y])) }) {
 		p := Pair{From: pods[s.a].Name, To: pods[s.b].Name, FromLocation: pods[s.a].Location, ToLocation: pods[s.b].Location, AtSeconds: first[s].Seconds()}
-		p.judge(s, t.Mode, samples[s])
+		p.evaluate(s, t.Mode, samples[s])
 		pairs = append(pairs, p)
 	}
 	return pairs
@@ -145,7 +145,7 @@ func (t Timeline) byStep(pods []Pod) map[time.Duration][]probe {
 	return steps
 }
 
-func (p *Pair) judge(s setting, mode planetapi.DelayMode, samples []sidecar.Sample) {
+func (p *Pair) evaluate(s setting, mode planetapi.DelayMode, samples []sidecar.Sample) {
 	target := s.there.Delay + s.back.Delay
 	median, lost := sidecar.Median(samples)
 	loss := 1 - (1-s.there.Loss)*(1-s.back.Loss)

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 	"github.com/planetmesh/planetmesh/planet"
 )
@@ -20,21 +21,22 @@ const allGateways, allSites = 1353, 717
 // idleGoal is what a gateway of the whole planet may send while nothing happens, in bytes a second.
 const idleGoal = 1000
 
-// figures are those of one life of a planet.
+// figures are the results of one run of the scenario.
 type figures struct {
 	Gateways, Sites            int
 	Start, Join, Moved, Healed time.Duration // virtual
 	Idle, IdleWithHeaders      float64       // bytes a second that a gateway sends
 
-	Wall, Processor time.Duration
-	Memory          int64 // the most that was resident, in bytes
+	Wall   time.Duration
+	CPU    time.Duration `json:"Processor"` // the key in saved results
+	Memory int64         // the most that was resident, in bytes
 }
 
-// missed are the goals that were, if a gateway may send quiet bytes a second.
-func (f figures) missed(quiet float64) (out []string) {
+// missed returns the goals that f misses, if an idle gateway may send maxIdle bytes a second.
+func (f figures) missed(maxIdle float64) (out []string) {
 	for goal, met := range map[string]bool{
 		"start": f.Start <= 30*time.Second, "join": f.Join <= 3*time.Second, "routes": f.Moved <= time.Second,
-		"healing": f.Healed <= 10*time.Second, "idle": f.Idle <= quiet,
+		"healing": f.Healed <= 10*time.Second, "idle": f.Idle <= maxIdle,
 	} {
 		if !met {
 			out = append(out, goal)
@@ -44,12 +46,12 @@ func (f figures) missed(quiet float64) (out []string) {
 	return out
 }
 
-// until lets virtual time pass in steps until nothing is wrong, and says how much.
-func until(t *testing.T, step time.Duration, wrong func() error) time.Duration {
+// until measures the virtual time until check returns nil. The fixed step is the resolution of the published figures.
+func until(t *testing.T, step time.Duration, check func() error) time.Duration {
 	t.Helper()
 	for began := time.Now(); ; time.Sleep(step) {
 		synctest.Wait()
-		if err := wrong(); err == nil {
+		if err := check(); err == nil {
 			return time.Since(began)
 		} else if time.Since(began) > 2*time.Minute {
 			t.Fatal(err)
@@ -57,8 +59,8 @@ func until(t *testing.T, step time.Duration, wrong func() error) time.Duration {
 	}
 }
 
-// found returns a world whose gateways have joined and stand where the file says, and their continents.
-func found(t *testing.T, gateways, sites int) (*overlaytest.World, [][]int) {
+// newWorld returns a world whose gateways have joined and stand where the file says, and their continents.
+func newWorld(t *testing.T, gateways, sites int) (*overlaytest.World, [][]int) {
 	whole, err := planet.Load("../../../../examples/planets/717-sites.json")
 	if err != nil {
 		t.Fatal(err)
@@ -87,18 +89,18 @@ func found(t *testing.T, gateways, sites int) (*overlaytest.World, [][]int) {
 	return w, slices.Collect(maps.Values(parts))
 }
 
-// live is a cold start through one seed, one join, a quiet minute, the loss of a tenth, and two
-// minutes in which each continent is alone. It tells what it has measured so far.
-func live(t *testing.T, gateways int, tell func(figures)) {
+// runScenario is a cold start through one seed, one join, a quiet minute, the loss of a tenth, and two
+// minutes in which each continent is alone. The figures are reported after each phase.
+func runScenario(t *testing.T, gateways int, report func(figures)) {
 	f := figures{Gateways: gateways, Sites: (gateways*allSites + allGateways - 1) / allGateways}
-	w, continents := found(t, f.Gateways, f.Sites)
+	w, continents := newWorld(t, f.Gateways, f.Sites)
 	defer func() {
 		for _, g := range w.Gateways() { // at once, or all others would follow the end of each
 			g.Crash()
 		}
 		w.Close()
 	}()
-	tell(f)
+	report(f)
 	last := w.Gateway(f.Sites - 1) // alone at its site
 	for _, g := range w.Gateways() {
 		if g != last {
@@ -106,7 +108,7 @@ func live(t *testing.T, gateways int, tell func(figures)) {
 		}
 	}
 	f.Start = until(t, 250*time.Millisecond, w.Converged)
-	tell(f)
+	report(f)
 
 	time.Sleep(20 * time.Second)
 	start(t, last)
@@ -116,7 +118,7 @@ func live(t *testing.T, gateways int, tell func(figures)) {
 		}
 		return nil
 	})
-	tell(f)
+	report(f)
 
 	const window, ipv4AndUDP = time.Minute, 28
 	time.Sleep(40 * time.Second)
@@ -125,20 +127,20 @@ func live(t *testing.T, gateways int, tell func(figures)) {
 	after, share := w.Network().Stats(), float64(gateways)*window.Seconds()
 	f.Idle = float64(after.Bytes-before.Bytes) / share
 	f.IdleWithHeaders = f.Idle + float64(after.Packets-before.Packets)*ipv4AndUDP/share
-	tell(f)
+	report(f)
 
 	for _, i := range rand.New(rand.NewPCG(1, 1)).Perm(gateways - 1)[:gateways/10] {
 		w.Gateway(i + 1).Crash()
 	}
 	f.Moved = until(t, 10*time.Millisecond, w.Rerouted)
-	tell(f)
+	report(f)
 
 	until(t, time.Second, w.Aware)
 	w.Partition(continents...)
 	time.Sleep(2 * time.Minute)
 	w.Heal()
 	f.Healed = until(t, 250*time.Millisecond, w.Converged)
-	tell(f)
+	report(f)
 }
 
 func start(t *testing.T, g *overlaytest.Gateway) {
@@ -148,10 +150,11 @@ func start(t *testing.T, g *overlaytest.Gateway) {
 }
 
 func TestSmallestLargePlanetMeetsItsGoals(t *testing.T) {
+	testwait.Long(t)
 	var f figures
-	synctest.Test(t, func(t *testing.T) { live(t, 70, func(now figures) { f = now }) })
-	// So few send more than the goal for the whole planet: their paths rest less, and their
-	// partners change more often, each for a handshake.
+	synctest.Test(t, func(t *testing.T) { runScenario(t, 70, func(now figures) { f = now }) })
+	// The gateways of a small mesh send more than idleGoal: fewer of their paths are idle, and each of their
+	// more frequent changes of a gossip partner costs a handshake.
 	if t.Logf("%+v", f); len(f.missed(2*idleGoal)) > 0 {
 		t.Errorf("missed: %v", f.missed(2*idleGoal))
 	}
