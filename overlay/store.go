@@ -14,6 +14,8 @@ import (
 	"strings"
 	"sync"
 	"unique"
+
+	"github.com/planetmesh/planetmesh/internal/atomicfile"
 )
 
 // Store keeps a gateway's state: keys, certificate, records, ledger. Names
@@ -93,34 +95,24 @@ const maxStateFile = 64 << 20
 
 // Save implements Store: a temporary file, fsync, rename, fsync of the
 // directory.
-func (s *DirStore) Save(name string, b []byte) (err error) {
+func (s *DirStore) Save(name string, b []byte) error {
 	if err := os.MkdirAll(s.dir, 0o700); err != nil {
 		return fmt.Errorf("make state directory: %w", err)
 	}
 	path := filepath.Join(s.dir, name)
 	f, err := createPrivate(filepath.Join(s.dir, "."+name+"."+rand.Text()))
+	if err == nil {
+		err = atomicfile.Stage(f, atomicfile.Bytes(addChecksum(name, b)))
+	}
+	if err == nil {
+		s.replacing.Lock()
+		defer s.replacing.Unlock()
+		err = atomicfile.Commit(f.Name(), path)
+	}
 	if err != nil {
 		return fmt.Errorf("store %s: %w", path, err)
 	}
-	defer func() {
-		if err != nil {
-			err = fmt.Errorf("store %s: %w", path, err)
-			_ = f.Close()
-			_ = os.Remove(f.Name())
-		}
-	}()
-	if _, err := f.Write(addChecksum(name, b)); err != nil {
-		return err
-	}
-	if err := f.Sync(); err != nil {
-		return err
-	}
-	if err := f.Close(); err != nil {
-		return err
-	}
-	s.replacing.Lock()
-	defer s.replacing.Unlock()
-	return renameDurably(f.Name(), path)
+	return nil
 }
 
 // temporaryLetters are those of rand.Text, and the digits of earlier releases.
@@ -141,7 +133,7 @@ func (s *DirStore) Delete(name string) error {
 			err = errors.Join(err, os.Remove(filepath.Join(s.dir, e.Name())))
 		}
 	}
-	return errors.Join(err, syncDir(s.dir))
+	return errors.Join(err, atomicfile.SyncDir(s.dir))
 }
 
 // Lock implements Store with a lock of the operating system on a file of the

@@ -28,23 +28,6 @@ func createPrivate(path string) (*os.File, error) {
 	return os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 }
 
-// renameDurably replaces a file, and returns when that survives a crash.
-func renameDurably(from, to string) error {
-	if err := os.Rename(from, to); err != nil {
-		return err
-	}
-	return syncDir(filepath.Dir(to))
-}
-
-// syncDir makes a rename or a deletion in dir durable.
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return err
-	}
-	return errors.Join(d.Sync(), d.Close())
-}
-
 // checkPrivate returns ErrStateExposed if other users have access to a key file.
 func checkPrivate(f *os.File, info fs.FileInfo) error {
 	if info.Mode().Perm()&0o077 == 0 {

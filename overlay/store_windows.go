@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
-	"time"
 	"unsafe"
 
 	"golang.org/x/sys/windows"
@@ -55,26 +54,6 @@ func createPrivate(path string) (*os.File, error) {
 	return os.NewFile(uintptr(handle), path), nil
 }
 
-// renameDurably replaces a file, and returns when that survives a crash. It tries for two seconds, because virus
-// scanners and indexers hold new files open for a moment.
-func renameDurably(from, to string) error {
-	source, err := windows.UTF16PtrFromString(from)
-	if err != nil {
-		return err
-	}
-	target, err := windows.UTF16PtrFromString(to)
-	if err != nil {
-		return err
-	}
-	for pause := time.Millisecond; ; pause *= 2 {
-		err := windows.MoveFileEx(source, target, windows.MOVEFILE_REPLACE_EXISTING|windows.MOVEFILE_WRITE_THROUGH)
-		if busy := errors.Is(err, windows.ERROR_ACCESS_DENIED) || errors.Is(err, windows.ERROR_SHARING_VIOLATION); !busy || pause > 2*time.Second {
-			return err
-		}
-		time.Sleep(pause)
-	}
-}
-
 // checkPrivate returns ErrStateExposed if the ACL of a key file lets any account read or write it that createPrivate
 // does not name.
 func checkPrivate(f *os.File, _ fs.FileInfo) error {
@@ -106,6 +85,3 @@ func checkPrivate(f *os.File, _ fs.FileInfo) error {
 	}
 	return nil
 }
-
-// syncDir does nothing: Windows cannot sync a directory.
-func syncDir(string) error { return nil }

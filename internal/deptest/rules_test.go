@@ -76,7 +76,7 @@ var rules = []rule{
 	{
 		name:  "openvpn uses sockets and TUN interfaces only, nothing of the mesh",
 		scope: []string{"overlay/openvpn/..."}, except: testSupport, local: true,
-		allow: []string{"overlay/openvpn/...", "internal/sleep", "overlay/internal/datapath/udp", "overlay/internal/datapath/tunif"},
+		allow: []string{"overlay/openvpn/...", "internal/sleep", "overlay/internal/datapath/udp", "overlay/internal/datapath/tunif", "internal/atomicfile"},
 	},
 	{
 		name:  "udp and tunif import only offload, codel and nonblock from this module",

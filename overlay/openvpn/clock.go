@@ -6,11 +6,12 @@ import (
 	"io/fs"
 	"math"
 	"os"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/atomicfile"
 )
 
 // TimeStore persists the newest start time that was used with a key, in Unix seconds, across runs of
@@ -51,28 +52,10 @@ func (f TimeFile) Load() (uint32, error) {
 
 // Save replaces the file and syncs it and its directory.
 func (f TimeFile) Save(t uint32) error {
-	dir := filepath.Dir(string(f))
-	tmp, err := os.CreateTemp(dir, filepath.Base(string(f))+".*")
-	if err != nil {
+	if err := atomicfile.Write(string(f), fmt.Appendf(nil, "%d\n", t), 0o600); err != nil {
 		return fmt.Errorf("save start time: %w", err)
 	}
-	_, err = fmt.Fprintf(tmp, "%d\n", t)
-	err = errors.Join(err, tmp.Sync(), tmp.Close())
-	if err == nil {
-		err = os.Rename(tmp.Name(), string(f))
-	}
-	if err != nil {
-		return errors.Join(fmt.Errorf("save start time: %w", err), os.Remove(tmp.Name()))
-	}
-	return syncDir(dir)
-}
-
-func syncDir(dir string) error {
-	d, err := os.Open(dir)
-	if err != nil {
-		return fmt.Errorf("save start time: %w", err)
-	}
-	return errors.Join(d.Sync(), d.Close())
+	return nil
 }
 
 // startClock gives out start times, each greater than all before.

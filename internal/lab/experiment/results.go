@@ -12,6 +12,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/atomicfile"
 	"github.com/planetmesh/planetmesh/internal/plot"
 )
 
@@ -69,10 +70,7 @@ func (r *results) add(t trial, seconds float64) error {
 	for _, t := range inOrder(r.seconds) {
 		csv = fmt.Appendf(csv, "%d,%d,%d,%.2f\n", t.delay.Milliseconds(), t.count, t.run, r.seconds[t])
 	}
-	if err := os.WriteFile(r.file("runs.new"), csv, 0o644); err != nil {
-		return err
-	}
-	return os.Rename(r.file("runs.new"), r.file("runs.csv"))
+	return atomicfile.WriteSole(r.file("runs.csv"), csv, 0o644)
 }
 
 func (r *results) report() error {

@@ -17,6 +17,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/atomicfile"
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubehttp"
 )
@@ -239,12 +240,8 @@ func (l *learner) update(path string, list Learned) error {
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		l.log.Warn("learned servers cannot be read", "err", err)
 	}
-	fresh := path + ".new"
-	if err := os.WriteFile(fresh, text, 0o644); err != nil { //nolint:gosec // the proxy is another user
+	if err := atomicfile.WriteSole(path, text, 0o644); err != nil { // the proxy runs as another user
 		return err
-	}
-	if err := os.Rename(fresh, path); err != nil {
-		return errors.Join(err, os.Remove(fresh))
 	}
 	l.log.Warn("the cluster has other api servers than the inventory", "count", len(list.Upstreams))
 	return nil

@@ -14,6 +14,8 @@ import (
 	"sync"
 	"syscall"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/atomicfile"
 )
 
 // ServeAgent serves the requests of an Agent until in is closed. Running commands then
@@ -193,7 +195,7 @@ func statHere(name string) (*Info, error) {
 }
 
 // replaceHere does what writeScript does.
-func replaceHere(name string, data []byte, mode fs.FileMode) (err error) {
+func replaceHere(name string, data []byte, mode fs.FileMode) error {
 	if f, err := os.Lstat(name); err == nil && f.IsDir() {
 		return fmt.Errorf("%s: is a directory", name)
 	}
@@ -201,28 +203,7 @@ func replaceHere(name string, data []byte, mode fs.FileMode) (err error) {
 	if err := makeAbove(dir); err != nil {
 		return err
 	}
-	f, err := os.CreateTemp(dir, ".kubeinit.")
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, os.Remove(f.Name()))
-		}
-	}()
-	_, err = f.Write(data)
-	if err = errors.Join(err, f.Chmod(mode), f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	if err := os.Rename(f.Name(), name); err != nil {
-		return err
-	}
-	d, err := os.Open(dir)
-	if err != nil {
-		return nil //nolint:nilerr // it is written
-	}
-	_ = d.Sync() // not every file system can
-	return d.Close()
+	return atomicfile.Write(name, data, mode)
 }
 
 func appendHere(name string, data []byte) error {

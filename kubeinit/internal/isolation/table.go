@@ -16,6 +16,8 @@ import (
 	"slices"
 	"strings"
 	"syscall"
+
+	"github.com/planetmesh/planetmesh/internal/atomicfile"
 )
 
 // Kernel is the network of the node.
@@ -65,11 +67,7 @@ func (t *Table) write(s *state) error {
 	if err != nil {
 		return err
 	}
-	fresh := filepath.Join(t.dir, "state.new")
-	if err := os.WriteFile(fresh, text, 0o600); err != nil {
-		return err
-	}
-	return os.Rename(fresh, filepath.Join(t.dir, "state.json"))
+	return atomicfile.WriteSole(filepath.Join(t.dir, "state.json"), text, 0o600)
 }
 
 // update changes the state and brings the kernel up to date, under a lock. It returns the pods of this node.

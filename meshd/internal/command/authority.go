@@ -12,6 +12,7 @@ import (
 	"filippo.io/age/armor"
 	"github.com/spf13/cobra"
 
+	"github.com/planetmesh/planetmesh/internal/atomicfile"
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
@@ -188,15 +189,10 @@ func createDurably(file string, b []byte) error {
 	if err != nil {
 		return cli.Hint(err, "name a new file in an existing directory")
 	}
-	_, err = f.Write(b)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return errors.Join(err, os.Remove(file))
-	}
-	dir, err := os.Open(filepath.Dir(file))
-	if err != nil {
+	if err := atomicfile.Stage(f, atomicfile.Bytes(b)); err != nil {
 		return err
 	}
-	return errors.Join(dir.Sync(), dir.Close())
+	return atomicfile.SyncDir(filepath.Dir(file))
 }
 
 func decryptRootKey(cmd *cobra.Command, file string, b []byte) (none overlay.AuthorityKey, _ error) {

@@ -5,12 +5,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
+	"github.com/planetmesh/planetmesh/internal/atomicfile"
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
@@ -126,11 +126,7 @@ func checkSign(cmd *cobra.Command, file, keyFile string, out io.Writer) (change,
 				_, err := io.WriteString(out, signed.Text())
 				return err
 			}
-			next := fmt.Sprint(file, ".", os.Getpid())
-			if err := createDurably(next, []byte(signed.Text())); err != nil {
-				return err
-			}
-			return os.Rename(next, file)
+			return atomicfile.Write(file, []byte(signed.Text()), 0o600)
 		},
 		verify: func() (string, error) {
 			if signed.Missing == request.Missing {

@@ -10,6 +10,8 @@ import (
 	"syscall"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/atomicfile"
 )
 
 // store keeps the journal in a file. Saving is atomic and durable: after it
@@ -90,27 +92,10 @@ func (s store) save(j *journal) error {
 	if j.empty() {
 		return s.remove()
 	}
-	next := s.path + ".new"
-	if err := os.Remove(next); err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if err := atomicfile.WriteSole(s.path, j.encode(), 0o600); err != nil {
 		return fmt.Errorf("write journal: %w", err)
 	}
-	if err := writeSynced(next, j.encode()); err != nil {
-		_ = os.Remove(next) // the error that counts is the first
-		return fmt.Errorf("write journal: %w", err)
-	}
-	if err := os.Rename(next, s.path); err != nil {
-		return fmt.Errorf("write journal: %w", err)
-	}
-	return s.syncDirectory()
-}
-
-func writeSynced(path string, data []byte) error {
-	f, err := os.OpenFile(path, os.O_WRONLY|os.O_CREATE|os.O_EXCL|unix.O_NOFOLLOW, 0o600)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	return errors.Join(err, f.Sync(), f.Close())
+	return nil
 }
 
 // remove deletes the journal and what an interrupted save left.
@@ -127,15 +112,7 @@ func (s store) remove() error {
 	if !removed {
 		return nil
 	}
-	return s.syncDirectory()
-}
-
-func (s store) syncDirectory() error {
-	d, err := os.Open(filepath.Dir(s.path))
-	if err != nil {
-		return fmt.Errorf("sync journal directory: %w", err)
-	}
-	if err := errors.Join(d.Sync(), d.Close()); err != nil {
+	if err := atomicfile.SyncDir(filepath.Dir(s.path)); err != nil {
 		return fmt.Errorf("sync journal directory: %w", err)
 	}
 	return nil
