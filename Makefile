@@ -275,8 +275,16 @@ TESTBED_TEST = .ci/deps ip nft && go build -o bin/lab/testbed ./internal/lab/dem
 e2e-testbed: native ## Planets on a real cluster: Services, partitions, target delays, a killed agent; root, six minutes
 	$(TESTBED_TEST)
 
-e2e-kube: native ## kubeinit end to end: crashes, failures, scaling, lost control planes, reset (KUBE_VERSION=1.37: a short run); root, hours
-	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64 && KUBE_FAULTS=$(KUBE_FAULTS) go test -tags e2ekube -count=1 -p 1 -v -timeout 360m -run '$(if $(filter-out 1.34%,$(KUBE_VERSION)),ThisVersion,.)' ./kubeinit/internal/e2etest ./kubeinit/internal/isolation ./kubeinit/internal/podnet ./kubeinit/internal/steps
+# A part is the tests whose names begin with the part's name: TestInstall... for install. The part "other" is all the rest.
+# The parts apt and upgrade build further versions of Kubernetes.
+KUBE_PARTS := install operations recovery reference network check apt upgrade other
+KUBE_TESTS  = $(if $(filter other,$(PART)),-skip '(?i)^Test($(subst $() ,|,$(filter-out other,$(KUBE_PARTS))))',-run '(?i)^Test$(PART)')
+KUBE_RUN   ?= $(if $(PART),,$(if $(filter-out 1.34%,$(KUBE_VERSION)),TestOperations/PodsRunOnThisVersion))
+e2e-kube: native ## kubeinit on real clusters (PART=install, KUBE_RUN=TEST/SCENARIO, KUBE_VERSION=1.37: a short run); root, hours
+	$(if $(filter-out $(KUBE_PARTS),$(PART))$(word 2,$(PART)),$(error PART must be one of: $(KUBE_PARTS)))
+	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64
+	KUBE_FAULTS=$(KUBE_FAULTS) go test -tags e2ekube -count=1 -p 1 -v -timeout 360m $(if $(KUBE_RUN),-run '$(KUBE_RUN)',$(KUBE_TESTS)) \
+		./kubeinit/internal/e2etest ./kubeinit/internal/isolation ./kubeinit/internal/podnet ./kubeinit/internal/steps
 
 include internal/lab/measurements.mk
 

@@ -76,7 +76,7 @@ func prepare(ctx context.Context, c cache, r release) (*Assets, error) {
 	return a, a.fillStore(ctx, source)
 }
 
-// storeRevision changes when stores are to be made anew though nothing else in their recipe has changed.
+// storeRevision changes when stores must be rebuilt although nothing else in their recipe has changed.
 const storeRevision = "3"
 
 // fillStore makes a containerd import all images once, in a machine where nothing else runs. Every node gets links to what it

@@ -19,7 +19,7 @@ import (
 // They must be statically linked, because they also become images, and of the version that the laboratory runs.
 const BinariesVariable = "KUBE_BIN_DIR"
 
-// goFlags make builds static and repeatable. Two packages at a time are what a small machine can bear. The compiler
+// goFlags make builds static and repeatable. A small machine can compile two packages at a time. The compiler
 // makes nothing for debuggers, which the linker would throw away, and collects its garbage seldom.
 var goFlags = []string{
 	"CGO_ENABLED=0", "GOTOOLCHAIN=local", "GOWORK=off", "GOGC=400",
@@ -111,7 +111,7 @@ func (c cache) own(ctx context.Context, source string) (dir string, err error) {
 			return "", err
 		}
 	}
-	// The image of etcd has it beside etcdctl. It is no program of a release, because those are all linked anew when one changes.
+	// The image of etcd has it beside etcdctl. etcdutl is not part of a release, where one change relinks all programs.
 	if err := c.build(ctx, filepath.Join(source, "mod", "etcdutl36"), program{"etcdutl", "go.etcd.io/etcd/etcdutl/v3"}, "-s -w", dir); err != nil {
 		return "", err
 	}

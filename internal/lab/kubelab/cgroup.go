@@ -110,10 +110,10 @@ func (l labName) makeCgroups(machine string) (map[string]string, error) {
 	return cgroups, nil
 }
 
-// processShares is what one process weighs beside a cgroup (Linux, kernel/sched: a cgroup has as much if nobody says otherwise).
+// processShares is what one process weighs beside a cgroup (Linux, kernel/sched: the default weight of a cgroup).
 const processShares = 1024
 
-// weigh gives the laboratory as much of the processors as one process for each machine would have. Otherwise a whole cluster has
+// weigh gives the laboratory as much CPU time as one process for each machine would have. Otherwise a whole cluster has
 // that of one process, and its time-outs pass where others compile.
 func weigh(top string) error {
 	entries, err := os.ReadDir(top)
@@ -132,7 +132,7 @@ func weigh(top string) error {
 // cgroupTimeout is how long cgroups may take to be empty once their processes were killed; it is milliseconds.
 const cgroupTimeout = 10 * time.Second
 
-// removeCgroups removes the laboratory's cgroups of all machines, whoever made them.
+// removeCgroups removes the laboratory's cgroups of all machines, including those of an earlier run.
 func (l labName) removeCgroups() error {
 	deadline := time.Now().Add(cgroupTimeout)
 	for {

@@ -124,7 +124,7 @@ func (h *Host) install(keys *keys) error {
 	files := map[string]string{
 		"etc/hostname":    h.Name() + "\n",
 		"etc/hosts":       fmt.Sprintf("127.0.0.1 localhost\n%s %s\n", h.Addr(), h.Name()),
-		"etc/resolv.conf": fmt.Sprintf("nameserver %s\n", router), // nobody answers, but CoreDNS wants one
+		"etc/resolv.conf": fmt.Sprintf("nameserver %s\n", router), // no server answers there, but CoreDNS needs an entry
 		"etc/machine-id":  hash("machine", h.Name()) + hash("id", h.Name()) + "\n",
 	}
 	for name, content := range files {

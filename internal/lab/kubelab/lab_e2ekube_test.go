@@ -14,6 +14,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // meshdVariable is the environment variable that names a meshd to be used, so that none is built.
@@ -43,12 +44,11 @@ func TestReferenceDeploymentBoots(t *testing.T) {
 		t.Errorf("pairs that answer before there is a mesh: got\n%v (%v), want the 16 within the LANs", m, err)
 	}
 	start = time.Now()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
+	ctx := testwait.Context(t)
 	if err := w.StartMesh(ctx, "lab"); err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("the mesh carries everything after %.1f s", time.Since(start).Seconds())
+	t.Logf("the mesh is fully connected after %.1f s", time.Since(start).Seconds())
 
 	for _, h := range w.Hosts() {
 		got := mustSSH(t, w, h.Name(), "hostname; cat /proc/1/comm; systemctl is-system-running || true; "+

@@ -39,7 +39,7 @@ ExecStart=/usr/bin/kubelet $KUBELET_KUBECONFIG_ARGS $KUBELET_CONFIG_ARGS $KUBELE
 `
 )
 
-// kubeletDefaults keep kubelets from what they do on a full disk: that of the machine is everybody's, and where a seventh of it is
+// kubeletDefaults keep kubelets from what they do on a full disk: all hosts share one disk, and where a seventh of it is
 // free they remove images and take no pods.
 const kubeletDefaults = "KUBELET_EXTRA_ARGS=--eviction-hard=memory.available<100Mi,nodefs.available<1Gi,imagefs.available<1Gi " +
 	"--image-gc-high-threshold=100 --image-gc-low-threshold=99\n"
@@ -77,7 +77,7 @@ var containerdConfig = map[int]string{
 // containerdPrograms are the programs of containerd 2 that go in the place of the distribution's.
 var containerdPrograms = []string{"containerd", "containerd-shim-runc-v2", "ctr"}
 
-// nodeRevision changes when layers are to be made anew though nothing else in their recipe has changed.
+// nodeRevision changes when layers must be rebuilt although nothing else in their recipe has changed.
 const nodeRevision = "1"
 
 // layer makes a folder with what the machines of a cluster have beyond the root: the container runtime, the network plug-ins

@@ -110,7 +110,7 @@ func Instructions(output string) string {
 
 // Type does what people do with the lines that kubeinit prints for a site behind an OpenVPN router: each is typed where the
 // comment before it says, and nothing but these lines is. What is for VyOS is passed over, because the router only plays one.
-// A gateway that reads its file again interrupts the tunnel; Type returns when everybody is reached again.
+// A gateway that reads its file again interrupts the tunnel; Type returns when all hosts are reachable again.
 func (w *World) Type(ctx context.Context, lines string) error {
 	gateway := w.Host(w.options.OpenVPN)
 	var where, entry string
@@ -131,7 +131,7 @@ func (w *World) Type(ctx context.Context, lines string) error {
 		case strings.HasPrefix(where, "# then, on "+gateway.Name()):
 			_, err = gateway.Exec(ctx, "sh", "-c", line)
 		default:
-			err = fmt.Errorf("nobody knows where to type %q", line)
+			err = fmt.Errorf("no host is known for the instruction %q", line)
 		}
 		if err != nil {
 			return err

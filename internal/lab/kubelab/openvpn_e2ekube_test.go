@@ -3,23 +3,22 @@
 package kubelab_test
 
 import (
-	"context"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 func TestSiteBehindOpenVPNIsInTheMesh(t *testing.T) {
 	w := newWorld(t, kubelab.Options{Hosts: []string{"master01", "node01", "node03"}, Meshd: buildMeshd(t), OpenVPN: "gw20"})
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
+	ctx := testwait.Context(t)
 	start := time.Now()
 	if err := w.StartMesh(ctx, "lab"); err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("the mesh carries everything after %.1f s", time.Since(start).Seconds())
+	t.Logf("the mesh is fully connected after %.1f s", time.Since(start).Seconds())
 	if out, err := w.Host("gw20").Exec(ctx, "meshd", "status"); err != nil || !strings.Contains(out, kubelab.OpenVPNAttachment) {
 		t.Errorf("gw20 has no attachment: %v\n%s", err, out)
 	}

@@ -8,8 +8,8 @@ import (
 	"path/filepath"
 )
 
-// WriteImage writes one of [Assets.Images] as an archive in the form that "docker save" writes, for whoever brings images to
-// machines by himself.
+// WriteImage writes one of [Assets.Images] as an archive in the form that "docker save" writes, for tests that install images on
+// the machines.
 func (a *Assets) WriteImage(w io.Writer, ref string) error {
 	images, err := a.images()
 	if err != nil {

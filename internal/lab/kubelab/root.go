@@ -58,7 +58,7 @@ var rootFiles = map[string]string{
 	"etc/ssh/sshd_config.d/lab.conf":       "PasswordAuthentication no\nUseDNS no\n",
 }
 
-// rootRevision changes when roots are to be made anew though nothing else in their recipe has changed.
+// rootRevision changes when roots must be rebuilt although nothing else in their recipe has changed.
 const rootRevision = "1"
 
 // root is the folder with the Debian that all machines have, from the distribution's archive.

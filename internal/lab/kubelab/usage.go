@@ -14,7 +14,7 @@ import (
 
 // Usage is what machines need of the one that they are on.
 type Usage struct {
-	CPU    time.Duration // of the processor, by users and kernel, since the machines were switched on
+	CPU    time.Duration // user and system time since the machines were switched on
 	Memory int64         // bytes that belong to processes now: neither files nor what the kernel keeps
 }
 

@@ -52,7 +52,7 @@ type Options struct {
 	// OpenVPN is the router, gw10 or gw20, that site 30 is attached to by OpenVPN: gw30 runs that and no meshd. Empty means that
 	// all three run meshd.
 	OpenVPN string
-	// Logf is told about steps that take long; nil means nobody is.
+	// Logf reports steps that take long; nil discards the messages.
 	Logf func(format string, args ...any)
 }
 
@@ -133,7 +133,7 @@ func (w *World) claim() (cache, error) {
 // runFolder is where the machines of the running laboratory write, on the same file system as what they share.
 func (w *World) runFolder(c cache) string { return filepath.Join(c.dir, "run") }
 
-// bootTimeout bounds the boot of a machine, which is 3 s for all eight on two processors.
+// bootTimeout bounds the boot of a machine, which is 3 s for all eight on two CPUs.
 const bootTimeout = 2 * time.Minute
 
 func (w *World) build(ctx context.Context) error {

@@ -14,6 +14,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // The workers, which are in different sites, and their addresses.
@@ -23,8 +25,6 @@ var (
 	sites       = [2]string{"20", "30"}
 	gateway     = [2]string{"192.168.20.1", "192.168.30.1"}
 )
-
-const patience = 2 * time.Minute
 
 func TestMain(m *testing.M) {
 	if os.Getenv("PLANETMESH_LAB") == "" { // kubectl would use this user's own cluster
@@ -36,7 +36,7 @@ func TestMain(m *testing.M) {
 
 // try runs a program. Its error has what the program wrote to standard error.
 func try(stdin string, args ...string) (string, error) {
-	ctx, cancel := context.WithTimeout(context.Background(), 2*patience)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*testwait.Deadline)
 	defer cancel()
 	var stderr strings.Builder
 	cmd := exec.CommandContext(ctx, args[0], args[1:]...)
@@ -109,7 +109,7 @@ func (n *namespace) pod(name, location string, node int, commands ...string) str
 // await watches an object until a JSONPath template gives the wanted text, and returns when it saw that.
 func (n *namespace) await(object, template, want string) time.Time {
 	n.Helper()
-	ctx, cancel := context.WithTimeout(n.Context(), patience)
+	ctx, cancel := context.WithTimeout(n.Context(), testwait.Deadline)
 	cmd := exec.CommandContext(ctx, "kubectl", n.command("get", object, "--watch", "-o", `jsonpath=`+template+`{"\n"}`)[1:]...)
 	out, err := cmd.StdoutPipe()
 	if err == nil {

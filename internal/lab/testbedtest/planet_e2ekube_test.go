@@ -13,15 +13,15 @@ import (
 
 const twoSites = `sites: [{name: a}, {name: b}], links: [{from: a, to: b, delay: 200ms}]`
 
-// once fails unless the RTT is that of twoSites: a delay that is missed or repeated changes it by 200 ms.
-func (n *namespace) once(from, address string) {
+// assertDelayedOnce fails unless the RTT is that of twoSites: a delay that is missed or repeated changes it by 200 ms.
+func (n *namespace) assertDelayedOnce(from, address string) {
 	n.Helper()
 	if rtt := n.rtt(from, address); rtt < 390 || rtt > 500 {
 		n.Errorf("RTT from %s to %s: %.1f ms, want 400", from, address, rtt)
 	}
 }
 
-func (n *namespace) unshaped(from, address string) {
+func (n *namespace) assertUnshaped(from, address string) {
 	n.Helper()
 	if rtt := n.rtt(from, address); rtt == 0 || rtt >= 200 {
 		n.Errorf("RTT from %s to %s: %.1f ms, want no delay and no loss", from, address, rtt)
@@ -44,39 +44,39 @@ func TestInvalidPlanetIsRefusedWithItsField(t *testing.T) {
 
 func TestPlanetShapesItsNamespaceOnceAndLeavesNothing(t *testing.T) {
 	n, other := newNamespace(t), newNamespace(t)
-	other.apply(other.pod("stranger", "b", 1, "echo"))
+	other.apply(other.pod("outsider", "b", 1, "echo"))
 	n.apply(planet(twoSites), n.pod("client", "a", 0, "echo"), n.pod("near", "b", 0, "echo"), n.pod("far", "b", 1, "echo"))
 	for _, name := range []string{"near", "far"} {
 		n.apply(fmt.Sprintf(`{apiVersion: v1, kind: Service, metadata: {name: %s}, spec: {selector: {name: %[1]s}, ports: [{port: 17947, protocol: UDP}]}}`, name))
 	}
 	n.kubectl("wait", "--for=condition=Ready", "--timeout=2m", "pods", "--all")
 	n.awaitActive(3)
-	n.unshaped("client", other.address("stranger"))
-	n.unshaped("near", n.address("far"))
+	n.assertUnshaped("client", other.address("outsider"))
+	n.assertUnshaped("near", n.address("far"))
 	for _, name := range []string{"near", "far"} {
-		n.once("client", n.address(name))
-		n.once("client", n.kubectl("get", "service", name, "-o", "jsonpath={.spec.clusterIP}"))
+		n.assertDelayedOnce("client", n.address(name))
+		n.assertDelayedOnce("client", n.kubectl("get", "service", name, "-o", "jsonpath={.spec.clusterIP}"))
 	}
 
 	n.kubectl("delete", "pod", "far")
 	n.apply(n.pod("far", "b", 1, "echo"))
 	n.await("pod/far", `{.metadata.annotations.planetmesh\.io/in-effect}`, "b")
-	n.once("client", n.address("far"))
+	n.assertDelayedOnce("client", n.address("far"))
 
 	n.apply(planet(twoSites + ", partitions: [{at: 1s, for: 15s, sites: [b]}]"))
 	n.await("planet/p", "{.status.step} {.status.pairsDown}", "1s 2")
 	if rtt := n.rtt("client", n.address("far")); rtt != 0 {
 		t.Errorf("RTT during the partition: %.1f ms", rtt)
 	}
-	n.unshaped("client", other.address("stranger"))
+	n.assertUnshaped("client", other.address("outsider"))
 	n.await("planet/p", "{.status.step} {.status.pairsDown}", "16s 0")
-	n.once("client", n.address("far"))
+	n.assertDelayedOnce("client", n.address("far"))
 
 	n.kubectl("delete", "planet/p")
 	for _, name := range []string{"client", "near", "far"} {
 		n.await("pod/"+name, `{.metadata.annotations.planetmesh\.io/in-effect}{.status.conditions[?(@.type=="planetmesh.io/in-effect")]}`, "")
 	}
-	n.unshaped("client", n.address("far"))
+	n.assertUnshaped("client", n.address("far"))
 	for i, pod := range []string{"client", "far"} {
 		script := `for ns in /run/netns/*; do if nsenter --net=$ns ip -o address | grep -qF " %s/"; then echo found; nsenter --net=$ns nft list ruleset; fi; done`
 		if left := ssh(t, nodeAddress[i], fmt.Sprintf(script, n.address(pod))); left != "found" {
@@ -94,14 +94,14 @@ func TestDelayIsATargetOnARealPath(t *testing.T) {
 	for began := time.Now(); n.rtt("a", n.address("b")) > 450 && time.Since(began) < 20*time.Second; {
 		t.Log("the agents subtract the earlier RTT")
 	}
-	n.once("a", n.address("b"))
+	n.assertDelayedOnce("a", n.address("b"))
 
 	n.apply(planet(strings.Replace(twoSites, "200ms", "20ms", 1)))
 	n.await("planet/p", "{.status.slowPairCount} {.status.slowPairs[0].from} {.status.slowPairs[0].to} {.status.slowPairs[0].targetMs}", "1 a b 40")
 
 	n.apply(planet(strings.Replace(twoSites, "200ms", "100ms", 1) + ", delayMode: Add"))
 	n.awaitActive(2)
-	n.once("a", n.address("b"))
+	n.assertDelayedOnce("a", n.address("b"))
 }
 
 func TestTrafficFlowsUnshapedWithoutTheAgent(t *testing.T) {
@@ -116,13 +116,13 @@ func TestTrafficFlowsUnshapedWithoutTheAgent(t *testing.T) {
 	}
 	kill()
 	n.await("planet/p", "{.status.state} {.status.interruptions}", "Active 1")
-	n.once("a", b)
+	n.assertDelayedOnce("a", b)
 
 	kill() // the kubelet now waits 10 s before it starts the agent again
 	n.await("planet/p", "{.status.state} {.status.message}", "Degraded node "+nodes[1]+": the agent is not running, so traffic to its pods is unshaped")
-	n.unshaped("a", b)
+	n.assertUnshaped("a", b)
 	n.await("planet/p", "{.status.state} {.status.interruptions}", "Active 2")
-	n.once("a", b)
+	n.assertDelayedOnce("a", b)
 }
 
 func TestAgentMayWriteOnlyItsOwnReport(t *testing.T) {

@@ -1,2 +1,12 @@
 // Package e2etest tests the kubeinit binary on real clusters in the Kubernetes laboratory: make e2e-kube.
+//
+// Each test starts its own machines. Most of the time goes into building and changing clusters, so a new check should
+// be a scenario of TestInstallAndReinstall, TestOperations or TestRecoveryWithThreeControlPlanes. The scenarios of a
+// test share one cluster, and each scenario also runs alone:
+//
+//	make e2e-kube KUBE_RUN=TestOperations/CertificatesAreRenewed
+//
+// The first word of a test's name selects its part; KUBE_PARTS in the Makefile lists the parts:
+//
+//	make e2e-kube PART=recovery
 package e2etest

@@ -16,8 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 )
 
-// faultInventory is the reference deployment as far as faults need it. The
-// machine lb is there and not in it: a stranger on the LAN of site 10.
+// faultInventory is a part of the reference deployment. The machine lb is an unrelated host on the LAN of site 10.
 const faultInventory = `
 cluster:
   name: planet
@@ -42,57 +41,45 @@ hosts:
   - {name: node03, site: site30, nodeIP: 192.168.30.101, roles: [worker]}
 `
 
-// expected is a fault that check is to name.
+// expected is a finding that check must report.
 type expected struct {
 	id       string
 	severity preflight.Severity // empty: fault
 	hosts    string             // separated by spaces
 	text     string             // part of the cause
-	cure     string             // part of it
+	fix      string             // part of the fix
 }
 
-// injection is one fault, or none: what is done to the laboratory, or to the
-// inventory, and what check is to say of it.
+// injection is a change of the laboratory or the inventory, and the findings that the change must cause.
 type injection struct {
 	name    string
-	how     string   // for people
-	batch   string   // those of one are injected at once, and told apart
+	how     string   // the description in the table
+	batch   string   // the faults of a batch are injected together
 	replace []string // in the inventory: old, new, and so on
-	inject  func(*desk)
-	heal    func(*desk)
+	inject  func(*cluster)
+	revert  func(*cluster)
 	want    []expected
-	// cured says that the cures are typed as they are printed, and that check finds
-	// nothing then, nor after the machine has lost its power.
-	cured bool
-	// edit is what the cure says to change in the inventory: old, new, and so on.
+	// fixed means that the test runs the printed fixes, and that check then finds nothing, also after a reboot.
+	fixed bool
+	// edit is the change of the inventory that the fix asks for: old, new, and so on.
 	edit []string
-	// alone is one that has a test and a machine of its own.
+	// alone marks a fault that has its own test and machine.
 	alone bool
 }
 
-// on runs a shell script on a machine.
-func (d *desk) on(host, script string) string {
-	d.t.Helper()
-	out, err := d.world.Host(host).Exec(d.t.Context(), "sh", "-ec", script)
-	if err != nil {
-		d.t.Fatal(err)
-	}
-	return out
+// scripts returns functions that inject and revert a fault on one host.
+func scripts(host, inject, revert string) (func(*cluster), func(*cluster)) {
+	return func(c *cluster) { c.t.Helper(); c.on(host, inject) }, func(c *cluster) { c.t.Helper(); c.on(host, revert) }
 }
 
-// scripts are an injection and its end on one machine.
-func scripts(host, inject, heal string) (func(*desk), func(*desk)) {
-	return func(d *desk) { d.t.Helper(); d.on(host, inject) }, func(d *desk) { d.t.Helper(); d.on(host, heal) }
-}
-
-func (i injection) by(inject, heal func(*desk)) injection {
-	i.inject, i.heal = inject, heal
+func (i injection) by(inject, revert func(*cluster)) injection {
+	i.inject, i.revert = inject, revert
 	return i
 }
 
 // script injects by a shell script.
-func (i injection) script(host, inject, heal string) injection {
-	return i.by(scripts(host, inject, heal))
+func (i injection) script(host, inject, revert string) injection {
+	return i.by(scripts(host, inject, revert))
 }
 
 // nft injects by a table of nftables with one chain.
@@ -101,15 +88,15 @@ func (i injection) nft(host, hook, rule string) injection {
 	return i.script(host, "nft '"+table+"'", "nft delete table inet fault")
 }
 
-// link injects by what a machine's cable does.
+// link injects by impairing a host's link.
 func (i injection) link(host string, out, in netlab.Link) injection {
-	set := func(d *desk, out, in netlab.Link) {
-		d.t.Helper()
-		if err := d.world.Host(host).Net().SetLink(d.t.Context(), "eth0", out, in); err != nil {
-			d.t.Fatal(err)
+	set := func(c *cluster, out, in netlab.Link) {
+		c.t.Helper()
+		if err := c.world.Host(host).Net().SetLink(c.t.Context(), "eth0", out, in); err != nil {
+			c.t.Fatal(err)
 		}
 	}
-	return i.by(func(d *desk) { d.t.Helper(); set(d, out, in) }, func(d *desk) { d.t.Helper(); set(d, netlab.Link{}, netlab.Link{}) })
+	return i.by(func(c *cluster) { c.t.Helper(); set(c, out, in) }, func(c *cluster) { c.t.Helper(); set(c, netlab.Link{}, netlab.Link{}) })
 }
 
 // checked is what check printed.
@@ -119,27 +106,26 @@ type checked struct {
 }
 
 // check runs check with a variant of the inventory.
-func (d *desk) check(replace ...string) (int, checked) {
-	d.t.Helper()
+func (c *cluster) check(replace ...string) (int, checked) {
+	c.t.Helper()
 	text := faultInventory
 	for i := 0; i < len(replace); i += 2 {
 		if !strings.Contains(text, replace[i]) {
-			d.t.Fatalf("no %q in the inventory", replace[i])
+			c.t.Fatalf("no %q in the inventory", replace[i])
 		}
 		text = strings.ReplaceAll(text, replace[i], replace[i+1])
 	}
-	d.writeInventory([]byte(text))
-	code, out := d.kubeinit("check", "--json")
-	var c checked
-	if err := json.NewDecoder(strings.NewReader(out)).Decode(&c); err != nil {
-		d.t.Fatalf("check: exit code %d, %v\n%s", code, err, out)
+	c.writeInventory([]byte(text))
+	code, out := c.kubeinit("check", "--json")
+	var result checked
+	if err := json.NewDecoder(strings.NewReader(out)).Decode(&result); err != nil {
+		c.t.Fatalf("check: exit code %d, %v\n%s", code, err, out)
 	}
-	return code, c
+	return code, result
 }
 
-// ofTheLaboratory are the notes and warnings that its machines always deserve, or
-// do when they share a busy disk.
-var ofTheLaboratory = []string{"cgroup-v1", "time-sync-missing", "fsync-slow"}
+// laboratoryFindings are the notes and warnings that the laboratory's machines cause without an injected fault.
+var laboratoryFindings = []string{"cgroup-v1", "time-sync-missing", "fsync-slow"}
 
 func (e expected) is(f preflight.Fault) bool {
 	severity := e.severity
@@ -147,22 +133,22 @@ func (e expected) is(f preflight.Fault) bool {
 		severity = preflight.SeverityFault
 	}
 	return f.ID == e.id && f.Severity == severity && strings.Join(f.Hosts, " ") == e.hosts &&
-		strings.Contains(f.Text, e.text) && strings.Contains(f.Cure, e.cure)
+		strings.Contains(f.Text, e.text) && strings.Contains(f.Cure, e.fix)
 }
 
-// trial is what one check is to find.
-type trial []injection
+// faultBatch is the faults that one run of check must find.
+type faultBatch []injection
 
-// trials are those of a list, alone or with their batch.
-func trials(list []injection) []trial {
-	var all []trial
+// faultBatches groups injections by batch.
+func faultBatches(list []injection) []faultBatch {
+	var all []faultBatch
 	for _, i := range list {
 		if i.alone {
 			continue
 		}
-		at := slices.IndexFunc(all, func(t trial) bool { return i.batch != "" && t[0].batch == i.batch })
+		at := slices.IndexFunc(all, func(t faultBatch) bool { return i.batch != "" && t[0].batch == i.batch })
 		if at < 0 {
-			all = append(all, trial{i})
+			all = append(all, faultBatch{i})
 		} else {
 			all[at] = append(all[at], i)
 		}
@@ -170,7 +156,7 @@ func trials(list []injection) []trial {
 	return all
 }
 
-func (t trial) name() string {
+func (t faultBatch) name() string {
 	name := t[0].name
 	if t[0].batch != "" {
 		name = "several: " + t[0].batch
@@ -178,9 +164,9 @@ func (t trial) name() string {
 	return strings.ReplaceAll(name, " ", "-")
 }
 
-// judge compares what check says with what it is to say.
-func (t trial) judge(d *desk, table faultTable, code int, got []preflight.Fault) {
-	d.t.Helper()
+// assertFindings compares the findings of check with the expected findings.
+func (t faultBatch) assertFindings(c *cluster, table faultTable, code int, got []preflight.Fault) {
+	c.t.Helper()
 	wantCode := 0
 	named := make(map[int]bool)
 	for _, i := range t {
@@ -191,7 +177,7 @@ func (t trial) judge(d *desk, table faultTable, code int, got []preflight.Fault)
 			}
 			at := slices.IndexFunc(got, e.is)
 			if at < 0 {
-				d.t.Errorf("not named: %+v", e)
+				c.t.Errorf("not reported: %+v", e)
 				continue
 			}
 			f := got[at]
@@ -200,103 +186,103 @@ func (t trial) judge(d *desk, table faultTable, code int, got []preflight.Fault)
 		}
 	}
 	for at, f := range got {
-		if !named[at] && (f.Severity == preflight.SeverityFault || !slices.Contains(ofTheLaboratory, f.ID)) {
-			d.t.Errorf("named beside it: %s %s, %s: %s; %s", f.ID, f.Severity, strings.Join(f.Hosts, " "), f.Text, f.Cure)
+		if !named[at] && (f.Severity == preflight.SeverityFault || !slices.Contains(laboratoryFindings, f.ID)) {
+			c.t.Errorf("unexpected finding: %s %s, %s: %s; %s", f.ID, f.Severity, strings.Join(f.Hosts, " "), f.Text, f.Cure)
 		}
 	}
 	if code != wantCode {
-		d.t.Errorf("exit code %d, want %d", code, wantCode)
+		c.t.Errorf("exit code %d, want %d", code, wantCode)
 	}
 	for _, i := range t {
-		d.t.Log(table.row(i).line())
+		c.t.Log(table.row(i).line())
 	}
 }
 
-// run injects, checks, judges and heals.
-func (t trial) run(d *desk, table faultTable) {
-	d.t.Helper()
+// run injects the faults, runs check, tries the fixes and reverts the faults.
+func (t faultBatch) run(c *cluster, table faultTable) {
+	c.t.Helper()
 	var replace []string
 	for _, i := range t {
 		replace = append(replace, i.replace...)
-		if i.heal != nil {
-			defer i.heal(d) // also what was injected in part
+		if i.revert != nil {
+			defer i.revert(c) // also what was injected in part
 		}
 		if i.inject != nil {
-			i.inject(d)
+			i.inject(c)
 		}
 	}
 	began := time.Now()
-	code, c := d.check(replace...)
-	d.t.Logf("check took %.1f s, %.1f s of it measuring", time.Since(began).Seconds(), c.Report.Took.Seconds())
-	t.judge(d, table, code, c.Faults)
-	t.cure(d, table, c.Faults)
+	code, result := c.check(replace...)
+	c.t.Logf("check took %.1f s, %.1f s of it measuring", time.Since(began).Seconds(), result.Report.Took.Seconds())
+	t.assertFindings(c, table, code, result.Faults)
+	t.fix(c, table, result.Faults)
 }
 
-// cure types what check prints for those that can be cured so.
-func (t trial) cure(d *desk, table faultTable, got []preflight.Fault) {
-	d.t.Helper()
-	cured := make(map[string]bool)
+// fix runs the printed fixes, and checks again before and after a reboot.
+func (t faultBatch) fix(c *cluster, table faultTable, got []preflight.Fault) {
+	c.t.Helper()
+	fixed := make(map[string]bool)
 	var edit []string
 	for _, i := range t {
 		edit = append(edit, i.edit...)
 		for _, e := range i.want {
 			at := slices.IndexFunc(got, e.is)
-			if !i.cured || len(i.edit) > 0 || at < 0 {
+			if !i.fixed || len(i.edit) > 0 || at < 0 {
 				continue
 			}
 			line, _, _ := strings.Cut(got[at].Cure, "   #")
 			host, command, onHost := strings.Cut(strings.TrimPrefix(line, "on "), ": ")
 			if !strings.HasPrefix(line, "on ") || !onHost {
-				d.must("sh", "-ec", line) // the operator's own
-				cured[""] = true
+				c.onOperator("sh", "-ec", line) // a command for the workstation
+				fixed[""] = true
 				continue
 			}
-			d.on(host, command)
-			cured[host] = true
+			c.on(host, command)
+			fixed[host] = true
 		}
 	}
-	if len(cured) == 0 {
+	if len(fixed) == 0 {
 		return
 	}
 	quiet := func(when string) {
-		d.t.Helper()
-		_, c := d.check(edit...)
-		for _, f := range c.Faults {
+		c.t.Helper()
+		_, result := c.check(edit...)
+		for _, f := range result.Faults {
 			if f.Severity == preflight.SeverityFault {
-				d.t.Errorf("%s: still %s of %q: %s; %s", when, f.ID, f.Hosts, f.Text, f.Cure)
+				c.t.Errorf("%s: still %s of %q: %s; %s", when, f.ID, f.Hosts, f.Text, f.Cure)
 			}
 		}
 	}
-	quiet("after the cures")
-	for name := range cured {
+	quiet("after the fixes")
+	for name := range fixed {
 		if name == "" {
 			continue
 		}
-		h := d.world.Host(name)
-		if err := errors.Join(h.PowerOff(d.t.Context()), h.PowerOn(d.t.Context())); err != nil {
-			d.t.Fatal(err)
+		h := c.world.Host(name)
+		if err := errors.Join(h.PowerOff(c.t.Context()), h.PowerOn(c.t.Context())); err != nil {
+			c.t.Fatal(err)
 		}
 	}
-	quiet("after the machines started anew")
+	quiet("after the reboot")
 	for _, i := range t {
-		if i.cured && !d.t.Failed() {
-			table.row(i).after = goneNow(!cured[""], i.edit)
+		if i.fixed && !c.t.Failed() {
+			table.row(i).after = fixResult(!fixed[""], i.edit)
 		}
 	}
 }
 
-// everyFault is all that is injected, in the order of the table, between two checks of machines without a fault.
-func everyFault() []injection {
+// allFaults lists the injections in the order of the table, between two checks without a fault.
+func allFaults() []injection {
 	clean := injection{name: "clean"}
-	return slices.Concat([]injection{clean}, firewalls(), portFaults(), pathFaults(), hostFaults(), []injection{swapReturns}, curedFaults(), accessFaults(), inventoryFaults(),
+	return slices.Concat([]injection{clean}, firewalls(), portFaults(), pathFaults(), hostFaults(), []injection{swapReturns}, fixableFaults(), accessFaults(), inventoryFaults(),
 		goodHosts(), []injection{clean})
 }
 
-func TestCheckNamesInjectedFaults(t *testing.T) {
-	d := newWorld(t, kubelab.Options{Hosts: []string{"lb", "master01", "master02", "master03", "node01", "node02", "node03"}})
-	table, all := faultTable{}, everyFault()
-	for _, tr := range trials(all) {
-		t.Run(tr.name(), func(t *testing.T) { tr.run(&desk{t: t, world: d.world}, table) })
+func TestCheckReportsInjectedFaults(t *testing.T) {
+	c := newCluster(t, kubelab.Options{Hosts: []string{"lb", "master01", "master02", "master03", "node01", "node02", "node03"}})
+	table, all := faultTable{}, allFaults()
+	for _, batch := range faultBatches(all) {
+		t.Run(batch.name(), func(t *testing.T) { batch.run(&cluster{t: t, world: c.world}, table) })
 	}
 	table.write(t, all)
 }

@@ -14,15 +14,15 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 )
 
-// faultsPage names the page whose table TestCheckNamesInjectedFaults writes, if all went
-// well. Rows of what was not run stay as they are.
+// faultsPage is the variable that names the page whose table a successful run updates. The rows of faults that did not
+// run stay.
 const faultsPage = "KUBE_FAULTS"
 
 // faultRow is what a run found out about one injection.
 type faultRow struct {
 	name, how        string
-	ids, says, cures []string
-	after            string // what became of it when its cures were typed
+	ids, says, fixes []string
+	after            string // the result of running the printed fixes
 }
 
 // faultTable has the rows of a run by the names of the injections.
@@ -35,7 +35,7 @@ func (t faultTable) row(i injection) *faultRow {
 	return t[i.name]
 }
 
-// varying are parts of messages that are others in the next run.
+// varying are the parts of messages that differ between runs.
 var varying = []struct {
 	form *regexp.Regexp
 	to   string
@@ -48,9 +48,9 @@ var varying = []struct {
 }
 
 func (r *faultRow) add(f preflight.Fault) {
-	text, cure := f.Text, strings.ReplaceAll(f.Cure, "   #", " #")
+	text, fix := f.Text, strings.ReplaceAll(f.Cure, "   #", " #")
 	for _, c := range varying {
-		text, cure = c.form.ReplaceAllString(text, c.to), c.form.ReplaceAllString(cure, c.to)
+		text, fix = c.form.ReplaceAllString(text, c.to), c.form.ReplaceAllString(fix, c.to)
 	}
 	if f.Severity != preflight.SeverityFault {
 		text = "(" + string(f.Severity) + ") " + text
@@ -59,8 +59,8 @@ func (r *faultRow) add(f preflight.Fault) {
 		r.ids = append(r.ids, id)
 	}
 	r.says = append(r.says, strings.ReplaceAll(text, "|", `\|`))
-	if cure = "`" + strings.ReplaceAll(cure, "|", `\|`) + "`"; !slices.Contains(r.cures, cure) {
-		r.cures = append(r.cures, cure)
+	if fix = "`" + strings.ReplaceAll(fix, "|", `\|`) + "`"; !slices.Contains(r.fixes, fix) {
+		r.fixes = append(r.fixes, fix)
 	}
 }
 
@@ -71,7 +71,7 @@ func (r *faultRow) line() string {
 	} else {
 		says = "nothing"
 	}
-	return fmt.Sprintf("| %s | %s | %s | %s | %s |\n", name, r.how, says, strings.Join(r.cures, "<br>"), r.after)
+	return fmt.Sprintf("| %s | %s | %s | %s | %s |\n", name, r.how, says, strings.Join(r.fixes, "<br>"), r.after)
 }
 
 // write puts the table into the page that the environment names.
@@ -86,7 +86,7 @@ func (t faultTable) write(tb testing.TB, order []injection) {
 		tb.Fatal(err)
 	}
 	var b strings.Builder
-	b.WriteString("| fault | injected | check names | cure | typed as printed |\n|---|---|---|---|---|\n")
+	b.WriteString("| fault | injected | check names | fix | typed as printed |\n|---|---|---|---|---|\n")
 	for _, i := range order {
 		if r := t[i.name]; r != nil && i.how != "" {
 			b.WriteString(r.line())

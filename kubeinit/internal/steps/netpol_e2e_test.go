@@ -14,12 +14,13 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/podnet"
 )
 
-// policedPods are on node01 but for those of 10.128.32.0/24. db lets web in, at one port; jail begins nothing.
-var policedPods = []struct{ name, app, node, address string }{
+// policyPods run on two nodes. The policies let only web reach db, on one port, and deny all egress of jail.
+var policyPods = []struct{ name, app, node, address string }{
 	{"db", "db", "node01", "10.128.16.2"},
 	{"web", "web", "node01", "10.128.16.3"},
 	{"other", "other", "node01", "10.128.16.4"},
@@ -42,8 +43,8 @@ metadata: {name: jail}
 spec: {podSelector: {matchLabels: {app: jail}}, policyTypes: [Egress]}
 `
 
-// policedFlows are "from to port", and whether the policies allow it.
-var policedFlows = map[string]bool{
+// policyFlows are "from to port", and whether the policies allow it.
+var policyFlows = map[string]bool{
 	"web 10.128.16.2 80":      true,
 	"web 10.128.16.2 81":      false,
 	"other 10.128.16.2 80":    false,
@@ -57,9 +58,9 @@ var policedFlows = map[string]bool{
 	"other 203.0.113.1 80":    true,
 }
 
-// policedNode is the life of node01: its pod network, pods by the real plug-ins, a router with
-// the pods of another node behind it, and the engine, whose arguments follow.
-const policedNode = `set -eu
+// policyNode runs on node01. The script sets up the pod network, pods with the real CNI plug-ins, and a router with the
+// pods of another node. Its arguments are the command of the policy engine.
+const policyNode = `set -eu
 ip address add 192.0.2.2/24 dev eth0; ip link set eth0 up
 sysctl -qw net.ipv4.ip_forward=1 net.bridge.bridge-nf-call-iptables=1
 for name in router db web other jail farweb farother; do ip netns add $name; done
@@ -96,7 +97,7 @@ try after
 tail -n 20 /engine.log
 `
 
-// policyLab is an API server, and a cable from it to a guest.
+// policyLab is an API server, and a TAP link to a QEMU guest.
 type policyLab struct {
 	*testing.T
 	host   *netlab.Host
@@ -139,13 +140,12 @@ func (l policyLab) serve() {
 		"--service-account-issuer=https://lab", "--service-account-key-file=accounts", "--service-account-signing-key-file=accounts",
 		"--service-cluster-ip-range=10.96.0.0/16", "--disable-admission-plugins=ServiceAccount")
 	l.must(err)
-	for end := time.Now().Add(3 * time.Minute); ; time.Sleep(time.Second) {
-		if _, err := l.kubectl("", "get", "--raw=/readyz"); err == nil {
-			return
-		} else if time.Now().After(end) {
-			l.Fatalf("%v\n%s", err, api.Log())
+	testwait.UntilWithin(l, 3*time.Minute, func() error {
+		if _, err := l.kubectl("", "get", "--raw=/readyz"); err != nil {
+			return fmt.Errorf("%w\n%s", err, api.Log())
 		}
-	}
+		return nil
+	})
 }
 
 // nodeFiles are those that kubeinit puts on node01, and the configuration that a runtime gives
@@ -198,7 +198,7 @@ func TestEngineEnforcesNetworkPoliciesOnOurPodNetwork(t *testing.T) {
 	l.serve()
 	l.mustKubectl(string(engineObjects(engine)), "apply", "-f", "-")
 	l.mustKubectl(networkPolicies, "apply", "-f", "-")
-	for _, p := range policedPods {
+	for _, p := range policyPods {
 		l.mustKubectl("", "run", p.name, "--image=web", "--labels=app="+p.app, `--overrides={"spec": {"nodeName": "`+p.node+`"}}`)
 		l.mustKubectl("", "patch", "pod", p.name, "--subresource=status", "--type=merge",
 			fmt.Sprintf(`--patch={"status": {"phase": "Running", "podIP": %q, "podIPs": [{"ip": %[1]q}]}}`, p.address))
@@ -209,9 +209,9 @@ func TestEngineEnforcesNetworkPoliciesOnOurPodNetwork(t *testing.T) {
 
 	const account = "/run-secrets/kubernetes.io/serviceaccount/" // the guest mounts an empty /run
 	files := l.nodeFiles()
-	files["/life"], files[account+"ca.crt"] = policedNode, string(authority)
+	files["/node.sh"], files[account+"ca.crt"] = policyNode, string(authority)
 	files[account+"token"] = strings.TrimSpace(l.mustKubectl("", "-n", "kube-system", "create", "token", engine))
-	for flow := range policedFlows {
+	for flow := range policyFlows {
 		files["/flows"] += flow + "\n"
 	}
 	args := []string{"-p", "ip", "-p", "nft", "-n", "tap0", "-m", "br_netfilter", "-m", "nft_queue", "-m", "nfnetlink_queue",
@@ -222,10 +222,10 @@ func TestEngineEnforcesNetworkPoliciesOnOurPodNetwork(t *testing.T) {
 		args = append(args, "-f", "guest"+name+":"+name)
 	}
 	out, err := l.host.Run(t.Context(), "../../../.ci/guest",
-		append(args, "ln -s /bin /cni; ln -s /run-secrets /run/secrets; bash /life "+strings.ReplaceAll(command, "$(NODE)", "node01"))...)
+		append(args, "ln -s /bin /cni; ln -s /run-secrets /run/secrets; bash /node.sh "+strings.ReplaceAll(command, "$(NODE)", "node01"))...)
 	t.Log(out)
 	l.must(err)
-	for flow, allowed := range policedFlows {
+	for flow, allowed := range policyFlows {
 		for when, passes := range map[string]bool{"before": true, "with": allowed, "after": true} {
 			if want := fmt.Sprintf("%s: %s %t\n", when, flow, passes); !strings.Contains(out, want) {
 				t.Errorf("want %q", want)

@@ -17,17 +17,17 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 )
 
-// swapReturns is a machine that swaps to two places. In the laboratory systemd has no units of swap, because its machines share a
-// kernel; so this one is booted by itself.
+// swapReturns is a host with two swap files. The host runs in QEMU, because the laboratory's machines share a kernel
+// and have no swap units.
 var swapReturns = injection{name: "swap that comes back", alone: true,
-	how: "on a machine in QEMU a line in /etc/fstab, of which systemd generates a unit as it does for zram, and a unit that somebody wrote",
+	how: "on a machine in QEMU a line in /etc/fstab, of which systemd generates a unit as it does for zram, and an administrator's unit",
 	want: []expected{{
 		id: "swap-on", hosts: "alone", text: "alone has swap on ",
-		cure: "swapoff -a && systemctl mask 'var-swap1.swap' && systemctl disable 'var-swap2.swap'",
+		fix: "swapoff -a && systemctl mask 'var-swap1.swap' && systemctl disable 'var-swap2.swap'",
 	}},
 }
 
-const lonely = `cluster:
+const singleHostInventory = `cluster:
   name: alone
   version: "1.34"
   containerd: {mode: managed}
@@ -37,24 +37,24 @@ hosts:
   - {name: alone, site: here, nodeIP: 192.168.10.101, roles: [control-plane, worker]}
 `
 
-// In the guest: what check says, before and after its cure was typed as it is printed.
+// These scripts run check in the guest, before and after the printed fix.
 const (
 	guestNetwork = `ip link set lo up; ip link add lan type dummy && ip address add 192.168.10.101/24 dev lan && ip link set lan up && ip route add default via 192.168.10.1
 check() { kubeinit check --json -f cluster.yaml >checked; echo "faults $(jq -c .faults checked)"; cat /proc/swaps; }
 check
 `
-	guestCure = `jq -r '.faults[] | select(.id == "swap-on").cure' checked | sed 's/^on [^:]*: //; s/   #.*//' >cure
-cat cure; sh -e cure; echo "exit status $?"
+	guestFix = `jq -r '.faults[] | select(.id == "swap-on").cure' checked | sed 's/^on [^:]*: //; s/   #.*//' >fix
+cat fix; sh -e fix; echo "exit status $?"
 check
 `
 )
 
-func TestSwapDoesNotComeBackOnceItWasCured(t *testing.T) {
+func TestCheckFixForSwapSurvivesAReboot(t *testing.T) {
 	image := filepath.Join(t.TempDir(), "disk")
-	if err := kubelab.Disk(t.Context(), image, t.Logf, func(root string) error { return swapping(t, root) }); err != nil {
+	if err := kubelab.Disk(t.Context(), image, t.Logf, func(root string) error { return prepareSwapHost(t, root) }); err != nil {
 		t.Fatal(err)
 	}
-	before := boot(t, image, guestNetwork+guestCure)
+	before := boot(t, image, guestNetwork+guestFix)
 	if len(before) != 2 {
 		t.Fatalf("%d checks", len(before))
 	}
@@ -66,18 +66,18 @@ func TestSwapDoesNotComeBackOnceItWasCured(t *testing.T) {
 		t.Fatalf("not named: %+v", swapReturns.want[0])
 	}
 	row.add(before[0][at])
-	for when, faults := range map[string][]preflight.Fault{"after the cure": before[1], "after a restart": after[0]} {
+	for when, faults := range map[string][]preflight.Fault{"after the fix": before[1], "after a restart": after[0]} {
 		if slices.ContainsFunc(faults, func(f preflight.Fault) bool { return f.ID == "swap-on" }) {
 			t.Errorf("%s it swaps: %+v", when, faults)
 		}
 	}
 	row.after = "gone, also after a restart"
 	t.Log(row.line())
-	table.write(t, everyFault())
+	table.write(t, allFaults())
 }
 
-// swapping makes a machine of a root that swaps to two places when it has started, and on which its root logs in to itself.
-func swapping(t *testing.T, root string) error {
+// prepareSwapHost adds two swap files to a root file system, and lets root log in to the same host over SSH.
+func prepareSwapHost(t *testing.T, root string) error {
 	t.Helper()
 	const script = `cd "$1"
 # A file that is swapped to has no holes, and the image would get one for each block of zeros.
@@ -93,11 +93,11 @@ cp root/.ssh/id_ed25519.pub root/.ssh/authorized_keys
 echo "192.168.10.101 $(cat etc/ssh/ssh_host_ed25519_key.pub)" >root/.ssh/known_hosts
 install "$2" usr/local/bin/kubeinit
 `
-	out, err := exec.CommandContext(t.Context(), "bash", "-ec", script, "swapping", root, program(t, "kubeinit")).CombinedOutput()
+	out, err := exec.CommandContext(t.Context(), "bash", "-ec", script, "prepareSwapHost", root, program(t, "kubeinit")).CombinedOutput()
 	if len(out) > 0 {
 		t.Logf("%s", out)
 	}
-	return errors.Join(err, os.WriteFile(filepath.Join(root, "root/cluster.yaml"), []byte(lonely), 0o600))
+	return errors.Join(err, os.WriteFile(filepath.Join(root, "root/cluster.yaml"), []byte(singleHostInventory), 0o600))
 }
 
 // boot starts the machine, runs a script there, and returns the faults that each check in it named.
