@@ -27,7 +27,7 @@ func TestRecordOfInjectedFaultsIsCurrent(t *testing.T) {
 	if !found {
 		t.Fatal("the page has no table")
 	}
-	files, err := filepath.Glob("faults_*_e2e_test.go")
+	files, err := filepath.Glob("../e2etest/faults_*_e2e_test.go")
 	if err != nil {
 		t.Fatal(err)
 	}
