@@ -39,8 +39,8 @@ type Config struct {
 	// Learn; the proxy itself does not use them. Empty: nothing is learned.
 	Endpoint string `json:"endpoint,omitempty"`
 	Identity string `json:"identity,omitempty"`
-	// Status is the path of a Unix socket that writes a Status to whoever
-	// connects, and closes; empty: none.
+	// Status is the path of a Unix socket that writes a Status to each client and closes the connection. Empty means no
+	// socket.
 	Status string `json:"status,omitempty"`
 	// MaxConnections are at once; 0: 4096. MaxPerSource are those of one address
 	// other than loopback; 0: 512.
@@ -51,7 +51,7 @@ type Config struct {
 // Upstream is an API server.
 type Upstream struct {
 	Address netip.AddrPort `json:"address"`
-	// Name is for people.
+	// Name is shown in the log and in the status.
 	Name string `json:"name,omitempty"`
 	// OwnHost and OwnSite say how near it is. OwnHost implies OwnSite.
 	OwnHost bool `json:"ownHost,omitempty"`

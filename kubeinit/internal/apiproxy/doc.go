@@ -33,12 +33,11 @@
 //
 // # Which servers there are
 //
-// The configuration names those of the inventory. On nodes Learn adds those that
-// the cluster has beside them, once a minute and in a process of its own, so that
-// an old configuration, or one of which all servers have been replaced, still
-// leads somewhere. They are kept in a file over restarts. A host that is no node
-// has no right to ask, and goes by its configuration, which kubeinit rewrites on
-// every host when the inventory changes.
+// The configuration names those of the inventory. On nodes Learn adds those that the cluster has beside them, once
+// a minute and in a process of its own, so that an old configuration, or one of which all servers have been
+// replaced, still leads somewhere. They are kept in a file over restarts. A host that is not a node has no
+// credentials for the API. It uses only its configuration, which kubeinit rewrites on every host when the inventory
+// changes.
 //
 // # Goroutines
 //

@@ -25,9 +25,8 @@ import (
 // learner brings the file of learned servers up to date, once. A timer runs it on
 // nodes every minute.
 //
-// It is a process of its own, because the cluster answers only those whom it
-// knows. The kubelet's certificate is that of the node, only root can read it,
-// and the proxy, which serves strangers, has no business with it.
+// It runs as a separate process, because the API requires authentication. Only root can read the kubelet's
+// certificate, and the proxy, which serves unauthenticated clients, must not have access to that certificate.
 //
 // It asks for the Endpoints of the Service kubernetes, which hold the same as its
 // EndpointSlice and are written by the same part of the API servers: nodes may
@@ -194,8 +193,8 @@ func (l *learner) known(c Config) []netip.AddrPort {
 	return out
 }
 
-// judge returns the servers beside those of the configuration that are to be
-// used. All of which the lists do not say enough are asked how they are.
+// selectServers returns the servers to use in addition to the configured ones. A server is probed if the lists do
+// not determine its state.
 func (l *learner) judge(ctx context.Context, c Config, known, named []netip.AddrPort, roots *x509.CertPool) Learned {
 	all := slices.Concat(known, named)
 	slices.SortFunc(all, netip.AddrPort.Compare)

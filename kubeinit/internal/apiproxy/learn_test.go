@@ -191,7 +191,7 @@ func TestServerThatIsNotNamedAnyMoreStaysAsLongAsItIsReady(t *testing.T) {
 	delete(l.reached, "10.0.0.2:6443")
 	l.expect(endpoints("10.0.0.2", "10.0.0.3"), "10.0.0.2:6443", "10.0.0.3:6443") // silent, and named
 	l.expect(endpoints("10.0.0.1"), "10.0.0.3:6443")
-	// Nobody at all is named: the cluster answers, so this is nonsense that does no harm.
+	// The API answers and lists no server, which must do no harm.
 	l.expect(endpoints(), "10.0.0.3:6443")
 }
 

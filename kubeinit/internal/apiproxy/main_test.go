@@ -314,7 +314,7 @@ func write(t testing.TB, path string, data []byte) {
 // outgoing connections.
 var ports atomic.Uint32
 
-// freePort returns an address that nobody listens on.
+// freePort returns an address without a listener.
 func freePort(t testing.TB) netip.AddrPort {
 	t.Helper()
 	for range 1000 {

@@ -32,8 +32,8 @@ type timing struct {
 	drain   time.Duration // that connections have to end by themselves when Run stops
 }
 
-// A server that vanishes is noticed after busy + kept + fresh = 3.7 s at most;
-// fresh bears one lost SYN, which is sent again after a second.
+// A failed server is detected after at most busy + kept + fresh = 3.7 s. fresh allows for one lost SYN, which is
+// retransmitted after a second.
 var defaults = timing{
 	poll: 2 * time.Second, busy: time.Second, idle: 3 * time.Second,
 	kept: 1200 * time.Millisecond, fresh: 1500 * time.Millisecond,
@@ -52,7 +52,7 @@ type proxy struct {
 	dial   func(ctx context.Context, network, address string) (net.Conn, error)
 
 	group    sync.WaitGroup                // everything that Run waits for
-	order    atomic.Pointer[[]*upstream]   // best first; nobody changes a published one
+	order    atomic.Pointer[[]*upstream]   // best first; immutable once published
 	roots    atomic.Pointer[x509.CertPool] // nil: the authority is not known
 	accepted atomic.Int64
 	refused  atomic.Int64 // by limits
@@ -74,11 +74,10 @@ type proxy struct {
 	loaded bool
 }
 
-// Run serves until ctx ends, which is no error, and then closes everything. It
-// returns an error if it cannot begin: the file is not as it should be, or none
-// of the addresses can be listened on. Other faults are logged and shown in the
-// status, and what was in use stays in use; an address that cannot be listened
-// on is tried again and again. A nil logger logs nothing.
+// Run serves until ctx ends, then closes everything and returns nil. It returns an error if it cannot start,
+// because the file is invalid or it can listen on none of the addresses. Later errors are logged and shown in the
+// status, and the previous configuration stays in use. Run keeps retrying an address on which it cannot listen. A
+// nil logger logs nothing.
 func Run(ctx context.Context, path string, logger *slog.Logger) error {
 	return newProxy(path, logger).run(ctx, func() { notify(os.Getenv("NOTIFY_SOCKET")) })
 }

@@ -238,7 +238,7 @@ func TestServersOfAnotherAuthorityAreNotTrusted(t *testing.T) {
 		t.Errorf("status %+v", s)
 	}
 	r.expectNew(ca, "b")
-	write(t, file, foreign.pem) // a cluster that was built anew
+	write(t, file, foreign.pem) // the cluster was rebuilt
 	r.expectOrder("a:ready", "b:silent")
 }
 

@@ -128,8 +128,7 @@ func (p *proxy) listenStatus() (net.Listener, error) {
 	return l, nil
 }
 
-// answer writes the status to whoever connects, one after the other, until the
-// listener is closed.
+// answer writes the status to one client after another, until the listener is closed.
 func (p *proxy) answer(l net.Listener) {
 	for {
 		c, err := l.Accept()
@@ -137,7 +136,7 @@ func (p *proxy) answer(l net.Listener) {
 			return
 		}
 		b := indented(p.status())
-		_ = c.SetDeadline(time.Now().Add(time.Second)) // whoever does not read gets nothing
+		_ = c.SetDeadline(time.Now().Add(time.Second)) // a client that does not read must not block the others
 		if _, err := c.Write(b); err != nil {
 			p.log.Debug("status not read", "err", err)
 		}

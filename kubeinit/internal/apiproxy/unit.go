@@ -57,10 +57,9 @@ func checkProgram(binary string) error {
 // Unit returns the text of the unit that runs "binary agent apiproxy
 // ConfigFile". The error says that a path cannot stand in a unit.
 //
-// The proxy has no privileges and writes nothing but its status socket. It must
-// be able to read the binary and ConfigFile as nobody in particular. Everything
-// here is understood by systemd 252. StartLimitIntervalSec=0: whatever goes
-// wrong, the host is never without a proxy for longer than it takes.
+// The proxy has no privileges and writes nothing but its status socket. The binary and ConfigFile must be
+// world-readable. Everything here is understood by systemd 252. StartLimitIntervalSec=0: whatever goes wrong, the
+// host is never without a proxy for longer than it takes.
 func Unit(binary string) (string, error) {
 	if err := checkProgram(binary); err != nil {
 		return "", err

@@ -50,7 +50,7 @@ func TestSystemdIsTold(t *testing.T) {
 		t.Errorf("%q, %v", b[:n], err)
 	}
 	notify("")
-	notify(socket + "x") // nobody is there, and that is no matter
+	notify(socket + "x") // a missing socket is ignored
 }
 
 func TestMainRunsAndShowsStatus(t *testing.T) {

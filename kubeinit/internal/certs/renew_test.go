@@ -215,7 +215,7 @@ func isThere(t *testing.T, file string) bool {
 
 func TestManifestIsAwayUntilThePodHasStopped(t *testing.T) {
 	dir, manifest, aside := kubeletDir(t)
-	// It says once that somebody listens, and notes where the manifest is.
+	// This awk reports a listener once, and records where the manifest is.
 	awk := "#!/bin/sh\ncat >/dev/null\nls \"$DIR\" \"$DIR/manifests\" >>\"$DIR/seen\"\n[ ! -e \"$DIR/once\" ] || exit 1\n: >\"$DIR/once\"\n"
 	bin := t.TempDir()
 	if err := os.WriteFile(filepath.Join(bin, "awk"), []byte(awk), 0o700); err != nil { //nolint:gosec // it is run

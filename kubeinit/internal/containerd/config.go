@@ -130,6 +130,6 @@ func (c Config) sections() []*section {
 	}
 }
 
-// quote writes a basic string of TOML. What Go escapes TOML escapes alike, but
-// for bytes that are no text, which check refuses or a path does not have.
+// quote writes a TOML basic string. Go and TOML have the same escapes except for non-text bytes, which check
+// rejects or which a path does not contain.
 func quote(s string) string { return strconv.QuoteToGraphic(s) }

@@ -33,8 +33,8 @@ func RemoveDead(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 // allows a change (HealthInterval in server/etcdserver/server.go).
 const removeWait = time.Minute
 
-// RemoveMember removes a host from etcd through another control plane, unless it is no member or
-// the only one. The error matches kube.ErrNoCluster if there is no other control plane.
+// RemoveMember removes a host from etcd through another control plane, unless the host is not a member or is the
+// only member. The error matches kube.ErrNoCluster if there is no other control plane.
 func RemoveMember(ctx context.Context, a *kube.Client, name string, address netip.Addr) error {
 	others := a.Without(name)
 	if _, err := others.Plane(ctx); err != nil {

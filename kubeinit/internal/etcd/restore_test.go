@@ -197,7 +197,7 @@ func newLost(t *testing.T, left ...string) *lost {
 // restore does what the command does. It returns the changes that were planned.
 func (l *lost) restore(t *testing.T) (changes int, err error) {
 	t.Helper()
-	synctest.Test(t, func(t *testing.T) { // nobody waits
+	synctest.Test(t, func(t *testing.T) { // the waits take no real time
 		var steps []phase.Step
 		if steps, err = l.Steps(t.Context()); err != nil {
 			return
@@ -279,8 +279,7 @@ func TestInterruptedRestoreResumes(t *testing.T) {
 	}
 }
 
-// An older snapshot comes after a younger one, and whoever watches the API waits for no
-// revision that is yet to come.
+// An older snapshot is restored after a newer one. Watchers of the API must not wait for a future revision.
 func TestRevisionsGoOnlyUp(t *testing.T) {
 	bumped := func(l *lost) (all []int64) {
 		for _, r := range l.left {

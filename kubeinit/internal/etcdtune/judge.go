@@ -35,7 +35,7 @@ type Pair struct {
 	Probes   int // answered
 }
 
-// Input is what Judge judges.
+// Input is the argument of Evaluate.
 type Input struct {
 	Members []Member
 	Pairs   []Pair
@@ -56,14 +56,14 @@ const (
 	Refuse
 )
 
-// Verdict is one judgement.
+// Verdict is the result of one check.
 type Verdict struct {
 	Level  Level
 	Reason string // one sentence, without a full stop
 	Cure   string // what to do about it; empty if Level is Good
 }
 
-// Result is what Judge found.
+// Result is the outcome of Evaluate.
 type Result struct {
 	// Heartbeat and Election are the timers of every member.
 	Heartbeat, Election time.Duration
@@ -79,8 +79,7 @@ type Result struct {
 	Verdicts []Verdict
 }
 
-// Judge decides the timers, the place of the leader and whether etcd can run
-// like that.
+// Evaluate chooses the timers and the leader, and checks whether etcd can run with them.
 func Judge(in Input) Result {
 	m := measure(in)
 	r := Result{Worst: m.worst, P99: m.p99, Leader: m.leader(in.Members)}
@@ -113,8 +112,7 @@ func praise(members []Member, worst Pair) string {
 	return fmt.Sprintf("the slowest pair of control planes, %s and %s, has a round trip of %s", worst.A, worst.B, worst.P50)
 }
 
-// judgeLayout looks at how many members there are and where. It needs no
-// measurement.
+// checkLayout checks the number of members and their sites. It needs no measurement.
 func judgeLayout(members []Member) []Verdict {
 	var sites []string
 	at := map[string]int{}
@@ -180,8 +178,8 @@ func judgeTrips(worst Pair, acceptSlow bool) []Verdict {
 		oneSite + "; etcd.acceptSlow overrides this"}}
 }
 
-// judgeTimers refuses what etcd would refuse at its start, and names wanted
-// timers that the network does not bear.
+// checkTimers rejects timers with which etcd does not start, and warns of timers that are too short for the
+// measured latency.
 func judgeTimers(heartbeat, election time.Duration, m measurement) []Verdict {
 	const cure = "omit etcd.heartbeat and etcd.election to derive them from the measured latency"
 	switch {

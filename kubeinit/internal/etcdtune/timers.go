@@ -26,9 +26,8 @@ const (
 // whose worst pair has the median round trip p50 and the 99th percentile p99.
 // Both are whole multiples of 10 ms. They are the same on every member.
 //
-// The heartbeat is one and a half round trips, so that an answer is back before
-// the next one leaves. The election timeout bears ten round trips of the slow
-// kind, as etcd's tuning guide asks. Negative durations count as 0.
+// The heartbeat is one and a half round trips, so that an answer is back before the next one leaves. The election
+// timeout covers ten slow round trips, as etcd's tuning guide recommends. Negative durations count as 0.
 func Timers(p50, p99 time.Duration) (heartbeat, election time.Duration) {
 	p50 = min(max(p50, 0), MaxElection)
 	p99 = min(max(p99, 0), MaxElection)

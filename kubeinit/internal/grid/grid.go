@@ -1,5 +1,5 @@
-// Package grid draws what was measured between hosts: a row for where a way
-// begins, a column for where it ends.
+// Package grid draws measurements between hosts as a matrix, with one row per source host and one column per
+// destination host.
 package grid
 
 import (

@@ -8,7 +8,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// way is a measurement; less than 0: nothing passes.
+// sample is the measurement of one direction. A negative value means that no packet arrives.
 type way struct {
 	from, to string
 	ms       int

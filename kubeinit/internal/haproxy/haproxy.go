@@ -13,8 +13,8 @@ import (
 // File is where HAProxy reads its configuration on a host.
 const File = "/etc/haproxy/haproxy.cfg"
 
-// Judge returns a command that accepts or refuses a configuration on its standard input.
-// That may be a socket, which cannot be opened by its name, as a pipe can.
+// ValidateCommand returns a command that validates the configuration on its standard input. cat turns the input
+// into a pipe, because a socket cannot be opened as /dev/stdin.
 func Judge() []string { return []string{"sh", "-c", "cat | haproxy -c -f /dev/stdin"} }
 
 // DefaultPort is the port of the API, in front of HAProxy and behind it.
@@ -23,7 +23,7 @@ const DefaultPort = 6443
 // Check is how HAProxy finds out whether an API server is there.
 type Check string
 
-// The ways to check.
+// The kinds of health check.
 const (
 	// CheckReady asks for /readyz over TLS and wants status 200. An API server
 	// that starts or stops gets no connections. The certificate is not looked at,

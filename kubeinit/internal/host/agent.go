@@ -58,7 +58,7 @@ type agentReply struct {
 	Absent bool   `json:"absent,omitempty"`
 }
 
-// task is a request under way.
+// task is a request in progress.
 type task struct {
 	out            *collector
 	stdout, stderr *stream

@@ -229,5 +229,5 @@ func makeAbove(dir string) error {
 		}
 		return err
 	}
-	return os.Chmod(dir, 0o755) //nolint:gosec // as everybody's
+	return os.Chmod(dir, 0o755) //nolint:gosec // the usual mode of a directory
 }

@@ -90,7 +90,7 @@ func (h *SSH) agentSigners(ctx context.Context) ([]ssh.Signer, func(), error) {
 	if err != nil {
 		return nil, func() {}, fmt.Errorf("the SSH agent does not answer: %w", err)
 	}
-	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // whoever reads from it hears of it
+	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // the reader gets the error
 	release := func() {
 		stop()
 		_ = conn.Close() // nothing was written that could be lost
@@ -102,7 +102,7 @@ func (h *SSH) agentSigners(ctx context.Context) ([]ssh.Signer, func(), error) {
 	return keys, release, nil
 }
 
-// encryptedError is a key file with a passphrase, which nobody is asked for.
+// encryptedError reports a key file with a passphrase. The built-in client does not prompt for passphrases.
 type encryptedError struct{ file string }
 
 // Error says what to do about it.

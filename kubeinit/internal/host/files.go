@@ -78,7 +78,6 @@ func fileError(r runner, op, name string, out Output, err error) error {
 	return fmt.Errorf("%s: %w", r.Name(), &fs.PathError{Op: op, Path: name, Err: err})
 }
 
-// CheckPath demands absolute paths without detours.
 // CheckPath rejects a path that is not absolute and clean. op names the operation.
 func CheckPath(h interface{ Name() string }, op, name string) error {
 	if !path.IsAbs(name) || path.Clean(name) != name || strings.ContainsRune(name, 0) || name == "/" && op != "stat" {

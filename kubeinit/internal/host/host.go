@@ -40,11 +40,9 @@ type Host interface {
 	// Upload does the same for a big file of which the size is known. If r
 	// gives another number of bytes, nothing is replaced.
 	Upload(ctx context.Context, path string, r io.Reader, size int64, mode fs.FileMode) error
-	// Remove removes a file, symbolic link or empty directory. It is no error
-	// if there is none.
+	// Remove removes a file, symbolic link or empty directory. A missing file is not an error.
 	Remove(ctx context.Context, path string) error
-	// Close ends the connection and whatever is under way. Calls after it
-	// return an error that matches net.ErrClosed.
+	// Close ends the connection and all calls in progress. Calls after it return an error that matches net.ErrClosed.
 	Close() error
 }
 
@@ -57,8 +55,8 @@ type Command struct {
 	// Env is added to the environment, as KEY=value; no secrets either. LC_ALL
 	// is C if it does not say otherwise.
 	Env []string
-	// Stdin may hold secrets. Nil is an empty one. If the command ends before
-	// it has read everything, a Read may still be under way when Run returns.
+	// Stdin may hold secrets. Nil is an empty one. If the command ends before it has read everything, a Read may still
+	// be in progress when Run returns.
 	Stdin io.Reader
 	// Output gets each line of both outputs as it comes, in one goroutine at a
 	// time. May be nil.
@@ -85,8 +83,8 @@ type Info struct {
 	Link     string // what a symbolic link points to
 }
 
-// ErrLost is the cause of errors of calls whose connection broke. What they were
-// about may have happened or not. The next call connects anew.
+// ErrLost is the cause of the error of a call whose connection broke. The operation may or may not have taken
+// effect. The next call reconnects.
 var ErrLost = errors.New("connection lost")
 
 // ExitError is a command that ran and did not succeed.

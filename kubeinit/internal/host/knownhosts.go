@@ -15,7 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/plaintext"
 )
 
-// KeyError is a machine that does not prove who it is.
+// KeyError reports a host key that is unknown, changed or revoked.
 type KeyError struct {
 	Address     string // as known_hosts has it: with a port if that is not 22
 	Fingerprint string // of the key that it showed, with its type
@@ -25,7 +25,7 @@ type KeyError struct {
 	// Revoked says that exactly this key is marked as one not to be trusted.
 	Revoked bool
 	Cure    string // what to type, after comparing fingerprints
-	// Damaged are lines, as FILE:LINE, that are no keys and could have been this one.
+	// Damaged are the lines, as FILE:LINE, that cannot be parsed and might have held this key.
 	Damaged []string
 }
 
@@ -78,7 +78,7 @@ func (h *SSH) knownHosts() (*hostKeys, error) {
 		if err != nil {
 			return nil, fmt.Errorf("known host keys: %w", err)
 		}
-		if text, err := plaintext.Decode(b); err == nil { // else a comment has what is no text
+		if text, err := plaintext.Decode(b); err == nil { // otherwise a comment contains binary data
 			b = text
 		}
 		k.authorities = k.authorities || bytes.Contains(b, []byte("@cert-authority"))
@@ -140,8 +140,7 @@ func (k *hostKeys) algorithms(address string) []string {
 	return append(certified, plain...)
 }
 
-// signatures are the ways in which a key of some type signs. SHA-1 is not among
-// them.
+// signatures returns the signature algorithms of a key type, except those that use SHA-1.
 func signatures(keyType string) []string {
 	if keyType == ssh.KeyAlgoRSA {
 		return []string{ssh.KeyAlgoRSASHA512, ssh.KeyAlgoRSASHA256}
@@ -149,7 +148,7 @@ func signatures(keyType string) []string {
 	return []string{keyType}
 }
 
-// noKey is a key that nobody has, to ask which ones are known.
+// noKey matches no host. The error of checking it lists the known keys.
 type noKey struct{}
 
 func (noKey) Type() string                        { return "none" }

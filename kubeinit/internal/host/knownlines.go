@@ -14,9 +14,8 @@ import (
 	"golang.org/x/crypto/ssh/knownhosts"
 )
 
-// knownLines are the keys of some files of known hosts, without the lines that are no
-// such lines. OpenSSH passes over them too: one that was cut says nothing about other
-// machines. Package knownhosts refuses the whole file instead.
+// knownLines holds the keys of known_hosts files, without the malformed lines. OpenSSH skips such lines too,
+// because a truncated line says nothing about other hosts. Package knownhosts rejects the whole file instead.
 type knownLines struct {
 	match   ssh.HostKeyCallback
 	names   map[string]string // of the files, by those of our copies
@@ -89,7 +88,7 @@ func (k *knownLines) copy(name, file string, text []byte) error {
 	return errors.New("too many lines are not host keys")
 }
 
-// check is a callback whose errors name the files that people have.
+// check is a host key callback whose errors name the user's original files.
 func (k *knownLines) check() ssh.HostKeyCallback {
 	return func(address string, remote net.Addr, key ssh.PublicKey) error {
 		err := k.match(address, remote, key)

@@ -210,7 +210,7 @@ func (h *SSH) sshArgs(dir string, a attempt) ([]string, error) {
 	if c.KnownHosts != "" {
 		args = append(args, "-oUserKnownHostsFile="+configPath(h.path(c.KnownHosts)), "-oGlobalKnownHostsFile=/dev/null", "-oStrictHostKeyChecking=yes")
 	}
-	if a.control != "" { // the inner ProxyCommand keeps ssh from connecting anew if the socket is gone
+	if a.control != "" { // the inner ProxyCommand keeps ssh from opening a new connection if the socket is gone
 		via := Quote(a.program, "-F", "/dev/null", "-oProxyCommand=false", "-S", a.control)
 		args = append(args, "-oProxyCommand="+strings.ReplaceAll(via, "%", "%%")+" -W '[%h]:%p' jump")
 	}

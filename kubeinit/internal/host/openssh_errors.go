@@ -68,7 +68,7 @@ func (l *sshLog) String() string {
 	return string(l.text)
 }
 
-// exchangingFor is how long the first key exchange has been under way; 0 if it is not.
+// exchangingFor is how long the first key exchange has been in progress; 0 if it is not.
 func (l *sshLog) exchangingFor() time.Duration {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -99,7 +99,7 @@ func (s *stream) keep(p []byte) {
 	}
 }
 
-// flush hands on the line that is complete.
+// flush delivers the completed line.
 func (s *stream) flush() {
 	line := strings.ToValidUTF8(strings.TrimSuffix(string(s.partial), "\r"), "\ufffd")
 	s.partial = s.partial[:0]
@@ -112,8 +112,8 @@ func (s *stream) flush() {
 	}
 }
 
-// end hands on a last line without its end, and gives what was kept. began is
-// false if the preamble never came; then what came instead is kept.
+// end delivers an unterminated last line and returns the stored output. began is false if the preamble never
+// arrived. The output is then the text that arrived instead.
 func (s *stream) end() (text string, began bool) {
 	s.c.mu.Lock()
 	defer s.c.mu.Unlock()

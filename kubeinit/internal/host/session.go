@@ -37,8 +37,8 @@ func (h *SSH) Run(ctx context.Context, c Command) (Output, error) {
 	return r.to(ctx, session, r.kill)
 }
 
-// session opens a session, on a new connection if the one that was there proves
-// to be broken. No command has begun then, so nothing is done twice.
+// session opens a session, and reconnects if the existing connection is broken. No command has started at that
+// point, so no command runs twice.
 func (h *SSH) session(ctx context.Context) (*ssh.Session, *connection, error) {
 	began, lost := time.Now(), false
 	for {
@@ -91,7 +91,7 @@ func (c *connection) newSession(ctx context.Context) (*ssh.Session, error) {
 	case <-ctx.Done():
 		go func() { // ends as the one before
 			if o := <-done; o.err == nil {
-				_ = o.session.Close() // nobody waits for it
+				_ = o.session.Close() // the caller has returned
 			}
 		}()
 		return nil, context.Cause(ctx)
@@ -162,7 +162,7 @@ func (r *run) to(ctx context.Context, session *ssh.Session, cancelled func(*ssh.
 
 func (r *run) feed(stdin io.Writer) {
 	if r.c.Stdin != nil {
-		// An error in writing is no fault: a command need not read everything.
+		// A write error is ignored, because a command need not read all of its input.
 		_, _ = io.Copy(stdin, watched{r.c.Stdin, r})
 	}
 }

@@ -182,8 +182,8 @@ func (h *SSH) connected(ctx context.Context) (*connection, error) {
 	return c, nil
 }
 
-// dial makes a connection. If that to the jump host proves to be broken, it reconnects to the
-// jump host and tries once more.
+// dial makes a connection. If the connection to the jump host is broken, dial reconnects to the jump host and tries
+// once more.
 func (h *SSH) dial(ctx context.Context) (*connection, error) {
 	if h.config.Via == nil {
 		return h.dialVia(ctx, nil)
@@ -249,7 +249,7 @@ func (h *SSH) dialBuiltin(ctx context.Context, via *connection) (*ssh.Client, er
 	stop := context.AfterFunc(ctx, func() { _ = conn.Close() }) // the handshake knows no context
 	c, chans, requests, err := ssh.NewClientConn(conn, h.address(), config)
 	if !stop() && err == nil {
-		_ = c.Close() // nobody has used it
+		_ = c.Close() // the connection was never used
 		err = context.Cause(ctx)
 	}
 	if err != nil {
@@ -293,7 +293,7 @@ func (h *SSH) keepAlive(client *ssh.Client, gone <-chan struct{}) {
 		case <-tick.C:
 			if waiting {
 				if missed++; missed >= missedAlive {
-					_ = client.Close() // whoever uses it hears of it
+					_ = client.Close() // running calls get the error
 					return
 				}
 				continue

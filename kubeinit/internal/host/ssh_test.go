@@ -258,7 +258,7 @@ func freePort(t *testing.T) uint16 {
 	return uint16(l.Addr().(*net.TCPAddr).Port)
 }
 
-// A listener that accepts and says nothing must not hold anybody.
+// A server that accepts the connection and stays silent must not block the client.
 func TestSilentServerIsLeftWhenTheContextEnds(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
@@ -303,7 +303,7 @@ func TestJumpHostsAreChained(t *testing.T) {
 		})
 	}
 
-	// One link of the chain breaks; the next call makes it anew.
+	// One connection of the chain breaks, and the next call reconnects.
 	a.server.drop()
 	if out, err := h.Run(t.Context(), Command{Args: []string{"echo", "again"}}); err != nil || out.Stdout != "again\n" {
 		t.Errorf("after a jump host's connection broke: %q, %v", out.Stdout, err)
@@ -469,8 +469,7 @@ func TestSudoThatWantsAPasswordIsExplained(t *testing.T) {
 	}
 }
 
-// awaitEnd waits until a process that was killed has ended: on a busy machine it
-// needs a processor for that.
+// awaitEnd waits until a killed process has exited, which takes a while on a busy machine.
 func awaitEnd(t *testing.T, pid string) {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
@@ -611,7 +610,7 @@ func TestUploadOverABreakingConnectionReplacesNothing(t *testing.T) {
 	}
 }
 
-// breaking gives zeroes, and calls broke on the way.
+// breaking returns zeroes, and calls broke when at bytes are left.
 type breaking struct {
 	left, at int
 	broke    func()

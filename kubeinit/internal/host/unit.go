@@ -22,16 +22,13 @@ const UnitDir = "/run/kubeinit"
 // ErrUnitBusy is the cause if a unit of that name runs another command.
 var ErrUnitBusy = errors.New("it runs another command")
 
-// RunUnit runs a long command as the transient unit kubeinit-<unit> of systemd,
-// and follows it to its end. Both outputs come as Output.Stdout. A unit outlives
-// the connection and kubeinit itself: if the same command (arguments and
-// environment) runs already, RunUnit follows that one; if it succeeded while
-// nobody looked, RunUnit returns what it wrote then. What failed unseen is run
-// again.
+// RunUnit runs a long command as the transient unit kubeinit-<unit> of systemd, and follows it to its end. Both
+// outputs come as Output.Stdout. A unit outlives the connection and kubeinit itself: if the same command (arguments
+// and environment) runs already, RunUnit follows that one; if it succeeded while kubeinit was disconnected, RunUnit
+// returns what it wrote then. What failed unseen is run again.
 //
-// If ctx ends, RunUnit returns and the unit goes on; StopUnit ends it. A broken
-// connection is made anew a few times. c.Stdin travels in a file of mode 0600
-// that the unit removes when it begins.
+// If ctx ends, RunUnit returns and the unit goes on; StopUnit ends it. RunUnit reconnects a few times if the
+// connection breaks. c.Stdin travels in a file of mode 0600 that the unit removes when it begins.
 func RunUnit(ctx context.Context, h Host, unit string, c Command) (Output, error) {
 	if !unitForm.MatchString(unit) {
 		return Output{}, fmt.Errorf("%s: unit %q: want letters, digits, \"-\", \"_\" and \".\"", h.Name(), unit)
@@ -56,8 +53,7 @@ type unitStopper interface {
 	StopUnit(ctx context.Context, unit string) error
 }
 
-// StopUnit ends a unit and all its processes, and removes its files. It is no
-// error if there is none.
+// StopUnit ends a unit and all its processes, and removes its files. A missing unit is not an error.
 func StopUnit(ctx context.Context, h Host, unit string) error {
 	if !unitForm.MatchString(unit) {
 		return fmt.Errorf("%s: unit %q: want letters, digits, \"-\", \"_\" and \".\"", h.Name(), unit)

@@ -137,7 +137,7 @@ func TestUnitKeepsItsExitStatus(t *testing.T) {
 	}
 }
 
-// Whoever followed the unit is gone; it goes on, and the next one follows it.
+// The client that followed the unit disconnects. The unit continues, and the next client follows it.
 func TestRunningUnitIsFollowedAgain(t *testing.T) {
 	s := newUnitSite(t)
 	gate := t.TempDir() + "/gate"

@@ -90,8 +90,7 @@ func (c *checker) atLeastOne(field string, n int, want string) {
 	}
 }
 
-// written returns the first of two fields that stands in the file: a default is
-// nobody's fault.
+// written returns the first of two fields that is set in the file, so that an error does not point at a default.
 func (c *checker) written(field, other string) string {
 	if c.Written(field) {
 		return field

@@ -51,9 +51,9 @@ func family(a netip.Addr) string {
 	return "IPv6"
 }
 
-// serviceSize: kube-apiserver refuses service prefixes of more than 20 bits for
-// hosts in IPv6 (--service-cluster-ip-range: at most /108) and kubeadm less than
-// 8; more than 20 bits in IPv4 would be nobody's wish.
+// serviceSize: kube-apiserver refuses service prefixes of more than 20 bits for hosts in IPv6
+// (--service-cluster-ip-range: at most /108) and kubeadm less than 8; more than 20 bits in IPv4 are almost
+// certainly a mistake.
 func (c *checker) serviceSize() {
 	p := c.inv.Cluster.ServiceSubnet
 	if free := p.Addr().BitLen() - p.Bits(); !c.Broken("cluster.serviceSubnet") && (free > 20 || free < 8) {

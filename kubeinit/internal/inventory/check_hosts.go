@@ -92,7 +92,7 @@ func broadcast(p netip.Prefix) netip.Addr {
 	return netip.AddrFrom4(b)
 }
 
-// fromElsewhere are labels that a node gets from somebody else.
+// fromElsewhere are the labels that a node gets from another source.
 var fromElsewhere = map[string]string{
 	"topology.kubernetes.io/region": "\"region:\" at the site",
 	"topology.kubernetes.io/zone":   "\"zone:\" at the site",
@@ -109,7 +109,7 @@ func (c *checker) reserved(h *Host, field string) {
 	}
 }
 
-// addresses notes hosts that share an address or a way to be reached.
+// addresses reports hosts that share an address or an SSH destination.
 func (c *checker) addresses() {
 	ips, ways := map[string]string{}, map[string]string{}
 	for i, h := range c.inv.Hosts {

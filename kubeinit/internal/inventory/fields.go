@@ -9,8 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
 )
 
-// Bounds of lists. They bound the work of the checks, and are far above what
-// one control plane can bear.
+// Maximum lengths of lists. They bound the work of the checks, and are far above what one control plane supports.
 const (
 	maxHosts    = 1000
 	maxSites    = 64

@@ -15,8 +15,8 @@ import (
 	"time"
 )
 
-// Inventory is a whole file. One that Parse returned has every default filled
-// in, is valid, and is not changed by anybody.
+// Inventory is a whole file. An Inventory that Parse returns is valid, has all defaults filled in, and must not be
+// modified.
 type Inventory struct {
 	Cluster Cluster
 	Sites   []Site // in the order of the file
@@ -76,7 +76,7 @@ type Cluster struct {
 // Endpoint says who serves the endpoint of the API.
 type Endpoint string
 
-// The ways to serve the endpoint.
+// The modes of the API endpoint.
 const (
 	EndpointProxy   Endpoint = "proxy"   // a proxy on every host
 	EndpointHAProxy Endpoint = "haproxy" // HAProxy on the load-balancer host
@@ -115,10 +115,10 @@ type Containerd struct {
 	ExtraTOML string
 }
 
-// The ways to make the pod network.
+// The modes of the pod network.
 const (
 	CNIRoutes   = "routes"   // ours: plain routes, no second encapsulation
-	CNINone     = "none"     // nobody's
+	CNINone     = "none"     // the user installs a CNI plug-in
 	CNIManifest = "manifest" // a file that is applied
 )
 
@@ -178,7 +178,7 @@ type Site struct {
 	// Via, with MeshOpenVPN, is the gateway that the site's router is attached to:
 	// a host with the role gateway, or what a gateway elsewhere is called in the mesh.
 	Via string
-	// Router, with MeshOpenVPN, is that router. It is nobody's host.
+	// Router, with MeshOpenVPN, is that router. The router is not a host of the inventory.
 	Router Router
 	Line   int `json:"-"` // in the file
 	// HTTPProxy is the URL of the proxy for containerd and the package manager, and NoProxy are

@@ -27,7 +27,7 @@ type kind struct {
 	read func(n *yaml.Node) (any, bool)
 }
 
-// option is a setting that people may choose.
+// option is a setting that users may choose.
 type option struct {
 	name string
 	kind kind
@@ -123,9 +123,9 @@ var (
 	spans      = mapOf("durations", isSpan, signals...)
 )
 
-// apiServerOptions are flags of kube-apiserver (k8s.io/apiserver/pkg/server/options and
-// pkg/kubeapiserver/options) that are no matter of kubeadm's or of other keys here. They
-// are the same from 1.34 to 1.37, but for those with a version.
+// apiServerOptions are flags of kube-apiserver (k8s.io/apiserver/pkg/server/options and pkg/kubeapiserver/options)
+// that neither kubeadm nor other inventory keys set. They are the same from 1.34 to 1.37, but for those with a
+// version.
 var apiServerOptions = []option{
 	{name: "oidc-issuer-url", kind: https}, {name: "oidc-client-id", kind: words}, {name: "oidc-ca-file", kind: files},
 	{name: "oidc-username-claim", kind: words}, {name: "oidc-username-prefix", kind: words}, {name: "oidc-groups-claim", kind: words},
@@ -161,7 +161,7 @@ var kubeletOptions = []option{
 	{name: "tlsCurvePreferences", kind: texts, since: 36},
 }
 
-// elsewhere are settings that somebody may look for here, and what to do instead.
+// elsewhere maps settings that users may look for here to the alternative.
 var elsewhere = map[string]string{
 	"default-not-ready-toleration-seconds": "workerLatency", "default-unreachable-toleration-seconds": "workerLatency",
 	"service-cluster-ip-range": "serviceSubnet", "audit-log-path": "nothing: it is " + AuditLog, "anonymous-auth": "authentication-config with a file that sets it",

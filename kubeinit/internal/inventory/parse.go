@@ -42,8 +42,7 @@ func Parse(name string, data []byte) (*Inventory, error) {
 	return inv, nil
 }
 
-// otherWords are keys that people know from other programs, and the key that
-// they mean here.
+// otherWords maps keys of other programs to the equivalent inventory key.
 var otherWords = map[string]string{
 	"podsubnet": "podSupernet", "podcidr": "podSupernet", "clustercidr": "podSupernet",
 	"servicecidr": "serviceSubnet", "services": "serviceSubnet", "domain": "dnsDomain",

@@ -10,9 +10,9 @@ import (
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
 )
 
-// Second returns the inventory as it is in the other family of addresses: its ranges,
-// blocks, LANs, and what hosts are called there. It is nil for a cluster of one family. A
-// host that is no node may have no address of that family.
+// Second returns the inventory as it is in the other family of addresses: its ranges, blocks, LANs, and what hosts
+// are called there. It is nil for a cluster of one family. A host that is not a node may have no address of that
+// family.
 func (i *Inventory) Second() *Inventory {
 	if !i.dual() {
 		return nil

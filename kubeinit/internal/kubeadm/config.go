@@ -169,7 +169,7 @@ type Discovery struct {
 	Client KeyPair
 }
 
-// Kubeconfig is the way to the cluster. Its only secret is Client.
+// Kubeconfig describes how to connect to the cluster. Its only secret is Client.
 func (d Discovery) Kubeconfig(c Cluster) ([]byte, error) {
 	k := kubeconfig{APIVersion: "v1", Kind: "Config", Clusters: []namedCluster{{Cluster: clusterAccess{
 		Server: "https://" + c.Endpoint, CertificateAuthorityData: base64.StdEncoding.EncodeToString(d.CA),

@@ -347,8 +347,8 @@ func setFields(what string, in, want map[string]any) []Difference {
 	return diffs
 }
 
-// shownField is a value for people, and what makes two of them equal. kubeadm writes
-// durations that nobody has set as 0s, and other such fields as null.
+// shownField formats a value for display and for comparison. kubeadm writes an unset duration as 0s, and other
+// unset fields as null.
 func shownField(v any) string {
 	if v == nil || v == "0s" || reflect.ValueOf(v).Kind() == reflect.Map && reflect.ValueOf(v).Len() == 0 {
 		return ""

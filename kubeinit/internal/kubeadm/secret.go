@@ -54,8 +54,7 @@ func (t Token) check() error {
 	return nil
 }
 
-// Secret is the token itself. The six characters before the dot are no secret:
-// see ID.
+// Secret is the token itself. The six characters before the dot are public: see ID.
 func (t Token) Secret() string { return t.text }
 
 // ID is the public part, which names the token's Secret in kube-system; empty

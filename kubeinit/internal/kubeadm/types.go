@@ -1,8 +1,7 @@
 package kubeadm
 
-// The types are those parts of kubeadm.k8s.io/v1beta4 that kubeinit sets, in
-// the order in which people read them. Between kubeadm 1.34 and 1.37 none of
-// these fields changed.
+// The types are those parts of kubeadm.k8s.io/v1beta4 that kubeinit sets, in reading order. Between kubeadm 1.34
+// and 1.37 none of these fields changed.
 
 const v1beta4 = "kubeadm.k8s.io/v1beta4"
 
@@ -116,8 +115,8 @@ type fileDiscovery struct {
 	KubeConfigPath string `yaml:"kubeConfigPath"`
 }
 
-// kubeconfig is the way to a cluster in the form of kubeadm's own cluster-info: a
-// cluster without a name and no context, which would want a user.
+// kubeconfig has the form of kubeadm's cluster-info: one unnamed cluster and no context, because a context requires
+// a user.
 type kubeconfig struct {
 	APIVersion string         `yaml:"apiVersion"`
 	Kind       string         `yaml:"kind"`

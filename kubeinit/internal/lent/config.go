@@ -85,7 +85,7 @@ func (c *Config) Host() *inventory.Host { return c.Inventory.Host(c.Name) }
 
 var nameForm = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$`)
 
-// CheckName refuses a name that is no DNS label (RFC 1123).
+// CheckName rejects a name that is not a DNS label (RFC 1123).
 func CheckName(name string) error {
 	if !nameForm.MatchString(name) {
 		return fmt.Errorf("node name %.80q: want up to 63 lower-case letters, digits and inner hyphens", name)

@@ -128,8 +128,8 @@ cat > /usr/local/bin/systemctl
 chmod 755 /usr/local/bin/systemctl
 `
 
-// TestRealMeshOfSingleMachines: three machines without a gateway get meshd, found a mesh and
-// join it, and are as before once that is taken back. Only systemd is a script.
+// Three machines without a gateway get meshd, create a mesh and join it. A rollback restores their previous state.
+// Only systemd is replaced by a script.
 func TestRealMeshOfSingleMachines(t *testing.T) {
 	meshd := filepath.Join(t.TempDir(), "meshd")
 	build := exec.CommandContext(t.Context(), "go", "build", "-o", meshd, "github.com/planetmesh/planetmesh/meshd")

@@ -440,8 +440,8 @@ func newMember(c *cloud) inventory.Host {
 	}
 }
 
-// TestFoundingCompletesOrStartsAgain runs the script with a shell: nobody else may read what
-// meshd says, and a foundation of which nothing was said is of no use.
+// The script runs in a real shell. Other users must not be able to read the output of meshd, and a mesh whose
+// output was lost must be created again.
 func TestFoundingCompletesOrStartsAgain(t *testing.T) {
 	dir := t.TempDir()
 	said, state := filepath.Join(dir, "said"), filepath.Join(dir, "state")

@@ -1,6 +1,5 @@
-// Package needs is the one place that says what a release of Kubernetes asks of a
-// host: programs, versions, parts of the kernel. What reads a host, judges it, or
-// makes a bundle for it asks here, so that no two of them differ.
+// Package needs lists what each release of Kubernetes requires of a host: programs, versions and kernel features.
+// Fact gathering, preflight checks and bundles all use this list, so that they agree.
 package needs
 
 import (

@@ -21,15 +21,14 @@ const (
 	plainMTU = 1500
 )
 
-// Bounds within which measured timers may leave the decided ones without a
-// word: a quarter longer, or down to half. The round trip of one way varies by
-// that much within a day.
+// Measured timers may be a quarter longer than the decided ones, or half as long, without a warning. The round-trip
+// time of a path varies that much within a day.
 const (
 	longer  = 1.25
 	shorter = 0.5
 )
 
-// Observed is what was found out about hosts and ways.
+// Observed holds the facts about the hosts and the measurements of the paths.
 type Observed struct {
 	Hosts map[string]HostFacts
 	Pairs []Pair
@@ -62,7 +61,7 @@ type Pair struct {
 	MTU      int // 0: not measured
 }
 
-// Verdict is one judgement, as etcdtune has it.
+// Verdict is the result of one check.
 type Verdict = etcdtune.Verdict
 
 // Options are wishes beside the inventory.
@@ -227,8 +226,8 @@ func (d *decider) etcd() {
 	}
 }
 
-// judgeEtcd passes on what etcdtune says. A cluster that exists is not refused
-// for what is measured now: it runs in any case.
+// checkEtcd passes on the verdicts of etcdtune. New measurements never cause an existing cluster to be refused,
+// because that cluster runs in any case.
 func (d *decider) judgeEtcd(r etcdtune.Result) {
 	exists := d.earlier != nil && !d.redecide && slices.Equal(d.earlier.ControlPlanes, d.out.ControlPlanes)
 	if exists && len(d.seen.Pairs) == 0 {
@@ -260,7 +259,7 @@ func left(decided, now time.Duration) bool {
 	return float64(now) > longer*float64(decided) || float64(now) < shorter*float64(decided)
 }
 
-// ways decides what follows from the ways between nodes.
+// paths makes the decisions that depend on the paths between nodes.
 func (d *decider) ways() {
 	node := map[string]bool{}
 	for _, h := range d.inv.Nodes() {

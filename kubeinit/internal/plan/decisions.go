@@ -33,9 +33,9 @@ type Decisions struct {
 	InventoryHash string   `json:"inventoryHash"`
 	Versions      Versions `json:"versions"`
 
-	// First is the host where the cluster is initialised, and Leader the etcd
-	// member that should lead: both are the control plane with the least sum of
-	// round trips to the others. First stays even where Leader is decided anew.
+	// First is the host where the cluster is initialised, and Leader the etcd member that should lead: both are the
+	// control plane with the least sum of round trips to the others. First does not change when another Leader is
+	// chosen.
 	First  string `json:"first"`
 	Leader string `json:"leader"`
 	// ControlPlanes are the hosts that the timers were decided for, in the order
@@ -65,9 +65,8 @@ type Decisions struct {
 	// NodeAddresses are those of the hosts with ranges, for routes to them; of
 	// hosts that an earlier kubeinit decided for they may be missing.
 	NodeAddresses map[string]netip.Addr `json:"nodeAddresses,omitempty"`
-	// MemberRanges are the ranges of hosts that are or were members of the mesh
-	// themselves. The mesh keeps them for these names, so nobody else can have them,
-	// also once the hosts are forgotten.
+	// MemberRanges are the ranges of hosts that are or were members of the mesh themselves. The mesh reserves each
+	// range for its host's name, so no other host can get the range, even after that host is removed.
 	MemberRanges  map[string]netip.Prefix `json:"memberRanges,omitempty"`
 	ServiceSubnet netip.Prefix            `json:"serviceSubnet"`
 	// DNSService is the address of the cluster's DNS: the tenth of ServiceSubnet,

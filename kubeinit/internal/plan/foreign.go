@@ -7,9 +7,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
 
-// foreign names the routes that routers of others need. Where neither meshd nor OpenVPN
-// joins a site to the rest, nobody but their owner can make them, and without them the
-// cluster is built whole and fails at its proof.
+// foreign lists the routes that unmanaged routers need. If neither meshd nor OpenVPN connects a site, only the
+// administrator of the routers can add these routes. Without them the installation completes, and then the smoke
+// test fails.
 func (d *decider) foreign() {
 	if d.inv.Cluster.CNI.Mode != inventory.CNIRoutes || len(d.out.PodBlocks) < 2 {
 		return
@@ -28,7 +28,7 @@ func (d *decider) foreign() {
 			}
 		}
 		if !isNew {
-			continue // its proof has passed
+			continue // the site has passed the smoke test
 		}
 		var others []string
 		for _, t := range d.inv.Sites {
@@ -42,7 +42,7 @@ func (d *decider) foreign() {
 	}
 }
 
-// lan is what people know a site's network by.
+// lan names a site's network in messages.
 func lan(s inventory.Site) string {
 	if len(s.Prefixes) == 0 {
 		return "site " + s.Name

@@ -7,8 +7,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
 
-// Nobody but the owner of the routers can lead packets to pods there: said before anything
-// is built, with the routes, and not again once pods have reached each other.
+// Only the administrator of the routers can route to the pods of such a site. The warning lists the routes before
+// the installation, and is not repeated after pods have reached each other.
 func TestSitesWithoutAMeshAreToldTheirRoutes(t *testing.T) {
 	inv := three(t)
 	for i := range inv.Sites {

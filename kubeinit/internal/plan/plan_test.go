@@ -626,7 +626,7 @@ func FuzzDecode(f *testing.F) {
 	})
 }
 
-// Whatever the inventory grows by, no two nodes share addresses and nobody moves.
+// However the inventory grows, no two nodes share addresses and no range changes.
 func TestGrowthNeverMovesAnybody(t *testing.T) {
 	var more []string
 	inv := three(t)

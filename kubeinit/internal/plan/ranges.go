@@ -9,8 +9,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
 
-// siteBits is how much longer than the supernet the block of a site is, if
-// nobody says otherwise: 16 sites have room.
+// siteBits is the default difference between the prefix lengths of a site's block and of the supernet. It allows 16
+// sites.
 const siteBits = 4
 
 // blocks gives every site that has nodes a block, and every node a range.

@@ -10,8 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
 
-// What Kubernetes bears beside each other: kubernetes.io/releases/version-skew-policy,
-// and MaximumAllowedMinorVersionKubeletSkew of kubeadm (phases/upgrade/policy.go).
+// The version skew that Kubernetes supports: kubernetes.io/releases/version-skew-policy, and
+// MaximumAllowedMinorVersionKubeletSkew of kubeadm (phases/upgrade/policy.go).
 const (
 	serverSkew  = 1 // minor versions between API servers
 	kubeletSkew = 3 // minor versions by which a kubelet may be older than an API server
@@ -31,7 +31,7 @@ func Rollout(inv *inventory.Inventory, now Running, to string) *Verdict {
 	return nil
 }
 
-// rollout is one judgement about an upgrade.
+// rollout checks one upgrade.
 type rollout struct {
 	inv *inventory.Inventory
 	now Running
@@ -67,7 +67,7 @@ func (r *rollout) complete() *Verdict {
 	return nil
 }
 
-// servers judges the way of the API servers.
+// servers checks the upgrade path of the API servers.
 func (r *rollout) servers() *Verdict {
 	first, last := oldest(r.now.APIServers), newest(r.now.APIServers)
 	switch {
@@ -82,7 +82,7 @@ func (r *rollout) servers() *Verdict {
 	return nil
 }
 
-// kubelets judges nodes whose kubelets API servers of the new version would not bear.
+// kubelets finds nodes whose kubelet is too old for API servers of the new version.
 func (r *rollout) kubelets() *Verdict {
 	var old, strange, lent, ahead []string
 	for _, name := range slices.Sorted(maps.Keys(r.now.Kubelets)) {

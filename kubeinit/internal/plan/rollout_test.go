@@ -7,7 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-// What Kubernetes refuses is refused before anything is touched, with a way that leads on.
+// An upgrade that Kubernetes does not support is refused before any change, and the error has a fix.
 func TestRolloutRefusesWhatKubernetesDoes(t *testing.T) {
 	for _, tt := range []struct {
 		name, to     string

@@ -5,7 +5,7 @@ import (
 	"slices"
 )
 
-// second decides about ranges in the other family of addresses, in the way of the first.
+// second allocates the ranges of the second address family by the same rules as those of the first.
 func (d *decider) second() {
 	inv := d.inv.Second()
 	if d.earlier != nil && (d.earlier.Second == nil) != (inv == nil) {

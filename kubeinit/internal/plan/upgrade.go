@@ -67,9 +67,8 @@ func (r *Running) control() string {
 // exists: what builds a cluster changes no versions, and kubeinit upgrade does. It is
 // nil where nothing is to be upgraded, and after an upgrade by hand with redecide.
 //
-// Nodes that are not in the inventory do not count: they may be gone. earlier are
-// the decisions of the cluster, nil if there are none. Where nothing is known of what
-// runs, redecide is believed.
+// Nodes that are not in the inventory do not count: they may be gone. earlier are the decisions of the cluster, nil
+// if there are none. If the running versions are unknown, redecide accepts the wanted version.
 func Upgrade(inv *inventory.Inventory, now Running, earlier *Decisions, redecide bool) *Verdict {
 	u := &upgrade{inv: inv, now: now.of(inv), wanted: inv.Cluster.Version, wants: "the inventory wants"}
 	return u.verdict(earlier, redecide)
@@ -99,7 +98,7 @@ func (u *upgrade) verdict(earlier *Decisions, redecide bool) *Verdict {
 // fits says whether two versions are the same, of which either may lack the patch.
 func fits(a, b string) bool { return matches(a, b) || matches(b, a) }
 
-// upgrade is one judgement about versions.
+// upgrade checks one change of version.
 type upgrade struct {
 	inv    *inventory.Inventory
 	now    Running
@@ -110,7 +109,7 @@ type upgrade struct {
 	offered bool // wanted is what is offered
 }
 
-// judge compares what there is, the oldest first, with what is wanted.
+// compare compares the running versions, oldest first, with the wanted version.
 func (u *upgrade) judge(all []string, redecide bool) *Verdict {
 	oldest, newest := all[0], all[len(all)-1]
 	switch {
@@ -143,7 +142,7 @@ const upgrading = "kubeinit upgrade"
 // skipsNone is MaximumAllowedMinorVersionUpgradeSkew of kubeadm (phases/upgrade/policy.go).
 const skipsNone = "Kubernetes upgrades cannot skip a minor version"
 
-// stepwise is the way to a version that is more than one minor version away.
+// stepwise describes the upgrade path to a version that is more than one minor version ahead.
 func stepwise(next, to string) string {
 	return fmt.Sprintf("%s, and the same for each minor version until it is %s", upgradeIn(next), minor(to))
 }
@@ -194,7 +193,7 @@ func isAre(names []string) string {
 	return strings.Join(names, ", ") + " are"
 }
 
-// nextMinor is "1.38" of "1.37.2", empty of what is no version.
+// nextMinor returns "1.38" for "1.37.2", and an empty string for an invalid version.
 func nextMinor(version string) string {
 	major, rest, _ := strings.Cut(minor(version), ".")
 	n, err := strconv.Atoi(rest)

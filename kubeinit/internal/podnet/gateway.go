@@ -77,10 +77,9 @@ type OpenVPN struct {
 	Granted, Attached, Routed bool
 }
 
-// Instructions returns what people must type so that the pods of a site behind
-// an OpenVPN router are reached: the wider grant, the line in meshd.yaml and the
-// router's static routes, for VyOS and for others. It is empty if all is there.
-// What is nobody's in the site's block must not go back into the tunnel.
+// Instructions returns the commands that make the pods of a site behind an OpenVPN router reachable: the wider
+// grant, the line in meshd.yaml, and static routes for VyOS and for other routers. The result is empty if nothing
+// is missing. Packets for unallocated addresses of the site's block must not loop back into the tunnel.
 func Instructions(n Network, site string, o OpenVPN) (string, error) {
 	set, err := RouteSetOf(n, site)
 	if err != nil {

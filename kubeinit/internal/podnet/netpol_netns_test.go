@@ -4,9 +4,8 @@ package podnet
 
 import "testing"
 
-// Engines of NetworkPolicies judge packets behind the routing and before any SNAT: hook
-// postrouting, priority 95. Packets between two pods of one node come there as well,
-// although they stay on the bridge:
+// NetworkPolicy engines filter packets after routing and before any SNAT: hook postrouting, priority 95. Packets
+// between two pods of one node come there as well, although they stay on the bridge:
 //
 //	pod 10.128.16.7 ── pmpods0 ── pod 10.128.16.8
 //	                  node 192.168.20.101 ── pod 10.128.32.9 of another node

@@ -122,8 +122,7 @@ $podnet down`)
 	}
 }
 
-// A pod and everybody else in a namespace each; what arrives there is counted
-// by its source:
+// One namespace is a pod, and another stands for all other hosts. Arriving packets are counted by source address:
 //
 //	pod 10.128.16.7 ── node 192.168.20.101 ── 192.168.20.1 and all addresses of the world
 func TestOnlyWhatLeavesTheMeshIsTranslated(t *testing.T) {

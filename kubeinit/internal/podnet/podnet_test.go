@@ -18,8 +18,7 @@ var (
 	addr = netip.MustParseAddr
 )
 
-// network has three sites; node03 is the gateway of its own, and nobody runs
-// meshd on a node otherwise.
+// network has three sites. node03 is the gateway of its site, and no other node runs meshd.
 func network() Network {
 	return Network{
 		Cluster: "planet", Supernet: pfx("10.128.0.0/14"), Services: pfx("10.96.0.0/16"), MTU: 1380,

@@ -33,7 +33,7 @@ func Routes(n Network, node string) ([]Route, error) {
 	}
 	site, _ := n.site(me.Site)
 	out := []Route{{Prefix: me.Range}}
-	if site.Members { // what is nobody's must not leave in clear
+	if site.Members { // packets for unallocated addresses must not leave unencrypted
 		return append([]Route{{Prefix: n.Supernet}}, out...), nil
 	}
 	for _, h := range n.Nodes {

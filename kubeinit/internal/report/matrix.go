@@ -12,8 +12,7 @@ import (
 // gridSites is how many sites are shown at most.
 const gridSites = 50
 
-// writeMatrix writes what was measured as grids by site, the way from the row to the
-// column.
+// writeMatrix writes the measurements as matrices, grouped by site. Rows are sources, and columns are destinations.
 func (r *Run) writeMatrix(b *strings.Builder) {
 	g := r.grid()
 	switch {

@@ -10,9 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 )
 
-// Render writes the run of a file for people: what happened, times, versions,
-// decisions, the matrix, failures, how to take it back, and which other runs are
-// kept. The error is that of w.
+// Render writes one run of a file as text: result, times, versions, decisions, the matrix, failures, the rollback
+// commands, and the other stored runs. It returns the error of w.
 func Render(w io.Writer, f *File, r *Run) error {
 	var b strings.Builder
 	fmt.Fprintf(&b, "run %d of %s: %s after %s, %s\n\n", r.Number, r.Cluster, r.Result, cli.Took(r.Took), count(r.Changes, "change"))

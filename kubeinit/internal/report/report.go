@@ -1,9 +1,7 @@
-// Package report is what is remembered of the runs of kubeinit apply: its form in a
-// file, and how people see it.
+// Package report stores the history of kubeinit apply in a file, and renders it as text.
 //
-// All of it is a pure function of its input: no clock, no files, no network. What is
-// read comes from hosts, of which one may be in foreign hands: a File is bounded in
-// every respect, and no text in it can reach a terminal as anything but text.
+// All functions are pure: they use no clock, file or network. The input comes from hosts, which may be compromised.
+// A File is therefore bounded in every respect, and cannot send control sequences to a terminal.
 package report
 
 import (
@@ -67,7 +65,7 @@ type Run struct {
 	Pairs        []Pair    `json:"pairs,omitempty"`
 	PairsDropped bool      `json:"pairsDropped,omitempty"`
 	Failures     []Failure `json:"failures,omitempty"`
-	// Undo are the commands that take hosts back.
+	// Undo are the commands that roll hosts back.
 	Undo []Undo `json:"undo"`
 }
 
@@ -125,7 +123,7 @@ type Pair struct {
 	// P50 and P99 are of the round trips, 0 if none was answered.
 	P50 time.Duration `json:"p50,omitempty"`
 	P99 time.Duration `json:"p99,omitempty"`
-	// Sent datagrams went this way, and Received arrived; Sent is 0 if that is not known.
+	// Sent datagrams were sent in this direction, and Received arrived; Sent is 0 if that is not known.
 	Sent     int `json:"sent,omitempty"`
 	Received int `json:"received,omitempty"`
 	// MTU is the length of the largest IP packet that arrives, 0 if not known.
@@ -142,13 +140,12 @@ type Failure struct {
 	Command Text `json:"command,omitempty"`
 	Code    int  `json:"code,omitempty"` // exit status of Command
 	Hint    Text `json:"hint,omitempty"`
-	// Undone are the steps that were taken back, and NotUndone those for which that
-	// went wrong, with the reason.
+	// Undone are the steps that were rolled back. NotUndone are the steps whose rollback failed, with the reason.
 	Undone    []Text `json:"undone,omitempty"`
 	NotUndone []Text `json:"notUndone,omitempty"`
 }
 
-// Undo is a command that takes back what kubeinit did.
+// Undo is a command that rolls back the changes of kubeinit.
 type Undo struct {
 	Host    Text `json:"host,omitempty"` // empty: all of them
 	Command Text `json:"command"`

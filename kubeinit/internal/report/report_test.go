@@ -219,7 +219,7 @@ func TestMergedFilesHaveEveryRunOnce(t *testing.T) {
 	}
 }
 
-// hostile are files that nobody should send.
+// hostile are files that only a compromised host would send.
 func hostile() map[string]string {
 	head := `{"format":1,"runs":[{"number":1,"began":"2026-11-02T09:30:00Z","result":"done",`
 	return map[string]string{

@@ -15,7 +15,7 @@ import (
 // apiLimit is how long an API server may take.
 const apiLimit = 8 * time.Second
 
-// try asks for /readyz, which everybody may.
+// try requests /readyz, which needs no credentials by default.
 func (a *API) try(ctx context.Context) []Fault {
 	if err := a.ask(ctx); err != nil {
 		return []Fault{{What: WhatAPI, Text: fmt.Sprintf("the API at %s: %v", a.Address, err)}}
@@ -51,7 +51,7 @@ func (a *API) ask(ctx context.Context) error {
 		return err
 	}
 	switch res.StatusCode {
-	case http.StatusOK, http.StatusUnauthorized, http.StatusForbidden: // the last two: it says nothing to strangers
+	case http.StatusOK, http.StatusUnauthorized, http.StatusForbidden: // the last two: anonymous access is disabled
 		return nil
 	}
 	return fmt.Errorf("GET /readyz: %s", res.Status)

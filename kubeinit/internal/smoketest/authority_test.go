@@ -11,7 +11,7 @@ import (
 	"time"
 )
 
-// otherAuthority is the certificate of an authority that nobody knows.
+// otherAuthority is the certificate of an unknown CA.
 func otherAuthority(t *testing.T) []byte {
 	t.Helper()
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)

@@ -80,7 +80,7 @@ func (d *DNS) ask(ctx context.Context, network string, limit time.Duration) erro
 		}
 		got, err := d.answer(text, id)
 		if errors.Is(err, errOther) && network == "udp" {
-			continue // of an earlier question, or of somebody else
+			continue // a response to an earlier query, or to another client
 		}
 		if err == nil && (len(got) != 1 || got[0] != d.Want) {
 			err = fmt.Errorf("the answer is %v, want %v", got, d.Want)

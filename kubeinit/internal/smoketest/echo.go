@@ -35,7 +35,7 @@ func (e *Echo) try(ctx context.Context) []Fault {
 	return newExchange(e, n).run(ctx)
 }
 
-// exchange is one Echo under way.
+// exchange is an Echo in progress.
 type exchange struct {
 	*Echo
 	network network

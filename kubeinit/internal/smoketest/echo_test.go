@@ -40,7 +40,7 @@ func (e *end) send(b []byte, to netip.Addr) error {
 	in := e.w.ends[to]
 	e.w.mu.Unlock()
 	select {
-	case in <- b: // nobody there: lost
+	case in <- b: // lost if there is no receiver
 	default:
 	}
 	return nil

@@ -98,7 +98,7 @@ func (s *screen) event(e phase.Event) {
 // above has a line stay on the terminal, above the hosts.
 func (s *screen) above(line string) { s.news = append(s.news, line) }
 
-// draw draws all anew.
+// draw redraws all lines.
 func (s *screen) draw(now time.Time) {
 	width, height := s.size()
 	var b strings.Builder

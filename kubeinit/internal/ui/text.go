@@ -51,7 +51,7 @@ func changesText(changes []phase.Change) string {
 	return strings.Join(out, "; ")
 }
 
-// planText is a plan for people, with differences line by line.
+// planText formats a plan, with differences line by line.
 func planText(p phase.Plan, color bool) string {
 	var b strings.Builder
 	hosts := map[string]bool{}
@@ -108,7 +108,7 @@ func writeChange(b *strings.Builder, c phase.Change, color bool) {
 	}
 }
 
-// resultText is a result for people.
+// resultText formats a result.
 func resultText(r phase.Result, color bool) string {
 	var b strings.Builder
 	width := 0
@@ -152,7 +152,7 @@ func countText(count func(phase.State) int) string {
 	return strings.Join(out, ", ")
 }
 
-// writeFailure says of a failure what people need to go on.
+// writeFailure describes a failure, and what the user can do next.
 func writeFailure(b *strings.Builder, f phase.Failure, color bool) {
 	b.WriteString(cli.Paint(color, cli.Red, "failed: "+cli.Plain(f.Step)) + " on " + cli.Plain(f.Host) + "\n")
 	if f.Command != "" {

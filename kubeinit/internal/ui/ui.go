@@ -1,6 +1,5 @@
-// Package ui shows people and machines what kubeinit does: on a terminal a line
-// for each host that changes in place, elsewhere a log of one line per event, and
-// for programs JSON lines. All are made from the same events.
+// Package ui shows the progress of kubeinit: on a terminal a line for each host that changes in place, elsewhere a
+// log of one line per event, and for programs JSON lines. All are made from the same events.
 //
 // What comes from hosts is made harmless: control characters are replaced, and
 // secrets that are known or look like secrets of kubeadm are masked.
@@ -101,8 +100,7 @@ func size(stream any) func() (int, int) {
 	}
 }
 
-// redraw is how often a terminal is drawn anew: the elapsed times are shown in
-// seconds.
+// redraw is the refresh interval of a terminal. Elapsed times are shown in seconds.
 const redraw = time.Second
 
 // New returns a view that writes to w. Close must be called.
@@ -151,7 +149,7 @@ func (v *View) Event(e phase.Event) {
 	}
 }
 
-// message is a JSON line that is no event.
+// message is a JSON line that is not an event.
 type message struct {
 	V      int           `json:"v"`
 	Time   *time.Time    `json:"time,omitempty"`
@@ -181,7 +179,7 @@ func (v *View) Warn(text string) {
 	}
 }
 
-// Tell shows lines for people to copy, under a title and ending with an empty line.
+// Tell shows lines for the user to copy, under a title and ending with an empty line.
 func (v *View) Tell(title, text string) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
@@ -236,8 +234,7 @@ func (v *View) Result(r phase.Result) {
 	v.print(resultText(r, v.o.Color))
 }
 
-// Report shows what is kept of a run: lines of text to people, and record, which has
-// a JSON form, to programs. Neither has secrets.
+// Report shows a stored run, either as lines of text or as the JSON form of record. Neither contains secrets.
 func (v *View) Report(text string, record any) {
 	v.mu.Lock()
 	defer v.mu.Unlock()

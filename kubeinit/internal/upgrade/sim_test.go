@@ -22,8 +22,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
-// simCluster is a cluster on machines in memory, as far as an upgrade sees of it. It says
-// so when something happens that Kubernetes does not bear.
+// simCluster simulates the parts of a cluster that an upgrade uses. It fails the test on any operation that
+// Kubernetes does not support.
 type simCluster struct {
 	t *testing.T
 
@@ -57,7 +57,7 @@ type simNode struct {
 	config        string // what kubeadm wrote for the kubelet
 	unschedulable bool
 	annotations   map[string]any
-	restarted     time.Time // its kubelet, which then starts static pods anew
+	restarted     time.Time // of the kubelet, which then restarts the static pods
 }
 
 // simHost is a machine of it.
@@ -381,7 +381,7 @@ func (c *simCluster) probeService(verb string) string {
 	case verb == "delete":
 		c.probe = 0
 	case time.Now().Before(c.leaderless):
-		return strconv.Itoa(c.probe - 1) // nobody has taken that of the last one away
+		return strconv.Itoa(c.probe - 1) // the previous probe has not been removed
 	}
 	return strconv.Itoa(c.probe)
 }

@@ -104,8 +104,8 @@ func (c *simCluster) complete(in steps.Input) {
 	}
 }
 
-// Wherever kubeinit is killed, the next upgrade comes to the same end, and on the way there
-// nothing happens that Kubernetes does not bear.
+// Wherever kubeinit is killed, the next upgrade reaches the same state, without any operation that Kubernetes does
+// not support.
 func TestKilledUpgradeResumes(t *testing.T) {
 	const stride = 61 // calls between two kills, a prime number to hit all kinds
 	for n, killed := stride, true; killed; n += stride {

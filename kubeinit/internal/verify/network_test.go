@@ -34,7 +34,7 @@ func onAgent(h *hosttest.Fake, answer func(smoketest.Request) []smoketest.Fault)
 	})
 }
 
-// printed is what people see of an error.
+// printed is the text that the user sees for an error.
 func printed(err error) string {
 	var b strings.Builder
 	cli.Print(&b, err)

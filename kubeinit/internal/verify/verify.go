@@ -75,8 +75,8 @@ func (b *checker) addAll() {
 	}
 }
 
-// addTestPods runs on the last node, in parallel with the checks of the first control plane. It
-// waits by itself, so it is no deferredCheck.
+// addTestPods runs on the last node, in parallel with the checks of the first control plane. It waits by itself, so
+// it is not a deferredCheck.
 func (b *checker) addTestPods(after []*watched) {
 	pods := &testPods{api: b.cfg.API, image: b.cfg.PauseImage}
 	for _, h := range b.cfg.Inventory.Nodes() {

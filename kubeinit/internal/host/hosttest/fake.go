@@ -84,9 +84,8 @@ func (f *Fake) OnOutput(pattern, stdout string) {
 	f.On(pattern, func(context.Context, Call) Result { return Result{Stdout: stdout} })
 }
 
-// Break makes every call that begins ask whether it fails. op is "run", "read",
-// "stat", "write" or "remove"; what is the command or the path. A nil fails
-// takes that back.
+// Break makes every call that begins ask whether it fails. op is "run", "read", "stat", "write" or "remove"; what
+// is the command or the path. A nil function ends the fault injection.
 func (f *Fake) Break(fails func(op, what string) error) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -369,7 +368,7 @@ func (f *Fake) Remove(ctx context.Context, name string) error {
 	return nil
 }
 
-// Close makes every further call fail, and ends those under way.
+// Close makes every further call fail, and ends the calls in progress.
 func (f *Fake) Close() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
