@@ -6,7 +6,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/apiproxy"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/smoketest"
 )
 
@@ -18,7 +18,7 @@ func newAgent() *cobra.Command {
 		&cobra.Command{
 			Use: "probe", Short: "Probe the paths to other hosts, as requested on standard input", Args: cobra.NoArgs,
 			RunE: func(cmd *cobra.Command, _ []string) error {
-				return preflight.Serve(cmd.Context(), cmd.InOrStdin(), cli.StdOf(cmd).Out)
+				return probe.Serve(cmd.Context(), cmd.InOrStdin(), cli.StdOf(cmd).Out)
 			},
 		},
 		&cobra.Command{

@@ -15,13 +15,14 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
 func newCheck() *cobra.Command {
 	var (
-		file, firewall string
-		asJSON         bool
+		file, kind string
+		asJSON     bool
 	)
 	cmd := &cobra.Command{
 		Use:   "check -f FILE",
@@ -36,15 +37,15 @@ With --firewall it contacts no host, and prints the firewall rules that the clus
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			std := cli.StdOf(cmd)
 			inv, err := readInventory(file)
-			if found, ok := errors.AsType[inventory.Faults](err); ok && asJSON && firewall == "" {
+			if found, ok := errors.AsType[inventory.Faults](err); ok && asJSON && kind == "" {
 				r := preflight.Report{Version: preflight.ReportVersion}
 				return errors.Join(preflight.RenderJSON(std.Out, &r, preflight.InventoryFaults(found)), err)
 			}
 			if err != nil {
 				return err
 			}
-			if firewall != "" {
-				return printRules(std.Out, inv, preflight.FirewallKind(firewall))
+			if kind != "" {
+				return printRules(std.Out, inv, firewall.Kind(kind))
 			}
 			return checkHosts(cmd.Context(), inv, host.UserOf(std), func(r *preflight.Report, more []preflight.Fault) error {
 				return judge(std.Out, inv, r, more, asJSON)
@@ -53,12 +54,12 @@ With --firewall it contacts no host, and prints the firewall rules that the clus
 	}
 	addInventory(cmd, &file)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
-	cmd.Flags().StringVar(&firewall, "firewall", "", "print rules for `KIND`: nft, ufw, firewalld or vyos")
+	cmd.Flags().StringVar(&kind, "firewall", "", "print rules for `KIND`: nft, ufw, firewalld or vyos")
 	return cmd
 }
 
-func printRules(out io.Writer, inv *inventory.Inventory, kind preflight.FirewallKind) error {
-	rules, err := preflight.Firewall(inv, kind)
+func printRules(out io.Writer, inv *inventory.Inventory, kind firewall.Kind) error {
+	rules, err := firewall.Render(inv, kind)
 	if err != nil {
 		return cli.Usage(fmt.Errorf("--%w", err))
 	}

@@ -21,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
@@ -129,7 +130,7 @@ func (o *owning) use(cmd *cobra.Command, settings *lent.Settings, work func(cont
 	return work(ctx, s)
 }
 
-func capacityOf(f *preflight.Facts) lent.Resources {
+func capacityOf(f *facts.Facts) lent.Resources {
 	return lent.Resources{MilliCPU: int64(f.CPUs) * 1000, Memory: f.Memory}
 }
 
@@ -164,13 +165,13 @@ func (s *server) inspect(ctx context.Context, upgrading bool) (in steps.Input, _
 	if err := s.judge(faults); err != nil {
 		return in, nil, err
 	}
-	facts := report.Host(c.Name).Facts
-	if facts == nil {
+	gathered := report.Host(c.Name).Facts
+	if gathered == nil {
 		return in, nil, errors.New("cannot read the facts of this server")
 	}
 	in = steps.Input{
 		Inventory: &whole, Decisions: c.Decisions, Hosts: s.hosts, Skipped: map[string]bool{}, Random: rand.Reader, Warn: s.warn,
-		Owner: &steps.Owner{Settings: s.settings, Capacity: capacityOf(facts)},
+		Owner: &steps.Owner{Settings: s.settings, Capacity: capacityOf(gathered)},
 	}
 	for _, h := range whole.Hosts {
 		in.Skipped[h.Name] = h.Name != c.Name

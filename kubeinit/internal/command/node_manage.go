@@ -15,7 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/upgrade"
 )
@@ -41,11 +41,11 @@ func (s *server) limit(ctx context.Context) error {
 	if err := s.checkJoined(ctx); err != nil {
 		return err
 	}
-	facts, err := preflight.Gather(ctx, s.host)
+	gathered, err := facts.Gather(ctx, s.host)
 	if err != nil {
 		return err
 	}
-	all, err := lent.LimitSteps(s.host.Name(), s.settings.Limits, capacityOf(facts))
+	all, err := lent.LimitSteps(s.host.Name(), s.settings.Limits, capacityOf(gathered))
 	if err != nil {
 		return err
 	}

@@ -10,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 )
 
 // attached is a cluster with a site behind an OpenVPN router.
@@ -36,7 +37,7 @@ func newAttached(t *testing.T, status string, mtu int) (*inventory.Inventory, ma
 	hosts := map[string]host.Host{"gw": gw, "m1": hosttest.NewFake("m1"), "n1": hosttest.NewFake("n1")}
 	r := &preflight.Report{Pairs: []preflight.Pair{{From: "m1", To: "n1", MTU: mtu}, {From: "n1", To: "m1", MTU: mtu}}}
 	for _, name := range []string{"m1", "n1"} {
-		r.Hosts = append(r.Hosts, preflight.HostReport{Name: name, Facts: &preflight.Facts{Versions: map[string]string{"kubeadm": "v1.34.4"}}})
+		r.Hosts = append(r.Hosts, preflight.HostReport{Name: name, Facts: &facts.Facts{Versions: map[string]string{"kubeadm": "v1.34.4"}}})
 	}
 	return inv, hosts, r
 }

@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/needs"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
@@ -128,7 +129,7 @@ func (s *supply) faults(r *preflight.Report) []preflight.Fault {
 var debsOf = map[string][]string{"containerd": {"containerd", "containerd.io"}, "runc": {"runc", "containerd.io"}, "nft": {"nftables"}}
 
 // brings says whether the bundle has a program for a host, as a binary or in a package.
-func (s *supply) brings(h *inventory.Host, f *preflight.Facts, name string) bool {
+func (s *supply) brings(h *inventory.Host, f *facts.Facts, name string) bool {
 	if _, ok := s.bundle.Find(bundle.Binary, name); ok && s.inv.ContainerdMode(h) != inventory.ContainerdExisting {
 		return true
 	}

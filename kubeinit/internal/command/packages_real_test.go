@@ -29,6 +29,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube/kubetest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
@@ -217,8 +218,8 @@ func installAndUpgrade(t *testing.T, repositories, distribution, upgradeAll, lis
 		}
 		in := steps.Input{Inventory: c.Inventory, Decisions: c.Decisions, Hosts: c.Hosts, Random: rand.Reader}
 		in.Program = func(string) steps.Program { return steps.Program(kubetest.Program()) }
-		facts := &preflight.Facts{OSLike: []string{distribution}, Versions: map[string]string{"nft": ""}}
-		if err := s.runtimes(t.Context(), &preflight.Report{Hosts: []preflight.HostReport{{Name: "node01", Facts: facts}}}, &in); err != nil {
+		gathered := &facts.Facts{OSLike: []string{distribution}, Versions: map[string]string{"nft": ""}}
+		if err := s.runtimes(t.Context(), &preflight.Report{Hosts: []preflight.HostReport{{Name: "node01", Facts: gathered}}}, &in); err != nil {
 			t.Fatal(err)
 		}
 		if v := in.Containerd["node01"].String(); v != "1.7.24" {

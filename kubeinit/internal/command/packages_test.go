@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
@@ -62,8 +63,8 @@ func newFile(t *testing.T, containerd string, debs ...string) string {
 	return f.Name()
 }
 
-func facts(arch string, versions map[string]string) *preflight.Report {
-	return &preflight.Report{Hosts: []preflight.HostReport{{Name: "m", Facts: &preflight.Facts{Arch: arch, Versions: versions}}}}
+func reportWith(arch string, versions map[string]string) *preflight.Report {
+	return &preflight.Report{Hosts: []preflight.HostReport{{Name: "m", Facts: &facts.Facts{Arch: arch, Versions: versions}}}}
 }
 
 func TestBundleThatDoesNotFitTheInventoryIsAFault(t *testing.T) {
@@ -90,7 +91,7 @@ func TestBundleThatDoesNotFitTheInventoryIsAFault(t *testing.T) {
 		case (err == nil) != (tt.want == ""), err != nil && !strings.Contains(err.Error(), tt.want):
 			t.Errorf("version %s, %s: got %v, want %q", tt.version, tt.file, err, tt.want)
 		case err != nil:
-			f := bundleFaults(newInventory(inventory.SourceBundle, tt.version, tt.file), facts("", nil))
+			f := bundleFaults(newInventory(inventory.SourceBundle, tt.version, tt.file), reportWith("", nil))
 			if len(f) != 1 || !strings.Contains(f[0].Text, tt.want) || f[0].Cure == "" {
 				t.Errorf("version %s, %s: check finds %+v", tt.version, tt.file, f)
 			}
@@ -125,7 +126,7 @@ func TestHostsLackOnlyWhatTheBundleDoesNotBring(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		got := s.faults(facts(tt.arch, tt.versions))
+		got := s.faults(reportWith(tt.arch, tt.versions))
 		if len(got) != len(tt.want) {
 			t.Errorf("%s: %v, want %q", tt.name, got, tt.want)
 			continue
@@ -135,7 +136,7 @@ func TestHostsLackOnlyWhatTheBundleDoesNotBring(t *testing.T) {
 				t.Errorf("%s: %+v, want %q", tt.name, f, tt.want[i])
 			}
 		}
-		if again := bundleFaults(inv, facts(tt.arch, tt.versions)); len(again) != len(got) {
+		if again := bundleFaults(inv, reportWith(tt.arch, tt.versions)); len(again) != len(got) {
 			t.Errorf("%s: check finds %v", tt.name, again)
 		}
 	}
@@ -174,7 +175,7 @@ func TestRuntimeOfANodeIsTheOneItWillHave(t *testing.T) {
 		}
 		var in steps.Input
 		got := ""
-		if err := s.runtimes(t.Context(), facts("x86_64", versions), &in); err != nil {
+		if err := s.runtimes(t.Context(), reportWith("x86_64", versions), &in); err != nil {
 			got = err.Error()
 		} else {
 			got = fmt.Sprint(in.Containerd["m"], " ", in.NoContainerd["m"])
@@ -219,7 +220,7 @@ func TestVersionThatTheSourceOffers(t *testing.T) {
 
 func TestBundleWithDockersContainerdBringsARuntime(t *testing.T) {
 	file := newFile(t, "", "containerd.io_2.1.5-1~debian.13~trixie_amd64.deb")
-	for _, f := range bundleFaults(newInventory(inventory.SourceBundle, "1.34", file), facts("x86_64", map[string]string{})) {
+	for _, f := range bundleFaults(newInventory(inventory.SourceBundle, "1.34", file), reportWith("x86_64", map[string]string{})) {
 		t.Error(f.Text)
 	}
 }
@@ -228,7 +229,7 @@ func TestPodNetworkProgramsMustBeOnTheHostOrInTheBundle(t *testing.T) {
 	for want, debs := range map[int][]string{2: nil, 0: {"nftables_1.0.6-2_amd64.deb", "kubernetes-cni_1.7.1-1.1_amd64.deb"}} {
 		inv := newInventory(inventory.SourceBundle, "1.34", newFile(t, "2.3.7", debs...))
 		inv.Cluster.CNI.Mode = inventory.CNIRoutes
-		r := facts("x86_64", nil)
+		r := reportWith("x86_64", nil)
 		r.Hosts[0].Facts.MissingPlugins = []string{"bridge"}
 		if got := bundleFaults(inv, r); len(got) != want {
 			t.Errorf("with the packages %q: %+v", debs, got)

@@ -21,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ui"
 )
@@ -288,7 +289,7 @@ func (b *build) host(h *inventory.Host, r *phase.Result) report.Host {
 }
 
 // describe notes versions.
-func describe(x *report.Host, f *preflight.Facts, node bool) {
+func describe(x *report.Host, f *facts.Facts, node bool) {
 	x.Kernel, x.OS = report.New(f.Kernel), report.New(f.OS)
 	if node {
 		x.Kubernetes, x.Containerd = report.New(f.Versions["kubelet"]), report.New(f.Versions["containerd"])
@@ -305,8 +306,8 @@ func (b *build) complete(ctx context.Context, run *report.Run) {
 			continue
 		}
 		wg.Go(func() {
-			if facts, _ := preflight.Gather(ctx, b.hosts[h.Name]); facts != nil { // what is not known stays empty
-				describe(x, facts, true)
+			if gathered, _ := facts.Gather(ctx, b.hosts[h.Name]); gathered != nil { // what is not known stays empty
+				describe(x, gathered, true)
 			}
 		})
 	}

@@ -25,6 +25,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ui"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/upgrade"
@@ -96,7 +97,7 @@ func (s *site) kubeinit(args ...string) (code int, stdout, stderr string) {
 func (s *site) build() *build {
 	b := &build{session: &session{file: s.file, inv: s.inv, hosts: s.hosts}, decisions: s.decide()}
 	for i, h := range s.inv.Hosts {
-		b.report.Hosts = append(b.report.Hosts, preflight.HostReport{Name: h.Name, Site: h.Site, Facts: &preflight.Facts{
+		b.report.Hosts = append(b.report.Hosts, preflight.HostReport{Name: h.Name, Site: h.Site, Facts: &facts.Facts{
 			OS: "Debian 13\x1b[2J", Kernel: "6.12.48", Versions: map[string]string{"kubelet": "1.36.2", "containerd": "2.1.4"},
 		}})
 		for j, other := range s.inv.Hosts {

@@ -303,6 +303,12 @@ func (h *Host) Is(role Role) bool { return slices.Contains(h.Roles, role) }
 // IsNode says whether the host becomes a node of the cluster.
 func (h *Host) IsNode() bool { return h.Is(ControlPlane) || h.Is(Worker) }
 
+// InCluster reports whether the host is a node or a load balancer, rather than only a gateway.
+func (h *Host) InCluster() bool { return h.IsNode() || h.Is(LoadBalancer) }
+
+// IsControlPlane reports whether the host has the role ControlPlane.
+func (h *Host) IsControlPlane() bool { return h.Is(ControlPlane) }
+
 // NodeBits is the length of the pod range of one node: 24 in IPv4, and 64 in
 // IPv6, as kube-controller-manager would choose.
 func NodeBits(of netip.Prefix) int {

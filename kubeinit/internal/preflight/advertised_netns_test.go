@@ -16,6 +16,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 )
 
 // advertise sends a router advertisement (RFC 4861, section 4.2): a default router for
@@ -80,9 +81,9 @@ func TestForwardingKeepsAdvertisedRoutes(t *testing.T) {
 		}
 	}
 	run("sysctl", "-qw", "net.ipv6.conf.eth0.disable_ipv6=0", "net.ipv6.conf.eth0.accept_ra=1", "net.ipv6.conf.all.forwarding=0")
-	facts := func() *Facts {
+	gathered := func() *facts.Facts {
 		t.Helper()
-		f, err := Gather(t.Context(), &labHost{testHost: testHost{name: "h"}, h: h, real: true})
+		f, err := facts.Gather(t.Context(), &labHost{testHost: testHost{name: "h"}, h: h, real: true})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -91,7 +92,7 @@ func TestForwardingKeepsAdvertisedRoutes(t *testing.T) {
 	if !learn() {
 		t.Fatal("the host learns no route")
 	}
-	values := facts().AcceptRA()
+	values := gathered().AcceptRA()
 	if !slices.Equal(slices.Collect(maps.Keys(values)), []string{"net.ipv6.conf.eth0.accept_ra"}) {
 		t.Fatalf("parameters %v, want that of eth0", values)
 	}
@@ -110,7 +111,7 @@ func TestForwardingKeepsAdvertisedRoutes(t *testing.T) {
 	if !routed() || !learn() {
 		t.Error("the route is gone")
 	}
-	if again := facts().AcceptRA(); !maps.Equal(again, values) {
+	if again := gathered().AcceptRA(); !maps.Equal(again, values) {
 		t.Errorf("a second apply wants %v, and the first %v", again, values)
 	}
 }

@@ -17,6 +17,8 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/preflighttest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
 // slowHost is a host on which the n-th command from 1 hangs, even after its context has ended.
@@ -90,7 +92,7 @@ func TestHostsThatCannotBeWorkedOnSayWhyAndWhatCuresIt(t *testing.T) {
 		{fmt.Errorf("%w in 10s", errNoAnswer), false, "host-unreachable", "no answer in 10s", "ssh ops@192.168.20.101 true"},
 		{errors.New("something\x1b[31m else"), false, "host-unreachable", "something[31m else", "ssh ops@192.168.20.101 true"},
 	} {
-		inv := reference()
+		inv := preflighttest.Inventory()
 		h := inv.Host("node01")
 		h.SSH.User, h.SSH.Sudo = "ops", tt.sudo
 		r := cleanReport(inv)
@@ -119,7 +121,7 @@ func (x *faulty) lose(names ...string) {
 }
 
 func TestSiteOfWhichNothingAnswersIsOneFault(t *testing.T) {
-	inv := reference()
+	inv := preflighttest.Inventory()
 	x := &faulty{inv, cleanReport(inv)}
 	x.lose("gw30", "node03", "node04")
 	for _, g := range []string{"gw10", "gw20"} {
@@ -165,7 +167,7 @@ func TestRunTakesWhyHostsAreAwayAndWithoutAgent(t *testing.T) {
 }
 
 func TestWhatSeveralHostsHaveIsOneFault(t *testing.T) {
-	inv := reference()
+	inv := preflighttest.Inventory()
 	x := &faulty{inv, cleanReport(inv)}
 	for _, name := range []string{"node02", "master01", "node04"} {
 		x.facts(name).Versions["kubelet"] = "1.36.4"
@@ -194,13 +196,13 @@ func TestInventoryFaultsHaveCauseAndCure(t *testing.T) {
 }
 
 func TestSiteOfOneHostIsNamedByIt(t *testing.T) {
-	inv := reference()
+	inv := preflighttest.Inventory()
 	inv.Hosts = slices.DeleteFunc(inv.Hosts, func(h inventory.Host) bool { return h.Name == "node04" })
 	for _, tt := range []struct {
 		inject      func(x *faulty)
 		hosts, text string
 	}{
-		{func(x *faulty) { x.pairs("s10", "node03", setPort(10250, PortFiltered)) }, "node03", "from site s10 to node03"},
+		{func(x *faulty) { x.pairs("s10", "node03", setPort(10250, probe.PortFiltered)) }, "node03", "from site s10 to node03"},
 		{func(x *faulty) { x.pairs("node03", "*", setLoss(150)) }, "node03", "from node03 to all other sites"},
 		{func(x *faulty) { x.both("s20", "node03", setLoss(150)) }, "node03", "between node03 and site s20"},
 		{func(x *faulty) { x.both("node01", "node03", setLoss(150)) }, "node01,node03", "between node01 and node03"},
@@ -215,7 +217,7 @@ func TestSiteOfOneHostIsNamedByIt(t *testing.T) {
 }
 
 func TestSkippedHostsAndSitesAreNoFindings(t *testing.T) {
-	inv := reference()
+	inv := preflighttest.Inventory()
 	x := &faulty{inv, cleanReport(inv)}
 	skipped := []string{"gw30", "node03", "node04", "node01"}
 	x.lose(skipped...)

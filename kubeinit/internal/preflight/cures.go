@@ -2,31 +2,22 @@ package preflight
 
 import (
 	"fmt"
-	"regexp"
 	"slices"
 	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 )
 
 // swappers are services that switch swap on by themselves, without a unit of swap:
 // those of Raspberry Pi OS, of Debian's zram-tools and of Ubuntu's zram-config.
 var swappers = []string{"dphys-swapfile", "zramswap", "zram-config"}
 
-// swapUnit is the name of one, as systemctl prints it: what other characters a path
-// has is written as \x2d.
-var swapUnit = regexp.MustCompile(`^[A-Za-z0-9:_.\\@-]{1,255}\.swap$`)
-
-// SwapUnit is a unit of systemd that switches swap on, and the file that it comes from.
-type SwapUnit struct {
-	Name string `json:"name"`
-	File string `json:"file,omitempty"`
-}
-
 // noSwap is what to type so that a host does not swap, now and after it started anew:
 // services that make swap are disabled. Units of swap follow when it is off, because systemd
 // cannot stop one that it has just masked. Those that somebody wrote are disabled, which
 // systemctl does not mask; those of /etc/fstab and of generators (zram) are masked, which it
 // does not disable.
-func noSwap(f *Facts) string {
+func noSwap(f *facts.Facts) string {
 	var cure []string
 	for _, s := range swappers {
 		if u := f.Units[s]; u.Active == "active" || u.Enabled == "enabled" {
@@ -50,7 +41,7 @@ var cmdlineFiles = []string{"/boot/firmware/cmdline.txt", "/boot/cmdline.txt"}
 const grubFile = "/etc/default/grub"
 
 // bootWith is what to type so that a host starts with a parameter of the kernel.
-func bootWith(f *Facts, parameter string) string {
+func bootWith(f *facts.Facts, parameter string) string {
 	switch {
 	case slices.Contains(cmdlineFiles, f.BootFile):
 		return fmt.Sprintf("sed -i '1s/$/ %s/' %s && reboot", parameter, f.BootFile)
@@ -65,7 +56,7 @@ func bootWith(f *Facts, parameter string) string {
 // withController is what to type so that a host has a controller of cgroups. The
 // firmware of a Raspberry Pi switches that of memory off, which its kernels undo with
 // cgroup_enable; others know only cgroup_disable.
-func withController(f *Facts, controller string) string {
+func withController(f *facts.Facts, controller string) string {
 	off := "cgroup_disable=" + controller
 	switch {
 	case slices.Contains(cmdlineFiles, f.BootFile):

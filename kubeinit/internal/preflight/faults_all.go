@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/podnet"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 )
 
 // round makes a time readable.
@@ -31,19 +32,19 @@ func (j *judge) duplicates() {
 	for _, kind := range []struct {
 		id, text, cure string
 		severity       Severity
-		value          func(*inventory.Host, *Facts) string
+		value          func(*inventory.Host, *facts.Facts) string
 	}{
 		{
 			"hostname-duplicate", "have the same host name, %s", "on all but one of them: hostnamectl set-hostname NAME", SeverityWarning,
-			func(_ *inventory.Host, f *Facts) string { return f.Hostname },
+			func(_ *inventory.Host, f *facts.Facts) string { return f.Hostname },
 		}, {
 			"machine-id-duplicate", "have the same machine ID, %s, as cloned machines do",
 			"on all but one of them: rm /etc/machine-id && systemd-machine-id-setup && reboot   # unless the inventory lists one machine twice", SeverityFault,
-			func(_ *inventory.Host, f *Facts) string { return f.MachineID },
+			func(_ *inventory.Host, f *facts.Facts) string { return f.MachineID },
 		}, {
 			"uuid-duplicate", "have the same hardware UUID, %s, as cloned virtual machines do",
 			"give each virtual machine its own UUID in the hypervisor", SeverityWarning,
-			func(_ *inventory.Host, f *Facts) string { return f.UUID },
+			func(_ *inventory.Host, f *facts.Facts) string { return f.UUID },
 		}, {
 			"mac-duplicate", "have the same MAC address, %s",
 			"give each virtual machine its own MAC address in the hypervisor", SeverityWarning, nodeMAC,
@@ -54,7 +55,7 @@ func (j *judge) duplicates() {
 		for i := range j.inv.Hosts {
 			h := &j.inv.Hosts[i]
 			f := j.reports[h.Name].Facts
-			if f == nil || !joins(h) {
+			if f == nil || !h.InCluster() {
 				continue
 			}
 			if v := kind.value(h, f); v != "" {
@@ -88,7 +89,7 @@ func (j *judge) oneMachine(id string, hosts []string) bool {
 	}
 	for i := range j.inv.Hosts {
 		h := &j.inv.Hosts[i]
-		if f := j.reports[h.Name].Facts; f != nil && joins(h) && !slices.Contains(hosts, h.Name) {
+		if f := j.reports[h.Name].Facts; f != nil && h.InCluster() && !slices.Contains(hosts, h.Name) {
 			return false
 		}
 	}
@@ -96,7 +97,7 @@ func (j *judge) oneMachine(id string, hosts []string) bool {
 }
 
 // nodeMAC is the hardware address behind the node address.
-func nodeMAC(h *inventory.Host, f *Facts) string {
+func nodeMAC(h *inventory.Host, f *facts.Facts) string {
 	for _, a := range f.Addresses {
 		if a.Prefix.Addr().WithZone("") == h.NodeIP {
 			return f.MACs[a.Interface]
@@ -143,8 +144,8 @@ func (j *judge) overlaps() {
 }
 
 // foreignRoute says whether a route certainly leads to another network than that of the pods.
-func (j *judge) foreignRoute(h *inventory.Host, f *Facts, r HostRoute) bool {
-	uplink := slices.ContainsFunc(f.Routes, func(d HostRoute) bool { return d.Prefix.Bits() == 0 && d.Device == r.Device })
+func (j *judge) foreignRoute(h *inventory.Host, f *facts.Facts, r facts.Route) bool {
+	uplink := slices.ContainsFunc(f.Routes, func(d facts.Route) bool { return d.Prefix.Bits() == 0 && d.Device == r.Device })
 	switch {
 	case r.Protocol == meshProtocol || r.Protocol == strconv.Itoa(podnet.RouteProtocol) || r.Device == podnet.Bridge:
 		return false
@@ -199,8 +200,8 @@ const meshProtocol = "109"
 // nothing is there: the pods of a cluster that was taken back. What a gateway was granted
 // stays so. A network that is there has a route that is not meshd's.
 func (j *judge) stillGranted(p netip.Prefix) bool {
-	meshds := func(r HostRoute) bool { return r.Prefix == p && r.Protocol == meshProtocol }
-	others := func(r HostRoute) bool { return r.Prefix.Bits() > 0 && r.Prefix.Overlaps(p) && !meshds(r) }
+	meshds := func(r facts.Route) bool { return r.Prefix == p && r.Protocol == meshProtocol }
+	others := func(r facts.Route) bool { return r.Prefix.Bits() > 0 && r.Prefix.Overlaps(p) && !meshds(r) }
 	led := false // by meshd, from another site
 	for i := range j.inv.Hosts {
 		f := j.reports[j.inv.Hosts[i].Name].Facts
@@ -320,7 +321,7 @@ func (j *judge) announcement(s *inventory.Site, announced map[string][]netip.Pre
 	hidden := func(address func(*inventory.Host) netip.Addr) (hosts []string, first netip.Addr) {
 		for i := range j.inv.Hosts {
 			h := &j.inv.Hosts[i]
-			if a := address(h); h.Site == s.Name && joins(h) && a.IsValid() && !j.isAnnounced(s, a, announced) {
+			if a := address(h); h.Site == s.Name && h.InCluster() && a.IsValid() && !j.isAnnounced(s, a, announced) {
 				hosts, first = append(hosts, h.Name), cmp.Or(first, a)
 			}
 		}

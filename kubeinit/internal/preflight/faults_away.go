@@ -8,6 +8,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 )
 
 // away judges the hosts that cannot be worked on. Where not one host of a site
@@ -74,7 +75,7 @@ func (j *judge) cutOff(s *inventory.Site) string {
 			continue
 		}
 		peers := j.peersIn(r.Facts.Mesh, s)
-		if len(peers) > 0 && !slices.ContainsFunc(peers, func(p MeshPeer) bool { return p.State == "up" }) {
+		if len(peers) > 0 && !slices.ContainsFunc(peers, func(p facts.MeshPeer) bool { return p.State == "up" }) {
 			cut = append(cut, r.Name)
 		}
 	}

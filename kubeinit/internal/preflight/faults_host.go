@@ -10,6 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/etcdtune"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
 )
 
 // What a host needs. Control planes: what kubeadm checks itself. Workers: what
@@ -28,7 +30,7 @@ const (
 type hostJudge struct {
 	*judge
 	h    *inventory.Host
-	f    *Facts
+	f    *facts.Facts
 	a    *AgentReport
 	name string
 }
@@ -109,7 +111,7 @@ func (k *hostJudge) address() (found bool) {
 		k.say("address-missing", SeverityFault, "ip -brief address   # then correct nodeIP in the inventory, or the host",
 			"has no interface with its nodeIP %s", k.h.NodeIP)
 	}
-	if second := k.h.SecondIP; second.IsValid() && !slices.ContainsFunc(k.f.Addresses, func(a Address) bool { return a.Prefix.Addr().WithZone("") == second }) {
+	if second := k.h.SecondIP; second.IsValid() && !slices.ContainsFunc(k.f.Addresses, func(a facts.Address) bool { return a.Prefix.Addr().WithZone("") == second }) {
 		k.say("address-missing", SeverityFault, "ip -brief address   # then correct nodeIP in the inventory, or the host",
 			"has no interface with its nodeIP %s", second)
 	}
@@ -125,7 +127,7 @@ func (k *hostJudge) address() (found bool) {
 }
 
 func (k *hostJudge) hasDefaultRoute() bool {
-	return slices.ContainsFunc(k.f.Routes, func(r HostRoute) bool {
+	return slices.ContainsFunc(k.f.Routes, func(r facts.Route) bool {
 		return r.Prefix.Bits() == 0 && r.Prefix.Addr().Is4() == k.h.NodeIP.Is4()
 	})
 }
@@ -133,20 +135,20 @@ func (k *hostJudge) hasDefaultRoute() bool {
 // forwarding finds firewall chains that drop packets of pods and of other sites.
 func (k *hostJudge) forwarding() {
 	for _, c := range k.f.ForwardDrops {
-		var rules []rule
+		var rules []firewall.Rule
 		for _, prefix := range k.forwarded() {
-			if !c.sees(prefix.Addr()) {
+			if !c.Filters(prefix.Addr()) {
 				continue
 			}
 			if !k.accepts(c, prefix, true) {
-				rules = append(rules, rule{forward: true, from: []netip.Prefix{prefix}})
+				rules = append(rules, firewall.Rule{Forward: true, From: []netip.Prefix{prefix}})
 			}
 			if !k.accepts(c, prefix, false) {
-				rules = append(rules, rule{forward: true, to: []netip.Prefix{prefix}})
+				rules = append(rules, firewall.Rule{Forward: true, To: []netip.Prefix{prefix}})
 			}
 		}
 		if len(rules) > 0 {
-			k.say("firewall-forward-drop", SeverityFault, k.f.acceptIn(c, rules),
+			k.say("firewall-forward-drop", SeverityFault, firewall.AcceptIn(k.f, c, rules),
 				"drops forwarded packets: chain %s of table %s %s drops or rejects by default", cmp.Or(c.Chain, "?"), c.Family, cmp.Or(c.Table, "?"))
 		}
 	}
@@ -178,7 +180,7 @@ func (j *judge) firewalls() {
 
 // forwarded are the ranges that the host has to forward.
 func (k *hostJudge) forwarded() []netip.Prefix {
-	ranges := podRanges(k.inv)
+	ranges := firewall.PodRanges(k.inv)
 	if s := k.inv.Site(k.h.Site); s != nil && k.h.Is(inventory.Gateway) {
 		ranges = append(ranges, s.Prefixes...)
 	}
@@ -187,8 +189,8 @@ func (k *hostJudge) forwarded() []netip.Prefix {
 
 // accepts says whether a chain has a rule for a range. A rule can be in two, and what a
 // range is in can be split: that is not looked for.
-func (k *hostJudge) accepts(c Chain, prefix netip.Prefix, source bool) bool {
-	return slices.ContainsFunc(k.f.ForwardAccepts, func(a ForwardAccept) bool {
+func (k *hostJudge) accepts(c facts.Chain, prefix netip.Prefix, source bool) bool {
+	return slices.ContainsFunc(k.f.ForwardAccepts, func(a facts.ForwardAccept) bool {
 		return a.Chain == c && a.Source == source && a.Prefix.Bits() <= prefix.Bits() && a.Prefix.Contains(prefix.Addr())
 	})
 }
@@ -201,7 +203,7 @@ func (k *hostJudge) system() {
 	if !slices.ContainsFunc([]string{"systemd-timesyncd", "chrony", "chronyd", "ntp", "ntpd", "ntpsec", "openntpd"}, func(u string) bool {
 		return k.f.Units[u].Active == "active"
 	}) {
-		k.say("time-sync-missing", SeverityNote, k.f.install("systemd-timesyncd")+" && timedatectl set-ntp true",
+		k.say("time-sync-missing", SeverityNote, k.f.InstallCommand("systemd-timesyncd")+" && timedatectl set-ntp true",
 			"has no time synchronisation service")
 	}
 	if k.f.SELinuxEnforcing { // kubernetes.io/docs/setup/production-environment/tools/kubeadm/install-kubeadm
@@ -227,32 +229,32 @@ func quoteEmpty(s string) string {
 // ports judges who holds the ports that the host will serve.
 func (k *hostJudge) ports() {
 	var told []uint16
-	for _, s := range services() {
-		if !s.serves(k.inv, k.h) {
+	for _, s := range firewall.Services() {
+		if !s.Serves(k.inv, k.h) {
 			continue
 		}
 		// Only the API endpoint starts before kubeadm does.
-		started := k.f.Member || k.f.Ours && (s.mayHold("kubeinit") || s.mayHold("haproxy"))
+		started := k.f.Member || k.f.Ours && (s.MayHold("kubeinit") || s.MayHold("haproxy"))
 		for _, l := range k.f.Listening {
-			own := started && (l.Process == "" || s.mayHold(l.Process))
-			if l.Port != s.port || own || slices.Contains(told, s.port) {
+			own := started && (l.Process == "" || s.MayHold(l.Process))
+			if l.Port != s.Port || own || slices.Contains(told, s.Port) {
 				continue
 			}
-			told = append(told, s.port)
-			k.say("port-in-use", SeverityFault, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.port),
-				"has port %d, which the %s needs, in use by %s", s.port, s.name, quoteEmpty(l.Process))
+			told = append(told, s.Port)
+			k.say("port-in-use", SeverityFault, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
+				"has port %d, which the %s needs, in use by %s", s.Port, s.Name, quoteEmpty(l.Process))
 		}
-		if k.a != nil && slices.Contains(k.a.Busy, s.port) && !started && !slices.Contains(told, s.port) {
-			told = append(told, s.port)
-			k.say("port-in-use", SeverityFault, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.port),
-				"has port %d, which the %s needs, in use by an unknown process", s.port, s.name)
+		if k.a != nil && slices.Contains(k.a.Busy, s.Port) && !started && !slices.Contains(told, s.Port) {
+			told = append(told, s.Port)
+			k.say("port-in-use", SeverityFault, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
+				"has port %d, which the %s needs, in use by an unknown process", s.Port, s.Name)
 		}
 	}
 }
 
 func (k *hostJudge) resources() {
 	memory := int64(minWorkerMemory)
-	if isControlPlane(k.h) {
+	if k.h.IsControlPlane() {
 		memory = minControlPlaneMemory
 		if k.f.CPUs < minControlPlaneCPUs {
 			k.say("cpu-few", SeverityFault, "nproc   # give it another CPU, or another role",
@@ -273,7 +275,7 @@ func (k *hostJudge) resources() {
 				"has %.1f GiB free in %s, a file system of its own, and %.1f are needed", float64(f.Free)/(1<<30), f.Path, float64(need)/(1<<30))
 		}
 	}
-	if isControlPlane(k.h) && k.a != nil && k.a.Fsync > etcdtune.MaxFsync {
+	if k.h.IsControlPlane() && k.a != nil && k.a.Fsync > etcdtune.MaxFsync {
 		k.say("fsync-slow", SeverityWarning, "fio --rw=write --ioengine=sync --fdatasync=1 --directory=/var/lib --size=22m --bs=2300 --name=etcd   # and put /var/lib/etcd on a faster disk",
 			"has an fsync latency of %s (99th percentile), but etcd needs at most %s", round(k.a.Fsync), etcdtune.MaxFsync)
 	}
@@ -286,9 +288,9 @@ func (k *hostJudge) needs(path string) int64 {
 		return minDisk
 	case path == "/var/lib/kubelet":
 		return minKubeletDisk
-	case path == "/var/lib/etcd" && isControlPlane(k.h) && k.f.Ours:
+	case path == "/var/lib/etcd" && k.h.IsControlPlane() && k.f.Ours:
 		return minEtcdDiskLater
-	case path == "/var/lib/etcd" && isControlPlane(k.h):
+	case path == "/var/lib/etcd" && k.h.IsControlPlane():
 		return minEtcdDisk
 	}
 	return 0
@@ -317,15 +319,6 @@ func (k *hostJudge) runtime() {
 		severity, text = SeverityFault, "does not run containerd, it is %s, and containerd: {mode: existing} leaves it unchanged"
 	}
 	k.say("containerd-down", severity, "systemctl unmask containerd; systemctl enable --now containerd; journalctl -u containerd -n 20", text, quoteEmpty(u.Active))
-}
-
-// ResolvConf is the file with the name servers that pods can ask: with systemd-resolved,
-// /etc/resolv.conf names the host's own loopback.
-func (f *Facts) ResolvConf() string {
-	if f.Units["systemd-resolved"].Active == "active" {
-		return "/run/systemd/resolve/resolv.conf"
-	}
-	return "/etc/resolv.conf"
 }
 
 // names judges the file with name servers that kubelet hands to pods.

@@ -2,18 +2,18 @@ package preflight
 
 import (
 	"net/netip"
-	"os"
-	"os/exec"
 	"path"
 	"slices"
 	"strings"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/preflighttest"
 )
 
 func cleanCluster() *faulty {
-	inv := reference()
+	inv := preflighttest.Inventory()
 	return &faulty{inv, cleanReport(inv)}
 }
 
@@ -25,7 +25,7 @@ func TestLANOfANewHostIsComparedWithThePods(t *testing.T) {
 	x := cleanCluster()
 	x.facts("master01").Ours = true // the cluster runs, and node04 is new
 	f := x.facts("node04")
-	f.Routes = append(f.Routes, HostRoute{Prefix: netip.MustParsePrefix("10.128.0.0/20"), Device: "eth1", Protocol: "kernel"})
+	f.Routes = append(f.Routes, facts.Route{Prefix: netip.MustParsePrefix("10.128.0.0/20"), Device: "eth1", Protocol: "kernel"})
 	if !x.finds("range-overlap") {
 		t.Errorf("a LAN inside podSupernet: %q", x.said())
 	}
@@ -36,15 +36,10 @@ func TestLANOfANewHostIsComparedWithThePods(t *testing.T) {
 func TestProgramsThatKubeinitRunsAreRequired(t *testing.T) {
 	for _, what := range []string{"nft", "kubectl"} {
 		x := cleanCluster()
-		text := strings.NewReplacer("nftrun\tyes\n", "", "version\t"+what, "version\tother").Replace(cleanFacts(x.inv.Host("node01")))
-		x.r.Host("node01").Facts, _ = parseFacts(text)
+		text := strings.NewReplacer("nftrun\tyes\n", "", "version\t"+what, "version\tother").Replace(preflighttest.CleanFacts(x.inv.Host("node01")))
+		x.r.Host("node01").Facts, _ = facts.Parse(text)
 		if !x.finds("package-missing") {
 			t.Errorf("node01 has no %s, and check says %q", what, x.said())
-		}
-	}
-	for _, what := range []string{"/opt/cni/bin", "selinux", "manage_etc_hosts", "_proxy"} {
-		if !strings.Contains(strings.ToLower(factsScript), what) {
-			t.Errorf("no host is asked about %s", what)
 		}
 	}
 }
@@ -80,8 +75,8 @@ func TestRockyLinuxIsNotTakenForDebian(t *testing.T) {
 
 // withFacts gives a host more lines of the script.
 func (x *faulty) withFacts(name string, lines ...string) {
-	text := strings.Replace(cleanFacts(x.inv.Host(name)), "nftrun\t", strings.Join(lines, "\n")+"\nnftrun\t", 1)
-	x.r.Host(name).Facts, _ = parseFacts(text)
+	text := strings.Replace(preflighttest.CleanFacts(x.inv.Host(name)), "nftrun\t", strings.Join(lines, "\n")+"\nnftrun\t", 1)
+	x.r.Host(name).Facts, _ = facts.Parse(text)
 }
 
 // ufw makes this chain. nft refuses IPv4 rules in it: "conflicting protocols specified".
@@ -112,18 +107,18 @@ func TestRoutesInsideThePodRangeAreJudgedByTheirOrigin(t *testing.T) {
 		name    string
 		cni     string
 		joined  bool
-		route   HostRoute
+		route   facts.Route
 		overlap bool
 	}{
-		{"cloud network", inventory.CNIRoutes, true, HostRoute{pods, router, "eth0", "dhcp"}, true},
-		{"on-link route of the uplink", inventory.CNINone, true, HostRoute{Prefix: pods, Device: "eth0"}, true},
-		{"Docker network", inventory.CNIRoutes, true, HostRoute{Prefix: pods, Device: "docker0", Protocol: "kernel"}, true},
-		{"static route of a new host", inventory.CNIRoutes, false, HostRoute{pods, router, "eth0", "static"}, true},
-		{"pod bridge", inventory.CNIRoutes, true, HostRoute{Prefix: pods, Device: "pmpods0", Protocol: "kernel"}, false},
-		{"pod network", inventory.CNIRoutes, true, HostRoute{pods, router, "eth0", "110"}, false},
-		{"meshd", inventory.CNIRoutes, false, HostRoute{Prefix: pods, Device: "mesh0", Protocol: "109"}, false},
-		{"Cilium", inventory.CNINone, true, HostRoute{Prefix: pods, Device: "cilium_host", Protocol: "kernel"}, false},
-		{"Calico", inventory.CNINone, true, HostRoute{pods, router, "eth0", "bird"}, false},
+		{"cloud network", inventory.CNIRoutes, true, facts.Route{Prefix: pods, Via: router, Device: "eth0", Protocol: "dhcp"}, true},
+		{"on-link route of the uplink", inventory.CNINone, true, facts.Route{Prefix: pods, Device: "eth0"}, true},
+		{"Docker network", inventory.CNIRoutes, true, facts.Route{Prefix: pods, Device: "docker0", Protocol: "kernel"}, true},
+		{"static route of a new host", inventory.CNIRoutes, false, facts.Route{Prefix: pods, Via: router, Device: "eth0", Protocol: "static"}, true},
+		{"pod bridge", inventory.CNIRoutes, true, facts.Route{Prefix: pods, Device: "pmpods0", Protocol: "kernel"}, false},
+		{"pod network", inventory.CNIRoutes, true, facts.Route{Prefix: pods, Via: router, Device: "eth0", Protocol: "110"}, false},
+		{"meshd", inventory.CNIRoutes, false, facts.Route{Prefix: pods, Device: "mesh0", Protocol: "109"}, false},
+		{"Cilium", inventory.CNINone, true, facts.Route{Prefix: pods, Device: "cilium_host", Protocol: "kernel"}, false},
+		{"Calico", inventory.CNINone, true, facts.Route{Prefix: pods, Via: router, Device: "eth0", Protocol: "bird"}, false},
 	} {
 		x := cleanCluster()
 		f := x.facts("node04")
@@ -131,20 +126,5 @@ func TestRoutesInsideThePodRangeAreJudgedByTheirOrigin(t *testing.T) {
 		if x.finds("range-overlap") != tt.overlap {
 			t.Errorf("%s: %q", tt.name, x.said())
 		}
-	}
-}
-
-func TestIPTablesFixIsAlsoWrittenToTheRulesFile(t *testing.T) {
-	const nat, reject = "*nat\nCOMMIT\n", "*filter\n-A FORWARD -j REJECT\n"
-	dir := t.TempDir()
-	if err := os.WriteFile(dir+"/rules.v4", []byte(reject+"COMMIT\n"+nat), 0o600); err != nil {
-		t.Fatal(err)
-	}
-	f := &Facts{IPTablesFiles: []string{"rules.v4", "rules.v6"}}
-	fix := f.acceptIn(Chain{"ip", "filter", "FORWARD"}, []rule{{forward: true, from: []netip.Prefix{netip.MustParsePrefix("10.128.0.0/14")}}})
-	cmd := exec.CommandContext(t.Context(), "sh", "-c", "iptables() { :; }; "+fix+" && cat rules.v4")
-	cmd.Dir = dir
-	if got, err := cmd.CombinedOutput(); err != nil || string(got) != reject+"-I FORWARD -s 10.128.0.0/14 -j ACCEPT\nCOMMIT\n"+nat {
-		t.Errorf("%s: %v\n%s", fix, err, got)
 	}
 }

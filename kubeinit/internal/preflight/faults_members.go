@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
 )
 
 // outside reports whether a host is yet to become a member of the mesh itself.
@@ -29,11 +30,11 @@ func (j *judge) closedToMeshd() {
 		case !dead(p):
 		case p.To == first:
 			j.add("mesh-port-closed", SeverityFault, []string{p.To},
-				fmt.Sprintf("%s does not reach its issuer %s on UDP port %d", p.From, p.To, meshPort),
+				fmt.Sprintf("%s does not reach its issuer %s on UDP port %d", p.From, p.To, firewall.MeshPort),
 				j.openMeshPort(p.To, p.To))
 		case p.From != first && back > i && dead(&j.report.Outside[back]):
 			j.add("mesh-port-closed", SeverityFault, []string{p.From, p.To},
-				fmt.Sprintf("%s and %s do not reach each other on UDP port %d, so the mesh will have no path between them", p.From, p.To, meshPort),
+				fmt.Sprintf("%s and %s do not reach each other on UDP port %d, so the mesh will have no path between them", p.From, p.To, firewall.MeshPort),
 				j.openMeshPort(p.To, "one of them"))
 		}
 	}
@@ -44,11 +45,11 @@ func (j *judge) openMeshPort(name, where string) string {
 	var commands []string
 	if f := j.reports[name].Facts; f != nil {
 		for _, c := range f.InputFilters {
-			commands = append(commands, f.acceptIn(c, []rule{meshRule()}))
+			commands = append(commands, firewall.AcceptIn(f, c, []firewall.Rule{firewall.MeshRule()}))
 		}
 	}
 	if commands == nil {
-		return fmt.Sprintf("allow inbound UDP port %d on %s, also in its provider's firewall   # kubeinit check --firewall nft has the rule for the host", meshPort, where)
+		return fmt.Sprintf("allow inbound UDP port %d on %s, also in its provider's firewall   # kubeinit check --firewall nft has the rule for the host", firewall.MeshPort, where)
 	}
 	return fmt.Sprintf("on %s: %s   # allow it in the provider's firewall too", name, strings.Join(slices.Compact(commands), " && "))
 }
@@ -89,5 +90,5 @@ func (j *judge) yetToJoin(hosts []string) {
 	}
 	j.add("mesh-outside", SeverityNote, hosts,
 		fmt.Sprintf("%s %s not in the mesh yet, so those paths are not measured", list(hosts), verb),
-		fmt.Sprintf("kubeinit apply   # adds them to the mesh first; they need UDP port %d from each other", meshPort))
+		fmt.Sprintf("kubeinit apply   # adds them to the mesh first; they need UDP port %d from each other", firewall.MeshPort))
 }

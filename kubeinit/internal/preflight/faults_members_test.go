@@ -9,12 +9,15 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/preflighttest"
 )
 
 // newMembers is the reference deployment in which node03 and node04 are members of the
 // mesh themselves, in a site without a gateway.
 func newMembers() *faulty {
-	inv := reference()
+	inv := preflighttest.Inventory()
 	inv.Hosts = slices.DeleteFunc(inv.Hosts, func(h inventory.Host) bool { return h.Name == "gw30" })
 	s := &inv.Sites[2]
 	s.Mesh, s.Gateways, s.Prefixes = inventory.MeshNode, []string{"node03", "node04"}, nil
@@ -26,13 +29,13 @@ func newMembers() *faulty {
 	}
 	x := &faulty{inv, cleanReport(inv)}
 	for i, name := range s.Gateways {
-		m := &Mesh{Site: name, Gateway: name, MTU: 1420, Announced: s.Prefixes[i : i+1]}
+		m := &facts.Mesh{Site: name, Gateway: name, MTU: 1420, Announced: s.Prefixes[i : i+1]}
 		for k, gateway := range []string{"gw10", "gw20"} {
-			m.Routes = append(m.Routes, MeshRoute{Prefix: inv.Sites[k].Prefixes[0], Site: inv.Sites[k].Name})
-			m.Peers = append(m.Peers, MeshPeer{Gateway: gateway, Site: inv.Sites[k].Name, State: "up"})
+			m.Routes = append(m.Routes, facts.MeshRoute{Prefix: inv.Sites[k].Prefixes[0], Site: inv.Sites[k].Name})
+			m.Peers = append(m.Peers, facts.MeshPeer{Gateway: gateway, Site: inv.Sites[k].Name, State: "up"})
 			g := x.facts(gateway).Mesh
-			g.Routes = append(g.Routes, MeshRoute{Prefix: s.Prefixes[i], Site: name})
-			g.Peers = append(g.Peers, MeshPeer{Gateway: name, Site: name, State: "up"})
+			g.Routes = append(g.Routes, facts.MeshRoute{Prefix: s.Prefixes[i], Site: name})
+			g.Peers = append(g.Peers, facts.MeshPeer{Gateway: name, Site: name, State: "up"})
 		}
 		x.facts(name).Mesh = m
 	}
@@ -56,15 +59,15 @@ func TestMembersOfTheMeshAreJudged(t *testing.T) {
 	for _, name := range []string{"node03", "node04"} {
 		f := x.facts(name)
 		f.Mesh = nil
-		f.Addresses = slices.DeleteFunc(f.Addresses, func(a Address) bool { return a.Prefix.Addr() == x.inv.Host(name).NodeIP })
+		f.Addresses = slices.DeleteFunc(f.Addresses, func(a facts.Address) bool { return a.Prefix.Addr() == x.inv.Host(name).NodeIP })
 	}
 	x.r.Pairs = slices.DeleteFunc(x.r.Pairs, func(p Pair) bool {
 		return strings.HasPrefix(p.From+p.To, "node03") || strings.Contains(p.From+p.To, "node04") || p.To == "node03"
 	})
 	for _, g := range []string{"gw10", "gw20"} { // they have not heard of them
 		m := x.facts(g).Mesh
-		m.Routes = slices.DeleteFunc(m.Routes, func(r MeshRoute) bool { return r.Prefix.IsSingleIP() })
-		m.Peers = slices.DeleteFunc(m.Peers, func(p MeshPeer) bool { return strings.HasPrefix(p.Gateway, "node") })
+		m.Routes = slices.DeleteFunc(m.Routes, func(r facts.MeshRoute) bool { return r.Prefix.IsSingleIP() })
+		m.Peers = slices.DeleteFunc(m.Peers, func(p facts.MeshPeer) bool { return strings.HasPrefix(p.Gateway, "node") })
 	}
 	want := []string{"mesh-outside: node03 and node04 are not in the mesh yet, so those paths are not measured | " +
 		"kubeinit apply   # adds them to the mesh first; they need UDP port 17946 from each other"}
@@ -72,7 +75,7 @@ func TestMembersOfTheMeshAreJudged(t *testing.T) {
 		t.Errorf("before they join (-want +got):\n%s", diff)
 	}
 	gw10 := x.facts("gw10").Mesh
-	gw10.Peers = append(gw10.Peers, MeshPeer{Gateway: "node03", Site: "node03", State: "down"})
+	gw10.Peers = append(gw10.Peers, facts.MeshPeer{Gateway: "node03", Site: "node03", State: "down"})
 	if diff := cmp.Diff(want, x.said()); diff != "" {
 		t.Errorf("before they join again (-want +got):\n%s", diff)
 	}
@@ -130,18 +133,18 @@ func TestClosedPortOfMeshdIsNamedBeforeAnybodyJoins(t *testing.T) {
 // After a reset gateways go on announcing the pods that they were granted, and the next
 // cluster of the same inventory gets the same ranges.
 func TestPodsOfAClusterThatIsGoneAreInNobodysWay(t *testing.T) {
-	inv := reference()
+	inv := preflighttest.Inventory()
 	x := &faulty{inv, cleanReport(inv)}
 	block := netip.MustParsePrefix("10.128.64.0/18")
 	f := x.facts("gw20")
 	f.Mesh.Announced = append(f.Mesh.Announced, block)
 	other := x.facts("gw10")
-	other.Routes = append(other.Routes, HostRoute{Prefix: block, Protocol: meshProtocol})
-	other.Mesh.Routes = append(other.Mesh.Routes, MeshRoute{Prefix: block, Site: "s20"})
+	other.Routes = append(other.Routes, facts.Route{Prefix: block, Protocol: meshProtocol})
+	other.Mesh.Routes = append(other.Mesh.Routes, facts.MeshRoute{Prefix: block, Site: "s20"})
 	if got := x.said(); len(got) > 0 {
 		t.Errorf("got %q", got)
 	}
-	f.Routes = append(f.Routes, HostRoute{Prefix: netip.MustParsePrefix("10.128.70.0/24"), Protocol: "static"}) // somebody is there
+	f.Routes = append(f.Routes, facts.Route{Prefix: netip.MustParsePrefix("10.128.70.0/24"), Protocol: "static"}) // somebody is there
 	if got := x.said(); len(got) == 0 || !strings.HasPrefix(got[0], "range-overlap") {
 		t.Errorf("a network that is there: got %q", got)
 	}
@@ -149,13 +152,13 @@ func TestPodsOfAClusterThatIsGoneAreInNobodysWay(t *testing.T) {
 
 // Joining the mesh writes a journal, which proves nothing about Kubernetes on the host.
 func TestJoiningTheMeshHidesNoFault(t *testing.T) {
-	for id, fault := range map[string]func(*Facts){
-		"leftovers": func(f *Facts) { f.Leftovers = []string{"/etc/kubernetes/kubelet.conf", "/var/lib/etcd/member"} },
-		"port-in-use": func(f *Facts) {
-			f.Listening = append(f.Listening, Listener{Addr: netip.IPv6Unspecified(), Port: KubeletPort, Process: "kubelet"})
+	for id, fault := range map[string]func(*facts.Facts){
+		"leftovers": func(f *facts.Facts) { f.Leftovers = []string{"/etc/kubernetes/kubelet.conf", "/var/lib/etcd/member"} },
+		"port-in-use": func(f *facts.Facts) {
+			f.Listening = append(f.Listening, facts.Listener{Addr: netip.IPv6Unspecified(), Port: firewall.KubeletPort, Process: "kubelet"})
 		},
-		"range-overlap": func(f *Facts) { // the default network of Google Cloud in us-central1
-			f.Routes = append(f.Routes, HostRoute{Prefix: netip.MustParsePrefix("10.128.0.0/20"), Device: "ens4", Protocol: "dhcp"})
+		"range-overlap": func(f *facts.Facts) { // the default network of Google Cloud in us-central1
+			f.Routes = append(f.Routes, facts.Route{Prefix: netip.MustParsePrefix("10.128.0.0/20"), Device: "ens4", Protocol: "dhcp"})
 		},
 	} {
 		for _, ours := range []bool{false, true} {
@@ -172,7 +175,7 @@ func TestJoiningTheMeshHidesNoFault(t *testing.T) {
 func TestFixForAClosedMeshPortUsesTheHostsFirewall(t *testing.T) {
 	x := newMembers()
 	x.r.Outside = []Pair{{From: "node03", To: "node04", Sent: 20, Hops: -1}, {From: "node04", To: "node03", Sent: 20, Hops: -1}}
-	x.facts("node04").InputFilters = []Chain{{"ip", "filter", "INPUT"}}
+	x.facts("node04").InputFilters = []facts.Chain{{Family: "ip", Table: "filter", Chain: "INPUT"}}
 	if said := strings.Join(x.said(), "\n"); !strings.Contains(said, "on node04: iptables -I INPUT -p udp --dport 17946 -j ACCEPT") {
 		t.Error(said)
 	}

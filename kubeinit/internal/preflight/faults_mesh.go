@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 )
 
 // lack is a gateway that does not reach a site.
@@ -74,14 +75,14 @@ func (j *judge) lacks(announced map[string][]netip.Prefix) []lack {
 }
 
 // unreached says why a gateway does not reach a site; empty if it does.
-func (j *judge) unreached(m *Mesh, t *inventory.Site, announced map[string][]netip.Prefix) (why string, silent bool) {
+func (j *judge) unreached(m *facts.Mesh, t *inventory.Site, announced map[string][]netip.Prefix) (why string, silent bool) {
 	prefixes := slices.Clone(m.Announced) // of a site that is attached to this gateway
 	for _, r := range m.Routes {
 		prefixes = append(prefixes, r.Prefix)
 	}
 	for i := range j.inv.Hosts {
 		h := &j.inv.Hosts[i]
-		if h.Site == t.Name && joins(h) && j.reports[h.Name].Reason != ReasonSkipped && !j.outside(h.Name) && j.isAnnounced(t, h.NodeIP, announced) && !contains(prefixes, h.NodeIP) {
+		if h.Site == t.Name && h.InCluster() && j.reports[h.Name].Reason != ReasonSkipped && !j.outside(h.Name) && j.isAnnounced(t, h.NodeIP, announced) && !contains(prefixes, h.NodeIP) {
 			return "it has no route to " + h.NodeIP.String(), false
 		}
 	}
@@ -89,7 +90,7 @@ func (j *judge) unreached(m *Mesh, t *inventory.Site, announced map[string][]net
 		return "", false // the mesh remembers members that were reset, and are about to join again
 	}
 	peers := j.peersIn(m, t)
-	if len(peers) > 0 && !slices.ContainsFunc(peers, func(p MeshPeer) bool { return p.State == "up" }) {
+	if len(peers) > 0 && !slices.ContainsFunc(peers, func(p facts.MeshPeer) bool { return p.State == "up" }) {
 		return "no gateway there answers", true
 	}
 	return "", false
@@ -98,7 +99,7 @@ func (j *judge) unreached(m *Mesh, t *inventory.Site, announced map[string][]net
 // peersIn returns the gateways of a site as one in the mesh knows them. Gateways and sites need not
 // have the names there that they have in the inventory: what they call themselves
 // counts, and who announces the addresses of the site's hosts.
-func (j *judge) peersIn(m *Mesh, t *inventory.Site) []MeshPeer {
+func (j *judge) peersIn(m *facts.Mesh, t *inventory.Site) []facts.MeshPeer {
 	gateways := slices.Clone(t.Gateways)
 	for _, g := range t.Gateways {
 		if r := j.reports[g]; r != nil && r.Facts != nil && r.Facts.Mesh != nil {
@@ -115,7 +116,7 @@ func (j *judge) peersIn(m *Mesh, t *inventory.Site) []MeshPeer {
 			}
 		}
 	}
-	var peers []MeshPeer
+	var peers []facts.MeshPeer
 	for _, p := range m.Peers {
 		if slices.Contains(gateways, p.Gateway) || slices.Contains(sites, p.Site) {
 			peers = append(peers, p)

@@ -74,7 +74,7 @@ func (k *hostJudge) packages() {
 		switch {
 		case n.Kind != needs.Program || runtime && !preinstalled && k.inv.ContainerdMode(k.h) != inventory.ContainerdExisting:
 		case n.Least == "" && !there && (preinstalled || !runtime):
-			cure := k.f.install(n.Package)
+			cure := k.f.InstallCommand(n.Package)
 			if runtime {
 				cure += orSource
 			}
@@ -93,9 +93,9 @@ func (k *hostJudge) packages() {
 		v, there := k.f.Versions[p]
 		switch {
 		case !there:
-			k.say("package-missing", SeverityFault, k.f.installVersion(p, c.Version)+orSource, "has no %s", p)
+			k.say("package-missing", SeverityFault, k.f.InstallVersionCommand(p, c.Version)+orSource, "has no %s", p)
 		case !k.wants(v) && p != "kubectl": // which works with a version skew
-			k.say("package-version", SeverityFault, k.f.installVersion(p, c.Version)+"   # or correct version: in the inventory",
+			k.say("package-version", SeverityFault, k.f.InstallVersionCommand(p, c.Version)+"   # or correct version: in the inventory",
 				"has %s %s, and the inventory says %s", p, v, c.Version)
 		}
 	}
@@ -105,7 +105,7 @@ func (k *hostJudge) packages() {
 // The kubelet's package depends on the plug-ins; a bundle is compared with the hosts elsewhere.
 func (k *hostJudge) podNetworkPrograms(preinstalled bool) {
 	if _, there := k.f.Versions["nft"]; !there && preinstalled {
-		k.say("package-missing", SeverityFault, k.f.install("nftables"), "has no nft: the pod network loads its rules with it")
+		k.say("package-missing", SeverityFault, k.f.InstallCommand("nftables"), "has no nft: the pod network loads its rules with it")
 	}
 	_, kubelet := k.f.Versions["kubelet"]
 	if len(k.f.MissingPlugins) > 0 && (preinstalled || kubelet && k.inv.Cluster.Source.Packaged()) {

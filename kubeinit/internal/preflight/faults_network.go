@@ -10,6 +10,8 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/etcdtune"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
 // From when on a measurement is a fault.
@@ -106,7 +108,7 @@ func dead(p *Pair) bool { return p.Sent > 0 && p.Received == 0 }
 
 // tcpWorks says whether any connection came about, which takes both directions.
 func tcpWorks(p *Pair) bool {
-	return p != nil && slices.ContainsFunc(p.Ports, func(c PortCheck) bool { return c.State == PortOpen || c.State == PortRefused })
+	return p != nil && slices.ContainsFunc(p.Ports, func(c probe.PortCheck) bool { return c.State == probe.PortOpen || c.State == probe.PortRefused })
 }
 
 func (n *networkJudge) tcpEither(p *Pair) bool { return tcpWorks(p) || tcpWorks(n.opposite(p)) }
@@ -151,8 +153,8 @@ func (n *networkJudge) ways() {
 	}
 	filtered := n.where(n.filtered)
 	n.addNetwork("probe-filtered", SeverityWarning, n.scopes(filtered, n.all, true), true,
-		fmt.Sprintf("TCP passes, but no datagram to UDP port %d arrives %%s, so latency, loss and MTU are not known", DefaultProbePort),
-		func(s *scope) string { return n.openCure(s, "udp", DefaultProbePort) })
+		fmt.Sprintf("TCP passes, but no datagram to UDP port %d arrives %%s, so latency, loss and MTU are not known", firewall.ProbePort),
+		func(s *scope) string { return n.openCure(s, "udp", firewall.ProbePort) })
 }
 
 // explained says whether another fault says already why nothing passes: an address that is not announced to
@@ -171,12 +173,12 @@ func (n *networkJudge) routeCure(s *scope) string {
 // openCure opens a port for the senders of a scope, in each input filter of its targets. Without
 // any, the filter is on the path.
 func (n *networkJudge) openCure(s *scope, protocol string, port uint16) string {
-	r := rule{protocol: protocol, port: port}
+	r := firewall.Rule{Protocol: protocol, Port: port}
 	for _, d := range s.directions {
 		a := n.inv.Host(d.From).NodeIP
-		r.from = append(r.from, netip.PrefixFrom(a, a.BitLen()))
+		r.From = append(r.From, netip.PrefixFrom(a, a.BitLen()))
 	}
-	r = merge([]rule{r})[0]
+	r = firewall.Merge([]firewall.Rule{r})[0]
 	var commands []string
 	hosts := map[string][]string{}
 	for _, name := range s.targets() {
@@ -186,8 +188,8 @@ func (n *networkJudge) openCure(s *scope, protocol string, port uint16) string {
 		}
 		var all []string
 		for _, c := range f.InputFilters {
-			if c.sees(r.from[0].Addr()) {
-				all = append(all, f.acceptIn(c, []rule{r}))
+			if c.Filters(r.From[0].Addr()) {
+				all = append(all, firewall.AcceptIn(f, c, []firewall.Rule{r}))
 			}
 		}
 		if command := strings.Join(all, " && "); command != "" {
@@ -203,7 +205,7 @@ func (n *networkJudge) openCure(s *scope, protocol string, port uint16) string {
 	}
 	if len(commands) == 0 {
 		return fmt.Sprintf("allow %s port %d from %s to %s in %s   # kubeinit check --firewall nft shows all rules",
-			strings.ToUpper(protocol), port, strings.Join(texts(r.from), ", "), list(s.targets()), onPath)
+			strings.ToUpper(protocol), port, strings.Join(firewall.FormatPrefixes(r.From), ", "), list(s.targets()), onPath)
 	}
 	for i, c := range commands {
 		commands[i] = "on " + list(hosts[c]) + ": " + c
@@ -235,14 +237,14 @@ func (n *networkJudge) tcp() {
 	for _, port := range n.portsTried() {
 		tried := n.where(func(p *Pair) bool { return state(p, port) != "" })
 		for _, kind := range []struct {
-			state PortState
+			state probe.PortState
 			id    string
 			text  string
 		}{
-			{PortRefused, "port-refused", "TCP port %d is refused %%s although the port is listening, so a firewall rejects it"},
-			{PortFiltered, "port-filtered", "TCP port %d is filtered %%s: connections get no answer, so a firewall drops them"},
-			{PortUnreachable, "port-unreachable", "TCP port %d is unreachable %%s: a router or a firewall on the path reports this"},
-			{PortForeign, "port-foreign", "TCP port %d is answered by another program %%s: a proxy on the path, or another machine with the same address"},
+			{probe.PortRefused, "port-refused", "TCP port %d is refused %%s although the port is listening, so a firewall rejects it"},
+			{probe.PortFiltered, "port-filtered", "TCP port %d is filtered %%s: connections get no answer, so a firewall drops them"},
+			{probe.PortUnreachable, "port-unreachable", "TCP port %d is unreachable %%s: a router or a firewall on the path reports this"},
+			{probe.PortForeign, "port-foreign", "TCP port %d is answered by another program %%s: a proxy on the path, or another machine with the same address"},
 		} {
 			bad := n.where(func(p *Pair) bool {
 				o := n.opposite(p)
@@ -250,11 +252,11 @@ func (n *networkJudge) tcp() {
 				return state(p, port) == kind.state && !lost
 			})
 			scopes := n.scopes(bad, tried, true)
-			if kind.state == PortFiltered || kind.state == PortForeign {
+			if kind.state == probe.PortFiltered || kind.state == probe.PortForeign {
 				scopes = n.believed(scopes)
 			}
 			n.addNetwork(kind.id, SeverityFault, scopes, true, fmt.Sprintf(kind.text, port), func(s *scope) string {
-				if kind.state == PortForeign {
+				if kind.state == probe.PortForeign {
 					return fmt.Sprintf("on %s: ip neigh show && traceroute -T -p %d %s", s.directions[0].From, port, n.inv.Host(s.directions[0].To).NodeIP)
 				}
 				return n.openCure(s, "tcp", port)
@@ -276,7 +278,7 @@ func (n *networkJudge) portsTried() []uint16 {
 }
 
 // state is what came of an attempt, empty if there was none.
-func state(p *Pair, port uint16) PortState {
+func state(p *Pair, port uint16) probe.PortState {
 	for _, c := range p.Ports {
 		if c.Port == port {
 			return c.State
@@ -362,9 +364,9 @@ func (n *networkJudge) addMTU(id string, bad, possible []Direction, directed boo
 		for _, d := range s.directions {
 			smallest = min(smallest, n.pairs[d].MTU)
 		}
-		n.addNetwork(id, SeverityFault, []scope{s}, directed, fmt.Sprintf(text, max(smallest, minMTU-1)), func(s *scope) string {
+		n.addNetwork(id, SeverityFault, []scope{s}, directed, fmt.Sprintf(text, max(smallest, probe.MinMTU-1)), func(s *scope) string {
 			d := s.directions[0]
-			return fmt.Sprintf("on the routers between: let ICMP \"fragmentation needed\" pass, or on %s: ip route replace %s via ROUTER mtu %d", d.From, n.inv.Host(d.To).NodeIP, max(smallest, minMTU))
+			return fmt.Sprintf("on the routers between: let ICMP \"fragmentation needed\" pass, or on %s: ip route replace %s via ROUTER mtu %d", d.From, n.inv.Host(d.To).NodeIP, max(smallest, probe.MinMTU))
 		})
 	}
 }
@@ -409,7 +411,7 @@ func (n *networkJudge) addresses() {
 // etcd judges round trips between control planes.
 func (n *networkJudge) etcd() {
 	between := n.where(func(p *Pair) bool {
-		return isControlPlane(n.inv.Host(p.From)) && isControlPlane(n.inv.Host(p.To))
+		return n.inv.Host(p.From).IsControlPlane() && n.inv.Host(p.To).IsControlPlane()
 	})
 	slow := func(above, upTo time.Duration) []Direction {
 		return slices.DeleteFunc(slices.Clone(between), func(d Direction) bool {

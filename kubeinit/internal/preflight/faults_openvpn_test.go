@@ -6,10 +6,12 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/preflighttest"
 )
 
 func TestPodsThatPeopleHaveAnnouncedAreNoOverlap(t *testing.T) {
-	x := &faulty{reference(), nil}
+	x := &faulty{preflighttest.Inventory(), nil}
 	x.r = cleanReport(x.inv)
 	block := netip.MustParsePrefix("10.128.128.0/18")
 	m := x.facts("gw10").Mesh
@@ -30,7 +32,7 @@ func TestPodsThatPeopleHaveAnnouncedAreNoOverlap(t *testing.T) {
 	if n := overlaps(); n != 0 {
 		t.Errorf("%d faults", n)
 	}
-	x.facts(x.inv.Nodes()[0].Name).Routes = append(x.facts(x.inv.Nodes()[0].Name).Routes, HostRoute{Prefix: block})
+	x.facts(x.inv.Nodes()[0].Name).Routes = append(x.facts(x.inv.Nodes()[0].Name).Routes, facts.Route{Prefix: block})
 	if overlaps() == 0 {
 		t.Error("no fault of a node that has the route")
 	}

@@ -2,7 +2,6 @@ package preflight
 
 import (
 	"encoding/json"
-	"fmt"
 	"net/netip"
 	"slices"
 	"strings"
@@ -12,63 +11,32 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/preflighttest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
-
-// reference is the inventory of the reference deployment: a load balancer and three
-// control planes in site s10, two workers each in s20 and s30, and a gateway in
-// each site.
-func reference() *inventory.Inventory {
-	inv := &inventory.Inventory{Cluster: inventory.Cluster{
-		Name: "planet", Version: "1.37", Endpoint: inventory.EndpointProxy, Source: inventory.SourcePreinstalled,
-		PodSupernet: netip.MustParsePrefix("10.128.0.0/14"), ServiceSubnet: netip.MustParsePrefix("10.96.0.0/16"),
-		Containerd: inventory.Containerd{Mode: inventory.ContainerdManaged}, KubeProxy: inventory.KubeProxy{Mode: inventory.KubeProxyNFTables},
-		CNI: inventory.CNI{Mode: inventory.CNIRoutes},
-	}}
-	for i, n := range []int{10, 20, 30} {
-		site := fmt.Sprintf("s%d", n)
-		inv.Sites = append(inv.Sites, inventory.Site{
-			Name: site, Prefixes: []netip.Prefix{netip.MustParsePrefix(fmt.Sprintf("192.168.%d.0/24", n))},
-			Gateways: []string{fmt.Sprintf("gw%d", n)}, Mesh: inventory.MeshMeshd,
-			PodBlock: netip.PrefixFrom(netip.AddrFrom4([4]byte{10, 128, byte(64 * i), 0}), 18),
-		})
-	}
-	add := func(name, site string, last byte, roles ...inventory.Role) {
-		addr := netip.MustParseAddr(fmt.Sprintf("192.168.%s.%d", site[1:], last))
-		inv.Hosts = append(inv.Hosts, inventory.Host{Name: name, Site: site, NodeIP: addr, Roles: roles})
-	}
-	for _, n := range []int{10, 20, 30} {
-		add(fmt.Sprintf("gw%d", n), fmt.Sprintf("s%d", n), 1, inventory.Gateway)
-	}
-	add("lb", "s10", 253, inventory.LoadBalancer)
-	for i := range 3 {
-		add(fmt.Sprintf("master%02d", i+1), "s10", byte(101+i), inventory.ControlPlane)
-	}
-	for i := range 4 {
-		add(fmt.Sprintf("node%02d", i+1), fmt.Sprintf("s%d", 20+10*(i/2)), byte(101+i%2), inventory.Worker)
-	}
-	return inv
-}
 
 // cleanReport is what the reference deployment measures when all is well.
 func cleanReport(inv *inventory.Inventory) *Report {
 	r := &Report{Version: ReportVersion, Cluster: inv.Cluster.Name, Began: time.Unix(1.8e9, 0).UTC(), Took: 4 * time.Second}
 	for i := range inv.Hosts {
 		h := &inv.Hosts[i]
-		facts, faults := parseFacts(cleanFacts(h))
+		gathered, faults := facts.Parse(preflighttest.CleanFacts(h))
 		if len(faults) > 0 {
 			panic(faults)
 		}
-		hr := HostReport{Name: h.Name, Site: h.Site, Facts: facts}
+		hr := HostReport{Name: h.Name, Site: h.Site, Facts: gathered}
 		if h.Is(inventory.Gateway) {
-			facts.Mesh = cleanMesh(inv, h)
+			gathered.Mesh = cleanMesh(inv, h)
 		} else {
-			hr.Agent = &AgentReport{ProbePort: DefaultProbePort, Listening: listenPorts(inv, h), Fsync: 2 * time.Millisecond, FsyncCount: 128}
+			hr.Agent = &AgentReport{ProbePort: firewall.ProbePort, Listening: firewall.ListenPorts(inv, h), Fsync: 2 * time.Millisecond, FsyncCount: 128}
 		}
 		r.Hosts = append(r.Hosts, hr)
 	}
 	for a := range inv.Hosts {
 		for b := range inv.Hosts {
-			if a != b && joins(&inv.Hosts[a]) && joins(&inv.Hosts[b]) {
+			if a != b && inv.Hosts[a].InCluster() && inv.Hosts[b].InCluster() {
 				r.Pairs = append(r.Pairs, cleanPair(inv, &inv.Hosts[a], &inv.Hosts[b]))
 			}
 		}
@@ -76,15 +44,15 @@ func cleanReport(inv *inventory.Inventory) *Report {
 	return r
 }
 
-func cleanMesh(inv *inventory.Inventory, h *inventory.Host) *Mesh {
-	m := &Mesh{Site: h.Site, Gateway: h.Name, MTU: 1420}
+func cleanMesh(inv *inventory.Inventory, h *inventory.Host) *facts.Mesh {
+	m := &facts.Mesh{Site: h.Site, Gateway: h.Name, MTU: 1420}
 	for _, s := range inv.Sites {
 		if s.Name == h.Site {
 			m.Announced = s.Prefixes
 			continue
 		}
-		m.Routes = append(m.Routes, MeshRoute{Prefix: s.Prefixes[0], Site: s.Name})
-		m.Peers = append(m.Peers, MeshPeer{Gateway: s.Gateways[0], Site: s.Name, State: "up", RTT: 20 * time.Millisecond})
+		m.Routes = append(m.Routes, facts.MeshRoute{Prefix: s.Prefixes[0], Site: s.Name})
+		m.Peers = append(m.Peers, facts.MeshPeer{Gateway: s.Gateways[0], Site: s.Name, State: "up", RTT: 20 * time.Millisecond})
 	}
 	return m
 }
@@ -103,14 +71,14 @@ func cleanPair(inv *inventory.Inventory, a, b *inventory.Host) Pair {
 		RTT: &RTT{Min: rtt, P50: rtt, P90: rtt * 11 / 10, P99: rtt * 12 / 10, Max: rtt * 2},
 		MTU: mtu, Assumed: mtu, Link: 1500, Hops: hops, Offset: &offset, OffsetError: rtt / 2, SeenAs: a.NodeIP,
 	}
-	for _, port := range dialPorts(inv, a, b) {
-		p.Ports = append(p.Ports, PortCheck{Port: port, State: PortOpen, Agent: true, SeenAs: a.NodeIP})
+	for _, port := range firewall.DialPorts(inv, a, b) {
+		p.Ports = append(p.Ports, probe.PortCheck{Port: port, State: probe.PortOpen, Agent: true, SeenAs: a.NodeIP})
 	}
 	return p
 }
 
 func TestCleanReportHasNoFaults(t *testing.T) {
-	inv := reference()
+	inv := preflighttest.Inventory()
 	if got := Faults(cleanReport(inv), inv); len(got) != 0 {
 		t.Errorf("faults of a clean report: %+v", got)
 	}
@@ -126,7 +94,7 @@ type faulty struct {
 	r   *Report
 }
 
-func (x *faulty) facts(host string) *Facts { return x.r.Host(host).Facts }
+func (x *faulty) facts(host string) *facts.Facts { return x.r.Host(host).Facts }
 
 // pairs calls f for the directions that match, "*" being any host and "s10" any of a site.
 func (x *faulty) pairs(from, to string, f func(*Pair)) {
@@ -147,11 +115,11 @@ func (x *faulty) both(a, b string, f func(*Pair)) {
 	}
 }
 
-func setPort(port uint16, s PortState) func(*Pair) {
+func setPort(port uint16, s probe.PortState) func(*Pair) {
 	return func(p *Pair) {
 		for i := range p.Ports {
 			if p.Ports[i].Port == port {
-				p.Ports[i] = PortCheck{Port: port, State: s, Agent: true}
+				p.Ports[i] = probe.PortCheck{Port: port, State: s, Agent: true}
 			}
 		}
 	}
@@ -162,7 +130,7 @@ func setLoss(received int) func(*Pair) { return func(p *Pair) { p.Received = rec
 func cut(p *Pair) {
 	p.Sent, p.Received, p.Answered, p.RTT, p.MTU, p.Assumed, p.Link, p.Hops, p.Offset = 20, 0, 0, nil, 0, 0, 0, -1, nil
 	for i := range p.Ports {
-		p.Ports[i] = PortCheck{Port: p.Ports[i].Port, State: PortFiltered, Agent: true}
+		p.Ports[i] = probe.PortCheck{Port: p.Ports[i].Port, State: probe.PortFiltered, Agent: true}
 	}
 }
 
@@ -200,30 +168,30 @@ func TestFaults(t *testing.T) {
 			x.both("node01", "*", func(p *Pair) { *p = Pair{From: p.From, To: p.To, Hops: -1, Error: "no agent runs on node01"} })
 		}, "address-missing", fault, "node01", "192.168.20.101", "ip -brief"},
 		{"facts not understood", func(x *faulty) { x.r.Host("lb").FactsError = "line 3: cpus" }, "facts-unreadable", warning, "lb", "line 3", "iproute2"},
-		{"port refused", func(x *faulty) { x.pairs("master01", "master02", setPort(2380, PortRefused)) },
+		{"port refused", func(x *faulty) { x.pairs("master01", "master02", setPort(2380, probe.PortRefused)) },
 			"port-refused", fault, "master01,master02", "TCP port 2380 is refused from master01 to master02", "on master02: nft insert rule inet filter input ip saddr { 192.168.10.101 } tcp dport 2380 accept"},
-		{"port filtered", func(x *faulty) { x.pairs("master03", "node04", setPort(10250, PortFiltered)) },
+		{"port filtered", func(x *faulty) { x.pairs("master03", "node04", setPort(10250, probe.PortFiltered)) },
 			"port-filtered", fault, "master03,node04", "from master03 to node04", "tcp dport 10250"},
-		{"port filtered on one host", func(x *faulty) { x.pairs("*", "master02", setPort(6443, PortFiltered)) },
+		{"port filtered on one host", func(x *faulty) { x.pairs("*", "master02", setPort(6443, probe.PortFiltered)) },
 			"port-filtered", fault, "master02", "from all other hosts to master02", "on master02"},
-		{"port filtered between sites", func(x *faulty) { x.pairs("s20", "s10", setPort(6443, PortFiltered)) },
+		{"port filtered between sites", func(x *faulty) { x.pairs("s20", "s10", setPort(6443, probe.PortFiltered)) },
 			"port-filtered", fault, "master01,master02,master03,node01,node02", "from site s20 to site s10", "tcp dport 6443 accept   # or in the forward chain of gw10 and gw20, or of a router in between;"},
 		{"port filtered at a site", func(x *faulty) {
-			x.pairs("s20", "s10", setPort(6443, PortFiltered))
-			x.pairs("s30", "s10", setPort(6443, PortFiltered))
+			x.pairs("s20", "s10", setPort(6443, probe.PortFiltered))
+			x.pairs("s30", "s10", setPort(6443, probe.PortFiltered))
 		},
 			"port-filtered", fault, "", "from all other sites to site s10", "{ 192.168.20.101, 192.168.20.102, 192.168.30.101, 192.168.30.102 }"},
-		{"port filtered everywhere", func(x *faulty) { x.pairs("*", "*", setPort(10250, PortFiltered)) }, "port-filtered", fault, "", "between all hosts", "dport 10250"},
+		{"port filtered everywhere", func(x *faulty) { x.pairs("*", "*", setPort(10250, probe.PortFiltered)) }, "port-filtered", fault, "", "between all hosts", "dport 10250"},
 		{"no connectivity in a site", func(x *faulty) { x.both("s20", "s20", cut) }, "path-missing", fault, "node01,node02", "between node01 and node02", "ping"},
 		{"loss in a site", func(x *faulty) { x.pairs("s10", "s10", setLoss(100)) }, "loss-both-ways", fault, "lb,master01,master02,master03", "between the hosts of site s10", "mtr"},
-		{"port unreachable", func(x *faulty) { x.pairs("node01", "master01", setPort(6443, PortUnreachable)) }, "port-unreachable", fault, "master01,node01", "6443", "on master01"},
-		{"port answered by others", func(x *faulty) { x.pairs("node01", "master01", setPort(6443, PortForeign)) }, "port-foreign", fault, "master01,node01", "another program", "traceroute"},
+		{"port unreachable", func(x *faulty) { x.pairs("node01", "master01", setPort(6443, probe.PortUnreachable)) }, "port-unreachable", fault, "master01,node01", "6443", "on master01"},
+		{"port answered by others", func(x *faulty) { x.pairs("node01", "master01", setPort(6443, probe.PortForeign)) }, "port-foreign", fault, "master01,node01", "another program", "traceroute"},
 		{"port in use", func(x *faulty) {
-			x.facts("master01").Listening = append(x.facts("master01").Listening, Listener{Addr: netip.IPv4Unspecified(), Port: 6443, Process: "nginx"})
+			x.facts("master01").Listening = append(x.facts("master01").Listening, facts.Listener{Addr: netip.IPv4Unspecified(), Port: 6443, Process: "nginx"})
 		}, "port-in-use", fault, "master01", "port 6443, which the API server needs, in use by nginx", "ss -Htlnp sport = :6443"},
 		{"port in use by something hidden", func(x *faulty) { x.r.Host("node02").Agent.Busy = []uint16{10250} }, "port-in-use", fault, "node02", "10250", "ss"},
 		{"local port in use", func(x *faulty) {
-			x.facts("node01").Listening = append(x.facts("node01").Listening, Listener{Addr: addr("127.0.0.1"), Port: 7443, Process: "java"})
+			x.facts("node01").Listening = append(x.facts("node01").Listening, facts.Listener{Addr: addr("127.0.0.1"), Port: 7443, Process: "java"})
 		}, "port-in-use", fault, "node01", "7443", "ss"},
 		{"loss one way", func(x *faulty) { x.pairs("node01", "node03", setLoss(150)) }, "loss-one-way", fault, "node01,node03", "up to 25 % of the packets are lost in one direction only, from node01 to node03", "mtr"},
 		{"a bit of loss one way", func(x *faulty) { x.pairs("node01", "node03", setLoss(190)) }, "loss-one-way", warning, "node01,node03", "up to 5 %", "mtr"},
@@ -243,7 +211,7 @@ func TestFaults(t *testing.T) {
 			x.pairs("node04", "*", func(p *Pair) { p.SendError = "network is unreachable" })
 		}, "path-missing", fault, "node04", "between node04 and all other hosts", "ip route get"},
 		{"datagrams filtered", func(x *faulty) {
-			x.pairs("master01", "node01", func(p *Pair) { ports := p.Ports; cut(p); p.Ports = ports; p.Ports[0].State = PortOpen })
+			x.pairs("master01", "node01", func(p *Pair) { ports := p.Ports; cut(p); p.Ports = ports; p.Ports[0].State = probe.PortOpen })
 		}, "probe-filtered", warning, "master01,node01", "UDP port 7443", "udp dport 7443"},
 		{"pair not measured", func(x *faulty) {
 			x.both("node01", "node03", func(p *Pair) { *p = Pair{From: p.From, To: p.To, Hops: -1, Error: "100% silent"} })
@@ -289,11 +257,11 @@ func TestFaults(t *testing.T) {
 		{"swap", func(x *faulty) { x.facts("node01").Swap = []string{"/dev/sda2 1000"} }, "swap-on", fault, "node01", "/dev/sda2", "on node01: swapoff -a"},
 		{"swap on zram", func(x *faulty) {
 			f := x.facts("node01")
-			f.Swap, f.SwapUnits = []string{"/dev/zram0 1000"}, []SwapUnit{{"dev-zram0.swap", "/run/systemd/generator/dev-zram0.swap"}, {"swapfile.swap", "/etc/systemd/system/swapfile.swap"}}
+			f.Swap, f.SwapUnits = []string{"/dev/zram0 1000"}, []facts.SwapUnit{{Name: "dev-zram0.swap", File: "/run/systemd/generator/dev-zram0.swap"}, {Name: "swapfile.swap", File: "/etc/systemd/system/swapfile.swap"}}
 		}, "swap-on", fault, "node01", "/dev/zram0", "on node01: swapoff -a && systemctl mask 'dev-zram0.swap' && systemctl disable 'swapfile.swap'"},
 		{"swap of a Raspberry Pi", func(x *faulty) {
 			f := x.facts("node01")
-			f.Swap, f.Units["dphys-swapfile"] = []string{"/var/swap 1000"}, Unit{"active", "enabled"}
+			f.Swap, f.Units["dphys-swapfile"] = []string{"/var/swap 1000"}, facts.Unit{Active: "active", Enabled: "enabled"}
 		}, "swap-on", fault, "node01", "/var/swap", "on node01: systemctl disable --now dphys-swapfile && swapoff -a"},
 		{"cgroup v1", func(x *faulty) { x.facts("node01").CgroupVersion = 1 }, "cgroup-v1", fault, "node01", "cgroup v1", "unified_cgroup_hierarchy"},
 		{"cgroup v1 allowed", func(x *faulty) { x.facts("node01").CgroupVersion = 1; x.inv.Cluster.AllowCgroupV1 = true }, "cgroup-v1", note, "node01", "accepts", "findmnt /sys/fs/cgroup"},
@@ -316,11 +284,13 @@ func TestFaults(t *testing.T) {
 		{"same machine ID", func(x *faulty) { x.facts("node01").MachineID = x.facts("node04").MachineID }, "machine-id-duplicate", fault, "node01,node04", "machine ID", "systemd-machine-id-setup"},
 		{"same hardware UUID", func(x *faulty) { x.facts("node01").UUID = x.facts("node04").UUID }, "uuid-duplicate", warning, "node01,node04", "UUID", "virtual machine"},
 		{"same MAC address", func(x *faulty) { x.facts("node01").MACs["eth0"] = x.facts("node02").MACs["eth0"] }, "mac-duplicate", warning, "node01,node02", "MAC address", "virtual machine"},
-		{"foreign forward drop", func(x *faulty) { x.facts("gw20").ForwardDrops = []Chain{{"ip", "filter", "FORWARD"}} },
+		{"foreign forward drop", func(x *faulty) {
+			x.facts("gw20").ForwardDrops = []facts.Chain{{Family: "ip", Table: "filter", Chain: "FORWARD"}}
+		},
 			"firewall-forward-drop", fault, "gw20", "chain FORWARD of table ip filter drops or rejects by default", "iptables -I FORWARD -s 10.128.0.0/14 -j ACCEPT && iptables -I FORWARD -d 10.128.0.0/14 -j ACCEPT && iptables -I FORWARD -s 192.168.20.0/24 -j ACCEPT"},
 		{"port filtered on the path", func(x *faulty) {
 			x.facts("node04").InputFilters = nil
-			x.pairs("master03", "node04", setPort(10250, PortFiltered))
+			x.pairs("master03", "node04", setPort(10250, probe.PortFiltered))
 		}, "port-filtered", fault, "master03,node04", "", "allow TCP port 10250 from 192.168.10.103 to node04 in the forward chain of gw10 and gw30"},
 		{"SELinux", func(x *faulty) { x.withFacts("node01", "selinux\t1") }, "selinux-enforcing", fault, "node01", "permissive", "setenforce 0"},
 		{"cloud-init", func(x *faulty) { x.withFacts("node01", "cloudinit\thosts") }, "hosts-rewritten", note, "node01", "cloud-init", "kubeinit apply"},
@@ -337,16 +307,20 @@ func TestFaults(t *testing.T) {
 		{"full disk", func(x *faulty) { x.facts("node01").DiskFree = 3 << 30 }, "disk-full", fault, "node01", "3.0 GiB free", "df -h"},
 		{"slow disk", func(x *faulty) { x.r.Host("master01").Agent.Fsync = 40 * time.Millisecond }, "fsync-slow", warning, "master01", "40ms", "fio"},
 		{"full disk of etcd", func(x *faulty) {
-			x.facts("master01").Filesystems = []Filesystem{{"/var/lib/etcd", 8 << 30, 1 << 30}}
-			x.facts("node01").Filesystems = []Filesystem{{"/var/lib/etcd", 8 << 30, 1 << 30}, {"/var/lib/kubelet", 8 << 30, 2 << 30}}
+			x.facts("master01").Filesystems = []facts.Filesystem{{Path: "/var/lib/etcd", Size: 8 << 30, Free: 1 << 30}}
+			x.facts("node01").Filesystems = []facts.Filesystem{{Path: "/var/lib/etcd", Size: 8 << 30, Free: 1 << 30}, {Path: "/var/lib/kubelet", Size: 8 << 30, Free: 2 << 30}}
 		}, "disk-full", fault, "master01", "1.0 GiB free in /var/lib/etcd, a file system of its own, and 2.0 are needed", "du -xsh /var/lib/etcd"},
-		{"containerd stopped", func(x *faulty) { x.facts("node01").Units["containerd"] = Unit{"inactive", "enabled"} },
+		{"containerd stopped", func(x *faulty) {
+			x.facts("node01").Units["containerd"] = facts.Unit{Active: "inactive", Enabled: "enabled"}
+		},
 			"containerd-down", warning, "node01", "inactive; apply starts it", "systemctl enable --now containerd"},
-		{"containerd masked", func(x *faulty) { x.facts("node01").Units["containerd"] = Unit{"inactive", "masked"} },
+		{"containerd masked", func(x *faulty) {
+			x.facts("node01").Units["containerd"] = facts.Unit{Active: "inactive", Enabled: "masked"}
+		},
 			"containerd-down", fault, "node01", "its unit is masked", "systemctl unmask containerd"},
 		{"existing containerd stopped", func(x *faulty) {
 			x.inv.Cluster.Containerd.Mode = inventory.ContainerdExisting
-			x.facts("node01").Units["containerd"] = Unit{"failed", "enabled"}
+			x.facts("node01").Units["containerd"] = facts.Unit{Active: "failed", Enabled: "enabled"}
 		}, "containerd-down", fault, "node01", "it is failed", "journalctl -u containerd"},
 		{"program not put there", func(x *faulty) {
 			r := x.r.Host("lb")
@@ -358,8 +332,8 @@ func TestFaults(t *testing.T) {
 		}, "probe-filtered", warning, "node03", "from all other hosts to node03", "udp dport 7443"},
 		{"loss looks like closed ports and small packets", func(x *faulty) {
 			x.both("master01", "node03", func(p *Pair) { p.Received, p.MTU = 120, 575 })
-			x.pairs("node03", "master01", setPort(6443, PortFiltered))
-			x.pairs("master01", "node03", setPort(10250, PortForeign))
+			x.pairs("node03", "master01", setPort(6443, probe.PortFiltered))
+			x.pairs("master01", "node03", setPort(10250, probe.PortForeign))
 		}, "loss-both-ways", fault, "master01,node03", "up to 40 %", "mtr"},
 		{"gateways apart", func(x *faulty) {
 			x.facts("gw20").Mesh.Peers[1].State, x.facts("gw30").Mesh.Peers[1].State = "unreachable", "unreachable"
@@ -384,12 +358,12 @@ func TestFaults(t *testing.T) {
 			x.both("node01", "s30", cut)
 		}, "address-not-announced", fault, "node01", "192.168.20.101", "announce:"},
 		{"forward drop that accepts one way", func(x *faulty) {
-			c := Chain{"inet", "filter", "forward"}
-			x.facts("node01").ForwardDrops = []Chain{c}
-			x.facts("node01").ForwardAccepts = []ForwardAccept{{c, true, prefix("10.0.0.0/8")}, {c, false, prefix("10.128.0.0/16")}}
+			c := facts.Chain{Family: "inet", Table: "filter", Chain: "forward"}
+			x.facts("node01").ForwardDrops = []facts.Chain{c}
+			x.facts("node01").ForwardAccepts = []facts.ForwardAccept{{Chain: c, Source: true, Prefix: prefix("10.0.0.0/8")}, {Chain: c, Source: false, Prefix: prefix("10.128.0.0/16")}}
 		}, "firewall-forward-drop", fault, "node01", "chain forward", "on node01: nft insert rule inet filter forward ip daddr 10.128.0.0/14 accept"},
 		{"forward drop of a file", func(x *faulty) {
-			x.facts("node01").ForwardDrops, x.facts("node01").KeptTables = []Chain{{"inet", "filter", "forward"}}, []string{"inet filter"}
+			x.facts("node01").ForwardDrops, x.facts("node01").KeptTables = []facts.Chain{{Family: "inet", Table: "filter", Chain: "forward"}}, []string{"inet filter"}
 		}, "firewall-forward-drop", fault, "node01", "chain forward",
 			`on node01: printf '%s\n' 'insert rule inet filter forward ip saddr 10.128.0.0/14 accept' 'insert rule inet filter forward ip daddr 10.128.0.0/14 accept' | tee -a /etc/nftables.conf | nft -f -`},
 		{"no default route", func(x *faulty) { x.facts("node01").Routes = x.facts("node01").Routes[1:] }, "route-default-missing", fault, "node01", "no default route", "ip -4 route add default"},
@@ -397,13 +371,13 @@ func TestFaults(t *testing.T) {
 		{"loopback name server", func(x *faulty) { x.facts("node01").Nameservers = []string{"127.0.0.1"} }, "resolv-loopback", fault, "node01", "CoreDNS would forward queries to itself", "resolvectl"},
 		{"two sites", func(x *faulty) { x.inv.Host("node01").Roles = []inventory.Role{inventory.ControlPlane} }, "quorum-two-sites", fault, "", "two sites, s10 and s20", "third site"},
 		{"pods overlap a route", func(x *faulty) {
-			x.facts("node01").Routes = append(x.facts("node01").Routes, HostRoute{Prefix: prefix("10.129.0.0/16"), Device: "tun0"})
+			x.facts("node01").Routes = append(x.facts("node01").Routes, facts.Route{Prefix: prefix("10.129.0.0/16"), Device: "tun0"})
 		}, "range-overlap", fault, "node01", "podSupernet 10.128.0.0/14 overlaps the route to 10.129.0.0/16", "ip route show 10.129.0.0/16"},
 		{"services overlap the mesh", func(x *faulty) {
-			x.facts("gw10").Mesh.Routes = append(x.facts("gw10").Mesh.Routes, MeshRoute{prefix("10.96.4.0/24"), "s40"})
+			x.facts("gw10").Mesh.Routes = append(x.facts("gw10").Mesh.Routes, facts.MeshRoute{Prefix: prefix("10.96.4.0/24"), Site: "s40"})
 		}, "range-overlap", fault, "gw10", "serviceSubnet 10.96.0.0/16", "10.96.4.0/24"},
 		{"LAN like that of another site", func(x *faulty) {
-			x.facts("node01").Routes = append(x.facts("node01").Routes, HostRoute{Prefix: prefix("192.168.30.0/24"), Device: "docker0", Protocol: "kernel"})
+			x.facts("node01").Routes = append(x.facts("node01").Routes, facts.Route{Prefix: prefix("192.168.30.0/24"), Device: "docker0", Protocol: "kernel"})
 		}, "range-overlap", fault, "node01", "the LAN 192.168.30.0/24 of site s30", "ip route show"},
 		{"no systemd", func(x *faulty) { x.facts("node01").PID1 = "init" }, "systemd-missing", fault, "node01", "runs init", "systemd"},
 		{"meshd does not run", func(x *faulty) { x.facts("gw20").Mesh = nil }, "mesh-down", fault, "gw20", "meshd does not run", "systemctl start meshd"},
@@ -413,10 +387,10 @@ func TestFaults(t *testing.T) {
 		{"no time service", func(x *faulty) { x.facts("node01").Units = nil }, "time-sync-missing", note, "node01", "time synchronisation", "timedatectl"},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			inv := reference()
+			inv := preflighttest.Inventory()
 			x := &faulty{inv, cleanReport(inv)}
 			for _, h := range x.r.Hosts {
-				h.Facts.InputFilters = []Chain{{"inet", "filter", "input"}}
+				h.Facts.InputFilters = []facts.Chain{{Family: "inet", Table: "filter", Chain: "input"}}
 			}
 			tt.inject(x)
 			if tt.id == "quorum-two-sites" {
@@ -441,14 +415,14 @@ func TestFaults(t *testing.T) {
 }
 
 func TestForwardChainsThatAcceptWhatIsNeededAreNoFault(t *testing.T) {
-	inv := reference()
+	inv := preflighttest.Inventory()
 	x := &faulty{inv, cleanReport(inv)}
-	c := Chain{"inet", "filter", "forward"}
+	c := facts.Chain{Family: "inet", Table: "filter", Chain: "forward"}
 	for name, ranges := range map[string][]string{"node01": {"10.128.0.0/14"}, "gw20": {"10.0.0.0/8", "192.168.20.0/24"}} {
 		f := x.facts(name)
-		f.ForwardDrops = []Chain{c}
+		f.ForwardDrops = []facts.Chain{c}
 		for _, r := range ranges {
-			f.ForwardAccepts = append(f.ForwardAccepts, ForwardAccept{c, true, netip.MustParsePrefix(r)}, ForwardAccept{c, false, netip.MustParsePrefix(r)})
+			f.ForwardAccepts = append(f.ForwardAccepts, facts.ForwardAccept{Chain: c, Source: true, Prefix: netip.MustParsePrefix(r)}, facts.ForwardAccept{Chain: c, Source: false, Prefix: netip.MustParsePrefix(r)})
 		}
 	}
 	if got := Faults(x.r, inv); len(got) != 0 {
@@ -466,20 +440,20 @@ func mustJSON(t *testing.T, v any) string {
 }
 
 func TestWhatKubeinitMadeIsNoFault(t *testing.T) {
-	inv := reference()
+	inv := preflighttest.Inventory()
 	x := &faulty{inv, cleanReport(inv)}
 	for i := range x.r.Hosts {
 		f := x.r.Hosts[i].Facts
 		f.Ours, f.Member = true, true
 		f.Leftovers = []string{"/etc/kubernetes/kubelet.conf"}
-		f.Routes = append(f.Routes, HostRoute{Prefix: netip.MustParsePrefix("10.128.0.0/14"), Via: netip.MustParseAddr("192.168.10.1")})
+		f.Routes = append(f.Routes, facts.Route{Prefix: netip.MustParsePrefix("10.128.0.0/14"), Via: netip.MustParseAddr("192.168.10.1")})
 		if x.r.Hosts[i].Agent != nil {
 			x.r.Hosts[i].Agent.Busy, x.r.Hosts[i].Agent.Listening = x.r.Hosts[i].Agent.Listening, nil
 		}
 	}
 	x.facts("master01").Listening = append(x.facts("master01").Listening,
-		Listener{netip.MustParseAddr("127.0.0.1"), 7443, "kubeinit-012345"},
-		Listener{netip.IPv6Unspecified(), 6443, "kube-apiserver"}, Listener{netip.MustParseAddr("192.168.10.101"), 2379, "etcd"})
+		facts.Listener{Addr: netip.MustParseAddr("127.0.0.1"), Port: 7443, Process: "kubeinit-012345"},
+		facts.Listener{Addr: netip.IPv6Unspecified(), Port: 6443, Process: "kube-apiserver"}, facts.Listener{Addr: netip.MustParseAddr("192.168.10.101"), Port: 2379, Process: "etcd"})
 	x.facts("gw10").Mesh.Announced = append(slices.Clone(x.facts("gw10").Mesh.Announced), inv.Sites[0].PodBlock)
 	if got := Faults(x.r, inv); len(got) != 0 {
 		t.Errorf("faults: %s", mustJSON(t, got))
@@ -487,7 +461,7 @@ func TestWhatKubeinitMadeIsNoFault(t *testing.T) {
 }
 
 func TestFaultsComeWorstFirstAndAlwaysTheSame(t *testing.T) {
-	inv := reference()
+	inv := preflighttest.Inventory()
 	x := &faulty{inv, cleanReport(inv)}
 	x.facts("node01").Units = nil
 	x.facts("node02").Firewalls = []string{"ufw"}
@@ -509,9 +483,9 @@ func TestFaultsComeWorstFirstAndAlwaysTheSame(t *testing.T) {
 }
 
 func TestFaultsBearReportsThatDoNotFitTheInventory(t *testing.T) {
-	inv := reference()
+	inv := preflighttest.Inventory()
 	r := cleanReport(inv)
-	r.Hosts = append(r.Hosts, HostReport{Name: "stranger", Facts: &Facts{}})
+	r.Hosts = append(r.Hosts, HostReport{Name: "stranger", Facts: &facts.Facts{}})
 	r.Pairs = append(r.Pairs, Pair{From: "stranger", To: "master01"}, Pair{From: "node01", To: "ghost"})
 	if got := Faults(r, inv); len(got) != 0 {
 		t.Errorf("faults: %s", mustJSON(t, got))
@@ -519,4 +493,33 @@ func TestFaultsBearReportsThatDoNotFitTheInventory(t *testing.T) {
 	if got := Faults(&Report{}, inv); len(got) != len(inv.Hosts) {
 		t.Errorf("%d faults of an empty report, want one for each of %d hosts", len(got), len(inv.Hosts))
 	}
+}
+
+func BenchmarkJudge(b *testing.B) {
+	inv := preflighttest.Inventory()
+	for b.Loop() {
+		Faults(cleanReport(inv), inv)
+	}
+}
+
+func FuzzParseFacts(f *testing.F) {
+	f.Add(preflighttest.CleanFacts(preflighttest.Inventory().Host("node01")))
+	f.Add("facts\t1\nlisten\tLISTEN 0 1 [fe80::1]%eth0:1 [::]:* users:((\"x\nend\t1\n")
+	f.Add("facts\t1\nnftdrop\ttable inet x {\nnftdrop\tchain y {\nnftdrop\tip saddr { ::, 10.0.0.0/8 } accept\nfilesystem\t/var/lib/etcd 1 1\nend\t1\n")
+	f.Add("facts\t1\nnft\ttable inet x {\nnft\tchain y {\nnft\ttype filter hook forward priority 0; policy drop;\nversion\tkubelet v.\nend\t1\n")
+	f.Add("facts\t1\nroute\tunicast\nroute\tdefault via\naddress\t1: a inet 1.2.3.4 peer 1.2.3.5/32 x\nmesh\t{}\nend\t1\n")
+	inv := preflighttest.Inventory()
+	r := cleanReport(inv)
+	f.Fuzz(func(t *testing.T, text string) {
+		gathered, faults := facts.Parse(text)
+		if gathered == nil || len(faults) > facts.MaxProblems+1 {
+			t.Fatalf("%v, %d faults", gathered, len(faults))
+		}
+		r.Hosts[len(r.Hosts)-1].Facts = gathered
+		for _, fault := range Faults(r, inv) {
+			if fault.ID == "" || fault.Text == "" || fault.Cure == "" || strings.ContainsAny(fault.Text+fault.Cure, "\x1b\n") {
+				t.Errorf("%+v", fault)
+			}
+		}
+	})
 }

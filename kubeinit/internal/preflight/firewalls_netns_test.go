@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
 )
 
 // privateDirs runs a command with the directory $0 in place of those where firewall programs keep
@@ -135,11 +136,11 @@ func TestPrintedFixesOpenRealFirewalls(t *testing.T) {
 }
 
 func TestPrintedRulesOpenRealFirewalls(t *testing.T) {
-	for _, kind := range []FirewallKind{FirewallUFW, FirewallFirewalld} {
+	for _, kind := range []firewall.Kind{firewall.UFW, firewall.Firewalld} {
 		t.Run(string(kind), func(t *testing.T) {
 			h := newFirewalledHost(t)
 			startFirewall(h, string(kind))
-			text, err := Firewall(h.l.inv, kind)
+			text, err := firewall.Render(h.l.inv, kind)
 			if err != nil {
 				t.Fatal(err)
 			}

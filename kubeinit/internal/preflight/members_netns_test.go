@@ -16,14 +16,13 @@ func TestAddressOnTheLoopbackInterfaceHasAWayOut(t *testing.T) {
 	l.run("m1", "ip", "address", "add", "10.77.0.1/32", "dev", "lo")
 	l.run("m1", "ip", "link", "set", "eth0", "mtu", "1420")
 	l.run("m1", "ip", "route", "add", "10.2.0.0/24", "via", "10.1.0.1", "src", "10.77.0.1")
-	if err := l.w.Host("m1").Do(func() error {
-		mtu, err := linkMTU(netip.MustParseAddrPort("10.2.0.21:7443"))
-		if err != nil || mtu != 1420 {
-			t.Errorf("MTU %d, %v, want 1420", mtu, err)
-		}
-		return nil
-	}); err != nil {
-		t.Fatal(err)
+	l.run("r", "ip", "route", "add", "10.77.0.1", "via", "10.1.0.11")
+	l.inv.Hosts = []inventory.Host{*l.inv.Host("m1"), *l.inv.Host("w1")}
+	l.inv.Host("m1").NodeIP = netip.MustParseAddr("10.77.0.1")
+	l.run("w1", "ip", "link", "set", "eth0", "mtu", "1420")
+	r, _ := l.check()
+	if p := r.Pair("m1", "w1"); p.Link != 1420 {
+		t.Errorf("%+v, want a link MTU of 1420", p)
 	}
 }
 

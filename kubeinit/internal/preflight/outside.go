@@ -10,6 +10,9 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
 // What is sent between two hosts that are yet to join the mesh: whether datagrams pass at
@@ -21,10 +24,10 @@ const (
 
 // isOutside says whether a host is yet to become a member of the mesh itself: it has neither
 // meshd nor the address that it gets with it.
-func isOutside(inv *inventory.Inventory, h *inventory.Host, f *Facts) bool {
+func isOutside(inv *inventory.Inventory, h *inventory.Host, f *facts.Facts) bool {
 	s := inv.Site(h.Site)
 	return f != nil && f.Mesh == nil && s != nil && s.Mesh == inventory.MeshNode &&
-		!slices.ContainsFunc(f.Addresses, func(a Address) bool { return a.Prefix.Addr() == h.NodeIP })
+		!slices.ContainsFunc(f.Addresses, func(a facts.Address) bool { return a.Prefix.Addr() == h.NodeIP })
 }
 
 // measureOutside tries the port of meshd between hosts that are yet to join: until then
@@ -32,24 +35,24 @@ func isOutside(inv *inventory.Inventory, h *inventory.Host, f *Facts) bool {
 func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.Host, work *sync.WaitGroup) {
 	ctx, cancel := context.WithTimeout(ctx, c.options.Timeout)
 	defer cancel()
-	o := &coordinator{inv: c.inv, options: c.options, secret: c.secret, sessions: make([]*session, len(c.inv.Hosts))}
+	o := &coordinator{inv: c.inv, options: c.options, secret: c.secret, sessions: make([]*probe.Session, len(c.inv.Hosts))}
 	addresses := make([]netip.Addr, len(c.inv.Hosts))
 	c.each(func(i int) {
 		h, r := &c.inv.Hosts[i], &c.report.Hosts[i]
-		if !joins(h) || !isOutside(c.inv, h, r.Facts) || c.options.NoAgent[h.Name] != nil || h.SSH.Jump != "" {
+		if !h.InCluster() || !isOutside(c.inv, h, r.Facts) || c.options.NoAgent[h.Name] != nil || h.SSH.Jump != "" {
 			return
 		}
 		if addresses[i] = reachedAt(ctx, h.SSH.Address); !addresses[i].IsValid() {
 			return
 		}
-		s := startSession(ctx, hosts[h.Name], c.options.Agent(h.Name), work)
+		s := probe.StartSession(ctx, hosts[h.Name], c.options.Agent(h.Name), work)
 		wildcard := netip.IPv4Unspecified()
 		if addresses[i].Is6() {
 			wildcard = netip.IPv6Unspecified()
 		}
-		got, err := s.call(ctx, request{Setup: &setup{Self: uint16(i), Addr: wildcard, ProbePort: meshPort}})
-		if err != nil || got.Ready == nil || got.Ready.ProbePort != meshPort {
-			s.end() // somebody else has the port
+		got, err := s.Call(ctx, probe.Request{Setup: &probe.Setup{Self: uint16(i), Addr: wildcard, ProbePort: firewall.MeshPort}})
+		if err != nil || got.Ready == nil || got.Ready.ProbePort != firewall.MeshPort {
+			s.Close() // somebody else has the port
 			return
 		}
 		o.sessions[i] = s
@@ -57,7 +60,7 @@ func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.
 	defer func() {
 		for _, s := range o.sessions {
 			if s != nil {
-				s.end()
+				s.Close()
 			}
 		}
 	}()
@@ -65,13 +68,13 @@ func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.
 		if o.sessions[i] == nil {
 			return
 		}
-		p := &peers{}
+		p := &probe.Peers{}
 		for j := range o.sessions {
 			if j != i && o.sessions[j] != nil && addresses[i].Is4() == addresses[j].Is4() {
-				p.Peers = append(p.Peers, peer{Index: uint16(j), Addr: addresses[j], ProbePort: meshPort, Key: derivePairKey(c.secret, uint16(i), uint16(j))})
+				p.Peers = append(p.Peers, probe.Peer{Index: uint16(j), Addr: addresses[j], ProbePort: firewall.MeshPort, Key: probe.DerivePairKey(c.secret, uint16(i), uint16(j))})
 			}
 		}
-		_, _ = o.sessions[i].call(ctx, request{Peers: p}) // without them nothing is measured
+		_, _ = o.sessions[i].Call(ctx, probe.Request{Peers: p}) // without them nothing is measured
 	})
 	for i := range o.sessions {
 		for j := range o.sessions[:i] {
@@ -91,7 +94,7 @@ func (c *coordinator) tryPort(ctx context.Context, later, earlier int) []Pair {
 		p := Pair{From: c.inv.Hosts[way[0]].Name, To: c.inv.Hosts[way[1]].Name, Hops: -1}
 		e, err := c.askEcho(ctx, way[0], way[1], run, outsideProbes, outsideLinger)
 		if err == nil {
-			var heard *countHeard
+			var heard *probe.CountResult
 			if heard, err = c.askCount(ctx, way[1], way[0], run, e); err == nil {
 				p.Sent, p.Received, p.Answered, p.SendError = e.Sent, heard.Received, e.Answered, short(e.SendError)
 			}

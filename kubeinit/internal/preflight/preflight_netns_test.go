@@ -22,6 +22,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/preflighttest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
 // agentEnv makes this program an agent.
@@ -29,7 +33,7 @@ const agentEnv = "PREFLIGHT_TEST_AGENT"
 
 func TestMain(m *testing.M) {
 	if os.Getenv(agentEnv) != "" {
-		if err := Serve(context.Background(), os.Stdin, os.Stdout); err != nil {
+		if err := probe.Serve(context.Background(), os.Stdin, os.Stdout); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
 		}
@@ -146,7 +150,7 @@ func newLab(t *testing.T) *lab {
 	l := &lab{t: t, w: netlabtest.Start(t, topology), inv: inv, hosts: make(map[string]host.Host)}
 	for i := range inv.Hosts {
 		h := &inv.Hosts[i]
-		l.hosts[h.Name] = &labHost{testHost: testHost{name: h.Name, facts: cleanFacts(h)}, h: l.w.Host(h.Name)}
+		l.hosts[h.Name] = &labHost{testHost: testHost{name: h.Name, facts: preflighttest.CleanFacts(h)}, h: l.w.Host(h.Name)}
 	}
 	l.o = Options{Agent: func(string) []string { return agentCommand }, FsyncDir: t.TempDir(), ConnectWait: 4 * time.Second}
 	// The forwarders of a laboratory on a busy machine hold packets for seconds; late is not lost.
@@ -162,8 +166,8 @@ func (l *lab) toIPv6() {
 		b := h.NodeIP.As4()
 		h.NodeIP = netip.MustParseAddr(fmt.Sprintf("fd00:%d::%d", b[1], b[3]))
 		l.run(h.Name, "ip", "address", "add", h.NodeIP.String()+"/64", "dev", "eth0", "nodad")
-		facts := strings.Replace(cleanFacts(h), "route\tdefault via 198.51.100.1 dev eth0 proto static\n", "route6\tdefault via fd00::1 dev eth0 proto static\n", 1)
-		l.hosts[h.Name].(*labHost).facts = strings.Replace(facts, " inet "+h.NodeIP.String()+"/24 brd 10.0.0.255", " inet6 "+h.NodeIP.String()+"/64", 1)
+		gathered := strings.Replace(preflighttest.CleanFacts(h), "route\tdefault via 198.51.100.1 dev eth0 proto static\n", "route6\tdefault via fd00::1 dev eth0 proto static\n", 1)
+		l.hosts[h.Name].(*labHost).facts = strings.Replace(gathered, " inet "+h.NodeIP.String()+"/24 brd 10.0.0.255", " inet6 "+h.NodeIP.String()+"/64", 1)
 	}
 	for _, n := range []string{"1", "2"} {
 		l.run("r", "ip", "address", "add", "fd00:"+n+"::1/64", "dev", "eth"+n, "nodad")
@@ -346,7 +350,7 @@ func TestIPv6IsMeasuredToo(t *testing.T) {
 	if p.RTT.P50 < 10*time.Millisecond-early || p.RTT.P50 > 10*time.Millisecond+late {
 		t.Errorf("round trip %+v, want 10ms", p.RTT)
 	}
-	if c := p.Ports; len(c) != 1 || c[0].State != PortOpen || c[0].SeenAs != l.inv.Host("m1").NodeIP {
+	if c := p.Ports; len(c) != 1 || c[0].State != probe.PortOpen || c[0].SeenAs != l.inv.Host("m1").NodeIP {
 		t.Errorf("ports %+v", c)
 	}
 }
@@ -402,7 +406,7 @@ func TestFirewallRulesAreEnough(t *testing.T) {
 	if len(faults) != 1 || faults[0].ID != "path-missing" || !strings.Contains(faults[0].Text, "between all hosts") {
 		t.Errorf("closed hosts: %s", mustJSON(t, faults))
 	}
-	text, err := Firewall(l.inv, FirewallNFT)
+	text, err := firewall.Render(l.inv, firewall.NFT)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -475,7 +479,7 @@ func TestFactsOfARealHost(t *testing.T) {
 	defer listener.Close()
 	h := l.hosts["m1"].(*labHost)
 	h.real = true
-	f, err := Gather(t.Context(), h)
+	f, err := facts.Gather(t.Context(), h)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -485,7 +489,7 @@ func TestFactsOfARealHost(t *testing.T) {
 	if nodeMAC(l.inv.Host("m1"), f) == "" {
 		t.Errorf("no hardware address: %v, %v", f.Addresses, f.MACs)
 	}
-	if !slices.Contains(f.ForwardDrops, Chain{"ip", "docker", "FORWARD"}) {
+	if !slices.Contains(f.ForwardDrops, facts.Chain{Family: "ip", Table: "docker", Chain: "FORWARD"}) {
 		t.Errorf("chains %v", f.ForwardDrops)
 	}
 	r := mustRunAll(t, l.inv, l.hosts, l.o)
@@ -504,7 +508,7 @@ func TestFactsOfARealHost(t *testing.T) {
 		t.Errorf("agent %+v", r.Host("m1").Agent)
 	}
 	// A service that is there counts as open, without a hello.
-	if c := r.Pair("m2", "m1").Ports; state(r.Pair("m2", "m1"), 10250) != PortOpen {
+	if c := r.Pair("m2", "m1").Ports; state(r.Pair("m2", "m1"), 10250) != probe.PortOpen {
 		t.Errorf("ports %+v", c)
 	}
 }
@@ -513,7 +517,7 @@ func TestFiftyHosts(t *testing.T) {
 	inv, hosts := loopback(50, 5)
 	for i := range inv.Hosts {
 		inv.Hosts[i].NodeIP = netip.AddrFrom4([4]byte{127, 82, 0, byte(i + 1)})
-		hosts[inv.Hosts[i].Name].(*testHost).facts = cleanFacts(&inv.Hosts[i])
+		hosts[inv.Hosts[i].Name].(*testHost).facts = preflighttest.CleanFacts(&inv.Hosts[i])
 	}
 	r := mustRunAll(t, inv, hosts, Options{Agent: func(string) []string { return agentCommand }, FsyncDir: t.TempDir(), Timeout: 2 * time.Minute})
 	if len(r.Pairs) != 2450 {

@@ -1,6 +1,7 @@
 package preflight
 
 import (
+	"encoding/json"
 	"fmt"
 	"io"
 	"strings"
@@ -9,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/grid"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
 // Render writes a report for people: a grid of round trips, one of loss and one of path MTUs,
@@ -45,7 +47,7 @@ func (p *painter) line(colour, text string) { p.put(colour, text); p.text.WriteB
 func inMatrix(inv *inventory.Inventory) (hosts []grid.Host) {
 	for _, s := range inv.Sites {
 		for i := range inv.Hosts {
-			if h := &inv.Hosts[i]; h.Site == s.Name && joins(h) {
+			if h := &inv.Hosts[i]; h.Site == s.Name && h.InCluster() {
 				hosts = append(hosts, grid.Host{Name: h.Name, Site: h.Site})
 			}
 		}
@@ -105,7 +107,7 @@ func cellMTU(p *Pair) grid.Cell {
 	case p.Link == 0:
 		return grid.Unknown
 	case p.MTU == 0:
-		c.Text, c.Level = fmt.Sprintf("<%d", minMTU), grid.Bad
+		c.Text, c.Level = fmt.Sprintf("<%d", probe.MinMTU), grid.Bad
 	case p.MTU < p.Assumed:
 		c.Text, c.Level = fmt.Sprintf("%d!", p.MTU), grid.Bad
 	case p.MTU < minUsefulMTU:
@@ -147,4 +149,20 @@ func (p *painter) faults(faults []Fault) {
 		}
 	}
 	p.line("", strings.Join(parts, ", "))
+}
+
+// RenderJSON writes report and faults as one JSON object with the fields version,
+// report and faults. The error is that of w.
+func RenderJSON(w io.Writer, r *Report, faults []Fault) error {
+	if faults == nil {
+		faults = []Fault{}
+	}
+	e := json.NewEncoder(w)
+	e.SetEscapeHTML(false)
+	e.SetIndent("", "  ")
+	return e.Encode(struct {
+		Version int     `json:"version"`
+		Report  *Report `json:"report"`
+		Faults  []Fault `json:"faults"`
+	}{ReportVersion, r, faults})
 }

@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/golden"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/preflighttest"
 )
 
 // faultyReport has something for every kind of cell.
@@ -29,7 +30,7 @@ func faultyReport(inv *inventory.Inventory) *Report {
 }
 
 func TestRender(t *testing.T) {
-	inv := reference()
+	inv := preflighttest.Inventory()
 	many, hosts := loopback(40, 3)
 	if len(hosts) != 40 {
 		t.Fatal(len(hosts))
@@ -59,7 +60,7 @@ func TestRender(t *testing.T) {
 }
 
 func TestReportJSONIsStable(t *testing.T) {
-	inv := reference()
+	inv := preflighttest.Inventory()
 	inv.Hosts = inv.Hosts[3:5]
 	x := &faulty{inv, cleanReport(inv)}
 	x.both("lb", "master01", setLoss(150))
@@ -71,7 +72,7 @@ func TestReportJSONIsStable(t *testing.T) {
 }
 
 func TestStoredReportIsJudgedAgain(t *testing.T) {
-	inv := reference()
+	inv := preflighttest.Inventory()
 	r := faultyReport(inv)
 	var again Report
 	if err := json.Unmarshal([]byte(mustJSON(t, r)), &again); err != nil {
@@ -79,22 +80,5 @@ func TestStoredReportIsJudgedAgain(t *testing.T) {
 	}
 	if diff := cmp.Diff(Faults(r, inv), Faults(&again, inv)); diff != "" {
 		t.Error(diff)
-	}
-}
-
-func TestFirewall(t *testing.T) {
-	for _, kind := range []FirewallKind{FirewallNFT, FirewallVyOS} {
-		for _, mode := range []inventory.Endpoint{inventory.EndpointProxy, inventory.EndpointHAProxy} {
-			inv := reference()
-			inv.Cluster.Endpoint = mode
-			got, err := Firewall(inv, kind)
-			if err != nil {
-				t.Fatal(err)
-			}
-			golden.Check(t, "firewall-"+string(kind)+"-"+string(mode)+".txt", got)
-		}
-	}
-	if _, err := Firewall(reference(), "pf"); err == nil || !strings.Contains(err.Error(), "want nft, ufw, firewalld or vyos") {
-		t.Errorf("unknown kind: %v", err)
 	}
 }

@@ -3,6 +3,9 @@ package preflight
 import (
 	"net/netip"
 	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
 // ReportVersion is the version of the JSON form of Report. It changes when a
@@ -35,8 +38,8 @@ type HostReport struct {
 	Reason Reason `json:"reason,omitempty"`
 	Cure   string `json:"cure,omitempty"`
 	// Facts are nil if they could not be read; FactsError says why.
-	Facts      *Facts `json:"facts,omitempty"`
-	FactsError string `json:"factsError,omitempty"`
+	Facts      *facts.Facts `json:"facts,omitempty"`
+	FactsError string       `json:"factsError,omitempty"`
 	// Agent is nil where none came up; AgentError says why that is so, or why it
 	// failed later. Both are empty where none was wanted.
 	Agent      *AgentReport `json:"agent,omitempty"`
@@ -106,8 +109,8 @@ type Pair struct {
 	Offset      *time.Duration `json:"offsetNanos,omitempty"`
 	OffsetError time.Duration  `json:"offsetErrorNanos,omitempty"`
 	// SeenAs is the source address with which packets of From arrive.
-	SeenAs netip.Addr  `json:"seenAs,omitzero"`
-	Ports  []PortCheck `json:"ports,omitempty"` // of To, ascending
+	SeenAs netip.Addr        `json:"seenAs,omitzero"`
+	Ports  []probe.PortCheck `json:"ports,omitempty"` // of To, ascending
 }
 
 // Loss is the share of datagrams that did not arrive; ok is false if it is not known.

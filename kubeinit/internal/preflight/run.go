@@ -12,11 +12,10 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
-
-// DefaultProbePort is the UDP port of agents: that of the API proxy, which
-// uses TCP, so that no further number has to be known in firewalls.
-const DefaultProbePort = ProxyPort
 
 // FixFollows separates the cause from its fix in an error of Options.NoAgent.
 const FixFollows = "; fix: "
@@ -40,7 +39,7 @@ type Options struct {
 	ConnectWait time.Duration
 	// PerHost is how many measurements a host takes part in at once; 0 means 3.
 	PerHost int
-	// ProbePort is the agents' UDP port; 0 means DefaultProbePort.
+	// ProbePort is the agents' UDP port; 0 means ProbePort.
 	ProbePort uint16
 	// Timeout is the limit for one pair, and for the preparation of one agent; 0 means
 	// 30 s. What takes longer is reported, and the others go on.
@@ -57,12 +56,12 @@ type Options struct {
 }
 
 func (o Options) withDefaults() Options {
-	o.Probes = min(cmp.Or(o.Probes, 200), maxProbes)
+	o.Probes = min(cmp.Or(o.Probes, 200), probe.MaxProbes)
 	o.Interval = cmp.Or(o.Interval, 2500*time.Microsecond)
 	o.Linger = cmp.Or(o.Linger, time.Second)
 	o.ConnectWait = cmp.Or(o.ConnectWait, 2500*time.Millisecond)
 	o.PerHost = cmp.Or(o.PerHost, 3)
-	o.ProbePort = cmp.Or(o.ProbePort, DefaultProbePort)
+	o.ProbePort = cmp.Or(o.ProbePort, firewall.ProbePort)
 	o.Timeout = cmp.Or(o.Timeout, 30*time.Second)
 	o.FsyncDir = cmp.Or(o.FsyncDir, "/var/lib/etcd")
 	return o
@@ -74,14 +73,14 @@ func (o Options) withDefaults() Options {
 // counts as one that cannot be reached. The error is ctx's if that ended
 // before the report was complete; it is then not to be used.
 func Run(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, o Options) (Report, error) {
-	if len(inv.Hosts) > maxPeers {
-		return Report{}, fmt.Errorf("%d hosts, at most %d can be measured", len(inv.Hosts), maxPeers)
+	if len(inv.Hosts) > probe.MaxPeers {
+		return Report{}, fmt.Errorf("%d hosts, at most %d can be measured", len(inv.Hosts), probe.MaxPeers)
 	}
 	c := &coordinator{inv: inv, options: o.withDefaults(), secret: make([]byte, 32)}
 	rand.Read(c.secret)
 	began := time.Now()
 	c.report = Report{Version: ReportVersion, Cluster: inv.Cluster.Name, Began: began.UTC().Round(0), Hosts: make([]HostReport, len(inv.Hosts))}
-	c.sessions = make([]*session, len(inv.Hosts))
+	c.sessions = make([]*probe.Session, len(inv.Hosts))
 	for i, h := range inv.Hosts {
 		c.report.Hosts[i] = HostReport{Name: h.Name, Site: h.Site}
 	}
@@ -100,7 +99,7 @@ type coordinator struct {
 	options  Options
 	secret   []byte
 	report   Report
-	sessions []*session // by index of the host; nil where there is no agent
+	sessions []*probe.Session // by index of the host; nil where there is no agent
 }
 
 // parallelHosts is how many hosts are prepared at once: that many SSH sessions
@@ -132,8 +131,8 @@ func (c *coordinator) gather(ctx context.Context, i int, h host.Host) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.options.Timeout)
 	defer cancel()
-	facts, err := Gather(ctx, h)
-	var bad *FactsError
+	gathered, err := facts.Gather(ctx, h)
+	var bad *facts.ParseError
 	switch {
 	case errors.As(err, &bad):
 		r.FactsError = bad.Error()
@@ -141,11 +140,8 @@ func (c *coordinator) gather(ctx context.Context, i int, h host.Host) {
 		r.away(err, &c.inv.Hosts[i])
 		return
 	}
-	r.Facts = facts
+	r.Facts = gathered
 }
-
-// joins says whether the cluster will have the host.
-func joins(h *inventory.Host) bool { return h.IsNode() || h.Is(inventory.LoadBalancer) }
 
 func (c *coordinator) measureAll(ctx context.Context, hosts map[string]host.Host) {
 	ctx, cancel := context.WithCancel(ctx)
@@ -153,7 +149,7 @@ func (c *coordinator) measureAll(ctx context.Context, hosts map[string]host.Host
 	defer work.Wait()
 	defer cancel()
 	c.each(func(i int) {
-		if joins(&c.inv.Hosts[i]) && c.report.Hosts[i].Error == "" {
+		if c.inv.Hosts[i].InCluster() && c.report.Hosts[i].Error == "" {
 			c.startAgent(ctx, i, hosts[c.inv.Hosts[i].Name], &work)
 		}
 	})
@@ -162,7 +158,7 @@ func (c *coordinator) measureAll(ctx context.Context, hosts map[string]host.Host
 	c.measurePairs(ctx)
 	for _, s := range c.sessions {
 		if s != nil {
-			s.end()
+			s.Close()
 		}
 	}
 }
@@ -174,21 +170,21 @@ func (c *coordinator) startAgent(ctx context.Context, i int, h host.Host, work *
 		r.AgentError, r.NoAgent = plain(strings.Replace(err.Error(), r.Name+": ", "", 1)), true
 		return
 	}
-	s := startSession(ctx, h, c.options.Agent(r.Name), work)
+	s := probe.StartSession(ctx, h, c.options.Agent(r.Name), work)
 	ctx, cancel := context.WithTimeout(ctx, c.options.Timeout)
 	defer cancel()
-	got, err := s.call(ctx, request{Setup: &setup{
-		Self: uint16(i), Addr: spec.NodeIP, ProbePort: c.options.ProbePort, Ports: listenPorts(c.inv, spec), FsyncDir: c.options.FsyncDir,
+	got, err := s.Call(ctx, probe.Request{Setup: &probe.Setup{
+		Self: uint16(i), Addr: spec.NodeIP, ProbePort: c.options.ProbePort, Ports: firewall.ListenPorts(c.inv, spec), FsyncDir: c.options.FsyncDir,
 	}})
 	if err == nil && got.Ready == nil {
 		err = errOther
 	}
 	if err == nil {
-		err = got.Ready.check()
+		err = got.Ready.Validate()
 	}
 	if err != nil {
 		r.AgentError = plain(err.Error())
-		s.end()
+		s.Close()
 		return
 	}
 	a := got.Ready
@@ -215,18 +211,18 @@ func (c *coordinator) introduce(ctx context.Context, i int) {
 	if c.sessions[i] == nil {
 		return
 	}
-	p := &peers{}
+	p := &probe.Peers{}
 	for j := range c.inv.Hosts {
 		if j != i && c.sessions[j] != nil {
-			p.Peers = append(p.Peers, peer{
+			p.Peers = append(p.Peers, probe.Peer{
 				Index: uint16(j), Addr: c.inv.Hosts[j].NodeIP, ProbePort: c.report.Hosts[j].Agent.ProbePort,
-				Key: derivePairKey(c.secret, uint16(i), uint16(j)),
+				Key: probe.DerivePairKey(c.secret, uint16(i), uint16(j)),
 			})
 		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, c.options.Timeout)
 	defer cancel()
-	if _, err := c.sessions[i].call(ctx, request{Peers: p}); err != nil {
+	if _, err := c.sessions[i].Call(ctx, probe.Request{Peers: p}); err != nil {
 		c.report.Hosts[i].AgentError = plain(err.Error())
 	}
 }

@@ -13,6 +13,9 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/preflighttest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
 // agentCommand is what the hosts of tests run an agent by.
@@ -36,7 +39,7 @@ func (h *testHost) Run(ctx context.Context, c host.Command) (host.Output, error)
 	case agentCommand[0]:
 		agent := h.agent
 		if agent == nil {
-			agent = Serve
+			agent = probe.Serve
 		}
 		r, w := io.Pipe()
 		done := make(chan struct{})
@@ -107,14 +110,9 @@ func loopback(n, controlPlanes int) (*inventory.Inventory, map[string]host.Host)
 			NodeIP: netip.AddrFrom4([4]byte{127, 77, byte(i / 200), byte(i%200 + 1)}),
 		}
 		inv.Hosts = append(inv.Hosts, h)
-		hosts[h.Name] = &testHost{name: h.Name, facts: cleanFacts(&h)}
+		hosts[h.Name] = &testHost{name: h.Name, facts: preflighttest.CleanFacts(&h)}
 	}
 	return inv, hosts
-}
-
-// cleanFacts is what the script says on a host without faults.
-func cleanFacts(h *inventory.Host) string {
-	return strings.NewReplacer("HOST", h.Name, "ADDR", h.NodeIP.String()).Replace(cleanFactsText)
 }
 
 func testOptions(t *testing.T) Options {
@@ -156,13 +154,70 @@ func TestRunMeasuresEveryPairBothWays(t *testing.T) {
 		if p.Hops != 0 || p.MTU != 65535 || p.SeenAs != inv.Host(p.From).NodeIP {
 			t.Errorf("%s to %s: %d routers, MTU %d, seen as %v", p.From, p.To, p.Hops, p.MTU, p.SeenAs)
 		}
-		if want := dialPorts(inv, inv.Host(p.From), inv.Host(p.To)); len(p.Ports) != len(want) {
+		if want := firewall.DialPorts(inv, inv.Host(p.From), inv.Host(p.To)); len(p.Ports) != len(want) {
 			t.Errorf("%s to %s: ports %v, want %v", p.From, p.To, p.Ports, want)
 		}
 		for _, c := range p.Ports {
-			if c.State != PortOpen || !c.Agent || c.SeenAs != inv.Host(p.From).NodeIP {
+			if c.State != probe.PortOpen || !c.Agent || c.SeenAs != inv.Host(p.From).NodeIP {
 				t.Errorf("%s to %s: %+v", p.From, p.To, c)
 			}
 		}
+	}
+}
+
+func TestWarningsBesideRepliesAreBorne(t *testing.T) {
+	inv, hosts := loopback(2, 1)
+	for i := range inv.Hosts {
+		inv.Hosts[i].NodeIP = netip.AddrFrom4([4]byte{127, 83, 0, byte(i + 1)})
+	}
+	hosts["h01"].(*testHost).agent = func(ctx context.Context, in io.Reader, out io.Writer) error {
+		if _, err := fmt.Fprintln(out, "sudo: unable to resolve host h01"); err != nil {
+			return err
+		}
+		return probe.Serve(ctx, in, out)
+	}
+	if r := mustRunAll(t, inv, hosts, testOptions(t)); r.Pair("h00", "h01").Answered == 0 {
+		t.Errorf("report %s", mustJSON(t, r))
+	}
+	hosts["h01"].(*testHost).agent = func(_ context.Context, _ io.Reader, out io.Writer) error {
+		if _, err := fmt.Fprintln(out, "sh: kubeinit: cannot execute binary file"); err != nil {
+			return err
+		}
+		return errors.New("exit status 126")
+	}
+	r := mustRunAll(t, inv, hosts, testOptions(t))
+	if got := r.Host("h01").AgentError; !strings.Contains(got, "exit status 126") || !strings.Contains(got, "cannot execute") {
+		t.Errorf("error %q", got)
+	}
+}
+
+func TestRunEndsWithItsContext(t *testing.T) {
+	inv, hosts := loopback(3, 3)
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	for i, h := range inv.Hosts {
+		inv.Hosts[i].NodeIP = netip.AddrFrom4([4]byte{127, 79, 0, byte(i + 1)})
+		hosts[h.Name].(*testHost).agent = func(ctx context.Context, in io.Reader, out io.Writer) error {
+			cancel()
+			return probe.Serve(ctx, in, out)
+		}
+	}
+	if _, err := Run(ctx, inv, hosts, testOptions(t)); !errors.Is(err, context.Canceled) {
+		t.Errorf("got %v, want %v", err, context.Canceled)
+	}
+}
+
+func TestHostWithoutConnectionIsInTheReport(t *testing.T) {
+	inv, hosts := loopback(3, 1)
+	for i := range inv.Hosts {
+		inv.Hosts[i].NodeIP = netip.AddrFrom4([4]byte{127, 80, 0, byte(i + 1)})
+	}
+	delete(hosts, "h01")
+	r := mustRunAll(t, inv, hosts, testOptions(t))
+	if r.Host("h01").Error != "no connection" || r.Pair("h00", "h02").Answered == 0 {
+		t.Errorf("report %s", mustJSON(t, r))
+	}
+	if p := r.Pair("h00", "h01"); p == nil || p.Error != "no agent runs on h01" {
+		t.Errorf("pair %+v", p)
 	}
 }

@@ -9,6 +9,9 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
 // couple is two hosts, by index, a < b.
@@ -38,7 +41,7 @@ func couples(n int) []couple {
 func (c *coordinator) measurePairs(ctx context.Context) {
 	var members []int
 	for i := range c.inv.Hosts {
-		if joins(&c.inv.Hosts[i]) {
+		if c.inv.Hosts[i].InCluster() {
 			members = append(members, i)
 		}
 	}
@@ -94,7 +97,7 @@ type measurement struct {
 	a, b      int
 	run       uint64
 	out, back Pair
-	echo      *echoResult
+	echo      *probe.EchoResult
 	mu        sync.Mutex // guards errs
 	errs      map[*Pair][]error
 }
@@ -146,9 +149,9 @@ func (m *measurement) wrong(p *Pair, on int, err error) {
 // connect tries the TCP ports that from needs on to.
 func (m *measurement) connect(ctx context.Context, p *Pair, from, to int) {
 	c := m.c
-	job := &connectJob{Peer: uint16(to), Wait: int64(c.options.ConnectWait)}
+	job := &probe.ConnectJob{Peer: uint16(to), Wait: int64(c.options.ConnectWait)}
 	held := c.report.Hosts[to].Agent
-	for _, port := range dialPorts(c.inv, &c.inv.Hosts[from], &c.inv.Hosts[to]) {
+	for _, port := range firewall.DialPorts(c.inv, &c.inv.Hosts[from], &c.inv.Hosts[to]) {
 		switch {
 		case slices.Contains(held.Listening, port):
 			job.Hello = append(job.Hello, port)
@@ -160,7 +163,7 @@ func (m *measurement) connect(ctx context.Context, p *Pair, from, to int) {
 	if len(job.Ports) == 0 {
 		return
 	}
-	got, err := c.sessions[from].call(ctx, request{Connect: job})
+	got, err := c.sessions[from].Call(ctx, probe.Request{Connect: job})
 	if err == nil && len(got.Ports) != len(job.Ports) {
 		err = errors.New("the agent answers for other ports than asked")
 	}
@@ -169,7 +172,7 @@ func (m *measurement) connect(ctx context.Context, p *Pair, from, to int) {
 			err = errors.New("the agent answers for other ports than asked")
 		}
 		if err == nil {
-			err = got.Ports[i].check()
+			err = got.Ports[i].Validate()
 		}
 	}
 	if err != nil {
@@ -241,8 +244,8 @@ func (m *measurement) probeBack(ctx context.Context) {
 	}
 }
 
-func (c *coordinator) askEcho(ctx context.Context, from, to int, run uint64, probes int, linger time.Duration) (*echoResult, error) {
-	got, err := c.sessions[from].call(ctx, request{Echo: &echoJob{
+func (c *coordinator) askEcho(ctx context.Context, from, to int, run uint64, probes int, linger time.Duration) (*probe.EchoResult, error) {
+	got, err := c.sessions[from].Call(ctx, probe.Request{Echo: &probe.EchoJob{
 		Peer: uint16(to), Run: run, Probes: probes, Interval: int64(c.options.Interval), Linger: int64(linger),
 	}})
 	switch {
@@ -251,12 +254,12 @@ func (c *coordinator) askEcho(ctx context.Context, from, to int, run uint64, pro
 	case got.Echo == nil:
 		return nil, errOther
 	}
-	return got.Echo, got.Echo.check(probes)
+	return got.Echo, got.Echo.Validate(probes)
 }
 
 // askCount asks on what arrived of what from sent.
-func (c *coordinator) askCount(ctx context.Context, on, from int, run uint64, sent *echoResult) (*countHeard, error) {
-	got, err := c.sessions[on].call(ctx, request{Count: &countJob{Peer: uint16(from), Run: run}})
+func (c *coordinator) askCount(ctx context.Context, on, from int, run uint64, sent *probe.EchoResult) (*probe.CountResult, error) {
+	got, err := c.sessions[on].Call(ctx, probe.Request{Count: &probe.CountJob{Peer: uint16(from), Run: run}})
 	switch {
 	case err != nil:
 		return nil, err
@@ -265,7 +268,7 @@ func (c *coordinator) askCount(ctx context.Context, on, from int, run uint64, se
 	case got.Count.Received < sent.Answered:
 		return nil, errors.New("more answers came than the agent says it had requests")
 	}
-	return got.Count, got.Count.check(sent.Sent)
+	return got.Count, got.Count.Validate(sent.Sent)
 }
 
 var errOther = errors.New("unexpected answer from the agent")
@@ -297,12 +300,12 @@ func known(a netip.Addr) netip.Addr { return a.Unmap().WithZone("") }
 
 // size searches the path MTU of one direction.
 func (m *measurement) size(ctx context.Context, p *Pair, from, to int, wait time.Duration) {
-	got, err := m.c.sessions[from].call(ctx, request{Size: &sizeJob{Peer: uint16(to), Run: m.run, Wait: int64(wait)}})
+	got, err := m.c.sessions[from].Call(ctx, probe.Request{Size: &probe.SizeJob{Peer: uint16(to), Run: m.run, Wait: int64(wait)}})
 	if err == nil && got.Size == nil {
 		err = errOther
 	}
 	if err == nil {
-		err = got.Size.check()
+		err = got.Size.Validate()
 	}
 	if err != nil {
 		m.wrong(p, from, err)

@@ -1,4 +1,4 @@
-package preflight
+package probe
 
 import (
 	"context"
@@ -35,15 +35,15 @@ const warmRun = 1 << 62
 // warm sends a few datagrams until one is answered, for a second at most: until the hardware
 // address of the next hop is known, and until a mesh has a path, datagrams are lost
 // that would not be lost later.
-func (a *agent) warm(ctx context.Context, job *echoJob) (answered bool, err error) {
+func (a *agent) warm(ctx context.Context, job *EchoJob) (answered bool, err error) {
 	const tries, gap = 10, 100 * time.Millisecond
-	e, err := a.echoes(ctx, &echoJob{Peer: job.Peer, Run: job.Run | warmRun, Probes: tries, Interval: int64(gap)}, true)
+	e, err := a.echoes(ctx, &EchoJob{Peer: job.Peer, Run: job.Run | warmRun, Probes: tries, Interval: int64(gap)}, true)
 	return err == nil && e.Answered > 0, err
 }
 
 // echo sends job.Probes datagrams, one each job.Interval, and waits for
 // the last answers.
-func (a *agent) echo(ctx context.Context, job *echoJob) (*echoResult, error) {
+func (a *agent) echo(ctx context.Context, job *EchoJob) (*EchoResult, error) {
 	warm, err := a.warm(ctx, job)
 	if err != nil {
 		return nil, err
@@ -57,12 +57,12 @@ func (a *agent) echo(ctx context.Context, job *echoJob) (*echoResult, error) {
 }
 
 // echoes ends with the first answer if first is true.
-func (a *agent) echoes(ctx context.Context, job *echoJob, first bool) (*echoResult, error) {
+func (a *agent) echoes(ctx context.Context, job *EchoJob, first bool) (*EchoResult, error) {
 	p, err := a.peer(job.Peer)
 	if err != nil {
 		return nil, err
 	}
-	if job.Probes < 1 || job.Probes > maxProbes || job.Interval < int64(100*time.Microsecond) || job.Interval > int64(time.Second) ||
+	if job.Probes < 1 || job.Probes > MaxProbes || job.Interval < int64(100*time.Microsecond) || job.Interval > int64(time.Second) ||
 		job.Linger < 0 || job.Linger > int64(30*time.Second) {
 		return nil, errors.New("number or times of probes are out of range")
 	}
@@ -98,7 +98,7 @@ func (a *agent) echoes(ctx context.Context, job *echoJob, first bool) (*echoResu
 }
 
 // sendEchoes returns why the kernel refused to send some, which are lost too.
-func (a *agent) sendEchoes(ctx context.Context, job *echoJob, run *echoRun) (refused, err error) {
+func (a *agent) sendEchoes(ctx context.Context, job *EchoJob, run *echoRun) (refused, err error) {
 	tick := time.NewTicker(time.Duration(job.Interval))
 	defer tick.Stop()
 	buf := make([]byte, 0, packetLen)
@@ -184,10 +184,10 @@ const probeTTL = 64
 
 func hops(ttl uint8) int { return max(probeTTL-int(ttl), 0) }
 
-func (r *echoRun) result() *echoResult {
+func (r *echoRun) result() *EchoResult {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	e := &echoResult{
+	e := &EchoResult{
 		Sent: len(r.sent), Answered: len(r.rtts), Reordered: r.reordered, RTTs: quantiles(r.rtts),
 		HopsOut: r.hopsOut, HopsBack: r.hopsBack, SeenAs: r.seen, AnsweredBy: r.from,
 	}

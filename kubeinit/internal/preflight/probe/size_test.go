@@ -1,4 +1,4 @@
-package preflight
+package probe
 
 import (
 	"errors"
@@ -11,7 +11,7 @@ func TestSearchMTUFindsEveryLimit(t *testing.T) {
 			for _, speaks := range []bool{false, true} {
 				tried := 0
 				said := 0
-				got, err := searchMTU(minMTU, link, func() int { return said }, func(size int) (bool, error) {
+				got, err := searchMTU(MinMTU, link, func() int { return said }, func(size int) (bool, error) {
 					tried++
 					if size > limit && speaks {
 						said = limit
@@ -19,7 +19,7 @@ func TestSearchMTUFindsEveryLimit(t *testing.T) {
 					return size <= limit, nil
 				})
 				want := limit
-				if limit < minMTU {
+				if limit < MinMTU {
 					want = 0
 				}
 				if err != nil || got != want {
@@ -32,10 +32,10 @@ func TestSearchMTUFindsEveryLimit(t *testing.T) {
 		}
 	}
 	broken := errors.New("broken")
-	if _, err := searchMTU(minMTU, 1500, func() int { return 0 }, func(size int) (bool, error) { return size < 1000, brokenAbove(size, broken) }); !errors.Is(err, broken) {
+	if _, err := searchMTU(MinMTU, 1500, func() int { return 0 }, func(size int) (bool, error) { return size < 1000, brokenAbove(size, broken) }); !errors.Is(err, broken) {
 		t.Errorf("got %v, want %v", err, broken)
 	}
-	if got, _ := searchMTU(minMTU, 500, nil, nil); got != 0 {
+	if got, _ := searchMTU(MinMTU, 500, nil, nil); got != 0 {
 		t.Errorf("a link below the smallest size has MTU %d, want 0", got)
 	}
 }

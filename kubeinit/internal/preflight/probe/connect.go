@@ -1,4 +1,4 @@
-package preflight
+package probe
 
 import (
 	"context"
@@ -37,7 +37,8 @@ type PortCheck struct {
 	SeenAs netip.Addr `json:"seenAs,omitzero"`
 }
 
-func (c PortCheck) check() error {
+// Validate rejects values that a correct agent never sends.
+func (c PortCheck) Validate() error {
 	switch c.State {
 	case PortOpen, PortRefused, PortFiltered, PortUnreachable, PortForeign:
 		return nil
@@ -46,7 +47,7 @@ func (c PortCheck) check() error {
 }
 
 // connect tries all ports at once.
-func (a *agent) connect(ctx context.Context, job *connectJob) ([]PortCheck, error) {
+func (a *agent) connect(ctx context.Context, job *ConnectJob) ([]PortCheck, error) {
 	p, err := a.peer(job.Peer)
 	if err != nil {
 		return nil, err
@@ -65,7 +66,7 @@ func (a *agent) connect(ctx context.Context, job *connectJob) ([]PortCheck, erro
 	return checks, ctx.Err()
 }
 
-func (a *agent) connectPort(ctx context.Context, p *peerState, job *connectJob, port uint16, hello bool) PortCheck {
+func (a *agent) connectPort(ctx context.Context, p *peerState, job *ConnectJob, port uint16, hello bool) PortCheck {
 	check := PortCheck{Port: port, Agent: hello}
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(job.Wait))
 	defer cancel()

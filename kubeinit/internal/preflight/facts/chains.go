@@ -1,4 +1,4 @@
-package preflight
+package facts
 
 import (
 	"net/netip"
@@ -123,4 +123,9 @@ func (r *chainReader) legacy(f *Facts, line string) {
 		return // an empty table, as after any call of iptables-legacy
 	}
 	f.IPTablesLegacy = true
+}
+
+// Filters says whether packets of an address pass the chain.
+func (c Chain) Filters(a netip.Addr) bool {
+	return c.Family == "inet" || c.Family == "ip" && a.Is4() || c.Family == "ip6" && a.Is6()
 }

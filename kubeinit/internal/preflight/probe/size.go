@@ -1,4 +1,4 @@
-package preflight
+package probe
 
 import (
 	"context"
@@ -11,7 +11,7 @@ import (
 
 // Lengths of IP packets.
 const (
-	minMTU  = 576  // RFC 791: every host takes it
+	MinMTU  = 576  // RFC 791: every host takes it
 	meshMTU = 1420 // inside a WireGuard path of 1500, the likely one between sites
 	copies  = 3    // of each size, so that a bit of loss does not look like a limit
 )
@@ -43,7 +43,7 @@ func (r *sizeRun) arrived(p packet) {
 }
 
 // size searches the largest packet that the peer receives.
-func (a *agent) size(ctx context.Context, job *sizeJob) (*sizeResult, error) {
+func (a *agent) size(ctx context.Context, job *SizeJob) (*sizeResult, error) {
 	p, err := a.peer(job.Peer)
 	if err != nil {
 		return nil, err
@@ -79,7 +79,7 @@ func (a *agent) size(ctx context.Context, job *sizeJob) (*sizeResult, error) {
 // sizeSearch is one search.
 type sizeSearch struct {
 	a       *agent
-	job     *sizeJob
+	job     *SizeJob
 	run     *sizeRun
 	peer    *peerState
 	seq     uint32
@@ -100,14 +100,14 @@ func (s *sizeSearch) told() int {
 // mtu searches up to the MTU of the link. A limit that no router speaks of is tried
 // again with more patience, because a busy host looks the same.
 func (s *sizeSearch) mtu(ctx context.Context, link int) (int, error) {
-	low := minMTU
+	low := MinMTU
 	for range 3 {
 		mtu, err := searchMTU(low, link, s.told, func(size int) (bool, error) { return s.try(ctx, size) })
 		if err != nil || mtu == link || s.told() != 0 {
 			return mtu, err
 		}
 		s.wait *= 2
-		again := max(mtu+1, minMTU)
+		again := max(mtu+1, MinMTU)
 		if ok, err := s.try(ctx, again); !ok || err != nil {
 			return mtu, err
 		}

@@ -1,4 +1,4 @@
-package preflight
+package firewall
 
 import (
 	"fmt"
@@ -7,18 +7,19 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 )
 
-// firewallCommands are the commands for each host that runs ufw or firewalld.
-func firewallCommands(inv *inventory.Inventory, kind FirewallKind) string {
+// renderCommands are the commands for each host that runs ufw or firewalld.
+func renderCommands(inv *inventory.Inventory, kind Kind) string {
 	var b strings.Builder
 	b.WriteString("# Run each section as root on its host. The rules persist across reboots.\n")
 	for i := range inv.Hosts {
 		h := &inv.Hosts[i]
 		// Both accept ICMP by default.
-		rules := slices.DeleteFunc(rulesOf(inv, h), func(r rule) bool { return r.protocol == "icmp" })
+		rules := slices.DeleteFunc(rulesOf(inv, h), func(r Rule) bool { return r.Protocol == "icmp" })
 		commands := ufwCommands
-		if kind == FirewallFirewalld {
+		if kind == Firewalld {
 			commands = firewalldCommands
 		}
 		fmt.Fprintf(&b, "\n# %s (%s, site %s)\n%s\n", h.Name, h.NodeIP, h.Site, strings.Join(commands(rules), "\n"))
@@ -33,12 +34,12 @@ type match struct {
 }
 
 // matches splits a rule for firewalls that take one address per rule.
-func (r rule) matches() []match {
+func (r Rule) matches() []match {
 	var all []match
-	for _, p := range r.from {
+	for _, p := range r.From {
 		all = append(all, match{true, p})
 	}
-	for _, p := range r.to {
+	for _, p := range r.To {
 		all = append(all, match{false, p})
 	}
 	if all == nil {
@@ -50,25 +51,25 @@ func (r rule) matches() []match {
 // pick returns the word for a source or for a destination, followed by the address.
 func (m match) pick(source, destination string) string {
 	if m.source {
-		return source + texts([]netip.Prefix{m.prefix})[0]
+		return source + FormatPrefixes([]netip.Prefix{m.prefix})[0]
 	}
-	return destination + texts([]netip.Prefix{m.prefix})[0]
+	return destination + FormatPrefixes([]netip.Prefix{m.prefix})[0]
 }
 
 // ufwCommands prepend the rules, so that they win over deny rules (ufw(8)).
-func ufwCommands(rules []rule) []string {
+func ufwCommands(rules []Rule) []string {
 	var commands []string
 	for _, r := range rules {
 		switch {
-		case r.forward:
+		case r.Forward:
 			for _, m := range r.matches() {
 				commands = append(commands, "ufw route prepend allow "+m.pick("from ", "to "))
 			}
-		case r.from == nil:
-			commands = append(commands, fmt.Sprintf("ufw prepend allow %d/%s", r.port, r.protocol))
+		case r.From == nil:
+			commands = append(commands, fmt.Sprintf("ufw prepend allow %d/%s", r.Port, r.Protocol))
 		default:
 			commands = append(commands, fmt.Sprintf("for a in %s; do ufw prepend allow proto %s from $a to any port %d; done",
-				strings.Join(texts(r.from), " "), r.protocol, r.port))
+				strings.Join(FormatPrefixes(r.From), " "), r.Protocol, r.Port))
 		}
 	}
 	return commands
@@ -76,12 +77,12 @@ func ufwCommands(rules []rule) []string {
 
 // firewalldCommands put the rules into two policies, which apply before any zone, whichever
 // zone an interface is in (firewalld.policies(5)).
-func firewalldCommands(rules []rule) []string {
+func firewalldCommands(rules []Rule) []string {
 	var commands []string
 	for _, policy := range []struct{ name, egress string }{{"kubeinit-in", "HOST"}, {"kubeinit", "ANY"}} {
 		var options []string
 		for _, r := range rules {
-			if r.forward != (policy.egress == "ANY") {
+			if r.Forward != (policy.egress == "ANY") {
 				continue
 			}
 			for _, m := range r.matches() {
@@ -100,19 +101,19 @@ func firewalldCommands(rules []rule) []string {
 }
 
 // richRule is a rule in the language of firewalld.richlanguage(5).
-func richRule(r rule, m match) string {
+func richRule(r Rule, m match) string {
 	text := "rule"
 	if m.prefix.IsValid() {
 		text += " family=" + map[bool]string{true: "ipv4", false: "ipv6"}[m.prefix.Addr().Is4()] + m.pick(" source address=", " destination address=")
 	}
-	if !r.forward {
-		text += fmt.Sprintf(" port port=%d protocol=%s", r.port, r.protocol)
+	if !r.Forward {
+		text += fmt.Sprintf(" port port=%d protocol=%s", r.Port, r.Protocol)
 	}
 	return text + " accept"
 }
 
 // iptablesCommands insert the rules into a chain, and into the file that is loaded at boot.
-func iptablesCommands(f *Facts, c Chain, rules []rule) []string {
+func iptablesCommands(f *facts.Facts, c facts.Chain, rules []Rule) []string {
 	program := c.Family + "tables"
 	if f.IPTablesLegacy {
 		program += "-legacy"
@@ -125,8 +126,8 @@ func iptablesCommands(f *Facts, c Chain, rules []rule) []string {
 			if m.prefix.IsValid() {
 				args += m.pick(" -s ", " -d ")
 			}
-			if !r.forward {
-				args += fmt.Sprintf(" -p %s --dport %d", r.protocol, r.port)
+			if !r.Forward {
+				args += fmt.Sprintf(" -p %s --dport %d", r.Protocol, r.Port)
 			}
 			commands, lines = append(commands, program+" "+args+" -j ACCEPT"), lines+args+` -j ACCEPT\n`
 		}
@@ -140,11 +141,11 @@ func iptablesCommands(f *Facts, c Chain, rules []rule) []string {
 }
 
 // nftCommands insert the rules into a chain, and into /etc/nftables.conf if that has its table.
-func nftCommands(f *Facts, c Chain, rules []rule) []string {
+func nftCommands(f *facts.Facts, c facts.Chain, rules []Rule) []string {
 	var lines []string
 	for _, r := range rules {
 		for _, condition := range nftMatches(r) {
-			if !strings.Contains(condition, ",") && r.forward {
+			if !strings.Contains(condition, ",") && r.Forward {
 				condition = strings.NewReplacer("{ ", "", " }", "").Replace(condition)
 			}
 			lines = append(lines, fmt.Sprintf("insert rule %s %s %s %saccept", c.Family, c.Table, c.Chain, condition))
@@ -156,15 +157,10 @@ func nftCommands(f *Facts, c Chain, rules []rule) []string {
 	return []string{"nft " + strings.Join(lines, " && nft ")}
 }
 
-// sees says whether packets of an address pass the chain.
-func (c Chain) sees(a netip.Addr) bool {
-	return c.Family == "inet" || c.Family == "ip" && a.Is4() || c.Family == "ip6" && a.Is6()
-}
-
-// acceptIn is the command that adds rules to a chain, through the program that owns the chain:
+// AcceptIn is the command that adds rules to a chain, through the program that owns the chain:
 // ufw and firewalld discard the rules of others when they reload, and iptables refuses a table
 // with rules that it cannot read.
-func (f *Facts) acceptIn(c Chain, rules []rule) string {
+func AcceptIn(f *facts.Facts, c facts.Chain, rules []Rule) string {
 	iptables := c.Family != "inet" && c.Table == "filter" && (c.Chain == "INPUT" || c.Chain == "FORWARD")
 	var commands []string
 	switch {

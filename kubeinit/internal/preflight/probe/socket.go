@@ -1,4 +1,4 @@
-package preflight
+package probe
 
 import (
 	"context"
@@ -13,10 +13,10 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// probeSocket is the UDP socket of an agent. Datagrams are never fragmented, not
+// socket is the UDP socket of an agent. Datagrams are never fragmented, not
 // even where the kernel knows of a smaller path MTU, leave with a TTL of 64,
 // and arrive with the time at which the kernel received them.
-type probeSocket struct {
+type socket struct {
 	conn *net.UDPConn
 	oob  []byte // of the one reader
 }
@@ -34,7 +34,7 @@ type datagram struct {
 // second of the probes of a dozen pairs.
 const socketBuffer = 1 << 20
 
-func listenProbe(addr netip.AddrPort) (*probeSocket, error) {
+func listenProbe(addr netip.AddrPort) (*socket, error) {
 	lc := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) error {
 		var err error
 		control := raw.Control(func(fd uintptr) { err = setProbeOptions(int(fd), addr.Addr().Is4()) })
@@ -46,22 +46,22 @@ func listenProbe(addr netip.AddrPort) (*probeSocket, error) {
 	}
 	u := c.(*net.UDPConn)
 	u.SetReadBuffer(socketBuffer) //nolint:errcheck // the kernel gives what it may
-	return &probeSocket{conn: u, oob: make([]byte, 256)}, nil
+	return &socket{conn: u, oob: make([]byte, 256)}, nil
 }
 
-func (s *probeSocket) port() uint16 {
+func (s *socket) port() uint16 {
 	return s.conn.LocalAddr().(*net.UDPAddr).AddrPort().Port()
 }
 
-func (s *probeSocket) Close() error { return s.conn.Close() }
+func (s *socket) Close() error { return s.conn.Close() }
 
-func (s *probeSocket) write(b []byte, to netip.AddrPort) error {
+func (s *socket) write(b []byte, to netip.AddrPort) error {
 	_, err := s.conn.WriteToUDPAddrPort(b, to)
 	return err
 }
 
 // read is for one goroutine.
-func (s *probeSocket) read(buf []byte) (datagram, error) {
+func (s *socket) read(buf []byte) (datagram, error) {
 	n, oobn, _, from, err := s.conn.ReadMsgUDPAddrPort(buf, s.oob)
 	if err != nil {
 		return datagram{}, err

@@ -1,87 +1,15 @@
-package preflight
+package facts
 
 import (
-	"encoding/json"
 	"errors"
 	"fmt"
 	"net/netip"
 	"strconv"
 	"strings"
-	"time"
 )
 
-// Mesh is the part of meshd's status that concerns a cluster.
-type Mesh struct {
-	// Name and ID are those of the whole mesh.
-	Name      string         `json:"name,omitempty"`
-	ID        string         `json:"id,omitempty"`
-	Site      string         `json:"site"`
-	Gateway   string         `json:"gateway"`
-	MTU       int            `json:"mtu,omitempty"`
-	Announced []netip.Prefix `json:"announced,omitempty"`
-	Routes    []MeshRoute    `json:"routes,omitempty"`
-	Peers     []MeshPeer     `json:"peers,omitempty"`
-}
-
-// MeshRoute is a prefix of another site.
-type MeshRoute struct {
-	Prefix netip.Prefix `json:"prefix"`
-	Site   string       `json:"site"`
-}
-
-// MeshPeer is another gateway.
-type MeshPeer struct {
-	Gateway string        `json:"gateway"`
-	Site    string        `json:"site"`
-	State   string        `json:"state"`
-	Relayed bool          `json:"relayed,omitempty"`
-	RTT     time.Duration `json:"rttNanos,omitempty"`
-}
-
-// meshStatus is what "meshd status --json" prints, version 1, as far as it is of use.
-type meshStatus struct {
-	Version int `json:"version"`
-	Mesh    struct {
-		Name string `json:"name"`
-		ID   string `json:"id"`
-	} `json:"mesh"`
-	Self struct {
-		Gateway string `json:"gateway"`
-		Site    string `json:"site"`
-		MTU     int    `json:"mtu"`
-		Routes  []struct {
-			Prefix netip.Prefix `json:"prefix"`
-		} `json:"routes"`
-	} `json:"self"`
-	Peers  []MeshPeer `json:"peers"`
-	Routes []struct {
-		MeshRoute
-		Local bool `json:"local"`
-	} `json:"routes"`
-}
-
-func parseMesh(data []byte) (*Mesh, error) {
-	var s meshStatus
-	if err := json.Unmarshal(data, &s); err != nil {
-		return nil, fmt.Errorf("status of meshd: %w", err)
-	}
-	if s.Version != 1 {
-		return nil, fmt.Errorf("status of meshd has version %d, want 1", s.Version)
-	}
-	m := &Mesh{Name: s.Mesh.Name, ID: s.Mesh.ID, Site: s.Self.Site, Gateway: s.Self.Gateway, MTU: s.Self.MTU, Peers: s.Peers}
-	for _, r := range s.Self.Routes {
-		m.Announced = append(m.Announced, r.Prefix)
-	}
-	for _, r := range s.Routes {
-		if !r.Local {
-			m.Routes = append(m.Routes, r.MeshRoute)
-		}
-	}
-	return m, nil
-}
-
 // network takes a line of ip, ss or nft.
-func (p *factsParser) network(key, value string) error {
+func (p *parser) network(key, value string) error {
 	f := p.f
 	switch key {
 	case "address":
@@ -168,22 +96,22 @@ func parseLink(line string) (name, mac string) {
 
 // parseRoute reads a line of "ip route". Lines that name no unicast route, such as
 // further next hops, are not ok.
-func parseRoute(line string, ipv6 bool) (r HostRoute, ok bool, err error) {
+func parseRoute(line string, ipv6 bool) (r Route, ok bool, err error) {
 	fields := strings.Fields(line)
 	if len(fields) == 0 || fields[0] == "nexthop" {
-		return HostRoute{}, false, nil
+		return Route{}, false, nil
 	}
 	switch fields[0] {
 	case "unicast":
 		fields = fields[1:]
 	case "blackhole", "unreachable", "prohibit", "throw", "multicast", "local", "broadcast", "anycast":
-		return HostRoute{}, false, nil
+		return Route{}, false, nil
 	}
 	if len(fields) == 0 {
-		return HostRoute{}, false, nil
+		return Route{}, false, nil
 	}
 	if r.Prefix, err = parseDestination(fields[0], ipv6); err != nil {
-		return HostRoute{}, false, fmt.Errorf("%.80q is not a route", line)
+		return Route{}, false, fmt.Errorf("%.80q is not a route", line)
 	}
 	for i, field := range fields[:len(fields)-1] {
 		switch field {
@@ -193,7 +121,7 @@ func parseRoute(line string, ipv6 bool) (r HostRoute, ok bool, err error) {
 				next = fields[i+2]
 			}
 			if r.Via, err = netip.ParseAddr(next); err != nil {
-				return HostRoute{}, false, fmt.Errorf("%.80q is not a route", line)
+				return Route{}, false, fmt.Errorf("%.80q is not a route", line)
 			}
 		case "dev":
 			r.Device = fields[i+1]
@@ -248,4 +176,13 @@ func parseListener(line string) (Listener, error) {
 		l.Process, _, _ = strings.Cut(after, `"`)
 	}
 	return l, nil
+}
+
+// ResolvConf is the file with the name servers that pods can ask: with systemd-resolved,
+// /etc/resolv.conf names the host's own loopback.
+func (f *Facts) ResolvConf() string {
+	if f.Units["systemd-resolved"].Active == "active" {
+		return "/run/systemd/resolve/resolv.conf"
+	}
+	return "/etc/resolv.conf"
 }

@@ -1,4 +1,4 @@
-package preflight
+package firewall
 
 import (
 	"fmt"
@@ -17,16 +17,16 @@ const (
 	vyosControlPlanes = "kubeinit-control-planes"
 )
 
-// firewallVyOS writes what the routers of the sites shall forward to the hosts
+// renderVyOS writes what the routers of the sites shall forward to the hosts
 // behind them.
-func firewallVyOS(inv *inventory.Inventory) string {
+func renderVyOS(inv *inventory.Inventory) string {
 	v := &vyosWriter{inv: inv}
 	v.b.WriteString("# Accept rules for VyOS 1.4 and later. If rules with lower numbers or zones drop the same packets, change them too.\n")
 	v.b.WriteString("\n# the router of every site\n")
 	for i := range inv.Hosts {
-		if h := &inv.Hosts[i]; joins(h) {
+		if h := &inv.Hosts[i]; h.InCluster() {
 			v.member(vyosHosts, h.NodeIP)
-			if isControlPlane(h) {
+			if h.IsControlPlane() {
 				v.member(vyosControlPlanes, h.NodeIP)
 			}
 		}
@@ -57,19 +57,19 @@ func (v *vyosWriter) site(s *inventory.Site) {
 	fmt.Fprintf(&v.b, "\n# the router of site %s\n", s.Name)
 	for _, family := range v.families(s) {
 		v.rule(family, "forward", "answers", "state established", "state related")
-		for _, p := range podRanges(v.inv) {
+		for _, p := range PodRanges(v.inv) {
 			if p.Addr().Is4() == (family == "ipv4") {
 				v.rule(family, "forward", "from pods", "source address "+p.String())
 				v.rule(family, "forward", "to pods", "destination address "+p.String())
 			}
 		}
 		if s.Mesh == inventory.MeshMeshd {
-			v.rule(family, "input", "the mesh, where this router runs meshd", "protocol udp", fmt.Sprintf("destination port %d", meshPort))
-			v.rule(family, "forward", "the mesh, where a host behind this router runs meshd", "protocol udp", fmt.Sprintf("destination port %d", meshPort))
+			v.rule(family, "input", "the mesh, where this router runs meshd", "protocol udp", fmt.Sprintf("destination port %d", MeshPort))
+			v.rule(family, "forward", "the mesh, where a host behind this router runs meshd", "protocol udp", fmt.Sprintf("destination port %d", MeshPort))
 		}
 	}
 	for i := range v.inv.Hosts {
-		if h := &v.inv.Hosts[i]; h.Site == s.Name && joins(h) {
+		if h := &v.inv.Hosts[i]; h.Site == s.Name && h.InCluster() {
 			fmt.Fprintf(&v.b, "\n# %s (%s, site %s)\n", h.Name, h.NodeIP, h.Site)
 			v.host(h)
 		}
@@ -100,21 +100,21 @@ func (v *vyosWriter) host(h *inventory.Host) {
 		family, icmp = "ipv6", "protocol ipv6-icmp"
 	}
 	to := "destination address " + h.NodeIP.String()
-	for _, s := range services() {
-		if s.asks == nil || !s.serves(v.inv, h) {
+	for _, s := range Services() {
+		if s.neededBy == nil || !s.Serves(v.inv, h) {
 			continue
 		}
-		match := []string{to, "protocol tcp", fmt.Sprintf("destination port %d", s.port)}
+		match := []string{to, "protocol tcp", fmt.Sprintf("destination port %d", s.Port)}
 		switch {
 		case h.Is(inventory.LoadBalancer) && !h.IsNode():
-			v.rule(family, "forward", s.name+", also for clients outside of the cluster", match...)
-		case s.asks(&inventory.Host{Roles: []inventory.Role{inventory.Worker}}):
-			v.rule(family, "forward", s.name, append(match, group+vyosHosts)...)
+			v.rule(family, "forward", s.Name+", also for clients outside of the cluster", match...)
+		case s.neededBy(&inventory.Host{Roles: []inventory.Role{inventory.Worker}}):
+			v.rule(family, "forward", s.Name, append(match, group+vyosHosts)...)
 		default:
-			v.rule(family, "forward", s.name, append(match, group+vyosControlPlanes)...)
+			v.rule(family, "forward", s.Name, append(match, group+vyosControlPlanes)...)
 		}
 	}
-	v.rule(family, "forward", "measurements of kubeinit check", to, "protocol udp", fmt.Sprintf("destination port %d", DefaultProbePort), group+vyosHosts)
+	v.rule(family, "forward", "measurements of kubeinit check", to, "protocol udp", fmt.Sprintf("destination port %d", ProbePort), group+vyosHosts)
 	v.rule(family, "forward", "errors that path MTU discovery needs, and ping", to, icmp)
 }
 

@@ -1,4 +1,4 @@
-package preflight
+package facts
 
 import (
 	"regexp"

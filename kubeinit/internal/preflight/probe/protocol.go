@@ -1,4 +1,4 @@
-package preflight
+package probe
 
 import (
 	"bufio"
@@ -18,39 +18,39 @@ const protocolVersion = 1
 
 // Bounds of what one side accepts from the other.
 const (
-	maxLine    = 256 << 10 // bytes of a line; 512 peers need 60 KiB
-	maxPeers   = 512
+	MaxLine    = 256 << 10 // bytes of a line; 512 peers need 60 KiB
+	MaxPeers   = 512
 	maxPorts   = 64
-	maxProbes  = 10_000
+	MaxProbes  = 10_000
 	maxRunning = 32 // commands at once in one agent
 )
 
-// request is a line from the coordinator. Exactly one of the pointers is set.
-type request struct {
+// Request is a line from the coordinator. Exactly one of the pointers is set.
+type Request struct {
 	Version int         `json:"v"`
 	ID      uint64      `json:"id"`
-	Setup   *setup      `json:"setup,omitempty"`
-	Peers   *peers      `json:"peers,omitempty"`
-	Connect *connectJob `json:"connect,omitempty"`
-	Echo    *echoJob    `json:"echo,omitempty"`
-	Count   *countJob   `json:"count,omitempty"`
-	Size    *sizeJob    `json:"size,omitempty"`
+	Setup   *Setup      `json:"setup,omitempty"`
+	Peers   *Peers      `json:"peers,omitempty"`
+	Connect *ConnectJob `json:"connect,omitempty"`
+	Echo    *EchoJob    `json:"echo,omitempty"`
+	Count   *CountJob   `json:"count,omitempty"`
+	Size    *SizeJob    `json:"size,omitempty"`
 }
 
 // reply is a line from the agent. Error says why there is no answer.
 type reply struct {
-	Version int         `json:"v"`
-	ID      uint64      `json:"id"`
-	Error   string      `json:"error,omitempty"`
-	Ready   *ready      `json:"ready,omitempty"`
-	Ports   []PortCheck `json:"ports,omitempty"`
-	Echo    *echoResult `json:"echo,omitempty"`
-	Count   *countHeard `json:"count,omitempty"`
-	Size    *sizeResult `json:"size,omitempty"`
+	Version int          `json:"v"`
+	ID      uint64       `json:"id"`
+	Error   string       `json:"error,omitempty"`
+	Ready   *ready       `json:"ready,omitempty"`
+	Ports   []PortCheck  `json:"ports,omitempty"`
+	Echo    *EchoResult  `json:"echo,omitempty"`
+	Count   *CountResult `json:"count,omitempty"`
+	Size    *sizeResult  `json:"size,omitempty"`
 }
 
-// setup is the first request: who the agent is and what it opens.
-type setup struct {
+// Setup is the first request: who the agent is and what it opens.
+type Setup struct {
 	Self      uint16     `json:"self"` // index of the host
 	Addr      netip.Addr `json:"addr"` // node address
 	ProbePort uint16     `json:"probePort"`
@@ -79,29 +79,30 @@ type ready struct {
 	FsyncError string `json:"fsyncError,omitempty"`
 }
 
-// peers are the other agents.
-type peers struct {
-	Peers []peer `json:"peers"`
+// Peers are the other agents.
+type Peers struct {
+	Peers []Peer `json:"peers"`
 }
 
-type peer struct {
+// Peer is another agent of the run.
+type Peer struct {
 	Index     uint16     `json:"index"`
 	Addr      netip.Addr `json:"addr"`
 	ProbePort uint16     `json:"probePort"`
 	Key       []byte     `json:"key"` // of this pair alone
 }
 
-// connectJob connects to TCP ports of a peer. Ports in Hello are held by
+// ConnectJob connects to TCP ports of a peer. Ports in Hello are held by
 // its agent, which is to prove itself.
-type connectJob struct {
+type ConnectJob struct {
 	Peer  uint16   `json:"peer"`
 	Ports []uint16 `json:"ports"`
 	Hello []uint16 `json:"hello,omitempty"`
 	Wait  int64    `json:"waitNanos"`
 }
 
-// echoJob sends datagrams that the peer's agent returns.
-type echoJob struct {
+// EchoJob sends datagrams that the peer's agent returns.
+type EchoJob struct {
 	Peer     uint16 `json:"peer"`
 	Run      uint64 `json:"run"` // chosen by the coordinator, unique
 	Probes   int    `json:"probes"`
@@ -109,12 +110,12 @@ type echoJob struct {
 	Linger   int64  `json:"lingerNanos"` // wait for the last answers
 }
 
-// echoResult is what came of it.
-type echoResult struct {
-	Sent      int     `json:"sent"`
-	Answered  int     `json:"answered"`
-	Reordered int     `json:"reordered"` // answers that others overtook on the way back
-	RTTs      quantum `json:"rtt"`
+// EchoResult is what came of it.
+type EchoResult struct {
+	Sent      int       `json:"sent"`
+	Answered  int       `json:"answered"`
+	Reordered int       `json:"reordered"` // answers that others overtook on the way back
+	RTTs      Quantiles `json:"rtt"`
 	// OffsetNanos is what the peer's kernel clock is ahead of the own one, from the
 	// fastest exchange; it is wrong by OffsetErrorNanos at most.
 	OffsetNanos      int64 `json:"offsetNanos"`
@@ -131,8 +132,8 @@ type echoResult struct {
 	Cold bool `json:"cold,omitempty"`
 }
 
-// quantum is a distribution of round trips, in nanoseconds.
-type quantum struct {
+// Quantiles is a distribution of round trips, in nanoseconds.
+type Quantiles struct {
 	Min int64 `json:"min"`
 	P50 int64 `json:"p50"`
 	P90 int64 `json:"p90"`
@@ -140,20 +141,21 @@ type quantum struct {
 	Max int64 `json:"max"`
 }
 
-// countJob asks what was received in a run that the peer began.
-type countJob struct {
+// CountJob asks what was received in a run that the peer began.
+type CountJob struct {
 	Peer uint16 `json:"peer"`
 	Run  uint64 `json:"run"`
 }
 
-type countHeard struct {
+// CountResult is the reply to a CountJob.
+type CountResult struct {
 	Received  int        `json:"received"`
 	Reordered int        `json:"reordered"`
 	From      netip.Addr `json:"from,omitzero"` // source address
 }
 
-// sizeJob searches the largest packet that reaches the peer.
-type sizeJob struct {
+// SizeJob searches the largest packet that reaches the peer.
+type SizeJob struct {
 	Peer uint16 `json:"peer"`
 	Run  uint64 `json:"run"`
 	Wait int64  `json:"waitNanos"` // for the answer to one size
@@ -168,8 +170,8 @@ type sizeResult struct {
 	Link    int `json:"link"`
 }
 
-// check refuses values that no honest agent sends.
-func (e *echoResult) check(probes int) error {
+// Validate refuses values that no honest agent sends.
+func (e *EchoResult) Validate(probes int) error {
 	q := e.RTTs
 	ordered := 0 <= q.Min && q.Min <= q.P50 && q.P50 <= q.P90 && q.P90 <= q.P99 && q.P99 <= q.Max && q.Max <= int64(time.Minute)
 	switch {
@@ -185,14 +187,16 @@ func (e *echoResult) check(probes int) error {
 	return nil
 }
 
-func (c *countHeard) check(sent int) error {
+// Validate rejects values that a correct agent never sends.
+func (c *CountResult) Validate(sent int) error {
 	if c.Received < 0 || c.Received > sent || c.Reordered < 0 || c.Reordered > c.Received {
 		return errors.New("counts of received probes contradict each other")
 	}
 	return nil
 }
 
-func (s *sizeResult) check() error {
+// Validate rejects values that a correct agent never sends.
+func (s *sizeResult) Validate() error {
 	for _, n := range []int{s.MTU, s.Assumed, s.Link} {
 		if n < 0 || n > 65535+40 { // the payload of IPv6 is 65535
 			return errors.New("a packet length is out of range")
@@ -201,7 +205,8 @@ func (s *sizeResult) check() error {
 	return nil
 }
 
-func (r *ready) check() error {
+// Validate rejects values that a correct agent never sends.
+func (r *ready) Validate() error {
 	switch {
 	case r.ProbePort == 0:
 		return errors.New("no probe port")
@@ -225,33 +230,33 @@ func (r *ready) check() error {
 // readLines calls f with each line of r. A line that is too long is an error.
 func readLines(r io.Reader, f func([]byte) error) error {
 	s := bufio.NewScanner(r)
-	s.Buffer(make([]byte, 0, 4096), maxLine)
+	s.Buffer(make([]byte, 0, 4096), MaxLine)
 	for s.Scan() {
 		if err := f(s.Bytes()); err != nil {
 			return err
 		}
 	}
 	if errors.Is(s.Err(), bufio.ErrTooLong) {
-		return fmt.Errorf("read line: longer than %d bytes", maxLine)
+		return fmt.Errorf("read line: longer than %d bytes", MaxLine)
 	}
 	return s.Err()
 }
 
-func parseRequest(line []byte) (request, error) {
-	var r request
+func parseRequest(line []byte) (Request, error) {
+	var r Request
 	if err := json.Unmarshal(line, &r); err != nil {
-		return request{}, fmt.Errorf("parse request: %w", err)
+		return Request{}, fmt.Errorf("parse request: %w", err)
 	}
 	if r.Version != protocolVersion {
-		return request{}, fmt.Errorf("request has version %d, want %d", r.Version, protocolVersion)
+		return Request{}, fmt.Errorf("request has version %d, want %d", r.Version, protocolVersion)
 	}
 	return r, nil
 }
 
 func parseReply(line []byte) (reply, error) {
 	var r reply
-	if len(line) > maxLine {
-		return reply{}, fmt.Errorf("line of %d bytes, at most %d are accepted", len(line), maxLine)
+	if len(line) > MaxLine {
+		return reply{}, fmt.Errorf("line of %d bytes, at most %d are accepted", len(line), MaxLine)
 	}
 	if err := json.Unmarshal(line, &r); err != nil {
 		return reply{}, fmt.Errorf("parse reply: %w", err)

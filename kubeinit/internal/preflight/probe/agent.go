@@ -1,4 +1,4 @@
-package preflight
+package probe
 
 import (
 	"context"
@@ -28,7 +28,7 @@ type agent struct {
 	ready chan struct{} // closed when setup is done
 	self  uint16
 	addr  netip.Addr
-	sock  *probeSocket
+	sock  *socket
 
 	mu      sync.Mutex // guards the rest
 	closed  bool
@@ -57,7 +57,7 @@ type heardRun struct {
 	count     int
 	reordered int
 	highest   uint32
-	seen      map[uint32]struct{} // at most maxProbes
+	seen      map[uint32]struct{} // at most MaxProbes
 	from      netip.Addr
 }
 
@@ -140,7 +140,7 @@ func (a *agent) own(c io.Closer) {
 }
 
 // serve does one request. What out does not take is lost with the session.
-func (a *agent) serve(ctx context.Context, r request, work *sync.WaitGroup) {
+func (a *agent) serve(ctx context.Context, r Request, work *sync.WaitGroup) {
 	answer, err := a.answer(ctx, r, work)
 	answer.Version, answer.ID = protocolVersion, r.ID
 	if err != nil {
@@ -149,7 +149,7 @@ func (a *agent) serve(ctx context.Context, r request, work *sync.WaitGroup) {
 	a.out.write(answer) //nolint:errcheck // the reader has gone, so in ends too
 }
 
-func (a *agent) answer(ctx context.Context, r request, work *sync.WaitGroup) (reply, error) {
+func (a *agent) answer(ctx context.Context, r Request, work *sync.WaitGroup) (reply, error) {
 	if r.Setup != nil {
 		ready, err := a.setup(ctx, r.Setup, work)
 		return reply{Ready: ready}, err
@@ -178,7 +178,7 @@ func (a *agent) answer(ctx context.Context, r request, work *sync.WaitGroup) (re
 }
 
 // setup opens sockets and tries what concerns the host alone.
-func (a *agent) setup(ctx context.Context, s *setup, work *sync.WaitGroup) (*ready, error) {
+func (a *agent) setup(ctx context.Context, s *Setup, work *sync.WaitGroup) (*ready, error) {
 	select {
 	case <-a.ready:
 		return nil, errors.New("setup comes twice")
@@ -229,9 +229,9 @@ func (a *agent) open(ctx context.Context, port uint16, r *ready, work *sync.Wait
 	}
 }
 
-func (a *agent) setPeers(list []peer) error {
-	if len(list) > maxPeers {
-		return fmt.Errorf("%d peers, at most %d are accepted", len(list), maxPeers)
+func (a *agent) setPeers(list []Peer) error {
+	if len(list) > MaxPeers {
+		return fmt.Errorf("%d peers, at most %d are accepted", len(list), MaxPeers)
 	}
 	states := make(map[uint16]*peerState, len(list))
 	for _, p := range list {
@@ -343,7 +343,7 @@ func (a *agent) heardEcho(p packet, d datagram, out []byte) {
 
 // add returns false for a datagram that was there before.
 func (h *heardRun) add(seq uint32, from netip.Addr) bool {
-	if _, again := h.seen[seq]; again || len(h.seen) >= maxProbes {
+	if _, again := h.seen[seq]; again || len(h.seen) >= MaxProbes {
 		return false
 	}
 	h.seen[seq] = struct{}{}
@@ -374,25 +374,25 @@ func (a *agent) send(p *packet, to netip.AddrPort, buf []byte) {
 	a.sock.write(p.append(buf[:0], key), to) //nolint:errcheck // counted as lost by the peer
 }
 
-func (a *agent) countOf(c *countJob) *countHeard {
+func (a *agent) countOf(c *CountJob) *CountResult {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	h := a.heard[heardKey{c.Peer, c.Run}]
 	if h == nil {
-		return &countHeard{}
+		return &CountResult{}
 	}
-	return &countHeard{Received: h.count, Reordered: h.reordered, From: h.from}
+	return &CountResult{Received: h.count, Reordered: h.reordered, From: h.from}
 }
 
 // quantiles sorts values and describes them; of none it returns the zero value.
-func quantiles(values []int64) quantum {
+func quantiles(values []int64) Quantiles {
 	if len(values) == 0 {
-		return quantum{}
+		return Quantiles{}
 	}
 	slices.Sort(values)
 	at := func(percent int) int64 {
 		rank := (len(values)*percent + 99) / 100 // nearest rank, from 1
 		return values[max(rank, 1)-1]
 	}
-	return quantum{Min: values[0], P50: at(50), P90: at(90), P99: at(99), Max: values[len(values)-1]}
+	return Quantiles{Min: values[0], P50: at(50), P90: at(90), P99: at(99), Max: values[len(values)-1]}
 }

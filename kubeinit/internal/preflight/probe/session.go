@@ -1,4 +1,4 @@
-package preflight
+package probe
 
 import (
 	"context"
@@ -12,9 +12,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 )
 
-// session is the coordinator's end of one agent. Nothing that the agent does or
+// Session is the coordinator's end of one agent. Nothing that the agent does or
 // leaves undone keeps a caller longer than its context says.
-type session struct {
+type Session struct {
 	lines  chan []byte   // to the agent
 	ended  chan struct{} // closed when the agent has ended
 	cancel context.CancelFunc
@@ -27,10 +27,10 @@ type session struct {
 	last    string // of the lines that are no replies
 }
 
-// startSession runs the agent on a host. It ends with ctx, or by end.
-func startSession(ctx context.Context, h host.Host, args []string, work *sync.WaitGroup) *session {
+// StartSession runs the agent on a host. It ends with ctx, or by end.
+func StartSession(ctx context.Context, h host.Host, args []string, work *sync.WaitGroup) *Session {
 	ctx, cancel := context.WithCancel(ctx)
-	s := &session{
+	s := &Session{
 		lines: make(chan []byte, maxRunning), ended: make(chan struct{}), cancel: cancel, waiting: make(map[uint64]chan reply),
 	}
 	in, w := io.Pipe()
@@ -50,7 +50,7 @@ func startSession(ctx context.Context, h host.Host, args []string, work *sync.Wa
 }
 
 // feed writes requests. The agent may be slow to read, or never do.
-func (s *session) feed(ctx context.Context, w *io.PipeWriter) {
+func (s *Session) feed(ctx context.Context, w *io.PipeWriter) {
 	defer w.Close() //nolint:errcheck // never fails
 	stop := context.AfterFunc(ctx, func() { w.Close() })
 	defer stop()
@@ -72,8 +72,8 @@ const maxNoise = 100
 
 // take gets a line of the agent, or of what runs it. A line that looks like a reply and
 // is none ends the session, as does too much else. Replies that nobody waits for are dropped.
-func (s *session) take(line string) {
-	if !strings.HasPrefix(line, "{") && len(line) <= maxLine && s.noise(line) {
+func (s *Session) take(line string) {
+	if !strings.HasPrefix(line, "{") && len(line) <= MaxLine && s.noise(line) {
 		return
 	}
 	r, err := parseReply([]byte(line))
@@ -91,7 +91,7 @@ func (s *session) take(line string) {
 }
 
 // noise keeps the last of the lines that are no replies, and is false for one too many.
-func (s *session) noise(line string) bool {
+func (s *Session) noise(line string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.noises++
@@ -100,7 +100,7 @@ func (s *session) noise(line string) bool {
 }
 
 // fail keeps the first reason.
-func (s *session) fail(err error) {
+func (s *Session) fail(err error) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.err == nil {
@@ -108,7 +108,7 @@ func (s *session) fail(err error) {
 	}
 }
 
-func (s *session) reason() error {
+func (s *Session) reason() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.last != "" && s.err != nil {
@@ -117,8 +117,8 @@ func (s *session) reason() error {
 	return s.err
 }
 
-// call asks the agent and waits for its answer.
-func (s *session) call(ctx context.Context, r request) (reply, error) {
+// Call asks the agent and waits for its answer.
+func (s *Session) Call(ctx context.Context, r Request) (reply, error) {
 	answer := make(chan reply, 1)
 	s.mu.Lock()
 	s.next++
@@ -155,7 +155,7 @@ func (s *session) call(ctx context.Context, r request) (reply, error) {
 }
 
 // silent is errSilent with what was said instead.
-func (s *session) silent() error {
+func (s *Session) silent() error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.last == "" {
@@ -166,5 +166,5 @@ func (s *session) silent() error {
 
 var errSilent = errors.New("the agent did not answer in time")
 
-// end closes the agent's standard input and kills it if it stays.
-func (s *session) end() { s.cancel() }
+// Close closes the agent's standard input and kills it if it stays.
+func (s *Session) Close() { s.cancel() }

@@ -1,4 +1,4 @@
-package preflight
+package facts
 
 import (
 	"cmp"
@@ -19,17 +19,17 @@ func (f *Facts) RPM() bool {
 // in Docker's repository; the distribution has no containerd.
 var rpmPackages = map[string]string{"containerd": "containerd.io", "mount": "util-linux", "systemd-timesyncd": "chrony"}
 
-// install is the command that installs a package, given by its Debian name.
-func (f *Facts) install(name string) string {
+// InstallCommand is the command that installs a package, given by its Debian name.
+func (f *Facts) InstallCommand(name string) string {
 	if f.RPM() {
 		return "dnf install " + cmp.Or(rpmPackages[name], name)
 	}
 	return "apt-get install " + name
 }
 
-// installVersion is the command that installs a Kubernetes package of version 1.37 or 1.37.3.
+// InstallVersionCommand is the command that installs a Kubernetes package of version 1.37 or 1.37.3.
 // The package's own version is like 1.37.3-1.1.
-func (f *Facts) installVersion(name, version string) string {
+func (f *Facts) InstallVersionCommand(name, version string) string {
 	pattern := version + ".*"
 	if strings.Count(version, ".") > 1 {
 		pattern = version + "-*"
@@ -47,5 +47,5 @@ func (f *Facts) InstallPlugins() string {
 	if f.RPM() {
 		dir = "/usr/libexec/cni/"
 	}
-	return f.install("containernetworking-plugins") + " && mkdir -p /opt/cni/bin && ln -sf " + dir + strings.Join(f.MissingPlugins, " "+dir) + " /opt/cni/bin/"
+	return f.InstallCommand("containernetworking-plugins") + " && mkdir -p /opt/cni/bin && ln -sf " + dir + strings.Join(f.MissingPlugins, " "+dir) + " /opt/cni/bin/"
 }

@@ -1,4 +1,4 @@
-package preflight
+package facts
 
 import (
 	"net/netip"
@@ -8,10 +8,11 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/preflighttest"
 )
 
 func testFacts() string {
-	return cleanFacts(&inventory.Host{Name: "node01", NodeIP: netip.MustParseAddr("198.51.100.7")})
+	return preflighttest.CleanFacts(&inventory.Host{Name: "node01", NodeIP: netip.MustParseAddr("198.51.100.7")})
 }
 
 func TestFactsAreParsed(t *testing.T) {
@@ -56,7 +57,7 @@ address	4: tun0    inet 10.7.0.1 peer 10.7.0.2/32 scope global tun0\       valid
 mesh	{"version":1,"self":{"gateway":"gw","site":"s","mtu":1420,"routes":[{"prefix":"10.0.0.0/24"}]},"peers":[{"gateway":"g2","site":"t","state":"up","relayed":true,"rttNanos":5}],"routes":[{"prefix":"10.0.0.0/24","site":"s","local":true},{"prefix":"10.0.1.0/24","site":"t"}]}
 end	1
 `, 1)
-	got, faults := parseFacts(text)
+	got, faults := Parse(text)
 	if len(faults) > 0 {
 		t.Fatal(faults)
 	}
@@ -69,7 +70,7 @@ end	1
 			{"eth1", prefix("2001:db8::1/64"), true}, {"tun0", prefix("10.7.0.1/32"), false},
 		},
 		MACs: map[string]string{"eth0": "02:00:node01"},
-		Routes: []HostRoute{
+		Routes: []Route{
 			{prefix("0.0.0.0/0"), netip.MustParseAddr("198.51.100.1"), "eth0", "static"},
 			{prefix("198.51.100.0/24"), netip.Addr{}, "eth0", "kernel"},
 			{prefix("10.9.0.0/16"), netip.Addr{}, "", "static"},
@@ -121,48 +122,27 @@ func TestFactsThatAreNotUnderstoodAreNamed(t *testing.T) {
 		"mesh version":  {`mesh` + "\t" + `{"version":9}`, "has version 9"},
 		"missing tools": {"missing\tss", "not installed"},
 	} {
-		_, faults := parseFacts(strings.Replace(testFacts(), "end\t1\n", tt.line+"\nend\t1\n", 1))
+		_, faults := Parse(strings.Replace(testFacts(), "end\t1\n", tt.line+"\nend\t1\n", 1))
 		if len(faults) != 1 || !strings.Contains(faults[0], tt.want) {
 			t.Errorf("%s: %q, want one with %q", name, faults, tt.want)
 		}
 	}
-	if _, faults := parseFacts(strings.TrimSuffix(testFacts(), "end\t1\n")); len(faults) != 1 || faults[0] != "the end is missing" {
+	if _, faults := Parse(strings.TrimSuffix(testFacts(), "end\t1\n")); len(faults) != 1 || faults[0] != "the end is missing" {
 		t.Errorf("cut off: %q", faults)
 	}
-	if _, faults := parseFacts(strings.Repeat("x\n", 200_000)); len(faults) > maxFaults+1 {
+	if _, faults := Parse(strings.Repeat("x\n", 200_000)); len(faults) > MaxProblems+1 {
 		t.Errorf("%d faults", len(faults))
 	}
 	hostile := strings.Replace(testFacts(), "end\t1\n", "nft\ttable ip $(reboot) {\nnft\t\tchain ;x {\nnft\t\t\ttype filter hook forward priority filter; policy drop;\nend\t1\n", 1)
-	if f, _ := parseFacts(hostile); len(f.ForwardDrops) != 1 || f.ForwardDrops[0].Chain != "" {
+	if f, _ := Parse(hostile); len(f.ForwardDrops) != 1 || f.ForwardDrops[0].Chain != "" {
 		t.Errorf("chains %v", f.ForwardDrops)
 	}
 }
 
-func BenchmarkJudge(b *testing.B) {
-	inv := reference()
-	for b.Loop() {
-		Faults(cleanReport(inv), inv)
+func TestScriptReadsPluginsSELinuxCloudInitAndProxy(t *testing.T) {
+	for _, what := range []string{"/opt/cni/bin", "selinux", "manage_etc_hosts", "_proxy"} {
+		if !strings.Contains(strings.ToLower(script), what) {
+			t.Errorf("no host is asked about %s", what)
+		}
 	}
-}
-
-func FuzzParseFacts(f *testing.F) {
-	f.Add(testFacts())
-	f.Add("facts\t1\nlisten\tLISTEN 0 1 [fe80::1]%eth0:1 [::]:* users:((\"x\nend\t1\n")
-	f.Add("facts\t1\nnftdrop\ttable inet x {\nnftdrop\tchain y {\nnftdrop\tip saddr { ::, 10.0.0.0/8 } accept\nfilesystem\t/var/lib/etcd 1 1\nend\t1\n")
-	f.Add("facts\t1\nnft\ttable inet x {\nnft\tchain y {\nnft\ttype filter hook forward priority 0; policy drop;\nversion\tkubelet v.\nend\t1\n")
-	f.Add("facts\t1\nroute\tunicast\nroute\tdefault via\naddress\t1: a inet 1.2.3.4 peer 1.2.3.5/32 x\nmesh\t{}\nend\t1\n")
-	inv := reference()
-	r := cleanReport(inv)
-	f.Fuzz(func(t *testing.T, text string) {
-		facts, faults := parseFacts(text)
-		if facts == nil || len(faults) > maxFaults+1 {
-			t.Fatalf("%v, %d faults", facts, len(faults))
-		}
-		r.Hosts[len(r.Hosts)-1].Facts = facts
-		for _, fault := range Faults(r, inv) {
-			if fault.ID == "" || fault.Text == "" || fault.Cure == "" || strings.ContainsAny(fault.Text+fault.Cure, "\x1b\n") {
-				t.Errorf("%+v", fault)
-			}
-		}
-	})
 }

@@ -1,10 +1,12 @@
-package preflight
+// Package facts reads the state of a host with one shell script, facts.sh, and parses the output.
+package facts
 
 import (
 	"context"
 	_ "embed" // the script
 	"fmt"
 	"net/netip"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -56,7 +58,7 @@ type Facts struct {
 	Addresses []Address `json:"addresses,omitempty"`
 	// MACs are the hardware addresses by interface.
 	MACs        map[string]string `json:"macs,omitempty"`
-	Routes      []HostRoute       `json:"routes,omitempty"`
+	Routes      []Route           `json:"routes,omitempty"`
 	Forwarding  bool              `json:"forwarding"`
 	Nameservers []string          `json:"nameservers,omitempty"`
 	// Upstreams are the name servers behind systemd-resolved.
@@ -101,6 +103,16 @@ type Filesystem struct {
 	Free int64  `json:"free"`
 }
 
+// SwapUnit is a unit of systemd that switches swap on, and the file that it comes from.
+type SwapUnit struct {
+	Name string `json:"name"`
+	File string `json:"file,omitempty"`
+}
+
+// swapUnit is the name of one, as systemctl prints it: what other characters a path
+// has is written as \x2d.
+var swapUnit = regexp.MustCompile(`^[A-Za-z0-9:_.\\@-]{1,255}\.swap$`)
+
 // Address is an address of an interface.
 type Address struct {
 	Interface string       `json:"interface"`
@@ -109,8 +121,8 @@ type Address struct {
 	Refused bool `json:"refused,omitempty"`
 }
 
-// HostRoute is a route of a host's main table.
-type HostRoute struct {
+// Route is a route of a host's main table.
+type Route struct {
 	Prefix netip.Prefix `json:"prefix"` // of length 0 for a default route
 	Via    netip.Addr   `json:"via,omitzero"`
 	Device string       `json:"device,omitempty"`
@@ -146,16 +158,16 @@ type Unit struct {
 }
 
 //go:embed facts.sh
-var factsScript string
+var script string
 
-// FactsError lists what could not be understood of what a host said.
-type FactsError struct {
+// ParseError lists what could not be understood of what a host said.
+type ParseError struct {
 	Host   string
 	Faults []string
 }
 
 // Error names the first faults.
-func (e *FactsError) Error() string {
+func (e *ParseError) Error() string {
 	const shown = 5
 	text := strings.Join(e.Faults[:min(len(e.Faults), shown)], "; ")
 	if more := len(e.Faults) - shown; more > 0 {
@@ -165,39 +177,39 @@ func (e *FactsError) Error() string {
 }
 
 // Gather reads the facts of a host with one shell script, which changes nothing. The
-// error is *FactsError if parts were not understood; the rest of the facts is returned
+// error is *ParseError if parts were not understood; the rest of the facts is returned
 // with it. With any other error there are no facts.
 func Gather(ctx context.Context, h host.Host) (*Facts, error) {
-	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-s"}, Stdin: strings.NewReader(factsScript), Limit: maxFacts})
+	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-s"}, Stdin: strings.NewReader(script), Limit: maxFacts})
 	if err != nil {
 		return nil, fmt.Errorf("read facts of %s: %w", h.Name(), err)
 	}
-	f, faults := parseFacts(out.Stdout)
+	f, faults := Parse(out.Stdout)
 	if len(faults) > 0 {
-		return f, &FactsError{Host: h.Name(), Faults: faults}
+		return f, &ParseError{Host: h.Name(), Faults: faults}
 	}
 	return f, nil
 }
 
 // Bounds of what a host may say.
 const (
-	maxFacts  = 4 << 20 // bytes
-	maxEntry  = 4096    // of a list
-	maxValue  = 4096    // bytes of one value, but for that of meshd
-	maxFaults = 100
+	maxFacts    = 4 << 20 // bytes
+	maxEntry    = 4096    // of a list
+	maxValue    = 4096    // bytes of one value, but for that of meshd
+	MaxProblems = 100
 )
 
-// factsParser reads the output of the script.
-type factsParser struct {
+// parser reads the output of the script.
+type parser struct {
 	f      *Facts
 	faults []string
 	chain  chainReader
 	entry  int
 }
 
-// parseFacts understands what it can and says what it could not.
-func parseFacts(text string) (*Facts, []string) {
-	p := &factsParser{
+// Parse understands what it can and says what it could not.
+func Parse(text string) (*Facts, []string) {
+	p := &parser{
 		f: &Facts{Versions: map[string]string{}, Modules: map[string]string{}, Units: map[string]Unit{}, MACs: map[string]string{}},
 	}
 	var last string
@@ -228,21 +240,21 @@ func parseFacts(text string) (*Facts, []string) {
 	return p.f, p.faults
 }
 
-func (p *factsParser) fault(line int, format string, args ...any) {
-	if len(p.faults) < maxFaults {
+func (p *parser) fault(line int, format string, args ...any) {
+	if len(p.faults) < MaxProblems {
 		p.faults = append(p.faults, fmt.Errorf("line %d: "+format, append([]any{line + 1}, args...)...).Error())
 	}
 }
 
 // finish makes what needs all lines.
-func (p *factsParser) finish() {
+func (p *parser) finish() {
 	if p.f.Units["firewalld"].Active == "active" || slices.ContainsFunc(p.f.InputFilters, func(c Chain) bool { return c.Table == "firewalld" }) {
 		p.f.Firewalls = append(p.f.Firewalls, "firewalld")
 	}
 }
 
 // line takes one fact.
-func (p *factsParser) line(key, value string) (err error) {
+func (p *parser) line(key, value string) (err error) {
 	f := p.f
 	switch key {
 	case "hostname":
@@ -342,7 +354,7 @@ func add(list *[]string, value string) error {
 	return nil
 }
 
-func (p *factsParser) amount(key, value string) error {
+func (p *parser) amount(key, value string) error {
 	fields := strings.Fields(value)
 	numbers := make([]int64, 0, 2)
 	for _, field := range fields {
@@ -368,7 +380,7 @@ func (p *factsParser) amount(key, value string) error {
 	return nil
 }
 
-func (p *factsParser) nameserver(key, value string) error {
+func (p *parser) nameserver(key, value string) error {
 	fields := strings.Fields(value)
 	if len(fields) < 2 {
 		return fmt.Errorf("%.80q names no server", value)
@@ -379,7 +391,7 @@ func (p *factsParser) nameserver(key, value string) error {
 	return add(&p.f.Upstreams, fields[1])
 }
 
-func (p *factsParser) software(key, value string) error {
+func (p *parser) software(key, value string) error {
 	name, rest, _ := strings.Cut(value, " ")
 	f := p.f
 	if len(f.Versions)+len(f.Modules)+len(f.Units) > maxEntry {

@@ -1,4 +1,4 @@
-package preflight
+package probe
 
 import (
 	"crypto/hmac"
@@ -85,9 +85,9 @@ func (k *pairKey) tag(parts ...[]byte) (tag [macLen]byte) {
 	return tag
 }
 
-// derivePairKey makes the key of two hosts out of the secret of the run, the same in
+// DerivePairKey makes the key of two hosts out of the secret of the run, the same in
 // either order.
-func derivePairKey(secret []byte, a, b uint16) []byte {
+func DerivePairKey(secret []byte, a, b uint16) []byte {
 	mac := hmac.New(sha256.New, secret)
 	mac.Write([]byte("kubeinit probe pair"))
 	mac.Write(binary.BigEndian.AppendUint16(nil, min(a, b)))

@@ -1,0 +1,11 @@
+// Package probe measures the paths between hosts: TCP ports, latency, loss, reordering, path MTU and clock offset.
+//
+// [Serve] is the agent, which runs on a host as "kubeinit agent probe". A [Session] controls one agent through its
+// standard input and output, with one JSON object per line (protocol.go). The agent binds only the given address,
+// opens the requested TCP ports that are free, and answers only the other agents of the same run. Each pair of hosts
+// shares a key that no third host knows, and that key authenticates every datagram (packet.go) and every TCP hello
+// (connect.go). The agent exits when its standard input ends, and leaves nothing behind.
+//
+// An agent is not trusted. A compromised agent can falsify the results of its own pairs, but cannot stall the other
+// agents, and its replies are bounded in length, number and value.
+package probe
