@@ -99,7 +99,7 @@ func TestSummaryOfFewFiguresHasNoP99(t *testing.T) {
 		t.Errorf("of 200: p99 %v, worst %v %v", many.P99, worst, ok)
 	}
 	table := scenarioTable(some(Planetmesh, Join, 200, took[:50]...), Join)
-	if want := "| 200 | planetmesh | 50 | 25 s | – | 50 s | 0 | 100 | 1000 |"; !strings.Contains(table, want) {
+	if want := "| 200 | 50 | 25 s | – | 50 s | 0 | 100 | 1000 |"; !strings.Contains(table, want) {
 		t.Errorf("got %s\nwant in it %s", table, want)
 	}
 }
@@ -120,7 +120,7 @@ func TestMissesComeLastAndAreLowerBounds(t *testing.T) {
 func TestIdleTrafficComesFromAllScenarios(t *testing.T) {
 	figures := slices.Concat(some(Planetmesh, Join, 25, time.Second), some(Planetmesh, Heal, 25, time.Second), some(Planetmesh, Idle, 25, 0))
 	figures[0].Idle, figures[1].Idle, figures[2].Idle = 30, 0, 10
-	if table, want := scenarioTable(figures, Idle), "| 25 | planetmesh | 2 | 20 |"; !strings.Contains(table, want) {
+	if table, want := scenarioTable(figures, Idle), "| 25 | 2 | 20 |"; !strings.Contains(table, want) {
 		t.Errorf("got %s\nwant in it %s", table, want)
 	}
 	if n := len(pick(figures, Join, Planetmesh, 25)); n != 1 {
