@@ -534,3 +534,29 @@ func TestDiffIsShort(t *testing.T) {
 		})
 	}
 }
+
+func TestRollbackOfAReleasedJournalKeepsPackagesThatOthersNeed(t *testing.T) {
+	m := actiontest.New("a")
+	for name, depends := range map[string][]string{"runc": nil, "conntrack": nil, "containerd": {"runc"}, "kubelet": {"conntrack"}, "docker.io": {"containerd"}} {
+		m.Offer(name, "1", depends...)
+		m.Install(name, "1")
+	}
+	// Release 0.3.0 stores this command.
+	m.Put(journal.File, `{"seq":1,"kind":"intent","step":"prepare/a/packages"}
+{"seq":1,"kind":"before","before":{"type":"command","name":"packages containerd kubelet","commands":[["env","DEBIAN_FRONTEND=noninteractive","apt-get","-y","-q",`+
+		`"-o","DPkg::Lock::Timeout=300","-o","Dpkg::Options::=--force-confold","--allow-change-held-packages","purge","runc","conntrack","containerd","kubelet"]]}}
+{"seq":1,"kind":"done"}
+`, 0o600, 0, 0)
+	var warnings []string
+	e := &phase.Executor{Hosts: map[string]host.Host{"a": m}, Warn: func(text string) { warnings = append(warnings, text) }}
+	if _, err := e.Undo(t.Context(), nil, []string{"a"}); err != nil {
+		t.Fatal(err)
+	}
+	out, err := m.Run(t.Context(), host.Command{Args: []string{"dpkg-query", "-W"}})
+	if want := "containerd 1 installed\ndocker.io 1 installed\nrunc 1 installed\n"; out.Stdout != want || err != nil {
+		t.Errorf("the host has %q, want %q: %v", out.Stdout, want, err)
+	}
+	if len(warnings) != 2 || !strings.Contains(warnings[0], "containerd") || !strings.Contains(warnings[0], "docker.io") {
+		t.Errorf("warnings %q, want one for containerd and one for runc", warnings)
+	}
+}

@@ -332,7 +332,7 @@ func (d Debs) Apply(ctx context.Context, h host.Host, log func(string)) error {
 func (d Debs) install(ctx context.Context, h host.Host, log func(string), intent *journal.Intent, missing []Upload) error {
 	// Unlike apt-get, dpkg takes the name of a package that was not installed in the end.
 	purge := []string{"env", "DEBIAN_FRONTEND=noninteractive", "dpkg", "--purge", "--"}
-	install := append(slices.Clip(installing), noArchives...)
+	install := slices.Concat(installing, noArchives, []string{"--no-remove"})
 	for _, f := range missing {
 		purge, install = append(purge, packageOf(f.Path)), append(install, f.Path)
 	}
@@ -348,7 +348,7 @@ func (d Debs) install(ctx context.Context, h host.Host, log func(string), intent
 		}
 	}
 	_, err := host.RunUnit(ctx, h, "debs", host.Command{Args: install, Output: log})
-	return cli.Hint(err, "add their dependencies to the bundle: kubeinit bundle create --deb")
+	return cli.Hint(err, "add their dependencies to the bundle: kubeinit bundle create --deb; remove packages that conflict with them by hand")
 }
 
 // Verify looks again.

@@ -203,6 +203,6 @@ func (s *server) resetSteps() []phase.Step {
 
 // rollBack restores the server from its journal, and removes that.
 func (s *server) rollBack(ctx context.Context) error {
-	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Command: "kubeinit node leave", Rollback: "kubeinit node leave --offline"}
+	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Warn: s.warn, Command: "kubeinit node leave", Rollback: "kubeinit node leave --offline"}
 	return takeBack(ctx, e, s.resetSteps(), [][]string{{s.host.Name()}})
 }

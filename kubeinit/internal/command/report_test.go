@@ -46,10 +46,10 @@ func newSite(t *testing.T, version string) *site {
 	text := fmt.Sprintf(`cluster: {name: planet, version: %q}
 sites: [{name: a, prefixes: [192.168.10.0/24], mesh: none}]
 hosts:
-  - {name: m1, site: a, nodeIP: 192.168.10.1, roles: [control-plane]}
-  - {name: m2, site: a, nodeIP: 192.168.10.2, roles: [control-plane]}
-  - {name: m3, site: a, nodeIP: 192.168.10.3, roles: [control-plane]}
-  - {name: n1, site: a, nodeIP: 192.168.10.11, roles: [worker]}
+  - {name: m1, site: a, nodeIP: 192.168.10.1, roles: [control-plane], ssh: {address: 127.0.0.1, port: 1}}
+  - {name: m2, site: a, nodeIP: 192.168.10.2, roles: [control-plane], ssh: {address: 127.0.0.1, port: 2}}
+  - {name: m3, site: a, nodeIP: 192.168.10.3, roles: [control-plane], ssh: {address: 127.0.0.1, port: 3}}
+  - {name: n1, site: a, nodeIP: 192.168.10.11, roles: [worker], ssh: {address: 127.0.0.1, port: 4}}
 `, version)
 	if err := os.WriteFile(s.file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)

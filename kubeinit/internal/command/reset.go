@@ -109,7 +109,7 @@ func without(inv *inventory.Inventory, names []string) *inventory.Inventory {
 
 // reset shows what is lost on the named hosts, on all if there are none, and resets them.
 func (a *applying) reset(ctx context.Context, s *session, names []string, drain bool) error {
-	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Parallel: a.parallel, Foreign: mesh.OfOtherClusters(s.inv.Cluster.Name)}
+	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Warn: s.warn, Parallel: a.parallel, Foreign: mesh.OfOtherClusters(s.inv.Cluster.Name)}
 	leaving := slices.Concat(groups(s.inv, names)...)
 	for _, name := range leaving {
 		if h := s.inv.Host(name); !h.IsNode() && !h.Is(inventory.LoadBalancer) {

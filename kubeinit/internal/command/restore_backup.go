@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
-	"slices"
 	"time"
 
 	"filippo.io/age"
@@ -130,7 +129,7 @@ func restoreTarget(ctx context.Context, s *session, from *backup.Backup) (inPlac
 		if err != nil {
 			return false, err
 		}
-		if len(state.CAs) > 0 && !slices.ContainsFunc(state.CAs, func(ca string) bool { return slices.Contains(cas, ca) }) {
+		if len(state.CAs) > 0 && !ownership.SameCA(state.CAs, cas) {
 			return false, cli.Faults(cli.Hint(fmt.Errorf("%s belongs to a cluster with another CA than the backup's", of.Name),
 				fmt.Sprintf("use a backup of that cluster; or, only if it is no longer needed: kubeinit reset -f %s %s", s.file, of.Name)))
 		}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 )
 
@@ -45,6 +46,15 @@ type Deed struct {
 	Changes []string
 	Before  []Before // in the order in which they were kept
 	State   Kind     // Intended (interrupted), Done or Undone
+}
+
+// Host returns the name that the host had in the inventory when the step ran. The name is empty unless the step's ID
+// has the form phase/host/name.
+func (d *Deed) Host() string {
+	if parts := strings.SplitN(d.Step, "/", 3); len(parts) == 3 {
+		return parts[1]
+	}
+	return ""
 }
 
 // decode reads the lines of a journal. A last line that was not written to its

@@ -15,6 +15,9 @@ import (
 // Intent is a deed in the making: what an action uses to remember how things
 // were, and to put them back. It is safe for concurrent use.
 type Intent struct {
+	// Warn is told what Restore leaves in place on purpose. It may be nil.
+	Warn func(string)
+
 	log *Log
 	seq int64
 	// covered says that older deeds have kept everything, see Below.

@@ -28,14 +28,15 @@ func (in *Intent) Restore(ctx context.Context) error {
 			errs = append(errs, err)
 			continue
 		}
-		if err := restore(ctx, in.log.h, b); err != nil {
+		if err := in.restore(ctx, b); err != nil {
 			errs = append(errs, fmt.Errorf("restore %s %s: %w", b.Type, b.Name, err))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-func restore(ctx context.Context, h host.Host, b Before) error {
+func (in *Intent) restore(ctx context.Context, b Before) error {
+	h := in.log.h
 	switch b.Type {
 	case TypeFile:
 		return restoreFile(ctx, h, b)
@@ -46,14 +47,24 @@ func restore(ctx context.Context, h host.Host, b Before) error {
 	case TypeStop:
 		return stopUnit(ctx, h, b)
 	case TypeCommand:
-		return restoreByCommands(ctx, h, b)
+		return restoreByCommands(ctx, h, b, in.warn)
 	}
 	return fmt.Errorf("unknown type %q", b.Type)
 }
 
-func restoreByCommands(ctx context.Context, h host.Host, b Before) error {
+func (in *Intent) warn(text string) {
+	if in.Warn != nil {
+		in.Warn(text)
+	}
+}
+
+func restoreByCommands(ctx context.Context, h host.Host, b Before, warn func(string)) error {
 	var errs []error
 	for _, args := range b.Commands {
+		if c, ok := parsePackageCommand(args); ok {
+			errs = append(errs, c.run(ctx, h, b.Name, warn))
+			continue
+		}
 		err := run(ctx, h, args...)
 		if _, ran := errors.AsType[*host.ExitError](err); ran && b.Tolerant {
 			continue

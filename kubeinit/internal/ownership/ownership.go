@@ -37,6 +37,8 @@ type State struct {
 	// ID of that step if it never ended.
 	Started     bool
 	Interrupted string
+	// Node is the node name with which kubeadm ran, if Started is set.
+	Node string
 	// Files are those of CAFile, KubeletConf, kube.AdminConf and EtcdMember that exist.
 	Files []string
 	// CAs are the hashes of the public keys in CAFile; it has several during a CA rotation.
@@ -57,7 +59,7 @@ func Read(ctx context.Context, h host.Host) (State, error) {
 	s := State{Host: h.Name(), Owner: log.Owner()}
 	deeds := log.ToUndo()
 	if i := slices.IndexFunc(deeds, RanKubeadm); i >= 0 {
-		s.Started = true
+		s.Started, s.Node = true, deeds[i].Host()
 		if deeds[i].State == journal.Intended {
 			s.Interrupted = deeds[i].Step
 		}
@@ -107,8 +109,8 @@ func (s State) conflict(format string, args ...any) *Conflict {
 	}
 }
 
-// Conflict compares a host with its own journal. It returns nil if the host is empty or belongs
-// to a cluster of this name.
+// Conflict compares a host with its own journal. It returns nil if the host is empty, or is the
+// node of its name in a cluster of this name.
 func (s State) Conflict(cluster string) *Conflict {
 	switch {
 	case s.Owner.Cluster != "" && s.Owner.Cluster != cluster:
@@ -120,6 +122,10 @@ func (s State) Conflict(cluster string) *Conflict {
 	case s.Owner.CA != "" && s.Has(CAFile) && !slices.Contains(s.CAs, s.Owner.CA):
 		c := s.conflict("has another CA in %s than the one that kubeinit installed it with (%.19s)", CAFile, s.Owner.CA)
 		c.Fix += fmt.Sprintf(`. If you rotated the CA, on %s: sed -i '/"name":"cluster %s"/d' %s`, s.Host, cluster, journal.File)
+		return c
+	case s.Node != "" && s.Node != s.Host && (len(s.Files) > 0 || s.Interrupted != ""):
+		c := s.conflict("leads to the machine that joined the cluster as the node %s", s.Node)
+		c.Fix = fmt.Sprintf("correct the SSH address of %s in the inventory. To rename a node, reset it under its old name %s first", s.Host, s.Node)
 		return c
 	}
 	return nil
@@ -202,6 +208,9 @@ func CheckGateway(ctx context.Context, h host.Host) error {
 		"name the other hosts on the command line, or reset it with an inventory that has it as a node")
 }
 
-func (s State) sharesCA(other State) bool {
-	return slices.ContainsFunc(s.CAs, func(ca string) bool { return slices.Contains(other.CAs, ca) })
+func (s State) sharesCA(other State) bool { return SameCA(s.CAs, other.CAs) }
+
+// SameCA reports whether two results of Hashes have a CA in common.
+func SameCA(a, b []string) bool {
+	return slices.ContainsFunc(a, func(ca string) bool { return slices.Contains(b, ca) })
 }

@@ -37,6 +37,9 @@ func TestHostsOfOtherClustersAreConflicts(t *testing.T) {
 		{"ours, of 0.2.0", old("planet"), ours, ""},
 		{"ours, during a CA rotation", claimed("planet", ours), slices.Concat(theirs, ours), ""},
 		{"reset by hand", claimed("planet", theirs), nil, ""},
+		{"another node", strings.ReplaceAll(claimed("planet", ours), "/h/", "/db7/"), ours, "as the node db7"},
+		{"another node, of 0.2.0", strings.ReplaceAll(old("planet"), "/h/", "/db7/"), ours, "as the node db7"},
+		{"reset by hand, then renamed", strings.ReplaceAll(old("planet"), "/h/", "/db7/"), nil, ""},
 		{"no journal", "", theirs, "has files of another cluster"},
 		{"only in the mesh", `{"seq":1,"kind":"intent","step":"mesh/h/membership"}` + "\n", theirs, "has files of another cluster"},
 		{"rolled back, then used by another cluster", old("planet") + `{"seq":2,"kind":"undone"}` + "\n", theirs, "has files of another cluster"},
@@ -53,7 +56,7 @@ func TestHostsOfOtherClustersAreConflicts(t *testing.T) {
 				if name == subject {
 					text, ca = tt.journal, tt.ca
 				}
-				if m.Put(journal.File, text, 0o600, 0, 0); ca != nil {
+				if m.Put(journal.File, strings.ReplaceAll(text, "/h/", "/"+name+"/"), 0o600, 0, 0); ca != nil {
 					m.Put(CAFile, string(ca), 0o644, 0, 0)
 				}
 				hosts[name] = m

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 )
 
 // Destructive returns the plan's steps that destroy data, with only those changes.
@@ -51,7 +50,7 @@ type Destroyer interface {
 func (e *Executor) PlanUndo(ctx context.Context, steps []Step, hosts []string) (Plan, error) {
 	var p Plan
 	for _, name := range hosts {
-		log, err := journal.Open(ctx, e.Hosts[name])
+		log, err := e.openForUndo(ctx, e.Hosts[name])
 		if err != nil {
 			return p, err
 		}

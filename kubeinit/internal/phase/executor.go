@@ -20,6 +20,8 @@ type Executor struct {
 	// Events gets what happens, one event at a time, from several goroutines; it
 	// must not block for long. May be nil.
 	Events func(Event)
+	// Warn is told what a rollback leaves in place on purpose, from any goroutine. May be nil.
+	Warn func(string)
 	// Parallel is how many hosts work at the same time; 0 means 16.
 	Parallel int
 	// Command is what goes on where a run stopped; empty means kubeinit apply.

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 )
@@ -57,7 +58,7 @@ func (e *Executor) Undo(ctx context.Context, steps []Step, hosts []string) (Resu
 func (e *Executor) undoHost(ctx context.Context, h host.Host, byID map[string]Step, r *Result) {
 	var log *journal.Log
 	err := persist(ctx, func() (err error) {
-		log, err = journal.Open(ctx, h)
+		log, err = e.openForUndo(ctx, h)
 		return err
 	})
 	if err != nil {
@@ -86,6 +87,21 @@ func (e *Executor) undoHost(ctx context.Context, h host.Host, byID map[string]St
 	}
 }
 
+// openForUndo reads the journal of a host. It refuses a journal whose steps were all written for another host name:
+// the machine may be that other host, and its steps would be rolled back without the guards of their actions.
+func (e *Executor) openForUndo(ctx context.Context, h host.Host) (*journal.Log, error) {
+	log, err := journal.Open(ctx, h)
+	if err != nil {
+		return nil, err
+	}
+	deeds := slices.DeleteFunc(e.toUndo(log), func(d journal.Deed) bool { return d.Host() == "" })
+	if len(deeds) > 0 && !slices.ContainsFunc(deeds, func(d journal.Deed) bool { return d.Host() == h.Name() }) {
+		return nil, cli.Faults(cli.Hint(fmt.Errorf("%s leads to the machine that kubeinit set up as %s", h.Name(), deeds[0].Host()),
+			fmt.Sprintf("correct the SSH address of %s in the inventory; if the host was renamed, reset it under the name %s", h.Name(), deeds[0].Host())))
+	}
+	return log, nil
+}
+
 // toUndo returns this cluster's entries of a journal, the newest first.
 func (e *Executor) toUndo(log *journal.Log) []journal.Deed {
 	return slices.DeleteFunc(log.ToUndo(), func(d journal.Deed) bool { return e.Foreign != nil && e.Foreign(d) })
@@ -94,7 +110,7 @@ func (e *Executor) toUndo(log *journal.Log) []journal.Deed {
 // undoStep takes the newest deed of a step back, and writes that into the journal.
 func (e *Executor) undoStep(ctx context.Context, log *journal.Log, s Step) error {
 	began := time.Now()
-	err := undoNewest(ctx, log, e.toUndo(log), s, e.Hosts[s.Host])
+	err := e.undoNewest(ctx, log, s)
 	if err != nil {
 		e.emit(s, Event{Kind: Failed, Text: "roll back: " + err.Error(), Duration: time.Since(began)})
 		return err
@@ -103,14 +119,15 @@ func (e *Executor) undoStep(ctx context.Context, log *journal.Log, s Step) error
 	return nil
 }
 
-func undoNewest(ctx context.Context, log *journal.Log, deeds []journal.Deed, s Step, h host.Host) error {
-	for _, d := range deeds {
+func (e *Executor) undoNewest(ctx context.Context, log *journal.Log, s Step) error {
+	for _, d := range e.toUndo(log) {
 		if d.Step != s.ID {
 			continue
 		}
 		intent := log.Resume(d)
+		intent.Warn = e.Warn
 		return persist(ctx, func() error {
-			if err := s.Action.Undo(journal.With(ctx, intent), h); err != nil {
+			if err := s.Action.Undo(journal.With(ctx, intent), e.Hosts[s.Host]); err != nil {
 				return fmt.Errorf("roll back %s: %w", s.Action, err)
 			}
 			return intent.Undone(ctx)

@@ -305,7 +305,7 @@ func (m *Machine) aptGet(args []string, _ []byte) (string, int) {
 	for _, spec := range rest[min(1, len(rest)):] {
 		name, version, pinned := strings.Cut(spec, "=")
 		if rest[0] == "purge" {
-			delete(m.packages, name)
+			m.purge(&out, name, simulate)
 			continue
 		}
 		if _, found := m.files[spec]; found && path.IsAbs(spec) {
@@ -329,6 +329,19 @@ func (m *Machine) aptGet(args []string, _ []byte) (string, int) {
 		}
 	}
 	return out.String(), 0
+}
+
+// purge removes a package and, as apt does, the packages that depend on it.
+func (m *Machine) purge(out *strings.Builder, name string, simulate bool) {
+	for other := range m.packages {
+		if slices.Contains(m.depends[other], name) {
+			m.purge(out, other, simulate)
+		}
+	}
+	fmt.Fprintf(out, "Purg %s [%s]\n", name, m.packages[name])
+	if !simulate {
+		delete(m.packages, name)
+	}
 }
 
 func (m *Machine) inst(out *strings.Builder, name, version string, simulate bool) {
