@@ -23,6 +23,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
 )
 
 // format changes when an older kubeinit would misread a backup.
@@ -52,28 +53,37 @@ type Info struct {
 	Cluster string    `json:"cluster"`
 	Host    string    `json:"host"` // the control plane that it was taken from
 	Time    time.Time `json:"time"`
+
+	cas []string // the hashes of the CA, set by Write
 }
 
 // ErrNoData means that there is nothing to back up.
 var ErrNoData = errors.New("no control plane has etcd data")
 
-// Write writes a backup to w. It needs neither the API nor quorum. After an error, the data
-// written to w is unusable.
+// Write writes a backup to w, for at least one recipient. It needs neither the API nor quorum.
+// After an error, the data written to w is unusable.
 func Write(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, w io.Writer, to ...age.Recipient) (Info, error) {
 	info := Info{Format: format, Cluster: inv.Cluster.Name, Time: time.Now().UTC().Truncate(time.Second)}
 	members, err := withData(ctx, inv, hosts)
 	if err != nil {
 		return info, err
 	}
-	encrypted, err := age.Encrypt(w, to...)
-	if err != nil {
-		return info, err
-	}
-	archive := tar.NewWriter(encrypted)
+	var (
+		encrypted io.WriteCloser
+		archive   *tar.Writer
+	)
 	// The files are read between saving and downloading the snapshot, so that the encryption
 	// keys are those of its moment.
 	if _, err := etcd.StreamSnapshot(ctx, inv, members, func(plane host.Host, size int64) (io.Writer, error) {
-		info.Host = plane.Name()
+		ca, err := plane.ReadFile(ctx, ownership.CAFile)
+		if err != nil {
+			return nil, fmt.Errorf("a backup needs %s: %w", ownership.CAFile, err)
+		}
+		info.Host, info.cas = plane.Name(), ownership.Hashes(ca)
+		if encrypted, err = age.Encrypt(w, append([]age.Recipient{withOrigin{to[0], info.cas}}, to[1:]...)...); err != nil {
+			return nil, err
+		}
+		archive = tar.NewWriter(encrypted)
 		if err := addFiles(ctx, archive, plane, info); err != nil {
 			return nil, err
 		}

@@ -66,12 +66,19 @@ func seekSnapshot(file string, keys []age.Identity) (_ io.ReadCloser, small map[
 	if err != nil {
 		return nil, nil, err
 	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, f.Close())
-		}
-	}()
-	plain, err := age.Decrypt(f, keys...)
+	snapshot, small, err := readFiles(f, keys)
+	if err != nil {
+		return nil, nil, errors.Join(err, f.Close())
+	}
+	return struct {
+		io.Reader
+		io.Closer
+	}{snapshot, f}, small, nil
+}
+
+// readFiles decrypts a backup up to the start of the snapshot.
+func readFiles(r io.Reader, keys []age.Identity) (snapshot io.Reader, small map[string][]byte, err error) {
+	plain, err := age.Decrypt(r, keys...)
 	if err != nil {
 		return nil, nil, err
 	}
@@ -83,10 +90,7 @@ func seekSnapshot(file string, keys []age.Identity) (_ io.ReadCloser, small map[
 		}
 		switch name := "/" + header.Name; {
 		case header.Name == snapshotName:
-			return struct {
-				io.Reader
-				io.Closer
-			}{archive, f}, small, nil
+			return archive, small, nil
 		case header.Name == infoName || slices.Contains(files, name):
 			if small[name], err = io.ReadAll(io.LimitReader(archive, plan.MaxSize)); err != nil {
 				return nil, nil, fmt.Errorf("damaged: %s: %w", header.Name, err)

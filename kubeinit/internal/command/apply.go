@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -40,11 +39,7 @@ func newPlan() *cobra.Command {
 				if err != nil || out == "" {
 					return err
 				}
-				text, err := b.planFile(p).Encode()
-				if err != nil {
-					return err
-				}
-				return os.WriteFile(out, text, 0o600)
+				return savePlan(out, b.planFile(p))
 			})
 		},
 	}

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"os"
 	"path/filepath"
 	"slices"
@@ -94,51 +93,29 @@ func userFile(env []string, variable, inHome, name string) (string, error) {
 }
 
 // saveBackup writes a backup for the recipients or, without any, for the key in the identity file.
-func (s *session) saveBackup(ctx context.Context, out, identity string, to []age.Recipient) (info backup.Info, err error) {
-	if err := checkOverwrite(out); err != nil {
-		return info, err
-	}
-	if len(to) == 0 {
-		if identity, err = identityFile(s.env, identity); err != nil {
-			return info, err
+func (s *session) saveBackup(ctx context.Context, out, identity string, to []age.Recipient) (backup.Info, error) {
+	d := backup.Destination{File: out, Recipients: to}
+	identity, err := identityFile(s.env, identity)
+	switch {
+	case len(to) > 0:
+		// A scheduled job without the private key cannot identify its own backup of 0.3.0, and must not fail.
+		d.KeepUnknown = func(name string) {
+			s.warn(fmt.Sprintf("%s is not known to be a backup of this cluster; it is kept as %s", out, name))
 		}
+	case err != nil:
+		return backup.Info{}, err
+	default:
 		own, created, err := backup.RecipientOf(identity)
 		if err != nil {
-			return info, err
+			return backup.Info{}, err
 		}
 		if created {
 			s.warn("generated the backup key " + identity + "; keep a copy on another machine: no backup can be read without it")
 		}
-		if sameFile(identity, out) {
-			return info, cli.Usage(fmt.Errorf("--out %s would overwrite the backup key", out))
-		}
-		to = append(to, own)
+		d.Recipients = []age.Recipient{own}
 	}
-	err = replaceFile(out, 0o600, func(w io.Writer) (err error) {
-		info, err = backup.Write(ctx, s.inv, s.hosts, w, to...)
-		return err
-	})
-	return info, err
-}
-
-// checkOverwrite refuses to replace a file that is neither empty nor an earlier backup.
-func checkOverwrite(file string) error {
-	f, err := os.Open(file)
-	if err != nil {
-		return nil //nolint:nilerr // writing reports what is wrong with the path
-	}
-	defer f.Close()
-	const intro = "age-encryption.org/" // c2sp.org/age, "Version line"
-	if head, _ := io.ReadAll(io.LimitReader(f, int64(len(intro)))); len(head) > 0 && string(head) != intro {
-		return cli.Usage(cli.Hint(fmt.Errorf("--out %s would overwrite the backup key or another file that is not a backup", file), "choose another name"))
-	}
-	return nil
-}
-
-func sameFile(a, b string) bool {
-	x, errA := os.Stat(a)
-	y, errB := os.Stat(b)
-	return errA == nil && errB == nil && os.SameFile(x, y)
+	d.Keys, _ = backup.ReadKeys(identity) // the key is optional with recipients
+	return backup.Save(ctx, s.inv, s.hosts, d)
 }
 
 // backupFirst saves a backup before a destructive action, and returns its path. The path is

@@ -4,13 +4,16 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"errors"
 	"fmt"
+	"io"
 	"io/fs"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/internal/atomicfile"
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/etcdtune"
@@ -18,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/lent"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
@@ -303,4 +307,19 @@ func (b *build) planFile(p phase.Plan) *plan.File {
 		}
 	}
 	return plan.NewFile(b.decisions, kept)
+}
+
+// savePlan writes a plan to a file. It replaces only a plan for a cluster of the same name.
+func savePlan(file string, p *plan.File) error {
+	text, err := p.Encode()
+	if err != nil {
+		return err
+	}
+	return outfile.Write(outfile.Resolve(file), 0o600, func(r io.Reader) error {
+		var old plan.File
+		if json.NewDecoder(io.LimitReader(r, maxPlanFile)).Decode(&old) != nil || old.Format == 0 || old.Decisions.Cluster != p.Decisions.Cluster {
+			return fmt.Errorf("is not a plan for the cluster %s", p.Decisions.Cluster)
+		}
+		return nil
+	}, atomicfile.Bytes(text))
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/outfile"
 )
 
 func newBundle() *cobra.Command {
@@ -73,6 +74,9 @@ func (c *creation) run(cmd *cobra.Command) (err error) {
 	if err := c.check(); err != nil {
 		return cli.Usage(err)
 	}
+	if err := outfile.Check(c.out, bundle.Guard); err != nil {
+		return err
+	}
 	std := cli.StdOf(cmd)
 	c.say = func(format string, args ...any) { fmt.Fprintf(std.Err, format+"\n", args...) }
 	if c.client, err = c.trusting(); err != nil {
@@ -116,7 +120,7 @@ func (c *creation) trusting() (*http.Client, error) {
 
 // write writes the bundle.
 func (c *creation) write() (m bundle.Manifest, err error) {
-	err = replaceFile(c.out, 0o644, func(w io.Writer) (err error) {
+	err = outfile.Write(c.out, 0o644, bundle.Guard, func(w io.Writer) (err error) {
 		m, err = bundle.Write(w, c.about, c.sources)
 		return err
 	})

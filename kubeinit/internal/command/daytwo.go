@@ -3,20 +3,17 @@ package command
 import (
 	"bytes"
 	"context"
-	"errors"
 	"fmt"
 	"io"
-	"io/fs"
-	"os"
-	"path/filepath"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeconfig"
 )
 
 func newKubeconfig() *cobra.Command {
@@ -36,8 +33,10 @@ certificate: see externalNames in the inventory.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			check := func(inv *inventory.Inventory) error {
-				_, err := o.Check(inv)
-				return err
+				if _, err := o.Check(inv); err != nil || out == "" {
+					return err
+				}
+				return kubeconfig.Check(out)
 			}
 			return opening{file: file, check: check}.use(cmd, func(ctx context.Context, s *session) error {
 				o.User = holder()
@@ -46,10 +45,11 @@ certificate: see externalNames in the inventory.`,
 					return err
 				}
 				if out != "" {
-					return replaceFile(out, 0o600, func(w io.Writer) error {
-						_, err := w.Write(text)
-						return err
-					})
+					name, err := kubeconfig.Save(out, text)
+					if err == nil && name != "" {
+						fmt.Fprintf(cmd.ErrOrStderr(), "merged into %s; its current context is now %s\n", out, name)
+					}
+					return err
 				}
 				_, err = io.Copy(cmd.OutOrStdout(), bytes.NewReader(text))
 				return err
@@ -60,7 +60,7 @@ certificate: see externalNames in the inventory.`,
 	addInventory(cmd, &file)
 	flags.StringVar(&o.Server, "server", "", "`NAME` or address of the API, with or without a port (default: the endpoint)")
 	flags.DurationVar(&o.TTL, "ttl", 24*time.Hour, "lifetime of the certificate, at least 10m")
-	flags.StringVar(&out, "out", "", "write to `FILE`, with mode 0600, instead of standard output")
+	flags.StringVar(&out, "out", "", "write to `FILE`, with mode 0600, instead of standard output; an existing kubeconfig is merged")
 	return cmd
 }
 
@@ -137,11 +137,8 @@ remaining member is copied. kubeinit etcd restore restores the file.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return opening{file: file}.use(cmd, func(ctx context.Context, on *session) error {
-				var s etcd.Snapshot
-				if err := replaceFile(out, 0o600, func(w io.Writer) (err error) {
-					s, err = etcd.TakeSnapshot(ctx, on.inv, on.hosts, w)
-					return err
-				}); err != nil {
+				s, err := backup.SaveSnapshot(ctx, on.inv, on.hosts, out)
+				if err != nil {
 					return err
 				}
 				fmt.Fprintf(cmd.OutOrStdout(), "%s  %s\n", s.SHA256, out)
@@ -156,22 +153,4 @@ remaining member is copied. kubeinit etcd restore restores the file.`,
 		panic(err) // the flag is there
 	}
 	return cmd
-}
-
-// replaceFile replaces a file as a whole or not at all, also on a disk that loses
-// power. It has the mode, whoever could read one that was there.
-func replaceFile(file string, mode fs.FileMode, write func(io.Writer) error) (err error) {
-	f, err := os.CreateTemp(filepath.Dir(file), "."+filepath.Base(file)+"-*") // mode 0600
-	if err != nil {
-		return err
-	}
-	defer func() {
-		if err != nil {
-			err = errors.Join(err, os.Remove(f.Name()))
-		}
-	}()
-	if err := errors.Join(write(f), f.Chmod(mode), f.Sync(), f.Close()); err != nil {
-		return err
-	}
-	return os.Rename(f.Name(), file)
 }

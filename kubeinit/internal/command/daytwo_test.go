@@ -2,10 +2,9 @@ package command
 
 import (
 	"bytes"
-	"errors"
-	"io"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 	"testing"
 
@@ -57,32 +56,26 @@ func TestDayTwoWantsItsArguments(t *testing.T) {
 	}
 }
 
-func TestFilesAreReplacedAsAWhole(t *testing.T) {
-	file := filepath.Join(t.TempDir(), "out")
-	if err := os.WriteFile(file, []byte("old"), 0o644); err != nil { //nolint:gosec // that is what is tested
+// A new command with --out has to be listed here, and to write its file through package outfile.
+func TestEveryOutFlagHasAGuard(t *testing.T) {
+	var got []string
+	for queue := []*cobra.Command{newRoot()}; len(queue) > 0; queue = append(queue[1:], queue[0].Commands()...) {
+		if queue[0].Flag("out") != nil {
+			got = append(got, strings.TrimPrefix(queue[0].CommandPath(), "kubeinit "))
+		}
+	}
+	slices.Sort(got)
+	if want := []string{"backup", "bundle create", "etcd snapshot", "invite create", "kubeconfig", "plan", "tenant add", "tenant update"}; !slices.Equal(got, want) {
+		t.Errorf("commands with --out: %q, want %q", got, want)
+	}
+}
+
+func TestBundleReplacesNoOtherFile(t *testing.T) {
+	file := filepath.Join(t.TempDir(), "thesis")
+	if err := os.WriteFile(file, []byte("only copy"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	half := errors.New("half")
-	if err := replaceFile(file, 0o600, func(w io.Writer) error {
-		_, err := io.WriteString(w, "ne")
-		return errors.Join(err, half)
-	}); !errors.Is(err, half) {
-		t.Errorf("got %v", err)
-	}
-	if text, err := os.ReadFile(file); string(text) != "old" {
-		t.Errorf("half of it: %q, %v", text, err)
-	}
-	if err := replaceFile(file, 0o600, func(w io.Writer) error {
-		_, err := io.WriteString(w, "new")
-		return err
-	}); err != nil {
-		t.Fatal(err)
-	}
-	info, err := os.Stat(file)
-	if err != nil || info.Mode() != 0o600 {
-		t.Errorf("mode %v, %v", info.Mode(), err)
-	}
-	if all, err := os.ReadDir(filepath.Dir(file)); len(all) != 1 {
-		t.Errorf("%d files, %v", len(all), err)
+	if _, problem := mustRun(t, cli.ExitUsage, "bundle", "create", "--version", "1.36.1", "--binaries", file+".missing", "--out", file); !strings.Contains(problem, "is not a bundle") {
+		t.Error(problem)
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -19,6 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ui"
 )
 
@@ -208,14 +208,46 @@ func TestHostThatIsNotNeededMayBeDown(t *testing.T) {
 	}
 }
 
-func TestBackupReplacesOnlyBackups(t *testing.T) {
-	for content, refused := range map[string]bool{"": false, "age-encryption.org/v1\n": false, "my thesis": true} {
-		file := filepath.Join(t.TempDir(), "out")
-		if err := os.WriteFile(file, []byte(content), 0o600); err != nil {
-			t.Fatal(err)
-		}
-		if err := checkOverwrite(file); (err != nil) != refused {
-			t.Errorf("over %q: %v", content, err)
-		}
+func TestResetRefusesAMachineThatIsAnotherHost(t *testing.T) {
+	for _, tt := range []struct{ name, host, step, saved, file string }{
+		{"another worker", "n1", "join/db7/kubeadm", "kubeadm join", ownership.KubeletConf},
+		{"renamed control plane", "m2", "join-cp/db7/kubeadm", "kubeadm join", ownership.EtcdMember + "/wal"},
+		{"load balancer", "n1", "proxy/db7/unit", "unit", "/etc/hosts"},
+	} {
+		t.Run(tt.name, func(t *testing.T) {
+			on := newSite(t, "1.36")
+			on.installed("m1")
+			on.write(journal.File, fmt.Sprintf(`{"seq":1,"kind":"intent","step":%q}
+{"seq":1,"kind":"before","before":{"type":"command","name":%q,"commands":[["sh","-c","rm -rf /var/lib/etcd/*"]]}}
+{"seq":1,"kind":"done"}
+`, tt.step, tt.saved), tt.host)
+			on.write(tt.file, "x", tt.host)
+			var ran []string
+			for name, f := range on.fakes {
+				on.hosts[name] = journalWriter{f, &ran}
+			}
+			err := (&session{inv: on.inv, hosts: on.hosts}).checkOwnership(t.Context())
+			if err == nil {
+				s, _ := on.session(consent{noBackup: true})
+				err = (&applying{}).reset(t.Context(), s, []string{tt.host}, true)
+			}
+			if err == nil || !strings.Contains(err.Error(), "db7") || len(ran) > 0 {
+				t.Errorf("reset returns %v and runs %q; want a refusal that names db7", err, ran)
+			}
+		})
+	}
+}
+
+func TestPlanReplacesOnlyAPlanOfItsCluster(t *testing.T) {
+	on, file := newSite(t, "1.36"), filepath.Join(t.TempDir(), "plan.json")
+	p := plan.NewFile(on.decide(), nil)
+	if err := errors.Join(savePlan(file, p), savePlan(file, p)); err != nil {
+		t.Fatal(err)
+	}
+	if savePlan(on.file, p) == nil {
+		t.Error("the plan has replaced the inventory")
+	}
+	if p.Decisions.Cluster = "moon"; savePlan(file, p) == nil {
+		t.Error("the plan has replaced the plan of another cluster")
 	}
 }

@@ -21,6 +21,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/lent"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
 )
 
@@ -166,7 +167,7 @@ func (i *inviting) create(ctx context.Context, w io.Writer, s *session) error {
 	}
 	var invitation *lent.Invitation
 	// The file comes first, so that a path that cannot be written changes nothing.
-	if err := replaceFile(i.out, 0o600, func(file io.Writer) (err error) {
+	if err := outfile.Write(i.out, 0o600, outfile.Never, func(file io.Writer) (err error) {
 		if invitation, err = i.issue(ctx, l, issuers); err == nil {
 			_, err = file.Write(invitation.Encode())
 		}

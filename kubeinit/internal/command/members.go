@@ -11,6 +11,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/planetmesh/planetmesh/internal/atomicfile"
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
@@ -53,7 +54,7 @@ func meshOf(ctx context.Context, s *session, file string) (*mesh.Config, error) 
 // keepRecovery writes the secret into a file beside an inventory, for its owner alone.
 func keepRecovery(inventory, mesh, secret string) (string, error) {
 	kept := filepath.Join(filepath.Dir(inventory), mesh+".recovery")
-	return kept, replaceFile(kept, 0o600, func(w io.Writer) error {
+	return kept, atomicfile.WriteFunc(kept, 0o600, func(w io.Writer) error {
 		_, err := fmt.Fprintf(w, "Recovery secret of the mesh %s. It alone can replace its root CA keys if they are lost or stolen.\n\n%s\n", mesh, secret)
 		return err
 	})

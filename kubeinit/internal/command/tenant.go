@@ -13,13 +13,14 @@ import (
 	"time"
 
 	"github.com/spf13/cobra"
-	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeconfig"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/tenant"
 )
 
@@ -73,26 +74,10 @@ func (g *granting) kubeconfigFile(t tenant.Tenant) string { return cmp.Or(g.out,
 // checkOut refuses to replace anything but an empty file or an earlier kubeconfig of the tenant.
 func (g *granting) checkOut(t tenant.Tenant) error {
 	file := g.kubeconfigFile(t)
-	info, err := os.Stat(file)
-	if err != nil {
-		if _, err := os.Stat(filepath.Dir(file)); err != nil {
-			return fmt.Errorf("--out: %w", err)
-		}
-		return nil
+	if _, err := os.Stat(filepath.Dir(file)); err != nil {
+		return fmt.Errorf("--out: %w", err)
 	}
-	if info.Mode().IsRegular() {
-		var config struct {
-			Contexts []struct{ Context struct{ Namespace string } }
-		}
-		text, err := os.ReadFile(file)
-		if err != nil || len(text) == 0 {
-			return err
-		}
-		if yaml.Unmarshal(text, &config) == nil && len(config.Contexts) == 1 && config.Contexts[0].Context.Namespace == t.Namespace() {
-			return nil
-		}
-	}
-	return fmt.Errorf("%s exists, and is not a kubeconfig of tenant %s alone; name another file with --out", file, t.Name)
+	return outfile.Check(file, kubeconfig.TenantGuard(t.Name, t.Namespace(), nil))
 }
 
 // outsideServer is an address of the API for a client that is no node: only nodes resolve the endpoint's name.
@@ -132,7 +117,7 @@ func (g *granting) grant(ctx context.Context, s *session, api *kube.Client, t te
 	}
 	file := g.kubeconfigFile(t)
 	t.Expires = time.Now().Add(g.ttl).Truncate(time.Second)
-	if err := replaceFile(file, 0o600, func(w io.Writer) error { // nothing is granted unless the file can be created
+	if err := outfile.Write(file, 0o600, kubeconfig.TenantGuard(t.Name, t.Namespace(), ca), func(w io.Writer) error { // nothing is granted unless the file can be created
 		if err := put(); err != nil {
 			return err
 		}

@@ -43,7 +43,7 @@ func TestTenantKubeconfigReplacesNoOtherFile(t *testing.T) {
 	for line, want := range map[string]string{
 		"add bob --cpu 1 --memory 1Gi --out alice.kubeconfig": "not a kubeconfig of tenant bob",
 		"update bob --ttl 1d --out alice.kubeconfig":          "not a kubeconfig of tenant bob",
-		"update bob --ttl 1d --out .":                         "not a kubeconfig of tenant bob",
+		"update bob --ttl 1d --out .":                         "not a regular file",
 		"update bob --ttl 1d --out missing/bob":               "--out: stat missing:",
 	} {
 		if _, problem := mustRun(t, cli.ExitUsage, strings.Fields("tenant "+line+" -f missing.yaml")...); !strings.Contains(problem, want) {

@@ -1,0 +1,84 @@
+package kubeconfig
+
+import (
+	"bytes"
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+
+	"go.yaml.in/yaml/v3"
+)
+
+// merge adds the cluster, user and context of issued to old. Names prove nothing: an operator has the same user name in
+// every cluster, and a reinstalled cluster keeps its name. So an entry is updated only if it has the same CA.
+func merge(old, issued []byte) (text []byte, context string, err error) {
+	into, errOld := parse(bytes.NewReader(old))
+	from, errIssued := parse(bytes.NewReader(issued))
+	if err := cmp.Or(errOld, errIssued); err != nil {
+		return nil, "", err
+	}
+	root, source := into.document.Content[0], from.document.Content[0]
+	if hasAlias(root) {
+		return nil, "", errors.New("has YAML aliases, which kubeinit cannot merge")
+	}
+	ca := decode(from.Clusters[0].Cluster.CA)
+	cluster := put(root, source, "cluster", func(e entry) bool { return e.trusts(ca) })
+	subject := from.Users[0].subject(ca)
+	user := put(root, source, "user", func(e entry) bool { return subject != "" && e.subject(ca) == subject })
+	references := field(field(source, "contexts").Content[0], "context")
+	field(references, "cluster").SetString(cluster)
+	field(references, "user").SetString(user)
+	context = put(root, source, "context", func(e entry) bool { return e.Context.Cluster == cluster })
+	field(root, "current-context").SetString(context)
+
+	root.Style = 0 // a JSON file becomes YAML, as it does when kubectl writes it
+	var out bytes.Buffer
+	e := yaml.NewEncoder(&out)
+	e.SetIndent(2)
+	err = errors.Join(e.Encode(&into.document), e.Close())
+	return out.Bytes(), context, err
+}
+
+// put copies the only entry of a kind from source to root, and returns the name that the entry has there: the first
+// of NAME, NAME-1, NAME-2 and so on that is free or whose entry is ours. An updated entry keeps its other fields.
+func put(root, source *yaml.Node, kind string, ours func(entry) bool) string {
+	list, item := field(root, kind+"s"), field(source, kind+"s").Content[0]
+	list.Kind, list.Tag, list.Style = yaml.SequenceNode, "", 0 // kubectl writes an empty list as null
+	base := field(item, "name").Value
+	for name, n := base, 1; ; name, n = fmt.Sprintf("%s-%d", base, n), n+1 {
+		var e entry
+		i := slices.IndexFunc(list.Content, func(old *yaml.Node) bool {
+			e = entry{}
+			return old.Decode(&e) == nil && e.Name == name
+		})
+		if i < 0 {
+			field(item, "name").SetString(name)
+			list.Content = append(list.Content, item)
+			return name
+		}
+		if ours(e) {
+			for pair := range slices.Chunk(field(item, kind).Content, 2) {
+				*field(field(list.Content[i], kind), pair[0].Value) = *pair[1]
+			}
+			return name
+		}
+	}
+}
+
+// field returns the value of a key in a mapping, and adds the key if it is missing.
+func field(mapping *yaml.Node, key string) *yaml.Node {
+	for pair := range slices.Chunk(mapping.Content, 2) {
+		if pair[0].Value == key {
+			return pair[1]
+		}
+	}
+	value := &yaml.Node{Kind: yaml.MappingNode}
+	mapping.Content = append(mapping.Content, &yaml.Node{Kind: yaml.ScalarNode, Value: key}, value)
+	return value
+}
+
+// hasAlias reports whether a document has a YAML alias, through which a change to one entry could change another entry.
+func hasAlias(n *yaml.Node) bool {
+	return n.Kind == yaml.AliasNode || n.Tag == "!!merge" || slices.ContainsFunc(n.Content, hasAlias)
+}
