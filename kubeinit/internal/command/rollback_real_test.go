@@ -64,7 +64,7 @@ func TestRealAptRollbackKeepsPackagesThatOthersNeed(t *testing.T) {
 	} {
 		shell(t, tt.before)
 		rollBackAfter(t, tt.install, tt.later)
-		if got := shell(t, `dpkg-query -W -f '${Package}=${Version} '`); got != tt.want {
+		if got := shell(t, `dpkg-query -W -f '${Package}=${Version} ${db:Status-Status}' | sed s/installed//g`); got != tt.want {
 			t.Errorf("%s: the host has %q, want %q", tt.name, got, tt.want)
 		}
 		shell(t, ": >/var/lib/dpkg/status; rm -rf /etc/*.rules /var/lib/dpkg/info/*.* /var/lib/apt/extended_states "+journal.Dir)
