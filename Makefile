@@ -229,7 +229,7 @@ firewalls: ## the suggested ufw and firewalld commands, against the real program
 	.ci/netadmin go test -tags 'integration firewalls' -count=1 -v -timeout 30m -run 'RealFirewalls$$' ./kubeinit/internal/preflight
 
 packages: ## kubeinit against real apt, dnf, registry and containerd, in a scratch root on loopback; root, Debian
-	.ci/deps ip gpg apt-ftparchive dnf rpmbuild createrepo_c docker-registry containerd && go test -tags 'integration packages' -count=1 -v -timeout 30m -run '^TestReal' ./kubeinit/internal/command
+	.ci/deps ip gpg apt-ftparchive dnf rpmbuild createrepo_c docker-registry containerd && go test -tags 'integration packages' -count=1 -v -timeout 30m -run '^TestReal' ./kubeinit/internal/cluster ./kubeinit/internal/command
 
 kernel: ## all tests of the kernel data path, in QEMU; root, minutes
 	.ci/kernel

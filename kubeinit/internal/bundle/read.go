@@ -174,8 +174,8 @@ func parseHeader(head []byte) *tar.Header {
 // padded is a size with what fills the last block.
 func padded(size int64) int64 { return (size + block - 1) / block * block }
 
-// Guard lets a new bundle replace a file that begins with a bundle's manifest, even if the rest is damaged.
-func Guard(old io.Reader) error {
+// replaceable lets a new bundle replace a file that begins with a bundle's manifest, even if the rest is damaged.
+func replaceable(old io.Reader) error {
 	text, err := (&reader{r: old}).manifest()
 	if err == nil {
 		_, err = decodeManifest(text)

@@ -2,13 +2,10 @@ package command
 
 import (
 	"crypto/x509"
-	"errors"
 	"fmt"
 	"io"
 	"net/http"
-	"os"
 	"runtime"
-	"slices"
 	"strings"
 	"text/tabwriter"
 
@@ -16,7 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/outfile"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
 )
 
 func newBundle() *cobra.Command {
@@ -29,7 +26,10 @@ func newBundle() *cobra.Command {
 }
 
 func newBundleCreate() *cobra.Command {
-	c := creation{}
+	var (
+		c      bundle.Creator
+		caFile string
+	)
 	cmd := &cobra.Command{
 		Use:   "create --version 1.37.2 --out FILE [--pull] [--binaries DIR] [--image FILE] [--deb FILE]",
 		Short: "Create a bundle for sites without internet access",
@@ -47,21 +47,21 @@ for a minute. --image adds archives from "ctr images export" or "docker save".
 Images that kubeadm needs and no archive has are listed at the end. Debian packages, such as runc and its
 dependencies, are installed on nodes that have no version of them.`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return c.run(cmd) },
+		RunE: func(cmd *cobra.Command, _ []string) error { return createBundle(cmd, &c, caFile) },
 	}
 	flags := cmd.Flags()
-	flags.StringVar(&c.version, "version", "", "Kubernetes `VERSION`, including the patch level")
-	flags.StringVar(&c.arch, "arch", runtime.GOARCH, "CPU architecture (`ARCH`) of the nodes, as in GOARCH")
-	flags.StringVar(&c.out, "out", "", "the bundle's `FILE`")
-	flags.StringArrayVar(&c.binaries, "binaries", nil, "`DIR` with binaries, CNI plug-ins and units; may be repeated")
-	flags.StringArrayVar(&c.images, "image", nil, "image archive `FILE`, or a directory of archives; may be repeated")
-	flags.BoolVar(&c.pull, "pull", false, "pull the images that kubeadm needs")
-	flags.StringArrayVar(&c.pulls, "pull-image", nil, "also pull the image `NAME`; may be repeated")
-	flags.StringArrayVar(&c.debs, "deb", nil, "Debian package `FILE`; may be repeated")
-	flags.StringVar(&c.from, "from", bundle.DefaultRelease, "base `URL` for binaries that no directory has: URL/vX/bin/linux/ARCH/NAME, and NAME.sha256")
-	flags.StringVar(&c.ca, "ca", "", "`FILE` with CA certificates to trust for URL and registries, instead of the system's")
-	flags.StringVar(&c.repository, "image-repository", "", "the inventory's imageRepository (`NAME`), for --pull and the list of missing images")
-	flags.StringVar(&c.containerd, "containerd-version", "", "containerd's `VERSION`, if its binary cannot run on this workstation")
+	flags.StringVar(&c.Version, "version", "", "Kubernetes `VERSION`, including the patch level")
+	flags.StringVar(&c.Arch, "arch", runtime.GOARCH, "CPU architecture (`ARCH`) of the nodes, as in GOARCH")
+	flags.StringVar(&c.Out, "out", "", "the bundle's `FILE`")
+	flags.StringArrayVar(&c.Binaries, "binaries", nil, "`DIR` with binaries, CNI plug-ins and units; may be repeated")
+	flags.StringArrayVar(&c.Images, "image", nil, "image archive `FILE`, or a directory of archives; may be repeated")
+	flags.BoolVar(&c.Pull, "pull", false, "pull the images that kubeadm needs")
+	flags.StringArrayVar(&c.PullImages, "pull-image", nil, "also pull the image `NAME`; may be repeated")
+	flags.StringArrayVar(&c.Debs, "deb", nil, "Debian package `FILE`; may be repeated")
+	flags.StringVar(&c.From, "from", bundle.DefaultRelease, "base `URL` for binaries that no directory has: URL/vX/bin/linux/ARCH/NAME, and NAME.sha256")
+	flags.StringVar(&caFile, "ca", "", "`FILE` with CA certificates to trust for URL and registries, instead of the system's")
+	flags.StringVar(&c.ImageRepository, "image-repository", "", "the inventory's imageRepository (`NAME`), for --pull and the list of missing images")
+	flags.StringVar(&c.Containerd, "containerd-version", "", "containerd's `VERSION`, if its binary cannot run on this workstation")
 	for _, name := range []string{"version", "out"} {
 		if err := cmd.MarkFlagRequired(name); err != nil {
 			panic(err) // the flag is there
@@ -70,61 +70,57 @@ dependencies, are installed on nodes that have no version of them.`,
 	return cmd
 }
 
-func (c *creation) run(cmd *cobra.Command) (err error) {
-	if err := c.check(); err != nil {
+func createBundle(cmd *cobra.Command, c *bundle.Creator, caFile string) (err error) {
+	if err := c.Check(); err != nil {
 		return cli.Usage(err)
 	}
-	if err := outfile.Check(c.out, bundle.Guard); err != nil {
-		return err
-	}
 	std := cli.StdOf(cmd)
-	c.say = func(format string, args ...any) { fmt.Fprintf(std.Err, format+"\n", args...) }
-	if c.client, err = c.trusting(); err != nil {
+	c.Logf = func(format string, args ...any) { fmt.Fprintf(std.Err, format+"\n", args...) }
+	if c.Client, err = newClient(caFile); err != nil {
 		return err
 	}
-	if c.scratch, err = os.MkdirTemp("", "kubeinit-bundle-"); err != nil {
-		return err
+	r, err := c.Create(cmd.Context())
+	if r != nil {
+		printCreated(std.Out, c.Out, r)
 	}
-	defer func() { err = errors.Join(err, os.RemoveAll(c.scratch)) }()
-	if err := c.collect(cmd.Context()); err != nil {
-		return err
-	}
-	m, err := c.write()
-	if err != nil {
-		return err
-	}
-	fmt.Fprintf(std.Out, "%s: %s\n", c.out, summary(&m))
-	if missing := slices.DeleteFunc(slices.Clone(podNetworkPlugins), func(name string) bool {
-		return c.files[string(bundle.Plugin)+"/"+name] != ""
-	}); len(missing) > 0 {
-		fmt.Fprintf(std.Out, "the bundle lacks the CNI plug-ins %s; nodes must have them in /opt/cni/bin\n", strings.Join(missing, ", "))
-	}
-	return c.lacking(cmd.Context(), std.Out, &m)
+	return err
 }
 
-// trusting is a client that trusts the authorities of --ca.
-func (c *creation) trusting() (*http.Client, error) {
-	if c.ca == "" {
+func printCreated(out io.Writer, file string, r *bundle.Result) {
+	fmt.Fprintf(out, "%s: %s\n", file, summary(&r.Manifest))
+	if len(r.MissingPlugins) > 0 {
+		fmt.Fprintf(out, "the bundle lacks the CNI plug-ins %s; nodes must have them in /opt/cni/bin\n", strings.Join(r.MissingPlugins, ", "))
+	}
+	if !r.ImagesChecked {
+		return
+	}
+	if len(r.MissingImages) == 0 {
+		fmt.Fprintln(out, "the bundle has all images that kubeadm needs")
+		return
+	}
+	fmt.Fprintln(out, "images that kubeadm needs and the bundle lacks; add --pull, unless nodes have them or reach their registry:")
+	for _, ref := range r.MissingImages {
+		fmt.Fprintln(out, "  "+ref)
+	}
+}
+
+// maxCAFile bounds the file of --ca, in bytes.
+const maxCAFile = 4 << 20
+
+// newClient returns a client that trusts the CAs in a file or, without a file, the system's CAs.
+func newClient(caFile string) (*http.Client, error) {
+	if caFile == "" {
 		return bundle.NewClient(nil), nil
 	}
-	text, err := readText(c.ca, maxCAFile, "certificates in PEM form")
+	text, err := cluster.ReadText(caFile, maxCAFile, "certificates in PEM form")
 	if err != nil {
 		return nil, err
 	}
 	pool := x509.NewCertPool()
 	if !pool.AppendCertsFromPEM(text) {
-		return nil, fmt.Errorf("%s contains no certificate", c.ca)
+		return nil, fmt.Errorf("%s contains no certificate", caFile)
 	}
 	return bundle.NewClient(pool), nil
-}
-
-// write writes the bundle.
-func (c *creation) write() (m bundle.Manifest, err error) {
-	err = outfile.Write(c.out, 0o644, bundle.Guard, func(w io.Writer) (err error) {
-		m, err = bundle.Write(w, c.about, c.sources)
-		return err
-	})
-	return m, err
 }
 
 func newBundleList() *cobra.Command {

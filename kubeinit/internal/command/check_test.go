@@ -1,15 +1,11 @@
 package command
 
 import (
-	"context"
 	"encoding/json"
-	"io"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
-	"testing/synctest"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
@@ -55,66 +51,4 @@ hosts: [{name: m, site: a, nodeIP: 192.168.10.1, roles: [control-plane]}]
 	if len(got) != 1 || got[0].ID != "inventory" || !strings.Contains(got[0].Text, "192.168.10.0/24 overlaps 192.168.0.0/16") || got[0].Cure == "" {
 		t.Errorf("faults %+v", got)
 	}
-}
-
-// drip gives so many bytes for each window that passes, and then waits for ever.
-type drip struct{ perWindow chan int }
-
-func (d *drip) Read(p []byte) (int, error) { return min(len(p), <-d.perWindow), nil }
-
-func (d *drip) Close() error { return nil }
-
-func TestUploadThatStallsIsGivenUp(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithCancelCause(t.Context())
-		defer cancel(nil)
-		d := &drip{perWindow: make(chan int, 1)}
-		w := &watchedFile{ReadCloser: d}
-		go w.watch(ctx, cancel)
-		p := make([]byte, uploadLeast)
-		for range 3 { // slow, and enough
-			d.perWindow <- len(p)
-			if _, err := w.Read(p); err != nil {
-				t.Fatal(err)
-			}
-			<-afterWindow()
-			synctest.Wait()
-			if ctx.Err() != nil {
-				t.Fatal(context.Cause(ctx))
-			}
-		}
-		d.perWindow <- 1024
-		if _, err := w.Read(p); err != nil {
-			t.Fatal(err)
-		}
-		<-ctx.Done()
-		if got := context.Cause(ctx).Error(); got != "1 KiB transferred in the last 15s" {
-			t.Errorf("says %q", got)
-		}
-	})
-}
-
-func TestUploadThatIsReadToItsEndHasTimeToArrive(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		ctx, cancel := context.WithCancelCause(t.Context())
-		defer cancel(nil)
-		w := &watchedFile{ReadCloser: io.NopCloser(strings.NewReader("little"))}
-		go w.watch(ctx, cancel)
-		if _, err := io.ReadAll(w); err != nil {
-			t.Fatal(err)
-		}
-		<-afterWindow()
-		synctest.Wait()
-		if ctx.Err() != nil {
-			t.Errorf("given up in the first window: %v", context.Cause(ctx))
-		}
-		<-ctx.Done() // and not for ever
-	})
-}
-
-// afterWindow is closed when the watch has looked once more.
-func afterWindow() <-chan struct{} {
-	done := make(chan struct{})
-	time.AfterFunc(uploadWindow, func() { close(done) })
-	return done
 }

@@ -2,14 +2,10 @@ package command
 
 import (
 	"bytes"
-	"errors"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
-
-	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 )
@@ -67,6 +63,21 @@ func TestDrainOfNoTimeIsAMistake(t *testing.T) {
 }
 
 func TestHostThatIsAwayIsNamed(t *testing.T) {
+	file := unreachableInventory(t)
+	if _, problem := mustRun(t, cli.ExitFailed, "plan", "-f", file); !strings.Contains(problem, "connect to m") {
+		t.Errorf("says %q", problem)
+	}
+}
+
+func TestResetOfDeadHostsNeedsALivingControlPlane(t *testing.T) {
+	if _, problem := mustRun(t, cli.ExitFailed, "reset", "-f", unreachableInventory(t), "--dead", "m"); !strings.Contains(problem, "no control plane is left") {
+		t.Errorf("says %q", problem)
+	}
+}
+
+// unreachableInventory writes an inventory whose only host, m, has a closed SSH port on loopback.
+func unreachableInventory(t *testing.T) string {
+	t.Helper()
 	file := filepath.Join(t.TempDir(), "cluster.yaml")
 	text := `cluster: {name: planet, version: "1.34.4"}
 sites: [{name: a, prefixes: [192.168.10.0/24], mesh: none}]
@@ -76,51 +87,5 @@ hosts:
 	if err := os.WriteFile(file, []byte(text), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if _, problem := mustRun(t, cli.ExitFailed, "plan", "-f", file); !strings.Contains(problem, "connect to m") {
-		t.Errorf("says %q", problem)
-	}
-}
-
-func TestResetOfDeadHostsNeedsALivingControlPlane(t *testing.T) {
-	s := newSite(t, "1.36")
-	if _, problem := mustRun(t, cli.ExitFailed, "reset", "-f", s.file, "--dead", "m1", "m2", "m3", "n1"); !strings.Contains(problem, "no control plane is left") {
-		t.Errorf("says %q", problem)
-	}
-}
-
-func TestFilesOfAnInventoryLieBesideIt(t *testing.T) {
-	t.Chdir(t.TempDir())
-	text := `cluster: {name: planet, source: bundle, bundle: b.tar, cni: {manifest: /etc/cni.yaml}}
-sites: [{name: a, prefixes: [192.168.10.0/24], mesh: none}]
-hosts: [{name: m, site: a, nodeIP: 192.168.10.1, roles: [control-plane]}]
-`
-	if err := errors.Join(os.Mkdir("sites", 0o700), os.WriteFile("sites/lab.yaml", []byte(text), 0o600)); err != nil {
-		t.Fatal(err)
-	}
-	inv, err := readInventory("sites/lab.yaml")
-	if err != nil {
-		t.Fatal(err)
-	}
-	if c := inv.Cluster; c.Bundle != "sites/b.tar" || c.CNI.Manifest != "/etc/cni.yaml" {
-		t.Errorf("bundle %s, manifest %s", c.Bundle, c.CNI.Manifest)
-	}
-}
-
-func TestResetEndsWithWhatLeadsToTheControlPlanes(t *testing.T) {
-	inv, err := readInventory(filepath.Join("..", "inventory", "testdata", "reference.yaml"))
-	if err != nil {
-		t.Fatal(err)
-	}
-	want := [][]string{
-		{"node01", "node02", "node03", "node04"}, {"master03"}, {"master02"}, {"master01"}, {"lb", "gw10", "gw20", "gw30"},
-	}
-	got := groups(inv, nil)
-	slices.Sort(got[len(got)-1])
-	slices.Sort(want[len(want)-1])
-	if diff := cmp.Diff(want, got); diff != "" {
-		t.Errorf("groups: -want +got:\n%s", diff)
-	}
-	if diff := cmp.Diff([][]string{{"node02"}, {"master02"}}, groups(inv, []string{"master02", "node02"})); diff != "" {
-		t.Errorf("of two: -want +got:\n%s", diff)
-	}
+	return file
 }

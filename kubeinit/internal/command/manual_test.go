@@ -64,7 +64,7 @@ func TestManualListsEveryFinding(t *testing.T) {
 		t.Fatal(err)
 	}
 	inCode := map[string]bool{"containerd-old": true} // composed from the name of a program
-	for _, name := range append(files, "openvpn.go", "packages.go", "upgrade.go") {
+	for _, name := range append(files, "../cluster/manual_steps.go", "../cluster/source.go", "../cluster/upgrade.go") {
 		if !strings.HasSuffix(name, "_test.go") {
 			for _, m := range findingID.FindAllStringSubmatch(mustReadText(t, name), -1) {
 				inCode[m[1]] = true

@@ -1,28 +1,14 @@
 package command
 
 import (
-	"context"
-	"crypto/rand"
-	"errors"
 	"fmt"
-	"os"
-	"path/filepath"
-	"slices"
-	"strings"
+	"io"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/lent"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
 func newNode() *cobra.Command {
@@ -35,241 +21,125 @@ func newNode() *cobra.Command {
 	return cmd
 }
 
-// owning are the options of the owner's commands. Each command has flags for some of them.
-type owning struct {
-	cpu, memory, bundle string
-	ignore              []string
-	yes, dryRun         bool
-	breakLock           bool
-}
+func newNodeJoin() *cobra.Command {
+	var (
+		o              cluster.LentServer
+		keepContainerd bool
+	)
+	cmd := &cobra.Command{
+		Use:   "join INVITATION|- --cpu CPUS --memory SIZE",
+		Short: "Make this server a node of the cluster that invited it",
+		Long: `Join checks this server, shows every change, asks for confirmation, and installs a kubelet whose pods together
+stay within the limits. INVITATION is the file from the cluster's operator; - reads it from standard input, and then
+needs --yes or --dry-run. Repeat the command to resume an interrupted run.
 
-func (o *owning) addFlags(cmd *cobra.Command) {
-	cmd.Flags().BoolVar(&o.yes, "yes", false, "do not ask for confirmation")
-	cmd.Flags().BoolVar(&o.dryRun, "dry-run", false, "show what would be changed, and change nothing")
-	cmd.Flags().BoolVar(&o.breakLock, "break-lock", false, "take this server's lock even if another run holds it")
-}
-
-func (o *owning) addLimitFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&o.cpu, "cpu", "", "`CPUS` that all pods together may use, such as 2 or 500m")
-	cmd.Flags().StringVar(&o.memory, "memory", "", "`SIZE` of the memory that all pods together may use, such as 4Gi")
-}
-
-func (o *owning) addInstallFlags(cmd *cobra.Command) {
-	cmd.Flags().StringVar(&o.bundle, "bundle", "", "the cluster's bundle `FILE`, if it is installed from one")
-	cmd.Flags().StringSliceVar(&o.ignore, "ignore", nil, "treat the preflight error `FINDING-ID` as a warning; may be repeated")
-}
-
-// choose puts the owner's choices into the settings.
-func (o *owning) choose(s *lent.Settings) (err error) {
-	if s.Limits, err = s.Limits.With(o.cpu, o.memory); err != nil || o.bundle == "" {
-		return cli.Usage(err)
+The cluster's administrators can run privileged pods, and so become root on this server.`,
+		Example: "  sudo kubeinit node join lab7.invitation --cpu 4 --memory 8Gi",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			invitation, err := readInvitation(cmd, args[0])
+			if err != nil {
+				return err
+			}
+			return o.Join(cmd.Context(), console(cmd), invitation, keepContainerd)
+		},
 	}
-	if source := s.Config.Inventory.Cluster.Source; source != inventory.SourceBundle {
-		return cli.Usage(fmt.Errorf("--bundle: the cluster is not installed from a bundle; its source is %s", source))
+	addNodeFlags(cmd, &o)
+	addLimitFlags(cmd, &o)
+	addInstallFlags(cmd, &o)
+	cmd.Flags().BoolVar(&keepContainerd, "keep-containerd", false, "do not replace the configuration of this server's containerd")
+	return cmd
+}
+
+func readInvitation(cmd *cobra.Command, file string) (*lent.Invitation, error) {
+	const want = "a file written by kubeinit invite create"
+	var (
+		text []byte
+		err  error
+	)
+	if file == "-" {
+		file = "standard input"
+		text, err = io.ReadAll(io.LimitReader(cmd.InOrStdin(), lent.MaxInvitation+1))
+	} else {
+		text, err = cluster.ReadText(file, lent.MaxInvitation, want)
 	}
-	s.Bundle, err = filepath.Abs(o.bundle)
-	return err
-}
-
-// server is this machine as a lent node. Its session has no other host.
-type server struct {
-	*session
-	*owning
-	cmd      *cobra.Command
-	host     host.Host
-	settings *lent.Settings
-}
-
-// readSettings returns nil if this server is not lent.
-func readSettings(ctx context.Context) (*lent.Settings, error) {
-	if os.Geteuid() != 0 {
-		return nil, cli.Hint(errors.New("this command needs root"), "repeat it with sudo")
-	}
-	return lent.ReadSettings(ctx, host.NewLocal("this server", nil))
-}
-
-// onLentServer is use for a server that has begun to join.
-func (o *owning) onLentServer(cmd *cobra.Command, work func(context.Context, *server) error) error {
-	settings, err := readSettings(cmd.Context())
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if settings == nil {
-		return cli.Hint(errors.New("this server is not lent to a cluster"), "run this on a server that has joined with kubeinit node join")
-	}
-	return o.use(cmd, settings, work)
-}
-
-// use runs work on this machine, while no other kubeinit does.
-func (o *owning) use(cmd *cobra.Command, settings *lent.Settings, work func(context.Context, *server) error) (err error) {
-	if err := o.choose(settings); err != nil {
-		return err
-	}
-	ctx, std, name := cmd.Context(), cli.StdOf(cmd), settings.Config.Name
-	w, err := thisWorkstation()
+	invitation, err := lent.DecodeInvitation(text)
 	if err != nil {
-		return err
+		return nil, cli.Hint(fmt.Errorf("%s is not an invitation: %w", file, err), "use "+want+", unchanged")
 	}
-	h := host.StartAgent(ctx, host.NewLocal(name, host.ClusterAddresses(&settings.Config.Inventory)), []string{w.executable, "agent", "work"})
-	defer func() { err = errors.Join(err, h.Close()) }()
-	s := &server{owning: o, cmd: cmd, host: h, settings: settings, session: &session{
-		env: std.Env, hosts: map[string]host.Host{name: h}, watch: newStopwatch(), ignored: o.ignore,
-		view: newView(std, &inventory.Inventory{Hosts: []inventory.Host{{Name: name}}}, false),
-	}}
-	defer s.view.Close()
-	s.warn = s.view.Warn
-	lock, warning, err := phase.Acquire(ctx, h, phase.LockOptions{Cluster: "lent-node", Holder: holder(), Break: o.breakLock})
-	if err != nil {
-		return err
-	}
-	if warning != "" {
-		s.warn(warning)
-	}
-	ctx, release := lock.Hold(ctx)
-	defer func() { err = errors.Join(err, release()) }()
-	return work(ctx, s)
+	return invitation, nil
 }
 
-func capacityOf(f *facts.Facts) lent.Resources {
-	return lent.Resources{MilliCPU: int64(f.CPUs) * 1000, Memory: f.Memory}
+func newNodeLimit() *cobra.Command {
+	var o cluster.LentServer
+	cmd := &cobra.Command{
+		Use:   "limit [--cpu CPUS] [--memory SIZE]",
+		Short: "Show or change the CPU and memory that this server lends",
+		Long: `Limit changes the limits and restarts the kubelet. Pods that no longer fit are stopped. Without flags it checks
+that the limits are in effect, and prints them.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return o.Limit(cmd.Context(), console(cmd))
+		},
+	}
+	addNodeFlags(cmd, &o)
+	addLimitFlags(cmd, &o)
+	return cmd
 }
 
-// inspect runs the preflight checks of one host, and returns the input of its steps. It writes nothing.
-func (s *server) inspect(ctx context.Context, upgrading bool) (in steps.Input, _ *supply, err error) {
-	c := &s.settings.Config
-	whole := c.Inventory
-	whole.Hosts, whole.Cluster.Bundle = slices.Clone(whole.Hosts), s.settings.Bundle
-	if s.settings.KeepContainerd {
-		whole.Host(c.Name).Containerd = inventory.ContainerdExisting
+func newNodeUpgrade() *cobra.Command {
+	var o cluster.LentServer
+	cmd := &cobra.Command{
+		Use:   "upgrade [--dry-run] [--yes]",
+		Short: "Bring this server to the cluster's version and configuration",
+		Long: `Upgrade reads the cluster's current configuration, shows what differs on this server and asks. For a new version
+of Kubernetes it first deletes the node's pods and replaces the kubelet. It also installs this kubeinit and the
+programs beside it, adds the routes to new sites, and repairs what was changed by hand.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return o.Upgrade(cmd.Context(), console(cmd))
+		},
 	}
-	if whole.Cluster.Source == inventory.SourceBundle && s.settings.Bundle == "" {
-		return in, nil, cli.Usage(cli.Hint(errors.New("the cluster is installed from a bundle"), "ask its operator for the file, and add --bundle FILE"))
-	}
-	alone := whole
-	alone.Hosts = []inventory.Host{*whole.Host(c.Name)}
-	supply, err := newSupply(&alone, s.hosts)
-	if err != nil {
-		return in, nil, err
-	}
-	report, err := preflight.Run(ctx, &alone, s.hosts, preflight.Options{})
-	if err != nil {
-		return in, nil, err
-	}
-	faults := append(preflight.Faults(&report, &alone), supply.faults(&report)...)
-	faults = slices.DeleteFunc(faults, func(f preflight.Fault) bool {
-		return !slices.Contains(f.Hosts, c.Name) || f.Severity == preflight.SeverityNote
-	})
-	if upgrading {
-		faults = notYet(faults)
-	}
-	if err := s.judge(faults); err != nil {
-		return in, nil, err
-	}
-	gathered := report.Host(c.Name).Facts
-	if gathered == nil {
-		return in, nil, errors.New("cannot read the facts of this server")
-	}
-	in = steps.Input{
-		Inventory: &whole, Decisions: c.Decisions, Hosts: s.hosts, Skipped: map[string]bool{}, Random: rand.Reader, Warn: s.warn,
-		Owner: &steps.Owner{Settings: s.settings, Capacity: capacityOf(gathered)},
-	}
-	for _, h := range whole.Hosts {
-		in.Skipped[h.Name] = h.Name != c.Name
-	}
-	return in, supply, errors.Join(supply.runtimes(ctx, &report, &in), s.findPrograms(ctx, &alone, &in))
+	addNodeFlags(cmd, &o)
+	addInstallFlags(cmd, &o)
+	return cmd
 }
 
-// findPrograms looks for the programs that are installed on the server.
-func (s *server) findPrograms(ctx context.Context, alone *inventory.Inventory, in *steps.Input) error {
-	w, err := thisWorkstation()
-	if err != nil {
-		return err
+func newNodeLeave() *cobra.Command {
+	var (
+		o       cluster.LentServer
+		offline bool
+	)
+	cmd := &cobra.Command{
+		Use:   "leave [--offline] [--yes]",
+		Short: "Remove this server from its cluster, and roll back all changes",
+		Long: `Leave stops the node's pods, removes the node from the cluster and the mesh, and restores this server from its
+journal. It needs no action by the operator. Repeat the command to resume an interrupted run.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return o.Leave(cmd.Context(), console(cmd), offline)
+		},
 	}
-	own, errs := w.agents(ctx, alone, s.hosts)
-	in.Program = own.of
-	if len(errs) == 0 && s.settings.Config.Node().InMesh() {
-		var meshd programs
-		meshd, errs = w.programs(ctx, "meshd", alone, s.hosts)
-		in.Owner.Meshd = action.Content(meshd[s.host.Name()])
-	}
-	return errors.Join(joinByHost(errs), addAgentImages(ctx, alone, s.hosts, in))
+	addNodeFlags(cmd, &o)
+	cmd.Flags().BoolVar(&offline, "offline", false, "do not contact the cluster: it is unreachable or gone, or has revoked this node")
+	return cmd
 }
 
-// carryOut shows the plan of the steps and intro, asks, stores the settings and makes the changes. It
-// reports whether it began.
-func (s *server) carryOut(ctx context.Context, all []phase.Step, intro string) (began bool, err error) {
-	e := &phase.Executor{Hosts: s.hosts, Command: s.cmd.CommandPath(), Rollback: "kubeinit node leave"}
-	p, err := e.Plan(ctx, all)
-	if err != nil {
-		return false, err
-	}
-	if p.Changes() > 0 {
-		s.view.Plan(p)
-		if intro != "" {
-			s.view.Tell("Before you agree", intro)
-		}
-		if !s.yes && !s.dryRun {
-			err = askYes(s.cmd, fmt.Sprintf("Make these %d changes on this server?", p.Changes()), "repeat the command with --yes")
-		}
-	}
-	if err != nil || s.dryRun {
-		return false, err
-	}
-	if err := s.settings.Write(ctx, s.host); err != nil {
-		return false, err
-	}
-	e.Approve(p)
-	if p.Changes() > 0 {
-		e.Events = s.view.Event
-	}
-	r, err := e.Apply(ctx, all)
-	if err != nil && !errors.Is(err, lent.ErrRefused) {
-		s.view.Result(r)
-	}
-	return true, err
+func addNodeFlags(cmd *cobra.Command, o *cluster.LentServer) {
+	cmd.Flags().BoolVar(&o.Yes, "yes", false, "do not ask for confirmation")
+	cmd.Flags().BoolVar(&o.DryRun, "dry-run", false, "show what would be changed, and change nothing")
+	cmd.Flags().BoolVar(&o.BreakLock, "break-lock", false, "take this server's lock even if another run holds it")
 }
 
-// awaitReady waits until the cluster has the node, with the owner's limits.
-func (s *server) awaitReady(ctx context.Context) error {
-	c, limits, api := &s.settings.Config, s.settings.Limits, kube.NodeClient(s.host)
-	var version string
-	if err := kube.Poll(ctx, kube.ReadyTimeout, func() error {
-		out, err := api.Kubectl(ctx, "get", "node", c.Name, "-o",
-			`jsonpath={.status.conditions[?(@.type=="Ready")].status} {.status.allocatable.cpu} {.status.nodeInfo.kubeletVersion}`)
-		fields := strings.Fields(out)
-		if err != nil || len(fields) != 3 || fields[0] != "True" {
-			return errors.Join(fmt.Errorf("node %s is not Ready", c.Name), err)
-		}
-		version = fields[2]
-		if offered, err := limits.With(fields[1], ""); err != nil || offered != limits {
-			return fmt.Errorf("node %s offers %s CPUs, want %dm", c.Name, fields[1], limits.MilliCPU)
-		}
-		return nil
-	}); err != nil {
-		return cli.Hint(err, "journalctl -u kubelet")
-	}
-	s.view.Close()
-	fmt.Fprintf(s.cmd.OutOrStdout(), "%s is a Ready node of cluster %s with kubelet %s; its pods are limited to %s\n", c.Name, c.Inventory.Cluster.Name, cli.Plain(version), limits)
-	return nil
+func addLimitFlags(cmd *cobra.Command, o *cluster.LentServer) {
+	cmd.Flags().StringVar(&o.CPU, "cpu", "", "`CPUS` that all pods together may use, such as 2 or 500m")
+	cmd.Flags().StringVar(&o.Memory, "memory", "", "`SIZE` of the memory that all pods together may use, such as 4Gi")
 }
 
-// checkOwner refuses a server whose Kubernetes files are not proven to be of its cluster.
-func (s *server) checkOwner(ctx context.Context) (ownership.State, error) {
-	state, err := ownership.Read(ctx, s.host)
-	if err != nil {
-		return state, err
-	}
-	if c := state.Conflict(s.settings.Config.Inventory.Cluster.Name); c != nil {
-		return state, cli.Faults(cli.Hint(errors.New(c.Text), "only if that cluster is no longer needed: kubeadm reset -f"))
-	}
-	return state, nil
-}
-
-// checkJoined refuses a server whose join has not finished.
-func (s *server) checkJoined(ctx context.Context) error {
-	state, err := s.checkOwner(ctx)
-	if err == nil && (!state.Has(ownership.KubeletConf) || state.Interrupted != "") {
-		err = cli.Hint(errors.New("this server has not finished joining"), "repeat kubeinit node join, or roll it back with kubeinit node leave")
-	}
-	return err
+func addInstallFlags(cmd *cobra.Command, o *cluster.LentServer) {
+	cmd.Flags().StringVar(&o.Bundle, "bundle", "", "the cluster's bundle `FILE`, if it is installed from one")
+	cmd.Flags().StringSliceVar(&o.Ignore, "ignore", nil, "treat the preflight error `FINDING-ID` as a warning; may be repeated")
 }

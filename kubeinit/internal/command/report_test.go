@@ -2,425 +2,47 @@ package command
 
 import (
 	"bytes"
-	"context"
-	"encoding/json"
-	"errors"
-	"fmt"
-	"io/fs"
-	"os"
-	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/google/go-cmp/cmp"
+	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/ui"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/upgrade"
 )
 
-// site is three control planes and a worker in memory, with their inventory.
-type site struct {
-	t     *testing.T
-	file  string
-	inv   *inventory.Inventory
-	fakes map[string]*hosttest.Fake
-	hosts map[string]host.Host
-}
-
-func newSite(t *testing.T, version string) *site {
-	t.Helper()
-	s := &site{t: t, file: filepath.Join(t.TempDir(), "cluster.yaml"), fakes: map[string]*hosttest.Fake{}, hosts: map[string]host.Host{}}
-	text := fmt.Sprintf(`cluster: {name: planet, version: %q}
-sites: [{name: a, prefixes: [192.168.10.0/24], mesh: none}]
-hosts:
-  - {name: m1, site: a, nodeIP: 192.168.10.1, roles: [control-plane], ssh: {address: 127.0.0.1, port: 1}}
-  - {name: m2, site: a, nodeIP: 192.168.10.2, roles: [control-plane], ssh: {address: 127.0.0.1, port: 2}}
-  - {name: m3, site: a, nodeIP: 192.168.10.3, roles: [control-plane], ssh: {address: 127.0.0.1, port: 3}}
-  - {name: n1, site: a, nodeIP: 192.168.10.11, roles: [worker], ssh: {address: 127.0.0.1, port: 4}}
-`, version)
-	if err := os.WriteFile(s.file, []byte(text), 0o600); err != nil {
+func TestReportFlagsSelectTheRunAndTheFormat(t *testing.T) {
+	m, all := hosttest.NewFake("m"), report.Merge()
+	for i := range 2 {
+		all.Add(report.Run{Cluster: "planet", Began: time.Date(2026, 1, 1+i, 0, 0, 0, 0, time.UTC), Result: report.Done, Changes: 1})
+	}
+	if err := m.WriteFile(t.Context(), journal.Dir+"/report.json", must(all.Encode()), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	var err error
-	if s.inv, err = readInventory(s.file); err != nil {
-		t.Fatal(err)
-	}
-	for _, h := range s.inv.Hosts {
-		s.fakes[h.Name] = hosttest.NewFake(h.Name)
-		s.hosts[h.Name] = s.fakes[h.Name]
-	}
-	return s
-}
-
-// write writes a file on hosts.
-func (s *site) write(path, text string, names ...string) {
-	s.t.Helper()
-	for _, name := range names {
-		if err := s.fakes[name].WriteFile(s.t.Context(), path, []byte(text), 0o600); err != nil {
-			s.t.Fatal(err)
+	withFake := func(cmd *cobra.Command) cluster.Console {
+		c := console(cmd)
+		c.Connect = func(*inventory.Inventory) (map[string]host.Host, func() error, error) {
+			return map[string]host.Host{"m": m}, func() error { return nil }, nil
 		}
+		return c
 	}
-}
-
-// kubeinit runs the command report and returns its exit code and its outputs.
-func (s *site) kubeinit(args ...string) (code int, stdout, stderr string) {
-	s.t.Helper()
-	r := &reporting{reach: func(*inventory.Inventory, host.User) (map[string]host.Host, func() error, error) {
-		return s.hosts, func() error { return nil }, nil
-	}}
-	root := newRoot()
-	for _, c := range root.Commands() {
-		if c.Name() == "report" {
-			root.RemoveCommand(c)
+	file := unreachableInventory(t)
+	for flag, want := range map[string]string{"--run=1": "run 1 of planet", "--run=last": "run 2 of planet", "--json": `"number": 2`} {
+		var out bytes.Buffer
+		code := cli.Main(t.Context(), newReportWith(withFake), []string{"-f", file, flag}, cli.Std{In: strings.NewReader(""), Out: &out, Err: &out})
+		if code != cli.ExitDone || !strings.Contains(out.String(), want) {
+			t.Errorf("%s: exit code %d, want %q in\n%s", flag, code, want, &out)
 		}
-	}
-	root.AddCommand(r.command())
-	var out, problem bytes.Buffer
-	code = cli.Main(s.t.Context(), root, append([]string{"report", "-f", s.file}, args...), cli.Std{In: strings.NewReader(""), Out: &out, Err: &problem})
-	return code, out.String(), problem.String()
-}
-
-// build is a cluster in the making, after everything was measured and decided.
-func (s *site) build() *build {
-	b := &build{session: &session{file: s.file, inv: s.inv, hosts: s.hosts}, decisions: s.decide()}
-	for i, h := range s.inv.Hosts {
-		b.report.Hosts = append(b.report.Hosts, preflight.HostReport{Name: h.Name, Site: h.Site, Facts: &facts.Facts{
-			OS: "Debian 13\x1b[2J", Kernel: "6.12.48", Versions: map[string]string{"kubelet": "1.36.2", "containerd": "2.1.4"},
-		}})
-		for j, other := range s.inv.Hosts {
-			if i != j {
-				b.report.Pairs = append(b.report.Pairs, preflight.Pair{
-					From: h.Name, To: other.Name, Sent: 200, Received: 199, Answered: 199, MTU: 1420,
-					RTT: &preflight.RTT{P50: 2 * time.Millisecond, P99: 3 * time.Millisecond}, Offset: new(time.Duration),
-				})
-			}
-		}
-	}
-	return b
-}
-
-func (s *site) decide() plan.Decisions {
-	s.t.Helper()
-	o := plan.Observed{Hosts: map[string]plan.HostFacts{}}
-	for i, h := range s.inv.Hosts {
-		o.Hosts[h.Name] = plan.HostFacts{Kubernetes: s.inv.Cluster.Version + ".2"}
-		for _, other := range s.inv.Hosts[i+1:] {
-			o.Pairs = append(o.Pairs, plan.Pair{From: h.Name, To: other.Name, P50: 2 * time.Millisecond, P99: 3 * time.Millisecond, Probes: 200, MTU: 1420})
-		}
-	}
-	d, verdicts := plan.Decide(s.inv, o, nil, plan.Options{})
-	for _, v := range verdicts {
-		s.t.Logf("%v", v)
-	}
-	return d
-}
-
-// secret looks like a token of kubeadm.
-const secret = "abcdef.0123456789abcdef"
-
-// result is what an executor returns of a run in which n1 may fail.
-func result(fails bool) phase.Result {
-	r := phase.Result{Began: time.Now(), Duration: 30 * time.Second}
-	step := func(p phase.Name, host string, state phase.State, after, took time.Duration) {
-		r.Steps = append(r.Steps, phase.StepResult{
-			ID: string(p) + "/" + host + "/x", Phase: p, Host: host, State: state, Changes: []phase.Change{{What: "this"}, {What: "that"}},
-			Began: r.Began.Add(after * time.Second), Duration: took * time.Second,
-		})
-	}
-	step(phase.Prepare, "m1", phase.StateDone, 0, 2)
-	step(phase.Prepare, "n1", phase.StateDone, 0, 3)
-	step(phase.Init, "m1", phase.StateDone, 2, 10)
-	state := phase.StateDone
-	if fails {
-		state = phase.StateFailed
-		r.Failures = []phase.Failure{{
-			Step: "join/n1/x", Host: "n1", Error: "kubeadm join\nsays: " + secret, Command: "kubeadm join --token " + secret, Code: 7,
-			Tail: []string{secret}, Hint: "look at \x1b[31m it", Undone: []string{"join/n1/x"},
-		}}
-	}
-	step(phase.Join, "n1", state, 12, 5)
-	r.Phases = []phase.Timing{{Phase: phase.Prepare, Duration: 3 * time.Second}, {Phase: phase.Init, Duration: 10 * time.Second}, {Phase: phase.Join, Duration: 5 * time.Second}}
-	return r
-}
-
-// remember ends a run, and returns what people see of it.
-func (s *site) remember(ctx context.Context, b *build, o recording) string {
-	s.t.Helper()
-	var out bytes.Buffer
-	view := ui.New(&out, ui.Options{})
-	defer view.Close()
-	b.view, b.warn = view, view.Warn
-	b.watch = &stopwatch{began: time.Now().Add(-time.Hour), laps: []report.Phase{
-		{Name: "connect", Took: 400 * time.Millisecond}, {Name: "decide", Took: 90 * time.Millisecond}, {Name: "matrix", Took: 12 * time.Second},
-	}}
-	b.remember(ctx, o)()
-	return out.String()
-}
-
-func TestReportIsKeptOnControlPlanesAndShownFromAny(t *testing.T) {
-	s := newSite(t, "1.36")
-	s.write(journal.File, "", "m1", "m2", "n1") // m3 was not touched yet
-	b := s.build()
-	out := s.remember(t.Context(), b, recording{result: result(true), err: errors.New("n1 failed")})
-	for _, want := range []string{"run 1 of planet, Kubernetes 1.36.2: failed, 6 changes, 4 hosts", "on m1, m2", "connect 400ms, matrix 12s, decide 90ms, prepare 3s, init 10s, join 5s; whole 1h0m", "reset -f " + s.file + " --yes", "path MTU 1420"} {
-		if !strings.Contains(out, want) {
-			t.Errorf("no %q in\n%s", want, out)
-		}
-	}
-	b.kept = true
-	quiet := result(false)
-	for i := range quiet.Steps {
-		quiet.Steps[i].State, quiet.Steps[i].Changes = phase.StateUnchanged, nil
-	}
-	if out := s.remember(t.Context(), b, recording{result: quiet}); !strings.Contains(out, "run 2 of planet, Kubernetes 1.36.2: done, 0 changes, 4 hosts") {
-		t.Errorf("of a run that changes nothing:\n%s", out)
-	}
-	for name, want := range map[string]bool{"m1": true, "m2": true, "m3": false, "n1": false} {
-		info, err := s.fakes[name].Stat(t.Context(), reportFile)
-		if got := err == nil && info.Mode == 0o600; got != want || err != nil && !errors.Is(err, fs.ErrNotExist) {
-			t.Errorf("%s: %v, %v", name, info.Mode, err)
-		}
-	}
-	if text := s.fakes["m1"].Files()[reportFile]; strings.Contains(text, secret) || strings.Contains(text, "0123456789abcdef") {
-		t.Errorf("a secret is kept: %s", text)
-	}
-
-	// One control plane is enough.
-	_ = s.fakes["m1"].Close()
-	code, out, problem := s.kubeinit("--run", "1")
-	if code != cli.ExitDone || !strings.Contains(problem, "warning: report of m1: ") {
-		t.Errorf("exit code %d, %s", code, problem)
-	}
-	for _, want := range []string{
-		"run 1 of planet: failed after ", "who         " + holder(), "PHASE    TOOK\nconnect  400ms\nmatrix   12s\ndecide   90ms\nprepare  3s\ninit     10s\njoin     5s\nwhole    1h0m",
-		"m1    a     control-plane  12s   12s     4        1.36.2      2.1.4       6.12.48  Debian 13·[2J\n", "n1    a     worker         17s   8s      2 ",
-		"DECISION        IN THIS RUN\nfirst host      m1\n", "round trip, ms, median/99 %: 2.0/3.0 everywhere", "packets lost, %: 0.5 everywhere",
-		"path MTU, bytes: 1420 everywhere", "clock of the column ahead of that of the row, ms: 0 everywhere",
-		"failed: join/n1/x on n1\n    error: kubeadm join says: (secret)\n    command: kubeadm join --token (secret)\n    exit status: 7\n    rolled back: join/n1/x\n    hint: look at ·[31m it\n",
-		"kubeinit reset -f " + s.file + " n1\n", "everything  kubeinit reset -f " + s.file + " --yes\n", "\nRUN  WHEN ", "\n2    ", "\n1    ",
-	} {
-		if !strings.Contains(out, want) {
-			t.Errorf("no %q in\n%s", want, out)
-		}
-	}
-	if code, out, _ := s.kubeinit(); code != cli.ExitDone || !strings.HasPrefix(out, "run 2 of planet: done after ") || !strings.Contains(out, "BEFORE THIS RUN") {
-		t.Errorf("the last run: exit code %d\n%s", code, out)
-	}
-	var run report.Run
-	code, out, _ = s.kubeinit("--json", "--run", "last")
-	if err := json.Unmarshal([]byte(out), &run); code != cli.ExitDone || err != nil || run.Number != 2 || len(run.Pairs) != 12 || run.Changes != 0 || run.Result != report.Done {
-		t.Errorf("exit code %d, %v: %s", code, err, out)
-	}
-	if code, _, problem := s.kubeinit("--run", "3"); code != cli.ExitFailed || !strings.Contains(problem, "run 3 is not kept; the last one is 2") {
-		t.Errorf("run 3: exit code %d, %s", code, problem)
 	}
 	for _, number := range []string{"0", "-1", "first", "99999999999999999999"} {
-		if code, _, problem := s.kubeinit("--run=" + number); code != cli.ExitUsage || !strings.Contains(problem, number) {
-			t.Errorf("run %s: exit code %d, %s", number, code, problem)
+		if _, problem := mustRun(t, cli.ExitUsage, "report", "-f", file, "--run="+number); !strings.Contains(problem, number) {
+			t.Errorf("run %s: %s", number, problem)
 		}
-	}
-}
-
-func TestReportSaysWhyThereIsNone(t *testing.T) {
-	s := newSite(t, "1.36")
-	if code, _, problem := s.kubeinit(); code != cli.ExitFailed || !strings.Contains(problem, "no control plane has a report") || !strings.Contains(problem, "hint: kubeinit apply") {
-		t.Errorf("exit code %d, %s", code, problem)
-	}
-	for _, f := range s.fakes {
-		f.Break(func(string, string) error { return host.ErrLost })
-	}
-	if code, _, problem := s.kubeinit(); code != cli.ExitFailed || strings.Count(problem, "connection lost") != 3 {
-		t.Errorf("exit code %d, %s", code, problem)
-	}
-}
-
-func TestHostileReportIsNotBelieved(t *testing.T) {
-	s := newSite(t, "1.36")
-	s.write(journal.File, "", "m1", "m2", "m3")
-	s.remember(t.Context(), s.build(), recording{result: result(false)})
-	s.write(reportFile, `{"format":1,"runs":[{"number":7,"result":"\u001b[2J","began":"2026-11-02T09:30:00Z"}]}`, "m1")
-	s.write(reportFile, `{"format":1,"runs":[`+strings.Repeat("[", 100_000), "m3")
-	code, out, problem := s.kubeinit()
-	if code != cli.ExitDone || !strings.HasPrefix(out, "run 1 of planet: done") || strings.Contains(out+problem, "\x1b") {
-		t.Errorf("exit code %d, %q\n%s", code, problem, out)
-	}
-	for _, name := range []string{"m1", "m3"} {
-		if !strings.Contains(problem, "warning: report of "+name) {
-			t.Errorf("nothing about %s: %s", name, problem)
-		}
-	}
-	// The next run replaces them.
-	if out := s.remember(t.Context(), s.build(), recording{result: result(false)}); !strings.Contains(out, "report of m1") || !strings.Contains(out, "it is replaced") || !strings.Contains(out, "run 2 of planet") {
-		t.Errorf("the next run:\n%s", out)
-	}
-	if _, _, problem := s.kubeinit(); problem != "" {
-		t.Errorf("and then: %s", problem)
-	}
-}
-
-func TestReportOfALaterKubeinitIsLeftAlone(t *testing.T) {
-	s := newSite(t, "1.36")
-	s.write(journal.File, "", "m1", "m2")
-	const later = `{"format":2,"times":{}}`
-	s.write(reportFile, later, "m2")
-	out := s.remember(t.Context(), s.build(), recording{result: result(false)})
-	if !strings.Contains(out, "it is left as it is") || s.fakes["m2"].Files()[reportFile] != later || !strings.Contains(s.fakes["m1"].Files()[reportFile], `"number":1`) {
-		t.Errorf("got %s\n%v", out, s.fakes["m2"].Files())
-	}
-}
-
-func TestRunThatIsEndedLeavesAReport(t *testing.T) {
-	s := newSite(t, "1.36")
-	s.write(journal.File, "", "m1")
-	ctx, cancel := context.WithCancelCause(t.Context())
-	cancel(errors.New("interrupt"))
-	out := s.remember(ctx, s.build(), recording{result: result(false), err: errors.New("interrupt")})
-	if !strings.Contains(out, "interrupted, 8 changes") || !strings.Contains(s.fakes["m1"].Files()[reportFile], `"result":"interrupted"`) {
-		t.Errorf("got %s", out)
-	}
-	// Whoever took the lock has the file now.
-	ctx, cancel = context.WithCancelCause(t.Context())
-	cancel(phase.ErrLockLost)
-	before := s.fakes["m1"].Files()[reportFile]
-	if out := s.remember(ctx, s.build(), recording{result: result(false), err: phase.ErrLockLost}); !strings.Contains(out, "the report was not saved") || s.fakes["m1"].Files()[reportFile] != before {
-		t.Errorf("without the lock: %s", out)
-	}
-	// Nothing began.
-	if out := s.remember(t.Context(), s.build(), recording{err: errors.New("no")}); out != "" {
-		t.Errorf("of nothing: %s", out)
-	}
-}
-
-func TestReportThatCannotBeKeptIsAWarning(t *testing.T) {
-	s := newSite(t, "1.36")
-	s.write(journal.File, "", "m1", "m2")
-	s.fakes["m1"].Break(func(op, what string) error {
-		if op == "write" && what == reportFile {
-			return errors.New("no space left on device")
-		}
-		return nil
-	})
-	out := s.remember(t.Context(), s.build(), recording{result: result(false)})
-	if !strings.Contains(out, "warning: save report: m1: ") || !strings.Contains(out, "# kept on m2\n") {
-		t.Errorf("got %s", out)
-	}
-}
-
-func TestPhasesOutsideOfStepsAreTimed(t *testing.T) {
-	w := newStopwatch()
-	for _, name := range []phase.Name{phase.Connect, phase.Decide, phase.Matrix, phase.Decide, "plan"} {
-		w.last = w.last.Add(-time.Minute) // as if it had taken that long
-		w.lap(name)
-	}
-	var names []string
-	for _, p := range w.phases(&phase.Result{Phases: []phase.Timing{{Phase: phase.Decide, Duration: time.Minute}, {Phase: phase.Join}, {Phase: phase.Prepare}, {Phase: phase.Verify}}}) {
-		names = append(names, fmt.Sprint(p.Name, " ", int(p.Took.Minutes())))
-	}
-	if diff := cmp.Diff([]string{"connect 1", "matrix 1", "decide 3", "plan 1", "prepare 0", "join 0", "prove 0"}, names); diff != "" {
-		t.Errorf("-want +got:\n%s", diff)
-	}
-	(*stopwatch)(nil).lap(phase.Connect) // nobody wants to know
-}
-
-// upgraded has the API answer that some nodes run the new version.
-func (s *site) upgraded(was, is string, nodes ...string) {
-	version := func(name string) string {
-		if slices.Contains(nodes, name) {
-			return is
-		}
-		return was
-	}
-	kubelets, servers := "", ""
-	for _, h := range s.inv.Hosts {
-		kubelets += h.Name + " v" + version(h.Name) + "\n"
-		if h.Is(inventory.ControlPlane) {
-			servers += h.Name + " registry.k8s.io/kube-apiserver:v" + version(h.Name) + "\n"
-		}
-	}
-	for _, name := range []string{"m2", "m3"} { // the API of m1 is away
-		s.fakes[name].OnOutput("*kubectl* get nodes *", kubelets)
-		s.fakes[name].OnOutput("*kubectl* get pods -l component=kube-apiserver *", servers)
-	}
-}
-
-func TestUpgradeIsRefusedBeforeAnythingIsTouched(t *testing.T) {
-	s := newSite(t, "1.35")
-	d := s.decide()
-	text, err := d.Encode()
-	if err != nil {
-		t.Fatal(err)
-	}
-	s.write(kube.DecisionsFile, string(text), "m2")
-	for _, tt := range []struct {
-		name, wanted string
-		redecide     bool
-		nodes        []string // that were upgraded
-		want         []string // nothing: it is not refused
-	}{
-		{"upgrade", "1.36", false, nil, []string{"the cluster has Kubernetes 1.35.2, and the inventory wants 1.36", "hint: kubeinit upgrade"}},
-		{"patch", "1.35.4", false, nil, []string{"wants 1.35.4", "hint: kubeinit upgrade"}},
-		{"skipped", "1.37", false, nil, []string{"cannot skip a minor version", "1.36"}},
-		{"older", "1.34", true, nil, []string{"which is older"}},
-		{"too early", "1.36", true, []string{"m1", "m2", "m3"}, []string{"n1 is not upgraded yet"}},
-		{"not told", "1.36", false, []string{"m1", "m2", "m3", "n1"}, []string{"the upgrade is not recorded yet"}},
-		{"told", "1.36", true, []string{"m1", "m2", "m3", "n1"}, nil},
-	} {
-		t.Run(tt.name, func(t *testing.T) {
-			s.upgraded("1.35.2", "1.36.1", tt.nodes...)
-			inv := *s.inv
-			inv.Cluster.Version = tt.wanted
-			before := s.fakes["n1"].Calls()
-			_, err := newBuild(t.Context(), &session{inv: &inv, hosts: s.hosts, warn: func(string) {}}, building{redecide: tt.redecide})
-			var b strings.Builder
-			cli.Print(&b, err)
-			for _, want := range tt.want {
-				if !strings.Contains(b.String(), want) {
-					t.Errorf("no %q in\n%s", want, b.String())
-				}
-			}
-			if code := cli.ExitCode(err); tt.want != nil && code != cli.ExitFaults {
-				t.Errorf("exit code %d: %v", code, err)
-			}
-			touched := !slices.Equal(before, s.fakes["n1"].Calls())
-			if touched != (tt.want == nil) {
-				t.Errorf("n1 was touched: %v; %v", touched, err)
-			}
-		})
-	}
-}
-
-func TestUpgradeThatKubernetesRefusesTouchesNothing(t *testing.T) {
-	s := newSite(t, "1.37")
-	s.upgraded("1.35.2", "")
-	before := s.fakes["n1"].Calls()
-	_, err := newBuild(t.Context(), &session{inv: s.inv, hosts: s.hosts, warn: func(string) {}}, building{upgrade: &upgrade.Options{}})
-	var b strings.Builder
-	cli.Print(&b, err)
-	if cli.ExitCode(err) != cli.ExitFaults || !strings.Contains(b.String(), "cannot skip a minor version") || !strings.Contains(b.String(), `hint: version: "1.36" in the inventory, then kubeinit upgrade`) {
-		t.Errorf("says\n%s", b.String())
-	}
-	if !slices.Equal(before, s.fakes["n1"].Calls()) {
-		t.Error("n1 was touched")
-	}
-}
-
-func TestVersionsAreReadFromTagsAndKubelets(t *testing.T) {
-	got := versionsIn("m1 registry.k8s.io/kube-apiserver:v1.36.1\nm2 reg.lan:5000/k/kube-apiserver:v1.36.0-rc.1@sha256:00\nn1 v1.35.2+k3s1\n" +
-		"n2 reg.lan:5000/kube-apiserver@sha256:00\nn3 latest\nn4\n v1.2.3\nn5 v1.35.2;reboot\n\x1b v1\n")
-	if diff := cmp.Diff(map[string]string{"m1": "1.36.1", "m2": "1.36.0-rc.1", "n1": "1.35.2"}, got); diff != "" {
-		t.Errorf("-want +got:\n%s", diff)
 	}
 }

@@ -1,31 +1,13 @@
 package command
 
 import (
-	"context"
-	"errors"
-	"fmt"
-	"slices"
-	"strings"
-
 	"github.com/spf13/cobra"
 
-	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
 )
 
 func newReset() *cobra.Command {
-	var (
-		a             applying
-		dead, noDrain bool
-	)
+	var r cluster.Reset
 	cmd := &cobra.Command{
 		Use:   "reset -f FILE [HOST...]",
 		Short: "Roll back kubeinit's changes on some or all hosts",
@@ -38,194 +20,17 @@ cluster, and needs --yes.
 With --dead the hosts are not contacted: a working control plane removes their Node and
 their etcd member.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
-			o := a.opening()
-			o.check = func(inv *inventory.Inventory) error {
-				for _, name := range args {
-					if inv.Host(name) == nil {
-						return cli.Usage(cli.Hint(fmt.Errorf("%s is not in %s", name, a.file), "if it is a lent node: kubeinit invite revoke "+name+" -f "+a.file))
-					}
-				}
-				if dead && len(args) == 0 {
-					return cli.Usage(errors.New("--dead needs the names of the hosts"))
-				}
-				if !a.yes && len(args) == 0 {
-					return cli.Usage(cli.Hint(errors.New("this destroys the whole cluster"), "kubeinit reset -f "+a.file+" --yes"))
-				}
-				return nil
-			}
-			leave := func(s *session) {
-				for _, name := range args {
-					delete(s.hosts, name)
-				}
-			}
-			o.reach = func(ctx context.Context, s *session) error {
-				if dead {
-					leave(s)
-				}
-				// Only all control planes together show where the data is.
-				plane := slices.ContainsFunc(args, func(name string) bool { return s.inv.Host(name).Is(inventory.ControlPlane) })
-				return s.require(ctx, func(h *inventory.Host) bool {
-					return len(args) == 0 || slices.Contains(args, h.Name) || plane && h.Is(inventory.ControlPlane)
-				})
-			}
-			return o.use(cmd, func(ctx context.Context, s *session) error {
-				left := without(s.inv, args)
-				var err error
-				if dead {
-					err = etcd.RemoveDead(ctx, s.inv, s.hosts, args)
-				} else {
-					err = a.reset(ctx, s, args, !noDrain)
-				}
-				if err != nil || len(args) == 0 {
-					return err
-				}
-				if leave(s); len(s.hosts) < len(left.Hosts) {
-					return nil // a host that is down may be an issuer
-				}
-				if lost := mesh.LostIssuer(ctx, left, s.hosts); lost != "" {
-					s.warn(lost)
-				}
-				return nil
-			})
+			r.Hosts = args
+			return r.Run(cmd.Context(), console(cmd))
 		},
 	}
 	flags := cmd.Flags()
-	addInventory(cmd, &a.file)
-	flags.BoolVar(&a.yes, "yes", false, "confirm a reset that destroys the whole cluster")
-	a.addNoBackup(cmd)
-	flags.BoolVar(&noDrain, "no-drain", false, "do not evict the pods of the named nodes first")
-	flags.BoolVar(&dead, "dead", false, "the hosts are unreachable and will not come back")
-	flags.BoolVar(&a.asJSON, "json", false, "print JSON lines")
-	flags.BoolVar(&a.breakLock, "break-lock", false, "take the cluster lock even if another run holds it")
+	addInventory(cmd, &r.File)
+	flags.BoolVar(&r.Yes, "yes", false, "confirm a reset that destroys the whole cluster")
+	addNoBackup(cmd, &r.Consent)
+	flags.BoolVar(&r.NoDrain, "no-drain", false, "do not evict the pods of the named nodes first")
+	flags.BoolVar(&r.Dead, "dead", false, "the hosts are unreachable and will not come back")
+	flags.Bool("json", false, "print JSON lines")
+	flags.BoolVar(&r.BreakLock, "break-lock", false, "take the cluster lock even if another run holds it")
 	return cmd
-}
-
-// without is the inventory without some hosts.
-func without(inv *inventory.Inventory, names []string) *inventory.Inventory {
-	out := *inv
-	out.Hosts = slices.DeleteFunc(slices.Clone(inv.Hosts), func(h inventory.Host) bool { return slices.Contains(names, h.Name) })
-	return &out
-}
-
-// reset shows what is lost on the named hosts, on all if there are none, and resets them.
-func (a *applying) reset(ctx context.Context, s *session, names []string, drain bool) error {
-	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Warn: s.warn, Parallel: a.parallel, Foreign: mesh.OfOtherClusters(s.inv.Cluster.Name)}
-	leaving := slices.Concat(groups(s.inv, names)...)
-	for _, name := range leaving {
-		if h := s.inv.Host(name); !h.IsNode() && !h.Is(inventory.LoadBalancer) {
-			if err := ownership.CheckGateway(ctx, s.hosts[name]); err != nil {
-				return err
-			}
-		}
-	}
-	p, err := e.PlanUndo(ctx, steps.ResetSteps(s.inv, s.hosts), leaving)
-	if err != nil {
-		return err
-	}
-	s.view.Destructive(p)
-	data := s.owned.DataHosts()
-	survives, err := s.clusterSurvives(ctx, leaving)
-	if err != nil {
-		return err
-	}
-	if len(data) > 0 && !survives && !a.yes {
-		return cli.Usage(cli.Hint(errors.New("this destroys the whole cluster: no other control plane has its etcd data; nothing was changed"),
-			"kubeinit reset -f "+a.file+" "+strings.Join(names, " ")+" --yes"))
-	}
-	if err := s.backupBefore(ctx, p); err != nil {
-		return err
-	}
-	if !survives {
-		s.revokeLentMembers(ctx)
-		return takeBack(ctx, e, steps.ResetSteps(s.inv, nil), groups(s.inv, names))
-	}
-	if drain {
-		if err := steps.Drain(ctx, without(s.inv, names), s.hosts, leaving, s.warn); err != nil {
-			return err
-		}
-	}
-	return takeBack(ctx, e, steps.ResetSteps(s.inv, s.hosts), groups(s.inv, names))
-}
-
-// clusterSurvives reports whether an etcd member stays when the hosts leave. Data on a disk is no proof:
-// it may be of a member that was removed, or from before a restore.
-func (s *session) clusterSurvives(ctx context.Context, leaving []string) (bool, error) {
-	data := s.owned.DataHosts()
-	staying := slices.DeleteFunc(slices.Clone(data), func(name string) bool { return slices.Contains(leaving, name) })
-	if len(staying) == len(data) {
-		return len(data) > 0, nil
-	}
-	api := kube.NewClient(s.inv, s.hosts, "")
-	for _, name := range staying {
-		is, err := etcd.IsMember(ctx, api, name)
-		if err != nil {
-			return false, cli.Hint(fmt.Errorf("cannot tell whether %s has the cluster's data: %w; nothing was changed", name, err),
-				"after a loss of quorum: kubeinit etcd restore; to give the cluster up: kubeinit reset -f "+s.file+" --yes")
-		}
-		if is {
-			return true, nil
-		}
-	}
-	return false, nil
-}
-
-// takeBack rolls everything back on one group of hosts after another.
-func takeBack(ctx context.Context, e *phase.Executor, all []phase.Step, groups [][]string) error {
-	for _, group := range groups {
-		if _, err := e.Undo(ctx, all, group); err != nil {
-			return err
-		}
-		for _, name := range group {
-			if err := forget(ctx, e.Hosts[name]); err != nil {
-				return err
-			}
-		}
-	}
-	return nil
-}
-
-// groups are the hosts that leave at the same time, in their order: workers,
-// then the control planes one after another, the oldest last, so that each can
-// leave etcd while others are there, then what leads to them.
-func groups(inv *inventory.Inventory, names []string) (out [][]string) {
-	var workers, planes, others []string
-	for _, h := range inv.Hosts {
-		switch {
-		case len(names) > 0 && !slices.Contains(names, h.Name):
-		case h.Is(inventory.ControlPlane):
-			planes = append(planes, h.Name)
-		case h.IsNode():
-			workers = append(workers, h.Name)
-		default:
-			others = append(others, h.Name)
-		}
-	}
-	if len(workers) > 0 {
-		out = append(out, workers)
-	}
-	for _, name := range slices.Backward(planes) {
-		out = append(out, []string{name})
-	}
-	if len(others) > 0 {
-		out = append(out, others)
-	}
-	return out
-}
-
-// forget removes the journal of a host, unless other clusters still have entries in it.
-func forget(ctx context.Context, h host.Host) error {
-	log, err := journal.Open(ctx, h)
-	if err != nil {
-		return err
-	}
-	if err := log.End(ctx, false); errors.Is(err, journal.ErrNotUndone) {
-		return nil
-	} else if err != nil {
-		return err
-	}
-	if err := journal.CheckUnmounted(ctx, h, host.UnitDir); err != nil {
-		return err
-	}
-	_, err = h.Run(ctx, host.Command{Args: []string{"rm", "-rf", host.UnitDir}})
-	return err
 }

@@ -1,12 +1,9 @@
 package command
 
 import (
-	"context"
-	"crypto/rand"
-
 	"github.com/spf13/cobra"
 
-	"github.com/planetmesh/planetmesh/kubeinit/internal/encryption"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
 )
 
 func newSecrets() *cobra.Command {
@@ -31,9 +28,7 @@ when all API servers have loaded the previous one; they reload once a minute. An
 is run again. Older etcd snapshots need the old key: keep ` + "/etc/kubernetes/kubeinit/encryption.yaml" + ` with them.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return opening{file: file, locked: true, breakLock: breakLock}.use(cmd, func(ctx context.Context, s *session) error {
-				return encryption.Rotate(ctx, s.inv, s.hosts, rand.Reader, lineTo(cmd))
-			})
+			return cluster.RotateSecrets(cmd.Context(), console(cmd), file, breakLock)
 		},
 	}
 	addInventory(cmd, &file)

@@ -1,18 +1,15 @@
 package command
 
 import (
-	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io"
 	"text/tabwriter"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/status"
 )
@@ -27,14 +24,7 @@ func newStatus() *cobra.Command {
 		Short: "Show nodes, etcd members, the API endpoint and certificate expiry",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			reach := func(ctx context.Context, s *session) error {
-				return s.require(ctx, func(*inventory.Host) bool { return false })
-			}
-			return opening{file: file, reach: reach}.use(cmd, func(ctx context.Context, on *session) (err error) {
-				s := status.Read(ctx, on.inv, on.hosts)
-				if s.Manual, err = byHand(ctx, on.inv, on.hosts); err != nil {
-					return err
-				}
+			return cluster.Status(cmd.Context(), console(cmd), file, func(s status.Cluster) error {
 				if asJSON {
 					if err := printJSON(cmd.OutOrStdout(), s); err != nil {
 						return err
@@ -53,13 +43,6 @@ func newStatus() *cobra.Command {
 	addInventory(cmd, &file)
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
-}
-
-// printJSON prints a value for programs, and for people who look.
-func printJSON(w io.Writer, v any) error {
-	e := json.NewEncoder(w)
-	e.SetIndent("", "  ")
-	return e.Encode(v)
 }
 
 // printStatus prints what nodes and members of etcd say of themselves, so none of
@@ -97,13 +80,6 @@ func printStatus(cmd *cobra.Command, s status.Cluster) {
 	}
 	_ = w.Flush() // cli remembers what goes wrong
 	for _, h := range s.Manual {
-		fmt.Fprintf(cmd.OutOrStdout(), "\n%s\n%s\n", byHandTitle(h), h.Text)
+		fmt.Fprintf(cmd.OutOrStdout(), "\n%s\n%s\n", cluster.ManualStepsTitle(h), h.Text)
 	}
-}
-
-func orDash(s string) string {
-	if s == "" {
-		return "–"
-	}
-	return string(report.New(s))
 }

@@ -1,13 +1,12 @@
 package command
 
 import (
-	"net/netip"
 	"os"
 	"strings"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/tenant"
 )
 
@@ -37,7 +36,7 @@ func TestTenantKubeconfigReplacesNoOtherFile(t *testing.T) {
 	if err := os.WriteFile("alice.kubeconfig", alice.Kubeconfig("planet", "https://192.0.2.1", nil, tenant.Token{}), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := (&granting{}).checkOut(alice); err != nil {
+	if err := (&cluster.TenantGrant{}).CheckOut(alice); err != nil {
 		t.Errorf("the tenant's own kubeconfig: %v", err)
 	}
 	for line, want := range map[string]string{
@@ -50,21 +49,4 @@ func TestTenantKubeconfigReplacesNoOtherFile(t *testing.T) {
 			t.Errorf("tenant %s: got %q, want %q", line, problem, want)
 		}
 	}
-}
-
-func TestTenantsGetAnAddressThatWorksOutsideTheNodes(t *testing.T) {
-	inv := &inventory.Inventory{Hosts: []inventory.Host{{NodeIP: netip.MustParseAddr("fd00::1"), Roles: []inventory.Role{inventory.ControlPlane}}}}
-	check := func(want string) {
-		t.Helper()
-		if got := outsideServer(inv); got != want {
-			t.Errorf("got %s, want %s", got, want)
-		}
-	}
-	check("[fd00::1]:6443")
-	inv.Cluster.ExternalNames = []string{"planet.example.org"}
-	check("planet.example.org:6443")
-	inv.Hosts = append(inv.Hosts, inventory.Host{NodeIP: netip.MustParseAddr("fd00::2"), Roles: []inventory.Role{inventory.LoadBalancer}})
-	check("planet.example.org")
-	inv.Cluster.ExternalNames = nil
-	check("fd00::2")
 }

@@ -1,33 +1,15 @@
 package command
 
 import (
-	"context"
-	"errors"
-	"fmt"
-	"slices"
-	"strings"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/containerd"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/upgrade"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
 )
 
-// upgrading are the options of upgrade, beside those that it shares with apply.
-type upgrading struct {
-	applying
-	dryRun  bool
-	options upgrade.Options
-}
-
 func newUpgrade() *cobra.Command {
-	var u upgrading
+	var u cluster.Upgrade
 	cmd := &cobra.Command{
 		Use:   "upgrade -f FILE [--dry-run] [--yes]",
 		Short: "Upgrade Kubernetes to the version in the inventory",
@@ -41,133 +23,16 @@ workload needs a second replica and a graceful shutdown.
 
 An interrupted upgrade resumes when it is run again. --dry-run shows what it would change.`,
 		Args: cobra.NoArgs,
-		RunE: func(cmd *cobra.Command, _ []string) error { return u.run(cmd) },
+		RunE: func(cmd *cobra.Command, _ []string) error { return u.Run(cmd.Context(), console(cmd)) },
 	}
 	flags := cmd.Flags()
-	addInventory(cmd, &u.file)
-	u.selection.addFlags(cmd)
-	flags.BoolVar(&u.dryRun, "dry-run", false, "show what would be changed, and change nothing")
-	flags.BoolVar(&u.yes, "yes", false, "do not ask for confirmation")
-	flags.BoolVar(&u.asJSON, "json", false, "print JSON lines")
-	flags.BoolVar(&u.breakLock, "break-lock", false, "take the cluster lock even if another run holds it")
-	flags.DurationVar(&u.options.Drain.Timeout, "drain-timeout", 10*time.Minute, "how long draining one node may take")
-	flags.BoolVar(&u.options.Drain.Lose, "lose-pods", false, "also evict pods that no controller recreates")
+	addInventory(cmd, &u.File)
+	addSelection(cmd, &u.Selection)
+	flags.BoolVar(&u.DryRun, "dry-run", false, "show what would be changed, and change nothing")
+	flags.BoolVar(&u.Yes, "yes", false, "do not ask for confirmation")
+	flags.Bool("json", false, "print JSON lines")
+	flags.BoolVar(&u.BreakLock, "break-lock", false, "take the cluster lock even if another run holds it")
+	flags.DurationVar(&u.Rollout.Drain.Timeout, "drain-timeout", 10*time.Minute, "how long draining one node may take")
+	flags.BoolVar(&u.Rollout.Drain.Lose, "lose-pods", false, "also evict pods that no controller recreates")
 	return cmd
-}
-
-func (u *upgrading) run(cmd *cobra.Command) error {
-	if u.options.Drain.Timeout < time.Second {
-		return cli.Usage(fmt.Errorf("--drain-timeout %v: want at least a second", u.options.Drain.Timeout))
-	}
-	o := u.selecting()
-	o.locked = !u.dryRun
-	return o.use(cmd, func(ctx context.Context, s *session) (err error) {
-		b, err := newBuild(ctx, s, building{upgrade: &u.options})
-		if err != nil {
-			return err
-		}
-		defer func() { err = errors.Join(err, b.takeBack(context.WithoutCancel(ctx))) }()
-		e := &phase.Executor{Hosts: s.hosts, Command: "kubeinit upgrade"}
-		if u.dryRun {
-			p, err := e.Plan(ctx, b.steps)
-			s.view.Plan(p)
-			return err
-		}
-		r, began, err := s.change(ctx, e, b.steps, func(p phase.Plan) error {
-			return u.agree(cmd, s, p, "kubeinit upgrade --yes; --dry-run shows what it would change")
-		})
-		if began {
-			b.ended(ctx, recording{r, err})
-		}
-		return err
-	})
-}
-
-// checkInstallable refuses an upgrade for which a node's repositories have no packages: it would
-// otherwise stop halfway, at that node. done names the nodes that need none. A repository that
-// kubeinit sets up itself was asked already.
-func (s *supply) checkInstallable(ctx context.Context, version string, done func(node string) bool) error {
-	if c := s.inv.Cluster; !c.Source.Packaged() || c.PackageRepository != "" {
-		return nil
-	}
-	failed := map[string]error{}
-	eachHost(s.inv, len(s.inv.Hosts), func(h *inventory.Host) error {
-		if !h.IsNode() || done(h.Name) {
-			return nil
-		}
-		versions, err := s.available(ctx, h.Name, "kubelet", version+"-")
-		if err == nil && len(versions) == 0 {
-			err = cli.Hint(fmt.Errorf("%s: no configured repository has packages of Kubernetes %s", h.Name, version),
-				"set packageRepository: https://pkgs.k8s.io under cluster: in the inventory, or add the repository of that minor version to each node")
-		}
-		return err
-	}, failed)
-	var errs []error
-	for _, h := range s.inv.Hosts {
-		errs = append(errs, failed[h.Name])
-	}
-	return errors.Join(errs...)
-}
-
-// renewed finds the nodes whose containerd Kubernetes 1.minor does not bear, and the version
-// that their source has for them.
-func (s *supply) renewed(ctx context.Context, in *steps.Input, minor int) (map[string]string, error) {
-	out := map[string]string{}
-	var errs []error
-	for _, h := range s.inv.Nodes() {
-		if in.Skipped[h.Name] {
-			continue
-		}
-		old := containerd.Supported(minor, in.Containerd[h.Name])
-		if old == nil {
-			continue
-		}
-		refuse := func(err error) {
-			errs = append(errs, cli.Hint(fmt.Errorf("%s: %w", h.Name, err), "install a newer containerd there first, one host after another"))
-		}
-		if s.inv.ContainerdMode(h) == inventory.ContainerdExisting || s.inv.Cluster.Source == inventory.SourcePreinstalled {
-			refuse(old)
-			continue
-		}
-		text, err := s.runtime(ctx, h.Name)
-		if err != nil {
-			refuse(errors.Join(old, err))
-			continue
-		}
-		v, err := containerd.ParseVersion("containerd github.com/containerd/containerd " + text)
-		if err == nil {
-			err = containerd.Supported(minor, v)
-		}
-		if err != nil {
-			refuse(fmt.Errorf("source %s has no newer one: %w", s.inv.Cluster.Source, err))
-			continue
-		}
-		out[h.Name], in.Containerd[h.Name] = text, v
-	}
-	return out, errors.Join(errs...)
-}
-
-// notYet leaves out the faults that an upgrade is there to end. Where others install the
-// programs, it cannot.
-func notYet(faults []preflight.Fault) []preflight.Fault {
-	var old []string
-	faults = slices.DeleteFunc(slices.Clone(faults), func(f preflight.Fault) bool {
-		if f.ID != "package-version" {
-			return false
-		}
-		for _, h := range f.Hosts {
-			if !slices.Contains(old, h) {
-				old = append(old, h)
-			}
-		}
-		return true
-	})
-	if len(old) == 0 {
-		return faults
-	}
-	return append(faults, preflight.Fault{
-		ID: "package-version", Severity: preflight.SeverityFault, Hosts: old,
-		Text: "the binaries of the new version are not installed, and source is preinstalled: " + strings.Join(old, ", "),
-		Cure: "set source: packages or bundle in the inventory, and kubeinit replaces them host by host",
-	})
 }

@@ -1,0 +1,85 @@
+package cluster
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+)
+
+// tellByHand shows what is left to people for sites behind OpenVPN routers; after
+// an apply only where something was seen to be missing.
+func (b *build) tellByHand(ctx context.Context, after bool) error {
+	all, err := mesh.ReadManualSteps(ctx, b.inv, b.decisions, b.hosts)
+	for _, h := range all {
+		if after && len(h.Missing) == 0 {
+			continue
+		}
+		if after {
+			b.warn(h.Finding())
+		}
+		b.view.Tell(ManualStepsTitle(h), h.Text)
+	}
+	return err
+}
+
+// ManualStepsTitle returns the heading of the manual steps for a site.
+func ManualStepsTitle(h mesh.ManualSteps) string {
+	return "Manual steps for the pods of site " + h.Site + " behind its OpenVPN router:"
+}
+
+// byHand is what is left to people in a cluster that stands, nothing if there
+// is none.
+func byHand(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) ([]mesh.ManualSteps, error) {
+	d, err := readDecisions(ctx, inv, hosts)
+	if d == nil || err != nil {
+		return nil, err
+	}
+	return mesh.ReadManualSteps(ctx, inv, *d, hosts)
+}
+
+// byHandFaults are the faults of sites behind OpenVPN routers. Hosts that do not
+// answer are not among the hosts. What a cluster has not decided is decided as plan
+// would.
+func byHandFaults(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, r *preflight.Report) ([]preflight.Fault, error) {
+	if !slices.ContainsFunc(inv.Sites, func(s inventory.Site) bool { return s.Mesh == inventory.MeshOpenVPN }) {
+		return nil, nil
+	}
+	var earlier *plan.Decisions
+	for _, h := range planes(inv, hosts) {
+		text, err := h.ReadFile(ctx, kube.DecisionsFile)
+		if err != nil {
+			continue // there are none yet, or another one has them
+		}
+		if earlier, err = plan.DecodeDecisions(text); err != nil {
+			return nil, fmt.Errorf("%s: %s: %w", h.Name(), kube.DecisionsFile, err)
+		}
+		break
+	}
+	d, _ := plan.Decide(inv, observed(r), earlier, plan.Options{})
+	all, err := mesh.ReadManualSteps(ctx, inv, d, hosts)
+	if err != nil {
+		return nil, nil //nolint:nilerr // nothing follows from such a report, which has faults of its own
+	}
+	var faults []preflight.Fault
+	for _, h := range all {
+		if len(h.Missing) == 0 {
+			continue
+		}
+		f := preflight.Fault{ID: "pods-by-hand", Severity: preflight.SeverityFault, Text: h.Finding(), Cure: strings.TrimSpace(h.Text)}
+		for _, n := range inv.Nodes() {
+			if n.Site == h.Site {
+				f.Hosts = append(f.Hosts, n.Name)
+			}
+		}
+		faults = append(faults, f)
+	}
+	return faults, nil
+}

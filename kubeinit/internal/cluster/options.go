@@ -1,0 +1,66 @@
+package cluster
+
+import (
+	"fmt"
+	"io"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/ui"
+)
+
+// Console connects an operation to the user who runs it.
+type Console struct {
+	// Command is the name of the running command, for hints.
+	Command string
+	// Env is the user's environment, as KEY=value.
+	Env []string
+	// Out receives results and progress, and Warn the warnings of an operation that has no view.
+	Out  io.Writer
+	Warn func(string)
+	// NewView returns the view that shows plans and events for the hosts of an inventory.
+	NewView func(*inventory.Inventory) *ui.View
+	// Confirm returns nil if the user answers yes. hint says what to type if there is no terminal.
+	Confirm func(question, hint string) error
+	// Connect returns the hosts of an inventory, with the user's SSH credentials.
+	Connect func(*inventory.Inventory) (hosts map[string]host.Host, closeAll func() error, err error)
+}
+
+func (c Console) println(line string) { fmt.Fprintln(c.Out, line) }
+
+// Options are common to the operations that change a cluster.
+type Options struct {
+	File      string // the path of the inventory
+	Yes       bool   // do not ask for confirmation
+	BreakLock bool   // take the cluster lock even if another run holds it
+	Parallel  int    // the number of hosts that work at the same time; 0 means 16
+	Selection Selection
+	Consent   Consent
+}
+
+// opening is how commands begin that change a cluster.
+func (o *Options) opening() opening {
+	return opening{file: o.File, reach: everybody, shown: true, locked: true, breakLock: o.BreakLock, consent: o.Consent}
+}
+
+// selecting is opening for the commands that can leave out hosts.
+func (o *Options) selecting() opening {
+	config := o.opening()
+	config.check, config.reach = o.Selection.check, o.Selection.reach
+	return config
+}
+
+// agree asks whether a plan shall be carried out, if it changes something. otherwise is
+// what to type where nobody can answer.
+func (o *Options) agree(s *session, p phase.Plan, otherwise string) error {
+	if p.Changes() == 0 || o.Yes {
+		if len(p.Destructive()) > 0 {
+			s.view.Destructive(p)
+		}
+		return nil
+	}
+	err := s.confirm(p, otherwise)
+	s.watch.lap("agree") // somebody had to be waited for
+	return err
+}

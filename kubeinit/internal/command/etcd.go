@@ -1,0 +1,44 @@
+package command
+
+import (
+	"fmt"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
+)
+
+func newEtcd() *cobra.Command {
+	cmd := &cobra.Command{
+		Use:   "etcd",
+		Short: "Save and restore etcd snapshots",
+	}
+	cmd.AddCommand(newEtcdSnapshot(), newEtcdRestore())
+	return cmd
+}
+
+func newEtcdSnapshot() *cobra.Command {
+	var file, out string
+	cmd := &cobra.Command{
+		Use:   "snapshot -f FILE --out FILE",
+		Short: "Save an etcd snapshot",
+		Long: `Snapshot has an etcd member save a snapshot, downloads it and verifies its digest. No copy stays on the host. The
+file holds every Secret of the cluster, but not the files in /etc/kubernetes: CA, service-account key and encryption
+keys; kubeinit backup saves those too. The output line works with sha256sum -c. After quorum loss, the most recent
+remaining member is copied. kubeinit etcd restore restores the file.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return cluster.SaveSnapshot(cmd.Context(), console(cmd), file, out, func(s etcd.Snapshot) {
+				fmt.Fprintf(cmd.OutOrStdout(), "%s  %s\n", s.SHA256, out)
+				fmt.Fprintf(cmd.ErrOrStderr(), "saved %d bytes of etcd from %s\n", s.Size, s.Host)
+			})
+		},
+	}
+	addInventory(cmd, &file)
+	cmd.Flags().StringVar(&out, "out", "", "`FILE` to write, with mode 0600")
+	if err := cmd.MarkFlagRequired("out"); err != nil {
+		panic(err) // the flag is there
+	}
+	return cmd
+}

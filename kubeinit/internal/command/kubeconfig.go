@@ -1,0 +1,42 @@
+package command
+
+import (
+	"fmt"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
+)
+
+func newKubeconfig() *cobra.Command {
+	var (
+		file, out string
+		o         certs.KubeconfigOptions
+	)
+	cmd := &cobra.Command{
+		Use:   "kubeconfig -f FILE [--server NAME] [--ttl 24h] [--out FILE]",
+		Short: "Issue a short-lived kubeconfig for an administrator",
+		Long: `Kubeconfig generates a private key on this workstation, has the cluster sign a client certificate for it, and
+prints both as a kubeconfig. The certificate expires after --ttl; the key is sent to no host. It has the rights of
+the group kubeadm:cluster-admins.
+
+With --server the kubeconfig names an API address other than the endpoint. That address must be in the API server's
+certificate: see externalNames in the inventory.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			merged, err := cluster.IssueKubeconfig(cmd.Context(), console(cmd), file, out, o)
+			if err == nil && merged != "" {
+				fmt.Fprintf(cmd.ErrOrStderr(), "merged into %s; its current context is now %s\n", out, merged)
+			}
+			return err
+		},
+	}
+	flags := cmd.Flags()
+	addInventory(cmd, &file)
+	flags.StringVar(&o.Server, "server", "", "`NAME` or address of the API, with or without a port (default: the endpoint)")
+	flags.DurationVar(&o.TTL, "ttl", 24*time.Hour, "lifetime of the certificate, at least 10m")
+	flags.StringVar(&out, "out", "", "write to `FILE`, with mode 0600, instead of standard output; an existing kubeconfig is merged")
+	return cmd
+}
