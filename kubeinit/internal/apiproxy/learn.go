@@ -87,7 +87,7 @@ func (l *learner) run(ctx context.Context, path string) error {
 		l.log.Warn("cannot read the api servers from the cluster", "err", brief(err))
 		return nil
 	}
-	return l.update(c.Learned, l.judge(ctx, c, l.known(c), named, roots))
+	return l.update(c.Learned, l.selectServers(ctx, c, l.known(c), named, roots))
 }
 
 func readRoots(path string) (*x509.CertPool, error) {
@@ -195,7 +195,7 @@ func (l *learner) known(c Config) []netip.AddrPort {
 
 // selectServers returns the servers to use in addition to the configured ones. A server is probed if the lists do
 // not determine its state.
-func (l *learner) judge(ctx context.Context, c Config, known, named []netip.AddrPort, roots *x509.CertPool) Learned {
+func (l *learner) selectServers(ctx context.Context, c Config, known, named []netip.AddrPort, roots *x509.CertPool) Learned {
 	all := slices.Concat(known, named)
 	slices.SortFunc(all, netip.AddrPort.Compare)
 	all = slices.DeleteFunc(slices.Compact(all), func(a netip.AddrPort) bool {

@@ -69,7 +69,7 @@ func newLesson(t *testing.T) *lesson {
 	l.learner = &learner{log: slog.New(slog.NewTextHandler(&l.logged, nil)), timing: patient, dial: func(ctx context.Context, network, address string) (net.Conn, error) {
 		to, ok := l.reached[address]
 		if !ok {
-			return nil, errors.New("nobody is there")
+			return nil, errors.New("connection refused")
 		}
 		return new(net.Dialer).DialContext(ctx, network, to.String())
 	}}
@@ -259,7 +259,7 @@ func TestAPIOfAnotherAuthorityIsNotAsked(t *testing.T) {
 	}
 }
 
-func TestHostThatIsNoNodeIsSilent(t *testing.T) {
+func TestHostThatIsNotANodeIsSilent(t *testing.T) {
 	l := newLesson(t)
 	if err := os.Remove(l.config.Identity); err != nil {
 		t.Fatal(err)
@@ -270,7 +270,7 @@ func TestHostThatIsNoNodeIsSilent(t *testing.T) {
 	}
 }
 
-func TestFileThatWasSpoiltIsWrittenAnew(t *testing.T) {
+func TestCorruptFileIsRewritten(t *testing.T) {
 	for _, spoilt := range []string{"{", `{"upstreams":[{"address":"127.0.0.1:1"},{"address":"224.0.0.1:6443"}]}`, `{"upstreams":[{"address":"127.0.0.1:1"}]}`} {
 		l := newLesson(t)
 		write(t, l.config.Learned, []byte(spoilt))

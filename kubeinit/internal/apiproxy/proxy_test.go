@@ -242,12 +242,12 @@ func TestServersOfAnotherAuthorityAreNotTrusted(t *testing.T) {
 	r.expectOrder("a:ready", "b:silent")
 }
 
-func TestNobodyThere(t *testing.T) {
+func TestNoUpstreamListens(t *testing.T) {
 	ca := newAuthority(t)
 	r := start(t, []Upstream{{Address: freePort(t), Name: "a"}, {Address: freePort(t), Name: "b"}}, nil)
 	for range 20 {
 		if _, err := r.connect(ca); err == nil {
-			t.Fatal("connected to nobody")
+			t.Fatal("connected without an upstream")
 		}
 	}
 	if s := r.status(); s.Failed != 20 || s.Accepted != 20 || s.Upstreams[0].Failed != 20 {
@@ -502,7 +502,7 @@ func TestStatusSaysWhatIs(t *testing.T) {
 		t.Errorf("the socket stays: %v", err)
 	}
 	if _, err := ReadStatus(t.Context(), socket); err == nil {
-		t.Error("a status of nobody")
+		t.Error("a stopped proxy has a status")
 	}
 }
 
@@ -511,11 +511,11 @@ func TestRunRefusesToBegin(t *testing.T) {
 	path := filepath.Join(dir, "c.json")
 	taken := newFullListener(t)
 	for name, content := range map[string]string{
-		"nothing":                  "",
-		"no upstream":              `{"listen": ["127.0.0.1:7443"]}`,
-		"taken":                    `{"listen": ["` + taken.String() + `"], "upstreams": [{"address": "127.0.0.1:1"}]}`,
-		"status":                   `{"listen": ["` + freePort(t).String() + `"], "upstreams": [{"address": "127.0.0.1:1"}], "status": "/nonexistent/x"}`,
-		"a file that is no socket": `{"listen": ["` + freePort(t).String() + `"], "upstreams": [{"address": "127.0.0.1:1"}], "status": "` + path + `"}`,
+		"nothing":                     "",
+		"no upstream":                 `{"listen": ["127.0.0.1:7443"]}`,
+		"taken":                       `{"listen": ["` + taken.String() + `"], "upstreams": [{"address": "127.0.0.1:1"}]}`,
+		"status":                      `{"listen": ["` + freePort(t).String() + `"], "upstreams": [{"address": "127.0.0.1:1"}], "status": "/nonexistent/x"}`,
+		"a file that is not a socket": `{"listen": ["` + freePort(t).String() + `"], "upstreams": [{"address": "127.0.0.1:1"}], "status": "` + path + `"}`,
 	} {
 		write(t, path, []byte(content))
 		if err := Run(t.Context(), path, nil); err == nil {
@@ -539,7 +539,7 @@ func TestOneAddressIsEnoughToBegin(t *testing.T) {
 	}
 }
 
-func TestStopEndsWhatIsUnderWay(t *testing.T) {
+func TestStopEndsOpenConnections(t *testing.T) {
 	ca, servers, list := three(t)
 	list[0].OwnHost, list[1].OwnSite = true, true
 	r := start(t, list, nil)

@@ -188,7 +188,7 @@ func TestQuestionsShareAConnection(t *testing.T) {
 	}
 }
 
-func TestCertificatesForClientsAreNoServers(t *testing.T) {
+func TestClientCertificateIsNotAServerCertificate(t *testing.T) {
 	a := newAuthority(t)
 	cert := a.issue(t, &x509.Certificate{ExtKeyUsage: []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}})
 	l, err := tls.Listen("tcp", "127.0.9.52:0", &tls.Config{Certificates: []tls.Certificate{cert}})

@@ -248,7 +248,7 @@ func kubeconfig(cluster, user, server string, ca, cert, key []byte) []byte {
 		return string(text)
 	}
 	encode := base64.StdEncoding.EncodeToString
-	return fmt.Appendf(nil, `# written by kubeinit; whoever has this is an administrator of the cluster
+	return fmt.Appendf(nil, `# written by kubeinit; this file grants administrator access to the cluster
 apiVersion: v1
 kind: Config
 clusters:

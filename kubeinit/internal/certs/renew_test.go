@@ -105,7 +105,7 @@ func TestOnlyNamedControlPlanesAreRenewed(t *testing.T) {
 	if diff := cmp.Diff(turn("master02"), r.done); diff != "" {
 		t.Errorf("-want +got:\n%s", diff)
 	}
-	for _, name := range []string{"node01", "nobody"} {
+	for _, name := range []string{"node01", "missing"} {
 		if err := r.renew(t, "master01", name); cli.ExitCode(err) != cli.ExitUsage || !strings.Contains(err.Error(), name) {
 			t.Errorf("%s: %v", name, err)
 		}

@@ -62,11 +62,11 @@ func (l *leader) Observe(ctx context.Context, _ host.Host) ([]phase.Change, erro
 	}
 	if reason := e.cannotLead(l.wanted); reason != "" {
 		if yet, err := l.joinPending(ctx); err != nil || !yet {
-			cure := "kubeinit status"
+			fix := "kubeinit status"
 			if e.id(l.wanted) == 0 {
-				cure = "kubeinit apply --redecide chooses another"
+				fix = "kubeinit apply --redecide chooses another"
 			}
-			l.warnOnce(fmt.Sprintf("%s should be the etcd leader but is not: %s; %s", l.wanted, reason, cure))
+			l.warnOnce(fmt.Sprintf("%s should be the etcd leader but is not: %s; %s", l.wanted, reason, fix))
 			return nil, err
 		}
 	}

@@ -110,7 +110,7 @@ func TestLeadershipMovesToTheMemberDecidedOn(t *testing.T) {
 	})
 }
 
-func TestLeaderThatRefusesIsAskedAgainAndIsNoFailure(t *testing.T) {
+func TestLeaderThatRefusesIsAskedAgainAndIsNotAFailure(t *testing.T) {
 	for name, tt := range map[string]struct{ refuses, moves, warnings int }{
 		"once":   {1, 2, 0},
 		"always": {100, leaderTries, 1},
@@ -229,7 +229,7 @@ func FuzzEtcdAnswers(f *testing.F) {
 			return
 		}
 		if leads := e.leader(); leads != "" && e.id(leads) == 0 {
-			t.Errorf("%q leads and is no member", leads)
+			t.Errorf("%q leads and is not a member", leads)
 		}
 	})
 }

@@ -325,7 +325,7 @@ func TestNothingStopsIfTheSnapshotCannotBeUnpacked(t *testing.T) {
 	}
 }
 
-func TestWhatIsNoSnapshotIsRefused(t *testing.T) {
+func TestInvalidSnapshotIsRefused(t *testing.T) {
 	for _, text := range []string{"", "no snapshot, but a text that is longer than a digest"} {
 		if _, err := CheckSnapshot(func() (io.ReadCloser, error) { return io.NopCloser(strings.NewReader(text)), nil }); err == nil {
 			t.Errorf("%q is taken", text)

@@ -67,7 +67,7 @@ var (
 	slow  = []Member{{Host: "m1", Site: "a", Fsync: 11 * ms}, {Host: "m2", Site: "a", Fsync: 10 * ms}, {Host: "m3", Site: "a"}}
 )
 
-func TestJudge(t *testing.T) {
+func TestEvaluate(t *testing.T) {
 	for _, tt := range []struct {
 		name   string
 		in     Input
@@ -75,7 +75,7 @@ func TestJudge(t *testing.T) {
 		reason string // part of the first
 		n      int    // verdicts
 	}{
-		{"nobody", Input{}, Refuse, "no control plane", 1},
+		{"missing", Input{}, Refuse, "no control plane", 1},
 		{"one", Input{Members: one}, Good, "one member", 1},
 		{"one site", Input{Members: near, Pairs: pairs(ms, 2*ms, near...)}, Good, "m1 and m2", 1},
 		{"three sites at the good limit", Input{Members: three, Pairs: pairs(50*ms, 60*ms, three...)}, Good, "50ms", 1},
@@ -100,21 +100,21 @@ func TestJudge(t *testing.T) {
 		{"the worst first", Input{Members: slow, Pairs: pairs(120*ms, ms, slow...)}, Refuse, "round trip", 2},
 	} {
 		t.Run(tt.name, func(t *testing.T) {
-			r := Judge(tt.in)
+			r := Evaluate(tt.in)
 			if len(r.Verdicts) != tt.n || !strings.Contains(r.Verdicts[0].Reason, tt.reason) || r.Verdicts[0].Level != tt.level {
 				t.Fatalf("got %+v, want %v with %q in the first of %d", r.Verdicts, tt.level, tt.reason, tt.n)
 			}
 			for _, v := range r.Verdicts {
 				if (v.Cure == "") != (v.Level == Good) {
-					t.Errorf("cure of %v is %q", v.Level, v.Cure)
+					t.Errorf("fix of %v is %q", v.Level, v.Cure)
 				}
 			}
 		})
 	}
 }
 
-func TestJudgeTakesTheWorstPairAndTheBestLeader(t *testing.T) {
-	r := Judge(Input{Members: three, Pairs: []Pair{
+func TestEvaluateTakesTheWorstPairAndTheBestLeader(t *testing.T) {
+	r := Evaluate(Input{Members: three, Pairs: []Pair{
 		{A: "m1", B: "m2", P50: 10 * ms, P99: 12 * ms, Probes: 300},
 		{A: "m3", B: "m1", P50: 80 * ms, P99: 90 * ms, Probes: 300},
 		{A: "m1", B: "m3", P50: 70 * ms, P99: 95 * ms, Probes: 250},
@@ -132,19 +132,19 @@ func TestJudgeTakesTheWorstPairAndTheBestLeader(t *testing.T) {
 	}
 }
 
-func TestJudgeTakesWantedTimers(t *testing.T) {
+func TestEvaluateTakesWantedTimers(t *testing.T) {
 	in := Input{Members: near, Pairs: pairs(5*ms, 8*ms, near...), Heartbeat: 300 * ms}
-	if r := Judge(in); r.Heartbeat != 300*ms || r.Election != 3*time.Second || r.Verdicts[0].Level != Good {
+	if r := Evaluate(in); r.Heartbeat != 300*ms || r.Election != 3*time.Second || r.Verdicts[0].Level != Good {
 		t.Errorf("heartbeat alone: %+v", r)
 	}
 	in.Election = 2 * time.Second
-	if r := Judge(in); r.Heartbeat != 300*ms || r.Election != 2*time.Second || r.Verdicts[0].Level != Good {
+	if r := Evaluate(in); r.Heartbeat != 300*ms || r.Election != 2*time.Second || r.Verdicts[0].Level != Good {
 		t.Errorf("both: %+v", r)
 	}
 }
 
-func TestLeaderIsNotAHostThatNobodyReaches(t *testing.T) {
-	r := Judge(Input{Members: near, Pairs: []Pair{{A: "m2", B: "m3", P50: 90 * ms, P99: 90 * ms, Probes: 200}}})
+func TestLeaderIsNotAnUnreachableHost(t *testing.T) {
+	r := Evaluate(Input{Members: near, Pairs: []Pair{{A: "m2", B: "m3", P50: 90 * ms, P99: 90 * ms, Probes: 200}}})
 	if r.Leader != "m2" || r.Verdicts[0].Level != Refuse {
 		t.Errorf("leader %s, %v", r.Leader, r.Verdicts[0].Level)
 	}

@@ -9,15 +9,15 @@ import (
 )
 
 // sample is the measurement of one direction. A negative value means that no packet arrives.
-type way struct {
+type sample struct {
 	from, to string
 	ms       int
 }
 
-func draw(hosts []Host, ways ...way) string {
-	g := New(hosts, ways, func(w way) (string, string) { return w.from, w.to })
+func draw(hosts []Host, samples ...sample) string {
+	g := New(hosts, samples, func(w sample) (string, string) { return w.from, w.to })
 	var b strings.Builder
-	g.Write(&b, "ms", false, func(w way) Cell {
+	g.Write(&b, "ms", false, func(w sample) Cell {
 		if w.ms < 0 {
 			return Nothing
 		}
@@ -29,10 +29,10 @@ func draw(hosts []Host, ways ...way) string {
 func TestSitesStandApart(t *testing.T) {
 	hosts := []Host{{"a1", "a"}, {"a2", "a"}, {"b1", "b"}}
 	want := "ms\n   a1 a2   b1\na1  ·  1   20\na2  ·  ·    ·\n\nb1  X  ·    ·\n\n"
-	if diff := cmp.Diff(want, draw(hosts, way{"a1", "a2", 1}, way{"a1", "b1", 20}, way{"b1", "a1", -1}, way{"b1", "elsewhere", 7})); diff != "" {
+	if diff := cmp.Diff(want, draw(hosts, sample{"a1", "a2", 1}, sample{"a1", "b1", 20}, sample{"b1", "a1", -1}, sample{"b1", "elsewhere", 7})); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
-	if got := draw(hosts, way{"a1", "a2", 3}, way{"b1", "a1", 3}); got != "ms: 3 everywhere\n\n" {
+	if got := draw(hosts, sample{"a1", "a2", 3}, sample{"b1", "a1", 3}); got != "ms: 3 everywhere\n\n" {
 		t.Errorf("got %q", got)
 	}
 }
@@ -43,7 +43,7 @@ func TestOfManyHostsTheWorstPairOfTheirSitesIsShown(t *testing.T) {
 		hosts = append(hosts, Host{fmt.Sprint("h", i), fmt.Sprint("s", i%2)})
 	}
 	want := "ms\n   s0 s1\ns0  ·  X\ns1  9  ·\n\n"
-	if diff := cmp.Diff(want, draw(hosts, way{"h0", "h1", 5}, way{"h2", "h3", -1}, way{"h1", "h0", 9}, way{"h3", "h2", 8})); diff != "" {
+	if diff := cmp.Diff(want, draw(hosts, sample{"h0", "h1", 5}, sample{"h2", "h3", -1}, sample{"h1", "h0", 9}, sample{"h3", "h2", 8})); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
 	}
 }

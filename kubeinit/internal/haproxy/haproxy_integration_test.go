@@ -31,7 +31,7 @@ func TestHAProxyAcceptsConfigurations(t *testing.T) {
 	}
 }
 
-func TestJudgeTellsConfigurationsFromOthers(t *testing.T) {
+func TestValidateCommandRejectsABadConfiguration(t *testing.T) {
 	cfg, err := Render(reference())
 	if err != nil {
 		t.Fatal(err)

@@ -45,7 +45,7 @@ func TestConfigurationsThatCannotWork(t *testing.T) {
 		change func(*Config)
 		want   string
 	}{
-		{"nobody", func(c *Config) { c.Servers = nil }, "no control plane"},
+		{"missing", func(c *Config) { c.Servers = nil }, "no control plane"},
 		{"check", func(c *Config) { c.Check = "ping" }, "want ready or tcp"},
 		{"stats on the API's port", func(c *Config) { c.Stats = 6443 }, "port 6443"},
 		{"listen nowhere", func(c *Config) { c.Listen = []netip.Addr{{}} }, "listen address"},

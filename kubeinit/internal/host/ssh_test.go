@@ -26,7 +26,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
 
-func TestUnknownHostKeyIsRefusedWithTheCure(t *testing.T) {
+func TestUnknownHostKeyIsRefusedWithTheFix(t *testing.T) {
 	s := newSite(t)
 	c := s.config()
 	c.KnownHosts = filepath.Join(s.dir, "none")
@@ -42,7 +42,7 @@ func TestUnknownHostKeyIsRefusedWithTheCure(t *testing.T) {
 	}
 }
 
-func TestChangedHostKeyIsRefusedWithTheCure(t *testing.T) {
+func TestChangedHostKeyIsRefusedWithTheFix(t *testing.T) {
 	s := newSite(t)
 	other, _ := newKey(t)
 	mustWrite(t, s.knownHosts, "# comment\n"+knownhosts.Line([]string{s.server.address.String()}, other.PublicKey())+"\n", 0o600)
@@ -59,7 +59,7 @@ func TestChangedHostKeyIsRefusedWithTheCure(t *testing.T) {
 }
 
 // A file in which something else is broken still says who this machine is, as it does for ssh.
-func TestDamagedLinesOfOtherMachinesAreNoObstacle(t *testing.T) {
+func TestDamagedLinesOfOtherMachinesAreIgnored(t *testing.T) {
 	s := newSite(t)
 	line := knownhosts.Line([]string{s.server.address.String()}, s.hostKey.PublicKey())
 	other, _ := newKey(t)
@@ -178,7 +178,7 @@ func withAgent(t *testing.T, keys ...ed25519.PrivateKey) string {
 
 func TestKeysOfAgentAndFilesAreOffered(t *testing.T) {
 	s := newSite(t)
-	_, stranger := newKey(t)
+	_, unknownKey := newKey(t)
 	usual := t.TempDir()
 	mustWriteKey(t, filepath.Join(usual, ".ssh/id_ed25519"), s.clientKey, "")
 	locked := filepath.Join(s.dir, "locked")
@@ -200,7 +200,7 @@ func TestKeysOfAgentAndFilesAreOffered(t *testing.T) {
 	public := saved("key.pub", func(string) string { return string(ssh.MarshalAuthorizedKey(mustSigner(t, s.clientKey).PublicKey())) })
 	large := saved("large", func(string) string { return strings.Repeat("x", maxKeyFile+1) })
 	empty := t.TempDir()
-	socket := withAgent(t, stranger, s.clientKey)
+	socket := withAgent(t, unknownKey, s.clientKey)
 	tests := []struct {
 		name   string
 		change func(*Config)
@@ -212,7 +212,7 @@ func TestKeysOfAgentAndFilesAreOffered(t *testing.T) {
 		{"agent", func(c *Config) { c.Key, c.Home, c.AgentSocket = "", empty, socket }, ""},
 		{"locked key that the agent holds", func(c *Config) { c.Key, c.AgentSocket = locked, socket }, ""},
 		{"locked key", func(c *Config) { c.Key = locked }, "has a passphrase, and the SSH agent does not hold it; type: ssh-add " + locked},
-		{"locked key that the agent does not hold", func(c *Config) { c.Key, c.AgentSocket = locked, withAgent(t, stranger) }, "type: ssh-add"},
+		{"locked key that the agent does not hold", func(c *Config) { c.Key, c.AgentSocket = locked, withAgent(t, unknownKey) }, "type: ssh-add"},
 		{"only a locked usual key", func(c *Config) { c.Key = "" }, "id_ed25519 has a passphrase"},
 		{"key file that is not there", func(c *Config) { c.Key = "/nowhere/key" }, "no such file"},
 		{"no key file", func(c *Config) { c.Key = s.knownHosts }, "SSH key " + s.knownHosts},
@@ -222,7 +222,7 @@ func TestKeysOfAgentAndFilesAreOffered(t *testing.T) {
 		{"a large file", func(c *Config) { c.Key = large }, "larger than 65536 bytes; want a private key"},
 		{"no keys", func(c *Config) { c.Key, c.Home = "", empty }, "no SSH key: the agent has none"},
 		{"agent that is gone", func(c *Config) { c.Key, c.Home, c.AgentSocket = "", empty, "/nowhere/agent" }, "the SSH agent does not answer"},
-		{"keys that are not taken", func(c *Config) { c.Key, c.Home, c.AgentSocket = "", empty, withAgent(t, stranger) }, "accepts none of the SSH keys"},
+		{"keys that are not taken", func(c *Config) { c.Key, c.Home, c.AgentSocket = "", empty, withAgent(t, unknownKey) }, "accepts none of the SSH keys"},
 	}
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
@@ -312,7 +312,7 @@ func TestJumpHostsAreChained(t *testing.T) {
 	mustWrite(t, c.knownHosts, "", 0o600)
 	err := open(t, last).Connect(t.Context())
 	if want := "ssh -o 'UserKnownHostsFile="; err == nil || !strings.Contains(err.Error(), want) || !strings.Contains(err.Error(), "-J 'root@127.0.0.1:") && !strings.Contains(err.Error(), "-J root@127.0.0.1:") {
-		t.Errorf("error %v, want a cure that goes through the jump host", err)
+		t.Errorf("error %v, want a fix that goes through the jump host", err)
 	}
 	mustWrite(t, a.knownHosts, "", 0o600)
 	first.Name = "gw1"
@@ -578,7 +578,7 @@ func TestWaitingForASessionEndsWithTheContext(t *testing.T) {
 	wg.Wait()
 }
 
-func TestBrokenConnectionIsLostAndMadeAnew(t *testing.T) {
+func TestBrokenConnectionIsLostAndReopened(t *testing.T) {
 	s := newSite(t)
 	h := open(t, s.config())
 	_, err := h.Run(t.Context(), Command{Args: []string{"sh", "-c", "echo begun; exec sleep 5"}, Output: func(string) { s.server.drop() }})

@@ -156,7 +156,7 @@ func TestRealServersKeyIsChecked(t *testing.T) {
 	if !ok || !key.Changed() {
 		t.Fatalf("error %v, want a changed host key", err)
 	}
-	// The cure is a command that works.
+	// The fix is a command that works.
 	if out, err := exec.Command("sh", "-c", key.Cure).CombinedOutput(); err != nil {
 		t.Fatalf("%s: %v: %s", key.Cure, err, out)
 	}

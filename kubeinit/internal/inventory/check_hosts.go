@@ -111,21 +111,21 @@ func (c *checker) reserved(h *Host, field string) {
 
 // addresses reports hosts that share an address or an SSH destination.
 func (c *checker) addresses() {
-	ips, ways := map[string]string{}, map[string]string{}
+	ips, destinations := map[string]string{}, map[string]string{}
 	for i, h := range c.inv.Hosts {
 		field := fmt.Sprintf("hosts[%d]", i)
 		if h.NodeIP.IsValid() && !c.unique(ips, h.NodeIP.String(), field+".nodeIP", "an address of its own for each host") {
 			continue
 		}
-		way := fmt.Sprintf("%s:%d by %s", h.SSH.Address, h.SSH.Port, h.SSH.Jump)
+		destination := fmt.Sprintf("%s:%d by %s", h.SSH.Address, h.SSH.Port, h.SSH.Jump)
 		if h.SSH.Address == "" || c.Broken(field+".ssh") {
 			continue
 		}
-		if earlier, ok := ways[way]; ok {
+		if earlier, ok := destinations[destination]; ok {
 			c.Fault(field+".ssh", fmt.Sprintf("%s port %d is the host in line %d already", h.SSH.Address, h.SSH.Port, c.Line(earlier)), "an address or port of its own for each host")
 			continue
 		}
-		ways[way] = field
+		destinations[destination] = field
 	}
 }
 

@@ -29,7 +29,7 @@ func TestGeographyBecomesValidLabels(t *testing.T) {
 		}
 		for key, value := range got {
 			if !isLabelKey(key) || !valueForm.MatchString(value) {
-				t.Errorf("%s=%s is no valid label", key, value)
+				t.Errorf("%s=%s is not a valid label", key, value)
 			}
 		}
 	}

@@ -75,7 +75,7 @@ func TestReferenceDeploymentIsRead(t *testing.T) {
 	if s := inv.Site("site20"); s.Region != "planet" || s.Zone != "site20" || s.Mesh != MeshMeshd {
 		t.Errorf("site20: %+v", s)
 	}
-	if inv.Host("nobody") != nil || inv.Site("nowhere") != nil {
+	if inv.Host("missing") != nil || inv.Site("nowhere") != nil {
 		t.Error("found a host or site that is not there")
 	}
 }
@@ -169,7 +169,7 @@ hosts:
 - {name: m3, site: c, nodeIP: 192.168.30.101, roles: [control-plane]}
 `
 
-func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
+func TestFaultsAreNamedWithLineFieldAndFix(t *testing.T) {
 	host := func(rest string) string { return small + "- {name: n1, site: a, nodeIP: 192.168.10.5" + rest + "}\n" }
 	cluster := func(rest string) string { return variant(t, "  name: lab\n", "  name: lab\n  "+rest+"\n") }
 	site := func(rest string) string { return variant(t, "hosts:\n", "- {"+rest+"}\nhosts:\n") }

@@ -52,11 +52,11 @@ func TestMembersThatCannotBe(t *testing.T) {
 		{"gateways", "name: fra, ", "name: fra, gateways: [a], ", "f:4: sites[1].gateways: site fra has mesh: node, so each of its hosts is in the mesh by its nodeIP alone; want no gateways, or mesh: meshd"},
 		{"role", "10.77.0.1, roles: [worker]", "10.77.0.1, roles: [worker, gateway]", "f:9: hosts[2].roles: site fra has mesh: node, and no gateway: a is a member of the mesh without that role; want the other roles"},
 		{
-			"no way in", ", ssh: {address: 203.0.113.10}", "",
+			"no SSH address", ", ssh: {address: 203.0.113.10}", "",
 			`f:9: hosts[2]: a gets 10.77.0.1 from the mesh, but must be reachable before it joins; want "ssh: {address: ADDRESS}" with an address that it already has; nodeIP can be any unused address`,
 		},
 		{
-			"way in by the mesh", "203.0.113.10", "10.77.0.1",
+			"SSH through the mesh", "203.0.113.10", "10.77.0.1",
 			`f:9: hosts[2].ssh.address: a gets 10.77.0.1 from the mesh, but must be reachable before it joins; want "ssh: {address: ADDRESS}" with an address that it already has; nodeIP can be any unused address`,
 		},
 		{"address of a LAN", "10.77.0.1,", "192.168.10.7,", "f:3: sites[0].prefixes[0]: 192.168.10.0/24 overlaps 192.168.10.7/32, the address of a in line 9; want prefixes that share no address"},

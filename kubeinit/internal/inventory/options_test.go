@@ -61,7 +61,7 @@ func TestMorePodsThanAddressesAreAWarning(t *testing.T) {
 	}
 }
 
-func TestOptionsThatAreWrongAreNamedWithLineAndCure(t *testing.T) {
+func TestOptionsThatAreWrongAreNamedWithLineAndFix(t *testing.T) {
 	for _, tt := range []struct{ lines, want string }{
 		{"apiServer: {insecure-port: 8080}", "cluster.apiServer.insecure-port: cannot be set here; want nothing: Kubernetes 1.24 removed it"},
 		{"apiServer: {oidc-issuer-uri: a}", "want oidc-issuer-url"},

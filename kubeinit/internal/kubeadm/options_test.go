@@ -82,7 +82,7 @@ func TestAPIServerThatRunsGetsItsOptions(t *testing.T) {
 	slices.Sort(command)
 	slices.Sort(before)
 	if diff := cmp.Diff(before, command); err != nil || diff != "" {
-		t.Errorf("taken back: %v, -want +got:\n%s", err, diff)
+		t.Errorf("rolled back: %v, -want +got:\n%s", err, diff)
 	}
 }
 

@@ -139,9 +139,9 @@ func checkSameMesh(looks []*hostState) error {
 		case first == nil:
 			first = l
 		case l.mesh.Mesh.ID != first.mesh.Mesh.ID:
-			cure := "on " + l.host.Name + ", if that mesh is no longer needed: systemctl disable --now meshd; mv " + meshState + " " + meshState + ".old"
+			fix := "on " + l.host.Name + ", if that mesh is no longer needed: systemctl disable --now meshd; mv " + meshState + " " + meshState + ".old"
 			errs = append(errs, cli.Hint(fmt.Errorf("%s is a member of another mesh already: %s (%.10s), and %s is in %s (%.10s)",
-				l.host.Name, l.mesh.Mesh.Name, l.mesh.Mesh.ID, first.host.Name, first.mesh.Mesh.Name, first.mesh.Mesh.ID), cure))
+				l.host.Name, l.mesh.Mesh.Name, l.mesh.Mesh.ID, first.host.Name, first.mesh.Mesh.Name, first.mesh.Mesh.ID), fix))
 		}
 	}
 	return errors.Join(errs...)
@@ -155,8 +155,8 @@ func noIssuer(inv *inventory.Inventory, looks []*hostState) error {
 			silent = append(silent, l.host.Name)
 		}
 	}
-	if cure := refoundHint(looks); cure != "" && !hasGateways(inv) && len(looks) == len(inv.Members()) {
-		return cli.Hint(errors.New("the host that founded the mesh is gone, and there is no other issuer"), cure)
+	if fix := refoundHint(looks); fix != "" && !hasGateways(inv) && len(looks) == len(inv.Members()) {
+		return cli.Hint(errors.New("the host that founded the mesh is gone, and there is no other issuer"), fix)
 	}
 	if len(silent) > 0 {
 		return cli.Hint(fmt.Errorf("no host of the inventory is an issuer of the mesh, and meshd does not answer on %s", strings.Join(silent, ", ")),
@@ -195,11 +195,11 @@ func LostIssuer(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 			end = l.mesh.Self.NotAfter
 		}
 	}
-	cure := refoundHint(looks)
-	if end.IsZero() || cure == "" {
+	fix := refoundHint(looks)
+	if end.IsZero() || fix == "" {
 		return ""
 	}
-	return fmt.Sprintf("the host that founded the mesh is gone: the other hosts' certificates start to expire on %s, and no issuer renews them; %s", end.UTC().Format(time.DateOnly), cure)
+	return fmt.Sprintf("the host that founded the mesh is gone: the other hosts' certificates start to expire on %s, and no issuer renews them; %s", end.UTC().Format(time.DateOnly), fix)
 }
 
 // Timeout and poll interval for members that have just joined. Reachable gateways connect

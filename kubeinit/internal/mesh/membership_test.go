@@ -398,7 +398,7 @@ func TestWhatKeepsAHostFromJoiningIsNamed(t *testing.T) {
 				return
 			}
 			if diff := cmp.Diff(d, c.machine("d").Snapshot("/var/lib/kubeinit")); diff != "" {
-				t.Errorf("d is not put back: -before +after:\n%s", diff)
+				t.Errorf("d is not restored: -before +after:\n%s", diff)
 			}
 		})
 	}
@@ -467,7 +467,7 @@ printf 'RECOVERY SECRET, shown this once\n\n'
 		t.Fatal(err)
 	}
 	if err := run(); err == nil {
-		t.Error("meshd died, and nobody says so")
+		t.Error("meshd died, and the script succeeded")
 	}
 	for range 2 { // the second time all is there
 		if err := run(); err != nil {

@@ -32,7 +32,7 @@ func TestNeedsFollowTheRelease(t *testing.T) {
 		t.Error("nf_tables is for a kube-proxy in nftables mode")
 	}
 	if slices.Contains(Names(Of(34, true), Program), "conntrack") {
-		t.Error("conntrack is needed by nobody since 1.32")
+		t.Error("conntrack is not needed since 1.32")
 	}
 }
 

@@ -89,7 +89,7 @@ func Decide(inv *inventory.Inventory, o Observed, earlier *Decisions, opt Option
 	d.labels()
 	d.versions()
 	d.etcd()
-	d.ways()
+	d.paths()
 	d.foreign()
 	slices.SortStableFunc(d.verdicts, func(a, b Verdict) int { return int(b.Level) - int(a.Level) })
 	return d.out, d.verdicts
@@ -106,12 +106,12 @@ type decider struct {
 	verdicts []Verdict
 }
 
-func (d *decider) refuse(reason, cure string) {
-	d.verdicts = append(d.verdicts, Verdict{Level: etcdtune.Refuse, Reason: reason, Cure: cure})
+func (d *decider) refuse(reason, fix string) {
+	d.verdicts = append(d.verdicts, Verdict{Level: etcdtune.Refuse, Reason: reason, Cure: fix})
 }
 
-func (d *decider) warn(reason, cure string) {
-	d.verdicts = append(d.verdicts, Verdict{Level: etcdtune.Warn, Reason: reason, Cure: cure})
+func (d *decider) warn(reason, fix string) {
+	d.verdicts = append(d.verdicts, Verdict{Level: etcdtune.Warn, Reason: reason, Cure: fix})
 }
 
 // kept refuses another value than the one that the cluster was built with.
@@ -208,9 +208,9 @@ func (d *decider) etcd() {
 	for _, p := range d.seen.Pairs {
 		in.Pairs = append(in.Pairs, etcdtune.Pair{A: p.From, B: p.To, P50: p.P50, P99: p.P99, Probes: p.Probes})
 	}
-	r := etcdtune.Judge(in)
+	r := etcdtune.Evaluate(in)
 	d.out.EtcdHeartbeat, d.out.EtcdElection, d.out.First, d.out.Leader = r.Heartbeat, r.Election, r.Leader, r.Leader
-	d.judgeEtcd(r)
+	d.checkEtcd(r)
 	if d.earlier == nil {
 		return
 	}
@@ -228,7 +228,7 @@ func (d *decider) etcd() {
 
 // checkEtcd passes on the verdicts of etcdtune. New measurements never cause an existing cluster to be refused,
 // because that cluster runs in any case.
-func (d *decider) judgeEtcd(r etcdtune.Result) {
+func (d *decider) checkEtcd(r etcdtune.Result) {
 	exists := d.earlier != nil && !d.redecide && slices.Equal(d.earlier.ControlPlanes, d.out.ControlPlanes)
 	if exists && len(d.seen.Pairs) == 0 {
 		return // nothing was measured, and nothing has to be
@@ -260,34 +260,34 @@ func left(decided, now time.Duration) bool {
 }
 
 // paths makes the decisions that depend on the paths between nodes.
-func (d *decider) ways() {
+func (d *decider) paths() {
 	node := map[string]bool{}
 	for _, h := range d.inv.Nodes() {
 		node[h.Name] = true
 	}
-	narrow := Pair{}
+	lowest := Pair{}
 	for _, p := range d.seen.Pairs {
 		if !node[p.From] || !node[p.To] || p.From == p.To {
 			continue
 		}
-		if p.MTU > 0 && (narrow.MTU == 0 || p.MTU < narrow.MTU) {
-			narrow = p
+		if p.MTU > 0 && (lowest.MTU == 0 || p.MTU < lowest.MTU) {
+			lowest = p
 		}
 		if p.Probes > 0 {
 			d.out.RTT = max(d.out.RTT, p.P50)
 		}
 	}
-	d.mtu(narrow, len(node))
+	d.mtu(lowest, len(node))
 	if d.earlier != nil && !d.redecide {
 		d.out.RTT = d.earlier.RTT
 	}
 }
 
-func (d *decider) mtu(narrow Pair, nodes int) {
+func (d *decider) mtu(lowest Pair, nodes int) {
 	keep := d.earlier != nil && !d.redecide
 	switch {
-	case narrow.MTU > 0:
-		d.out.MTU = min(narrow.MTU, maxMTU)
+	case lowest.MTU > 0:
+		d.out.MTU = min(lowest.MTU, maxMTU)
 	case keep:
 		d.out.MTU = d.earlier.MTU
 	case nodes > 1:
@@ -299,15 +299,15 @@ func (d *decider) mtu(narrow Pair, nodes int) {
 			d.out.MTU = link
 		}
 	}
-	if narrow.MTU > 0 && narrow.MTU < MinMTU {
+	if lowest.MTU > 0 && lowest.MTU < MinMTU {
 		d.out.MTU = MinMTU
-		d.refuse(fmt.Sprintf("only packets of %d bytes get from %s to %s, and IPv6 needs %d", narrow.MTU, narrow.From, narrow.To, MinMTU), "a larger MTU between these sites")
+		d.refuse(fmt.Sprintf("only packets of %d bytes get from %s to %s, and IPv6 needs %d", lowest.MTU, lowest.From, lowest.To, MinMTU), "a larger MTU between these sites")
 	}
 	if !keep {
 		return
 	}
-	if narrow.MTU > 0 && narrow.MTU < d.earlier.MTU {
-		d.warn(fmt.Sprintf("pods send packets of %d bytes, and only %d get from %s to %s: larger packets can be dropped", d.earlier.MTU, narrow.MTU, narrow.From, narrow.To), "kubeinit apply --redecide")
+	if lowest.MTU > 0 && lowest.MTU < d.earlier.MTU {
+		d.warn(fmt.Sprintf("pods send packets of %d bytes, and only %d get from %s to %s: larger packets can be dropped", d.earlier.MTU, lowest.MTU, lowest.From, lowest.To), "kubeinit apply --redecide")
 	}
 	d.out.MTU = d.earlier.MTU
 }

@@ -306,7 +306,7 @@ func TestWhatClustersCannotChangeIsRefused(t *testing.T) {
 				}
 				d, verdicts := Decide(inv, measured(inv, 40*ms, 1420), &old, opt)
 				if len(verdicts) == 0 || verdicts[0].Level != etcdtune.Refuse || !strings.Contains(worse(verdicts), tt.want) || verdicts[0].Cure == "" {
-					t.Errorf("verdicts %q, want a refusal with %q and a cure", worse(verdicts), tt.want)
+					t.Errorf("verdicts %q, want a refusal with %q and a fix", worse(verdicts), tt.want)
 				}
 				if diff := cmp.Diff(old.PodBlocks, d.PodBlocks, equal); diff != "" || d.Endpoint != old.Endpoint {
 					t.Errorf("decisions changed:\n%s", diff)
@@ -627,7 +627,7 @@ func FuzzDecode(f *testing.F) {
 }
 
 // However the inventory grows, no two nodes share addresses and no range changes.
-func TestGrowthNeverMovesAnybody(t *testing.T) {
+func TestGrowthNeverMovesARange(t *testing.T) {
 	var more []string
 	inv := three(t)
 	d := mustDecide(t, inv, measured(inv, 40*ms, 1420), nil)

@@ -23,8 +23,8 @@ const (
 // count: they stay as they are.
 func Rollout(inv *inventory.Inventory, now Running, to string) *Verdict {
 	r := &rollout{inv: inv, now: now, to: to}
-	for _, judge := range []func() *Verdict{r.exists, r.complete, r.servers, r.kubelets} {
-		if v := judge(); v != nil {
+	for _, check := range []func() *Verdict{r.exists, r.complete, r.servers, r.kubelets} {
+		if v := check(); v != nil {
 			return v
 		}
 	}

@@ -10,9 +10,9 @@ import (
 // An upgrade that Kubernetes does not support is refused before any change, and the error has a fix.
 func TestRolloutRefusesWhatKubernetesDoes(t *testing.T) {
 	for _, tt := range []struct {
-		name, to     string
-		now          Running
-		reason, cure string // empty: no refusal
+		name, to    string
+		now         Running
+		reason, fix string // empty: no refusal
 	}{
 		{"next minor", "1.36.2", all("1.35.2"), "", ""},
 		{"next minor, whatever patch", "1.36", all("1.35.2"), "", ""},
@@ -56,23 +56,23 @@ func TestRolloutRefusesWhatKubernetesDoes(t *testing.T) {
 			"n1 is in the inventory but not in the cluster", `version: "1.35" in the inventory, then kubeinit apply lets them join; or take them out of the inventory until the upgrade is over`,
 		},
 	} {
-		t.Run(tt.name, func(t *testing.T) { judged(t, tt.now, tt.to, tt.reason, tt.cure) })
+		t.Run(tt.name, func(t *testing.T) { checkRollout(t, tt.now, tt.to, tt.reason, tt.fix) })
 	}
 }
 
 func TestRolloutCountsNodesThatAreNotListed(t *testing.T) {
 	now := all("1.36.2")
 	now.Kubelets["old"] = "1.34.4"
-	judged(t, now, "1.37", "", "")
+	checkRollout(t, now, "1.37", "", "")
 	now.Kubelets["old"] = "1.33.4"
-	judged(t, now, "1.37", "old is not in the inventory, and too old for API servers of Kubernetes 1.37: their kubelets may be 3 minor versions behind",
+	checkRollout(t, now, "1.37", "old is not in the inventory, and too old for API servers of Kubernetes 1.37: their kubelets may be 3 minor versions behind",
 		"put old into the inventory, or kubectl delete node old")
 	now.APIServers["old"] = "1.36.2"
-	judged(t, now, "1.37", "control plane old is not in the inventory, and would stay behind",
+	checkRollout(t, now, "1.37", "control plane old is not in the inventory, and would stay behind",
 		"add it to the inventory again; if it is lost, then kubeinit reset old --dead")
 }
 
-func judged(t *testing.T, now Running, to, reason, cure string) {
+func checkRollout(t *testing.T, now Running, to, reason, fix string) {
 	t.Helper()
 	inv := three(t)
 	inv.Hosts = append(inv.Hosts[:3:3], *inv.Host("n1"))
@@ -80,7 +80,7 @@ func judged(t *testing.T, now Running, to, reason, cure string) {
 	if got == nil {
 		got = &Verdict{}
 	}
-	if diff := cmp.Diff([]string{reason, cure}, []string{got.Reason, got.Cure}); diff != "" {
+	if diff := cmp.Diff([]string{reason, fix}, []string{got.Reason, got.Cure}); diff != "" {
 		t.Errorf("-want +got:\n%s", diff)
 	}
 }

@@ -87,12 +87,12 @@ func (u *upgrade) verdict(earlier *Decisions, redecide bool) *Verdict {
 	}
 	all := u.now.versions()
 	if len(all) > 0 {
-		return u.judge(all, redecide)
+		return u.compare(all, redecide)
 	}
 	if u.built == "" || redecide || fits(u.built, u.wanted) {
 		return nil
 	}
-	return u.judge([]string{u.built}, false)
+	return u.compare([]string{u.built}, false)
 }
 
 // fits says whether two versions are the same, of which either may lack the patch.
@@ -110,7 +110,7 @@ type upgrade struct {
 }
 
 // compare compares the running versions, oldest first, with the wanted version.
-func (u *upgrade) judge(all []string, redecide bool) *Verdict {
+func (u *upgrade) compare(all []string, redecide bool) *Verdict {
 	oldest, newest := all[0], all[len(all)-1]
 	switch {
 	case !fits(newest, u.wanted) && compare(u.wanted, newest) < 0:
@@ -155,15 +155,15 @@ func (u *upgrade) backwards(oldest, newest string) *Verdict {
 	case u.built != "" && fits(u.built, u.wanted) && oldest == newest:
 		return refusal(upgradeIn(newest), "the cluster was built with Kubernetes %s, and its nodes run %s now, while %s %s", u.built, newest, u.wants, u.wanted)
 	}
-	cure := fmt.Sprintf("version: %q in the inventory, or kubeinit reset and a new cluster", minor(newest))
+	fix := fmt.Sprintf("version: %q in the inventory, or kubeinit reset and a new cluster", minor(newest))
 	if u.offered {
-		cure = fmt.Sprintf("source %s with Kubernetes %s, or kubeinit reset and a new cluster", u.inv.Cluster.Source, newest)
+		fix = fmt.Sprintf("source %s with Kubernetes %s, or kubeinit reset and a new cluster", u.inv.Cluster.Source, newest)
 	}
-	return refusal(cure, "the cluster has Kubernetes %s, and %s %s, which is older: downgrades are not supported", newest, u.wants, u.wanted)
+	return refusal(fix, "the cluster has Kubernetes %s, and %s %s, which is older: downgrades are not supported", newest, u.wants, u.wanted)
 }
 
-func refusal(cure, format string, args ...any) *Verdict {
-	return &Verdict{Level: etcdtune.Refuse, Reason: fmt.Sprintf(format, args...), Cure: cure}
+func refusal(fix, format string, args ...any) *Verdict {
+	return &Verdict{Level: etcdtune.Refuse, Reason: fmt.Sprintf(format, args...), Cure: fix}
 }
 
 // upgradeIn is what to do when the inventory has not heard of a version that runs.

@@ -30,7 +30,7 @@ func TestOtherVersionsAreLeftToTheUpgrade(t *testing.T) {
 		now      Running
 		redecide bool
 		reason   string // empty: no refusal
-		cure     string
+		fix      string
 	}{
 		{"nothing is there", "", "1.36", Running{}, false, "", ""},
 		{"same patch", "1.35.2", "1.35.2", all("1.35.2"), false, "", ""},
@@ -109,7 +109,7 @@ func TestOtherVersionsAreLeftToTheUpgrade(t *testing.T) {
 			} else if got.Level != etcdtune.Refuse {
 				t.Errorf("level %v", got.Level)
 			}
-			if diff := cmp.Diff([]string{tt.reason, tt.cure}, []string{got.Reason, got.Cure}); diff != "" {
+			if diff := cmp.Diff([]string{tt.reason, tt.fix}, []string{got.Reason, got.Cure}); diff != "" {
 				t.Errorf("-want +got:\n%s", diff)
 			}
 		})
@@ -142,7 +142,7 @@ func TestBundleOfAnotherPatchIsAnUpgrade(t *testing.T) {
 	for _, tt := range []struct {
 		name, built, offered, runs string
 		redecide                   bool
-		want                       string // of the reasons and cures; empty: no refusal
+		want                       string // of the reasons and fixes; empty: no refusal
 	}{
 		{"same", "1.37.2", "1.37.2", "1.37.2", false, ""},
 		{"newer", "1.37.2", "1.37.4", "1.37.2", false, "the cluster has Kubernetes 1.37.2, and source bundle has 1.37.4\nkubeinit upgrade"},

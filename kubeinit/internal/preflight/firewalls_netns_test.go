@@ -71,8 +71,8 @@ func (h firewalledHost) startFirewalld() {
 
 // findings are those about blocked traffic.
 func (h firewalledHost) findings() []Fault {
-	_, faults := h.l.check()
-	return slices.DeleteFunc(faults, func(f Fault) bool {
+	_, findings := h.l.check()
+	return slices.DeleteFunc(findings, func(f Fault) bool {
 		return !strings.HasPrefix(f.ID, "firewall-") && !strings.HasPrefix(f.ID, "port-") && f.ID != "probe-filtered" && f.ID != "path-missing"
 	})
 }

@@ -113,14 +113,14 @@ func TestHostileAgentsCannotStallTheOthers(t *testing.T) {
 					t.Errorf("%s to %s: %+v", p.From, p.To, p)
 				}
 				if bad && (p.RTT != nil || p.MTU != 0) {
-					t.Errorf("%s to %s: believed %+v", p.From, p.To, p)
+					t.Errorf("%s to %s: accepted %+v", p.From, p.To, p)
 				}
 			}
-			faults := Faults(&r, inv)
-			if len(faults) == 0 {
-				t.Error("no fault names the host")
+			findings := Faults(&r, inv)
+			if len(findings) == 0 {
+				t.Error("no finding names the host")
 			}
-			for _, f := range faults {
+			for _, f := range findings {
 				if strings.ContainsAny(f.Text+f.Cure, "\x1b\n") {
 					t.Errorf("%q, %q", f.Text, f.Cure)
 				}

@@ -30,8 +30,8 @@ func isOutside(inv *inventory.Inventory, h *inventory.Host, f *facts.Facts) bool
 		!slices.ContainsFunc(f.Addresses, func(a facts.Address) bool { return a.Prefix.Addr() == h.NodeIP })
 }
 
-// measureOutside tries the port of meshd between hosts that are yet to join: until then
-// nobody else has it. The addresses are those at which the hosts are reached now.
+// measureOutside probes the UDP port of meshd between hosts that have not joined the mesh, where that port is still
+// free. It uses the SSH addresses of the hosts.
 func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.Host, work *sync.WaitGroup) {
 	ctx, cancel := context.WithTimeout(ctx, c.options.Timeout)
 	defer cancel()
@@ -52,7 +52,7 @@ func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.
 		}
 		got, err := s.Call(ctx, probe.Request{Setup: &probe.Setup{Self: uint16(i), Addr: wildcard, ProbePort: firewall.MeshPort}})
 		if err != nil || got.Ready == nil || got.Ready.ProbePort != firewall.MeshPort {
-			s.Close() // somebody else has the port
+			s.Close() // another process uses the port
 			return
 		}
 		o.sessions[i] = s
@@ -89,14 +89,14 @@ func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.
 // has to be reached without having sent anything.
 func (c *coordinator) tryPort(ctx context.Context, later, earlier int) []Pair {
 	var out []Pair
-	for n, way := range [][2]int{{later, earlier}, {earlier, later}} {
+	for n, direction := range [][2]int{{later, earlier}, {earlier, later}} {
 		run := uint64(later)<<32 | uint64(earlier)<<1 | uint64(n)
-		p := Pair{From: c.inv.Hosts[way[0]].Name, To: c.inv.Hosts[way[1]].Name, Hops: -1}
-		e, err := c.askEcho(ctx, way[0], way[1], run, outsideProbes, outsideLinger)
+		p := Pair{From: c.inv.Hosts[direction[0]].Name, To: c.inv.Hosts[direction[1]].Name, Hops: -1}
+		e, err := c.requestEcho(ctx, direction[0], direction[1], run, outsideProbes, outsideLinger)
 		if err == nil {
-			var heard *probe.CountResult
-			if heard, err = c.askCount(ctx, way[1], way[0], run, e); err == nil {
-				p.Sent, p.Received, p.Answered, p.SendError = e.Sent, heard.Received, e.Answered, short(e.SendError)
+			var count *probe.CountResult
+			if count, err = c.requestCount(ctx, direction[1], direction[0], run, e); err == nil {
+				p.Sent, p.Received, p.Answered, p.SendError = e.Sent, count.Received, e.Answered, short(e.SendError)
 			}
 		}
 		if err != nil {

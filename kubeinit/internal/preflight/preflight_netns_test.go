@@ -194,7 +194,7 @@ func (l *lab) run(host string, args ...string) {
 	}
 }
 
-// check measures and returns the faults that are not about slow disks or a busy machine.
+// check measures and returns the findings that are not about slow disks or a busy machine.
 func (l *lab) check() (Report, []Fault) {
 	l.t.Helper()
 	r := mustRunAll(l.t, l.inv, l.hosts, l.o)
@@ -203,28 +203,28 @@ func (l *lab) check() (Report, []Fault) {
 			l.t.Fatalf("host %s: %s %s", h.Name, h.Error, h.FactsError)
 		}
 	}
-	faults := slices.DeleteFunc(Faults(&r, l.inv), func(f Fault) bool { return f.ID == "fsync-slow" })
-	return r, faults
+	findings := slices.DeleteFunc(Faults(&r, l.inv), func(f Fault) bool { return f.ID == "fsync-slow" })
+	return r, findings
 }
 
-// want compares the kinds and hosts of faults: "kind: host host".
-func (l *lab) want(faults []Fault, want ...string) {
+// want compares the kinds and hosts of findings: "kind: host host".
+func (l *lab) want(findings []Fault, want ...string) {
 	l.t.Helper()
 	var got []string
-	for _, f := range faults {
+	for _, f := range findings {
 		got = append(got, f.ID+": "+strings.Join(f.Hosts, " "))
-		l.t.Logf("%s: %s; cure: %s", f.Severity, f.Text, f.Cure)
+		l.t.Logf("%s: %s; fix: %s", f.Severity, f.Text, f.Cure)
 	}
 	if !slices.Equal(got, want) {
-		l.t.Errorf("got faults %q, want %q", got, want)
+		l.t.Errorf("got findings %q, want %q", got, want)
 	}
 }
 
-func TestCleanLaboratoryHasNoFaults(t *testing.T) {
+func TestCleanLaboratoryHasNoFindings(t *testing.T) {
 	l := newLab(t)
 	netlabtest.Snapshots(t, l.w, "m1", "m2", "m3", "w1", "w2")
-	r, faults := l.check()
-	l.want(faults)
+	r, findings := l.check()
+	l.want(findings)
 	for _, p := range r.Pairs {
 		hops := 0
 		if l.inv.Host(p.From).Site != l.inv.Host(p.To).Site {
@@ -251,14 +251,14 @@ func TestMeasuresWhatLinksDo(t *testing.T) {
 	l.link("m3", netlab.Link{Loss: 0.2}, netlab.Link{})
 	l.link("w1", netlab.Link{MTU: 1300}, netlab.Link{})
 	l.link("w2", netlab.Link{Reorder: 0.5}, netlab.Link{})
-	r, faults := l.check()
+	r, findings := l.check()
 	for _, other := range []string{"m2", "w1"} {
 		p := r.Pair("m1", other)
 		t.Logf("m1 and %s: %+v, clocks %v ± %v", other, *p.RTT, *p.Offset, p.OffsetError)
 		if p.RTT.Min < 55*time.Millisecond-early || p.RTT.Min > 55*time.Millisecond+late {
 			t.Errorf("round trip %+v, want 55ms", p.RTT)
 		}
-		// The way is 15 ms longer in one direction, which looks like half of that in clocks.
+		// One direction takes 15 ms longer, which looks like a clock offset of half that time.
 		if p.Offset.Abs() > p.OffsetError || p.Offset.Abs() < 3*time.Millisecond {
 			t.Errorf("clocks differ by %v ± %v", *p.Offset, p.OffsetError)
 		}
@@ -287,11 +287,11 @@ func TestMeasuresWhatLinksDo(t *testing.T) {
 			t.Errorf("w2 to %s: %d of %d late, back %d of %d", other, p.Reordered, p.Received, back.Reordered, back.Received)
 		}
 	}
-	l.want(slices.DeleteFunc(faults, func(f Fault) bool { return f.ID == "etcd-rtt-high" }), "loss-one-way: m3", "mtu-one-way: w1", "reordering: w2")
+	l.want(slices.DeleteFunc(findings, func(f Fault) bool { return f.ID == "etcd-rtt-high" }), "loss-one-way: m3", "mtu-one-way: w1", "reordering: w2")
 }
 
 // The router misses two answers of m3, and so has no hardware address for it until the third second.
-func TestSlowStartOfAWayIsNoLoss(t *testing.T) {
+func TestSlowStartOfAPathIsNotLoss(t *testing.T) {
 	l := newLab(t)
 	l.o.Probes, l.o.Linger = 600, 2*time.Second // more than a kernel keeps for a neighbour
 	router, err := l.w.Host("r").Run(t.Context(), "cat", "/sys/class/net/eth1/address")
@@ -301,8 +301,8 @@ func TestSlowStartOfAWayIsNoLoss(t *testing.T) {
 	l.run("m3", "ip", "neighbour", "add", "10.1.0.1", "lladdr", strings.TrimSpace(router), "dev", "eth0")
 	l.run("r", "nft", "add table netdev t; add chain netdev t i { type filter hook ingress device eth1 priority 0; }; "+
 		"add rule netdev t i arp operation reply arp saddr ip 10.1.0.13 numgen inc mod 1000 < 2 drop")
-	r, faults := l.check()
-	l.want(faults)
+	r, findings := l.check()
+	l.want(findings)
 	for _, other := range []string{"w1", "w2"} {
 		if p := r.Pair(other, "m3"); p.Sent != l.o.Probes || p.Received != p.Sent {
 			t.Errorf("%s to m3: %d of %d arrive", other, p.Received, p.Sent)
@@ -310,39 +310,39 @@ func TestSlowStartOfAWayIsNoLoss(t *testing.T) {
 	}
 }
 
-func TestRouterThatSaysSoIsNoBlackHole(t *testing.T) {
+func TestRouterThatSendsICMPIsNotABlackHole(t *testing.T) {
 	l := newLab(t)
 	l.run("r", "ip", "route", "replace", "10.2.0.0/24", "dev", "eth2", "mtu", "lock", "1420")
 	for range 2 { // then the hosts know it
-		r, faults := l.check()
-		l.want(faults)
+		r, findings := l.check()
+		l.want(findings)
 		if p := r.Pair("m1", "w1"); p.MTU != 1420 || p.Assumed != 1420 || p.Link != 1500 {
 			t.Errorf("MTU %d, assumed %d, link %d, want 1420, 1420, 1500", p.MTU, p.Assumed, p.Link)
 		}
 	}
 	// Who knows what a router has said waits for no answer, but a hole below it is found all the same.
 	l.run("r", "nft", "add table ip t; add chain ip t f { type filter hook forward priority 0; }; add rule ip t f ip saddr 10.1.0.0/24 ip length > 1380 drop")
-	_, faults := l.check()
-	l.want(faults, "mtu-one-way: m1 m2 m3 w1 w2")
+	_, findings := l.check()
+	l.want(findings, "mtu-one-way: m1 m2 m3 w1 w2")
 }
 
 // The first long packet of w1 begins an outage of 3 s, which outlasts the search for a limit.
-func TestOutageDuringTheSearchIsNoBlackHole(t *testing.T) {
+func TestOutageDuringTheSearchIsNotABlackHole(t *testing.T) {
 	l := newLab(t)
 	l.run("r", "nft", "add table ip t; add chain ip t f { type filter hook forward priority 0; }; "+
 		"add set ip t down { type ipv4_addr; flags dynamic, timeout; timeout 3s; }; add set ip t done { type ipv4_addr; flags dynamic; }; "+
 		"add rule ip t f ip saddr 10.2.0.21 ip length 1500 ip daddr != @done add @done { ip daddr } add @down { ip daddr }; "+
 		"add rule ip t f ip saddr 10.2.0.21 ip daddr @down meta l4proto udp drop")
-	_, faults := l.check()
-	l.want(faults)
+	_, findings := l.check()
+	l.want(findings)
 }
 
 func TestIPv6IsMeasuredToo(t *testing.T) {
 	l := newLab(t)
 	l.toIPv6()
 	l.link("w1", netlab.Link{MTU: 1400}, netlab.Link{Delay: 10 * time.Millisecond})
-	r, faults := l.check()
-	l.want(faults, "mtu-one-way: w1")
+	r, findings := l.check()
+	l.want(findings, "mtu-one-way: w1")
 	p, back := r.Pair("m1", "w1"), r.Pair("w1", "m1")
 	if p.Hops != 1 || back.Hops != 1 || p.MTU != 1500 || back.MTU != 1400 || p.SeenAs != l.inv.Host("m1").NodeIP {
 		t.Errorf("%+v, back %+v", p, back)
@@ -358,30 +358,30 @@ func TestIPv6IsMeasuredToo(t *testing.T) {
 func TestBlackHoleBetweenSites(t *testing.T) {
 	l := newLab(t)
 	l.run("r", "nft", "add table ip t; add chain ip t f { type filter hook forward priority 0; }; add rule ip t f ip length > 1380 drop")
-	_, faults := l.check()
-	l.want(faults, "mtu-black-hole: m1 m2 m3 w1 w2")
-	if len(faults) == 1 && !strings.Contains(faults[0].Text, "between site s1 and site s2") {
-		t.Error(faults[0].Text)
+	_, findings := l.check()
+	l.want(findings, "mtu-black-hole: m1 m2 m3 w1 w2")
+	if len(findings) == 1 && !strings.Contains(findings[0].Text, "between site s1 and site s2") {
+		t.Error(findings[0].Text)
 	}
 }
 
-func TestSiteThatIsCutOffIsOneFault(t *testing.T) {
+func TestSiteThatIsCutOffIsOneFinding(t *testing.T) {
 	l := newLab(t)
 	l.o.Linger = time.Second // much is lost
 	l.run("r", "nft", "add table ip t; add chain ip t f { type filter hook forward priority 0; policy drop; }")
-	_, faults := l.check()
-	l.want(faults, "path-missing: m1 m2 m3 w1 w2")
+	_, findings := l.check()
+	l.want(findings, "path-missing: m1 m2 m3 w1 w2")
 }
 
 func TestOneWayBlockIsNamedWithItsDirection(t *testing.T) {
 	l := newLab(t)
 	l.o.Linger = time.Second // much is lost
 	l.run("r", "nft", "add table ip t; add chain ip t f { type filter hook forward priority 0; }; add rule ip t f ip daddr 10.2.0.21 drop")
-	r, faults := l.check()
+	r, findings := l.check()
 	if p, back := r.Pair("m1", "w1"), r.Pair("w1", "m1"); !dead(p) || back.Received != back.Sent || back.Sent != backProbes {
 		t.Errorf("to w1: %+v\nfrom w1: %+v", p, back)
 	}
-	l.want(faults, "loss-one-way: w1")
+	l.want(findings, "loss-one-way: w1")
 }
 
 func TestFirewallsOfHosts(t *testing.T) {
@@ -392,8 +392,8 @@ func TestFirewallsOfHosts(t *testing.T) {
 	l.run("m2", "nft", table+"add rule inet t i tcp dport 2380 reject with tcp reset")
 	l.run("m3", "nft", table+"add rule inet t i udp dport 7443 ip saddr 10.2.0.0/24 drop")
 	l.run("w1", "nft", table+"add rule inet t i tcp dport 10250 reject with icmpx admin-prohibited")
-	_, faults := l.check()
-	l.want(faults, "port-filtered: m1", "port-refused: m2", "port-unreachable: w1", "probe-filtered: m3")
+	_, findings := l.check()
+	l.want(findings, "port-filtered: m1", "port-refused: m2", "port-unreachable: w1", "probe-filtered: m3")
 }
 
 func TestFirewallRulesAreEnough(t *testing.T) {
@@ -402,9 +402,9 @@ func TestFirewallRulesAreEnough(t *testing.T) {
 	for _, h := range l.inv.Hosts {
 		l.run(h.Name, "nft", "add table inet filter; add chain inet filter input { type filter hook input priority filter; policy drop; }")
 	}
-	_, faults := l.check()
-	if len(faults) != 1 || faults[0].ID != "path-missing" || !strings.Contains(faults[0].Text, "between all hosts") {
-		t.Errorf("closed hosts: %s", mustJSON(t, faults))
+	_, findings := l.check()
+	if len(findings) != 1 || findings[0].ID != "path-missing" || !strings.Contains(findings[0].Text, "between all hosts") {
+		t.Errorf("closed hosts: %s", mustJSON(t, findings))
 	}
 	text, err := firewall.Render(l.inv, firewall.NFT)
 	if err != nil {
@@ -417,25 +417,25 @@ func TestFirewallRulesAreEnough(t *testing.T) {
 		}
 		l.run(h.Name, "nft", section)
 	}
-	_, faults = l.check()
-	l.want(faults)
+	_, findings = l.check()
+	l.want(findings)
 }
 
 func TestNATBetweenSites(t *testing.T) {
 	l := newLab(t)
 	l.run("r", "nft", "add table ip t; add chain ip t p { type nat hook postrouting priority srcnat; }; add rule ip t p ip saddr 10.2.0.0/24 oifname eth1 masquerade")
-	r, faults := l.check()
+	r, findings := l.check()
 	if p := r.Pair("w1", "m1"); len(p.Ports) == 0 || p.Ports[0].SeenAs != netip.MustParseAddr("10.1.0.1") {
 		t.Errorf("w1 to m1: %+v", p)
 	}
-	l.want(faults, "source-rewritten: m1 m2 m3 w1 w2")
+	l.want(findings, "source-rewritten: m1 m2 m3 w1 w2")
 }
 
-func TestWaysOfDifferentLength(t *testing.T) {
+func TestAsymmetricRoutes(t *testing.T) {
 	l := newLab(t)
 	l.run("r", "nft", "add table ip t; add chain ip t f { type filter hook forward priority 0; }; add rule ip t f ip saddr 10.2.0.0/24 ip ttl set 60")
-	_, faults := l.check()
-	l.want(faults, "route-asymmetric: m1 m2 m3 w1 w2")
+	_, findings := l.check()
+	l.want(findings, "route-asymmetric: m1 m2 m3 w1 w2")
 }
 
 func TestClockThatIsAhead(t *testing.T) {
@@ -446,8 +446,8 @@ func TestClockThatIsAhead(t *testing.T) {
 		t.Fatal(err)
 	}
 	l.hosts["w1"].(*labHost).path = dir
-	r, faults := l.check()
-	l.want(faults, "clock-skew: w1")
+	r, findings := l.check()
+	l.want(findings, "clock-skew: w1")
 	for _, other := range []string{"m1", "w2"} {
 		p := r.Pair(other, "w1")
 		if d := *p.Offset - 5*time.Second; d.Abs() > 500*time.Millisecond {
@@ -460,10 +460,10 @@ func TestTwoMachinesWithOneAddress(t *testing.T) {
 	l := newLab(t)
 	l.run("m3", "ip", "address", "add", "10.1.0.12/32", "dev", "eth0")
 	r := mustRunAll(t, l.inv, l.hosts, l.o)
-	faults := Faults(&r, l.inv)
-	at := slices.IndexFunc(faults, func(f Fault) bool { return f.ID == "address-duplicate" })
-	if at < 0 || !slices.Equal(faults[at].Hosts, []string{"m2"}) {
-		t.Errorf("faults %s", mustJSON(t, faults))
+	findings := Faults(&r, l.inv)
+	at := slices.IndexFunc(findings, func(f Fault) bool { return f.ID == "address-duplicate" })
+	if at < 0 || !slices.Equal(findings[at].Hosts, []string{"m2"}) {
+		t.Errorf("findings %s", mustJSON(t, findings))
 	}
 }
 
@@ -501,7 +501,7 @@ func TestFactsOfARealHost(t *testing.T) {
 	}
 	for _, want := range []string{"port-in-use", "route-default-missing", "range-overlap", "firewall-forward-drop"} {
 		if !slices.Contains(ids, want) {
-			t.Errorf("faults %v of m1 lack %s", ids, want)
+			t.Errorf("findings %v of m1 lack %s", ids, want)
 		}
 	}
 	if !slices.Contains(r.Host("m1").Agent.Busy, 10250) {

@@ -20,10 +20,9 @@ const (
 	stallBytes = 4096
 )
 
-// Reach says whether a host can be worked on: whether it answers, lets us in, and
-// whether long packets pass both ways. Where those vanish, SSH connects and hangs
-// with the first long message. The error is a *StallError then; otherwise it
-// is that of h. It takes half a minute at most.
+// Reach checks that a host answers, accepts the login, and passes large packets in both directions. Behind a PMTU
+// black hole, SSH connects and then hangs at the first large message. Reach returns a *StallError in that case, and
+// otherwise the error of h. It takes at most half a minute.
 func Reach(ctx context.Context, h host.Host) error {
 	if err := within(ctx, reachWait, h, host.Command{Args: []string{"true"}}); err != nil {
 		return err
@@ -50,7 +49,7 @@ func Reach(ctx context.Context, h host.Host) error {
 	return nil
 }
 
-// ErrSkipped is the value in Options.Away of a host that a run leaves out. It is no finding.
+// ErrSkipped is the value in Options.Away of a host that the run skips. Such a host causes no finding.
 var ErrSkipped = errors.New("skipped")
 
 var errNoAnswer = errors.New("no answer")
@@ -92,13 +91,13 @@ func (e *StallError) Error() string {
 	return fmt.Sprintf("%s: short commands arrive, and %d bytes do not: large packets to the host are dropped on the path", e.Host, stallBytes)
 }
 
-// Reason says in what way a host cannot be worked on.
+// Reason is why a host is not usable over SSH.
 type Reason string
 
 // The reasons. That of a host that was reached, or of which no more is known than its error, is empty.
 const (
 	ReasonSilent     Reason = "silent"      // no connection came about
-	ReasonKeyUnknown Reason = "key-unknown" // nobody has said what its host key is
+	ReasonKeyUnknown Reason = "key-unknown" // its host key is not in known_hosts
 	ReasonKeyChanged Reason = "key-changed" // its host key is another than the known one, or revoked
 	ReasonLogin      Reason = "login"       // it takes none of the operator's keys
 	ReasonSudo       Reason = "sudo"        // the user may not become root
@@ -106,8 +105,8 @@ const (
 	ReasonStalled    Reason = "stalled"     // long packets vanish
 )
 
-// away fills in why a host cannot be worked on, and what cures that if it is known.
-func (r *HostReport) away(err error, spec *inventory.Host) {
+// setError records why the host is not usable, and the fix if one is known.
+func (r *HostReport) setError(err error, spec *inventory.Host) {
 	r.Error = plain(strings.TrimPrefix(err.Error(), r.Name+": "))
 	key, isKey := errors.AsType[*host.KeyError](err)
 	stall, isStall := errors.AsType[*StallError](err)
@@ -129,7 +128,7 @@ func (r *HostReport) away(err error, spec *inventory.Host) {
 		r.Reason, r.Error = ReasonStalled, strings.TrimPrefix(stall.Error(), r.Name+": ")
 	case strings.Contains(r.Error, "accepts none of the SSH keys"):
 		r.Reason = ReasonLogin
-		r.Error, _, _ = strings.Cut(r.Error, "; ") // what follows is for who sees no cure
+		r.Error, _, _ = strings.Cut(r.Error, "; ") // the rest repeats the fix
 	case (spec.SSH.Sudo || spec.SSH.UserOmitted) && strings.HasPrefix(r.Error, "sudo "):
 		r.Reason = ReasonSudo
 		r.Error, _, _ = strings.Cut(r.Error, "; ")

@@ -13,11 +13,10 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
-// Render writes a report for people: a grid of round trips, one of loss and one of path MTUs,
-// the way from the row to the column, and the faults. With colour it uses those of terminals.
-// The error is that of w.
-func Render(w io.Writer, r *Report, inv *inventory.Inventory, faults []Fault, colour bool) error {
-	p := &painter{colour: colour}
+// Render writes a report as text: matrices of latency, loss and path MTU with one row per source host, and then the
+// findings. colour enables terminal colours. Render returns the error of w.
+func Render(w io.Writer, r *Report, inv *inventory.Inventory, findings []Fault, colour bool) error {
+	p := &renderer{colour: colour}
 	g := grid.New(inMatrix(inv), pointers(r.Pairs), func(p *Pair) (string, string) { return p.From, p.To })
 	if g.Size() > 1 {
 		g.Write(&p.text, "round trip, ms", colour, cellRTT)
@@ -26,22 +25,22 @@ func Render(w io.Writer, r *Report, inv *inventory.Inventory, faults []Fault, co
 		p.line(cli.Dim, grid.Legend)
 		p.line("", "")
 	}
-	p.faults(faults)
+	p.findings(findings)
 	_, err := io.WriteString(w, p.text.String())
 	return err
 }
 
-// painter collects text.
-type painter struct {
+// renderer collects text.
+type renderer struct {
 	colour bool
 	text   strings.Builder
 }
 
-func (p *painter) put(colour, text string) {
+func (p *renderer) put(colour, text string) {
 	p.text.WriteString(cli.Paint(p.colour && colour != "", colour, text))
 }
 
-func (p *painter) line(colour, text string) { p.put(colour, text); p.text.WriteByte('\n') }
+func (p *renderer) line(colour, text string) { p.put(colour, text); p.text.WriteByte('\n') }
 
 // inMatrix are the hosts that measure, by site.
 func inMatrix(inv *inventory.Inventory) (hosts []grid.Host) {
@@ -91,7 +90,7 @@ func cellLoss(p *Pair) grid.Cell {
 		return grid.Cell{Text: grid.Nothing.Text, Level: grid.Bad, Value: 1}
 	case loss == 0:
 		c.Text = "0"
-	case loss > lossFault:
+	case loss > lossError:
 		c.Text, c.Level = fmt.Sprintf("%.0f", 100*loss), grid.Bad
 	case loss > lossWarning:
 		c.Level = grid.Doubtful
@@ -124,14 +123,14 @@ func (s Severity) label() string {
 	return string(s)
 }
 
-// faults lists the findings with their fixes.
-func (p *painter) faults(faults []Fault) {
-	if len(faults) == 0 {
+// findings lists the findings with their fixes.
+func (p *renderer) findings(findings []Fault) {
+	if len(findings) == 0 {
 		p.line(cli.Green, "no findings")
 		return
 	}
 	counts := make(map[Severity]int)
-	for _, f := range faults {
+	for _, f := range findings {
 		counts[f.Severity]++
 		colour := map[Severity]string{SeverityFault: cli.Red, SeverityWarning: cli.Yellow}[f.Severity]
 		p.put(colour, fmt.Sprintf("%-8s", f.Severity.label()))
@@ -151,11 +150,11 @@ func (p *painter) faults(faults []Fault) {
 	p.line("", strings.Join(parts, ", "))
 }
 
-// RenderJSON writes report and faults as one JSON object with the fields version,
+// RenderJSON writes report and findings as one JSON object with the fields version,
 // report and faults. The error is that of w.
-func RenderJSON(w io.Writer, r *Report, faults []Fault) error {
-	if faults == nil {
-		faults = []Fault{}
+func RenderJSON(w io.Writer, r *Report, findings []Fault) error {
+	if findings == nil {
+		findings = []Fault{}
 	}
 	e := json.NewEncoder(w)
 	e.SetEscapeHTML(false)
@@ -164,5 +163,5 @@ func RenderJSON(w io.Writer, r *Report, faults []Fault) error {
 		Version int     `json:"version"`
 		Report  *Report `json:"report"`
 		Faults  []Fault `json:"faults"`
-	}{ReportVersion, r, faults})
+	}{ReportVersion, r, findings})
 }

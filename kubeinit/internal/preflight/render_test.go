@@ -15,7 +15,7 @@ import (
 
 // faultyReport has something for every kind of cell.
 func faultyReport(inv *inventory.Inventory) *Report {
-	x := &faulty{inv, cleanReport(inv)}
+	x := &scenario{inv, cleanReport(inv)}
 	x.both("node03", "node01", func(p *Pair) { p.RTT.P50 = 140 * time.Millisecond })
 	x.pairs("node01", "node02", setLoss(199))
 	x.pairs("node02", "node01", setLoss(190))
@@ -62,7 +62,7 @@ func TestRender(t *testing.T) {
 func TestReportJSONIsStable(t *testing.T) {
 	inv := preflighttest.Inventory()
 	inv.Hosts = inv.Hosts[3:5]
-	x := &faulty{inv, cleanReport(inv)}
+	x := &scenario{inv, cleanReport(inv)}
 	x.both("lb", "master01", setLoss(150))
 	var b strings.Builder
 	if err := RenderJSON(&b, x.r, Faults(x.r, inv)); err != nil {
@@ -71,7 +71,7 @@ func TestReportJSONIsStable(t *testing.T) {
 	golden.Check(t, "report.json", b.String())
 }
 
-func TestStoredReportIsJudgedAgain(t *testing.T) {
+func TestStoredReportIsEvaluatedAgain(t *testing.T) {
 	inv := preflighttest.Inventory()
 	r := faultyReport(inv)
 	var again Report

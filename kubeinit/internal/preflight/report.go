@@ -34,7 +34,7 @@ type HostReport struct {
 	Site string `json:"site"`
 	// Error says why the host could not be looked at; empty if it could.
 	Error string `json:"error,omitempty"`
-	// Reason is the kind of Error, as far as it is known, and Cure what to type.
+	// Reason classifies Error, and Fix is the command that removes the cause. Each is empty if unknown.
 	Reason Reason `json:"reason,omitempty"`
 	Cure   string `json:"cure,omitempty"`
 	// Facts are nil if they could not be read; FactsError says why.
@@ -75,18 +75,16 @@ type RTT struct {
 	Max time.Duration `json:"maxNanos"`
 }
 
-// Pair is what is known of the way from one host to another. The round trip
-// belongs to both directions and is the same in both; all else
-// is of this direction alone.
+// Pair holds the measurements of the path from one host to another. The round-trip time is the same for both
+// directions. All other fields describe this direction only.
 type Pair struct {
 	From string `json:"from"`
 	To   string `json:"to"`
 	// Error says why the pair could not be measured, in whole or in part: an agent that
 	// did not answer in time, for example. That says nothing about the network.
 	Error string `json:"error,omitempty"`
-	// Sent datagrams went this way, Received arrived, Reordered of them after a later one.
-	// Sent is 0 if it is not known, which it is not where nothing came back
-	// and nothing could be asked.
+	// Sent and Received count the datagrams of this direction, and Reordered those that arrived out of order. Sent is 0
+	// if the counts are unknown.
 	Sent      int `json:"sent"`
 	Received  int `json:"received"`
 	Reordered int `json:"reordered,omitempty"`
@@ -102,7 +100,7 @@ type Pair struct {
 	MTU     int `json:"mtu,omitempty"`
 	Assumed int `json:"assumedMTU,omitempty"`
 	Link    int `json:"linkMTU,omitempty"`
-	// Hops is the number of routers on the way, -1 if not known.
+	// Hops is the number of routers on the path, or -1 if unknown.
 	Hops int `json:"hops"`
 	// Offset is how far the clock of To is ahead of that of From, wrong by
 	// OffsetError at most; nil if not known.

@@ -125,7 +125,7 @@ func (c *coordinator) gather(ctx context.Context, i int, h host.Host) {
 	if h == nil {
 		r.Error = "no connection"
 		if err := c.options.Away[r.Name]; err != nil {
-			r.away(err, &c.inv.Hosts[i])
+			r.setError(err, &c.inv.Hosts[i])
 		}
 		return
 	}
@@ -137,7 +137,7 @@ func (c *coordinator) gather(ctx context.Context, i int, h host.Host) {
 	case errors.As(err, &bad):
 		r.FactsError = bad.Error()
 	case err != nil:
-		r.away(err, &c.inv.Hosts[i])
+		r.setError(err, &c.inv.Hosts[i])
 		return
 	}
 	r.Facts = gathered
@@ -177,7 +177,7 @@ func (c *coordinator) startAgent(ctx context.Context, i int, h host.Host, work *
 		Self: uint16(i), Addr: spec.NodeIP, ProbePort: c.options.ProbePort, Ports: firewall.ListenPorts(c.inv, spec), FsyncDir: c.options.FsyncDir,
 	}})
 	if err == nil && got.Ready == nil {
-		err = errOther
+		err = errUnexpectedReply
 	}
 	if err == nil {
 		err = got.Ready.Validate()

@@ -165,7 +165,7 @@ func TestRunMeasuresEveryPairBothWays(t *testing.T) {
 	}
 }
 
-func TestWarningsBesideRepliesAreBorne(t *testing.T) {
+func TestWarningsBesideRepliesAreTolerated(t *testing.T) {
 	inv, hosts := loopback(2, 1)
 	for i := range inv.Hosts {
 		inv.Hosts[i].NodeIP = netip.AddrFrom4([4]byte{127, 83, 0, byte(i + 1)})

@@ -14,14 +14,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
-// couple is two hosts, by index, a < b.
-type couple struct{ a, b int }
+// hostPair is two hosts, by index, a < b.
+type hostPair struct{ a, b int }
 
-// couples returns all couples of n things, in rounds in each of which nobody
-// takes part twice: the circle method of tournaments.
-func couples(n int) []couple {
+// roundRobin returns all pairs of n hosts, ordered in rounds in which no host occurs twice (the circle method).
+func roundRobin(n int) []hostPair {
 	even := n + n%2 // with a bye where n is odd
-	var all []couple
+	var all []hostPair
 	for round := range max(even-1, 0) {
 		for k := range even / 2 {
 			a, b := (round+k)%(even-1), (round-k+even-1)%(even-1)
@@ -29,7 +28,7 @@ func couples(n int) []couple {
 				b = even - 1
 			}
 			if a < n && b < n {
-				all = append(all, couple{min(a, b), max(a, b)})
+				all = append(all, hostPair{min(a, b), max(a, b)})
 			}
 		}
 	}
@@ -45,18 +44,18 @@ func (c *coordinator) measurePairs(ctx context.Context) {
 			members = append(members, i)
 		}
 	}
-	pending := couples(len(members))
+	pending := roundRobin(len(members))
 	for k, p := range pending {
-		pending[k] = couple{members[p.a], members[p.b]}
+		pending[k] = hostPair{members[p.a], members[p.b]}
 	}
 	all := len(pending)
-	done := make(chan couple)
+	done := make(chan hostPair)
 	busy := make([]int, len(c.inv.Hosts))
 	var mu sync.Mutex // guards pairs
 	var pairs []Pair
 	running, finished := 0, 0
 	for running > 0 || len(pending) > 0 {
-		pending = slices.DeleteFunc(pending, func(p couple) bool {
+		pending = slices.DeleteFunc(pending, func(p hostPair) bool {
 			if busy[p.a] >= c.options.PerHost || busy[p.b] >= c.options.PerHost {
 				return false
 			}
@@ -91,7 +90,7 @@ func (c *coordinator) measurePairs(ctx context.Context) {
 	c.report.Pairs = pairs
 }
 
-// measurement is a couple under work. out is from a to b, back the other way.
+// measurement is a pair that is being measured. out is from a to b, and back from b to a.
 type measurement struct {
 	c         *coordinator
 	a, b      int
@@ -103,7 +102,7 @@ type measurement struct {
 }
 
 // measure measures both directions. It takes no longer than the limit for a pair.
-func (c *coordinator) measure(ctx context.Context, p couple) (out, back Pair) {
+func (c *coordinator) measure(ctx context.Context, p hostPair) (out, back Pair) {
 	a, b := &c.inv.Hosts[p.a], &c.inv.Hosts[p.b]
 	m := &measurement{
 		c: c, a: p.a, b: p.b, run: uint64(p.a)<<32 | uint64(p.b),
@@ -135,12 +134,12 @@ func (c *coordinator) measure(ctx context.Context, p couple) (out, back Pair) {
 	return m.out, m.back
 }
 
-// minSizeWait is how long an answer to one size is waited for at least: what a
-// busy host may take. Where routers say what is too long, nobody waits.
+// minSizeWait is the minimum timeout of an MTU probe, which allows for a busy host. An ICMP error from a router
+// ends the wait early.
 const minSizeWait = 400 * time.Millisecond
 
-// wrong notes what kept a part of the measurement from working.
-func (m *measurement) wrong(p *Pair, on int, err error) {
+// fail notes what kept a part of the measurement from working.
+func (m *measurement) fail(p *Pair, on int, err error) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.errs[p] = append(m.errs[p], fmt.Errorf("%s: %w", m.c.inv.Hosts[on].Name, err))
@@ -176,7 +175,7 @@ func (m *measurement) connect(ctx context.Context, p *Pair, from, to int) {
 		}
 	}
 	if err != nil {
-		m.wrong(p, from, err)
+		m.fail(p, from, err)
 		return
 	}
 	p.Ports = got.Ports
@@ -188,32 +187,32 @@ const secondRun = 1 << 61
 // probe measures the round trip from a to b, then asks b what arrived.
 func (m *measurement) probe(ctx context.Context) {
 	c, run := m.c, m.run
-	e, err := c.askEcho(ctx, m.a, m.b, run, c.options.Probes, c.options.Linger)
-	// The way came up during the run. Each lost question for a hardware address costs a second, in which
-	// datagrams wait or are dropped (retrans_time_ms and unres_qlen in arp(7)): that is neither distance nor loss.
+	e, err := c.requestEcho(ctx, m.a, m.b, run, c.options.Probes, c.options.Linger)
+	// The path came up during the run. Each lost ARP request costs a second, in which datagrams are queued or dropped
+	// (retrans_time_ms and unres_qlen in arp(7)). That must not count as latency or loss.
 	if err == nil && e.Cold && e.Answered > 0 {
 		run |= secondRun
-		e, err = c.askEcho(ctx, m.a, m.b, run, c.options.Probes, c.options.Linger)
+		e, err = c.requestEcho(ctx, m.a, m.b, run, c.options.Probes, c.options.Linger)
 	}
 	if err != nil {
-		m.wrong(&m.out, m.a, err)
-		m.wrong(&m.back, m.a, err)
+		m.fail(&m.out, m.a, err)
+		m.fail(&m.back, m.a, err)
 		return
 	}
 	m.echo = e
 	m.fillRoundTrip()
-	heard, err := c.askCount(ctx, m.b, m.a, run, e)
+	count, err := c.requestCount(ctx, m.b, m.a, run, e)
 	if err != nil {
-		m.wrong(&m.out, m.b, err)
-		m.wrong(&m.back, m.b, err)
+		m.fail(&m.out, m.b, err)
+		m.fail(&m.back, m.b, err)
 		return
 	}
-	m.out.Sent, m.out.Received, m.out.Reordered = e.Sent, heard.Received, heard.Reordered
-	m.back.Sent, m.back.Received, m.back.Reordered = heard.Received, e.Answered, e.Reordered
-	if heard.From.IsValid() {
-		m.out.SeenAs = known(heard.From)
+	m.out.Sent, m.out.Received, m.out.Reordered = e.Sent, count.Received, count.Reordered
+	m.back.Sent, m.back.Received, m.back.Reordered = count.Received, e.Answered, e.Reordered
+	if count.From.IsValid() {
+		m.out.SeenAs = known(count.From)
 	}
-	if heard.Received == 0 {
+	if count.Received == 0 {
 		m.probeBack(ctx)
 	}
 }
@@ -224,27 +223,27 @@ const backProbes = 20
 // backRun marks the runs of probeBack.
 const backRun = 1 << 63
 
-// probeBack looks at the way from b to a by itself, where nothing arrived on the other.
+// probeBack probes from b to a, if no datagram of a reached b.
 func (m *measurement) probeBack(ctx context.Context) {
 	c := m.c
-	e, err := c.askEcho(ctx, m.b, m.a, m.run|backRun, min(backProbes, c.options.Probes), min(c.options.Linger, 500*time.Millisecond))
+	e, err := c.requestEcho(ctx, m.b, m.a, m.run|backRun, min(backProbes, c.options.Probes), min(c.options.Linger, 500*time.Millisecond))
 	if err != nil {
-		m.wrong(&m.back, m.b, err)
+		m.fail(&m.back, m.b, err)
 		return
 	}
 	m.back.SendError = short(e.SendError)
-	heard, err := c.askCount(ctx, m.a, m.b, m.run|backRun, e)
+	count, err := c.requestCount(ctx, m.a, m.b, m.run|backRun, e)
 	if err != nil {
-		m.wrong(&m.back, m.a, err)
+		m.fail(&m.back, m.a, err)
 		return
 	}
-	m.back.Sent, m.back.Received, m.back.Reordered = e.Sent, heard.Received, heard.Reordered
-	if heard.From.IsValid() {
-		m.back.SeenAs = known(heard.From)
+	m.back.Sent, m.back.Received, m.back.Reordered = e.Sent, count.Received, count.Reordered
+	if count.From.IsValid() {
+		m.back.SeenAs = known(count.From)
 	}
 }
 
-func (c *coordinator) askEcho(ctx context.Context, from, to int, run uint64, probes int, linger time.Duration) (*probe.EchoResult, error) {
+func (c *coordinator) requestEcho(ctx context.Context, from, to int, run uint64, probes int, linger time.Duration) (*probe.EchoResult, error) {
 	got, err := c.sessions[from].Call(ctx, probe.Request{Echo: &probe.EchoJob{
 		Peer: uint16(to), Run: run, Probes: probes, Interval: int64(c.options.Interval), Linger: int64(linger),
 	}})
@@ -252,26 +251,26 @@ func (c *coordinator) askEcho(ctx context.Context, from, to int, run uint64, pro
 	case err != nil:
 		return nil, err
 	case got.Echo == nil:
-		return nil, errOther
+		return nil, errUnexpectedReply
 	}
 	return got.Echo, got.Echo.Validate(probes)
 }
 
-// askCount asks on what arrived of what from sent.
-func (c *coordinator) askCount(ctx context.Context, on, from int, run uint64, sent *probe.EchoResult) (*probe.CountResult, error) {
+// requestCount asks on what arrived of what from sent.
+func (c *coordinator) requestCount(ctx context.Context, on, from int, run uint64, sent *probe.EchoResult) (*probe.CountResult, error) {
 	got, err := c.sessions[on].Call(ctx, probe.Request{Count: &probe.CountJob{Peer: uint16(from), Run: run}})
 	switch {
 	case err != nil:
 		return nil, err
 	case got.Count == nil:
-		return nil, errOther
+		return nil, errUnexpectedReply
 	case got.Count.Received < sent.Answered:
 		return nil, errors.New("more answers came than the agent says it had requests")
 	}
 	return got.Count, got.Count.Validate(sent.Sent)
 }
 
-var errOther = errors.New("unexpected answer from the agent")
+var errUnexpectedReply = errors.New("unexpected answer from the agent")
 
 // fillRoundTrip takes what both directions have from the echoes.
 func (m *measurement) fillRoundTrip() {
@@ -302,13 +301,13 @@ func known(a netip.Addr) netip.Addr { return a.Unmap().WithZone("") }
 func (m *measurement) size(ctx context.Context, p *Pair, from, to int, wait time.Duration) {
 	got, err := m.c.sessions[from].Call(ctx, probe.Request{Size: &probe.SizeJob{Peer: uint16(to), Run: m.run, Wait: int64(wait)}})
 	if err == nil && got.Size == nil {
-		err = errOther
+		err = errUnexpectedReply
 	}
 	if err == nil {
 		err = got.Size.Validate()
 	}
 	if err != nil {
-		m.wrong(p, from, err)
+		m.fail(p, from, err)
 		return
 	}
 	p.MTU, p.Assumed, p.Link = got.Size.MTU, got.Size.Assumed, got.Size.Link

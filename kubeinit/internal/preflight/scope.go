@@ -12,7 +12,7 @@ type scope struct {
 	// from and to name the ends: "site a", "every host", "node01". Of a scope
 	// without direction it is between the two. to is empty if from names all.
 	from, to string
-	// hosts are those that the fault is probably about; empty: both ends.
+	// hosts are those that the finding is probably about; empty: both ends.
 	hosts []string
 }
 
@@ -43,7 +43,7 @@ func (s *scope) targets() []string {
 // one site, two sites, one site and all others, one host and all others. A larger thing is named only
 // if all its directions are affected. Where directed is false the
 // caller gives both directions of what is affected.
-func (j *judge) scopes(affected, possible []Direction, directed bool) []scope {
+func (ck *checker) scopes(affected, possible []Direction, directed bool) []scope {
 	if len(affected) == 0 {
 		return nil
 	}
@@ -55,7 +55,7 @@ func (j *judge) scopes(affected, possible []Direction, directed bool) []scope {
 	for _, d := range affected {
 		left[d] = true
 	}
-	candidates := slices.DeleteFunc(j.candidates(possible, directed), func(s scope) bool {
+	candidates := slices.DeleteFunc(ck.candidates(possible, directed), func(s scope) bool {
 		return slices.ContainsFunc(s.directions, func(d Direction) bool { return !is[d] })
 	})
 	var named []scope
@@ -83,14 +83,14 @@ func (j *judge) scopes(affected, possible []Direction, directed bool) []scope {
 			delete(left, d)
 		}
 	}
-	return append(named, j.singles(affected, left, directed)...)
+	return append(named, ck.singles(affected, left, directed)...)
 }
 
 // singles names what is left one by one.
-func (j *judge) singles(affected []Direction, left map[Direction]bool, directed bool) []scope {
+func (ck *checker) singles(affected []Direction, left map[Direction]bool, directed bool) []scope {
 	var named []scope
 	for _, d := range affected {
-		if !left[d] || !directed && j.order[d.From] > j.order[d.To] {
+		if !left[d] || !directed && ck.order[d.From] > ck.order[d.To] {
 			continue
 		}
 		s := scope{directions: []Direction{d}, from: d.From, to: d.To}
@@ -103,7 +103,7 @@ func (j *judge) singles(affected []Direction, left map[Direction]bool, directed 
 }
 
 // candidates are all larger things, in an order that prefers sites to hosts.
-func (j *judge) candidates(possible []Direction, directed bool) []scope {
+func (ck *checker) candidates(possible []Direction, directed bool) []scope {
 	groups := make(map[[2]string]*scope)
 	var order [][2]string
 	put := func(d Direction, from, to string, about ...string) {
@@ -121,11 +121,11 @@ func (j *judge) candidates(possible []Direction, directed bool) []scope {
 			g.directions = append(g.directions, d)
 		}
 	}
-	label := j.labels(possible)
+	label := ck.labels(possible)
 	const sites, hosts = "all other sites", "all other hosts"
 	for pass := range 4 {
 		for _, d := range possible {
-			from, to := j.siteOf(d.From), j.siteOf(d.To)
+			from, to := ck.siteOf(d.From), ck.siteOf(d.To)
 			fromAlone, toAlone := alone(label, from, d.From), alone(label, to, d.To)
 			if pass == 0 {
 				put(d, "all hosts", "")
@@ -161,11 +161,11 @@ func (j *judge) candidates(possible []Direction, directed bool) []scope {
 }
 
 // labels name the sites: by their only host that was measured where there is one.
-func (j *judge) labels(possible []Direction) map[string]string {
+func (ck *checker) labels(possible []Direction) map[string]string {
 	label := make(map[string]string)
 	for _, d := range possible {
 		for _, host := range []string{d.From, d.To} {
-			site := j.siteOf(host)
+			site := ck.siteOf(host)
 			if known, ok := label[site]; ok && known != host {
 				label[site] = "site " + site
 			} else {
@@ -184,23 +184,22 @@ func alone(label map[string]string, site, host string) []string {
 	return nil
 }
 
-func (j *judge) siteOf(host string) string { return j.reports[host].Site }
+func (ck *checker) siteOf(host string) string { return ck.reports[host].Site }
 
-// addNetwork notes a fault of the network for each scope. The text may hold one %s for
-// the phrase; cure gets the scope.
-func (j *judge) addNetwork(id string, severity Severity, scopes []scope, directed bool, text string, cure func(*scope) string) {
+// addNetwork adds a finding for each scope. text may contain one %s for the phrase of the scope.
+func (ck *checker) addNetwork(id string, severity Severity, scopes []scope, directed bool, text string, fix func(*scope) string) {
 	for _, s := range scopes {
-		f := Fault{ID: id, Severity: severity, Pairs: s.directions, Text: fmt.Sprintf(text, s.phrase(directed)), Cure: cure(&s)}
+		f := Fault{ID: id, Severity: severity, Pairs: s.directions, Text: fmt.Sprintf(text, s.phrase(directed)), Cure: fix(&s)}
 		slices.SortFunc(f.Pairs, func(a, b Direction) int {
-			return cmp.Or(j.order[a.From]-j.order[b.From], j.order[a.To]-j.order[b.To])
+			return cmp.Or(ck.order[a.From]-ck.order[b.From], ck.order[a.To]-ck.order[b.To])
 		})
 		if f.Hosts = slices.Clone(s.hosts); len(f.Hosts) == 0 {
 			for _, d := range f.Pairs {
 				f.Hosts = append(f.Hosts, d.From, d.To)
 			}
 		}
-		slices.SortFunc(f.Hosts, func(a, b string) int { return j.order[a] - j.order[b] })
+		slices.SortFunc(f.Hosts, func(a, b string) int { return ck.order[a] - ck.order[b] })
 		f.Hosts = slices.Compact(f.Hosts)
-		j.faults = append(j.faults, f)
+		ck.findings = append(ck.findings, f)
 	}
 }

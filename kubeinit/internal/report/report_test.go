@@ -107,7 +107,7 @@ func fileOf(runs ...Run) *File {
 	return f
 }
 
-func TestRunIsShownToPeople(t *testing.T) {
+func TestRunIsRenderedAsText(t *testing.T) {
 	for name, f := range map[string]*File{
 		"built.txt":  fileOf(reference()),
 		"failed.txt": fileOf(reference(), failed()),

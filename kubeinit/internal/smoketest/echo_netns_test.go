@@ -91,7 +91,7 @@ func TestPacketsPassWhereTheBridgeIs(t *testing.T) {
 	}
 }
 
-func TestPacketsThatAreTooLongForTheWayAreAFault(t *testing.T) {
+func TestPacketsAboveThePathMTUFail(t *testing.T) {
 	w := newNodes(t, 1400)
 	if f := exchangeBetween(t, w, "10.128.1.1", "10.128.2.1", 1400, 20*time.Second); len(f[0])+len(f[1]) > 0 {
 		t.Errorf("1400 bytes: %v", f)
@@ -104,7 +104,7 @@ func TestPacketsThatAreTooLongForTheWayAreAFault(t *testing.T) {
 	}
 }
 
-func TestRouteThatLacksIsAFault(t *testing.T) {
+func TestMissingRouteFails(t *testing.T) {
 	w := newNodes(t, 0)
 	if _, err := w.Host("r").Run(t.Context(), "ip", "route", "del", "10.128.2.0/24"); err != nil {
 		t.Fatal(err)

@@ -104,7 +104,7 @@ func TestNodesThatBeginOneAfterAnotherHearEachOther(t *testing.T) {
 	})
 }
 
-func TestLossIsNoFault(t *testing.T) {
+func TestLossIsTolerated(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		lost := map[string]bool{}
 		faults, _ := meet(t, 3, func(w *wire, _ []*end) {
@@ -123,7 +123,7 @@ func TestLossIsNoFault(t *testing.T) {
 	})
 }
 
-func TestWayThatIsCutIsDescribed(t *testing.T) {
+func TestBrokenPathIsDescribed(t *testing.T) {
 	one := netip.MustParseAddr("10.128.1.1")
 	for name, tt := range map[string]struct {
 		change func(w *wire, ends []*end)
@@ -166,7 +166,7 @@ func TestForgedPacketsSayNothing(t *testing.T) {
 		"source":    flip(15, good), "destination": flip(19, good), "kind": flip(20+8+4, good), "flags": flip(20+8+5, good), "sequence": flip(20+8+11, good),
 		"tag": flip(20+8+27, good), "length": flip(3, good), "port": flip(23, good), "fragment": flip(6, good)[:100],
 		"short": good.bytes(testKey)[:smallEcho], "reflected": reflected.bytes(testKey),
-		"stranger": packet{from: netip.MustParseAddr("10.128.2.1"), to: own, kind: kindReply, size: 1420}.bytes(testKey),
+		"unknown": packet{from: netip.MustParseAddr("10.128.2.1"), to: own, kind: kindReply, size: 1420}.bytes(testKey),
 	} {
 		x.take(b)
 		if p := x.peers[peer]; p.full || p.small || p.heard || p.done || sent > 0 {

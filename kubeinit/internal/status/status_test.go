@@ -24,7 +24,7 @@ func TestUnlistedNodesAreFound(t *testing.T) {
 	}
 }
 
-func TestLentNodeIsNoFindingEvenWhenItIsOff(t *testing.T) {
+func TestLentNodeCausesNoFindingEvenWhenItIsOff(t *testing.T) {
 	s := Cluster{Nodes: []Node{{Name: "lab7", Lent: true, Joined: true}}}
 	if findings := s.Findings(); len(findings) > 0 {
 		t.Errorf("findings %q", findings)

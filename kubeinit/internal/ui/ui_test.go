@@ -300,7 +300,7 @@ func TestOptionsForStreams(t *testing.T) {
 	}
 }
 
-func TestReportIsTextForPeopleAndARecordForPrograms(t *testing.T) {
+func TestReportIsTextForUsersAndARecordForPrograms(t *testing.T) {
 	record := struct {
 		Changes int `json:"changes"`
 	}{7}

@@ -292,12 +292,12 @@ func (k *kubeletRestart) Verify(ctx context.Context, _ host.Host) error {
 	if err != nil {
 		return err
 	}
-	cure := "on " + k.name + ": journalctl -u kubelet"
+	fix := "on " + k.name + ": journalctl -u kubelet"
 	if k.behind(s) {
-		return cli.Hint(fmt.Errorf("node %s runs kubelet %s, want %s", k.name, s.Status.NodeInfo.KubeletVersion, k.version), cure)
+		return cli.Hint(fmt.Errorf("node %s runs kubelet %s, want %s", k.name, s.Status.NodeInfo.KubeletVersion, k.version), fix)
 	}
 	if k.ready && !s.Status.Conditions.Ready() {
-		return cli.Hint(fmt.Errorf("node %s is not ready", k.name), cure)
+		return cli.Hint(fmt.Errorf("node %s is not ready", k.name), fix)
 	}
 	return nil
 }

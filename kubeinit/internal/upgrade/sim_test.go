@@ -417,7 +417,7 @@ func (c *simCluster) drain(args []string) (string, int) {
 	case slices.Contains(args, "--dry-run=client"):
 		return "", 0
 	case time.Now().Before(c.leaderless):
-		c.t.Errorf("%s is emptied while nobody keeps the endpoints", args[1])
+		c.t.Errorf("%s is emptied while no controller maintains the endpoints", args[1])
 	case !n.unschedulable:
 		c.t.Errorf("%s is emptied while it takes pods", args[1])
 	case c.budget == args[1]:

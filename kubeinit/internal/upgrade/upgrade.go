@@ -225,11 +225,11 @@ func (u *builder) chain() {
 // storeDecisions stores the version last: until then, apply reports an unfinished upgrade.
 func (u *builder) storeDecisions() {
 	text := u.install.Decisions()
-	proven := string(phase.Verify) + "/"
+	verified := string(phase.Verify) + "/"
 	for _, h := range u.in.Inventory.With(inventory.ControlPlane) {
-		u.steps.Add(phase.Decide, h.Name, "decisions.json", action.File{Path: kube.DecisionsFile, Content: text}, proven, u.last)
+		u.steps.Add(phase.Decide, h.Name, "decisions.json", action.File{Path: kube.DecisionsFile, Content: text}, verified, u.last)
 	}
-	u.steps.Add(phase.Policy, u.controlPlanes()[0].Name, "configmap", u.install.DecisionsMap(text), proven, u.last)
+	u.steps.Add(phase.Policy, u.controlPlanes()[0].Name, "configmap", u.install.DecisionsMap(text), verified, u.last)
 }
 
 // backup has every etcd member save a snapshot on its host before anything changes, so that

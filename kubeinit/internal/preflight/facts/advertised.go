@@ -13,8 +13,8 @@ var interfaceName = regexp.MustCompile(`^[A-Za-z0-9_.:@-]{1,15}$`)
 // other routers, and what it had learned vanishes at once, unless accept_ra is 2 (Linux,
 // Documentation/networking/ip-sysctl.rst). The mesh keeps the same rule on gateways.
 func (f *Facts) AcceptRA() map[string]string {
-	values := make(map[string]string, len(f.Hears))
-	for _, name := range f.Hears {
+	values := make(map[string]string, len(f.RAInterfaces))
+	for _, name := range f.RAInterfaces {
 		// sysctl.d(5): after a dot, a slash stands for a dot of the name.
 		values["net.ipv6.conf."+strings.ReplaceAll(name, ".", "/")+".accept_ra"] = "2"
 	}

@@ -44,8 +44,8 @@ type Facts struct {
 	SwapUnits []SwapUnit `json:"swapUnits,omitempty"`
 	// BootFile is where the kernel's command line is set; empty if that is not known.
 	BootFile string `json:"bootFile,omitempty"`
-	// Hears are the interfaces that take routes from router advertisements.
-	Hears []string `json:"hears,omitempty"`
+	// RAInterfaces are the interfaces that take routes from router advertisements.
+	RAInterfaces []string `json:"hears,omitempty"`
 	// Memory, MemoryAvailable, Disk and DiskFree are bytes; the disk is that of /var/lib.
 	Memory          int64 `json:"memory"`
 	MemoryAvailable int64 `json:"memoryAvailable"`
@@ -162,15 +162,15 @@ var script string
 
 // ParseError lists what could not be understood of what a host said.
 type ParseError struct {
-	Host   string
-	Faults []string
+	Host     string
+	Problems []string
 }
 
-// Error names the first faults.
+// Error names the first problems.
 func (e *ParseError) Error() string {
 	const shown = 5
-	text := strings.Join(e.Faults[:min(len(e.Faults), shown)], "; ")
-	if more := len(e.Faults) - shown; more > 0 {
+	text := strings.Join(e.Problems[:min(len(e.Problems), shown)], "; ")
+	if more := len(e.Problems) - shown; more > 0 {
 		text += fmt.Sprintf("; and %d more", more)
 	}
 	return fmt.Sprintf("facts of %s: %s", e.Host, text)
@@ -184,9 +184,9 @@ func Gather(ctx context.Context, h host.Host) (*Facts, error) {
 	if err != nil {
 		return nil, fmt.Errorf("read facts of %s: %w", h.Name(), err)
 	}
-	f, faults := Parse(out.Stdout)
-	if len(faults) > 0 {
-		return f, &ParseError{Host: h.Name(), Faults: faults}
+	f, problems := Parse(out.Stdout)
+	if len(problems) > 0 {
+		return f, &ParseError{Host: h.Name(), Problems: problems}
 	}
 	return f, nil
 }
@@ -201,10 +201,10 @@ const (
 
 // parser reads the output of the script.
 type parser struct {
-	f      *Facts
-	faults []string
-	chain  chainReader
-	entry  int
+	f        *Facts
+	problems []string
+	chain    chainReader
+	entry    int
 }
 
 // Parse understands what it can and says what it could not.
@@ -216,33 +216,33 @@ func Parse(text string) (*Facts, []string) {
 	for n, line := range strings.Split(strings.TrimSuffix(text, "\n"), "\n") {
 		key, value, ok := strings.Cut(line, "\t")
 		if n == 0 && line != "facts\t1" {
-			p.fault(n, "want facts 1")
+			p.problem(n, "want facts 1")
 		}
 		if last = line; n == 0 {
 			continue
 		}
 		if !ok || len(value) > maxValue && key != "mesh" {
-			p.fault(n, "no key, or a value of more than 4096 bytes: %.80q", line)
+			p.problem(n, "no key, or a value of more than 4096 bytes: %.80q", line)
 			continue
 		}
 		if p.entry++; p.entry > 20*maxEntry {
-			p.fault(n, "too many lines")
+			p.problem(n, "too many lines")
 			break
 		}
 		if err := p.line(key, value); err != nil {
-			p.fault(n, "%s: %w", key, err)
+			p.problem(n, "%s: %w", key, err)
 		}
 	}
 	if last != "end\t1" {
-		p.faults = append(p.faults, "the end is missing")
+		p.problems = append(p.problems, "the end is missing")
 	}
 	p.finish()
-	return p.f, p.faults
+	return p.f, p.problems
 }
 
-func (p *parser) fault(line int, format string, args ...any) {
-	if len(p.faults) < MaxProblems {
-		p.faults = append(p.faults, fmt.Errorf("line %d: "+format, append([]any{line + 1}, args...)...).Error())
+func (p *parser) problem(line int, format string, args ...any) {
+	if len(p.problems) < MaxProblems {
+		p.problems = append(p.problems, fmt.Errorf("line %d: "+format, append([]any{line + 1}, args...)...).Error())
 	}
 }
 
@@ -316,7 +316,7 @@ func (p *parser) line(key, value string) (err error) {
 		if !interfaceName.MatchString(value) {
 			return fmt.Errorf("%.80q is not an interface", value)
 		}
-		err = add(&f.Hears, value)
+		err = add(&f.RAInterfaces, value)
 	case "forward":
 		f.Forwarding = value == "1"
 	case "resolv", "upstream":

@@ -57,9 +57,9 @@ address	4: tun0    inet 10.7.0.1 peer 10.7.0.2/32 scope global tun0\       valid
 mesh	{"version":1,"self":{"gateway":"gw","site":"s","mtu":1420,"routes":[{"prefix":"10.0.0.0/24"}]},"peers":[{"gateway":"g2","site":"t","state":"up","relayed":true,"rttNanos":5}],"routes":[{"prefix":"10.0.0.0/24","site":"s","local":true},{"prefix":"10.0.1.0/24","site":"t"}]}
 end	1
 `, 1)
-	got, faults := Parse(text)
-	if len(faults) > 0 {
-		t.Fatal(faults)
+	got, problems := Parse(text)
+	if len(problems) > 0 {
+		t.Fatal(problems)
 	}
 	want := &Facts{
 		Hostname: "node01", OS: "Debian GNU/Linux 13 (trixie)", Kernel: "6.12.0", Arch: "x86_64", PID1: "systemd", MachineID: "0000node01", UUID: "uuid-node01",
@@ -115,23 +115,23 @@ func TestFactsThatAreNotUnderstoodAreNamed(t *testing.T) {
 		"address":       {"address\t2: eth0    inet 300.0.0.1/24 scope", "is not an address"},
 		"hostile name":  {"address\t2: $(reboot)    inet 10.0.0.1/24 scope global", "names no interface"},
 		"route":         {"route\tnowhere via 10.0.0.1", "is not a route"},
-		"next hop":      {"route\t10.0.0.0/8 via nobody", "is not a route"},
+		"next hop":      {"route\t10.0.0.0/8 via nowhere", "is not a route"},
 		"listener":      {"listen\tLISTEN 0 128 0.0.0.0:99999 0.0.0.0:*", "has no port"},
 		"nameserver":    {"resolv\tnameserver", "names no server"},
 		"mesh":          {"mesh\t{", "status of meshd"},
 		"mesh version":  {`mesh` + "\t" + `{"version":9}`, "has version 9"},
 		"missing tools": {"missing\tss", "not installed"},
 	} {
-		_, faults := Parse(strings.Replace(testFacts(), "end\t1\n", tt.line+"\nend\t1\n", 1))
-		if len(faults) != 1 || !strings.Contains(faults[0], tt.want) {
-			t.Errorf("%s: %q, want one with %q", name, faults, tt.want)
+		_, problems := Parse(strings.Replace(testFacts(), "end\t1\n", tt.line+"\nend\t1\n", 1))
+		if len(problems) != 1 || !strings.Contains(problems[0], tt.want) {
+			t.Errorf("%s: %q, want one with %q", name, problems, tt.want)
 		}
 	}
-	if _, faults := Parse(strings.TrimSuffix(testFacts(), "end\t1\n")); len(faults) != 1 || faults[0] != "the end is missing" {
-		t.Errorf("cut off: %q", faults)
+	if _, problems := Parse(strings.TrimSuffix(testFacts(), "end\t1\n")); len(problems) != 1 || problems[0] != "the end is missing" {
+		t.Errorf("cut off: %q", problems)
 	}
-	if _, faults := Parse(strings.Repeat("x\n", 200_000)); len(faults) > MaxProblems+1 {
-		t.Errorf("%d faults", len(faults))
+	if _, problems := Parse(strings.Repeat("x\n", 200_000)); len(problems) > MaxProblems+1 {
+		t.Errorf("%d faults", len(problems))
 	}
 	hostile := strings.Replace(testFacts(), "end\t1\n", "nft\ttable ip $(reboot) {\nnft\t\tchain ;x {\nnft\t\t\ttype filter hook forward priority filter; policy drop;\nend\t1\n", 1)
 	if f, _ := Parse(hostile); len(f.ForwardDrops) != 1 || f.ForwardDrops[0].Chain != "" {

@@ -41,7 +41,7 @@ func Render(inv *inventory.Inventory, kind Kind) (string, error) {
 // Rule accepts packets. Empty fields mean any.
 type Rule struct {
 	Forward  bool // through the host; otherwise to it
-	why      string
+	comment  string
 	Protocol string // tcp, udp or icmp
 	Port     uint16
 	From, To []netip.Prefix
@@ -55,7 +55,7 @@ func rulesOf(inv *inventory.Inventory, h *inventory.Host) []Rule {
 		if s.neededBy == nil || !s.Serves(inv, h) {
 			continue
 		}
-		r := Rule{why: s.Name, Protocol: "tcp", Port: s.Port}
+		r := Rule{comment: s.Name, Protocol: "tcp", Port: s.Port}
 		for i := range inv.Hosts {
 			if o := &inv.Hosts[i]; o.Name != h.Name && o.InCluster() && s.neededBy(o) {
 				r.From = append(r.From, netip.PrefixFrom(o.NodeIP, o.NodeIP.BitLen()))
@@ -65,7 +65,7 @@ func rulesOf(inv *inventory.Inventory, h *inventory.Host) []Rule {
 			r.From = append(r.From, pods...)
 		}
 		if h.Is(inventory.LoadBalancer) && !h.IsNode() {
-			r.why, r.From = s.Name+", also for clients outside of the cluster", nil
+			r.comment, r.From = s.Name+", also for clients outside of the cluster", nil
 		}
 		if len(r.From) > 0 || h.Is(inventory.LoadBalancer) {
 			rules = append(rules, r)
@@ -75,8 +75,8 @@ func rulesOf(inv *inventory.Inventory, h *inventory.Host) []Rule {
 		others := otherHosts(inv, h)
 		if len(others) > 0 {
 			rules = append(rules,
-				Rule{why: "measurements of kubeinit check", Protocol: "udp", Port: ProbePort, From: others},
-				Rule{why: "errors that path MTU discovery needs, and ping", Protocol: "icmp"})
+				Rule{comment: "measurements of kubeinit check", Protocol: "udp", Port: ProbePort, From: others},
+				Rule{comment: "errors that path MTU discovery needs, and ping", Protocol: "icmp"})
 		}
 	}
 	if h.Is(inventory.Gateway) {
@@ -87,8 +87,8 @@ func rulesOf(inv *inventory.Inventory, h *inventory.Host) []Rule {
 	}
 	if h.IsNode() && len(pods) > 0 {
 		rules = append(rules,
-			Rule{Forward: true, why: "from pods", From: pods},
-			Rule{Forward: true, why: "to pods", To: pods})
+			Rule{Forward: true, comment: "from pods", From: pods},
+			Rule{Forward: true, comment: "to pods", To: pods})
 	}
 	return Merge(rules)
 }
@@ -105,13 +105,13 @@ func gatewayRules(inv *inventory.Inventory, h *inventory.Host) []Rule {
 	}
 	own := append(slices.Clone(site.Prefixes), PodRanges(inv)...)
 	return append(rules,
-		Rule{Forward: true, why: "from this site", From: own},
-		Rule{Forward: true, why: "to this site", To: own})
+		Rule{Forward: true, comment: "from this site", From: own},
+		Rule{Forward: true, comment: "to this site", To: own})
 }
 
 // MeshRule opens the UDP port of meshd.
 func MeshRule() Rule {
-	return Rule{why: "the mesh, if meshd.yaml names no other port", Protocol: "udp", Port: MeshPort}
+	return Rule{comment: "the mesh, if meshd.yaml names no other port", Protocol: "udp", Port: MeshPort}
 }
 
 // PodRanges returns the pod supernets, unless another CNI plug-in routes them.

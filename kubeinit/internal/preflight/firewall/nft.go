@@ -42,7 +42,7 @@ func writeNFT(b *strings.Builder, rules []Rule) {
 			if r.Forward {
 				chain = "forward"
 			}
-			fmt.Fprintf(b, "insert rule inet filter %s %saccept comment %q\n", chain, match, r.why)
+			fmt.Fprintf(b, "insert rule inet filter %s %saccept comment %q\n", chain, match, r.comment)
 		}
 	}
 }

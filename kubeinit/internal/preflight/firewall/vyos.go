@@ -119,10 +119,10 @@ func (v *vyosWriter) host(h *inventory.Host) {
 }
 
 // rule writes one rule.
-func (v *vyosWriter) rule(family, chain, why string, matches ...string) {
+func (v *vyosWriter) rule(family, chain, comment string, matches ...string) {
 	path := fmt.Sprintf("set firewall %s %s filter rule %d", family, chain, vyosFirst+v.number[family+chain])
 	v.number[family+chain]++
-	fmt.Fprintf(&v.b, "%s action accept\n%s description '%s'\n", path, path, why)
+	fmt.Fprintf(&v.b, "%s action accept\n%s description '%s'\n", path, path, comment)
 	for _, m := range matches {
 		fmt.Fprintf(&v.b, "%s %s\n", path, m)
 	}

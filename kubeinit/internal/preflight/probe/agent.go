@@ -12,11 +12,11 @@ import (
 	"time"
 )
 
-// Bounds of an agent, which nobody may need to stop by hand.
+// Limits of an agent. They ensure that an agent never has to be stopped manually.
 const (
 	maxLife     = 15 * time.Minute // of an agent; 50 hosts take half a minute
 	maxReplies  = 20_000           // answers per second
-	maxHeard    = 4096             // runs of which an agent counts what it received
+	maxInbound  = 4096             // runs of which an agent counts what it received
 	maxClients  = 64               // TCP connections at once per port
 	clientLimit = 5 * time.Second  // for one TCP connection
 )
@@ -36,7 +36,7 @@ type agent struct {
 	peers   map[uint16]*peerState
 	runs    map[uint64]*echoRun
 	sizes   map[uint64]*sizeRun
-	heard   map[heardKey]*heardRun
+	inbound map[inboundKey]*inboundRun
 	// budget is how many answers may still be sent in the second window.
 	budget int
 	window int64
@@ -47,13 +47,13 @@ type peerState struct {
 	key  *pairKey
 }
 
-type heardKey struct {
+type inboundKey struct {
 	from uint16
 	run  uint64
 }
 
-// heardRun is what arrived of a run that a peer began.
-type heardRun struct {
+// inboundRun is what arrived of a run that a peer began.
+type inboundRun struct {
 	count     int
 	reordered int
 	highest   uint32
@@ -70,7 +70,7 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
 	defer cancel()
 	a := &agent{
 		out: &lineWriter{w: out}, ready: make(chan struct{}), peers: make(map[uint16]*peerState),
-		runs: make(map[uint64]*echoRun), sizes: make(map[uint64]*sizeRun), heard: make(map[heardKey]*heardRun),
+		runs: make(map[uint64]*echoRun), sizes: make(map[uint64]*sizeRun), inbound: make(map[inboundKey]*inboundRun),
 	}
 	var work sync.WaitGroup
 	defer work.Wait()
@@ -214,7 +214,7 @@ func (a *agent) setup(ctx context.Context, s *Setup, work *sync.WaitGroup) (*rea
 	return r, nil
 }
 
-// open listens on a port that nobody uses.
+// open listens on a port, or records why it cannot.
 func (a *agent) open(ctx context.Context, port uint16, r *ready, work *sync.WaitGroup) {
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", netip.AddrPortFrom(a.addr, port).String())
 	switch {
@@ -255,7 +255,7 @@ func (a *agent) peer(index uint16) (*peerState, error) {
 	return nil, fmt.Errorf("no peer %d", index)
 }
 
-// key returns nil for strangers.
+// key returns nil for an unknown peer.
 func (a *agent) key(index uint16) *pairKey {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -279,13 +279,13 @@ func (a *agent) receive() {
 		}
 		p, err := parsePacket(d.payload, a.self, a.key)
 		if err != nil {
-			continue // strangers get silence
+			continue // unauthenticated datagrams get no reply
 		}
 		switch p.kind {
 		case kindEcho:
-			a.heardEcho(p, d, out)
+			a.handleEcho(p, d, out)
 		case kindSize:
-			a.heardSize(p, d, out)
+			a.handleSize(p, d, out)
 		case kindEchoReply:
 			a.mu.Lock()
 			run := a.runs[p.run]
@@ -315,15 +315,15 @@ func (a *agent) mayAnswer() bool {
 	return a.budget >= 0
 }
 
-// heardEcho counts a request and returns it, to where it came from: that is
-// what a NAT on the way needs, and one datagram is answered with one of the same length.
-func (a *agent) heardEcho(p packet, d datagram, out []byte) {
+// handleEcho counts a request and replies to its source address, so that the reply passes a NAT. The reply is as
+// long as the request.
+func (a *agent) handleEcho(p packet, d datagram, out []byte) {
 	a.mu.Lock()
-	k := heardKey{p.from, p.run}
-	h := a.heard[k]
-	if h == nil && len(a.heard) < maxHeard {
-		h = &heardRun{seen: make(map[uint32]struct{})}
-		a.heard[k] = h
+	k := inboundKey{p.from, p.run}
+	h := a.inbound[k]
+	if h == nil && len(a.inbound) < maxInbound {
+		h = &inboundRun{seen: make(map[uint32]struct{})}
+		a.inbound[k] = h
 	}
 	fresh := h != nil && h.add(p.seq, d.from.Addr())
 	count := 0
@@ -336,13 +336,13 @@ func (a *agent) heardEcho(p packet, d datagram, out []byte) {
 	}
 	back := packet{
 		kind: kindEchoReply, ttl: d.ttl, from: a.self, to: p.from, run: p.run, seq: p.seq, count: uint32(count),
-		asked: p.asked, arrived: d.at, seen: d.from.Addr(),
+		sent: p.sent, arrived: d.at, seen: d.from.Addr(),
 	}
 	a.send(&back, d.from, out)
 }
 
 // add returns false for a datagram that was there before.
-func (h *heardRun) add(seq uint32, from netip.Addr) bool {
+func (h *inboundRun) add(seq uint32, from netip.Addr) bool {
 	if _, again := h.seen[seq]; again || len(h.seen) >= MaxProbes {
 		return false
 	}
@@ -356,15 +356,15 @@ func (h *heardRun) add(seq uint32, from netip.Addr) bool {
 	return true
 }
 
-func (a *agent) heardSize(p packet, d datagram, out []byte) {
+func (a *agent) handleSize(p packet, d datagram, out []byte) {
 	if !a.mayAnswer() {
 		return
 	}
-	back := packet{kind: kindSizeAck, ttl: d.ttl, from: a.self, to: p.from, size: p.size, run: p.run, seq: p.seq, asked: p.asked, arrived: d.at, seen: d.from.Addr()}
+	back := packet{kind: kindSizeAck, ttl: d.ttl, from: a.self, to: p.from, size: p.size, run: p.run, seq: p.seq, sent: p.sent, arrived: d.at, seen: d.from.Addr()}
 	a.send(&back, d.from, out)
 }
 
-// send signs an answer as late as possible. What cannot be sent is lost, as on the way.
+// send adds the timestamp and the MAC to a reply as late as possible. A reply that cannot be sent counts as lost.
 func (a *agent) send(p *packet, to netip.AddrPort, buf []byte) {
 	key := a.key(p.to)
 	if key == nil {
@@ -377,7 +377,7 @@ func (a *agent) send(p *packet, to netip.AddrPort, buf []byte) {
 func (a *agent) countOf(c *CountJob) *CountResult {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	h := a.heard[heardKey{c.Peer, c.Run}]
+	h := a.inbound[inboundKey{c.Peer, c.Run}]
 	if h == nil {
 		return &CountResult{}
 	}

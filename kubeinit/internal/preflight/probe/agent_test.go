@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// rig is an agent that a test speaks to line by line.
-type rig struct {
+// testAgent is an agent that a test speaks to line by line.
+type testAgent struct {
 	t     *testing.T
 	in    *io.PipeWriter
 	out   *bufio.Reader
@@ -24,12 +24,12 @@ type rig struct {
 	done  chan error
 }
 
-// newRig starts an agent with one peer, index 1 at addr and port, whose key is returned.
-func newRig(t *testing.T, self, other netip.AddrPort, ports ...uint16) (*rig, []byte) {
+// newTestAgent starts an agent with one peer, index 1 at addr and port, whose key is returned.
+func newTestAgent(t *testing.T, self, other netip.AddrPort, ports ...uint16) (*testAgent, []byte) {
 	t.Helper()
 	r, w := io.Pipe()
 	outR, outW := io.Pipe()
-	g := &rig{t: t, in: w, out: bufio.NewReader(outR), done: make(chan error, 1)}
+	g := &testAgent{t: t, in: w, out: bufio.NewReader(outR), done: make(chan error, 1)}
 	go func() { // ends with its input
 		g.done <- Serve(t.Context(), r, outW)
 		outW.Close()
@@ -49,13 +49,13 @@ func newRig(t *testing.T, self, other netip.AddrPort, ports ...uint16) (*rig, []
 	return g, key
 }
 
-func (g *rig) ask(r Request) reply {
+func (g *testAgent) ask(r Request) reply {
 	g.t.Helper()
 	g.send(r)
 	return g.read()
 }
 
-func (g *rig) send(r Request) {
+func (g *testAgent) send(r Request) {
 	g.t.Helper()
 	g.id++
 	r.Version, r.ID = protocolVersion, g.id
@@ -68,7 +68,7 @@ func (g *rig) send(r Request) {
 	}
 }
 
-func (g *rig) read() reply {
+func (g *testAgent) read() reply {
 	g.t.Helper()
 	line, err := g.out.ReadBytes('\n')
 	if err != nil {
@@ -95,13 +95,13 @@ func mustListenUDP(t *testing.T, addr string) (*net.UDPConn, netip.AddrPort) {
 }
 
 func TestForeignPacketsDoNotCount(t *testing.T) {
-	stranger, other := mustListenUDP(t, "127.78.0.2:0")
-	g, key := newRig(t, netip.MustParseAddrPort("127.78.0.1:0"), other)
+	sender, other := mustListenUDP(t, "127.78.0.2:0")
+	g, key := newTestAgent(t, netip.MustParseAddrPort("127.78.0.1:0"), other)
 	to := netip.AddrPortFrom(netip.MustParseAddr("127.78.0.1"), g.ready.ProbePort)
 	good := packet{kind: kindEcho, from: 1, to: 0, run: 7, seq: 1}
 	signed := good.append(nil, newPairKey(key))
 	write := func(b []byte) {
-		if _, err := stranger.WriteToUDPAddrPort(b, to); err != nil {
+		if _, err := sender.WriteToUDPAddrPort(b, to); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -116,8 +116,8 @@ func TestForeignPacketsDoNotCount(t *testing.T) {
 		nil, []byte("kip1"), []byte(strings.Repeat("x", 2000)), signed[:packetLen-1], flipped,
 		append(bytes.Clone(signed), 0),                              // a byte more
 		forge(func(p *packet) { p.seq = 2 }, []byte("another key")), // of another run
-		forge(func(p *packet) { p.from = 2 }, key),                  // of a host that is no peer
-		forge(func(p *packet) { p.to = 1 }, key),                    // for somebody else: our own, reflected
+		forge(func(p *packet) { p.from = 2 }, key),                  // from an unknown peer
+		forge(func(p *packet) { p.to = 1 }, key),                    // for another host: a reflected packet
 		forge(func(p *packet) { p.kind = 9 }, key),
 		forge(func(p *packet) { p.kind = kindEchoReply }, key), // to nothing that was asked
 		forge(func(p *packet) { p.kind = kindSizeAck }, key),
@@ -128,8 +128,8 @@ func TestForeignPacketsDoNotCount(t *testing.T) {
 	write(signed) // again
 	// Answers come in the order of requests: the first one is that to the good request.
 	buf := make([]byte, 2000)
-	stranger.SetReadDeadline(time.Now().Add(30 * time.Second)) //nolint:errcheck // c is open
-	n, _, err := stranger.ReadFromUDPAddrPort(buf)
+	sender.SetReadDeadline(time.Now().Add(30 * time.Second)) //nolint:errcheck // c is open
+	n, _, err := sender.ReadFromUDPAddrPort(buf)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -142,7 +142,7 @@ func TestForeignPacketsDoNotCount(t *testing.T) {
 	}
 	// The doubled one has been looked at when a later one is answered.
 	write(forge(func(p *packet) { p.seq = 3 }, key))
-	if n, _, err = stranger.ReadFromUDPAddrPort(buf); err != nil {
+	if n, _, err = sender.ReadFromUDPAddrPort(buf); err != nil {
 		t.Fatal(err)
 	}
 	if answer, _ = parsePacket(buf[:n], 1, func(uint16) *pairKey { return newPairKey(key) }); answer.seq != 3 || answer.count != 2 {
@@ -155,7 +155,7 @@ func TestForeignPacketsDoNotCount(t *testing.T) {
 
 func TestForgedAnswersDoNotCount(t *testing.T) {
 	peer, other := mustListenUDP(t, "127.78.1.2:0")
-	g, key := newRig(t, netip.MustParseAddrPort("127.78.1.1:0"), other)
+	g, key := newTestAgent(t, netip.MustParseAddrPort("127.78.1.1:0"), other)
 	g.send(Request{Echo: &EchoJob{Peer: 1, Run: 9, Probes: 4, Interval: int64(time.Millisecond), Linger: int64(500 * time.Millisecond)}})
 	buf := make([]byte, 2000)
 	for range 4 {
@@ -167,7 +167,7 @@ func TestForgedAnswersDoNotCount(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		back := packet{kind: kindEchoReply, from: 1, to: 0, run: p.run, seq: p.seq, count: p.seq + 1, asked: p.asked, arrived: p.asked, answered: p.asked}
+		back := packet{kind: kindEchoReply, from: 1, to: 0, run: p.run, seq: p.seq, count: p.seq + 1, sent: p.sent, arrived: p.sent, answered: p.sent}
 		switch p.seq {
 		case 1:
 			back.run++ // of another run
@@ -195,7 +195,7 @@ func TestForgedAnswersDoNotCount(t *testing.T) {
 
 func TestListenersAnswerOnlyPeers(t *testing.T) {
 	const port = 16443
-	g, key := newRig(t, netip.MustParseAddrPort("127.78.2.1:0"), netip.MustParseAddrPort("127.78.2.2:1"), port)
+	g, key := newTestAgent(t, netip.MustParseAddrPort("127.78.2.1:0"), netip.MustParseAddrPort("127.78.2.2:1"), port)
 	if len(g.ready.Listening) != 1 {
 		t.Fatalf("ready %+v", g.ready)
 	}
@@ -209,16 +209,16 @@ func TestListenersAnswerOnlyPeers(t *testing.T) {
 		return c
 	}
 	for name, hello := range map[string]func(c net.Conn) (netip.Addr, error){
-		"another key":  func(c net.Conn) (netip.Addr, error) { return sayHello(c, newPairKey([]byte("x")), 1, 0, port) },
-		"no peer":      func(c net.Conn) (netip.Addr, error) { return sayHello(c, newPairKey(key), 5, 0, port) },
-		"other target": func(c net.Conn) (netip.Addr, error) { return sayHello(c, newPairKey(key), 1, 3, port) },
-		"other port":   func(c net.Conn) (netip.Addr, error) { return sayHello(c, newPairKey(key), 1, 0, 1) },
+		"another key":  func(c net.Conn) (netip.Addr, error) { return sendHello(c, newPairKey([]byte("x")), 1, 0, port) },
+		"no peer":      func(c net.Conn) (netip.Addr, error) { return sendHello(c, newPairKey(key), 5, 0, port) },
+		"other target": func(c net.Conn) (netip.Addr, error) { return sendHello(c, newPairKey(key), 1, 3, port) },
+		"other port":   func(c net.Conn) (netip.Addr, error) { return sendHello(c, newPairKey(key), 1, 0, 1) },
 	} {
 		if _, err := hello(dial()); !errors.Is(err, io.EOF) && !isReset(err) {
 			t.Errorf("%s: %v, want a closed connection", name, err)
 		}
 	}
-	if seen, err := sayHello(dial(), newPairKey(key), 1, 0, port); err != nil || !seen.IsLoopback() {
+	if seen, err := sendHello(dial(), newPairKey(key), 1, 0, port); err != nil || !seen.IsLoopback() {
 		t.Errorf("the peer is answered %v, %v", seen, err)
 	}
 }
@@ -248,7 +248,7 @@ func TestConnectKnowsWhoAnswers(t *testing.T) {
 	}
 	shut := closed.Addr().(*net.TCPAddr).AddrPort().Port()
 	closed.Close()
-	g, _ := newRig(t, netip.MustParseAddrPort("127.78.3.1:0"), netip.MustParseAddrPort("127.78.3.2:1"))
+	g, _ := newTestAgent(t, netip.MustParseAddrPort("127.78.3.1:0"), netip.MustParseAddrPort("127.78.3.2:1"))
 	wait := int64(20 * time.Second)
 	got := g.ask(Request{Connect: &ConnectJob{Peer: 1, Ports: []uint16{port, shut}, Hello: []uint16{port}, Wait: wait}}).Ports
 	if len(got) != 2 || got[0].State != PortForeign || got[1].State != PortRefused {
@@ -267,7 +267,7 @@ func TestAgentLeavesPortsInUseAlone(t *testing.T) {
 	}
 	defer l.Close()
 	port := l.Addr().(*net.TCPAddr).AddrPort().Port()
-	g, _ := newRig(t, netip.MustParseAddrPort("127.78.4.1:0"), netip.MustParseAddrPort("127.78.4.2:1"), port)
+	g, _ := newTestAgent(t, netip.MustParseAddrPort("127.78.4.1:0"), netip.MustParseAddrPort("127.78.4.2:1"), port)
 	if len(g.ready.Busy) != 1 || g.ready.Busy[0] != port || len(g.ready.Listening) != 0 {
 		t.Errorf("ready %+v, want port %d busy", g.ready, port)
 	}
@@ -313,7 +313,7 @@ func TestAgentRefusesNonsense(t *testing.T) {
 }
 
 func TestAgentEndsWithItsInput(t *testing.T) {
-	g, _ := newRig(t, netip.MustParseAddrPort("127.78.5.1:0"), netip.MustParseAddrPort("127.78.5.2:9"), 16444)
+	g, _ := newTestAgent(t, netip.MustParseAddrPort("127.78.5.1:0"), netip.MustParseAddrPort("127.78.5.2:9"), 16444)
 	g.send(Request{Echo: &EchoJob{Peer: 1, Run: 1, Probes: MaxProbes, Interval: int64(time.Second)}}) // hours
 	hang, err := net.Dial("tcp", "127.78.5.1:16444")
 	if err != nil {

@@ -20,10 +20,10 @@ type PortState string
 // The states of ports.
 const (
 	PortOpen        PortState = "open"
-	PortRefused     PortState = "refused"     // a reset: nobody listens, or a firewall rejects
-	PortFiltered    PortState = "filtered"    // no answer at all: a firewall drops, or nobody is there
-	PortUnreachable PortState = "unreachable" // a router or a firewall says that there is no way
-	PortForeign     PortState = "foreign"     // somebody else answers than the host's agent
+	PortRefused     PortState = "refused"     // TCP reset: no listener, or a firewall rejects
+	PortFiltered    PortState = "filtered"    // no answer: a firewall drops, or the host is down
+	PortUnreachable PortState = "unreachable" // ICMP error from a router or a firewall
+	PortForeign     PortState = "foreign"     // a program other than the host's agent answers
 )
 
 // PortCheck is one attempt.
@@ -84,7 +84,7 @@ func (a *agent) connectPort(ctx context.Context, p *peerState, job *ConnectJob, 
 	}
 	deadline, _ := ctx.Deadline()
 	c.SetDeadline(deadline) //nolint:errcheck // c is open
-	if check.SeenAs, err = sayHello(c, p.key, a.self, job.Peer, port); err != nil {
+	if check.SeenAs, err = sendHello(c, p.key, a.self, job.Peer, port); err != nil {
 		check.State = PortForeign // connected, and then not the agent's answer
 	}
 	return check
@@ -105,7 +105,7 @@ const (
 	answerLen   = 20 + macLen
 )
 
-func sayHello(c net.Conn, key *pairKey, self, to, port uint16) (netip.Addr, error) {
+func sendHello(c net.Conn, key *pairKey, self, to, port uint16) (netip.Addr, error) {
 	hello := append(make([]byte, 0, helloLen), helloMagic...)
 	hello = binary.BigEndian.AppendUint16(hello, self)
 	hello = binary.BigEndian.AppendUint16(hello, to)
@@ -128,7 +128,7 @@ func sayHello(c net.Conn, key *pairKey, self, to, port uint16) (netip.Addr, erro
 	return netip.AddrFrom16([16]byte(answer[4:20])).Unmap(), nil
 }
 
-// answerHello answers a peer; anybody else gets nothing.
+// answerHello answers a hello only if a peer has authenticated it.
 func (a *agent) answerHello(c net.Conn, port uint16) error {
 	hello := make([]byte, helloLen)
 	if _, err := io.ReadFull(c, hello); err != nil {
@@ -176,7 +176,7 @@ func (a *agent) accept(ctx context.Context, l net.Listener, work *sync.WaitGroup
 			stop := context.AfterFunc(ctx, func() { c.Close() }) //nolint:errcheck // only to end the reading
 			defer stop()
 			c.SetDeadline(time.Now().Add(clientLimit)) //nolint:errcheck // c is open
-			a.answerHello(c, port)                     //nolint:errcheck // a stranger, or gone
+			a.answerHello(c, port)                     //nolint:errcheck // the client is unauthenticated or has disconnected
 		})
 	}
 }

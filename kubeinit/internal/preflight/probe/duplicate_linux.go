@@ -40,14 +40,14 @@ func findDuplicates(ctx context.Context, addr netip.Addr) []string {
 	if unix.Bind(fd, own) != nil || unix.SetsockoptTimeval(fd, unix.SOL_SOCKET, unix.SO_RCVTIMEO, &gap) != nil {
 		return nil
 	}
-	everybody := *own
-	everybody.Halen = 6
-	copy(everybody.Addr[:], net.HardwareAddr{0xff, 0xff, 0xff, 0xff, 0xff, 0xff})
+	broadcast := *own
+	broadcast.Halen = 6
+	copy(broadcast.Addr[:], net.HardwareAddr{0xff, 0xff, 0xff, 0xff, 0xff, 0xff})
 	var found []string
 	began, sent := time.Now(), 0
 	for time.Since(began) < arpProbes*arpGap+arpWait && ctx.Err() == nil {
 		if sent < arpProbes && time.Since(began) >= time.Duration(sent)*arpGap {
-			unix.Sendto(fd, arpProbe(link.HardwareAddr, addr), 0, &everybody) //nolint:errcheck // the next may pass
+			unix.Sendto(fd, arpProbe(link.HardwareAddr, addr), 0, &broadcast) //nolint:errcheck // the next may pass
 			sent++
 		}
 		buf := make([]byte, 128)
@@ -63,8 +63,7 @@ func findDuplicates(ctx context.Context, addr netip.Addr) []string {
 	return slices.Compact(found)
 }
 
-// arpProbe asks who has addr, on behalf of nobody (RFC 5227: the sender's
-// address is zero, so that no cache changes).
+// arpProbe returns an ARP probe for addr. Its sender address is zero, so that no ARP cache changes (RFC 5227).
 func arpProbe(hardware net.HardwareAddr, addr netip.Addr) []byte {
 	b := []byte{0, 1, 8, 0, 6, 4, 0, 1} // Ethernet, IPv4, lengths, request
 	b = append(b, hardware...)
@@ -73,7 +72,7 @@ func arpProbe(hardware net.HardwareAddr, addr netip.Addr) []byte {
 	return append(b, addr.AsSlice()...)
 }
 
-// arpOwner returns who claims addr in an ARP packet, nil if nobody does.
+// arpOwner returns the MAC address that claims addr in an ARP packet, or nil.
 func arpOwner(b []byte, addr netip.Addr) net.HardwareAddr {
 	if len(b) < 28 || !slices.Equal(b[:6], []byte{0, 1, 8, 0, 6, 4}) || !slices.Equal(b[14:18], addr.AsSlice()) {
 		return nil

@@ -105,7 +105,7 @@ func (a *agent) sendEchoes(ctx context.Context, job *EchoJob, run *echoRun) (ref
 	for seq := range job.Probes {
 		p := packet{kind: kindEcho, from: a.self, to: job.Peer, run: job.Run, seq: uint32(seq)}
 		now := time.Now()
-		p.asked = now.UnixNano()
+		p.sent = now.UnixNano()
 		run.mu.Lock()
 		run.sent[seq] = now
 		run.mu.Unlock()
@@ -167,11 +167,10 @@ func (r *echoRun) answered(p packet, d datagram) {
 	}
 }
 
-// roundTrip is the time on the way, without that which the answering host took,
-// from the kernels' receive times. Where a clock was set in between, these
-// make no sense, and the time that the program itself saw pass is taken.
-func roundTrip(asked, arrived, answered, back, seen int64) int64 {
-	rtt := (back - asked) - (answered - arrived)
+// roundTrip computes the round-trip time from kernel timestamps, without the peer's processing time. If a clock was
+// stepped in between, the timestamps are inconsistent, and roundTrip returns the time measured in user space.
+func roundTrip(sent, arrived, answered, back, seen int64) int64 {
+	rtt := (back - sent) - (answered - arrived)
 	if rtt < 0 || rtt > seen || answered < arrived {
 		return max(seen, 0)
 	}

@@ -10,7 +10,7 @@ import (
 func FuzzParsePacket(f *testing.F) {
 	key := newPairKey([]byte("key"))
 	f.Add((&packet{kind: kindEcho, from: 1, to: 2, run: 3, seq: 4}).append(nil, key))
-	f.Add((&packet{kind: kindSizeAck, ttl: 60, from: 1, to: 2, size: 1500, run: 3, seq: 4, count: 9, asked: -1, arrived: 1 << 62, answered: 5,
+	f.Add((&packet{kind: kindSizeAck, ttl: 60, from: 1, to: 2, size: 1500, run: 3, seq: 4, count: 9, sent: -1, arrived: 1 << 62, answered: 5,
 		seen: netip.MustParseAddr("192.0.2.1")}).append(nil, key))
 	f.Add((&packet{kind: kindSize, from: 1, to: 2, padding: 50}).append(nil, key))
 	f.Add([]byte("kip1"))

@@ -32,12 +32,12 @@ func clockAhead(ctx context.Context) (time.Duration, error) {
 		if err != nil {
 			return 0, fmt.Errorf("run date: %w", err)
 		}
-		said, err := parseDate(string(out))
+		reported, err := parseDate(string(out))
 		if err != nil {
 			return 0, err
 		}
 		if window < 0 || took < window {
-			window, best = took, said.Sub(began.Add(took/2))
+			window, best = took, reported.Sub(began.Add(took/2))
 		}
 	}
 	if best.Abs() <= window { // no more than the measurement is worth

@@ -29,9 +29,8 @@ import (
 //	72 16  HMAC-SHA256 of all the rest with the pair's key, its first half
 //	88  …  zeros (size)
 //
-// Clocks are the kernels' CLOCK_REALTIME in nanoseconds. Sender, receiver and
-// kind are authenticated, so a datagram cannot be returned to its sender
-// as an answer, nor sent to somebody else.
+// Clocks are the kernels' CLOCK_REALTIME in nanoseconds. Sender, receiver and kind are authenticated, so a datagram
+// cannot be reflected to its sender as a reply, or redirected to a third host.
 type packet struct {
 	kind     packetKind
 	ttl      uint8
@@ -40,7 +39,7 @@ type packet struct {
 	run      uint64
 	seq      uint32
 	count    uint32
-	asked    int64
+	sent     int64
 	arrived  int64
 	answered int64
 	seen     netip.Addr
@@ -106,7 +105,7 @@ func (p *packet) append(b []byte, key *pairKey) []byte {
 	b = binary.BigEndian.AppendUint64(b, p.run)
 	b = binary.BigEndian.AppendUint32(b, p.seq)
 	b = binary.BigEndian.AppendUint32(b, p.count)
-	b = binary.BigEndian.AppendUint64(b, uint64(p.asked))
+	b = binary.BigEndian.AppendUint64(b, uint64(p.sent))
 	b = binary.BigEndian.AppendUint64(b, uint64(p.arrived))
 	b = binary.BigEndian.AppendUint64(b, uint64(p.answered))
 	seen := netip.IPv6Unspecified().As16()
@@ -140,7 +139,7 @@ func parsePacket(b []byte, self uint16, keys func(from uint16) *pairKey) (packet
 		run:      binary.BigEndian.Uint64(b[12:]),
 		seq:      binary.BigEndian.Uint32(b[20:]),
 		count:    binary.BigEndian.Uint32(b[24:]),
-		asked:    int64(binary.BigEndian.Uint64(b[28:])),
+		sent:     int64(binary.BigEndian.Uint64(b[28:])),
 		arrived:  int64(binary.BigEndian.Uint64(b[36:])),
 		answered: int64(binary.BigEndian.Uint64(b[44:])),
 		padding:  len(b) - packetLen,

@@ -63,7 +63,7 @@ type Setup struct {
 type ready struct {
 	ProbePort uint16   `json:"probePort"`
 	Listening []uint16 `json:"listening,omitempty"` // opened by the agent
-	Busy      []uint16 `json:"busy,omitempty"`      // used by somebody else
+	Busy      []uint16 `json:"busy,omitempty"`      // used by another process
 	// Failed says why the others could not be opened.
 	Failed []string `json:"failed,omitempty"`
 	// Duplicates are the hardware addresses of other machines that have the
@@ -92,8 +92,8 @@ type Peer struct {
 	Key       []byte     `json:"key"` // of this pair alone
 }
 
-// ConnectJob connects to TCP ports of a peer. Ports in Hello are held by
-// its agent, which is to prove itself.
+// ConnectJob connects to TCP ports of a peer. The peer's agent listens on the ports in Hello, and must authenticate
+// itself there.
 type ConnectJob struct {
 	Peer  uint16   `json:"peer"`
 	Ports []uint16 `json:"ports"`
@@ -114,13 +114,13 @@ type EchoJob struct {
 type EchoResult struct {
 	Sent      int       `json:"sent"`
 	Answered  int       `json:"answered"`
-	Reordered int       `json:"reordered"` // answers that others overtook on the way back
+	Reordered int       `json:"reordered"` // replies that arrived out of order
 	RTTs      Quantiles `json:"rtt"`
 	// OffsetNanos is what the peer's kernel clock is ahead of the own one, from the
 	// fastest exchange; it is wrong by OffsetErrorNanos at most.
 	OffsetNanos      int64 `json:"offsetNanos"`
 	OffsetErrorNanos int64 `json:"offsetErrorNanos"`
-	HopsOut          int   `json:"hopsOut"` // routers on the way there
+	HopsOut          int   `json:"hopsOut"` // routers on the forward path
 	HopsBack         int   `json:"hopsBack"`
 	// SeenAs is the source address that the peer saw; AnsweredBy is the one
 	// that answers came from.

@@ -24,7 +24,7 @@ type Session struct {
 	waiting map[uint64]chan reply
 	err     error // why the session ended, or shall end
 	noises  int
-	last    string // of the lines that are no replies
+	last    string // the last line that was not a reply
 }
 
 // StartSession runs the agent on a host. It ends with ctx, or by end.
@@ -39,7 +39,7 @@ func StartSession(ctx context.Context, h host.Host, args []string, work *sync.Wa
 		defer close(s.ended)
 		defer cancel()
 		// Little is kept of the output: it comes line by line.
-		_, err := h.Run(ctx, host.Command{Args: args, Stdin: in, Output: s.take, Limit: 4096})
+		_, err := h.Run(ctx, host.Command{Args: args, Stdin: in, Output: s.handleLine, Limit: 4096})
 		in.Close() //nolint:errcheck // ends feed's write
 		if err == nil {
 			err = errors.New("the agent exited")
@@ -70,9 +70,9 @@ func (s *Session) feed(ctx context.Context, w *io.PipeWriter) {
 // warnings of sudo.
 const maxNoise = 100
 
-// take gets a line of the agent, or of what runs it. A line that looks like a reply and
-// is none ends the session, as does too much else. Replies that nobody waits for are dropped.
-func (s *Session) take(line string) {
+// handleLine processes an output line of the agent or of its login shell. A malformed reply ends the session, and
+// so do too many other lines. A reply without a pending request is dropped.
+func (s *Session) handleLine(line string) {
 	if !strings.HasPrefix(line, "{") && len(line) <= MaxLine && s.noise(line) {
 		return
 	}
@@ -90,7 +90,7 @@ func (s *Session) take(line string) {
 	}
 }
 
-// noise keeps the last of the lines that are no replies, and is false for one too many.
+// noise stores a line that is not a reply. It returns false after maxNoise such lines.
 func (s *Session) noise(line string) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()

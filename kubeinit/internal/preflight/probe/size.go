@@ -88,9 +88,9 @@ type sizeSearch struct {
 	stalled time.Duration // the sum of the waits in which no packet was acknowledged
 }
 
-// told returns the path MTU if a router has said it, now or in the last minutes, else 0.
+// reportedMTU returns the path MTU if a router has said it, now or in the last minutes, else 0.
 // The kernel sends no longer packets then, so that there is nothing to be waited for.
-func (s *sizeSearch) told() int {
+func (s *sizeSearch) reportedMTU() int {
 	if mtu, err := pathMTU(s.peer.addr); err == nil && mtu < s.link {
 		return mtu
 	}
@@ -102,8 +102,8 @@ func (s *sizeSearch) told() int {
 func (s *sizeSearch) mtu(ctx context.Context, link int) (int, error) {
 	low := MinMTU
 	for range 3 {
-		mtu, err := searchMTU(low, link, s.told, func(size int) (bool, error) { return s.try(ctx, size) })
-		if err != nil || mtu == link || s.told() != 0 {
+		mtu, err := searchMTU(low, link, s.reportedMTU, func(size int) (bool, error) { return s.try(ctx, size) })
+		if err != nil || mtu == link || s.reportedMTU() != 0 {
 			return mtu, err
 		}
 		s.wait *= 2
@@ -134,7 +134,7 @@ func (s *sizeSearch) try(ctx context.Context, size int) (bool, error) {
 			case <-longAck:
 				return true, nil
 			case <-time.After(max(s.wait/16, time.Millisecond)):
-				if told := s.told(); told != 0 && told < size {
+				if reportedMTU := s.reportedMTU(); reportedMTU != 0 && reportedMTU < size {
 					return false, nil
 				}
 			case <-ctx.Done():
@@ -174,7 +174,7 @@ func closed(c <-chan struct{}) bool {
 // searchMTU returns the largest size from low to high that passes, 0 if not even low
 // does. It tries what is likely first, then halves. told is what a router has
 // said meanwhile, or 0.
-func searchMTU(low, high int, told func() int, passes func(size int) (bool, error)) (int, error) {
+func searchMTU(low, high int, reportedMTU func() int, passes func(size int) (bool, error)) (int, error) {
 	if high < low {
 		return 0, nil
 	}
@@ -186,7 +186,7 @@ func searchMTU(low, high int, told func() int, passes func(size int) (bool, erro
 		return 0, err
 	}
 	guesses := []int{meshMTU, meshMTU + 1}
-	if mtu := told(); mtu != 0 {
+	if mtu := reportedMTU(); mtu != 0 {
 		guesses = []int{mtu, mtu + 1}
 	}
 	for high-low > 1 { // low passes, high does not

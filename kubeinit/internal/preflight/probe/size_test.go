@@ -10,11 +10,11 @@ func TestSearchMTUFindsEveryLimit(t *testing.T) {
 		for limit := 500; limit <= link; limit += 1 + limit/97 {
 			for _, speaks := range []bool{false, true} {
 				tried := 0
-				said := 0
-				got, err := searchMTU(MinMTU, link, func() int { return said }, func(size int) (bool, error) {
+				reported := 0
+				got, err := searchMTU(MinMTU, link, func() int { return reported }, func(size int) (bool, error) {
 					tried++
 					if size > limit && speaks {
-						said = limit
+						reported = limit
 					}
 					return size <= limit, nil
 				})

@@ -30,8 +30,8 @@ type datagram struct {
 	read    time.Time // when the program had it
 }
 
-// socketBuffer holds what arrives while the program waits for a processor: a
-// second of the probes of a dozen pairs.
+// socketBuffer holds the datagrams that arrive while the agent waits for a CPU: one second of probes from a dozen
+// peers.
 const socketBuffer = 1 << 20
 
 func listenProbe(addr netip.AddrPort) (*socket, error) {

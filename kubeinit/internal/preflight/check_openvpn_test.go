@@ -10,8 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/preflighttest"
 )
 
-func TestPodsThatPeopleHaveAnnouncedAreNoOverlap(t *testing.T) {
-	x := &faulty{preflighttest.Inventory(), nil}
+func TestManuallyAnnouncedPodsDoNotOverlap(t *testing.T) {
+	x := &scenario{preflighttest.Inventory(), nil}
 	x.r = cleanReport(x.inv)
 	block := netip.MustParsePrefix("10.128.128.0/18")
 	m := x.facts("gw10").Mesh
@@ -26,14 +26,14 @@ func TestPodsThatPeopleHaveAnnouncedAreNoOverlap(t *testing.T) {
 		return n
 	}
 	if overlaps() == 0 {
-		t.Error("no fault, and no site is behind an OpenVPN router")
+		t.Error("no finding, and no site is behind an OpenVPN router")
 	}
 	x.inv.Sites[2].Mesh = inventory.MeshOpenVPN
 	if n := overlaps(); n != 0 {
-		t.Errorf("%d faults", n)
+		t.Errorf("%d findings", n)
 	}
 	x.facts(x.inv.Nodes()[0].Name).Routes = append(x.facts(x.inv.Nodes()[0].Name).Routes, facts.Route{Prefix: block})
 	if overlaps() == 0 {
-		t.Error("no fault of a node that has the route")
+		t.Error("no finding of a node that has the route")
 	}
 }

@@ -8,33 +8,33 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/needs"
 )
 
-// asked is what this release of Kubernetes asks of the host.
-func (k *hostJudge) asked() []needs.Need {
+// requirements is what this release of Kubernetes asks of the host.
+func (k *hostChecker) requirements() []needs.Need {
 	return needs.Of(k.inv.MinorVersion(), k.inv.Cluster.KubeProxy.Mode != inventory.KubeProxyIPTables)
 }
 
-func (k *hostJudge) kernel() {
+func (k *hostChecker) kernel() {
 	if len(k.f.Swap) > 0 {
-		k.say("swap-on", SeverityFault, noSwap(k.f), "has swap on %s, and kubelet does not start with swap", list(k.f.Swap))
+		k.addf("swap-on", SeverityFault, disableSwap(k.f), "has swap on %s, and kubelet does not start with swap", list(k.f.Swap))
 	}
 	switch {
 	case k.f.CgroupVersion == 2:
 	case k.inv.Cluster.AllowCgroupV1:
-		k.say("cgroup-v1", SeverityNote, "findmnt /sys/fs/cgroup   # cgroup2 is what Kubernetes needs",
+		k.addf("cgroup-v1", SeverityNote, "findmnt /sys/fs/cgroup   # cgroup2 is what Kubernetes needs",
 			"has cgroup v1, which allowCgroupV1 accepts")
 	default:
-		k.say("cgroup-v1", SeverityFault, bootWith(k.f, "systemd.unified_cgroup_hierarchy=1")+"   # or set allowCgroupV1: true in the inventory",
+		k.addf("cgroup-v1", SeverityFault, bootWith(k.f, "systemd.unified_cgroup_hierarchy=1")+"   # or set allowCgroupV1: true in the inventory",
 			"has cgroup v1, which Kubernetes has deprecated")
 	}
-	all := k.asked()
+	all := k.requirements()
 	for _, c := range needs.Names(all, needs.Controller) {
 		if !slices.Contains(k.f.Controllers, c) {
-			k.say("cgroup-controller-missing", SeverityFault, withController(k.f, c), "has no cgroup controller %s", c)
+			k.addf("cgroup-controller-missing", SeverityFault, withController(k.f, c), "has no cgroup controller %s", c)
 		}
 	}
 	for _, m := range needs.Names(all, needs.Module) {
 		if s := k.f.Modules[m]; s != "present" && s != "loadable" {
-			k.say("module-missing", SeverityFault, "modprobe "+m+"   # from a kernel that has it",
+			k.addf("module-missing", SeverityFault, "modprobe "+m+"   # from a kernel that has it",
 				"has a kernel without the module %s", m)
 		}
 	}
@@ -42,11 +42,11 @@ func (k *hostJudge) kernel() {
 		if n.Kind != needs.Kernel || !needs.Older(k.f.Kernel, n.Least) {
 			continue
 		}
-		cure := "install a kernel of " + n.Least + " or later, and boot it"
+		fix := "install a kernel of " + n.Least + " or later, and boot it"
 		if n.NFTables {
-			cure += "   # or set kubeProxy: {mode: iptables} in the inventory"
+			fix += "   # or set kubeProxy: {mode: iptables} in the inventory"
 		}
-		k.say("kernel-old", severityOf(n), cure, "has Linux %s, and %s: want %s or later", k.f.Kernel, n.Why, n.Least)
+		k.addf("kernel-old", severityOf(n), fix, "has Linux %s, and %s: want %s or later", k.f.Kernel, n.Why, n.Least)
 		return
 	}
 }
@@ -61,26 +61,26 @@ func severityOf(n needs.Need) Severity {
 // orSource is the alternative to installing a program by hand.
 const orSource = "   # or set source: packages or bundle in the inventory"
 
-// packages judges the programs, as far as they are to be there already.
-func (k *hostJudge) packages() {
+// packages checks the programs that kubeinit will not install itself.
+func (k *hostChecker) packages() {
 	c := &k.inv.Cluster
 	preinstalled := c.Source == inventory.SourcePreinstalled || c.Source == ""
 	if c.Source == inventory.SourceAPT && k.f.RPM() {
-		k.say("package-source", SeverityFault, "cat /etc/os-release   # then set source: packages in the inventory", "runs %s, which has no apt", k.f.OS)
+		k.addf("package-source", SeverityFault, "cat /etc/os-release   # then set source: packages in the inventory", "runs %s, which has no apt", k.f.OS)
 	}
-	for _, n := range k.asked() {
+	for _, n := range k.requirements() {
 		v, there := k.f.Versions[n.Name]
 		runtime := n.Name == "containerd" || n.Name == "runc"
 		switch {
 		case n.Kind != needs.Program || runtime && !preinstalled && k.inv.ContainerdMode(k.h) != inventory.ContainerdExisting:
 		case n.Least == "" && !there && (preinstalled || !runtime):
-			cure := k.f.InstallCommand(n.Package)
+			fix := k.f.InstallCommand(n.Package)
 			if runtime {
-				cure += orSource
+				fix += orSource
 			}
-			k.say("package-missing", SeverityFault, cure, "has no %s: %s", n.Name, n.Why)
+			k.addf("package-missing", SeverityFault, fix, "has no %s: %s", n.Name, n.Why)
 		case n.Least != "" && there && needs.Older(v, n.Least):
-			k.say(n.Name+"-old", severityOf(n), "install "+n.Name+" "+n.Least+" or later, following its documentation", "has %s %s, and %s", n.Name, v, n.Why)
+			k.addf(n.Name+"-old", severityOf(n), "install "+n.Name+" "+n.Least+" or later, following its documentation", "has %s %s, and %s", n.Name, v, n.Why)
 		}
 	}
 	if c.CNI.Mode == inventory.CNIRoutes {
@@ -93,9 +93,9 @@ func (k *hostJudge) packages() {
 		v, there := k.f.Versions[p]
 		switch {
 		case !there:
-			k.say("package-missing", SeverityFault, k.f.InstallVersionCommand(p, c.Version)+orSource, "has no %s", p)
+			k.addf("package-missing", SeverityFault, k.f.InstallVersionCommand(p, c.Version)+orSource, "has no %s", p)
 		case !k.wants(v) && p != "kubectl": // which works with a version skew
-			k.say("package-version", SeverityFault, k.f.InstallVersionCommand(p, c.Version)+"   # or correct version: in the inventory",
+			k.addf("package-version", SeverityFault, k.f.InstallVersionCommand(p, c.Version)+"   # or correct version: in the inventory",
 				"has %s %s, and the inventory says %s", p, v, c.Version)
 		}
 	}
@@ -103,18 +103,18 @@ func (k *hostJudge) packages() {
 
 // podNetworkPrograms finds what kubeinit's pod network runs and the source does not install.
 // The kubelet's package depends on the plug-ins; a bundle is compared with the hosts elsewhere.
-func (k *hostJudge) podNetworkPrograms(preinstalled bool) {
+func (k *hostChecker) podNetworkPrograms(preinstalled bool) {
 	if _, there := k.f.Versions["nft"]; !there && preinstalled {
-		k.say("package-missing", SeverityFault, k.f.InstallCommand("nftables"), "has no nft: the pod network loads its rules with it")
+		k.addf("package-missing", SeverityFault, k.f.InstallCommand("nftables"), "has no nft: the pod network loads its rules with it")
 	}
 	_, kubelet := k.f.Versions["kubelet"]
 	if len(k.f.MissingPlugins) > 0 && (preinstalled || kubelet && k.inv.Cluster.Source.Packaged()) {
-		k.say("package-missing", SeverityFault, k.f.InstallPlugins(), "has no %s in /opt/cni/bin: pods get their network from these CNI plug-ins", list(k.f.MissingPlugins))
+		k.addf("package-missing", SeverityFault, k.f.InstallPlugins(), "has no %s in /opt/cni/bin: pods get their network from these CNI plug-ins", list(k.f.MissingPlugins))
 	}
 }
 
 // wants says whether a version is the one of the inventory.
-func (k *hostJudge) wants(v string) bool {
+func (k *hostChecker) wants(v string) bool {
 	want := k.inv.Cluster.Version
 	return v == want || strings.HasPrefix(v, want+".") || strings.HasPrefix(v, want+"-") || strings.HasPrefix(v, want+"+")
 }

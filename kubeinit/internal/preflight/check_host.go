@@ -26,34 +26,34 @@ const (
 	minKubeletDisk        = 1 << 30   // emptyDirs
 )
 
-// hostJudge judges one host.
-type hostJudge struct {
-	*judge
+// hostChecker checks one host.
+type hostChecker struct {
+	*checker
 	h    *inventory.Host
 	f    *facts.Facts
 	a    *AgentReport
 	name string
 }
 
-func (j *judge) host(h *inventory.Host) {
-	r := j.reports[h.Name]
+func (ck *checker) host(h *inventory.Host) {
+	r := ck.reports[h.Name]
 	if r.FactsError != "" {
-		j.add("facts-unreadable", SeverityWarning, []string{h.Name}, fmt.Sprintf("%s reports facts that cannot be parsed: %s", h.Name, r.FactsError),
+		ck.add("facts-unreadable", SeverityWarning, []string{h.Name}, fmt.Sprintf("%s reports facts that cannot be parsed: %s", h.Name, r.FactsError),
 			"install iproute2, nftables and coreutils on "+h.Name+", then check again")
 	}
 	if r.Facts == nil {
 		return
 	}
-	k := &hostJudge{judge: j, h: h, f: r.Facts, a: r.Agent, name: h.Name}
+	k := &hostChecker{checker: ck, h: h, f: r.Facts, a: r.Agent, name: h.Name}
 	if k.address() && r.AgentError != "" { // without its address, the agent cannot come up
-		cure := "/var/lib/kubeinit/bin/kubeinit-* agent probe < /dev/null; echo $?   # then: kubeinit check"
+		fix := "/var/lib/kubeinit/bin/kubeinit-* agent probe < /dev/null; echo $?   # then: kubeinit check"
 		if r.NoAgent {
-			cure = "df -h /var/lib/kubeinit; findmnt -T /var/lib/kubeinit   # kubeinit uploads its 17 MB probe binary there"
+			fix = "df -h /var/lib/kubeinit; findmnt -T /var/lib/kubeinit   # kubeinit uploads its 17 MB probe binary there"
 		}
-		if cause, fix, known := strings.Cut(r.AgentError, FixFollows); known && r.NoAgent {
-			j.add("agent-failed", SeverityFault, []string{h.Name}, h.Name+" "+cause, fix) // to be typed on the workstation
+		if cause, localFix, known := strings.Cut(r.AgentError, FixFollows); known && r.NoAgent {
+			ck.add("agent-failed", SeverityFault, []string{h.Name}, h.Name+" "+cause, localFix) // to be typed on the workstation
 		} else {
-			k.say("agent-failed", SeverityFault, cure, "could not run the probes: %s", r.AgentError)
+			k.addf("agent-failed", SeverityFault, fix, "could not run the probes: %s", r.AgentError)
 		}
 	}
 	k.forwarding()
@@ -67,7 +67,7 @@ func (j *judge) host(h *inventory.Host) {
 		k.resources()
 		k.packages()
 		k.runtime()
-		k.names()
+		k.nameservers()
 		k.leftovers()
 	}
 }
@@ -86,15 +86,15 @@ func sshTarget(h *inventory.Host) string {
 	return target
 }
 
-// say notes a fault of the host. The cure is to be typed there.
-func (k *hostJudge) say(id string, s Severity, cure, format string, args ...any) {
-	k.alike(likeness{id, s, fmt.Sprintf(format, args...), cure}, k.name)
+// addf adds a finding of the host. The fix is a command to run on that host.
+func (k *hostChecker) addf(id string, s Severity, fix, format string, args ...any) {
+	k.addOrMerge(findingKey{id, s, fmt.Sprintf(format, args...), fix}, k.name)
 }
 
 // address says whether the host has its address.
-func (k *hostJudge) address() (found bool) {
+func (k *hostChecker) address() (found bool) {
 	if k.a != nil && len(k.a.Duplicates) > 0 {
-		k.say("address-duplicate", SeverityFault, "ip neigh show "+k.h.NodeIP.String()+"   # then find the machine with "+k.a.Duplicates[0]+" and give it another address",
+		k.addf("address-duplicate", SeverityFault, "ip neigh show "+k.h.NodeIP.String()+"   # then find the machine with "+k.a.Duplicates[0]+" and give it another address",
 			"shares its address %s with another machine on its LAN, %s", k.h.NodeIP, list(k.a.Duplicates))
 	}
 	for _, a := range k.f.Addresses {
@@ -103,16 +103,16 @@ func (k *hostJudge) address() (found bool) {
 		}
 		found = true
 		if a.Refused {
-			k.say("address-duplicate", SeverityFault, "ip address show dev "+a.Interface,
+			k.addf("address-duplicate", SeverityFault, "ip address show dev "+a.Interface,
 				"shares its address %s with another machine: the kernel refused it on %s", k.h.NodeIP, a.Interface)
 		}
 	}
 	if !found && !k.outside(k.name) {
-		k.say("address-missing", SeverityFault, "ip -brief address   # then correct nodeIP in the inventory, or the host",
+		k.addf("address-missing", SeverityFault, "ip -brief address   # then correct nodeIP in the inventory, or the host",
 			"has no interface with its nodeIP %s", k.h.NodeIP)
 	}
 	if second := k.h.SecondIP; second.IsValid() && !slices.ContainsFunc(k.f.Addresses, func(a facts.Address) bool { return a.Prefix.Addr().WithZone("") == second }) {
-		k.say("address-missing", SeverityFault, "ip -brief address   # then correct nodeIP in the inventory, or the host",
+		k.addf("address-missing", SeverityFault, "ip -brief address   # then correct nodeIP in the inventory, or the host",
 			"has no interface with its nodeIP %s", second)
 	}
 	if k.h.IsNode() && !k.hasDefaultRoute() {
@@ -120,20 +120,20 @@ func (k *hostJudge) address() (found bool) {
 		if k.h.NodeIP.Is6() {
 			family = "-6"
 		}
-		k.say("route-default-missing", SeverityFault, "ip "+family+" route add default via ROUTER   # and in the network configuration",
+		k.addf("route-default-missing", SeverityFault, "ip "+family+" route add default via ROUTER   # and in the network configuration",
 			"has no default route: kubelet and the API server use it to choose their addresses, and Service traffic needs it")
 	}
 	return found
 }
 
-func (k *hostJudge) hasDefaultRoute() bool {
+func (k *hostChecker) hasDefaultRoute() bool {
 	return slices.ContainsFunc(k.f.Routes, func(r facts.Route) bool {
 		return r.Prefix.Bits() == 0 && r.Prefix.Addr().Is4() == k.h.NodeIP.Is4()
 	})
 }
 
 // forwarding finds firewall chains that drop packets of pods and of other sites.
-func (k *hostJudge) forwarding() {
+func (k *hostChecker) forwarding() {
 	for _, c := range k.f.ForwardDrops {
 		var rules []firewall.Rule
 		for _, prefix := range k.forwarded() {
@@ -148,16 +148,16 @@ func (k *hostJudge) forwarding() {
 			}
 		}
 		if len(rules) > 0 {
-			k.say("firewall-forward-drop", SeverityFault, firewall.AcceptIn(k.f, c, rules),
+			k.addf("firewall-forward-drop", SeverityFault, firewall.AcceptIn(k.f, c, rules),
 				"drops forwarded packets: chain %s of table %s %s drops or rejects by default", cmp.Or(c.Chain, "?"), c.Family, cmp.Or(c.Table, "?"))
 		}
 	}
 }
 
 // firewalls names ufw or firewalld on the hosts where other findings show blocked traffic.
-func (j *judge) firewalls() {
+func (ck *checker) firewalls() {
 	blocked := map[string]bool{}
-	for _, f := range j.faults {
+	for _, f := range ck.findings {
 		if slices.Contains([]string{"firewall-forward-drop", "path-missing", "port-filtered", "port-refused", "port-unreachable", "probe-filtered", "mesh-port-closed"}, f.ID) {
 			for _, name := range f.Hosts {
 				blocked[name] = true
@@ -166,20 +166,20 @@ func (j *judge) firewalls() {
 	}
 	for _, program := range []string{"firewalld", "ufw"} {
 		var hosts []string
-		for _, h := range j.inv.Hosts {
-			if f := j.reports[h.Name].Facts; blocked[h.Name] && f != nil && slices.Contains(f.Firewalls, program) {
+		for _, h := range ck.inv.Hosts {
+			if f := ck.reports[h.Name].Facts; blocked[h.Name] && f != nil && slices.Contains(f.Firewalls, program) {
 				hosts = append(hosts, h.Name)
 			}
 		}
 		if len(hosts) > 0 {
-			j.add("firewall-active", SeverityWarning, hosts, fmt.Sprintf("%s is active on %s, where traffic of the cluster is blocked", program, list(hosts)),
+			ck.add("firewall-active", SeverityWarning, hosts, fmt.Sprintf("%s is active on %s, where traffic of the cluster is blocked", program, list(hosts)),
 				"kubeinit check -f FILE --firewall "+program+"   # prints all commands for each host; run them there")
 		}
 	}
 }
 
 // forwarded are the ranges that the host has to forward.
-func (k *hostJudge) forwarded() []netip.Prefix {
+func (k *hostChecker) forwarded() []netip.Prefix {
 	ranges := firewall.PodRanges(k.inv)
 	if s := k.inv.Site(k.h.Site); s != nil && k.h.Is(inventory.Gateway) {
 		ranges = append(ranges, s.Prefixes...)
@@ -189,33 +189,33 @@ func (k *hostJudge) forwarded() []netip.Prefix {
 
 // accepts says whether a chain has a rule for a range. A rule can be in two, and what a
 // range is in can be split: that is not looked for.
-func (k *hostJudge) accepts(c facts.Chain, prefix netip.Prefix, source bool) bool {
+func (k *hostChecker) accepts(c facts.Chain, prefix netip.Prefix, source bool) bool {
 	return slices.ContainsFunc(k.f.ForwardAccepts, func(a facts.ForwardAccept) bool {
 		return a.Chain == c && a.Source == source && a.Prefix.Bits() <= prefix.Bits() && a.Prefix.Contains(prefix.Addr())
 	})
 }
 
-func (k *hostJudge) system() {
+func (k *hostChecker) system() {
 	if k.f.PID1 != "systemd" {
-		k.say("systemd-missing", SeverityFault, "ps -p 1   # boot the host with systemd: kubeinit installs units",
+		k.addf("systemd-missing", SeverityFault, "ps -p 1   # boot the host with systemd: kubeinit installs units",
 			"runs %s as PID 1 instead of systemd", quoteEmpty(k.f.PID1))
 	}
 	if !slices.ContainsFunc([]string{"systemd-timesyncd", "chrony", "chronyd", "ntp", "ntpd", "ntpsec", "openntpd"}, func(u string) bool {
 		return k.f.Units[u].Active == "active"
 	}) {
-		k.say("time-sync-missing", SeverityNote, k.f.InstallCommand("systemd-timesyncd")+" && timedatectl set-ntp true",
+		k.addf("time-sync-missing", SeverityNote, k.f.InstallCommand("systemd-timesyncd")+" && timedatectl set-ntp true",
 			"has no time synchronisation service")
 	}
 	if k.f.SELinuxEnforcing { // kubernetes.io/docs/setup/production-environment/tools/kubeadm/install-kubeadm
-		k.say("selinux-enforcing", SeverityFault, "setenforce 0 && sed -i 's/^SELINUX=enforcing$/SELINUX=permissive/' /etc/selinux/config",
+		k.addf("selinux-enforcing", SeverityFault, "setenforce 0 && sed -i 's/^SELINUX=enforcing$/SELINUX=permissive/' /etc/selinux/config",
 			"enforces SELinux, but kubeadm and the API proxy need the permissive mode")
 	}
 	if k.f.HostsRewritten {
-		k.say("hosts-rewritten", SeverityNote, "kubeinit apply   # from the workstation; it adds the name to cloud-init's template",
+		k.addf("hosts-rewritten", SeverityNote, "kubeinit apply   # from the workstation; it adds the name to cloud-init's template",
 			"loses the API's name at each boot: cloud-init rewrites /etc/hosts")
 	}
 	if k.a != nil && k.a.ClockError != "" {
-		k.say("clock-unknown", SeverityWarning, "date +%s.%N", "does not report its time: %s", k.a.ClockError)
+		k.addf("clock-unknown", SeverityWarning, "date +%s.%N", "does not report its time: %s", k.a.ClockError)
 	}
 }
 
@@ -226,9 +226,9 @@ func quoteEmpty(s string) string {
 	return s
 }
 
-// ports judges who holds the ports that the host will serve.
-func (k *hostJudge) ports() {
-	var told []uint16
+// ports finds other processes that listen on ports that the cluster needs.
+func (k *hostChecker) ports() {
+	var reported []uint16
 	for _, s := range firewall.Services() {
 		if !s.Serves(k.inv, k.h) {
 			continue
@@ -237,52 +237,52 @@ func (k *hostJudge) ports() {
 		started := k.f.Member || k.f.Ours && (s.MayHold("kubeinit") || s.MayHold("haproxy"))
 		for _, l := range k.f.Listening {
 			own := started && (l.Process == "" || s.MayHold(l.Process))
-			if l.Port != s.Port || own || slices.Contains(told, s.Port) {
+			if l.Port != s.Port || own || slices.Contains(reported, s.Port) {
 				continue
 			}
-			told = append(told, s.Port)
-			k.say("port-in-use", SeverityFault, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
+			reported = append(reported, s.Port)
+			k.addf("port-in-use", SeverityFault, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
 				"has port %d, which the %s needs, in use by %s", s.Port, s.Name, quoteEmpty(l.Process))
 		}
-		if k.a != nil && slices.Contains(k.a.Busy, s.Port) && !started && !slices.Contains(told, s.Port) {
-			told = append(told, s.Port)
-			k.say("port-in-use", SeverityFault, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
+		if k.a != nil && slices.Contains(k.a.Busy, s.Port) && !started && !slices.Contains(reported, s.Port) {
+			reported = append(reported, s.Port)
+			k.addf("port-in-use", SeverityFault, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
 				"has port %d, which the %s needs, in use by an unknown process", s.Port, s.Name)
 		}
 	}
 }
 
-func (k *hostJudge) resources() {
+func (k *hostChecker) resources() {
 	memory := int64(minWorkerMemory)
 	if k.h.IsControlPlane() {
 		memory = minControlPlaneMemory
 		if k.f.CPUs < minControlPlaneCPUs {
-			k.say("cpu-few", SeverityFault, "nproc   # give it another CPU, or another role",
+			k.addf("cpu-few", SeverityFault, "nproc   # give it another CPU, or another role",
 				"has %d CPU, and a control plane needs %d", k.f.CPUs, minControlPlaneCPUs)
 		}
 	}
 	if k.f.Memory < memory {
-		k.say("memory-small", SeverityFault, "free -m   # give it more memory, or another role",
+		k.addf("memory-small", SeverityFault, "free -m   # give it more memory, or another role",
 			"has %d MiB of memory, and its roles need %d", k.f.Memory>>20, memory>>20)
 	}
 	if k.f.DiskFree < minDisk {
-		k.say("disk-full", SeverityFault, "df -h /var/lib && du -xsh /var/lib/*",
+		k.addf("disk-full", SeverityFault, "df -h /var/lib && du -xsh /var/lib/*",
 			"has %.1f GiB free in /var/lib, and %d are needed", float64(k.f.DiskFree)/(1<<30), minDisk>>30)
 	}
 	for _, f := range k.f.Filesystems {
 		if need := k.needs(f.Path); f.Free < need {
-			k.say("disk-full", SeverityFault, fmt.Sprintf("df -h %s && du -xsh %s", f.Path, f.Path),
+			k.addf("disk-full", SeverityFault, fmt.Sprintf("df -h %s && du -xsh %s", f.Path, f.Path),
 				"has %.1f GiB free in %s, a file system of its own, and %.1f are needed", float64(f.Free)/(1<<30), f.Path, float64(need)/(1<<30))
 		}
 	}
 	if k.h.IsControlPlane() && k.a != nil && k.a.Fsync > etcdtune.MaxFsync {
-		k.say("fsync-slow", SeverityWarning, "fio --rw=write --ioengine=sync --fdatasync=1 --directory=/var/lib --size=22m --bs=2300 --name=etcd   # and put /var/lib/etcd on a faster disk",
+		k.addf("fsync-slow", SeverityWarning, "fio --rw=write --ioengine=sync --fdatasync=1 --directory=/var/lib --size=22m --bs=2300 --name=etcd   # and put /var/lib/etcd on a faster disk",
 			"has an fsync latency of %s (99th percentile), but etcd needs at most %s", round(k.a.Fsync), etcdtune.MaxFsync)
 	}
 }
 
 // needs is how much has to be free in a directory that is a file system of its own.
-func (k *hostJudge) needs(path string) int64 {
+func (k *hostChecker) needs(path string) int64 {
 	switch {
 	case path == "/var/lib/containerd":
 		return minDisk
@@ -296,15 +296,15 @@ func (k *hostJudge) needs(path string) int64 {
 	return 0
 }
 
-// runtime judges whether containerd runs.
-func (k *hostJudge) runtime() {
+// runtime checks that containerd runs, and how it is configured.
+func (k *hostChecker) runtime() {
 	existing := k.inv.ContainerdMode(k.h) == inventory.ContainerdExisting
 	if existing && k.f.Cgroupfs {
-		k.say("containerd-cgroupfs", SeverityWarning, "set SystemdCgroup = true in the runc options of /etc/containerd/config.toml, then: systemctl restart containerd",
+		k.addf("containerd-cgroupfs", SeverityWarning, "set SystemdCgroup = true in the runc options of /etc/containerd/config.toml, then: systemctl restart containerd",
 			"runs containerd without SystemdCgroup = true: with two cgroup managers, pods restart at random")
 	}
 	if s := k.inv.Site(k.h.Site); k.f.ProxyUnused && s != nil && s.HTTPProxy == "" && k.inv.Cluster.Source != inventory.SourceBundle {
-		k.say("proxy-unused", SeverityWarning, "grep -i https_proxy /etc/environment   # then set this URL as httpProxy: of site "+s.Name+" in the inventory",
+		k.addf("proxy-unused", SeverityWarning, "grep -i https_proxy /etc/environment   # then set this URL as httpProxy: of site "+s.Name+" in the inventory",
 			"has an HTTPS proxy for logins, but containerd would pull images without it")
 	}
 	u, known := k.f.Units["containerd"]
@@ -318,24 +318,24 @@ func (k *hostJudge) runtime() {
 	case existing:
 		severity, text = SeverityFault, "does not run containerd, it is %s, and containerd: {mode: existing} leaves it unchanged"
 	}
-	k.say("containerd-down", severity, "systemctl unmask containerd; systemctl enable --now containerd; journalctl -u containerd -n 20", text, quoteEmpty(u.Active))
+	k.addf("containerd-down", severity, "systemctl unmask containerd; systemctl enable --now containerd; journalctl -u containerd -n 20", text, quoteEmpty(u.Active))
 }
 
-// names judges the file with name servers that kubelet hands to pods.
-func (k *hostJudge) names() {
+// nameservers checks the resolv.conf that the kubelet passes to pods.
+func (k *hostChecker) nameservers() {
 	file, servers := k.f.ResolvConf(), k.f.Nameservers
 	if file != "/etc/resolv.conf" {
 		servers = k.f.Upstreams
 	}
 	switch {
 	case len(servers) == 0 && file != "/etc/resolv.conf":
-		k.say("resolv-empty", SeverityFault, "resolvectl dns INTERFACE ADDRESS   # and in the network configuration",
+		k.addf("resolv-empty", SeverityFault, "resolvectl dns INTERFACE ADDRESS   # and in the network configuration",
 			"has no name server in %s, and CoreDNS does not start without one", file)
 	case len(servers) == 0:
-		k.say("resolv-empty", SeverityFault, "echo nameserver ADDRESS >> /etc/resolv.conf",
+		k.addf("resolv-empty", SeverityFault, "echo nameserver ADDRESS >> /etc/resolv.conf",
 			"has no name server in /etc/resolv.conf, and CoreDNS does not start without one")
 	case allLoopback(servers):
-		k.say("resolv-loopback", SeverityFault, "resolvectl status   # or write a name server that pods reach into "+file,
+		k.addf("resolv-loopback", SeverityFault, "resolvectl status   # or write a name server that pods reach into "+file,
 			"has only %s in %s, so CoreDNS would forward queries to itself", list(servers), file)
 	}
 }
@@ -347,7 +347,7 @@ func allLoopback(servers []string) bool {
 	})
 }
 
-func (k *hostJudge) leftovers() {
+func (k *hostChecker) leftovers() {
 	if len(k.f.Leftovers) == 0 || k.f.Member {
 		return
 	}
@@ -355,6 +355,6 @@ func (k *hostJudge) leftovers() {
 	if !slices.ContainsFunc(k.f.Leftovers, func(file string) bool { return strings.HasPrefix(file, "/var/lib/etcd/") }) {
 		reset += " --skip-phases=remove-etcd-member" // that phase empties /var/lib/etcd
 	}
-	k.say("leftovers", SeverityFault, reset+" && rm -rf --one-file-system "+host.Quote(k.f.Leftovers...)+"   # only if that cluster is no longer needed",
+	k.addf("leftovers", SeverityFault, reset+" && rm -rf --one-file-system "+host.Quote(k.f.Leftovers...)+"   # only if that cluster is no longer needed",
 		"has files of another cluster: %s", list(k.f.Leftovers))
 }

@@ -16,7 +16,7 @@ import (
 
 // newMembers is the reference deployment in which node03 and node04 are members of the
 // mesh themselves, in a site without a gateway.
-func newMembers() *faulty {
+func newMembers() *scenario {
 	inv := preflighttest.Inventory()
 	inv.Hosts = slices.DeleteFunc(inv.Hosts, func(h inventory.Host) bool { return h.Name == "gw30" })
 	s := &inv.Sites[2]
@@ -27,7 +27,7 @@ func newMembers() *faulty {
 		h.SSH.Address = "203.0.113.9"
 		s.Prefixes = append(s.Prefixes, netip.PrefixFrom(h.NodeIP, 32))
 	}
-	x := &faulty{inv, cleanReport(inv)}
+	x := &scenario{inv, cleanReport(inv)}
 	for i, name := range s.Gateways {
 		m := &facts.Mesh{Site: name, Gateway: name, MTU: 1420, Announced: s.Prefixes[i : i+1]}
 		for k, gateway := range []string{"gw10", "gw20"} {
@@ -42,8 +42,8 @@ func newMembers() *faulty {
 	return x
 }
 
-// said is what is found, by kind.
-func (x *faulty) said() []string {
+// summaries is what is found, by kind.
+func (x *scenario) summaries() []string {
 	var out []string
 	for _, f := range Faults(x.r, x.inv) {
 		out = append(out, f.ID+": "+f.Text+" | "+f.Cure)
@@ -51,8 +51,8 @@ func (x *faulty) said() []string {
 	return out
 }
 
-func TestMembersOfTheMeshAreJudged(t *testing.T) {
-	if got := newMembers().said(); len(got) > 0 {
+func TestMembersOfTheMeshAreChecked(t *testing.T) {
+	if got := newMembers().summaries(); len(got) > 0 {
 		t.Errorf("all is well, and it says %q", got)
 	}
 	x := newMembers()
@@ -71,12 +71,12 @@ func TestMembersOfTheMeshAreJudged(t *testing.T) {
 	}
 	want := []string{"mesh-outside: node03 and node04 are not in the mesh yet, so those paths are not measured | " +
 		"kubeinit apply   # adds them to the mesh first; they need UDP port 17946 from each other"}
-	if diff := cmp.Diff(want, x.said()); diff != "" {
+	if diff := cmp.Diff(want, x.summaries()); diff != "" {
 		t.Errorf("before they join (-want +got):\n%s", diff)
 	}
 	gw10 := x.facts("gw10").Mesh
 	gw10.Peers = append(gw10.Peers, facts.MeshPeer{Gateway: "node03", Site: "node03", State: "down"})
-	if diff := cmp.Diff(want, x.said()); diff != "" {
+	if diff := cmp.Diff(want, x.summaries()); diff != "" {
 		t.Errorf("before they join again (-want +got):\n%s", diff)
 	}
 	x = newMembers()
@@ -84,18 +84,18 @@ func TestMembersOfTheMeshAreJudged(t *testing.T) {
 	x.facts("node04").Mesh.ID, x.facts("node04").Mesh.Name = strings.Repeat("77", 32), "other"
 	want = []string{"mesh-foreign: node04 is a member of another mesh: other (7777777777), and gw10 is in planet (5f5f5f5f5f) | " +
 		"on node04: systemctl disable --now meshd; mv /var/lib/meshd /var/lib/meshd.old   # if that mesh is no longer needed; then it can join"}
-	if diff := cmp.Diff(want, x.said()); diff != "" {
+	if diff := cmp.Diff(want, x.summaries()); diff != "" {
 		t.Errorf("in another mesh (-want +got):\n%s", diff)
 	}
 	x = newMembers()
 	x.facts("node04").Mesh = nil
-	got := x.said()
+	got := x.summaries()
 	if !slices.Contains(got, "mesh-down: node04 is a member of the mesh, and meshd does not run there | on node04: systemctl start meshd && meshd status") {
 		t.Errorf("meshd of node04 has stopped, and it says %q", got)
 	}
 }
 
-func TestClosedPortOfMeshdIsNamedBeforeAnybodyJoins(t *testing.T) {
+func TestClosedPortOfMeshdIsNamedBeforeAnyHostJoins(t *testing.T) {
 	closed := func(from, to string) Pair { return Pair{From: from, To: to, Sent: 20, Hops: -1} }
 	open := func(from, to string) Pair { return Pair{From: from, To: to, Sent: 20, Received: 20, Hops: -1} }
 	for name, tt := range map[string]struct {
@@ -119,7 +119,7 @@ func TestClosedPortOfMeshdIsNamedBeforeAnybodyJoins(t *testing.T) {
 			}
 		}
 		var got []string
-		for _, s := range x.said() {
+		for _, s := range x.summaries() {
 			if strings.HasPrefix(s, "mesh-port-closed") {
 				got = append(got, s)
 			}
@@ -132,26 +132,26 @@ func TestClosedPortOfMeshdIsNamedBeforeAnybodyJoins(t *testing.T) {
 
 // After a reset gateways go on announcing the pods that they were granted, and the next
 // cluster of the same inventory gets the same ranges.
-func TestPodsOfAClusterThatIsGoneAreInNobodysWay(t *testing.T) {
+func TestPodsOfAClusterThatIsGoneDoNotOverlap(t *testing.T) {
 	inv := preflighttest.Inventory()
-	x := &faulty{inv, cleanReport(inv)}
+	x := &scenario{inv, cleanReport(inv)}
 	block := netip.MustParsePrefix("10.128.64.0/18")
 	f := x.facts("gw20")
 	f.Mesh.Announced = append(f.Mesh.Announced, block)
 	other := x.facts("gw10")
 	other.Routes = append(other.Routes, facts.Route{Prefix: block, Protocol: meshProtocol})
 	other.Mesh.Routes = append(other.Mesh.Routes, facts.MeshRoute{Prefix: block, Site: "s20"})
-	if got := x.said(); len(got) > 0 {
+	if got := x.summaries(); len(got) > 0 {
 		t.Errorf("got %q", got)
 	}
-	f.Routes = append(f.Routes, facts.Route{Prefix: netip.MustParsePrefix("10.128.70.0/24"), Protocol: "static"}) // somebody is there
-	if got := x.said(); len(got) == 0 || !strings.HasPrefix(got[0], "range-overlap") {
+	f.Routes = append(f.Routes, facts.Route{Prefix: netip.MustParsePrefix("10.128.70.0/24"), Protocol: "static"}) // the prefix is in use
+	if got := x.summaries(); len(got) == 0 || !strings.HasPrefix(got[0], "range-overlap") {
 		t.Errorf("a network that is there: got %q", got)
 	}
 }
 
 // Joining the mesh writes a journal, which proves nothing about Kubernetes on the host.
-func TestJoiningTheMeshHidesNoFault(t *testing.T) {
+func TestJoiningTheMeshHidesNoFinding(t *testing.T) {
 	for id, fault := range map[string]func(*facts.Facts){
 		"leftovers": func(f *facts.Facts) { f.Leftovers = []string{"/etc/kubernetes/kubelet.conf", "/var/lib/etcd/member"} },
 		"port-in-use": func(f *facts.Facts) {
@@ -165,8 +165,8 @@ func TestJoiningTheMeshHidesNoFault(t *testing.T) {
 			x := newMembers()
 			fault(x.facts("node03"))
 			x.facts("node03").Ours = ours
-			if !slices.ContainsFunc(x.said(), func(s string) bool { return strings.HasPrefix(s, id+":") }) {
-				t.Errorf("journal %t: no %s in %q", ours, id, x.said())
+			if !slices.ContainsFunc(x.summaries(), func(s string) bool { return strings.HasPrefix(s, id+":") }) {
+				t.Errorf("journal %t: no %s in %q", ours, id, x.summaries())
 			}
 		}
 	}
@@ -176,8 +176,8 @@ func TestFixForAClosedMeshPortUsesTheHostsFirewall(t *testing.T) {
 	x := newMembers()
 	x.r.Outside = []Pair{{From: "node03", To: "node04", Sent: 20, Hops: -1}, {From: "node04", To: "node03", Sent: 20, Hops: -1}}
 	x.facts("node04").InputFilters = []facts.Chain{{Family: "ip", Table: "filter", Chain: "INPUT"}}
-	if said := strings.Join(x.said(), "\n"); !strings.Contains(said, "on node04: iptables -I INPUT -p udp --dport 17946 -j ACCEPT") {
-		t.Error(said)
+	if summaries := strings.Join(x.summaries(), "\n"); !strings.Contains(summaries, "on node04: iptables -I INPUT -p udp --dport 17946 -j ACCEPT") {
+		t.Error(summaries)
 	}
 }
 
@@ -185,7 +185,7 @@ func TestFixForLeftoversDeletesOnlyWhatItNames(t *testing.T) {
 	x := newMembers()
 	x.facts("node04").Leftovers = []string{"/var/lib/kubelet/config.yaml"}
 	const want = "kubeadm reset -f --skip-phases=remove-etcd-member && rm -rf --one-file-system /var/lib/kubelet/config.yaml   #"
-	if said := strings.Join(x.said(), "\n"); !strings.Contains(said, want) {
-		t.Error(said)
+	if summaries := strings.Join(x.summaries(), "\n"); !strings.Contains(summaries, want) {
+		t.Error(summaries)
 	}
 }

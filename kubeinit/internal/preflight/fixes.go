@@ -8,31 +8,30 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 )
 
-// swappers are services that switch swap on by themselves, without a unit of swap:
+// swapServices are services that switch swap on by themselves, without a unit of swap:
 // those of Raspberry Pi OS, of Debian's zram-tools and of Ubuntu's zram-config.
-var swappers = []string{"dphys-swapfile", "zramswap", "zram-config"}
+var swapServices = []string{"dphys-swapfile", "zramswap", "zram-config"}
 
-// noSwap is what to type so that a host does not swap, now and after it started anew:
-// services that make swap are disabled. Units of swap follow when it is off, because systemd
-// cannot stop one that it has just masked. Those that somebody wrote are disabled, which
-// systemctl does not mask; those of /etc/fstab and of generators (zram) are masked, which it
-// does not disable.
-func noSwap(f *facts.Facts) string {
-	var cure []string
-	for _, s := range swappers {
+// disableSwap returns the commands that turn swap off permanently. They first disable the services that create
+// swap. Swap units follow after swapoff, because systemd cannot stop a unit that it has just masked. systemctl
+// cannot mask the administrator's own units, so those are disabled. It cannot disable the units of /etc/fstab and
+// of generators (zram), so those are masked.
+func disableSwap(f *facts.Facts) string {
+	var fix []string
+	for _, s := range swapServices {
 		if u := f.Units[s]; u.Active == "active" || u.Enabled == "enabled" {
-			cure = append(cure, "systemctl disable --now "+s)
+			fix = append(fix, "systemctl disable --now "+s)
 		}
 	}
-	cure = append(cure, "swapoff -a")
+	fix = append(fix, "swapoff -a")
 	for _, u := range f.SwapUnits {
 		verb := "mask"
 		if strings.HasPrefix(u.File, "/etc/systemd/system/") {
 			verb = "disable"
 		}
-		cure = append(cure, "systemctl "+verb+" '"+u.Name+"'")
+		fix = append(fix, "systemctl "+verb+" '"+u.Name+"'")
 	}
-	return strings.Join(cure, " && ")
+	return strings.Join(fix, " && ")
 }
 
 // cmdlineFiles hold the kernel's command line, in one line, on a Raspberry Pi.

@@ -12,13 +12,13 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/preflighttest"
 )
 
-func cleanCluster() *faulty {
+func cleanCluster() *scenario {
 	inv := preflighttest.Inventory()
-	return &faulty{inv, cleanReport(inv)}
+	return &scenario{inv, cleanReport(inv)}
 }
 
-func (x *faulty) finds(id string) bool {
-	return slices.ContainsFunc(x.said(), func(s string) bool { return strings.HasPrefix(s, id+":") })
+func (x *scenario) finds(id string) bool {
+	return slices.ContainsFunc(x.summaries(), func(s string) bool { return strings.HasPrefix(s, id+":") })
 }
 
 func TestLANOfANewHostIsComparedWithThePods(t *testing.T) {
@@ -27,7 +27,7 @@ func TestLANOfANewHostIsComparedWithThePods(t *testing.T) {
 	f := x.facts("node04")
 	f.Routes = append(f.Routes, facts.Route{Prefix: netip.MustParsePrefix("10.128.0.0/20"), Device: "eth1", Protocol: "kernel"})
 	if !x.finds("range-overlap") {
-		t.Errorf("a LAN inside podSupernet: %q", x.said())
+		t.Errorf("a LAN inside podSupernet: %q", x.summaries())
 	}
 }
 
@@ -39,7 +39,7 @@ func TestProgramsThatKubeinitRunsAreRequired(t *testing.T) {
 		text := strings.NewReplacer("nftrun\tyes\n", "", "version\t"+what, "version\tother").Replace(preflighttest.CleanFacts(x.inv.Host("node01")))
 		x.r.Host("node01").Facts, _ = facts.Parse(text)
 		if !x.finds("package-missing") {
-			t.Errorf("node01 has no %s, and check says %q", what, x.said())
+			t.Errorf("node01 has no %s, and check says %q", what, x.summaries())
 		}
 	}
 }
@@ -61,20 +61,20 @@ func TestRockyLinuxIsNotTakenForDebian(t *testing.T) {
 	f := x.facts("node01")
 	f.OS, f.CgroupVersion, f.BootFile = "Rocky Linux 9.6 (Blue Onyx)", 1, grubFile
 	delete(f.Versions, "runc")
-	for _, s := range x.said() {
+	for _, s := range x.summaries() {
 		if strings.Contains(s, "apt-get") || strings.Contains(s, "update-grub") {
 			t.Error(s)
 		}
 	}
 	x = cleanCluster()
 	x.inv.Cluster.Source, x.facts("node01").OS = inventory.SourceAPT, f.OS
-	if len(x.said()) == 0 {
+	if len(x.summaries()) == 0 {
 		t.Error("nothing is said against source: apt")
 	}
 }
 
 // withFacts gives a host more lines of the script.
-func (x *faulty) withFacts(name string, lines ...string) {
+func (x *scenario) withFacts(name string, lines ...string) {
 	text := strings.Replace(preflighttest.CleanFacts(x.inv.Host(name)), "nftrun\t", strings.Join(lines, "\n")+"\nnftrun\t", 1)
 	x.r.Host(name).Facts, _ = facts.Parse(text)
 }
@@ -83,7 +83,7 @@ func (x *faulty) withFacts(name string, lines ...string) {
 func TestIPv6ChainDoesNotAffectAnIPv4Cluster(t *testing.T) {
 	x := cleanCluster()
 	x.withFacts("node01", "nft\ttable ip6 filter {", "nft\tchain FORWARD {", "nft\ttype filter hook forward priority filter; policy drop;")
-	for _, s := range x.said() {
+	for _, s := range x.summaries() {
 		t.Error(s)
 	}
 }
@@ -101,7 +101,7 @@ func TestHostsThatKubeadmAcceptsAreNotRefused(t *testing.T) {
 	}
 }
 
-func TestRoutesInsideThePodRangeAreJudgedByTheirOrigin(t *testing.T) {
+func TestRoutesInsideThePodRangeAreCheckedByTheirOrigin(t *testing.T) {
 	pods, router := netip.MustParsePrefix("10.128.0.0/20"), netip.MustParseAddr("192.168.30.1")
 	for _, tt := range []struct {
 		name    string
@@ -124,7 +124,7 @@ func TestRoutesInsideThePodRangeAreJudgedByTheirOrigin(t *testing.T) {
 		f := x.facts("node04")
 		x.inv.Cluster.CNI.Mode, x.facts("master01").Ours, f.Ours, f.Routes = tt.cni, true, tt.joined, append(f.Routes, tt.route)
 		if x.finds("range-overlap") != tt.overlap {
-			t.Errorf("%s: %q", tt.name, x.said())
+			t.Errorf("%s: %q", tt.name, x.summaries())
 		}
 	}
 }

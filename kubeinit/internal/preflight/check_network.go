@@ -14,28 +14,28 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
-// From when on a measurement is a fault.
+// Thresholds of findings.
 const (
-	lossWarning    = 0.02 // 4 of 200: TCP slows down, and one lost datagram is no pattern
-	lossFault      = 0.10 // etcd's heartbeats begin to be missed in a row
+	lossWarning    = 0.02 // 4 of 200: TCP slows down, and a single lost datagram does not count
+	lossError      = 0.10 // etcd's heartbeats begin to be missed in a row
 	reorderWarning = 0.05
 	minUsefulMTU   = 1280 // RFC 8200: what every link of IPv6 carries
 )
 
-// network judges pairs.
-func (j *judge) network() {
-	n := &networkJudge{judge: j}
-	for i := range j.inv.Hosts {
-		for k := range j.inv.Hosts {
-			d := Direction{j.inv.Hosts[i].Name, j.inv.Hosts[k].Name}
-			if j.pairs[d] != nil {
+// network checks the measurements of all pairs.
+func (ck *checker) network() {
+	n := &networkChecker{checker: ck}
+	for i := range ck.inv.Hosts {
+		for k := range ck.inv.Hosts {
+			d := Direction{ck.inv.Hosts[i].Name, ck.inv.Hosts[k].Name}
+			if ck.pairs[d] != nil {
 				n.all = append(n.all, d)
 			}
 		}
 	}
 	n.findClosed()
 	n.unmeasured()
-	n.ways()
+	n.connectivity()
 	n.tcp()
 	n.loss()
 	n.mtu()
@@ -43,17 +43,17 @@ func (j *judge) network() {
 	n.etcd()
 }
 
-// networkJudge has the directions that were measured, in order.
-type networkJudge struct {
-	*judge
+// networkChecker checks the directions that were measured, in the order of the inventory.
+type networkChecker struct {
+	*checker
 	all []Direction
 	// closed are the hosts that no datagram reaches, and TCP does: a firewall of theirs.
 	closed map[string]bool
 }
 
-// findClosed needs pairs: workers try no TCP port of one another, so what holds for the
-// others is believed of them.
-func (n *networkJudge) findClosed() {
+// findClosed finds the hosts that TCP reaches and UDP does not. Workers try no TCP port of each other, so the
+// result of a host's other pairs is assumed for such a pair.
+func (n *networkChecker) findClosed() {
 	n.closed = make(map[string]bool)
 	for i := range n.inv.Hosts {
 		name := n.inv.Hosts[i].Name
@@ -63,27 +63,27 @@ func (n *networkJudge) findClosed() {
 	}
 }
 
-// filtered says whether datagrams are filtered one way while TCP passes, or would as far as one can tell.
-func (n *networkJudge) filtered(p *Pair) bool {
+// filtered reports whether UDP is filtered in this direction, while TCP passes or is assumed to pass.
+func (n *networkChecker) filtered(p *Pair) bool {
 	o := n.opposite(p)
 	untried := len(p.Ports) == 0 && (o == nil || len(o.Ports) == 0)
 	return dead(p) && (n.tcpEither(p) || untried && n.closed[p.To])
 }
 
-// believed leaves out the scopes in which so much is lost everywhere that it may be chance.
-func (n *networkJudge) believed(scopes []scope) []scope {
+// withoutLossy removes the scopes in which heavy loss in every direction could explain the result.
+func (n *networkChecker) withoutLossy(scopes []scope) []scope {
 	return slices.DeleteFunc(scopes, func(s scope) bool {
 		return !slices.ContainsFunc(s.directions, func(d Direction) bool { return !n.lossy(n.pairs[d]) })
 	})
 }
 
-// lossy says whether so much is lost either way that other measurements are not to be believed.
-func (n *networkJudge) lossy(p *Pair) bool {
+// lossy reports whether the loss in either direction makes the other measurements unreliable.
+func (n *networkChecker) lossy(p *Pair) bool {
 	for _, x := range []*Pair{p, n.opposite(p)} {
 		if x == nil {
 			continue
 		}
-		if l, ok := x.Loss(); ok && l > lossFault && !dead(x) {
+		if l, ok := x.Loss(); ok && l > lossError && !dead(x) {
 			return true
 		}
 	}
@@ -91,7 +91,7 @@ func (n *networkJudge) lossy(p *Pair) bool {
 }
 
 // where returns the directions that a statement holds for.
-func (n *networkJudge) where(holds func(*Pair) bool) []Direction {
+func (n *networkChecker) where(holds func(*Pair) bool) []Direction {
 	var some []Direction
 	for _, d := range n.all {
 		if holds(n.pairs[d]) {
@@ -101,7 +101,7 @@ func (n *networkJudge) where(holds func(*Pair) bool) []Direction {
 	return some
 }
 
-func (n *networkJudge) opposite(p *Pair) *Pair { return n.pairs[Direction{p.To, p.From}] }
+func (n *networkChecker) opposite(p *Pair) *Pair { return n.pairs[Direction{p.To, p.From}] }
 
 // dead says whether nothing at all arrived.
 func dead(p *Pair) bool { return p.Sent > 0 && p.Received == 0 }
@@ -111,11 +111,11 @@ func tcpWorks(p *Pair) bool {
 	return p != nil && slices.ContainsFunc(p.Ports, func(c probe.PortCheck) bool { return c.State == probe.PortOpen || c.State == probe.PortRefused })
 }
 
-func (n *networkJudge) tcpEither(p *Pair) bool { return tcpWorks(p) || tcpWorks(n.opposite(p)) }
+func (n *networkChecker) tcpEither(p *Pair) bool { return tcpWorks(p) || tcpWorks(n.opposite(p)) }
 
-func (n *networkJudge) unmeasured() {
+func (n *networkChecker) unmeasured() {
 	bad := n.where(func(p *Pair) bool {
-		// A host that has no agent is a fault of its own.
+		// A host that has no agent is a finding of its own.
 		o := n.opposite(p)
 		return (p.Error != "" || o != nil && o.Error != "") && n.tookPart(p.From) && n.tookPart(p.To)
 	})
@@ -130,7 +130,7 @@ func (n *networkJudge) unmeasured() {
 	}
 }
 
-func (n *networkJudge) tookPart(host string) bool {
+func (n *networkChecker) tookPart(host string) bool {
 	r := n.reports[host]
 	return r.Agent != nil && r.AgentError == ""
 }
@@ -138,8 +138,8 @@ func (n *networkJudge) tookPart(host string) bool {
 // escape makes text safe for a format.
 func escape(s string) string { return strings.ReplaceAll(s, "%", "%%") }
 
-// ways finds pairs between which nothing passes, and those where only the datagrams do not.
-func (n *networkJudge) ways() {
+// connectivity finds the pairs that have no connectivity, and the pairs where only UDP is blocked.
+func (n *networkChecker) connectivity() {
 	none := n.where(func(p *Pair) bool {
 		o := n.opposite(p)
 		return o != nil && dead(p) && dead(o) && !n.tcpEither(p) && !n.explained(p)
@@ -149,30 +149,30 @@ func (n *networkJudge) ways() {
 		if why := n.pairs[s.directions[0]].SendError; why != "" {
 			text += " (" + escape(why) + ")"
 		}
-		n.addNetwork("path-missing", SeverityFault, []scope{s}, false, text, n.routeCure)
+		n.addNetwork("path-missing", SeverityFault, []scope{s}, false, text, n.routeFix)
 	}
 	filtered := n.where(n.filtered)
 	n.addNetwork("probe-filtered", SeverityWarning, n.scopes(filtered, n.all, true), true,
 		fmt.Sprintf("TCP passes, but no datagram to UDP port %d arrives %%s, so latency, loss and MTU are not known", firewall.ProbePort),
-		func(s *scope) string { return n.openCure(s, "udp", firewall.ProbePort) })
+		func(s *scope) string { return n.openPortFix(s, "udp", firewall.ProbePort) })
 }
 
-// explained says whether another fault says already why nothing passes: an address that is not announced to
+// explained says whether another finding says already why nothing passes: an address that is not announced to
 // other sites, or gateways that do not reach each other.
-func (n *networkJudge) explained(p *Pair) bool {
+func (n *networkChecker) explained(p *Pair) bool {
 	from, to := n.siteOf(p.From), n.siteOf(p.To)
-	return from != to && (n.unannounced[p.From] || n.unannounced[p.To] || n.apart[[2]string{from, to}] || n.apart[[2]string{to, from}])
+	return from != to && (n.unannounced[p.From] || n.unannounced[p.To] || n.partitioned[[2]string{from, to}] || n.partitioned[[2]string{to, from}])
 }
 
-// routeCure says where to look for a missing way.
-func (n *networkJudge) routeCure(s *scope) string {
+// routeFix returns the command that diagnoses a missing route.
+func (n *networkChecker) routeFix(s *scope) string {
 	d := s.directions[0]
 	return fmt.Sprintf("on %s: ip route get %s && ping -c 3 %s   # across sites: meshd status on the gateways", d.From, n.inv.Host(d.To).NodeIP, n.inv.Host(d.To).NodeIP)
 }
 
-// openCure opens a port for the senders of a scope, in each input filter of its targets. Without
-// any, the filter is on the path.
-func (n *networkJudge) openCure(s *scope, protocol string, port uint16) string {
+// openPortFix returns the commands that open a port for the sources of a scope, in each input chain of its targets.
+// If the targets have no such chain, the filter is on the path.
+func (n *networkChecker) openPortFix(s *scope, protocol string, port uint16) string {
 	r := firewall.Rule{Protocol: protocol, Port: port}
 	for _, d := range s.directions {
 		a := n.inv.Host(d.From).NodeIP
@@ -213,9 +213,9 @@ func (n *networkJudge) openCure(s *scope, protocol string, port uint16) string {
 	return strings.Join(commands, "; ") + "   # or in " + onPath + "; kubeinit check --firewall KIND shows all rules"
 }
 
-// routersOf are the gateways on the ways of a scope, where all of these lead to other sites: a firewall
-// can be there too.
-func (n *networkJudge) routersOf(s *scope) []string {
+// routersOf returns the gateways on the paths of a scope, if all paths lead to other sites. The filter may be on
+// these gateways.
+func (n *networkChecker) routersOf(s *scope) []string {
 	var routers []string
 	for _, d := range s.directions {
 		if n.siteOf(d.From) == n.siteOf(d.To) {
@@ -231,9 +231,9 @@ func (n *networkJudge) routersOf(s *scope) []string {
 	return slices.Compact(routers)
 }
 
-// tcp judges ports, one by one. Where nothing passes at all, or nothing one way,
-// that is said already.
-func (n *networkJudge) tcp() {
+// tcp checks each port. It skips pairs without connectivity in one or both directions, which have their own
+// finding.
+func (n *networkChecker) tcp() {
 	for _, port := range n.portsTried() {
 		tried := n.where(func(p *Pair) bool { return state(p, port) != "" })
 		for _, kind := range []struct {
@@ -253,20 +253,20 @@ func (n *networkJudge) tcp() {
 			})
 			scopes := n.scopes(bad, tried, true)
 			if kind.state == probe.PortFiltered || kind.state == probe.PortForeign {
-				scopes = n.believed(scopes)
+				scopes = n.withoutLossy(scopes)
 			}
 			n.addNetwork(kind.id, SeverityFault, scopes, true, fmt.Sprintf(kind.text, port), func(s *scope) string {
 				if kind.state == probe.PortForeign {
 					return fmt.Sprintf("on %s: ip neigh show && traceroute -T -p %d %s", s.directions[0].From, port, n.inv.Host(s.directions[0].To).NodeIP)
 				}
-				return n.openCure(s, "tcp", port)
+				return n.openPortFix(s, "tcp", port)
 			})
 		}
 	}
 }
 
 // portsTried are the ports of all checks, ascending.
-func (n *networkJudge) portsTried() []uint16 {
+func (n *networkChecker) portsTried() []uint16 {
 	var ports []uint16
 	for _, d := range n.all {
 		for _, c := range n.pairs[d].Ports {
@@ -287,8 +287,8 @@ func state(p *Pair, port uint16) probe.PortState {
 	return ""
 }
 
-// loss judges datagrams that did not arrive, and those that came late.
-func (n *networkJudge) loss() {
+// loss checks packet loss and reordering.
+func (n *networkChecker) loss() {
 	over := func(p *Pair, limit float64) bool {
 		l, ok := p.Loss()
 		return ok && l > limit && !n.filtered(p)
@@ -297,7 +297,7 @@ func (n *networkJudge) loss() {
 		severity Severity
 		above    float64
 		below    float64
-	}{{SeverityFault, lossFault, 2}, {SeverityWarning, lossWarning, lossFault}} {
+	}{{SeverityFault, lossError, 2}, {SeverityWarning, lossWarning, lossError}} {
 		within := func(p *Pair) bool { return over(p, level.above) && !over(p, level.below) }
 		missing := func(p, o *Pair) bool { return o != nil && dead(p) && dead(o) && !n.tcpEither(p) }
 		one := n.where(func(p *Pair) bool {
@@ -308,7 +308,7 @@ func (n *networkJudge) loss() {
 		both := n.where(func(p *Pair) bool {
 			o := n.opposite(p)
 			return o != nil && !missing(p, o) && over(p, lossWarning) && over(o, lossWarning) &&
-				(within(p) || within(o)) && (level.severity == SeverityFault || !over(p, lossFault) && !over(o, lossFault))
+				(within(p) || within(o)) && (level.severity == SeverityFault || !over(p, lossError) && !over(o, lossError))
 		})
 		n.addLoss("loss-both-ways", level.severity, both, false, " in both directions, %s")
 	}
@@ -324,7 +324,7 @@ func (n *networkJudge) loss() {
 
 func where(s *scope) string { return fmt.Sprintf("; mtr -n %s shows it", s.directions[0].To) }
 
-func (n *networkJudge) addLoss(id string, severity Severity, bad []Direction, directed bool, text string) {
+func (n *networkChecker) addLoss(id string, severity Severity, bad []Direction, directed bool, text string) {
 	for _, s := range n.scopes(bad, n.all, directed) {
 		var worst float64
 		for _, d := range s.directions {
@@ -342,8 +342,8 @@ func (n *networkJudge) addLoss(id string, severity Severity, bad []Direction, di
 	}
 }
 
-// mtu judges long packets.
-func (n *networkJudge) mtu() {
+// mtu checks the path MTUs.
+func (n *networkChecker) mtu() {
 	hole := func(p *Pair) bool {
 		return p != nil && p.Answered > 0 && p.Link > 0 && p.MTU < p.Assumed
 	}
@@ -358,8 +358,8 @@ func (n *networkJudge) mtu() {
 	n.addMTU("mtu-small", small, measured, true, "no packets longer than %d bytes pass %%s, and pods need an MTU of at least 1280")
 }
 
-func (n *networkJudge) addMTU(id string, bad, possible []Direction, directed bool, text string) {
-	for _, s := range n.believed(n.scopes(bad, possible, directed)) {
+func (n *networkChecker) addMTU(id string, bad, possible []Direction, directed bool, text string) {
+	for _, s := range n.withoutLossy(n.scopes(bad, possible, directed)) {
 		smallest := 1 << 20
 		for _, d := range s.directions {
 			smallest = min(smallest, n.pairs[d].MTU)
@@ -371,8 +371,8 @@ func (n *networkJudge) addMTU(id string, bad, possible []Direction, directed boo
 	}
 }
 
-// addresses judges what the other side sees.
-func (n *networkJudge) addresses() {
+// addresses finds source NAT and asymmetric routes.
+func (n *networkChecker) addresses() {
 	rewritten := func(p *Pair) netip.Addr {
 		own := n.inv.Host(p.From).NodeIP
 		if p.SeenAs.IsValid() && p.SeenAs != own {
@@ -408,8 +408,8 @@ func (n *networkJudge) addresses() {
 	}
 }
 
-// etcd judges round trips between control planes.
-func (n *networkJudge) etcd() {
+// etcd checks the latency between control planes.
+func (n *networkChecker) etcd() {
 	between := n.where(func(p *Pair) bool {
 		return n.inv.Host(p.From).IsControlPlane() && n.inv.Host(p.To).IsControlPlane()
 	})
@@ -428,7 +428,7 @@ func (n *networkJudge) etcd() {
 	n.addSlow(SeverityWarning, slow(etcdtune.GoodRTT, etcdtune.MaxRTT), between, etcdtune.GoodRTT, "every write to the API waits that long")
 }
 
-func (n *networkJudge) addSlow(severity Severity, bad, possible []Direction, limit time.Duration, what string) {
+func (n *networkChecker) addSlow(severity Severity, bad, possible []Direction, limit time.Duration, what string) {
 	for _, s := range n.scopes(bad, possible, false) {
 		var worst time.Duration
 		for _, d := range s.directions {
@@ -443,7 +443,7 @@ func (n *networkJudge) addSlow(severity Severity, bad, possible []Direction, lim
 	}
 }
 
-func (n *networkJudge) controlPlaneSites() []string {
+func (n *networkChecker) controlPlaneSites() []string {
 	var sites []string
 	for _, h := range n.inv.With(inventory.ControlPlane) {
 		if !slices.Contains(sites, h.Site) {

@@ -28,11 +28,11 @@ func round(d time.Duration) time.Duration {
 }
 
 // duplicates finds hosts that are the same where each should be itself.
-func (j *judge) duplicates() {
+func (ck *checker) duplicates() {
 	for _, kind := range []struct {
-		id, text, cure string
-		severity       Severity
-		value          func(*inventory.Host, *facts.Facts) string
+		id, text, fix string
+		severity      Severity
+		value         func(*inventory.Host, *facts.Facts) string
 	}{
 		{
 			"hostname-duplicate", "have the same host name, %s", "on all but one of them: hostnamectl set-hostname NAME", SeverityWarning,
@@ -52,9 +52,9 @@ func (j *judge) duplicates() {
 	} {
 		same := make(map[string][]string)
 		var order []string
-		for i := range j.inv.Hosts {
-			h := &j.inv.Hosts[i]
-			f := j.reports[h.Name].Facts
+		for i := range ck.inv.Hosts {
+			h := &ck.inv.Hosts[i]
+			f := ck.reports[h.Name].Facts
 			if f == nil || !h.InCluster() {
 				continue
 			}
@@ -66,8 +66,8 @@ func (j *judge) duplicates() {
 			}
 		}
 		for _, v := range order {
-			if hosts := same[v]; len(hosts) > 1 && !j.oneMachine(kind.id, hosts) {
-				j.add(kind.id, kind.severity, hosts, list(hosts)+" "+fmt.Sprintf(kind.text, v), kind.cure)
+			if hosts := same[v]; len(hosts) > 1 && !ck.oneMachine(kind.id, hosts) {
+				ck.add(kind.id, kind.severity, hosts, list(hosts)+" "+fmt.Sprintf(kind.text, v), kind.fix)
 			}
 		}
 	}
@@ -75,21 +75,21 @@ func (j *judge) duplicates() {
 
 // oneMachine says whether the hosts share a hardware UUID because they are containers
 // on one machine: then all of them have it, and machine IDs of their own.
-func (j *judge) oneMachine(id string, hosts []string) bool {
+func (ck *checker) oneMachine(id string, hosts []string) bool {
 	if id != "uuid-duplicate" {
 		return false
 	}
 	seen := make(map[string]bool)
 	for _, name := range hosts {
-		m := j.reports[name].Facts.MachineID
+		m := ck.reports[name].Facts.MachineID
 		if m == "" || seen[m] {
 			return false
 		}
 		seen[m] = true
 	}
-	for i := range j.inv.Hosts {
-		h := &j.inv.Hosts[i]
-		if f := j.reports[h.Name].Facts; f != nil && h.InCluster() && !slices.Contains(hosts, h.Name) {
+	for i := range ck.inv.Hosts {
+		h := &ck.inv.Hosts[i]
+		if f := ck.reports[h.Name].Facts; f != nil && h.InCluster() && !slices.Contains(hosts, h.Name) {
 			return false
 		}
 	}
@@ -107,7 +107,7 @@ func nodeMAC(h *inventory.Host, f *facts.Facts) string {
 }
 
 // overlaps finds routes that the ranges of the cluster, or the LANs of other sites, collide with.
-func (j *judge) overlaps() {
+func (ck *checker) overlaps() {
 	type collision struct{ what, route string }
 	found := make(map[collision][]string)
 	var order []collision
@@ -118,33 +118,33 @@ func (j *judge) overlaps() {
 		}
 		found[c] = append(found[c], host)
 	}
-	for i := range j.inv.Hosts {
-		h := &j.inv.Hosts[i]
-		f := j.reports[h.Name].Facts
+	for i := range ck.inv.Hosts {
+		h := &ck.inv.Hosts[i]
+		f := ck.reports[h.Name].Facts
 		if f == nil {
 			continue
 		}
 		for _, r := range f.Routes {
-			j.collide(h, r.Prefix, r.Protocol == "kernel", j.foreignRoute(h, f, r), note)
+			ck.collide(h, r.Prefix, r.Protocol == "kernel", ck.foreignRoute(h, f, r), note)
 		}
 		if f.Mesh != nil {
 			for _, r := range f.Mesh.Routes {
-				j.collide(h, r.Prefix, false, false, note)
+				ck.collide(h, r.Prefix, false, false, note)
 			}
 			for _, p := range f.Mesh.Announced {
-				j.collide(h, p, false, false, note)
+				ck.collide(h, p, false, false, note)
 			}
 		}
 	}
 	for _, c := range order {
 		hosts := slices.Compact(found[c])
-		j.add("range-overlap", SeverityFault, hosts, fmt.Sprintf("%s overlaps the route to %s that %s has", c.what, c.route, list(hosts)),
+		ck.add("range-overlap", SeverityFault, hosts, fmt.Sprintf("%s overlaps the route to %s that %s has", c.what, c.route, list(hosts)),
 			fmt.Sprintf("on %s: ip route show %s   # then remove the route, or choose another range in the inventory", hosts[0], c.route))
 	}
 }
 
 // foreignRoute says whether a route certainly leads to another network than that of the pods.
-func (j *judge) foreignRoute(h *inventory.Host, f *facts.Facts, r facts.Route) bool {
+func (ck *checker) foreignRoute(h *inventory.Host, f *facts.Facts, r facts.Route) bool {
 	uplink := slices.ContainsFunc(f.Routes, func(d facts.Route) bool { return d.Prefix.Bits() == 0 && d.Device == r.Device })
 	switch {
 	case r.Protocol == meshProtocol || r.Protocol == strconv.Itoa(podnet.RouteProtocol) || r.Device == podnet.Bridge:
@@ -152,22 +152,22 @@ func (j *judge) foreignRoute(h *inventory.Host, f *facts.Facts, r facts.Route) b
 	case r.Protocol == "dhcp" || r.Protocol == "ra" || uplink && !r.Via.IsValid():
 		return true
 	case r.Protocol == "kernel": // other CNI plug-ins have interfaces of their own
-		return !f.Ours || j.inv.Cluster.CNI.Mode == inventory.CNIRoutes
+		return !f.Ours || ck.inv.Cluster.CNI.Mode == inventory.CNIRoutes
 	}
 	// Administrators add routes to pods on gateways, and at sites without meshd.
-	s := j.inv.Site(h.Site)
+	s := ck.inv.Site(h.Site)
 	return !f.Ours && !h.Is(inventory.Gateway) && s != nil && (s.Mesh == inventory.MeshMeshd || s.Mesh == inventory.MeshNode)
 }
 
 // collide notes what a route of a host collides with. Only the LAN of a host
 // itself (link) collides with that of another site: other routes may lead there.
-func (j *judge) collide(h *inventory.Host, p netip.Prefix, link, foreign bool, note func(what string, route netip.Prefix, host string)) {
+func (ck *checker) collide(h *inventory.Host, p netip.Prefix, link, foreign bool, note func(what string, route netip.Prefix, host string)) {
 	if !p.IsValid() || p.Bits() == 0 || p.Addr().IsLinkLocalUnicast() || p.Addr().IsMulticast() {
 		return
 	}
-	c := &j.inv.Cluster
+	c := &ck.inv.Cluster
 	for _, pods := range []netip.Prefix{c.PodSupernet, c.SecondPods} {
-		own := !foreign && (j.ours || h.Is(inventory.Gateway) && j.byHand() || j.stillGranted(p)) && pods.IsValid() && pods.Contains(p.Addr()) && p.Bits() >= pods.Bits()
+		own := !foreign && (ck.ours || h.Is(inventory.Gateway) && ck.announcedManually() || ck.stillGranted(p)) && pods.IsValid() && pods.Contains(p.Addr()) && p.Bits() >= pods.Bits()
 		if pods.IsValid() && pods.Overlaps(p) && !own {
 			note(fmt.Sprintf("podSupernet %s", pods), p, h.Name)
 		}
@@ -180,7 +180,7 @@ func (j *judge) collide(h *inventory.Host, p netip.Prefix, link, foreign bool, n
 	if !link {
 		return
 	}
-	for _, s := range j.inv.Sites {
+	for _, s := range ck.inv.Sites {
 		for _, lan := range s.Prefixes {
 			if s.Name != h.Site && lan.Overlaps(p) {
 				what := "LAN"
@@ -196,15 +196,15 @@ func (j *judge) collide(h *inventory.Host, p netip.Prefix, link, foreign bool, n
 // meshProtocol marks the routes of meshd (rtm_protocol; overlay/internal/routing/hostnet).
 const meshProtocol = "109"
 
-// stillGranted says whether a prefix is one that a gateway of the inventory announces though
-// nothing is there: the pods of a cluster that was taken back. What a gateway was granted
-// stays so. A network that is there has a route that is not meshd's.
-func (j *judge) stillGranted(p netip.Prefix) bool {
+// stillGranted reports whether a gateway of the inventory announces a prefix that is unused. The pod range of a
+// cluster that was reset is such a prefix, because a gateway keeps its grants. A prefix that is in use has a route
+// that meshd did not install.
+func (ck *checker) stillGranted(p netip.Prefix) bool {
 	meshds := func(r facts.Route) bool { return r.Prefix == p && r.Protocol == meshProtocol }
 	others := func(r facts.Route) bool { return r.Prefix.Bits() > 0 && r.Prefix.Overlaps(p) && !meshds(r) }
-	led := false // by meshd, from another site
-	for i := range j.inv.Hosts {
-		f := j.reports[j.inv.Hosts[i].Name].Facts
+	routed := false // by meshd, from another site
+	for i := range ck.inv.Hosts {
+		f := ck.reports[ck.inv.Hosts[i].Name].Facts
 		switch {
 		case f == nil || f.Mesh == nil:
 		case slices.Contains(f.Mesh.Announced, p):
@@ -212,23 +212,23 @@ func (j *judge) stillGranted(p netip.Prefix) bool {
 				return false
 			}
 		default:
-			led = led || slices.ContainsFunc(f.Routes, meshds)
+			routed = routed || slices.ContainsFunc(f.Routes, meshds)
 		}
 	}
-	return led
+	return routed
 }
 
-// byHand says whether people announce pods, before anything is built: those of a
+// announcedManually reports whether administrators announce pod ranges before the installation, as they must for a
 // site behind an OpenVPN router.
-func (j *judge) byHand() bool {
-	return slices.ContainsFunc(j.inv.Sites, func(s inventory.Site) bool { return s.Mesh == inventory.MeshOpenVPN })
+func (ck *checker) announcedManually() bool {
+	return slices.ContainsFunc(ck.inv.Sites, func(s inventory.Site) bool { return s.Mesh == inventory.MeshOpenVPN })
 }
 
 // clocks finds the hosts whose clock differs from what most others agree on.
-func (j *judge) clocks() {
+func (ck *checker) clocks() {
 	const limit = time.Second
 	differ := func(a, b string) (time.Duration, bool) {
-		p := j.pairs[Direction{a, b}]
+		p := ck.pairs[Direction{a, b}]
 		if p == nil || p.Offset == nil {
 			return 0, false
 		}
@@ -236,79 +236,79 @@ func (j *judge) clocks() {
 	}
 	// The reference is who agrees with most.
 	reference, most := "", -1
-	for i := range j.inv.Hosts {
+	for i := range ck.inv.Hosts {
 		agrees := 0
-		for k := range j.inv.Hosts {
-			a, b := j.inv.Hosts[i].Name, j.inv.Hosts[k].Name
-			if p := j.pairs[Direction{a, b}]; p != nil && p.Offset != nil {
+		for k := range ck.inv.Hosts {
+			a, b := ck.inv.Hosts[i].Name, ck.inv.Hosts[k].Name
+			if p := ck.pairs[Direction{a, b}]; p != nil && p.Offset != nil {
 				if _, bad := differ(a, b); !bad {
 					agrees++
 				}
 			}
 		}
 		if agrees > most {
-			reference, most = j.inv.Hosts[i].Name, agrees
+			reference, most = ck.inv.Hosts[i].Name, agrees
 		}
 	}
-	for i := range j.inv.Hosts {
-		name := j.inv.Hosts[i].Name
+	for i := range ck.inv.Hosts {
+		name := ck.inv.Hosts[i].Name
 		offset, bad := differ(reference, name)
 		if !bad {
 			continue
 		}
-		way := "ahead of"
+		direction := "ahead of"
 		if offset < 0 {
-			way = "behind"
+			direction = "behind"
 		}
-		j.add("clock-skew", SeverityFault, []string{name},
-			fmt.Sprintf("the clock of %s is %s %s that of %s; certificates and etcd tolerate at most 1 s of clock skew", name, round(offset.Abs()), way, reference),
+		ck.add("clock-skew", SeverityFault, []string{name},
+			fmt.Sprintf("the clock of %s is %s %s that of %s; certificates and etcd tolerate at most 1 s of clock skew", name, round(offset.Abs()), direction, reference),
 			fmt.Sprintf("on %s: timedatectl set-ntp true   # or: date -s @$(ssh %s date +%%s)", name, reference))
 	}
 }
 
-// mesh judges what the gateways say of the mesh between the sites.
-func (j *judge) mesh() {
-	if len(j.inv.Sites) < 2 && len(j.inv.Members()) == 0 {
+// mesh checks the status that the gateways report.
+func (ck *checker) mesh() {
+	if len(ck.inv.Sites) < 2 && len(ck.inv.Members()) == 0 {
 		return
 	}
-	announced := j.gateways()
+	announced := ck.gateways()
 	if len(announced) == 0 {
 		return
 	}
-	for i := range j.inv.Sites {
-		if s := &j.inv.Sites[i]; s.Mesh != inventory.MeshNone {
-			j.announcement(s, announced)
+	for i := range ck.inv.Sites {
+		if s := &ck.inv.Sites[i]; s.Mesh != inventory.MeshNone {
+			ck.announcement(s, announced)
 		}
 	}
-	j.foreignMesh()
-	j.reach(announced)
-	j.relays()
+	ck.foreignMesh()
+	ck.reach(announced)
+	ck.relays()
 }
 
 // gateways returns what each gateway that runs meshd announces, and notes those that do not.
-func (j *judge) gateways() map[string][]netip.Prefix {
+func (ck *checker) gateways() map[string][]netip.Prefix {
 	announced := make(map[string][]netip.Prefix)
 	var outside []string
-	for i := range j.inv.Sites {
-		for _, name := range j.inv.Sites[i].Gateways {
-			r := j.reports[name]
+	for i := range ck.inv.Sites {
+		for _, name := range ck.inv.Sites[i].Gateways {
+			r := ck.reports[name]
 			switch {
 			case r == nil || r.Facts == nil:
 			case r.Facts.Mesh != nil:
 				announced[name] = r.Facts.Mesh.Announced
-			case j.outside(name):
+			case ck.outside(name):
 				outside = append(outside, name)
-			case j.inv.Sites[i].Mesh == inventory.MeshNode:
-				j.add("mesh-down", SeverityFault, []string{name}, name+" is a member of the mesh, and meshd does not run there",
+			case ck.inv.Sites[i].Mesh == inventory.MeshNode:
+				ck.add("mesh-down", SeverityFault, []string{name}, name+" is a member of the mesh, and meshd does not run there",
 					"on "+name+": systemctl start meshd && meshd status")
-			case j.inv.Sites[i].Mesh == inventory.MeshMeshd:
-				j.add("mesh-down", SeverityFault, []string{name}, fmt.Sprintf("%s is the gateway of site %s, and meshd does not run there", name, j.inv.Sites[i].Name),
+			case ck.inv.Sites[i].Mesh == inventory.MeshMeshd:
+				ck.add("mesh-down", SeverityFault, []string{name}, fmt.Sprintf("%s is the gateway of site %s, and meshd does not run there", name, ck.inv.Sites[i].Name),
 					"on "+name+": systemctl start meshd && meshd status")
 			}
 		}
 	}
-	j.yetToJoin(outside)
-	j.closedToMeshd()
+	ck.yetToJoin(outside)
+	ck.closedToMeshd()
 	return announced
 }
 
@@ -317,11 +317,11 @@ func contains(prefixes []netip.Prefix, a netip.Addr) bool {
 }
 
 // announcement finds hosts whose address no gateway announces.
-func (j *judge) announcement(s *inventory.Site, announced map[string][]netip.Prefix) {
+func (ck *checker) announcement(s *inventory.Site, announced map[string][]netip.Prefix) {
 	hidden := func(address func(*inventory.Host) netip.Addr) (hosts []string, first netip.Addr) {
-		for i := range j.inv.Hosts {
-			h := &j.inv.Hosts[i]
-			if a := address(h); h.Site == s.Name && h.InCluster() && a.IsValid() && !j.isAnnounced(s, a, announced) {
+		for i := range ck.inv.Hosts {
+			h := &ck.inv.Hosts[i]
+			if a := address(h); h.Site == s.Name && h.InCluster() && a.IsValid() && !ck.isAnnounced(s, a, announced) {
 				hosts, first = append(hosts, h.Name), cmp.Or(first, a)
 			}
 		}
@@ -329,13 +329,13 @@ func (j *judge) announcement(s *inventory.Site, announced map[string][]netip.Pre
 	}
 	hosts, addr := hidden(func(h *inventory.Host) netip.Addr { return h.NodeIP })
 	for _, h := range hosts {
-		j.unannounced[h] = true
+		ck.unannounced[h] = true
 	}
 	if len(hosts) == 0 {
 		hosts, addr = hidden(func(h *inventory.Host) netip.Addr { return h.SecondIP })
 	}
 	if len(hosts) > 0 {
-		j.add("address-not-announced", SeverityFault, hosts,
+		ck.add("address-not-announced", SeverityFault, hosts,
 			fmt.Sprintf("no gateway announces a route to %s of %s, so other sites do not reach it", addr, list(hosts)),
 			fmt.Sprintf("on the gateway of site %s: meshd routes   # then add a prefix with %s to announce: in meshd.yaml, or correct nodeIP", s.Name, addr))
 	}
@@ -343,7 +343,7 @@ func (j *judge) announcement(s *inventory.Site, announced map[string][]netip.Pre
 
 // isAnnounced looks at the gateways of the site, or, where the site is attached to that of
 // another, at all.
-func (j *judge) isAnnounced(s *inventory.Site, a netip.Addr, announced map[string][]netip.Prefix) bool {
+func (ck *checker) isAnnounced(s *inventory.Site, a netip.Addr, announced map[string][]netip.Prefix) bool {
 	known := false
 	for gateway, prefixes := range announced {
 		if (s.Mesh == inventory.MeshMeshd || s.Mesh == inventory.MeshNode) && !slices.Contains(s.Gateways, gateway) {

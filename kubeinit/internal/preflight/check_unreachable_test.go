@@ -43,7 +43,7 @@ func (h *slowHost) Run(ctx context.Context, c host.Command) (host.Output, error)
 	return host.Output{}, h.err
 }
 
-func TestReachSaysWhichWayLongPacketsVanish(t *testing.T) {
+func TestReachNamesTheDirectionOfABlackHole(t *testing.T) {
 	for _, tt := range []struct {
 		hangs int
 		took  time.Duration
@@ -73,14 +73,14 @@ func TestReachSaysWhichWayLongPacketsVanish(t *testing.T) {
 	}
 }
 
-func TestHostsThatCannotBeWorkedOnSayWhyAndWhatCuresIt(t *testing.T) {
+func TestUnusableHostsHaveCauseAndFix(t *testing.T) {
 	key := host.KeyError{Address: "192.168.20.101", Fingerprint: "ssh-ed25519 SHA256:abc", Cure: "ssh-keyscan 192.168.20.101 >> known"}
 	changed, revoked := key, key
 	changed.Known, revoked.Revoked, revoked.Cure = "known:3", true, ""
 	for _, tt := range []struct {
-		err            error
-		sudo           bool
-		id, text, cure string
+		err           error
+		sudo          bool
+		id, text, fix string
 	}{
 		{fmt.Errorf("node01: %w", &key), false, "host-key-unknown", "no key of 192.168.20.101 is known", "ssh-keyscan 192.168.20.101 >> known   # after comparing"},
 		{fmt.Errorf("node01: %w", &changed), false, "host-key-changed", "known:3 has another one", "only if the machine was reinstalled"},
@@ -97,32 +97,32 @@ func TestHostsThatCannotBeWorkedOnSayWhyAndWhatCuresIt(t *testing.T) {
 		h.SSH.User, h.SSH.Sudo = "ops", tt.sudo
 		r := cleanReport(inv)
 		*r.Host("node01") = HostReport{Name: "node01", Site: "s20"}
-		r.Host("node01").away(tt.err, h)
+		r.Host("node01").setError(tt.err, h)
 		for i := range r.Pairs {
 			if p := &r.Pairs[i]; p.From == "node01" || p.To == "node01" {
 				*p = Pair{From: p.From, To: p.To, Hops: -1, Error: "no agent runs on node01"}
 			}
 		}
 		got := Faults(r, inv)
-		if len(got) != 1 || got[0].ID != tt.id || !strings.Contains(got[0].Text, tt.text) || !strings.Contains(got[0].Cure, tt.cure) || strings.Contains(got[0].Text, "node01: node01") {
+		if len(got) != 1 || got[0].ID != tt.id || !strings.Contains(got[0].Text, tt.text) || !strings.Contains(got[0].Cure, tt.fix) || strings.Contains(got[0].Text, "node01: node01") {
 			t.Errorf("%v: %s", tt.err, mustJSON(t, got))
 		}
 	}
 }
 
 // lose makes a host one that does not answer.
-func (x *faulty) lose(names ...string) {
+func (x *scenario) lose(names ...string) {
 	for _, name := range names {
 		r := x.r.Host(name)
 		*r = HostReport{Name: name, Site: r.Site}
-		r.away(fmt.Errorf("%w in 10s", errNoAnswer), x.inv.Host(name))
+		r.setError(fmt.Errorf("%w in 10s", errNoAnswer), x.inv.Host(name))
 		x.both(name, "*", func(p *Pair) { *p = Pair{From: p.From, To: p.To, Hops: -1, Error: "no agent runs on " + name} })
 	}
 }
 
-func TestSiteOfWhichNothingAnswersIsOneFault(t *testing.T) {
+func TestSiteOfWhichNothingAnswersIsOneFinding(t *testing.T) {
 	inv := preflighttest.Inventory()
-	x := &faulty{inv, cleanReport(inv)}
+	x := &scenario{inv, cleanReport(inv)}
 	x.lose("gw30", "node03", "node04")
 	for _, g := range []string{"gw10", "gw20"} {
 		x.facts(g).Mesh.Peers[1].State = "unreachable"
@@ -133,13 +133,13 @@ func TestSiteOfWhichNothingAnswersIsOneFault(t *testing.T) {
 		t.Errorf("a lost site: %s", mustJSON(t, got))
 	}
 
-	x = &faulty{inv, cleanReport(inv)} // one host of it answers
+	x = &scenario{inv, cleanReport(inv)} // one host of it answers
 	x.lose("node03", "node04")
 	if got := Faults(x.r, inv); len(got) != 2 || got[0].ID != "host-unreachable" || got[1].ID != "host-unreachable" {
 		t.Errorf("two lost hosts: %s", mustJSON(t, got))
 	}
 
-	x = &faulty{inv, cleanReport(inv)} // nothing answers: it is not the sites
+	x = &scenario{inv, cleanReport(inv)} // nothing answers: it is not the sites
 	for i := range inv.Hosts {
 		x.lose(inv.Hosts[i].Name)
 	}
@@ -166,9 +166,9 @@ func TestRunTakesWhyHostsAreAwayAndWithoutAgent(t *testing.T) {
 	}
 }
 
-func TestWhatSeveralHostsHaveIsOneFault(t *testing.T) {
+func TestWhatSeveralHostsHaveIsOneFinding(t *testing.T) {
 	inv := preflighttest.Inventory()
-	x := &faulty{inv, cleanReport(inv)}
+	x := &scenario{inv, cleanReport(inv)}
 	for _, name := range []string{"node02", "master01", "node04"} {
 		x.facts(name).Versions["kubelet"] = "1.36.4"
 	}
@@ -182,7 +182,7 @@ func TestWhatSeveralHostsHaveIsOneFault(t *testing.T) {
 	}
 }
 
-func TestInventoryFaultsHaveCauseAndCure(t *testing.T) {
+func TestInventoryFindingsHaveCauseAndFix(t *testing.T) {
 	got := InventoryFaults(inventory.Faults{
 		{File: "c.yaml", Line: 3, Field: "hosts[1].nodeIP", Problem: "is\nnothing", Want: "an address"}, {File: "c.yaml", Problem: "is empty"},
 	})
@@ -199,15 +199,15 @@ func TestSiteOfOneHostIsNamedByIt(t *testing.T) {
 	inv := preflighttest.Inventory()
 	inv.Hosts = slices.DeleteFunc(inv.Hosts, func(h inventory.Host) bool { return h.Name == "node04" })
 	for _, tt := range []struct {
-		inject      func(x *faulty)
+		inject      func(x *scenario)
 		hosts, text string
 	}{
-		{func(x *faulty) { x.pairs("s10", "node03", setPort(10250, probe.PortFiltered)) }, "node03", "from site s10 to node03"},
-		{func(x *faulty) { x.pairs("node03", "*", setLoss(150)) }, "node03", "from node03 to all other sites"},
-		{func(x *faulty) { x.both("s20", "node03", setLoss(150)) }, "node03", "between node03 and site s20"},
-		{func(x *faulty) { x.both("node01", "node03", setLoss(150)) }, "node01,node03", "between node01 and node03"},
+		{func(x *scenario) { x.pairs("s10", "node03", setPort(10250, probe.PortFiltered)) }, "node03", "from site s10 to node03"},
+		{func(x *scenario) { x.pairs("node03", "*", setLoss(150)) }, "node03", "from node03 to all other sites"},
+		{func(x *scenario) { x.both("s20", "node03", setLoss(150)) }, "node03", "between node03 and site s20"},
+		{func(x *scenario) { x.both("node01", "node03", setLoss(150)) }, "node01,node03", "between node01 and node03"},
 	} {
-		x := &faulty{inv, cleanReport(inv)}
+		x := &scenario{inv, cleanReport(inv)}
 		tt.inject(x)
 		got := Faults(x.r, inv)
 		if len(got) != 1 || strings.Join(got[0].Hosts, ",") != tt.hosts || !strings.Contains(got[0].Text, tt.text) {
@@ -216,13 +216,13 @@ func TestSiteOfOneHostIsNamedByIt(t *testing.T) {
 	}
 }
 
-func TestSkippedHostsAndSitesAreNoFindings(t *testing.T) {
+func TestSkippedHostsAndSitesCauseNoFindings(t *testing.T) {
 	inv := preflighttest.Inventory()
-	x := &faulty{inv, cleanReport(inv)}
+	x := &scenario{inv, cleanReport(inv)}
 	skipped := []string{"gw30", "node03", "node04", "node01"}
 	x.lose(skipped...)
 	for _, name := range skipped {
-		x.r.Host(name).away(ErrSkipped, inv.Host(name))
+		x.r.Host(name).setError(ErrSkipped, inv.Host(name))
 	}
 	for _, g := range []string{"gw10", "gw20"} {
 		x.facts(g).Mesh.Peers[1].State = "unreachable"

@@ -80,7 +80,7 @@ type Result struct {
 }
 
 // Evaluate chooses the timers and the leader, and checks whether etcd can run with them.
-func Judge(in Input) Result {
+func Evaluate(in Input) Result {
 	m := measure(in)
 	r := Result{Worst: m.worst, P99: m.p99, Leader: m.leader(in.Members)}
 	r.Heartbeat, r.Election = Timers(m.worst.P50, m.p99)
@@ -92,11 +92,11 @@ func Judge(in Input) Result {
 		r.Election = in.Election
 	}
 	r.Verdicts = slices.Concat(
-		judgeLayout(in.Members),
-		judgeMeasurement(in.Members, m),
-		judgeTrips(m.worst, in.AcceptSlow),
-		judgeTimers(r.Heartbeat, r.Election, m),
-		judgeDisks(in.Members),
+		checkLayout(in.Members),
+		checkMeasurement(in.Members, m),
+		checkLatency(m.worst, in.AcceptSlow),
+		checkTimers(r.Heartbeat, r.Election, m),
+		checkDisks(in.Members),
 	)
 	if len(r.Verdicts) == 0 {
 		r.Verdicts = []Verdict{{Level: Good, Reason: praise(in.Members, m.worst)}}
@@ -113,7 +113,7 @@ func praise(members []Member, worst Pair) string {
 }
 
 // checkLayout checks the number of members and their sites. It needs no measurement.
-func judgeLayout(members []Member) []Verdict {
+func checkLayout(members []Member) []Verdict {
 	var sites []string
 	at := map[string]int{}
 	for _, m := range members {
@@ -148,7 +148,7 @@ func judgeLayout(members []Member) []Verdict {
 	return out
 }
 
-func judgeMeasurement(members []Member, m measurement) []Verdict {
+func checkMeasurement(members []Member, m measurement) []Verdict {
 	var out []Verdict
 	if len(m.missing) > 0 {
 		out = append(out, Verdict{Refuse,
@@ -163,7 +163,7 @@ func judgeMeasurement(members []Member, m measurement) []Verdict {
 	return out
 }
 
-func judgeTrips(worst Pair, acceptSlow bool) []Verdict {
+func checkLatency(worst Pair, acceptSlow bool) []Verdict {
 	text := fmt.Sprintf("the round trip between %s and %s is %s", worst.A, worst.B, worst.P50)
 	const oneSite = "put all control planes into one site: workers tolerate high latency better than etcd does"
 	switch {
@@ -180,24 +180,24 @@ func judgeTrips(worst Pair, acceptSlow bool) []Verdict {
 
 // checkTimers rejects timers with which etcd does not start, and warns of timers that are too short for the
 // measured latency.
-func judgeTimers(heartbeat, election time.Duration, m measurement) []Verdict {
-	const cure = "omit etcd.heartbeat and etcd.election to derive them from the measured latency"
+func checkTimers(heartbeat, election time.Duration, m measurement) []Verdict {
+	const fix = "omit etcd.heartbeat and etcd.election to derive them from the measured latency"
 	switch {
 	case heartbeat%time.Millisecond != 0 || election%time.Millisecond != 0:
-		return []Verdict{{Refuse, "etcd accepts whole milliseconds only", cure}}
+		return []Verdict{{Refuse, "etcd accepts whole milliseconds only", fix}}
 	case election < heartbeats*heartbeat:
-		return []Verdict{{Refuse, fmt.Sprintf("etcd needs an election timeout of at least five heartbeats, and %s is less than 5 × %s", election, heartbeat), cure}}
+		return []Verdict{{Refuse, fmt.Sprintf("etcd needs an election timeout of at least five heartbeats, and %s is less than 5 × %s", election, heartbeat), fix}}
 	case election > MaxElection:
-		return []Verdict{{Refuse, fmt.Sprintf("etcd accepts no election timeout above %s", MaxElection), cure}}
+		return []Verdict{{Refuse, fmt.Sprintf("etcd accepts no election timeout above %s", MaxElection), fix}}
 	case election < trips*m.p99:
-		return []Verdict{{Warn, fmt.Sprintf("an election timeout of %s is less than ten slow round trips of %s: expect spurious elections", election, m.p99), cure}}
+		return []Verdict{{Warn, fmt.Sprintf("an election timeout of %s is less than ten slow round trips of %s: expect spurious elections", election, m.p99), fix}}
 	case heartbeat < m.worst.P50:
-		return []Verdict{{Warn, fmt.Sprintf("a heartbeat of %s is shorter than the round trip of %s", heartbeat, m.worst.P50), cure}}
+		return []Verdict{{Warn, fmt.Sprintf("a heartbeat of %s is shorter than the round trip of %s", heartbeat, m.worst.P50), fix}}
 	}
 	return nil
 }
 
-func judgeDisks(members []Member) []Verdict {
+func checkDisks(members []Member) []Verdict {
 	var out []Verdict
 	for _, m := range members {
 		if m.Fsync > MaxFsync {
