@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh/meshstatus"
 )
 
 // hostState is the mesh state of a host that runs meshd or will run it.
@@ -23,7 +24,7 @@ type hostState struct {
 	root   bool // it has the root CA key
 	begun  bool // it is founding a mesh
 	placed bool // it has its address
-	mesh   *meshStatus
+	mesh   *meshstatus.Status
 	err    error // why mesh is unexpectedly nil
 }
 
@@ -250,5 +251,5 @@ func unreachablePairs(looks []*hostState) error {
 }
 
 func (l *hostState) reaches(o *hostState) bool {
-	return slices.ContainsFunc(l.mesh.Peers, func(p meshPeer) bool { return p.Gateway == o.mesh.Self.Gateway && p.State == "up" })
+	return slices.ContainsFunc(l.mesh.Peers, func(p meshstatus.Peer) bool { return p.Gateway == o.mesh.Self.Gateway && p.State == "up" })
 }

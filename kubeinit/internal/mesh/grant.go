@@ -9,6 +9,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh/meshstatus"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
@@ -23,7 +24,7 @@ type grant struct {
 func (g *grant) String() string { return "grant of " + g.block.String() }
 
 // has reports whether the gateway may announce the block.
-func (g *grant) has(s meshStatus) bool { return covers(s.Self.Granted, g.block) }
+func (g *grant) has(s meshstatus.Status) bool { return covers(s.Self.Granted, g.block) }
 
 // Observe asks meshd.
 func (g *grant) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {

@@ -14,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh/meshstatus"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
@@ -195,14 +196,14 @@ func (m *membership) checkNameFree(ctx context.Context, deadline time.Time) erro
 	if err != nil {
 		return err
 	}
-	at := slices.IndexFunc(s.Peers, func(p meshPeer) bool { return p.Gateway == m.host.Name || p.Site == m.host.Name })
+	at := slices.IndexFunc(s.Peers, func(p meshstatus.Peer) bool { return p.Gateway == m.host.Name || p.Site == m.host.Name })
 	if s.Self.Gateway != m.host.Name && s.Self.Site != m.host.Name && at < 0 {
 		return nil
 	}
 	if at >= 0 {
 		p := s.Peers[at]
 		itself := p.Gateway == m.host.Name && p.Site == m.host.Name &&
-			slices.ContainsFunc(s.Routes, func(r meshRoute) bool { return r.Gateway == p.Gateway && r.Prefix == hostPrefix(m.host.NodeIP) })
+			slices.ContainsFunc(s.Routes, func(r meshstatus.Route) bool { return r.Gateway == p.Gateway && r.Prefix == hostPrefix(m.host.NodeIP) })
 		if p.State != "up" && (itself || p.State == "left" || p.State == "expired" || p.State == "revoked") {
 			return nil
 		}

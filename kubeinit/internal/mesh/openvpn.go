@@ -11,6 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh/meshstatus"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/podnet"
 )
@@ -95,7 +96,7 @@ func (l *openVPNSite) gateway(ctx context.Context) {
 	if l.at.Granted = covers(s.Self.Granted, l.block); !l.at.Granted {
 		l.miss("%s may not announce %s", l.at.Host, l.block)
 	}
-	i := slices.IndexFunc(s.Attachments, func(a meshAttachment) bool {
+	i := slices.IndexFunc(s.Attachments, func(a meshstatus.Attachment) bool {
 		return slices.ContainsFunc(l.site.Prefixes, func(p netip.Prefix) bool { return covers(a.Prefixes, p) })
 	})
 	if i < 0 {

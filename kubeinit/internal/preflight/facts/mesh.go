@@ -1,10 +1,11 @@
 package facts
 
 import (
-	"encoding/json"
 	"fmt"
 	"net/netip"
 	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh/meshstatus"
 )
 
 // Mesh is the part of meshd's status that concerns a cluster.
@@ -35,43 +36,24 @@ type MeshPeer struct {
 	RTT     time.Duration `json:"rttNanos,omitempty"`
 }
 
-// meshStatus is what "meshd status --json" prints, version 1, as far as it is of use.
-type meshStatus struct {
-	Version int `json:"version"`
-	Mesh    struct {
-		Name string `json:"name"`
-		ID   string `json:"id"`
-	} `json:"mesh"`
-	Self struct {
-		Gateway string `json:"gateway"`
-		Site    string `json:"site"`
-		MTU     int    `json:"mtu"`
-		Routes  []struct {
-			Prefix netip.Prefix `json:"prefix"`
-		} `json:"routes"`
-	} `json:"self"`
-	Peers  []MeshPeer `json:"peers"`
-	Routes []struct {
-		MeshRoute
-		Local bool `json:"local"`
-	} `json:"routes"`
-}
-
 func parseMesh(data []byte) (*Mesh, error) {
-	var s meshStatus
-	if err := json.Unmarshal(data, &s); err != nil {
+	s, err := meshstatus.Decode(data)
+	if err != nil {
 		return nil, fmt.Errorf("status of meshd: %w", err)
 	}
 	if s.Version != 1 {
 		return nil, fmt.Errorf("status of meshd has version %d, want 1", s.Version)
 	}
-	m := &Mesh{Name: s.Mesh.Name, ID: s.Mesh.ID, Site: s.Self.Site, Gateway: s.Self.Gateway, MTU: s.Self.MTU, Peers: s.Peers}
+	m := &Mesh{Name: s.Mesh.Name, ID: s.Mesh.ID, Site: s.Self.Site, Gateway: s.Self.Gateway, MTU: s.Self.MTU}
+	for _, p := range s.Peers {
+		m.Peers = append(m.Peers, MeshPeer(p))
+	}
 	for _, r := range s.Self.Routes {
 		m.Announced = append(m.Announced, r.Prefix)
 	}
 	for _, r := range s.Routes {
 		if !r.Local {
-			m.Routes = append(m.Routes, r.MeshRoute)
+			m.Routes = append(m.Routes, MeshRoute{Prefix: r.Prefix, Site: r.Site})
 		}
 	}
 	return m, nil

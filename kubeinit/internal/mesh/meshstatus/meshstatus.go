@@ -1,0 +1,61 @@
+// Package meshstatus decodes the output of "meshd status --json".
+package meshstatus
+
+import (
+	"encoding/json"
+	"net/netip"
+	"time"
+)
+
+// Status has the fields that kubeinit uses.
+type Status struct {
+	Version int `json:"version"`
+	Mesh    struct {
+		Name string `json:"name"`
+		ID   string `json:"id"`
+	} `json:"mesh"`
+	Self struct {
+		Gateway string         `json:"gateway"`
+		Site    string         `json:"site"`
+		MTU     int            `json:"mtu"`
+		Routes  []Route        `json:"routes"`
+		Granted []netip.Prefix `json:"granted"`
+		Issuer  bool           `json:"issuer"`
+		Issuers []string       `json:"issuers"`
+		// NotAfter is when its certificate expires.
+		NotAfter time.Time `json:"notAfter"`
+	} `json:"self"`
+	Peers       []Peer       `json:"peers"`
+	Routes      []Route      `json:"routes"`
+	Attachments []Attachment `json:"attachments"`
+}
+
+// Peer is another gateway.
+type Peer struct {
+	Gateway string        `json:"gateway"`
+	Site    string        `json:"site"`
+	State   string        `json:"state"`
+	Relayed bool          `json:"relayed"`
+	RTT     time.Duration `json:"rttNanos"`
+}
+
+// Route is a prefix with the gateway that announces it.
+type Route struct {
+	Prefix  netip.Prefix `json:"prefix"`
+	Gateway string       `json:"gateway"`
+	Site    string       `json:"site"`
+	Local   bool         `json:"local"`
+}
+
+// Attachment is an OpenVPN router with the prefixes behind it.
+type Attachment struct {
+	Name     string         `json:"name"`
+	Prefixes []netip.Prefix `json:"prefixes"`
+}
+
+// Decode parses a status. It ignores unknown fields, and does not check the version.
+func Decode(data []byte) (Status, error) {
+	var s Status
+	err := json.Unmarshal(data, &s)
+	return s, err
+}
