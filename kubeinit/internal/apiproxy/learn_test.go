@@ -178,9 +178,8 @@ func TestNewServersAreLearnedAndKeptOverRestarts(t *testing.T) {
 		}
 		c.Learned, c.CA = l.config.Learned, l.config.CA
 	})
-	eventually(t, "all are ready", func() (string, bool) {
-		s := r.status()
-		return fmt.Sprint(s.Upstreams), len(s.Upstreams) == 3 && s.Upstreams[2].State == Ready
+	r.expectStatus("all are ready", func(s Status) bool {
+		return len(s.Upstreams) == 3 && s.Upstreams[2].State == Ready
 	})
 }
 

@@ -20,13 +20,16 @@ import (
 	"os"
 	"path/filepath"
 	"runtime"
+	"runtime/pprof"
 	"slices"
+	"strconv"
 	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/sleep"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // patient looks often, and waits long for what must not depend on the speed of
@@ -144,7 +147,6 @@ type running struct {
 // nil. At the end of the test nothing of it may be left.
 func start(t testing.TB, upstreams []Upstream, change func(*proxy, *Config)) *running {
 	t.Helper()
-	before := runtime.NumGoroutine()
 	dir := t.TempDir()
 	r := &running{t: t, ended: make(chan error, 1)}
 	r.proxy = newProxy(filepath.Join(dir, "config.json"), slog.New(slog.NewTextHandler(t.Output(), nil)))
@@ -167,7 +169,7 @@ func start(t testing.TB, upstreams []Upstream, change func(*proxy, *Config)) *ru
 	ctx, cancel := context.WithCancel(context.Background())
 	r.cancel = cancel
 	ready := make(chan struct{})
-	go func() { r.ended <- r.run(ctx, func() { close(ready) }) }()
+	go pprof.Do(ctx, pprof.Labels("proxy", r.path), func(ctx context.Context) { r.ended <- r.run(ctx, func() { close(ready) }) })
 	select {
 	case <-ready:
 	case err := <-r.ended:
@@ -175,7 +177,7 @@ func start(t testing.TB, upstreams []Upstream, change func(*proxy, *Config)) *ru
 	}
 	t.Cleanup(func() {
 		r.stop()
-		noMoreGoroutines(t, before)
+		r.expectNoGoroutines()
 	})
 	return r
 }
@@ -192,7 +194,7 @@ func (r *running) stop() {
 		if ok {
 			close(r.ended)
 		}
-	case <-time.After(time.Minute):
+	case <-time.After(testwait.Deadline):
 		buf := make([]byte, 1<<20)
 		r.t.Fatalf("the proxy does not end\n%s", buf[:runtime.Stack(buf, true)])
 	}
@@ -201,41 +203,42 @@ func (r *running) stop() {
 // slow makes dials to these addresses wait.
 func (r *running) slow(m map[netip.AddrPort]time.Duration) { r.lost.Store(&m) }
 
-func noMoreGoroutines(t testing.TB, before int) {
-	t.Helper()
-	eventually(t, "goroutines end", func() (string, bool) {
-		buf := make([]byte, 1<<20)
-		buf = buf[:runtime.Stack(buf, true)]
-		n := strings.Count(string(buf), "apiproxy.(*p") // of proxy and probe
-		return fmt.Sprintf("%d, before %d\n%s", runtime.NumGoroutine(), before, buf), n == 0
+// expectNoGoroutines waits until the goroutines of this proxy have ended. Their label tells them from those of
+// parallel tests.
+func (r *running) expectNoGoroutines() {
+	r.t.Helper()
+	testwait.Until(r.t, func() error {
+		var stacks strings.Builder
+		if err := pprof.Lookup("goroutine").WriteTo(&stacks, 1); err != nil {
+			return err
+		}
+		if strings.Contains(stacks.String(), strconv.Quote(r.path)) {
+			return fmt.Errorf("goroutines with the label %q are left:\n%s", r.path, &stacks)
+		}
+		return nil
 	})
 }
 
-// eventually polls until ok, and shows the last state if it never is.
-func eventually(t testing.TB, what string, state func() (string, bool)) {
-	t.Helper()
-	limit := time.Now().Add(time.Minute)
-	for {
-		last, ok := state()
-		if ok {
-			return
+// expectStatus waits until the status of the proxy meets a condition.
+func (r *running) expectStatus(what string, holds func(Status) bool) {
+	r.t.Helper()
+	testwait.Until(r.t, func() error {
+		if s := r.status(); !holds(s) {
+			return fmt.Errorf("want: %s; got %+v", what, s)
 		}
-		if time.Now().After(limit) {
-			t.Fatalf("%s: never; at last %s", what, last)
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
+		return nil
+	})
 }
 
 // expectOrder waits until the proxy would try the servers in this order.
 func (r *running) expectOrder(want ...string) {
 	r.t.Helper()
-	eventually(r.t, "order "+strings.Join(want, " "), func() (string, bool) {
+	r.expectStatus("order "+strings.Join(want, " "), func(s Status) bool {
 		var got []string
-		for _, u := range r.status().Upstreams {
+		for _, u := range s.Upstreams {
 			got = append(got, fmt.Sprintf("%s:%s", u.Name, u.State))
 		}
-		return strings.Join(got, " "), slices.Equal(got, want)
+		return slices.Equal(got, want)
 	})
 }
 
@@ -247,7 +250,7 @@ type client struct {
 }
 
 func (r *running) connect(a *authority) (*client, error) {
-	d := tls.Dialer{Config: &tls.Config{RootCAs: roots(a), ServerName: "api.test"}, NetDialer: &net.Dialer{Timeout: time.Minute}}
+	d := tls.Dialer{Config: &tls.Config{RootCAs: roots(a), ServerName: "api.test"}, NetDialer: &net.Dialer{Timeout: testwait.Deadline}}
 	c, err := d.Dial("tcp", r.listen.String())
 	if err != nil {
 		return nil, err

@@ -11,6 +11,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // three are API servers a, b and c of one authority, on 127.0.9.11 to 13.
@@ -28,6 +30,7 @@ func three(t testing.TB) (*authority, map[string]*apiServer, []Upstream) {
 }
 
 func TestNewConnectionsGoToTheNearest(t *testing.T) {
+	t.Parallel()
 	ca, servers, list := three(t)
 	r := start(t, list, nil)
 	delay := func(a, b, c time.Duration) {
@@ -70,13 +73,13 @@ func TestConnectionsMoveWhenTheirServerDies(t *testing.T) {
 	if got, err := old.ask(); err == nil {
 		t.Errorf("a dead server answers %q", got)
 	}
-	eventually(t, "another answers", func() (string, bool) {
+	testwait.True(t, "another answers", func() bool {
 		c, err := r.connect(ca)
 		if err != nil {
-			return err.Error(), false // the proxy never fails while one lives, but TLS may be cut by the kill
+			return false // the proxy never fails while one lives, but TLS may be cut by the kill
 		}
 		got, err := c.ask()
-		return got, err == nil && got != "a"
+		return err == nil && got != "a"
 	})
 	r.expectOrder("b:ready", "c:ready", "a:down")
 	kept := r.expectNew(ca, "b")
@@ -89,12 +92,13 @@ func TestConnectionsMoveWhenTheirServerDies(t *testing.T) {
 // With the durations that are in use: a server whose host loses power answers
 // nothing any more, neither on connections that exist nor to new ones.
 func TestFailoverFromABlackHoleTakesFiveSeconds(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	ca, servers, list := three(t)
 	list[0].OwnHost, list[1].OwnSite = true, true // whatever the round trips are
 	r := start(t, list, func(p *proxy, _ *Config) { p.timing = defaults })
-	eventually(t, "order", func() (string, bool) {
-		s := r.status()
-		return "", s.Upstreams[0].Name == "a" && s.Upstreams[0].State == Ready && s.Upstreams[1].State == Ready && s.Upstreams[2].State == Ready
+	r.expectStatus("order", func(s Status) bool {
+		return s.Upstreams[0].Name == "a" && s.Upstreams[0].State == Ready && s.Upstreams[1].State == Ready && s.Upstreams[2].State == Ready
 	})
 	old := r.expectNew(ca, "a")
 	began := time.Now()
@@ -103,18 +107,12 @@ func TestFailoverFromABlackHoleTakesFiveSeconds(t *testing.T) {
 
 	// A new connection does not wait until it is known.
 	r.expectNew(ca, "b")
-	if d := time.Since(began); d > 5*time.Second {
-		t.Errorf("a new connection took %v", d)
-	}
+	testwait.Budget(t, "new connection", time.Since(began), 5*time.Second)
 	if got, err := old.ask(); err == nil {
 		t.Errorf("a black hole answers %q", got)
 	}
 	r.expectNew(ca, "b")
-	if d := time.Since(began); d > 5*time.Second {
-		t.Errorf("an old connection was closed after %v", d)
-	} else {
-		t.Logf("an old connection was closed after %v", d)
-	}
+	testwait.Budget(t, "failover of an open connection", time.Since(began), 5*time.Second)
 	r.slow(nil)
 }
 
@@ -151,20 +149,21 @@ func newFullListener(t testing.TB) netip.AddrPort {
 }
 
 func TestABlackHoleIsTriedLast(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	ca := newAuthority(t)
 	b := newAPIServer(t, ca, "b", "127.0.9.12")
 	hole := newFullListener(t)
 	r := start(t, []Upstream{{Address: hole, Name: "hole", OwnHost: true}, {Address: b.address, Name: "b"}}, func(p *proxy, _ *Config) { p.timing = defaults })
 	began := time.Now()
 	r.expectNew(ca, "b") // before anything is known
-	if d := time.Since(began); d > 5*time.Second {
-		t.Errorf("took %v", d)
-	}
+	testwait.Budget(t, "new connection", time.Since(began), 5*time.Second)
 	r.expectOrder("b:ready", "hole:down")
 	r.expectNew(ca, "b")
 }
 
 func TestAHungServerLosesItsConnections(t *testing.T) {
+	t.Parallel()
 	ca, servers, list := three(t)
 	list[0].OwnHost, list[1].OwnSite = true, true
 	r := start(t, list, func(p *proxy, _ *Config) {
@@ -180,6 +179,7 @@ func TestAHungServerLosesItsConnections(t *testing.T) {
 }
 
 func TestAServerThatStaysNotReadyLosesItsConnectionsToOneThatIs(t *testing.T) {
+	t.Parallel()
 	ca, servers, list := three(t)
 	list[0].OwnHost, list[1].OwnSite = true, true
 	for _, s := range servers {
@@ -198,6 +198,7 @@ func TestAServerThatStaysNotReadyLosesItsConnectionsToOneThatIs(t *testing.T) {
 }
 
 func TestAServerThatIsNotReadyKeepsItsConnectionsForAWhile(t *testing.T) {
+	t.Parallel()
 	ca, servers, list := three(t)
 	list[0].OwnHost, list[1].OwnSite = true, true
 	r := start(t, list, nil)
@@ -222,6 +223,7 @@ func TestAServerThatIsNotReadyKeepsItsConnectionsForAWhile(t *testing.T) {
 }
 
 func TestServersOfAnotherAuthorityAreNotTrusted(t *testing.T) {
+	t.Parallel()
 	ca, foreign := newAuthority(t), newAuthority(t)
 	a := newAPIServer(t, foreign, "a", "127.0.9.11")
 	b := newAPIServer(t, ca, "b", "127.0.9.12")
@@ -243,6 +245,7 @@ func TestServersOfAnotherAuthorityAreNotTrusted(t *testing.T) {
 }
 
 func TestNoUpstreamListens(t *testing.T) {
+	t.Parallel()
 	ca := newAuthority(t)
 	r := start(t, []Upstream{{Address: freePort(t), Name: "a"}, {Address: freePort(t), Name: "b"}}, nil)
 	for range 20 {
@@ -307,6 +310,7 @@ func through(t testing.TB, r *running, conns <-chan *net.TCPConn) (near, far *ne
 }
 
 func TestEitherEndMayFinishFirst(t *testing.T) {
+	t.Parallel()
 	address, conns := newPipe(t)
 	r := start(t, []Upstream{{Address: address}}, nil)
 	for _, clientFirst := range []bool{true, false} {
@@ -325,13 +329,13 @@ func TestEitherEndMayFinishFirst(t *testing.T) {
 			t.Fatalf("%q, %v", b, err)
 		}
 	}
-	eventually(t, "connections are forgotten", func() (string, bool) {
-		s := r.status()
-		return "", s.Connections == 0 && s.Upstreams[0].Connections == 0
+	r.expectStatus("connections are forgotten", func(s Status) bool {
+		return s.Connections == 0 && s.Upstreams[0].Connections == 0
 	})
 }
 
 func TestAnEndThatNeverComesIsNotWaitedFor(t *testing.T) {
+	t.Parallel()
 	address, conns := newPipe(t)
 	r := start(t, []Upstream{{Address: address}}, func(p *proxy, _ *Config) { p.timing.half = 20 * time.Millisecond })
 	near, far := through(t, r, conns)
@@ -339,10 +343,11 @@ func TestAnEndThatNeverComesIsNotWaitedFor(t *testing.T) {
 	if b, err := io.ReadAll(far); len(b) != 0 {
 		t.Errorf("%q, %v", b, err)
 	}
-	eventually(t, "the other half ends", func() (string, bool) { return "", r.status().Connections == 0 })
+	r.expectStatus("the other half ends", func(s Status) bool { return s.Connections == 0 })
 }
 
 func TestAResetReachesTheOtherEnd(t *testing.T) {
+	t.Parallel()
 	address, conns := newPipe(t)
 	r := start(t, []Upstream{{Address: address}}, nil)
 	near, far := through(t, r, conns)
@@ -355,10 +360,11 @@ func TestAResetReachesTheOtherEnd(t *testing.T) {
 	if _, err := io.ReadAll(near); err != nil && !strings.Contains(err.Error(), "reset") {
 		t.Error(err)
 	}
-	eventually(t, "connections are forgotten", func() (string, bool) { return "", r.status().Connections == 0 })
+	r.expectStatus("connections are forgotten", func(s Status) bool { return s.Connections == 0 })
 }
 
 func TestTooManyConnectionsAreRefused(t *testing.T) {
+	t.Parallel()
 	ca, _, list := three(t)
 	r := start(t, list, func(_ *proxy, c *Config) { c.MaxConnections = 3 })
 	var held []*client
@@ -376,17 +382,18 @@ func TestTooManyConnectionsAreRefused(t *testing.T) {
 		t.Errorf("%d refused", got)
 	}
 	held[0].conn.Close()
-	eventually(t, "there is room again", func() (string, bool) {
+	testwait.True(t, "there is room again", func() bool {
 		c, err := r.connect(ca)
 		if err != nil {
-			return err.Error(), false
+			return false
 		}
 		_, err = c.ask()
-		return "", err == nil
+		return err == nil
 	})
 }
 
 func TestASourceHasAShare(t *testing.T) {
+	t.Parallel()
 	p := newProxy("", nil)
 	p.config.MaxConnections, p.config.MaxPerSource = 100, 2
 	from := func(source string) *session {
@@ -438,12 +445,12 @@ func TestFilesAreReadAgain(t *testing.T) {
 
 	// A bad file changes nothing, but can be seen.
 	write(t, r.path, []byte("{}"))
-	eventually(t, "the fault is shown", func() (string, bool) {
+	testwait.True(t, "the fault is shown", func() bool {
 		s, err := ReadStatus(t.Context(), c.Status)
 		if err != nil {
-			return err.Error(), false
+			return false
 		}
-		return strings.Join(s.Faults, "\n"), len(s.Faults) == 1 && strings.Contains(s.Faults[0], "listen")
+		return len(s.Faults) == 1 && strings.Contains(s.Faults[0], "listen")
 	})
 	r.expectNew(ca, "c")
 
@@ -453,9 +460,8 @@ func TestFilesAreReadAgain(t *testing.T) {
 	r.listen = freePort(t)
 	c.Listen = []netip.AddrPort{r.listen, taken}
 	write(t, r.path, c.JSON())
-	eventually(t, "an address that is taken is shown", func() (string, bool) {
-		s := r.status()
-		return strings.Join(s.Faults, "\n"), len(s.Faults) == 1 && strings.Contains(s.Faults[0], "in use") && len(s.Listen) == 1
+	r.expectStatus("an address that is taken is shown", func(s Status) bool {
+		return len(s.Faults) == 1 && strings.Contains(s.Faults[0], "in use") && len(s.Listen) == 1
 	})
 	r.expectNew(ca, "c")
 	stays.expect("c")
@@ -464,13 +470,13 @@ func TestFilesAreReadAgain(t *testing.T) {
 		t.Errorf("%s is still listened on", before)
 	}
 	servers["a"].kill() // and the address is free
-	eventually(t, "both are listened on", func() (string, bool) {
-		s := r.status()
-		return strings.Join(s.Faults, "\n"), len(s.Faults) == 0 && len(s.Listen) == 2
+	r.expectStatus("both are listened on", func(s Status) bool {
+		return len(s.Faults) == 0 && len(s.Listen) == 2
 	})
 }
 
 func TestStatusSaysWhatIs(t *testing.T) {
+	t.Parallel()
 	ca, _, list := three(t)
 	list[0].OwnHost, list[1].OwnSite = true, true
 	var socket string
@@ -507,6 +513,7 @@ func TestStatusSaysWhatIs(t *testing.T) {
 }
 
 func TestRunRefusesToBegin(t *testing.T) {
+	t.Parallel()
 	dir := t.TempDir()
 	path := filepath.Join(dir, "c.json")
 	taken := newFullListener(t)
@@ -528,6 +535,7 @@ func TestRunRefusesToBegin(t *testing.T) {
 }
 
 func TestOneAddressIsEnoughToBegin(t *testing.T) {
+	t.Parallel()
 	ca, _, list := three(t)
 	taken := newFullListener(t)
 	r := start(t, list, func(_ *proxy, c *Config) { c.Listen = append(c.Listen, taken) })
@@ -540,6 +548,7 @@ func TestOneAddressIsEnoughToBegin(t *testing.T) {
 }
 
 func TestStopEndsOpenConnections(t *testing.T) {
+	t.Parallel()
 	ca, servers, list := three(t)
 	list[0].OwnHost, list[1].OwnSite = true, true
 	r := start(t, list, nil)
@@ -551,7 +560,7 @@ func TestStopEndsOpenConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer waiting.Close()
-	eventually(t, "both are there", func() (string, bool) { return "", r.status().Connections == 2 })
+	r.expectStatus("both are there", func(s Status) bool { return s.Connections == 2 })
 	r.stop()
 	if _, err := waiting.Read(make([]byte, 1)); err == nil {
 		t.Error("a connection outlives the proxy")
@@ -563,11 +572,12 @@ func TestStopEndsOpenConnections(t *testing.T) {
 }
 
 func TestStopLetsRequestsEnd(t *testing.T) {
+	t.Parallel()
 	address, conns := newPipe(t)
 	r := start(t, []Upstream{{Address: address}}, func(p *proxy, _ *Config) { p.timing.drain = time.Minute })
 	near, far := through(t, r, conns)
 	r.cancel()
-	eventually(t, "listeners are closed", func() (string, bool) { return "", len(r.status().Listen) == 0 })
+	r.expectStatus("listeners are closed", func(s Status) bool { return len(s.Listen) == 0 })
 	_, _ = io.WriteString(far, "the end")
 	far.Close()
 	_ = near.CloseWrite()

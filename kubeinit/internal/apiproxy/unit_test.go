@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 func TestUnitText(t *testing.T) {
@@ -78,7 +80,7 @@ func TestMainRunsAndShowsStatus(t *testing.T) {
 	ctx, cancel := testContext(t)
 	ended := make(chan error, 1)
 	go func() { ended <- Main(ctx, []string{r.path}, &out, &errs) }()
-	eventually(t, "it answers", func() (string, bool) { _, err := ReadStatus(t.Context(), socket); return "", err == nil })
+	testwait.True(t, "it answers", func() bool { _, err := ReadStatus(t.Context(), socket); return err == nil })
 	cancel()
 	if err := <-ended; err != nil || !strings.Contains(errs.String(), "listening") || strings.Contains(errs.String(), "time=") {
 		t.Errorf("%v: %s", err, errs.String())

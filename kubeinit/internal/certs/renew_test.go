@@ -198,7 +198,7 @@ func kubeletDir(t *testing.T) (dir, manifest, aside string) {
 // restartHere runs the script on this machine, with programs of its own first.
 func restartHere(t *testing.T, dir string, port, left int, programs string) (string, error) {
 	t.Helper()
-	c := exec.CommandContext(t.Context(), "sh", "-c", restartScript, "kubeinit-renew", dir, "etcd", strconv.Itoa(port), strconv.Itoa(left), "1a")
+	c := exec.CommandContext(t.Context(), "sh", "-c", "sleep() { :; }\n"+restartScript, "kubeinit-renew", dir, "etcd", strconv.Itoa(port), strconv.Itoa(left), "1a")
 	c.Env = append(os.Environ(), "PATH="+programs+":"+os.Getenv("PATH"), "DIR="+dir)
 	out, err := c.CombinedOutput()
 	return string(out), err

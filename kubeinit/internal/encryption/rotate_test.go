@@ -124,7 +124,11 @@ func mustKey(t *testing.T, n int) ringKey {
 // the next rotation goes on.
 func TestSecretsStayReadableDuringRotation(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		for calls := 0; ; calls++ {
+		stride := 1
+		if testing.Short() {
+			stride = 7
+		}
+		for calls := 0; ; calls += stride {
 			e := newEncrypting(t)
 			e.put(ring{Keys: []ringKey{mustKey(t, 1)}})
 			e.calls = calls

@@ -48,6 +48,7 @@ var rootedPrograms = map[string]string{
 	"systemctl":   `case $1 in show) echo inactive;; esac`,
 	"systemd-run": `for a; do :; done; sh "$a" || :`,
 	"kubectl":     `echo "$@" >>ROOT/asked`,
+	"sleep":       `:`,
 	"sync":        `:`,
 	"nft":         `:`,
 	"kill":        `:`,

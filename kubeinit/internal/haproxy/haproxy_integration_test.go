@@ -5,6 +5,7 @@ package haproxy
 import (
 	"context"
 	"crypto/tls"
+	"fmt"
 	"net"
 	"net/http"
 	"net/http/httptest"
@@ -16,6 +17,8 @@ import (
 	"sync/atomic"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 func TestHAProxyAcceptsConfigurations(t *testing.T) {
@@ -111,13 +114,12 @@ func TestHAProxyTakesTurnsAndLeavesOutWhoIsNotReady(t *testing.T) {
 
 	expect := func(want string) {
 		t.Helper()
-		var last string
-		for deadline := time.Now().Add(30 * time.Second); time.Now().Before(deadline); {
-			if last = answers(ctx, 6); last == want {
-				return
+		testwait.Until(t, func() error {
+			if got := answers(ctx, 6); got != want {
+				return fmt.Errorf("answers %q, want %q", got, want)
 			}
-		}
-		t.Fatalf("answers %q, want %q", last, want)
+			return nil
+		})
 	}
 	expect("abc")
 	servers["b"].ready.Store(false)

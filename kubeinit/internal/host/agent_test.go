@@ -7,6 +7,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // agentVariable makes the test binary the program that Agent need.
@@ -42,9 +44,14 @@ func mustStartAgent(t *testing.T, h Host) *Agent {
 }
 
 func TestHostWithoutTheProgramIsAsItWas(t *testing.T) {
+	t.Parallel()
 	h := open(t, newSite(t).config())
 	for _, args := range [][]string{{"no-such-program-here"}, {"false"}, {"cat"}} {
-		ctx, cancel := context.WithTimeout(t.Context(), time.Second) // cat says the wrong thing for ever
+		limit := testwait.Deadline
+		if args[0] == "cat" { // cat neither greets nor exits
+			limit = 200 * time.Millisecond
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), limit)
 		if got := StartAgent(ctx, h, args); got != Host(h) {
 			t.Errorf("%q starts an agent", args)
 		}
@@ -53,6 +60,7 @@ func TestHostWithoutTheProgramIsAsItWas(t *testing.T) {
 }
 
 func TestWorkGoesOnWithoutTheProgram(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	h := mustStartAgent(t, open(t, s.config()))
 	name := t.TempDir() + "/f"
@@ -62,7 +70,7 @@ func TestWorkGoesOnWithoutTheProgram(t *testing.T) {
 	ended := make(chan error, 1)
 	begun := make(chan struct{})
 	go func() { // ends with the connection
-		_, err := h.Run(t.Context(), Command{Args: []string{"sh", "-c", "echo begun; sleep 2; echo late > " + name + ".late"}, Output: func(string) { close(begun) }})
+		_, err := h.Run(t.Context(), Command{Args: []string{"sh", "-c", "echo begun; until [ -e " + name + ".go ]; do sleep 0.05; done; echo late > " + name + ".late"}, Output: func(string) { close(begun) }})
 		ended <- err
 	}()
 	<-begun
@@ -73,12 +81,13 @@ func TestWorkGoesOnWithoutTheProgram(t *testing.T) {
 	if got, err := h.ReadFile(t.Context(), name); err != nil || string(got) != "one" {
 		t.Errorf("read over a new connection: %q, %v", got, err)
 	}
-	if _, err := h.Run(t.Context(), Command{Args: []string{"sh", "-c", "until [ -e " + name + ".late ]; do sleep 0.1; done"}}); err != nil {
+	if _, err := h.Run(testwait.Context(t), Command{Args: []string{"sh", "-c", ": >" + name + ".go; until [ -e " + name + ".late ]; do sleep 0.1; done"}}); err != nil {
 		t.Errorf("the command does not go on: %v", err)
 	}
 }
 
 func TestAppendAddsToWhatIsThere(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	h := mustStartAgent(t, open(t, s.config()))
 	name := t.TempDir() + "/f"
@@ -101,6 +110,7 @@ func TestAppendAddsToWhatIsThere(t *testing.T) {
 }
 
 func TestSecretsOfAgentAreInNoError(t *testing.T) {
+	t.Parallel()
 	h := mustStartAgent(t, open(t, newSite(t).config()))
 	_, err := h.Run(t.Context(), Command{Args: []string{"sh", "-c", "cat; exit 5"}, Stdin: strings.NewReader("hidden"), Secret: true})
 	if err == nil || strings.Contains(err.Error(), "hidden") {

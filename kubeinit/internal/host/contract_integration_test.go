@@ -8,8 +8,17 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 )
 
-func TestRealServerKeepsTheContract(t *testing.T) { contract(t, host.OpenSSHD) }
+func TestRealServerKeepsTheContract(t *testing.T) {
+	t.Parallel()
+	contract(t, host.SharedSSHD(t, false, false))
+}
 
-func TestAgentOnRealServerKeepsTheContract(t *testing.T) { contract(t, host.OpenSSHDAgent) }
+func TestAgentOnRealServerKeepsTheContract(t *testing.T) {
+	t.Parallel()
+	contract(t, host.SharedSSHD(t, false, true))
+}
 
-func TestBuiltinClientKeepsTheContract(t *testing.T) { contract(t, host.OpenSSHDBuiltin) }
+func TestBuiltinClientKeepsTheContract(t *testing.T) {
+	t.Parallel()
+	contract(t, host.SharedSSHD(t, true, false))
+}

@@ -15,6 +15,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 )
@@ -355,7 +356,7 @@ func contractCancel(t *testing.T, h host.Host, _ string) {
 			cancel(why)
 		}
 	}})
-	if !errors.Is(err, why) || time.Since(begun) > time.Minute {
+	if !errors.Is(err, why) || time.Since(begun) > testwait.Deadline {
 		t.Errorf("error %v after %s, want the cause at once", err, time.Since(begun))
 	}
 	if _, err := h.ReadFile(ctx, "/etc/hostname"); !errors.Is(err, why) {
@@ -392,6 +393,7 @@ func contractClose(t *testing.T, h host.Host, _ string) {
 }
 
 func TestFakeKeepsTheContract(t *testing.T) {
+	t.Parallel()
 	contract(t, func(*testing.T) (host.Host, string) {
 		f := hosttest.NewFake("fake")
 		scriptContract(f)
@@ -400,6 +402,7 @@ func TestFakeKeepsTheContract(t *testing.T) {
 }
 
 func TestUnitNamesAreChecked(t *testing.T) {
+	t.Parallel()
 	f := hosttest.NewFake("h")
 	for _, name := range []string{"", "a/b", "../x", "a b", "-x", "a$b", strings.Repeat("x", 101)} {
 		if _, err := host.RunUnit(t.Context(), f, name, host.Command{Args: []string{"true"}}); err == nil {
@@ -411,10 +414,17 @@ func TestUnitNamesAreChecked(t *testing.T) {
 	}
 }
 
-func TestSSHKeepsTheContract(t *testing.T) { contract(t, host.OpenSSH) }
+func TestSSHKeepsTheContract(t *testing.T) {
+	t.Parallel()
+	contract(t, host.OpenSSH)
+}
 
-func TestAgentKeepsTheContract(t *testing.T) { contract(t, host.OpenAgent) }
+func TestAgentKeepsTheContract(t *testing.T) {
+	t.Parallel()
+	contract(t, host.OpenAgent)
+}
 
 func TestLocalKeepsTheContract(t *testing.T) {
+	t.Parallel()
 	contract(t, func(t *testing.T) (host.Host, string) { return host.NewLocal("node01", nil), t.TempDir() + "/own" })
 }

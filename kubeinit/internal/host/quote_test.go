@@ -8,18 +8,6 @@ import (
 	"testing"
 )
 
-// shells that are on the machine of the test; sh is always there.
-func shells(t testing.TB) [][]string {
-	t.Helper()
-	out := [][]string{{"sh"}}
-	for _, s := range [][]string{{"bash"}, {"dash"}, {"busybox", "sh"}, {"bash", "--posix"}} {
-		if _, err := exec.LookPath(s[0]); err == nil {
-			out = append(out, s)
-		}
-	}
-	return out
-}
-
 // read returns the words that a shell reads, each followed by a byte 0.
 func read(t testing.TB, shell []string, text string) string {
 	t.Helper()
@@ -31,7 +19,9 @@ func read(t testing.TB, shell []string, text string) string {
 	return string(out)
 }
 
-func TestShellsReadQuotedWordsAsTheyAre(t *testing.T) {
+func TestShellReadsQuotedWordsAsTheyAre(t *testing.T) { testQuotedWords(t, [][]string{{"sh"}}) }
+
+func testQuotedWords(t *testing.T, shells [][]string) {
 	words := []string{
 		"plain", "", " ", "a b", "'", "''", `'\''`, `\`, `a\`, `"`, "$HOME", "${x}", "$(id)", "`id`", "!x", "~", "~root", "*", "?", "[a]", "{a,b}",
 		"a=b", "-n", "--", "#x", ";", "&", "|", "<", ">", "(", "\n", "a\nb\n", "\t", "\r", "\x01\x7f\xff\xfe", "ümläut", "if", "%s%n", "a,b:c@d/e.f",
@@ -46,7 +36,7 @@ func TestShellsReadQuotedWordsAsTheyAre(t *testing.T) {
 		words = append(words, string(w))
 	}
 	want := strings.Join(words, "\x00") + "\x00"
-	for _, shell := range shells(t) {
+	for _, shell := range shells {
 		if got := read(t, shell, Quote(words...)); got != want {
 			t.Errorf("%v read %q, want %q", shell, got, want)
 		}

@@ -38,6 +38,7 @@ type server struct {
 	refuse   int // sessions
 	resets   int // of requests to forward: the server closes the connection instead
 	commands []string
+	ended    bool                // the test is over
 	running  map[int]*os.Process // with a process group of its own
 }
 
@@ -83,6 +84,8 @@ func mustWrite(t testing.TB, name, text string, mode os.FileMode) {
 	if err := os.MkdirAll(filepath.Dir(name), 0o755); err != nil {
 		t.Fatal(err)
 	}
+	syscall.ForkLock.RLock() // a child of a parallel test that inherits an open script would cause ETXTBSY
+	defer syscall.ForkLock.RUnlock()
 	if err := os.WriteFile(name, []byte(text), mode); err != nil {
 		t.Fatal(err)
 	}
@@ -215,11 +218,8 @@ func (s *server) session(c ssh.NewChannel) {
 	full := s.sessions > 10 || s.refuse > 0
 	s.refuse = max(0, s.refuse-1)
 	s.mu.Unlock()
-	defer func() {
-		s.mu.Lock()
-		s.sessions--
-		s.mu.Unlock()
-	}()
+	release := sync.OnceFunc(func() { s.locked(func() { s.sessions-- }) })
+	defer release()
 	if full {
 		_ = c.Reject(ssh.Prohibited, "open failed")
 		return
@@ -229,6 +229,7 @@ func (s *server) session(c ssh.NewChannel) {
 		return
 	}
 	defer channel.Close()
+	defer release() // before the client sees the end and opens its next session
 	for r := range requests {
 		if r.Type != "exec" {
 			_ = r.Reply(false, nil)
@@ -289,6 +290,9 @@ func (s *server) exec(channel ssh.Channel, command string) {
 func (s *server) mark(p *os.Process, runs bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if runs && s.ended {
+		_ = syscall.Kill(-p.Pid, syscall.SIGKILL) // gone already if it fails
+	}
 	if runs {
 		s.running[p.Pid] = p
 	} else {
@@ -300,6 +304,7 @@ func (s *server) mark(p *os.Process, runs bool) {
 func (s *server) end() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	s.ended = true
 	for pid := range s.running {
 		_ = syscall.Kill(-pid, syscall.SIGKILL) // gone already if it fails
 	}

@@ -15,6 +15,8 @@ import (
 	"runtime"
 	"strings"
 	"sync"
+	"sync/atomic"
+	"syscall"
 	"testing"
 	"time"
 
@@ -23,10 +25,12 @@ import (
 	"golang.org/x/crypto/ssh/knownhosts"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
 
 func TestUnknownHostKeyIsRefusedWithTheFix(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	c := s.config()
 	c.KnownHosts = filepath.Join(s.dir, "none")
@@ -43,6 +47,7 @@ func TestUnknownHostKeyIsRefusedWithTheFix(t *testing.T) {
 }
 
 func TestChangedHostKeyIsRefusedWithTheFix(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	other, _ := newKey(t)
 	mustWrite(t, s.knownHosts, "# comment\n"+knownhosts.Line([]string{s.server.address.String()}, other.PublicKey())+"\n", 0o600)
@@ -60,6 +65,7 @@ func TestChangedHostKeyIsRefusedWithTheFix(t *testing.T) {
 
 // A file in which something else is broken still says who this machine is, as it does for ssh.
 func TestDamagedLinesOfOtherMachinesAreIgnored(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	line := knownhosts.Line([]string{s.server.address.String()}, s.hostKey.PublicKey())
 	other, _ := newKey(t)
@@ -90,6 +96,7 @@ func TestDamagedLinesOfOtherMachinesAreIgnored(t *testing.T) {
 }
 
 func TestRevokedHostKeyIsRefused(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	line := knownhosts.Line([]string{s.server.address.String()}, s.hostKey.PublicKey())
 	mustWrite(t, s.knownHosts, line+"\n@revoked "+line+"\n", 0o600)
@@ -101,6 +108,7 @@ func TestRevokedHostKeyIsRefused(t *testing.T) {
 
 // The server has two keys, and would show the one that is not known.
 func TestKnownKeyIsAskedFor(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	private, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -120,6 +128,7 @@ func TestKnownKeyIsAskedFor(t *testing.T) {
 }
 
 func TestHostCertificateOfAKnownAuthorityIsTaken(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	authority, _ := newKey(t)
 	cert := &ssh.Certificate{Key: s.hostKey.PublicKey(), CertType: ssh.HostCert, ValidPrincipals: []string{"127.0.0.1"}, ValidBefore: ssh.CertTimeInfinity}
@@ -177,6 +186,7 @@ func withAgent(t *testing.T, keys ...ed25519.PrivateKey) string {
 }
 
 func TestKeysOfAgentAndFilesAreOffered(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	_, unknownKey := newKey(t)
 	usual := t.TempDir()
@@ -240,6 +250,7 @@ func TestKeysOfAgentAndFilesAreOffered(t *testing.T) {
 }
 
 func TestUnreachableHostIsNamed(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	c := s.config()
 	c.Port = freePort(t)
@@ -249,17 +260,30 @@ func TestUnreachableHostIsNamed(t *testing.T) {
 	}
 }
 
+var portsUsed atomic.Int32
+
+// freePort returns a port below the ephemeral range, so that no parallel test gets the same port.
 func freePort(t *testing.T) uint16 {
-	l, err := net.Listen("tcp", "127.0.0.1:0")
-	if err != nil {
-		t.Fatal(err)
+	t.Helper()
+	for range 1000 {
+		port := 20000 + (os.Getpid()*101+int(portsUsed.Add(1)))%10000
+		syscall.ForkLock.RLock() // a child of a parallel test must not inherit the listener
+		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
+		if err == nil {
+			err = l.Close()
+		}
+		syscall.ForkLock.RUnlock()
+		if err == nil {
+			return uint16(port)
+		}
 	}
-	defer l.Close()
-	return uint16(l.Addr().(*net.TCPAddr).Port)
+	t.Fatal("no free port")
+	return 0
 }
 
 // A server that accepts the connection and stays silent must not block the client.
 func TestSilentServerIsLeftWhenTheContextEnds(t *testing.T) {
+	t.Parallel()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
 		t.Fatal(err)
@@ -284,6 +308,7 @@ func TestSilentServerIsLeftWhenTheContextEnds(t *testing.T) {
 }
 
 func TestJumpHostsAreChained(t *testing.T) {
+	t.Parallel()
 	a, b, c := newSite(t), newSite(t), newSite(t)
 	first := a.config()
 	first.Name = "gw1"
@@ -323,7 +348,10 @@ func TestJumpHostsAreChained(t *testing.T) {
 	}
 }
 
-func TestJumpHostIsReconnected(t *testing.T) { testJumpHostIsReconnected(t, true) }
+func TestJumpHostIsReconnected(t *testing.T) {
+	t.Parallel()
+	testJumpHostIsReconnected(t, true)
+}
 
 // After a reboot of a jump host, the first packet shows that the connection to it is broken.
 func testJumpHostIsReconnected(t *testing.T, builtin bool) {
@@ -345,7 +373,7 @@ func testJumpHostIsReconnected(t *testing.T, builtin bool) {
 			first.Name, first.Builtin, second.Builtin = "gw1", builtin, builtin
 			second.Via = open(t, first)
 			if c.targetDown {
-				second.Port = 1
+				second.Port = freePort(t)
 			}
 			err := open(t, second).Connect(t.Context())
 			if c.ok && err != nil || !c.ok && (err == nil || !strings.Contains(err.Error(), "through gw1")) {
@@ -361,6 +389,7 @@ func testJumpHostIsReconnected(t *testing.T, builtin bool) {
 }
 
 func TestInventoryBecomesHosts(t *testing.T) {
+	t.Parallel()
 	a, b := newSite(t), newSite(t)
 	lines, err := os.ReadFile(a.knownHosts)
 	if err != nil {
@@ -408,6 +437,7 @@ hosts:
 }
 
 func TestStartUpFilesDoNotDisturb(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	h := open(t, s.config())
 	s.server.locked(func() { s.server.greeting = "echo hello; echo 'careful!' >&2; printf 'no line end'; " })
@@ -425,6 +455,7 @@ func TestStartUpFilesDoNotDisturb(t *testing.T) {
 }
 
 func TestLoginShellThatRunsNothingIsExplained(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	s.server.locked(func() { s.server.greeting = "echo 'This account is currently not available.'; exit 1; " })
 	_, err := open(t, s.config()).Run(t.Context(), Command{Args: []string{"true"}})
@@ -434,6 +465,7 @@ func TestLoginShellThatRunsNothingIsExplained(t *testing.T) {
 }
 
 func TestSudoRunsEverything(t *testing.T) {
+	t.Parallel()
 	dir := fakeProgram(t, "sudo", `[ "$1 $2" = "-n --" ] || exit 9
 shift 2
 exec env -i PATH=/usr/bin:/bin SUDO=yes "$@"
@@ -459,6 +491,7 @@ exec env -i PATH=/usr/bin:/bin SUDO=yes "$@"
 }
 
 func TestSudoThatWantsAPasswordIsExplained(t *testing.T) {
+	t.Parallel()
 	dir := fakeProgram(t, "sudo", "echo 'sudo: a password is required' >&2; exit 1\n")
 	s := newSite(t, withPath(dir))
 	c := s.config()
@@ -472,26 +505,15 @@ func TestSudoThatWantsAPasswordIsExplained(t *testing.T) {
 // awaitEnd waits until a killed process has exited, which takes a while on a busy machine.
 func awaitEnd(t *testing.T, pid string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for {
+	testwait.True(t, "process "+pid+" exits", func() bool {
 		b, err := os.ReadFile("/proc/" + pid + "/stat")
-		if err != nil || strings.Contains(string(b), ") Z ") {
-			return
-		}
-		select {
-		case <-ctx.Done():
-			t.Errorf("process %s still runs: %s", pid, b)
-			return
-		case <-tick.C:
-		}
-	}
+		return err != nil || strings.Contains(string(b), ") Z ")
+	})
 }
 
 // A command that ignores SIGTERM is killed with what it started.
 func TestCancelEndsTheCommandOnTheHost(t *testing.T) {
+	t.Parallel()
 	for name, text := range map[string]string{
 		"obedient": `echo "$$"; sleep 300 & echo $!; echo begun; wait`,
 		"stubborn": `trap '' TERM; echo "$$"; sleep 300 & echo $!; echo begun; while :; do sleep 1; done`,
@@ -519,6 +541,7 @@ func TestCancelEndsTheCommandOnTheHost(t *testing.T) {
 }
 
 func TestAtMostEightSessionsAtATime(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	h := open(t, s.config())
 	var wg sync.WaitGroup
@@ -542,6 +565,7 @@ func TestAtMostEightSessionsAtATime(t *testing.T) {
 
 // A server that is busy still counts sessions that have ended.
 func TestSessionThatIsRefusedIsAskedForAgain(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	h := open(t, s.config())
 	s.server.locked(func() { s.server.refuse = 3 })
@@ -557,6 +581,7 @@ func TestSessionThatIsRefusedIsAskedForAgain(t *testing.T) {
 }
 
 func TestWaitingForASessionEndsWithTheContext(t *testing.T) {
+	t.Parallel()
 	h := open(t, newSite(t).config())
 	running := make(chan struct{}, maxSessions)
 	stop, cancelAll := context.WithCancel(t.Context())
@@ -579,9 +604,10 @@ func TestWaitingForASessionEndsWithTheContext(t *testing.T) {
 }
 
 func TestBrokenConnectionIsLostAndReopened(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	h := open(t, s.config())
-	_, err := h.Run(t.Context(), Command{Args: []string{"sh", "-c", "echo begun; exec sleep 5"}, Output: func(string) { s.server.drop() }})
+	_, err := h.Run(t.Context(), Command{Args: []string{"sh", "-c", "echo begun; exec sleep 300"}, Output: func(string) { s.server.drop() }})
 	if !errors.Is(err, ErrLost) {
 		t.Errorf("error %v, want ErrLost", err)
 	}
@@ -595,6 +621,7 @@ func TestBrokenConnectionIsLostAndReopened(t *testing.T) {
 }
 
 func TestUploadOverABreakingConnectionReplacesNothing(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	h := open(t, s.config())
 	name := t.TempDir() + "/f"
@@ -630,6 +657,7 @@ func (b *breaking) Read(p []byte) (int, error) {
 }
 
 func TestServerWithoutSignsOfLifeIsLost(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	c := s.config()
 	c.KeepAlive = 10 * time.Millisecond
@@ -649,9 +677,10 @@ func TestServerWithoutSignsOfLifeIsLost(t *testing.T) {
 }
 
 func TestCloseEndsWhatRuns(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	h := open(t, s.config())
-	_, err := h.Run(t.Context(), Command{Args: []string{"sh", "-c", "echo begun; exec sleep 5"}, Output: func(string) { h.Close() }})
+	_, err := h.Run(t.Context(), Command{Args: []string{"sh", "-c", "echo begun; exec sleep 300"}, Output: func(string) { h.Close() }})
 	if !errors.Is(err, ErrLost) {
 		t.Errorf("error %v, want ErrLost", err)
 	}
@@ -661,6 +690,7 @@ func TestCloseEndsWhatRuns(t *testing.T) {
 }
 
 func TestLongCommandIsRefused(t *testing.T) {
+	t.Parallel()
 	h := open(t, newSite(t).config())
 	if _, err := h.Run(t.Context(), Command{Args: []string{"true", strings.Repeat("x", maxCommand)}}); err == nil || !strings.Contains(err.Error(), "standard input") {
 		t.Errorf("error %v, want a word about standard input", err)
@@ -672,6 +702,7 @@ func TestLongCommandIsRefused(t *testing.T) {
 }
 
 func TestSecretOfStandardInputIsInNoArgument(t *testing.T) {
+	t.Parallel()
 	s := newSite(t)
 	h := open(t, s.config())
 	const secret = "topsecret-4711"
@@ -704,16 +735,13 @@ func TestNoGoroutineIsLeft(t *testing.T) {
 		ctx, cancel := context.WithCancel(t.Context())
 		_, _ = h.Run(ctx, Command{Args: []string{"sh", "-c", WaitScript}, Output: func(string) { cancel() }})
 	})
-	deadline := time.Now().Add(20 * time.Second)
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for runtime.NumGoroutine() > before {
-		if time.Now().After(deadline) {
-			buf := make([]byte, 1<<16)
-			t.Fatalf("%d goroutines, %d before:\n%s", runtime.NumGoroutine(), before, buf[:runtime.Stack(buf, true)])
+	testwait.Until(t, func() error {
+		if n := runtime.NumGoroutine(); n > before {
+			buf := make([]byte, 1<<20)
+			return fmt.Errorf("%d goroutines, %d before:\n%s", n, before, buf[:runtime.Stack(buf, true)])
 		}
-		<-tick.C
-	}
+		return nil
+	})
 }
 
 func mustSigner(t *testing.T, key ed25519.PrivateKey) ssh.Signer {

@@ -14,10 +14,11 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
 	"golang.org/x/crypto/ssh"
 	"golang.org/x/crypto/ssh/knownhosts"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // newSSHD starts the distribution's sshd on loopback, with a configuration and a
@@ -71,29 +72,18 @@ SetEnv HOME=%s
 			t.Logf("sshd:\n%s", log.String())
 		}
 	})
-	waitFor(t, address)
+	testwait.Until(t, func() error {
+		conn, err := net.Dial("tcp", address)
+		if err != nil {
+			return err
+		}
+		return conn.Close()
+	})
 	return Config{Name: "h1", Address: "127.0.0.1", Port: port, User: "root", Key: dir + "/key", KnownHosts: dir + "/known_hosts", Home: dir}
 }
 
-// waitFor waits until somebody listens.
-func waitFor(t *testing.T, address string) {
-	t.Helper()
-	deadline := time.Now().Add(20 * time.Second)
-	tick := time.NewTicker(10 * time.Millisecond)
-	defer tick.Stop()
-	for ; ; <-tick.C {
-		conn, err := net.Dial("tcp", address)
-		if err == nil {
-			conn.Close()
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("sshd does not listen: %v", err)
-		}
-	}
-}
-
 func TestRealServerEndsCancelledCommands(t *testing.T) {
+	t.Parallel()
 	h := open(t, newSSHD(t, ""))
 	ctx, cancel := context.WithCancel(t.Context())
 	out, err := h.Run(ctx, Command{Args: []string{"sh", "-c", `trap '' TERM; echo "$$"; sleep 300 & echo $!; echo begun; while :; do sleep 1; done`}, Output: func(line string) {
@@ -110,6 +100,7 @@ func TestRealServerEndsCancelledCommands(t *testing.T) {
 }
 
 func TestRealServersSessionLimitIsKept(t *testing.T) {
+	t.Parallel()
 	h := open(t, newSSHD(t, "MaxSessions 10\n"))
 	var wg sync.WaitGroup
 	for range 40 {
@@ -127,6 +118,7 @@ func TestRealServersSessionLimitIsKept(t *testing.T) {
 }
 
 func TestRealServerAsJumpHost(t *testing.T) {
+	t.Parallel()
 	first, second := newSSHD(t, ""), newSSHD(t, "")
 	first.Name = "gw"
 	second.Via = open(t, first)
@@ -148,6 +140,7 @@ func TestRealServerAsJumpHost(t *testing.T) {
 }
 
 func TestRealServersKeyIsChecked(t *testing.T) {
+	t.Parallel()
 	c := newSSHD(t, "")
 	other, _ := newKey(t)
 	mustWrite(t, c.KnownHosts, knownhosts.Line([]string{fmt.Sprintf("127.0.0.1:%d", c.Port)}, other.PublicKey())+"\n", 0o600)
@@ -176,17 +169,15 @@ func TestRealServersKeyIsChecked(t *testing.T) {
 	}
 }
 
-// OpenSSHDAgent is OpenSSHD with an agent.
-func OpenSSHDAgent(t *testing.T) (Host, string) {
-	return mustStartAgent(t, open(t, newSSHD(t, ""))), t.TempDir() + "/own"
-}
-
-// OpenSSHDBuiltin is OpenSSHD with the built-in client.
-func OpenSSHDBuiltin(t *testing.T) (Host, string) {
+// SharedSSHD starts one sshd. The result opens a new connection to it, and returns the host and a directory there.
+func SharedSSHD(t *testing.T, builtin, agent bool) func(*testing.T) (Host, string) {
 	c := newSSHD(t, "")
-	c.Builtin = true
-	return open(t, c), t.TempDir() + "/own"
+	c.Builtin = builtin
+	return func(t *testing.T) (Host, string) {
+		var h Host = open(t, c)
+		if agent {
+			h = mustStartAgent(t, h)
+		}
+		return h, t.TempDir() + "/own"
+	}
 }
-
-// OpenSSHD returns a host behind a real sshd, and a directory on it.
-func OpenSSHD(t *testing.T) (Host, string) { return open(t, newSSHD(t, "")), t.TempDir() + "/own" }

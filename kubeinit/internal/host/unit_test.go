@@ -64,6 +64,7 @@ func (s *unitSite) started(t *testing.T) int {
 }
 
 func TestUnitRunsToItsEnd(t *testing.T) {
+	t.Parallel()
 	s := newUnitSite(t)
 	var lines []string
 	c := Command{
@@ -94,6 +95,7 @@ func TestUnitRunsToItsEnd(t *testing.T) {
 }
 
 func TestUnitsFilesAreRootsAlone(t *testing.T) {
+	t.Parallel()
 	s := newUnitSite(t)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
@@ -120,6 +122,7 @@ func TestUnitsFilesAreRootsAlone(t *testing.T) {
 }
 
 func TestUnitKeepsItsExitStatus(t *testing.T) {
+	t.Parallel()
 	s := newUnitSite(t)
 	c := Command{Args: []string{"sh", "-c", "echo why; exit 9"}}
 	out, err := s.run(s.h, c).run(t.Context())
@@ -139,6 +142,7 @@ func TestUnitKeepsItsExitStatus(t *testing.T) {
 
 // The client that followed the unit disconnects. The unit continues, and the next client follows it.
 func TestRunningUnitIsFollowedAgain(t *testing.T) {
+	t.Parallel()
 	s := newUnitSite(t)
 	gate := t.TempDir() + "/gate"
 	c := Command{Args: []string{"sh", "-c", `echo one; while [ ! -e "$1" ]; do sleep 0.05; done; echo two`, "sh", gate}}
@@ -168,6 +172,7 @@ func TestRunningUnitIsFollowedAgain(t *testing.T) {
 }
 
 func TestUnseenSuccessIsGivenOnceAndUnseenFailureIsRunAgain(t *testing.T) {
+	t.Parallel()
 	for status, want := range map[string]int{"0": 1, "1": 2} {
 		s := newUnitSite(t)
 		c := Command{Args: []string{"sh", "-c", "echo begun; echo done; exit " + status}}
@@ -196,6 +201,7 @@ func TestUnseenSuccessIsGivenOnceAndUnseenFailureIsRunAgain(t *testing.T) {
 }
 
 func TestUnitThatIsKilledHasNoStatus(t *testing.T) {
+	t.Parallel()
 	s := newUnitSite(t)
 	c := Command{Args: []string{"sh", "-c", `echo begun; kill -s KILL "$PPID"; exec sleep 0`}}
 	_, err := s.run(s.h, c).run(t.Context())
@@ -205,6 +211,7 @@ func TestUnitThatIsKilledHasNoStatus(t *testing.T) {
 }
 
 func TestUnitThatCannotStartLeavesNoSecret(t *testing.T) {
+	t.Parallel()
 	s := newUnitSite(t)
 	mustWrite(t, filepath.Join(s.log, "kubeinit-job.broken"), "", 0o600)
 	_, err := s.run(s.h, Command{Args: []string{"cat"}, Stdin: strings.NewReader("secret")}).run(t.Context())
@@ -217,6 +224,7 @@ func TestUnitThatCannotStartLeavesNoSecret(t *testing.T) {
 }
 
 func TestUnitIsFollowedOverBrokenConnections(t *testing.T) {
+	t.Parallel()
 	s := newUnitSite(t)
 	c := Command{Args: []string{"sh", "-c", "for i in 1 2 3 4 5 6; do echo $i; sleep 0.1; done"}, Output: func(string) { s.server.drop() }}
 	out, err := s.run(s.h, c).run(t.Context())
@@ -226,6 +234,7 @@ func TestUnitIsFollowedOverBrokenConnections(t *testing.T) {
 }
 
 func TestUnitsOutputIsFetchedInChunks(t *testing.T) {
+	t.Parallel()
 	s := newUnitSite(t)
 	c := Command{Args: []string{"sh", "-c", "head -c 900000 /dev/zero | tr '\\0' x"}}
 	out, err := s.run(s.h, c).run(t.Context())

@@ -22,12 +22,16 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/podnet"
 )
+
+// deadline is testwait.Deadline in seconds, for ping and timeout.
+var deadline = fmt.Sprint(testwait.Deadline.Seconds())
 
 // namespace is a host of a laboratory as a host.Host: this machine's programs, with files
 // and a network of its own.
@@ -106,7 +110,7 @@ restart) "$0" stop "$unit" && "$0" start "$unit" ;;
 start)
 	if grep -q ^Type=oneshot "$file"; then eval "$(field ExecStart)" || exit; : > "$run.active"; exit; fi
 	eval "setsid $(field ExecStart) < /dev/null > $run.log 2>&1 & echo \$! > $run.active"
-	for i in $(seq 200); do /usr/local/bin/meshd status > /dev/null 2>&1 && exit; sleep 0.05; done
+	for i in $(seq 2400); do /usr/local/bin/meshd status > /dev/null 2>&1 && exit; sleep 0.05; done
 	cat "$run.log" >&2; exit 1 ;;
 stop)
 	if grep -q ^Type=oneshot "$file"; then eval "$(field ExecStop)"
@@ -179,7 +183,7 @@ func TestRealMeshOfSingleMachines(t *testing.T) {
 	}
 	for _, from := range c.inv.Hosts {
 		for _, to := range c.inv.Hosts {
-			if _, err := w.Host(from.Name).Run(t.Context(), "ping", "-n", "-c", "1", "-w", "5", "-I", from.NodeIP.String(), to.NodeIP.String()); err != nil {
+			if _, err := w.Host(from.Name).Run(t.Context(), "ping", "-n", "-c", "1", "-w", deadline, "-I", from.NodeIP.String(), to.NodeIP.String()); err != nil {
 				t.Error(err)
 			}
 		}
@@ -228,7 +232,7 @@ func (c *cloud) addSecondIssuer(e *phase.Executor, joined *Config) {
 	if m := mustFind(c.t, c); m.SecondIssuer != "" {
 		c.t.Errorf("%s would become a third issuer", m.SecondIssuer)
 	}
-	c.on("c", "timeout", "60", "sh", "-c", `until [ "$(meshd issuer list)" = "a, b" ]; do sleep 0.2; done`)
+	c.on("c", "timeout", deadline, "sh", "-c", `until [ "$(meshd issuer list)" = "a, b" ]; do sleep 0.2; done`)
 }
 
 // givePods has each machine announce its pods, with the routes and the SNAT that nodes get,
@@ -264,7 +268,7 @@ func (c *cloud) givePods(e *phase.Executor) {
 	for from := range bridge {
 		for to := range bridge {
 			if from != to {
-				c.on(from, "ping", "-n", "-c", "1", "-w", "10", "-M", "do", "-s", "1392", "-I", bridge[from], bridge[to])
+				c.on(from, "ping", "-n", "-c", "1", "-w", deadline, "-M", "do", "-s", "1392", "-I", bridge[from], bridge[to])
 			}
 		}
 		c.on(from, podnet.ScriptFile, "check")

@@ -43,6 +43,7 @@ func newNode(t *testing.T, n Network, name string) func(script string) string {
 }
 
 func TestScriptBringsUpRepairsAndLeavesNothing(t *testing.T) {
+	t.Parallel()
 	for _, tt := range []struct {
 		n         Network
 		node      string
@@ -111,6 +112,7 @@ diff $dir/before $dir/after || { echo "something is left"; exit 1; }
 }
 
 func TestScriptSaysWhatIsMissing(t *testing.T) {
+	t.Parallel()
 	run := newNode(t, network(), "node01")
 	out := run(`
 ip addr del 192.168.20.101/24 dev lan0
@@ -126,6 +128,7 @@ $podnet down`)
 //
 //	pod 10.128.16.7 ── node 192.168.20.101 ── 192.168.20.1 and all addresses of the world
 func TestOnlyWhatLeavesTheMeshIsTranslated(t *testing.T) {
+	t.Parallel()
 	run := newNode(t, network(), "node01")
 	out := run(`
 sysctl -qw net.ipv4.ip_forward=1
@@ -135,7 +138,7 @@ trap 'kill $pod $world' EXIT
 me=$(readlink /proc/self/ns/net)
 for pid in $pod $world; do
 	n=0
-	while [ "$(readlink /proc/$pid/ns/net)" = "$me" ] && [ $n -lt 500 ]; do n=$((n+1)); sleep 0.02; done
+	while [ "$(readlink /proc/$pid/ns/net)" = "$me" ] && [ $n -lt 6000 ]; do n=$((n+1)); sleep 0.02; done
 done
 ip link set lan1 netns $world
 ip link add pmpods0 type veth peer name eth0 netns $pod
@@ -158,7 +161,7 @@ table ip watch {
 }
 X
 for a in 198.51.100.8 192.168.10.5 10.128.0.9 172.20.3.4 192.168.20.50; do
-	nsenter -t $pod -n ping -c 1 -W 10 $a >/dev/null
+	nsenter -t $pod -n ping -c 1 -W 120 $a >/dev/null
 done
 nsenter -t $world -n nft list set ip watch seen | tr -s ' \t\n' ' ' | tr ',' '\n'
 `)
@@ -175,6 +178,7 @@ nsenter -t $world -n nft list set ip watch seen | tr -s ' \t\n' ' ' | tr ',' '\n
 }
 
 func TestUnitsAreWhatSystemdUnderstands(t *testing.T) {
+	t.Parallel()
 	files, err := Files(network(), "node01")
 	if err != nil {
 		t.Fatal(err)

@@ -3,19 +3,18 @@
 package preflight
 
 import (
-	"context"
 	"maps"
 	"net"
 	"net/netip"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 )
 
@@ -47,6 +46,7 @@ func advertise(t *testing.T, router *netlab.Host) {
 // A host that learned its default route has it after it began to forward, and hears of
 // the next one too. The same host without the parameters loses it.
 func TestForwardingKeepsAdvertisedRoutes(t *testing.T) {
+	t.Parallel()
 	lan := []netip.Prefix{netip.MustParsePrefix("10.1.0.0/24")}
 	w := netlabtest.Start(t, netlab.Topology{
 		Nets: []netlab.Net{{Name: "lan", Prefixes: lan}},
@@ -65,20 +65,12 @@ func TestForwardingKeepsAdvertisedRoutes(t *testing.T) {
 		return out
 	}
 	routed := func() bool { return strings.Contains(run("ip", "-6", "route", "show", "default"), "proto ra") }
-	learn := func() bool {
-		ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-		defer cancel()
-		for tick := time.NewTicker(50 * time.Millisecond); ; {
+	learn := func() {
+		t.Helper()
+		testwait.True(t, "the host learns a default route", func() bool {
 			advertise(t, w.Host("r"))
-			select {
-			case <-tick.C:
-				if routed() {
-					return true
-				}
-			case <-ctx.Done():
-				return false
-			}
-		}
+			return routed()
+		})
 	}
 	run("sysctl", "-qw", "net.ipv6.conf.eth0.disable_ipv6=0", "net.ipv6.conf.eth0.accept_ra=1", "net.ipv6.conf.all.forwarding=0")
 	gathered := func() *facts.Facts {
@@ -89,9 +81,7 @@ func TestForwardingKeepsAdvertisedRoutes(t *testing.T) {
 		}
 		return f
 	}
-	if !learn() {
-		t.Fatal("the host learns no route")
-	}
+	learn()
 	values := gathered().AcceptRA()
 	if !slices.Equal(slices.Collect(maps.Keys(values)), []string{"net.ipv6.conf.eth0.accept_ra"}) {
 		t.Fatalf("parameters %v, want that of eth0", values)
@@ -101,16 +91,15 @@ func TestForwardingKeepsAdvertisedRoutes(t *testing.T) {
 		t.Error("this kernel keeps advertised routes by itself")
 	}
 	run("sysctl", "-qw", "net.ipv6.conf.all.forwarding=0")
-	if !learn() {
-		t.Fatal("the host does not learn its route again")
-	}
+	learn()
 	for key, value := range values {
 		run("sysctl", "-q", "-w", "--", key+"="+value)
 	}
 	run("sysctl", "-qw", "net.ipv6.conf.all.forwarding=1")
-	if !routed() || !learn() {
+	if !routed() {
 		t.Error("the route is gone")
 	}
+	learn()
 	if again := gathered().AcceptRA(); !maps.Equal(again, values) {
 		t.Errorf("a second apply wants %v, and the first %v", again, values)
 	}

@@ -7,16 +7,37 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/netip"
+	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
-	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/preflighttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
-// TestHostileAgentsCannotStallTheOthers has one agent of four misbehave.
+// answerCorrectly fills in the reply of an agent that reaches all peers but the fourth.
+func answerCorrectly(r probe.Request, line map[string]any) {
+	const hostile, probes = 3, 50
+	switch {
+	case r.Connect != nil:
+		var ports []probe.PortCheck
+		for _, port := range r.Connect.Ports {
+			ports = append(ports, probe.PortCheck{Port: port, State: probe.PortOpen})
+		}
+		line["ports"] = ports
+	case r.Echo != nil && r.Echo.Peer == hostile:
+		line["echo"] = probe.EchoResult{Sent: probes}
+	case r.Echo != nil:
+		line["echo"] = probe.EchoResult{Sent: probes, Answered: probes}
+	case r.Count != nil:
+		line["count"] = probe.CountResult{Received: probes}
+	case r.Size != nil:
+		line["size"] = probe.SizeResult{MTU: 1500, Assumed: 1500, Link: 1500}
+	}
+}
+
+// One agent of four misbehaves. The others are scripted, so that the timeouts pass in virtual time.
 func TestHostileAgentsCannotStallTheOthers(t *testing.T) {
 	answer := func(change func(r probe.Request, line map[string]any)) func(context.Context, io.Reader, io.Writer) error {
 		return func(ctx context.Context, in io.Reader, out io.Writer) error {
@@ -36,7 +57,6 @@ func TestHostileAgentsCannotStallTheOthers(t *testing.T) {
 			}
 		}
 	}
-	number := byte(0)
 	for name, agent := range map[string]func(context.Context, io.Reader, io.Writer) error{
 		"says nothing": func(ctx context.Context, _ io.Reader, _ io.Writer) error { <-ctx.Done(); return ctx.Err() },
 		"ends at once": func(context.Context, io.Reader, io.Writer) error { return errors.New("exec format error") },
@@ -45,7 +65,7 @@ func TestHostileAgentsCannotStallTheOthers(t *testing.T) {
 				if _, err := fmt.Fprintln(out, `{"v":1,"id":999999}`); err != nil {
 					return err
 				}
-				time.Sleep(time.Millisecond) // the honest agents share its processor, which real ones do not
+				time.Sleep(time.Millisecond) // lets virtual time pass
 			}
 			return ctx.Err()
 		},
@@ -86,48 +106,46 @@ func TestHostileAgentsCannotStallTheOthers(t *testing.T) {
 		"many ports": answer(func(r probe.Request, l map[string]any) { l["ports"] = make([]map[string]any, 5000) }),
 		"long error": answer(func(r probe.Request, l map[string]any) { l["error"] = strings.Repeat("\x1b]0;x", 1000) }),
 	} {
-		number++
-		octet := 100 + number // so that runs beside each other do not meet
 		t.Run(name, func(t *testing.T) {
-			t.Parallel()
-			inv, hosts := loopback(4, 3)
-			for i := range inv.Hosts {
-				inv.Hosts[i].NodeIP = netip.AddrFrom4([4]byte{127, octet, 1, byte(i + 1)})
-			}
-			hosts["h03"] = &testHost{name: "h03", facts: preflighttest.CleanFacts(&inv.Hosts[3]), agent: agent}
-			o := testOptions(t)
-			o.Timeout = 3 * time.Second
-			o.Linger = time.Second
-			ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-			defer cancel()
-			r, err := Run(ctx, inv, hosts, o)
-			if err != nil {
-				t.Fatal(err)
-			}
-			if len(r.Pairs) != 12 {
-				t.Fatalf("%d pairs, want 12", len(r.Pairs))
-			}
-			for _, p := range r.Pairs {
-				bad := p.From == "h03" || p.To == "h03"
-				if !bad && (p.Error != "" || p.Answered == 0) {
-					t.Errorf("%s to %s: %+v", p.From, p.To, p)
+			synctest.Test(t, func(t *testing.T) {
+				inv, hosts := loopback(4, 3)
+				for _, h := range hosts {
+					h.(*testHost).agent = answer(answerCorrectly)
 				}
-				if bad && (p.RTT != nil || p.MTU != 0) {
-					t.Errorf("%s to %s: accepted %+v", p.From, p.To, p)
+				hosts["h03"].(*testHost).agent = agent
+				o := testOptions(t)
+				o.Timeout = 3 * time.Second
+				ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+				defer cancel()
+				r, err := Run(ctx, inv, hosts, o)
+				if err != nil {
+					t.Fatal(err)
 				}
-			}
-			findings := Faults(&r, inv)
-			if len(findings) == 0 {
-				t.Error("no finding names the host")
-			}
-			for _, f := range findings {
-				if strings.ContainsAny(f.Text+f.Cure, "\x1b\n") {
-					t.Errorf("%q, %q", f.Text, f.Cure)
+				if len(r.Pairs) != 12 {
+					t.Fatalf("%d pairs, want 12", len(r.Pairs))
 				}
-			}
-			if text := mustJSON(t, r); len(text) > 100_000 || strings.Contains(text, "\x1b") {
-				t.Errorf("report of %d bytes", len(text))
-			}
+				for _, p := range r.Pairs {
+					bad := p.From == "h03" || p.To == "h03"
+					if !bad && (p.Error != "" || p.Answered == 0) {
+						t.Errorf("%s to %s: %+v", p.From, p.To, p)
+					}
+					if bad && (p.RTT != nil || p.MTU != 0) {
+						t.Errorf("%s to %s: accepted %+v", p.From, p.To, p)
+					}
+				}
+				findings := Faults(&r, inv)
+				if !slices.ContainsFunc(findings, func(f Fault) bool { return slices.Contains(f.Hosts, "h03") }) {
+					t.Error("no finding names the host")
+				}
+				for _, f := range findings {
+					if strings.ContainsAny(f.Text+f.Cure, "\x1b\n") {
+						t.Errorf("%q, %q", f.Text, f.Cure)
+					}
+				}
+				if text := mustJSON(t, r); len(text) > 100_000 || strings.Contains(text, "\x1b") {
+					t.Errorf("report of %d bytes", len(text))
+				}
+			})
 		})
 	}
 }

@@ -12,6 +12,7 @@ import (
 
 // TestAddressOnTheLoopbackInterfaceUsesTheMTUOfItsRoute: nodes that are members of the mesh have such.
 func TestAddressOnTheLoopbackInterfaceUsesTheMTUOfItsRoute(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
 	l.run("m1", "ip", "address", "add", "10.77.0.1/32", "dev", "lo")
 	l.run("m1", "ip", "link", "set", "eth0", "mtu", "1420")
@@ -29,6 +30,7 @@ func TestAddressOnTheLoopbackInterfaceUsesTheMTUOfItsRoute(t *testing.T) {
 // Two single machines are yet to join the mesh, and a firewall of the first one drops what it
 // does not know.
 func TestPortOfMeshdIsTriedBeforeAnyHostJoins(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
 	l.inv.Sites[1].Mesh = inventory.MeshNode
 	for i, name := range []string{"w1", "w2"} {

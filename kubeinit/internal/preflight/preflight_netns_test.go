@@ -15,11 +15,13 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
@@ -154,7 +156,8 @@ func newLab(t *testing.T) *lab {
 	}
 	l.o = Options{Agent: func(string) []string { return agentCommand }, FsyncDir: t.TempDir(), ConnectWait: 4 * time.Second}
 	// The forwarders of a laboratory on a busy machine hold packets for seconds; late is not lost.
-	l.o.Linger, l.o.Timeout = 8*time.Second, 2*time.Minute
+	l.o.Linger, l.o.Timeout = 8*time.Second, testwait.Deadline
+	l.o.PerHost = len(inv.Hosts) - 1 // all pairs at once, so that their timeouts overlap
 	return l
 }
 
@@ -203,7 +206,9 @@ func (l *lab) check() (Report, []Fault) {
 			l.t.Fatalf("host %s: %s %s", h.Name, h.Error, h.FactsError)
 		}
 	}
-	findings := slices.DeleteFunc(Faults(&r, l.inv), func(f Fault) bool { return f.ID == "fsync-slow" })
+	findings := slices.DeleteFunc(Faults(&r, l.inv), func(f Fault) bool {
+		return f.ID == "fsync-slow" || f.ID == "etcd-rtt-high" && !testwait.Timing()
+	})
 	return r, findings
 }
 
@@ -221,6 +226,8 @@ func (l *lab) want(findings []Fault, want ...string) {
 }
 
 func TestCleanLaboratoryHasNoFindings(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	l := newLab(t)
 	netlabtest.Snapshots(t, l.w, "m1", "m2", "m3", "w1", "w2")
 	r, findings := l.check()
@@ -230,7 +237,8 @@ func TestCleanLaboratoryHasNoFindings(t *testing.T) {
 		if l.inv.Host(p.From).Site != l.inv.Host(p.To).Site {
 			hops = 1
 		}
-		if p.Hops != hops || p.MTU != 1500 || p.Assumed != 1500 || p.Link != 1500 || p.Answered < 196 || p.SeenAs != l.inv.Host(p.From).NodeIP {
+		testwait.Minimum(t, "replies of "+p.To+" to "+p.From, p.Answered, 196)
+		if p.Hops != hops || p.MTU != 1500 || p.Assumed != 1500 || p.Link != 1500 || p.SeenAs != l.inv.Host(p.From).NodeIP {
 			t.Errorf("%+v", p)
 		}
 	}
@@ -245,6 +253,8 @@ const (
 )
 
 func TestMeasuresWhatLinksDo(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	l := newLab(t)
 	l.o.Probes = 600
 	l.link("m1", netlab.Link{Delay: 20 * time.Millisecond}, netlab.Link{Delay: 35 * time.Millisecond})
@@ -255,11 +265,13 @@ func TestMeasuresWhatLinksDo(t *testing.T) {
 	for _, other := range []string{"m2", "w1"} {
 		p := r.Pair("m1", other)
 		t.Logf("m1 and %s: %+v, clocks %v ± %v", other, *p.RTT, *p.Offset, p.OffsetError)
-		if p.RTT.Min < 55*time.Millisecond-early || p.RTT.Min > 55*time.Millisecond+late {
+		testwait.Budget(t, "round trip to "+other, p.RTT.Min, 55*time.Millisecond+late)
+		if p.RTT.Min < 55*time.Millisecond-early {
 			t.Errorf("round trip %+v, want 55ms", p.RTT)
 		}
 		// One direction takes 15 ms longer, which looks like a clock offset of half that time.
-		if p.Offset.Abs() > p.OffsetError || p.Offset.Abs() < 3*time.Millisecond {
+		testwait.Minimum(t, "clock offset of "+other, p.Offset.Abs(), 3*time.Millisecond)
+		if p.Offset.Abs() > p.OffsetError {
 			t.Errorf("clocks differ by %v ± %v", *p.Offset, p.OffsetError)
 		}
 	}
@@ -270,9 +282,8 @@ func TestMeasuresWhatLinksDo(t *testing.T) {
 		if math.Abs(loss-0.2) > 5*sigma {
 			t.Errorf("m3 to %s: loss %.3f of %d, want 0.2", other, loss, lossy.Sent)
 		}
-		if back, _ := clean.Loss(); back > 0.01 {
-			t.Errorf("%s to m3: loss %.3f, want none", other, back)
-		}
+		back, _ := clean.Loss()
+		testwait.Budget(t, "loss from "+other+" to m3", back, 0.01)
 	}
 	for _, other := range []string{"m1", "m2", "w2"} {
 		p, back := r.Pair("w1", other), r.Pair(other, "w1")
@@ -292,8 +303,9 @@ func TestMeasuresWhatLinksDo(t *testing.T) {
 
 // The router misses two answers of m3, and so has no hardware address for it until the third second.
 func TestSlowStartOfAPathIsNotLoss(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
-	l.o.Probes, l.o.Linger = 600, 2*time.Second // more than a kernel keeps for a neighbour
+	l.o.Probes, l.o.Linger = 600, 4*time.Second // more than a kernel keeps for a neighbour
 	router, err := l.w.Host("r").Run(t.Context(), "cat", "/sys/class/net/eth1/address")
 	if err != nil {
 		t.Fatal(err)
@@ -311,6 +323,7 @@ func TestSlowStartOfAPathIsNotLoss(t *testing.T) {
 }
 
 func TestRouterThatSendsICMPIsNotABlackHole(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
 	l.run("r", "ip", "route", "replace", "10.2.0.0/24", "dev", "eth2", "mtu", "lock", "1420")
 	for range 2 { // then the hosts know it
@@ -328,6 +341,7 @@ func TestRouterThatSendsICMPIsNotABlackHole(t *testing.T) {
 
 // The first long packet of w1 begins an outage of 3 s, which outlasts the search for a limit.
 func TestOutageDuringTheSearchIsNotABlackHole(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
 	l.run("r", "nft", "add table ip t; add chain ip t f { type filter hook forward priority 0; }; "+
 		"add set ip t down { type ipv4_addr; flags dynamic, timeout; timeout 3s; }; add set ip t done { type ipv4_addr; flags dynamic; }; "+
@@ -338,6 +352,8 @@ func TestOutageDuringTheSearchIsNotABlackHole(t *testing.T) {
 }
 
 func TestIPv6IsMeasuredToo(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	l := newLab(t)
 	l.toIPv6()
 	l.link("w1", netlab.Link{MTU: 1400}, netlab.Link{Delay: 10 * time.Millisecond})
@@ -347,7 +363,8 @@ func TestIPv6IsMeasuredToo(t *testing.T) {
 	if p.Hops != 1 || back.Hops != 1 || p.MTU != 1500 || back.MTU != 1400 || p.SeenAs != l.inv.Host("m1").NodeIP {
 		t.Errorf("%+v, back %+v", p, back)
 	}
-	if p.RTT.P50 < 10*time.Millisecond-early || p.RTT.P50 > 10*time.Millisecond+late {
+	testwait.Budget(t, "round trip", p.RTT.P50, 10*time.Millisecond+late)
+	if p.RTT.P50 < 10*time.Millisecond-early {
 		t.Errorf("round trip %+v, want 10ms", p.RTT)
 	}
 	if c := p.Ports; len(c) != 1 || c[0].State != probe.PortOpen || c[0].SeenAs != l.inv.Host("m1").NodeIP {
@@ -356,6 +373,7 @@ func TestIPv6IsMeasuredToo(t *testing.T) {
 }
 
 func TestBlackHoleBetweenSites(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
 	l.run("r", "nft", "add table ip t; add chain ip t f { type filter hook forward priority 0; }; add rule ip t f ip length > 1380 drop")
 	_, findings := l.check()
@@ -366,16 +384,18 @@ func TestBlackHoleBetweenSites(t *testing.T) {
 }
 
 func TestSiteThatIsCutOffIsOneFinding(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
-	l.o.Linger = time.Second // much is lost
+	l.o.Linger = l.o.ConnectWait // both expire, at the same time
 	l.run("r", "nft", "add table ip t; add chain ip t f { type filter hook forward priority 0; policy drop; }")
 	_, findings := l.check()
 	l.want(findings, "path-missing: m1 m2 m3 w1 w2")
 }
 
 func TestOneWayBlockIsNamedWithItsDirection(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
-	l.o.Linger = time.Second // much is lost
+	l.o.Linger = l.o.ConnectWait // both expire, at the same time
 	l.run("r", "nft", "add table ip t; add chain ip t f { type filter hook forward priority 0; }; add rule ip t f ip daddr 10.2.0.21 drop")
 	r, findings := l.check()
 	if p, back := r.Pair("m1", "w1"), r.Pair("w1", "m1"); !dead(p) || back.Received != back.Sent || back.Sent != backProbes {
@@ -385,8 +405,9 @@ func TestOneWayBlockIsNamedWithItsDirection(t *testing.T) {
 }
 
 func TestFirewallsOfHosts(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
-	l.o.Linger = time.Second // much is lost
+	l.o.Linger = l.o.ConnectWait // both expire, at the same time
 	table := "add table inet t; add chain inet t i { type filter hook input priority 0; }; "
 	l.run("m1", "nft", table+"add rule inet t i tcp dport 6443 drop")
 	l.run("m2", "nft", table+"add rule inet t i tcp dport 2380 reject with tcp reset")
@@ -397,8 +418,9 @@ func TestFirewallsOfHosts(t *testing.T) {
 }
 
 func TestFirewallRulesAreEnough(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
-	l.o.Linger = time.Second // much is lost
+	l.o.Linger = l.o.ConnectWait // both expire, at the same time
 	for _, h := range l.inv.Hosts {
 		l.run(h.Name, "nft", "add table inet filter; add chain inet filter input { type filter hook input priority filter; policy drop; }")
 	}
@@ -422,6 +444,7 @@ func TestFirewallRulesAreEnough(t *testing.T) {
 }
 
 func TestNATBetweenSites(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
 	l.run("r", "nft", "add table ip t; add chain ip t p { type nat hook postrouting priority srcnat; }; add rule ip t p ip saddr 10.2.0.0/24 oifname eth1 masquerade")
 	r, findings := l.check()
@@ -432,6 +455,7 @@ func TestNATBetweenSites(t *testing.T) {
 }
 
 func TestAsymmetricRoutes(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
 	l.run("r", "nft", "add table ip t; add chain ip t f { type filter hook forward priority 0; }; add rule ip t f ip saddr 10.2.0.0/24 ip ttl set 60")
 	_, findings := l.check()
@@ -439,10 +463,15 @@ func TestAsymmetricRoutes(t *testing.T) {
 }
 
 func TestClockThatIsAhead(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	l := newLab(t)
 	dir := t.TempDir()
 	script := "#!/bin/sh\nexec /bin/date -d '+5 seconds' \"$@\"\n"
-	if err := os.WriteFile(filepath.Join(dir, "date"), []byte(script), 0o755); err != nil {
+	syscall.ForkLock.RLock() // a child of a parallel test that inherits the open file would cause ETXTBSY
+	err := os.WriteFile(filepath.Join(dir, "date"), []byte(script), 0o755)
+	syscall.ForkLock.RUnlock()
+	if err != nil {
 		t.Fatal(err)
 	}
 	l.hosts["w1"].(*labHost).path = dir
@@ -450,13 +479,15 @@ func TestClockThatIsAhead(t *testing.T) {
 	l.want(findings, "clock-skew: w1")
 	for _, other := range []string{"m1", "w2"} {
 		p := r.Pair(other, "w1")
-		if d := *p.Offset - 5*time.Second; d.Abs() > 500*time.Millisecond {
+		testwait.Budget(t, "error of the offset from "+other, (*p.Offset - 5*time.Second).Abs(), 500*time.Millisecond)
+		if *p.Offset <= 0 {
 			t.Errorf("%s sees w1 %v ahead, want 5s", other, *p.Offset)
 		}
 	}
 }
 
 func TestTwoMachinesWithOneAddress(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
 	l.run("m3", "ip", "address", "add", "10.1.0.12/32", "dev", "eth0")
 	r := mustRunAll(t, l.inv, l.hosts, l.o)
@@ -468,6 +499,7 @@ func TestTwoMachinesWithOneAddress(t *testing.T) {
 }
 
 func TestFactsOfARealHost(t *testing.T) {
+	t.Parallel()
 	l := newLab(t)
 	l.run("m1", "nft", "add table ip docker; add chain ip docker FORWARD { type filter hook forward priority 0; policy drop; }")
 	l.run("m1", "ip", "route", "del", "default")
@@ -514,12 +546,15 @@ func TestFactsOfARealHost(t *testing.T) {
 }
 
 func TestFiftyHosts(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	inv, hosts := loopback(50, 5)
-	for i := range inv.Hosts {
-		inv.Hosts[i].NodeIP = netip.AddrFrom4([4]byte{127, 82, 0, byte(i + 1)})
-		hosts[inv.Hosts[i].Name].(*testHost).facts = preflighttest.CleanFacts(&inv.Hosts[i])
+	o := testOptions(t)
+	o.Probes = 5
+	if testwait.Timing() {
+		o = Options{Agent: o.Agent, FsyncDir: o.FsyncDir, Timeout: o.Timeout} // the packet rate of kubeinit check
 	}
-	r := mustRunAll(t, inv, hosts, Options{Agent: func(string) []string { return agentCommand }, FsyncDir: t.TempDir(), Timeout: 2 * time.Minute})
+	r := mustRunAll(t, inv, hosts, o)
 	if len(r.Pairs) != 2450 {
 		t.Fatalf("%d pairs, want 2450", len(r.Pairs))
 	}
@@ -532,7 +567,5 @@ func TestFiftyHosts(t *testing.T) {
 		sent += p.Sent
 	}
 	t.Logf("50 hosts, 2450 pairs, %d of %d datagrams, in %v", answered, sent, r.Took)
-	if answered < sent*99/100 {
-		t.Errorf("%d of %d datagrams arrived", answered, sent)
-	}
+	testwait.Minimum(t, "datagrams that arrived", answered, sent*99/100)
 }

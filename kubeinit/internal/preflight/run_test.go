@@ -7,10 +7,13 @@ import (
 	"io"
 	"io/fs"
 	"net/netip"
+	"os"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
@@ -91,11 +94,15 @@ func (h *testHost) Upload(context.Context, string, io.Reader, int64, fs.FileMode
 func (h *testHost) Remove(context.Context, string) error { return errNotUsed }
 func (h *testHost) Close() error                         { return nil }
 
+// loopbacks counts the calls of loopback. With the process ID, the count gives each inventory its own addresses.
+var loopbacks atomic.Uint32
+
 // loopback is an inventory of n hosts in sites of 8, at addresses of the loopback
 // interface, with as many control planes.
 func loopback(n, controlPlanes int) (*inventory.Inventory, map[string]host.Host) {
 	inv := &inventory.Inventory{Cluster: inventory.Cluster{Name: "test", Version: "1.37"}}
 	hosts := make(map[string]host.Host)
+	subnet := byte(loopbacks.Add(1))
 	for i := range n {
 		site := fmt.Sprintf("s%d", i/8)
 		if i%8 == 0 {
@@ -107,7 +114,7 @@ func loopback(n, controlPlanes int) (*inventory.Inventory, map[string]host.Host)
 		}
 		h := inventory.Host{
 			Name: fmt.Sprintf("h%02d", i), Site: site, Roles: []inventory.Role{role},
-			NodeIP: netip.AddrFrom4([4]byte{127, 77, byte(i / 200), byte(i%200 + 1)}),
+			NodeIP: netip.AddrFrom4([4]byte{127, byte(100 + os.Getpid()%150), subnet, byte(i + 1)}),
 		}
 		inv.Hosts = append(inv.Hosts, h)
 		hosts[h.Name] = &testHost{name: h.Name, facts: preflighttest.CleanFacts(&h)}
@@ -116,7 +123,11 @@ func loopback(n, controlPlanes int) (*inventory.Inventory, map[string]host.Host)
 }
 
 func testOptions(t *testing.T) Options {
-	return Options{Agent: func(string) []string { return agentCommand }, Probes: 50, Interval: time.Millisecond, Linger: 5 * time.Second, FsyncDir: t.TempDir()}
+	return Options{
+		Agent: func(string) []string { return agentCommand }, Probes: 50, Interval: time.Millisecond, FsyncDir: t.TempDir(),
+		Linger: 30 * time.Second, ConnectWait: 30 * time.Second, // the most that an agent accepts
+		Timeout: testwait.Deadline,
+	}
 }
 
 func mustRunAll(t *testing.T, inv *inventory.Inventory, hosts map[string]host.Host, o Options) Report {
@@ -167,9 +178,6 @@ func TestRunMeasuresEveryPairBothWays(t *testing.T) {
 
 func TestWarningsBesideRepliesAreTolerated(t *testing.T) {
 	inv, hosts := loopback(2, 1)
-	for i := range inv.Hosts {
-		inv.Hosts[i].NodeIP = netip.AddrFrom4([4]byte{127, 83, 0, byte(i + 1)})
-	}
 	hosts["h01"].(*testHost).agent = func(ctx context.Context, in io.Reader, out io.Writer) error {
 		if _, err := fmt.Fprintln(out, "sudo: unable to resolve host h01"); err != nil {
 			return err
@@ -195,8 +203,7 @@ func TestRunEndsWithItsContext(t *testing.T) {
 	inv, hosts := loopback(3, 3)
 	ctx, cancel := context.WithCancel(t.Context())
 	defer cancel()
-	for i, h := range inv.Hosts {
-		inv.Hosts[i].NodeIP = netip.AddrFrom4([4]byte{127, 79, 0, byte(i + 1)})
+	for _, h := range inv.Hosts {
 		hosts[h.Name].(*testHost).agent = func(ctx context.Context, in io.Reader, out io.Writer) error {
 			cancel()
 			return probe.Serve(ctx, in, out)
@@ -209,9 +216,6 @@ func TestRunEndsWithItsContext(t *testing.T) {
 
 func TestHostWithoutConnectionIsInTheReport(t *testing.T) {
 	inv, hosts := loopback(3, 1)
-	for i := range inv.Hosts {
-		inv.Hosts[i].NodeIP = netip.AddrFrom4([4]byte{127, 80, 0, byte(i + 1)})
-	}
 	delete(hosts, "h01")
 	r := mustRunAll(t, inv, hosts, testOptions(t))
 	if r.Host("h01").Error != "no connection" || r.Pair("h00", "h02").Answered == 0 {

@@ -13,6 +13,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/internal/golden"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 const ms = time.Millisecond
@@ -184,6 +185,7 @@ func numbers(f *File) []int {
 }
 
 func TestFileStaysSmall(t *testing.T) {
+	testwait.Long(t)
 	f := &File{}
 	for range 6 {
 		f.Add(large(75, 5))

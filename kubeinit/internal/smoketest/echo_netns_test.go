@@ -13,6 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 func TestMain(m *testing.M) {
@@ -73,27 +74,30 @@ func exchangeBetween(t *testing.T, w *netlab.World, a, b string, size int, wait 
 }
 
 func TestPacketsPassBetweenRangesWithoutPods(t *testing.T) {
+	t.Parallel()
 	w := newNodes(t, 0)
 	for _, tt := range []struct{ a, b string }{{"10.128.1.1", "10.128.2.1"}, {"fd80:1::1", "fd80:2::1"}} {
-		if f := exchangeBetween(t, w, tt.a, tt.b, 1500, 20*time.Second); len(f[0])+len(f[1]) > 0 {
+		if f := exchangeBetween(t, w, tt.a, tt.b, 1500, testwait.Deadline); len(f[0])+len(f[1]) > 0 {
 			t.Errorf("%s: %v", tt.a, f)
 		}
 	}
 }
 
 func TestPacketsPassWhereTheBridgeIs(t *testing.T) {
+	t.Parallel()
 	w := newNodes(t, 0)
 	if _, err := w.Host("a").Run(t.Context(), "sh", "-c", "ip link add pmpods0 type bridge && ip addr add 10.128.1.1/24 dev pmpods0 && ip link set pmpods0 up"); err != nil {
 		t.Fatal(err)
 	}
-	if f := exchangeBetween(t, w, "10.128.1.1", "10.128.2.1", 1420, 20*time.Second); len(f[0])+len(f[1]) > 0 {
+	if f := exchangeBetween(t, w, "10.128.1.1", "10.128.2.1", 1420, testwait.Deadline); len(f[0])+len(f[1]) > 0 {
 		t.Errorf("%v", f)
 	}
 }
 
 func TestPacketsAboveThePathMTUFail(t *testing.T) {
+	t.Parallel()
 	w := newNodes(t, 1400)
-	if f := exchangeBetween(t, w, "10.128.1.1", "10.128.2.1", 1400, 20*time.Second); len(f[0])+len(f[1]) > 0 {
+	if f := exchangeBetween(t, w, "10.128.1.1", "10.128.2.1", 1400, testwait.Deadline); len(f[0])+len(f[1]) > 0 {
 		t.Errorf("1400 bytes: %v", f)
 	}
 	f := exchangeBetween(t, w, "10.128.1.1", "10.128.2.1", 1420, 3*time.Second)
@@ -105,6 +109,7 @@ func TestPacketsAboveThePathMTUFail(t *testing.T) {
 }
 
 func TestMissingRouteFails(t *testing.T) {
+	t.Parallel()
 	w := newNodes(t, 0)
 	if _, err := w.Host("r").Run(t.Context(), "ip", "route", "del", "10.128.2.0/24"); err != nil {
 		t.Fatal(err)

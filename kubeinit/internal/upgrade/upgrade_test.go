@@ -107,7 +107,10 @@ func (c *simCluster) complete(in steps.Input) {
 // Wherever kubeinit is killed, the next upgrade reaches the same state, without any operation that Kubernetes does
 // not support.
 func TestKilledUpgradeResumes(t *testing.T) {
-	const stride = 61 // calls between two kills, a prime number to hit all kinds
+	stride := 61 // calls between two kills, a prime number to hit all kinds
+	if testing.Short() {
+		stride = 307
+	}
 	for n, killed := stride, true; killed; n += stride {
 		synctest.Test(t, func(t *testing.T) {
 			in, c := newUpgrade(t)

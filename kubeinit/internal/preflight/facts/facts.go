@@ -160,7 +160,7 @@ type Unit struct {
 //go:embed facts.sh
 var script string
 
-// ParseError lists what could not be understood of what a host said.
+// ParseError lists the lines of a host's output that could not be parsed.
 type ParseError struct {
 	Host     string
 	Problems []string
@@ -207,7 +207,7 @@ type parser struct {
 	entry    int
 }
 
-// Parse understands what it can and says what it could not.
+// Parse parses the output of facts.sh. It returns the facts of the valid lines, and the problems of the others.
 func Parse(text string) (*Facts, []string) {
 	p := &parser{
 		f: &Facts{Versions: map[string]string{}, Modules: map[string]string{}, Units: map[string]Unit{}, MACs: map[string]string{}},

@@ -26,8 +26,8 @@ const ProbePort = ProxyPort
 // MeshPort is the UDP port of gateways (overlay.DefaultPort).
 const MeshPort = 17946
 
-// service is a TCP port that hosts of some roles serve for those of others.
-type service struct {
+// Service is a TCP port that hosts of some roles serve for those of others.
+type Service struct {
 	Port uint16
 	Name string
 	// processes are those that may hold the port, by the beginnings of their names:
@@ -59,9 +59,9 @@ func endpoint(i *inventory.Inventory) inventory.Endpoint {
 }
 
 // Services are all TCP ports of a cluster.
-func Services() []service {
+func Services() []Service {
 	all, controlPlanes := (*inventory.Host).InCluster, (*inventory.Host).IsControlPlane
-	return []service{
+	return []Service{
 		{Port: EtcdClientPort, Name: "etcd clients", processes: []string{"etcd"}, Serves: controlPlaneServes, neededBy: controlPlanes},
 		{Port: EtcdPeerPort, Name: "etcd members", processes: []string{"etcd"}, Serves: controlPlaneServes, neededBy: controlPlanes},
 		{Port: APIPort, Name: "API server", processes: []string{"kube-apiserver"}, Serves: controlPlaneServes, neededBy: all, pods: true},
@@ -76,7 +76,7 @@ func Services() []service {
 }
 
 // MayHold says whether a process is the one that is to serve the port.
-func (s *service) MayHold(process string) bool {
+func (s *Service) MayHold(process string) bool {
 	return slices.ContainsFunc(s.processes, func(p string) bool { return strings.HasPrefix(process, p) })
 }
 

@@ -44,7 +44,7 @@ func Inventory() *inventory.Inventory {
 	return inv
 }
 
-// CleanFacts is what the script says on a host without faults.
+// CleanFacts returns the output of facts.sh on a host without findings.
 func CleanFacts(h *inventory.Host) string {
 	return strings.NewReplacer("HOST", h.Name, "ADDR", h.NodeIP.String()).Replace(cleanFactsText)
 }

@@ -149,36 +149,36 @@ func (a *agent) serve(ctx context.Context, r Request, work *sync.WaitGroup) {
 	a.out.write(answer) //nolint:errcheck // the reader has gone, so in ends too
 }
 
-func (a *agent) answer(ctx context.Context, r Request, work *sync.WaitGroup) (reply, error) {
+func (a *agent) answer(ctx context.Context, r Request, work *sync.WaitGroup) (Reply, error) {
 	if r.Setup != nil {
 		ready, err := a.setup(ctx, r.Setup, work)
-		return reply{Ready: ready}, err
+		return Reply{Ready: ready}, err
 	}
 	select {
 	case <-a.ready:
 	default:
-		return reply{}, errors.New("request before setup")
+		return Reply{}, errors.New("request before setup")
 	}
 	switch {
 	case r.Peers != nil:
-		return reply{}, a.setPeers(r.Peers.Peers)
+		return Reply{}, a.setPeers(r.Peers.Peers)
 	case r.Connect != nil:
 		ports, err := a.connect(ctx, r.Connect)
-		return reply{Ports: ports}, err
+		return Reply{Ports: ports}, err
 	case r.Echo != nil:
 		echo, err := a.echo(ctx, r.Echo)
-		return reply{Echo: echo}, err
+		return Reply{Echo: echo}, err
 	case r.Count != nil:
-		return reply{Count: a.countOf(r.Count)}, nil
+		return Reply{Count: a.countOf(r.Count)}, nil
 	case r.Size != nil:
 		size, err := a.size(ctx, r.Size)
-		return reply{Size: size}, err
+		return Reply{Size: size}, err
 	}
-	return reply{}, errors.New("empty request")
+	return Reply{}, errors.New("empty request")
 }
 
 // setup opens sockets and tries what concerns the host alone.
-func (a *agent) setup(ctx context.Context, s *Setup, work *sync.WaitGroup) (*ready, error) {
+func (a *agent) setup(ctx context.Context, s *Setup, work *sync.WaitGroup) (*Ready, error) {
 	select {
 	case <-a.ready:
 		return nil, errors.New("setup comes twice")
@@ -194,7 +194,7 @@ func (a *agent) setup(ctx context.Context, s *Setup, work *sync.WaitGroup) (*rea
 	}
 	a.sock = sock
 	a.own(sock)
-	r := &ready{ProbePort: sock.port()}
+	r := &Ready{ProbePort: sock.port()}
 	for _, port := range s.Ports {
 		a.open(ctx, port, r, work)
 	}
@@ -215,7 +215,7 @@ func (a *agent) setup(ctx context.Context, s *Setup, work *sync.WaitGroup) (*rea
 }
 
 // open listens on a port, or records why it cannot.
-func (a *agent) open(ctx context.Context, port uint16, r *ready, work *sync.WaitGroup) {
+func (a *agent) open(ctx context.Context, port uint16, r *Ready, work *sync.WaitGroup) {
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", netip.AddrPortFrom(a.addr, port).String())
 	switch {
 	case isInUse(err):

@@ -12,6 +12,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // testAgent is an agent that a test speaks to line by line.
@@ -19,7 +21,7 @@ type testAgent struct {
 	t     *testing.T
 	in    *io.PipeWriter
 	out   *bufio.Reader
-	ready *ready
+	ready *Ready
 	id    uint64
 	done  chan error
 }
@@ -49,7 +51,7 @@ func newTestAgent(t *testing.T, self, other netip.AddrPort, ports ...uint16) (*t
 	return g, key
 }
 
-func (g *testAgent) ask(r Request) reply {
+func (g *testAgent) ask(r Request) Reply {
 	g.t.Helper()
 	g.send(r)
 	return g.read()
@@ -68,7 +70,7 @@ func (g *testAgent) send(r Request) {
 	}
 }
 
-func (g *testAgent) read() reply {
+func (g *testAgent) read() Reply {
 	g.t.Helper()
 	line, err := g.out.ReadBytes('\n')
 	if err != nil {
@@ -91,6 +93,7 @@ func mustListenUDP(t *testing.T, addr string) (*net.UDPConn, netip.AddrPort) {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { c.Close() })
+	c.SetDeadline(time.Now().Add(testwait.Deadline)) //nolint:errcheck // c is open
 	return c.(*net.UDPConn), c.LocalAddr().(*net.UDPAddr).AddrPort()
 }
 
@@ -128,7 +131,6 @@ func TestForeignPacketsDoNotCount(t *testing.T) {
 	write(signed) // again
 	// Answers come in the order of requests: the first one is that to the good request.
 	buf := make([]byte, 2000)
-	sender.SetReadDeadline(time.Now().Add(30 * time.Second)) //nolint:errcheck // c is open
 	n, _, err := sender.ReadFromUDPAddrPort(buf)
 	if err != nil {
 		t.Fatal(err)
@@ -156,37 +158,38 @@ func TestForeignPacketsDoNotCount(t *testing.T) {
 func TestForgedAnswersDoNotCount(t *testing.T) {
 	peer, other := mustListenUDP(t, "127.78.1.2:0")
 	g, key := newTestAgent(t, netip.MustParseAddrPort("127.78.1.1:0"), other)
-	g.send(Request{Echo: &EchoJob{Peer: 1, Run: 9, Probes: 4, Interval: int64(time.Millisecond), Linger: int64(500 * time.Millisecond)}})
+	g.send(Request{Echo: &EchoJob{Peer: 1, Run: 9, Probes: 4, Interval: int64(time.Millisecond), Linger: int64(30 * time.Second)}})
 	buf := make([]byte, 2000)
-	for range 4 {
+	good, wrong := newPairKey(key), newPairKey([]byte("another key"))
+	for done := false; !done; {
 		n, from, err := peer.ReadFromUDPAddrPort(buf)
 		if err != nil {
 			t.Fatal(err)
 		}
-		p, err := parsePacket(buf[:n], 1, func(uint16) *pairKey { return newPairKey(key) })
+		p, err := parsePacket(buf[:n], 1, func(uint16) *pairKey { return good })
 		if err != nil {
 			t.Fatal(err)
 		}
-		back := packet{kind: kindEchoReply, from: 1, to: 0, run: p.run, seq: p.seq, count: p.seq + 1, sent: p.sent, arrived: p.sent, answered: p.sent}
-		switch p.seq {
-		case 1:
-			back.run++ // of another run
-		case 2:
-			back.seq = 1000 // never asked
-		}
-		for range 3 { // answers come thrice
-			k := newPairKey(key)
-			if p.seq == 3 {
-				k = newPairKey([]byte("another key"))
-			}
-			if _, err := peer.WriteToUDPAddrPort(back.append(nil, k), from); err != nil {
+		// The count of a forged reply would make the later replies look reordered. The TTL identifies the last reply.
+		back := packet{kind: kindEchoReply, from: 1, to: 0, run: p.run, seq: p.seq, count: p.seq + 1, ttl: probeTTL - uint8(p.seq), sent: p.sent, arrived: p.sent, answered: p.sent}
+		forged := back
+		forged.count, forged.ttl = 1000, 1
+		otherRun, neverSent := forged, forged
+		otherRun.run++
+		neverSent.seq = 1000
+		for _, b := range [][]byte{
+			otherRun.append(nil, good), neverSent.append(nil, good), forged.append(nil, wrong),
+			back.append(nil, good), forged.append(nil, good), // the correct reply, and a second reply to the same probe
+		} {
+			if _, err := peer.WriteToUDPAddrPort(b, from); err != nil {
 				t.Fatal(err)
 			}
 		}
+		done = p.run == 9 && p.seq == 3
 	}
 	got := g.read().Echo
-	if got.Sent != 4 || got.Answered != 1 {
-		t.Errorf("sent %d, answered %d, want 4 and 1", got.Sent, got.Answered)
+	if got.Sent != 4 || got.Answered != 4 || got.Reordered != 0 || got.HopsOut != 3 {
+		t.Errorf("%+v, want only the 4 correct replies", got)
 	}
 	if got.RTTs.Min < 0 || got.RTTs.Max > int64(time.Minute) {
 		t.Errorf("round trips %+v", got.RTTs)
@@ -205,7 +208,7 @@ func TestListenersAnswerOnlyPeers(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Cleanup(func() { c.Close() })
-		c.SetDeadline(time.Now().Add(30 * time.Second)) //nolint:errcheck // c is open
+		c.SetDeadline(time.Now().Add(testwait.Deadline)) //nolint:errcheck // c is open
 		return c
 	}
 	for name, hello := range map[string]func(c net.Conn) (netip.Addr, error){
@@ -328,7 +331,7 @@ func TestAgentEndsWithItsInput(t *testing.T) {
 		if err != nil {
 			t.Error(err)
 		}
-	case <-time.After(30 * time.Second):
+	case <-time.After(testwait.Deadline):
 		t.Fatal("the agent goes on")
 	}
 	if _, err := net.Dial("tcp", "127.78.5.1:16444"); err == nil {

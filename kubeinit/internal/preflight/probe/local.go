@@ -66,7 +66,7 @@ func parseDate(text string) (time.Time, error) {
 // tryFsync writes to a file in dir, or where that is missing in the nearest
 // directory above, as etcd writes to its log. The file has no name for
 // longer than it takes to open it.
-func tryFsync(ctx context.Context, dir string, r *ready) error {
+func tryFsync(ctx context.Context, dir string, r *Ready) error {
 	f, err := os.CreateTemp(existing(dir), ".kubeinit-probe-*")
 	if err != nil {
 		return err

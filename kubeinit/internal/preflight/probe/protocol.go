@@ -37,16 +37,16 @@ type Request struct {
 	Size    *SizeJob    `json:"size,omitempty"`
 }
 
-// reply is a line from the agent. Error says why there is no answer.
-type reply struct {
+// Reply is a line from the agent. Error says why there is no answer.
+type Reply struct {
 	Version int          `json:"v"`
 	ID      uint64       `json:"id"`
 	Error   string       `json:"error,omitempty"`
-	Ready   *ready       `json:"ready,omitempty"`
+	Ready   *Ready       `json:"ready,omitempty"`
 	Ports   []PortCheck  `json:"ports,omitempty"`
 	Echo    *EchoResult  `json:"echo,omitempty"`
 	Count   *CountResult `json:"count,omitempty"`
-	Size    *sizeResult  `json:"size,omitempty"`
+	Size    *SizeResult  `json:"size,omitempty"`
 }
 
 // Setup is the first request: who the agent is and what it opens.
@@ -59,8 +59,8 @@ type Setup struct {
 	FsyncDir string `json:"fsyncDir,omitempty"`
 }
 
-// ready answers setup.
-type ready struct {
+// Ready is the reply to Setup.
+type Ready struct {
 	ProbePort uint16   `json:"probePort"`
 	Listening []uint16 `json:"listening,omitempty"` // opened by the agent
 	Busy      []uint16 `json:"busy,omitempty"`      // used by another process
@@ -110,7 +110,7 @@ type EchoJob struct {
 	Linger   int64  `json:"lingerNanos"` // wait for the last answers
 }
 
-// EchoResult is what came of it.
+// EchoResult is the reply to an EchoJob.
 type EchoResult struct {
 	Sent      int       `json:"sent"`
 	Answered  int       `json:"answered"`
@@ -161,16 +161,16 @@ type SizeJob struct {
 	Wait int64  `json:"waitNanos"` // for the answer to one size
 }
 
-// sizeResult: MTU is the length of the largest IP packet that arrived, 0 if not even
+// SizeResult is the reply to a SizeJob. MTU is the length of the largest IP packet that arrived, 0 if not even
 // the smallest did. Assumed is what the own kernel takes the path's MTU
 // for afterwards; Link is the MTU of the interface.
-type sizeResult struct {
+type SizeResult struct {
 	MTU     int `json:"mtu"`
 	Assumed int `json:"assumed"`
 	Link    int `json:"link"`
 }
 
-// Validate refuses values that no honest agent sends.
+// Validate rejects values that a correct agent never sends.
 func (e *EchoResult) Validate(probes int) error {
 	q := e.RTTs
 	ordered := 0 <= q.Min && q.Min <= q.P50 && q.P50 <= q.P90 && q.P90 <= q.P99 && q.P99 <= q.Max && q.Max <= int64(time.Minute)
@@ -196,7 +196,7 @@ func (c *CountResult) Validate(sent int) error {
 }
 
 // Validate rejects values that a correct agent never sends.
-func (s *sizeResult) Validate() error {
+func (s *SizeResult) Validate() error {
 	for _, n := range []int{s.MTU, s.Assumed, s.Link} {
 		if n < 0 || n > 65535+40 { // the payload of IPv6 is 65535
 			return errors.New("a packet length is out of range")
@@ -206,7 +206,7 @@ func (s *sizeResult) Validate() error {
 }
 
 // Validate rejects values that a correct agent never sends.
-func (r *ready) Validate() error {
+func (r *Ready) Validate() error {
 	switch {
 	case r.ProbePort == 0:
 		return errors.New("no probe port")
@@ -253,16 +253,16 @@ func parseRequest(line []byte) (Request, error) {
 	return r, nil
 }
 
-func parseReply(line []byte) (reply, error) {
-	var r reply
+func parseReply(line []byte) (Reply, error) {
+	var r Reply
 	if len(line) > MaxLine {
-		return reply{}, fmt.Errorf("line of %d bytes, at most %d are accepted", len(line), MaxLine)
+		return Reply{}, fmt.Errorf("line of %d bytes, at most %d are accepted", len(line), MaxLine)
 	}
 	if err := json.Unmarshal(line, &r); err != nil {
-		return reply{}, fmt.Errorf("parse reply: %w", err)
+		return Reply{}, fmt.Errorf("parse reply: %w", err)
 	}
 	if r.Version != protocolVersion {
-		return reply{}, fmt.Errorf("reply has version %d, want %d", r.Version, protocolVersion)
+		return Reply{}, fmt.Errorf("reply has version %d, want %d", r.Version, protocolVersion)
 	}
 	return r, nil
 }

@@ -21,17 +21,17 @@ type Session struct {
 
 	mu      sync.Mutex // guards the rest
 	next    uint64
-	waiting map[uint64]chan reply
+	waiting map[uint64]chan Reply
 	err     error // why the session ended, or shall end
 	noises  int
 	last    string // the last line that was not a reply
 }
 
-// StartSession runs the agent on a host. It ends with ctx, or by end.
+// StartSession runs the agent on a host. It ends with ctx, or with Close.
 func StartSession(ctx context.Context, h host.Host, args []string, work *sync.WaitGroup) *Session {
 	ctx, cancel := context.WithCancel(ctx)
 	s := &Session{
-		lines: make(chan []byte, maxRunning), ended: make(chan struct{}), cancel: cancel, waiting: make(map[uint64]chan reply),
+		lines: make(chan []byte, maxRunning), ended: make(chan struct{}), cancel: cancel, waiting: make(map[uint64]chan Reply),
 	}
 	in, w := io.Pipe()
 	work.Go(func() { s.feed(ctx, w) }) // ends with ctx
@@ -118,8 +118,8 @@ func (s *Session) reason() error {
 }
 
 // Call asks the agent and waits for its answer.
-func (s *Session) Call(ctx context.Context, r Request) (reply, error) {
-	answer := make(chan reply, 1)
+func (s *Session) Call(ctx context.Context, r Request) (Reply, error) {
+	answer := make(chan Reply, 1)
 	s.mu.Lock()
 	s.next++
 	r.Version, r.ID = protocolVersion, s.next
@@ -132,25 +132,25 @@ func (s *Session) Call(ctx context.Context, r Request) (reply, error) {
 	}()
 	line, err := json.Marshal(r)
 	if err != nil {
-		return reply{}, err
+		return Reply{}, err
 	}
 	select {
 	case s.lines <- append(line, '\n'):
 	case <-s.ended:
-		return reply{}, s.reason()
+		return Reply{}, s.reason()
 	case <-ctx.Done():
-		return reply{}, s.silent()
+		return Reply{}, s.silent()
 	}
 	select {
 	case got := <-answer:
 		if got.Error != "" {
-			return reply{}, fmt.Errorf("%.200s", got.Error)
+			return Reply{}, fmt.Errorf("%.200s", got.Error)
 		}
 		return got, nil
 	case <-s.ended:
-		return reply{}, s.reason()
+		return Reply{}, s.reason()
 	case <-ctx.Done():
-		return reply{}, s.silent()
+		return Reply{}, s.silent()
 	}
 }
 

@@ -43,7 +43,7 @@ func (r *sizeRun) arrived(p packet) {
 }
 
 // size searches the largest packet that the peer receives.
-func (a *agent) size(ctx context.Context, job *SizeJob) (*sizeResult, error) {
+func (a *agent) size(ctx context.Context, job *SizeJob) (*SizeResult, error) {
 	p, err := a.peer(job.Peer)
 	if err != nil {
 		return nil, err
@@ -73,7 +73,7 @@ func (a *agent) size(ctx context.Context, job *SizeJob) (*sizeResult, error) {
 	if err != nil {
 		return nil, err
 	}
-	return &sizeResult{MTU: mtu, Assumed: assumed, Link: link}, nil
+	return &SizeResult{MTU: mtu, Assumed: assumed, Link: link}, nil
 }
 
 // sizeSearch is one search.
