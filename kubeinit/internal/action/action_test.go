@@ -150,7 +150,7 @@ var cases = []struct {
 		}},
 	},
 	{
-		"kernel parameter that somebody changed",
+		"kernel parameter that an administrator changed",
 		func(m *actiontest.Machine) {
 			m.SetSysctl("vm.x", "0")
 			m.Put("/etc/sysctl.d/zz-kubeinit-k8s.conf", "# written by kubeinit; changes are overwritten\nvm.x = 1\n", 0o644, 0, 0)
@@ -186,7 +186,7 @@ var cases = []struct {
 		[]phase.Change{{What: "unit p.service", To: "enabled, running with these settings"}},
 	},
 	{
-		"unit of somebody else that gets a drop-in",
+		"unit of another program that gets a drop-in",
 		func(m *actiontest.Machine) { m.SetUnit("c.service", "[Service]\n", true, true) },
 		action.Unit{Name: "c.service", Files: []action.File{{Path: "/etc/systemd/system/c.service.d/k.conf", Content: []byte("x\n")}}, Enabled: action.Yes, Active: action.Yes},
 		[]phase.Change{{What: "unit c.service", To: "enabled, running with these settings"}},
@@ -284,7 +284,7 @@ var cases = []struct {
 	},
 	{
 		"program of a version", nil,
-		action.Verified{Action: upload("/opt/bin/p", "program"), Check: action.Check{Look: func(ctx context.Context, h host.Host) error {
+		action.Verified{Action: upload("/opt/bin/p", "program"), Check: action.Check{Test: func(ctx context.Context, h host.Host) error {
 			_, err := h.Stat(ctx, "/opt/bin/p")
 			return err
 		}}},
@@ -293,8 +293,8 @@ var cases = []struct {
 	{
 		"commands", nil,
 		action.Command{
-			Name: "make x", IsSo: []string{"sha256sum", "/run/x"},
-			Do: [][]string{{"install", "-d", "-m", "0700", "/run/x.d"}, {"ln", "-s", "a", "/run/x"}}, Back: [][]string{{"rm", "-rf", "/run/x", "/run/x.d"}},
+			Name: "make x", Unless: []string{"sha256sum", "/run/x"},
+			Do: [][]string{{"install", "-d", "-m", "0700", "/run/x.d"}, {"ln", "-s", "a", "/run/x"}}, Rollback: [][]string{{"rm", "-rf", "/run/x", "/run/x.d"}},
 		},
 		[]phase.Change{{What: "make x"}},
 	},
@@ -309,15 +309,15 @@ func newMachine(setup func(m *actiontest.Machine)) *actiontest.Machine {
 	return m
 }
 
-// apply carries an action out as a step.
+// apply runs an action as a step.
 func apply(t *testing.T, m *actiontest.Machine, a phase.Action) (phase.Result, error) {
 	t.Helper()
 	e := &phase.Executor{Hosts: map[string]host.Host{"a": m}}
 	return e.Apply(t.Context(), []phase.Step{{ID: "prepare/a/x", Phase: phase.Prepare, Host: "a", Action: a}})
 }
 
-// takeBack undoes everything, by the action or by the journal alone.
-func takeBack(t *testing.T, m *actiontest.Machine, actions ...phase.Action) error {
+// rollBack undoes everything, by the action or by the journal alone.
+func rollBack(t *testing.T, m *actiontest.Machine, actions ...phase.Action) error {
 	t.Helper()
 	e := &phase.Executor{Hosts: map[string]host.Host{"a": m}}
 	var steps []phase.Step
@@ -374,9 +374,9 @@ func TestActionIsDoneOnceAndUndoneExactly(t *testing.T) {
 					t.Errorf("second run changed the host:\n%s", diff)
 				}
 				if known {
-					err = takeBack(t, m, tt.action)
+					err = rollBack(t, m, tt.action)
 				} else {
-					err = takeBack(t, m)
+					err = rollBack(t, m)
 				}
 				if err != nil {
 					t.Fatal(err)
@@ -413,7 +413,7 @@ func TestActionIsSafeToKill(t *testing.T) {
 					again.KillAfter(n, cut)
 					_, _ = apply(t, again, tt.action)
 					again.KillAfter(-1, actiontest.Before)
-					if err := takeBack(t, again); err != nil {
+					if err := rollBack(t, again); err != nil {
 						t.Fatalf("undo after call %d, cut %v: %v", n, cut, err)
 					}
 					if diff := cmp.Diff(before, again.Snapshot(journal.Dir)); diff != "" {
@@ -425,7 +425,7 @@ func TestActionIsSafeToKill(t *testing.T) {
 					if diff := cmp.Diff(want, m.Snapshot(journal.File, journal.BeforeDir)); diff != "" {
 						t.Fatalf("next run after call %d, cut %v:\n%s", n, cut, diff)
 					}
-					if err := takeBack(t, m); err != nil {
+					if err := rollBack(t, m); err != nil {
 						t.Fatal(err)
 					}
 					if diff := cmp.Diff(before, m.Snapshot(journal.Dir)); diff != "" {
@@ -480,10 +480,10 @@ func TestFileOfAnotherOwnerIsNeverReadableByOthers(t *testing.T) {
 	}
 }
 
-func TestFileThatItsJudgeRefusesIsNotWritten(t *testing.T) {
+func TestFileThatFailsValidationIsNotWritten(t *testing.T) {
 	m := actiontest.New("a")
 	m.Put("/etc/x", "old", 0o644, 0, 0)
-	m.Handle("judge", func(_ []string, stdin []byte) (string, int) {
+	m.Handle("validator", func(_ []string, stdin []byte) (string, int) {
 		if string(stdin) == "right" {
 			return "", 0
 		}
@@ -493,7 +493,7 @@ func TestFileThatItsJudgeRefusesIsNotWritten(t *testing.T) {
 		content, want string
 		refused       bool
 	}{{"wrong", "old", true}, {"right", "right", false}} {
-		_, err := apply(t, m, action.File{Path: "/etc/x", Content: []byte(tt.content), Judge: []string{"judge"}})
+		_, err := apply(t, m, action.File{Path: "/etc/x", Content: []byte(tt.content), Validate: []string{"validator"}})
 		data, readErr := m.ReadFile(t.Context(), "/etc/x")
 		if (err != nil) != tt.refused || readErr != nil || string(data) != tt.want {
 			t.Errorf("%s: %v; the file has %q, %v", tt.content, err, data, readErr)
@@ -509,7 +509,7 @@ func TestUndoOfABlockLeavesWhatOthersWrote(t *testing.T) {
 	}
 	data, _ := m.ReadFile(t.Context(), "/etc/hosts")
 	m.Put("/etc/hosts", "before\n"+string(data)+"after\n", 0o644, 0, 0)
-	if err := takeBack(t, m); err != nil {
+	if err := rollBack(t, m); err != nil {
 		t.Fatal(err)
 	}
 	data, err := m.ReadFile(t.Context(), "/etc/hosts")

@@ -15,9 +15,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// Block is some lines in a file that others may change, too, between two lines
-// that name them. The rest of the file stays as it is, also when the block is
-// taken back.
+// Block is a group of lines between two marker lines, in a file that other programs may also edit. Neither the
+// action nor its rollback changes the rest of the file.
 type Block struct {
 	Path string
 	// Mark names the block; there is one of each name in a file.
@@ -100,7 +99,7 @@ func (b Block) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	return journal.Rewrite(ctx, h, b.Path, []byte(fresh))
 }
 
-// Verify looks again.
+// Verify inspects the host again.
 func (b Block) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, b) }
 
 // Undo restores the block that was there, or its absence.
@@ -166,8 +165,8 @@ printf %%s %[3]s >>%[1]s
 // String names the block.
 func (e Hosts) String() string { return e.block().String() }
 
-// Observe compares the block. It is an error if somebody else gives one of the
-// names another address in the same file, because that would win.
+// Observe compares the block. It fails if a line outside the block maps one of the names to another address, because
+// that line would take precedence.
 func (e Hosts) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	b := e.block()
 	text, _, err := b.read(ctx, h)
@@ -201,7 +200,7 @@ func (e Hosts) contradicted(name, text string) error {
 		}
 		addr, err := netip.ParseAddr(fields[0])
 		if err != nil {
-			continue // somebody else's mistake
+			continue // a malformed line that kubeinit did not write
 		}
 		for _, entry := range e.Entries {
 			for _, n := range entry.Names {
@@ -230,7 +229,7 @@ func (e Hosts) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	return err
 }
 
-// Verify looks again.
+// Verify inspects the host again.
 func (e Hosts) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, e) }
 
 // Undo restores the block that was there, or its absence.

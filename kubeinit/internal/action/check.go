@@ -13,7 +13,7 @@ import (
 
 // NoSwap checks that the host does not swap, which the kubelet refuses by default.
 func NoSwap() Check {
-	return Check{Name: "no swap", Look: func(ctx context.Context, h host.Host) error {
+	return Check{Name: "no swap", Test: func(ctx context.Context, h host.Host) error {
 		data, err := h.ReadFile(ctx, "/proc/swaps")
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil // a kernel without swap
@@ -51,16 +51,16 @@ func Preinstalled(programs ...Program) Check {
 	for _, p := range programs {
 		names = append(names, p.Args[0])
 	}
-	return Check{Name: "installed " + strings.Join(names, ", "), Look: func(ctx context.Context, h host.Host) error {
+	return Check{Name: "installed " + strings.Join(names, ", "), Test: func(ctx context.Context, h host.Host) error {
 		var errs []error
 		for _, p := range programs {
-			errs = append(errs, p.look(ctx, h))
+			errs = append(errs, p.inspect(ctx, h))
 		}
 		return errors.Join(errs...)
 	}}
 }
 
-func (p Program) look(ctx context.Context, h host.Host) error {
+func (p Program) inspect(ctx context.Context, h host.Host) error {
 	out, err := h.Run(ctx, host.Command{Args: p.Args})
 	if exit, ran := errors.AsType[*host.ExitError](err); ran && exit.Code == 127 {
 		return cli.Hint(fmt.Errorf("%s: %s is not installed", h.Name(), p.Args[0]),

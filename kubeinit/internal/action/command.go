@@ -13,17 +13,16 @@ import (
 
 // Command is what no other action can do, as commands of the host.
 type Command struct {
-	// Name is what people see: "kubeadm init".
+	// Name is shown in plans, such as "kubeadm init".
 	Name string
-	// IsSo ends with status 0 if there is nothing to do, and with another one if
+	// Unless ends with status 0 if there is nothing to do, and with another one if
 	// there is, also if the program is not installed yet.
-	IsSo []string
-	// Do are carried out one after another.
+	Unless []string
+	// Do lists the commands that make the change, in order.
 	Do [][]string
-	// Back take it back, one after another, also after half of Do. They stand in
-	// the journal and must work without anything that kubeinit knows; they are run
-	// by sh -c if one needs more than arguments.
-	Back [][]string
+	// Rollback lists the commands that revert Do, even after a partial run. They are stored in the journal, so they
+	// must be self-contained. Use sh -c for a command that needs a shell.
+	Rollback [][]string
 	// Stdin is the standard input of the last command of Do, which may be secret.
 	// May be nil.
 	Stdin func() io.Reader
@@ -39,9 +38,9 @@ type Command struct {
 // String is the name.
 func (c Command) String() string { return c.Name }
 
-// Observe runs IsSo.
+// Observe runs Unless.
 func (c Command) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	_, err := h.Run(ctx, host.Command{Args: c.IsSo, Secret: c.Secret})
+	_, err := h.Run(ctx, host.Command{Args: c.Unless, Secret: c.Secret})
 	if _, ran := errors.AsType[*host.ExitError](err); ran {
 		return []phase.Change{{What: c.Name}}, nil
 	}
@@ -57,8 +56,8 @@ func (c Command) Apply(ctx context.Context, h host.Host, log func(string)) error
 	if c.Unit != "" && len(c.Do) != 1 {
 		return errors.New("a unit runs one command")
 	}
-	if len(c.Back) > 0 {
-		if err := intent.Keep(ctx, journal.Before{Type: journal.TypeCommand, Name: c.Name, Commands: c.Back}); err != nil {
+	if len(c.Rollback) > 0 {
+		if err := intent.Keep(ctx, journal.Before{Type: journal.TypeCommand, Name: c.Name, Commands: c.Rollback}); err != nil {
 			return err
 		}
 	}
@@ -82,36 +81,36 @@ func (c Command) Apply(ctx context.Context, h host.Host, log func(string)) error
 	return nil
 }
 
-// Verify runs IsSo again.
+// Verify runs Unless again.
 func (c Command) Verify(ctx context.Context, h host.Host) error {
-	_, err := h.Run(ctx, host.Command{Args: c.IsSo, Secret: c.Secret})
+	_, err := h.Run(ctx, host.Command{Args: c.Unless, Secret: c.Secret})
 	return err
 }
 
 // Undo runs Back.
 func (c Command) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
 
-// Check is something that must be so and that kubeinit does not change.
+// Check is a precondition that kubeinit verifies and never changes.
 type Check struct {
-	// Name is what people see: "no swap".
+	// Name is shown in plans, such as "no swap".
 	Name string
-	// Look returns why it is not so, with cause and cure (cli.Hint).
-	Look func(ctx context.Context, h host.Host) error
+	// Test returns an error, with a fix (cli.Hint), if the precondition does not hold.
+	Test func(ctx context.Context, h host.Host) error
 }
 
 // String is the name.
 func (c Check) String() string { return c.Name }
 
-// Observe looks. There is never anything to change.
+// Observe runs Test, and never reports a change.
 func (c Check) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	return nil, c.Look(ctx, h)
+	return nil, c.Test(ctx, h)
 }
 
 // Apply has nothing to do.
 func (c Check) Apply(context.Context, host.Host, func(string)) error { return nil }
 
-// Verify looks again.
-func (c Check) Verify(ctx context.Context, h host.Host) error { return c.Look(ctx, h) }
+// Verify inspects the host again.
+func (c Check) Verify(ctx context.Context, h host.Host) error { return c.Test(ctx, h) }
 
 // Undo has nothing to do.
 func (c Check) Undo(context.Context, host.Host) error { return nil }

@@ -38,9 +38,9 @@ func TestUnitIsRestartedOnlyWhenItHasTo(t *testing.T) {
 		{"nothing changed", nil, service("one", "1"), 1},
 		{"file changed", nil, service("two", "1"), 2},
 		{"version changed", nil, service("two", "2"), 3},
-		{"somebody changed the file", func() { m.Put("/etc/systemd/system/p.service", "x", 0o644, 0, 0) }, service("two", "2"), 4},
-		{"somebody stopped it", func() { mustRun(t, m, "systemctl", "stop", "--", "p.service") }, service("two", "2"), 5},
-		{"somebody disabled it", func() { mustRun(t, m, "systemctl", "disable", "--", "p.service") }, service("two", "2"), 6},
+		{"an administrator changed the file", func() { m.Put("/etc/systemd/system/p.service", "x", 0o644, 0, 0) }, service("two", "2"), 4},
+		{"an administrator stopped it", func() { mustRun(t, m, "systemctl", "stop", "--", "p.service") }, service("two", "2"), 5},
+		{"an administrator disabled it", func() { mustRun(t, m, "systemctl", "disable", "--", "p.service") }, service("two", "2"), 6},
 		{"killed before it was restarted", func() { mustRun(t, m, "rm", "-rf", "/var/lib/kubeinit/units/p.service") }, service("two", "2"), 7},
 	}
 	for _, s := range steps {
@@ -56,8 +56,8 @@ func TestUnitIsRestartedOnlyWhenItHasTo(t *testing.T) {
 	}
 }
 
-// TestRepairedFileRestartsItsUnit: somebody changed a file and restarted the unit with
-// it. What is planned then is what is done, and the unit runs with the file again.
+// An administrator has edited a file and restarted its unit. The run must match the plan, and restart the unit with
+// the repaired file.
 func TestRepairedFileRestartsItsUnit(t *testing.T) {
 	m := actiontest.New("a")
 	unit := service("ours", "1")
@@ -106,8 +106,7 @@ func TestUnitThatReloadsIsNotRestarted(t *testing.T) {
 	}
 }
 
-// TestUnitIsRestartedAlsoAfterAKill: a file that somebody changed is put right, and
-// kubeinit killed at any point around that. The unit must have been started since.
+// kubeinit is killed at each point while it repairs an edited file. The unit must be restarted after the repair.
 func TestUnitIsRestartedAlsoAfterAKill(t *testing.T) {
 	for _, cut := range actiontest.Cuts {
 		for n := 0; ; n++ {
@@ -180,7 +179,7 @@ func TestUnitThatDoesNotStartShowsItsLogAndIsUndone(t *testing.T) {
 	}
 }
 
-func TestMaskedUnitIsAFault(t *testing.T) {
+func TestMaskedUnitIsAnError(t *testing.T) {
 	m := actiontest.New("a")
 	m.Handle("systemctl", func([]string, []byte) (string, int) {
 		return "UnitFileState=masked\nLoadState=masked\nActiveState=inactive\n", 0
@@ -189,7 +188,7 @@ func TestMaskedUnitIsAFault(t *testing.T) {
 	wantHint(t, err, "masked", "systemctl unmask p.service")
 }
 
-// wantHint checks an error's text and its cure.
+// wantHint checks the text and the hint of an error.
 func wantHint(t *testing.T, err error, text, hint string) {
 	t.Helper()
 	var e *cli.Error
@@ -260,7 +259,7 @@ func TestUploadOnceKeepsNothing(t *testing.T) {
 	if strings.Contains(m.Snapshot(), "torn") {
 		t.Error("the former content was kept")
 	}
-	if err := takeBack(t, m); err != nil || strings.Contains(m.Snapshot(journal.File), "/var/lib/kubeinit/bin/p") {
+	if err := rollBack(t, m); err != nil || strings.Contains(m.Snapshot(journal.File), "/var/lib/kubeinit/bin/p") {
 		t.Errorf("undo: %v\n%s", err, m.Snapshot())
 	}
 }
@@ -298,7 +297,7 @@ func TestFallbackLeavesWhatIsThere(t *testing.T) {
 	}
 }
 
-func TestFallbackTakesAlongWhatItsProgramFilled(t *testing.T) {
+func TestFallbackRollbackRemovesTheDataDirectories(t *testing.T) {
 	m := actiontest.New("a")
 	m.Put("/var/lib/mine/file", "mine", 0o644, 0, 0)
 	f := action.Fallback{Upload: upload("/usr/local/bin/p", "program"), Fills: []string{"/var/lib/p", "/var/lib/mine"}}
@@ -307,7 +306,7 @@ func TestFallbackTakesAlongWhatItsProgramFilled(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.Put("/var/lib/p/db/x", "filled", 0o600, 0, 0)
-	if err := takeBack(t, m); err != nil {
+	if err := rollBack(t, m); err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(before, m.Snapshot(journal.Dir)); diff != "" {
@@ -324,7 +323,7 @@ func TestUnitOfAFallbackStopsBeforeItsFileGoes(t *testing.T) {
 	}
 	mustRun(t, m, "systemctl", "start", "--", "p.service")
 	mustRun(t, m, "systemctl", "enable", "--", "p.service")
-	if err := takeBack(t, m); err != nil {
+	if err := rollBack(t, m); err != nil {
 		t.Fatal(err)
 	}
 	if diff := cmp.Diff(before, m.Snapshot(journal.Dir)); diff != "" {
@@ -391,7 +390,7 @@ func TestModuleThatStaysIsNotUnloaded(t *testing.T) {
 	if _, err := apply(t, m, action.Module{Name: "overlay", Stays: true}); err != nil {
 		t.Fatal(err)
 	}
-	if err := takeBack(t, m); err != nil {
+	if err := rollBack(t, m); err != nil {
 		t.Fatal(err)
 	}
 	if s := m.Snapshot(journal.Dir); !strings.Contains(s, "module overlay") || strings.Contains(s, "modules-load.d") {
@@ -405,12 +404,12 @@ func TestModuleInUseStaysLoadedWithoutAnError(t *testing.T) {
 		t.Fatal(err)
 	}
 	m.Handle("modprobe", func([]string, []byte) (string, int) { return "modprobe: FATAL: Module overlay is in use.", 1 })
-	if err := takeBack(t, m); err != nil {
+	if err := rollBack(t, m); err != nil {
 		t.Error(err)
 	}
 }
 
-func TestSysctlThatTheKernelLacksIsAFault(t *testing.T) {
+func TestSysctlThatTheKernelLacksIsAnError(t *testing.T) {
 	m := actiontest.New("a")
 	_, err := apply(t, m, action.Sysctl{Name: "k8s", Values: map[string]string{"net.bridge.x": "1"}})
 	wantHint(t, err, "the kernel has no parameter net.bridge.x", "load the module")
@@ -435,7 +434,7 @@ func TestNoSwap(t *testing.T) {
 	wantHint(t, err, "swap is on: /dev/sda2, /swapfile", "swapoff -a on a")
 }
 
-func TestPreinstalledNamesEveryFault(t *testing.T) {
+func TestPreinstalledReportsAllErrors(t *testing.T) {
 	m := actiontest.New("a")
 	m.Handle("kubelet", func([]string, []byte) (string, int) { return "Kubernetes v1.37.1\n", 0 })
 	m.Handle("kubeadm", func([]string, []byte) (string, int) { return "v1.36.4\nrubbish v1.37.9\n", 0 })
@@ -467,7 +466,7 @@ func TestCommandKeepsItsSecret(t *testing.T) {
 	var lines []string
 	e := &phase.Executor{Hosts: map[string]host.Host{"a": m}, Events: func(ev phase.Event) { lines = append(lines, ev.Text) }}
 	c := action.Command{
-		Name: "join", IsSo: []string{"joined"}, Do: [][]string{{"join"}}, Secret: true, Unit: "join",
+		Name: "join", Unless: []string{"joined"}, Do: [][]string{{"join"}}, Secret: true, Unit: "join",
 		Stdin: func() io.Reader { return strings.NewReader("token") },
 	}
 	if _, err := e.Apply(t.Context(), []phase.Step{{ID: "join/a/x", Phase: phase.Join, Host: "a", Action: c}}); err != nil {
@@ -480,13 +479,13 @@ func TestCommandKeepsItsSecret(t *testing.T) {
 
 func TestCommandThatNeverBecomesSoIsAFailure(t *testing.T) {
 	m := actiontest.New("a")
-	_, err := apply(t, m, action.Command{Name: "make x", IsSo: []string{"false"}, Do: [][]string{{"true"}}})
+	_, err := apply(t, m, action.Command{Name: "make x", Unless: []string{"false"}, Do: [][]string{{"true"}}})
 	if err == nil || !strings.Contains(err.Error(), "verify make x") {
 		t.Errorf("apply = %v", err)
 	}
 }
 
-func TestActionsRefuseWhatIsInTheWay(t *testing.T) {
+func TestActionsRefuseConflictingFiles(t *testing.T) {
 	m := actiontest.New("a")
 	m.Put("/etc/d/x", "", 0o644, 0, 0)
 	m.PutLink("/etc/link", "x")

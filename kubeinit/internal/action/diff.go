@@ -9,7 +9,7 @@ import (
 	"unicode/utf8"
 )
 
-// Bounds of what people see of a change.
+// These limits bound the diff that a plan shows.
 const (
 	diffLines   = 40   // shown
 	diffCompare = 1000 // of each side, compared line by line

@@ -1,13 +1,11 @@
-// Package action has the kinds of changes of which the steps of kubeinit consist.
+// Package action implements the kinds of changes that kubeinit's steps make.
 //
-// Each is a struct that says how something shall be. It keeps in the journal how
-// things were before it changes them, so that Undo, and the journal alone,
-// restore exactly that: content, mode, owner or absence. A secret appears neither
-// in changes nor in arguments of commands.
+// Each action is a struct that describes a desired state. It saves the previous state in the journal before a
+// change, so that Undo, or the journal alone, can restore content, mode, owner or absence. Secrets appear neither in
+// changes nor in the arguments of commands.
 //
-// What an action finds before the steps that it needs were done is what it finds
-// after them, so that a plan shows what its execution does: each looks only at
-// what itself changes.
+// An action inspects only the state that it changes itself. Its result therefore does not depend on whether earlier
+// steps have run, and a plan shows exactly what the run will do.
 package action
 
 import (
@@ -26,7 +24,7 @@ var _ = []phase.Action{
 	Fallback{}, Debs{}, RPMs{}, Verified{},
 }
 
-// undo puts back what the journal kept for the step.
+// undo restores the state that the journal saved for the step.
 func undo(ctx context.Context) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -35,7 +33,7 @@ func undo(ctx context.Context) error {
 	return intent.Restore(ctx)
 }
 
-// Verify is the proof of an action that can look again: it finds nothing to do.
+// Verify observes an action again, and fails if a change is left.
 func Verify(ctx context.Context, h host.Host, a phase.Action) error {
 	changes, err := a.Observe(ctx, h)
 	if err != nil {

@@ -23,9 +23,9 @@ type File struct {
 	UID, GID int
 	// Secret hides the content in changes.
 	Secret bool
-	// Judge is a command that reads new content from its standard input and fails if
-	// that is wrong: then what is there stays. None by default.
-	Judge []string
+	// Validate is an optional command that reads the new content from standard input. If the command fails, the file
+	// is not changed.
+	Validate []string
 	// Unit is a unit with this file among its Files: its step, which comes later, has
 	// to start it again when this one writes the file. None by default.
 	Unit string
@@ -91,7 +91,7 @@ func differences(name string, info host.Info, mode fs.FileMode, uid, gid int) []
 
 func owner(uid, gid int) string { return strconv.Itoa(uid) + ":" + strconv.Itoa(gid) }
 
-// shown is what people see of the new content.
+// shown returns the new content as a plan shows it.
 func (f File) shown(old []byte) string {
 	if f.Secret {
 		return phase.Secret
@@ -119,15 +119,15 @@ func (f File) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 
 // write writes the file, whose former state is kept.
 func (f File) write(ctx context.Context, h host.Host) error {
-	if len(f.Judge) > 0 {
-		if _, err := h.Run(ctx, host.Command{Args: f.Judge, Stdin: bytes.NewReader(f.Content)}); err != nil {
+	if len(f.Validate) > 0 {
+		if _, err := h.Run(ctx, host.Command{Args: f.Validate, Stdin: bytes.NewReader(f.Content)}); err != nil {
 			return fmt.Errorf("%s is left unchanged: %w", f.Path, err)
 		}
 	}
 	if f.UID == 0 && f.GID == 0 {
 		return h.WriteFile(ctx, f.Path, f.Content, f.mode())
 	}
-	// Nobody but root may read it until its owner is right.
+	// Only root may read the file until it has its final owner.
 	if err := h.WriteFile(ctx, f.Path, f.Content, f.mode()&0o700); err != nil {
 		return err
 	}
@@ -137,7 +137,7 @@ func (f File) write(ctx context.Context, h host.Host) error {
 	return run(ctx, h, nil, "chmod", "--", journal.Octal(f.mode()), f.Path)
 }
 
-// Verify looks again.
+// Verify inspects the host again.
 func (f File) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, f) }
 
 // Undo restores the file that was there, or its absence.
@@ -149,7 +149,7 @@ type Absent struct{ Path string }
 // String names the file.
 func (a Absent) String() string { return "no file " + a.Path }
 
-// Observe looks whether it is there.
+// Observe checks whether the file exists.
 func (a Absent) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	info, err := h.Stat(ctx, a.Path)
 	switch {
@@ -177,10 +177,10 @@ func (a Absent) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	return h.Remove(ctx, a.Path)
 }
 
-// Verify looks again.
+// Verify inspects the host again.
 func (a Absent) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, a) }
 
-// Undo puts it back.
+// Undo restores the file.
 func (a Absent) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
 
 // Directory is a directory with its mode and owner. Those above it are made with
@@ -228,7 +228,7 @@ func (d Directory) Apply(ctx context.Context, h host.Host, log func(string)) err
 	return run(ctx, h, log, "install", "-d", "-m", journal.Octal(d.mode()), "-o", strconv.Itoa(d.UID), "-g", strconv.Itoa(d.GID), "--", d.Path)
 }
 
-// Verify looks again.
+// Verify inspects the host again.
 func (d Directory) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, d) }
 
 // Undo restores mode and owner, or removes a directory that was not there unless

@@ -13,10 +13,10 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// Images are container images that containerd has, for the kubelet to use. They
-// come out of an archive that is sent into containerd and never lies on the host.
+// Images imports container images into containerd for the kubelet. The archive is streamed, and is not stored on the
+// host.
 type Images struct {
-	// Name is what people see of the archive.
+	// Name identifies the archive in plans.
 	Name   string
 	SHA256 string // of the archive, in hexadecimal, lower case
 	Size   int64
@@ -51,7 +51,7 @@ func (i Images) missing(ctx context.Context, h host.Host, filters ...string) ([]
 	return slices.DeleteFunc(slices.Clone(i.Refs), func(ref string) bool { return slices.Contains(have, ref) }), nil
 }
 
-// Observe looks which images are missing or not pinned.
+// Observe finds the images that are missing or not pinned.
 func (i Images) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	unpinned, err := i.missing(ctx, h, `labels."`+pinnedKey+`"==`+pinned)
 	if err != nil || len(unpinned) == 0 {
@@ -91,7 +91,7 @@ func (i Images) load(ctx context.Context, h host.Host, log func(string), missing
 	if err := checkContent(i.Name, i.SHA256, i.Size, i.Open); err != nil {
 		return err
 	}
-	// Whoever removed one of them, or containerd, meanwhile did it for us.
+	// The rollback tolerates that an image, or containerd, was removed in the meantime.
 	err = intent.Keep(ctx, journal.Before{
 		Type: journal.TypeCommand, Name: i.String(), Commands: [][]string{append(append(slices.Clip(ctr), "rm"), missing...)}, Tolerant: true,
 	})
@@ -107,7 +107,7 @@ func (i Images) load(ctx context.Context, h host.Host, log func(string), missing
 	return err
 }
 
-// Verify looks again.
+// Verify inspects the host again.
 func (i Images) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, i) }
 
 // Undo removes the images that were not there.

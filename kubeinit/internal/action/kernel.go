@@ -116,7 +116,7 @@ func (s Sysctl) Apply(ctx context.Context, h host.Host, log func(string)) error 
 	return nil
 }
 
-// Verify looks again.
+// Verify inspects the host again.
 func (s Sysctl) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, s) }
 
 // Undo restores the file and the live values.
@@ -129,8 +129,7 @@ type Module struct {
 	// Sign is a path that exists if the module's work is done by whatever, such as
 	// /proc/sys/net/bridge: on hosts without files of modules. May be empty.
 	Sign string
-	// Stays leaves the module loaded when the step is taken back, for hosts that
-	// share a kernel with others.
+	// Stays keeps the module loaded after a rollback, for hosts that share a kernel.
 	Stays bool
 }
 
@@ -166,7 +165,7 @@ func (m Module) state(ctx context.Context, h host.Host) (loaded, known bool, err
 	return loaded || !strings.Contains(out.Stdout, "insmod"), true, nil
 }
 
-// Observe looks whether the module is there, and whether it will be.
+// Observe checks that the module is loaded, and that it will be loaded at boot.
 func (m Module) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	loaded, known, err := m.state(ctx, h)
 	if err != nil {
@@ -202,7 +201,7 @@ func (m Module) Apply(ctx context.Context, h host.Host, log func(string)) error 
 		return nil
 	}
 	if !m.Stays {
-		// A module that is in use by then stays, which is no fault.
+		// The rollback tolerates a module that is in use and stays loaded.
 		err := intent.Keep(ctx, journal.Before{
 			Type: journal.TypeCommand, Name: m.String(), Commands: [][]string{{"modprobe", "-q", "-r", "--", m.Name}}, Tolerant: true,
 		})
@@ -213,8 +212,8 @@ func (m Module) Apply(ctx context.Context, h host.Host, log func(string)) error 
 	return run(ctx, h, log, "modprobe", "--", m.Name)
 }
 
-// Verify looks again.
+// Verify inspects the host again.
 func (m Module) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, m) }
 
-// Undo unloads the module if it was not loaded and nobody uses it.
+// Undo unloads the module, unless it was loaded before or is in use.
 func (m Module) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }

@@ -20,13 +20,12 @@ import (
 // Packages are Debian packages from the archives that the host knows, in exact
 // versions, and held so that no upgrade takes them along.
 type Packages struct {
-	// Versions are by name, as dpkg writes them: "kubelet": "1.37.1-1.1". A star at
-	// the end stands for any end, and alone for any version.
+	// Versions maps package names to dpkg versions, such as "kubelet": "1.37.1-1.1". A trailing * matches any
+	// suffix.
 	Versions map[string]string
-	// Onward is for an upgrade: the packages must be there, and when the action is taken
-	// back they stay in their new versions, with what came along. Archives give old
-	// versions up, and whoever leaves a cluster needs its programs until then.
-	Onward bool
+	// Upgrade requires that the packages are installed, and a rollback keeps their new versions and dependencies.
+	// Repositories drop old versions, and a node needs its programs until it has left the cluster.
+	Upgrade bool
 	// Env is the environment of the commands that download, as KEY=value.
 	Env []string
 }
@@ -68,7 +67,7 @@ type installed struct {
 	held    map[string]bool
 }
 
-func look(ctx context.Context, h host.Host) (installed, error) {
+func inspect(ctx context.Context, h host.Host) (installed, error) {
 	in := installed{map[string]string{}, map[string]bool{}}
 	out, err := h.Run(ctx, host.Command{Args: []string{"dpkg-query", "-W", "-f", "${Package} ${Version} ${db:Status-Status}\n"}, Limit: 8 << 20})
 	if err != nil {
@@ -91,7 +90,7 @@ func look(ctx context.Context, h host.Host) (installed, error) {
 
 // Observe compares versions and holds.
 func (p Packages) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	in, err := look(ctx, h)
+	in, err := inspect(ctx, h)
 	if err != nil {
 		return nil, err
 	}
@@ -101,7 +100,7 @@ func (p Packages) Observe(ctx context.Context, h host.Host) ([]phase.Change, err
 func (p Packages) changes(h host.Host, in installed) ([]phase.Change, error) {
 	var changes []phase.Change
 	for _, n := range p.names() {
-		if p.Onward && in.version[n] == "" {
+		if p.Upgrade && in.version[n] == "" {
 			return nil, cli.Hint(fmt.Errorf("%s: %s is not installed as a package, and cannot be upgraded as one", h.Name(), n),
 				"set source: in the inventory to how the program was installed: bundle or preinstalled")
 		}
@@ -116,8 +115,7 @@ func (p Packages) changes(h host.Host, in installed) ([]phase.Change, error) {
 	return changes, nil
 }
 
-// aptGet begins every command of apt: no questions, configuration files stay as
-// they are, and whoever else installs something now is waited for.
+// aptGet begins every apt command. apt then does not prompt, keeps changed conffiles, and waits for the dpkg lock.
 var aptGet = []string{
 	"env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-y", "-q", "-o", "DPkg::Lock::Timeout=300", "-o", "Dpkg::Options::=--force-confold",
 }
@@ -131,7 +129,7 @@ func (p Packages) Apply(ctx context.Context, h host.Host, log func(string)) erro
 	if err != nil {
 		return err
 	}
-	in, err := look(ctx, h)
+	in, err := inspect(ctx, h)
 	if err != nil {
 		return err
 	}
@@ -142,7 +140,7 @@ func (p Packages) Apply(ctx context.Context, h host.Host, log func(string)) erro
 	if err != nil {
 		return err
 	}
-	before := journal.Before{Type: journal.TypeCommand, Name: p.String(), Commands: p.back(in, touched)}
+	before := journal.Before{Type: journal.TypeCommand, Name: p.String(), Commands: p.rollback(in, touched)}
 	if err := intent.Keep(ctx, before); err != nil {
 		return err
 	}
@@ -204,8 +202,8 @@ func (p Packages) simulate(ctx context.Context, h host.Host, log func(string), i
 	return touched, nil
 }
 
-// back are the commands that restore former packages, versions and holds.
-func (p Packages) back(in installed, touched []string) [][]string {
+// rollback are the commands that restore former packages, versions and holds.
+func (p Packages) rollback(in installed, touched []string) [][]string {
 	var unhold, purge, downgrade, hold []string
 	for _, n := range p.names() {
 		if in.held[n] {
@@ -216,7 +214,7 @@ func (p Packages) back(in installed, touched []string) [][]string {
 	}
 	for _, n := range touched {
 		switch v := in.version[n]; {
-		case p.Onward:
+		case p.Upgrade:
 		case v == "":
 			purge = append(purge, n)
 		default:
@@ -237,7 +235,7 @@ func (p Packages) back(in installed, touched []string) [][]string {
 	return commands
 }
 
-// Verify looks again.
+// Verify inspects the host again.
 func (p Packages) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, p) }
 
 // Undo removes what was not there, with what came along, and restores versions
@@ -248,7 +246,7 @@ func (p Packages) Undo(ctx context.Context, _ host.Host) error { return undo(ctx
 // long commands; it makes it for the first one (systemd.unit(5)).
 const transientDir = "/run/systemd/transient"
 
-// keepTransient remembers that the directory is not there, if it is not.
+// keepTransient records in the journal that transientDir is absent, unless the directory exists.
 func keepTransient(ctx context.Context, h host.Host, intent *journal.Intent) error {
 	_, err := h.Stat(ctx, transientDir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -260,12 +258,11 @@ func keepTransient(ctx context.Context, h host.Host, intent *journal.Intent) err
 // Debs are Debian packages out of files, for hosts that have no version of them.
 // The files are on the host only as long as that takes.
 type Debs struct {
-	// Files are the packages' files, whose names are those that dpkg gives:
-	// NAME_VERSION_ARCHITECTURE.deb. Each lies in DebDir.
+	// Files are uploaded to DebDir. Their names have dpkg's form NAME_VERSION_ARCHITECTURE.deb.
 	Files []Upload
 }
 
-// DebDir is where package files lie while they are installed.
+// DebDir holds the package files during the installation.
 const DebDir = journal.Dir + "/debs"
 
 // noArchives makes apt know only what is installed and the files that it is given.
@@ -292,9 +289,9 @@ func (d Debs) missing(in installed) []Upload {
 	return slices.DeleteFunc(slices.Clone(d.Files), func(f Upload) bool { return in.version[packageOf(f.Path)] != "" })
 }
 
-// Observe looks which packages are not installed.
+// Observe finds the packages that are not installed.
 func (d Debs) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	in, err := look(ctx, h)
+	in, err := inspect(ctx, h)
 	if err != nil {
 		return nil, err
 	}
@@ -317,7 +314,7 @@ func (d Debs) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	if err != nil {
 		return err
 	}
-	in, err := look(ctx, h)
+	in, err := inspect(ctx, h)
 	if err != nil {
 		return err
 	}
@@ -351,14 +348,13 @@ func (d Debs) install(ctx context.Context, h host.Host, log func(string), intent
 	return cli.Hint(err, "add their dependencies to the bundle: kubeinit bundle create --deb; remove packages that conflict with them by hand")
 }
 
-// Verify looks again.
+// Verify inspects the host again.
 func (d Debs) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, d) }
 
 // Undo removes the packages that were not there.
 func (d Debs) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
 
-// Verified is an action after which something else must be so, such as the version
-// that an installed program names.
+// Verified adds a postcondition to an action, such as the version that an installed program reports.
 type Verified struct {
 	phase.Action
 	Check Check
@@ -369,5 +365,5 @@ func (v Verified) Verify(ctx context.Context, h host.Host) error {
 	if err := v.Action.Verify(ctx, h); err != nil {
 		return err
 	}
-	return v.Check.Look(ctx, h)
+	return v.Check.Test(ctx, h)
 }

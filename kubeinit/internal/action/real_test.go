@@ -62,7 +62,7 @@ func (d directory) Stat(_ context.Context, name string) (host.Info, error) {
 		return host.Info{}, err
 	}
 	sys := info.Sys().(*syscall.Stat_t)
-	// Who runs the test stands for root.
+	// The user who runs the test plays the part of root.
 	out := host.Info{Mode: info.Mode(), Size: info.Size(), UID: int(sys.Uid) - os.Getuid(), GID: int(sys.Gid) - os.Getgid()}
 	if info.Mode()&fs.ModeSymlink != 0 {
 		out.Link, err = os.Readlink(d.root + name)

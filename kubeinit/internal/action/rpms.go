@@ -21,7 +21,7 @@ var dnf = []string{"dnf", "-y", "--disableexcludes=all", "--setopt=install_weak_
 // String names the packages.
 func (r RPMs) String() string { return Packages(r).String() }
 
-func (RPMs) look(ctx context.Context, h host.Host) (installed, error) {
+func (RPMs) inspect(ctx context.Context, h host.Host) (installed, error) {
 	in := installed{map[string]string{}, map[string]bool{}}
 	out, err := h.Run(ctx, host.Command{Args: []string{"rpm", "-qa", "--qf", `%{NAME} %{VERSION}-%{RELEASE}\n`}, Limit: 8 << 20})
 	for line := range strings.Lines(out.Stdout) {
@@ -37,7 +37,7 @@ func (RPMs) look(ctx context.Context, h host.Host) (installed, error) {
 
 // Observe compares versions.
 func (r RPMs) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	in, err := r.look(ctx, h)
+	in, err := r.inspect(ctx, h)
 	if err != nil {
 		return nil, err
 	}
@@ -50,7 +50,7 @@ func (r RPMs) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	if err != nil {
 		return err
 	}
-	in, err := r.look(ctx, h)
+	in, err := r.inspect(ctx, h)
 	if err != nil {
 		return err
 	}
@@ -62,7 +62,7 @@ func (r RPMs) Apply(ctx context.Context, h host.Host, log func(string)) error {
 			continue
 		case have == "":
 			added = append(added, n)
-		case !r.Onward:
+		case !r.Upgrade:
 			former = append(former, n+"-"+have)
 		}
 		if n == "containerd" && have != "" {
@@ -70,18 +70,18 @@ func (r RPMs) Apply(ctx context.Context, h host.Host, log func(string)) error {
 		}
 		specs = append(specs, strings.TrimSuffix(n+"-"+want, "-*"))
 	}
-	var back [][]string
+	var rollback [][]string
 	if len(added) > 0 { // with the dependencies that came along (clean_requirements_on_remove)
-		back = append(back, slices.Concat(dnf, []string{"remove"}, added))
+		rollback = append(rollback, slices.Concat(dnf, []string{"remove"}, added))
 	}
 	if len(former) > 0 {
-		back = append(back, slices.Concat(dnf, []string{"install"}, former))
+		rollback = append(rollback, slices.Concat(dnf, []string{"install"}, former))
 	}
 	if err := keepTransient(ctx, h, intent); err != nil {
 		return err
 	}
-	if len(back) > 0 {
-		if err := intent.Keep(ctx, journal.Before{Type: journal.TypeCommand, Name: r.String(), Commands: back}); err != nil {
+	if len(rollback) > 0 {
+		if err := intent.Keep(ctx, journal.Before{Type: journal.TypeCommand, Name: r.String(), Commands: rollback}); err != nil {
 			return err
 		}
 	}
@@ -90,7 +90,7 @@ func (r RPMs) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	return cli.Hint(err, "dnf --disableexcludes=all --showduplicates list "+strings.Join(Packages(r).names(), " ")+" on "+h.Name()+" shows the available versions")
 }
 
-// Verify looks again.
+// Verify inspects the host again.
 func (r RPMs) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, r) }
 
 // Undo removes what was not there, and restores versions.

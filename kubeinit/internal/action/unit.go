@@ -17,12 +17,11 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// Unit is a unit of systemd, with the files that it depends on. What changes in these
-// is shown by the steps that they have of their own, see File.Unit.
+// Unit is a systemd unit with the files that it depends on. The files have steps of their own, which show their
+// changes; see File.Unit.
 //
-// With which files a unit was started last stands in a file of kubeinit on the
-// host, which is removed before anything changes. So a unit is restarted when it
-// has to be even if kubeinit is killed in between, and only then. A unit that
+// A file on the host records the digest of the files with which the unit was last started, and is removed before any
+// change. The unit is therefore restarted exactly when necessary, even if kubeinit is killed in between. A unit that
 // kubeinit has never handled is restarted once.
 type Unit struct {
 	// Name is the unit's name with its suffix: "containerd.service".
@@ -30,8 +29,8 @@ type Unit struct {
 	// Files are the unit file, drop-ins and configuration, as far as kubeinit
 	// writes them. The unit is restarted when one of them changes.
 	Files []File
-	// Version stands for what else the unit depends on, such as the digest of its
-	// program: it is restarted when this changes.
+	// Version identifies other inputs of the unit, such as the digest of its program. The unit is restarted when
+	// Version changes.
 	Version string
 	// Reloads says that the unit takes changed files over while it runs: it is
 	// reloaded instead of restarted.
@@ -70,7 +69,7 @@ func forgetStart(ctx context.Context, h host.Host, intent *journal.Intent, unit 
 	return h.Remove(ctx, stamp)
 }
 
-// digest stands for everything that the unit depends on.
+// digest hashes all inputs of the unit.
 func (u Unit) digest() string {
 	sum := sha256.New()
 	field(sum, u.Version)
@@ -173,8 +172,8 @@ func (u Unit) Apply(ctx context.Context, h host.Host, log func(string)) error {
 	return h.WriteFile(ctx, u.stamp(), []byte(u.digest()), 0o600)
 }
 
-// keep remembers how the unit was. When that is put back, the unit is stopped
-// first, then come the files, and then its former state.
+// keep saves the unit's state in the journal. The rollback stops the unit, restores its files, and then restores its
+// state.
 func (u Unit) keep(ctx context.Context, enabled string, active bool) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
@@ -243,7 +242,7 @@ func (u Unit) showLog(ctx context.Context, h host.Host, log func(string)) {
 	_ = run(ctx, h, log, "journalctl", "--no-pager", "--quiet", "--output=cat", "--lines=15", "--unit="+u.Name)
 }
 
-// Verify looks again.
+// Verify inspects the host again.
 func (u Unit) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, u) }
 
 // Undo restores the files, whether the unit is enabled and whether it runs.

@@ -124,14 +124,13 @@ func checkContent(name, digest string, size int64, open func() (io.ReadCloser, e
 	return nil
 }
 
-// Verify looks again.
+// Verify inspects the host again.
 func (u Upload) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, u) }
 
 // Undo restores the file that was there, or its absence.
 func (u Upload) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
 
-// Fallback is an Upload for hosts that have nothing of the kind: where something
-// stands at its path, or elsewhere, that is left as it is.
+// Fallback is an Upload that is skipped if a file exists at its path or at one of the alternative paths.
 type Fallback struct {
 	Upload
 	// Elsewhere are the places where others put it.
@@ -144,7 +143,7 @@ type Fallback struct {
 	Fills []string
 }
 
-// Observe looks whether anything is there.
+// Observe reports a change only if none of the paths exists.
 func (f Fallback) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	for _, name := range append([]string{f.Path}, f.Elsewhere...) {
 		if there, err := exists(ctx, h, name); err != nil || there {
@@ -186,7 +185,7 @@ func (f Fallback) Apply(ctx context.Context, h host.Host, log func(string)) erro
 	return run(ctx, h, log, "systemctl", "daemon-reload")
 }
 
-// keep remembers the unit and what the program has not filled yet.
+// keep saves the unit's state, and records which of the program's directories do not exist yet.
 func (f Fallback) keep(ctx context.Context, h host.Host, intent *journal.Intent) error {
 	for _, dir := range f.Fills {
 		_, err := h.Stat(ctx, dir)
@@ -215,7 +214,7 @@ func (f Fallback) keep(ctx context.Context, h host.Host, intent *journal.Intent)
 	return intent.Keep(ctx, journal.Before{Type: journal.TypeStop, Name: f.Unit, Enabled: enabled, Active: active})
 }
 
-// Verify looks again.
+// Verify inspects the host again.
 func (f Fallback) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, f) }
 
 // Content is a file on the workstation that can be uploaded.

@@ -1,15 +1,13 @@
-// Package bundle is the file that brings everything a cluster is made from to
-// where there is no internet: programs, plug-ins, units, images, packages.
+// Package bundle creates and reads the file for air-gapped installation, which holds binaries, CNI plug-ins, units,
+// images and packages.
 //
-// It is a plain tar archive, so that anybody can look into it, and so that a file
-// can be sent to a host out of the middle of it. First comes a manifest with size
-// and SHA-256 of each file, then come the files in its order. The same files make
-// the same bundle, bit by bit: every header follows from the manifest, and one
-// that differs in anything is refused, whatever it would mean. So nothing in a
-// bundle can be a link, a path that leads elsewhere, there twice, or hidden.
+// A bundle is an uncompressed tar archive, so standard tools can list it and a single file can be uploaded from it.
+// It begins with a manifest of the size and SHA-256 of each file, and the files follow in that order. Bundles are
+// reproducible: every header is derived from the manifest, and any other header is refused. A bundle therefore
+// cannot hold links, path traversals, duplicates or unlisted files.
 //
-// What a bundle has was verified against its manifest; the manifest itself is as
-// trustworthy as the way on which the bundle came.
+// The content is verified against the manifest. The manifest is not signed, so a bundle must come through a trusted
+// channel.
 package bundle
 
 import (
@@ -66,9 +64,8 @@ type section struct {
 	io.Closer
 }
 
-// Content opens the content of a file of the bundle. It is as it was when the
-// bundle was opened unless somebody has changed the bundle since: who relies on it
-// compares the digest again.
+// Content opens a file of the bundle. Another process may have changed the bundle since Open, so the caller must
+// verify the digest again.
 func (b *Bundle) Content(f File) (io.ReadCloser, error) {
 	offset, ok := b.offsets[f.Path]
 	if !ok {

@@ -70,7 +70,7 @@ func mustWrite(t testing.TB, about Manifest, s []Source) []byte {
 
 func open(data []byte) (*Bundle, error) { return New(bytes.NewReader(data), int64(len(data))) }
 
-func TestBundleGivesBackWhatWentIn(t *testing.T) {
+func TestBundleRoundTrip(t *testing.T) {
 	want := map[string]string{}
 	for _, s := range sources(t) {
 		r, _ := s.Open()
@@ -358,7 +358,7 @@ func TestImagesOfArchives(t *testing.T) {
 	for _, tt := range []struct {
 		name, archive string
 		want          []string
-		fault         string
+		wantErr       string
 	}{
 		{"docker", archive(t, member{"./manifest.json", `[{"RepoTags":["me/x:1","localhost/y","r.io:5000/z"]}]`}),
 			[]string{"docker.io/me/x:1", "localhost/y:latest", "r.io:5000/z:latest"}, ""},
@@ -377,8 +377,8 @@ func TestImagesOfArchives(t *testing.T) {
 		if diff := cmp.Diff(tt.want, got); diff != "" {
 			t.Errorf("%s: -want +got:\n%s", tt.name, diff)
 		}
-		if (err == nil) != (tt.fault == "") || err != nil && !strings.Contains(err.Error(), tt.fault) {
-			t.Errorf("%s: got %v, want %q", tt.name, err, tt.fault)
+		if (err == nil) != (tt.wantErr == "") || err != nil && !strings.Contains(err.Error(), tt.wantErr) {
+			t.Errorf("%s: got %v, want %q", tt.name, err, tt.wantErr)
 		}
 	}
 }
@@ -401,8 +401,7 @@ func FuzzBundle(f *testing.F) {
 		}
 		var out bytes.Buffer
 		if _, err := Write(&out, b.Manifest, again); err != nil {
-			// The names of images are as the manifest says: that an archive cannot be
-			// read is found by whoever imports it.
+			// The image names come from the manifest. An unreadable archive is detected when it is imported.
 			for _, file := range b.Of(Image) {
 				if r, e := b.Content(file); e == nil {
 					if _, e := ArchiveImages(r); e != nil {
@@ -450,8 +449,7 @@ func FuzzArchiveImages(f *testing.F) {
 	})
 }
 
-// FuzzManifest checks that there is one way to write what is accepted, and that
-// nothing in it leads out of the bundle.
+// FuzzManifest checks that an accepted manifest is canonical, and that none of its paths leaves the bundle.
 func FuzzManifest(f *testing.F) {
 	f.Add(mustEncode(f, three()))
 	b, err := open(mustWrite(f, about, sources(f)))

@@ -84,8 +84,8 @@ func (c *Creator) Create(ctx context.Context) (_ *Result, err error) {
 	return r, c.findMissingImages(ctx, r)
 }
 
-// processors are those of which the type of a program is checked.
-var processors = map[string]elf.Machine{
+// elfMachines maps the supported GOARCH values to ELF machine types.
+var elfMachines = map[string]elf.Machine{
 	"amd64": elf.EM_X86_64, "arm64": elf.EM_AARCH64, "ppc64le": elf.EM_PPC64, "s390x": elf.EM_S390, "riscv64": elf.EM_RISCV,
 }
 
@@ -98,8 +98,8 @@ func (c *Creator) Check() error {
 	if v.Minor < kubeadm.MinMinor || v.Minor > kubeadm.MaxMinor {
 		return fmt.Errorf("--version %s: want 1.%d to 1.%d", c.Version, kubeadm.MinMinor, kubeadm.MaxMinor)
 	}
-	if _, known := processors[c.Arch]; !known {
-		return fmt.Errorf("--arch %s: want one of %s", c.Arch, strings.Join(slices.Sorted(maps.Keys(processors)), ", "))
+	if _, known := elfMachines[c.Arch]; !known {
+		return fmt.Errorf("--arch %s: want one of %s", c.Arch, strings.Join(slices.Sorted(maps.Keys(elfMachines)), ", "))
 	}
 	c.about = Manifest{Kubernetes: v.String(), Arch: c.Arch, Containerd: strings.TrimPrefix(c.Containerd, "v")}
 	_, err = Release{Base: c.From}.URL(v.String(), c.Arch, "kubeadm")
@@ -191,7 +191,7 @@ func regular(dir string) ([]string, error) {
 	return names, nil
 }
 
-// add adds a file. A program must be one for the bundle's processor.
+// add adds a file. A binary must match the bundle's CPU architecture.
 func (c *Creator) add(k Kind, name, file string) error {
 	info, err := os.Stat(file)
 	if err != nil {
@@ -201,7 +201,7 @@ func (c *Creator) add(k Kind, name, file string) error {
 		return fmt.Errorf("%s is not a regular file", file)
 	}
 	if k == Binary || k == Plugin {
-		if err := c.fits(file); err != nil {
+		if err := c.checkArch(file); err != nil {
 			return err
 		}
 	}
@@ -213,8 +213,8 @@ func (c *Creator) add(k Kind, name, file string) error {
 	return nil
 }
 
-// fits checks the processor of a program. What is no ELF file may be a script.
-func (c *Creator) fits(file string) error {
+// checkArch checks the CPU architecture of an ELF file. Other files pass, because they may be scripts.
+func (c *Creator) checkArch(file string) error {
 	f, err := elf.Open(file)
 	if _, other := errors.AsType[*elf.FormatError](err); other || errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		return nil
@@ -223,7 +223,7 @@ func (c *Creator) fits(file string) error {
 		return err
 	}
 	defer f.Close()
-	if f.Machine != processors[c.Arch] {
+	if f.Machine != elfMachines[c.Arch] {
 		return fmt.Errorf("%s is built for CPU architecture %v, but the bundle is for %s", file, f.Machine, c.Arch)
 	}
 	return nil
@@ -283,7 +283,7 @@ func (c *Creator) pullImages(ctx context.Context) error {
 		refs = append(refs, needed...)
 	}
 	slices.Sort(refs)
-	p := Puller{Arch: c.Arch, Client: c.Client, Say: c.Logf}
+	p := Puller{Arch: c.Arch, Client: c.Client, Logf: c.Logf}
 	for _, ref := range slices.Compact(refs) {
 		// A bundle's file names are short, and stay the same for the same image.
 		base, _, _ := strings.Cut(path.Base(ref), ":")
@@ -326,7 +326,7 @@ func (c *Creator) versions(ctx context.Context) error {
 	}
 	var errs []error
 	for _, args := range [][]string{{"kubeadm", "version", "-o", "short"}, {"kubelet", "--version"}, {"kubectl", "version", "--client"}} {
-		out, err := c.ask(ctx, args...)
+		out, err := c.runProgram(ctx, args...)
 		line, _, _ := strings.Cut(out, "\n")
 		if err == nil && !slices.Contains(strings.Fields(line), c.about.Kubernetes) {
 			err = fmt.Errorf("%s reports version %q, but the bundle is for %s", c.program(args[0]), line, c.about.Kubernetes)
@@ -336,8 +336,8 @@ func (c *Creator) versions(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// ask runs a program of the bundle and returns what it prints.
-func (c *Creator) ask(ctx context.Context, args ...string) (string, error) {
+// runProgram runs a program of the bundle and returns what it prints.
+func (c *Creator) runProgram(ctx context.Context, args ...string) (string, error) {
 	return output(ctx, c.program(args[0]), args[1:]...)
 }
 
@@ -374,7 +374,7 @@ func (c *Creator) runtime(ctx context.Context) error {
 	case !c.runnable():
 		return cli.Hint(errors.New("cannot determine containerd's version: the binary does not run on this workstation"), "--containerd-version 2.3.7")
 	}
-	out, err := c.ask(ctx, "containerd", "--version")
+	out, err := c.runProgram(ctx, "containerd", "--version")
 	if err != nil {
 		return err
 	}

@@ -37,13 +37,12 @@ const (
 	maxRedirects = 5
 )
 
-// NewClient returns a client that talks only TLS and trusts authorities; nil means
-// those of the system.
-func NewClient(authorities *x509.CertPool) *http.Client {
+// NewClient returns a client that uses only TLS and trusts the CAs in roots. nil means the system's CAs.
+func NewClient(roots *x509.CertPool) *http.Client {
 	t := http.DefaultTransport.(*http.Transport).Clone()
 	t.ResponseHeaderTimeout = headerLimit
-	if authorities != nil {
-		t.TLSClientConfig = &tls.Config{RootCAs: authorities, MinVersion: tls.VersionTLS12}
+	if roots != nil {
+		t.TLSClientConfig = &tls.Config{RootCAs: roots, MinVersion: tls.VersionTLS12}
 	}
 	return &http.Client{Transport: watchdog{t}, CheckRedirect: func(r *http.Request, via []*http.Request) error {
 		switch {

@@ -58,9 +58,9 @@ func TestWhatCannotBeTrustedIsNotFetched(t *testing.T) {
 		}
 	}
 	r := newRelease(t, "program", digest())
-	r.Client = nil // which does not know the server's authority
+	r.Client = nil // this client does not trust the server's CA
 	if err := r.Fetch(t.Context(), new(strings.Builder), "v1.34.4", "amd64", "kubeadm"); err == nil || !strings.Contains(err.Error(), "certificate") {
-		t.Errorf("a stranger: %v", err)
+		t.Errorf("an untrusted server: %v", err)
 	}
 	r.Base = strings.Replace(r.Base, "https", "http", 1)
 	if err := r.Fetch(t.Context(), new(strings.Builder), "v1.34.4", "amd64", "kubeadm"); err == nil || !strings.Contains(err.Error(), "https://") {

@@ -152,7 +152,7 @@ func layoutNames(text []byte) ([]string, error) {
 	return names, nil
 }
 
-// fullName is what a name without registry or tag stands for, as for Docker.
+// fullName adds the default registry and tag to an image name, as Docker does.
 func fullName(ref string) string {
 	first, _, deep := strings.Cut(ref, "/")
 	switch {

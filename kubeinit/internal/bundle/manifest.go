@@ -21,7 +21,7 @@ type Manifest struct {
 	Format int `json:"format"`
 	// Kubernetes is the version of kubeadm, kubelet and kubectl: "v1.37.2".
 	Kubernetes string `json:"kubernetes"`
-	// Arch is what Go calls the processor: "amd64".
+	// Arch is the CPU architecture as a GOARCH value, such as "amd64".
 	Arch string `json:"arch"`
 	// Containerd is the version of the containerd in it, such as "2.3.7"; empty if
 	// there is none.
@@ -199,7 +199,7 @@ func (m *Manifest) Size() int64 {
 	return n
 }
 
-// encode writes a manifest. There is one way to write it.
+// encode returns the canonical form of a manifest.
 func (m *Manifest) encode() ([]byte, error) {
 	text, err := json.MarshalIndent(m, "", " ")
 	return append(text, '\n'), err

@@ -20,8 +20,8 @@ import (
 type Puller struct {
 	Arch   string // as in GOARCH
 	Client *http.Client
-	// Say reports progress.
-	Say func(format string, args ...any)
+	// Logf reports progress.
+	Logf func(format string, args ...any)
 }
 
 // Pull writes an image as an archive in the OCI layout (image-spec, image-layout.md). Like "ctr
@@ -80,7 +80,7 @@ func (p Puller) pull(ctx context.Context, w io.Writer, ref string) error {
 		if err != nil {
 			return err
 		}
-		p.Say("pulling %s: layer %d of %d, %.1f MiB", ref, i+1, len(layers), float64(size)/(1<<20))
+		p.Logf("pulling %s: layer %d of %d, %.1f MiB", ref, i+1, len(layers), float64(size)/(1<<20))
 		if err := a.layer(layer, size); err != nil {
 			return err
 		}

@@ -135,7 +135,7 @@ func (r *reader) padding(size int64) error {
 	return nil
 }
 
-// finish reads the sums and the end, and looks whether something follows.
+// finish reads the checksums and the end of the archive, and refuses trailing data.
 func (r *reader) finish(sums []byte) error {
 	var want bytes.Buffer
 	if err := put(&want, sumsFile, int64(len(sums)), 0o644, bytes.NewReader(sums)); err != nil {

@@ -18,14 +18,14 @@ type statusError struct {
 
 // Retry calls download until it succeeds, four times at most, unless the failure is permanent.
 // say, which may be nil, reports each failure that is retried.
-func Retry(ctx context.Context, say func(format string, args ...any), download func() error) error {
+func Retry(ctx context.Context, logf func(format string, args ...any), download func() error) error {
 	for pause := time.Second; ; pause *= 2 {
 		err := download()
 		if err == nil || pause > 4*time.Second || permanent(err) {
 			return err
 		}
-		if say != nil {
-			say("%v; retrying in %s", err, pause)
+		if logf != nil {
+			logf("%v; retrying in %s", err, pause)
 		}
 		select {
 		case <-ctx.Done():

@@ -18,18 +18,17 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 )
 
-// uploads is how many hosts get the program at the same time.
-const uploads = 4
+// parallelUploads is how many hosts get the program at the same time.
+const parallelUploads = 4
 
-// lend puts the program on hosts that do not have it, and returns a function
-// that takes it away again from those.
-func lend(ctx context.Context, hosts map[string]host.Host, agents programs) (takeBack func(context.Context) error, err error) {
+// uploadAgents uploads kubeinit to the hosts that lack it, and returns a function that removes those uploads.
+func uploadAgents(ctx context.Context, hosts map[string]host.Host, agents programs) (removeAgents func(context.Context) error, err error) {
 	var (
-		mu   sync.Mutex
-		lent []host.Host
-		g    errgroup.Group
+		mu       sync.Mutex
+		uploaded []host.Host
+		g        errgroup.Group
 	)
-	g.SetLimit(uploads)
+	g.SetLimit(parallelUploads)
 	for name, h := range hosts {
 		p, found := agents[name]
 		if !found {
@@ -41,7 +40,7 @@ func lend(ctx context.Context, hosts map[string]host.Host, agents programs) (tak
 				return err
 			}
 			mu.Lock()
-			lent = append(lent, h)
+			uploaded = append(uploaded, h)
 			mu.Unlock()
 			f, err := p.Open()
 			if err != nil {
@@ -52,15 +51,15 @@ func lend(ctx context.Context, hosts map[string]host.Host, agents programs) (tak
 		})
 	}
 	err = g.Wait()
-	takeBack = func(ctx context.Context) error {
+	removeAgents = func(ctx context.Context) error {
 		var g errgroup.Group
-		for _, h := range lent {
+		for _, h := range uploaded {
 			p := agents[h.Name()]
 			g.Go(func() error {
 				if err := h.Remove(ctx, p.Path()); err != nil {
 					return err
 				}
-				// Only if they are empty, and what made them was this.
+				// rmdir removes the directories only if they held nothing but the upload.
 				_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", "rmdir " + host.Quote(path.Dir(p.Path())) + " && rmdir " + host.Quote(journal.Dir) + "; true"}})
 				return err
 			})
@@ -68,13 +67,13 @@ func lend(ctx context.Context, hosts map[string]host.Host, agents programs) (tak
 		return g.Wait()
 	}
 	if err != nil {
-		return nil, errors.Join(err, takeBack(context.WithoutCancel(ctx)))
+		return nil, errors.Join(err, removeAgents(context.WithoutCancel(ctx)))
 	}
-	return takeBack, nil
+	return removeAgents, nil
 }
 
-// observe looks at the hosts, and lets them measure the ways between them. The program lies
-// there from now on, and does what else there is to do.
+// observe gathers the facts of the hosts and probes the paths between them. It first starts the uploaded agents,
+// which also run all later commands.
 func observe(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, agents programs, progress func(done, all int)) (preflight.Report, error) {
 	startAgents(ctx, hosts, agents)
 	skipped := map[string]error{}
@@ -86,7 +85,7 @@ func observe(ctx context.Context, inv *inventory.Inventory, hosts map[string]hos
 	return preflight.Run(ctx, inv, hosts, preflight.Options{Away: skipped, Agent: agents.probe, Progress: progress})
 }
 
-// observed is what package plan wants to know of a report.
+// observed converts a preflight report to the input of plan.Decide.
 func observed(r *preflight.Report) plan.Observed {
 	o := plan.Observed{Hosts: map[string]plan.HostFacts{}}
 	for _, h := range r.Hosts {
@@ -116,9 +115,9 @@ func observed(r *preflight.Report) plan.Observed {
 // cluster takes hundreds of commands per host, and installing it thousands.
 func startAgents(ctx context.Context, hosts map[string]host.Host, agents programs) {
 	var (
-		wg   sync.WaitGroup
-		mu   sync.Mutex
-		lent = make(map[string]host.Host, len(hosts))
+		wg      sync.WaitGroup
+		mu      sync.Mutex
+		started = make(map[string]host.Host, len(hosts))
 	)
 	for name, h := range hosts {
 		p, found := agents[name]
@@ -129,9 +128,9 @@ func startAgents(ctx context.Context, hosts map[string]host.Host, agents program
 			h := host.StartAgent(ctx, h, []string{p.Path(), "agent", "work"})
 			mu.Lock()
 			defer mu.Unlock()
-			lent[name] = h
+			started[name] = h
 		})
 	}
 	wg.Wait()
-	maps.Copy(hosts, lent)
+	maps.Copy(hosts, started)
 }

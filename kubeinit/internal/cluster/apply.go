@@ -21,13 +21,13 @@ type Apply struct {
 
 // Run plans the changes, asks for confirmation and makes the changes.
 func (a *Apply) Run(ctx context.Context, c Console) error {
-	return a.selecting().use(ctx, c, func(ctx context.Context, s *session) error {
-		return a.converge(ctx, s, building{})
+	return a.sessionWithSelection().use(ctx, c, func(ctx context.Context, s *session) error {
+		return a.converge(ctx, s, buildOptions{})
 	})
 }
 
-// converge plans a build, asks for confirmation and carries it out.
-func (a *Apply) converge(ctx context.Context, s *session, o building) error {
+// converge plans a build, asks for confirmation and runs the steps.
+func (a *Apply) converge(ctx context.Context, s *session, o buildOptions) error {
 	if err := a.join(ctx, s); err != nil {
 		return err
 	}
@@ -47,7 +47,7 @@ func (a *Apply) converge(ctx context.Context, s *session, o building) error {
 		}
 	}
 	r, began, err := s.change(ctx, &phase.Executor{Hosts: s.hosts, Parallel: a.Parallel}, b.steps, func(p phase.Plan) error {
-		if err := b.tellByHand(ctx, false); err != nil {
+		if err := b.showManualSteps(ctx, false); err != nil {
 			return err
 		}
 		if planned != nil {
@@ -56,16 +56,16 @@ func (a *Apply) converge(ctx context.Context, s *session, o building) error {
 			}
 			return a.compare(planned, b.planFile(p))
 		}
-		return a.agree(s, p, agreeToApply)
+		return a.confirmPlan(s, p, applyHint)
 	})
 	if !began {
-		return errors.Join(err, b.takeBack(context.WithoutCancel(ctx)))
+		return errors.Join(err, b.removeAgents(context.WithoutCancel(ctx)))
 	}
-	b.ended(ctx, recording{r, err})
+	b.finish(ctx, runOutcome{r, err})
 	if ctx.Err() != nil {
 		return err
 	}
-	return errors.Join(err, b.tellByHand(ctx, true)) // which may be why it failed
+	return errors.Join(err, b.showManualSteps(ctx, true)) // which may be why it failed
 }
 
 // planned is the plan that was kept, nil if none was named.
@@ -97,4 +97,4 @@ func (a *Apply) compare(planned, now *plan.File) error {
 	return cli.Hint(fmt.Errorf("plan %s is out of date:\n%s", a.Plan, strings.Join(lines, "\n")), "kubeinit plan -f "+a.File+" -o "+a.Plan)
 }
 
-const agreeToApply = "kubeinit apply --yes, or kubeinit plan -o PLAN and apply --plan PLAN"
+const applyHint = "kubeinit apply --yes, or kubeinit plan -o PLAN and apply --plan PLAN"

@@ -29,7 +29,7 @@ type Backup struct {
 // Run writes the backup.
 func (b *Backup) Run(ctx context.Context, c Console) error {
 	var to []age.Recipient
-	o := opening{file: b.File, check: func(*inventory.Inventory) (err error) {
+	o := sessionConfig{file: b.File, check: func(*inventory.Inventory) (err error) {
 		if len(b.Recipients) == 0 {
 			return nil
 		}
@@ -52,7 +52,7 @@ func (b *Backup) Run(ctx context.Context, c Console) error {
 
 // SaveSnapshot writes an etcd snapshot to out, and passes its description to show.
 func SaveSnapshot(ctx context.Context, c Console, file, out string, show func(etcd.Snapshot)) error {
-	return opening{file: file}.use(ctx, c, func(ctx context.Context, s *session) error {
+	return sessionConfig{file: file}.use(ctx, c, func(ctx context.Context, s *session) error {
 		snapshot, err := backup.SaveSnapshot(ctx, s.inv, s.hosts, out)
 		if err == nil {
 			show(snapshot)

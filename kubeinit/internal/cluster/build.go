@@ -26,7 +26,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/upgrade"
 )
 
-// build is a cluster in the making: what plan shows and apply carries out.
+// build holds the measurements, decisions and steps of one run.
 type build struct {
 	*session
 	report    preflight.Report
@@ -37,26 +37,25 @@ type build struct {
 	lent      []lent.Record
 	kept      bool // an earlier run decided
 	upgrades  bool // it is brought to another version, instead of built
-	// takeBack removes the program from the hosts, if nothing is built.
-	takeBack func(context.Context) error
+	// removeAgents removes the program from the hosts, if nothing is built.
+	removeAgents func(context.Context) error
 }
 
-// building are the options of newBuild.
-type building struct {
-	// redecide takes over what is measured now.
+// buildOptions are the options of newBuild.
+type buildOptions struct {
+	// redecide recomputes the decisions from the new measurements.
 	redecide bool
 	// upgrade brings the cluster to the version of the inventory; nil builds.
 	upgrade *upgrade.Options
-	// planned is a plan that was kept, nil if there is none: what it decided holds
-	// as long as no cluster says something else.
+	// planned is the saved plan, or nil. Its decisions apply unless the cluster has stored decisions.
 	planned *plan.File
 	// restore rebuilds the first control plane from a backup; nil builds.
 	restore *backup.Backup
 }
 
-// newBuild looks at the hosts and decides. Faults that a cluster cannot be built
-// with are an error that cli.Faults marks.
-func newBuild(ctx context.Context, s *session, o building) (_ *build, err error) {
+// newBuild runs the preflight checks, makes the decisions and builds the steps. Findings that prevent the run are
+// returned as an error that cli.Faults marks.
+func newBuild(ctx context.Context, s *session, o buildOptions) (_ *build, err error) {
 	b := &build{session: s, upgrades: o.upgrade != nil}
 	inv, hosts := s.inv, s.hosts
 	var errs []error
@@ -79,11 +78,11 @@ func newBuild(ctx context.Context, s *session, o building) (_ *build, err error)
 	}
 	s.watch.lap(phase.Decide)
 	defer func() {
-		if err != nil && b.takeBack != nil {
-			err = errors.Join(err, b.takeBack(context.WithoutCancel(ctx)))
+		if err != nil && b.removeAgents != nil {
+			err = errors.Join(err, b.removeAgents(context.WithoutCancel(ctx)))
 		}
 	}()
-	supply, program, err := b.preflight(ctx)
+	src, program, err := b.preflight(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -91,14 +90,14 @@ func newBuild(ctx context.Context, s *session, o building) (_ *build, err error)
 		earlier = &o.planned.Decisions
 	}
 	if b.kept {
-		b.strangers(ctx, earlier)
+		b.checkUnlistedNodes(ctx, earlier)
 	}
 	seen := observed(&b.report)
 	decided := earlier
 	if b.upgrades {
 		decided = nil // on another version
 	}
-	if seen.Offered, err = supply.offered(ctx, decided); err != nil {
+	if seen.Offered, err = src.offered(ctx, decided); err != nil {
 		return nil, err
 	}
 	seen.Running, b.runs = runs, runs
@@ -120,14 +119,14 @@ func newBuild(ctx context.Context, s *session, o building) (_ *build, err error)
 		return nil, cli.Faults(errors.Join(errs...))
 	}
 	defer s.watch.lap(phase.Decide)
-	return b, b.makeSteps(ctx, supply, program, o)
+	return b, b.makeSteps(ctx, src, program, o)
 }
 
 // preflight checks the hosts and the network, and sets b.report. It writes only the program that
-// measures; b.takeBack, unless nil, removes that again.
-func (b *build) preflight(ctx context.Context) (supply *supply, program programs, err error) {
+// measures; b.removeAgents, unless nil, removes that again.
+func (b *build) preflight(ctx context.Context) (src *packageSource, program programs, err error) {
 	inv, hosts := b.inv, b.hosts
-	supply, err = newSupply(inv, hosts)
+	src, err = newPackageSource(inv, hosts)
 	if err != nil {
 		return nil, program, err
 	}
@@ -139,24 +138,24 @@ func (b *build) preflight(ctx context.Context) (supply *supply, program programs
 	if len(missing) > 0 {
 		return nil, program, joinByHost(missing)
 	}
-	if b.takeBack, err = lend(ctx, hosts, program); err != nil {
+	if b.removeAgents, err = uploadAgents(ctx, hosts, program); err != nil {
 		return nil, program, err
 	}
 	if b.report, err = observe(ctx, inv, hosts, program, nil); err != nil {
 		return nil, program, err
 	}
 	b.watch.lap(phase.Matrix)
-	faults := append(preflight.Faults(&b.report, inv), supply.faults(&b.report)...)
+	findings := append(preflight.Faults(&b.report, inv), src.findings(&b.report)...)
 	if b.upgrades {
-		faults = notYet(faults)
+		findings = upgradeFindings(findings)
 	}
-	return supply, program, b.judge(faults)
+	return src, program, b.reportFindings(findings)
 }
 
-// judge prints the warnings among the findings, and returns the errors.
-func (s *session) judge(faults []preflight.Fault) error {
+// reportFindings prints the warnings among the findings, and returns the errors.
+func (s *session) reportFindings(findings []preflight.Fault) error {
 	var errs []error
-	for _, f := range s.tolerate(faults) {
+	for _, f := range s.tolerate(findings) {
 		if f.Severity != preflight.SeverityFault {
 			s.warn(f.Text + "; " + f.Cure)
 			continue
@@ -167,7 +166,7 @@ func (s *session) judge(faults []preflight.Fault) error {
 }
 
 // decided returns the decisions that the cluster was built with, nil if there is none.
-func (o *building) decided(ctx context.Context, s *session) (*plan.Decisions, error) {
+func (o *buildOptions) decided(ctx context.Context, s *session) (*plan.Decisions, error) {
 	if o.restore != nil {
 		return o.restore.Decisions, nil
 	}
@@ -177,8 +176,8 @@ func (o *building) decided(ctx context.Context, s *session) (*plan.Decisions, er
 	return readDecisions(ctx, s.inv, s.hosts)
 }
 
-// version refuses a version that does not go together with what the cluster runs.
-func (o *building) version(inv *inventory.Inventory, runs plan.Running, earlier *plan.Decisions) *plan.Verdict {
+// version refuses an inventory whose version is incompatible with the running version.
+func (o *buildOptions) version(inv *inventory.Inventory, runs plan.Running, earlier *plan.Decisions) *plan.Verdict {
 	if o.upgrade != nil {
 		if v := plan.Rollout(inv, runs, inv.Cluster.Version); v != nil || earlier != nil {
 			return v
@@ -191,10 +190,9 @@ func (o *building) version(inv *inventory.Inventory, runs plan.Running, earlier 
 	return plan.Upgrade(inv, runs, earlier, o.redecide)
 }
 
-// strangers names the nodes that are neither in the inventory nor lent: nothing removes them.
-// Of hosts that are in neither, what was decided is given up. A cluster that does
-// not say which nodes it has is found out by the steps.
-func (b *build) strangers(ctx context.Context, earlier *plan.Decisions) {
+// checkUnlistedNodes warns of Nodes that are neither in the inventory nor lent. It also drops the decisions for
+// hosts that have left both the inventory and the cluster. If the API does not answer, a later step reports that.
+func (b *build) checkUnlistedNodes(ctx context.Context, earlier *plan.Decisions) {
 	names, err := status.UnlistedNodes(ctx, b.inv, b.hosts)
 	if err != nil {
 		return
@@ -216,7 +214,7 @@ func (b *build) strangers(ctx context.Context, earlier *plan.Decisions) {
 	}
 }
 
-func (b *build) makeSteps(ctx context.Context, supply *supply, program programs, options building) error {
+func (b *build) makeSteps(ctx context.Context, src *packageSource, program programs, options buildOptions) error {
 	in := steps.Input{
 		Inventory: b.inv, Decisions: b.decisions, Program: program.of, Hosts: b.hosts, Skipped: b.skipped,
 		Random: rand.Reader, Warn: b.warn, Lent: b.lent,
@@ -227,7 +225,7 @@ func (b *build) makeSteps(ctx context.Context, supply *supply, program programs,
 			return err
 		}
 	}
-	if err := supply.runtimes(ctx, &b.report, &in); err != nil {
+	if err := src.runtimes(ctx, &b.report, &in); err != nil {
 		return err
 	}
 	if options.upgrade == nil { // an upgrade leaves the test bed as it is
@@ -243,13 +241,13 @@ func (b *build) makeSteps(ctx context.Context, supply *supply, program programs,
 	case options.restore != nil:
 		b.steps, err = steps.Restore(in, options.restore)
 	case options.upgrade != nil:
-		if err := supply.checkInstallable(ctx, b.decisions.Versions.Kubernetes, func(name string) bool {
+		if err := src.checkInstallable(ctx, b.decisions.Versions.Kubernetes, func(name string) bool {
 			return b.skipped[name] || b.runs.Kubelets[name] == b.decisions.Versions.Kubernetes
 		}); err != nil {
 			return cli.Faults(err)
 		}
 		o := *options.upgrade
-		if o.Runtimes, err = supply.renewed(ctx, &in, b.inv.MinorVersion()); err != nil {
+		if o.Runtimes, err = src.runtimeUpgrades(ctx, &in, b.inv.MinorVersion()); err != nil {
 			return cli.Faults(err)
 		}
 		b.steps, err = upgrade.Steps(in, o)
@@ -259,14 +257,14 @@ func (b *build) makeSteps(ctx context.Context, supply *supply, program programs,
 	return err
 }
 
-// readDecisions returns what was decided when the cluster was built, nil if there is none.
-// If the control planes differ, because a run has skipped one, the newest file counts.
+// readDecisions returns the stored decisions, or nil if there are none. If the control planes differ because a run
+// has skipped a control plane, the newest file counts.
 func readDecisions(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) (*plan.Decisions, error) {
 	var (
 		from   host.Host
 		newest []byte
 	)
-	for _, cp := range planes(inv, hosts) {
+	for _, cp := range controlPlanes(inv, hosts) {
 		text, err := cp.ReadFile(ctx, kube.DecisionsFile)
 		switch {
 		case errors.Is(err, fs.ErrNotExist):

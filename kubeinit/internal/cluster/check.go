@@ -15,8 +15,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
-// Check looks at all hosts that let us. Unlike connect and lend it goes on
-// without those that do not.
+// Check runs the preflight checks, and passes the report and further findings to show. An unreachable host is a
+// finding, and the other hosts are still checked.
 func Check(ctx context.Context, c Console, inv *inventory.Inventory, show func(*preflight.Report, []preflight.Fault) error) (err error) {
 	hosts, closeAll, err := c.Connect(inv)
 	if err != nil {
@@ -35,18 +35,18 @@ func Check(ctx context.Context, c Console, inv *inventory.Inventory, show func(*
 	}
 	agents, missing := w.agents(ctx, inv, hosts)
 	o.Agent, o.NoAgent = agents.probe, map[string]error{}
-	var back takenBack
-	defer func() { err = errors.Join(err, back.all(context.WithoutCancel(ctx))) }()
-	eachHost(inv, uploads, func(h *inventory.Host) error {
+	var cleanup cleanups
+	defer func() { err = errors.Join(err, cleanup.all(context.WithoutCancel(ctx))) }()
+	eachHost(inv, parallelUploads, func(h *inventory.Host) error {
 		if hosts[h.Name] == nil || !h.IsNode() && !h.Is(inventory.LoadBalancer) {
 			return nil // gateways are only asked
 		}
-		if err := missing[h.Name]; hint(err) != "" {
-			return fmt.Errorf("%w%s%s", err, preflight.FixFollows, hint(err))
+		if err := missing[h.Name]; hintOf(err) != "" {
+			return fmt.Errorf("%w%s%s", err, preflight.FixFollows, hintOf(err))
 		} else if err != nil {
 			return err
 		}
-		return lendOne(ctx, hosts[h.Name], agents[h.Name], &back)
+		return uploadAgent(ctx, hosts[h.Name], agents[h.Name], &cleanup)
 	}, o.NoAgent)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
@@ -55,32 +55,31 @@ func Check(ctx context.Context, c Console, inv *inventory.Inventory, show func(*
 	if err != nil {
 		return err
 	}
-	more, err := byHandFaults(ctx, inv, hosts, &r)
+	more, err := manualStepFindings(ctx, inv, hosts, &r)
 	if err != nil {
 		return err
 	}
-	more = append(more, ownershipFaults(ctx, inv, hosts, &r)...)
-	return show(&r, append(more, bundleFaults(inv, &r)...))
+	more = append(more, ownershipFindings(ctx, inv, hosts, &r)...)
+	return show(&r, append(more, bundleFindings(inv, &r)...))
 }
 
-// takenBack is what is to be taken from hosts again.
-type takenBack struct {
+// cleanups collects the functions that remove uploaded agents.
+type cleanups struct {
 	mu    sync.Mutex // guards undos
 	undos []func(context.Context) error
 }
 
-func (t *takenBack) add(undo func(context.Context) error) {
+func (t *cleanups) add(undo func(context.Context) error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.undos = append(t.undos, undo)
 }
 
-// takeBackLimit is how long the program is taken away from hosts at most: one
-// that has gone meanwhile keeps it.
-const takeBackLimit = 20 * time.Second
+// cleanupTimeout bounds the removal of the agents. A host that has become unreachable keeps its agent.
+const cleanupTimeout = 20 * time.Second
 
-func (t *takenBack) all(ctx context.Context) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, takeBackLimit, fmt.Errorf("remove the uploaded binary: no answer in %s", takeBackLimit))
+func (t *cleanups) all(ctx context.Context) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, cleanupTimeout, fmt.Errorf("remove the uploaded binary: no answer in %s", cleanupTimeout))
 	defer cancel()
 	errs := make([]error, len(t.undos))
 	var wg sync.WaitGroup
@@ -91,15 +90,15 @@ func (t *takenBack) all(ctx context.Context) error {
 	return errors.Join(errs...)
 }
 
-// An upload that brings less than uploadLeast in uploadWindow is given up: 140 kbit/s,
-// at which nobody pulls images.
+// An upload is cancelled if it transfers less than minUploadBytes in uploadWindow. That rate, 140 kbit/s, is too low
+// to pull images.
 const (
-	uploadWindow = 15 * time.Second
-	uploadLeast  = 256 << 10
+	uploadWindow   = 15 * time.Second
+	minUploadBytes = 256 << 10
 )
 
-// lendOne is lend for one host, and gives up where nothing gets through.
-func lendOne(ctx context.Context, h host.Host, p steps.Program, back *takenBack) error {
+// uploadAgent is uploadAgents for one host, and cancels an upload that stalls.
+func uploadAgent(ctx context.Context, h host.Host, p steps.Program, cleanup *cleanups) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
 	open := p.Open
@@ -112,18 +111,18 @@ func lendOne(ctx context.Context, h host.Host, p steps.Program, back *takenBack)
 		go w.watch(ctx, cancel) // ends with ctx
 		return w, nil
 	}
-	undo, err := lend(ctx, map[string]host.Host{h.Name(): h}, programs{h.Name(): p})
+	undo, err := uploadAgents(ctx, map[string]host.Host{h.Name(): h}, programs{h.Name(): p})
 	if err != nil {
 		if cause := context.Cause(ctx); cause != nil {
 			err = cause
 		}
 		return fmt.Errorf("upload kubeinit: %w", err)
 	}
-	back.add(undo)
+	cleanup.add(undo)
 	return nil
 }
 
-// watchedFile counts what is read of a file.
+// watchedFile counts the bytes that are read from a file.
 type watchedFile struct {
 	io.ReadCloser
 	mu   sync.Mutex // guards the rest
@@ -141,7 +140,7 @@ func (w *watchedFile) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// watch cancels where too little is read. What has been read to its end is on its way, and has one window more.
+// watch cancels an upload that is too slow. After the end of the file, the data in flight gets one more window.
 func (w *watchedFile) watch(ctx context.Context, cancel context.CancelCauseFunc) {
 	tick := time.NewTicker(uploadWindow)
 	defer tick.Stop()
@@ -156,7 +155,7 @@ func (w *watchedFile) watch(ctx context.Context, cancel context.CancelCauseFunc)
 		n, done := w.read-before, w.done
 		before = w.read
 		w.mu.Unlock()
-		if !done && n < uploadLeast || done && ended {
+		if !done && n < minUploadBytes || done && ended {
 			cancel(fmt.Errorf("%d KiB transferred in the last %s", n>>10, uploadWindow))
 			return
 		}

@@ -23,7 +23,7 @@ func TestUploadThatStallsIsGivenUp(t *testing.T) {
 		d := &drip{perWindow: make(chan int, 1)}
 		w := &watchedFile{ReadCloser: d}
 		go w.watch(ctx, cancel)
-		p := make([]byte, uploadLeast)
+		p := make([]byte, minUploadBytes)
 		for range 3 { // slow, and enough
 			d.perWindow <- len(p)
 			if _, err := w.Read(p); err != nil {
@@ -64,7 +64,7 @@ func TestUploadThatIsReadToItsEndHasTimeToArrive(t *testing.T) {
 	})
 }
 
-// afterWindow is closed when the watch has looked once more.
+// afterWindow returns a channel that is closed after the next check of the upload rate.
 func afterWindow() <-chan struct{} {
 	done := make(chan struct{})
 	time.AfterFunc(uploadWindow, func() { close(done) })

@@ -19,7 +19,7 @@ func IssueKubeconfig(ctx context.Context, c Console, file, out string, o certs.K
 		}
 		return kubeconfig.Check(out)
 	}
-	err = opening{file: file, check: check}.use(ctx, c, func(ctx context.Context, s *session) error {
+	err = sessionConfig{file: file, check: check}.use(ctx, c, func(ctx context.Context, s *session) error {
 		o.User = holder()
 		text, err := certs.Kubeconfig(ctx, s.inv, s.hosts, o)
 		if err != nil {
@@ -37,7 +37,7 @@ func IssueKubeconfig(ctx context.Context, c Console, file, out string, o certs.K
 
 // RenewCertificates renews the certificates of the named control planes, or of all if there are no names.
 func RenewCertificates(ctx context.Context, c Console, file string, names []string, breakLock bool) error {
-	o := opening{file: file, locked: true, breakLock: breakLock, check: func(inv *inventory.Inventory) error { return areControlPlanes(inv, names, file) }}
+	o := sessionConfig{file: file, locked: true, breakLock: breakLock, check: func(inv *inventory.Inventory) error { return areControlPlanes(inv, names, file) }}
 	return o.use(ctx, c, func(ctx context.Context, s *session) error {
 		if err := certs.Renew(ctx, s.inv, s.hosts, names, c.println); err != nil {
 			return err
@@ -49,7 +49,7 @@ func RenewCertificates(ctx context.Context, c Console, file string, names []stri
 
 // RotateSecrets encrypts all Secrets with a new key.
 func RotateSecrets(ctx context.Context, c Console, file string, breakLock bool) error {
-	return opening{file: file, locked: true, breakLock: breakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
+	return sessionConfig{file: file, locked: true, breakLock: breakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
 		return encryption.Rotate(ctx, s.inv, s.hosts, rand.Reader, c.println)
 	})
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 )
 
-// Consent is what the command line allows beyond what the command implies.
+// Consent lists the losses that the user accepts beyond the losses that the operation implies.
 type Consent struct {
 	Reset    []string // hosts on which kubeadm reset may run
 	NoBackup bool     // do not save a backup before a destructive step
@@ -62,16 +62,16 @@ func (s *session) skipForeignPlanes(ctx context.Context) {
 	}
 }
 
-// ownershipFaults are the hosts that kubeinit installed for another cluster. Package preflight
+// ownershipFindings are the hosts that kubeinit installed for another cluster. Package preflight
 // reports files that kubeinit did not install, and hosts that cannot be read.
-func ownershipFaults(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, r *preflight.Report) (faults []preflight.Fault) {
+func ownershipFindings(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, r *preflight.Report) (findings []preflight.Fault) {
 	c, _ := ownership.Inspect(ctx, inv, hosts)
 	for _, x := range c.Conflicts() {
 		if h := r.Host(x.Host); h != nil && h.Facts != nil && (h.Facts.Member || len(h.Facts.Leftovers) == 0) {
-			faults = append(faults, preflight.Fault{ID: "leftovers", Severity: preflight.SeverityFault, Hosts: []string{x.Host}, Text: x.Text, Cure: x.Fix})
+			findings = append(findings, preflight.Fault{ID: "leftovers", Severity: preflight.SeverityFault, Hosts: []string{x.Host}, Text: x.Text, Cure: x.Fix})
 		}
 	}
-	return faults
+	return findings
 }
 
 // checkConsent refuses a plan with destructive steps that neither the command nor a flag asks for.

@@ -76,7 +76,7 @@ func TestDestructiveStepNeedsConsentAndABackup(t *testing.T) {
 			s, out := on.session(tt.consent)
 			steps := []phase.Step{{ID: string(tt.phase) + "/" + tt.host + "/wipe", Phase: tt.phase, Host: tt.host, Action: wipe{}}}
 			_, _, err := s.change(t.Context(), &phase.Executor{Hosts: s.hosts}, steps, func(p phase.Plan) error {
-				return (&Options{Yes: true}).agree(s, p, "")
+				return (&Options{Yes: true}).confirmPlan(s, p, "")
 			})
 			_, made := on.fakes[tt.host].Files()["/mark"]
 			if made != (tt.refusal == "") || made != (err == nil) || err != nil && !strings.Contains(err.Error(), tt.refusal) {
@@ -200,7 +200,7 @@ func TestHostThatIsNotNeededMayBeDown(t *testing.T) {
 		})
 	}
 	s := &session{inv: on.inv, hosts: on.hosts, warn: func(string) {}}
-	if err := everybody(t.Context(), s); err == nil {
+	if err := requireAll(t.Context(), s); err == nil {
 		t.Error("a needed host is down, and the command goes on")
 	}
 	if err := s.require(t.Context(), func(h *inventory.Host) bool { return h.Name == "m1" }); err != nil || s.hosts["n1"] != nil {

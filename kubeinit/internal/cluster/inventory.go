@@ -14,8 +14,8 @@ import (
 // ReadInventory reads an inventory.
 func ReadInventory(file string) (*inventory.Inventory, error) {
 	inv, err := inventory.Load(file)
-	if faults, ok := errors.AsType[inventory.Faults](err); ok {
-		return nil, cli.Faults(faults)
+	if findings, ok := errors.AsType[inventory.Faults](err); ok {
+		return nil, cli.Faults(findings)
 	}
 	if err != nil {
 		return nil, err
@@ -30,8 +30,8 @@ func without(inv *inventory.Inventory, names []string) *inventory.Inventory {
 	return &out
 }
 
-// planes are the control planes, in the order of the inventory.
-func planes(inv *inventory.Inventory, hosts map[string]host.Host) []host.Host {
+// controlPlanes are the control planes, in the order of the inventory.
+func controlPlanes(inv *inventory.Inventory, hosts map[string]host.Host) []host.Host {
 	var out []host.Host
 	for _, cp := range inv.With(inventory.ControlPlane) {
 		if h := hosts[cp.Name]; h != nil {

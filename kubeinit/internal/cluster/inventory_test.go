@@ -10,7 +10,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 )
 
-func TestFilesOfAnInventoryLieBesideIt(t *testing.T) {
+func TestPathsAreRelativeToTheInventory(t *testing.T) {
 	t.Chdir(t.TempDir())
 	text := `cluster: {name: planet, source: bundle, bundle: b.tar, cni: {manifest: /etc/cni.yaml}}
 sites: [{name: a, prefixes: [192.168.10.0/24], mesh: none}]
@@ -28,7 +28,7 @@ hosts: [{name: m, site: a, nodeIP: 192.168.10.1, roles: [control-plane]}]
 	}
 }
 
-func TestResetEndsWithWhatLeadsToTheControlPlanes(t *testing.T) {
+func TestResetEndsWithLoadBalancersAndGateways(t *testing.T) {
 	inv, err := ReadInventory(filepath.Join("..", "inventory", "testdata", "reference.yaml"))
 	if err != nil {
 		t.Fatal(err)

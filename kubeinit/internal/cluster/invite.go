@@ -41,7 +41,7 @@ func (i *Invite) Run(ctx context.Context, c Console) error {
 		})
 	}
 	check := func(inv *inventory.Inventory) error { return cli.Usage(i.check(inv)) }
-	return opening{file: i.File, check: check, reach: reach, locked: true, breakLock: i.BreakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
+	return sessionConfig{file: i.File, check: check, reach: reach, locked: true, breakLock: i.BreakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
 		return i.create(ctx, c.Out, s)
 	})
 }

@@ -17,9 +17,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// meshOf looks at the hosts that are members of the mesh themselves, and finds meshd for
-// them; nil if the inventory has none. Secrets of a mesh that is founded go into a file
-// beside the inventory.
+// meshOf inspects the hosts that are their own gateways, and finds meshd for them. It returns nil if the inventory
+// has no such hosts. The recovery secret of a new mesh is saved beside the inventory.
 func meshOf(ctx context.Context, s *session, file string) (*mesh.Config, error) {
 	m, err := mesh.Find(ctx, s.inv, s.hosts)
 	if m == nil || err != nil {
@@ -39,7 +38,7 @@ func meshOf(ctx context.Context, s *session, file string) (*mesh.Config, error) 
 	}
 	m.Program = func(name string) action.Content { return action.Content(meshd[name]) }
 	m.Recovery = func(mesh, secret string) error {
-		kept, err := keepRecovery(file, mesh, secret)
+		kept, err := saveRecoverySecret(file, mesh, secret)
 		if err != nil {
 			return err
 		}
@@ -49,8 +48,8 @@ func meshOf(ctx context.Context, s *session, file string) (*mesh.Config, error) 
 	return m, nil
 }
 
-// keepRecovery writes the secret into a file beside an inventory, for its owner alone.
-func keepRecovery(inventory, mesh, secret string) (string, error) {
+// saveRecoverySecret writes the secret into a file beside an inventory, for its owner alone.
+func saveRecoverySecret(inventory, mesh, secret string) (string, error) {
 	kept := filepath.Join(filepath.Dir(inventory), mesh+".recovery")
 	return kept, atomicfile.WriteFunc(kept, 0o600, func(w io.Writer) error {
 		_, err := fmt.Fprintf(w, "Recovery secret of the mesh %s. It alone can replace its root CA keys if they are lost or stolen.\n\n%s\n", mesh, secret)
@@ -58,15 +57,15 @@ func keepRecovery(inventory, mesh, secret string) (string, error) {
 	})
 }
 
-// joining is how hosts get into the mesh before anything is measured.
-type joining struct {
+// meshJoin is how hosts get into the mesh before anything is measured.
+type meshJoin struct {
 	mesh  *mesh.Config
 	steps []phase.Step
 	plan  phase.Plan
 }
 
-// newJoining looks what is to be done for hosts that are not in the mesh yet; nil if all are.
-func newJoining(ctx context.Context, s *session) (*joining, error) {
+// planMeshJoin plans the steps for the hosts that are not in the mesh yet. It returns nil if all hosts have joined.
+func planMeshJoin(ctx context.Context, s *session) (*meshJoin, error) {
 	m, err := meshOf(ctx, s, s.file)
 	if err != nil || m == nil {
 		return nil, err
@@ -74,13 +73,13 @@ func newJoining(ctx context.Context, s *session) (*joining, error) {
 	if m.Outside = slices.DeleteFunc(m.Outside, func(name string) bool { return s.skipped[name] }); len(m.Outside) == 0 {
 		return nil, nil //nolint:nilnil // none has to join
 	}
-	j := &joining{mesh: m, steps: mesh.Join(s.inv, s.hosts, m).Without(func(step phase.Step) bool { return s.skipped[step.Host] })}
+	j := &meshJoin{mesh: m, steps: mesh.Join(s.inv, s.hosts, m).Without(func(step phase.Step) bool { return s.skipped[step.Host] })}
 	j.plan, err = (&phase.Executor{Hosts: s.hosts}).Plan(ctx, j.steps)
 	return j, err
 }
 
 // first says why there is no more in a plan.
-func (j *joining) first() string {
+func (j *meshJoin) first() string {
 	verb := "are"
 	if len(j.mesh.Outside) == 1 {
 		verb = "is"
@@ -88,9 +87,9 @@ func (j *joining) first() string {
 	return fmt.Sprintf("%s %s not in the mesh yet and must join first: the rest of the plan depends on measurements between the hosts", strings.Join(j.mesh.Outside, ", "), verb)
 }
 
-// showJoining is what plan says of hosts that have yet to join. It reports whether that is all.
-func (s *session) showJoining(ctx context.Context, out string) (bool, error) {
-	j, err := newJoining(ctx, s)
+// showMeshJoin shows the plan for the hosts that must join the mesh first, and reports whether the plan ends there.
+func (s *session) showMeshJoin(ctx context.Context, out string) (bool, error) {
+	j, err := planMeshJoin(ctx, s)
 	if j == nil || err != nil {
 		return err != nil, err
 	}
@@ -98,8 +97,8 @@ func (s *session) showJoining(ctx context.Context, out string) (bool, error) {
 		return true, cli.Hint(fmt.Errorf("cannot save a plan: %s", j.first()), "kubeinit apply -f "+s.file)
 	}
 	b := &build{session: s}
-	if _, _, err = b.preflight(ctx); b.takeBack != nil {
-		err = errors.Join(err, b.takeBack(context.WithoutCancel(ctx)))
+	if _, _, err = b.preflight(ctx); b.removeAgents != nil {
+		err = errors.Join(err, b.removeAgents(context.WithoutCancel(ctx)))
 	}
 	if err != nil {
 		return true, err
@@ -109,10 +108,9 @@ func (s *session) showJoining(ctx context.Context, out string) (bool, error) {
 	return true, nil
 }
 
-// join makes members of the hosts that are not, once somebody agrees, and waits until they
-// reach each other.
+// join asks for confirmation, adds the new hosts to the mesh, and waits until the hosts reach each other.
 func (a *Apply) join(ctx context.Context, s *session) error {
-	j, err := newJoining(ctx, s)
+	j, err := planMeshJoin(ctx, s)
 	if j == nil || err != nil {
 		return err
 	}
@@ -128,11 +126,11 @@ func (a *Apply) join(ctx context.Context, s *session) error {
 		if !a.Yes {
 			s.warn(j.first())
 		}
-		err = a.agree(s, j.plan, agreeToApply)
+		err = a.confirmPlan(s, j.plan, applyHint)
 	}
 	if err != nil {
-		if b.takeBack != nil {
-			err = errors.Join(err, b.takeBack(context.WithoutCancel(ctx)))
+		if b.removeAgents != nil {
+			err = errors.Join(err, b.removeAgents(context.WithoutCancel(ctx)))
 		}
 		return err
 	}

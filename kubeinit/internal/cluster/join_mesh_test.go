@@ -9,7 +9,7 @@ import (
 
 func TestRecoverySecretIsItsOwnersAlone(t *testing.T) {
 	dir := t.TempDir()
-	file, err := keepRecovery(filepath.Join(dir, "cluster.yaml"), "planet-5f5f5f5f5f5f5f5f", "the-secret")
+	file, err := saveRecoverySecret(filepath.Join(dir, "cluster.yaml"), "planet-5f5f5f5f5f5f5f5f", "the-secret")
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -24,7 +24,7 @@ func TestRecoverySecretIsItsOwnersAlone(t *testing.T) {
 	if want := filepath.Join(dir, "planet-5f5f5f5f5f5f5f5f.recovery"); file != want {
 		t.Errorf("it is in %s, want %s", file, want)
 	}
-	if _, err := keepRecovery(filepath.Join(dir, "nowhere", "cluster.yaml"), "planet", "the-secret"); err == nil || strings.Contains(err.Error(), "the-secret") {
+	if _, err := saveRecoverySecret(filepath.Join(dir, "nowhere", "cluster.yaml"), "planet", "the-secret"); err == nil || strings.Contains(err.Error(), "the-secret") {
 		t.Errorf("a place that is not there: %v", err)
 	}
 }

@@ -65,7 +65,7 @@ func (l *lending) store(ctx context.Context, site string) error {
 	return err
 }
 
-// release frees what a lent node has in the mesh, in the API and in the decisions.
+// release removes a lent node from the mesh, the API and the decisions.
 func (l *lending) release(ctx context.Context, name string) error {
 	n := l.decisions.Lent[name]
 	if err := l.revokeMember(ctx, name, n); err != nil {
@@ -137,7 +137,7 @@ func (l *lending) revoke(ctx context.Context, name string, yes bool) error {
 
 // ListInvitations passes the records of all invitations and lent nodes to show.
 func ListInvitations(ctx context.Context, c Console, file string, show func([]lent.Record) error) error {
-	return opening{file: file}.use(ctx, c, func(ctx context.Context, s *session) error {
+	return sessionConfig{file: file}.use(ctx, c, func(ctx context.Context, s *session) error {
 		records, err := lent.List(ctx, kube.NewClient(s.inv, s.hosts, ""), time.Now())
 		if err != nil {
 			return err
@@ -151,7 +151,7 @@ func RevokeInvitation(ctx context.Context, c Console, o Options, name string) er
 	reach := func(ctx context.Context, s *session) error {
 		return s.require(ctx, func(*inventory.Host) bool { return false })
 	}
-	return opening{file: o.File, reach: reach, locked: true, breakLock: o.BreakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
+	return sessionConfig{file: o.File, reach: reach, locked: true, breakLock: o.BreakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
 		l, err := openLending(ctx, s)
 		if err != nil {
 			return err

@@ -14,9 +14,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 )
 
-// tellByHand shows what is left to people for sites behind OpenVPN routers; after
-// an apply only where something was seen to be missing.
-func (b *build) tellByHand(ctx context.Context, after bool) error {
+// showManualSteps shows the manual steps for sites behind OpenVPN routers. After a run, it shows only the sites
+// whose configuration is known to be incomplete.
+func (b *build) showManualSteps(ctx context.Context, after bool) error {
 	all, err := mesh.ReadManualSteps(ctx, b.inv, b.decisions, b.hosts)
 	for _, h := range all {
 		if after && len(h.Missing) == 0 {
@@ -35,9 +35,8 @@ func ManualStepsTitle(h mesh.ManualSteps) string {
 	return "Manual steps for the pods of site " + h.Site + " behind its OpenVPN router:"
 }
 
-// byHand is what is left to people in a cluster that stands, nothing if there
-// is none.
-func byHand(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) ([]mesh.ManualSteps, error) {
+// manualSteps returns the manual steps of an installed cluster, or nil if there is no cluster.
+func manualSteps(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) ([]mesh.ManualSteps, error) {
 	d, err := readDecisions(ctx, inv, hosts)
 	if d == nil || err != nil {
 		return nil, err
@@ -45,15 +44,14 @@ func byHand(ctx context.Context, inv *inventory.Inventory, hosts map[string]host
 	return mesh.ReadManualSteps(ctx, inv, *d, hosts)
 }
 
-// byHandFaults are the faults of sites behind OpenVPN routers. Hosts that do not
-// answer are not among the hosts. What a cluster has not decided is decided as plan
-// would.
-func byHandFaults(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, r *preflight.Report) ([]preflight.Fault, error) {
+// manualStepFindings returns the findings for sites behind OpenVPN routers. hosts has only the reachable hosts.
+// Decisions that the cluster has not stored are computed as for a plan.
+func manualStepFindings(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, r *preflight.Report) ([]preflight.Fault, error) {
 	if !slices.ContainsFunc(inv.Sites, func(s inventory.Site) bool { return s.Mesh == inventory.MeshOpenVPN }) {
 		return nil, nil
 	}
 	var earlier *plan.Decisions
-	for _, h := range planes(inv, hosts) {
+	for _, h := range controlPlanes(inv, hosts) {
 		text, err := h.ReadFile(ctx, kube.DecisionsFile)
 		if err != nil {
 			continue // there are none yet, or another one has them
@@ -66,9 +64,9 @@ func byHandFaults(ctx context.Context, inv *inventory.Inventory, hosts map[strin
 	d, _ := plan.Decide(inv, observed(r), earlier, plan.Options{})
 	all, err := mesh.ReadManualSteps(ctx, inv, d, hosts)
 	if err != nil {
-		return nil, nil //nolint:nilerr // nothing follows from such a report, which has faults of its own
+		return nil, nil //nolint:nilerr // an incomplete report has findings of its own
 	}
-	var faults []preflight.Fault
+	var findings []preflight.Fault
 	for _, h := range all {
 		if len(h.Missing) == 0 {
 			continue
@@ -79,7 +77,7 @@ func byHandFaults(ctx context.Context, inv *inventory.Inventory, hosts map[strin
 				f.Hosts = append(f.Hosts, n.Name)
 			}
 		}
-		faults = append(faults, f)
+		findings = append(findings, f)
 	}
-	return faults, nil
+	return findings, nil
 }

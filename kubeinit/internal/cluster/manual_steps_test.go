@@ -42,25 +42,25 @@ func newAttached(t *testing.T, status string, mtu int) (*inventory.Inventory, ma
 	return inv, hosts, r
 }
 
-func TestCheckNamesPodsThatPeopleHaveToLeadThere(t *testing.T) {
+func TestCheckNamesPodRangesThatNeedManualRoutes(t *testing.T) {
 	const without = `{"self": {"gateway": "gw", "granted": []}, "attachments": [{"name": "b1", "prefixes": ["192.168.20.0/24"]}]}`
 	inv, hosts, r := newAttached(t, without, 1420)
-	got, err := byHandFaults(t.Context(), inv, hosts, r)
+	got, err := manualStepFindings(t.Context(), inv, hosts, r)
 	if err != nil || len(got) != 1 {
-		t.Fatalf("faults %+v, %v, want one", got, err)
+		t.Fatalf("findings %+v, %v, want one", got, err)
 	}
 	f := got[0]
 	if f.ID != "pods-by-hand" || f.Severity != preflight.SeverityFault || strings.Join(f.Hosts, " ") != "n1" {
-		t.Errorf("fault %+v", f)
+		t.Errorf("finding %+v", f)
 	}
 	if !strings.Contains(f.Text, "gw may not announce 10.128.64.0/18; the attachment b1 of gw does not have 10.128.64.0/18") || !strings.Contains(f.Cure, "\nprefixes: [192.168.20.0/24, 10.128.64.0/18]\n") {
-		t.Errorf("fault %+v", f)
+		t.Errorf("finding %+v", f)
 	}
 
 	const with = `{"self": {"gateway": "gw", "granted": ["10.128.64.0/18"]}, "attachments": [{"name": "b1", "prefixes": ["192.168.20.0/24", "10.128.64.0/18"]}]}`
 	inv, hosts, r = newAttached(t, with, 1420)
-	if got, err := byHandFaults(t.Context(), inv, hosts, r); err != nil || len(got) > 0 {
-		t.Errorf("faults %+v, %v, want none: of the router nothing is known", got, err)
+	if got, err := manualStepFindings(t.Context(), inv, hosts, r); err != nil || len(got) > 0 {
+		t.Errorf("findings %+v, %v, want none: of the router nothing is known", got, err)
 	}
 }
 
@@ -84,23 +84,23 @@ func TestCheckTakesTheBlocksThatWereDecided(t *testing.T) {
 		t.Fatal(err)
 	}
 	write(string(text))
-	got, err := byHandFaults(t.Context(), inv, hosts, r)
+	got, err := manualStepFindings(t.Context(), inv, hosts, r)
 	if err != nil || len(got) != 1 || !strings.Contains(got[0].Text, "gw may not announce 10.128.192.0/18") {
-		t.Errorf("faults %+v, %v, want one of 10.128.192.0/18", got, err)
+		t.Errorf("findings %+v, %v, want one of 10.128.192.0/18", got, err)
 	}
 	write("{")
-	if _, err := byHandFaults(t.Context(), inv, hosts, r); err == nil || !strings.Contains(err.Error(), "m1: "+kube.DecisionsFile) {
+	if _, err := manualStepFindings(t.Context(), inv, hosts, r); err == nil || !strings.Contains(err.Error(), "m1: "+kube.DecisionsFile) {
 		t.Errorf("error %v", err)
 	}
 	delete(hosts, "m1") // does not answer
-	if got, err := byHandFaults(t.Context(), inv, hosts, r); err != nil || len(got) > 0 {
-		t.Errorf("faults %+v, %v", got, err)
+	if got, err := manualStepFindings(t.Context(), inv, hosts, r); err != nil || len(got) > 0 {
+		t.Errorf("findings %+v, %v", got, err)
 	}
 }
 
 func TestCheckOfWhatCannotBeMeasuredSaysNothingOfPods(t *testing.T) {
 	inv, hosts, _ := newAttached(t, "{}", 0)
-	if got, err := byHandFaults(t.Context(), inv, hosts, &preflight.Report{}); err != nil {
-		t.Errorf("faults %+v, %v", got, err)
+	if got, err := manualStepFindings(t.Context(), inv, hosts, &preflight.Report{}); err != nil {
+		t.Errorf("findings %+v, %v", got, err)
 	}
 }

@@ -107,7 +107,7 @@ func capacityOf(f *facts.Facts) lent.Resources {
 }
 
 // inspect runs the preflight checks of one host, and returns the input of its steps. It writes nothing.
-func (s *server) inspect(ctx context.Context, upgrading bool) (in steps.Input, _ *supply, err error) {
+func (s *server) inspect(ctx context.Context, upgrading bool) (in steps.Input, _ *packageSource, err error) {
 	c := &s.settings.Config
 	whole := c.Inventory
 	whole.Hosts, whole.Cluster.Bundle = slices.Clone(whole.Hosts), s.settings.Bundle
@@ -119,7 +119,7 @@ func (s *server) inspect(ctx context.Context, upgrading bool) (in steps.Input, _
 	}
 	alone := whole
 	alone.Hosts = []inventory.Host{*whole.Host(c.Name)}
-	supply, err := newSupply(&alone, s.hosts)
+	src, err := newPackageSource(&alone, s.hosts)
 	if err != nil {
 		return in, nil, err
 	}
@@ -127,14 +127,14 @@ func (s *server) inspect(ctx context.Context, upgrading bool) (in steps.Input, _
 	if err != nil {
 		return in, nil, err
 	}
-	faults := append(preflight.Faults(&report, &alone), supply.faults(&report)...)
-	faults = slices.DeleteFunc(faults, func(f preflight.Fault) bool {
+	findings := append(preflight.Faults(&report, &alone), src.findings(&report)...)
+	findings = slices.DeleteFunc(findings, func(f preflight.Fault) bool {
 		return !slices.Contains(f.Hosts, c.Name) || f.Severity == preflight.SeverityNote
 	})
 	if upgrading {
-		faults = notYet(faults)
+		findings = upgradeFindings(findings)
 	}
-	if err := s.judge(faults); err != nil {
+	if err := s.reportFindings(findings); err != nil {
 		return in, nil, err
 	}
 	gathered := report.Host(c.Name).Facts
@@ -148,7 +148,7 @@ func (s *server) inspect(ctx context.Context, upgrading bool) (in steps.Input, _
 	for _, h := range whole.Hosts {
 		in.Skipped[h.Name] = h.Name != c.Name
 	}
-	return in, supply, errors.Join(supply.runtimes(ctx, &report, &in), s.findPrograms(ctx, &alone, &in))
+	return in, src, errors.Join(src.runtimes(ctx, &report, &in), s.findPrograms(ctx, &alone, &in))
 }
 
 // findPrograms looks for the programs that are installed on the server.
@@ -167,9 +167,9 @@ func (s *server) findPrograms(ctx context.Context, alone *inventory.Inventory, i
 	return errors.Join(joinByHost(errs), addAgentImages(ctx, alone, s.hosts, in))
 }
 
-// carryOut shows the plan of the steps and intro, asks, stores the settings and makes the changes. It
-// reports whether it began.
-func (s *server) carryOut(ctx context.Context, all []phase.Step, intro string) (began bool, err error) {
+// execute shows the plan and intro, asks for confirmation, stores the settings and runs the steps. It reports
+// whether the run began.
+func (s *server) execute(ctx context.Context, all []phase.Step, intro string) (began bool, err error) {
 	e := &phase.Executor{Hosts: s.hosts, Command: s.console.Command, Rollback: "kubeinit node leave"}
 	p, err := e.Plan(ctx, all)
 	if err != nil {

@@ -78,21 +78,21 @@ func (s *server) join(ctx context.Context, i *lent.Invitation) error {
 	if err != nil {
 		return err
 	}
-	began, err := s.carryOut(ctx, all, s.terms())
+	began, err := s.execute(ctx, all, s.terms())
 	switch {
 	case !began || ctx.Err() != nil:
 		return err
 	case err == nil:
 		return s.awaitReady(ctx)
-	case errors.Is(err, lent.ErrRefused) || !s.spent(ctx):
+	case errors.Is(err, lent.ErrRefused) || !s.invitationUsed(ctx):
 		s.warn("rolling this server back")
 		return errors.Join(err, s.rollBack(ctx))
 	}
 	return err
 }
 
-// spent reports whether the server may hold something that its invitation cannot give again.
-func (s *server) spent(ctx context.Context) bool {
+// invitationUsed reports whether the server may hold something that its invitation cannot give again.
+func (s *server) invitationUsed(ctx context.Context) bool {
 	redeemed, err := lent.Redeemed(ctx, s.host)
 	if redeemed || err != nil || !s.settings.Config.Node().InMesh() {
 		return redeemed || err != nil
@@ -101,7 +101,7 @@ func (s *server) spent(ctx context.Context) bool {
 	return member || err != nil
 }
 
-// terms is what the plan's list of changes does not say.
+// terms explains the consequences of joining that the plan does not show.
 func (s *server) terms() string {
 	c, network := &s.settings.Config, "in its LAN"
 	if c.Node().InMesh() {

@@ -35,7 +35,7 @@ func (s *server) limit(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if began, err := s.carryOut(ctx, all, "Pods that do not fit the new limits are stopped.\n"); err != nil || !began {
+	if began, err := s.execute(ctx, all, "Pods that do not fit the new limits are stopped.\n"); err != nil || !began {
 		return err
 	}
 	return s.awaitReady(ctx)
@@ -75,7 +75,7 @@ func (s *server) upgrade(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if began, err := s.carryOut(ctx, all, ""); err != nil || !began {
+	if began, err := s.execute(ctx, all, ""); err != nil || !began {
 		return err
 	}
 	return s.awaitReady(ctx)
@@ -83,20 +83,20 @@ func (s *server) upgrade(ctx context.Context) error {
 
 // upgradeKubelet reports whether it began.
 func (s *server) upgradeKubelet(ctx context.Context) (bool, error) {
-	in, supply, err := s.inspect(ctx, true)
+	in, src, err := s.inspect(ctx, true)
 	if err != nil {
 		return false, err
 	}
 	var o upgrade.Options
-	o.Runtimes, err = supply.renewed(ctx, &in, in.Inventory.MinorVersion())
-	if err := errors.Join(err, supply.checkInstallable(ctx, in.Decisions.Versions.Kubernetes, func(string) bool { return false })); err != nil {
+	o.Runtimes, err = src.runtimeUpgrades(ctx, &in, in.Inventory.MinorVersion())
+	if err := errors.Join(err, src.checkInstallable(ctx, in.Decisions.Versions.Kubernetes, func(string) bool { return false })); err != nil {
 		return false, cli.Faults(err)
 	}
 	all, err := upgrade.LentNode(in, o)
 	if err != nil {
 		return false, err
 	}
-	return s.carryOut(ctx, all, "")
+	return s.execute(ctx, all, "")
 }
 
 // Leave removes this server from its cluster and rolls back its journal. If offline is set, the cluster is not contacted.
@@ -162,5 +162,5 @@ func (s *server) resetSteps() []phase.Step {
 // rollBack restores the server from its journal, and removes that.
 func (s *server) rollBack(ctx context.Context) error {
 	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Warn: s.warn, Command: "kubeinit node leave", Rollback: "kubeinit node leave --offline"}
-	return takeBack(ctx, e, s.resetSteps(), [][]string{{s.host.Name()}})
+	return rollBackHosts(ctx, e, s.resetSteps(), [][]string{{s.host.Name()}})
 }

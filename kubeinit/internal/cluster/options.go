@@ -39,28 +39,27 @@ type Options struct {
 	Consent   Consent
 }
 
-// opening is how commands begin that change a cluster.
-func (o *Options) opening() opening {
-	return opening{file: o.File, reach: everybody, shown: true, locked: true, breakLock: o.BreakLock, consent: o.Consent}
+// sessionConfig is how commands begin that change a cluster.
+func (o *Options) sessionConfig() sessionConfig {
+	return sessionConfig{file: o.File, reach: requireAll, shown: true, locked: true, breakLock: o.BreakLock, consent: o.Consent}
 }
 
-// selecting is opening for the commands that can leave out hosts.
-func (o *Options) selecting() opening {
-	config := o.opening()
+// sessionWithSelection is opening for the commands that can leave out hosts.
+func (o *Options) sessionWithSelection() sessionConfig {
+	config := o.sessionConfig()
 	config.check, config.reach = o.Selection.check, o.Selection.reach
 	return config
 }
 
-// agree asks whether a plan shall be carried out, if it changes something. otherwise is
-// what to type where nobody can answer.
-func (o *Options) agree(s *session, p phase.Plan, otherwise string) error {
+// confirmPlan asks for confirmation of a plan that has changes. hint says what to type if there is no terminal.
+func (o *Options) confirmPlan(s *session, p phase.Plan, hint string) error {
 	if p.Changes() == 0 || o.Yes {
 		if len(p.Destructive()) > 0 {
 			s.view.Destructive(p)
 		}
 		return nil
 	}
-	err := s.confirm(p, otherwise)
-	s.watch.lap("agree") // somebody had to be waited for
+	err := s.confirm(p, hint)
+	s.watch.lap("agree") // the time that the user took to answer
 	return err
 }

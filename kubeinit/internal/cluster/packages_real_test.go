@@ -121,7 +121,7 @@ func installAndUpgrade(t *testing.T, repositories, distribution, upgradeAll, lis
 	e := &phase.Executor{Hosts: c.Hosts}
 	for _, round := range []struct{ version, want string }{{"1.34.9", "1.34.9"}, {"1.35", "1.35.10"}} {
 		c.Inventory.Cluster.Version = round.version
-		s := &supply{inv: c.Inventory, hosts: c.Hosts, client: server.Client()}
+		s := &packageSource{inv: c.Inventory, hosts: c.Hosts, client: server.Client()}
 		if c.Decisions.Versions.Kubernetes, err = s.offered(t.Context(), nil); err != nil {
 			t.Fatal(err)
 		}
@@ -148,7 +148,7 @@ func installAndUpgrade(t *testing.T, repositories, distribution, upgradeAll, lis
 				t.Fatal(err)
 			}
 			all[2].ID, all[2].Action = "nodes/node01/packages", b.Packages(c.Inventory.Host("node01"), action.Packages{
-				Versions: map[string]string{"kubeadm": "1.35.10-*", "kubelet": "1.35.10-*"}, Onward: true,
+				Versions: map[string]string{"kubeadm": "1.35.10-*", "kubelet": "1.35.10-*"}, Upgrade: true,
 			})
 			all[2].Phase = phase.Nodes
 		}

@@ -23,18 +23,18 @@ type Plan struct {
 
 // Run inspects the hosts and shows the plan.
 func (o *Plan) Run(ctx context.Context, c Console) error {
-	return opening{file: o.File, check: o.Selection.check, reach: o.Selection.reach, shown: true}.use(ctx, c, func(ctx context.Context, s *session) (err error) {
-		if all, err := s.showJoining(ctx, o.Out); all || err != nil {
+	return sessionConfig{file: o.File, check: o.Selection.check, reach: o.Selection.reach, shown: true}.use(ctx, c, func(ctx context.Context, s *session) (err error) {
+		if all, err := s.showMeshJoin(ctx, o.Out); all || err != nil {
 			return err
 		}
-		b, err := newBuild(ctx, s, building{redecide: o.Redecide})
+		b, err := newBuild(ctx, s, buildOptions{redecide: o.Redecide})
 		if err != nil {
 			return err
 		}
-		defer func() { err = errors.Join(err, b.takeBack(context.WithoutCancel(ctx))) }()
+		defer func() { err = errors.Join(err, b.removeAgents(context.WithoutCancel(ctx))) }()
 		p, err := (&phase.Executor{Hosts: s.hosts}).Plan(ctx, b.steps)
 		s.view.Plan(p)
-		err = errors.Join(err, s.checkSkipped(p), b.tellByHand(ctx, false))
+		err = errors.Join(err, s.checkSkipped(p), b.showManualSteps(ctx, false))
 		if err != nil || o.Out == "" {
 			return err
 		}

@@ -32,7 +32,7 @@ func (p programs) of(name string) steps.Program { return p[name] }
 // probe is the command that runs the preflight agent on a host.
 func (p programs) probe(name string) []string { return []string{p[name].Path(), "agent", "probe"} }
 
-// workstation is where builds are looked for.
+// workstation is the machine on which kubeinit runs and finds the builds for the hosts.
 type workstation struct {
 	executable string // this program
 	platform   string // its GOOS-GOARCH
@@ -56,7 +56,7 @@ func (w workstation) agents(ctx context.Context, inv *inventory.Inventory, hosts
 	return found, errs
 }
 
-// programs asks the hosts of inv for their architecture, and finds the program name for each.
+// programs reads the CPU architecture of each host, and finds the matching build of the named program.
 func (w workstation) programs(ctx context.Context, name string, inv *inventory.Inventory, hosts map[string]host.Host) (found programs, errs map[string]error) {
 	var mu sync.Mutex
 	found, errs = programs{}, map[string]error{}
@@ -87,7 +87,7 @@ func (w workstation) programs(ctx context.Context, name string, inv *inventory.I
 	return found, errs
 }
 
-// goArch is Go's name for what uname -m prints; empty if there is none.
+// goArch converts the output of uname -m to a GOARCH value. It returns "" for an unsupported architecture.
 func goArch(machine string) string {
 	for arch, m := range machines {
 		if m == machine {

@@ -35,8 +35,8 @@ func TestEachHostGetsTheBuildForItsArchitecture(t *testing.T) {
 	if len(errs) > 0 {
 		t.Fatal(errs)
 	}
-	takeBack, err := lend(t.Context(), hosts, found)
-	if err != nil || takeBack == nil {
+	removeAgents, err := uploadAgents(t.Context(), hosts, found)
+	if err != nil || removeAgents == nil {
 		t.Fatal(err)
 	}
 	for name, want := range map[string]string{"pc": "kubeinit", "pi": "kubeinit-linux-arm64"} {
@@ -51,12 +51,12 @@ func TestEachHostGetsTheBuildForItsArchitecture(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer f.Close()
-	if got, _ := io.ReadAll(f); string(got) != "meshd" || !strings.Contains(hint(errs["pi"]), "make agents AGENTS=arm64, then copy bin/meshd-linux-arm64") {
-		t.Errorf("pc gets %q; pi: %v, %s", got, errs["pi"], hint(errs["pi"]))
+	if got, _ := io.ReadAll(f); string(got) != "meshd" || !strings.Contains(hintOf(errs["pi"]), "make agents AGENTS=arm64, then copy bin/meshd-linux-arm64") {
+		t.Errorf("pc gets %q; pi: %v, %s", got, errs["pi"], hintOf(errs["pi"]))
 	}
 
 	w.platform = "darwin-amd64" // which is no build for Linux
-	if _, errs = w.agents(t.Context(), inv, hosts); len(errs) != 1 || !strings.Contains(hint(errs["pc"]), "make agents AGENTS=amd64") {
+	if _, errs = w.agents(t.Context(), inv, hosts); len(errs) != 1 || !strings.Contains(hintOf(errs["pc"]), "make agents AGENTS=amd64") {
 		t.Errorf("on macOS: %v", errs)
 	}
 }

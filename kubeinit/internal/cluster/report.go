@@ -34,8 +34,8 @@ func Report(ctx context.Context, c Console, inventoryFile string, number int, sh
 		return err
 	}
 	defer func() { err = errors.Join(err, closeAll()) }()
-	host.Login(ctx, slices.Values(planes(inv, hosts)))
-	kept, errs := readReports(ctx, planes(inv, hosts))
+	host.Login(ctx, slices.Values(controlPlanes(inv, hosts)))
+	kept, errs := readReports(ctx, controlPlanes(inv, hosts))
 	file := report.Merge(kept...)
 	run := file.Last()
 	if run == nil {
@@ -66,8 +66,7 @@ func noReport(file string, errs []error) error {
 // it, with all of journal.Dir.
 const reportFile = journal.Dir + "/report.json"
 
-// Limits of what a report may take at the end of a run, and of how long a control
-// plane is waited for: others have the same.
+// These timeouts bound the saving of a report and the reading of a report from one control plane.
 const (
 	reportWait = 30 * time.Second
 	readWait   = 20 * time.Second
@@ -98,23 +97,22 @@ func readReports(ctx context.Context, hosts []host.Host) ([]*report.File, []erro
 	return files, errs
 }
 
-// recording is a run that has ended.
-type recording struct {
+// runOutcome is a run that has ended.
+type runOutcome struct {
 	result phase.Result
 	err    error // of the run
 }
 
-// ended shows the result of a run, and what is kept of it.
-func (b *build) ended(ctx context.Context, o recording) {
-	show := b.remember(ctx, o)
+// finish saves the report of a run, and shows the result and the report.
+func (b *build) finish(ctx context.Context, o runOutcome) {
+	show := b.saveReport(ctx, o)
 	b.view.Result(o.result)
 	show()
 }
 
-// remember keeps a run on the control planes, and returns a function that shows it. It
-// is the last phase of every run that began. What goes wrong is a warning: it is no
-// fault of the cluster.
-func (b *build) remember(ctx context.Context, o recording) (show func()) {
+// saveReport stores the report of a run on the control planes, and returns a function that shows the report. Errors
+// are only warnings, because they do not affect the cluster.
+func (b *build) saveReport(ctx context.Context, o runOutcome) (show func()) {
 	if o.result.Began.IsZero() {
 		return func() {}
 	}
@@ -128,22 +126,21 @@ func (b *build) remember(ctx context.Context, o recording) (show func()) {
 		b.warn("the report was not saved: " + phase.ErrLockLost.Error())
 	} else {
 		b.complete(ctx, &run)
-		names = keep(ctx, planes(b.inv, b.hosts), &run, b.warn)
+		names = appendReport(ctx, controlPlanes(b.inv, b.hosts), &run, b.warn)
 	}
 	text := report.Summary(&run)
 	if len(names) > 0 {
 		on := "on " + strings.Join(names, ", ")
 		b.view.Event(phase.Event{Time: time.Now(), Phase: phase.Report, Kind: phase.PhaseDone, Text: on, Duration: time.Since(began)})
-		text += fmt.Sprintf("  more:  kubeinit report -f %s   # kept %s\n", word(b.file), on)
+		text += fmt.Sprintf("  more:  kubeinit report -f %s   # kept %s\n", shellWord(b.file), on)
 	}
 	return func() { b.view.Report(text, &run) }
 }
 
-// keep adds a run to what the control planes have, and returns the names of those
-// that took it. Those on which kubeinit has changed nothing get none: a reset of them
-// would have nothing to take back.
-func keep(ctx context.Context, planes []host.Host, run *report.Run, warn func(string)) []string {
-	ours := slices.DeleteFunc(slices.Clone(planes), func(h host.Host) bool {
+// appendReport adds a run to the reports on the control planes, and returns the names of the hosts that stored the
+// run. It skips hosts without a journal, which kubeinit has not changed.
+func appendReport(ctx context.Context, controlPlanes []host.Host, run *report.Run, warn func(string)) []string {
+	ours := slices.DeleteFunc(slices.Clone(controlPlanes), func(h host.Host) bool {
 		_, err := h.Stat(ctx, journal.File)
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			warn(err.Error())
@@ -182,8 +179,8 @@ func keep(ctx context.Context, planes []host.Host, run *report.Run, warn func(st
 	return names
 }
 
-// run is what is remembered of a run. There are no secrets in it.
-func (b *build) run(ctx context.Context, o recording) report.Run {
+// run builds the report of a run. The report holds no secrets.
+func (b *build) run(ctx context.Context, o runOutcome) report.Run {
 	r := ui.Masked(o.result, nil)
 	run := report.Run{
 		Cluster: report.New(b.inv.Cluster.Name), Began: b.watch.began.UTC().Round(0), Took: time.Since(b.watch.began),
@@ -196,7 +193,7 @@ func (b *build) run(ctx context.Context, o recording) report.Run {
 	case o.err != nil:
 		run.Result = report.Failed
 	}
-	reset := "kubeinit reset -f " + word(b.file)
+	reset := "kubeinit reset -f " + shellWord(b.file)
 	for _, h := range b.inv.Hosts {
 		x := b.host(&h, &r)
 		run.Hosts, run.Changes = append(run.Hosts, x), run.Changes+x.Changes
@@ -246,7 +243,7 @@ func describe(x *report.Host, f *facts.Facts, node bool) {
 	}
 }
 
-// complete asks the nodes whose programs were not there before the run, or other ones.
+// complete reads the versions from the nodes on which the run has installed or upgraded programs.
 func (b *build) complete(ctx context.Context, run *report.Run) {
 	var wg sync.WaitGroup
 	for i := range run.Hosts {
@@ -256,7 +253,7 @@ func (b *build) complete(ctx context.Context, run *report.Run) {
 			continue
 		}
 		wg.Go(func() {
-			if gathered, _ := facts.Gather(ctx, b.hosts[h.Name]); gathered != nil { // what is not known stays empty
+			if gathered, _ := facts.Gather(ctx, b.hosts[h.Name]); gathered != nil { // unknown versions stay empty
 				describe(x, gathered, true)
 			}
 		})
@@ -264,7 +261,7 @@ func (b *build) complete(ctx context.Context, run *report.Run) {
 	wg.Wait()
 }
 
-// decided are the decisions as they are remembered.
+// decided converts the decisions for the report.
 func (b *build) decided() report.Decisions {
 	d := &b.decisions
 	out := report.Decisions{
@@ -284,7 +281,7 @@ func (b *build) decided() report.Decisions {
 	return out
 }
 
-// pairs are the measurements as they are remembered.
+// pairs converts the network measurements for the report.
 func pairs(r *preflight.Report) []report.Pair {
 	out := make([]report.Pair, 0, len(r.Pairs))
 	for _, p := range r.Pairs {
@@ -297,8 +294,8 @@ func pairs(r *preflight.Report) []report.Pair {
 	return out
 }
 
-// word is a file's name as an argument of a shell.
-func word(file string) string {
+// shellWord is a file's name as an argument of a shell.
+func shellWord(file string) string {
 	file = path.Clean(file)
 	if strings.Trim(file, "abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ0123456789._/-") == "" {
 		return file

@@ -34,7 +34,7 @@ func (s *site) showReport(number int) (code int, stdout, stderr string) {
 	return cli.ExitCode(err), out.String(), problem.String()
 }
 
-// build is a cluster in the making, after everything was measured and decided.
+// build returns a build with measurements and decisions.
 func (s *site) build() *build {
 	b := &build{session: &session{file: s.file, inv: s.inv, hosts: s.hosts}, decisions: s.decide()}
 	for i, h := range s.inv.Hosts {
@@ -81,8 +81,8 @@ func result(fails bool) phase.Result {
 	return r
 }
 
-// remember ends a run, and returns what people see of it.
-func (s *site) remember(ctx context.Context, b *build, o recording) string {
+// saveReport saves the report of a run, and returns the output.
+func (s *site) saveReport(ctx context.Context, b *build, o runOutcome) string {
 	s.t.Helper()
 	var out bytes.Buffer
 	view := ui.New(&out, ui.Options{})
@@ -91,7 +91,7 @@ func (s *site) remember(ctx context.Context, b *build, o recording) string {
 	b.watch = &stopwatch{began: time.Now().Add(-time.Hour), laps: []report.Phase{
 		{Name: "connect", Took: 400 * time.Millisecond}, {Name: "decide", Took: 90 * time.Millisecond}, {Name: "matrix", Took: 12 * time.Second},
 	}}
-	b.remember(ctx, o)()
+	b.saveReport(ctx, o)()
 	return out.String()
 }
 
@@ -99,7 +99,7 @@ func TestReportIsKeptOnControlPlanesAndShownFromAny(t *testing.T) {
 	s := newSite(t, "1.36")
 	s.write(journal.File, "", "m1", "m2", "n1") // m3 was not touched yet
 	b := s.build()
-	out := s.remember(t.Context(), b, recording{result: result(true), err: errors.New("n1 failed")})
+	out := s.saveReport(t.Context(), b, runOutcome{result: result(true), err: errors.New("n1 failed")})
 	for _, want := range []string{"run 1 of planet, Kubernetes 1.36.2: failed, 6 changes, 4 hosts", "on m1, m2", "connect 400ms, matrix 12s, decide 90ms, prepare 3s, init 10s, join 5s; whole 1h0m", "reset -f " + s.file + " --yes", "path MTU 1420"} {
 		if !strings.Contains(out, want) {
 			t.Errorf("no %q in\n%s", want, out)
@@ -110,7 +110,7 @@ func TestReportIsKeptOnControlPlanesAndShownFromAny(t *testing.T) {
 	for i := range quiet.Steps {
 		quiet.Steps[i].State, quiet.Steps[i].Changes = phase.StateUnchanged, nil
 	}
-	if out := s.remember(t.Context(), b, recording{result: quiet}); !strings.Contains(out, "run 2 of planet, Kubernetes 1.36.2: done, 0 changes, 4 hosts") {
+	if out := s.saveReport(t.Context(), b, runOutcome{result: quiet}); !strings.Contains(out, "run 2 of planet, Kubernetes 1.36.2: done, 0 changes, 4 hosts") {
 		t.Errorf("of a run that changes nothing:\n%s", out)
 	}
 	for name, want := range map[string]bool{"m1": true, "m2": true, "m3": false, "n1": false} {
@@ -170,10 +170,10 @@ func TestReportSaysWhyThereIsNone(t *testing.T) {
 	}
 }
 
-func TestHostileReportIsNotBelieved(t *testing.T) {
+func TestMalformedReportIsRejected(t *testing.T) {
 	s := newSite(t, "1.36")
 	s.write(journal.File, "", "m1", "m2", "m3")
-	s.remember(t.Context(), s.build(), recording{result: result(false)})
+	s.saveReport(t.Context(), s.build(), runOutcome{result: result(false)})
 	s.write(reportFile, `{"format":1,"runs":[{"number":7,"result":"\u001b[2J","began":"2026-11-02T09:30:00Z"}]}`, "m1")
 	s.write(reportFile, `{"format":1,"runs":[`+strings.Repeat("[", 100_000), "m3")
 	code, out, problem := s.showReport(0)
@@ -186,7 +186,7 @@ func TestHostileReportIsNotBelieved(t *testing.T) {
 		}
 	}
 	// The next run replaces them.
-	if out := s.remember(t.Context(), s.build(), recording{result: result(false)}); !strings.Contains(out, "report of m1") || !strings.Contains(out, "it is replaced") || !strings.Contains(out, "run 2 of planet") {
+	if out := s.saveReport(t.Context(), s.build(), runOutcome{result: result(false)}); !strings.Contains(out, "report of m1") || !strings.Contains(out, "it is replaced") || !strings.Contains(out, "run 2 of planet") {
 		t.Errorf("the next run:\n%s", out)
 	}
 	if _, _, problem := s.showReport(0); problem != "" {
@@ -199,7 +199,7 @@ func TestReportOfALaterKubeinitIsLeftAlone(t *testing.T) {
 	s.write(journal.File, "", "m1", "m2")
 	const later = `{"format":2,"times":{}}`
 	s.write(reportFile, later, "m2")
-	out := s.remember(t.Context(), s.build(), recording{result: result(false)})
+	out := s.saveReport(t.Context(), s.build(), runOutcome{result: result(false)})
 	if !strings.Contains(out, "it is left as it is") || s.fakes["m2"].Files()[reportFile] != later || !strings.Contains(s.fakes["m1"].Files()[reportFile], `"number":1`) {
 		t.Errorf("got %s\n%v", out, s.fakes["m2"].Files())
 	}
@@ -210,19 +210,19 @@ func TestRunThatIsEndedLeavesAReport(t *testing.T) {
 	s.write(journal.File, "", "m1")
 	ctx, cancel := context.WithCancelCause(t.Context())
 	cancel(errors.New("interrupt"))
-	out := s.remember(ctx, s.build(), recording{result: result(false), err: errors.New("interrupt")})
+	out := s.saveReport(ctx, s.build(), runOutcome{result: result(false), err: errors.New("interrupt")})
 	if !strings.Contains(out, "interrupted, 8 changes") || !strings.Contains(s.fakes["m1"].Files()[reportFile], `"result":"interrupted"`) {
 		t.Errorf("got %s", out)
 	}
-	// Whoever took the lock has the file now.
+	// The new holder of the lock now owns the file.
 	ctx, cancel = context.WithCancelCause(t.Context())
 	cancel(phase.ErrLockLost)
 	before := s.fakes["m1"].Files()[reportFile]
-	if out := s.remember(ctx, s.build(), recording{result: result(false), err: phase.ErrLockLost}); !strings.Contains(out, "the report was not saved") || s.fakes["m1"].Files()[reportFile] != before {
+	if out := s.saveReport(ctx, s.build(), runOutcome{result: result(false), err: phase.ErrLockLost}); !strings.Contains(out, "the report was not saved") || s.fakes["m1"].Files()[reportFile] != before {
 		t.Errorf("without the lock: %s", out)
 	}
 	// Nothing began.
-	if out := s.remember(t.Context(), s.build(), recording{err: errors.New("no")}); out != "" {
+	if out := s.saveReport(t.Context(), s.build(), runOutcome{err: errors.New("no")}); out != "" {
 		t.Errorf("of nothing: %s", out)
 	}
 }
@@ -236,7 +236,7 @@ func TestReportThatCannotBeKeptIsAWarning(t *testing.T) {
 		}
 		return nil
 	})
-	out := s.remember(t.Context(), s.build(), recording{result: result(false)})
+	out := s.saveReport(t.Context(), s.build(), runOutcome{result: result(false)})
 	if !strings.Contains(out, "warning: save report: m1: ") || !strings.Contains(out, "# kept on m2\n") {
 		t.Errorf("got %s", out)
 	}
@@ -255,5 +255,5 @@ func TestPhasesOutsideOfStepsAreTimed(t *testing.T) {
 	if diff := cmp.Diff([]string{"connect 1", "matrix 1", "decide 3", "plan 1", "prepare 0", "join 0", "prove 0"}, names); diff != "" {
 		t.Errorf("-want +got:\n%s", diff)
 	}
-	(*stopwatch)(nil).lap(phase.Connect) // nobody wants to know
+	(*stopwatch)(nil).lap(phase.Connect) // a nil stopwatch does nothing
 }

@@ -29,7 +29,7 @@ type Reset struct {
 
 // Run shows what will be lost and resets the hosts.
 func (r *Reset) Run(ctx context.Context, c Console) error {
-	o := r.opening()
+	o := r.sessionConfig()
 	o.check = r.check
 	leave := func(s *session) {
 		for _, name := range r.Hosts {
@@ -82,7 +82,7 @@ func (r *Reset) check(inv *inventory.Inventory) error {
 	return nil
 }
 
-// reset shows what is lost on the named hosts, on all if there are none, and resets them.
+// reset shows the losses on the named hosts and resets these hosts. No names means all hosts.
 func (r *Reset) reset(ctx context.Context, s *session, names []string, drain bool) error {
 	e := &phase.Executor{Hosts: s.hosts, Events: s.view.Event, Warn: s.warn, Parallel: r.Parallel, Foreign: mesh.OfOtherClusters(s.inv.Cluster.Name)}
 	leaving := slices.Concat(groups(s.inv, names)...)
@@ -112,14 +112,14 @@ func (r *Reset) reset(ctx context.Context, s *session, names []string, drain boo
 	}
 	if !survives {
 		s.revokeLentMembers(ctx)
-		return takeBack(ctx, e, steps.ResetSteps(s.inv, nil), groups(s.inv, names))
+		return rollBackHosts(ctx, e, steps.ResetSteps(s.inv, nil), groups(s.inv, names))
 	}
 	if drain {
 		if err := steps.Drain(ctx, without(s.inv, names), s.hosts, leaving, s.warn); err != nil {
 			return err
 		}
 	}
-	return takeBack(ctx, e, steps.ResetSteps(s.inv, s.hosts), groups(s.inv, names))
+	return rollBackHosts(ctx, e, steps.ResetSteps(s.inv, s.hosts), groups(s.inv, names))
 }
 
 // clusterSurvives reports whether an etcd member stays when the hosts leave. Data on a disk is no proof:
@@ -144,14 +144,14 @@ func (s *session) clusterSurvives(ctx context.Context, leaving []string) (bool, 
 	return false, nil
 }
 
-// takeBack rolls everything back on one group of hosts after another.
-func takeBack(ctx context.Context, e *phase.Executor, all []phase.Step, groups [][]string) error {
+// rollBackHosts rolls everything back on one group of hosts after another.
+func rollBackHosts(ctx context.Context, e *phase.Executor, all []phase.Step, groups [][]string) error {
 	for _, group := range groups {
 		if _, err := e.Undo(ctx, all, group); err != nil {
 			return err
 		}
 		for _, name := range group {
-			if err := forget(ctx, e.Hosts[name]); err != nil {
+			if err := removeJournal(ctx, e.Hosts[name]); err != nil {
 				return err
 			}
 		}
@@ -159,16 +159,15 @@ func takeBack(ctx context.Context, e *phase.Executor, all []phase.Step, groups [
 	return nil
 }
 
-// groups are the hosts that leave at the same time, in their order: workers,
-// then the control planes one after another, the oldest last, so that each can
-// leave etcd while others are there, then what leads to them.
+// groups returns the order in which hosts are reset: all workers, then each control plane alone, then load balancers
+// and gateways. The oldest control plane goes last, so that the other control planes can leave etcd.
 func groups(inv *inventory.Inventory, names []string) (out [][]string) {
-	var workers, planes, others []string
+	var workers, controlPlanes, others []string
 	for _, h := range inv.Hosts {
 		switch {
 		case len(names) > 0 && !slices.Contains(names, h.Name):
 		case h.Is(inventory.ControlPlane):
-			planes = append(planes, h.Name)
+			controlPlanes = append(controlPlanes, h.Name)
 		case h.IsNode():
 			workers = append(workers, h.Name)
 		default:
@@ -178,7 +177,7 @@ func groups(inv *inventory.Inventory, names []string) (out [][]string) {
 	if len(workers) > 0 {
 		out = append(out, workers)
 	}
-	for _, name := range slices.Backward(planes) {
+	for _, name := range slices.Backward(controlPlanes) {
 		out = append(out, []string{name})
 	}
 	if len(others) > 0 {
@@ -187,8 +186,8 @@ func groups(inv *inventory.Inventory, names []string) (out [][]string) {
 	return out
 }
 
-// forget removes the journal of a host, unless other clusters still have entries in it.
-func forget(ctx context.Context, h host.Host) error {
+// removeJournal removes the journal of a host, unless other clusters still have entries in it.
+func removeJournal(ctx context.Context, h host.Host) error {
 	log, err := journal.Open(ctx, h)
 	if err != nil {
 		return err

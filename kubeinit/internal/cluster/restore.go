@@ -27,7 +27,7 @@ type Restore struct {
 // FromSnapshot replaces the etcd data of the remaining control planes.
 func (r *Restore) FromSnapshot(ctx context.Context, c Console) error {
 	var snapshot action.Content
-	o := r.opening()
+	o := r.sessionConfig()
 	o.check = func(inv *inventory.Inventory) (err error) {
 		if err := r.checkDead(inv); err != nil {
 			return err
@@ -63,7 +63,7 @@ func (r *Restore) replaceData(ctx context.Context, s *session, data etcd.Restore
 		return err
 	}
 	result, began, err := s.change(ctx, &phase.Executor{Hosts: s.hosts, Command: "the same " + s.console.Command}, all, func(p phase.Plan) error {
-		return r.agree(s, p, "the same command with --yes")
+		return r.confirmPlan(s, p, "the same command with --yes")
 	})
 	if began {
 		s.view.Result(result)
@@ -87,11 +87,11 @@ const reachWait = 20 * time.Second
 func (r *Restore) reached(ctx context.Context, s *session) error {
 	ctx, cancel := context.WithTimeout(ctx, reachWait)
 	defer cancel()
-	away := s.answers(ctx)
+	unreachable := s.probeHosts(ctx)
 	var errs []error
 	for _, h := range s.inv.Hosts {
 		dead := slices.Contains(r.Dead, h.Name)
-		problem := away[h.Name]
+		problem := unreachable[h.Name]
 		if problem == nil {
 			if dead {
 				errs = append(errs, cli.Hint(fmt.Errorf("%s is reachable, but --dead names it", h.Name), "leave it out of --dead, so that it is restored too"))

@@ -22,7 +22,7 @@ import (
 // FromBackup restores a backup, also on new control planes. identity is the key file; empty means the default.
 func (r *Restore) FromBackup(ctx context.Context, c Console, identity string) error {
 	var from *backup.Backup
-	o := r.opening()
+	o := r.sessionConfig()
 	o.check = func(inv *inventory.Inventory) (err error) {
 		if err := errors.Join(r.checkDead(inv), r.Selection.check(inv)); err != nil {
 			return err
@@ -50,11 +50,11 @@ func (r *Restore) FromBackup(ctx context.Context, c Console, identity string) er
 			}
 		}
 		apply := Apply{Options: r.Options}
-		if err := apply.converge(ctx, s, building{restore: from}); err != nil {
+		if err := apply.converge(ctx, s, buildOptions{restore: from}); err != nil {
 			return err
 		}
 		s.watch = newStopwatch() // the second run has its own report
-		if err := apply.converge(ctx, s, building{}); err != nil {
+		if err := apply.converge(ctx, s, buildOptions{}); err != nil {
 			return cli.Hint(err, "the data is restored; finish with kubeinit apply -f "+r.File)
 		}
 		return nil
@@ -143,7 +143,7 @@ func restoreTarget(ctx context.Context, s *session, from *backup.Backup) (inPlac
 
 // checkNotRestoring refuses to work on a cluster whose restore is unfinished.
 func checkNotRestoring(ctx context.Context, s *session) error {
-	for _, h := range planes(s.inv, s.hosts) {
+	for _, h := range controlPlanes(s.inv, s.hosts) {
 		if _, err := h.Stat(ctx, steps.RestoringFile); err == nil {
 			return cli.Hint(fmt.Errorf("a restore on %s is unfinished", h.Name()),
 				fmt.Sprintf("run the same kubeinit restore again; to give it up: kubeinit reset -f %s %s", s.file, h.Name()))

@@ -55,14 +55,14 @@ func (l *Selection) names(inv *inventory.Inventory, h *inventory.Host) bool {
 // reach fills s.skipped, and leaves in s.hosts the hosts to change and those that serve them.
 func (l *Selection) reach(ctx context.Context, s *session) error {
 	s.skipped, s.ignored = map[string]bool{}, l.Ignore
-	away := s.answers(ctx)
+	unreachable := s.probeHosts(ctx)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
 	var errs []error
 	for i := range s.inv.Hosts {
 		h := &s.inv.Hosts[i]
-		named, err := l.names(s.inv, h), away[h.Name]
+		named, err := l.names(s.inv, h), unreachable[h.Name]
 		switch {
 		case named && err == nil:
 			continue
@@ -99,28 +99,28 @@ func servesOthers(ctx context.Context, s *session, h *inventory.Host) bool {
 
 // skippedPlanes returns the control planes that are not changed, those of them that are
 // unreachable, and how many more etcd could lose.
-func (s *session) skippedPlanes() (skipped, away []string, spare int) {
+func (s *session) skippedPlanes() (skipped, unreachable []string, spare int) {
 	all := s.inv.With(inventory.ControlPlane)
 	for _, h := range all {
 		if s.skipped[h.Name] {
 			skipped = append(skipped, h.Name)
 			if s.hosts[h.Name] == nil {
-				away = append(away, h.Name)
+				unreachable = append(unreachable, h.Name)
 			}
 		}
 	}
-	return skipped, away, len(all) - len(away) - (len(all)/2 + 1)
+	return skipped, unreachable, len(all) - len(unreachable) - (len(all)/2 + 1)
 }
 
 // checkPlanes refuses to skip control planes without which etcd has no quorum, or which are
 // not members yet.
 func (s *session) checkPlanes(ctx context.Context) error {
-	skipped, away, spare := s.skippedPlanes()
+	skipped, unreachable, spare := s.skippedPlanes()
 	if len(skipped) == 0 {
 		return nil
 	}
 	if spare < 0 {
-		return cli.Hint(fmt.Errorf("cannot skip %s: etcd's quorum needs a majority of the control planes", strings.Join(away, ", ")), "kubeinit check -f "+s.file)
+		return cli.Hint(fmt.Errorf("cannot skip %s: etcd's quorum needs a majority of the control planes", strings.Join(unreachable, ", ")), "kubeinit check -f "+s.file)
 	}
 	d, err := readDecisions(ctx, s.inv, s.hosts)
 	if err != nil {
@@ -137,14 +137,14 @@ func (s *session) checkPlanes(ctx context.Context) error {
 
 // checkSkipped refuses changes that are unsafe without all control planes.
 func (s *session) checkSkipped(p phase.Plan) error {
-	skipped, away, spare := s.skippedPlanes()
+	skipped, unreachable, spare := s.skippedPlanes()
 	for _, step := range p.Steps {
 		name := path.Base(step.ID)
 		restarts := name == "etcd-timers" || name == "kubeadm" && (step.Phase == phase.Init || step.Phase == phase.JoinCP)
 		switch {
 		case len(step.Changes) == 0:
-		case restarts && len(away) > 0 && spare < 1:
-			return cli.Hint(fmt.Errorf("%s would restart or add an etcd member on %s, and etcd would lose its quorum without %s", step.Action, step.Host, strings.Join(away, ", ")),
+		case restarts && len(unreachable) > 0 && spare < 1:
+			return cli.Hint(fmt.Errorf("%s would restart or add an etcd member on %s, and etcd would lose its quorum without %s", step.Action, step.Host, strings.Join(unreachable, ", ")),
 				"bring it back, or remove it with kubeinit reset --dead; --limit with workers alone leaves the control planes as they are")
 		case (name == "encryption" || name == "encrypted") && len(skipped) > 0:
 			return cli.Hint(fmt.Errorf("the encryption of Secrets would change, and the API server on %s could not read them", strings.Join(skipped, ", ")), "include all control planes in this run")
@@ -155,9 +155,9 @@ func (s *session) checkSkipped(p phase.Plan) error {
 
 // checkUpgrade refuses to skip a control plane that is behind, or unreachable.
 func (s *session) checkUpgrade(runs plan.Running, to string) error {
-	skipped, away, _ := s.skippedPlanes()
-	if len(away) > 0 {
-		return cli.Hint(fmt.Errorf("cannot skip %s: an upgrade restarts etcd members, and no kubelet may become newer than any API server", strings.Join(away, ", ")),
+	skipped, unreachable, _ := s.skippedPlanes()
+	if len(unreachable) > 0 {
+		return cli.Hint(fmt.Errorf("cannot skip %s: an upgrade restarts etcd members, and no kubelet may become newer than any API server", strings.Join(unreachable, ", ")),
 			"bring it back, or remove it with kubeinit reset --dead")
 	}
 	for _, name := range skipped {
@@ -169,19 +169,19 @@ func (s *session) checkUpgrade(runs plan.Running, to string) error {
 }
 
 // tolerate turns into warnings the errors that --ignore names, and those of skipped hosts alone.
-func (s *session) tolerate(faults []preflight.Fault) []preflight.Fault {
-	faults = slices.Clone(faults)
+func (s *session) tolerate(findings []preflight.Fault) []preflight.Fault {
+	findings = slices.Clone(findings)
 	for _, id := range s.ignored {
-		if !slices.ContainsFunc(faults, func(f preflight.Fault) bool { return f.ID == id }) {
+		if !slices.ContainsFunc(findings, func(f preflight.Fault) bool { return f.ID == id }) {
 			s.warn(fmt.Sprintf("--ignore %s matches no finding", id))
 		}
 	}
-	for i, f := range faults {
+	for i, f := range findings {
 		changed := len(f.Hosts) == 0 || slices.ContainsFunc(f.Hosts, func(name string) bool { return !s.skipped[name] }) ||
 			slices.ContainsFunc(f.Pairs, func(d preflight.Direction) bool { return !s.skipped[d.From] || !s.skipped[d.To] })
 		if f.Severity == preflight.SeverityFault && (!changed || slices.Contains(s.ignored, f.ID)) {
-			faults[i].Severity, faults[i].Text = preflight.SeverityWarning, "ignoring "+f.ID+": "+f.Text
+			findings[i].Severity, findings[i].Text = preflight.SeverityWarning, "ignoring "+f.ID+": "+f.Text
 		}
 	}
-	return faults
+	return findings
 }

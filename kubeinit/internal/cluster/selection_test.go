@@ -63,7 +63,7 @@ func TestHostsAreSkippedUnlessQuorumIsAtRisk(t *testing.T) {
 	} {
 		s, err := selected(t, tt.l, tt.built, strings.Fields(tt.down)...)
 		got := strings.Join(slices.Sorted(maps.Keys(s.skipped)), " ")
-		if err == nil && got != tt.want || err != nil && (len(tt.want) < 9 || !strings.Contains(err.Error()+hint(err), tt.want)) {
+		if err == nil && got != tt.want || err != nil && (len(tt.want) < 9 || !strings.Contains(err.Error()+hintOf(err), tt.want)) {
 			t.Errorf("%+v: skips %q, %v", tt, got, err)
 		}
 	}

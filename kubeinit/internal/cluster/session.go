@@ -17,7 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ui"
 )
 
-// session is what a command has while it works on a cluster.
+// session holds the inventory, the connections and the output of one operation.
 type session struct {
 	file    string // the inventory's
 	console Console
@@ -34,23 +34,23 @@ type session struct {
 	ignored []string // IDs of findings
 }
 
-// opening says how a session begins.
-type opening struct {
+// sessionConfig says how a session begins.
+type sessionConfig struct {
 	file string // the inventory's
-	// check refuses what does not go with the inventory, before any host is asked.
+	// check validates the options against the inventory before any host is contacted.
 	check func(*inventory.Inventory) error
-	// reach chooses the hosts to work with. Without it none is asked first: with what is
-	// needed when a host is away, one that answers is enough.
+	// reach selects the hosts to work with. If reach is nil, no host is probed, and any reachable control plane is
+	// enough.
 	reach func(context.Context, *session) error
 	// shown gives the session a view.
 	shown bool
-	// locked keeps others away from the cluster, and breakLock those who were there.
+	// locked takes the cluster lock. breakLock takes the lock even if another run holds it.
 	locked, breakLock bool
 	consent           Consent
 }
 
 // use opens a session, and ends it when work returns.
-func (o opening) use(ctx context.Context, c Console, work func(context.Context, *session) error) (err error) {
+func (o sessionConfig) use(ctx context.Context, c Console, work func(context.Context, *session) error) (err error) {
 	s := &session{file: o.file, console: c, watch: newStopwatch(), consent: o.consent}
 	if s.inv, err = ReadInventory(o.file); err != nil {
 		return err
@@ -68,7 +68,7 @@ func (o opening) use(ctx context.Context, c Console, work func(context.Context, 
 	if o.reach != nil {
 		host.Login(ctx, maps.Values(s.hosts))
 	} else {
-		host.Login(ctx, slices.Values(planes(s.inv, s.hosts)))
+		host.Login(ctx, slices.Values(controlPlanes(s.inv, s.hosts)))
 	}
 	var early []string
 	s.warn = func(text string) { early = append(early, text) }
@@ -108,9 +108,8 @@ func (o opening) use(ctx context.Context, c Console, work func(context.Context, 
 	return work(ctx, s)
 }
 
-// answers asks all hosts whether they are there, and returns what is wrong with those
-// that are not.
-func (s *session) answers(ctx context.Context) map[string]error {
+// probeHosts returns the connection error of each unreachable host.
+func (s *session) probeHosts(ctx context.Context) map[string]error {
 	errs := map[string]error{}
 	eachHost(s.inv, len(s.inv.Hosts), func(h *inventory.Host) error {
 		if s.hosts[h.Name] == nil {
@@ -122,17 +121,17 @@ func (s *session) answers(ctx context.Context) map[string]error {
 	return errs
 }
 
-// everybody wants all hosts to answer.
-func everybody(ctx context.Context, s *session) error {
+// requireAll fails unless all hosts are reachable.
+func requireAll(ctx context.Context, s *session) error {
 	return s.require(ctx, func(*inventory.Host) bool { return true })
 }
 
 // require fails if a needed host does not answer. Others that do not answer are left out, with a warning.
 func (s *session) require(ctx context.Context, needed func(*inventory.Host) bool) error {
-	away := s.answers(ctx)
+	unreachable := s.probeHosts(ctx)
 	var errs []error
 	for _, h := range s.inv.Hosts {
-		switch err := away[h.Name]; {
+		switch err := unreachable[h.Name]; {
 		case err == nil:
 		case needed(&h):
 			errs = append(errs, fmt.Errorf("connect to %s: %w", h.Name, err))
@@ -141,7 +140,7 @@ func (s *session) require(ctx context.Context, needed func(*inventory.Host) bool
 			s.warn(fmt.Sprintf("skipping %v", err))
 		}
 	}
-	if len(errs) == 0 && len(planes(s.inv, s.hosts)) == 0 {
+	if len(errs) == 0 && len(controlPlanes(s.inv, s.hosts)) == 0 {
 		return errNoPlane
 	}
 	return errors.Join(errs...)
@@ -149,9 +148,9 @@ func (s *session) require(ctx context.Context, needed func(*inventory.Host) bool
 
 var errNoPlane = errors.New("no control plane is left to work with")
 
-// lock keeps others away from the cluster as long as the context lasts.
+// lock takes the cluster lock. The returned context ends if the lock is lost.
 func (s *session) lock(ctx context.Context, takeOver bool) (context.Context, func() error, error) {
-	there := planes(s.inv, s.hosts)
+	there := controlPlanes(s.inv, s.hosts)
 	if len(there) == 0 {
 		return nil, nil, errNoPlane
 	}
@@ -178,16 +177,15 @@ func holder() string {
 	return name + "@" + machine
 }
 
-// change carries steps out, once agree has nothing against what they would change. It
-// reports whether it began.
-func (s *session) change(ctx context.Context, e *phase.Executor, all []phase.Step, agree func(phase.Plan) error) (r phase.Result, began bool, err error) {
+// change plans the steps and runs them, unless confirmPlan rejects the plan. It reports whether the run began.
+func (s *session) change(ctx context.Context, e *phase.Executor, all []phase.Step, confirmPlan func(phase.Plan) error) (r phase.Result, began bool, err error) {
 	p, err := e.Plan(ctx, all)
 	s.watch.lap("plan")
 	if err == nil {
 		err = errors.Join(s.checkSkipped(p), s.checkConsent(p))
 	}
 	if err == nil {
-		err = agree(p)
+		err = confirmPlan(p)
 	}
 	if err == nil {
 		err = s.backupBefore(ctx, p)
@@ -204,8 +202,8 @@ func (s *session) change(ctx context.Context, e *phase.Executor, all []phase.Ste
 	return r, true, err
 }
 
-// confirm shows a plan and asks. otherwise is what to type where nobody can answer.
-func (s *session) confirm(p phase.Plan, otherwise string) error {
+// confirm shows a plan and asks for confirmation. hint says what to type if there is no terminal.
+func (s *session) confirm(p phase.Plan, hint string) error {
 	s.view.Plan(p)
-	return s.console.Confirm(fmt.Sprintf("Make these %d changes on %d hosts?", p.Changes(), len(s.hosts)), otherwise)
+	return s.console.Confirm(fmt.Sprintf("Make these %d changes on %d hosts?", p.Changes(), len(s.hosts)), hint)
 }

@@ -31,7 +31,7 @@ func (mark) Verify(context.Context, host.Host) error { return nil }
 
 func (mark) Undo(ctx context.Context, h host.Host) error { return h.Remove(ctx, "/mark") }
 
-func TestHostsAreChangedOnceSomebodyAgrees(t *testing.T) {
+func TestHostsAreChangedOnlyAfterConfirmation(t *testing.T) {
 	for _, answer := range []error{errors.New("no"), nil} {
 		on := newSite(t, "1.36")
 		s := &session{inv: on.inv, hosts: on.hosts, view: ui.New(io.Discard, ui.Options{}), watch: newStopwatch()}

@@ -21,8 +21,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
-// supply is where the programs of a cluster come from.
-type supply struct {
+// packageSource provides the programs of a cluster, from a bundle or from package repositories.
+type packageSource struct {
 	inv    *inventory.Inventory
 	hosts  map[string]host.Host
 	bundle *bundle.Bundle  // nil unless it is the source
@@ -30,9 +30,9 @@ type supply struct {
 	client *http.Client    // for the package repository; nil for the default
 }
 
-// newSupply opens the bundle, if the inventory names one, and verifies all of it.
-func newSupply(inv *inventory.Inventory, hosts map[string]host.Host) (*supply, error) {
-	s := &supply{inv: inv, hosts: hosts}
+// newPackageSource opens the bundle, if the inventory names one, and verifies all of it.
+func newPackageSource(inv *inventory.Inventory, hosts map[string]host.Host) (*packageSource, error) {
+	s := &packageSource{inv: inv, hosts: hosts}
 	c := &inv.Cluster
 	if c.Source != inventory.SourceBundle {
 		return s, nil
@@ -49,21 +49,21 @@ func newSupply(inv *inventory.Inventory, hosts map[string]host.Host) (*supply, e
 	return s, nil
 }
 
-// machines are what uname -m calls the processors, by their names in Go.
+// machines maps GOARCH values to the output of uname -m.
 var machines = map[string]string{"amd64": "x86_64", "arm64": "aarch64", "ppc64le": "ppc64le", "s390x": "s390x", "riscv64": "riscv64"}
 
-// bundleFaults are what is wrong with the bundle, if the inventory names one, and
-// what it lacks for the hosts that there are.
-func bundleFaults(inv *inventory.Inventory, r *preflight.Report) []preflight.Fault {
-	s, err := newSupply(inv, nil)
+// bundleFindings checks that the inventory's bundle, if there is a bundle, is intact and has all that the hosts
+// need.
+func bundleFindings(inv *inventory.Inventory, r *preflight.Report) []preflight.Fault {
+	s, err := newPackageSource(inv, nil)
 	if err != nil {
-		return []preflight.Fault{{ID: "bundle-unfit", Severity: preflight.SeverityFault, Text: err.Error(), Cure: hint(err)}}
+		return []preflight.Fault{{ID: "bundle-unfit", Severity: preflight.SeverityFault, Text: err.Error(), Cure: hintOf(err)}}
 	}
-	return s.faults(r)
+	return s.findings(r)
 }
 
 // learn notes which hosts have dnf.
-func (s *supply) learn(r *preflight.Report) {
+func (s *packageSource) learn(r *preflight.Report) {
 	s.rpm = map[string]bool{}
 	for _, h := range r.Hosts {
 		if h.Facts != nil {
@@ -72,8 +72,8 @@ func (s *supply) learn(r *preflight.Report) {
 	}
 }
 
-// hint is what an error says that is to be done; empty if it does not.
-func hint(err error) string {
+// hintOf returns the fix that an error names, or "".
+func hintOf(err error) string {
 	for ; err != nil; err = errors.Unwrap(err) {
 		if e, ok := err.(*cli.Error); ok && e.Hint != "" {
 			return e.Hint
@@ -82,16 +82,15 @@ func hint(err error) string {
 	return ""
 }
 
-// faults are what the bundle lacks for the hosts that there are.
-// It also notes which hosts have dnf.
-func (s *supply) faults(r *preflight.Report) []preflight.Fault {
+// findings reports the programs that both a host and the bundle lack. It also records which hosts have dnf.
+func (s *packageSource) findings(r *preflight.Report) []preflight.Fault {
 	s.learn(r)
 	if s.bundle == nil {
 		return nil
 	}
-	var faults []preflight.Fault
-	say := func(id string, h *inventory.Host, text, cure string) {
-		faults = append(faults, preflight.Fault{ID: id, Severity: preflight.SeverityFault, Hosts: []string{h.Name}, Text: h.Name + " " + text, Cure: cure})
+	var findings []preflight.Fault
+	say := func(id string, h *inventory.Host, text, fix string) {
+		findings = append(findings, preflight.Fault{ID: id, Severity: preflight.SeverityFault, Hosts: []string{h.Name}, Text: h.Name + " " + text, Cure: fix})
 	}
 	for _, h := range s.inv.Nodes() {
 		hr := r.Host(h.Name)
@@ -122,14 +121,14 @@ func (s *supply) faults(r *preflight.Report) []preflight.Fault {
 			}
 		}
 	}
-	return faults
+	return findings
 }
 
 // debsOf are the Debian packages that contain a program. containerd.io is Docker's.
 var debsOf = map[string][]string{"containerd": {"containerd", "containerd.io"}, "runc": {"runc", "containerd.io"}, "nft": {"nftables"}}
 
 // brings says whether the bundle has a program for a host, as a binary or in a package.
-func (s *supply) brings(h *inventory.Host, f *facts.Facts, name string) bool {
+func (s *packageSource) brings(h *inventory.Host, f *facts.Facts, name string) bool {
 	if _, ok := s.bundle.Find(bundle.Binary, name); ok && s.inv.ContainerdMode(h) != inventory.ContainerdExisting {
 		return true
 	}
@@ -138,7 +137,7 @@ func (s *supply) brings(h *inventory.Host, f *facts.Facts, name string) bool {
 
 // debVersion is the version of a package of the bundle, without its epoch; empty if
 // there is none. dpkg writes the colon of an epoch as %3a in the names of files.
-func (s *supply) debVersion(names ...string) string {
+func (s *packageSource) debVersion(names ...string) string {
 	for _, f := range s.bundle.Of(bundle.Deb) {
 		if name, rest, _ := strings.Cut(f.Name(), "_"); slices.Contains(names, name) {
 			version, _, _ := strings.Cut(rest, "_")
@@ -154,7 +153,7 @@ func (s *supply) debVersion(names ...string) string {
 
 // offered is the version of Kubernetes that the source has, as far as it decides
 // that; empty if something else does.
-func (s *supply) offered(ctx context.Context, earlier *plan.Decisions) (string, error) {
+func (s *packageSource) offered(ctx context.Context, earlier *plan.Decisions) (string, error) {
 	switch c := s.inv.Cluster; {
 	case s.bundle != nil:
 		return strings.TrimPrefix(s.bundle.Kubernetes, "v"), nil
@@ -165,7 +164,7 @@ func (s *supply) offered(ctx context.Context, earlier *plan.Decisions) (string, 
 	case strings.Count(c.Version, ".") > 1:
 		return "", nil
 	}
-	first := planes(s.inv, s.hosts)[0].Name()
+	first := controlPlanes(s.inv, s.hosts)[0].Name()
 	minor := s.inv.Cluster.Version + "."
 	versions, err := s.available(ctx, first, "kubeadm", minor)
 	best := -1
@@ -182,14 +181,14 @@ func (s *supply) offered(ctx context.Context, earlier *plan.Decisions) (string, 
 		"set packageRepository: https://pkgs.k8s.io under cluster: in the inventory, or add the repository to each node and run apt-get update there"))
 }
 
-func (s *supply) repository() bundle.Repository {
+func (s *packageSource) repository() bundle.Repository {
 	return bundle.Repository{Base: s.inv.Cluster.PackageRepository, Minor: s.inv.MinorVersion(), Client: s.client}
 }
 
 const repositoryHint = "check version: and packageRepository: in the inventory; this workstation must reach the repository too"
 
 // published is the newest version in the inventory's package repository that fits its version.
-func (s *supply) published(ctx context.Context) (string, error) {
+func (s *packageSource) published(ctx context.Context) (string, error) {
 	r, want := s.repository(), s.inv.Cluster.Version
 	patches, err := r.Patches(ctx)
 	if err != nil {
@@ -212,7 +211,7 @@ apt-get -qq $o update >&2; apt-cache $o madison "$1"`
 
 // available lists the versions of a package that begin with prefix and that the repositories of a
 // host offer, without epochs.
-func (s *supply) available(ctx context.Context, name, pkg, prefix string) ([]string, error) {
+func (s *packageSource) available(ctx context.Context, name, pkg, prefix string) ([]string, error) {
 	// Lines are "kubeadm | 1.37.2-1.1 | https://...".
 	queries := [][]string{{"apt-cache", "madison", pkg}, {"sh", "-c", freshMadison, "kubeinit", pkg}}
 	if s.rpm[name] {
@@ -239,7 +238,7 @@ func (s *supply) available(ctx context.Context, name, pkg, prefix string) ([]str
 }
 
 // keys downloads the signing keys of the inventory's package repository that the nodes need.
-func (s *supply) keys(ctx context.Context) (map[bool][]byte, error) {
+func (s *packageSource) keys(ctx context.Context) (map[bool][]byte, error) {
 	keys := map[bool][]byte{}
 	for _, h := range s.inv.Nodes() {
 		if rpm, known := s.rpm[h.Name]; known && keys[rpm] == nil && s.inv.Cluster.PackageRepository != "" {
@@ -252,9 +251,8 @@ func (s *supply) keys(ctx context.Context) (map[bool][]byte, error) {
 	return keys, nil
 }
 
-// runtimes finds the version of containerd that each node has, or will have, and where
-// its name servers stand.
-func (s *supply) runtimes(ctx context.Context, r *preflight.Report, in *steps.Input) error {
+// runtimes finds each node's resolver file, and the version of containerd that the node has or will get.
+func (s *packageSource) runtimes(ctx context.Context, r *preflight.Report, in *steps.Input) error {
 	in.Bundle, in.Containerd, in.NoContainerd, in.ResolvConf = s.bundle, map[string]containerd.Version{}, map[string]bool{}, map[string]string{}
 	s.learn(r)
 	in.AcceptRA, in.RPM, in.NoNFT = map[string]map[string]string{}, s.rpm, map[string]bool{}
@@ -288,7 +286,7 @@ func (s *supply) runtimes(ctx context.Context, r *preflight.Report, in *steps.In
 }
 
 // runtime is the version of the containerd that a node will get.
-func (s *supply) runtime(ctx context.Context, name string) (string, error) {
+func (s *packageSource) runtime(ctx context.Context, name string) (string, error) {
 	switch {
 	case s.bundle != nil && !s.rpm[name] && s.debVersion(debsOf["containerd"]...) != "": // packages are installed first
 		return s.debVersion(debsOf["containerd"]...), nil

@@ -56,7 +56,7 @@ func reportWith(arch string, versions map[string]string) *preflight.Report {
 	return &preflight.Report{Hosts: []preflight.HostReport{{Name: "m", Facts: &facts.Facts{Arch: arch, Versions: versions}}}}
 }
 
-func TestBundleThatDoesNotFitTheInventoryIsAFault(t *testing.T) {
+func TestBundleMustMatchTheInventory(t *testing.T) {
 	good := newFile(t, "")
 	damaged := filepath.Join(t.TempDir(), "damaged.bundle")
 	data, err := os.ReadFile(good)
@@ -75,12 +75,12 @@ func TestBundleThatDoesNotFitTheInventoryIsAFault(t *testing.T) {
 		{"1.34", damaged, "damaged.bundle: the bundle is truncated"},
 		{"1.34", "/nowhere/a.bundle", "open /nowhere/a.bundle"},
 	} {
-		_, err := newSupply(newInventory(inventory.SourceBundle, tt.version, tt.file), nil)
+		_, err := newPackageSource(newInventory(inventory.SourceBundle, tt.version, tt.file), nil)
 		switch {
 		case (err == nil) != (tt.want == ""), err != nil && !strings.Contains(err.Error(), tt.want):
 			t.Errorf("version %s, %s: got %v, want %q", tt.version, tt.file, err, tt.want)
 		case err != nil:
-			f := bundleFaults(newInventory(inventory.SourceBundle, tt.version, tt.file), reportWith("", nil))
+			f := bundleFindings(newInventory(inventory.SourceBundle, tt.version, tt.file), reportWith("", nil))
 			if len(f) != 1 || !strings.Contains(f[0].Text, tt.want) || f[0].Cure == "" {
 				t.Errorf("version %s, %s: check finds %+v", tt.version, tt.file, f)
 			}
@@ -111,11 +111,11 @@ func TestHostsLackOnlyWhatTheBundleDoesNotBring(t *testing.T) {
 		if tt.existing {
 			inv.Cluster.Containerd.Mode = inventory.ContainerdExisting
 		}
-		s, err := newSupply(inv, nil)
+		s, err := newPackageSource(inv, nil)
 		if err != nil {
 			t.Fatal(err)
 		}
-		got := s.faults(reportWith(tt.arch, tt.versions))
+		got := s.findings(reportWith(tt.arch, tt.versions))
 		if len(got) != len(tt.want) {
 			t.Errorf("%s: %v, want %q", tt.name, got, tt.want)
 			continue
@@ -125,7 +125,7 @@ func TestHostsLackOnlyWhatTheBundleDoesNotBring(t *testing.T) {
 				t.Errorf("%s: %+v, want %q", tt.name, f, tt.want[i])
 			}
 		}
-		if again := bundleFaults(inv, reportWith(tt.arch, tt.versions)); len(again) != len(got) {
+		if again := bundleFindings(inv, reportWith(tt.arch, tt.versions)); len(again) != len(got) {
 			t.Errorf("%s: check finds %v", tt.name, again)
 		}
 	}
@@ -154,7 +154,7 @@ func TestRuntimeOfANodeIsTheOneItWillHave(t *testing.T) {
 		h.OnOutput("apt-cache policy containerd", fmt.Sprintf(policy, tt.candidate))
 		h.OnOutput("apt-cache madison containerd", "")
 		h.OnOutput("sh -c *", "")
-		s, err := newSupply(newInventory(tt.source, "1.34", tt.file), map[string]host.Host{"m": h})
+		s, err := newPackageSource(newInventory(tt.source, "1.34", tt.file), map[string]host.Host{"m": h})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -193,7 +193,7 @@ func TestVersionThatTheSourceOffers(t *testing.T) {
 		h := hosttest.NewFake("m")
 		h.OnOutput("apt-cache madison kubeadm", tt.list)
 		h.OnOutput("sh -c *", tt.list)
-		s, err := newSupply(newInventory(tt.source, tt.version, newFile(t, "")), map[string]host.Host{"m": h})
+		s, err := newPackageSource(newInventory(tt.source, tt.version, newFile(t, "")), map[string]host.Host{"m": h})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -209,7 +209,7 @@ func TestVersionThatTheSourceOffers(t *testing.T) {
 
 func TestBundleWithDockersContainerdBringsARuntime(t *testing.T) {
 	file := newFile(t, "", "containerd.io_2.1.5-1~debian.13~trixie_amd64.deb")
-	for _, f := range bundleFaults(newInventory(inventory.SourceBundle, "1.34", file), reportWith("x86_64", map[string]string{})) {
+	for _, f := range bundleFindings(newInventory(inventory.SourceBundle, "1.34", file), reportWith("x86_64", map[string]string{})) {
 		t.Error(f.Text)
 	}
 }
@@ -220,7 +220,7 @@ func TestPodNetworkProgramsMustBeOnTheHostOrInTheBundle(t *testing.T) {
 		inv.Cluster.CNI.Mode = inventory.CNIRoutes
 		r := reportWith("x86_64", nil)
 		r.Hosts[0].Facts.MissingPlugins = []string{"bridge"}
-		if got := bundleFaults(inv, r); len(got) != want {
+		if got := bundleFindings(inv, r); len(got) != want {
 			t.Errorf("with the packages %q: %+v", debs, got)
 		}
 	}
@@ -236,7 +236,7 @@ func TestUpgradeAsksEveryNodeForItsPackages(t *testing.T) {
 		}
 		h.OnOutput("*", list)
 	}
-	s, err := newSupply(on.inv, on.hosts)
+	s, err := newPackageSource(on.inv, on.hosts)
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -12,9 +12,9 @@ func Status(ctx context.Context, c Console, file string, show func(status.Cluste
 	reach := func(ctx context.Context, s *session) error {
 		return s.require(ctx, func(*inventory.Host) bool { return false })
 	}
-	return opening{file: file, reach: reach}.use(ctx, c, func(ctx context.Context, on *session) (err error) {
+	return sessionConfig{file: file, reach: reach}.use(ctx, c, func(ctx context.Context, on *session) (err error) {
 		s := status.Read(ctx, on.inv, on.hosts)
-		if s.Manual, err = byHand(ctx, on.inv, on.hosts); err != nil {
+		if s.Manual, err = manualSteps(ctx, on.inv, on.hosts); err != nil {
 			return err
 		}
 		return show(s)

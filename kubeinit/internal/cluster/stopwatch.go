@@ -8,7 +8,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
 )
 
-// stopwatch takes the times of what is done outside of steps.
+// stopwatch times the phases that run outside of steps.
 type stopwatch struct {
 	began, last time.Time
 	laps        []report.Phase // in their order
@@ -40,7 +40,7 @@ func (s *stopwatch) lap(name phase.Name) {
 // those of the steps in the order of phase.Order.
 func (s *stopwatch) phases(r *phase.Result) []report.Phase {
 	out := slices.Clone(s.laps)
-	slices.SortStableFunc(out, func(a, b report.Phase) int { return place(a.Name) - place(b.Name) })
+	slices.SortStableFunc(out, func(a, b report.Phase) int { return phaseIndex(a.Name) - phaseIndex(b.Name) })
 	var timed []report.Phase
 	for _, p := range r.Phases {
 		if i := slices.IndexFunc(out, func(o report.Phase) bool { return o.Name == report.Text(p.Phase) }); i >= 0 {
@@ -49,12 +49,12 @@ func (s *stopwatch) phases(r *phase.Result) []report.Phase {
 		}
 		timed = append(timed, report.Phase{Name: report.Text(p.Phase), Took: p.Duration})
 	}
-	slices.SortStableFunc(timed, func(a, b report.Phase) int { return place(a.Name) - place(b.Name) })
+	slices.SortStableFunc(timed, func(a, b report.Phase) int { return phaseIndex(a.Name) - phaseIndex(b.Name) })
 	return append(out, timed...)
 }
 
-// place is where a phase stands; what is no phase of steps stands last.
-func place(name report.Text) int {
+// phaseIndex returns the position of a phase in phase.Order. Other names sort last.
+func phaseIndex(name report.Text) int {
 	if i := slices.Index(phase.Order, phase.Name(name)); i >= 0 {
 		return i
 	}

@@ -176,7 +176,7 @@ func (g *TenantGrant) grant(ctx context.Context, s *session, api *kube.Client, t
 
 // withTenants runs work with the API of the cluster in an inventory.
 func withTenants(ctx context.Context, c Console, file string, work func(context.Context, *session, *kube.Client) error) error {
-	return opening{file: file}.use(ctx, c, func(ctx context.Context, s *session) error {
+	return sessionConfig{file: file}.use(ctx, c, func(ctx context.Context, s *session) error {
 		return work(ctx, s, kube.NewClient(s.inv, s.hosts, ""))
 	})
 }

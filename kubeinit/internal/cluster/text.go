@@ -7,14 +7,13 @@ import (
 	"github.com/planetmesh/planetmesh/internal/plaintext"
 )
 
-// Sizes of the largest files that flags and inventories name, in bytes: several
-// times what the largest known ones have.
+// These limits, in bytes, are several times the size of the largest known files.
 const (
 	maxPlanFile = 64 << 20
 	maxManifest = 16 << 20
 )
 
-// ReadText reads a text that a person named. want says what it should be.
+// ReadText reads a text file of at most limit bytes. want describes the expected content, for errors.
 func ReadText(file string, limit int, want string) ([]byte, error) {
 	text, err := plaintext.ReadFile(file, limit)
 	if _, ok := errors.AsType[*plaintext.SizeError](err); ok {

@@ -29,14 +29,14 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 	if u.Rollout.Drain.Timeout < time.Second {
 		return cli.Usage(fmt.Errorf("--drain-timeout %v: want at least a second", u.Rollout.Drain.Timeout))
 	}
-	o := u.selecting()
+	o := u.sessionWithSelection()
 	o.locked = !u.DryRun
 	return o.use(ctx, c, func(ctx context.Context, s *session) (err error) {
-		b, err := newBuild(ctx, s, building{upgrade: &u.Rollout})
+		b, err := newBuild(ctx, s, buildOptions{upgrade: &u.Rollout})
 		if err != nil {
 			return err
 		}
-		defer func() { err = errors.Join(err, b.takeBack(context.WithoutCancel(ctx))) }()
+		defer func() { err = errors.Join(err, b.removeAgents(context.WithoutCancel(ctx))) }()
 		e := &phase.Executor{Hosts: s.hosts, Command: "kubeinit upgrade"}
 		if u.DryRun {
 			p, err := e.Plan(ctx, b.steps)
@@ -44,10 +44,10 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 			return err
 		}
 		r, began, err := s.change(ctx, e, b.steps, func(p phase.Plan) error {
-			return u.agree(s, p, "kubeinit upgrade --yes; --dry-run shows what it would change")
+			return u.confirmPlan(s, p, "kubeinit upgrade --yes; --dry-run shows what it would change")
 		})
 		if began {
-			b.ended(ctx, recording{r, err})
+			b.finish(ctx, runOutcome{r, err})
 		}
 		return err
 	})
@@ -56,7 +56,7 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 // checkInstallable refuses an upgrade for which a node's repositories have no packages: it would
 // otherwise stop halfway, at that node. done names the nodes that need none. A repository that
 // kubeinit sets up itself was asked already.
-func (s *supply) checkInstallable(ctx context.Context, version string, done func(node string) bool) error {
+func (s *packageSource) checkInstallable(ctx context.Context, version string, done func(node string) bool) error {
 	if c := s.inv.Cluster; !c.Source.Packaged() || c.PackageRepository != "" {
 		return nil
 	}
@@ -79,9 +79,9 @@ func (s *supply) checkInstallable(ctx context.Context, version string, done func
 	return errors.Join(errs...)
 }
 
-// renewed finds the nodes whose containerd Kubernetes 1.minor does not bear, and the version
-// that their source has for them.
-func (s *supply) renewed(ctx context.Context, in *steps.Input, minor int) (map[string]string, error) {
+// runtimeUpgrades finds the nodes whose containerd is too old for Kubernetes 1.minor, and returns the version that
+// the source offers to each of these nodes.
+func (s *packageSource) runtimeUpgrades(ctx context.Context, in *steps.Input, minor int) (map[string]string, error) {
 	out := map[string]string{}
 	var errs []error
 	for _, h := range s.inv.Nodes() {
@@ -117,11 +117,11 @@ func (s *supply) renewed(ctx context.Context, in *steps.Input, minor int) (map[s
 	return out, errors.Join(errs...)
 }
 
-// notYet leaves out the faults that an upgrade is there to end. Where others install the
-// programs, it cannot.
-func notYet(faults []preflight.Fault) []preflight.Fault {
+// upgradeFindings merges all package-version findings into one finding, which explains that an upgrade cannot
+// replace preinstalled programs.
+func upgradeFindings(findings []preflight.Fault) []preflight.Fault {
 	var old []string
-	faults = slices.DeleteFunc(slices.Clone(faults), func(f preflight.Fault) bool {
+	findings = slices.DeleteFunc(slices.Clone(findings), func(f preflight.Fault) bool {
 		if f.ID != "package-version" {
 			return false
 		}
@@ -133,9 +133,9 @@ func notYet(faults []preflight.Fault) []preflight.Fault {
 		return true
 	})
 	if len(old) == 0 {
-		return faults
+		return findings
 	}
-	return append(faults, preflight.Fault{
+	return append(findings, preflight.Fault{
 		ID: "package-version", Severity: preflight.SeverityFault, Hosts: old,
 		Text: "the binaries of the new version are not installed, and source is preinstalled: " + strings.Join(old, ", "),
 		Cure: "set source: packages or bundle in the inventory, and kubeinit replaces them host by host",

@@ -40,9 +40,9 @@ func TestContainerdIsRenewedWhereTheReleaseMustHaveIt(t *testing.T) {
 			inv.Cluster.Containerd.Mode = tt.mode
 			m := hosttest.NewFake("m")
 			m.OnOutput("apt-cache policy containerd", "containerd:\n  Installed: 1.7.24~ds1-6\n  Candidate: "+tt.candidate+"\n")
-			s := &supply{inv: inv, hosts: map[string]host.Host{"m": m}}
+			s := &packageSource{inv: inv, hosts: map[string]host.Host{"m": m}}
 			in := steps.Input{Containerd: map[string]containerd.Version{"m": {Major: 1, Minor: 7, Patch: 24}}}
-			got, err := s.renewed(t.Context(), &in, tt.minor)
+			got, err := s.runtimeUpgrades(t.Context(), &in, tt.minor)
 			if err != nil {
 				if tt.want == "" || !strings.Contains(err.Error(), tt.want) {
 					t.Errorf("refused with %v, want %q", err, tt.want)
@@ -60,12 +60,12 @@ func TestContainerdIsRenewedWhereTheReleaseMustHaveIt(t *testing.T) {
 	}
 }
 
-func TestProgramsOfTheNewVersionAreNoFaultOfAnUpgrade(t *testing.T) {
+func TestUpgradeMergesPackageVersionFindings(t *testing.T) {
 	other := preflight.Fault{ID: "swap-on", Hosts: []string{"a"}}
-	if got := notYet([]preflight.Fault{other}); len(got) != 1 {
+	if got := upgradeFindings([]preflight.Fault{other}); len(got) != 1 {
 		t.Errorf("got %+v", got)
 	}
-	got := notYet([]preflight.Fault{{ID: "package-version", Hosts: []string{"a", "b"}}, other, {ID: "package-version", Hosts: []string{"b"}}})
+	got := upgradeFindings([]preflight.Fault{{ID: "package-version", Hosts: []string{"a", "b"}}, other, {ID: "package-version", Hosts: []string{"b"}}})
 	if len(got) != 2 || got[0].ID != "swap-on" || !strings.HasSuffix(got[1].Text, ": a, b") || !strings.Contains(got[1].Cure, "packages or bundle") {
 		t.Errorf("got %+v", got)
 	}
@@ -86,7 +86,7 @@ func (s *site) upgraded(was, is string, nodes ...string) {
 			servers += h.Name + " registry.k8s.io/kube-apiserver:v" + version(h.Name) + "\n"
 		}
 	}
-	for _, name := range []string{"m2", "m3"} { // the API of m1 is away
+	for _, name := range []string{"m2", "m3"} { // the API server of m1 is down
 		s.fakes[name].OnOutput("*kubectl* get nodes *", kubelets)
 		s.fakes[name].OnOutput("*kubectl* get pods -l component=kube-apiserver *", servers)
 	}
@@ -119,7 +119,7 @@ func TestUpgradeIsRefusedBeforeAnythingIsTouched(t *testing.T) {
 			inv := *s.inv
 			inv.Cluster.Version = tt.wanted
 			before := s.fakes["n1"].Calls()
-			_, err := newBuild(t.Context(), &session{inv: &inv, hosts: s.hosts, warn: func(string) {}}, building{redecide: tt.redecide})
+			_, err := newBuild(t.Context(), &session{inv: &inv, hosts: s.hosts, warn: func(string) {}}, buildOptions{redecide: tt.redecide})
 			var b strings.Builder
 			cli.Print(&b, err)
 			for _, want := range tt.want {
@@ -142,7 +142,7 @@ func TestUpgradeThatKubernetesRefusesTouchesNothing(t *testing.T) {
 	s := newSite(t, "1.37")
 	s.upgraded("1.35.2", "")
 	before := s.fakes["n1"].Calls()
-	_, err := newBuild(t.Context(), &session{inv: s.inv, hosts: s.hosts, warn: func(string) {}}, building{upgrade: &upgrade.Options{}})
+	_, err := newBuild(t.Context(), &session{inv: s.inv, hosts: s.hosts, warn: func(string) {}}, buildOptions{upgrade: &upgrade.Options{}})
 	var b strings.Builder
 	cli.Print(&b, err)
 	if cli.ExitCode(err) != cli.ExitFaults || !strings.Contains(b.String(), "cannot skip a minor version") || !strings.Contains(b.String(), `hint: version: "1.36" in the inventory, then kubeinit upgrade`) {

@@ -10,15 +10,15 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 )
 
-// running asks the cluster what its nodes run. It is the zero value where there is
-// no cluster, or where no API answers: what needs one says so later.
+// running reads the versions of the API servers and kubelets. It returns the zero value if no API server answers; a
+// later step that needs the API reports that.
 func running(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) plan.Running {
-	for _, h := range planes(inv, hosts) {
-		kubelets, err := ask(ctx, h, "get", "nodes", "-o", `jsonpath={range .items[*]}{.metadata.name} {.status.nodeInfo.kubeletVersion}{"\n"}{end}`)
+	for _, h := range controlPlanes(inv, hosts) {
+		kubelets, err := queryAPI(ctx, h, "get", "nodes", "-o", `jsonpath={range .items[*]}{.metadata.name} {.status.nodeInfo.kubeletVersion}{"\n"}{end}`)
 		if err != nil {
 			continue
 		}
-		servers, err := ask(ctx, h, "-n", "kube-system", "get", "pods", "-l", "component=kube-apiserver", "-o",
+		servers, err := queryAPI(ctx, h, "-n", "kube-system", "get", "pods", "-l", "component=kube-apiserver", "-o",
 			`jsonpath={range .items[*]}{.spec.nodeName} {.spec.containers[0].image}{"\n"}{end}`)
 		if err != nil {
 			continue
@@ -28,8 +28,8 @@ func running(ctx context.Context, inv *inventory.Inventory, hosts map[string]hos
 	return plan.Running{}
 }
 
-// ask has a control plane ask its API, which is to answer soon.
-func ask(ctx context.Context, h host.Host, args ...string) (string, error) {
+// queryAPI runs kubectl on a control plane, with a short timeout.
+func queryAPI(ctx context.Context, h host.Host, args ...string) (string, error) {
 	const script = `[ -e "$1" ] && exec kubectl --kubeconfig "$@"`
 	out, err := h.Run(ctx, host.Command{Args: append([]string{"sh", "-c", script, "kubeinit", "/etc/kubernetes/admin.conf", "--request-timeout", "10s"}, args...)})
 	return out.Stdout, err

@@ -154,11 +154,11 @@ func summary(m *bundle.Manifest) string {
 	if m.Containerd != "" {
 		text += ", containerd " + m.Containerd
 	}
-	return fmt.Sprintf("%s, %d files, %s", text, len(m.Files), amount(m.Size()))
+	return fmt.Sprintf("%s, %d files, %s", text, len(m.Files), formatSize(m.Size()))
 }
 
-// amount writes bytes for people.
-func amount(n int64) string {
+// formatSize formats a number of bytes with a binary unit.
+func formatSize(n int64) string {
 	switch {
 	case n < 1<<10:
 		return fmt.Sprintf("%d B", n)
@@ -174,7 +174,7 @@ func table(out io.Writer, m *bundle.Manifest) error {
 	fmt.Fprintln(w, "KIND\tNAME\tSIZE\tSHA-256")
 	for _, k := range bundle.Kinds {
 		for _, f := range m.Of(k) {
-			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", f.Kind, f.Name(), amount(f.Size), f.SHA256)
+			fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", f.Kind, f.Name(), formatSize(f.Size), f.SHA256)
 		}
 	}
 	if err := w.Flush(); err != nil {

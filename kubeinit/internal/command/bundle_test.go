@@ -149,7 +149,7 @@ func publish(t *testing.T, programs map[string]string) []string {
 		at := "/release/v1.34.4/bin/linux/" + runtime.GOARCH + "/" + name
 		m.HandleFunc(at, func(w http.ResponseWriter, _ *http.Request) { _, _ = io.WriteString(w, text) })
 		m.HandleFunc(at+".sha256", func(w http.ResponseWriter, _ *http.Request) {
-			fmt.Fprintf(w, "%x", sha256.Sum256([]byte(strings.TrimPrefix(text, "changed on the way"))))
+			fmt.Fprintf(w, "%x", sha256.Sum256([]byte(strings.TrimPrefix(text, "modified in transit"))))
 		})
 	}
 	s := httptest.NewTLSServer(m)
@@ -161,7 +161,7 @@ func publish(t *testing.T, programs map[string]string) []string {
 	return []string{"--from", s.URL + "/release", "--ca", ca}
 }
 
-func TestProgramsThatNobodyGivesAreDownloaded(t *testing.T) {
+func TestMissingBinariesAreDownloaded(t *testing.T) {
 	out := filepath.Join(t.TempDir(), "a.bundle")
 	programs := kubernetes()
 	args := append([]string{"bundle", "create", "--version", "v1.34.4", "--out", out}, publish(t, programs)...)
@@ -192,7 +192,7 @@ func TestBundleIsNotMadeOfWhatDoesNotFit(t *testing.T) {
 		return writeFiles(t, files)
 	}
 	changed := kubernetes()
-	changed["kubeadm"] = "changed on the way" + fakeKubeadm
+	changed["kubeadm"] = "modified in transit" + fakeKubeadm
 	parts := writeFiles(t, map[string]string{
 		"x.tar": "no archive", "conntrack.deb": "x", "conntrack_1_mips.deb": "x", "a/p.tar": saved(t, "a/b:1"), "b/p.tar": saved(t, "a/b:1"),
 	})
@@ -203,22 +203,22 @@ func TestBundleIsNotMadeOfWhatDoesNotFit(t *testing.T) {
 		args []string
 		want string
 	}{
-		{"changed on the way", cli.ExitFailed, publish(t, changed), "but the published one is"},
-		{"unknown authority", cli.ExitFailed, publish(t, kubernetes())[:2], "certificate"},
+		{"modified in transit", cli.ExitFailed, publish(t, changed), "but the published one is"},
+		{"unknown CA", cli.ExitFailed, publish(t, kubernetes())[:2], "certificate"},
 		{"no TLS", cli.ExitUsage, []string{"--from", "http://127.0.0.1:1/release"}, "https://"},
 		{"another version", cli.ExitFailed, []string{"--binaries", with("kubelet", "#!/bin/sh\necho Kubernetes v1.34.40\n")}, `reports version "Kubernetes v1.34.40"`},
 		{"half a runtime", cli.ExitFailed, []string{"--binaries", with("containerd", fakeContainerd)}, "lacks containerd-shim-runc-v2, ctr, runc"},
-		{"another processor", cli.ExitFailed, []string{"--binaries", with("bridge", arm)}, "EM_AARCH64"},
+		{"another CPU architecture", cli.ExitFailed, []string{"--binaries", with("bridge", arm)}, "EM_AARCH64"},
 		{"no archive", cli.ExitFailed, []string{"--binaries", good, "--image", parts + "/x.tar"}, "not an image archive"},
 		{"no name of a package", cli.ExitFailed, []string{"--binaries", good, "--deb", parts + "/conntrack.deb"}, "want a name as dpkg gives it"},
 		{"another architecture", cli.ExitFailed, []string{"--binaries", good, "--deb", parts + "/conntrack_1_mips.deb"}, "is for mips"},
 		{"one name twice", cli.ExitFailed, []string{"--binaries", good, "--image", parts + "/a/p.tar", "--image", parts + "/b/p.tar"}, "the same name"},
 		{"missing file", cli.ExitFailed, []string{"--binaries", good, "--image", parts + "/none.tar"}, "none.tar"},
 		{"missing directory", cli.ExitFailed, []string{"--binaries", parts + "/none"}, "none"},
-		{"unknown processor", cli.ExitUsage, []string{"--arch", "mips"}, "--arch mips"},
+		{"unknown CPU architecture", cli.ExitUsage, []string{"--arch", "mips"}, "--arch mips"},
 		{"version of nothing", cli.ExitUsage, []string{"--binaries", good, "--containerd-version", "2.3.7"}, "without a containerd"},
 	} {
-		if runtime.GOARCH == "arm64" && tt.name == "another processor" {
+		if runtime.GOARCH == "arm64" && tt.name == "another CPU architecture" {
 			continue
 		}
 		out := filepath.Join(t.TempDir(), "a.bundle")

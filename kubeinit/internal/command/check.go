@@ -62,20 +62,20 @@ func printRules(out io.Writer, inv *inventory.Inventory, kind firewall.Kind) err
 	return nil
 }
 
-// printFindings prints a report, with faults that are not in it. The error counts all faults.
+// printFindings prints a report with its findings and the findings in more. It fails if any finding is an error.
 func printFindings(out io.Writer, inv *inventory.Inventory, r *preflight.Report, more []preflight.Fault, asJSON bool) error {
-	faults := append(more, preflight.Faults(r, inv)...)
+	findings := append(more, preflight.Faults(r, inv)...)
 	var err error
 	if asJSON {
-		err = preflight.RenderJSON(out, r, faults)
+		err = preflight.RenderJSON(out, r, findings)
 	} else {
-		err = preflight.Render(out, r, inv, faults, cli.IsTerminal(out))
+		err = preflight.Render(out, r, inv, findings, cli.IsTerminal(out))
 	}
 	if err != nil {
 		return err
 	}
 	count := 0
-	for _, f := range faults {
+	for _, f := range findings {
 		if f.Severity == preflight.SeverityFault {
 			count++
 		}

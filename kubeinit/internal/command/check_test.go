@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 )
 
-// mustCheck runs check --json, which finds faults, and returns them.
+// mustCheck runs check --json, expects exit code 3, and returns the findings.
 func mustCheck(t *testing.T, inventory string) []preflight.Fault {
 	t.Helper()
 	file := filepath.Join(t.TempDir(), "cluster.yaml")
@@ -29,7 +29,7 @@ func mustCheck(t *testing.T, inventory string) []preflight.Fault {
 	return got.Faults
 }
 
-func TestCheckGoesOnWithoutHostsThatAreAway(t *testing.T) {
+func TestCheckContinuesWithoutUnreachableHosts(t *testing.T) {
 	got := mustCheck(t, `cluster: {name: planet, version: "1.34.4"}
 sites: [{name: a, prefixes: [192.168.10.0/24], mesh: none}]
 hosts:
@@ -38,17 +38,17 @@ hosts:
 `)
 	for i, name := range []string{"m", "n"} {
 		if len(got) != 2 || got[i].ID != "host-unreachable" || got[i].Hosts[0] != name || !strings.Contains(got[i].Cure, "ssh -p ") {
-			t.Errorf("faults %+v", got)
+			t.Errorf("findings %+v", got)
 		}
 	}
 }
 
-func TestCheckPrintsFaultsOfTheInventoryAsJSON(t *testing.T) {
+func TestCheckPrintsInventoryErrorsAsJSON(t *testing.T) {
 	got := mustCheck(t, `cluster: {name: planet, version: "1.34.4", podSupernet: 192.168.0.0/16}
 sites: [{name: a, prefixes: [192.168.10.0/24], mesh: none}]
 hosts: [{name: m, site: a, nodeIP: 192.168.10.1, roles: [control-plane]}]
 `)
 	if len(got) != 1 || got[0].ID != "inventory" || !strings.Contains(got[0].Text, "192.168.10.0/24 overlaps 192.168.0.0/16") || got[0].Cure == "" {
-		t.Errorf("faults %+v", got)
+		t.Errorf("findings %+v", got)
 	}
 }

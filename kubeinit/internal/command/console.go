@@ -45,10 +45,10 @@ func newView(std cli.Std, inv *inventory.Inventory, asJSON bool) *ui.View {
 }
 
 // askYes fails unless the user answers yes. otherwise is what to type without a terminal.
-func askYes(cmd *cobra.Command, question, otherwise string) error {
+func askYes(cmd *cobra.Command, question, hint string) error {
 	std := cli.StdOf(cmd)
 	if !cli.IsTerminal(std.In) {
-		return cli.Usage(cli.Hint(errors.New("cannot ask for confirmation: standard input is not a terminal"), otherwise))
+		return cli.Usage(cli.Hint(errors.New("cannot ask for confirmation: standard input is not a terminal"), hint))
 	}
 	fmt.Fprint(cmd.ErrOrStderr(), question+" [y/N] ")
 	answer, err := bufio.NewReader(std.In).ReadString('\n')
@@ -61,7 +61,7 @@ func askYes(cmd *cobra.Command, question, otherwise string) error {
 	return nil
 }
 
-// printJSON prints a value for programs, and for people who look.
+// printJSON prints a value as indented JSON.
 func printJSON(w io.Writer, v any) error {
 	e := json.NewEncoder(w)
 	e.SetIndent("", "  ")

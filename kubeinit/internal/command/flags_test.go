@@ -15,7 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/backup"
 )
 
-// runOne runs a command that stands alone.
+// runOne runs one command under an empty root command.
 func runOne(t *testing.T, cmd *cobra.Command, args ...string) (code int, problem string) {
 	t.Helper()
 	root := &cobra.Command{Use: "kubeinit"}
@@ -25,7 +25,7 @@ func runOne(t *testing.T, cmd *cobra.Command, args ...string) (code int, problem
 	return code, errs.String()
 }
 
-func TestDayTwoWantsItsArguments(t *testing.T) {
+func TestArgumentsAreCheckedBeforeLogin(t *testing.T) {
 	bin := t.TempDir()
 	if err := os.WriteFile(filepath.Join(bin, "ssh"), []byte("#!/bin/sh\n: >\"$0.called\"\nexit 255\n"), 0o755); err != nil { //nolint:gosec // a program
 		t.Fatal(err)

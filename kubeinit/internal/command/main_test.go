@@ -54,7 +54,7 @@ func TestResetOfEverythingWantsAYes(t *testing.T) {
 	if _, problem := mustRun(t, cli.ExitUsage, "reset", "-f", file); !strings.Contains(problem, "--yes") {
 		t.Errorf("says %q", problem)
 	}
-	mustRun(t, cli.ExitUsage, "reset", "-f", file, "nobody")
+	mustRun(t, cli.ExitUsage, "reset", "-f", file, "unknown-host")
 	mustRun(t, cli.ExitUsage, "reset", "-f", file, "--dead")
 }
 
@@ -62,7 +62,7 @@ func TestDrainOfNoTimeIsAMistake(t *testing.T) {
 	mustRun(t, cli.ExitUsage, "upgrade", "-f", filepath.Join("..", "inventory", "testdata", "reference.yaml"), "--drain-timeout", "-1s")
 }
 
-func TestHostThatIsAwayIsNamed(t *testing.T) {
+func TestUnreachableHostIsNamed(t *testing.T) {
 	file := unreachableInventory(t)
 	if _, problem := mustRun(t, cli.ExitFailed, "plan", "-f", file); !strings.Contains(problem, "connect to m") {
 		t.Errorf("says %q", problem)

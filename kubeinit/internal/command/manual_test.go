@@ -55,7 +55,7 @@ func TestRecordOfInjectedFaultsIsCurrent(t *testing.T) {
 }
 
 // findingID matches the places where the code names a finding.
-var findingID = regexp.MustCompile(`(?m)(?:\b(?:say|add\w*)\(|\bID: |\bid, [a-z, ]+ :?= |\{Port\w+, |^\t+)"([a-z][a-z0-9-]*)",`)
+var findingID = regexp.MustCompile(`(?m)(?:\b(?:say|add\w*)\(|\bID: |\bid, [a-z, ]+ :?= |\{(?:probe\.)?Port\w+, |^\t+)"([a-z][a-z0-9-]*)",`)
 
 // TestManualListsEveryFinding compares the IDs in the manual with those in the code.
 func TestManualListsEveryFinding(t *testing.T) {

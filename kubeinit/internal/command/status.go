@@ -32,11 +32,11 @@ func newStatus() *cobra.Command {
 				} else {
 					printStatus(cmd, s)
 				}
-				var faults []error
+				var findings []error
 				for _, f := range s.Findings() {
-					faults = append(faults, errors.New(f))
+					findings = append(findings, errors.New(f))
 				}
-				return cli.Faults(errors.Join(faults...))
+				return cli.Faults(errors.Join(findings...))
 			})
 		},
 	}
@@ -78,7 +78,7 @@ func printStatus(cmd *cobra.Command, s status.Cluster) {
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\n", report.New(m.Name), report.New(m.ID), role)
 	}
-	_ = w.Flush() // cli remembers what goes wrong
+	_ = w.Flush() // package cli reports write errors
 	for _, h := range s.Manual {
 		fmt.Fprintf(cmd.OutOrStdout(), "\n%s\n%s\n", cluster.ManualStepsTitle(h), h.Text)
 	}

@@ -15,7 +15,7 @@ const File = "/etc/haproxy/haproxy.cfg"
 
 // ValidateCommand returns a command that validates the configuration on its standard input. cat turns the input
 // into a pipe, because a socket cannot be opened as /dev/stdin.
-func Judge() []string { return []string{"sh", "-c", "cat | haproxy -c -f /dev/stdin"} }
+func Validate() []string { return []string{"sh", "-c", "cat | haproxy -c -f /dev/stdin"} }
 
 // DefaultPort is the port of the API, in front of HAProxy and behind it.
 const DefaultPort = 6443

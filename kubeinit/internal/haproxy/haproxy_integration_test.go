@@ -43,7 +43,7 @@ func TestValidateCommandRejectsABadConfiguration(t *testing.T) {
 		name, text string
 		right      bool
 	}{{"ours", string(cfg), true}, {"one with a word too many", string(cfg) + "\tsurprise\n", false}} {
-		c := exec.CommandContext(t.Context(), Judge()[0], Judge()[1:]...)
+		c := exec.CommandContext(t.Context(), Validate()[0], Validate()[1:]...)
 		c.Stdin = strings.NewReader(tt.text)
 		if out, err := c.CombinedOutput(); (err == nil) != tt.right {
 			t.Errorf("%s: %v\n%s", tt.name, err, out)

@@ -39,22 +39,21 @@ type Before struct {
 	Enabled string `json:"enabled,omitempty"`
 	Active  bool   `json:"active,omitempty"`
 
-	// Commands take something back, one after another. Tolerant ones may fail.
+	// Commands roll a change back, in order. If Tolerant is set, they may fail.
 	Commands [][]string `json:"commands,omitempty"`
 	Tolerant bool       `json:"tolerant,omitempty"`
 }
 
-// Type says what kind of thing a Before is about, and so how it is put back.
+// Type is the kind of a saved state, which determines how the state is restored.
 type Type string
 
-// The types. Things are put back in the reverse order of keeping.
+// These are the types of saved state. States are restored in the reverse order of saving.
 const (
 	// TypeFile is a file, symbolic link or directory as a whole.
 	TypeFile Type = "file"
 	// TypeBlock is a part of a file that others may change, too.
 	TypeBlock Type = "block"
-	// TypeUnit is a unit of systemd, to be put back once its files are as they
-	// were. It is kept before the files.
+	// TypeUnit is the state of a systemd unit. It is saved before the unit's files, and so restored after them.
 	TypeUnit Type = "unit"
 	// TypeStop stops a unit, and disables it if it was not enabled. It is kept
 	// after the unit's files.

@@ -9,7 +9,7 @@ import (
 )
 
 // A program that kubeinit brought and upgraded goes, or the one before it comes back.
-func TestWhatOlderDeedsKeptIsNotKeptAgain(t *testing.T) {
+func TestStateOfOlderTransactionsIsNotSavedAgain(t *testing.T) {
 	m := actiontest.New("a")
 	m.Put("/etc/x", "theirs", 0o644, 0, 0)
 	before := m.Snapshot()
@@ -25,11 +25,11 @@ func TestWhatOlderDeedsKeptIsNotKeptAgain(t *testing.T) {
 	replace("upgrade", "3", "build", "upgrade")
 	replace("other", "4")
 	var kept []int
-	for _, d := range l.Deeds() {
+	for _, d := range l.Transactions() {
 		kept = append(kept, len(d.Before))
 	}
 	if want := []int{1, 0, 0, 1}; !slices.Equal(kept, want) {
-		t.Errorf("deeds kept %v things, want %v", kept, want)
+		t.Errorf("transactions kept %v things, want %v", kept, want)
 	}
 	for _, d := range l.ToUndo() {
 		in := l.Resume(d)

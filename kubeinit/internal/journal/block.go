@@ -2,8 +2,8 @@ package journal
 
 import "strings"
 
-// A block is some lines of a file that others may change, too, such as
-// /etc/hosts. It stands between two lines that name it.
+// A block is a group of lines between two marker lines, in a file that other programs may also edit, such as
+// /etc/hosts.
 
 func blockBegin(mark string) string { return "# begin of " + mark + ", written by kubeinit\n" }
 func blockEnd(mark string) string   { return "# end of " + mark + "\n" }

@@ -29,12 +29,12 @@ func FuzzDecode(f *testing.F) {
 		}
 		after, err := fold(entries)
 		if (err == nil) != (foldErr == nil) || len(before) != len(after) {
-			t.Errorf("%d deeds (%v) became %d (%v)", len(before), foldErr, len(after), err)
+			t.Errorf("%d transactions (%v) became %d (%v)", len(before), foldErr, len(after), err)
 		}
 		for _, d := range before {
 			for _, b := range d.Before {
 				if b.check() != nil {
-					t.Errorf("deed %d has %+v", d.Seq, b)
+					t.Errorf("transaction %d has %+v", d.Seq, b)
 				}
 			}
 		}

@@ -1,19 +1,16 @@
-// Package journal keeps on each host what was done to it, so that a run that
-// was interrupted can go on and everything can be taken back, by whoever comes
-// next and without the machine from which it was done.
+// Package journal keeps a write-ahead log of kubeinit's changes on each host. With the journal, any workstation can
+// resume an interrupted run or roll the host back.
 //
-// The journal is a file of JSON lines that only grows. A deed is one step that
-// changed something. Its lines are, in this order:
+// The journal is an append-only file of JSON lines. A transaction is one run of a step that changed the host. Its
+// lines are, in this order:
 //
 //	intent   the step is about to change something
-//	before   how one thing was until now, once for each thing, before it changes
-//	done     it is so now
-//	undone   it was taken back
+//	before   the previous state of one resource
+//	done     the step has completed
+//	undone   the step was rolled back
 //
-// Each line is on the disk before what it speaks of is done. So a deed without
-// done was interrupted, perhaps half-way, and the records of before are enough to
-// take it back: nothing of the step itself is needed.
+// The intent and the previous state reach the disk before the change is made. A transaction without a done line was
+// interrupted, and its before lines are enough to roll it back without the step's code.
 //
-// Former contents of files lie in a directory of their own, which only root may
-// enter, as files that only root may read.
+// Copies of replaced files are stored in a directory that only root can read.
 package journal

@@ -11,7 +11,7 @@ import (
 
 // Entry is one line of the journal.
 type Entry struct {
-	// Seq is the number of the deed, from 1. Later deeds have higher numbers.
+	// Seq is the number of the transaction. The numbers increase from 1.
 	Seq  int64     `json:"seq"`
 	Kind Kind      `json:"kind"`
 	Time time.Time `json:"time"`
@@ -37,8 +37,8 @@ const (
 	Undone   Kind = "undone"
 )
 
-// Deed is what one step did to a host.
-type Deed struct {
+// Transaction is the record of one run of a step on a host.
+type Transaction struct {
 	Seq     int64
 	Time    time.Time // of the intent
 	Step    string
@@ -50,8 +50,8 @@ type Deed struct {
 
 // Host returns the name that the host had in the inventory when the step ran. The name is empty unless the step's ID
 // has the form phase/host/name.
-func (d *Deed) Host() string {
-	if parts := strings.SplitN(d.Step, "/", 3); len(parts) == 3 {
+func (tx *Transaction) Host() string {
+	if parts := strings.SplitN(tx.Step, "/", 3); len(parts) == 3 {
 		return parts[1]
 	}
 	return ""
@@ -68,11 +68,11 @@ func decode(data []byte) (entries []Entry, torn bool, err error) {
 			return entries, torn, nil
 		}
 		var e Entry
-		fault := json.Unmarshal(line, &e)
-		if torn && fault == nil && !e.Torn {
+		parseErr := json.Unmarshal(line, &e)
+		if torn && parseErr == nil && !e.Torn {
 			return nil, false, fmt.Errorf("line %d is damaged", n)
 		}
-		if torn = fault != nil; !torn {
+		if torn = parseErr != nil; !torn {
 			entries = append(entries, e)
 		}
 	}
@@ -81,47 +81,47 @@ func decode(data []byte) (entries []Entry, torn bool, err error) {
 	return entries, true, nil
 }
 
-// fold turns lines into deeds, in the order of their numbers.
-func fold(entries []Entry) ([]Deed, error) {
-	var deeds []Deed
+// fold groups lines into transactions, ordered by number.
+func fold(entries []Entry) ([]Transaction, error) {
+	var transactions []Transaction
 	for _, e := range entries {
 		if e.Kind == Intended {
-			if n := len(deeds); e.Seq < 1 || n > 0 && e.Seq <= deeds[n-1].Seq {
+			if n := len(transactions); e.Seq < 1 || n > 0 && e.Seq <= transactions[n-1].Seq {
 				return nil, fmt.Errorf("entry %d begins out of order", e.Seq)
 			}
-			deeds = append(deeds, Deed{Seq: e.Seq, Time: e.Time, Step: e.Step, Action: e.Action, Changes: e.Changes, State: Intended})
+			transactions = append(transactions, Transaction{Seq: e.Seq, Time: e.Time, Step: e.Step, Action: e.Action, Changes: e.Changes, State: Intended})
 			continue
 		}
-		i, found := slices.BinarySearchFunc(deeds, e.Seq, func(d Deed, seq int64) int { return int(min(max(d.Seq-seq, -1), 1)) })
+		i, found := slices.BinarySearchFunc(transactions, e.Seq, func(tx Transaction, seq int64) int { return int(min(max(tx.Seq-seq, -1), 1)) })
 		if !found {
 			return nil, fmt.Errorf("entry %d was never begun", e.Seq)
 		}
-		if err := deeds[i].add(e); err != nil {
+		if err := transactions[i].add(e); err != nil {
 			return nil, err
 		}
 	}
-	return deeds, nil
+	return transactions, nil
 }
 
-// add continues a deed by a line that is not its first.
-func (d *Deed) add(e Entry) error {
+// add applies a line that follows the transaction's intent.
+func (tx *Transaction) add(e Entry) error {
 	switch {
-	case d.State == Undone && e.Kind != Undone:
-		return fmt.Errorf("entry %d continues after it was rolled back", d.Seq)
+	case tx.State == Undone && e.Kind != Undone:
+		return fmt.Errorf("entry %d continues after it was rolled back", tx.Seq)
 	case e.Kind == Kept && e.Before != nil:
 		if err := e.Before.check(); err != nil {
-			return fmt.Errorf("entry %d: %w", d.Seq, err)
+			return fmt.Errorf("entry %d: %w", tx.Seq, err)
 		}
-		d.Before = append(d.Before, *e.Before)
+		tx.Before = append(tx.Before, *e.Before)
 	case e.Kind == Done, e.Kind == Undone:
-		d.State = e.Kind
+		tx.State = e.Kind
 	default:
-		return fmt.Errorf("entry %d has a line of unknown kind %q", d.Seq, e.Kind)
+		return fmt.Errorf("entry %d has a line of unknown kind %q", tx.Seq, e.Kind)
 	}
 	return nil
 }
 
-// encode writes lines as they stand in the file.
+// encode returns the lines in the format of the file.
 func encode(entries []Entry) ([]byte, error) {
 	var b bytes.Buffer
 	for _, e := range entries {

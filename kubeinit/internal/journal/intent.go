@@ -12,15 +12,15 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 )
 
-// Intent is a deed in the making: what an action uses to remember how things
-// were, and to put them back. It is safe for concurrent use.
+// Intent is the handle with which an action saves and restores the previous state in a transaction. It is safe for
+// concurrent use.
 type Intent struct {
 	// Warn is told what Restore leaves in place on purpose. It may be nil.
 	Warn func(string)
 
 	log *Log
 	seq int64
-	// covered says that older deeds have kept everything, see Below.
+	// covered means that older transactions have saved the original state; see Below.
 	covered bool
 }
 
@@ -31,8 +31,8 @@ func With(ctx context.Context, in *Intent) context.Context {
 	return context.WithValue(ctx, intentKey{}, in)
 }
 
-// From returns the intent that ctx carries. It is an error if there is none:
-// nothing is to be changed that could not be taken back.
+// From returns the intent in ctx. It fails if ctx has no intent, because a change without a journal could not be
+// rolled back.
 func From(ctx context.Context) (*Intent, error) {
 	in, ok := ctx.Value(intentKey{}).(*Intent)
 	if !ok {
@@ -41,20 +41,19 @@ func From(ctx context.Context) (*Intent, error) {
 	return in, nil
 }
 
-// Deed returns what is known of the deed.
-func (in *Intent) Deed() (Deed, error) {
+// Transaction returns the current record of the transaction.
+func (in *Intent) Transaction() (Transaction, error) {
 	in.log.mu.Lock()
 	defer in.log.mu.Unlock()
-	d, err := in.log.find(in.seq)
+	tx, err := in.log.find(in.seq)
 	if err != nil {
-		return Deed{}, err
+		return Transaction{}, err
 	}
-	return *d, nil
+	return *tx, nil
 }
 
-// Keep writes down how things are before they are changed, and returns once that
-// is on the disk. What the deed has kept already stays as it was kept first, so
-// that a second try does not take the half-changed for the original.
+// Keep saves states before they are changed, and returns when they are on the disk. A state that the transaction has
+// saved already is not saved again, so that a retry does not record a half-changed state as the original.
 func (in *Intent) Keep(ctx context.Context, before ...Before) error {
 	if in.covered {
 		return nil
@@ -65,7 +64,7 @@ func (in *Intent) Keep(ctx context.Context, before ...Before) error {
 	if err := l.reload(ctx); err != nil {
 		return err
 	}
-	d, err := l.find(in.seq)
+	tx, err := l.find(in.seq)
 	if err != nil {
 		return err
 	}
@@ -74,7 +73,7 @@ func (in *Intent) Keep(ctx context.Context, before ...Before) error {
 		if err := b.check(); err != nil {
 			return err
 		}
-		if d.has(b) {
+		if tx.has(b) {
 			continue
 		}
 		entries = append(entries, Entry{Seq: in.seq, Kind: Kept, Before: &b})
@@ -92,12 +91,12 @@ func (in *Intent) KeepFile(ctx context.Context, name string) error {
 	if in.covered {
 		return nil
 	}
-	d, err := in.Deed()
+	tx, err := in.Transaction()
 	if err != nil {
 		return err
 	}
 	b := Before{Type: TypeFile, Name: name}
-	if d.has(b) {
+	if tx.has(b) {
 		return nil
 	}
 	info, err := in.log.h.Stat(ctx, name)
@@ -116,7 +115,7 @@ func (in *Intent) KeepFile(ctx context.Context, name string) error {
 		return cli.Hint(fmt.Errorf("%s: %s has %d bytes, too many to keep a copy", in.log.h.Name(), name, info.Size), "move it away")
 	}
 	if !b.Absent && info.Mode.IsRegular() {
-		b.Copy = strconv.FormatInt(in.seq, 10) + "-" + strconv.Itoa(len(d.Before))
+		b.Copy = strconv.FormatInt(in.seq, 10) + "-" + strconv.Itoa(len(tx.Before))
 		if err := in.copyFile(ctx, name, b.Copy); err != nil {
 			return err
 		}
@@ -155,22 +154,21 @@ func Missing(ctx context.Context, h host.Host, name string) ([]string, error) {
 	return missing, nil
 }
 
-// Done writes down that the deed is done.
+// Done records that the step has completed.
 func (in *Intent) Done(ctx context.Context) error { return in.end(ctx, Done) }
 
-// Undone writes down that the deed is taken back, and removes what was kept for
-// that. It may be called again.
+// Undone records that the step was rolled back, and removes the saved copies of files. It is idempotent.
 func (in *Intent) Undone(ctx context.Context) error {
-	d, err := in.Deed()
+	tx, err := in.Transaction()
 	if err != nil {
 		return err
 	}
-	if d.State != Undone {
+	if tx.State != Undone {
 		if err := in.end(ctx, Undone); err != nil {
 			return err
 		}
 	}
-	for _, b := range d.Before {
+	for _, b := range tx.Before {
 		if err := in.log.dropCopy(ctx, b); err != nil {
 			return fmt.Errorf("remove saved state: %w", err)
 		}
@@ -185,8 +183,8 @@ func (in *Intent) end(ctx context.Context, kind Kind) error {
 }
 
 // has tells whether the same thing was kept before.
-func (d *Deed) has(b Before) bool {
-	for _, k := range d.Before {
+func (tx *Transaction) has(b Before) bool {
+	for _, k := range tx.Before {
 		if k.Type == b.Type && k.Name == b.Name && k.Mark == b.Mark {
 			return true
 		}

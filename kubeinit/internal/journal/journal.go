@@ -26,11 +26,11 @@ const (
 // Bounds of a journal. host.Host reads files of at most 16 MiB, and a cluster's
 // host has some fifty steps of a few hundred bytes each.
 const (
-	compactAt = 1 << 20 // bytes; a bigger file is written anew without what has no meaning any more
+	compactAt = 1 << 20 // bytes; a larger file is compacted
 	maxFile   = 8 << 20 // bytes; a bigger one is refused
 	maxKept   = 1 << 30 // bytes of a file that is kept before it changes; programs have some 100 MiB
 	maxText   = 200     // bytes of one change
-	maxTexts  = 50      // changes of one deed
+	maxTexts  = 50      // changes of one transaction
 )
 
 // Log is the journal of one host. It is safe for concurrent use, by one process:
@@ -39,12 +39,12 @@ type Log struct {
 	h   host.Host
 	now func() time.Time
 
-	mu    sync.Mutex
-	deeds []Deed
-	size  int
-	torn  bool // the file does not end in a newline
-	ready bool // file and directories are there
-	lost  bool // a line was perhaps written: what is known may not be what is there
+	mu           sync.Mutex
+	transactions []Transaction
+	size         int
+	torn         bool // the file does not end in a newline
+	ready        bool // file and directories are there
+	lost         bool // a line was perhaps written: what is known may not be what is there
 }
 
 // Open reads the journal of a host, and changes nothing. A host without one has
@@ -67,15 +67,15 @@ func (l *Log) load(ctx context.Context) error {
 		return fmt.Errorf("%s: read journal: %w", l.h.Name(), err)
 	}
 	entries, torn, err := decode(data)
-	var deeds []Deed
+	var transactions []Transaction
 	if err == nil {
-		deeds, err = fold(entries)
+		transactions, err = fold(entries)
 	}
 	if err != nil {
 		return cli.Hint(fmt.Errorf("%s: journal %s: %w", l.h.Name(), File, err),
 			"inspect the file; without it kubeinit cannot roll back its changes on this host")
 	}
-	l.deeds, l.size, l.torn, l.lost = deeds, len(data), torn, false
+	l.transactions, l.size, l.torn, l.lost = transactions, len(data), torn, false
 	return nil
 }
 
@@ -87,45 +87,43 @@ func (l *Log) reload(ctx context.Context) error {
 	return l.load(ctx)
 }
 
-// Deeds returns all deeds, the oldest first.
-func (l *Log) Deeds() []Deed {
+// Transactions returns all transactions, the oldest first.
+func (l *Log) Transactions() []Transaction {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	deeds := slices.Clone(l.deeds)
-	for i := range deeds {
-		deeds[i].Before = slices.Clone(deeds[i].Before)
+	transactions := slices.Clone(l.transactions)
+	for i := range transactions {
+		transactions[i].Before = slices.Clone(transactions[i].Before)
 	}
-	return deeds
+	return transactions
 }
 
-// ToUndo returns what must be taken back to have the host as it was before the
-// first deed, in the order in which that is to be done: the newest first.
-func (l *Log) ToUndo() []Deed {
-	deeds := slices.DeleteFunc(l.Deeds(), func(d Deed) bool { return d.State == Undone })
-	slices.Reverse(deeds)
-	return deeds
+// ToUndo returns the transactions that are not rolled back yet, in the order of a rollback: the newest first.
+func (l *Log) ToUndo() []Transaction {
+	transactions := slices.DeleteFunc(l.Transactions(), func(tx Transaction) bool { return tx.State == Undone })
+	slices.Reverse(transactions)
+	return transactions
 }
 
 // Interrupted tells whether step began and never came to its end.
 func (l *Log) Interrupted(step string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	return l.openDeed(step) != nil
+	return l.openTransaction(step) != nil
 }
 
-// openDeed finds the interrupted deed of a step. The caller holds mu.
-func (l *Log) openDeed(step string) *Deed {
-	for i := range l.deeds {
-		if d := &l.deeds[i]; d.Step == step && d.State == Intended {
-			return d
+// openTransaction finds the interrupted transaction of a step. The caller holds mu.
+func (l *Log) openTransaction(step string) *Transaction {
+	for i := range l.transactions {
+		if tx := &l.transactions[i]; tx.Step == step && tx.State == Intended {
+			return tx
 		}
 	}
 	return nil
 }
 
-// Begin writes down that step is about to change something, and returns once
-// that is on the disk. A step that was interrupted goes on with its old intent,
-// so that undoing it leads to what was before its first try.
+// Begin records that a step is about to change the host, and returns when the record is on the disk. An interrupted
+// step resumes its transaction, so that a rollback restores the state before the first attempt.
 func (l *Log) Begin(ctx context.Context, step, action string, changes []string) (*Intent, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -135,12 +133,12 @@ func (l *Log) Begin(ctx context.Context, step, action string, changes []string) 
 	if err := l.reload(ctx); err != nil {
 		return nil, err
 	}
-	if d := l.openDeed(step); d != nil {
-		return &Intent{log: l, seq: d.Seq}, nil
+	if tx := l.openTransaction(step); tx != nil {
+		return &Intent{log: l, seq: tx.Seq}, nil
 	}
 	seq := int64(1)
-	if n := len(l.deeds); n > 0 {
-		seq = l.deeds[n-1].Seq + 1
+	if n := len(l.transactions); n > 0 {
+		seq = l.transactions[n-1].Seq + 1
 	}
 	e := Entry{Seq: seq, Kind: Intended, Step: step, Action: action, Changes: shorten(changes)}
 	if err := l.append(ctx, e); err != nil {
@@ -149,8 +147,8 @@ func (l *Log) Begin(ctx context.Context, step, action string, changes []string) 
 	return &Intent{log: l, seq: seq}, nil
 }
 
-// Resume returns the intent of a deed that Deeds or ToUndo returned.
-func (l *Log) Resume(d Deed) *Intent { return &Intent{log: l, seq: d.Seq} }
+// Resume returns the intent of a transaction from Transactions or ToUndo.
+func (l *Log) Resume(tx Transaction) *Intent { return &Intent{log: l, seq: tx.Seq} }
 
 // shorten bounds what an intent says about its changes.
 func shorten(changes []string) []string {
@@ -201,8 +199,7 @@ printf '%s' "${data%.}" >>"$1"
 sync -- "$1"
 `
 
-// append writes lines, all of the same deed, and remembers them once they are on
-// the disk. The caller holds mu.
+// append writes lines of one transaction to the disk, and then updates the state in memory. The caller holds mu.
 func (l *Log) append(ctx context.Context, entries ...Entry) error {
 	if err := l.reload(ctx); err != nil {
 		return err
@@ -237,23 +234,23 @@ func (l *Log) append(ctx context.Context, entries ...Entry) error {
 	}
 	l.size += len(data)
 	l.torn = false
-	return l.remember(entries)
+	return l.apply(entries)
 }
 
-// remember adds lines to what is known.
-func (l *Log) remember(entries []Entry) error {
+// apply updates the transactions in memory with new lines.
+func (l *Log) apply(entries []Entry) error {
 	for _, e := range entries {
 		if e.Kind == Intended {
-			deed, err := fold([]Entry{e})
+			tx, err := fold([]Entry{e})
 			if err != nil {
 				return err
 			}
-			l.deeds = append(l.deeds, deed...)
+			l.transactions = append(l.transactions, tx...)
 			continue
 		}
-		d, err := l.find(e.Seq)
+		tx, err := l.find(e.Seq)
 		if err == nil {
-			err = d.add(e)
+			err = tx.add(e)
 		}
 		if err != nil {
 			return err
@@ -262,25 +259,23 @@ func (l *Log) remember(entries []Entry) error {
 	return nil
 }
 
-func (l *Log) find(seq int64) (*Deed, error) {
-	for i := range l.deeds {
-		if l.deeds[i].Seq == seq {
-			return &l.deeds[i], nil
+func (l *Log) find(seq int64) (*Transaction, error) {
+	for i := range l.transactions {
+		if l.transactions[i].Seq == seq {
+			return &l.transactions[i], nil
 		}
 	}
 	return nil, fmt.Errorf("%s: journal has no entry %d", l.h.Name(), seq)
 }
 
-// compact writes the file anew without deeds that are undone, and without
-// records of what an older deed of the same step has kept before: to take
-// everything back, only the oldest is needed. Former contents that nobody needs
-// any more are removed last; those that a crash leaves go with the journal. The
-// caller holds mu.
+// compact rewrites the file without the transactions that were rolled back, and keeps only the oldest copy of each
+// state that a step has saved. Unused copies of files are removed last; after a crash, End removes them. The caller
+// holds mu.
 func (l *Log) compact(ctx context.Context) error {
-	kept, dropped := squash(l.deeds)
+	kept, dropped := squash(l.transactions)
 	var entries []Entry
-	for _, d := range kept {
-		entries = append(entries, d.entries()...)
+	for _, tx := range kept {
+		entries = append(entries, tx.entries()...)
 	}
 	data, err := encode(entries)
 	if err != nil {
@@ -289,7 +284,7 @@ func (l *Log) compact(ctx context.Context) error {
 	if err := l.h.WriteFile(ctx, File, data, 0o600); err != nil {
 		return err
 	}
-	l.deeds, l.size, l.torn = kept, len(data), false
+	l.transactions, l.size, l.torn = kept, len(data), false
 	for _, b := range dropped {
 		if err := l.dropCopy(ctx, b); err != nil {
 			return err
@@ -299,41 +294,41 @@ func (l *Log) compact(ctx context.Context) error {
 }
 
 // squash decides what compact keeps and drops.
-func squash(deeds []Deed) (kept []Deed, dropped []Before) {
+func squash(transactions []Transaction) (kept []Transaction, dropped []Before) {
 	oldest := map[[4]string]bool{}
 	known := map[string]bool{}
-	for _, d := range deeds {
-		if d.State == Undone {
-			dropped = append(dropped, d.Before...)
+	for _, tx := range transactions {
+		if tx.State == Undone {
+			dropped = append(dropped, tx.Before...)
 			continue
 		}
 		var before []Before
-		for _, b := range d.Before {
-			key := [4]string{d.Step, string(b.Type), b.Name, b.Mark}
-			if d.State == Done && oldest[key] {
+		for _, b := range tx.Before {
+			key := [4]string{tx.Step, string(b.Type), b.Name, b.Mark}
+			if tx.State == Done && oldest[key] {
 				dropped = append(dropped, b)
 				continue
 			}
 			before, oldest[key] = append(before, b), true
 		}
-		// A deed that keeps nothing may still have to be undone, once.
-		if d.State == Intended || len(before) > 0 || len(d.Before) == 0 && !known[d.Step] {
-			d.Before = before
-			kept = append(kept, d)
+		// A step that saves no state may still need one rollback.
+		if tx.State == Intended || len(before) > 0 || len(tx.Before) == 0 && !known[tx.Step] {
+			tx.Before = before
+			kept = append(kept, tx)
 		}
-		known[d.Step] = true
+		known[tx.Step] = true
 	}
 	return kept, dropped
 }
 
-// entries are the lines of a deed that is not undone.
-func (d *Deed) entries() []Entry {
-	out := []Entry{{Seq: d.Seq, Kind: Intended, Time: d.Time, Step: d.Step, Action: d.Action, Changes: d.Changes}}
-	for _, b := range d.Before {
-		out = append(out, Entry{Seq: d.Seq, Kind: Kept, Time: d.Time, Before: &b})
+// entries returns the lines of a transaction that was not rolled back.
+func (tx *Transaction) entries() []Entry {
+	out := []Entry{{Seq: tx.Seq, Kind: Intended, Time: tx.Time, Step: tx.Step, Action: tx.Action, Changes: tx.Changes}}
+	for _, b := range tx.Before {
+		out = append(out, Entry{Seq: tx.Seq, Kind: Kept, Time: tx.Time, Before: &b})
 	}
-	if d.State == Done {
-		out = append(out, Entry{Seq: d.Seq, Kind: Done, Time: d.Time})
+	if tx.State == Done {
+		out = append(out, Entry{Seq: tx.Seq, Kind: Done, Time: tx.Time})
 	}
 	return out
 }
@@ -345,12 +340,11 @@ func (l *Log) dropCopy(ctx context.Context, b Before) error {
 	return l.h.Remove(ctx, path.Join(BeforeDir, b.Copy))
 }
 
-// ErrNotUndone is returned by End while there is something to take back.
+// ErrNotUndone is returned by End while a transaction is not rolled back.
 var ErrNotUndone = errors.New("the rollback is incomplete")
 
-// End removes the journal and everything else of kubeinit under Dir. It is the
-// last act of a reset. The error matches ErrNotUndone if a deed is left, unless
-// force is set.
+// End removes Dir with the journal, at the end of a reset. Unless force is set, End returns ErrNotUndone if a
+// transaction is not rolled back.
 func (l *Log) End(ctx context.Context, force bool) error {
 	if left := l.ToUndo(); len(left) > 0 && !force {
 		return fmt.Errorf("%s: %w: %d steps are left, the last is %s", l.h.Name(), ErrNotUndone, len(left), left[0].Step)
@@ -363,6 +357,6 @@ func (l *Log) End(ctx context.Context, force bool) error {
 	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	l.deeds, l.size, l.torn, l.ready = nil, 0, false, false
+	l.transactions, l.size, l.torn, l.ready = nil, 0, false, false
 	return nil
 }

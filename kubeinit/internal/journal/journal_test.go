@@ -43,7 +43,7 @@ func must(t *testing.T, err error) {
 // states lists steps and states, the oldest first.
 func states(l *journal.Log) []string {
 	var out []string
-	for _, d := range l.Deeds() {
+	for _, d := range l.Transactions() {
 		out = append(out, fmt.Sprintf("%d %s %s", d.Seq, d.Step, d.State))
 	}
 	return out
@@ -64,11 +64,11 @@ func TestAnotherLogSeesWhatWasWritten(t *testing.T) {
 	must(t, mustBegin(t, l, "one").Done(t.Context()))
 	mustBegin(t, l, "two")
 	must(t, mustBegin(t, l, "three").Done(t.Context()))
-	must(t, l.Resume(l.Deeds()[2]).Undone(t.Context()))
+	must(t, l.Resume(l.Transactions()[2]).Undone(t.Context()))
 	again := mustOpen(t, m)
 	want := []string{"1 one done", "2 two intent", "3 three undone"}
 	if diff := cmp.Diff(want, states(again)); diff != "" {
-		t.Errorf("deeds (-want +got):\n%s", diff)
+		t.Errorf("transactions (-want +got):\n%s", diff)
 	}
 	var undo []string
 	for _, d := range again.ToUndo() {
@@ -91,7 +91,7 @@ func TestInterruptedStepKeepsItsIntent(t *testing.T) {
 
 	in = mustBegin(t, mustOpen(t, m), "one")
 	must(t, in.KeepFile(t.Context(), "/etc/x"))
-	if d, err := in.Deed(); err != nil || len(d.Before) != 1 {
+	if d, err := in.Transaction(); err != nil || len(d.Before) != 1 {
 		t.Errorf("kept is %+v, %v", d.Before, err)
 	}
 	must(t, in.Restore(t.Context()))
@@ -106,7 +106,7 @@ func TestKeptContentIsForRootOnly(t *testing.T) {
 	m.Put("/etc/key", "very secret", 0o644, 0, 0)
 	in := mustBegin(t, mustOpen(t, m), "one")
 	must(t, in.KeepFile(t.Context(), "/etc/key"))
-	d, err := in.Deed()
+	d, err := in.Transaction()
 	must(t, err)
 	for name, want := range map[string]fs.FileMode{
 		journal.BeforeDir: fs.ModeDir | 0o700, journal.BeforeDir + "/" + d.Before[0].Copy: 0o600, journal.File: 0o600,
@@ -196,7 +196,7 @@ func TestTornLineIsToleratedOnce(t *testing.T) {
 	whole := `{"seq":1,"kind":"intent","time":"2026-11-23T02:00:00Z","step":"one"}` + "\n"
 	tests := []struct {
 		name, file string
-		want       []string // after one more deed
+		want       []string // after one more transaction
 	}{
 		{"whole", whole, []string{"1 one intent", "2 two intent"}},
 		{"half a line", whole + `{"seq":1,"ki`, []string{"1 one intent", "2 two intent"}},
@@ -211,7 +211,7 @@ func TestTornLineIsToleratedOnce(t *testing.T) {
 			m.Put(journal.File, tt.file, 0o600, 0, 0)
 			mustBegin(t, mustOpen(t, m), "two")
 			if diff := cmp.Diff(tt.want, states(mustOpen(t, m))); diff != "" {
-				t.Errorf("deeds (-want +got):\n%s", diff)
+				t.Errorf("transactions (-want +got):\n%s", diff)
 			}
 		})
 	}
@@ -229,20 +229,20 @@ func TestDamageIsAnError(t *testing.T) {
 		"relative path":           intent + `{"seq":1,"kind":"before","before":{"type":"file","name":"etc/x"}}` + "\n",
 		"unit that is an option":  intent + `{"seq":1,"kind":"before","before":{"type":"unit","name":"--root=/x"}}` + "\n",
 		"empty command":           intent + `{"seq":1,"kind":"before","before":{"type":"command","name":"x","commands":[[]]}}` + "\n",
-		"type nobody knows":       intent + `{"seq":1,"kind":"before","before":{"type":"y","name":"x"}}` + "\n",
+		"unknown type":            intent + `{"seq":1,"kind":"before","before":{"type":"y","name":"x"}}` + "\n",
 		"directory that is above": intent + `{"seq":1,"kind":"before","before":{"type":"file","name":"/etc/x","made":["/etc/../.."]}}` + "\n",
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := actiontest.New("a")
 			m.Put(journal.File, file, 0o600, 0, 0)
 			if l, err := journal.Open(t.Context(), m); err == nil {
-				t.Errorf("accepted: %+v", l.Deeds())
+				t.Errorf("accepted: %+v", l.Transactions())
 			}
 		})
 	}
 }
 
-func TestWriteThatDiesHalfWayIsHealed(t *testing.T) {
+func TestTornWriteIsRecovered(t *testing.T) {
 	m := actiontest.New("a")
 	l := mustOpen(t, m)
 	mustBegin(t, l, "one")
@@ -255,7 +255,7 @@ func TestWriteThatDiesHalfWayIsHealed(t *testing.T) {
 	want := []string{"1 one intent", "2 three intent"}
 	for _, l := range []*journal.Log{l, mustOpen(t, m)} {
 		if diff := cmp.Diff(want, states(l)); diff != "" {
-			t.Errorf("deeds (-want +got):\n%s", diff)
+			t.Errorf("transactions (-want +got):\n%s", diff)
 		}
 	}
 }
@@ -282,7 +282,7 @@ func TestCompactKeepsTheOldest(t *testing.T) {
 	l = mustOpen(t, m)
 	mustBegin(t, l, "last") // finds the file too big
 	if diff := cmp.Diff([]string{"1 one done", "152 own undo intent", "153 last intent"}, states(mustOpen(t, m))); diff != "" {
-		t.Errorf("deeds (-want +got):\n%s", diff)
+		t.Errorf("transactions (-want +got):\n%s", diff)
 	}
 	if n := strings.Count(m.Snapshot(), journal.BeforeDir+"/"); n != 1 {
 		t.Errorf("%d kept files are left of %d", n, rounds)
@@ -309,9 +309,9 @@ func TestEndRefusesWhileSomethingIsLeft(t *testing.T) {
 	if diff := cmp.Diff(before, m.Snapshot()); diff != "" {
 		t.Errorf("something is left:\n%s", diff)
 	}
-	mustBegin(t, l, "one") // and it can begin anew
+	mustBegin(t, l, "one") // a new journal can begin
 	if diff := cmp.Diff([]string{"1 one intent"}, states(mustOpen(t, m))); diff != "" {
-		t.Errorf("deeds (-want +got):\n%s", diff)
+		t.Errorf("transactions (-want +got):\n%s", diff)
 	}
 }
 

@@ -19,10 +19,10 @@ import (
 // are covered too.
 var recursiveDelete = regexp.MustCompile(`\brm -rf(?: --[a-z-]*)*((?: /[^\s;&|]+)+)|\bfind (/\S+) -mindepth 1 -delete`)
 
-// Deletes returns the paths and shell patterns that the deed's rollback deletes recursively.
-func (d *Deed) Deletes() []string {
+// Deletes returns the paths and shell patterns that the rollback of the transaction deletes recursively.
+func (tx *Transaction) Deletes() []string {
 	var paths []string
-	for _, b := range d.Before {
+	for _, b := range tx.Before {
 		for _, args := range b.Commands {
 			for _, m := range recursiveDelete.FindAllStringSubmatch(strings.Join(args, " "), -1) {
 				paths = append(paths, strings.Fields(m[1]+m[2])...)

@@ -21,8 +21,7 @@ const (
 	hostsPrefix = "kubeinit "
 )
 
-// Claim records that the deed makes the host a part of a cluster. The claim ends when the deed
-// is rolled back.
+// Claim records that the transaction adds the host to a cluster. The claim ends when the transaction is rolled back.
 func (in *Intent) Claim(ctx context.Context, o Owner) error {
 	return in.Keep(ctx, Before{Type: TypeCommand, Name: ownerPrefix + o.Cluster, Mark: o.CA})
 }
@@ -30,8 +29,8 @@ func (in *Intent) Claim(ctx context.Context, o Owner) error {
 // Owner returns the newest claim that was not rolled back.
 func (l *Log) Owner() Owner {
 	var o Owner
-	for _, d := range l.ToUndo() {
-		for _, b := range slices.Backward(d.Before) {
+	for _, tx := range l.ToUndo() {
+		for _, b := range slices.Backward(tx.Before) {
 			if name, ok := strings.CutPrefix(b.Name, ownerPrefix); ok && b.Type == TypeCommand && len(b.Commands) == 0 {
 				return Owner{Cluster: name, CA: b.Mark}
 			}

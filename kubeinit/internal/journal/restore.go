@@ -13,18 +13,17 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 )
 
-// Restore puts back everything that the deed kept, in reverse order. It may be
-// called again: what is as it was stays so. It goes on after an error, and
-// returns all. It does not write that the deed is undone.
+// Restore restores all saved states of the transaction in reverse order. It is idempotent, continues after errors,
+// and returns all of them. The caller records the rollback with Undone.
 func (in *Intent) Restore(ctx context.Context) error {
-	d, err := in.Deed()
-	if err != nil || d.State == Undone {
+	tx, err := in.Transaction()
+	if err != nil || tx.State == Undone {
 		return err
 	}
 	var errs []error
-	for _, b := range slices.Backward(d.Before) {
+	for _, b := range slices.Backward(tx.Before) {
 		// Checked here, because an earlier command may have stopped the service that had the mounts.
-		if err := CheckUnmounted(ctx, in.log.h, (&Deed{Before: []Before{b}}).Deletes()...); err != nil {
+		if err := CheckUnmounted(ctx, in.log.h, (&Transaction{Before: []Before{b}}).Deletes()...); err != nil {
 			errs = append(errs, err)
 			continue
 		}
@@ -91,8 +90,8 @@ func restoreFile(ctx context.Context, h host.Host, b Before) error {
 	}, []string{"sync", "--"})
 }
 
-// replace makes a new file by commands that take its name as last argument, and
-// puts it in the place of the old one at one go.
+// replace creates a temporary file with commands that take its name as their last argument, and renames the file to
+// name.
 func replace(ctx context.Context, h host.Host, name string, commands ...[]string) error {
 	fresh := name + ".kubeinit-undo"
 	for _, c := range append(commands, []string{"mv", "-f", "-T", "--"}) {
@@ -160,7 +159,7 @@ func restoreBlock(ctx context.Context, h host.Host, b Before) error {
 // freshSuffix ends the name of a file that is about to replace another.
 const freshSuffix = ".kubeinit-new"
 
-// Rewrite gives a file another content at one go, and leaves its mode and owner.
+// Rewrite replaces the content of a file atomically, and keeps its mode and owner.
 func Rewrite(ctx context.Context, h host.Host, name string, data []byte) error {
 	info, err := h.Stat(ctx, name)
 	if err != nil {

@@ -106,9 +106,9 @@ const routeSetTitle = "route set "
 func (r *routeSet) String() string { return routeSetTitle + r.name + " of meshd" }
 
 // OfOtherClusters selects the journal entries that other clusters have made on a shared gateway.
-func OfOtherClusters(cluster string) func(journal.Deed) bool {
+func OfOtherClusters(cluster string) func(journal.Transaction) bool {
 	own := (&routeSet{name: podnet.RouteSetName(cluster)}).String()
-	return func(d journal.Deed) bool { return strings.HasPrefix(d.Action, routeSetTitle) && d.Action != own }
+	return func(d journal.Transaction) bool { return strings.HasPrefix(d.Action, routeSetTitle) && d.Action != own }
 }
 
 // Observe compares the set.
@@ -141,10 +141,10 @@ func (r *routeSet) Observe(ctx context.Context, h host.Host) ([]phase.Change, er
 
 func (r *routeSet) command() action.Command {
 	return action.Command{
-		Name:  r.String(),
-		Do:    [][]string{{"meshd", "routeset", "put", r.name}},
-		Back:  [][]string{{"sh", "-c", "meshd routeset delete " + host.Quote(r.name) + " || ! meshd routeset show " + host.Quote(r.name)}},
-		Stdin: func() io.Reader { return bytes.NewReader(r.set.JSON()) },
+		Name:     r.String(),
+		Do:       [][]string{{"meshd", "routeset", "put", r.name}},
+		Rollback: [][]string{{"sh", "-c", "meshd routeset delete " + host.Quote(r.name) + " || ! meshd routeset show " + host.Quote(r.name)}},
+		Stdin:    func() io.Reader { return bytes.NewReader(r.set.JSON()) },
 	}
 }
 

@@ -45,9 +45,9 @@ type State struct {
 	CAs []string
 }
 
-// RanKubeadm reports whether a deed ran kubeadm init or kubeadm join.
-func RanKubeadm(d journal.Deed) bool {
-	return slices.ContainsFunc(d.Before, func(b journal.Before) bool { return b.Name == "kubeadm init" || b.Name == "kubeadm join" })
+// RanKubeadm reports whether a transaction ran kubeadm init or kubeadm join.
+func RanKubeadm(tx journal.Transaction) bool {
+	return slices.ContainsFunc(tx.Before, func(b journal.Before) bool { return b.Name == "kubeadm init" || b.Name == "kubeadm join" })
 }
 
 // Read inspects a host and changes nothing.
@@ -57,11 +57,11 @@ func Read(ctx context.Context, h host.Host) (State, error) {
 		return State{}, err
 	}
 	s := State{Host: h.Name(), Owner: log.Owner()}
-	deeds := log.ToUndo()
-	if i := slices.IndexFunc(deeds, RanKubeadm); i >= 0 {
-		s.Started, s.Node = true, deeds[i].Host()
-		if deeds[i].State == journal.Intended {
-			s.Interrupted = deeds[i].Step
+	transactions := log.ToUndo()
+	if i := slices.IndexFunc(transactions, RanKubeadm); i >= 0 {
+		s.Started, s.Node = true, transactions[i].Host()
+		if transactions[i].State == journal.Intended {
+			s.Interrupted = transactions[i].Step
 		}
 	}
 	for _, file := range []string{KubeletConf, kube.AdminConf, EtcdMember, CAFile} {

@@ -55,21 +55,21 @@ func (e *Executor) PlanUndo(ctx context.Context, steps []Step, hosts []string) (
 			return p, err
 		}
 		others := 0
-		for _, d := range e.toUndo(log) {
-			loss := strings.Join(d.Deletes(), ", ")
+		for _, tx := range e.toUndo(log) {
+			loss := strings.Join(tx.Deletes(), ", ")
 			// A step that ran twice destroys the same things.
-			if loss == "" || slices.ContainsFunc(p.Steps, func(s PlanStep) bool { return s.ID == d.Step }) {
+			if loss == "" || slices.ContainsFunc(p.Steps, func(s PlanStep) bool { return s.ID == tx.Step }) {
 				others++
 				continue
 			}
-			if i := slices.IndexFunc(steps, func(s Step) bool { return s.ID == d.Step }); i >= 0 {
+			if i := slices.IndexFunc(steps, func(s Step) bool { return s.ID == tx.Step }); i >= 0 {
 				if a, ok := steps[i].Action.(Destroyer); ok {
 					loss = a.UndoDestroys()
 				}
 			}
-			of, _, _ := strings.Cut(d.Step, "/")
+			of, _, _ := strings.Cut(tx.Step, "/")
 			p.Steps = append(p.Steps, PlanStep{
-				ID: d.Step, Phase: Name(of), Host: name, Action: d.Action, Changes: []Change{{What: "roll back " + d.Action, Destroys: loss}},
+				ID: tx.Step, Phase: Name(of), Host: name, Action: tx.Action, Changes: []Change{{What: "roll back " + tx.Action, Destroys: loss}},
 			})
 		}
 		if others > 0 {

@@ -12,8 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 )
 
-// Executor carries out steps. Each host does one step at a time; hosts work side
-// by side. It is for one call at a time.
+// Executor runs steps. Hosts work in parallel, and each host runs one step at a time. Its methods must not be called
+// concurrently.
 type Executor struct {
 	// Hosts are the connected machines by their names in the inventory.
 	Hosts map[string]host.Host
@@ -24,12 +24,12 @@ type Executor struct {
 	Warn func(string)
 	// Parallel is how many hosts work at the same time; 0 means 16.
 	Parallel int
-	// Command is what goes on where a run stopped; empty means kubeinit apply.
+	// Command is the command that resumes a failed run; empty means kubeinit apply.
 	Command string
 	// Rollback is the command that rolls a host back; empty means kubeinit reset HOST.
 	Rollback string
 	// Foreign selects the journal entries of other clusters, which Undo leaves in place. May be nil.
-	Foreign func(journal.Deed) bool
+	Foreign func(journal.Transaction) bool
 
 	approved []string   // IDs of the steps that may destroy data
 	mu       sync.Mutex // one event at a time
@@ -60,14 +60,12 @@ func (e *Executor) emit(s Step, ev Event) {
 	e.Events(ev)
 }
 
-// Apply carries out steps: it looks, writes the intent into the journal of the
-// host, changes, proves and writes that it is done. A step of which nothing
-// differs writes nothing.
+// Apply runs steps. For each step it inspects the host, records the intent in the journal, makes the change,
+// verifies the change and records the completion. A step without changes writes nothing.
 //
-// A host whose step fails stops, and takes back those of its steps of this run
-// that say so; other hosts go on, except for what needs a step that is not done.
-// The error is that of Result.Err, or why nothing was begun, or the cause of ctx
-// if the run was ended; then nothing is taken back, and the next run goes on.
+// A host stops at its first failure, and rolls back the steps of this run that have UndoOnFailure. Other hosts
+// continue with the steps whose dependencies are met. The error is that of Result.Err, or says why the run could not
+// begin. If ctx ends, Apply returns its cause and rolls nothing back, and the next run resumes.
 func (e *Executor) Apply(ctx context.Context, steps []Step) (Result, error) {
 	g, err := newGraph(steps, e.Hosts)
 	if err != nil {
@@ -89,22 +87,22 @@ type attempt struct {
 	e     *Executor
 	step  Step
 	lock  *stepLock   // of the run
-	out   *StepResult // nobody else touches it meanwhile
+	out   *StepResult // owned by this attempt until it ends
 	log   *journal.Log
 	tail  []string // last lines of output
 	began bool     // the journal has an intent
 }
 
-// lostTries is how often something is begun anew whose connection broke, and
-// lostWait how long the first pause before that is. host.RunUnit has its own.
+// lostTries is the number of retries after a lost connection, and lostWait is the first backoff. host.RunUnit has
+// its own retries.
 const (
 	lostTries = 4
 	lostWait  = time.Second
 )
 
-// persist does something again whose connection broke: it may have happened or
-// not, so do must look first.
-func persist(ctx context.Context, do func() error) error {
+// retryIfLost calls do again after a lost connection. The failed call may have taken effect, so do must be
+// idempotent.
+func retryIfLost(ctx context.Context, do func() error) error {
 	for n := range lostTries {
 		err := do()
 		if !errors.Is(err, host.ErrLost) || sleep.For(ctx, lostWait<<n) != nil {
@@ -114,17 +112,17 @@ func persist(ctx context.Context, do func() error) error {
 	return do()
 }
 
-// carryOut does one step on its host. It returns why the step is not done.
-func (a *attempt) carryOut(ctx context.Context) error {
+// execute does one step on its host. It returns why the step is not done.
+func (a *attempt) execute(ctx context.Context) error {
 	a.lock.share()
 	defer a.lock.release()
 	a.out.Began = time.Now()
 	defer func() { a.out.Duration = time.Since(a.out.Began) }()
 	a.e.emit(a.step, Event{Kind: Started, Text: a.step.Action.String()})
-	return persist(ctx, func() error { return a.once(ctx) })
+	return retryIfLost(ctx, func() error { return a.once(ctx) })
 }
 
-// once looks at a step and does what there is to do.
+// once inspects the host and makes the step's changes.
 func (a *attempt) once(ctx context.Context) (err error) {
 	h, action := a.e.Hosts[a.step.Host], a.step.Action
 	if a.log == nil {

@@ -27,7 +27,7 @@ import (
 type files struct {
 	content map[string]string
 	fail    func() error // before the last file
-	proof   func() error
+	verify  func() error
 }
 
 func (f files) names() []string {
@@ -78,8 +78,8 @@ func (f files) Apply(ctx context.Context, h host.Host, log func(string)) error {
 }
 
 func (f files) Verify(context.Context, host.Host) error {
-	if f.proof != nil {
-		return f.proof()
+	if f.verify != nil {
+		return f.verify()
 	}
 	return nil
 }
@@ -195,7 +195,7 @@ func TestGraphRefusesBeforeAnythingHappens(t *testing.T) {
 	}
 }
 
-func TestGraphReportsAllFaults(t *testing.T) {
+func TestGraphReportsAllErrors(t *testing.T) {
 	_, err := newWorld("a").executor().Plan(t.Context(), []phase.Step{step(phase.Init, "b", "x", "init/b/y"), step(phase.Init, "c", "x")})
 	for _, want := range []string{"init/b/x is for a host", "init/c/x is for a host", "needs init/b/y"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -303,7 +303,7 @@ func TestFailingHostIsUndoneAlone(t *testing.T) {
 		step(phase.PodNet, "b", "routes", "join/b/"),
 		step(phase.PodNet, "c", "routes", "prepare/c/"),
 		step(phase.Policy, "c", "waits for b", "join/"),
-		step(phase.Policy, "c", "relies on what b took back", "prepare/b/x", "podnet/b/"),
+		step(phase.Policy, "c", "relies on a step that b rolled back", "prepare/b/x", "podnet/b/"),
 	}
 	result, err := w.executor().Apply(t.Context(), steps)
 	if err == nil || !strings.Contains(err.Error(), "join/b/join") {
@@ -316,7 +316,7 @@ func TestFailingHostIsUndoneAlone(t *testing.T) {
 	want := map[string]phase.State{
 		"prepare/a/x": "done", "prepare/b/x": "undone", "prepare/b/y": "undone", "prepare/b/kept": "done", "prepare/b/stays": "done", "prepare/c/x": "done",
 		"join/a/join": "done", "join/b/join": "failed", "podnet/b/routes": "blocked", "podnet/c/routes": "done",
-		"policy/c/waits for b": "blocked", "policy/c/relies on what b took back": "blocked",
+		"policy/c/waits for b": "blocked", "policy/c/relies on a step that b rolled back": "blocked",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("states (-want +got):\n%s", diff)
@@ -389,12 +389,12 @@ func TestRetryWaitsAndTriesAgain(t *testing.T) {
 	})
 }
 
-func TestProofThatFailsIsAFailure(t *testing.T) {
+func TestFailedVerificationFailsTheStep(t *testing.T) {
 	w := newWorld("a")
 	before := w.snapshot()
 	s := step(phase.Prepare, "a", "x")
 	f := s.Action.(files)
-	f.proof = always(errors.New("it does not answer"))
+	f.verify = always(errors.New("it does not answer"))
 	s.Action = f
 	_, err := w.executor().Apply(t.Context(), []phase.Step{s})
 	if err == nil || !strings.Contains(err.Error(), "verify files /etc/prepare/x: it does not answer") {
@@ -576,7 +576,7 @@ func wantAllDone(t *testing.T, w *world, where string, steps int) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		for _, d := range log.Deeds() {
+		for _, d := range log.Transactions() {
 			if d.State == journal.Done {
 				done++
 			}

@@ -16,7 +16,7 @@ type graph struct {
 	needs [][]int // for each step, the places of those it needs
 }
 
-// newGraph checks steps and returns every fault.
+// newGraph validates the steps and reports all errors.
 func newGraph(steps []Step, hosts map[string]host.Host) (*graph, error) {
 	g := &graph{steps: steps, needs: make([][]int, len(steps))}
 	var errs []error
@@ -58,7 +58,7 @@ func checkStep(s Step, hosts map[string]host.Host) error {
 	return nil
 }
 
-// resolve finds the steps that a need of step i stands for.
+// resolve returns the steps that a dependency of step i matches.
 func (g *graph) resolve(place map[string]int, i int, need string) ([]int, error) {
 	if !strings.HasSuffix(need, "/") {
 		j, found := place[need]
@@ -87,14 +87,14 @@ func (g *graph) checkOrder() error {
 		closed
 	)
 	state := make([]int, len(g.steps))
-	var way []int
+	var path []int
 	var visit func(i int) error
 	visit = func(i int) error {
 		state[i] = open
-		way = append(way, i)
+		path = append(path, i)
 		for _, j := range g.needs[i] {
 			if state[j] == open {
-				return g.cycle(append(way[slices.Index(way, j):], j))
+				return g.cycle(append(path[slices.Index(path, j):], j))
 			}
 			if state[j] == unseen {
 				if err := visit(j); err != nil {
@@ -103,7 +103,7 @@ func (g *graph) checkOrder() error {
 			}
 		}
 		state[i] = closed
-		way = way[:len(way)-1]
+		path = path[:len(path)-1]
 		return nil
 	}
 	for i := range g.steps {
@@ -116,9 +116,9 @@ func (g *graph) checkOrder() error {
 	return nil
 }
 
-func (g *graph) cycle(way []int) error {
+func (g *graph) cycle(path []int) error {
 	var ids []string
-	for _, i := range way {
+	for _, i := range path {
 		ids = append(ids, g.steps[i].ID)
 	}
 	return fmt.Errorf("dependency cycle: %s", strings.Join(ids, " -> "))

@@ -21,11 +21,9 @@ import (
 //	LEASE TOKEN SINCE HOLDER
 //	60 C3UTRW… 2026-11-23T02:00:00Z alice@laptop
 //
-// The holder touches it three times per lease. One that was not touched for its
-// lease belongs to a program that was killed, and is taken over. Only the host's
-// clock is used. Every act on the file happens under flock(1) on its directory, so
-// that two who want to take over cannot both succeed, and a killed one holds up
-// nobody.
+// The holder touches the file three times per lease. A file that was not touched for a whole lease belongs to a
+// killed process, and is taken over. Only the host's clock is used. Every access runs under flock(1) on the
+// directory, so that only one of two takeovers succeeds, and a killed process blocks no other process.
 type Lock struct {
 	h     host.Host
 	path  string
@@ -48,10 +46,10 @@ type LockOptions struct {
 	Dir string
 }
 
-// defaultLease bears the loss of two touches in a row and a slow line between.
+// defaultLease tolerates two lost renewals in a row on a slow link.
 const defaultLease = time.Minute
 
-// LockedError says that somebody else changes the cluster.
+// LockedError means that another run holds the cluster lock.
 type LockedError struct {
 	Host, Holder string
 	Since        string        // when they began, as they wrote it
@@ -64,12 +62,11 @@ func (e *LockedError) Error() string {
 	return fmt.Sprintf("%s: the cluster is locked by %s since %s, last heartbeat %v ago", e.Host, e.Holder, e.Since, e.Age)
 }
 
-// ErrLockLost is the cause of a context of Hold that ended because somebody else
-// took the lock.
+// ErrLockLost is the cause with which the context of Hold ends when another run takes the lock.
 var ErrLockLost = errors.New("another kubeinit run took the cluster lock")
 
-// The scripts get the file's name as $1 and the token as $2. Their exit status 75
-// (EX_TEMPFAIL of sysexits.h) means that somebody else has the lock.
+// The scripts get the file's name as $1 and the token as $2. Exit status 75 (EX_TEMPFAIL of sysexits.h) means that
+// another run holds the lock.
 const (
 	lockedCode = 75
 
@@ -95,9 +92,8 @@ rm -f -- "$1"
 `
 )
 
-// Acquire takes the cluster's lock. The error is *LockedError if somebody else
-// has it and is alive. A warning tells from whom it was taken, and is empty if it
-// was free.
+// Acquire takes the cluster lock. The error is a *LockedError if another run holds an unexpired lease. After a
+// takeover, warning names the previous holder.
 func Acquire(ctx context.Context, h host.Host, o LockOptions) (l *Lock, warning string, err error) {
 	if o.Lease <= 0 {
 		o.Lease = defaultLease
@@ -114,7 +110,7 @@ func Acquire(ctx context.Context, h host.Host, o LockOptions) (l *Lock, warning 
 	holder := strings.Join(strings.Fields(o.Holder), " ")
 	content := fmt.Sprintf("%d %s %s %s", seconds, l.token, time.Now().UTC().Format(time.RFC3339), holder)
 	var out string
-	err = persist(ctx, func() (err error) {
+	err = retryIfLost(ctx, func() (err error) {
 		out, err = l.script(ctx, lockScript, content, how)
 		return err
 	})
@@ -167,9 +163,8 @@ func isLocked(err error) bool {
 	return ran && exit.Code == lockedCode
 }
 
-// Hold keeps the lock until release is called, which gives it up. The context
-// that Hold returns ends when ctx does, or with cause ErrLockLost when somebody
-// else took the lock, or when the host could not be reached for a whole lease.
+// Hold renews the lock until release is called. The returned context ends with ctx, when the host is unreachable for
+// a whole lease, or with ErrLockLost when another run takes the lock.
 func (l *Lock) Hold(ctx context.Context) (held context.Context, release func() error) {
 	held, cancel := context.WithCancelCause(ctx)
 	done := make(chan struct{})
@@ -212,11 +207,11 @@ func (l *Lock) touch(ctx context.Context, stop <-chan struct{}, lost context.Can
 	}
 }
 
-// Release gives the lock up. It is no error if somebody else has it by now.
+// Release frees the lock. It does nothing if another run has taken the lock.
 func (l *Lock) Release(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, l.lease)
 	defer cancel()
-	err := persist(ctx, func() error {
+	err := retryIfLost(ctx, func() error {
 		_, err := l.script(ctx, unlockScript, "")
 		return err
 	})

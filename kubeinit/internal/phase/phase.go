@@ -1,6 +1,5 @@
-// Package phase has the steps of which the building of a cluster consists, and
-// carries them out: in order, side by side where that is possible, undone where
-// one does not succeed.
+// Package phase defines the steps that build a cluster. It runs the steps in the order of their dependencies, in
+// parallel where possible, and rolls them back after a failure.
 package phase
 
 import (
@@ -37,7 +36,7 @@ const (
 // Order lists all phases in their order.
 var Order = []Name{Connect, Mesh, Matrix, Decide, Prepare, Proxy, Init, JoinCP, Join, Backup, Planes, Nodes, PodNet, Policy, Verify, Report, Restore}
 
-// Secret stands in a Change for a value that nobody is to see.
+// Secret replaces a confidential value in a Change.
 const Secret = "(secret)"
 
 // Change is one difference between what is and what shall be. Values that are
@@ -64,10 +63,9 @@ func (c Change) String() string {
 	return c.What + ": " + c.From + " -> " + c.To
 }
 
-// Action makes one thing on a host so. Every method looks at the host itself;
-// between calls nothing is remembered but what the journal on the host says: Apply
-// and Undo find it in their context, see journal.From. An action is used for one
-// host at a time.
+// Action brings one resource of a host to a desired state. Every method inspects the host itself. The only state
+// between calls is the host's journal, which Apply and Undo get with journal.From. An action is used for one host at
+// a time.
 type Action interface {
 	// String is one line: "file /etc/containerd/config.toml".
 	String() string
@@ -78,10 +76,9 @@ type Action interface {
 	Observe(ctx context.Context, h host.Host) ([]Change, error)
 	// Apply is called if Observe returned something.
 	Apply(ctx context.Context, h host.Host, log func(line string)) error
-	// Verify is called after Apply and returns why it is not so.
+	// Verify is called after Apply, and fails if the host is not in the desired state.
 	Verify(ctx context.Context, h host.Host) error
-	// Undo puts back what was before Apply. It may be called after half an
-	// Apply, and twice.
+	// Undo restores the state before Apply. It is idempotent, and also works after a partial Apply.
 	Undo(ctx context.Context, h host.Host) error
 }
 
@@ -92,16 +89,14 @@ type Step struct {
 	Phase  Name
 	Host   string // name in the inventory
 	Action Action
-	// Needs are IDs of steps that come before. One that ends in a slash stands
-	// for all other steps whose ID begins so; there must be some, unless it is the
-	// name of a whole phase. Steps of one host that are ready are done in the order
-	// of the list.
+	// Needs lists the IDs of the steps that must complete first. An ID that ends in a slash matches all other steps
+	// with that prefix, and must match a step unless it names a whole phase. The ready steps of a host run in the
+	// order of the list.
 	Needs []string
 	// Retry is how often Apply and Verify are tried again.
 	Retry int
-	// UndoOnFailure has the step taken back if it fails, or if one fails that
-	// comes later on the same host in the same run. What was done by others stays,
-	// and the next run goes on from there.
+	// UndoOnFailure rolls the step back if it fails, or if a later step of the same host and run fails. The changes
+	// of other steps stay, and the next run resumes from them.
 	UndoOnFailure bool
 	// Stays keeps a step with UndoOnFailure once it is done, whatever fails later.
 	Stays bool
@@ -115,18 +110,18 @@ type EventKind string
 
 // The kinds of events.
 const (
-	Started   EventKind = "started"    // a step is being looked at
+	Started   EventKind = "started"    // the inspection of a step has begun
 	Observed  EventKind = "observed"   // a plan knows the step's changes
 	Line      EventKind = "output"     // Text is a line that a command wrote
-	Done      EventKind = "done"       // the step's changes are made and proven
+	Done      EventKind = "done"       // the step's changes are made and verified
 	Unchanged EventKind = "unchanged"  // there was nothing to do
 	Failed    EventKind = "error"      // Text says why; the step's host stops
 	Blocked   EventKind = "blocked"    // the step is left out; Text says why
-	Undone    EventKind = "undone"     // the step was taken back
+	Undone    EventKind = "undone"     // the step was rolled back
 	PhaseDone EventKind = "phase-done" // no step of the phase is left
 )
 
-// Event is something that people and machines may want to watch.
+// Event reports the progress of a run.
 type Event struct {
 	Time    time.Time `json:"time"`
 	Host    string    `json:"host,omitempty"`

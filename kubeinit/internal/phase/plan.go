@@ -13,7 +13,7 @@ type Plan struct {
 	Steps []PlanStep `json:"steps"`
 }
 
-// PlanStep is what one step would change; nothing if it is so already.
+// PlanStep lists the changes that one step would make.
 type PlanStep struct {
 	ID      string   `json:"id"`
 	Phase   Name     `json:"phase"`
@@ -31,8 +31,8 @@ func (p *Plan) Changes() int {
 	return n
 }
 
-// Plan looks at every step and changes nothing. It goes on where a step cannot be
-// looked at, and returns all such errors together with what it could see.
+// Plan inspects the host of every step and changes nothing. It continues after errors, and returns them with the
+// partial plan.
 func (e *Executor) Plan(ctx context.Context, steps []Step) (Plan, error) {
 	g, err := newGraph(steps, e.Hosts)
 	if err != nil {
@@ -49,14 +49,14 @@ func (e *Executor) Plan(ctx context.Context, steps []Step) (Plan, error) {
 		}
 		byHost[s.Host] = append(byHost[s.Host], i)
 	}
-	places := make(chan struct{}, e.parallel())
+	slots := make(chan struct{}, e.parallel())
 	var wg sync.WaitGroup
 	for _, name := range order {
 		wg.Go(func() { // ends with its host's last step or with ctx
-			places <- struct{}{}
-			defer func() { <-places }()
+			slots <- struct{}{}
+			defer func() { <-slots }()
 			for _, i := range byHost[name] {
-				p.Steps[i].Changes, errs[i] = e.look(ctx, g.steps[i])
+				p.Steps[i].Changes, errs[i] = e.inspect(ctx, g.steps[i])
 			}
 		})
 	}
@@ -67,15 +67,15 @@ func (e *Executor) Plan(ctx context.Context, steps []Step) (Plan, error) {
 	return p, errors.Join(errs...)
 }
 
-// look observes one step for a plan.
-func (e *Executor) look(ctx context.Context, s Step) ([]Change, error) {
+// inspect observes one step for a plan.
+func (e *Executor) inspect(ctx context.Context, s Step) ([]Change, error) {
 	if ctx.Err() != nil {
 		return nil, context.Cause(ctx)
 	}
 	began := time.Now()
 	e.emit(s, Event{Kind: Started, Text: s.Action.String()})
 	var changes []Change
-	err := persist(ctx, func() (err error) {
+	err := retryIfLost(ctx, func() (err error) {
 		changes, err = s.Action.Observe(ctx, e.Hosts[s.Host])
 		return err
 	})

@@ -22,8 +22,8 @@ const (
 	StateFailed      State = "failed"
 	StateBlocked     State = "blocked"     // not begun, because of another one
 	StateInterrupted State = "interrupted" // the run was ended meanwhile
-	StateUndone      State = "undone"      // taken back
-	StateUndoFailed  State = "undo-failed" // it could not be taken back as a whole
+	StateUndone      State = "undone"      // the step was rolled back
+	StateUndoFailed  State = "undo-failed" // the rollback is incomplete
 )
 
 // Result is everything that a run did. Durations are in nanoseconds.
@@ -61,7 +61,7 @@ type Timing struct {
 	Steps    map[State]int `json:"steps"`
 }
 
-// Failure is a step that did not succeed, with what a person needs to go on.
+// Failure describes a failed step and how to continue.
 type Failure struct {
 	Step  string `json:"step"`
 	Host  string `json:"host"`
@@ -72,8 +72,8 @@ type Failure struct {
 	// Tail are the last lines that were written, at most 20.
 	Tail []string `json:"tail,omitempty"`
 	Hint string   `json:"hint"`
-	// Undone are the steps that were taken back on the host, in that order, and
-	// NotUndone those for which that went wrong, with the reason.
+	// Undone lists the steps that were rolled back on the host, in order. NotUndone lists the failed rollbacks with
+	// their errors.
 	Undone    []string `json:"undone,omitempty"`
 	NotUndone []string `json:"notUndone,omitempty"`
 }
@@ -116,8 +116,7 @@ func (r *Result) Err() error {
 	return cli.Hint(errors.New(strings.Join(lines, "\n")), r.Failures[0].Hint)
 }
 
-// newFailure says of a step's error what people need. lines are the step's last
-// lines.
+// newFailure builds a Failure from a step's error and the last lines of its output.
 func (e *Executor) newFailure(s Step, err error, lines []string) Failure {
 	f := Failure{Step: s.ID, Host: s.Host, Error: err.Error(), Tail: lines, Hint: hint(err)}
 	if exit, ran := errors.AsType[*host.ExitError](err); ran {

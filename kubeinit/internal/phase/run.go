@@ -36,15 +36,15 @@ type phaseRun struct {
 	place int // in Result.Phases, -1 until it begins
 }
 
-// outcome is how a step ended, or that a host took back what it did.
+// outcome reports the end of a step, or the end of a host's rollback.
 type outcome struct {
 	step    int
 	attempt *attempt
 	err     error
 	log     *journal.Log
 
-	undone  bool     // step's host took back what it did
-	failure *Failure // with what was taken back
+	undone  bool     // the step's host has finished its rollback
+	failure *Failure // includes the steps that were rolled back
 	left    []int    // steps for which that went wrong
 }
 
@@ -114,7 +114,7 @@ func (r *run) begin(ctx context.Context, i int) {
 	out := r.result.Steps[i]
 	a := &attempt{e: r.e, step: s, lock: r.lock, out: &out, log: h.log}
 	go func() {
-		err := a.carryOut(context.WithValue(ctx, applyingKey{}, true))
+		err := a.execute(context.WithValue(ctx, applyingKey{}, true))
 		r.outcomes <- outcome{step: i, attempt: a, err: err, log: a.log}
 	}()
 }
@@ -126,7 +126,7 @@ func (r *run) settle(ctx context.Context, o outcome) {
 	h := r.hosts[s.Host]
 	h.busy = false
 	if o.undone {
-		r.tookBack(o)
+		r.rolledBack(o)
 		return
 	}
 	h.log = o.log
@@ -142,7 +142,7 @@ func (r *run) settle(ctx context.Context, o outcome) {
 		h.stopped = s.ID
 		r.e.emit(s, Event{Kind: Failed, Text: o.err.Error(), Duration: out.Duration})
 		r.leave(o.step, out)
-		r.takeBack(ctx, o)
+		r.rollBack(ctx, o)
 	}
 }
 
@@ -200,29 +200,29 @@ func (p *Timing) text() string {
 	return text
 }
 
-// takeBack undoes what the failed step's host did in this run, as far as the
+// rollBack undoes what the failed step's host did in this run, as far as the
 // steps say so, the newest first. The host is busy until then.
-func (r *run) takeBack(ctx context.Context, o outcome) {
+func (r *run) rollBack(ctx context.Context, o outcome) {
 	s := r.g.steps[o.step]
 	h := r.hosts[s.Host]
 	f := r.e.newFailure(s, o.err, o.attempt.lastLines())
-	var back []int
+	var undo []int
 	if o.attempt.began {
-		back = append(back, o.step)
+		undo = append(undo, o.step)
 	}
 	for _, i := range slices.Backward(h.done) {
 		if !r.g.steps[i].Stays {
-			back = append(back, i)
+			undo = append(undo, i)
 		}
 	}
-	back = slices.DeleteFunc(back, func(i int) bool { return !r.g.steps[i].UndoOnFailure })
-	if len(back) == 0 {
+	undo = slices.DeleteFunc(undo, func(i int) bool { return !r.g.steps[i].UndoOnFailure })
+	if len(undo) == 0 {
 		r.result.Failures = append(r.result.Failures, f)
 		return
 	}
-	for _, i := range back {
+	for _, i := range undo {
 		if i != o.step {
-			r.result.Steps[i].State = StateUndone // from now on nobody may rely on it
+			r.result.Steps[i].State = StateUndone // no other step may now depend on this step
 		}
 	}
 	h.busy = true
@@ -232,7 +232,7 @@ func (r *run) takeBack(ctx context.Context, o outcome) {
 		r.lock.share()
 		defer r.lock.release()
 		over := outcome{step: o.step, undone: true, failure: &f}
-		for _, i := range back {
+		for _, i := range undo {
 			step := r.g.steps[i]
 			if err := r.e.undoStep(ctx, log, step); err != nil {
 				f.NotUndone = append(f.NotUndone, step.ID+": "+err.Error())
@@ -245,8 +245,8 @@ func (r *run) takeBack(ctx context.Context, o outcome) {
 	}()
 }
 
-// tookBack takes the outcome of takeBack.
-func (r *run) tookBack(o outcome) {
+// rolledBack takes the outcome of rollBack.
+func (r *run) rolledBack(o outcome) {
 	r.result.Failures = append(r.result.Failures, *o.failure)
 	for _, i := range o.left {
 		if i != o.step {

@@ -14,13 +14,12 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 )
 
-// Undo takes back everything that the journals of the named hosts know of, the
-// newest first, whichever run did it; hosts side by side. Of steps it uses the
-// actions; a deed whose step is not among them is taken back by what the journal
-// kept, which suffices for every action of package action.
+// Undo rolls back the journals of the named hosts in parallel, each from its newest transaction. A transaction is
+// rolled back by the action of its step. If steps lacks that step, the saved state is restored, which is enough for
+// every action of package action.
 //
-// A host stops at the first deed that cannot be taken back, because older ones
-// may be what it stands on. The journal itself stays; journal.Log.End removes it.
+// A host stops at the first failed rollback, because that transaction may depend on older transactions. The journal
+// itself stays; journal.Log.End removes it.
 func (e *Executor) Undo(ctx context.Context, steps []Step, hosts []string) (Result, error) {
 	for _, name := range hosts {
 		if e.Hosts[name] == nil {
@@ -33,12 +32,12 @@ func (e *Executor) Undo(ctx context.Context, steps []Step, hosts []string) (Resu
 	}
 	began := time.Now()
 	parts := make([]Result, len(hosts))
-	places := make(chan struct{}, e.parallel())
+	slots := make(chan struct{}, e.parallel())
 	var wg sync.WaitGroup
 	for n, name := range hosts {
-		wg.Go(func() { // ends with the host's oldest deed or with ctx
-			places <- struct{}{}
-			defer func() { <-places }()
+		wg.Go(func() { // ends with the host's rollback or with ctx
+			slots <- struct{}{}
+			defer func() { <-slots }()
 			e.undoHost(ctx, e.Hosts[name], byID, &parts[n])
 		})
 	}
@@ -54,10 +53,10 @@ func (e *Executor) Undo(ctx context.Context, steps []Step, hosts []string) (Resu
 	return all, all.Err()
 }
 
-// undoHost takes back all deeds of one host.
+// undoHost rolls back all transactions of one host.
 func (e *Executor) undoHost(ctx context.Context, h host.Host, byID map[string]Step, r *Result) {
 	var log *journal.Log
-	err := persist(ctx, func() (err error) {
+	err := retryIfLost(ctx, func() (err error) {
 		log, err = e.openForUndo(ctx, h)
 		return err
 	})
@@ -65,15 +64,15 @@ func (e *Executor) undoHost(ctx context.Context, h host.Host, byID map[string]St
 		r.Failures = append(r.Failures, e.newFailure(Step{ID: "journal", Host: h.Name()}, err, nil))
 		return
 	}
-	for _, d := range e.toUndo(log) {
-		s, known := byID[d.Step]
+	for _, tx := range e.toUndo(log) {
+		s, known := byID[tx.Step]
 		if !known {
-			s = Step{ID: d.Step, Host: h.Name(), Action: kept(d.Action)}
-			if phase, _, found := strings.Cut(d.Step, "/"); found && slices.Contains(Order, Name(phase)) {
+			s = Step{ID: tx.Step, Host: h.Name(), Action: journalOnly(tx.Action)}
+			if phase, _, found := strings.Cut(tx.Step, "/"); found && slices.Contains(Order, Name(phase)) {
 				s.Phase = Name(phase)
 			}
 		}
-		out := StepResult{ID: s.ID, Phase: s.Phase, Host: s.Host, Action: d.Action, State: StateUndone, Began: time.Now()}
+		out := StepResult{ID: s.ID, Phase: s.Phase, Host: s.Host, Action: tx.Action, State: StateUndone, Began: time.Now()}
 		err := e.undoStep(ctx, log, s)
 		out.Duration = time.Since(out.Began)
 		if err != nil {
@@ -94,20 +93,20 @@ func (e *Executor) openForUndo(ctx context.Context, h host.Host) (*journal.Log, 
 	if err != nil {
 		return nil, err
 	}
-	deeds := slices.DeleteFunc(e.toUndo(log), func(d journal.Deed) bool { return d.Host() == "" })
-	if len(deeds) > 0 && !slices.ContainsFunc(deeds, func(d journal.Deed) bool { return d.Host() == h.Name() }) {
-		return nil, cli.Faults(cli.Hint(fmt.Errorf("%s leads to the machine that kubeinit set up as %s", h.Name(), deeds[0].Host()),
-			fmt.Sprintf("correct the SSH address of %s in the inventory; if the host was renamed, reset it under the name %s", h.Name(), deeds[0].Host())))
+	transactions := slices.DeleteFunc(e.toUndo(log), func(tx journal.Transaction) bool { return tx.Host() == "" })
+	if len(transactions) > 0 && !slices.ContainsFunc(transactions, func(tx journal.Transaction) bool { return tx.Host() == h.Name() }) {
+		return nil, cli.Faults(cli.Hint(fmt.Errorf("%s leads to the machine that kubeinit set up as %s", h.Name(), transactions[0].Host()),
+			fmt.Sprintf("correct the SSH address of %s in the inventory; if the host was renamed, reset it under the name %s", h.Name(), transactions[0].Host())))
 	}
 	return log, nil
 }
 
 // toUndo returns this cluster's entries of a journal, the newest first.
-func (e *Executor) toUndo(log *journal.Log) []journal.Deed {
-	return slices.DeleteFunc(log.ToUndo(), func(d journal.Deed) bool { return e.Foreign != nil && e.Foreign(d) })
+func (e *Executor) toUndo(log *journal.Log) []journal.Transaction {
+	return slices.DeleteFunc(log.ToUndo(), func(tx journal.Transaction) bool { return e.Foreign != nil && e.Foreign(tx) })
 }
 
-// undoStep takes the newest deed of a step back, and writes that into the journal.
+// undoStep rolls back the newest transaction of a step, and records the rollback in the journal.
 func (e *Executor) undoStep(ctx context.Context, log *journal.Log, s Step) error {
 	began := time.Now()
 	err := e.undoNewest(ctx, log, s)
@@ -120,13 +119,13 @@ func (e *Executor) undoStep(ctx context.Context, log *journal.Log, s Step) error
 }
 
 func (e *Executor) undoNewest(ctx context.Context, log *journal.Log, s Step) error {
-	for _, d := range e.toUndo(log) {
-		if d.Step != s.ID {
+	for _, tx := range e.toUndo(log) {
+		if tx.Step != s.ID {
 			continue
 		}
-		intent := log.Resume(d)
+		intent := log.Resume(tx)
 		intent.Warn = e.Warn
-		return persist(ctx, func() error {
+		return retryIfLost(ctx, func() error {
 			if err := s.Action.Undo(journal.With(ctx, intent), e.Hosts[s.Host]); err != nil {
 				return fmt.Errorf("roll back %s: %w", s.Action, err)
 			}
@@ -136,22 +135,21 @@ func (e *Executor) undoNewest(ctx context.Context, log *journal.Log, s Step) err
 	return errors.New("the journal has no entry for it")
 }
 
-// kept is the action of a deed of which only the journal knows. It can do nothing
-// but be undone.
-type kept string
+// journalOnly is the action of a step that is known only from the journal. It supports only Undo.
+type journalOnly string
 
-func (k kept) String() string { return string(k) }
+func (j journalOnly) String() string { return string(j) }
 
-func (k kept) Observe(context.Context, host.Host) ([]Change, error) { return nil, nil }
+func (j journalOnly) Observe(context.Context, host.Host) ([]Change, error) { return nil, nil }
 
-func (k kept) Apply(context.Context, host.Host, func(string)) error {
+func (j journalOnly) Apply(context.Context, host.Host, func(string)) error {
 	return errors.New("this step is known only from the journal")
 }
 
-func (k kept) Verify(context.Context, host.Host) error { return nil }
+func (j journalOnly) Verify(context.Context, host.Host) error { return nil }
 
-// Undo puts back what the journal kept.
-func (k kept) Undo(ctx context.Context, _ host.Host) error {
+// Undo restores the state that the journal saved.
+func (j journalOnly) Undo(ctx context.Context, _ host.Host) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
 		return err

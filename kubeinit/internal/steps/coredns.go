@@ -82,8 +82,8 @@ func (w *whenZonesReady) Observe(ctx context.Context, h host.Host) ([]phase.Chan
 	return changes, err
 }
 
-// zoneWait covers a kubelet that has just got its pod network: it looks every 5 s, and reports
-// every 10 s. A zone that takes longer is left to dnsSpread.
+// zoneWait covers a kubelet that has just got its pod network: the kubelet checks every 5 s, and reports every 10 s.
+// A zone that takes longer is left to dnsSpread.
 const zoneWait = 20 * time.Second
 
 // Apply waits, and then applies the action in any case.

@@ -106,11 +106,11 @@ func (b *Builder) learning(h *inventory.Host, config action.File) {
 	service, timer, err := apiproxy.LearnUnits(b.in.Program(h.Name).Path())
 	b.fail(err)
 	add("learned", action.Command{
-		Name: "file of learned API servers",
-		IsSo: []string{"test", "-e", apiproxy.LearnedFile},
-		Do:   [][]string{{"install", "-m", "0644", "/dev/null", apiproxy.LearnedFile}},
+		Name:   "file of learned API servers",
+		Unless: []string{"test", "-e", apiproxy.LearnedFile},
+		Do:     [][]string{{"install", "-m", "0644", "/dev/null", apiproxy.LearnedFile}},
 		// The unit file is gone by then, but the service may still be running.
-		Back: [][]string{{"sh", "-c", "systemctl stop " + apiproxy.LearnService + " 2>/dev/null; rm -f " + apiproxy.LearnedFile + " " + apiproxy.LearnedFile + ".new"}},
+		Rollback: [][]string{{"sh", "-c", "systemctl stop " + apiproxy.LearnService + " 2>/dev/null; rm -f " + apiproxy.LearnedFile + " " + apiproxy.LearnedFile + ".new"}},
 	})
 	files := []action.File{
 		{Path: apiproxy.LearnServiceFile, Content: []byte(service), Unit: apiproxy.LearnTimer},
@@ -132,16 +132,16 @@ func (b *Builder) haproxy(h *inventory.Host) {
 	}
 	text, err := haproxy.Render(c)
 	b.fail(err)
-	file := action.File{Path: haproxy.File, Content: text, Judge: haproxy.Judge(), Unit: haproxyUnit}
+	file := action.File{Path: haproxy.File, Content: text, Validate: haproxy.Validate(), Unit: haproxyUnit}
 	b.steps.Add(phase.Proxy, h.Name, "program", action.Preinstalled(action.Program{Args: []string{"haproxy", "-v"}, Want: "HAProxy"}))
 	b.steps.Add(phase.Proxy, h.Name, "haproxy.cfg", file)
 	// What HAProxy leaves when it stops, and the target that it wants.
 	const before = journal.Dir + "/haproxy-before"
 	b.steps.Add(phase.Proxy, h.Name, "traces", action.Command{
-		Name: "what HAProxy leaves",
-		IsSo: []string{"test", "-e", before},
-		Do:   [][]string{{"sh", "-c", "for u in haproxy.service network-online.target; do systemctl is-active --quiet $u && echo $u; done > " + before + "; true"}},
-		Back: [][]string{{"sh", "-c", "grep -q haproxy.service " + before + " || rm -f /run/haproxy.pid /run/haproxy-master.sock /var/lib/haproxy/dev/log; " +
+		Name:   "what HAProxy leaves",
+		Unless: []string{"test", "-e", before},
+		Do:     [][]string{{"sh", "-c", "for u in haproxy.service network-online.target; do systemctl is-active --quiet $u && echo $u; done > " + before + "; true"}},
+		Rollback: [][]string{{"sh", "-c", "grep -q haproxy.service " + before + " || rm -f /run/haproxy.pid /run/haproxy-master.sock /var/lib/haproxy/dev/log; " +
 			"grep -q network-online.target " + before + " || systemctl stop network-online.target; rm -f " + before}},
 	})
 	b.steps.Add(phase.Proxy, h.Name, "haproxy", action.Unit{

@@ -167,7 +167,7 @@ func (m *member) Observe(ctx context.Context, h host.Host) ([]phase.Change, erro
 	case joined:
 	}
 	if s.Interrupted != "" {
-		// The executor now ends that deed. A repair must not continue it: if the repair failed,
+		// The executor now ends that transaction. A repair must not continue the transaction: if the repair failed,
 		// its rollback would reset the host.
 		return nil, nil
 	}
@@ -198,7 +198,7 @@ func (m *member) checkJoined(ctx context.Context, s ownership.State) (bool, erro
 	rejoin := fmt.Sprintf("kubeinit reset -f FILE %s, then apply", name)
 	if !s.Has(ownership.KubeletConf) {
 		return false, cli.Hint(fmt.Errorf("%s has joined the cluster, but %s is missing", name, ownership.KubeletConf),
-			"put the file back; or, unless this is the only control plane: "+rejoin)
+			"restore the file; or, unless this is the only control plane: "+rejoin)
 	}
 	if m.node.ControlPlane && !s.Has(kube.AdminConf) && !s.Has(ownership.EtcdMember) {
 		return false, cli.Hint(fmt.Errorf("%s joined as a worker, but the inventory makes it a control plane", name), rejoin)

@@ -42,7 +42,7 @@ func TestNoClusterIsMadeWhileAControlPlaneDoesNotAnswer(t *testing.T) {
 	a := kube.NewClient(kubetest.Planes(hosttest.NewFake("master01"), lost))
 	m := &member{api: a, node: kubeadm.Node{Name: "master01"}, first: true}
 	if got, err := m.verb(t.Context()); err == nil {
-		t.Errorf("kubeadm %s although nobody knows what master02 is", got)
+		t.Errorf("kubeadm %s although the state of master02 is unknown", got)
 	}
 }
 

@@ -57,7 +57,7 @@ func (b *Builder) networkPolicy(after string) {
 
 // checkNFQueue checks that the kernel can hand packets to the engine. nft loads the module.
 func checkNFQueue() phase.Action {
-	return action.Check{Name: "kernel with nft_queue", Look: func(ctx context.Context, h host.Host) error {
+	return action.Check{Name: "kernel with nft_queue", Test: func(ctx context.Context, h host.Host) error {
 		_, err := h.Run(ctx, host.Command{Args: []string{"modprobe", "--dry-run", "--quiet", "nft_queue"}})
 		if _, ran := errors.AsType[*host.ExitError](err); ran {
 			return cli.Hint(fmt.Errorf("%s: the kernel has no module nft_queue, which NetworkPolicy enforcement needs", h.Name()),

@@ -56,10 +56,10 @@ func (b *Builder) nodeNetwork(h *inventory.Host) {
 		add(path.Base(f.Path), file)
 	}
 	add("up", &networkUp{files: others, Command: action.Command{
-		Name: "pod network",
-		IsSo: []string{podnet.ScriptFile, "check"},
-		Do:   [][]string{{podnet.ScriptFile, "up"}},
-		Back: [][]string{{podnet.ScriptFile, "down"}},
+		Name:     "pod network",
+		Unless:   []string{podnet.ScriptFile, "check"},
+		Do:       [][]string{{podnet.ScriptFile, "up"}},
+		Rollback: [][]string{{podnet.ScriptFile, "down"}},
 	}})
 	add("service", action.Unit{Name: podnet.Service, Enabled: action.Yes})
 	// The node becomes Ready with this. The timer, which only repairs, starts

@@ -57,10 +57,10 @@ func (b *Builder) options() {
 		if k.APIServer["audit-policy-file"] != nil {
 			dir := path.Dir(inventory.AuditLog)
 			b.steps.Add(phase.Decide, h.Name, "audit", action.Command{
-				Name: "directory of the audit log",
-				IsSo: []string{"test", "-d", dir},
-				Do:   [][]string{{"install", "-d", "-m", "0700", dir}},
-				Back: [][]string{{"sh", "-c", "rm -rf " + dir + "; rmdir " + path.Dir(dir) + " 2>/dev/null; true"}},
+				Name:     "directory of the audit log",
+				Unless:   []string{"test", "-d", dir},
+				Do:       [][]string{{"install", "-d", "-m", "0700", dir}},
+				Rollback: [][]string{{"sh", "-c", "rm -rf " + dir + "; rmdir " + path.Dir(dir) + " 2>/dev/null; true"}},
 			}, needsOf(h.Name)...)
 		}
 	}
@@ -162,8 +162,8 @@ func (o *podOptions) Apply(ctx context.Context, h host.Host, log func(string)) e
 	}
 	said := lastLogLine(ctx, h, string(o.component))
 	log(o.String() + " are rolled back")
-	if back := o.replace(ctx, h, old); back != nil {
-		return errors.Join(err, back)
+	if undoErr := o.replace(ctx, h, old); undoErr != nil {
+		return errors.Join(err, undoErr)
 	}
 	return cli.Hint(fmt.Errorf("%s does not run with its new flags, which were rolled back: %s: %w", o.component, said, errors.Join(err, kube.WaitReady(ctx, optionWait, o.of, h))),
 		"correct cluster.apiServer in the inventory, then apply")

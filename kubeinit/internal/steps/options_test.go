@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// The files that options name lie on every control plane before its API server starts.
+// The files that options name exist on every control plane before its API server starts.
 func TestFilesOfOptionsLieOnControlPlanes(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "policy.yaml")
 	if err := os.WriteFile(file, []byte("kind: Policy"), 0o600); err != nil {

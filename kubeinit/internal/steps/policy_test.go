@@ -26,11 +26,11 @@ func TestDNSOfTheOwnZoneIsAskedForAsTheVersionKnowsIt(t *testing.T) {
 	}
 }
 
-func TestOnlyAnObjectThatChangesIsLookedAtAgain(t *testing.T) {
+func TestOnlyAChangedObjectIsReadAgain(t *testing.T) {
 	const wanted, written = "@@ -9,0 +10 @@\n+    zone: a\n", "@@ -12 +12 @@\n-  resourceVersion: \"7\"\n+  resourceVersion: \"8\"\n"
 	for name, tt := range map[string]struct {
 		said           []string // by kubectl diff, the last for ever
-		changes, looks int
+		changes, reads int
 	}{
 		"as it shall be":        {[]string{""}, 0, 1},
 		"differs":               {[]string{wanted}, 1, 1},
@@ -39,19 +39,19 @@ func TestOnlyAnObjectThatChangesIsLookedAtAgain(t *testing.T) {
 		"never stops to change": {[]string{written}, 1, diffTries},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			h, looks := hosttest.NewFake("master01"), 0
+			h, reads := hosttest.NewFake("master01"), 0
 			if err := h.WriteFile(t.Context(), kube.AdminConf, nil, 0o600); err != nil {
 				t.Fatal(err)
 			}
 			h.OnOutput("kubectl *", "ok")
 			h.On("kubectl * diff *", func(context.Context, hosttest.Call) hosttest.Result {
-				looks++
-				said := tt.said[min(looks, len(tt.said))-1]
+				reads++
+				said := tt.said[min(reads, len(tt.said))-1]
 				return hosttest.Result{Stdout: said, Code: min(len(said), 1)}
 			})
 			changes, err := (&objects{api: kube.NewClient(kubetest.Planes(h))}).Observe(t.Context(), h)
-			if err != nil || len(changes) != tt.changes || looks != tt.looks {
-				t.Errorf("%s: %v, %v after %d looks", name, changes, err, looks)
+			if err != nil || len(changes) != tt.changes || reads != tt.reads {
+				t.Errorf("%s: %v, %v after %d reads", name, changes, err, reads)
 			}
 		})
 	}

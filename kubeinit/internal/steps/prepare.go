@@ -21,7 +21,7 @@ func (b *Builder) prepare(h *inventory.Host) {
 	add("swap", action.NoSwap())
 	add("overlay", action.Module{Name: "overlay", Sign: "/sys/module/overlay", Stays: true})
 	add("br_netfilter", action.Module{Name: "br_netfilter", Sign: "/proc/sys/net/bridge", Stays: true})
-	var kept []string // before forwarding takes them away
+	var kept []string // these steps run first, because forwarding disables router advertisements
 	if values := b.in.AcceptRA[h.Name]; (h.NodeIP.Is6() || h.SecondIP.Is6()) && len(values) > 0 {
 		kept = append(kept, b.steps.Add(phase.Prepare, h.Name, "advertisements", action.Sysctl{Name: "advertisements", Values: values}))
 	}

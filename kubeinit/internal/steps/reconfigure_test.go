@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube/kubetest"
 )
 
-// Control planes that join later get what stands in kubeadm's ConfigMap.
+// Control planes that join later take their configuration from kubeadm's ConfigMap.
 func TestRecordOfTheClusterFollowsTheDecisions(t *testing.T) {
 	in := newInput(t, nil)
 	b, err := NewBuilder(in)

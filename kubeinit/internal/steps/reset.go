@@ -99,26 +99,26 @@ func releaseVolumes(ctx context.Context, h host.Host, paths ...string) error {
 	return journal.CheckUnmounted(ctx, h, kubeletFiles)
 }
 
-// Undo removes the node from the cluster and everything from the host. A deed that only repaired
-// a node has nothing to roll back.
+// Undo removes the node from the cluster and resets the host. A transaction that only repaired a node has nothing to
+// roll back.
 func (m *member) Undo(ctx context.Context, h host.Host) error {
 	intent, err := journal.From(ctx)
 	if err != nil {
 		return err
 	}
-	deed, err := intent.Deed()
-	if err != nil || !ownership.RanKubeadm(deed) {
+	tx, err := intent.Transaction()
+	if err != nil || !ownership.RanKubeadm(tx) {
 		return err
 	}
 	if err := errors.Join(host.StopUnit(ctx, h, unitOf("init")), host.StopUnit(ctx, h, unitOf("join"))); err != nil {
 		return err
 	}
-	if !m.node.ControlPlane && slices.Contains(deed.Deletes(), etcdFiles) { // the script of 0.2.0 and older
+	if !m.node.ControlPlane && slices.Contains(tx.Deletes(), etcdFiles) { // the script of 0.2.0 and older
 		if _, err := m.observeHost(ctx, h, func(file string) bool { return strings.HasPrefix(file, kube.EtcdData) }); err != nil {
 			return err
 		}
 	}
-	if err := releaseVolumes(ctx, h, deed.Deletes()...); err != nil {
+	if err := releaseVolumes(ctx, h, tx.Deletes()...); err != nil {
 		return err
 	}
 	if err := m.leaveEtcd(ctx, h); err != nil {

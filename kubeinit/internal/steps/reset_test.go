@@ -230,7 +230,7 @@ func TestKubeadmDoesNotStartBesideAnotherEtcd(t *testing.T) {
 
 func TestRollbackOfAWorkerLeavesEtcdAlone(t *testing.T) {
 	script := cleanScript("", false)
-	d := journal.Deed{Before: []journal.Before{{Commands: [][]string{{"sh", "-c", script}}}}}
+	d := journal.Transaction{Before: []journal.Before{{Commands: [][]string{{"sh", "-c", script}}}}}
 	if got := d.Deletes(); slices.Contains(got, etcdFiles) || !slices.Contains(got, kubeletFiles) || !strings.Contains(script, "--skip-phases=remove-etcd-member") {
 		t.Errorf("it deletes %q:\n%s", got, script)
 	}

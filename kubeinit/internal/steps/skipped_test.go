@@ -9,16 +9,16 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// skipping returns the IDs of the steps without the hosts of skip, of which those of away are
-// not connected either. The executor must accept them.
-func skipping(t *testing.T, skip, away []string) []string {
+// skipping returns the IDs of the steps when the hosts in skip are skipped, and the hosts in unreachable are also
+// not connected. The executor must accept the steps.
+func skipping(t *testing.T, skip, unreachable []string) []string {
 	t.Helper()
 	in := newInput(t, nil)
 	in.Skipped = map[string]bool{}
-	for _, name := range slices.Concat(skip, away) {
+	for _, name := range slices.Concat(skip, unreachable) {
 		in.Skipped[name] = true
 	}
-	for _, name := range away {
+	for _, name := range unreachable {
 		delete(in.Hosts, name)
 		delete(in.Containerd, name)
 	}

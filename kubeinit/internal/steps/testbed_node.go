@@ -88,10 +88,10 @@ func (b *Builder) agentImage(h *inventory.Host) {
 	ref := archive.Refs[0]
 	b.steps.Add(phase.Prepare, h.Name, "planet-agent", archive)
 	b.steps.Add(phase.Prepare, h.Name, "planet-agent-tag", action.Command{
-		Name: "tag " + ref + " as " + AgentImage + ", and restart the node's planet-agent",
-		IsSo: []string{"sh", "-c", taggedScript, "kubeinit-tagged", ref},
-		Do:   [][]string{{"sh", "-c", retagScript, "kubeinit-tag", ref}},
-		Back: [][]string{{"sh", "-c", ctrFunc + "c images rm " + AgentImage + " 2>/dev/null; true"}},
+		Name:     "tag " + ref + " as " + AgentImage + ", and restart the node's planet-agent",
+		Unless:   []string{"sh", "-c", taggedScript, "kubeinit-tagged", ref},
+		Do:       [][]string{{"sh", "-c", retagScript, "kubeinit-tag", ref}},
+		Rollback: [][]string{{"sh", "-c", ctrFunc + "c images rm " + AgentImage + " 2>/dev/null; true"}},
 	})
 }
 
@@ -134,9 +134,9 @@ func (t tenantConfig) Apply(ctx context.Context, h host.Host, log func(string)) 
 func (b *Builder) tenantUnits(h *inventory.Host, conflist string) {
 	if !b.in.Inventory.Cluster.Testbed {
 		b.steps.Add(phase.PodNet, h.Name, "testbed", &noTestbedNode{api: b.api, lent: b.in.Owner != nil, Command: action.Command{
-			Name: "no test bed on the node",
-			IsSo: []string{"test", "!", "-e", isolation.ConfigFile},
-			Do:   [][]string{{"sh", "-c", removeTestbedScript}},
+			Name:   "no test bed on the node",
+			Unless: []string{"test", "!", "-e", isolation.ConfigFile},
+			Do:     [][]string{{"sh", "-c", removeTestbedScript}},
 		}}, conflist)
 		return
 	}

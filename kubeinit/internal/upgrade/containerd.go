@@ -32,7 +32,7 @@ func (u *builder) runtime(h *inventory.Host) {
 
 func (u *builder) upgradeRuntime(h *inventory.Host, version string) {
 	if u.in.Inventory.Cluster.Source != inventory.SourceBundle {
-		u.after(phase.Nodes, h.Name, "package-containerd", u.install.Packages(h, action.Packages{Versions: map[string]string{"containerd": version + "*"}, Onward: true}))
+		u.after(phase.Nodes, h.Name, "package-containerd", u.install.Packages(h, action.Packages{Versions: map[string]string{"containerd": version + "*"}, Upgrade: true}))
 		return
 	}
 	u.after(phase.Nodes, h.Name, "whose-containerd", ownRuntime(version))
@@ -49,7 +49,7 @@ func (u *builder) upgradeRuntime(h *inventory.Host, version string) {
 // ownRuntime checks that containerd came from a bundle: one that was installed otherwise is
 // not replaced by adding binaries next to it.
 func ownRuntime(version string) action.Check {
-	return action.Check{Name: "containerd from a bundle", Look: func(ctx context.Context, h host.Host) error {
+	return action.Check{Name: "containerd from a bundle", Test: func(ctx context.Context, h host.Host) error {
 		_, err := h.Stat(ctx, path.Join(steps.RuntimeBin, "containerd"))
 		if errors.Is(err, fs.ErrNotExist) {
 			return cli.Hint(fmt.Errorf("%s: its containerd is too old for the new version of Kubernetes, and was not installed from a bundle", h.Name()),

@@ -140,7 +140,7 @@ func (u *builder) programs(p phase.Name, h *inventory.Host, names ...string) {
 		}
 		u.move(p, phase.Step{
 			ID: fmt.Sprintf("%s/%s/packages-%s", p, h.Name, names[0]), Host: h.Name,
-			Action: action.Verified{Action: u.install.Packages(h, action.Packages{Versions: versions, Onward: true}), Check: steps.Installed(version, names...)},
+			Action: action.Verified{Action: u.install.Packages(h, action.Packages{Versions: versions, Upgrade: true}), Check: steps.Installed(version, names...)},
 		})
 	default:
 		u.after(p, h.Name, "programs-"+names[0], steps.Installed(version, names...))

@@ -23,7 +23,7 @@ func TestAPodStartsOnEachNodeButNotInAPlan(t *testing.T) {
 			h.OnOutput("kubectl * get pods *", `{"items":[{"spec":{"nodeName":"a"},"status":{"phase":"Running"}},{"spec":{"nodeName":"b"},"status":`+status+`}]}`)
 			inv, hosts, _ := kubetest.Planes(h)
 			var steps phase.List
-			steps.Add(phase.Verify, "master01", "test-pods", action.Check{Look: (&testPods{api: kube.NewClient(inv, hosts, ""), nodes: []string{"a", "b"}}).run})
+			steps.Add(phase.Verify, "master01", "test-pods", action.Check{Test: (&testPods{api: kube.NewClient(inv, hosts, ""), nodes: []string{"a", "b"}}).run})
 			e := &phase.Executor{Hosts: hosts}
 			if _, err := e.Plan(t.Context(), steps); err != nil || kubetest.Calls(h, "") > 0 {
 				t.Fatalf("a plan ran %q, %v", h.Calls(), err)

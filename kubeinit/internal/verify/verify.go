@@ -82,7 +82,7 @@ func (b *checker) addTestPods(after []*watched) {
 	for _, h := range b.cfg.Inventory.Nodes() {
 		pods.nodes = append(pods.nodes, h.Name)
 	}
-	b.steps.Add(phase.Verify, pods.nodes[len(pods.nodes)-1], "test-pods", action.Check{Name: "a test pod on each node", Look: pods.run}, needsOf(after)...)
+	b.steps.Add(phase.Verify, pods.nodes[len(pods.nodes)-1], "test-pods", action.Check{Name: "a test pod on each node", Test: pods.run}, needsOf(after)...)
 }
 
 // concerns reports whether a node depends on a step: its own steps, those of the first control
@@ -123,5 +123,5 @@ func needsOf(on []*watched) []string {
 // addAfter adds a check of the steps on, with explicit needs.
 func (b *checker) addAfter(h *inventory.Host, name, what string, look func(context.Context, host.Host) error, on []*watched, needs []string) string {
 	p := &deferredCheck{check: look, on: on, hosts: b.cfg.Hosts, wait: checkTimeout, pause: checkInterval}
-	return b.steps.Add(phase.Verify, h.Name, name, action.Check{Name: what, Look: p.run}, needs...)
+	return b.steps.Add(phase.Verify, h.Name, name, action.Check{Name: what, Test: p.run}, needs...)
 }

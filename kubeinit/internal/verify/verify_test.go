@@ -149,7 +149,7 @@ func newVerification(look func(context.Context, host.Host) error) (*phase.Execut
 	b := &checker{cfg: Config{Hosts: map[string]host.Host{"node01": m}}}
 	b.steps.Add(phase.Prepare, "node01", "file", action.File{Path: "/etc/fix", Content: []byte("fix\n")})
 	p := &deferredCheck{check: look, on: b.watch(), hosts: b.cfg.Hosts, wait: checkTimeout, pause: checkInterval}
-	b.steps.Add(phase.Verify, "node01", "works", action.Check{Name: "node01 works", Look: p.run}, "prepare/node01/")
+	b.steps.Add(phase.Verify, "node01", "works", action.Check{Name: "node01 works", Test: p.run}, "prepare/node01/")
 	return &phase.Executor{Hosts: b.cfg.Hosts}, b.steps
 }
 

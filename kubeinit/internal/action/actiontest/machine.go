@@ -243,7 +243,7 @@ func (m *Machine) call(ctx context.Context, what string, do func() error) error 
 		return do()
 	}
 	if m.cut != Before {
-		_ = do() // done, and nobody hears of it
+		_ = do() // the call is completed, but its reply is lost
 	}
 	if m.blip {
 		m.left = -1

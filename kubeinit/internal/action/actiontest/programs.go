@@ -269,7 +269,7 @@ func showUnit(u unit, found bool) string {
 	return fmt.Sprintf("LoadState=%s\nActiveState=%s\nUnitFileState=%s\n", load, active, file)
 }
 
-// do carries out a verb. A unit whose file says "broken" does not start.
+// do runs a systemctl verb. A unit whose file contains "broken" does not start.
 func (u *unit) do(verb, file string) int {
 	switch verb {
 	case "enable", "disable":

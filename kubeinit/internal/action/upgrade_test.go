@@ -9,9 +9,9 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 )
 
-func TestUpgradedPackagesStayWhenTheyAreTakenBack(t *testing.T) {
+func TestUpgradedPackagesStayAfterARollback(t *testing.T) {
 	m := actiontest.New("a")
-	p := action.Packages{Versions: map[string]string{"kubelet": "1.37.1-*"}, Onward: true}
+	p := action.Packages{Versions: map[string]string{"kubelet": "1.37.1-*"}, Upgrade: true}
 	_, err := p.Observe(t.Context(), m)
 	wantHint(t, err, "kubelet is not installed as a package", "source: in the inventory")
 	m.Install("kubelet", "1.36.4-1.1")
@@ -23,10 +23,10 @@ func TestUpgradedPackagesStayWhenTheyAreTakenBack(t *testing.T) {
 	if got := m.Snapshot(journal.Dir); !strings.Contains(got, "package kubelet=1.37.1-1.1 held=true") {
 		t.Errorf("upgraded:\n%s", got)
 	}
-	if err := takeBack(t, m); err != nil {
+	if err := rollBack(t, m); err != nil {
 		t.Fatal(err)
 	}
 	if got := m.Snapshot(journal.Dir); !strings.Contains(got, "package kubelet=1.37.1-1.1 held=false") || !strings.Contains(got, "package cri-tools") {
-		t.Errorf("taken back:\n%s", got)
+		t.Errorf("after the rollback:\n%s", got)
 	}
 }
