@@ -5,7 +5,7 @@ version: "2"
 
 run:
   timeout: 15m
-  build-tags: [integration, openvpn, e2ekube, crowd, released, monitoring, dns]
+  build-tags: [integration, openvpn, e2ekube, crowd, released, monitoring, dns, firewalls, packages, routing, kernel]
 
 linters:
   default: none

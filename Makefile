@@ -1,7 +1,19 @@
-# `make help` lists the targets: a line "##@ " begins a group, and "## " after a target describes it.
+# `make help-all` lists the targets: a line "##@ " begins a group, and "## " after a target describes it.
 
 SHELL       := bash
 .SHELLFLAGS := -euo pipefail -c
+
+# One build configuration, so that all targets share Go's build cache. Only the race detector needs cgo.
+export CGO_ENABLED := 0
+export GOFLAGS     := $(filter-out -trimpath,$(shell go env GOFLAGS)) -trimpath
+RACE := CGO_ENABLED=1
+# Compiler, linter and simulations allocate a lot, so they trade memory for time. Benchmarks keep Go's default.
+LESS_GC := GOGC=$${GOGC:-400}
+# These compile as the user, and give only the resulting program the capabilities for network namespaces.
+NETNS_RUN  := go run -exec $(CURDIR)/.ci/netadmin
+NETNS_TEST := go test -vet=off -exec $(CURDIR)/.ci/netadmin
+# Tools and results that outlast a clone.
+export PLANETMESH_CACHE ?= $(or $(XDG_CACHE_HOME),$(HOME)/.cache)/planetmesh
 
 # What --version prints. The number is in internal/version; VERSION= replaces it. Without git, pass COMMIT= and DATE=.
 VERSION ?=
@@ -11,20 +23,23 @@ DATE    ?= $(shell git show -s --format=%cI HEAD 2>/dev/null)
 # Static and reproducible: no C, no paths, no build ID; the revision comes from above instead of the go command.
 MODULE   := github.com/planetmesh/planetmesh
 STAMP    := -X $(MODULE)/internal/version.linkedVersion=$(VERSION) -X $(MODULE)/internal/version.linkedCommit=$(COMMIT) -X $(MODULE)/internal/version.linkedDate=$(DATE)
-STATIC   := CGO_ENABLED=0 go build -trimpath -buildvcs=false
+STATIC   := $(LESS_GC) go build -buildvcs=false
 # planet-agent runs only on Linux, and its packages and its main are modules of their own because of client-go.
 AGENT_MODULE := internal/testbed/agent
 AGENT_MAIN   := kubeinit/planet-agent
 PLANET_AGENT := $(subst go build,go -C $(AGENT_MAIN) build,$(STATIC))
 NATIVE   := $(shell go env GOOS)-$(shell go env GOARCH)
-COMMANDS := ./meshd ./kubeinit ./kubeinit/kubectl-planet
+PROGRAMS := bin/meshd bin/kubeinit bin/kubectl-planet bin/planet-agent
+WITH_MESHD := MESHD=$(CURDIR)/bin/meshd
 # The CPU architectures of the hosts that kubeinit can manage, beside a Linux workstation's own.
 AGENTS   ?= amd64 arm64
 PLATFORMS := linux/arm64 darwin/arm64 windows/amd64
 # What make dist builds, and where to. linux/arm is ARMv7.
 DIST_PLATFORMS ?= linux/amd64 linux/arm64 linux/arm darwin/amd64 darwin/arm64
 DIST     ?= dist
-LINTER   := bin/tools/golangci-lint
+LINTER   := $(PLANETMESH_CACHE)/tools/golangci-lint
+# The other modules only wrap outside programs for the laboratory; make vet checks those too.
+MODULES  := . $(AGENT_MODULE) $(AGENT_MAIN) packaging internal/lab/embedtest
 
 # Where targets write their tables and plots. make test-all points DOCS at a copy, and writes no INTEROP_LOG or KUBE_FAULTS.
 DOCS        ?= docs
@@ -38,9 +53,14 @@ KUBE_FAULTS ?= $(CURDIR)/kubeinit/internal/e2etest/testdata/injected-faults.md
 
 build: native agents ## static, reproducible meshd and kubeinit in bin/, and the agents
 
-native: ## the commands for this machine alone
-	$(STATIC) -ldflags '-buildid= $(STAMP)' -o bin/ $(COMMANDS)
-	GOOS=linux $(PLANET_AGENT) -ldflags '-buildid= $(STAMP)' -o $(CURDIR)/bin/ .
+native: $(PROGRAMS) ## the commands for this machine alone
+
+bin/meshd bin/kubeinit:
+	$(STATIC) -ldflags '-buildid= $(STAMP)' -o $@ ./$(@F)
+bin/kubectl-planet:
+	$(STATIC) -ldflags '-buildid= $(STAMP)' -o $@ ./kubeinit/$(@F)
+bin/planet-agent:
+	GOOS=linux $(PLANET_AGENT) -ldflags '-buildid= $(STAMP)' -o $(CURDIR)/$@ .
 
 # Agents keep their build ID, which is a hash of the inputs: with it, go build leaves an up-to-date file alone.
 agents: ## kubeinit and meshd for hosts of other platforms, as bin/NAME-linux-ARCH (AGENTS="amd64 arm64")
@@ -58,7 +78,7 @@ dist: ## reproducible packages, tarballs, container images, SBOMs and checksums 
 	for p in $(subst /,-,$(filter linux/amd64 linux/arm64,$(DIST_PLATFORMS))); do \
 		GOOS=linux GOARCH=$${p#*-} $(PLANET_AGENT) -ldflags '-s -w -buildid= $(STAMP)' -o $(CURDIR)/bin/dist/$$p/ .; \
 	done
-	CGO_ENABLED=0 go -C packaging run -trimpath . -bin $(CURDIR)/bin/dist -out $(abspath $(DIST)) -date '$(DATE)' $(DIST_PLATFORMS)
+	go -C packaging run . -bin $(CURDIR)/bin/dist -out $(abspath $(DIST)) -date '$(DATE)' $(DIST_PLATFORMS)
 
 deps: ## install the programs that tests need (as root with apt-get; otherwise list what is missing)
 	.ci/deps
@@ -66,105 +86,128 @@ deps: ## install the programs that tests need (as root with apt-get; otherwise l
 clean: ## remove build output
 	rm -rf bin dist cover.out
 
-help: ## this list
+COMMON := build test check ci integration test-all demo demo-kube dist clean help-all
+help: ## the most used targets
+	@for target in $(COMMON); do awk -F ':.*## ' -v target=$$target '$$1 == target { printf "  make %-12s %s\n", $$1, $$2 }' Makefile; done
+
+help-all: ## every target, by group
 	@awk -F ':.*## ' '/^##@ / { printf "%s%s\n", gap, substr($$0, 5); gap = "\n" } /^[a-z0-9-]+:.*## / { printf "  make %-21s %s\n", $$1, $$2 }' $(MAKEFILE_LIST)
 
 ##@ Test
 
-# The integration tests mostly wait, so they run in parallel with the CPU-bound targets. Both need the packages built with
-# the race detector, and two go commands at once would compile them twice. Compiler, linter and simulations allocate a
-# lot: GOGC trades memory for time. With -trimpath and without cgo, everything else shares the cache with make build.
-# QEMU runs last and alone: emulation takes two CPUs.
-test: export GOGC ?= 300
-test: export GOFLAGS += -trimpath
-test: deps build ## everything that CI runs; root
-	go list -race -export ./... >/dev/null # compiles like go build, and links nothing
-	.ci/beside '$(MAKE) --no-print-directory integration' '$(MAKE) --no-print-directory computed'
-	$(MAKE) --no-print-directory kernel-smoke
+test: ## the tests of every package, including whole meshes in virtual time; needs only Go
+	$(LESS_GC) go test -vet=off $(TEST_JOBS) ./...
+	$(if $(filter linux-%,$(NATIVE)),$(LESS_GC) go -C $(AGENT_MODULE) test -vet=off ./...)
 
-computed: tests lint cross released tidy-check sim-ci
+# Some tests wait, so more packages run at once than there are CPUs.
+TEST_JOBS = -p $$(($$(getconf _NPROCESSORS_ONLN) + 2))
+
+unit: test ## the same as test
 
 check: build computed ## the part of CI that needs no privileges (the default)
 
-unit: ## unit tests without the race detector: the quickest check
-	go test ./...
+computed: tests vet lint cross newer-gvisor released tidy-check sim-ci
 
-# Shortest first. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-kube%).
-SUITES ?= demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages test fuzz e2e-embed e2e-released e2e-monitoring e2e-dns e2e-routing firewalls packages kernel openvpn \
-	e2e-openvpn-versions soak-openvpn e2e race sim sim-trust sim-trust-defects sim-idle experiment-blocks \
-	demo-kube demo-kube,ENDPOINT=haproxy demo-kube,SITE30=openvpn demo-testbed e2e-testbed demo-disaster sim-removal e2e-kubelab e2e-kube
-SKIP ?=
+# The integration tests mostly wait, so they run in parallel with the CPU-bound targets. Both need the packages built with
+# the race detector, and two go commands at once would compile them twice.
+ci: export GOGC ?= 400
+ci: deps build ## everything that CI runs; root
+	$(RACE) go list -race -export ./... >/dev/null # compiles like go build, and links nothing
+	.ci/beside '$(MAKE) --no-print-directory -o bin/meshd integration kernel-smoke' '$(MAKE) --no-print-directory computed'
 
-test-all: ## CI, every demo, heavy suite and fuzz target, with a table of results (SUITES=, SKIP=, LOGS=DIR); root, hours
+# The shards of test-all. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-%).
+SHARD_1 = demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages ci timing \
+	e2e-embed e2e-released e2e-monitoring e2e-dns e2e-routing firewalls packages kernel openvpn e2e-openvpn-versions experiment-blocks e2e
+SHARD_2 = race fuzz sim sim-trust sim-trust-defects sim-idle sim-removal,MESHES=10 soak-openvpn
+SHARD_3 = demo-kube demo-testbed e2e-testbed demo-disaster e2e-kubelab
+SHARD_4 = e2e-kube
+SHARD  ?= 1 2 3 4
+SUITES ?= $(foreach n,$(SHARD:/4=),$(or $(SHARD_$(n)),$(error SHARD=$(SHARD): the shards are 1, 2, 3 and 4)))
+SKIP   ?=
+# These variables change what a suite shows, so a result counts only for the values that it was run with.
+SETTINGS := BUILT_BY BYTES DATAPATH ENDPOINT FAULTS FUZZTIME GATEWAYS KUBE_VERSION MESHD RELEASED SEED SEEDS SITE30
+
+test-all: export TEST_SETTINGS = $(strip $(foreach v,$(SETTINGS),$(if $(filter command environment,$(origin $(v))),$(v)=$($(v)))))
+test-all: ## CI, every demo and every heavy suite; resumes (SHARD=1 to 4, SUITES=, SKIP=, LOGS=DIR); root, hours
 	@.ci/test-all $(filter-out $(SKIP),$(SUITES))
 
 suites: ## list what test-all runs
 	@printf '%s\n' $(filter-out $(SKIP),$(SUITES))
 
 cover: ## statement coverage: the profile in cover.out, and the total
-	go test -coverprofile=cover.out ./... && go tool cover -func=cover.out | tail -n 1
+	$(LESS_GC) go test -vet=off -coverprofile=cover.out ./... && go tool cover -func=cover.out | tail -n 1
 
-##@ Parts of make test
+vulncheck: ## known vulnerabilities in the code that the shipped programs call; needs the internet
+	for m in . $(AGENT_MAIN); do go -C $$m run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...; done
 
-tests: ## unit tests, with the race detector except those in .ci/long-tests
-	.ci/unit
-	CGO_ENABLED=0 go -C $(AGENT_MODULE) test -vet=off ./...
+lint-workflows: ## check .github/workflows with actionlint
+	go run github.com/rhysd/actionlint/cmd/actionlint@v1.7.12
 
-integration: ## tests in network namespaces; root or user namespaces
-	.ci/netadmin .ci/tagged integration -race -parallel 4 -timeout 10m
-	.ci/netadmin go -C $(AGENT_MODULE) test -tags integration -race -count=1 ./podshaper ./rtt
+##@ Parts of make ci
 
-kernel-smoke: native ## data paths kernel and auto forward packets, in one short QEMU boot; root
-	MESHD=$(CURDIR)/bin/meshd .ci/kernel --smoke
+# One CPU per test: the target race says why.
+tests: test ## make test, and its short tests again with the race detector
+	$(RACE) go test -race -short -cpu 1 -vet=off $(TEST_JOBS) ./...
 
-lint: $(LINTER) ## gofmt, vet, staticcheck and the other linters of .golangci.yml
-	CGO_ENABLED=0 $(LINTER) run
-	cd $(AGENT_MODULE) && CGO_ENABLED=0 GOOS=linux $(CURDIR)/$(LINTER) run
+integration: bin/meshd ## tests in network namespaces and with outside programs (make deps); root or user namespaces
+	$(WITH_MESHD) $(RACE) .ci/tagged integration -race -parallel 8 -timeout 30m
+	cd $(AGENT_MODULE) && $(RACE) $(CURDIR)/.ci/tagged integration -race
 
-# With -trimpath it shares what make build has compiled; the other flags, here and in cross, save the compiler work.
-$(LINTER): internal/tools/go.mod internal/tools/go.sum
-	CGO_ENABLED=0 go -C internal/tools build -trimpath -ldflags=-s -gcflags='github.com/...=-l -dwarf=false' -o ../../$@ github.com/golangci/golangci-lint/v2/cmd/golangci-lint && touch $@
+kernel-smoke: bin/meshd ## data paths kernel and auto forward packets, in one short QEMU boot; root
+	$(WITH_MESHD) .ci/kernel --smoke
 
+vet: ## go vet on every module and with every build tag
+	.ci/vet
+
+# The flags, here and in cross, save the compiler work.
+lint: ## gofmt, staticcheck and the other linters of .golangci.yml
+	go -C internal/tools build -buildvcs=false -ldflags=-s -gcflags='github.com/...=-l -dwarf=false' -o $(LINTER) github.com/golangci/golangci-lint/v2/cmd/golangci-lint
+	for m in $(MODULES); do (cd $$m && GOOS=linux $(LINTER) run); done
+
+# make build has compiled most of the packages for linux/arm64 with the usual flags.
 cross: ## cross-compile the library, meshd and examples/embed for the other platforms, and kubeinit and kubectl-planet for macOS
-	for p in $(PLATFORMS); do echo "cross: $$p" && CGO_ENABLED=0 GOOS=$${p%/*} GOARCH=$${p#*/} go build -trimpath -gcflags='all=-N -l -dwarf=false' ./overlay/... ./meshd ./examples/embed; done
-	CGO_ENABLED=0 GOOS=darwin GOARCH=arm64 go build -trimpath -gcflags='all=-N -l -dwarf=false' -o /dev/null ./kubeinit ./kubeinit/kubectl-planet
+	$(foreach p,$(PLATFORMS),GOOS=$(subst /, GOARCH=,$(p)) go build $(if $(filter linux/%,$(p)),,-gcflags='all=-N -l -dwarf=false') ./overlay/... ./meshd ./examples/embed;)
+	GOOS=darwin GOARCH=arm64 go build -gcflags='all=-N -l -dwarf=false' ./kubeinit ./kubeinit/kubectl-planet
+
+newer-gvisor: ## the library compiles with the version of gVisor that tailscale.com requires
+	.ci/newer-gvisor
 
 released: ## the exported Go API is compatible with every release
 	.ci/released
 
 tidy-check: ## go.mod and go.sum are tidy
-	go mod tidy -diff && go -C $(AGENT_MODULE) mod tidy -diff && go -C $(AGENT_MAIN) mod tidy -diff
+	for m in $(MODULES); do go -C $$m mod tidy -diff; done
 
 sim-ci: ## the simulator with 50 fixed fault schedules, and the membership simulator with ten
-	CGO_ENABLED=0 go run ./internal/lab/sim -seeds 50 -seed 1 -gateways 12 -longest 15m -shrink 1m
-	CGO_ENABLED=0 go run ./internal/lab/sim/trust -seeds 10 -seed 101 -shrink 1m
+	go run ./internal/lab/sim -seeds 50 -seed 1 -gateways 12 -longest 15m -shrink 1m
+	go run ./internal/lab/sim/trust -seeds 10 -seed 101 -shrink 1m
 
 ##@ Demos
 
-demo: native ## three sites become one network; root or user namespaces
-	.ci/deps ip ping nft && .ci/netadmin go run ./internal/lab/demo/three-sites
+demo: bin/meshd ## three sites become one network; root or user namespaces
+	.ci/deps ip ping nft && $(NETNS_RUN) ./internal/lab/demo/three-sites -meshd bin/meshd
 
-demo-nat: native ## NAT traversal: symmetric NATs, blocked UDP, relay failover during a 1 GB transfer; root or user namespaces
-	.ci/deps ip nft && .ci/netadmin go run ./internal/lab/demo/nat -meshd bin/meshd
+demo-nat: bin/meshd ## NAT traversal: symmetric NATs, blocked UDP, relay failover during a 1 GB transfer; root or user namespaces
+	.ci/deps ip nft && $(NETNS_RUN) ./internal/lab/demo/nat -meshd bin/meshd
 
-demo-planet: native ## emulate the latency between Kyoto, Zurich and São Paulo, record it and replay it; root or user namespaces
-	.ci/deps ip nft && .ci/netadmin go run ./internal/lab/demo/planet -meshd bin/meshd
+demo-planet: bin/meshd ## emulate the latency between Kyoto, Zurich and São Paulo, record it and replay it; root or user namespaces
+	.ci/deps ip nft && $(NETNS_RUN) ./internal/lab/demo/planet -meshd bin/meshd
 
-demo-campus: native ## overlapping LANs, DNS names, and the failover of two gateways behind FRR under an ACL; root, Debian
+demo-campus: bin/meshd ## overlapping LANs, DNS names, and the failover of two gateways behind FRR under an ACL; root, Debian
 	.ci/deps curl dig ip nft vtysh && go run ./internal/lab/demo/campus -meshd bin/meshd
 
-demo-trust: native ## sites join and renew after the first issuer is lost; a stolen key is revoked; root or user namespaces, two minutes
-	.ci/deps ip nft && .ci/netadmin go run ./internal/lab/demo/trust -meshd bin/meshd
+demo-trust: bin/meshd ## sites join and renew after the first issuer is lost; a stolen key is revoked; root or user namespaces, two minutes
+	.ci/deps ip nft && $(NETNS_RUN) ./internal/lab/demo/trust -meshd bin/meshd
 
 FAULTS ?=
-demo-doctor: native ## meshd doctor names ten random faults, and its fixes end them (SEED=, FAULTS=all); root or user namespaces, minutes
-	.ci/deps ip iptables nft ps script && .ci/netadmin go run ./internal/lab/demo/doctor -meshd bin/meshd -seed $(SEED) -faults '$(FAULTS)'
+demo-doctor: bin/meshd ## meshd doctor names ten random faults, and its fixes end them (SEED=, FAULTS=all); root or user namespaces, minutes
+	.ci/deps ip iptables nft ps script && $(NETNS_RUN) ./internal/lab/demo/doctor -meshd bin/meshd -seed $(SEED) -faults '$(FAULTS)'
 
-demo-embed: native ## members without root: a Go program, curl through meshd's proxy, and a raft cluster; root or user namespaces
-	CGO_ENABLED=0 go -C internal/lab/embedtest build -trimpath -o $(CURDIR)/bin/lab/demomember ./demomember
-	.ci/deps curl ip nft setpriv && .ci/netadmin go run ./internal/lab/demo/embed -meshd bin/meshd -member bin/lab/demomember
+demo-embed: bin/meshd ## members without root: a Go program, curl through meshd's proxy, and a raft cluster; root or user namespaces
+	go -C internal/lab/embedtest build -o $(CURDIR)/bin/lab/demomember ./demomember
+	.ci/deps curl ip nft setpriv && $(NETNS_RUN) ./internal/lab/demo/embed -meshd bin/meshd -member bin/lab/demomember
 
-demo-kernel: native ## kernel WireGuard in QEMU; meshd is killed during a transfer; root, minutes
+demo-kernel: bin/meshd ## kernel WireGuard in QEMU; meshd is killed during a transfer; root, minutes
 	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && go run ./internal/lab/demo/kernel -meshd bin/meshd
 
 RELEASED ?=
@@ -175,21 +218,25 @@ demo-packages: ## under systemd: install the .deb, join, reboot, upgrade during 
 	lintian --fail-on error bin/lab/packages/2/*.deb
 	go run ./internal/lab/demo/packages -old bin/lab/packages/1 -new bin/lab/packages/2 -released '$(RELEASED)'
 
-demo-vyos: native ## a VyOS router joins over OpenVPN and fails over between two gateways; root or user namespaces
-	.ci/deps ip ping nft openvpn && .ci/netadmin go run ./internal/lab/demo/vyos
+demo-vyos: bin/meshd ## a VyOS router joins over OpenVPN and fails over between two gateways; root or user namespaces
+	.ci/deps ip ping nft openvpn && $(NETNS_RUN) ./internal/lab/demo/vyos -meshd bin/meshd
 
 ENDPOINT ?= proxy
 SITE30   ?= meshd
-demo-kube: native ## kubeinit builds a cluster across three sites (ENDPOINT=haproxy, SITE30=openvpn); root, 5 minutes, 30 the first time
+demo-kube: bin/meshd bin/kubeinit ## kubeinit builds a cluster across three sites (ENDPOINT=haproxy, SITE30=openvpn); root, 5 minutes, 30 the first time
 	.ci/deps ip nft $(if $(filter openvpn,$(SITE30)),openvpn) && go run ./internal/lab/demo/kube -endpoint $(ENDPOINT) -site30 $(SITE30)
 
 demo-testbed: native ## an owner lends a server, two tenants run experiments at once, an archive is repeated; root, an idle machine, 8 minutes
 	.ci/deps ip nft && go run ./internal/lab/demo/testbed
 
-demo-disaster: native ## a cluster survives administrators' changes and the loss of its control plane (BUILT_BY=older kubeinit); root
+demo-disaster: bin/meshd bin/kubeinit ## a cluster survives administrators' changes and the loss of its control plane (BUILT_BY=older kubeinit); root
 	.ci/deps ip nft && go run ./internal/lab/demo/disaster -built-by '$(BUILT_BY)'
 
 ##@ Heavy suites (not in CI)
+
+timing: export PLANETMESH_TIMING := 1
+timing: deps bin/meshd ## every budget of real time and lost packets, one test at a time; root, an idle machine
+	$(WITH_MESHD) .ci/tagged --timed integration -p 1 -parallel 1 -v -timeout 60m
 
 FUZZTIME ?= 10s
 fuzz: ## every fuzz target for FUZZTIME (10s), with a table of results
@@ -198,35 +245,35 @@ fuzz: ## every fuzz target for FUZZTIME (10s), with a table of results
 # One CPU per test: with Go 1.26.8 the race detector can crash in a testing/synctest bubble whose timers fire on two CPUs
 # at once. It finds the same races, because it compares happens-before order.
 race: ## all unit tests with the race detector; minutes
-	go test -race -cpu 1 -timeout 40m ./...
+	$(RACE) $(LESS_GC) go test -race -cpu 1 -vet=off -timeout 40m ./...
 
-e2e: deps ## end-to-end tests of meshd in network namespaces, three times each; root, minutes
-	.ci/netadmin go test -tags integration -count=3 -timeout 30m ./internal/lab/meshlab
+e2e: deps bin/meshd ## end-to-end tests of meshd in network namespaces, three times each; root, minutes
+	$(WITH_MESHD) $(NETNS_TEST) -tags integration -parallel 8 -count=3 -timeout 30m ./internal/lab/meshlab
 
 e2e-embed: ## nettest, gRPC and raft on the sockets of the Go library, and a program against a LAN; root, a minute
-	.ci/deps ip nft && .ci/netadmin go -C internal/lab/embedtest test -count=1 ./...
+	.ci/deps ip nft && cd internal/lab/embedtest && $(NETNS_TEST) -count=1 ./...
 
-e2e-released: deps native ## rolling upgrade of a mesh from every release; root, minutes
+e2e-released: deps bin/meshd ## rolling upgrade of a mesh from every release; root, minutes
 	for release in $$(.ci/release); do \
 		echo "upgrade from $$release" && .ci/release meshd $$release bin/tools/meshd-$$release; \
-		RELEASE=$$release MESHD=$(CURDIR)/bin/meshd MESHD_RELEASED=$(CURDIR)/bin/tools/meshd-$$release .ci/netadmin go test -tags released -count=1 -v -run Released ./internal/lab/meshlab; \
+		RELEASE=$$release $(WITH_MESHD) MESHD_RELEASED=$(CURDIR)/bin/tools/meshd-$$release $(NETNS_TEST) -tags released -count=1 -v -run Released ./internal/lab/meshlab; \
 	done
 
-e2e-monitoring: native ## Prometheus scrapes a mesh, promtool fires each alert, Chromium shows the status page (SCREENSHOTS=DIR); root, minutes
-	.ci/deps chromium ip keepalived nft openvpn prometheus promtool && MESHD=$(CURDIR)/bin/meshd SCREENSHOTS=$(abspath $(SCREENSHOTS)) .ci/netadmin go test -tags 'integration monitoring' -count=1 -v -timeout 30m ./meshd/internal/monitor
+e2e-monitoring: bin/meshd ## Prometheus scrapes a mesh, promtool fires each alert, Chromium shows the status page (SCREENSHOTS=DIR); root, minutes
+	.ci/deps chromium ip keepalived nft openvpn prometheus promtool && $(WITH_MESHD) SCREENSHOTS=$(abspath $(SCREENSHOTS)) $(NETNS_TEST) -tags 'integration monitoring' -count=1 -v -timeout 30m ./meshd/internal/monitor
 
 # systemd-resolved is unpacked and not installed: its package would take over this machine's /etc/resolv.conf.
 e2e-dns: ## the recipes of docs/dns.md with the real dig, dnsmasq, Unbound and systemd-resolved; root, Debian
 	.ci/deps curl dbus-daemon dig dnsmasq ip nft systemd-analyze unbound && rm -rf bin/lab/resolved && mkdir -p bin/lab/resolved
 	cd bin/lab/resolved && apt-get download systemd-resolved=$$(dpkg-query -Wf '$${Version}' systemd) && dpkg-deb -x *.deb . && { [ -e lib ] || ln -s usr/lib lib; }
-	RESOLVED_ROOT=$(CURDIR)/bin/lab/resolved PATH=$(CURDIR)/bin/lab/resolved/usr/bin:$$PATH .ci/netadmin go test -tags 'integration dns' -count=1 -v -run RealResolvers ./internal/lab/meshlab
+	RESOLVED_ROOT=$(CURDIR)/bin/lab/resolved PATH=$(CURDIR)/bin/lab/resolved/usr/bin:$$PATH $(NETNS_TEST) -tags 'integration dns' -count=1 -v -run RealResolvers ./internal/lab/meshlab
 
 e2e-routing: ## the OSPF and BGP recipes of docs/routing.md with the real FRR and BIRD; root, Debian, minutes
 	.ci/deps bird ip nft ping vtysh && go test -tags 'integration routing' -count=1 -v -timeout 30m -run RealRoutingDaemons ./internal/lab/meshlab
 
 firewalls: ## the suggested ufw and firewalld commands, against the real programs; root
-	.ci/deps gcc ip iptables nft ufw firewall-cmd dbus-daemon && .ci/netadmin go test -tags 'integration firewalls' -count=1 -v -run '^TestCuresForPrograms$$' ./overlay/internal/routing/fw
-	.ci/netadmin go test -tags 'integration firewalls' -count=1 -v -timeout 30m -run 'RealFirewalls$$' ./kubeinit/internal/preflight
+	.ci/deps gcc ip iptables nft ufw firewall-cmd dbus-daemon && $(NETNS_TEST) -tags 'integration firewalls' -count=1 -v -run '^TestCuresForPrograms$$' ./overlay/internal/routing/fw
+	$(NETNS_TEST) -tags 'integration firewalls' -count=1 -v -timeout 30m -run 'RealFirewalls$$' ./kubeinit/internal/preflight
 
 packages: ## kubeinit against real apt, dnf, registry and containerd, in a scratch root on loopback; root, Debian
 	.ci/deps ip gpg apt-ftparchive dnf rpmbuild createrepo_c docker-registry containerd && go test -tags 'integration packages' -count=1 -v -timeout 30m -run '^TestReal' ./kubeinit/internal/cluster ./kubeinit/internal/command
@@ -235,14 +282,14 @@ kernel: ## all tests of the kernel data path, in QEMU; root, minutes
 	.ci/kernel
 
 openvpn: deps ## interoperability with the distribution's openvpn; root, minutes
-	.ci/netadmin .ci/tagged openvpn -timeout 30m
+	.ci/tagged openvpn -timeout 30m
 
 e2e-openvpn-versions: deps ## interoperability with openvpn 2.5 and 2.7, into INTEROP_LOG; root, apt
-	OPENVPN_TABLE=$(INTEROP_LOG) .ci/netadmin .ci/tagged openvpnversions -timeout 30m
+	OPENVPN_TABLE=$(INTEROP_LOG) .ci/tagged openvpnversions -timeout 30m
 
 BYTES ?= 1073741824
 soak-openvpn: deps ## OpenVPN under loss and reordering, BYTES (1 GiB) per mode; root, minutes
-	.ci/netadmin go test -tags soak -count=1 -v -timeout 60m -run '^TestSoak$$' ./overlay/openvpn -args -soak.bytes $(BYTES)
+	$(NETNS_TEST) -tags soak -count=1 -v -timeout 60m -run '^TestSoak$$' ./overlay/openvpn -args -soak.bytes $(BYTES)
 
 SEEDS    ?= 50
 SEED     ?= 0
@@ -260,14 +307,15 @@ sim-idle: ## idle traffic and failure detection time of 400 simulated gateways; 
 	go test -tags crowd -count=1 -v -timeout 60m -run LargeMeshIsQuiet ./overlay/overlaytest
 	go test -tags crowd -count=1 -v -run LargeMeshIsQuiet ./overlay/overlaytest -gateways 100 -hidden 25
 
-sim-removal: ## how fast a revocation reaches 100 simulated gateways, in 100 meshes; half an hour
-	go test -tags crowd -count=1 -v -timeout 120m -run RemovalReaches ./overlay
+MESHES ?= 100
+sim-removal: ## how fast a revocation reaches 100 simulated gateways, in MESHES (100) meshes; half an hour
+	go test -tags crowd -count=1 -v -timeout 120m -run RemovalReaches ./overlay -seeds $(MESHES)
 
-experiment-blocks: native ## block gossip over recorded latencies, on a real mesh and simulated, into docs/blocks.svg; root, two minutes
-	.ci/deps ip nft && MESHD=$(CURDIR)/bin/meshd .ci/netadmin go test -tags crowd -count=1 -v -run OnTheMesh ./internal/lab/demo/blocks -args -plot $(abspath $(DOCS))/blocks.svg
+experiment-blocks: bin/meshd ## block gossip over recorded latencies, on a real mesh and simulated, into docs/blocks.svg; root, two minutes
+	.ci/deps ip nft && $(WITH_MESHD) $(NETNS_TEST) -tags crowd -count=1 -v -run OnTheMesh ./internal/lab/demo/blocks -args -plot $(abspath $(DOCS))/blocks.svg
 
-e2e-kubelab: native ## the Kubernetes lab itself, with plain kubeadm (KUBE_VERSION=1.37); root
-	.ci/deps ip nft openvpn && MESHD=$(CURDIR)/bin/meshd go test -tags e2ekube -count=1 -v -timeout 40m ./internal/lab/kubelab
+e2e-kubelab: bin/meshd ## the Kubernetes lab itself, with plain kubeadm (KUBE_VERSION=1.37); root
+	.ci/deps ip nft openvpn && $(WITH_MESHD) go test -tags e2ekube -count=1 -v -timeout 40m ./internal/lab/kubelab
 
 # go test runs the test binary as the operator of the cluster of demo-testbed.
 TESTBED_TEST = .ci/deps ip nft && go build -o bin/lab/testbed ./internal/lab/demo/testbed && \
@@ -288,4 +336,4 @@ e2e-kube: native ## kubeinit on real clusters (PART=install, KUBE_RUN=TEST/SCENA
 
 include internal/lab/measurements.mk
 
-.PHONY: computed $(shell awk -F : '/^[a-z0-9-]+:.*\043\043 / { print $$1 }' $(MAKEFILE_LIST))
+.PHONY: computed $(PROGRAMS) $(shell awk -F : '/^[a-z0-9-]+:.*\043\043 / { print $$1 }' $(MAKEFILE_LIST))

@@ -8,7 +8,14 @@ permissions:
   contents: read
 
 jobs:
+  ci:
+    uses: ./.github/workflows/ci.yml
+
+  test-all:
+    uses: ./.github/workflows/nightly.yml
+
   dist:
+    needs: [ci, test-all]
     runs-on: ubuntu-24.04
     timeout-minutes: 45
     permissions:
@@ -20,6 +27,7 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
+          check-latest: true
           cache: false # a release is built from source alone
       - name: The tag is the version of the source
         run: grep -Fx "const Number = \"${GITHUB_REF_NAME#v}\"" internal/version/version.go

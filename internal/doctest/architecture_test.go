@@ -1,6 +1,7 @@
 package doctest
 
 import (
+	"io/fs"
 	"os"
 	"path/filepath"
 	"regexp"
@@ -13,15 +14,26 @@ func TestArchitectureListsExactlyThePackagesOfOverlay(t *testing.T) {
 	_, components, _ := strings.Cut(manual(t)["docs/architecture.md"], "\n## Components\n")
 	components, _, _ = strings.Cut(components, "\n## ")
 	var listed, present []string
-	for _, m := range regexp.MustCompile("(?m)^\\| `(\\w+)` \\|").FindAllStringSubmatch(components, -1) {
-		listed = append(listed, m[1])
+	group := ""
+	for _, m := range regexp.MustCompile("(?m)^\\| (?:package in `(\\w+/)`|`(\\w+)`) \\|").FindAllStringSubmatch(components, -1) {
+		if m[1] != "" {
+			group = m[1]
+		}
+		listed = append(listed, group+m[2])
 	}
-	entries, err := os.ReadDir(filepath.Join(root, "overlay", "internal"))
+	err := fs.WalkDir(os.DirFS(filepath.Join(root, "overlay", "internal")), ".", func(name string, d fs.DirEntry, err error) error {
+		switch {
+		case err != nil || name == "." || !d.IsDir():
+			return err
+		case !strings.Contains(name, "/"):
+			present = append(present, name+"/")
+			return nil
+		}
+		present = append(present, name)
+		return fs.SkipDir
+	})
 	if err != nil {
 		t.Fatal(err)
-	}
-	for _, e := range entries {
-		present = append(present, e.Name())
 	}
 	if slices.Sort(listed); !slices.Equal(listed, present) {
 		t.Errorf("docs/architecture.md lists\n%q, overlay/internal has\n%q", listed, present)

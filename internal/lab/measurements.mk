@@ -4,24 +4,24 @@
 ##@ Measurements: throughput and CPU
 
 bench: deps ## throughput and latency under load compared with other tunnels (SECTIONS=lan,bloated,long,cores; EARLIER=PROGRAM: and with another meshd); root, 17 minutes
-	.ci/netadmin go run ./internal/lab/bench $(if $(SECTIONS),-sections $(SECTIONS)) $(if $(EARLIER),-earlier $(EARLIER),-out $(DOCS)/performance.md)
+	$(NETNS_RUN) ./internal/lab/bench $(if $(SECTIONS),-sections $(SECTIONS)) $(if $(EARLIER),-earlier $(EARLIER),-out $(DOCS)/performance.md)
 
 bench-openvpn: deps ## our OpenVPN endpoint compared with OpenVPN; root, minutes
-	.ci/netadmin go run ./internal/lab/bench -out $(DOCS)/performance.md -suite endpoint
+	$(NETNS_RUN) ./internal/lab/bench -out $(DOCS)/performance.md -suite endpoint
 
 bench-engine: deps ## our WireGuard implementation compared with wireguard-go; root, minutes
-	.ci/netadmin go run ./internal/lab/bench -out $(DOCS)/performance.md -suite engine
+	$(NETNS_RUN) ./internal/lab/bench -out $(DOCS)/performance.md -suite engine
 
 bench-embed: ## the Go library compared with wireguard-go's netstack and tsnet; root, four minutes once they are built
 	.ci/deps ip nft && $(STATIC) -o bin/tools/embed/ ./internal/lab/bench/embed/planetmesh
 	cd internal/lab/bench/embed/rivals && $(STATIC) -o $(CURDIR)/bin/tools/embed/ ./...
-	.ci/netadmin go run ./internal/lab/bench/embed -doc $(DOCS)/performance.md
+	$(NETNS_RUN) ./internal/lab/bench/embed -doc $(DOCS)/performance.md
 
-bench-crowd: build ## memory and CPU time of a meshd with 1,000 idle peers; root, four minutes
-	.ci/deps ip nft && MESHD=$(CURDIR)/bin/meshd .ci/netadmin go test -tags crowd -run '^$$' -bench Crowd -benchtime 1x -timeout 20m ./overlay
+bench-crowd: bin/meshd ## memory and CPU time of a meshd with 1,000 idle peers; root, four minutes
+	.ci/deps ip nft && $(WITH_MESHD) $(NETNS_TEST) -tags crowd -run '^$$' -bench Crowd -benchtime 1x -timeout 20m ./overlay
 
-bench-monitoring: native ## time of a scrape and CPU time of an open status page, with 1,000 peers; root, five minutes
-	.ci/deps ip nft && MESHD=$(CURDIR)/bin/meshd .ci/netadmin go test -tags crowd -run '^$$' -bench Monitoring -benchtime 1x -timeout 20m ./overlay
+bench-monitoring: bin/meshd ## time of a scrape and CPU time of an open status page, with 1,000 peers; root, five minutes
+	.ci/deps ip nft && $(WITH_MESHD) $(NETNS_TEST) -tags crowd -run '^$$' -bench Monitoring -benchtime 1x -timeout 20m ./overlay
 
 bench-testbed: native ## accuracy of a Planet with 20 locations, time until it is in effect, effect on another namespace; root, eight minutes
 	$(TESTBED_TEST) -run '^$$' -bench . -benchtime 1x
@@ -29,63 +29,63 @@ bench-testbed: native ## accuracy of a Planet with 20 locations, time until it i
 bench-ephemeral: ## state, memory and join time of an issuer over a year of 1,000 ephemeral joins a day; four minutes
 	go test -run '^$$' -bench YearOfEphemeralJoins -benchtime 1x -timeout 60m ./overlay/internal/identity/ca
 
-bench-kube: build ## kubeinit compared with a script of kubeadm commands (EARLIER=PROGRAM: and with another kubeinit); root, 15 minutes
+bench-kube: bin/meshd bin/kubeinit ## kubeinit compared with a script of kubeadm commands (EARLIER=PROGRAM: and with another kubeinit); root, 15 minutes
 	.ci/deps ip nft && go run ./internal/lab/bench/kube $(if $(EARLIER),-earlier $(EARLIER),-doc $(DOCS)/performance.md)
 
 sim-report: ## convergence and scaling in the simulator; up to two hours, less what docs/sim-figures.jsonl has
 	go run -buildvcs=true ./internal/lab/sim -report $(DOCS)/performance.md
 
-sim-real: build ## twelve real gateways compared with the simulator's model of them; root, minutes
-	.ci/deps ip ping nft && .ci/netadmin go run ./internal/lab/sim/real -doc $(DOCS)/performance.md
+sim-real: bin/meshd ## twelve real gateways compared with the simulator's model of them; root, minutes
+	.ci/deps ip ping nft && $(NETNS_RUN) ./internal/lab/sim/real -doc $(DOCS)/performance.md
 
 ##@ Measurements: NAT traversal, failover, keys, ACLs, OpenVPN
 
-PATHS := .ci/deps ip keepalived nft tayga && .ci/netadmin go run ./internal/lab/bench/paths -meshd bin/meshd -doc $(DOCS)/performance.md
+PATHS := .ci/deps ip keepalived nft tayga && $(NETNS_RUN) ./internal/lab/bench/paths -meshd bin/meshd -doc $(DOCS)/performance.md
 
-nat-table: build ## NAT traversal for every pair of NAT types; root, minutes
+nat-table: bin/meshd ## NAT traversal for every pair of NAT types; root, minutes
 	$(PATHS) $@
 
-bench-failover: build ## failover time of relay, gateway, LAN and uplink, 100 times each; root, ten minutes
+bench-failover: bin/meshd ## failover time of relay, gateway, LAN and uplink, 100 times each; root, ten minutes
 	$(PATHS) -beside 12 $@
 
-bench-relay: build ## throughput through a relay compared with its two legs; root, a minute
+bench-relay: bin/meshd ## throughput through a relay compared with its two legs; root, a minute
 	$(PATHS) $@
 
-bench-rollover: build ## interruption of a transfer during key rotation; root, a minute
+bench-rollover: bin/meshd ## interruption of a transfer during key rotation; root, a minute
 	$(PATHS) $@
 
-bench-policy: build ## throughput with 1,000 ACL rules; root, a minute
+bench-policy: bin/meshd ## throughput with 1,000 ACL rules; root, a minute
 	$(PATHS) $@
 
 openvpn-table: deps ## make openvpn, with its results into INTEROP_LOG; root, minutes
-	OPENVPN_TABLE=$(INTEROP_LOG) .ci/netadmin .ci/tagged openvpn -timeout 30m
+	OPENVPN_TABLE=$(INTEROP_LOG) .ci/tagged openvpn -timeout 30m
 
 ##@ Measurements: network emulation
 
-PATHS_BENCH := .ci/deps ip nft && .ci/netadmin go run ./internal/lab/bench/paths -meshd bin/meshd -doc $(DOCS)/performance.md -beside 6
+PATHS_BENCH := .ci/deps ip nft && $(NETNS_RUN) ./internal/lab/bench/paths -meshd bin/meshd -doc $(DOCS)/performance.md -beside 6
 
-bench-impair: build ## accuracy of emulated latency, loss and rate; root, three minutes
+bench-impair: bin/meshd ## accuracy of emulated latency, loss and rate; root, three minutes
 	$(PATHS_BENCH) $@
 
-bench-unimpaired: build ## overhead of the impairment hook on other packets; root, three minutes
+bench-unimpaired: bin/meshd ## overhead of the impairment hook on other packets; root, three minutes
 	$(PATHS_BENCH) $@
 
-bench-netem: build ## bench-impair compared with tc netem, in QEMU; root, three minutes
+bench-netem: bin/meshd ## bench-impair compared with tc netem, in QEMU; root, three minutes
 	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 && $(STATIC) -o bin/tools/ ./internal/lab/bench/paths
 	GUEST_ACCEL=$${GUEST_ACCEL:-icount} GUEST_MEMORY=1024 .ci/guest -p ip -p nft -p tc -f bin/meshd:/meshd -f bin/tools/paths:/paths '/paths -meshd /meshd $@'
 
-bench-replay: build bin/tools/etcd ## a recorded network compared with its replay, with etcd in both; root, two minutes
+bench-replay: bin/meshd bin/tools/etcd ## a recorded network compared with its replay, with etcd in both; root, two minutes
 	$(PATHS_BENCH) $@
 
 bin/tools/etcd:
-	CGO_ENABLED=0 go -C internal/lab/kubelab/mod/kubernetes134 build -trimpath -gcflags=all=-dwarf=false -o $(CURDIR)/$@ go.etcd.io/etcd/server/v3
+	go -C internal/lab/kubelab/mod/kubernetes134 build -gcflags=all=-dwarf=false -o $(CURDIR)/$@ go.etcd.io/etcd/server/v3
 
 RUNS     ?= 5
 COUNTS   ?= 4,20,100
 DELAYS   ?= 100ms,300ms,500ms
 MANIFEST ?= internal/lab/experiment/deployment.yaml
 OUT      ?= results
-experiment: build ## start time of COUNTS containers at DELAYS in a real cluster, RUNS times, into OUT; root, 45 minutes
+experiment: bin/meshd bin/kubeinit ## start time of COUNTS containers at DELAYS in a real cluster, RUNS times, into OUT; root, 45 minutes
 	.ci/deps ip nft && go run ./internal/lab/experiment -runs $(RUNS) -counts $(COUNTS) -delays $(DELAYS) -manifest $(MANIFEST:examples/experiment/%=internal/lab/experiment/%) -out $(OUT)
 
 SIZES ?= 50 100 200 400 717 1353

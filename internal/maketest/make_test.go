@@ -12,28 +12,28 @@ import (
 	"slices"
 	"strings"
 	"testing"
-
-	"github.com/google/go-cmp/cmp"
 )
 
 const root = "../.."
 
 // A tree is a copy of the build files in a temporary directory, with a docs directory of one page.
 type tree struct {
-	t   *testing.T
-	dir string
+	t    *testing.T
+	dir  string
+	home string
 }
 
 func newTree(t *testing.T) tree {
 	t.Helper()
-	tr := tree{t, t.TempDir()}
+	tr := tree{t, t.TempDir(), t.TempDir()}
 	if err := os.CopyFS(filepath.Join(tr.dir, ".ci"), os.DirFS(filepath.Join(root, ".ci"))); err != nil {
 		t.Fatal(err)
 	}
-	for _, name := range []string{"Makefile", "internal/lab/measurements.mk", "internal/tools/go.mod", "internal/tools/go.sum"} {
+	for _, name := range []string{"Makefile", "internal/lab/measurements.mk"} {
 		tr.write(name, read(t, root, name))
 	}
 	tr.write("docs/page.md", "published\n")
+	tr.write("stubs/go", "#!/bin/sh\ncase $2 in GOOS) echo linux ;; GOARCH) echo amd64 ;; esac\n")
 	return tr
 }
 
@@ -61,7 +61,7 @@ func (tr tree) write(name, text string) {
 func (tr tree) make(args ...string) (output string, ok bool) {
 	cmd := exec.CommandContext(tr.t.Context(), "make", args...)
 	cmd.Dir = tr.dir
-	cmd.Env = []string{"PATH=" + filepath.Join(tr.dir, "stubs") + ":" + os.Getenv("PATH"), "TMPDIR=" + tr.dir}
+	cmd.Env = []string{"PATH=" + filepath.Join(tr.dir, "stubs") + ":" + os.Getenv("PATH"), "HOME=" + tr.home, "TMPDIR=" + tr.home}
 	out, err := cmd.CombinedOutput()
 	return string(out), err == nil
 }
@@ -75,93 +75,10 @@ func (tr tree) mustMake(args ...string) string {
 	return out
 }
 
-var row = regexp.MustCompile(`(?m)^(\S+) +(passed|FAILED|interrupted|not run) +(?:\d+m\d\ds|-)$`)
-
-// table returns the rows of a result table without their durations.
-func table(output string) []string {
-	var rows []string
-	for _, m := range row.FindAllStringSubmatch(output, -1) {
-		rows = append(rows, m[1]+" "+m[2])
-	}
-	return rows
-}
-
-const stubs = `
-good: ; @echo good said $(WORD)
-bad: ; @echo bad said no; false
-writes: ; echo measured >$(DOCS)/page.md
-ignores-docs: ; echo measured >docs/page.md
-interrupts: ; kill -INT $$RUNNER; false
-`
-
-func TestTestAllReportsEverySuite(t *testing.T) {
-	tests := []struct {
-		name string
-		args []string
-		want []string
-		ok   bool
-		logs map[string]string // what files in LOGS contain
-	}{
-		{
-			name: "all pass", args: []string{"SUITES=good good,WORD=yes writes"}, ok: true,
-			want: []string{"good passed", "good,WORD=yes passed", "writes passed", "docs-unchanged passed"},
-			logs: map[string]string{"good,WORD=yes.log": "good said yes", "docs/page.md": "measured"},
-		},
-		{
-			name: "goes on after a failure", args: []string{"SUITES=bad misspelt good"},
-			want: []string{"bad FAILED", "misspelt FAILED", "good passed", "docs-unchanged passed"},
-			logs: map[string]string{"bad.log": "bad said no"},
-		},
-		{
-			name: "skip", args: []string{"SUITES=bad good", "SKIP=b%"}, ok: true,
-			want: []string{"good passed", "docs-unchanged passed"},
-		},
-		{name: "nothing left to run", args: []string{"SUITES=good", "SKIP=good"}},
-		{
-			name: "a suite rewrites docs", args: []string{"SUITES=ignores-docs"},
-			want: []string{"ignores-docs passed", "docs-unchanged FAILED"},
-			logs: map[string]string{"docs-unchanged.log": "docs/page.md"},
-		},
-		{
-			name: "interrupt", args: []string{"SUITES=good interrupts bad"},
-			want: []string{"good passed", "interrupts interrupted", "bad not run", "docs-unchanged not run"},
-		},
-	}
-	for _, tt := range tests {
-		t.Run(tt.name, func(t *testing.T) {
-			tr := newTree(t)
-			tr.write("Makefile", read(t, root, "Makefile")+stubs)
-			// Tell the stubs the runner's process ID.
-			tr.write(".ci/run-each", strings.Replace(read(t, root, ".ci/run-each"), "\n", "\nexport RUNNER=$$\n", 1))
-			out, ok := tr.make(append(tt.args, "test-all", "LOGS=logs")...)
-			if diff := cmp.Diff(tt.want, table(out)); diff != "" || ok != tt.ok {
-				t.Errorf("success = %v, want %v; table (-want +got):\n%s\n%s", ok, tt.ok, diff, out)
-			}
-			for name, want := range tt.logs {
-				if got := read(t, tr.dir, "logs", name); !strings.Contains(got, want) {
-					t.Errorf("%s = %q, want %q in it", name, got, want)
-				}
-			}
-		})
-	}
-}
-
-func TestFuzzGoesOnAfterAFailure(t *testing.T) {
-	tr := newTree(t)
-	tr.write("a/a_test.go", "func FuzzBad(\nfunc FuzzGood(\n")
-	tr.write("b/b_test.go", "func FuzzBadToo(\n")
-	tr.write("stubs/go", "#!/bin/sh\n[ \"$*\" = '-C ./a test -run ^$ -fuzz ^FuzzGood$ -fuzztime 3s' ]\n")
-	out, ok := tr.make("fuzz", "FUZZTIME=3s")
-	want := []string{"a/FuzzBad FAILED", "a/FuzzGood passed", "b/FuzzBadToo FAILED"}
-	if diff := cmp.Diff(want, table(out)); diff != "" || ok {
-		t.Errorf("success = %v, want false; table (-want +got):\n%s\n%s", ok, diff, out)
-	}
-}
-
-// groups returns the targets under each heading of make help.
+// groups returns the targets under each heading of make help-all.
 func (tr tree) groups() map[string][]string {
 	groups, heading := make(map[string][]string), ""
-	for line := range strings.Lines(tr.mustMake("help")) {
+	for line := range strings.Lines(tr.mustMake("help-all")) {
 		if rest, ok := strings.CutPrefix(line, "  make "); ok {
 			groups[heading] = append(groups[heading], strings.Fields(rest)[0])
 		} else {
@@ -185,12 +102,12 @@ func TestTestAllLeavesNothingOut(t *testing.T) {
 	for _, suite := range suites {
 		all.WriteString(tr.commands(suite))
 	}
-	commands, ci := all.String(), tr.commands("test")
+	commands, ci := all.String(), tr.commands("ci")
 
 	groups := tr.groups()
-	for _, heading := range []string{"Demos", "Heavy suites (not in CI)", "Parts of make test"} {
+	for _, heading := range []string{"Demos", "Heavy suites (not in CI)", "Parts of make ci"} {
 		if len(groups[heading]) == 0 {
-			t.Errorf("make help has no group %q", heading)
+			t.Errorf("make help-all has no group %q", heading)
 		}
 	}
 	for heading, targets := range groups {
@@ -200,14 +117,17 @@ func TestTestAllLeavesNothingOut(t *testing.T) {
 				if regexp.MustCompile(`^(demo|e2e|soak|fuzz)`).MatchString(target) {
 					t.Errorf("%s is in the group %q, which make test-all does not run", target, heading)
 				}
-			case heading == "Parts of make test":
+			case heading == "Parts of make ci":
+				if !regexp.MustCompile(`make:.* ` + target + `[ ,]`).MatchString(read(t, root, ".github/workflows/ci.yml")) {
+					t.Errorf("no job of .github/workflows/ci.yml runs %s", target)
+				}
 				for line := range strings.Lines(tr.commands(target)) {
 					if !strings.Contains(ci, line) {
-						t.Errorf("make test does not run this line of %s: %s", target, line)
+						t.Errorf("make ci does not run this line of %s: %s", target, line)
 					}
 				}
-			case !slices.Contains(suites, target):
-				t.Errorf("%s is missing from SUITES in the Makefile", target)
+			case !slices.ContainsFunc(suites, func(suite string) bool { return strings.HasPrefix(suite+",", target+",") }):
+				t.Errorf("%s is missing from the shards in the Makefile", target)
 			}
 		}
 	}
@@ -217,7 +137,7 @@ func TestTestAllLeavesNothingOut(t *testing.T) {
 		t.Fatalf("found no demo: %v", err)
 	}
 	for _, program := range programs {
-		if dir := strings.TrimPrefix(filepath.Dir(program), root); !strings.Contains(commands, "go run ."+dir) {
+		if dir := strings.TrimPrefix(filepath.Dir(program), root); !regexp.MustCompile(`go (run|build) .*\.` + dir + `\s`).MatchString(commands) {
 			t.Errorf("no suite runs .%s", dir)
 		}
 	}
@@ -269,7 +189,35 @@ func TestReleasedTargetsStay(t *testing.T) {
 	}
 	for target := range strings.FieldsSeq(read(t, "testdata/released.txt")) {
 		if !slices.Contains(targets, target) {
-			t.Errorf("make help does not list the released target %s", target)
+			t.Errorf("make help-all does not list the released target %s", target)
 		}
+	}
+}
+
+func TestFirstCommandsDoLittle(t *testing.T) {
+	tr := newTree(t)
+	if extra := regexp.MustCompile(`.*(\.ci/|-race|-tags|-count|-short|GOARCH).*`).FindString(tr.commands("test")); extra != "" {
+		t.Errorf("make test should be a plain, cached go test, but runs: %s", extra)
+	}
+	if demo := tr.commands("demo"); strings.Count(demo, " build ") != 1 || !strings.Contains(demo, "-meshd bin/meshd") {
+		t.Errorf("make demo should build only meshd, and use that meshd:\n%s", demo)
+	}
+	if help := tr.mustMake("help"); strings.Count(help, "\n") > 12 || !strings.Contains(help, "make help-all") {
+		t.Errorf("make help should be short, and name make help-all:\n%s", help)
+	}
+}
+
+func TestEachSuiteIsInOneShard(t *testing.T) {
+	tr := newTree(t)
+	var suites []string
+	for _, shard := range []string{"1", "2", "3/4", "4/4"} {
+		suites = append(suites, strings.Fields(tr.mustMake("suites", "SHARD="+shard))...)
+	}
+	all := strings.Fields(tr.mustMake("suites"))
+	if !slices.Equal(suites, all) || len(slices.Compact(slices.Sorted(slices.Values(all)))) != len(all) {
+		t.Errorf("the shards have %q, want each of these once: %q", suites, all)
+	}
+	if out, ok := tr.make("suites", "SHARD=1/3"); ok || !strings.Contains(out, "the shards are") {
+		t.Errorf("an unknown shard: success = %v, %s", ok, out)
 	}
 }
