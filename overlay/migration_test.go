@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -17,7 +18,7 @@ import (
 // releasedWorld returns the stopped gateways that a release wrote to testdata in virtual time, and an open ticket
 // for 10.9.0.0/16. Gateways 0 to 2 have run, and 3 has only joined; 2 was granted 10.22.0.0/16 while it was down.
 // With 0.2.0, gateway 1 is an issuer, 2 has rotated its keys and given up 10.23.0.0/16, 4 was removed, and an
-// organisation has 10.20.0.0/16.
+// organisation has 10.20.0.0/16. With 0.3.0, the mesh also has an ACL, and gateway 2 never had 10.23.0.0/16.
 func releasedWorld(t *testing.T, release string) (*world, overlay.Ticket) {
 	w := &world{t: t, network: overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: 20 * time.Millisecond}})}
 	b, err := os.ReadFile("testdata/state-" + release + ".json")
@@ -40,7 +41,8 @@ func releasedWorld(t *testing.T, release string) (*world, overlay.Ticket) {
 }
 
 func TestStateOfEveryReleaseOpensWhole(t *testing.T) {
-	for _, release := range []string{"0.1.0", "0.2.0"} {
+	t.Parallel()
+	for _, release := range []string{"0.1.0", "0.2.0", "0.3.0"} {
 		t.Run(release, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				w, ticket := releasedWorld(t, release)
@@ -56,6 +58,9 @@ func TestStateOfEveryReleaseOpensWhole(t *testing.T) {
 				}
 				if !slices.Equal(got, want) {
 					t.Errorf("members %q, want %q", got, want)
+				}
+				if got := w.meshes[0].Trust().Policy().Text; release == "0.3.0" && got != "deny from any to any tcp 23\n" {
+					t.Errorf("the ACL is %q", got)
 				}
 				w.restart(0) // from the new format
 				w.start(1)
@@ -74,9 +79,17 @@ func TestStateOfEveryReleaseOpensWhole(t *testing.T) {
 }
 
 // Release 0.2.0 kept only the name of a removed gateway, and forgot an organisation with its last certificate.
-func TestRemovalAndOrganisationOfTheLastReleaseOutlastTheirCertificates(t *testing.T) {
+func TestRemovalAndOrganisationOfAReleaseOutlastTheirCertificates(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
+	for _, release := range []string{"0.2.0", "0.3.0"} {
+		t.Run(release, func(t *testing.T) { checkRemovalAndOrganisation(t, release) })
+	}
+}
+
+func checkRemovalAndOrganisation(t *testing.T, release string) {
 	synctest.Test(t, func(t *testing.T) {
-		w, _ := releasedWorld(t, "0.2.0")
+		w, _ := releasedWorld(t, release)
 		defer w.stop()
 		time.Sleep(100 * day) // virtual
 		for _, i := range []int{0, 1, 2, 4} {

@@ -2,7 +2,10 @@
 package clitest
 
 import (
+	"encoding"
+	"maps"
 	"os"
+	"reflect"
 	"slices"
 	"strings"
 	"testing"
@@ -16,18 +19,35 @@ import (
 // a release.
 func Released(t *testing.T, root *cobra.Command, file string) {
 	t.Helper()
+	keepsLines(t, file, lines(root))
+}
+
+// ReleasedJSON is Released for the JSON encoding of the types of some values: every field keeps its place and type,
+// and does not become optional.
+func ReleasedJSON(t *testing.T, file string, values ...any) {
+	t.Helper()
+	now := make(map[string]bool)
+	for _, v := range values {
+		describeJSON(now, reflect.TypeOf(v).Name(), reflect.TypeOf(v))
+	}
+	keepsLines(t, file, slices.Collect(maps.Keys(now)))
+}
+
+// keepsLines checks that now has every line of a file. With UPDATE set, it adds the other lines of now to the file.
+func keepsLines(t *testing.T, file string, now []string) {
+	t.Helper()
+	update := os.Getenv("UPDATE") != ""
 	text, err := os.ReadFile(file) //nolint:gosec // a file of the test
-	if err != nil && !os.IsNotExist(err) {
+	if err != nil && !(update && os.IsNotExist(err)) {
 		t.Fatal(err)
 	}
 	released := strings.Split(strings.TrimSpace(string(text)), "\n")
-	now := lines(root)
 	for _, line := range released {
 		if line != "" && !slices.Contains(now, line) {
 			t.Errorf("released and gone: %s", line)
 		}
 	}
-	if os.Getenv("UPDATE") == "" {
+	if !update {
 		return
 	}
 	all := slices.Compact(slices.Sorted(slices.Values(slices.DeleteFunc(slices.Concat(released, now), func(l string) bool { return l == "" }))))
@@ -54,4 +74,33 @@ func lines(c *cobra.Command) []string {
 		out = append(out, lines(sub)...)
 	}
 	return out
+}
+
+// describeJSON adds a line for each value below path, such as "Status.peers[].path? string".
+func describeJSON(lines map[string]bool, path string, typ reflect.Type) {
+	switch kind := typ.Kind(); {
+	case kind == reflect.String || typ.Implements(reflect.TypeFor[encoding.TextMarshaler]()):
+		lines[path+" string"] = true
+	case kind == reflect.Bool:
+		lines[path+" bool"] = true
+	case kind == reflect.Pointer:
+		describeJSON(lines, path, typ.Elem())
+	case kind == reflect.Slice:
+		describeJSON(lines, path+"[]", typ.Elem())
+	case kind == reflect.Map:
+		describeJSON(lines, path+"{}", typ.Elem())
+	case kind == reflect.Struct:
+		for _, f := range reflect.VisibleFields(typ) {
+			name, options, _ := strings.Cut(f.Tag.Get("json"), ",")
+			if name == "" || name == "-" {
+				continue
+			}
+			if options != "" {
+				name += "?"
+			}
+			describeJSON(lines, path+"."+name, f.Type)
+		}
+	default:
+		lines[path+" number"] = true
+	}
 }

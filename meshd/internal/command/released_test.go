@@ -8,10 +8,19 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/cli/clitest"
+	"github.com/planetmesh/planetmesh/meshd/internal/doctor"
 )
 
 func TestReleasedCommandsAndFlagsStay(t *testing.T) {
 	clitest.Released(t, newRoot(), "testdata/released.txt")
+}
+
+// The other commands print the answers of the control socket, which package ctl checks.
+func TestReleasedJSONFieldsStay(t *testing.T) {
+	clitest.ReleasedJSON(t, "testdata/released-json.txt",
+		written{}, signingRequest{}, checked{}, addedGrants{}, healthResult{}, issuerList{}, identityKey{}, organisations{},
+		planetSummary{}, testedFlows{}, versions{}, attachedRouters{}, plainPeers{}, doctor.Report{},
+	)
 }
 
 // The file has the exit codes of meshd 0.2.0 in an empty directory, without a daemon.

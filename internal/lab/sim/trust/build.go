@@ -17,7 +17,10 @@ import (
 const (
 	home   = "internal/lab/sim/trust"
 	module = "github.com/planetmesh/planetmesh"
-	// previousModule is the name under which the last release is compiled into the simulator.
+	// previousRelease is the last release without the replicated ledger. The oracle excuses the defects of that release,
+	// so a later release must not take its place.
+	previousRelease = "0.2.0"
+	// previousModule is the name under which the previous release is compiled into the simulator.
 	previousModule = "github.com/planetmesh/previous"
 )
 
@@ -28,7 +31,7 @@ import "runtime"
 func skipTime(d int64, delay func(left int64) int64) { runtime.SkipTime(d, delay) }
 `
 
-// mutexSource replaces sync.Mutex in the last release, which holds some during requests to peers. testing/synctest stops
+// mutexSource replaces sync.Mutex in the previous release, which holds some during requests to peers. testing/synctest stops
 // the clock while a goroutine waits for a sync.Mutex, but not for a sync.Cond.
 const mutexSource = `package overlay
 
@@ -57,7 +60,7 @@ func (m *condMutex) Unlock() {
 }
 `
 
-// build compiles the program that runs one schedule into dir. It has a deterministic runtime, the last release next
+// build compiles the program that runs one schedule into dir. It has a deterministic runtime, the previous release next
 // to this tree, and the defect in the file patch, unless that is empty. The tree is not changed.
 func build(ctx context.Context, dir, patch string) (program string, err error) {
 	modfile, err := addPreviousRelease(ctx, dir)
@@ -93,14 +96,10 @@ func build(ctx context.Context, dir, patch string) (program string, err error) {
 	return program, err
 }
 
-// addPreviousRelease extracts the last release as a module of another name, and returns a go.mod that requires it.
+// addPreviousRelease extracts the previous release as a module of another name, and returns a go.mod that requires it.
 func addPreviousRelease(ctx context.Context, dir string) (modfile string, err error) {
-	list, err := command(ctx, ".ci/release")
-	if err != nil {
-		return "", err
-	}
-	releases, source := strings.Fields(list), filepath.Join(dir, "previous")
-	if _, err := command(ctx, ".ci/release", "source", releases[len(releases)-1], source); err != nil {
+	source := filepath.Join(dir, "previous")
+	if _, err := command(ctx, ".ci/release", "source", previousRelease, source); err != nil {
 		return "", err
 	}
 	err = filepath.WalkDir(source, func(path string, _ fs.DirEntry, err error) error {

@@ -1,5 +1,5 @@
 // Package current implements package release with this tree. The simulator's build also compiles this file against
-// the last release, so it may use only the API that both have.
+// release 0.2.0, so it may use only the API that both have.
 package current
 
 import (

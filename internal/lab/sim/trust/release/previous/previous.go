@@ -1,4 +1,4 @@
-// Package previous is the last release. The simulator's build replaces this file with that of package current,
+// Package previous is release 0.2.0. The simulator's build replaces this file with that of package current,
 // compiled against the source of the release.
 package previous
 
