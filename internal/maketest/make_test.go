@@ -157,11 +157,11 @@ func testTags(t *testing.T) map[string]string {
 	t.Helper()
 	platform := []string{"linux", "unix", "darwin", "windows", "amd64", "arm64", "race", "cgo"}
 	tags := make(map[string]string)
-	err := filepath.WalkDir(root, func(name string, _ fs.DirEntry, err error) error {
+	err := filepath.WalkDir(root, func(name string, d fs.DirEntry, err error) error {
 		switch {
 		case err != nil:
 			return err
-		case filepath.Base(name) == ".git":
+		case d.IsDir() && (d.Name() == ".git" || d.Name() == "bin"):
 			return filepath.SkipDir
 		case !strings.HasSuffix(name, "_test.go"):
 			return nil
