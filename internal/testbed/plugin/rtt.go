@@ -190,15 +190,18 @@ func (s survey) probe(ctx context.Context, from prober, to []prober) (samples []
 	return samples, nil
 }
 
+// measuredPairs is the output of rtt --json.
+type measuredPairs struct {
+	Planet          string     `json:"planet"`
+	Total           int        `json:"total"`
+	WithinTolerance int        `json:"withinTolerance"`
+	Pairs           []rtt.Pair `json:"pairs"`
+}
+
 func printPairs(out io.Writer, planet string, pairs []rtt.Pair, asJSON bool) (err error) {
 	within, total := rtt.Count(pairs)
 	if asJSON {
-		err = printJSON(out, struct {
-			Planet          string     `json:"planet"`
-			Total           int        `json:"total"`
-			WithinTolerance int        `json:"withinTolerance"`
-			Pairs           []rtt.Pair `json:"pairs"`
-		}{planet, total, within, pairs})
+		err = printJSON(out, measuredPairs{planet, total, within, pairs})
 	} else {
 		w := tabwriter.NewWriter(out, 0, 0, 3, ' ', 0)
 		fmt.Fprintln(w, "FROM\tTO\tTARGET\tRTT\tLOST\tVERDICT\tPODS")

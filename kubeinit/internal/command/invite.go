@@ -58,6 +58,12 @@ needs no hosts; the server joins the mesh itself.`,
 	return cmd
 }
 
+// invitationList is the output of invite list --json.
+type invitationList struct {
+	Version     int                `json:"version"`
+	Invitations []listedInvitation `json:"invitations"`
+}
+
 // listedInvitation is a line of invite list.
 type listedInvitation struct {
 	Name string `json:"name"`
@@ -84,10 +90,7 @@ redeemed, but without a Node.`,
 					all = append(all, listedInvitation{r.Config.Name, r.Config.Node(), r.State, r.Expires})
 				}
 				if asJSON {
-					return printJSON(cmd.OutOrStdout(), struct {
-						Version     int                `json:"version"`
-						Invitations []listedInvitation `json:"invitations"`
-					}{1, all})
+					return printJSON(cmd.OutOrStdout(), invitationList{1, all})
 				}
 				w := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 8, 2, ' ', 0)
 				fmt.Fprintln(w, "NAME\tSTATE\tSITE\tADDRESS\tPODS\tEXPIRES")

@@ -153,12 +153,15 @@ func newTenantList() *cobra.Command {
 	return cmd
 }
 
+// tenantList is the output of tenant list --json.
+type tenantList struct {
+	Version int             `json:"version"`
+	Tenants []tenant.Status `json:"tenants"`
+}
+
 func printTenants(out io.Writer, all []tenant.Status, asJSON bool) error {
 	if asJSON {
-		return printJSON(out, struct {
-			Version int             `json:"version"`
-			Tenants []tenant.Status `json:"tenants"`
-		}{1, append([]tenant.Status{}, all...)})
+		return printJSON(out, tenantList{1, append([]tenant.Status{}, all...)})
 	}
 	w := tabwriter.NewWriter(out, 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "TENANT\tNAMESPACE\tSTATE\tCPU\tMEMORY\tPODS\tEXPIRES")

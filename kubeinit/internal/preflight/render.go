@@ -150,6 +150,13 @@ func (p *renderer) findings(findings []Fault) {
 	p.line("", strings.Join(parts, ", "))
 }
 
+// checkOutput is the output of check --json.
+type checkOutput struct {
+	Version int     `json:"version"`
+	Report  *Report `json:"report"`
+	Faults  []Fault `json:"faults"`
+}
+
 // RenderJSON writes report and findings as one JSON object with the fields version,
 // report and faults. The error is that of w.
 func RenderJSON(w io.Writer, r *Report, findings []Fault) error {
@@ -159,9 +166,5 @@ func RenderJSON(w io.Writer, r *Report, findings []Fault) error {
 	e := json.NewEncoder(w)
 	e.SetEscapeHTML(false)
 	e.SetIndent("", "  ")
-	return e.Encode(struct {
-		Version int     `json:"version"`
-		Report  *Report `json:"report"`
-		Faults  []Fault `json:"faults"`
-	}{ReportVersion, r, findings})
+	return e.Encode(checkOutput{ReportVersion, r, findings})
 }

@@ -140,13 +140,16 @@ func (v *View) Event(e phase.Event) {
 	case TTY:
 		v.screen.event(e)
 	case JSON:
-		v.line(struct {
-			V int `json:"v"`
-			phase.Event
-		}{Version, e})
+		v.line(eventLine{Version, e})
 	default:
 		v.print(logLine(e) + "\n")
 	}
+}
+
+// eventLine is the JSON line of an event.
+type eventLine struct {
+	V int `json:"v"`
+	phase.Event
 }
 
 // message is a JSON line that is not an event.
