@@ -392,8 +392,14 @@ func TestActionIsDoneOnceAndUndoneExactly(t *testing.T) {
 // TestActionIsSafeToKill cuts the connection at every call: the next run must end
 // in the same state, and undo must lead back, also right after the cut.
 func TestActionIsSafeToKill(t *testing.T) {
-	for _, tt := range cases {
+	t.Parallel()
+	for i, tt := range cases {
 		t.Run(tt.name, func(t *testing.T) {
+			t.Parallel()
+			first, stride := 0, 1
+			if testing.Short() {
+				first, stride = i%16, 16
+			}
 			m := newMachine(tt.setup)
 			before := m.Snapshot(journal.Dir)
 			if _, err := apply(t, m, tt.action); err != nil {
@@ -401,7 +407,7 @@ func TestActionIsSafeToKill(t *testing.T) {
 			}
 			want := m.Snapshot(journal.File, journal.BeforeDir)
 			for _, cut := range actiontest.Cuts {
-				for n := 0; ; n++ {
+				for n := first; ; n += stride {
 					m := newMachine(tt.setup)
 					m.KillAfter(n, cut)
 					_, err := apply(t, m, tt.action)

@@ -16,6 +16,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
@@ -126,6 +127,8 @@ func (d directory) tree(t *testing.T) string {
 }
 
 func TestRealCommandsUndoExactly(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	setups := map[string]func(root string) error{
 		"nothing is there": func(string) error { return nil },
 		"files are there": func(root string) error {
@@ -146,6 +149,7 @@ func TestRealCommandsUndoExactly(t *testing.T) {
 	}
 	for name, setup := range setups {
 		t.Run(name, func(t *testing.T) {
+			t.Parallel()
 			d := directory{t.TempDir()}
 			if err := errors.Join(os.Mkdir(d.root+"/etc", 0o755), setup(d.root)); err != nil {
 				t.Fatal(err)

@@ -324,8 +324,9 @@ func TestForgedManifestsAreRefused(t *testing.T) {
 }
 
 func TestEveryChangedBitIsFound(t *testing.T) {
+	t.Parallel()
 	data := mustWrite(t, about, sources(t))
-	for i := range data {
+	for i := 0; i < len(data); i += stride() {
 		data[i] ^= 1 << (i % 8)
 		if _, err := open(data); err == nil {
 			t.Fatalf("byte %d of %d may be changed", i, len(data))
@@ -335,8 +336,9 @@ func TestEveryChangedBitIsFound(t *testing.T) {
 }
 
 func TestBundleThatIsCutIsRefused(t *testing.T) {
+	t.Parallel()
 	data := mustWrite(t, about, sources(t))
-	for n := range data {
+	for n := 0; n < len(data); n += stride() {
 		if _, err := open(data[:n]); err == nil {
 			t.Fatalf("the first %d bytes of %d are taken", n, len(data))
 		}
@@ -472,4 +474,12 @@ func FuzzManifest(f *testing.F) {
 			}
 		}
 	})
+}
+
+// stride is the distance between the offsets that a test damages. A prime reaches different offsets in each tar block.
+func stride() int {
+	if testing.Short() {
+		return 37
+	}
+	return 1
 }

@@ -23,6 +23,7 @@ import (
 	"github.com/google/go-containerregistry/pkg/v1/remote"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
 )
 
@@ -63,6 +64,7 @@ func pullArgs(t *testing.T, out, ref string) []string {
 }
 
 func TestBundlePullsImagesForItsArchitecture(t *testing.T) {
+	testwait.Long(t)
 	var corrupt atomic.Int32 // so many layer downloads
 	var layers map[string]v1.Hash
 	images := registry.New(registry.Logger(log.New(io.Discard, "", 0)))

@@ -20,6 +20,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/bundle"
 )
 
@@ -185,6 +186,7 @@ func TestMissingBinariesAreDownloaded(t *testing.T) {
 }
 
 func TestBundleIsNotMadeOfWhatDoesNotFit(t *testing.T) {
+	testwait.Long(t)
 	arm := "\x7fELF\x02\x01\x01" + strings.Repeat("\x00", 9) + "\x02\x00\xb7\x00\x01\x00\x00\x00" + strings.Repeat("\x00", 28) + "\x40\x00\x38\x00\x00\x00\x40\x00\x00\x00\x00\x00"
 	with := func(name, text string) string {
 		files := kubernetes()

@@ -133,12 +133,12 @@ func TestLockLeavesNothing(t *testing.T) {
 func TestStaleLockIsTakenOver(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "kubeinit-planet.lock")
-	old := mustLock(t, phase.LockOptions{Cluster: "planet", Holder: "alice", Dir: dir, Lease: 10 * time.Second})
-	age(t, file, 8*time.Second)
+	old := mustLock(t, phase.LockOptions{Cluster: "planet", Holder: "alice", Dir: dir, Lease: time.Hour})
+	age(t, file, 48*time.Minute)
 	if _, _, err := phase.Acquire(t.Context(), &shell{}, phase.LockOptions{Cluster: "planet", Dir: dir}); err == nil {
 		t.Fatal("taken over before its lease ended")
 	}
-	age(t, file, 11*time.Second)
+	age(t, file, time.Hour+time.Second)
 	_, warning, err := phase.Acquire(t.Context(), &shell{}, phase.LockOptions{Cluster: "planet", Holder: "bob", Dir: dir})
 	if err != nil || !strings.Contains(warning, "alice") || !strings.Contains(warning, "taken over") {
 		t.Fatalf("Acquire = %q, %v", warning, err)
@@ -178,67 +178,71 @@ func TestOnlyOneTakesOver(t *testing.T) {
 }
 
 func TestBrokenLockIsLost(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	h := &shell{calls: make(chan string, 100)}
-	l, _, err := phase.Acquire(t.Context(), h, phase.LockOptions{Cluster: "planet", Holder: "alice", Dir: dir, Lease: 6 * time.Second})
-	if err != nil {
-		t.Fatal(err)
-	}
-	held, release := l.Hold(t.Context())
-	_, warning, err := phase.Acquire(t.Context(), &shell{}, phase.LockOptions{Cluster: "planet", Dir: dir, Break: true})
-	if err != nil || !strings.Contains(warning, "alice") {
-		t.Fatalf("Acquire = %q, %v", warning, err)
-	}
-	<-held.Done()
-	if cause := context.Cause(held); !errors.Is(cause, phase.ErrLockLost) {
-		t.Errorf("cause %v", cause)
-	}
-	if err := release(); err != nil {
-		t.Error(err)
-	}
-	if _, err := os.Stat(filepath.Join(dir, "kubeinit-planet.lock")); err != nil {
-		t.Errorf("the new holder's lock: %v", err)
-	}
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		h := &shell{calls: make(chan string, 100)}
+		l, _, err := phase.Acquire(t.Context(), h, phase.LockOptions{Cluster: "planet", Holder: "alice", Dir: dir, Lease: 6 * time.Second})
+		if err != nil {
+			t.Fatal(err)
+		}
+		held, release := l.Hold(t.Context())
+		_, warning, err := phase.Acquire(t.Context(), &shell{}, phase.LockOptions{Cluster: "planet", Dir: dir, Break: true})
+		if err != nil || !strings.Contains(warning, "alice") {
+			t.Fatalf("Acquire = %q, %v", warning, err)
+		}
+		<-held.Done()
+		if cause := context.Cause(held); !errors.Is(cause, phase.ErrLockLost) {
+			t.Errorf("cause %v", cause)
+		}
+		if err := release(); err != nil {
+			t.Error(err)
+		}
+		if _, err := os.Stat(filepath.Join(dir, "kubeinit-planet.lock")); err != nil {
+			t.Errorf("the new holder's lock: %v", err)
+		}
+	})
 }
 
 func TestHeldLockIsTouched(t *testing.T) {
-	t.Parallel()
-	dir := t.TempDir()
-	file := filepath.Join(dir, "kubeinit-planet.lock")
-	h := &shell{calls: make(chan string, 100)}
-	l, _, err := phase.Acquire(t.Context(), h, phase.LockOptions{Cluster: "planet", Dir: dir, Lease: 6 * time.Second})
-	if err != nil {
-		t.Fatal(err)
-	}
-	<-h.calls
-	age(t, file, time.Hour)
-	held, release := l.Hold(t.Context())
-	<-h.calls
-	info, err := os.Stat(file)
-	if err != nil || time.Since(info.ModTime()) > 30*time.Minute {
-		t.Errorf("the file is of %v, %v", info.ModTime(), err)
-	}
-	if err := release(); err != nil || held.Err() == nil {
-		t.Errorf("release = %v, context %v", err, held.Err())
-	}
+	synctest.Test(t, func(t *testing.T) {
+		dir := t.TempDir()
+		file := filepath.Join(dir, "kubeinit-planet.lock")
+		h := &shell{calls: make(chan string, 100)}
+		l, _, err := phase.Acquire(t.Context(), h, phase.LockOptions{Cluster: "planet", Dir: dir, Lease: 6 * time.Second})
+		if err != nil {
+			t.Fatal(err)
+		}
+		<-h.calls
+		age(t, file, time.Hour)
+		held, release := l.Hold(t.Context())
+		<-h.calls
+		info, err := os.Stat(file)
+		if err != nil || info.ModTime().Before(time.Now()) {
+			t.Errorf("the file is of %v, %v", info.ModTime(), err)
+		}
+		if err := release(); err != nil || held.Err() == nil {
+			t.Errorf("release = %v, context %v", err, held.Err())
+		}
+	})
 }
 
 func TestLockIsLostWithTheHost(t *testing.T) {
-	h := &shell{}
-	l, _, err := phase.Acquire(t.Context(), h, phase.LockOptions{Cluster: "planet", Dir: t.TempDir(), Lease: time.Second})
-	if err != nil {
-		t.Fatal(err)
-	}
-	h.gone.Store(true)
-	held, release := l.Hold(t.Context())
-	<-held.Done()
-	if cause := context.Cause(held); cause == nil || !strings.Contains(cause.Error(), "connection lost") {
-		t.Errorf("cause %v", cause)
-	}
-	if err := release(); err == nil {
-		t.Error("no error although the file is still there")
-	}
+	synctest.Test(t, func(t *testing.T) {
+		h := &shell{}
+		l, _, err := phase.Acquire(t.Context(), h, phase.LockOptions{Cluster: "planet", Dir: t.TempDir(), Lease: time.Second})
+		if err != nil {
+			t.Fatal(err)
+		}
+		h.gone.Store(true)
+		held, release := l.Hold(t.Context())
+		<-held.Done()
+		if cause := context.Cause(held); cause == nil || !strings.Contains(cause.Error(), "connection lost") {
+			t.Errorf("cause %v", cause)
+		}
+		if err := release(); err == nil {
+			t.Error("no error although the file is still there")
+		}
+	})
 }
 
 func TestUnreadableLockIsNotTakenSilently(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action/actiontest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
@@ -127,6 +128,7 @@ func applyStep(t *testing.T, id string, approve bool, hosts ...*usedHost) (phase
 }
 
 func TestApplyNeverResetsTheOnlyControlPlane(t *testing.T) {
+	testwait.Long(t)
 	const restart = "systemctl restart kubelet.service"
 	remove := func(file string) func(*usedHost) {
 		return func(h *usedHost) { _ = h.Remove(context.Background(), file) }
