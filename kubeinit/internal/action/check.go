@@ -44,8 +44,7 @@ type Program struct {
 	Want string
 }
 
-// Preinstalled checks that programs are there, in the right versions, on a host
-// where others install them.
+// Preinstalled checks the presence and the versions of programs that the administrator installs.
 func Preinstalled(programs ...Program) Check {
 	var names []string
 	for _, p := range programs {

@@ -11,7 +11,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// Command is what no other action can do, as commands of the host.
+// Command makes a change with commands on the host, where no other action applies.
 type Command struct {
 	// Name is shown in plans, such as "kubeadm init".
 	Name string

@@ -16,9 +16,8 @@ const (
 	diffAround  = 2    // unchanged lines around changes
 )
 
-// diff shows how a file becomes another: lines that go, come or stay, behind "-",
-// "+" or a blank. It is short: of long files and differences it shows a part, of
-// what is no text only a digest.
+// diff returns a line diff with the prefixes "-", "+" and " ". It truncates long diffs, and shows only a digest of
+// binary files.
 func diff(old, fresh []byte) string {
 	if bytes.Equal(old, fresh) {
 		return fmt.Sprintf("%d bytes", len(fresh))
@@ -55,7 +54,7 @@ func splitLines(text []byte) []string {
 // compare marks lines that are in both, only in a, or only in b, so that as many
 // as possible are in both.
 func compare(a, b []string) []string {
-	common := make([][]int, len(a)+1) // length of what the rests have in common
+	common := make([][]int, len(a)+1) // the length of the longest common subsequence of the suffixes
 	for i := range common {
 		common[i] = make([]int, len(b)+1)
 	}

@@ -26,8 +26,8 @@ type File struct {
 	// Validate is an optional command that reads the new content from standard input. If the command fails, the file
 	// is not changed.
 	Validate []string
-	// Unit is a unit with this file among its Files: its step, which comes later, has
-	// to start it again when this one writes the file. None by default.
+	// Unit optionally names a unit that has this file among its Files. The unit's later step restarts the unit if
+	// the file was written.
 	Unit string
 }
 
@@ -60,7 +60,7 @@ func (f File) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) 
 	return f.compare(ctx, h, info)
 }
 
-// compare finds what differs in a regular file.
+// compare returns the changes to a regular file.
 func (f File) compare(ctx context.Context, h host.Host, info host.Info) ([]phase.Change, error) {
 	data, err := h.ReadFile(ctx, f.Path)
 	if err != nil {
@@ -77,7 +77,7 @@ func (f File) compare(ctx context.Context, h host.Host, info host.Info) ([]phase
 	return append(changes, differences(f.Path, info, f.mode(), f.UID, f.GID)...), nil
 }
 
-// differences finds what differs in mode and owner.
+// differences returns the changes of mode and owner.
 func differences(name string, info host.Info, mode fs.FileMode, uid, gid int) []phase.Change {
 	var changes []phase.Change
 	if is, shall := journal.Octal(info.Mode), journal.Octal(mode); is != shall {
@@ -231,6 +231,5 @@ func (d Directory) Apply(ctx context.Context, h host.Host, log func(string)) err
 // Verify inspects the host again.
 func (d Directory) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, d) }
 
-// Undo restores mode and owner, or removes a directory that was not there unless
-// something is in it.
+// Undo restores mode and owner, or removes a directory that Apply created if the directory is empty.
 func (d Directory) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }

@@ -110,5 +110,5 @@ func (i Images) load(ctx context.Context, h host.Host, log func(string), missing
 // Verify inspects the host again.
 func (i Images) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, i) }
 
-// Undo removes the images that were not there.
+// Undo removes the images that Apply imported.
 func (i Images) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }

@@ -141,7 +141,7 @@ func (m Module) file() File {
 	return File{Path: "/etc/modules-load.d/kubeinit-" + m.Name + ".conf", Content: []byte(ours + m.Name + "\n")}
 }
 
-// state finds out whether the module is there, and whether modprobe knows it.
+// state reports whether the module is loaded, and whether modprobe knows the module.
 func (m Module) state(ctx context.Context, h host.Host) (loaded, known bool, err error) {
 	for _, sign := range []string{"/sys/module/" + strings.ReplaceAll(m.Name, "-", "_"), m.Sign} {
 		if sign == "" {
@@ -161,7 +161,7 @@ func (m Module) state(ctx context.Context, h host.Host) (loaded, known bool, err
 		return false, false, cli.Hint(fmt.Errorf("%s: the kernel has no module %s: %w", h.Name(), m.Name, err),
 			"install the modules of the running kernel on "+h.Name()+" (Debian: linux-image, Ubuntu: linux-modules-extra), or reboot into the newest one")
 	}
-	// What is built in and has no parameters shows nowhere: nothing is to be loaded.
+	// A built-in module without parameters is not listed anywhere, and needs no loading.
 	return loaded || !strings.Contains(out.Stdout, "insmod"), true, nil
 }
 

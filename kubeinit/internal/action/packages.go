@@ -17,8 +17,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// Packages are Debian packages from the archives that the host knows, in exact
-// versions, and held so that no upgrade takes them along.
+// Packages installs exact versions of Debian packages from the host's repositories, and holds them against system
+// upgrades.
 type Packages struct {
 	// Versions maps package names to dpkg versions, such as "kubelet": "1.37.1-1.1". A trailing * matches any
 	// suffix.
@@ -34,7 +34,7 @@ type Packages struct {
 // other tools must get their security updates.
 func holds(name string) bool { return name != "containerd" && name != "nftables" }
 
-// is tells whether a version is the one that is wanted.
+// is reports whether a version matches the pattern want.
 func is(version, want string) bool {
 	start, open := strings.CutSuffix(want, "*")
 	return version == want || open && version != "" && strings.HasPrefix(version, start)
@@ -42,7 +42,7 @@ func is(version, want string) bool {
 
 func (p Packages) names() []string { return slices.Sorted(maps.Keys(p.Versions)) }
 
-// specs are the packages as apt takes them. What fits is not changed.
+// specs returns the operands of apt-get install. An installed version that matches is kept.
 func (p Packages) specs(in installed) []string {
 	var specs []string
 	for _, n := range p.names() {
@@ -238,8 +238,8 @@ func (p Packages) rollback(in installed, touched []string) [][]string {
 // Verify inspects the host again.
 func (p Packages) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, p) }
 
-// Undo removes what was not there, with what came along, and restores versions
-// and holds.
+// Undo removes the added packages and dependencies unless another package needs them, and restores versions and
+// holds.
 func (p Packages) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
 
 // transientDir is where systemd writes units that live in memory, such as those of
@@ -265,8 +265,8 @@ type Debs struct {
 // DebDir holds the package files during the installation.
 const DebDir = journal.Dir + "/debs"
 
-// noArchives makes apt know only what is installed and the files that it is given.
-// (--no-download does not do: apt 2.6 takes no files then.)
+// noArchives limits apt to the installed packages and the given files. With --no-download, apt 2.6 would refuse the
+// files.
 var noArchives = []string{"-o", "Dir::Etc::SourceList=/dev/null", "-o", "Dir::Etc::SourceParts=/dev/null"}
 
 // packageOf is the name of the package in a file.
@@ -351,7 +351,7 @@ func (d Debs) install(ctx context.Context, h host.Host, log func(string), intent
 // Verify inspects the host again.
 func (d Debs) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, d) }
 
-// Undo removes the packages that were not there.
+// Undo removes the added packages, unless another package needs them.
 func (d Debs) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }
 
 // Verified adds a postcondition to an action, such as the version that an installed program reports.

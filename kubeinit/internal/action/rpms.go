@@ -71,7 +71,7 @@ func (r RPMs) Apply(ctx context.Context, h host.Host, log func(string)) error {
 		specs = append(specs, strings.TrimSuffix(n+"-"+want, "-*"))
 	}
 	var rollback [][]string
-	if len(added) > 0 { // with the dependencies that came along (clean_requirements_on_remove)
+	if len(added) > 0 { // dnf also removes their unused dependencies (clean_requirements_on_remove)
 		rollback = append(rollback, slices.Concat(dnf, []string{"remove"}, added))
 	}
 	if len(former) > 0 {
@@ -93,5 +93,5 @@ func (r RPMs) Apply(ctx context.Context, h host.Host, log func(string)) error {
 // Verify inspects the host again.
 func (r RPMs) Verify(ctx context.Context, h host.Host) error { return Verify(ctx, h, r) }
 
-// Undo removes what was not there, and restores versions.
+// Undo removes the added packages unless another package needs them, and restores versions.
 func (r RPMs) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) }

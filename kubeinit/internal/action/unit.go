@@ -39,7 +39,7 @@ type Unit struct {
 	Enabled, Active Setting
 }
 
-// Setting is what a unit shall be. The zero value leaves it as it is.
+// Setting is the desired value of a unit's property. The zero value leaves the property unchanged.
 type Setting string
 
 // The settings.
@@ -49,7 +49,7 @@ const (
 	No    Setting = "no"
 )
 
-// stampDir has for each unit with what it was started last.
+// stampDir holds, for each unit, the digest of the inputs with which the unit was last started.
 const stampDir = journal.Dir + "/units"
 
 // String names the unit.
@@ -57,7 +57,7 @@ func (u Unit) String() string { return "unit " + u.Name }
 
 func (u Unit) stamp() string { return stampDir + "/" + u.Name }
 
-// forgetStart has a unit be started again when its turn comes.
+// forgetStart removes a unit's stamp, so that the unit's step restarts the unit.
 func forgetStart(ctx context.Context, h host.Host, intent *journal.Intent, unit string) error {
 	stamp := Unit{Name: unit}.stamp()
 	if _, err := h.Stat(ctx, stamp); errors.Is(err, fs.ErrNotExist) {
@@ -85,7 +85,7 @@ func field(sum hash.Hash, s string) {
 	sum.Write([]byte(s))
 }
 
-// wanted says what the unit shall be.
+// wanted describes the desired state of the unit.
 func (u Unit) wanted() string {
 	var words []string
 	for _, w := range []struct {
@@ -102,7 +102,7 @@ func (u Unit) wanted() string {
 	return strings.Join(words, ", ")
 }
 
-// Observe compares the files, the settings, and with what the unit was started.
+// Observe compares the files, the settings and the unit's stamp.
 func (u Unit) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
 	differs, err := u.filesDiffer(ctx, h)
 	if err != nil {
@@ -136,8 +136,8 @@ func (u Unit) filesDiffer(ctx context.Context, h host.Host) (bool, error) {
 	return false, nil
 }
 
-// enabledAs tells whether what systemctl says is as it shall be. Static units
-// and the like cannot be enabled and need not be.
+// enabledAs reports whether the state from systemctl matches the setting. Static and similar units cannot be
+// enabled, and need not be.
 func (u Unit) enabledAs(is string) bool {
 	switch u.Enabled {
 	case Yes:
@@ -236,8 +236,7 @@ func (u Unit) set(ctx context.Context, h host.Host, log func(string), enabled st
 	return nil
 }
 
-// showLog shows what the unit said last. That it cannot is no matter: the error
-// that led here is the one to report.
+// showLog shows the end of the unit's log. It ignores its own errors, because the caller reports the unit's failure.
 func (u Unit) showLog(ctx context.Context, h host.Host, log func(string)) {
 	_ = run(ctx, h, log, "journalctl", "--no-pager", "--quiet", "--output=cat", "--lines=15", "--unit="+u.Name)
 }

@@ -26,8 +26,8 @@ type Upload struct {
 	// Open opens the content. It is called only if the host has another file, and
 	// twice then: nothing is sent before the digest is right.
 	Open func() (io.ReadCloser, error)
-	// Once does not keep what was there before: it is for files under kubeinit's
-	// own directory that are named by their digest.
+	// Once skips saving the previous file. It is for files in kubeinit's own directory that are named by their
+	// digest.
 	Once bool
 }
 
@@ -133,13 +133,12 @@ func (u Upload) Undo(ctx context.Context, _ host.Host) error { return undo(ctx) 
 // Fallback is an Upload that is skipped if a file exists at its path or at one of the alternative paths.
 type Fallback struct {
 	Upload
-	// Elsewhere are the places where others put it.
+	// Elsewhere lists the paths at which other installers put the file.
 	Elsewhere []string
 	// Unit is the unit of systemd of which it is a file; empty: of none. It is
 	// stopped before the file goes.
 	Unit string
-	// Fills are directories that the program fills. They go with it, unless they
-	// were there before.
+	// Fills lists the program's data directories. A rollback deletes the directories that did not exist before.
 	Fills []string
 }
 
@@ -153,8 +152,8 @@ func (f Fallback) Observe(ctx context.Context, h host.Host) ([]phase.Change, err
 	return f.Upload.Observe(ctx, h)
 }
 
-// exists reports whether there is a file, or a symbolic link that leads to one: those
-// that lead nowhere are what is left when packages are removed by hand.
+// exists reports whether a file exists, and follows symbolic links. A manual removal of packages can leave dangling
+// links.
 func exists(ctx context.Context, h host.Host, name string) (bool, error) {
 	info, err := h.Stat(ctx, name)
 	switch {

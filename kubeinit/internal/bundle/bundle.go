@@ -24,8 +24,8 @@ type Bundle struct {
 	section func(offset, size int64) (io.ReadCloser, error)
 }
 
-// Open reads a bundle and verifies all of it. The error says what of it is damaged.
-// The file is opened again for each Content.
+// Open reads and verifies a whole bundle. The error names the damaged part. Each call of Content opens the file
+// again.
 func Open(name string) (*Bundle, error) {
 	f, err := os.Open(name)
 	if err != nil {

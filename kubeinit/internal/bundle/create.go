@@ -140,7 +140,7 @@ var plugins = []string{
 	"portmap", "ptp", "sbr", "static", "tap", "tuning", "vlan", "vrf",
 }
 
-// directory takes what a directory has, and says what it leaves.
+// directory adds the known files of a directory, and logs the names of the other files.
 func (c *Creator) directory(dir string) error {
 	names, err := regular(dir)
 	if err != nil {
@@ -319,7 +319,7 @@ func (c *Creator) kubeadmImages(ctx context.Context) ([]string, error) {
 	return strings.Fields(text), err
 }
 
-// versions asks the programs of Kubernetes what they are, if they run here.
+// versions checks the versions of the Kubernetes binaries, if they can run on this workstation.
 func (c *Creator) versions(ctx context.Context) error {
 	if !c.runnable() {
 		return nil
@@ -351,8 +351,7 @@ func output(ctx context.Context, program string, args ...string) (string, error)
 	return out.String(), nil
 }
 
-// runtime checks that a container runtime is there as a whole or not at all, and
-// finds its version.
+// runtime checks that the container runtime is complete or absent, and finds its version.
 func (c *Creator) runtime(ctx context.Context) error {
 	var missing []string
 	names := []string{"containerd", "containerd-shim-runc-v2", "ctr", "runc"}

@@ -18,8 +18,8 @@ import (
 // Release is where the programs of Kubernetes are published: a directory per
 // version, and beside each program a file with its SHA-256.
 type Release struct {
-	// Base is what is above the versions: DefaultRelease. It begins with https:
-	// what the digest is worth depends on who answers.
+	// Base is the URL above the version directories, such as DefaultRelease. It must use HTTPS, because the digests
+	// come from the same server.
 	Base string
 	// Client does the work; nil means one of this package.
 	Client *http.Client
@@ -28,8 +28,7 @@ type Release struct {
 // DefaultRelease is the official host (https://kubernetes.io/releases/download/).
 const DefaultRelease = "https://dl.k8s.io/release"
 
-// Bounds of what is downloaded: the largest program has some 100 MB, and a digest
-// may have a name behind it.
+// These limits bound downloads. The largest program has about 100 MB, and a file name may follow a digest.
 const (
 	maxProgram   = 1 << 30
 	maxDigest    = 1 << 10
@@ -67,8 +66,7 @@ func (r Release) URL(version, arch, name string) (string, error) {
 	return u.JoinPath(version, "bin", "linux", arch, name).String(), nil
 }
 
-// Fetch writes a program to w and compares it with the digest that is published
-// beside it. After an error what was written is of no use.
+// Fetch writes a program to w and verifies its published digest. After an error, the data written to w is unusable.
 func (r Release) Fetch(ctx context.Context, w io.Writer, version, arch, name string) error {
 	address, err := r.URL(version, arch, name)
 	if err != nil {

@@ -15,7 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
 )
 
-// Manifest is the first thing in a bundle and says what else is in it.
+// Manifest is the first file of a bundle, and lists the other files.
 type Manifest struct {
 	// Format is the version of the format; there is only 1.
 	Format int `json:"format"`
@@ -48,7 +48,7 @@ type File struct {
 // Name is the name of the file alone.
 func (f File) Name() string { return f.Path[strings.LastIndexByte(f.Path, '/')+1:] }
 
-// Kind says what a file is for.
+// Kind is the purpose of a file.
 type Kind string
 
 // The kinds of files.
@@ -63,7 +63,7 @@ const (
 // Kinds are all of them, in the order in which they are shown.
 var Kinds = []Kind{Binary, Plugin, Unit, Image, Deb}
 
-// traits are what a kind's files have in common. Names are nil if any will do.
+// traits are the properties of all files of a kind. nil names allow any name.
 type traits struct {
 	folder string
 	mode   fs.FileMode
@@ -84,8 +84,7 @@ var Required = []string{"kubeadm", "kubectl", "kubelet"}
 // Names are the names that files of a kind may have; nil means any.
 func Names(k Kind) []string { return slices.Clone(kinds[k].names) }
 
-// Bounds of what a bundle may have. A cluster wants some twenty files, the
-// largest a program or an image of 100 MB.
+// These limits bound a bundle. A cluster needs about twenty files, of which the largest has about 100 MB.
 const (
 	maxManifest = 1 << 20       // bytes
 	maxFiles    = 512           // of one bundle
@@ -95,7 +94,7 @@ const (
 	digestChars = 2 * 256 / 8   // of a SHA-256
 	format      = 1             // the only one
 	manifest    = "bundle.json" // name of the manifest in the bundle
-	sumsFile    = "SHA256SUMS"  // name of what sha256sum -c reads, at the end
+	sumsFile    = "SHA256SUMS"  // the last file, for sha256sum -c
 )
 
 // nameForm keeps a name from being a path, an option or anything for a shell.
@@ -205,8 +204,8 @@ func (m *Manifest) encode() ([]byte, error) {
 	return append(text, '\n'), err
 }
 
-// sums is what follows the last file: the digests of the manifest, which nothing
-// else vouches for, and of all files, so that tar and sha256sum can verify a bundle.
+// sums returns the digests of the manifest and of all files, so that tar and sha256sum can verify a bundle. No other
+// digest covers the manifest.
 func (m *Manifest) sums(text []byte) []byte {
 	var b bytes.Buffer
 	fmt.Fprintf(&b, "%x  %s\n", sha256.Sum256(text), manifest)
@@ -216,8 +215,8 @@ func (m *Manifest) sums(text []byte) []byte {
 	return b.Bytes()
 }
 
-// decodeManifest reads a manifest, which must be written as encode writes it: so
-// no key is there twice, unknown, or in other letters.
+// decodeManifest accepts only the canonical form of a manifest, which rules out duplicate, unknown and differently
+// capitalised keys.
 func decodeManifest(text []byte) (Manifest, error) {
 	var head struct {
 		Format int `json:"format"`

@@ -10,8 +10,8 @@ import (
 	"io"
 )
 
-// block is what everything in a tar archive is a multiple of, and end what it
-// ends with (POSIX, pax Interchange Format, ustar).
+// block is the block size of a tar archive, and end is the size of its end marker (POSIX, pax Interchange Format,
+// ustar).
 const (
 	block = 512
 	end   = 2 * block
@@ -123,7 +123,7 @@ func (r *reader) content(f File) error {
 	return r.padding(f.Size)
 }
 
-// padding reads what fills the last block.
+// padding reads the zeros that fill the last block of a file.
 func (r *reader) padding(size int64) error {
 	p := make([]byte, padded(size)-size)
 	if err := r.fill(p); err != nil {
@@ -161,8 +161,7 @@ func (r *reader) finish(sums []byte) error {
 	return nil
 }
 
-// parseHeader understands a header as far as it takes to say what is wrong with
-// it; nil if it is none.
+// parseHeader parses a tar header, and returns nil if the block is not a header.
 func parseHeader(head []byte) *tar.Header {
 	h, err := tar.NewReader(bytes.NewReader(head)).Next()
 	if err != nil {
@@ -171,7 +170,7 @@ func parseHeader(head []byte) *tar.Header {
 	return h
 }
 
-// padded is a size with what fills the last block.
+// padded rounds a size up to whole blocks.
 func padded(size int64) int64 { return (size + block - 1) / block * block }
 
 // replaceable lets a new bundle replace a file that begins with a bundle's manifest, even if the rest is damaged.

@@ -3,14 +3,13 @@ package bundle
 // The names of the units that a bundle can have.
 const (
 	KubeletUnit    = "kubelet.service"
-	DropIn         = "10-kubeadm.conf" // of the kubelet, as kubeadm wants it
+	DropIn         = "10-kubeadm.conf" // kubeadm's drop-in for the kubelet
 	ContainerdUnit = "containerd.service"
 )
 
-// Units are kubeinit's own texts of units, by name, for those who bring none. The
-// names of variables and files in the drop-in are those that kubeadm writes and
-// its packages ship; the kubelet ends at once, and is started again, until kubeadm
-// has written them. containerd is found where kubeinit puts it.
+// Units are the default systemd units, by name. The drop-in uses the variables and files of kubeadm's packages. The
+// kubelet exits and is restarted until kubeadm has written those files. The containerd unit names the path at which
+// kubeinit installs containerd.
 var Units = map[string]string{
 	KubeletUnit: `[Unit]
 Description=kubelet, the agent of Kubernetes on this node

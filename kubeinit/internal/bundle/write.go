@@ -17,15 +17,13 @@ import (
 type Source struct {
 	Kind Kind
 	Name string // without a folder
-	// Open opens the content. It is called twice or three times, and what it gives
-	// must be the same each time.
+	// Open opens the content. It is called two or three times, and must return the same content each time.
 	Open func() (io.ReadCloser, error)
 }
 
-// Write writes a bundle. Of about it takes versions and architecture; files,
-// digests and the images in archives follow from the sources, in whatever order
-// they come. It returns the manifest. Nothing is written before everything was
-// checked; after another error what was written is of no use.
+// Write writes a bundle and returns its manifest. about supplies the versions and the architecture. The order of the
+// sources does not matter. Write checks all sources before it writes; after a later error, the data written to w is
+// unusable.
 func Write(w io.Writer, about Manifest, sources []Source) (Manifest, error) {
 	about.Format = format
 	about.Files = make([]File, len(sources))
@@ -64,7 +62,7 @@ func Write(w io.Writer, about Manifest, sources []Source) (Manifest, error) {
 	return about, err
 }
 
-// describe reads a file and says what the manifest says of it.
+// describe reads a file and returns its entry for the manifest.
 func (s Source) describe(arch string) (File, error) {
 	t, known := kinds[s.Kind]
 	if !known {
@@ -93,7 +91,7 @@ func (s Source) describe(arch string) (File, error) {
 	return f, err
 }
 
-// write writes header and content, which must be what it was.
+// write writes the header and the content of a file, and fails if the content has changed.
 func (f File) write(w io.Writer, open func() (io.ReadCloser, error)) error {
 	r, err := open()
 	if err != nil {
@@ -110,7 +108,7 @@ func (f File) write(w io.Writer, open func() (io.ReadCloser, error)) error {
 	return nil
 }
 
-// put writes a header, size bytes of r and what fills the last block.
+// put writes a header, size bytes of r, and the padding.
 func put(w io.Writer, name string, size, mode int64, r io.Reader) error {
 	head, err := header(name, size, mode)
 	if err != nil {
@@ -130,7 +128,7 @@ func put(w io.Writer, name string, size, mode int64, r io.Reader) error {
 	return err
 }
 
-// header is the header of a file: there is no other one that is accepted.
+// header returns the only header that is accepted for a file.
 func header(name string, size, mode int64) ([]byte, error) {
 	var b bytes.Buffer
 	err := tar.NewWriter(&b).WriteHeader(&tar.Header{

@@ -84,7 +84,7 @@ func (a *Apply) planned() (*plan.File, error) {
 	return kept, nil
 }
 
-// compare refuses a plan that is not the one that was kept.
+// compare refuses a plan that differs from the saved plan.
 func (a *Apply) compare(planned, now *plan.File) error {
 	d := plan.Compare(planned, now)
 	if len(d) == 0 {

@@ -53,7 +53,7 @@ const (
 	resumeTTL        = 24 * time.Hour
 )
 
-// check refuses what the command line and the inventory alone rule out.
+// check validates the options against the inventory.
 func (i *Invite) check(inv *inventory.Inventory) error {
 	site := inv.Site(i.Site)
 	_, outErr := os.Lstat(i.Out)

@@ -78,7 +78,7 @@ func planMeshJoin(ctx context.Context, s *session) (*meshJoin, error) {
 	return j, err
 }
 
-// first says why there is no more in a plan.
+// first explains why the plan ends after the hosts have joined the mesh.
 func (j *meshJoin) first() string {
 	verb := "are"
 	if len(j.mesh.Outside) == 1 {

@@ -32,7 +32,7 @@ type LentServer struct {
 	BreakLock   bool
 }
 
-// choose puts the owner's choices into the settings.
+// choose copies the owner's options into the settings.
 func (o *LentServer) choose(s *lent.Settings) (err error) {
 	if s.Limits, err = s.Limits.With(o.CPU, o.Memory); err != nil || o.Bundle == "" {
 		return cli.Usage(err)

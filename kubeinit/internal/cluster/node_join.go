@@ -91,7 +91,7 @@ func (s *server) join(ctx context.Context, i *lent.Invitation) error {
 	return err
 }
 
-// invitationUsed reports whether the server may hold something that its invitation cannot give again.
+// invitationUsed reports whether the server may have redeemed its single-use credentials.
 func (s *server) invitationUsed(ctx context.Context) bool {
 	redeemed, err := lent.Redeemed(ctx, s.host)
 	if redeemed || err != nil || !s.settings.Config.Node().InMesh() {

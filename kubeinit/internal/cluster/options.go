@@ -39,12 +39,12 @@ type Options struct {
 	Consent   Consent
 }
 
-// sessionConfig is how commands begin that change a cluster.
+// sessionConfig configures a session that requires all hosts and takes the cluster lock.
 func (o *Options) sessionConfig() sessionConfig {
 	return sessionConfig{file: o.File, reach: requireAll, shown: true, locked: true, breakLock: o.BreakLock, consent: o.Consent}
 }
 
-// sessionWithSelection is opening for the commands that can leave out hosts.
+// sessionWithSelection is sessionConfig for the operations that can leave out hosts.
 func (o *Options) sessionWithSelection() sessionConfig {
 	config := o.sessionConfig()
 	config.check, config.reach = o.Selection.check, o.Selection.reach

@@ -79,11 +79,11 @@ func (r *Restore) replaceData(ctx context.Context, s *session, data etcd.Restore
 	return nil
 }
 
-// reachWait is how long a host may take to say that it is there.
+// reachWait bounds the test of whether a host is reachable.
 const reachWait = 20 * time.Second
 
-// reached leaves the hosts that answer. Control planes have to, unless they are dead, and
-// then they must not: who cannot be asked may be part of an etcd that works.
+// reached drops the unreachable hosts. A control plane must be reachable unless it is declared dead, because it may
+// still run the old etcd. A dead control plane must not be reachable.
 func (r *Restore) reached(ctx context.Context, s *session) error {
 	ctx, cancel := context.WithTimeout(ctx, reachWait)
 	defer cancel()

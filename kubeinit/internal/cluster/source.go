@@ -151,8 +151,8 @@ func (s *packageSource) debVersion(names ...string) string {
 	return ""
 }
 
-// offered is the version of Kubernetes that the source has, as far as it decides
-// that; empty if something else does.
+// offered returns the Kubernetes version that the source provides, or "" if the source does not determine the
+// version.
 func (s *packageSource) offered(ctx context.Context, earlier *plan.Decisions) (string, error) {
 	switch c := s.inv.Cluster; {
 	case s.bundle != nil:

@@ -117,7 +117,8 @@ func (g *TenantGrant) CheckOut(t tenant.Tenant) error {
 	return outfile.Check(file, kubeconfig.TenantGuard(t.Name, t.Namespace(), nil))
 }
 
-// outsideServer is an address of the API for a client that is no node: only nodes resolve the endpoint's name.
+// outsideServer returns an address of the API for a client that is not a node: only nodes resolve the endpoint's
+// name.
 func outsideServer(inv *inventory.Inventory) string {
 	name := inv.With(inventory.ControlPlane)[0].NodeIP.String()
 	balancers := inv.With(inventory.LoadBalancer)

@@ -10,7 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/smoketest"
 )
 
-// newAgent is what kubeinit runs on hosts.
+// newAgent returns the hidden commands that kubeinit runs on hosts.
 func newAgent() *cobra.Command {
 	agent := &cobra.Command{Use: "agent", Short: "Internal commands that kubeinit runs on hosts", Hidden: true}
 	agent.AddCommand(

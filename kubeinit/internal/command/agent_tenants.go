@@ -15,7 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/tenant"
 )
 
-// newAgentTenants is what the nodes of a test bed run.
+// newAgentTenants returns the commands that run on the nodes of a test bed.
 func newAgentTenants() *cobra.Command {
 	onNode := func(use, short string, run func(*cobra.Command, isolation.Config, *isolation.Table) error) *cobra.Command {
 		return &cobra.Command{Use: use, Short: short, Args: cobra.NoArgs, RunE: func(cmd *cobra.Command, _ []string) error {

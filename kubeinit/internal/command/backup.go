@@ -28,7 +28,7 @@ away from this workstation: no backup can be read without it. With --recipient n
 	cmd.Flags().StringArrayVar(&b.Recipients, "recipient", nil, "encrypt to this age public `KEY` instead; can be repeated")
 	cmd.MarkFlagsMutuallyExclusive("identity", "recipient")
 	if err := cmd.MarkFlagRequired("out"); err != nil {
-		panic(err) // the flag is there
+		panic(err) // the flag is defined above
 	}
 	return cmd
 }

@@ -64,7 +64,7 @@ dependencies, are installed on nodes that have no version of them.`,
 	flags.StringVar(&c.Containerd, "containerd-version", "", "containerd's `VERSION`, if its binary cannot run on this workstation")
 	for _, name := range []string{"version", "out"} {
 		if err := cmd.MarkFlagRequired(name); err != nil {
-			panic(err) // the flag is there
+			panic(err) // the flag is defined above
 		}
 	}
 	return cmd

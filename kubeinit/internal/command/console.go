@@ -44,7 +44,7 @@ func newView(std cli.Std, inv *inventory.Inventory, asJSON bool) *ui.View {
 	return ui.New(std.Out, o)
 }
 
-// askYes fails unless the user answers yes. otherwise is what to type without a terminal.
+// askYes fails unless the user answers yes. hint says what to type if there is no terminal.
 func askYes(cmd *cobra.Command, question, hint string) error {
 	std := cli.StdOf(cmd)
 	if !cli.IsTerminal(std.In) {

@@ -38,7 +38,7 @@ remaining member is copied. kubeinit etcd restore restores the file.`,
 	addInventory(cmd, &file)
 	cmd.Flags().StringVar(&out, "out", "", "`FILE` to write, with mode 0600")
 	if err := cmd.MarkFlagRequired("out"); err != nil {
-		panic(err) // the flag is there
+		panic(err) // the flag is defined above
 	}
 	return cmd
 }

@@ -10,7 +10,7 @@ import (
 func addInventory(cmd *cobra.Command, file *string) {
 	cmd.Flags().StringVarP(file, "file", "f", "", "inventory `FILE`")
 	if err := cmd.MarkFlagRequired("file"); err != nil {
-		panic(err) // the flag is there
+		panic(err) // the flag is defined above
 	}
 }
 

@@ -41,7 +41,7 @@ func addRestoreFlags(cmd *cobra.Command, r *cluster.Restore, from string) {
 	flags.Bool("json", false, "print JSON lines")
 	flags.BoolVar(&r.BreakLock, "break-lock", false, "take the cluster lock even if another run holds it")
 	if err := cmd.MarkFlagRequired("from"); err != nil {
-		panic(err) // the flag is there
+		panic(err) // the flag is defined above
 	}
 }
 

@@ -45,8 +45,8 @@ func newStatus() *cobra.Command {
 	return cmd
 }
 
-// printStatus prints what nodes and members of etcd say of themselves, so none of
-// it may drive a terminal or begin a line.
+// printStatus prints the state of a cluster. Nodes and etcd members supply some of the text, so control characters
+// are replaced.
 func printStatus(cmd *cobra.Command, s status.Cluster) {
 	w := tabwriter.NewWriter(cmd.OutOrStdout(), 0, 8, 2, ' ', 0)
 	fmt.Fprintln(w, "NODE\tSTATE\tADDRESS\tKUBELET\tAPI\tCERTIFICATES")

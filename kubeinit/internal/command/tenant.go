@@ -103,7 +103,7 @@ After --ttl the kubeconfig expires and the tenant's pods are stopped. Its other 
 	addGrantFlags(cmd, &g)
 	cmd.Flag("ttl").DefValue = "30d"
 	if err := errors.Join(cmd.MarkFlagRequired("cpu"), cmd.MarkFlagRequired("memory")); err != nil {
-		panic(err) // the flags are there
+		panic(err) // the flags are defined above
 	}
 	return cmd
 }

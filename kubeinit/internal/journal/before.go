@@ -8,7 +8,7 @@ import (
 	"strings"
 )
 
-// Before is how one thing was. Which fields have a meaning depends on Type.
+// Before is the saved state of one resource. Type determines which fields apply.
 type Before struct {
 	Type Type `json:"type"`
 	// Name is a path, the name of a unit, or words that describe commands.
@@ -16,14 +16,14 @@ type Before struct {
 	// Mark tells several blocks of a file, or commands of one name, apart.
 	Mark string `json:"mark,omitempty"`
 
-	// Absent is a file that was not there.
+	// Absent means that the file did not exist.
 	Absent bool `json:"absent,omitempty"`
-	// Made are directories that were not there, the outermost first.
+	// Made lists the parent directories that did not exist, the outermost first.
 	Made []string    `json:"made,omitempty"`
 	Mode fs.FileMode `json:"mode,omitempty"` // of a file or directory
 	UID  int         `json:"uid,omitempty"`
 	GID  int         `json:"gid,omitempty"`
-	Link string      `json:"link,omitempty"` // what a symbolic link points to
+	Link string      `json:"link,omitempty"` // the target of a symbolic link
 	// Copy is the name of the file under BeforeDir that has the former content.
 	Copy string `json:"copy,omitempty"`
 
@@ -34,8 +34,7 @@ type Before struct {
 	// Glued says that the file did not end in a newline before the block.
 	Glued bool `json:"glued,omitempty"`
 
-	// Enabled is what systemctl is-enabled said of a unit, and Active whether it
-	// ran.
+	// Enabled is the output of systemctl is-enabled for a unit, and Active says whether the unit ran.
 	Enabled string `json:"enabled,omitempty"`
 	Active  bool   `json:"active,omitempty"`
 
@@ -62,7 +61,7 @@ const (
 	TypeCommand Type = "command"
 )
 
-// check finds what must not be acted upon.
+// check refuses a saved state that would be unsafe to restore.
 func (b *Before) check() error {
 	paths := slices.Clone(b.Made)
 	switch b.Type {

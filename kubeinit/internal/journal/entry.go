@@ -15,18 +15,18 @@ type Entry struct {
 	Seq  int64     `json:"seq"`
 	Kind Kind      `json:"kind"`
 	Time time.Time `json:"time"`
-	// Step is the ID of the step, Action what it does and Changes what it was
-	// going to change; only an intent has them. No secret is among them.
+	// Step is the step's ID, Action its title and Changes its planned changes. Only an intent has these fields, and
+	// they hold no secrets.
 	Step    string   `json:"step,omitempty"`
 	Action  string   `json:"action,omitempty"`
 	Changes []string `json:"changes,omitempty"`
-	// Before is how one thing was; only Kept has it.
+	// Before is the saved state in a line of the kind Kept.
 	Before *Before `json:"before,omitempty"`
 	// Torn says that the line above was not written to its end.
 	Torn bool `json:"torn,omitempty"`
 }
 
-// Kind says what a line is about.
+// Kind is the type of a line.
 type Kind string
 
 // The kinds of lines.
@@ -76,8 +76,7 @@ func decode(data []byte) (entries []Entry, torn bool, err error) {
 			entries = append(entries, e)
 		}
 	}
-	// Without a newline at its end, the last line may be whole or not; what
-	// comes next must begin on a line of its own.
+	// A last line without a newline may be incomplete, so the next entry must begin on a new line.
 	return entries, true, nil
 }
 

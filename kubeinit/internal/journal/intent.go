@@ -182,7 +182,7 @@ func (in *Intent) end(ctx context.Context, kind Kind) error {
 	return in.log.append(ctx, Entry{Seq: in.seq, Kind: kind})
 }
 
-// has tells whether the same thing was kept before.
+// has reports whether the transaction has saved the state of the same resource.
 func (tx *Transaction) has(b Before) bool {
 	for _, k := range tx.Before {
 		if k.Type == b.Type && k.Name == b.Name && k.Mark == b.Mark {

@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 )
 
-// Where things are on a host.
+// These are the paths of the journal on a host.
 const (
 	Dir       = "/var/lib/kubeinit"
 	File      = Dir + "/journal.jsonl"
@@ -33,8 +33,8 @@ const (
 	maxTexts  = 50      // changes of one transaction
 )
 
-// Log is the journal of one host. It is safe for concurrent use, by one process:
-// who changes a cluster holds its lock.
+// Log is the journal of one host. It is safe for concurrent use within one process; the cluster lock excludes other
+// processes.
 type Log struct {
 	h   host.Host
 	now func() time.Time
@@ -43,8 +43,8 @@ type Log struct {
 	transactions []Transaction
 	size         int
 	torn         bool // the file does not end in a newline
-	ready        bool // file and directories are there
-	lost         bool // a line was perhaps written: what is known may not be what is there
+	ready        bool // the file and the directories exist
+	lost         bool // a write may have failed, so the file must be read again
 }
 
 // Open reads the journal of a host, and changes nothing. A host without one has
@@ -79,7 +79,7 @@ func (l *Log) load(ctx context.Context) error {
 	return nil
 }
 
-// reload reads the file again if what is in it is not known. The caller holds mu.
+// reload reads the file again after a write whose outcome is unknown. The caller holds mu.
 func (l *Log) reload(ctx context.Context) error {
 	if !l.lost {
 		return nil
@@ -105,7 +105,7 @@ func (l *Log) ToUndo() []Transaction {
 	return transactions
 }
 
-// Interrupted tells whether step began and never came to its end.
+// Interrupted reports whether a step began and did not complete.
 func (l *Log) Interrupted(step string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -150,7 +150,7 @@ func (l *Log) Begin(ctx context.Context, step, action string, changes []string) 
 // Resume returns the intent of a transaction from Transactions or ToUndo.
 func (l *Log) Resume(tx Transaction) *Intent { return &Intent{log: l, seq: tx.Seq} }
 
-// shorten bounds what an intent says about its changes.
+// shorten limits the number and the length of the changes in an intent.
 func shorten(changes []string) []string {
 	var out []string
 	for _, c := range changes[:min(len(changes), maxTexts)] {
@@ -293,7 +293,7 @@ func (l *Log) compact(ctx context.Context) error {
 	return nil
 }
 
-// squash decides what compact keeps and drops.
+// squash selects the transactions and the saved states that compact keeps.
 func squash(transactions []Transaction) (kept []Transaction, dropped []Before) {
 	oldest := map[[4]string]bool{}
 	known := map[string]bool{}

@@ -106,8 +106,8 @@ func replace(ctx context.Context, h host.Host, name string, commands ...[]string
 	return nil
 }
 
-// removeWithParents removes a file or directory that was not there before, and
-// the directories that were made for it; directories only if nothing is in them.
+// removeWithParents removes a file or directory that a step created, and the parent directories that the step
+// created. Directories that are not empty stay.
 func removeWithParents(ctx context.Context, h host.Host, b Before) error {
 	for _, name := range slices.Backward(append(slices.Clip(b.Made), b.Name)) {
 		info, err := h.Stat(ctx, name)
@@ -224,8 +224,8 @@ func restoreUnit(ctx context.Context, h host.Host, b Before) error {
 	return errors.Join(errs...)
 }
 
-// UnitState returns what systemctl is-enabled says of a unit, "not-found" if there
-// is none, and whether the unit runs or is about to.
+// UnitState returns a unit's state as systemctl is-enabled prints it, or "not-found", and whether the unit is active
+// or starting.
 func UnitState(ctx context.Context, h host.Host, unit string) (enabled string, active bool, err error) {
 	out, err := h.Run(ctx, host.Command{Args: []string{"systemctl", "show", "--property=LoadState,UnitFileState,ActiveState", "--", unit}})
 	if err != nil {

@@ -17,8 +17,7 @@ import (
 type Executor struct {
 	// Hosts are the connected machines by their names in the inventory.
 	Hosts map[string]host.Host
-	// Events gets what happens, one event at a time, from several goroutines; it
-	// must not block for long. May be nil.
+	// Events receives the events one at a time, from several goroutines, and must not block for long. It may be nil.
 	Events func(Event)
 	// Warn is told what a rollback leaves in place on purpose, from any goroutine. May be nil.
 	Warn func(string)
@@ -35,8 +34,7 @@ type Executor struct {
 	mu       sync.Mutex // one event at a time
 }
 
-// Waits between two tries of a step: two seconds more each time, so that what
-// settles by itself has settled, up to a quarter of a minute.
+// The backoff between two attempts of a step grows by waitStep, up to waitMost.
 const (
 	waitStep = 2 * time.Second
 	waitMost = 15 * time.Second
@@ -49,7 +47,7 @@ func (e *Executor) parallel() int {
 	return 16
 }
 
-// emit tells of something about a step.
+// emit sends an event of a step.
 func (e *Executor) emit(s Step, ev Event) {
 	if e.Events == nil {
 		return
@@ -141,7 +139,7 @@ func (a *attempt) once(ctx context.Context) (err error) {
 		}
 		return a.endInterrupted(ctx)
 	}
-	if !a.began { // otherwise it removes what it made itself before the connection broke
+	if !a.began { // after a lost connection, the step destroys only its own partial work
 		if err := a.e.checkApproved(a.step, changes); err != nil {
 			return err
 		}

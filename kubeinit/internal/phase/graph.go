@@ -9,8 +9,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 )
 
-// graph is a list of steps that is in order: every ID is there once, every host
-// is known, and there is an order in which everything comes after its needs.
+// graph is a validated list of steps: the IDs are unique, the hosts are connected, and the dependencies have no
+// cycle.
 type graph struct {
 	steps []Step
 	needs [][]int // for each step, the places of those it needs

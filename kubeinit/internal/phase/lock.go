@@ -35,7 +35,7 @@ type Lock struct {
 type LockOptions struct {
 	// Cluster is the cluster's name.
 	Cluster string
-	// Holder tells others who it is, such as alice@laptop.
+	// Holder identifies this run to other operators, such as alice@laptop.
 	Holder string
 	// Lease is how long the lock of a program that was killed lasts; 0 means one
 	// minute. It is rounded up to whole seconds.
@@ -138,8 +138,8 @@ func (l *Lock) script(ctx context.Context, script, stdin string, more ...string)
 	return out.Stdout, err
 }
 
-// parseLock reads what the script says about another's lock: its age in seconds
-// and its content. It is nil if there was none.
+// parseLock parses the age in seconds and the content of an existing lock from the script's output. It returns nil
+// if there was no lock.
 func parseLock(name, text string) *LockedError {
 	fields := strings.Fields(text)
 	if len(fields) == 0 {
@@ -193,7 +193,7 @@ func (l *Lock) touch(ctx context.Context, stop <-chan struct{}, lost context.Can
 			return
 		case <-tick.C:
 		}
-		try, cancel := context.WithTimeout(ctx, l.lease*2/3) // one that hangs ends with the lease
+		try, cancel := context.WithTimeout(ctx, l.lease*2/3) // a renewal that hangs ends with the lease
 		_, err := l.script(try, touchScript, "")
 		cancel()
 		switch {

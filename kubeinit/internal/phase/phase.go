@@ -24,13 +24,13 @@ const (
 	JoinCP  Name = "join-cp"
 	Join    Name = "join"
 	Backup  Name = "backup"        // these three are those of an upgrade
-	Planes  Name = "control-plane" // API servers and what belongs to them
+	Planes  Name = "control-plane" // API servers and the other control-plane components
 	Nodes   Name = "nodes"         // kubelets
 	PodNet  Name = "podnet"
 	Policy  Name = "policy"
 	Verify  Name = "prove"
 	Report  Name = "report"
-	Restore Name = "restore" // of etcd, which is no part of building
+	Restore Name = "restore" // restores etcd; an installation does not have this phase
 )
 
 // Order lists all phases in their order.
@@ -39,8 +39,7 @@ var Order = []Name{Connect, Mesh, Matrix, Decide, Prepare, Proxy, Init, JoinCP, 
 // Secret replaces a confidential value in a Change.
 const Secret = "(secret)"
 
-// Change is one difference between what is and what shall be. Values that are
-// secret are written as "(secret)".
+// Change is one difference between the current and the desired state. Confidential values are replaced by Secret.
 type Change struct {
 	What string `json:"what"` // "file /etc/hosts"
 	From string `json:"from,omitempty"`
@@ -69,12 +68,10 @@ func (c Change) String() string {
 type Action interface {
 	// String is one line: "file /etc/containerd/config.toml".
 	String() string
-	// Observe returns what differs; nothing means that nothing is to be done. It
-	// changes nothing. It says the same before and after the steps that the
-	// action's step needs: what they will have done by then is not its matter, or
-	// a plan would not show what its execution does.
+	// Observe returns the necessary changes, and changes nothing. Its result must not depend on whether the step's
+	// dependencies have run, so that a plan shows exactly what the run will do.
 	Observe(ctx context.Context, h host.Host) ([]Change, error)
-	// Apply is called if Observe returned something.
+	// Apply is called if Observe has returned changes.
 	Apply(ctx context.Context, h host.Host, log func(line string)) error
 	// Verify is called after Apply, and fails if the host is not in the desired state.
 	Verify(ctx context.Context, h host.Host) error
@@ -105,7 +102,7 @@ type Step struct {
 	Exclusive bool
 }
 
-// EventKind says what an event is about.
+// EventKind is the type of an event.
 type EventKind string
 
 // The kinds of events.

@@ -8,7 +8,7 @@ import (
 	"time"
 )
 
-// Plan is what an execution would do, step by step in the order of the list.
+// Plan lists the changes that a run would make, in the order of the steps.
 type Plan struct {
 	Steps []PlanStep `json:"steps"`
 }

@@ -12,7 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 )
 
-// State is how far a step came.
+// State is the outcome of a step.
 type State string
 
 // The states in which a run leaves a step.
@@ -37,7 +37,7 @@ type Result struct {
 	Failures []Failure `json:"failures,omitempty"`
 }
 
-// StepResult is what a run did about one step.
+// StepResult is the result of one step in a run.
 type StepResult struct {
 	ID       string        `json:"id"`
 	Phase    Name          `json:"phase"`
@@ -52,8 +52,8 @@ type StepResult struct {
 	Reason string `json:"reason,omitempty"`
 }
 
-// Timing is how long a phase took, from its first step's beginning to its
-// last one's end, and how many of its steps came how far.
+// Timing has the duration of a phase, from the start of its first step to the end of its last step, and counts the
+// steps by state.
 type Timing struct {
 	Phase    Name          `json:"phase"`
 	Began    time.Time     `json:"began"`
@@ -122,7 +122,7 @@ func (e *Executor) newFailure(s Step, err error, lines []string) Failure {
 	if exit, ran := errors.AsType[*host.ExitError](err); ran {
 		f.Command, f.Code = strings.Join(exit.Args, " "), exit.Code
 		if n := len(exit.Tail); n > 0 && !slices.Contains(lines, exit.Tail[n-1]) {
-			f.Tail = append(slices.Clip(lines), exit.Tail...) // they were not among what the step said
+			f.Tail = append(slices.Clip(lines), exit.Tail...) // the step's output lacks these lines
 		}
 	}
 	f.Tail = f.Tail[max(0, len(f.Tail)-tailLines):]

@@ -27,7 +27,7 @@ type hostRun struct {
 	log     *journal.Log // nil until the first step
 	busy    bool
 	stopped string // the step that failed
-	done    []int  // steps that changed something, in that order
+	done    []int  // the steps that changed the host, in order
 }
 
 // phaseRun is a phase during an execution.
@@ -84,7 +84,7 @@ func (r *run) start(ctx context.Context) {
 	}
 }
 
-// ready tells whether all needs of a step are met.
+// ready reports whether all dependencies of a step are met.
 func (r *run) ready(i int) bool {
 	for _, n := range r.g.needs[i] {
 		if s := r.result.Steps[n].State; s != StateDone && s != StateUnchanged {
@@ -119,7 +119,7 @@ func (r *run) begin(ctx context.Context, i int) {
 	}()
 }
 
-// settle takes an outcome and decides what follows from it.
+// settle records an outcome and handles its consequences.
 func (r *run) settle(ctx context.Context, o outcome) {
 	r.running--
 	s := r.g.steps[o.step]
@@ -185,7 +185,7 @@ func (r *run) count(p *Timing) {
 	}
 }
 
-// text says how many steps came how far.
+// text summarises the number of steps in each state.
 func (p *Timing) text() string {
 	text := ""
 	for _, s := range []State{StateDone, StateUnchanged, StateFailed, StateBlocked, StateInterrupted, StateUndone, StateUndoFailed} {
@@ -200,8 +200,8 @@ func (p *Timing) text() string {
 	return text
 }
 
-// rollBack undoes what the failed step's host did in this run, as far as the
-// steps say so, the newest first. The host is busy until then.
+// rollBack rolls back this run's steps with UndoOnFailure on the host of a failed step, the newest first. The host
+// is busy meanwhile.
 func (r *run) rollBack(ctx context.Context, o outcome) {
 	s := r.g.steps[o.step]
 	h := r.hosts[s.Host]
@@ -287,7 +287,7 @@ func (r *run) blocked(i int) string {
 	return ""
 }
 
-// finish settles what is left when nothing runs any more.
+// finish settles the remaining steps when no step runs any more.
 func (r *run) finish(ctx context.Context) {
 	r.block()
 	for i := range r.result.Steps {

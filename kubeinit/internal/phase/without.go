@@ -5,8 +5,8 @@ import (
 	"strings"
 )
 
-// Without returns the list without some steps. The others keep their order: a step that needed
-// one of those needs what that one needed. Needs that match no remaining step are dropped.
+// Without returns the list without some steps, and keeps the order. A step that depended on a removed step inherits
+// the dependencies of that step. Dependencies that match no remaining step are dropped.
 func (l List) Without(drop func(Step) bool) List {
 	dropped := make([]bool, len(l))
 	for i, s := range l {
