@@ -29,7 +29,7 @@ type firewalledHost struct {
 func newFirewalledHost(t *testing.T) firewalledHost {
 	t.Helper()
 	l := newLab(t)
-	l.o.Linger = time.Second // much is lost
+	l.expectTimeouts()
 	h := firewalledHost{l.hosts["m1"].(*labHost), l, t.TempDir()}
 	h.real, l.hosts["m1"] = true, h
 	l.run("m1", "sh", "-ec", `cd "$0"; mkdir -p run/lock run/dbus; cp -a /etc/ufw /etc/default /etc/firewalld .`, h.dir)

@@ -154,12 +154,15 @@ func newLab(t *testing.T) *lab {
 		h := &inv.Hosts[i]
 		l.hosts[h.Name] = &labHost{testHost: testHost{name: h.Name, facts: preflighttest.CleanFacts(h)}, h: l.w.Host(h.Name)}
 	}
-	l.o = Options{Agent: func(string) []string { return agentCommand }, FsyncDir: t.TempDir(), ConnectWait: 4 * time.Second}
+	l.o = Options{Agent: func(string) []string { return agentCommand }, FsyncDir: t.TempDir(), ConnectWait: 8 * time.Second}
 	// The forwarders of a laboratory on a busy machine hold packets for seconds; late is not lost.
 	l.o.Linger, l.o.Timeout = 8*time.Second, testwait.Deadline
 	l.o.PerHost = len(inv.Hosts) - 1 // all pairs at once, so that their timeouts overlap
 	return l
 }
+
+// expectTimeouts shortens the waits for a test that blocks packets and uses no forwarder.
+func (l *lab) expectTimeouts() { l.o.Linger, l.o.ConnectWait = 4*time.Second, 4*time.Second }
 
 // toIPv6 gives hosts and router addresses of IPv6 and the inventory those as nodeIP.
 func (l *lab) toIPv6() {
@@ -386,7 +389,7 @@ func TestBlackHoleBetweenSites(t *testing.T) {
 func TestSiteThatIsCutOffIsOneFinding(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
-	l.o.Linger = l.o.ConnectWait // both expire, at the same time
+	l.expectTimeouts()
 	l.run("r", "nft", "add table ip t; add chain ip t f { type filter hook forward priority 0; policy drop; }")
 	_, findings := l.check()
 	l.want(findings, "path-missing: m1 m2 m3 w1 w2")
@@ -395,7 +398,7 @@ func TestSiteThatIsCutOffIsOneFinding(t *testing.T) {
 func TestOneWayBlockIsNamedWithItsDirection(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
-	l.o.Linger = l.o.ConnectWait // both expire, at the same time
+	l.expectTimeouts()
 	l.run("r", "nft", "add table ip t; add chain ip t f { type filter hook forward priority 0; }; add rule ip t f ip daddr 10.2.0.21 drop")
 	r, findings := l.check()
 	if p, back := r.Pair("m1", "w1"), r.Pair("w1", "m1"); !dead(p) || back.Received != back.Sent || back.Sent != backProbes {
@@ -407,7 +410,7 @@ func TestOneWayBlockIsNamedWithItsDirection(t *testing.T) {
 func TestFirewallsOfHosts(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
-	l.o.Linger = l.o.ConnectWait // both expire, at the same time
+	l.expectTimeouts()
 	table := "add table inet t; add chain inet t i { type filter hook input priority 0; }; "
 	l.run("m1", "nft", table+"add rule inet t i tcp dport 6443 drop")
 	l.run("m2", "nft", table+"add rule inet t i tcp dport 2380 reject with tcp reset")
@@ -420,7 +423,7 @@ func TestFirewallsOfHosts(t *testing.T) {
 func TestFirewallRulesAreEnough(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
-	l.o.Linger = l.o.ConnectWait // both expire, at the same time
+	l.expectTimeouts()
 	for _, h := range l.inv.Hosts {
 		l.run(h.Name, "nft", "add table inet filter; add chain inet filter input { type filter hook input priority filter; policy drop; }")
 	}
@@ -489,6 +492,7 @@ func TestClockThatIsAhead(t *testing.T) {
 func TestTwoMachinesWithOneAddress(t *testing.T) {
 	t.Parallel()
 	l := newLab(t)
+	l.expectTimeouts()
 	l.run("m3", "ip", "address", "add", "10.1.0.12/32", "dev", "eth0")
 	r := mustRunAll(t, l.inv, l.hosts, l.o)
 	findings := Faults(&r, l.inv)
@@ -545,8 +549,8 @@ func TestFactsOfARealHost(t *testing.T) {
 	}
 }
 
+// The test is not parallel: its agents run in this process, and would starve the forwarders of the laboratories.
 func TestFiftyHosts(t *testing.T) {
-	t.Parallel()
 	testwait.Timed(t)
 	inv, hosts := loopback(50, 5)
 	o := testOptions(t)
