@@ -74,7 +74,7 @@ func newBuild(ctx context.Context, s *session, o buildOptions) (_ *build, err er
 		runs.Lent = earlier.Lent
 	}
 	if v := o.version(inv, runs, earlier); v != nil {
-		return nil, cli.Faults(cli.Hint(errors.New(v.Reason), v.Cure))
+		return nil, cli.Faults(cli.Hint(errors.New(v.Reason), v.Fix))
 	}
 	s.watch.lap(phase.Decide)
 	defer func() {
@@ -110,9 +110,9 @@ func newBuild(ctx context.Context, s *session, o buildOptions) (_ *build, err er
 	for _, v := range b.verdicts {
 		switch v.Level {
 		case etcdtune.Refuse:
-			errs = append(errs, cli.Hint(errors.New(v.Reason), v.Cure))
+			errs = append(errs, cli.Hint(errors.New(v.Reason), v.Fix))
 		case etcdtune.Warn:
-			s.warn(v.Reason + "; " + v.Cure)
+			s.warn(v.Reason + "; " + v.Fix)
 		}
 	}
 	if len(errs) > 0 {
@@ -145,7 +145,7 @@ func (b *build) preflight(ctx context.Context) (src *packageSource, program prog
 		return nil, program, err
 	}
 	b.watch.lap(phase.Matrix)
-	findings := append(preflight.Faults(&b.report, inv), src.findings(&b.report)...)
+	findings := append(preflight.Findings(&b.report, inv), src.findings(&b.report)...)
 	if b.upgrades {
 		findings = upgradeFindings(findings)
 	}
@@ -153,14 +153,14 @@ func (b *build) preflight(ctx context.Context) (src *packageSource, program prog
 }
 
 // reportFindings prints the warnings among the findings, and returns the errors.
-func (s *session) reportFindings(findings []preflight.Fault) error {
+func (s *session) reportFindings(findings []preflight.Finding) error {
 	var errs []error
 	for _, f := range s.tolerate(findings) {
-		if f.Severity != preflight.SeverityFault {
-			s.warn(f.Text + "; " + f.Cure)
+		if f.Severity != preflight.SeverityError {
+			s.warn(f.Text + "; " + f.Fix)
 			continue
 		}
-		errs = append(errs, cli.Hint(fmt.Errorf("%s: %s [%s]", strings.Join(f.Hosts, ", "), f.Text, f.ID), f.Cure))
+		errs = append(errs, cli.Hint(fmt.Errorf("%s: %s [%s]", strings.Join(f.Hosts, ", "), f.Text, f.ID), f.Fix))
 	}
 	return cli.Faults(errors.Join(errs...))
 }
@@ -184,7 +184,7 @@ func (o *buildOptions) version(inv *inventory.Inventory, runs plan.Running, earl
 		}
 		return &plan.Verdict{
 			Reason: "no control plane has " + kube.DecisionsFile + ", so it is not known how the cluster was built",
-			Cure:   "set version: in the inventory to the running version; kubeinit apply then writes the file",
+			Fix:    "set version: in the inventory to the running version; kubeinit apply then writes the file",
 		}
 	}
 	return plan.Upgrade(inv, runs, earlier, o.redecide)

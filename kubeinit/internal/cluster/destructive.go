@@ -64,11 +64,11 @@ func (s *session) skipForeignPlanes(ctx context.Context) {
 
 // ownershipFindings are the hosts that kubeinit installed for another cluster. Package preflight
 // reports files that kubeinit did not install, and hosts that cannot be read.
-func ownershipFindings(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, r *preflight.Report) (findings []preflight.Fault) {
+func ownershipFindings(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, r *preflight.Report) (findings []preflight.Finding) {
 	c, _ := ownership.Inspect(ctx, inv, hosts)
 	for _, x := range c.Conflicts() {
 		if h := r.Host(x.Host); h != nil && h.Facts != nil && (h.Facts.Member || len(h.Facts.Leftovers) == 0) {
-			findings = append(findings, preflight.Fault{ID: "leftovers", Severity: preflight.SeverityFault, Hosts: []string{x.Host}, Text: x.Text, Cure: x.Fix})
+			findings = append(findings, preflight.Finding{ID: "leftovers", Severity: preflight.SeverityError, Hosts: []string{x.Host}, Text: x.Text, Fix: x.Fix})
 		}
 	}
 	return findings

@@ -46,7 +46,7 @@ func manualSteps(ctx context.Context, inv *inventory.Inventory, hosts map[string
 
 // manualStepFindings returns the findings for sites behind OpenVPN routers. hosts has only the reachable hosts.
 // Decisions that the cluster has not stored are computed as for a plan.
-func manualStepFindings(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, r *preflight.Report) ([]preflight.Fault, error) {
+func manualStepFindings(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, r *preflight.Report) ([]preflight.Finding, error) {
 	if !slices.ContainsFunc(inv.Sites, func(s inventory.Site) bool { return s.Mesh == inventory.MeshOpenVPN }) {
 		return nil, nil
 	}
@@ -66,12 +66,12 @@ func manualStepFindings(ctx context.Context, inv *inventory.Inventory, hosts map
 	if err != nil {
 		return nil, nil //nolint:nilerr // an incomplete report has findings of its own
 	}
-	var findings []preflight.Fault
+	var findings []preflight.Finding
 	for _, h := range all {
 		if len(h.Missing) == 0 {
 			continue
 		}
-		f := preflight.Fault{ID: "pods-by-hand", Severity: preflight.SeverityFault, Text: h.Finding(), Cure: strings.TrimSpace(h.Text)}
+		f := preflight.Finding{ID: "pods-by-hand", Severity: preflight.SeverityError, Text: h.Finding(), Fix: strings.TrimSpace(h.Text)}
 		for _, n := range inv.Nodes() {
 			if n.Site == h.Site {
 				f.Hosts = append(f.Hosts, n.Name)

@@ -50,10 +50,10 @@ func TestCheckNamesPodRangesThatNeedManualRoutes(t *testing.T) {
 		t.Fatalf("findings %+v, %v, want one", got, err)
 	}
 	f := got[0]
-	if f.ID != "pods-by-hand" || f.Severity != preflight.SeverityFault || strings.Join(f.Hosts, " ") != "n1" {
+	if f.ID != "pods-by-hand" || f.Severity != preflight.SeverityError || strings.Join(f.Hosts, " ") != "n1" {
 		t.Errorf("finding %+v", f)
 	}
-	if !strings.Contains(f.Text, "gw may not announce 10.128.64.0/18; the attachment b1 of gw does not have 10.128.64.0/18") || !strings.Contains(f.Cure, "\nprefixes: [192.168.20.0/24, 10.128.64.0/18]\n") {
+	if !strings.Contains(f.Text, "gw may not announce 10.128.64.0/18; the attachment b1 of gw does not have 10.128.64.0/18") || !strings.Contains(f.Fix, "\nprefixes: [192.168.20.0/24, 10.128.64.0/18]\n") {
 		t.Errorf("finding %+v", f)
 	}
 

@@ -127,8 +127,8 @@ func (s *server) inspect(ctx context.Context, upgrading bool) (in steps.Input, _
 	if err != nil {
 		return in, nil, err
 	}
-	findings := append(preflight.Faults(&report, &alone), src.findings(&report)...)
-	findings = slices.DeleteFunc(findings, func(f preflight.Fault) bool {
+	findings := append(preflight.Findings(&report, &alone), src.findings(&report)...)
+	findings = slices.DeleteFunc(findings, func(f preflight.Finding) bool {
 		return !slices.Contains(f.Hosts, c.Name) || f.Severity == preflight.SeverityNote
 	})
 	if upgrading {

@@ -169,17 +169,17 @@ func (s *session) checkUpgrade(runs plan.Running, to string) error {
 }
 
 // tolerate turns into warnings the errors that --ignore names, and those of skipped hosts alone.
-func (s *session) tolerate(findings []preflight.Fault) []preflight.Fault {
+func (s *session) tolerate(findings []preflight.Finding) []preflight.Finding {
 	findings = slices.Clone(findings)
 	for _, id := range s.ignored {
-		if !slices.ContainsFunc(findings, func(f preflight.Fault) bool { return f.ID == id }) {
+		if !slices.ContainsFunc(findings, func(f preflight.Finding) bool { return f.ID == id }) {
 			s.warn(fmt.Sprintf("--ignore %s matches no finding", id))
 		}
 	}
 	for i, f := range findings {
 		changed := len(f.Hosts) == 0 || slices.ContainsFunc(f.Hosts, func(name string) bool { return !s.skipped[name] }) ||
 			slices.ContainsFunc(f.Pairs, func(d preflight.Direction) bool { return !s.skipped[d.From] || !s.skipped[d.To] })
-		if f.Severity == preflight.SeverityFault && (!changed || slices.Contains(s.ignored, f.ID)) {
+		if f.Severity == preflight.SeverityError && (!changed || slices.Contains(s.ignored, f.ID)) {
 			findings[i].Severity, findings[i].Text = preflight.SeverityWarning, "ignoring "+f.ID+": "+f.Text
 		}
 	}

@@ -107,13 +107,13 @@ func TestNoKubeletIsUpgradedAheadOfAnAPIServer(t *testing.T) {
 func TestIgnoredFindingsAreWarnings(t *testing.T) {
 	s, _ := selected(t, Selection{Limit: []string{"n1"}, Ignore: []string{"swap"}}, true)
 	var stop []string
-	for _, f := range s.tolerate([]preflight.Fault{
-		{ID: "swap", Severity: preflight.SeverityFault, Hosts: []string{"n1"}},
-		{ID: "of-another-host", Severity: preflight.SeverityFault, Hosts: []string{"m1"}},
-		{ID: "on-the-path", Severity: preflight.SeverityFault, Hosts: []string{"m1"}, Pairs: []preflight.Direction{{From: "n1", To: "m1"}}},
-		{ID: "of-the-inventory", Severity: preflight.SeverityFault},
+	for _, f := range s.tolerate([]preflight.Finding{
+		{ID: "swap", Severity: preflight.SeverityError, Hosts: []string{"n1"}},
+		{ID: "of-another-host", Severity: preflight.SeverityError, Hosts: []string{"m1"}},
+		{ID: "on-the-path", Severity: preflight.SeverityError, Hosts: []string{"m1"}, Pairs: []preflight.Direction{{From: "n1", To: "m1"}}},
+		{ID: "of-the-inventory", Severity: preflight.SeverityError},
 	}) {
-		if f.Severity == preflight.SeverityFault {
+		if f.Severity == preflight.SeverityError {
 			stop = append(stop, f.ID)
 		}
 	}

@@ -54,10 +54,10 @@ var machines = map[string]string{"amd64": "x86_64", "arm64": "aarch64", "ppc64le
 
 // bundleFindings checks that the inventory's bundle, if there is a bundle, is intact and has all that the hosts
 // need.
-func bundleFindings(inv *inventory.Inventory, r *preflight.Report) []preflight.Fault {
+func bundleFindings(inv *inventory.Inventory, r *preflight.Report) []preflight.Finding {
 	s, err := newPackageSource(inv, nil)
 	if err != nil {
-		return []preflight.Fault{{ID: "bundle-unfit", Severity: preflight.SeverityFault, Text: err.Error(), Cure: hintOf(err)}}
+		return []preflight.Finding{{ID: "bundle-unfit", Severity: preflight.SeverityError, Text: err.Error(), Fix: hintOf(err)}}
 	}
 	return s.findings(r)
 }
@@ -83,14 +83,14 @@ func hintOf(err error) string {
 }
 
 // findings reports the programs that both a host and the bundle lack. It also records which hosts have dnf.
-func (s *packageSource) findings(r *preflight.Report) []preflight.Fault {
+func (s *packageSource) findings(r *preflight.Report) []preflight.Finding {
 	s.learn(r)
 	if s.bundle == nil {
 		return nil
 	}
-	var findings []preflight.Fault
+	var findings []preflight.Finding
 	say := func(id string, h *inventory.Host, text, fix string) {
-		findings = append(findings, preflight.Fault{ID: id, Severity: preflight.SeverityFault, Hosts: []string{h.Name}, Text: h.Name + " " + text, Cure: fix})
+		findings = append(findings, preflight.Finding{ID: id, Severity: preflight.SeverityError, Hosts: []string{h.Name}, Text: h.Name + " " + text, Fix: fix})
 	}
 	for _, h := range s.inv.Nodes() {
 		hr := r.Host(h.Name)

@@ -81,7 +81,7 @@ func TestBundleMustMatchTheInventory(t *testing.T) {
 			t.Errorf("version %s, %s: got %v, want %q", tt.version, tt.file, err, tt.want)
 		case err != nil:
 			f := bundleFindings(newInventory(inventory.SourceBundle, tt.version, tt.file), reportWith("", nil))
-			if len(f) != 1 || !strings.Contains(f[0].Text, tt.want) || f[0].Cure == "" {
+			if len(f) != 1 || !strings.Contains(f[0].Text, tt.want) || f[0].Fix == "" {
 				t.Errorf("version %s, %s: check finds %+v", tt.version, tt.file, f)
 			}
 		}
@@ -121,7 +121,7 @@ func TestHostsLackOnlyWhatTheBundleDoesNotBring(t *testing.T) {
 			continue
 		}
 		for i, f := range got {
-			if !strings.HasPrefix(f.Text, tt.want[i]) || f.Cure == "" || f.ID == "" {
+			if !strings.HasPrefix(f.Text, tt.want[i]) || f.Fix == "" || f.ID == "" {
 				t.Errorf("%s: %+v, want %q", tt.name, f, tt.want[i])
 			}
 		}

@@ -119,9 +119,9 @@ func (s *packageSource) runtimeUpgrades(ctx context.Context, in *steps.Input, mi
 
 // upgradeFindings merges all package-version findings into one finding, which explains that an upgrade cannot
 // replace preinstalled programs.
-func upgradeFindings(findings []preflight.Fault) []preflight.Fault {
+func upgradeFindings(findings []preflight.Finding) []preflight.Finding {
 	var old []string
-	findings = slices.DeleteFunc(slices.Clone(findings), func(f preflight.Fault) bool {
+	findings = slices.DeleteFunc(slices.Clone(findings), func(f preflight.Finding) bool {
 		if f.ID != "package-version" {
 			return false
 		}
@@ -135,9 +135,9 @@ func upgradeFindings(findings []preflight.Fault) []preflight.Fault {
 	if len(old) == 0 {
 		return findings
 	}
-	return append(findings, preflight.Fault{
-		ID: "package-version", Severity: preflight.SeverityFault, Hosts: old,
+	return append(findings, preflight.Finding{
+		ID: "package-version", Severity: preflight.SeverityError, Hosts: old,
 		Text: "the binaries of the new version are not installed, and source is preinstalled: " + strings.Join(old, ", "),
-		Cure: "set source: packages or bundle in the inventory, and kubeinit replaces them host by host",
+		Fix:  "set source: packages or bundle in the inventory, and kubeinit replaces them host by host",
 	})
 }

@@ -61,12 +61,12 @@ func TestContainerdIsRenewedWhereTheReleaseMustHaveIt(t *testing.T) {
 }
 
 func TestUpgradeMergesPackageVersionFindings(t *testing.T) {
-	other := preflight.Fault{ID: "swap-on", Hosts: []string{"a"}}
-	if got := upgradeFindings([]preflight.Fault{other}); len(got) != 1 {
+	other := preflight.Finding{ID: "swap-on", Hosts: []string{"a"}}
+	if got := upgradeFindings([]preflight.Finding{other}); len(got) != 1 {
 		t.Errorf("got %+v", got)
 	}
-	got := upgradeFindings([]preflight.Fault{{ID: "package-version", Hosts: []string{"a", "b"}}, other, {ID: "package-version", Hosts: []string{"b"}}})
-	if len(got) != 2 || got[0].ID != "swap-on" || !strings.HasSuffix(got[1].Text, ": a, b") || !strings.Contains(got[1].Cure, "packages or bundle") {
+	got := upgradeFindings([]preflight.Finding{{ID: "package-version", Hosts: []string{"a", "b"}}, other, {ID: "package-version", Hosts: []string{"b"}}})
+	if len(got) != 2 || got[0].ID != "swap-on" || !strings.HasSuffix(got[1].Text, ": a, b") || !strings.Contains(got[1].Fix, "packages or bundle") {
 		t.Errorf("got %+v", got)
 	}
 }

@@ -34,7 +34,7 @@ With --firewall it contacts no host, and prints the firewall rules that the clus
 			inv, err := cluster.ReadInventory(file)
 			if found, ok := errors.AsType[inventory.Faults](err); ok && asJSON && kind == "" {
 				r := preflight.Report{Version: preflight.ReportVersion}
-				return errors.Join(preflight.RenderJSON(std.Out, &r, preflight.InventoryFaults(found)), err)
+				return errors.Join(preflight.RenderJSON(std.Out, &r, preflight.InventoryFindings(found)), err)
 			}
 			if err != nil {
 				return err
@@ -42,7 +42,7 @@ With --firewall it contacts no host, and prints the firewall rules that the clus
 			if kind != "" {
 				return printRules(std.Out, inv, firewall.Kind(kind))
 			}
-			return cluster.Check(cmd.Context(), console(cmd), inv, func(r *preflight.Report, more []preflight.Fault) error {
+			return cluster.Check(cmd.Context(), console(cmd), inv, func(r *preflight.Report, more []preflight.Finding) error {
 				return printFindings(std.Out, inv, r, more, asJSON)
 			})
 		},
@@ -63,8 +63,8 @@ func printRules(out io.Writer, inv *inventory.Inventory, kind firewall.Kind) err
 }
 
 // printFindings prints a report with its findings and the findings in more. It fails if any finding is an error.
-func printFindings(out io.Writer, inv *inventory.Inventory, r *preflight.Report, more []preflight.Fault, asJSON bool) error {
-	findings := append(more, preflight.Faults(r, inv)...)
+func printFindings(out io.Writer, inv *inventory.Inventory, r *preflight.Report, more []preflight.Finding, asJSON bool) error {
+	findings := append(more, preflight.Findings(r, inv)...)
 	var err error
 	if asJSON {
 		err = preflight.RenderJSON(out, r, findings)
@@ -76,7 +76,7 @@ func printFindings(out io.Writer, inv *inventory.Inventory, r *preflight.Report,
 	}
 	count := 0
 	for _, f := range findings {
-		if f.Severity == preflight.SeverityFault {
+		if f.Severity == preflight.SeverityError {
 			count++
 		}
 	}

@@ -101,8 +101,8 @@ func (i injection) link(host string, out, in netlab.Link) injection {
 
 // checked is what check printed.
 type checked struct {
-	Report preflight.Report  `json:"report"`
-	Faults []preflight.Fault `json:"faults"`
+	Report preflight.Report    `json:"report"`
+	Faults []preflight.Finding `json:"faults"`
 }
 
 // check runs check with a variant of the inventory.
@@ -127,13 +127,13 @@ func (c *cluster) check(replace ...string) (int, checked) {
 // laboratoryFindings are the notes and warnings that the laboratory's machines cause without an injected fault.
 var laboratoryFindings = []string{"cgroup-v1", "time-sync-missing", "fsync-slow"}
 
-func (e expected) is(f preflight.Fault) bool {
+func (e expected) is(f preflight.Finding) bool {
 	severity := e.severity
 	if severity == "" {
-		severity = preflight.SeverityFault
+		severity = preflight.SeverityError
 	}
 	return f.ID == e.id && f.Severity == severity && strings.Join(f.Hosts, " ") == e.hosts &&
-		strings.Contains(f.Text, e.text) && strings.Contains(f.Cure, e.fix)
+		strings.Contains(f.Text, e.text) && strings.Contains(f.Fix, e.fix)
 }
 
 // faultBatch is the faults that one run of check must find.
@@ -165,7 +165,7 @@ func (t faultBatch) name() string {
 }
 
 // assertFindings compares the findings of check with the expected findings.
-func (t faultBatch) assertFindings(c *cluster, table faultTable, code int, got []preflight.Fault) {
+func (t faultBatch) assertFindings(c *cluster, table faultTable, code int, got []preflight.Finding) {
 	c.t.Helper()
 	wantCode := 0
 	named := make(map[int]bool)
@@ -186,8 +186,8 @@ func (t faultBatch) assertFindings(c *cluster, table faultTable, code int, got [
 		}
 	}
 	for at, f := range got {
-		if !named[at] && (f.Severity == preflight.SeverityFault || !slices.Contains(laboratoryFindings, f.ID)) {
-			c.t.Errorf("unexpected finding: %s %s, %s: %s; %s", f.ID, f.Severity, strings.Join(f.Hosts, " "), f.Text, f.Cure)
+		if !named[at] && (f.Severity == preflight.SeverityError || !slices.Contains(laboratoryFindings, f.ID)) {
+			c.t.Errorf("unexpected finding: %s %s, %s: %s; %s", f.ID, f.Severity, strings.Join(f.Hosts, " "), f.Text, f.Fix)
 		}
 	}
 	if code != wantCode {
@@ -219,7 +219,7 @@ func (t faultBatch) run(c *cluster, table faultTable) {
 }
 
 // fix runs the printed fixes, and checks again before and after a reboot.
-func (t faultBatch) fix(c *cluster, table faultTable, got []preflight.Fault) {
+func (t faultBatch) fix(c *cluster, table faultTable, got []preflight.Finding) {
 	c.t.Helper()
 	fixed := make(map[string]bool)
 	var edit []string
@@ -230,7 +230,7 @@ func (t faultBatch) fix(c *cluster, table faultTable, got []preflight.Fault) {
 			if !i.fixed || len(i.edit) > 0 || at < 0 {
 				continue
 			}
-			line, _, _ := strings.Cut(got[at].Cure, "   #")
+			line, _, _ := strings.Cut(got[at].Fix, "   #")
 			host, command, onHost := strings.Cut(strings.TrimPrefix(line, "on "), ": ")
 			if !strings.HasPrefix(line, "on ") || !onHost {
 				c.onOperator("sh", "-ec", line) // a command for the workstation
@@ -248,8 +248,8 @@ func (t faultBatch) fix(c *cluster, table faultTable, got []preflight.Fault) {
 		c.t.Helper()
 		_, result := c.check(edit...)
 		for _, f := range result.Faults {
-			if f.Severity == preflight.SeverityFault {
-				c.t.Errorf("%s: still %s of %q: %s; %s", when, f.ID, f.Hosts, f.Text, f.Cure)
+			if f.Severity == preflight.SeverityError {
+				c.t.Errorf("%s: still %s of %q: %s; %s", when, f.ID, f.Hosts, f.Text, f.Fix)
 			}
 		}
 	}

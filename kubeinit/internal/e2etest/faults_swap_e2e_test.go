@@ -66,8 +66,8 @@ func TestCheckFixForSwapSurvivesAReboot(t *testing.T) {
 		t.Fatalf("not named: %+v", swapReturns.want[0])
 	}
 	row.add(before[0][at])
-	for when, faults := range map[string][]preflight.Fault{"after the fix": before[1], "after a restart": after[0]} {
-		if slices.ContainsFunc(faults, func(f preflight.Fault) bool { return f.ID == "swap-on" }) {
+	for when, faults := range map[string][]preflight.Finding{"after the fix": before[1], "after a restart": after[0]} {
+		if slices.ContainsFunc(faults, func(f preflight.Finding) bool { return f.ID == "swap-on" }) {
 			t.Errorf("%s it swaps: %+v", when, faults)
 		}
 	}
@@ -101,7 +101,7 @@ install "$2" usr/local/bin/kubeinit
 }
 
 // boot starts the machine, runs a script there, and returns the faults that each check in it named.
-func boot(t *testing.T, image, script string) [][]preflight.Fault {
+func boot(t *testing.T, image, script string) [][]preflight.Finding {
 	t.Helper()
 	c := exec.CommandContext(context.WithoutCancel(t.Context()), "../../../.ci/guest", "-d", image, script)
 	// On the host's clock, an SSH login on an emulated CPU can take longer than kubeinit's connect timeout.
@@ -111,13 +111,13 @@ func boot(t *testing.T, image, script string) [][]preflight.Fault {
 	if err != nil {
 		t.Fatal(err)
 	}
-	var checks [][]preflight.Fault
+	var checks [][]preflight.Finding
 	for line := range strings.Lines(string(out)) {
 		text, found := strings.CutPrefix(line, "faults ")
 		if !found {
 			continue
 		}
-		var faults []preflight.Fault
+		var faults []preflight.Finding
 		if err := json.Unmarshal([]byte(text), &faults); err != nil {
 			t.Fatal(err)
 		}

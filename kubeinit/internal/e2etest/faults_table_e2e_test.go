@@ -47,12 +47,12 @@ var varying = []struct {
 	{regexp.MustCompile(`/[^ ]*/known_hosts`), "~/.ssh/known_hosts"},
 }
 
-func (r *faultRow) add(f preflight.Fault) {
-	text, fix := f.Text, strings.ReplaceAll(f.Cure, "   #", " #")
+func (r *faultRow) add(f preflight.Finding) {
+	text, fix := f.Text, strings.ReplaceAll(f.Fix, "   #", " #")
 	for _, c := range varying {
 		text, fix = c.form.ReplaceAllString(text, c.to), c.form.ReplaceAllString(fix, c.to)
 	}
-	if f.Severity != preflight.SeverityFault {
+	if f.Severity != preflight.SeverityError {
 		text = "(" + string(f.Severity) + ") " + text
 	}
 	if id := "`" + f.ID + "`"; !slices.Contains(r.ids, id) {

@@ -105,8 +105,8 @@ func TestEvaluate(t *testing.T) {
 				t.Fatalf("got %+v, want %v with %q in the first of %d", r.Verdicts, tt.level, tt.reason, tt.n)
 			}
 			for _, v := range r.Verdicts {
-				if (v.Cure == "") != (v.Level == Good) {
-					t.Errorf("fix of %v is %q", v.Level, v.Cure)
+				if (v.Fix == "") != (v.Level == Good) {
+					t.Errorf("fix of %v is %q", v.Level, v.Fix)
 				}
 			}
 		})

@@ -60,7 +60,7 @@ const (
 type Verdict struct {
 	Level  Level
 	Reason string // one sentence, without a full stop
-	Cure   string // what to do about it; empty if Level is Good
+	Fix    string // what to do about it; empty if Level is Good
 }
 
 // Result is the outcome of Evaluate.

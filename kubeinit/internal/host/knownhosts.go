@@ -24,7 +24,7 @@ type KeyError struct {
 	Known string
 	// Revoked says that exactly this key is marked as one not to be trusted.
 	Revoked bool
-	Cure    string // what to type, after comparing fingerprints
+	Fix     string // what to type, after comparing fingerprints
 	// Damaged are the lines, as FILE:LINE, that cannot be parsed and might have held this key.
 	Damaged []string
 }
@@ -39,12 +39,12 @@ func (e *KeyError) Error() string {
 		return fmt.Sprintf("host key of %s is revoked (%s)", e.Address, e.Fingerprint)
 	case e.Changed():
 		return fmt.Sprintf("host key of %s has changed: it shows %s, but %s has another one; this may be a man-in-the-middle attack. If the machine was reinstalled: %s",
-			e.Address, e.Fingerprint, e.Known, e.Cure)
+			e.Address, e.Fingerprint, e.Known, e.Fix)
 	}
 	if len(e.Damaged) > 0 {
-		return fmt.Sprintf("host key of %s is not known: it shows %s, and %s cannot be read. Compare the key on the machine, then: %s", e.Address, e.Fingerprint, e.Damaged[0], e.Cure)
+		return fmt.Sprintf("host key of %s is not known: it shows %s, and %s cannot be read. Compare the key on the machine, then: %s", e.Address, e.Fingerprint, e.Damaged[0], e.Fix)
 	}
-	return fmt.Sprintf("host key of %s is not known: it shows %s. Compare this on the machine, then: %s", e.Address, e.Fingerprint, e.Cure)
+	return fmt.Sprintf("host key of %s is not known: it shows %s. Compare this on the machine, then: %s", e.Address, e.Fingerprint, e.Fix)
 }
 
 // hostKeys are the known keys of hosts.
@@ -107,10 +107,10 @@ func (k *hostKeys) check(address string, remote net.Addr, key ssh.PublicKey) err
 	if !ok {
 		return fmt.Errorf("host key of %s: %w", e.Address, err)
 	}
-	e.Cure, e.Damaged = k.add, k.damaged
+	e.Fix, e.Damaged = k.add, k.damaged
 	if len(other.Want) > 0 {
 		e.Known = fmt.Sprintf("%s:%d", other.Want[0].Filename, other.Want[0].Line)
-		e.Cure = Quote("ssh-keygen", "-f", other.Want[0].Filename, "-R", e.Address) + " && " + e.Cure
+		e.Fix = Quote("ssh-keygen", "-f", other.Want[0].Filename, "-R", e.Address) + " && " + e.Fix
 	}
 	return e
 }

@@ -126,7 +126,7 @@ func (h *SSH) loginError(to target, log string, cause error) error {
 
 // keyError returns the host key error in a log, or nil.
 func (h *SSH) keyError(to target, log, fingerprint string) *KeyError {
-	e := &KeyError{Fingerprint: fingerprint, Cure: h.addKeyCommand(to)}
+	e := &KeyError{Fingerprint: fingerprint, Fix: h.addKeyCommand(to)}
 	if m := logRevoked.FindStringSubmatch(log); m != nil {
 		return &KeyError{Address: m[1], Fingerprint: fingerprint, Revoked: true}
 	}
@@ -139,7 +139,7 @@ func (h *SSH) keyError(to target, log, fingerprint string) *KeyError {
 		return nil
 	}
 	e.Address, e.Known = m[1], at[1]+":"+at[2]
-	e.Cure = Quote("ssh-keygen", "-f", at[1], "-R", e.Address) + " && " + e.Cure
+	e.Fix = Quote("ssh-keygen", "-f", at[1], "-R", e.Address) + " && " + e.Fix
 	return e
 }
 

@@ -150,22 +150,22 @@ func TestRealServersKeyIsChecked(t *testing.T) {
 		t.Fatalf("error %v, want a changed host key", err)
 	}
 	// The fix is a command that works.
-	if out, err := exec.Command("sh", "-c", key.Cure).CombinedOutput(); err != nil {
-		t.Fatalf("%s: %v: %s", key.Cure, err, out)
+	if out, err := exec.Command("sh", "-c", key.Fix).CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v: %s", key.Fix, err, out)
 	}
 	if err := open(t, c).Connect(t.Context()); err != nil {
-		t.Errorf("after %s: %v", key.Cure, err)
+		t.Errorf("after %s: %v", key.Fix, err)
 	}
 	c.KnownHosts = filepath.Join(t.TempDir(), "new")
 	err = open(t, c).Connect(t.Context())
 	if key, ok = errors.AsType[*KeyError](err); !ok || key.Changed() {
 		t.Fatalf("error %v, want an unknown host key", err)
 	}
-	if out, err := exec.Command("sh", "-c", key.Cure).CombinedOutput(); err != nil {
-		t.Fatalf("%s: %v: %s", key.Cure, err, out)
+	if out, err := exec.Command("sh", "-c", key.Fix).CombinedOutput(); err != nil {
+		t.Fatalf("%s: %v: %s", key.Fix, err, out)
 	}
 	if err := open(t, c).Connect(t.Context()); err != nil {
-		t.Errorf("after %s: %v", key.Cure, err)
+		t.Errorf("after %s: %v", key.Fix, err)
 	}
 }
 

@@ -107,11 +107,11 @@ type decider struct {
 }
 
 func (d *decider) refuse(reason, fix string) {
-	d.verdicts = append(d.verdicts, Verdict{Level: etcdtune.Refuse, Reason: reason, Cure: fix})
+	d.verdicts = append(d.verdicts, Verdict{Level: etcdtune.Refuse, Reason: reason, Fix: fix})
 }
 
 func (d *decider) warn(reason, fix string) {
-	d.verdicts = append(d.verdicts, Verdict{Level: etcdtune.Warn, Reason: reason, Cure: fix})
+	d.verdicts = append(d.verdicts, Verdict{Level: etcdtune.Warn, Reason: reason, Fix: fix})
 }
 
 // kept refuses another value than the one that the cluster was built with.

@@ -25,8 +25,8 @@ func TestSitesWithoutAMeshAreToldTheirRoutes(t *testing.T) {
 		t.Fatalf("verdicts %+v, want one for each site", verdicts)
 	}
 	h := inv.Nodes()[0]
-	if want := "ip route add " + d.NodeRanges[h.Name].String() + " via " + h.NodeIP.String(); !strings.Contains(said[0].Cure, want) {
-		t.Errorf("no %q in %q", want, said[0].Cure)
+	if want := "ip route add " + d.NodeRanges[h.Name].String() + " via " + h.NodeIP.String(); !strings.Contains(said[0].Fix, want) {
+		t.Errorf("no %q in %q", want, said[0].Fix)
 	}
 	if _, again := Decide(inv, measured(inv, 20*ms, 1420), &d, Options{}); strings.Contains(worse(again), "mesh: none") {
 		t.Errorf("said of a cluster that works: %s", worse(again))

@@ -71,7 +71,7 @@ func TestUpgradeDoesNotLeaveALentKubeletTooFarBehind(t *testing.T) {
 	if v := plan.Rollout(c.Inventory, now, "1.37.1"); v != nil {
 		t.Errorf("three minor versions behind: %v", v)
 	}
-	if v := plan.Rollout(c.Inventory, now, "1.38.0"); v == nil || !strings.Contains(v.Cure, "kubeinit node upgrade") {
+	if v := plan.Rollout(c.Inventory, now, "1.38.0"); v == nil || !strings.Contains(v.Fix, "kubeinit node upgrade") {
 		t.Errorf("four minor versions behind: %v", v)
 	}
 }

@@ -305,7 +305,7 @@ func TestWhatClustersCannotChangeIsRefused(t *testing.T) {
 					continue // that is how kubeinit hears of an upgrade
 				}
 				d, verdicts := Decide(inv, measured(inv, 40*ms, 1420), &old, opt)
-				if len(verdicts) == 0 || verdicts[0].Level != etcdtune.Refuse || !strings.Contains(worse(verdicts), tt.want) || verdicts[0].Cure == "" {
+				if len(verdicts) == 0 || verdicts[0].Level != etcdtune.Refuse || !strings.Contains(worse(verdicts), tt.want) || verdicts[0].Fix == "" {
 					t.Errorf("verdicts %q, want a refusal with %q and a fix", worse(verdicts), tt.want)
 				}
 				if diff := cmp.Diff(old.PodBlocks, d.PodBlocks, equal); diff != "" || d.Endpoint != old.Endpoint {

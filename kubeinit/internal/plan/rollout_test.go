@@ -80,7 +80,7 @@ func checkRollout(t *testing.T, now Running, to, reason, fix string) {
 	if got == nil {
 		got = &Verdict{}
 	}
-	if diff := cmp.Diff([]string{reason, fix}, []string{got.Reason, got.Cure}); diff != "" {
+	if diff := cmp.Diff([]string{reason, fix}, []string{got.Reason, got.Fix}); diff != "" {
 		t.Errorf("-want +got:\n%s", diff)
 	}
 }

@@ -163,7 +163,7 @@ func (u *upgrade) backwards(oldest, newest string) *Verdict {
 }
 
 func refusal(fix, format string, args ...any) *Verdict {
-	return &Verdict{Level: etcdtune.Refuse, Reason: fmt.Sprintf(format, args...), Cure: fix}
+	return &Verdict{Level: etcdtune.Refuse, Reason: fmt.Sprintf(format, args...), Fix: fix}
 }
 
 // upgradeIn is what to do when the inventory has not heard of a version that runs.

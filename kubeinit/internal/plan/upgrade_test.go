@@ -109,7 +109,7 @@ func TestOtherVersionsAreLeftToTheUpgrade(t *testing.T) {
 			} else if got.Level != etcdtune.Refuse {
 				t.Errorf("level %v", got.Level)
 			}
-			if diff := cmp.Diff([]string{tt.reason, tt.fix}, []string{got.Reason, got.Cure}); diff != "" {
+			if diff := cmp.Diff([]string{tt.reason, tt.fix}, []string{got.Reason, got.Fix}); diff != "" {
 				t.Errorf("-want +got:\n%s", diff)
 			}
 		})
@@ -162,7 +162,7 @@ func TestBundleOfAnotherPatchIsAnUpgrade(t *testing.T) {
 			got := ""
 			for _, v := range verdicts {
 				if v.Level == etcdtune.Refuse {
-					got += v.Reason + "\n" + v.Cure + "\n"
+					got += v.Reason + "\n" + v.Fix + "\n"
 				}
 			}
 			if (got == "") != (tt.want == "") || !strings.Contains(got, tt.want) {

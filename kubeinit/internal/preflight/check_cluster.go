@@ -39,7 +39,7 @@ func (ck *checker) duplicates() {
 			func(_ *inventory.Host, f *facts.Facts) string { return f.Hostname },
 		}, {
 			"machine-id-duplicate", "have the same machine ID, %s, as cloned machines do",
-			"on all but one of them: rm /etc/machine-id && systemd-machine-id-setup && reboot   # unless the inventory lists one machine twice", SeverityFault,
+			"on all but one of them: rm /etc/machine-id && systemd-machine-id-setup && reboot   # unless the inventory lists one machine twice", SeverityError,
 			func(_ *inventory.Host, f *facts.Facts) string { return f.MachineID },
 		}, {
 			"uuid-duplicate", "have the same hardware UUID, %s, as cloned virtual machines do",
@@ -138,7 +138,7 @@ func (ck *checker) overlaps() {
 	}
 	for _, c := range order {
 		hosts := slices.Compact(found[c])
-		ck.add("range-overlap", SeverityFault, hosts, fmt.Sprintf("%s overlaps the route to %s that %s has", c.what, c.route, list(hosts)),
+		ck.add("range-overlap", SeverityError, hosts, fmt.Sprintf("%s overlaps the route to %s that %s has", c.what, c.route, list(hosts)),
 			fmt.Sprintf("on %s: ip route show %s   # then remove the route, or choose another range in the inventory", hosts[0], c.route))
 	}
 }
@@ -260,7 +260,7 @@ func (ck *checker) clocks() {
 		if offset < 0 {
 			direction = "behind"
 		}
-		ck.add("clock-skew", SeverityFault, []string{name},
+		ck.add("clock-skew", SeverityError, []string{name},
 			fmt.Sprintf("the clock of %s is %s %s that of %s; certificates and etcd tolerate at most 1 s of clock skew", name, round(offset.Abs()), direction, reference),
 			fmt.Sprintf("on %s: timedatectl set-ntp true   # or: date -s @$(ssh %s date +%%s)", name, reference))
 	}
@@ -299,10 +299,10 @@ func (ck *checker) gateways() map[string][]netip.Prefix {
 			case ck.outside(name):
 				outside = append(outside, name)
 			case ck.inv.Sites[i].Mesh == inventory.MeshNode:
-				ck.add("mesh-down", SeverityFault, []string{name}, name+" is a member of the mesh, and meshd does not run there",
+				ck.add("mesh-down", SeverityError, []string{name}, name+" is a member of the mesh, and meshd does not run there",
 					"on "+name+": systemctl start meshd && meshd status")
 			case ck.inv.Sites[i].Mesh == inventory.MeshMeshd:
-				ck.add("mesh-down", SeverityFault, []string{name}, fmt.Sprintf("%s is the gateway of site %s, and meshd does not run there", name, ck.inv.Sites[i].Name),
+				ck.add("mesh-down", SeverityError, []string{name}, fmt.Sprintf("%s is the gateway of site %s, and meshd does not run there", name, ck.inv.Sites[i].Name),
 					"on "+name+": systemctl start meshd && meshd status")
 			}
 		}
@@ -335,7 +335,7 @@ func (ck *checker) announcement(s *inventory.Site, announced map[string][]netip.
 		hosts, addr = hidden(func(h *inventory.Host) netip.Addr { return h.SecondIP })
 	}
 	if len(hosts) > 0 {
-		ck.add("address-not-announced", SeverityFault, hosts,
+		ck.add("address-not-announced", SeverityError, hosts,
 			fmt.Sprintf("no gateway announces a route to %s of %s, so other sites do not reach it", addr, list(hosts)),
 			fmt.Sprintf("on the gateway of site %s: meshd routes   # then add a prefix with %s to announce: in meshd.yaml, or correct nodeIP", s.Name, addr))
 	}

@@ -51,9 +51,9 @@ func (ck *checker) host(h *inventory.Host) {
 			fix = "df -h /var/lib/kubeinit; findmnt -T /var/lib/kubeinit   # kubeinit uploads its 17 MB probe binary there"
 		}
 		if cause, localFix, known := strings.Cut(r.AgentError, FixFollows); known && r.NoAgent {
-			ck.add("agent-failed", SeverityFault, []string{h.Name}, h.Name+" "+cause, localFix) // to be typed on the workstation
+			ck.add("agent-failed", SeverityError, []string{h.Name}, h.Name+" "+cause, localFix) // to be typed on the workstation
 		} else {
-			k.addf("agent-failed", SeverityFault, fix, "could not run the probes: %s", r.AgentError)
+			k.addf("agent-failed", SeverityError, fix, "could not run the probes: %s", r.AgentError)
 		}
 	}
 	k.forwarding()
@@ -94,7 +94,7 @@ func (k *hostChecker) addf(id string, s Severity, fix, format string, args ...an
 // address says whether the host has its address.
 func (k *hostChecker) address() (found bool) {
 	if k.a != nil && len(k.a.Duplicates) > 0 {
-		k.addf("address-duplicate", SeverityFault, "ip neigh show "+k.h.NodeIP.String()+"   # then find the machine with "+k.a.Duplicates[0]+" and give it another address",
+		k.addf("address-duplicate", SeverityError, "ip neigh show "+k.h.NodeIP.String()+"   # then find the machine with "+k.a.Duplicates[0]+" and give it another address",
 			"shares its address %s with another machine on its LAN, %s", k.h.NodeIP, list(k.a.Duplicates))
 	}
 	for _, a := range k.f.Addresses {
@@ -103,16 +103,16 @@ func (k *hostChecker) address() (found bool) {
 		}
 		found = true
 		if a.Refused {
-			k.addf("address-duplicate", SeverityFault, "ip address show dev "+a.Interface,
+			k.addf("address-duplicate", SeverityError, "ip address show dev "+a.Interface,
 				"shares its address %s with another machine: the kernel refused it on %s", k.h.NodeIP, a.Interface)
 		}
 	}
 	if !found && !k.outside(k.name) {
-		k.addf("address-missing", SeverityFault, "ip -brief address   # then correct nodeIP in the inventory, or the host",
+		k.addf("address-missing", SeverityError, "ip -brief address   # then correct nodeIP in the inventory, or the host",
 			"has no interface with its nodeIP %s", k.h.NodeIP)
 	}
 	if second := k.h.SecondIP; second.IsValid() && !slices.ContainsFunc(k.f.Addresses, func(a facts.Address) bool { return a.Prefix.Addr().WithZone("") == second }) {
-		k.addf("address-missing", SeverityFault, "ip -brief address   # then correct nodeIP in the inventory, or the host",
+		k.addf("address-missing", SeverityError, "ip -brief address   # then correct nodeIP in the inventory, or the host",
 			"has no interface with its nodeIP %s", second)
 	}
 	if k.h.IsNode() && !k.hasDefaultRoute() {
@@ -120,7 +120,7 @@ func (k *hostChecker) address() (found bool) {
 		if k.h.NodeIP.Is6() {
 			family = "-6"
 		}
-		k.addf("route-default-missing", SeverityFault, "ip "+family+" route add default via ROUTER   # and in the network configuration",
+		k.addf("route-default-missing", SeverityError, "ip "+family+" route add default via ROUTER   # and in the network configuration",
 			"has no default route: kubelet and the API server use it to choose their addresses, and Service traffic needs it")
 	}
 	return found
@@ -148,7 +148,7 @@ func (k *hostChecker) forwarding() {
 			}
 		}
 		if len(rules) > 0 {
-			k.addf("firewall-forward-drop", SeverityFault, firewall.AcceptIn(k.f, c, rules),
+			k.addf("firewall-forward-drop", SeverityError, firewall.AcceptIn(k.f, c, rules),
 				"drops forwarded packets: chain %s of table %s %s drops or rejects by default", cmp.Or(c.Chain, "?"), c.Family, cmp.Or(c.Table, "?"))
 		}
 	}
@@ -197,7 +197,7 @@ func (k *hostChecker) accepts(c facts.Chain, prefix netip.Prefix, source bool) b
 
 func (k *hostChecker) system() {
 	if k.f.PID1 != "systemd" {
-		k.addf("systemd-missing", SeverityFault, "ps -p 1   # boot the host with systemd: kubeinit installs units",
+		k.addf("systemd-missing", SeverityError, "ps -p 1   # boot the host with systemd: kubeinit installs units",
 			"runs %s as PID 1 instead of systemd", quoteEmpty(k.f.PID1))
 	}
 	if !slices.ContainsFunc([]string{"systemd-timesyncd", "chrony", "chronyd", "ntp", "ntpd", "ntpsec", "openntpd"}, func(u string) bool {
@@ -207,7 +207,7 @@ func (k *hostChecker) system() {
 			"has no time synchronisation service")
 	}
 	if k.f.SELinuxEnforcing { // kubernetes.io/docs/setup/production-environment/tools/kubeadm/install-kubeadm
-		k.addf("selinux-enforcing", SeverityFault, "setenforce 0 && sed -i 's/^SELINUX=enforcing$/SELINUX=permissive/' /etc/selinux/config",
+		k.addf("selinux-enforcing", SeverityError, "setenforce 0 && sed -i 's/^SELINUX=enforcing$/SELINUX=permissive/' /etc/selinux/config",
 			"enforces SELinux, but kubeadm and the API proxy need the permissive mode")
 	}
 	if k.f.HostsRewritten {
@@ -241,12 +241,12 @@ func (k *hostChecker) ports() {
 				continue
 			}
 			reported = append(reported, s.Port)
-			k.addf("port-in-use", SeverityFault, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
+			k.addf("port-in-use", SeverityError, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
 				"has port %d, which the %s needs, in use by %s", s.Port, s.Name, quoteEmpty(l.Process))
 		}
 		if k.a != nil && slices.Contains(k.a.Busy, s.Port) && !started && !slices.Contains(reported, s.Port) {
 			reported = append(reported, s.Port)
-			k.addf("port-in-use", SeverityFault, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
+			k.addf("port-in-use", SeverityError, fmt.Sprintf("ss -Htlnp sport = :%d   # then stop that service", s.Port),
 				"has port %d, which the %s needs, in use by an unknown process", s.Port, s.Name)
 		}
 	}
@@ -257,21 +257,21 @@ func (k *hostChecker) resources() {
 	if k.h.IsControlPlane() {
 		memory = minControlPlaneMemory
 		if k.f.CPUs < minControlPlaneCPUs {
-			k.addf("cpu-few", SeverityFault, "nproc   # give it another CPU, or another role",
+			k.addf("cpu-few", SeverityError, "nproc   # give it another CPU, or another role",
 				"has %d CPU, and a control plane needs %d", k.f.CPUs, minControlPlaneCPUs)
 		}
 	}
 	if k.f.Memory < memory {
-		k.addf("memory-small", SeverityFault, "free -m   # give it more memory, or another role",
+		k.addf("memory-small", SeverityError, "free -m   # give it more memory, or another role",
 			"has %d MiB of memory, and its roles need %d", k.f.Memory>>20, memory>>20)
 	}
 	if k.f.DiskFree < minDisk {
-		k.addf("disk-full", SeverityFault, "df -h /var/lib && du -xsh /var/lib/*",
+		k.addf("disk-full", SeverityError, "df -h /var/lib && du -xsh /var/lib/*",
 			"has %.1f GiB free in /var/lib, and %d are needed", float64(k.f.DiskFree)/(1<<30), minDisk>>30)
 	}
 	for _, f := range k.f.Filesystems {
 		if need := k.needs(f.Path); f.Free < need {
-			k.addf("disk-full", SeverityFault, fmt.Sprintf("df -h %s && du -xsh %s", f.Path, f.Path),
+			k.addf("disk-full", SeverityError, fmt.Sprintf("df -h %s && du -xsh %s", f.Path, f.Path),
 				"has %.1f GiB free in %s, a file system of its own, and %.1f are needed", float64(f.Free)/(1<<30), f.Path, float64(need)/(1<<30))
 		}
 	}
@@ -314,9 +314,9 @@ func (k *hostChecker) runtime() {
 	severity, text := SeverityWarning, "does not run containerd, it is %s; apply starts it"
 	switch {
 	case strings.HasPrefix(u.Enabled, "masked"):
-		severity, text = SeverityFault, "cannot run containerd: its unit is masked, and %s"
+		severity, text = SeverityError, "cannot run containerd: its unit is masked, and %s"
 	case existing:
-		severity, text = SeverityFault, "does not run containerd, it is %s, and containerd: {mode: existing} leaves it unchanged"
+		severity, text = SeverityError, "does not run containerd, it is %s, and containerd: {mode: existing} leaves it unchanged"
 	}
 	k.addf("containerd-down", severity, "systemctl unmask containerd; systemctl enable --now containerd; journalctl -u containerd -n 20", text, quoteEmpty(u.Active))
 }
@@ -329,13 +329,13 @@ func (k *hostChecker) nameservers() {
 	}
 	switch {
 	case len(servers) == 0 && file != "/etc/resolv.conf":
-		k.addf("resolv-empty", SeverityFault, "resolvectl dns INTERFACE ADDRESS   # and in the network configuration",
+		k.addf("resolv-empty", SeverityError, "resolvectl dns INTERFACE ADDRESS   # and in the network configuration",
 			"has no name server in %s, and CoreDNS does not start without one", file)
 	case len(servers) == 0:
-		k.addf("resolv-empty", SeverityFault, "echo nameserver ADDRESS >> /etc/resolv.conf",
+		k.addf("resolv-empty", SeverityError, "echo nameserver ADDRESS >> /etc/resolv.conf",
 			"has no name server in /etc/resolv.conf, and CoreDNS does not start without one")
 	case allLoopback(servers):
-		k.addf("resolv-loopback", SeverityFault, "resolvectl status   # or write a name server that pods reach into "+file,
+		k.addf("resolv-loopback", SeverityError, "resolvectl status   # or write a name server that pods reach into "+file,
 			"has only %s in %s, so CoreDNS would forward queries to itself", list(servers), file)
 	}
 }
@@ -355,6 +355,6 @@ func (k *hostChecker) leftovers() {
 	if !slices.ContainsFunc(k.f.Leftovers, func(file string) bool { return strings.HasPrefix(file, "/var/lib/etcd/") }) {
 		reset += " --skip-phases=remove-etcd-member" // that phase empties /var/lib/etcd
 	}
-	k.addf("leftovers", SeverityFault, reset+" && rm -rf --one-file-system "+host.Quote(k.f.Leftovers...)+"   # only if that cluster is no longer needed",
+	k.addf("leftovers", SeverityError, reset+" && rm -rf --one-file-system "+host.Quote(k.f.Leftovers...)+"   # only if that cluster is no longer needed",
 		"has files of another cluster: %s", list(k.f.Leftovers))
 }

@@ -47,10 +47,10 @@ func TestProgramsThatKubeinitRunsAreRequired(t *testing.T) {
 func TestFixNamesAPackageVersionThatExists(t *testing.T) {
 	x := cleanCluster()
 	x.inv.Cluster.Version = "1.37.3"
-	for _, f := range Faults(x.r, x.inv) {
-		if _, rest, ok := strings.Cut(f.Cure, "kubelet="); ok {
+	for _, f := range Findings(x.r, x.inv) {
+		if _, rest, ok := strings.Cut(f.Fix, "kubelet="); ok {
 			if fits, _ := path.Match(strings.Fields(rest)[0], "1.37.3-1.1"); !fits {
-				t.Errorf("%s: no package has such a version", f.Cure)
+				t.Errorf("%s: no package has such a version", f.Fix)
 			}
 		}
 	}
@@ -94,8 +94,8 @@ func TestHostsThatKubeadmAcceptsAreNotRefused(t *testing.T) {
 	x.inv.Cluster.KubeProxy.Mode = inventory.KubeProxyIPTables
 	x.facts("node01").Kernel = "4.18.0-553.el8_10.x86_64"
 	x.facts("node02").Hostname, x.facts("node03").Hostname = "ubuntu", "ubuntu"
-	for _, f := range Faults(x.r, x.inv) {
-		if f.Severity == SeverityFault {
+	for _, f := range Findings(x.r, x.inv) {
+		if f.Severity == SeverityError {
 			t.Error(f.Text)
 		}
 	}

@@ -29,11 +29,11 @@ func (ck *checker) closedToMeshd() {
 		switch {
 		case !dead(p):
 		case p.To == first:
-			ck.add("mesh-port-closed", SeverityFault, []string{p.To},
+			ck.add("mesh-port-closed", SeverityError, []string{p.To},
 				fmt.Sprintf("%s does not reach its issuer %s on UDP port %d", p.From, p.To, firewall.MeshPort),
 				ck.openMeshPort(p.To, p.To))
 		case p.From != first && back > i && dead(&ck.report.Outside[back]):
-			ck.add("mesh-port-closed", SeverityFault, []string{p.From, p.To},
+			ck.add("mesh-port-closed", SeverityError, []string{p.From, p.To},
 				fmt.Sprintf("%s and %s do not reach each other on UDP port %d, so the mesh will have no path between them", p.From, p.To, firewall.MeshPort),
 				ck.openMeshPort(p.To, "one of them"))
 		}
@@ -70,7 +70,7 @@ func (ck *checker) foreignMesh() {
 					first = r
 				}
 				if m, right := r.Facts.Mesh, first.Facts.Mesh; m.ID != right.ID {
-					ck.add("mesh-foreign", SeverityFault, []string{name},
+					ck.add("mesh-foreign", SeverityError, []string{name},
 						fmt.Sprintf("%s is a member of another mesh: %s (%.10s), and %s is in %s (%.10s)", name, m.Name, m.ID, first.Name, right.Name, right.ID),
 						fmt.Sprintf("on %s: systemctl disable --now meshd; mv /var/lib/meshd /var/lib/meshd.old   # if that mesh is no longer needed; then it can join", name))
 				}

@@ -45,8 +45,8 @@ func newMembers() *scenario {
 // summaries is what is found, by kind.
 func (x *scenario) summaries() []string {
 	var out []string
-	for _, f := range Faults(x.r, x.inv) {
-		out = append(out, f.ID+": "+f.Text+" | "+f.Cure)
+	for _, f := range Findings(x.r, x.inv) {
+		out = append(out, f.ID+": "+f.Text+" | "+f.Fix)
 	}
 	return out
 }

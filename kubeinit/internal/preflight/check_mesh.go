@@ -40,13 +40,13 @@ func (ck *checker) reach(announced map[string][]netip.Prefix) {
 			return o.silent && l.silent && o.from == l.to && o.to == l.from && slices.Contains(l.to.Gateways, o.gateway)
 		})
 		if at < 0 {
-			ck.add("mesh-no-route", SeverityFault, []string{l.gateway},
+			ck.add("mesh-no-route", SeverityError, []string{l.gateway},
 				fmt.Sprintf("the gateway %s of site %s does not reach site %s: %s", l.gateway, l.from.Name, l.to.Name, l.why), fix)
 			continue
 		}
 		other := &unreachable[at]
 		reported[other] = true
-		ck.add("mesh-no-route", SeverityFault, []string{l.gateway, other.gateway},
+		ck.add("mesh-no-route", SeverityError, []string{l.gateway, other.gateway},
 			fmt.Sprintf("the gateways %s of site %s and %s of site %s do not reach each other, so nothing passes between these sites", l.gateway, l.from.Name, other.gateway, l.to.Name),
 			fix+"   # then let the UDP ports of meshd pass between the two")
 	}

@@ -15,7 +15,7 @@ func (k *hostChecker) requirements() []needs.Need {
 
 func (k *hostChecker) kernel() {
 	if len(k.f.Swap) > 0 {
-		k.addf("swap-on", SeverityFault, disableSwap(k.f), "has swap on %s, and kubelet does not start with swap", list(k.f.Swap))
+		k.addf("swap-on", SeverityError, disableSwap(k.f), "has swap on %s, and kubelet does not start with swap", list(k.f.Swap))
 	}
 	switch {
 	case k.f.CgroupVersion == 2:
@@ -23,18 +23,18 @@ func (k *hostChecker) kernel() {
 		k.addf("cgroup-v1", SeverityNote, "findmnt /sys/fs/cgroup   # cgroup2 is what Kubernetes needs",
 			"has cgroup v1, which allowCgroupV1 accepts")
 	default:
-		k.addf("cgroup-v1", SeverityFault, bootWith(k.f, "systemd.unified_cgroup_hierarchy=1")+"   # or set allowCgroupV1: true in the inventory",
+		k.addf("cgroup-v1", SeverityError, bootWith(k.f, "systemd.unified_cgroup_hierarchy=1")+"   # or set allowCgroupV1: true in the inventory",
 			"has cgroup v1, which Kubernetes has deprecated")
 	}
 	all := k.requirements()
 	for _, c := range needs.Names(all, needs.Controller) {
 		if !slices.Contains(k.f.Controllers, c) {
-			k.addf("cgroup-controller-missing", SeverityFault, withController(k.f, c), "has no cgroup controller %s", c)
+			k.addf("cgroup-controller-missing", SeverityError, withController(k.f, c), "has no cgroup controller %s", c)
 		}
 	}
 	for _, m := range needs.Names(all, needs.Module) {
 		if s := k.f.Modules[m]; s != "present" && s != "loadable" {
-			k.addf("module-missing", SeverityFault, "modprobe "+m+"   # from a kernel that has it",
+			k.addf("module-missing", SeverityError, "modprobe "+m+"   # from a kernel that has it",
 				"has a kernel without the module %s", m)
 		}
 	}
@@ -55,7 +55,7 @@ func severityOf(n needs.Need) Severity {
 	if n.Advice {
 		return SeverityWarning
 	}
-	return SeverityFault
+	return SeverityError
 }
 
 // orSource is the alternative to installing a program by hand.
@@ -66,7 +66,7 @@ func (k *hostChecker) packages() {
 	c := &k.inv.Cluster
 	preinstalled := c.Source == inventory.SourcePreinstalled || c.Source == ""
 	if c.Source == inventory.SourceAPT && k.f.RPM() {
-		k.addf("package-source", SeverityFault, "cat /etc/os-release   # then set source: packages in the inventory", "runs %s, which has no apt", k.f.OS)
+		k.addf("package-source", SeverityError, "cat /etc/os-release   # then set source: packages in the inventory", "runs %s, which has no apt", k.f.OS)
 	}
 	for _, n := range k.requirements() {
 		v, there := k.f.Versions[n.Name]
@@ -78,7 +78,7 @@ func (k *hostChecker) packages() {
 			if runtime {
 				fix += orSource
 			}
-			k.addf("package-missing", SeverityFault, fix, "has no %s: %s", n.Name, n.Why)
+			k.addf("package-missing", SeverityError, fix, "has no %s: %s", n.Name, n.Why)
 		case n.Least != "" && there && needs.Older(v, n.Least):
 			k.addf(n.Name+"-old", severityOf(n), "install "+n.Name+" "+n.Least+" or later, following its documentation", "has %s %s, and %s", n.Name, v, n.Why)
 		}
@@ -93,9 +93,9 @@ func (k *hostChecker) packages() {
 		v, there := k.f.Versions[p]
 		switch {
 		case !there:
-			k.addf("package-missing", SeverityFault, k.f.InstallVersionCommand(p, c.Version)+orSource, "has no %s", p)
+			k.addf("package-missing", SeverityError, k.f.InstallVersionCommand(p, c.Version)+orSource, "has no %s", p)
 		case !k.wants(v) && p != "kubectl": // which works with a version skew
-			k.addf("package-version", SeverityFault, k.f.InstallVersionCommand(p, c.Version)+"   # or correct version: in the inventory",
+			k.addf("package-version", SeverityError, k.f.InstallVersionCommand(p, c.Version)+"   # or correct version: in the inventory",
 				"has %s %s, and the inventory says %s", p, v, c.Version)
 		}
 	}
@@ -105,11 +105,11 @@ func (k *hostChecker) packages() {
 // The kubelet's package depends on the plug-ins; a bundle is compared with the hosts elsewhere.
 func (k *hostChecker) podNetworkPrograms(preinstalled bool) {
 	if _, there := k.f.Versions["nft"]; !there && preinstalled {
-		k.addf("package-missing", SeverityFault, k.f.InstallCommand("nftables"), "has no nft: the pod network loads its rules with it")
+		k.addf("package-missing", SeverityError, k.f.InstallCommand("nftables"), "has no nft: the pod network loads its rules with it")
 	}
 	_, kubelet := k.f.Versions["kubelet"]
 	if len(k.f.MissingPlugins) > 0 && (preinstalled || kubelet && k.inv.Cluster.Source.Packaged()) {
-		k.addf("package-missing", SeverityFault, k.f.InstallPlugins(), "has no %s in /opt/cni/bin: pods get their network from these CNI plug-ins", list(k.f.MissingPlugins))
+		k.addf("package-missing", SeverityError, k.f.InstallPlugins(), "has no %s in /opt/cni/bin: pods get their network from these CNI plug-ins", list(k.f.MissingPlugins))
 	}
 }
 

@@ -149,7 +149,7 @@ func (n *networkChecker) connectivity() {
 		if why := n.pairs[s.directions[0]].SendError; why != "" {
 			text += " (" + escape(why) + ")"
 		}
-		n.addNetwork("path-missing", SeverityFault, []scope{s}, false, text, n.routeFix)
+		n.addNetwork("path-missing", SeverityError, []scope{s}, false, text, n.routeFix)
 	}
 	filtered := n.where(n.filtered)
 	n.addNetwork("probe-filtered", SeverityWarning, n.scopes(filtered, n.all, true), true,
@@ -255,7 +255,7 @@ func (n *networkChecker) tcp() {
 			if kind.state == probe.PortFiltered || kind.state == probe.PortForeign {
 				scopes = n.withoutLossy(scopes)
 			}
-			n.addNetwork(kind.id, SeverityFault, scopes, true, fmt.Sprintf(kind.text, port), func(s *scope) string {
+			n.addNetwork(kind.id, SeverityError, scopes, true, fmt.Sprintf(kind.text, port), func(s *scope) string {
 				if kind.state == probe.PortForeign {
 					return fmt.Sprintf("on %s: ip neigh show && traceroute -T -p %d %s", s.directions[0].From, port, n.inv.Host(s.directions[0].To).NodeIP)
 				}
@@ -297,7 +297,7 @@ func (n *networkChecker) loss() {
 		severity Severity
 		above    float64
 		below    float64
-	}{{SeverityFault, lossError, 2}, {SeverityWarning, lossWarning, lossError}} {
+	}{{SeverityError, lossError, 2}, {SeverityWarning, lossWarning, lossError}} {
 		within := func(p *Pair) bool { return over(p, level.above) && !over(p, level.below) }
 		missing := func(p, o *Pair) bool { return o != nil && dead(p) && dead(o) && !n.tcpEither(p) }
 		one := n.where(func(p *Pair) bool {
@@ -308,7 +308,7 @@ func (n *networkChecker) loss() {
 		both := n.where(func(p *Pair) bool {
 			o := n.opposite(p)
 			return o != nil && !missing(p, o) && over(p, lossWarning) && over(o, lossWarning) &&
-				(within(p) || within(o)) && (level.severity == SeverityFault || !over(p, lossError) && !over(o, lossError))
+				(within(p) || within(o)) && (level.severity == SeverityError || !over(p, lossError) && !over(o, lossError))
 		})
 		n.addLoss("loss-both-ways", level.severity, both, false, " in both directions, %s")
 	}
@@ -364,7 +364,7 @@ func (n *networkChecker) addMTU(id string, bad, possible []Direction, directed b
 		for _, d := range s.directions {
 			smallest = min(smallest, n.pairs[d].MTU)
 		}
-		n.addNetwork(id, SeverityFault, []scope{s}, directed, fmt.Sprintf(text, max(smallest, probe.MinMTU-1)), func(s *scope) string {
+		n.addNetwork(id, SeverityError, []scope{s}, directed, fmt.Sprintf(text, max(smallest, probe.MinMTU-1)), func(s *scope) string {
 			d := s.directions[0]
 			return fmt.Sprintf("on the routers between: let ICMP \"fragmentation needed\" pass, or on %s: ip route replace %s via ROUTER mtu %d", d.From, n.inv.Host(d.To).NodeIP, max(smallest, probe.MinMTU))
 		})
@@ -388,7 +388,7 @@ func (n *networkChecker) addresses() {
 	bad := n.where(func(p *Pair) bool { return rewritten(p).IsValid() })
 	for _, s := range n.scopes(bad, n.all, true) {
 		d := s.directions[0]
-		n.addNetwork("source-rewritten", SeverityFault, []scope{s}, true,
+		n.addNetwork("source-rewritten", SeverityError, []scope{s}, true,
 			fmt.Sprintf("packets %%s arrive with the source address %s instead of %s: there is NAT on the path", rewritten(n.pairs[d]), n.inv.Host(d.From).NodeIP),
 			func(*scope) string {
 				return fmt.Sprintf("on the router that has %s: exclude the prefixes of the other sites from masquerading (nft list ruleset | grep masquerade)", rewritten(n.pairs[d]))
@@ -420,7 +420,7 @@ func (n *networkChecker) etcd() {
 		})
 	}
 	const far = 1 << 62
-	refused := SeverityFault
+	refused := SeverityError
 	if n.inv.Cluster.Etcd.AcceptSlow {
 		refused = SeverityWarning
 	}

@@ -18,7 +18,7 @@ func TestManuallyAnnouncedPodsDoNotOverlap(t *testing.T) {
 	m.Announced = append(slices.Clone(m.Announced), block)
 	overlaps := func() int {
 		n := 0
-		for _, f := range Faults(x.r, x.inv) {
+		for _, f := range Findings(x.r, x.inv) {
 			if f.ID == "range-overlap" {
 				n++
 			}

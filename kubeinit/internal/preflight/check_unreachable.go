@@ -20,7 +20,7 @@ func (ck *checker) unreachable() {
 		ck.lost[s.Name] = ck.skippedSite(s)
 		if hosts := ck.silentSite(s); len(hosts) > 1 {
 			ck.lost[s.Name] = true
-			ck.add("site-unreachable", SeverityFault, hosts,
+			ck.add("site-unreachable", SeverityError, hosts,
 				fmt.Sprintf("no host of site %s answers (%s)%s: %s", s.Name, list(hosts), ck.cutOff(s), ck.reports[hosts[0]].Error), ck.siteFix(s))
 		}
 	}
@@ -106,12 +106,12 @@ func (ck *checker) unreachableHost(h *inventory.Host, r *HostReport) {
 	id, text, fix := "host-unreachable", "is not usable over SSH", fmt.Sprintf("ssh %s true", sshTarget(h))
 	switch r.Reason {
 	case ReasonKeyUnknown:
-		id, text, fix = "host-key-unknown", "has an unknown host key", r.Cure+"   # after comparing the fingerprint on the machine"
+		id, text, fix = "host-key-unknown", "has an unknown host key", r.Fix+"   # after comparing the fingerprint on the machine"
 	case ReasonKeyChanged:
 		id, text = "host-key-changed", "has a changed host key"
 		fix = "find out which machine answers at that address"
-		if r.Cure != "" {
-			fix = r.Cure + "   # only if the machine was reinstalled; otherwise this may be a man-in-the-middle attack"
+		if r.Fix != "" {
+			fix = r.Fix + "   # only if the machine was reinstalled; otherwise this may be a man-in-the-middle attack"
 		}
 	case ReasonLogin:
 		id, text, fix = "host-login", "refuses the SSH login", "ssh-copy-id "+sshTarget(h)
@@ -142,7 +142,7 @@ func (ck *checker) unreachableHost(h *inventory.Host, r *HostReport) {
 		id, text = "host-stalled", "is not usable over SSH"
 		fix = fmt.Sprintf("ping -M do -s 1372 %s   # reduce the size until it passes; then let ICMP \"fragmentation needed\" pass on the routers between, or lower the MTU of %s", address(h), h.Name)
 	}
-	ck.add(id, SeverityFault, []string{h.Name}, fmt.Sprintf("%s %s: %s", h.Name, text, r.Error), fix)
+	ck.add(id, SeverityError, []string{h.Name}, fmt.Sprintf("%s %s: %s", h.Name, text, r.Error), fix)
 }
 
 // address is where a host is looked for.
@@ -170,23 +170,23 @@ func (ck *checker) addOrMerge(l findingKey, name string) {
 		}
 		others := f.Hosts[1:]
 		f.Text = fmt.Sprintf("%s %s (also %s)", f.Hosts[0], l.text, list(others))
-		f.Cure = fmt.Sprintf("on %s: %s", list(f.Hosts), l.fix)
+		f.Fix = fmt.Sprintf("on %s: %s", list(f.Hosts), l.fix)
 		return
 	}
 	ck.byKey[l] = len(ck.findings)
 	ck.add(l.id, l.severity, []string{name}, name+" "+l.text, "on "+name+": "+strings.TrimSpace(l.fix))
 }
 
-// InventoryFaults are the findings of an inventory that cannot be used, in the form of
+// InventoryFindings are the findings of an inventory that cannot be used, in the form of
 // those of hosts.
-func InventoryFaults(found inventory.Faults) []Fault {
-	findings := make([]Fault, len(found))
+func InventoryFindings(found inventory.Faults) []Finding {
+	findings := make([]Finding, len(found))
 	for i, f := range found {
 		want := f.Want
 		f.Want = ""
-		findings[i] = Fault{ID: "inventory", Severity: SeverityFault, Text: plain(f.Error()), Cure: plain(fmt.Sprintf("in line %d of %s: %s", f.Line, f.File, want))}
+		findings[i] = Finding{ID: "inventory", Severity: SeverityError, Text: plain(f.Error()), Fix: plain(fmt.Sprintf("in line %d of %s: %s", f.Line, f.File, want))}
 		if want == "" || f.Line == 0 {
-			findings[i].Cure = plain(strings.TrimSuffix(fmt.Sprintf("correct %s: %s", f.File, want), ": "))
+			findings[i].Fix = plain(strings.TrimSuffix(fmt.Sprintf("correct %s: %s", f.File, want), ": "))
 		}
 	}
 	return findings

@@ -74,9 +74,9 @@ func TestReachNamesTheDirectionOfABlackHole(t *testing.T) {
 }
 
 func TestUnusableHostsHaveCauseAndFix(t *testing.T) {
-	key := host.KeyError{Address: "192.168.20.101", Fingerprint: "ssh-ed25519 SHA256:abc", Cure: "ssh-keyscan 192.168.20.101 >> known"}
+	key := host.KeyError{Address: "192.168.20.101", Fingerprint: "ssh-ed25519 SHA256:abc", Fix: "ssh-keyscan 192.168.20.101 >> known"}
 	changed, revoked := key, key
-	changed.Known, revoked.Revoked, revoked.Cure = "known:3", true, ""
+	changed.Known, revoked.Revoked, revoked.Fix = "known:3", true, ""
 	for _, tt := range []struct {
 		err           error
 		sudo          bool
@@ -103,8 +103,8 @@ func TestUnusableHostsHaveCauseAndFix(t *testing.T) {
 				*p = Pair{From: p.From, To: p.To, Hops: -1, Error: "no agent runs on node01"}
 			}
 		}
-		got := Faults(r, inv)
-		if len(got) != 1 || got[0].ID != tt.id || !strings.Contains(got[0].Text, tt.text) || !strings.Contains(got[0].Cure, tt.fix) || strings.Contains(got[0].Text, "node01: node01") {
+		got := Findings(r, inv)
+		if len(got) != 1 || got[0].ID != tt.id || !strings.Contains(got[0].Text, tt.text) || !strings.Contains(got[0].Fix, tt.fix) || strings.Contains(got[0].Text, "node01: node01") {
 			t.Errorf("%v: %s", tt.err, mustJSON(t, got))
 		}
 	}
@@ -127,15 +127,15 @@ func TestSiteOfWhichNothingAnswersIsOneFinding(t *testing.T) {
 	for _, g := range []string{"gw10", "gw20"} {
 		x.facts(g).Mesh.Peers[1].State = "unreachable"
 	}
-	got := Faults(x.r, inv)
+	got := Findings(x.r, inv)
 	if len(got) != 1 || got[0].ID != "site-unreachable" || !cmp.Equal(got[0].Hosts, []string{"gw30", "node03", "node04"}) ||
-		!strings.Contains(got[0].Text, "in the mesh it is unreachable from gw10 and gw20: no answer in 10s") || !strings.Contains(got[0].Cure, "on gw10: meshd ping gw30") {
+		!strings.Contains(got[0].Text, "in the mesh it is unreachable from gw10 and gw20: no answer in 10s") || !strings.Contains(got[0].Fix, "on gw10: meshd ping gw30") {
 		t.Errorf("a lost site: %s", mustJSON(t, got))
 	}
 
 	x = &scenario{inv, cleanReport(inv)} // one host of it answers
 	x.lose("node03", "node04")
-	if got := Faults(x.r, inv); len(got) != 2 || got[0].ID != "host-unreachable" || got[1].ID != "host-unreachable" {
+	if got := Findings(x.r, inv); len(got) != 2 || got[0].ID != "host-unreachable" || got[1].ID != "host-unreachable" {
 		t.Errorf("two lost hosts: %s", mustJSON(t, got))
 	}
 
@@ -143,7 +143,7 @@ func TestSiteOfWhichNothingAnswersIsOneFinding(t *testing.T) {
 	for i := range inv.Hosts {
 		x.lose(inv.Hosts[i].Name)
 	}
-	if got := Faults(x.r, inv); len(got) != len(inv.Hosts) || got[0].ID != "host-unreachable" {
+	if got := Findings(x.r, inv); len(got) != len(inv.Hosts) || got[0].ID != "host-unreachable" {
 		t.Errorf("all hosts lost: %s", mustJSON(t, got))
 	}
 }
@@ -173,22 +173,22 @@ func TestWhatSeveralHostsHaveIsOneFinding(t *testing.T) {
 		x.facts(name).Versions["kubelet"] = "1.36.4"
 	}
 	x.facts("node03").Versions["kubelet"] = "1.35.0"
-	got := Faults(x.r, inv)
+	got := Findings(x.r, inv)
 	if len(got) != 2 || !cmp.Equal(got[0].Hosts, []string{"master01", "node02", "node04"}) ||
 		got[0].Text != "master01 has kubelet 1.36.4, and the inventory says 1.37 (also node02 and node04)" ||
-		!strings.HasPrefix(got[0].Cure, "on master01, node02 and node04: apt-get install kubelet=1.37.*") ||
+		!strings.HasPrefix(got[0].Fix, "on master01, node02 and node04: apt-get install kubelet=1.37.*") ||
 		!cmp.Equal(got[1].Hosts, []string{"node03"}) {
 		t.Errorf("%s", mustJSON(t, got))
 	}
 }
 
 func TestInventoryFindingsHaveCauseAndFix(t *testing.T) {
-	got := InventoryFaults(inventory.Faults{
+	got := InventoryFindings(inventory.Faults{
 		{File: "c.yaml", Line: 3, Field: "hosts[1].nodeIP", Problem: "is\nnothing", Want: "an address"}, {File: "c.yaml", Problem: "is empty"},
 	})
-	want := []Fault{
-		{ID: "inventory", Severity: SeverityFault, Text: "c.yaml:3: hosts[1].nodeIP: isnothing", Cure: "in line 3 of c.yaml: an address"},
-		{ID: "inventory", Severity: SeverityFault, Text: "c.yaml: is empty", Cure: "correct c.yaml"},
+	want := []Finding{
+		{ID: "inventory", Severity: SeverityError, Text: "c.yaml:3: hosts[1].nodeIP: isnothing", Fix: "in line 3 of c.yaml: an address"},
+		{ID: "inventory", Severity: SeverityError, Text: "c.yaml: is empty", Fix: "correct c.yaml"},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
@@ -209,7 +209,7 @@ func TestSiteOfOneHostIsNamedByIt(t *testing.T) {
 	} {
 		x := &scenario{inv, cleanReport(inv)}
 		tt.inject(x)
-		got := Faults(x.r, inv)
+		got := Findings(x.r, inv)
 		if len(got) != 1 || strings.Join(got[0].Hosts, ",") != tt.hosts || !strings.Contains(got[0].Text, tt.text) {
 			t.Errorf("want %s, %q: %s", tt.hosts, tt.text, mustJSON(t, got))
 		}
@@ -227,7 +227,7 @@ func TestSkippedHostsAndSitesCauseNoFindings(t *testing.T) {
 	for _, g := range []string{"gw10", "gw20"} {
 		x.facts(g).Mesh.Peers[1].State = "unreachable"
 	}
-	if got := Faults(x.r, inv); len(got) != 0 {
+	if got := Findings(x.r, inv); len(got) != 0 {
 		t.Errorf("%s", mustJSON(t, got))
 	}
 }

@@ -4,6 +4,6 @@
 // [Run] reads the facts of all hosts (package facts). It then starts an agent (package probe) on each host of the
 // cluster, and the agents measure both directions of every pair of hosts. The result is a [Report].
 //
-// [Faults] evaluates a report without contacting any host, so a stored report can be evaluated again. The commands
+// [Findings] evaluates a report without contacting any host, so a stored report can be evaluated again. The commands
 // that open a port come from package firewall.
 package preflight

@@ -10,8 +10,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 )
 
-// Fault is something that keeps the cluster from working, or may.
-type Fault struct {
+// Finding is something that keeps the cluster from working, or may.
+type Finding struct {
 	// ID names the kind; it is stable.
 	ID       string   `json:"id"`
 	Severity Severity `json:"severity"`
@@ -22,7 +22,7 @@ type Fault struct {
 	Pairs []Direction `json:"pairs,omitempty"`
 	// Text is the cause in one sentence. Fix is the command or action that removes the cause.
 	Text string `json:"text"`
-	Cure string `json:"cure"`
+	Fix  string `json:"cure"`
 }
 
 // Direction is the path from one host to another.
@@ -36,18 +36,18 @@ type Severity string
 
 // The severities.
 const (
-	SeverityFault   Severity = "fault"   // blocks the installation until it is fixed
+	SeverityError   Severity = "fault"   // blocks the installation until it is fixed
 	SeverityWarning Severity = "warning" // the cluster works, less well or less surely
 	SeverityNote    Severity = "note"    // worth to know
 )
 
 func (s Severity) rank() int {
-	return slices.Index([]Severity{SeverityFault, SeverityWarning, SeverityNote}, s)
+	return slices.Index([]Severity{SeverityError, SeverityWarning, SeverityNote}, s)
 }
 
 // Findings evaluates a report, and returns the most severe finding first. The result depends only on the report and
 // the inventory. If all pairs of hosts between two sites have the same problem, one finding names the two sites.
-func Faults(r *Report, inv *inventory.Inventory) []Fault {
+func Findings(r *Report, inv *inventory.Inventory) []Finding {
 	ck := newChecker(r, inv)
 	ck.inventory()
 	ck.unreachable()
@@ -61,9 +61,9 @@ func Faults(r *Report, inv *inventory.Inventory) []Fault {
 	ck.clocks()
 	ck.firewalls()
 	for i := range ck.findings {
-		ck.findings[i].Text, ck.findings[i].Cure = plain(ck.findings[i].Text), plain(ck.findings[i].Cure)
+		ck.findings[i].Text, ck.findings[i].Fix = plain(ck.findings[i].Text), plain(ck.findings[i].Fix)
 	}
-	slices.SortStableFunc(ck.findings, func(a, b Fault) int {
+	slices.SortStableFunc(ck.findings, func(a, b Finding) int {
 		return cmp.Or(a.Severity.rank()-b.Severity.rank(), strings.Compare(a.ID, b.ID))
 	})
 	return ck.findings
@@ -83,7 +83,7 @@ type checker struct {
 	unannounced map[string]bool
 	// partitioned are pairs of sites whose gateways do not reach each other, which is one too.
 	partitioned map[[2]string]bool
-	findings    []Fault
+	findings    []Finding
 }
 
 func newChecker(r *Report, inv *inventory.Inventory) *checker {
@@ -114,7 +114,7 @@ func newChecker(r *Report, inv *inventory.Inventory) *checker {
 // add notes a finding of hosts.
 func (ck *checker) add(id string, s Severity, hosts []string, text, fix string) {
 	slices.SortFunc(hosts, func(a, b string) int { return ck.order[a] - ck.order[b] })
-	ck.findings = append(ck.findings, Fault{ID: id, Severity: s, Hosts: slices.Compact(hosts), Text: text, Cure: fix})
+	ck.findings = append(ck.findings, Finding{ID: id, Severity: s, Hosts: slices.Compact(hosts), Text: text, Fix: fix})
 }
 
 // inventory runs the checks that need no measurement.
@@ -126,7 +126,7 @@ func (ck *checker) inventory() {
 		}
 	}
 	if len(sites) == 2 {
-		ck.add("quorum-two-sites", SeverityFault, nil,
+		ck.add("quorum-two-sites", SeverityError, nil,
 			fmt.Sprintf("the control planes are in two sites, %s and %s: etcd loses quorum when the site with more members is lost", sites[0], sites[1]),
 			"in the inventory, give the role control-plane to a host in a third site, or only to hosts of one site")
 	}

@@ -79,11 +79,11 @@ func cleanPair(inv *inventory.Inventory, a, b *inventory.Host) Pair {
 
 func TestCleanReportHasNoFindings(t *testing.T) {
 	inv := preflighttest.Inventory()
-	if got := Faults(cleanReport(inv), inv); len(got) != 0 {
+	if got := Findings(cleanReport(inv), inv); len(got) != 0 {
 		t.Errorf("findings of a clean report: %+v", got)
 	}
 	inv.Cluster.Endpoint = inventory.EndpointHAProxy
-	if got := Faults(cleanReport(inv), inv); len(got) != 0 {
+	if got := Findings(cleanReport(inv), inv); len(got) != 0 {
 		t.Errorf("findings of a clean report with haproxy: %+v", got)
 	}
 }
@@ -143,7 +143,7 @@ func skew(by time.Duration) func(x *scenario) {
 
 func TestFindings(t *testing.T) {
 	const (
-		fault, warning, note = SeverityFault, SeverityWarning, SeverityNote
+		fault, warning, note = SeverityError, SeverityWarning, SeverityNote
 	)
 	prefix, addr := netip.MustParsePrefix, netip.MustParseAddr
 	for _, tt := range []struct {
@@ -401,19 +401,19 @@ func TestFindings(t *testing.T) {
 			if tt.id == "quorum-two-sites" {
 				x.r = cleanReport(inv)
 			}
-			got := Faults(x.r, inv)
+			got := Findings(x.r, inv)
 			if len(got) != 1 {
 				t.Fatalf("%d findings, want 1: %s", len(got), mustJSON(t, got))
 			}
 			f := got[0]
-			if f.ID != tt.id || f.Severity != tt.severity || !strings.Contains(f.Text, tt.text) || !strings.Contains(f.Cure, tt.fix) {
+			if f.ID != tt.id || f.Severity != tt.severity || !strings.Contains(f.Text, tt.text) || !strings.Contains(f.Fix, tt.fix) {
 				t.Errorf("got %s\nwant %s %s with %q and fix %q", mustJSON(t, f), tt.id, tt.severity, tt.text, tt.fix)
 			}
 			if tt.hosts != "" && strings.Join(f.Hosts, ",") != tt.hosts {
 				t.Errorf("hosts %v, want %s", f.Hosts, tt.hosts)
 			}
-			if strings.Contains(f.Text+f.Cure, "%!") || strings.ContainsAny(f.Text, "\n") {
-				t.Errorf("text %q, fix %q", f.Text, f.Cure)
+			if strings.Contains(f.Text+f.Fix, "%!") || strings.ContainsAny(f.Text, "\n") {
+				t.Errorf("text %q, fix %q", f.Text, f.Fix)
 			}
 		})
 	}
@@ -430,7 +430,7 @@ func TestForwardChainsThatAcceptWhatIsNeededCauseNoFinding(t *testing.T) {
 			f.ForwardAccepts = append(f.ForwardAccepts, facts.ForwardAccept{Chain: c, Source: true, Prefix: netip.MustParsePrefix(r)}, facts.ForwardAccept{Chain: c, Source: false, Prefix: netip.MustParsePrefix(r)})
 		}
 	}
-	if got := Faults(x.r, inv); len(got) != 0 {
+	if got := Findings(x.r, inv); len(got) != 0 {
 		t.Errorf("findings: %s", mustJSON(t, got))
 	}
 }
@@ -460,7 +460,7 @@ func TestWhatKubeinitMadeCausesNoFinding(t *testing.T) {
 		facts.Listener{Addr: netip.MustParseAddr("127.0.0.1"), Port: 7443, Process: "kubeinit-012345"},
 		facts.Listener{Addr: netip.IPv6Unspecified(), Port: 6443, Process: "kube-apiserver"}, facts.Listener{Addr: netip.MustParseAddr("192.168.10.101"), Port: 2379, Process: "etcd"})
 	x.facts("gw10").Mesh.Announced = append(slices.Clone(x.facts("gw10").Mesh.Announced), inv.Sites[0].PodBlock)
-	if got := Faults(x.r, inv); len(got) != 0 {
+	if got := Findings(x.r, inv); len(got) != 0 {
 		t.Errorf("findings: %s", mustJSON(t, got))
 	}
 }
@@ -472,7 +472,7 @@ func TestFindingsComeWorstFirstAndAlwaysTheSame(t *testing.T) {
 	x.facts("node02").Firewalls = []string{"ufw"}
 	x.both("s20", "s30", cut)
 	x.facts("node04").Swap = []string{"/swap"}
-	first := Faults(x.r, inv)
+	first := Findings(x.r, inv)
 	var ids []string
 	for _, f := range first {
 		ids = append(ids, f.ID)
@@ -481,7 +481,7 @@ func TestFindingsComeWorstFirstAndAlwaysTheSame(t *testing.T) {
 		t.Errorf("got %v, want %v", ids, want)
 	}
 	for range 20 {
-		if diff := cmp.Diff(first, Faults(x.r, inv)); diff != "" {
+		if diff := cmp.Diff(first, Findings(x.r, inv)); diff != "" {
 			t.Fatal(diff)
 		}
 	}
@@ -492,10 +492,10 @@ func TestFindingsTolerateReportsThatDoNotFitTheInventory(t *testing.T) {
 	r := cleanReport(inv)
 	r.Hosts = append(r.Hosts, HostReport{Name: "unknown", Facts: &facts.Facts{}})
 	r.Pairs = append(r.Pairs, Pair{From: "unknown", To: "master01"}, Pair{From: "node01", To: "ghost"})
-	if got := Faults(r, inv); len(got) != 0 {
+	if got := Findings(r, inv); len(got) != 0 {
 		t.Errorf("findings: %s", mustJSON(t, got))
 	}
-	if got := Faults(&Report{}, inv); len(got) != len(inv.Hosts) {
+	if got := Findings(&Report{}, inv); len(got) != len(inv.Hosts) {
 		t.Errorf("%d findings of an empty report, want one for each of %d hosts", len(got), len(inv.Hosts))
 	}
 }
@@ -503,7 +503,7 @@ func TestFindingsTolerateReportsThatDoNotFitTheInventory(t *testing.T) {
 func BenchmarkFindings(b *testing.B) {
 	inv := preflighttest.Inventory()
 	for b.Loop() {
-		Faults(cleanReport(inv), inv)
+		Findings(cleanReport(inv), inv)
 	}
 }
 
@@ -521,8 +521,8 @@ func FuzzParseFacts(f *testing.F) {
 			t.Fatalf("%v, %d findings", gathered, len(findings))
 		}
 		r.Hosts[len(r.Hosts)-1].Facts = gathered
-		for _, fault := range Faults(r, inv) {
-			if fault.ID == "" || fault.Text == "" || fault.Cure == "" || strings.ContainsAny(fault.Text+fault.Cure, "\x1b\n") {
+		for _, fault := range Findings(r, inv) {
+			if fault.ID == "" || fault.Text == "" || fault.Fix == "" || strings.ContainsAny(fault.Text+fault.Fix, "\x1b\n") {
 				t.Errorf("%+v", fault)
 			}
 		}

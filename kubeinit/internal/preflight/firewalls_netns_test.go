@@ -70,9 +70,9 @@ func (h firewalledHost) startFirewalld() {
 }
 
 // findings are those about blocked traffic.
-func (h firewalledHost) findings() []Fault {
+func (h firewalledHost) findings() []Finding {
 	_, findings := h.l.check()
-	return slices.DeleteFunc(findings, func(f Fault) bool {
+	return slices.DeleteFunc(findings, func(f Finding) bool {
 		return !strings.HasPrefix(f.ID, "firewall-") && !strings.HasPrefix(f.ID, "port-") && f.ID != "probe-filtered" && f.ID != "path-missing"
 	})
 }
@@ -116,13 +116,13 @@ func TestPrintedFixesOpenRealFirewalls(t *testing.T) {
 			h := newFirewalledHost(t)
 			startFirewall(h, name)
 			found := h.findings()
-			if !slices.ContainsFunc(found, func(f Fault) bool { return f.ID == "firewall-forward-drop" }) || len(found) < 5 || h.forwards() != 0 {
+			if !slices.ContainsFunc(found, func(f Finding) bool { return f.ID == "firewall-forward-drop" }) || len(found) < 5 || h.forwards() != 0 {
 				t.Fatalf("the firewall should block four ports and forwarding: %s", mustJSON(t, found))
 			}
 			// Which probes are blocked depends on who sends first, so a second round may be needed.
 			for round := 0; round < 2 && len(found) > 0; round, found = round+1, h.findings() {
 				for _, f := range found {
-					if command, ok := strings.CutPrefix(f.Cure, "on m1: "); ok {
+					if command, ok := strings.CutPrefix(f.Fix, "on m1: "); ok {
 						t.Logf("round %d, %s: %s", round, f.ID, command)
 						h.sh(command)
 					}

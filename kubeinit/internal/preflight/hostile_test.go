@@ -133,13 +133,13 @@ func TestHostileAgentsCannotStallTheOthers(t *testing.T) {
 						t.Errorf("%s to %s: accepted %+v", p.From, p.To, p)
 					}
 				}
-				findings := Faults(&r, inv)
-				if !slices.ContainsFunc(findings, func(f Fault) bool { return slices.Contains(f.Hosts, "h03") }) {
+				findings := Findings(&r, inv)
+				if !slices.ContainsFunc(findings, func(f Finding) bool { return slices.Contains(f.Hosts, "h03") }) {
 					t.Error("no finding names the host")
 				}
 				for _, f := range findings {
-					if strings.ContainsAny(f.Text+f.Cure, "\x1b\n") {
-						t.Errorf("%q, %q", f.Text, f.Cure)
+					if strings.ContainsAny(f.Text+f.Fix, "\x1b\n") {
+						t.Errorf("%q, %q", f.Text, f.Fix)
 					}
 				}
 				if text := mustJSON(t, r); len(text) > 100_000 || strings.Contains(text, "\x1b") {

@@ -43,7 +43,7 @@ func TestPortOfMeshdIsTriedBeforeAnyHostJoins(t *testing.T) {
 		if len(r.Outside) == 0 {
 			t.Fatal("nothing was tried")
 		}
-		for _, f := range Faults(&r, l.inv) {
+		for _, f := range Findings(&r, l.inv) {
 			if f.ID == "mesh-port-closed" {
 				found = append(found, f.Text)
 			}

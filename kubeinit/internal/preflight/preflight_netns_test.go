@@ -201,7 +201,7 @@ func (l *lab) run(host string, args ...string) {
 }
 
 // check measures and returns the findings that are not about slow disks or a busy machine.
-func (l *lab) check() (Report, []Fault) {
+func (l *lab) check() (Report, []Finding) {
 	l.t.Helper()
 	r := mustRunAll(l.t, l.inv, l.hosts, l.o)
 	for _, h := range r.Hosts {
@@ -209,19 +209,19 @@ func (l *lab) check() (Report, []Fault) {
 			l.t.Fatalf("host %s: %s %s", h.Name, h.Error, h.FactsError)
 		}
 	}
-	findings := slices.DeleteFunc(Faults(&r, l.inv), func(f Fault) bool {
+	findings := slices.DeleteFunc(Findings(&r, l.inv), func(f Finding) bool {
 		return f.ID == "fsync-slow" || f.ID == "etcd-rtt-high" && !testwait.Timing()
 	})
 	return r, findings
 }
 
 // want compares the kinds and hosts of findings: "kind: host host".
-func (l *lab) want(findings []Fault, want ...string) {
+func (l *lab) want(findings []Finding, want ...string) {
 	l.t.Helper()
 	var got []string
 	for _, f := range findings {
 		got = append(got, f.ID+": "+strings.Join(f.Hosts, " "))
-		l.t.Logf("%s: %s; fix: %s", f.Severity, f.Text, f.Cure)
+		l.t.Logf("%s: %s; fix: %s", f.Severity, f.Text, f.Fix)
 	}
 	if !slices.Equal(got, want) {
 		l.t.Errorf("got findings %q, want %q", got, want)
@@ -301,7 +301,7 @@ func TestMeasuresWhatLinksDo(t *testing.T) {
 			t.Errorf("w2 to %s: %d of %d late, back %d of %d", other, p.Reordered, p.Received, back.Reordered, back.Received)
 		}
 	}
-	l.want(slices.DeleteFunc(findings, func(f Fault) bool { return f.ID == "etcd-rtt-high" }), "loss-one-way: m3", "mtu-one-way: w1", "reordering: w2")
+	l.want(slices.DeleteFunc(findings, func(f Finding) bool { return f.ID == "etcd-rtt-high" }), "loss-one-way: m3", "mtu-one-way: w1", "reordering: w2")
 }
 
 // The router misses two answers of m3, and so has no hardware address for it until the third second.
@@ -495,8 +495,8 @@ func TestTwoMachinesWithOneAddress(t *testing.T) {
 	l.expectTimeouts()
 	l.run("m3", "ip", "address", "add", "10.1.0.12/32", "dev", "eth0")
 	r := mustRunAll(t, l.inv, l.hosts, l.o)
-	findings := Faults(&r, l.inv)
-	at := slices.IndexFunc(findings, func(f Fault) bool { return f.ID == "address-duplicate" })
+	findings := Findings(&r, l.inv)
+	at := slices.IndexFunc(findings, func(f Finding) bool { return f.ID == "address-duplicate" })
 	if at < 0 || !slices.Equal(findings[at].Hosts, []string{"m2"}) {
 		t.Errorf("findings %s", mustJSON(t, findings))
 	}
@@ -530,7 +530,7 @@ func TestFactsOfARealHost(t *testing.T) {
 	}
 	r := mustRunAll(t, l.inv, l.hosts, l.o)
 	var ids []string
-	for _, fault := range Faults(&r, l.inv) {
+	for _, fault := range Findings(&r, l.inv) {
 		if slices.Equal(fault.Hosts, []string{"m1"}) {
 			ids = append(ids, fault.ID)
 		}

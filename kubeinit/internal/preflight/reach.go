@@ -114,13 +114,13 @@ func (r *HostReport) setError(err error, spec *inventory.Host) {
 	case errors.Is(err, ErrSkipped):
 		r.Reason = ReasonSkipped
 	case isKey && (key.Changed() || key.Revoked):
-		r.Reason, r.Cure = ReasonKeyChanged, key.Cure
+		r.Reason, r.Fix = ReasonKeyChanged, key.Fix
 		r.Error = fmt.Sprintf("it shows the host key %s, and %s has another one for %s", key.Fingerprint, key.Known, key.Address)
 		if key.Revoked {
 			r.Error = fmt.Sprintf("it shows the host key %s, which is revoked", key.Fingerprint)
 		}
 	case isKey:
-		r.Reason, r.Cure = ReasonKeyUnknown, key.Cure
+		r.Reason, r.Fix = ReasonKeyUnknown, key.Fix
 		r.Error = fmt.Sprintf("it shows the host key %s, and no key of %s is known", key.Fingerprint, key.Address)
 	case errors.Is(err, host.ErrStalled):
 		r.Reason = ReasonStalled

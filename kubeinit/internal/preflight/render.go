@@ -15,7 +15,7 @@ import (
 
 // Render writes a report as text: matrices of latency, loss and path MTU with one row per source host, and then the
 // findings. colour enables terminal colours. Render returns the error of w.
-func Render(w io.Writer, r *Report, inv *inventory.Inventory, findings []Fault, colour bool) error {
+func Render(w io.Writer, r *Report, inv *inventory.Inventory, findings []Finding, colour bool) error {
 	p := &renderer{colour: colour}
 	g := grid.New(inMatrix(inv), pointers(r.Pairs), func(p *Pair) (string, string) { return p.From, p.To })
 	if g.Size() > 1 {
@@ -117,14 +117,14 @@ func cellMTU(p *Pair) grid.Cell {
 
 // label is the severity in text output. JSON keeps "fault" for an error.
 func (s Severity) label() string {
-	if s == SeverityFault {
+	if s == SeverityError {
 		return "error"
 	}
 	return string(s)
 }
 
 // findings lists the findings with their fixes.
-func (p *renderer) findings(findings []Fault) {
+func (p *renderer) findings(findings []Finding) {
 	if len(findings) == 0 {
 		p.line(cli.Green, "no findings")
 		return
@@ -132,15 +132,15 @@ func (p *renderer) findings(findings []Fault) {
 	counts := make(map[Severity]int)
 	for _, f := range findings {
 		counts[f.Severity]++
-		colour := map[Severity]string{SeverityFault: cli.Red, SeverityWarning: cli.Yellow}[f.Severity]
+		colour := map[Severity]string{SeverityError: cli.Red, SeverityWarning: cli.Yellow}[f.Severity]
 		p.put(colour, fmt.Sprintf("%-8s", f.Severity.label()))
 		p.line("", f.Text)
 		p.put(cli.Dim, "  fix   ")
-		p.line("", f.Cure)
+		p.line("", f.Fix)
 	}
 	p.line("", "")
 	var parts []string
-	for _, s := range []Severity{SeverityFault, SeverityWarning, SeverityNote} {
+	for _, s := range []Severity{SeverityError, SeverityWarning, SeverityNote} {
 		if n := counts[s]; n == 1 {
 			parts = append(parts, "1 "+s.label())
 		} else if n > 1 {
@@ -152,16 +152,16 @@ func (p *renderer) findings(findings []Fault) {
 
 // checkOutput is the output of check --json.
 type checkOutput struct {
-	Version int     `json:"version"`
-	Report  *Report `json:"report"`
-	Faults  []Fault `json:"faults"`
+	Version  int       `json:"version"`
+	Report   *Report   `json:"report"`
+	Findings []Finding `json:"faults"`
 }
 
 // RenderJSON writes report and findings as one JSON object with the fields version,
 // report and faults. The error is that of w.
-func RenderJSON(w io.Writer, r *Report, findings []Fault) error {
+func RenderJSON(w io.Writer, r *Report, findings []Finding) error {
 	if findings == nil {
-		findings = []Fault{}
+		findings = []Finding{}
 	}
 	e := json.NewEncoder(w)
 	e.SetEscapeHTML(false)

@@ -48,7 +48,7 @@ func TestRender(t *testing.T) {
 	} {
 		t.Run(tt.name, func(t *testing.T) {
 			var b strings.Builder
-			if err := Render(&b, tt.r, tt.inv, Faults(tt.r, tt.inv), tt.colour); err != nil {
+			if err := Render(&b, tt.r, tt.inv, Findings(tt.r, tt.inv), tt.colour); err != nil {
 				t.Fatal(err)
 			}
 			if !tt.colour && strings.Contains(b.String(), "\x1b") {
@@ -65,7 +65,7 @@ func TestReportJSONIsStable(t *testing.T) {
 	x := &scenario{inv, cleanReport(inv)}
 	x.both("lb", "master01", setLoss(150))
 	var b strings.Builder
-	if err := RenderJSON(&b, x.r, Faults(x.r, inv)); err != nil {
+	if err := RenderJSON(&b, x.r, Findings(x.r, inv)); err != nil {
 		t.Fatal(err)
 	}
 	golden.Check(t, "report.json", b.String())
@@ -78,7 +78,7 @@ func TestStoredReportIsEvaluatedAgain(t *testing.T) {
 	if err := json.Unmarshal([]byte(mustJSON(t, r)), &again); err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff(Faults(r, inv), Faults(&again, inv)); diff != "" {
+	if diff := cmp.Diff(Findings(r, inv), Findings(&again, inv)); diff != "" {
 		t.Error(diff)
 	}
 }

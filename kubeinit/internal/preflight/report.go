@@ -13,7 +13,7 @@ import (
 const ReportVersion = 1
 
 // Report is what was seen and measured. It is plain data, and says nothing about
-// what is good or bad: see [Faults].
+// what is good or bad: see [Findings].
 type Report struct {
 	Version int           `json:"version"`
 	Cluster string        `json:"cluster"`
@@ -36,7 +36,7 @@ type HostReport struct {
 	Error string `json:"error,omitempty"`
 	// Reason classifies Error, and Fix is the command that removes the cause. Each is empty if unknown.
 	Reason Reason `json:"reason,omitempty"`
-	Cure   string `json:"cure,omitempty"`
+	Fix    string `json:"cure,omitempty"`
 	// Facts are nil if they could not be read; FactsError says why.
 	Facts      *facts.Facts `json:"facts,omitempty"`
 	FactsError string       `json:"factsError,omitempty"`

@@ -189,7 +189,7 @@ func (ck *checker) siteOf(host string) string { return ck.reports[host].Site }
 // addNetwork adds a finding for each scope. text may contain one %s for the phrase of the scope.
 func (ck *checker) addNetwork(id string, severity Severity, scopes []scope, directed bool, text string, fix func(*scope) string) {
 	for _, s := range scopes {
-		f := Fault{ID: id, Severity: severity, Pairs: s.directions, Text: fmt.Sprintf(text, s.phrase(directed)), Cure: fix(&s)}
+		f := Finding{ID: id, Severity: severity, Pairs: s.directions, Text: fmt.Sprintf(text, s.phrase(directed)), Fix: fix(&s)}
 		slices.SortFunc(f.Pairs, func(a, b Direction) int {
 			return cmp.Or(ck.order[a.From]-ck.order[b.From], ck.order[a.To]-ck.order[b.To])
 		})
