@@ -4,6 +4,8 @@ import (
 	"net"
 	"sync/atomic"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // benchBoxes are both ends of every packet format that matters for speed.
@@ -125,9 +127,9 @@ func BenchmarkEndpoints(b *testing.B) {
 			source, sink := newFlood(1400), newFlood(1400)
 			x.Device, y.Device = source, sink
 			mustOpen(b, x)
-			ey := mustOpen(b, y)
+			mustOpen(b, y)
 			source.begin()
-			eventually(b, "traffic", ey, func() bool { return sink.taken.Load() > 0 })
+			testwait.True(b, "traffic", func() bool { return sink.taken.Load() > 0 })
 			b.SetBytes(1400)
 			b.ReportAllocs()
 			b.ResetTimer()

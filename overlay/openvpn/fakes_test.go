@@ -201,18 +201,6 @@ func mustOpen(t testing.TB, cfg Config) *Endpoint {
 	return e
 }
 
-// eventually polls until ok or the deadline, and shows the last status.
-func eventually(t testing.TB, what string, e *Endpoint, ok func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(20 * time.Second)
-	for !ok() {
-		if time.Now().After(deadline) {
-			t.Fatalf("not in time: %s; status %+v", what, e.Status())
-		}
-		time.Sleep(5 * time.Millisecond)
-	}
-}
-
 // mustPass sends one packet through and waits for it on the other side. Early
 // packets may be lost, so it repeats.
 func mustPass(t testing.TB, from, to *chanDevice, size int) {

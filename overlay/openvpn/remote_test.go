@@ -9,6 +9,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // hang is a resolver that answers nobody.
@@ -18,12 +20,20 @@ func hang(ctx context.Context, _, _ string) ([]netip.Addr, error) {
 }
 
 func TestOpenDoesNotWaitForTheResolver(t *testing.T) {
+	testwait.Timed(t)
 	free, err := net.ListenUDP("udp", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
 	if err != nil {
 		t.Fatal(err)
 	}
 	a, _ := staticPair(newMemNet())
-	a.Local, a.Remote, a.transport, a.lookup = free.LocalAddr().(*net.UDPAddr).AddrPort(), "router.example.org:1194", nil, hang
+	a.Local, a.Remote, a.transport = free.LocalAddr().(*net.UDPAddr).AddrPort(), "router.example.org:1194", nil
+	a.lookup = func(ctx context.Context, network, host string) ([]netip.Addr, error) {
+		addrs, err := hang(ctx, network, host)
+		if errors.Is(err, context.DeadlineExceeded) {
+			t.Error("Open or Close waited until the lookup timed out")
+		}
+		return addrs, err
+	}
 	_ = free.Close()
 	begun := time.Now()
 	e, err := Open(t.Context(), a)
@@ -33,9 +43,7 @@ func TestOpenDoesNotWaitForTheResolver(t *testing.T) {
 	if err := e.Close(); err != nil {
 		t.Error(err)
 	}
-	if took := time.Since(begun); took > resolveTimeout/2 {
-		t.Errorf("Open and Close took %v with a resolver that hangs", took)
-	}
+	testwait.Budget(t, "Open and Close with a resolver that hangs", time.Since(begun), resolveTimeout/2)
 }
 
 func TestOpenWithANameStillSeesThatThePortIsTaken(t *testing.T) {

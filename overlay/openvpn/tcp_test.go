@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // freePort returns a port of the loopback address that nobody uses just now.
@@ -73,11 +75,7 @@ func TestFirstPacketPassesAndCloseFreesTheSocket(t *testing.T) {
 	}
 	deviceOf(b).in <- innerPacket(6, 100) // there before the endpoint
 	mustOpen(t, b)
-	select {
-	case <-deviceOf(a).out:
-	case <-time.After(20 * time.Second):
-		t.Fatal("the first packet was lost")
-	}
+	testwait.Receive(t, "the first packet", deviceOf(a).out)
 }
 
 func TestOpenReportsAnAddressInUse(t *testing.T) {
@@ -101,6 +99,7 @@ func TestStrangersConnectionsDoNotReplaceThePeer(t *testing.T) {
 		t.Cleanup(func() { _ = c.Close() })
 		return c
 	}
+	expiry := time.Now().Add(candidateLife) // from then on, connections end because of their age
 	var idle []net.Conn
 	for range maxCandidates + 3 {
 		idle = append(idle, dial())
@@ -108,7 +107,7 @@ func TestStrangersConnectionsDoNotReplaceThePeer(t *testing.T) {
 	mustOpen(t, b)
 	mustPass(t, deviceOf(b), deviceOf(a), 100)
 	// The oldest had to go, and got no byte.
-	_ = idle[0].SetReadDeadline(time.Now().Add(10 * time.Second))
+	_ = idle[0].SetReadDeadline(expiry)
 	if n, err := idle[0].Read(make([]byte, 1)); n != 0 || err == nil || isTimeout(err) {
 		t.Errorf("oldest stranger: read %d, %v", n, err)
 	}
@@ -119,7 +118,7 @@ func TestStrangersConnectionsDoNotReplaceThePeer(t *testing.T) {
 		if _, err := c.Write(frame); err != nil {
 			t.Fatal(err)
 		}
-		_ = c.SetReadDeadline(time.Now().Add(10 * time.Second))
+		_ = c.SetReadDeadline(expiry)
 		if n, err := c.Read(make([]byte, 1)); n != 0 || err == nil || isTimeout(err) {
 			t.Errorf("%s: connection read %d bytes, %v; want an end", name, n, err)
 		}
@@ -152,7 +151,7 @@ func TestNewConnectionOfThePeerReplacesAHalfOpenOne(t *testing.T) {
 	if _, err := dead.Write(append([]byte{0, byte(len(ping))}, ping...)); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, "first connection is up", ea, func() bool { return ea.Status().State == StateUp })
+	testwait.True(t, "first connection is up", func() bool { return ea.Status().State == StateUp })
 	mustOpen(t, b)
 	mustPass(t, deviceOf(b), deviceOf(a), 100)
 	mustPass(t, deviceOf(a), deviceOf(b), 100)
@@ -192,6 +191,7 @@ func (nopReceiver) drop(Reason)         {}
 func (nopReceiver) flush()              {}
 
 func TestTCPConnectionComesBackAfterEitherSideRestarts(t *testing.T) {
+	t.Parallel()
 	a, b := socketPair(t, TCPConnect)
 	ea, err := Open(t.Context(), a)
 	if err != nil {

@@ -16,6 +16,8 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // tlsPair is a client and a server that know each other by fingerprint.
@@ -293,18 +295,16 @@ func TestHandshakeAndRenegotiationSurviveABadLine(t *testing.T) {
 }
 
 func TestLargeChainsTakeManyPackets(t *testing.T) {
-	root := mustCert(t, certSpec{name: "root", ca: true, rsaBits: 4096})
-	mid := mustCert(t, certSpec{name: "mid", ca: true, rsaBits: 4096, issuer: root})
+	root := mustCert(t, certSpec{name: "root", ca: true, rsaBits: 2048})
+	mid := mustCert(t, certSpec{name: "mid", ca: true, rsaBits: 2048, issuer: root})
 	cc := mustCert(t, certSpec{name: "c", issuer: mid, usages: usageClient})
 	sc := mustCert(t, certSpec{name: "s", issuer: mid, usages: usageServer})
 	synctest.Test(t, func(t *testing.T) {
 		c, s := tlsPair(t, newMemNet())
-		for range 6 { // the chain is padded with more of the same
-			mid := cc.chain().Certificate[1]
-			c.TLS.Certificate, s.TLS.Certificate = cc.chain(), sc.chain()
-			c.TLS.Certificate.Certificate = append(c.TLS.Certificate.Certificate, mid, mid, mid)
-			s.TLS.Certificate.Certificate = append(s.TLS.Certificate.Certificate, mid, mid, mid)
-		}
+		c.TLS.Certificate, s.TLS.Certificate = cc.chain(), sc.chain()
+		padding := slices.Repeat(cc.chain().Certificate[1:2], 7) // more of the same intermediate CA
+		c.TLS.Certificate.Certificate = append(c.TLS.Certificate.Certificate, padding...)
+		s.TLS.Certificate.Certificate = append(s.TLS.Certificate.Certificate, padding...)
 		c.TLS.CAs, s.TLS.CAs, c.TLS.Fingerprints, s.TLS.Fingerprints = root.pool(), root.pool(), nil, nil
 		mustOpen(t, c)
 		mustOpen(t, s)
@@ -689,6 +689,7 @@ func TestResetWithANumberDoesNotSwallowTheFirstTLSBytes(t *testing.T) {
 }
 
 func TestTLSOverTCP(t *testing.T) {
+	t.Parallel()
 	a, b := socketPair(t, TCPConnect)
 	c, s := tlsPair(t, nil)
 	a.Static, b.Static = nil, nil
@@ -700,7 +701,7 @@ func TestTLSOverTCP(t *testing.T) {
 		t.Fatal(err)
 	}
 	mustPassBoth(t, a, b)
-	eventually(t, "three keys", ea, func() bool { return ea.Status().Keys >= 3 })
+	testwait.True(t, "three keys", func() bool { return ea.Status().Keys >= 3 })
 	mustPassBoth(t, a, b)
 	_ = eb.Close()
 	b.Device = newChanDevice()

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
@@ -67,7 +68,7 @@ func TestUDPBatchesKeepPacketsWhole(t *testing.T) {
 					if !bytes.Equal(p, want) {
 						t.Fatalf("%s to %s: %d bytes of %d came, want %d of %d", row.from, row.to, len(p), p[0], len(want), want[0])
 					}
-				case <-time.After(10 * time.Second):
+				case <-time.After(testwait.Deadline):
 					t.Fatalf("%s to %s: a packet of %d bytes did not come", row.from, row.to, len(want))
 				}
 				if from := <-got.from; from.Addr() != netip.MustParseAddr(row.seen) || from.Port() != a.local().Port() {

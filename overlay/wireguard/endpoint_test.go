@@ -10,6 +10,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/wgmodel"
 )
 
@@ -49,19 +50,20 @@ func packet(from, to string) []byte {
 	return p
 }
 
-// send sends until something arrives, or to the end of the test.
-func (e *end) send(t *testing.T, from, to string, other *end) string {
+// send sends until a packet arrives, and returns its source.
+func (e *end) send(t *testing.T, from, to string, other *end) (source string) {
 	t.Helper()
-	for range 100 {
+	// A packet that comes before the endpoint is set puts the first handshake off for 5 s.
+	testwait.True(t, "the endpoint of the peer", func() bool { return e.Status().Peers[0].Endpoint.IsValid() })
+	testwait.True(t, "a packet from "+from+" at "+to, func() bool {
 		e.tap.Inject(packet(from, to))
 		select {
-		case source := <-other.got:
-			return source
+		case source = <-other.got:
 		case <-time.After(100 * time.Millisecond):
 		}
-	}
-	t.Fatalf("nothing arrives from %s at %s", from, to)
-	return ""
+		return source != ""
+	})
+	return source
 }
 
 func freePort(t *testing.T) uint16 {
@@ -95,7 +97,7 @@ func TestTwoEndsCarryPacketsAndKnowOfEachOther(t *testing.T) {
 	if got := server.send(t, "10.1.0.1", "10.9.0.2", phone); got != "10.1.0.1" {
 		t.Errorf("answer from %s", got)
 	}
-	<-server.Changes()
+	testwait.Receive(t, "the change", server.Changes())
 	s := server.Status()
 	if p := s.Peers[0]; !p.Up || !p.Known || !p.Endpoint.IsValid() || p.Handshake.IsZero() || p.Rx == 0 || s.Port != port {
 		t.Errorf("status %+v", s)
@@ -103,12 +105,7 @@ func TestTwoEndsCarryPacketsAndKnowOfEachOther(t *testing.T) {
 
 	// An address that is not the phone's.
 	phone.tap.Inject(packet("10.9.0.3", "10.1.0.1"))
-	for range 100 {
-		if server.Status().Refused > 0 {
-			break
-		}
-		time.Sleep(50 * time.Millisecond)
-	}
+	testwait.True(t, "a refusal", func() bool { return server.Status().Refused > 0 })
 	if n := server.Status().Refused; n != 1 {
 		t.Errorf("%d packets from a foreign source are counted, want 1", n)
 	}
@@ -135,6 +132,7 @@ func TestPeerWithAnotherPresharedKeyIsNobody(t *testing.T) {
 		Name: "gateway", PublicKey: a.Public(), Allowed: prefixes("10.0.0.0/8"),
 		Endpoint: netip.AddrPortFrom(netip.MustParseAddr("127.0.0.1"), port).String(),
 	})
+	testwait.True(t, "the response of the gateway", func() bool { return server.Status().Peers[0].Tx > 0 })
 	for range 20 {
 		phone.tap.Inject(packet("10.9.0.2", "10.1.0.1"))
 		select {

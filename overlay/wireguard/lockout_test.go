@@ -1,11 +1,13 @@
 package wireguard
 
 import (
+	"fmt"
 	"net"
 	"strings"
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 )
 
@@ -58,7 +60,7 @@ func TestPeerWhoseClockWentBackIsNamedAndSetPeersLetsItIn(t *testing.T) {
 	for i := range early {
 		router := boot(wire.LocalAddr())
 		buf := make([]byte, 200)
-		_ = wire.SetReadDeadline(time.Now().Add(time.Minute))
+		_ = wire.SetReadDeadline(time.Now().Add(testwait.Deadline))
 		n, err := wire.Read(buf)
 		if err != nil {
 			t.Fatal(err)
@@ -80,11 +82,15 @@ func TestPeerWhoseClockWentBackIsNamedAndSetPeersLetsItIn(t *testing.T) {
 	}
 	sendUntil := func(packet []byte, what string, done func() bool) {
 		t.Helper()
-		for end := time.Now().Add(time.Minute); !done(); time.Sleep(10 * time.Millisecond) {
-			if _, err := wire.WriteTo(packet, gateway); err != nil || time.Now().After(end) {
-				t.Fatalf("not %s: %v, %+v", what, err, status())
+		testwait.Until(t, func() error {
+			if done() {
+				return nil
 			}
-		}
+			if _, err := wire.WriteTo(packet, gateway); err != nil {
+				t.Fatal(err)
+			}
+			return fmt.Errorf("not %s: %+v", what, status())
+		})
 	}
 	sendUntil(early[0], "refused", func() bool { return !server.dev.Peers()[trust.ExchangeKey(b.Public())].StaleHandshake.IsZero() })
 	if s := status(); s.LockedOut {

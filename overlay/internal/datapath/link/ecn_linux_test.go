@@ -5,6 +5,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
@@ -80,7 +81,7 @@ func TestECNIsSentOnlyWhereMarksArePassedOn(t *testing.T) {
 				t.Fatalf("%d taken: %v", n, err)
 			}
 			marks := func() uint64 { return b.Counters().CongestionMark + relay.Counters().CongestionMark }
-			await(t, "the packet or its drop", func() bool { return len(got) > 0 || marks() > 0 })
+			testwait.True(t, "the packet or its drop", func() bool { return len(got) > 0 || marks() > 0 })
 			if dropped := marks() > 0; dropped != row.dropped {
 				t.Fatalf("dropped: %t", dropped)
 			}

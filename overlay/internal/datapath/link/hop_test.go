@@ -5,6 +5,7 @@ import (
 	"net"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
@@ -37,7 +38,7 @@ func TestHopTakesPacketsOfTheKernelAlone(t *testing.T) {
 	if err := a.sock.send([][]byte{numbered(2)}, a.sock.endpoint(hop)); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "a packet", func() bool { return len(device.got) > 0 })
+	testwait.True(t, "a packet", func() bool { return len(device.got) > 0 })
 	if got := <-device.got; !bytes.Equal(got, numbered(2)) {
 		t.Errorf("%x came first", got)
 	}

@@ -15,23 +15,10 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
-
-// patience is how long real sockets may take in a test.
-const patience = 20 * time.Second
-
-// await polls until ok and fails with what it was waiting for.
-func await(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	for end := time.Now().Add(patience); !ok(); {
-		if time.Now().After(end) {
-			t.Fatalf("waited in vain for %s", what)
-		}
-		<-time.After(time.Millisecond)
-	}
-}
 
 // readers runs receive functions as a device does.
 type readers struct {
@@ -90,7 +77,7 @@ func TestSocketChangesHandsWithoutLoss(t *testing.T) {
 				// Nobody has a device: Run counts.
 				before := a.Counters().NoDevice
 				send(0)
-				await(t, "a packet without device", func() bool { return a.Counters().NoDevice == before+1 })
+				testwait.True(t, "a packet without device", func() bool { return a.Counters().NoDevice == before+1 })
 				// With a device everything gets there, from the first packet on, though Run
 				// is blocked in the socket.
 				fns, got, err := a.Bind().Open(0)
@@ -111,7 +98,7 @@ func TestSocketChangesHandsWithoutLoss(t *testing.T) {
 						if !bytes.Equal(p, numbered(i)) {
 							t.Fatalf("round %d: packet %x, want %x", round, p, numbered(i))
 						}
-					case <-time.After(patience):
+					case <-time.After(testwait.Deadline):
 						t.Fatalf("round %d: packet %d is lost", round, i)
 					}
 				}
@@ -145,7 +132,7 @@ func probeAndWait(t testing.TB, from, to *gateway) {
 	if err := from.SendProbe(to.own.ID, via.Named(to.addr), [16]byte{1}, ProbeSize); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "a reply", func() bool { return len(from.gotReplies()) > before })
+	testwait.True(t, "a reply", func() bool { return len(from.gotReplies()) > before })
 }
 
 func TestDeviceGoesOnWhenRunEnds(t *testing.T) {
@@ -161,7 +148,7 @@ func TestDeviceGoesOnWhenRunEnds(t *testing.T) {
 			ctx, cancel := context.WithCancel(t.Context())
 			ended := make(chan error, 1)
 			go func() { ended <- a.Run(ctx) }() // ends with ctx
-			await(t, "run to read", func() bool { return int(a.reading.Load()) == len(a.lanes) })
+			testwait.True(t, "run to read", func() bool { return int(a.reading.Load()) == len(a.lanes) })
 			fns, _, err := a.Bind().Open(0)
 			if err != nil {
 				t.Fatal(err)
@@ -170,7 +157,7 @@ func TestDeviceGoesOnWhenRunEnds(t *testing.T) {
 			r.start(t, a.Bind(), fns)
 			receive := func() { // the socket may just be renewed
 				t.Helper()
-				await(t, "a packet", func() bool {
+				testwait.True(t, "a packet", func() bool {
 					if err := b.Bind().Send([][]byte{numbered(1)}, e); err != nil {
 						t.Fatal(err)
 					}
@@ -244,7 +231,7 @@ func TestPortLeavesNothingBehind(t *testing.T) {
 			t.Error("a probe is sent after close")
 		}
 	}
-	await(t, "goroutines to end", func() bool { return runtime.NumGoroutine() <= before })
+	testwait.True(t, "goroutines to end", func() bool { return runtime.NumGoroutine() <= before })
 }
 
 // The kernel hands the three datagrams over as one, and the library splits it.
@@ -287,12 +274,12 @@ func TestOursInCoalescedBatchIsDiverted(t *testing.T) {
 				if !bytes.Equal(p, wg(i)) {
 					t.Fatalf("packet %x", p)
 				}
-			case <-time.After(patience):
+			case <-time.After(testwait.Deadline):
 				t.Fatal("a WireGuard packet is lost")
 			}
 		}
 	}
-	await(t, "all probes to be answered", func() bool { return a.Counters().Probes == rounds })
+	testwait.True(t, "all probes to be answered", func() bool { return a.Counters().Probes == rounds })
 }
 
 func TestPortWorksOverIPv6(t *testing.T) {
@@ -363,7 +350,7 @@ func TestStreamTakesSendErrorsForLoss(t *testing.T) {
 }
 
 func readWithin(c net.PacketConn, b []byte) (int, net.Addr, error) {
-	if err := c.SetReadDeadline(time.Now().Add(patience)); err != nil {
+	if err := c.SetReadDeadline(time.Now().Add(testwait.Deadline)); err != nil {
 		return 0, nil, err
 	}
 	return c.ReadFrom(b)

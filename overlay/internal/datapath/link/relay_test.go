@@ -9,6 +9,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
@@ -55,7 +56,7 @@ func TestEverythingPassesARelay(t *testing.T) {
 			if err := ga.SendProbe(gb.own.ID, via.Named(way), [16]byte{7}, ProbeSize); err != nil {
 				t.Fatal(err)
 			}
-			await(t, "a reply", func() bool { return len(ga.gotReplies()) == 1 })
+			testwait.True(t, "a reply", func() bool { return len(ga.gotReplies()) == 1 })
 			want := gotReply{way, gb.own.ID, Probe{Challenge: [16]byte{7}, Boot: gb.own.Boot, WireGuard: public(gb.own.WireGuard)}}
 			want.Probe.Time = ga.gotReplies()[0].Probe.Time // the real clock
 			if diff := cmp.Diff(want, ga.gotReplies()[0], compareAddrs); diff != "" {
@@ -64,7 +65,7 @@ func TestEverythingPassesARelay(t *testing.T) {
 			if err := ga.SendGossip(gb.own.ID, []byte("news")); err != nil {
 				t.Fatal(err)
 			}
-			await(t, "gossip", func() bool { return len(gb.gotGossip()) == 1 })
+			testwait.True(t, "gossip", func() bool { return len(gb.gotGossip()) == 1 })
 			if _, err := ga.StreamConn().WriteTo([]byte("stream"), netUDP(way)); err != nil {
 				t.Fatal(err)
 			}

@@ -4,6 +4,7 @@ import (
 	"net/netip"
 	"testing"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
@@ -22,7 +23,7 @@ func TestFramedProbesAndWireGuardPassFromASecondPort(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	await(t, "replies", func() bool { return len(ga.gotReplies()) == 3 })
+	testwait.True(t, "replies", func() bool { return len(ga.gotReplies()) == 3 })
 	back := gb.lastCame()
 	if back.Port() == ga.LocalPort() || ga.Remote(path) != end {
 		t.Fatalf("probes came from %v, and the path leads to %v", back, ga.Remote(path))
@@ -30,7 +31,7 @@ func TestFramedProbesAndWireGuardPassFromASecondPort(t *testing.T) {
 	if err := gb.SendProbe(ga.own.ID, via.Named(back), [16]byte{3}, ProbeSize); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "a reply", func() bool { return len(gb.gotReplies()) == 1 })
+	testwait.True(t, "a reply", func() bool { return len(gb.gotReplies()) == 1 })
 	if got := gb.gotReplies()[0].Probe.Observed; got != end {
 		t.Errorf("reflexive address %v, want %v", got, end)
 	}

@@ -6,6 +6,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
@@ -22,7 +23,7 @@ func mustProbe(t *testing.T, from, to *gateway, at netip.AddrPort) {
 	if err := from.SendProbe(to.own.ID, via.Named(at), [16]byte{1}, ProbeSize); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "a reply", func() bool { return from.Counters().Replies > before })
+	testwait.True(t, "a reply", func() bool { return from.Counters().Replies > before })
 }
 
 // source is the address of ours that a path leaves from; not valid: the kernel's choice.

@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
@@ -68,7 +69,7 @@ func TestGatewayIsReachedAtItsSecondAddress(t *testing.T) {
 			a.SetPath(b.own.ID, via.Named(b.at(asked)))
 			mustProbe(t, a, b, b.at(asked))
 			b.SetPath(a.own.ID, via.Named(a.at(row.a)))
-			await(t, "a reply to b", func() bool { // from another address after the first tries, if one is gone
+			testwait.True(t, "a reply to b", func() bool { // from another address after the first tries, if one is gone
 				before := b.Counters().Replies
 				if err := b.SendProbe(a.own.ID, via.Named(a.at(row.a)), [16]byte{1}, ProbeSize); err != nil {
 					t.Fatal(err)
@@ -85,7 +86,7 @@ func TestGatewayIsReachedAtItsSecondAddress(t *testing.T) {
 			if err := b.Bind().Send([][]byte{numbered(1), numbered(2)}, b.bind.endpointOf(t, a.own.ID)); err != nil {
 				t.Fatal(err)
 			}
-			await(t, "packets of WireGuard from b", func() bool { return a.Counters().NoDevice == before+2 })
+			testwait.True(t, "packets of WireGuard from b", func() bool { return a.Counters().NoDevice == before+2 })
 		}
 		b.addr = b.at(row.second) // for probeAndWait
 		reach(row.second)

@@ -9,6 +9,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
@@ -40,7 +41,7 @@ func TestEverythingGoesOverTLS(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	await(t, "replies", func() bool { return len(ga.gotReplies()) == 2 })
+	testwait.True(t, "replies", func() bool { return len(ga.gotReplies()) == 2 })
 	for _, r := range ga.gotReplies() {
 		if r.From != way.Name() || r.Probe.Observed.IsValid() {
 			t.Errorf("reply from %v, which saw us at %v", r.From, r.Probe.Observed)
@@ -60,7 +61,7 @@ func TestEverythingGoesOverTLS(t *testing.T) {
 	if err := gb.SendGossip(ga.own.ID, []byte("news")); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "gossip", func() bool { return len(ga.gotGossip()) == 1 })
+	testwait.True(t, "gossip", func() bool { return len(ga.gotGossip()) == 1 })
 	if _, err := ga.StreamConn().WriteTo([]byte("stream"), netUDP(way.Name())); err != nil {
 		t.Fatal(err)
 	}

@@ -14,6 +14,7 @@ import (
 	"golang.zx2c4.com/wireguard/device"
 	"golang.zx2c4.com/wireguard/tun/tuntest"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
@@ -63,7 +64,7 @@ func ping(t *testing.T, from, to *wgGateway) {
 		if !bytes.Equal(got, packet) {
 			t.Errorf("packet %x came out as %x", packet, got)
 		}
-	case <-time.After(patience):
+	case <-time.After(testwait.Deadline):
 		t.Fatalf("no packet from %v to %v", from.inner, to.inner)
 	}
 }
@@ -167,7 +168,7 @@ func TestReplayedInitiationDoesNotMovePath(t *testing.T) {
 // firstOf waits for the first packet of a WireGuard type that addr sends.
 func firstOf(t *testing.T, n *memNet, addr netip.AddrPort, typ byte) (b []byte) {
 	t.Helper()
-	await(t, fmt.Sprintf("a packet of type %d", typ), func() bool {
+	testwait.True(t, fmt.Sprintf("a packet of type %d", typ), func() bool {
 		for _, p := range n.sentBy(addr) {
 			if p.b[0] == typ {
 				b = p.b
@@ -201,7 +202,7 @@ func TestRawEndpointsCanBeAnswered(t *testing.T) {
 	if err := a.Bind().Send([][]byte{numbered(2)}, ba.eps[0]); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "the answer", func() bool { return b.Counters().NoDevice == 1 })
+	testwait.True(t, "the answer", func() bool { return b.Counters().NoDevice == 1 })
 	cancel()
 	if err := <-ended; err != nil {
 		t.Error(err)

@@ -625,7 +625,10 @@ func (a *answers) total() (addrs, packets, bytes int) {
 }
 
 func TestForgedFirstPacketsCostNothing(t *testing.T) {
-	const packets = 100_000
+	packets := 100_000
+	if testing.Short() {
+		packets = 5000
+	}
 	synctest.Test(t, func(t *testing.T) {
 		n := newMemnet(0)
 		b := start(t, newKey(t), n.listen("192.0.2.2:7000"), nil)

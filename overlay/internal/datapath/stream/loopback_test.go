@@ -3,6 +3,7 @@ package stream
 import (
 	"bytes"
 	"crypto/rand"
+	"fmt"
 	"net"
 	"runtime"
 	"strings"
@@ -10,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
@@ -30,16 +32,17 @@ func leftovers() []string {
 // mustLeaveNothing waits for goroutines that are just ending.
 func mustLeaveNothing(tb testing.TB) {
 	tb.Helper()
-	deadline := time.Now().Add(5 * time.Second)
-	for left := leftovers(); len(left) > 0; left = leftovers() {
-		if time.Now().After(deadline) {
-			tb.Fatalf("%d goroutines are left, the first:\n%s", len(left), left[0])
+	took := testwait.Until(tb, func() error {
+		if left := leftovers(); len(left) > 0 {
+			return fmt.Errorf("%d goroutines are left, the first:\n%s", len(left), left[0])
 		}
-		runtime.Gosched()
-	}
+		return nil
+	})
+	testwait.Budget(tb, "the end of all goroutines", took, 5*time.Second)
 }
 
 func TestGatewaysOnLoopback(t *testing.T) {
+	testwait.Timed(t)
 	const gateways = 4
 	members := make([]*member, gateways)
 	for i := range members {
@@ -50,7 +53,11 @@ func TestGatewaysOnLoopback(t *testing.T) {
 		t.Cleanup(func() { pc.Close() })
 		members[i] = start(t, newKey(t), pc, nil)
 	}
-	payload := make([]byte, 1<<20-1)
+	size := 1<<20 - 1
+	if testing.Short() {
+		size = 32 << 10
+	}
+	payload := make([]byte, size)
 	_, _ = rand.Read(payload)
 	var wg sync.WaitGroup
 	for _, a := range members {
@@ -79,6 +86,7 @@ func TestGatewaysOnLoopback(t *testing.T) {
 }
 
 func TestRunLeavesNothingWhileStreamsAreInUse(t *testing.T) {
+	testwait.Timed(t)
 	for range 5 {
 		var members [2]*member
 		for i := range members {

@@ -246,7 +246,11 @@ func TestCrossingDialsLeaveOneConnection(t *testing.T) {
 			t.Error("no dials crossed")
 		}
 	}()
-	for offset := time.Duration(0); offset <= 140*time.Millisecond; offset += 7 * time.Millisecond {
+	step := 7 * time.Millisecond
+	if testing.Short() {
+		step = 35 * time.Millisecond
+	}
+	for offset := time.Duration(0); offset <= 140*time.Millisecond; offset += step {
 		for _, proven := range []bool{false, true} { // whose dial is faster
 			synctest.Test(t, func(t *testing.T) {
 				n := newMemnet(20 * time.Millisecond)

@@ -13,6 +13,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
@@ -69,15 +70,6 @@ func (e *end) listen(t *testing.T, at string) (netip.AddrPort, func()) {
 	return netip.MustParseAddrPort(l.Addr().String()), end
 }
 
-func await(t *testing.T, what string, is func() bool) {
-	t.Helper()
-	for start := time.Now(); !is(); time.Sleep(2 * time.Millisecond) {
-		if time.Since(start) > 10*time.Second {
-			t.Fatalf("no %s after 10 s", what)
-		}
-	}
-}
-
 func TestDatagramsGoBothWays(t *testing.T) {
 	server, client := newEnd(t, nil), newEnd(t, nil)
 	at, _ := server.listen(t, "127.0.0.1:0")
@@ -89,7 +81,7 @@ func TestDatagramsGoBothWays(t *testing.T) {
 	if !client.Send(way, [][]byte{[]byte("one"), {}, []byte(long), make([]byte, MaxDatagram+1)}) {
 		t.Fatal("no way")
 	}
-	await(t, "datagrams", func() bool { return len(server.received()) == 3 })
+	testwait.True(t, "datagrams", func() bool { return len(server.received()) == 3 })
 	got := server.received()
 	if got[0].text != "one" || got[1].text != "" || got[2].text != long {
 		t.Errorf("got %.99v", got)
@@ -98,12 +90,12 @@ func TestDatagramsGoBothWays(t *testing.T) {
 	if !server.Send(via.Named(back), [][]byte{[]byte("answer")}) {
 		t.Fatal("no way back")
 	}
-	await(t, "answer", func() bool { return len(client.received()) == 1 })
+	testwait.True(t, "answer", func() bool { return len(client.received()) == 1 })
 	if got := client.received()[0]; got != (received{"answer", way.Name()}) {
 		t.Errorf("got %+v", got)
 	}
 	client.Close()
-	await(t, "end of the way back", func() bool { return !server.Send(via.Named(back), [][]byte{[]byte("late")}) })
+	testwait.True(t, "end of the way back", func() bool { return !server.Send(via.Named(back), [][]byte{[]byte("late")}) })
 	if client.Send(way, nil) {
 		t.Error("a way after Close")
 	}
@@ -114,12 +106,12 @@ func TestConnectionIsMadeAnew(t *testing.T) {
 	at, end := server.listen(t, "127.0.0.1:0")
 	way := client.To(at)
 	client.Send(way, [][]byte{[]byte("before")})
-	await(t, "first", func() bool { return len(server.received()) == 1 })
+	testwait.True(t, "first", func() bool { return len(server.received()) == 1 })
 	end()
 	server.Close()
 	again := newEnd(t, nil)
 	again.listen(t, at.String())
-	await(t, "first after the restart", func() bool {
+	testwait.True(t, "first after the restart", func() bool {
 		client.Send(way, [][]byte{[]byte("after")})
 		return len(again.received()) > 0
 	})
@@ -143,14 +135,14 @@ func TestStrangersAreNotHeard(t *testing.T) {
 		t.Fatal(err)
 	}
 	local := via.TLS(netip.MustParseAddrPort(conn.LocalAddr().String()))
-	await(t, "look at both", func() bool { return judged.Load() == 2 })
+	testwait.True(t, "look at both", func() bool { return judged.Load() == 2 })
 	if server.Send(local, [][]byte{[]byte("x")}) || len(server.received()) != 0 {
 		t.Errorf("a stranger was heard: %+v", server.received())
 	}
 	if _, err := conn.Write(slices.Concat(frame("ours"), frame("stranger"))); err != nil {
 		t.Fatal(err)
 	}
-	await(t, "member", func() bool { return len(server.received()) == 2 })
+	testwait.True(t, "member", func() bool { return len(server.received()) == 2 })
 }
 
 func TestOneHostHasFewConnections(t *testing.T) {
@@ -166,15 +158,20 @@ func TestOneHostHasFewConnections(t *testing.T) {
 		open = append(open, c)
 	}
 	for i, c := range open[maxOfOne:] {
-		_ = c.SetReadDeadline(time.Now().Add(5 * time.Second))
+		_ = c.SetReadDeadline(time.Now().Add(testwait.Deadline))
 		if _, err := c.Read(make([]byte, 1)); err == nil || isTimeout(err) {
 			t.Errorf("connection %d above the limit is open: %v", i, err)
 		}
 	}
+	server.Pool.mu.Lock()
+	if got := server.Pool.total; got != maxOfOne { // so greetTime has not closed the others
+		t.Errorf("%d connections are open, want %d", got, maxOfOne)
+	}
+	server.Pool.mu.Unlock()
 	for _, c := range open {
 		_ = c.Close()
 	}
-	await(t, "room again", func() bool {
+	testwait.True(t, "room again", func() bool {
 		server.Pool.mu.Lock()
 		defer server.Pool.mu.Unlock()
 		return server.Pool.total == 0 && len(server.accepted) == 0

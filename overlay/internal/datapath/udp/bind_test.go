@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"golang.zx2c4.com/wireguard/conn"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // arrival is a datagram that a port received.
@@ -78,7 +80,7 @@ func (p *port) next(t testing.TB) arrival {
 	select {
 	case a := <-p.got:
 		return a
-	case <-time.After(10 * time.Second):
+	case <-time.After(testwait.Deadline):
 		t.Fatal("nothing arrives")
 		return arrival{}
 	}

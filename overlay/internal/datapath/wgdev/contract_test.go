@@ -17,6 +17,7 @@ import (
 	"golang.zx2c4.com/wireguard/tun"
 	"golang.zx2c4.com/wireguard/tun/tuntest"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/wgmodel"
@@ -216,7 +217,11 @@ func contract(t *testing.T, open func(*testing.T) Device) {
 		d := open(t)
 		r := rand.New(rand.NewPCG(1, 2))
 		var before engine.Desired
-		for range 200 {
+		rounds := 200
+		if testing.Short() {
+			rounds = 20
+		}
+		for range rounds {
 			after := randomDesired(r)
 			mustApply(t, d, engine.Diff(before, after))
 			var want []Peer
@@ -273,7 +278,7 @@ func contract(t *testing.T, open func(*testing.T) Device) {
 				}
 			})
 		}
-		eventually(t, "the device is in use", func() bool { return len(d.Peers()) > 0 }, func() any { return d.Peers() })
+		testwait.True(t, "the device is in use", func() bool { return len(d.Peers()) > 0 })
 		closeDevice(t, d)
 		within(t, "use of a closed device", users.Wait)
 	})

@@ -14,6 +14,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/conn"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 )
@@ -244,21 +245,6 @@ func mustApply(t testing.TB, d Device, changes ...engine.Changes) {
 	}
 }
 
-// eventually waits until what holds; said tells the last state.
-func eventually(t testing.TB, what string, holds func() bool, said func() any) {
-	t.Helper()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	deadline := time.After(10 * time.Second)
-	for !holds() {
-		select {
-		case <-tick.C:
-		case <-deadline:
-			t.Fatalf("not in 10 s: %s; last: %v", what, said())
-		}
-	}
-}
-
 // within fails the test if f takes longer than anything here can.
 func within(t testing.TB, what string, f func()) {
 	t.Helper()
@@ -269,7 +255,7 @@ func within(t testing.TB, what string, f func()) {
 	}()
 	select {
 	case <-done:
-	case <-time.After(20 * time.Second):
+	case <-time.After(testwait.Deadline):
 		t.Fatalf("%s hangs:\n%s", what, stacks())
 	}
 }
@@ -283,16 +269,18 @@ func noGoroutinesLeft(t testing.TB) {
 		before[g[:strings.Index(g, " [")]] = true
 	}
 	t.Cleanup(func() {
-		var left []string
-		eventually(t, "all goroutines end", func() bool {
-			left = nil
+		testwait.Until(t, func() error {
+			var left []string
 			for _, g := range goroutines() {
 				if !before[g[:strings.Index(g, " [")]] {
 					left = append(left, g)
 				}
 			}
-			return len(left) == 0
-		}, func() any { return strings.Join(left, "\n\n") })
+			if len(left) > 0 {
+				return fmt.Errorf("goroutines are left:\n%s", strings.Join(left, "\n\n"))
+			}
+			return nil
+		})
 	})
 }
 

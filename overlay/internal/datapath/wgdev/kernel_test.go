@@ -15,6 +15,7 @@ import (
 	"golang.zx2c4.com/wireguard/wgctrl"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 )
 
@@ -146,15 +147,13 @@ func TestKernelEndpointIsPutBackToTheProvenPath(t *testing.T) {
 	if err := client.ConfigureDevice("pm0", moved); err != nil {
 		t.Fatal(err)
 	}
-	var at string
-	eventually(t, "the endpoint is that of the path", func() bool {
+	testwait.True(t, "the endpoint is that of the path", func() bool {
 		device, err := client.Device("pm0")
 		if err != nil {
 			t.Fatal(err)
 		}
-		at = device.Peers[0].Endpoint.String()
-		return at == "192.0.2.2:51820"
-	}, func() any { return at })
+		return device.Peers[0].Endpoint.String() == "192.0.2.2:51820"
+	})
 }
 
 func TestKernelDeviceEndsWithItsInterface(t *testing.T) {

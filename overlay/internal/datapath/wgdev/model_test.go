@@ -75,7 +75,11 @@ func TestModelSendsWhatWireGuardSends(t *testing.T) {
 	// wireguard-go sets a keepalive timer and deletes it in two goroutines
 	// (see model.expired); on one processor the order is always the same.
 	defer runtime.GOMAXPROCS(runtime.GOMAXPROCS(1))
-	for seed := range uint64(20) {
+	seeds := uint64(20)
+	if testing.Short() {
+		seeds = 1
+	}
+	for seed := range seeds {
 		want, got := day(t, Open, seed), day(t, openModel, seed)
 		if diff := firstDifference(want, got); diff != "" {
 			t.Errorf("seed %d: %s", seed, diff)

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/netstack"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 )
@@ -81,14 +82,13 @@ func mustListen(t testing.TB, d Device, network, address string) net.Listener {
 
 func mustDial(t testing.TB, d Device, network, address string) net.Conn {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
+	ctx := testwait.Context(t)
 	conn, err := d.Netstack().DialContext(ctx, network, address)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = conn.Close() })
-	if err := conn.SetDeadline(time.Now().Add(20 * time.Second)); err != nil {
+	if err := conn.SetDeadline(time.Now().Add(testwait.Deadline)); err != nil {
 		t.Fatal(err)
 	}
 	return conn
@@ -142,8 +142,7 @@ func TestNetstackFamiliesStayApart(t *testing.T) {
 	a, b := newStackPair(t)
 	mustListen(t, b, "tcp4", ":80")
 	mustListen(t, b, "tcp6", ":81")
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
+	ctx := testwait.Context(t)
 	for _, address := range []string{"[fd00::2]:80", "10.2.0.1:81", "10.2.0.1:82"} {
 		if _, err := a.Netstack().DialContext(ctx, "tcp", address); !errors.Is(err, syscall.ECONNREFUSED) {
 			t.Errorf("%s: got %v, want %v", address, err, syscall.ECONNREFUSED)
@@ -168,7 +167,7 @@ func TestNetstackCarriesUDP(t *testing.T) {
 			}
 			defer server.Close()
 			client := mustDial(t, a, "udp", test.to)
-			if err := server.SetDeadline(time.Now().Add(10 * time.Second)); err != nil {
+			if err := server.SetDeadline(time.Now().Add(testwait.Deadline)); err != nil {
 				t.Fatal(err)
 			}
 			if _, err := client.Write([]byte("question")); err != nil {
@@ -214,7 +213,7 @@ func TestNetstackUDPTakesAnyAddressThatReadsAsOne(t *testing.T) {
 			t.Errorf("%v: %v", to, err)
 			continue
 		}
-		if err := server.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
+		if err := server.SetReadDeadline(time.Now().Add(testwait.Deadline)); err != nil {
 			t.Fatal(err)
 		}
 		if _, _, err := server.ReadFrom(make([]byte, 1)); err != nil {
@@ -242,7 +241,7 @@ func TestNetstackServesHTTP(t *testing.T) {
 		}
 	})
 	transport := &http.Transport{DialContext: a.Netstack().DialContext}
-	client := &http.Client{Transport: transport, Timeout: 10 * time.Second}
+	client := &http.Client{Transport: transport, Timeout: testwait.Deadline}
 	resp, err := client.Get("http://[fd00::2]/")
 	if err != nil {
 		t.Fatal(err)
@@ -433,7 +432,11 @@ func TestNetstackEndsWithItsDevice(t *testing.T) {
 // A stack is closed while it sends as fast as it can, and while connections are
 // being made: nothing may panic, hang or be left over.
 func TestNetstackClosesUnderLoad(t *testing.T) {
-	for range 10 {
+	rounds := 10
+	if testing.Short() {
+		rounds = 2
+	}
+	for range rounds {
 		func() {
 			noGoroutinesLeft(t)
 			a, b := newStackPair(t)
@@ -462,7 +465,7 @@ func TestNetstackClosesUnderLoad(t *testing.T) {
 					}
 				}
 			})
-			eventually(t, "load", func() bool { return a.Stats()[publicKey(2)].Tx > 1<<20 }, func() any { return a.Stats() })
+			testwait.True(t, "load", func() bool { return a.Stats()[publicKey(2)].Tx > 1<<20 })
 			closeDevice(t, a)
 			closeDevice(t, b)
 			within(t, "users", users.Wait)

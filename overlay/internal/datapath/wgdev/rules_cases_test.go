@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.zx2c4.com/wireguard/tun/tuntest"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 )
 
@@ -763,6 +764,7 @@ func TestClockSetBackWhileTheOtherHasASession(t *testing.T) {
 // Whoever has recorded initiations of a peer can make us begin a session with it
 // every few seconds, and no more: none is lost for it.
 func TestRecordedInitiationsDisturbNoSession(t *testing.T) {
+	testwait.Long(t)
 	for kind, open := range kinds {
 		recorded := later(t, open, 2, 1)
 		t.Run(kind, func(t *testing.T) {

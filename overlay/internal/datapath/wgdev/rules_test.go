@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"slices"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -14,6 +15,7 @@ import (
 	"golang.zx2c4.com/wireguard/device"
 	"golang.zx2c4.com/wireguard/tun/tuntest"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/wgmodel"
 )
@@ -85,6 +87,9 @@ func TestSessionRules(t *testing.T) {
 	for kind, open := range kinds {
 		for _, rule := range rules {
 			t.Run(kind+"/"+rule.name, func(t *testing.T) {
+				if strings.Contains(kind, " with ") { // each driver also runs alone
+					testwait.Long(t)
+				}
 				synctest.Test(t, func(t *testing.T) { rule.test(newBubble(t, open)) })
 			})
 		}

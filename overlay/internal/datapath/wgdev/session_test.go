@@ -16,12 +16,14 @@ import (
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"golang.zx2c4.com/wireguard/conn"
 	"golang.zx2c4.com/wireguard/tun"
 	"golang.zx2c4.com/wireguard/tun/tuntest"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 )
@@ -77,7 +79,7 @@ func know(t testing.TB, stations ...*station) {
 func send(t testing.TB, from, to *station) {
 	t.Helper()
 	packet := tuntest.Ping(addr(to.n), addr(from.n))
-	deadline := time.After(10 * time.Second)
+	deadline := time.After(testwait.Deadline)
 	select {
 	case from.tun.Outbound <- packet:
 	case <-deadline:
@@ -89,7 +91,7 @@ func send(t testing.TB, from, to *station) {
 			t.Fatalf("%d sent %x, %d got %x", from.n, packet, to.n, got)
 		}
 	case <-deadline:
-		t.Fatalf("no packet from %d to %d in 10 s", from.n, to.n)
+		t.Fatalf("no packet from %d to %d", from.n, to.n)
 	}
 }
 
@@ -149,66 +151,82 @@ func TestEndpointNeverRoams(t *testing.T) {
 }
 
 func TestApplyLeavesOtherSessionsAlone(t *testing.T) {
-	h := newHub()
-	a, b := newStation(t, h, 1, nil), newStation(t, h, 2, nil)
-	know(t, a, b)
-	send(t, a, b)
-	before := a.dev.Stats()[publicKey(2)]
-	mustApply(t, a.dev, addPeer(3, "10.3.0.0/16"), addPeer(4, "10.4.0.0/16", "10.3.0.0/16"), addPeer(2, "10.2.0.0/16"))
-	mustApply(t, a.dev, engine.Changes{{Op: engine.RemovePeer, Peer: testID(4), Key: publicKey(4)}})
-	send(t, b, a)
-	send(t, a, b)
-	after := a.dev.Stats()[publicKey(2)]
-	if after.LastHandshake != before.LastHandshake || after.Tx <= before.Tx {
-		t.Errorf("before %+v, after %+v: want the same session", before, after)
+	synctest.Test(t, func(t *testing.T) {
+		w := newBubble(t, Open)
+		a, b := w.node(1), w.node(2)
+		w.know(a, b)
+		w.mustReach(a, b, 0)
+		before := a.dev.Stats()[publicKey(2)]
+		w.tick()
+		mustApply(t, a.dev, addPeer(3, "10.3.0.0/16"), addPeer(4, "10.4.0.0/16", "10.3.0.0/16"), addPeer(2, "10.2.0.0/16"))
+		mustApply(t, a.dev, engine.Changes{{Op: engine.RemovePeer, Peer: testID(4), Key: publicKey(4)}})
+		w.mustReach(b, a, 0)
+		w.mustReach(a, b, 0)
+		after := a.dev.Stats()[publicKey(2)]
+		if after.LastHandshake != before.LastHandshake || after.Tx <= before.Tx {
+			t.Errorf("before %+v, after %+v: want the same session", before, after)
+		}
+	})
+}
+
+// reboot replaces a node by one with the same keys and no session, and lets its peer restart the session.
+func (w *bubble) reboot(old, peer *node) *node {
+	w.t.Helper()
+	before := peer.stats(old).LastHandshake
+	old.close()
+	time.Sleep(time.Millisecond) // virtual: the next handshake has another time
+	next := w.node(old.n)
+	w.know(next, peer)
+	if err := peer.dev.Restart(publicKey(next.n)); err != nil {
+		w.t.Fatal(err)
 	}
+	testwait.Within(w.t, time.Second, "a new handshake", func() bool { return peer.stats(next).LastHandshake.After(before) })
+	return next
 }
 
 func TestRestartReplacesASessionThatThePeerLost(t *testing.T) {
-	h := newHub()
-	a, b := newStation(t, h, 1, nil), newStation(t, h, 2, nil)
-	know(t, a, b)
-	send(t, a, b)
-	send(t, b, a)
-	closeDevice(t, b.dev)
-	b = newStation(t, h, 2, nil) // rebooted: same keys, no session
-	know(t, b, a)
-	before := a.dev.Stats()[publicKey(2)].LastHandshake
-	if err := a.dev.Restart(publicKey(2)); err != nil {
-		t.Fatal(err)
-	}
-	eventually(t, "a new handshake", func() bool {
-		return a.dev.Stats()[publicKey(2)].LastHandshake.After(before)
-	}, func() any { return a.dev.Stats() })
-	send(t, a, b)
-	send(t, b, a)
+	synctest.Test(t, func(t *testing.T) {
+		w := newBubble(t, Open)
+		a, b := w.pair()
+		w.mustReach(b, a, 0)
+		b = w.reboot(b, a)
+		w.mustReach(a, b, 0)
+		w.mustReach(b, a, 0)
+	})
 }
 
 func TestInitiateBeginsASessionOnce(t *testing.T) {
-	h := newHub()
-	a, b := newStation(t, h, 1, nil), newStation(t, h, 2, nil)
-	know(t, a, b)
-	if err := a.dev.Initiate(publicKey(2)); err != nil {
-		t.Fatal(err)
-	}
-	stats := func() PeerStats { return b.dev.Stats()[publicKey(1)] }
-	eventually(t, "a session", func() bool { return !stats().LastHandshake.IsZero() }, func() any { return stats() })
-	first := stats()
-	eventually(t, "a sign of life", func() bool {
+	synctest.Test(t, func(t *testing.T) {
+		w := newBubble(t, Open)
+		a, b := w.node(1), w.node(2)
+		w.know(a, b)
 		if err := a.dev.Initiate(publicKey(2)); err != nil {
 			t.Fatal(err)
 		}
-		return stats().Rx > first.Rx+64
-	}, func() any { return stats() })
-	if got := stats(); got.LastHandshake != first.LastHandshake {
-		t.Errorf("handshake at %v and again at %v", first.LastHandshake, got.LastHandshake)
-	}
+		stats := func() PeerStats { return b.dev.Stats()[publicKey(1)] }
+		testwait.Within(t, 10*time.Second, "a session", func() bool { return !stats().LastHandshake.IsZero() })
+		first := stats()
+		w.tick()
+		testwait.Within(t, 10*time.Second, "a sign of life", func() bool {
+			if err := a.dev.Initiate(publicKey(2)); err != nil {
+				t.Fatal(err)
+			}
+			return stats().Rx > first.Rx+64
+		})
+		if got := stats(); got.LastHandshake != first.LastHandshake {
+			t.Errorf("handshake at %v and again at %v", first.LastHandshake, got.LastHandshake)
+		}
+	})
 }
 
 // The Bind may want a session renewed while it hands over a packet, and the
 // device may be closed at that moment.
 func TestSessionsBegunByTheBindDoNotHinderClose(t *testing.T) {
-	for range 20 {
+	rounds := 20
+	if testing.Short() {
+		rounds = 5
+	}
+	for range rounds {
 		func() {
 			noGoroutinesLeft(t)
 			h := newHub()
@@ -235,7 +253,7 @@ func TestSessionsBegunByTheBindDoNotHinderClose(t *testing.T) {
 				}
 			})
 			// Few are enough: on a busy machine a packet takes tens of milliseconds.
-			eventually(t, "traffic", func() bool { return calls.Load() >= 10 }, func() any { return a.dev.Stats() })
+			testwait.True(t, "traffic", func() bool { return calls.Load() >= 10 })
 			closeDevice(t, a.dev)
 			close(stop)
 			flood.Wait()
@@ -247,66 +265,55 @@ func TestSessionsBegunByTheBindDoNotHinderClose(t *testing.T) {
 // In wireguard-go two handshakes that begin at the same time destroy each other: each side
 // answers the other and forgets its own. WireGuard waits 5 s then.
 func TestRestartOnBothSidesIsSettledSoon(t *testing.T) {
-	h := newHub()
-	a, b := openStation(t, h, 1, nil, openLibrary), openStation(t, h, 2, nil, openLibrary)
-	know(t, a, b)
-	for _, s := range []*station{a, b} {
-		s.dev.retrier.first, s.dev.retrier.second = 500*time.Millisecond, 850*time.Millisecond
-	}
-	h.hold()
-	began := time.Now()
-	for _, err := range []error{a.dev.Restart(publicKey(2)), b.dev.Restart(publicKey(1))} {
-		if err != nil {
+	synctest.Test(t, func(t *testing.T) {
+		w := newBubble(t, openLibrary)
+		a, b := w.node(1), w.node(2)
+		w.know(a, b)
+		w.hub.hold()
+		if err := errors.Join(a.dev.Restart(publicKey(2)), b.dev.Restart(publicKey(1))); err != nil {
 			t.Fatal(err)
 		}
-	}
-	eventually(t, "both begin", func() bool { return h.held() == 2 }, func() any { return h.held() })
-	h.release(true)
-	eventually(t, "both answer", func() bool { return h.held() == 2 }, func() any { return h.held() })
-	h.release(false)
-	send(t, a, b)
-	send(t, b, a)
-	if took := time.Since(began); took < 500*time.Millisecond || took > 4*time.Second {
-		t.Errorf("a session after %v, want one retry after 500ms", took)
-	}
+		for _, messages := range []string{"initiations", "responses"} {
+			if synctest.Wait(); w.hub.held() != 2 {
+				t.Fatalf("%d %s, want 2", w.hub.held(), messages)
+			}
+			w.hub.release(messages == "initiations")
+		}
+		w.mustTake("a session", w.mustReach(a, b, time.Minute), firstRetry, secondRetry-time.Millisecond) // one retry
+		w.mustReach(b, a, 0)
+	})
 }
 
 func TestEveryRestartOfAPeerCounts(t *testing.T) {
-	h := newHub()
-	a, b := newStation(t, h, 1, nil), newStation(t, h, 2, nil)
-	a.dev.retrier.first, a.dev.retrier.second = time.Hour, time.Hour // no retry helps
-	know(t, a, b)
-	send(t, a, b)
-	last := a.dev.Stats()[publicKey(2)].LastHandshake
-	for range 3 {
-		closeDevice(t, b.dev)
-		b = newStation(t, h, 2, nil)
-		know(t, b, a)
-		if err := a.dev.Restart(publicKey(2)); err != nil {
-			t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		w := newBubble(t, Open)
+		a, b := w.node(1), w.node(2)
+		retrier := a.dev.(*userspace).retrier
+		retrier.first, retrier.second = time.Hour, time.Hour // no retry helps
+		w.know(a, b)
+		w.mustReach(a, b, 0)
+		for range 3 {
+			b = w.reboot(b, a)
+			w.mustReach(a, b, 0)
 		}
-		eventually(t, "a new handshake", func() bool { return a.dev.Stats()[publicKey(2)].LastHandshake.After(last) }, func() any { return a.dev.Stats() })
-		last = a.dev.Stats()[publicKey(2)].LastHandshake
-		send(t, a, b)
-	}
+	})
 }
 
 func TestRestartsInARowAreOne(t *testing.T) {
-	h := newHub()
-	a := newStation(t, h, 1, nil)
-	h.bind(testID(2)) // says nothing
-	mustApply(t, a.dev, addPeer(2))
-	h.hold()
-	for range 100 {
-		if err := a.dev.Restart(publicKey(2)); err != nil {
-			t.Fatal(err)
+	synctest.Test(t, func(t *testing.T) {
+		w := newBubble(t, Open)
+		a := w.node(1)
+		w.hub.bind(testID(2)) // says nothing
+		mustApply(t, a.dev, addPeer(2))
+		for range 100 {
+			if err := a.dev.Restart(publicKey(2)); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	eventually(t, "the first", func() bool { return h.held() > 0 }, func() any { return h.held() })
-	closeDevice(t, a.dev)
-	if n := h.held(); n != 1 {
-		t.Errorf("%d handshakes begun, want 1", n)
-	}
+		if n := len(w.wire()); n != 1 {
+			t.Errorf("%d handshakes begun, want 1", n)
+		}
+	})
 }
 
 func TestRemovedPeerCannotSend(t *testing.T) {

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 )
 
@@ -37,7 +38,8 @@ func TestWireGuardSurvivesGarbageCollectionsInABubble(t *testing.T) {
 		runtime.SetFinalizer(canary, func(*[64]byte) { finalized.Store(true) })
 	})
 	collect()
-	if !finalized.Load() {
-		t.Error("no finalizer ran at all: the test shows nothing")
-	}
+	testwait.True(t, "a finalizer, without which the test shows nothing", func() bool {
+		runtime.GC()
+		return finalized.Load()
+	})
 }

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // pipeListener accepts one end of pipes.
@@ -45,11 +47,11 @@ func (l *pipeListener) dial(t testing.TB) net.Conn {
 	ours, theirs := net.Pipe()
 	select {
 	case l.conns <- theirs:
-	case <-time.After(10 * time.Second):
+	case <-time.After(testwait.Deadline):
 		t.Fatal("nobody accepts")
 	}
 	t.Cleanup(func() { _ = ours.Close() })
-	if err := ours.SetDeadline(time.Now().Add(10 * time.Second)); err != nil {
+	if err := ours.SetDeadline(time.Now().Add(testwait.Deadline)); err != nil {
 		t.Fatal(err)
 	}
 	return ours

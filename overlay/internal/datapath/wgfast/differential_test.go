@@ -14,6 +14,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // FuzzAgainstWireGuardGo reads its input as a script of a peer, and plays it to our device and to that of
@@ -27,6 +29,7 @@ func FuzzAgainstWireGuardGo(f *testing.F) {
 }
 
 func TestAcceptsWhatWireGuardGoAccepts(t *testing.T) {
+	testwait.Long(t)
 	seen := make(map[string]int)
 	for seed := range 20 {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { play(t, randomScript(byte(100+seed)), seen) })

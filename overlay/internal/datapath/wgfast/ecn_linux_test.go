@@ -11,6 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/tun/tuntest"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/udp"
 )
 
@@ -75,7 +76,7 @@ func TestCongestionMarksCrossTheTunnel(t *testing.T) {
 		if got[1]&ce != ce {
 			t.Errorf("CE outside arrives as ECN field %d inside, want %d", got[1]&ce, ce)
 		}
-	case <-time.After(10 * time.Second):
+	case <-time.After(testwait.Deadline):
 		t.Fatal("nothing arrived")
 	}
 }

@@ -6,6 +6,7 @@ import (
 	"testing"
 	"testing/synctest"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/ca"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/state/statetest"
@@ -89,6 +90,7 @@ func (g *gateway) hasRootKey() bool {
 func recovers(r *record.Record) { r.Capabilities |= record.Recovers }
 
 func TestRecoveryIsCompleteOrNotBegun(t *testing.T) {
+	testwait.Long(t)
 	for _, stolen := range []bool{true, false} { // meshd recover --stolen at a member, and meshd rotate authority
 		atEveryWrite(t, func(t *testing.T, g, member *gateway) (func() error, func() bool) {
 			if stolen {
@@ -120,6 +122,7 @@ func TestRecoveryIsCompleteOrNotBegun(t *testing.T) {
 }
 
 func TestKeyRotationIsCompleteOrNotBegun(t *testing.T) {
+	testwait.Long(t)
 	for _, atIssuer := range []bool{false, true} {
 		atEveryWrite(t, func(t *testing.T, issuer, g *gateway) (func() error, func() bool) {
 			if atIssuer {

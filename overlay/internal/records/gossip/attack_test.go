@@ -15,6 +15,7 @@ import (
 
 	"github.com/hashicorp/memberlist"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 )
 
@@ -24,7 +25,7 @@ func TestForgedDeathCostsNothingButHints(t *testing.T) {
 		net := newNetwork(t, 50*time.Millisecond)
 		nodes := newMesh(net, 6, nil)
 		evil := net.hostile(90)
-		until(t, 10*time.Second, "6 members", func() bool { return complete(nodes) })
+		testwait.Within(t, 10*time.Second, "6 members", func() bool { return complete(nodes) })
 		victim, others := nodes[2], append(nodes[:2:2], nodes[3:]...)
 		for round := range 30 {
 			incarnation := []uint32{1, uint32(round), 1 << 20, maxRefuted}[round%4]
@@ -46,7 +47,7 @@ func TestForgedDeathCostsNothingButHints(t *testing.T) {
 		if !heard(others[0], func() bool { _, ok := others[0].alive[victim.id]; return ok }) {
 			t.Error("nobody ever heard of the accused")
 		}
-		until(t, 10*time.Second, "all alive again", func() bool { return complete(nodes) })
+		testwait.Within(t, 10*time.Second, "all alive again", func() bool { return complete(nodes) })
 	})
 }
 
@@ -56,7 +57,7 @@ func TestForgedDeathAtTheHighestIncarnationHeals(t *testing.T) {
 		net := newNetwork(t, 50*time.Millisecond)
 		nodes := newMesh(net, 6, nil)
 		evil := net.hostile(90)
-		until(t, 10*time.Second, "6 members", func() bool { return complete(nodes) })
+		testwait.Within(t, 10*time.Second, "6 members", func() bool { return complete(nodes) })
 		victim := nodes[2]
 		for _, incarnation := range []uint32{maxRefuted, maxRefuted + 1, maxIncarnation, maxIncarnation + 1, 1<<32 - 1} {
 			for _, d := range nodes {
@@ -64,7 +65,7 @@ func TestForgedDeathAtTheHighestIncarnationHeals(t *testing.T) {
 			}
 			time.Sleep(time.Second)
 		}
-		took := until(t, 5*time.Minute, "all alive again", func() bool {
+		took := testwait.Within(t, 5*time.Minute, "all alive again", func() bool {
 			victim.Join([]trust.GatewayID{nodes[0].id}) // as the owner does
 			return complete(nodes)
 		})
@@ -80,7 +81,7 @@ func TestHostilePacketsLeaveAMeshAlone(t *testing.T) {
 		net := newNetwork(t, 50*time.Millisecond)
 		nodes := newMesh(net, 4, nil)
 		evil := net.hostile(90)
-		until(t, 10*time.Second, "4 members", func() bool { return complete(nodes) })
+		testwait.Within(t, 10*time.Second, "4 members", func() bool { return complete(nodes) })
 		victim := nodes[1].id
 		moved := with(testMember(victim), func(m *member) { m.addr = testAddr(evil.id).AsSlice(); m.incarnation = 1000 })
 		badVersion := with(testMember(evil.id), func(m *member) { m.vsn = []byte{1, 2, 2, 0, 0, 0} })
@@ -118,7 +119,7 @@ func TestFloodOfOnePeerIsLimited(t *testing.T) {
 		net := newNetwork(t, 10*time.Millisecond)
 		nodes := newMesh(net, 3, nil)
 		evil := net.hostile(90)
-		until(t, 10*time.Second, "3 members", func() bool { return complete(nodes) })
+		testwait.Within(t, 10*time.Second, "3 members", func() bool { return complete(nodes) })
 		net.setCut(func(_, to trust.GatewayID) bool { return to == nodes[1].id }) // it cannot be reached
 		synctest.Wait()
 		before := runtime.NumGoroutine()
@@ -153,7 +154,7 @@ func TestFloodOfOnePeerIsLimited(t *testing.T) {
 		if err := nodes[2].Broadcast([]byte("of others"), "k"); err != nil {
 			t.Fatal(err)
 		}
-		until(t, 3*time.Second, "message of another peer", func() bool { return heardBy(nodes, "of others") >= 2 })
+		testwait.Within(t, 3*time.Second, "message of another peer", func() bool { return heardBy(nodes, "of others") >= 2 })
 	})
 }
 
@@ -236,7 +237,7 @@ func TestExchangeEndsInTimeHoweverSlowThePeerIs(t *testing.T) {
 			state = state[n:]
 			time.Sleep(200 * time.Millisecond)
 		}
-		until(t, time.Minute, "end of the stream", func() bool {
+		testwait.Within(t, time.Minute, "end of the stream", func() bool {
 			tr := d.transport
 			tr.mu.Lock()
 			defer tr.mu.Unlock()
@@ -273,7 +274,7 @@ func TestHostileStateMergesOnlyWhatIsTrue(t *testing.T) {
 		}
 		honest := net.member(1, nil)
 		honest.Join([]trust.GatewayID{d.id})
-		until(t, 5*time.Second, "honest member", func() bool { return slices.Contains(d.Members(), honest.id) })
+		testwait.Within(t, 5*time.Second, "honest member", func() bool { return slices.Contains(d.Members(), honest.id) })
 	})
 }
 

@@ -17,6 +17,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/hashicorp/memberlist"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 )
 
@@ -52,16 +53,17 @@ func mustCount(tb testing.TB, d *node, name string, least uint64) {
 }
 
 func TestFiftyMembersFindEachOtherThroughOne(t *testing.T) {
+	testwait.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		net := newNetwork(t, 150*time.Millisecond)
 		nodes := newMesh(net, 50, nil)
-		took := until(t, 15*time.Second, "50 members", func() bool { return complete(nodes) })
+		took := testwait.Within(t, 15*time.Second, "50 members", func() bool { return complete(nodes) })
 		t.Logf("complete after %v", took)
 		if err := nodes[7].Broadcast([]byte("news"), "key"); err != nil {
 			t.Fatal(err)
 		}
 		others := append(nodes[:7:7], nodes[8:]...)
-		took = until(t, 5*time.Second, "broadcast", func() bool { return heardBy(others, "news") == len(others) })
+		took = testwait.Within(t, 5*time.Second, "broadcast", func() bool { return heardBy(others, "news") == len(others) })
 		t.Logf("broadcast reached all after %v", took)
 		mustBeHonest(t, nodes...)
 	})
@@ -79,11 +81,12 @@ func heardBy(nodes []*node, message string) int {
 }
 
 func TestTwentyMembersWithLossFindEachOther(t *testing.T) {
+	testwait.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		net := newNetwork(t, 150*time.Millisecond)
 		net.setLoss(0.1) // of packets and of streams
 		nodes := newMesh(net, 20, nil)
-		took := until(t, time.Minute, "20 members", func() bool {
+		took := testwait.Within(t, time.Minute, "20 members", func() bool {
 			for _, d := range nodes[1:] {
 				if len(d.Members()) == 0 { // as the owner does
 					d.Join([]trust.GatewayID{nodes[0].id})
@@ -115,7 +118,7 @@ func TestMonitoredMembersAreSentNothing(t *testing.T) {
 		}
 		nodes[1].crash()
 		monitored.Store(false)
-		until(t, 2*time.Minute, "crash noticed", func() bool { return len(nodes[0].Members()) == 0 })
+		testwait.Within(t, 2*time.Minute, "crash noticed", func() bool { return len(nodes[0].Members()) == 0 })
 	})
 }
 
@@ -125,10 +128,10 @@ func TestCrashAndReturnAreHintedAt(t *testing.T) {
 		nodes := newMesh(net, 8, nil)
 		// About once in 150 runs nobody who broadcasts one member chooses another. That one hears of it
 		// when states are exchanged, for the first time up to two intervals after its start.
-		until(t, 2*defaultTuning.PushPull+time.Second, "8 members", func() bool { return complete(nodes) })
+		testwait.Within(t, 2*defaultTuning.PushPull+time.Second, "8 members", func() bool { return complete(nodes) })
 		victim, others := nodes[3], append(nodes[:3:3], nodes[4:]...)
 		victim.crash()
-		took := until(t, 2*time.Minute, "crash noticed", func() bool {
+		took := testwait.Within(t, 2*time.Minute, "crash noticed", func() bool {
 			for _, d := range others {
 				if heard(d, func() bool { return d.alive[victim.id] }) {
 					return false
@@ -143,7 +146,7 @@ func TestCrashAndReturnAreHintedAt(t *testing.T) {
 		net.setCut(nil)
 		again := net.member(3, nil)
 		again.Join([]trust.GatewayID{nodes[0].id})
-		took = until(t, 30*time.Second, "return noticed", func() bool {
+		took = testwait.Within(t, 30*time.Second, "return noticed", func() bool {
 			for _, d := range others {
 				if !heard(d, func() bool { return d.alive[victim.id] }) {
 					return false
@@ -172,7 +175,7 @@ func TestNewerBroadcastReplacesOlderOfItsKey(t *testing.T) {
 			}
 		}
 		b.Join([]trust.GatewayID{a.id})
-		until(t, 10*time.Second, "broadcasts", func() bool {
+		testwait.Within(t, 10*time.Second, "broadcasts", func() bool {
 			return heardBy([]*node{b}, "new") == 1 && heardBy([]*node{b}, "other") == 1 && heardBy([]*node{b}, string(large)) == 1
 		})
 		if heardBy([]*node{b}, "old") > 0 {
@@ -276,7 +279,7 @@ func TestRevokedMemberIsForgotten(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		net := newNetwork(t, 50*time.Millisecond)
 		nodes := newMesh(net, 4, nil)
-		until(t, 10*time.Second, "4 members", func() bool { return complete(nodes) })
+		testwait.Within(t, 10*time.Second, "4 members", func() bool { return complete(nodes) })
 		gone := nodes[3]
 		net.mu.Lock()
 		delete(net.nodes, gone.id) // nobody has its record any more
@@ -285,7 +288,7 @@ func TestRevokedMemberIsForgotten(t *testing.T) {
 		if !complete(nodes[:3]) {
 			t.Error("a revoked member is still shown")
 		}
-		until(t, 5*time.Minute, "forgotten", func() bool {
+		testwait.Within(t, 5*time.Minute, "forgotten", func() bool {
 			for _, d := range nodes[:3] {
 				if d.list.Load().NumMembers() != 3 {
 					return false
@@ -370,11 +373,15 @@ func leftovers() []string {
 
 // A probe of a member that is gone waits for seconds, one that others were asked to help with longer. Run ends meanwhile.
 func TestNoGoroutineIsLeftAfterRun(t *testing.T) {
-	for wait := time.Duration(0); wait < 8*time.Second; wait += 250 * time.Millisecond {
+	step := 250 * time.Millisecond
+	if testing.Short() {
+		step = 1750 * time.Millisecond
+	}
+	for wait := time.Duration(0); wait < 8*time.Second; wait += step {
 		synctest.Test(t, func(t *testing.T) {
 			net := newNetwork(t, 50*time.Millisecond)
 			nodes := newMesh(net, 5, func(c *Config) { c.Tuning.PushPull = time.Second })
-			until(t, 20*time.Second, "5 members", func() bool { return complete(nodes) })
+			testwait.Within(t, 20*time.Second, "5 members", func() bool { return complete(nodes) })
 			nodes[4].crash()
 			time.Sleep(wait)
 			nodes[0].Join([]trust.GatewayID{nodes[1].id, nodes[4].id})

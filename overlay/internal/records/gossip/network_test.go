@@ -227,20 +227,6 @@ func heard[T any](d *node, f func() T) T {
 	return f()
 }
 
-// until waits for a condition in steps of virtual time and returns how long it took.
-func until(tb testing.TB, limit time.Duration, what string, cond func() bool) time.Duration {
-	tb.Helper()
-	const step = 100 * time.Millisecond
-	for took := time.Duration(0); took <= limit; took += step {
-		if cond() {
-			return took
-		}
-		time.Sleep(step)
-	}
-	tb.Fatalf("%s: not after %v", what, limit)
-	return 0
-}
-
 // complete reports whether all nodes see all others.
 func complete(nodes []*node) bool {
 	for _, d := range nodes {

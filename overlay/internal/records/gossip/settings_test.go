@@ -7,11 +7,13 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 )
 
 // The numbers that docs/decisions/0003-gossip-settings.md promises, with room: 64 members, round trips of 300 ms, 2 % loss.
 func TestSettingsKeepTheirPromises(t *testing.T) {
+	testwait.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		const n = settingsMembers
 		var deaths atomic.Int64
@@ -26,7 +28,7 @@ func TestSettingsKeepTheirPromises(t *testing.T) {
 				hint(peer, alive)
 			}
 		})
-		took := until(t, 20*time.Second, "complete", func() bool {
+		took := testwait.Within(t, 20*time.Second, "complete", func() bool {
 			for _, d := range nodes[1:] {
 				if len(d.Members()) == 0 { // its exchange got lost; the owner tries again
 					d.Join([]trust.GatewayID{nodes[0].id})
@@ -49,7 +51,7 @@ func TestSettingsKeepTheirPromises(t *testing.T) {
 		if err := nodes[5].Broadcast([]byte(message), "record"); err != nil {
 			t.Fatal(err)
 		}
-		took = until(t, 4*time.Second, "broadcast", func() bool { return heardBy(nodes, message) >= n-1 })
+		took = testwait.Within(t, 4*time.Second, "broadcast", func() bool { return heardBy(nodes, message) >= n-1 })
 		t.Logf("broadcast reached all after %v", took)
 
 		net.setLoss(0.1)
@@ -59,7 +61,7 @@ func TestSettingsKeepTheirPromises(t *testing.T) {
 		}
 		victim := nodes[n-3]
 		victim.crash()
-		took = until(t, 90*time.Second, "crash noticed", func() bool { return deaths.Load() >= n-1 })
+		took = testwait.Within(t, 90*time.Second, "crash noticed", func() bool { return deaths.Load() >= n-1 })
 		t.Logf("crash noticed by all after %v", took)
 	})
 }

@@ -15,6 +15,7 @@ import (
 
 	"github.com/miekg/dns"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/state/statetest"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
@@ -307,7 +308,7 @@ func TestServeTruncatesOverUDP(t *testing.T) {
 	ended := make(chan error)
 	go func() { ended <- one.Serve(ctx, udp, tcp) }()
 	for _, network := range []string{"udp", "tcp"} {
-		reply, _, err := (&dns.Client{Net: network, Timeout: 10 * queryTimeout}).Exchange(new(dns.Msg).SetQuestion("pool.one.planet.internal.", dns.TypeA), tcp.Addr().String())
+		reply, _, err := (&dns.Client{Net: network, Timeout: testwait.Deadline}).Exchange(new(dns.Msg).SetQuestion("pool.one.planet.internal.", dns.TypeA), tcp.Addr().String())
 		if err != nil || reply.Truncated != (network == "udp") || reply.Truncated == (len(reply.Answer) == len(many)) {
 			t.Errorf("%s: got %v, %v", network, reply, err)
 		}

@@ -10,6 +10,7 @@ import (
 
 // An older peer understands no report, and leaves a path only if its probes get no reply.
 func TestBlockedPathOfAnOlderPeerIsLeftAndTriedAgainWithBackoff(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n, a, b, relays := apart(t)
 		n.mu.Lock()
@@ -38,6 +39,7 @@ func TestBlockedPathOfAnOlderPeerIsLeftAndTriedAgainWithBackoff(t *testing.T) {
 }
 
 func TestReportCountsOnlyWithAnOutstandingChallenge(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a, b := n.add(1, Config{}, "192.0.2.1:51820"), n.add(2, Config{}, "198.51.100.1:51820")
@@ -54,6 +56,7 @@ func TestReportCountsOnlyWithAnOutstandingChallenge(t *testing.T) {
 }
 
 func TestOutageDuringAComparisonIsNoLoss(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n, a, b, _ := apart(t)
 		n.mu.Lock()

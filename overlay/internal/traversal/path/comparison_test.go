@@ -10,6 +10,7 @@ import (
 )
 
 func TestPathThatLosesOnlyLongPacketsIsAvoidedUntilItRecovers(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n, a, b, _ := apart(t)
 		var long uint32

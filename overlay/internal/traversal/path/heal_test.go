@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
@@ -59,6 +60,7 @@ func probes(hosts []*host) (sum uint64) {
 func heals(t *testing.T, count, small, rounds int, apart time.Duration, loss float64) (first, all []time.Duration, rate float64) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
+		n.unrecorded = true
 		hosts := n.group(0, count)
 		acquaint(hosts)
 		n.run(hosts...)
@@ -106,6 +108,8 @@ func untilPast(t *testing.T, since time.Time, limit time.Duration, ok func() boo
 }
 
 func TestPartitionHealsWithinSecondsAndCostsLittle(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for _, tt := range []struct {
 		count, small int
 		rounds       int
@@ -118,7 +122,7 @@ func TestPartitionHealsWithinSecondsAndCostsLittle(t *testing.T) {
 		{2, 1, 2, 24 * time.Hour, 0, 5 * time.Second, time.Second, 0.25},
 		{30, 15, 2, 3 * time.Minute, 0.02, 3 * time.Second, 4 * time.Second, 5.2},
 		{30, 1, 2, 3 * time.Minute, 0, 3 * time.Second, 4 * time.Second, 6.5},
-		{10, 4, 1, 3 * time.Hour, 0, 3 * time.Second, 4 * time.Second, 2.2},
+		{10, 4, 1, forgetAfter + 15*time.Minute, 0, 3 * time.Second, 4 * time.Second, 2.2},
 		{60, 30, 1, 3 * time.Minute, 0, 3 * time.Second, 4 * time.Second, 7},
 	} {
 		t.Run(fmt.Sprintf("%d of %d for %v", tt.small, tt.count, tt.apart), func(t *testing.T) {
@@ -139,6 +143,7 @@ func TestPartitionHealsWithinSecondsAndCostsLittle(t *testing.T) {
 // Whoever repeats old probes of a gateway that does not answer makes others
 // ask it where it was, and no more than once a second.
 func TestReplayedProbesCostOneProbeASecond(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -170,6 +175,7 @@ func TestReplayedProbesCostOneProbeASecond(t *testing.T) {
 
 // In a mesh of 250 it is up to 25 s until a peer is asked in its turn.
 func TestPeerIsAskedBeforeItsTurn(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		hosts := n.group(0, 251)
@@ -201,6 +207,7 @@ func TestPeerIsAskedBeforeItsTurn(t *testing.T) {
 // A gateway that comes and goes makes others ask all that are away once in a
 // while only.
 func TestComingAndGoingCausesFewSweeps(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		hosts := n.group(0, 31)
@@ -233,8 +240,11 @@ func TestComingAndGoingCausesFewSweeps(t *testing.T) {
 }
 
 func TestGatewaysThatRestartedWhileApartMeet(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
+		n.unrecorded = true
 		hosts := n.group(0, 12)
 		n.split(6)
 		n.run(hosts...)
@@ -255,6 +265,7 @@ func TestGatewaysThatRestartedWhileApartMeet(t *testing.T) {
 
 // Probes of ordinary paths are bounded for a gateway, not for a pair.
 func TestIdleGatewaySendsElevenProbesASecondInLargeMeshes(t *testing.T) {
+	t.Parallel()
 	for known, want := range map[int]float64{20: 1 + 20/4.75, 50: 1 + 50/4.75, 100: 1 + 10/.95} { // one to the reflector
 		t.Run(fmt.Sprint(known), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -279,6 +290,7 @@ func TestIdleGatewaySendsElevenProbesASecondInLargeMeshes(t *testing.T) {
 // Whoever learns of 200 others at once asks them one after another ever after:
 // somebody asks each gateway at any moment, and traffic is even.
 func TestProbesAfterAMassStartAreSpreadOverTime(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		hosts := n.group(0, 201)
@@ -299,6 +311,7 @@ func TestProbesAfterAMassStartAreSpreadOverTime(t *testing.T) {
 
 // An address that was granted to somebody since is left in peace after a while.
 func TestDeadAddressThatIsGrantedLaterIsNotAskedAgain(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var granted atomic.Bool
 		n := newNetwork(t)
@@ -324,6 +337,7 @@ func TestDeadAddressThatIsGrantedLaterIsNotAskedAgain(t *testing.T) {
 // The tries of one side may all come before the other side knows it, and can
 // answer: the other's first probe begins them anew.
 func TestWhoWasAskedTooEarlyIsAskedAgain(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -343,6 +357,7 @@ func TestWhoWasAskedTooEarlyIsAskedAgain(t *testing.T) {
 
 // Recorded probes of a peer that does not answer make us ask it now and then.
 func TestReplayedProbesCostFewTries(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")

@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
@@ -43,6 +44,7 @@ func until(t *testing.T, limit time.Duration, what string, ok func() bool) time.
 }
 
 func TestWatchedPathDiesWithinASecond(t *testing.T) {
+	t.Parallel()
 	for _, tt := range []struct {
 		rtt   time.Duration
 		known int // peers
@@ -65,7 +67,10 @@ func TestWatchedPathDiesWithinASecond(t *testing.T) {
 				a.strangers(tt.known - 1)
 				a.knows(b)
 				var sum, longest time.Duration
-				const rounds = 40
+				rounds := 40
+				if testing.Short() {
+					rounds = 4
+				}
 				for i := range rounds {
 					a.watches(b)
 					pass(30*time.Second + time.Duration(i)*17*time.Millisecond)
@@ -77,7 +82,7 @@ func TestWatchedPathDiesWithinASecond(t *testing.T) {
 					a.prober.ProbeAll(b.id)
 					until(t, 3*time.Second, "life", func() bool { return a.path(b).Alive })
 				}
-				t.Logf("noticed after %v, at most %v", sum/rounds, longest)
+				t.Logf("noticed after %v, at most %v", sum/time.Duration(rounds), longest)
 				if longest > tt.limit {
 					t.Errorf("noticed after %v, want at most %v", longest, tt.limit)
 				}
@@ -87,6 +92,7 @@ func TestWatchedPathDiesWithinASecond(t *testing.T) {
 }
 
 func TestWatchedPathSurvivesSixLossesInARow(t *testing.T) {
+	t.Parallel()
 	for lost, alive := range map[int]bool{1: true, 3: true, 6: true, 7: false} {
 		t.Run(fmt.Sprint(lost), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -119,6 +125,7 @@ func TestWatchedPathSurvivesSixLossesInARow(t *testing.T) {
 func deaths(t *testing.T, loss float64, paths int, during time.Duration) (count int, expected float64) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
+		n.unrecorded = true
 		random := rand.New(rand.NewPCG(7, uint64(paths)))
 		n.loses = func(netip.AddrPort, netip.AddrPort) bool { return random.Float64() < loss }
 		a := n.add(0, Config{}, "192.0.2.1:51820")
@@ -142,6 +149,8 @@ func deaths(t *testing.T, loss float64, paths int, during time.Duration) (count 
 }
 
 func TestRandomLossDoesNotKillWatchedPaths(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	count, expected := deaths(t, 0.02, 4, 2*time.Hour)
 	t.Logf("2 %% loss: %d deaths in 4 paths x 2 h, expected %.1e", count, expected)
 	if count > 0 {
@@ -157,6 +166,7 @@ func TestRandomLossDoesNotKillWatchedPaths(t *testing.T) {
 }
 
 func TestFlappingPathDoesNotMoveRoutesEverySecond(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -207,6 +217,7 @@ func TestFlappingPathDoesNotMoveRoutesEverySecond(t *testing.T) {
 }
 
 func TestProbationIsShortAfterLongHealth(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -231,6 +242,7 @@ func TestProbationIsShortAfterLongHealth(t *testing.T) {
 
 // Who is not watched is trusted as soon as it answers: nothing else could be used.
 func TestUnwatchedPathIsSteadyAtOnce(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -254,6 +266,8 @@ func TestUnwatchedPathIsSteadyAtOnce(t *testing.T) {
 }
 
 func TestGatewayThatEverybodyWatchesHearsABoundedRate(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for _, tt := range []struct{ watchers, known int }{{20, 20}, {40, 200}} {
 		t.Run(fmt.Sprint(tt.known), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -281,6 +295,7 @@ func TestGatewayThatEverybodyWatchesHearsABoundedRate(t *testing.T) {
 }
 
 func TestWhoWatchesManySendsABoundedRate(t *testing.T) {
+	t.Parallel()
 	for watched, want := range map[int]float64{10: 40, 40: 100, 100: 200} {
 		t.Run(fmt.Sprint(watched), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -303,6 +318,7 @@ func TestWhoWatchesManySendsABoundedRate(t *testing.T) {
 }
 
 func TestPathThatIsNoLongerWatchedIsProbedSeldom(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")

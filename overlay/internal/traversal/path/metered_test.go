@@ -30,6 +30,7 @@ func probesIn(h *host, d time.Duration) uint64 {
 }
 
 func TestProbeRateOfAnIdlePath(t *testing.T) {
+	t.Parallel()
 	noNAT := func(netip.AddrPort) bool { return true }
 	for name, row := range map[string]struct {
 		cfg         Config
@@ -58,6 +59,7 @@ func TestProbeRateOfAnIdlePath(t *testing.T) {
 }
 
 func TestMeteredPathsKeepNATMappingsOpen(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		var keepalives atomic.Int64
@@ -86,6 +88,7 @@ func TestMeteredPathsKeepNATMappingsOpen(t *testing.T) {
 }
 
 func TestFirstPacketFindsADeadMeteredPath(t *testing.T) {
+	t.Parallel()
 	for watched, limit := range map[bool]time.Duration{true: 500 * time.Millisecond, false: 3100 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
 			a, b := idlePair(t, Config{Metered: true}, Traits{KnowsMetered: true})
@@ -103,6 +106,7 @@ func TestFirstPacketFindsADeadMeteredPath(t *testing.T) {
 }
 
 func TestPeerThatSeesANATBecomesTheReflector(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		var replies atomic.Int64 // the first comes from a peer that sees no NAT

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
@@ -33,6 +34,8 @@ func (h *host) reaches(other *host, limit time.Duration) time.Duration {
 
 // Nobody but the probes says that the address has changed, and nothing else is sent.
 func TestWholeMeshFollowsAGatewayWhoseAddressChanges(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for _, count := range []int{2, 30} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork(t)
@@ -63,6 +66,7 @@ func TestWholeMeshFollowsAGatewayWhoseAddressChanges(t *testing.T) {
 // probes a second at most, and the path stays where it is, even if the attacker
 // passes on the challenge and the answer, and is faster.
 func TestReplayedProbeMovesNothing(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a, b := n.add(1, Config{}, "192.0.2.1:51820"), n.add(2, Config{}, "198.51.100.1:51820")
@@ -95,6 +99,7 @@ func TestReplayedProbeMovesNothing(t *testing.T) {
 // A member that answers with another address each time makes us ask the others
 // once a minute.
 func TestLiesAboutOurAddressCostLittle(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		hosts := n.group(1, 30)

@@ -13,11 +13,13 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
 
 func TestPathConvergesToFastestAddress(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -47,6 +49,7 @@ func TestPathConvergesToFastestAddress(t *testing.T) {
 }
 
 func TestPathMovesForClearGainsOnly(t *testing.T) {
+	t.Parallel()
 	for _, tt := range []struct {
 		name        string
 		path, spare time.Duration // one way
@@ -85,6 +88,7 @@ func TestPathMovesForClearGainsOnly(t *testing.T) {
 
 // One lucky probe is not enough to move.
 func TestPathDoesNotMoveForOneFastReply(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -105,6 +109,7 @@ func TestPathDoesNotMoveForOneFastReply(t *testing.T) {
 }
 
 func TestPathFailsOverThreeSecondsAfterFirstMiss(t *testing.T) {
+	t.Parallel()
 	for _, kicked := range []bool{false, true} {
 		t.Run(fmt.Sprintf("kicked=%t", kicked), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -145,6 +150,7 @@ func TestPathFailsOverThreeSecondsAfterFirstMiss(t *testing.T) {
 }
 
 func TestDeadPeerDoesNotFlap(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -175,6 +181,7 @@ func TestDeadPeerDoesNotFlap(t *testing.T) {
 
 // At most three probes a second from a whole mesh, and one after two days.
 func TestSilentAddressIsAskedLessAndLess(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const known = 100
 		n := newNetwork(t)
@@ -227,6 +234,8 @@ func (n *network) arrivals(addr string, during time.Duration) totals {
 }
 
 func TestLyingRecordCostsVictimLittle(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	const gateways = 100
 	victim := "203.0.113.9"
 	eight := func(round int) (cs []Candidate) {
@@ -346,6 +355,7 @@ func (r *recorder) most(window time.Duration, match func(sentProbe) bool) int {
 }
 
 func TestBudgetPerAddressIsSharedByPeers(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var r recorder
 		p := New(Config{Send: &r})
@@ -370,6 +380,7 @@ func TestBudgetPerAddressIsSharedByPeers(t *testing.T) {
 }
 
 func TestBudgetInTotalIsKept(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var r recorder
 		p := New(Config{Send: &r})
@@ -406,6 +417,7 @@ func setPeers(p *Prober, n int, source Source) {
 // them one after another: whoever knows it is asked at once, however many wait
 // that may not know it yet.
 func TestPeersThatWereHeardDoNotWaitForTheOthers(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var r recorder
 		p := New(Config{Send: &r})
@@ -437,6 +449,7 @@ func TestPeersThatWereHeardDoNotWaitForTheOthers(t *testing.T) {
 // Recorded probes of many peers, repeated by somebody, cost each of them one
 // more probe in three seconds.
 func TestReplayedProbesOfManyPeersAreBounded(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var r recorder
 		p := New(Config{Send: &r})
@@ -457,6 +470,7 @@ func TestReplayedProbesOfManyPeersAreBounded(t *testing.T) {
 }
 
 func TestAddressesThatAreNeverAsked(t *testing.T) {
+	t.Parallel()
 	refusePrefix := netip.MustParsePrefix("10.8.0.0/16")
 	allowed := func(c Candidate) bool { return !refusePrefix.Contains(c.Via.Name().Addr()) }
 	for _, tt := range []struct {
@@ -500,6 +514,7 @@ func TestAddressesThatAreNeverAsked(t *testing.T) {
 }
 
 func TestAddressThatIsGrantedLaterIsNotAskedAgain(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var r recorder
 		var granted atomic.Bool
@@ -517,6 +532,7 @@ func TestAddressThatIsGrantedLaterIsNotAskedAgain(t *testing.T) {
 }
 
 func TestRepliesThatDoNotCount(t *testing.T) {
+	t.Parallel()
 	other := netip.MustParseAddrPort("203.0.113.9:51820")
 	for _, tt := range []struct {
 		name  string
@@ -558,6 +574,7 @@ func TestRepliesThatDoNotCount(t *testing.T) {
 // A host with several addresses answers from another than was asked: what is
 // proven is where the challenge went, and the other address gains nothing.
 func TestReplyProvesTheAddressThatWasAsked(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var r recorder
 		p := New(Config{Send: &r})
@@ -585,6 +602,7 @@ func TestReplyProvesTheAddressThatWasAsked(t *testing.T) {
 }
 
 func TestReplyIsNotTakenTwice(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -613,6 +631,7 @@ func TestReplyIsNotTakenTwice(t *testing.T) {
 }
 
 func TestLateReplyStillCounts(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -634,6 +653,7 @@ func TestLateReplyStillCounts(t *testing.T) {
 }
 
 func TestReplyIsTooLateWithoutRun(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var r recorder
 		p := New(Config{Send: &r})
@@ -651,6 +671,7 @@ func TestReplyIsTooLateWithoutRun(t *testing.T) {
 }
 
 func TestNewStartIsToldOnce(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -674,6 +695,7 @@ func TestNewStartIsToldOnce(t *testing.T) {
 
 // Whoever starts again is asked as soon as it speaks, not when its turn comes.
 func TestNewStartIsNoticedByItsFirstProbe(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -697,6 +719,7 @@ func TestNewStartIsNoticedByItsFirstProbe(t *testing.T) {
 
 // Nor does a probe hinder that which went to the start before, and was lost.
 func TestNewStartIsNoticedThoughAProbeIsMissing(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -724,6 +747,7 @@ func TestNewStartIsNoticedThoughAProbeIsMissing(t *testing.T) {
 // Recorded probes of an earlier start cost one question in three seconds, and
 // nobody believes them.
 func TestReplayedProbesOfAnOldStart(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -750,6 +774,7 @@ func TestReplayedProbesOfAnOldStart(t *testing.T) {
 
 // A gateway that starts again tells all whom it knew at once, however many.
 func TestAddressesOfTheRunBeforeAreAskedAtOnce(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var r recorder
 		p := New(Config{Send: &r})
@@ -764,6 +789,7 @@ func TestAddressesOfTheRunBeforeAreAskedAtOnce(t *testing.T) {
 }
 
 func TestTranslatedGatewaysMeet(t *testing.T) {
+	t.Parallel()
 	for _, late := range []time.Duration{0, 700 * time.Millisecond, 2 * time.Second, 10 * time.Second} {
 		t.Run(late.String(), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -786,6 +812,7 @@ func TestTranslatedGatewaysMeet(t *testing.T) {
 }
 
 func TestRemovedPeerIsGone(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -810,6 +837,7 @@ func TestRemovedPeerIsGone(t *testing.T) {
 }
 
 func TestPathThatIsNoLongerNamedStaysWhileItAnswers(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -840,6 +868,7 @@ func TestPathThatIsNoLongerNamedStaysWhileItAnswers(t *testing.T) {
 }
 
 func TestLossDoesNotMoveThePath(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -867,6 +896,7 @@ func TestLossDoesNotMoveThePath(t *testing.T) {
 }
 
 func TestKickAsksProvenAddressesAtOnceAndOthersSeldom(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -892,6 +922,8 @@ func TestKickAsksProvenAddressesAtOnceAndOthersSeldom(t *testing.T) {
 }
 
 func TestPathMTUIsTheLargestThatPasses(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		var sent atomic.Uint32
@@ -931,6 +963,7 @@ func TestPathMTUIsTheLargestThatPasses(t *testing.T) {
 }
 
 func TestTooManyCandidatesAreCut(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var r recorder
 		p := New(Config{Send: &r})
@@ -953,6 +986,7 @@ func TestTooManyCandidatesAreCut(t *testing.T) {
 }
 
 func TestRunRestsWhenNothingIsDue(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{MTUSizes: []int{1232, 1400}}, "192.0.2.1:51820")

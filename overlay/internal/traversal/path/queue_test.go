@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 )
 
@@ -46,6 +47,8 @@ func TestQueueKeepsItsOrder(t *testing.T) {
 
 // Simulations are only worth something if they can be repeated.
 func TestSameEventsGiveSameProbes(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	type probe struct {
 		from, to trust.GatewayID
 		addr     string

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
 )
@@ -79,6 +80,8 @@ func (h *host) isAt(other *host, addr netip.AddrPort) func() bool {
 }
 
 func TestPeerIsReachedThroughTheNearestRelay(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n, a, b, relays := apart(t)
 		until(t, 3*time.Second, "a way through a relay", a.isAt(b, via.Relayed(relays[0].id, b.id).Name()))
@@ -103,6 +106,7 @@ func TestPeerIsReachedThroughTheNearestRelay(t *testing.T) {
 }
 
 func TestDirectWayTakesOver(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n, a, b, _ := apart(t)
 		pass(70 * time.Second)
@@ -127,6 +131,7 @@ func TestDirectWayTakesOver(t *testing.T) {
 }
 
 func TestRelaysAreBelievedFromNobodyElse(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a, b, r := n.add(1, Config{}, "192.0.2.1:51820"), n.add(2, Config{}, "198.51.100.1:51820"), n.add(3, Config{}, "203.0.113.1:51820")
@@ -145,6 +150,8 @@ func TestRelaysAreBelievedFromNobodyElse(t *testing.T) {
 }
 
 func TestSearchForRelaysOfADeadPeerCalmsDown(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n, a, b, _ := apart(t)
 		n.setDark("198.51.100.1", true)
@@ -168,6 +175,7 @@ func TestSearchForRelaysOfADeadPeerCalmsDown(t *testing.T) {
 // A translator gives b another port towards a, which nobody else can name: a learns it from
 // the probes of b alone.
 func TestDirectWayIsLearntFromAProbe(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n, a, b, relays := apart(t)
 		until(t, 5*time.Second, "ways through a relay", func() bool {

@@ -13,6 +13,7 @@ import (
 )
 
 func TestIdlePathRestsAndIsKeptOpen(t *testing.T) {
+	t.Parallel()
 	for _, may := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork(t)
@@ -56,6 +57,7 @@ func TestIdlePathRestsAndIsKeptOpen(t *testing.T) {
 }
 
 func TestPathWithAnotherWayIsMissedAtOnceWhileInUse(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a, b := n.add(1, Config{}, "192.0.2.1:51820"), n.add(2, Config{}, "192.0.2.2:51820")
@@ -71,6 +73,7 @@ func TestPathWithAnotherWayIsMissedAtOnceWhileInUse(t *testing.T) {
 
 // Two relays are nearer to a than a third, and far from b.
 func TestRelayIsChosenByTheSumOfItsLegs(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a, b := n.add(1, Config{}, "192.0.2.1:51820"), n.add(2, Config{}, "198.51.100.1:51820")
@@ -98,6 +101,7 @@ func TestRelayIsChosenByTheSumOfItsLegs(t *testing.T) {
 
 // Who answers first is the seed, for everybody.
 func TestLookoutIsRelieved(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		hosts := n.group(1, 3)
@@ -117,6 +121,7 @@ func TestLookoutIsRelieved(t *testing.T) {
 }
 
 func TestSuspicionHasTheNeighboursAskedButNotWithoutEnd(t *testing.T) {
+	t.Parallel()
 	for strangers, want := range map[int][]int{0: {2}, 400: {2, 4, 5, 6}} {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork(t)

@@ -5,11 +5,13 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 )
 
 // A program that starts again may have another port. Nobody is at the old one.
 func TestPathFollowsANewStartAtOnce(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -35,6 +37,7 @@ func TestPathFollowsANewStartAtOnce(t *testing.T) {
 
 // keepalived moves the router address back 6 s after each start, so a longer hold-down would cut the site off.
 func TestHoldDownAfterRepeatedCrashesDoesNotGrow(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -59,6 +62,7 @@ func TestHoldDownAfterRepeatedCrashesDoesNotGrow(t *testing.T) {
 
 // One that starts again where it was keeps its path.
 func TestPathStaysWhereANewStartAnswers(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")
@@ -81,6 +85,8 @@ func TestPathStaysWhereANewStartAnswers(t *testing.T) {
 // Two machines with one identity answer by turns, each as if the peer had started again.
 // That is no reason to ask ever faster, and when one of them is gone the other is found.
 func TestTwoMachinesWithOneIdentityAreAskedAtASteadyPace(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for phase := range 10 {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNetwork(t)
@@ -112,6 +118,7 @@ func TestTwoMachinesWithOneIdentityAreAskedAtASteadyPace(t *testing.T) {
 
 // In a rolling upgrade, a gateway restarts seconds after its peer has.
 func TestRestartSoonAfterTheFirstContactIsConfirmedAtOnce(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a := n.add(1, Config{}, "192.0.2.1:51820")

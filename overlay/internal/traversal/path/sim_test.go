@@ -16,6 +16,8 @@ import (
 // delay per pair of addresses, and counting.
 type network struct {
 	t *testing.T
+	// unrecorded leaves received and the replies of hosts empty, for tests that send probes for hours.
+	unrecorded bool
 
 	mu       sync.Mutex // guards the fields below
 	hosts    map[netip.AddrPort]*host
@@ -27,7 +29,15 @@ type network struct {
 	behind   time.Duration                      // by how much probes are slower than replies
 	sends    func(from *host, to trust.GatewayID, addr string)
 	received map[netip.Addr][]arrival
-	lies     *host // says that it saw another address each time
+	lies     *host       // says that it saw another address each time
+	flying   []datagram  // ascending by time of arrival
+	due      *time.Timer // of the first of them
+}
+
+// datagram is a probe or a reply in flight.
+type datagram struct {
+	at     time.Time
+	arrive func()
 }
 
 type arrival struct {
@@ -70,9 +80,35 @@ type reply struct {
 type nat struct{ opened map[netip.AddrPort]time.Time }
 
 func newNetwork(t *testing.T) *network {
-	return &network{
+	n := &network{
 		t: t, hosts: make(map[netip.AddrPort]*host), delay: make(map[[2]netip.Addr]time.Duration),
 		dark: make(map[netip.Addr]bool), received: make(map[netip.Addr][]arrival),
+	}
+	n.due = time.NewTimer(0)
+	go n.forward() // ends with the test
+	return n
+}
+
+// forward delivers each datagram at its time, which is cheaper than a timer and a goroutine for each.
+func (n *network) forward() {
+	for ended := n.t.Context().Done(); ; {
+		select {
+		case <-ended:
+			return
+		case <-n.due.C:
+		}
+		n.mu.Lock()
+		for len(n.flying) > 0 && time.Until(n.flying[0].at) <= 0 {
+			first := n.flying[0]
+			n.flying = n.flying[1:]
+			n.mu.Unlock()
+			first.arrive()
+			n.mu.Lock()
+		}
+		if len(n.flying) > 0 {
+			n.due.Reset(time.Until(n.flying[0].at))
+		}
+		n.mu.Unlock()
 	}
 }
 
@@ -165,12 +201,21 @@ func (n *network) carry(from, to netip.AddrPort, size int, late time.Duration, f
 	if !ok {
 		d = 5 * time.Millisecond
 	}
-	time.AfterFunc(d+late, func() { n.arrive(from, to, size, f) })
+	at, i := time.Now().Add(d+late), len(n.flying)
+	for i > 0 && n.flying[i-1].at.After(at) {
+		i--
+	}
+	n.flying = slices.Insert(n.flying, i, datagram{at, func() { n.arrive(from, to, size, f) }})
+	if i == 0 {
+		n.due.Reset(d + late)
+	}
 }
 
 func (n *network) arrive(from, to netip.AddrPort, size int, f func(*host)) {
 	n.mu.Lock()
-	n.received[to.Addr()] = append(n.received[to.Addr()], arrival{time.Now(), size})
+	if !n.unrecorded {
+		n.received[to.Addr()] = append(n.received[to.Addr()], arrival{time.Now(), size})
+	}
 	h := n.hosts[to]
 	if h != nil && h.nat != nil && time.Since(h.nat.opened[from]) > 30*time.Second {
 		h = nil
@@ -216,9 +261,11 @@ func (h *host) SendProbe(peer trust.GatewayID, to via.Path, challenge [16]byte, 
 			r.observed = netip.AddrPortFrom(from.Addr(), uint16(time.Now().UnixNano()>>20)|1)
 		}
 		h.net.carry(to.Name(), from, probeSize, 0, func(*host) {
-			h.mu.Lock()
-			h.replies = append(h.replies, r)
-			h.mu.Unlock()
+			if !h.net.unrecorded {
+				h.mu.Lock()
+				h.replies = append(h.replies, r)
+				h.mu.Unlock()
+			}
 			h.deliver(r)
 		})
 	})

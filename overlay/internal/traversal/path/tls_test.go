@@ -40,6 +40,7 @@ func (h *host) overTLS(peer trust.GatewayID, to netip.AddrPort, challenge [16]by
 }
 
 func TestSiteWithoutUDPUsesTLS(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n, a, b, relays := apart(t)
 		n.mu.Lock()
@@ -94,6 +95,7 @@ func TestSiteWithoutUDPUsesTLS(t *testing.T) {
 }
 
 func TestLinesAreBelievedFromNobodyElse(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		n := newNetwork(t)
 		a, b := n.add(1, Config{}, "192.0.2.1:51820"), n.add(2, Config{}, "198.51.100.1:51820")
