@@ -14,6 +14,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
@@ -96,6 +97,8 @@ var attacks = []struct {
 }
 
 func TestAttacksFailAreCountedAndAudited(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	doc, err := os.ReadFile("../docs/security.md")
 	if err != nil {
 		t.Fatal(err)

@@ -20,6 +20,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
@@ -362,14 +363,8 @@ func (w *world) mustLookLike(before []string) {
 // until lets virtual time pass until ok.
 func (w *world) until(limit time.Duration, what string, ok func() bool) {
 	w.t.Helper()
-	for start := time.Now(); ; time.Sleep(50 * time.Millisecond) { // virtual
-		synctest.Wait()
-		if ok() {
-			return
-		}
-		if time.Since(start) > limit {
-			w.t.Fatalf("not within %v: %s\n%s", limit, what, strings.Join(w.pictures(), "\n"))
-		}
+	if _, held := advance(limit, ok); !held {
+		w.t.Fatalf("not within %v: %s\n%s", limit, what, strings.Join(w.pictures(), "\n"))
 	}
 }
 
@@ -418,6 +413,8 @@ func (w *world) end(m *attacker) {
 // Everything that a member's real keys can sign and that no one must believe,
 // by every way that a record can take.
 func TestRecordsThatMustNotBeBelievedChangeNothing(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, m := newSiege(t, 4)
 		defer w.end(m)
@@ -477,6 +474,7 @@ func (w *world) lies(m *attacker) map[string][]byte {
 
 // Every member has the records of all others: they are no introduction.
 func TestRecordOfAnotherIsNoIntroduction(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, m := newSiege(t, 4)
 		defer w.end(m)
@@ -612,6 +610,7 @@ func (w *world) issue(m *attacker, prefix string, number, generation uint64) tru
 }
 
 func TestOverlappingGrantOfAnotherSiteIsAConflictThatTheLowerNumberWins(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, m := newSiege(t, 4)
 		defer w.end(m)
@@ -695,6 +694,7 @@ func (w *world) mustStandAgainst(m *attacker, victim int) {
 }
 
 func TestVictimsWireGuardKeyPublishedFirstGainsNothing(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, victim, m := siegeOf(t)
 		defer w.end(m)
@@ -715,6 +715,8 @@ func TestVictimsWireGuardKeyPublishedFirstGainsNothing(t *testing.T) {
 }
 
 func TestVictimsWireGuardKeyPublishedLaterGainsNothing(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for name, previous := range map[string]bool{"alone": false, "with the own key as the previous one": true} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -750,6 +752,7 @@ func TestVictimsWireGuardKeyPublishedLaterGainsNothing(t *testing.T) {
 }
 
 func TestEquivocationEndsWithOneRecordEverywhere(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, m := newSiege(t, 5)
 		defer w.end(m)
@@ -805,6 +808,8 @@ func (a *attacker) mustPush(to *overlay.Mesh, raws ...[]byte) {
 }
 
 func TestStolenKeyAtTheLastSequenceIsCuredByRenewal(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for _, sequence := range []uint64{record.MaxSequence, record.MaxSequence - 1, record.MaxSequence - 2000} {
 		t.Run(fmt.Sprint(sequence), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -842,6 +847,7 @@ func TestStolenKeyAtTheLastSequenceIsCuredByRenewal(t *testing.T) {
 }
 
 func TestRestoredSnapshotJumpsPastAndPublishesAgain(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
 		defer w.stop()
@@ -882,6 +888,8 @@ func TestRestoredSnapshotJumpsPastAndPublishesAgain(t *testing.T) {
 }
 
 func TestClonedMachineIsNamedAndOneStopsAnnouncing(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
 		w.meshes = append(w.meshes, nil)
@@ -923,6 +931,8 @@ func TestClonedMachineIsNamedAndOneStopsAnnouncing(t *testing.T) {
 }
 
 func TestRecordFloodOfAMemberIsLimitedAndTheNewestStands(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, m := newSiege(t, 4)
 		defer w.end(m)

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 )
@@ -16,6 +17,8 @@ import (
 // 100 jobs a day for three weeks: none of them runs any more. Their records are made here with the
 // issuing key, for 2,044 real joins would take minutes.
 func TestGatewayJoinsAfterThreeWeeksOfJobs(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		for i := range 4 {
 			w.lose(i)
@@ -44,6 +47,8 @@ func TestGatewayJoinsAfterThreeWeeksOfJobs(t *testing.T) {
 
 // The ledger is larger than one response of the peer API.
 func TestIssuersStillAgreeAfterManyJobs(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		// One job joins for real; its entries in the ledger are copied for the others.
 		const jobs = 5000

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -40,6 +41,8 @@ func (w *world) admit() {
 // TestClockThatWasAheadDoesNoHarmAfterwards: a gateway boots once with a wrong
 // clock, then with the right one.
 func TestClockThatWasAheadDoesNoHarmAfterwards(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for _, who := range []string{"issuer", "member"} {
 		for _, ahead := range []time.Duration{6 * time.Hour, 17 * day} {
 			for _, run := range []time.Duration{3 * time.Second, 10 * time.Minute} { // before and after it renews its certificate
@@ -79,6 +82,8 @@ func TestClockThatWasAheadDoesNoHarmAfterwards(t *testing.T) {
 // TestSiteThatJoinedWhileTheIssuerWasAhead is believed at once if it was by less
 // than a day, else soon after the issuer's clock is right.
 func TestSiteThatJoinedWhileTheIssuerWasAhead(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for _, ahead := range []time.Duration{6 * time.Hour, 17 * day} {
 		t.Run(fmt.Sprint(ahead), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -129,6 +134,7 @@ func TestGatewayStoppedWhileItsClockWasFarAhead(t *testing.T) {
 }
 
 func TestGatewayStoppedWhileItsClockWasYearsAheadRenewsAfterItsExpiry(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
 		defer w.stop()
@@ -149,6 +155,7 @@ func TestGatewayStoppedWhileItsClockWasYearsAheadRenewsAfterItsExpiry(t *testing
 // TestHostWithoutABatteryGoesByWhatItHasSeen: its clock begins in 1970 at every
 // start. The time goes on from the latest that is known.
 func TestHostWithoutABatteryGoesByWhatItHasSeen(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		birth := time.Now()
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
@@ -173,6 +180,8 @@ func TestHostWithoutABatteryGoesByWhatItHasSeen(t *testing.T) {
 // TestMemberWhoseClockIsAheadRenewsOnce, and not at every look: what it gets is
 // always older than half of its life by that clock.
 func TestMemberWhoseClockIsAheadRenewsOnce(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
 		defer w.stop()
@@ -187,6 +196,8 @@ func TestMemberWhoseClockIsAheadRenewsOnce(t *testing.T) {
 // TestClockSetBackBringsNoOldCertificateToLife: the one of a gateway that is away
 // for good ended, and somebody sets back the clock of another one.
 func TestClockSetBackBringsNoOldCertificateToLife(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		birth := time.Now()
 		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})

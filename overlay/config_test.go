@@ -18,6 +18,7 @@ func TestUnknownDatapathIsRefused(t *testing.T) {
 
 // A program that embeds a gateway must not open ports on the NAT router of its host.
 func TestGatewayWithoutATUNDeviceRequestsNoPortMapping(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 1, overlaytest.Options{})
 		defer w.stop()

@@ -15,6 +15,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -22,7 +23,8 @@ import (
 // mustReach waits until the gateways of the sites a and b reach each other.
 func mustReach(t testing.TB, a, b *overlay.Mesh) {
 	t.Helper()
-	if err := errors.Join(a.WaitReachable(t.Context(), "b"), b.WaitReachable(t.Context(), "a")); err != nil {
+	ctx := testwait.Context(t)
+	if err := errors.Join(a.WaitReachable(ctx, "b"), b.WaitReachable(ctx, "a")); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -35,22 +37,33 @@ type programs struct {
 	storeB  overlay.Store
 }
 
-// withPrograms runs a test in a bubble. a and b are the grants.
-func withPrograms(t *testing.T, a, b []string, test func(*testing.T, *programs)) {
+// withNetwork runs a test in a bubble. No gateway runs yet.
+func withNetwork(t *testing.T, test func(*testing.T, *programs)) {
 	synctest.Test(t, func(t *testing.T) {
 		t.Cleanup(func() { time.Sleep(10 * time.Second) }) // virtual; see world.stop
-		p := &programs{t: t, network: overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: 10 * time.Millisecond}})}
+		test(t, &programs{t: t, network: overlaytest.NewNetwork(overlaytest.Options{Link: overlaytest.Link{Delay: 10 * time.Millisecond}})})
+	})
+}
+
+// withPrograms runs a test in a bubble, with both gateways. a and b are the grants.
+func withPrograms(t *testing.T, a, b []string, test func(*testing.T, *programs)) {
+	withNetwork(t, func(t *testing.T, p *programs) {
 		p.a = p.open(0, mustInit(t, "a", a...))
-		p.storeB = p.join(1, "b", b...)
+		p.storeB = p.join(p.a, 1, "b", b...)
 		p.b = p.open(1, p.storeB)
 		mustReach(t, p.a, p.b)
 		test(t, p)
 	})
 }
 
-func (p *programs) join(i int, site string, prefixes ...string) overlay.Store {
+func (p *programs) config(i int, store overlay.Store) overlay.Config {
+	host := p.network.Host(underlay(i))
+	return overlay.Config{Store: store, Port: overlay.DefaultPort, ListenPacket: host.ListenPacket, LocalAddrs: host.Addrs}
+}
+
+func (p *programs) join(issuer *overlay.Mesh, i int, site string, prefixes ...string) overlay.Store {
 	store := new(overlay.MemStore)
-	ticket, err := p.a.Ticket(overlay.TicketRequest{Site: site, Prefixes: mustPrefixes(p.t, prefixes...)})
+	ticket, err := issuer.Ticket(overlay.TicketRequest{Site: site, Prefixes: mustPrefixes(p.t, prefixes...)})
 	if err == nil {
 		_, err = overlay.Join(p.t.Context(), store, ticket, overlay.JoinOptions{ListenPacket: p.network.Host(underlay(i)).ListenPacket})
 	}
@@ -61,8 +74,7 @@ func (p *programs) join(i int, site string, prefixes ...string) overlay.Store {
 }
 
 func (p *programs) open(i int, store overlay.Store) *overlay.Mesh {
-	host := p.network.Host(underlay(i))
-	m, err := overlay.Open(p.t.Context(), overlay.Config{Store: store, Port: overlay.DefaultPort, ListenPacket: host.ListenPacket, LocalAddrs: host.Addrs})
+	m, err := overlay.Open(p.t.Context(), p.config(i, store))
 	if err != nil {
 		p.t.Fatal(err)
 	}
@@ -100,6 +112,7 @@ func readWithin(c net.Conn, d time.Duration) error {
 }
 
 func TestProgramServesAnAddressThatItAnnounces(t *testing.T) {
+	t.Parallel()
 	withPrograms(t, []string{"10.20.0.7/32", "fd20::7/128", "10.21.0.0/24", "fd21::/64"}, []string{"10.22.0.0/16"}, func(t *testing.T, p *programs) {
 		if _, err := p.a.Listen("tcp", ":81"); err != nil {
 			t.Fatal(err)
@@ -128,6 +141,7 @@ func TestProgramServesAnAddressThatItAnnounces(t *testing.T) {
 }
 
 func TestIPv4FollowsTheAnnouncedPrefixes(t *testing.T) {
+	t.Parallel()
 	withPrograms(t, []string{"10.1.0.1/32"}, []string{"10.2.0.0/24"}, func(t *testing.T, p *programs) {
 		if _, err := p.a.Listen("tcp", ":80"); err != nil {
 			t.Fatal(err)
@@ -152,6 +166,7 @@ func TestIPv4FollowsTheAnnouncedPrefixes(t *testing.T) {
 }
 
 func TestAddrOfAWildcardListenerCanBeDialled(t *testing.T) {
+	t.Parallel()
 	withPrograms(t, []string{"10.1.0.1/32"}, []string{"10.2.0.1/32"}, func(t *testing.T, p *programs) {
 		for _, network := range []string{"tcp", "tcp4", "tcp6"} {
 			l, err := p.a.Listen(network, ":0")
@@ -168,6 +183,7 @@ func TestAddrOfAWildcardListenerCanBeDialled(t *testing.T) {
 }
 
 func TestListenTakesTheOwnName(t *testing.T) {
+	t.Parallel()
 	withPrograms(t, nil, nil, func(t *testing.T, p *programs) {
 		for address, own := range map[string]bool{"a:80": true, "GW-A:81": true, "b:82": false} {
 			if _, err := p.a.Listen("tcp", address); (err == nil) != own {
@@ -182,10 +198,11 @@ func TestListenTakesTheOwnName(t *testing.T) {
 
 // No timer of a retry may lie between the first Open and the first answer.
 func TestFirstRequestWaitsForNoRetry(t *testing.T) {
+	t.Parallel()
 	withPrograms(t, nil, nil, func(t *testing.T, p *programs) {
 		p.network.SetDefault(overlaytest.Link{Delay: 100 * time.Microsecond})
 		mustGreet(t, p.a)
-		store := p.join(2, "c")
+		store := p.join(p.a, 2, "c")
 		start := time.Now()
 		if _, err := greeting(t.Context(), p.open(2, store), "a:80"); err != nil || time.Since(start) > 100*time.Millisecond {
 			t.Errorf("after %v of virtual time: %v", time.Since(start), err)
@@ -194,6 +211,7 @@ func TestFirstRequestWaitsForNoRetry(t *testing.T) {
 }
 
 func TestRemoteAddrOutlivesTheConnection(t *testing.T) {
+	t.Parallel()
 	withPrograms(t, nil, nil, func(t *testing.T, p *programs) {
 		client, server := resetByServer(p)
 		if _, _ = client.Read(make([]byte, 1)); client.RemoteAddr() == nil || server.RemoteAddr() == nil {
@@ -203,6 +221,7 @@ func TestRemoteAddrOutlivesTheConnection(t *testing.T) {
 }
 
 func TestErrorsOfReadAndWriteAreThoseOfPackageNet(t *testing.T) {
+	t.Parallel()
 	withPrograms(t, nil, nil, func(t *testing.T, p *programs) {
 		client, _ := resetByServer(p)
 		if _, err := client.Read(make([]byte, 1)); !errors.Is(err, syscall.ECONNRESET) {
@@ -224,6 +243,7 @@ func resetByServer(p *programs) (client, server net.Conn) {
 }
 
 func TestCloseDeliversWhatWasWritten(t *testing.T) {
+	t.Parallel()
 	for name, closeConn := range map[string]bool{"closed connection": true, "open connection": false} {
 		t.Run(name, func(t *testing.T) {
 			withPrograms(t, nil, nil, func(t *testing.T, p *programs) {
@@ -248,6 +268,7 @@ func TestCloseDeliversWhatWasWritten(t *testing.T) {
 }
 
 func TestCloseReportsWhatItCouldNotDeliver(t *testing.T) {
+	t.Parallel()
 	for name, want := range map[string]error{"unacknowledged data": overlay.ErrUndelivered, "": nil} {
 		withPrograms(t, nil, nil, func(t *testing.T, p *programs) {
 			client, _ := p.connect()
@@ -267,6 +288,8 @@ func TestCloseReportsWhatItCouldNotDeliver(t *testing.T) {
 }
 
 func TestReaderLearnsThatThePeerIsGone(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for name, tc := range map[string]struct {
 		end    func(*programs) error
 		within time.Duration
@@ -318,26 +341,22 @@ func liveHeap() int64 {
 
 // A connection in TIME_WAIT keeps its whole endpoint.
 func TestClosedConnectionsAreSmall(t *testing.T) {
-	p := &programs{t: t, a: mustOpen(t, overlay.Config{Store: mustInit(t, "a"), LocalAddrs: loopback})}
-	p.b = mustOpen(t, overlay.Config{Store: mustJoin(t, p.a, "b"), LocalAddrs: loopback})
-	mustReach(t, p.a, p.b)
-	const connections = 1000
-	before := liveHeap()
-	for range connections {
-		client, server := p.connect()
-		if err := errors.Join(client.Close(), server.Close()); err != nil {
-			t.Fatal(err)
+	testwait.Long(t)
+	withPrograms(t, nil, nil, func(t *testing.T, p *programs) {
+		p.network.SetDefault(overlaytest.Link{Delay: 500 * time.Microsecond})
+		const connections = 1000
+		before := liveHeap()
+		for range connections {
+			client, server := p.connect()
+			if err := errors.Join(client.Close(), server.Close()); err != nil {
+				t.Fatal(err)
+			}
 		}
-	}
-	for deadline := time.Now().Add(30 * time.Second); ; <-time.After(time.Second) { // gVisor's own TIME_WAIT is 60 s
-		each := (liveHeap() - before) / connections
-		if each <= 1024 {
-			return
+		time.Sleep(30 * time.Second) // virtual; gVisor's own TIME_WAIT is 60 s
+		if each := (liveHeap() - before) / connections; each > 1024 {
+			t.Errorf("30 s after its end a connection holds %d bytes", each)
 		}
-		if time.Now().After(deadline) {
-			t.Fatalf("30 s after its end a connection holds %d bytes", each)
-		}
-	}
+	})
 }
 
 // The collector and GOMEMLIMIT count buffers that are never touched as well.

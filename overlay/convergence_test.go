@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -122,22 +123,28 @@ func (w *world) converged(n int) (fault string) {
 // mustConverge lets virtual time pass until all views are complete and equal.
 func (w *world) mustConverge(n int, limit time.Duration) {
 	w.t.Helper()
-	start := time.Now()
-	for {
-		synctest.Wait()
-		fault := w.converged(n)
-		if fault == "" {
-			break
-		}
-		if time.Since(start) > limit {
-			w.t.Fatalf("after %v of virtual time: %s", time.Since(start), fault)
-		}
-		time.Sleep(100 * time.Millisecond) // virtual
+	took, held := advance(limit, func() bool { return w.converged(n) == "" })
+	if !held {
+		w.t.Fatalf("after %v of virtual time: %s", took, w.converged(n))
 	}
-	w.t.Logf("%d gateways have identical, complete views after %v of virtual time", n, time.Since(start))
+	w.t.Logf("%d gateways have identical, complete views after %v of virtual time", n, took)
+}
+
+// advance lets virtual time pass until ok holds in an idle bubble, or until limit. Its steps are much longer than those
+// of testwait.Within, because reading the status of a gateway costs more than running the gateway for such a step.
+func advance(limit time.Duration, ok func() bool) (took time.Duration, held bool) {
+	for start := time.Now(); ; {
+		synctest.Wait()
+		if held, took = ok(), time.Since(start); held || took >= limit {
+			return took, held
+		}
+		time.Sleep(min(max(took/8, 100*time.Millisecond), time.Second, limit-took))
+	}
 }
 
 func TestFiftyGatewaysReachIdenticalCompleteViews(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const n = 50
 		w := newWorld(t, n, overlaytest.Options{Link: overlaytest.Link{Delay: 25 * time.Millisecond, Jitter: 10 * time.Millisecond}, Seed: 1})
@@ -150,6 +157,8 @@ func TestFiftyGatewaysReachIdenticalCompleteViews(t *testing.T) {
 }
 
 func TestMeshInMemoryReformsWithoutItsSeed(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const n = 6
 		w := newWorld(t, n, overlaytest.Options{Link: overlaytest.Link{Delay: 25 * time.Millisecond, Loss: 0.02}, Seed: 2})

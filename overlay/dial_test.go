@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -44,79 +45,70 @@ func greeting(ctx context.Context, m *overlay.Mesh, address string) (string, err
 }
 
 func TestDialKnowsNames(t *testing.T) {
-	a := mustOpen(t, overlay.Config{Store: mustInit(t, "one", "10.1.0.0/16"), LocalAddrs: loopback})
-	mustGreet(t, a)
-	b := mustOpen(t, overlay.Config{Store: mustJoin(t, a, "lagos", "10.2.0.0/16"), LocalAddrs: loopback})
-	mustGreet(t, b)
-	self := a.Status().Self
-	for _, host := range []string{"one", "gw-one", self.ID, self.Overlay.String(), "gw-lagos"} {
-		if got, err := greeting(t.Context(), b, net.JoinHostPort(host, "80")); got != "hello" {
-			t.Errorf("%s: got %q, %v", host, got, err)
+	t.Parallel()
+	withNetwork(t, func(t *testing.T, p *programs) {
+		a := mustOpen(t, p.config(0, mustInit(t, "one", "10.1.0.0/16")))
+		mustGreet(t, a)
+		b := mustOpen(t, p.config(1, p.join(a, 1, "lagos", "10.2.0.0/16")))
+		mustGreet(t, b)
+		self := a.Status().Self
+		for _, host := range []string{"one", "gw-one", self.ID, self.Overlay.String(), "gw-lagos"} {
+			if got, err := greeting(t.Context(), b, net.JoinHostPort(host, "80")); got != "hello" {
+				t.Errorf("%s: got %q, %v", host, got, err)
+			}
 		}
-	}
+	})
 }
 
 func TestDialSaysWhoIsMissing(t *testing.T) {
-	a := mustOpen(t, overlay.Config{Store: mustInit(t, "one", "10.1.0.0/16"), LocalAddrs: loopback})
-	b := mustOpen(t, overlay.Config{Store: mustJoin(t, a, "two", "10.2.0.0/16"), LocalAddrs: loopback})
-	if err := b.WaitReachable(t.Context(), "one"); err != nil {
-		t.Fatal(err)
-	}
-	_, refused := b.DialContext(t.Context(), "tcp", "one:81")
-	_, silent := b.DialContext(t.Context(), "tcp", "10.1.0.9:80")
-	if err := a.Close(); err != nil {
-		t.Fatal(err)
-	}
-	mustLose(t, b)
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	_, gone := b.DialContext(ctx, "tcp", "10.1.0.9:80")
-	_, unknown := b.DialContext(t.Context(), "tcp", "three:80")
-	_, nowhere := b.DialContext(t.Context(), "tcp", "172.16.0.1:80")
-	for _, tc := range []struct {
-		name     string
-		err      error
-		is       []error
-		gateways []string
-		says     string
-	}{
-		{"port closed", refused, []error{syscall.ECONNREFUSED}, nil, "refused"},
-		{"host silent", silent, []error{syscall.EHOSTUNREACH}, []string{"gw-one"}, "gateway gw-one of site one: it is up, and the host behind it does not answer"},
-		{"gateway gone", gone, []error{overlay.ErrNoPath, context.DeadlineExceeded}, []string{"gw-one"}, "gateway gw-one of site one: it has not answered for"},
-		{"no such name", unknown, []error{overlay.ErrUnknownGateway}, nil, "three: no gateway or site of the mesh has this name"},
-		{"no such address", nowhere, []error{overlay.ErrUnknownGateway}, nil, "172.16.0.1: no gateway of the mesh announces this address"},
-	} {
-		t.Run(tc.name, func(t *testing.T) {
+	t.Parallel()
+	withNetwork(t, func(t *testing.T, p *programs) {
+		a := mustOpen(t, p.config(0, mustInit(t, "one", "10.1.0.0/16")))
+		b := mustOpen(t, p.config(1, p.join(a, 1, "two", "10.2.0.0/16")))
+		if err := b.WaitReachable(t.Context(), "one"); err != nil {
+			t.Fatal(err)
+		}
+		_, refused := b.DialContext(t.Context(), "tcp", "one:81")
+		_, silent := b.DialContext(t.Context(), "tcp", "10.1.0.9:80")
+		if err := a.Close(); err != nil {
+			t.Fatal(err)
+		}
+		testwait.Within(t, 30*time.Second, "no peer is up", func() bool { return !slices.ContainsFunc(b.Status().Peers, isUp) })
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		_, gone := b.DialContext(ctx, "tcp", "10.1.0.9:80")
+		_, unknown := b.DialContext(t.Context(), "tcp", "three:80")
+		_, nowhere := b.DialContext(t.Context(), "tcp", "172.16.0.1:80")
+		for _, tc := range []struct {
+			name     string
+			err      error
+			is       []error
+			gateways []string
+			says     string
+		}{
+			{"port closed", refused, []error{syscall.ECONNREFUSED}, nil, "refused"},
+			{"host silent", silent, []error{syscall.EHOSTUNREACH}, []string{"gw-one"}, "gateway gw-one of site one: it is up, and the host behind it does not answer"},
+			{"gateway gone", gone, []error{overlay.ErrNoPath, context.DeadlineExceeded}, []string{"gw-one"}, "gateway gw-one of site one: it has not answered for"},
+			{"no such name", unknown, []error{overlay.ErrUnknownGateway}, nil, "three: no gateway or site of the mesh has this name"},
+			{"no such address", nowhere, []error{overlay.ErrUnknownGateway}, nil, "172.16.0.1: no gateway of the mesh announces this address"},
+		} {
 			for _, want := range tc.is {
 				if !errors.Is(tc.err, want) {
-					t.Errorf("%v is not %v", tc.err, want)
+					t.Errorf("%s: %v is not %v", tc.name, tc.err, want)
 				}
 			}
 			if _, ok := errors.AsType[*net.OpError](tc.err); !ok {
-				t.Errorf("%v is no *net.OpError", tc.err)
+				t.Errorf("%s: %v is no *net.OpError", tc.name, tc.err)
 			}
 			e, _ := errors.AsType[*overlay.UnreachableError](tc.err)
 			if e != nil && !slices.Equal(e.Gateways, tc.gateways) || e == nil && tc.gateways != nil {
-				t.Errorf("got %#v, want the gateways %q", e, tc.gateways)
+				t.Errorf("%s: got %#v, want the gateways %q", tc.name, e, tc.gateways)
 			}
 			if tc.err == nil || !strings.Contains(tc.err.Error(), tc.says) {
-				t.Errorf("got %v, want %q", tc.err, tc.says)
+				t.Errorf("%s: got %v, want %q", tc.name, tc.err, tc.says)
 			}
-		})
-	}
-}
-
-// mustLose waits until no peer of m answers.
-func mustLose(t testing.TB, m *overlay.Mesh) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
-	events := m.Watch(ctx)
-	for slices.ContainsFunc(m.Status().Peers, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp }) {
-		if _, open := <-events; !open {
-			t.Fatalf("still up: %+v", m.Status().Peers)
 		}
-	}
+	})
 }
 
 func TestWaitReachableEndsWithContextAndMesh(t *testing.T) {

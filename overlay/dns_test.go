@@ -12,6 +12,7 @@ import (
 )
 
 func TestProgramResolvesTheNamesThatASitePublishes(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 10 * time.Millisecond}, Seed: 1})
 		defer w.stop()

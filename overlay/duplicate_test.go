@@ -11,6 +11,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -45,6 +46,8 @@ func (w *world) mustAnnounce(prefix string, limit time.Duration) {
 }
 
 func TestPeersWarnOfACloneUntilItHasStopped(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newClone(t)
 		defer w.stop()
@@ -61,6 +64,8 @@ func TestPeersWarnOfACloneUntilItHasStopped(t *testing.T) {
 }
 
 func TestOriginalWorksOnAfterItsCloneStopped(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newClone(t)
 		defer w.stop()
@@ -79,6 +84,8 @@ func TestOriginalWorksOnAfterItsCloneStopped(t *testing.T) {
 
 // A clone that stops withdraws its routes or hands them over, in a record that peers take for the original's.
 func TestOriginalRestoresRoutesThatItsCloneGaveUp(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	half := mustPrefixes(t, "10.1.0.0/17")[0]
 	for _, last := range [][]overlay.Route{{{Prefix: half, Priority: math.MaxUint16}}, {}} {
 		synctest.Test(t, func(t *testing.T) {
@@ -109,6 +116,8 @@ func TestOriginalRestoresRoutesThatItsCloneGaveUp(t *testing.T) {
 // TestOriginalHasTheLastWord without any news too: where the clone was is not
 // where others look for the gateway for ever.
 func TestOriginalHasTheLastWord(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newClone(t)
 		defer w.stop()
@@ -137,6 +146,7 @@ func (s *fullDisk) Save(name string, b []byte) error {
 // TestDiskWithRoomAgainIsWrittenTo without anything else that happens. What could
 // not be said meanwhile, for want of a sequence number on disk, is said then.
 func TestDiskWithRoomAgainIsWrittenTo(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
 		defer w.stop()

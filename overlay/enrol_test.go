@@ -78,6 +78,7 @@ func siteTwo(t testing.TB) overlay.TicketRequest {
 }
 
 func TestTicketIsForOneIdentity(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
@@ -129,6 +130,7 @@ func TestTicketIsForOneIdentity(t *testing.T) {
 }
 
 func TestTicketThatManyUseAtOnceMakesOneGateway(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
@@ -155,6 +157,7 @@ func TestTicketThatManyUseAtOnceMakesOneGateway(t *testing.T) {
 }
 
 func TestTicketEndsByTheClockOfItsRedeemer(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
@@ -191,6 +194,7 @@ func TestTicketEndsByTheClockOfItsRedeemer(t *testing.T) {
 }
 
 func TestTamperedTicketIsNoTicket(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
@@ -227,6 +231,7 @@ func TestTamperedTicketIsNoTicket(t *testing.T) {
 // A member's own keys sign no tickets, and a ticket of another redeemer that
 // was made with a stolen issuing key means nothing to this one's ledger.
 func TestTicketOfAMemberOrOfAnotherLedgerIsRefused(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 2})
 		defer w.stop()
@@ -262,6 +267,7 @@ func TestTicketOfAMemberOrOfAnotherLedgerIsRefused(t *testing.T) {
 }
 
 func TestBoundTicketRefusesOtherIdentities(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
@@ -297,6 +303,7 @@ func identityOf(t testing.TB, w *world, store overlay.Store) string {
 }
 
 func TestLostLedgerVoidsOldTickets(t *testing.T) {
+	t.Parallel()
 	for name, lose := range map[string]func(*overlay.MemStore) error{
 		"missing": func(s *overlay.MemStore) error { return s.Delete("issuer.ledger") },
 		"damaged": func(s *overlay.MemStore) error { return s.Save("issuer.ledger", []byte(`{"epoch": "`)) },
@@ -327,6 +334,7 @@ func TestLostLedgerVoidsOldTickets(t *testing.T) {
 }
 
 func TestLedgerRestoredFromABackupStillKnowsWhoJoined(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
@@ -360,6 +368,7 @@ func TestLedgerRestoredFromABackupStillKnowsWhoJoined(t *testing.T) {
 }
 
 func TestIssuerRefusesOverlapsThatItKnowsOf(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t) // site0 holds 10.0.0.0/16
 		defer w.stop()
@@ -401,6 +410,7 @@ func TestIssuerRefusesOverlapsThatItKnowsOf(t *testing.T) {
 }
 
 func TestOnlyAnIssuerMakesTickets(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Seed: 2})
 		defer w.stop()
@@ -427,6 +437,7 @@ func (s *powerCut) Save(name string, b []byte) error {
 }
 
 func TestJoinerKilledAtAnyWriteJoinsWithTheSameTicket(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
@@ -460,6 +471,7 @@ func TestJoinerKilledAtAnyWriteJoinsWithTheSameTicket(t *testing.T) {
 }
 
 func TestJoinKeepsKeysThatItCannotRead(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
@@ -480,6 +492,7 @@ func TestJoinKeepsKeysThatItCannotRead(t *testing.T) {
 }
 
 func TestJoinAndInitLeaveAGatewayAlone(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
@@ -512,6 +525,7 @@ func TestJoinAndInitLeaveAGatewayAlone(t *testing.T) {
 }
 
 func TestJoinThatReachesNobodySaysSoAndLeavesNoGateway(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		ticket := w.mustTicket(siteTwo(t))
@@ -540,6 +554,7 @@ func (w *world) through(req overlay.TicketRequest, seeds ...netip.AddrPort) over
 }
 
 func TestSeedThatIsNotTheRedeemerPassesTheRequestOn(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 2})
 		defer w.stop()
@@ -598,6 +613,7 @@ func (w *world) hostileSeed(i int) *hostileSeed {
 }
 
 func TestHostileSeedLearnsAndChangesNothing(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 2})
 		defer w.stop()

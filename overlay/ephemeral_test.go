@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -59,6 +60,7 @@ func (w *world) awaitEnd(i int, limit time.Duration) {
 }
 
 func TestEphemeralMembersLeaveNothingBehind(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
@@ -122,6 +124,8 @@ func TestEphemeralMembersLeaveNothingBehind(t *testing.T) {
 }
 
 func TestAnyIssuerRenewsAndCancelsEphemeralMembers(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}})
 		defer w.stop()
@@ -163,6 +167,7 @@ func TestAnyIssuerRenewsAndCancelsEphemeralMembers(t *testing.T) {
 }
 
 func TestJoinBeforeEveryStart(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
@@ -208,6 +213,7 @@ func TestJoinBeforeEveryStart(t *testing.T) {
 }
 
 func TestKeyRotationKeepsTheTicketsOfOtherIssuers(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}})
 		defer w.stop()
@@ -224,6 +230,7 @@ func TestKeyRotationKeepsTheTicketsOfOtherIssuers(t *testing.T) {
 }
 
 func TestEphemeralMemberWithoutAnIssuerStops(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
@@ -243,6 +250,8 @@ func TestEphemeralMemberWithoutAnIssuerStops(t *testing.T) {
 
 // The pods of a node, or of a whole cluster, share one source address.
 func TestManyMembersJoinAtOnceFromOneAddress(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const members = 100
 		w := newIssuer(t)
@@ -279,6 +288,7 @@ func TestManyMembersJoinAtOnceFromOneAddress(t *testing.T) {
 }
 
 func TestEphemeralMemberThatExpiredDuringAPauseLeavesTheDisk(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()

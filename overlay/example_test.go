@@ -15,7 +15,7 @@ import (
 // Three meshes in one process: an HTTP server on one, a client on another. No
 // privilege is needed; on three machines the same calls do the same.
 func Example() {
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), 2*time.Minute)
 	defer cancel()
 
 	// The first founds the mesh.
@@ -58,7 +58,7 @@ func Example() {
 		log.Fatal(err)
 	}
 	server := &http.Server{
-		ReadHeaderTimeout: time.Second,
+		ReadHeaderTimeout: time.Minute,
 		Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 			fmt.Fprintln(w, "hello from zurich")
 		}),

@@ -10,6 +10,7 @@ import (
 )
 
 func TestExcludedGatewayKnowsIt(t *testing.T) {
+	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		knows := func(i int, want overlay.Exclusion, within time.Duration) {
 			t.Helper()
@@ -22,6 +23,7 @@ func TestExcludedGatewayKnowsIt(t *testing.T) {
 }
 
 func TestGatewayThatWasShutDownIsNotUp(t *testing.T) {
+	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		told := func() bool {
 			return slices.ContainsFunc(w.meshes[0].Status().Warnings, func(line string) bool { return strings.Contains(line, "was shut down") })

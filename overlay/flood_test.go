@@ -18,6 +18,7 @@ import (
 
 	"golang.org/x/crypto/blake2s"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
@@ -134,6 +135,7 @@ func (c *tapped) WriteTo(b []byte, addr net.Addr) (int, error) {
 }
 
 func TestDatagramsOfStrangersAreCountedAndNotAnswered(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 2})
 		defer w.stop()
@@ -248,6 +250,7 @@ const (
 )
 
 func TestFloodFromForgedSourcesBuysNothing(t *testing.T) {
+	testwait.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 1, overlaytest.Options{Seed: 1})
 		defer w.stop()
@@ -305,6 +308,7 @@ func (w *world) firstFlight(mesh trust.MeshID) []byte {
 }
 
 func TestMemberOfAnotherMeshIsNotIntroduced(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 2})
 		defer w.stop()
@@ -349,6 +353,7 @@ func TestMemberOfAnotherMeshIsNotIntroduced(t *testing.T) {
 // What a member sent when it introduced itself is recorded and sent again: from
 // elsewhere, to another gateway, and after a restart of the receiver.
 func TestReplayedIntroductionBeginsNothing(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
 		defer w.stop()
@@ -408,6 +413,7 @@ func TestReplayedIntroductionBeginsNothing(t *testing.T) {
 
 // Everything that a running member sent: probes, replies, gossip, streams.
 func TestReplayedDatagramsOfAMemberChangeNothing(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
 		defer w.stop()
@@ -478,6 +484,8 @@ func memberlistAccusation(typ byte, incarnation uint32, node, from string) []byt
 }
 
 func TestForgedDeathInGossipCostsNoRouteAndNoPath(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, m := newSiege(t, 4)
 		defer w.end(m)
@@ -537,6 +545,8 @@ func TestForgedDeathInGossipCostsNoRouteAndNoPath(t *testing.T) {
 
 // An exchange with somebody who claims to have no records costs all of them.
 func TestMemberThatClaimsToKnowNobodyGetsLittle(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, m := newSiege(t, 4)
 		defer w.end(m)
@@ -568,6 +578,7 @@ func TestMemberThatClaimsToKnowNobodyGetsLittle(t *testing.T) {
 // A newcomer asks several gateways at once, and gains nothing where all of them
 // send the same records first.
 func TestExchangesBeginAtAnyRecord(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, m := newSiege(t, 4)
 		defer w.end(m)
@@ -590,6 +601,7 @@ func TestExchangesBeginAtAnyRecord(t *testing.T) {
 }
 
 func TestGossipOfANonMemberIsNotRead(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
 		defer w.stop()

@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -26,6 +27,8 @@ func (w *world) onADiskThatFills(i int) *fullDisk {
 }
 
 func TestGatewayWhoseDiskWasFullDuringARecoveryStartsAgain(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		disk := w.onADiskThatFills(2)
 		disk.full.Store(true)
@@ -43,6 +46,8 @@ func TestGatewayWhoseDiskWasFullDuringARecoveryStartsAgain(t *testing.T) {
 }
 
 func TestRevocationReceivedWithAFullDiskSurvivesARestart(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		disk := w.onADiskThatFills(2)
 		disk.full.Store(true)
@@ -62,6 +67,7 @@ func TestRevocationReceivedWithAFullDiskSurvivesARestart(t *testing.T) {
 
 // No certificate leaves the issuer before its ledger is on disk.
 func TestTicketRedeemedWithAFullDiskIsGoodOnce(t *testing.T) {
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		disk := w.onADiskThatFills(0)
 		ticket, first := w.mustTicket(overlay.TicketRequest{Site: "new", Prefixes: mustPrefixes(t, "10.9.0.0/16")}), new(overlay.MemStore)
@@ -85,6 +91,8 @@ func TestTicketRedeemedWithAFullDiskIsGoodOnce(t *testing.T) {
 }
 
 func TestGatewayStartsOnAFullDisk(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		for _, i := range []int{0, 0, 2} {
 			w.lose(i)
@@ -104,6 +112,7 @@ func TestGatewayStartsOnAFullDisk(t *testing.T) {
 
 // The disk takes the commit of the recovery and nothing after it.
 func TestKilledRecoveryAfterATheftKeepsMembersAndRevokesTheRest(t *testing.T) {
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		w.lose(3)
 		w.lose(1)
@@ -128,6 +137,7 @@ func TestKilledRecoveryAfterATheftKeepsMembersAndRevokesTheRest(t *testing.T) {
 
 // The disk takes the tombstone, and not the revocation.
 func TestIssuerStartsWithTheRevocationsOfItsTombstones(t *testing.T) {
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		w.lose(0)
 		cfg, disk := w.config(0), &fullAfter{fullDisk{MemStore: w.stores[0]}, "issuer.ledger"}

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -30,6 +31,8 @@ func pair(t *testing.T, delay time.Duration, loss float64) (w *overlaytest.World
 // Nobody waits for a gateway that was stopped in good order, neither when it goes
 // nor when it is back.
 func TestPlannedRestartOfOneOfAPairMovesRoutesAtOnce(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for _, line := range []struct {
 		delay time.Duration
 		loss  float64
@@ -68,6 +71,7 @@ func TestPlannedRestartOfOneOfAPairMovesRoutesAtOnce(t *testing.T) {
 
 // If both stop at once the routes stay: without one, packets would leak.
 func TestRoutesStayWhenBothOfAPairStop(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, owner, standby := pair(t, 20*time.Millisecond, 0.01)
 		defer w.Close()
@@ -92,6 +96,8 @@ func TestRoutesStayWhenBothOfAPairStop(t *testing.T) {
 
 // What both gateways of a pair say is what other sites do, but for a second.
 func TestCarrierIsWhoOtherSitesSendTo(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, owner, standby := pair(t, 20*time.Millisecond, 0.01)
 		defer w.Close()
@@ -117,6 +123,8 @@ func TestCarrierIsWhoOtherSitesSendTo(t *testing.T) {
 }
 
 func TestDrainedGatewayIsTheLastResortUntilItIsToldOtherwise(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, owner, standby := pair(t, 20*time.Millisecond, 0)
 		defer w.Close()
@@ -152,6 +160,8 @@ func TestDrainedGatewayIsTheLastResortUntilItIsToldOtherwise(t *testing.T) {
 
 // The first stream to a peer that has restarted may be on a connection of its previous run.
 func TestDrainRightAfterTheStandbyRestarted(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for _, after := range []time.Duration{0, 50 * time.Millisecond, 200 * time.Millisecond} {
 		synctest.Test(t, func(t *testing.T) {
 			w, owner, standby := pair(t, 20*time.Millisecond, 0)

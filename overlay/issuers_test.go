@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
@@ -80,6 +81,8 @@ func (w *world) audited(i int, kind overlay.EventKind, text string) bool {
 }
 
 func TestMeshOutlivesItsFounder(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		if _, err := w.meshes[2].Ticket(overlay.TicketRequest{Site: "x"}); !errors.Is(err, overlay.ErrNotIssuer) || !slices.Equal(w.meshes[2].Status().Self.Issuers, []string{"gw-site0", "gw-site1"}) {
 			t.Errorf("ticket at a member: %v", err)
@@ -106,6 +109,7 @@ func TestMeshOutlivesItsFounder(t *testing.T) {
 }
 
 func TestIssuersKeepOneLedger(t *testing.T) {
+	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		w.mustTicket(overlay.TicketRequest{Site: "promised", Prefixes: mustPrefixes(t, "10.9.0.0/16")})
 		if _, err := w.meshes[1].Ticket(overlay.TicketRequest{Site: "late", Prefixes: mustPrefixes(t, "10.9.1.0/24")}); !errors.As(err, new(*overlay.OverlapError)) {
@@ -129,6 +133,8 @@ func TestIssuersKeepOneLedger(t *testing.T) {
 }
 
 func TestWhatTwoIssuersGaveAwayApartGetsOneVerdict(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		w.network.Partition([]netip.Addr{underlay(1), underlay(4), underlay(5)})
 		w.letIn(1, "early", "", "10.9.0.0/16")
@@ -150,6 +156,8 @@ func TestWhatTwoIssuersGaveAwayApartGetsOneVerdict(t *testing.T) {
 }
 
 func TestReplacedGatewayThatComesBackSaysSo(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withTwoIssuers(t, func(_ *testing.T, w *world) {
 		w.lose(3)
 		w.letIn(1, "site3", "gw-site3", "10.3.0.0/16")
@@ -161,6 +169,8 @@ func TestReplacedGatewayThatComesBackSaysSo(t *testing.T) {
 
 // It is removed by one issuer, and renews at the other, which has not heard of that.
 func TestRemovalOutlastsARenewalBehindAPartition(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		w.network.Partition([]netip.Addr{underlay(0)})
 		_, err := w.issuer(0).Remove("site3")
@@ -183,6 +193,7 @@ func TestRemovalOutlastsARenewalBehindAPartition(t *testing.T) {
 }
 
 func TestMemberCannotPoseAsAnIssuer(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, m := newSiege(t, 3)
 		defer w.end(m)

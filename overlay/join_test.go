@@ -12,6 +12,7 @@ import (
 // The founder's container networks and its private uplink may come before the
 // address that works from here.
 func TestJoinDoesNotWaitForSeedsThatAreNotReached(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()

@@ -19,20 +19,31 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/simhook"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
 // mustLeaveGoroutines waits until no more goroutines run than before.
 func mustLeaveGoroutines(t testing.TB, before int) {
 	t.Helper()
-	deadline := time.Now().Add(10 * time.Second)
-	for runtime.NumGoroutine() > before {
-		if time.Now().After(deadline) {
-			buf := make([]byte, 1<<20)
-			t.Fatalf("%d goroutines, %d before:\n%s", runtime.NumGoroutine(), before, buf[:runtime.Stack(buf, true)])
+	testwait.Until(t, func() error {
+		if n := runtime.NumGoroutine(); n > before {
+			return fmt.Errorf("%d goroutines, %d before:\n%s", n, before, allStacks())
 		}
-		<-time.After(5 * time.Millisecond)
+		return nil
+	})
+}
+
+// allStacks returns the stacks of all goroutines, the caller's first.
+func allStacks() string {
+	for size := 256 << 10; ; size *= 4 {
+		buf := make([]byte, size)
+		if n := runtime.Stack(buf, true); n < size {
+			return string(buf[:n])
+		}
 	}
 }
 
@@ -68,8 +79,7 @@ func mustTalk(t testing.TB, a, b *overlay.Mesh) {
 	if _, err := b.ListenPacket("udp", ":53"); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
+	ctx := testwait.Context(t)
 	out, err := b.DialContext(ctx, "tcp", net.JoinHostPort(a.Status().Self.Overlay.String(), "80"))
 	if err != nil {
 		t.Fatal(err)
@@ -87,10 +97,9 @@ func mustTalk(t testing.TB, a, b *overlay.Mesh) {
 }
 
 // bubble returns the stacks of the goroutines of the running synctest bubble.
-// runtime.NumGoroutine would count the runtime's own as well.
+// runtime.NumGoroutine would count the runtime's own as well. Its callers cannot be parallel tests.
 func bubble() []string {
-	buf := make([]byte, 4<<20)
-	stacks := strings.Split(string(buf[:runtime.Stack(buf, true)]), "\n\n")
+	stacks := strings.Split(allStacks(), "\n\n")
 	return slices.DeleteFunc(stacks, func(s string) bool {
 		head, _, _ := strings.Cut(s, "\n")
 		return !strings.Contains(head, "synctest bubble")
@@ -126,6 +135,7 @@ func TestClosedMeshLeavesNoGoroutine(t *testing.T) {
 }
 
 func TestCloseMayBeCalledByMany(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 2})
 		defer w.stop()
@@ -188,6 +198,7 @@ func TestCloseMayBeCalledByMany(t *testing.T) {
 }
 
 func TestContextOfOpenBoundsOpenAlone(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
@@ -305,7 +316,9 @@ func (d *directory) mustBe(what string, want map[string][]byte) {
 func (w *world) mustNotOpen(what string, cfg overlay.Config) error {
 	w.t.Helper()
 	goroutines := len(bubble())
-	m, err := overlay.Open(w.t.Context(), cfg)
+	// A TUN device would need root, and would be an interface of the host.
+	hooks := &simhook.Hooks{Device: func(wgdev.Config) (wgdev.Device, error) { return wgdev.Open(wgdev.Config{Kind: wgdev.None}) }}
+	m, err := overlay.Open(simhook.NewContext(w.t.Context(), hooks), cfg)
 	if err == nil {
 		_ = m.Close()
 		w.t.Errorf("%s: the gateway was opened", what)
@@ -335,6 +348,7 @@ func (w *world) mustNotOpen(what string, cfg overlay.Config) error {
 }
 
 func TestDamagedStateIsNamedAndLeftAlone(t *testing.T) {
+	testwait.Long(t)
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 2})
 		w.start(1)
@@ -493,6 +507,9 @@ func TestMissingStateFilesAreNamed(t *testing.T) {
 }
 
 func TestExposedKeyFilesAreRefused(t *testing.T) {
+	if runtime.GOOS == "windows" {
+		t.Skip("Windows has ACLs in place of modes: see TestKeyThatEveryoneMayReadIsRefused")
+	}
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		w.stop()
@@ -550,7 +567,7 @@ func TestOpenThatCannotWorkLeavesNothing(t *testing.T) {
 			}},
 			{"tun device without a directory", with(func(c *overlay.Config) {
 				c.Device, c.Store = overlay.DeviceTUN, w.stores[0].Clone()
-			}), func(err error) bool { return strings.Contains(err.Error(), "directory") }},
+			}), func(err error) bool { return strings.Contains(err.Error(), "a store in a directory") }},
 		} {
 			if err := w.mustNotOpen(c.name, c.cfg); err != nil && !c.ok(err) {
 				t.Errorf("%s: got %v", c.name, err)
@@ -577,7 +594,11 @@ func TestPortInUseIsNamed(t *testing.T) {
 	store := mustInit(t, "one")
 	before := runtime.NumGoroutine()
 	m, err := overlay.Open(t.Context(), overlay.Config{Store: store, Port: port})
-	if !errors.Is(err, syscall.EADDRINUSE) || !strings.Contains(fmt.Sprint(err), fmt.Sprint(port)) {
+	inUse := syscall.EADDRINUSE
+	if runtime.GOOS == "windows" {
+		inUse = 10048 // WSAEADDRINUSE, as with package net
+	}
+	if !errors.Is(err, inUse) || !strings.Contains(fmt.Sprint(err), fmt.Sprint(port)) {
 		t.Errorf("got %v, want EADDRINUSE with port %d", err, port)
 	}
 	if m != nil {
@@ -597,6 +618,7 @@ func TestPortInUseIsNamed(t *testing.T) {
 }
 
 func TestStateInUseIsRefused(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newIssuer(t)
 		defer w.stop()
@@ -651,6 +673,7 @@ func TestStateThatCannotBeWrittenIsNamed(t *testing.T) {
 }
 
 func TestDiskThatFillsUpIsWarnedOfAndDoesNotStopTheMesh(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
 		defer w.stop()
@@ -679,6 +702,7 @@ func TestDiskThatFillsUpIsWarnedOfAndDoesNotStopTheMesh(t *testing.T) {
 }
 
 func TestSetRoutesIsAllOrNothingAndReachesTheOthers(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
 		defer w.stop()
@@ -766,7 +790,7 @@ func newCalm(t *testing.T, n int) *world {
 		w.start(i)
 	}
 	w.mustConverge(n, time.Minute)
-	time.Sleep(5 * time.Minute) // virtual
+	time.Sleep(2 * time.Minute) // virtual: twice the idle timeout of stream connections
 	return w
 }
 
@@ -774,6 +798,8 @@ func newCalm(t *testing.T, n int) *world {
 // need not meet everybody for that: each handshake and exchange of state costs
 // both sides.
 func TestRestartIsNoticedByAllAndMeetsFew(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const n = 24
 		w := newCalm(t, n)
@@ -804,6 +830,8 @@ func TestRestartIsNoticedByAllAndMeetsFew(t *testing.T) {
 // Who finds that a gateway is gone tells others, who need not wait until it is
 // their turn to ask it.
 func TestCrashIsToldToOthers(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const n = 12
 		w := newCalm(t, n)
@@ -829,6 +857,7 @@ func TestCrashIsToldToOthers(t *testing.T) {
 }
 
 func TestWatchEndsWithItsContextOrTheMesh(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 2})
 		ctx, cancel := context.WithCancel(t.Context())
@@ -855,6 +884,8 @@ func TestWatchEndsWithItsContextOrTheMesh(t *testing.T) {
 }
 
 func TestUnreachablePeerKeepsItsRoutes(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
 		defer w.stop()
@@ -903,6 +934,8 @@ func (w *world) sleepUntil(at time.Time) {
 }
 
 func TestCertificatesAreRenewedAtHalfTheirLifeWhileTheMeshIsUp(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		birth := time.Now()
 		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
@@ -960,6 +993,7 @@ func TestCertificatesAreRenewedAtHalfTheirLifeWhileTheMeshIsUp(t *testing.T) {
 }
 
 func TestRenewalWaitsForTheIssuer(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		birth := time.Now()
 		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})
@@ -984,6 +1018,8 @@ func TestRenewalWaitsForTheIssuer(t *testing.T) {
 }
 
 func TestExpiredPeerLosesItsRoutesWhateverItSays(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		birth := time.Now()
 		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})

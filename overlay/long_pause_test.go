@@ -7,6 +7,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -16,6 +17,7 @@ func (w *world) excluded(i int, want overlay.Exclusion) {
 }
 
 func TestIssuerThatWasOffCertifiesItself(t *testing.T) {
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		for _, off := range []time.Duration{31 * day, 900 * day} {
 			w.sleepUntil(time.Now().Add(off))
@@ -33,6 +35,8 @@ func TestIssuerThatWasOffCertifiesItself(t *testing.T) {
 }
 
 func TestBackupOfSeventeenDaysStarts(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(_ *testing.T, w *world, _ overlay.Secret) {
 		w.sleepUntil(time.Now().Add(14 * day))
 		issuer, member := w.stores[0].Clone(), w.stores[1].Clone()
@@ -47,6 +51,8 @@ func TestBackupOfSeventeenDaysStarts(t *testing.T) {
 }
 
 func TestMeshThatWasOffStartsInAnyOrder(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		for _, order := range [][]int{{0, 1, 2, 3}, {3, 2, 1, 0}, {2, 0, 3, 1}} {
 			w.sleepUntil(time.Now().Add(365 * day))
@@ -63,6 +69,7 @@ func TestMeshThatWasOffStartsInAnyOrder(t *testing.T) {
 }
 
 func TestExpiredMemberRenewsThroughAnotherMember(t *testing.T) {
+	t.Parallel()
 	withSecret(t, func(_ *testing.T, w *world, _ overlay.Secret) {
 		w.sleepUntil(time.Now().Add(100 * day))
 		w.network.Cut(underlay(0), underlay(3))
@@ -78,6 +85,7 @@ func TestExpiredMemberRenewsThroughAnotherMember(t *testing.T) {
 
 // As with an issuer behind a NAT, only the issuer can make the first contact.
 func TestExpiredMemberRenewsAtAGatewayThatCallsIt(t *testing.T) {
+	t.Parallel()
 	withSecret(t, func(_ *testing.T, w *world, _ overlay.Secret) {
 		w.sleepUntil(time.Now().Add(100 * day))
 		w.must(w.stores[1].Delete("peers"))
@@ -87,6 +95,7 @@ func TestExpiredMemberRenewsAtAGatewayThatCallsIt(t *testing.T) {
 }
 
 func TestCertificateThatExpiresInAPartitionIsRenewedAfterIt(t *testing.T) {
+	t.Parallel()
 	withSecret(t, func(_ *testing.T, w *world, _ overlay.Secret) {
 		w.sleepUntil(time.Now().Add(30*day + 2*time.Hour - time.Minute))
 		w.network.Partition([]netip.Addr{underlay(1)})
@@ -100,6 +109,8 @@ func TestCertificateThatExpiresInAPartitionIsRenewedAfterIt(t *testing.T) {
 
 // Gateway 2 is an issuer too: it certifies itself under the replaced root CA before it hears of the new one.
 func TestExpiredGatewaysFollowTheRootCAsThatTheyMissed(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		w.must(w.meshes[0].Trust().AddIssuer(t.Context(), "gw-site2"))
 		w.sleepUntil(time.Now().Add(40 * day))
@@ -117,6 +128,7 @@ func TestExpiredGatewaysFollowTheRootCAsThatTheyMissed(t *testing.T) {
 }
 
 func TestExpiredMemberRecoversAMeshWhoseIssuerIsLost(t *testing.T) {
+	t.Parallel()
 	withSecret(t, func(_ *testing.T, w *world, secret overlay.Secret) {
 		w.sleepUntil(time.Now().Add(200 * day))
 		w.start(1)
@@ -126,6 +138,8 @@ func TestExpiredMemberRecoversAMeshWhoseIssuerIsLost(t *testing.T) {
 }
 
 func TestExpiredGatewayThatIsNoMemberIsRefusedAndTold(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	remove := func(w *world, _ overlay.Secret) {
 		_, err := w.issuer(0).Remove("site3")
 		w.must(err)
@@ -170,6 +184,7 @@ func TestExpiredGatewayThatIsNoMemberIsRefusedAndTold(t *testing.T) {
 
 // The record of a revoked gateway outlives its revocation on the disk of a gateway that is off.
 func TestRecoveryAfterALongPauseKeepsNoRemovedGateway(t *testing.T) {
+	t.Parallel()
 	withSecret(t, func(_ *testing.T, w *world, secret overlay.Secret) {
 		_, err := w.issuer(0).Remove("site3")
 		w.must(err)

@@ -1,8 +1,8 @@
 package overlay_test
 
 import (
-	"context"
 	"errors"
+	"fmt"
 	"io"
 	"log/slog"
 	"net"
@@ -10,8 +10,8 @@ import (
 	"os"
 	"slices"
 	"testing"
-	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -64,8 +64,7 @@ func mustJoin(t testing.TB, issuer *overlay.Mesh, site string, prefixes ...strin
 		t.Fatal(err)
 	}
 	store := new(overlay.MemStore)
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
+	ctx := testwait.Context(t)
 	parsed, err := overlay.ParseTicket(ticket.Text())
 	if err != nil {
 		t.Fatal(err)
@@ -81,18 +80,15 @@ func loopback() []netip.Addr { return []netip.Addr{netip.MustParseAddr("127.0.0.
 // mustSee waits until a peer of m answers.
 func mustSee(t testing.TB, m *overlay.Mesh) {
 	t.Helper()
-	deadline := time.Now().Add(10 * time.Second)
-	for {
-		s := m.Status()
-		if slices.ContainsFunc(s.Peers, func(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp }) {
-			return
+	testwait.Until(t, func() error {
+		if s := m.Status(); !slices.ContainsFunc(s.Peers, isUp) {
+			return fmt.Errorf("no peer is up: %+v", s)
 		}
-		if time.Now().After(deadline) {
-			t.Fatalf("no peer up: %+v", s)
-		}
-		<-time.After(20 * time.Millisecond)
-	}
+		return nil
+	})
 }
+
+func isUp(p overlay.PeerStatus) bool { return p.State == overlay.PeerUp }
 
 func TestTwoGatewaysCarryTCPInsideOneProcess(t *testing.T) {
 	a := mustOpen(t, overlay.Config{Store: mustInit(t, "one", "10.1.0.0/16"), LocalAddrs: loopback})
@@ -112,8 +108,7 @@ func TestTwoGatewaysCarryTCPInsideOneProcess(t *testing.T) {
 		_, _ = io.Copy(conn, conn)
 		_ = conn.Close()
 	}()
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
+	ctx := testwait.Context(t)
 	conn, err := b.DialContext(ctx, "tcp", net.JoinHostPort(a.Status().Self.Overlay.String(), "80"))
 	if err != nil {
 		t.Fatal(err)

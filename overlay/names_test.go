@@ -12,6 +12,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -47,18 +48,12 @@ func (r *resolver) lookup(ctx context.Context, host string) ([]netip.Addr, error
 
 // waitUp waits in virtual time until both gateways see each other.
 func (w *world) waitUp(limit time.Duration) time.Duration {
-	w.t.Helper()
-	start := time.Now()
-	for time.Since(start) < limit {
-		if w.converged(len(w.meshes)) == "" {
-			break
-		}
-		time.Sleep(100 * time.Millisecond) // virtual
-	}
-	return time.Since(start)
+	took, _ := advance(limit, func() bool { return w.converged(len(w.meshes)) == "" })
+	return took
 }
 
 func TestGatewaysWhoseAddressesAllChangeFindEachOtherByName(t *testing.T) {
+	t.Parallel()
 	for _, named := range []bool{true, false} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 10 * time.Millisecond}, Seed: 1})
@@ -98,6 +93,7 @@ func TestGatewaysWhoseAddressesAllChangeFindEachOtherByName(t *testing.T) {
 }
 
 func TestOwnNameIsAnnouncedAsTheAddressItLeadsTo(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		var dns resolver
 		public, moved := netip.MustParseAddr("203.0.113.9"), netip.MustParseAddr("203.0.113.10")
@@ -174,6 +170,8 @@ func TestParseHostPort(t *testing.T) {
 }
 
 func TestKnownAddressesAreTriedForEver(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 10 * time.Millisecond}, Seed: 1})
 		defer w.stop()
@@ -181,7 +179,7 @@ func TestKnownAddressesAreTriedForEver(t *testing.T) {
 		w.waitUp(time.Minute)
 		w.network.Cut(underlay(0), underlay(1))
 		w.network.Cut(underlay(1), underlay(0))
-		time.Sleep(50 * time.Hour) // virtual
+		time.Sleep(50 * time.Hour) // virtual: past the prober's lostAfter, which a step of the wall clock would not reach
 		w.network.Heal()
 		w.network.Mend(underlay(0), underlay(1))
 		w.network.Mend(underlay(1), underlay(0))

@@ -5,12 +5,15 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
 // docs/organisations.md: the founder's issuers "refuse what belongs to an organisation".
 // meshd ticket --gateway NAME --prefix CIDR takes this way by itself when no daemon runs.
 func TestStoppedIssuerRefusesWhatBelongsToAnOrganisation(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		w.letKyotoIn()
 		w.must(w.meshes[0].Trust().AddIssuer(t.Context(), "gw-site1"))
@@ -32,6 +35,7 @@ func TestStoppedIssuerRefusesWhatBelongsToAnOrganisation(t *testing.T) {
 
 // docs/organisations.md: "Its range is free then; its name is not." Policies and impair.allow go by the name.
 func TestNameOfARemovedOrganisationStaysTakenAfterARotation(t *testing.T) {
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		w.lose(w.letKyotoIn())
 		w.must(w.meshes[0].Trust().RemoveOrganisation(t.Context(), "kyoto-u"))
@@ -43,6 +47,7 @@ func TestNameOfARemovedOrganisationStaysTakenAfterARotation(t *testing.T) {
 
 // Each organisation names its own gateways.
 func TestRecoveryWithoutAGatewaySparesItsNamesake(t *testing.T) {
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		kyoto := w.letKyotoIn()
 		w.letIn(kyoto, "kyoto-uji", "gw-site3", "10.20.2.0/24")

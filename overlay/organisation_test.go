@@ -9,6 +9,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -47,6 +48,8 @@ func (w *world) refuses(err error, want string) {
 }
 
 func TestOrganisationIssuesWithinItsBoundsAndAsksNobody(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		kyoto := w.letKyotoIn()
 		refused := func(at int, site, sitePrefix, prefix, want string) {
@@ -80,6 +83,8 @@ func TestOrganisationIssuesWithinItsBoundsAndAsksNobody(t *testing.T) {
 }
 
 func TestRecoveryTakesOrganisationsAlong(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		kyoto := w.letKyotoIn()
 		uji := w.letIn(kyoto, "kyoto-uji", "", "10.20.2.0/24")
@@ -115,6 +120,8 @@ func (w *world) signed(at int, req overlay.PaperRequest, keys ...overlay.Authori
 }
 
 func TestAuthorityWorksFromOffLine(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		kyoto, founder := w.letKyotoIn(), w.meshes[0].Trust()
 		key, err := founder.Authority()
@@ -154,6 +161,7 @@ func newEquals(t testing.TB) (w *world, keys []overlay.AuthorityKey) {
 }
 
 func TestTwoOfThreeSignWhatTouchesTheWhole(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, keys := newEquals(t)
 		defer w.stop()

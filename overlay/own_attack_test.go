@@ -9,6 +9,7 @@ import (
 // A gateway that stands by announces its own addresses by themselves. Who does so with
 // the address of another site gets nothing, and is sent nothing.
 func TestSingleAddressIsBelievedOnlyFromWhoHoldsItsGrant(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, m := newSiege(t, 4)
 		defer w.end(m)

@@ -6,11 +6,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
 func TestGatewayThatJoinedBeforeThePolicyLetsNobodyInUntilItHasIt(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for _, joinsFirst := range []bool{false, true} {
 		synctest.Test(t, func(t *testing.T) {
 			w := newWorld(t, 1, overlaytest.Options{Link: overlaytest.Link{Delay: 20 * time.Millisecond}})
@@ -44,6 +47,8 @@ func TestGatewayThatJoinedBeforeThePolicyLetsNobodyInUntilItHasIt(t *testing.T) 
 }
 
 func TestRecoveryKeepsTheNewestPolicy(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		const tight = "deny from any to any"
 		w.mustPolice(0, "allow from any to any tcp 22\n"+tight)
@@ -67,6 +72,8 @@ func TestRecoveryKeepsTheNewestPolicy(t *testing.T) {
 }
 
 func TestRecoveryDropsAPolicyThatReplacedKeysSignLater(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		const tight = "deny from any to any"
 		w.mustPolice(0, tight)

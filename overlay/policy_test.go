@@ -8,6 +8,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -22,6 +23,8 @@ func (w *world) judge(at int, from, to string) (overlay.Verdict, error) {
 }
 
 func TestPolicyIsEachOrganisationsOwnAndOutlastsRecovery(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		kyoto := w.letKyotoIn()
 		if err := w.meshes[1].Trust().SetPolicy(""); !errors.Is(err, overlay.ErrNotIssuer) {
@@ -51,19 +54,22 @@ func TestPolicyIsEachOrganisationsOwnAndOutlastsRecovery(t *testing.T) {
 }
 
 func TestEmbeddedGatewayEnforcesThePolicy(t *testing.T) {
-	a := mustOpen(t, overlay.Config{Store: mustInit(t, "one", "10.1.0.0/16"), LocalAddrs: loopback})
-	if err := a.Trust().SetPolicy("deny from site:two to site:one"); err != nil {
-		t.Fatal(err)
-	}
-	b := mustOpen(t, overlay.Config{Store: mustJoin(t, a, "two", "10.2.0.0/16"), LocalAddrs: loopback})
-	mustGreet(t, a)
-	mustGreet(t, b)
-	if got, err := greeting(t.Context(), a, "two:80"); got != "hello" {
-		t.Fatalf("out, and the answer in: %v", err)
-	}
-	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
-	defer cancel()
-	if got, err := greeting(ctx, b, "one:80"); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("in: %q, %v", got, err)
-	}
+	t.Parallel()
+	withNetwork(t, func(t *testing.T, p *programs) {
+		a := mustOpen(t, p.config(0, mustInit(t, "one", "10.1.0.0/16")))
+		if err := a.Trust().SetPolicy("deny from site:two to site:one"); err != nil {
+			t.Fatal(err)
+		}
+		b := mustOpen(t, p.config(1, p.join(a, 1, "two", "10.2.0.0/16")))
+		mustGreet(t, a)
+		mustGreet(t, b)
+		if got, err := greeting(t.Context(), a, "two:80"); got != "hello" {
+			t.Fatalf("out, and the answer in: %v", err)
+		}
+		ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
+		defer cancel()
+		if got, err := greeting(ctx, b, "one:80"); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("in: %q, %v", got, err)
+		}
+	})
 }

@@ -11,6 +11,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -74,8 +75,7 @@ func echoes(ctx context.Context, t *testing.T, from *overlay.Mesh, network, addr
 }
 
 func TestProxyLAN(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
+	ctx := testwait.Context(t)
 	gateway := mustOpen(t, overlay.Config{Store: mustInit(t, "lan", "192.168.20.0/24", "192.168.21.0/24", "2001:db8:20::/64"), LocalAddrs: loopback})
 	if err := gateway.Trust().SetPolicy("deny from site:client to any tcp 22\ndeny from site:client to any udp 22"); err != nil {
 		t.Fatal(err)
@@ -83,7 +83,7 @@ func TestProxyLAN(t *testing.T) {
 	client := mustOpen(t, overlay.Config{Store: mustJoin(t, gateway, "client", "10.99.0.1/32", "192.168.30.0/24"), LocalAddrs: loopback})
 	lan := newFakeLAN(t)
 	stop, err := gateway.ProxyLAN(mustPrefixes(t, "192.168.20.0/24", "2001:db8:20::/64"), lan.dial)
-	if err := errors.Join(err, gateway.WaitReachable(ctx, "10.99.0.1")); err != nil {
+	if err := errors.Join(err, gateway.WaitReachable(ctx, "10.99.0.1"), client.WaitReachable(ctx, "192.168.20.1")); err != nil {
 		t.Fatal(err)
 	}
 	if _, err := gateway.ProxyLAN(nil, lan.dial); err == nil {

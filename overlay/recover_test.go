@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -49,6 +50,8 @@ func (w *world) mustRecover(i int, req overlay.RecoverRequest, behind ...string)
 }
 
 func TestRecoveryAfterALossTakesAlongWhoWasAway(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		w.lose(0)
 		w.lose(3)
@@ -75,6 +78,8 @@ func TestRecoveryAfterALossTakesAlongWhoWasAway(t *testing.T) {
 
 // The thief runs the founder, and lets in one gateway that the recovery has not seen.
 func TestRecoveryCarriesOverNothingOfAThief(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for _, stolen := range []bool{false, true} {
 		withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 			events := w.meshes[2].Watch(t.Context())
@@ -105,6 +110,7 @@ func TestRecoveryCarriesOverNothingOfAThief(t *testing.T) {
 }
 
 func TestRecoveryVouchesOnlyForThoseWhoWereShown(t *testing.T) {
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		req := w.planned(1, overlay.RecoverRequest{Secret: secret})
 		w.letIn(0, "slipped", "", "10.66.0.0/16")
@@ -116,6 +122,7 @@ func TestRecoveryVouchesOnlyForThoseWhoWereShown(t *testing.T) {
 }
 
 func TestUsedSecretDoesNotTakeTheMeshBack(t *testing.T) {
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		w.network.Partition([]netip.Addr{underlay(3)})
 		w.mustRecover(1, overlay.RecoverRequest{Secret: secret}, "gw-site3")
@@ -129,6 +136,8 @@ func TestUsedSecretDoesNotTakeTheMeshBack(t *testing.T) {
 }
 
 func TestRecoveryThatIsCutOffEndsAtTheNextStart(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for _, file := range []string{"epochs", "issuer.key", "certificate"} {
 		withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 			w.lose(1)
@@ -160,6 +169,7 @@ func (s withoutFile) Save(name string, b []byte) error {
 
 // The recovery would keep the old identity, and the next run has the new one: the mesh would have no issuer.
 func TestRecoveryIsRefusedBetweenAKeyRotationAndTheRestart(t *testing.T) {
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		req := w.planned(1, overlay.RecoverRequest{Secret: secret})
 		w.must(w.meshes[1].Trust().Rotate(t.Context()))

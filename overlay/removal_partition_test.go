@@ -6,11 +6,14 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
 // The former issuer hands its tombstone over when the partition heals.
 func TestRemovalOutlastsARotationOfTheAuthorityBehindAPartition(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		w.must(w.meshes[0].Trust().AddIssuer(t.Context(), "gw-site1"))
 		w.startAll()
@@ -38,6 +41,7 @@ func warnsOfMissedRemoval(m *overlay.Mesh) bool {
 
 // The issuer that removed the gateway is left out, so only its revocation arrives, through another gateway.
 func TestIssuerWarnsOfARemovalThatARecoveryMissed(t *testing.T) {
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
 		w.network.Partition([]netip.Addr{underlay(0), underlay(2)})
 		time.Sleep(10 * time.Second) // virtual
@@ -56,6 +60,8 @@ func TestIssuerWarnsOfARemovalThatARecoveryMissed(t *testing.T) {
 
 // The removed gateway is renewed behind a partition, and must not supersede the machine that got its name.
 func TestRemovedGatewayDoesNotPutOutItsSuccessor(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		w.network.Partition([]netip.Addr{underlay(1), underlay(3)})
 		time.Sleep(time.Minute) // virtual
@@ -83,6 +89,8 @@ func TestRemovedGatewayDoesNotPutOutItsSuccessor(t *testing.T) {
 
 // The partition outlasts the first revocation, and the other issuer goes on renewing.
 func TestRemovalOutlastsAPartitionOfFiveWeeks(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		w.network.Partition([]netip.Addr{underlay(1), underlay(3)})
 		_, err := w.issuer(0).Remove("site3")

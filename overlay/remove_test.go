@@ -9,12 +9,15 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
 // Gateway 1 is stolen and removed while 3 is cut off with it. Then its name and prefix go to another site.
 func TestRemovedGatewayStaysOutAndLeavesItsPlace(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		must := func(err error) {
 			t.Helper()

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -22,6 +23,7 @@ func (w *world) warns(i int, words ...string) {
 }
 
 func TestFailedRenewalNamesItsCause(t *testing.T) {
+	t.Parallel()
 	for cause, happen := range map[string]func(w *world, clock *atomic.Int64){
 		"issuer gw-site0: it does not answer": func(w *world, clock *atomic.Int64) {
 			w.lose(0)
@@ -51,6 +53,8 @@ func TestFailedRenewalNamesItsCause(t *testing.T) {
 }
 
 func TestReplacedGatewayShowsNoRoutes(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		w.letIn(0, "site2", "gw-site2", "10.2.0.0/16")
 		w.warns(2, "replaced by")

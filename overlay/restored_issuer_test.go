@@ -4,6 +4,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -16,6 +17,8 @@ func (w *world) restoreFrom(i int, backup *overlay.MemStore) {
 
 // The certificates in the mesh are newer than the restored ledger.
 func TestRestoredIssuerDoesNotGiveAReleasedPrefixBack(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		backup := w.stores[0].Clone()
 		w.mustWiden("gw-site2", "10.22.0.0/16")
@@ -34,6 +37,8 @@ func TestRestoredIssuerDoesNotGiveAReleasedPrefixBack(t *testing.T) {
 }
 
 func TestRestoredIssuerRenewsWhoGotNewKeysSince(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		backup := w.stores[0].Clone()
 		w.rotate(2)
@@ -54,6 +59,8 @@ func TestRestoredIssuerRenewsWhoGotNewKeysSince(t *testing.T) {
 
 // Peers keep the cancellation, and tell the restored issuer.
 func TestCancelledTicketStaysVoidAfterARestore(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		ticket := w.mustTicket(overlay.TicketRequest{Site: "leaked", Prefixes: mustPrefixes(t, "10.9.0.0/16")})
 		backup := w.stores[0].Clone()
@@ -72,6 +79,8 @@ func TestCancelledTicketStaysVoidAfterARestore(t *testing.T) {
 
 // The revocation has expired, and the only issuer has lost the tombstone. The other gateways still know.
 func TestRemovalOutlastsARestoreAfterItsRevocationHasExpired(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		backup := w.stores[0].Clone()
 		w.lose(3)
@@ -98,6 +107,8 @@ func TestRemovalOutlastsARestoreAfterItsRevocationHasExpired(t *testing.T) {
 
 // Its peers have a later certificate of its old key than the backup.
 func TestRestoredIssuerRotatesItsKeysRightAfterItsStart(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
 		backup := w.stores[0].Clone()
 		w.mustWiden("gw-site0", "10.20.0.0/16")

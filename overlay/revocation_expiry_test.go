@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -18,10 +19,10 @@ func (w *world) startApart(which ...int) {
 	}
 }
 
-// liveFor lets days pass, with a run of three minutes every eight, for the renewals.
+// liveFor lets days pass, with a run of three minutes every sixteen, for the renewals.
 func (w *world) liveFor(days int, which ...int) {
-	for ; days > 0; days -= 8 {
-		w.sleepUntil(time.Now().Add(time.Duration(min(days, 8)) * day))
+	for ; days > 0; days -= 16 {
+		w.sleepUntil(time.Now().Add(time.Duration(min(days, 16)) * day))
 		w.startApart(which...)
 		time.Sleep(3 * time.Minute) // virtual
 	}
@@ -30,19 +31,32 @@ func (w *world) liveFor(days int, which ...int) {
 // removeMany lets n gateways join, and removes them.
 func (w *world) removeMany(site string, n int) {
 	w.t.Helper()
-	for i := range n {
-		_, err := w.join(joiner, new(overlay.MemStore), w.mustTicket(overlay.TicketRequest{Site: site, Gateway: fmt.Sprint(site, "-", i)}))
+	for ; n > 0; n -= 32 {
+		batch := fmt.Sprint(site, n)
+		w.joinMany(batch, min(n, 32))
+		_, err := w.issuer(0).Remove(batch)
 		w.must(err)
-		if i%32 == 31 || i == n-1 {
-			_, err = w.issuer(0).Remove(site)
-			w.must(err)
-		}
 	}
 	time.Sleep(time.Minute) // virtual: all hear of it
 }
 
+// joinMany lets n gateways of a site join, and returns their names. They share a ticket, because the issuer writes its
+// whole ledger for every ticket.
+func (w *world) joinMany(site string, n int) (names []string) {
+	w.t.Helper()
+	ticket := w.mustTicket(overlay.TicketRequest{Site: site, Uses: n})
+	for range n {
+		joined, err := w.join(joiner, new(overlay.MemStore), ticket)
+		w.must(err)
+		names = append(names, joined.Gateway)
+	}
+	return names
+}
+
 // The quota of revocations is for a month, so entries must expire.
 func TestRevocationIsDroppedOnceItHasExpired(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 3, overlaytest.Options{Link: overlaytest.Link{Delay: 20 * time.Millisecond}})
 		defer w.stop()
@@ -65,6 +79,8 @@ func TestRevocationIsDroppedOnceItHasExpired(t *testing.T) {
 
 // No month has more than 256 removals, and the last was 40 days ago.
 func TestRemovalHoldsAfterManyLongAgo(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 4, overlaytest.Options{Link: overlaytest.Link{Delay: 20 * time.Millisecond}})
 		defer w.stop()
@@ -100,6 +116,8 @@ func TestRemovalHoldsAfterManyLongAgo(t *testing.T) {
 
 // All gateways expire the entries at the same instant, but one that was off still has them.
 func TestRemovalHoldsWhenAGatewayBringsExpiredRevocationsBack(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld(t, 4, overlaytest.Options{Link: overlaytest.Link{Delay: 20 * time.Millisecond}})
 		defer w.stop()

@@ -18,6 +18,7 @@ func (w *world) rotate(i int) {
 }
 
 func TestEveryGatewayGetsNewKeys(t *testing.T) {
+	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		for _, i := range []int{2, 0, 1, 2} {
 			old := newAttacker(t, w.stores[i])
@@ -40,6 +41,7 @@ func TestEveryGatewayGetsNewKeys(t *testing.T) {
 }
 
 func TestRotationThatWasCutOffCanBeRepeated(t *testing.T) {
+	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		w.lose(2)
 		cfg := w.config(2)
@@ -58,6 +60,7 @@ func TestRotationThatWasCutOffCanBeRepeated(t *testing.T) {
 }
 
 func TestThiefCannotHideThatHeHasAnIssuer(t *testing.T) {
+	t.Parallel()
 	withTwoIssuers(t, func(t *testing.T, w *world) {
 		w.rotate(1)
 		w.startAll()

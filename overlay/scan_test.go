@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -27,6 +28,8 @@ func (tp *tap) targets(accept func(netip.Addr) bool) map[netip.Addr]int {
 // A member that names other private addresses in every record wants the others to
 // look for somebody in their own networks.
 func TestMemberThatNamesPrivateNetworksMakesNobodyAScanner(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, m := newSiege(t, 3)
 		defer w.end(m)
@@ -59,6 +62,8 @@ func TestMemberThatNamesPrivateNetworksMakesNobodyAScanner(t *testing.T) {
 
 // Many members that name one host of a private network make nobody flood it.
 func TestMembersThatNameOneHostMakeNobodyAReflector(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		const n = 12
 		w := newWorld(t, n, overlaytest.Options{Link: overlaytest.Link{Delay: 5 * time.Millisecond}, Seed: 3})

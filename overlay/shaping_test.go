@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
@@ -67,6 +68,8 @@ func (p *programs) flood(d time.Duration) (delay time.Duration, mbit float64) {
 }
 
 func TestShapingEndsBufferbloat(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	withPrograms(t, nil, nil, func(t *testing.T, p *programs) {
 		p.network.SetLink(underlay(1), underlay(0), overlaytest.Link{Delay: 10 * time.Millisecond, Rate: 2e6 / 8})
 		warned := func() bool {

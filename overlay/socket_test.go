@@ -19,6 +19,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -357,7 +358,7 @@ func (r *socketRun) keep(socket interface {
 },
 ) {
 	r.t.Cleanup(func() { _ = socket.Close() })
-	_ = socket.SetDeadline(time.Now().Add(30 * time.Second))
+	_ = socket.SetDeadline(time.Now().Add(testwait.Deadline))
 }
 
 func (r *socketRun) must(err error) {

@@ -6,6 +6,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/overlaytest"
 )
 
@@ -40,6 +41,8 @@ func moved(t *testing.T, w *overlaytest.World, prefix netip.Prefix, to string, l
 }
 
 func TestRouteWithStandbyMovesWithinASecond(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := overlaytest.NewWorld(t, overlaytest.WorldOptions{
 			Gateways: 10, Pairs: 2,
@@ -72,6 +75,8 @@ func TestRouteWithStandbyMovesWithinASecond(t *testing.T) {
 
 // A gateway on probation is better than one that does not answer.
 func TestProbationDoesNotKeepARouteAtADeadGateway(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := overlaytest.NewWorld(t, overlaytest.WorldOptions{
 			Gateways: 6, Pairs: 1,

@@ -11,8 +11,8 @@ import (
 	"path/filepath"
 	"sync"
 	"testing"
-	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -60,13 +60,11 @@ func TestDirStoreLockEndsWithItsProcess(t *testing.T) {
 		t.Fatal(err)
 	}
 	_ = child.Wait() // reports the kill
-	unlock, err := overlay.OpenDir(dir).Lock()
-	for end := time.Now().Add(10 * time.Second); err != nil && time.Now().Before(end); unlock, err = overlay.OpenDir(dir).Lock() {
-		time.Sleep(10 * time.Millisecond) // Windows may release it late
-	}
-	if err != nil {
-		t.Fatalf("after the kill: %v", err)
-	}
+	var unlock func() error
+	testwait.Until(t, func() (err error) { // Windows may release the lock late
+		unlock, err = overlay.OpenDir(dir).Lock()
+		return err
+	})
 	if err := unlock(); err != nil {
 		t.Error(err)
 	}

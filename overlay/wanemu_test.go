@@ -38,6 +38,7 @@ func mustImpair(t *testing.T, emulation *overlay.TestBed, req overlay.ImpairRequ
 }
 
 func TestGatewayIsImpairedOnlyByWhomItAllowsAndNotForEver(t *testing.T) {
+	t.Parallel()
 	withWANEmulation(t, func(t *testing.T, w *overlaytest.World, emulation *overlay.TestBed) {
 		impaired := func(want ...int) {
 			t.Helper()
@@ -76,49 +77,53 @@ func TestGatewayIsImpairedOnlyByWhomItAllowsAndNotForEver(t *testing.T) {
 
 // A program without a TUN device: its connections are inside of its own process.
 func TestConnectionsOfAnEmbedderAreImpaired(t *testing.T) {
-	a := mustOpen(t, overlay.Config{Store: mustInit(t, "one", "10.1.0.0/16"), LocalAddrs: loopback})
-	mustGreet(t, a)
-	b := mustOpen(t, overlay.Config{Store: mustJoin(t, a, "two", "10.2.0.0/16"), LocalAddrs: loopback})
-	greet := func(patience time.Duration) error {
-		ctx, cancel := context.WithTimeout(t.Context(), patience)
-		defer cancel()
-		_, err := greeting(ctx, b, "one:80")
-		return err
-	}
-	impair := func(req overlay.ImpairRequest) []overlay.ImpairmentStatus {
-		got, err := b.TestBed().Impair(t.Context(), req)
-		if err != nil || len(got) != 1 || got[0].Error != "" {
-			t.Fatalf("%+v, %v", got, err)
+	t.Parallel()
+	withNetwork(t, func(t *testing.T, p *programs) {
+		a := mustOpen(t, p.config(0, mustInit(t, "one", "10.1.0.0/16")))
+		mustGreet(t, a)
+		b := mustOpen(t, p.config(1, p.join(a, 1, "two", "10.2.0.0/16")))
+		greet := func(patience time.Duration) error {
+			ctx, cancel := context.WithTimeout(t.Context(), patience)
+			defer cancel()
+			_, err := greeting(ctx, b, "one:80")
+			return err
 		}
-		return got[0].Impairments
-	}
-	set := func(l planet.Link) {
-		impair(overlay.ImpairRequest{For: time.Hour, Impairments: []overlay.Impairment{{To: "one", Link: l}}})
-	}
-	if err := greet(time.Minute); err != nil {
-		t.Fatal(err)
-	}
+		impair := func(req overlay.ImpairRequest) []overlay.ImpairmentStatus {
+			got, err := b.TestBed().Impair(t.Context(), req)
+			if err != nil || len(got) != 1 || got[0].Error != "" {
+				t.Fatalf("%+v, %v", got, err)
+			}
+			return got[0].Impairments
+		}
+		set := func(l planet.Link) {
+			impair(overlay.ImpairRequest{For: time.Hour, Impairments: []overlay.Impairment{{To: "one", Link: l}}})
+		}
+		if err := greet(time.Minute); err != nil {
+			t.Fatal(err)
+		}
 
-	const delay = 100 * time.Millisecond
-	set(planet.Link{Delay: delay})
-	began := time.Now()
-	if err := greet(time.Minute); err != nil || time.Since(began) < 2*delay {
-		t.Errorf("greeted after %v, %v; want the delay for each of two steps of the handshake", time.Since(began), err)
-	}
-	set(planet.Link{Loss: 1})
-	if err := greet(delay); !errors.Is(err, context.DeadlineExceeded) {
-		t.Errorf("while all is lost: %v", err)
-	}
-	if got := impair(overlay.ImpairRequest{}); len(got) != 1 || got[0].Lost == 0 {
-		t.Errorf("no loss is counted: %+v", got)
-	}
-	impair(overlay.ImpairRequest{Clear: true})
-	if err := greet(time.Minute); err != nil {
-		t.Errorf("after the end: %v", err)
-	}
+		const delay = 100 * time.Millisecond
+		set(planet.Link{Delay: delay})
+		began := time.Now()
+		if err := greet(time.Minute); err != nil || time.Since(began) < 2*delay {
+			t.Errorf("greeted after %v, %v; want the delay for each of two steps of the handshake", time.Since(began), err)
+		}
+		set(planet.Link{Loss: 1})
+		if err := greet(delay); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("while all is lost: %v", err)
+		}
+		if got := impair(overlay.ImpairRequest{}); len(got) != 1 || got[0].Lost == 0 {
+			t.Errorf("no loss is counted: %+v", got)
+		}
+		impair(overlay.ImpairRequest{Clear: true})
+		if err := greet(time.Minute); err != nil {
+			t.Errorf("after the end: %v", err)
+		}
+	})
 }
 
 func TestProbesAreSparedUnlessAsked(t *testing.T) {
+	t.Parallel()
 	withWANEmulation(t, func(t *testing.T, w *overlaytest.World, emulation *overlay.TestBed) {
 		const delay = 70 * time.Millisecond
 		ids, _ := w.Gateway(0).Mesh().Resolve("site1")
@@ -136,6 +141,7 @@ func TestProbesAreSparedUnlessAsked(t *testing.T) {
 }
 
 func TestRecordingFindsWhatTheNetworkHides(t *testing.T) {
+	t.Parallel()
 	withWANEmulation(t, func(t *testing.T, w *overlaytest.World, emulation *overlay.TestBed) {
 		pair, hidden := planet.Pair{From: "site1", To: "site2"}, planet.Link{Delay: 60 * time.Millisecond, Rate: 10_000_000, MTU: 1340}
 		if err := w.SetDistances(planet.Table{pair: hidden, {From: pair.To, To: pair.From}: hidden}); err != nil {

@@ -13,6 +13,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/stream"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
@@ -42,6 +43,8 @@ func (w *world) mustWiden(gateway string, prefixes ...string) overlay.Widened {
 func texts(prefixes []netip.Prefix) string { return strings.Trim(fmt.Sprint(prefixes), "[]") }
 
 func TestWiderGrantIsInForceAtOnceAndInterruptsNothing(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		birth := time.Now()
 		w := newTrio(t)
@@ -103,6 +106,7 @@ func TestWiderGrantIsInForceAtOnceAndInterruptsNothing(t *testing.T) {
 }
 
 func TestIssuerWidensItsOwnGrant(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newTrio(t)
 		defer w.stop()
@@ -114,6 +118,7 @@ func TestIssuerWidensItsOwnGrant(t *testing.T) {
 }
 
 func TestWiderGrantWaitsForAMemberThatIsAway(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newTrio(t)
 		defer w.stop()
@@ -139,6 +144,7 @@ func TestWiderGrantWaitsForAMemberThatIsAway(t *testing.T) {
 }
 
 func TestWideningKeepsTheRulesOfTickets(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newTrio(t)
 		defer w.stop()
@@ -189,6 +195,7 @@ func TestWideningKeepsTheRulesOfTickets(t *testing.T) {
 }
 
 func TestLedgerThatBeganAnewLosesNoGrant(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newTrio(t)
 		defer w.stop()
@@ -210,6 +217,7 @@ func TestLedgerThatBeganAnewLosesNoGrant(t *testing.T) {
 }
 
 func TestLedgerThatCannotBeWrittenWidensNothing(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := newTrio(t)
 		defer w.stop()
@@ -279,6 +287,7 @@ func (a *attacker) api(peer trust.GatewayID, request string) string {
 }
 
 func TestOnlyTheIssuerWidens(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, m := newSiege(t, 4) // the attacker is member 3
 		defer w.end(m)
@@ -318,6 +327,7 @@ func TestOnlyTheIssuerWidens(t *testing.T) {
 }
 
 func TestForgedPushIsIgnored(t *testing.T) {
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w, m := newSiege(t, 4)
 		defer w.end(m)

@@ -7,6 +7,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
@@ -45,6 +46,8 @@ func desired(w *World, change func(*engine.Desired)) engine.Desired {
 }
 
 func TestRulesNoticeWhatTheyForbid(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	g := func(w *World) *Gateway { return w.Gateway(1) }
 	for _, tt := range []struct {
 		name, want string
@@ -104,6 +107,7 @@ func TestRulesNoticeWhatTheyForbid(t *testing.T) {
 }
 
 func TestConvergedNoticesWhatIsMissing(t *testing.T) {
+	t.Parallel()
 	lawful(t, func(w *World) {
 		if err := w.Converged(); err != nil {
 			t.Errorf("nothing happened, but %v", err)

@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -61,6 +62,8 @@ func inMeteredWorld(t *testing.T, o WorldOptions, metered []int, test func(*test
 }
 
 func TestIdleMeteredGatewayUsesLessThan20MBADay(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	home := []NATOptions{{Timeout: 30 * time.Second}}
 	symmetric := []NATOptions{{Timeout: 30 * time.Second, Mapping: AddressAndPortDependent, Ports: ChangePorts}}
 	for name, row := range map[string]struct {
@@ -101,6 +104,7 @@ func TestIdleMeteredGatewayUsesLessThan20MBADay(t *testing.T) {
 }
 
 func TestMeteredGatewayCatchesUpOnWhatGossipLost(t *testing.T) {
+	t.Parallel()
 	inMeteredWorld(t, WorldOptions{Gateways: 3}, []int{2}, func(t *testing.T, w *meteredWorld) {
 		time.Sleep(2 * time.Minute) // virtual
 		w.SetHostility(HostileSilent)
@@ -116,6 +120,8 @@ func TestMeteredGatewayCatchesUpOnWhatGossipLost(t *testing.T) {
 
 // Gateway 0 sends to a site whose active gateway crashes. docs/nat.md has the logged times.
 func TestFailoverOverMeteredUplinks(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for name, row := range map[string]struct {
 		carrier Carrier
 		metered []int

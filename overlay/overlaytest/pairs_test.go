@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/natbox"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -35,7 +36,11 @@ func places() []place {
 const search = 10 * time.Second
 
 func TestGatewaysBehindEachPairOfNATsMeet(t *testing.T) {
+	t.Parallel()
 	all := places()
+	if testing.Short() {
+		all = []place{all[0], all[len(all)-1]} // direct and relayed paths
+	}
 	for i, a := range all {
 		for _, b := range all[i:] {
 			t.Run(a.name+" and "+b.name, func(t *testing.T) {
@@ -82,6 +87,8 @@ func checkMeeting(t *testing.T, o WorldOptions, possible bool) {
 
 // Two gateways behind the NAT of one provider or home (RFC 5128, section 3.3).
 func TestNeighboursMeetInTheirLANOrByHairpin(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	home, symmetric := NATOptions{}, NATOptions{Symmetric: true}
 	for _, c := range []struct {
 		name    string

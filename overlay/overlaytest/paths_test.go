@@ -10,6 +10,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -129,6 +130,8 @@ func (w *pathWorld) allArrive(seconds int) {
 }
 
 func TestTrafficLeavesAPathThatDropsWireGuardAndReturns(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	both := [][2]int{{1, 2}, {2, 1}}
 	for name, c := range map[string]struct {
 		filter
@@ -161,6 +164,8 @@ func TestTrafficLeavesAPathThatDropsWireGuardAndReturns(t *testing.T) {
 }
 
 func TestBlockedPathWithoutAnAlternativeIsAWarning(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	inPathWorld(t, 2, func(_ *testing.T, w *pathWorld) {
 		blocked := func(want bool) func() bool {
 			return func() bool {
@@ -178,6 +183,8 @@ func TestBlockedPathWithoutAnAlternativeIsAWarning(t *testing.T) {
 }
 
 func TestRelayWinsOverAMuchWorseDirectPath(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for why, degrade := range map[overlay.PathReason]func(*pathWorld){
 		overlay.PathLoss:    func(w *pathWorld) { w.filter.Store(&filter{pairs: [][2]int{{1, 2}, {2, 1}}, loss: 3}) },
 		overlay.PathLatency: func(w *pathWorld) { w.SetLink(1, 2, Link{Delay: 300 * time.Millisecond}) },
@@ -196,6 +203,8 @@ func TestRelayWinsOverAMuchWorseDirectPath(t *testing.T) {
 }
 
 func TestBadUplinkIsNoReasonForARelay(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	inPathWorld(t, 3, func(t *testing.T, w *pathWorld) {
 		congested := Link{Delay: 250 * time.Millisecond}
 		w.filter.Store(&filter{pairs: [][2]int{{1, 0}, {1, 2}}, loss: 2})
@@ -209,6 +218,8 @@ func TestBadUplinkIsNoReasonForARelay(t *testing.T) {
 }
 
 func TestRulesPinPathsInBothDirections(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	inPathWorld(t, 3, func(t *testing.T, w *pathWorld) {
 		set := func(rules ...overlay.PathRule) {
 			if err := w.Gateway(1).Mesh().SetPaths(rules); err != nil {

@@ -8,6 +8,7 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -29,6 +30,8 @@ func (c streamless) ReadFrom(b []byte) (int, net.Addr, error) {
 // docs/security.md: where streams are dropped, packets go on without the secret. That must hold
 // at whatever moment the streams end, also between the two sides taking the secret.
 func TestPacketsGoOnWhereStreamsEnd(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for name, sides := range map[string]uint64{"after one side has the secret": 1, "after both have it": 2} {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {

@@ -5,11 +5,14 @@ import (
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/gossip"
 )
 
 func TestOnlyTheStandbyIsBelievedAboutItsMate(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := NewWorld(t, WorldOptions{Gateways: 66, Pairs: 1, Network: Options{Link: Link{Delay: 20 * time.Millisecond}}})
 		defer w.Close()

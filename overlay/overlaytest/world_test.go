@@ -4,11 +4,15 @@ import (
 	"testing"
 	"testing/synctest"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 var wide = Options{Link: Link{Delay: 25 * time.Millisecond, Jitter: 10 * time.Millisecond}, Seed: 1}
 
 func TestWorldHealsAfterPartition(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := NewWorld(t, WorldOptions{Gateways: 12, Pairs: 2, Network: wide})
 		defer w.Close()
@@ -23,6 +27,8 @@ func TestWorldHealsAfterPartition(t *testing.T) {
 }
 
 func TestWorldHealsAfterCrashes(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := NewWorld(t, WorldOptions{Gateways: 10, Hidden: 3, Network: wide})
 		defer w.Close()
@@ -43,6 +49,8 @@ func TestWorldHealsAfterCrashes(t *testing.T) {
 
 // A gateway behind such a NAT has to introduce itself to each of the others.
 func TestAllFindGatewaysBehindASymmetricNAT(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
 		w := NewWorld(t, WorldOptions{Gateways: 36, Hidden: 1, NAT: NATOptions{Symmetric: true}, Network: wide})
 		defer w.Close()
@@ -62,6 +70,8 @@ func TestAllFindGatewaysBehindASymmetricNAT(t *testing.T) {
 }
 
 func TestLiarsChangeNothingForOthers(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for _, lie := range Lies {
 		t.Run(string(lie), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -82,6 +92,8 @@ func TestLiarsChangeNothingForOthers(t *testing.T) {
 }
 
 func TestHostileMemberlistDelaysViewsOnly(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for _, h := range []Hostility{HostileSilent, HostileDeaths, HostileNoise} {
 		t.Run(string(h), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
@@ -100,6 +112,8 @@ func TestHostileMemberlistDelaysViewsOnly(t *testing.T) {
 }
 
 func TestDataFlowsOverModelAndWireGuard(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
 	for _, c := range []Carrier{Model, WireGuard} {
 		t.Run(string(c), func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
