@@ -46,7 +46,9 @@ func (h *kernel) check() {
 	onHost.Announced = h.mapped(*want).OnHost(want.Announced)
 	c := hostChecks{link: h.cfg.Interface, facts: facts, want: onHost, sysctls: os.DirFS("/proc/sys"), routeTo: hostnet.RouteTo}
 	c.neighbours, _ = facts.Neighbours() // without them fewer sources are tried
-	h.endDenied(*want, facts)
+	if installed := h.installed.Load(); installed != nil {
+		h.endDenied(*installed, facts)
+	}
 	h.fw.checkForeignRules()
 	h.fw.checkPolicyRouting(onHost.Announced)
 	h.fw.checkPort(h.cfg.Port.LocalPort(), c.uplinks())

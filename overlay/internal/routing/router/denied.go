@@ -10,6 +10,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
+// aclInstalled schedules endDenied for a state whose rules nftables has. Any earlier, the next packet of a denied flow
+// would pass the old rules and get a new conntrack entry.
+func (h *kernel) aclInstalled(want *State) {
+	if last := h.installed.Swap(want); last == nil || !slices.Equal(last.Filter.Rules, want.Filter.Rules) {
+		h.fw.aclChanged.Fire()
+	}
+	h.fw.diagnose.Fire()
+}
+
 // endDenied applies the ACL to the connections that conntrack has, whenever the rules or the routes have changed.
 // The nftables rules see only the first packet of those.
 func (h *kernel) endDenied(want State, facts hostnet.Facts) {

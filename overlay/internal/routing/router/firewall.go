@@ -25,6 +25,7 @@ type firewall struct {
 	table  *fw.Firewall // nil: nftables is left alone
 
 	repair, diagnose loop.Trigger
+	aclChanged       loop.Trigger
 	denies           atomic.Bool // the ACL has a deny rule
 	last             *fw.Desired // used by apply and setFilter only
 }
@@ -40,7 +41,7 @@ const (
 
 // openFirewall deletes the table of the last run or, with cfg.Adopt, keeps it until it is replaced.
 func openFirewall(cfg Config) (*firewall, error) {
-	f := &firewall{link: cfg.Interface, report: cfg.Report, repair: loop.NewTrigger(), diagnose: loop.NewTrigger()}
+	f := &firewall{link: cfg.Interface, report: cfg.Report, repair: loop.NewTrigger(), diagnose: loop.NewTrigger(), aclChanged: loop.NewTrigger()}
 	if cfg.KeepHost {
 		return f, nil
 	}
@@ -118,19 +119,28 @@ func (f *firewall) run(ctx context.Context, check func()) {
 			f.report.Log.Warn("cannot watch the firewall; changes are detected late", "err", err)
 		}
 	})
-	wg.Go(func() {
-		for {
-			began := time.Now()
-			check()
-			if !waitForRules(ctx, f.diagnose, max(rulesPause, rulesShare*time.Since(began)), 0) {
-				return
-			}
-		}
-	})
+	wg.Go(func() { f.runChecks(ctx, check) })
 	if f.table == nil {
 		return
 	}
 	for waitForRules(ctx, f.repair, rulesPause, f.warn(f.table.Repair())) {
+	}
+}
+
+// runChecks calls check whenever diagnose fires, until ctx ends. Its pause can last minutes after a check that got
+// little CPU, so a new ACL ends the pause: check stops the connections that the ACL denies.
+func (f *firewall) runChecks(ctx context.Context, check func()) {
+	for {
+		began := time.Now()
+		check()
+		select {
+		case <-ctx.Done():
+		case <-f.aclChanged:
+		case <-time.After(rulesShare*time.Since(began) - rulesPause):
+		}
+		if !waitForRules(ctx, f.diagnose, rulesPause, 0) {
+			return
+		}
 	}
 }
 

@@ -27,6 +27,7 @@ type kernel struct {
 	own         ownAddresses
 	kernelPort  atomic.Pointer[uint16] // nil unless the kernel's WireGuard is the data path
 	applied     atomic.Pointer[State]  // nil before the first Apply
+	installed   atomic.Pointer[State]  // applied, once nftables has its rules
 	reading     sync.Mutex             // held by refresh, so that older facts are never stored last
 	checking    sync.Mutex             // held by check, so that an older result is never reported last
 	mapFlushed  mapFlush               // guarded by checking
@@ -238,6 +239,7 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 	}
 	h.applied.Store(&want)
 	h.fw.apply(rules)
+	h.aclInstalled(&want)
 	return errors.Join(errs...)
 }
 
