@@ -112,22 +112,25 @@ func redundantGateways(d engine.Desired) map[netip.Prefix][]trust.ExchangeKey {
 
 // eligible returns the gateways that count as alive in route selection: those out of hold-down, and those in
 // hold-down that announce a prefix for which no steady gateway exists. The host route that a standby announces for
-// itself is not such a prefix, because the active gateway's prefix covers it.
+// itself is not such a prefix, because the active gateway's prefix covers it. A steady gateway that shuts down or has
+// lost its LAN does not count against a gateway that can forward.
 func eligible(all []engine.Announcement, alive, steady map[trust.GatewayID]bool) map[trust.GatewayID]bool {
 	if maps.Equal(alive, steady) { // no gateway is in hold-down
 		return steady
 	}
-	covered := make(map[netip.Prefix]bool)
+	announced, forwarded := make(map[netip.Prefix]bool), make(map[netip.Prefix]bool) // by a steady gateway
 	for _, a := range all {
 		for _, r := range a.Routes {
-			covered[r.Prefix] = covered[r.Prefix] || steady[a.ID]
+			announced[r.Prefix] = announced[r.Prefix] || steady[a.ID]
+			forwarded[r.Prefix] = forwarded[r.Prefix] || steady[a.ID] && r.Priority != router.LastResort
 		}
 	}
 	out := make(map[trust.GatewayID]bool, len(all))
 	for _, a := range all {
 		out[a.ID] = steady[a.ID]
 		for _, r := range a.Routes {
-			out[a.ID] = out[a.ID] || alive[a.ID] && !covered[r.Prefix] && !isOwnAddress(a, r.Prefix)
+			covered := forwarded[r.Prefix] || announced[r.Prefix] && r.Priority == router.LastResort
+			out[a.ID] = out[a.ID] || alive[a.ID] && !covered && !isOwnAddress(a, r.Prefix)
 		}
 	}
 	return out
