@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sync/errgroup"
 
@@ -23,6 +24,9 @@ const fileDrained = "drained"
 
 // parallelDeliveries is how many peers are sent the record at a time.
 const parallelDeliveries = 32
+
+// confirmWait bounds how long a slow peer delays the failover of the LAN's virtual IP address in a drain.
+const confirmWait = 3 * time.Second
 
 // ErrNoStandby is overlay.ErrNoStandby.
 var ErrNoStandby = errors.New("no other gateway of this site can take over")
@@ -40,6 +44,12 @@ func LoadDrained(store state.Store) (bool, error) {
 func (s *Site) SetDrained(ctx context.Context, drained bool) error {
 	if alone := s.withoutStandby(); drained && len(alone) > 0 {
 		return fmt.Errorf("%w %v", ErrNoStandby, alone)
+	}
+	if before := s.cfg.Publisher.Own(); drained && s.beforeDrain.CompareAndSwap(nil, before) {
+		// VRRP follows Active, and a peer drops the packets of the standby until it has the new record.
+		release := func() { s.beforeDrain.CompareAndSwap(before, nil) }
+		defer release()
+		defer time.AfterFunc(confirmWait, release).Stop()
 	}
 	if err := s.announceDrained(drained); err != nil {
 		return err

@@ -55,6 +55,8 @@ type Site struct {
 	down     chan trust.GatewayID // gateways of this site whose failure is to be reported
 	probed   atomic.Bool          // the other gateways of this site have had time to answer
 	draining sync.Mutex           // held from the write of fileDrained until the record is published
+
+	beforeDrain atomic.Pointer[record.Record] // the own record that peers may still have during SetDrained; else nil
 }
 
 // pendingReports is how many failure reports may wait to be sent.
@@ -71,7 +73,7 @@ func New(cfg Config) *Site {
 // Active returns the name of the gateway to which other sites send a prefix that this gateway announces.
 // It returns "" for other prefixes.
 func (s *Site) Active(prefix netip.Prefix) string {
-	for _, own := range s.cfg.Publisher.Own().Routes {
+	for _, own := range cmp.Or(s.beforeDrain.Load(), s.cfg.Publisher.Own()).Routes {
 		if own.Prefix != prefix {
 			continue
 		}
