@@ -10,8 +10,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 )
 
-// Build compiles meshd into a directory and returns where it is.
+// Build returns the path of the meshd under test: the variable MESHD, or else a program that Build compiles into dir.
 func Build(ctx context.Context, dir string) (string, error) {
+	if path := os.Getenv("MESHD"); path != "" {
+		return filepath.Abs(path)
+	}
 	path := filepath.Join(dir, "meshd")
 	cmd := exec.CommandContext(ctx, "go", "build", "-trimpath", "-o", path, "github.com/planetmesh/planetmesh/meshd")
 	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")

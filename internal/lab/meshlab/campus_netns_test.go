@@ -3,15 +3,16 @@
 package meshlab_test
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -74,15 +75,15 @@ func campus() (netlab.Topology, []meshlab.Gateway) {
 func second(t *testing.T, lab *meshlab.Lab, gateways []meshlab.Gateway, n int) {
 	t.Helper()
 	g := gateways[n-1]
-	ticket, err := lab.Ticket(within(t, 10*time.Second), "gw1", g, "--gateway", g.Host+"b")
+	ticket, err := lab.Ticket(testwait.Context(t), "gw1", g, "--gateway", g.Host+"b")
 	if err != nil {
 		t.Fatal(err)
 	}
 	g.Host += "b"
-	if _, err := lab.Join(within(t, 10*time.Second), g.Host, ticket); err != nil {
+	if _, err := lab.Join(testwait.Context(t), g.Host, ticket); err != nil {
 		t.Fatal(err)
 	}
-	if err := lab.Run(within(t, 10*time.Second), g.Host); err != nil {
+	if err := lab.Run(testwait.Context(t), g.Host); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -90,38 +91,39 @@ func second(t *testing.T, lab *meshlab.Lab, gateways []meshlab.Gateway, n int) {
 // othersUp waits until each of these gateways reaches all others.
 func othersUp(t *testing.T, lab *meshlab.Lab, hosts ...string) {
 	t.Helper()
-	eventually(t, 20*time.Second, func() string {
+	testwait.Until(t, func() error {
 		for _, h := range hosts {
 			s := mustStatus(t, lab, h)
 			for _, p := range s.Peers {
 				if p.State != overlay.PeerUp {
-					return fmt.Sprintf("%s: %s is %s; warnings %q", h, p.Gateway, p.State, s.Warnings)
+					return fmt.Errorf("%s: %s is %s; warnings %q", h, p.Gateway, p.State, s.Warnings)
 				}
 			}
 		}
-		return ""
+		return nil
 	})
 }
 
 func TestGatewaysInsideTheLANsThatTheyAnnounce(t *testing.T) {
+	t.Parallel()
 	topology, gateways := campus()
 	lab := newLab(t, topology)
 	mustRun(t, lab, "gw2", "sh", "-ec", "ip link add docker0 type bridge; ip addr add 172.17.0.1/16 dev docker0; ip link set docker0 up")
 	netlabtest.Snapshots(t, lab.World(), "gw1")
-	if err := lab.Up(within(t, 30*time.Second), "planet", gateways); err != nil {
+	if err := lab.Up(testwait.Context(t), "planet", gateways); err != nil {
 		t.Fatal(err)
 	}
 	hosts := netlab.PingOptions{Hosts: []string{"h1", "h2"}}
-	mustBeFull(t, lab, hosts, 15*time.Second)
-	mustBeFull(t, lab, netlab.PingOptions{Hosts: hosts.Hosts, IPv6: true}, 15*time.Second)
+	mustBeFull(t, lab, hosts)
+	mustBeFull(t, lab, netlab.PingOptions{Hosts: hosts.Hosts, IPv6: true})
 	// The router lets the mesh pass and nothing else, so this goes through it.
-	mustRun(t, lab, "h1", "ping", "-c1", "-W5", "10.20.2.1")
-	mustRun(t, lab, "gw1", "ping", "-c1", "-W5", "10.20.2.1")
+	mustRun(t, lab, "h1", "ping", "-c1", "-w120", "10.20.2.1")
+	mustRun(t, lab, "gw1", "ping", "-c1", "-w120", "10.20.2.1")
 
 	// The router gets another address.
 	mustRun(t, lab, "router", "sh", "-ec", "ip addr del 10.20.1.254/24 dev eth1; ip addr add 10.20.1.253/24 dev eth1")
 	mustRun(t, lab, "gw1", "ip", "route", "replace", "default", "via", "10.20.1.253")
-	mustBeFull(t, lab, hosts, 15*time.Second)
+	mustBeFull(t, lab, hosts)
 	mustSend(t, lab, "gw1", "10.20.2.1", "via 10.20.1.253 dev eth0")
 
 	if err := lab.Kill("gw1"); err != nil {
@@ -132,25 +134,25 @@ func TestGatewaysInsideTheLANsThatTheyAnnounce(t *testing.T) {
 	if err := lab.World().Host("gw1").WriteFile("meshd.yaml", []byte("relay: off\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	if err := lab.Run(within(t, 10*time.Second), "gw1", "--config", conf); err != nil {
+	if err := lab.Run(testwait.Context(t), "gw1", "--config", conf); err != nil {
 		t.Fatal(err)
 	}
-	mustBeFull(t, lab, hosts, 15*time.Second)
+	mustBeFull(t, lab, hosts)
 
 	mustRun(t, lab, "router", "ip", "addr", "add", "10.20.1.254/24", "dev", "eth1") // for gw1b, and for how it was
 	mustRun(t, lab, "gw1", "ip", "route", "replace", "default", "via", "10.20.1.254")
 	// A gateway without a route to the other site says what it needs.
 	mustRun(t, lab, "gw1b", "sh", "-ec", "ip route del default; ip -6 addr flush dev eth0 scope global")
 	second(t, lab, gateways, 1)
-	eventually(t, 10*time.Second, func() string {
+	testwait.Until(t, func() error {
 		warnings := mustStatus(t, lab, "gw1b").Warnings
 		for _, w := range warnings {
 			if _, fix, ok := strings.Cut(w, "no other route of this host leads there; fix: "); ok {
 				mustRun(t, lab, "gw1b", "sh", "-ec", strings.Replace(fix, "ROUTER", "10.20.1.254", 1))
-				return ""
+				return nil
 			}
 		}
-		return fmt.Sprintf("warnings %q", warnings)
+		return fmt.Errorf("warnings %q", warnings)
 	})
 	othersUp(t, lab, "gw1b")
 	mustRun(t, lab, "gw1b", "ip", "route", "add", "default", "via", "10.20.1.254")
@@ -158,15 +160,15 @@ func TestGatewaysInsideTheLANsThatTheyAnnounce(t *testing.T) {
 	othersUp(t, lab, "gw1", "gw2", "gw1b", "gw2b")
 	// One of them moves.
 	mustRun(t, lab, "gw2b", "sh", "-ec", "ip addr del 10.20.2.2/24 dev eth0; ip addr add 10.20.2.3/24 dev eth0; ip route add default via 10.20.2.254; ip -6 addr flush dev eth0 scope global")
-	eventually(t, 20*time.Second, func() string {
+	testwait.Until(t, func() error {
 		for _, p := range mustStatus(t, lab, "gw1").Peers {
 			if p.Gateway == "gw2b" && p.State == overlay.PeerUp && p.Path.String() == "10.20.2.3:17946" {
-				return ""
+				return nil
 			}
 		}
-		return "gw1 has not found gw2b again"
+		return errors.New("gw1 has not found gw2b again")
 	})
-	if err := lab.Stop(within(t, 10*time.Second), "gw1"); err != nil {
+	if err := lab.Stop(testwait.Context(t), "gw1"); err != nil {
 		t.Error(err)
 	}
 }

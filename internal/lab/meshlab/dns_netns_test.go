@@ -30,6 +30,7 @@ func recipe(t *testing.T, tag string) string {
 //	nas .5 ─ 192.168.10.0/24 ─ zurich ─ 203.0.113.0/24 ─ lima ─ 192.168.20.0/24 ─ pc .5
 //	                                          └─ laptop, without root
 func TestNamesWithRealResolvers(t *testing.T) {
+	t.Parallel()
 	lab := newLab(t, lanTopology(
 		lanSite{host: "nas", lan: "192.168.10", gateways: []string{"zurich"}},
 		lanSite{host: "pc", lan: "192.168.20", gateways: []string{"lima"}},

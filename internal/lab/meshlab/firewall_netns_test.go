@@ -3,6 +3,7 @@
 package meshlab_test
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -59,22 +61,24 @@ func announce(t *testing.T, lab *meshlab.Lab, host string, priority int) (config
 }
 
 func TestContainersOfBothGatewaysOfAPairReachOtherSites(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	topology := newPairWithContainers()
 	lab := newLab(t, topology)
 	gateways := meshlab.ReferenceGateways(topology)
-	if _, err := lab.Init(within(t, 10*time.Second), "planet", gateways[0]); err != nil {
+	if _, err := lab.Init(testwait.Context(t), "planet", gateways[0]); err != nil {
 		t.Fatal(err)
 	}
-	if err := lab.Run(within(t, 10*time.Second), "gw10", "--config", announce(t, lab, "gw10", 10)); err != nil {
+	if err := lab.Run(testwait.Context(t), "gw10", "--config", announce(t, lab, "gw10", 10)); err != nil {
 		t.Fatal(err)
 	}
-	if err := lab.Add(within(t, 10*time.Second), "gw10", gateways[1]); err != nil {
+	if err := lab.Add(testwait.Context(t), "gw10", gateways[1]); err != nil {
 		t.Fatal(err)
 	}
 	node := netip.MustParseAddr("192.168.20.101")
 	answers := func(from string) {
 		t.Helper()
-		if _, err := lab.World().Host(from).Ping(within(t, 5*time.Second), node); err != nil {
+		if _, err := lab.World().Host(from).Ping(testwait.Context(t), node); err != nil {
 			t.Fatalf("node01 does not answer: %v", err)
 		}
 	}
@@ -82,35 +86,35 @@ func TestContainersOfBothGatewaysOfAPairReachOtherSites(t *testing.T) {
 
 	second := gateways[0]
 	second.Host = "gw11"
-	ticket, err := lab.Ticket(within(t, 10*time.Second), "gw10", second)
+	ticket, err := lab.Ticket(testwait.Context(t), "gw10", second)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := lab.Join(within(t, 10*time.Second), "gw11", ticket); err != nil {
+	if _, err := lab.Join(testwait.Context(t), "gw11", ticket); err != nil {
 		t.Fatal(err)
 	}
-	if err := lab.Run(within(t, 10*time.Second), "gw11", "--config", announce(t, lab, "gw11", 20)); err != nil {
+	if err := lab.Run(testwait.Context(t), "gw11", "--config", announce(t, lab, "gw11", 20)); err != nil {
 		t.Fatal(err)
 	}
-	if err := lab.Add(within(t, 10*time.Second), "gw10", gateways[2]); err != nil {
+	if err := lab.Add(testwait.Context(t), "gw10", gateways[2]); err != nil {
 		t.Fatal(err)
 	}
-	mustBeFull(t, lab, netlab.PingOptions{Hosts: netlab.ReferenceHosts()}, 15*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{Hosts: netlab.ReferenceHosts()})
 
 	mustReach := func(activeGateway string) {
 		t.Helper()
-		eventually(t, 10*time.Second, func() string {
+		testwait.Until(t, func() error {
 			routes := mustStatus(t, lab, "gw20").Routes
 			if slices.ContainsFunc(routes, func(r overlay.RouteStatus) bool {
 				return r.Prefix == gateways[0].Prefixes[0] && r.Gateway == activeGateway
 			}) {
-				return ""
+				return nil
 			}
-			return fmt.Sprintf("%s is not active for the LAN: %+v", activeGateway, routes)
+			return fmt.Errorf("%s is not active for the LAN: %+v", activeGateway, routes)
 		})
 		for _, from := range []string{"box10", "box11", "gw10", "gw11"} {
 			answers(from)
-			if err := lab.World().CheckTCP(within(t, 10*time.Second), from, "node01", node, 1<<20); err != nil {
+			if err := lab.World().CheckTCP(testwait.Context(t), from, "node01", node, 1<<20); err != nil {
 				t.Errorf("while %s is active for the LAN, tcp from %s: %v", activeGateway, from, err)
 			}
 		}
@@ -128,13 +132,14 @@ func TestContainersOfBothGatewaysOfAPairReachOtherSites(t *testing.T) {
 
 	for range 3 { // the first may come just before the gateway looks anyway
 		mustRun(t, lab, "gw10", "nft", "flush", "ruleset")
-		eventually(t, 5*time.Second, func() string {
+		took := testwait.Until(t, func() error {
 			tables := strings.Fields(mustRun(t, lab, "gw10", "nft", "list", "tables"))
 			if slices.Contains(tables, "planetmesh-pm0") {
-				return ""
+				return nil
 			}
-			return "no table of ours: " + strings.Join(tables, " ")
+			return errors.New("no table of ours: " + strings.Join(tables, " "))
 		})
+		testwait.Budget(t, "repair of the table", took, 5*time.Second)
 	}
 }
 
@@ -142,7 +147,7 @@ func TestContainersOfBothGatewaysOfAPairReachOtherSites(t *testing.T) {
 // waits for the answer.
 func newConversation(t *testing.T, lab *meshlab.Lab, from, to string, addr netip.Addr) func() {
 	t.Helper()
-	l, err := lab.World().Host(to).Listen(within(t, 5*time.Second), "tcp", netip.AddrPortFrom(addr, 7000).String())
+	l, err := lab.World().Host(to).Listen(testwait.Context(t), "tcp", netip.AddrPortFrom(addr, 7000).String())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -154,14 +159,14 @@ func newConversation(t *testing.T, lab *meshlab.Lab, from, to string, addr netip
 			_ = c.Close()
 		}
 	})
-	c, err := lab.World().Host(from).Dial(within(t, 5*time.Second), "tcp", netip.AddrPortFrom(addr, 7000).String())
+	c, err := lab.World().Host(from).Dial(testwait.Context(t), "tcp", netip.AddrPortFrom(addr, 7000).String())
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = c.Close() })
 	return func() {
 		t.Helper()
-		if err := c.SetDeadline(time.Now().Add(5 * time.Second)); err != nil {
+		if err := c.SetDeadline(time.Now().Add(testwait.Deadline)); err != nil {
 			t.Fatal(err)
 		}
 		if _, err := c.Write([]byte("still there?")); err != nil {
@@ -177,7 +182,7 @@ func newConversation(t *testing.T, lab *meshlab.Lab, from, to string, addr netip
 // what it sends with its own arrives.
 func mustDropSpoofedSource(t *testing.T, lab *meshlab.Lab, from string, claimed netip.Addr, to string, addr netip.Addr) {
 	t.Helper()
-	receiver, err := lab.World().Host(to).ListenPacket(within(t, 5*time.Second), "udp", netip.AddrPortFrom(addr, 7001).String())
+	receiver, err := lab.World().Host(to).ListenPacket(testwait.Context(t), "udp", netip.AddrPortFrom(addr, 7001).String())
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -186,7 +191,7 @@ func mustDropSpoofedSource(t *testing.T, lab *meshlab.Lab, from string, claimed 
 	defer mustRun(t, lab, from, "ip", "addr", "del", claimed.String()+"/32", "dev", "lo")
 	own := lab.World().Host(from).Spec().Interfaces[1].Addrs[0].Addr()
 	for _, source := range []netip.Addr{claimed, own} { // one after the other on the same path
-		c, err := lab.World().Host(from).ListenPacket(within(t, 5*time.Second), "udp", netip.AddrPortFrom(source, 7001).String())
+		c, err := lab.World().Host(from).ListenPacket(testwait.Context(t), "udp", netip.AddrPortFrom(source, 7001).String())
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -196,7 +201,7 @@ func mustDropSpoofedSource(t *testing.T, lab *meshlab.Lab, from string, claimed 
 			t.Fatal(err)
 		}
 	}
-	if err := receiver.SetReadDeadline(time.Now().Add(5 * time.Second)); err != nil {
+	if err := receiver.SetReadDeadline(time.Now().Add(testwait.Deadline)); err != nil {
 		t.Fatal(err)
 	}
 	b := make([]byte, 100)

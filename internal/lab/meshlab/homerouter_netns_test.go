@@ -3,24 +3,26 @@
 package meshlab_test
 
 import (
+	"errors"
 	"net/netip"
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // TestSiteBehindItsOwnRouterIsReached founds a mesh behind a home router that lets nothing in. A gateway on the internet
 // joins by the ticket; no address was typed anywhere.
 func TestSiteBehindItsOwnRouterIsReached(t *testing.T) {
+	t.Parallel()
 	lab := newLab(t, netlabtest.HomeTopology())
 	home := lab.World().Host("home")
 	netlabtest.StartPortForwarding(t, home, "enable_natpmp=yes")
 	site := meshlab.Gateway{Host: "gw", Site: "home", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.1.0/24")}}
-	ctx := within(t, 30*time.Second)
+	ctx := testwait.Context(t)
 	if _, err := lab.Init(ctx, "planet", site); err != nil {
 		t.Fatal(err)
 	}
@@ -31,11 +33,11 @@ func TestSiteBehindItsOwnRouterIsReached(t *testing.T) {
 		t.Fatal(err)
 	}
 	outer := netip.MustParseAddrPort("25.0.0.1:17946")
-	eventually(t, 10*time.Second, func() string {
+	testwait.Until(t, func() error {
 		if peers := mustStatus(t, lab, "far").Peers; len(peers) != 1 || peers[0].Path != outer || !slices.Contains(peers[0].Endpoints, outer) {
-			return "far sees " + mustMeshd(t, lab, "far", "", "status")
+			return errors.New("far sees " + mustMeshd(t, lab, "far", "", "status"))
 		}
-		return ""
+		return nil
 	})
 	if text := mustMeshd(t, lab, "gw", "", "status"); !strings.Contains(text, "forwarded  from 25.0.0.1:17946 by router 192.168.1.1 (pcp), ") {
 		t.Errorf("status:\n%s", text)

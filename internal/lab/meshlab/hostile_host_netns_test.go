@@ -3,22 +3,23 @@
 package meshlab_test
 
 import (
+	"errors"
 	"fmt"
 	"net/netip"
 	"os/exec"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // mustFail runs meshd on gw10 by a shell line and returns its error output,
 // which must be an error line and hints, with the given exit code.
 func mustFail(t *testing.T, lab *meshlab.Lab, code int, script string) string {
 	t.Helper()
-	cmd := lab.World().Host("gw10").Command(within(t, 20*time.Second), "sh", "-c", script, "sh", meshd, lab.StateDir("gw10"))
+	cmd := lab.World().Host("gw10").Command(testwait.Context(t), "sh", "-c", script, "sh", meshd, lab.StateDir("gw10"))
 	out, err := cmd.CombinedOutput()
 	exit, ok := err.(*exec.ExitError)
 	if !ok || exit.ExitCode() != code {
@@ -42,10 +43,11 @@ func mustFail(t *testing.T, lab *meshlab.Lab, code int, script string) string {
 }
 
 func TestBadHostGivesOneClearLineAndChangesNothing(t *testing.T) {
+	t.Parallel()
 	topology := netlab.Reference()
 	lab := newLab(t, topology)
 	gw10 := lab.World().Host("gw10")
-	if _, err := lab.Init(within(t, 10*time.Second), "planet", gateway(t, topology, "gw10")); err != nil {
+	if _, err := lab.Init(testwait.Context(t), "planet", gateway(t, topology, "gw10")); err != nil {
 		t.Fatal(err)
 	}
 	for _, c := range []struct {
@@ -96,39 +98,41 @@ func TestBadHostGivesOneClearLineAndChangesNothing(t *testing.T) {
 		}
 	})
 	t.Run("second instance", func(t *testing.T) {
-		if err := lab.Run(within(t, 10*time.Second), "gw10"); err != nil {
+		if err := lab.Run(testwait.Context(t), "gw10"); err != nil {
 			t.Fatal(err)
 		}
 		if out := mustFail(t, lab, 1, `exec "$1" run --state "$2" --run /run/other`); !strings.Contains(out, "in use") {
 			t.Errorf("output does not say that the state is in use:\n%s", out)
 		}
-		if err := lab.Stop(within(t, 10*time.Second), "gw10"); err != nil {
+		if err := lab.Stop(testwait.Context(t), "gw10"); err != nil {
 			t.Fatal(err)
 		}
 	})
 }
 
 func TestHostWithoutIPv6ForwardsIPv4(t *testing.T) {
+	t.Parallel()
 	topology := netlab.Reference()
 	topology.Host("gw20").NoIPv6 = true
 	lab := newMesh(t, topology)
-	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 	if s := mustStatus(t, lab, "gw20"); !strings.Contains(strings.Join(s.Warnings, "\n"), "ipv6 is switched off") {
 		t.Errorf("no warning about IPv6: %q", s.Warnings)
 	}
 }
 
 func TestForeignFirewallIsNamedWithTheRuleToAdd(t *testing.T) {
+	t.Parallel()
 	topology := netlab.Reference()
 	topology.Host("gw20").Firewall = "table inet strict {\n chain strict_forward {\n  type filter hook forward priority 0; policy drop;\n }\n}\n"
 	lab := newMesh(t, topology)
 	var warning string
-	eventually(t, 10*time.Second, func() string {
+	testwait.Until(t, func() error {
 		warning = strings.Join(mustStatus(t, lab, "gw20").Warnings, "\n")
 		if strings.Contains(warning, "inet strict strict_forward") && strings.Contains(warning, "insert rule inet strict strict_forward") {
-			return ""
+			return nil
 		}
-		return fmt.Sprintf("warnings %q", warning)
+		return fmt.Errorf("warnings %q", warning)
 	})
 	m, err := lab.World().PingAll(t.Context(), netlab.PingOptions{Hosts: []string{"master01", "node01"}})
 	if err != nil {
@@ -141,29 +145,30 @@ func TestForeignFirewallIsNamedWithTheRuleToAdd(t *testing.T) {
 	if _, err := lab.World().Host("gw20").Run(t.Context(), "sh", "-c", fix); err != nil {
 		t.Fatal(err)
 	}
-	mustBeFull(t, lab, netlab.PingOptions{}, 10*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 
 	// A script for two uplinks marks what the LAN sends, and leads it to one of them.
 	mustRun(t, lab, "gw20", "sh", "-ec", "ip route add default via 10.4.0.90 table 100; ip rule add fwmark 1 lookup 100; "+
 		"iptables -t mangle -A PREROUTING -i eth1 -j MARK --set-mark 1")
 	fix = ""
-	eventually(t, 10*time.Second, func() string {
+	testwait.Until(t, func() error {
 		for _, w := range mustStatus(t, lab, "gw20").Warnings {
 			if strings.Contains(w, "fwmark 0x1 lookup 100 sends packets for 192.168.") {
 				_, fix, _ = strings.Cut(w, "fix: ")
-				return ""
+				return nil
 			}
 		}
-		return "no warning names the rule about marks"
+		return errors.New("no warning names the rule about marks")
 	})
 	if m, err = lab.World().PingAll(t.Context(), netlab.PingOptions{Hosts: []string{"master01", "node01"}}); err != nil || m.Reached() != 0 {
 		t.Fatalf("the rule does not lead past the mesh: %v\n%v", err, m)
 	}
 	mustRun(t, lab, "gw20", "sh", "-ec", fix)
-	mustBeFull(t, lab, netlab.PingOptions{}, 10*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 }
 
 func TestPrefixThatCollidesWithALANIsRefusedLoudly(t *testing.T) {
+	t.Parallel()
 	topology := netlab.Reference()
 	gw20 := topology.Host("gw20")
 	for i := range gw20.Interfaces {
@@ -179,17 +184,17 @@ func TestPrefixThatCollidesWithALANIsRefusedLoudly(t *testing.T) {
 	lab := newLab(t, topology)
 	gateways := meshlab.ReferenceGateways(topology)
 	gateways[1].Prefixes = gateways[1].Prefixes[:1]
-	if err := lab.Up(within(t, 30*time.Second), "planet", gateways); err != nil {
+	if err := lab.Up(testwait.Context(t), "planet", gateways); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 10*time.Second, func() string {
+	testwait.Until(t, func() error {
 		s := mustStatus(t, lab, "gw20")
 		for _, r := range s.Refused {
 			if r.Prefix.String() == "192.168.30.0/24" && strings.Contains(r.Reason, "eth1") {
-				return ""
+				return nil
 			}
 		}
-		return fmt.Sprintf("refused %+v", s.Refused)
+		return fmt.Errorf("refused %+v", s.Refused)
 	})
 	if routes := routesTo(t, lab, "gw20"); strings.Contains(routes, "192.168.30.0/24") {
 		t.Errorf("the route was installed over the LAN:\n%s", routes)

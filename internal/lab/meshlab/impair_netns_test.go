@@ -16,7 +16,8 @@ func TestImpairmentsWithBothDevicesOfTheProcess(t *testing.T) {
 	t.Parallel()
 	for _, datapath := range []string{"userspace", "wireguard-go"} {
 		t.Run(datapath, func(t *testing.T) {
-			ctx := within(t, 2*time.Minute)
+			t.Parallel()
+			ctx := within(t, testLimit)
 			w := newInternet(ctx, t, meshd, meshlab.ImpairableSites([]string{"a", "b"}, "--datapath", datapath)...)
 			w.impairs(ctx)
 			w.must(errors.Join(w.Kill("gw-a"), w.Run(ctx, "gw-a")))
@@ -27,7 +28,7 @@ func TestImpairmentsWithBothDevicesOfTheProcess(t *testing.T) {
 
 func TestRecordingIsReplayedWhereItIsAllowed(t *testing.T) {
 	t.Parallel()
-	ctx, there := within(t, 2*time.Minute), planet.Pair{From: "a", To: "b"}
+	ctx, there := within(t, testLimit), planet.Pair{From: "a", To: "b"}
 	w := newInternet(ctx, t, meshd, meshlab.ImpairableSites([]string{"a", "b"})...)
 	w.must(w.SetDistances(planet.Table{there: {Delay: 80 * time.Millisecond}}))
 	p, err := w.Record(ctx, time.Second, 50*time.Millisecond)

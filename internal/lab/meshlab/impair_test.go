@@ -8,8 +8,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // impairAtA runs meshd impair.
@@ -23,7 +23,7 @@ func (w internet) impairAtA(ctx context.Context, args string) string {
 // arrive waits until so many of ten datagrams from a arrive at b, none of them earlier than it may.
 func (w internet) arrive(ctx context.Context, want int, delay time.Duration) {
 	w.t.Helper()
-	w.must(meshlab.Await(ctx, func() error {
+	testwait.Until(w.t, func() error {
 		got, err := w.World().Send(ctx, netlab.Flow{From: "a", To: "b", Count: 10, Linger: delay + 200*time.Millisecond})
 		for _, a := range got {
 			if a.Took < delay {
@@ -34,7 +34,7 @@ func (w internet) arrive(ctx context.Context, want int, delay time.Duration) {
 			return fmt.Errorf("%d arrived, want %d", len(got), want)
 		}
 		return err
-	}))
+	})
 }
 
 // impairs is what every data path must do. It leaves all from a to b lost.
@@ -45,7 +45,7 @@ func (w internet) impairs(ctx context.Context) {
 	w.impairAtA(ctx, "set --to b --both --delay 2ms --reorder 1% --mtu 1400")
 	w.copies(ctx, "a", "b")
 	w.copiesOverIPv6(ctx, "a", "b")
-	w.must(meshlab.Await(ctx, func() error { return w.Shell(ctx, "gw-a", "ip route show 10.0.2.0/24 | grep 'mtu.* 1328'") }))
+	testwait.Until(w.t, func() error { return w.Shell(ctx, "gw-a", "ip route show 10.0.2.0/24 | grep 'mtu.* 1328'") })
 	w.impairAtA(ctx, "set --to 10.0.2.8 --loss 100%")
 	w.arrive(ctx, 10, 2*time.Millisecond)
 	w.impairAtA(ctx, "set --to 10.0.2.8/31 --loss 100%")

@@ -6,9 +6,9 @@ import (
 	"os"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // How long each takes is measured by make bench-failover.
@@ -17,7 +17,7 @@ func TestTransferSurvivesEveryFault(t *testing.T) {
 	for _, m := range meshlab.Faults() {
 		t.Run(m.Name, func(t *testing.T) {
 			t.Parallel()
-			ctx := within(t, 2*time.Minute)
+			ctx := within(t, testLimit)
 			w := newInternet(ctx, t, meshd, m.Sites...)
 			gap, err := m.Measure(ctx, w.Internet, 0)
 			w.must(err)
@@ -28,10 +28,11 @@ func TestTransferSurvivesEveryFault(t *testing.T) {
 
 func TestDrainBehindKeepalivedLosesNothing(t *testing.T) {
 	t.Parallel()
+	testwait.Timed(t)
 	if page, err := os.ReadFile("../../../docs/keepalived.md"); err != nil || !strings.Contains(string(page), meshlab.Keepalived) {
 		t.Errorf("docs/keepalived.md does not show keepalived.conf: %v", err)
 	}
-	ctx := within(t, 2*time.Minute)
+	ctx := within(t, testLimit)
 	w := newInternet(ctx, t, meshd, meshlab.Site{Name: "a", Args: []string{"--datapath", "userspace"}}, meshlab.Site{Name: "b", Pair: true})
 	refuses := func(host, command, want string) {
 		t.Helper()
@@ -56,7 +57,7 @@ func TestDrainBehindKeepalivedLosesNothing(t *testing.T) {
 // The tunnel MTU on this link is below the minimum of IPv6, and lower still through a relay.
 func TestLowMTULinkPassesIPv6AndRelayedTraffic(t *testing.T) {
 	t.Parallel()
-	ctx := within(t, 2*time.Minute)
+	ctx := within(t, testLimit)
 	w := newInternet(ctx, t, meshd, meshlab.Site{Name: "relay"},
 		meshlab.Site{Name: "a", NATs: meshlab.Symmetric}, meshlab.Site{Name: "b", NATs: meshlab.Symmetric})
 	w.copies(ctx, "a", "b")

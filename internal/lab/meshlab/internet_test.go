@@ -5,11 +5,13 @@ package meshlab_test
 import (
 	"context"
 	"errors"
+	"maps"
 	"testing"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // internet is a world whose hosts reach each other, for one test.
@@ -33,6 +35,9 @@ func newInternet(ctx context.Context, t *testing.T, program string, sites ...mes
 	return w
 }
 
+// testLimit bounds a whole test, which consists of many waits.
+const testLimit = 3 * testwait.Deadline
+
 func within(t *testing.T, d time.Duration) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d)
@@ -47,21 +52,37 @@ func (w internet) must(err error) {
 	}
 }
 
-// losesNothing lets something happen while datagrams make the round between a and b.
-func (w internet) losesNothing(ctx context.Context, what string, happen func()) {
+// losesNothing runs event while b echoes datagrams of a. The datagrams must pass before and after. Their loss is a
+// budget, because VRRP and path probes fail over from a gateway that gets no CPU for half a second.
+func (w internet) losesNothing(ctx context.Context, what string, event func()) {
 	w.t.Helper()
 	pulse, err := w.World().StartPulse(ctx, "a", "b", 20*time.Millisecond)
 	w.must(err)
 	defer func() {
 		beats := pulse.Stop()
 		w.t.Logf("%s: %+v", what, beats)
+		testwait.Budget(w.t, "datagrams lost in "+what, beats.Lost, 0)
 		if beats.Lost > 0 {
-			w.t.Errorf("%s: %d of %d datagrams were lost", what, beats.Lost, beats.Sent)
+			w.logDrops(ctx)
+			w.t.Log(w.Logs())
 		}
 	}()
 	w.must(pulse.Await(ctx))
-	happen()
+	event()
 	w.must(pulse.Await(ctx))
+}
+
+// logDrops logs the drop counters of meshd, of the TUN device and of the UDP sockets on each gateway.
+func (w internet) logDrops(ctx context.Context) {
+	w.t.Helper()
+	for _, site := range w.Sites {
+		for _, host := range site.Gateways() {
+			s, _ := w.Status(ctx, host) // a stopped gateway has only the counters of the kernel
+			maps.DeleteFunc(s.Counters, func(_ string, n uint64) bool { return n == 0 })
+			kernel, _ := w.World().Host(host).Run(ctx, "sh", "-c", "grep ^Udp: /proc/net/snmp; grep . /sys/class/net/pm0/statistics/?x_dropped")
+			w.t.Logf("counters of %s: %v\n%s", host, s.Counters, kernel)
+		}
+	}
 }
 
 // copies sends long packets there and back.
@@ -97,14 +118,13 @@ func (w internet) drains(ctx context.Context) (host string) {
 // postQuantum waits until a session has that at both ends, and uses it.
 func (w internet) postQuantum(ctx context.Context, a, b string) {
 	w.t.Helper()
-	w.must(meshlab.Await(ctx, func() error {
+	testwait.Until(w.t, func() error {
 		there, err := w.Peer(ctx, a, b)
 		back, errBack := w.Peer(ctx, b, a)
 		if !there.PostQuantum || !back.PostQuantum {
-			time.Sleep(500 * time.Millisecond)
 			return errors.Join(errors.New(a+" and "+b+" are not post-quantum"), err, errBack)
 		}
 		return nil
-	}))
+	})
 	w.copies(ctx, a, b)
 }

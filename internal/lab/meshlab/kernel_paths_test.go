@@ -13,13 +13,14 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 var inKernel = []string{"--datapath", "kernel"}
 
 func newKernelInternet(t *testing.T, sites ...meshlab.Site) (context.Context, internet) {
 	t.Helper()
-	ctx := within(t, 6*time.Minute)
+	ctx := within(t, testLimit)
 	return ctx, newInternet(ctx, t, os.Getenv("MESHD"), sites...)
 }
 
@@ -58,6 +59,7 @@ func TestKernelMeasuresALowPathMTU(t *testing.T) {
 
 // The prefix of a pair moves at a gateway with our own device, a, and at one with the kernel's, c.
 func TestKernelPairHandsOver(t *testing.T) {
+	testwait.Timed(t)
 	ctx, w := newKernelInternet(t, meshlab.Site{Name: "a"}, meshlab.Site{Name: "b", Pair: true, Args: inKernel}, meshlab.Site{Name: "c", Args: inKernel})
 	transfer, err := w.World().StartCopy(ctx, netlab.CopyOptions{From: "c", To: "b", Rate: 100_000})
 	w.must(err)
@@ -78,6 +80,7 @@ func TestKernelPairHandsOver(t *testing.T) {
 
 // Sessions are renewed after two minutes: that with another kernel, and that with our own device.
 func TestKernelRenewsKeysUnderLoad(t *testing.T) {
+	testwait.Timed(t)
 	ctx, w := newKernelInternet(t, meshlab.Site{Name: "a", Args: inKernel}, meshlab.Site{Name: "b"}, meshlab.Site{Name: "c", Args: inKernel})
 	w.losesNothing(ctx, "new keys", func() {
 		began, transfers := time.Now(), make(map[string]*netlab.Copy)

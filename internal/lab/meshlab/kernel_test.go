@@ -13,6 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -84,8 +85,8 @@ func TestKernelAndAutoForwardPackets(t *testing.T) {
 }
 
 func TestKernelForwardsWhileMeshdRestarts(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 4*time.Minute)
-	defer cancel()
+	testwait.Timed(t)
+	ctx := within(t, testLimit)
 	lab := newKernelLab(ctx, t)
 	gateways := meshlab.ReferenceGateways(lab.World().Topology())
 	before := make(map[string]string)
@@ -116,9 +117,7 @@ func TestKernelForwardsWhileMeshdRestarts(t *testing.T) {
 		}
 		full()
 	})
-	if lost > 0 {
-		t.Errorf("%d packets were lost while meshd was killed and started again", lost)
-	}
+	testwait.Budget(t, "packets lost while meshd was killed and started again", lost, 0)
 
 	// The other side goes on with the userspace device.
 	if err := lab.Stop(ctx, "gw20"); err != nil {

@@ -8,10 +8,10 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // lanSite is a /24 with a host at .5 and gateways from .1 on. All gateways are in 203.0.113.0/24, numbered from 1.
@@ -55,7 +55,7 @@ func mustWrite(t *testing.T, lab *meshlab.Lab, host, name, text string) string {
 func mustEnrol(t *testing.T, lab *meshlab.Lab, host, site, prefixes, config string) {
 	const founder = "zurich"
 	t.Helper()
-	ctx, g := within(t, time.Minute), meshlab.Gateway{Host: host, Site: site}
+	ctx, g := testwait.Context(t), meshlab.Gateway{Host: host, Site: site}
 	for p := range strings.FieldsSeq(prefixes) {
 		g.Prefixes = append(g.Prefixes, netip.MustParsePrefix(p))
 	}
@@ -78,11 +78,11 @@ func mustEnrol(t *testing.T, lab *meshlab.Lab, host, site, prefixes, config stri
 func mustPrint(t *testing.T, lab *meshlab.Lab, host, want, command string) {
 	t.Helper()
 	words := strings.Fields(command)
-	eventually(t, time.Minute, func() string {
+	testwait.Until(t, func() error {
 		out, err := lab.World().Host(host).Command(t.Context(), words[0], words[1:]...).CombinedOutput()
 		if strings.Contains(string(out), want) {
-			return ""
+			return nil
 		}
-		return fmt.Sprintf("%s on %s: %v\n%s\nwant %q", command, host, err, out, want)
+		return fmt.Errorf("%s on %s: %w\n%s\nwant %q", command, host, err, out, want)
 	})
 }

@@ -3,14 +3,15 @@
 package meshlab_test
 
 import (
+	"errors"
 	"fmt"
 	"strings"
 	"syscall"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -34,17 +35,18 @@ func mustRoute(t *testing.T, lab *meshlab.Lab, host, addr, want, when string) {
 // gw10 has a provider. Whatever happens to the gateways, packets for site 20
 // are not for it, until the operator stops meshd for good.
 func TestPacketsForOtherSitesNeverGoToTheProvider(t *testing.T) {
+	t.Parallel()
 	topology := netlab.Reference()
 	lab := newMesh(t, topology)
 	mustRun(t, lab, "gw10", "ip", "route", "replace", "default", "via", "10.4.0.92")
 	const node = "192.168.20.101"
 	run := func() {
 		t.Helper()
-		if err := lab.Run(within(t, 10*time.Second), "gw10"); err != nil {
+		if err := lab.Run(testwait.Context(t), "gw10"); err != nil {
 			t.Fatal(err)
 		}
 	}
-	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 	mustRoute(t, lab, "gw10", node, overlay.DefaultInterface, "in a whole mesh")
 	if err := lab.Kill("gw20"); err != nil {
 		t.Fatal(err)
@@ -57,12 +59,12 @@ func TestPacketsForOtherSitesNeverGoToTheProvider(t *testing.T) {
 	mustRoute(t, lab, "gw10", node, "nowhere", "after kill -9")
 	run()
 	mustRoute(t, lab, "gw10", node, "nowhere", "after the next start")
-	if err := lab.Run(within(t, 10*time.Second), "gw20"); err != nil {
+	if err := lab.Run(testwait.Context(t), "gw20"); err != nil {
 		t.Fatal(err)
 	}
-	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 
-	if err := lab.Stop(within(t, 10*time.Second), "gw10"); err != nil {
+	if err := lab.Stop(testwait.Context(t), "gw10"); err != nil {
 		t.Fatal(err)
 	}
 	mustRoute(t, lab, "gw10", node, "eth0", "after a stop")
@@ -81,13 +83,14 @@ func TestPacketsForOtherSitesNeverGoToTheProvider(t *testing.T) {
 
 // Containers on gw20 have a part of what site 30 announces. The rest is reached.
 func TestContainerNetworkInsideAForeignPrefix(t *testing.T) {
+	t.Parallel()
 	topology := netlab.Reference()
 	lab := newLab(t, topology)
 	mustRun(t, lab, "gw20", "sh", "-c", "ip link add ct0 type bridge && ip addr add 192.168.30.193/26 dev ct0 && ip link set ct0 up")
-	if err := lab.Up(within(t, 30*time.Second), "planet", meshlab.ReferenceGateways(topology)); err != nil {
+	if err := lab.Up(testwait.Context(t), "planet", meshlab.ReferenceGateways(topology)); err != nil {
 		t.Fatal(err)
 	}
-	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 	mustRoute(t, lab, "gw20", "192.168.30.200", "ct0", "beside the mesh")
 	if s := mustStatus(t, lab, "gw20"); len(s.Refused) > 0 {
 		t.Errorf("refused %+v", s.Refused)
@@ -96,6 +99,7 @@ func TestContainerNetworkInsideAForeignPrefix(t *testing.T) {
 
 // The LAN of site 10 has two gateways. The one in use loses it and gets it back.
 func TestGatewayWithoutItsLANLetsTheOtherGoFirst(t *testing.T) {
+	t.Parallel()
 	lab := newPods(t)
 	addSecond(t, lab)
 	activeGateway := func() string {
@@ -107,18 +111,18 @@ func TestGatewayWithoutItsLANLetsTheOtherGoFirst(t *testing.T) {
 		return ""
 	}
 	var first string
-	eventually(t, 15*time.Second, func() string {
+	testwait.Until(t, func() error {
 		// The standby is active for a moment if its path is validated sooner.
 		for _, p := range mustStatus(t, lab, "gw30").Peers {
 			if p.State != overlay.PeerUp {
-				return "site 30 does not reach " + p.Gateway
+				return errors.New("site 30 does not reach " + p.Gateway)
 			}
 		}
 		before := first
 		if first = activeGateway(); first == "" || first != before {
-			return "site 30 does not know both gateways of site 10"
+			return errors.New("site 30 does not know both gateways of site 10")
 		}
-		return ""
+		return nil
 	})
 	host := "gw10"
 	if mustStatus(t, lab, host).Self.Gateway != first {
@@ -126,12 +130,12 @@ func TestGatewayWithoutItsLANLetsTheOtherGoFirst(t *testing.T) {
 	}
 	becomes := func(want func(string) bool, warned bool) {
 		t.Helper()
-		eventually(t, 15*time.Second, func() string {
+		testwait.Until(t, func() error {
 			warnings := strings.Join(mustStatus(t, lab, host).Warnings, "\n")
 			if now := activeGateway(); !want(now) || strings.Contains(warnings, "192.168.10.0/24 is not reached from here: eth1") != warned {
-				return fmt.Sprintf("%s is active for the LAN of site 10; %s warns: %s", now, host, warnings)
+				return fmt.Errorf("%s is active for the LAN of site 10; %s warns: %s", now, host, warnings)
 			}
-			return ""
+			return nil
 		})
 	}
 	mustRun(t, lab, host, "ip", "link", "set", "eth1", "down")

@@ -3,21 +3,20 @@
 package meshlab_test
 
 import (
+	"context"
 	"fmt"
 	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// meshd is the program under test, built once.
+// meshd is the program under test.
 var meshd string
 
 func TestMain(m *testing.M) {
@@ -35,11 +34,8 @@ func build(m *testing.M) int {
 		return 1
 	}
 	defer os.RemoveAll(dir)
-	meshd = filepath.Join(dir, "meshd")
-	cmd := exec.Command("go", "build", "-o", meshd, "github.com/planetmesh/planetmesh/meshd")
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		fmt.Fprintf(os.Stderr, "build meshd: %v\n%s", err, out)
+	if meshd, err = meshlab.Build(context.Background(), dir); err != nil {
+		fmt.Fprintln(os.Stderr, err)
 		return 1
 	}
 	return m.Run()
@@ -72,50 +68,64 @@ func newLab(t *testing.T, topology netlab.Topology) *meshlab.Lab {
 func newMesh(t *testing.T, topology netlab.Topology) *meshlab.Lab {
 	t.Helper()
 	lab := newLab(t, topology)
-	if err := lab.Up(within(t, 30*time.Second), "planet", meshlab.ReferenceGateways(topology)); err != nil {
+	if err := lab.Up(testwait.Context(t), "planet", meshlab.ReferenceGateways(topology)); err != nil {
 		t.Fatal(err)
 	}
 	return lab
 }
 
-// mustBeFull waits until every pair of leaves answers.
-func mustBeFull(t *testing.T, lab *meshlab.Lab, o netlab.PingOptions, limit time.Duration) {
+// mustBeFull waits until every pair of leaves answers, and returns how long that took.
+func mustBeFull(t *testing.T, lab *meshlab.Lab, o netlab.PingOptions) time.Duration {
 	t.Helper()
-	m, took, err := lab.WaitFull(within(t, limit), o, nil)
+	m, took, err := lab.WaitFull(testwait.Context(t), o, nil)
 	if err != nil {
 		t.Fatalf("not full after %v:\n%v\n%v", took, m, err)
 	}
 	t.Logf("full after %v", took.Round(time.Millisecond))
+	return took
+}
+
+// mustReachOnlyTheirLAN checks the hosts of the reference deployment without a mesh.
+func mustReachOnlyTheirLAN(t *testing.T, lab *meshlab.Lab, o netlab.PingOptions) {
+	t.Helper()
+	var m *netlab.Matrix
+	testwait.Until(t, func() (err error) {
+		if m, err = lab.World().PingAll(t.Context(), o); err == nil && m.Reached() < 16 {
+			err = fmt.Errorf("hosts of one LAN do not answer:\n%v", m)
+		}
+		return err
+	})
+	if m.Reached() != 16 || m.Total() != 56 {
+		t.Errorf("without a mesh, want 16/56:\n%v", m)
+	}
+}
+
+// mustCopy sends size bytes over TCP, and returns how long that took.
+func mustCopy(t *testing.T, lab *meshlab.Lab, from, to string, size int64) time.Duration {
+	t.Helper()
+	transfer, err := lab.World().StartCopy(testwait.Context(t), netlab.CopyOptions{From: from, To: to, Bytes: size})
+	began := time.Now()
+	if err == nil {
+		_, err = transfer.Finish()
+	}
+	if err != nil {
+		t.Fatal(err)
+	}
+	return time.Since(began)
 }
 
 func mustStatus(t *testing.T, lab *meshlab.Lab, host string) overlay.Status {
 	t.Helper()
-	s, err := lab.Status(within(t, 10*time.Second), host)
+	s, err := lab.Status(testwait.Context(t), host)
 	if err != nil {
 		t.Fatal(err)
 	}
 	return s
 }
 
-// eventually polls until f reports no fault, and shows the last one if it never does.
-func eventually(t *testing.T, limit time.Duration, f func() string) {
-	t.Helper()
-	deadline := time.Now().Add(limit)
-	for {
-		fault := f()
-		if fault == "" {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("after %v: %s", limit, fault)
-		}
-		<-time.After(100 * time.Millisecond)
-	}
-}
-
 func mustRun(t *testing.T, lab *meshlab.Lab, host, name string, args ...string) string {
 	t.Helper()
-	out, err := lab.World().Host(host).Run(within(t, 20*time.Second), name, args...)
+	out, err := lab.World().Host(host).Run(testwait.Context(t), name, args...)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -137,5 +147,3 @@ func routesTo(t *testing.T, lab *meshlab.Lab, host string) string {
 	t.Helper()
 	return strings.TrimSpace(mustRun(t, lab, host, "ip", "route", "show", "dev", overlay.DefaultInterface))
 }
-
-var _ = netlabtest.Snapshots

@@ -7,10 +7,10 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // singles are three machines at three clouds, each a gateway for itself alone: with an
@@ -34,6 +34,7 @@ func singles() (t netlab.Topology, gateways []meshlab.Gateway) {
 }
 
 func TestSingleMachinesReachEachOtherAndTheirPods(t *testing.T) {
+	t.Parallel()
 	topology, gateways := singles()
 	lab := newLab(t, topology)
 	for i, g := range gateways {
@@ -43,13 +44,13 @@ func TestSingleMachinesReachEachOtherAndTheirPods(t *testing.T) {
 		mustRun(t, lab, g.Host, "ip", "link", "set", "pmpods0", "up")
 		mustRun(t, lab, g.Host, "ip", "route", "add", "unreachable", "10.128.0.0/14", "metric", "2050")
 	}
-	if err := lab.Up(within(t, 30*time.Second), "singles", gateways); err != nil {
+	if err := lab.Up(testwait.Context(t), "singles", gateways); err != nil {
 		t.Fatal(err)
 	}
 	for i, g := range gateways {
 		mustMeshd(t, lab, "a", "", "ticket", "--state", lab.StateDir("a"), "--gateway", "gw-"+g.Site, "--prefix", fmt.Sprintf("10.128.%d.0/24", i+1))
 	}
-	eventually(t, 20*time.Second, func() string {
+	testwait.Until(t, func() error {
 		for i, g := range gateways {
 			for j, o := range gateways {
 				if i == j {
@@ -58,19 +59,19 @@ func TestSingleMachinesReachEachOtherAndTheirPods(t *testing.T) {
 				// A node speaks by its own address, not by that of its bridge.
 				route, err := lab.World().Host(g.Host).Run(t.Context(), "ip", "route", "get", fmt.Sprintf("10.128.%d.1", j+1))
 				if want := "dev pm0 src " + g.Prefixes[0].Addr().String(); !strings.Contains(route, want) {
-					return fmt.Sprintf("%s to the pods of %s: %s, %v", g.Host, o.Host, route, err)
+					return fmt.Errorf("%s to the pods of %s: %s, %w", g.Host, o.Host, route, err)
 				}
 				for _, pair := range [][2]string{
 					{g.Prefixes[0].Addr().String(), o.Prefixes[0].Addr().String()},
 					{fmt.Sprintf("10.128.%d.1", i+1), fmt.Sprintf("10.128.%d.1", j+1)},
 				} {
 					if _, err := lab.World().Host(g.Host).Run(t.Context(), "ping", "-n", "-c", "1", "-W", "1", "-M", "do", "-s", "1392", "-I", pair[0], pair[1]); err != nil {
-						return err.Error()
+						return err
 					}
 				}
 			}
 		}
-		return ""
+		return nil
 	})
 	for _, g := range gateways {
 		for _, w := range mustStatus(t, lab, g.Host).Warnings {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -23,6 +24,7 @@ import (
 //	lb, master01…  node01, 02   node03, 04    eight hosts
 
 func TestThreeSitesBecomeOneNetwork(t *testing.T) {
+	t.Parallel()
 	for _, c := range []struct {
 		name     string
 		topology netlab.Topology
@@ -35,23 +37,18 @@ func TestThreeSitesBecomeOneNetwork(t *testing.T) {
 		{"ipv4 over ipv6", netlab.ReferenceOver(netlab.IPv4, netlab.IPv6), []netlab.PingOptions{{}}},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
 			lab := newLab(t, c.topology)
 			before := mustSnapshot(t, lab)
 			for _, o := range c.pings {
-				m, err := lab.World().PingAll(t.Context(), o)
-				if err != nil {
-					t.Fatal(err)
-				}
-				if got, want := m.Reached(), 16; got != want {
-					t.Errorf("pairs before: got %d, want %d\n%v", got, want, m)
-				}
+				mustReachOnlyTheirLAN(t, lab, o)
 			}
 			gateways := meshlab.ReferenceGateways(c.topology)
-			if err := lab.Up(within(t, 30*time.Second), "planet", gateways); err != nil {
+			if err := lab.Up(testwait.Context(t), "planet", gateways); err != nil {
 				t.Fatal(err)
 			}
 			for _, o := range c.pings {
-				mustBeFull(t, lab, o, 15*time.Second)
+				mustBeFull(t, lab, o)
 			}
 			for _, pair := range [][2]string{{"master01", "node01"}, {"node03", "lb"}} {
 				to := lab.World().Host(pair[1])
@@ -59,12 +56,12 @@ func TestThreeSitesBecomeOneNetwork(t *testing.T) {
 				if !addr.IsValid() {
 					addr = to.Addr6()
 				}
-				if err := lab.World().CheckTCP(within(t, 10*time.Second), pair[0], pair[1], addr, 1<<20); err != nil {
+				if err := lab.World().CheckTCP(testwait.Context(t), pair[0], pair[1], addr, 1<<20); err != nil {
 					t.Errorf("tcp %v: %v", pair, err)
 				}
 			}
 			for _, g := range gateways {
-				if err := lab.Stop(within(t, 10*time.Second), g.Host); err != nil {
+				if err := lab.Stop(testwait.Context(t), g.Host); err != nil {
 					t.Errorf("stop %s: %v", g.Host, err)
 				}
 			}
@@ -81,7 +78,7 @@ func mustSnapshot(t *testing.T, lab *meshlab.Lab) map[string]string {
 	t.Helper()
 	out := make(map[string]string)
 	for _, router := range lab.World().Topology().Routers() {
-		text, err := lab.World().Host(router).Snapshot(within(t, 10*time.Second))
+		text, err := lab.World().Host(router).Snapshot(testwait.Context(t))
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -91,41 +88,44 @@ func mustSnapshot(t *testing.T, lab *meshlab.Lab) map[string]string {
 }
 
 func TestKilledGatewayComesBackWithinTenSeconds(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	topology := netlab.Reference()
 	lab := newMesh(t, topology)
-	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 	for _, router := range topology.Routers() {
 		if err := lab.Kill(router); err != nil {
 			t.Fatal(err)
 		}
-		if err := lab.Run(within(t, 10*time.Second), router); err != nil {
+		if err := lab.Run(testwait.Context(t), router); err != nil {
 			t.Fatal(err)
 		}
-		mustBeFull(t, lab, netlab.PingOptions{}, 10*time.Second)
+		testwait.Budget(t, "recovery of "+router, mustBeFull(t, lab, netlab.PingOptions{}), 10*time.Second)
 	}
 }
 
 func TestKillLeavesNothingThatTheNextStartDoesNotHeal(t *testing.T) {
+	t.Parallel()
 	topology := netlab.Reference()
 	lab := newLab(t, topology)
 	before := mustSnapshot(t, lab)
-	if err := lab.Up(within(t, 30*time.Second), "planet", meshlab.ReferenceGateways(topology)); err != nil {
+	if err := lab.Up(testwait.Context(t), "planet", meshlab.ReferenceGateways(topology)); err != nil {
 		t.Fatal(err)
 	}
-	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 	for _, router := range topology.Routers() {
 		if err := lab.Kill(router); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, router := range topology.Routers() {
-		if err := lab.Run(within(t, 10*time.Second), router); err != nil {
+		if err := lab.Run(testwait.Context(t), router); err != nil {
 			t.Fatal(err)
 		}
 	}
-	mustBeFull(t, lab, netlab.PingOptions{}, 10*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 	for _, router := range topology.Routers() {
-		if err := lab.Stop(within(t, 10*time.Second), router); err != nil {
+		if err := lab.Stop(testwait.Context(t), router); err != nil {
 			t.Fatal(err)
 		}
 	}
@@ -137,51 +137,54 @@ func TestKillLeavesNothingThatTheNextStartDoesNotHeal(t *testing.T) {
 }
 
 func TestMeshReformsWithoutItsSeed(t *testing.T) {
+	t.Parallel()
 	topology := netlab.Reference()
 	lab := newMesh(t, topology)
-	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 	for _, router := range []string{"gw10", "gw20", "gw30"} {
-		if err := lab.Stop(within(t, 10*time.Second), router); err != nil {
+		if err := lab.Stop(testwait.Context(t), router); err != nil {
 			t.Fatal(err)
 		}
 	}
 	for _, router := range []string{"gw20", "gw30"} {
-		if err := lab.Run(within(t, 10*time.Second), router); err != nil {
+		if err := lab.Run(testwait.Context(t), router); err != nil {
 			t.Fatal(err)
 		}
 	}
-	mustBeFull(t, lab, netlab.PingOptions{Hosts: []string{"node01", "node02", "node03", "node04"}}, 10*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{Hosts: []string{"node01", "node02", "node03", "node04"}})
 }
 
 func TestFourthSiteNeedsNoChangeElsewhere(t *testing.T) {
+	t.Parallel()
 	topology := netlab.Reference()
 	topology.AddSite(netlab.Site{Number: 40, Hosts: []netlab.SiteHost{{Name: "node05", Number: 101}, {Name: "node06", Number: 102}}})
 	lab := newLab(t, topology)
 	gateways := meshlab.ReferenceGateways(topology)
-	if err := lab.Up(within(t, 30*time.Second), "planet", gateways[:3]); err != nil {
+	if err := lab.Up(testwait.Context(t), "planet", gateways[:3]); err != nil {
 		t.Fatal(err)
 	}
 	old := []string{"lb", "master01", "master02", "master03", "node01", "node02", "node03", "node04"}
-	mustBeFull(t, lab, netlab.PingOptions{Hosts: old}, 15*time.Second)
-	if err := lab.Add(within(t, 15*time.Second), "gw10", gateways[3]); err != nil {
+	mustBeFull(t, lab, netlab.PingOptions{Hosts: old})
+	if err := lab.Add(testwait.Context(t), "gw10", gateways[3]); err != nil {
 		t.Fatal(err)
 	}
-	mustBeFull(t, lab, netlab.PingOptions{}, 10*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 }
 
 func TestWithdrawnPrefixLeavesEveryRoutingTable(t *testing.T) {
+	t.Parallel()
 	topology := netlab.Reference()
 	lab := newLab(t, topology)
 	gateways := meshlab.ReferenceGateways(topology)
-	if err := lab.Up(within(t, 30*time.Second), "planet", gateways[:2]); err != nil {
+	if err := lab.Up(testwait.Context(t), "planet", gateways[:2]); err != nil {
 		t.Fatal(err)
 	}
 	g := gateways[2]
-	ticket, err := lab.Ticket(within(t, 10*time.Second), "gw10", g)
+	ticket, err := lab.Ticket(testwait.Context(t), "gw10", g)
 	if err != nil {
 		t.Fatal(err)
 	}
-	if _, err := lab.Join(within(t, 10*time.Second), g.Host, ticket); err != nil {
+	if _, err := lab.Join(testwait.Context(t), g.Host, ticket); err != nil {
 		t.Fatal(err)
 	}
 	host := lab.World().Host(g.Host)
@@ -191,20 +194,20 @@ func TestWithdrawnPrefixLeavesEveryRoutingTable(t *testing.T) {
 		}
 	}
 	config("192.168.30.0/24")
-	if err := lab.Run(within(t, 10*time.Second), g.Host, "--config", host.Dir()+"/meshd.yaml"); err != nil {
+	if err := lab.Run(testwait.Context(t), g.Host, "--config", host.Dir()+"/meshd.yaml"); err != nil {
 		t.Fatal(err)
 	}
-	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 	config("")
 	if err := lab.Reload(g.Host); err != nil {
 		t.Fatal(err)
 	}
 	for _, other := range []string{"gw10", "gw20"} {
-		eventually(t, 10*time.Second, func() string {
+		testwait.Until(t, func() error {
 			if routes := routesTo(t, lab, other); strings.Contains(routes, "192.168.30.0/24") {
-				return fmt.Sprintf("%s still has 192.168.30.0/24:\n%s", other, routes)
+				return fmt.Errorf("%s still has 192.168.30.0/24:\n%s", other, routes)
 			}
-			return ""
+			return nil
 		})
 		if routes := routesTo(t, lab, other); !strings.Contains(routes, "192.168.") {
 			t.Errorf("%s lost the other routes too:\n%s", other, routes)
@@ -214,23 +217,29 @@ func TestWithdrawnPrefixLeavesEveryRoutingTable(t *testing.T) {
 	if err := lab.Reload(g.Host); err != nil {
 		t.Fatal(err)
 	}
-	mustBeFull(t, lab, netlab.PingOptions{}, 10*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 	if err := host.WriteFile("meshd.yaml", []byte("announce: [10.9.0.0/16]\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
 	if err := lab.Reload(g.Host); err != nil {
 		t.Fatal(err)
 	}
-	if err := lab.Process(g.Host).WaitLog(within(t, 10*time.Second), "10.9.0.0/16"); err != nil {
+	if err := lab.Process(g.Host).WaitLog(testwait.Context(t), "10.9.0.0/16"); err != nil {
 		t.Fatal(err)
 	}
-	mustBeFull(t, lab, netlab.PingOptions{}, 5*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 }
 
-func TestWgShowReadsTheRunningDevice(t *testing.T) {
-	topology := netlab.Reference()
-	lab := newMesh(t, topology)
-	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+func TestToolsReadARunningMesh(t *testing.T) {
+	t.Parallel()
+	lab := newMesh(t, netlab.Reference())
+	mustBeFull(t, lab, netlab.PingOptions{})
+	t.Run("wg show", func(t *testing.T) { testWgShowReadsTheRunningDevice(t, lab) })
+	t.Run("wgctrl", func(t *testing.T) { testWgctrlReadsTheRunningDeviceAndCannotChangeIt(t, lab) })
+	t.Run("meshd matrix", func(t *testing.T) { testMatrixShowsGatewaysAndHosts(t, lab) })
+}
+
+func testWgShowReadsTheRunningDevice(t *testing.T, lab *meshlab.Lab) {
 	out := mustRun(t, lab, "gw10", "wg", "show", overlay.DefaultInterface)
 	for _, want := range []string{"10.4.0.91:", "10.4.0.92:", "192.168.20.0/24", "192.168.30.0/24", "latest handshake"} {
 		if !strings.Contains(out, want) {
@@ -242,15 +251,12 @@ func TestWgShowReadsTheRunningDevice(t *testing.T) {
 	}
 }
 
-func TestMatrixShowsGatewaysAndHosts(t *testing.T) {
-	topology := netlab.Reference()
-	lab := newMesh(t, topology)
-	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+func testMatrixShowsGatewaysAndHosts(t *testing.T, lab *meshlab.Lab) {
 	host := lab.World().Host("gw20")
 	if err := host.WriteFile("hosts", []byte("192.168.10.101\n192.168.20.101\n192.168.30.77 # nobody\n"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	out, err := lab.Meshd(within(t, 20*time.Second), "gw20", "matrix", "--hosts", host.Dir()+"/hosts")
+	out, err := lab.Meshd(testwait.Context(t), "gw20", "matrix", "--hosts", host.Dir()+"/hosts")
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -3,9 +3,12 @@
 package meshlab
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
+	"net"
+	"net/http"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -174,14 +177,29 @@ func (l *Lab) Kill(host string) error { return l.Process(host).Kill() }
 // Reload sends SIGHUP to the daemon on host.
 func (l *Lab) Reload(host string) error { return l.Process(host).Signal(syscall.SIGHUP) }
 
-// Status asks the daemon on host.
-func (l *Lab) Status(ctx context.Context, host string) (overlay.Status, error) {
-	var s overlay.Status
-	out, err := l.Meshd(ctx, host, "status", "--json")
+// Status queries the control socket of the daemon on host. Tests poll the status, and starting meshd status each time
+// would take more CPU than the gateways do.
+func (l *Lab) Status(ctx context.Context, host string) (s overlay.Status, err error) {
+	dial := func(context.Context, string, string) (conn net.Conn, err error) {
+		err = l.world.Host(host).Do(func() (err error) {
+			conn, err = new(net.Dialer).DialContext(ctx, "unix", "/run/meshd/meshd.sock")
+			return err
+		})
+		return conn, err
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, "http://meshd/v1/status", nil)
 	if err != nil {
 		return s, err
 	}
-	if err := json.Unmarshal([]byte(out), &s); err != nil {
+	resp, err := (&http.Transport{DialContext: dial, DisableKeepAlives: true}).RoundTrip(req)
+	if err != nil {
+		return s, fmt.Errorf("status of %s: %w", host, err)
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		return s, fmt.Errorf("status of %s: %s", host, resp.Status)
+	}
+	if err := json.NewDecoder(resp.Body).Decode(&s); err != nil {
 		return s, fmt.Errorf("status of %s: %w", host, err)
 	}
 	return s, nil
@@ -223,8 +241,9 @@ func (l *Lab) Up(ctx context.Context, mesh string, gateways []Gateway) error {
 // WaitFull pings all pairs of leaves until every one answers, and returns the
 // last table and how long it took. progress, if not nil, hears of every round.
 func (l *Lab) WaitFull(ctx context.Context, o netlab.PingOptions, progress func(*netlab.Matrix, time.Duration)) (*netlab.Matrix, time.Duration, error) {
-	start := time.Now()
+	start, timeout := time.Now(), cmp.Or(o.Timeout, time.Second)
 	for {
+		o.Timeout = max(timeout, time.Since(start)/2) // a busy machine needs longer for a whole round
 		m, err := l.world.PingAll(ctx, o)
 		if err != nil {
 			return m, time.Since(start), err

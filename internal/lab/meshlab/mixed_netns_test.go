@@ -4,6 +4,7 @@ package meshlab_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net/netip"
 	"regexp"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // checkPause is the time between two runs of the router's check script.
@@ -34,20 +36,20 @@ func newMixed(t *testing.T) *meshlab.Mixed {
 	m.RunArgs = []string{"--log-level", "debug"}
 	before := mixedSnapshots(t, m)
 	t.Cleanup(func() { endMixed(t, m, before) })
-	if err := m.Up(within(t, 60*time.Second), "planet"); err != nil {
+	if err := m.Up(testwait.Context(t), "planet"); err != nil {
 		t.Fatal(err)
 	}
-	setup, err := m.RouterSetup(within(t, 20*time.Second))
+	setup, err := m.RouterSetup(testwait.Context(t))
 	if err != nil {
 		t.Fatal(err)
 	}
-	if err := m.Router.Commit(within(t, 20*time.Second), setup.Commands); err != nil {
+	if err := m.Router.Commit(testwait.Context(t), setup.Commands); err != nil {
 		t.Fatal(err)
 	}
-	if err := m.Router.Schedule(within(t, 20*time.Second), setup.Script, checkPause); err != nil {
+	if err := m.Router.Schedule(testwait.Context(t), setup.Script, checkPause); err != nil {
 		t.Fatal(err)
 	}
-	mustBeFull(t, m.Lab, meshlab.Pings(), 30*time.Second)
+	mustBeFull(t, m.Lab, meshlab.Pings())
 	return m
 }
 
@@ -56,7 +58,7 @@ var mixedHosts = []string{"gw10", "gw20", "gw30", "gw30a", "gw30b"}
 
 func mixedSnapshots(t *testing.T, m *meshlab.Mixed) map[string]string {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 20*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), testwait.Deadline)
 	defer cancel()
 	out := make(map[string]string)
 	for _, host := range mixedHosts {
@@ -71,7 +73,7 @@ func mixedSnapshots(t *testing.T, m *meshlab.Mixed) map[string]string {
 
 func endMixed(t *testing.T, m *meshlab.Mixed, before map[string]string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(context.Background(), 30*time.Second)
+	ctx, cancel := context.WithTimeout(context.Background(), testwait.Deadline)
 	defer cancel()
 	if err := m.Down(ctx); err != nil {
 		t.Errorf("down: %v", err)
@@ -127,19 +129,19 @@ func mustBeActive(t *testing.T, m *meshlab.Mixed, host string) {
 	t.Helper()
 	name := nameOf(t, m, host)
 	start := time.Now()
-	eventually(t, 60*time.Second, func() string {
+	testwait.Until(t, func() error {
 		if got := activeGateway(t, m); got != name {
-			return fmt.Sprintf("gw10 sends to %q, want %s", got, name)
+			return fmt.Errorf("gw10 sends to %q, want %s", got, name)
 		}
-		return ""
+		return nil
 	})
 	device := meshlab.AttachmentOf(host).Interface
-	eventually(t, 60*time.Second, func() string {
+	testwait.Until(t, func() error {
 		route := mustRun(t, m.Lab, "gw30", "ip", "route", "get", "192.168.10.101")
 		if !strings.Contains(route, "dev "+device+" ") {
-			return fmt.Sprintf("the router sends by %q, want %s", route, device)
+			return fmt.Errorf("the router sends by %q, want %s", route, device)
 		}
-		return ""
+		return nil
 	})
 	t.Logf("both directions go by %s after %v", host, time.Since(start).Round(10*time.Millisecond))
 }
@@ -148,24 +150,19 @@ func mustBeActive(t *testing.T, m *meshlab.Mixed, host string) {
 func mustTransfer(t *testing.T, m *meshlab.Mixed) {
 	t.Helper()
 	for _, pair := range [][2]string{{"master01", "node03"}, {"node04", "node01"}} {
-		if err := m.World().CheckTCP(within(t, 30*time.Second), pair[0], pair[1], netip.Addr{}, 1<<20); err != nil {
+		if err := m.World().CheckTCP(testwait.Context(t), pair[0], pair[1], netip.Addr{}, 1<<20); err != nil {
 			t.Error(err)
 		}
 	}
 }
 
 func TestMixedDeploymentBecomesOneNetwork(t *testing.T) {
+	t.Parallel()
 	m, err := meshlab.StartMixed(t.Context(), meshd)
 	if err != nil {
 		t.Fatal(err)
 	}
-	table, err := m.World().PingAll(t.Context(), meshlab.Pings())
-	if err != nil {
-		t.Fatal(err)
-	}
-	if table.Reached() != 16 || table.Total() != 56 {
-		t.Errorf("before: %d/%d pairs answer, want 16/56\n%v", table.Reached(), table.Total(), table)
-	}
+	mustReachOnlyTheirLAN(t, m.Lab, meshlab.Pings())
 	if err := m.Close(); err != nil {
 		t.Error(err)
 	}
@@ -195,15 +192,16 @@ func TestMixedDeploymentBecomesOneNetwork(t *testing.T) {
 			t.Errorf("the router's openvpn warns:\n%s", log)
 		}
 	}
+	t.Run("spoofed sources", func(t *testing.T) { testRouterCannotSendForOthers(t, m) })
+	t.Run("lossy link", func(t *testing.T) { testLossyLink(t, m) })
 }
 
-func TestMixedDeploymentToleratesALossyLink(t *testing.T) {
-	m := newMixed(t)
+func testLossyLink(t *testing.T, m *meshlab.Mixed) {
 	poor := netlab.Link{Delay: 15 * time.Millisecond, Jitter: 3 * time.Millisecond, Loss: 0.01, Reorder: 0.01}
 	if err := m.World().Host("gw30").SetLink(t.Context(), "eth0", poor, poor); err != nil {
 		t.Fatal(err)
 	}
-	mustBeFull(t, m.Lab, meshlab.Pings(), 30*time.Second)
+	mustBeFull(t, m.Lab, meshlab.Pings())
 	mustTransfer(t, m)
 	if err := m.World().Host("gw30").SetLink(t.Context(), "eth0", netlab.Link{}, netlab.Link{}); err != nil {
 		t.Fatal(err)
@@ -211,6 +209,7 @@ func TestMixedDeploymentToleratesALossyLink(t *testing.T) {
 }
 
 func TestRestartedRouterIsBackAtOnce(t *testing.T) {
+	t.Parallel()
 	m := newMixed(t)
 	for _, how := range []string{"stopped", "killed"} {
 		if how == "killed" {
@@ -219,7 +218,7 @@ func TestRestartedRouterIsBackAtOnce(t *testing.T) {
 					t.Fatal(err)
 				}
 			}
-		} else if err := m.Router.StopTunnels(within(t, 10*time.Second)); err != nil {
+		} else if err := m.Router.StopTunnels(testwait.Context(t)); err != nil {
 			t.Fatal(err)
 		}
 		cut, err := m.World().PingAll(t.Context(), netlab.PingOptions{Hosts: []string{"node03", "master01"}})
@@ -229,10 +228,10 @@ func TestRestartedRouterIsBackAtOnce(t *testing.T) {
 		if cut.Reached() != 0 {
 			t.Errorf("router %s, and pairs answer:\n%v", how, cut)
 		}
-		if err := m.Router.Start(within(t, 10*time.Second)); err != nil {
+		if err := m.Router.Start(testwait.Context(t)); err != nil {
 			t.Fatal(err)
 		}
-		_, took, err := m.WaitFull(within(t, 40*time.Second), meshlab.Pings(), nil)
+		_, took, err := m.WaitFull(testwait.Context(t), meshlab.Pings(), nil)
 		t.Logf("router %s and started: complete after %v", how, took.Round(10*time.Millisecond))
 		if err != nil {
 			t.Fatal(err)
@@ -241,12 +240,13 @@ func TestRestartedRouterIsBackAtOnce(t *testing.T) {
 }
 
 func TestKilledGatewayOfARouterIsReplaced(t *testing.T) {
+	t.Parallel()
 	m := newMixed(t)
 	mustBeActive(t, m, "gw30a")
 	if err := m.Kill("gw30a"); err != nil {
 		t.Fatal(err)
 	}
-	table, took, err := m.WaitFull(within(t, 60*time.Second), meshlab.Pings(), nil)
+	table, took, err := m.WaitFull(testwait.Context(t), meshlab.Pings(), nil)
 	t.Logf("gw30a killed: complete again after %v", took.Round(10*time.Millisecond))
 	if err != nil {
 		t.Fatalf("%v\n%v", err, table)
@@ -254,62 +254,61 @@ func TestKilledGatewayOfARouterIsReplaced(t *testing.T) {
 	mustBeActive(t, m, "gw30b")
 	mustTransfer(t, m)
 	// It comes back, heals what it left, and takes over again.
-	if err := m.RunAttached(within(t, 10*time.Second), "gw30a"); err != nil {
+	if err := m.RunAttached(testwait.Context(t), "gw30a"); err != nil {
 		t.Fatal(err)
 	}
 	mustBeActive(t, m, "gw30a")
-	mustBeFull(t, m.Lab, meshlab.Pings(), 30*time.Second)
+	mustBeFull(t, m.Lab, meshlab.Pings())
 }
 
 func TestSilentRouterLosesItsPrefix(t *testing.T) {
+	t.Parallel()
 	m := newMixed(t)
 	mustBeActive(t, m, "gw30a")
 	// The first tunnel is blocked between router and gateway; gw30a itself stays in the mesh.
 	mustRun(t, m.Lab, "gw30", "nft", "add table inet block; add chain inet block in { type filter hook input priority 0; }; add rule inet block in ip saddr 10.4.0.93 udp sport 1195 drop")
 	mustRun(t, m.Lab, "gw30", "nft", "add chain inet block out { type filter hook output priority 0; }; add rule inet block out ip daddr 10.4.0.93 udp dport 1195 drop")
 	start := time.Now()
-	eventually(t, 60*time.Second, func() string {
+	testwait.Until(t, func() error {
 		if announced(t, m, "gw30a") {
-			return "gw30a still announces the prefix"
+			return errors.New("gw30a still announces the prefix")
 		}
-		return ""
+		return nil
 	})
 	t.Logf("withdrawn after %v", time.Since(start).Round(10*time.Millisecond))
 	mustBeActive(t, m, "gw30b")
-	mustBeFull(t, m.Lab, meshlab.Pings(), 30*time.Second)
+	mustBeFull(t, m.Lab, meshlab.Pings())
 	// Without any tunnel nobody announces it.
 	if err := m.Router.Tunnel("vtun2").Kill(); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 60*time.Second, func() string {
+	testwait.Until(t, func() error {
 		if name := activeGateway(t, m); name != "" {
-			return "gw10 still has a route to " + name
+			return errors.New("gw10 still has a route to " + name)
 		}
-		return ""
+		return nil
 	})
-	if routes := routesTo(t, m.Lab, "gw10"); strings.Contains(routes, prefix30.String()) {
-		t.Errorf("the kernel of gw10 still has a route:\n%s", routes)
-	}
+	testwait.True(t, "the kernel of gw10 has no route", func() bool { return !strings.Contains(routesTo(t, m.Lab, "gw10"), prefix30.String()) })
 	// Both come back.
 	mustRun(t, m.Lab, "gw30", "nft", "delete", "table", "inet", "block")
-	if err := m.Router.StopTunnels(within(t, 10*time.Second)); err != nil {
+	if err := m.Router.StopTunnels(testwait.Context(t)); err != nil {
 		t.Log(err) // one was killed
 	}
-	if err := m.Router.Start(within(t, 10*time.Second)); err != nil {
+	if err := m.Router.Start(testwait.Context(t)); err != nil {
 		t.Fatal(err)
 	}
-	mustBeFull(t, m.Lab, meshlab.Pings(), 40*time.Second)
+	mustBeFull(t, m.Lab, meshlab.Pings())
 	mustBeActive(t, m, "gw30a")
 }
 
-func TestRouterCannotSendForOthers(t *testing.T) {
-	m := newMixed(t)
+func testRouterCannotSendForOthers(t *testing.T, m *meshlab.Mixed) {
 	mustBeActive(t, m, "gw30a")
 	const count = 20
 	for _, foreign := range []string{"192.168.20.77", "10.4.0.91", "203.0.113.9"} {
 		before, refused := echoes(t, m), sourceDrops(t, m, "gw30a")
 		script := fmt.Sprintf("ip address add %[1]s/32 dev lo; ping -q -c %[2]d -i 0.02 -W 1 -I %[1]s 192.168.10.101 || true; ip address del %[1]s/32 dev lo", foreign, count)
 		mustRun(t, m.Lab, "gw30", "sh", "-euc", script)
+		testwait.True(t, "gw30a drops the packets", func() bool { return sourceDrops(t, m, "gw30a")-refused >= count })
 		if n := echoes(t, m) - before; n != 0 {
 			t.Errorf("master01 got %d echo requests from %s", n, foreign)
 		}
@@ -318,8 +317,8 @@ func TestRouterCannotSendForOthers(t *testing.T) {
 		}
 	}
 	before := echoes(t, m)
-	mustRun(t, m.Lab, "node03", "ping", "-q", "-c", strconv.Itoa(count), "-i", "0.02", "192.168.10.101")
-	if n := echoes(t, m) - before; n != count {
+	mustRun(t, m.Lab, "node03", "ping", "-q", "-c", strconv.Itoa(count), "-i", "0.02", "-w", "120", "192.168.10.101") // until count replies
+	if n := echoes(t, m) - before; n < count {
 		t.Errorf("master01 got %d echo requests from node03, want %d", n, count)
 	}
 }
@@ -349,7 +348,7 @@ var sourceCount = regexp.MustCompile(`"source":\s*(\d+)`)
 // sourceDrops is how many packets of the router the gateway dropped for their source.
 func sourceDrops(t *testing.T, m *meshlab.Mixed, host string) int {
 	t.Helper()
-	out, err := m.Meshd(within(t, 10*time.Second), host, "status", "--json")
+	out, err := m.Meshd(testwait.Context(t), host, "status", "--json")
 	if err != nil {
 		t.Fatal(err)
 	}

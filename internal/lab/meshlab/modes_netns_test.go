@@ -5,9 +5,9 @@ package meshlab_test
 import (
 	"fmt"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -24,7 +24,7 @@ func TestUserspaceDatapathsForwardPackets(t *testing.T) {
 // A gateway with a TUN device reaches one of every other kind of device.
 func TestEveryKindOfDeviceJoinsAMesh(t *testing.T) {
 	t.Parallel()
-	ctx := within(t, 2*time.Minute)
+	ctx := within(t, testLimit)
 	lab, err := meshlab.StartInternet(ctx, meshd,
 		meshlab.Site{Name: "tun", Config: "device: tun\n"},
 		meshlab.Site{Name: "stack", Config: "device: netstack\n", Args: []string{"--datapath", "userspace"}},
@@ -41,7 +41,7 @@ func TestEveryKindOfDeviceJoinsAMesh(t *testing.T) {
 	w.must(w.Found(ctx))
 	w.must(w.RunAll(ctx))
 	for _, site := range w.Sites[1:] {
-		w.must(meshlab.Await(ctx, func() error {
+		testwait.Until(w.t, func() error {
 			peer, err := w.Peer(ctx, "tun", site.Name)
 			switch {
 			case err != nil:
@@ -53,6 +53,6 @@ func TestEveryKindOfDeviceJoinsAMesh(t *testing.T) {
 			}
 			_, err = w.World().Host("gw-tun").Ping(ctx, peer.Overlay)
 			return err
-		}))
+		})
 	}
 }

@@ -6,7 +6,6 @@ import (
 	"maps"
 	"slices"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/overlay"
@@ -20,7 +19,7 @@ func meshOfDatapaths(t *testing.T, program string, want map[overlay.Datapath][]o
 	for _, datapath := range slices.Sorted(maps.Keys(want)) {
 		sites = append(sites, meshlab.Site{Name: string(datapath), Args: []string{"--datapath", string(datapath)}})
 	}
-	ctx := within(t, 6*time.Minute)
+	ctx := within(t, testLimit)
 	w := newInternet(ctx, t, program, sites...)
 	for i, a := range sites {
 		status, err := w.Status(ctx, a.Gateways()[0])

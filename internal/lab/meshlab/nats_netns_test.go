@@ -8,11 +8,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/natbox"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -68,14 +68,15 @@ func homes() (netlab.Topology, []meshlab.Gateway) {
 
 // The same as in virtual time: TestGatewaysBehindEachPairOfNATsMeet in overlay/overlaytest.
 func TestGatewaysBehindNATsMeet(t *testing.T) {
+	t.Parallel()
 	topology, gateways := homes()
 	lab := newLab(t, topology)
-	if err := lab.Up(within(t, 30*time.Second), "planet", gateways); err != nil {
+	if err := lab.Up(testwait.Context(t), "planet", gateways); err != nil {
 		t.Fatal(err)
 	}
 	// Those pairs between which no hole can be punched, from both sides.
 	want := []string{"double-symmetric", "restricted-symmetric", "symmetric-double", "symmetric-restricted"}
-	eventually(t, 30*time.Second, func() string {
+	testwait.Until(t, func() error {
 		var apart []string
 		for _, g := range gateways {
 			for _, p := range mustStatus(t, lab, g.Host).Peers {
@@ -86,8 +87,8 @@ func TestGatewaysBehindNATsMeet(t *testing.T) {
 		}
 		slices.Sort(apart)
 		if !slices.Equal(apart, want) {
-			return fmt.Sprintf("no direct path for %s, want %s", strings.Join(apart, ", "), strings.Join(want, ", "))
+			return fmt.Errorf("no direct path for %s, want %s", strings.Join(apart, ", "), strings.Join(want, ", "))
 		}
-		return ""
+		return nil
 	})
 }

@@ -3,12 +3,15 @@
 package meshlab_test
 
 import (
+	"errors"
 	"io"
 	"net"
 	"net/netip"
 	"strings"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // Both sites have the same LAN, and lima has two gateways:
@@ -16,11 +19,12 @@ import (
 //	nas .5 ─ 192.168.1.0/24 ─ zurich ─ 203.0.113.0/24 ─ lima-a, lima-b ─ 192.168.1.0/24 ─ pc .5
 //	          10.200.6.0/24                                               10.200.7.0/24
 func TestSitesWithTheSameLANReachEachOther(t *testing.T) {
+	t.Parallel()
 	lab := newLab(t, lanTopology(
 		lanSite{host: "nas", lan: "192.168.1", gateways: []string{"zurich"}},
 		lanSite{host: "pc", lan: "192.168.1", gateways: []string{"lima-a", "lima-b"}},
 	))
-	world, ctx := lab.World(), within(t, 3*time.Minute)
+	world, ctx := lab.World(), within(t, testLimit)
 	for host, n := range map[string]string{"zurich": "1", "lima-a": "1", "lima-b": "2"} {
 		mustRun(t, lab, host, "ip", "address", "add", "fd01::"+n+"/64", "dev", "lan0", "nodad")
 	}
@@ -63,7 +67,7 @@ func TestSitesWithTheSameLANReachEachOther(t *testing.T) {
 	go func() { _, _ = io.Copy(server, server) }() // ends with server
 	echo := func(when string) {
 		t.Helper()
-		_ = client.SetDeadline(time.Now().Add(time.Minute))
+		_ = client.SetDeadline(time.Now().Add(testwait.Deadline))
 		_, _ = client.Write(make([]byte, 20000)) // the read fails too
 		if _, err := io.ReadFull(client, make([]byte, 20000)); err != nil {
 			t.Fatalf("%s: %v", when, err)
@@ -88,11 +92,13 @@ func TestSitesWithTheSameLANReachEachOther(t *testing.T) {
 
 // lima has two gateways and a mapped LAN, and its ACL admits only port 22.
 func TestMappedConnectionsSurviveDrainAndFailoverUnderAnACL(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	lab := newLab(t, lanTopology(
 		lanSite{host: "nas", lan: "192.168.2", gateways: []string{"zurich"}},
 		lanSite{host: "pc", lan: "192.168.1", gateways: []string{"lima-a", "lima-b"}},
 	))
-	world, ctx := lab.World(), within(t, 5*time.Minute)
+	world, ctx := lab.World(), within(t, testLimit)
 	const lima = "map: {192.168.1.0/24: 10.200.7.0/24}\n"
 	mustEnrol(t, lab, "zurich", "zurich", "192.168.2.0/24", "")
 	mustEnrol(t, lab, "lima-a", "lima", "10.200.7.0/24", lima)
@@ -139,7 +145,7 @@ func TestMappedConnectionsSurviveDrainAndFailoverUnderAnACL(t *testing.T) {
 	defer feed.Close()
 	listener := must(world.Host("pc").Dial(ctx, "udp", "192.168.2.5:5004"))
 	_, _ = listener.Write([]byte{1}) // its only datagram
-	_ = feed.SetDeadline(time.Now().Add(time.Minute))
+	_ = feed.SetDeadline(time.Now().Add(testwait.Deadline))
 	_, subscriber, err := feed.ReadFrom(make([]byte, 1))
 	if err != nil {
 		t.Fatal(err)
@@ -154,19 +160,19 @@ func TestMappedConnectionsSurviveDrainAndFailoverUnderAnACL(t *testing.T) {
 	}
 	check := func(when string, step byte) {
 		t.Helper()
-		eventually(t, time.Minute, func() string {
+		testwait.Until(t, func() error {
 			_, _ = feed.WriteTo([]byte{step}, subscriber)
 			b := make([]byte, 1)
 			_ = listener.SetDeadline(time.Now().Add(100 * time.Millisecond))
 			for b[0] != step {
 				if _, err := listener.Read(b); err != nil {
-					return when + ": the UDP feed has stopped"
+					return errors.New(when + ": the UDP feed has stopped")
 				}
 			}
-			return ""
+			return nil
 		})
 		for name, c := range allowed {
-			if err := passes(c[0], c[1], 1<<20, time.Minute); err != nil { // more than the window that the other gateway knows
+			if err := passes(c[0], c[1], 1<<20, testwait.Deadline); err != nil { // more than the window that the other gateway knows
 				t.Fatalf("%s: %s: %v", when, name, err)
 			}
 		}
@@ -175,11 +181,12 @@ func TestMappedConnectionsSurviveDrainAndFailoverUnderAnACL(t *testing.T) {
 		}
 	}
 	setACL("22")
-	eventually(t, time.Minute, func() string {
-		if passes(deniedNAS, deniedPC, 1, 300*time.Millisecond) == nil {
-			return "a connection outlives the rule that denies it"
-		}
-		return ""
+	took := testwait.True(t, "lima-a applies the ACL to the established connection", func() bool {
+		return !strings.Contains(mustRun(t, lab, "lima-a", "conntrack", "-L", "-p", "tcp", "--dport", "50000"), " mark=0 ")
+	})
+	testwait.Budget(t, "stopping a denied connection", took, 6*time.Second)
+	testwait.True(t, "lima-b has the ACL", func() bool {
+		return !strings.Contains(mustRun(t, lab, "lima-b", "nft", "list", "chain", "inet", "planetmesh-pm0", "judged"), "50000")
 	})
 	check("after a change of the ACL", 1)
 	for _, port := range []string{"5004", "50051"} {
@@ -200,19 +207,20 @@ func TestMappedConnectionsSurviveDrainAndFailoverUnderAnACL(t *testing.T) {
 
 // A ping that began before its route existed has a conntrack entry without NAT.
 func TestMappedConnectionThatBeganTooEarlyIsTranslated(t *testing.T) {
+	t.Parallel()
 	topology := lanTopology(lanSite{host: "nas", lan: "192.168.1", gateways: []string{"zurich"}}, lanSite{host: "pc", lan: "192.168.2", gateways: []string{"lima"}})
 	topology.Host("zurich").Gateways, topology.Host("zurich").Forward = []netip.Addr{netip.MustParseAddr("203.0.113.2")}, true
 	lab := newLab(t, topology)
 	mustEnrol(t, lab, "zurich", "zurich", "10.200.6.0/24", "map: {192.168.1.0/24: 10.200.6.0/24}\nportMapping: off")
 	ping, err := lab.World().Host("nas").Start(t.Context(), "ping", "-O", "-i", "0.2", "192.168.2.5")
 	if err == nil {
-		err = ping.WaitLog(within(t, time.Minute), "no answer yet")
+		err = ping.WaitLog(testwait.Context(t), "no answer yet")
 	}
 	if err != nil {
 		t.Fatal(err)
 	}
 	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "")
-	if err := ping.WaitLog(within(t, time.Minute), "bytes from 192.168.2.5"); err != nil {
+	if err := ping.WaitLog(testwait.Context(t), "bytes from 192.168.2.5"); err != nil {
 		t.Fatal(err)
 	}
 }

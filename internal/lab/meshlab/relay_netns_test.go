@@ -3,15 +3,14 @@
 package meshlab_test
 
 import (
-	"context"
+	"errors"
 	"fmt"
 	"net/netip"
-	"sync"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -56,7 +55,7 @@ func behindRelays() (netlab.Topology, []meshlab.Gateway) {
 // relayOf is the gateway through which one reaches another.
 func relayOf(t *testing.T, lab *meshlab.Lab, from, to string) string {
 	t.Helper()
-	s, err := lab.Status(within(t, 10*time.Second), from)
+	s, err := lab.Status(testwait.Context(t), from)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -69,9 +68,10 @@ func relayOf(t *testing.T, lab *meshlab.Lab, from, to string) string {
 }
 
 func TestSitesBehindSymmetricNATsUseRelays(t *testing.T) {
+	t.Parallel()
 	topology, gateways := behindRelays()
 	lab := newLab(t, topology)
-	if err := lab.Up(within(t, 30*time.Second), "planet", gateways[:1]); err != nil {
+	if err := lab.Up(testwait.Context(t), "planet", gateways[:1]); err != nil {
 		t.Fatal(err)
 	}
 	for i, g := range gateways[1:] {
@@ -79,44 +79,43 @@ func TestSitesBehindSymmetricNATsUseRelays(t *testing.T) {
 		if i == 0 {
 			more = []string{"--relay"}
 		}
-		if err := lab.Add(within(t, 50*time.Second), gateways[0].Host, g, more...); err != nil {
+		if err := lab.Add(testwait.Context(t), gateways[0].Host, g, more...); err != nil {
 			t.Fatal(err)
 		}
 	}
-	mustBeFull(t, lab, netlab.PingOptions{}, 20*time.Second)
-	first := relayOf(t, lab, "gw1", "gw-2")
-	if first == "" {
-		t.Fatal("no relay between the hidden gateways")
+	mustBeFull(t, lab, netlab.PingOptions{})
+	// One TCP connection sends full-size segments while the relay in use is killed.
+	transfer, err := lab.World().StartCopy(within(t, testLimit), netlab.CopyOptions{From: "h1", To: "h2", Rate: 2 << 20})
+	if err != nil {
+		t.Fatal(err)
 	}
-	// One TCP connection sends packets as long as the host may, while the relay in use dies.
-	transfer, stop := context.WithCancel(t.Context())
-	var copying sync.WaitGroup
-	defer copying.Wait()
-	defer stop()
-	copying.Go(func() {
-		_, err := lab.World().Throughput(transfer, netlab.ThroughputOptions{From: "h1", To: "h2", Streams: 1, Duration: time.Minute})
-		if transfer.Err() == nil {
-			t.Errorf("the transfer has ended: %v", err)
-		}
-	})
-	relays := func(gateway string) string {
-		s, err := lab.Status(within(t, 10*time.Second), gateway[:2]+gateway[3:])
+	relays := func(gateway string) error {
+		s, err := lab.Status(testwait.Context(t), gateway[:2]+gateway[3:])
 		for _, r := range s.Self.Relaying {
 			if r.Bytes > 1<<20 {
-				return ""
+				return nil
 			}
 		}
-		return fmt.Sprintf("%s relays %+v, %v", gateway, s.Self.Relaying, err)
+		return fmt.Errorf("%s relays %+v, %w", gateway, s.Self.Relaying, err)
 	}
-	eventually(t, 10*time.Second, func() string { return relays(first) })
+	var first string
+	testwait.Until(t, func() error {
+		if first = relayOf(t, lab, "gw1", "gw-2"); first == "" {
+			return errors.New("no relay between the gateways behind NATs")
+		}
+		return relays(first)
+	})
 	if err := lab.Kill(first[:2] + first[3:]); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 10*time.Second, func() string {
+	testwait.Until(t, func() error {
 		now := relayOf(t, lab, "gw1", "gw-2")
 		if now == "" || now == first {
-			return fmt.Sprintf("the relay is %q", now)
+			return fmt.Errorf("the relay is %q", now)
 		}
 		return relays(now)
 	})
+	if _, err := transfer.Finish(); err != nil {
+		t.Error(err)
+	}
 }

@@ -12,12 +12,14 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
 // All state is written by the release: RELEASE is its number, MESHD_RELEASED its meshd.
 // b keeps its program, and c is removed.
 func TestReleasedMeshIsUpgradedWithoutAStep(t *testing.T) {
+	testwait.Timed(t)
 	if err := netlab.Elevate(); err != nil {
 		t.Fatal(err)
 	}

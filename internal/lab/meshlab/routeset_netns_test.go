@@ -4,6 +4,7 @@ package meshlab_test
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"net/netip"
 	"path/filepath"
@@ -14,6 +15,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // The world of these tests: the reference deployment with a second gateway of
@@ -55,7 +57,7 @@ func newPods(t *testing.T) *meshlab.Lab {
 	for i := range 2 {
 		mustRun(t, lab, fmt.Sprint("master0", i+1), "ip", "addr", "add", fmt.Sprintf("10.128.%d.7/32", i+1), "dev", "lo")
 	}
-	ctx := within(t, 30*time.Second)
+	ctx := testwait.Context(t)
 	gateways := meshlab.ReferenceGateways(topology)
 	if _, err := lab.Init(ctx, "planet", gateways[0]); err != nil {
 		t.Fatal(err)
@@ -72,7 +74,7 @@ func newPods(t *testing.T) *meshlab.Lab {
 // addSecond makes gw10b a gateway of site 10 as well.
 func addSecond(t *testing.T, lab *meshlab.Lab) {
 	t.Helper()
-	ctx := within(t, 15*time.Second)
+	ctx := testwait.Context(t)
 	g := gateway(t, netlab.Reference(), "gw10")
 	g.Host = "gw10b"
 	ticket, err := lab.Ticket(ctx, "gw10", g)
@@ -91,7 +93,7 @@ func configOf(lab *meshlab.Lab, host string) string {
 
 func mustStart(t *testing.T, lab *meshlab.Lab, host string) {
 	t.Helper()
-	if err := lab.Run(within(t, 15*time.Second), host, "--config", configOf(lab, host)); err != nil {
+	if err := lab.Run(testwait.Context(t), host, "--config", configOf(lab, host)); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -99,7 +101,7 @@ func mustStart(t *testing.T, lab *meshlab.Lab, host string) {
 // meshdOn runs a command of meshd on a host with an input.
 func meshdOn(t *testing.T, lab *meshlab.Lab, host, input string, args ...string) (string, error) {
 	t.Helper()
-	cmd := lab.World().Host(host).Command(within(t, 20*time.Second), meshd, args...)
+	cmd := lab.World().Host(host).Command(testwait.Context(t), meshd, args...)
 	cmd.Stdin = strings.NewReader(input)
 	out, err := cmd.CombinedOutput()
 	return string(out), err
@@ -127,35 +129,37 @@ func lanRoutes(t *testing.T, lab *meshlab.Lab, host string) string {
 }
 
 // mustHaveLANRoutes waits until a host has exactly the routes that are wanted.
-func mustHaveLANRoutes(t *testing.T, lab *meshlab.Lab, host, want string) {
+func mustHaveLANRoutes(t *testing.T, lab *meshlab.Lab, host, want string) time.Duration {
 	t.Helper()
-	eventually(t, 10*time.Second, func() string {
+	return testwait.Until(t, func() error {
 		if got := lanRoutes(t, lab, host); got != want {
-			return fmt.Sprintf("routes of %s:\n%s\nwant:\n%s", host, got, want)
+			return fmt.Errorf("routes of %s:\n%s\nwant:\n%s", host, got, want)
 		}
-		return ""
+		return nil
 	})
 }
 
-// reach reports what keeps a host from reaching the pods, "" if nothing does.
-func reach(t *testing.T, lab *meshlab.Lab, from string) string {
+// reach reports what keeps a host from reaching the pods.
+func reach(t *testing.T, lab *meshlab.Lab, from string) error {
 	t.Helper()
 	for _, pod := range []string{"10.128.1.7", "10.128.2.7"} {
 		if _, err := lab.World().Host(from).Ping(within(t, 2*time.Second), netip.MustParseAddr(pod)); err != nil {
-			return fmt.Sprintf("%s does not reach %s: %v", from, pod, err)
+			return fmt.Errorf("%s does not reach %s: %w", from, pod, err)
 		}
 	}
-	return ""
+	return nil
 }
 
 func mustReachPods(t *testing.T, lab *meshlab.Lab) {
 	t.Helper()
 	for _, from := range []string{"node01", "node03"} {
-		eventually(t, 15*time.Second, func() string { return reach(t, lab, from) })
+		testwait.Until(t, func() error { return reach(t, lab, from) })
 	}
 }
 
 func TestPodsBehindHostsOfALANAreReachedFromEverySite(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	lab := newPods(t)
 	bare := lanRoutes(t, lab, "gw10")
 
@@ -168,8 +172,8 @@ func TestPodsBehindHostsOfALANAreReachedFromEverySite(t *testing.T) {
 		t.Errorf("a refused set left routes:\n%s", got)
 	}
 	// Issuer and member are widened without joining again, and without a break.
-	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
-	ping, err := lab.World().Host("node01").Start(t.Context(), "ping", "-q", "-i", "0.02", "-c", "150", "-W", "5", "192.168.10.101")
+	mustBeFull(t, lab, netlab.PingOptions{})
+	pulse, err := lab.World().StartPulse(t.Context(), "node01", "master01", 20*time.Millisecond)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -179,31 +183,28 @@ func TestPodsBehindHostsOfALANAreReachedFromEverySite(t *testing.T) {
 			t.Errorf("widen %s: %s", gateway, out)
 		}
 	}
-	select {
-	case <-ping.Done():
-		if got := ping.Log(); !strings.Contains(got, " 0% packet loss") {
-			t.Errorf("pings while grants were widened:\n%s", got)
-		}
-	case <-time.After(30 * time.Second):
-		t.Error("ping does not end")
+	testwait.True(t, "gw10 has the route that gw20 was granted", func() bool { return strings.Contains(routesTo(t, lab, "gw10"), "10.128.64.0/18") })
+	if err := pulse.Await(testwait.Context(t)); err != nil {
+		t.Error(err)
 	}
+	testwait.Budget(t, "datagrams lost while grants were widened", pulse.Stop().Lost, 0)
 	out = mustMeshd(t, lab, "gw10", podSet, "routeset", "put", "pods")
 	if !strings.Contains(out, "route set pods is in effect: announces 10.128.0.0/18, routes 2 prefixes") {
 		t.Errorf("put: %s", out)
 	}
 	mustHaveLANRoutes(t, lab, "gw10", podRoutes)
 	mustReachPods(t, lab)
-	if _, err := lab.World().Host("master01").Run(within(t, 5*time.Second), "ping", "-c", "1", "-W", "2", "-I", "10.128.1.7", "192.168.20.101"); err != nil {
+	if _, err := lab.World().Host("master01").Run(testwait.Context(t), "ping", "-c", "1", "-w", "120", "-I", "10.128.1.7", "192.168.20.101"); err != nil {
 		t.Errorf("a pod does not reach another site: %v", err)
 	}
 	if got := mustMeshd(t, lab, "gw10", podSet, "routeset", "put", "pods", "--json"); !strings.Contains(got, `"changed": false`) {
 		t.Errorf("the same again: %s", got)
 	}
-	eventually(t, 10*time.Second, func() string { // gw20 announces all that it is granted
+	testwait.Until(t, func() error { // gw20 announces all that it is granted
 		if got := routesTo(t, lab, "gw30"); !strings.Contains(got, "10.128.64.0/18") {
-			return "gw30 has no route to what was granted to gw20:\n" + got
+			return errors.New("gw30 has no route to what was granted to gw20:\n" + got)
 		}
-		return ""
+		return nil
 	})
 	if got := mustMeshd(t, lab, "gw10", "", "routes"); !strings.Contains(got, "announced here (route set pods)") {
 		t.Errorf("routes do not say where the block comes from:\n%s", got)
@@ -216,9 +217,9 @@ func TestPodsBehindHostsOfALANAreReachedFromEverySite(t *testing.T) {
 
 	// What others break is repaired.
 	mustRun(t, lab, "gw10", "ip", "route", "del", "10.128.1.0/24")
-	mustHaveLANRoutes(t, lab, "gw10", podRoutes)
+	testwait.Budget(t, "repair of a route", mustHaveLANRoutes(t, lab, "gw10", podRoutes), 10*time.Second)
 	mustRun(t, lab, "gw10", "ip", "route", "change", "10.128.2.0/24", "via", "192.168.10.103", "proto", "109", "metric", "2048")
-	mustHaveLANRoutes(t, lab, "gw10", podRoutes)
+	testwait.Budget(t, "repair of a route", mustHaveLANRoutes(t, lab, "gw10", podRoutes), 10*time.Second)
 
 	// A reload leaves it alone.
 	if err := lab.Reload("gw10"); err != nil {
@@ -237,7 +238,7 @@ func TestPodsBehindHostsOfALANAreReachedFromEverySite(t *testing.T) {
 	mustStart(t, lab, "gw10")
 	mustHaveLANRoutes(t, lab, "gw10", podRoutes)
 	mustReachPods(t, lab)
-	if err := lab.Stop(within(t, 10*time.Second), "gw10"); err != nil {
+	if err := lab.Stop(testwait.Context(t), "gw10"); err != nil {
 		t.Fatal(err)
 	}
 	if got := lanRoutes(t, lab, "gw10"); got != "" {
@@ -254,16 +255,16 @@ func TestPodsBehindHostsOfALANAreReachedFromEverySite(t *testing.T) {
 	}
 	mustStart(t, lab, "gw10")
 	mustHaveLANRoutes(t, lab, "gw10", "")
-	eventually(t, 15*time.Second, func() string {
+	testwait.Until(t, func() error {
 		if got := routesTo(t, lab, "gw20"); strings.Contains(got, podBlock) {
-			return "gw20 still has a route to the pods:\n" + got
+			return errors.New("gw20 still has a route to the pods:\n" + got)
 		}
-		return ""
+		return nil
 	})
-	if reach(t, lab, "node01") == "" {
+	if reach(t, lab, "node01") == nil {
 		t.Error("the pods are reached without the set")
 	}
-	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 }
 
 // refusedSets puts sets that the host cannot have, and finds all as before.
@@ -292,6 +293,7 @@ func refusedSets(t *testing.T, lab *meshlab.Lab) {
 }
 
 func TestTwoGatewaysOfASiteHoldTheSameSet(t *testing.T) {
+	t.Parallel()
 	lab := newPods(t)
 	addSecond(t, lab)
 	for i, host := range []string{"gw10", "gw10b"} {
@@ -326,11 +328,11 @@ func TestTwoGatewaysOfASiteHoldTheSameSet(t *testing.T) {
 			}
 		}
 	}
-	eventually(t, 10*time.Second, func() string {
+	testwait.Until(t, func() error {
 		if via, standby := activeGateway(); via == "" || len(standby) != 1 || slices.Contains(standby, via) {
-			return fmt.Sprintf("the block is routed to %q with the standbys %v, want one of each", via, standby)
+			return fmt.Errorf("the block is routed to %q with the standbys %v, want one of each", via, standby)
 		}
-		return ""
+		return nil
 	})
 	via, _ := activeGateway()
 	answerThrough(via)
@@ -343,11 +345,11 @@ func TestTwoGatewaysOfASiteHoldTheSameSet(t *testing.T) {
 	// One goes; the other one carries on. The pods' answers go through it too.
 	answerThrough("gw-10-2")
 	mustMeshd(t, lab, "gw10", "", "routeset", "delete", "pods")
-	eventually(t, 10*time.Second, func() string {
+	testwait.Until(t, func() error {
 		if via, standby := activeGateway(); via != "gw-10-2" || len(standby) != 0 {
-			return fmt.Sprintf("the block is routed to %q with the standbys %v, want gw-10-2 alone", via, standby)
+			return fmt.Errorf("the block is routed to %q with the standbys %v, want gw-10-2 alone", via, standby)
 		}
-		return ""
+		return nil
 	})
 	mustHaveLANRoutes(t, lab, "gw10b", podRoutes)
 	mustReachPods(t, lab)

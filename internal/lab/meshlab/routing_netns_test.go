@@ -11,11 +11,13 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
 // TestRecipesWithRealRoutingDaemons runs the blocks of docs/routing.md in the world of meshlab.CampusDrawing.
 func TestRecipesWithRealRoutingDaemons(t *testing.T) {
+	t.Parallel()
 	for _, daemon := range []string{"frr", "bird"} {
 		for _, protocol := range []string{"ospf", "bgp"} {
 			t.Run(daemon+"-"+protocol, func(t *testing.T) {
@@ -55,7 +57,7 @@ func testRecipe(t *testing.T, daemon, protocol string) {
 		}
 	}
 	shell := func(host, commands string) { t.Helper(); must(c.Shell(t.Context(), host, commands)) }
-	nextHop := func(prefix, hop string) { t.Helper(); must(c.AwaitNextHop(within(t, time.Minute), prefix, hop)) }
+	nextHop := func(prefix, hop string) { t.Helper(); must(c.AwaitNextHop(testwait.Context(t), prefix, hop)) }
 	active := func(n int) {
 		t.Helper()
 		nextHop("10.200.6.0/24", meshlab.CampusGateways[n].IPv4)
@@ -66,16 +68,16 @@ func testRecipe(t *testing.T, daemon, protocol string) {
 	}
 	announced := func(prefix string, want bool) {
 		t.Helper()
-		eventually(t, time.Minute, func() string {
+		testwait.Until(t, func() error {
 			s := mustStatus(t, c.Lab, "gw-a").Self.Routes
 			routes := routesTo(t, c.Lab, "gw-zurich")
 			if strings.Contains(routes, prefix) != want || slices.ContainsFunc(s, func(r overlay.Route) bool { return r.Prefix.String() == prefix }) != want {
-				return fmt.Sprintf("gw-a announces %v, and gw-zurich has\n%s\nwant %s: %v", s, routes, prefix, want)
+				return fmt.Errorf("gw-a announces %v, and gw-zurich has\n%s\nwant %s: %v", s, routes, prefix, want)
 			}
-			return ""
+			return nil
 		})
 	}
-	must(c.Connect(within(t, 2*time.Minute), daemon, protocol))
+	must(c.Connect(within(t, testLimit), daemon, protocol))
 	active(0)
 
 	next("routes of the site, within the grant")
@@ -92,7 +94,7 @@ func testRecipe(t *testing.T, daemon, protocol string) {
 	if daemon == "frr" && protocol == "ospf" {
 		// The standby announces the prefix too, as after a failback until its withdrawal arrives.
 		shell("gw-b", "ip route add 10.200.7.0/24 via 169.254.0.109 dev pm0 onlink")
-		shell("gw-a", `timeout 60 sh -c "until vtysh -c 'show ip route 10.200.7.0/24' | grep -qF 10.30.0.3; do sleep 0.2; done"`)
+		shell("gw-a", `timeout 120 sh -c "until vtysh -c 'show ip route 10.200.7.0/24' | grep -qF 10.30.0.3; do sleep 0.2; done"`)
 	}
 	shell("router", "ip address add 10.200.7.254/24 dev more")
 	mustPrint(t, c.Lab, "gw-a", "via 10.30.0.1", "ip route get 10.200.7.5")
@@ -118,7 +120,7 @@ func testRecipe(t *testing.T, daemon, protocol string) {
 	must(c.Kill("gw-a"))
 	active(1)
 	next("meshd is back")
-	must(c.RunGateway(within(t, time.Minute), "gw-a"))
+	must(c.RunGateway(testwait.Context(t), "gw-a"))
 	active(0)
 
 	next("the uplink fails")

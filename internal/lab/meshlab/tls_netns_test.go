@@ -3,6 +3,7 @@
 package meshlab_test
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -11,12 +12,15 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
 // A campus lets no UDP out. Its gateway joins with a ticket alone, and when the relay that it
 // came in by is killed, the other one carries on.
 func TestSiteWithoutUDPComesInOverTLS(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	topology, gateways := behindRelays()
 	for i, h := range topology.Hosts {
 		if h.Name == "r1" {
@@ -30,20 +34,20 @@ func TestSiteWithoutUDPComesInOverTLS(t *testing.T) {
 	lab := newLab(t, topology)
 	plain := lab.RunArgs
 	lab.RunArgs = slices.Concat(plain, []string{"--config", conf})
-	if err := lab.Up(within(t, 30*time.Second), "planet", gateways[:1]); err != nil { // gw3
+	if err := lab.Up(testwait.Context(t), "planet", gateways[:1]); err != nil { // gw3
 		t.Fatal(err)
 	}
-	if err := lab.Add(within(t, 50*time.Second), "gw3", gateways[1], "--relay"); err != nil { // gw4
+	if err := lab.Add(testwait.Context(t), "gw3", gateways[1], "--relay"); err != nil { // gw4
 		t.Fatal(err)
 	}
 	lab.RunArgs = plain
-	if err := lab.Add(within(t, 50*time.Second), "gw3", gateways[2]); err != nil { // gw1
+	if err := lab.Add(testwait.Context(t), "gw3", gateways[2]); err != nil { // gw1
 		t.Fatal(err)
 	}
 	hosts := netlab.PingOptions{Hosts: []string{"h1", "h3", "h4"}}
-	mustBeFull(t, lab, hosts, 30*time.Second)
+	mustBeFull(t, lab, hosts)
 	overTLS := func(host string) string {
-		s, err := lab.Status(within(t, 10*time.Second), host)
+		s, err := lab.Status(testwait.Context(t), host)
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -55,33 +59,31 @@ func TestSiteWithoutUDPComesInOverTLS(t *testing.T) {
 		}
 		return fmt.Sprintf("%d peers over TLS, warnings %q", n, s.Warnings)
 	}
-	eventually(t, 15*time.Second, func() string {
+	testwait.Until(t, func() error {
 		if got := overTLS("gw1"); got != "2 peers over TLS, warnings []" {
-			return got
+			return errors.New(got)
 		}
-		return ""
+		return nil
 	})
-	if r, err := lab.World().Throughput(within(t, 20*time.Second), netlab.ThroughputOptions{From: "h1", To: "h4", Streams: 1, Duration: 2 * time.Second}); err != nil || r.Bytes < 4<<20 {
-		t.Errorf("%d bytes copied over TLS: %v", r.Bytes, err)
-	}
+	testwait.Budget(t, "transfer of 4 MiB over TLS", mustCopy(t, lab, "h1", "h4", 4<<20), 2*time.Second)
 	if err := lab.Kill("gw3"); err != nil {
 		t.Fatal(err)
 	}
-	mustBeFull(t, lab, netlab.PingOptions{Hosts: []string{"h1", "h4"}}, 5*time.Second)
+	testwait.Budget(t, "relay failover", mustBeFull(t, lab, netlab.PingOptions{Hosts: []string{"h1", "h4"}}), 5*time.Second)
 
 	// UDP is let out again, and takes over.
 	mustRun(t, lab, "r1", "nft", "delete", "table", "inet", "without_udp")
-	if err := lab.Stop(within(t, 10*time.Second), "gw1"); err != nil {
+	if err := lab.Stop(testwait.Context(t), "gw1"); err != nil {
 		t.Fatal(err)
 	}
-	if err := lab.Run(within(t, 20*time.Second), "gw1"); err != nil {
+	if err := lab.Run(testwait.Context(t), "gw1"); err != nil {
 		t.Fatal(err)
 	}
-	eventually(t, 15*time.Second, func() string {
+	testwait.Until(t, func() error {
 		if got := overTLS("gw1"); got != "0 peers over TLS, warnings []" {
-			return got
+			return errors.New(got)
 		}
-		return ""
+		return nil
 	})
-	mustBeFull(t, lab, netlab.PingOptions{Hosts: []string{"h1", "h4"}}, 5*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{Hosts: []string{"h1", "h4"}})
 }

@@ -13,12 +13,14 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // The commands of docs/trust.md, while packets go from a to b.
 func TestDrillAfterTheTheftOfTheFounder(t *testing.T) {
 	t.Parallel()
-	ctx := within(t, 2*time.Minute)
+	testwait.Timed(t)
+	ctx := within(t, testLimit)
 	lab, err := meshlab.StartInternet(ctx, meshd, meshlab.Site{Name: "old"}, meshlab.Site{Name: "a"}, meshlab.Site{Name: "b"})
 	w := internet{lab, t}
 	w.must(err)
@@ -60,7 +62,7 @@ func TestDrillAfterTheTheftOfTheFounder(t *testing.T) {
 
 func TestEveryKeyRollsOverUnderACopy(t *testing.T) {
 	t.Parallel()
-	ctx := within(t, 2*time.Minute)
+	ctx := within(t, testLimit)
 	w := newInternet(ctx, t, meshd, meshlab.Site{Name: "first"}, meshlab.Site{Name: "a"}, meshlab.Site{Name: "b", NATs: meshlab.Symmetric})
 	gap, err := w.RollOver(ctx, "a", "b")
 	w.must(err)
@@ -69,7 +71,8 @@ func TestEveryKeyRollsOverUnderACopy(t *testing.T) {
 
 func TestSessionsArePostQuantumAgainAfterACrash(t *testing.T) {
 	t.Parallel()
-	ctx := within(t, 2*time.Minute)
+	testwait.Timed(t)
+	ctx := within(t, testLimit)
 	w := newInternet(ctx, t, meshd, meshlab.Site{Name: "a"}, meshlab.Site{Name: "b", Args: []string{"--datapath", "wireguard-go"}})
 	secret := func() string { // as wireguard-go has it
 		out, err := w.World().Host("gw-b").Run(ctx, "wg", "show", "pm0", "preshared-keys")
@@ -88,7 +91,7 @@ func TestSessionsArePostQuantumAgainAfterACrash(t *testing.T) {
 
 func TestKernelEnforcesWhatPolicyTestSays(t *testing.T) {
 	t.Parallel()
-	ctx := within(t, 2*time.Minute)
+	ctx := within(t, testLimit)
 	w := newInternet(ctx, t, meshd, meshlab.Site{Name: "a"}, meshlab.Site{Name: "b"}, meshlab.Site{Name: "c"})
 	w.must(w.SetACL(ctx, "b", meshlab.UnmatchedRules(1990)+`allow from site:a to site:b tcp 22,8000-8080
 allow from 10.0.3.0/24 to 10.0.2.9 tcp 80
@@ -98,7 +101,7 @@ deny from org:planet to site:b`, 4711))
 	w.must(err)
 	connect := func(from, to string, allowed bool) {
 		t.Helper()
-		wait := map[bool]time.Duration{true: time.Minute, false: 300 * time.Millisecond}[allowed]
+		wait := map[bool]time.Duration{true: testwait.Deadline, false: 300 * time.Millisecond}[allowed]
 		if _, err := w.World().Host(from).Dial(within(t, wait), "tcp", to); errors.Is(err, syscall.ECONNREFUSED) != allowed {
 			t.Errorf("%s to %s: %v", from, to, err)
 		}

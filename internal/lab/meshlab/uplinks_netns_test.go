@@ -8,10 +8,10 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // uplinks is a site with three providers, each of which takes packets from its own addresses only and translates them,
@@ -57,16 +57,17 @@ func uplinks() (netlab.Topology, []meshlab.Gateway) {
 }
 
 func TestUplinkFailoverUsesEveryKindOfUplink(t *testing.T) {
+	t.Parallel()
 	topology, gateways := uplinks()
 	lab := newLab(t, topology)
-	if err := lab.Up(within(t, 30*time.Second), "planet", gateways); err != nil {
+	if err := lab.Up(testwait.Context(t), "planet", gateways); err != nil {
 		t.Fatal(err)
 	}
-	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+	mustBeFull(t, lab, netlab.PingOptions{})
 	mustUseUplink := func(want string) {
 		t.Helper()
 		mustSend(t, lab, "gw1", "192.0.2.2", want)
-		mustBeFull(t, lab, netlab.PingOptions{}, 30*time.Second)
+		mustBeFull(t, lab, netlab.PingOptions{})
 		mustSend(t, lab, "gw1", "192.0.2.2", want)
 	}
 	// One table for each uplink, and what comes from its address goes there.
@@ -86,10 +87,10 @@ func TestUplinkFailoverUsesEveryKindOfUplink(t *testing.T) {
 // mustSend waits until packets of the mesh from a gateway to addr take this route.
 func mustSend(t *testing.T, lab *meshlab.Lab, host, addr, want string) {
 	t.Helper()
-	eventually(t, 30*time.Second, func() string {
+	testwait.Until(t, func() error {
 		if route := mustRun(t, lab, host, "ip", "route", "get", addr, "ipproto", "udp", "sport", "17946"); !strings.Contains(route, want) {
-			return fmt.Sprintf("packets of the mesh go %s, want %s", route, want)
+			return fmt.Errorf("packets of the mesh go %s, want %s", route, want)
 		}
-		return ""
+		return nil
 	})
 }

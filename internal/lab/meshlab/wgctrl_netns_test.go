@@ -4,18 +4,15 @@ package meshlab_test
 
 import (
 	"testing"
-	"time"
 
 	"golang.zx2c4.com/wireguard/wgctrl"
 	"golang.zx2c4.com/wireguard/wgctrl/wgtypes"
 
-	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
-func TestWgctrlReadsTheRunningDeviceAndCannotChangeIt(t *testing.T) {
-	lab := newMesh(t, netlab.Reference())
-	mustBeFull(t, lab, netlab.PingOptions{}, 15*time.Second)
+func testWgctrlReadsTheRunningDeviceAndCannotChangeIt(t *testing.T, lab *meshlab.Lab) {
 	var device *wgtypes.Device
 	var changed error
 	err := lab.World().Host("gw10").Do(func() error {

@@ -16,6 +16,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // pairWorld is two hosts on one network, a 10.1.0.1 and b 10.1.0.2; the faults are on the link of a.
@@ -41,11 +43,12 @@ type stream struct {
 	from, to    string
 	count, size int
 	burst       int
+	lossy       bool // the link may drop datagrams, so silence ends the stream
 	gap         time.Duration
 	during      func(number int) // called before each datagram
 }
 
-// silence is how long after the last arrival, or the end of sending, a stream is over.
+// silence is how long after the last arrival, or the end of sending, a lossy stream is over.
 const silence = 500 * time.Millisecond
 
 func (s stream) run(t *testing.T, w *World) []arrival {
@@ -95,8 +98,15 @@ func (s stream) send(c *net.UDPConn, to net.Addr, start time.Time) error {
 func (s stream) receive(c *net.UDPConn, start time.Time, sent <-chan struct{}) []arrival {
 	var got []arrival
 	buf := make([]byte, 2000)
+	wait := testwait.Deadline
+	if s.lossy {
+		wait = silence
+	}
 	for {
-		c.SetReadDeadline(time.Now().Add(silence)) //nolint:errcheck // c is open
+		if len(got) == s.count {
+			wait = silence / 10 // for duplicates
+		}
+		c.SetReadDeadline(time.Now().Add(wait)) //nolint:errcheck // c is open
 		n, _, err := c.ReadFrom(buf)
 		now := time.Since(start)
 		if err != nil {
@@ -149,8 +159,8 @@ func mustSetLink(t *testing.T, w *World, out, in Link) {
 }
 
 // The tolerances of delays: a forwarder never lets a packet go early, beyond what clocks differ by, and is late by as
-// much as a busy machine makes any program late. The fastest of many packets bears that; the tests of the shaper see to
-// all others.
+// much as a busy machine makes any program late. The budget is for the fastest of many packets; the tests of the
+// shaper cover all others.
 const (
 	early = 200 * time.Microsecond
 	late  = 4 * time.Millisecond
@@ -171,6 +181,8 @@ func inOrder(got []arrival) bool {
 }
 
 func TestLinkDelaysEachDirectionByItsOwn(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	w := mustStart(t, pairWorld())
 	out, in := 20*time.Millisecond, 55*time.Millisecond
 	mustSetLink(t, w, Link{Delay: out}, Link{Delay: in})
@@ -184,7 +196,8 @@ func TestLinkDelaysEachDirectionByItsOwn(t *testing.T) {
 		}
 		low, middle, high := quantile(got, 0), quantile(got, 0.5), quantile(got, 1)
 		t.Logf("%s to %s: delay %v: minimum %v, median %v, maximum %v", c.from, c.to, c.want, low, middle, high)
-		if low < c.want-early || low > c.want+late {
+		testwait.Budget(t, "lowest delay", low, c.want+late)
+		if low < c.want-early {
 			t.Errorf("%s to %s: minimum %v, want %v", c.from, c.to, low, c.want)
 		}
 	}
@@ -197,12 +210,15 @@ func TestLinkDelaysEachDirectionByItsOwn(t *testing.T) {
 		best = min(best, rtt)
 	}
 	t.Logf("best RTT over IPv6: %v", best)
-	if best < out+in-2*early || best > out+in+2*late {
+	testwait.Budget(t, "lowest RTT", best, out+in+2*late)
+	if best < out+in-2*early {
 		t.Errorf("best RTT %v, want %v", best, out+in)
 	}
 }
 
 func TestLinkJitterSpreadsDelaysAndKeepsOrder(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	w := mustStart(t, pairWorld())
 	mustSetLink(t, w, Link{Delay: 30 * time.Millisecond, Jitter: 10 * time.Millisecond}, Link{})
 	got := stream{from: "a", to: "b", count: 150, gap: 20 * time.Millisecond}.run(t, w)
@@ -211,7 +227,8 @@ func TestLinkJitterSpreadsDelaysAndKeepsOrder(t *testing.T) {
 	}
 	low, middle, spread := quantile(got, 0), quantile(got, 0.5), quantile(got, 0.9)-quantile(got, 0.1)
 	t.Logf("minimum %v, median %v, spread of the middle 80 %% %v", low, middle, spread)
-	if low < 20*time.Millisecond-early || low > 25*time.Millisecond+late || middle < 27*time.Millisecond {
+	testwait.Budget(t, "lowest delay", low, 25*time.Millisecond+late)
+	if low < 20*time.Millisecond-early || middle < 27*time.Millisecond {
 		t.Errorf("minimum %v, median %v, want a little over 20ms, and 30ms or more", low, middle)
 	}
 	if spread < 11*time.Millisecond {
@@ -232,23 +249,25 @@ func mustLose(t *testing.T, what string, lost, count int, share float64) {
 }
 
 func TestLinkLosesItsShareOfEachDirection(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, pairWorld())
 	const count = 10_000
-	flood := func(from, to string) int {
-		return count - len(stream{from: from, to: to, count: count, size: 100, burst: 25, gap: time.Millisecond}.run(t, w))
+	flood := func(from, to string, lossy bool) int {
+		return count - len(stream{from: from, to: to, lossy: lossy, count: count, size: 100, burst: 25, gap: time.Millisecond}.run(t, w))
 	}
 	for _, delay := range []time.Duration{0, 5 * time.Millisecond} { // dropping by the kernel alone, and with forwarders
 		mustSetLink(t, w, Link{Loss: 0.01, Delay: delay}, Link{Loss: 0.1})
-		mustLose(t, "lost out, delay "+delay.String(), flood("a", "b"), count, 0.01)
-		mustLose(t, "lost in, delay "+delay.String(), flood("b", "a"), count, 0.1)
+		mustLose(t, "lost out, delay "+delay.String(), flood("a", "b", true), count, 0.01)
+		mustLose(t, "lost in, delay "+delay.String(), flood("b", "a", true), count, 0.1)
 		mustSetLink(t, w, Link{Delay: delay}, Link{})
-		if lost := flood("a", "b"); lost != 0 {
+		if lost := flood("a", "b", false); lost != 0 {
 			t.Errorf("lost %d of %d without loss, delay %v", lost, count, delay)
 		}
 	}
 }
 
 func TestLossyLinkSparesAddressResolution(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, pairWorld())
 	mustSetLink(t, w, Link{Loss: 0.999999}, Link{Loss: 0.999999})
 	for _, b := range []string{"10.1.0.2", "fd01::2"} {
@@ -264,6 +283,7 @@ func TestLossyLinkSparesAddressResolution(t *testing.T) {
 }
 
 func TestLinkReordersItsShare(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, pairWorld())
 	mustSetLink(t, w, Link{Delay: 2 * time.Millisecond, Reorder: 0.05}, Link{})
 	const count = 10_000
@@ -285,12 +305,15 @@ func TestLinkReordersItsShare(t *testing.T) {
 }
 
 func TestLinkHasARate(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	w := mustStart(t, pairWorld())
 	const rate = 8e6
 	mustSetLink(t, w, Link{Rate: rate}, Link{})
 	// A burst of 4 Mbit, while the queue is empty: a tenth of a second of it fits into the queue.
-	burst := stream{from: "a", to: "b", count: 350, size: 1472}.run(t, w)
-	if len(burst) < 60 || len(burst) > 100 { // 0.1 s × 8 Mbit/s are 66 frames; some leave while others come
+	burst := stream{from: "a", to: "b", lossy: true, count: 350, size: 1472}.run(t, w)
+	testwait.Budget(t, "datagrams of a burst that pass", len(burst), 100)
+	if len(burst) < 60 { // 0.1 s × 8 Mbit/s are 66 frames; some leave while others come
 		t.Errorf("%d of 350 datagrams of a burst pass, want what fits into the queue, 66, and little more", len(burst))
 	}
 	got, err := w.Throughput(t.Context(), ThroughputOptions{From: "a", To: "b", Duration: 2 * time.Second})
@@ -298,7 +321,8 @@ func TestLinkHasARate(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Logf("limited to 8 Mbit/s: %v", got)
-	if bits := got.BitsPerSecond(); bits > rate || bits < 0.8*rate { // 1448 of 1514 bytes are payload: 7.65 Mbit/s
+	testwait.Minimum(t, "bit/s", got.BitsPerSecond(), 0.8*rate)
+	if got.BitsPerSecond() > rate { // 1448 of 1514 bytes are payload: 7.65 Mbit/s
 		t.Errorf("TCP: %v, want a bit less than 8 Mbit/s", got)
 	}
 	back, err := w.Throughput(t.Context(), ThroughputOptions{From: "b", To: "a", Duration: 500 * time.Millisecond})
@@ -306,15 +330,14 @@ func TestLinkHasARate(t *testing.T) {
 		t.Fatal(err)
 	}
 	t.Logf("the other direction, through a forwarder without limit: %v", back)
-	if back.BitsPerSecond() < 5*rate {
-		t.Errorf("the other direction: %v", back)
-	}
+	testwait.Minimum(t, "bit/s in the other direction", back.BitsPerSecond(), 5*rate)
 }
 
 func TestLinkDropsWhatIsLongerThanItsMTU(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, pairWorld())
-	passes := func(from, to string, payload int) bool {
-		return len(stream{from: from, to: to, count: 3, size: payload}.run(t, w)) == 3
+	passes := func(from, to string, payload int, lossy bool) bool {
+		return len(stream{from: from, to: to, count: 3, size: payload, lossy: lossy}.run(t, w)) == 3
 	}
 	for _, delay := range []time.Duration{0, time.Millisecond} {
 		mustSetLink(t, w, Link{MTU: 1300, Delay: delay}, Link{MTU: 1400})
@@ -323,10 +346,10 @@ func TestLinkDropsWhatIsLongerThanItsMTU(t *testing.T) {
 			mtu      int
 		}{{"a", "b", 1300}, {"b", "a", 1400}} {
 			const headers = 28 // IPv4 and UDP
-			if !passes(c.from, c.to, c.mtu-headers) {
+			if !passes(c.from, c.to, c.mtu-headers, false) {
 				t.Errorf("%s to %s, delay %v: a packet of %d bytes does not pass", c.from, c.to, delay, c.mtu)
 			}
-			if passes(c.from, c.to, c.mtu-headers+1) {
+			if passes(c.from, c.to, c.mtu-headers+1, true) {
 				t.Errorf("%s to %s, delay %v: a packet of %d bytes passes", c.from, c.to, delay, c.mtu+1)
 			}
 		}
@@ -339,7 +362,7 @@ func TestLinkDropsWhatIsLongerThanItsMTU(t *testing.T) {
 		for host, to := range map[string]string{"a": "10.1.0.2", "b": "10.1.0.1"} {
 			mustRun(t, w.Host(host), "ip", "route", "replace", to, "dev", "eth0", "mtu", "1300")
 		}
-		ctx, cancel = context.WithTimeout(t.Context(), 20*time.Second)
+		ctx, cancel = context.WithTimeout(t.Context(), testwait.Deadline)
 		if err := w.CheckTCP(ctx, "a", "b", netip.Addr{}, 1<<20); err != nil {
 			t.Errorf("delay %v: TCP with small segments: %v", delay, err)
 		}
@@ -351,6 +374,8 @@ func TestLinkDropsWhatIsLongerThanItsMTU(t *testing.T) {
 }
 
 func TestLinkChangesWhilePacketsFlow(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	w := mustStart(t, pairWorld())
 	mustSetLink(t, w, Link{Delay: 10 * time.Millisecond}, Link{})
 	links := map[int]Link{100: {Delay: 60 * time.Millisecond}, 200: {Delay: time.Millisecond}, 300: {Rate: 1e9}, 400: {MTU: 1400}}
@@ -370,13 +395,15 @@ func TestLinkChangesWhilePacketsFlow(t *testing.T) {
 	}{{0, 100, 10 * time.Millisecond}, {100, 200, 60 * time.Millisecond}, {300, 400, 0}, {400, 500, 0}} {
 		fastest := quantile(got[c.from+20:c.to], 0) // the first of them may wait for those before
 		t.Logf("datagrams %d to %d: minimum %v", c.from, c.to, fastest)
-		if fastest < c.want-early || fastest > c.want+late {
+		testwait.Budget(t, "lowest delay", fastest, c.want+late)
+		if fastest < c.want-early {
 			t.Errorf("datagrams %d to %d took %v, want %v", c.from, c.to, fastest, c.want)
 		}
 	}
 }
 
 func TestCutLinkPassesNothingUntilItIsMended(t *testing.T) {
+	t.Parallel()
 	topology := pairWorld()
 	topology.Host("a").Interfaces[0].Out = Cut
 	w := mustStart(t, topology)
@@ -391,20 +418,18 @@ func TestCutLinkPassesNothingUntilItIsMended(t *testing.T) {
 		t.Error("the link that was declared as cut passes packets")
 	}
 	mustSetLink(t, w, Link{}, Link{})
-	if !reaches() {
-		t.Error("the mended link passes none")
-	}
+	testwait.True(t, "the restored link passes packets", reaches)
 	mustSetLink(t, w, Link{Delay: time.Millisecond}, Cut)
 	if reaches() {
 		t.Error("the link that was cut in one direction passes packets both ways")
 	}
 	mustSetLink(t, w, Link{Delay: time.Millisecond}, Link{})
-	if !reaches() {
-		t.Error("the link that was mended again passes none")
-	}
+	testwait.True(t, "the restored link passes packets", reaches)
 }
 
 func TestLinkCarriesOffloadedTrafficUnharmed(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	w := mustStart(t, pairWorld())
 	for _, l := range []Link{{}, {MTU: 1500}, {Delay: 100 * time.Microsecond}} {
 		mustSetLink(t, w, l, l)
@@ -418,9 +443,7 @@ func TestLinkCarriesOffloadedTrafficUnharmed(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Logf("%v: %v", l, got)
-		if got.BitsPerSecond() < 50e6 {
-			t.Errorf("%v: %v", l, got)
-		}
+		testwait.Minimum(t, "bit/s", got.BitsPerSecond(), 50e6)
 	}
 }
 
@@ -437,6 +460,7 @@ func below(t *testing.T, w *World) string {
 	return string(out)
 }
 
+// Not parallel: the test counts the goroutines of the process.
 func TestMendedLinkLeavesNothingBehind(t *testing.T) {
 	goroutines := runtime.NumGoroutine()
 	w := mustStart(t, pairWorld())
@@ -460,13 +484,14 @@ func TestMendedLinkLeavesNothingBehind(t *testing.T) {
 	if err := w.Close(); err != nil {
 		t.Error(err)
 	}
-	awaitTrue(t, "goroutines end", func() bool { return runtime.NumGoroutine() <= goroutines })
+	testwait.True(t, "goroutines end", func() bool { return runtime.NumGoroutine() <= goroutines })
 	if err := w.Host("a").SetLink(t.Context(), "eth0", Link{}, Link{}); err != ErrClosed {
 		t.Errorf("after close: got %v, want %v", err, ErrClosed)
 	}
 }
 
 func TestSetLinkRefusesNonsense(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, pairWorld())
 	before := below(t, w)
 	err := w.Host("a").SetLink(t.Context(), "eth9", Link{Loss: -1}, Link{Rate: 3})

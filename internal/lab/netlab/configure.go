@@ -287,7 +287,7 @@ func filterIPv6(n NAT) string {
 }
 
 // linkTimeout is how long links may take to come up; it is some milliseconds.
-const linkTimeout = 5 * time.Second
+const linkTimeout = time.Minute
 
 // awaitLinks polls until the interfaces carry packets and their IPv6 link-local addresses are there, so that later nothing
 // changes by itself.

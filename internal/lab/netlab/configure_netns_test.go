@@ -12,6 +12,7 @@ import (
 
 // The kernel marks a dump as interrupted if an address changes between two of its messages (NLM_F_DUMP_INTR).
 func TestLinkIsReadyWhileAddressesChange(t *testing.T) {
+	t.Parallel()
 	h := mustStart(t, Reference()).Host("gw10")
 	address := func(i int) *netlink.Addr {
 		a := netip.AddrFrom16([16]byte{0: 0xfd, 14: byte(i >> 8), 15: byte(i)})

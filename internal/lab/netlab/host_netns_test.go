@@ -19,6 +19,7 @@ import (
 )
 
 func TestHostHasItsOwnRunNameAndDevices(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, Reference())
 	gw10, gw20 := w.Host("gw10"), w.Host("gw20")
 	if err := gw10.WriteFile("/var/run/wireguard/wg0.sock", []byte("ten"), 0o600); err != nil {
@@ -47,6 +48,7 @@ func TestHostHasItsOwnRunNameAndDevices(t *testing.T) {
 }
 
 func TestProcessesOfAWorldSeeOneAnotherAndNotTheMachine(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, Reference())
 	p, err := w.Host("lb").Start(t.Context(), "sleep", "1000")
 	if err != nil {
@@ -62,6 +64,7 @@ func TestProcessesOfAWorldSeeOneAnotherAndNotTheMachine(t *testing.T) {
 }
 
 func TestDoRunsOnTheHostAndNowhereElse(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, Reference())
 	own := mustReadlink(t, "/proc/self/ns/net")
 	for range 50 {
@@ -108,6 +111,7 @@ func mustReadlink(t *testing.T, name string) string {
 }
 
 func TestDoReturnsErrorsAndSurvivesGoexit(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, Reference())
 	cause := errors.New("cause")
 	if err := w.Host("lb").Do(func() error { return cause }); !errors.Is(err, cause) {
@@ -119,6 +123,7 @@ func TestDoReturnsErrorsAndSurvivesGoexit(t *testing.T) {
 }
 
 func TestRunErrorSaysWhatAndWhere(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, Reference())
 	_, err := w.Host("gw10").Run(t.Context(), "sh", "-c", "echo broken >&2; exit 3")
 	want := "host gw10: sh -c echo broken >&2; exit 3: exit status 3: broken"
@@ -135,6 +140,7 @@ func TestRunErrorSaysWhatAndWhere(t *testing.T) {
 }
 
 func TestProcessHasLogSignalsAndEnd(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, Reference())
 	script := "trap 'echo bye; exit 0' TERM; echo started >&2; while :; do sleep 0.01; done"
 	var tee bytes.Buffer
@@ -172,6 +178,7 @@ func TestProcessHasLogSignalsAndEnd(t *testing.T) {
 }
 
 func TestKillEndsAtOnceAndStopHonoursContext(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, Reference())
 	p, err := w.Host("gw10").Start(t.Context(), "sh", "-c", "trap '' TERM; echo deaf; while :; do sleep 0.01; done")
 	if err != nil {
@@ -194,6 +201,7 @@ func TestKillEndsAtOnceAndStopHonoursContext(t *testing.T) {
 }
 
 func TestTUNDeviceBelongsToItsHost(t *testing.T) {
+	t.Parallel()
 	if f, err := os.OpenFile("/dev/net/tun", os.O_RDWR, 0); err != nil {
 		t.Fatalf("this test needs a /dev/net/tun that it may open: %v", err)
 	} else {
@@ -210,6 +218,7 @@ func TestTUNDeviceBelongsToItsHost(t *testing.T) {
 }
 
 func TestHostSettingsAreAsDeclared(t *testing.T) {
+	t.Parallel()
 	topology := Reference()
 	topology.Host("gw10").Forward = true
 	topology.Host("gw20").NoIPv6 = true
@@ -228,6 +237,7 @@ func TestHostSettingsAreAsDeclared(t *testing.T) {
 }
 
 func TestSnapshotIsStableAndSeesChanges(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, ReferenceDual())
 	gw := w.Host("gw10")
 	before := mustSnapshot(t, gw)

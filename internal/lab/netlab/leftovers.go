@@ -35,13 +35,13 @@ func (w *World) Leftovers() []string {
 
 // awaitGone polls until nothing is left or goneTimeout is over: a thread that has done its work needs a moment to end.
 func (w *World) awaitGone() []string {
-	deadline := time.Now().Add(goneTimeout)
-	for {
+	deadline := time.Now().Add(w.goneWait)
+	for pause := 2 * time.Millisecond; ; pause = min(2*pause, time.Second) {
 		left := w.Leftovers()
 		if len(left) == 0 || time.Now().After(deadline) {
 			return left
 		}
-		time.Sleep(2 * time.Millisecond)
+		time.Sleep(pause)
 	}
 }
 

@@ -18,8 +18,11 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
+// Not parallel: the test counts the goroutines of the process.
 func TestCloseKillsEveryProcess(t *testing.T) {
 	goroutines := runtime.NumGoroutine()
 	w := mustStart(t, Reference())
@@ -62,10 +65,11 @@ func TestCloseKillsEveryProcess(t *testing.T) {
 	if err := w.Close(); err != nil {
 		t.Errorf("second close: %v", err)
 	}
-	awaitTrue(t, "goroutines end", func() bool { return runtime.NumGoroutine() <= goroutines })
+	testwait.True(t, "goroutines end", func() bool { return runtime.NumGoroutine() <= goroutines })
 }
 
 func TestClosedWorldRefusesWork(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, Reference())
 	if err := w.Close(); err != nil {
 		t.Fatal(err)
@@ -95,6 +99,7 @@ func TestCloseNamesWhatKeepsAHostAlive(t *testing.T) {
 		w.Host("gw30").Do(func() error { close(inside); <-leave; return nil }) //nolint:errcheck // returns none
 	}()
 	<-inside
+	w.goneWait = 0
 	err = w.Close()
 	for _, want := range []string{"open file ", "in net namespace of gw20", "thread of this program", "namespace of gw30"} {
 		if err == nil || !strings.Contains(err.Error(), want) {
@@ -104,10 +109,11 @@ func TestCloseNamesWhatKeepsAHostAlive(t *testing.T) {
 	l.Close()
 	close(leave)
 	<-outside
-	awaitTrue(t, "leftovers go", func() bool { return w.Leftovers() == nil })
+	testwait.True(t, "leftovers go", func() bool { return w.Leftovers() == nil })
 }
 
 func TestStartWithADoneContextLeavesNothing(t *testing.T) {
+	t.Parallel()
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()
 	w, err := Start(ctx, Reference())
@@ -120,6 +126,7 @@ func TestStartWithADoneContextLeavesNothing(t *testing.T) {
 }
 
 func TestTwoWorldsDoNotSeeEachOther(t *testing.T) {
+	t.Parallel()
 	a, b := mustStart(t, Reference()), mustStart(t, Reference())
 	l, err := a.Host("lb").Listen(t.Context(), "tcp", "192.168.10.253:80")
 	if err != nil {
@@ -169,7 +176,7 @@ func TestWorldOfAKilledProgramIsGone(t *testing.T) {
 		t.Errorf("child: %v, want signal: killed", err)
 	}
 	reap(t, pids)
-	awaitTrue(t, "the world goes", func() bool { return len(membersOf(names)) == 0 })
+	testwait.True(t, "the world goes", func() bool { return len(membersOf(names)) == 0 })
 }
 
 // adopt makes orphans below this program its children: the machine's init may take seconds to reap them.
@@ -190,7 +197,7 @@ func reap(t *testing.T, pids []int) {
 	t.Helper()
 	for _, pid := range slices.Backward(pids) {
 		var status unix.WaitStatus
-		awaitTrue(t, fmt.Sprintf("process %d ends", pid), func() bool {
+		testwait.True(t, fmt.Sprintf("process %d ends", pid), func() bool {
 			got, err := unix.Wait4(pid, &status, unix.WNOHANG, nil)
 			return err == nil && got == pid
 		})
@@ -265,6 +272,7 @@ func pin(t *testing.T, pids []int) (names map[string]string, release func()) {
 
 // TestWorldNeedsNoRoot runs other tests as the user nobody.
 func TestWorldNeedsNoRoot(t *testing.T) {
+	t.Parallel()
 	if os.Getenv(elevatedEnv) != "" {
 		return // this very run is without root
 	}
@@ -293,22 +301,5 @@ func TestWorldNeedsNoRoot(t *testing.T) {
 	out, err := c.CombinedOutput()
 	if err != nil || strings.Count(string(out), "\n--- PASS: ") != 6 {
 		t.Errorf("as nobody: %v\n%s", err, out)
-	}
-}
-
-// awaitTrue polls for what happens in the kernel's own time.
-func awaitTrue(t *testing.T, what string, condition func() bool) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-	defer cancel()
-	tick := time.NewTicker(2 * time.Millisecond)
-	defer tick.Stop()
-	for !condition() {
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			t.Errorf("%s: not within 5 s", what)
-			return
-		}
 	}
 }

@@ -16,6 +16,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/natbox"
 	"github.com/planetmesh/planetmesh/internal/natbox/natboxtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // natWorld is a home network behind a router with NAT, and two servers outside, one of which has a route
@@ -47,6 +48,7 @@ func natWorld(nat NAT) Topology {
 }
 
 func TestNATLetsOutAndNotIn(t *testing.T) {
+	t.Parallel()
 	for _, nat := range []NAT{{Out: "wan0"}, {Out: "wan0", Kind: &natbox.Options{Filtering: natbox.EndpointIndependent}}} {
 		t.Run(nat.String(), func(t *testing.T) { checkOutAndNotIn(t, nat) })
 	}
@@ -81,6 +83,7 @@ func checkOutAndNotIn(t *testing.T, nat NAT) {
 }
 
 func TestNATMapsPortsAsDeclared(t *testing.T) {
+	t.Parallel()
 	for _, ports := range []PortMapping{KeepPorts, RandomPorts} {
 		t.Run(ports.String(), func(t *testing.T) {
 			w := mustStart(t, natWorld(NAT{Out: "wan0", Ports: ports}))
@@ -120,7 +123,7 @@ func mustReceiveFrom(t *testing.T, h *Host, send func([]byte, net.Addr) (int, er
 	if _, err := send([]byte("hello"), server.LocalAddr()); err != nil {
 		t.Fatal(err)
 	}
-	if err := server.SetReadDeadline(time.Now().Add(5 * time.Second)); err != nil {
+	if err := server.SetReadDeadline(time.Now().Add(testwait.Deadline)); err != nil {
 		t.Fatal(err)
 	}
 	_, from, err := server.ReadFrom(make([]byte, 100))
@@ -165,6 +168,7 @@ func nested(nats []natbox.Options) Topology {
 }
 
 func TestNATsBehaveAsTheirKind(t *testing.T) {
+	t.Parallel()
 	natboxtest.Run(t, func(t *testing.T, nats []natbox.Options) func(string, uint16) net.PacketConn {
 		w := mustStart(t, nested(nats))
 		return func(host string, port uint16) net.PacketConn { return mustListen(t, w.Host(host), port) }
@@ -192,7 +196,7 @@ func mustSend(t *testing.T, from, to net.PacketConn, text string) {
 func mustRead(t *testing.T, c net.PacketConn, want string) netip.AddrPort {
 	t.Helper()
 	b := make([]byte, 1<<16)
-	if err := c.SetReadDeadline(time.Now().Add(5 * time.Second)); err != nil {
+	if err := c.SetReadDeadline(time.Now().Add(testwait.Deadline)); err != nil {
 		t.Fatal(err)
 	}
 	n, from, err := c.ReadFrom(b)
@@ -205,10 +209,11 @@ func mustRead(t *testing.T, c net.PacketConn, want string) netip.AddrPort {
 // RFC 4787, REQ-13 and REQ-14: who is behind two NATs learns what fits through both, and fragments pass. Then the routers
 // lose power.
 func TestNestedNATsCarryErrorsAndFragments(t *testing.T) {
+	t.Parallel()
 	topology := nested([]natbox.Options{{}, {Ports: natbox.ChangePorts}})
 	topology.Host("nat0").Interfaces[0].MTU = 1300
 	w := mustStart(t, topology)
-	out, err := w.Host("a").Run(t.Context(), "ping", "-c1", "-W5", "-Mdo", "-s1300", w.Host("b").Addr().String())
+	out, err := w.Host("a").Run(t.Context(), "ping", "-c1", "-W120", "-Mdo", "-s1300", w.Host("b").Addr().String())
 	if err == nil || !strings.Contains(out, "mtu = 1300") {
 		t.Errorf("ping that is too long: %v\n%s\nwithout %q", err, out, "mtu = 1300")
 	}
@@ -227,6 +232,7 @@ func TestNestedNATsCarryErrorsAndFragments(t *testing.T) {
 }
 
 func TestFirewallLetsNoUDPOut(t *testing.T) {
+	t.Parallel()
 	topology := nested([]natbox.Options{{}})
 	topology.Host("nat0").Firewall = WithoutUDP("wan0")
 	w := mustStart(t, topology)

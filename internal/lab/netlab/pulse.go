@@ -96,8 +96,8 @@ func (p *Pulse) Await(ctx context.Context) error {
 	})
 }
 
-// pulseGrace is how long those that are under way at the end are waited for.
-const pulseGrace = time.Second
+// pulseGrace is how long Stop waits for the datagrams in flight. It must exceed any RTT, or they count as lost.
+const pulseGrace = 10 * time.Second
 
 // Stop ends it. Call it once.
 func (p *Pulse) Stop() Beats {

@@ -5,12 +5,15 @@ package netlab
 import (
 	"context"
 	"errors"
+	"fmt"
 	"net/netip"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // The reference deployment: 4 + 2 + 2 hosts on three LANs whose routers share an underlay.
@@ -19,6 +22,8 @@ import (
 //	lan20 (node01-02) ──────── gw20 ──┼── underlay
 //	lan30 (node03-04) ──────── gw30 ──┘
 func TestReferenceHostsReachOnlyTheirLAN(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	for _, c := range []struct {
 		name     string
 		topology Topology
@@ -28,22 +33,31 @@ func TestReferenceHostsReachOnlyTheirLAN(t *testing.T) {
 		{"dual stack IPv4", ReferenceDual(), false}, {"dual stack IPv6", ReferenceDual(), true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
+			t.Parallel()
 			began := time.Now()
 			w := mustStart(t, c.topology)
 			started := time.Since(began)
 			began = time.Now()
-			m, err := w.PingAll(t.Context(), PingOptions{IPv6: c.ipv6})
-			if err != nil {
-				t.Fatal(err)
-			}
+			m := mustPingAll(t, w, PingOptions{IPv6: c.ipv6}, 16)
 			pinged := time.Since(began)
 			t.Logf("started in %v, pinged in %v\n%v", started, pinged, m)
 			checkOwnLANOnly(t, m)
-			if started > 2*time.Second || pinged > 2*time.Second {
-				t.Errorf("started in %v, pinged in %v; want at most 2s each", started, pinged)
-			}
+			testwait.Budget(t, "start", started, 2*time.Second)
+			testwait.Budget(t, "pings", pinged, 2*time.Second)
 		})
 	}
+}
+
+// mustPingAll returns the first matrix in which at least want pairs answer.
+func mustPingAll(t *testing.T, w *World, o PingOptions, want int) (m *Matrix) {
+	t.Helper()
+	testwait.Until(t, func() (err error) {
+		if m, err = w.PingAll(t.Context(), o); err == nil && m.Reached() < want {
+			err = fmt.Errorf("want %d pairs:\n%v", want, m)
+		}
+		return err
+	})
+	return m
 }
 
 func checkOwnLANOnly(t *testing.T, m *Matrix) {
@@ -80,12 +94,13 @@ func routed(t Topology) Topology {
 }
 
 func TestStaticRoutesJoinTheSites(t *testing.T) {
+	t.Parallel()
 	topology := ReferenceDual()
 	topology.AddSite(Site{Number: 40, LAN: DualStack, Underlay: DualStack, Hosts: []SiteHost{{"node05", 101}, {"node06", 102}}})
 	w := mustStart(t, routed(topology))
 	for _, ipv6 := range []bool{false, true} {
 		began := time.Now()
-		m, err := w.PingAll(t.Context(), PingOptions{IPv6: ipv6, Timeout: 5 * time.Second})
+		m, err := w.PingAll(t.Context(), PingOptions{IPv6: ipv6, Timeout: testwait.Deadline})
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -97,8 +112,9 @@ func TestStaticRoutesJoinTheSites(t *testing.T) {
 }
 
 func TestStaticRoutesFillTheReferenceTable(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, routed(Reference()))
-	m, err := w.PingAll(t.Context(), PingOptions{Timeout: 5 * time.Second})
+	m, err := w.PingAll(t.Context(), PingOptions{Timeout: testwait.Deadline})
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -108,6 +124,7 @@ func TestStaticRoutesFillTheReferenceTable(t *testing.T) {
 }
 
 func TestPingAllNeedsAddresses(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, Reference())
 	_, err := w.PingAll(t.Context(), PingOptions{IPv6: true})
 	if want := "ping: host lb has no address of that family"; err == nil || err.Error() != want {
@@ -116,6 +133,7 @@ func TestPingAllNeedsAddresses(t *testing.T) {
 }
 
 func TestPingGivesUpWithItsContext(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, Reference())
 	if _, err := w.Host("lb").Ping(t.Context(), w.Host("master01").Addr()); err != nil {
 		t.Error(err)
@@ -128,6 +146,8 @@ func TestPingGivesUpWithItsContext(t *testing.T) {
 }
 
 func TestTrafficFlowsBothWays(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	w := mustStart(t, routed(Reference()))
 	for _, o := range []ThroughputOptions{
 		{From: "master01", To: "node01", Streams: 4, Duration: 200 * time.Millisecond},
@@ -138,7 +158,8 @@ func TestTrafficFlowsBothWays(t *testing.T) {
 			t.Fatal(err)
 		}
 		t.Log(got)
-		if got.Bytes < 1e6 || got.Streams != max(o.Streams, 1) || got.Duration < o.Duration {
+		testwait.Minimum(t, "bytes", got.Bytes, 1e6)
+		if got.Streams != max(o.Streams, 1) || got.Duration < o.Duration {
 			t.Errorf("got %+v for %+v", got, o)
 		}
 	}
@@ -148,6 +169,7 @@ func TestTrafficFlowsBothWays(t *testing.T) {
 }
 
 func TestTrafficWithoutRouteIsAnError(t *testing.T) {
+	t.Parallel()
 	w := mustStart(t, Reference())
 	ctx, cancel := context.WithTimeout(t.Context(), 300*time.Millisecond)
 	defer cancel()
@@ -161,20 +183,19 @@ func TestTrafficWithoutRouteIsAnError(t *testing.T) {
 }
 
 func TestFirewallTextIsApplied(t *testing.T) {
+	t.Parallel()
 	topology := Reference()
 	topology.Host("master01").Firewall = "table inet guard {\n chain input {\n  type filter hook input priority 0; policy accept;\n" +
 		"  ip saddr 192.168.10.253 icmp type echo-request drop\n }\n}\n"
 	w := mustStart(t, topology)
-	m, err := w.PingAll(t.Context(), PingOptions{Hosts: []string{"lb", "master01", "master02"}})
-	if err != nil {
-		t.Fatal(err)
-	}
+	m := mustPingAll(t, w, PingOptions{Hosts: []string{"lb", "master01", "master02"}}, 5)
 	if diff := cmp.Diff([]string{"lb→master01"}, m.Missing()); diff != "" {
 		t.Errorf("pairs without answer (-want +got):\n%s", diff)
 	}
 }
 
 func TestBrokenFirewallFailsTheStartAndLeavesNothing(t *testing.T) {
+	t.Parallel()
 	topology := Reference()
 	topology.Host("gw20").Firewall = "table inet x { nonsense }"
 	w, err := Start(t.Context(), topology)
@@ -191,6 +212,7 @@ func TestBrokenFirewallFailsTheStartAndLeavesNothing(t *testing.T) {
 }
 
 func TestMTUOfAnInterfaceHolds(t *testing.T) {
+	t.Parallel()
 	topology := Reference()
 	topology.Host("lb").Interfaces[0].MTU = 1300
 	w := mustStart(t, topology)

@@ -32,6 +32,7 @@ type World struct {
 
 	closeOnce sync.Once
 	closeErr  error
+	goneWait  time.Duration // goneTimeout, except in a test that expects leftovers
 
 	mu       sync.Mutex
 	closed   bool
@@ -49,8 +50,8 @@ type World struct {
 // How long Close waits for killed processes, and for threads and namespaces to go once nothing runs. Both take
 // milliseconds; the limits only turn a hang into an error.
 const (
-	killTimeout = 10 * time.Second
-	goneTimeout = time.Second
+	killTimeout = time.Minute
+	goneTimeout = 20 * time.Second
 )
 
 // Start builds the world that the topology declares and returns when its links are up. ctx bounds Start alone. The
@@ -64,6 +65,7 @@ func Start(ctx context.Context, t Topology) (*World, error) {
 	}
 	w := &World{
 		topology: t, hosts: make(map[string]*Host), proc: -1, base: noNamespaces(), running: make(map[*Cmd]struct{}),
+		goneWait: goneTimeout,
 	}
 	if err := w.build(ctx); err != nil {
 		return nil, errors.Join(fmt.Errorf("start world: %w", err), w.Close())

@@ -7,9 +7,9 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // HomeTopology is a LAN behind the router of a provider's customer, and somebody in the internet:
@@ -67,8 +67,7 @@ func StartPortForwarding(t testing.TB, home *netlab.Host, lines ...string) *netl
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
+	ctx := testwait.Context(t)
 	if err := p.WaitLog(ctx, "istening"); err != nil {
 		t.Fatal(err)
 	}

@@ -6,20 +6,16 @@ package netlabtest
 import (
 	"context"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
-
-// startTimeout is far more than a world needs, which is a tenth of a second.
-const startTimeout = 30 * time.Second
 
 // Start builds the world and closes it at the end of the test, which fails if something of the world is left over then. It
 // fails the test at once where the rights are missing: see [netlab.Elevate] for TestMain.
 func Start(t testing.TB, topology netlab.Topology) *netlab.World {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), startTimeout)
-	defer cancel()
+	ctx := testwait.Context(t)
 	w, err := netlab.Start(ctx, topology)
 	if err != nil {
 		t.Fatal(err)
