@@ -139,7 +139,7 @@ func (p *lanProxy) handleSYN(id stack.TransportEndpointID, pkt *stack.PacketBuff
 
 // handleDatagram starts a flow, whose endpoint gets the later datagrams.
 func (p *lanProxy) handleDatagram(id stack.TransportEndpointID, pkt *stack.PacketBuffer) bool {
-	return udp.NewForwarder(p.stack.stack, func(r *udp.ForwarderRequest) {
+	return newUDPForwarder(udp.NewForwarder, p.stack.stack, func(r *udp.ForwarderRequest) {
 		queue := new(waiter.Queue)
 		ep, failed := r.CreateEndpoint(queue)
 		if failed != nil { // another datagram of the flow came first
