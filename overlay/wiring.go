@@ -63,8 +63,10 @@ func (e events) RevocationsAdded(raws [][]byte) {
 }
 
 func (e events) OwnRecordSeen(r *record.Record) {
+	e.m.reconciler.Trigger()
 	e.m.membership.OwnRecordSeen(r)
 	e.m.publisher.Supersede(r)
+	e.m.acl.Trigger() // the record may reveal a lost ACL
 }
 
 // From the peer table: peers.TableListener.

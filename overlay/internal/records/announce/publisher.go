@@ -175,6 +175,7 @@ func (p *Publisher) Publish() error {
 	defer p.publishing.Unlock()
 	self, r := p.cfg.Self, p.Draft()
 	p.mu.Lock()
+	p.cfg.Sequence.SkipPast(r.Chain.Certificate.Generation, sequenceFloor(r.Policy))
 	n, err := p.cfg.Sequence.Take(r.Chain.Certificate.Generation)
 	p.mu.Unlock()
 	if err != nil {
@@ -201,6 +202,13 @@ func (p *Publisher) Publish() error {
 	return nil
 }
 
+// sequenceFloor returns the time of an ACL in microseconds, which the sequence number of a record with that ACL exceeds.
+// A gateway that was restored from before the ACL therefore cannot supersede that record unseen: its peers send it back.
+func sequenceFloor(acl trust.PolicyStamp) uint64 {
+	const perSecond = 1_000_000
+	return min(uint64(acl.Time().Unix()), record.MaxSequence/2/perSecond) * perSecond
+}
+
 // Draft returns the record that Publish would sign now, without a sequence number.
 func (p *Publisher) Draft() record.Record {
 	keys := p.cfg.Self.Keys
@@ -213,7 +221,7 @@ func (p *Publisher) Draft() record.Record {
 		Software:  p.cfg.Software,
 
 		Capabilities: record.Reassembles | record.Tombstones | record.Rests | record.Recovers | record.EnforcesACL | record.ReportsFailure | record.ReportsDefects | record.RenewsPooled | record.KnowsMetered,
-		Policy:       p.cfg.Registry.Policy().Stamp,
+		Policy:       p.cfg.Registry.PolicyStamp(),
 	}
 	if p.cfg.Names != nil {
 		r.Names = p.cfg.Names()

@@ -25,6 +25,7 @@ const (
 type Policy struct {
 	trust.Policy
 	Rules []policy.Rule
+	lost  lostPolicy
 }
 
 // policyState is the part of a Registry that holds the ACL.
@@ -49,6 +50,9 @@ func (g *Registry) Rules() []policy.Rule {
 // advertise any version, so other members count only for a gateway that knows neither an ACL nor an issuer.
 func (g *Registry) PolicyMissing() error {
 	have := g.Policy()
+	if lost := have.lost.Stamp; lost != (trust.PolicyStamp{}) {
+		return fmt.Errorf("this gateway had the policy of %s before its state was restored from an older backup", formatTime(lost.Time()))
+	}
 	var issuer, colleague, foreign bool
 	var holder *record.Record
 	for _, r := range g.book.All() {
@@ -100,9 +104,13 @@ func (g *Registry) acceptPolicy(raw []byte, storeFirst bool) error {
 	case g.missed(have, p):
 		return fmt.Errorf("an old policy, of %s: a recovery has missed that of %s", formatTime(p.Time), formatTime(have.Time))
 	}
-	if file := (state.File{Name: filePolicy, Data: raw}); !storeFirst {
-		_ = g.self.SaveOrRetry(file) // the status warns until it is written
-	} else if err := g.self.SaveSigned(file); err != nil {
+	files, lost := []state.File{{Name: filePolicy, Data: raw}}, g.Policy().lost
+	if p.lost = g.stillLost(lost, p); p.lost.Stamp != lost.Stamp {
+		files = append(files, p.lost.file())
+	}
+	if !storeFirst {
+		_ = g.self.SaveOrRetry(files...) // the status warns until it is written
+	} else if err := g.self.SaveSigned(files...); err != nil {
 		return err
 	}
 	g.policy.current.Store(p)
@@ -135,7 +143,7 @@ func (g *Registry) verifyPolicy(raw []byte) (*Policy, error) {
 		return nil, errors.New("policy of another organisation")
 	}
 	rules, err := policy.Parse("policy", p.Text)
-	return &Policy{p, rules}, err
+	return &Policy{Policy: p, Rules: rules}, err
 }
 
 func (g *Registry) loadPolicy() error {
@@ -145,6 +153,9 @@ func (g *Registry) loadPolicy() error {
 		if p, err = g.verifyPolicy(raw); err != nil {
 			return fmt.Errorf("%s: %w: %w", filePolicy, err, state.ErrCorrupt)
 		}
+	}
+	if err == nil {
+		err = state.LoadJSON(g.self.Store, fileLostPolicy, &p.lost)
 	}
 	g.policy.current.Store(p)
 	g.policy.loaded = g.self.Now()

@@ -189,6 +189,7 @@ func (g *Registry) handle(verdict record.Verdict, r *record.Record, err error, f
 	case record.Limited:
 		g.report.Refuse(r.Chain.Certificate.Gateway, "its records come too fast; the newest waits")
 	case record.OwnAhead:
+		g.noteOwnPolicy(r.Policy)
 		g.listener.OwnRecordSeen(r)
 	case record.Refused:
 		g.report.Log.Debug("record refused", "from", string(from), "err", err)

@@ -33,7 +33,7 @@ type Record struct {
 	Software          string
 	TLS               uint16            // TCP port where it takes other gateways over TLS; 0: none
 	IssuerProof       []byte            // signature of trust.IssuerProof by the key of its delegation; nil: none
-	Policy            trust.PolicyStamp // of the policy that it follows; zero: none
+	Policy            trust.PolicyStamp // of the policy that it follows, or has lost in a restore; zero: none
 	Names             [32]byte          // SHA-256 of the host names that it publishes; zero: none
 
 	// What follows is set by Decode and ignored by Sign.

@@ -1,0 +1,89 @@
+package overlay_test
+
+import (
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/overlay"
+	"github.com/planetmesh/planetmesh/overlay/overlaytest"
+)
+
+func TestRestoreDoesNotRollThePolicyBack(t *testing.T) {
+	t.Parallel()
+	const loose, tight = "allow from any to any tcp 22\ndeny from any to any", "deny from any to any"
+	for name, inBackup := range map[string]string{"older policy": loose, "no policy": ""} {
+		t.Run(name, func(t *testing.T) {
+			t.Parallel()
+			synctest.Test(t, func(t *testing.T) {
+				w := newWorld(t, 1, overlaytest.Options{Link: overlaytest.Link{Delay: 20 * time.Millisecond}})
+				defer w.stop()
+				o, first := w.kyoto()
+				kyoto := w.oneMore() // the only gateway of its organisation
+				_, err := overlay.Join(t.Context(), w.stores[kyoto], w.mustTicket(overlay.TicketRequest{Site: o.Name, SitePrefix: o.SitePrefix, Prefixes: o.Ranges}),
+					overlay.JoinOptions{ListenPacket: w.config(kyoto).ListenPacket, First: first})
+				w.must(err)
+				w.start(kyoto)
+				set := func(text string) {
+					w.must(w.meshes[kyoto].Trust().SetPolicy(text))
+					time.Sleep(5 * time.Second) // virtual: the peer has the record
+				}
+				startFrom := func(store *overlay.MemStore) {
+					w.lose(kyoto)
+					w.stores[kyoto] = store
+					w.start(kyoto)
+					time.Sleep(2 * time.Second) // virtual
+				}
+				expect := func(when string, closed bool) {
+					t.Helper()
+					v, err := w.judge(kyoto, "10.0.0.1", "10.20.1.1")
+					warnings := strings.Join(w.meshes[kyoto].Status().Warnings, "\n")
+					if err != nil || v.Allow == closed || strings.Contains(warnings, "older backup") != closed {
+						t.Fatalf("%s: %+v, %v; want closed %t; warnings: %s", when, v, err, closed, warnings)
+					}
+				}
+				if inBackup != "" {
+					set(inBackup)
+				}
+				backup := w.stores[kyoto].Clone()
+				startFrom(backup.Clone())
+				expect("after the restore of a current backup", false)
+
+				backup = w.stores[kyoto].Clone()
+				set(tight)
+				startFrom(backup.Clone())
+				expect("after the restore", true)
+				startFrom(w.stores[kyoto])
+				expect("after a restart", true)
+				startFrom(backup.Clone())
+				expect("after a second restore", true)
+				set(loose)
+				expect("after a new policy", false)
+				startFrom(w.stores[kyoto])
+				expect("after a new policy and a restart", false)
+			})
+		})
+	}
+}
+
+func TestRestoredIssuerFetchesThePolicyFromAMember(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newWorld(t, 2, overlaytest.Options{Link: overlaytest.Link{Delay: 20 * time.Millisecond}})
+		defer w.stop()
+		w.start(1)
+		const text = "deny from any to any tcp 23"
+		backup := w.stores[0].Clone()
+		w.must(w.meshes[0].Trust().SetPolicy(text))
+		testwait.Within(t, time.Minute, "the member has the policy", func() bool { return w.meshes[1].Trust().Policy().Text == text })
+		w.lose(0)
+		w.stores[0] = backup
+		w.start(0)
+		testwait.Within(t, 10*time.Second, "the issuer enforces the policy", func() bool {
+			v, _ := w.judge(0, "10.1.0.1", "10.0.0.1")
+			return v.Allow && w.meshes[0].Trust().Policy().Text == text
+		})
+	})
+}
