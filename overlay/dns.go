@@ -4,11 +4,13 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"net"
 	"net/netip"
 	"slices"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
@@ -81,6 +83,17 @@ func (d DNS) List(ctx context.Context) []SiteNames {
 // It refuses clients outside this host, this site and the mesh, and all names outside the mesh.
 func (d DNS) Serve(ctx context.Context, udp net.PacketConn, tcp net.Listener) error {
 	return d.m.names.Serve(ctx, udp, tcp)
+}
+
+// Redirect lets sockets on other ports answer on port 53 of their addresses, while no program of this host listens
+// there. Another DNS server can therefore start at any time. Each listener has a UDP and a TCP socket. The redirection
+// lasts until stop is called, which must precede the next call. It needs DeviceTUN without KeepHost, and Linux 5.12.
+func (d DNS) Redirect(listeners []netip.AddrPort) (stop func() error, err error) {
+	if d.m.cfg.Device != DeviceTUN || d.m.cfg.KeepHost {
+		return nil, fmt.Errorf("redirection needs device tun, without keepHost: %w", ErrUnsupported)
+	}
+	const port = 53 // RFC 1035, section 4.2
+	return fw.RedirectUnclaimed(d.m.cfg.Interface, port, listeners)
 }
 
 // IsLocal reports whether an address belongs to this gateway's LANs, or is its overlay address.

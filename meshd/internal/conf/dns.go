@@ -21,6 +21,7 @@ type DNS struct {
 	Hosts     []overlay.HostName // published
 	HostsFile string             // has further ones
 	Server    netip.AddrPort     // answers for the site's other names
+	Explicit  bool               // the file has the key listen
 }
 
 // DNSPort is the port of DNS (RFC 1035, section 4.2).
@@ -47,6 +48,7 @@ func (p *parser) dns(out *DNS) yamldoc.Read {
 func (p *parser) dnsListen(out *DNS) yamldoc.Read {
 	const want = "auto, off, or a list of " + wantDNSAddress
 	return func(n *yaml.Node, field string) {
+		out.Explicit = true
 		if out.Auto = n.Value == "auto"; out.Auto || n.Value == "off" {
 			return
 		}

@@ -8,10 +8,10 @@ import (
 
 func TestDNS(t *testing.T) {
 	for text, want := range map[string]string{
-		"dns: {}":            "{true [] false []  invalid AddrPort}",
-		"dns: {listen: off}": "{false [] false []  invalid AddrPort}",
-		"dns: {listen: [10.0.0.1, '[::1]:5353'], server: 10.0.0.53, hostsFile: /h}": "{false [10.0.0.1:53 [::1]:5353] false [] /h 10.0.0.53:53}",
-		"dns: {resolved: true, hosts: {NAS: [10.0.0.5, 'fd00::5']}}":                "{true [] true [{nas 10.0.0.5} {nas fd00::5}]  invalid AddrPort}",
+		"dns: {}":            "{true [] false []  invalid AddrPort false}",
+		"dns: {listen: off}": "{false [] false []  invalid AddrPort true}",
+		"dns: {listen: [10.0.0.1, '[::1]:5353'], server: 10.0.0.53, hostsFile: /h}": "{false [10.0.0.1:53 [::1]:5353] false [] /h 10.0.0.53:53 true}",
+		"dns: {resolved: true, hosts: {NAS: [10.0.0.5, 'fd00::5']}}":                "{true [] true [{nas 10.0.0.5} {nas fd00::5}]  invalid AddrPort false}",
 
 		"dns:\n hosts:\n  my_nas: 10.0.0.5":                                              "meshd.yaml:3: dns.hosts.my_nas: name",
 		"dns:\n hosts:\n  nas: 127.0.0.1":                                                "the routable address of one host",

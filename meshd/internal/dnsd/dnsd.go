@@ -27,6 +27,7 @@ type Mesh interface {
 	Domain() string
 	Publish(overlay.Names) error
 	Serve(context.Context, net.PacketConn, net.Listener) error
+	Redirect([]netip.AddrPort) (stop func() error, err error)
 	IsLocal(netip.Addr) bool
 	ReverseZones(limit int) []string
 }
@@ -43,10 +44,12 @@ type Server struct {
 	warnings atomic.Pointer[[]overlay.Finding]
 
 	// Used by run only.
-	hosts     hostsFile
-	published overlay.Names
-	listeners map[netip.AddrPort]*listener
-	resolved  resolved
+	hosts       hostsFile
+	published   overlay.Names
+	listeners   map[netip.AddrPort]*listener // by the address that clients use
+	redirection redirection
+	occupied    map[netip.AddrPort]bool // another DNS server has had these addresses since the last Set
+	resolved    resolved
 }
 
 type change struct {
@@ -64,6 +67,7 @@ func Initial(c conf.DNS) overlay.Names {
 func Start(mesh Mesh, c conf.DNS, link string, log *slog.Logger) *Server {
 	ctx, stop := context.WithCancel(context.Background())
 	s := &Server{mesh: mesh, link: link, log: log, changes: make(chan change), stop: stop, stopped: ctx.Done(), listeners: make(map[netip.AddrPort]*listener)}
+	s.occupied = make(map[netip.AddrPort]bool)
 	s.warnings.Store(new([]overlay.Finding))
 	s.running.Go(func() { s.run(ctx) })
 	s.Set(c)
@@ -90,6 +94,7 @@ func (s *Server) Close() {
 }
 
 func (s *Server) run(ctx context.Context) {
+	defer s.redirection.close()
 	var c conf.DNS
 	for {
 		var again <-chan time.Time
@@ -102,6 +107,7 @@ func (s *Server) run(ctx context.Context) {
 		case <-again:
 			s.apply(ctx, c, false)
 		case next := <-s.changes:
+			clear(s.occupied)
 			c = next.conf
 			s.apply(ctx, c, true)
 			close(next.applied)

@@ -52,6 +52,11 @@ func DiagnoseNAT(string, Flow, netip.Prefix) ([]SourceNAT, error) { return nil, 
 // Marks returns an error that matches errors.ErrUnsupported.
 func Marks(string) (uint32, error) { return 0, unsupported() }
 
+// RedirectUnclaimed returns an error that matches errors.ErrUnsupported.
+func RedirectUnclaimed(string, uint16, []netip.AddrPort) (func() error, error) {
+	return nil, unsupported()
+}
+
 // CanJoin returns an error that matches errors.ErrUnsupported.
 func CanJoin(string) error { return unsupported() }
 

@@ -39,24 +39,33 @@ func joinPorts(p Ports, unjoined ...netip.AddrPort) []chainRules {
 			matchPort(udpSource, from.Port()), []expr.Any{&expr.Verdict{Kind: expr.VerdictReturn}}))
 	}
 	in.rules = append(in.rules, slices.Concat(matchPort(udpTarget, p.Outer), matchFramedProbe(), []expr.Any{&expr.Verdict{Kind: expr.VerdictReturn}}))
-	for _, sum := range []expr.CmpOp{expr.CmpOpEq, expr.CmpOpNeq} { // a datagram may have none
-		in.rules = append(in.rules, slices.Concat(matchPort(udpTarget, p.Outer), matchWireGuard(),
-			[]expr.Any{
-				&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: udpChecksum, Len: 2},
-				&expr.Cmp{Op: sum, Register: 1, Data: []byte{0, 0}},
-			}, setPort(udpTarget, p.Inner, sum == expr.CmpOpNeq)))
-	}
+	in.rules = append(in.rules, // a datagram may have no checksum
+		slices.Concat(matchPort(udpTarget, p.Outer), matchWireGuard(), matchChecksum(expr.CmpOpEq), setPort(udpTarget, p.Inner, noChecksum)),
+		slices.Concat(matchPort(udpTarget, p.Outer), matchWireGuard(), matchChecksum(expr.CmpOpNeq), setPort(udpTarget, p.Inner, udpChecksum)))
 	out := chainRules{
 		chain: baseChain("port-out", nftables.ChainHookOutput, beforeTracking),
-		rules: [][]expr.Any{slices.Concat(matchPort(udpSource, p.Inner), setPort(udpSource, p.Outer, true))},
+		rules: [][]expr.Any{slices.Concat(matchPort(udpSource, p.Inner), setPort(udpSource, p.Outer, udpChecksum))},
 	}
 	return []chainRules{in, out}
 }
 
+// matchChecksum compares the checksum of a UDP datagram with zero.
+func matchChecksum(op expr.CmpOp) []expr.Any {
+	return []expr.Any{
+		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: udpChecksum, Len: 2},
+		&expr.Cmp{Op: op, Register: 1, Data: []byte{0, 0}},
+	}
+}
+
+// matchPort matches a UDP port.
 func matchPort(field uint32, port uint16) []expr.Any {
+	return matchProtocolPort(unix.IPPROTO_UDP, field, port)
+}
+
+func matchProtocolPort(protocol byte, field uint32, port uint16) []expr.Any {
 	return []expr.Any{
 		&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{unix.IPPROTO_UDP}},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{protocol}},
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: field, Len: 2},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binary.BigEndian.AppendUint16(nil, port)},
 	}
@@ -84,12 +93,15 @@ func matchFramedProbe() []expr.Any {
 	}
 }
 
-func setPort(field uint32, port uint16, sum bool) []expr.Any {
+const noChecksum = 0
+
+// setPort rewrites a port, and updates the checksum at an offset unless that is noChecksum.
+func setPort(field uint32, port uint16, checksum uint32) []expr.Any {
 	write := &expr.Payload{
 		OperationType: expr.PayloadWrite, SourceRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: field, Len: 2,
 	}
-	if sum {
-		write.CsumType, write.CsumOffset = expr.CsumTypeInet, udpChecksum
+	if checksum != noChecksum {
+		write.CsumType, write.CsumOffset = expr.CsumTypeInet, checksum
 	}
 	return []expr.Any{&expr.Immediate{Register: 1, Data: binary.BigEndian.AppendUint16(nil, port)}, write}
 }

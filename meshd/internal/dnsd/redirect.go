@@ -1,0 +1,76 @@
+package dnsd
+
+import (
+	"encoding/binary"
+	"encoding/hex"
+	"fmt"
+	"net/netip"
+	"os"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// redirection is the state of Mesh.Redirect.
+type redirection struct {
+	to   []netip.AddrPort
+	stop func() error // nil while nothing is redirected
+}
+
+// set redirects to these listeners. Without listeners it finds out whether the host can redirect.
+func (r *redirection) set(mesh Mesh, to []netip.AddrPort) (err error) {
+	if r.stop == nil || !slices.Equal(r.to, to) {
+		r.close()
+		r.to = to
+		r.stop, err = mesh.Redirect(to)
+	}
+	return err
+}
+
+func (r *redirection) close() {
+	if r.stop != nil {
+		_ = r.stop() // closes a socket
+	}
+	*r = redirection{}
+}
+
+func notRedirected(err error) overlay.Finding {
+	return overlay.Finding{
+		Check: "dns-listen", Cause: "DNS queries are not answered, because meshd cannot share port 53 with other DNS servers: " + err.Error(),
+		Fix: `set dns.listen: "auto" takes port 53, 127.0.0.1:5353 suits a host with a DNS server, and "off" only publishes names`,
+	}
+}
+
+// inUse returns those of the addresses with port 53 for which a UDP socket receives. A trial bind could make a DNS
+// server fail that starts at the same moment, so inUse reads the kernel's tables (proc_net(5)).
+func inUse(addrs []netip.AddrPort) (found []netip.AddrPort) {
+	port := fmt.Sprintf(":%04X", conf.DNSPort)
+	for _, table := range []string{"udp", "udp6"} {
+		text, _ := os.ReadFile("/proc/self/net/" + table) // the other server gets its queries in any case
+		for line := range strings.Lines(string(text)) {
+			_, rest, _ := strings.Cut(line, ": ")
+			local, _, _ := strings.Cut(rest, " ")
+			if digits, ok := strings.CutSuffix(local, port); ok {
+				bound := procAddr(digits)
+				for _, at := range addrs {
+					if bound == at.Addr() || bound.IsUnspecified() && (bound.Is6() || at.Addr().Is4()) {
+						found = append(found, at)
+					}
+				}
+			}
+		}
+	}
+	return found
+}
+
+// procAddr decodes an address that is printed as 32-bit words in host byte order.
+func procAddr(digits string) netip.Addr {
+	b, _ := hex.DecodeString(digits) // an error gives an invalid address
+	for word := b; len(word) >= 4; word = word[4:] {
+		binary.NativeEndian.PutUint32(word, binary.BigEndian.Uint32(word))
+	}
+	addr, _ := netip.AddrFromSlice(b)
+	return addr.Unmap()
+}
