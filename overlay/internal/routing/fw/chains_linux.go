@@ -81,14 +81,15 @@ func (f *Firewall) forwarding(d Desired, others translation) []chainRules {
 	return append(all, restricted...)
 }
 
-// restrictions returns the chains that limit forwarding to d.Prefixes, and the rules of a forward chain that jump there.
+// restrictions returns the chains that limit forwarding to and from d.Prefixes, and the rules of a forward chain that jump there.
 func restrictions(link string, d Desired, others translation) (jumps [][]expr.Any, chains []chainRules) {
 	var came [][]expr.Any
 	if others.any {
 		came = cameTo(d)
 	}
-	jumps = append(jumps, slices.Concat(matchLink(expr.MetaKeyIIFNAME, link), jumpTo("inbound")))
-	chains = append(chains, restrictTo("inbound", nil, d.Prefixes, came))
+	jumps = append(jumps, slices.Concat(matchLink(expr.MetaKeyIIFNAME, link), jumpTo("inbound")),
+		slices.Concat(matchLink(expr.MetaKeyOIFNAME, link), jumpTo("outbound")))
+	chains = append(chains, restrictTo("inbound", nil, d.Prefixes, came), outboundChain(d, others))
 	if len(d.Attached) == 0 {
 		return jumps, chains
 	}

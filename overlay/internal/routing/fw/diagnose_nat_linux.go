@@ -32,15 +32,15 @@ func DiagnoseNAT(link string, f Flow, sources netip.Prefix) ([]SourceNAT, error)
 			return fmt.Errorf("list chains: %w", kernelError(err))
 		}
 		rs := newRuleset(c, chains)
-		var all []natChain
+		var all []foreignChain
 		for _, base := range chains {
 			if base.Type == nftables.ChainTypeNAT && isAt(base, nftables.ChainHookPostrouting) && (base.Table.Family == family || base.Table.Family == nftables.TableFamilyINet) {
-				all = append(all, natChain{rs, base})
+				all = append(all, foreignChain{rs, base})
 			}
 		}
 		if slices.Contains(legacyTables(old), legacyPostrouting.table) {
 			if rs, base, err := old.read(legacyPostrouting); err == nil {
-				all = append(all, natChain{rs, base})
+				all = append(all, foreignChain{rs, base})
 			}
 		}
 		found = firstTranslation(all, link, p, sources)
@@ -54,14 +54,14 @@ func DiagnoseNAT(link string, f Flow, sources netip.Prefix) ([]SourceNAT, error)
 
 // firstTranslation follows a packet through the chains in the kernel's order. The first that translates decides, and
 // that may be our own.
-func firstTranslation(chains []natChain, link string, p packet, sources netip.Prefix) []SourceNAT {
-	priority := func(c natChain) int {
+func firstTranslation(chains []foreignChain, link string, p packet, sources netip.Prefix) []SourceNAT {
+	priority := func(c foreignChain) int {
 		if c.base.Priority == nil { // of the old iptables interface
 			return int(*nftables.ChainPriorityNATSource)
 		}
 		return int(*c.base.Priority)
 	}
-	slices.SortStableFunc(chains, func(a, b natChain) int { return priority(a) - priority(b) })
+	slices.SortStableFunc(chains, func(a, b foreignChain) int { return priority(a) - priority(b) })
 	for _, c := range chains {
 		w := &walk{rs: c.rules, p: p, left: ruleLimit}
 		switch f, _ := w.source(c.base, depthLimit); {
@@ -77,7 +77,7 @@ func firstTranslation(chains []natChain, link string, p packet, sources netip.Pr
 	return nil
 }
 
-func (c natChain) family() string {
+func (c foreignChain) family() string {
 	if c.rules.legacy != "" {
 		return c.rules.legacy
 	}
@@ -85,7 +85,7 @@ func (c natChain) family() string {
 }
 
 // exemption is the command that keeps a chain from translating what sources sends through an interface.
-func (c natChain) exemption(sources netip.Prefix, out string) string {
+func (c foreignChain) exemption(sources netip.Prefix, out string) string {
 	if iptables := c.rules.iptables(c.base); iptables != "" && c.base.Table.Name == legacyPostrouting.table && c.base.Name == legacyPostrouting.chain {
 		return finding.Command(iptables, "-t", "nat", "-I", "POSTROUTING", "-s", sources.String(), "-o", out, "-j", "ACCEPT")
 	}

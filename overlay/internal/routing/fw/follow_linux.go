@@ -144,7 +144,7 @@ const (
 type value struct {
 	kind kind
 	data []byte
-	link bool // it is about an interface
+	out  bool // it is the outgoing interface
 }
 
 // matcher decides about one rule.
@@ -153,7 +153,7 @@ type matcher struct {
 	table   *nftables.Table
 	regs    map[uint32]value
 	verdict *expr.Verdict // from a map
-	named   bool          // it asks for the interface that the packet has
+	named   bool          // it asks for the outgoing interface of the packet
 }
 
 // rule returns no if any match fails, yes if all hold. A match on something
@@ -173,7 +173,9 @@ func (m *matcher) expression(e expr.Any) answer {
 	switch e := e.(type) {
 	case *expr.Meta:
 		if !e.SourceRegister {
-			m.regs[e.Register] = m.meta(e.Key)
+			v := m.meta(e.Key)
+			v.out = e.Key == expr.MetaKeyOIFNAME || e.Key == expr.MetaKeyOIF
+			m.regs[e.Register] = v
 		}
 	case *expr.Ct:
 		if !e.SourceRegister {
@@ -196,7 +198,7 @@ func (m *matcher) expression(e expr.Any) answer {
 	case *expr.Cmp:
 		v := m.take(e.Register)
 		a := v.compare(e.Op, e.Data)
-		m.named = m.named || v.link && a == yes && e.Op == expr.CmpOpEq
+		m.named = m.named || v.out && a == yes && e.Op == expr.CmpOpEq
 		return a
 	case *expr.Lookup:
 		return m.lookup(e)
@@ -259,14 +261,14 @@ func ifnameValue(name string) value {
 	}
 	data := make([]byte, unix.IFNAMSIZ)
 	copy(data, name)
-	return value{kind: ifname, data: data, link: true}
+	return value{kind: ifname, data: data}
 }
 
 func indexValue(index uint32) value {
 	if index == 0 {
 		return value{}
 	}
-	return value{kind: exactly, data: binary.NativeEndian.AppendUint32(nil, index), link: true}
+	return value{kind: exactly, data: binary.NativeEndian.AppendUint32(nil, index)}
 }
 
 // Conntrack bits as nftables sees them: NF_CT_STATE_BIT and IPS_* of
@@ -374,7 +376,7 @@ func (m *matcher) lookup(e *expr.Lookup) answer {
 			return perhaps
 		}
 		if bytes.Equal(el.Key, v.data) {
-			m.named = m.named || v.link && !e.Invert
+			m.named = m.named || v.out && !e.Invert
 			if v, ok := decodeVerdict(el.Val); toVerdict && ok {
 				m.verdict = &v
 			}

@@ -11,6 +11,7 @@
 //	iifname LINK, SYN, IPv4      ... and at most MTU - 40
 //	iifname LINK, SYN, IPv6      ... and at most MTU - 60
 //	iifname LINK                 jump to chain "inbound", if restricted
+//	oifname LINK                 jump to chain "outbound", if restricted
 //
 // Every attached interface has rules of the same kind, with its own number in both directions, and a
 // jump to chain "attached" instead of "inbound".
@@ -23,13 +24,16 @@
 // would not help against a foreign chain that drops: every base chain of a hook has to let a packet
 // pass. Diagnose names such chains and what to type.
 //
+// Chain "outbound" returns for the sources that may enter the overlay, and drops the rest
+// (docs/routing.md#which-sources-enter-the-mesh).
+//
 // Where other programs do NAT on this host, and only there, because it needs connection tracking, the
-// two chains also return for packets whose destination was allowed when they came: for published ports
+// chains also return for packets whose destination was allowed when they came: for published ports
 // of containers, and for answers to what this host masqueraded. A second base chain, "source", is just
 // before the rules that translate sources; the first chain that translates decides. It translates the
 // sources of this site to themselves when they go into the overlay, so that a rule which masquerades
-// everything does not hide them. That is left out if a foreign rule names the overlay interface: it is
-// there on purpose. And it gives what others masquerade into the overlay an address that other sites
+// everything does not hide them. That is left out for the sources of a foreign rule that names the
+// overlay interface. And it gives what others masquerade into the overlay an address that other sites
 // accept from this gateway, if that of the interface is none.
 //
 // Two more chains, "port-in" and "port-out", join the socket of the kernel's WireGuard with the port
@@ -37,7 +41,7 @@
 //
 // An ACL that denies something adds the chains "arriving", "ongoing", "judged", "leaving", "rejections", and one for
 // each name in it.
-// A second table has a copy of these and of "inbound" and "attached", which no other process can delete
+// A second table has a copy of these and of "inbound", "outbound" and "attached", which no other process can delete
 // (docs/decisions/0010-acl-in-an-owned-table.md).
 //
 // The chains "map-in", "map-out" and "map-guard" translate mapped LANs 1:1 (docs/overlapping-lans.md).
@@ -62,6 +66,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
@@ -96,7 +101,8 @@ type Desired struct {
 	// depend on a route; 0 for none. At least 576.
 	MTU int
 	// Restrict says that packets out of the overlay are forwarded to
-	// Prefixes only. Packets for this host itself are not concerned.
+	// Prefixes only, and packets into it from allowed sources only. Packets for
+	// and from this host itself are not concerned.
 	Restrict bool
 	// Prefixes are the destinations that are allowed with Restrict, normally
 	// what this site announces. Without Restrict they mean nothing.
@@ -104,12 +110,11 @@ type Desired struct {
 	// Address is that of the overlay interface in IPv6. What comes for it and
 	// is translated, as for a published port of a container, may pass.
 	Address netip.Addr
-	// Source is the IPv4 address to masquerade Guests behind, in place of that of the overlay
-	// interface: one that other sites accept from this gateway. Not valid: that of the interface.
+	// Source is the IPv4 address that replaces that of the overlay interface where a foreign rule masquerades one of
+	// Networks. Other sites must accept it from this gateway. Not valid: the address of the interface.
 	Source netip.Addr
-	// Guests are IPv4 networks of this host, as those of containers. They are translated only where a
-	// foreign rule would masquerade them.
-	Guests []netip.Prefix
+	// Networks are directly connected. With Restrict, those of containers may enter the overlay besides Prefixes.
+	Networks []Network
 	// Far is an address in the overlay: rules may be about where packets go.
 	Far netip.Addr
 	// Attached are interfaces with routers behind them.
@@ -125,7 +130,30 @@ type Desired struct {
 	// Expiries end the access of peers to and from the overlay.
 	Expiries []Expiry
 
-	masqueraded []netip.Prefix // those of Guests that a foreign rule masquerades
+	outbound outbound // derived from the fields above and from foreign rules
+}
+
+// Network is an interface of this host with its subnets.
+type Network struct {
+	Link    string
+	Index   int
+	Subnets []netip.Prefix
+	Uplink  bool // it has a default route
+	Virtual hostnet.Virtual
+}
+
+// Subnet is one subnet of a Network.
+type Subnet struct {
+	Link   string
+	Prefix netip.Prefix
+}
+
+// outbound says what becomes of packets for the overlay whose sources are not announced.
+type outbound struct {
+	chosen      []netip.Prefix // the sources of foreign NAT rules that name the overlay interface; /0 for a rule without one
+	containers  []string       // the interfaces of containers and virtual machines
+	blocked     []Subnet       // neither chosen nor of containers, although a foreign rule translates them
+	masqueraded []netip.Prefix // get Desired.Source
 }
 
 // Expiry says that packets from and to prefixes in the overlay are dropped after a time of the host's clock.
@@ -165,11 +193,6 @@ func (d Desired) validate() error {
 	if d.Source.IsValid() && !d.Source.Is4() {
 		errs = append(errs, fmt.Errorf("source %v: not an ipv4 address", d.Source))
 	}
-	for _, p := range d.Guests {
-		if !p.Addr().Is4() || p != p.Masked() {
-			errs = append(errs, fmt.Errorf("guests %v: not an ipv4 prefix", p))
-		}
-	}
 	return errors.Join(errs...)
 }
 
@@ -191,7 +214,7 @@ const (
 // ours, so that a table tells which state it is.
 func (d Desired) digest() string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %t %v %v %v %v %v %v %v",
-		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.masqueraded, d.Ports, d.Unjoined))
+		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
 	if d.Policy.Denies() {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy))
 	}
@@ -205,7 +228,7 @@ func (d Desired) digest() string {
 }
 
 // tableVersion changes whenever the same desired state is made into other rules.
-const tableVersion = "4"
+const tableVersion = "5"
 
 // commentPrefix begins the comment of every rule of ours.
 const commentPrefix = "planetmesh "

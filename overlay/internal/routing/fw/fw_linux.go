@@ -106,11 +106,11 @@ func (f *Firewall) apply(d Desired) error {
 	if err == nil {
 		f.others = have.others
 	}
+	d.outbound = f.others.outbound
 	f.protect(d) // also if the main table cannot be read or set
 	if err != nil {
 		return err
 	}
-	d.masqueraded = have.others.masqueraded
 	chains := f.chains(d, have.others)
 	want := comments(d, chains)
 	if have.exists && slices.Equal(have.comments, want) {

@@ -25,6 +25,9 @@ func (*Firewall) Repair() error { return unsupported() }
 // Unprotected has no ACL to report on.
 func (*Firewall) Unprotected() error { return nil }
 
+// Blocked has no network to report.
+func (*Firewall) Blocked() []Subnet { return nil }
+
 // Watch returns an error that matches errors.ErrUnsupported.
 func Watch(context.Context, func()) error { return unsupported() }
 

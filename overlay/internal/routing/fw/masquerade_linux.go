@@ -6,15 +6,19 @@ import (
 
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
-	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
-// natChain is a foreign base chain of type nat.
-type natChain struct {
+// foreignChain is a foreign base chain.
+type foreignChain struct {
 	rules *ruleset
 	base  *nftables.Chain
+}
+
+// sees reports whether packets of p's family pass the chain. NFPROTO values are the families of tables too.
+func (c foreignChain) sees(p packet) bool {
+	return c.base.Table.Family == nftables.TableFamilyINet || byte(c.base.Table.Family) == p.family
 }
 
 // fate is what rules do with the source of a packet.
@@ -27,30 +31,7 @@ const (
 	unclear         // we cannot tell
 )
 
-// masqueraded returns those of the guests whose packets into the overlay are certain to be
-// masqueraded. In doubt they are left to the foreign rules: a network that is deliberately kept out of
-// the mesh, such as a guest network, must not get in through our table.
-func masqueraded(chains []natChain, d Desired, link string) []netip.Prefix {
-	var found []netip.Prefix
-	for _, p := range d.Guests {
-		guest := packet{family: unix.NFPROTO_IPV4, out: link, from: lastHost(p), to: d.Far, unmarked: true}
-		all := untouched
-		for _, c := range chains {
-			if c.base.Hooknum == nil || *c.base.Hooknum != *nftables.ChainHookPostrouting || c.base.Table.Family == nftables.TableFamilyIPv6 {
-				continue
-			}
-			w := &walk{rs: c.rules, p: guest, left: ruleLimit}
-			f, _ := w.source(c.base, depthLimit)
-			all = max(all, f)
-		}
-		if all == masquerade {
-			found = append(found, p)
-		}
-	}
-	return found
-}
-
-// lastHost is an address that a guest may have. Hosts tend to have the first ones
+// lastHost is an address that a host may have. Routers tend to have the first ones
 // themselves, and rules about them.
 func lastHost(p netip.Prefix) netip.Addr {
 	if p.Bits() < 31 {

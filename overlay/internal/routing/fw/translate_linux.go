@@ -2,6 +2,7 @@ package fw
 
 import (
 	"encoding/binary"
+	"net"
 	"net/netip"
 	"slices"
 
@@ -16,74 +17,93 @@ import (
 
 // translation says how others translate addresses.
 type translation struct {
-	any         bool           // a foreign rule does NAT
-	intoOverlay bool           // a rule that names the overlay interface translates sources
-	masqueraded []netip.Prefix // guests that get the address of the overlay interface
+	any      bool // a foreign rule does NAT
+	outbound outbound
 }
 
 func (f *Firewall) translation(c *nftables.Conn, chains []*nftables.Chain) translation {
 	var t translation
-	var all []natChain
+	var rules foreignRules
 	rs := newRuleset(c, chains)
 	for _, ch := range chains {
-		if ch.Type != nftables.ChainTypeNAT || ch.Table.Name == f.table {
-			continue
+		switch {
+		case isOurs(ch.Table.Name, f.link):
+		case ch.Type == nftables.ChainTypeNAT:
+			if t.any = true; isAt(ch, nftables.ChainHookPostrouting) {
+				rules.sourceNAT = append(rules.sourceNAT, foreignChain{rs, ch})
+			}
+		case isAt(ch, nftables.ChainHookForward):
+			rules.forward = append(rules.forward, foreignChain{rs, ch})
 		}
-		t.any = true
-		t.intoOverlay = t.intoOverlay || rs.translatesInto(ch, f.link)
-		all = append(all, natChain{rs, ch})
 	}
 	for _, l := range []legacy{legacy4, legacy6} {
-		if !slices.Contains(legacyTables(l), legacyPostrouting.table) {
-			continue
+		tables := legacyTables(l)
+		read := func(hook legacyHook) []foreignChain {
+			if slices.Contains(tables, hook.table) {
+				if rs, base, err := l.read(hook); err == nil {
+					return []foreignChain{{rs, base}}
+				}
+			}
+			return nil
 		}
-		t.any = true
-		if rs, base, err := l.read(legacyPostrouting); err == nil {
-			t.intoOverlay = t.intoOverlay || rs.translatesInto(base, f.link)
-			all = append(all, natChain{rs, base})
-		}
+		t.any = t.any || slices.Contains(tables, legacyPostrouting.table)
+		rules.sourceNAT, rules.forward = append(rules.sourceNAT, read(legacyPostrouting)...), append(rules.forward, read(legacyForward)...)
 	}
-	if f.desired != nil && f.desired.Source.IsValid() {
-		t.masqueraded = masqueraded(all, *f.desired, f.link)
+	if f.desired != nil {
+		t.outbound = rules.outbound(f.link, *f.desired)
 	}
 	return t
 }
 
-// translatesInto reports whether a rule that names the interface translates the
-// sources of what leaves by it. That is on purpose, and not one of the rules that
-// were meant for the internet.
-func (rs *ruleset) translatesInto(base *nftables.Chain, link string) bool {
-	if base.Hooknum == nil || *base.Hooknum != *nftables.ChainHookPostrouting {
-		return false
-	}
-	return slices.ContainsFunc(packetsFor(base.Table.Family, link), func(p packet) bool {
-		w := &walk{rs: rs, p: p, left: ruleLimit}
-		return p.out == link && w.translates(base, false, depthLimit)
-	})
-}
-
-func (w *walk) translates(c *nftables.Chain, named bool, depth int) bool {
+// chosenSources returns the parts of within that rules translate which name the packet's outgoing interface. Such a
+// rule is there on purpose, unlike a rule that was meant for the internet.
+func (w *walk) chosenSources(c *nftables.Chain, within netip.Prefix, named bool, depth int) (found []netip.Prefix) {
 	for _, r := range w.rs.rulesOf(c) {
 		if w.left--; w.left < 0 || depth == 0 {
-			return false
+			break
 		}
 		m := &matcher{walk: w, table: c.Table, regs: make(map[uint32]value)}
 		if m.rule(r) == no {
 			continue
 		}
-		named := named || m.named
+		named, within := named || m.named, narrowSource(r, within)
 		if named && slices.ContainsFunc(r.Exprs, translatesSource) {
-			return true
+			found = append(found, within)
 		}
 		v, _ := verdictOf(r)
 		if m.verdict != nil {
 			v = *m.verdict
 		}
-		if next := w.rs.chains[keyOf(c.Table, v.Chain)]; next != nil && w.translates(next, named, depth-1) {
-			return true
+		if next := w.rs.chains[keyOf(c.Table, v.Chain)]; next != nil {
+			found = append(found, w.chosenSources(next, within, named, depth-1)...)
 		}
 	}
-	return false
+	return found
+}
+
+// narrowSource returns the source prefix that a rule matches, or within if the rule has no longer prefix. A rule loads
+// the leading bytes of the address, may mask them, and compares them.
+func narrowSource(r *nftables.Rule, within netip.Prefix) netip.Prefix {
+	load, length := loadAddress(familyOf(within), source), 0
+	for _, e := range r.Exprs {
+		loaded := length
+		length = 0
+		switch e := e.(type) {
+		case *expr.Payload:
+			if e.Base == load.Base && e.Offset == load.Offset && e.Len <= load.Len {
+				length = 8 * int(e.Len)
+			}
+		case *expr.Bitwise:
+			ones, _ := net.IPMask(e.Mask).Size()
+			length = min(loaded, ones)
+		case *expr.Cmp:
+			if e.Op == expr.CmpOpEq && loaded > within.Bits() {
+				addr, _ := netip.AddrFromSlice(slices.Concat(e.Data, make([]byte, load.Len))[:load.Len])
+				within = netip.PrefixFrom(addr, loaded).Masked()
+			}
+		}
+	}
+	return within
 }
 
 func translatesSource(e expr.Any) bool {
@@ -113,12 +133,12 @@ func (f *Firewall) sources(d Desired, others translation) chainRules {
 	if !others.any || f.noNAT {
 		return c
 	}
-	if !others.intoOverlay {
-		for _, p := range d.Prefixes {
+	for _, p := range d.Prefixes {
+		if !slices.ContainsFunc(d.outbound.chosen, p.Overlaps) {
 			c.rules = append(c.rules, keepSource(f.link, p))
 		}
 	}
-	for _, p := range d.masqueraded {
+	for _, p := range d.outbound.masqueraded {
 		c.rules = append(c.rules, slices.Concat(matchLink(expr.MetaKeyOIFNAME, f.link), matchAddress(p, source), []expr.Any{
 			&expr.Immediate{Register: 1, Data: d.Source.AsSlice()},
 			&expr.NAT{Type: expr.NATTypeSourceNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1},

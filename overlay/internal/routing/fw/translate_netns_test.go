@@ -81,13 +81,13 @@ func TestContainersOfTheGatewayReachTheMeshAndAreReached(t *testing.T) {
 			guest.sh(t, fmt.Sprintf("ip addr add %s dev e0; ip route add default via %s", e.guest, gateway))
 			defer sh(t, flush+"; ip link del "+e.link)
 			sh(t, e.rules())
+			d.Networks, d.Far = []Network{wired("lan0", "192.168.10.0/24"), veth(e.link, e.gateway)}, netip.MustParseAddr("192.168.20.0")
 			mustApply(t, f, d)
 			if seen, err := knock(t, guest, far, ":9000", "192.168.20.2:9000"); err != nil || seen != netip.MustParseAddr("192.168.20.1") {
 				t.Errorf("from the guest: the far host sees %v, %v, want the address of pm0", seen, err)
 			}
 			behind := d
-			behind.Source, behind.Far = netip.MustParseAddr("192.168.10.1"), netip.MustParseAddr("192.168.20.0")
-			behind.Guests = []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24"), netip.MustParsePrefix(e.gateway).Masked()}
+			behind.Source = netip.MustParseAddr("192.168.10.1")
 			mustApply(t, f, behind)
 			if seen, err := knock(t, guest, far, ":9000", "192.168.20.2:9000"); err != nil || seen != behind.Source {
 				t.Errorf("from the guest: the far host sees %v, %v, want %v", seen, err, behind.Source)
@@ -108,8 +108,7 @@ func TestContainersOfTheGatewayReachTheMeshAndAreReached(t *testing.T) {
 	}
 }
 
-// Visitors have a network of their own on the gateway, and no way into the mesh
-// unless somebody makes one.
+// Containers enter the mesh only if a foreign rule translates their sources.
 func TestOnlyWhomOthersMasqueradeGetsASourceThatTheMeshBelieves(t *testing.T) {
 	if !isolated(t) {
 		return
@@ -122,7 +121,7 @@ func TestOnlyWhomOthersMasqueradeGetsASourceThatTheMeshBelieves(t *testing.T) {
 	const none, overlay, hidden = "", "192.168.20.1", "192.168.10.1"
 	d := Desired{
 		MTU: 1420, Restrict: true, Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24")},
-		Source: netip.MustParseAddr(hidden), Guests: []netip.Prefix{netip.MustParsePrefix("172.20.0.0/16")}, Far: netip.MustParseAddr("192.168.20.0"),
+		Source: netip.MustParseAddr(hidden), Networks: []Network{bridged("guest0", "172.20.0.0/16")}, Far: netip.MustParseAddr("192.168.20.0"),
 	}
 	for _, tt := range []struct{ rules, want string }{
 		{"-s 172.20.0.0/16 -o wan0 -j MASQUERADE", none},

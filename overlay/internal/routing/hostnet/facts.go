@@ -42,6 +42,8 @@ type Interface struct {
 	MTU int
 	// Reach says what kind of network is behind it.
 	Reach Reach
+	// Virtual says whether containers or virtual machines are behind it.
+	Virtual Virtual
 	// Loopback and Ours mark the loopback and the overlay interface.
 	Loopback, Ours bool
 	// Addresses in the kernel's order.

@@ -44,7 +44,7 @@ func (h *Host) facts() (Facts, error) {
 	reaches := reachesOf(kinds)
 	for n, l := range links {
 		i := h.interfaceOf(l.Attrs(), addrs)
-		i.Reach = reaches[n]
+		i.Reach, i.Virtual = reaches[n], virtualOf(i.Name, kinds[n], kinds)
 		f.Interfaces = append(f.Interfaces, i)
 	}
 	slices.SortFunc(f.Interfaces, func(a, b Interface) int { return cmp.Compare(a.Index, b.Index) })

@@ -25,6 +25,8 @@ const (
 	CheckPort          = "udp-port-filtered"
 	CheckUplink        = "uplink-down"
 	CheckOverride      = "route-override"
+	CheckSource        = "source-address"
+	CheckUnannounced   = "unannounced-source"
 )
 
 // Check implements Host.

@@ -90,6 +90,7 @@ func (f *firewall) warn(err error) time.Duration {
 	unenforced, unprotected := err, error(nil)
 	if f.table != nil {
 		unprotected = f.table.Unprotected()
+		f.report.Set(CheckUnannounced, blockedWarnings(f.table.Blocked(), f.link)...)
 	}
 	contested, isContested := errors.AsType[*fw.ContestedError](err)
 	if isContested && unprotected == nil { // the owned table enforces the ACL

@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -175,8 +176,8 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 			return errors.Join(append(errs, err)...)
 		}
 	}
-	mapped := h.mapped(want)
-	facts := withMapped(h.Facts(), mapped)
+	onHost, mapped := h.Facts(), h.mapped(want)
+	facts := withMapped(onHost, mapped)
 	d := hostnet.Desired{MTU: want.MTU}
 	if facts.IPv6 {
 		d.Addresses = []netip.Prefix{netip.PrefixFrom(want.Overlay, 128)}
@@ -187,7 +188,8 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 			Command: sysctlCommand(0, "net/ipv6/conf/all/disable_ipv6"),
 		})
 	}
-	if own := overlaySource(facts, want.Announced); own.IsValid() {
+	own := overlaySource(onHost, mapped, want.Announced)
+	if own.IsValid() {
 		d.Addresses = append(d.Addresses, cidr.Host(own))
 	}
 	v4, v6 := ownSources(facts, want.Announced)
@@ -199,6 +201,7 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 	case facts.IPv6:
 		d.Addresses, v6 = append(d.Addresses, want.Address), a
 	}
+	h.cfg.Report.Set(CheckSource, missingSource(cmp.Or(own, v4), want.Announced)...)
 	// Our route would not only lose against that of a routing daemon: FRRouting would withdraw its own for it.
 	routed := slices.DeleteFunc(slices.Clone(want.Routes), func(p netip.Prefix) bool { _, lost := facts.Preferred(p); return lost })
 	exported := make(map[netip.Prefix]bool, len(want.Exported))
@@ -234,8 +237,9 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 		rules.Expiries = want.Expiries()
 	}
 	rules.Unjoined, rules.Policy = h.cfg.Port.FragmentedPeers(), want.Filter
-	if h.updateOwnAddresses(facts, want.Announced) && v4.IsValid() {
-		rules.Source, rules.Guests, rules.Far = v4, connectedIPv4(facts), firstIPv4(want.Routes)
+	rules.Networks, rules.Far = localNetworks(onHost, attached), firstIPv4(want.Routes)
+	if paired := h.updateOwnAddresses(facts, want.Announced); paired || !own.IsValid() {
+		rules.Source = v4
 	}
 	h.applied.Store(&want)
 	h.fw.apply(rules)

@@ -2,10 +2,14 @@ package router
 
 import (
 	"cmp"
+	"fmt"
 	"net/netip"
 	"slices"
 
+	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
 )
 
 // ownAddress returns this host's source address within a prefix, or the zero value. A /32 or /128 comes last,
@@ -56,18 +60,84 @@ func ownSources(facts hostnet.Facts, announced []netip.Prefix) (v4, v6 netip.Add
 // the overlay, and as this host's source if it has no address in an announced prefix (inet_select_addr in
 // net/ipv4/devinet.c). Other sites accept only announced sources, so it must lie in an announced prefix.
 //
-// It is the network address of the first prefix, which no host has. Directly connected prefixes come first, so that
-// connections survive a wider grant. Reusing the address of another interface would take that interface's multicast
-// groups: programs name an interface by its address, and the kernel picks the newest (__ip_dev_find). Only a /31
-// (RFC 3021) or /32 has no spare address; then it is this host's address in that prefix, if it has one.
-func overlaySource(facts hostnet.Facts, announced []netip.Prefix) netip.Addr {
-	for _, connected := range []bool{true, false} {
-		for _, p := range announced {
-			if p.Addr().Is4() && p.Bits() < 31 && !p.Masked().Addr().IsUnspecified() && ownAddress(facts, p).IsValid() == connected {
-				return p.Masked().Addr()
+// The first address of an announced prefix may belong to a host, because the prefix may be a part of a subnet. The
+// choices are, in this order:
+//
+//  1. The network address of a directly connected subnet, which no host has (RFC 1122, section 3.2.1.3).
+//  2. None, if this host has an address in an announced part of a subnet; fw.Desired.Source then serves containers. A
+//     copy of that address would take the LAN's multicast groups: programs name an interface by its address, and the
+//     kernel picks the newest (__ip_dev_find).
+//  3. The network address of a prefix in which this host has no address.
+//  4. A copy of this host's address, as with a /31 (RFC 3021) or /32.
+func overlaySource(facts hostnet.Facts, mapped netmap.Table, announced []netip.Prefix) netip.Addr {
+	networks, subnets := slices.DeleteFunc(slices.Clone(announced), func(p netip.Prefix) bool { return !isIPv4Network(p) }), connectedIPv4(facts)
+	for _, p := range networks {
+		for _, s := range subnets {
+			if a := s.Masked().Addr(); p.Contains(mapped.ToMesh(a)) && isNetworkAddress(facts, a) {
+				return mapped.ToMesh(a)
 			}
 		}
 	}
-	v4, _ := ownSources(facts, announced)
-	return v4
+	inMesh := withMapped(facts, mapped)
+	if own, _ := ownSources(inMesh, networks); own.IsValid() {
+		if slices.Contains(subnets, cidr.Host(own)) { // not the address of a LAN
+			return own
+		}
+		return netip.Addr{}
+	}
+	for _, p := range networks {
+		if isNetworkAddress(facts, mapped.ToLAN(p.Addr())) {
+			return p.Addr()
+		}
+	}
+	own, _ := ownSources(inMesh, announced)
+	return own
+}
+
+// isIPv4Network reports whether a prefix is large enough to have a network address, and is not a default route.
+func isIPv4Network(p netip.Prefix) bool {
+	return p.Addr().Is4() && p.Bits() < 31 && !p.Masked().Addr().IsUnspecified()
+}
+
+// largestSubnet is the length of the shortest route that may describe one subnet. Shorter routes are summaries.
+const largestSubnet = 16
+
+// isNetworkAddress reports whether an IPv4 address is the network address of its subnet. The netmask of a subnet behind
+// a router is not known here, so such an address must also end in .0.
+func isNetworkAddress(facts hostnet.Facts, a netip.Addr) bool {
+	hasAsHost := func(p netip.Prefix) bool { return p.Contains(a) && (!isIPv4Network(p) || p.Masked().Addr() != a) }
+	subnets := connectedIPv4(facts)
+	if slices.ContainsFunc(subnets, hasAsHost) || slices.ContainsFunc(facts.LAN, func(r hostnet.HostRoute) bool { return hasAsHost(r.Prefix) }) {
+		return false
+	}
+	if routes := slices.Collect(facts.Routes.Covering(cidr.Host(a))); len(routes) > 0 && routes[0].Prefix.Bits() >= largestSubnet && hasAsHost(routes[0].Prefix) {
+		return false
+	}
+	return a.As4()[3] == 0 || slices.ContainsFunc(subnets, func(p netip.Prefix) bool { return p.Contains(a) })
+}
+
+// connectedIPv4 returns this host's IPv4 addresses outside of the overlay, ascending, with their prefix lengths.
+func connectedIPv4(facts hostnet.Facts) (found []netip.Prefix) {
+	for _, i := range facts.Interfaces {
+		for _, a := range i.Addresses {
+			if !i.Ours && a.Prefix.Addr().Is4() {
+				found = append(found, a.Prefix)
+			}
+		}
+	}
+	slices.SortFunc(found, func(a, b netip.Prefix) int { return a.Addr().Compare(b.Addr()) })
+	return found
+}
+
+// missingSource notes that this host forwards for an IPv4 network, but has no source address that other sites accept.
+func missingSource(source netip.Addr, announced []netip.Prefix) []finding.Finding {
+	at := slices.IndexFunc(announced, isIPv4Network)
+	if source.IsValid() || at < 0 {
+		return nil
+	}
+	return []finding.Finding{{
+		Note:  true,
+		Cause: fmt.Sprintf("this host has no address in %v, so its own programs and containers cannot reach other sites over IPv4", announced[at]),
+		Fix:   "if they need to, give this host an unused address of that prefix, or announce one of its addresses as a /32",
+	}}
 }

@@ -5,6 +5,7 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
 )
 
 func TestOverlayInterfaceHasAnAddressThatOthersAcceptAndNoHostHas(t *testing.T) {
@@ -32,9 +33,42 @@ func TestOverlayInterfaceHasAnAddressThatOthersAcceptAndNoHostHas(t *testing.T) 
 		for _, p := range tt.announced {
 			announced = append(announced, netip.MustParsePrefix(p))
 		}
-		got := overlaySource(facts, announced)
+		got := overlaySource(facts, nil, announced)
 		if got.IsValid() != (tt.want != "") || got.IsValid() && got.String() != tt.want {
 			t.Errorf("%s: %v, want %s", tt.name, got, tt.want)
+		}
+	}
+}
+
+func TestOverlayInterfaceDoesNotTakeTheAddressOfAHost(t *testing.T) {
+	for _, tt := range []struct{ name, own, route, mappedLAN, announced, want string }{
+		{name: "part of the LAN", own: "192.168.2.1/24", announced: "192.168.2.64/28"},
+		{name: "part of the LAN with the gateway", own: "192.168.2.65/24", announced: "192.168.2.64/28"},
+		{name: "first part of the LAN", own: "192.168.2.254/24", announced: "192.168.2.0/28", want: "192.168.2.0"},
+		{name: "upper half of a /23", own: "192.168.2.1/23", announced: "192.168.3.0/24"},
+		{name: "small LAN", own: "192.168.2.65/28", announced: "192.168.2.64/28", want: "192.168.2.64"},
+		{name: "LAN without an address yet", own: "10.0.0.1/24", announced: "192.168.2.64/28"},
+		{name: "summary of the LAN", own: "10.30.5.1/24", announced: "10.30.0.0/16", want: "10.30.5.0"},
+		{name: "point-to-point link", own: "10.30.0.1/31", announced: "10.30.0.0/16"},
+		{name: "loopback address", own: "10.30.0.9/32", announced: "10.30.0.0/16", want: "10.30.0.9"},
+		{name: "part of a routed LAN", own: "10.0.0.1/24", route: "10.30.0.0/23", announced: "10.30.1.0/24"},
+		{name: "host route", own: "10.0.0.1/24", route: "10.30.0.0/32", announced: "10.30.0.0/16"},
+		{name: "summary route", own: "10.0.0.1/24", route: "10.0.0.0/8", announced: "10.30.0.0/16", want: "10.30.0.0"},
+		{name: "mapped LAN", own: "192.168.2.1/24", mappedLAN: "192.168.2.0/24", announced: "10.200.2.0/24", want: "10.200.2.0"},
+		{name: "mapped part of the LAN", own: "192.168.2.1/24", mappedLAN: "192.168.2.64/28", announced: "10.200.2.0/28"},
+		{name: "mapped part with the gateway", own: "192.168.2.65/24", mappedLAN: "192.168.2.64/28", announced: "10.200.2.0/28"},
+	} {
+		facts, announced := hostWith(map[string][]string{"eth1": {tt.own}}), prefixes(tt.announced)
+		if tt.route != "" {
+			facts.Routes = hostnet.NewRouteTable(hostnet.HostRoute{Prefix: netip.MustParsePrefix(tt.route), Interface: "eth1"})
+		}
+		var mapped netmap.Table
+		if tt.mappedLAN != "" {
+			mapped = netmap.Table{{LAN: netip.MustParsePrefix(tt.mappedLAN), Mesh: announced[0]}}
+		}
+		want, _ := netip.ParseAddr(tt.want)
+		if got := overlaySource(facts, mapped, announced); got != want {
+			t.Errorf("%s: got %v, want %v", tt.name, got, want)
 		}
 	}
 }

@@ -90,16 +90,3 @@ func firstIPv4(prefixes []netip.Prefix) netip.Addr {
 	}
 	return prefixes[i].Addr()
 }
-
-// connectedIPv4 returns the directly connected IPv4 networks, such as container bridges.
-func connectedIPv4(facts hostnet.Facts) []netip.Prefix {
-	var found []netip.Prefix
-	for _, i := range facts.Interfaces {
-		for _, a := range i.Addresses {
-			if p := a.Prefix.Masked(); i.Up && !i.Ours && !i.Loopback && p.Addr().Is4() && !p.IsSingleIP() {
-				found = append(found, p)
-			}
-		}
-	}
-	return cidr.Sorted(found)
-}

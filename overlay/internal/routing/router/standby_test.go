@@ -73,12 +73,16 @@ func TestOwnAddressesAreAnnouncedWithinWhatIsAnnouncedAndWhereThereIsRoom(t *tes
 	}
 }
 
-func TestConnectedIPv4Networks(t *testing.T) {
+func TestLocalNetworks(t *testing.T) {
 	facts := hostWith(map[string][]string{
 		"lo": {"127.0.0.1/8"}, "eth0": {"203.0.113.7/24", "203.0.113.8/32"}, "eth1": {"192.168.2.252/24", "192.168.2.1/24", "fd10::1/64"},
 		"pm0": {"192.168.2.0/32"}, "docker0": {"172.17.0.1/16"},
 	})
-	if got, want := connectedIPv4(facts), prefixes("172.17.0.0/16", "192.168.2.0/24", "203.0.113.0/24"); !slices.Equal(got, want) {
+	var got []netip.Prefix
+	for _, n := range localNetworks(facts, nil) {
+		got = append(got, n.Subnets...)
+	}
+	if want := prefixes("203.0.113.0/24", "192.168.2.0/24", "fd10::/64", "172.17.0.0/16"); !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
 	}
 }

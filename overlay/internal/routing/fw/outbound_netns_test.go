@@ -1,0 +1,69 @@
+//go:build integration && linux
+
+package fw
+
+import (
+	"fmt"
+	"net/netip"
+	"strings"
+	"testing"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+)
+
+func wired(link, subnet string) Network {
+	return Network{Link: link, Subnets: []netip.Prefix{netip.MustParsePrefix(subnet).Masked()}}
+}
+
+func bridged(link, subnet string) Network {
+	n := wired(link, subnet)
+	n.Virtual = hostnet.VirtualNetwork
+	return n
+}
+
+func veth(link, subnet string) Network {
+	n := wired(link, subnet)
+	n.Virtual = hostnet.VirtualCable
+	return n
+}
+
+func TestUnannouncedSourcesNeedToBeContainersOrChosen(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	const (
+		subnet   = "172.20.0.0/22"
+		nat      = "iptables -t nat -A POSTROUTING -j MASQUERADE "
+		bySource = nat + "-s " + subnet
+		blocked  = "[{net0 " + subnet + "}]"
+	)
+	f := mustOpen(t, "pm0")
+	for _, tt := range []struct {
+		name        string
+		network     Network
+		rules, want string // chosen, containers and blocked
+	}{
+		{"guest VLAN", wired("net0", subnet), bySource + " ! -o net0", "[] [] " + blocked},
+		{"rule for the uplink", wired("net0", subnet), bySource + " -o wan0", "[] [] []"},
+		{"SNAT", wired("net0", subnet), "iptables -t nat -A POSTROUTING -j SNAT --to 192.168.10.1", "[] [] " + blocked},
+		{"guests behind a veth", veth("net0", subnet), bySource, "[] [] " + blocked},
+		{"containers behind a veth", veth("net0", subnet), bySource + " ! -o net0", "[] [net0] []"},
+		{"pod with a host route", Network{Link: "net0", Virtual: hostnet.VirtualCable}, nat, "[] [net0] []"},
+		{"container bridge", bridged("net0", subnet), bySource, "[] [net0] []"},
+		{"bridge that may not reach the LAN", bridged("net0", subnet), bySource + "; iptables -A FORWARD -i net0 -o lan0 -j REJECT", "[] [] " + blocked},
+		{"rest of the LAN", bridged("net0", "192.168.10.0/23"), nat, "[] [] [{net0 192.168.10.0/23}]"},
+		{"chosen", wired("net0", subnet), bySource + "; " + bySource + " -o pm0", "[" + subnet + "] [] []"},
+		{"another network is chosen", wired("net0", subnet), bySource + "; " + nat + "-s 10.9.0.0/16 -o pm0", "[10.9.0.0/16] [] " + blocked},
+		{"all others are chosen", wired("net0", subnet), bySource + "; " + nat + "! -s " + subnet + " -o pm0", "[0.0.0.0/0] [] " + blocked},
+	} {
+		for _, iptables := range []string{"iptables-nft", "iptables-legacy"} {
+			sh(t, strings.ReplaceAll(tt.rules, "iptables", iptables))
+			lan := wired("lan0", "192.168.10.0/24")
+			mustApply(t, f, Desired{Restrict: true, Prefixes: lan.Subnets, Networks: []Network{lan, tt.network}, Far: netip.MustParseAddr("192.168.20.0")})
+			if got := fmt.Sprint(f.others.outbound.chosen, f.others.outbound.containers, f.Blocked()); got != tt.want {
+				t.Errorf("%s, %s: got %s, want %s", tt.name, iptables, got, tt.want)
+			}
+			sh(t, iptables+" -F; "+iptables+" -t nat -F")
+		}
+	}
+}

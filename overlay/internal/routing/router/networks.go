@@ -1,0 +1,42 @@
+package router
+
+import (
+	"fmt"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+)
+
+// localNetworks returns the directly connected networks, from which package fw selects those that may enter the mesh.
+func localNetworks(facts hostnet.Facts, attached []Attachment) (found []fw.Network) {
+	for _, i := range withoutAttached(facts, attached).Interfaces {
+		if !i.Up || i.Ours || i.Loopback {
+			continue
+		}
+		n := fw.Network{Link: i.Name, Index: i.Index, Uplink: isUplink(facts, i.Name)}
+		if !n.Uplink {
+			n.Virtual = i.Virtual
+		}
+		for _, a := range i.Addresses {
+			if p := a.Prefix.Masked(); a.Prefix.Addr().IsGlobalUnicast() && !p.IsSingleIP() && !slices.Contains(n.Subnets, p) {
+				n.Subnets = append(n.Subnets, p)
+			}
+		}
+		found = append(found, n)
+	}
+	return found
+}
+
+// blockedWarnings names the networks that a NAT rule of this host would let into the mesh.
+func blockedWarnings(blocked []fw.Subnet, link string) (found []finding.Finding) {
+	for _, s := range blocked {
+		found = append(found, finding.Finding{
+			Cause: fmt.Sprintf("%v on %s is not announced, so its packets for other sites are dropped, although a source NAT rule of this host matches them", s.Prefix, s.Link),
+			Fix: fmt.Sprintf("to keep the network out of the mesh, limit that rule to the uplink; to let the network in, announce it, "+
+				"or add a rule that names the mesh's interface (-s %v -o %s -j MASQUERADE)", s.Prefix, link),
+		})
+	}
+	return found
+}
