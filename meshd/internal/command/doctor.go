@@ -93,7 +93,7 @@ func examine(ctx context.Context, p *paths, req ctl.DiagnoseRequest) (doctor.Rep
 	if remote, ok := errors.AsType[*ctl.Error](err); ok && remote.Status == http.StatusNotFound {
 		addrs, lookupErr := net.DefaultResolver.LookupNetIP(ctx, "ip", req.To)
 		if lookupErr != nil || len(addrs) == 0 {
-			return report, cli.Hint(fmt.Errorf("%q is no address, no gateway or site of the mesh, and no name in DNS", req.To), "meshd status lists sites and gateways")
+			return report, cli.Hint(fmt.Errorf("%q is not an address, a gateway or site of the mesh, or a name in DNS", req.To), "meshd status lists sites and gateways")
 		}
 		req.To = addrs[0].Unmap().String()
 		return d.Examine(ctx, req)

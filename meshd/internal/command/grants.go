@@ -30,7 +30,7 @@ func newGrants() *cobra.Command {
 
 var nameAndPrefixes = cobra.MatchAll(cobra.MinimumNArgs(2), func(_ *cobra.Command, args []string) error {
 	if _, err := parsePrefixes(args[1:]); err != nil {
-		return errors.New(strings.ReplaceAll(err.Error(), "--prefix ", "")) // these are no flags
+		return errors.New(strings.ReplaceAll(err.Error(), "--prefix ", "")) // these are not flags
 	}
 	return nil
 })

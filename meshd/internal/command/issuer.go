@@ -138,7 +138,7 @@ func issuers(s ctl.Status) string {
 	case s.Self.Excluded != "":
 		return "none: this gateway was " + string(s.Self.Excluded)
 	case len(names) == 0:
-		return "none is known: the founder is of an earlier version, or long gone (" + replace + ")"
+		return "no issuer is known: the first gateway runs an older release or has long been offline (" + replace + ")"
 	case up == 0 && doctor.Starting(s):
 		return strings.Join(s.Self.Issuers, ", ") + " (no answer yet)"
 	case up == 0:

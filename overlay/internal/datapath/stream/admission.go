@@ -23,10 +23,10 @@ var (
 // admission limits the public-key work that clients can cause. Its methods are callbacks of quic-go
 // for packets that would open a connection.
 type admission struct {
-	proven    func(netip.AddrPort) bool
-	strangers *pool // clients that answered a Retry
-	known     *pool // clients at proven addresses
-	count     *counters
+	proven          func(netip.AddrPort) bool
+	unauthenticated *pool // clients that answered a Retry
+	known           *pool // clients at proven addresses
+	count           *counters
 }
 
 func newAdmission(cfg Config, count *counters) *admission {
@@ -35,10 +35,10 @@ func newAdmission(cfg Config, count *counters) *admission {
 		proven = func(netip.AddrPort) bool { return false }
 	}
 	return &admission{
-		proven:    proven,
-		strangers: newPool(cfg.Pending),
-		known:     newPool(cfg.Pending),
-		count:     count,
+		proven:          proven,
+		unauthenticated: newPool(cfg.Pending),
+		known:           newPool(cfg.Pending),
+		count:           count,
 	}
 }
 
@@ -52,7 +52,7 @@ func (a *admission) needsRetry(addr net.Addr) bool {
 // with the connection's context.
 func (a *admission) enter(ctx context.Context, info *quic.ClientInfo) (context.Context, error) {
 	from := addrPort(info.RemoteAddr)
-	p := a.strangers
+	p := a.unauthenticated
 	if a.proven(from) {
 		p = a.known
 	} else if !info.AddrVerified {

@@ -133,7 +133,7 @@ func TestHandshakeRefusesWhoShowsNoIdentity(t *testing.T) {
 				time.Sleep(time.Second)
 				mustCount(t, b, "handshakes", 1)
 				mustCount(t, b, "accepted", 0)
-				if got := taken(b.admit.strangers); got != 0 {
+				if got := taken(b.admit.unauthenticated); got != 0 {
 					t.Errorf("got %d places taken, want none", got)
 				}
 			})
@@ -195,7 +195,7 @@ func TestFirstStreamMustBeIntroductionOrEnrolment(t *testing.T) {
 				if got := len(b.Connected()); got != 0 {
 					t.Errorf("got %d peers, want none", got)
 				}
-				if got := taken(b.admit.strangers); got != 0 {
+				if got := taken(b.admit.unauthenticated); got != 0 {
 					t.Errorf("got %d places taken, want none", got)
 				}
 			})

@@ -55,7 +55,7 @@ func inherit(f *os.File, network string) (*net.UDPConn, error) {
 	}
 	c, ok := pc.(*net.UDPConn)
 	if !ok {
-		return nil, errors.Join(fmt.Errorf("inherited descriptor %s is no UDP socket", f.Name()), pc.Close())
+		return nil, errors.Join(fmt.Errorf("inherited descriptor %s is not a UDP socket", f.Name()), pc.Close())
 	}
 	raw, err := c.SyscallConn()
 	if err == nil {

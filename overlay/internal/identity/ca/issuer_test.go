@@ -96,7 +96,7 @@ func TestCancelledExpiredAndBoundTicketsAreRefused(t *testing.T) {
 	f := newFounder(t)
 	cancelled := f.mustTicket("two", "10.2.0.0/16")
 	statetest.Must(f.CancelTicket(f.Tickets()[0].ID[:8]))
-	f.wantStatus("cancelled", cancelled, newKeys(), trust.EnrolVoid)
+	f.wantStatus("cancelled", cancelled, newKeys(), trust.EnrolUnknownTicket)
 	if _, err := f.CancelTicket(""); !errors.Is(err, ErrUnknownTicket) {
 		t.Errorf("cancel without an ID: %v, want %v", err, ErrUnknownTicket)
 	}

@@ -217,7 +217,7 @@ func TestEachTermOfATicketWorksAlone(t *testing.T) {
 	f.wantJoin(routers, "router-2 [10.2.0.0/16]")
 	statetest.Must(f.CancelTicket(f.Tickets()[0].ID))
 	statetest.Must(0, f.local.Registry.MergeRevocations(statetest.Must(f.SignRevocations(f.now))))
-	f.wantNoJoin("after the cancellation", routers, trust.EnrolVoid)
+	f.wantNoJoin("after the cancellation", routers, trust.EnrolUnknownTicket)
 	if next, err := f.Renew(r.chain, f.now); err != nil || next.Certificate.Ephemeral || f.local.Registry.Revoked(next) {
 		t.Errorf("a permanent member of a cancelled ticket: %v", err)
 	}

@@ -65,8 +65,8 @@ var errRefused = errors.New("refused")
 func (i *Issuer) decideLocked(id string, req *trust.EnrolRequest, now time.Time) trust.EnrolReply {
 	l := i.ledger
 	entry := l.tickets.rows[id]
-	if entry == nil || entry.Owner != l.id || l.void(entry) {
-		return trust.EnrolReply{Status: trust.EnrolVoid, Reason: "the issuer does not know this ticket: its ledger was reset, or the ticket expired long ago or was cancelled"}
+	if entry == nil || entry.Owner != l.id || l.invalidated(entry) {
+		return trust.EnrolReply{Status: trust.EnrolUnknownTicket, Reason: "the issuer does not know this ticket: its ledger was reset, or the ticket expired long ago or was cancelled"}
 	}
 	// Only the holder of the ticket's seed and of the identity key learns more.
 	if err := req.Verify(i.cfg.Root.ID(), ed25519.PublicKey(entry.Key)); err != nil {

@@ -160,11 +160,11 @@ func (i *Issuer) ticketsLocked() []TicketStatus {
 	return i.describeLocked(i.ledger.listTickets(func(t *ledgerTicket) bool { return t.Owner == i.ledger.id || t.Reusable() || t.Ephemeral }))
 }
 
-// listTickets returns the tickets that match and are not void, sorted by expiry.
+// listTickets returns the tickets that match and are not invalidated, sorted by expiry.
 func (l *ledger) listTickets(match func(*ledgerTicket) bool) []TicketStatus {
 	out := []TicketStatus{}
 	for id, t := range l.tickets.rows {
-		if match(t) && !l.void(t) {
+		if match(t) && !l.invalidated(t) {
 			out = append(out, t.status(id))
 		}
 	}
@@ -172,8 +172,8 @@ func (l *ledger) listTickets(match func(*ledgerTicket) bool) []TicketStatus {
 	return out
 }
 
-// void reports whether a ticket was cancelled, or made a gateway that was removed since.
-func (l *ledger) void(t *ledgerTicket) bool {
+// invalidated reports whether a ticket was cancelled, or made a gateway that was removed since.
+func (l *ledger) invalidated(t *ledgerTicket) bool {
 	return t.Cancelled || t.Identity != nil && l.members.rows[key(t.Identity)].removed()
 }
 

@@ -117,11 +117,11 @@ func (s *Service) HandleAppoint(ctx context.Context, from trust.GatewayID, req p
 // ledger. The caller holds keyMu.
 func (s *Service) becomeIssuer(ctx context.Context, key ed25519.PrivateKey, d *trust.Delegation, kept []*record.Record, by string, more ...state.File) error {
 	if key == nil || d.Key != state.PublicKey(key) {
-		return fmt.Errorf("this is no delegation for this gateway: %w", ca.ErrOtherKey)
+		return fmt.Errorf("this delegation is not for this gateway: %w", ca.ErrOtherKey)
 	}
 	i, root := ca.New(s.issuerConfig(), key, d, kept), s.self.Root
 	if d.Epoch != root.Epoch() || root.VerifyDelegation(d) != nil || !i.Renews(s.self.Chain()) {
-		return errors.New("this is no delegation of the authority that has certified this gateway")
+		return errors.New("this delegation is not from the root CA that has certified this gateway")
 	}
 	if now := s.self.Now(); d.NotBefore.After(now.Add(trust.Tolerance)) { // this gateway's clock would follow it
 		return fmt.Errorf("the delegation begins %s, and it is %s here: correct the wrong clock", d.NotBefore.UTC().Format(time.DateTime), now.UTC().Format(time.DateTime))

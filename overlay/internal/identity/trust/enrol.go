@@ -36,11 +36,11 @@ type EnrolStatus uint8
 
 // The answers (docs/protocol.md, section 2).
 const (
-	EnrolGranted EnrolStatus = 1
-	EnrolUsed    EnrolStatus = 2
-	EnrolExpired EnrolStatus = 3
-	EnrolVoid    EnrolStatus = 4
-	EnrolRefused EnrolStatus = 5
+	EnrolGranted       EnrolStatus = 1
+	EnrolUsed          EnrolStatus = 2
+	EnrolExpired       EnrolStatus = 3
+	EnrolUnknownTicket EnrolStatus = 4
+	EnrolRefused       EnrolStatus = 5
 	// EnrolDelegated answers the ticket of an organisation, with a delegation for the key that asked.
 	EnrolDelegated EnrolStatus = 6
 	// EnrolExhausted says that the ticket has no free name or address now.

@@ -72,11 +72,11 @@ func (g Genesis) Encode() ([]byte, error) {
 	w.Name(1, g.Name)
 	w.Field(2, g.Authority[:])
 	w.Field(3, g.RecoveryHash[:])
-	var council []byte
+	var rootKeys []byte
 	for _, key := range g.RootKeys {
-		council = append(council, key[:]...)
+		rootKeys = append(rootKeys, key[:]...)
 	}
-	w.Field(4, council)
+	w.Field(4, rootKeys)
 	w.Field(5, g.First)
 	return encode(wire.Genesis, MeshID{}, &w)
 }
@@ -205,7 +205,7 @@ func (root *Root) Epoch() uint32 { return uint32(len(root.epochs())) }
 // Recovers reports whether an epoch, which must be known, has committed to a recovery key.
 func (root *Root) Recovers(epoch uint32, key ed25519.PublicKey) bool {
 	if epoch == 0 {
-		return root.Genesis.RootKeys == nil && RecoveryHash(key) == root.Genesis.RecoveryHash // no one secret stands above a council
+		return root.Genesis.RootKeys == nil && RecoveryHash(key) == root.Genesis.RecoveryHash // no single secret overrides a multi-party root CA
 	}
 	return RecoveryHash(key) == root.epochs()[epoch-1].NextRecovery
 }

@@ -11,15 +11,15 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/wire"
 )
 
-// Sizes of a council: of two, the loss of one key would end it.
+// The number of keys of a multi-party root CA. With two keys, the loss of one would leave no quorum.
 const (
 	MinRootKeys = 3
 	MaxRootKeys = 7
 )
 
 const (
-	fieldEndorsements = 100                       // the last one of what a council has signed
-	endorsementSize   = 1 + ed25519.SignatureSize // with the place of the key in the council
+	fieldEndorsements = 100                       // the last field of an object that a multi-party root CA has signed
+	endorsementSize   = 1 + ed25519.SignatureSize // with the index of the key in RootKeys
 )
 
 // Quorum is how many authorities must sign.
@@ -79,17 +79,17 @@ func (root *Root) endorsed(m Proposal) []byte {
 
 // Endorsers are the root keys that have signed, each once.
 func (root *Root) Endorsers(m Proposal) (keys [][32]byte) {
-	council := root.Genesis.RootKeys
+	rootKeys := root.Genesis.RootKeys
 	for e := range slices.Chunk(m.Endorsements, endorsementSize) {
-		if int(e[0]) >= len(council) || slices.Contains(keys, council[e[0]]) || !ed25519.Verify(council[e[0]][:], root.endorsed(m), e[1:]) {
+		if int(e[0]) >= len(rootKeys) || slices.Contains(keys, rootKeys[e[0]]) || !ed25519.Verify(rootKeys[e[0]][:], root.endorsed(m), e[1:]) {
 			return nil
 		}
-		keys = append(keys, council[e[0]])
+		keys = append(keys, rootKeys[e[0]])
 	}
 	return keys
 }
 
-// byAuthority reports whether the authority of an epoch stands behind an object. With a council,
+// byAuthority reports whether the authority of an epoch stands behind an object. With a multi-party root CA,
 // the key of the genesis is good for the first delegation alone.
 func (root *Root) byAuthority(epoch uint32, o wire.Object, m Proposal) bool {
 	g := root.Genesis
@@ -108,7 +108,7 @@ func (root *Root) IsAuthority(key [32]byte) bool {
 }
 
 // ErrNotAuthority says that a key has no say.
-var ErrNotAuthority = errors.New("this key is no authority of the mesh, or was replaced")
+var ErrNotAuthority = errors.New("this key is not one of the mesh's root CA keys, or was replaced")
 
 // Endorse adds the signature of an authority.
 func (root *Root) Endorse(m Proposal, key ed25519.PrivateKey) (_ Proposal, err error) {

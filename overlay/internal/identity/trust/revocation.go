@@ -217,7 +217,7 @@ func decodeRevocation(raw []byte) (*Revocation, error) {
 		r.Fail(fmt.Errorf("%w: number 0", ErrFormat))
 	}
 	if delegation == nil {
-		// One of a council could else sign the same again and again, and fill the quota.
+		// Otherwise one key holder of a multi-party root CA could sign the same revocation repeatedly, and fill the quota.
 		if v.proposal = cutProposal(o, r); v.proposal.Endorsements != nil {
 			v.id = sha256.Sum256(v.proposal.Terms)
 		}

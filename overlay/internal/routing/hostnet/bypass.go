@@ -152,7 +152,7 @@ func (f Facts) BypassFor(addr netip.Addr) (BypassRoute, bool) {
 
 // plan chooses the bypass routes to these addresses and around them. Other addresses get one only for
 // uplink failover.
-func (f Facts) plan(addrs []netip.Addr, around []netip.Prefix, detours map[netip.Addr]BypassRoute) []BypassRoute {
+func (f Facts) plan(addrs []netip.Addr, around []netip.Prefix, failovers map[netip.Addr]BypassRoute) []BypassRoute {
 	chosen := make(map[netip.Prefix]BypassRoute)
 	add := func(ways []BypassRoute) {
 		for _, w := range ways {
@@ -161,9 +161,9 @@ func (f Facts) plan(addrs []netip.Addr, around []netip.Prefix, detours map[netip
 			}
 		}
 	}
-	for a, detour := range detours {
-		if !f.Alone(a) && slices.Contains(f.BypassTo(netip.PrefixFrom(a, a.BitLen())), detour) {
-			add([]BypassRoute{detour})
+	for a, failover := range failovers {
+		if !f.Alone(a) && slices.Contains(f.BypassTo(netip.PrefixFrom(a, a.BitLen())), failover) {
+			add([]BypassRoute{failover})
 		}
 	}
 	for _, a := range addrs {

@@ -49,15 +49,15 @@ func (h *Host) SetBypass(ctx context.Context, f Facts, ports []uint16, addrs []n
 		return false, err
 	}
 	defer h.release()
-	var detours map[netip.Addr]BypassRoute
+	var failovers map[netip.Addr]BypassRoute
 	if d := h.preferred.Load(); d != nil {
-		detours = *d
+		failovers = *d
 	}
-	if len(addrs)+len(detours)+len(h.bypass) == 0 {
+	if len(addrs)+len(failovers)+len(h.bypass) == 0 {
 		return false, nil
 	}
 	before := h.bypass
-	h.bypass, err = h.setBypass(ports, f.plan(addrs, around, detours))
+	h.bypass, err = h.setBypass(ports, f.plan(addrs, around, failovers))
 	if err != nil {
 		err = fmt.Errorf("host network: %w", err)
 	}
