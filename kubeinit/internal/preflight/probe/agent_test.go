@@ -38,6 +38,7 @@ func newTestAgent(t *testing.T, self, other netip.AddrPort, ports ...uint16) (*t
 	}()
 	t.Cleanup(func() {
 		w.Close()
+		outR.Close() // a failed test may leave a reply unread
 		if err := <-g.done; err != nil && !errors.Is(err, context.Canceled) {
 			t.Error(err)
 		}
@@ -161,32 +162,33 @@ func TestForgedAnswersDoNotCount(t *testing.T) {
 	g.send(Request{Echo: &EchoJob{Peer: 1, Run: 9, Probes: 4, Interval: int64(time.Millisecond), Linger: int64(30 * time.Second)}})
 	buf := make([]byte, 2000)
 	good, wrong := newPairKey(key), newPairKey([]byte("another key"))
-	for done := false; !done; {
-		n, from, err := peer.ReadFromUDPAddrPort(buf)
-		if err != nil {
-			t.Fatal(err)
-		}
-		p, err := parsePacket(buf[:n], 1, func(uint16) *pairKey { return good })
-		if err != nil {
-			t.Fatal(err)
-		}
-		// The count of a forged reply would make the later replies look reordered. The TTL identifies the last reply.
-		back := packet{kind: kindEchoReply, from: 1, to: 0, run: p.run, seq: p.seq, count: p.seq + 1, ttl: probeTTL - uint8(p.seq), sent: p.sent, arrived: p.sent, answered: p.sent}
-		forged := back
-		forged.count, forged.ttl = 1000, 1
-		otherRun, neverSent := forged, forged
-		otherRun.run++
-		neverSent.seq = 1000
-		for _, b := range [][]byte{
-			otherRun.append(nil, good), neverSent.append(nil, good), forged.append(nil, wrong),
-			back.append(nil, good), forged.append(nil, good), // the correct reply, and a second reply to the same probe
-		} {
-			if _, err := peer.WriteToUDPAddrPort(b, from); err != nil {
-				t.Fatal(err)
+	go func() { // ends when the test closes peer; after any other error, replies are missing
+		for {
+			n, from, err := peer.ReadFromUDPAddrPort(buf)
+			if err != nil {
+				return
+			}
+			p, err := parsePacket(buf[:n], 1, func(uint16) *pairKey { return good })
+			if err != nil {
+				return
+			}
+			// The count of a forged reply would make the later replies look reordered. The TTL identifies the last reply.
+			back := packet{kind: kindEchoReply, from: 1, to: 0, run: p.run, seq: p.seq, count: p.seq + 1, ttl: probeTTL - uint8(p.seq), sent: p.sent, arrived: p.sent, answered: p.sent}
+			forged := back
+			forged.count, forged.ttl = 1000, 1
+			otherRun, neverSent := forged, forged
+			otherRun.run++
+			neverSent.seq = 1000
+			for _, b := range [][]byte{
+				otherRun.append(nil, good), neverSent.append(nil, good), forged.append(nil, wrong),
+				back.append(nil, good), forged.append(nil, good), // the correct reply, and a second reply to the same probe
+			} {
+				if _, err := peer.WriteToUDPAddrPort(b, from); err != nil {
+					return
+				}
 			}
 		}
-		done = p.run == 9 && p.seq == 3
-	}
+	}()
 	got := g.read().Echo
 	if got.Sent != 4 || got.Answered != 4 || got.Reordered != 0 || got.HopsOut != 3 {
 		t.Errorf("%+v, want only the 4 correct replies", got)
