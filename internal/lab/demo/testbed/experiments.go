@@ -6,9 +6,13 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"os"
 	"path/filepath"
 	"strings"
 	"sync"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
 )
 
 // summary is what kubectl planet run --json prints.
@@ -67,12 +71,40 @@ func (l *lab) experiment(ctx context.Context, examples string, r *result) error 
 	case mostActive(watch.Log()) < 2:
 		return fmt.Errorf("the two Planets were never active at the same time:\n%s", watch.Log())
 	}
+	if err := errors.Join(checkPairs(l.home(alice)), checkPairs(l.home(bob))); err != nil {
+		return err
+	}
 	r.replayPercent = runs[2].Replay.DeviationPercent
 	for i, s := range runs {
 		r.pairs, r.within = r.pairs+s.Pairs, r.within+s.PairsWithinTolerance
 		if i < 2 {
 			r.tenants++
 			r.finished += min(1, s.Runs)
+		}
+	}
+	return nil
+}
+
+// checkPairs reads the runs in a tenant's home. A busy machine explains an RTT above its target, but neither an RTT
+// below its target, nor a pair without replies, nor a reply across a partition.
+func checkPairs(home string) error {
+	files, _ := filepath.Glob(filepath.Join(home, "*", "runs", "*", "run.json"))
+	if len(files) == 0 {
+		return fmt.Errorf("%s has no results", home)
+	}
+	for _, file := range files {
+		var run results.Record
+		text, err := os.ReadFile(file)
+		if err != nil {
+			return err
+		}
+		if err := json.Unmarshal(text, &run); err != nil {
+			return fmt.Errorf("%s: %w", file, err)
+		}
+		for _, p := range run.Network {
+			if p.Verdict == rtt.Outside && (p.Partitioned || p.RTTMs <= p.TargetMs) {
+				return fmt.Errorf("%s: the Planet was not in effect for %+v", file, p)
+			}
 		}
 	}
 	return nil
