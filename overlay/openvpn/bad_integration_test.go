@@ -16,6 +16,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // badStep is one input of section "bad input" of the matrix.
@@ -66,7 +68,7 @@ func (s *staticLab) endure(steps []badStep) {
 			}
 			return len(step.packet) == 0 || after.ReceivedPackets > before.ReceivedPackets
 		}
-		eventuallyLab(s.t, step.what, arrived)
+		testwait.True(s.t, step.what, arrived)
 		for reason := range reasonCount {
 			want := before.Dropped[reason]
 			if reason == step.want && reason != 0 {
@@ -86,7 +88,7 @@ func (s *staticLab) endure(steps []badStep) {
 // alive shows that the connection is the same as before.
 func (s *staticLab) alive() {
 	s.t.Helper()
-	s.pingUntil(labPatience)
+	s.pingUntil(testwait.Deadline)
 	for range 3 { // the peer's next ids may be among those that were used up
 		s.pings()
 	}
@@ -378,7 +380,7 @@ func (l *tlsLab) endureGarbageInTLS() {
 	in.fromPeer(bareWrapping{}.seal(p.first(), p.sid, 0, 0, p.body()))
 	ch := l.e.link.Load().ch.(*tlsChannel)
 	var ours sessionID
-	eventuallyLab(l.t, "our session", func() bool {
+	testwait.True(l.t, "our session", func() bool {
 		ch.mu.Lock()
 		defer ch.mu.Unlock()
 		s := ch.find(p.sid)
@@ -389,7 +391,7 @@ func (l *tlsLab) endureGarbageInTLS() {
 	})
 	p = controlPacket{op: opControl, sid: p.sid, acks: []uint32{0}, ackSID: ours, id: 1, payload: []byte("this is no TLS record, and never will be one")}
 	in.fromPeer(bareWrapping{}.seal(p.first(), p.sid, 0, 0, p.body()))
-	eventuallyLab(l.t, "the attempt fails", func() bool { return l.e.Status().Counters.Dropped[ReasonTLS] > before })
+	testwait.True(l.t, "the attempt fails", func() bool { return l.e.Status().Counters.Dropped[ReasonTLS] > before })
 	l.note("garbage instead of TLS records: we count tls")
 }
 
@@ -415,7 +417,7 @@ func TestTCPBadInputBesideRealPeer(t *testing.T) {
 			s.checkTraffic()
 			var conn net.Conn
 			s.inside(func() {
-				d := net.Dialer{Timeout: labPatience}
+				d := net.Dialer{Timeout: testwait.Deadline}
 				var err error
 				if conn, err = d.DialContext(t.Context(), "tcp", netip.AddrPortFrom(s.outer(1), 1195).String()); err != nil {
 					t.Error(err)
@@ -428,7 +430,7 @@ func TestTCPBadInputBesideRealPeer(t *testing.T) {
 			if _, err := conn.Write(row.bytes); err != nil {
 				t.Fatal(err)
 			}
-			_ = conn.SetReadDeadline(time.Now().Add(labPatience))
+			_ = conn.SetReadDeadline(time.Now().Add(testwait.Deadline))
 			if n, err := conn.Read(make([]byte, 10)); n > 0 || err == nil || !isClosed(err) {
 				t.Errorf("read %d bytes, %v; want the end", n, err)
 			}
@@ -447,12 +449,12 @@ func TestTCPBadInputBesideRealPeer(t *testing.T) {
 			args := append(s.carry(tr), strings.Fields(aesOptions)...)
 			e := s.open()
 			p := s.openvpn(append(args, "--secret", s.file("other.key", GenerateStaticKey().Encode()), "--ping", "1", "--ping-restart", "60")...)
-			eventuallyLab(t, "it is refused", func() bool {
+			testwait.True(t, "it is refused", func() bool {
 				return e.Status().Counters.Dropped[ReasonAuth] > 0 || strings.Contains(p.log.String(), "packet HMAC authentication failed")
 			})
 			p.stop(syscall.SIGKILL)
 			s.openvpn(append(args, "--secret", s.keyFile())...)
-			s.note("up %s after the right one", seconds(s.pingUntil(labPatience)))
+			s.note("up %s after the right one", seconds(s.pingUntil(testwait.Deadline)))
 			s.checkTraffic()
 		})
 	}
@@ -508,7 +510,7 @@ func TestGarbageFromAThousandSourcesBesideRealPeer(t *testing.T) {
 			flood(10) // what is made once, and the attempts that are let in at first
 			before, goroutines := heap(), runtime.NumGoroutine()
 			flood(1000)
-			eventuallyLab(t, "everything is dropped", func() bool {
+			testwait.True(t, "everything is dropped", func() bool {
 				return dropped(l.e.Status().Counters)-dropped(began) >= 4500 // the rest is what the socket could not hold
 			})
 			took := time.Since(start)
@@ -550,7 +552,7 @@ func TestRealPeerComesInByACookie(t *testing.T) {
 			l.cfg.Remote = ""
 			l.open()
 			in := l.injection()
-			eventuallyLab(t, "all places are taken", func() bool {
+			testwait.True(t, "all places are taken", func() bool {
 				sid := newSessionID()
 				in.send(netip.AddrPortFrom(l.outer(2), 666), append(append([]byte{reset << 3}, sid[:]...), 0, 0, 0, 0, 0))
 				return l.e.Status().Counters.Dropped[ReasonLimit] > 0

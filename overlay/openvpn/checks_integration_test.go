@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // pingUntil pings the peer's inner address until it answers and returns how long
@@ -59,7 +61,7 @@ func (l *lab) ping(there bool, to netip.Addr, size int) {
 // moves bytes over TCP.
 func (l *lab) checkTraffic() {
 	l.t.Helper()
-	l.pingUntil(labPatience)
+	l.pingUntil(testwait.Deadline)
 	ours, peers := l.inner(1), l.inner(2)
 	for _, size := range []int{56, 1472} {
 		l.ping(false, peers, size)
@@ -111,13 +113,13 @@ func (l *lab) checkTCP(size int) {
 		_, _ = io.Copy(c, c)
 		_ = c.Close()
 	}()
-	d := net.Dialer{Timeout: labPatience}
+	d := net.Dialer{Timeout: testwait.Deadline}
 	conn, err := d.DialContext(l.t.Context(), "tcp", addr)
 	if err != nil {
 		l.t.Fatal(err)
 	}
 	defer func() { _ = conn.Close() }()
-	_ = conn.SetDeadline(time.Now().Add(labPatience))
+	_ = conn.SetDeadline(time.Now().Add(testwait.Deadline))
 	want := make([]byte, size)
 	for i := range want {
 		want[i] = byte(i * i >> 7)
@@ -211,7 +213,7 @@ func (s *staticLab) reopen() {
 func mustReopen(t testing.TB, cfg Config) *Endpoint {
 	t.Helper()
 	var e *Endpoint
-	eventuallyLab(t, "open", func() (ok bool) {
+	testwait.True(t, "open", func() (ok bool) {
 		var err error
 		if e, err = Open(t.Context(), cfg); err != nil && !errors.Is(err, syscall.EADDRINUSE) {
 			t.Fatal(err)

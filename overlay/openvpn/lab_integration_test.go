@@ -20,6 +20,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // The laboratory: the test program runs itself again in a network namespace of
@@ -277,7 +279,7 @@ func (l *lab) exec(args ...string) *realPeer {
 // says waits for a text in the log.
 func (p *realPeer) says(text string) {
 	p.l.t.Helper()
-	eventuallyLab(p.l.t, fmt.Sprintf("the peer says %q", text), func() bool { return strings.Contains(p.log.String(), text) })
+	testwait.True(p.l.t, fmt.Sprintf("the peer says %q", text), func() bool { return strings.Contains(p.log.String(), text) })
 }
 
 // stop sends a signal and waits for the end.
@@ -352,18 +354,3 @@ func (d *labDevice) Close() error { return d.f.SetReadDeadline(time.Unix(1, 0)) 
 
 // reuse makes the device ready for the next endpoint.
 func (d *labDevice) reuse() { _ = d.f.SetReadDeadline(time.Time{}) }
-
-// labPatience is far beyond what anything takes on an idle machine.
-const labPatience = 90 * time.Second
-
-// eventuallyLab polls until ok or the deadline.
-func eventuallyLab(t testing.TB, what string, ok func() bool) {
-	t.Helper()
-	deadline := time.Now().Add(labPatience)
-	for !ok() {
-		if time.Now().After(deadline) {
-			t.Fatalf("not in time: %s", what)
-		}
-		time.Sleep(20 * time.Millisecond)
-	}
-}

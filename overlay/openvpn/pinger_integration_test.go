@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // pinger sends echo requests and remembers which were answered. ping itself gives
@@ -170,7 +172,7 @@ func (p *pinger) count() (sent, back int) {
 // be missing.
 func (p *pinger) settle() {
 	p.l.t.Helper()
-	deadline := time.Now().Add(labPatience)
+	deadline := time.Now().Add(testwait.Deadline)
 	sent, back := p.count()
 	for back < sent && time.Now().Before(deadline) {
 		time.Sleep(10 * time.Millisecond)

@@ -14,6 +14,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // tableSection is the part of the table that these tests fill.
@@ -91,7 +93,7 @@ func (s *staticLab) checkCompressed() {
 	before := s.e.Status().Counters
 	s.ping(false, s.inner(2), compressible)
 	var after Counters
-	eventuallyLab(s.t, "all replies are counted", func() bool {
+	testwait.True(s.t, "all replies are counted", func() bool {
 		after = s.e.Status().Counters
 		return after.InBytes-before.InBytes >= 5000
 	})
@@ -139,7 +141,7 @@ func TestStaticDirectionsWithRealPeer(t *testing.T) {
 				refused := func() bool {
 					return strings.Contains(p.log.String(), "packet HMAC authentication failed") || s.e.Status().Counters.Dropped[ReasonAuth] > 0
 				}
-				eventuallyLab(t, "one side refuses the other", refused)
+				testwait.True(t, "one side refuses the other", refused)
 				if s.pings() {
 					t.Error("a ping came through")
 				}
@@ -166,7 +168,7 @@ func TestStaticTCPWithRealPeer(t *testing.T) {
 			p := s.openvpn(args...)
 			s.checkTraffic()
 			p.stop(syscall.SIGKILL)
-			eventuallyLab(t, "we notice", func() bool { return e.Status().State == StateConnecting })
+			testwait.True(t, "we notice", func() bool { return e.Status().State == StateConnecting })
 			s.openvpn(args...)
 			s.note("back after %s", seconds(s.pingUntil(s.keepalive())))
 			s.checkTraffic()
@@ -339,7 +341,7 @@ func TestStaticExitNotificationsWithRealPeer(t *testing.T) {
 	s.checkTraffic()
 	began := time.Now()
 	p.stop(syscall.SIGTERM)
-	eventuallyLab(t, "we restart at once", func() bool { return e.Status().Restarts == 1 })
+	testwait.True(t, "we restart at once", func() bool { return e.Status().Restarts == 1 })
 	s.note("we restart within %s of its end", seconds(time.Since(began)+time.Second))
 	p = s.openvpn(args...)
 	s.checkTraffic()
@@ -358,7 +360,7 @@ func TestStaticOptionsExchange(t *testing.T) {
 			args := append(s.carry(tr), s.secret(aesOptions+" --verb 7")...) // it complains at 7, not at 3
 			s.open()
 			p := s.openvpn(args...)
-			s.pingUntil(labPatience)
+			s.pingUntil(testwait.Deadline)
 			<-time.After(14 * time.Second) // it asks 10 s after the start
 			s.checkContent(p)
 			s.note("no warning")
@@ -372,7 +374,7 @@ func TestStaticOptionsExchange(t *testing.T) {
 		s.cfg.Address = netip.MustParseAddr("10.77.77.77")
 		s.open()
 		p := s.openvpn(append(s.udp(), s.secret(aesOptions+" --verb 7")...)...)
-		s.pingUntil(labPatience)
+		s.pingUntil(testwait.Deadline)
 		p.says("'ifconfig' is used inconsistently")
 		s.note("openvpn warns, as it must")
 		s.ping(false, s.inner(2), 56)
@@ -459,7 +461,7 @@ func TestStaticPeerWhoseClockWentBack(t *testing.T) {
 	}
 	s.injection().fromPeer(packet)
 	s.openvpn(args...)
-	eventuallyLab(t, "its packets are replays", func() bool { return e.Status().Counters.Dropped[ReasonReplay] > 0 })
+	testwait.True(t, "its packets are replays", func() bool { return e.Status().Counters.Dropped[ReasonReplay] > 0 })
 	s.note("back after %s", seconds(s.pingUntil(2*s.keepalive())))
 	s.checkTraffic()
 }
@@ -497,12 +499,12 @@ func TestStaticLargeBatchesPassASmallerLine(t *testing.T) {
 	s.cfg.Device = d
 	e := mustOpen(t, s.cfg)
 	s.openvpn(append(s.udp(), s.secret(aesOptions)...)...)
-	eventuallyLab(t, "up", func() bool { return e.Status().State == StateUp })
+	testwait.True(t, "up", func() bool { return e.Status().State == StateUp })
 	const rounds = 5
 	for round := range rounds {
 		// Not more at once than the socket buffer of the real peer holds.
 		d.in <- nil
-		eventuallyLab(t, "all packets at the peer's device", func() bool {
+		testwait.True(t, "all packets at the peer's device", func() bool {
 			return s.peerReceived() >= (round+1)*d.size*1500
 		})
 	}

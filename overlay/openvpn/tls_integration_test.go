@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 func TestTLSWithRealPeer(t *testing.T) {
@@ -183,7 +185,7 @@ func TestTLSRefusals(t *testing.T) {
 				p := l.openvpn(args...)
 				counted := func() bool { return row.want != 0 && e.Status().Counters.Dropped[row.want] > 0 }
 				said := func() bool { return row.peer != "" && strings.Contains(p.log.String(), row.peer) }
-				eventuallyLab(t, "the refusal", func() bool {
+				testwait.True(t, "the refusal", func() bool {
 					if way.tr != UDP && (counted() || said()) {
 						return true // whoever finds it first closes the connection
 					}
@@ -256,7 +258,7 @@ func TestTLSRenegotiationWithRealPeer(t *testing.T) {
 				}
 				e := l.open()
 				l.openvpn(args...)
-				l.pingUntil(labPatience)
+				l.pingUntil(testwait.Deadline)
 				l.ping(false, l.inner(2), 56)
 				restarts := e.Status().Restarts
 				l.pingWhile(func() bool { return e.Status().Keys >= 10 })
@@ -378,7 +380,7 @@ func TestTLSExitWithRealPeer(t *testing.T) {
 				p := l.openvpn(args...)
 				l.checkTraffic()
 				p.stop(syscall.SIGTERM)
-				eventuallyLab(t, "we restart at once", func() bool { return strings.Contains(e.Status().LastError, "exit notification") })
+				testwait.True(t, "we restart at once", func() bool { return strings.Contains(e.Status().LastError, "exit notification") })
 				p = l.openvpn(args...)
 				l.checkTraffic()
 				_ = e.Close()
@@ -428,7 +430,7 @@ func TestTLSBadLineWithRealPeer(t *testing.T) {
 				}
 				e := l.open()
 				l.openvpn(args...)
-				eventuallyLab(t, "handshake", func() bool { return e.Status().Keys >= 1 })
+				testwait.True(t, "handshake", func() bool { return e.Status().Keys >= 1 })
 				began := time.Now()
 				keys := func() bool { return e.Status().Keys >= 5 }
 				for !keys() && time.Since(began) < 5*time.Minute {
@@ -437,7 +439,7 @@ func TestTLSBadLineWithRealPeer(t *testing.T) {
 				if !keys() {
 					t.Errorf("no four renegotiations: %+v", e.Status())
 				}
-				l.pingUntil(labPatience)
+				l.pingUntil(testwait.Deadline)
 				// openvpn repeats a message after 2, 4, 8, 16 and 32 s and gives up after 60;
 				// about one negotiation in a hundred loses all of these on such a line.
 				l.note("4 renegotiations in %s, %d restarts", seconds(time.Since(began)), e.Status().Restarts)

@@ -3,7 +3,6 @@
 package openvpn
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
 	"net"
@@ -11,6 +10,8 @@ import (
 	"strconv"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // openOffload makes the TUN of our side with offload, up and with addresses.
@@ -70,7 +71,7 @@ func TestTUNJoinsWithoutChangingPackets(t *testing.T) {
 	if err := d.WritePackets(packets); err != nil {
 		t.Fatal(err)
 	}
-	if err := conn.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
+	if err := conn.SetReadDeadline(time.Now().Add(testwait.Deadline)); err != nil {
 		t.Fatal(err)
 	}
 	buf := make([]byte, 2000)
@@ -129,8 +130,7 @@ func TestTUNClosesAndNamesItsErrors(t *testing.T) {
 			t.Errorf("mtu %d: no error", mtu)
 		}
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
-	defer cancel()
+	ctx := testwait.Context(t)
 	ended := make(chan error, 1)
 	go func() { // ends with Close
 		packets, size := d.Batch()

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/suitebin"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // tableSection is the part of the table that these tests fill.
@@ -227,7 +228,7 @@ func TestRenegotiationOnOtherVersions(t *testing.T) {
 						}
 						e := l.open()
 						l.openvpn(args...)
-						l.pingUntil(labPatience)
+						l.pingUntil(testwait.Deadline)
 						l.ping(false, l.inner(2), 56)
 						l.pingWhile(func() bool { return e.Status().Keys >= 10 })
 						st := e.Status()

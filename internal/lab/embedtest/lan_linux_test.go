@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -81,7 +82,7 @@ func mustBounce(t *testing.T, conn net.Conn) {
 
 func mustConnect(t *testing.T, dial func(context.Context, string, string) (net.Conn, error), address string) (conn net.Conn) {
 	t.Helper()
-	eventually(t, "route to "+address, func() bool { // the gateway installs the host's routes after its device's
+	testwait.True(t, "route to "+address, func() bool { // the gateway installs the host's routes after its device's
 		var err error
 		if conn, err = dial(t.Context(), "tcp", address); !errors.Is(err, syscall.ENETUNREACH) && !errors.Is(err, syscall.EHOSTUNREACH) {
 			check(t, err)

@@ -10,6 +10,7 @@ import (
 
 	"github.com/hashicorp/raft"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -54,15 +55,6 @@ func (m *member) start(t *testing.T) {
 	t.Cleanup(func() { _ = server.Shutdown().Error() })
 }
 
-func eventually(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for deadline := time.Now().Add(time.Minute); !done(); <-time.After(20 * time.Millisecond) {
-		if time.Now().After(deadline) {
-			t.Fatalf("no %s after a minute", what)
-		}
-	}
-}
-
 func TestRaftSurvivesTheRestartOfEachMember(t *testing.T) {
 	issuer := mustInit(t)
 	var members []*member
@@ -75,7 +67,7 @@ func TestRaftSurvivesTheRestartOfEachMember(t *testing.T) {
 	}
 	check(t, members[0].raft.BootstrapCluster(cluster).Error())
 	commit := func(entry string) {
-		eventually(t, "leader", func() bool {
+		testwait.True(t, "leader", func() bool {
 			return slices.ContainsFunc(members, func(m *member) bool { return m.raft.Apply([]byte(entry), time.Second).Error() == nil })
 		})
 	}
@@ -85,7 +77,7 @@ func TestRaftSurvivesTheRestartOfEachMember(t *testing.T) {
 		check(t, m.mesh.Close())
 		commit(m.site)
 		m.start(t)
-		eventually(t, "entry at "+m.site, func() bool {
+		testwait.True(t, "entry at "+m.site, func() bool {
 			return slices.ContainsFunc(m.fsm.Logs(), func(entry []byte) bool { return string(entry) == m.site })
 		})
 	}

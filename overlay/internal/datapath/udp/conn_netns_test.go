@@ -4,7 +4,6 @@ package udp
 
 import (
 	"bytes"
-	"context"
 	"errors"
 	"fmt"
 	"net"
@@ -19,6 +18,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 func TestMain(m *testing.M) {
@@ -110,12 +110,12 @@ func mustListen(t *testing.T, h *netlab.Host) (*Conn, <-chan got) {
 	return c, in
 }
 
-// next is what arrives within a time that is long for these worlds.
+// next returns the next datagram, or false after testwait.Deadline.
 func next(in <-chan got) (got, bool) {
 	select {
 	case g := <-in:
 		return g, true
-	case <-time.After(2 * time.Second):
+	case <-time.After(testwait.Deadline):
 		return got{}, false
 	}
 }
@@ -207,8 +207,7 @@ func TestLongPacketsPassNarrowLines(t *testing.T) {
 // mustLearn waits until the kernel of a host knows a path MTU to an address.
 func mustLearn(t *testing.T, h *netlab.Host, to netip.Addr) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Second)
-	defer cancel()
+	ctx := testwait.Context(t)
 	for {
 		text, err := h.Run(ctx, "ip", "route", "get", to.String())
 		if err != nil {

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/conn"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 )
 
@@ -54,7 +55,8 @@ func isolated(t *testing.T) bool {
 		}
 		return true
 	}
-	args := []string{"-test.run", "^" + t.Name() + "$", "-test.count", "1", "-test.timeout", "2m"}
+	t.Parallel()
+	args := []string{"-test.run", "^" + t.Name() + "$", "-test.count", "1", "-test.timeout", "5m"}
 	if testing.Verbose() {
 		args = append(args, "-test.v")
 	}
@@ -159,7 +161,7 @@ func contractUp(t *testing.T) {
 // interface is up is lost, once.
 func pings(t *testing.T) {
 	t.Helper()
-	run(t, "ping", "-c", "3", "-i", "0.2", "-W", "10", "10.2.0.1")
+	run(t, "ping", "-c", "3", "-i", "0.2", "-W", "120", "10.2.0.1")
 }
 
 // newTUNPair returns a device with an interface that is configured and up, and
@@ -190,18 +192,18 @@ func TestTUNCarriesPacketsOfTheKernel(t *testing.T) {
 		t.Errorf("name %s, mtu %d, kernel:\n%s", here.Name(), here.MTU(), got)
 	}
 	for _, address := range []string{"10.2.0.1", "fd00::2"} {
-		run(t, "ping", "-c", "2", "-i", "0.2", "-W", "5", address)
+		run(t, "ping", "-c", "2", "-i", "0.2", "-W", "120", address)
 	}
 	message := bytes.Repeat([]byte("planetmesh"), 1_000_000)
 	l := mustListen(t, there, "tcp", ":80")
 	var served sync.WaitGroup
 	served.Go(func() { echo(l) })
 	for _, address := range []string{"10.2.0.1:80", "[fd00::2]:80"} {
-		conn, err := net.DialTimeout("tcp", address, 10*time.Second)
+		conn, err := net.DialTimeout("tcp", address, testwait.Deadline)
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := conn.SetDeadline(time.Now().Add(30 * time.Second)); err != nil {
+		if err := conn.SetDeadline(time.Now().Add(testwait.Deadline)); err != nil {
 			t.Fatal(err)
 		}
 		var wrote sync.WaitGroup
@@ -470,7 +472,7 @@ func TestTUNWorksWithTheBindOfTheLibrary(t *testing.T) {
 	ip(t, "addr add 10.1.0.1/32 dev pm0")
 	ip(t, "link set pm0 up")
 	ip(t, "route add 10.2.0.0/16 dev pm0 src 10.1.0.1")
-	run(t, "ping", "-c", "2", "-i", "0.2", "-W", "5", "10.2.0.1")
+	run(t, "ping", "-c", "2", "-i", "0.2", "-W", "120", "10.2.0.1")
 }
 
 // fixedPort opens a bind on one port.

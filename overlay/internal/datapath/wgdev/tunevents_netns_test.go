@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"golang.zx2c4.com/wireguard/tun"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // As many interfaces as a host of containers starts and stops together make the
@@ -59,7 +61,7 @@ func TestTUNTellsOfUpDownAndMTU(t *testing.T) {
 			if got != want {
 				t.Fatalf("event %v, want %v", got, want)
 			}
-		case <-time.After(10 * time.Second):
+		case <-time.After(testwait.Deadline):
 			t.Fatalf("no event %v", want)
 		}
 	}

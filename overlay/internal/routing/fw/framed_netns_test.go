@@ -7,6 +7,8 @@ import (
 	"slices"
 	"testing"
 	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // A plain socket stands for WireGuard's.
@@ -35,7 +37,7 @@ func TestFramedProbeStaysAtThePort(t *testing.T) {
 		}
 		for _, d := range datagrams {
 			_, _ = peer.Write(d)
-			_ = c.SetReadDeadline(time.Now().Add(10 * time.Second))
+			_ = c.SetReadDeadline(time.Now().Add(testwait.Deadline))
 			if n, err := c.Read(make([]byte, 2000)); n != len(d) {
 				t.Errorf("type %d, %d bytes: port %d got %d bytes: %v", d[0], len(d), port, n, err)
 			}

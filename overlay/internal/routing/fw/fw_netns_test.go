@@ -3,16 +3,13 @@
 package fw
 
 import (
-	"context"
 	"encoding/binary"
 	"errors"
-	"net"
 	"net/netip"
 	"os"
 	"runtime"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
@@ -138,9 +135,7 @@ func TestClampDoesNotDependOnTheWayBack(t *testing.T) {
 		mustApply(t, f, tt.d)
 		got := firstSYN(t, lan, func() {
 			_ = far.do(func() error {
-				ctx, cancel := context.WithTimeout(t.Context(), 200*time.Millisecond)
-				defer cancel()
-				c, err := (&net.Dialer{}).DialContext(ctx, "tcp", "192.168.10.2:9")
+				c, err := tryDial("192.168.10.2:9")
 				if err == nil {
 					_ = c.Close()
 				}

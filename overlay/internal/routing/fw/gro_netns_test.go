@@ -9,6 +9,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 )
 
@@ -67,7 +68,7 @@ func TestProbeBehindWireGuardStaysAtThePort(t *testing.T) {
 				select {
 				case a := <-arrivals:
 					count[a]++
-				case <-time.After(time.Minute):
+				case <-time.After(testwait.Deadline):
 					t.Fatalf("rx-gro-list %s: a datagram is missing after %v", list, count)
 				}
 			}

@@ -15,6 +15,8 @@ import (
 	"github.com/google/nftables"
 	"github.com/google/nftables/expr"
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 func TestACLHoldsWhileTheRulesetIsFlushed(t *testing.T) {
@@ -130,7 +132,7 @@ func mustConverse(t *testing.T, from, to *peer, address string) func() {
 	defer func() { _ = listener.Close() }()
 	var client net.Conn
 	if err := from.do(func() (err error) {
-		client, err = net.DialTimeout("tcp", listener.Addr().String(), 10*time.Second)
+		client, err = net.DialTimeout("tcp", listener.Addr().String(), testwait.Deadline)
 		return err
 	}); err != nil {
 		t.Fatal(err)
@@ -144,7 +146,7 @@ func mustConverse(t *testing.T, from, to *peer, address string) func() {
 		t.Helper()
 		for _, c := range [][2]net.Conn{{server, client}, {client, server}} {
 			_, sent := c[0].Write([]byte{1})
-			_ = c[1].SetDeadline(time.Now().Add(10 * time.Second))
+			_ = c[1].SetDeadline(time.Now().Add(testwait.Deadline))
 			if _, err := io.ReadFull(c[1], make([]byte, 1)); err != nil || sent != nil {
 				t.Fatalf("connection to %s: %v", address, errors.Join(sent, err))
 			}

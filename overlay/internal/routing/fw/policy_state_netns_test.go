@@ -14,6 +14,7 @@ import (
 	"gvisor.dev/gvisor/pkg/tcpip"
 	"gvisor.dev/gvisor/pkg/tcpip/header"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 )
 
@@ -25,7 +26,7 @@ func mustDial(t *testing.T, from, to *peer, local, remote string) (client, serve
 		t.Fatal(err)
 	}
 	defer func() { _ = listener.Close() }()
-	dialer := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.MustParseAddrPort(local)), Timeout: 10 * time.Second}
+	dialer := net.Dialer{LocalAddr: net.TCPAddrFromAddrPort(netip.MustParseAddrPort(local)), Timeout: testwait.Deadline}
 	if err := from.do(func() (err error) { client, err = dialer.Dial("tcp", remote); return err }); err != nil {
 		t.Fatal(err)
 	}
@@ -57,16 +58,16 @@ func TestFirstDenyRuleKeepsOutboundConnectionsAndEndsDeniedOnes(t *testing.T) {
 	highClient, highServer := mustDial(t, far, lan, "192.168.20.2:40003", "192.168.10.2:50000")
 	allowedClient, allowedServer := mustDial(t, far, lan, "192.168.20.2:40004", "192.168.10.2:22")
 	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "allow from any to any tcp 22\ndeny from any to any")})
-	if !passes(allowedServer, allowedClient, 10*time.Second) || !passes(allowedClient, allowedServer, 10*time.Second) {
+	if !passes(allowedServer, allowedClient, testwait.Deadline) || !passes(allowedClient, allowedServer, testwait.Deadline) {
 		t.Error("an allowed connection ends")
 	}
 	if passes(highClient, highServer, 200*time.Millisecond) {
 		t.Error("a denied connection to an ephemeral port goes on")
 	}
-	if passes(deniedServer, deniedClient, 10*time.Second); passes(deniedClient, deniedServer, 200*time.Millisecond) {
+	if passes(deniedServer, deniedClient, testwait.Deadline); passes(deniedClient, deniedServer, 200*time.Millisecond) {
 		t.Error("a denied connection goes on after its server has sent")
 	}
-	if !passes(server4, client4, 10*time.Second) || !passes(server6, client6, 10*time.Second) {
+	if !passes(server4, client4, testwait.Deadline) || !passes(server6, client6, testwait.Deadline) {
 		t.Error("a client that only listens gets nothing")
 	}
 	if _, _, err := connect(t, far, lan, "192.168.10.2:40002"); err == nil {
@@ -124,11 +125,7 @@ func TestDeniedSiteCannotDetectHostsWithSegmentsWithoutSYN(t *testing.T) {
 		echo 0 >/proc/sys/net/ipv4/icmp_ratelimit; echo 0 >/proc/sys/net/ipv6/icmp/ratelimit`)
 	hosts := []string{"192.168.10.2", "fd10::2", "192.168.10.1", "192.168.10.3", "fd10::3"} // a host, the gateway, no host
 	for _, to := range hosts {
-		for began := time.Now(); !answered(t, far, to, 79); {
-			if time.Since(began) > 20*time.Second {
-				t.Fatalf("no answer for %s without an ACL", to)
-			}
-		}
+		testwait.True(t, "an answer for "+to+" without an ACL", func() bool { return answered(t, far, to, 79) })
 	}
 	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any")})
 	for _, to := range hosts {
@@ -155,10 +152,10 @@ func TestRecheckedConnectionFollowsTheRules(t *testing.T) {
 			t.Fatalf("%d entries changed, want %d: %v", n, want, err)
 		}
 	}
-	if passes(server, client, 10*time.Second); passes(client, server, 200*time.Millisecond) {
+	if passes(server, client, testwait.Deadline); passes(client, server, 200*time.Millisecond) {
 		t.Error("a denied connection goes on")
 	}
-	if mustApply(t, f, before); !passes(client, server, time.Minute) {
+	if mustApply(t, f, before); !passes(client, server, testwait.Deadline) {
 		t.Error("it does not go on when it is allowed again")
 	}
 }
@@ -170,7 +167,7 @@ func TestOnlyEntriesWithoutSYNAreMidstream(t *testing.T) {
 	lan, far := newWorld(t)
 	client, server := mustDial(t, lan, far, "192.168.10.2:50001", "192.168.20.2:81")
 	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any udp")})
-	if !passes(server, client, 10*time.Second) {
+	if !passes(server, client, testwait.Deadline) {
 		t.Fatal("a reply does not pass")
 	}
 	mustDial(t, far, lan, "192.168.20.2:80", "192.168.10.2:50000")
@@ -206,10 +203,10 @@ func TestCopyOfInboundConnectionFollowsTheRules(t *testing.T) {
 	if err := (hostnet.Conntrack{}).Flows(func(hostnet.Flow) { listed++ }); err != nil || listed != len(copies) {
 		t.Errorf("a rebooted gateway would get %d of %d copies back: %v", listed, len(copies), err)
 	}
-	if !passes(allowedServer, allowedClient, 10*time.Second) || !passes(allowedClient, allowedServer, 10*time.Second) {
+	if !passes(allowedServer, allowedClient, testwait.Deadline) || !passes(allowedClient, allowedServer, testwait.Deadline) {
 		t.Error("an allowed connection ends")
 	}
-	if passes(deniedServer, deniedClient, 10*time.Second); passes(deniedClient, deniedServer, 200*time.Millisecond) {
+	if passes(deniedServer, deniedClient, testwait.Deadline); passes(deniedClient, deniedServer, 200*time.Millisecond) {
 		t.Error("a denied connection goes on after its server has sent")
 	}
 }
@@ -263,7 +260,7 @@ func TestConntrackEntryAdmitsRepliesButNoNewConnection(t *testing.T) {
 	if n := established(); n != 0 {
 		t.Errorf("%d copies would be copied back", n)
 	}
-	if !passes(feed, listener, 10*time.Second) || !passes(server, client, 10*time.Second) {
+	if !passes(feed, listener, testwait.Deadline) || !passes(server, client, testwait.Deadline) {
 		t.Error("replies do not pass")
 	}
 	if n := established(); n != 2 {

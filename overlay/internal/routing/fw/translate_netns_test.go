@@ -9,7 +9,6 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-	"time"
 )
 
 // engine is what runs containers or virtual machines on the gateway, with the
@@ -53,7 +52,7 @@ func knock(t *testing.T, from, to *peer, listen, dial string) (netip.Addr, error
 		}
 	}()
 	if err := from.do(func() error {
-		c, err := net.DialTimeout("tcp", dial, 500*time.Millisecond)
+		c, err := tryDial(dial)
 		if err == nil {
 			err = c.Close()
 		}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"net/netip"
 	"os"
 	"os/exec"
 	"runtime"
@@ -18,6 +19,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // Every test runs in a process of its own, in fresh network and mount
@@ -169,6 +172,32 @@ func (p *peer) do(f func() error) error {
 	return <-done
 }
 
+// tryDial opens a TCP connection that a rule may drop. The kernel completes the handshake without this process, and
+// poll(2) reports a ready socket also after its timeout, so the result does not depend on when this process runs.
+func tryDial(address string) (net.Conn, error) {
+	to := netip.MustParseAddrPort(address)
+	family, remote := unix.AF_INET6, unix.Sockaddr(&unix.SockaddrInet6{Addr: to.Addr().As16(), Port: int(to.Port())})
+	if to.Addr().Is4() {
+		family, remote = unix.AF_INET, &unix.SockaddrInet4{Addr: to.Addr().As4(), Port: int(to.Port())}
+	}
+	fd, err := unix.Socket(family, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	socket := os.NewFile(uintptr(fd), address)
+	defer func() { _ = socket.Close() }()
+	if err = unix.Connect(fd, remote); errors.Is(err, unix.EINPROGRESS) {
+		for err = unix.EINTR; errors.Is(err, unix.EINTR); {
+			_, err = unix.Poll([]unix.PollFd{{Fd: int32(fd), Events: unix.POLLOUT}}, 300)
+		}
+		err = unix.Connect(fd, remote) // returns the result of the first call
+	}
+	if err != nil {
+		return nil, fmt.Errorf("connect to %s: %w", address, err)
+	}
+	return net.FileConn(socket)
+}
+
 // connect makes a TCP connection between peers, sends a lot in both directions,
 // and returns the segment sizes that the two ends send.
 func connect(t testing.TB, from, to *peer, address string) (fromSize, toSize int, err error) {
@@ -180,7 +209,7 @@ func connect(t testing.TB, from, to *peer, address string) (fromSize, toSize int
 	defer func() { _ = listener.Close() }()
 	var client net.Conn
 	if err := from.do(func() (err error) {
-		client, err = net.DialTimeout("tcp", listener.Addr().String(), 300*time.Millisecond)
+		client, err = tryDial(listener.Addr().String())
 		return err
 	}); err != nil {
 		return 0, 0, err
@@ -193,7 +222,7 @@ func connect(t testing.TB, from, to *peer, address string) (fromSize, toSize int
 	defer func() { _ = server.Close() }()
 	fromSize, toSize = segmentSize(t, client), segmentSize(t, server)
 	for _, c := range [][2]net.Conn{{client, server}, {server, client}} {
-		deadline := time.Now().Add(3 * time.Second)
+		deadline := time.Now().Add(testwait.Deadline)
 		if err := errors.Join(c[0].SetDeadline(deadline), c[1].SetDeadline(deadline)); err != nil {
 			return 0, 0, err
 		}

@@ -20,6 +20,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // newHost builds the host of world_netns_test.go, without peers behind the
@@ -447,11 +449,11 @@ func TestDriftIsNoticedAndRepaired(t *testing.T) {
 		damage()
 		select {
 		case <-changes:
-		case <-time.After(5 * time.Second):
+		case <-time.After(testwait.Deadline):
 			t.Errorf("%s: not noticed", name)
 		}
 		mustApply(t, h, fullDesired())
-		eventually(t, func() error { // the kernel adds the local route of an IPv6 address a little later
+		testwait.Until(t, func() error { // the kernel adds the local route of an IPv6 address a little later
 			if diff := cmp.Diff(want, snapshot(t)); diff != "" {
 				return fmt.Errorf("%s: host is not as before (-before +now):\n%s", name, diff)
 			}
@@ -648,7 +650,7 @@ func TestForwardingWorksBothWays(t *testing.T) {
 			{a, b, "192.168.20.2:7001"}, {b, a, "192.168.10.2:7001"},
 			{a, b, "[fd20::2]:7001"}, {b, a, "[fd10::2]:7001"},
 		} {
-			eventually(t, func() error {
+			testwait.Until(t, func() error {
 				if err := echo(t, try.from, try.to, try.address); err != nil {
 					return fmt.Errorf("%s: %s: %w", name, try.address, err)
 				}
@@ -710,7 +712,7 @@ func TestUplinkKeepsWhatRoutersAdvertise(t *testing.T) {
 		}
 		return nil
 	}
-	eventually(t, func() error { advertise(t, router); return hasUplink() })
+	testwait.Until(t, func() error { advertise(t, router); return hasUplink() })
 	before := settled(t)
 
 	// What happens without care, so that this test can fail.
@@ -719,7 +721,7 @@ func TestUplinkKeepsWhatRoutersAdvertise(t *testing.T) {
 		t.Error("this kernel keeps advertised routes by itself")
 	}
 	setSysctl(t, "net/ipv6/conf/all/forwarding", "0")
-	eventually(t, func() error { advertise(t, router); return hasUplink() })
+	testwait.Until(t, func() error { advertise(t, router); return hasUplink() })
 
 	for name, sys := range bothKinds {
 		h := mustOpen(t, Config{Link: "pm0", Journal: filepath.Join(stateDirectory(t), "j")}, sys)
@@ -731,7 +733,7 @@ func TestUplinkKeepsWhatRoutersAdvertise(t *testing.T) {
 		}
 		// It also goes on listening to routers.
 		ip(t, "-6 route del default")
-		eventually(t, func() error { advertise(t, router); return hasUplink() })
+		testwait.Until(t, func() error { advertise(t, router); return hasUplink() })
 		mustClose(t, h)
 		if err := hasUplink(); err != nil {
 			t.Errorf("%s: after Close: %v", name, err)
@@ -1005,14 +1007,14 @@ func TestWatchSurvivesAFlood(t *testing.T) {
 		t.Fatalf("%v: %s", err, out)
 	}
 	close(release)
-	eventually(t, func() error {
+	testwait.Until(t, func() error {
 		if n := calls.Load(); n < 2 {
 			return fmt.Errorf("%d calls", n)
 		}
 		return nil
 	})
 	var last int64
-	eventually(t, func() error { // it has read everything
+	testwait.Until(t, func() error { // it has read everything
 		if n := calls.Load(); n != last {
 			last = n
 			return errors.New("still busy")
@@ -1023,7 +1025,7 @@ func TestWatchSurvivesAFlood(t *testing.T) {
 		t.Errorf("%d calls: nothing was lost, so this test tests nothing", last)
 	}
 	ip(t, "route del 10.100.0.0/24")
-	eventually(t, func() error {
+	testwait.Until(t, func() error {
 		if calls.Load() == last {
 			return errors.New("not called after the flood")
 		}

@@ -12,6 +12,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 func mustFacts(t *testing.T, h *Host) Facts {
@@ -30,7 +32,7 @@ func TestMirrorFollowsTheKernel(t *testing.T) {
 	}
 	h := mustOpen(t, newHost(t), sysctls{})
 	h.SetScope(prefixes("10.2.0.0/16"))
-	eventually(t, func() error { // the kernel reports a carrier late, and that causes a listing
+	testwait.Until(t, func() error { // the kernel reports a carrier late, and that causes a listing
 		if routes := ip(t, "-6 route show fe80::/64"); strings.Count(routes, "\n") < 4 {
 			return fmt.Errorf("link-local routes: %s", routes)
 		}

@@ -6,6 +6,8 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // The phone is behind pm0, and has addresses of the LAN.
@@ -45,7 +47,7 @@ func TestLANReachesAHostThroughProxyEntries(t *testing.T) {
 		mustApply(t, h, connected)
 		for _, address := range []string{"192.168.10.200:7", "[fd10::200]:7"} {
 			host.ip(t, "neigh flush all")
-			eventually(t, func() error { return echo(t, host, phone, address) })
+			testwait.Until(t, func() error { return echo(t, host, phone, address) })
 		}
 		sysctlIs(t, "net/ipv6/conf/lan0/accept_ra", "2")
 

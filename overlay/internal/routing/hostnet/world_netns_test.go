@@ -24,6 +24,8 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // Every test runs in a process of its own, in fresh network and mount
@@ -94,12 +96,14 @@ func withoutDAD() error {
 		sysctls{}.write("net/ipv6/conf/default/accept_dad", "0"))
 }
 
-// run runs a command and returns what it prints.
+// run runs a command and returns its standard output. On standard error, ip warns of other programs' files in /run/netns.
 func run(t testing.TB, name string, args ...string) string {
 	t.Helper()
-	out, err := exec.Command(name, args...).CombinedOutput()
+	cmd, stderr := exec.Command(name, args...), new(strings.Builder)
+	cmd.Stderr = stderr
+	out, err := cmd.Output()
 	if err != nil {
-		t.Fatalf("%s %s: %v\n%s", name, strings.Join(args, " "), err, out)
+		t.Fatalf("%s %s: %v\n%s%s", name, strings.Join(args, " "), err, out, stderr)
 	}
 	return string(out)
 }
@@ -246,7 +250,7 @@ func mustNotLeak(t testing.TB) func() {
 	goroutines, files := count()
 	return func() {
 		t.Helper()
-		eventually(t, func() error {
+		testwait.Until(t, func() error {
 			if g, f := count(); g > goroutines || f > files {
 				return fmt.Errorf("%d goroutines and %d files, before %d and %d", g, f, goroutines, files)
 			}
@@ -263,28 +267,12 @@ func mustEqual(t testing.TB, before map[string]string) {
 	}
 }
 
-// eventually waits until check returns nil.
-func eventually(t testing.TB, check func() error) {
-	t.Helper()
-	deadline := time.Now().Add(10 * time.Second)
-	for {
-		err := check()
-		if err == nil {
-			return
-		}
-		if time.Now().After(deadline) {
-			t.Fatalf("never: %v", err)
-		}
-		time.Sleep(20 * time.Millisecond) // poll
-	}
-}
-
 // settled waits until no address is tentative and nothing changes any more,
 // then takes a snapshot.
 func settled(t testing.TB) map[string]string {
 	t.Helper()
 	last := snapshot(t)
-	eventually(t, func() error {
+	testwait.Until(t, func() error {
 		now := snapshot(t)
 		diff := cmp.Diff(last, now)
 		last = now

@@ -13,6 +13,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 func TestMain(m *testing.M) {
@@ -26,6 +27,7 @@ func TestMain(m *testing.M) {
 // TestMiniupnpdForwards speaks every method with the distribution's miniupnpd. Sockets are those of a host of the
 // laboratory: nothing is asked from the machine's own network namespace.
 func TestMiniupnpdForwards(t *testing.T) {
+	t.Parallel()
 	w := netlabtest.Start(t, netlabtest.HomeTopology())
 	daemon := netlabtest.StartPortForwarding(t, w.Host("home"), "enable_natpmp=yes", "system_uptime=yes")
 	t.Cleanup(func() {
@@ -107,7 +109,7 @@ func throughRouter(t *testing.T, w *netlab.World, inside net.PacketConn, s State
 	if _, err := conn.Write([]byte(s.Method)); err != nil {
 		t.Fatal(err)
 	}
-	if err := inside.SetReadDeadline(time.Now().Add(10 * time.Second)); err != nil {
+	if err := inside.SetReadDeadline(time.Now().Add(testwait.Deadline)); err != nil {
 		t.Fatal(err)
 	}
 	b := make([]byte, 100)
