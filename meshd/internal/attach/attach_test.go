@@ -20,6 +20,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
 	"github.com/planetmesh/planetmesh/overlay"
@@ -127,12 +128,10 @@ func (m *fakeMesh) routed() string {
 	return strings.Join(words, " ")
 }
 
-const patience = 30 * time.Second
-
 // await waits until ok, looking whenever the mesh is told something.
 func (m *fakeMesh) await(t *testing.T, what string, ok func() bool) {
 	t.Helper()
-	deadline := time.NewTimer(patience)
+	deadline := time.NewTimer(testwait.Deadline)
 	defer deadline.Stop()
 	for !ok() {
 		select {
@@ -267,7 +266,7 @@ func newEntry(t *testing.T, name, prefix string, n byte) conf.OpenVPN {
 	return conf.OpenVPN{
 		Name: name, Mode: conf.ModeStatic, Listen: freePort(t), Device: "ov-" + name,
 		Tunnel: conf.Tunnel{Local: netip.AddrFrom4([4]byte{10, 90, n, 1}), Peer: netip.AddrFrom4([4]byte{10, 90, n, 2}), MTU: 1500},
-		Cipher: openvpn.CipherAES256CBC, Auth: openvpn.DigestSHA256, Ping: 100 * time.Millisecond, PingRestart: time.Second,
+		Cipher: openvpn.CipherAES256CBC, Auth: openvpn.DigestSHA256, Ping: 100 * time.Millisecond, PingRestart: testwait.Deadline,
 		Prefixes: []netip.Prefix{netip.MustParsePrefix(prefix)}, Priority: 10,
 		Keys: conf.Keys{Static: openvpn.GenerateStaticKey()},
 	}
@@ -299,8 +298,10 @@ func packet4(source, destination string) []byte {
 }
 
 func TestPrefixIsAnnouncedOnlyWhileTheRouterIsThere(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t)
 	o := newEntry(t, "r30", "192.168.30.0/24", 1)
+	o.PingRestart = time.Second
 	lan := []overlay.Route{{Prefix: netip.MustParsePrefix("10.30.0.0/24")}}
 	w.mustApply(t, Desired{Announce: lan, OpenVPN: []conf.OpenVPN{o}})
 	if got := w.mesh.announced(); got != "10.30.0.0/24" {
@@ -493,6 +494,7 @@ func TestSpoofedPacketOfARouterShowsInItsStatus(t *testing.T) {
 }
 
 func TestEndpointThatEndsByItselfStartsAgain(t *testing.T) {
+	t.Parallel()
 	w := newWorld(t)
 	o := newEntry(t, "r30", "192.168.30.0/24", 1)
 	w.mustApply(t, Desired{Announce: []overlay.Route{}, OpenVPN: []conf.OpenVPN{o}})

@@ -16,6 +16,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
@@ -118,17 +119,7 @@ openvpn:
 	}
 	// A foreign router, with a certificate of the same authority.
 	stranger := dial("router50")
-	deadline := time.NewTimer(patience)
-	defer deadline.Stop()
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for w.status("r40").Dropped["cert"] == 0 {
-		select {
-		case <-tick.C:
-		case <-deadline.C:
-			t.Fatalf("the stranger is not counted: %+v", w.status("r40"))
-		}
-	}
+	testwait.True(t, "the foreign certificate is counted", func() bool { return w.status("r40").Dropped["cert"] > 0 })
 	if s := w.status("r40"); s.State != StateConnecting || w.mesh.announced() != "" {
 		t.Errorf("with a stranger alone: %+v, announced %q", s, w.mesh.announced())
 	}

@@ -9,11 +9,11 @@ import (
 	"net/netip"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
@@ -57,7 +57,7 @@ type attachWorld struct {
 func newAttachWorld(t *testing.T) *attachWorld {
 	t.Helper()
 	w := &attachWorld{t: t}
-	lab, err := meshlab.Start(w.within(30*time.Second), newAttachTopology(), program(t))
+	lab, err := meshlab.Start(testwait.Context(w.t), newAttachTopology(), program(t))
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -84,16 +84,16 @@ func newAttachWorld(t *testing.T) *attachWorld {
 		}
 	})
 	prefix := func(s string) []netip.Prefix { return []netip.Prefix{netip.MustParsePrefix(s)} }
-	if err := lab.Up(w.within(30*time.Second), "planet", []meshlab.Gateway{{Host: "gw10", Site: "10", Prefixes: prefix("192.168.10.0/24")}}); err != nil {
+	if err := lab.Up(testwait.Context(w.t), "planet", []meshlab.Gateway{{Host: "gw10", Site: "10", Prefixes: prefix("192.168.10.0/24")}}); err != nil {
 		t.Fatal(err)
 	}
 	for i, host := range []string{"gw30a", "gw30b"} {
 		w.keys[i] = openvpn.GenerateStaticKey()
-		ticket, err := lab.Ticket(w.within(20*time.Second), "gw10", meshlab.Gateway{Host: host, Site: "30", Prefixes: prefix("192.168.30.0/24")})
+		ticket, err := lab.Ticket(testwait.Context(w.t), "gw10", meshlab.Gateway{Host: host, Site: "30", Prefixes: prefix("192.168.30.0/24")})
 		if err != nil {
 			t.Fatal(err)
 		}
-		if _, err := lab.Join(w.within(20*time.Second), host, ticket); err != nil {
+		if _, err := lab.Join(testwait.Context(w.t), host, ticket); err != nil {
 			t.Fatal(err)
 		}
 		w.write(host, "r30.key", string(w.keys[i].Encode()))
@@ -113,12 +113,6 @@ func (w *attachWorld) on(t *testing.T) *attachWorld {
 	return &sub
 }
 
-func (w *attachWorld) within(d time.Duration) context.Context {
-	ctx, cancel := context.WithTimeout(w.t.Context(), d)
-	w.t.Cleanup(cancel)
-	return ctx
-}
-
 func (w *attachWorld) write(host, name, text string) {
 	w.t.Helper()
 	if err := w.World().Host(host).WriteFile(name, []byte(text), 0o600); err != nil {
@@ -128,7 +122,7 @@ func (w *attachWorld) write(host, name, text string) {
 
 func (w *attachWorld) sh(host, script string) string {
 	w.t.Helper()
-	out, err := w.World().Host(host).Run(w.within(20*time.Second), "sh", "-euc", script)
+	out, err := w.World().Host(host).Run(testwait.Context(w.t), "sh", "-euc", script)
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -154,7 +148,7 @@ func (w *attachWorld) conf(i int) string {
 }
 
 func (w *attachWorld) runGateway(host string) error {
-	return w.Run(w.within(30*time.Second), host, "--config", w.World().Host(host).Dir()+"/meshd.yaml")
+	return w.Run(testwait.Context(w.t), host, "--config", w.World().Host(host).Dir()+"/meshd.yaml")
 }
 
 // startRouter starts the router's openvpn towards gateway i, with what VyOS
@@ -184,7 +178,7 @@ disable-dco
 	if err != nil {
 		w.t.Fatal(err)
 	}
-	if err := p.WaitLog(w.within(20*time.Second), "Initialization Sequence Completed"); err != nil {
+	if err := p.WaitLog(testwait.Context(w.t), "Initialization Sequence Completed"); err != nil {
 		w.t.Fatal(err)
 	}
 	w.sh(router30, fmt.Sprintf("ip route add 192.168.10.0/24 dev vtun%d metric %d", i, 10*(i+1)))
@@ -194,7 +188,7 @@ disable-dco
 func (w *attachWorld) mustPing(when string) {
 	w.t.Helper()
 	for from, to := range map[string]string{"h10": h30, "h30": h10} {
-		if _, err := w.World().Host(from).Ping(w.within(60*time.Second), netip.MustParseAddr(to)); err != nil {
+		if _, err := w.World().Host(from).Ping(testwait.Context(w.t), netip.MustParseAddr(to)); err != nil {
 			w.t.Fatalf("%s: %v", when, err)
 		}
 	}
@@ -202,7 +196,7 @@ func (w *attachWorld) mustPing(when string) {
 
 func (w *attachWorld) status(host string) ctl.Status {
 	w.t.Helper()
-	out, err := w.Meshd(w.within(20*time.Second), host, "status", "--json")
+	out, err := w.Meshd(testwait.Context(w.t), host, "status", "--json")
 	if err != nil {
 		w.t.Fatal(err)
 	}
@@ -217,22 +211,12 @@ func (w *attachWorld) status(host string) ctl.Status {
 func (w *attachWorld) await(what string, ok func(ctl.Status) bool) {
 	const host = "gw10"
 	w.t.Helper()
-	deadline := time.NewTimer(60 * time.Second)
-	defer deadline.Stop()
-	tick := time.NewTicker(100 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		s := w.status(host)
-		if ok(s) {
-			return
+	testwait.Until(w.t, func() error {
+		if s := w.status(host); !ok(s) {
+			return fmt.Errorf("%s: no %s: %+v", host, what, s)
 		}
-		select {
-		case <-tick.C:
-		case <-deadline.C:
-			b, _ := json.MarshalIndent(s, "", "  ")
-			w.t.Fatalf("%s: no %s\n%s", host, what, b)
-		}
-	}
+		return nil
+	})
 }
 
 // via is the gateway that gw10 sends site 30's packets to.
@@ -250,15 +234,14 @@ func routerUp(s ctl.Status) bool {
 }
 
 func TestRouterThatSpeaksOpenVPNIsInTheMesh(t *testing.T) {
+	t.Parallel()
 	w := newAttachWorld(t)
 	w.mustPing("at first")
 	first := w.status("gw30a")
 	if !routerUp(first) || len(first.Self.Routes) != 1 || first.Self.Routes[0] != (overlay.Route{Prefix: netip.MustParsePrefix("192.168.30.0/24"), Priority: 10}) {
 		t.Errorf("status of gw30a: attachments %+v, announced %v", first.Attachments, first.Self.Routes)
 	}
-	if got := via(w.status("gw10")); got != first.Self.Gateway {
-		t.Errorf("gw10 sends by %s, want %s, which has the better priority", got, first.Self.Gateway)
-	}
+	w.await("route by the gateway with the better priority", func(s ctl.Status) bool { return via(s) == first.Self.Gateway })
 	for _, e := range first.Self.Endpoints {
 		if e.Addr().String() == "10.90.0.1" {
 			t.Errorf("the tunnel's address is announced as an endpoint: %v", first.Self.Endpoints)
@@ -271,6 +254,7 @@ func TestRouterThatSpeaksOpenVPNIsInTheMesh(t *testing.T) {
 	t.Run("a packet from a source of another site is dropped", func(t *testing.T) {
 		w := w.on(t)
 		w.sh(router30, "ip address add 192.168.99.1/32 dev lo; ping -q -c 3 -i 0.2 -W 1 -I 192.168.99.1 -m 0 192.168.10.101 || true; ip address del 192.168.99.1/32 dev lo")
+		testwait.True(t, "three drops", func() bool { return w.status("gw30a").Attachments[0].Dropped[attach.DropSource] >= 3 })
 		s := w.status("gw30a")
 		if n := s.Attachments[0].Dropped[attach.DropSource]; n != 3 {
 			t.Errorf("dropped %v, want 3 for their source", s.Attachments[0].Dropped)
@@ -279,12 +263,11 @@ func TestRouterThatSpeaksOpenVPNIsInTheMesh(t *testing.T) {
 	t.Run("the router cannot use the gateway for anything but the mesh", func(t *testing.T) {
 		w := w.on(t)
 		w.sh(router30, "ip route add 10.4.0.99/32 dev vtun0; ! ping -q -c 3 -i 0.2 -W 1 -I 192.168.30.1 10.4.0.99; ip route del 10.4.0.99/32")
-		chain := w.sh("gw30a", "nft list chain inet planetmesh-pm0 attached")
-		if !strings.Contains(chain, "counter packets 3 ") {
-			t.Errorf("3 packets are not counted:\n%s", chain)
-		}
+		testwait.True(t, "three counted packets", func() bool {
+			return strings.Contains(w.sh("gw30a", "nft list chain inet planetmesh-pm0 attached"), "counter packets 3 ")
+		})
 	})
-	t.Run("what the router sends through the standby is not believed", func(t *testing.T) {
+	t.Run("what the router sends through the standby is dropped", func(t *testing.T) {
 		w := w.on(t)
 		w.sh(router30, "ip route del 192.168.10.0/24 dev vtun0")
 		out := w.sh("h30", "ping -q -c 3 -i 0.2 -W 1 "+h10+" || true")
@@ -301,9 +284,7 @@ func TestRouterThatSpeaksOpenVPNIsInTheMesh(t *testing.T) {
 			t.Fatal(err)
 		}
 		w.await("route by the other gateway", func(s ctl.Status) bool { return via(s) == w.status("gw30b").Self.Gateway })
-		if links := w.sh("gw30a", "ip -br link"); strings.Contains(links, "ov-r30") {
-			t.Errorf("the interface is still there:\n%s", links)
-		}
+		testwait.True(t, "the interface is removed", func() bool { return !strings.Contains(w.sh("gw30a", "ip -br link"), "ov-r30") })
 		w.write("gw30a", "meshd.yaml", w.conf(0))
 		if err := w.Reload("gw30a"); err != nil {
 			t.Fatal(err)
@@ -317,7 +298,7 @@ func TestRouterThatSpeaksOpenVPNIsInTheMesh(t *testing.T) {
 		if err := w.Reload("gw30a"); err != nil {
 			t.Fatal(err)
 		}
-		if err := w.Process("gw30a").WaitLog(w.within(20*time.Second), "openvpn r30: prefix 192.168.31.0/24 is not granted"); err != nil {
+		if err := w.Process("gw30a").WaitLog(testwait.Context(w.t), "openvpn r30: prefix 192.168.31.0/24 is not granted"); err != nil {
 			t.Fatal(err)
 		}
 		if s := w.status("gw30a"); !routerUp(s) || s.Attachments[0].Restarts != 0 || len(s.Self.Routes) != 1 {
@@ -328,6 +309,7 @@ func TestRouterThatSpeaksOpenVPNIsInTheMesh(t *testing.T) {
 }
 
 func TestKilledGatewayIsReplacedAndHealed(t *testing.T) {
+	t.Parallel()
 	w := newAttachWorld(t)
 	w.mustPing("at first")
 	first, second := w.status("gw30a").Self.Gateway, w.status("gw30b").Self.Gateway

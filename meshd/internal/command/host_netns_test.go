@@ -4,21 +4,21 @@ package command
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
+	"fmt"
 	"net/netip"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 )
 
@@ -54,8 +54,7 @@ func program(t *testing.T) string {
 // and output.
 func shell(t *testing.T, h *netlab.Host, meshd, script string) (code int, stdout, stderr string) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
+	ctx := testwait.Context(t)
 	c := h.Command(ctx, "sh", "-euc", script)
 	c.Env = append(os.Environ(), "meshd="+meshd)
 	var out, err strings.Builder
@@ -74,6 +73,7 @@ const initGateway = `"$meshd" init --mesh planet --site 10 --prefix 192.168.10.0
 `
 
 func TestHostileHostIsNamedAndLeftAlone(t *testing.T) {
+	t.Parallel()
 	tests := []struct {
 		name   string
 		script string   // after initGateway; its last command is the program
@@ -113,6 +113,7 @@ func TestHostileHostIsNamedAndLeftAlone(t *testing.T) {
 	meshd := program(t)
 	for _, tt := range tests {
 		t.Run(tt.name, func(t *testing.T) {
+			t.Parallel()
 			w := netlabtest.Start(t, newTopology())
 			netlabtest.Snapshots(t, w, "gw10")
 			code, _, stderr := shell(t, w.Host("gw10"), meshd, initGateway+tt.script)
@@ -132,6 +133,7 @@ func TestHostileHostIsNamedAndLeftAlone(t *testing.T) {
 }
 
 func TestPortInUseIsNamed(t *testing.T) {
+	t.Parallel()
 	w := netlabtest.Start(t, newTopology())
 	netlabtest.Snapshots(t, w, "gw10")
 	conn, err := w.Host("gw10").ListenPacket(t.Context(), "udp", ":17946")
@@ -146,6 +148,7 @@ func TestPortInUseIsNamed(t *testing.T) {
 }
 
 func TestFullDiskChangesNothing(t *testing.T) {
+	t.Parallel()
 	w := netlabtest.Start(t, newTopology())
 	netlabtest.Snapshots(t, w, "gw10")
 	// A gateway on a full disk runs and warns, and fails when it cannot save at the stop. Another never had room.
@@ -174,27 +177,16 @@ umount small
 	}
 }
 
-// waitStatus waits until gw20 reaches the other gateway and its status is as
-// wanted.
-func waitStatus(t *testing.T, lab *meshlab.Lab, want string, ok func(overlay.Status) bool) overlay.Status {
-	const host = "gw20"
+// waitStatus waits until the status of gw20 is as wanted.
+func waitStatus(t *testing.T, lab *meshlab.Lab, want string, ok func(overlay.Status) bool) (s overlay.Status) {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
-	tick := time.NewTicker(100 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		s, err := lab.Status(ctx, host)
-		if err == nil && ok(s) {
-			return s
+	testwait.Until(t, func() (err error) {
+		if s, err = lab.Status(t.Context(), "gw20"); err == nil && !ok(s) {
+			err = fmt.Errorf("gw20: no %s: %+v\n%s", want, s, lab.Process("gw20").Log())
 		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			b, _ := json.MarshalIndent(s, "", "  ")
-			t.Fatalf("%s: no %s: %v\n%s\n%s", host, want, err, b, lab.Process(host).Log())
-		}
-	}
+		return err
+	})
+	return s
 }
 
 func peerUp(s overlay.Status) bool { return len(s.Peers) == 1 && s.Peers[0].State == overlay.PeerUp }
@@ -202,8 +194,7 @@ func peerUp(s overlay.Status) bool { return len(s.Peers) == 1 && s.Peers[0].Stat
 // newLab is a mesh of the two routers, whose hosts must be as before afterwards.
 func newLab(t *testing.T, topology netlab.Topology) *meshlab.Lab {
 	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
+	ctx := testwait.Context(t)
 	lab, err := meshlab.Start(ctx, topology, program(t))
 	if err != nil {
 		t.Fatal(err)
@@ -235,6 +226,7 @@ func newLab(t *testing.T, topology netlab.Topology) *meshlab.Lab {
 }
 
 func TestDegradedHostSaysWhatIsWrong(t *testing.T) {
+	t.Parallel()
 	topology := newTopology()
 	for i := range topology.Hosts {
 		if h := &topology.Hosts[i]; h.Name == "gw20" {
@@ -248,7 +240,9 @@ func TestDegradedHostSaysWhatIsWrong(t *testing.T) {
 	}
 	topology.Nets = append(topology.Nets, netlab.Net{Name: "other", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24")}})
 	lab := newLab(t, topology)
-	s := waitStatus(t, lab, "refused route", func(s overlay.Status) bool { return peerUp(s) && len(s.Refused) == 1 })
+	s := waitStatus(t, lab, "refused route", func(s overlay.Status) bool {
+		return peerUp(s) && len(s.Refused) == 1 && strings.Contains(strings.Join(s.Warnings, "\n"), "strict")
+	})
 	if r := s.Refused[0]; r.Prefix.String() != "192.168.10.0/24" || r.Gateway != "gw-10" || !strings.Contains(r.Reason, "eth2") {
 		t.Errorf("refused %+v, want 192.168.10.0/24 of gw-10 because of eth2", r)
 	}
@@ -272,6 +266,7 @@ func TestDegradedHostSaysWhatIsWrong(t *testing.T) {
 }
 
 func TestStandardToolReadsTheDevice(t *testing.T) {
+	t.Parallel()
 	lab := newLab(t, newTopology())
 	waitStatus(t, lab, "peer", peerUp)
 	out, err := lab.World().Host("gw20").Run(t.Context(), "wg", "show", "pm0")
@@ -281,13 +276,13 @@ func TestStandardToolReadsTheDevice(t *testing.T) {
 }
 
 func TestKilledDaemonLeavesNothingBehindAfterTheNext(t *testing.T) {
+	t.Parallel()
 	lab := newLab(t, newTopology())
 	waitStatus(t, lab, "peer", peerUp)
 	if err := lab.Kill("gw20"); err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
-	defer cancel()
+	ctx := testwait.Context(t)
 	if err := lab.Run(ctx, "gw20"); err != nil {
 		t.Fatal(err)
 	}

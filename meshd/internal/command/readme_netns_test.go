@@ -3,16 +3,17 @@
 package command
 
 import (
+	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
 	"regexp"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // newReadmeTopology is the world that the README speaks of, with a host on each
@@ -43,14 +44,14 @@ func newReadmeTopology() netlab.Topology {
 	}
 }
 
-// stranger types what a page says, and knows nothing else.
-type stranger struct {
+// newUser types what a page says, and knows nothing else.
+type newUser struct {
 	t     *testing.T
 	meshd string
 }
 
 // prepare gives a host a disk of its own, with the program installed.
-func (s stranger) prepare(h *netlab.Host) {
+func (s newUser) prepare(h *netlab.Host) {
 	s.t.Helper()
 	code, _, stderr := shell(s.t, h, s.meshd, `for d in /var/lib /var/log /etc; do mount -t tmpfs tmpfs $d; done; mkdir bin; ln -s "$meshd" bin/meshd`)
 	if code != 0 {
@@ -59,7 +60,7 @@ func (s stranger) prepare(h *netlab.Host) {
 }
 
 // types runs commands with input and returns all that a terminal would show.
-func (s stranger) types(h *netlab.Host, commands, input string) string {
+func (s newUser) types(h *netlab.Host, commands, input string) string {
 	s.t.Helper()
 	if err := h.WriteFile("typed", []byte(commands), 0o600); err != nil {
 		s.t.Fatal(err)
@@ -95,7 +96,8 @@ func shows(screen, page string) (missing string) {
 	return ""
 }
 
-func TestStrangerJoinsTwoSitesByTheReadme(t *testing.T) {
+func TestNewUserJoinsTwoSitesByTheReadme(t *testing.T) {
+	t.Parallel()
 	b, err := os.ReadFile(filepath.Join("../../..", "README.md"))
 	if err != nil {
 		t.Fatal(err)
@@ -110,7 +112,7 @@ func TestStrangerJoinsTwoSitesByTheReadme(t *testing.T) {
 		t.Fatalf("%d blocks, want the first site, join, the start, and the status in two:\n%q", len(blocks), blocks)
 	}
 	w := netlabtest.Start(t, newReadmeTopology())
-	s := stranger{t, program(t)}
+	s := newUser{t, program(t)}
 	s.prepare(w.Host("zurich"))
 	s.prepare(w.Host("lagos"))
 
@@ -125,17 +127,19 @@ func TestStrangerJoinsTwoSitesByTheReadme(t *testing.T) {
 	}
 	screen = s.types(w.Host("lagos"), blocks[2], "")
 	status := blocks[3] + blocks[4]
-	for end := time.Now().Add(20 * time.Second); shows(screen, status) != ""; {
-		if time.Now().After(end) {
-			t.Fatalf("the page shows %q, the screen:\n%s", shows(screen, status), screen)
+	testwait.Until(t, func() error {
+		missing := shows(screen, status)
+		if missing == "" {
+			return nil
 		}
 		screen = s.types(w.Host("lagos"), "meshd status\n", "")
-	}
+		return fmt.Errorf("the page shows %q, the screen:\n%s", missing, screen)
+	})
 	t.Logf("the screen at the end:\n%s", screen)
 	if strings.Count(screen, "warning") != 1 || !strings.Contains(screen, "warning: only gw-zurich renews") {
 		t.Errorf("want the warning about a single issuer, and no other:\n%s", screen)
 	}
-	if _, err := w.Host("desk10").Ping(t.Context(), netip.MustParseAddr("192.168.20.50")); err != nil {
+	if _, err := w.Host("desk10").Ping(testwait.Context(t), netip.MustParseAddr("192.168.20.50")); err != nil {
 		t.Errorf("hosts of both LANs do not reach each other: %v", err)
 	}
 }

@@ -10,11 +10,15 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"sync"
+	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
 
 	"github.com/rogpeppe/go-internal/testscript"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 func TestMain(m *testing.M) {
@@ -25,6 +29,8 @@ func TestMain(m *testing.M) {
 			os.Exit(1)
 		}
 	}
+	// The race detector would sleep for a second at the end of every command.
+	_ = os.Setenv("GORACE", "atexit_sleep_ms=0 "+os.Getenv("GORACE"))
 	workFactor = 4
 	testscript.Main(m, map[string]func(){"meshd": Main})
 }
@@ -36,11 +42,23 @@ func TestMain(m *testing.M) {
 //	exits CODE PROGRAM ARGS…   run it and compare its exit code
 //	until PATTERN PROGRAM ARGS…   run it until its standard output matches
 //	signal NAME RUNDIR   send a signal to the daemon in the background that has this run directory
+//
+// A line with the condition [timing] needs an idle machine, and runs only in make timing.
 func TestScripts(t *testing.T) {
-	testscript.Run(t, testscript.Params{
+	testwait.Long(t)
+	testwait.Timed(t)
+	var running sync.WaitGroup
+	defer running.Wait()
+	testscript.RunT(concurrentT{t, &running}, testscript.Params{
 		Dir:                 "testdata/script",
 		RequireExplicitExec: true,
 		RequireUniqueNames:  true,
+		Condition: func(name string) (bool, error) {
+			if name != "timing" {
+				return false, fmt.Errorf("unknown condition %q", name)
+			}
+			return testwait.Timing(), nil
+		},
 		Setup: func(env *testscript.Env) error {
 			for _, name := range []string{"A", "B", "C"} {
 				port, err := freePort()
@@ -57,14 +75,32 @@ func TestScripts(t *testing.T) {
 	})
 }
 
-// freePort returns an unused UDP port.
-func freePort() (int, error) {
-	conn, err := net.ListenPacket("udp", ":0")
-	if err != nil {
-		return 0, err
+// concurrentT runs all scripts at once, whatever -parallel is: they spend most of their time waiting for timeouts.
+type concurrentT struct {
+	*testing.T
+	running *sync.WaitGroup
+}
+
+func (t concurrentT) Parallel()     {}
+func (t concurrentT) Verbose() bool { return false }
+
+func (t concurrentT) Run(name string, script func(testscript.T)) {
+	t.running.Go(func() { t.T.Run(name, func(sub *testing.T) { script(concurrentT{sub, t.running}) }) })
+}
+
+// portsTried keeps two scripts from getting the same port.
+var portsTried atomic.Int32
+
+// freePort returns an unused UDP port below the ephemeral range, so that the kernel does not give it to another socket.
+func freePort() (port int, err error) {
+	for range 100 {
+		port = 20000 + (os.Getpid()*101+int(portsTried.Add(1)))%12000
+		var conn net.PacketConn
+		if conn, err = net.ListenPacket("udp", ":"+strconv.Itoa(port)); err == nil {
+			return port, conn.Close()
+		}
 	}
-	defer conn.Close()
-	return conn.LocalAddr().(*net.UDPAddr).Port, nil
+	return 0, err
 }
 
 func exits(ts *testscript.TestScript, neg bool, args []string) {
@@ -86,24 +122,29 @@ func exits(ts *testscript.TestScript, neg bool, args []string) {
 	}
 }
 
-// patience is how long until waits: many times what a mesh of three needs.
-const patience = 30 * time.Second
-
 func until(ts *testscript.TestScript, neg bool, args []string) {
 	if neg || len(args) < 2 {
 		ts.Fatalf("usage: until PATTERN PROGRAM ARGS…")
 	}
 	pattern, err := regexp.Compile("(?m)" + args[0])
 	ts.Check(err)
-	tick := time.NewTicker(50 * time.Millisecond)
-	defer tick.Stop()
-	for end := time.Now().Add(patience); time.Now().Before(end); <-tick.C {
-		if err := ts.Exec(args[1], args[2:]...); err == nil && pattern.MatchString(ts.ReadFile("stdout")) {
-			return
+	testwait.Until(scriptTB{ts: ts}, func() error {
+		if ts.Exec(args[1], args[2:]...) == nil && pattern.MatchString(ts.ReadFile("stdout")) {
+			return nil
 		}
-	}
-	ts.Fatalf("no match of %q within %v; last:\n%s%s", args[0], patience, ts.ReadFile("stdout"), ts.ReadFile("stderr"))
+		time.Sleep(100 * time.Millisecond) // each check starts a process
+		return fmt.Errorf("no match of %q in:\n%s%s", args[0], ts.ReadFile("stdout"), ts.ReadFile("stderr"))
+	})
 }
+
+// scriptTB has the methods that package testwait calls, and reports a failure with the line of the script.
+type scriptTB struct {
+	testing.TB
+	ts *testscript.TestScript
+}
+
+func (s scriptTB) Helper()                           {}
+func (s scriptTB) Fatalf(format string, args ...any) { s.ts.Fatalf(format, args...) }
 
 var signals = map[string]os.Signal{"HUP": syscall.SIGHUP, "TERM": syscall.SIGTERM, "INT": syscall.SIGINT}
 

@@ -22,6 +22,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // manager plays systemd's side of sd_notify(3) and sd_listen_fds(3) for meshd on one host.
@@ -97,7 +98,7 @@ func (m *manager) release() {
 
 func (m *manager) await(line string) {
 	m.t.Helper()
-	awaitTrue(m.t, line, func() bool {
+	testwait.True(m.t, line, func() bool {
 		select {
 		case <-m.process.Done():
 			m.t.Fatalf("meshd has ended before %s:\n%s", line, m.process.Log())
@@ -139,15 +140,6 @@ func (m *manager) stop(s syscall.Signal) {
 	}
 }
 
-func awaitTrue(t *testing.T, what string, done func() bool) {
-	t.Helper()
-	for end := time.Now().Add(time.Minute); !done(); time.Sleep(20 * time.Millisecond) {
-		if time.Now().After(end) {
-			t.Fatalf("still waiting for %s", what)
-		}
-	}
-}
-
 func TestNextProcessTakesOver(t *testing.T) {
 	t.Parallel()
 	w, meshd := netlabtest.Start(t, newReadmeTopology()), program(t)
@@ -167,7 +159,7 @@ func TestNextProcessTakesOver(t *testing.T) {
 		}
 	}
 	reaches := func() bool {
-		_, err := w.Host("desk10").Ping(t.Context(), netip.MustParseAddr("192.168.20.50"))
+		_, err := w.Host("desk10").Ping(testwait.Context(t), netip.MustParseAddr("192.168.20.50"))
 		return err == nil
 	}
 	const network = `cat /sys/class/net/pm0/ifindex; ip route; ip -o address show pm0 | cut -d' ' -f7; nft list tables; cat /proc/sys/net/ipv4/conf/eth1/forwarding`
@@ -190,7 +182,7 @@ func TestNextProcessTakesOver(t *testing.T) {
 	m := newManager(t, lagos, meshd)
 	m.start("", "MESHD_TICKET="+ticket)
 	m.await("STATUS=1 of 1 other gateways up")
-	awaitTrue(t, "the ACL", func() bool { return strings.Contains(must(lagos, "nft list ruleset"), "senders-") && reaches() })
+	testwait.True(t, "the ACL", func() bool { return strings.Contains(must(lagos, "nft list ruleset"), "senders-") && reaches() })
 	if out := must(lagos, `"$meshd" join --state state `+ticket); !strings.HasPrefix(out, "already joined mesh planet") {
 		t.Errorf("a repeated join prints %q", out)
 	}
@@ -220,7 +212,7 @@ func TestNextProcessTakesOver(t *testing.T) {
 		t.Errorf("a flush between the processes removes the ACL: %q", tables)
 	}
 	m.start("", "MESHD_TICKET="+ticket)
-	awaitTrue(t, "a ping after the takeover", reaches)
+	testwait.True(t, "a ping after the takeover", reaches)
 	if log := m.process.Log(); strings.Contains(log, "route removed") || strings.Contains(log, "setting changed") || len(m.stored()) > 0 {
 		t.Errorf("the store has %q, and the log:\n%s", m.stored(), log)
 	}
@@ -234,7 +226,7 @@ func TestNextProcessTakesOver(t *testing.T) {
 	m.stop(syscall.SIGUSR2)
 	must(lagos, `echo 'interface: pm1' >other.yaml`)
 	m.start("--config other.yaml")
-	awaitTrue(t, "a ping through another interface", reaches)
+	testwait.True(t, "a ping through another interface", reaches)
 	m.stop(syscall.SIGTERM)
 	isClean("a takeover with another interface, and a stop")
 
@@ -253,9 +245,9 @@ func TestNextProcessTakesOver(t *testing.T) {
 
 	// The gateway starts after its ticket was deleted. A key rotation closes and opens it within one process.
 	m.start("", "MESHD_TICKET_FILE=deleted")
-	awaitTrue(t, "a ping without the ticket", reaches)
+	testwait.True(t, "a ping without the ticket", reaches)
 	must(lagos, `"$meshd" rotate gateway --yes`)
-	awaitTrue(t, "a ping after the key rotation", reaches)
+	testwait.True(t, "a ping after the key rotation", reaches)
 	m.stop(syscall.SIGUSR2)
 	m.release()
 	must(lagos, `"$meshd" cleanup --state state --config other.yaml`)

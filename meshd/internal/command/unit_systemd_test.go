@@ -16,6 +16,7 @@ import (
 // takes: at most five starts in ten seconds are the default (DefaultStartLimit in
 // systemd-system.conf(5)), after which a unit stays down.
 func TestSystemdUnderstandsTheUnit(t *testing.T) {
+	t.Parallel()
 	unit := meshunit.Text("/bin/true") // verify needs a program that exists
 	path := filepath.Join(t.TempDir(), "meshd.service")
 	if err := os.WriteFile(path, []byte(unit), 0o644); err != nil {

@@ -8,15 +8,16 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 )
@@ -25,7 +26,9 @@ import (
 func buildWireGuard(t *testing.T) string {
 	t.Helper()
 	path := filepath.Join(t.TempDir(), "wireguard-go")
-	if out, err := exec.CommandContext(t.Context(), "go", "build", "-o", path, "golang.zx2c4.com/wireguard").CombinedOutput(); err != nil {
+	build := exec.CommandContext(t.Context(), "go", "build", "-trimpath", "-ldflags=-s", "-o", path, "golang.zx2c4.com/wireguard")
+	build.Env = append(os.Environ(), "CGO_ENABLED=0") // as for meshd, whose packages are in the build cache
+	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build wireguard-go: %v\n%s", err, out)
 	}
 	return path
@@ -34,9 +37,10 @@ func buildWireGuard(t *testing.T) string {
 // A laptop and the router of a small office have the real wg-quick and WireGuard, and
 // what meshd prints for them.
 func TestPlainWireGuardPeersAreInTheMesh(t *testing.T) {
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
-	defer cancel()
+	t.Parallel()
 	userspace := buildWireGuard(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*testwait.Deadline)
+	defer cancel()
 	topology := netlab.Topology{Nets: []netlab.Net{{Name: "underlay", Prefixes: []netip.Prefix{netlab.Underlay4}}}}
 	for _, n := range []int{10, 20, 30} {
 		topology.AddSite(netlab.Site{Number: n, Hosts: []netlab.SiteHost{{Name: "h" + string(rune('0'+n/10)) + "0", Number: 101}}})
@@ -133,11 +137,9 @@ func TestPlainWireGuardPeersAreInTheMesh(t *testing.T) {
 		{"laptop", "192.168.20.101"}, {"laptop", "192.168.10.101"}, {"h20", "10.66.10.7"},
 		{"h30", "192.168.20.101"}, {"h20", "192.168.30.101"}, {"laptop", "192.168.30.101"},
 	} {
-		ping, stop := context.WithTimeout(ctx, 20*time.Second)
-		if _, err := lab.World().Host(c.from).Ping(ping, netip.MustParseAddr(c.to)); err != nil {
+		if _, err := lab.World().Host(c.from).Ping(testwait.Context(t), netip.MustParseAddr(c.to)); err != nil {
 			t.Errorf("%s to %s: %v", c.from, c.to, err)
 		}
-		stop()
 	}
 	var s ctl.Status
 	if err := json.Unmarshal([]byte(meshd("status", "--json")), &s); err != nil {
@@ -180,7 +182,8 @@ func TestPlainWireGuardPeersAreInTheMesh(t *testing.T) {
 // The router has what docs/wireguard.md says for two gateways. The preferred one is killed, and comes back.
 func TestWireGuardRouterChangesBetweenTwoGateways(t *testing.T) {
 	t.Parallel()
-	ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+	userspace := buildWireGuard(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 3*testwait.Deadline)
 	defer cancel()
 	must := func(err error) {
 		t.Helper()
@@ -196,7 +199,7 @@ func TestWireGuardRouterChangesBetweenTwoGateways(t *testing.T) {
 		}
 		must(lab.Close())
 	}()
-	router, userspace := lab.World().Host("gw30"), buildWireGuard(t)
+	router := lab.World().Host("gw30")
 	give := func(file, from string, args ...string) {
 		t.Helper()
 		text, err := lab.Meshd(ctx, from, append([]string{"wireguard", "--prefix", "192.168.10.0/24"}, args...)...)
@@ -217,19 +220,19 @@ wireguard:
 		must(lab.Shell(ctx, "gw30", "WG_QUICK_USERSPACE_IMPLEMENTATION="+userspace+" wg-quick up ./"+device+".conf"))
 	}
 	give("check", "gw30a", "--check-script", "--tunnel", "wg0=10.90.0.1", "--tunnel", "wg1=10.91.0.1")
-	_, err = router.Start(ctx, "sh", "check", "-t", "180", "-s", "0")
+	_, err = router.Start(ctx, "sh", "check", "-t", "360", "-s", "1")
 	must(err)
 	through := func(host, device string) {
 		t.Helper()
 		gateway, err := lab.Status(ctx, host)
 		must(err)
-		must(meshlab.Await(ctx, func() error {
+		testwait.Until(t, func() error {
 			s, err := lab.Status(ctx, "gw10")
 			if got := via(ctl.Status{Status: s}); got != gateway.Self.Gateway {
 				return fmt.Errorf("site 10 sends to %q, not to %s: %w", got, host, err)
 			}
 			return lab.Shell(ctx, "gw30", "ip route get 192.168.10.1 | grep "+device)
-		}))
+		})
 		must(lab.World().CheckTCP(ctx, "node03", "master01", netip.Addr{}, 100_000))
 	}
 	through("gw30a", "wg0")

@@ -19,6 +19,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"github.com/google/go-cmp/cmp/cmpopts"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/meshd/internal/attach"
 	"github.com/planetmesh/planetmesh/meshd/internal/routeset"
 	"github.com/planetmesh/planetmesh/overlay"
@@ -179,7 +180,10 @@ func expectError(t *testing.T, err error, status int, text string) {
 	}
 }
 
-func TestFakeMeshKeepsTheContract(t *testing.T) { contract(t, newFakeMesh(t)) }
+func TestFakeMeshKeepsTheContract(t *testing.T) {
+	t.Parallel()
+	contract(t, newFakeMesh(t))
+}
 
 func TestAboutSaysWhoAnswers(t *testing.T) {
 	client, _, _ := serve(t, newFakeMesh(t))
@@ -270,6 +274,7 @@ func TestGrantsTellWhatIsPending(t *testing.T) {
 }
 
 func TestPingAsksEveryGatewayThatIsMeant(t *testing.T) {
+	t.Parallel()
 	client, _, _ := serve(t, newFakeMesh(t))
 	ping, err := client.Ping(t.Context(), PingRequest{To: "all"})
 	if err != nil || len(ping.Probes) != 3 {
@@ -306,7 +311,7 @@ func TestEventsArriveOneByOne(t *testing.T) {
 			return nil
 		})
 	}()
-	waitFor(t, "a watcher", func() bool { return m.watching() == 1 })
+	testwait.True(t, "a watcher", func() bool { return m.watching() == 1 })
 	for _, e := range want {
 		m.emit(e)
 		if g := <-got; g != e {
@@ -316,16 +321,18 @@ func TestEventsArriveOneByOne(t *testing.T) {
 	if err := <-ended; !errors.Is(err, enough) {
 		t.Errorf("events ended with %v, want the reader's error", err)
 	}
-	waitFor(t, "no watcher after the reader left", func() bool { return m.watching() == 0 })
+	testwait.True(t, "no watcher after the reader left", func() bool { return m.watching() == 0 })
 }
 
 func TestServerEndsWhileEventsAndRequestsAreOpen(t *testing.T) {
+	t.Parallel()
+	testwait.Timed(t)
 	m := newFakeMesh(t)
 	m.blocked = make(chan struct{})
 	client, _, stop := serve(t, m)
 	events, matrix := make(chan error, 1), make(chan error, 1)
 	go func() { events <- client.Events(t.Context(), func(overlay.Event) error { return nil }) }() // ends with the server
-	waitFor(t, "a watcher", func() bool { return m.watching() == 1 })
+	testwait.True(t, "a watcher", func() bool { return m.watching() == 1 })
 	go func() { // ends with the server
 		_, err := client.Matrix(t.Context())
 		matrix <- err
@@ -335,7 +342,9 @@ func TestServerEndsWhileEventsAndRequestsAreOpen(t *testing.T) {
 	if err := stop(); err != nil {
 		t.Errorf("server ended with %v", err)
 	}
-	if took := time.Since(start); took < shutdownGrace || took > 10*shutdownGrace {
+	took := time.Since(start)
+	testwait.Budget(t, "shutdown", took, 10*shutdownGrace)
+	if took < shutdownGrace {
 		t.Errorf("server took %v to end, want the %v that a request has", took, shutdownGrace)
 	}
 	if err := <-events; err != nil {
@@ -477,6 +486,7 @@ func TestForeignSocketThatAnswersIsLeftAlone(t *testing.T) {
 }
 
 func TestSocketOfAKilledDaemonIsReplaced(t *testing.T) {
+	t.Parallel()
 	dir := newDir(t)
 	if err := os.Mkdir(dir, 0o700); err != nil {
 		t.Fatal(err)
@@ -557,20 +567,5 @@ func TestClientBoundsWhatItReads(t *testing.T) {
 	t.Cleanup(func() { _ = endless.Close() })
 	if _, err := NewClient(dir).Status(t.Context()); err == nil {
 		t.Error("an endless answer was a status")
-	}
-}
-
-// waitFor polls until ok, for ten seconds at most.
-func waitFor(t *testing.T, what string, ok func() bool) {
-	t.Helper()
-	tick := time.NewTicker(5 * time.Millisecond)
-	defer tick.Stop()
-	deadline := time.After(10 * time.Second)
-	for !ok() {
-		select {
-		case <-tick.C:
-		case <-deadline:
-			t.Fatalf("no %s within 10 s", what)
-		}
 	}
 }

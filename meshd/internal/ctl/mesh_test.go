@@ -10,6 +10,7 @@ import (
 )
 
 func TestRealMeshKeepsTheContract(t *testing.T) {
+	t.Parallel()
 	store := new(overlay.MemStore)
 	_, err := overlay.Init(store, overlay.InitRequest{
 		Mesh: "planet", Site: "10", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24")},

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // params are those of a command of the Chrome DevTools Protocol.
@@ -113,7 +114,7 @@ func (b *browser) eval(expression string) string {
 // await waits until an expression is true.
 func (b *browser) await(expression string) {
 	b.t.Helper()
-	await(b.t, func() error {
+	testwait.Until(b.t, func() error {
 		if got := b.eval(expression); got != "true" {
 			return fmt.Errorf("%s is %s; the page says:\n%.3000s", expression, got, b.eval("document.body.innerText"))
 		}

@@ -14,6 +14,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // These tests need the programs prometheus, promtool and chromium, and a meshd in MESHD: make e2e-monitoring.
@@ -30,14 +31,6 @@ func must(t *testing.T, err error) {
 	if err != nil {
 		t.Fatal(err)
 	}
-}
-
-// await waits until wrong returns nil.
-func await(t *testing.T, wrong func() error) {
-	t.Helper()
-	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
-	defer cancel()
-	must(t, meshlab.Await(ctx, wrong))
 }
 
 // newInternet builds the hosts of sites, without a mesh.
@@ -118,7 +111,7 @@ func TestListenerIsReadOnlyAndRefusesOtherOrganisations(t *testing.T) {
 		{"gw-kyoto", "POST", "", "405"}, {"gw-kyoto", "DELETE", "", "405"}, {"gw-kyoto", "GET", "example.org", "421"}, {"gw-uni-lagos", "GET", "", "403"},
 	} {
 		for _, path := range []string{"/", "/view.json", "/metrics", "/targets"} {
-			await(t, func() error {
+			testwait.Until(t, func() error {
 				_, err := fetch(ctx, w.World().Host(c.from), c.method, url+path, c.host)
 				if c.want == "" && err == nil || c.want != "" && err != nil && strings.HasPrefix(err.Error(), c.want) {
 					return nil

@@ -16,6 +16,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 const examples = "../../../examples/monitoring/"
@@ -79,7 +80,7 @@ func newPrometheus(t *testing.T, host *netlab.Host, gatewayURL string) prometheu
 func (p prometheus) awaitData(queries ...string) {
 	p.t.Helper()
 	for _, query := range queries {
-		await(p.t, func() error {
+		testwait.Until(p.t, func() error {
 			var answer struct {
 				Data struct{ Result []json.RawMessage }
 			}

@@ -22,6 +22,7 @@ import (
 
 	socks "golang.org/x/net/proxy"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 )
 
@@ -112,7 +113,7 @@ func echoUDP(t *testing.T) string {
 func dial(t *testing.T, network, address string) net.Conn {
 	conn := must(new(net.Dialer).DialContext(t.Context(), network, address))
 	t.Cleanup(func() { _ = conn.Close() })
-	_ = conn.SetDeadline(time.Now().Add(time.Minute))
+	_ = conn.SetDeadline(time.Now().Add(testwait.Deadline))
 	return conn
 }
 

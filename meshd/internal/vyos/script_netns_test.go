@@ -3,16 +3,15 @@
 package vyos
 
 import (
-	"context"
 	"errors"
 	"net/netip"
 	"os/exec"
 	"strings"
 	"testing"
-	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 // The world of these tests: two links stand in for the tunnels. A link whose
@@ -73,8 +72,7 @@ func (l *lab) run(host string, words ...string) string {
 // check runs the script once and returns what it said.
 func (l *lab) check(args ...string) string {
 	l.t.Helper()
-	ctx, cancel := context.WithTimeout(l.t.Context(), time.Minute)
-	defer cancel()
+	ctx := testwait.Context(l.t)
 	c := l.world.Host("router").Command(ctx, "sh", append([]string{"meshd-check"}, args...)...)
 	out, err := c.CombinedOutput()
 	if err != nil {
@@ -217,7 +215,7 @@ func TestRoundsFitSeveralChecksInARun(t *testing.T) {
 	l.expect("two rounds", "vtun2")
 	// A run of a period checks until it is over, however long that takes.
 	l.silence("gwa", false)
-	if out := l.check("-t", "15", "-s", "0", "-v"); strings.Count(out, "vtun1 10.90.0.1 up") < 2 {
+	if out := l.check("-t", "15", "-s", "1", "-v"); strings.Count(out, "vtun1 10.90.0.1 up") < 2 {
 		t.Errorf("15 seconds say %q", out)
 	}
 }
@@ -257,8 +255,7 @@ func TestOneRunAtATime(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-	defer cancel()
+	ctx := testwait.Context(t)
 	if err := p.WaitLog(ctx, "vtun2 10.91.0.1 up"); err != nil {
 		t.Fatal(err)
 	}

@@ -3,7 +3,6 @@
 package vyos
 
 import (
-	"context"
 	"fmt"
 	"net"
 	"net/netip"
@@ -13,8 +12,8 @@ import (
 	"strings"
 	"sync"
 	"testing"
-	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
@@ -59,6 +58,7 @@ const insideEnv = "VYOS_TAKEN_INSIDE"
 // only network is loopback: openvpn on one side, what the import made on the
 // other, and pings between them.
 func TestImportedTunnelsSpeakWithRealOpenVPN(t *testing.T) {
+	t.Parallel()
 	if os.Getenv(insideEnv) == "" {
 		cmd := exec.CommandContext(t.Context(), "unshare", "--net", "--", os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v", "-test.parallel=100")
 		cmd.Env = append(os.Environ(), insideEnv+"=1")
@@ -206,8 +206,7 @@ func (p *pair) run(name, text string) {
 		_ = cmd.Process.Kill()
 		_ = cmd.Wait()
 	}()
-	ctx, cancel := context.WithTimeout(t.Context(), 40*time.Second)
-	defer cancel()
+	ctx := testwait.Context(t)
 	ping := func(size int) error {
 		out, err := exec.CommandContext(ctx, "ping", "-c1", "-W1", fmt.Sprintf("-s%d", size), fmt.Sprintf("10.9.%d.1", p.number)).CombinedOutput()
 		if err != nil {
@@ -215,13 +214,12 @@ func (p *pair) run(name, text string) {
 		}
 		return nil
 	}
-	err = ping(1400)
-	for err != nil && ctx.Err() == nil {
-		err = ping(1400)
-	}
-	if err != nil {
-		t.Fatalf("%v\nstatus %+v\n%s\n%s", err, end.Status(), im.Config, p.read("openvpn.log"))
-	}
+	testwait.Until(t, func() error {
+		if err := ping(1400); err != nil {
+			return fmt.Errorf("%w\nstatus %+v\n%s\n%s", err, end.Status(), im.Config, p.read("openvpn.log"))
+		}
+		return nil
+	})
 }
 
 // echo is a device that answers pings.
