@@ -41,7 +41,7 @@ func Mine(block byte) []byte { return []byte{mine, block, 0} }
 func Repeat() []byte { return []byte{repeat, 0, 0} }
 
 // Node runs until its socket is closed, and tells of each block when it has all of it. It asks
-// everybody who announces a block that it lacks, which makes up for lost datagrams.
+// every peer that announces a block that it lacks, which makes up for lost datagrams.
 func Node(conn net.PacketConn, neighbours []net.Addr, has func(block byte, mined time.Time)) {
 	var got [256]uint16   // a bit for each piece
 	var mined [256]uint64 // Unix nanoseconds

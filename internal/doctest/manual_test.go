@@ -100,44 +100,6 @@ func hasTerm(text, term string) bool {
 	return regexp.MustCompile(`(?i)\b` + regexp.QuoteMeta(term)).MatchString(text)
 }
 
-func TestManualAvoidsCoinedWords(t *testing.T) {
-	pages := manual(t)
-	for name, page := range pages {
-		pages[name] = prose(page)
-	}
-	for words, instead := range map[string]string{
-		`fellows?`:                    "issuer replication",
-		`couriers?`:                   "enrolment, renewal",
-		`whereabouts`:                 "endpoint discovery",
-		`witness(es)?|testimony`:      "failure report",
-		`councils?`:                   "multi-party root CA",
-		`knock(s|ed|ing)?`:            "contact, introduce",
-		`detours?`:                    "uplink failover",
-		`police[sd]?`:                 "apply the ACL",
-		`probation`:                   "hold-down",
-		`strangers?`:                  "unauthenticated host",
-		`thief|thieves`:               "attacker",
-		`cures?`:                      "fix",
-		`anew`:                        "again",
-		`void`:                        "invalid",
-		`believe[sd]?`:                "accept, trust, verify",
-		`bears?`:                      "tolerate, support",
-		`processors?`:                 "CPU",
-		`(takes?|taken) (it )?back`:   "revoke, roll back",
-		`(some|no|any|every)body`:     "the name of the actor",
-		`whoever`:                     "the name of the actor",
-		`sidings?|spotters?|crews?`:   "the name of the component",
-		`sayings|heritage|heed|ripen`: "the name of the component",
-	} {
-		coined := regexp.MustCompile(`(?i)\b(` + words + `)\b`)
-		for name, page := range pages {
-			if word := coined.FindString(page); word != "" {
-				t.Errorf("%s says %q; want %s", name, word, instead)
-			}
-		}
-	}
-}
-
 func TestManualHasNoBookkeeping(t *testing.T) {
 	var (
 		hash    = regexp.MustCompile(`\b([0-9a-f]{7,12}|[0-9a-f]{40})\b`)

@@ -37,7 +37,7 @@ type EncodingError struct {
 	Want    string // what to do
 }
 
-// Error is the line, the problem and the cure.
+// Error is the line, the problem and the fix.
 func (e *EncodingError) Error() string {
 	return fmt.Sprintf("line %d: %s; want %s", e.Line, e.Problem, e.Want)
 }

@@ -175,7 +175,7 @@ func (s *Shaper) Next() (at time.Duration, ok bool) {
 	return at, ok
 }
 
-// Nap is how long to sleep before asking Next again, when that is so far away. A processor that has rested long wakes
+// Nap is how long to sleep before asking Next again, when that is so far away. A CPU that has long been idle wakes
 // late, in a virtual machine by some 0.15 ms; woken early, it sleeps lightly for the rest. Dense streams keep it awake.
 func Nap(until time.Duration) time.Duration {
 	const long, lead = time.Millisecond, 200 * time.Microsecond

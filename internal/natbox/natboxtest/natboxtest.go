@@ -31,8 +31,8 @@ type row struct {
 	nats []natbox.Options
 	// seen are the ports from which "a" comes to the two ports of "b" and to "c".
 	seen [3]uint16
-	// otherPort and stranger say whether another port of "b", and "c", get in before they were sent to.
-	otherPort, stranger bool
+	// otherPort and otherHost say whether another port of "b", and "c", get in before they were sent to.
+	otherPort, otherHost bool
 	// neighbour is the port from which "neighbour" comes, who has the same one as "a".
 	neighbour uint16
 	// hairpin says whether "a" and "neighbour" reach each other at their public ports.
@@ -42,7 +42,7 @@ type row struct {
 var rows = []row{
 	{
 		name: "endpoint-independent", nats: []natbox.Options{{Filtering: natbox.EndpointIndependent}},
-		seen: [3]uint16{portA, portA, portA}, otherPort: true, stranger: true, neighbour: firstChosen,
+		seen: [3]uint16{portA, portA, portA}, otherPort: true, otherHost: true, neighbour: firstChosen,
 	},
 	{
 		name: "address-restricted", nats: []natbox.Options{{Filtering: natbox.AddressDependent}},
@@ -67,7 +67,7 @@ var rows = []row{
 	{
 		name: "symmetric and open, ports never kept",
 		nats: []natbox.Options{{Mapping: natbox.AddressAndPortDependent, Filtering: natbox.EndpointIndependent, Ports: natbox.ChangePorts}},
-		seen: [3]uint16{firstChosen, firstChosen + 2, firstChosen + 4}, otherPort: true, stranger: true, neighbour: firstChosen + 6,
+		seen: [3]uint16{firstChosen, firstChosen + 2, firstChosen + 4}, otherPort: true, otherHost: true, neighbour: firstChosen + 6,
 	},
 	{
 		name: "symmetric behind endpoint-independent",
@@ -100,7 +100,7 @@ func (r row) check(t *testing.T, listen func(string, uint16) net.PacketConn) {
 		name   string
 		socket net.PacketConn
 		enters bool
-	}{{"c", c, r.stranger}, {"another port of b", other, r.otherPort}, {"b", b, true}} {
+	}{{"c", c, r.otherHost}, {"another port of b", other, r.otherPort}, {"b", b, true}} {
 		if !s.enters {
 			send(t, s.socket, seen, "not to come in: from "+s.name)
 			continue
