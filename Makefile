@@ -116,20 +116,27 @@ ci: deps build ## everything that CI runs; root
 	.ci/beside '$(MAKE) --no-print-directory -o bin/meshd integration kernel-smoke' '$(MAKE) --no-print-directory computed'
 
 # The shards of test-all. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-%).
-SHARD_1 = demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages ci timing \
+SHARD_1 = demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages ci timing-tests \
 	e2e-embed e2e-released e2e-monitoring e2e-dns e2e-routing firewalls packages kernel openvpn e2e-openvpn-versions experiment-blocks e2e
 SHARD_2 = race fuzz sim sim-trust sim-trust-defects sim-idle sim-removal,MESHES=10 soak-openvpn
-SHARD_3 = demo-kube demo-testbed e2e-testbed demo-disaster e2e-kubelab
-SHARD_4 = e2e-kube
+SHARD_3 = demo-kube demo-testbed e2e-testbed e2e-kubelab $(addprefix $(KUBE_PART),$(filter-out $(KUBE_DAY_TWO),$(KUBE_PARTS)))
+SHARD_4 = demo-disaster $(addprefix $(KUBE_PART),$(KUBE_DAY_TWO))
+KUBE_PART    := e2e-kube,PART=
+KUBE_DAY_TWO := operations recovery apt upgrade
 SHARD  ?= 1 2 3 4
 SUITES ?= $(foreach n,$(SHARD:/4=),$(or $(SHARD_$(n)),$(error SHARD=$(SHARD): the shards are 1, 2, 3 and 4)))
 SKIP   ?=
 # These variables change what a suite shows, so a result counts only for the values that it was run with.
-SETTINGS := BUILT_BY BYTES DATAPATH ENDPOINT FAULTS FUZZTIME GATEWAYS KUBE_VERSION MESHD RELEASED SEED SEEDS SITE30
+SETTINGS := BUILT_BY BYTES DATAPATH ENDPOINT FAULTS FUZZTIME GATEWAYS KUBE_RUN KUBE_VERSION MESHD RELEASED SEED SEEDS SITE30
 
 test-all: export TEST_SETTINGS = $(strip $(foreach v,$(SETTINGS),$(if $(filter command environment,$(origin $(v))),$(v)=$($(v)))))
 test-all: ## CI, every demo and every heavy suite; resumes (SHARD=1 to 4, SUITES=, SKIP=, LOGS=DIR); root, hours
 	@.ci/test-all $(filter-out $(SKIP),$(SUITES))
+
+# The suites that have budgets of real time or lost packets. Only timing and test-all enforce the budgets.
+export TIMED_SUITES := timing-tests demo demo-campus demo-embed demo-doctor demo-packages e2e-released kernel demo-testbed $(KUBE_PART)reference
+timing: ## every budget of real time and lost packets, one test at a time (SKIP=); root, an idle machine
+	@LOGS=$${LOGS:-$$(mktemp -d -t planetmesh-timing.XXXXXX)} .ci/test-all $(filter-out $(SKIP),$(TIMED_SUITES))
 
 suites: ## list what test-all runs
 	@printf '%s\n' $(filter-out $(SKIP),$(SUITES))
@@ -234,8 +241,8 @@ demo-disaster: bin/meshd bin/kubeinit ## a cluster survives administrators' chan
 
 ##@ Heavy suites (not in CI)
 
-timing: export PLANETMESH_TIMING := 1
-timing: deps bin/meshd ## every budget of real time and lost packets, one test at a time; root, an idle machine
+timing-tests: export PLANETMESH_TIMING := 1
+timing-tests: deps bin/meshd ## the budgets of the unit and integration tests alone; root, an idle machine
 	$(WITH_MESHD) .ci/tagged --timed integration -p 1 -parallel 1 -v -timeout 60m
 
 FUZZTIME ?= 10s

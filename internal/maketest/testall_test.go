@@ -22,7 +22,7 @@ func table(output string) []string {
 }
 
 const stubs = `
-good: ; @echo good said $(WORD)
+good: ; @echo good said $(WORD) timing=$$PLANETMESH_TIMING.
 bad: ; @echo bad said no; false
 writes: ; echo measured >$(DOCS)/page.md
 ignores-docs: ; echo measured >docs/page.md
@@ -64,6 +64,11 @@ func TestTestAllReportsEverySuite(t *testing.T) {
 		{
 			name: "skip", args: []string{"SUITES=bad good", "SKIP=b%"}, ok: true,
 			want: []string{"good passed"},
+		},
+		{
+			name: "budgets", args: []string{"SUITES=good good,WORD=timed", "TIMED_SUITES=good,WORD=timed"}, ok: true,
+			want: []string{"good passed", "good,WORD=timed passed"},
+			logs: map[string]string{"good.log": "timing=.", "good,WORD=timed.log": "timing=1."},
 		},
 		{name: "nothing left to run", args: []string{"SUITES=good", "SKIP=good"}},
 		{
