@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"os"
 	"sync"
 	"syscall"
 	"testing"
@@ -303,7 +304,8 @@ func TestHostWithOneFamily(t *testing.T) {
 		if err := p.Send([][]byte{{1}}, p.at(other)); !errors.Is(err, syscall.EAFNOSUPPORT) {
 			t.Errorf("without %s: sent to %s: %v", missing, other, err)
 		}
-		if err := p.SetMark(0); err != nil {
+		// The kernel refuses any mark to an ordinary user.
+		if err := p.SetMark(0); err != nil && (os.Geteuid() == 0 || !errors.Is(err, syscall.EPERM)) {
 			t.Error(err)
 		}
 	}
