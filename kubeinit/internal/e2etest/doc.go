@@ -9,4 +9,8 @@
 // The first word of a test's name selects its part; KUBE_PARTS in the Makefile lists the parts:
 //
 //	make e2e-kube PART=recovery
+//
+// The failover of the API endpoint has a time budget. To enforce the budget, run this on an idle machine:
+//
+//	PLANETMESH_TIMING=1 make e2e-kube PART=reference
 package e2etest

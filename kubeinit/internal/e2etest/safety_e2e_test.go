@@ -36,10 +36,11 @@ func kubeconfigKeepsOtherCredentials(t *testing.T, c *cluster) {
 	c.ensureInstalled()
 	kubectl := c.world.Assets().Program("kubectl")
 	c.onOperator(kubectl, "--kubeconfig", "config", "config", "set-credentials", "production", "--token=only-copy")
-	code, out := c.kubeinit("kubeconfig", "--server", "192.168.10.101:6443", "--out", "config")
+	c.mustKubeinit("kubeconfig", "--server", "192.168.10.101:6443", "--out", "config")
 	if !strings.Contains(c.operatorFile("config"), "only-copy") {
-		t.Errorf("the credentials of another cluster are lost: exit code %d\n%s", code, out)
+		t.Error("the credentials of another cluster are lost")
 	}
+	c.onOperator(kubectl, "--kubeconfig", "config", "get", "node", "node01")
 }
 
 // kubeadm init is stopped when etcd has data, but the cluster has no add-ons yet.
@@ -77,7 +78,7 @@ func backupKeepsThePreviousCluster(t *testing.T, c *cluster) {
 	c.onOperator("cp", c.previousBackup, "nightly.age")
 	code, out := c.kubeinit("backup", "--out", "nightly.age")
 	t.Logf("backup:\n%s", out)
-	if code == 0 || c.operatorFile("nightly.age") != c.operatorFile(c.previousBackup) {
+	if code != cli.ExitUsage || c.operatorFile("nightly.age") != c.operatorFile(c.previousBackup) {
 		t.Errorf("exit code %d, want a refusal that leaves the backup of the previous cluster", code)
 	}
 
