@@ -13,7 +13,7 @@ import (
 // File is where HAProxy reads its configuration on a host.
 const File = "/etc/haproxy/haproxy.cfg"
 
-// ValidateCommand returns a command that validates the configuration on its standard input. cat turns the input
+// Validate returns a command that validates the configuration on its standard input. cat turns the input
 // into a pipe, because a socket cannot be opened as /dev/stdin.
 func Validate() []string { return []string{"sh", "-c", "cat | haproxy -c -f /dev/stdin"} }
 
