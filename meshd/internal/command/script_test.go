@@ -6,6 +6,7 @@ import (
 	"net"
 	"os"
 	"os/exec"
+	"os/signal"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -27,6 +28,10 @@ func TestMain(m *testing.M) {
 		if err := elevate(); err != nil {
 			fmt.Fprintln(os.Stderr, err)
 			os.Exit(1)
+		}
+		// A shell starts background jobs with SIGINT ignored, and meshd would inherit that. A handler is not inherited.
+		if signal.Ignored(os.Interrupt) {
+			signal.Notify(make(chan os.Signal, 1), os.Interrupt)
 		}
 	}
 	// The race detector would sleep for a second at the end of every command.
