@@ -6,7 +6,8 @@ SHELL       := bash
 # One build configuration, so that all targets share Go's build cache. Only the race detector needs cgo.
 export CGO_ENABLED := 0
 export GOFLAGS     := $(filter-out -trimpath,$(shell go env GOFLAGS)) -trimpath
-RACE := CGO_ENABLED=1
+# By default, a program with the race detector sleeps for a second when it exits.
+RACE := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0
 # Compiler, linter and simulations allocate a lot, so they trade memory for time. Benchmarks keep Go's default.
 LESS_GC := GOGC=$${GOGC:-400}
 # These compile as the user, and give only the resulting program the capabilities for network namespaces.

@@ -44,7 +44,7 @@ func (w internet) impairs(ctx context.Context) {
 	w.arrive(ctx, 20, 30*time.Millisecond)
 	w.impairAtA(ctx, "set --to b --both --delay 2ms --reorder 1% --mtu 1400")
 	w.copies(ctx, "a", "b")
-	w.copiesOverIPv6(ctx, "a", "b")
+	w.copiesOverIPv6(ctx, "a")
 	testwait.Until(w.t, func() error { return w.Shell(ctx, "gw-a", "ip route show 10.0.2.0/24 | grep 'mtu.* 1328'") })
 	w.impairAtA(ctx, "set --to 10.0.2.8 --loss 100%")
 	w.arrive(ctx, 10, 2*time.Millisecond)

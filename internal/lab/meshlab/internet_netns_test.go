@@ -63,8 +63,8 @@ func TestLowMTULinkPassesIPv6AndRelayedTraffic(t *testing.T) {
 	w.copies(ctx, "a", "b")
 	w.must(w.World().Host("b-nat0").SetLink(ctx, "wan0", lowMTU, lowMTU))
 	w.copies(ctx, "a", "b")
-	w.copiesOverIPv6(ctx, "a", "b")
-	w.copiesOverIPv6(ctx, "relay", "b")
+	w.copiesOverIPv6(ctx, "a")
+	w.copiesOverIPv6(ctx, "relay")
 	if peer, err := w.Peer(ctx, "a", "b"); err != nil || peer.MTU != 1120 {
 		t.Errorf("MTU %d, want 1120: %v", peer.MTU, err)
 	}

@@ -91,9 +91,10 @@ func (w internet) copies(ctx context.Context, from, to string) {
 	w.must(w.World().CheckTCP(ctx, from, to, w.World().Host(to).Addr(), 1<<20))
 }
 
-// copiesOverIPv6 does so between the overlay addresses of two gateways.
-func (w internet) copiesOverIPv6(ctx context.Context, from, to string) {
+// copiesOverIPv6 does so between the overlay addresses of the gateways of a site and of site b.
+func (w internet) copiesOverIPv6(ctx context.Context, from string) {
 	w.t.Helper()
+	const to = "b"
 	peer, err := w.Peer(ctx, from, to)
 	w.must(err)
 	w.must(w.World().CheckTCP(ctx, "gw-"+from, "gw-"+to, peer.Overlay, 1<<20))

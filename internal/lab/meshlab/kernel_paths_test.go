@@ -39,7 +39,7 @@ func TestKernelGoesThroughRelaysAndTLS(t *testing.T) {
 func TestKernelMeasuresALowPathMTU(t *testing.T) {
 	ctx, w := newKernelInternet(t, meshlab.Site{Name: "a", Args: inKernel}, meshlab.Site{Name: "b", Link: lowMTU, Args: inKernel})
 	w.copies(ctx, "a", "b")
-	w.copiesOverIPv6(ctx, "a", "b")
+	w.copiesOverIPv6(ctx, "a")
 	// The kernel answers to where the last packet came from, also a short one.
 	_, err := w.World().Host("a").Ping(ctx, w.World().Host("b").Addr())
 	w.must(err)

@@ -37,7 +37,7 @@ func (h *Host) Command(ctx context.Context, name string, args ...string) *Cmd {
 	c := exec.CommandContext(ctx, name, args...)
 	c.Dir = privateDir
 	c.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	c.WaitDelay = time.Second // for output that a surviving child keeps open
+	c.WaitDelay = 10 * time.Second // for output that a surviving child keeps open; a busy machine needs seconds to copy any output
 	return &Cmd{Cmd: c, host: h}
 }
 

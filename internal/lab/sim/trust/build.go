@@ -92,14 +92,14 @@ func build(ctx context.Context, dir, patch string) (program string, err error) {
 		return "", err
 	}
 	program = filepath.Join(dir, "play.test")
-	_, err = command(ctx, "go", "test", "-c", "-vet=off", "-modfile", modfile, "-overlay", overlay, "-o", program, "./"+home+"/play")
+	err = command(ctx, "go", "test", "-c", "-vet=off", "-modfile", modfile, "-overlay", overlay, "-o", program, "./"+home+"/play")
 	return program, err
 }
 
 // addPreviousRelease extracts the previous release as a module of another name, and returns a go.mod that requires it.
 func addPreviousRelease(ctx context.Context, dir string) (modfile string, err error) {
 	source := filepath.Join(dir, "previous")
-	if _, err := command(ctx, ".ci/release", "source", previousRelease, source); err != nil {
+	if err := command(ctx, ".ci/release", "source", previousRelease, source); err != nil {
 		return "", err
 	}
 	err = filepath.WalkDir(source, func(path string, _ fs.DirEntry, err error) error {
@@ -149,7 +149,7 @@ func applyPatch(ctx context.Context, patch, dir string, sources map[string]strin
 	if patch, err = filepath.Abs(patch); err != nil {
 		return err
 	}
-	if _, err := command(ctx, "git", "-C", dir, "--git-dir=none", "apply", "-C1", patch); err != nil {
+	if err := command(ctx, "git", "-C", dir, "--git-dir=none", "apply", "-C1", patch); err != nil {
 		return fmt.Errorf("%s no longer fits the code; write the defect again and save it with git diff: %w", patch, err)
 	}
 	for _, f := range files {
@@ -173,10 +173,10 @@ func copyFile(from, to string, change func([]byte) []byte) error {
 	return os.WriteFile(to, change(b), 0o600)
 }
 
-func command(ctx context.Context, name string, args ...string) (string, error) {
+func command(ctx context.Context, name string, args ...string) error {
 	out, err := exec.CommandContext(ctx, name, args...).CombinedOutput()
 	if err != nil {
-		return "", fmt.Errorf("%s %s: %w\n%s", name, strings.Join(args, " "), err, out)
+		return fmt.Errorf("%s %s: %w\n%s", name, strings.Join(args, " "), err, out)
 	}
-	return string(out), nil
+	return nil
 }
