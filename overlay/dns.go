@@ -4,13 +4,11 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"net/netip"
 	"slices"
 	"time"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
@@ -89,11 +87,10 @@ func (d DNS) Serve(ctx context.Context, udp net.PacketConn, tcp net.Listener) er
 // there. Another DNS server can therefore start at any time. Each listener has a UDP and a TCP socket. The redirection
 // lasts until stop is called, which must precede the next call. It needs DeviceTUN without KeepHost, and Linux 5.12.
 func (d DNS) Redirect(listeners []netip.AddrPort) (stop func() error, err error) {
-	if d.m.cfg.Device != DeviceTUN || d.m.cfg.KeepHost {
-		return nil, fmt.Errorf("redirection needs device tun, without keepHost: %w", ErrUnsupported)
+	if err := d.m.host.RedirectDNS(listeners); err != nil {
+		return nil, err
 	}
-	const port = 53 // RFC 1035, section 4.2
-	return fw.RedirectUnclaimed(d.m.cfg.Interface, port, listeners)
+	return func() error { return d.m.host.RedirectDNS(nil) }, nil
 }
 
 // IsLocal reports whether an address belongs to this gateway's LANs, or is its overlay address.

@@ -30,8 +30,9 @@ type Policy struct {
 	Text         string    `json:"text"`
 	By           string    `json:"by,omitempty"` // the issuer that signed it; empty if none was ever set
 	Time         time.Time `json:"time,omitzero"`
-	Behind       []string  `json:"behind,omitempty"` // gateways that have not yet confirmed this version
-	TooOld       []string  `json:"tooOld,omitempty"` // gateways whose release does not enforce ACLs
+	Behind       []string  `json:"behind,omitempty"`  // gateways that have not yet confirmed this version
+	TooOld       []string  `json:"tooOld,omitempty"`  // gateways whose release does not enforce ACLs
+	Missing      string    `json:"missing,omitempty"` // why this gateway denies all new connections instead of enforcing Text
 }
 
 // Flow describes the first packet of a connection. JSON-stable.

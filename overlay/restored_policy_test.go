@@ -12,6 +12,7 @@ import (
 )
 
 func TestRestoreDoesNotRollThePolicyBack(t *testing.T) {
+	testwait.Long(t)
 	t.Parallel()
 	const loose, tight = "allow from any to any tcp 22\ndeny from any to any", "deny from any to any"
 	for name, inBackup := range map[string]string{"older policy": loose, "no policy": ""} {
@@ -40,7 +41,7 @@ func TestRestoreDoesNotRollThePolicyBack(t *testing.T) {
 					t.Helper()
 					v, err := w.judge(kyoto, "10.0.0.1", "10.20.1.1")
 					warnings := strings.Join(w.meshes[kyoto].Status().Warnings, "\n")
-					if err != nil || v.Allow == closed || strings.Contains(warnings, "older backup") != closed {
+					if err != nil || v.Allow == closed || strings.Contains(warnings, "older backup") != closed || (w.meshes[kyoto].Trust().Policy().Missing != "") != closed {
 						t.Fatalf("%s: %+v, %v; want closed %t; warnings: %s", when, v, err, closed, warnings)
 					}
 				}
@@ -63,6 +64,19 @@ func TestRestoreDoesNotRollThePolicyBack(t *testing.T) {
 				expect("after a new policy", false)
 				startFrom(w.stores[kyoto])
 				expect("after a new policy and a restart", false)
+
+				backup = w.stores[kyoto].Clone()
+				set(tight)
+				end := w.meshes[kyoto].Status().Self.NotAfter
+				w.must(w.meshes[0].Close())
+				w.lose(kyoto)
+				time.Sleep(time.Until(end) * 6 / 10) // virtual: the certificate is due for renewal
+				w.stores[kyoto] = backup
+				w.start(kyoto)
+				time.Sleep(90 * time.Second) // virtual: no peer answers
+				w.start(0)
+				testwait.Within(t, 5*time.Minute, "the certificate is renewed", func() bool { return w.meshes[kyoto].Status().Self.NotAfter.After(end) })
+				expect("after the restore of a backup that is due for renewal", true)
 			})
 		})
 	}

@@ -25,6 +25,8 @@ func TestPublishingNamesLeavesPort53ToTheDNSServerOfTheHost(t *testing.T) {
 		"ct state invalid drop; ct state new meta l4proto { tcp, udp } th dport != 53 drop; }; }")
 	mustEnrol(t, lab, "zurich", "zurich", "192.168.1.0/24 fd01::/64", publishedNames)
 	mustGetRcode(t, lab, dns.RcodeSuccess)
+	mustRun(t, lab, "zurich", "sh", "-ec", `saved=$(nft list ruleset); echo "flush ruleset; $saved" | nft -f -`)
+	mustGetRcode(t, lab, dns.RcodeSuccess)
 	mustRun(t, lab, "zurich", "nft", "flush", "ruleset")
 	mustGetRcode(t, lab, dns.RcodeSuccess)
 
@@ -33,6 +35,7 @@ func TestPublishingNamesLeavesPort53ToTheDNSServerOfTheHost(t *testing.T) {
 		mustGetRcode(t, lab, dns.RcodeNameError)
 		mustPrint(t, lab, "zurich", "another DNS server of this host", meshd+" status")
 		stop()
+		mustPrint(t, lab, "zurich", "may be restarting", meshd+" status --json")
 		mustRun(t, lab, "zurich", meshd, "reload")
 		mustGetRcode(t, lab, dns.RcodeSuccess)
 	}

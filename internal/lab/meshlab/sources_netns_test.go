@@ -5,6 +5,7 @@ package meshlab_test
 import (
 	"net"
 	"net/netip"
+	"strings"
 	"testing"
 	"time"
 
@@ -32,6 +33,10 @@ func newMasqueradingSite(t *testing.T) *meshlab.Lab {
 		type nat hook postrouting priority srcnat
 		ip saddr 172.16.0.0/12 masquerade
 		ip6 saddr fd72::/16 masquerade
+	}
+	chain guests {
+		type filter hook forward priority filter
+		iifname guest0 oifname lan0 drop
 	}
 }
 `
@@ -71,6 +76,9 @@ func TestFirstHostOfAnAnnouncedPartOfALANKeepsItsAddress(t *testing.T) {
 				t.Fatalf("the gateway has taken an address:\n%s", taken)
 			}
 			mustGetEcho(t, lab, "nas", tt.first)
+			mustPrint(t, lab, "lima", "this host has no address in "+tt.prefix, meshd+" status")
+			mustRun(t, lab, "lima", "ip", "link", "set", "lan0", "mtu", "1280")
+			mustPrint(t, lab, "nas", "1280", "ping -c1 -W1 -Mdo -s1270 "+tt.second)
 
 			mustRun(t, lab, "lima", "ip", "address", "add", "192.168.2.70/24", "dev", "lan0")
 			for _, from := range []string{"lima", "box"} {
@@ -97,6 +105,34 @@ func TestMasqueradedGuestNetworkStaysOutOfTheMesh(t *testing.T) {
 		mustPrint(t, lab, "lima", tt.guests+" on guest0 is not announced", meshd+" status")
 		mustRun(t, lab, "lima", "nft", "add rule inet nat out", tt.family, "saddr", tt.guests, "oifname pm0 masquerade")
 		mustGetEcho(t, lab, "guest", tt.nas)
+	}
+}
+
+func TestGatewayOutsideOfTheAnnouncedHalfOfItsLANReachesOtherSites(t *testing.T) {
+	t.Parallel()
+	lab := newMasqueradingSite(t)
+	mustEnrol(t, lab, "zurich", "zurich", "192.168.1.0/24", "")
+	mustEnrol(t, lab, "lima", "lima", "192.168.2.128/25", "")
+	for _, from := range []string{"lima", "box"} {
+		mustPrint(t, lab, from, " 0% packet loss", "ping -c1 -W1 192.168.1.5")
+	}
+}
+
+func TestStatusNamesDroppedSourcesAndAFlushAdmitsNoGuest(t *testing.T) {
+	t.Parallel()
+	lab := newMasqueradingSite(t)
+	mustEnrol(t, lab, "zurich", "zurich", "192.168.1.0/24", "")
+	mustEnrol(t, lab, "lima", "lima", "192.168.2.0/24", "")
+	mustGetEcho(t, lab, "box", "192.168.1.5")
+	mustRun(t, lab, "pc", "ip", "address", "add", "172.30.0.9/32", "dev", "lo")
+	mustRun(t, lab, "lima", "ip", "route", "add", "172.30.0.9", "via", "192.168.2.5")
+	testwait.True(t, "the status names the source behind a router", func() bool {
+		mustRun(t, lab, "pc", "sh", "-c", "! ping -c1 -W1 -I 172.30.0.9 192.168.1.5")
+		return strings.Contains(mustRun(t, lab, "lima", meshd, "status"), "172.30.0.9")
+	})
+	mustRun(t, lab, "lima", "nft", "flush", "ruleset")
+	for _, table := range []string{"planetmesh-pm0", "planetmesh-pm0/acl"} {
+		mustPrint(t, lab, "lima", "172.31.0.0/24 counter", "nft list table inet "+table)
 	}
 }
 

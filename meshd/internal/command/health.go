@@ -76,6 +76,12 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 		return "", fmt.Errorf("the certificate of this gateway expired at %s", end.Local().Format(cli.TimeLayout))
 	}
 	up, members := countPeers(s)
+	var closed string // no failure: the gateway still forwards what its site opens
+	for _, f := range s.Findings {
+		if f.Check == "policy-missing" {
+			closed = "; " + failsClosed
+		}
+	}
 	var carried []string
 	for _, prefix := range prefixes {
 		switch carrier := activeGateway(s, prefix); carrier {
@@ -88,7 +94,7 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 		}
 	}
 	if len(carried) > 0 {
-		return "carries " + strings.Join(carried, ", "), nil
+		return "carries " + strings.Join(carried, ", ") + closed, nil
 	}
 	if s.Self.Drained {
 		return "", errors.New("this gateway is drained")
@@ -96,7 +102,7 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 	if up == 0 && members > 0 {
 		return "", errors.New("no other gateway answers")
 	}
-	return fmt.Sprintf("%d of %d other gateways up", up, members), nil
+	return fmt.Sprintf("%d of %d other gateways up%s", up, members, closed), nil
 }
 
 // activeGateway returns the gateway to which other sites send a local prefix, or "" if this

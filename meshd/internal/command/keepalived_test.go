@@ -75,3 +75,18 @@ func TestHealthWithoutPrefix(t *testing.T) {
 		}
 	}
 }
+
+func TestHealthAndPolicyShowSayThatTheGatewayFailsClosed(t *testing.T) {
+	var s ctl.Status
+	s.Findings = []overlay.Finding{{Check: "policy-missing"}}
+	if line, err := health(s, nil); err != nil || !strings.Contains(line, "denied") {
+		t.Errorf("health says %q, %v", line, err)
+	}
+	for _, by := range []string{"", "gw-a"} {
+		var out strings.Builder
+		printPolicy(&out, &out, overlay.Policy{By: by, Missing: "restored"})
+		if got := out.String(); strings.Contains(got, "allowed") || !strings.Contains(got, "denied") {
+			t.Errorf("policy show says %q", got)
+		}
+	}
+}

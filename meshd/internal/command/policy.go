@@ -127,17 +127,22 @@ func unenforced(p overlay.Policy) []string {
 	return []string{"these gateways enforce no policy until they are upgraded: " + strings.Join(p.TooOld, ", ")}
 }
 
+const failsClosed = "all new connections from the mesh are denied until this gateway has the current policy"
+
 // printPolicy prints only the rules on out, so that they can be saved, edited and set again.
 func printPolicy(out, notes io.Writer, p overlay.Policy) {
+	if p.Missing != "" {
+		fmt.Fprintf(notes, "%s: %s\n", failsClosed, printable(p.Missing))
+	}
 	if p.By == "" {
-		fmt.Fprintf(notes, "%s has no policy: all connections are allowed\n", p.Organisation)
+		fmt.Fprint(notes, when(p.Missing == "", p.Organisation+" has no policy: all connections are allowed\n"))
 		return
 	}
 	for line := range strings.Lines(p.Text) {
 		fmt.Fprintln(out, policyLine(line))
 	}
 	fmt.Fprintf(notes, "policy of %s, signed by %s at %s%s\n", p.Organisation, p.By, p.Time.Local().Format(cli.TimeLayout),
-		when(strings.TrimSpace(p.Text) == "", "; it has no rules: all connections are allowed"))
+		when(p.Missing == "" && strings.TrimSpace(p.Text) == "", "; it has no rules: all connections are allowed"))
 	if len(p.Behind) > 0 {
 		fmt.Fprintln(notes, "not yet at:", strings.Join(p.Behind, ", "))
 	}

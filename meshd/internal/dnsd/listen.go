@@ -20,7 +20,10 @@ type listener struct {
 	done  chan struct{}
 }
 
-var errOccupied = errors.New("another DNS server of this host uses the port")
+var (
+	errOccupied = errors.New("another DNS server of this host uses the port")
+	errReserved = errors.New("the port is left to another DNS server of this host, which had it and may be restarting")
+)
 
 // listen opens and closes listeners until they are those of c.
 //
@@ -43,8 +46,12 @@ func (s *Server) listen(ctx context.Context, c conf.DNS) (found []overlay.Findin
 	s.closeListeners(func(at netip.AddrPort, l *listener) bool {
 		return !slices.Contains(want, at) || (l.bound != at) != redirected
 	})
+	var busy []netip.AddrPort
+	if redirected || len(s.occupied) > 0 {
+		busy = inUse(want)
+	}
 	if redirected {
-		for _, at := range inUse(want) {
+		for _, at := range busy {
 			s.occupied[at] = true
 		}
 	}
@@ -52,7 +59,7 @@ func (s *Server) listen(ctx context.Context, c conf.DNS) (found []overlay.Findin
 	var targets []netip.AddrPort
 	for _, at := range want {
 		// An IPv6 address is not available during duplicate address detection.
-		if err := s.open(ctx, at, redirected); err == nil {
+		if err := s.open(ctx, at, redirected, busy); err == nil {
 			targets = append(targets, s.listeners[at].bound)
 		} else if !c.Auto || !errors.Is(err, syscall.EADDRNOTAVAIL) {
 			found = append(found, overlay.Finding{
@@ -97,12 +104,15 @@ func (s *Server) local(addrs []net.Addr) (out []netip.AddrPort) {
 }
 
 // open makes sure that queries to an address have a listener. Port 53 stays with a server that has had it, because that
-// server may only be restarting.
-func (s *Server) open(ctx context.Context, at netip.AddrPort, redirected bool) error {
+// server may only be restarting. busy are the addresses that have a socket now.
+func (s *Server) open(ctx context.Context, at netip.AddrPort, redirected bool, busy []netip.AddrPort) error {
 	if s.listeners[at] != nil {
 		return nil
 	}
 	if s.occupied[at] {
+		if !slices.Contains(busy, at) {
+			return errReserved
+		}
 		return errOccupied
 	}
 	local := at

@@ -31,7 +31,7 @@ func (r *redirection) set(mesh Mesh, to []netip.AddrPort) (err error) {
 
 func (r *redirection) close() {
 	if r.stop != nil {
-		_ = r.stop() // closes a socket
+		_ = r.stop() // cannot fail after Redirect has succeeded
 	}
 	*r = redirection{}
 }

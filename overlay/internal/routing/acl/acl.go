@@ -78,6 +78,7 @@ type Status struct {
 	Time         time.Time
 	Behind       []string
 	TooOld       []string
+	Missing      string
 }
 
 // Status returns the current ACL and the gateways of the organisation that do not enforce it.
@@ -85,6 +86,9 @@ func (s *Service) Status() Status {
 	registry := s.cfg.Registry
 	p := registry.Policy()
 	out := Status{Text: p.Text, By: p.By, Time: p.Time}
+	if err := registry.PolicyMissing(); err != nil {
+		out.Missing = err.Error()
+	}
 	for _, r := range registry.Members() {
 		switch name := r.Chain.Certificate.Gateway; {
 		case r.ID == s.cfg.Self.ID:

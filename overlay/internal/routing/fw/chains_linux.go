@@ -35,6 +35,7 @@ func comments(d Desired, chains []chainRules) []string {
 func (f *Firewall) chains(d Desired, others translation) []chainRules {
 	all := f.forwarding(d, others)
 	all = append(all, mapChains(f.link, d)...)
+	all = slices.Concat(all, icmpErrorChains(f.link, d.ErrorSource), redirectChains(dnsPort, d.dns))
 	if d.Ports != (Ports{}) {
 		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)
 	}

@@ -29,8 +29,15 @@ type packet struct {
 // goes on after the chain.
 type outcome struct {
 	accept, drop bool
-	maybe        bool   // a rule that we cannot decide may have accepted it before
-	why          string // what drops it
+	maybe        bool       // a rule that we cannot decide may have accepted it before
+	why          string     // what drops it
+	drops        []dropRule // the rules that may drop it
+}
+
+// dropRule is a rule that drops some or all of the packets that a packet stands for.
+type dropRule struct {
+	rule        *nftables.Rule
+	namesSender bool
 }
 
 // answer is the result of a match.
@@ -62,7 +69,7 @@ const depthLimit = 16
 func (rs *ruleset) follow(base *nftables.Chain, p packet) outcome {
 	w := &walk{rs: rs, p: p, left: ruleLimit}
 	o := w.chain(base, depthLimit)
-	o.maybe = o.maybe || w.maybe
+	o.maybe, o.drops = o.maybe || w.maybe, w.drops
 	if !o.accept && !o.drop && base.Policy != nil && *base.Policy == nftables.ChainPolicyDrop {
 		o.drop, o.why = true, "its policy"
 	}
@@ -74,6 +81,7 @@ type walk struct {
 	rs    *ruleset
 	p     packet
 	left  int
+	drops []dropRule
 	maybe bool           // some rule may have accepted it
 	nat   *nftables.Rule // the last that source found to translate
 }
@@ -92,6 +100,9 @@ func (w *walk) chain(c *nftables.Chain, depth int) outcome {
 		}
 		if !ok || matched == no {
 			continue
+		}
+		if v.Kind == expr.VerdictDrop {
+			w.drops = append(w.drops, dropRule{r, m.named&sender != 0})
 		}
 		o, done := w.verdict(c, v, matched == yes, depth)
 		if o.drop && o.why == "" {
@@ -144,7 +155,19 @@ const (
 type value struct {
 	kind kind
 	data []byte
-	out  bool // it is the outgoing interface
+	of   property
+}
+
+// property is a set of the properties of a packet that a rule can name.
+type property uint8
+
+const (
+	sender property = 1 << iota // the incoming interface or the source address
+	egress                      // the outgoing interface
+)
+
+var metaProperties = map[expr.MetaKey]property{
+	expr.MetaKeyIIFNAME: sender, expr.MetaKeyIIF: sender, expr.MetaKeyOIFNAME: egress, expr.MetaKeyOIF: egress,
 }
 
 // matcher decides about one rule.
@@ -153,7 +176,7 @@ type matcher struct {
 	table   *nftables.Table
 	regs    map[uint32]value
 	verdict *expr.Verdict // from a map
-	named   bool          // it asks for the outgoing interface of the packet
+	named   property      // what the rule matches without a negation
 }
 
 // rule returns no if any match fails, yes if all hold. A match on something
@@ -174,7 +197,7 @@ func (m *matcher) expression(e expr.Any) answer {
 	case *expr.Meta:
 		if !e.SourceRegister {
 			v := m.meta(e.Key)
-			v.out = e.Key == expr.MetaKeyOIFNAME || e.Key == expr.MetaKeyOIF
+			v.of = metaProperties[e.Key]
 			m.regs[e.Register] = v
 		}
 	case *expr.Ct:
@@ -198,7 +221,9 @@ func (m *matcher) expression(e expr.Any) answer {
 	case *expr.Cmp:
 		v := m.take(e.Register)
 		a := v.compare(e.Op, e.Data)
-		m.named = m.named || v.out && a == yes && e.Op == expr.CmpOpEq
+		if a == yes && e.Op == expr.CmpOpEq {
+			m.named |= v.of
+		}
 		return a
 	case *expr.Lookup:
 		return m.lookup(e)
@@ -304,19 +329,19 @@ func (m *matcher) payload(e *expr.Payload) value {
 	if p.family == unix.NFPROTO_IPV6 {
 		protocol, from, to = 6, source.offset6, destination.offset6
 	}
-	addr := netip.Addr{}
+	addr, of := netip.Addr{}, property(0)
 	switch e.Offset {
 	case protocol:
 		if e.Len == 1 {
 			return p.protocol()
 		}
 	case from:
-		addr = p.from
+		addr, of = p.from, sender
 	case to:
 		addr = p.to
 	}
 	if b := addr.AsSlice(); addr.IsValid() && int(e.Len) <= len(b) {
-		return value{kind: exactly, data: b[:e.Len]}
+		return value{kind: exactly, data: b[:e.Len], of: of}
 	}
 	return value{}
 }
@@ -329,7 +354,7 @@ func (v value) masked(mask, xor []byte) value {
 	for i := range data {
 		data[i] = v.data[i]&mask[i] ^ xor[i]
 	}
-	return value{kind: exactly, data: data}
+	return value{kind: exactly, data: data, of: v.of}
 }
 
 func (v value) compare(op expr.CmpOp, data []byte) answer {
@@ -361,12 +386,19 @@ func (v value) equals(data []byte) answer {
 	return perhaps
 }
 
-// lookup decides about sets and maps of single values. In a map of verdicts it
+// lookup decides about sets of single values or intervals, and maps of single values. In a map of verdicts it
 // finds that of the packet; if it cannot, any accept in it may be meant.
 func (m *matcher) lookup(e *expr.Lookup) answer {
 	v := m.take(e.SourceRegister)
 	elements := m.walk.rs.elementsOf(m.table, e.SetName)
 	toVerdict := e.IsDestRegSet && e.DestRegister == unix.NFT_REG_VERDICT
+	if in := inIntervals(elements, v); in != perhaps && !e.IsDestRegSet {
+		if e.Invert {
+			return in.inverted()
+		}
+		m.named |= v.of
+		return in
+	}
 	for _, el := range elements {
 		if len(v.data) == 0 || len(el.Key) != len(v.data) || el.IntervalEnd || len(el.KeyEnd) > 0 {
 			m.walk.maybe = m.walk.maybe || toVerdict && hasAccept(elements)
@@ -376,7 +408,9 @@ func (m *matcher) lookup(e *expr.Lookup) answer {
 			return perhaps
 		}
 		if bytes.Equal(el.Key, v.data) {
-			m.named = m.named || v.out && !e.Invert
+			if !e.Invert {
+				m.named |= v.of
+			}
 			if v, ok := decodeVerdict(el.Val); toVerdict && ok {
 				m.verdict = &v
 			}
@@ -384,6 +418,25 @@ func (m *matcher) lookup(e *expr.Lookup) answer {
 		}
 	}
 	return answerOf(e.Invert)
+}
+
+// inIntervals looks a value up in a set of intervals, and returns perhaps for other sets. The kernel lists the first
+// value of each interval, and the first value after it.
+func inIntervals(elements []nftables.SetElement, v value) answer {
+	below, intervals := nftables.SetElement{IntervalEnd: true}, false
+	for _, el := range elements {
+		if len(v.data) == 0 || len(el.Key) != len(v.data) || len(el.KeyEnd) > 0 {
+			return perhaps
+		}
+		intervals = intervals || el.IntervalEnd
+		if order := bytes.Compare(el.Key, below.Key); bytes.Compare(el.Key, v.data) <= 0 && (order > 0 || order == 0 && !el.IntervalEnd) {
+			below = el
+		}
+	}
+	if !intervals {
+		return perhaps
+	}
+	return answerOf(!below.IntervalEnd)
 }
 
 func hasAccept(elements []nftables.SetElement) bool {

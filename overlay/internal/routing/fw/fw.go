@@ -42,7 +42,10 @@
 // An ACL that denies something adds the chains "arriving", "ongoing", "judged", "leaving", "rejections", and one for
 // each name in it.
 // A second table has a copy of these and of "inbound", "outbound" and "attached", which no other process can delete
-// (docs/decisions/0010-acl-in-an-owned-table.md).
+// (docs/decisions/0010-acl-in-an-owned-table.md). That table also exists while Blocked returns a subnet.
+//
+// The chains "dns-in", "dns-out" and "dns-unclaimed" share port 53 with other DNS servers. Chain "icmp-errors" serves a
+// gateway without an announced address.
 //
 // The chains "map-in", "map-out" and "map-guard" translate mapped LANs 1:1 (docs/overlapping-lans.md).
 //
@@ -91,6 +94,8 @@ type Config struct {
 	Keep bool
 	// Files has the owner of the ACL's table after a takeover, and gets it from Detach. It may be nil.
 	Files *fdset.Set
+	// LogDrops lets the kernel report dropped sources to WatchDrops.
+	LogDrops bool
 	// Logger gets what is worth telling; nil discards it.
 	Logger *slog.Logger
 }
@@ -113,6 +118,12 @@ type Desired struct {
 	// Source is the IPv4 address that replaces that of the overlay interface where a foreign rule masquerades one of
 	// Networks. Other sites must accept it from this gateway. Not valid: the address of the interface.
 	Source netip.Addr
+	// Own are addresses of this host that are translated to Source too. They turn connection tracking on.
+	Own []netip.Prefix
+	// ErrorSource replaces the source of this host's ICMP errors into the overlay, if it is an IPv4 address.
+	ErrorSource netip.Addr
+	// Remote are the prefixes that are routed into the overlay.
+	Remote []netip.Prefix
 	// Networks are directly connected. With Restrict, those of containers may enter the overlay besides Prefixes.
 	Networks []Network
 	// Far is an address in the overlay: rules may be about where packets go.
@@ -130,7 +141,16 @@ type Desired struct {
 	// Expiries end the access of peers to and from the overlay.
 	Expiries []Expiry
 
-	outbound outbound // derived from the fields above and from foreign rules
+	outbound outbound         // derived from the fields above and from foreign rules
+	dns      []netip.AddrPort // see RedirectDNS
+	logGroup uint16           // the NFLOG group for dropped sources; 0 for none
+}
+
+// selector describes packets into the overlay. A prefix of length 0 stands for all addresses.
+type selector struct {
+	link         string // the incoming interface; "" for all
+	from, to     netip.Prefix
+	namesOverlay bool // the foreign rule names the overlay interface, and not only a destination
 }
 
 // Network is an interface of this host with its subnets.
@@ -150,7 +170,7 @@ type Subnet struct {
 
 // outbound says what becomes of packets for the overlay whose sources are not announced.
 type outbound struct {
-	chosen      []netip.Prefix // the sources of foreign NAT rules that name the overlay interface; /0 for a rule without one
+	chosen      []selector     // by foreign rules that name the overlay interface or a remote destination
 	containers  []string       // the interfaces of containers and virtual machines
 	blocked     []Subnet       // neither chosen nor of containers, although a foreign rule translates them
 	masqueraded []netip.Prefix // get Desired.Source
@@ -215,6 +235,7 @@ const (
 func (d Desired) digest() string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %t %v %v %v %v %v %v %v",
 		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
+	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup))
 	if d.Policy.Denies() {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy))
 	}
@@ -228,7 +249,7 @@ func (d Desired) digest() string {
 }
 
 // tableVersion changes whenever the same desired state is made into other rules.
-const tableVersion = "5"
+const tableVersion = "6"
 
 // commentPrefix begins the comment of every rule of ours.
 const commentPrefix = "planetmesh "

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"net/netip"
 	"slices"
 	"strings"
 	"time"
@@ -32,7 +33,10 @@ type Firewall struct {
 	installed uint64      // see Generation
 	others    translation // at the last listing
 	protected protectedACL
-	noNAT     bool // the kernel cannot translate in tables of family inet
+	drops     dropLog
+	dns       []netip.AddrPort // see RedirectDNS
+	redirects bool             // the kernel is known to support the rules for dns
+	noNAT     bool             // the kernel cannot translate in tables of family inet
 }
 
 // Open deletes a table that an earlier run left for this interface, or keeps it. It fails
@@ -58,6 +62,12 @@ func open(cfg Config, k kernel) (*Firewall, error) {
 	}
 	if err := f.inheritProtected(); err != nil {
 		return nil, fmt.Errorf("firewall: %w", err)
+	}
+	if cfg.LogDrops {
+		var err error
+		if f.drops, err = k.openDropLog(); err != nil {
+			f.log.Info("dropped sources are not reported; that needs the module nfnetlink_log", "err", err)
+		}
 	}
 	return f, nil
 }
@@ -111,6 +121,8 @@ func (f *Firewall) apply(d Desired) error {
 	if err != nil {
 		return err
 	}
+	d.dns, d.logGroup = f.dns, f.drops.group
+	f.drops.setRules(d.digest())
 	chains := f.chains(d, have.others)
 	want := comments(d, chains)
 	if have.exists && slices.Equal(have.comments, want) {
@@ -122,10 +134,25 @@ func (f *Firewall) apply(d Desired) error {
 			return &ContestedError{Table: f.table, Wait: wait}
 		}
 	}
-	err = f.set(chains, want)
-	if errors.Is(err, errors.ErrUnsupported) && have.others.any && !f.noNAT {
+	err = f.install(d, have.others)
+	if errors.Is(err, errors.ErrUnsupported) && d.logGroup != 0 {
+		d.logGroup = 0
+		if err = f.install(d, have.others); err == nil {
+			f.drops.group = 0
+			f.log.Info("dropped sources are not reported; that needs the modules nft_log and nft_limit")
+		}
+	}
+	return err
+}
+
+// install sets the table, without chain "source" if the kernel does not support that chain.
+func (f *Firewall) install(d Desired, others translation) error {
+	chains := f.chains(d, others)
+	want := comments(d, chains)
+	err := f.set(chains, want)
+	if errors.Is(err, errors.ErrUnsupported) && d.needsNAT(others) && !f.noNAT {
 		f.noNAT = true // since Linux 5.2, nft_chain_nat.c
-		chains = f.chains(d, have.others)
+		chains = f.chains(d, others)
 		want = comments(d, chains)
 		if err = f.set(chains, want); err != nil {
 			f.noNAT = false // something else is missing
@@ -178,6 +205,7 @@ func (f *Firewall) Close() error {
 	if f.closed {
 		return nil
 	}
+	f.drops.close()
 	if err := errors.Join(f.protected.close(), f.remove()); err != nil {
 		return fmt.Errorf("firewall: %w", err)
 	}
@@ -191,6 +219,7 @@ func (f *Firewall) Detach() (err error) {
 	f.turn <- struct{}{}
 	defer func() { <-f.turn }()
 	f.closed = true
+	f.drops.close()
 	if t := f.protected.table; t != nil {
 		err = f.files.PutConn(protectedName(f.link), t.conn)
 	}

@@ -55,10 +55,14 @@ func DiagnoseNAT(string, Flow, netip.Prefix) ([]SourceNAT, error) { return nil, 
 // Marks returns an error that matches errors.ErrUnsupported.
 func Marks(string) (uint32, error) { return 0, unsupported() }
 
-// RedirectUnclaimed returns an error that matches errors.ErrUnsupported.
-func RedirectUnclaimed(string, uint16, []netip.AddrPort) (func() error, error) {
-	return nil, unsupported()
-}
+// RedirectDNS returns an error that matches errors.ErrUnsupported.
+func (*Firewall) RedirectDNS([]netip.AddrPort) error { return unsupported() }
+
+// Dropped has no source to report.
+func (*Firewall) Dropped() []netip.Addr { return nil }
+
+// WatchDrops returns an error that matches errors.ErrUnsupported.
+func (*Firewall) WatchDrops(context.Context, func()) error { return unsupported() }
 
 // CanJoin returns an error that matches errors.ErrUnsupported.
 func CanJoin(string) error { return unsupported() }

@@ -28,21 +28,24 @@ func outboundChain(d Desired, others translation) chainRules {
 	if others.any { // published ports, port forwards and Kubernetes services
 		pass(matchStatus(ctDestinationNAT, true))
 	}
-	for _, p := range d.outbound.chosen {
-		if p.Bits() > 0 {
-			pass(matchAddress(p, source))
+	for _, s := range d.outbound.chosen {
+		if s.from.Bits() > 0 {
+			pass(s.match())
 		}
 	}
 	for _, s := range d.outbound.blocked {
 		drop(matchAddress(s.Prefix, source))
 	}
-	for _, p := range d.outbound.chosen {
-		if p.Bits() == 0 {
-			pass(matchFamily(familyOf(p)))
+	for _, s := range d.outbound.chosen {
+		if s.from.Bits() == 0 {
+			pass(s.match())
 		}
 	}
 	for _, link := range d.outbound.containers {
 		pass(matchLink(expr.MetaKeyIIFNAME, link))
+	}
+	if d.logGroup != 0 {
+		c.rules = append(c.rules, logDrop(d))
 	}
 	drop(nil)
 	return c
@@ -58,8 +61,8 @@ func (f *Firewall) Blocked() []Subnet {
 // foreignRules are the base chains of other programs that a forwarded packet passes.
 type foreignRules struct{ forward, sourceNAT []foreignChain }
 
-// outbound decides about the sources that are not announced.
-func (r foreignRules) outbound(link string, d Desired) (o outbound) {
+// outbound decides about the sources that are not announced. wasBlocked is from the previous decision.
+func (r foreignRules) outbound(link string, d Desired, wasBlocked []Subnet) (o outbound) {
 	overlay := Network{Link: link, Index: int(indexOf(link))}
 	// translate returns what the rules do with the packet of a subnet. In doubt, the translation is left to them.
 	translate := func(subnet netip.Prefix, p packet) fate {
@@ -69,74 +72,98 @@ func (r foreignRules) outbound(link string, d Desired) (o outbound) {
 		}
 		return f
 	}
-	for _, all := range []netip.Addr{netip.IPv4Unspecified(), netip.IPv6Unspecified()} {
-		everywhere := netip.PrefixFrom(all, 0)
-		o.chosen = append(o.chosen, r.chosen(packet{family: familyOf(everywhere), out: link, outIndex: uint32(overlay.Index)}, everywhere)...)
-	}
-	for _, p := range o.chosen {
-		if p.Bits() > 0 {
-			translate(p, packetFrom(Network{}, p).towards(overlay, d.far(p)))
+	o.chosen = r.chosenByNAT(overlay, d)
+	for _, s := range o.chosen {
+		to := d.far(s.from)
+		if s.to.Bits() > 0 {
+			to = s.to.Addr()
+		}
+		if s.from.Bits() > 0 {
+			translate(s.from, packetFrom(Network{Link: s.link}, s.from).towards(overlay, to))
 		}
 	}
 	for _, n := range d.Networks {
-		containers := n.Virtual != hostnet.NotVirtual && len(n.Subnets) == 0 // pods with host routes
-		for _, subnet := range n.Subnets {
-			p := packetFrom(n, subnet).towards(overlay, d.far(subnet))
-			switch f := translate(subnet, p); {
-			case n.Uplink || cidr.CoveredBy(subnet, d.Prefixes):
-			case r.hasContainers(n, subnet, f, d):
-				containers = true
-			case (f == masquerade || f == translated) && len(r.chosen(p, subnet)) == 0:
-				o.blocked = append(o.blocked, Subnet{n.Link, subnet})
-			}
-		}
-		if containers {
+		if n.Virtual != hostnet.NotVirtual && len(n.Subnets) == 0 { // pods with host routes
 			o.containers = append(o.containers, n.Link)
 		}
+		for _, prefix := range n.Subnets {
+			subnet, p := Subnet{n.Link, prefix}, packetFrom(n, prefix).towards(overlay, d.far(prefix))
+			switch f := translate(prefix, p); {
+			case n.Uplink || cidr.CoveredBy(prefix, d.Prefixes):
+			case len(r.sourceNAT) == 0 && slices.Contains(wasBlocked, subnet): // between the flush and the load of a firewall restart
+				o.blocked = append(o.blocked, subnet)
+			case mayHaveContainers(n, prefix, f, d) && r.admitContainers(&o, n, prefix, overlay, d):
+			case (f == masquerade || f == translated) && len(choice{d.Remote, isSourceNAT}.in(r.sourceNAT, p, prefix)) == 0:
+				o.blocked = append(o.blocked, subnet)
+			}
+		}
 	}
-	o.masqueraded = cidr.Sorted(o.masqueraded)
+	o.containers, o.masqueraded = slices.Compact(o.containers), cidr.Sorted(o.masqueraded)
 	return o
 }
 
-// hasContainers reports whether a subnet has containers or virtual machines that may use this host's address in the
-// mesh. intoOverlay is the fate of their packets for other sites.
-func (r foreignRules) hasContainers(n Network, subnet netip.Prefix, intoOverlay fate, d Desired) bool {
-	if n.Virtual == hostnet.NotVirtual || slices.ContainsFunc(d.Prefixes, subnet.Overlaps) {
-		return false
-	}
-	p := packetFrom(n, subnet)
-	// Docker, Podman, libvirt and LXD exempt the traffic within the subnet from their masquerade rule.
-	if n.Virtual == hostnet.VirtualCable && (intoOverlay == untouched || r.fateOf(p.towards(n, p.from)) != untouched) {
-		return false
-	}
-	return !r.isolated(p, d)
+// mayHaveContainers reports whether a subnet looks like one of containers or virtual machines. intoOverlay is the fate
+// of its packets for other sites.
+func mayHaveContainers(n Network, subnet netip.Prefix, intoOverlay fate, d Desired) bool {
+	virtual := n.Virtual == hostnet.VirtualNetwork || n.Virtual == hostnet.VirtualCable && intoOverlay != untouched
+	return virtual && !slices.ContainsFunc(d.Prefixes, subnet.Overlaps)
 }
 
-// isolated reports whether the firewall keeps the sender of p out of all announced LANs. Such a sender must not appear
-// at other sites with an address of these LANs.
-func (r foreignRules) isolated(p packet, d Desired) (isolated bool) {
+// admitContainers adds to o what a subnet of containers may send into the overlay, and reports whether there is any
+// such packet. A restriction of one subnet holds for the whole interface, and so for both address families.
+func (r foreignRules) admitContainers(o *outbound, n Network, subnet netip.Prefix, overlay Network, d Desired) bool {
+	from := func(s netip.Prefix) packet { return packetFrom(n, s).towards(overlay, d.far(s)) }
+	if !slices.ContainsFunc(n.Subnets, func(s netip.Prefix) bool { return r.restricted(from(s), d) }) {
+		o.containers = append(o.containers, n.Link)
+		return true
+	}
+	accepted := choice{d.Remote, acceptsSender}.in(r.forward, from(subnet), subnet)
+	for _, s := range accepted {
+		s.link = n.Link
+		o.chosen = append(o.chosen, s)
+	}
+	return len(accepted) > 0
+}
+
+// restricted reports whether the firewall restricts the sender of p towards an announced LAN. Such a sender must not
+// appear at other sites with an address of that LAN. Container engines isolate their bridges from each other, so
+// announced bridges count only if no LAN is open to the sender.
+func (r foreignRules) restricted(p packet, d Desired) bool {
+	var open, closed bool
 	for _, lan := range d.Networks {
 		for _, subnet := range lan.Subnets {
-			if lan.Link == p.in || familyOf(subnet) != p.family || !slices.ContainsFunc(d.Prefixes, subnet.Overlaps) {
+			at := slices.IndexFunc(d.Prefixes, subnet.Overlaps)
+			if lan.Link == p.in || familyOf(subnet) != p.family || at < 0 {
 				continue
 			}
-			if isolated = r.drops(p.towards(lan, lastHost(subnet))); !isolated {
-				return false
+			if d.Prefixes[at].Bits() > subnet.Bits() {
+				subnet = d.Prefixes[at]
 			}
+			drops := slices.ContainsFunc(r.forward, func(c foreignChain) bool { return c.restricts(p.towards(lan, lastHost(subnet)), p) })
+			if drops && lan.Virtual != hostnet.VirtualNetwork {
+				return true
+			}
+			open, closed = open || !drops, closed || drops
 		}
 	}
-	return isolated
+	return closed && !open
 }
 
-// drops reports whether a chain is certain to drop a packet.
-func (r foreignRules) drops(p packet) bool {
-	return slices.ContainsFunc(r.forward, func(c foreignChain) bool {
-		if !c.sees(p) {
-			return false
-		}
-		o := c.rules.follow(c.base, p)
-		return o.drop && !o.maybe
+// restricts reports whether the chain drops packets for a LAN by default, whatever its exceptions are, or has a drop
+// rule for the sender that does not apply towards the overlay. An ipset cannot be read here, and may contain the LAN.
+func (c foreignChain) restricts(toLAN, toOverlay packet) bool {
+	if !c.sees(toLAN) {
+		return false
+	}
+	lan, overlay := c.rules.follow(c.base, toLAN), c.rules.follow(c.base, toOverlay)
+	return lan.drop || slices.ContainsFunc(lan.drops, func(d dropRule) bool {
+		return d.namesSender && (!slices.Contains(overlay.drops, d) || slices.ContainsFunc(d.rule.Exprs, matchesIPSet))
 	})
+}
+
+func matchesIPSet(e expr.Any) bool {
+	m, ok := e.(*expr.Match)
+	return ok && m.Name == "set"
 }
 
 // fateOf returns what the chains do with the source of a packet that has no mark.
@@ -149,16 +176,6 @@ func (r foreignRules) fateOf(p packet) (all fate) {
 		}
 	}
 	return all
-}
-
-// chosen is walk.chosenSources for all chains.
-func (r foreignRules) chosen(p packet, within netip.Prefix) (found []netip.Prefix) {
-	for _, c := range r.sourceNAT {
-		if c.sees(p) {
-			found = append(found, (&walk{rs: c.rules, p: p, left: ruleLimit}).chosenSources(c.base, within, false, depthLimit)...)
-		}
-	}
-	return cidr.Sorted(found)
 }
 
 // packetFrom returns a packet of a host in a subnet of n.

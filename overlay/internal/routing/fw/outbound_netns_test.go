@@ -35,6 +35,9 @@ func TestUnannouncedSourcesNeedToBeContainersOrChosen(t *testing.T) {
 		subnet   = "172.20.0.0/22"
 		nat      = "iptables -t nat -A POSTROUTING -j MASQUERADE "
 		bySource = nat + "-s " + subnet
+		forward  = "; iptables -A FORWARD "
+		closed   = forward + "-i net0 -j DROP"
+		sets     = "nft 'table ip t { set s { type ipv4_addr; flags interval; elements = { 172.20.0.0/22, 192.168.10.0/24 }; }; chain c { "
 		blocked  = "[{net0 " + subnet + "}]"
 	)
 	f := mustOpen(t, "pm0")
@@ -46,7 +49,18 @@ func TestUnannouncedSourcesNeedToBeContainersOrChosen(t *testing.T) {
 		{"guest VLAN", wired("net0", subnet), bySource + " ! -o net0", "[] [] " + blocked},
 		{"rule for the uplink", wired("net0", subnet), bySource + " -o wan0", "[] [] []"},
 		{"SNAT", wired("net0", subnet), "iptables -t nat -A POSTROUTING -j SNAT --to 192.168.10.1", "[] [] " + blocked},
-		{"guests behind a veth", veth("net0", subnet), bySource, "[] [] " + blocked},
+		{"guests behind a veth", veth("net0", subnet), bySource + closed, "[] [] " + blocked},
+		{"namespace behind a veth", veth("net0", subnet), bySource, "[] [net0] []"},
+		{"masquerade by a set", veth("net0", subnet), sets + "type nat hook postrouting priority 100; ip saddr @s masquerade; }; }'", "[] [net0] []"},
+		{"drop by a set", bridged("net0", subnet), sets + "type filter hook forward priority 0; ip daddr @s drop; }; }'; " + bySource, "[] [] " + blocked},
+		{"exception for DNS", bridged("net0", subnet), bySource + forward + "-i net0 -p udp --dport 53 -j ACCEPT" + closed, "[] [] " + blocked},
+		{"port closed towards the LAN", bridged("net0", subnet), bySource + forward + "-i net0 -o lan0 -p tcp --dport 22 -j DROP", "[] [] " + blocked},
+		{"port closed everywhere", bridged("net0", subnet), bySource + forward + "-i net0 -p tcp --dport 25 -j DROP", "[] [net0] []"},
+		{"accept for all senders", bridged("net0", subnet), bySource + forward + "-o pm0 -j ACCEPT" + closed, "[] [] " + blocked},
+		{"accept towards the mesh", bridged("net0", subnet), bySource + forward + "-i net0 -o pm0 -j ACCEPT" + closed, "[net0 " + subnet + "] [] []"},
+		{"accept for a remote host", bridged("net0", subnet), bySource + forward + "-i net0 -d 192.168.20.2 -j ACCEPT" + closed, "[net0 " + subnet + " to 192.168.20.2/32] [] []"},
+		{"NAT towards a remote LAN", wired("net0", subnet), bySource + " -d 192.168.20.0/24", "[" + subnet + " to 192.168.20.0/24] [] []"},
+		{"NAT for an interface", wired("net0", subnet), sets + "type nat hook postrouting priority 100; iifname net0 oifname pm0 masquerade; }; }'", "[net0 0.0.0.0/0] [] []"},
 		{"containers behind a veth", veth("net0", subnet), bySource + " ! -o net0", "[] [net0] []"},
 		{"pod with a host route", Network{Link: "net0", Virtual: hostnet.VirtualCable}, nat, "[] [net0] []"},
 		{"container bridge", bridged("net0", subnet), bySource, "[] [net0] []"},
@@ -59,11 +73,19 @@ func TestUnannouncedSourcesNeedToBeContainersOrChosen(t *testing.T) {
 		for _, iptables := range []string{"iptables-nft", "iptables-legacy"} {
 			sh(t, strings.ReplaceAll(tt.rules, "iptables", iptables))
 			lan := wired("lan0", "192.168.10.0/24")
-			mustApply(t, f, Desired{Restrict: true, Prefixes: lan.Subnets, Networks: []Network{lan, tt.network}, Far: netip.MustParseAddr("192.168.20.0")})
-			if got := fmt.Sprint(f.others.outbound.chosen, f.others.outbound.containers, f.Blocked()); got != tt.want {
+			remote := netip.MustParsePrefix("192.168.20.0/24")
+			mustApply(t, f, Desired{Restrict: true, Prefixes: lan.Subnets, Networks: []Network{lan, tt.network}, Remote: []netip.Prefix{remote}, Far: remote.Addr()})
+			if owned := f.protected.table != nil; owned != (len(f.Blocked()) > 0) {
+				t.Errorf("%s, %s: owned table %t, blocked %v", tt.name, iptables, owned, f.Blocked())
+			}
+			var chosen []string
+			for _, s := range f.others.outbound.chosen {
+				chosen = append(chosen, strings.TrimSpace(strings.TrimSuffix(fmt.Sprintf("%s %v to %v", s.link, s.from, s.to), " to 0.0.0.0/0")))
+			}
+			if got := fmt.Sprint(chosen, f.others.outbound.containers, f.Blocked()); got != tt.want {
 				t.Errorf("%s, %s: got %s, want %s", tt.name, iptables, got, tt.want)
 			}
-			sh(t, iptables+" -F; "+iptables+" -t nat -F")
+			sh(t, iptables+" -F; "+iptables+" -t nat -F; nft 'add table ip t; delete table ip t'")
 		}
 	}
 }

@@ -13,7 +13,7 @@ import (
 // filtering, and keeps connection tracking on, while another process has flushed the main table. The main table cannot
 // be owned itself: with the kernel's WireGuard it has to outlive this process.
 type protectedACL struct {
-	table  *ownedTable // nil while the ACL denies nothing
+	table  *ownedTable // nil while the ACL denies nothing and no subnet is blocked
 	digest string      // of its content
 	err    error       // of the last change
 }
@@ -21,7 +21,7 @@ type protectedACL struct {
 // protect makes the copy as desired.
 func (f *Firewall) protect(d Desired) {
 	p := &f.protected
-	if !d.Policy.Denies() {
+	if !d.Policy.Denies() && len(d.outbound.blocked) == 0 { // an owned table makes nft refuse a saved ruleset
 		p.err = p.close()
 		return
 	}
@@ -61,7 +61,10 @@ func (f *Firewall) inheritProtected() error {
 // protectedChains come just after those of the main table, whose counters therefore show the drops.
 func protectedChains(link string, d Desired, others translation) []chainRules {
 	priority := *nftables.ChainPriorityMangle + 1
-	all := aclChains(link, d.Policy, priority)
+	var all []chainRules
+	if d.Policy.Denies() {
+		all = aclChains(link, d.Policy, priority)
+	}
 	all = append(all, mapGuard(link, d, priority)...)
 	if !d.Restrict {
 		return all
@@ -81,7 +84,7 @@ func (p *protectedACL) close() error {
 }
 
 // Unprotected says why another process can suspend the ACL by flushing the ruleset. It returns nil if none can, or if
-// the ACL denies nothing.
+// the ACL denies nothing and no subnet is blocked.
 func (f *Firewall) Unprotected() error {
 	f.turn <- struct{}{}
 	defer func() { <-f.turn }()

@@ -2,7 +2,6 @@ package fw
 
 import (
 	"encoding/binary"
-	"net"
 	"net/netip"
 	"slices"
 
@@ -50,60 +49,9 @@ func (f *Firewall) translation(c *nftables.Conn, chains []*nftables.Chain) trans
 		rules.sourceNAT, rules.forward = append(rules.sourceNAT, read(legacyPostrouting)...), append(rules.forward, read(legacyForward)...)
 	}
 	if f.desired != nil {
-		t.outbound = rules.outbound(f.link, *f.desired)
+		t.outbound = rules.outbound(f.link, *f.desired, f.others.outbound.blocked)
 	}
 	return t
-}
-
-// chosenSources returns the parts of within that rules translate which name the packet's outgoing interface. Such a
-// rule is there on purpose, unlike a rule that was meant for the internet.
-func (w *walk) chosenSources(c *nftables.Chain, within netip.Prefix, named bool, depth int) (found []netip.Prefix) {
-	for _, r := range w.rs.rulesOf(c) {
-		if w.left--; w.left < 0 || depth == 0 {
-			break
-		}
-		m := &matcher{walk: w, table: c.Table, regs: make(map[uint32]value)}
-		if m.rule(r) == no {
-			continue
-		}
-		named, within := named || m.named, narrowSource(r, within)
-		if named && slices.ContainsFunc(r.Exprs, translatesSource) {
-			found = append(found, within)
-		}
-		v, _ := verdictOf(r)
-		if m.verdict != nil {
-			v = *m.verdict
-		}
-		if next := w.rs.chains[keyOf(c.Table, v.Chain)]; next != nil {
-			found = append(found, w.chosenSources(next, within, named, depth-1)...)
-		}
-	}
-	return found
-}
-
-// narrowSource returns the source prefix that a rule matches, or within if the rule has no longer prefix. A rule loads
-// the leading bytes of the address, may mask them, and compares them.
-func narrowSource(r *nftables.Rule, within netip.Prefix) netip.Prefix {
-	load, length := loadAddress(familyOf(within), source), 0
-	for _, e := range r.Exprs {
-		loaded := length
-		length = 0
-		switch e := e.(type) {
-		case *expr.Payload:
-			if e.Base == load.Base && e.Offset == load.Offset && e.Len <= load.Len {
-				length = 8 * int(e.Len)
-			}
-		case *expr.Bitwise:
-			ones, _ := net.IPMask(e.Mask).Size()
-			length = min(loaded, ones)
-		case *expr.Cmp:
-			if e.Op == expr.CmpOpEq && loaded > within.Bits() {
-				addr, _ := netip.AddrFromSlice(slices.Concat(e.Data, make([]byte, load.Len))[:load.Len])
-				within = netip.PrefixFrom(addr, loaded).Masked()
-			}
-		}
-	}
-	return within
 }
 
 func translatesSource(e expr.Any) bool {
@@ -130,21 +78,47 @@ func (f *Firewall) sources(d Desired, others translation) chainRules {
 	c := chainRules{chain: &nftables.Chain{
 		Name: "source", Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting, Priority: &priority,
 	}}
-	if !others.any || f.noNAT {
+	if !d.needsNAT(others) || f.noNAT {
 		return c
 	}
 	for _, p := range d.Prefixes {
-		if !slices.ContainsFunc(d.outbound.chosen, p.Overlaps) {
+		if !slices.ContainsFunc(d.outbound.chosen, func(s selector) bool { return s.namesOverlay && s.from.Overlaps(p) }) {
 			c.rules = append(c.rules, keepSource(f.link, p))
 		}
 	}
-	for _, p := range d.outbound.masqueraded {
+	for _, p := range slices.Concat(d.Own, d.outbound.masqueraded) {
 		c.rules = append(c.rules, slices.Concat(matchLink(expr.MetaKeyOIFNAME, f.link), matchAddress(p, source), []expr.Any{
 			&expr.Immediate{Register: 1, Data: d.Source.AsSlice()},
 			&expr.NAT{Type: expr.NATTypeSourceNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1},
 		}))
 	}
 	return c
+}
+
+func (d Desired) needsNAT(others translation) bool { return others.any || len(d.Own) > 0 }
+
+// icmpErrorChains give this host's ICMP errors a source that other sites accept, so that path MTU discovery works.
+// An error gets no reply, so the rules need no conntrack.
+func icmpErrorChains(link string, from netip.Addr) []chainRules {
+	if !from.Is4() {
+		return nil
+	}
+	const unreachable, timeExceeded, headerChecksum = 3, 11, 10 // RFC 792 and RFC 791
+	c := chainRules{chain: baseChain("icmp-errors", nftables.ChainHookOutput, afterFilters)}
+	for _, icmpType := range []byte{unreachable, timeExceeded} {
+		c.rules = append(c.rules, slices.Concat(matchLink(expr.MetaKeyOIFNAME, link), matchFamily(unix.NFPROTO_IPV4), []expr.Any{
+			&expr.Meta{Key: expr.MetaKeyL4PROTO, Register: 1},
+			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{unix.IPPROTO_ICMP}},
+			&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Len: 1},
+			&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{icmpType}},
+			&expr.Immediate{Register: 1, Data: from.AsSlice()},
+			&expr.Payload{
+				OperationType: expr.PayloadWrite, SourceRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: source.offset4, Len: 4,
+				CsumType: expr.CsumTypeInet, CsumOffset: headerChecksum,
+			},
+		}))
+	}
+	return []chainRules{c}
 }
 
 // keepSource translates the sources of what this site sends into the overlay to

@@ -12,7 +12,7 @@ type Virtual uint8
 const (
 	// NotVirtual is an interface that may lead to other machines, or that is a port of another interface.
 	NotVirtual Virtual = iota
-	// VirtualNetwork is a bridge whose ports all end on this host, or the interface of a systemd-nspawn container.
+	// VirtualNetwork is a bridge with local ports and no physical port, or the interface of a systemd-nspawn container.
 	VirtualNetwork
 	// VirtualCable is one end of a veth pair. Its peer is in a container, or in a LAN if this host is a container itself.
 	VirtualCable
@@ -20,8 +20,11 @@ const (
 
 // virtualOf classifies the interface with a name and a kind.
 func virtualOf(name string, k kind, all []kind) Virtual {
-	external := func(port kind) bool {
-		return port.master == k.index && !slices.Contains([]string{"veth", "netkit", "tuntap", "tun", "dummy"}, port.name)
+	local := func(port kind) bool {
+		return port.master == k.index && slices.Contains([]string{"veth", "netkit", "tuntap", "tun", "dummy"}, port.name)
+	}
+	external := func(port kind) bool { // VXLAN joins the container bridges of several hosts
+		return port.master == k.index && !local(port) && (port.name != "vxlan" || !slices.ContainsFunc(all, local))
 	}
 	switch {
 	case k.master != 0:

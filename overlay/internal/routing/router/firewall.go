@@ -27,6 +27,7 @@ type firewall struct {
 	repair, diagnose loop.Trigger
 	aclChanged       loop.Trigger
 	denies           atomic.Bool // the ACL has a deny rule
+	warning          sync.Mutex  // held by warnUnannounced, so that an older result is never reported last
 	last             *fw.Desired // used by apply and setFilter only
 }
 
@@ -45,7 +46,7 @@ func openFirewall(cfg Config) (*firewall, error) {
 	if cfg.KeepHost {
 		return f, nil
 	}
-	table, err := fw.Open(fw.Config{Link: f.link, Keep: cfg.Adopt, Files: cfg.Files, Logger: f.report.Log})
+	table, err := fw.Open(fw.Config{Link: f.link, Keep: cfg.Adopt, Files: cfg.Files, LogDrops: true, Logger: f.report.Log})
 	switch {
 	case errors.Is(err, errors.ErrUnsupported):
 		f.warn(err)
@@ -78,6 +79,23 @@ func (f *firewall) setFilter(filter policy.Filter) {
 	}
 }
 
+func (f *firewall) redirectDNS(listeners []netip.AddrPort) error {
+	if f.table == nil {
+		return errNoRedirection
+	}
+	err := f.table.RedirectDNS(listeners)
+	if err == nil && f.table.Repair() != nil {
+		f.repair.Fire() // run warns and retries
+	}
+	return err
+}
+
+func (f *firewall) warnUnannounced() {
+	f.warning.Lock()
+	defer f.warning.Unlock()
+	f.report.Set(CheckUnannounced, append(blockedWarnings(f.table.Blocked(), f.link), droppedWarnings(f.table.Dropped(), f.link)...)...)
+}
+
 func (f *firewall) warnUnenforced(err error) {
 	if !f.denies.Load() {
 		err = nil
@@ -90,7 +108,7 @@ func (f *firewall) warn(err error) time.Duration {
 	unenforced, unprotected := err, error(nil)
 	if f.table != nil {
 		unprotected = f.table.Unprotected()
-		f.report.Set(CheckUnannounced, blockedWarnings(f.table.Blocked(), f.link)...)
+		f.warnUnannounced()
 	}
 	contested, isContested := errors.AsType[*fw.ContestedError](err)
 	if isContested && unprotected == nil { // the owned table enforces the ACL
@@ -124,6 +142,11 @@ func (f *firewall) run(ctx context.Context, check func()) {
 	if f.table == nil {
 		return
 	}
+	wg.Go(func() {
+		if err := f.table.WatchDrops(ctx, f.warnUnannounced); err != nil && ctx.Err() == nil {
+			f.report.Log.Warn("dropped sources are no longer reported", "err", err)
+		}
+	})
 	for waitForRules(ctx, f.repair, rulesPause, f.warn(f.table.Repair())) {
 	}
 }

@@ -20,6 +20,8 @@ import (
 // ErrUnsupported is overlay.ErrUnsupported.
 var ErrUnsupported = fmt.Errorf("not supported here: %w", errors.ErrUnsupported)
 
+var errNoRedirection = fmt.Errorf("redirection needs device tun and nftables, without keepHost: %w", ErrUnsupported)
+
 // Host is the network configuration of the machine. With a TUN device it is the kernel's (kernel.go); with any other
 // device the mesh changes nothing on the machine (unmanaged.go).
 type Host interface {
@@ -54,6 +56,8 @@ type Host interface {
 	SetAttachments(list []Attachment) error
 	// SetFilter installs an ACL ahead of Apply.
 	SetFilter(policy.Filter)
+	// RedirectDNS delivers the queries for port 53 that no socket takes to the listener with the same address.
+	RedirectDNS(listeners []netip.AddrPort) error
 	// Apply configures the host. Calls of Apply and SetFilter must not overlap.
 	Apply(ctx context.Context, want State) error
 

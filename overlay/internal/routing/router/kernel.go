@@ -105,6 +105,8 @@ func (h *kernel) Keeps(addr netip.Addr, p netip.Prefix) bool       { return h.Fa
 func (h *kernel) SetFilter(f policy.Filter)                        { h.fw.setFilter(f) }
 func (h *kernel) SetUplinks(to map[netip.Addr]hostnet.BypassRoute) { h.net.PreferBypass(to) }
 
+func (h *kernel) RedirectDNS(listeners []netip.AddrPort) error { return h.fw.redirectDNS(listeners) }
+
 func (h *kernel) SetKernelPort(port uint16) {
 	if port != 0 {
 		h.kernelPort.Store(&port)
@@ -201,7 +203,6 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 	case facts.IPv6:
 		d.Addresses, v6 = append(d.Addresses, want.Address), a
 	}
-	h.cfg.Report.Set(CheckSource, missingSource(cmp.Or(own, v4), want.Announced)...)
 	// Our route would not only lose against that of a routing daemon: FRRouting would withdraw its own for it.
 	routed := slices.DeleteFunc(slices.Clone(want.Routes), func(p netip.Prefix) bool { _, lost := facts.Preferred(p); return lost })
 	exported := make(map[netip.Prefix]bool, len(want.Exported))
@@ -237,10 +238,14 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 		rules.Expiries = want.Expiries()
 	}
 	rules.Unjoined, rules.Policy = h.cfg.Port.FragmentedPeers(), want.Filter
-	rules.Networks, rules.Far = localNetworks(onHost, attached), firstIPv4(want.Routes)
+	rules.Networks, rules.Remote, rules.Far = localNetworks(onHost, attached), want.Routes, firstIPv4(want.Routes)
 	if paired := h.updateOwnAddresses(facts, want.Announced); paired || !own.IsValid() {
 		rules.Source = v4
 	}
+	if !cmp.Or(own, v4).IsValid() && h.fw.table != nil {
+		translateOwnPackets(&rules, onHost, want.Announced)
+	}
+	h.cfg.Report.Set(CheckSource, missingSource(cmp.Or(own, v4, rules.Source), want.Announced)...)
 	h.applied.Store(&want)
 	h.fw.apply(rules)
 	h.aclInstalled(&want)

@@ -2,7 +2,9 @@ package router
 
 import (
 	"fmt"
+	"net/netip"
 	"slices"
+	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
@@ -39,4 +41,19 @@ func blockedWarnings(blocked []fw.Subnet, link string) (found []finding.Finding)
 		})
 	}
 	return found
+}
+
+// droppedWarnings names the other sources whose packets the filter has dropped.
+func droppedWarnings(sources []netip.Addr, link string) []finding.Finding {
+	if len(sources) == 0 {
+		return nil
+	}
+	var names []string
+	for _, a := range sources {
+		names = append(names, a.String())
+	}
+	return []finding.Finding{{
+		Cause: "packets for other sites were dropped in the last minutes, because their sources are not announced: " + strings.Join(names, ", "),
+		Fix:   fmt.Sprintf("to let a network in, announce it, or add a source NAT rule that names the mesh's interface (-s NETWORK -o %s -j MASQUERADE)", link),
+	}}
 }

@@ -7,6 +7,7 @@ import (
 	"slices"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
@@ -102,18 +103,56 @@ func isIPv4Network(p netip.Prefix) bool {
 // largestSubnet is the length of the shortest route that may describe one subnet. Shorter routes are summaries.
 const largestSubnet = 16
 
+// subnetsOf returns what this host knows about the subnet of an IPv4 address: the directly connected subnets and the
+// specific routes that contain the address. A summary or default route says nothing about subnets.
+func subnetsOf(facts hostnet.Facts, a netip.Addr) (found []netip.Prefix, connected bool) {
+	found = slices.DeleteFunc(connectedIPv4(facts), func(p netip.Prefix) bool { return !p.Contains(a) })
+	connected = len(found) > 0
+	covering := slices.Collect(facts.Routes.Covering(cidr.Host(a)))
+	for _, r := range slices.Concat(facts.LAN, covering[:min(1, len(covering))]) {
+		if r.Prefix.Contains(a) && r.Prefix.Bits() >= largestSubnet {
+			found = append(found, r.Prefix)
+		}
+	}
+	return found, connected
+}
+
 // isNetworkAddress reports whether an IPv4 address is the network address of its subnet. The netmask of a subnet behind
-// a router is not known here, so such an address must also end in .0.
+// a router is not known here. Such an address must end in .0 and begin a route, or else end in .0.0.
 func isNetworkAddress(facts hostnet.Facts, a netip.Addr) bool {
-	hasAsHost := func(p netip.Prefix) bool { return p.Contains(a) && (!isIPv4Network(p) || p.Masked().Addr() != a) }
-	subnets := connectedIPv4(facts)
-	if slices.ContainsFunc(subnets, hasAsHost) || slices.ContainsFunc(facts.LAN, func(r hostnet.HostRoute) bool { return hasAsHost(r.Prefix) }) {
-		return false
+	subnets, connected := subnetsOf(facts, a)
+	if len(subnets) == 0 {
+		subnets = []netip.Prefix{netip.PrefixFrom(a, largestSubnet)}
 	}
-	if routes := slices.Collect(facts.Routes.Covering(cidr.Host(a))); len(routes) > 0 && routes[0].Prefix.Bits() >= largestSubnet && hasAsHost(routes[0].Prefix) {
-		return false
+	return (connected || a.As4()[3] == 0) &&
+		!slices.ContainsFunc(subnets, func(p netip.Prefix) bool { return !isIPv4Network(p) || p.Masked().Addr() != a })
+}
+
+// isBroadcastAddress reports whether an IPv4 address is the last address of its subnet. Behind a router, the address
+// must end a route, and end in .255.
+func isBroadcastAddress(facts hostnet.Facts, a netip.Addr) bool {
+	subnets, connected := subnetsOf(facts, a)
+	return (connected || len(subnets) > 0 && a.As4()[3] == 255) &&
+		!slices.ContainsFunc(subnets, func(p netip.Prefix) bool { return !isIPv4Network(p) || cidr.Last(p.Masked()) != a })
+}
+
+// translateOwnPackets adds the rules for a gateway that has no announced IPv4 address. Its ICMP errors can have any
+// announced source. Its connections need an address that no host has, because ACLs identify hosts by address. A
+// broadcast address cannot be assigned to an interface, but serves for source NAT.
+func translateOwnPackets(rules *fw.Desired, facts hostnet.Facts, announced []netip.Prefix) {
+	for _, p := range announced {
+		if !p.Addr().Is4() {
+			continue
+		}
+		rules.ErrorSource = p.Addr()
+		if last := cidr.Last(p); isBroadcastAddress(facts, rules.Map.ToLAN(last)) {
+			rules.Source, rules.ErrorSource = last, last
+			for _, own := range connectedIPv4(facts) {
+				rules.Own = append(rules.Own, cidr.Host(own.Addr()))
+			}
+			return
+		}
 	}
-	return a.As4()[3] == 0 || slices.ContainsFunc(subnets, func(p netip.Prefix) bool { return p.Contains(a) })
 }
 
 // connectedIPv4 returns this host's IPv4 addresses outside of the overlay, ascending, with their prefix lengths.
@@ -129,15 +168,15 @@ func connectedIPv4(facts hostnet.Facts) (found []netip.Prefix) {
 	return found
 }
 
-// missingSource notes that this host forwards for an IPv4 network, but has no source address that other sites accept.
+// missingSource warns that this host forwards for an IPv4 network, but has no source address that other sites accept.
 func missingSource(source netip.Addr, announced []netip.Prefix) []finding.Finding {
 	at := slices.IndexFunc(announced, isIPv4Network)
 	if source.IsValid() || at < 0 {
 		return nil
 	}
 	return []finding.Finding{{
-		Note:  true,
 		Cause: fmt.Sprintf("this host has no address in %v, so its own programs and containers cannot reach other sites over IPv4", announced[at]),
-		Fix:   "if they need to, give this host an unused address of that prefix, or announce one of its addresses as a /32",
+		Fix: "give this host an unused address of that prefix, or grant and announce one of its addresses as a /32; " +
+			"if the prefix is a whole subnet behind a router and ends in .0, a route for exactly that prefix is enough",
 	}}
 }

@@ -54,6 +54,9 @@ func TestOverlayInterfaceDoesNotTakeTheAddressOfAHost(t *testing.T) {
 		{name: "part of a routed LAN", own: "10.0.0.1/24", route: "10.30.0.0/23", announced: "10.30.1.0/24"},
 		{name: "host route", own: "10.0.0.1/24", route: "10.30.0.0/32", announced: "10.30.0.0/16"},
 		{name: "summary route", own: "10.0.0.1/24", route: "10.0.0.0/8", announced: "10.30.0.0/16", want: "10.30.0.0"},
+		{name: "/24 behind a summary route", own: "10.0.0.1/24", route: "10.0.0.0/8", announced: "10.30.1.0/24"},
+		{name: "/24 behind the default route", own: "10.0.0.1/24", route: "0.0.0.0/0", announced: "10.30.1.0/24"},
+		{name: "/24 with a route", own: "10.0.0.1/24", route: "10.30.1.0/24", announced: "10.30.1.0/24", want: "10.30.1.0"},
 		{name: "mapped LAN", own: "192.168.2.1/24", mappedLAN: "192.168.2.0/24", announced: "10.200.2.0/24", want: "10.200.2.0"},
 		{name: "mapped part of the LAN", own: "192.168.2.1/24", mappedLAN: "192.168.2.64/28", announced: "10.200.2.0/28"},
 		{name: "mapped part with the gateway", own: "192.168.2.65/24", mappedLAN: "192.168.2.64/28", announced: "10.200.2.0/28"},
@@ -104,6 +107,20 @@ func TestSourceLiesInAnAnnouncedPrefix(t *testing.T) {
 	} {
 		if v4, v6 := ownSources(facts, tt.announced); v4.String() != tt.v4 || v6.String() != tt.v6 {
 			t.Errorf("%s: got %v and %v, want %s and %s", tt.name, v4, v6, tt.v4, tt.v6)
+		}
+	}
+}
+
+func TestOnlyTheEndOfAKnownSubnetIsABroadcastAddress(t *testing.T) {
+	facts := hostWith(map[string][]string{"eth1": {"192.168.2.1/23"}})
+	var routes []hostnet.HostRoute
+	for _, p := range prefixes("10.0.0.0/8", "10.30.1.128/25", "10.30.2.64/28") {
+		routes = append(routes, hostnet.HostRoute{Prefix: p, Interface: "eth1"})
+	}
+	facts.Routes = hostnet.NewRouteTable(routes...)
+	for addr, want := range map[string]bool{"192.168.3.255": true, "192.168.2.255": false, "10.30.1.255": true, "10.30.2.79": false, "10.30.3.255": false} {
+		if got := isBroadcastAddress(facts, netip.MustParseAddr(addr)); got != want {
+			t.Errorf("%s: got %t, want %t", addr, got, want)
 		}
 	}
 }

@@ -94,3 +94,5 @@ func interfaceAddrs() []netip.Addr {
 	}
 	return found
 }
+
+func (*unmanaged) RedirectDNS([]netip.AddrPort) error { return errNoRedirection }

@@ -1,0 +1,143 @@
+package fw
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/google/nftables/expr"
+	"github.com/mdlayher/netlink"
+	"golang.org/x/sys/unix"
+)
+
+// Constants of linux/netfilter/nfnetlink_log.h.
+const (
+	nflogConfig  = unix.NFNL_SUBSYS_ULOG<<8 | 1 // NFULNL_MSG_CONFIG
+	nflogCommand = 1                            // NFULA_CFG_CMD
+	nflogBind    = 1                            // NFULNL_CFG_CMD_BIND
+	nflogPayload = 9                            // NFULA_PAYLOAD
+	nflogPrefix  = 10                           // NFULA_PREFIX
+)
+
+const (
+	// The NFLOG groups that are tried lie far from the low numbers that operators use.
+	firstLogGroup, lastLogGroup = 28000, 28015
+	// dropsPerSecond limits the packets that the kernel reports.
+	dropsPerSecond = 10
+	// maxDropped limits the sources that are remembered, and dropMemory the time.
+	maxDropped = 16
+	dropMemory = 5 * time.Minute
+)
+
+// dropLog has the sources that the last rule of chain "outbound" drops. The kernel reports them through NFLOG.
+type dropLog struct {
+	conn   *netlink.Conn // nil if no group is bound; constant
+	group  uint16        // 0 if the rules do not log
+	digest string        // of the rules that have dropped the sources
+	seen   map[netip.Addr]time.Time
+}
+
+// openDropLog binds a free NFLOG group.
+func (k kernel) openDropLog() (dropLog, error) {
+	bind, err := netlink.MarshalAttributes([]netlink.Attribute{{Type: nflogCommand, Data: []byte{nflogBind}}})
+	if err != nil {
+		return dropLog{}, err
+	}
+	conn, err := k.dial()
+	if err != nil {
+		return dropLog{}, err
+	}
+	for group := uint16(firstLogGroup); group <= lastLogGroup; group++ {
+		if _, err = conn.Execute(netlink.Message{
+			Header: netlink.Header{Type: nflogConfig, Flags: netlink.Request | netlink.Acknowledge},
+			Data:   append(binary.BigEndian.AppendUint16([]byte{unix.AF_UNSPEC, unix.NFNETLINK_V0}, group), bind...),
+		}); err == nil {
+			return dropLog{conn: conn, group: group, seen: make(map[netip.Addr]time.Time)}, nil
+		}
+	}
+	return dropLog{}, errors.Join(err, conn.Close())
+}
+
+func (l *dropLog) close() {
+	if l.conn != nil {
+		_ = l.conn.Close() // only read from
+	}
+}
+
+// logDrop is the rule that reports packets. Its prefix tells its reports from late reports of earlier rules.
+func logDrop(d Desired) []expr.Any {
+	const ipv6Header = 40
+	return []expr.Any{
+		&expr.Limit{Type: expr.LimitTypePkts, Rate: dropsPerSecond, Unit: expr.LimitTimeSecond, Burst: maxDropped},
+		&expr.Log{
+			Key:   1<<unix.NFTA_LOG_GROUP | 1<<unix.NFTA_LOG_PREFIX | 1<<unix.NFTA_LOG_SNAPLEN,
+			Group: d.logGroup, Data: []byte(d.digest()), Snaplen: ipv6Header,
+		},
+	}
+}
+
+// setRules forgets the sources if the rules have changed, because the new rules may admit them.
+func (l *dropLog) setRules(digest string) {
+	if l.digest != digest {
+		l.digest = digest
+		clear(l.seen)
+	}
+}
+
+func (l *dropLog) add(m netlink.Message) {
+	if len(m.Data) < nfgenmsgLen {
+		return
+	}
+	d, err := netlink.NewAttributeDecoder(m.Data[nfgenmsgLen:])
+	if err != nil {
+		return
+	}
+	from, digest, at := netip.Addr{}, "", loadAddress(m.Data[0], source)
+	for d.Next() {
+		if b := d.Bytes(); d.Type() == nflogPayload && len(b) >= int(at.Offset+at.Len) {
+			from, _ = netip.AddrFromSlice(b[at.Offset:][:at.Len])
+		} else if d.Type() == nflogPrefix {
+			digest = d.String()
+		}
+	}
+	if _, known := l.seen[from]; from.IsValid() && digest == l.digest && (known || len(l.seen) < maxDropped) {
+		l.seen[from] = time.Now()
+	}
+}
+
+// Dropped returns the sources outside of Blocked whose packets for the overlay were dropped recently.
+func (f *Firewall) Dropped() []netip.Addr {
+	f.turn <- struct{}{}
+	defer func() { <-f.turn }()
+	return slices.SortedFunc(maps.Keys(f.drops.seen), netip.Addr.Compare)
+}
+
+// WatchDrops keeps Dropped current and calls changed after each update, until ctx ends. It returns nil at once if the
+// drops are not logged.
+func (f *Firewall) WatchDrops(ctx context.Context, changed func()) error {
+	l := &f.drops
+	if l.conn == nil {
+		return nil
+	}
+	defer context.AfterFunc(ctx, l.close)() // ends Receive
+	for {
+		_ = l.conn.SetReadDeadline(time.Now().Add(time.Minute)) // Receive reports a closed socket
+		messages, err := l.conn.Receive()
+		if err != nil && !transient(err) && !errors.Is(err, os.ErrDeadlineExceeded) {
+			return fmt.Errorf("firewall: read dropped packets: %w", err)
+		}
+		f.turn <- struct{}{}
+		maps.DeleteFunc(l.seen, func(_ netip.Addr, at time.Time) bool { return time.Since(at) > dropMemory })
+		for _, m := range messages {
+			l.add(m)
+		}
+		<-f.turn
+		changed()
+	}
+}
