@@ -333,7 +333,7 @@ e2e-testbed: native ## Planets on a real cluster: Services, partitions, target d
 
 # A part is the tests whose names begin with the part's name: TestInstall... for install. The part "other" is all the rest.
 # The parts apt and upgrade build further versions of Kubernetes.
-KUBE_PARTS := install operations recovery reference network check apt upgrade other
+KUBE_PARTS := install operations options recovery reference network check apt upgrade other
 KUBE_TESTS  = $(if $(filter other,$(PART)),-skip '(?i)^Test($(subst $() ,|,$(filter-out other,$(KUBE_PARTS))))',-run '(?i)^Test$(PART)')
 KUBE_RUN   ?= $(if $(PART),,$(if $(filter-out 1.34%,$(KUBE_VERSION)),TestOperations/PodsRunOnThisVersion))
 e2e-kube: native ## kubeinit on real clusters (PART=install, KUBE_RUN=TEST/SCENARIO, KUBE_VERSION=1.37: a short run); root, hours

@@ -14,37 +14,19 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 )
 
-// httpProxy refuses every connection, as a campus proxy refuses private addresses.
-const httpProxy = "http://127.0.0.1:3128"
-
-// The cluster has two control planes, a worker and a load balancer. SSH sessions on the nodes have an HTTP proxy.
+// The cluster has two control planes, a worker and a load balancer.
 func TestOperations(t *testing.T) {
 	c := newCluster(t, kubelab.Options{Hosts: []string{"lb", "master01", "master02", "node01"}})
-	for _, h := range []string{"master01", "master02", "node01"} {
-		c.on(h, "printf '%s_proxy="+httpProxy+"\\n' http https >> /etc/environment")
-	}
-	c.before = c.snapshots()
-	c.writeInventory([]byte(strings.Replace(c.inventoryWith(master02, loadBalancer), "gateways: [gw10]", `gateways: [gw10], httpProxy: "`+httpProxy+`"`, 1)))
+	c.writeInventory([]byte(c.inventoryWith(master02, loadBalancer)))
 	c.runScenarios([]scenario{
 		{"FailedWorkerIsRolledBack", failedWorkerIsRolledBack},
 		{"ControlPlaneJoinIsRetried", controlPlaneJoinIsRetried},
 		{"PodsRunOnThisVersion", podsRunOnThisVersion},
-		{"ContainerdUsesTheHTTPProxy", containerdUsesTheHTTPProxy},
 		{"KubeconfigWorksOutsideTheCluster", kubeconfigWorksOutsideTheCluster},
 		{"CertificatesAreRenewed", certificatesAreRenewed},
 		{"RedecideChangesNamesAndTimers", redecideChangesNamesAndTimers},
 		{"SnapshotMatchesItsChecksum", snapshotMatchesItsChecksum},
-		{"OptionsTakeEffect", optionsTakeEffect},
 	})
-}
-
-func containerdUsesTheHTTPProxy(t *testing.T, c *cluster) {
-	c.ensureInstalled()
-	operator := c.world.Operator() // ssh takes its home directory from the user database, not from $HOME
-	c.onOperator("ssh", "-i", operator.KeyFile(), "-oUserKnownHostsFile="+operator.KnownHostsFile(), "root@192.168.10.101", "printenv", "https_proxy")
-	if env := c.on("master01", `tr '\0' '\n' < /proc/$(pidof containerd)/environ`); !strings.Contains(env, "https_proxy="+httpProxy) {
-		t.Errorf("containerd has no proxy:\n%s", env)
-	}
 }
 
 func kubeconfigWorksOutsideTheCluster(t *testing.T, c *cluster) {

@@ -5,7 +5,36 @@ package e2etest
 import (
 	"strings"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 )
+
+// httpProxy refuses every connection, as a campus proxy refuses private addresses.
+const httpProxy = "http://127.0.0.1:3128"
+
+// SSH sessions on the nodes have an HTTP proxy. The options take as long as all of TestOperations, so they are a part
+// of their own.
+func TestOptions(t *testing.T) {
+	c := newCluster(t, kubelab.Options{Hosts: []string{"master01", "master02", "node01"}})
+	for _, h := range []string{"master01", "master02", "node01"} {
+		c.on(h, "printf '%s_proxy="+httpProxy+"\\n' http https >> /etc/environment")
+	}
+	c.before = c.snapshots()
+	c.writeInventory([]byte(strings.Replace(c.inventoryWith(master02), "gateways: [gw10]", `gateways: [gw10], httpProxy: "`+httpProxy+`"`, 1)))
+	c.runScenarios([]scenario{
+		{"ContainerdUsesTheHTTPProxy", containerdUsesTheHTTPProxy},
+		{"OptionsTakeEffect", optionsTakeEffect},
+	})
+}
+
+func containerdUsesTheHTTPProxy(t *testing.T, c *cluster) {
+	c.ensureInstalled()
+	operator := c.world.Operator() // ssh takes its home directory from the user database, not from $HOME
+	c.onOperator("ssh", "-i", operator.KeyFile(), "-oUserKnownHostsFile="+operator.KnownHostsFile(), "root@192.168.10.101", "printenv", "https_proxy")
+	if env := c.on("master01", `tr '\0' '\n' < /proc/$(pidof containerd)/environ`); !strings.Contains(env, "https_proxy="+httpProxy) {
+		t.Errorf("containerd has no proxy:\n%s", env)
+	}
+}
 
 // A running cluster gets an audit log, kubelet limits and encrypted Secrets. An invalid option is rolled back.
 func optionsTakeEffect(t *testing.T, c *cluster) {
