@@ -97,8 +97,8 @@ help-all: ## every target, by group
 ##@ Test
 
 test: ## the tests of every package, including whole meshes in virtual time; needs only Go
-	$(LESS_GC) go test -vet=off $(TEST_JOBS) ./...
-	$(if $(filter linux-%,$(NATIVE)),$(LESS_GC) go -C $(AGENT_MODULE) test -vet=off ./...)
+	$(LESS_GC) go test -vet=off $(TEST_JOBS) $(TESTFLAGS) ./...
+	$(if $(filter linux-%,$(NATIVE)),$(LESS_GC) go -C $(AGENT_MODULE) test -vet=off $(TESTFLAGS) ./...)
 
 # Some tests wait, so more packages run at once than there are CPUs.
 TEST_JOBS = -p $$(($$(getconf _NPROCESSORS_ONLN) + 2))
@@ -128,7 +128,7 @@ SHARD  ?= 1 2 3 4
 SUITES ?= $(foreach n,$(SHARD:/4=),$(or $(SHARD_$(n)),$(error SHARD=$(SHARD): the shards are 1, 2, 3 and 4)))
 SKIP   ?=
 # These variables change what a suite shows, so a result counts only for the values that it was run with.
-SETTINGS := BUILT_BY BYTES DATAPATH ENDPOINT FAULTS FUZZTIME GATEWAYS KUBE_RUN KUBE_VERSION MESHD RELEASED SEED SEEDS SITE30
+SETTINGS := BUILT_BY BYTES DATAPATH ENDPOINT FAULTS FUZZTIME GATEWAYS KUBE_RUN KUBE_VERSION MESHD RELEASED SEED SEEDS SITE30 TESTFLAGS
 
 test-all: export TEST_SETTINGS = $(strip $(foreach v,$(SETTINGS),$(if $(filter command environment,$(origin $(v))),$(v)=$($(v)))))
 test-all: ## CI, every demo and every heavy suite; resumes (SHARD=1 to 4, SUITES=, SKIP=, LOGS=DIR); root, hours
@@ -158,8 +158,8 @@ tests: test ## make test, and its short tests again with the race detector
 	$(RACE) go test -race -short -cpu 1 -vet=off $(TEST_JOBS) ./...
 
 integration: bin/meshd ## tests in network namespaces and with outside programs (make deps); root or user namespaces
-	$(WITH_MESHD) $(RACE) .ci/tagged integration -race -parallel 8 -timeout 30m
-	cd $(AGENT_MODULE) && $(RACE) $(CURDIR)/.ci/tagged integration -race
+	$(WITH_MESHD) $(RACE) .ci/tagged integration -race -parallel 8 -timeout 30m $(TESTFLAGS)
+	cd $(AGENT_MODULE) && $(RACE) $(CURDIR)/.ci/tagged integration -race $(TESTFLAGS)
 
 kernel-smoke: bin/meshd ## data paths kernel and auto forward packets, in one short QEMU boot; root
 	$(WITH_MESHD) .ci/kernel --smoke

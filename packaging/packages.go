@@ -58,7 +58,7 @@ func (r *release) nfpm(format nfpm.Packager, name string, prog program, arch str
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(dir)
+	defer func() { _ = os.RemoveAll(dir) }()
 	info := &nfpm.Info{
 		Name: prog.name, Version: r.version, Arch: arch, Platform: "linux", Section: "net", Priority: "optional", MTime: r.date,
 		Description: prog.summary + "\n" + prog.description, Maintainer: maintainer, Homepage: homepage, License: licence, DisableGlobbing: true,
