@@ -22,7 +22,7 @@ func table(output string) []string {
 }
 
 const stubs = `
-good: ; @echo good said $(WORD) timing=$$PLANETMESH_TIMING.
+good: ; @echo good said $(WORD) timing=$${PLANETMESH_TIMING:-}.
 bad: ; @echo bad said no; false
 writes: ; echo measured >$(DOCS)/page.md
 ignores-docs: ; echo measured >docs/page.md

@@ -17,10 +17,12 @@ import (
 // TestSiteBehindItsOwnRouterIsReached founds a mesh behind a home router that lets nothing in. A gateway on the internet
 // joins by the ticket; no address was typed anywhere.
 func TestSiteBehindItsOwnRouterIsReached(t *testing.T) {
+	testwait.Timed(t)
 	t.Parallel()
 	lab := newLab(t, netlabtest.HomeTopology())
 	home := lab.World().Host("home")
-	netlabtest.StartPortForwarding(t, home, "enable_natpmp=yes")
+	// A release by PCP or NAT-PMP is one datagram, which a slow router still processes after meshd has stopped.
+	netlabtest.StartPortForwarding(t, home, "enable_natpmp=yes", "enable_upnp=no")
 	site := meshlab.Gateway{Host: "gw", Site: "home", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.1.0/24")}}
 	ctx := testwait.Context(t)
 	if _, err := lab.Init(ctx, "planet", site); err != nil {
@@ -39,9 +41,14 @@ func TestSiteBehindItsOwnRouterIsReached(t *testing.T) {
 		}
 		return nil
 	})
-	if text := mustMeshd(t, lab, "gw", "", "status"); !strings.Contains(text, "forwarded  from 25.0.0.1:17946 by router 192.168.1.1 (pcp), ") {
-		t.Errorf("status:\n%s", text)
-	}
+	var text string
+	testwait.Until(t, func() error {
+		if text = mustMeshd(t, lab, "gw", "", "status"); !strings.Contains(text, "forwarded  from 25.0.0.1:17946 by router 192.168.1.1 (") {
+			return errors.New("status:\n" + text)
+		}
+		return nil
+	})
+	testwait.Minimum(t, "mappings that the router granted before PCP timed out", strings.Count(text, "(pcp), "), 1)
 	if text := mustMeshd(t, lab, "far", "", "status"); !strings.Contains(text, "forwarded  no: this host has a public address itself\n") {
 		t.Errorf("status of who needs no router:\n%s", text)
 	}
@@ -51,7 +58,10 @@ func TestSiteBehindItsOwnRouterIsReached(t *testing.T) {
 	if err := lab.Stop(ctx, "gw"); err != nil {
 		t.Fatal(err)
 	}
-	if rules := mustRun(t, lab, "home", "nft", "list", "ruleset"); strings.Contains(rules, "17946") {
-		t.Errorf("the router still forwards:\n%s", rules)
-	}
+	testwait.Until(t, func() error { // sooner than the lease of ten minutes ends
+		if rules := mustRun(t, lab, "home", "nft", "list", "ruleset"); strings.Contains(rules, "17946") {
+			return errors.New("the router still forwards:\n" + rules)
+		}
+		return nil
+	})
 }

@@ -135,11 +135,14 @@ chmod 755 /usr/local/bin/systemctl
 // Three machines without a gateway get meshd, create a mesh and join it. A rollback restores their previous state.
 // Only systemd is replaced by a script.
 func TestRealMeshOfSingleMachines(t *testing.T) {
-	meshd := filepath.Join(t.TempDir(), "meshd")
-	build := exec.CommandContext(t.Context(), "go", "build", "-o", meshd, "github.com/planetmesh/planetmesh/meshd")
-	build.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("%v: %s", err, out)
+	meshd := os.Getenv("MESHD")
+	if meshd == "" {
+		meshd = filepath.Join(t.TempDir(), "meshd")
+		build := exec.CommandContext(t.Context(), "go", "build", "-o", meshd, "github.com/planetmesh/planetmesh/meshd")
+		build.Env = append(os.Environ(), "CGO_ENABLED=0")
+		if out, err := build.CombinedOutput(); err != nil {
+			t.Fatalf("%v: %s", err, out)
+		}
 	}
 	c := newCloud(t)
 	topology := netlab.Topology{Nets: []netlab.Net{{Name: "underlay", Prefixes: []netip.Prefix{netip.MustParsePrefix("198.18.0.0/24")}}}}
