@@ -27,6 +27,7 @@ func TestMain(m *testing.M) {
 // TestMiniupnpdForwards speaks every method with the distribution's miniupnpd. Sockets are those of a host of the
 // laboratory: nothing is asked from the machine's own network namespace.
 func TestMiniupnpdForwards(t *testing.T) {
+	testwait.Timed(t)
 	t.Parallel()
 	w := netlabtest.Start(t, netlabtest.HomeTopology())
 	daemon := netlabtest.StartPortForwarding(t, w.Host("home"), "enable_natpmp=yes", "system_uptime=yes")
@@ -43,7 +44,7 @@ func TestMiniupnpdForwards(t *testing.T) {
 	start := func(n int, method Method) *Mapper {
 		m := New(Config{Port: 17946, Nonce: [12]byte{1, 2, 3}, Network: w.Host("gw"), Route: func() Route { return atHome }})
 		m.methods = m.methods[n : n+1]
-		m.step(t.Context())
+		search(t, m)
 		if s := m.State(); s.Method != method || s.External.Port() != 17946 {
 			t.Fatalf("%s: got %+v", method, s)
 		}
@@ -64,8 +65,7 @@ func TestMiniupnpdForwards(t *testing.T) {
 		run(t, w, "ip", "address", "flush", "dev", "wan")
 		run(t, w, "ip", "address", "add", outer+"/24", "dev", "wan")
 		daemon = netlabtest.StartPortForwarding(t, w.Host("home"), "enable_natpmp=yes", "system_uptime=yes")
-		m.due = time.Time{} // refreshInterval later
-		m.step(t.Context())
+		search(t, m)
 		if s := m.State(); s.External.Addr().String() != outer {
 			t.Errorf("%s: after a restart of the router: %+v, want %s", method, s, outer)
 		}
@@ -73,19 +73,32 @@ func TestMiniupnpdForwards(t *testing.T) {
 			t.Errorf("%s: after a restart of the router, the packet from outside says %q", method, got)
 		}
 		m.giveBack(t.Context())
-		if rules := run(t, w, "nft", "list", "ruleset"); strings.Contains(rules, "17946") {
-			t.Errorf("%s: the router still forwards:\n%s", method, rules)
-		}
+		testwait.True(t, "the release by "+string(method), func() bool { return !strings.Contains(run(t, w, "nft", "list", "ruleset"), "17946") })
 	}
 
 	run(t, w, "ip", "address", "add", "192.168.1.254/24", "dev", "lan") // as VRRP does
 	floating := Route{Gateway: netip.MustParseAddr("192.168.1.254"), Local: self}
 	m := New(Config{Port: 17946, Network: w.Host("gw"), Route: func() Route { return floating }})
 	m.methods = m.methods[2:]
-	m.step(t.Context())
+	search(t, m)
 	if s := m.State(); !s.External.IsValid() || throughRouter(t, w, inside, s) != string(UPnP) {
 		t.Errorf("through a floating address: %+v", s)
 	}
+}
+
+// search takes the steps of Run, without its pauses, until the router has answered before the request timed out.
+func search(t *testing.T, m *Mapper) {
+	t.Helper()
+	searches := 0
+	testwait.Until(t, func() error {
+		searches++
+		m.due = time.Time{}
+		if m.step(t.Context()); m.State().Why != "" {
+			return fmt.Errorf("%+v", m.State())
+		}
+		return nil
+	})
+	testwait.Budget(t, "searches for a mapping", searches, 1)
 }
 
 // run runs a command on the router.
