@@ -5,6 +5,7 @@ package netlabtest
 
 import (
 	"context"
+	"strings"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
@@ -53,4 +54,18 @@ func mustSnapshot(ctx context.Context, t testing.TB, w *netlab.World, name strin
 		t.Fatal(err)
 	}
 	return s
+}
+
+// AddAddress adds an address with its prefix length to a link, and waits until the host receives on that address. Even
+// with nodad, an IPv6 address gets its local route only later, in addrconf_dad_work (Linux, net/ipv6/addrconf.c).
+func AddAddress(t testing.TB, h *netlab.Host, link, prefix string) {
+	t.Helper()
+	if _, err := h.Run(t.Context(), "ip", "address", "add", prefix, "dev", link, "nodad"); err != nil {
+		t.Fatal(err)
+	}
+	address, _, _ := strings.Cut(prefix, "/")
+	testwait.True(t, "the local route of "+address, func() bool {
+		route, err := h.Run(t.Context(), "ip", "route", "get", address)
+		return err == nil && strings.HasPrefix(route, "local ")
+	})
 }

@@ -94,7 +94,7 @@ func TestGatewayIsReachedAtItsSecondAddress(t *testing.T) {
 		b.ClearSources()
 		b.addr = b.at(row.first)
 		reach(row.first)
-		ip("address", "add", row.second+row.length, "dev", "eth0", "nodad")
+		netlabtest.AddAddress(t, w.Host("b"), "eth0", row.second+row.length)
 		b.ClearSources()
 		b.addr = b.at(row.second)
 		reach(row.second)

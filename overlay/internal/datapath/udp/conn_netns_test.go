@@ -255,12 +255,7 @@ func TestAnswersFollowAnAddressThatComesAndGoes(t *testing.T) {
 		mustIP(t, a, "address", "del", row.asked+row.length, "dev", "eth0")
 		answer(e, row.other)
 		answer(e, row.other)
-		mustIP(t, a, "address", "add", row.asked+row.length, "dev", "eth0", "nodad")
-		// Even with nodad, an IPv6 address gets its local route only later, in addrconf_dad_work (net/ipv6/addrconf.c).
-		testwait.True(t, "the local route of "+row.asked, func() bool {
-			route, err := a.Run(t.Context(), "ip", "route", "get", row.asked)
-			return err == nil && strings.HasPrefix(route, "local ")
-		})
+		netlabtest.AddAddress(t, a, "eth0", row.asked+row.length)
 		answer(ask(), row.asked)
 	}
 }

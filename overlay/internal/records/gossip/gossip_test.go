@@ -312,7 +312,7 @@ func TestPacketNeverBlocks(t *testing.T) {
 	defer close(release)
 	const peers = 10
 	for i := 1; i <= peers; i++ {
-		net.nodes[testID(i)] = &node{id: testID(i)}
+		net.hostile(i)
 	}
 	stopped, err := New(Config{Self: d.id, Addr: net.addr, Send: d.send, Open: d.open})
 	if err != nil {
