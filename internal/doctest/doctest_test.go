@@ -10,6 +10,8 @@ import (
 	"slices"
 	"strings"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 const root = "../.." // of the repository, seen from this package
@@ -17,6 +19,7 @@ const root = "../.." // of the repository, seen from this package
 // texts returns the files of the repository with an extension, by their path in it.
 func texts(t *testing.T, extension string) map[string]string {
 	t.Helper()
+	testwait.Long(t) // no product code runs in these tests
 	out := make(map[string]string)
 	err := filepath.WalkDir(root, func(name string, d fs.DirEntry, err error) error {
 		switch {

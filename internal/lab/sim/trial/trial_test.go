@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/sim/figures"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/play"
 	"github.com/planetmesh/planetmesh/internal/lab/sim/schedule"
+	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
 var (
@@ -36,6 +37,7 @@ func logger(gateway string) *slog.Logger {
 // The result of a run is data: a broken rule fails the test only where nobody
 // reads the result.
 func TestTrial(t *testing.T) {
+	testwait.Long(t)
 	s := schedule.New(*seed, schedule.Options{Gateways: *gateways})
 	if *scheduleFile != "" {
 		s = schedule.Schedule{}
