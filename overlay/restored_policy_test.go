@@ -72,9 +72,8 @@ func TestRestoreDoesNotRollThePolicyBack(t *testing.T) {
 				w.lose(kyoto)
 				time.Sleep(time.Until(end) * 6 / 10) // virtual: the certificate is due for renewal
 				w.stores[kyoto] = backup
-				w.start(kyoto)
-				time.Sleep(90 * time.Second) // virtual: no peer answers
 				w.start(0)
+				w.start(kyoto)
 				testwait.Within(t, 5*time.Minute, "the certificate is renewed", func() bool { return w.meshes[kyoto].Status().Self.NotAfter.After(end) })
 				expect("after the restore of a backup that is due for renewal", true)
 			})

@@ -37,8 +37,7 @@ func (s *Service) renewIfDue(ctx context.Context) {
 	lifetime := c.NotAfter.Sub(c.NotBefore)
 	// An ephemeral certificate would expire unrenewed if the clock here were some minutes behind.
 	old := !now.Before(c.NotBefore.Add(lifetime/2)) || c.Ephemeral && time.Since(s.lastRenewal) >= lifetime/2
-	postponed := old && now.Before(c.NotAfter.Add(-lifetime/4)) && s.isIsolatedIssuer()
-	if !urgent && (!old || postponed || time.Since(s.lastRenewal) < min(renewPause, lifetime/4)) {
+	if !urgent && (!old || time.Since(s.lastRenewal) < min(renewPause, lifetime/4)) {
 		s.report.Warn("renew", "") // it may have been renewed for another reason
 		return
 	}
@@ -51,22 +50,6 @@ func (s *Service) renewIfDue(ctx context.Context) {
 		s.lastRenewal = time.Now()
 	}
 	s.warnUnrenewed(err)
-}
-
-// isIsolatedIssuer reports whether this gateway could renew its own certificate while none of its peers answers. After a
-// restore, the record with that certificate would supersede the last record unseen, and so hide a rollback of the ACL.
-func (s *Service) isIsolatedIssuer() bool {
-	hasPeers := false
-	for _, r := range s.registry.Members() {
-		if r.ID == s.self.ID {
-			continue
-		}
-		if s.peers.Alive(r.ID) {
-			return false
-		}
-		hasPeers = true
-	}
-	return hasPeers && s.Issuer() != nil
 }
 
 // warnUnrenewed shows the result of a renewal in the status.
