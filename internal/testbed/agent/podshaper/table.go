@@ -104,7 +104,8 @@ func (f family) createOwned(conn *netlink.Conn) error {
 // Neighbor discovery passes both chains, as ARP does.
 func (t *table) fill(queue expr.Any) error {
 	own := &nftables.Table{Family: t.id, Name: tableName}
-	t.peers = &nftables.Set{Table: own, Name: "peers", KeyType: t.address}
+	// Without an ID, the library takes the next value of a global counter that has no lock (AddSet in nftables v0.3.0).
+	t.peers = &nftables.Set{Table: own, ID: uint32(t.id), Name: "peers", KeyType: t.address}
 	if err := t.conn.AddSet(t.peers, nil); err != nil {
 		return err
 	}
