@@ -3,9 +3,11 @@
 SHELL       := bash
 .SHELLFLAGS := -euo pipefail -c
 
-# One build configuration, so that all targets share Go's build cache. Only the race detector needs cgo.
+# One build configuration, so that all targets share Go's build cache. Only the race detector needs cgo. DWARF takes a fifth
+# of the compiler's time, and only debuggers read it; stack traces and profiles do not need it.
+BUILD_FLAGS        := -trimpath -gcflags=all=-dwarf=false
 export CGO_ENABLED := 0
-export GOFLAGS     := $(filter-out -trimpath,$(shell go env GOFLAGS)) -trimpath
+export GOFLAGS     := $(filter-out $(BUILD_FLAGS),$(shell go env GOFLAGS)) $(BUILD_FLAGS)
 # By default, a program with the race detector sleeps for a second when it exits.
 RACE := CGO_ENABLED=1 GORACE=atexit_sleep_ms=0
 # Compiler, linter and simulations allocate a lot, so they trade memory for time. Benchmarks keep Go's default.
@@ -24,7 +26,7 @@ DATE    ?= $(shell git show -s --format=%cI HEAD 2>/dev/null)
 # Static and reproducible: no C, no paths, no build ID; the revision comes from above instead of the go command.
 MODULE   := github.com/planetmesh/planetmesh
 STAMP    := -X $(MODULE)/internal/version.linkedVersion=$(VERSION) -X $(MODULE)/internal/version.linkedCommit=$(COMMIT) -X $(MODULE)/internal/version.linkedDate=$(DATE)
-STATIC   := $(LESS_GC) go build -buildvcs=false
+STATIC   := GOGC=off GOMEMLIMIT=512MiB go build -buildvcs=false
 # planet-agent runs only on Linux, and its packages and its main are modules of their own because of client-go.
 AGENT_MODULE := internal/testbed/agent
 AGENT_MAIN   := kubeinit/planet-agent
@@ -57,19 +59,19 @@ build: native agents ## static, reproducible meshd and kubeinit in bin/, and the
 native: $(PROGRAMS) ## the commands for this machine alone
 
 bin/meshd bin/kubeinit:
-	$(STATIC) -ldflags '-buildid= $(STAMP)' -o $@ ./$(@F)
+	$(STATIC) -ldflags '-w -buildid= $(STAMP)' -o $@ ./$(@F)
 bin/kubectl-planet:
-	$(STATIC) -ldflags '-buildid= $(STAMP)' -o $@ ./kubeinit/$(@F)
+	$(STATIC) -ldflags '-w -buildid= $(STAMP)' -o $@ ./kubeinit/$(@F)
 bin/planet-agent:
-	GOOS=linux $(PLANET_AGENT) -ldflags '-buildid= $(STAMP)' -o $(CURDIR)/$@ .
+	GOOS=linux $(PLANET_AGENT) -ldflags '-w -buildid= $(STAMP)' -o $(CURDIR)/$@ .
 
 # Agents keep their build ID, which is a hash of the inputs: with it, go build leaves an up-to-date file alone.
 agents: ## kubeinit and meshd for hosts of other platforms, as bin/NAME-linux-ARCH (AGENTS="amd64 arm64")
-	for p in $(filter-out $(NATIVE),$(addprefix linux-,$(AGENTS))); do for c in kubeinit meshd; do GOOS=linux GOARCH=$${p#*-} $(STATIC) -ldflags '$(STAMP)' -o bin/$$c-$$p ./$$c; done; done
+	for p in $(filter-out $(NATIVE),$(addprefix linux-,$(AGENTS))); do for c in kubeinit meshd; do GOOS=linux GOARCH=$${p#*-} $(STATIC) -ldflags '-w $(STAMP)' -o bin/$$c-$$p ./$$c; done; done
 
 # Not part of build: client-go takes minutes to cross-compile.
 planet-agents: ## planet-agent for test bed nodes of other platforms, as bin/planet-agent-linux-ARCH (AGENTS="amd64 arm64")
-	for p in $(filter-out $(NATIVE),$(addprefix linux-,$(AGENTS))); do GOOS=linux GOARCH=$${p#*-} $(PLANET_AGENT) -ldflags '$(STAMP)' -o $(CURDIR)/bin/planet-agent-$$p .; done
+	for p in $(filter-out $(NATIVE),$(addprefix linux-,$(AGENTS))); do GOOS=linux GOARCH=$${p#*-} $(PLANET_AGENT) -ldflags '-w $(STAMP)' -o $(CURDIR)/bin/planet-agent-$$p .; done
 
 # The binaries for this machine print the unit and the completions. packaging/ is a module of its own.
 dist: ## reproducible packages, tarballs, container images, SBOMs and checksums in dist/ (DIST_PLATFORMS=linux/amd64)

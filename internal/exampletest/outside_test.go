@@ -27,7 +27,7 @@ func TestGoExamplesWorkOutsideTheModule(t *testing.T) {
 		files[i] = path.Dir(files[i])
 	}
 	dir, version := t.TempDir(), regexp.MustCompile(`(?m)^go .*\n`).FindString(read(t, "go.mod"))
-	work, args := version+"use \""+source+"\"\n", []string{"test", "-trimpath", "-vet=off", "-ldflags=-s"}
+	work, args := version+"use \""+source+"\"\n", []string{"test", "-trimpath", "-gcflags=all=-dwarf=false", "-vet=off", "-ldflags=-s"}
 	for _, name := range slices.Compact(files) {
 		must(t, os.CopyFS(filepath.Join(dir, name), os.DirFS(filepath.Join(root, "examples", name))))
 		must(t, os.WriteFile(filepath.Join(dir, name, "go.mod"), []byte("module example.org/"+name+"\n"+version), 0o644))
