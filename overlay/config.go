@@ -151,6 +151,14 @@ type Config struct {
 	// lie within one of these prefixes. Empty means all authorised routes.
 	Accept []netip.Prefix
 
+	// Strict replaces each default under which a key of another gateway widens what enters or
+	// leaves this site. docs/organisations.md lists these defaults.
+	Strict bool
+
+	// TrustEphemeral lists the sites whose ephemeral members may request here what permanent members
+	// may, such as measurements and impairments. A site of another organisation is ORGANISATION/SITE.
+	TrustEphemeral []string
+
 	// Map gives LANs other prefixes in the mesh, for sites with the same subnet. Grants, Routes and the ACL have
 	// those of the mesh. It needs DeviceTUN, without KeepHost.
 	Map PrefixMap
@@ -264,7 +272,7 @@ func (c Config) Validate() error {
 		}
 	}
 	errs = append(errs, validateRoutes(c.Routes), c.Offload.check(), validatePaths(c.Paths))
-	errs = append(errs, c.Names.settings().Validate(), c.checkMap(), c.checkRouting())
+	errs = append(errs, c.Names.settings().Validate(), c.checkMap(), c.checkRouting(), c.checkBoundary())
 	for _, p := range c.Accept {
 		if !p.IsValid() || p != p.Masked() {
 			invalid("accept %v: want a prefix without host bits", p)

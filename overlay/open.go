@@ -266,7 +266,9 @@ func (m *Mesh) buildTransports() (err error) {
 	if err != nil {
 		return err
 	}
-	m.api = peerapi.New(peerapi.Config{Self: m.self, Report: m.report, Streams: m.streams, Handler: e})
+	m.api = peerapi.New(peerapi.Config{Self: m.self, Report: m.report, Streams: m.streams, Handler: peerapi.EphemeralFilter{
+		Next: e, Self: m.self.ID, Registry: m.registry, Report: m.report, Trusted: m.cfg.TrustEphemeral, Strict: m.cfg.Strict,
+	}})
 	m.membership, err = membership.Open(membership.Config{
 		Self: m.self, Report: m.report, Registry: m.registry, Peers: m.peers, API: m.api, Listener: e,
 		Lifetime: m.cfg.CertificateLifetime, Stopped: m.stopped,

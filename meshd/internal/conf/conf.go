@@ -60,6 +60,10 @@ type Config struct {
 	DNS                      DNS                // names and the DNS server
 	Log                      Log
 
+	// Strict selects the strict behaviour for every risky default.
+	Strict bool
+	// TrustEphemeral lists the sites whose ephemeral members have the rights of permanent members.
+	TrustEphemeral []string
 	// Offload has the switches of GSO and GRO.
 	Offload overlay.Offload
 	// CopyDSCP copies the DSCP of packets to the outer header.
@@ -165,5 +169,7 @@ func (c *Config) Overlay() overlay.Config {
 		Relaying:      overlay.Relaying{Off: c.Relay == RelayOff, TLS: c.RelayTLS},
 
 		CertificateLifetime: c.CertificateLifetime,
+		Strict:              c.Strict,
+		TrustEphemeral:      c.TrustEphemeral,
 	}
 }

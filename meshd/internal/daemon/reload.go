@@ -118,6 +118,8 @@ func needRestart(old, next *conf.Config) []string {
 		{"proxyLAN", old.Proxies.LAN, next.Proxies.LAN},
 		{"metrics", old.Metrics, next.Metrics},
 		{"keepHost", old.KeepHost, next.KeepHost},
+		{"strict", old.Strict, next.Strict},
+		{"trustEphemeral", old.TrustEphemeral, next.TrustEphemeral},
 		{"map", old.Map, next.Map},
 		{"routing", old.Routing, next.Routing},
 		{"log.format", old.Log.Format, next.Log.Format},

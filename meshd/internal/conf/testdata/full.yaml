@@ -25,6 +25,8 @@ announce:
 accept:
   - 192.168.0.0/16
   - 192.168.20.0/24
+strict: true
+trustEphemeral: [ci, kyoto-u/kyoto-ci]
 metrics: overlay:9946
 shaping: {upload: 47.5Mbit}
 keepHost: true

@@ -108,6 +108,20 @@ func (t *ledgerTicket) checkForm(mesh trust.MeshID) error {
 	return nil
 }
 
+// CheckPool refuses a pool that covers the underlay: a member would get the address of a gateway, and could not reach
+// that gateway. An endpoint within a grant is left to the check for overlaps.
+func CheckPool(pool netip.Prefix, members []*record.Record) error {
+	for _, r := range members {
+		c := r.Chain.Certificate
+		for _, e := range r.Endpoints {
+			if pool.Contains(e.Addr()) && !cidr.CoveredBy(cidr.Host(e.Addr()), c.Prefixes()) {
+				return invalid("pool %v contains %v, an endpoint of %s: want addresses that the underlay does not use", pool, e.Addr(), c.Gateway)
+			}
+		}
+	}
+	return nil
+}
+
 // checkAdmissionLocked refuses a ticket that conflicts with a reusable or ephemeral one or its members, and such a
 // ticket if it cannot work in this mesh.
 func (i *Issuer) checkAdmissionLocked(t *ledgerTicket, self trust.GatewayID, now time.Time) error {

@@ -16,6 +16,9 @@ func (s *Service) NewTicket(req ca.TicketRequest) (ca.Ticket, error) {
 		return ca.Ticket{}, err
 	}
 	s.listener.AwaitPortMapping()
+	if err := ca.CheckPool(req.Pool, s.registry.Members()); err != nil {
+		return ca.Ticket{}, err
+	}
 	ticket, err := i.NewTicket(req, s.self, s.listener.Endpoints(), s.self.Now())
 	if t := ticket.Parsed; err == nil {
 		s.report.Audit(telemetry.Ticket, t.Gateway, t.Site, "%.4x made, for %v", t.ID[:], t.Prefixes)

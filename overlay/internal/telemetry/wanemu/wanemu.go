@@ -72,7 +72,8 @@ type rule struct {
 // requester is the gateway that requested an impairment.
 type requester struct {
 	gateway, organisation string
-	local                 bool // it is this gateway
+	local                 bool        // it is this gateway
+	chain                 trust.Chain // of another gateway; its revocation ends the impairment
 }
 
 // New returns a Service without impairments.
@@ -107,7 +108,7 @@ func (s *Service) authorizeLocked(from trust.GatewayID) (requester, error) {
 	if !ok {
 		return requester{}, peers.ErrUnknownGateway
 	}
-	by := requester{gateway: r.Chain.Certificate.Gateway, organisation: s.cfg.Registry.OrganisationOf(r)}
+	by := requester{gateway: r.Chain.Certificate.Gateway, organisation: s.cfg.Registry.OrganisationOf(r), chain: r.Chain}
 	if !s.allowsLocked(by) {
 		s.cfg.Report.Count("impair.refused")
 		s.cfg.Report.Refuse(by.gateway, "it may not impair here")
@@ -117,7 +118,8 @@ func (s *Service) authorizeLocked(from trust.GatewayID) (requester, error) {
 }
 
 func (s *Service) allowsLocked(by requester) bool {
-	return by.local || slices.Contains(s.allow, Everywhere) || slices.Contains(s.allow, by.organisation)
+	allowed := slices.Contains(s.allow, Everywhere) || slices.Contains(s.allow, by.organisation)
+	return by.local || allowed && !s.cfg.Registry.Revoked(by.chain)
 }
 
 // HandleImpair answers peerapi.OpImpair. It makes all changes of a request or none. Any peer may list impairments.
