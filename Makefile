@@ -137,9 +137,10 @@ test-all: ## CI, every demo and every heavy suite; resumes (SHARD=1 to 4, SUITES
 	@.ci/test-all $(filter-out $(SKIP),$(SUITES))
 
 # The suites that have budgets of real time or lost packets. Only timing and test-all enforce the budgets.
+# timing measures again at every call, so each call gets a new directory for its results.
 export TIMED_SUITES := timing-tests demo demo-campus demo-embed demo-doctor demo-packages e2e-released kernel demo-testbed $(KUBE_PART)reference
 timing: ## every budget of real time and lost packets, one test at a time (SKIP=); root, an idle machine
-	@LOGS=$${LOGS:-$$(mktemp -d -t planetmesh-timing.XXXXXX)} .ci/test-all $(filter-out $(SKIP),$(TIMED_SUITES))
+	@mkdir -p "$${LOGS:=$${TMPDIR:-/tmp}}" && LOGS=$$(mktemp -d "$$LOGS/planetmesh-timing.XXXXXX") .ci/test-all $(filter-out $(SKIP),$(TIMED_SUITES))
 
 suites: ## list what test-all runs
 	@printf '%s\n' $(filter-out $(SKIP),$(SUITES))

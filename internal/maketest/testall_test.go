@@ -97,6 +97,16 @@ func TestTestAllReportsEverySuite(t *testing.T) {
 	}
 }
 
+func TestTimingMeasuresAgainOnTheSameCommit(t *testing.T) {
+	tr := newClone(t)
+	for range 2 {
+		out, ok := tr.make("timing", "TIMED_SUITES=good", "LOGS=logs")
+		if diff := cmp.Diff([]string{"good passed"}, table(out)); diff != "" || !ok {
+			t.Fatalf("success = %v; table (-want +got):\n%s\n%s", ok, diff, out)
+		}
+	}
+}
+
 func TestFuzzGoesOnAfterAFailure(t *testing.T) {
 	tr := newTree(t)
 	tr.write("a/a_test.go", "func FuzzBad(\nfunc FuzzGood(\n")
