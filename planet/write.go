@@ -95,7 +95,7 @@ func (p *Planet) Save(name string) error {
 		return fmt.Errorf("not written: %w", err)
 	}
 	if info, err := os.Lstat(name); err == nil && !info.Mode().IsRegular() {
-		return fmt.Errorf("%s is no regular file: want the name of one", name)
+		return fmt.Errorf("%s is not a regular file; choose another name", name)
 	}
 	return atomicfile.Write(name, text, 0o644)
 }
