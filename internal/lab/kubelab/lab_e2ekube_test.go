@@ -5,32 +5,21 @@ package kubelab_test
 import (
 	"context"
 	"errors"
-	"os"
-	"os/exec"
-	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
+	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/testwait"
 )
 
-// meshdVariable is the environment variable that names a meshd to be used, so that none is built.
-const meshdVariable = "MESHD"
-
-// buildMeshd builds the daemon of the tree.
 func buildMeshd(t *testing.T) string {
 	t.Helper()
-	if meshd := os.Getenv(meshdVariable); meshd != "" {
-		return meshd
-	}
-	meshd := filepath.Join(t.TempDir(), "meshd")
-	cmd := exec.CommandContext(t.Context(), "go", "build", "-o", meshd, "github.com/planetmesh/planetmesh/meshd")
-	cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Fatalf("build meshd: %v\n%s", err, out)
+	meshd, err := meshlab.Build(t.Context(), t.TempDir())
+	if err != nil {
+		t.Fatal(err)
 	}
 	return meshd
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
 	"github.com/planetmesh/planetmesh/internal/testwait"
@@ -135,14 +136,9 @@ chmod 755 /usr/local/bin/systemctl
 // Three machines without a gateway get meshd, create a mesh and join it. A rollback restores their previous state.
 // Only systemd is replaced by a script.
 func TestRealMeshOfSingleMachines(t *testing.T) {
-	meshd := os.Getenv("MESHD")
-	if meshd == "" {
-		meshd = filepath.Join(t.TempDir(), "meshd")
-		build := exec.CommandContext(t.Context(), "go", "build", "-o", meshd, "github.com/planetmesh/planetmesh/meshd")
-		build.Env = append(os.Environ(), "CGO_ENABLED=0")
-		if out, err := build.CombinedOutput(); err != nil {
-			t.Fatalf("%v: %s", err, out)
-		}
+	meshd, err := meshlab.Build(t.Context(), t.TempDir())
+	if err != nil {
+		t.Fatal(err)
 	}
 	c := newCloud(t)
 	topology := netlab.Topology{Nets: []netlab.Net{{Name: "underlay", Prefixes: []netip.Prefix{netip.MustParsePrefix("198.18.0.0/24")}}}}
