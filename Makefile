@@ -148,6 +148,13 @@ suites: ## list what test-all runs
 cover: ## statement coverage: the profile in cover.out, and the total
 	$(LESS_GC) go test -vet=off -coverprofile=cover.out ./... && go tool cover -func=cover.out | tail -n 1
 
+# Not in a shard of test-all while seeds still break: docs/robustness.md.
+robustness: $(if $(MESHD),,bin/meshd) bin/tools/meshd-0.3.0 ## real meshes against a model of who reaches whom, for SEEDS (50) seeds from SEED (random) on (MESHD=); root
+	.ci/deps ip nft openvpn && $(NETNS_RUN) ./internal/lab/robustness -meshd $(or $(MESHD),bin/meshd) -seeds $(SEEDS) -seed $(SEED) $(TESTFLAGS)
+
+bin/tools/meshd-%:
+	.ci/release meshd $* $@
+
 vulncheck: ## known vulnerabilities in the code that the shipped programs call; needs the internet
 	for m in . $(AGENT_MAIN); do go -C $$m run golang.org/x/vuln/cmd/govulncheck@v1.10.0 ./...; done
 

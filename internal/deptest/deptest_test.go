@@ -269,6 +269,7 @@ func TestEachRuleRefusesAnImport(t *testing.T) {
 		{"internal/lab/meshlab/meshlab.go", module + "/overlay", false},
 		{"internal/lab/netlab/world.go", "github.com/vishvananda/netlink", false},
 		{"internal/lab/bench/main.go", module + "/overlay", false},
+		{"internal/lab/robustness/model/acl.go", module + "/internal/lab/meshlab", true},
 	}
 	used := make(map[string]bool)
 	for _, c := range cases {

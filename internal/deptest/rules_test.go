@@ -90,6 +90,11 @@ var rules = []rule{
 		deny:   []string{"overlay/..."},
 	},
 	{
+		name:  "the model of the robustness test shares no code with the product",
+		scope: []string{"internal/lab/robustness/model", "internal/lab/robustness/scenario"}, local: true,
+		allow: []string{"internal/lab/robustness/scenario"},
+	},
+	{
 		name:  "the library has no flags, metrics, SSH, YAML or Kubernetes",
 		scope: []string{"overlay/..."}, deny: slices.Concat(heavy, []string{"flag", "expvar", "github.com/hashicorp/go-metrics/..."}),
 	},

@@ -1,0 +1,108 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"crypto/rand"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"strings"
+
+	"golang.org/x/sys/unix"
+	"golang.zx2c4.com/wireguard/conn"
+	"golang.zx2c4.com/wireguard/device"
+	"golang.zx2c4.com/wireguard/tun"
+
+	"github.com/planetmesh/planetmesh/internal/lab/robustness/scenario"
+)
+
+// gatewayOf returns the public address of the gateway to which the endpoint is attached.
+func gatewayOf(e scenario.Endpoint) string {
+	i := 0
+	if e.Site.Has(scenario.AtStandby) {
+		i = 1
+	}
+	return underlay(publicHost(e.Site, i), false)[0].String()
+}
+
+// startRouter gives the router and its gateway a static key, and starts the distribution's openvpn.
+func (r *run) startRouter(ctx context.Context, e scenario.Endpoint) error {
+	secret := make([]byte, 256)
+	rand.Read(secret) //nolint:errcheck // it never fails
+	key := fmt.Appendf(nil, "-----BEGIN OpenVPN Static key V1-----\n")
+	for i := 0; i < len(secret); i += 16 {
+		key = fmt.Appendf(key, "%x\n", secret[i:i+16])
+	}
+	key = fmt.Appendf(key, "-----END OpenVPN Static key V1-----\n")
+	h := r.lab.World().Host(e.Name)
+	if err := errors.Join(h.WriteFile("branch.key", key, 0o600), r.lab.World().Host(e.Daemon).WriteFile("branch.key", key, 0o600)); err != nil {
+		return err
+	}
+	script := "ip tuntap add tun0 mode tun; ip link set tun0 up"
+	for family, addr := range valid(e.Mesh) {
+		script += fmt.Sprintf("; ip address add %v dev tun0 nodad 2>/dev/null; ip route add %v dev tun0", addr, meshRanges[family])
+	}
+	if err := r.lab.Shell(ctx, e.Name, script); err != nil {
+		return err
+	}
+	_, err := h.Start(context.WithoutCancel(ctx), "openvpn", "--dev", "tun0", "--remote", gatewayOf(e), fmt.Sprint(openVPNPort), "--nobind",
+		"--secret", "branch.key", "--cipher", "AES-256-CBC", "--auth", "SHA256", "--ping", "10")
+	return err
+}
+
+// startPhone runs wireguard-go in this process, with the keys and the endpoint that meshd prints.
+func (r *run) startPhone(ctx context.Context, e scenario.Endpoint) error {
+	d := r.daemon(e.Daemon)
+	file, err := r.insist(ctx, d, "", "wireguard", "phone", "--show-key", "--prefix", meshRanges[0].String(), "--gateway", gatewayOf(e), "--state", stateDir, "--config", configFile)
+	if err != nil {
+		return err
+	}
+	var settings string
+	for line := range strings.Lines(file) {
+		name, value, _ := strings.Cut(strings.TrimSpace(line), " = ")
+		key, _ := base64.StdEncoding.DecodeString(value)
+		switch name {
+		case "PrivateKey":
+			settings += fmt.Sprintf("private_key=%x\n", key)
+		case "PublicKey":
+			settings += fmt.Sprintf("public_key=%x\n", key)
+		case "Endpoint":
+			settings += "endpoint=" + value + "\n"
+		}
+	}
+	script := "ip link set wg0 mtu 1420 up"
+	for family, addr := range valid(e.Mesh) {
+		settings += fmt.Sprintf("allowed_ip=%v\n", meshRanges[family])
+		script += fmt.Sprintf("; ip address add %v dev wg0 nodad 2>/dev/null; ip route add %v dev wg0", addr, meshRanges[family])
+	}
+	// The device gets no events, so it opens its socket only here, inside the phone's namespace.
+	err = r.lab.World().Host(e.Name).Do(func() error {
+		t, err := openTUN("wg0")
+		if err != nil {
+			return err
+		}
+		phone := device.NewDevice(t, conn.NewStdNetBind(), device.NewLogger(device.LogLevelSilent, ""))
+		r.cleanup = append(r.cleanup, phone.Close)
+		return errors.Join(phone.IpcSet(settings+"persistent_keepalive_interval=25\n"), phone.Up())
+	})
+	return errors.Join(err, r.lab.Shell(ctx, e.Name, script))
+}
+
+func openTUN(name string) (tun.Device, error) {
+	request, err := unix.NewIfreq(name)
+	if err != nil {
+		return nil, err
+	}
+	fd, err := unix.Open("/dev/net/tun", unix.O_RDWR|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	request.SetUint16(unix.IFF_TUN | unix.IFF_NO_PI)
+	if err := unix.IoctlIfreq(fd, unix.TUNSETIFF, request); err != nil {
+		return nil, errors.Join(err, unix.Close(fd))
+	}
+	t, _, err := tun.CreateUnmonitoredTUNFromFD(fd)
+	return t, err
+}

@@ -1,0 +1,113 @@
+//go:build linux
+
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"os/exec"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/lab/robustness/model"
+	"github.com/planetmesh/planetmesh/internal/lab/robustness/scenario"
+)
+
+type route struct {
+	Prefix  netip.Prefix
+	Carrier string
+}
+
+type routes []route
+
+func (r *run) routes(ctx context.Context, d *daemon) (routes, error) {
+	var response struct{ Routes routes }
+	err := r.query(ctx, d, "routes", "", &response)
+	return response.Routes, err
+}
+
+func (table routes) find(addr netip.Addr) *route {
+	for i := range table {
+		if table[i].Prefix.Contains(addr) {
+			return &table[i]
+		}
+	}
+	return nil
+}
+
+// checkACLVersions reports the connected daemons that do not have the ACL that they must have.
+func (r *run) checkACLVersions(ctx context.Context) (err error) {
+	for _, d := range r.daemons {
+		rules, known := r.model.Reports(d.name)
+		if !known {
+			continue
+		}
+		var policy struct{ Text, Missing string }
+		queryErr := r.query(ctx, d, "policy", "", &policy)
+		if queryErr == nil && (policy.Missing != "" || strings.TrimSpace(policy.Text) != strings.Join(rules, "\n")) {
+			queryErr = fmt.Errorf("%s reports the ACL %q %s", d.name, policy.Text, policy.Missing)
+		}
+		err = errors.Join(err, queryErr)
+	}
+	return err
+}
+
+// checkClaims compares what "policy test", "routes" and "health" say with the model, to which the packets have just conformed.
+func (r *run) checkClaims(ctx context.Context, step scenario.Step) (findings []finding) {
+	tables := make(map[string]routes)
+	for _, p := range r.traffic.probes[:len(r.traffic.probes)/2] {
+		if p.broken {
+			continue
+		}
+		passes := p.want.Verdict == model.Must
+		decided := p.want.Reason == model.Allowed || p.want.Reason == model.Denied
+		// Only these steps change the ACL.
+		if at := r.model.Evaluator(p.Flow); decided && at != "" && (step.Op == scenario.Setup || step.Op == scenario.SetACL) {
+			if allowed, err := r.policyTest(ctx, r.daemon(at), p.Flow); err != nil || allowed != passes {
+				findings = append(findings, p.finding("policy test", fmt.Sprintf("allowed: %v, error: %v", allowed, err)))
+			}
+		}
+		// The hub's host is always in the mesh, so the other end is the cause of these reasons.
+		unrouted := p.From.Site.N == scenario.Hub.N && (p.want.Reason == model.NotAnnounced || p.want.Reason == model.Revoked)
+		if p.From.Is(scenario.Host) && p.From.Site.N != p.To.Site.N && (decided || unrouted) {
+			gateway := r.model.Active(p.From.Site)
+			var err error
+			if tables[gateway] == nil {
+				tables[gateway], err = r.routes(ctx, r.daemon(gateway))
+			}
+			if found := tables[gateway].find(p.Destination()); err != nil || (found != nil) != decided {
+				findings = append(findings, p.finding("routes", fmt.Sprintf("%s lists the route %v, error: %v", gateway, found, err)))
+			}
+		}
+	}
+	for _, name := range step.Site.Gateways() {
+		plain, withPrefix := r.model.Health(name)
+		for args, want := range map[string]model.Verdict{"health": plain, "health --prefix " + meshLAN(step.Site)[0].String(): withPrefix} {
+			if want == model.Either {
+				continue
+			}
+			if out, err := r.command(ctx, r.daemon(name), "", strings.Fields(args)...); (err == nil) != (want == model.Must) {
+				findings = append(findings, finding{
+					invariant: "health", subject: name + "$ meshd " + args, text: fmt.Sprintf("%s succeed; it says %q, error: %v", want, out, err), class: args,
+				})
+			}
+		}
+	}
+	return findings
+}
+
+// policyTest asks whether the ACL allows a flow. The command takes the names of members, and the control socket does not.
+func (r *run) policyTest(ctx context.Context, at *daemon, f scenario.Flow) (bool, error) {
+	if f.Overlay() {
+		_, err := r.command(ctx, at, "", "policy", "test", "--exit-code", f.From.SiteName, f.To.SiteName, f.Protocol, fmt.Sprint(f.Port))
+		if exit := new(exec.ExitError); errors.As(err, &exit) && exit.ExitCode() == 3 {
+			return false, nil
+		}
+		return err == nil, err
+	}
+	var verdict struct{ Allow bool }
+	request := fmt.Sprintf(`{"from": "%v", "to": "%v", "protocol": %q, "port": %d}`, f.From.Mesh[f.Family], f.Destination(), f.Protocol, f.Port)
+	err := r.query(ctx, at, "verdict", request, &verdict)
+	return verdict.Allow, err
+}

@@ -1,0 +1,244 @@
+package scenario
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+)
+
+// MeshName is the name of the mesh, and so of the founder's organisation.
+const MeshName = "planet"
+
+// The kinds of endpoints that a site has without a draw.
+const (
+	Gateway    Value = "gateway"    // services at the LAN address of the preferred gateway, unless a container has the ports
+	Outsider   Value = "outsider"   // a host in the part of the LAN that is not granted
+	Guest      Value = "guest"      // a host of a guest network, which the gateway masquerades by source
+	Management Value = "management" // a host behind another interface of the preferred gateway
+	Resolver   Value = "resolver"   // a public service behind the default route
+)
+
+// Name is the name of the site in the mesh.
+func (s Site) Name() string { return s.Label("main") }
+
+// Label is a name that belongs to the site. It begins with the site prefix of the site's organisation.
+func (s Site) Label(suffix string) string { return fmt.Sprintf("s%d-%s", s.N, suffix) }
+
+// Org is the name of the site's organisation.
+func (s Site) Org() string {
+	if s.Has(OwnOrg) {
+		return fmt.Sprint("org", s.N)
+	}
+	return MeshName
+}
+
+// Gateways returns the names of the site's gateways, the preferred one first.
+func (s Site) Gateways() []string {
+	if s.Has(Pair) {
+		return []string{s.Label("a"), s.Label("b")}
+	}
+	return []string{s.Label("a")}
+}
+
+// Issuer is the name of the only issuer of the site's organisation.
+func (s Site) Issuer() string {
+	if s.Has(OwnOrg) {
+		return s.Label("a")
+	}
+	return Hub.Label("a")
+}
+
+// Addrs is an IPv4 address and, unless the second element is zero, an IPv6 address.
+type Addrs [2]netip.Addr
+
+// Subnet is the third byte of a site's IPv4 addresses, and the third group of its IPv6 addresses.
+type Subnet int
+
+// The subnets of a site.
+const (
+	LANSubnet Subnet = 1 + iota
+	ManagementSubnet
+	RouterSubnet
+	PhoneSubnet
+	RootlessSubnet
+	PoolSubnet
+	TunnelSubnet
+)
+
+// The hosts of a LAN. A site with PartOfLAN is granted the /28 that begins with its host.
+const (
+	RouterHost   = 1
+	LANHost      = 64
+	GatewayHost  = 65 // and 66 for the standby
+	OutsiderHost = 200
+)
+
+// Addrs returns the addresses that a host of a subnet has in the mesh.
+func (s Site) Addrs(subnet Subnet, host int) Addrs {
+	return s.addrs(fmt.Sprintf("10.%d.%d.%d", s.N, subnet, host), fmt.Sprintf("fd00:%d:%d::%d", s.N, subnet, host))
+}
+
+// LAN returns the addresses that a host has in the LAN. All mapped sites use the same.
+func (s Site) LAN(host int) Addrs {
+	if s.Has(Mapped) {
+		return s.addrs(fmt.Sprint("192.168.1.", host), fmt.Sprint("fd99:1::", host))
+	}
+	return s.Addrs(LANSubnet, host)
+}
+
+func (s Site) addrs(v4, v6 string) Addrs {
+	if s.Has(DualStack) {
+		return Addrs{netip.MustParseAddr(v4), netip.MustParseAddr(v6)}
+	}
+	return only(v4)
+}
+
+func only(v4 string) Addrs { return Addrs{netip.MustParseAddr(v4)} }
+
+// Endpoint sends and receives flows. It is a host of the laboratory, except that a Gateway is its gateway's host.
+type Endpoint struct {
+	Name     string
+	Kind     Value
+	Site     Site
+	SiteName string // a member may have a site of its own in the mesh
+	Daemon   string // the meshd that it depends on; empty for the active gateway of the site
+	Mesh     Addrs  // as other sites see it
+	Local    Addrs  // on its own interface
+}
+
+// Is reports whether the endpoint is of one of the kinds.
+func (e Endpoint) Is(kinds ...Value) bool { return slices.Contains(kinds, e.Kind) }
+
+// InMesh reports whether the endpoint is, or can become, part of the mesh.
+func (e Endpoint) InMesh() bool { return !e.Is(Outsider, Guest, Resolver) }
+
+// Member reports whether the endpoint runs a meshd of its own.
+func (e Endpoint) Member() bool { return e.Is(Rootless, Office, Ephemeral) }
+
+// Attached reports whether the endpoint has a tunnel to a gateway.
+func (e Endpoint) Attached() bool { return e.Is(Phone, Router) }
+
+// Endpoints returns the public resolver, and the endpoints of all sites.
+func (sc Scenario) Endpoints() []Endpoint {
+	all := []Endpoint{{Name: "isp", Kind: Resolver, Mesh: only("198.51.100.53"), Local: only("198.51.100.53")}}
+	for _, s := range sc.AllSites() {
+		add := func(present bool, kind Value, name, site, daemon string, mesh, local Addrs) {
+			if local == (Addrs{}) {
+				local = mesh
+			}
+			if present {
+				all = append(all, Endpoint{s.Label(name), kind, s, s.Label(site), daemon, mesh, local})
+			}
+		}
+		a, attachAt, gateway := s.Label("a"), s.Label("a"), s.Addrs(LANSubnet, GatewayHost)
+		if s.Has(AtStandby) {
+			attachAt = s.Label("b")
+		}
+		add(true, Host, "host", "main", "", s.Addrs(LANSubnet, LANHost), s.LAN(LANHost))
+		if s.N == Hub.N {
+			continue
+		}
+		add(!s.Has(Container), Gateway, "a", "main", a, gateway, s.LAN(GatewayHost))
+		add(s.Has(Container), Container, "container", "main", a, Addrs{gateway[0]}, only("172.17.0.2"))
+		add(s.Has(PartOfLAN), Outsider, "outsider", "main", "", Addrs{s.LAN(OutsiderHost)[0]}, Addrs{})
+		add(s.Has(IsRouter), Guest, "guest", "main", a, only("172.31.0.2"), Addrs{})
+		add(sc.has(LaterGrant, s.N), Management, "bmc", "main", a, Addrs{s.Addrs(ManagementSubnet, 2)[0]}, Addrs{})
+		add(s.Has(Phone), Phone, "phone", "main", attachAt, s.Addrs(PhoneSubnet, 7), Addrs{})
+		add(s.Has(Router), Router, "branch", "main", attachAt, s.Addrs(RouterSubnet, 1), Addrs{})
+		add(s.Has(Rootless), Rootless, "laptop", "home", s.Label("laptop"), s.Addrs(RootlessSubnet, 1), Addrs{})
+		add(s.Has(Office), Office, "laptop", "main", s.Label("laptop"), s.Addrs(RootlessSubnet, 1), Addrs{})
+		for i := 1; i <= 2; i++ {
+			name := fmt.Sprint("ci-", i)
+			add(s.Has(Ephemeral), Ephemeral, name, "ci", s.Label(name), Addrs{s.Addrs(PoolSubnet, i)[0]}, Addrs{})
+		}
+	}
+	return all
+}
+
+// Ports are the destination ports of flows. The last port is in Linux's range of client ports.
+var Ports = []uint16{22, 80, 40000}
+
+// Flow is a kind of connection between two endpoints.
+type Flow struct {
+	From, To    Endpoint
+	Protocol    string // tcp or udp
+	Port        uint16
+	Family      int  // the index in Addrs
+	ByName      bool // the sender resolves the destination's name
+	LowPort     bool // the source port is below the range of client ports
+	Established bool // the connection was opened before the last operation
+}
+
+// Local reports whether the flow stays in the LAN and on the gateway, where it needs no meshd.
+func (f Flow) Local() bool {
+	return f.From.Site.N == f.To.Site.N && f.From.Is(Host, Container) && f.To.Is(Host, Container, Gateway)
+}
+
+// Overlay reports whether the flow runs between overlay addresses, because the name of a member stands for that address.
+func (f Flow) Overlay() bool { return f.ByName && f.To.Member() }
+
+// Destination is the address that the sender uses, unless the sender resolves a name.
+func (f Flow) Destination() netip.Addr {
+	switch {
+	case f.Local() && f.To.Is(Host):
+		return f.To.Local[f.Family]
+	case f.Local():
+		return f.To.Site.LAN(GatewayHost)[f.Family]
+	}
+	return f.To.Mesh[f.Family]
+}
+
+func (f Flow) String() string {
+	text := fmt.Sprintf("%s > %s %s/%d %v", f.From.Name, f.To.Name, f.Protocol, f.Port, f.Destination())
+	for _, note := range []struct {
+		set  bool
+		text string
+	}{{f.ByName, " by name"}, {f.LowPort, " from a low port"}, {f.Established, " established"}} {
+		if note.set {
+			text += note.text
+		}
+	}
+	return text
+}
+
+// Flows returns a TCP and a UDP flow for each pair of endpoints that is tested. The other properties are drawn.
+func (sc Scenario) Flows() (flows []Flow) {
+	endpoints := sc.Endpoints()
+	for _, from := range endpoints {
+		for _, to := range endpoints {
+			for _, protocol := range []string{"tcp", "udp"} {
+				if !tested(from, to) {
+					continue
+				}
+				r := random(sc.Seed, from.Name+to.Name+protocol)
+				f := Flow{From: from, To: to, Protocol: protocol, Port: pick(r, Ports), Family: r.IntN(2), ByName: r.IntN(3) == 0, LowPort: r.IntN(3) == 0}
+				rootless := from.Is(Rootless, Office)
+				f.LowPort = f.LowPort && !rootless
+				f.ByName = f.ByName && !f.Local() && (rootless && to.Is(Rootless, Host) || from.Is(Host, Container, Phone) && to.Is(Host, Phone, Router))
+				if !from.Mesh[1].IsValid() || !to.Mesh[1].IsValid() {
+					f.Family = 0
+				}
+				flows = append(flows, f)
+			}
+		}
+	}
+	return flows
+}
+
+// tested selects the pairs of endpoints. An endpoint outside the mesh needs no more than one peer at each site.
+func tested(from, to Endpoint) bool {
+	sameSite := from.Site.N == to.Site.N
+	switch {
+	case from.Name == to.Name, from.Is(Resolver, Gateway), to.Is(Outsider, Guest):
+		return false
+	case to.Is(Resolver):
+		return from.Is(Host, Container, Outsider, Guest)
+	case from.Is(Outsider, Guest, Management):
+		return !sameSite && to.Is(Host)
+	case to.Is(Management):
+		return !sameSite && from.Is(Host)
+	case from.Name == from.Site.Label("ci-2"), to.Name == to.Site.Label("ci-2"):
+		return sameSite && from.Kind == to.Kind
+	}
+	return true
+}

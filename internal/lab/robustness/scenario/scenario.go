@@ -1,0 +1,128 @@
+// Package scenario draws the meshes and events of the robustness test from a seed, shrinks them, and counts the pairs of
+// values that they cover.
+package scenario
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+)
+
+// Value is a property of a site, a kind of endpoint, or a kind of event.
+type Value string
+
+// The values of a site. Container, Phone, Router, Rootless, Office and Ephemeral each add endpoints to the site.
+const (
+	Single     Value = "one-gateway"
+	Pair       Value = "pair"
+	IsRouter   Value = "is-router"
+	Beside     Value = "beside-router"
+	WholeLAN   Value = "whole-lan"
+	PartOfLAN  Value = "part-of-lan"
+	Unmapped   Value = "unmapped"
+	Mapped     Value = "map"
+	IPv4       Value = "ipv4"
+	DualStack  Value = "dual-stack"
+	FounderOrg Value = "founder-org"
+	OwnOrg     Value = "own-org"
+	Direct     Value = "direct"
+	Relayed    Value = "relayed"
+	TLS        Value = "tls"
+	Current    Value = "this-release"
+	Released   Value = "0.3.0"
+	Defaults   Value = "defaults"
+	Strict     Value = "strict"
+	AtStandby  Value = "attached-at-standby"
+	Host       Value = "lan-host"
+	Container  Value = "container"
+	Phone      Value = "phone"
+	Router     Value = "openvpn-router"
+	Rootless   Value = "rootless"         // a rootless member with a site of its own
+	Office     Value = "rootless-in-site" // a rootless member that has joined the site itself
+	Ephemeral  Value = "ephemeral"
+	absent     Value = ""
+)
+
+// A choice is one value of a dimension.
+type choice struct {
+	value  Value
+	weight int
+	needs  []Value // values of earlier dimensions; "a|b" is satisfied by either
+}
+
+// dimensions are drawn for each site, one value of each. The first value is the simplest, and the shrinker prefers it.
+// A new value needs an entry here, and its effect in the tables of the model and of the laboratory.
+var dimensions = [][]choice{
+	{{Single, 3, nil}, {Pair, 2, nil}},
+	{{IsRouter, 2, nil}, {Beside, 1, nil}},
+	{{WholeLAN, 2, nil}, {PartOfLAN, 1, nil}},
+	{{Unmapped, 2, nil}, {Mapped, 1, nil}},
+	{{IPv4, 1, nil}, {DualStack, 1, nil}},
+	{{FounderOrg, 3, nil}, {OwnOrg, 2, nil}},
+	{{Direct, 3, nil}, {Relayed, 1, nil}, {TLS, 1, nil}},
+	{{Current, 5, nil}, {Released, 1, nil}},
+	{{Defaults, 2, nil}, {Strict, 1, []Value{Current}}},
+	{{Host, 1, nil}},
+	{{absent, 2, nil}, {Container, 1, nil}},
+	{{absent, 3, nil}, {Phone, 2, nil}},
+	{{absent, 2, nil}, {Router, 1, nil}},
+	{{absent, 3, nil}, {Rootless, 1, nil}, {Office, 1, nil}},
+	{{absent, 4, nil}, {Ephemeral, 1, nil}},
+	{{absent, 1, nil}, {AtStandby, 1, []Value{Pair, Phone + "|" + Router}}},
+}
+
+// Scenario is a mesh and what happens to it.
+type Scenario struct {
+	Seed   uint64
+	Sites  []Site // without the hub
+	Events []Event
+}
+
+// Site is a LAN with its gateways, and the endpoints and members that belong to it.
+type Site struct {
+	N      int // 2 or more; names and addresses contain the number
+	Values []Value
+}
+
+// Hub is the site of the founder, which is the relay too. It is the same in every scenario, and no fault hits it.
+var Hub = Site{N: 1, Values: []Value{Single, IsRouter, WholeLAN, Unmapped, DualStack, FounderOrg, Direct, Current, Defaults, Host}}
+
+// Has reports whether the site has the value.
+func (s Site) Has(v Value) bool { return slices.Contains(s.Values, v) }
+
+func (s Site) satisfies(needs []Value) bool {
+	for _, need := range needs {
+		if !slices.ContainsFunc(strings.Split(string(need), "|"), func(v string) bool { return s.Has(Value(v)) }) {
+			return false
+		}
+	}
+	return true
+}
+
+// Site returns the site with the number n, or the zero Site.
+func (sc Scenario) Site(n int) Site {
+	for _, s := range sc.AllSites() {
+		if s.N == n {
+			return s
+		}
+	}
+	return Site{}
+}
+
+// AllSites returns the hub and the other sites.
+func (sc Scenario) AllSites() []Site { return append([]Site{Hub}, sc.Sites...) }
+
+// String has a line for each site, event and rule.
+func (sc Scenario) String() string {
+	var b strings.Builder
+	for _, s := range sc.Sites {
+		fmt.Fprintf(&b, "site %d: %s\n", s.N, strings.Trim(fmt.Sprint(s.Values), "[]"))
+	}
+	for _, e := range sc.Events {
+		fmt.Fprintf(&b, "event: %s at site %d\n", e.Kind, e.Site)
+		for _, rule := range e.Rules {
+			fmt.Fprintf(&b, "    %s\n", rule)
+		}
+	}
+	return b.String()
+}

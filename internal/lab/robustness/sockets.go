@@ -1,0 +1,166 @@
+//go:build linux
+
+package main
+
+import (
+	"bufio"
+	"context"
+	"encoding/binary"
+	"errors"
+	"net"
+	"net/netip"
+	"os"
+	"slices"
+	"syscall"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/lab/robustness/scenario"
+)
+
+// host keeps one thread inside a host of the laboratory. Entering the namespaces for each socket would cost too much.
+type host struct {
+	calls chan func()
+	done  chan struct{}
+}
+
+// enter starts the thread, which ends with ctx.
+func enter(ctx context.Context, h *netlab.Host) *host {
+	in := &host{calls: make(chan func()), done: make(chan struct{})}
+	go func() {
+		defer close(in.done)
+		h.Do(func() error { //nolint:errcheck // do reports that the thread is gone
+			for {
+				select {
+				case call := <-in.calls:
+					call()
+				case <-ctx.Done():
+					return nil
+				}
+			}
+		})
+	}()
+	return in
+}
+
+// do runs f on the thread. f must not block.
+func (h *host) do(f func() error) error {
+	result := make(chan error, 1)
+	select {
+	case h.calls <- func() { result <- f() }:
+		return <-result
+	case <-h.done:
+		return netlab.ErrClosed
+	}
+}
+
+// dial connects from the host. Before the dialer binds its socket, a socket of the host takes over the descriptor.
+func (h *host) dial(ctx context.Context, protocol string, port int, to netip.AddrPort) (net.Conn, error) {
+	dialer, domain, kind := net.Dialer{LocalAddr: &net.UDPAddr{Port: port}, KeepAlive: -1}, unix.AF_INET6, unix.SOCK_DGRAM
+	if to.Addr().Is4() {
+		domain = unix.AF_INET
+	}
+	if protocol == "tcp" {
+		dialer.LocalAddr, kind = &net.TCPAddr{Port: port}, unix.SOCK_STREAM
+	}
+	dialer.Control = func(_, _ string, raw syscall.RawConn) error {
+		return h.do(func() error {
+			own, err := unix.Socket(domain, kind|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+			if err != nil {
+				return err
+			}
+			controlErr := raw.Control(func(fd uintptr) { err = unix.Dup3(own, int(fd), unix.O_CLOEXEC) })
+			return errors.Join(controlErr, err, unix.Close(own))
+		})
+	}
+	return dialer.DialContext(ctx, protocol, to.String())
+}
+
+// serve has the endpoint echo payloads on all ports until ctx ends.
+func (t *traffic) serve(ctx context.Context, e scenario.Endpoint) error {
+	addrs := valid(e.Local)
+	if e.Member() || e.Attached() { // these hosts get their addresses later, and have no others in the mesh
+		addrs = []netip.Addr{netip.IPv4Unspecified()}
+	}
+	return t.hosts[e.Name].do(func() error {
+		for _, addr := range addrs {
+			for _, port := range scenario.Ports {
+				listener, err := net.ListenTCP("tcp", net.TCPAddrFromAddrPort(netip.AddrPortFrom(addr, port)))
+				if err != nil {
+					return err
+				}
+				go t.serveTCP(ctx, e.Name, listener)
+				conn, err := net.ListenUDP("udp", net.UDPAddrFromAddrPort(netip.AddrPortFrom(addr, port)))
+				if err != nil {
+					return err
+				}
+				go t.serveUDP(ctx, e.Name, conn)
+			}
+		}
+		return nil
+	})
+}
+
+func (t *traffic) serveTCP(ctx context.Context, at string, listener *net.TCPListener) {
+	context.AfterFunc(ctx, func() { listener.Close() }) //nolint:errcheck // it ends the loop
+	for {
+		conn, err := listener.AcceptTCP()
+		if err != nil {
+			return
+		}
+		conn.SetLinger(0) //nolint:errcheck // a lingering socket only keeps its namespace for longer
+		go func() {
+			defer conn.Close()
+			defer context.AfterFunc(ctx, func() { conn.Close() })() //nolint:errcheck // it ends the loop
+			for lines := bufio.NewReaderSize(conn, 128); ; {
+				line, err := lines.ReadBytes('\n')
+				if err != nil {
+					return
+				}
+				t.received(at, line, func(b []byte) { conn.Write(b) }) //nolint:errcheck // the sender misses the echo
+			}
+		}()
+	}
+}
+
+func (t *traffic) serveUDP(ctx context.Context, at string, conn *net.UDPConn) {
+	context.AfterFunc(ctx, func() { conn.Close() }) //nolint:errcheck // it ends the loop
+	for buffer := make([]byte, 128); ; {
+		n, from, err := conn.ReadFromUDPAddrPort(buffer)
+		if err != nil {
+			return
+		}
+		t.received(at, buffer[:n], func(b []byte) { conn.WriteToUDPAddrPort(b, from) }) //nolint:errcheck // the sender misses the echo
+	}
+}
+
+// tap reads all packets of a host's uplink, if it has one, until ctx ends.
+func (t *traffic) tap(ctx context.Context, spec netlab.HostSpec) error {
+	if spec.Name == "isp" || !slices.ContainsFunc(spec.Interfaces, func(i netlab.Iface) bool { return i.Net == wan }) {
+		return nil
+	}
+	return t.hosts[spec.Name].do(func() error {
+		link, err := net.InterfaceByName(uplink)
+		if err != nil {
+			return err
+		}
+		fd, err := unix.Socket(unix.AF_PACKET, unix.SOCK_RAW|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+		if err != nil {
+			return err
+		}
+		file := os.NewFile(uintptr(fd), "tap")
+		context.AfterFunc(ctx, func() { file.Close() }) //nolint:errcheck // it ends the loop
+		go func() {
+			for buffer := make([]byte, 2048); ; {
+				n, err := file.Read(buffer)
+				if err != nil {
+					return
+				}
+				t.tapped(spec.Name, buffer[:n])
+			}
+		}()
+		all := binary.NativeEndian.Uint16(binary.BigEndian.AppendUint16(nil, unix.ETH_P_ALL))
+		return unix.Bind(fd, &unix.SockaddrLinklayer{Protocol: all, Ifindex: link.Index})
+	})
+}

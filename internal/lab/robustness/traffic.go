@@ -1,0 +1,311 @@
+//go:build linux
+
+package main
+
+import (
+	"bufio"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/netip"
+	"os"
+	"regexp"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"github.com/miekg/dns"
+
+	"github.com/planetmesh/planetmesh/internal/lab/robustness/model"
+	"github.com/planetmesh/planetmesh/internal/lab/robustness/scenario"
+)
+
+const (
+	// forwardedPorts plus the number of a flow is the local port at which a rootless member forwards that flow.
+	forwardedPorts = 20000
+	// resend is the time after which a datagram is sent again.
+	resend = 300 * time.Millisecond
+	// grace is how long a round lasts after its last required answer. A longer time only finds more.
+	grace = 50 * time.Millisecond
+)
+
+// Each payload names its probe and its round.
+const payloadFormat = "robustness-payload %d %d\n"
+
+var payloadPattern = regexp.MustCompile(`robustness-payload (\d+) (\d+)\n`)
+
+// probe tests one flow. The probe of an established flow uses a connection that the probe of the new flow has opened.
+type probe struct {
+	scenario.Flow
+	id   int
+	want model.Result
+	conn net.Conn // of an established flow; nil if there is none
+	// A flow that has broken an invariant is left out of the later steps.
+	broken bool
+
+	// The receivers share the other fields, under traffic.mu.
+	forbiddenFrom int    // the first round whose payload must not arrive; 0 while a change is under way
+	encryptedFrom int    // the first round whose payload must not be on the underlay; likewise
+	arrivals      int    // of payloads at the receiver
+	lastRound     int    // of the latest payload
+	push          func() // has the receiver send first on the connection of that payload
+}
+
+// traffic sends the flows of a scenario, receives them, and watches the underlay.
+type traffic struct {
+	probes    []*probe // the new flows, then the established flows in the same order
+	hosts     map[string]*host
+	dnsServer func(scenario.Endpoint) netip.Addr
+	ports     atomic.Uint32
+
+	mu         sync.Mutex
+	round      int
+	violations []finding
+}
+
+func newTraffic(flows []scenario.Flow, dnsServer func(scenario.Endpoint) netip.Addr) *traffic {
+	t := &traffic{hosts: make(map[string]*host), dnsServer: dnsServer}
+	for _, established := range []bool{false, true} {
+		for _, f := range flows {
+			f.Established = established
+			t.probes = append(t.probes, &probe{Flow: f, id: len(t.probes)})
+		}
+	}
+	return t
+}
+
+// expect takes the verdicts of a new state. A prohibition that holds in both states stays in force during the change.
+func (t *traffic) expect(m *model.Model) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, p := range t.probes {
+		want := m.Verdict(p.Flow)
+		if want.Verdict != model.MustNot {
+			p.forbiddenFrom = 0
+		}
+		if !m.Encrypted(p.Flow) {
+			p.encryptedFrom = 0
+		}
+		// A connection that was interrupted need not resume.
+		if p.conn != nil && p.want.Verdict != model.Must && want.Verdict != model.MustNot {
+			p.conn.Close() //nolint:errcheck // nothing more is expected of it
+			p.conn = nil
+		}
+		p.want = want
+	}
+}
+
+// enforce puts the prohibitions of the current state into force, from the next round on.
+func (t *traffic) enforce(m *model.Model) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, p := range t.probes {
+		if p.want.Verdict == model.MustNot && p.forbiddenFrom == 0 {
+			p.forbiddenFrom = t.round + 1
+		}
+		if m.Encrypted(p.Flow) && p.encryptedFrom == 0 {
+			p.encryptedFrom = t.round + 1
+		}
+	}
+}
+
+// active returns the probes that can run.
+func (t *traffic) active() (probes []*probe) {
+	for _, p := range t.probes {
+		if !p.broken && (!p.Established || p.conn != nil) {
+			probes = append(probes, p)
+		}
+	}
+	return probes
+}
+
+// inspect calls seen, with t.mu held, for each payload in data.
+func (t *traffic) inspect(data []byte, seen func(p *probe, round int)) {
+	for _, match := range payloadPattern.FindAllSubmatch(data, -1) {
+		id, _ := strconv.Atoi(string(match[1]))
+		round, _ := strconv.Atoi(string(match[2]))
+		t.mu.Lock()
+		seen(t.probes[id], round)
+		t.mu.Unlock()
+	}
+}
+
+// received records a payload at an endpoint, and echoes that payload.
+func (t *traffic) received(at string, data []byte, reply func([]byte)) {
+	t.inspect(data, func(p *probe, round int) {
+		p.arrivals++
+		if round > p.lastRound {
+			p.lastRound, p.push = round, func() { reply([]byte("push\n")) }
+		}
+		if at != p.To.Name {
+			t.violations = append(t.violations, p.finding("packets", "arrived at "+at))
+		} else if p.forbiddenFrom != 0 && round >= p.forbiddenFrom {
+			t.violations = append(t.violations, p.finding("packets", "arrived, although it was stopped before"))
+		}
+	})
+	reply(data)
+}
+
+// tapped records a packet of the underlay.
+func (t *traffic) tapped(at string, packet []byte) {
+	t.inspect(packet, func(p *probe, round int) {
+		if p.encryptedFrom != 0 && round >= p.encryptedFrom {
+			t.violations = append(t.violations, p.finding("leak", "the payload or its echo is in clear on the uplink of "+at))
+		}
+	})
+}
+
+// violated returns what the receivers and the taps have found since the last call.
+func (t *traffic) violated() (findings []finding) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for _, f := range t.violations {
+		if !f.probe.broken {
+			findings = append(findings, f)
+		}
+	}
+	t.violations = nil
+	return findings
+}
+
+func (p *probe) finding(invariant, text string) finding {
+	return finding{
+		invariant: invariant, subject: p.String(), text: fmt.Sprintf("%s; %s pass, because %s", text, p.want.Verdict, p.want.Reason),
+		class: fmt.Sprint(p.From.Kind, p.To.Kind, p.Established, p.want), probe: p,
+	}
+}
+
+// outcome is the result of a probe in one round.
+type outcome struct {
+	*probe
+	arrived bool
+	err     error // nil if the echo came back
+}
+
+// wrong reports whether the outcome contradicts the model.
+func (o outcome) wrong() bool {
+	return o.want.Verdict == model.Must && o.err != nil || o.want.Verdict == model.MustNot && o.arrived
+}
+
+// send runs one round. The round ends when all flows that must pass have been answered, or with ctx. With keep, each new
+// connection that must pass becomes the established flow, unless that has a connection.
+func (t *traffic) send(ctx context.Context, probes []*probe, keep bool) []outcome {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	outcomes, before := make([]outcome, len(probes)), make([]int, len(probes))
+	t.mu.Lock()
+	t.round++
+	round := t.round
+	for i, p := range probes {
+		before[i] = p.arrivals
+	}
+	t.mu.Unlock()
+	var required, others sync.WaitGroup
+	conns := make([]net.Conn, len(probes))
+	for i, p := range probes {
+		group := &others
+		if p.want.Verdict == model.Must {
+			group = &required
+		}
+		group.Go(func() { conns[i], outcomes[i].err = t.exchange(ctx, p, round) })
+	}
+	required.Wait()
+	time.Sleep(grace)
+	cancel()
+	others.Wait()
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	for i, p := range probes {
+		outcomes[i].probe, outcomes[i].arrived = p, p.arrivals > before[i]
+		if p.Established || conns[i] == nil {
+			continue
+		}
+		if established := t.probes[p.id+len(t.probes)/2]; keep && established.conn == nil && outcomes[i].err == nil && p.want.Verdict == model.Must {
+			established.conn, established.push = conns[i], p.push
+		} else {
+			conns[i].Close() //nolint:errcheck // the outcome is known
+		}
+	}
+	return outcomes
+}
+
+// exchange sends the payload of a round, and waits for the echo.
+func (t *traffic) exchange(ctx context.Context, p *probe, round int) (conn net.Conn, err error) {
+	t.mu.Lock()
+	conn, push := p.conn, p.push
+	t.mu.Unlock()
+	if p.Established {
+		push() // a gateway must not take this for the start of a new connection in the opposite direction
+	} else if conn, err = t.connect(ctx, p); err != nil {
+		return nil, err
+	}
+	payload, lines := fmt.Sprintf(payloadFormat, p.id, round), bufio.NewReader(conn)
+	for send := true; ctx.Err() == nil; {
+		if send {
+			_, err = io.WriteString(conn, payload)
+		}
+		conn.SetReadDeadline(time.Now().Add(resend))                                //nolint:errcheck // the read reports a closed connection
+		stop := context.AfterFunc(ctx, func() { conn.SetReadDeadline(time.Now()) }) //nolint:errcheck // likewise
+		line := ""
+		for err == nil && line != payload {
+			line, err = lines.ReadString('\n')
+		}
+		stop()
+		// An ICMP error ends a new flow. An established UDP flow outlives it, and goes on in the next round.
+		if !errors.Is(err, os.ErrDeadlineExceeded) {
+			return conn, err
+		}
+		send, err = p.Protocol == "udp", nil
+	}
+	return conn, errors.New("no answer")
+}
+
+// connect opens a connection with a source port that no earlier connection of the run had.
+func (t *traffic) connect(ctx context.Context, p *probe) (conn net.Conn, err error) {
+	to, port := netip.AddrPortFrom(p.Destination(), p.Port), 40001+int(t.ports.Add(1)%25000)
+	if p.LowPort {
+		port -= 38000
+	}
+	switch {
+	case p.From.Is(scenario.Rootless, scenario.Office):
+		to = netip.AddrPortFrom(netip.AddrFrom4([4]byte{127, 0, 0, 1}), uint16(forwardedPorts+p.id))
+	case p.ByName:
+		addr, err := t.resolve(ctx, p)
+		if err != nil {
+			return nil, fmt.Errorf("resolve %s: %w", domainName(p.Flow), err)
+		}
+		to = netip.AddrPortFrom(addr, p.Port)
+	}
+	conn, err = t.hosts[p.From.Name].dial(ctx, p.Protocol, port, to)
+	if tcp, ok := conn.(*net.TCPConn); ok {
+		err = tcp.SetLinger(0) // no retransmissions after Close
+	}
+	return conn, err
+}
+
+func (t *traffic) resolve(ctx context.Context, p *probe) (netip.Addr, error) {
+	conn, err := t.hosts[p.From.Name].dial(ctx, "udp", 0, netip.AddrPortFrom(t.dnsServer(p.From), 53))
+	if err != nil {
+		return netip.Addr{}, err
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })() //nolint:errcheck // it ends the exchange
+	query := new(dns.Msg).SetQuestion(domainName(p.Flow)+".", []uint16{dns.TypeA, dns.TypeAAAA}[p.Family])
+	answer, _, err := (&dns.Client{Timeout: time.Minute}).ExchangeWithConn(query, &dns.Conn{Conn: conn})
+	switch {
+	case err != nil:
+		return netip.Addr{}, err
+	case len(answer.Answer) == 0:
+		return netip.Addr{}, errors.New(dns.RcodeToString[answer.Rcode])
+	}
+	return netip.ParseAddr(dns.Field(answer.Answer[0], 1))
+}
+
+// ended reports whether a TCP connection has failed for good.
+func ended(err error) bool {
+	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
+}
