@@ -22,13 +22,12 @@ type Assets struct {
 	cache   cache
 	release release
 
-	bin      string   // programs of the release
-	identity string   // of these: changes when one of them does
-	own      string   // labinit, and what runs in pods
-	root     string   // the Debian of all machines
-	store    string   // of containerd, with all images in it
-	refs     []string // the images that kubeadm asks for
-	pause    string   // of these, the one of sandboxes
+	bin   string   // programs of the release
+	own   string   // labinit, and what runs in pods
+	root  string   // the Debian of all machines
+	store string   // of containerd, with all images in it
+	refs  []string // the images that kubeadm asks for
+	pause string   // of these, the one of sandboxes
 }
 
 // WebImage is the laboratory's workload, which every node has: an HTTP server on port 8080 that answers with the names of its
@@ -51,6 +50,11 @@ func (a *Assets) Images() []string { return append([]string{WebImage}, a.refs...
 
 // prepare makes what is missing of the assets. It needs the lock.
 func prepare(ctx context.Context, c cache, r release) (*Assets, error) {
+	prebuilt, version, err := c.prebuilt(ctx, r)
+	if err != nil {
+		return nil, err
+	}
+	r.version = version
 	a := &Assets{cache: c, release: r}
 	source, err := sourceFolder(ctx, c)
 	if err != nil {
@@ -62,7 +66,7 @@ func prepare(ctx context.Context, c cache, r release) (*Assets, error) {
 	if a.root, err = c.root(ctx); err != nil {
 		return nil, err
 	}
-	if a.bin, a.identity, err = c.programs(ctx, source, r); err != nil {
+	if a.bin, err = c.programs(ctx, source, r, prebuilt); err != nil {
 		return nil, err
 	}
 	out, err := c.run(ctx, "", nil, a.Program("kubeadm"), "config", "images", "list", "--kubernetes-version", r.version)
@@ -77,7 +81,7 @@ func prepare(ctx context.Context, c cache, r release) (*Assets, error) {
 }
 
 // storeRevision changes when stores must be rebuilt although nothing else in their recipe has changed.
-const storeRevision = "3"
+const storeRevision = "4"
 
 // fillStore makes a containerd import all images once, in a machine where nothing else runs. Every node gets links to what it
 // wrote: containerd changes only its databases afterwards.
@@ -90,7 +94,7 @@ func (a *Assets) fillStore(ctx context.Context, source string) (err error) {
 	if err != nil {
 		return err
 	}
-	recipe := append([]string{storeRevision, a.identity, a.root, guest, pause, containerdConfig[a.release.containerd]}, a.refs...)
+	recipe := append([]string{storeRevision, a.bin, a.root, guest, pause, containerdConfig[a.release.containerd]}, a.refs...)
 	a.store, err = a.cache.entry("store", "a containerd store with the images", recipe, func(dir string) error {
 		return a.importImages(ctx, dir)
 	})

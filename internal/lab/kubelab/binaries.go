@@ -15,8 +15,9 @@ import (
 	"strings"
 )
 
-// BinariesVariable is the environment variable that names a folder with the programs of Kubernetes, so that none are built.
-// They must be statically linked, because they also become images, and of the version that the laboratory runs.
+// BinariesVariable is the environment variable that names a folder with prebuilt programs. The laboratory builds only the
+// programs that the folder lacks. The folder must have all programs of Kubernetes itself, in any patch release of the minor
+// version that the laboratory runs. Dynamically linked programs get the libraries of the machines' Debian.
 const BinariesVariable = "KUBE_BIN_DIR"
 
 // goFlags make builds static and repeatable. A small machine can compile two packages at a time. The compiler
@@ -38,60 +39,70 @@ func sourceFolder(ctx context.Context, c cache) (string, error) {
 	return filepath.Join(strings.TrimSpace(out), "internal", "lab", "kubelab"), nil
 }
 
-// programs is the folder with the programs of a release, KUBE_BIN_DIR or one of the cache, and what identifies them.
-func (c cache) programs(ctx context.Context, source string, r release) (dir, identity string, err error) {
-	if dir := os.Getenv(BinariesVariable); dir != "" {
-		return c.foreignPrograms(ctx, dir, r)
-	}
+// programs returns the folder of the cache that has the programs of a release. prebuilt has the paths of the programs that are
+// not to be built.
+func (c cache) programs(ctx context.Context, source string, r release, prebuilt map[string]string) (string, error) {
 	recipe := []string{runtime.Version(), runtime.GOARCH, r.stamp(), strings.Join(goFlags, " ")}
 	modules := slices.Sorted(maps.Keys(r.programs))
 	for _, module := range modules {
 		content, err := moduleContent(filepath.Join(source, "mod", module))
 		if err != nil {
-			return "", "", err
+			return "", err
 		}
 		recipe = append(recipe, content, fmt.Sprint(r.programs[module]))
 	}
-	dir, err = c.entry("bin", "the programs of Kubernetes "+r.version+" (10 to 20 minutes with an empty build cache)", recipe, func(dir string) error {
+	for _, name := range slices.Sorted(maps.Keys(prebuilt)) {
+		info, err := os.Stat(prebuilt[name])
+		if err != nil {
+			return "", err
+		}
+		recipe = append(recipe, fmt.Sprint(name, " ", info.Size(), " ", info.ModTime().UnixNano()))
+	}
+	return c.entry("bin", "the programs of Kubernetes "+r.version+" (up to 20 minutes with an empty build cache)", recipe, func(dir string) error {
 		for _, module := range modules {
 			for _, p := range r.programs[module] {
-				c.logf("building %s", p.name)
-				if err := c.build(ctx, filepath.Join(source, "mod", module), p, r.stamp(), dir); err != nil {
+				var err error
+				if file := prebuilt[p.name]; file != "" {
+					err = clone(file, filepath.Join(dir, p.name))
+				} else {
+					c.logf("building %s", p.name)
+					err = c.build(ctx, filepath.Join(source, "mod", module), p, r.stamp(), dir)
+				}
+				if err != nil {
 					return err
 				}
 			}
 		}
 		return nil
 	})
-	return dir, dir, err
 }
 
-// foreignPrograms checks that a folder has the programs of the release. Their sizes and times identify them.
-func (c cache) foreignPrograms(ctx context.Context, dir string, r release) (string, string, error) {
-	dir, err := filepath.Abs(dir)
-	if err != nil {
-		return "", "", err
+// prebuilt returns the paths of the release's programs that the folder KUBE_BIN_DIR has, and their version of Kubernetes.
+func (c cache) prebuilt(ctx context.Context, r release) (paths map[string]string, version string, err error) {
+	dir := os.Getenv(BinariesVariable)
+	if dir == "" {
+		return nil, r.version, nil
 	}
-	identity, missing := dir, []string(nil)
+	paths = map[string]string{}
 	for _, name := range r.names() {
-		info, err := os.Stat(filepath.Join(dir, name))
-		if err != nil || !info.Mode().IsRegular() {
-			missing = append(missing, name)
-			continue
+		switch file, err := filepath.EvalSymlinks(filepath.Join(dir, name)); {
+		case err == nil:
+			if paths[name], err = filepath.Abs(file); err != nil {
+				return nil, "", err
+			}
+		case !errors.Is(err, fs.ErrNotExist):
+			return nil, "", err
+		case slices.ContainsFunc(kubernetes, func(p program) bool { return p.name == name }):
+			return nil, "", fmt.Errorf("%s=%s lacks %s", BinariesVariable, dir, name)
 		}
-		identity += fmt.Sprint(" ", info.Size(), " ", info.ModTime().UnixNano())
 	}
-	if len(missing) > 0 {
-		return "", "", fmt.Errorf("%s=%s lacks %s", BinariesVariable, dir, strings.Join(missing, ", "))
+	if version, err = c.run(ctx, "", nil, paths["kubeadm"], "version", "-o", "short"); err != nil {
+		return nil, "", err
 	}
-	version, err := c.run(ctx, "", nil, filepath.Join(dir, "kubeadm"), "version", "-o", "short")
-	if err != nil {
-		return "", "", err
+	if version = strings.TrimSpace(version); !strings.HasPrefix(version, "v"+r.minor+".") {
+		return nil, "", fmt.Errorf("%s=%s has Kubernetes %s, the laboratory runs %s", BinariesVariable, dir, version, r.minor)
 	}
-	if version = strings.TrimSpace(version); version != r.version {
-		return "", "", fmt.Errorf("%s=%s has Kubernetes %s, the laboratory runs %s", BinariesVariable, dir, version, r.version)
-	}
-	return dir, identity, nil
+	return paths, version, nil
 }
 
 func (c cache) build(ctx context.Context, module string, p program, ldflags, dir string) error {

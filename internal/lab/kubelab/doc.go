@@ -13,7 +13,7 @@
 // # What machines are made from
 //
 // The programs of Kubernetes are built from the Go modules below mod, each with its go.mod and go.sum, so that this module
-// does not depend on them; or they are taken from the folder that KUBE_BIN_DIR names. The Debian below them comes from the
+// does not depend on them; the folder that KUBE_BIN_DIR names can supply prebuilt programs. Their Debian comes from the
 // archive that the machine's apt uses. Both are kept in the cache folder (PLANETMESH_CACHE, or planetmesh in the user's
 // cache folder) in folders that are named by a hash of what they were made from, and so are the images, which are made from
 // the same programs and imported once: every machine gets links to them. No machine has a way out of the world, and nothing

@@ -3,6 +3,7 @@
 package kubelab
 
 import (
+	"maps"
 	"archive/tar"
 	"crypto/sha256"
 	"debug/elf"
@@ -165,6 +166,7 @@ func (a *Assets) images() ([]image, error) {
 		name := ref[strings.LastIndexByte(ref, '/')+1:]
 		name = name[:strings.IndexByte(name, ':')]
 		i := image{ref: ref, files: map[string]string{"/usr/local/bin/" + name: filepath.Join(a.bin, name)}}
+		i.links = map[string]string{"/lib": "usr/lib", "/lib64": "usr/lib64"}
 		switch name {
 		case "pause":
 			i.entry, i.files = "/pause", map[string]string{"/pause": filepath.Join(a.own, "pause")}
@@ -176,6 +178,13 @@ func (a *Assets) images() ([]image, error) {
 		case "kube-proxy":
 			if err := i.addRules(a.root); err != nil {
 				return nil, err
+			}
+		}
+		for _, file := range slices.Collect(maps.Values(i.files)) { // prebuilt programs may be linked dynamically
+			if strings.HasPrefix(file, a.bin) {
+				if err := i.addLibraries(a.root, file); err != nil {
+					return nil, err
+				}
 			}
 		}
 		images = append(images, i)
@@ -201,7 +210,7 @@ func (i *image) addRules(root string) error {
 	// Without it nft lists 6 for tcp, and a kube-proxy that starts again deletes every Service as one that it does not know
 	// (readOrReset and cleanupLeftoverKeys, pkg/proxy/nftables/proxier.go).
 	i.files["/etc/protocols"] = filepath.Join(root, "etc/protocols")
-	i.links = map[string]string{"/bin": "usr/bin", "/sbin": "usr/sbin", "/lib": "usr/lib", "/lib64": "usr/lib64", "/usr/bin/sh": "dash"}
+	maps.Copy(i.links, map[string]string{"/bin": "usr/bin", "/sbin": "usr/sbin", "/usr/bin/sh": "dash"})
 	for _, name := range []string{"iptables", "ip6tables"} {
 		for _, suffix := range []string{"", "-save", "-restore"} {
 			i.links["/usr/sbin/"+name+suffix] = "xtables-nft-multi"
@@ -216,7 +225,12 @@ func (i *image) addWithLibraries(root, name string) error {
 		return nil
 	}
 	i.files[name] = filepath.Join(root, name)
-	f, err := elf.Open(i.files[name])
+	return i.addLibraries(root, i.files[name])
+}
+
+// addLibraries adds the dynamic linker and the libraries of the root that a file of this machine needs.
+func (i *image) addLibraries(root, name string) error {
+	f, err := elf.Open(name)
 	if err != nil {
 		return fmt.Errorf("read %s: %w", name, err)
 	}

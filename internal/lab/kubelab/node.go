@@ -84,7 +84,7 @@ const nodeRevision = "1"
 // and, unless bare, the programs of Kubernetes; with containerd configured for them or as the distribution has it.
 func (c cache) layer(a *Assets, bare bool, state ContainerdState) (string, error) {
 	recipe := []string{
-		nodeRevision, a.identity, a.root, a.pause, kubeletUnit, kubeletDropIn, kubeletDefaults, containerdConfig[a.release.containerd],
+		nodeRevision, a.bin, a.root, a.pause, kubeletUnit, kubeletDropIn, kubeletDefaults, containerdConfig[a.release.containerd],
 		fmt.Sprint(bare, state),
 	}
 	return c.entry("node", "the layer of the nodes", recipe, func(dir string) error {

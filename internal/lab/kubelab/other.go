@@ -20,7 +20,7 @@ func (a *Assets) Release(ctx context.Context, minor string) (*Assets, error) {
 		return nil, err
 	}
 	other := &Assets{cache: a.cache, release: r, own: a.own, root: a.root}
-	if other.bin, other.identity, err = a.cache.programs(ctx, source, r); err != nil {
+	if other.bin, err = a.cache.programs(ctx, source, r, nil); err != nil {
 		return nil, err
 	}
 	out, err := a.cache.run(ctx, "", nil, other.Program("kubeadm"), "config", "images", "list", "--kubernetes-version", r.version)

@@ -296,26 +296,27 @@ func TestLockIsForOne(t *testing.T) {
 	}
 }
 
-func TestForeignProgramsMustBeComplete(t *testing.T) {
+func TestPrebuiltProgramsAreAllOfKubernetesInTheMinorVersion(t *testing.T) {
 	dir := t.TempDir()
-	for _, name := range releases[0].names() {
-		script := "#!/bin/sh\necho v1.2.3\n"
-		if name == "kube-proxy" {
-			continue
-		}
-		if err := os.WriteFile(filepath.Join(dir, name), []byte(script), 0o755); err != nil {
-			t.Fatal(err)
+	t.Setenv(BinariesVariable, dir)
+	write := func(version string, programs ...program) {
+		for _, p := range programs {
+			if err := os.WriteFile(filepath.Join(dir, p.name), []byte("#!/bin/sh\necho "+version+"\n"), 0o755); err != nil {
+				t.Fatal(err)
+			}
 		}
 	}
-	t.Setenv(BinariesVariable, dir)
-	if _, _, err := newCache(t).programs(t.Context(), "", releases[0]); err == nil || !strings.HasSuffix(err.Error(), "lacks kube-proxy") {
+	write("v1.2.3", kubernetes[:6]...)
+	if _, _, err := newCache(t).prebuilt(t.Context(), releases[0]); err == nil || !strings.HasSuffix(err.Error(), "lacks kube-proxy") {
 		t.Errorf("without kube-proxy: got %v", err)
 	}
-	if err := os.WriteFile(filepath.Join(dir, "kube-proxy"), nil, 0o755); err != nil {
-		t.Fatal(err)
+	write("v1.2.3", kubernetes...)
+	if _, _, err := newCache(t).prebuilt(t.Context(), releases[0]); err == nil || !strings.Contains(err.Error(), "has Kubernetes v1.2.3") {
+		t.Errorf("of another minor version: got %v", err)
 	}
-	if _, _, err := newCache(t).programs(t.Context(), "", releases[0]); err == nil || !strings.Contains(err.Error(), "has Kubernetes v1.2.3") {
-		t.Errorf("of another version: got %v", err)
+	write("v1.34.1", kubernetes...)
+	if paths, version, err := newCache(t).prebuilt(t.Context(), releases[0]); err != nil || version != "v1.34.1" || len(paths) != len(kubernetes) {
+		t.Errorf("of another patch release, without etcd: got %v, %q, %v", paths, version, err)
 	}
 }
 
