@@ -52,6 +52,17 @@ func (c packageCommand) run(ctx context.Context, h host.Host, title string, warn
 	if err != nil || len(operands) == 0 {
 		return err
 	}
+	// A program can use containerd without a package that depends on containerd.
+	if i := slices.IndexFunc(operands, func(name string) bool { return strings.TrimSuffix(name, ".io") == "containerd" }); i >= 0 {
+		use, err := readContainerdUse(ctx, h)
+		if err != nil {
+			return err
+		}
+		if use.other != "" {
+			kept[operands[i]] = use.other
+			operands = slices.Delete(operands, i, i+1)
+		}
+	}
 	if requested, ok := strings.CutPrefix(title, "packages "); ok && c.verb == "purge" {
 		manual, err := output(ctx, h, "apt-mark", "showmanual")
 		if err != nil {
@@ -79,6 +90,9 @@ func (c packageCommand) run(ctx context.Context, h host.Host, title string, warn
 // safeSubset returns operands for which simulate, given all of them together, finds no conflict. It adds the
 // conflicts of the other operands to kept.
 func safeSubset(operands []string, kept map[string]string, simulate func([]string) (conflict string, err error)) (safe []string, err error) {
+	if len(operands) == 0 {
+		return nil, nil
+	}
 	if conflict, err := simulate(operands); err != nil || conflict == "" {
 		return operands, err
 	}

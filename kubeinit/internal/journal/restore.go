@@ -22,6 +22,10 @@ func (in *Intent) Restore(ctx context.Context) error {
 	}
 	var errs []error
 	for _, b := range slices.Backward(tx.Before) {
+		if spared, err := in.spareContainerd(ctx, b); spared || err != nil {
+			errs = append(errs, err)
+			continue
+		}
 		// Checked here, because an earlier command may have stopped the service that had the mounts.
 		if err := CheckUnmounted(ctx, in.log.h, (&Transaction{Before: []Before{b}}).Deletes()...); err != nil {
 			errs = append(errs, err)

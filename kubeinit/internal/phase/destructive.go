@@ -56,7 +56,11 @@ func (e *Executor) PlanUndo(ctx context.Context, steps []Step, hosts []string) (
 		}
 		others := 0
 		for _, tx := range e.toUndo(log) {
-			loss := strings.Join(tx.Deletes(), ", ")
+			paths, err := tx.Losses(ctx, e.Hosts[name])
+			if err != nil {
+				return p, err
+			}
+			loss := strings.Join(paths, ", ")
 			// A step that ran twice destroys the same things.
 			if loss == "" || slices.ContainsFunc(p.Steps, func(s PlanStep) bool { return s.ID == tx.Step }) {
 				others++
