@@ -23,13 +23,17 @@ import (
 const enterScratchRoot = `mount -t tmpfs none "$0"; cd "$0"; mkdir up work root
 mount -t overlay overlay -o lowerdir=/,upperdir=up,workdir=work root
 mount --rbind /dev root/dev; mount -t proc proc root/proc; mount -t tmpfs none root/run; mount -t tmpfs none root/tmp
-cp "$1" root/tmp/test; cp -r "$2" root/tmp/inventory; mkdir root/tmp/cwd; shift 2; ip link set lo up
-exec chroot root env -C /tmp/cwd -u TMPDIR KUBEINIT_TEST_SCRATCH=1 /tmp/test "$@"`
+cp "$1" root/tmp/test; cp -r "$2" root/tmp/inventory; mkdir root/tmp/cwd; shift 2; ip link set lo up; : >root` + scratchMark + `
+exec chroot root env -C /tmp/cwd -u TMPDIR /tmp/test "$@"`
 
-// InScratchRoot says whether the test runs in a scratch root; if not, it runs it again in one.
+// scratchMark exists only on the tmpfs of a scratch root.
+const scratchMark = "/run/kubeinit-test-scratch-root"
+
+// InScratchRoot reports whether the test runs in a scratch root, as process 1 of its namespace. Otherwise InScratchRoot
+// runs the test again in a scratch root. The tests destroy their root, so no inherited variable counts as proof.
 func InScratchRoot(t *testing.T) bool {
 	t.Helper()
-	if os.Getenv("KUBEINIT_TEST_SCRATCH") != "" {
+	if _, err := os.Stat(scratchMark); err == nil && os.Getpid() == 1 {
 		return true
 	}
 	self, err1 := os.Executable()
