@@ -245,6 +245,7 @@ func (n *networkChecker) tcp() {
 			{probe.PortFiltered, "port-filtered", "TCP port %d is filtered %%s: connections get no answer, so a firewall drops them"},
 			{probe.PortUnreachable, "port-unreachable", "TCP port %d is unreachable %%s: a router or a firewall on the path reports this"},
 			{probe.PortForeign, "port-foreign", "TCP port %d is answered by another program %%s: a proxy on the path, or another machine with the same address"},
+			{probe.PortSilent, "port-silent", "TCP port %d accepts connections %%s, but the probe got no answer in time: a host is overloaded, or a proxy holds the connection"},
 		} {
 			bad := n.where(func(p *Pair) bool {
 				o := n.opposite(p)
@@ -252,11 +253,15 @@ func (n *networkChecker) tcp() {
 				return state(p, port) == kind.state && !lost
 			})
 			scopes := n.scopes(bad, tried, true)
-			if kind.state == probe.PortFiltered || kind.state == probe.PortForeign {
+			if kind.state == probe.PortFiltered || kind.state == probe.PortForeign || kind.state == probe.PortSilent {
 				scopes = n.withoutLossy(scopes)
 			}
-			n.addNetwork(kind.id, SeverityError, scopes, true, fmt.Sprintf(kind.text, port), func(s *scope) string {
-				if kind.state == probe.PortForeign {
+			severity := SeverityError
+			if kind.state == probe.PortSilent { // a timeout proves no fault
+				severity = SeverityWarning
+			}
+			n.addNetwork(kind.id, severity, scopes, true, fmt.Sprintf(kind.text, port), func(s *scope) string {
+				if kind.state == probe.PortForeign || kind.state == probe.PortSilent {
 					return fmt.Sprintf("on %s: ip neigh show && traceroute -T -p %d %s", s.directions[0].From, port, n.inv.Host(s.directions[0].To).NodeIP)
 				}
 				return n.openPortFix(s, "tcp", port)

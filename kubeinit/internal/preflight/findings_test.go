@@ -187,6 +187,7 @@ func TestFindings(t *testing.T) {
 		{"no connectivity in a site", func(x *scenario) { x.both("s20", "s20", cut) }, "path-missing", fault, "node01,node02", "between node01 and node02", "ping"},
 		{"loss in a site", func(x *scenario) { x.pairs("s10", "s10", setLoss(100)) }, "loss-both-ways", fault, "lb,master01,master02,master03", "between the hosts of site s10", "mtr"},
 		{"port unreachable", func(x *scenario) { x.pairs("node01", "master01", setPort(6443, probe.PortUnreachable)) }, "port-unreachable", fault, "master01,node01", "6443", "on master01"},
+		{"port without an answer", func(x *scenario) { x.pairs("node01", "master01", setPort(6443, probe.PortSilent)) }, "port-silent", warning, "master01,node01", "overloaded", "traceroute"},
 		{"port answered by others", func(x *scenario) { x.pairs("node01", "master01", setPort(6443, probe.PortForeign)) }, "port-foreign", fault, "master01,node01", "another program", "traceroute"},
 		{"port in use", func(x *scenario) {
 			x.facts("master01").Listening = append(x.facts("master01").Listening, facts.Listener{Addr: netip.IPv4Unspecified(), Port: 6443, Process: "nginx"})

@@ -360,3 +360,20 @@ func TestAgentThatEndsDuringSetupEnds(t *testing.T) {
 		}
 	}
 }
+
+func TestHelloThatTimesOutIsNotForeign(t *testing.T) {
+	silent, err := net.Listen("tcp", "127.78.9.2:0") // the kernel completes the handshake, and no program reads
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer silent.Close()
+	ports := []uint16{silent.Addr().(*net.TCPAddr).AddrPort().Port()}
+	g, _ := newTestAgent(t, netip.MustParseAddrPort("127.78.9.1:0"), netip.MustParseAddrPort("127.78.9.2:1"))
+	state := PortFiltered // on a busy machine, the time can end before the connection opens
+	for wait := 50 * time.Millisecond; state == PortFiltered && wait < 30*time.Second; wait *= 2 {
+		state = g.ask(Request{Connect: &ConnectJob{Peer: 1, Ports: ports, Hello: ports, Wait: int64(wait)}}).Ports[0].State
+	}
+	if state != PortSilent {
+		t.Errorf("got %s, want %s", state, PortSilent)
+	}
+}

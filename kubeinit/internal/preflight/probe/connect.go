@@ -9,6 +9,7 @@ import (
 	"io"
 	"net"
 	"net/netip"
+	"os"
 	"slices"
 	"sync"
 	"time"
@@ -24,6 +25,7 @@ const (
 	PortFiltered    PortState = "filtered"    // no answer: a firewall drops, or the host is down
 	PortUnreachable PortState = "unreachable" // ICMP error from a router or a firewall
 	PortForeign     PortState = "foreign"     // a program other than the host's agent answers
+	PortSilent      PortState = "silent"      // the connection opens, and no answer arrives in time
 )
 
 // PortCheck is one attempt.
@@ -40,7 +42,7 @@ type PortCheck struct {
 // Validate rejects values that a correct agent never sends.
 func (c PortCheck) Validate() error {
 	switch c.State {
-	case PortOpen, PortRefused, PortFiltered, PortUnreachable, PortForeign:
+	case PortOpen, PortRefused, PortFiltered, PortUnreachable, PortForeign, PortSilent:
 		return nil
 	}
 	return errors.New("unknown port state")
@@ -84,7 +86,10 @@ func (a *agent) connectPort(ctx context.Context, p *peerState, job *ConnectJob, 
 	}
 	deadline, _ := ctx.Deadline()
 	c.SetDeadline(deadline) //nolint:errcheck // c is open
-	if check.SeenAs, err = sendHello(c, p.key, a.self, job.Peer, port); err != nil {
+	switch check.SeenAs, err = sendHello(c, p.key, a.self, job.Peer, port); {
+	case errors.Is(err, os.ErrDeadlineExceeded):
+		check.State = PortSilent
+	case err != nil:
 		check.State = PortForeign // connected, and then not the agent's answer
 	}
 	return check
