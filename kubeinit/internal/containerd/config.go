@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"path"
+	"regexp"
 	"strconv"
 	"strings"
 )
@@ -111,23 +112,32 @@ func (c Config) sections() []*section {
 			{name: cri + ".containerd.runtimes.runc", keys: []keyValue{{"runtime_type", runc}}},
 			{name: cri + ".containerd.runtimes.runc.options", keys: []keyValue{{"SystemdCgroup", "true"}}},
 		}
-		// The default of containerd 2. It conflicts with the older registry settings (containerd's hosts.md).
-		if !strings.Contains(c.ExtraTOML, "registry") {
-			all = append(all, &section{name: cri + ".registry", keys: []keyValue{{"config_path", `"/etc/containerd/certs.d"`}}})
-		}
-		return all
+		return append(all, c.registry(cri)...)
 	}
 	if c.Version != (Version{2, 0, c.Version.Patch}) {
 		binaries = keyValue{"bin_dirs", "[" + quote(c.CNIPlugins) + "]"} // since 2.1, where bin_dir is deprecated
 	}
-	const runtime = `plugins."io.containerd.cri.v1.runtime"`
-	return []*section{
+	const images, runtime = `plugins."io.containerd.cri.v1.images"`, `plugins."io.containerd.cri.v1.runtime"`
+	return append([]*section{
 		{keys: []keyValue{{"version", "3"}}},
-		{name: `plugins."io.containerd.cri.v1.images".pinned_images`, keys: []keyValue{{"sandbox", quote(c.Sandbox)}}},
+		{name: images + ".pinned_images", keys: []keyValue{{"sandbox", quote(c.Sandbox)}}},
 		{name: runtime + ".cni", keys: []keyValue{binaries, {"conf_dir", quote(c.CNIConfigs)}}},
 		{name: runtime + ".containerd.runtimes.runc", keys: []keyValue{{"runtime_type", runc}}},
 		{name: runtime + ".containerd.runtimes.runc.options", keys: []keyValue{{"SystemdCgroup", "true"}}},
+	}, c.registry(images)...)
+}
+
+// registryKey matches a table or a key named registry, but no comment or value.
+var registryKey = regexp.MustCompile(`(?m)^[^#=\n]*\bregistry\b`)
+
+// registry names the directory of mirrors and CAs. No version has a usable default: from 2.1 on, the CRI pulls through
+// the transfer service, which takes one directory and gets none or a list (containerd#12415, #12636). The key conflicts
+// with the older registry settings (containerd's hosts.md).
+func (c Config) registry(plugin string) []*section {
+	if registryKey.MatchString(c.ExtraTOML) {
+		return nil
 	}
+	return []*section{{name: plugin + ".registry", keys: []keyValue{{"config_path", `"/etc/containerd/certs.d"`}}}}
 }
 
 // quote writes a TOML basic string. Go and TOML have the same escapes except for non-text bytes, which check

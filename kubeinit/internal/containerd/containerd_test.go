@@ -106,7 +106,7 @@ func TestExtraKeepsValuesAsTheyAre(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, tail, _ := strings.Cut(string(got), "SystemdCgroup = true\n")
+	_, tail, _ := strings.Cut(string(got), "certs.d\"\n")
 	want := "\n[a]\nb = [ # one\n  [\"]\"], '[x]', \"\\\"\" ] # two\nc = '''\n[z]\n''''\nd = \"\"\"\n\\\"\"\"\\\\\"\"\"\ne = {f = \"}\"}\n\n[[x.y]]\nk = 1\n\n[[x.y]]\nk = 2\n"
 	if diff := cmp.Diff(want, tail); diff != "" {
 		t.Error(diff)
@@ -188,6 +188,15 @@ func TestSupported(t *testing.T) {
 	} {
 		if err := Supported(tt.minor, tt.v); (err == nil) != tt.ok {
 			t.Errorf("1.%d on %s: %v", tt.minor, tt.v, err)
+		}
+	}
+}
+
+func TestEveryVersionReadsCertsD(t *testing.T) {
+	for _, v := range []Version{{1, 7, 24}, {2, 1, 9}, {2, 2, 1}, {2, 3, 7}} {
+		text, err := Render(Config{Version: v, Sandbox: "example.org/pause:3.10", ExtraTOML: "# for our registry\n"})
+		if err != nil || !strings.Contains(string(text), `config_path = "/etc/containerd/certs.d"`) {
+			t.Errorf("containerd %v ignores the mirrors and CAs in certs.d: %v", v, err)
 		}
 	}
 }
