@@ -167,7 +167,7 @@ func (ck *checker) collide(h *inventory.Host, p netip.Prefix, link, foreign bool
 	}
 	c := &ck.inv.Cluster
 	for _, pods := range []netip.Prefix{c.PodSupernet, c.SecondPods} {
-		own := !foreign && (ck.ours || h.Is(inventory.Gateway) && ck.announcedManually() || ck.stillGranted(p)) && pods.IsValid() && pods.Contains(p.Addr()) && p.Bits() >= pods.Bits()
+		own := !foreign && (ck.ours || h.Is(inventory.Gateway) && ck.announcedManually() && !ck.shared || ck.stillGranted(p)) && pods.IsValid() && pods.Contains(p.Addr()) && p.Bits() >= pods.Bits()
 		if pods.IsValid() && pods.Overlaps(p) && !own {
 			note(fmt.Sprintf("podSupernet %s", pods), p, h.Name)
 		}

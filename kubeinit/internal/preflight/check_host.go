@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
+	"path"
 	"slices"
 	"strings"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/etcdtune"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
@@ -299,6 +301,9 @@ func (k *hostChecker) needs(path string) int64 {
 // runtime checks that containerd runs, and how it is configured.
 func (k *hostChecker) runtime() {
 	existing := k.inv.ContainerdMode(k.h) == inventory.ContainerdExisting
+	if existing {
+		k.runtimeConfig()
+	}
 	if existing && k.f.Cgroupfs {
 		k.addf("containerd-cgroupfs", SeverityWarning, "set SystemdCgroup = true in the runc options of /etc/containerd/config.toml, then: systemctl restart containerd",
 			"runs containerd without SystemdCgroup = true: with two cgroup managers, pods restart at random")
@@ -319,6 +324,30 @@ func (k *hostChecker) runtime() {
 		severity, text = SeverityError, "does not run containerd, it is %s, and containerd: {mode: existing} leaves it unchanged"
 	}
 	k.addf("containerd-down", severity, "systemctl unmask containerd; systemctl enable --now containerd; journalctl -u containerd -n 20", text, quoteEmpty(u.Active))
+}
+
+// runtimeConfig checks the configuration with which a containerd that kubeinit does not configure starts next.
+func (k *hostChecker) runtimeConfig() {
+	c := k.f.Containerd
+	add := func(edit, format string, args ...any) {
+		k.addf("containerd-config", SeverityError, edit+" in "+containerd.File+", then: systemctl restart containerd   # or set containerd: managed in the inventory", format, args...)
+	}
+	if c.Error != "" {
+		add("correct the error", "has a containerd configuration that does not load: %s", c.Error)
+	}
+	if c.CRIDisabled {
+		add("remove cri from disabled_plugins", "has a containerd configuration that disables the plug-in cri, which the kubelet needs")
+	}
+	if k.inv.Cluster.CNI.Mode != inventory.CNIRoutes {
+		return
+	}
+	// The test bed installs a plug-in of its own.
+	if len(c.PluginDirs) > 0 && !slices.Contains(c.PluginDirs, containerd.CNIPlugins) && (!c.HasPlugins || k.inv.Cluster.Testbed) {
+		add("set bin_dir (bin_dirs from 2.1 on) to "+containerd.CNIPlugins, "has a containerd that looks for CNI plug-ins in %s, which lacks those of the pod network", list(c.PluginDirs))
+	}
+	if c.ConfigDir != "" && path.Clean(c.ConfigDir) != containerd.CNIConfigs {
+		add("set conf_dir to "+containerd.CNIConfigs, "has a containerd that reads the CNI configuration from %s", c.ConfigDir)
+	}
 }
 
 // nameservers checks the resolv.conf that the kubelet passes to pods.

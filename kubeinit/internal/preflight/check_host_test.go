@@ -128,3 +128,48 @@ func TestRoutesInsideThePodRangeAreCheckedByTheirOrigin(t *testing.T) {
 		}
 	}
 }
+
+func TestPodsOfAnotherClusterOnTheGatewayOverlap(t *testing.T) {
+	for _, own := range []bool{false, true} {
+		x := cleanCluster()
+		f := x.facts("gw20")
+		f.Ours, f.RouteSets = true, []string{"kubeinit-staging"}
+		if own { // all nodes of this cluster are lost
+			f.RouteSets = []string{"kubeinit-" + x.inv.Cluster.Name}
+		}
+		f.Mesh.Announced = append(slices.Clip(f.Mesh.Announced), netip.MustParsePrefix("10.128.64.0/18"))
+		f.Routes = append(f.Routes, facts.Route{Prefix: netip.MustParsePrefix("10.128.64.0/24"), Via: netip.MustParseAddr("192.168.20.77"), Device: "eth1", Protocol: meshProtocol})
+		if x.finds("range-overlap") == own {
+			t.Errorf("route sets %q: check says %q", f.RouteSets, x.summaries())
+		}
+	}
+}
+
+func TestFixForAMissingModuleOnRHEL10(t *testing.T) {
+	x := cleanCluster()
+	f := x.facts("node01")
+	f.OS, f.Modules["br_netfilter"] = "Rocky Linux 10.1 (Red Quartz)", "missing"
+	if said := strings.Join(x.summaries(), "\n"); !strings.Contains(said, "kernel-modules-extra") {
+		t.Errorf("the fix is the command that has just failed: %s", said)
+	}
+}
+
+func TestCheckJudgesWhatTheNextStartBrings(t *testing.T) {
+	for lines, want := range map[string]string{
+		"swapboot\t/swap.img":                            "swap-at-boot",
+		"unit\tdphys-swapfile inactive enabled":          "swap-at-boot",
+		"cri\tdisabled":                                  "containerd-config",
+		"containerderror\tinvalid plugin URI":            "containerd-config",
+		"cnibin\t/usr/lib/cni":                           "containerd-config",
+		"cniconf\t/var/lib/rancher/net.d":                "containerd-config",
+		"cnibin\t/usr/lib/cni\ncniplugins\tfound":        "",
+		"cnibin\t/opt/cni/bin\ncniconf\t/etc/cni/net.d/": "",
+	} {
+		x := cleanCluster()
+		x.inv.Host("node01").Containerd = "existing"
+		x.withFacts("node01", lines)
+		if got := x.summaries(); want == "" && len(got) > 0 || want != "" && !x.finds(want) {
+			t.Errorf("%q: got %q, want %q", lines, got, want)
+		}
+	}
+}

@@ -16,6 +16,8 @@ func (k *hostChecker) requirements() []needs.Need {
 func (k *hostChecker) kernel() {
 	if len(k.f.Swap) > 0 {
 		k.addf("swap-on", SeverityError, disableSwap(k.f), "has swap on %s, and kubelet does not start with swap", list(k.f.Swap))
+	} else if sources, fix := swapAtBoot(k.f); len(sources) > 0 {
+		k.addf("swap-at-boot", SeverityWarning, fix, "turns swap on at the next boot (%s), and kubelet does not start with swap", list(sources))
 	}
 	switch {
 	case k.f.CgroupVersion == 2:
@@ -34,8 +36,7 @@ func (k *hostChecker) kernel() {
 	}
 	for _, m := range needs.Names(all, needs.Module) {
 		if s := k.f.Modules[m]; s != "present" && s != "loadable" {
-			k.addf("module-missing", SeverityError, "modprobe "+m+"   # from a kernel that has it",
-				"has a kernel without the module %s", m)
+			k.addf("module-missing", SeverityError, withModule(k.f, m), "has a kernel without the module %s", m)
 		}
 	}
 	for _, n := range slices.Backward(all) { // the latest version says what to install

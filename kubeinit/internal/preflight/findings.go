@@ -8,6 +8,8 @@ import (
 	"unicode"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/podnet"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/facts"
 )
 
 // Finding is something that keeps the cluster from working, or may.
@@ -76,7 +78,8 @@ type checker struct {
 	order   map[string]int // place of a host in the inventory
 	pairs   map[Direction]*Pair
 	reports map[string]*HostReport
-	ours    bool               // kubeinit has worked on some host
+	ours    bool               // this cluster exists, so routes inside podSupernet can be its own
+	shared  bool               // a gateway has the route set of another cluster
 	lost    map[string]bool    // sites of which no host answers
 	byKey   map[findingKey]int // index in findings
 	// unannounced are the hosts that no other site can reach, which is a finding of its own.
@@ -99,7 +102,7 @@ func newChecker(r *Report, inv *inventory.Inventory) *checker {
 		h := &r.Hosts[i]
 		if _, known := ck.order[h.Name]; known {
 			ck.reports[h.Name] = h
-			ck.ours = ck.ours || h.Facts != nil && h.Facts.Ours
+			ck.noteClusters(inv.Host(h.Name), h.Facts)
 		}
 	}
 	for i := range r.Pairs {
@@ -109,6 +112,17 @@ func newChecker(r *Report, inv *inventory.Inventory) *checker {
 		}
 	}
 	return ck
+}
+
+// noteClusters records which clusters a host serves. A journal alone is no sign of this cluster on a host with meshd:
+// the journal may be that of another cluster on the same gateway, or may only record that the host joined the mesh.
+func (ck *checker) noteClusters(h *inventory.Host, f *facts.Facts) {
+	if f == nil {
+		return
+	}
+	own := podnet.RouteSetName(ck.inv.Cluster.Name)
+	ck.ours = ck.ours || h.IsNode() && (f.Member || f.Ours && f.Mesh == nil) || slices.Contains(f.RouteSets, own)
+	ck.shared = ck.shared || slices.ContainsFunc(f.RouteSets, func(name string) bool { return name != own })
 }
 
 // add notes a finding of hosts.

@@ -34,6 +34,32 @@ func disableSwap(f *facts.Facts) string {
 	return strings.Join(fix, " && ")
 }
 
+// swapAtBoot returns what turns swap on at the next boot, and the commands that prevent that.
+func swapAtBoot(f *facts.Facts) (sources []string, fix string) {
+	var commands []string
+	if sources = slices.Clone(f.SwapAtBoot); len(sources) > 0 {
+		commands = append(commands, `sed -i -E '/^[^#]*[[:space:]]swap[[:space:]]/s/^/#/' /etc/fstab`)
+	}
+	for _, s := range swapServices {
+		if f.Units[s].Enabled == "enabled" {
+			sources, commands = append(sources, s), append(commands, "systemctl disable "+s)
+		}
+	}
+	return sources, strings.Join(commands, " && ")
+}
+
+// withModule returns the commands that provide a kernel module which modprobe does not find. RHEL 10 and Ubuntu's cloud
+// kernels have some modules in a separate package.
+func withModule(f *facts.Facts, module string) string {
+	switch {
+	case f.RPM():
+		return "dnf install kernel-modules-extra-$(uname -r) && modprobe " + module
+	case slices.Contains(f.OSLike, "ubuntu"):
+		return "apt-get install linux-modules-extra-$(uname -r) && modprobe " + module
+	}
+	return "boot a kernel that has the module, such as the distribution's; then: modprobe " + module
+}
+
 // cmdlineFiles hold the kernel's command line, in one line, on a Raspberry Pi.
 var cmdlineFiles = []string{"/boot/firmware/cmdline.txt", "/boot/cmdline.txt"}
 

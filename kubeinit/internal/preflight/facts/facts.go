@@ -34,6 +34,8 @@ type Facts struct {
 	ProxyUnused bool `json:"proxyUnused,omitempty"`
 	// Cgroupfs says that containerd's configuration does not select the systemd cgroup driver.
 	Cgroupfs bool `json:"cgroupfs,omitempty"`
+	// Containerd has the parts of containerd's effective configuration that pods depend on.
+	Containerd Containerd `json:"containerd,omitzero"`
 	// MissingPlugins are the CNI plug-ins of the pod network that /opt/cni/bin lacks.
 	MissingPlugins []string `json:"missingPlugins,omitempty"`
 
@@ -42,6 +44,8 @@ type Facts struct {
 	Swap          []string `json:"swap,omitempty"` // devices and files
 	// SwapUnits are the units of systemd that switch them on.
 	SwapUnits []SwapUnit `json:"swapUnits,omitempty"`
+	// SwapAtBoot are the devices and files that /etc/fstab turns on at the next boot.
+	SwapAtBoot []string `json:"swapAtBoot,omitempty"`
 	// BootFile is where the kernel's command line is set; empty if that is not known.
 	BootFile string `json:"bootFile,omitempty"`
 	// RAInterfaces are the interfaces that take routes from router advertisements.
@@ -94,6 +98,18 @@ type Facts struct {
 	Member    bool     `json:"member,omitempty"`
 	// Mesh is the state of meshd, nil where it does not run.
 	Mesh *Mesh `json:"mesh,omitempty"`
+	// RouteSets are the names of the route sets that clusters have put into meshd.
+	RouteSets []string `json:"routeSets,omitempty"`
+}
+
+// Containerd is a part of the output of containerd config dump.
+type Containerd struct {
+	Error       string   `json:"error,omitempty"` // why the configuration does not load
+	CRIDisabled bool     `json:"criDisabled,omitempty"`
+	PluginDirs  []string `json:"pluginDirs,omitempty"`
+	// HasPlugins says that one of PluginDirs has the CNI plug-ins of the pod network.
+	HasPlugins bool   `json:"hasPlugins,omitempty"`
+	ConfigDir  string `json:"configDir,omitempty"` // of CNI
 }
 
 // Filesystem is where a directory of the cluster is, if not on that of /var/lib.
@@ -278,6 +294,20 @@ func (p *parser) line(key, value string) (err error) {
 		f.ProxyUnused = true
 	case "cgroupfs":
 		f.Cgroupfs = true
+	case "containerderror":
+		f.Containerd.Error = value
+	case "cri":
+		f.Containerd.CRIDisabled = true
+	case "cnibin":
+		err = add(&f.Containerd.PluginDirs, value)
+	case "cniplugins":
+		f.Containerd.HasPlugins = true
+	case "cniconf":
+		f.Containerd.ConfigDir = value
+	case "swapboot":
+		err = add(&f.SwapAtBoot, value)
+	case "routeset":
+		err = add(&f.RouteSets, value)
 	case "noplugin", "iptableskept":
 		if !isName(strings.ReplaceAll(value, "/", "")) {
 			return fmt.Errorf("%.80q is not a file name", value)

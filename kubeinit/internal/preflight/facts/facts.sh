@@ -23,6 +23,14 @@ first cgroup awk '$5 == "/sys/fs/cgroup" { for (i = 6; i < NF; i++) if ($i == "-
 line cgroupv2 /sys/fs/cgroup/cgroup.controllers
 each cgroupv1 awk '!/^#/ && $2 != 0 && $4 == 1 { print $1 }' /proc/cgroups
 each swap awk 'NR > 1 { print $1, $3 }' /proc/swaps
+# Swap that the next boot turns on. systemd names the unit of an fstab line after the path of its device.
+awk '$1 !~ /^#/ && $3 == "swap" && $4 !~ /(^|,)noauto(,|$)/ { print $1 }' /etc/fstab 2>/dev/null | head -n 100 | while read -r d; do
+	case $d in
+	/*) p=$d ;;
+	*) p=/dev/disk/by-$(echo "${d%%=*}" | tr A-Z a-z)/$(echo "${d#*=}" | tr -d '"') ;;
+	esac
+	[ "$(readlink "/etc/systemd/system/$(systemd-escape --path --suffix=swap "$p" 2>/dev/null)")" = /dev/null ] || say swapboot "$d"
+done
 for f in /boot/firmware/cmdline.txt /boot/cmdline.txt /etc/default/grub; do
 	[ -f $f ] && say boot $f && break
 done
@@ -88,8 +96,21 @@ grep -qs manage_etc_hosts /etc/hosts && ! grep -qs 'written by kubeinit' /etc/cl
 if grep -Eqsi '^(export +)?https_proxy=["'\'']?[a-z0-9]' /etc/environment; then
 	systemctl cat containerd.service 2>/dev/null | grep -Eqi '^Environment(File=|=.*https_proxy=)' || say proxy unused
 fi
-if have containerd && ! grep -Eqs '^[[:space:]]*SystemdCgroup *= *true' /etc/containerd/config.toml /etc/containerd/conf.d/*.toml; then
-	say cgroupfs containerd
+# The configuration with which containerd starts next, with its imports and defaults. Most of it stays here: it may have passwords.
+if have containerd; then
+	file=$(systemctl show -p ExecStart containerd.service 2>/dev/null | sed -nE 's/.* (--config[ =]|-c )([^ ;]+).*/\2/p')
+	if config=$(timeout 60 containerd ${file:+--config "$file"} config dump 2>&1); then
+		values() { printf '%s\n' "$config" | sed -nE "s/^[[:space:]]*$1 *= *//p" | tr -d "][\"'" | tr , ' '; }
+		values SystemdCgroup | grep -q true || say cgroupfs containerd
+		values disabled_plugins | grep -qw cri && say cri disabled
+		for d in $(values 'bin_dirs?'); do
+			say cnibin "$d"
+			[ -x "$d/bridge" ] && [ -x "$d/host-local" ] && [ -x "$d/loopback" ] && [ -x "$d/portmap" ] && say cniplugins found
+		done
+		for d in $(values conf_dir); do say cniconf "$d"; done
+	elif [ $? != 124 ]; then
+		say containerderror "$(printf '%s\n' "$config" | tail -n 1 | cut -c1-300)"
+	fi
 fi
 for p in containerd runc kubelet kubeadm kubectl conntrack ethtool losetup mount cp; do
 	have $p || continue
@@ -144,6 +165,7 @@ grep -qs '"name":"kubeadm [ij]' /var/lib/kubeinit/journal.jsonl && say member jo
 if have meshd; then
 	j=$(timeout 5 meshd status --json 2>/dev/null | tr -d '\n\t' | head -c 1000000)
 	[ -n "$j" ] && say mesh "$j"
+	each routeset sh -c 'timeout 5 meshd routeset list --json | grep -o "kubeinit-[a-z0-9-]*"'
 fi
 say end 1
 } </dev/null | awk '
