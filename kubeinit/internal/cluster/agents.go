@@ -95,6 +95,11 @@ func observed(r *preflight.Report) plan.Observed {
 		var f plan.HostFacts
 		if h.Facts != nil {
 			f.Kubernetes = strings.TrimPrefix(h.Facts.Versions["kubeadm"], "v")
+			for _, r := range h.Facts.Routes {
+				if r.Prefix.Bits() == 0 && r.Via.IsValid() {
+					f.Routers = append(f.Routers, r.Via)
+				}
+			}
 		}
 		if h.Agent != nil {
 			f.Fsync = h.Agent.Fsync

@@ -9,6 +9,7 @@ import (
 func (c *checker) site(s *Site, field string) {
 	c.geography(field)
 	c.tenantAccess(s, field)
+	c.nextHop(s, field)
 	if s.Mesh == MeshNode {
 		c.attachment(s, field)
 		return
@@ -24,6 +25,35 @@ func (c *checker) site(s *Site, field string) {
 	c.attachment(s, field)
 	if s.Mesh == MeshMeshd && len(c.inv.Sites) > 1 && len(s.Gateways) == 0 && !c.Broken(field+".gateways") && !c.Broken(field+".mesh") {
 		c.Fault(field, fmt.Sprintf("site %s has no gateways, and its mesh is meshd", s.Name), "\"gateways:\" with a host of role gateway, or mesh: node, openvpn or none")
+	}
+}
+
+// nextHop checks that the nodes of a site with several gateways do not depend on one of these gateways.
+func (c *checker) nextHop(s *Site, site string) {
+	const want = "the gateways' virtual address, or a router that learns its routes from them"
+	field, pods := site+".nextHop", c.inv.Cluster.PodSupernet.Addr()
+	hasNodes := slices.ContainsFunc(c.inv.Hosts, func(h Host) bool { return h.Site == s.Name && h.IsNode() })
+	switch {
+	case c.Broken(field) || c.Broken(site+".mesh") || c.Broken(site+".prefixes") || c.Broken("cluster.podSupernet"):
+	case !s.NextHop.IsValid():
+		if s.Mesh == MeshMeshd && len(s.Gateways) > 1 && hasNodes && !c.Broken(site+".gateways") && s.Gateways[0] != s.Gateways[1] {
+			c.Warn(site, fmt.Sprintf("the nodes of site %s route through %s, and lose the other sites when it fails", s.Name, s.Gateways[0]), "\"nextHop:\" with "+want)
+		}
+	case s.Mesh != MeshMeshd:
+		c.Fault(field, "is for sites with mesh: meshd", "mesh: meshd, or no nextHop")
+	case s.NextHop.Is4() != pods.Is4() || s.SecondNextHop.IsValid() != c.inv.dual() || s.SecondNextHop.IsValid() && s.SecondNextHop.Is4() == pods.Is4():
+		c.Fault(field, "does not have the address families of podSupernet", "one address for each family, in the same order")
+	default:
+		for _, a := range []netip.Addr{s.NextHop, s.SecondNextHop} {
+			if !a.IsValid() {
+				continue
+			}
+			if !slices.ContainsFunc(s.Prefixes, func(p netip.Prefix) bool { return p.Contains(a) }) {
+				c.Fault(field, fmt.Sprintf("%s is in no prefix of site %s", a, s.Name), "an address in "+list(s.Prefixes))
+			} else if h := find(c.inv.Hosts, func(h *Host) bool { return (h.NodeIP == a || h.SecondIP == a) && !h.Is(Gateway) }); h != nil {
+				c.Fault(field, fmt.Sprintf("%s is the address of %s (line %d)", a, h.Name, h.Line), want)
+			}
+		}
 	}
 }
 

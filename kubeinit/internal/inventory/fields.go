@@ -129,6 +129,7 @@ func (p *parser) site(n *yaml.Node, field string) (s Site) {
 				s.Gateways = append(s.Gateways, name)
 			})
 		}),
+		yamldoc.Optional("nextHop", p.families(p.address(&s.NextHop), p.address(&s.SecondNextHop))),
 		yamldoc.Optional("mesh", yamldoc.Word(&p.Reader, &s.Mesh, MeshMeshd, MeshNode, MeshOpenVPN, MeshNone)),
 		yamldoc.Optional("httpProxy", p.Matched(&s.HTTPProxy, "a URL without user and password, such as http://proxy.example.org:3128", proxyURL.MatchString)),
 		yamldoc.Optional("noProxy", func(n *yaml.Node, f string) {

@@ -173,6 +173,10 @@ type Site struct {
 	SecondBlock netip.Prefix `json:",omitzero"` // in the other family
 	// Gateways are hosts with the role gateway; with MeshNode all hosts of the site.
 	Gateways []string
+	// NextHop is the address through which nodes reach the other sites: the virtual address of a gateway pair, or a
+	// router. The zero Addr means the first gateway.
+	NextHop       netip.Addr `json:",omitzero"`
+	SecondNextHop netip.Addr `json:",omitzero"` // in the other family
 	// Mesh is MeshMeshd, MeshNode, MeshOpenVPN or MeshNone.
 	Mesh string
 	// Via, with MeshOpenVPN, is the gateway that the site's router is attached to:

@@ -2,6 +2,7 @@ package inventory
 
 import (
 	"errors"
+	"fmt"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -374,4 +375,29 @@ func FuzzParse(f *testing.F) {
 			}
 		}
 	})
+}
+
+func TestNextHopIsChecked(t *testing.T) {
+	for keys, want := range map[string]string{
+		"":                                    "lose the other sites when it fails",
+		", nextHop: 192.168.1.1":              "",
+		", nextHop: 192.168.2.1":              "is in no prefix of site a",
+		", nextHop: 192.168.1.10":             "is the address of m1",
+		", nextHop: [192.168.1.1, 'fd00::1']": "address families",
+		", nextHop: 192.168.1.1, mesh: none":  "is for sites with mesh: meshd",
+	} {
+		inv, err := Parse("cluster.yaml", []byte(`cluster: {name: planet}
+sites: [{name: a, prefixes: [192.168.1.0/24], gateways: [g1, g2]`+keys+`}]
+hosts:
+  - {name: g1, site: a, nodeIP: 192.168.1.2, roles: [gateway]}
+  - {name: g2, site: a, nodeIP: 192.168.1.3, roles: [gateway]}
+  - {name: m1, site: a, nodeIP: 192.168.1.10, roles: [control-plane, worker]}
+`))
+		if err == nil && len(inv.Warnings) > 0 {
+			err = inv.Warnings
+		}
+		if got := fmt.Sprint(err); !strings.Contains(got, want) || want == "" && strings.Contains(got, "nextHop") {
+			t.Errorf("%q: got %s, want %q", keys, got, want)
+		}
+	}
 }

@@ -24,6 +24,7 @@ func (i *Inventory) Second() *Inventory {
 	for n := range out.Sites {
 		s := &out.Sites[n]
 		s.PodBlock, s.SecondBlock = s.SecondBlock, netip.Prefix{}
+		s.NextHop, s.SecondNextHop = s.SecondNextHop, netip.Addr{}
 		s.Prefixes = slices.DeleteFunc(slices.Clone(s.Prefixes), func(p netip.Prefix) bool { return p.Addr().Is4() != c.PodSupernet.Addr().Is4() })
 	}
 	out.Hosts = slices.Clone(i.Hosts)

@@ -56,7 +56,7 @@ func NewConfig(inv *inventory.Inventory, d plan.Decisions, name string) Config {
 	own := view.Site(self.Site)
 	own.HTTPProxy, own.NoProxy = site.HTTPProxy, site.NoProxy
 	if !n.InMesh() {
-		own.Gateways = site.Gateways
+		own.Gateways, own.NextHop = site.Gateways, site.NextHop
 	}
 	for _, h := range inv.Hosts {
 		roles := slices.DeleteFunc(slices.Clone(h.Roles), func(r inventory.Role) bool {

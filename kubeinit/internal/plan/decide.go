@@ -3,6 +3,7 @@ package plan
 import (
 	"fmt"
 	"maps"
+	"net/netip"
 	"slices"
 	"strconv"
 	"strings"
@@ -50,6 +51,8 @@ type HostFacts struct {
 	// LinkMTU is the MTU of the interface that has the node's address; 0 if that
 	// is not known.
 	LinkMTU int
+	// Routers are the next hops of the host's default routes.
+	Routers []netip.Addr
 }
 
 // Pair is what was measured from one host to another. Where both directions
@@ -91,6 +94,7 @@ func Decide(inv *inventory.Inventory, o Observed, earlier *Decisions, opt Option
 	d.etcd()
 	d.paths()
 	d.foreign()
+	d.routedSites()
 	slices.SortStableFunc(d.verdicts, func(a, b Verdict) int { return int(b.Level) - int(a.Level) })
 	return d.out, d.verdicts
 }

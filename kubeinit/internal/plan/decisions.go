@@ -73,6 +73,8 @@ type Decisions struct {
 	// as kubeadm has it.
 	DNSService netip.Addr `json:"dnsService"`
 	DNSDomain  string     `json:"dnsDomain"`
+	// RoutedSites are the sites whose LAN hosts have a route to the pods. Pods reach other LANs with their node's address.
+	RoutedSites []string `json:"routedSites,omitempty"`
 	// Second are the ranges of the other family of addresses; nil if there is one.
 	Second *Ranges `json:"second,omitempty"`
 

@@ -212,6 +212,7 @@ func (d *Decisions) fields() []fieldText {
 		{"serviceSubnet", d.ServiceSubnet.String()},
 		{"dnsService", d.DNSService.String()},
 		{"dnsDomain", d.DNSDomain},
+		{"routedSites", fmt.Sprint(d.RoutedSites)},
 		{"labels", fmt.Sprint(d.Labels)},
 		{"second", d.Second.String()},
 		{"lent", fmt.Sprint(d.Lent)},

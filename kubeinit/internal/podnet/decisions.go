@@ -12,14 +12,18 @@ import (
 func NetworkOf(inv *inventory.Inventory, d plan.Decisions) Network {
 	n := Network{Cluster: d.Cluster, Supernet: d.PodSupernet, Services: d.ServiceSubnet, MTU: d.MTU, Lent: map[string]bool{}, Tenants: inv.Cluster.Testbed}
 	for _, s := range inv.Sites {
-		site := Site{Name: s.Name, LANs: s.Prefixes, Block: d.PodBlocks[s.Name]}
+		site := Site{Name: s.Name, LANs: s.Prefixes, Block: d.PodBlocks[s.Name], NextHop: s.NextHop}
+		site.Masquerade = s.Mesh != inventory.MeshNode && !slices.Contains(d.RoutedSites, s.Name)
 		switch {
 		case s.Mesh == inventory.MeshNode:
 			site.Members = true
 		case s.Mesh == inventory.MeshOpenVPN:
 			site.Gateway = s.Router.Address
 		case len(s.Gateways) > 0:
-			site.Gateway = inv.Host(s.Gateways[0]).NodeIP
+			for _, name := range s.Gateways {
+				site.Gateways = append(site.Gateways, inv.Host(name).NodeIP)
+			}
+			site.Gateway = site.Gateways[0]
 		}
 		n.Sites = append(n.Sites, site)
 	}

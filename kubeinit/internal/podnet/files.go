@@ -76,7 +76,7 @@ func (n Network) rule(me Node) string {
 		family = "ip6"
 	}
 	var inside []string
-	for _, p := range n.inside() {
+	for _, p := range n.inside(me) {
 		if p.Addr().Is4() == me.Range.Addr().Is4() {
 			inside = append(inside, p.String())
 		}
@@ -85,13 +85,19 @@ func (n Network) rule(me Node) string {
 		family, me.Range, family, strings.Join(inside, ", "))
 }
 
-// inside is everything that pods talk to with their own addresses, without what
-// lies in another prefix of the list.
-func (n Network) inside() []netip.Prefix {
+// inside is everything that the pods of a node talk to with their own addresses, without what lies in another prefix of
+// the list. Of a LAN with Masquerade, only the nodes of the same site have a route back that does not depend on the router.
+func (n Network) inside(me Node) []netip.Prefix {
 	all := []netip.Prefix{n.Supernet, n.Services}
 	for _, s := range n.Sites {
-		all = append(all, s.LANs...)
-		all = append(all, s.Foreign...)
+		if !s.Masquerade {
+			all = append(all, s.LANs...)
+		}
+	}
+	for _, h := range n.Nodes {
+		if h.Site == me.Site && !n.Lent[h.Name] && !n.Lent[me.Name] {
+			all = append(all, netip.PrefixFrom(h.Address, h.Address.BitLen()))
+		}
 	}
 	slices.SortFunc(all, byPrefix) // the larger one of two that begin alike comes first
 	var out []netip.Prefix

@@ -3,7 +3,7 @@
 // other nodes, and source NAT for what leaves the mesh. It also writes what the
 // gateway of a site must know, or the operator of its router.
 //
-// A pod keeps its address everywhere in the mesh. A node reaches the pods of its
+// A pod keeps its address towards all pods, and towards LANs that can route it. A node reaches the pods of its
 // own site directly over the LAN, all others through the site's gateway, which
 // announces one block of pods for the whole site. A node that is not known yet
 // is reached through the gateway, too. A node that is a member of the mesh itself
@@ -86,9 +86,12 @@ type Site struct {
 	// Members says that each node of the site is in the mesh itself: its meshd leads to
 	// the pods of all others, and there is no gateway.
 	Members bool
-	// Foreign are the prefixes beside those of the other sites that are reached
-	// through the mesh.
-	Foreign []netip.Prefix
+	// NextHop replaces Gateway in the routes of nodes, unless it is the zero Addr. Gateways are the addresses of all hosts
+	// with meshd, which need no such routes.
+	NextHop  netip.Addr
+	Gateways []netip.Addr
+	// Masquerade says that the LANs' router may have no route to the pods, so pods reach the LANs with their node's address.
+	Masquerade bool
 }
 
 // Node is a host that runs pods.
@@ -153,7 +156,7 @@ func (n Network) Check() error {
 		empty := s.Block == netip.Prefix{} && !slices.ContainsFunc(n.Nodes, func(h Node) bool { return h.Site == s.Name })
 		add(empty || usable(s.Block) && contains(n.Supernet, s.Block), "site %s: pod block %s is not inside %s", s.Name, s.Block, n.Supernet)
 		add(!s.Gateway.IsValid() || s.inLAN(s.Gateway), "site %s: gateway %s is in none of its LANs", s.Name, s.Gateway)
-		for _, p := range slices.Concat(s.LANs, s.Foreign) {
+		for _, p := range s.LANs {
 			add(usable(p), "site %s: %s: want a prefix without host bits", s.Name, p)
 		}
 	}

@@ -147,7 +147,7 @@ ip link set pmpods0 up
 nsenter -t $pod -n sh -ec 'ip addr add 10.128.16.7/24 dev eth0; ip link set eth0 up; ip route add default via 10.128.16.1'
 nsenter -t $world -n sh -ec '
 ip link set lo up; ip link set lan1 up; ip addr add 192.168.20.1/24 dev lan1
-for a in 198.51.100.8 192.168.10.5 10.128.0.9 172.20.3.4 192.168.20.50; do ip addr add $a/32 dev lan1; done
+for a in 198.51.100.8 192.168.10.5 10.128.0.9 192.168.20.50; do ip addr add $a/32 dev lan1; done
 ip route add 10.128.16.0/24 via 192.168.20.101'
 ip route add 198.51.100.0/24 via 192.168.20.1
 $podnet up
@@ -160,20 +160,20 @@ table ip watch {
 	}
 }
 X
-for a in 198.51.100.8 192.168.10.5 10.128.0.9 172.20.3.4 192.168.20.50; do
+for a in 198.51.100.8 192.168.10.5 10.128.0.9 192.168.20.50; do
 	nsenter -t $pod -n ping -c 1 -W 120 $a >/dev/null
 done
 nsenter -t $world -n nft list set ip watch seen | tr -s ' \t\n' ' ' | tr ',' '\n'
 `)
 	for _, want := range []string{
-		"192.168.20.101 . 198.51.100.8", "10.128.16.7 . 192.168.10.5", "10.128.16.7 . 10.128.0.9", "10.128.16.7 . 172.20.3.4", "10.128.16.7 . 192.168.20.50",
+		"192.168.20.101 . 198.51.100.8", "10.128.16.7 . 192.168.10.5", "10.128.16.7 . 10.128.0.9", "10.128.16.7 . 192.168.20.50",
 	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("want %s in %s", want, out)
 		}
 	}
-	if n := strings.Count(out, " . ") - 1; n != 5 { // one is in the type
-		t.Errorf("%d pairs, want 5: %s", n, out)
+	if n := strings.Count(out, " . ") - 1; n != 4 { // one is in the type
+		t.Errorf("%d pairs, want 4: %s", n, out)
 	}
 }
 

@@ -24,7 +24,7 @@ func network() Network {
 		Cluster: "planet", Supernet: pfx("10.128.0.0/14"), Services: pfx("10.96.0.0/16"), MTU: 1380,
 		Sites: []Site{
 			{Name: "s10", LANs: []netip.Prefix{pfx("192.168.10.0/24")}, Block: pfx("10.128.0.0/20"), Gateway: addr("192.168.10.1")},
-			{Name: "s20", LANs: []netip.Prefix{pfx("192.168.20.0/24")}, Block: pfx("10.128.16.0/20"), Gateway: addr("192.168.20.1"), Foreign: []netip.Prefix{pfx("172.20.0.0/16")}},
+			{Name: "s20", LANs: []netip.Prefix{pfx("192.168.20.0/24")}, Block: pfx("10.128.16.0/20"), Gateway: addr("192.168.20.1")},
 			{Name: "s30", LANs: []netip.Prefix{pfx("192.168.30.0/24"), pfx("192.168.31.0/24")}, Block: pfx("10.128.32.0/20"), Gateway: addr("192.168.30.101")},
 		},
 		Nodes: []Node{

@@ -42,10 +42,14 @@ func Routes(n Network, node string) ([]Route, error) {
 		}
 	}
 	// On the gateway itself meshd makes the routes to the other sites.
-	if site.Gateway.IsValid() && site.Gateway != me.Address {
+	via, isGateway := site.Gateway, site.Gateway == me.Address
+	if site.NextHop.IsValid() {
+		via, isGateway = site.NextHop, slices.Contains(site.Gateways, me.Address)
+	}
+	if via.IsValid() && !isGateway {
 		for _, p := range n.beyond(site) {
-			if sameFamily(p, site.Gateway) {
-				out = append(out, Route{Prefix: p, Via: site.Gateway, MTU: n.MTU})
+			if sameFamily(p, via) {
+				out = append(out, Route{Prefix: p, Via: via, MTU: n.MTU})
 			}
 		}
 	}
@@ -56,7 +60,7 @@ func Routes(n Network, node string) ([]Route, error) {
 // beyond is what lies behind the gateway of a site, without repetitions and
 // without what is the site's own.
 func (n Network) beyond(site Site) []netip.Prefix {
-	out := append([]netip.Prefix{n.Supernet}, site.Foreign...)
+	out := []netip.Prefix{n.Supernet}
 	for _, s := range n.Sites {
 		if s.Name != site.Name {
 			out = append(out, s.LANs...)
