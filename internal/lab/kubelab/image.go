@@ -3,7 +3,6 @@
 package kubelab
 
 import (
-	"maps"
 	"archive/tar"
 	"crypto/sha256"
 	"debug/elf"
@@ -12,6 +11,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"os"
 	"path"
 	"path/filepath"

@@ -77,9 +77,12 @@ func Poll(ctx context.Context, timeout time.Duration, check func() error) error 
 // WaitReady waits until the API server on the control plane h is ready, and with it its
 // etcd member. of is the inventory entry of h.
 func WaitReady(ctx context.Context, timeout time.Duration, of *inventory.Host, h host.Host) error {
+	return Poll(ctx, timeout, func() error { return Ready(ctx, of, h) })
+}
+
+// Ready is one attempt of WaitReady.
+func Ready(ctx context.Context, of *inventory.Host, h host.Host) error {
 	server := netip.AddrPortFrom(of.NodeIP, kubeadm.APIPort).String()
-	return Poll(ctx, timeout, func() error {
-		_, err := h.Run(ctx, Kubectl("--server", "https://"+server, "get", "--raw", "/readyz"))
-		return err
-	})
+	_, err := h.Run(ctx, Kubectl("--server", "https://"+server, "get", "--raw", "/readyz"))
+	return err
 }

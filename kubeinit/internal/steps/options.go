@@ -150,13 +150,14 @@ func (o *podOptions) Apply(ctx context.Context, h host.Host, log func(string)) e
 	if err := o.api.CheckEtcd(ctx); err != nil {
 		return err
 	}
+	earlier, err := o.containerLogs(ctx, h)
+	if err != nil {
+		return err
+	}
 	if err := o.replace(ctx, h, text); err != nil {
 		return err
 	}
-	err = kube.Poll(ctx, optionWait, func() error { return runsAs(ctx, h, command) })
-	if err == nil {
-		err = kube.WaitReady(ctx, optionWait, o.of, h)
-	}
+	err = o.waitServing(ctx, h, command, earlier)
 	if err == nil || ctx.Err() != nil {
 		return err
 	}
@@ -167,6 +168,49 @@ func (o *podOptions) Apply(ctx context.Context, h host.Host, log func(string)) e
 	}
 	return cli.Hint(fmt.Errorf("%s does not run with its new flags, which were rolled back: %s: %w", o.component, said, errors.Join(err, kube.WaitReady(ctx, optionWait, o.of, h))),
 		"correct cluster.apiServer in the inventory, then apply")
+}
+
+// maxStarts is the number of starts that shows a crash loop. The kubelet restarts a container at once, and again after
+// 10 s (Kubernetes, Pod Lifecycle, Container restarts).
+const maxStarts = 3
+
+// waitServing waits until the component runs as command and the host's API server is ready. A crash loop ends the
+// wait. earlier is the result of containerLogs before the manifest changed.
+func (o *podOptions) waitServing(ctx context.Context, h host.Host, command, earlier []string) error {
+	starts := map[string]bool{} // the kubelet deletes old logs
+	err := kube.Poll(ctx, optionWait, func() error {
+		logs, err := o.containerLogs(ctx, h)
+		if err != nil {
+			return err
+		}
+		for _, file := range logs {
+			if !slices.Contains(earlier, file) {
+				starts[file] = true
+			}
+		}
+		if len(starts) >= maxStarts {
+			return nil
+		}
+		if err := runsAs(ctx, h, command); err != nil {
+			return err
+		}
+		if err := kube.Ready(ctx, o.of, h); err != nil {
+			return kube.Progress(1, err)
+		}
+		return nil
+	})
+	if len(starts) >= maxStarts {
+		return fmt.Errorf("%s: the kubelet has started the container %d times", h.Name(), len(starts))
+	}
+	return err
+}
+
+// containerLogs lists the component's log files. Each start of a container has a file of its own, named after the
+// restart count.
+func (o *podOptions) containerLogs(ctx context.Context, h host.Host) ([]string, error) {
+	const script = `ls /var/log/pods/kube-system_"$1"-*/"$1"/*.log 2>/dev/null; true`
+	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", script, "kubeinit-logs", string(o.component)}})
+	return strings.Fields(out.Stdout), err
 }
 
 // replace replaces a manifest atomically: the kubelet watches the directory.
@@ -189,9 +233,9 @@ func runsAs(ctx context.Context, h host.Host, command []string) error {
 	return err
 }
 
-// lastLogLine returns the last log line of a control-plane pod.
+// lastLogLine returns the last log line of a control-plane pod. The newest container may have written nothing yet.
 func lastLogLine(ctx context.Context, h host.Host, pod string) string {
-	const script = `f=$(ls -t /var/log/pods/kube-system_"$1"-*/*/*.log | head -n 1) && tail -n 1 "$f" | cut -d ' ' -f 4-`
+	const script = `for f in $(ls -t /var/log/pods/kube-system_"$1"-*/*/*.log | head -n 2); do tail -n 1 "$f" | cut -d ' ' -f 4- | grep . && break; done`
 	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", script, "kubeinit-last-words", pod}})
 	if text := strings.TrimSpace(out.Stdout); err == nil && text != "" {
 		return text

@@ -2,11 +2,13 @@ package steps
 
 import (
 	"context"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"testing/synctest"
+	"time"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
@@ -70,6 +72,7 @@ func apiOptions(t *testing.T, runs string) (*hosttest.Fake, *podOptions) {
 		}
 		return hosttest.Result{Code: 1}
 	})
+	f.OnOutput("sh -c * kubeinit-logs *", "old/0.log\nold/1.log\nold/2.log\n")
 	f.OnOutput("sh -c * kubeinit-last-words *", `Error: invalid argument "x" for "--event-ttl" flag`)
 	a := kube.NewClient(kubetest.Planes(f))
 	return f, &podOptions{api: a, cluster: kubeadm.Cluster{APIServer: []kubeadm.Flag{{Name: "event-ttl", Value: "2h"}}}, of: kubetest.Inventory(t).Host("master01"), component: kubeadm.APIServer}
@@ -93,6 +96,21 @@ func TestAPIServerThatDoesNotStartGetsItsOldFlags(t *testing.T) {
 			}
 		})
 	}
+}
+
+func TestAPIServerInACrashLoopIsRolledBackAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f, o := apiOptions(t, "nothing")
+		began, restarts := time.Now(), 0
+		f.On("sh -c * kubeinit-logs *", func(context.Context, hosttest.Call) hosttest.Result {
+			restarts++
+			return hosttest.Result{Stdout: fmt.Sprintf("new/%d.log\n", restarts)}
+		})
+		err := o.Apply(kubetest.WithIntent(t), f, func(string) {})
+		if err == nil || !strings.Contains(err.Error(), "which were rolled back") || time.Since(began) > optionWait/4 {
+			t.Errorf("after %v: %v", time.Since(began), err)
+		}
+	})
 }
 
 func TestKubeletThatDoesNotStartGetsItsOldConfiguration(t *testing.T) {
