@@ -58,6 +58,15 @@ func (h *hub) spreadLocked(deliver func()) func() {
 	return func() { time.AfterFunc(wait, deliver) }
 }
 
+// onceIdle makes deliver wait until all goroutines of the bubble are blocked, without advancing virtual time.
+//
+// wireguard-go starts its retransmission timer after it has sent an initiation (Peer.SendHandshakeInitiation). Without
+// latency, the response can arrive first, and a needless handshake follows 5 s later. A new timer of zero duration would
+// fire at once, but a timer that is reset waits for the bubble (timer.modify in Go's runtime/time.go).
+func onceIdle(deliver func()) func() {
+	return func() { time.AfterFunc(time.Hour, deliver).Reset(0) }
+}
+
 // hold keeps packets back; held is how many there are.
 func (h *hub) hold() {
 	h.mu.Lock()
@@ -167,6 +176,8 @@ func (b *hubBind) Send(bufs [][]byte, to conn.Endpoint) error {
 		}
 		if b.hub.spread {
 			deliver = b.hub.spreadLocked(deliver)
+		} else if b.hub.record && data[0] == typeResponse {
+			deliver = onceIdle(deliver)
 		}
 		if b.hub.holding {
 			b.hub.later = append(b.hub.later, deliver)
