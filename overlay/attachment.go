@@ -1,9 +1,11 @@
 package overlay
 
 import (
+	"cmp"
+	"fmt"
 	"net/netip"
 
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 )
 
@@ -43,5 +45,23 @@ func (m *Mesh) SetAttachments(list []Attachment) error {
 	if err := loop.Closed(m.stopped); err != nil {
 		return err
 	}
-	return m.reconciler.SetAttachments(convert(list, func(a Attachment) router.Attachment { return router.Attachment(a) }))
+	return m.reconciler.SetAttachments(convert(list, func(a Attachment) site.Attachment { return site.Attachment(a) }))
+}
+
+// SetAttachedPrefixes replaces Config.AttachedPrefixes. It returns an error for a prefix with host bits, and ErrClosed.
+func (m *Mesh) SetAttachedPrefixes(prefixes []netip.Prefix) error {
+	if err := cmp.Or(loop.Closed(m.stopped), validateAttachedPrefixes(prefixes)); err != nil {
+		return err
+	}
+	m.reconciler.SetAttachedPrefixes(prefixes)
+	return nil
+}
+
+func validateAttachedPrefixes(prefixes []netip.Prefix) error {
+	for _, p := range prefixes {
+		if !p.IsValid() || p.Addr().Is4In6() || p != p.Masked() {
+			return fmt.Errorf("attached prefix %v: want a prefix without host bits", p)
+		}
+	}
+	return nil
 }

@@ -147,6 +147,11 @@ type Config struct {
 	// changes; an empty slice none. SetRoutes changes them later.
 	Routes []Route
 
+	// AttachedPrefixes are the prefixes of all peers behind the interfaces of SetAttachments, connected or not. While
+	// no Attachment lists such a prefix, the prefix is unreachable at the gateways of this site, and its packets do not
+	// follow a default route. SetAttachedPrefixes changes them later.
+	AttachedPrefixes []netip.Prefix
+
 	// Accept is the import filter for routes of other sites: a route must
 	// lie within one of these prefixes. Empty means all authorised routes.
 	Accept []netip.Prefix
@@ -271,7 +276,7 @@ func (c Config) Validate() error {
 			invalid("seed %v: %w", e, err)
 		}
 	}
-	errs = append(errs, validateRoutes(c.Routes), c.Offload.check(), validatePaths(c.Paths))
+	errs = append(errs, validateRoutes(c.Routes), validateAttachedPrefixes(c.AttachedPrefixes), c.Offload.check(), validatePaths(c.Paths))
 	errs = append(errs, c.Names.settings().Validate(), c.checkMap(), c.checkRouting(), c.checkBoundary())
 	for _, p := range c.Accept {
 		if !p.IsValid() || p != p.Masked() {

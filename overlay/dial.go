@@ -284,6 +284,8 @@ func (m *Mesh) unreachable(host string, cause error) error {
 			e.is = ErrNoPath
 		case addr.IsValid() && !m.routesVia(r.ID, addr):
 			e.is, trouble = ErrNoPath, m.notInstalled(addr)
+		case addr.IsValid() && addr != r.Overlay && m.activeInstead(addr) != "":
+			e.is, trouble = ErrNoPath, "it is up, and accepts the source address of this member only from "+m.activeInstead(addr)
 		default:
 			trouble = "it is up, and the host behind it does not answer"
 		}
@@ -294,6 +296,19 @@ func (m *Mesh) unreachable(host string, cause error) error {
 		e.Err = syscall.ETIMEDOUT
 	}
 	return e
+}
+
+// activeInstead returns the other member of this site that is active for this gateway's source address towards to, or "".
+func (m *Mesh) activeInstead(to netip.Addr) string {
+	self := m.reconciler.Site().Self
+	i := slices.IndexFunc(self.Announced, func(p netip.Prefix) bool { return p.Addr().Is4() })
+	if i < 0 || !to.Is4() { // the source of IPv6 packets is the overlay address
+		return ""
+	}
+	if active := m.site.Active(self.Announced[i]); active != self.Name {
+		return active
+	}
+	return ""
 }
 
 // notInstalled says why an address of a gateway that is up is not reached.
@@ -307,6 +322,11 @@ func (m *Mesh) notInstalled(addr netip.Addr) string {
 	for _, c := range desired.Conflicts {
 		if c.Prefix.Contains(addr) {
 			return fmt.Sprintf("%v belongs to %s: %s", c.Prefix, c.Winner, c.Reason)
+		}
+	}
+	for _, s := range desired.Standby {
+		if _, routed := m.reconciler.PeerFor(addr); !routed && s.Prefix.Contains(addr) {
+			return fmt.Sprintf("its route %v is not installed here: %s", s.Prefix, s.Why)
 		}
 	}
 	return "it is up, and another gateway is active for the address"

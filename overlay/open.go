@@ -329,12 +329,13 @@ func (m *Mesh) buildServices(last lastRun) {
 		CarriesData: cfg.Device != DeviceNone || m.hooks.Device != nil,
 		Names:       e.namesDigest,
 
+		Standalone:      cfg.Device == DeviceNetstack,
 		LearnedPriority: cfg.Routing.Priority,
 		ECN:             cfg.Datapath != DatapathWireGuardGo,
 	})
 	m.site = failover.New(failover.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Publisher: m.publisher, LANs: m.lans, Host: m.host, Listener: e,
-		Started: m.started, Drained: last.drained, Redistribute: cfg.Routing.Redistribute, Adopted: m.datapath.Adopted,
+		Model: e.siteModel, Started: m.started, Drained: last.drained, Redistribute: cfg.Routing.Redistribute, Adopted: m.datapath.Adopted,
 	})
 	m.introducer = introduce.New(introduce.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Port: m.port, Prober: m.prober, Streams: m.streams,
@@ -346,6 +347,7 @@ func (m *Mesh) buildServices(last lastRun) {
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Prober: m.prober, Host: m.host, LANs: m.lans, Device: m.device,
 		Discovery: m.discovery, Publisher: m.publisher, Listener: e, MTU: cfg.MTU, Accept: cfg.Accept, Adopted: m.datapath.Adopted,
 		Exports: m.site.Exports, Learn: cfg.Routing.Learn,
+		Redistribute: cfg.Routing.Redistribute, Map: cfg.Map.table(), AttachedPrefixes: cfg.AttachedPrefixes,
 	})
 	m.acl = acl.New(acl.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Reconciler: m.reconciler, Membership: m.membership,

@@ -29,5 +29,8 @@ func (m *Mesh) ProxyLAN(prefixes []netip.Prefix, dial func(ctx context.Context, 
 			return nil, fmt.Errorf("proxy LAN %v: want a prefix without host bits, outside of the overlay addresses", p)
 		}
 	}
-	return stack.ProxyLAN(slices.Clone(prefixes), dial)
+	if stop, err = stack.ProxyLAN(slices.Clone(prefixes), dial); err == nil {
+		m.publisher.SetStandalone(false) // this machine is connected to the networks of its site
+	}
+	return stop, err
 }

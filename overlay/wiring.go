@@ -14,6 +14,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/path"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/via"
@@ -367,6 +368,8 @@ func (e events) CertificateChanged(before []netip.Prefix) error {
 	e.m.acl.Trigger()
 	return e.m.publisher.CertificateChanged(before)
 }
+
+func (e events) siteModel() *site.Model { return e.m.reconciler.Site() }
 
 func (e events) PolicyChanged() {
 	e.m.reconciler.Trigger()

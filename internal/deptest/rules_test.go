@@ -24,7 +24,7 @@ var testSupport = []string{
 
 // pure lists the packages whose results depend on their arguments only: no socket, file or clock.
 var pure = []string{
-	"overlay/internal/routing/engine", "overlay/internal/routing/policy", "overlay/internal/records/record", "overlay/internal/identity/trust", "overlay/internal/records/wire",
+	"overlay/internal/routing/engine", "overlay/internal/routing/policy", "overlay/internal/routing/site", "overlay/internal/records/record", "overlay/internal/identity/trust", "overlay/internal/records/wire",
 	"overlay/internal/datapath/codel", "overlay/internal/datapath/fq", "overlay/internal/datapath/autorate", "overlay/internal/support/netmap",
 	"kubeinit/internal/plan", "kubeinit/internal/etcdtune", "internal/natbox", "internal/shaper",
 }

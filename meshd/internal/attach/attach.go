@@ -52,6 +52,7 @@ type Set struct {
 	applied  struct { // what was last applied to the mesh
 		routes      []overlay.Route
 		attachments []overlay.Attachment
+		prefixes    []netip.Prefix
 		lan         []overlay.LANRoute
 	}
 }
@@ -61,6 +62,7 @@ type Mesh interface {
 	Status() overlay.Status
 	SetRoutes(ctx context.Context, routes []overlay.Route) error
 	SetAttachments(list []overlay.Attachment) error
+	SetAttachedPrefixes(prefixes []netip.Prefix) error
 	SetLANRoutes(routes []overlay.LANRoute) error
 }
 
@@ -243,6 +245,12 @@ func (s *Set) announce(ctx context.Context, want Desired, links []link, granted 
 		list = append(list, a)
 	}
 	first := s.applied.routes == nil // the mesh may have the routes of the previous process
+	if prefixes := want.Prefixes(); first || !slices.Equal(prefixes, s.applied.prefixes) {
+		if err := s.cfg.Mesh.SetAttachedPrefixes(prefixes); err != nil {
+			return err
+		}
+		s.applied.prefixes = prefixes
+	}
 	if first || !slices.Equal(routes, s.applied.routes) {
 		if err := s.cfg.Mesh.SetRoutes(ctx, routes); err != nil {
 			return err

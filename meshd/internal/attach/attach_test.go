@@ -85,6 +85,8 @@ func (m *fakeMesh) route(i int) overlay.Route {
 	return m.routes[i]
 }
 
+func (m *fakeMesh) SetAttachedPrefixes([]netip.Prefix) error { return nil }
+
 func (m *fakeMesh) SetLANRoutes(routes []overlay.LANRoute) error {
 	m.mu.Lock()
 	defer m.mu.Unlock()

@@ -198,6 +198,14 @@ func (d Desired) attached() []attached {
 	return out
 }
 
+// Prefixes returns those of all attachments.
+func (d Desired) Prefixes() (out []netip.Prefix) {
+	for _, a := range d.attached() {
+		out = append(out, a.prefixes...)
+	}
+	return out
+}
+
 // has reports whether a part of the network g is behind the attachment.
 func (a attached) has(g netip.Prefix) bool {
 	return slices.ContainsFunc(a.prefixes, func(p netip.Prefix) bool { return conf.TakesFrom(p, g) })

@@ -41,6 +41,7 @@ func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*g
 		// Announce nothing yet: attach announces the grant without the prefixes of attachments.
 		config.Routes = []overlay.Route{}
 	}
+	config.AttachedPrefixes = attach.Desired{OpenVPN: c.OpenVPN, WireGuard: c.WireGuard}.Prefixes() // no packet leaks before Apply
 	config.Names = dnsd.Initial(c.DNS)
 	mesh, err := overlay.Open(ctx, config)
 	if refused, ok := errors.AsType[*overlay.GrantError](err); ok {

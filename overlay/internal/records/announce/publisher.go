@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/link"
@@ -57,6 +58,7 @@ type Config struct {
 	ECN         bool              // the device passes CE marks inwards
 	Preshares   bool              // the device takes preshared keys
 	Metered     bool              // the uplink is paid by volume
+	Standalone  bool              // the initial value of SetStandalone
 	Software    string
 	Names       func() [32]byte // returns record.Record.Names; may be nil
 
@@ -65,8 +67,9 @@ type Config struct {
 
 // Publisher keeps this gateway's record up to date. Safe for concurrent use.
 type Publisher struct {
-	cfg   Config
-	stale loop.Trigger
+	cfg        Config
+	stale      loop.Trigger
+	standalone atomic.Bool
 
 	publishing sync.Mutex // held from taking a sequence number until the registry has the record
 
@@ -75,6 +78,8 @@ type Publisher struct {
 	learned   []record.Route // see Learn
 	unlearned bool           // the last Learn found no route within the grant
 	allGrants bool           // routes follow the grant
+	attached  []record.Attached
+	nextHops  []netip.Addr
 	published *record.Record
 	duplicate duplicateDetector
 	exclusion Exclusion
@@ -86,6 +91,7 @@ func New(cfg Config) *Publisher {
 	if p.allGrants {
 		p.routes = routesTo(cfg.Self.Granted())
 	}
+	p.standalone.Store(cfg.Standalone)
 	return p
 }
 
@@ -163,6 +169,7 @@ func (p *Publisher) PublishIfChanged() error {
 	last, superseded := p.published, p.duplicate.due(time.Now())
 	p.mu.Unlock()
 	if last != nil && !superseded && slices.Equal(last.Endpoints, next.Endpoints) && slices.Equal(last.Routes, next.Routes) && last.TLS == next.TLS &&
+		slices.Equal(last.Attached, next.Attached) && slices.Equal(last.NextHops, next.NextHops) && last.Capabilities == next.Capabilities &&
 		last.Policy == next.Policy && last.Names == next.Names && last.Chain.Certificate.Serial == next.Chain.Certificate.Serial {
 		return nil
 	}
@@ -242,6 +249,7 @@ func (p *Publisher) Draft() record.Record {
 		r.Capabilities |= record.Relays
 		r.TLS = p.cfg.Listener.TLSPort()
 	}
+	p.draftSite(&r)
 	granted, excluded := r.Chain.Certificate.Prefixes(), p.Excluded()
 	r.Routes = slices.DeleteFunc(r.Routes, func(r record.Route) bool { return excluded || !cidr.CoveredBy(r.Prefix, granted) })
 	slices.SortFunc(r.Routes, func(a, b record.Route) int { return a.Prefix.Compare(b.Prefix) })

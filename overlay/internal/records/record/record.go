@@ -35,6 +35,8 @@ type Record struct {
 	IssuerProof       []byte            // signature of trust.IssuerProof by the key of its delegation; nil: none
 	Policy            trust.PolicyStamp // of the policy that it follows, or has lost in a restore; zero: none
 	Names             [32]byte          // SHA-256 of the host names that it publishes; zero: none
+	Attached          []Attached        // at most MaxAttached
+	NextHops          []netip.Addr      // its addresses in its LANs, through which Attached are reached; at most MaxNextHops
 
 	// What follows is set by Decode and ignored by Sign.
 
@@ -72,6 +74,7 @@ const (
 	PropagatesECN  Capabilities = 1 << 13 // does not discard a CE mark of the outer header (RFC 6040), also as a relay
 	KnowsMetered   Capabilities = 1 << 14 // sends and expects few probes on an idle path if either end is Metered
 	Metered        Capabilities = 1 << 15 // its uplink is paid by volume
+	Standalone     Capabilities = 1 << 16 // is not connected to the networks of its site, and reaches them through the mesh
 )
 
 // Limits (docs/protocol.md, section 2).
@@ -144,6 +147,8 @@ func (r Record) Sign(mesh trust.MeshID, identity ed25519.PrivateKey) ([]byte, er
 	if r.Names != [32]byte{} {
 		w.Optional(20, r.Names[:])
 	}
+	w.Optional(21, encodeAttached(r.Attached))
+	w.Optional(22, encodeNextHops(r.NextHops))
 	body, err := w.Bytes()
 	if err != nil {
 		return nil, fmt.Errorf("record: %w", err)
@@ -187,6 +192,8 @@ func Decode(raw []byte) (*Record, error) {
 	if digest := r.Optional(20); len(digest) == len(rec.Names) {
 		rec.Names = [32]byte(digest)
 	}
+	attached := r.Optional(21)
+	rec.NextHops = decodeNextHops(r.Optional(22))
 	r.Fail(rec.checkForm(flags))
 	if err := r.Close(); err != nil {
 		return nil, fmt.Errorf("record: %w", err)
@@ -194,6 +201,7 @@ func Decode(raw []byte) (*Record, error) {
 	if rec.Chain, err = trust.DecodeChain(delegation, certificate); err != nil {
 		return nil, fmt.Errorf("record: %w", err)
 	}
+	rec.Attached = decodeAttached(attached, rec.Chain.Certificate.Grants)
 	return rec, nil
 }
 

@@ -39,7 +39,11 @@ func TestRecordComesBack(t *testing.T) {
 		"during a key change": rolling,
 		"nothing to say":      func(r *Record) { r.Routes, r.Endpoints, r.Capabilities, r.Software = nil, nil, 0, "" },
 		"the last sequence":   func(r *Record) { r.Sequence = MaxSequence },
-		"unknown capability":  func(r *Record) { r.Capabilities = 1<<63 | Relays },
+		"attached peers": func(r *Record) {
+			r.Attached = []Attached{{prefix("10.0.1.7/32"), true}, {prefix("fd10::/64"), false}}
+			r.NextHops = []netip.Addr{netip.MustParseAddr("192.168.1.2"), netip.MustParseAddr("fd01::2")}
+		},
+		"unknown capability": func(r *Record) { r.Capabilities = 1<<63 | Relays },
 	} {
 		t.Run(name, func(t *testing.T) {
 			raw := g.sign(t, 7, change)

@@ -9,6 +9,7 @@ import (
 	"sync"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 )
 
 // Compute decides what this gateway should have. Equal inputs give equal
@@ -172,6 +173,11 @@ func (c *computation) consider(a *Announcement, r AnnouncedRoute) {
 	case c.ofOwnSite(a):
 		c.standby(a, r.Prefix, "of this site: its networks are not routed into the overlay")
 		return
+	case c.self != nil && sameSite(a, c.self):
+		if other, overlaps := c.own.overlap(r.Prefix); overlaps { // as with replicas of a program
+			c.standby(a, r.Prefix, fmt.Sprintf("of this site: it overlaps what %s announces", other.Name))
+			return
+		}
 	}
 	if reason := c.fault(r.Prefix); reason != "" {
 		c.refuse(a, r.Prefix, reason)
@@ -340,9 +346,14 @@ func (c *computation) standby(a *Announcement, p netip.Prefix, why string) {
 // itself included. Without an own announcement the name decides alone.
 func (c *computation) ofOwnSite(a *Announcement) bool {
 	if c.self != nil {
-		return a == c.self || sameSite(a, c.self) && !a.Pooled && !c.self.Pooled
+		return a == c.self || a.Placement().SharesLAN(c.self.Placement())
 	}
 	return a.ID == c.in.Self || a.Site == c.in.Site
+}
+
+// Placement returns the site of the gateway, and whether the gateway is connected to the networks of that site.
+func (a *Announcement) Placement() site.Placement {
+	return site.Placement{Site: site.ID{Organisation: a.Org, Name: a.Site}, Standalone: a.Standalone}
 }
 
 func sameSite(a, b *Announcement) bool { return siteOrder(a, b) == 0 }

@@ -26,7 +26,7 @@
 // # What is never installed
 //
 // Anything outside of the grants of the gateway that announces it; anything of
-// the own site, except between it and its members with an address from a pool;
+// the own site, except between it and its standalone members (package site);
 // anything that overlaps what the own site announces or the overlay
 // block; the prefixes in [Inputs].Local; anything outside of the accept list; and
 // anything of a peer whose path is not proven. What lacks nothing but such a path

@@ -47,8 +47,8 @@ type Announcement struct {
 	Overlay netip.Addr
 	Grants  []Grant
 	Routes  []AnnouncedRoute
-	// Pooled marks a gateway with an address from a pool. It shares no LAN with the others of its site.
-	Pooled bool
+	// Standalone is that of site.Placement.
+	Standalone bool
 	// Left marks a gateway that left the mesh: no peer and no routes, but its
 	// grants count.
 	Left bool

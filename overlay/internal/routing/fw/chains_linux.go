@@ -99,7 +99,7 @@ func restrictions(link string, d Desired, others translation) (jumps [][]expr.An
 		links = append(links, a.Link)
 		jumps = append(jumps, slices.Concat(matchLink(expr.MetaKeyIIFNAME, a.Link), jumpTo("attached")))
 	}
-	return jumps, append(chains, restrictTo("attached", links, d.Prefixes, came))
+	return jumps, append(chains, restrictTo("attached", links, slices.Concat(d.Prefixes, d.AttachedElsewhere), came))
 }
 
 // clampAttached are the clamps of an attached interface.

@@ -22,6 +22,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi/peerapitest"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
 )
 
@@ -31,6 +32,7 @@ type mesh struct {
 	ca       *statetest.CA
 	network  peerapitest.Network
 	gateways []*gateway
+	model    site.Model
 }
 
 type gateway struct {
@@ -77,6 +79,7 @@ func (m *mesh) Owner(a netip.Addr) (trust.GatewayID, bool) {
 }
 
 func (*mesh) Routes() []netip.Prefix { return nil }
+func (m *mesh) Site() *site.Model    { return &m.model }
 
 // hosts reads pairs of a name and an address.
 func hosts(text string) (out []Host) {

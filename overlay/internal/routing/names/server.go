@@ -11,6 +11,8 @@ import (
 	"github.com/miekg/dns"
 	"golang.org/x/net/netutil"
 	"golang.org/x/sync/errgroup"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 )
 
 const (
@@ -86,7 +88,8 @@ func sizeLimit(query *dns.Msg, tcp bool) int {
 }
 
 // Answer returns the reply to a query. It refuses clients outside this host, its LANs and the mesh, and names outside
-// the mesh: it never recurses. Clients at this site get the LAN addresses of mapped hosts.
+// the mesh: it never recurses. Clients in the LANs get the LAN addresses of mapped hosts; attached peers, whose packets
+// are translated, get those of the mesh.
 func (s *Service) Answer(ctx context.Context, client netip.Addr, query *dns.Msg) *dns.Msg {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
@@ -95,9 +98,10 @@ func (s *Service) Answer(ctx context.Context, client netip.Addr, query *dns.Msg)
 		reply.SetEdns0(udpSize, false)
 	}
 	_, inMesh := s.cfg.Routes.Owner(client)
-	local := client.IsLoopback() || s.IsLocal(client)
+	attached := s.cfg.Routes.Site().Locate(client).Kind == site.AttachedPeer
+	local := client.IsLoopback() || !attached && s.IsLocal(client)
 	switch {
-	case !local && !inMesh:
+	case !local && !attached && !inMesh:
 		s.cfg.Report.Count("dns.client-refused")
 		reply.Rcode = dns.RcodeRefused
 	case query.Opcode != dns.OpcodeQuery:

@@ -18,6 +18,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
@@ -30,6 +31,7 @@ const queryTimeout = 4 * time.Second
 type Routes interface {
 	Owner(netip.Addr) (trust.GatewayID, bool)
 	Routes() []netip.Prefix
+	Site() *site.Model
 }
 
 // Config has the dependencies and settings of a Service.

@@ -23,7 +23,8 @@ func (c *Reconciler) apply(ctx context.Context) error {
 	buf := scratchPool.Get().(*scratch)
 	defer scratchPool.Put(buf)
 	in := c.inputs(buf)
-	want := engine.Compute(in)
+	want, model := engine.Compute(in), c.buildSite(in)
+	c.site.Store(model)
 	wgdev.Share(c.cfg.Device, c.drains.senders(in, want, buf.heldDown, time.Now())) // before the routes move
 	had := c.Desired()
 	changes := engine.Diff(had, want)
@@ -51,20 +52,13 @@ func (c *Reconciler) apply(ctx context.Context) error {
 	c.monitorActive(want, buf)
 	c.reportChanges(had, want, added)
 
-	var announced []netip.Prefix
-	for _, r := range c.cfg.Publisher.Routes() {
-		announced = append(announced, r.Prefix)
-	}
-	var exported []netip.Prefix
-	if c.cfg.Exports != nil && c.cfg.Exports() {
-		exported = routedPrefixes(want, 0)
-	}
 	err := c.cfg.Host.Apply(ctx, router.State{
+		Site:      model,
 		Overlay:   c.cfg.Self.Overlay,
 		MTU:       c.cfg.MTU,
 		Routes:    hostRoutes(want),
-		Exported:  exported,
-		Announced: announced,
+		Exported:  c.exported(model, want),
+		Announced: model.Self.Announced,
 		Address:   c.cfg.Self.Certificate().Address,
 		RouteMTU:  routeMTU,
 		LAN:       lan,
@@ -72,6 +66,7 @@ func (c *Reconciler) apply(ctx context.Context) error {
 		Expiries:  func() []fw.Expiry { return c.expiries(want) },
 		Held:      func() []netip.Prefix { return c.held(in, want) },
 	})
+	c.publishSite(model)
 	c.cfg.Discovery.CheckRoaming()
 	if err != nil {
 		return fmt.Errorf("configure host: %w", err)

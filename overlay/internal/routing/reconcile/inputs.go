@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
@@ -128,14 +129,14 @@ func (c *announcementCache) appendAll(out []engine.Announcement, records []*reco
 func announcement(r *record.Record) engine.Announcement {
 	c := r.Chain.Certificate
 	a := engine.Announcement{
-		ID:        r.ID,
-		Name:      c.Gateway,
-		Site:      c.Site,
-		Org:       r.Chain.Delegation.Organisation,
-		WireGuard: r.WireGuard,
-		Overlay:   r.Overlay,
-		Left:      r.Left,
-		Pooled:    c.Address.IsValid(),
+		ID:         r.ID,
+		Name:       c.Gateway,
+		Site:       c.Site,
+		Org:        r.Chain.Delegation.Organisation,
+		WireGuard:  r.WireGuard,
+		Overlay:    r.Overlay,
+		Left:       r.Left,
+		Standalone: site.PlacementOf(r).Standalone,
 	}
 	for _, g := range c.Grants {
 		a.Grants = append(a.Grants, engine.Grant{Prefix: g.Prefix, Claim: r.Chain.Claim(g)})

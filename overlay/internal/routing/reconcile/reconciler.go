@@ -19,7 +19,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/discovery"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/path"
@@ -65,6 +67,10 @@ type Config struct {
 	// Exports reports whether the site is to learn the routes of the mesh from this gateway. Nil means never.
 	Exports func() bool
 
+	Map              netmap.Table
+	Redistribute     bool           // a routing daemon redistributes the attached prefixes too
+	AttachedPrefixes []netip.Prefix // the initial value of SetAttachedPrefixes
+
 	MTU     int
 	Learn   bool           // announce the routes of routing daemons
 	Accept  []netip.Prefix // the initial value of SetAccept
@@ -77,7 +83,8 @@ type Reconciler struct {
 	dirty   loop.Trigger
 	pace    *pace
 	adopted adoptedSessions
-	applied atomic.Pointer[applied] // never nil
+	applied atomic.Pointer[applied]    // never nil
+	site    atomic.Pointer[site.Model] // never nil
 
 	switching     sync.RWMutex // held for writing while the device is ahead of applied
 	updatingStack sync.Mutex   // held by UpdateStack
@@ -87,15 +94,19 @@ type Reconciler struct {
 	drains        drains
 	senders       []policy.Sender
 
-	mu     sync.Mutex // guards all below; nothing is called under it
-	lan    []hostnet.LANRoute
-	accept []netip.Prefix
+	mu               sync.Mutex // guards all below; nothing is called under it
+	lan              []hostnet.LANRoute
+	attachments      []site.Attachment
+	attachedPrefixes []netip.Prefix
+	accept           []netip.Prefix
 }
 
 // New returns a Reconciler that has applied nothing yet.
 func New(cfg Config) *Reconciler {
 	c := &Reconciler{cfg: cfg, dirty: loop.NewTrigger(), pace: newPace(), accept: slices.Clone(cfg.Accept)}
+	c.attachedPrefixes = slices.Clone(cfg.AttachedPrefixes)
 	c.applied.Store(new(applied))
+	c.site.Store(new(site.Model))
 	if cfg.Adopted {
 		c.adopted = adoptSessions(cfg.Device.Stats())
 	}

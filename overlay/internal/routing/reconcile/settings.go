@@ -7,6 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 )
 
 // SetAccept replaces the prefixes within which routes of peers are accepted (overlay.Config.Accept).
@@ -18,12 +19,23 @@ func (c *Reconciler) SetAccept(accept []netip.Prefix) {
 }
 
 // SetAttachments replaces the attached interfaces.
-func (c *Reconciler) SetAttachments(list []router.Attachment) error {
-	if err := c.cfg.Host.SetAttachments(list); err != nil {
+func (c *Reconciler) SetAttachments(list []site.Attachment) error {
+	if err := c.cfg.Host.CheckAttachments(list); err != nil {
 		return err
 	}
+	c.mu.Lock()
+	c.attachments = slices.Clone(list)
+	c.mu.Unlock()
 	c.Trigger()
 	return nil
+}
+
+// SetAttachedPrefixes replaces the prefixes of all attached peers, connected or not.
+func (c *Reconciler) SetAttachedPrefixes(prefixes []netip.Prefix) {
+	c.mu.Lock()
+	c.attachedPrefixes = slices.Clone(prefixes)
+	c.mu.Unlock()
+	c.Trigger()
 }
 
 // CheckLANRoutes reports why routes are invalid or cannot be installed now. It changes nothing.

@@ -14,21 +14,13 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/mtu"
 )
 
-// Attachment is overlay.Attachment, which documents the fields: the interface of a tunnel to a router of the site.
-type Attachment struct {
-	Interface    string
-	MTU          int
-	ClampMTU     int
-	Local, Peers []netip.Addr
-	Prefixes     []netip.Prefix
-}
-
 // validateAttachments reports every error in the list. mesh is the name of the overlay interface.
-func validateAttachments(list []Attachment, mesh string) error {
+func validateAttachments(list []site.Attachment, mesh string) error {
 	var errs []error
 	for i, a := range list {
 		fail := func(format string, args ...any) {
@@ -37,7 +29,7 @@ func validateAttachments(list []Attachment, mesh string) error {
 		if a.Interface == "" || len(a.Interface) > 15 || strings.ContainsAny(a.Interface, "/: \t\n*") {
 			fail("not the name of an interface")
 		}
-		if a.Interface == mesh || slices.ContainsFunc(list[:i], func(b Attachment) bool { return b.Interface == a.Interface }) {
+		if a.Interface == mesh || slices.ContainsFunc(list[:i], func(b site.Attachment) bool { return b.Interface == a.Interface }) {
 			fail("interface is in use")
 		}
 		if a.MTU < 576 || a.MTU > mtu.Max || slices.ContainsFunc(a.Local, netip.Addr.Is6) && a.MTU < mtu.Min {
@@ -60,9 +52,9 @@ func validateAttachments(list []Attachment, mesh string) error {
 	return errors.Join(errs...)
 }
 
-// desired returns the configuration of the interface. The remote end gets a host route, which has the effect of a
+// desiredOf returns the configuration of an attached interface. The remote end gets a host route, which has the effect of a
 // point-to-point address.
-func (a Attachment) desired(ipv6 bool) hostnet.Desired {
+func desiredOf(a site.Attachment, exported []netip.Prefix, ipv6 bool) hostnet.Desired {
 	d := hostnet.Desired{MTU: a.MTU}
 	source := func(p netip.Prefix) netip.Addr {
 		i := slices.IndexFunc(a.Local, func(addr netip.Addr) bool { return addr.Is4() == p.Addr().Is4() })
@@ -84,7 +76,9 @@ func (a Attachment) desired(ipv6 bool) hostnet.Desired {
 	}
 	for _, p := range slices.Concat(prefixes, a.Prefixes) {
 		if p.Addr().Is4() || ipv6 {
-			d.Routes = append(d.Routes, hostnet.Route{Prefix: p, Source: source(p), Guest: slices.Contains(a.Prefixes, p) && p.IsSingleIP()})
+			d.Routes = append(d.Routes, hostnet.Route{
+				Prefix: p, Source: source(p), Guest: slices.Contains(a.Prefixes, p) && p.IsSingleIP(), Export: slices.Contains(exported, p),
+			})
 		}
 	}
 	return d
@@ -92,7 +86,7 @@ func (a Attachment) desired(ipv6 bool) hostnet.Desired {
 
 // proxies returns the proxy ARP and NDP entries for attached hosts that have an address of a LAN, as phones often do.
 // A host whose route was refused gets none: its address is that of this host or of a router.
-func proxies(f hostnet.Facts, list []Attachment) (out []hostnet.Proxy) {
+func proxies(f hostnet.Facts, list []site.Attachment) (out []hostnet.Proxy) {
 	for _, a := range list {
 		for _, p := range a.Prefixes {
 			if !p.IsSingleIP() {
@@ -144,10 +138,10 @@ func (a *attachments) open(name string) (*hostnet.Host, error) {
 }
 
 // apply configures the wanted interfaces and restores the others. It continues after errors.
-func (a *attachments) apply(ctx context.Context, want []Attachment, ipv6 bool) error {
+func (a *attachments) apply(ctx context.Context, want []site.Attachment, exported []netip.Prefix, ipv6 bool) error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(a.hosts)) {
-		if !slices.ContainsFunc(want, func(w Attachment) bool { return w.Interface == name }) {
+		if !slices.ContainsFunc(want, func(w site.Attachment) bool { return w.Interface == name }) {
 			errs = append(errs, a.hosts[name].Close())
 			delete(a.hosts, name)
 		}
@@ -162,7 +156,7 @@ func (a *attachments) apply(ctx context.Context, want []Attachment, ipv6 bool) e
 			}
 			a.hosts[w.Interface] = h
 		}
-		if err := h.Apply(ctx, w.desired(ipv6)); err != nil {
+		if err := h.Apply(ctx, desiredOf(w, exported, ipv6)); err != nil {
 			errs = append(errs, fmt.Errorf("attachment %s: %w", w.Interface, err))
 		}
 	}
@@ -179,7 +173,7 @@ func (a *attachments) close() error {
 }
 
 // clampRules returns the interfaces with the MTU to which TCP segments are clamped.
-func clampRules(list []Attachment) []fw.Attached {
+func clampRules(list []site.Attachment) []fw.Attached {
 	var out []fw.Attached
 	for _, a := range list {
 		out = append(out, fw.Attached{Link: a.Interface, MTU: cmp.Or(a.ClampMTU, a.MTU)})
@@ -188,24 +182,19 @@ func clampRules(list []Attachment) []fw.Attached {
 }
 
 // withoutAttached leaves out the attached interfaces: a tunnel to a router is neither an uplink nor a LAN.
-func withoutAttached(f hostnet.Facts, list []Attachment) hostnet.Facts {
+func withoutAttached(f hostnet.Facts, list []site.Attachment) hostnet.Facts {
 	f.Interfaces = slices.DeleteFunc(slices.Clone(f.Interfaces), func(i hostnet.Interface) bool {
-		return slices.ContainsFunc(list, func(a Attachment) bool { return a.Interface == i.Name })
+		return slices.ContainsFunc(list, func(a site.Attachment) bool { return a.Interface == i.Name })
 	})
 	return f
 }
 
-func (h *kernel) SetAttachments(list []Attachment) error {
-	if err := validateAttachments(list, h.cfg.Interface); err != nil {
-		return err
-	}
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	h.wanted = slices.Clone(list)
-	return nil
+func (h *kernel) CheckAttachments(list []site.Attachment) error {
+	return validateAttachments(list, h.cfg.Interface)
 }
 
-func (h *kernel) attachments() []Attachment {
+// attachments returns the interfaces that Apply has begun to configure.
+func (h *kernel) attachments() []site.Attachment {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	return h.wanted

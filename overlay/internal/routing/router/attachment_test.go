@@ -10,15 +10,16 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 )
 
 func TestAttachmentsAreCheckedAsAWhole(t *testing.T) {
 	addr := netip.MustParseAddr
-	good := Attachment{Interface: "ov-r30", MTU: 1500, ClampMTU: 1400, Local: []netip.Addr{addr("10.90.0.1")}, Peers: []netip.Addr{addr("10.90.0.2")}}
-	if err := validateAttachments([]Attachment{good}, "pm0"); err != nil {
+	good := site.Attachment{Interface: "ov-r30", MTU: 1500, ClampMTU: 1400, Local: []netip.Addr{addr("10.90.0.1")}, Peers: []netip.Addr{addr("10.90.0.2")}}
+	if err := validateAttachments([]site.Attachment{good}, "pm0"); err != nil {
 		t.Error(err)
 	}
-	bad := []Attachment{
+	bad := []site.Attachment{
 		{Interface: "pm0", MTU: 1500}, good, good, {Interface: "an-interface-name", MTU: 1500}, {Interface: "a", MTU: 100},
 		{Interface: "b", MTU: 1000, Local: []netip.Addr{addr("fd90::1")}}, {Interface: "c", MTU: 1500, ClampMTU: 1501},
 		{Interface: "d", MTU: 1500, Peers: []netip.Addr{addr("0.0.0.0")}}, {Interface: "e", MTU: 1500, Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.1/8")}},
@@ -39,7 +40,7 @@ func TestAttachmentsAreCheckedAsAWhole(t *testing.T) {
 
 func TestAttachmentBecomesAddressesAndRoutes(t *testing.T) {
 	addr, prefix := netip.MustParseAddr, netip.MustParsePrefix
-	a := Attachment{
+	a := site.Attachment{
 		Interface: "ov-r30", MTU: 1500,
 		Local: []netip.Addr{addr("10.90.0.1"), addr("fd90::1")}, Peers: []netip.Addr{addr("10.90.0.2"), addr("fd90::2")},
 		Prefixes: []netip.Prefix{prefix("192.168.30.0/24"), prefix("2001:db8:30::/64")},
@@ -63,10 +64,10 @@ func TestAttachmentBecomesAddressesAndRoutes(t *testing.T) {
 		},
 	}
 	compare := cmpopts.EquateComparable(netip.Addr{}, netip.Prefix{})
-	if diff := cmp.Diff(both, a.desired(true), compare); diff != "" {
+	if diff := cmp.Diff(both, desiredOf(a, nil, true), compare); diff != "" {
 		t.Errorf("with IPv6 (-want +got):\n%s", diff)
 	}
-	if diff := cmp.Diff(four, a.desired(false), compare); diff != "" {
+	if diff := cmp.Diff(four, desiredOf(a, nil, false), compare); diff != "" {
 		t.Errorf("without IPv6 (-want +got):\n%s", diff)
 	}
 }
@@ -74,8 +75,8 @@ func TestAttachmentBecomesAddressesAndRoutes(t *testing.T) {
 // An imported phone has its address as the end of the tunnel and as its prefix.
 func TestPeerAddressAmongThePrefixesIsRoutedOnce(t *testing.T) {
 	own := netip.MustParsePrefix("192.168.1.200/32")
-	a := Attachment{Peers: []netip.Addr{own.Addr()}, Prefixes: []netip.Prefix{own}}
-	if got := a.desired(true).Routes; len(got) != 1 || !got[0].Guest {
+	a := site.Attachment{Peers: []netip.Addr{own.Addr()}, Prefixes: []netip.Prefix{own}}
+	if got := desiredOf(a, nil, true).Routes; len(got) != 1 || !got[0].Guest {
 		t.Errorf("routes %+v", got)
 	}
 }
@@ -85,12 +86,12 @@ func TestOnlyRoutedHostsWithALANAddressAreProxied(t *testing.T) {
 	f := hostnet.Facts{Interfaces: []hostnet.Interface{
 		{Name: "lan0", Up: true, Addresses: []hostnet.Address{{Prefix: prefix("192.168.1.1/24")}}}, {Name: "wg-51820", Up: true},
 	}}
-	a := Attachment{Interface: "wg-51820", Prefixes: []netip.Prefix{prefix("192.168.1.200/32"), prefix("10.66.0.2/32"), prefix("192.168.30.0/24")}}
+	a := site.Attachment{Interface: "wg-51820", Prefixes: []netip.Prefix{prefix("192.168.1.200/32"), prefix("10.66.0.2/32"), prefix("192.168.30.0/24")}}
 	for _, p := range a.Prefixes {
 		f.Routes = f.Routes.With(hostnet.HostRoute{Prefix: p, Interface: a.Interface})
 	}
 	a.Prefixes = append(a.Prefixes, prefix("192.168.1.1/32"), prefix("192.168.1.254/32")) // refused
-	if got := proxies(f, []Attachment{a}); len(got) != 1 || got[0] != (hostnet.Proxy{Addr: a.Prefixes[0].Addr(), Link: "lan0"}) {
+	if got := proxies(f, []site.Attachment{a}); len(got) != 1 || got[0] != (hostnet.Proxy{Addr: a.Prefixes[0].Addr(), Link: "lan0"}) {
 		t.Errorf("proxies %v", got)
 	}
 }
@@ -100,7 +101,7 @@ func TestAddressOfAnAttachmentIsNoCandidate(t *testing.T) {
 		return hostnet.Interface{Name: name, Up: true, Addresses: []hostnet.Address{{Prefix: netip.MustParsePrefix(p)}}}
 	}
 	f := hostnet.Facts{Interfaces: []hostnet.Interface{at("eth0", "10.4.0.93/16"), at("ov-r30", "10.90.0.1/32")}}
-	got := withoutAttached(f, []Attachment{{Interface: "ov-r30"}}).Candidates()
+	got := withoutAttached(f, []site.Attachment{{Interface: "ov-r30"}}).Candidates()
 	if want := []netip.Addr{netip.MustParseAddr("10.4.0.93")}; !cmp.Equal(want, got, cmpopts.EquateComparable(netip.Addr{})) {
 		t.Errorf("candidates %v, want %v", got, want)
 	}
@@ -111,10 +112,10 @@ func TestAddressOfAnAttachmentIsNoCandidate(t *testing.T) {
 
 func TestAttachmentsNeedATUNDevice(t *testing.T) {
 	h := new(unmanaged)
-	if err := h.SetAttachments(nil); err != nil {
+	if err := h.CheckAttachments(nil); err != nil {
 		t.Error(err)
 	}
-	if err := h.SetAttachments([]Attachment{{Interface: "a", MTU: 1500}}); !errors.Is(err, ErrUnsupported) {
+	if err := h.CheckAttachments([]site.Attachment{{Interface: "a", MTU: 1500}}); !errors.Is(err, ErrUnsupported) {
 		t.Errorf("error %v, want ErrUnsupported", err)
 	}
 }

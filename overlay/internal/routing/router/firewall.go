@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -28,7 +29,7 @@ type firewall struct {
 	aclChanged       loop.Trigger
 	denies           atomic.Bool // the ACL has a deny rule
 	warning          sync.Mutex  // held by warnUnannounced, so that an older result is never reported last
-	last             *fw.Desired // used by apply and setFilter only
+	last             *fw.Desired // used by apply, setFilter and addAttached only
 }
 
 const (
@@ -75,6 +76,20 @@ func (f *firewall) setFilter(filter policy.Filter) {
 	if f.last != nil && filter.Denies() {
 		want := *f.last
 		want.Policy = filter
+		f.apply(want)
+	}
+}
+
+// addAttached installs the rules of new attached interfaces, before those interfaces forward.
+func (f *firewall) addAttached(list []fw.Attached) {
+	if f.last != nil && slices.ContainsFunc(list, func(a fw.Attached) bool { return !slices.Contains(f.last.Attached, a) }) {
+		want := *f.last
+		want.Attached = slices.Clone(list)
+		for _, a := range f.last.Attached { // it forwards until Apply has removed it
+			if !slices.ContainsFunc(list, func(b fw.Attached) bool { return a.Link == b.Link }) {
+				want.Attached = append(want.Attached, a)
+			}
+		}
 		f.apply(want)
 	}
 }

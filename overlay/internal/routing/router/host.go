@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/fdset"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
@@ -44,6 +45,10 @@ type Host interface {
 	Bypasses(addr netip.Addr) bool
 	// CheckLAN reports which LAN routes cannot be installed now.
 	CheckLAN(routes []hostnet.LANRoute) error
+	// CheckAttachments reports every error in a list of attached interfaces.
+	CheckAttachments(list []site.Attachment) error
+	// LANAddresses returns this host's own address in each announced network that it has one in, not mapped.
+	LANAddresses(announced []netip.Prefix) []netip.Addr
 
 	// WithOwnAddresses adds to the announced routes the host routes that a standby gateway needs (standby.go).
 	WithOwnAddresses(announced []record.Route) []record.Route
@@ -52,8 +57,6 @@ type Host interface {
 
 	// SetKernelPort sets the listen port of the kernel's WireGuard device, which is opened after the host.
 	SetKernelPort(port uint16)
-	// SetAttachments validates and replaces the attached interfaces. The next Apply configures them.
-	SetAttachments(list []Attachment) error
 	// SetFilter installs an ACL ahead of Apply.
 	SetFilter(policy.Filter)
 	// RedirectDNS delivers the queries for port 53 that no socket takes to the listener with the same address.
@@ -80,10 +83,11 @@ type Host interface {
 
 // State is the configuration that the mesh wants on the host.
 type State struct {
+	Site      *site.Model
 	Overlay   netip.Addr
 	MTU       int
 	Routes    []netip.Prefix       // routed into the overlay
-	Exported  []netip.Prefix       // those of Routes that a routing daemon is to redistribute
+	Exported  []netip.Prefix       // those of Routes and of the attachments that a routing daemon is to redistribute
 	Announced []netip.Prefix       // behind this gateway
 	Address   netip.Prefix         // from a pool, for the interface if it is announced; zero: none
 	RouteMTU  map[netip.Prefix]int // of the routes whose MTU is below the interface's

@@ -15,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
@@ -36,7 +37,7 @@ type kernel struct {
 
 	mu     sync.Mutex // guards all below
 	facts  hostnet.Facts
-	wanted []Attachment
+	wanted []site.Attachment
 }
 
 // hostJournal is the file in the state directory with the changes to the host.
@@ -168,18 +169,30 @@ func (h *kernel) SetBypass(ctx context.Context, facts hostnet.Facts, endpoints [
 }
 
 func (h *kernel) Apply(ctx context.Context, want State) error {
+	h.mu.Lock()
+	h.wanted = want.Site.Attachments
+	h.mu.Unlock()
+	// A peer has moved here from another gateway. The first pass deletes the route through that gateway.
+	if connected := want.Site.Self.Connected(); slices.ContainsFunc(h.Facts().LAN, func(r hostnet.HostRoute) bool { return slices.Contains(connected, r.Prefix) }) {
+		_ = h.apply(ctx, want) // the second pass returns the errors that remain
+	}
+	return h.apply(ctx, want)
+}
+
+func (h *kernel) apply(ctx context.Context, want State) error {
 	if err := h.refresh(); err != nil {
 		return err
 	}
-	attached := h.attachments()
-	errs := []error{h.attached.apply(ctx, attached, h.Facts().IPv6)}
+	attached := want.Site.Attachments
+	h.fw.addAttached(clampRules(attached))
+	errs := []error{h.attached.apply(ctx, attached, want.Exported, h.Facts().IPv6)}
 	if len(attached) > 0 { // announced prefixes may lie behind them
 		if err := h.refresh(); err != nil {
 			return errors.Join(append(errs, err)...)
 		}
 	}
 	onHost, mapped := h.Facts(), h.mapped(want)
-	facts := withMapped(onHost, mapped)
+	facts, inSite := withMapped(onHost, mapped), routeSite(want, onHost)
 	d := hostnet.Desired{MTU: want.MTU}
 	if facts.IPv6 {
 		d.Addresses = []netip.Prefix{netip.PrefixFrom(want.Overlay, 128)}
@@ -219,7 +232,7 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 		}
 		d.Routes = append(d.Routes, hostnet.Route{Prefix: p, Source: mapped.ToLAN(source), MTU: want.RouteMTU[p], Export: exported[p]})
 	}
-	for _, r := range want.LAN {
+	for _, r := range slices.Concat(want.LAN, inSite.viaLAN) {
 		if r.Prefix.Addr().Is4() || facts.IPv6 {
 			d.LAN = append(d.LAN, r)
 		}
@@ -230,7 +243,7 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 	}
 	// The rules that sort datagrams between our socket and that of the kernel's WireGuard see only the first of a GRO list.
 	d.NoGROList = h.kernelPort.Load() != nil
-	errs = append(errs, h.setUnreachable(facts, want), h.net.Apply(ctx, d))
+	errs = append(errs, h.setUnreachable(facts, want, inSite.unreachable), h.net.Apply(ctx, d))
 	h.leaks.flushMisrouted(slices.Concat(routed, want.Announced), append(slices.Clone(want.Announced), d.Addresses...))
 	rules := fw.Desired{MTU: want.MTU, Restrict: true, Prefixes: mapped.OnHost(want.Announced), Map: mapped, Address: want.Overlay, Attached: clampRules(attached)}
 	if inner := h.kernelPort.Load(); inner != nil {
@@ -238,8 +251,9 @@ func (h *kernel) Apply(ctx context.Context, want State) error {
 		rules.Expiries = want.Expiries()
 	}
 	rules.Unjoined, rules.Policy = h.cfg.Port.FragmentedPeers(), want.Filter
+	rules.AttachedElsewhere = inSite.elsewhere
 	rules.Networks, rules.Remote, rules.Far = localNetworks(onHost, attached), want.Routes, firstIPv4(want.Routes)
-	if paired := h.updateOwnAddresses(facts, want.Announced); paired || !own.IsValid() {
+	if paired := h.updateOwnAddresses(facts, want.Site.Self); paired || !own.IsValid() {
 		rules.Source = v4
 	}
 	if !cmp.Or(own, v4).IsValid() && h.fw.table != nil {

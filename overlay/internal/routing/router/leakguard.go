@@ -19,9 +19,10 @@ type leakGuard struct {
 	adopted bool                  // the routes are those of the last run, and flushMisrouted has not been called yet
 }
 
-// setUnreachable installs unreachable routes for the prefixes of other sites, and for local ones whose LAN is lost.
-// They apply only while a prefix has no other route.
-func (h *kernel) setUnreachable(facts hostnet.Facts, want State) error {
+// setUnreachable installs unreachable routes for the prefixes of other sites, for local ones whose LAN is lost,
+// and for attached prefixes. They apply only while a prefix has no other route.
+func (h *kernel) setUnreachable(facts hostnet.Facts, want State, attached []netip.Prefix) error {
+	facts = withoutAttached(facts, want.Site.Attachments) // a peer that disconnects is no LAN failure
 	lost, changed := h.cfg.LANs.update(time.Now(), want.Announced, facts)
 	h.cfg.Report.Set(CheckLANLink, h.cfg.LANs.warnings(facts)...)
 	if changed {
@@ -32,7 +33,7 @@ func (h *kernel) setUnreachable(facts hostnet.Facts, want State) error {
 		lost = append(lost, e.Mesh)
 	}
 	h.leaks.owned = true
-	return h.leaks.guard.Set(slices.DeleteFunc(append(want.Held(), lost...), func(p netip.Prefix) bool {
+	return h.leaks.guard.Set(slices.DeleteFunc(slices.Concat(want.Held(), lost, attached), func(p netip.Prefix) bool {
 		return p.Addr().Is6() && !facts.IPv6
 	}))
 }

@@ -9,10 +9,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 )
 
 // localNetworks returns the directly connected networks, from which package fw selects those that may enter the mesh.
-func localNetworks(facts hostnet.Facts, attached []Attachment) (found []fw.Network) {
+func localNetworks(facts hostnet.Facts, attached []site.Attachment) (found []fw.Network) {
 	for _, i := range withoutAttached(facts, attached).Interfaces {
 		if !i.Up || i.Ours || i.Loopback {
 			continue

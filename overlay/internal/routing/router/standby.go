@@ -7,6 +7,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
@@ -15,22 +16,28 @@ import (
 // Other sites accept a source address only from the active gateway of its prefix, so they would drop the packets of
 // a standby and of its containers. The standby therefore announces its own addresses in the shared prefixes as host
 // routes. The longest prefix wins in every release, and only a holder of the grant can announce them
-// (docs/decisions/0007-addresses-of-a-standby.md).
+// (docs/decisions/0007-addresses-of-a-standby.md). Each gateway also announces its connected attached peers in the
+// shared prefixes, because a peer may be connected to either gateway.
 type ownAddresses struct {
-	mu     sync.Mutex // guards routes; nothing is called under it
-	routes []netip.Prefix
+	mu       sync.Mutex // guards all below; nothing is called under it
+	routes   []netip.Prefix
+	attached []netip.Prefix
 }
 
 // updateOwnAddresses recomputes the host routes and reports whether the site has another gateway for their prefixes.
-func (h *kernel) updateOwnAddresses(facts hostnet.Facts, announced []netip.Prefix) bool {
+func (h *kernel) updateOwnAddresses(facts hostnet.Facts, self site.Member) bool {
 	var own []netip.Addr
-	for _, p := range announced {
+	for _, p := range self.Announced {
 		if a := ownAddress(facts, p); a.IsValid() && !slices.Contains(own, a) {
 			own = append(own, a)
 		}
 	}
 	paired, changed := h.own.update(h.cfg.Listener.Rank, own)
-	if changed {
+	attached := slices.DeleteFunc(self.Connected(), func(p netip.Prefix) bool {
+		shared, _ := h.cfg.Listener.Rank(p.Addr())
+		return !shared
+	})
+	if h.own.setAttached(attached) || changed {
 		h.cfg.Listener.AnnouncementChanged()
 	}
 	return paired
@@ -39,7 +46,10 @@ func (h *kernel) updateOwnAddresses(facts hostnet.Facts, announced []netip.Prefi
 func (h *kernel) WithOwnAddresses(announced []record.Route) []record.Route {
 	return h.own.with(announced)
 }
-func (h *kernel) WithdrawOwnAddresses() { h.own.set(nil) }
+func (h *kernel) WithdrawOwnAddresses() {
+	h.own.set(nil)
+	h.own.setAttached(nil)
+}
 
 // update reports whether another gateway shares a prefix with this one, and whether the host routes have changed.
 // An address stays announced for as long as its prefix is shared, so that connections survive a failover.
@@ -60,9 +70,12 @@ func (o *ownAddresses) update(rank func(netip.Addr) (shared, first bool), own []
 // with adds the host routes that lie within an announced prefix, as far as they fit into a record.
 func (o *ownAddresses) with(announced []record.Route) []record.Route {
 	out := slices.Clone(announced)
-	for _, p := range o.get() {
+	o.mu.Lock()
+	all := slices.Concat(o.routes, o.attached)
+	o.mu.Unlock()
+	for _, p := range all {
 		i := slices.IndexFunc(announced, func(r record.Route) bool { return cidr.Covers(r.Prefix, p) })
-		same := slices.ContainsFunc(announced, func(r record.Route) bool { return r.Prefix == p })
+		same := slices.ContainsFunc(out, func(r record.Route) bool { return r.Prefix == p })
 		if i >= 0 && !same && len(out) < record.MaxRoutes {
 			out = append(out, record.Route{Prefix: p, Priority: announced[i].Priority})
 		}
@@ -80,6 +93,13 @@ func (o *ownAddresses) set(routes []netip.Prefix) {
 	o.mu.Lock()
 	defer o.mu.Unlock()
 	o.routes = routes
+}
+
+func (o *ownAddresses) setAttached(prefixes []netip.Prefix) (changed bool) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	changed, o.attached = !slices.Equal(o.attached, prefixes), prefixes
+	return changed
 }
 
 // firstIPv4 returns the address of the first IPv4 prefix.

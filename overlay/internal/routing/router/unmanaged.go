@@ -9,6 +9,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 )
 
 // unmanaged is the Host of a gateway without a TUN device, whose packets never meet the host's routes.
@@ -24,7 +25,7 @@ func (h *unmanaged) Candidates() []netip.Addr {
 	return h.addrs()
 }
 
-func (h *unmanaged) SetAttachments(list []Attachment) error {
+func (h *unmanaged) CheckAttachments(list []site.Attachment) error {
 	if err := validateAttachments(list, h.link); err != nil || len(list) == 0 {
 		return err
 	}
@@ -41,11 +42,14 @@ func (*unmanaged) CheckLAN(routes []hostnet.LANRoute) error {
 // OnLink is true because the host's networks are not read, so no address can be ruled out.
 func (*unmanaged) OnLink(netip.Addr) bool { return true }
 
+// Keeps and Bypasses are true because the gateway's own packets follow the host's routes, and none of those leads into the overlay.
+func (*unmanaged) Keeps(netip.Addr, netip.Prefix) bool { return true }
+func (*unmanaged) Bypasses(netip.Addr) bool            { return true }
+
 func (*unmanaged) Managed() bool                                    { return false }
 func (*unmanaged) Facts() hostnet.Facts                             { return hostnet.Facts{} }
 func (*unmanaged) Collision(netip.Prefix) (string, bool)            { return "", false }
-func (*unmanaged) Keeps(netip.Addr, netip.Prefix) bool              { return false }
-func (*unmanaged) Bypasses(netip.Addr) bool                         { return false }
+func (*unmanaged) LANAddresses([]netip.Prefix) []netip.Addr         { return nil }
 func (*unmanaged) WithOwnAddresses(r []record.Route) []record.Route { return r }
 func (*unmanaged) Refresh([]netip.Prefix) error                     { return nil }
 func (*unmanaged) Check()                                           {}

@@ -22,6 +22,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/path"
@@ -35,6 +36,7 @@ type Prober interface {
 // Reconciler is the part of reconcile.Reconciler that knows the routes.
 type Reconciler interface {
 	Desired() engine.Desired
+	Site() *site.Model
 	PeerFor(netip.Addr) (trust.GatewayID, bool)
 }
 

@@ -25,6 +25,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/path"
 )
 
@@ -164,10 +165,14 @@ func (g *gateway) DialContext(context.Context, string, string) (net.Conn, error)
 func (g *gateway) Neighbours(hostnet.Facts) ([]hostnet.Neighbour, error)         { return g.neighbours, nil }
 func (*gateway) Stats() map[trust.ExchangeKey]wgdev.PeerStats                    { return nil }
 func (*gateway) Desired() engine.Desired                                         { return engine.Desired{} }
-func (*gateway) Facts() hostnet.Facts                                            { return hostnet.Facts{} }
-func (*gateway) Managed() bool                                                   { return true }
-func (*gateway) Check()                                                          {}
-func (*gateway) Trigger()                                                        {}
+func (g *gateway) Site() *site.Model {
+	return &site.Model{Self: site.Member{Placement: site.Placement{Site: site.Of(g.Self.Chain())}}}
+}
+
+func (*gateway) Facts() hostnet.Facts { return hostnet.Facts{} }
+func (*gateway) Managed() bool        { return true }
+func (*gateway) Check()               {}
+func (*gateway) Trigger()             {}
 
 func (g *gateway) setPolicy(t *testing.T, text string) {
 	t.Helper()

@@ -101,7 +101,7 @@ func natFinding(c fw.SourceNAT, from, to netip.Prefix) finding.Finding {
 func (t *tracer) ownNAT() []finding.Finding {
 	lans := t.lans()
 	at := slices.IndexFunc(lans, func(p netip.Prefix) bool { return p.Contains(t.Flow.From) })
-	if at < 0 || peers.SameSite(t.far.Chain, t.cfg.Self.Chain()) {
+	if at < 0 || t.sharesLAN() {
 		return nil
 	}
 	return t.translations(lans[at], t.prefix, t.Flow.To, t.Flow.Port)

@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 )
 
 // Stage is overlay.Stage.
@@ -167,11 +168,16 @@ func (t *tracer) forwarding(context.Context) bool {
 	return true
 }
 
+// sharesLAN reports whether the destination is reached without the mesh.
+func (t *tracer) sharesLAN() bool {
+	return t.cfg.Reconciler.Site().Self.SharesLAN(site.PlacementOf(t.far))
+}
+
 // ownRules returns the firewall rules of this host that drop the flow when it is forwarded. For a remote destination,
 // the gateway's address in the LAN stands for the hosts there.
 func (t *tracer) ownRules() []finding.Finding {
 	f := t.Flow
-	if peers.SameSite(t.far.Chain, t.cfg.Self.Chain()) {
+	if t.sharesLAN() {
 		r, err := t.cfg.Network.Route(f.To)
 		if err != nil {
 			return nil

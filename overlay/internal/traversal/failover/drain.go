@@ -98,12 +98,27 @@ func (s *Site) markDrained(drained bool) {
 	s.cfg.Report.Set("drained", finding.Finding{Cause: "this gateway is drained: the other gateways of its site are preferred", Command: "meshd drain --undo"})
 }
 
-// withoutStandby returns the announced prefixes that would stay with this gateway if it were drained.
+// withoutStandby returns the announced prefixes that would stay with this gateway if it were drained. Attached peers do
+// not count: many have one tunnel at a time, and connect to the standby only after the drain has moved the virtual IP address.
 func (s *Site) withoutStandby() (out []netip.Prefix) {
-	for prefix, others := range s.candidates() {
-		if len(others) == 0 || others[0].priority >= router.DrainedPriority {
+	candidates := s.candidates()
+	var attached []netip.Prefix
+	for prefix, others := range candidates {
+		switch {
+		case len(others) > 0 && others[0].priority < router.DrainedPriority:
+		case s.isAttached(prefix):
+			attached = append(attached, prefix)
+		default:
 			out = append(out, prefix)
 		}
 	}
+	if len(attached) == len(candidates) { // the drain would move nothing
+		out = attached
+	}
 	return cidr.Sorted(out)
+}
+
+// isAttached reports whether a prefix belongs to an attached peer of this gateway.
+func (s *Site) isAttached(p netip.Prefix) bool {
+	return s.cfg.Model != nil && slices.Contains(s.cfg.Model().Self.Connected(), p)
 }

@@ -21,6 +21,9 @@ func (s *Site) Exports() bool {
 	}
 	others := slices.DeleteFunc(s.others(), func(r *record.Record) bool { return s.probed.Load() && !s.cfg.Peers.Alive(r.ID) })
 	for _, route := range slices.SortedFunc(slices.Values(own.Routes), func(a, b record.Route) int { return a.Prefix.Compare(b.Prefix) }) {
+		if s.isAttached(route.Prefix) { // comes and goes with its peer
+			continue
+		}
 		shared := false
 		for _, r := range others {
 			i := slices.IndexFunc(r.Routes, func(theirs record.Route) bool { return theirs.Prefix == route.Prefix })

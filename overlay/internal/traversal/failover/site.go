@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 )
 
@@ -41,6 +42,7 @@ type Config struct {
 	Publisher *announce.Publisher
 	LANs      *router.LANs
 	Host      interface{ WithdrawOwnAddresses() } // router.Host
+	Model     func() *site.Model                  // reconcile.Reconciler.Site; nil: no attached peers
 	Listener  Listener
 
 	Started      time.Time // of this run, by the wall clock
@@ -101,7 +103,7 @@ func (s *Site) heldDown() bool {
 func (s *Site) reachesOtherSite() bool {
 	self := s.cfg.Self
 	return slices.ContainsFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
-		return r.ID != self.ID && r.Chain.Certificate.Site != self.Certificate().Site && s.cfg.Peers.Alive(r.ID)
+		return site.Of(r.Chain) != site.Of(self.Chain()) && s.cfg.Peers.Alive(r.ID)
 	})
 }
 
@@ -138,8 +140,7 @@ func (s *Site) Rank(a netip.Addr) (shared, first bool) {
 func (s *Site) others() []*record.Record {
 	own, now := s.cfg.Self.Chain(), s.cfg.Self.Now()
 	return slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
-		return r.ID == s.cfg.Self.ID || r.Left || r.Chain.Certificate.Site != own.Certificate.Site ||
-			r.Chain.Delegation.Organisation != own.Delegation.Organisation || !r.ValidAt(now) || s.cfg.Registry.Revoked(r.Chain)
+		return r.ID == s.cfg.Self.ID || r.Left || site.Of(r.Chain) != site.Of(own) || !r.ValidAt(now) || s.cfg.Registry.Revoked(r.Chain)
 	})
 }
 

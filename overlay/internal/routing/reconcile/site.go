@@ -1,0 +1,113 @@
+package reconcile
+
+import (
+	"fmt"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+)
+
+// Site returns the model of this gateway's site, as of the last pass. It is never nil.
+func (c *Reconciler) Site() *site.Model { return c.site.Load() }
+
+// buildSite builds the model from the settings of this gateway and the records of the other members.
+func (c *Reconciler) buildSite(in engine.Inputs) *site.Model {
+	self := c.cfg.Self
+	chain := self.Chain()
+	c.mu.Lock()
+	attachments, configured := c.attachments, c.attachedPrefixes
+	c.mu.Unlock()
+	m := &site.Model{Attachments: attachments, Map: c.cfg.Map, Self: site.Member{
+		ID: self.ID, Name: chain.Certificate.Gateway, Alive: true,
+		Placement: site.Placement{Site: site.Of(chain), Standalone: chain.Certificate.Address.IsValid() || c.cfg.Publisher.Standalone()},
+		Overlay:   self.Overlay, Granted: self.Granted(), Attached: site.AttachedOf(attachments, configured),
+	}}
+	for _, r := range c.cfg.Publisher.Routes() {
+		m.Self.Announced = append(m.Self.Announced, r.Prefix)
+	}
+	if len(m.Self.Attached) > 0 {
+		m.Self.NextHops = c.cfg.Host.LANAddresses(m.Self.Announced)
+	}
+	for i := range in.Announcements {
+		a := &in.Announcements[i]
+		if a.Placement().Site != m.Self.Site || a.ID == self.ID || a.Left {
+			continue
+		}
+		if r, ok := c.cfg.Registry.Get(a.ID); ok {
+			member := site.MemberOf(r)
+			member.Alive = c.cfg.Peers.Alive(a.ID)
+			m.Others = append(m.Others, member)
+		}
+	}
+	return m
+}
+
+// publishSite has the record state the attached peers, and warns of what keeps a part of the site from working.
+func (c *Reconciler) publishSite(m *site.Model) {
+	var found []finding.Finding
+	attached, nextHops := m.Self.Attached, m.Self.NextHops
+	if len(m.Others) == 0 { // other sites need only the networks, and a large record does not fit into a gossip datagram
+		attached, nextHops = slices.DeleteFunc(slices.Clone(attached), func(a record.Attached) bool { return a.Prefix.IsSingleIP() }), nil
+	}
+	if omitted := c.cfg.Publisher.SetAttached(attached, nextHops); omitted > 0 && len(m.Redundant()) > 0 {
+		found = append(found, finding.Finding{
+			Cause: fmt.Sprintf("the other gateways of this site do not learn %d prefixes of attached peers, because a record holds %d", omitted, record.MaxAttached),
+			Fix:   "attach some of the peers to another gateway",
+		})
+	}
+	c.cfg.Report.Set("site", append(found, c.inactiveSources(m)...)...)
+}
+
+// inactiveSources warns a standalone member of its prefixes that other members do not route to it.
+func (c *Reconciler) inactiveSources(m *site.Model) (found []finding.Finding) {
+	if !m.Self.Standalone {
+		return nil
+	}
+	for _, p := range m.Self.Announced {
+		if other, ok := c.preferredTo(m, p); ok {
+			found = append(found, finding.Finding{
+				Cause: fmt.Sprintf("%s is active for %v, so other sites drop the packets that this member sends from that prefix", other.Name, p),
+				Fix:   "unless this member is meant as a standby, give each member an address of its own, such as with meshd ticket --pool",
+			})
+		}
+	}
+	return found
+}
+
+// preferredTo returns a live member of the site that announces p and is preferred to this gateway.
+func (c *Reconciler) preferredTo(m *site.Model, p netip.Prefix) (site.Member, bool) {
+	own := c.cfg.Publisher.Own()
+	for _, other := range m.Others {
+		if own == nil || !other.Alive || !slices.Contains(other.Announced, p) {
+			continue
+		}
+		if r, ok := c.cfg.Registry.Get(other.ID); ok {
+			if _, ahead := preferred(r, own, p); ahead {
+				return other, true
+			}
+		}
+	}
+	return site.Member{}, false
+}
+
+// exported returns the prefixes that a routing daemon is to redistribute. Those of other sites are exported by the
+// active gateway of the site. An attached prefix is exported by the preferred gateway among those that it is connected to.
+func (c *Reconciler) exported(m *site.Model, d engine.Desired) (out []netip.Prefix) {
+	if c.cfg.Exports != nil && c.cfg.Exports() {
+		out = routedPrefixes(d, 0)
+	}
+	if !c.cfg.Redistribute {
+		return out
+	}
+	for _, p := range m.Self.Connected() {
+		if other, ok := c.preferredTo(m, p); !ok || !cidr.CoveredBy(p, other.Connected()) {
+			out = append(out, p)
+		}
+	}
+	return out
+}

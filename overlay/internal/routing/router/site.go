@@ -1,0 +1,87 @@
+package router
+
+import (
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+)
+
+func (h *kernel) LANAddresses(announced []netip.Prefix) (out []netip.Addr) {
+	facts := withoutAttached(h.Facts(), h.attachments())
+	for _, p := range h.cfg.Map.Within(announced...).OnHost(announced) {
+		if a := ownAddress(facts, p); a.IsValid() && !slices.Contains(out, a) {
+			out = append(out, a)
+		}
+	}
+	return out
+}
+
+// siteRoutes is how this host routes the attached prefixes of its site.
+type siteRoutes struct {
+	// viaLAN lead to the peers that are connected to another gateway. Through the LAN, both directions of a connection
+	// pass the conntrack table, the ACL and the mapping of that gateway.
+	viaLAN []hostnet.LANRoute
+	// elsewhere are the attached prefixes of the other gateways.
+	elsewhere []netip.Prefix
+	// unreachable would follow a default route while their peer is disconnected.
+	unreachable []netip.Prefix
+}
+
+// routeSite derives the routes from the model. onHost are the facts without the mapping.
+func routeSite(want State, onHost hostnet.Facts) (s siteRoutes) {
+	m := want.Site
+	lans, taken := m.Map.Within(m.Self.Announced...).OnHost(m.Self.Announced), m.Self.Connected()
+	for _, r := range want.LAN {
+		taken = append(taken, r.Prefix)
+	}
+	for _, other := range m.Redundant() {
+		for _, a := range other.Attached {
+			p := a.Prefix
+			// The grant of another gateway must not take a public range, or a prefix of another site, from this host.
+			if !cidr.CoveredBy(p, m.Self.Granted) && !p.Addr().IsPrivate() || slices.ContainsFunc(want.Routes, p.Overlaps) {
+				continue
+			}
+			s.elsewhere = append(s.elsewhere, p)
+			if _, dynamic := onHost.Preferred(p); dynamic || !a.Connected || !other.Alive || slices.Contains(taken, p) {
+				continue
+			}
+			if r, ok := routeVia(other, p, lans, onHost); ok {
+				s.viaLAN, taken = append(s.viaLAN, r), append(taken, p)
+			}
+		}
+	}
+	s.elsewhere = cidr.Sorted(s.elsewhere)
+	attached := slices.Clone(s.elsewhere)
+	for _, a := range m.Self.Attached {
+		attached = append(attached, a.Prefix)
+	}
+	s.unreachable = slices.DeleteFunc(cidr.Sorted(append(attached, addressPools(lans, attached)...)), func(p netip.Prefix) bool { return !onHost.NeedsGuard(p) })
+	return s
+}
+
+// routeVia returns the route for p through a gateway's address in one of the LANs.
+func routeVia(gateway site.Member, p netip.Prefix, lans []netip.Prefix, onHost hostnet.Facts) (hostnet.LANRoute, bool) {
+	for _, hop := range gateway.NextHops {
+		r := hostnet.LANRoute{Prefix: p, Via: hop}
+		if hop.Is4() != p.Addr().Is4() || !cidr.CoveredBy(cidr.Host(hop), lans) {
+			continue
+		}
+		if _, err := onHost.CheckLAN(r); err == nil {
+			return r, true
+		}
+	}
+	return hostnet.LANRoute{}, false
+}
+
+// addressPools returns the announced subnets from which attached hosts have their addresses. A prefix that is larger
+// than one subnet may also contain networks behind the default route.
+func addressPools(announced, attached []netip.Prefix) []netip.Prefix {
+	const subnet4, subnet6 = 24, 64
+	return slices.DeleteFunc(slices.Clone(announced), func(p netip.Prefix) bool {
+		return p.Bits() < subnet4 || p.Addr().Is6() && p.Bits() < subnet6 ||
+			!slices.ContainsFunc(attached, func(a netip.Prefix) bool { return a.IsSingleIP() && cidr.Covers(p, a) })
+	})
+}
