@@ -28,7 +28,9 @@ func TestRollbackSparesAContainerdThatOthersUse(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			m := actiontest.New("a")
+			m.SetSysctl("net.ipv4.ip_forward", "0")
 			var steps phase.List
+			steps.Add(phase.Prepare, "a", "sysctl", action.Sysctl{Name: "kubernetes", Values: map[string]string{"net.ipv4.ip_forward": "1"}})
 			steps.Add(phase.Prepare, "a", "program", action.Fallback{Upload: upload(program, "program"), Fills: []string{"/var/lib/containerd"}})
 			steps.Add(phase.Prepare, "a", "file", action.Fallback{Upload: upload("/etc/systemd/system/containerd.service", "unit"), Unit: "containerd.service"})
 			steps.Add(phase.Prepare, "a", "unit", action.Unit{Name: "containerd.service", Enabled: action.Yes, Active: action.Yes})
@@ -64,6 +66,10 @@ func TestRollbackSparesAContainerdThatOthersUse(t *testing.T) {
 			_, active, _ := journal.UnitState(t.Context(), m, "containerd.service")
 			if (noData == nil) != tt.keepsData || (noProgram == nil) != tt.keepsRest || active != tt.keepsRest {
 				t.Errorf("data: %v; program: %v; active: %t", noData, noProgram, active)
+			}
+			out, err := m.Run(t.Context(), host.Command{Args: []string{"sysctl", "-e", "--", "net.ipv4.ip_forward"}})
+			if err != nil || strings.Contains(out.Stdout, "= 1") != tt.keepsRest {
+				t.Errorf("forwarding: %q, %v", out.Stdout, err)
 			}
 			if strings.Contains(strings.Join(warnings, "\n"), "keeps containerd") != tt.keepsData {
 				t.Errorf("warnings: %q", warnings)

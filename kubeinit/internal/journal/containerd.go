@@ -22,6 +22,8 @@ var (
 	dockerPrograms = []string{"/usr/bin/dockerd", "/usr/sbin/dockerd", "/usr/local/bin/dockerd"}
 	// containerdFiles are the base names of containerd's unit, programs and packages.
 	containerdFiles = []string{"containerd.service", "containerd", "containerd.io", "containerd-shim-runc-v2", "ctr", "runc"}
+	// forwarding are the kernel parameters without which containers on a bridge lose their network.
+	forwarding = []string{"net.ipv4.ip_forward", "net.ipv6.conf.all.forwarding"}
 	// containerdData are the names under which all releases save the absence of containerd's directories.
 	containerdData = []string{"contents of /var/lib/containerd", "contents of /run/containerd"}
 )
@@ -75,7 +77,8 @@ func (u containerdUse) keeps(b Before) string {
 
 // spareContainerd reports whether a saved state must not be restored, because other programs may use containerd.
 func (in *Intent) spareContainerd(ctx context.Context, b Before) (bool, error) {
-	if !b.ofContainerd() {
+	forwards := b.Type == TypeCommand && slices.Contains(forwarding, b.Mark)
+	if !b.ofContainerd() && !forwards {
 		return false, nil
 	}
 	h := in.log.h
@@ -84,10 +87,13 @@ func (in *Intent) spareContainerd(ctx context.Context, b Before) (bool, error) {
 	switch {
 	case err != nil:
 		return false, err
-	case reason == "" && use.queried:
+	case reason == "" && use.queried && !forwards:
 		return false, h.WriteFile(ctx, unsharedMark, nil, 0o600)
 	case reason == "":
 		return false, nil
+	case forwards:
+		in.warn(h.Name() + " keeps " + b.Mark + " on for the containers of containerd: " + reason)
+		return true, nil
 	case b.Type != TypeStop: // the state of TypeUnit has the same name
 		in.warn(h.Name() + " keeps containerd as it is (" + b.Name + "): " + reason)
 	}
