@@ -12,8 +12,8 @@ import (
 )
 
 // ErrStalled is the cause if a server sends its version and the key exchange then stops. Its
-// messages are the first that fill a packet, so this is the sign of a path MTU black hole.
-var ErrStalled = errors.New("the SSH key exchange stalls: large packets are dropped on the path")
+// messages are the first that fill a packet, so a path MTU black hole has this effect, and so has a lack of CPU.
+var ErrStalled = errors.New("the SSH key exchange stalls: the path drops large packets, or the host is overloaded")
 
 var (
 	errLoginRefused = errors.New("accepts none of the SSH keys")
