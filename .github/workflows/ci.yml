@@ -53,4 +53,4 @@ jobs:
       - uses: actions/setup-go@v6
         with:
           go-version: "1.26"
-      - run: go test ./overlay ./overlay/meshnet ./overlay/overlaytest ./overlay/internal/datapath/netstack ./planet
+      - run: go test ./overlay ./overlay/meshnet ./overlay/openvpn ./overlay/overlaytest ./overlay/wireguard ./overlay/internal/datapath/netstack ./planet

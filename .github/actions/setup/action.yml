@@ -19,5 +19,6 @@ runs:
           ~/.cache/golangci-lint
           ~/.cache/planetmesh/api
           ~/.cache/planetmesh/fuzz
+          ~/.cache/planetmesh/kubelab/bin-*
         key: ${{ inputs.cache }}-${{ github.sha }}
         restore-keys: ${{ inputs.cache }}-
