@@ -118,7 +118,8 @@ ci: deps build ## everything that CI runs; root
 	$(RACE) go list -race -export ./... >/dev/null # compiles like go build, and links nothing
 	.ci/beside '$(MAKE) --no-print-directory -o bin/meshd integration kernel-smoke' '$(MAKE) --no-print-directory computed'
 
-# The shards of test-all. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-%).
+# The shards of test-all. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-%),
+# and a target in SKIP stands for all its variants.
 SHARD_1 = demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages ci timing-tests \
 	e2e-embed e2e-released e2e-monitoring e2e-dns e2e-routing firewalls packages kernel openvpn e2e-openvpn-versions experiment-blocks e2e
 SHARD_2 = race fuzz sim sim-trust sim-trust-defects sim-idle sim-removal,MESHES=10 soak-openvpn
@@ -129,21 +130,27 @@ KUBE_DAY_TWO := operations recovery apt upgrade
 SHARD  ?= 1 2 3 4
 SUITES ?= $(foreach n,$(SHARD:/4=),$(or $(SHARD_$(n)),$(error SHARD=$(SHARD): the shards are 1, 2, 3 and 4)))
 SKIP   ?=
-# These variables change what a suite shows, so a result counts only for the values that it was run with.
-SETTINGS := BUILT_BY BYTES DATAPATH ENDPOINT FAULTS FUZZTIME GATEWAYS KUBE_RUN KUBE_VERSION MESHD RELEASED SEED SEEDS SITE30 TESTFLAGS
+comma  := ,
+skipped   = $(filter $(1) $(1)$(comma)%,$(2))
+unskipped = $(foreach s,$(SKIP),$(if $(call skipped,$(s),$(1)),,$(warning SKIP=$(s) matches none of these suites)))$(filter-out $(foreach s,$(SKIP),$(call skipped,$(s),$(1))),$(1))
+# A result counts only for the settings that it was run with: Go's flags, the variables of the command line except those
+# that choose suites, and these variables of the environment.
+SETTINGS := BUILT_BY BYTES DATAPATH ENDPOINT FAULTS FUZZTIME GATEWAYS KUBE_BIN_DIR KUBE_RUN KUBE_VERSION MESHD MESHES PART RELEASED SEED SEEDS SITE30 TESTFLAGS
+GIVEN     = $(foreach v,$(sort $(.VARIABLES)),$(if $(filter command $(if $(filter $(v),$(SETTINGS)),environment),$(origin $(v))),$(v)))
 
-test-all: export TEST_SETTINGS = $(strip $(foreach v,$(SETTINGS),$(if $(filter command environment,$(origin $(v))),$(v)=$($(v)))))
+test-all: export TEST_SETTINGS = $(strip $(filter-out $(BUILD_FLAGS) -buildvcs=%,$(GOFLAGS)) $(foreach v,$(filter-out LOGS SHARD SKIP SUITES,$(GIVEN)),$(v)=$($(v))))
 test-all: ## CI, every demo and every heavy suite; resumes (SHARD=1 to 4, SUITES=, SKIP=, LOGS=DIR); root, hours
-	@.ci/test-all $(filter-out $(SKIP),$(SUITES))
+	@.ci/test-all $(call unskipped,$(SUITES))
 
 # The suites that have budgets of real time or lost packets. Only timing and test-all enforce the budgets.
 # timing measures again at every call, so each call gets a new directory for its results.
 export TIMED_SUITES := timing-tests demo demo-campus demo-embed demo-doctor demo-packages e2e-released kernel demo-testbed $(KUBE_PART)reference
-timing: ## every budget of real time and lost packets, one test at a time (SKIP=); root, an idle machine
-	@mkdir -p "$${LOGS:=$${TMPDIR:-/tmp}}" && LOGS=$$(mktemp -d "$$LOGS/planetmesh-timing.XXXXXX") .ci/test-all $(filter-out $(SKIP),$(TIMED_SUITES))
+timing: ## every budget of real time and lost packets, one test at a time (SUITES=, SKIP=); root, an idle machine
+	@mkdir -p "$${LOGS:=$${TMPDIR:-/tmp}}" && LOGS=$$(mktemp -d "$$LOGS/planetmesh-timing.XXXXXX") \
+		.ci/test-all $(call unskipped,$(if $(filter file,$(origin SUITES)),$(TIMED_SUITES),$(SUITES)))
 
 suites: ## list what test-all runs
-	@printf '%s\n' $(filter-out $(SKIP),$(SUITES))
+	@printf '%s\n' $(call unskipped,$(SUITES))
 
 cover: ## statement coverage: the profile in cover.out, and the total
 	$(LESS_GC) go test -vet=off -coverprofile=cover.out ./... && go tool cover -func=cover.out | tail -n 1

@@ -57,12 +57,12 @@ func TestTestAllReportsEverySuite(t *testing.T) {
 			logs: map[string]string{"good,WORD=yes.log": "good said yes", "docs/page.md": "measured"},
 		},
 		{
-			name: "goes on after a failure", args: []string{"SUITES=bad misspelt good"},
-			want: []string{"bad FAILED", "misspelt FAILED", "good passed"},
+			name: "goes on after a failure", args: []string{"SUITES=bad misspelt docs good"},
+			want: []string{"bad FAILED", "misspelt FAILED", "docs FAILED", "good passed"},
 			logs: map[string]string{"bad.log": "bad said no"},
 		},
 		{
-			name: "skip", args: []string{"SUITES=bad good", "SKIP=b%"}, ok: true,
+			name: "skip", args: []string{"SUITES=bad good writes,WORD=yes", "SKIP=b% writes"}, ok: true,
 			want: []string{"good passed"},
 		},
 		{
@@ -70,6 +70,7 @@ func TestTestAllReportsEverySuite(t *testing.T) {
 			want: []string{"good passed", "good,WORD=timed passed"},
 			logs: map[string]string{"good.log": "timing=.", "good,WORD=timed.log": "timing=1."},
 		},
+		{name: "errors are ignored", args: []string{"-i", "SUITES=bad"}, ok: true},
 		{name: "nothing left to run", args: []string{"SUITES=good", "SKIP=good"}},
 		{
 			name: "a suite rewrites docs", args: []string{"SUITES=ignores-docs"},
@@ -100,7 +101,7 @@ func TestTestAllReportsEverySuite(t *testing.T) {
 func TestTimingMeasuresAgainOnTheSameCommit(t *testing.T) {
 	tr := newClone(t)
 	for range 2 {
-		out, ok := tr.make("timing", "TIMED_SUITES=good", "LOGS=logs")
+		out, ok := tr.make("timing", "SUITES=good", "LOGS=logs")
 		if diff := cmp.Diff([]string{"good passed"}, table(out)); diff != "" || !ok {
 			t.Fatalf("success = %v; table (-want +got):\n%s\n%s", ok, diff, out)
 		}
@@ -139,6 +140,8 @@ func TestTestAllResumesOnTheSameRevisionOnly(t *testing.T) {
 
 	const bothRun = "good passed; mended passed"
 	expect("another setting", bothRun, "SEEDS=1")
+	expect("a variable that the Makefile does not list", bothRun, "WORD=yes")
+	expect("a flag of Go", bothRun, "GOFLAGS=-run=NONE")
 	tr.write("docs/page.md", "edited\n")
 	expect("an edited file", bothRun)
 	tr.write("new.go", "package main\n")
