@@ -41,7 +41,8 @@ func (r *run) act(ctx context.Context, step scenario.Step) error {
 		return err
 	case scenario.Grant:
 		prefix := subnets(s.Addrs(scenario.ManagementSubnet, 0), 24, 64)[0]
-		return errors.Join(meshd(issuer, "grants", "add", s.Name(), prefix.String(), "--state", stateDir), r.awaitGrant(ctx, gateway, prefix))
+		// A grant to the site would also go to a rootless member of the site, which has no such network.
+		return errors.Join(meshd(issuer, "grants", "add", gateway.name, prefix.String(), "--state", stateDir), r.awaitGrant(ctx, gateway, prefix))
 	case scenario.GrantPublic:
 		return meshd(hub, "grants", "add", hub.name, publicRange, "--state", stateDir)
 	case scenario.ReleasePublic:

@@ -174,7 +174,7 @@ func (t *traffic) violated() (findings []finding) {
 
 func (p *probe) finding(invariant, text string) finding {
 	return finding{
-		invariant: invariant, subject: p.String(), text: fmt.Sprintf("%s; %s pass, because %s", text, p.want.Verdict, p.want.Reason),
+		invariant: invariant, subject: p.String(), text: fmt.Sprintf("%s; the model says %q, because %s", text, p.want.Verdict, p.want.Reason),
 		class: fmt.Sprint(p.From.Kind, p.To.Kind, p.Established, p.want), probe: p,
 	}
 }
