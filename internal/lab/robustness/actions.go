@@ -40,7 +40,7 @@ func (r *run) act(ctx context.Context, step scenario.Step) error {
 		_, err := r.insist(ctx, issuer, strings.Join(r.model.Signed(s.Org()), "\n")+"\n", "policy", "set", "-", "--yes")
 		return err
 	case scenario.Grant:
-		prefix := subnets(s.Addrs(scenario.ManagementSubnet, 0), 24, 64)[0]
+		prefix := subnets(s.Addrs(scenario.ManagementSubnet, 0), 24)[0]
 		// A grant to the site would also go to a rootless member of the site, which has no such network.
 		return errors.Join(meshd(issuer, "grants", "add", gateway.name, prefix.String(), "--state", stateDir), r.awaitGrant(ctx, gateway, prefix))
 	case scenario.GrantPublic:

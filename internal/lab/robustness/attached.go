@@ -30,7 +30,7 @@ func gatewayOf(e scenario.Endpoint) string {
 // startRouter gives the router and its gateway a static key, and starts the distribution's openvpn.
 func (r *run) startRouter(ctx context.Context, e scenario.Endpoint) error {
 	secret := make([]byte, 256)
-	rand.Read(secret) //nolint:errcheck // it never fails
+	rand.Read(secret)
 	key := fmt.Appendf(nil, "-----BEGIN OpenVPN Static key V1-----\n")
 	for i := 0; i < len(secret); i += 16 {
 		key = fmt.Appendf(key, "%x\n", secret[i:i+16])
@@ -40,11 +40,7 @@ func (r *run) startRouter(ctx context.Context, e scenario.Endpoint) error {
 	if err := errors.Join(h.WriteFile("branch.key", key, 0o600), r.lab.World().Host(e.Daemon).WriteFile("branch.key", key, 0o600)); err != nil {
 		return err
 	}
-	script := "ip tuntap add tun0 mode tun; ip link set tun0 up"
-	for family, addr := range valid(e.Mesh) {
-		script += fmt.Sprintf("; ip address add %v dev tun0 nodad 2>/dev/null; ip route add %v dev tun0", addr, meshRanges[family])
-	}
-	if err := r.lab.Shell(ctx, e.Name, script); err != nil {
+	if err := r.lab.Shell(ctx, e.Name, "ip tuntap add tun0 mode tun; ip link set tun0 up"+addressScript(e, "tun0")); err != nil {
 		return err
 	}
 	_, err := h.Start(context.WithoutCancel(ctx), "openvpn", "--dev", "tun0", "--remote", gatewayOf(e), fmt.Sprint(openVPNPort), "--nobind",
@@ -59,23 +55,21 @@ func (r *run) startPhone(ctx context.Context, e scenario.Endpoint) error {
 	if err != nil {
 		return err
 	}
-	var settings string
+	var settings strings.Builder
 	for line := range strings.Lines(file) {
 		name, value, _ := strings.Cut(strings.TrimSpace(line), " = ")
 		key, _ := base64.StdEncoding.DecodeString(value)
 		switch name {
 		case "PrivateKey":
-			settings += fmt.Sprintf("private_key=%x\n", key)
+			fmt.Fprintf(&settings, "private_key=%x\n", key)
 		case "PublicKey":
-			settings += fmt.Sprintf("public_key=%x\n", key)
+			fmt.Fprintf(&settings, "public_key=%x\n", key)
 		case "Endpoint":
-			settings += "endpoint=" + value + "\n"
+			fmt.Fprintf(&settings, "endpoint=%s\n", value)
 		}
 	}
-	script := "ip link set wg0 mtu 1420 up"
-	for family, addr := range valid(e.Mesh) {
-		settings += fmt.Sprintf("allowed_ip=%v\n", meshRanges[family])
-		script += fmt.Sprintf("; ip address add %v dev wg0 nodad 2>/dev/null; ip route add %v dev wg0", addr, meshRanges[family])
+	for family := range valid(e.Mesh) {
+		fmt.Fprintf(&settings, "allowed_ip=%v\n", meshRanges[family])
 	}
 	// The device gets no events, so it opens its socket only here, inside the phone's namespace.
 	err = r.lab.World().Host(e.Name).Do(func() error {
@@ -85,9 +79,18 @@ func (r *run) startPhone(ctx context.Context, e scenario.Endpoint) error {
 		}
 		phone := device.NewDevice(t, conn.NewStdNetBind(), device.NewLogger(device.LogLevelSilent, ""))
 		r.cleanup = append(r.cleanup, phone.Close)
-		return errors.Join(phone.IpcSet(settings+"persistent_keepalive_interval=25\n"), phone.Up())
+		return errors.Join(phone.IpcSet(settings.String()+"persistent_keepalive_interval=25\n"), phone.Up())
 	})
-	return errors.Join(err, r.lab.Shell(ctx, e.Name, script))
+	return errors.Join(err, r.lab.Shell(ctx, e.Name, "ip link set wg0 mtu 1420 up"+addressScript(e, "wg0")))
+}
+
+// addressScript returns the further commands that give a tunnel the addresses of an endpoint, and the routes to the mesh.
+func addressScript(e scenario.Endpoint, link string) string {
+	var b strings.Builder
+	for family, addr := range valid(e.Mesh) {
+		fmt.Fprintf(&b, "; ip address add %v dev %s nodad 2>/dev/null; ip route add %v dev %[2]s", addr, link, meshRanges[family])
+	}
+	return b.String()
 }
 
 func openTUN(name string) (tun.Device, error) {

@@ -55,9 +55,9 @@ func list[T any](format string, items []T) string {
 // lanPrefixes returns the granted part of the LAN that has the addresses.
 func lanPrefixes(s scenario.Site, addrs scenario.Addrs) []netip.Prefix {
 	if s.Has(scenario.PartOfLAN) {
-		return subnets(addrs, 28, 64)
+		return subnets(addrs, 28)
 	}
-	return subnets(addrs, 24, 64)
+	return subnets(addrs, 24)
 }
 
 func meshLAN(s scenario.Site) []netip.Prefix {
@@ -81,7 +81,7 @@ func (r *run) plan() {
 		grant := meshLAN(s)
 		for _, e := range endpoints {
 			if e.Site.N == s.N && e.Attached() {
-				grant = append(grant, subnets(e.Mesh, 24, 64)...)
+				grant = append(grant, subnets(e.Mesh, 24)...)
 			}
 			for family, addr := range valid(e.Local) {
 				if e.Site.N == s.N && (e.Attached() || e.Is(scenario.Host)) {
@@ -144,12 +144,12 @@ var configurations = map[scenario.Value]func(*run, scenario.Endpoint){
 			tunnel += fmt.Sprintf(", local6: '%v', peer6: '%v'", local[1], peer[1])
 		}
 		r.daemon(e.Daemon).set("openvpn: [{name: branch, mode: static, listen: ':%d', tunnel: {%s}, key: branch.key, cipher: AES-256-CBC, auth: SHA256, prefixes: %s}]",
-			openVPNPort, tunnel, list("'%v'", subnets(e.Mesh, 24, 64)))
+			openVPNPort, tunnel, list("'%v'", subnets(e.Mesh, 24)))
 	},
 	scenario.Rootless: (*run).configureRootless,
 	scenario.Office:   (*run).configureRootless,
 	scenario.Ephemeral: func(r *run, e scenario.Endpoint) {
-		r.addDaemon(e.Name, e.SiteName, e.Site, subnets(e.Mesh, 24, 64)).pool = true
+		r.addDaemon(e.Name, e.SiteName, e.Site, subnets(e.Mesh, 24)).pool = true
 	},
 }
 

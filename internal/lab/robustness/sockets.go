@@ -112,7 +112,7 @@ func (t *traffic) serveTCP(ctx context.Context, at string, listener *net.TCPList
 		conn.SetLinger(0) //nolint:errcheck // a lingering socket only keeps its namespace for longer
 		go func() {
 			defer conn.Close()
-			defer context.AfterFunc(ctx, func() { conn.Close() })() //nolint:errcheck // it ends the loop
+			defer context.AfterFunc(ctx, func() { conn.Close() })()
 			for lines := bufio.NewReaderSize(conn, 128); ; {
 				line, err := lines.ReadBytes('\n')
 				if err != nil {

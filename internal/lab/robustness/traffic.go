@@ -293,7 +293,7 @@ func (t *traffic) resolve(ctx context.Context, p *probe) (netip.Addr, error) {
 		return netip.Addr{}, err
 	}
 	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })() //nolint:errcheck // it ends the exchange
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
 	query := new(dns.Msg).SetQuestion(domainName(p.Flow)+".", []uint16{dns.TypeA, dns.TypeAAAA}[p.Family])
 	answer, _, err := (&dns.Client{Timeout: time.Minute}).ExchangeWithConn(query, &dns.Conn{Conn: conn})
 	switch {

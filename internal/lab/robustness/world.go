@@ -61,9 +61,9 @@ func prefixes(addrs scenario.Addrs, bits4, bits6 int) (all []netip.Prefix) {
 	return all
 }
 
-// subnets returns the prefixes of these lengths that contain the addresses.
-func subnets(addrs scenario.Addrs, bits4, bits6 int) (all []netip.Prefix) {
-	for _, p := range prefixes(addrs, bits4, bits6) {
+// subnets returns the IPv4 prefix of this length, and the /64, that contain the addresses.
+func subnets(addrs scenario.Addrs, bits4 int) (all []netip.Prefix) {
+	for _, p := range prefixes(addrs, bits4, 64) {
 		all = append(all, p.Masked())
 	}
 	return all
@@ -86,7 +86,7 @@ func (b *builder) plug(host, network, name string, addrs scenario.Addrs) *netlab
 			return h
 		}
 	}
-	b.Nets = append(b.Nets, netlab.Net{Name: network, Prefixes: subnets(addrs, 24, 64)})
+	b.Nets = append(b.Nets, netlab.Net{Name: network, Prefixes: subnets(addrs, 24)})
 	return h
 }
 

@@ -190,13 +190,14 @@ func (f Flow) Destination() netip.Addr {
 
 func (f Flow) String() string {
 	text := fmt.Sprintf("%s > %s %s/%d %v", f.From.Name, f.To.Name, f.Protocol, f.Port, f.Destination())
-	for _, note := range []struct {
-		set  bool
-		text string
-	}{{f.ByName, " by name"}, {f.LowPort, " from a low port"}, {f.Established, " established"}} {
-		if note.set {
-			text += note.text
-		}
+	if f.ByName {
+		text += " by name"
+	}
+	if f.LowPort {
+		text += " from a low port"
+	}
+	if f.Established {
+		text += " established"
 	}
 	return text
 }
