@@ -236,6 +236,11 @@ func (i *image) addLibraries(root, name string) error {
 	}
 	defer f.Close()
 	libraries, err := f.ImportedLibraries()
+	if err != nil && f.Section(".go.buildinfo") != nil {
+		// Tools that set a program's RPATH can damage its section headers, which the dynamic linker ignores. A Go
+		// program of Kubernetes needs at most these parts of the C library.
+		libraries, err = []string{"libc.so.6", "libdl.so.2", "libpthread.so.0", "libresolv.so.2"}, nil
+	}
 	if err != nil {
 		return fmt.Errorf("libraries of %s: %w", name, err)
 	}
