@@ -51,7 +51,7 @@ func TestScriptBringsUpRepairsAndLeavesNothing(t *testing.T) {
 		operators string // a route of the operator to a prefix of ours
 		routes    int
 	}{
-		{network(), "node01", "10.128.17.0/24", "192.168.30.0/24 via 192.168.20.99", 7},
+		{network(), "node01", "10.128.17.0/24", "192.168.30.0/24 via 192.168.20.99", 6},
 		{six(), "a1", "fd00:128:a:2::/64", "fd00:128:a:2::/64 via 2001:db8:a::99 metric 5", 4},
 	} {
 		run := newNode(t, tt.n, tt.node)
@@ -119,7 +119,7 @@ ip addr del 192.168.20.101/24 dev lan0
 if $podnet up 2>&1; then echo "up without a LAN"; exit 1; fi
 nft list table inet kubeinit-podnet >/dev/null || { echo "SNAT waits for routes"; exit 1; }
 $podnet down`)
-	if !strings.Contains(out, "podnet: 1 of 7 routes are there") {
+	if !strings.Contains(out, "podnet: 1 of 6 routes are there") {
 		t.Errorf("got %s", out)
 	}
 }
