@@ -35,11 +35,16 @@ func running(t *testing.T) (kubetest.Cluster, *hosttest.Fake, []byte) {
 	db := bytes.Repeat([]byte("a Secret"), 1<<14)
 	sum := sha256.Sum256(db)
 	db = append(db, sum[:]...)
+	saves(f, db)
+	return c, f, db
+}
+
+// saves makes db the snapshot of a control plane.
+func saves(f *hosttest.Fake, db []byte) {
 	f.On("kubectl * snapshot save *", func(ctx context.Context, c hosttest.Call) hosttest.Result {
 		return hosttest.Result{Err: c.Host.WriteFile(ctx, c.Args[len(c.Args)-1], db, 0o600)}
 	})
 	f.OnOutput("dd *", string(db))
-	return c, f, db
 }
 
 // save writes a backup with a new key.

@@ -27,6 +27,9 @@ type Backup struct {
 	// Snapshot decrypts the file again for each reader: no plaintext is written to the
 	// workstation's disk.
 	Snapshot action.Content
+
+	file string
+	keys []age.Identity
 }
 
 // Open reads a whole backup and verifies it.
@@ -38,7 +41,7 @@ func Open(file string, keys ...age.Identity) (*Backup, error) {
 	if err := snapshot.Close(); err != nil {
 		return nil, err
 	}
-	b := &Backup{Files: small}
+	b := &Backup{Files: small, file: file, keys: keys}
 	if err := json.Unmarshal(small["/"+infoName], &b.Info); err != nil {
 		return nil, fmt.Errorf("not a backup of kubeinit: %s: %w", infoName, err)
 	}
@@ -58,6 +61,34 @@ func Open(file string, keys ...age.Identity) (*Backup, error) {
 		return r, err
 	})
 	return b, err
+}
+
+// Contents describes the cluster in the backup's snapshot.
+func (b *Backup) Contents() (c etcd.Contents, err error) {
+	f, err := os.Open(b.file)
+	if err != nil {
+		return c, err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return c, err
+	}
+	plain, size, err := age.DecryptReaderAt(f, info.Size(), b.keys...)
+	if err != nil {
+		return c, err
+	}
+	r := io.NewSectionReader(plain, 0, size)
+	for archive := tar.NewReader(r); ; {
+		header, err := archive.Next()
+		if err != nil {
+			return c, err
+		}
+		if header.Name == snapshotName {
+			offset, _ := r.Seek(0, io.SeekCurrent) // a SectionReader knows its offset
+			return etcd.ReadContents(io.NewSectionReader(plain, offset, header.Size))
+		}
+	}
 }
 
 // seekSnapshot returns a reader of the snapshot, and the known files before it.

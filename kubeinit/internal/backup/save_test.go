@@ -2,7 +2,6 @@ package backup
 
 import (
 	"bytes"
-	"crypto/sha256"
 	"io"
 	"os"
 	"path/filepath"
@@ -25,11 +24,9 @@ func must[T any](v T, err error) T {
 // withNewCA returns a running cluster with a CA of its own. In its snapshot, the CA crosses the boundary of two reads.
 func withNewCA(t *testing.T) kubetest.Cluster {
 	t.Helper()
-	c, f, db := running(t)
-	ca, content := kubetest.NewCA(t).PEM(), db[:len(db)-sha256.Size]
-	copy(content[32<<10-100:], ca)
-	sum := sha256.Sum256(content)
-	f.OnOutput("dd *", string(content)+string(sum[:]))
+	c, f, _ := running(t)
+	ca := kubetest.NewCA(t).PEM()
+	saves(f, kubetest.Snapshot(ca, "1.34.4", "minions/node01"))
 	if err := f.WriteFile(t.Context(), ownership.CAFile, ca, 0o600); err != nil {
 		t.Fatal(err)
 	}
@@ -112,5 +109,12 @@ func TestSnapshotReplacesOnlyASnapshotOfItsCluster(t *testing.T) {
 		if err == nil || !strings.Contains(err.Error(), want) || !bytes.Equal(must(os.ReadFile(file)), old) {
 			t.Errorf("got %v, want %q and an unchanged file", err, want)
 		}
+	}
+}
+
+func TestContentsOfABackupAreReadWithoutAPlainFile(t *testing.T) {
+	file, keys, err := save(t, withNewCA(t))
+	if c, err := must(Open(must(file, err), keys...)).Contents(); err != nil || c.Version != "1.34.4" || len(c.Nodes) != 1 {
+		t.Errorf("%+v, %v", c, err)
 	}
 }

@@ -108,7 +108,7 @@ func (s *session) saveBackup(ctx context.Context, out, identity string, to []age
 	return backup.Save(ctx, s.inv, s.hosts, d)
 }
 
-// backupFirst saves a backup before a destructive action, and returns its path. The path is
+// backupFirst saves a backup before a destructive action or after an upgrade, and returns its path. The path is
 // empty if no control plane holds data.
 func (s *session) backupFirst(ctx context.Context) (string, error) {
 	name := fmt.Sprintf("backups/%s-%s.age", s.inv.Cluster.Name, time.Now().UTC().Format("20060102T150405Z"))
@@ -122,7 +122,7 @@ func (s *session) backupFirst(ctx context.Context) (string, error) {
 	if _, err := s.saveBackup(ctx, file, "", nil); errors.Is(err, backup.ErrNoData) {
 		return "", nil
 	} else if err != nil {
-		return "", fmt.Errorf("back up the cluster first: %w", err)
+		return "", fmt.Errorf("back up the cluster: %w", err)
 	}
 	s.warn("saved a backup for kubeinit restore: " + file)
 	return file, nil

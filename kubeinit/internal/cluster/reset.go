@@ -50,7 +50,9 @@ func (r *Reset) Run(ctx context.Context, c Console) error {
 		left := without(s.inv, r.Hosts)
 		var err error
 		if r.Dead {
-			err = etcd.RemoveDead(ctx, s.inv, s.hosts, r.Hosts)
+			if err = etcd.CheckDead(ctx, kube.NewClient(s.inv, s.hosts, ""), r.Hosts); err == nil {
+				err = etcd.RemoveDead(ctx, s.inv, s.hosts, r.Hosts)
+			}
 		} else {
 			err = r.reset(ctx, s, r.Hosts, !r.NoDrain)
 		}

@@ -26,19 +26,31 @@ type Restore struct {
 
 // FromSnapshot replaces the etcd data of the remaining control planes.
 func (r *Restore) FromSnapshot(ctx context.Context, c Console) error {
-	var snapshot action.Content
+	var (
+		snapshot action.Content
+		then     etcd.Contents
+	)
 	o := r.sessionConfig()
 	o.check = func(inv *inventory.Inventory) (err error) {
 		if err := r.checkDead(inv); err != nil {
 			return err
 		}
-		if snapshot, err = etcd.CheckSnapshot(func() (io.ReadCloser, error) { return os.Open(r.From) }); err != nil {
+		if snapshot, err = etcd.CheckSnapshot(func() (io.ReadCloser, error) { return os.Open(r.From) }); err == nil {
+			then, err = etcd.FileContents(r.From)
+		}
+		if err != nil {
 			return fmt.Errorf("%s: %w", r.From, err)
 		}
 		return nil
 	}
 	o.reach = r.reached
 	return o.use(ctx, c, func(ctx context.Context, s *session) error {
+		if err := r.checkSnapshotCA(ctx, s, then); err != nil {
+			return err
+		}
+		if err := r.compareWithPresent(ctx, s, then, true); err != nil {
+			return err
+		}
 		return r.replaceData(ctx, s, etcd.Restore{Snapshot: snapshot})
 	})
 }

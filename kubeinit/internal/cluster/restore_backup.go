@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -37,6 +38,14 @@ func (r *Restore) FromBackup(ctx context.Context, c Console, identity string) er
 			return err
 		}
 		s.warn(fmt.Sprintf("the backup is of %s; API changes made since then are lost", from.Time.Format(time.RFC3339)))
+		then, err := from.Contents()
+		if err != nil {
+			return fmt.Errorf("%s: %w", r.From, err)
+		}
+		then.Version = cmp.Or(then.Version, from.Decisions.Versions.Kubernetes)
+		if err := r.compareWithPresent(ctx, s, then, inPlace); err != nil {
+			return err
+		}
 		if inPlace {
 			return r.replaceData(ctx, s, etcd.Restore{Snapshot: from.Snapshot, Keys: from.Files[encryption.File]})
 		}

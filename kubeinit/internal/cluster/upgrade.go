@@ -49,7 +49,14 @@ func (u *Upgrade) Run(ctx context.Context, c Console) error {
 		if began {
 			b.finish(ctx, runOutcome{r, err})
 		}
-		return err
+		if err != nil {
+			return err
+		}
+		// Earlier backups cannot be restored beside the upgraded workers.
+		if _, err := s.backupFirst(ctx); err != nil {
+			s.warn(fmt.Sprintf("the upgrade is complete, but has no backup; run kubeinit backup: %v", err))
+		}
+		return nil
 	})
 }
 

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -58,17 +59,31 @@ func TestArgumentsAreCheckedBeforeLogin(t *testing.T) {
 	}
 }
 
-// A new command with --out has to be listed here, and to write its file through package outfile.
-func TestEveryOutFlagHasAGuard(t *testing.T) {
-	var got []string
-	for queue := []*cobra.Command{newRoot()}; len(queue) > 0; queue = append(queue[1:], queue[0].Commands()...) {
-		if queue[0].Flag("out") != nil {
-			got = append(got, strings.TrimPrefix(queue[0].CommandPath(), "kubeinit "))
-		}
+// A new command has to be listed here as harmless, or in docs/kubeinit-safety.md with what it destroys and its guard. A
+// command with --out has to be in the table of output files there, and to write its file through package outfile.
+func TestEveryCommandIsHarmlessOrHasADocumentedGuard(t *testing.T) {
+	harmless := []string{
+		"backup", "bundle create", "bundle list", "certs renew", "check", "etcd snapshot", "invite create", "invite list", "kubeconfig",
+		"node limit", "plan", "report", "status", "tenant add", "tenant list", "tenant update",
 	}
-	slices.Sort(got)
-	if want := []string{"backup", "bundle create", "etcd snapshot", "invite create", "kubeconfig", "plan", "tenant add", "tenant update"}; !slices.Equal(got, want) {
-		t.Errorf("commands with --out: %q, want %q", got, want)
+	page := mustReadText(t, "../../../docs/kubeinit-safety.md")
+	listed := func(heading, command string) bool {
+		_, section, _ := strings.Cut(page, "# "+heading+"\n")
+		section, _, _ = strings.Cut(section, "\n## ")
+		return regexp.MustCompile("(?m)^\\| [^|]*`" + command + "[` ]").MatchString(section)
+	}
+	for queue := []*cobra.Command{newRoot()}; len(queue) > 0; queue = append(queue[1:], queue[0].Commands()...) {
+		cmd := queue[0]
+		name := strings.TrimPrefix(cmd.CommandPath(), "kubeinit ")
+		if cmd.HasSubCommands() || strings.HasPrefix(name, "agent ") {
+			continue
+		}
+		if slices.Contains(harmless, name) == listed("Destructive actions", name) {
+			t.Errorf("%s must be either harmless or in the table of destructive commands", name)
+		}
+		if (cmd.Flag("out") != nil) != listed("Output files", name) {
+			t.Errorf("%s: the table of output files does not agree with the flag --out", name)
+		}
 	}
 }
 

@@ -18,7 +18,7 @@ nothing across a mount point. It refuses hosts of another cluster. Resetting the
 cluster, and needs --yes.
 
 With --dead the hosts are not contacted: a working control plane removes their Node and
-their etcd member.`,
+their etcd member. It refuses a host whose etcd member or kubelet still runs.`,
 		RunE: func(cmd *cobra.Command, args []string) error {
 			r.Hosts = args
 			return r.Run(cmd.Context(), console(cmd))
