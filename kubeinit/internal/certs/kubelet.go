@@ -115,6 +115,10 @@ func readCA(ctx context.Context, api *kube.Client) (tls.Certificate, error) {
 	if err != nil {
 		return tls.Certificate{}, err
 	}
+	return readCAOn(ctx, plane)
+}
+
+func readCAOn(ctx context.Context, plane host.Host) (tls.Certificate, error) {
 	certText, errCert := plane.ReadFile(ctx, caCertificate)
 	keyText, errKey := plane.ReadFile(ctx, caKey)
 	if err := errors.Join(errCert, errKey); err != nil {

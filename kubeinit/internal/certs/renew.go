@@ -80,6 +80,9 @@ func (r *renewal) renew(ctx context.Context, h *inventory.Host, m host.Host) err
 	if err != nil {
 		return err
 	}
+	if err := m.WriteFile(ctx, renewingFile, nil, 0o600); err != nil {
+		return err
+	}
 	if _, err := m.Run(ctx, host.Command{Args: []string{"kubeadm", "certs", "renew", "all"}}); err != nil {
 		return err
 	}
@@ -97,7 +100,7 @@ func (r *renewal) renew(ctx context.Context, h *inventory.Host, m host.Host) err
 		}
 		r.log(fmt.Sprintf("%s: %s restarted", h.Name, p.name))
 	}
-	return nil
+	return m.Remove(ctx, renewingFile)
 }
 
 // restartScript moves a static pod's manifest away until its port is closed, and always moves

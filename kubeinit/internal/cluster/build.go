@@ -65,7 +65,7 @@ func newBuild(ctx context.Context, s *session, o buildOptions) (_ *build, err er
 	}
 	if earlier != nil && o.restore == nil {
 		if _, err := kube.NewClient(inv, hosts, "").FindPlane(ctx); err != nil && !errors.Is(err, kube.ErrNoCluster) {
-			s.warn("no API server is ready, so this may take minutes and fail; after a loss of etcd's quorum, use kubeinit restore")
+			s.warn("no API server is ready, so this may take minutes and fail; kubeinit status names the cause; after a loss of etcd's quorum, use kubeinit restore")
 		}
 	}
 	runs := running(ctx, inv, hosts)

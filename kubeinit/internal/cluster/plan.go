@@ -24,6 +24,7 @@ type Plan struct {
 // Run inspects the hosts and shows the plan.
 func (o *Plan) Run(ctx context.Context, c Console) error {
 	return sessionConfig{file: o.File, check: o.Selection.check, reach: o.Selection.reach, shown: true}.use(ctx, c, func(ctx context.Context, s *session) (err error) {
+		s.warnOfCertificates(ctx)
 		if all, err := s.showMeshJoin(ctx, o.Out); all || err != nil {
 			return err
 		}

@@ -1,10 +1,13 @@
 package command
 
 import (
+	"fmt"
 	"github.com/spf13/cobra"
+	"net/netip"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/apiproxy"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/smoketest"
@@ -31,6 +34,16 @@ func newAgent() *cobra.Command {
 			Use: "prove", Short: "Run smoke tests on this node, as requested on standard input", Args: cobra.NoArgs,
 			RunE: func(cmd *cobra.Command, _ []string) error {
 				return smoketest.Serve(cmd.Context(), cmd.InOrStdin(), cli.StdOf(cmd).Out)
+			},
+		},
+		&cobra.Command{
+			Use: "renew CLUSTER NODE ADDRESS", Short: "Renew the certificates of this control plane if they are due", Args: cobra.ExactArgs(3),
+			RunE: func(cmd *cobra.Command, args []string) error {
+				address, err := netip.ParseAddr(args[2])
+				if err != nil {
+					return cli.Usage(err)
+				}
+				return certs.RenewOwn(cmd.Context(), args[0], host.NewLocal(args[1], nil), address, func(line string) { fmt.Fprintln(cmd.OutOrStdout(), line) })
 			},
 		},
 		&cobra.Command{

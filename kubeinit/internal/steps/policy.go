@@ -1,6 +1,7 @@
 package steps
 
 import (
+	"path"
 	"slices"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
@@ -58,4 +59,20 @@ func (b *Builder) policy() {
 	}
 	b.steps.Add(phase.Policy, first.Name, "coredns", dns, append(nodes, string(phase.PodNet)+"/")...)
 	b.testbed(last)
+	for i, h := range planes {
+		b.renewalTimer(h, i)
+	}
+}
+
+// renewalTimer lets a control plane renew its certificates without the workstation.
+func (b *Builder) renewalTimer(h *inventory.Host, index int) {
+	p, last := b.in.Program(h.Name), b.joined(h)
+	if b.in.Inventory.Cluster.Endpoint == inventory.EndpointHAProxy { // otherwise the API proxy has installed the program
+		last = b.steps.Add(phase.Policy, h.Name, "program", action.Upload{Path: p.Path(), SHA256: p.SHA256, Size: p.Size, Open: p.Open, Once: true}, last)
+	}
+	files := certs.TimerFiles(p.Path(), b.cluster.Name, h, index)
+	for _, f := range files {
+		last = b.steps.Add(phase.Policy, h.Name, path.Base(f.Path), f, last)
+	}
+	b.steps.Add(phase.Policy, h.Name, "certs", action.Unit{Name: certs.Timer, Files: files, Enabled: action.Yes, Active: action.Yes}, last)
 }
