@@ -9,6 +9,7 @@
 cluster:
   name: planet
   version: "1.37"
+  networkPolicy: true
 
 sites:
   - {name: zurich, prefixes: [192.168.10.0/24], gateways: [gw-zurich]}

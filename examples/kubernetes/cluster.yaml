@@ -9,6 +9,7 @@ cluster:
   version: "1.37"
   source: packages
   packageRepository: https://pkgs.k8s.io
+  networkPolicy: true
 
 sites:
   - {name: zurich, mesh: node}

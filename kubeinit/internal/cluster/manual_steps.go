@@ -35,15 +35,6 @@ func ManualStepsTitle(h mesh.ManualSteps) string {
 	return "Manual steps for the pods of site " + h.Site + " behind its OpenVPN router:"
 }
 
-// manualSteps returns the manual steps of an installed cluster, or nil if there is no cluster.
-func manualSteps(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) ([]mesh.ManualSteps, error) {
-	d, err := readDecisions(ctx, inv, hosts)
-	if d == nil || err != nil {
-		return nil, err
-	}
-	return mesh.ReadManualSteps(ctx, inv, *d, hosts)
-}
-
 // manualStepFindings returns the findings for sites behind OpenVPN routers. hosts has only the reachable hosts.
 // Decisions that the cluster has not stored are computed as for a plan.
 func manualStepFindings(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, r *preflight.Report) ([]preflight.Finding, error) {

@@ -3,7 +3,9 @@ package cluster
 import (
 	"context"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/status"
 )
 
@@ -12,11 +14,22 @@ func Status(ctx context.Context, c Console, file string, show func(status.Cluste
 	reach := func(ctx context.Context, s *session) error {
 		return s.require(ctx, func(*inventory.Host) bool { return false })
 	}
-	return sessionConfig{file: file, reach: reach}.use(ctx, c, func(ctx context.Context, on *session) (err error) {
-		s := status.Read(ctx, on.inv, on.hosts)
-		if s.Manual, err = manualSteps(ctx, on.inv, on.hosts); err != nil {
+	return sessionConfig{file: file, reach: reach}.use(ctx, c, func(ctx context.Context, on *session) error {
+		d, err := readDecisions(ctx, on.inv, on.hosts)
+		if err != nil {
+			return err
+		}
+		s, err := status.Read(ctx, status.Config{File: file, Inventory: on.inv, Hosts: on.hosts, Decisions: d})
+		if err != nil {
 			return err
 		}
 		return show(s)
+	})
+}
+
+// Defragment frees the unused space in etcd's databases.
+func Defragment(ctx context.Context, c Console, file string, breakLock bool) error {
+	return sessionConfig{file: file, locked: true, breakLock: breakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
+		return etcd.Defragment(ctx, kube.NewClient(s.inv, s.hosts, ""), c.println)
 	})
 }

@@ -12,9 +12,9 @@ import (
 func newEtcd() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "etcd",
-		Short: "Save and restore etcd snapshots",
+		Short: "Save and restore etcd snapshots, and defragment etcd",
 	}
-	cmd.AddCommand(newEtcdSnapshot(), newEtcdRestore())
+	cmd.AddCommand(newEtcdSnapshot(), newEtcdRestore(), newEtcdDefrag())
 	return cmd
 }
 
@@ -40,5 +40,25 @@ remaining member is copied. kubeinit etcd restore restores the file.`,
 	if err := cmd.MarkFlagRequired("out"); err != nil {
 		panic(err) // the flag is defined above
 	}
+	return cmd
+}
+
+func newEtcdDefrag() *cobra.Command {
+	var (
+		file      string
+		breakLock bool
+	)
+	cmd := &cobra.Command{
+		Use:   "defrag -f FILE",
+		Short: "Defragment etcd, and clear the alarm NOSPACE",
+		Long: `Defrag frees the unused space in the database of each etcd member, one member at a time. A member serves no
+request meanwhile. If etcd has reached its quota, defrag also compacts the history of revisions and clears the alarm.`,
+		Args: cobra.NoArgs,
+		RunE: func(cmd *cobra.Command, _ []string) error {
+			return cluster.Defragment(cmd.Context(), console(cmd), file, breakLock)
+		},
+	}
+	addInventory(cmd, &file)
+	cmd.Flags().BoolVar(&breakLock, "break-lock", false, "take the cluster lock even if another run holds it")
 	return cmd
 }

@@ -63,7 +63,7 @@ func TestArgumentsAreCheckedBeforeLogin(t *testing.T) {
 // command with --out has to be in the table of output files there, and to write its file through package outfile.
 func TestEveryCommandIsHarmlessOrHasADocumentedGuard(t *testing.T) {
 	harmless := []string{
-		"backup", "bundle create", "bundle list", "certs renew", "check", "etcd snapshot", "invite create", "invite list", "kubeconfig",
+		"backup", "bundle create", "bundle list", "certs renew", "check", "etcd defrag", "etcd snapshot", "invite create", "invite list", "kubeconfig",
 		"node limit", "plan", "report", "status", "tenant add", "tenant list", "tenant update",
 	}
 	page := mustReadText(t, "../../../docs/kubeinit-safety.md")

@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/report"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/status"
 )
@@ -21,8 +22,11 @@ func newStatus() *cobra.Command {
 	)
 	cmd := &cobra.Command{
 		Use:   "status -f FILE",
-		Short: "Show nodes, etcd members, the API endpoint and certificate expiry",
-		Args:  cobra.NoArgs,
+		Short: "Check the health of a cluster",
+		Long: `Status shows the nodes and the etcd members. It checks the control-plane components, etcd's alarms and size, all
+certificates, the add-ons, the pod network and DNS, and prints each finding with a fix. It changes nothing. Errors
+give exit code 3; warnings do not.`,
+		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			return cluster.Status(cmd.Context(), console(cmd), file, func(s status.Cluster) error {
 				if asJSON {
@@ -33,8 +37,13 @@ func newStatus() *cobra.Command {
 					printStatus(cmd, s)
 				}
 				var findings []error
-				for _, f := range s.Findings() {
-					findings = append(findings, errors.New(f))
+				for _, f := range s.Findings {
+					text := fmt.Sprintf("%s [%s]", report.New(f.Text), f.ID)
+					if f.Severity == preflight.SeverityError {
+						findings = append(findings, cli.Hint(errors.New(text), f.Fix))
+					} else {
+						console(cmd).Warn(text + "; " + f.Fix)
+					}
 				}
 				return cli.Faults(errors.Join(findings...))
 			})
@@ -70,13 +79,17 @@ func printStatus(cmd *cobra.Command, s status.Cluster) {
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", report.New(n.Name), state, orDash(n.Address), orDash(n.Kubelet), api, end)
 	}
-	fmt.Fprintln(w, "\nETCD MEMBER\tID\tROLE")
+	fmt.Fprintln(w, "\nETCD MEMBER\tID\tROLE\tDATABASE")
 	for _, m := range s.Members {
 		role := "voter"
 		if m.Learner {
 			role = "learner"
 		}
-		fmt.Fprintf(w, "%s\t%s\t%s\n", report.New(m.Name), report.New(m.ID), role)
+		size := "no answer"
+		if m.Answers {
+			size = fmt.Sprintf("%d of %d MiB", m.Size>>20, m.Quota>>20)
+		}
+		fmt.Fprintf(w, "%s\t%s\t%s\t%s\n", report.New(m.Name), report.New(m.ID), role, size)
 	}
 	_ = w.Flush() // package cli reports write errors
 	for _, h := range s.Manual {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/status"
 )
 
@@ -15,7 +16,7 @@ func TestWhatANodeSaysOfItselfCannotDriveTheTerminal(t *testing.T) {
 	for name, s := range map[string]status.Cluster{
 		"version of the kubelet":   {Nodes: []status.Node{{Name: "worker01", Joined: true, Kubelet: hostile}}},
 		"address":                  {Nodes: []status.Node{{Name: "worker01", Joined: true, Address: hostile}}},
-		"name of a member of etcd": {Members: []status.Member{{ID: "1", Name: hostile}}},
+		"name of a member of etcd": {Members: []etcd.Member{{ID: "1", Name: hostile}}},
 	} {
 		t.Run(name, func(t *testing.T) {
 			var b strings.Builder

@@ -38,6 +38,9 @@ type memberState struct {
 	Leader uint64   // 0: none
 	Term   uint64   // the latest Raft term that it knows
 	Alarms []string // such as NOSPACE
+
+	Size, InUse, Quota int64 // of the database, in bytes; etcd 3.5 reports no quota
+	Revision           int64
 }
 
 // readClusterState queries all members through a control plane.
@@ -87,10 +90,12 @@ func parseStatuses(text []byte) ([]memberState, error) {
 		Status struct {
 			Header struct {
 				MemberID uint64 `json:"member_id"`
+				Revision int64
 			}
-			Leader   uint64
-			RaftTerm uint64
-			Errors   []string
+			DBSize, DBSizeInUse, DBSizeQuota int64
+			Leader                           uint64
+			RaftTerm                         uint64
+			Errors                           []string
 		}
 	}
 	if err := json.Unmarshal(text, &list); err != nil {
@@ -98,7 +103,10 @@ func parseStatuses(text []byte) ([]memberState, error) {
 	}
 	var out []memberState
 	for _, x := range list {
-		s := memberState{x.Status.Header.MemberID, x.Status.Leader, x.Status.RaftTerm, x.Status.Errors}
+		s := memberState{
+			ID: x.Status.Header.MemberID, Leader: x.Status.Leader, Term: x.Status.RaftTerm, Alarms: x.Status.Errors,
+			Size: x.Status.DBSize, InUse: x.Status.DBSizeInUse, Quota: x.Status.DBSizeQuota, Revision: x.Status.Header.Revision,
+		}
 		if s.ID == 0 || slices.ContainsFunc(out, func(o memberState) bool { return o.ID == s.ID }) {
 			return nil, fmt.Errorf("member %x is a duplicate or has no ID", s.ID)
 		}

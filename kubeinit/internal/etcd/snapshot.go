@@ -78,11 +78,14 @@ func removeSnapshot(ctx context.Context, plane host.Host, file string) error {
 
 // Save has the member on plane save a snapshot to file, through the API.
 func Save(ctx context.Context, a *kube.Client, plane host.Host, file string) error {
-	save := a.EtcdctlCommand(plane, "snapshot", "save", file)
-	// The last --request-timeout wins; 0 means none.
-	save.Args = slices.Insert(save.Args, slices.Index(save.Args, "exec"), "--request-timeout", "0")
-	_, err := plane.Run(ctx, save)
+	_, err := plane.Run(ctx, withoutTimeout(a.EtcdctlCommand(plane, "snapshot", "save", file)))
 	return err
+}
+
+// withoutTimeout lifts kubectl's time limit from an etcdctl command. The last --request-timeout wins; 0 means none.
+func withoutTimeout(c host.Command) host.Command {
+	c.Args = slices.Insert(c.Args, slices.Index(c.Args, "exec"), "--request-timeout", "0")
+	return c
 }
 
 // fetch copies a snapshot from a host, and checks it.

@@ -1,3 +1,2 @@
-// Package status reads the state of a cluster for kubeinit status: nodes, etcd members and
-// certificate expiry.
+// Package status reads the state of a cluster and judges its health, for kubeinit status.
 package status

@@ -5,17 +5,23 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/lent"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
 // Version is the version of the JSON form of Cluster.
@@ -25,12 +31,13 @@ const Version = 1
 type Cluster struct {
 	Version int `json:"version"`
 	// Problem is the error if the API could not be queried.
-	Problem string   `json:"problem,omitempty"`
-	Nodes   []Node   `json:"nodes"`   // in the order of the inventory, then others by name
-	Members []Member `json:"members"` // of etcd, by name
-	// Manual are outstanding manual steps. Read leaves them to its caller, which has the
-	// decisions.
+	Problem string        `json:"problem,omitempty"`
+	Nodes   []Node        `json:"nodes"`   // in the order of the inventory, then others by name
+	Members []etcd.Member `json:"members"` // by name
+	// Manual are outstanding manual steps.
 	Manual []mesh.ManualSteps `json:"byHand,omitempty"`
+	// Findings have the form of those of kubeinit check.
+	Findings []preflight.Finding `json:"faults"`
 }
 
 // Node is a host that is a node, or should be, or is one without being in
@@ -49,35 +56,49 @@ type Node struct {
 	EndpointError string        `json:"endpointError,omitempty"`
 	// Certificate is the earliest expiry of the host's certificates; zero if unknown.
 	Certificate time.Time `json:"certificate,omitzero"`
+
+	expiries  certs.Expiries
+	unread    error    // why expiries are incomplete
+	down      []string // the control-plane components that are not healthy
+	pressures []string // conditions such as DiskPressure
+	program   string   // the newest kubeinit on the host; empty if there is none
 }
 
-// Member is a member of etcd.
-type Member struct {
-	ID      string `json:"id"`
-	Name    string `json:"name"`
-	Learner bool   `json:"learner,omitempty"`
+// Config names the cluster to read.
+type Config struct {
+	File      string // the path of the inventory, for fixes
+	Inventory *inventory.Inventory
+	Hosts     map[string]host.Host // the reachable hosts
+	Decisions *plan.Decisions      // nil if the cluster has none
 }
 
-// Read asks the hosts of an inventory.
-func Read(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host) Cluster {
-	a := kube.NewClient(inv, hosts, "")
-	s := Cluster{Version: Version, Nodes: []Node{}, Members: []Member{}}
-	for _, h := range inv.Nodes() {
+// Read queries the hosts and the API, and changes nothing.
+func Read(ctx context.Context, c Config) (s Cluster, err error) {
+	a := kube.NewClient(c.Inventory, c.Hosts, "")
+	s = Cluster{Version: Version, Nodes: []Node{}, Members: []etcd.Member{}}
+	for _, h := range c.Inventory.Nodes() {
 		s.Nodes = append(s.Nodes, Node{Name: h.Name, Listed: true})
 	}
 	var wg sync.WaitGroup
-	for i := range s.Nodes {
-		wg.Go(func() { s.Nodes[i].inspect(ctx, hosts[s.Nodes[i].Name]) })
+	for i, h := range c.Inventory.Nodes() {
+		wg.Go(func() { s.Nodes[i].inspect(ctx, h, c.Hosts[h.Name]) })
 	}
 	wg.Wait()
 	plane, err := a.Plane(ctx)
 	if err == nil {
-		err = errors.Join(s.readNodes(ctx, plane), s.readMembers(ctx, a, plane))
+		s.Members, err = etcd.ReadMembers(ctx, a, plane)
+		err = errors.Join(err, s.readNodes(ctx, plane))
 	}
 	if err != nil {
 		s.Problem = err.Error()
 	}
-	return s
+	if c.Decisions != nil {
+		if s.Manual, err = mesh.ReadManualSteps(ctx, c.Inventory, *c.Decisions, c.Hosts); err != nil {
+			return s, err
+		}
+	}
+	s.Findings = findings(ctx, c, a, &s)
+	return s, nil
 }
 
 // UnlistedNodes are the nodes of the cluster that are not in the inventory,
@@ -96,8 +117,11 @@ func UnlistedNodes(ctx context.Context, inv *inventory.Inventory, hosts map[stri
 	return names, nil
 }
 
+// healthURLs are where the components beside the API server report their health. kubeadm binds them to this address.
+var healthURLs = map[string]string{"kube-controller-manager": "https://127.0.0.1:10257", "kube-scheduler": "https://127.0.0.1:10259"}
+
 // inspect asks the host itself.
-func (n *Node) inspect(ctx context.Context, h host.Host) {
+func (n *Node) inspect(ctx context.Context, of *inventory.Host, h host.Host) {
 	if h == nil {
 		n.EndpointError = "the host is unreachable over SSH"
 		return
@@ -109,16 +133,23 @@ func (n *Node) inspect(ctx context.Context, h host.Host) {
 	} else {
 		n.Endpoint = time.Since(began)
 	}
-	const script = `for c in /etc/kubernetes/pki/*.crt /etc/kubernetes/pki/etcd/*.crt /var/lib/kubelet/pki/kubelet-client-current.pem; do
-	[ -e "$c" ] && openssl x509 -noout -enddate -dateopt iso_8601 -in "$c"; done; true`
-	out, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", script}})
-	if err != nil {
+	n.expiries, n.unread = certs.ReadExpiries(ctx, h)
+	for _, c := range n.expiries.First {
+		if n.Certificate.IsZero() || c.NotAfter.Before(n.Certificate) {
+			n.Certificate = c.NotAfter
+		}
+	}
+	out, _ := h.Run(ctx, host.Command{Args: []string{"sh", "-c", "ls -t " + steps.ProgramDir + "/kubeinit-* | head -n 1"}}) // an empty result gets a finding
+	n.program = strings.TrimSpace(out.Stdout)
+	if _, err := h.Stat(ctx, kube.AdminConf); err != nil || !of.Is(inventory.ControlPlane) {
 		return
 	}
-	for line := range strings.Lines(out.Stdout) {
-		end, err := time.Parse("notAfter=2006-01-02 15:04:05Z", strings.TrimSpace(line))
-		if err == nil && (n.Certificate.IsZero() || end.Before(n.Certificate)) {
-			n.Certificate = end
+	if kube.Ready(ctx, of, h) != nil {
+		n.down = append(n.down, "kube-apiserver")
+	}
+	for _, name := range slices.Sorted(maps.Keys(healthURLs)) { // their serving certificates are self-signed
+		if _, err := h.Run(ctx, kube.Kubectl("--server", healthURLs[name], "--insecure-skip-tls-verify", "get", "--raw", "/healthz")); err != nil {
+			n.down = append(n.down, name)
 		}
 	}
 }
@@ -143,6 +174,11 @@ func (s *Cluster) readNodes(ctx context.Context, plane host.Host) error {
 		n := &s.Nodes[at]
 		n.Lent = !n.Listed && item.Metadata.Labels[lent.Label] == "true"
 		n.Joined, n.Kubelet, n.Ready = true, item.Status.NodeInfo.KubeletVersion, item.Status.Conditions.Ready()
+		for _, c := range item.Status.Conditions {
+			if strings.HasSuffix(c.Type, "Pressure") && c.Status == "True" {
+				n.pressures = append(n.pressures, c.Type)
+			}
+		}
 		for _, address := range item.Status.Addresses {
 			if address.Type == "InternalIP" {
 				n.Address = address.Address
@@ -150,46 +186,4 @@ func (s *Cluster) readNodes(ctx context.Context, plane host.Host) error {
 		}
 	}
 	return nil
-}
-
-func (s *Cluster) readMembers(ctx context.Context, a *kube.Client, plane host.Host) error {
-	out, err := a.Etcdctl(ctx, plane, "member", "list")
-	if err != nil {
-		return err
-	}
-	for line := range strings.Lines(out.Stdout) {
-		if f := strings.Split(strings.TrimSpace(line), ", "); len(f) > 5 {
-			s.Members = append(s.Members, Member{ID: f[0], Name: f[2], Learner: f[5] == "true"})
-		}
-	}
-	slices.SortFunc(s.Members, func(a, b Member) int { return strings.Compare(a.Name, b.Name) })
-	return nil
-}
-
-// Findings lists the problems of the cluster.
-func (s *Cluster) Findings() []string {
-	var out []string
-	if s.Problem != "" {
-		out = append(out, s.Problem)
-	}
-	for _, n := range s.Nodes {
-		switch {
-		case n.Lent: // its owner may switch it off
-		case !n.Listed:
-			out = append(out, fmt.Sprintf("node %s is not in the inventory", n.Name))
-		case s.Problem == "" && !n.Joined:
-			out = append(out, fmt.Sprintf("%s is not a node", n.Name))
-		case n.Joined && !n.Ready:
-			out = append(out, fmt.Sprintf("node %s is not ready", n.Name))
-		}
-		if n.EndpointError != "" && n.Joined {
-			out = append(out, "the API does not answer on "+n.Name+": "+n.EndpointError)
-		}
-	}
-	for _, h := range s.Manual {
-		if len(h.Missing) > 0 {
-			out = append(out, h.Finding())
-		}
-	}
-	return out
 }

@@ -23,10 +23,3 @@ func TestUnlistedNodesAreFound(t *testing.T) {
 		t.Errorf("got %q, %v; want those that are not in the inventory", got, err)
 	}
 }
-
-func TestLentNodeCausesNoFindingEvenWhenItIsOff(t *testing.T) {
-	s := Cluster{Nodes: []Node{{Name: "lab7", Lent: true, Joined: true}}}
-	if findings := s.Findings(); len(findings) > 0 {
-		t.Errorf("findings %q", findings)
-	}
-}

@@ -28,6 +28,9 @@ const (
 	engineDigest = "sha256:fa4a8a823da474dd6efa3bb80347b5ac58376370e1c179c5d3fa462e14b0e465"
 )
 
+// PolicyEngine is the name of the DaemonSet that enforces NetworkPolicies.
+const PolicyEngine = engine
+
 // engineImage returns the image reference. Only the original registry is sure to have the
 // release's digest: a copy made with pull, tag and push has that of one platform.
 func engineImage(c *inventory.Cluster) string {
