@@ -359,7 +359,7 @@ func (m *Mesh) buildServices(last lastRun) {
 	}
 	m.connsync = connsync.New(syncing)
 	m.names = names.New(names.Config{
-		Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Routes: m.reconciler,
+		Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Routes: m.reconciler, Host: m.host,
 		Map: cfg.Map.table(), Settings: cfg.Names.settings(),
 	})
 	m.psk = psk.New(psk.Config{Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Device: presharer})

@@ -43,10 +43,13 @@ func New(log *slog.Logger, now func() time.Time, store state.Store) *Reporter {
 }
 
 // Count increments a counter of the status. Counter names are stable.
-func (r *Reporter) Count(name string) {
+func (r *Reporter) Count(name string) { r.Add(name, 1) }
+
+// Add adds n to a counter.
+func (r *Reporter) Add(name string, n uint64) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.counters[name]++
+	r.counters[name] += n
 }
 
 // Set replaces the findings of a cause, and logs the warnings among them that are new. Their Check is the cause up to

@@ -34,7 +34,7 @@ func comments(d Desired, chains []chainRules) []string {
 // chains turns the desired state into chains.
 func (f *Firewall) chains(d Desired, others translation) []chainRules {
 	all := f.forwarding(d, others)
-	all = append(all, mapChains(f.link, d)...)
+	all = append(all, mapChains(f.link, d, others)...)
 	all = slices.Concat(all, icmpErrorChains(f.link, d.ErrorSource), redirectChains(dnsPort, d.dns))
 	if d.Ports != (Ports{}) {
 		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)
@@ -90,7 +90,7 @@ func restrictions(link string, d Desired, others translation) (jumps [][]expr.An
 	}
 	jumps = append(jumps, slices.Concat(matchLink(expr.MetaKeyIIFNAME, link), jumpTo("inbound")),
 		slices.Concat(matchLink(expr.MetaKeyOIFNAME, link), jumpTo("outbound")))
-	chains = append(chains, restrictTo("inbound", nil, d.Prefixes, came), outboundChain(d, others))
+	chains = append(chains, restrictTo("inbound", nil, d.Prefixes, came), outboundChain(d, others), rejectSource(d.reject))
 	if len(d.Attached) == 0 {
 		return jumps, chains
 	}

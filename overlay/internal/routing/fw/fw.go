@@ -24,7 +24,7 @@
 // would not help against a foreign chain that drops: every base chain of a hook has to let a packet
 // pass. Diagnose names such chains and what to type.
 //
-// Chain "outbound" returns for the sources that may enter the overlay, and drops the rest
+// Chain "outbound" returns for the sources that may enter the overlay. Chain "reject-source" rejects the rest
 // (docs/routing.md#which-sources-enter-the-mesh).
 //
 // Where other programs do NAT on this host, and only there, because it needs connection tracking, the
@@ -47,7 +47,7 @@
 // The chains "dns-in", "dns-out" and "dns-unclaimed" share port 53 with other DNS servers. Chain "icmp-errors" serves a
 // gateway without an announced address.
 //
-// The chains "map-in", "map-out" and "map-guard" translate mapped LANs 1:1 (docs/overlapping-lans.md).
+// The chains "map-in", "map-in-last", "map-out" and "map-guard" translate mapped LANs 1:1 (docs/overlapping-lans.md).
 //
 // The chains "expiry-in" and "expiry-out" end a peer's access at a given time, also without this process.
 //
@@ -145,6 +145,7 @@ type Desired struct {
 
 	outbound outbound         // derived from the fields above and from foreign rules
 	dns      []netip.AddrPort // see RedirectDNS
+	reject   bool             // sources that may not enter the overlay get an ICMP error
 	logGroup uint16           // the NFLOG group for dropped sources; 0 for none
 }
 
@@ -237,7 +238,7 @@ const (
 func (d Desired) digest() string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %t %v %v %v %v %v %v %v",
 		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
-	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.AttachedElsewhere))
+	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.reject, d.AttachedElsewhere))
 	if d.Policy.Denies() {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy))
 	}
@@ -251,7 +252,7 @@ func (d Desired) digest() string {
 }
 
 // tableVersion changes whenever the same desired state is made into other rules.
-const tableVersion = "6"
+const tableVersion = "7"
 
 // commentPrefix begins the comment of every rule of ours.
 const commentPrefix = "planetmesh "

@@ -8,6 +8,7 @@ import (
 	"net/netip"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"github.com/google/nftables"
@@ -24,6 +25,7 @@ type Firewall struct {
 	log   *slog.Logger
 	files *fdset.Set
 	kernel
+	admitted atomic.Pointer[outbound] // for Admits
 
 	turn      chan struct{} // holds one token: its holder may change the table
 	closed    bool          // guarded by turn, as all below
@@ -36,7 +38,9 @@ type Firewall struct {
 	drops     dropLog
 	dns       []netip.AddrPort // see RedirectDNS
 	redirects bool             // the kernel is known to support the rules for dns
-	noNAT     bool             // the kernel cannot translate in tables of family inet
+	rejected  rejections
+	noReject  bool // the kernel cannot send ICMP errors from tables of family inet
+	noNAT     bool // the kernel cannot translate in tables of family inet
 }
 
 // Open deletes a table that an earlier run left for this interface, or keeps it. It fails
@@ -117,11 +121,12 @@ func (f *Firewall) apply(d Desired) error {
 		f.others = have.others
 	}
 	d.outbound = f.others.outbound
+	f.admitted.Store(new(d.outbound))
 	f.protect(d) // also if the main table cannot be read or set
 	if err != nil {
 		return err
 	}
-	d.dns, d.logGroup = f.dns, f.drops.group
+	d.dns, d.logGroup, d.reject = f.dns, f.drops.group, !f.noReject
 	f.drops.setRules(d.digest())
 	chains := f.chains(d, have.others)
 	want := comments(d, chains)
@@ -134,12 +139,28 @@ func (f *Firewall) apply(d Desired) error {
 			return &ContestedError{Table: f.table, Wait: wait}
 		}
 	}
-	err = f.install(d, have.others)
-	if errors.Is(err, errors.ErrUnsupported) && d.logGroup != 0 {
-		d.logGroup = 0
-		if err = f.install(d, have.others); err == nil {
-			f.drops.group = 0
-			f.log.Info("dropped sources are not reported; that needs the modules nft_log and nft_limit")
+	f.readRejected()
+	return f.installSupported(d, have.others)
+}
+
+// installSupported sets the table, without the log and the ICMP errors of chain "outbound" if the kernel lacks them.
+func (f *Firewall) installSupported(d Desired, others translation) (err error) {
+	group := d.logGroup
+	for _, d.reject = range slices.Compact([]bool{d.reject, false}) {
+		for _, d.logGroup = range slices.Compact([]uint16{group, 0}) {
+			if err = f.install(d, others); errors.Is(err, errors.ErrUnsupported) {
+				continue
+			} else if err != nil {
+				return err
+			}
+			if d.logGroup != group {
+				f.log.Info("dropped sources are not reported; that needs the modules nft_log and nft_limit")
+			}
+			if !d.reject && !f.noReject {
+				f.log.Info("unannounced sources get no ICMP error; that needs the module nft_reject_inet")
+			}
+			f.drops.group, f.noReject, f.rejected.read = d.logGroup, !d.reject, 0
+			return nil
 		}
 	}
 	return err

@@ -28,6 +28,12 @@ func (*Firewall) Unprotected() error { return nil }
 // Blocked has no network to report.
 func (*Firewall) Blocked() []Subnet { return nil }
 
+// Admits knows of no source.
+func (*Firewall) Admits(string, netip.Addr) bool { return false }
+
+// TakeRejected has no packet to report.
+func (*Firewall) TakeRejected() uint64 { return 0 }
+
 // Watch returns an error that matches errors.ErrUnsupported.
 func Watch(context.Context, func()) error { return unsupported() }
 

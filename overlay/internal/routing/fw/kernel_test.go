@@ -132,6 +132,22 @@ func TestKernelThatCannotTranslateInThisFamilyGetsAllOtherRules(t *testing.T) {
 	}
 }
 
+func TestKernelThatCannotRejectDropsUnannouncedSources(t *testing.T) {
+	k := &fakeKernel{generations: []uint32{1}, change: func(batch []byte) error {
+		if bytes.Contains(batch, []byte("reject\x00")) {
+			return unix.ENOENT
+		}
+		return nil
+	}}
+	f, err := open(Config{Link: "pm0"}, k.kernel())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := f.Apply(someDesired); err != nil || !bytes.Contains(k.made, []byte(rejectChain)) {
+		t.Errorf("Apply = %v, made %q", err, k.made)
+	}
+}
+
 func TestListingsAreOfOneMoment(t *testing.T) {
 	tables := nftablesMessage(unix.NFT_MSG_GETTABLE)
 	k := &fakeKernel{generations: []uint32{1, 2, 2, 3, 3}} // changes twice while they are read

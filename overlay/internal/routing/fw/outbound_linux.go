@@ -11,13 +11,16 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
-// outboundChain drops what may not enter the overlay. Other sites accept only announced sources, but a masquerade rule
+// outboundChain rejects what may not enter the overlay. Other sites accept only announced sources, but a masquerade rule
 // gives such a source to any packet, so this host must filter before the translation.
 func outboundChain(d Desired, others translation) chainRules {
 	c := chainRules{chain: &nftables.Chain{Name: "outbound"}}
 	pass := func(match []expr.Any) { c.rules = append(c.rules, slices.Concat(match, decide(expr.VerdictReturn))) }
-	drop := func(match []expr.Any) {
-		c.rules = append(c.rules, slices.Concat(match, []expr.Any{&expr.Counter{}}, decide(expr.VerdictDrop)))
+	reject := func(match []expr.Any) {
+		c.rules = append(c.rules, slices.Concat(match, []expr.Any{&expr.Counter{}}, jumpTo(rejectChain)))
+	}
+	if d.Address.IsValid() { // other sites take this source for the gateway itself
+		reject(matchAddress(cidr.Host(d.Address), source))
 	}
 	for _, p := range d.Prefixes {
 		pass(matchAddress(p, source))
@@ -34,7 +37,7 @@ func outboundChain(d Desired, others translation) chainRules {
 		}
 	}
 	for _, s := range d.outbound.blocked {
-		drop(matchAddress(s.Prefix, source))
+		reject(matchAddress(s.Prefix, source))
 	}
 	for _, s := range d.outbound.chosen {
 		if s.from.Bits() == 0 {
@@ -47,7 +50,7 @@ func outboundChain(d Desired, others translation) chainRules {
 	if d.logGroup != 0 {
 		c.rules = append(c.rules, logDrop(d))
 	}
-	drop(nil)
+	reject(nil)
 	return c
 }
 
@@ -56,6 +59,15 @@ func (f *Firewall) Blocked() []Subnet {
 	f.turn <- struct{}{}
 	defer func() { <-f.turn }()
 	return f.others.outbound.blocked
+}
+
+// Admits reports whether an unannounced source on an interface may enter the overlay: a container, or a host of a
+// network that a foreign rule has chosen.
+func (f *Firewall) Admits(link string, from netip.Addr) bool {
+	o := f.admitted.Load()
+	return o != nil && (slices.Contains(o.containers, link) || slices.ContainsFunc(o.chosen, func(s selector) bool {
+		return (s.link == link || s.link == "" && s.from.Bits() > 0) && s.from.Contains(from)
+	}))
 }
 
 // foreignRules are the base chains of other programs that a forwarded packet passes.

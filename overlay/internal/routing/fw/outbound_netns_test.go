@@ -3,11 +3,16 @@
 package fw
 
 import (
+	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"strings"
 	"testing"
 
+	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 )
 
@@ -87,5 +92,33 @@ func TestUnannouncedSourcesNeedToBeContainersOrChosen(t *testing.T) {
 			}
 			sh(t, iptables+" -F; "+iptables+" -t nat -F; nft 'add table ip t; delete table ip t'")
 		}
+	}
+}
+
+func TestUnannouncedSourceGetsAnICMPErrorAndIsCounted(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	f := mustOpen(t, "pm0")
+	want := Desired{Restrict: true, Prefixes: []netip.Prefix{netip.MustParsePrefix("10.0.0.0/8")}}
+	mustApply(t, f, want)
+	for address, errno := range map[string]unix.Errno{"192.168.20.2:80": unix.EHOSTUNREACH, "[fd20::2]:80": unix.EACCES} {
+		err := lan.do(func() error { _, err := net.DialTimeout("tcp", address, testwait.Deadline); return err })
+		if !errors.Is(err, errno) {
+			t.Errorf("got %v, want %v", err, errno)
+		}
+	}
+	want.Prefixes = []netip.Prefix{netip.MustParsePrefix("fd10::/64")}
+	mustApply(t, f, want) // the new table has a new counter
+	if first, second := f.TakeRejected(), f.TakeRejected(); first < 2 || second != 0 {
+		t.Errorf("counted %d packets, and then %d", first, second)
+	}
+	testwait.True(t, "an announced source passes", func() bool { return reachable(t, lan, far, 6) == "to from" })
+
+	want.Address = netip.MustParseAddr("fd10::2")
+	mustApply(t, f, want)
+	if got := reachable(t, lan, far, 6); got != "" {
+		t.Errorf("a host with the overlay address of its gateway: %q", got)
 	}
 }

@@ -164,9 +164,12 @@ func cameTo(d Desired) [][]expr.Any {
 		&expr.Ct{Register: 1, Key: expr.CtKeyDIRECTION},
 		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{ctReply}},
 	}, matchStatus(ctSourceNAT, true), []expr.Any{pass})}
-	prefixes := d.Prefixes
+	prefixes := slices.Clone(d.Prefixes)
+	for _, e := range d.Map {
+		prefixes = append(prefixes, e.Mesh)
+	}
 	if d.Address.IsValid() {
-		prefixes = append(slices.Clone(prefixes), netip.PrefixFrom(d.Address, d.Address.BitLen()))
+		prefixes = append(prefixes, netip.PrefixFrom(d.Address, d.Address.BitLen()))
 	}
 	for _, p := range prefixes {
 		// The direction is the original one: the zero value.

@@ -7,8 +7,12 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
+
+	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
 )
 
 // engine is what runs containers or virtual machines on the gateway, with the
@@ -213,7 +217,7 @@ func TestConnectionsAreTrackedOnlyWhereSomebodyTranslates(t *testing.T) {
 	d := Desired{MTU: 1420, Restrict: true, Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24")}}
 	tracks := func() bool {
 		table := sh(t, "nft list table inet planetmesh-pm0")
-		return strings.Contains(table, "ct ") || strings.Contains(table, "nat")
+		return slices.Contains(strings.Fields(table), "ct") || strings.Contains(table, "nat")
 	}
 	mustApply(t, f, d)
 	if tracks() {
@@ -252,5 +256,33 @@ func TestTableThatIsTakenAwayAgainAndAgainIsPutBackPatiently(t *testing.T) {
 	c, ok := errors.AsType[*ContestedError](err)
 	if !ok || c.Wait <= 0 || exists() || !strings.Contains(err.Error(), "planetmesh-pm0") {
 		t.Fatalf("one loss more: %v, back: %t", err, exists())
+	}
+}
+
+func TestPublishedPortWorksAtAMappedAddress(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	sh(t, `nft 'table inet ports { chain in { type nat hook prerouting priority dstnat;
+		fib daddr type local tcp dport 8080 dnat ip to 192.168.10.2:80; fib daddr type local tcp dport 8080 dnat ip6 to [fd10::2]:80; }; }'`)
+	prefix := netip.MustParsePrefix
+	table := netmap.Table{{LAN: prefix("192.168.10.0/24"), Mesh: prefix("10.200.1.0/24")}, {LAN: prefix("fd10::/64"), Mesh: prefix("fd77::/64")}}
+	mustApply(t, mustOpen(t, "pm0"), Desired{Restrict: true, Prefixes: []netip.Prefix{table[0].LAN, table[1].LAN}, Map: table})
+	var server net.Listener
+	if err := lan.do(func() (err error) { server, err = net.Listen("tcp", ":80"); return err }); err != nil {
+		t.Fatal(err)
+	}
+	defer server.Close()
+	for _, address := range []string{"10.200.1.1:8080", "[fd77::1]:8080", "10.200.1.2:80", "[fd77::2]:80"} {
+		testwait.Until(t, func() error {
+			return far.do(func() error {
+				c, err := tryDial(address)
+				if err != nil {
+					return err
+				}
+				return c.Close()
+			})
+		})
 	}
 }

@@ -60,7 +60,7 @@ func (m *mesh) add(name, site, prefix string, mapping ...netmap.Entry) *gateway 
 		}
 		return g.HandleResolve(ctx, from, req, resp)
 	})
-	g.Service = New(Config{Self: g.Self, Report: g.Report, Registry: g.Registry, Peers: m, API: api, Routes: m, Map: mapping})
+	g.Service = New(Config{Self: g.Self, Report: g.Report, Registry: g.Registry, Peers: m, API: api, Routes: m, Host: m, Map: mapping})
 	m.gateways = append(m.gateways, g)
 	return g
 }
@@ -78,8 +78,9 @@ func (m *mesh) Owner(a netip.Addr) (trust.GatewayID, bool) {
 	return trust.GatewayID{}, false
 }
 
-func (*mesh) Routes() []netip.Prefix { return nil }
-func (m *mesh) Site() *site.Model    { return &m.model }
+func (*mesh) Admits(a netip.Addr) bool { return a.String() == container }
+func (*mesh) Routes() []netip.Prefix   { return nil }
+func (m *mesh) Site() *site.Model      { return &m.model }
 
 // hosts reads pairs of a name and an address.
 func hosts(text string) (out []Host) {
@@ -229,6 +230,8 @@ func TestNamesFollowChangesAndOutlastAGateway(t *testing.T) {
 	one.want(lan, "nas.two.planet.internal A", "NXDOMAIN")
 }
 
+const container = "172.17.0.2"
+
 var mapped = netmap.Entry{LAN: netip.MustParsePrefix("192.168.1.0/24"), Mesh: netip.MustParsePrefix("10.2.0.0/24")}
 
 func TestMappedHostHasItsLANAddressOnlyAtItsSite(t *testing.T) {
@@ -241,6 +244,10 @@ func TestMappedHostHasItsLANAddressOnlyAtItsSite(t *testing.T) {
 	two.want(lan, "192.168.1.5 PTR", "REFUSED")
 	two.want("192.168.1.9", "nas.two.planet.internal A", "NOERROR 192.168.1.5")
 	two.want("192.168.1.9", "192.168.1.5 PTR", "NOERROR nas.two.planet.internal.")
+	two.want(container, "nas.two.planet.internal A", "NOERROR 192.168.1.5")
+	two.want("172.31.0.9", "nas.two.planet.internal A", "REFUSED")
+	m.model.Attachments = []site.Attachment{{Interface: "ov-r", Peers: []netip.Addr{netip.MustParseAddr("10.90.0.2")}}}
+	two.want("10.90.0.2", "nas.two.planet.internal A", "NOERROR 10.2.0.5")
 }
 
 // mustListen returns sockets on one port of loopback.

@@ -87,7 +87,7 @@ func sizeLimit(query *dns.Msg, tcp bool) int {
 	return dns.MinMsgSize
 }
 
-// Answer returns the reply to a query. It refuses clients outside this host, its LANs and the mesh, and names outside
+// Answer returns the reply to a query. It refuses clients that may not use the mesh, and names outside
 // the mesh: it never recurses. Clients in the LANs get the LAN addresses of mapped hosts; attached peers, whose packets
 // are translated, get those of the mesh.
 func (s *Service) Answer(ctx context.Context, client netip.Addr, query *dns.Msg) *dns.Msg {
@@ -99,7 +99,7 @@ func (s *Service) Answer(ctx context.Context, client netip.Addr, query *dns.Msg)
 	}
 	_, inMesh := s.cfg.Routes.Owner(client)
 	attached := s.cfg.Routes.Site().Locate(client).Kind == site.AttachedPeer
-	local := client.IsLoopback() || !attached && s.IsLocal(client)
+	local := client.IsLoopback() || !attached && s.IsLocal(client) || !attached && !inMesh && s.cfg.Host.Admits(client)
 	switch {
 	case !local && !attached && !inMesh:
 		s.cfg.Report.Count("dns.client-refused")

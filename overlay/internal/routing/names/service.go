@@ -42,6 +42,7 @@ type Config struct {
 	Peers    interface{ Alive(trust.GatewayID) bool } // peers.Table
 	API      *peerapi.API
 	Routes   Routes
+	Host     interface{ Admits(netip.Addr) bool } // router.Host
 
 	Map      netmap.Table
 	Settings Settings // the initial value of Set

@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
 // The names of the checks of the host. They are stable.
@@ -58,6 +59,7 @@ func (h *kernel) check() {
 	if h.cfg.KeepHost { // otherwise Apply enables it, or returns why it cannot
 		report.Set(CheckForwarding, c.forwarding()...)
 	}
+	report.Set(CheckForwarding+"/transit", c.transitLinks()...)
 	report.Set(CheckReversePath, c.reversePath()...)
 	report.Set(CheckConntrack, c.conntrack()...)
 	report.Set(CheckUplink, c.downUplinks()...)
@@ -133,6 +135,30 @@ func (c hostChecks) forwarding() []finding.Finding {
 		Fix:     "enable it, also in /etc/sysctl.d; or remove keepHost",
 		Command: sysctlCommand(1, slices.Compact(off)...),
 	}}
+}
+
+// transitLinks notes the links to the site's routers that do not forward. A router with ECMP also sends over a link
+// that no route of this host uses. Such a link looks like a management network, so meshd leaves its forwarding off.
+func (c hostChecks) transitLinks() (found []finding.Finding) {
+	granted, lans := c.want.Site.Self.Granted, c.lans().Forward
+	if !slices.ContainsFunc(granted, func(p netip.Prefix) bool { return len(c.facts.Learned(p, 1)) > 0 }) {
+		return nil
+	}
+	for _, i := range c.facts.Interfaces {
+		transit := slices.ContainsFunc(i.Addresses, func(a hostnet.Address) bool {
+			return a.Prefix.Addr().Is4() && !a.Prefix.IsSingleIP() && (a.Prefix.Bits() >= 30 || cidr.CoveredBy(a.Prefix.Masked(), granted))
+		})
+		path := "net/ipv4/conf/" + i.Name + "/forwarding"
+		if transit && i.Running && !i.Ours && !slices.Contains(lans, i.Name) && !isUplink(c.facts, i.Name) && c.sysctl(path) == 0 {
+			found = append(found, finding.Finding{
+				Note:    true,
+				Cause:   fmt.Sprintf("IP forwarding is off on %s, so packets that a router of this site sends over that link are dropped", i.Name),
+				Fix:     "if a BGP or OSPF neighbour is there, announce the subnet of the link, or enable forwarding, also in /etc/sysctl.d",
+				Command: sysctlCommand(1, path),
+			})
+		}
+	}
+	return found
 }
 
 // maxSources bounds the route lookups for one interface.

@@ -9,6 +9,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/finding"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 )
 
 // newChecks returns those of a gateway with wan0 and a LAN on eth1.10, and sysctls below net as name=value.
@@ -65,6 +66,15 @@ func TestForwardingIsCheckedForEachInterface(t *testing.T) {
 	c.facts.Interfaces[1].Addresses[0].Prefix = netip.MustParsePrefix("fd01::1/64")
 	c.want.Announced = []netip.Prefix{netip.MustParsePrefix("fd01::/64")}
 	wantCommands(t, "IPv6 without force_forwarding", c.forwarding(), "sysctl -w net.ipv6.conf.all.forwarding=1")
+}
+
+func TestSecondLinkToTheCoreThatDoesNotForwardIsNamed(t *testing.T) {
+	c := newChecks("ipv4/conf/wan0/forwarding=0", "ipv4/conf/wan1/forwarding=0")
+	c.want.Site = &site.Model{Self: site.Member{Granted: []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16")}}}
+	c.facts.Interfaces[2].Addresses[0].Prefix = netip.MustParsePrefix("10.1.202.2/30")
+	wantCommands(t, "no routing daemon", c.transitLinks())
+	c.facts.Routes = c.facts.Routes.With(hostnet.HostRoute{Prefix: netip.MustParsePrefix("10.1.7.0/24"), Interface: "eth1.10", Protocol: 186})
+	wantCommands(t, "BGP", c.transitLinks(), "note: sysctl -w net.ipv4.conf.wan1.forwarding=1")
 }
 
 func TestStrictReversePathFilterCountsOnlyWithAnAsymmetricRoute(t *testing.T) {

@@ -108,6 +108,9 @@ func (f *firewall) redirectDNS(listeners []netip.AddrPort) error {
 func (f *firewall) warnUnannounced() {
 	f.warning.Lock()
 	defer f.warning.Unlock()
+	if n := f.table.TakeRejected(); n > 0 {
+		f.report.Add("firewall.source-rejected", n)
+	}
 	f.report.Set(CheckUnannounced, append(blockedWarnings(f.table.Blocked(), f.link), droppedWarnings(f.table.Dropped(), f.link)...)...)
 }
 

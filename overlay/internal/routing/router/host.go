@@ -43,6 +43,8 @@ type Host interface {
 	// Bypasses reports whether packets for addr stay out of the overlay whatever is routed into it: addr is directly
 	// connected, has a bypass route, or has a host route that the mesh did not install.
 	Bypasses(addr netip.Addr) bool
+	// Admits reports whether an unannounced address behind this host may enter the mesh, as that of a container may.
+	Admits(netip.Addr) bool
 	// CheckLAN reports which LAN routes cannot be installed now.
 	CheckLAN(routes []hostnet.LANRoute) error
 	// CheckAttachments reports every error in a list of attached interfaces.

@@ -83,7 +83,7 @@ func (h *kernel) checkMap(want State) {
 	}
 	_, err := hostnet.Forget(want.Announced, func(c hostnet.Connection) bool {
 		outbound := table.ToMesh(c.From) != c.From && c.NATFrom != table.ToMesh(c.From) && cidr.CoveredBy(cidr.Host(c.To), want.Routes)
-		return outbound || table.ToLAN(c.To) != c.To && c.NATTo != table.ToLAN(c.To)
+		return outbound || table.ToLAN(c.To) != c.To && c.NATTo == c.To // another address is that of a published port
 	})
 	if err != nil {
 		h.cfg.Report.Log.Debug("cannot read conntrack entries", "err", err)

@@ -10,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
 // localNetworks returns the directly connected networks, from which package fw selects those that may enter the mesh.
@@ -30,6 +31,12 @@ func localNetworks(facts hostnet.Facts, attached []site.Attachment) (found []fw.
 		found = append(found, n)
 	}
 	return found
+}
+
+func (h *kernel) Admits(addr netip.Addr) bool {
+	return h.fw.table != nil && slices.ContainsFunc(h.Facts().InterfaceFor(cidr.Host(addr)), func(i hostnet.Interface) bool {
+		return h.fw.table.Admits(i.Name, addr)
+	})
 }
 
 // blockedWarnings names the networks that a NAT rule of this host would let into the mesh.

@@ -46,6 +46,7 @@ func (*unmanaged) OnLink(netip.Addr) bool { return true }
 func (*unmanaged) Keeps(netip.Addr, netip.Prefix) bool { return true }
 func (*unmanaged) Bypasses(netip.Addr) bool            { return true }
 
+func (*unmanaged) Admits(netip.Addr) bool                           { return false }
 func (*unmanaged) Managed() bool                                    { return false }
 func (*unmanaged) Facts() hostnet.Facts                             { return hostnet.Facts{} }
 func (*unmanaged) Collision(netip.Prefix) (string, bool)            { return "", false }

@@ -1,0 +1,62 @@
+package fw
+
+import (
+	"github.com/google/nftables"
+	"github.com/google/nftables/expr"
+	"golang.org/x/sys/unix"
+)
+
+// rejectChain counts and rejects the packets whose source may not enter the overlay.
+const rejectChain = "reject-source"
+
+// Codes of ICMP's "destination unreachable". With them a host gives up at once, and tries its next address.
+const (
+	icmpProhibited     = 13 // communication administratively prohibited (RFC 1812, section 5.2.7.1)
+	icmpv6SourcePolicy = 5  // source address failed ingress/egress policy (RFC 4443, section 3.1)
+)
+
+func rejectSource(withICMP bool) chainRules {
+	c := chainRules{chain: &nftables.Chain{Name: rejectChain}, rules: [][]expr.Any{{&expr.Counter{}}}}
+	if withICMP {
+		c.rules = append(c.rules,
+			append(matchFamily(unix.NFPROTO_IPV4), &expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: icmpProhibited}),
+			append(matchFamily(unix.NFPROTO_IPV6), &expr.Reject{Type: unix.NFT_REJECT_ICMP_UNREACH, Code: icmpv6SourcePolicy}))
+	}
+	c.rules = append(c.rules, decide(expr.VerdictDrop))
+	return c
+}
+
+// rejections follows the counter of rejectChain, which starts from 0 in each new table.
+type rejections struct {
+	read    uint64 // the last value of the counter
+	pending uint64 // packets that TakeRejected has not returned yet
+}
+
+// TakeRejected returns how many packets were rejected for their source since the last call.
+func (f *Firewall) TakeRejected() (packets uint64) {
+	f.turn <- struct{}{}
+	defer func() { <-f.turn }()
+	f.readRejected()
+	packets, f.rejected.pending = f.rejected.pending, 0
+	return packets
+}
+
+// readRejected adds what the kernel has counted since the last call. After an error the next call catches up.
+func (f *Firewall) readRejected() {
+	if f.made == nil || f.closed {
+		return
+	}
+	c, err := f.conn()
+	if err != nil {
+		return
+	}
+	rules, err := c.GetRules(&nftables.Table{Family: nftables.TableFamilyINet, Name: f.table}, &nftables.Chain{Name: rejectChain})
+	if err != nil || len(rules) == 0 {
+		return
+	}
+	for _, e := range rules[0].Exprs {
+		if counter, ok := e.(*expr.Counter); ok && counter.Packets >= f.rejected.read {
+			f.rejected = rejections{counter.Packets, f.rejected.pending + counter.Packets - f.rejected.read}
+		}
+	}
+}
