@@ -57,6 +57,11 @@ func (m *Mesh) SetAttachedPrefixes(prefixes []netip.Prefix) error {
 	return nil
 }
 
+// KnownPrefixes returns what an attached peer must route to this gateway, ascending: the prefixes that this site and the
+// other sites announce, also while their gateways do not answer, and those of their attached peers. The list omits
+// prefixes that this gateway refuses, and its own attached prefixes.
+func (m *Mesh) KnownPrefixes() []netip.Prefix { return m.reconciler.Known() }
+
 func validateAttachedPrefixes(prefixes []netip.Prefix) error {
 	for _, p := range prefixes {
 		if !p.IsValid() || p.Addr().Is4In6() || p != p.Masked() {

@@ -34,6 +34,9 @@ type Config struct {
 	// Float lets the peer roam to another address (--float); without Remote it always may. Only
 	// authenticated packets change the address.
 	Float bool
+	// LastPeer is where the peer was before a restart of this program. Over UDP, the first connection contacts the peer
+	// at once, at that address unless Remote is set. Otherwise the peer notices the restart only when its timers expire.
+	LastPeer netip.AddrPort
 
 	// Static selects static key mode.
 	Static *Static

@@ -31,6 +31,8 @@ type Endpoint struct {
 	quiet   logLimiter
 	link    atomic.Pointer[link]
 
+	contacted atomic.Bool // a connection has used Config.LastPeer
+
 	closeOnce sync.Once
 	closeErr  error
 

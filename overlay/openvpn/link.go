@@ -15,6 +15,7 @@ type link struct {
 	tr    transport
 	ch    channel
 	fixed netip.AddrPort // the only source accepted over UDP; invalid: any
+	last  path           // Config.LastPeer, in the first connection
 
 	ended chan error    // capacity 1: the first reason to end
 	wake  chan struct{} // capacity 1: the timers changed
@@ -74,6 +75,9 @@ func (e *Endpoint) newLink(ctx context.Context, attempt int) (*link, error) {
 	if e.cfg.Transport == UDP && !e.cfg.Float {
 		l.fixed = tr.peer().addr
 	}
+	if e.cfg.Transport == UDP && !e.contacted.Swap(true) {
+		l.last.addr = e.cfg.LastPeer
+	}
 	l.sent.Store(-int64(time.Hour)) // the first ping is due at once
 	if e.cfg.TLS != nil {
 		l.ch, err = newTLSChannel(l)
@@ -87,6 +91,14 @@ func (e *Endpoint) newLink(ctx context.Context, attempt int) (*link, error) {
 	return l, nil
 }
 
+// peer returns where to send before the peer has been heard; it is not valid if the peer has to begin.
+func (l *link) peer() path {
+	if configured := l.tr.peer(); configured.valid() {
+		return configured
+	}
+	return l.last
+}
+
 // run serves the connection until it ends and returns why.
 func (l *link) run(ctx context.Context) error {
 	ctx, cancel := context.WithCancel(ctx)
@@ -98,6 +110,9 @@ func (l *link) run(ctx context.Context) error {
 	wg.Go(func() { l.timers(ctx) })                         // ends with ctx
 	if l.workers != nil {
 		wg.Go(func() { l.workers.run(ctx) }) // ends with ctx
+	}
+	if l.last.valid() && l.e.cfg.Static != nil { // a ping gets no reply, but this request does
+		l.say(occMessage(occRequest, ""))
 	}
 	var err error
 	select {

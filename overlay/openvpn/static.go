@@ -55,7 +55,7 @@ func newStaticChannel(l *link) (*staticChannel, error) {
 		transport: cfg.Transport, mtu: cfg.MTU, local: cfg.Address, remote: cfg.PeerAddress, ipv6: cfg.IPv6,
 		framing: cfg.Framing, fragment: cfg.Fragment != 0, direction: cfg.Static.Direction, cipher: spec, digest: cfg.Digest,
 	})
-	c.out.Store(&outlet{to: l.tr.peer(), key: &sendKey{box: send}})
+	c.out.Store(&outlet{to: l.peer(), key: &sendKey{box: send}})
 	return c, nil
 }
 

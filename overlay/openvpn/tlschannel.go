@@ -263,7 +263,7 @@ func (c *tlsChannel) tick(now time.Time) time.Time {
 	for _, s := range slices.Clone(c.sessions) {
 		next = earlier(next, s.tickLocked(c, now))
 	}
-	to := c.l.tr.peer()
+	to := c.l.peer()
 	trying := c.active != nil || slices.ContainsFunc(c.sessions, func(s *session) bool { return s.path == to })
 	if to.valid() && !trying {
 		if !now.Before(c.retryAt) {

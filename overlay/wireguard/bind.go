@@ -18,11 +18,21 @@ type port interface {
 // error.
 type countingBind struct {
 	port
-	full *atomic.Uint64
+	full    *atomic.Uint64
+	sources *sources
 }
 
 func (b countingBind) Send(bufs [][]byte, to conn.Endpoint) error {
+	b.sources.note(bufs, to)
 	r, err := b.Write(bufs, to, udp.Options{Class: udp.ClassOf(bufs)})
 	b.full.Add(uint64(len(bufs) - r.Taken)) //nolint:gosec // not negative
 	return err
+}
+
+// ParseEndpoint gives the endpoint the source address that resume has set, once.
+func (b countingBind) ParseEndpoint(text string) (conn.Endpoint, error) {
+	if to, ok := b.sources.takeResumed(text); ok {
+		return to, nil
+	}
+	return b.port.ParseEndpoint(text)
 }

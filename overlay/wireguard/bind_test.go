@@ -19,7 +19,7 @@ func (fullPort) Write([][]byte, conn.Endpoint, udp.Options) (udp.Result, error) 
 func TestDropsAtAFullSendBufferAreCounted(t *testing.T) {
 	var full atomic.Uint64
 	message := make([]byte, 32)
-	err := countingBind{fullPort{}, &full}.Send([][]byte{message, message, message}, nil)
+	err := countingBind{fullPort{}, &full, new(sources)}.Send([][]byte{message, message, message}, nil)
 	if err != nil || full.Load() != 2 {
 		t.Errorf("%d drops and error %v, want 2 and none", full.Load(), err)
 	}

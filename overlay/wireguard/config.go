@@ -49,6 +49,11 @@ type Peer struct {
 	// Endpoint is HOST:PORT where the peer listens. A name is resolved again while the peer is silent.
 	// Empty means that the peer initiates, as phones do.
 	Endpoint string
+	// LastEndpoint and LastSource are PeerStatus.Endpoint and Source from before a restart of this program. Open starts a
+	// handshake on that path, because the peer notices the restart only after 15 s. It does not if this host has lost
+	// LastSource, such as a virtual IP address: the peer would roam to another address of this host, and stay there.
+	LastEndpoint netip.AddrPort
+	LastSource   netip.Addr
 	// Keepalive is the persistent keepalive interval; 0 means off. It is in whole seconds, 65535 at
 	// most.
 	Keepalive time.Duration

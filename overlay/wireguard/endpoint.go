@@ -28,6 +28,7 @@ type Endpoint struct {
 	lookup  func(ctx context.Context, network, host string) ([]netip.Addr, error)
 	refused atomic.Uint64
 	full    atomic.Uint64
+	sources sources
 	changes chan struct{} // capacity 1
 	stop    context.CancelFunc
 	ended   sync.WaitGroup
@@ -83,12 +84,13 @@ func Open(c Config) (*Endpoint, error) {
 	e := &Endpoint{
 		log: c.Logger, port: c.Port, own: c.PrivateKey.Public(), lookup: net.DefaultResolver.LookupNetIP,
 		changes: make(chan struct{}, 1),
+		sources: sources{used: make(map[netip.AddrPort]netip.Addr), resumed: make(map[string]*udp.Endpoint)},
 	}
 	if err := validate(c.Peers, e.own); err != nil {
 		return fail(err)
 	}
 	e.dev, err = wgdev.OpenPlain(wgdev.PlainConfig{
-		Name: c.Interface, MTU: c.MTU, Port: c.Port, Bind: countingBind{udp.New(), &e.full}, PrivateKey: private, Device: c.Device,
+		Name: c.Interface, MTU: c.MTU, Port: c.Port, Bind: countingBind{udp.New(), &e.full, &e.sources}, PrivateKey: private, Device: c.Device,
 		Refused: func() { e.refused.Add(1) }, Logger: c.Logger,
 	})
 	if err != nil {
@@ -96,6 +98,9 @@ func Open(c Config) (*Endpoint, error) {
 	}
 	if err := e.SetPeers(c.Peers); err != nil {
 		return nil, errors.Join(err, e.dev.Close())
+	}
+	for _, p := range c.Peers {
+		e.resume(p)
 	}
 	ctx, stop := context.WithCancel(context.Background())
 	e.stop = stop
@@ -225,6 +230,11 @@ func (e *Endpoint) look(ctx context.Context, now time.Time) {
 	e.setting.Lock()
 	defer e.setting.Unlock()
 	seen := e.dev.Peers()
+	endpoints := make(map[string]bool, len(seen))
+	for _, s := range seen {
+		endpoints[s.Endpoint] = true
+	}
+	e.sources.keep(endpoints)
 	var ask, call []*peer
 	changed := false
 	e.mu.Lock()
@@ -273,11 +283,7 @@ func (e *Endpoint) probe(ctx context.Context, p *peer) {
 		return
 	}
 	if err == nil {
-		key := trust.ExchangeKey(p.PublicKey)
-		err = e.dev.Set(fmt.Sprintf("public_key=%x\nupdate_only=true\nendpoint=%v\n", key[:], addr))
-		if err == nil {
-			err = e.dev.Initiate(key)
-		}
+		err = e.initiate(p.PublicKey, addr)
 	}
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -285,6 +291,14 @@ func (e *Endpoint) probe(ctx context.Context, p *peer) {
 	if err != nil && !errors.Is(err, net.ErrClosed) {
 		p.problem = err.Error()
 	}
+}
+
+// initiate sets the endpoint of a peer and starts a handshake.
+func (e *Endpoint) initiate(key PublicKey, to netip.AddrPort) error {
+	if err := e.dev.Set(fmt.Sprintf("public_key=%x\nupdate_only=true\nendpoint=%v\n", key[:], to)); err != nil {
+		return err
+	}
+	return e.dev.Initiate(trust.ExchangeKey(key))
 }
 
 // resolve looks an endpoint up. Addresses of the family that a name has first come
@@ -332,7 +346,7 @@ func (e *Endpoint) Status() Status {
 			out.Since = p.opened
 		}
 		if addr, err := netip.ParseAddrPort(d.Endpoint); err == nil {
-			out.Endpoint = addr
+			out.Endpoint, out.Source = addr, e.sources.of(addr)
 		}
 		s.Peers[i] = out
 	}

@@ -43,7 +43,9 @@ type Set struct {
 	stop  context.CancelFunc
 	wg    sync.WaitGroup
 
-	links atomic.Pointer[[]link] // for Status
+	links   atomic.Pointer[[]link]    // for Status
+	keyless atomic.Pointer[[]Status]  // the peers whose generated key cannot be read or stored
+	last    atomic.Pointer[lastPaths] // as in the Store
 
 	changing chan struct{} // semaphore of one: its holder may change the fields below
 	closed   bool
@@ -75,7 +77,7 @@ type Config struct {
 	// kept in it, so that a router does not take what comes after a quick
 	// restart, or after the clock was set back, for a replay.
 	Dir string
-	// Store keeps the generated keys for plain WireGuard peers.
+	// Store keeps the generated keys for plain WireGuard peers, and the last address of each attachment.
 	Store overlay.Store
 	// Device makes the interface of a router; nil means openvpn.OpenTUN.
 	Device func(name string, mtu int) (openvpn.Device, error)
@@ -97,6 +99,9 @@ type Desired struct {
 	WireGuard []conf.WireGuard
 	// Sets are the route sets, which fit (routeset.Fit).
 	Sets []routeset.Set
+	// BestEffort lets Apply succeed although an attachment cannot be started. That attachment is down, with the cause
+	// in its Status, and its interface and socket are tried again with backoff.
+	BestEffort bool
 }
 
 // New makes a Set that does nothing until Apply is called.
@@ -110,6 +115,8 @@ func New(cfg Config) *Set {
 		s.log = slog.New(slog.DiscardHandler)
 	}
 	s.links.Store(new([]link))
+	s.keyless.Store(new([]Status))
+	s.loadLastPaths()
 	s.wg.Go(func() { s.follow(ctx) }) // ends with Close
 	return s
 }
@@ -145,7 +152,7 @@ func (s *Set) Apply(ctx context.Context, want Desired) error {
 		return err
 	}
 	before := *s.links.Load()
-	specs, err := s.specs(want)
+	specs, keyless, err := s.specs(want)
 	if err != nil {
 		return err
 	}
@@ -161,20 +168,21 @@ func (s *Set) Apply(ctx context.Context, want Desired) error {
 	for _, l := range gone {
 		l.close()
 	}
-	started, err := s.start(ctx, added)
+	started, err := s.start(ctx, added, want.BestEffort)
 	if err != nil {
 		undo()
 		var stopped []spec
 		for _, l := range gone {
 			stopped = append(stopped, l.spec())
 		}
-		again, againErr := s.start(ctx, stopped)
+		again, againErr := s.start(ctx, stopped, true)
 		before = slices.Concat(kept, again)
 		s.links.Store(&before)
 		return errors.Join(err, againErr, s.rollBack(ctx, before, granted))
 	}
 	now := inOrder(slices.Concat(kept, started), specs)
 	s.links.Store(&now)
+	s.keyless.Store(&keyless)
 	s.want, s.ready = want, true
 	return s.announce(ctx, want, now, granted)
 }
@@ -217,6 +225,7 @@ func (s *Set) follow(ctx context.Context) {
 			if err := s.announce(ctx, s.want, *s.links.Load(), granted); err != nil && ctx.Err() == nil {
 				s.log.Error("prefixes of attached routers cannot be announced", "err", err)
 			}
+			s.saveLastPaths()
 		}
 		<-s.changing
 	}
@@ -302,7 +311,7 @@ func (s *Set) Status() []Status {
 	for _, l := range *s.links.Load() {
 		out = append(out, l.status()...)
 	}
-	return out
+	return append(out, *s.keyless.Load()...)
 }
 
 // Close sends an exit notification where configured, withdraws the prefixes and deletes the
@@ -319,6 +328,7 @@ func (s *Set) Close() error {
 	links := *s.links.Load()
 	var err error
 	if s.ready {
+		s.saveLastPaths()
 		err = s.announce(context.Background(), s.want, nil, s.cfg.Mesh.Status().Self.Granted)
 	}
 	if errors.Is(err, overlay.ErrClosed) {

@@ -204,7 +204,7 @@ type world struct {
 
 func newWorld(t *testing.T) *world {
 	w := &world{mesh: newFakeMesh(), dir: t.TempDir()}
-	w.set = New(Config{Mesh: w.mesh, Dir: w.dir, Device: w.open, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	w.set = New(Config{Mesh: w.mesh, Dir: w.dir, Store: new(overlay.MemStore), Device: w.open, Logger: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	t.Cleanup(func() {
 		if err := w.set.Close(); err != nil {
 			t.Error(err)
@@ -422,6 +422,57 @@ func TestAttachmentThatCannotStartLeavesAllAsItWas(t *testing.T) {
 	if s := w.set.Status(); len(s) != 1 || s[0].Name != "a" {
 		t.Errorf("status %+v, want a alone", s)
 	}
+}
+
+func TestAttachmentThatCannotStartWithBestEffortIsTriedAgain(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	a := newEntry(t, "a", "192.168.1.0/24", 1)
+	taken, err := net.ListenPacket("udp", "127.0.0.1:0")
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	a.Listen = taken.LocalAddr().(*net.UDPAddr).AddrPort()
+	w.mustApply(t, Desired{Announce: []overlay.Route{}, OpenVPN: []conf.OpenVPN{a}, BestEffort: true})
+	if s := w.status("a"); s.State != StateDown || !strings.Contains(s.LastError, "address already in use") {
+		t.Errorf("status %+v", s)
+	}
+	taken.Close()
+	newRouter(t, a)
+	w.mesh.await(t, "router", func() bool { return w.mesh.announced() == "192.168.1.0/24" })
+}
+
+// mustRestart closes a Set, and starts another one with its state.
+func mustRestart(t *testing.T, old *Set) *Set {
+	t.Helper()
+	if err := old.Close(); err != nil {
+		t.Fatal(err)
+	}
+	s := New(old.cfg)
+	t.Cleanup(func() { _ = s.Close() }) // other tests look at the error
+	if err := s.Apply(t.Context(), old.want); err != nil {
+		t.Fatal(err)
+	}
+	return s
+}
+
+func TestSilentRouterIsContactedAfterARestart(t *testing.T) {
+	t.Parallel()
+	w := newWorld(t)
+	a := newEntry(t, "a", "192.168.1.0/24", 1)
+	w.mustApply(t, Desired{Announce: []overlay.Route{}, OpenVPN: []conf.OpenVPN{a}})
+	router, err := openvpn.Open(t.Context(), openvpn.Config{
+		Local: freePort(t), Remote: a.Listen.String(), Digest: a.Auth, Device: newFakeDevice("router"),
+		Static: &openvpn.Static{Key: a.Keys.Static, Cipher: a.Cipher}, Ping: 30 * time.Minute, PingRestart: -1,
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer router.Close()
+	testwait.True(t, "the first ping arrives", func() bool { return w.status("a").State == StateUp })
+	s := mustRestart(t, w.set)
+	testwait.True(t, "the router is up again", func() bool { return s.Status()[0].State == StateUp })
 }
 
 func TestForbiddenSourcesAreDroppedAndCounted(t *testing.T) {

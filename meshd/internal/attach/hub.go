@@ -31,10 +31,13 @@ type hub struct {
 	lost     error               // guarded by mu; why, nil with an endpoint
 }
 
-func openHub(s *Set, peers []conf.WireGuard) (*hub, error) {
+func openHub(s *Set, peers []conf.WireGuard, retry bool) (*hub, error) {
 	h := &hub{set: s, peers: peers, done: make(chan struct{})}
-	if err := h.open(); err != nil {
+	if err := h.open(); err != nil && !retry {
 		return nil, err
+	} else if err != nil {
+		s.log.Error("interface cannot be opened and is tried again", "interface", peers[0].Device(), "err", err)
+		h.since, h.lost = time.Now(), err
 	}
 	run, stop := context.WithCancel(context.Background())
 	h.stop = stop
@@ -54,9 +57,14 @@ func (h *hub) open() error {
 	if h.set.cfg.PeerDevice != nil {
 		device = h.set.cfg.PeerDevice(first.Device(), first.Tunnel.MTU)
 	}
+	peers := peersOf(h.peers)
+	for i := range peers {
+		last := h.set.lastPath(first.Device(), peers[i].Name)
+		peers[i].LastEndpoint, peers[i].LastSource = last.Peer, last.Local
+	}
 	endpoint, err := wireguard.Open(wireguard.Config{
 		Interface: first.Device(), MTU: first.Tunnel.MTU, Port: first.Port, PrivateKey: first.Keys.Private,
-		Peers: peersOf(h.peers), Device: device, Logger: h.set.log,
+		Peers: peers, Device: device, Logger: h.set.log,
 	})
 	if err != nil {
 		return err
@@ -84,7 +92,7 @@ func peersOf(list []conf.WireGuard) []wireguard.Peer {
 
 // run follows the endpoint until ctx ends.
 func (h *hub) run(ctx context.Context) {
-	for h.follow(ctx) {
+	for h.current() == nil || h.follow(ctx) {
 		h.set.wake()
 		if !reopen(ctx, h.open, h.lose) {
 			return
@@ -192,18 +200,27 @@ func (h *hub) attachment() (overlay.Attachment, []overlay.Route, bool) {
 // cipherName is the one that WireGuard has, as OpenVPN calls it.
 const cipherName = "CHACHA20-POLY1305"
 
+// downStatus is the status of a peer without an endpoint. cause may be nil.
+func downStatus(w conf.WireGuard, since time.Time, cause error) Status {
+	s := Status{
+		Name: w.Name, Interface: w.Device(), State: StateDown, Since: since, Mode: ModeWireGuard, Transport: "udp",
+		Cipher: cipherName, Prefixes: w.Prefixes, Priority: w.Priority,
+	}
+	if !w.PublicKey.IsZero() {
+		s.PublicKey = w.PublicKey.String()
+	}
+	if cause != nil {
+		s.LastError = cause.Error()
+	}
+	return s
+}
+
 func (h *hub) status() []Status {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	out := make([]Status, len(h.peers))
 	for i, w := range h.peers {
-		out[i] = Status{
-			Name: w.Name, Interface: w.Device(), State: StateDown, Since: h.since, Mode: ModeWireGuard, Transport: "udp",
-			Cipher: cipherName, Prefixes: w.Prefixes, Priority: w.Priority, PublicKey: w.PublicKey.String(),
-		}
-		if h.lost != nil {
-			out[i].LastError = h.lost.Error()
-		}
+		out[i] = downStatus(w, h.since, h.lost)
 	}
 	if h.endpoint == nil {
 		return out
@@ -216,6 +233,9 @@ func (h *hub) status() []Status {
 		}
 		o := &out[i]
 		o.Since, o.Peer, o.Heard, o.LastError, o.LockedOut = s.Since, s.Endpoint, s.Heard, s.Problem, s.LockedOut
+		if s.Source.IsValid() {
+			o.Local = netip.AddrPortFrom(s.Source, all.Port)
+		}
 		o.Counters = Counters{RxBytes: s.Rx, TxBytes: s.Tx}
 		switch {
 		case s.Up:

@@ -14,6 +14,7 @@ import (
 
 	"golang.zx2c4.com/wireguard/tun"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/overlay/wireguard"
@@ -166,6 +167,37 @@ func TestWireGuardPeersAreAnnouncedWhileTheyAreThere(t *testing.T) {
 	if got := s.Status(); len(got) != 2 || got[0].State != StateUp {
 		t.Errorf("status %+v after a refused change", got)
 	}
+
+	restarted := mustRestart(t, s)
+	if got := restarted.Status()[0].Peer; got != before[0].Peer {
+		t.Errorf("after a restart the gateway contacts %v, want %v", got, before[0].Peer)
+	}
+	testwait.True(t, "the router is up again", func() bool { return restarted.Status()[0].State == StateUp })
+}
+
+func TestWireGuardPeersThatCannotStartAreDownWithBestEffort(t *testing.T) {
+	t.Parallel()
+	s, _, store := newPeerWorld(t)
+	taken, err := net.ListenUDP("udp", nil)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer taken.Close()
+	if err := store.Save(peerKeyFile("keyless"), []byte("damaged")); err != nil {
+		t.Fatal(err)
+	}
+	entry := func(name, prefix string) conf.WireGuard {
+		port := uint16(taken.LocalAddr().(*net.UDPAddr).Port)
+		return conf.WireGuard{Name: name, Port: port, Tunnel: conf.Tunnel{MTU: wireguard.DefaultMTU}, Prefixes: []netip.Prefix{netip.MustParsePrefix(prefix)}}
+	}
+	if err := s.Apply(t.Context(), Desired{WireGuard: []conf.WireGuard{entry("phone", "192.168.10.7/32"), entry("keyless", "192.168.10.8/32")}, BestEffort: true}); err != nil {
+		t.Fatal(err)
+	}
+	if got := s.Status(); len(got) != 2 || !strings.Contains(got[0].LastError, "in use") || !strings.Contains(got[1].LastError, peerKeyFile("keyless")) {
+		t.Errorf("status %+v", got)
+	}
+	taken.Close()
+	testwait.True(t, "the port is opened", func() bool { return s.Status()[0].State == StateConnecting })
 }
 
 func TestWireGuardPortThatIsInUseLeavesAllAsItWas(t *testing.T) {

@@ -30,27 +30,29 @@ type spec struct {
 	peers  []conf.WireGuard
 }
 
-// specs returns the links of a configuration, in its order.
-func (s *Set) specs(d Desired) ([]spec, error) {
-	var out []spec
+// specs returns the links of a configuration, in its order. keyless are the peers that d.BestEffort leaves out.
+func (s *Set) specs(d Desired) (out []spec, keyless []Status, _ error) {
 	for i := range d.OpenVPN {
 		out = append(out, spec{router: &d.OpenVPN[i]})
 	}
-	peers, err := withKeys(s.cfg.Store, d.WireGuard)
-	if err != nil {
-		return nil, err
-	}
 	ports := make(map[uint16]int)
-	for _, w := range peers {
+	for _, w := range d.WireGuard {
+		complete, err := withKeys(s.cfg.Store, []conf.WireGuard{w})
+		if err != nil && !d.BestEffort {
+			return nil, nil, err
+		} else if err != nil {
+			keyless = append(keyless, downStatus(w, time.Now(), err))
+			continue
+		}
 		i, known := ports[w.Port]
 		if !known {
 			i = len(out)
 			ports[w.Port] = i
 			out = append(out, spec{})
 		}
-		out[i].peers = append(out[i].peers, w)
+		out[i].peers = append(out[i].peers, complete...)
 	}
-	return out, nil
+	return out, keyless, nil
 }
 
 // device is the name of the interface.
@@ -118,11 +120,11 @@ func adapt(kept []link, specs []spec) (undo func(), err error) {
 	return undo, nil
 }
 
-// start opens links, all or none.
-func (s *Set) start(ctx context.Context, list []spec) ([]link, error) {
+// start opens links, all or none. With retry, a link that cannot be opened keeps trying instead.
+func (s *Set) start(ctx context.Context, list []spec, retry bool) ([]link, error) {
 	var started []link
 	for _, w := range list {
-		l, err := s.open(ctx, w)
+		l, err := s.open(ctx, w, retry)
 		if err != nil {
 			for _, l := range started {
 				l.close()
@@ -134,15 +136,15 @@ func (s *Set) start(ctx context.Context, list []spec) ([]link, error) {
 	return started, nil
 }
 
-func (s *Set) open(ctx context.Context, w spec) (link, error) {
+func (s *Set) open(ctx context.Context, w spec, retry bool) (link, error) {
 	if w.router != nil {
-		r, err := openRouter(ctx, s, *w.router)
+		r, err := openRouter(ctx, s, *w.router, retry)
 		if err != nil {
 			return nil, &Error{"openvpn", w.router.Name, err}
 		}
 		return r, nil
 	}
-	h, err := openHub(s, w.peers)
+	h, err := openHub(s, w.peers, retry)
 	if err != nil {
 		return nil, &Error{"wireguard", w.peers[0].Name, err}
 	}

@@ -32,11 +32,14 @@ type router struct {
 	before   Counters          // guarded by mu; of the endpoints before
 }
 
-// openRouter starts an attachment. ctx bounds opening it.
-func openRouter(ctx context.Context, s *Set, o conf.OpenVPN) (*router, error) {
+// openRouter starts an attachment. ctx bounds opening it. With retry it returns no error.
+func openRouter(ctx context.Context, s *Set, o conf.OpenVPN, retry bool) (*router, error) {
 	r := &router{set: s, conf: o, done: make(chan struct{})}
-	if err := r.open(ctx); err != nil {
+	if err := r.open(ctx); err != nil && !retry {
 		return nil, err
+	} else if err != nil {
+		s.log.Error("attachment cannot start and is tried again", "attachment", o.Name, "err", err)
+		r.lose(err)
 	}
 	run, stop := context.WithCancel(context.Background())
 	r.stop = stop
@@ -58,6 +61,7 @@ func (r *router) open(ctx context.Context) error {
 	cfg.Device = f
 	cfg.Times = r.set.times(r.conf.Name)
 	cfg.Logger = r.set.log
+	cfg.LastPeer = r.set.lastPath(r.conf.Device, r.conf.Name).Peer
 	endpoint, err := openvpn.Open(ctx, cfg)
 	if err != nil {
 		return errors.Join(err, device.Close())
@@ -71,7 +75,9 @@ func (r *router) open(ctx context.Context) error {
 // run follows the endpoint until ctx ends.
 func (r *router) run(ctx context.Context) {
 	for {
-		r.follow(ctx)
+		if r.endpoint != nil { // only this goroutine changes it
+			r.follow(ctx)
+		}
 		r.set.wake()
 		again := reopen(ctx, func() error { return r.open(ctx) }, func(err error) {
 			r.mu.Lock()
@@ -88,7 +94,7 @@ func (r *router) run(ctx context.Context) {
 // follow wakes the set when the router goes up or down. It returns when the endpoint has
 // ended, at the latest with ctx.
 func (r *router) follow(ctx context.Context) {
-	endpoint := r.endpoint // only this goroutine changes it
+	endpoint := r.endpoint
 	ended := make(chan error, 1)
 	go func() { ended <- endpoint.Wait() }() // ends with the endpoint
 	r.noteUp(endpoint)

@@ -108,7 +108,7 @@ openvpn:
 		pool := x509.NewCertPool()
 		pool.AddCert(ca.cert)
 		e, err := openvpn.Open(t.Context(), openvpn.Config{
-			Local: freePort(t), Remote: listen.String(), Device: newFakeDevice("router"),
+			Local: freePort(t), Remote: listen.String(), Device: newFakeDevice("router"), PingRestart: -1,
 			TLS: &openvpn.TLS{Role: openvpn.TLSClient, Certificate: pair, CAs: pool, PeerUsage: true, Wrap: openvpn.WrapCrypt, WrapKey: wrap},
 		})
 		if err != nil {
@@ -137,4 +137,6 @@ openvpn:
 	if text := fmt.Sprintf("%+v %v", c.OpenVPN[0], c.OpenVPN); strings.Contains(text, "PRIVATE") || !strings.Contains(text, "[redacted]") {
 		t.Errorf("configuration prints as %s", text)
 	}
+	restarted := mustRestart(t, w.set)
+	testwait.True(t, "the router is up after a restart that it was not told of", func() bool { return restarted.Status()[0].State == StateUp })
 }

@@ -347,8 +347,8 @@ func (v *vyosCommand) meshPrefixes(ctx context.Context, r *vyos.Router) ([]netip
 	})
 }
 
-// prefixesFor returns the prefixes that the local daemon routes, except those for which behind
-// is true.
+// prefixesFor returns the prefixes that the local daemon routes or knows of, except those for which behind is true.
+// The printed configuration is permanent, so it must cover the sites that are down now.
 func prefixesFor(ctx context.Context, p *paths, behind func(netip.Prefix) bool) ([]netip.Prefix, error) {
 	routes, err := p.client().Routes(ctx)
 	if errors.Is(err, ctl.ErrNotRunning) {
@@ -362,6 +362,12 @@ func prefixesFor(ctx context.Context, p *paths, behind func(netip.Prefix) bool) 
 	for _, route := range routes.Routes {
 		if !behind(route.Prefix) {
 			out = append(out, route.Prefix)
+		}
+	}
+	for _, known := range routes.Known {
+		covered := slices.ContainsFunc(out, func(p netip.Prefix) bool { return p.Bits() <= known.Bits() && p.Overlaps(known) })
+		if !covered && !behind(known) {
+			out = append(out, known)
 		}
 	}
 	if len(out) == 0 {

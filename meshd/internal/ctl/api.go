@@ -128,6 +128,7 @@ type Routes struct {
 	Routes    []overlay.RouteStatus    `json:"routes"` // ascending by prefix
 	Conflicts []overlay.ConflictStatus `json:"conflicts,omitempty"`
 	Refused   []overlay.RefusedStatus  `json:"refused,omitempty"`
+	Known     []netip.Prefix           `json:"known,omitempty"` // overlay.Mesh.KnownPrefixes; missing before 0.4.0
 }
 
 // HostsRequest names hosts that every gateway shall measure to.

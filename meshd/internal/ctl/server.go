@@ -52,6 +52,7 @@ type Server struct {
 	About  About                  // Version is filled in
 	Hint   func(err error) string // what to do about an error; nil means no hints
 	Logger *slog.Logger           // nil means nothing is logged
+	Known  func() []netip.Prefix  // overlay.Mesh.KnownPrefixes; may be nil
 
 	// Attachments is what the attached routers do; nil means that there are none.
 	Attachments func() []attach.Status
@@ -266,7 +267,11 @@ func (s *Server) routes() Routes {
 	if routes == nil {
 		routes = []overlay.RouteStatus{}
 	}
-	return Routes{Version: Version, Routes: routes, Conflicts: status.Conflicts, Refused: status.Refused}
+	out := Routes{Version: Version, Routes: routes, Conflicts: status.Conflicts, Refused: status.Refused}
+	if s.Known != nil {
+		out.Known = s.Known()
+	}
+	return out
 }
 
 // carrier is a Mesh that knows the active gateway of each local prefix.

@@ -136,6 +136,7 @@ func (d *Daemon) serve(ctx context.Context, g *gateway, socket net.Listener, rel
 
 		Attachments: g.attachments.Status,
 		RouteSets:   g,
+		Known:       g.mesh.KnownPrefixes,
 		PeerKeys:    g,
 		Origin:      g.origin,
 		Issuer:      g.mesh.Issuer,

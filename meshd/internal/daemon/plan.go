@@ -51,7 +51,7 @@ func newPlan(c *conf.Config, granted []netip.Prefix, sets []routeset.Set, last s
 // desired is the part of the plan that package attach applies.
 func (p *plan) desired() attach.Desired {
 	d := p.usable
-	d.Sets = p.accepted
+	d.Sets, d.BestEffort = p.accepted, true
 	return d
 }
 

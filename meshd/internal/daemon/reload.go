@@ -76,7 +76,9 @@ func (g *gateway) reconfigure(ctx context.Context, c *conf.Config) error {
 	if err := cmp.Or(next.addsUngranted(old), next.breaks(old), g.checkKeysRetired(old.conf, &merged), g.mesh.CheckShaping(c.Shaping)); err != nil {
 		return err
 	}
-	if err := g.attachments.Apply(ctx, next.desired()); err != nil {
+	want := next.desired()
+	want.BestEffort = false // the operator is there to correct the new entry
+	if err := g.attachments.Apply(ctx, want); err != nil {
 		return err
 	}
 	if err := errors.Join(g.mesh.SetAccept(c.Accept), g.mesh.SetPaths(c.Paths)); err != nil {

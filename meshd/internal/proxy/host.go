@@ -5,8 +5,11 @@ import (
 	"errors"
 	"net"
 	"net/netip"
+	"slices"
 	"strings"
 	"syscall"
+
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 )
 
 // host opens sockets of this host.
@@ -26,6 +29,35 @@ func family(network, address string) string {
 		return network + "4"
 	}
 	return network
+}
+
+var errOwnListener = errors.New("this is a listener of meshd, through which another site would use the identity of this gateway")
+
+// refuseOwnListeners returns the net.Dialer.Control of proxyLAN. It refuses the proxy, the forwarded ports and broadcasts.
+func refuseOwnListeners(c conf.Proxies) func(network, address string, socket syscall.RawConn) error {
+	listeners := append([]conf.Forward{{Protocol: "tcp", Listen: c.Listen}}, c.Forward...)
+	return func(network, address string, socket syscall.RawConn) error {
+		to, err := netip.ParseAddrPort(address)
+		if err != nil {
+			return err
+		}
+		for _, l := range listeners {
+			at := l.Listen.Addr()
+			if l.Listen.Port() == to.Port() && strings.HasPrefix(network, l.Protocol) && (at == to.Addr() || at.IsUnspecified() && mayBeOwn(to.Addr())) {
+				return errOwnListener
+			}
+		}
+		return refuseBroadcast(network, address, socket)
+	}
+}
+
+// mayBeOwn reports whether an address belongs to this host. It is true if the addresses cannot be read.
+func mayBeOwn(addr netip.Addr) bool {
+	list, err := net.InterfaceAddrs()
+	return err != nil || addr.IsLoopback() || addr.IsUnspecified() || slices.ContainsFunc(list, func(a net.Addr) bool {
+		p, err := netip.ParsePrefix(a.String())
+		return err == nil && p.Addr() == addr
+	})
 }
 
 // refuseBroadcast clears SO_BROADCAST, which package net sets on UDP sockets. A router does not forward directed

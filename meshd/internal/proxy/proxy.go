@@ -91,7 +91,7 @@ func (s *Set) start(ctx context.Context, mesh Mesh, c conf.Proxies) error {
 		}
 	}
 	if len(c.LAN) > 0 {
-		stop, err := mesh.ProxyLAN(c.LAN, toHost)
+		stop, err := mesh.ProxyLAN(c.LAN, s.dialer((&net.Dialer{Control: refuseOwnListeners(c)}).DialContext))
 		if err != nil {
 			return &Error{"proxyLAN", err}
 		}

@@ -30,6 +30,7 @@ import (
 type fakeMesh struct {
 	hosts     map[string]string
 	listening map[string]string // from the address in the mesh
+	dialLAN   dialFunc
 }
 
 func (m *fakeMesh) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
@@ -59,7 +60,10 @@ func (*fakeMesh) Addrs() []netip.Addr {
 	return []netip.Addr{netip.MustParseAddr("fd00::1"), netip.MustParseAddr("10.99.0.1"), netip.MustParseAddr("192.168.20.1")}
 }
 
-func (*fakeMesh) ProxyLAN([]netip.Prefix, dialFunc) (func(), error) { return func() {}, nil }
+func (m *fakeMesh) ProxyLAN(_ []netip.Prefix, dial dialFunc) (func(), error) {
+	m.dialLAN = dial
+	return func() {}, nil
+}
 
 func must[T any](v T, err error) T {
 	if err != nil {
@@ -68,7 +72,9 @@ func must[T any](v T, err error) T {
 	return v
 }
 
-func newMesh(hosts map[string]string) *fakeMesh { return &fakeMesh{hosts, map[string]string{}} }
+func newMesh(hosts map[string]string) *fakeMesh {
+	return &fakeMesh{hosts: hosts, listening: map[string]string{}}
+}
 
 func start(t *testing.T, mesh Mesh, c conf.Proxies) {
 	t.Cleanup(must(Start(mesh, c, slog.New(slog.DiscardHandler))).Close)
@@ -279,4 +285,24 @@ func FuzzSOCKSRequest(f *testing.F) {
 			t.Errorf("got %q, %v", target, err)
 		}
 	})
+}
+
+func TestProxiedLANExcludesTheListenersOfMeshd(t *testing.T) {
+	free := must(net.Listen("tcp", "127.0.0.1:0"))
+	free.Close()
+	mesh, echo := newMesh(nil), echoTCP(t)
+	c := conf.Proxies{Listen: netip.MustParseAddrPort(free.Addr().String()), LAN: []netip.Prefix{netip.MustParsePrefix("127.0.0.0/8")}}
+	start(t, mesh, c)
+	if _, err := mesh.dialLAN(t.Context(), "tcp", c.Listen.String()); !errors.Is(err, errOwnListener) {
+		t.Errorf("the proxy: %v", err)
+	}
+	must(mesh.dialLAN(t.Context(), "tcp", echo)).Close()
+
+	control := refuseOwnListeners(conf.Proxies{Forward: []conf.Forward{{Protocol: "udp", Listen: netip.MustParseAddrPort("0.0.0.0:5353")}}})
+	if err := control("udp4", "127.0.0.1:5353", nil); !errors.Is(err, errOwnListener) {
+		t.Errorf("a forwarded port on all addresses: %v", err)
+	}
+	if err := control("tcp4", "127.0.0.1:5353", nil); err != nil {
+		t.Errorf("the same port with another protocol: %v", err)
+	}
 }

@@ -24,6 +24,7 @@ func Compute(in Inputs) Desired {
 		for _, r := range a.Routes {
 			c.consider(a, r)
 		}
+		c.listAttached(a)
 	}
 	c.chooseRoutes()
 	c.finish()
@@ -191,6 +192,18 @@ func (c *computation) consider(a *Announcement, r AnnouncedRoute) {
 	c.offers[r.Prefix] = append(others, offer{a, r.Priority, usable, c.in.Alive[a.ID]})
 }
 
+// listAttached adds the attached prefixes of a gateway that would be offers if the gateway announced them.
+func (c *computation) listAttached(a *Announcement) {
+	for _, p := range a.Attached {
+		if a.Left || c.ofOwnSite(a) || !wellFormed(p) || !granted(a, p) {
+			continue
+		}
+		if _, _, beaten := c.betterClaim(a, p); !beaten && c.fault(p) == "" {
+			c.out.Attached = append(c.out.Attached, p)
+		}
+	}
+}
+
 // betterClaim returns the best claim of another site that overlaps p, the best
 // one of a's site that covers it, and whether the first beats the second. A
 // grant of a must cover p.
@@ -320,6 +333,7 @@ func (o offer) unlike(best offer) string {
 
 // finish puts everything in order.
 func (c *computation) finish() {
+	slices.SortFunc(c.out.Attached, netip.Prefix.Compare)
 	for i := range c.out.Peers {
 		slices.SortFunc(c.out.Peers[i].Allowed, netip.Prefix.Compare)
 	}

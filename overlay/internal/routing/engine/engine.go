@@ -47,6 +47,8 @@ type Announcement struct {
 	Overlay netip.Addr
 	Grants  []Grant
 	Routes  []AnnouncedRoute
+	// Attached are the prefixes of its attached peers, connected or not.
+	Attached []netip.Prefix
 	// Standalone is that of site.Placement.
 	Standalone bool
 	// Left marks a gateway that left the mesh: no peer and no routes, but its
@@ -81,6 +83,8 @@ type Local struct {
 // Desired is what a gateway should have. All lists are sorted, so equal inputs
 // give equal values. The zero value is the state of a device without peers.
 type Desired struct {
+	// Attached are the prefixes of attached peers at other sites that this gateway accepts, whether they are announced or not.
+	Attached []netip.Prefix
 	// Peers are the peers of the WireGuard device, ascending by ID.
 	Peers []Peer
 	// Routes are the prefixes of other sites, ascending by prefix. Each

@@ -141,6 +141,9 @@ func announcement(r *record.Record) engine.Announcement {
 	for _, g := range c.Grants {
 		a.Grants = append(a.Grants, engine.Grant{Prefix: g.Prefix, Claim: r.Chain.Claim(g)})
 	}
+	for _, attached := range r.Attached {
+		a.Attached = append(a.Attached, attached.Prefix)
+	}
 	for _, route := range r.Routes {
 		a.Routes = append(a.Routes, engine.AnnouncedRoute{Prefix: route.Prefix, Priority: route.Priority})
 	}

@@ -15,6 +15,24 @@ import (
 // Site returns the model of this gateway's site, as of the last pass. It is never nil.
 func (c *Reconciler) Site() *site.Model { return c.site.Load() }
 
+// Known implements overlay.Mesh.KnownPrefixes.
+func (c *Reconciler) Known() []netip.Prefix {
+	d, m := c.Desired(), c.Site()
+	known := slices.Concat(d.Held, d.Attached)
+	for member := range m.Members {
+		if member != &m.Self && !m.Self.SharesLAN(member.Placement) {
+			continue // the engine has decided
+		}
+		known = append(known, member.Announced...)
+		for _, a := range member.Attached {
+			known = append(known, a.Prefix)
+		}
+	}
+	return cidr.Sorted(slices.DeleteFunc(known, func(p netip.Prefix) bool {
+		return slices.ContainsFunc(m.Self.Attached, func(own record.Attached) bool { return own.Prefix == p })
+	}))
+}
+
 // buildSite builds the model from the settings of this gateway and the records of the other members.
 func (c *Reconciler) buildSite(in engine.Inputs) *site.Model {
 	self := c.cfg.Self
