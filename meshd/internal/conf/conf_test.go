@@ -117,13 +117,13 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"key of another program", "listenPort: 1\n", "f:1: listenPort: unknown key; want port"},
 		{
 			"unknown key far from all", "colour: blue\n",
-			"f:1: colour: unknown key; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, paths, endpoints, seeds, announce, accept, strict, trustEphemeral, map, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, keepHost, log, proxy, forward, expose, proxyLAN",
+			"f:1: colour: unknown key; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, paths, endpoints, seeds, announce, accept, strict, trustEphemeral, map, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN",
 		},
 		{"unknown key below another", "log:\n  levle: info\n", "f:2: log.levle: unknown key; want level"},
 		{"relay of a direct path", "paths:\n  - {to: lima, use: direct, via: gw-zurich}\n", `f:2: paths[0].via: names a relay, but the rule has use: direct; want "use: relay", or no "via:"`},
 		{"relay to itself", "paths:\n  - {to: gw-lima, use: relay, via: gw-lima}\n", "f:2: paths[0].via: gw-lima cannot be the relay to itself; want another gateway"},
 		{"duplicate key", "port: 1\nmtu: 1400\nport: 2\n", "f:3: port: is already in line 1; want each key once"},
-		{"key that is a list", "[a]: 1\n", "f:1: a key that is a list; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, paths, endpoints, seeds, announce, accept, strict, trustEphemeral, map, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, keepHost, log, proxy, forward, expose, proxyLAN"},
+		{"key that is a list", "[a]: 1\n", "f:1: a key that is a list; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, paths, endpoints, seeds, announce, accept, strict, trustEphemeral, map, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN"},
 
 		{"port too large", "port: 65536\n", "f:1: port: 65536; want a number from 1 to 65535"},
 		{"port zero", "port: 0\n", "f:1: port: 0; want a number from 1 to 65535"},

@@ -2,6 +2,8 @@ package conf
 
 import (
 	"cmp"
+	"crypto/sha256"
+	"crypto/subtle"
 	"fmt"
 	"net"
 	"net/netip"
@@ -18,6 +20,7 @@ import (
 // Proxies are the keys that connect a gateway with device netstack to its host.
 type Proxies struct {
 	Listen  netip.AddrPort // of the SOCKS5 and HTTP proxy; not valid: none
+	Auth    ProxyAuth
 	Forward []Forward
 	Expose  []Expose
 	LAN     []netip.Prefix // what is served through sockets of the host
@@ -26,6 +29,36 @@ type Proxies struct {
 // IsZero reports whether none of the keys is set.
 func (p Proxies) IsZero() bool {
 	return !p.Listen.IsValid() && len(p.Forward)+len(p.Expose)+len(p.LAN) == 0
+}
+
+// ProxyAuth is the user name and password that the proxy requires. The zero value requires none.
+type ProxyAuth struct {
+	File   string
+	Digest [sha256.Size]byte // of USER:PASSWORD, as Load found it
+}
+
+// Required reports whether clients must authenticate.
+func (a ProxyAuth) Required() bool { return a.File != "" }
+
+// Accepts reports whether credentials of the form USER:PASSWORD are those of the file.
+func (a ProxyAuth) Accepts(credentials []byte) bool {
+	digest := sha256.Sum256(credentials)
+	return subtle.ConstantTimeCompare(digest[:], a.Digest[:]) == 1
+}
+
+// readProxyAuth reads the file of proxyAuth. SOCKS5 limits each part to 255 bytes (RFC 1929, section 2).
+func (p *parser) readProxyAuth(a *ProxyAuth) {
+	text, problem, want := readFile(a.File, true)
+	line := strings.TrimSpace(string(text))
+	user, password, _ := strings.Cut(line, ":")
+	switch {
+	case problem != "":
+		p.Fault("proxyAuth", a.File+": "+problem, want)
+	case user == "" || password == "" || max(len(user), len(password)) > 255 || strings.Contains(line, "\n"):
+		p.Fault("proxyAuth", a.File+": has no valid credentials", "one line USER:PASSWORD, each of 1 to 255 bytes")
+	default:
+		a.Digest = sha256.Sum256([]byte(line))
+	}
 }
 
 // Forward passes a port of this host on into the mesh, as ssh -L does.
@@ -65,6 +98,7 @@ func ParseListen(text string) (netip.AddrPort, error) {
 func (p *parser) proxyKeys(out *Proxies) []yamldoc.Key {
 	return []yamldoc.Key{
 		yamldoc.Optional("proxy", yamldoc.Parsed(&p.Reader, &out.Listen, WantListen, ParseListen)),
+		yamldoc.Optional("proxyAuth", p.Path(&out.Auth.File)),
 		yamldoc.Optional("forward", func(n *yaml.Node, f string) { out.Forward = p.forwards(n, f) }),
 		yamldoc.Optional("expose", func(n *yaml.Node, f string) { out.Expose = p.exposed(n, f) }),
 		yamldoc.Optional("proxyLAN", func(n *yaml.Node, field string) {
@@ -126,10 +160,13 @@ func (p *parser) target(out *string, want string) yamldoc.Read {
 
 // checkProxies reports conflicts with the rest of the configuration.
 func (p *parser) checkProxies(c *Config) {
-	for _, key := range []string{"proxy", "forward", "expose", "proxyLAN"} {
+	for _, key := range []string{"proxy", "proxyAuth", "forward", "expose", "proxyLAN"} {
 		if p.Written(key) && c.Device != overlay.DeviceNetstack {
 			p.Fault(key, fmt.Sprintf("does not work with device: %s", c.Device), "device: netstack")
 		}
+	}
+	if c.Proxies.Auth.Required() && p.files {
+		p.readProxyAuth(&c.Proxies.Auth)
 	}
 	first := map[string]string{}
 	if c.Proxies.Listen.IsValid() {

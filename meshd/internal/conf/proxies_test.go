@@ -1,7 +1,10 @@
 package conf
 
 import (
+	"errors"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -52,6 +55,28 @@ func TestWrongProxiesAreRefused(t *testing.T) {
 	} {
 		if _, err := Parse("f", []byte(text)); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %q", text, err, want)
+		}
+	}
+}
+
+func TestCredentialsOfTheProxyAreRead(t *testing.T) {
+	for _, tt := range []struct {
+		text string
+		mode os.FileMode
+		want string
+	}{{"ada:se:cret\r\n", 0o600, ""}, {"ada:secret", 0o644, "chmod 600"}, {"secret", 0o600, "USER:PASSWORD"}, {"a:secret\nb:c", 0o600, "one line"}} {
+		file := filepath.Join(t.TempDir(), "auth")
+		if err := errors.Join(os.WriteFile(file, []byte(tt.text), 0o600), os.Chmod(file, tt.mode)); err != nil {
+			t.Fatal(err)
+		}
+		c, err := Read("f", []byte("device: netstack\nproxyAuth: "+file))
+		switch {
+		case tt.want != "":
+			if err == nil || !strings.Contains(err.Error(), tt.want) || strings.Contains(err.Error(), "secret") {
+				t.Errorf("%q: error %v, want %q", tt.text, err, tt.want)
+			}
+		case err != nil || !c.Proxies.Auth.Accepts([]byte("ada:se:cret")) || c.Proxies.Auth.Accepts([]byte("ada:")):
+			t.Errorf("%q: error %v, or other credentials", tt.text, err)
 		}
 	}
 }

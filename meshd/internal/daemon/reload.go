@@ -115,6 +115,7 @@ func needRestart(old, next *conf.Config) []string {
 		{"seeds", [2]any{old.Seeds, old.SeedNames}, [2]any{next.Seeds, next.SeedNames}},
 		{"certificateLifetime", old.CertificateLifetime, next.CertificateLifetime},
 		{"proxy", old.Proxies.Listen, next.Proxies.Listen},
+		{"proxyAuth", old.Proxies.Auth, next.Proxies.Auth},
 		{"forward", old.Proxies.Forward, next.Proxies.Forward},
 		{"expose", old.Proxies.Expose, next.Proxies.Expose},
 		{"proxyLAN", old.Proxies.LAN, next.Proxies.LAN},

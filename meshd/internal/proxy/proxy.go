@@ -47,6 +47,7 @@ func (e *Error) Unwrap() error { return e.Err }
 // Set is the running proxies of a gateway.
 type Set struct {
 	log     *slog.Logger
+	auth    conf.ProxyAuth
 	stop    context.CancelFunc
 	running sync.WaitGroup
 }
@@ -54,7 +55,7 @@ type Set struct {
 // Start opens all listeners of c, or none and returns an *Error. They run until Close.
 func Start(mesh Mesh, c conf.Proxies, log *slog.Logger) (*Set, error) {
 	ctx, stop := context.WithCancel(context.Background())
-	s := &Set{log: log, stop: stop}
+	s := &Set{log: log, auth: c.Auth, stop: stop}
 	if err := s.start(ctx, mesh, c); err != nil {
 		s.Close()
 		return nil, err

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"bytes"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
 	"io"
@@ -259,7 +260,7 @@ func TestWarnings(t *testing.T) {
 }
 
 func parseSOCKS(request []byte) (string, error) {
-	return readSOCKSRequest(bufio.NewReader(bytes.NewReader(request)), io.Discard)
+	return readSOCKSRequest(bufio.NewReader(bytes.NewReader(request)), io.Discard, conf.ProxyAuth{})
 }
 
 // A request gives its target, and no part of one gives any.
@@ -304,5 +305,31 @@ func TestProxiedLANExcludesTheListenersOfMeshd(t *testing.T) {
 	}
 	if err := control("tcp4", "127.0.0.1:5353", nil); err != nil {
 		t.Errorf("the same port with another protocol: %v", err)
+	}
+}
+
+func TestProxyWithAPasswordServesOnlyClientsThatHaveIt(t *testing.T) {
+	page := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { fmt.Fprint(w, "page", r.Header["Proxy-Authorization"]) }))
+	defer page.Close()
+	ctx, stop := context.WithCancel(t.Context())
+	s := &Set{log: slog.New(slog.DiscardHandler), stop: stop, auth: conf.ProxyAuth{File: "auth", Digest: sha256.Sum256([]byte("ada:secret"))}}
+	l := must(host{}.Listen("tcp", "127.0.0.1:0"))
+	s.serveProxy(ctx, l, newMesh(map[string]string{"web:80": page.Listener.Addr().String()}).DialContext)
+	defer s.Close()
+	for _, scheme := range []string{"socks5://", "http://"} {
+		for user, want := range map[string]bool{"ada:secret@": true, "ada:wrong@": false, "": false} {
+			transport := &http.Transport{Proxy: http.ProxyURL(must(url.Parse(scheme + user + l.Addr().String()))), DisableKeepAlives: true}
+			var body []byte
+			if resp, err := (&http.Client{Transport: transport}).Get("http://web/"); err == nil {
+				body, _ = io.ReadAll(resp.Body)
+				resp.Body.Close()
+			}
+			if got := string(body) == "page[]"; got != want {
+				t.Errorf("%s%s: got %q", scheme, user, body)
+			}
+		}
+	}
+	if got := exchange(t, l.Addr().String(), "CONNECT web:80 HTTP/1.1\r\nHost: web:80\r\n\r\n"); !strings.HasPrefix(got, "HTTP/1.1 407") {
+		t.Errorf("CONNECT without a password: %q", got)
 	}
 }

@@ -3,11 +3,13 @@ package proxy
 import (
 	"bufio"
 	"context"
+	"encoding/base64"
 	"io"
 	"log/slog"
 	"net"
 	"net/http"
 	"net/http/httputil"
+	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/netcopy"
@@ -42,7 +44,7 @@ func (s *Set) serveProxy(ctx context.Context, l net.Listener, dial dialFunc) {
 		switch first, err := r.Peek(1); {
 		case err != nil || first[0] < socksVersion: // SOCKS4 would wait for an answer, and HTTP for the end of a line
 		case first[0] == socksVersion:
-			if target, err := socksConnect(ctx, r, conn, dial); err == nil {
+			if target, err := socksConnect(ctx, r, conn, s.auth, dial); err == nil {
 				_ = conn.SetReadDeadline(time.Time{})
 				netcopy.TCP(ctx, client, target)
 			}
@@ -70,6 +72,9 @@ func (s *Set) httpHandler(ctx context.Context, transport http.RoundTripper, dial
 	}
 	return func(w http.ResponseWriter, r *http.Request) {
 		switch {
+		case s.auth.Required() && !s.auth.Accepts(basicCredentials(r.Header.Get("Proxy-Authorization"))):
+			w.Header().Set("Proxy-Authenticate", `Basic realm="meshd"`)
+			http.Error(w, "meshd: this proxy needs a user name and a password", http.StatusProxyAuthRequired)
 		case r.Method == http.MethodConnect:
 			target, err := dial(ctx, "tcp", r.URL.Host) // the request's context ends if the client half-closes
 			if err != nil {
@@ -90,6 +95,16 @@ func (s *Set) httpHandler(ctx context.Context, transport http.RoundTripper, dial
 			http.Error(w, "meshd: this is a SOCKS5 and HTTP proxy; use it with curl --proxy", http.StatusBadRequest)
 		}
 	}
+}
+
+// basicCredentials returns the USER:PASSWORD of the Basic scheme (RFC 7617), or nil.
+func basicCredentials(header string) []byte {
+	scheme, encoded, _ := strings.Cut(header, " ")
+	credentials, err := base64.StdEncoding.DecodeString(encoded)
+	if err != nil || !strings.EqualFold(scheme, "Basic") {
+		return nil
+	}
+	return credentials
 }
 
 // bufferedConn is a connection whose first bytes are in a buffer.

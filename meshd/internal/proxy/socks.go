@@ -12,14 +12,19 @@ import (
 	"strconv"
 
 	"github.com/planetmesh/planetmesh/internal/netcopy"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 )
 
-// SOCKS version 5 (RFC 1928), with the command CONNECT and no authentication.
+// SOCKS version 5 (RFC 1928), with the command CONNECT, and with a password (RFC 1929) or no authentication.
 const (
 	socksVersion = 5
 
 	methodNone         = 0 // section 3
+	methodPassword     = 2
 	methodUnacceptable = 0xff
+
+	passwordVersion = 1 // RFC 1929, section 2
+	passwordRefused = 1
 
 	commandConnect = 1 // section 4
 	addressIPv4    = 1
@@ -36,8 +41,8 @@ const (
 var errSOCKSRequest = errors.New("unsupported SOCKS request")
 
 // socksConnect answers a client's handshake, and returns the connection that it asked for.
-func socksConnect(ctx context.Context, r *bufio.Reader, w io.Writer, dial dialFunc) (net.Conn, error) {
-	target, err := readSOCKSRequest(r, w)
+func socksConnect(ctx context.Context, r *bufio.Reader, w io.Writer, auth conf.ProxyAuth, dial dialFunc) (net.Conn, error) {
+	target, err := readSOCKSRequest(r, w, auth)
 	if err != nil {
 		return nil, err
 	}
@@ -54,7 +59,7 @@ func socksConnect(ctx context.Context, r *bufio.Reader, w io.Writer, dial dialFu
 }
 
 // readSOCKSRequest negotiates the method and returns the HOST:PORT of a CONNECT. It answers any other request.
-func readSOCKSRequest(r *bufio.Reader, w io.Writer) (target string, err error) {
+func readSOCKSRequest(r *bufio.Reader, w io.Writer, auth conf.ProxyAuth) (target string, err error) {
 	read := func(n int) []byte { // after an error it gives zeros
 		b := make([]byte, n)
 		if err == nil {
@@ -66,11 +71,24 @@ func readSOCKSRequest(r *bufio.Reader, w io.Writer) (target string, err error) {
 	if err != nil {
 		return "", err
 	}
-	if !slices.Contains(methods, methodNone) {
+	method := byte(methodNone)
+	if auth.Required() {
+		method = methodPassword
+	}
+	if !slices.Contains(methods, method) {
 		_, _ = w.Write([]byte{socksVersion, methodUnacceptable})
 		return "", errSOCKSRequest
 	}
-	_, err = w.Write([]byte{socksVersion, methodNone})
+	_, err = w.Write([]byte{socksVersion, method})
+	if auth.Required() {
+		user := read(int(read(2)[1])) // after the version
+		password := read(int(read(1)[0]))
+		if err != nil || !auth.Accepts(slices.Concat(user, []byte(":"), password)) {
+			_, _ = w.Write([]byte{passwordVersion, passwordRefused})
+			return "", errSOCKSRequest
+		}
+		_, err = w.Write([]byte{passwordVersion, replySucceeded})
+	}
 
 	head := read(4) // version, command, reserved, address type
 	var host string

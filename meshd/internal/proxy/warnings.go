@@ -10,8 +10,8 @@ import (
 
 // Warnings returns what an operator should know about a gateway with device netstack that announces some prefixes.
 func Warnings(c *conf.Config, announced []netip.Prefix) (warnings []string) {
-	if at := c.Proxies.Listen; at.IsValid() && !at.Addr().IsLoopback() {
-		warnings = append(warnings, fmt.Sprintf("the proxy on %v has no authentication: every host that reaches it can use the mesh as this gateway", at))
+	if at := c.Proxies.Listen; at.IsValid() && !at.Addr().IsLoopback() && !c.Proxies.Auth.Required() {
+		warnings = append(warnings, fmt.Sprintf("the proxy on %v has no authentication: every host that reaches it can use the mesh as this gateway; set \"proxyAuth:\"", at))
 	}
 	for _, p := range announced {
 		if !p.IsSingleIP() && !slices.ContainsFunc(c.Proxies.LAN, p.Overlaps) {
