@@ -30,10 +30,11 @@ func TestPeersOfAnotherGatewayAreRoutedThroughTheLAN(t *testing.T) {
 		{"next hop outside of the LAN", func(_ *State, o *site.Member) { o.NextHops[0] = netip.MustParseAddr("203.0.113.2") }, unreachable},
 		{"public prefix", func(_ *State, o *site.Member) { o.Attached[0].Prefix = prefix("198.51.100.0/24") }, ignored},
 		{"prefix of another site", func(s *State, _ *site.Member) { s.Routes = []netip.Prefix{prefix("10.66.0.0/16")} }, ignored},
-		{"no common LAN", func(_ *State, o *site.Member) { o.Announced = nil }, ignored},
+		{"no common LAN", func(_ *State, o *site.Member) { o.Granted = nil }, ignored},
+		{"LAN withdrawn here", func(s *State, _ *site.Member) { s.Site.Self.Announced = nil }, unreachable},
 	} {
 		want := State{Site: &site.Model{Self: site.Member{Announced: lan, Granted: lan}, Others: []site.Member{{
-			Alive: true, Announced: lan, NextHops: []netip.Addr{netip.MustParseAddr("192.168.2.2")},
+			Alive: true, Granted: lan, NextHops: []netip.Addr{netip.MustParseAddr("192.168.2.2")},
 			Attached: []record.Attached{{Prefix: prefix("10.66.0.7/32"), Connected: true}},
 		}}}}
 		tt.change(&want, &want.Site.Others[0])
