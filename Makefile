@@ -99,11 +99,12 @@ help-all: ## every target, by group
 ##@ Test
 
 test: ## the tests of every package, including whole meshes in virtual time; needs only Go
-	$(LESS_GC) go test -vet=off $(TEST_JOBS) $(TESTFLAGS) ./...
+	$(LESS_GC) go test -vet=off $(TEST_LIMITS) $(TESTFLAGS) ./...
 	$(if $(filter linux-%,$(NATIVE)),$(LESS_GC) go -C $(AGENT_MODULE) test -vet=off $(TESTFLAGS) ./...)
 
-# Some tests wait, so more packages run at once than there are CPUs.
-TEST_JOBS = -p $$(($$(getconf _NPROCESSORS_ONLN) + 2))
+# Some tests wait, so more packages run at once than there are CPUs. On a busy machine, package overlay can need more
+# than Go's default of ten minutes.
+TEST_LIMITS = -p $$(($$(getconf _NPROCESSORS_ONLN) + 2)) -timeout 30m
 
 unit: test ## the same as test
 
@@ -172,7 +173,7 @@ lint-workflows: ## check .github/workflows with actionlint
 
 # One CPU per test: the target race says why.
 tests: test ## make test, and its short tests again with the race detector
-	$(RACE) go test -race -short -cpu 1 -vet=off $(TEST_JOBS) ./...
+	$(RACE) go test -race -short -cpu 1 -vet=off $(TEST_LIMITS) ./...
 
 integration: bin/meshd ## tests in network namespaces and with outside programs (make deps); root or user namespaces
 	$(WITH_MESHD) $(RACE) .ci/tagged integration -race -parallel 8 -timeout 30m $(TESTFLAGS)
