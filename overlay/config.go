@@ -156,8 +156,8 @@ type Config struct {
 	// lie within one of these prefixes. Empty means all authorised routes.
 	Accept []netip.Prefix
 
-	// Strict replaces each default under which a key of another gateway widens what enters or
-	// leaves this site. docs/organisations.md lists these defaults.
+	// Strict selects the stricter defaults that docs/organisations.md lists: the DNS queries of
+	// ephemeral members are refused. Later releases add further defaults to that list.
 	Strict bool
 
 	// TrustEphemeral lists the sites whose ephemeral members may request here what permanent members

@@ -60,7 +60,7 @@ type Config struct {
 	DNS                      DNS                // names and the DNS server
 	Log                      Log
 
-	// Strict selects the strict behaviour for every risky default.
+	// Strict is overlay.Config.Strict.
 	Strict bool
 	// TrustEphemeral lists the sites whose ephemeral members have the rights of permanent members.
 	TrustEphemeral []string
