@@ -117,15 +117,16 @@ func (s *sizeSearch) mtu(ctx context.Context, link int) (int, error) {
 }
 
 // try says whether a packet of so many bytes arrives. Each copy is followed by a short packet, and the size counts as
-// lost only if that one is acknowledged: otherwise the path or the peer is stalled, and try repeats.
+// lost only if that one is acknowledged: otherwise the path or the peer is stalled. Until the peer answers again, try
+// sends only short packets. Long packets would fill the peer's socket buffer, and its other measurements would show loss.
 func (s *sizeSearch) try(ctx context.Context, size int) (bool, error) {
 	long, longAck := s.probe(size)
-	for {
+	for stalled := false; ; {
 		short, shortAck := s.probe(0)
 		limit := time.Now().Add(s.wait)
 		for sent := 0; time.Now().Before(limit); sent++ {
 			if sent < copies {
-				if errors.Is(s.a.sock.write(long, s.peer.addr), syscall.EMSGSIZE) {
+				if !stalled && errors.Is(s.a.sock.write(long, s.peer.addr), syscall.EMSGSIZE) {
 					return false, nil
 				}
 				s.a.sock.write(short, s.peer.addr) //nolint:errcheck // the same as a loss
@@ -141,10 +142,14 @@ func (s *sizeSearch) try(ctx context.Context, size int) (bool, error) {
 				return false, ctx.Err()
 			}
 		}
-		if closed(shortAck) {
+		answered := closed(shortAck)
+		if answered && !stalled {
 			return closed(longAck), nil
 		}
-		if s.stalled += s.wait; s.stalled > maxStall {
+		if stalled = !answered; stalled {
+			s.stalled += s.wait
+		}
+		if s.stalled > maxStall {
 			return false, fmt.Errorf("path MTU not measured: short packets got no answer either for %v; run check again", maxStall)
 		}
 	}

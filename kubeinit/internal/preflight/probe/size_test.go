@@ -2,7 +2,9 @@ package probe
 
 import (
 	"errors"
+	"net/netip"
 	"testing"
+	"time"
 )
 
 func TestSearchMTUFindsEveryLimit(t *testing.T) {
@@ -45,4 +47,39 @@ func brokenAbove(size int, err error) error {
 		return err
 	}
 	return nil
+}
+
+// Long probes that pile up in the socket of a stalled peer would displace the echo replies of its other measurements.
+func TestStalledPeerGetsNoMoreLongProbes(t *testing.T) {
+	peer, other := mustListenUDP(t, "127.78.6.2:0")
+	g, secret := newTestAgent(t, netip.MustParseAddrPort("127.78.6.1:0"), other)
+	g.send(Request{Size: &SizeJob{Peer: 1, Run: 9, Wait: int64(20 * time.Millisecond)}})
+	key, buf := newPairKey(secret), make([]byte, 65536)
+	var long []packet
+	var agent netip.AddrPort
+	for short := 0; short < 4*copies; {
+		n, from, err := peer.ReadFromUDPAddrPort(buf)
+		if err != nil {
+			t.Fatal(err)
+		}
+		p, err := parsePacket(buf[:n], 1, func(uint16) *pairKey { return key })
+		if err != nil {
+			t.Fatal(err)
+		}
+		if agent = from; p.padding > 0 {
+			long = append(long, p)
+		} else {
+			short++
+		}
+	}
+	if len(long) == 0 || len(long) > copies {
+		t.Fatalf("%d long probes, want 1 to %d", len(long), copies)
+	}
+	ack := packet{kind: kindSizeAck, from: 1, to: 0, run: long[0].run, seq: long[0].seq}
+	if _, err := peer.WriteToUDPAddrPort(ack.append(nil, key), agent); err != nil {
+		t.Fatal(err)
+	}
+	if got := g.read().Size.MTU; got != int(long[0].size) {
+		t.Errorf("MTU %d after a late acknowledgement of %d bytes", got, long[0].size)
+	}
 }
