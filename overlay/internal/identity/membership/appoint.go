@@ -103,6 +103,9 @@ func (s *Service) HandleAppoint(ctx context.Context, from trust.GatewayID, req p
 	if err != nil {
 		return err
 	}
+	if i := s.Issuer(); i != nil && bytes.Equal(i.Delegation().Raw(), d.Raw()) && !s.outdated() {
+		return s.listener.Deliver(ctx, from) // peerapi.API.Ask repeats a request whose connection was replaced
+	}
 	kept := slices.DeleteFunc(s.registry.All(), func(r *record.Record) bool { return !bytes.Contains(req.Carried, new(r.Chain.Key())[:]) })
 	if err := s.becomeIssuer(ctx, s.candidate, d, kept, s.registry.NameOf(from)); err != nil {
 		s.report.Count("api.refused")

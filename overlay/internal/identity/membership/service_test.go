@@ -190,6 +190,17 @@ func TestOnlyIssuersGetTheLedgerOrAppoint(t *testing.T) {
 	}
 }
 
+func TestRepeatedAppointmentSucceeds(t *testing.T) {
+	issuer, _ := newPair(t)
+	statetest.Must(issuer.registry.PutOwn(issuer.local.Gateway.Record(func(r *record.Record) {
+		r.IssuerProof = ed25519.Sign(issuer.local.CA.Issuing, trust.IssuerProof(issuer.self.Mesh, r.Chain.Certificate.Identity))
+	})))
+	req := peerapi.Request{Op: peerapi.OpAppoint, Object: issuer.Issuer().Delegation().Raw()}
+	if err := issuer.HandleAppoint(t.Context(), issuer.self.ID, req, new(peerapi.Response)); err != nil {
+		t.Error(err)
+	}
+}
+
 func TestRevokeFreesTheSiteButNotTheIssuer(t *testing.T) {
 	issuer, member := newPair(t)
 	i, request := issuer.Issuer(), ca.TicketRequest{Site: "four", Prefixes: member.self.Granted()}
