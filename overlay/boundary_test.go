@@ -2,11 +2,13 @@ package overlay_test
 
 import (
 	"net/netip"
+	"slices"
 	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/testwait"
 	"github.com/planetmesh/planetmesh/overlay"
 	"github.com/planetmesh/planetmesh/planet"
 )
@@ -77,5 +79,86 @@ func TestPoolMayNotCoverAnEndpoint(t *testing.T) {
 			_, err := w.meshes[0].Ticket(ciTicket(1, netip.PrefixFrom(underlay(i), 31).Masked().String()))
 			w.refuses(err, "an endpoint of "+gateway)
 		}
+	})
+}
+
+func strict(c *overlay.Config) { c.Strict = true }
+
+func TestStrictGatewayAnnouncesNoLaterGrant(t *testing.T) {
+	t.Parallel()
+	synctest.Test(t, func(t *testing.T) {
+		w := newIssuer(t)
+		defer w.stop()
+		site := w.letIn(0, "site1", "", "10.1.0.0/16")
+		announces := func(when, want string) {
+			t.Helper()
+			var got []netip.Prefix
+			for _, r := range w.meshes[site].Routes() {
+				got = append(got, r.Prefix)
+			}
+			if texts(got) != want {
+				t.Errorf("%s: announces %v, want %s", when, got, want)
+			}
+		}
+		w.reopen(site, strict)
+		w.routesTo("10.1.0.0/16", "gw-site1", 0)
+		w.must(w.mustWiden("gw-site1", "10.99.0.0/24").Pending)
+		announces("after the grant", "10.1.0.0/16")
+		w.reopen(site, strict)
+		announces("after a restart", "10.1.0.0/16")
+		w.must(w.meshes[site].SetRoutes(t.Context(), []overlay.Route{{Prefix: netip.MustParsePrefix("10.99.0.0/24")}}))
+		w.routesTo("10.99.0.0/24", "gw-site1", 0)
+		w.restart(site)
+		announces("without strict", "10.1.0.0/16 10.99.0.0/24")
+		w.reopen(site, strict)
+		announces("with strict again", "10.1.0.0/16 10.99.0.0/24")
+	})
+}
+
+func TestIssuerThatTheRootAppointsSignsNoACLForAStrictGateway(t *testing.T) {
+	testwait.Long(t)
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, secret overlay.Secret) {
+		kyoto := w.letKyotoIn()
+		student, lab := w.letIn(kyoto, "kyoto-student", "", "10.20.2.0/24"), w.letIn(kyoto, "kyoto-lab", "", "10.20.3.0/24")
+		w.reopen(kyoto, strict)
+		w.reopen(lab, strict)
+		w.startAll()
+		const ours = "deny from any to any tcp 22"
+		w.mustPolice(kyoto, ours)
+		enforce := func(when, want string, at ...int) {
+			t.Helper()
+			w.until(2*time.Minute, when, func() bool {
+				return !slices.ContainsFunc(at, func(i int) bool { p := w.meshes[i].Trust().Policy(); return p.Text != want || p.Missing != "" })
+			})
+		}
+
+		w.must(w.meshes[0].Trust().AddIssuer(t.Context(), "gw-kyoto-student"))
+		w.must(w.meshes[student].Trust().SetPolicy(""))
+		id := mustID(t, w.meshes[student])
+		w.warns(kyoto, "gw-kyoto-student", "policySigners", id.String())
+		w.reopen(lab, strict)
+		w.warns(lab, "policySigners")
+		enforce("the ACL stands", ours, kyoto, lab)
+		for kind, text := range map[overlay.EventKind]string{overlay.EventIssuer: id.String(), overlay.EventPrefix: "10.20.2.0/24"} {
+			if !w.audited(kyoto, kind, text) || !w.audited(1, kind, text) {
+				t.Errorf("no audit event %s with %s", kind, text)
+			}
+		}
+		if !w.audited(1, overlay.EventOrganisation, "kyoto-u") {
+			t.Error("no audit event for the organisation")
+		}
+
+		w.rotate(kyoto)
+		w.reopen(kyoto, strict)
+		w.startAll()
+		w.mustRecover(0, overlay.RecoverRequest{Secret: secret, KeepIssuers: true})
+		w.startAll()
+		w.must(w.meshes[kyoto].Trust().SetPolicy(ours + ",23"))
+		enforce("a signer with a new identity and a new issuing key is followed", ours+",23", kyoto, lab)
+
+		w.reopen(lab, func(c *overlay.Config) { c.PolicySigners = []overlay.GatewayID{id} })
+		w.must(w.meshes[student].Trust().SetPolicy("# listed"))
+		enforce("a listed signer is accepted", "# listed", lab)
 	})
 }

@@ -156,8 +156,15 @@ type Config struct {
 	// lie within one of these prefixes. Empty means all authorised routes.
 	Accept []netip.Prefix
 
-	// Strict selects the stricter defaults that docs/organisations.md lists: the DNS queries of
-	// ephemeral members are refused. Later releases add further defaults to that list.
+	// Imports are further entries of Accept, which can name the organisation that a route must come from.
+	Imports []Import
+
+	// PolicySigners are the issuers whose ACLs this gateway accepts, beside its own. An issuer stays listed through key
+	// rotations. Empty means all issuers of the organisation, or with Strict those known at the first start with Strict.
+	PolicySigners []GatewayID
+
+	// Strict replaces each default under which a key of another gateway widens what enters or
+	// leaves this site. docs/organisations.md lists these defaults.
 	Strict bool
 
 	// TrustEphemeral lists the sites whose ephemeral members may request here what permanent members
@@ -278,11 +285,6 @@ func (c Config) Validate() error {
 	}
 	errs = append(errs, validateRoutes(c.Routes), validateAttachedPrefixes(c.AttachedPrefixes), c.Offload.check(), validatePaths(c.Paths))
 	errs = append(errs, c.Names.settings().Validate(), c.checkMap(), c.checkRouting(), c.checkBoundary())
-	for _, p := range c.Accept {
-		if !p.IsValid() || p != p.Masked() {
-			invalid("accept %v: want a prefix without host bits", p)
-		}
-	}
 	return errors.Join(errs...)
 }
 

@@ -266,7 +266,7 @@ func (m *Mesh) unreachable(host string, cause error) error {
 		if addr.IsValid() {
 			e.Reason = "no gateway of the mesh announces this address"
 		} else if m.isAmbiguous(host) {
-			e.Reason = "several other organisations use this name; use the ID or an address of the gateway"
+			e.Reason = "several other organisations use this name, another organisation has used it, or strict does not resolve it; use the ID or an address of the gateway"
 		}
 		return e
 	}

@@ -38,6 +38,9 @@ const (
 	EventPolicy    EventKind = "policy"    // another ACL is in effect
 	EventRotated   EventKind = "rotated"   // a gateway has new keys
 	EventAuthority EventKind = "authority" // the root CA key was exported or imported, or an organisation changed
+
+	EventOrganisation EventKind = "organisation" // another organisation was seen for the first time
+	EventPrefix       EventKind = "prefix"       // another gateway has a new grant
 )
 
 // Event is one change of peers, routes or trust. JSON-stable.

@@ -12,8 +12,9 @@ import (
 
 // Lookup returns the address that DialContext uses for a host: the overlay address of a gateway, or of the first
 // gateway of a site that is up. Case and a final dot do not matter, and names of this gateway's organisation come
-// before those of others. HOST.SITE.MESH.internal is a name that a site publishes; this host's resolver is never
-// queried. It waits for the gateway as a dial does, and needs no network stack.
+// before those of others. A name does not pass to another organisation within 31 days.
+// HOST.SITE.MESH.internal is a name that a site publishes; this host's resolver is never queried.
+// It waits for the gateway as a dial does, and needs no network stack.
 //
 // The error is an *UnreachableError or ErrClosed.
 func (m *Mesh) Lookup(ctx context.Context, host string) (netip.Addr, error) {
@@ -41,14 +42,8 @@ func (m *Mesh) Addrs() []netip.Addr {
 }
 
 // named returns the gateways that a host name means, this one included, in the order in which a dial tries them.
-func (m *Mesh) named(host string) (records []*record.Record) {
-	ids, _ := m.registry.Resolve(canonicalName(host)) // unreachable explains an empty result
-	for _, id := range ids {
-		if r, ok := m.registry.Get(id); ok {
-			records = append(records, r)
-		}
-	}
-	return records
+func (m *Mesh) named(host string) []*record.Record {
+	return m.registry.ResolveHost(canonicalName(host), m.cfg.Strict) // unreachable explains an empty result
 }
 
 // isAmbiguous reports whether a host name that does not resolve is nevertheless in use.

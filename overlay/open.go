@@ -152,6 +152,7 @@ func (m *Mesh) open(ctx context.Context) (err error) {
 		m.hooks.Opened(inside{m})
 	}
 	m.registry.Restore()
+	m.registry.LimitSigners(m.cfg.PolicySigners, m.cfg.Strict)
 	if m.registry.ExpiredWhileOff() { // only then: a write delays the next, which stores the first peers
 		m.saver.Dirty.Fire()
 	}
@@ -170,6 +171,7 @@ func (m *Mesh) open(ctx context.Context) (err error) {
 // lastRun is stored state for the components that are built after the host.
 type lastRun struct {
 	sequence *state.Sequence
+	exports  announce.Exports
 	drained  bool
 }
 
@@ -195,6 +197,9 @@ func (m *Mesh) load() (last lastRun, err error) {
 		return last, err
 	}
 	if last.sequence, err = state.OpenSequence(store); err != nil {
+		return last, err
+	}
+	if last.exports, err = announce.LoadExports(m.self, m.cfg.Strict); err != nil {
 		return last, err
 	}
 	last.drained, err = failover.LoadDrained(store)
@@ -328,6 +333,7 @@ func (m *Mesh) buildServices(last lastRun) {
 		Routes: recordRoutes(cfg.Routes), Relay: cfg.Relaying.limits(), Preshares: preshares, Software: cfg.Software, Metered: cfg.Metered,
 		CarriesData: cfg.Device != DeviceNone || m.hooks.Device != nil,
 		Names:       e.namesDigest,
+		Exports:     last.exports,
 
 		Standalone:      cfg.Device == DeviceNetstack,
 		LearnedPriority: cfg.Routing.Priority,
@@ -345,7 +351,8 @@ func (m *Mesh) buildServices(last lastRun) {
 	m.antiEntropy, m.broadcaster = replicate.NewAntiEntropy(replication), replicate.NewBroadcaster(replication)
 	m.reconciler = reconcile.New(reconcile.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Prober: m.prober, Host: m.host, LANs: m.lans, Device: m.device,
-		Discovery: m.discovery, Publisher: m.publisher, Listener: e, MTU: cfg.MTU, Accept: cfg.Accept, Adopted: m.datapath.Adopted,
+		Discovery: m.discovery, Publisher: m.publisher, Listener: e, MTU: cfg.MTU, Adopted: m.datapath.Adopted,
+		Accept: engineImports(cfg.Accept, cfg.Imports), Strict: cfg.Strict, ResolverFiles: reconcile.ResolverFiles,
 		Exports: m.site.Exports, Learn: cfg.Routing.Learn,
 		Redistribute: cfg.Routing.Redistribute, Map: cfg.Map.table(), AttachedPrefixes: cfg.AttachedPrefixes,
 	})

@@ -76,6 +76,20 @@ func TestRestoreDoesNotRollThePolicyBack(t *testing.T) {
 				w.start(kyoto)
 				testwait.Within(t, 5*time.Minute, "the certificate is renewed", func() bool { return w.meshes[kyoto].Status().Self.NotAfter.After(end) })
 				expect("after the restore of a backup that is due for renewal", true)
+
+				set(loose)
+				backup = w.stores[kyoto].Clone()
+				set(tight)
+				end = w.meshes[kyoto].Status().Self.NotAfter
+				w.lose(0)
+				w.lose(kyoto)
+				time.Sleep(time.Until(end) * 6 / 10) // virtual
+				w.stores[kyoto] = backup
+				w.start(kyoto)
+				testwait.Within(t, 5*time.Minute, "it renews alone", func() bool { return w.meshes[kyoto].Status().Self.NotAfter.After(end) })
+				w.start(0)
+				w.warns(kyoto, "older backup")
+				expect("after a restore and a renewal before any peer answered", true)
 			})
 		})
 	}

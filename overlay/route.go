@@ -36,20 +36,6 @@ func (m *Mesh) SetRoutes(_ context.Context, routes []Route) error {
 	return publicError(m.publisher.SetRoutes(recordRoutes(routes)))
 }
 
-// SetAccept replaces the import filter, Config.Accept.
-func (m *Mesh) SetAccept(accept []netip.Prefix) error {
-	if err := loop.Closed(m.stopped); err != nil {
-		return err
-	}
-	for _, p := range accept {
-		if !p.IsValid() || p != p.Masked() {
-			return fmt.Errorf("accept %v: want a prefix without host bits", p)
-		}
-	}
-	m.reconciler.SetAccept(accept)
-	return nil
-}
-
 // Carrier returns the name of the active gateway for a prefix that this one announces: the
 // best live gateway of this site, as the other sites choose it. This gateway does not count as
 // active while no gateway of another site answers here, nor for some seconds after a start that

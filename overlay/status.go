@@ -30,6 +30,9 @@ type Status struct {
 	Warnings  []string          `json:"warnings,omitempty"`  // what is degraded, with the fix
 	Findings  []Finding         `json:"findings,omitempty"`  // the warnings with their parts, and notes
 	Counters  map[string]uint64 `json:"counters"`            // refusals and drops by reason, since the start
+
+	// Unreachable are the prefixes that this host rejects although no route of the mesh has them; only with DeviceTUN.
+	Unreachable []UnreachableStatus `json:"unreachable,omitempty"`
 }
 
 // MeshStatus names the mesh.
@@ -211,6 +214,14 @@ type RefusedStatus struct {
 	Gateway string       `json:"gateway"`
 	Reason  string       `json:"reason"`
 	Command string       `json:"command,omitempty"` // deletes the static route of this host that it collides with
+}
+
+// UnreachableStatus names a prefix of another site that has an unreachable route here, so that packets for it do not
+// follow the default route.
+type UnreachableStatus struct {
+	Prefix netip.Prefix `json:"prefix"`
+	Site   string       `json:"site"`
+	Reason string       `json:"reason"`
 }
 
 // RelayStatus is what this gateway relayed from one gateway to another in the last minutes.
@@ -421,6 +432,9 @@ func (m *Mesh) addRoutes(s *Status) {
 		s.Routes = append(s.Routes, RouteStatus{Prefix: r.Prefix, Site: r.Site, Gateway: r.Name, Standby: r.Standby, Why: r.Why})
 	}
 	slices.SortFunc(s.Routes, func(a, b RouteStatus) int { return a.Prefix.Compare(b.Prefix) })
+	for _, u := range m.reconciler.Unreachable() {
+		s.Unreachable = append(s.Unreachable, UnreachableStatus(u))
+	}
 	for _, c := range desired.Conflicts {
 		s.Conflicts = append(s.Conflicts, ConflictStatus{Prefix: c.Prefix, Winner: c.Winner, Loser: c.Loser, Reason: c.Reason})
 	}

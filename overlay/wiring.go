@@ -33,7 +33,7 @@ func (e events) RecordAccepted(r *record.Record, from peers.Source) {
 	}
 	m.peers.Set(r)
 	m.membership.RecordAccepted(r)
-	if r.Policy != (trust.PolicyStamp{}) {
+	if r.Policy != (trust.PolicyStamp{}) || len(m.registry.RolledBack()) > 0 {
 		m.acl.Trigger()
 	}
 	if r.Chain.Certificate.Gateway == m.self.Certificate().Gateway {
@@ -94,6 +94,9 @@ func (e events) PeerAlive(id GatewayID, alive bool) {
 	}
 	if alive {
 		e.m.membership.PeerUp(id)
+		if len(e.m.registry.RolledBack()) > 0 {
+			e.m.acl.Trigger()
+		}
 		return
 	}
 	e.m.broadcaster.SendSuspicion(id)
@@ -295,6 +298,8 @@ func (e events) Handle(ctx context.Context, from GatewayID, req peerapi.Request,
 		return m.names.HandleResolve(ctx, from, req, resp)
 	case peerapi.OpPolicy:
 		return m.acl.HandlePolicy(ctx, from, req, resp)
+	case peerapi.OpRollback:
+		return m.acl.HandleRollback(ctx, from, req, resp)
 	case peerapi.OpPingable:
 		return m.acl.HandlePingable(ctx, from, req, resp)
 	case peerapi.OpFlows:

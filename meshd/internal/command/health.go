@@ -28,9 +28,9 @@ func newHealth() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "health",
 		Short: "Health check for keepalived and load balancers",
-		Long: `Health prints one line. It succeeds while this gateway is not drained and at least one peer answers,
-or there is no peer. With --prefix it succeeds while this is the active gateway of its site for that
-prefix; then the LAN's virtual IP address belongs here (docs/keepalived.md).
+		Long: `Health prints one line. It succeeds while this gateway is not drained, has the current ACL, and at least
+one peer answers or there is no peer. With --prefix it succeeds while this is the active gateway of its site
+for that prefix; then the LAN's virtual IP address belongs here (docs/keepalived.md).
 
 It always fails on a gateway that was removed or replaced, has left, or whose certificate has expired.`,
 		Args: cobra.NoArgs,
@@ -76,7 +76,7 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 		return "", fmt.Errorf("the certificate of this gateway expired at %s", end.Local().Format(cli.TimeLayout))
 	}
 	up, members := countPeers(s)
-	var closed string // no failure: the gateway still forwards what its site opens
+	var closed string // no failure with prefixes: other sites still send them here, and the site's own connections work
 	for _, f := range s.Findings {
 		if f.Check == "policy-missing" {
 			closed = "; " + failsClosed
@@ -99,10 +99,13 @@ func health(s ctl.Status, prefixes []netip.Prefix) (string, error) {
 	if s.Self.Drained {
 		return "", errors.New("this gateway is drained")
 	}
+	if closed != "" {
+		return "", errors.New(failsClosed)
+	}
 	if up == 0 && members > 0 {
 		return "", errors.New("no other gateway answers")
 	}
-	return fmt.Sprintf("%d of %d other gateways up%s", up, members, closed), nil
+	return fmt.Sprintf("%d of %d other gateways up", up, members), nil
 }
 
 // activeGateway returns the gateway to which other sites send a local prefix, or "" if this

@@ -79,8 +79,13 @@ func TestHealthWithoutPrefix(t *testing.T) {
 func TestHealthAndPolicyShowSayThatTheGatewayFailsClosed(t *testing.T) {
 	var s ctl.Status
 	s.Findings = []overlay.Finding{{Check: "policy-missing"}}
-	if line, err := health(s, nil); err != nil || !strings.Contains(line, "denied") {
+	if line, err := health(s, nil); err == nil || !strings.Contains(err.Error(), "denied") {
 		t.Errorf("health says %q, %v", line, err)
+	}
+	lan := netip.MustParsePrefix("192.168.1.0/24")
+	s.Self.Gateway, s.Routes = "gw-a", []overlay.RouteStatus{{Prefix: lan, Local: true, Carrier: "gw-a"}}
+	if line, err := health(s, []netip.Prefix{lan}); err != nil || !strings.Contains(line, "denied") {
+		t.Errorf("health --prefix says %q, %v", line, err)
 	}
 	for _, by := range []string{"", "gw-a"} {
 		var out strings.Builder

@@ -37,5 +37,8 @@ func printRoutes(w io.Writer, r ctl.Routes, colour bool) {
 	} else {
 		t.print(w, colour)
 	}
+	for _, u := range r.Unreachable {
+		fmt.Fprintf(w, "unreachable %v of site %s: %s\n", u.Prefix, printable(u.Site), printable(u.Reason))
+	}
 	printLines(w, doctor.Causes(doctor.OfRoutes(r.Conflicts, r.Refused)), colour)
 }

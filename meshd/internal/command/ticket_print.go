@@ -5,15 +5,20 @@ import (
 	"io"
 	"net/netip"
 	"os"
+	"path"
 	"slices"
 	"strings"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
 )
+
+// setStrict is the command that turns on strict at a new gateway.
+var setStrict = "mkdir -p " + path.Dir(conf.DefaultFile) + " && echo 'strict: true' >>" + conf.DefaultFile
 
 // printTicket prints only the secret on standard output, and its description on standard
 // error.
@@ -28,7 +33,7 @@ func printTicket(cmd *cobra.Command, t ctl.Ticket) error {
 	}
 	who, next := ticketHolders(t.Gateway, t.Site, t.Uses, t.Ephemeral), "on the other gateway: meshd join TICKET"+start
 	if prefix, _ := cmd.Flags().GetString("site-prefix"); prefix != "" {
-		who, next = "organisation "+t.Site, "on its first gateway: meshd join TICKET --site "+prefix+"NAME --prefix CIDR"+start
+		who, next = "organisation "+t.Site, "on its first gateway: meshd join TICKET --site "+prefix+"NAME --prefix CIDR && "+setStrict+start
 	}
 	uses := "one use"
 	if t.Uses != 0 {

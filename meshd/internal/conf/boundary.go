@@ -1,15 +1,22 @@
 package conf
 
 import (
+	"encoding/hex"
 	"regexp"
+	"strings"
 
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/overlay"
 )
 
-// qualifiedSite is the name of a site, optionally after that of its organisation.
-var qualifiedSite = regexp.MustCompile(`^([a-z0-9][a-z0-9.-]{0,62}/)?[a-z0-9][a-z0-9.-]{0,62}$`)
+var (
+	organisationName = regexp.MustCompile(`^[a-z0-9][a-z0-9.-]{0,62}$`)
+	// qualifiedSite is the name of a site, optionally after that of its organisation.
+	qualifiedSite = regexp.MustCompile(`^([a-z0-9][a-z0-9.-]{0,62}/)?[a-z0-9][a-z0-9.-]{0,62}$`)
+	gatewayID     = regexp.MustCompile(`^[0-9a-f]{32}$`)
+)
 
 func (p *parser) trustEphemeral(out *[]string) yamldoc.Read {
 	return func(n *yaml.Node, field string) {
@@ -18,5 +25,41 @@ func (p *parser) trustEphemeral(out *[]string) yamldoc.Read {
 			p.Matched(&site, "SITE or ORGANISATION/SITE in lower case", qualifiedSite.MatchString)(n, field)
 			*out = append(*out, site)
 		})
+	}
+}
+
+// accept reads the import filter. An entry is a prefix, or a prefix with the organisation that must announce it.
+func (p *parser) accept(n *yaml.Node, field string) (out []overlay.Import) {
+	first := map[string]string{}
+	p.List(n, field, "a list of prefixes", maxAccept, func(n *yaml.Node, field string) {
+		var entry overlay.Import
+		prefix := func(n *yaml.Node, f string) { entry.Prefix, _ = p.Prefix(n, f) }
+		if n.Kind == yaml.MappingNode {
+			p.Mapping(n, field, "",
+				yamldoc.Required("prefix", "\"prefix:\" with "+yamldoc.WantPrefix, prefix),
+				yamldoc.Optional("from", p.Matched(&entry.From, "the name of an organisation in lower case", organisationName.MatchString)),
+			)
+		} else {
+			prefix(n, field)
+		}
+		if entry.Prefix.IsValid() && p.Unique(first, strings.TrimSuffix(entry.Prefix.String()+" from "+entry.From, " from "), field, "each prefix once") {
+			out = append(out, entry)
+		}
+	})
+	// Empty means "all" to package overlay, which is not what [] suggests.
+	p.notEmpty(n, field, "prefixes that may be installed; without this line all authorised ones may")
+	return out
+}
+
+func (p *parser) policySigners(out *[]overlay.GatewayID) yamldoc.Read {
+	return func(n *yaml.Node, field string) {
+		p.List(n, field, "a list of gateway IDs", maxAccept, func(n *yaml.Node, field string) {
+			var text string
+			p.Matched(&text, "the ID of an issuer, 32 hex digits, as in meshd status --json", gatewayID.MatchString)(n, field)
+			if id, err := hex.DecodeString(text); err == nil && len(id) == len(overlay.GatewayID{}) {
+				*out = append(*out, overlay.GatewayID(id))
+			}
+		})
+		p.notEmpty(n, field, "the IDs of the issuers that may sign the ACL")
 	}
 }

@@ -49,7 +49,7 @@ type Config struct {
 	Seeds                    []netip.AddrPort   // other gateways to introduce ourselves to
 	EndpointNames, SeedNames []string           // host names with a port, for the same
 	Announce                 []overlay.Route    // nil means all that is granted, empty means nothing
-	Accept                   []netip.Prefix     // nil means all that is authorised
+	Accept                   []overlay.Import   // nil means all that is authorised
 	Map                      overlay.PrefixMap  // LANs that have other prefixes in the mesh
 	Routing                  overlay.Routing    // exchange of routes with a routing daemon
 	OpenVPN                  []OpenVPN          // routers attached to this gateway
@@ -64,6 +64,8 @@ type Config struct {
 	Strict bool
 	// TrustEphemeral lists the sites whose ephemeral members have the rights of permanent members.
 	TrustEphemeral []string
+	// PolicySigners lists the issuers whose ACLs this gateway accepts.
+	PolicySigners []overlay.GatewayID
 	// Offload has the switches of GSO and GRO.
 	Offload overlay.Offload
 	// CopyDSCP copies the DSCP of packets to the outer header.
@@ -158,7 +160,7 @@ func (c *Config) Overlay() overlay.Config {
 		EndpointNames: c.EndpointNames,
 		SeedNames:     c.SeedNames,
 		Routes:        c.Announce,
-		Accept:        c.Accept,
+		Imports:       c.Accept,
 		Map:           c.Map,
 		Routing:       c.Routing,
 		KeepHost:      c.KeepHost,
@@ -171,5 +173,6 @@ func (c *Config) Overlay() overlay.Config {
 		CertificateLifetime: c.CertificateLifetime,
 		Strict:              c.Strict,
 		TrustEphemeral:      c.TrustEphemeral,
+		PolicySigners:       c.PolicySigners,
 	}
 }

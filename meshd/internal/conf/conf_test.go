@@ -45,8 +45,10 @@ func TestEverySettingIsRead(t *testing.T) {
 			{Prefix: netip.MustParsePrefix("192.168.10.0/24")},
 			{Prefix: netip.MustParsePrefix("2001:db8:10::/64"), Priority: 100},
 		},
-		Accept:   []netip.Prefix{netip.MustParsePrefix("192.168.0.0/16"), netip.MustParsePrefix("192.168.20.0/24")},
-		KeepHost: true, Datapath: overlay.DatapathAuto, PortMapping: overlay.PortMappingOff, Relay: RelayOff,
+		Accept: []overlay.Import{{Prefix: netip.MustParsePrefix("192.168.0.0/16")}, {Prefix: netip.MustParsePrefix("192.168.20.0/24"), From: "kyoto-u"}},
+
+		PolicySigners: []overlay.GatewayID{{0: 0x01, 15: 0xef}},
+		KeepHost:      true, Datapath: overlay.DatapathAuto, PortMapping: overlay.PortMappingOff, Relay: RelayOff,
 		Offload: overlay.Offload{UDPGSO: overlay.OffloadOff, UDPGRO: overlay.OffloadOn, TUNGSO: overlay.OffloadAuto}, CopyDSCP: true, Metered: true,
 		Log: Log{Level: slog.LevelDebug, Format: LogJSON}, Metrics: Metrics{Port: 9946},
 
@@ -60,7 +62,7 @@ func TestEverySettingIsRead(t *testing.T) {
 	}
 	wantOverlay := overlay.Config{
 		Device: overlay.DeviceNetstack, Interface: "mesh-0.1", MTU: 1380, Port: 51820,
-		Endpoints: want.Endpoints, Seeds: want.Seeds, EndpointNames: want.EndpointNames, SeedNames: want.SeedNames, Routes: want.Announce, Accept: want.Accept, KeepHost: true, Datapath: overlay.DatapathAuto,
+		Endpoints: want.Endpoints, Seeds: want.Seeds, EndpointNames: want.EndpointNames, SeedNames: want.SeedNames, Routes: want.Announce, Imports: want.Accept, PolicySigners: want.PolicySigners, KeepHost: true, Datapath: overlay.DatapathAuto,
 		PortMapping: overlay.PortMappingOff, Paths: want.Paths, Relaying: overlay.Relaying{Off: true},
 		Offload: want.Offload, CopyDSCP: true, Metered: true, Shaping: want.Shaping,
 		Strict: true, TrustEphemeral: want.TrustEphemeral,
@@ -117,13 +119,15 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"key of another program", "listenPort: 1\n", "f:1: listenPort: unknown key; want port"},
 		{
 			"unknown key far from all", "colour: blue\n",
-			"f:1: colour: unknown key; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, paths, endpoints, seeds, announce, accept, strict, trustEphemeral, map, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN",
+			"f:1: colour: unknown key; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, paths, endpoints, seeds, announce, accept, strict, trustEphemeral, policySigners, map, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN",
 		},
 		{"unknown key below another", "log:\n  levle: info\n", "f:2: log.levle: unknown key; want level"},
 		{"relay of a direct path", "paths:\n  - {to: lima, use: direct, via: gw-zurich}\n", `f:2: paths[0].via: names a relay, but the rule has use: direct; want "use: relay", or no "via:"`},
 		{"relay to itself", "paths:\n  - {to: gw-lima, use: relay, via: gw-lima}\n", "f:2: paths[0].via: gw-lima cannot be the relay to itself; want another gateway"},
 		{"duplicate key", "port: 1\nmtu: 1400\nport: 2\n", "f:3: port: is already in line 1; want each key once"},
-		{"key that is a list", "[a]: 1\n", "f:1: a key that is a list; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, paths, endpoints, seeds, announce, accept, strict, trustEphemeral, map, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN"},
+		{"import from a site", "accept: [{prefix: 10.0.0.0/8, from: a/b}]\n", `f:1: accept[0].from: "a/b"; want the name of an organisation in lower case`},
+		{"signer by name", "policySigners: [gw-lima]\n", `f:1: policySigners[0]: "gw-lima"; want the ID of an issuer, 32 hex digits, as in meshd status --json`},
+		{"key that is a list", "[a]: 1\n", "f:1: a key that is a list; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, paths, endpoints, seeds, announce, accept, strict, trustEphemeral, policySigners, map, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN"},
 
 		{"port too large", "port: 65536\n", "f:1: port: 65536; want a number from 1 to 65535"},
 		{"port zero", "port: 0\n", "f:1: port: 0; want a number from 1 to 65535"},

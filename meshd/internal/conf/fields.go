@@ -58,6 +58,7 @@ func (p *parser) config(c *Config, root *yaml.Node) {
 		yamldoc.Optional("accept", func(n *yaml.Node, f string) { c.Accept = p.accept(n, f) }),
 		yamldoc.Optional("strict", p.Bool(&c.Strict)),
 		yamldoc.Optional("trustEphemeral", p.trustEphemeral(&c.TrustEphemeral)),
+		yamldoc.Optional("policySigners", p.policySigners(&c.PolicySigners)),
 		yamldoc.Optional("map", p.prefixMap(&c.Map)),
 		yamldoc.Optional("routing", p.routing(&c.Routing)),
 		yamldoc.Optional("dns", p.dns(&c.DNS)),
@@ -266,18 +267,6 @@ func (p *parser) lan(seen *[]lan, field string, prefix netip.Prefix) bool {
 	}
 	*seen = append(*seen, lan{prefix, p.Line(field)})
 	return true
-}
-
-func (p *parser) accept(n *yaml.Node, field string) (out []netip.Prefix) {
-	first := map[string]string{}
-	p.List(n, field, "a list of prefixes", maxAccept, func(n *yaml.Node, field string) {
-		if prefix, ok := p.Prefix(n, field); ok && p.Unique(first, prefix.String(), field, "each prefix once") {
-			out = append(out, prefix)
-		}
-	})
-	// Empty means "all" to package overlay, which is not what [] suggests.
-	p.notEmpty(n, field, "prefixes that may be installed; without this line all authorised ones may")
-	return out
 }
 
 func (p *parser) notEmpty(n *yaml.Node, field, want string) {

@@ -129,6 +129,8 @@ type Routes struct {
 	Conflicts []overlay.ConflictStatus `json:"conflicts,omitempty"`
 	Refused   []overlay.RefusedStatus  `json:"refused,omitempty"`
 	Known     []netip.Prefix           `json:"known,omitempty"` // overlay.Mesh.KnownPrefixes; missing before 0.4.0
+
+	Unreachable []overlay.UnreachableStatus `json:"unreachable,omitempty"`
 }
 
 // HostsRequest names hosts that every gateway shall measure to.

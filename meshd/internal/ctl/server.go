@@ -267,7 +267,7 @@ func (s *Server) routes() Routes {
 	if routes == nil {
 		routes = []overlay.RouteStatus{}
 	}
-	out := Routes{Version: Version, Routes: routes, Conflicts: status.Conflicts, Refused: status.Refused}
+	out := Routes{Version: Version, Routes: routes, Conflicts: status.Conflicts, Refused: status.Refused, Unreachable: status.Unreachable}
 	if s.Known != nil {
 		out.Known = s.Known()
 	}

@@ -100,7 +100,7 @@ func (g *gateway) lock(ctx context.Context) (unlock func(), err error) {
 
 // plan is newPlan with the grant of this moment.
 func (g *gateway) plan(c *conf.Config, sets []routeset.Set, last string) *plan {
-	return newPlan(c, g.mesh.Self().Granted, sets, last)
+	return newPlan(c, g.mesh.Self().Granted, g.mesh.InitialGrants(), sets, last)
 }
 
 // apply puts p into effect and logs the prefixes and route sets that it leaves out. It is for the
@@ -134,6 +134,9 @@ func (g *gateway) followGrant(ctx context.Context) {
 	if err := g.apply(ctx, next); err != nil {
 		g.log.Error("changed grant was not applied", "err", err)
 	}
+	for _, f := range next.laterGrants() {
+		g.log.Warn("grant added by an issuer", "err", f.Cause, "fix", f.Fix)
+	}
 }
 
 // origin names what makes this gateway announce prefix.
@@ -149,6 +152,7 @@ func (g *gateway) warnings() []overlay.Finding {
 		return nil
 	}
 	lines := append(p.warnings(self), findings("wireguard-keys", g.keyState.Load().warnings(time.Now())...)...)
+	lines = append(lines, p.laterGrants()...)
 	lines = append(lines, g.dns.Warnings()...)
 	if p.conf.Device == overlay.DeviceNetstack {
 		return append(lines, findings("proxy", proxy.Warnings(p.conf, prefixesOf(self.Routes))...)...)

@@ -17,6 +17,7 @@ import (
 type plan struct {
 	conf      *conf.Config
 	granted   []netip.Prefix
+	initial   []netip.Prefix // overlay.Mesh.InitialGrants
 	usable    attach.Desired // conf without the ungranted prefixes
 	ungranted []ungranted
 	sets      []routeset.Set   // all stored sets, sorted by name
@@ -26,9 +27,12 @@ type plan struct {
 
 // newPlan decides which route sets are compatible with the configuration, the grant and
 // each other. The set named last loses every conflict with another set.
-func newPlan(c *conf.Config, granted []netip.Prefix, sets []routeset.Set, last string) *plan {
-	p := &plan{conf: c, granted: granted, sets: sets}
+func newPlan(c *conf.Config, granted, initial []netip.Prefix, sets []routeset.Set, last string) *plan {
+	p := &plan{conf: c, granted: granted, initial: initial, sets: sets}
 	p.usable, p.ungranted = grantedPart(c, granted)
+	if c.Strict && c.Announce == nil {
+		p.usable.Announce = p.usable.Base(initial)
+	}
 	limits := routeset.Constraints{Granted: granted, Announced: prefixesOf(p.desired().Base(granted))}
 	for _, o := range c.OpenVPN {
 		limits.Attached = append(limits.Attached, routeset.Attached{Name: o.Name, Prefixes: o.Prefixes})

@@ -81,7 +81,7 @@ func (g *gateway) reconfigure(ctx context.Context, c *conf.Config) error {
 	if err := g.attachments.Apply(ctx, want); err != nil {
 		return err
 	}
-	if err := errors.Join(g.mesh.SetAccept(c.Accept), g.mesh.SetPaths(c.Paths)); err != nil {
+	if err := errors.Join(g.mesh.SetImports(c.Accept), g.mesh.SetPaths(c.Paths)); err != nil {
 		return errors.Join(err, g.attachments.Apply(ctx, old.desired()))
 	}
 	g.mesh.TestBed().SetAllow(c.ImpairAllow)
@@ -123,6 +123,7 @@ func needRestart(old, next *conf.Config) []string {
 		{"keepHost", old.KeepHost, next.KeepHost},
 		{"strict", old.Strict, next.Strict},
 		{"trustEphemeral", old.TrustEphemeral, next.TrustEphemeral},
+		{"policySigners", old.PolicySigners, next.PolicySigners},
 		{"map", old.Map, next.Map},
 		{"routing", old.Routing, next.Routing},
 		{"log.format", old.Log.Format, next.Log.Format},

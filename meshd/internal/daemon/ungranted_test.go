@@ -21,7 +21,7 @@ wireguard:
 		t.Fatal(err)
 	}
 	granted := []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16")}
-	p := newPlan(c, granted, nil, "")
+	p := newPlan(c, granted, granted, nil, "")
 	d := p.desired()
 	if len(d.Base(granted)) > 0 || len(d.WireGuard) != 1 || fmt.Sprint(d.WireGuard[0].Prefixes) != "[10.1.0.1/32]" || len(c.WireGuard[0].Prefixes) != 2 {
 		t.Errorf("desired %+v of %+v, want only anna's granted address", d, c.WireGuard)
@@ -31,7 +31,7 @@ wireguard:
 	}
 	fewer := *c
 	fewer.WireGuard = c.WireGuard[:1]
-	less := newPlan(&fewer, granted, nil, "")
+	less := newPlan(&fewer, granted, granted, nil, "")
 	if err := less.addsUngranted(p); err != nil {
 		t.Errorf("reload that removes a peer: %v", err)
 	}
@@ -44,5 +44,22 @@ func TestSubnetOfPhonesIsNoLAN(t *testing.T) {
 	c := &conf.Config{WireGuard: []conf.WireGuard{{Name: "phone", Prefixes: []netip.Prefix{netip.MustParsePrefix("10.66.10.7/32")}}}}
 	if p := (&plan{conf: c}); !p.isForPeers(netip.MustParsePrefix("10.66.10.0/24")) || p.isForPeers(netip.MustParsePrefix("10.66.11.0/24")) {
 		t.Error("want only the subnet with the phone exempt from the check for a route")
+	}
+}
+
+func TestLaterGrantIsANoteAndStrictDoesNotAnnounceIt(t *testing.T) {
+	granted := []netip.Prefix{netip.MustParsePrefix("10.1.0.0/16"), netip.MustParsePrefix("10.99.0.0/24")}
+	for _, tt := range []struct {
+		conf             conf.Config
+		announced, notes int
+	}{
+		{conf.Config{}, 2, 1},
+		{conf.Config{Strict: true}, 1, 1},
+		{conf.Config{Strict: true, Announce: []overlay.Route{{Prefix: granted[0]}, {Prefix: granted[1]}}}, 2, 0},
+	} {
+		p := newPlan(&tt.conf, granted, granted[:1], nil, "")
+		if routes, notes := p.desired().Base(granted), p.laterGrants(); len(routes) != tt.announced || len(notes) != tt.notes {
+			t.Errorf("strict %t, announce %v: routes %v, notes %v", tt.conf.Strict, tt.conf.Announce, routes, notes)
+		}
 	}
 }

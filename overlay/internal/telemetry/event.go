@@ -36,6 +36,9 @@ const (
 	Policy    Kind = "policy"
 	Rotated   Kind = "rotated"
 	Authority Kind = "authority"
+
+	Organisation Kind = "organisation"
+	Prefix       Kind = "prefix"
 )
 
 // Event is overlay.Event. Its JSON form is the format of the audit log.

@@ -24,7 +24,8 @@ announce:
     priority: 100
 accept:
   - 192.168.0.0/16
-  - 192.168.20.0/24
+  - {prefix: 192.168.20.0/24, from: kyoto-u}
+policySigners: [010000000000000000000000000000ef]
 strict: true
 trustEphemeral: [ci, kyoto-u/kyoto-ci]
 metrics: overlay:9946

@@ -10,6 +10,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 )
 
 // replyRecords limits the records in a reply. A few are enough to start with, anti-entropy brings the rest, and
@@ -122,7 +123,15 @@ func (i *Issuer) admitOrganisationLocked(id string, t *ledgerTicket, issuing tru
 
 func (i *Issuer) grant(certificate []byte) trust.EnrolReply {
 	reply := trust.EnrolReply{Status: trust.EnrolGranted, Delegation: i.delegation.Raw(), Certificate: certificate}
+	var issuers, others []*record.Record // a strict gateway accepts ACLs from the issuers that it starts with
 	for _, r := range i.unrevokedRecords() {
+		if r.Issues && r.Chain.Delegation.Kin(i.delegation) {
+			issuers = append(issuers, r)
+		} else {
+			others = append(others, r)
+		}
+	}
+	for _, r := range append(issuers, others...) {
 		if len(reply.Records) < replyRecords {
 			reply.Records = append(reply.Records, r.Raw)
 		}

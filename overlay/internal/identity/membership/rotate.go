@@ -49,7 +49,8 @@ func (s *Service) Rotate(ctx context.Context) error {
 	next := *own
 	next.Chain, next.Sequence, next.IssuerProof = chain, 1, nil
 	next.Link, next.WireGuard = trust.ExchangeKey(keys.Link.PublicKey().Bytes()), trust.ExchangeKey(keys.WireGuard.PublicKey().Bytes())
-	if s.self.Root.VerifyChain(chain, s.self.Now()) != nil || c.Identity != state.PublicKey(keys.Identity) || c.Gateway != name || !next.Supersedes(own) {
+	if s.self.Root.VerifyChain(chain, s.self.Now()) != nil || c.Identity != state.PublicKey(keys.Identity) || c.Gateway != name ||
+		c.Site != own.Chain.Certificate.Site || !next.Supersedes(own) {
 		return errors.New("the issuer's certificate does not match the new key")
 	}
 	raw, err := next.Sign(s.self.Mesh, keys.Identity)

@@ -69,5 +69,5 @@ func emptyFiles() ([]File, error) {
 	if err != nil {
 		return nil, err
 	}
-	return append(keys.Files(), Deleted(fileSequence), Deleted(FileCertificate)), nil
+	return append(keys.Files(), Deleted(fileSequence), Deleted(FileExports), Deleted(FileSigners), Deleted(FileCertificate)), nil
 }

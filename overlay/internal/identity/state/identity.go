@@ -161,6 +161,9 @@ func (s *Identity) Adopt(delegation, certificate []byte) error {
 	if c, was := chain.Certificate, old.Certificate; c.Gateway != was.Gateway || c.Generation <= was.Generation {
 		return fmt.Errorf("renewed certificate is for %s generation %d, want %s above %d", c.Gateway, c.Generation, was.Gateway, was.Generation)
 	}
+	if c, was := chain.Certificate, old.Certificate; c.Site != was.Site { // the ACL rules for this site would not apply
+		return fmt.Errorf("renewed certificate is for site %s, want %s", c.Site, was.Site)
+	}
 	adopted, err := adoptionOf(s.Store, chain)
 	if err != nil {
 		return err

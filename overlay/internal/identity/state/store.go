@@ -39,6 +39,8 @@ const (
 	FileRecords     = "records"
 	FileSeeds       = "seeds"
 	FileRedeemer    = "redeemer"
+	FileExports     = "exports" // the grants that strict has pinned
+	FileSigners     = "signers" // the issuers that may sign the ACL
 )
 
 // File is a name in the store and its content.

@@ -431,15 +431,26 @@ type Claim struct {
 	Delegation uint64
 	Grant      uint64
 	Hash       [32]byte // of the certificate object
+	Delegated  bool     // within a range that the root CA has delegated to an organisation
+}
+
+// Claim is the claim that all grants under d have in common.
+func (d *Delegation) Claim() Claim {
+	return Claim{Delegation: d.Number, Delegated: d.Kind == KindOrganisation}
 }
 
 // Claim is the claim that grant g of the chain makes.
 func (ch Chain) Claim(g Grant) Claim {
-	return Claim{Delegation: ch.Delegation.Number, Grant: g.Number, Hash: ch.Certificate.hash}
+	claim := ch.Delegation.Claim()
+	claim.Grant, claim.Hash = g.Number, ch.Certificate.hash
+	return claim
 }
 
-// Before reports whether a wins over b.
+// Before reports whether a wins over b. The founder's issuers have no range limit, so their grants come last.
 func (a Claim) Before(b Claim) bool {
+	if a.Delegated != b.Delegated {
+		return a.Delegated
+	}
 	if a.Delegation != b.Delegation {
 		return a.Delegation < b.Delegation
 	}

@@ -378,12 +378,14 @@ func TestKeyOfChainNamesItsBytes(t *testing.T) {
 
 func TestLowerClaimsWin(t *testing.T) {
 	ascending := []Claim{
-		{1, 1, [32]byte{1}},
-		{1, 1, [32]byte{2}},
-		{1, 2, [32]byte{0}},
-		{2, 1, [32]byte{0}},
-		{2, 1, [32]byte{0, 1}},
-		{1 << 63, 0, [32]byte{}},
+		{2, 9, [32]byte{9}, true},
+		{1 << 63, 0, [32]byte{}, true},
+		{1, 1, [32]byte{1}, false},
+		{1, 1, [32]byte{2}, false},
+		{1, 2, [32]byte{0}, false},
+		{2, 1, [32]byte{0}, false},
+		{2, 1, [32]byte{0, 1}, false},
+		{1 << 63, 0, [32]byte{}, false},
 	}
 	for i, a := range ascending {
 		for j, b := range ascending {
@@ -394,7 +396,7 @@ func TestLowerClaimsWin(t *testing.T) {
 	}
 	w := newWorld(t)
 	ch := w.chain(t, w.certificate())
-	want := Claim{Delegation: 2, Grant: 2, Hash: ch.Certificate.hash}
+	want := Claim{Delegation: 2, Grant: 2, Hash: ch.Certificate.hash, Delegated: true}
 	if got := ch.Claim(ch.Certificate.Grants[1]); got != want {
 		t.Errorf("got %v, want %v", got, want)
 	}

@@ -13,7 +13,7 @@ import (
 // Learn announces the routes within the grant that the site's routing protocol has now, beside the configured ones.
 // within is hostnet.Facts.Learned.
 func (p *Publisher) Learn(within func(p netip.Prefix, limit int) []netip.Prefix) {
-	prefixes, summarised := learnable(p.cfg.Self.Granted(), p.Configured(), within)
+	prefixes, summarised := learnable(p.exportable(), p.Configured(), within)
 	var warnings []finding.Finding
 	if summarised {
 		warnings = append(warnings, finding.Finding{

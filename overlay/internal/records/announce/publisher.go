@@ -52,7 +52,8 @@ type Config struct {
 	Port     interface{ Relay(*link.RelayLimits) } // link.Port
 	Listener Listener
 
-	Routes      []record.Route    // checked by CheckGranted; nil: all granted prefixes, also after the grant changes
+	Routes      []record.Route // checked by CheckGranted; nil: what Exports permits, also after the grant changes
+	Exports     Exports
 	Relay       *link.RelayLimits // nil: do not relay
 	CarriesData bool              // false: control plane only
 	ECN         bool              // the device passes CE marks inwards
@@ -89,7 +90,7 @@ type Publisher struct {
 func New(cfg Config) *Publisher {
 	p := &Publisher{cfg: cfg, stale: loop.NewTrigger(), routes: slices.Clone(cfg.Routes), allGrants: cfg.Routes == nil}
 	if p.allGrants {
-		p.routes = routesTo(cfg.Self.Granted())
+		p.routes = routesTo(p.exportable())
 	}
 	p.standalone.Store(cfg.Standalone)
 	return p

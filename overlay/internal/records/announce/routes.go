@@ -99,7 +99,7 @@ func (p *Publisher) followGrant(before []netip.Prefix) {
 	}
 	p.mu.Lock()
 	if p.allGrants {
-		p.routes = routesTo(granted)
+		p.routes = routesTo(p.exportable())
 	}
 	outside := func(r record.Route) bool { return !cidr.CoveredBy(r.Prefix, granted) }
 	p.routes, p.learned = slices.DeleteFunc(p.routes, outside), slices.DeleteFunc(p.learned, outside)

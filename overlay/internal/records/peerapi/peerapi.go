@@ -165,12 +165,17 @@ var errUnknownOp = errors.New("unknown operation")
 // ErrUnknownOp returns a Handler's error for an operation that it does not have. The API counts it.
 func ErrUnknownOp(op string) error { return fmt.Errorf("%w %q", errUnknownOp, op) }
 
+// IsUnknownOp reports whether an error of Ask says that the peer's version lacks the operation.
+func IsUnknownOp(err error) bool {
+	return err != nil && strings.Contains(err.Error(), errUnknownOp.Error())
+}
+
 // Explain turns an error of Ask into text for the operator; nil gives "".
 func Explain(err error) string {
 	switch {
 	case err == nil:
 		return ""
-	case strings.Contains(err.Error(), errUnknownOp.Error()):
+	case IsUnknownOp(err):
 		return "its version is too old for this"
 	}
 	return strings.TrimPrefix(err.Error(), "peer api: ")

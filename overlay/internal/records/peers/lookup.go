@@ -103,6 +103,28 @@ func (g *Registry) Resolve(name string) (out []trust.GatewayID, _ error) {
 	return out, nil
 }
 
+// ResolveHost is Resolve for the host of a connection, which no operator watches. A name stays bound to its organisation
+// while the history has it. With strict, the names of another organisation's gateways do not resolve: unlike the names
+// of its sites, they are not limited to a prefix.
+func (g *Registry) ResolveHost(name string, strict bool) []*record.Record {
+	var out []*record.Record
+	ids, _ := g.Resolve(name)
+	for _, id := range ids {
+		r, ok := g.book.Get(id)
+		if !ok {
+			continue
+		}
+		if !g.SameOrganisation(r) && id.String() != name {
+			others := g.history.organisationsWith(name)
+			if delete(others, r.Chain.Delegation.Organisation); len(others) > 0 || strict && r.Chain.Certificate.Site != name {
+				continue
+			}
+		}
+		out = append(out, r)
+	}
+	return out
+}
+
 // NameOf returns the name of a gateway, or the start of its ID if it has no record.
 func (g *Registry) NameOf(id trust.GatewayID) string {
 	if r, ok := g.book.Get(id); ok {

@@ -59,7 +59,7 @@ func (g *Registry) PolicyMissing() error {
 		switch {
 		case !g.SameOrganisation(r):
 			foreign = true
-		case g.IsIssuer(r):
+		case g.IsIssuer(r) && g.maySign(r.Chain.Delegation):
 			if issuer = true; r.Policy.After(have.Stamp) && !r.Policy.SameText(have.Stamp) && !g.inTransit(r.Policy) {
 				return fmt.Errorf("issuer %s has another one, of %s", r.Chain.Certificate.Gateway, formatTime(r.Policy.Time()))
 			}
@@ -104,6 +104,9 @@ func (g *Registry) acceptPolicy(raw []byte, storeFirst bool) error {
 	case g.missed(have, p):
 		return fmt.Errorf("an old policy, of %s: a recovery has missed that of %s", formatTime(p.Time), formatTime(have.Time))
 	}
+	if err := g.checkSigner(p, g.Policy()); err != nil {
+		return err
+	}
 	files, lost := []state.File{{Name: filePolicy, Data: raw}}, g.Policy().lost
 	if p.lost = g.stillLost(lost, p); p.lost.Stamp != lost.Stamp {
 		files = append(files, p.lost.file())
@@ -121,7 +124,7 @@ func (g *Registry) acceptPolicy(raw []byte, storeFirst bool) error {
 // MissedPolicy returns the ACL in raw if a recovery has missed it and an issuer may sign it again.
 func (g *Registry) MissedPolicy(raw []byte) (trust.Policy, bool) {
 	p, err := g.verifyPolicy(raw)
-	if err != nil || !g.missed(p, g.Policy()) || !g.self.Root.Honoured(p.Delegation.Epoch, g.self.Now()) {
+	if err != nil || !g.maySign(p.Delegation) || !g.missed(p, g.Policy()) || !g.self.Root.Honoured(p.Delegation.Epoch, g.self.Now()) {
 		return trust.Policy{}, false
 	}
 	return p.Policy, true

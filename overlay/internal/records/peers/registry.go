@@ -57,6 +57,9 @@ type Registry struct {
 	expiredWhileOff bool
 	replaced        atomic.Pointer[replacement] // the latest; an earlier gateway introduces itself again
 	policy          policyState
+	signers         signers
+	rollbacks       rollbacks
+	history         history
 
 	expiredMu    sync.Mutex // guards expired
 	expired      []*record.Record
@@ -78,6 +81,11 @@ func OpenRegistry(self *state.Identity, report *telemetry.Reporter, memo *record
 	g.book.Share(memo)
 	g.archive = g.revocations.Archive(state.RenewalGrace)
 	g.book.Consult(g)
+	g.rollbacks.last, g.rollbacks.pending = make(map[trust.GatewayID]*record.Record), make(map[trust.GatewayID]*record.Record)
+	g.loadHistory()
+	if err := state.LoadJSON(self.Store, state.FileSigners, &g.signers.list); err != nil {
+		return nil, err
+	}
 	if err := g.loadRevocations(); err != nil {
 		return nil, err
 	}
@@ -121,7 +129,7 @@ func (g *Registry) LastPort() (most uint16) {
 	return most
 }
 
-// Save stores all records, and the revocations if their last write failed.
+// Save stores all records and the history, and the revocations if their last write failed.
 func (g *Registry) Save() error {
 	var raws [][]byte
 	expired := g.Expired()
@@ -129,7 +137,7 @@ func (g *Registry) Save() error {
 		raws = append(raws, r.Raw)
 	}
 	g.expiredSaved.Store(int64(len(expired))) // the caller repeats a failed write
-	return errors.Join(g.FlushRevocations(), state.SaveList(g.self.Store, state.FileRecords, raws))
+	return errors.Join(g.FlushRevocations(), state.SaveList(g.self.Store, state.FileRecords, raws), g.saveHistory())
 }
 
 // Offer verifies a received record, keeps it if it is the newest of its gateway, and notifies the listener.
@@ -170,10 +178,15 @@ func (g *Registry) ReplacedBy(id trust.GatewayID) (*record.Record, bool) {
 
 // PutOwn verifies a record that this gateway signed and makes it the current one.
 func (g *Registry) PutOwn(raw []byte) (*record.Record, error) {
+	put := g.book.PutOwn
 	if g.self.Expired() {
-		return g.book.PutOwnExpired(raw, g.self.Now())
+		put = g.book.PutOwnExpired
 	}
-	return g.book.PutOwn(raw, g.self.Now())
+	r, err := put(raw, g.self.Now())
+	if err == nil {
+		g.followSigner(r)
+	}
+	return r, err
 }
 
 func (g *Registry) handle(verdict record.Verdict, r *record.Record, err error, from Source) {
@@ -201,6 +214,9 @@ func (g *Registry) handle(verdict record.Verdict, r *record.Record, err error, f
 
 func (g *Registry) accept(r *record.Record, from Source) {
 	if r.ID != g.self.ID {
+		g.remember(r, from != FromDisk)
+		g.followSigner(r)
+		g.rollbacks.observe(r)
 		g.listener.RecordAccepted(r, from)
 		g.reportExpired(r)
 	}
@@ -220,7 +236,7 @@ func (g *Registry) Run(ctx context.Context) error {
 	return nil
 }
 
-// Expire drops expired records and revocations. It reports whether Save has records to delete.
+// Expire drops expired records and revocations. It reports whether Save has changes to store.
 func (g *Registry) Expire() (unsaved bool) {
 	now := g.self.Now()
 	for _, id := range g.expireRecords(now) {
@@ -229,6 +245,10 @@ func (g *Registry) Expire() (unsaved bool) {
 	g.revocations.Expire(now)
 	for _, r := range g.book.All() {
 		g.reportExpired(r)
+		if r.ID != g.self.ID {
+			g.remember(r, false)
+		}
 	}
-	return int64(len(g.Expired())) < g.expiredSaved.Load()
+	g.rollbacks.expire(g.book)
+	return g.history.expire(now) || int64(len(g.Expired())) < g.expiredSaved.Load()
 }

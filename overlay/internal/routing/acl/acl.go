@@ -174,6 +174,7 @@ func (s *Service) Run(ctx context.Context) error {
 			denying = !denying
 			s.cfg.Reconciler.Trigger()
 		}
+		s.reportRollbacks(ctx)
 		loop.Sleep(ctx, syncPause)
 	}
 }

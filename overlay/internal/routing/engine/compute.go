@@ -180,7 +180,7 @@ func (c *computation) consider(a *Announcement, r AnnouncedRoute) {
 			return
 		}
 	}
-	if reason := c.fault(r.Prefix); reason != "" {
+	if reason := c.fault(a, r.Prefix); reason != "" {
 		c.refuse(a, r.Prefix, reason)
 		return
 	}
@@ -198,7 +198,7 @@ func (c *computation) listAttached(a *Announcement) {
 		if a.Left || c.ofOwnSite(a) || !wellFormed(p) || !granted(a, p) {
 			continue
 		}
-		if _, _, beaten := c.betterClaim(a, p); !beaten && c.fault(p) == "" {
+		if _, _, beaten := c.betterClaim(a, p); !beaten && c.fault(a, p) == "" {
 			c.out.Attached = append(c.out.Attached, p)
 		}
 	}
@@ -206,11 +206,13 @@ func (c *computation) listAttached(a *Announcement) {
 
 // betterClaim returns the best claim of another site that overlaps p, the best
 // one of a's site that covers it, and whether the first beats the second. A
-// grant of a must cover p.
+// grant of a must cover p. Where the accept list has p from a's organisation
+// only, the claims of other organisations do not count.
 func (c *computation) betterClaim(a *Announcement, p netip.Prefix) (rival, mine claim, beaten bool) {
 	var contested, claimed bool
 	for cl := range c.claims.overlapping(p) {
 		switch {
+		case cl.holder.Org != a.Org && !c.ofOwnSite(cl.holder) && c.in.Imports.lists(a.Org, p) && !c.in.Imports.lists(cl.holder.Org, p):
 		case !sameSite(cl.holder, a):
 			if !contested || cl.before(rival) {
 				rival, contested = cl, true
@@ -239,6 +241,8 @@ func (cl claim) before(other claim) bool {
 func conflictReason(winner, loser claim) string {
 	w, l := winner.claim, loser.claim
 	switch {
+	case w.Delegated != l.Delegated:
+		return fmt.Sprintf("overlaps the grant %v of %s, in the range of organisation %s", winner.prefix, winner.holder.Site, winner.holder.Org)
 	case w.Delegation != l.Delegation:
 		return fmt.Sprintf("overlaps the grant %v of %s: delegation %d before %d", winner.prefix, winner.holder.Site, w.Delegation, l.Delegation)
 	case w.Grant != l.Grant:
@@ -249,7 +253,7 @@ func conflictReason(winner, loser claim) string {
 
 // fault says why a route of another site cannot be installed on this gateway,
 // or nothing.
-func (c *computation) fault(p netip.Prefix) string {
+func (c *computation) fault(from *Announcement, p netip.Prefix) string {
 	if c.in.Overlay.IsValid() && c.in.Overlay.Overlaps(p) {
 		return fmt.Sprintf("overlaps the overlay block %v", c.in.Overlay)
 	}
@@ -259,10 +263,7 @@ func (c *computation) fault(p netip.Prefix) string {
 	if reason, local := c.local[p]; local {
 		return cmp.Or(reason, "stays with this host")
 	}
-	if len(c.in.Accept) > 0 && !slices.ContainsFunc(c.in.Accept, func(q netip.Prefix) bool { return within(p, q) }) {
-		return "not within the accept list"
-	}
-	return ""
+	return c.in.Imports.refusal(from.Org, p)
 }
 
 // chooseRoutes picks a gateway for every prefix that is on offer.

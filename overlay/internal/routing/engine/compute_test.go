@@ -395,7 +395,7 @@ func TestCompute(t *testing.T) {
 		{
 			name: "the accept list narrows",
 			in: change(observed(gateway(1, "a", "10.1.0.0/16", "10.2.0.0/16", "fd20::/32")), func(in *Inputs) {
-				in.Accept = []netip.Prefix{prefix("10.1.0.0/15"), prefix("10.2.0.0/17")}
+				in.Imports.Accept = []Import{{Prefix: prefix("10.1.0.0/15")}, {Prefix: prefix("10.2.0.0/17")}}
 			}),
 			want: brief{
 				Routes: []string{"10.1.0.0/16 a-b" + only},

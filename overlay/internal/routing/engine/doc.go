@@ -13,7 +13,8 @@
 // claim wins (docs/protocol.md, section 2): every route of the other that
 // overlaps the winning grant is left out everywhere and shown as a [Conflict].
 // The claim of a site to a prefix is the best of the grants of its gateways
-// that cover the prefix. So two routes of different sites never overlap.
+// that cover the prefix. So two routes of different sites never overlap, unless
+// the accept list asks for both.
 //
 // # Which gateway of a site
 //
@@ -28,7 +29,7 @@
 // Anything outside of the grants of the gateway that announces it; anything of
 // the own site, except between it and its standalone members (package site);
 // anything that overlaps what the own site announces or the overlay
-// block; the prefixes in [Inputs].Local; anything outside of the accept list; and
+// block; the prefixes in [Inputs].Local; anything that the [ImportFilter] refuses; and
 // anything of a peer whose path is not proven. What lacks nothing but such a path
 // is in [Desired].Held.
 package engine

@@ -23,9 +23,8 @@ type Inputs struct {
 	// Alive says which gateways answer probes now. It decides between
 	// gateways of one site only.
 	Alive map[trust.GatewayID]bool
-	// Accept restricts what is installed: a route must lie within one of these. Empty accepts all that
-	// is authorised.
-	Accept []netip.Prefix
+	// Imports restricts which routes are installed.
+	Imports ImportFilter
 	// Local are the prefixes that this host cannot route into the overlay.
 	Local []Local
 	// Overlay is the block of the overlay addresses. The zero value does not
@@ -97,7 +96,7 @@ type Desired struct {
 	// with them, ascending by prefix, best first.
 	Standby []Standby
 	// Conflicts are routes that lost to a better claim, ascending by prefix,
-	// then by the loser's name. All observers have the same.
+	// then by the loser's name. All observers without Import.From have the same.
 	Conflicts []Conflict
 	// Refused are routes that are not installed on this gateway, ascending by
 	// prefix, then by name.

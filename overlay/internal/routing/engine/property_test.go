@@ -55,7 +55,7 @@ func randomInputs(r *rand.Rand) Inputs {
 		}
 	}
 	if r.IntN(4) == 0 {
-		in.Accept = append(in.Accept, netip.PrefixFrom(netip.AddrFrom4([4]byte{}), r.IntN(6)), randomPrefix(r))
+		in.Imports.Accept = []Import{{Prefix: netip.PrefixFrom(netip.AddrFrom4([4]byte{}), r.IntN(6))}, {Prefix: randomPrefix(r)}}
 	}
 	return seenBy(in, in.Announcements[r.IntN(len(in.Announcements))])
 }
@@ -142,7 +142,7 @@ func possible(in Inputs, self Announcement, p netip.Prefix) bool {
 			}
 		}
 	}
-	return len(in.Accept) == 0 || slices.ContainsFunc(in.Accept, func(q netip.Prefix) bool { return q.Bits() <= p.Bits() && q.Overlaps(p) })
+	return len(in.Imports.Accept) == 0 || slices.ContainsFunc(in.Imports.Accept, func(q Import) bool { return q.Prefix.Bits() <= p.Bits() && q.Prefix.Overlaps(p) })
 }
 
 func TestExactlyTheAuthorisedPrefixesAreInstalled(t *testing.T) {
@@ -219,7 +219,7 @@ func TestAllObserversAgree(t *testing.T) {
 	compared := 0
 	for seed := range uint64(rounds) {
 		in := randomInputs(rand.New(rand.NewPCG(seed, 3)))
-		in.Local, in.Accept = nil, nil
+		in.Local, in.Imports.Accept = nil, nil
 		for id := range in.Proven {
 			in.Proven[id] = true
 		}

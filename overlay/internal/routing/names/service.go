@@ -99,20 +99,28 @@ func label(r *record.Record) string { return strings.ReplaceAll(r.Chain.Certific
 // origin returns the name of the zone of a gateway's site, with the final dot.
 func (s *Service) origin(r *record.Record) string { return label(r) + "." + s.domain }
 
-// site returns the gateways of the site with a label. If several organisations have such a site, that with the lowest
-// delegation number owns the name, as with prefixes.
+// site returns the gateways of the site with a label. If several organisations have such a site, this gateway's
+// organisation owns the name, or else the organisation that would own a contested prefix.
 func (s *Service) site(name string) (gateways []*record.Record) {
 	now := s.cfg.Self.Now()
 	for _, r := range append(s.labelled(name), s.self()) {
 		switch {
 		case label(r) != name || r.Left || !r.ValidAt(now) || s.cfg.Registry.Revoked(r.Chain):
-		case len(gateways) == 0 || r.Chain.Delegation.Number < gateways[0].Chain.Delegation.Number:
+		case len(gateways) == 0 || s.precedes(r, gateways[0]):
 			gateways = []*record.Record{r}
 		case peers.SameSite(r.Chain, gateways[0].Chain):
 			gateways = append(gateways, r)
 		}
 	}
 	return gateways
+}
+
+// precedes reports whether the organisation of a has the better right to a label than that of b.
+func (s *Service) precedes(a, b *record.Record) bool {
+	if ownA, ownB := s.cfg.Registry.SameOrganisation(a), s.cfg.Registry.SameOrganisation(b); ownA || ownB {
+		return !ownB
+	}
+	return a.Chain.Delegation.Claim().Before(b.Chain.Delegation.Claim())
 }
 
 // labelled returns the records of the other gateways whose site has a label. The caller may append to it.

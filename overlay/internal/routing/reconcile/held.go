@@ -1,58 +1,104 @@
 package reconcile
 
 import (
+	"cmp"
 	"net/netip"
 	"slices"
+
+	"github.com/gaissmai/bart"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
+// Unreachable is overlay.UnreachableStatus.
+type Unreachable struct {
+	Prefix netip.Prefix
+	Site   string
+	Reason string
+}
+
+// The reasons of an Unreachable.
+const (
+	notAnnounced = "granted, and not announced"
+	notRouted    = "announced, and not installed"
+	formerMember = "its gateway was a member in the last 31 days"
+)
+
+// Unreachable returns the prefixes that have an unreachable route and no offer of a route, ascending. Do not change it.
+func (c *Reconciler) Unreachable() []Unreachable {
+	if list := c.unreachable.Load(); list != nil {
+		return *list
+	}
+	return nil
+}
+
 // held returns the prefixes that must not follow a default route. It leaves out a prefix that contains a validated
 // endpoint or a seed, unless the host has a more specific route to it: that gateway would be cut off.
 func (c *Reconciler) held(in engine.Inputs, d engine.Desired) []netip.Prefix {
-	routable := make(map[netip.Prefix]bool, len(d.Held))
-	for _, p := range d.Held {
-		routable[p] = true
-	}
-	facts := c.cfg.Host.Facts()
-	held := slices.DeleteFunc(c.ofOtherSites(in), func(p netip.Prefix) bool { return routable[p] || !facts.NeedsGuard(p) })
-
 	addrs := slices.Concat(c.cfg.Peers.ValidatedEndpoints(), c.cfg.Discovery.Seeds())
 	host := func(a netip.AddrPort) netip.Addr { return a.Addr().Unmap() }
 	slices.SortFunc(addrs, func(a, b netip.AddrPort) int { return host(a).Compare(host(b)) })
-	held = slices.DeleteFunc(append(held, d.Held...), func(p netip.Prefix) bool {
+	cutsOff := func(p netip.Prefix) bool {
 		return slices.ContainsFunc(cidr.Within(p, addrs, host), func(a netip.AddrPort) bool { return !c.cfg.Host.Keeps(host(a), p) })
+	}
+	held := slices.DeleteFunc(slices.Clone(d.Held), cutsOff)
+
+	// An unreachable route inside a routed prefix would win by the longest match.
+	var routable bart.Lite
+	for _, p := range d.Held {
+		routable.Insert(p)
+	}
+	facts := c.cfg.Host.Facts()
+	unreachable := slices.DeleteFunc(c.ofOtherSites(in), func(u Unreachable) bool {
+		return routable.LookupPrefix(u.Prefix) || !facts.NeedsGuard(u.Prefix) || cutsOff(u.Prefix)
 	})
+	slices.SortStableFunc(unreachable, func(a, b Unreachable) int { return a.Prefix.Compare(b.Prefix) })
+	unreachable = slices.CompactFunc(unreachable, func(a, b Unreachable) bool { return a.Prefix == b.Prefix })
+	c.unreachable.Store(&unreachable)
+	for _, u := range unreachable {
+		held = append(held, u.Prefix)
+	}
 	return append(held, c.cfg.Self.Block)
 }
 
-// ofOtherSites returns the accepted parts of what other sites announce or may announce. A grant counts while its
-// owner has withdrawn the route, and needs no memory across restarts. Prefixes that overlap a grant of this site are
-// left out.
-func (c *Reconciler) ofOtherSites(in engine.Inputs) (out []netip.Prefix) {
-	own, org := slices.Clone(c.cfg.Self.Granted()), c.cfg.Self.Chain().Delegation.Organisation
+// ofOtherSites returns the accepted parts of what other sites announce, may announce or were granted in the last 31
+// days, in this order. Prefixes that overlap a grant of this site are left out, and so are those of former members that
+// may be in use outside the mesh.
+func (c *Reconciler) ofOtherSites(in engine.Inputs) (out []Unreachable) {
+	own, ownOrg := c.cfg.Self.Granted(), c.cfg.Self.Chain().Delegation.Organisation
+	var parts []netip.Prefix
+	add := func(org, site string, p netip.Prefix, reason string) {
+		parts = in.Imports.AppendAccepted(parts[:0], org, p)
+		for _, part := range parts {
+			out = append(out, Unreachable{part, site, reason})
+		}
+	}
+	isOwn := func(org, site string) bool { return org == ownOrg && site == in.Site }
 	for _, a := range in.Announcements {
-		list := &out
-		if a.Site == in.Site && a.Org == org {
-			list = &own
-		} else if a.Left {
-			continue
-		}
-		for _, g := range a.Grants {
-			*list = append(*list, g.Prefix)
-		}
 		for _, r := range a.Routes {
-			*list = append(*list, r.Prefix)
+			if !isOwn(a.Org, a.Site) && !a.Left {
+				add(a.Org, a.Site, r.Prefix, notRouted)
+			}
 		}
 	}
-	if len(in.Accept) > 0 {
-		out = slices.Concat(coveredBy(out, in.Accept), coveredBy(in.Accept, out))
+	for _, a := range in.Announcements {
+		for _, g := range a.Grants {
+			if isOwn(a.Org, a.Site) {
+				own = append(own, g.Prefix)
+			} else if !a.Left {
+				add(a.Org, a.Site, g.Prefix, notAnnounced)
+			}
+		}
 	}
-	return slices.DeleteFunc(out, func(p netip.Prefix) bool { return slices.ContainsFunc(own, p.Overlaps) })
-}
-
-// coveredBy returns those of the prefixes that lie within one of list.
-func coveredBy(prefixes, list []netip.Prefix) []netip.Prefix {
-	return slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool { return !cidr.CoveredBy(p, list) })
+	current := len(out)
+	for _, m := range c.cfg.Registry.History() {
+		for _, p := range m.Prefixes {
+			if !isOwn(m.Organisation, m.Site) && in.Imports.Risk(p) == "" {
+				add(m.Organisation, m.Site, p, formerMember)
+			}
+		}
+	}
+	slices.SortFunc(out[current:], func(a, b Unreachable) int { return cmp.Compare(a.Site, b.Site) }) // History has no order
+	return slices.DeleteFunc(out, func(u Unreachable) bool { return slices.ContainsFunc(own, u.Prefix.Overlaps) })
 }

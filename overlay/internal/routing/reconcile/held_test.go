@@ -3,10 +3,16 @@ package reconcile
 import (
 	"fmt"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
+	"time"
 
+	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
@@ -20,12 +26,60 @@ func TestGrantIsHeldWhileItsOwnerDoesNotAnnounceIt(t *testing.T) {
 		{"10.2.0.0/16", "[10.2.0.0/16]"},
 		{"10.3.7.0/24", "[10.3.7.0/24]"},
 	} {
-		f.c.SetAccept([]netip.Prefix{netip.MustParsePrefix(tt.accept)})
-		f.mustApply(t)
-		held := slices.DeleteFunc(f.host.got.Held(), func(p netip.Prefix) bool { return p == f.Self.Block })
-		if got := fmt.Sprint(cidr.Sorted(held)); got != tt.want {
-			t.Errorf("accept %s: held %s, want %s", tt.accept, got, tt.want)
-		}
+		f.c.SetImports([]engine.Import{{Prefix: netip.MustParsePrefix(tt.accept)}})
+		f.mustHold(t, "accept "+tt.accept, tt.want)
+	}
+}
+
+func (f *fixture) mustHold(t *testing.T, when, want string) {
+	t.Helper()
+	f.mustApply(t)
+	held := slices.DeleteFunc(f.host.got.Held(), func(p netip.Prefix) bool { return p == f.Self.Block })
+	if got := fmt.Sprint(cidr.Sorted(held)); got != want {
+		t.Errorf("%s: held %s, want %s", when, got, want)
+	}
+}
+
+func TestPrivatePrefixOfARemovedGatewayStaysUnreachable(t *testing.T) {
+	f := newFixture(t)
+	three := f.CA.Gateway("gw-three", "three", "10.3.1.0/24", "10.3.2.0/24", "198.51.100.0/24")
+	f.Add(three.Record())
+	three.Renew(func(c *trust.Certificate) { c.Grants = c.Grants[1:] })
+	f.Add(three.Record())
+	f.mustHold(t, "after a release", "[10.2.0.0/16 10.3.2.0/24 198.51.100.0/24]")
+	if err := f.Registry.MergeRevocations([][]byte{f.CA.Revoke(three, time.Now().Add(time.Hour))}); err != nil {
+		t.Fatal(err)
+	}
+	f.mustHold(t, "after the removal", "[10.2.0.0/16 10.3.2.0/24]")
+	if got := f.c.Unreachable(); len(got) != 1 || got[0].Site != "three" || got[0].Reason != formerMember {
+		t.Errorf("unreachable: %+v", got)
+	}
+	f.c.SetImports([]engine.Import{{Prefix: netip.MustParsePrefix("198.51.100.0/24")}})
+	f.mustHold(t, "with an accept list", "[198.51.100.0/24]")
+	f.c.SetImports(nil)
+	f.Add(f.CA.Gateway("gw-four", "four", "10.3.0.0/16").Record(func(r *record.Record) {
+		r.Routes = []record.Route{{Prefix: netip.MustParsePrefix("10.3.0.0/16")}}
+	}))
+	f.mustHold(t, "inside the prefix of a new site", "[10.2.0.0/16 10.3.0.0/16]")
+}
+
+func TestRiskyGrantIsAWarningOrWithStrictRefused(t *testing.T) {
+	f, file := newFixture(t), filepath.Join(t.TempDir(), "resolv.conf")
+	if err := os.WriteFile(file, []byte("nameserver 127.0.0.53\nnameserver 10.53.0.53\n"), 0o600); err != nil {
+		t.Fatal(err)
+	}
+	f.c.cfg.Host, f.c.cfg.ResolverFiles = &collidingHost{Host: f.host, deleted: true}, []string{file + ".missing", file}
+	f.CA.Organisation("uni")
+	f.Add(f.CA.Gateway("gw-uni", "uni-a", "10.53.0.0/16", "10.54.0.0/16", "198.51.100.0/24").Record())
+	f.mustHold(t, "by default", "[10.2.0.0/16 10.53.0.0/16 10.54.0.0/16 198.51.100.0/24]")
+	const want = "10.53.0.0/16 of organisation uni contains 10.53.0.53, a DNS server of this host; 198.51.100.0/24 of organisation uni is a public prefix; fix"
+	if got := f.Report.Warnings(); len(got) != 1 || !strings.Contains(got[0], want) {
+		t.Errorf("warnings %q, want %q", got, want)
+	}
+	f.c.cfg.Strict = true
+	f.mustHold(t, "with strict", "[10.2.0.0/16 10.54.0.0/16]")
+	if got := f.Report.Warnings(); len(got) != 0 {
+		t.Errorf("with strict: warnings %q", got)
 	}
 }
 

@@ -54,9 +54,8 @@ func (c *Reconciler) inputs(buf *scratch) engine.Inputs {
 		Announcements: buf.announcements,
 		Proven:        buf.validated,
 	}
-	c.mu.Lock()
-	in.Accept = slices.Clone(c.accept)
-	c.mu.Unlock()
+	in.Imports = c.importFilter()
+	c.warnOfRisks(in)
 	for i, s := range buf.states {
 		id := records[i].ID
 		buf.validated[id], buf.alive[id], buf.steady[id] = s.Validated, s.Alive, s.Steady

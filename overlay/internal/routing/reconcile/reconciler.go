@@ -71,10 +71,13 @@ type Config struct {
 	Redistribute     bool           // a routing daemon redistributes the attached prefixes too
 	AttachedPrefixes []netip.Prefix // the initial value of SetAttachedPrefixes
 
+	Accept        []engine.Import // the initial value of SetImports
+	Strict        bool            // overlay.Config.Strict
+	ResolverFiles []string        // in the format of resolv.conf(5)
+
 	MTU     int
-	Learn   bool           // announce the routes of routing daemons
-	Accept  []netip.Prefix // the initial value of SetAccept
-	Adopted bool           // router.Datapath.Adopted: Device has the sessions of the last run
+	Learn   bool // announce the routes of routing daemons
+	Adopted bool // router.Datapath.Adopted: Device has the sessions of the last run
 }
 
 // Reconciler is the only component that changes the peers and routes of the device. Safe for concurrent use.
@@ -85,6 +88,8 @@ type Reconciler struct {
 	adopted adoptedSessions
 	applied atomic.Pointer[applied]    // never nil
 	site    atomic.Pointer[site.Model] // never nil
+
+	unreachable atomic.Pointer[[]Unreachable]
 
 	switching     sync.RWMutex // held for writing while the device is ahead of applied
 	updatingStack sync.Mutex   // held by UpdateStack
@@ -98,7 +103,7 @@ type Reconciler struct {
 	lan              []hostnet.LANRoute
 	attachments      []site.Attachment
 	attachedPrefixes []netip.Prefix
-	accept           []netip.Prefix
+	accept           []engine.Import
 }
 
 // New returns a Reconciler that has applied nothing yet.

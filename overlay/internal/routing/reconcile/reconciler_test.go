@@ -101,7 +101,7 @@ func TestOnlyAValidatedPeerIsConfigured(t *testing.T) {
 		t.Errorf("events %v, want one of a new route", seen)
 	}
 
-	f.c.SetAccept([]netip.Prefix{netip.MustParsePrefix("192.168.0.0/16")})
+	f.c.SetImports([]engine.Import{{Prefix: netip.MustParsePrefix("192.168.0.0/16")}})
 	f.mustApply(t)
 	if got := f.c.Routes(); len(got) != 0 {
 		t.Errorf("routes that the operator does not accept: %v", got)

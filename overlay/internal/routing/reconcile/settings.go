@@ -10,14 +10,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 )
 
-// SetAccept replaces the prefixes within which routes of peers are accepted (overlay.Config.Accept).
-func (c *Reconciler) SetAccept(accept []netip.Prefix) {
-	c.mu.Lock()
-	c.accept = slices.Clone(accept)
-	c.mu.Unlock()
-	c.Trigger()
-}
-
 // SetAttachments replaces the attached interfaces.
 func (c *Reconciler) SetAttachments(list []site.Attachment) error {
 	if err := c.cfg.Host.CheckAttachments(list); err != nil {

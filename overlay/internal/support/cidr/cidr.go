@@ -39,6 +39,17 @@ func Without(prefixes, list []netip.Prefix) []netip.Prefix {
 	return slices.DeleteFunc(slices.Clone(prefixes), func(p netip.Prefix) bool { return CoveredBy(p, list) })
 }
 
+// Intersect returns the addresses that both lists have, sorted.
+func Intersect(a, b []netip.Prefix) []netip.Prefix {
+	var out []netip.Prefix
+	for _, p := range slices.Concat(a, b) {
+		if CoveredBy(p, a) && CoveredBy(p, b) {
+			out = append(out, p)
+		}
+	}
+	return Normalize(out)
+}
+
 // Host returns the prefix of a host route to a: a /32 or /128.
 func Host(a netip.Addr) netip.Prefix { return netip.PrefixFrom(a, a.BitLen()) }
 

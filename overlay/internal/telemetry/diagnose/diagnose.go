@@ -22,6 +22,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
@@ -37,6 +38,7 @@ type Prober interface {
 type Reconciler interface {
 	Desired() engine.Desired
 	Site() *site.Model
+	Unreachable() []reconcile.Unreachable
 	PeerFor(netip.Addr) (trust.GatewayID, bool)
 }
 

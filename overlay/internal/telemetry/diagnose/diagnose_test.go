@@ -25,6 +25,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/path"
 )
@@ -120,6 +121,10 @@ func (g *gateway) Owner(a netip.Addr) (trust.GatewayID, bool) {
 		}
 	}
 	return trust.GatewayID{}, false
+}
+
+func (*gateway) Unreachable() []reconcile.Unreachable {
+	return []reconcile.Unreachable{{Prefix: netip.MustParsePrefix("10.53.0.0/16"), Site: "gone", Reason: "removed"}}
 }
 
 func (g *gateway) PeerFor(a netip.Addr) (trust.GatewayID, bool) {

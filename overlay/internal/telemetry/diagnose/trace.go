@@ -16,6 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 )
@@ -100,7 +101,14 @@ func (t *tracer) route(ctx context.Context) bool {
 			t.far, t.prefix = r, p
 		}
 	}
-	switch {
+	unreachable := t.cfg.Reconciler.Unreachable()
+	switch at := slices.IndexFunc(unreachable, func(u reconcile.Unreachable) bool { return u.Prefix.Contains(to) }); {
+	case t.far == nil && at >= 0:
+		u := unreachable[at]
+		return t.stop(stageRoute, "no route", finding.Finding{
+			Check: "no-route", Cause: fmt.Sprintf("no gateway announces a prefix with %v, and %v of site %s has an unreachable route: %s", to, u.Prefix, u.Site, u.Reason),
+			Fix: "announce it at that site; if the address lies outside the mesh, list the prefixes to import in accept, or add a route for it",
+		})
 	case t.far == nil:
 		return t.stop(stageRoute, "no route", finding.Finding{
 			Check: "no-route", Cause: fmt.Sprintf("no gateway announces a prefix with %v", to),

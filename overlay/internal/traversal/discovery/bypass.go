@@ -63,8 +63,11 @@ func (s *Service) seenAt(id trust.GatewayID) (out []netip.AddrPort) {
 func (s *Service) endpointsInsideMesh() []netip.Addr {
 	rules := s.rules()
 	found := make(map[netip.Addr]bool)
+	inside := func(a netip.Addr) bool { // the prefixes of former members have unreachable routes
+		return rules.insideMesh(a) || s.cfg.Host.Managed() && s.cfg.Registry.OnceGranted(a)
+	}
 	add := func(e netip.AddrPort, trusted bool) {
-		if a := e.Addr().Unmap(); rules.plausible(e, trusted) && rules.insideMesh(a) {
+		if a := e.Addr().Unmap(); rules.plausible(e, trusted) && inside(a) {
 			found[a] = true
 		}
 	}
@@ -72,7 +75,7 @@ func (s *Service) endpointsInsideMesh() []netip.Addr {
 		if r.ID == s.cfg.Self.ID || r.Left || s.cfg.Registry.Revoked(r.Chain) {
 			continue
 		}
-		if slices.ContainsFunc(r.Endpoints, func(e netip.AddrPort) bool { return rules.insideMesh(e.Addr().Unmap()) }) {
+		if slices.ContainsFunc(r.Endpoints, func(e netip.AddrPort) bool { return inside(e.Addr().Unmap()) }) {
 			for _, e := range s.admitted(r) {
 				add(e, false)
 			}

@@ -103,6 +103,15 @@ func (c *CA) delegate() {
 	}.Sign(c.Root.ID(), c.Authority))
 }
 
+// Organisation replaces the intermediate CA by that of an organisation, without limits. "" is the founder's.
+func (c *CA) Organisation(name string) {
+	if c.delegate(); name != "" {
+		d := *c.Delegation
+		d.Kind, d.Number, d.Organisation = trust.KindOrganisation, trust.NumberOf(name), name
+		c.Delegation = Must(d.Sign(c.Root.ID(), c.Authority))
+	}
+}
+
 // Rotate replaces the keys of both CAs and returns the signed epoch that announces it.
 func (c *CA) Rotate() []byte {
 	recovery := c.Recovery

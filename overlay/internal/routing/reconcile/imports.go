@@ -1,0 +1,78 @@
+package reconcile
+
+import (
+	"cmp"
+	"fmt"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"github.com/miekg/dns"
+
+	"github.com/planetmesh/planetmesh/internal/finding"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+)
+
+// ResolverFiles name the DNS servers of a Linux host. The second file has the servers behind the stub listener of
+// systemd-resolved (systemd-resolved.service(8)).
+var ResolverFiles = []string{"/etc/resolv.conf", "/run/systemd/resolve/resolv.conf"}
+
+// SetImports replaces the accept list.
+func (c *Reconciler) SetImports(accept []engine.Import) {
+	c.mu.Lock()
+	c.accept = slices.Clone(accept)
+	c.mu.Unlock()
+	c.Trigger()
+}
+
+// importFilter returns the filter for one pass.
+func (c *Reconciler) importFilter() engine.ImportFilter {
+	c.mu.Lock()
+	f := engine.ImportFilter{Accept: c.accept, Founder: c.cfg.Self.Root.Genesis.Name, Strict: c.cfg.Strict}
+	c.mu.Unlock()
+	if len(f.Accept) > 0 || !c.cfg.Host.Managed() {
+		return f
+	}
+	for _, file := range c.cfg.ResolverFiles {
+		conf, err := dns.ClientConfigFromFile(file)
+		if err != nil { // then the host's resolver does not read it either
+			continue
+		}
+		for _, server := range conf.Servers {
+			if addr, err := netip.ParseAddr(server); err == nil {
+				f.Resolvers = append(f.Resolvers, addr.Unmap())
+			}
+		}
+	}
+	return f
+}
+
+// warnOfRisks warns of the grants of other organisations that may capture traffic of this host, and that only the
+// default lets in.
+func (c *Reconciler) warnOfRisks(in engine.Inputs) {
+	const most = 3
+	var risks []string
+	own := c.cfg.Self.Chain().Delegation.Organisation
+	for _, a := range in.Announcements {
+		if a.Org == own || a.Left || c.cfg.Strict || !c.cfg.Host.Managed() {
+			continue
+		}
+		for _, g := range a.Grants {
+			if risk := in.Imports.Risk(g.Prefix); risk != "" {
+				risks = append(risks, fmt.Sprintf("%v of organisation %s %s", g.Prefix, cmp.Or(a.Org, in.Imports.Founder), risk))
+			}
+		}
+	}
+	if len(risks) == 0 {
+		c.cfg.Report.Set("risky import")
+		return
+	}
+	slices.Sort(risks)
+	if risks = slices.Compact(risks); len(risks) > most {
+		risks = append(risks[:most], fmt.Sprintf("%d more", len(risks)-most))
+	}
+	c.cfg.Report.Set("risky import", finding.Finding{
+		Cause: "grants of other organisations take traffic that may not be meant for the mesh: " + strings.Join(risks, "; "),
+		Fix:   "list the prefixes to import in accept, or set strict: true",
+	})
+}
