@@ -26,7 +26,6 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/replicate"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/acl"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/connsync"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/names"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/reconcile"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
@@ -361,8 +360,8 @@ func (m *Mesh) buildServices(last lastRun) {
 		Listener: e, Stopped: m.stopped,
 	})
 	syncing := connsync.Config{Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Routes: m.reconciler, Map: cfg.Map.table()}
-	if cfg.Device == DeviceTUN && !cfg.KeepHost {
-		syncing.Table = hostnet.Conntrack{}
+	if table, ok := router.ConntrackOf(m.host); ok {
+		syncing.Table = table
 	}
 	m.connsync = connsync.New(syncing)
 	m.names = names.New(names.Config{

@@ -33,6 +33,7 @@ func (e events) RecordAccepted(r *record.Record, from peers.Source) {
 	}
 	m.peers.Set(r)
 	m.membership.RecordAccepted(r)
+	m.connsync.RecordAccepted(r)
 	if r.Policy != (trust.PolicyStamp{}) || len(m.registry.RolledBack()) > 0 {
 		m.acl.Trigger()
 	}

@@ -154,7 +154,7 @@ func TestMappedConnectionsSurviveDrainAndFailoverUnderAnACL(t *testing.T) {
 
 	passes := func(from, to net.Conn, size int, limit time.Duration) error {
 		go func() { _, _ = from.Write(make([]byte, size)) }() // ends with the connection; the read fails too
-		_ = to.SetDeadline(time.Now().Add(limit))
+		_ = to.SetReadDeadline(time.Now().Add(limit))
 		_, err := io.ReadFull(to, make([]byte, size))
 		return err
 	}
@@ -189,7 +189,7 @@ func TestMappedConnectionsSurviveDrainAndFailoverUnderAnACL(t *testing.T) {
 		return !strings.Contains(mustRun(t, lab, "lima-b", "nft", "list", "chain", "inet", "planetmesh-pm0", "judged"), "50000")
 	})
 	check("after a change of the ACL", 1)
-	for _, port := range []string{"5004", "50051"} {
+	for _, port := range []string{"80", "5004", "50051"} {
 		mustPrint(t, lab, "lima-b", "sport="+port, "conntrack -L")
 	}
 	mustRun(t, lab, "pc", "ip", "route", "replace", "default", "via", "192.168.1.2")

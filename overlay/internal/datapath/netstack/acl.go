@@ -2,7 +2,6 @@ package netstack
 
 import (
 	"encoding/binary"
-	"maps"
 	"net"
 	"net/netip"
 	"sync"
@@ -27,12 +26,23 @@ type acl struct {
 	filter atomic.Pointer[policy.Filter] // nil: allow all
 	denied atomic.Pointer[map[flow]bool] // accepted TCP connections that the filter denies; nil: none
 
-	mu         sync.Mutex              // guards the rest
-	young, old map[flow]*policy.Filter // what admitted an inbound UDP flow; nil for an outbound one
+	mu         sync.Mutex // guards the rest
+	young, old map[flow]udpFlow
 	turned     time.Time
 }
 
 type flow struct{ far, near netip.AddrPort }
+
+// first describes the first packet of the flow, if that was inbound.
+func (f flow) first(p policy.Protocol) policy.Flow {
+	return policy.Flow{From: f.far.Addr(), To: f.near.Addr(), Protocol: p, Port: f.near.Port()}
+}
+
+// udpFlow is the state of a UDP flow. Flows are tracked also without a filter, which must know who has opened them.
+type udpFlow struct {
+	inbound, denied bool
+	checked         *policy.Filter // the last filter that an inbound flow has met
+}
 
 // SetFilter sets the ACL for inbound connections, also for those that are established.
 func (s *Stack) SetFilter(f policy.Filter) {
@@ -41,32 +51,41 @@ func (s *Stack) SetFilter(f policy.Filter) {
 	} else {
 		s.acl.filter.Store(nil)
 	}
-	var denied *map[flow]bool
-	if f.EndsConnections() {
-		accepted := s.accepted()
-		maps.DeleteFunc(accepted, func(c flow, _ bool) bool {
-			return f.Match(policy.Flow{From: c.far.Addr(), To: c.near.Addr(), Protocol: policy.TCP, Port: c.near.Port()}).Allow
-		})
-		denied = &accepted
-	}
-	s.acl.denied.Store(denied)
+	s.stopDenied()
 }
 
-// accepted returns the inbound TCP connections.
-func (s *Stack) accepted() map[flow]bool {
+// stopDenied applies the filter to the accepted TCP connections.
+func (s *Stack) stopDenied() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	filter, before, denied := s.acl.filter.Load(), s.acl.denied.Load(), make(map[flow]bool)
+	for _, c := range s.conns {
+		if filter != nil && c.inbound {
+			if f := c.flow(); filter.Stops(f.first(policy.TCP), before != nil && (*before)[f]) {
+				denied[f] = true
+			}
+		}
+	}
+	if len(denied) == 0 {
+		s.acl.denied.Store(nil)
+	} else {
+		s.acl.denied.Store(&denied)
+	}
+}
+
+func (c *tcpConn) flow() flow {
 	unmapped := func(a net.Addr) netip.AddrPort {
 		at := a.(*net.TCPAddr).AddrPort()
 		return netip.AddrPortFrom(at.Addr().Unmap(), at.Port())
 	}
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	found := make(map[flow]bool)
-	for _, c := range s.conns {
-		if c.inbound {
-			found[flow{unmapped(c.remote), unmapped(c.local)}] = true
-		}
+	return flow{unmapped(c.remote), unmapped(c.local)}
+}
+
+// checkAccepted applies the filter to a connection that may have waited in a listen queue since before that filter.
+func (s *Stack) checkAccepted(c *tcpConn) {
+	if filter := s.acl.filter.Load(); filter != nil && filter.Stops(c.flow().first(policy.TCP), false) {
+		s.stopDenied()
 	}
-	return found
 }
 
 // dissect returns the flow of a packet and its transport header. Non-first fragments have none, and
@@ -92,65 +111,79 @@ func ends(c policy.Flow, transport []byte) (from, to netip.AddrPort) {
 	return netip.AddrPortFrom(c.From, binary.BigEndian.Uint16(transport)), netip.AddrPortFrom(c.To, binary.BigEndian.Uint16(transport[2:]))
 }
 
-// sent tracks an outgoing UDP flow, so that its replies are admitted.
-func (g *acl) sent(b []byte) {
-	if g.filter.Load() == nil {
-		return
+// sends applies the ACL to a packet for a peer, and tracks UDP flows so that their replies are admitted.
+func (g *acl) sends(b []byte) bool {
+	c, transport, later := dissect(b)
+	if later || len(transport) < header.UDPMinimumSize {
+		return true
 	}
-	if c, transport, later := dissect(b); c.Protocol == policy.UDP && !later && len(transport) >= header.UDPMinimumSize {
-		near, far := ends(c, transport)
-		g.track(flow{far, near}, nil, c)
+	near, far := ends(c, transport)
+	switch c.Protocol {
+	case policy.TCP:
+		return !g.stopped(flow{far, near})
+	case policy.UDP:
+		return g.track(flow{far, near}, false)
 	}
-}
-
-// track reports whether a UDP packet belongs to a tracked flow or may start one, and then tracks it. filter is nil for
-// an outgoing packet. An inbound flow meets each new filter once.
-func (g *acl) track(f flow, filter *policy.Filter, packet policy.Flow) bool {
-	g.mu.Lock()
-	defer g.mu.Unlock()
-	if age := time.Since(g.turned); age > flowTime || len(g.young) >= maxFlows {
-		if g.young, g.old, g.turned = make(map[flow]*policy.Filter), g.young, time.Now(); age > 2*flowTime {
-			g.old = nil
-		}
-	}
-	by, tracked := g.young[f]
-	if !tracked {
-		by, tracked = g.old[f]
-	}
-	if filter != nil && (!tracked || by != nil && by != filter && filter.EndsConnections()) {
-		if by = filter; !filter.Match(packet).Allow {
-			delete(g.young, f)
-			delete(g.old, f)
-			return false
-		}
-	}
-	g.young[f] = by
 	return true
 }
 
-// admits applies the ACL to a packet from a peer. It drops what it cannot parse.
-func (g *acl) admits(b []byte) bool {
+// stopped reports whether the filter denies an accepted TCP connection.
+func (g *acl) stopped(f flow) bool {
+	denied := g.denied.Load()
+	return denied != nil && (*denied)[f]
+}
+
+// track reports whether a UDP packet belongs to an allowed flow or may start one, and then tracks it. An inbound flow
+// meets each new filter once. A denied flow stays tracked, or its next outgoing packet would start an outbound flow.
+func (g *acl) track(f flow, inbound bool) bool {
+	filter := g.filter.Load()
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if age := time.Since(g.turned); age > flowTime || len(g.young) >= maxFlows {
+		if g.young, g.old, g.turned = make(map[flow]udpFlow), g.young, time.Now(); age > 2*flowTime {
+			g.old = nil
+		}
+	}
+	state, tracked := g.young[f]
+	if !tracked {
+		state, tracked = g.old[f]
+	}
+	switch {
+	case !tracked:
+		if inbound && filter != nil && !filter.Match(f.first(policy.UDP)).Allow {
+			return false
+		}
+		state.inbound = inbound
+	case state.inbound && state.checked != filter:
+		state.denied = filter != nil && filter.Stops(f.first(policy.UDP), state.denied)
+	}
+	state.checked = filter
+	g.young[f] = state
+	return !state.denied
+}
+
+// admits applies the ACL to a packet from a peer. With a filter it drops what it cannot parse.
+func (g *acl) admits(c policy.Flow, transport []byte, later bool) bool {
 	f := g.filter.Load()
+	if later || len(transport) < header.UDPMinimumSize {
+		return later || f == nil
+	}
+	far, near := ends(c, transport)
+	if c.Protocol == policy.UDP {
+		return g.track(flow{far, near}, true)
+	}
 	if f == nil {
 		return true
 	}
-	c, transport, later := dissect(b)
-	if later || len(transport) < header.UDPMinimumSize {
-		return later
-	}
-	far, near := ends(c, transport)
 	c.Port = near.Port()
 	switch c.Protocol {
 	case policy.TCP:
-		if denied := g.denied.Load(); denied != nil && (*denied)[flow{far, near}] {
+		if g.stopped(flow{far, near}) {
 			return false
 		}
 		const both = header.TCPFlagSyn | header.TCPFlagAck
 		return len(transport) >= header.TCPMinimumSize && (header.TCP(transport).Flags()&both != header.TCPFlagSyn || f.Match(c).Allow)
-	case policy.UDP:
-		return g.track(flow{far, near}, f, c)
 	case policy.ICMP, policy.ICMPv6:
-		c.Protocol = policy.ICMP
 		return transport[0] != byte(header.ICMPv4Echo) && transport[0] != byte(header.ICMPv6EchoRequest) || f.Match(c).Allow
 	}
 	return false

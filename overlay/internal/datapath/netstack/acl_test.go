@@ -37,7 +37,7 @@ func TestACLCannotBeBypassed(t *testing.T) {
 		"-tiny fragment": behind(44, tcp(22, syn)[:8]), "-options": behind(60, tcp(22, syn)),
 		"-ping": over6(58, 128, 0, 0, 0, 0, 0, 0, 0), "+too big": over6(58, 2, 0, 0, 0, 0, 0, 5, 0),
 	} {
-		if newClosedACL().admits(b) != (name[0] == '+') {
+		if newClosedACL().admits(dissect(b)) != (name[0] == '+') {
 			t.Error(name)
 		}
 	}
@@ -46,12 +46,12 @@ func TestACLCannotBeBypassed(t *testing.T) {
 func TestACLAdmitsRepliesForAWhile(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		g, answer := newClosedACL(), over6(17, 0, 53, 0, 9, 0, 8, 0, 0)
-		before := g.admits(answer)
-		g.sent(over6(17, 0, 9, 0, 53, 0, 8, 0, 0))
+		before := g.admits(dissect(answer))
+		g.sends(over6(17, 0, 9, 0, 53, 0, 8, 0, 0))
 		time.Sleep(flowTime + time.Second) // virtual
-		then := g.admits(answer)
+		then := g.admits(dissect(answer))
 		time.Sleep(3 * flowTime) // virtual
-		if after := g.admits(answer); before || !then || after {
+		if after := g.admits(dissect(answer)); before || !then || after {
 			t.Errorf("before the question %v, then %v, long after %v", before, then, after)
 		}
 	})
@@ -71,13 +71,22 @@ func TestNewRuleEndsInboundConnectionsOnly(t *testing.T) {
 		rule    policy.Rule
 		inbound bool
 	}{
-		{"allowed", policy.Rule{Line: 1, Protocol: policy.ICMP}, true},
-		{"while the policy is fetched", policy.Rule{}, true},
+		{"before the first deny rule", policy.Rule{Allow: true}, true},
+		{"while the policy is fetched", policy.Rule{NewOnly: true}, true},
 		{"denied", policy.Rule{Line: 1}, false},
+		{"denied, while the next policy is fetched", policy.Rule{NewOnly: true}, false},
 		{"allowed again", policy.Rule{Line: 1, Protocol: policy.ICMP}, true},
 	} {
 		s.SetFilter(policy.Filter{Rules: []policy.Rule{tt.rule}})
-		in, out, udp := s.acl.admits(segment(22)), s.acl.admits(segment(23)), s.acl.admits(over6(17, 0, 9, 0, 53, 0, 8, 0, 0))
+		if tt.rule.Allow { // opens the inbound UDP flow, and an outbound one
+			s.acl.admits(dissect(over6(17, 0, 9, 0, 53, 0, 8, 0, 0)))
+			s.acl.sends(over6(17, 0, 54, 0, 9, 0, 8, 0, 0))
+		}
+		sendsTCP, sendsUDP := s.acl.sends(over6(6, []byte{0, 22, 0, 9, 12: 0x50, 16, 19: 0}...)), s.acl.sends(over6(17, 0, 53, 0, 9, 0, 8, 0, 0))
+		if reply := s.acl.admits(dissect(over6(17, 0, 9, 0, 54, 0, 8, 0, 0))); sendsTCP != tt.inbound || sendsUDP != tt.inbound || !reply {
+			t.Errorf("%s: the TCP server sends: %v, the UDP server: %v; a UDP reply passes: %v", tt.name, sendsTCP, sendsUDP, reply)
+		}
+		in, out, udp := s.acl.admits(dissect(segment(22))), s.acl.admits(dissect(segment(23))), s.acl.admits(dissect(over6(17, 0, 9, 0, 53, 0, 8, 0, 0)))
 		if in != tt.inbound || udp != tt.inbound || !out {
 			t.Errorf("%s: inbound TCP passes: %v, inbound UDP: %v, outbound TCP: %v", tt.name, in, udp, out)
 		}
@@ -88,7 +97,7 @@ func FuzzACL(f *testing.F) {
 	f.Add(over6(44, 17, 0, 0, 0, 0, 0, 0, 0, 0, 9, 0, 9, 0, 8, 0, 0))
 	f.Add([]byte{0x45, 3: 28, 9: 17, 27: 0})
 	f.Fuzz(func(t *testing.T, b []byte) {
-		if c, _, later := dissect(b); newClosedACL().admits(b) && c.Protocol == policy.UDP && !later {
+		if c, _, later := dissect(b); newClosedACL().admits(dissect(b)) && c.Protocol == policy.UDP && !later {
 			t.Error("a datagram came in unasked")
 		}
 	})

@@ -75,8 +75,7 @@ func (d *stackDevice) Read(bufs [][]byte, sizes []int, offset int) (int, error) 
 func (d *stackDevice) take(bufs [][]byte, sizes []int, offset int) (n int) {
 	for n < len(bufs) {
 		if d.segmenter.more() {
-			if sizes[n] = d.segmenter.next(bufs[n][offset:]); sizes[n] > 0 {
-				d.s.acl.sent(bufs[n][offset:][:sizes[n]])
+			if sizes[n] = d.segmenter.next(bufs[n][offset:]); sizes[n] > 0 && d.s.acl.sends(bufs[n][offset:][:sizes[n]]) {
 				n++
 			}
 			continue
@@ -103,7 +102,7 @@ func (d *stackDevice) Write(bufs [][]byte, offset int) (int, error) {
 	local := d.s.local.Load()
 	for rest := bufs; len(rest) > 0; {
 		b, n := rest[0][offset:], 1
-		if flow, transport, later := dissect(b); local.accepts(flow, transport, later) && d.s.acl.admits(b) {
+		if flow, transport, later := dissect(b); local.accepts(flow, transport, later) && d.s.acl.admits(flow, transport, later) {
 			v4 := flow.To.Is4()
 			if flow.Protocol == policy.ICMPv6 && !later {
 				generalizeUnreachable(transport)

@@ -46,8 +46,11 @@ func (s *Stack) newTCPConn(ep tcpip.Endpoint, queue *waiter.Queue, network strin
 	c.watch(queue, c)
 	_ = c.SetKeepAliveConfig(net.KeepAliveConfig{Enable: true}) // fails only if the stack is closed
 	s.mu.Lock()
-	defer s.mu.Unlock()
 	s.conns[ep] = c
+	s.mu.Unlock()
+	if inbound {
+		s.checkAccepted(c)
+	}
 	return c
 }
 

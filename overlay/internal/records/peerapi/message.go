@@ -48,7 +48,7 @@ const (
 	OpPingable = "pingable" // asks which of Hosts the gateway whose ID is Object may ping
 
 	// Package connsync.
-	OpFlows = "flows" // requests the outbound flows in the conntrack table, within a site
+	OpFlows = "flows" // requests the flows in the conntrack table, within a site
 )
 
 // MaxHosts is the maximum length of Request.Hosts.

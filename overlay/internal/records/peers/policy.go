@@ -41,7 +41,7 @@ func (g *Registry) Policy() *Policy { return g.policy.current.Load() }
 // Rules returns the ACL to enforce, which denies everything while PolicyMissing returns an error.
 func (g *Registry) Rules() []policy.Rule {
 	if g.PolicyMissing() != nil {
-		return []policy.Rule{{Text: "the policy has not arrived yet"}}
+		return []policy.Rule{{Text: "the policy has not arrived yet", NewOnly: true}}
 	}
 	return g.Policy().Rules
 }

@@ -1,11 +1,13 @@
 // Package connsync copies conntrack entries between the gateways of one site, so that the ACL of a standby knows who
-// opened the connections that began through the active gateway (docs/policy.md).
+// opened the connections that began through the active gateway (docs/policy.md). It also keeps the outbound
+// connections across a reboot.
 package connsync
 
 import (
 	"cmp"
 	"context"
 	"errors"
+	"math/rand/v2"
 	"net/netip"
 	"slices"
 	"time"
@@ -35,16 +37,22 @@ const (
 	// reboot are all that is left of its idle connections. Doing so for ever would bring closed connections back.
 	// One answer is too few, because the routes to other sites may come later.
 	startRounds = 30
-	// maxFlows fit into peerapi.MaxResponse with the longest addresses.
+	// maxFlows fit into peerapi.MaxResponse with the longest addresses. Of more flows, each answer has a random sample.
 	maxFlows = 6000
-	// maxTimeout bounds the life of a copy, which is not deleted when its connection ends.
-	maxTimeout = time.Hour
+	// A copy is not deleted when its connection ends. It lasts copyTimeout while the other gateway can renew it, and
+	// maxTimeout after a failover or a start, when it may be the only entry of an idle connection.
+	copyTimeout = 5 * time.Minute
+	maxTimeout  = time.Hour
+
+	// fileFlows has the outbound TCP connections while the gateway is stopped.
+	fileFlows = "flows"
 )
 
 var errOtherSite = errors.New("flows are given only to gateways of this site")
 
-// Table is hostnet.Conntrack.
+// Table is router.Conntrack.
 type Table interface {
+	Denies() bool
 	Flows(each func(hostnet.Flow)) error
 	Add([]hostnet.Flow) error
 	Revise([]netip.Prefix, func(hostnet.Connection) hostnet.Revision) (int, error)
@@ -70,20 +78,45 @@ type Config struct {
 // Service is both sides of the copy. Safe for concurrent use.
 type Service struct {
 	cfg     Config
+	changed loop.Trigger
 	listing chan struct{} // holds one token: its holder lists the table for a peer
 	answers int           // copies in this run that got an answer; only Run uses it
+	sources int           // gateways that answered the last copy; only Run uses it
 }
 
 // New returns a Service.
-func New(cfg Config) *Service { return &Service{cfg: cfg, listing: make(chan struct{}, 1)} }
+func New(cfg Config) *Service {
+	return &Service{cfg: cfg, changed: loop.NewTrigger(), listing: make(chan struct{}, 1)}
+}
 
-// Run copies the flows of the other gateways of this site while the ACL denies anything, until ctx ends.
+// RecordAccepted starts a copy at once if the record is that of another gateway of the site, which may be draining.
+func (s *Service) RecordAccepted(r *record.Record) {
+	if s.cfg.Table != nil && s.sharesLAN(r) {
+		s.changed.Fire()
+	}
+}
+
+// wait returns after a pause or a new record. It returns false if ctx ends.
+func (s *Service) wait(ctx context.Context, pause time.Duration) bool {
+	select {
+	case <-ctx.Done():
+	case <-s.changed:
+	case <-time.After(pause):
+	}
+	return ctx.Err() == nil
+}
+
+// Run copies the flows of the other gateways of this site until ctx ends. It does so also without an ACL, whose first
+// deny rule may come after a failover.
 func (s *Service) Run(ctx context.Context) error {
 	if s.cfg.Table == nil {
 		<-ctx.Done()
 		return nil
 	}
-	for pauses := slices.Repeat([]time.Duration{interval}, slowRounds); loop.Sleep(ctx, slices.Min(pauses)); {
+	if err := s.restore(); err != nil {
+		s.cfg.Report.Log.Warn("connections of the last run are not restored", "err", err)
+	}
+	for pauses := slices.Repeat([]time.Duration{interval}, slowRounds); s.wait(ctx, slices.Min(pauses)); {
 		began := time.Now()
 		often, err := s.copy(ctx)
 		s.cfg.Report.WarnIf("conntrack sync", "connections through the gateways of this site may stall after a failover", errors.Join(err, s.loosenMapped()))
@@ -93,47 +126,95 @@ func (s *Service) Run(ctx context.Context) error {
 		}
 		pauses = append(pauses[1:], pause)
 	}
+	if err := s.store(); err != nil {
+		s.cfg.Report.Log.Info("connections are not stored for the next run", "err", err)
+	}
 	return nil
+}
+
+// store writes the outbound TCP connections to disk. Without an entry the ACL takes a connection for an inbound one.
+func (s *Service) store() error {
+	if !s.cfg.Table.Denies() {
+		return nil
+	}
+	var flows []peerapi.TrackedFlow
+	granted := s.cfg.Self.Granted()
+	if err := s.cfg.Table.Flows(func(f hostnet.Flow) {
+		if f.TCP && s.needed(f, granted) && s.between(s.cfg.Map.ToMesh(f.From.Addr()), f.To.Addr(), granted) {
+			flows = append(flows, tracked(f))
+		}
+	}); err != nil || len(flows) == 0 {
+		return err
+	}
+	return state.SaveJSON(s.cfg.Self.Store, fileFlows, flows)
+}
+
+// restore adds the connections that store has written, once.
+func (s *Service) restore() error {
+	var stored []peerapi.TrackedFlow
+	if err := state.LoadJSON(s.cfg.Self.Store, fileFlows, &stored); err != nil || len(stored) == 0 {
+		return err
+	}
+	flows := make([]hostnet.Flow, len(stored))
+	for i, f := range stored {
+		flows[i] = s.entryFor(f, maxTimeout)
+	}
+	return errors.Join(s.cfg.Table.Add(flows), s.cfg.Self.Store.Delete(fileFlows))
 }
 
 // copy asks each gateway once. often is false if there are some and none answers, as with earlier releases, or if
 // the requests cross a metered uplink.
 func (s *Service) copy(ctx context.Context) (often bool, err error) {
-	if !(policy.Filter{Rules: s.cfg.Registry.Rules()}).Denies() {
-		return true, nil
+	others := slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool {
+		return !s.sharesLAN(r) || !s.cfg.Peers.Alive(r.ID) || s.cfg.Registry.Metered(r.ID) && !s.cfg.Table.Denies()
+	})
+	sources, granted, starting, timeout := 0, s.cfg.Self.Granted(), s.answers < startRounds, copyTimeout
+	if starting {
+		timeout = maxTimeout
 	}
-	others := slices.DeleteFunc(s.cfg.Registry.All(), func(r *record.Record) bool { return !s.sharesLAN(r) || !s.cfg.Peers.Alive(r.ID) })
-	answered := false
-	granted := s.cfg.Self.Granted()
 	var flows []hostnet.Flow
-	for _, result := range s.cfg.API.AskAll(ctx, peerapi.Timeout, others, peerapi.Same(peerapi.Request{Op: peerapi.OpFlows, Copies: s.answers < startRounds})) {
-		answered = answered || result.Err == nil
+	for _, result := range s.cfg.API.AskAll(ctx, peerapi.Timeout, others, peerapi.Same(peerapi.Request{Op: peerapi.OpFlows, Copies: starting})) {
+		if result.Err == nil {
+			sources++
+		}
 		for _, f := range result.Response.Flows[:min(len(result.Response.Flows), maxFlows)] {
-			if flow := s.entryFor(f, granted); s.needed(flow, granted) {
+			if flow := s.entryFor(f, timeout); s.needed(flow, granted) {
 				flows = append(flows, flow)
 			}
 		}
 	}
-	if answered {
+	if sources > 0 {
 		s.answers++
 	}
-	often = (answered || len(others) == 0) && !slices.ContainsFunc(others, func(r *record.Record) bool { return s.cfg.Registry.Metered(r.ID) })
-	if len(flows) == 0 {
-		return often, nil
+	if sources < s.sources { // a gateway has stopped renewing its copies
+		err = s.cfg.Table.Flows(func(f hostnet.Flow) {
+			if f.TCP && f.Unreplied && s.needed(f, granted) {
+				f.Timeout = maxTimeout
+				flows = append(flows, f)
+			}
+		})
 	}
-	return often, s.cfg.Table.Add(flows)
+	s.sources = sources
+	often = (sources > 0 || len(others) == 0) && !slices.ContainsFunc(others, func(r *record.Record) bool { return s.cfg.Registry.Metered(r.ID) })
+	if len(flows) == 0 {
+		return often, err
+	}
+	return often, errors.Join(err, s.cfg.Table.Add(flows))
 }
 
-// entryFor returns the local copy of a flow. That of an inbound connection admits nothing: each segment meets the rules.
-func (s *Service) entryFor(f peerapi.TrackedFlow, local []netip.Prefix) hostnet.Flow {
-	flow := hostnet.Flow{From: f.From, To: f.To, TCP: f.TCP, Timeout: min(time.Duration(f.Seconds)*time.Second, maxTimeout)}
+func tracked(f hostnet.Flow) peerapi.TrackedFlow {
+	return peerapi.TrackedFlow{From: f.From, To: f.To, TCP: f.TCP, Seconds: uint32(f.Timeout / time.Second)}
+}
+
+// entryFor returns the local copy of a flow.
+func (s *Service) entryFor(f peerapi.TrackedFlow, timeout time.Duration) hostnet.Flow {
+	flow := hostnet.Flow{From: f.From, To: f.To, TCP: f.TCP, Timeout: min(time.Duration(f.Seconds)*time.Second, timeout)}
 	if mapped := s.cfg.Map.ToMesh(f.From.Addr()); mapped != f.From.Addr() {
 		flow.NATFrom = mapped
 	}
 	if mapped := s.cfg.Map.ToLAN(f.To.Addr()); mapped != f.To.Addr() {
 		flow.NATTo = mapped
 	}
-	flow.Recheck = !s.between(cmp.Or(flow.NATFrom, f.From.Addr()), f.To.Addr(), local)
 	return flow
 }
 
@@ -163,20 +244,13 @@ func (s *Service) loosenMapped() error {
 }
 
 // needed reports whether a flow is between the local prefixes and another site, without other NAT than Config.Map, and
-// the ACL would take the wrong end for its client without a conntrack entry.
+// its entry says who has opened it.
 func (s *Service) needed(f hostnet.Flow, local []netip.Prefix) bool {
 	from, to := s.cfg.Map.ToMesh(f.From.Addr()), f.To.Addr()
 	if f.Timeout < time.Second || from.Is4() != to.Is4() || from != cmp.Or(f.NATFrom, f.From.Addr()) || s.cfg.Map.ToLAN(to) != cmp.Or(f.NATTo, to) {
 		return false
 	}
-	switch {
-	case s.between(from, to, local):
-		return !f.Recheck && (!f.TCP || !policy.IsClient(f.From.Port(), f.To.Port()))
-	case s.between(to, from, local):
-		beganWithReply := f.Midstream && !f.Recheck && policy.IsClient(f.To.Port(), f.From.Port())
-		return f.TCP && f.From.Port() < policy.EphemeralPorts && !beganWithReply
-	}
-	return false
+	return !f.Mark.Midstream() && (s.between(from, to, local) || s.between(to, from, local))
 }
 
 // between reports whether near is in the local prefixes and this gateway routes far into the mesh.
@@ -206,17 +280,22 @@ func (s *Service) HandleFlows(ctx context.Context, from trust.GatewayID, req pee
 	}
 	granted := r.Chain.Certificate.Prefixes()
 	var copies []peerapi.TrackedFlow // they get the room that is left
+	seen := 0
 	err := s.cfg.Table.Flows(func(f hostnet.Flow) {
-		switch tracked := (peerapi.TrackedFlow{From: f.From, To: f.To, TCP: f.TCP, Seconds: uint32(f.Timeout / time.Second)}); {
+		switch {
 		case !s.needed(f, granted):
-		case f.Unreplied && !f.Recheck:
+		case f.Unreplied:
 			if req.Copies && len(copies) < maxFlows {
-				copies = append(copies, tracked)
+				copies = append(copies, tracked(f))
 			}
-		case len(resp.Flows) == maxFlows:
+		case seen < maxFlows:
+			seen, resp.Flows = seen+1, append(resp.Flows, tracked(f))
+		default: // reservoir sampling, so that successive answers cover all flows
 			s.cfg.Report.Count("connsync.overflow")
-		default:
-			resp.Flows = append(resp.Flows, tracked)
+			seen++
+			if i := rand.IntN(seen); i < maxFlows {
+				resp.Flows[i] = tracked(f)
+			}
 		}
 	})
 	resp.Flows = append(resp.Flows, copies[:min(len(copies), maxFlows-len(resp.Flows))]...)

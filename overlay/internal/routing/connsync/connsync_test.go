@@ -23,6 +23,8 @@ import (
 // table is a conntrack table, on a gateway that routes fd02::/16 and 10.2.0.0/16 into the mesh.
 type table struct{ flows []hostnet.Flow }
 
+func (*table) Denies() bool { return true }
+
 func (t *table) Add(flows []hostnet.Flow) error { t.flows = append(t.flows, flows...); return nil }
 
 func (t *table) Flows(each func(hostnet.Flow)) error {
@@ -64,66 +66,54 @@ func newPair(t *testing.T) (locals [2]*peerstest.Local, services [2]*Service, ta
 	return locals, services, tables
 }
 
-func denyAll(t *testing.T, l *peerstest.Local) {
-	t.Helper()
-	signed := trust.Policy{Delegation: l.CA.Delegation, Time: time.Now(), By: "gw-a", Text: "deny from any to any"}
-	if err := l.Registry.OfferPolicy(statetest.Must(signed.Sign(l.Self.Mesh, l.CA.Issuing))); err != nil {
-		t.Fatal(err)
-	}
-}
-
-func TestStandbyCopiesOutboundFlowsWhileTheACLDenies(t *testing.T) {
-	locals, services, tables := newPair(t)
+func TestStandbyCopiesTheFlowsWhoseInitiatorIsKnown(t *testing.T) {
+	_, services, tables := newPair(t)
 	translated := func(from, as string) hostnet.Flow {
 		f := flow(from, "10.2.0.9:5004", false, time.Minute)
 		f.NATFrom = netip.MustParseAddr(as)
 		return f
 	}
-	tables[0].flows = []hostnet.Flow{
+	marked := func(f hostnet.Flow, m hostnet.Mark) hostnet.Flow { f.Mark = m; return f }
+	mapped := flow("10.2.0.9:701", "10.7.7.5:2049", true, time.Hour)
+	mapped.NATTo = netip.MustParseAddr("192.168.1.5")
+	want := []hostnet.Flow{
 		flow("10.7.0.5:40000", "10.2.0.9:5004", false, time.Minute),
-		flow("10.7.0.5:700", "10.2.0.9:2049", true, 100*time.Hour),
-		flow("10.7.0.5:40000", "10.2.0.9:50051", true, time.Hour),
+		flow("10.7.0.5:700", "10.2.0.9:2049", true, time.Hour),
+		flow("10.7.0.5:40000", "10.2.0.9:22", true, time.Hour),
+		flow("10.2.0.9:40000", "10.7.0.5:53", false, time.Minute),
 		translated("192.168.1.5:40000", "10.7.7.5"),
+		mapped,
+	}
+	denied := flow("10.2.0.9:443", "10.7.0.5:40000", true, time.Hour)
+	tables[0].flows = append(slices.Clone(want),
+		marked(denied, hostnet.MarkDenied), // the standby applies its own rules
+		marked(flow("10.2.0.9:444", "10.7.0.5:40000", true, time.Hour), hostnet.MarkAssumed),
+		marked(flow("10.7.0.5:50000", "10.2.0.9:22", true, time.Hour), hostnet.MarkRecheck),
 		translated("10.7.0.6:40000", "10.7.0.1"),                       // masqueraded
 		flow("192.168.1.6:40000", "10.2.0.9:5004", false, time.Minute), // should be mapped
-		flow("10.7.0.5:40000", "10.2.0.9:22", true, time.Hour),         // needs no entry
-		flow("10.2.0.9:40000", "10.7.0.5:53", false, time.Hour),        // inbound: the rules decide
+		flow("10.2.0.9:701", "10.7.7.6:2049", true, time.Hour),         // should be mapped
 		flow("10.7.0.5:40000", "192.0.2.1:53", false, time.Hour),       // not into the mesh
 		flow("10.8.0.5:40000", "10.2.0.9:53", false, time.Hour),        // not granted
-		flow("10.7.0.5:40000", "[fd02::9]:53", false, time.Hour),
-	}
-	if _, err := services[1].copy(t.Context()); err != nil || tables[1].flows != nil {
-		t.Errorf("without an ACL: %v, %v", tables[1].flows, err)
-	}
-	denyAll(t, locals[1])
-	want := []hostnet.Flow{tables[0].flows[0], flow("10.7.0.5:700", "10.2.0.9:2049", true, maxTimeout), tables[0].flows[2], tables[0].flows[3]}
+		flow("10.7.0.5:40000", "[fd02::9]:53", false, time.Hour))
+	tables[0].flows[1].Timeout = 100 * maxTimeout
+	want = append(want, denied)
 	if answered, err := services[1].copy(t.Context()); err != nil || !answered || !slices.Equal(tables[1].flows, want) {
 		t.Errorf("got %v, %v, %v; want %v", tables[1].flows, answered, err, want)
 	}
 }
 
-func TestStandbyCopiesInboundConnectionsFromLowPortsForRecheck(t *testing.T) {
-	locals, services, tables := newPair(t)
-	marked := func(f hostnet.Flow) hostnet.Flow { f.Recheck = true; return f }
-	midstream := func(f hostnet.Flow) hostnet.Flow { f.Midstream = true; return f }
-	mapped := flow("10.2.0.9:701", "10.7.7.5:2049", true, time.Hour)
-	mapped.NATTo = netip.MustParseAddr("192.168.1.5")
-	tables[0].flows = []hostnet.Flow{
-		flow("10.2.0.9:701", "10.7.0.5:2049", true, time.Hour),
-		marked(midstream(flow("10.2.0.9:702", "10.7.0.5:50000", true, time.Hour))),
-		mapped,
-		flow("10.2.0.9:20", "10.7.0.5:40000", true, time.Hour),
-		midstream(flow("10.2.0.9:443", "10.7.0.5:40000", true, time.Hour)), // may have begun with a reply
-		marked(flow("10.2.0.9:40000", "10.7.0.5:22", true, time.Hour)),     // the ports tell
-		marked(flow("10.7.0.5:50000", "10.2.0.9:40000", true, time.Hour)),  // began with a reply
-		flow("10.2.0.9:123", "10.7.0.5:123", false, time.Hour),
-		flow("10.2.0.9:701", "10.7.7.6:2049", true, time.Hour), // should be mapped
-		flow("10.2.0.9:701", "10.8.0.5:2049", true, time.Hour), // not granted
+func TestOutboundConnectionsAreRestoredOnceAfterAReboot(t *testing.T) {
+	_, services, tables := newPair(t)
+	outbound := flow("10.7.0.5:40000", "10.2.0.9:22", true, time.Hour)
+	tables[0].flows = []hostnet.Flow{outbound, flow("10.2.0.9:40000", "10.7.0.5:22", true, time.Hour)}
+	if err := services[0].store(); err != nil {
+		t.Fatal(err)
 	}
-	denyAll(t, locals[1])
-	want := []hostnet.Flow{marked(tables[0].flows[0]), marked(flow("10.2.0.9:702", "10.7.0.5:50000", true, time.Hour)), marked(mapped), marked(tables[0].flows[3])}
-	if _, err := services[1].copy(t.Context()); err != nil || !slices.Equal(tables[1].flows, want) {
-		t.Errorf("got %v, %v; want %v", tables[1].flows, err, want)
+	for _, want := range [][]hostnet.Flow{{outbound}, nil} {
+		tables[0].flows = nil
+		if err := services[0].restore(); err != nil || !slices.Equal(tables[0].flows, want) {
+			t.Errorf("got %v, %v; want %v", tables[0].flows, err, want)
+		}
 	}
 }
 
@@ -149,11 +139,10 @@ func TestFlowsAreRefusedToOtherSitesAndLimited(t *testing.T) {
 }
 
 func TestGatewayGetsCopiesBackOnlyAfterItsStart(t *testing.T) {
-	locals, services, tables := newPair(t)
+	_, services, tables := newPair(t)
 	idle := flow("10.7.0.5:700", "10.2.0.9:2049", true, time.Hour)
 	tables[0].flows = []hostnet.Flow{idle}
 	tables[0].flows[0].Unreplied = true
-	denyAll(t, locals[1])
 	for round := range startRounds + 1 {
 		tables[1].flows = nil
 		if _, err := services[1].copy(t.Context()); err != nil || slices.Contains(tables[1].flows, idle) != (round < startRounds) {
@@ -178,13 +167,16 @@ func TestOnlyRepeatedFailuresSlowTheCopiesDown(t *testing.T) {
 		locals, services, tables := newPair(t)
 		active := &failing{table: tables[0]}
 		services[0].cfg.Table = active
-		denyAll(t, locals[1])
 		go func() { _ = services[1].Run(t.Context()) }() // it returns nil
 		for _, pause := range []time.Duration{slowRounds*interval + interval/2, maxInterval - interval} {
 			time.Sleep(pause) // virtual
 			if got := active.attempts.Load(); got != slowRounds {
 				t.Errorf("%d requests, want %d", got, slowRounds)
 			}
+		}
+		services[1].RecordAccepted(locals[1].Add(locals[0].Gateway.Record()))
+		if synctest.Wait(); active.attempts.Load() != slowRounds+1 {
+			t.Error("a new record of the active gateway starts no copy")
 		}
 	})
 }

@@ -39,7 +39,7 @@ func (f *Firewall) chains(d Desired, others translation) []chainRules {
 	if d.Ports != (Ports{}) {
 		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)
 	}
-	if d.Policy.Denies() {
+	if d.Policy.Denies() || !f.noConntrack {
 		all = append(all, aclChains(f.link, d.Policy, *nftables.ChainPriorityMangle)...)
 	}
 	return append(all, expiryChains(f.link, d.Expiries)...)

@@ -27,8 +27,8 @@
 // Chain "outbound" returns for the sources that may enter the overlay. Chain "reject-source" rejects the rest
 // (docs/routing.md#which-sources-enter-the-mesh).
 //
-// Where other programs do NAT on this host, and only there, because it needs connection tracking, the
-// chains also return for packets whose destination was allowed when they came: for published ports
+// Where other programs do NAT on this host, the chains also return for packets whose destination was
+// allowed when they came: for published ports
 // of containers, and for answers to what this host masqueraded. A second base chain, "source", is just
 // before the rules that translate sources; the first chain that translates decides. It translates the
 // sources of this site to themselves when they go into the overlay, so that a rule which masquerades
@@ -39,8 +39,8 @@
 // Two more chains, "port-in" and "port-out", join the socket of the kernel's WireGuard with the port
 // of the gateway (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
 //
-// An ACL that denies something adds the chains "arriving", "ongoing", "judged", "leaving", "rejections", and one for
-// each name in it.
+// The chains "arriving" and "leaving" track connections for the ACL. An ACL that denies something adds the chains
+// "ongoing" and "judged", and one for each name in it.
 // A second table has a copy of these and of "inbound", "outbound" and "attached", which no other process can delete
 // (docs/decisions/0010-acl-in-an-owned-table.md). That table also exists while Blocked returns a subnet.
 //
@@ -118,7 +118,7 @@ type Desired struct {
 	// Source is the IPv4 address that replaces that of the overlay interface where a foreign rule masquerades one of
 	// Networks. Other sites must accept it from this gateway. Not valid: the address of the interface.
 	Source netip.Addr
-	// Own are addresses of this host that are translated to Source too. They turn connection tracking on.
+	// Own are addresses of this host that are translated to Source too.
 	Own []netip.Prefix
 	// ErrorSource replaces the source of this host's ICMP errors into the overlay, if it is an IPv4 address.
 	ErrorSource netip.Addr

@@ -41,6 +41,8 @@ type Firewall struct {
 	rejected  rejections
 	noReject  bool // the kernel cannot send ICMP errors from tables of family inet
 	noNAT     bool // the kernel cannot translate in tables of family inet
+
+	noConntrack bool // the kernel lacks nft_ct
 }
 
 // Open deletes a table that an earlier run left for this interface, or keeps it. It fails
@@ -162,6 +164,14 @@ func (f *Firewall) installSupported(d Desired, others translation) (err error) {
 			f.drops.group, f.noReject, f.rejected.read = d.logGroup, !d.reject, 0
 			return nil
 		}
+	}
+	if errors.Is(err, errors.ErrUnsupported) && !d.Policy.Denies() && !f.noConntrack {
+		f.noConntrack = true
+		if err = f.install(d, others); err == nil {
+			f.drops.group = 0
+			f.log.Info("connections are not tracked, so an ACL cannot be enforced; that needs the module nft_ct")
+		}
+		f.noConntrack = err == nil
 	}
 	return err
 }

@@ -148,6 +148,25 @@ func TestKernelThatCannotRejectDropsUnannouncedSources(t *testing.T) {
 	}
 }
 
+func TestKernelWithoutConntrackGetsAllOtherRules(t *testing.T) {
+	k := &fakeKernel{generations: []uint32{1}, change: func(batch []byte) error {
+		if bytes.Contains(batch, []byte("arriving")) {
+			return unix.ENOENT
+		}
+		return nil
+	}}
+	f, err := open(Config{Link: "pm0"}, k.kernel())
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := f.Apply(someDesired); err != nil || !bytes.Contains(k.made, []byte("inbound")) {
+		t.Errorf("Apply = %v, made %q", err, k.made)
+	}
+	if err := f.Apply(Desired{Policy: mustFilter(t, "deny from any to any")}); !errors.Is(err, errors.ErrUnsupported) {
+		t.Errorf("with an ACL: %v", err)
+	}
+}
+
 func TestListingsAreOfOneMoment(t *testing.T) {
 	tables := nftablesMessage(unix.NFT_MSG_GETTABLE)
 	k := &fakeKernel{generations: []uint32{1, 2, 2, 3, 3}} // changes twice while they are read

@@ -12,29 +12,25 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
 )
 
-// Bits of linux/netfilter/nf_conntrack_common.h.
-const (
-	// assured is IPS_ASSURED: a TCP connection has had an answer other than a reset, and a further segment.
-	assured = 1 << 2
-	// confirmed is IPS_CONFIRMED: the first packet of the connection has passed this host. Unlike "established" it
-	// holds for flows without replies.
-	confirmed = 1 << 3
-)
+// confirmed is IPS_CONFIRMED of linux/netfilter/nf_conntrack_common.h: the first packet of the connection has passed
+// this host. Unlike "established" it holds for flows without replies.
+const confirmed = 1 << 3
 
 // aclChains applies the ACL to the first packet of each connection out of the overlay: after
 // conntrack, and before foreign DNAT. Names have chains of their own, so that the number of rules is
 // the sum of ACL lines and prefixes, not their product.
+//
+// An ACL that denies nothing only tracks connections, so that its first deny rule knows who has opened them.
 func aclChains(link string, f policy.Filter, priority nftables.ChainPriority) []chainRules {
-	all := []chainRules{{
-		chain: baseChain("arriving", nftables.ChainHookPrerouting, priority),
-		rules: [][]expr.Any{
-			slices.Concat(matchLink(expr.MetaKeyIIFNAME, link), jumpTo("ongoing")),
-			slices.Concat(matchLink(expr.MetaKeyIIFNAME, link), jumpTo("judged")),
-		},
-	}, {
-		chain: &nftables.Chain{Name: "judged"},
-	}, ongoingChain()}
-	all = append(all, leavingChains(link, priority)...)
+	in, out := matchLink(expr.MetaKeyIIFNAME, link), matchLink(expr.MetaKeyOIFNAME, link)
+	arriving := chainRules{baseChain("arriving", nftables.ChainHookPrerouting, priority), [][]expr.Any{markMidstream(in, hostnet.MarkAssumed)}}
+	leaving := chainRules{baseChain("leaving", nftables.ChainHookPostrouting, priority), [][]expr.Any{markMidstream(out, hostnet.MarkRecheck)}}
+	if !f.Denies() {
+		return []chainRules{arriving, leaving}
+	}
+	arriving.rules = slices.Concat([][]expr.Any{slices.Concat(in, jumpTo("ongoing"))}, arriving.rules, [][]expr.Any{slices.Concat(in, jumpTo("judged"))})
+	leaving.rules = append(leaving.rules, dropDenied(out))
+	all := []chainRules{arriving, {chain: &nftables.Chain{Name: "judged"}}, ongoingChain(), leaving}
 	groups := make(map[policy.Rule]string)
 	for _, r := range f.Rules {
 		then := decide(expr.VerdictAccept)
@@ -68,63 +64,24 @@ const (
 	tcpACK = 0x10
 )
 
-// ongoingChain accepts what belongs to a connection that has begun. Conntrack may not know it: after a failover or a
-// reboot, or if it is older than the first deny rule. So segments that cannot open a connection also pass from the
-// port of a server to that of a client. They create a conntrack entry, which is why a SYN always meets the rules.
+// ongoingChain decides about the packets of connections that conntrack knows. A SYN always meets the rules, because an
+// entry may outlive its connection.
 func ongoingChain() chainRules {
-	toClient := slices.Concat(matchTCP(), matchEphemeral(sourcePort, false), matchEphemeral(destinationPort, true))
-	acknowledges := slices.Concat(toClient, matchTCPFlags(tcpSYN|tcpACK, tcpACK))
 	return chainRules{chain: &nftables.Chain{Name: "ongoing"}, rules: [][]expr.Any{
 		slices.Concat(matchTCP(), matchTCPFlags(tcpSYN|tcpACK, tcpSYN), decide(expr.VerdictReturn)),
 		slices.Concat(matchConnMark(hostnet.MarkRecheck), matchTCP(), decide(expr.VerdictReturn)),
+		dropDenied(nil),
 		slices.Concat(matchStatus(confirmed, true), decide(expr.VerdictAccept)),
-		slices.Concat(acknowledges, setConnMark(hostnet.MarkAssumed)),
-		slices.Concat(acknowledges, decide(expr.VerdictAccept)),
-		slices.Concat(toClient, matchTCPFlags(tcpSYN|tcpRST, tcpRST), decide(expr.VerdictAccept)),
 	}}
 }
 
-// ICMP types (RFC 792, RFC 4443).
-const (
-	icmpEchoReply   = 0
-	icmpv6TooBig    = 2
-	icmpv6EchoReply = 129
-)
+// markMidstream marks the entry that conntrack makes for a TCP connection whose SYN it has not seen, as after a reboot.
+func markMidstream(match []expr.Any, mark hostnet.Mark) []expr.Any {
+	return slices.Concat(match, matchStatus(confirmed, false), matchTCP(), matchTCPFlags(tcpSYN, 0), setConnMark(mark))
+}
 
-// leavingChains see what goes into the overlay for connections that conntrack has not seen begin.
-//
-// A segment to the port of a client makes conntrack take the server for the initiator, and the client's segments for
-// replies. These must meet the rules instead. And a reset or an ICMP error in answer to a segment that ongoingChain
-// let pass by its ports would tell a denied site which hosts exist.
-func leavingChains(link string, priority nftables.ChainPriority) []chainRules {
-	out := matchLink(expr.MetaKeyOIFNAME, link)
-	invalid := []expr.Any{ // also without an entry
-		&expr.Ct{Register: 1, Key: expr.CtKeySTATE},
-		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binary.NativeEndian.AppendUint32(nil, expr.CtStateBitINVALID)},
-	}
-	icmp, icmpv6 := matchRule(policy.Rule{Protocol: policy.ICMP}), matchRule(policy.Rule{Protocol: policy.ICMPv6})
-	ofType := func(kind byte) []expr.Any {
-		return []expr.Any{&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Len: 1}, &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: []byte{kind}}}
-	}
-	drop := []expr.Any{&expr.Counter{}, &expr.Verdict{Kind: expr.VerdictDrop}}
-	return []chainRules{{
-		chain: baseChain("leaving", nftables.ChainHookPostrouting, priority),
-		rules: [][]expr.Any{
-			slices.Concat(out, matchStatus(confirmed, false), matchTCP(), matchTCPFlags(tcpSYN, 0), matchEphemeral(destinationPort, true), setConnMark(hostnet.MarkRecheck)),
-			slices.Concat(out, matchStatus(assured, false), matchConnMark(hostnet.MarkAssumed), jumpTo("rejections")),
-			slices.Concat(out, invalid, jumpTo("rejections")),
-		},
-	}, {
-		chain: &nftables.Chain{Name: "rejections"},
-		rules: [][]expr.Any{
-			slices.Concat(matchTCP(), matchTCPFlags(tcpRST, tcpRST), matchEphemeral(sourcePort, true), matchEphemeral(destinationPort, false), drop),
-			slices.Concat(icmp, ofType(icmpEchoReply), decide(expr.VerdictReturn)),
-			slices.Concat(icmpv6, ofType(icmpv6EchoReply), decide(expr.VerdictReturn)),
-			slices.Concat(icmpv6, ofType(icmpv6TooBig), decide(expr.VerdictReturn)),
-			slices.Concat(icmp, drop),
-			slices.Concat(icmpv6, drop),
-		},
-	}}
+func dropDenied(match []expr.Any) []expr.Any {
+	return slices.Concat(match, matchConnMark(hostnet.MarkDenied), []expr.Any{&expr.Counter{}}, decide(expr.VerdictDrop))
 }
 
 func decide(kind expr.VerdictKind) []expr.Any { return []expr.Any{&expr.Verdict{Kind: kind}} }
@@ -137,18 +94,6 @@ const (
 	destinationPort = 2
 )
 
-// matchEphemeral matches a port that is, or is not, in the range of clients.
-func matchEphemeral(offset uint32, is bool) []expr.Any {
-	op := expr.CmpOpLt
-	if is {
-		op = expr.CmpOpGte
-	}
-	return []expr.Any{
-		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Offset: offset, Len: 2},
-		&expr.Cmp{Op: op, Register: 1, Data: binary.BigEndian.AppendUint16(nil, policy.EphemeralPorts)},
-	}
-}
-
 // loadConnMark puts (mark & mask) ^ xor into register 1.
 func loadConnMark(mask, xor uint32) []expr.Any {
 	return []expr.Any{
@@ -157,12 +102,12 @@ func loadConnMark(mask, xor uint32) []expr.Any {
 	}
 }
 
-func matchConnMark(mark uint32) []expr.Any {
-	return append(loadConnMark(hostnet.MarkMask, 0), &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binary.NativeEndian.AppendUint32(nil, mark)})
+func matchConnMark(mark hostnet.Mark) []expr.Any {
+	return append(loadConnMark(hostnet.MarkMask, 0), &expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binary.NativeEndian.AppendUint32(nil, uint32(mark))})
 }
 
-func setConnMark(mark uint32) []expr.Any {
-	return append(loadConnMark(^hostnet.MarkMask, mark), &expr.Ct{Register: 1, SourceRegister: true, Key: expr.CtKeyMARK})
+func setConnMark(mark hostnet.Mark) []expr.Any {
+	return append(loadConnMark(^hostnet.MarkMask, uint32(mark)), &expr.Ct{Register: 1, SourceRegister: true, Key: expr.CtKeyMARK})
 }
 
 func matchRule(r policy.Rule) (match []expr.Any) {

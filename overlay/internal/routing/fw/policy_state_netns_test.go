@@ -41,37 +41,49 @@ func mustDial(t *testing.T, from, to *peer, local, remote string) (client, serve
 // passes reports whether a byte arrives in time.
 func passes(from, to net.Conn, within time.Duration) bool {
 	_, _ = from.Write([]byte{1})
-	_ = to.SetDeadline(time.Now().Add(within))
+	_ = to.SetReadDeadline(time.Now().Add(within))
 	_, err := io.ReadFull(to, make([]byte, 1))
 	return err == nil
 }
 
-// A gateway that has not tracked the connections is like a standby after a failover, or one after a reboot.
-func TestFirstDenyRuleKeepsOutboundConnectionsAndEndsDeniedOnes(t *testing.T) {
+func TestFirstDenyRuleKeepsOutboundConnections(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
 	lan, far := newWorld(t)
-	client4, server4 := mustDial(t, lan, far, "192.168.10.2:40000", "192.168.20.2:7000")
+	f := mustOpen(t, "pm0")
+	mustApply(t, f, Desired{})
+	client4, server4 := mustDial(t, lan, far, "192.168.10.2:700", "192.168.20.2:50000")
 	client6, server6 := mustDial(t, lan, far, "[fd10::2]:40000", "[fd20::2]:7000")
-	deniedClient, deniedServer := mustDial(t, far, lan, "192.168.20.2:40001", "192.168.10.2:7001")
-	highClient, highServer := mustDial(t, far, lan, "192.168.20.2:40003", "192.168.10.2:50000")
-	allowedClient, allowedServer := mustDial(t, far, lan, "192.168.20.2:40004", "192.168.10.2:22")
-	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "allow from any to any tcp 22\ndeny from any to any")})
-	if !passes(allowedServer, allowedClient, testwait.Deadline) || !passes(allowedClient, allowedServer, testwait.Deadline) {
-		t.Error("an allowed connection ends")
-	}
-	if passes(highClient, highServer, 200*time.Millisecond) {
-		t.Error("a denied connection to an ephemeral port goes on")
-	}
-	if passes(deniedServer, deniedClient, testwait.Deadline); passes(deniedClient, deniedServer, 200*time.Millisecond) {
-		t.Error("a denied connection goes on after its server has sent")
-	}
+	mustApply(t, f, Desired{Policy: mustFilter(t, "deny from any to any")})
 	if !passes(server4, client4, testwait.Deadline) || !passes(server6, client6, testwait.Deadline) {
 		t.Error("a client that only listens gets nothing")
 	}
 	if _, _, err := connect(t, far, lan, "192.168.10.2:40002"); err == nil {
 		t.Error("an ephemeral port is reached")
+	}
+}
+
+// A gateway that has not tracked the connections is like one after a crash of its host.
+func TestConnectionWithoutAnEntryCountsAsInboundWhateverItsPorts(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	var denied [][2]net.Conn
+	for _, ports := range [][2]string{{"40001", "7001"}, {"16000", "7002"}, {"800", "2049"}, {"80", "50000"}, {"40003", "50001"}} {
+		client, server := mustDial(t, far, lan, "192.168.20.2:"+ports[0], "192.168.10.2:"+ports[1])
+		denied = append(denied, [2]net.Conn{client, server})
+	}
+	allowedClient, allowedServer := mustDial(t, far, lan, "192.168.20.2:40004", "192.168.10.2:22")
+	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "allow from any to any tcp 22\ndeny from any to any")})
+	if !passes(allowedServer, allowedClient, testwait.Deadline) || !passes(allowedClient, allowedServer, testwait.Deadline) {
+		t.Error("an allowed connection ends")
+	}
+	for _, c := range denied {
+		if passes(c[1], c[0], testwait.Deadline); passes(c[0], c[1], 100*time.Millisecond) {
+			t.Errorf("the denied connection from %v goes on after its server has sent", c[0].LocalAddr())
+		}
 	}
 }
 
@@ -137,25 +149,25 @@ func TestDeniedSiteCannotDetectHostsWithSegmentsWithoutSYN(t *testing.T) {
 	}
 }
 
-func TestRecheckedConnectionFollowsTheRules(t *testing.T) {
+func TestDeniedConnectionStopsInBothDirectionsUntilItIsAdmitted(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
 	lan, far := newWorld(t)
-	f, before := mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any udp")}
-	mustApply(t, f, before)
+	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any udp")})
 	client, server := mustDial(t, far, lan, "192.168.20.2:80", "192.168.10.2:50000")
-	mustApply(t, f, Desired{Policy: mustFilter(t, "deny from any to any")})
-	for _, want := range []int{1, 0} {
-		n, err := hostnet.Conntrack{}.Revise([]netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}, func(hostnet.Connection) hostnet.Revision { return hostnet.Recheck })
-		if n != want || err != nil {
-			t.Fatalf("%d entries changed, want %d: %v", n, want, err)
+	revise := func(r hostnet.Revision) {
+		for _, want := range []int{1, 0} {
+			n, err := hostnet.Conntrack{}.Revise([]netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}, func(hostnet.Connection) hostnet.Revision { return r })
+			if n != want || err != nil {
+				t.Fatalf("%d entries changed, want %d: %v", n, want, err)
+			}
 		}
 	}
-	if passes(server, client, testwait.Deadline); passes(client, server, 200*time.Millisecond) {
+	if revise(hostnet.Deny); passes(server, client, 100*time.Millisecond) || passes(client, server, 100*time.Millisecond) {
 		t.Error("a denied connection goes on")
 	}
-	if mustApply(t, f, before); !passes(client, server, testwait.Deadline) {
+	if revise(hostnet.Admit); !passes(client, server, testwait.Deadline) || !passes(server, client, testwait.Deadline) {
 		t.Error("it does not go on when it is allowed again")
 	}
 }
@@ -174,7 +186,7 @@ func TestOnlyEntriesWithoutSYNAreMidstream(t *testing.T) {
 	for _, revision := range []hostnet.Revision{hostnet.Loosen, hostnet.Keep} {
 		midstream := make(map[uint16]bool)
 		_, err := hostnet.Conntrack{}.Revise([]netip.Prefix{netip.MustParsePrefix("0.0.0.0/0")}, func(c hostnet.Connection) hostnet.Revision {
-			midstream[c.FromPort] = c.Midstream
+			midstream[c.FromPort] = c.Mark.Midstream()
 			return revision
 		})
 		if want := map[uint16]bool{80: false, 81: true}; err != nil || !maps.Equal(midstream, want) {
@@ -183,18 +195,21 @@ func TestOnlyEntriesWithoutSYNAreMidstream(t *testing.T) {
 	}
 }
 
-func TestCopyOfInboundConnectionFollowsTheRules(t *testing.T) {
+func TestCopyReplacesAnEntryThatBeganInMidstream(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
 	lan, far := newWorld(t)
 	deniedClient, deniedServer := mustDial(t, far, lan, "192.168.20.2:701", "192.168.10.2:2049")
-	allowedClient, allowedServer := mustDial(t, far, lan, "192.168.20.2:702", "192.168.10.2:22")
-	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "allow from any to any tcp 22\ndeny from any to any")})
+	allowedClient, allowedServer := mustDial(t, lan, far, "192.168.10.2:702", "192.168.20.2:22")
+	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any")})
+	if !passes(deniedServer, deniedClient, testwait.Deadline) || !passes(allowedClient, allowedServer, testwait.Deadline) {
+		t.Fatal("the local host cannot send")
+	}
 	var copies []hostnet.Flow
-	for _, c := range []net.Conn{deniedClient, allowedClient} {
+	for c, mark := range map[net.Conn]hostnet.Mark{deniedClient: hostnet.MarkDenied, allowedClient: 0} {
 		from, to := netip.MustParseAddrPort(c.LocalAddr().String()), netip.MustParseAddrPort(c.RemoteAddr().String())
-		copies = append(copies, hostnet.Flow{From: from, To: to, TCP: true, Recheck: true, Timeout: time.Hour})
+		copies = append(copies, hostnet.Flow{From: from, To: to, TCP: true, Mark: mark, Timeout: time.Hour})
 	}
 	if err := (hostnet.Conntrack{}).Add(copies); err != nil {
 		t.Fatal(err)
@@ -206,8 +221,8 @@ func TestCopyOfInboundConnectionFollowsTheRules(t *testing.T) {
 	if !passes(allowedServer, allowedClient, testwait.Deadline) || !passes(allowedClient, allowedServer, testwait.Deadline) {
 		t.Error("an allowed connection ends")
 	}
-	if passes(deniedServer, deniedClient, testwait.Deadline); passes(deniedClient, deniedServer, 200*time.Millisecond) {
-		t.Error("a denied connection goes on after its server has sent")
+	if passes(deniedServer, deniedClient, 100*time.Millisecond) || passes(deniedClient, deniedServer, 100*time.Millisecond) {
+		t.Error("a denied connection goes on")
 	}
 }
 

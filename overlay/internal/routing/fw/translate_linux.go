@@ -11,8 +11,7 @@ import (
 )
 
 // Other programs do NAT on this host: container engines, and hand-written rules. Our rules about it
-// need conntrack, which costs a router a lot and can overflow; so they are added only where conntrack
-// is already on.
+// are added only then.
 
 // translation says how others translate addresses.
 type translation struct {

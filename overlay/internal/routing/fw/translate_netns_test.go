@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"net"
 	"net/netip"
-	"slices"
 	"strings"
 	"testing"
 
@@ -209,29 +208,29 @@ func TestWhoTranslatesIntoTheMeshOnPurposeIsLeftAlone(t *testing.T) {
 	}
 }
 
-func TestConnectionsAreTrackedOnlyWhereSomebodyTranslates(t *testing.T) {
+func TestRulesAboutNATExistOnlyWhileAnotherProgramTranslates(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
 	f := mustOpen(t, "pm0")
 	d := Desired{MTU: 1420, Restrict: true, Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.10.0/24")}}
-	tracks := func() bool {
+	translates := func() bool {
 		table := sh(t, "nft list table inet planetmesh-pm0")
-		return slices.Contains(strings.Fields(table), "ct") || strings.Contains(table, "nat")
+		return strings.Contains(table, "ct original") || strings.Contains(table, "nat")
 	}
 	mustApply(t, f, d)
-	if tracks() {
-		t.Error("our table switches connection tracking on")
+	if translates() {
+		t.Error("our table has rules about NAT")
 	}
 	sh(t, "nft add table ip n; nft 'add chain ip n p { type nat hook postrouting priority srcnat; }'")
 	mustApply(t, f, d)
-	if !tracks() {
+	if !translates() {
 		t.Error("our table does not look at what was translated")
 	}
 	sh(t, "nft delete table ip n")
 	mustApply(t, f, d)
-	if tracks() {
-		t.Error("our table keeps connection tracking on")
+	if translates() {
+		t.Error("our table keeps its rules about NAT")
 	}
 }
 

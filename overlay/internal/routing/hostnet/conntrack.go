@@ -2,22 +2,30 @@ package hostnet
 
 import "net/netip"
 
-// The ACL keeps a value in the top byte of the conntrack mark, of TCP connections only.
+// Mark is the value that the ACL keeps in the top byte of a conntrack mark. An entry without a Mark began with the
+// first packet of its connection, and the rules allow that connection.
+type Mark uint32
+
+// The marks, and the bits that they use.
 const (
 	MarkMask uint32 = 0xff << 24
-	// MarkRecheck says that every segment out of the overlay must meet the rules.
-	MarkRecheck uint32 = RouteProtocol << 24
-	// MarkAssumed says that the first segment passed as a reply because of its ports.
-	MarkAssumed uint32 = (RouteProtocol + 1) << 24
+	// MarkRecheck says that the initiator of a TCP connection is unknown, so every segment must meet the rules.
+	MarkRecheck Mark = RouteProtocol << 24
+	// MarkAssumed says that the initiator of a TCP connection is unknown, and that the rules allow it from the mesh.
+	MarkAssumed Mark = (RouteProtocol + 1) << 24
+	// MarkDenied stops the packets of both directions.
+	MarkDenied Mark = (RouteProtocol + 2) << 24
 )
+
+// Midstream reports whether the entry began in the middle of its connection, so that its source may be the server.
+func (m Mark) Midstream() bool { return m == MarkRecheck || m == MarkAssumed }
 
 // Connection is a conntrack entry, with its addresses before and after NAT.
 type Connection struct {
 	From, To, NATFrom, NATTo netip.Addr
 	FromPort, ToPort         uint16
 	Protocol                 uint8
-	// Midstream says that conntrack has not seen the SYN of a TCP connection, so From may be its server.
-	Midstream bool
+	Mark                     Mark
 }
 
 // Revision is a change of a conntrack entry.
@@ -28,5 +36,7 @@ const (
 	Keep    Revision = iota
 	Delete           // the next packet makes a new entry
 	Recheck          // set MarkRecheck
+	Deny             // set MarkDenied
+	Admit            // remove MarkDenied
 	Loosen           // stop checking sequence numbers
 )

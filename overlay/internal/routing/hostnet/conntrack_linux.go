@@ -76,8 +76,12 @@ func reviseSome(family uint8, decide func(Connection) Revision) (n int, more boo
 		switch revision := decide(c); {
 		case revision == Delete:
 			r.operation = nl.IPCTNL_MSG_CT_DELETE
-		case revision == Recheck && !e.recheck:
+		case revision == Recheck && e.mark != MarkRecheck:
 			r.data = encodeMark(MarkRecheck)
+		case revision == Deny && e.mark != MarkDenied:
+			r.data = encodeMark(MarkDenied)
+		case revision == Admit && e.mark == MarkDenied:
+			r.data = encodeMark(0)
 		case revision == Loosen && !e.liberal:
 			r.data = encodeTCP()
 		default:

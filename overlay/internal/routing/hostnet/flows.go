@@ -1,6 +1,7 @@
 package hostnet
 
 import (
+	"cmp"
 	"net/netip"
 	"time"
 )
@@ -12,12 +13,22 @@ type Flow struct {
 	// NATFrom and NATTo replace the addresses of From and To. The zero value is no translation.
 	NATFrom, NATTo netip.Addr
 	TCP            bool
-	// Recheck says that the entry has MarkRecheck.
-	Recheck bool
-	// Midstream is Connection.Midstream. Add ignores it.
-	Midstream bool
+	Mark           Mark
 	// Unreplied says that no reply has passed this host, as with an entry that Add has made. Add ignores it.
 	Unreplied bool
 	// Timeout is how long the entry stays without another packet.
 	Timeout time.Duration
+}
+
+// Connection returns the flow as Revise describes it, without its mark.
+func (f Flow) Connection() Connection {
+	const tcp, udp = 6, 17 // IANA protocol numbers
+	c := Connection{
+		From: f.From.Addr(), To: f.To.Addr(), NATFrom: cmp.Or(f.NATFrom, f.From.Addr()), NATTo: cmp.Or(f.NATTo, f.To.Addr()),
+		FromPort: f.From.Port(), ToPort: f.To.Port(), Protocol: udp,
+	}
+	if f.TCP {
+		c.Protocol = tcp
+	}
+	return c
 }

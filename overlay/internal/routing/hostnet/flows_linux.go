@@ -13,12 +13,11 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// IPS_SEEN_REPLY of linux/netfilter/nf_conntrack_common.h; TCP_CONNTRACK_ESTABLISHED, IP_CT_TCP_FLAG_WINDOW_SCALE and
+// IPS_SEEN_REPLY of linux/netfilter/nf_conntrack_common.h; TCP_CONNTRACK_ESTABLISHED and
 // IP_CT_TCP_FLAG_BE_LIBERAL of nf_conntrack_tcp.h.
 const (
 	seenReply      = 1 << 1
 	tcpEstablished = 3
-	tcpWindowScale = 0x01
 	tcpLiberal     = 0x08
 )
 
@@ -42,12 +41,7 @@ type flowKey struct {
 
 func (k flowKey) reversed() flowKey { return flowKey{k.to, k.from, k.protocol} }
 
-func (f Flow) key() flowKey {
-	if f.TCP {
-		return flowKey{f.From, f.To, unix.IPPROTO_TCP}
-	}
-	return flowKey{f.From, f.To, unix.IPPROTO_UDP}
-}
+func (f Flow) key() flowKey { return flowKey{f.From, f.To, f.Connection().Protocol} }
 
 // flowEntry is an entry of the table.
 type flowEntry struct {
@@ -56,14 +50,13 @@ type flowEntry struct {
 	open            bool // for TCP: established, and neither side has closed
 	replied         bool // both sides have sent
 	liberal         bool // sequence numbers are not checked
-	midstream       bool // conntrack has not seen the SYN
-	recheck         bool // it has MarkRecheck
+	mark            Mark
 }
 
 func (e flowEntry) connection() Connection {
 	return Connection{
 		From: e.original.from.Addr(), To: e.original.to.Addr(), NATFrom: e.reply.to.Addr(), NATTo: e.reply.from.Addr(),
-		FromPort: e.original.from.Port(), ToPort: e.original.to.Port(), Protocol: e.original.protocol, Midstream: e.midstream,
+		FromPort: e.original.from.Port(), ToPort: e.original.to.Port(), Protocol: e.original.protocol, Mark: e.mark,
 	}
 }
 
@@ -72,7 +65,7 @@ func (Conntrack) Flows(each func(Flow)) error {
 	return listFlows(func(e flowEntry) {
 		f := Flow{
 			From: e.original.from, To: e.original.to, TCP: e.original.protocol == unix.IPPROTO_TCP,
-			Recheck: e.recheck, Midstream: e.midstream, Unreplied: !e.replied, Timeout: e.timeout,
+			Mark: e.mark, Unreplied: !e.replied, Timeout: e.timeout,
 		}
 		if source := e.reply.to.Addr(); source != f.From.Addr() {
 			f.NATFrom = source
@@ -86,42 +79,45 @@ func (Conntrack) Flows(each func(Flow)) error {
 	})
 }
 
-// Add makes the kernel track flows that another host has seen, so TCP sequence numbers are not checked. An existing
-// entry never gets a shorter timeout. A flow without Recheck removes MarkRecheck from it; one with Recheck only extends
-// an entry of the same direction. Add goes on after an error, and returns the first.
-func (Conntrack) Add(flows []Flow) error {
-	missing, outdated := make(map[flowKey]Flow, len(flows)), make(map[flowKey]Flow)
+// Add makes the kernel track flows that another host has seen begin, so TCP sequence numbers are not checked. An
+// existing entry of the same direction gets the mark of the flow, and never a shorter timeout. An entry of the opposite
+// direction is replaced if it began in midstream. Add goes on after an error, and returns the first.
+func (Conntrack) Add(flows []Flow) (first error) {
+	missing := make(map[flowKey]Flow, len(flows))
 	for _, f := range flows {
 		missing[f.key()] = f
 	}
-	first := listFlows(func(e flowEntry) {
-		for _, key := range [...]flowKey{e.original, e.reply} {
-			f, wanted := missing[key]
-			delete(missing, key)
-			expires := e.timeout < f.Timeout/2
-			update := expires || f.TCP && !e.liberal || e.recheck
-			if f.Recheck {
-				update = expires && key == e.original
-			}
-			if wanted && update {
+	outdated, reversed := make(map[flowKey][]byte), make(map[flowKey][]byte)
+	if err := listFlows(func(e flowEntry) {
+		if f, wanted := missing[e.original]; wanted {
+			delete(missing, e.original)
+			if e.timeout < f.Timeout/2 || f.TCP && !e.liberal || e.mark != f.Mark {
 				f.Timeout = max(f.Timeout, e.timeout)
 				f.NATFrom, f.NATTo = netip.Addr{}, netip.Addr{} // the kernel refuses to change a translation
-				outdated[key] = f
+				outdated[e.original] = encodeFlow(f, e.mark)
 			}
+		} else if _, wanted := missing[e.reply]; wanted && e.mark.Midstream() {
+			reversed[e.original] = encodeTuple(nl.CTA_TUPLE_ORIG, e.original)
+		} else {
+			delete(missing, e.reply)
 		}
-	})
-	if first != nil {
-		return first
+	}); err != nil {
+		return err
 	}
-	set := func(flows map[flowKey]Flow, flags int, overtaken error) {
-		for _, f := range flows {
-			if err := conntrack(uint8(familyOf(f.From.Addr())), nl.IPCTNL_MSG_CT_NEW, flags|unix.NLM_F_ACK, encodeFlow(f), nil); err != nil && !errors.Is(err, overtaken) {
-				first = cmp.Or(first, fmt.Errorf("add conntrack entry from %v to %v: %w", f.From, f.To, err))
-			}
+	send := func(key flowKey, operation, flags int, data []byte, overtaken error) {
+		if err := conntrack(uint8(familyOf(key.from.Addr())), operation, flags|unix.NLM_F_ACK, data, nil); err != nil && !errors.Is(err, overtaken) {
+			first = cmp.Or(first, fmt.Errorf("add conntrack entry from %v to %v: %w", key.from, key.to, err))
 		}
 	}
-	set(missing, unix.NLM_F_CREATE|unix.NLM_F_EXCL, unix.EEXIST)
-	set(outdated, 0, unix.ENOENT)
+	for key, data := range reversed {
+		send(key, nl.IPCTNL_MSG_CT_DELETE, 0, data, unix.ENOENT)
+	}
+	for key, f := range missing {
+		send(key, nl.IPCTNL_MSG_CT_NEW, unix.NLM_F_CREATE|unix.NLM_F_EXCL, encodeFlow(f, 0), unix.EEXIST)
+	}
+	for key, data := range outdated {
+		send(key, nl.IPCTNL_MSG_CT_NEW, 0, data, unix.ENOENT)
+	}
 	return first
 }
 
@@ -150,10 +146,9 @@ func parseFlow(m []byte) (e flowEntry) {
 	e.open = e.original.protocol != unix.IPPROTO_TCP || bigEndian(attribute(tcp, nl.CTA_PROTOINFO_TCP_STATE)) == tcpEstablished
 	flags := bigEndian(attribute(tcp, nl.CTA_PROTOINFO_TCP_FLAGS_ORIGINAL)) >> 8 // flags, mask
 	e.liberal = flags&tcpLiberal != 0
-	// tcp_new of nf_conntrack_proto_tcp.c makes an entry without a SYN liberal. So does Loosen, but only a SYN has the
-	// window scale option.
-	e.midstream = e.liberal && flags&tcpWindowScale == 0
-	e.recheck = bigEndian(attribute(m, nl.CTA_MARK))&MarkMask == MarkRecheck
+	if m := Mark(bigEndian(attribute(m, nl.CTA_MARK)) & MarkMask); m.Midstream() || m == MarkDenied {
+		e.mark = m
+	}
 	return e
 }
 
@@ -182,18 +177,18 @@ func nested(kind uint16, attributes ...[]byte) []byte {
 }
 
 // encodeFlow has the reply tuple without translation. The kernel changes it for CTA_NAT_SRC and CTA_NAT_DST.
-func encodeFlow(f Flow) []byte {
+// had is the mark of the entry: other programs may use the same bits, so they are written only for a change.
+func encodeFlow(f Flow, had Mark) []byte {
 	b := slices.Concat(encodeTuple(nl.CTA_TUPLE_ORIG, f.key()), encodeTuple(nl.CTA_TUPLE_REPLY, f.key().reversed()),
 		leaf(nl.CTA_TIMEOUT, binary.BigEndian.AppendUint32(nil, uint32(f.Timeout/time.Second))),
 		encodeNAT(ctaNATSource, f.NATFrom), encodeNAT(ctaNATTarget, f.NATTo))
+	if f.Mark != had {
+		b = append(b, encodeMark(f.Mark)...)
+	}
 	if !f.TCP {
 		return b
 	}
-	var mark uint32
-	if f.Recheck {
-		mark = MarkRecheck
-	}
-	return slices.Concat(b, encodeMark(mark), encodeTCP(leaf(nl.CTA_PROTOINFO_TCP_STATE, []byte{tcpEstablished})))
+	return append(b, encodeTCP(leaf(nl.CTA_PROTOINFO_TCP_STATE, []byte{tcpEstablished}))...)
 }
 
 // encodeNAT returns nothing for the zero address.
@@ -215,8 +210,8 @@ func encodeTCP(more ...[]byte) []byte {
 }
 
 // encodeMark sets the bits of MarkMask.
-func encodeMark(mark uint32) []byte {
-	return slices.Concat(leaf(nl.CTA_MARK, binary.BigEndian.AppendUint32(nil, mark)), leaf(ctaMarkMask, binary.BigEndian.AppendUint32(nil, MarkMask)))
+func encodeMark(mark Mark) []byte {
+	return slices.Concat(leaf(nl.CTA_MARK, binary.BigEndian.AppendUint32(nil, uint32(mark))), leaf(ctaMarkMask, binary.BigEndian.AppendUint32(nil, MarkMask)))
 }
 
 func encodeTuple(kind uint16, key flowKey) []byte {

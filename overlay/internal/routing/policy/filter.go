@@ -5,13 +5,6 @@ import (
 	"slices"
 )
 
-// EphemeralPorts is the lowest port that Linux gives to clients (ip_local_port_range). Windows and macOS begin at
-// 49152 (RFC 6335).
-const EphemeralPorts = 32768
-
-// IsClient reports whether the ports of a TCP connection show which end has opened it, and that end has port own.
-func IsClient(own, other uint16) bool { return own >= EphemeralPorts && other < EphemeralPorts }
-
 // Sender is a gateway, with the sources that its packets may have.
 type Sender struct {
 	Organisation, Site string
@@ -53,12 +46,6 @@ func (f Filter) Denies() bool {
 	return slices.ContainsFunc(f.Rules, func(r Rule) bool { return !r.Allow })
 }
 
-// EndsConnections reports whether the filter also applies to established connections. The rule without a line, which
-// denies everything while the policy is being fetched, does not.
-func (f Filter) EndsConnections() bool {
-	return slices.ContainsFunc(f.Rules, func(r Rule) bool { return !r.Allow && r.Line != 0 })
-}
-
 // Flow is the first packet of a connection.
 type Flow struct {
 	From, To netip.Addr
@@ -68,6 +55,9 @@ type Flow struct {
 
 // Match returns the first rule that fits; if none does, one without a line, which allows.
 func (f Filter) Match(c Flow) Rule {
+	if c.Protocol == ICMPv6 {
+		c.Protocol = ICMP
+	}
 	for i := range f.Rules {
 		switch r := &f.Rules[i]; {
 		case r.Protocol != 0 && r.Protocol != c.Protocol:
@@ -80,6 +70,12 @@ func (f Filter) Match(c Flow) Rule {
 		}
 	}
 	return Rule{Allow: true}
+}
+
+// Stops reports whether the filter stops an established connection. stopped is the answer of the previous filter.
+func (f Filter) Stops(c Flow, stopped bool) bool {
+	r := f.Match(c)
+	return !r.Allow && (!r.NewOnly || stopped)
 }
 
 // AllowsPing reports whether every address of from may send ICMP to an address. It errs towards false if several rules

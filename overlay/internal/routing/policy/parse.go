@@ -55,6 +55,7 @@ type Rule struct {
 	From, To  Who
 	Protocol  Protocol
 	Low, High uint16 // ports; zero: any
+	NewOnly   bool   // the rule leaves established connections alone
 }
 
 // mostFaults are named of a text that is no policy at all.

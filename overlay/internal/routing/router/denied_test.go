@@ -20,21 +20,21 @@ func TestOnlyDeniedInboundConnectionsAreEnded(t *testing.T) {
 	for _, tt := range []struct {
 		name, from, to string
 		protocol       policy.Protocol
-		midstream      bool
+		mark           hostnet.Mark
 		want           hostnet.Revision
 	}{
-		{"allowed", "10.2.0.9:40000", "10.1.0.5:22", policy.TCP, false, hostnet.Keep},
-		{"denied", "10.2.0.9:40000", "10.1.0.5:50000", policy.TCP, false, hostnet.Recheck},
-		{"denied, from the port of a server", "10.2.0.9:80", "10.1.0.5:50000", policy.TCP, false, hostnet.Recheck},
-		{"picked up at a reply", "10.2.0.9:80", "10.1.0.5:50000", policy.TCP, true, hostnet.Keep},
-		{"UDP", "10.2.0.9:40000", "10.1.0.5:22", policy.UDP, false, hostnet.Delete},
-		{"allowed ping", "[fd02::9]:0", "[fd01::5]:0", policy.ICMPv6, false, hostnet.Keep},
-		{"outbound", "10.1.0.5:40000", "10.2.0.9:80", policy.TCP, false, hostnet.Keep},
-		{"of a container", "10.88.0.2:40000", "10.2.0.9:80", policy.TCP, false, hostnet.Keep},
-		{"from the internet", "192.0.2.1:40000", "10.1.0.5:80", policy.TCP, false, hostnet.Keep},
+		{"allowed", "10.2.0.9:40000", "10.1.0.5:22", policy.TCP, hostnet.MarkDenied, hostnet.Admit},
+		{"denied", "10.2.0.9:40000", "10.1.0.5:50000", policy.TCP, 0, hostnet.Deny},
+		{"denied, from the port of a server", "10.2.0.9:80", "10.1.0.5:50000", policy.TCP, 0, hostnet.Deny},
+		{"picked up in midstream", "10.2.0.9:80", "10.1.0.5:50000", policy.TCP, hostnet.MarkAssumed, hostnet.Recheck},
+		{"UDP", "10.2.0.9:40000", "10.1.0.5:22", policy.UDP, 0, hostnet.Deny},
+		{"allowed ping", "[fd02::9]:0", "[fd01::5]:0", policy.ICMPv6, 0, hostnet.Admit},
+		{"outbound", "10.1.0.5:40000", "10.2.0.9:80", policy.TCP, 0, hostnet.Keep},
+		{"of a container", "10.88.0.2:40000", "10.2.0.9:80", policy.TCP, 0, hostnet.Keep},
+		{"from the internet", "192.0.2.1:40000", "10.1.0.5:80", policy.TCP, 0, hostnet.Keep},
 	} {
 		from, to := netip.MustParseAddrPort(tt.from), netip.MustParseAddrPort(tt.to)
-		c := hostnet.Connection{From: from.Addr(), FromPort: from.Port(), To: to.Addr(), ToPort: to.Port(), Protocol: uint8(tt.protocol), Midstream: tt.midstream}
+		c := hostnet.Connection{From: from.Addr(), FromPort: from.Port(), To: to.Addr(), ToPort: to.Port(), Protocol: uint8(tt.protocol), Mark: tt.mark}
 		if got := decide(c); got != tt.want {
 			t.Errorf("%s: got %v, want %v", tt.name, got, tt.want)
 		}
