@@ -163,6 +163,10 @@ type Config struct {
 	// rotations. Empty means all issuers of the organisation, or with Strict those known at the first start with Strict.
 	PolicySigners []GatewayID
 
+	// ACL has local rules, which precede the signed ACL of the organisation. Each is one line in the syntax of
+	// docs/policy.md, without groups.
+	ACL []string
+
 	// Strict replaces each default under which a key of another gateway widens what enters or
 	// leaves this site. docs/organisations.md lists these defaults.
 	Strict bool
@@ -285,6 +289,9 @@ func (c Config) Validate() error {
 	}
 	errs = append(errs, validateRoutes(c.Routes), validateAttachedPrefixes(c.AttachedPrefixes), c.Offload.check(), validatePaths(c.Paths))
 	errs = append(errs, c.Names.settings().Validate(), c.checkMap(), c.checkRouting(), c.checkBoundary())
+	if err := CheckACL(c.ACL); err != nil {
+		invalid("acl: %v", err)
+	}
 	return errors.Join(errs...)
 }
 

@@ -180,6 +180,7 @@ func (m *Mesh) start() {
 		{"impairments", m.wanemu.Run},
 		{"ledger replication", m.membership.Run},
 		{"acl", m.acl.Run},
+		{"acl counters", m.acl.RunCounters},
 		{"conntrack sync", m.connsync.Run},
 		{"preshared keys", m.psk.Run},
 		{"session health", m.health.Run},

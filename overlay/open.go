@@ -136,6 +136,9 @@ func (m *Mesh) open(ctx context.Context) (err error) {
 		m.host.SetKernelPort(kernel.ListenPort())
 	}
 	m.buildServices(last)
+	if err := m.acl.SetLocal(m.cfg.ACL); err != nil {
+		return err
+	}
 	if previous != nil {
 		m.resume(previous)
 	}
@@ -348,16 +351,17 @@ func (m *Mesh) buildServices(last lastRun) {
 	})
 	replication := replicate.Config{Self: self, Report: report, Registry: registry, Peers: m.peers, Prober: m.prober, Streams: m.streams, Gossip: m.gossip}
 	m.antiEntropy, m.broadcaster = replicate.NewAntiEntropy(replication), replicate.NewBroadcaster(replication)
+	meter := acl.NewMeter(report)
 	m.reconciler = reconcile.New(reconcile.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, Prober: m.prober, Host: m.host, LANs: m.lans, Device: m.device,
 		Discovery: m.discovery, Publisher: m.publisher, Listener: e, MTU: cfg.MTU, Adopted: m.datapath.Adopted,
 		Accept: engineImports(cfg.Accept, cfg.Imports), Strict: cfg.Strict, ResolverFiles: reconcile.ResolverFiles,
-		Exports: m.site.Exports, Learn: cfg.Routing.Learn,
+		Exports: m.site.Exports, Learn: cfg.Routing.Learn, Observer: meter,
 		Redistribute: cfg.Routing.Redistribute, Map: cfg.Map.table(), AttachedPrefixes: cfg.AttachedPrefixes,
 	})
 	m.acl = acl.New(acl.Config{
 		Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Reconciler: m.reconciler, Membership: m.membership,
-		Listener: e, Stopped: m.stopped,
+		Host: m.host, Meter: meter, Listener: e, Stopped: m.stopped, Strict: cfg.Strict,
 	})
 	syncing := connsync.Config{Self: self, Report: report, Registry: registry, Peers: m.peers, API: m.api, Routes: m.reconciler, Map: cfg.Map.table()}
 	if table, ok := router.ConntrackOf(m.host); ok {

@@ -10,6 +10,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/acl"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry/measure"
 )
 
@@ -55,15 +56,48 @@ type Verdict struct {
 // Policy returns the ACL of this gateway's organisation.
 func (t *Trust) Policy() Policy { return Policy(t.m.acl.Status()) }
 
-// CheckPolicy validates an ACL without applying it. The error lists its syntax errors, and warnings the sites and
-// organisations in it that the mesh does not have now. Each message begins with file and a line number.
+// RuleHits is the hit counter of a line of the ACL at one gateway. JSON-stable.
+type RuleHits struct {
+	Line    int    `json:"line,omitempty"` // zero for a rule that is not of the signed policy
+	Rule    string `json:"rule"`
+	Packets uint64 `json:"packets"` // that the rule has decided: the first of an allowed connection, and all denied ones
+}
+
+// PolicyHits returns the counters of all rules that this gateway enforces, in their order. A counter starts with the
+// gateway, and again when the number or text of its line changes. Nothing is counted without a deny rule.
+func (t *Trust) PolicyHits() ([]RuleHits, error) {
+	hits, err := t.m.acl.Hits()
+	out := make([]RuleHits, len(hits))
+	for i, h := range hits {
+		out[i] = RuleHits(h)
+	}
+	return out, err
+}
+
+// CheckACL returns the first syntax error in rules for Config.ACL.
+func CheckACL(rules []string) error {
+	_, err := policy.ParseLocal("", rules)
+	return err
+}
+
+// SetACL replaces the local rules, Config.ACL. Errors: ErrClosed, and those of CheckACL.
+func (m *Mesh) SetACL(rules []string) error {
+	if err := loop.Closed(m.stopped); err != nil {
+		return err
+	}
+	defer events{m}.PolicyChanged()
+	return m.acl.SetLocal(rules)
+}
+
+// CheckPolicy validates an ACL without applying it. The error lists its syntax errors or failed tests, and warnings its
+// rules that have no effect in the mesh as it is now. Each message begins with file.
 func (t *Trust) CheckPolicy(file, text string) (warnings []string, _ error) {
 	return t.m.acl.Check(file, text)
 }
 
 // SetPolicy replaces the ACL of this gateway's organisation, whose gateways enforce it within seconds.
 //
-// Errors: ErrNotIssuer, ErrClosed, the syntax errors of the text, or the error of the store.
+// Errors: ErrNotIssuer, ErrClosed, those of CheckPolicy, or the error of the store.
 func (t *Trust) SetPolicy(text string) error { return t.m.acl.Set(text) }
 
 // Judge evaluates the ACL for a flow at the gateway of its destination. A gateway of another organisation answers

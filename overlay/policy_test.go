@@ -53,6 +53,36 @@ func TestPolicyIsEachOrganisationsOwnAndOutlastsRecovery(t *testing.T) {
 	})
 }
 
+func TestLocalRulesPrecedeTheSignedACLAndStrictDeniesOtherOrganisations(t *testing.T) {
+	t.Parallel()
+	withSecret(t, func(t *testing.T, w *world, _ overlay.Secret) {
+		kyoto := w.letKyotoIn()
+		w.reopen(0, func(c *overlay.Config) { c.Strict, c.ACL = true, []string{"deny from site:site3 to any"} })
+		w.routesTo("10.20.1.0/24", "gw-kyoto-main", 0)
+		w.routesTo("10.2.0.0/16", "gw-site2", 0)
+		w.routesTo("10.3.0.0/16", "gw-site3", 0)
+		check := func(from string, allow bool, rule string) {
+			t.Helper()
+			if v, err := w.judge(0, from, "10.0.0.1"); err != nil || v.Allow != allow || !strings.Contains(v.Rule, rule) {
+				t.Errorf("from %s: %+v, %v; want %q", from, v, err, rule)
+			}
+		}
+		check("10.20.1.1", false, "strict")
+		check("10.2.0.1", true, "no rule matches")
+		const text = "group friends = site:kyoto-main, site:site3\nallow from group:friends to any\ndeny from any to any"
+		w.refuses(w.meshes[0].Trust().SetPolicy(text+"\ntest deny from org:kyoto-u to any"), "policy:4: test failed: line 2 allows")
+		w.mustPolice(0, text)
+		check("10.20.1.1", true, "group:friends")
+		check("10.3.0.1", false, "local rule 1")
+		w.refuses(w.meshes[0].SetACL([]string{"permit all"}), "local rule 1")
+		w.must(w.meshes[0].SetACL(nil))
+		check("10.3.0.1", true, "group:friends")
+		if got := w.meshes[1].Trust().Policy().Text; got != text || w.meshes[kyoto].Trust().Policy().Text != "" {
+			t.Errorf("another gateway has %q", got)
+		}
+	})
+}
+
 func TestEmbeddedGatewayEnforcesThePolicy(t *testing.T) {
 	t.Parallel()
 	withNetwork(t, func(t *testing.T, p *programs) {
@@ -71,5 +101,9 @@ func TestEmbeddedGatewayEnforcesThePolicy(t *testing.T) {
 		if got, err := greeting(ctx, b, "one:80"); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("in: %q, %v", got, err)
 		}
+		testwait.True(t, "a hit of the rule", func() bool {
+			hits, err := a.Trust().PolicyHits()
+			return err == nil && len(hits) == 1 && hits[0].Packets > 0 && a.Status().Counters["acl.denied"] > 0
+		})
 	})
 }

@@ -28,16 +28,22 @@ func newPolicy() *cobra.Command {
 	querying(show, func(cmd *cobra.Command, p *paths, _ []string) (overlay.Policy, error) {
 		return ctl.Policy.Do(cmd.Context(), p.client(), ctl.None{})
 	}, func(w io.Writer, p overlay.Policy, _ bool) { printPolicy(w, show.ErrOrStderr(), p) })
+	hits := &cobra.Command{Use: "hits", Short: "Print the hit counter of each rule that this gateway enforces", Args: cobra.NoArgs}
+	querying(hits, func(cmd *cobra.Command, p *paths, _ []string) (ctl.Hits, error) {
+		return ctl.PolicyHits.Do(cmd.Context(), p.client(), ctl.None{})
+	}, printHits)
 	cmd := &cobra.Command{
 		Use: "policy", Short: "Manage the access control list (ACL) of this organisation",
 		Long: `A policy is a stateful firewall: it says which sources may open connections to the sites of this
 organisation. The first matching rule decides; if none matches, the connection is allowed.
 
-  allow from org:kyoto-u to site:zurich tcp 22,8000-8080
+  group partners = org:kyoto-u, site:lima
+  allow from group:partners to site:zurich tcp 22,8000-8080
   allow from 10.30.0.0/24 to 192.168.10.53 udp 53
-  deny from any to site:zurich`,
+  deny from any to site:zurich
+  test deny from org:kyoto-u to site:zurich tcp 443`,
 	}
-	cmd.AddCommand(set, clearAll, show, newPolicyVerdict())
+	cmd.AddCommand(set, clearAll, show, hits, newPolicyVerdict())
 	return cmd
 }
 
@@ -147,4 +153,13 @@ func printPolicy(out, notes io.Writer, p overlay.Policy) {
 		fmt.Fprintln(notes, "not yet at:", strings.Join(p.Behind, ", "))
 	}
 	printLines(notes, unenforced(p), false)
+}
+
+func printHits(w io.Writer, hits ctl.Hits, colour bool) {
+	t := new(table)
+	t.head("LINE", "PACKETS", "RULE")
+	for _, r := range hits.Rules {
+		t.add(text(when(r.Line != 0, fmt.Sprint(r.Line))), text(fmt.Sprint(r.Packets)), text(printable(r.Rule)))
+	}
+	t.print(w, colour)
 }

@@ -16,7 +16,6 @@ import (
 const maxFlows = 4096
 
 // flowsBetween returns flows from SRC to DST that together meet every rule of a policy that applies between them.
-// Overlay addresses are used only if the routes of the two have no address family in common.
 func flowsBetween(s ctl.Status, policy, src, dst string) (flows []overlay.Flow, _ error) {
 	var routes []netip.Prefix
 	for _, r := range s.Routes {
@@ -31,7 +30,7 @@ func flowsBetween(s ctl.Status, policy, src, dst string) (flows []overlay.Flow, 
 	for _, try := range [][2][]netip.Addr{{sources, destinations}, {sources, destinationGateways}, {sourceGateways, destinations}, {sourceGateways, destinationGateways}} {
 		for _, from := range try[0] {
 			for _, to := range try[1] {
-				if from.Is4() == to.Is4() {
+				if from.Is4() == to.Is4() && (from != to || !slices.Contains(sourceGateways, from)) {
 					flows = append(flows, overlay.Flow{From: from, To: to})
 				}
 			}
@@ -39,9 +38,9 @@ func flowsBetween(s ctl.Status, policy, src, dst string) (flows []overlay.Flow, 
 				return nil, cli.Hint(fmt.Errorf("%s and %s need more than %d tests", src, dst, maxFlows), "give an address for one of them")
 			}
 		}
-		if flows != nil {
-			return flows, nil
-		}
+	}
+	if flows != nil {
+		return flows, nil
 	}
 	return nil, cli.Hint(fmt.Errorf("%s and %s have no address family in common", src, dst), "meshd routes lists the prefixes of each site")
 }

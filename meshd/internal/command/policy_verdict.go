@@ -38,8 +38,8 @@ func newPolicyVerdict() *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "test SRC DST PROTO [PORT]", Short: "Test whether the gateway of DST allows a connection, and by which rule", Args: cobra.RangeArgs(3, 4),
 		Long: `Test prints whether the gateway of DST allows a connection, and the rule that decides. SRC and DST
-are addresses. A site, or one of its gateways, stands for all prefixes of that site: test prints a
-line for each rule that decides for a part of them, and the connection counts as denied if any part is.
+are addresses. A site, or one of its gateways, stands for all prefixes and overlay addresses of that site:
+test prints a line for each rule that decides for a part of them, and the connection counts as denied if any part is.
 Of another organisation's site it tries the first host address of each prefix.
 
 With --file it tests that policy instead of the one in effect, and changes nothing. The exit code is 0

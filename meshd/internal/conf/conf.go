@@ -60,6 +60,8 @@ type Config struct {
 	DNS                      DNS                // names and the DNS server
 	Log                      Log
 
+	// ACL has the local rules, which precede the signed ACL.
+	ACL []string
 	// Strict is overlay.Config.Strict.
 	Strict bool
 	// TrustEphemeral lists the sites whose ephemeral members have the rights of permanent members.
@@ -171,6 +173,7 @@ func (c *Config) Overlay() overlay.Config {
 		Relaying:      overlay.Relaying{Off: c.Relay == RelayOff, TLS: c.RelayTLS},
 
 		CertificateLifetime: c.CertificateLifetime,
+		ACL:                 c.ACL,
 		Strict:              c.Strict,
 		TrustEphemeral:      c.TrustEphemeral,
 		PolicySigners:       c.PolicySigners,

@@ -52,6 +52,7 @@ func TestEverySettingIsRead(t *testing.T) {
 		Offload: overlay.Offload{UDPGSO: overlay.OffloadOff, UDPGRO: overlay.OffloadOn, TUNGSO: overlay.OffloadAuto}, CopyDSCP: true, Metered: true,
 		Log: Log{Level: slog.LevelDebug, Format: LogJSON}, Metrics: Metrics{Port: 9946},
 
+		ACL:    []string{"deny from org:kyoto-u to any tcp 22,23"},
 		Strict: true, TrustEphemeral: []string{"ci", "kyoto-u/kyoto-ci"},
 
 		Shaping: overlay.Shaping{Upload: 47_500_000},
@@ -65,7 +66,7 @@ func TestEverySettingIsRead(t *testing.T) {
 		Endpoints: want.Endpoints, Seeds: want.Seeds, EndpointNames: want.EndpointNames, SeedNames: want.SeedNames, Routes: want.Announce, Imports: want.Accept, PolicySigners: want.PolicySigners, KeepHost: true, Datapath: overlay.DatapathAuto,
 		PortMapping: overlay.PortMappingOff, Paths: want.Paths, Relaying: overlay.Relaying{Off: true},
 		Offload: want.Offload, CopyDSCP: true, Metered: true, Shaping: want.Shaping,
-		Strict: true, TrustEphemeral: want.TrustEphemeral,
+		ACL: want.ACL, Strict: true, TrustEphemeral: want.TrustEphemeral,
 	}
 	if diff := cmp.Diff(wantOverlay, got.Overlay(), equal); diff != "" {
 		t.Errorf("configuration of overlay (-want +got):\n%s", diff)
@@ -119,7 +120,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"key of another program", "listenPort: 1\n", "f:1: listenPort: unknown key; want port"},
 		{
 			"unknown key far from all", "colour: blue\n",
-			"f:1: colour: unknown key; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, paths, endpoints, seeds, announce, accept, strict, trustEphemeral, policySigners, map, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN",
+			"f:1: colour: unknown key; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, paths, endpoints, seeds, announce, accept, acl, strict, trustEphemeral, policySigners, map, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN",
 		},
 		{"unknown key below another", "log:\n  levle: info\n", "f:2: log.levle: unknown key; want level"},
 		{"relay of a direct path", "paths:\n  - {to: lima, use: direct, via: gw-zurich}\n", `f:2: paths[0].via: names a relay, but the rule has use: direct; want "use: relay", or no "via:"`},
@@ -127,7 +128,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"duplicate key", "port: 1\nmtu: 1400\nport: 2\n", "f:3: port: is already in line 1; want each key once"},
 		{"import from a site", "accept: [{prefix: 10.0.0.0/8, from: a/b}]\n", `f:1: accept[0].from: "a/b"; want the name of an organisation in lower case`},
 		{"signer by name", "policySigners: [gw-lima]\n", `f:1: policySigners[0]: "gw-lima"; want the ID of an issuer, 32 hex digits, as in meshd status --json`},
-		{"key that is a list", "[a]: 1\n", "f:1: a key that is a list; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, paths, endpoints, seeds, announce, accept, strict, trustEphemeral, policySigners, map, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN"},
+		{"key that is a list", "[a]: 1\n", "f:1: a key that is a list; want one of state, interface, port, mtu, device, datapath, offload, copyDSCP, metered, portMapping, relay, relayTLS, paths, endpoints, seeds, announce, accept, acl, strict, trustEphemeral, policySigners, map, routing, dns, openvpn, wireguard, impair, shaping, certificateLifetime, metrics, keepHost, log, proxy, proxyAuth, forward, expose, proxyLAN"},
 
 		{"port too large", "port: 65536\n", "f:1: port: 65536; want a number from 1 to 65535"},
 		{"port zero", "port: 0\n", "f:1: port: 0; want a number from 1 to 65535"},
@@ -195,6 +196,7 @@ func TestFaultsAreNamedWithLineFieldAndCure(t *testing.T) {
 		{"route without prefix", "announce:\n  - priority: 5\n", `f:2: announce[0]: has no prefix; want "prefix:" with a prefix, such as 192.168.10.0/24 or 2001:db8:10::/64`},
 		{"priority", "announce:\n  - prefix: 10.0.0.0/8\n    priority: -1\n", "f:3: announce[0].priority: -1; want a number from 0 to 65535"},
 		{"key of a route", "announce:\n  - prefix: 10.0.0.0/8\n    metric: 1\n", "f:3: announce[0].metric: unknown key; want priority"},
+		{"local rule", "acl:\n- deny from any to any\n- deny from any to any 22\n", `f:3: acl[1]: protocol "22"; want tcp, udp, sctp or icmp`},
 		{"accept twice", "accept:\n- 10.0.0.0/8\n- 10.0.0.0/8\n", "f:3: accept[1]: 10.0.0.0/8 is already in line 2; want each prefix once"},
 		{"accept nothing", "accept: []\n", "f:1: accept: an empty list; want prefixes that may be installed; without this line all authorised ones may"},
 

@@ -56,6 +56,7 @@ func (p *parser) config(c *Config, root *yaml.Node) {
 		yamldoc.Optional("seeds", p.endpoints(&c.Seeds, &c.SeedNames, maxSeeds)),
 		yamldoc.Optional("announce", func(n *yaml.Node, f string) { c.Announce = p.routes(n, f) }),
 		yamldoc.Optional("accept", func(n *yaml.Node, f string) { c.Accept = p.accept(n, f) }),
+		yamldoc.Optional("acl", p.acl(&c.ACL)),
 		yamldoc.Optional("strict", p.Bool(&c.Strict)),
 		yamldoc.Optional("trustEphemeral", p.trustEphemeral(&c.TrustEphemeral)),
 		yamldoc.Optional("policySigners", p.policySigners(&c.PolicySigners)),

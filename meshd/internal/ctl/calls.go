@@ -49,6 +49,12 @@ type FlowTest struct {
 	Policy *Text `json:"policy,omitempty"` // to use in place of the one in effect
 }
 
+// Hits is the answer to PolicyHits.
+type Hits struct {
+	Version int                `json:"version"`
+	Rules   []overlay.RuleHits `json:"rules"`
+}
+
 const (
 	pathPolicy  = "/v1/policy"
 	pathVerdict = "/v1/verdict"
@@ -58,6 +64,10 @@ const (
 var (
 	Policy = Call[None, overlay.Policy]{"GET " + pathPolicy, func(_ context.Context, t *overlay.Trust, _ None) (overlay.Policy, error) {
 		return t.Policy(), nil
+	}}
+	PolicyHits = Call[None, Hits]{"GET " + pathPolicy + "/hits", func(_ context.Context, t *overlay.Trust, _ None) (Hits, error) {
+		rules, err := t.PolicyHits()
+		return Hits{Version: Version, Rules: rules}, err
 	}}
 	CheckPolicy = Call[Text, []string]{"POST " + pathPolicy, func(_ context.Context, t *overlay.Trust, in Text) ([]string, error) {
 		warnings, err := t.CheckPolicy(in.File, in.Text)
@@ -113,7 +123,7 @@ var (
 
 var calls = []interface {
 	route(*overlay.Trust) (string, endpoint)
-}{Policy, CheckPolicy, SetPolicy, TestPolicy, ExportAuthority, ImportAuthority, DeleteAuthority, Request, Install, RemoveOrganisation, Rotate}
+}{Policy, PolicyHits, CheckPolicy, SetPolicy, TestPolicy, ExportAuthority, ImportAuthority, DeleteAuthority, Request, Install, RemoveOrganisation, Rotate}
 
 func badRequest(err error) error {
 	if err == nil {

@@ -71,7 +71,7 @@ func (g *gateway) reconfigure(ctx context.Context, c *conf.Config) error {
 	merged.Announce, merged.Accept, merged.ImpairAllow = c.Announce, c.Accept, c.ImpairAllow
 	merged.Shaping, merged.Paths = c.Shaping, c.Paths
 	merged.OpenVPN, merged.WireGuard = c.OpenVPN, c.WireGuard
-	merged.DNS = c.DNS
+	merged.DNS, merged.ACL = c.DNS, c.ACL
 	next := g.plan(&merged, old.sets, "")
 	if err := cmp.Or(next.addsUngranted(old), next.breaks(old), g.checkKeysRetired(old.conf, &merged), g.mesh.CheckShaping(c.Shaping)); err != nil {
 		return err
@@ -84,6 +84,7 @@ func (g *gateway) reconfigure(ctx context.Context, c *conf.Config) error {
 	if err := errors.Join(g.mesh.SetImports(c.Accept), g.mesh.SetPaths(c.Paths)); err != nil {
 		return errors.Join(err, g.attachments.Apply(ctx, old.desired()))
 	}
+	_ = g.mesh.SetACL(c.ACL) // package conf has checked the rules
 	g.mesh.TestBed().SetAllow(c.ImpairAllow)
 	_ = g.mesh.SetShaping(c.Shaping) // checked above
 	g.dns.Set(c.DNS)

@@ -26,6 +26,8 @@ accept:
   - 192.168.0.0/16
   - {prefix: 192.168.20.0/24, from: kyoto-u}
 policySigners: [010000000000000000000000000000ef]
+acl:
+  - deny from org:kyoto-u to any tcp 22,23
 strict: true
 trustEphemeral: [ci, kyoto-u/kyoto-ci]
 metrics: overlay:9946

@@ -150,7 +150,7 @@ func (g *acl) track(f flow, inbound bool) bool {
 	}
 	switch {
 	case !tracked:
-		if inbound && filter != nil && !filter.Match(f.first(policy.UDP)).Allow {
+		if inbound && filter != nil && !filter.Admits(f.first(policy.UDP)) {
 			return false
 		}
 		state.inbound = inbound
@@ -182,9 +182,9 @@ func (g *acl) admits(c policy.Flow, transport []byte, later bool) bool {
 			return false
 		}
 		const both = header.TCPFlagSyn | header.TCPFlagAck
-		return len(transport) >= header.TCPMinimumSize && (header.TCP(transport).Flags()&both != header.TCPFlagSyn || f.Match(c).Allow)
+		return len(transport) >= header.TCPMinimumSize && (header.TCP(transport).Flags()&both != header.TCPFlagSyn || f.Admits(c))
 	case policy.ICMP, policy.ICMPv6:
-		return transport[0] != byte(header.ICMPv4Echo) && transport[0] != byte(header.ICMPv6EchoRequest) || f.Match(c).Allow
+		return transport[0] != byte(header.ICMPv4Echo) && transport[0] != byte(header.ICMPv6EchoRequest) || f.Admits(c)
 	}
 	return false
 }

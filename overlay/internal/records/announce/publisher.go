@@ -228,7 +228,7 @@ func (p *Publisher) Draft() record.Record {
 		Routes:    p.cfg.Host.WithOwnAddresses(p.EffectiveRoutes()),
 		Software:  p.cfg.Software,
 
-		Capabilities: record.Reassembles | record.Tombstones | record.Rests | record.Recovers | record.EnforcesACL | record.ReportsFailure | record.ReportsDefects | record.RenewsPooled | record.KnowsMetered,
+		Capabilities: record.Reassembles | record.Tombstones | record.Rests | record.Recovers | record.EnforcesACL | record.ReportsFailure | record.ReportsDefects | record.RenewsPooled | record.KnowsMetered | record.CopiesAllFlows,
 		Policy:       p.cfg.Registry.PolicyStamp(),
 	}
 	if p.cfg.Names != nil {
@@ -239,6 +239,9 @@ func (p *Publisher) Draft() record.Record {
 	}
 	if p.cfg.Metered {
 		r.Capabilities |= record.Metered
+	}
+	if p.cfg.Registry.HasLocalPolicy() {
+		r.Capabilities |= record.HasLocalACL
 	}
 	if p.cfg.Preshares {
 		r.Capabilities |= record.Preshares

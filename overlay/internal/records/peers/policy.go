@@ -1,8 +1,12 @@
 package peers
 
 import (
+	"cmp"
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"net/netip"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -11,6 +15,8 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 )
 
@@ -24,26 +30,77 @@ const (
 // Policy is the verified ACL of this gateway's organisation. The zero value means that none was ever received.
 type Policy struct {
 	trust.Policy
-	Rules []policy.Rule
-	lost  lostPolicy
+	Source string            // Text as the operator wrote it
+	Sites  map[string]string // policy.File.Sites
+	Rules  []policy.Rule
+	lost   lostPolicy
 }
 
 // policyState is the part of a Registry that holds the ACL.
 type policyState struct {
-	current atomic.Pointer[Policy] // never nil
-	loaded  time.Time              // when this run began
-	mu      sync.Mutex             // keeps an older ACL from being written last
+	current atomic.Pointer[Policy]      // never nil
+	local   atomic.Pointer[localPolicy] // nil: none
+	loaded  time.Time                   // when this run began
+	mu      sync.Mutex                  // keeps an older ACL from being written last
 }
 
 // Policy returns the current ACL, never nil. Do not change it.
 func (g *Registry) Policy() *Policy { return g.policy.current.Load() }
 
-// Rules returns the ACL to enforce, which denies everything while PolicyMissing returns an error.
-func (g *Registry) Rules() []policy.Rule {
+// localPolicy is what the configuration of this gateway adds before and after the signed ACL.
+type localPolicy struct{ before, after []policy.Rule }
+
+// SetLocalPolicy sets the rules that precede the signed ACL. With strict, other organisations are denied if no rule matches.
+func (g *Registry) SetLocalPolicy(rules []policy.Rule, strict bool) {
+	local := &localPolicy{before: rules}
+	if strict {
+		local.after = []policy.Rule{
+			{Text: "no rule matches, and the source is of this organisation", Allow: true, From: policy.Who{Organisation: g.OwnOrganisation()}},
+			{Text: "no rule allows this source, and the gateway is strict"},
+		}
+	} else if len(rules) == 0 {
+		local = nil
+	}
+	g.policy.local.Store(local)
+}
+
+// HasLocalPolicy reports whether this gateway enforces more than the signed ACL.
+func (g *Registry) HasLocalPolicy() bool { return g.policy.local.Load() != nil }
+
+// OwnOrganisation returns the name of this gateway's organisation.
+func (g *Registry) OwnOrganisation() string {
+	return cmp.Or(g.self.Chain().Delegation.Organisation, g.self.Root.Genesis.Name)
+}
+
+// Rules returns all rules that this gateway enforces.
+func (g *Registry) Rules() []policy.Rule { return g.WithLocalRules(g.SignedRules()) }
+
+// SignedRules returns the rules of the organisation, which deny everything while PolicyMissing returns an error.
+func (g *Registry) SignedRules() []policy.Rule {
 	if g.PolicyMissing() != nil {
 		return []policy.Rule{{Text: "the policy has not arrived yet", NewOnly: true}}
 	}
 	return g.Policy().Rules
+}
+
+// WithLocalRules returns what this gateway would enforce with some signed rules.
+func (g *Registry) WithLocalRules(signed []policy.Rule) []policy.Rule {
+	if local := g.policy.local.Load(); local != nil {
+		return slices.Concat(local.before, signed, local.after)
+	}
+	return signed
+}
+
+// PolicyMember returns a member as the rules see it.
+func (g *Registry) PolicyMember(m site.Member) policy.Member {
+	out := policy.Member{
+		Organisation: cmp.Or(m.Site.Organisation, g.self.Root.Genesis.Name), Site: m.Site.Name, Standalone: m.Standalone,
+		Prefixes: slices.Concat(m.Granted, []netip.Prefix{cidr.Host(m.Overlay)}), Overlay: m.Overlay, Granted: m.Granted,
+	}
+	for _, a := range m.Attached {
+		out.Attached = append(out.Attached, a.Prefix)
+	}
+	return out
 }
 
 // PolicyMissing says why this gateway must assume that its ACL is not the current one, or returns nil. Any member can
@@ -117,7 +174,8 @@ func (g *Registry) acceptPolicy(raw []byte, storeFirst bool) error {
 		return err
 	}
 	g.policy.current.Store(p)
-	g.report.Audit(telemetry.Policy, p.By, "", "its policy of %s with %d rules is in effect here", formatTime(p.Time), len(p.Rules))
+	g.report.Audit(telemetry.Policy, p.By, "", "its policy of %s with %d rules is in effect here (SHA-256 %x)",
+		formatTime(p.Time), len(p.Rules), sha256.Sum256([]byte(p.Source)))
 	return nil
 }
 
@@ -145,8 +203,11 @@ func (g *Registry) verifyPolicy(raw []byte) (*Policy, error) {
 	if !p.Delegation.Kin(g.self.Chain().Delegation) {
 		return nil, errors.New("policy of another organisation")
 	}
-	rules, err := policy.Parse("policy", p.Text)
-	return &Policy{Policy: p, Rules: rules}, err
+	file, err := policy.ParseSigned("policy", p.Text)
+	if err != nil {
+		return nil, err
+	}
+	return &Policy{Policy: p, Source: file.Text, Sites: file.Sites, Rules: file.Rules}, nil
 }
 
 func (g *Registry) loadPolicy() error {

@@ -4,11 +4,14 @@
 package acl
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"net/netip"
 	"slices"
+	"strings"
+	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/plaintext"
@@ -20,6 +23,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 )
@@ -42,8 +46,12 @@ type Listener interface {
 // Reconciler is the part of reconcile.Reconciler that knows the routes and enforces the ACL.
 type Reconciler interface {
 	Owner(netip.Addr) (trust.GatewayID, bool)
+	Site() *site.Model
 	Trigger()
 }
+
+// Host is the part of router.Host that has the counters of nftables.
+type Host interface{ CountHits() error }
 
 // Config has the dependencies of a Service.
 type Config struct {
@@ -53,6 +61,9 @@ type Config struct {
 	Peers      *peers.Table
 	API        *peerapi.API
 	Reconciler Reconciler
+	Host       Host
+	Meter      *Meter
+	Strict     bool // overlay.Config.Strict
 	Membership *membership.Service
 	Listener   Listener
 	Stopped    <-chan struct{} // closed when the mesh has ended
@@ -62,6 +73,9 @@ type Config struct {
 type Service struct {
 	cfg     Config
 	trigger loop.Trigger
+
+	mu    sync.Mutex // guards local
+	local []policy.Rule
 }
 
 // New returns a Service.
@@ -85,7 +99,7 @@ type Status struct {
 func (s *Service) Status() Status {
 	registry := s.cfg.Registry
 	p := registry.Policy()
-	out := Status{Text: p.Text, By: p.By, Time: p.Time}
+	out := Status{Text: p.Source, By: p.By, Time: p.Time}
 	if err := registry.PolicyMissing(); err != nil {
 		out.Missing = err.Error()
 	}
@@ -103,30 +117,94 @@ func (s *Service) Status() Status {
 	return out
 }
 
-// Check returns the syntax errors of an ACL, and a warning for each name in it that the mesh does not have.
-func (s *Service) Check(file, text string) (warnings []string, _ error) {
-	registry := s.cfg.Registry
-	rules, err := policy.Parse(file, plaintext.Typed(text))
-	senders, own := make(map[policy.Who]bool), make(map[string]bool)
-	for _, r := range registry.Members() {
-		site := r.Chain.Certificate.Site
-		senders[policy.Who{Site: site}], senders[policy.Who{Organisation: registry.OrganisationOf(r)}] = true, true
-		own[site] = own[site] || registry.SameOrganisation(r)
+// mesh returns the members that a policy is checked against.
+func (s *Service) mesh() policy.Mesh {
+	m := policy.Mesh{Organisation: s.cfg.Registry.OwnOrganisation()}
+	for _, r := range s.cfg.Registry.Members() {
+		m.Members = append(m.Members, s.cfg.Registry.PolicyMember(s.member(r)))
 	}
-	for _, r := range rules {
-		if r.From.Named() && !senders[r.From] {
-			warnings = append(warnings, fmt.Sprintf("%s:%d: the mesh has no site or organisation %s now", file, r.Line, r.From.Organisation+r.From.Site))
-		} else if r.To.Named() && !own[r.To.Site] {
-			warnings = append(warnings, fmt.Sprintf("%s:%d: this organisation has no site %s now", file, r.Line, r.To.Site))
+	return m
+}
+
+// parse reads an ACL and binds its sites. A site stays with the organisation that it has in the current ACL.
+func (s *Service) parse(file, text string) (*policy.File, error) {
+	f, err := policy.ParseFile(file, plaintext.Typed(text))
+	if err != nil {
+		return nil, err
+	}
+	owners := make(map[string]string)
+	for _, r := range s.cfg.Registry.Members() {
+		owners[r.Chain.Certificate.Site] = s.cfg.Registry.OrganisationOf(r)
+	}
+	bound := s.cfg.Registry.Policy().Sites
+	f.Bind(func(site string) string { return cmp.Or(bound[site], owners[site]) })
+	return f, nil
+}
+
+// Check returns the syntax errors and failed tests of an ACL, and warnings about rules without effect.
+func (s *Service) Check(file, text string) (warnings []string, err error) {
+	_, warnings, err = s.check(file, text)
+	return warnings, err
+}
+
+// check also returns the text to be signed.
+func (s *Service) check(file, text string) (signed string, warnings []string, _ error) {
+	f, err := s.parse(file, text)
+	if err != nil {
+		return "", nil, err
+	}
+	if warnings, err = f.Check(s.mesh()); err != nil {
+		return "", warnings, err
+	}
+	if strings.TrimSpace(text) != "" && !(policy.Filter{Rules: f.Rules}).Denies() {
+		warnings = append(warnings, file+`: no rule denies anything, so only gateways with "strict: true" restrict connections; end with: deny from any to any`)
+	}
+	signed, err = f.Signed()
+	return signed, warnings, err
+}
+
+// SetLocal replaces the rules that precede the signed ACL.
+func (s *Service) SetLocal(lines []string) error {
+	rules, err := policy.ParseLocal(s.cfg.Registry.OwnOrganisation(), lines)
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.local = rules
+	s.cfg.Registry.SetLocalPolicy(rules, s.cfg.Strict)
+	s.Trigger()
+	return nil
+}
+
+// checkLocal returns an error if a local allow rule names the site of another organisation as one of this organisation.
+func (s *Service) checkLocal() error {
+	s.mu.Lock()
+	local := s.local
+	s.mu.Unlock()
+	if len(local) == 0 {
+		return nil
+	}
+	mesh := s.mesh()
+	for _, r := range local {
+		if owner := mesh.Owner(r.From.Site); owner != "" && r.From.Organisation != "" && owner != r.From.Organisation {
+			return fmt.Errorf("%s: site %s belongs to organisation %s; write site:%s/%s", r.Place(), r.From.Site, owner, owner, r.From.Site)
 		}
 	}
-	return slices.Compact(warnings), err
+	return nil
 }
 
 // Set signs a new ACL and makes it the current one. Only an issuer can.
 func (s *Service) Set(text string) error {
 	defer s.cfg.Membership.HoldKeys()() // also gives each version a later time
 	if err := loop.Closed(s.cfg.Stopped); err != nil {
+		return err
+	}
+	if s.cfg.Membership.Issuer() == nil {
+		return ca.ErrNotIssuer
+	}
+	signed, _, err := s.check("policy", text)
+	if err != nil {
 		return err
 	}
 	last := s.cfg.Registry.Policy().Time
@@ -136,7 +214,7 @@ func (s *Service) Set(text string) error {
 		}
 	}
 	return s.sign(trust.Policy{
-		Text: plaintext.Typed(text), By: s.cfg.Self.Certificate().Gateway, Time: state.Latest(s.cfg.Self.Now(), last.Add(time.Second)),
+		Text: signed, By: s.cfg.Self.Certificate().Gateway, Time: state.Latest(s.cfg.Self.Now(), last.Add(time.Second)),
 	}, s.cfg.Registry.StorePolicy)
 }
 
@@ -167,6 +245,7 @@ func (s *Service) Run(ctx context.Context) error {
 			backoff = min(2*backoff, loop.Upkeep)
 		}
 		s.cfg.Report.WarnIf("policy", "the policy here may not be the newest", s.update(ctx))
+		s.cfg.Report.WarnIf("local rules", "a rule in acl has no effect", s.checkLocal())
 		missing := s.cfg.Registry.PolicyMissing()
 		s.cfg.Report.WarnIf("policy missing", "all new connections from the mesh are denied until this gateway has the current policy "+
 			"(bring back a gateway that has it, or run meshd policy set on an issuer)", missing)

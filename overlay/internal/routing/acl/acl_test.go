@@ -3,6 +3,7 @@ package acl
 import (
 	"context"
 	"errors"
+	"log/slog"
 	"net/netip"
 	"slices"
 	"strings"
@@ -18,7 +19,10 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi/peerapitest"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers/peerstest"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
+	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 )
 
 type listener struct{ calls *peerstest.Calls }
@@ -29,6 +33,11 @@ func (l listener) PolicyChanged() { l.calls.Add("changed") }
 type grants struct{ l *peerstest.Local }
 
 func (grants) Trigger() {}
+
+func (g grants) Site() *site.Model {
+	return &site.Model{Self: site.Member{ID: g.l.Self.ID, Placement: site.Placement{Site: site.Of(g.l.Self.Chain())}, Overlay: g.l.Self.Overlay, Granted: g.l.Self.Granted(),
+		Attached: []record.Attached{{Prefix: netip.MustParsePrefix("10.1.66.7/32")}}}}
+}
 
 func (g grants) Owner(addr netip.Addr) (trust.GatewayID, bool) {
 	for _, r := range g.l.Registry.All() {
@@ -110,9 +119,9 @@ func TestOnlyARunningIssuerSetsTheACL(t *testing.T) {
 func TestCheckNamesTheLineOfErrorsAndUnknownNames(t *testing.T) {
 	l := peerstest.New()
 	l.Add(l.CA.Gateway("gw-two", "two").Record())
-	s := New(Config{Registry: l.Registry})
+	s := New(Config{Self: l.Self, Registry: l.Registry, Reconciler: grants{l}})
 	warnings, err := s.Check("f", "allow from site:two to any\nallow from site:tow to any\nallow from any to site:six\n")
-	if err != nil || len(warnings) != 2 || !strings.HasPrefix(warnings[0], "f:2: ") || !strings.HasPrefix(warnings[1], "f:3: ") {
+	if err != nil || len(warnings) != 3 || !strings.HasPrefix(warnings[2], "f: no rule denies") || !strings.HasPrefix(warnings[0], "f:2: ") || !strings.HasPrefix(warnings[1], "f:3: ") {
 		t.Errorf("got %q, %v", warnings, err)
 	}
 	if _, err := s.Check("f", "\npermit all"); err == nil || !strings.HasPrefix(err.Error(), "f:2") {
@@ -126,4 +135,36 @@ func TestFlowHasAPortOnlyIfItsProtocolDoes(t *testing.T) {
 			t.Errorf("%+v was evaluated", f)
 		}
 	}
+}
+
+func TestVerdictWithinASiteFollowsWhatIsFiltered(t *testing.T) {
+	l := peerstest.New()
+	statetest.Must(l.Registry.PutOwn(l.Gateway.Record()))
+	l.Add(l.CA.Gateway("laptop", "one", "10.99.0.5/32").Record(func(r *record.Record) { r.Capabilities = record.Standalone }))
+	s, _ := newService(t, l, peerapitest.Network{})
+	for ends, allowed := range map[[2]string]bool{
+		{"10.1.0.5", "10.1.0.6"}: true, {"10.1.66.7", "10.1.0.6"}: false, {"10.1.0.5", "10.1.66.7"}: false, {"10.99.0.5", "10.1.0.6"}: false,
+	} {
+		flow := peerapi.Flow{From: netip.MustParseAddr(ends[0]), To: netip.MustParseAddr(ends[1]), Protocol: "icmp"}
+		if got, err := s.Try("f", "deny from site:one to any", flow); err != nil || got.Allow != allowed {
+			t.Errorf("%v: %+v, %v", ends, got, err)
+		}
+	}
+}
+
+func TestDenialsAreCountedAndLoggedAtALimitedRate(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log strings.Builder
+		report := telemetry.New(slog.New(slog.NewTextHandler(&log, nil)), time.Now, peerstest.New().Self.Store)
+		meter, rule := NewMeter(report), policy.Rule{Line: 3, Text: "deny from any to any"}
+		for range 100 {
+			policy.Filter{Rules: []policy.Rule{rule}, Observer: meter}.Admits(policy.Flow{From: netip.MustParseAddr("10.2.0.9"), Protocol: policy.TCP, Port: 22})
+		}
+		if n := strings.Count(log.String(), "from=10.2.0.9"); n != policy.DenialBurst || report.Counters()["acl.denied"] != 100 {
+			t.Errorf("counters %v, log:\n%s", report.Counters(), &log)
+		}
+		if got := meter.keep([]policy.Rule{rule, rule}); !slices.Equal(got, []Hits{{3, rule.Text, 100}}) {
+			t.Errorf("got %v", got)
+		}
+	})
 }

@@ -6,13 +6,14 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 
-	"github.com/planetmesh/planetmesh/internal/plaintext"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
@@ -25,7 +26,7 @@ func (s *Service) Evaluate(ctx context.Context, f peerapi.Flow) (peerapi.Verdict
 	if _, err := parseFlow(f); err != nil {
 		return peerapi.Verdict{}, err
 	}
-	at, err := s.gatewayOf(f.To)
+	at, err := s.judgeOf(f)
 	if err != nil {
 		return peerapi.Verdict{}, err
 	}
@@ -54,17 +55,18 @@ func (s *Service) HandleVerdict(_ context.Context, from trust.GatewayID, req pee
 		s.cfg.Report.Count("api.refused")
 		return errOtherOrganisation
 	}
-	resp.Verdict = s.match(registry.Rules(), flow, source, s.cfg.Self.Chain())
+	resp.Verdict = s.match(registry.Rules(), flow, s.member(source), s.cfg.Reconciler.Site().Self)
 	return nil
 }
 
-// Try evaluates an ACL that is not in effect, as the gateway of a flow's destination would.
+// Try evaluates an ACL that is not in effect, as the gateway of a flow's destination would. It knows the local
+// rules of this gateway only.
 func (s *Service) Try(file, text string, f peerapi.Flow) (peerapi.Verdict, error) {
 	f.From, f.To = f.From.Unmap(), f.To.Unmap()
 	flow, invalid := parseFlow(f)
-	rules, syntax := policy.Parse(file, plaintext.Typed(text))
+	draft, syntax := s.parse(file, text)
 	source, noSource := s.gatewayOf(f.From)
-	at, noDestination := s.gatewayOf(f.To)
+	at, noDestination := s.judgeOf(f)
 	if err := cmp.Or(invalid, syntax, noDestination, noSource); err != nil {
 		return peerapi.Verdict{}, err
 	}
@@ -72,7 +74,11 @@ func (s *Service) Try(file, text string, f peerapi.Flow) (peerapi.Verdict, error
 	if !s.cfg.Registry.SameOrganisation(at) {
 		return peerapi.Verdict{}, fmt.Errorf("%w: %v belongs to organisation %s, which has its own policy", ErrInvalidFlow, f.To, organisation)
 	}
-	verdict := s.match(rules, flow, source, at.Chain)
+	rules := draft.Rules
+	if at.ID == s.cfg.Self.ID {
+		rules = s.cfg.Registry.WithLocalRules(rules)
+	}
+	verdict := s.match(rules, flow, s.member(source), s.member(at))
 	verdict.Gateway, verdict.Organisation = at.Chain.Certificate.Gateway, organisation
 	return verdict, nil
 }
@@ -80,23 +86,66 @@ func (s *Service) Try(file, text string, f peerapi.Flow) (peerapi.Verdict, error
 // Permits reports whether the ACL of this site allows a flow that comes from a gateway.
 func (s *Service) Permits(from *record.Record, f peerapi.Flow) bool {
 	flow, err := parseFlow(f)
-	return err == nil && s.match(s.cfg.Registry.Rules(), flow, from, s.cfg.Self.Chain()).Allow
+	return err == nil && s.match(s.cfg.Registry.Rules(), flow, s.member(from), s.cfg.Reconciler.Site().Self).Allow
+}
+
+// member returns the member of a record. For this gateway it has all attached peers, which a record may not.
+func (s *Service) member(r *record.Record) site.Member {
+	if r.ID == s.cfg.Self.ID {
+		return s.cfg.Reconciler.Site().Self
+	}
+	return site.MemberOf(r)
 }
 
 // match returns what rules decide at a gateway about a flow that comes through source.
-func (s *Service) match(rules []policy.Rule, flow policy.Flow, source *record.Record, at trust.Chain) peerapi.Verdict {
-	rule := policy.Rule{Allow: true, Text: "both are at one site"}
-	if !peers.SameSite(source.Chain, at) {
-		rule = policy.At(at.Certificate.Site, rules, []policy.Sender{{
-			Organisation: s.cfg.Registry.OrganisationOf(source), Site: source.Chain.Certificate.Site, Prefixes: []netip.Prefix{cidr.Host(flow.From)},
-		}}).Match(flow)
+func (s *Service) match(rules []policy.Rule, flow policy.Flow, source, at site.Member) peerapi.Verdict {
+	sender := s.cfg.Registry.PolicyMember(source)
+	sender.Prefixes = []netip.Prefix{cidr.Host(flow.From)}
+	filter := policy.At(s.cfg.Registry.PolicyMember(at), rules, []policy.Member{sender})
+	switch {
+	case source.ID != at.ID && (!source.SharesLAN(at.Placement) || flow.From == source.Overlay || flow.To == at.Overlay):
+	case s.attachedPeer(source, flow.From) != s.attachedPeer(at, flow.To):
+		filter = filter.Inside()
+	default:
+		return peerapi.Verdict{Allow: true, Rule: "both are at one site"}
 	}
+	rule := filter.Match(flow)
 	return peerapi.Verdict{Allow: rule.Allow, Line: rule.Line, Rule: cmp.Or(rule.Text, "no rule matches")}
+}
+
+// attachedPeer returns the prefix or tunnel address of an attached peer that has an address of a member's site, or the
+// zero prefix.
+func (s *Service) attachedPeer(m site.Member, addr netip.Addr) netip.Prefix {
+	model := s.cfg.Reconciler.Site()
+	if m.Site != model.Self.Site {
+		model = &site.Model{Self: m}
+	}
+	at := model.Locate(addr)
+	if at.Kind != site.AttachedPeer {
+		return netip.Prefix{}
+	}
+	if i := slices.IndexFunc(at.Member.Attached, func(a record.Attached) bool { return a.Prefix.Contains(addr) }); i >= 0 {
+		return at.Member.Attached[i].Prefix
+	}
+	return cidr.Host(addr)
+}
+
+// judgeOf returns the record of the gateway whose rules a flow meets: that of its destination, or that of its source if
+// it leads from an attached peer to a LAN of this site.
+func (s *Service) judgeOf(f peerapi.Flow) (*record.Record, error) {
+	model := s.cfg.Reconciler.Site()
+	if to := model.Locate(f.To); model.Locate(f.From).Kind == site.AttachedPeer && to.Kind == site.Network && !to.Member.Standalone && !model.Self.Standalone {
+		return s.gatewayOf(f.From)
+	}
+	return s.gatewayOf(f.To)
 }
 
 // gatewayOf returns the record of the gateway to which addr is routed.
 func (s *Service) gatewayOf(addr netip.Addr) (*record.Record, error) {
 	id, routed := s.cfg.Reconciler.Owner(addr)
+	if at := s.cfg.Reconciler.Site().Locate(addr); at.Kind == site.AttachedPeer || !routed && at.Member != nil {
+		id, routed = at.Member.ID, true
+	}
 	if r, ok := s.cfg.Registry.Get(id); ok && routed {
 		return r, nil
 	}

@@ -12,11 +12,12 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
 // Pingable returns those of hosts that this gateway may ping for a requester: the hosts that the ACL of their site
-// would let the requester ping itself. It asks the gateways of other organisations that have an ACL, and leaves out
+// would let the requester ping itself. It asks the gateways whose rules it does not have, and leaves out
 // the hosts of one that does not answer.
 func (s *Service) Pingable(ctx context.Context, requester trust.GatewayID, hosts []netip.Addr) (allowed []netip.Addr) {
 	if requester == s.cfg.Self.ID { // the destination filters this gateway's packets
@@ -29,6 +30,8 @@ func (s *Service) Pingable(ctx context.Context, requester trust.GatewayID, hosts
 	foreign := make(map[*record.Record][]netip.Addr)
 	for at, hosts := range s.byGateway(hosts) {
 		switch {
+		case at.ID != s.cfg.Self.ID && at.Capabilities&record.HasLocalACL != 0:
+			foreign[at] = hosts
 		case s.cfg.Registry.SameOrganisation(at):
 			allowed = append(allowed, s.mayPing(from, at, hosts)...)
 		case at.Policy == (trust.PolicyStamp{}):
@@ -82,13 +85,16 @@ func (s *Service) byGateway(hosts []netip.Addr) map[*record.Record][]netip.Addr 
 // mayPing returns the hosts behind gateway at, which is of this organisation, that every address of gateway from may
 // ping. Without a grant in the host's address family, from has its overlay address only.
 func (s *Service) mayPing(from, at *record.Record, hosts []netip.Addr) []netip.Addr {
-	if peers.SameSite(from.Chain, at.Chain) {
+	if site.PlacementOf(from).SharesLAN(site.PlacementOf(at)) {
 		return hosts
 	}
 	granted, overlay := from.Chain.Certificate.Prefixes(), cidr.Host(from.Overlay)
-	filter := policy.At(at.Chain.Certificate.Site, s.cfg.Registry.Rules(), []policy.Sender{{
-		Organisation: s.cfg.Registry.OrganisationOf(from), Site: from.Chain.Certificate.Site, Prefixes: append(slices.Clone(granted), overlay),
-	}})
+	registry := s.cfg.Registry
+	rules := registry.SignedRules()
+	if at.ID == s.cfg.Self.ID {
+		rules = registry.WithLocalRules(rules)
+	}
+	filter := policy.At(registry.PolicyMember(s.member(at)), rules, []policy.Member{registry.PolicyMember(s.member(from))})
 	return slices.DeleteFunc(slices.Clone(hosts), func(host netip.Addr) bool {
 		sources := slices.DeleteFunc(slices.Clone(granted), func(p netip.Prefix) bool { return p.Addr().Is4() != host.Is4() })
 		if len(sources) == 0 {

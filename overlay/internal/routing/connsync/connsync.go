@@ -19,6 +19,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
@@ -58,9 +59,10 @@ type Table interface {
 	Revise([]netip.Prefix, func(hostnet.Connection) hostnet.Revision) (int, error)
 }
 
-// Routes is the part of reconcile.Reconciler that knows the addresses of other sites.
+// Routes is the part of reconcile.Reconciler that knows the addresses of other sites and of attached peers.
 type Routes interface {
 	PeerFor(netip.Addr) (trust.GatewayID, bool)
+	Site() *site.Model
 }
 
 // Config has the dependencies of a Service.
@@ -243,8 +245,8 @@ func (s *Service) loosenMapped() error {
 	return err
 }
 
-// needed reports whether a flow is between the local prefixes and another site, without other NAT than Config.Map, and
-// its entry says who has opened it.
+// needed reports whether a flow is between the local prefixes and another site or an attached peer, without other NAT
+// than Config.Map, and its entry says who has opened it.
 func (s *Service) needed(f hostnet.Flow, local []netip.Prefix) bool {
 	from, to := s.cfg.Map.ToMesh(f.From.Addr()), f.To.Addr()
 	if f.Timeout < time.Second || from.Is4() != to.Is4() || from != cmp.Or(f.NATFrom, f.From.Addr()) || s.cfg.Map.ToLAN(to) != cmp.Or(f.NATTo, to) {
@@ -253,13 +255,13 @@ func (s *Service) needed(f hostnet.Flow, local []netip.Prefix) bool {
 	return !f.Mark.Midstream() && (s.between(from, to, local) || s.between(to, from, local))
 }
 
-// between reports whether near is in the local prefixes and this gateway routes far into the mesh.
+// between reports whether near is in the local prefixes and far is routed into the mesh or of an attached peer.
 func (s *Service) between(near, far netip.Addr, local []netip.Prefix) bool {
 	if !cidr.CoveredBy(cidr.Host(near), local) {
 		return false
 	}
 	_, routed := s.cfg.Routes.PeerFor(far)
-	return routed
+	return routed || s.cfg.Routes.Site().Locate(far).Kind == site.AttachedPeer
 }
 
 // HandleFlows implements peerapi.OpFlows.

@@ -16,7 +16,9 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peerapi/peerapitest"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/peers/peerstest"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
 )
 
@@ -40,6 +42,10 @@ func (*table) Revise([]netip.Prefix, func(hostnet.Connection) hostnet.Revision) 
 
 func (*table) PeerFor(a netip.Addr) (trust.GatewayID, bool) {
 	return trust.GatewayID{}, netip.MustParsePrefix("10.2.0.0/16").Contains(a) || netip.MustParsePrefix("fd02::/16").Contains(a)
+}
+
+func (*table) Site() *site.Model {
+	return &site.Model{Self: site.Member{Attached: []record.Attached{{Prefix: netip.MustParsePrefix("10.7.66.7/32")}}}}
 }
 
 func flow(from, to string, tcp bool, timeout time.Duration) hostnet.Flow {
@@ -83,12 +89,14 @@ func TestStandbyCopiesTheFlowsWhoseInitiatorIsKnown(t *testing.T) {
 		flow("10.2.0.9:40000", "10.7.0.5:53", false, time.Minute),
 		translated("192.168.1.5:40000", "10.7.7.5"),
 		mapped,
+		flow("10.7.66.7:40000", "10.7.0.5:22", true, time.Hour), // of an attached peer
 	}
 	denied := flow("10.2.0.9:443", "10.7.0.5:40000", true, time.Hour)
 	tables[0].flows = append(slices.Clone(want),
 		marked(denied, hostnet.MarkDenied), // the standby applies its own rules
 		marked(flow("10.2.0.9:444", "10.7.0.5:40000", true, time.Hour), hostnet.MarkAssumed),
 		marked(flow("10.7.0.5:50000", "10.2.0.9:22", true, time.Hour), hostnet.MarkRecheck),
+		flow("10.7.1.5:40000", "10.7.0.5:22", true, time.Hour),         // between two LANs
 		translated("10.7.0.6:40000", "10.7.0.1"),                       // masqueraded
 		flow("192.168.1.6:40000", "10.2.0.9:5004", false, time.Minute), // should be mapped
 		flow("10.2.0.9:701", "10.7.7.6:2049", true, time.Hour),         // should be mapped

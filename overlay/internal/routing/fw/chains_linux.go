@@ -39,8 +39,8 @@ func (f *Firewall) chains(d Desired, others translation) []chainRules {
 	if d.Ports != (Ports{}) {
 		all = append(all, joinPorts(d.Ports, d.Unjoined...)...)
 	}
-	if d.Policy.Denies() || !f.noConntrack {
-		all = append(all, aclChains(f.link, d.Policy, *nftables.ChainPriorityMangle)...)
+	if d.Policy.Denies() || !d.missing.has(featureConntrack) {
+		all = append(all, aclChains(f.link, d, *nftables.ChainPriorityMangle, true)...)
 	}
 	return append(all, expiryChains(f.link, d.Expiries)...)
 }
@@ -90,7 +90,7 @@ func restrictions(link string, d Desired, others translation) (jumps [][]expr.An
 	}
 	jumps = append(jumps, slices.Concat(matchLink(expr.MetaKeyIIFNAME, link), jumpTo("inbound")),
 		slices.Concat(matchLink(expr.MetaKeyOIFNAME, link), jumpTo("outbound")))
-	chains = append(chains, restrictTo("inbound", nil, d.Prefixes, came), outboundChain(d, others), rejectSource(d.reject))
+	chains = append(chains, restrictTo("inbound", nil, d.Prefixes, came), outboundChain(d, others), rejectSource(!d.missing.has(featureReject)))
 	if len(d.Attached) == 0 {
 		return jumps, chains
 	}

@@ -136,6 +136,7 @@ func (f *Firewall) WatchDrops(ctx context.Context, changed func()) error {
 		maps.DeleteFunc(l.seen, func(_ netip.Addr, at time.Time) bool { return time.Since(at) > dropMemory })
 		for _, m := range messages {
 			l.add(m)
+			f.hits.reportDenial(m)
 		}
 		<-f.turn
 		changed()

@@ -40,7 +40,8 @@
 // of the gateway (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
 //
 // The chains "arriving" and "leaving" track connections for the ACL. An ACL that denies something adds the chains
-// "ongoing" and "judged", and one for each name in it.
+// "ongoing", "judged" and "judged-drop", and one for each name in it. With attached interfaces it also adds
+// "judged-site" and the chains that end in "-attached".
 // A second table has a copy of these and of "inbound", "outbound" and "attached", which no other process can delete
 // (docs/decisions/0010-acl-in-an-owned-table.md). That table also exists while Blocked returns a subnet.
 //
@@ -138,16 +139,31 @@ type Desired struct {
 	Unjoined []netip.AddrPort
 	// Map translates between the LANs and the mesh. Prefixes has the LAN side of it.
 	Map netmap.Table
-	// Policy is the ACL for connections out of the overlay, also to this host.
+	// Policy is the ACL for connections out of the overlay, also to this host, and for those from and to Attached.
 	Policy policy.Filter
+	// OtherSites are the addresses of Remote that are not of this site or host. Only a Policy with Attached needs them.
+	OtherSites []netip.Prefix
 	// Expiries end the access of peers to and from the overlay.
 	Expiries []Expiry
 
 	outbound outbound         // derived from the fields above and from foreign rules
 	dns      []netip.AddrPort // see RedirectDNS
-	reject   bool             // sources that may not enter the overlay get an ICMP error
+	missing  features         // what the table must do without
 	logGroup uint16           // the NFLOG group for dropped sources; 0 for none
 }
+
+// features is a set of nftables features that a kernel may lack.
+type features uint8
+
+const (
+	featureNAT features = 1 << iota // in tables of family inet
+	featureLog
+	featureReject
+	featureConntrack // optional only while the ACL denies nothing
+	allFeatures      = 1<<iota - 1
+)
+
+func (f features) has(other features) bool { return f&other == other }
 
 // selector describes packets into the overlay. A prefix of length 0 stands for all addresses.
 type selector struct {
@@ -238,9 +254,9 @@ const (
 func (d Desired) digest() string {
 	sum := sha256.Sum256(fmt.Appendf(nil, "%s %d %t %v %v %v %v %v %v %v",
 		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
-	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.reject, d.AttachedElsewhere))
+	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing, d.AttachedElsewhere))
 	if d.Policy.Denies() {
-		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy))
+		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy.Rules, d.Policy.Groups, d.Policy.Within, d.Policy.OldPeer, d.OtherSites))
 	}
 	if len(d.Map) > 0 {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Map))

@@ -36,13 +36,11 @@ type Firewall struct {
 	others    translation // at the last listing
 	protected protectedACL
 	drops     dropLog
+	hits      hitCounters
 	dns       []netip.AddrPort // see RedirectDNS
 	redirects bool             // the kernel is known to support the rules for dns
 	rejected  rejections
-	noReject  bool // the kernel cannot send ICMP errors from tables of family inet
-	noNAT     bool // the kernel cannot translate in tables of family inet
-
-	noConntrack bool // the kernel lacks nft_ct
+	missing   features // what the kernel has refused
 }
 
 // Open deletes a table that an earlier run left for this interface, or keeps it. It fails
@@ -72,7 +70,7 @@ func open(cfg Config, k kernel) (*Firewall, error) {
 	if cfg.LogDrops {
 		var err error
 		if f.drops, err = k.openDropLog(); err != nil {
-			f.log.Info("dropped sources are not reported; that needs the module nfnetlink_log", "err", err)
+			f.log.Info("dropped sources and denials are not reported; that needs the module nfnetlink_log", "err", err)
 		}
 	}
 	return f, nil
@@ -128,11 +126,14 @@ func (f *Firewall) apply(d Desired) error {
 	if err != nil {
 		return err
 	}
-	d.dns, d.logGroup, d.reject = f.dns, f.drops.group, !f.noReject
+	d.dns, d.logGroup, d.missing = f.dns, f.drops.group, f.missing
 	f.drops.setRules(d.digest())
 	chains := f.chains(d, have.others)
 	want := comments(d, chains)
 	if have.exists && slices.Equal(have.comments, want) {
+		if f.made == nil { // the table of the previous process
+			f.hits = newHitCounters(d)
+		}
 		f.made = want
 		return nil
 	}
@@ -142,60 +143,8 @@ func (f *Firewall) apply(d Desired) error {
 		}
 	}
 	f.readRejected()
-	return f.installSupported(d, have.others)
-}
-
-// installSupported sets the table, without the log and the ICMP errors of chain "outbound" if the kernel lacks them.
-func (f *Firewall) installSupported(d Desired, others translation) (err error) {
-	group := d.logGroup
-	for _, d.reject = range slices.Compact([]bool{d.reject, false}) {
-		for _, d.logGroup = range slices.Compact([]uint16{group, 0}) {
-			if err = f.install(d, others); errors.Is(err, errors.ErrUnsupported) {
-				continue
-			} else if err != nil {
-				return err
-			}
-			if d.logGroup != group {
-				f.log.Info("dropped sources are not reported; that needs the modules nft_log and nft_limit")
-			}
-			if !d.reject && !f.noReject {
-				f.log.Info("unannounced sources get no ICMP error; that needs the module nft_reject_inet")
-			}
-			f.drops.group, f.noReject, f.rejected.read = d.logGroup, !d.reject, 0
-			return nil
-		}
-	}
-	if errors.Is(err, errors.ErrUnsupported) && !d.Policy.Denies() && !f.noConntrack {
-		f.noConntrack = true
-		if err = f.install(d, others); err == nil {
-			f.drops.group = 0
-			f.log.Info("connections are not tracked, so an ACL cannot be enforced; that needs the module nft_ct")
-		}
-		f.noConntrack = err == nil
-	}
-	return err
-}
-
-// install sets the table, without chain "source" if the kernel does not support that chain.
-func (f *Firewall) install(d Desired, others translation) error {
-	chains := f.chains(d, others)
-	want := comments(d, chains)
-	err := f.set(chains, want)
-	if errors.Is(err, errors.ErrUnsupported) && d.needsNAT(others) && !f.noNAT {
-		f.noNAT = true // since Linux 5.2, nft_chain_nat.c
-		chains = f.chains(d, others)
-		want = comments(d, chains)
-		if err = f.set(chains, want); err != nil {
-			f.noNAT = false // something else is missing
-		}
-	}
-	if err != nil {
-		return err
-	}
-	f.made = want
-	f.installed++
-	f.log.Info("firewall table set", "table", f.table, "rules", len(want))
-	return nil
+	_ = f.countHits() // the new table counts from zero; without the old table there is nothing to count
+	return f.install(d, have.others)
 }
 
 // set replaces the table in one transaction.

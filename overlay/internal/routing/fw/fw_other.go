@@ -22,6 +22,9 @@ func (*Firewall) Apply(Desired) error { return unsupported() }
 // Repair returns an error that matches errors.ErrUnsupported.
 func (*Firewall) Repair() error { return unsupported() }
 
+// CountHits has no rule to count.
+func (*Firewall) CountHits() error { return nil }
+
 // Unprotected has no ACL to report on.
 func (*Firewall) Unprotected() error { return nil }
 

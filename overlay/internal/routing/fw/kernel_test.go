@@ -203,7 +203,7 @@ func mustFilter(t *testing.T, text string) policy.Filter {
 	if err != nil {
 		t.Fatal(err)
 	}
-	return policy.At("here", rules, []policy.Sender{{Site: "far", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}}})
+	return policy.At(policy.Member{Site: "here"}, rules, []policy.Member{{Site: "far", Prefixes: []netip.Prefix{netip.MustParsePrefix("192.168.20.0/24")}}})
 }
 
 func TestKernelWithoutOwnedTablesIsNamedAndGetsItsACLBackAtOnce(t *testing.T) {
@@ -228,4 +228,15 @@ func TestKernelWithoutOwnedTablesIsNamedAndGetsItsACLBackAtOnce(t *testing.T) {
 			t.Fatalf("loss %d is not repaired: %v", n+1, err)
 		}
 	}
+}
+
+func FuzzFlowOf(f *testing.F) {
+	f.Add([]byte{0x45, 9: 6, 23: 22})
+	f.Add([]byte{0x4f, 9: 6, 23: 22})
+	f.Add([]byte{0x60, 6: 17, 42: 0})
+	f.Fuzz(func(t *testing.T, b []byte) {
+		if c := flowOf(b); c.From.Is4() != c.To.Is4() || c.Port != 0 && !c.Protocol.HasPorts() {
+			t.Errorf("got %+v", c)
+		}
+	})
 }

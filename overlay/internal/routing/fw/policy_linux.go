@@ -3,6 +3,7 @@ package fw
 import (
 	"encoding/binary"
 	"fmt"
+	"net/netip"
 	"slices"
 
 	"github.com/google/nftables"
@@ -10,48 +11,171 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
 )
 
 // confirmed is IPS_CONFIRMED of linux/netfilter/nf_conntrack_common.h: the first packet of the connection has passed
 // this host. Unlike "established" it holds for flows without replies.
 const confirmed = 1 << 3
 
-// aclChains applies the ACL to the first packet of each connection out of the overlay: after
-// conntrack, and before foreign DNAT. Names have chains of their own, so that the number of rules is
-// the sum of ACL lines and prefixes, not their product.
+// The chains with the rules for connections out of the overlay, and with those of policy.Filter.Inside.
+const (
+	meshRules = "judged"
+	siteRules = "judged-site"
+)
+
+// aclChains apply the ACL to the first packet of each connection out of the overlay or from an attached interface:
+// after conntrack, and before foreign DNAT. With counted, the rules have hit counters.
 //
 // An ACL that denies nothing only tracks connections, so that its first deny rule knows who has opened them.
-func aclChains(link string, f policy.Filter, priority nftables.ChainPriority) []chainRules {
-	in, out := matchLink(expr.MetaKeyIIFNAME, link), matchLink(expr.MetaKeyOIFNAME, link)
-	arriving := chainRules{baseChain("arriving", nftables.ChainHookPrerouting, priority), [][]expr.Any{markMidstream(in, hostnet.MarkAssumed)}}
-	leaving := chainRules{baseChain("leaving", nftables.ChainHookPostrouting, priority), [][]expr.Any{markMidstream(out, hostnet.MarkRecheck)}}
-	if !f.Denies() {
-		return []chainRules{arriving, leaving}
+func aclChains(link string, d Desired, priority nftables.ChainPriority, counted bool) []chainRules {
+	arriving := chainRules{chain: baseChain("arriving", nftables.ChainHookPrerouting, priority)}
+	leaving := chainRules{chain: baseChain("leaving", nftables.ChainHookPostrouting, priority)}
+	denies := d.Policy.Denies()
+	if denies && d.Policy.OldPeer {
+		arriving.rules, leaving.rules = oldPeerRules(link)
 	}
-	arriving.rules = slices.Concat([][]expr.Any{slices.Concat(in, jumpTo("ongoing"))}, arriving.rules, [][]expr.Any{slices.Concat(in, jumpTo("judged"))})
-	leaving.rules = append(leaving.rules, dropDenied(out))
-	all := []chainRules{arriving, {chain: &nftables.Chain{Name: "judged"}}, ongoingChain(), leaving}
-	groups := make(map[policy.Rule]string)
+	track := func(link string, mark hostnet.Mark, rules string) {
+		in, out := matchLink(expr.MetaKeyIIFNAME, link), matchLink(expr.MetaKeyOIFNAME, link)
+		arriving.rules = append(arriving.rules, markMidstream(in, mark))
+		leaving.rules = append(leaving.rules, markMidstream(out, hostnet.MarkRecheck))
+		if denies {
+			arriving.rules = append(arriving.rules, slices.Concat(in, jumpTo("ongoing")), slices.Concat(in, jumpTo(rules)))
+			leaving.rules = append(leaving.rules, dropDenied(out))
+		}
+	}
+	track(link, hostnet.MarkAssumed, meshRules)
+	for _, a := range d.Attached {
+		track(a.Link, hostnet.MarkRecheck, "from-attached") // the rules may deny either direction
+	}
+	all := []chainRules{arriving, leaving}
+	if !denies {
+		return all
+	}
+	all = append(all, ongoingChain())
+	for _, set := range ruleSets(d) {
+		all = append(all, set.chains(d.logGroup, counted)...)
+	}
+	return append(all, attachedChains(link, d, priority)...)
+}
+
+// attachedChains choose the rules for connections from and to attached interfaces. A connection into the overlay meets
+// the rules of its destination only. One out of the overlay may come through another gateway of the site.
+func attachedChains(link string, d Desired, priority nftables.ChainPriority) []chainRules {
+	if len(d.Attached) == 0 {
+		return nil
+	}
+	from := chainRules{chain: &nftables.Chain{Name: "from-attached"}}
+	to := chainRules{chain: &nftables.Chain{Name: "to-attached"}, rules: [][]expr.Any{jumpTo("ongoing")}}
+	for _, p := range d.OtherSites {
+		from.rules = append(from.rules, slices.Concat(matchAddress(p, destination), decide(expr.VerdictReturn)))
+		to.rules = append(to.rules, slices.Concat(matchAddress(p, source), []expr.Any{&expr.Verdict{Kind: expr.VerdictGoto, Chain: meshRules}}))
+	}
+	from.rules, to.rules = append(from.rules, jumpTo(siteRules)), append(to.rules, jumpTo(siteRules))
+
+	judged := [][]expr.Any{slices.Concat(matchLink(expr.MetaKeyIIFNAME, link), decide(expr.VerdictAccept))}
+	var jumps [][]expr.Any
+	for _, a := range d.Attached {
+		judged = append(judged, slices.Concat(matchLink(expr.MetaKeyIIFNAME, a.Link), decide(expr.VerdictAccept)))
+		jumps = append(jumps, slices.Concat(matchLink(expr.MetaKeyOIFNAME, a.Link), jumpTo("to-attached")))
+	}
+	// The first packet of a connection may cause an ICMP error before its entry is confirmed.
+	related := []expr.Any{
+		&expr.Ct{Register: 1, Key: expr.CtKeySTATE},
+		&expr.Cmp{Op: expr.CmpOpEq, Register: 1, Data: binary.NativeEndian.AppendUint32(nil, expr.CtStateBitRELATED)},
+		&expr.Verdict{Kind: expr.VerdictAccept},
+	}
+	return []chainRules{
+		from, to,
+		{baseChain("forward-attached", nftables.ChainHookForward, priority), append(judged, jumps...)},
+		{baseChain("output-attached", nftables.ChainHookOutput, priority), append([][]expr.Any{related}, jumps...)},
+	}
+}
+
+// ruleSet is the content of meshRules or siteRules.
+type ruleSet struct {
+	name   string
+	filter policy.Filter
+	rules  []policy.Rule // those of filter, each with one protocol number and with the addresses that packets have here
+}
+
+func ruleSets(d Desired) []ruleSet {
+	sets := []ruleSet{newRuleSet(meshRules, d.Policy, nil)}
+	if len(d.Attached) > 0 {
+		sets = append(sets, newRuleSet(siteRules, d.Policy.Inside(), d.Map))
+	}
+	return sets
+}
+
+func newRuleSet(name string, f policy.Filter, m netmap.Table) ruleSet {
+	set := ruleSet{name: name, filter: f}
 	for _, r := range f.Rules {
-		then := decide(expr.VerdictAccept)
-		if !r.Allow {
-			then = []expr.Any{&expr.Counter{}, &expr.Verdict{Kind: expr.VerdictDrop}}
-		}
-		if key := (policy.Rule{From: r.From, Allow: r.Allow}); r.From.Named() {
-			if groups[key] == "" {
-				groups[key] = fmt.Sprint("senders-", r.Line)
-				group := chainRules{chain: &nftables.Chain{Name: groups[key]}}
-				for _, p := range f.Groups[r.From] {
-					group.rules = append(group.rules, slices.Concat(matchAddress(p, source), then))
-				}
-				all = append(all, group)
-			}
-			then = jumpTo(groups[key])
-		}
-		all[1].rules = append(all[1].rules, slices.Concat(matchRule(r), then))
+		protocols := []policy.Protocol{r.Protocol}
 		if r.Protocol == policy.ICMP {
-			r.Protocol = policy.ICMPv6
-			all[1].rules = append(all[1].rules, slices.Concat(matchRule(r), then))
+			protocols = append(protocols, policy.ICMPv6)
+		}
+		destinations := bothSides(m, r.To.Prefix)
+		for _, r.From.Prefix = range bothSides(m, r.From.Prefix) {
+			for _, r.To.Prefix = range destinations {
+				for _, r.Protocol = range protocols {
+					set.rules = append(set.rules, r)
+				}
+			}
+		}
+	}
+	return set
+}
+
+// bothSides returns the addresses that the hosts of a prefix of the mesh have before and after the mapping.
+func bothSides(m netmap.Table, p netip.Prefix) []netip.Prefix {
+	if !p.IsValid() || len(m) == 0 {
+		return []netip.Prefix{p}
+	}
+	var lans, mapped []netip.Prefix
+	for _, e := range m {
+		lans = append(lans, e.LAN)
+	}
+	for _, e := range m.Within(p) {
+		mapped = append(mapped, e.LAN)
+	}
+	return append(cidr.Subtract(p, lans), mapped...)
+}
+
+// chains returns the chain of the set, and those to which it jumps. A group of sources has a chain of its own, so
+// that the number of rules is the sum of ACL lines and prefixes, not their product. The lines share that chain, so
+// each has two counters: before the jump, and after a return.
+func (s ruleSet) chains(logGroup uint16, counted bool) []chainRules {
+	var counter []expr.Any
+	if counted {
+		counter = []expr.Any{&expr.Counter{}}
+	}
+	all := []chainRules{{chain: &nftables.Chain{Name: s.name}}}
+	verdicts := map[bool][]expr.Any{true: decide(expr.VerdictAccept), false: decide(expr.VerdictDrop)}
+	if logGroup != 0 {
+		denied := chainRules{&nftables.Chain{Name: s.name + "-drop"}, [][]expr.Any{logDenial(logGroup, s.name), verdicts[false]}}
+		all, verdicts[false] = append(all, denied), jumpTo(denied.chain.Name)
+	}
+	groups := make(map[policy.Rule]string)
+	for _, r := range s.rules {
+		sources, grouped := s.filter.Groups[r.From]
+		if !grouped {
+			all[0].rules = append(all[0].rules, slices.Concat(matchRule(r), counter, verdicts[r.Allow]))
+			continue
+		}
+		key := policy.Rule{From: r.From, Allow: r.Allow}
+		if groups[key] == "" {
+			groups[key] = fmt.Sprint("senders-", len(groups))
+			group := chainRules{chain: &nftables.Chain{Name: groups[key]}}
+			for _, p := range sources {
+				group.rules = append(group.rules, slices.Concat(matchAddress(p, source), verdicts[r.Allow]))
+			}
+			all = append(all, group)
+		}
+		r.From = policy.Who{}
+		all[0].rules = append(all[0].rules, slices.Concat(matchRule(r), counter, jumpTo(groups[key])))
+		if counted {
+			all[0].rules = append(all[0].rules, slices.Concat(matchRule(r), counter))
 		}
 	}
 	return all

@@ -139,13 +139,37 @@ func TestDeniedSiteCannotDetectHostsWithSegmentsWithoutSYN(t *testing.T) {
 	for _, to := range hosts {
 		testwait.True(t, "an answer for "+to+" without an ACL", func() bool { return answered(t, far, to, 79) })
 	}
-	mustApply(t, mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any")})
-	for _, to := range hosts {
-		for _, port := range []uint16{80, 40000} {
-			if answered(t, far, to, port) {
-				t.Errorf("a segment from port %d to %s is answered", port, to)
+	f, d := mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any")}
+	for _, d.Policy.OldPeer = range []bool{false, true} {
+		mustApply(t, f, d)
+		for _, to := range hosts {
+			for _, port := range []uint16{80, 40000} {
+				if answered(t, far, to, port) {
+					t.Errorf("a segment from port %d to %s is answered; with a gateway of 0.3.0: %v", port, to, d.Policy.OldPeer)
+				}
 			}
 		}
+	}
+}
+
+func TestOutboundConnectionsSurviveAFailoverFromAnOldGateway(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	lan, far := newWorld(t)
+	listener, feed := mustDial(t, lan, far, "192.168.10.2:40000", "192.168.20.2:7000")
+	client, server := mustDial(t, lan, far, "[fd10::2]:40000", "[fd20::2]:7000")
+	deniedClient, deniedServer := mustDial(t, far, lan, "192.168.20.2:40001", "192.168.10.2:22")
+	d := Desired{Policy: mustFilter(t, "deny from any to any")}
+	d.Policy.OldPeer = true
+	mustApply(t, mustOpen(t, "pm0"), d)
+	for _, c := range [][2]net.Conn{{feed, listener}, {listener, feed}, {client, server}, {server, client}} {
+		if !passes(c[0], c[1], testwait.Deadline) {
+			t.Errorf("nothing passes from %v", c[0].LocalAddr())
+		}
+	}
+	if passes(deniedServer, deniedClient, testwait.Deadline); passes(deniedClient, deniedServer, 100*time.Millisecond) {
+		t.Error("a denied connection goes on after its server has sent")
 	}
 }
 

@@ -61,9 +61,10 @@ func (f *Firewall) inheritProtected() error {
 // protectedChains come just after those of the main table, whose counters therefore show the drops.
 func protectedChains(link string, d Desired, others translation) []chainRules {
 	priority := *nftables.ChainPriorityMangle + 1
+	d.missing = featureReject // the copy has to load on every kernel
 	var all []chainRules
 	if d.Policy.Denies() {
-		all = aclChains(link, d.Policy, priority)
+		all = aclChains(link, d, priority, false)
 	}
 	all = append(all, mapGuard(link, d, priority)...)
 	if !d.Restrict {

@@ -77,7 +77,7 @@ func (f *Firewall) sources(d Desired, others translation) chainRules {
 	c := chainRules{chain: &nftables.Chain{
 		Name: "source", Type: nftables.ChainTypeNAT, Hooknum: nftables.ChainHookPostrouting, Priority: &priority,
 	}}
-	if !d.needsNAT(others) || f.noNAT {
+	if !d.needsNAT(others) || d.missing.has(featureNAT) {
 		return c
 	}
 	for _, p := range d.Prefixes {

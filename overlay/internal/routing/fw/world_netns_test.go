@@ -97,7 +97,7 @@ func sh(t testing.TB, script string) string {
 	return string(out)
 }
 
-// peer is another host.
+// peer is another host. The zero value is the gateway, for do only.
 type peer struct{ pid int }
 
 // newWorld builds the drawing.
@@ -157,6 +157,9 @@ func (p *peer) sh(t testing.TB, script string) {
 // do runs f on a thread in the peer's namespace; sockets that it opens stay
 // there.
 func (p *peer) do(f func() error) error {
+	if p.pid == 0 {
+		return f()
+	}
 	done := make(chan error)
 	go func() {
 		runtime.LockOSThread() // for ever: the thread ends with the goroutine

@@ -12,13 +12,15 @@ const (
 	// MarkRecheck says that the initiator of a TCP connection is unknown, so every segment must meet the rules.
 	MarkRecheck Mark = RouteProtocol << 24
 	// MarkAssumed says that the initiator of a TCP connection is unknown, and that the rules allow it from the mesh.
-	MarkAssumed Mark = (RouteProtocol + 1) << 24
+	MarkAssumed Mark = (RouteProtocol + 3) << 24
+	// MarkReply says that the entry began with a reply to a TCP connection that a gateway of 0.3.0 had let out.
+	MarkReply Mark = (RouteProtocol + 1) << 24
 	// MarkDenied stops the packets of both directions.
 	MarkDenied Mark = (RouteProtocol + 2) << 24
 )
 
 // Midstream reports whether the entry began in the middle of its connection, so that its source may be the server.
-func (m Mark) Midstream() bool { return m == MarkRecheck || m == MarkAssumed }
+func (m Mark) Midstream() bool { return m == MarkRecheck || m == MarkAssumed || m == MarkReply }
 
 // Connection is a conntrack entry, with its addresses before and after NAT.
 type Connection struct {

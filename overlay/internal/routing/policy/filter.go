@@ -5,41 +5,99 @@ import (
 	"slices"
 )
 
-// Sender is a gateway, with the sources that its packets may have.
-type Sender struct {
+// Member is a gateway, laptop or program, as the rules see it.
+type Member struct {
 	Organisation, Site string
-	Prefixes           []netip.Prefix
+	Prefixes           []netip.Prefix // the sources that its packets may have, with its overlay address
+	Overlay            netip.Addr
+	Granted            []netip.Prefix
+	Attached           []netip.Prefix // of its OpenVPN routers and WireGuard peers
+	Standalone         bool           // site.Placement.Standalone
 }
 
-// Filter is a policy as it stands at one site. The zero value lets everything in.
+// is reports whether a name stands for the member.
+func (m Member) is(w Who) bool {
+	return (w.Organisation == "" || w.Organisation == m.Organisation) && (w.Site == "" || w.Site == m.Site)
+}
+
+// hasOnlyAddresses reports whether the member is granted single addresses only. A rule for one of these addresses then
+// also covers its overlay address, which connections by name use.
+func (m Member) hasOnlyAddresses() bool {
+	return m.Overlay.IsValid() && !slices.ContainsFunc(m.Granted, func(p netip.Prefix) bool { return !p.IsSingleIP() })
+}
+
+func (m Member) overlayPrefix() netip.Prefix { return netip.PrefixFrom(m.Overlay, m.Overlay.BitLen()) }
+
+// Observer is told what a Filter decides about packets. Its methods must not block.
+type Observer interface {
+	// Hit counts packets that a rule has decided.
+	Hit(r Rule, packets uint64)
+	// Denied reports a denied packet. The caller may leave out some.
+	Denied(Flow, Rule)
+}
+
+// Filter is a policy as it stands at one member. The zero value lets everything in.
 type Filter struct {
-	Rules  []Rule                 // of To only the prefix counts
-	Groups map[Who][]netip.Prefix // of each From that is a name
+	Rules    []Rule                 // of To only the prefix counts
+	Groups   map[Who][]netip.Prefix // the sources of each From that is more than its prefix
+	Within   []Rule                 // see Inside
+	Observer Observer               // may be nil
+	OldPeer  bool                   // another gateway of the site runs 0.3.0 or older, and hands over only some conntrack entries
 }
 
-// Named reports whether it is an organisation or a site.
-func (w Who) Named() bool { return w.Organisation != "" || w.Site != "" }
-
-// At makes the filter of a site.
-func At(site string, rules []Rule, senders []Sender) Filter {
+// At makes the filter of a member.
+func At(self Member, rules []Rule, senders []Member) Filter {
 	all := make(map[Who][]netip.Prefix)
+	var single []Member
 	for _, s := range senders {
-		for _, w := range []Who{{Organisation: s.Organisation}, {Site: s.Site}} {
+		for _, w := range []Who{{Organisation: s.Organisation}, {Site: s.Site}, {Organisation: s.Organisation, Site: s.Site}} {
 			all[w] = append(all[w], s.Prefixes...)
+		}
+		if s.hasOnlyAddresses() {
+			single = append(single, s)
 		}
 	}
 	f := Filter{Groups: make(map[Who][]netip.Prefix)}
 	for _, r := range rules {
-		if r.To.Site != "" && r.To.Site != site {
+		if r.To.Site != "" && r.To.Site != self.Site {
 			continue
 		}
 		f.Rules = append(f.Rules, r)
-		if _, done := f.Groups[r.From]; !done && r.From.Named() {
-			f.Groups[r.From] = slices.Compact(slices.SortedFunc(slices.Values(all[r.From]), netip.Prefix.Compare))
+		if self.Standalone && self.hasOnlyAddresses() && slices.ContainsFunc(self.Granted, r.To.Prefix.Overlaps) {
+			alias := r
+			alias.To.Prefix = self.overlayPrefix()
+			f.Rules = append(f.Rules, alias)
+		}
+		if _, done := f.Groups[r.From]; !done {
+			f.addGroup(r.From, all[r.From], single)
+		}
+		if self.is(r.From) {
+			r.From = Who{Prefix: r.From.Prefix}
+			f.Within = append(f.Within, r)
 		}
 	}
 	return f
 }
+
+func (f Filter) addGroup(w Who, named []netip.Prefix, single []Member) {
+	sources := slices.Clone(named)
+	if !w.Named() {
+		sources = []netip.Prefix{w.Prefix}
+		for _, s := range single {
+			if slices.ContainsFunc(s.Granted, w.Prefix.Overlaps) {
+				sources = append(sources, s.overlayPrefix())
+			}
+		}
+	}
+	if w.Named() || len(sources) > 1 {
+		slices.SortFunc(sources, netip.Prefix.Compare)
+		f.Groups[w] = slices.Compact(sources)
+	}
+}
+
+// Inside returns the filter for connections from and to attached peers that do not leave the site. The names of the
+// site and of its organisation stand for all their sources.
+func (f Filter) Inside() Filter { return Filter{Rules: f.Within, Observer: f.Observer} }
 
 // Denies reports whether anything may be kept out.
 func (f Filter) Denies() bool {
@@ -53,7 +111,7 @@ type Flow struct {
 	Port     uint16
 }
 
-// Match returns the first rule that fits; if none does, one without a line, which allows.
+// Match returns the first rule that fits; if none does, one without a text, which allows.
 func (f Filter) Match(c Flow) Rule {
 	if c.Protocol == ICMPv6 {
 		c.Protocol = ICMP
@@ -63,39 +121,30 @@ func (f Filter) Match(c Flow) Rule {
 		case r.Protocol != 0 && r.Protocol != c.Protocol:
 		case r.Low != 0 && (c.Port < r.Low || c.Port > r.High):
 		case r.To.Prefix.IsValid() && !r.To.Prefix.Contains(c.To):
-		case r.From.Prefix.IsValid() && !r.From.Prefix.Contains(c.From):
-		case r.From.Named() && !slices.ContainsFunc(f.Groups[r.From], func(p netip.Prefix) bool { return p.Contains(c.From) }):
-		default:
+		case f.isFrom(r.From, c.From):
 			return *r
 		}
 	}
 	return Rule{Allow: true}
 }
 
+func (f Filter) isFrom(w Who, addr netip.Addr) bool {
+	return w == Who{} || w.Prefix.Contains(addr) || slices.ContainsFunc(f.Groups[w], func(p netip.Prefix) bool { return p.Contains(addr) })
+}
+
+// Admits reports whether the first packet of a connection may pass, and tells the Observer.
+func (f Filter) Admits(c Flow) bool {
+	r := f.Match(c)
+	if f.Observer != nil {
+		if f.Observer.Hit(r, 1); !r.Allow {
+			f.Observer.Denied(c, r)
+		}
+	}
+	return r.Allow
+}
+
 // Stops reports whether the filter stops an established connection. stopped is the answer of the previous filter.
 func (f Filter) Stops(c Flow, stopped bool) bool {
 	r := f.Match(c)
 	return !r.Allow && (!r.NewOnly || stopped)
-}
-
-// AllowsPing reports whether every address of from may send ICMP to an address. It errs towards false if several rules
-// allow a part of from each.
-func (f Filter) AllowsPing(from netip.Prefix, to netip.Addr) bool {
-	covers := func(p netip.Prefix) bool { return p.Bits() <= from.Bits() && p.Contains(from.Addr()) }
-	for _, r := range f.Rules {
-		if r.Protocol != 0 && r.Protocol != ICMP || r.To.Prefix.IsValid() && !r.To.Prefix.Contains(to) {
-			continue
-		}
-		sources := f.Groups[r.From]
-		if r.From.Prefix.IsValid() {
-			sources = []netip.Prefix{r.From.Prefix}
-		}
-		if r.From == (Who{}) || slices.ContainsFunc(sources, covers) {
-			return r.Allow
-		}
-		if !r.Allow && slices.ContainsFunc(sources, from.Overlaps) {
-			return false
-		}
-	}
-	return true
 }

@@ -3,6 +3,7 @@
 package policy
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net/netip"
@@ -15,7 +16,13 @@ import (
 // Limits of a policy.
 const (
 	MaxText  = 128 << 10
-	MaxRules = 2000 // each of a list of ports counts as one
+	MaxRules = 2000 // each port of a list and each member of a group counts as one
+)
+
+// A gateway logs DenialBurst denied packets at once, and then DenialsPerSecond.
+const (
+	DenialsPerSecond = 1
+	DenialBurst      = 10
 )
 
 // Protocol is a number of the IANA; zero means any.
@@ -30,26 +37,56 @@ const (
 	SCTP   Protocol = 132
 )
 
+var protocols = map[string]Protocol{"icmp": ICMP, "tcp": TCP, "udp": UDP, "sctp": SCTP}
+
+// String returns the name that rules use, or else the number.
+func (p Protocol) String() string {
+	for name, number := range protocols {
+		if number == p || number == ICMP && p == ICMPv6 {
+			return name
+		}
+	}
+	return fmt.Sprint("protocol ", uint8(p))
+}
+
 // HasPorts reports whether the header begins with two ports.
 func (p Protocol) HasPorts() bool { return p == TCP || p == UDP || p == SCTP }
 
 // ParseProtocol reads a name.
 func ParseProtocol(name string) (Protocol, error) {
-	if p, ok := map[string]Protocol{"icmp": ICMP, "tcp": TCP, "udp": UDP, "sctp": SCTP}[strings.ToLower(name)]; ok {
+	if p, ok := protocols[strings.ToLower(name)]; ok {
 		return p, nil
 	}
 	return 0, fmt.Errorf("protocol %.40q: want tcp, udp, sctp or icmp", name)
 }
 
-// Who is one end of a rule. One field at most is set; none means any.
+// Who is one end of a rule. It has a prefix or names; the zero value means any.
 type Who struct {
 	Organisation, Site string
 	Prefix             netip.Prefix
 }
 
-// Rule is a line of a policy, or one for each of its ranges of ports.
+// Named reports whether it is an organisation or a site.
+func (w Who) Named() bool { return w.Organisation != "" || w.Site != "" }
+
+func (w Who) name() string { return cmp.Or(w.Site, w.Organisation) }
+
+// plain returns w in the syntax of 0.3.0, which has no organisation of a site.
+func (w Who) plain() string {
+	switch {
+	case w.Site != "":
+		return "site:" + w.Site
+	case w.Organisation != "":
+		return "org:" + w.Organisation
+	case w.Prefix.IsValid():
+		return w.Prefix.String()
+	}
+	return "any"
+}
+
+// Rule is a line of a policy, or one for each combination of its sources, destinations and ranges of ports.
 type Rule struct {
-	Line      int
+	Line      int // zero for a rule that is not of the signed policy
 	Text      string
 	Allow     bool
 	From, To  Who
@@ -58,55 +95,62 @@ type Rule struct {
 	NewOnly   bool   // the rule leaves established connections alone
 }
 
-// mostFaults are named of a text that is no policy at all.
-const mostFaults = 10
-
-// Parse reads a policy. The error has a line for each fault, which begins with name.
-func Parse(name, text string) (rules []Rule, _ error) {
-	if len(text) > MaxText {
-		return nil, fmt.Errorf("%s: %d bytes: want %d at most", name, len(text), MaxText)
+// Place names the rule in a message: "line 3" or "local rule 3".
+func (r Rule) Place() string {
+	if r.Line != 0 {
+		return fmt.Sprint("line ", r.Line)
 	}
-	var faults []error
-	n := 0
-	for line := range strings.Lines(text) {
-		n++
-		line, _, _ = strings.Cut(line, "#")
-		words := strings.Fields(strings.ToLower(line))
-		if len(words) == 0 {
-			continue
-		}
-		r, err := parseRule(words)
-		if r.Line = n; err == nil {
-			rules, err = r.appendPorts(rules, words[min(len(words), 6):])
-		}
-		if err != nil && len(faults) < mostFaults {
-			faults = append(faults, fmt.Errorf("%s:%d: %w", name, n, err))
-		}
-	}
-	if faults != nil {
-		return nil, errors.Join(faults...)
-	}
-	return rules, nil
+	place, _, _ := strings.Cut(r.Text, ":")
+	return place
 }
 
-func parseRule(words []string) (r Rule, err error) {
-	r.Text, r.Allow = strings.Join(words, " "), words[0] == "allow"
-	if len(words) < 5 || !r.Allow && words[0] != "deny" || words[1] != "from" || words[3] != "to" {
-		return r, fmt.Errorf("%.60q: want allow|deny from WHO to WHERE [PROTOCOL [PORTS]]", r.Text)
+// wordsOf returns the words of a line, without its comment.
+func wordsOf(line string) []string {
+	line, _, _ = strings.Cut(line, "#")
+	return strings.Fields(strings.ToLower(line))
+}
+
+// appendRules appends the rules of a line. pairs has a rule for each source and destination, without ports.
+func appendRules(rules []Rule, line int, words []string, groups map[string][]Who) (_, pairs []Rule, err error) {
+	r := Rule{Line: line, Text: strings.Join(words, " ")}
+	if len(words) < 5 || words[0] != "allow" && words[0] != "deny" || words[1] != "from" || words[3] != "to" {
+		return rules, nil, fmt.Errorf("%.60q: want allow|deny from WHO to WHERE [PROTOCOL [PORTS]]", r.Text)
 	}
-	if r.From, err = parseWho(words[2]); err != nil {
-		return r, err
-	}
-	if r.To, err = parseWho(words[4]); err != nil {
-		return r, err
-	}
-	if r.To.Organisation != "" {
-		return r, errors.New(`a policy is for the sites of its own organisation: want "to any" for all of them`)
-	}
+	r.Allow = words[0] == "allow"
+	sources, badSource := parseMembers(words[2], groups)
+	destinations, badDestination := parseMembers(words[4], groups)
 	if len(words) > 5 {
 		r.Protocol, err = ParseProtocol(words[5])
 	}
-	return r, err
+	if err := cmp.Or(badSource, badDestination, err); err != nil {
+		return rules, nil, err
+	}
+	for _, r.From = range sources {
+		for _, to := range destinations {
+			if to.Site == "" && to.Organisation != "" {
+				return rules, nil, errors.New(`a policy is for the sites of its own organisation: want "to any" for all of them`)
+			}
+			r.To = Who{Site: to.Site, Prefix: to.Prefix}
+			if rules, err = r.appendPorts(rules, words[min(len(words), 6):]); err != nil {
+				return rules, nil, err
+			}
+			pairs = append(pairs, r)
+		}
+	}
+	return rules, pairs, nil
+}
+
+// parseMembers returns the members of a group, or else what the word stands for.
+func parseMembers(word string, groups map[string][]Who) ([]Who, error) {
+	name, ok := strings.CutPrefix(word, "group:")
+	if !ok {
+		w, err := parseWho(word)
+		return []Who{w}, err
+	}
+	if groups[name] == nil {
+		return nil, fmt.Errorf("unknown group %.40q: want a line \"group NAME = MEMBER, MEMBER\" earlier in the same policy", name)
+	}
+	return groups[name], nil
 }
 
 func parseWho(word string) (Who, error) {
@@ -116,15 +160,20 @@ func parseWho(word string) (Who, error) {
 	if name, ok := strings.CutPrefix(word, "org:"); ok && wire.CheckName(name) == nil {
 		return Who{Organisation: name}, nil
 	}
-	if name, ok := strings.CutPrefix(word, "site:"); ok && wire.CheckName(name) == nil {
-		return Who{Site: name}, nil
+	if name, ok := strings.CutPrefix(word, "site:"); ok {
+		if wire.CheckName(name) == nil {
+			return Who{Site: name}, nil
+		}
+		if organisation, site, _ := strings.Cut(name, "/"); wire.CheckName(organisation) == nil && wire.CheckName(site) == nil {
+			return Who{Organisation: organisation, Site: site}, nil
+		}
 	}
 	p, _ := netip.ParsePrefix(word)
 	if a, err := netip.ParseAddr(word); err == nil && a.Zone() == "" {
 		p = netip.PrefixFrom(a, a.BitLen())
 	}
 	if !p.IsValid() || p.Addr().Is4In6() {
-		return Who{}, fmt.Errorf("%.80q: want any, org:NAME, site:NAME, an address or a prefix", word)
+		return Who{}, fmt.Errorf("%.80q: want any, org:NAME, site:NAME, group:NAME, an address or a prefix", word)
 	}
 	if p != p.Masked() {
 		return Who{}, fmt.Errorf("%v has host bits: want %v, or %v alone", p, p.Masked(), p.Addr())
@@ -147,7 +196,7 @@ func (r Rule) appendPorts(rules []Rule, words []string) ([]Rule, error) {
 			}
 		}
 		if len(rules) == MaxRules {
-			return rules, fmt.Errorf("want %d rules at most; each of a list of ports counts as one", MaxRules)
+			return rules, fmt.Errorf("want %d rules at most; each port of a list and each member of a group counts as one", MaxRules)
 		}
 		rules = append(rules, r)
 	}

@@ -1,7 +1,6 @@
 package reconcile
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"net/netip"
@@ -10,10 +9,12 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/datapath/wgdev"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/router"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 	"github.com/planetmesh/planetmesh/overlay/internal/traversal/mtu"
 )
@@ -146,23 +147,39 @@ func (c *Reconciler) expiries(d engine.Desired) []fw.Expiry {
 // updateFilter returns the ACL for a desired state. If the device is about to change, it first installs a filter for
 // both the old and the new peers, so that no packet is evaluated with an unknown source site.
 func (c *Reconciler) updateFilter(in engine.Inputs, want engine.Desired, changes bool) policy.Filter {
-	rules, before := c.cfg.Registry.Rules(), c.senders
+	registry := c.cfg.Registry
+	rules, before := registry.Rules(), c.senders
 	if c.senders = nil; len(rules) == 0 {
 		return policy.Filter{}
 	}
 	for _, a := range in.Announcements {
 		if i, ok := findPeer(want, a.ID); ok {
-			c.senders = append(c.senders, policy.Sender{Organisation: cmp.Or(a.Org, c.cfg.Self.Root.Genesis.Name), Site: a.Site, Prefixes: want.Peers[i].Allowed})
+			member := site.Member{Placement: a.Placement(), Overlay: a.Overlay}
+			for _, g := range a.Grants {
+				member.Granted = append(member.Granted, g.Prefix)
+			}
+			sender := registry.PolicyMember(member)
+			sender.Prefixes = want.Peers[i].Allowed
+			c.senders = append(c.senders, sender)
 		}
 	}
+	oldPeer := slices.ContainsFunc(c.Site().Redundant(), func(m site.Member) bool {
+		r, ok := registry.Get(m.ID)
+		return ok && r.Capabilities&record.CopiesAllFlows == 0
+	})
+	filter := func(senders []policy.Member) policy.Filter {
+		f := policy.At(registry.PolicyMember(c.Site().Self), rules, senders)
+		f.Observer, f.OldPeer = c.cfg.Observer, oldPeer
+		return f
+	}
 	if changes {
-		both := policy.At(in.Site, rules, slices.Concat(before, c.senders))
+		both := filter(slices.Concat(before, c.senders))
 		c.cfg.Host.SetFilter(both)
 		if stack := c.cfg.Device.Netstack(); stack != nil {
 			stack.SetFilter(both)
 		}
 	}
-	return policy.At(in.Site, rules, c.senders)
+	return filter(c.senders)
 }
 
 // reportChanges logs and emits the changes of peers, routes and conflicts.

@@ -63,6 +63,7 @@ type Config struct {
 	Discovery *discovery.Service
 	Publisher *announce.Publisher
 	Listener  Listener
+	Observer  policy.Observer // of the ACL; may be nil
 
 	// Exports reports whether the site is to learn the routes of the mesh from this gateway. Nil means never.
 	Exports func() bool
@@ -97,7 +98,7 @@ type Reconciler struct {
 	// Used by apply only.
 	announcements announcementCache
 	drains        drains
-	senders       []policy.Sender
+	senders       []policy.Member
 
 	mu               sync.Mutex // guards all below; nothing is called under it
 	lan              []hostnet.LANRoute

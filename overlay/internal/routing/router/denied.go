@@ -3,12 +3,14 @@ package router
 import (
 	"cmp"
 	"maps"
+	"net/netip"
 	"slices"
 
 	"github.com/gaissmai/bart"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
@@ -23,7 +25,45 @@ func (h *kernel) aclInstalled(want *State) {
 
 // sameVerdicts reports whether two states treat all connections alike.
 func sameVerdicts(a, b *State) bool {
-	return slices.Equal(a.Filter.Rules, b.Filter.Rules) && maps.EqualFunc(a.Filter.Groups, b.Filter.Groups, slices.Equal) && slices.Equal(a.Routes, b.Routes)
+	return slices.Equal(a.Filter.Rules, b.Filter.Rules) && maps.EqualFunc(a.Filter.Groups, b.Filter.Groups, slices.Equal) &&
+		slices.Equal(a.Routes, b.Routes) && slices.Equal(a.attachedSources(), b.attachedSources())
+}
+
+// attachedSources returns all addresses behind the attached interfaces.
+func (s *State) attachedSources() (out []netip.Prefix) {
+	for _, a := range cmp.Or(s.Site, new(site.Model)).Attachments {
+		out = append(out, a.Sources()...)
+	}
+	return out
+}
+
+// otherSites returns fw.Desired.OtherSites: the routes into the mesh, without the more specific prefixes of this site
+// and host. It returns nothing without attached peers.
+func otherSites(want State, facts hostnet.Facts) (out []netip.Prefix) {
+	attached := want.attachedSources()
+	if len(attached) == 0 {
+		return nil
+	}
+	local := slices.Concat(attached, want.Announced, want.Site.Map.OnHost(want.Announced))
+	for _, other := range want.Site.Others {
+		local = append(local, other.Connected()...)
+	}
+	for _, i := range facts.Interfaces {
+		for _, a := range i.Addresses {
+			local = append(local, a.Prefix.Masked(), cidr.Host(a.Prefix.Addr()))
+		}
+	}
+	for _, route := range want.Routes {
+		out = append(out, cidr.Subtract(route, slices.DeleteFunc(slices.Clone(local), func(p netip.Prefix) bool { return !cidr.Covers(route, p) }))...)
+	}
+	return out
+}
+
+func (h *kernel) CountHits() error {
+	if h.fw.table == nil {
+		return nil
+	}
+	return h.fw.table.CountHits()
 }
 
 // endDenied applies the ACL to the connections that conntrack has, whenever the rules or the routes have changed.
@@ -35,7 +75,7 @@ func (h *kernel) endDenied(want State, facts hostnet.Facts) {
 	}
 	var err error
 	if want.Filter.Denies() || last.Filter.Denies() {
-		_, err = hostnet.Conntrack{}.Revise(want.Routes, reviseDenied(want, facts))
+		_, err = hostnet.Conntrack{}.Revise(slices.Concat(want.Routes, want.attachedSources()), reviseDenied(want, facts))
 	}
 	h.cfg.Report.WarnIf("firewall connections", "connections that are older than the ACL rule that denies them may continue; load the module nf_conntrack_netlink", err)
 	if err == nil {
@@ -53,14 +93,27 @@ func reviseDenied(want State, facts hostnet.Facts) func(hostnet.Connection) host
 	for _, p := range want.Announced {
 		remote.Insert(p, false)
 	}
+	isRemote := func(addr netip.Addr) bool {
+		route, routed, _ := remote.LookupPrefixLPM(cidr.Host(addr))
+		return routed && !facts.Keeps(addr, route)
+	}
+	attached := want.attachedSources()
+	isAttached := func(addr netip.Addr) bool { return cidr.CoveredBy(cidr.Host(addr), attached) }
 	return func(c hostnet.Connection) hostnet.Revision {
-		if route, inbound, _ := remote.LookupPrefixLPM(cidr.Host(c.From)); !inbound || facts.Keeps(c.From, route) {
+		filter, flow := want.Filter, policy.Flow{From: c.From, To: c.To, Protocol: policy.Protocol(c.Protocol), Port: c.ToPort}
+		switch {
+		case isRemote(c.From) && !isAttached(c.From):
+		case isAttached(c.From) && (isAttached(c.To) || !isRemote(c.To)):
+			filter, flow.To = filter.Inside(), want.Site.Map.ToMesh(c.To)
+		case isAttached(c.NATTo):
+			filter, flow.From, flow.To = filter.Inside(), want.Site.Map.ToMesh(c.From), c.NATTo
+		default:
 			return hostnet.Keep
 		}
-		switch rule := want.Filter.Match(policy.Flow{From: c.From, To: c.To, Protocol: policy.Protocol(c.Protocol), Port: c.ToPort}); {
+		switch rule := filter.Match(flow); {
 		case rule.Allow:
 			return hostnet.Admit
-		case rule.NewOnly:
+		case rule.NewOnly, c.Mark == hostnet.MarkReply:
 			return hostnet.Keep
 		case c.Mark.Midstream(): // another gateway of the site may yet report that a local host has opened it
 			return hostnet.Recheck

@@ -81,10 +81,10 @@ func (f *firewall) setFilter(filter policy.Filter) {
 }
 
 // addAttached installs the rules of new attached interfaces, before those interfaces forward.
-func (f *firewall) addAttached(list []fw.Attached) {
+func (f *firewall) addAttached(list []fw.Attached, otherSites []netip.Prefix) {
 	if f.last != nil && slices.ContainsFunc(list, func(a fw.Attached) bool { return !slices.Contains(f.last.Attached, a) }) {
 		want := *f.last
-		want.Attached = slices.Clone(list)
+		want.Attached, want.OtherSites = slices.Clone(list), otherSites
 		for _, a := range f.last.Attached { // it forwards until Apply has removed it
 			if !slices.ContainsFunc(list, func(b fw.Attached) bool { return a.Link == b.Link }) {
 				want.Attached = append(want.Attached, a)

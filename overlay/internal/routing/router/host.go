@@ -61,6 +61,8 @@ type Host interface {
 	SetKernelPort(port uint16)
 	// SetFilter installs an ACL ahead of Apply.
 	SetFilter(policy.Filter)
+	// CountHits gives the Observer of the ACL the hits that it does not have yet.
+	CountHits() error
 	// RedirectDNS delivers the queries for port 53 that no socket takes to the listener with the same address.
 	RedirectDNS(listeners []netip.AddrPort) error
 	// Apply configures the host. Calls of Apply and SetFilter must not overlap.

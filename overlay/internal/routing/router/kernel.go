@@ -184,7 +184,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 		return err
 	}
 	attached := want.Site.Attachments
-	h.fw.addAttached(clampRules(attached))
+	h.fw.addAttached(clampRules(attached), otherSites(want, h.Facts()))
 	errs := []error{h.attached.apply(ctx, attached, want.Exported, h.Facts().IPv6)}
 	if len(attached) > 0 { // announced prefixes may lie behind them
 		if err := h.refresh(); err != nil {
@@ -250,7 +250,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 		rules.Ports = fw.Ports{Outer: h.cfg.Port.LocalPort(), Inner: *inner}
 		rules.Expiries = want.Expiries()
 	}
-	rules.Unjoined, rules.Policy = h.cfg.Port.FragmentedPeers(), want.Filter
+	rules.Unjoined, rules.Policy, rules.OtherSites = h.cfg.Port.FragmentedPeers(), want.Filter, otherSites(want, onHost)
 	rules.AttachedElsewhere = inSite.elsewhere
 	rules.Networks, rules.Remote, rules.Far = localNetworks(onHost, attached), want.Routes, firstIPv4(want.Routes)
 	if paired := h.updateOwnAddresses(facts, want.Site.Self); paired || !own.IsValid() {

@@ -60,6 +60,7 @@ func (*unmanaged) SetFilter(policy.Filter)                          {}
 func (*unmanaged) SetUplinks(map[netip.Addr]hostnet.BypassRoute)    {}
 func (*unmanaged) Apply(context.Context, State) error               { return nil }
 func (*unmanaged) Run(ctx context.Context) error                    { <-ctx.Done(); return nil }
+func (*unmanaged) CountHits() error                                 { return nil }
 func (*unmanaged) Detach() error                                    { return nil }
 func (*unmanaged) Close(bool) error                                 { return nil }
 

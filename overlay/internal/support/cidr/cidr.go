@@ -72,3 +72,15 @@ func Last(p netip.Prefix) netip.Addr {
 	last, _ := netip.AddrFromSlice(b)
 	return last
 }
+
+// Subtract returns the addresses of p that are in no prefix of list, as prefixes.
+func Subtract(p netip.Prefix, list []netip.Prefix) []netip.Prefix {
+	if CoveredBy(p, list) {
+		return nil
+	}
+	if !slices.ContainsFunc(list, p.Overlaps) {
+		return []netip.Prefix{p}
+	}
+	low, high := netip.PrefixFrom(p.Addr(), p.Bits()+1), netip.PrefixFrom(Last(p), p.Bits()+1).Masked()
+	return append(Subtract(low, list), Subtract(high, list)...)
+}

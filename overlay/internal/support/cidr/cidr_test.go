@@ -30,3 +30,11 @@ func TestSetOperations(t *testing.T) {
 		}
 	}
 }
+
+func TestSubtractLeavesTheOtherAddresses(t *testing.T) {
+	p := netip.MustParsePrefix
+	got := Subtract(p("10.0.0.0/22"), []netip.Prefix{p("10.0.1.0/24"), p("::/0")})
+	if len(got) != 2 || got[0] != p("10.0.0.0/24") || got[1] != p("10.0.2.0/23") || Subtract(p("10.0.0.0/24"), []netip.Prefix{p("10.0.0.0/8")}) != nil {
+		t.Errorf("got %v", got)
+	}
+}

@@ -1,0 +1,35 @@
+package conf
+
+import (
+	"cmp"
+	"errors"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/planetmesh/planetmesh/internal/yamldoc"
+	"github.com/planetmesh/planetmesh/overlay"
+)
+
+// acl reads the local rules.
+func (p *parser) acl(out *[]string) yamldoc.Read {
+	return func(n *yaml.Node, field string) {
+		valid := true
+		check := func(field string, rules ...string) {
+			if err := errors.Unwrap(overlay.CheckACL(rules)); err != nil { // the field replaces the number of the rule
+				got, want, _ := strings.Cut(err.Error(), "want ")
+				p.Fault(field, cmp.Or(strings.TrimSuffix(got, ": "), "too many rules"), want)
+				valid = false
+			}
+		}
+		p.List(n, field, "a list of rules", maxAccept, func(n *yaml.Node, field string) {
+			if rule, ok := p.Scalar(n, field, "a rule, such as: deny from org:kyoto-u to any tcp 22"); ok {
+				check(field, rule)
+				*out = append(*out, rule)
+			}
+		})
+		if valid {
+			check(field, *out...)
+		}
+	}
+}
