@@ -30,12 +30,12 @@ func (f *Firewall) install(d Desired, others translation) (err error) {
 		}
 		for feature, notice := range optionalFeatures {
 			if missing.has(feature) && !f.missing.has(feature) {
-				f.log.Info(notice)
+				f.log.Info("the kernel lacks an nftables feature", "effect", notice)
 			}
 		}
 		f.drops.setRules(without.digest())
 		f.missing, f.drops.group, f.rejected.read = missing, without.logGroup, 0
-		f.made, f.hits = want, newHitCounters(d)
+		f.made, f.hits = want, newHitCounters(without)
 		f.installed++
 		f.log.Info("firewall table set", "table", f.table, "rules", len(want))
 		return nil

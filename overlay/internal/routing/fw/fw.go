@@ -268,7 +268,7 @@ func (d Desired) digest() string {
 }
 
 // tableVersion changes whenever the same desired state is made into other rules.
-const tableVersion = "7"
+const tableVersion = "8"
 
 // commentPrefix begins the comment of every rule of ours.
 const commentPrefix = "planetmesh "
