@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"syscall"
@@ -115,7 +116,14 @@ func exits(ts *testscript.TestScript, neg bool, args []string) {
 	want, err := strconv.Atoi(args[0])
 	ts.Check(err)
 	got := 0
-	if err := ts.Exec(args[1], args[2:]...); err != nil {
+	// "meshd health" gives the daemon less than a second to answer. That is a budget, which only make timing enforces.
+	testwait.True(scriptTB{ts: ts}, "the daemon answers the health check", func() bool {
+		err = ts.Exec(args[1], args[2:]...)
+		_, socket, _ := strings.Cut(strings.TrimSpace(ts.ReadFile("stderr")), "meshd does not answer on ")
+		_, absent := os.Stat(ts.MkAbs(socket))
+		return testwait.Timing() || !slices.Contains(args, "health") || socket == "" || absent != nil
+	})
+	if err != nil {
 		exit, ok := errors.AsType[*exec.ExitError](err)
 		if !ok {
 			ts.Fatalf("%v", err)

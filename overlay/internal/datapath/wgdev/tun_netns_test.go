@@ -17,7 +17,6 @@ import (
 	"sync"
 	"syscall"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 	"golang.zx2c4.com/wireguard/conn"
@@ -203,9 +202,6 @@ func TestTUNCarriesPacketsOfTheKernel(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if err := conn.SetDeadline(time.Now().Add(testwait.Deadline)); err != nil {
-			t.Fatal(err)
-		}
 		var wrote sync.WaitGroup
 		wrote.Go(func() {
 			if _, err := conn.Write(message); err != nil {
@@ -215,7 +211,7 @@ func TestTUNCarriesPacketsOfTheKernel(t *testing.T) {
 				t.Error(err)
 			}
 		})
-		got, err := io.ReadAll(conn)
+		got, err := io.ReadAll(testwait.Progress(conn))
 		wrote.Wait()
 		if err != nil || !bytes.Equal(got, message) {
 			t.Errorf("%s: %d bytes, %v, want %d", address, len(got), err, len(message))
