@@ -94,6 +94,9 @@ func (o *Oracle) checkTicket(now time.Time, issuer *member, t *ticket, known kno
 // checkFree checks that an issuer may grant a prefix to the gateway with a name.
 func (o *Oracle) checkFree(now time.Time, issuer *member, known knowledge, name string, p netip.Prefix) {
 	o.Checked[Ownership]++
+	if o.partner.has(p) && issuer.view != nil && o.seesPartner(issuer) && known.has(o.partner.delegated) && o.partner.recoveries == len(o.recoveries) {
+		o.fail(Range, "%v granted %v to %s, although the range is delegated", issuer, p, name)
+	}
 	for _, m := range o.members {
 		if m.name == name && !m.ephemeral() || !o.inGoodStanding(now, m, known) {
 			continue

@@ -35,6 +35,12 @@ func (o *Oracle) Pending(now time.Time) *Violation {
 		if text := o.misrouted(now, m, group, known); text != "" {
 			return &Violation{Ownership, text}
 		}
+		if text := o.misroutesPartner(m); text != "" {
+			return &Violation{Range, text}
+		}
+		if text := o.staleACL(now, m); text != "" {
+			return &Violation{ACL, text}
+		}
 	}
 	return nil
 }
@@ -213,7 +219,7 @@ func (o *Oracle) notServed(now time.Time, m *member, known knowledge) string {
 
 // owns reports whether a claim is the only one on its prefix that can still count.
 func (o *Oracle) owns(m *member, c *claim, known knowledge) bool {
-	if len(c.released) > 0 || c.doubtful || !known.has(c.granted) {
+	if len(c.released) > 0 || c.doubtful || !known.has(c.granted) || o.partner.has(c.prefix) {
 		return false
 	}
 	for _, other := range o.members {
@@ -232,6 +238,9 @@ func (o *Oracle) owns(m *member, c *claim, known knowledge) bool {
 // misrouted describes a route of m that leads to a gateway that does not own the prefix.
 func (o *Oracle) misrouted(now time.Time, m *member, group []*member, known knowledge) string {
 	for _, p := range slices.SortedFunc(maps.Keys(m.view.Routes), netip.Prefix.Compare) {
+		if o.partner.has(p) {
+			continue
+		}
 		name := m.view.Routes[p]
 		if !slices.ContainsFunc(o.members, func(owner *member) bool { return owner.name == name && o.mayHold(now, owner, p, group, known) }) {
 			return fmt.Sprintf("%v routes %v to %s, which has released it or never had it", m, p, name)

@@ -83,7 +83,7 @@ func (o *Oracle) Crashed(now time.Time, machine int) {
 func (o *Oracle) Stopped(now time.Time, machine int) {
 	m := o.member(machine)
 	m.memory, m.view, m.settled, m.seen, m.unsaved = m.disk, nil, false, now, knowledge{}
-	if m.ephemeral() {
+	if m.witnessed = nil; m.ephemeral() {
 		m.exclude(EphemeralEnd)
 	}
 }
@@ -136,6 +136,7 @@ func (o *Oracle) Observe(now time.Time, views []View) {
 	}
 	for _, m := range o.running() {
 		o.follow(now, m)
+		o.checkSigner(m.view)
 	}
 	for _, m := range o.running() {
 		switch text := o.acceptsRemoved(m, m.memory); {
@@ -341,6 +342,7 @@ func (o *Oracle) Converged(now time.Time) {
 			}
 		}
 	}
+	o.witnessACLs(now)
 	o.count(now)
 }
 

@@ -26,6 +26,8 @@ const (
 	TicketUse Invariant = "a ticket is used no more often than it allows"
 	Renewal   Invariant = "a member in good standing starts, is renewed and is routed"
 	Bounded   Invariant = "state stays bounded"
+	Range     Invariant = "an organisation keeps its range"
+	ACL       Invariant = "a gateway has the latest ACL of its own organisation, or fails closed"
 )
 
 // Violation is a broken promise.
@@ -49,11 +51,13 @@ type Oracle struct {
 	facts      int
 	ledger     knowledge // the facts that only issuers replicate
 	violation  *Violation
+	partner    *partner       // nil: the mesh has one organisation
+	acls       map[string]acl // by text
 }
 
 // New returns the Oracle of a mesh whose founder is machine 0.
 func New(founder release.Identity) *Oracle {
-	o := &Oracle{Checked: make(map[Invariant]int), Excluded: make(map[Exclusion]int), tickets: make(map[int]*ticket)}
+	o := &Oracle{Checked: make(map[Invariant]int), Excluded: make(map[Exclusion]int), tickets: make(map[int]*ticket), acls: make(map[string]acl)}
 	o.add(0, founder)
 	return o
 }
@@ -119,6 +123,7 @@ type member struct {
 	interrupted  bool                  // its pruning is delayed: it was off or partitioned for weeks, had a wrong clock, or issued with the previous release
 	issuer       bool                  // when it last ran
 	issued       bool                  // it has been an issuer
+	witnessed    map[int]string        // the ACL that it has seen each machine enforce, since it last started
 
 	joined       fact      // in the ledger
 	ran          fact      // its first record

@@ -24,6 +24,12 @@ func (o *Oracle) storesTooMuch(now time.Time, m *member) string {
 	files := maps.Clone(m.view.Files)
 	delete(files, "audit") // it has a limit of its own
 	size, limit := 0, bytesBase+bytesChange*(len(o.tickets)+len(o.recoveries))
+	if o.partner != nil {
+		limit += 2 * bytesMember // the delegation and the gateway
+	}
+	if len(o.acls) > 0 {
+		limit += 2 * bytesChange // one ACL, with the delegation of its signer
+	}
 	for _, b := range files {
 		size += len(b)
 	}

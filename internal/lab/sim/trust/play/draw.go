@@ -47,6 +47,12 @@ func draw(w *world, seed uint64, n int) {
 	for range 2 + d.rand.IntN(2) {
 		d.admitAs(d.machine(0), d.next(), d.next())
 	}
+	if seed%2 == 1 {
+		d.commands = append(d.commands, d.vary([]choice{{6, d.changeACL}, {1, d.grantPartnersRange}})...)
+		d.episodes = append(d.episodes, d.vary([]choice{{6, d.restoreOlderACL}})...)
+		d.admitPartner()
+		d.restoreOlderACL()
+	}
 	d.budget = n
 	d.scenario() // before other faults and a second issuer can hide its effect
 	if d.repair(); d.chance(2) {

@@ -26,7 +26,14 @@ func (w *world) prepare(s schedule.Step) func() error {
 	always := func(applies bool, run func()) func() error {
 		return when(applies, func() error { run(); return nil })
 	}
+	if s.At == schedule.Partner {
+		return when(m.runs(), w.preparePartner(m, s))
+	}
 	switch s.Op {
+	case schedule.Delegate:
+		return when(m.issues() && !m.previous && !w.machine(schedule.Partner).joined(), func() error { return w.delegate(m) })
+	case schedule.SetACL:
+		return when(m.issues(), func() error { return w.setACL(m) })
 	case schedule.Ticket, schedule.Pool:
 		return when(m.issues() && t == nil && (s.Op == schedule.Ticket || !m.previous), func() error { return w.makeTicket(m, s) })
 	case schedule.Cancel:
@@ -133,7 +140,7 @@ func (w *world) join(m *machine, s schedule.Step) error {
 	w.repartition()
 	ctx, cancel := context.WithTimeout(context.Background(), commandTimeout)
 	defer cancel()
-	id, err := m.release().Join(ctx, w.host(m), t.Text)
+	id, err := m.release().Join(ctx, w.host(m), t.Text, release.Identity{})
 	if w.reap(); err != nil {
 		return err
 	}

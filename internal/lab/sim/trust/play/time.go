@@ -91,7 +91,9 @@ func (w *world) pause(d time.Duration) {
 		w.stop(m)
 		m.destroyed = m.ephemeral
 	}
+	w.stopPartner()
 	w.skip(d)
+	w.startPartner()
 	w.random.Shuffle(len(running), func(i, j int) { running[i], running[j] = running[j], running[i] })
 	for _, m := range running {
 		if m.destroyed {

@@ -117,10 +117,10 @@ func (w *world) install(m *machine, previous bool) {
 	}
 }
 
-// all returns the machines that match, in the order of their numbers.
+// all returns the machines of the founder's organisation that match, in the order of their numbers.
 func (w *world) all(match func(*machine) bool) (out []*machine) {
 	for _, n := range slices.Sorted(maps.Keys(w.machines)) {
-		if m := w.machines[n]; match(m) {
+		if m := w.machines[n]; n != schedule.Partner && match(m) {
 			out = append(out, m)
 		}
 	}
@@ -220,6 +220,7 @@ func (w *world) observe() {
 			views = append(views, m.view())
 		}
 	}
+	w.observePartner()
 	w.oracle.Observe(time.Now(), views)
 	for _, m := range ended {
 		if m.destroyed = m.ephemeral; !m.destroyed {
@@ -231,8 +232,10 @@ func (w *world) observe() {
 // repartition applies the machines' parts to the network.
 func (w *world) repartition() {
 	var side []netip.Addr
-	for _, m := range w.all(func(m *machine) bool { return m.part != 0 }) {
-		side = append(side, m.host.Addr())
+	for _, n := range slices.Sorted(maps.Keys(w.machines)) {
+		if m := w.machines[n]; m.part != 0 {
+			side = append(side, m.host.Addr())
+		}
 	}
 	w.network.Partition(side)
 }

@@ -14,7 +14,8 @@ import (
 type Release interface {
 	// Init creates a mesh, and returns its first gateway and the recovery secret.
 	Init(h Host, site string, prefix netip.Prefix) (Identity, string, error)
-	Join(ctx context.Context, h Host, ticket string) (Identity, error)
+	// Join enrols a gateway. With the ticket of an organisation, first has its site and its prefixes.
+	Join(ctx context.Context, h Host, ticket string, first Identity) (Identity, error)
 	Open(ctx context.Context, h Host) (Gateway, error)
 	NewRecoverySecret() string
 }
@@ -33,6 +34,7 @@ type Gateway interface {
 	Widen(ctx context.Context, name string, prefix netip.Prefix) error
 	Narrow(ctx context.Context, name string, prefix netip.Prefix) error
 	AddIssuer(ctx context.Context, name string) error
+	SetACL(text string) error
 	Leave(ctx context.Context) error
 	Rotate(ctx context.Context) error
 	Recover(ctx context.Context, req RecoverRequest) (Recovery, error)
@@ -72,17 +74,22 @@ type Status struct {
 	Peers    map[string]string       // the overlay.PeerState by ID
 	Routes   map[netip.Prefix]string // the gateway's name, own routes included
 	Warnings []string
+	ACL      ACL
 }
+
+// ACL is a part of overlay.Policy.
+type ACL struct{ Text, Missing string }
 
 // TicketRequest has fields of overlay.TicketRequest. A release that lacks one that is set refuses the request.
 type TicketRequest struct {
-	Site      string
-	Gateway   string
-	Prefixes  []netip.Prefix
-	TTL       time.Duration
-	Uses      int          `json:",omitzero"`
-	Ephemeral bool         `json:",omitzero"`
-	Pool      netip.Prefix `json:",omitzero"`
+	Site       string
+	Gateway    string
+	Prefixes   []netip.Prefix
+	TTL        time.Duration
+	SitePrefix string       `json:",omitzero"`
+	Uses       int          `json:",omitzero"`
+	Ephemeral  bool         `json:",omitzero"`
+	Pool       netip.Prefix `json:",omitzero"`
 }
 
 // Ticket is a ticket with its secret.

@@ -38,6 +38,9 @@ const (
 	Stop    Op = "stop"
 	Upgrade Op = "upgrade" // restart with the current release
 	Backup  Op = "backup"
+
+	Delegate Op = "delegate" // the range PartnerPrefix to an organisation, whose gateway Partner joins and starts
+	SetACL   Op = "set-acl"  // of the organisation of At
 )
 
 // The faults.
@@ -79,6 +82,13 @@ type Step struct {
 	// Hurry lets the next step follow at once, before the mesh has converged.
 	Hurry bool `json:"hurry,omitempty"`
 }
+
+// Partner is the machine of the only gateway of a second organisation, and PartnerPrefix the number of its range.
+// Of the steps at a machine, it takes SetACL, Backup and Restore.
+const (
+	Partner       = 240
+	PartnerPrefix = 60000
+)
 
 // Day is 24 hours.
 const Day = 24 * time.Hour

@@ -24,12 +24,15 @@ func (library) Init(h release.Host, site string, prefix netip.Prefix) (release.I
 	return release.Identity{ID: r.GatewayID.String(), Name: r.Gateway, Site: r.Site, Prefixes: prefixes}, r.Recovery.Reveal(), err
 }
 
-func (library) Join(ctx context.Context, h release.Host, text string) (release.Identity, error) {
+func (library) Join(ctx context.Context, h release.Host, text string, first release.Identity) (release.Identity, error) {
 	ticket, err := overlay.ParseTicket(text)
 	if err != nil {
 		return release.Identity{}, err
 	}
-	r, err := overlay.Join(ctx, h.Store, ticket, overlay.JoinOptions{ListenPacket: h.ListenPacket, Now: h.Now, Logger: h.Logger})
+	r, err := overlay.Join(ctx, h.Store, ticket, overlay.JoinOptions{
+		ListenPacket: h.ListenPacket, Now: h.Now, Logger: h.Logger,
+		First: overlay.FirstGateway{Site: first.Site, Gateway: first.Name, Prefixes: first.Prefixes},
+	})
 	return release.Identity{ID: r.GatewayID.String(), Name: r.Gateway, Site: r.Site, Prefixes: r.Prefixes, NotAfter: r.NotAfter}, err
 }
 
@@ -57,6 +60,8 @@ func (g gateway) Status() release.Status {
 		ID: s.Self.ID, Issuer: s.Self.Issuer, NotAfter: s.Self.NotAfter, Granted: s.Self.Granted, Warnings: s.Warnings,
 		Peers: make(map[string]string), Routes: make(map[netip.Prefix]string),
 	}
+	policy, _ := json.Marshal(g.mesh.Trust().Policy()) // 0.2.0 lacks a field
+	_ = json.Unmarshal(policy, &out.ACL)
 	for _, p := range s.Peers {
 		out.Peers[p.ID] = string(p.State)
 	}
@@ -152,6 +157,7 @@ func (g gateway) AddIssuer(ctx context.Context, name string) error {
 	return g.mesh.Trust().AddIssuer(ctx, name)
 }
 
+func (g gateway) SetACL(text string) error         { return g.mesh.Trust().SetPolicy(text) }
 func (g gateway) Leave(ctx context.Context) error  { return g.mesh.Trust().Leave(ctx) }
 func (g gateway) Rotate(ctx context.Context) error { return g.mesh.Trust().Rotate(ctx) }
 
