@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"net/netip"
+	"slices"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/loop"
@@ -46,6 +47,17 @@ func (m *Mesh) SetAttachments(list []Attachment) error {
 		return err
 	}
 	return m.reconciler.SetAttachments(convert(list, func(a Attachment) site.Attachment { return site.Attachment(a) }))
+}
+
+// TakesFrom reports whether a part of a network is behind the attached prefix p, so that the network is not announced by
+// default. A single address takes nothing: the network around it stays where it is.
+func TakesFrom(p, network netip.Prefix) bool {
+	return p.Overlaps(network) && (!p.IsSingleIP() || p == network)
+}
+
+// behindAttachment reports whether one of Config.AttachedPrefixes takes from a network.
+func (c Config) behindAttachment(network netip.Prefix) bool {
+	return slices.ContainsFunc(c.AttachedPrefixes, func(p netip.Prefix) bool { return TakesFrom(p, network) })
 }
 
 // SetAttachedPrefixes replaces Config.AttachedPrefixes. It returns an error for a prefix with host bits, and ErrClosed.

@@ -144,7 +144,8 @@ type Config struct {
 
 	// Routes are the prefixes to announce at first, each within the grant of
 	// the certificate. Nil means all granted prefixes, also when the grant
-	// changes; an empty slice none. SetRoutes changes them later.
+	// changes, except those from which AttachedPrefixes take; an empty slice none.
+	// SetRoutes changes them later.
 	Routes []Route
 
 	// AttachedPrefixes are the prefixes of all peers behind the interfaces of SetAttachments, connected or not. While

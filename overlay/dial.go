@@ -279,13 +279,13 @@ func (m *Mesh) unreachable(host string, cause error) error {
 		p, name := status[r.ID.String()], r.Chain.Certificate.Gateway
 		e.Gateways = append(e.Gateways, name)
 		trouble := p.Trouble(m.self.Now())
-		switch {
+		switch active := m.activeInstead(addr); {
 		case trouble != "":
 			e.is = ErrNoPath
 		case addr.IsValid() && !m.routesVia(r.ID, addr):
 			e.is, trouble = ErrNoPath, m.notInstalled(addr)
-		case addr.IsValid() && addr != r.Overlay && m.activeInstead(addr) != "":
-			e.is, trouble = ErrNoPath, "it is up, and accepts the source address of this member only from "+m.activeInstead(addr)
+		case active != "":
+			e.is, trouble = ErrNoPath, "it is up, and accepts the source address of this member only from "+active
 		default:
 			trouble = "it is up, and the host behind it does not answer"
 		}

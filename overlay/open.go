@@ -336,6 +336,7 @@ func (m *Mesh) buildServices(last lastRun) {
 		CarriesData: cfg.Device != DeviceNone || m.hooks.Device != nil,
 		Names:       e.namesDigest,
 		Exports:     last.exports,
+		Attached:    cfg.behindAttachment,
 
 		Standalone:      cfg.Device == DeviceNetstack,
 		LearnedPriority: cfg.Routing.Priority,

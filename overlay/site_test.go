@@ -1,6 +1,7 @@
 package overlay_test
 
 import (
+	"errors"
 	"net/netip"
 	"slices"
 	"strings"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testwait"
+	"github.com/planetmesh/planetmesh/overlay"
 )
 
 func TestNetstackMemberReachesItsOwnSite(t *testing.T) {
@@ -48,9 +50,34 @@ func TestInactiveReplicaWithTheSameAddressIsTold(t *testing.T) {
 		if slices.ContainsFunc(first.Status().Warnings, warns) {
 			t.Error("both replicas warn")
 		}
-		time.Sleep(30 * time.Second) // virtual; until hq has chosen
-		if _, err := greeting(t.Context(), second, "10.1.0.1:80"); err == nil || !strings.Contains(err.Error(), "only from "+first.Self().Gateway) {
-			t.Errorf("the inactive replica gets %v", err)
+		testwait.Within(t, time.Minute, "the error of the inactive replica names the active replica", func() bool {
+			_, err := greeting(t.Context(), second, "10.1.0.1:80")
+			return err != nil && strings.Contains(err.Error(), "only from "+first.Self().Gateway)
+		})
+	})
+}
+
+func TestKnownPrefixesIncludeASiteThatHasNotAnsweredSinceTheStart(t *testing.T) {
+	t.Parallel()
+	withNetwork(t, func(t *testing.T, p *programs) {
+		store := mustInit(t, "a", "10.1.0.0/24")
+		a := p.open(0, store)
+		b := p.open(1, p.join(a, 1, "b", "10.2.0.0/24", "10.3.0.0/24"))
+		if err := errors.Join(b.SetRoutes(t.Context(), []overlay.Route{{Prefix: netip.MustParsePrefix("10.2.0.0/24")}}), b.SetAttachedPrefixes(mustPrefixes(t, "10.3.0.0/24"))); err != nil {
+			t.Fatal(err)
 		}
+		want := mustPrefixes(t, "10.1.0.0/24", "10.2.0.0/24", "10.3.0.0/24")
+		testwait.Within(t, time.Minute, "a has the record", func() bool {
+			return slices.Equal(a.KnownPrefixes(), want) && len(a.Status().Routes) == 2
+		})
+		if err := errors.Join(b.Close(), a.Close()); err != nil {
+			t.Fatal(err)
+		}
+		a = p.open(0, store)
+		testwait.Within(t, time.Second, "all prefixes are known", func() bool { return slices.Equal(a.KnownPrefixes(), want) })
+		if err := a.SetAccept(want[1:2]); err != nil {
+			t.Fatal(err)
+		}
+		testwait.Within(t, 5*time.Second, "a refused prefix is left out", func() bool { return slices.Equal(a.KnownPrefixes(), want[:2]) })
 	})
 }

@@ -210,5 +210,5 @@ func (d Desired) Prefixes() (out []netip.Prefix) {
 
 // has reports whether a part of the network g is behind the attachment.
 func (a attached) has(g netip.Prefix) bool {
-	return slices.ContainsFunc(a.prefixes, func(p netip.Prefix) bool { return conf.TakesFrom(p, g) })
+	return slices.ContainsFunc(a.prefixes, func(p netip.Prefix) bool { return overlay.TakesFrom(p, g) })
 }

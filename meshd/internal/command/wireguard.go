@@ -265,7 +265,7 @@ func (w *wireguardCommand) remote(ctx context.Context, c *conf.Config, p *conf.W
 	if o.Prefixes == nil {
 		var err error
 		o.Prefixes, err = prefixesFor(ctx, &w.paths, func(prefix netip.Prefix) bool {
-			return slices.ContainsFunc(p.Prefixes, func(own netip.Prefix) bool { return conf.TakesFrom(own, prefix) })
+			return slices.ContainsFunc(p.Prefixes, func(own netip.Prefix) bool { return overlay.TakesFrom(own, prefix) })
 		})
 		if err != nil {
 			return nil, err

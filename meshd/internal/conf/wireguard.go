@@ -178,12 +178,6 @@ func given(p *parser, field string) string {
 	return ""
 }
 
-// TakesFrom reports whether a part of a network is behind p. A single address takes
-// nothing: the network around it stays where it is.
-func TakesFrom(p, network netip.Prefix) bool {
-	return p.Overlaps(network) && (!p.IsSingleIP() || p == network)
-}
-
 // checkOverlap notes prefixes that are behind two entries.
 func (p *parser) checkOverlap(field string, prefixes []netip.Prefix, other string, others []netip.Prefix) {
 	for _, x := range prefixes {
@@ -225,7 +219,7 @@ func (p *parser) checkWireGuard(c *Config, list []*wireguardPeer, routers []*att
 		}
 		for _, prefix := range w.Prefixes {
 			for _, r := range c.Announce {
-				if TakesFrom(prefix, r.Prefix) {
+				if overlay.TakesFrom(prefix, r.Prefix) {
 					p.Fault(w.at("prefixes"), fmt.Sprintf("%v overlaps %v of announce in line %d", prefix, r.Prefix, p.Line("announce")),
 						"it only here; it is announced while the peer is up")
 				}

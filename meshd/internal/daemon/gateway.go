@@ -37,10 +37,6 @@ type gateway struct {
 // openGateway opens the mesh, and applies the attachments of c and the stored route sets.
 // config is c.Overlay() with a Store and a Logger.
 func openGateway(ctx context.Context, c *conf.Config, config overlay.Config) (*gateway, error) {
-	if config.Routes == nil && len(c.OpenVPN)+len(c.WireGuard) > 0 {
-		// Announce nothing yet: attach announces the grant without the prefixes of attachments.
-		config.Routes = []overlay.Route{}
-	}
 	config.AttachedPrefixes = attach.Desired{OpenVPN: c.OpenVPN, WireGuard: c.WireGuard}.Prefixes() // no packet leaks before Apply
 	config.Names = dnsd.Initial(c.DNS)
 	mesh, err := overlay.Open(ctx, config)

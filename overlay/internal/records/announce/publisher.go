@@ -54,12 +54,13 @@ type Config struct {
 
 	Routes      []record.Route // checked by CheckGranted; nil: what Exports permits, also after the grant changes
 	Exports     Exports
-	Relay       *link.RelayLimits // nil: do not relay
-	CarriesData bool              // false: control plane only
-	ECN         bool              // the device passes CE marks inwards
-	Preshares   bool              // the device takes preshared keys
-	Metered     bool              // the uplink is paid by volume
-	Standalone  bool              // the initial value of SetStandalone
+	Attached    func(grant netip.Prefix) bool // the grants that a nil Routes leaves out; may be nil
+	Relay       *link.RelayLimits             // nil: do not relay
+	CarriesData bool                          // false: control plane only
+	ECN         bool                          // the device passes CE marks inwards
+	Preshares   bool                          // the device takes preshared keys
+	Metered     bool                          // the uplink is paid by volume
+	Standalone  bool                          // the initial value of SetStandalone
 	Software    string
 	Names       func() [32]byte // returns record.Record.Names; may be nil
 
@@ -90,7 +91,7 @@ type Publisher struct {
 func New(cfg Config) *Publisher {
 	p := &Publisher{cfg: cfg, stale: loop.NewTrigger(), routes: slices.Clone(cfg.Routes), allGrants: cfg.Routes == nil}
 	if p.allGrants {
-		p.routes = routesTo(p.exportable())
+		p.routes = p.defaultRoutes()
 	}
 	p.standalone.Store(cfg.Standalone)
 	return p

@@ -99,7 +99,7 @@ func (p *Publisher) followGrant(before []netip.Prefix) {
 	}
 	p.mu.Lock()
 	if p.allGrants {
-		p.routes = routesTo(p.exportable())
+		p.routes = p.defaultRoutes()
 	}
 	outside := func(r record.Route) bool { return !cidr.CoveredBy(r.Prefix, granted) }
 	p.routes, p.learned = slices.DeleteFunc(p.routes, outside), slices.DeleteFunc(p.learned, outside)
@@ -110,10 +110,12 @@ func (p *Publisher) followGrant(before []netip.Prefix) {
 	p.RoutesChanged()
 }
 
-// routesTo announces each prefix with the best priority.
-func routesTo(prefixes []netip.Prefix) (out []record.Route) {
-	for _, p := range prefixes {
-		out = append(out, record.Route{Prefix: p})
+// defaultRoutes announces each exportable prefix that is not behind an attached peer, with the best priority.
+func (p *Publisher) defaultRoutes() (out []record.Route) {
+	for _, prefix := range p.exportable() {
+		if p.cfg.Attached == nil || !p.cfg.Attached(prefix) {
+			out = append(out, record.Route{Prefix: prefix})
+		}
 	}
 	return out
 }

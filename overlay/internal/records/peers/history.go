@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/state"
 	"github.com/planetmesh/planetmesh/overlay/internal/identity/trust"
 	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 	"github.com/planetmesh/planetmesh/overlay/internal/telemetry"
 )
@@ -35,8 +36,15 @@ const (
 type Member struct {
 	memberName
 	Prefixes   []netip.Prefix `json:"prefixes,omitempty"` // its grants
+	Attached   []netip.Prefix `json:"attached,omitempty"` // the prefixes of its OpenVPN routers and WireGuard peers
+	Standalone bool           `json:"standalone,omitempty"`
 	IssuingKey []byte         `json:"issuingKey,omitempty"`
 	Seen       time.Time      `json:"seen"` // when it last was a member
+}
+
+// Placement returns where the member was.
+func (m Member) Placement() site.Placement {
+	return site.Placement{Site: site.ID{Organisation: m.Organisation, Name: m.Site}, Standalone: m.Standalone}
 }
 
 // memberName identifies a Member through key rotations and replacements.
@@ -56,13 +64,17 @@ type history struct {
 	unsaved       bool
 }
 
-// memberOf returns the entry for a record. Ephemeral members of a reusable ticket share one entry without their pool
-// addresses, so that the history does not grow with each CI job.
+// memberOf returns the entry for a record. Ephemeral members of a reusable ticket share one entry, so that
+// the history does not grow with each CI job.
 func memberOf(r *record.Record, now time.Time) Member {
 	c := r.Chain.Certificate
 	m := Member{memberName: memberName{r.Chain.Delegation.Organisation, c.Site, c.Gateway}, Prefixes: c.Prefixes(), Seen: now.UTC().Truncate(time.Second)}
 	if series := seriesOf(c.Gateway); c.Ephemeral && series != "" {
-		m.Gateway, m.Prefixes = series, slices.DeleteFunc(m.Prefixes, func(p netip.Prefix) bool { return p == c.Address })
+		m.Gateway = series
+	}
+	m.Standalone = site.PlacementOf(r).Standalone
+	for _, a := range r.Attached {
+		m.Attached = append(m.Attached, a.Prefix)
 	}
 	if r.Issues {
 		m.IssuingKey = r.Chain.Delegation.Key[:]
@@ -124,7 +136,7 @@ func (g *Registry) remember(r *record.Record, audit bool) {
 	if r.Issues && !bytes.Equal(before.IssuingKey, next.IssuingKey) {
 		g.report.Audit(telemetry.Issuer, c.Gateway, c.Site, "was appointed an issuer of %s; its ID is %s", organisation, r.ID)
 	}
-	if added := cidr.Without(next.Prefixes, before.Prefixes); len(added) > 0 {
+	if added := cidr.Without(next.Prefixes, before.Prefixes); len(added) > 0 && !(c.Ephemeral && c.Address.IsValid()) {
 		g.report.Audit(telemetry.Prefix, c.Gateway, c.Site, "an issuer of %s has granted it %v", organisation, added)
 	}
 }
@@ -139,13 +151,16 @@ func (h *history) put(next Member) (before Member, knownOrganisation bool) {
 		oldest := slices.MinFunc(slices.Collect(maps.Values(h.members)), func(a, b *Member) int { return a.Seen.Compare(b.Seen) })
 		delete(h.members, oldest.memberName)
 	}
-	if all := cidr.Sorted(slices.Concat(before.Prefixes, next.Prefixes)); strings.HasSuffix(next.Gateway, "*") && len(all) <= trust.MaxGrants {
-		next.Prefixes = all
+	if strings.HasSuffix(next.Gateway, "*") { // the latest addresses of the series
+		all := slices.Concat(before.Prefixes, cidr.Without(next.Prefixes, before.Prefixes))
+		next.Prefixes = all[max(0, len(all)-trust.MaxGrants):]
 	}
 	if next.IssuingKey == nil { // the first record after a key rotation has no proof of the issuing key
 		next.IssuingKey = before.IssuingKey
 	}
-	if next.Seen.Sub(before.Seen).Abs() >= seenInterval || !slices.Equal(next.Prefixes, before.Prefixes) || !bytes.Equal(next.IssuingKey, before.IssuingKey) {
+	same := slices.Equal(next.Prefixes, before.Prefixes) && slices.Equal(next.Attached, before.Attached) &&
+		next.Standalone == before.Standalone && bytes.Equal(next.IssuingKey, before.IssuingKey)
+	if !same || next.Seen.Sub(before.Seen).Abs() >= seenInterval {
 		h.members[next.memberName], h.granted, h.unsaved = new(next), nil, true
 	}
 	knownOrganisation, h.organisations[next.Organisation] = h.organisations[next.Organisation], true
@@ -178,7 +193,7 @@ func (g *Registry) loadHistory() {
 	h := &g.history
 	h.members, h.organisations = make(map[memberName]*Member), make(map[string]bool)
 	for _, m := range members {
-		if m != nil && !slices.ContainsFunc(m.Prefixes, func(p netip.Prefix) bool { return !p.IsValid() || p != p.Masked() }) {
+		if m != nil && !slices.ContainsFunc(slices.Concat(m.Prefixes, m.Attached), func(p netip.Prefix) bool { return !p.IsValid() || p != p.Masked() }) {
 			h.members[m.memberName], h.organisations[m.Organisation] = m, true
 		}
 	}

@@ -67,12 +67,12 @@ func TestNameStaysWithItsOrganisationFor31Days(t *testing.T) {
 
 func TestHistoryDoesNotGrowWithEphemeralMembers(t *testing.T) {
 	l := peerstest.New()
-	for n := range 20 {
+	for n := range trust.MaxGrants + 6 {
 		job := l.CA.Gateway(fmt.Sprint("ci-", n), "ci", fmt.Sprintf("10.200.0.%d/32", n))
 		job.Renew(func(c *trust.Certificate) { c.Ephemeral, c.Address = true, c.Grants[0].Prefix })
 		l.Add(job.Record())
 	}
-	if history, events := l.Registry.History(), l.Report.AuditSince(time.Time{}); len(history) != 1 || len(events) != 0 {
+	if history, events := l.Registry.History(), l.Report.AuditSince(time.Time{}); len(history) != 1 || len(history[0].Prefixes) != trust.MaxGrants || len(events) != 0 {
 		t.Errorf("history %+v, events %+v", history, events)
 	}
 }

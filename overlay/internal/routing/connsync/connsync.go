@@ -222,11 +222,8 @@ func (s *Service) entryFor(f peerapi.TrackedFlow, timeout time.Duration) hostnet
 
 // sharesLAN reports whether r is that of another gateway of this site with a prefix in common.
 func (s *Service) sharesLAN(r *record.Record) bool {
-	if r.ID == s.cfg.Self.ID || r.Left || !peers.SameSite(r.Chain, s.cfg.Self.Chain()) || s.cfg.Registry.Revoked(r.Chain) {
-		return false
-	}
-	granted := s.cfg.Self.Granted()
-	return slices.ContainsFunc(r.Chain.Certificate.Prefixes(), func(p netip.Prefix) bool { return slices.ContainsFunc(granted, p.Overlaps) })
+	self := site.Member{Placement: site.Placement{Site: site.Of(s.cfg.Self.Chain())}, Granted: s.cfg.Self.Granted()}
+	return r.ID != s.cfg.Self.ID && !r.Left && self.IsRedundantWith(site.MemberOf(r)) && !s.cfg.Registry.Revoked(r.Chain)
 }
 
 // loosenMapped turns the check of sequence numbers off for mapped connections, if another gateway may forward them

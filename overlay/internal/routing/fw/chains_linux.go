@@ -98,6 +98,9 @@ func restrictions(link string, d Desired, others translation) (jumps [][]expr.An
 	for _, a := range d.Attached {
 		links = append(links, a.Link)
 		jumps = append(jumps, slices.Concat(matchLink(expr.MetaKeyIIFNAME, a.Link), jumpTo("attached")))
+		for _, s := range d.outbound.blocked {
+			jumps = append(jumps, slices.Concat(matchLink(expr.MetaKeyOIFNAME, a.Link), matchLink(expr.MetaKeyIIFNAME, s.Link), matchAddress(s.Prefix, source), jumpTo(rejectChain)))
+		}
 	}
 	return jumps, append(chains, restrictTo("attached", links, slices.Concat(d.Prefixes, d.AttachedElsewhere), came))
 }

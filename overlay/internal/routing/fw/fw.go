@@ -33,8 +33,8 @@
 // before the rules that translate sources; the first chain that translates decides. It translates the
 // sources of this site to themselves when they go into the overlay, so that a rule which masquerades
 // everything does not hide them. That is left out for the sources of a foreign rule that names the
-// overlay interface. And it gives what others masquerade into the overlay an address that other sites
-// accept from this gateway, if that of the interface is none.
+// overlay interface. And it gives what others masquerade an address that other sites and attached
+// peers accept from this gateway.
 //
 // Two more chains, "port-in" and "port-out", join the socket of the kernel's WireGuard with the port
 // of the gateway (docs/decisions/0008-kernel-wireguard-behind-the-port.md).
@@ -48,7 +48,7 @@
 // The chains "dns-in", "dns-out" and "dns-unclaimed" share port 53 with other DNS servers. Chain "icmp-errors" serves a
 // gateway without an announced address.
 //
-// The chains "map-in", "map-in-last", "map-out" and "map-guard" translate mapped LANs 1:1 (docs/overlapping-lans.md).
+// The chains "map-in", "map-in-last", "map-out", "map-guard" and "map-transit" translate mapped LANs 1:1 (docs/overlapping-lans.md).
 //
 // The chains "expiry-in" and "expiry-out" end a peer's access at a given time, also without this process.
 //
@@ -113,11 +113,13 @@ type Desired struct {
 	// Prefixes are the destinations that are allowed with Restrict, normally
 	// what this site announces. Without Restrict they mean nothing.
 	Prefixes []netip.Prefix
+	// Granted are the prefixes that may become Prefixes.
+	Granted []netip.Prefix
 	// Address is that of the overlay interface in IPv6. What comes for it and
 	// is translated, as for a published port of a container, may pass.
 	Address netip.Addr
-	// Source is the IPv4 address that replaces that of the overlay interface where a foreign rule masquerades one of
-	// Networks. Other sites must accept it from this gateway. Not valid: the address of the interface.
+	// Source is the IPv4 address that other sites and attached peers see where a foreign rule masquerades one of
+	// Networks. Other sites must accept it from this gateway. Not valid: the kernel chooses an address.
 	Source netip.Addr
 	// Own are addresses of this host that are translated to Source too.
 	Own []netip.Prefix
@@ -133,6 +135,8 @@ type Desired struct {
 	Attached []Attached
 	// AttachedElsewhere are the prefixes of peers at the other gateways of the site. Attached may send to them.
 	AttachedElsewhere []netip.Prefix
+	// ViaLAN are those of AttachedElsewhere that this host routes through another gateway of the site.
+	ViaLAN []netip.Prefix
 	// Ports joins the socket of the kernel's WireGuard with the port of the gateway.
 	Ports Ports
 	// Unjoined are senders whose packets all stay at the port of the gateway.
@@ -259,7 +263,7 @@ func (d Desired) digest() string {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy.Rules, d.Policy.Groups, d.Policy.Within, d.Policy.OldPeer, d.OtherSites))
 	}
 	if len(d.Map) > 0 {
-		sum = sha256.Sum256(fmt.Append(sum[:], d.Map))
+		sum = sha256.Sum256(fmt.Append(sum[:], d.Map, d.ViaLAN))
 	}
 	for _, e := range d.Expiries {
 		sum = sha256.Sum256(fmt.Append(sum[:], e.At.Unix(), e.Prefixes))

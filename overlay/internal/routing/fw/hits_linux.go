@@ -13,19 +13,17 @@ import (
 	"golang.org/x/sys/unix"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
 )
 
 // hitCounters tell the Observer of the ACL what the rules in the main table have decided.
 type hitCounters struct {
-	digest   string // of the table
-	mapping  netmap.Table
+	digest   string              // of the table
 	sets     []ruleSet           // none without an Observer or a deny rule
 	reported map[string][]uint64 // for each rule of each set
 }
 
 func newHitCounters(d Desired) hitCounters {
-	h := hitCounters{digest: d.digest(), mapping: d.Map, reported: make(map[string][]uint64)}
+	h := hitCounters{digest: d.digest(), reported: make(map[string][]uint64)}
 	if d.Policy.Observer != nil && d.Policy.Denies() {
 		h.sets = ruleSets(d)
 	}
@@ -111,11 +109,9 @@ func (h *hitCounters) reportDenial(m netlink.Message) {
 			name = d.String()
 		}
 	}
-	if name == siteRules {
-		flow.From, flow.To = h.mapping.ToMesh(flow.From), h.mapping.ToMesh(flow.To)
-	}
 	for _, set := range h.sets {
 		if set.name == name && flow.From.IsValid() {
+			flow.From, flow.To = set.local.inMesh(flow.From), set.local.inMesh(flow.To)
 			set.filter.Observer.Denied(flow, set.filter.Match(flow))
 		}
 	}

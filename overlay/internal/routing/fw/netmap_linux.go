@@ -54,7 +54,24 @@ func mapChains(link string, d Desired, others translation) []chainRules {
 	if others.any {
 		all = append(all, last)
 	}
-	return all
+	return append(all, mapTransit(d)...)
+}
+
+// mapTransit keeps conntrack from translating what the LAN sends through this host to the attached peers of another
+// gateway. That gateway translates those packets, and this host has copies of its entries for a failover.
+func mapTransit(d Desired) []chainRules {
+	transit := chainRules{chain: baseChain("map-transit", nftables.ChainHookPrerouting, *nftables.ChainPriorityRaw)}
+	for _, e := range d.Map {
+		for _, p := range d.ViaLAN {
+			if familyOf(p) == familyOf(e.LAN) {
+				transit.rules = append(transit.rules, slices.Concat(matchAddress(e.LAN, source), matchAddress(p, destination), []expr.Any{&expr.Notrack{}}))
+			}
+		}
+	}
+	if len(transit.rules) == 0 {
+		return nil
+	}
+	return []chainRules{transit}
 }
 
 // mapGuard drops what comes out of the overlay for the LAN address of a mapped host: it would pass ACL rules that

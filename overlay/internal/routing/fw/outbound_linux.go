@@ -139,26 +139,31 @@ func (r foreignRules) admitContainers(o *outbound, n Network, subnet netip.Prefi
 
 // restricted reports whether the firewall restricts the sender of p towards an announced LAN. Such a sender must not
 // appear at other sites with an address of that LAN. Container engines isolate their bridges from each other, so
-// announced bridges count only if no LAN is open to the sender.
+// announced bridges count only if no LAN is open to the sender. While no LAN is announced, the granted LANs count.
 func (r foreignRules) restricted(p packet, d Desired) bool {
-	var open, closed bool
-	for _, lan := range d.Networks {
-		for _, subnet := range lan.Subnets {
-			at := slices.IndexFunc(d.Prefixes, subnet.Overlaps)
-			if lan.Link == p.in || familyOf(subnet) != p.family || at < 0 {
-				continue
+	for _, prefixes := range [][]netip.Prefix{d.Prefixes, d.Granted} {
+		var open, closed bool
+		for _, lan := range d.Networks {
+			for _, subnet := range lan.Subnets {
+				at := slices.IndexFunc(prefixes, subnet.Overlaps)
+				if lan.Link == p.in || familyOf(subnet) != p.family || at < 0 {
+					continue
+				}
+				if prefixes[at].Bits() > subnet.Bits() {
+					subnet = prefixes[at]
+				}
+				drops := slices.ContainsFunc(r.forward, func(c foreignChain) bool { return c.restricts(p.towards(lan, lastHost(subnet)), p) })
+				if drops && lan.Virtual != hostnet.VirtualNetwork {
+					return true
+				}
+				open, closed = open || !drops, closed || drops
 			}
-			if d.Prefixes[at].Bits() > subnet.Bits() {
-				subnet = d.Prefixes[at]
-			}
-			drops := slices.ContainsFunc(r.forward, func(c foreignChain) bool { return c.restricts(p.towards(lan, lastHost(subnet)), p) })
-			if drops && lan.Virtual != hostnet.VirtualNetwork {
-				return true
-			}
-			open, closed = open || !drops, closed || drops
+		}
+		if open || closed {
+			return !open
 		}
 	}
-	return closed && !open
+	return false
 }
 
 // restricts reports whether the chain drops packets for a LAN by default, whatever its exceptions are, or has a drop

@@ -3,7 +3,6 @@ package fw
 import (
 	"encoding/binary"
 	"fmt"
-	"net/netip"
 	"slices"
 
 	"github.com/google/nftables"
@@ -11,8 +10,6 @@ import (
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
-	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
 )
 
 // confirmed is IPS_CONFIRMED of linux/netfilter/nf_conntrack_common.h: the first packet of the connection has passed
@@ -97,26 +94,27 @@ func attachedChains(link string, d Desired, priority nftables.ChainPriority) []c
 type ruleSet struct {
 	name   string
 	filter policy.Filter
+	local  localAddresses
 	rules  []policy.Rule // those of filter, each with one protocol number and with the addresses that packets have here
 }
 
 func ruleSets(d Desired) []ruleSet {
-	sets := []ruleSet{newRuleSet(meshRules, d.Policy, nil)}
+	sets := []ruleSet{newRuleSet(meshRules, d.Policy, localAddresses{})}
 	if len(d.Attached) > 0 {
-		sets = append(sets, newRuleSet(siteRules, d.Policy.Inside(), d.Map))
+		sets = append(sets, newRuleSet(siteRules, d.Policy.Inside(), localAddresses{d.Map, d.Source, d.containerSubnets()}))
 	}
 	return sets
 }
 
-func newRuleSet(name string, f policy.Filter, m netmap.Table) ruleSet {
-	set := ruleSet{name: name, filter: f}
+func newRuleSet(name string, f policy.Filter, local localAddresses) ruleSet {
+	set := ruleSet{name: name, filter: f, local: local}
 	for _, r := range f.Rules {
 		protocols := []policy.Protocol{r.Protocol}
 		if r.Protocol == policy.ICMP {
 			protocols = append(protocols, policy.ICMPv6)
 		}
-		destinations := bothSides(m, r.To.Prefix)
-		for _, r.From.Prefix = range bothSides(m, r.From.Prefix) {
+		destinations := local.of(r.To.Prefix)
+		for _, r.From.Prefix = range local.sourcesOf(r.From.Prefix) {
 			for _, r.To.Prefix = range destinations {
 				for _, r.Protocol = range protocols {
 					set.rules = append(set.rules, r)
@@ -125,21 +123,6 @@ func newRuleSet(name string, f policy.Filter, m netmap.Table) ruleSet {
 		}
 	}
 	return set
-}
-
-// bothSides returns the addresses that the hosts of a prefix of the mesh have before and after the mapping.
-func bothSides(m netmap.Table, p netip.Prefix) []netip.Prefix {
-	if !p.IsValid() || len(m) == 0 {
-		return []netip.Prefix{p}
-	}
-	var lans, mapped []netip.Prefix
-	for _, e := range m {
-		lans = append(lans, e.LAN)
-	}
-	for _, e := range m.Within(p) {
-		mapped = append(mapped, e.LAN)
-	}
-	return append(cidr.Subtract(p, lans), mapped...)
 }
 
 // chains returns the chain of the set, and those to which it jumps. A group of sources has a chain of its own, so

@@ -85,13 +85,28 @@ func (f *Firewall) sources(d Desired, others translation) chainRules {
 			c.rules = append(c.rules, keepSource(f.link, p))
 		}
 	}
-	for _, p := range slices.Concat(d.Own, d.outbound.masqueraded) {
-		c.rules = append(c.rules, slices.Concat(matchLink(expr.MetaKeyOIFNAME, f.link), matchAddress(p, source), []expr.Any{
-			&expr.Immediate{Register: 1, Data: d.Source.AsSlice()},
-			&expr.NAT{Type: expr.NATTypeSourceNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1},
-		}))
+	translate := func(link string, subnets []netip.Prefix) {
+		for _, p := range subnets {
+			c.rules = append(c.rules, slices.Concat(matchLink(expr.MetaKeyOIFNAME, link), matchAddress(p, source), []expr.Any{
+				&expr.Immediate{Register: 1, Data: d.Source.AsSlice()},
+				&expr.NAT{Type: expr.NATTypeSourceNAT, Family: unix.NFPROTO_IPV4, RegAddrMin: 1},
+			}))
+		}
+	}
+	translate(f.link, slices.Concat(d.Own, d.outbound.masqueraded))
+	for _, a := range d.Attached {
+		translate(a.Link, d.containerSubnets())
 	}
 	return c
+}
+
+// containerSubnets returns the unannounced subnets of containers. They reach attached peers with the address Source.
+func (d Desired) containerSubnets() []netip.Prefix {
+	return slices.DeleteFunc(slices.Clone(d.outbound.masqueraded), func(p netip.Prefix) bool {
+		return slices.ContainsFunc(d.Prefixes, p.Overlaps) || !slices.ContainsFunc(d.Networks, func(n Network) bool {
+			return slices.Contains(n.Subnets, p) && slices.Contains(d.outbound.containers, n.Link)
+		})
+	})
 }
 
 func (d Desired) needsNAT(others translation) bool { return others.any || len(d.Own) > 0 }

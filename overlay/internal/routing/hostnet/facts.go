@@ -228,7 +228,7 @@ func (f Facts) occupied(p netip.Prefix) (HostRoute, bool) {
 		}
 	}
 	for r := range f.Routes.hops() {
-		if p.Contains(r.NextHop) && !isDynamic(r.Protocol) && !f.ours(r.Interface) && !f.longer(r.NextHop, p) {
+		if p.Contains(r.NextHop) && !isDynamic(r.Protocol) && !f.ours(r.Interface) && !f.HasLongerRoute(r.NextHop, p) {
 			return r, true
 		}
 	}
@@ -276,11 +276,11 @@ func isSpecific(r HostRoute) bool {
 // Keeps reports whether packets for addr bypass the overlay even if all of p is routed into it: a
 // longer route of this host, or a bypass route for the mesh's own packets, leads to addr.
 func (f Facts) Keeps(addr netip.Addr, p netip.Prefix) bool {
-	return f.HasBypass(addr) || f.longer(addr, p)
+	return f.HasBypass(addr) || f.HasLongerRoute(addr, p)
 }
 
-// longer reports whether a route of this host that is longer than p leads to addr.
-func (f Facts) longer(addr netip.Addr, p netip.Prefix) bool {
+// HasLongerRoute reports whether a route of this host that is longer than p leads to addr.
+func (f Facts) HasLongerRoute(addr netip.Addr, p netip.Prefix) bool {
 	longer := func(q netip.Prefix) bool { return q.Bits() > p.Bits() && q.Masked().Contains(addr) }
 	for r := range f.Routes.Covering(cidr.Host(addr)) {
 		if longer(r.Prefix) && !f.ours(r.Interface) {

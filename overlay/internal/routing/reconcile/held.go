@@ -8,6 +8,7 @@ import (
 	"github.com/gaissmai/bart"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/engine"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
 	"github.com/planetmesh/planetmesh/overlay/internal/support/cidr"
 )
 
@@ -62,29 +63,28 @@ func (c *Reconciler) held(in engine.Inputs, d engine.Desired) []netip.Prefix {
 	return append(held, c.cfg.Self.Block)
 }
 
-// ofOtherSites returns the accepted parts of what other sites announce, may announce or were granted in the last 31
-// days, in this order. Prefixes that overlap a grant of this site are left out, and so are those of former members that
-// may be in use outside the mesh.
+// ofOtherSites returns the accepted parts of what the members outside this LAN announce, may announce or were granted in
+// the last 31 days, in this order. Prefixes that overlap a grant of this LAN are left out, and so are those of former
+// members that may be in use outside the mesh. The attached peers of the former gateways of this LAN come last.
 func (c *Reconciler) ofOtherSites(in engine.Inputs) (out []Unreachable) {
-	own, ownOrg := c.cfg.Self.Granted(), c.cfg.Self.Chain().Delegation.Organisation
+	own, self := c.cfg.Self.Granted(), c.Site().Self.Placement
 	var parts []netip.Prefix
-	add := func(org, site string, p netip.Prefix, reason string) {
+	add := func(org, name string, p netip.Prefix, reason string) {
 		parts = in.Imports.AppendAccepted(parts[:0], org, p)
 		for _, part := range parts {
-			out = append(out, Unreachable{part, site, reason})
+			out = append(out, Unreachable{part, name, reason})
 		}
 	}
-	isOwn := func(org, site string) bool { return org == ownOrg && site == in.Site }
 	for _, a := range in.Announcements {
 		for _, r := range a.Routes {
-			if !isOwn(a.Org, a.Site) && !a.Left {
+			if !self.SharesLAN(a.Placement()) && !a.Left {
 				add(a.Org, a.Site, r.Prefix, notRouted)
 			}
 		}
 	}
 	for _, a := range in.Announcements {
 		for _, g := range a.Grants {
-			if isOwn(a.Org, a.Site) {
+			if self.SharesLAN(a.Placement()) {
 				own = append(own, g.Prefix)
 			} else if !a.Left {
 				add(a.Org, a.Site, g.Prefix, notAnnounced)
@@ -92,13 +92,22 @@ func (c *Reconciler) ofOtherSites(in engine.Inputs) (out []Unreachable) {
 		}
 	}
 	current := len(out)
+	var attached []Unreachable
 	for _, m := range c.cfg.Registry.History() {
-		for _, p := range m.Prefixes {
-			if !isOwn(m.Organisation, m.Site) && in.Imports.Risk(p) == "" {
-				add(m.Organisation, m.Site, p, formerMember)
+		if !self.SharesLAN(m.Placement()) {
+			for _, p := range m.Prefixes {
+				if in.Imports.Risk(p) == "" {
+					add(m.Organisation, m.Site, p, formerMember)
+				}
+			}
+		} else if !slices.ContainsFunc(c.Site().Others, func(o site.Member) bool { return o.Name == m.Gateway }) {
+			for _, p := range m.Attached {
+				if p.Addr().IsPrivate() && cidr.CoveredBy(p, m.Prefixes) {
+					attached = append(attached, Unreachable{p, m.Site, formerMember})
+				}
 			}
 		}
 	}
 	slices.SortFunc(out[current:], func(a, b Unreachable) int { return cmp.Compare(a.Site, b.Site) }) // History has no order
-	return slices.DeleteFunc(out, func(u Unreachable) bool { return slices.ContainsFunc(own, u.Prefix.Overlaps) })
+	return append(slices.DeleteFunc(out, func(u Unreachable) bool { return slices.ContainsFunc(own, u.Prefix.Overlaps) }), attached...)
 }

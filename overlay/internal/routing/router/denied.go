@@ -85,6 +85,7 @@ func (h *kernel) endDenied(want State, facts hostnet.Facts) {
 
 // reviseDenied decides about conntrack entries. A denied entry is marked and not deleted, because the server's next
 // packet would make a new entry of an outbound connection.
+// The result is Keep if the state does not show where the connection comes from or leads to.
 func reviseDenied(want State, facts hostnet.Facts) func(hostnet.Connection) hostnet.Revision {
 	var remote bart.Table[bool]
 	for _, p := range want.Routes {
@@ -95,7 +96,7 @@ func reviseDenied(want State, facts hostnet.Facts) func(hostnet.Connection) host
 	}
 	isRemote := func(addr netip.Addr) bool {
 		route, routed, _ := remote.LookupPrefixLPM(cidr.Host(addr))
-		return routed && !facts.Keeps(addr, route)
+		return routed && !facts.HasLongerRoute(addr, route) // a bypass route serves only the mesh's own packets
 	}
 	attached := want.attachedSources()
 	isAttached := func(addr netip.Addr) bool { return cidr.CoveredBy(cidr.Host(addr), attached) }
@@ -106,7 +107,9 @@ func reviseDenied(want State, facts hostnet.Facts) func(hostnet.Connection) host
 		case isAttached(c.From) && (isAttached(c.To) || !isRemote(c.To)):
 			filter, flow.To = filter.Inside(), want.Site.Map.ToMesh(c.To)
 		case isAttached(c.NATTo):
-			filter, flow.From, flow.To = filter.Inside(), want.Site.Map.ToMesh(c.From), c.NATTo
+			filter, flow.From, flow.To = filter.Inside(), want.Site.Map.ToMesh(c.NATFrom), c.NATTo
+		case isRemote(c.To): // while its route was missing, it may have been taken for a connection within the site
+			return hostnet.Admit
 		default:
 			return hostnet.Keep
 		}
@@ -137,19 +140,29 @@ func ConntrackOf(h Host) (Conntrack, bool) {
 // Denies reports whether the ACL of the host has a deny rule.
 func (c Conntrack) Denies() bool { return c.host.fw.denies.Load() }
 
-// Add is hostnet.Conntrack.Add, and marks the flows that the ACL denies. It changes flows.
+// Add is hostnet.Conntrack.Add, and marks the flows that the ACL denies. It leaves out the inbound flows that the ACL
+// cannot judge yet, because nftables lacks the rules for their source.
 func (c Conntrack) Add(flows []hostnet.Flow) error {
 	for {
-		want := cmp.Or(c.host.installed.Load(), new(State))
-		decide := reviseDenied(*want, c.host.Facts())
-		for i, f := range flows {
-			if flows[i].Mark = 0; decide(f.Connection()) == hostnet.Deny {
-				flows[i].Mark = hostnet.MarkDenied
-			}
-		}
+		want := cmp.Or(c.host.installed.Load(), &State{Site: new(site.Model)})
 		// If the ACL has changed meanwhile, endDenied may have missed these entries.
-		if err := c.Conntrack.Add(flows); err != nil || sameVerdicts(want, cmp.Or(c.host.installed.Load(), want)) {
+		if err := c.Conntrack.Add(judged(flows, *want, c.host.Facts())); err != nil || sameVerdicts(want, cmp.Or(c.host.installed.Load(), want)) {
 			return err
 		}
 	}
+}
+
+// judged returns the flows that Conntrack.Add adds, with their marks.
+func judged(flows []hostnet.Flow, want State, facts hostnet.Facts) (out []hostnet.Flow) {
+	decide := reviseDenied(want, facts)
+	for _, f := range flows {
+		revision := decide(f.Connection())
+		if f.Mark = 0; revision == hostnet.Deny {
+			f.Mark = hostnet.MarkDenied
+		}
+		if revision != hostnet.Keep || !want.Filter.Denies() || cidr.CoveredBy(cidr.Host(want.Site.Map.ToMesh(f.From.Addr())), want.Site.Self.Granted) {
+			out = append(out, f)
+		}
+	}
+	return out
 }

@@ -2,6 +2,7 @@ package router
 
 import (
 	"net/netip"
+	"slices"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
@@ -19,7 +20,10 @@ func TestOnlyDeniedInboundConnectionsAreEnded(t *testing.T) {
 	decide := reviseDenied(
 		State{Routes: []netip.Prefix{p("10.0.0.0/8"), p("fd02::/64")}, Announced: []netip.Prefix{p("10.1.0.0/24")}, Filter: policy.At(policy.Member{}, rules, nil),
 			Site: &site.Model{Attachments: []site.Attachment{{Prefixes: []netip.Prefix{p("10.66.0.7/32")}}}, Map: netmap.Table{{LAN: p("192.168.1.0/24"), Mesh: p("10.1.0.0/24")}}}},
-		hostnet.Facts{Routes: hostnet.NewRouteTable(hostnet.HostRoute{Prefix: p("10.88.0.0/16"), Interface: "podman0"})})
+		hostnet.Facts{
+			Routes: hostnet.NewRouteTable(hostnet.HostRoute{Prefix: p("10.88.0.0/16"), Interface: "podman0"}),
+			Bypass: []hostnet.BypassRoute{{To: p("10.2.0.1/32"), Interface: "wan0"}},
+		})
 	for _, tt := range []struct {
 		name, from, to string
 		protocol       policy.Protocol
@@ -32,19 +36,37 @@ func TestOnlyDeniedInboundConnectionsAreEnded(t *testing.T) {
 		{"picked up in midstream", "10.2.0.9:80", "10.1.0.5:50000", policy.TCP, hostnet.MarkAssumed, hostnet.Recheck},
 		{"picked up at a reply", "10.2.0.9:80", "10.1.0.5:50000", policy.TCP, hostnet.MarkReply, hostnet.Keep},
 		{"UDP", "10.2.0.9:40000", "10.1.0.5:22", policy.UDP, 0, hostnet.Deny},
+		{"from an endpoint of another gateway", "10.2.0.1:40000", "10.1.0.5:53", policy.UDP, 0, hostnet.Deny},
 		{"allowed ping", "[fd02::9]:0", "[fd01::5]:0", policy.ICMPv6, 0, hostnet.Admit},
 		{"phone to LAN", "10.66.0.7:40000", "10.1.0.5:80", policy.TCP, 0, hostnet.Deny},
-		{"phone to another site", "10.66.0.7:40000", "10.2.0.9:80", policy.TCP, 0, hostnet.Keep},
+		{"phone to another site", "10.66.0.7:40000", "10.2.0.9:80", policy.TCP, 0, hostnet.Admit},
 		{"LAN to phone", "192.168.1.5:40000", "10.66.0.7:80", policy.TCP, 0, hostnet.Deny},
 		{"allowed host of a mapped LAN to phone", "192.168.1.6:40000", "10.66.0.7:80", policy.TCP, 0, hostnet.Admit},
-		{"outbound", "10.1.0.5:40000", "10.2.0.9:80", policy.TCP, 0, hostnet.Keep},
-		{"of a container", "10.88.0.2:40000", "10.2.0.9:80", policy.TCP, 0, hostnet.Keep},
+		{"outbound", "10.1.0.5:40000", "10.2.0.9:80", policy.TCP, 0, hostnet.Admit},
+		{"of a container", "10.88.0.2:40000", "10.2.0.9:80", policy.TCP, 0, hostnet.Admit},
 		{"from the internet", "192.0.2.1:40000", "10.1.0.5:80", policy.TCP, 0, hostnet.Keep},
 	} {
 		from, to := netip.MustParseAddrPort(tt.from), netip.MustParseAddrPort(tt.to)
-		c := hostnet.Connection{From: from.Addr(), FromPort: from.Port(), To: to.Addr(), NATTo: to.Addr(), ToPort: to.Port(), Protocol: uint8(tt.protocol), Mark: tt.mark}
+		c := hostnet.Connection{From: from.Addr(), NATFrom: from.Addr(), FromPort: from.Port(), To: to.Addr(), NATTo: to.Addr(), ToPort: to.Port(), Protocol: uint8(tt.protocol), Mark: tt.mark}
 		if got := decide(c); got != tt.want {
 			t.Errorf("%s: got %v, want %v", tt.name, got, tt.want)
 		}
+	}
+}
+
+func TestCopyOfAnInboundFlowWaitsForTheRouteOfItsSource(t *testing.T) {
+	rules, err := policy.Parse("acl", "deny from any to any")
+	if err != nil {
+		t.Fatal(err)
+	}
+	local, remote := netip.MustParseAddrPort("10.1.0.5:53"), netip.MustParseAddrPort("10.2.0.9:40000")
+	inbound, outbound := hostnet.Flow{From: remote, To: local}, hostnet.Flow{From: local, To: remote}
+	want := State{Filter: policy.At(policy.Member{}, rules, nil), Site: &site.Model{Self: site.Member{Granted: []netip.Prefix{netip.MustParsePrefix("10.1.0.0/24")}}}}
+	if got := judged([]hostnet.Flow{inbound, outbound}, want, hostnet.Facts{}); !slices.Equal(got, []hostnet.Flow{outbound}) {
+		t.Errorf("without the route: %+v", got)
+	}
+	want.Routes = []netip.Prefix{netip.MustParsePrefix("10.2.0.0/24")}
+	if got := judged([]hostnet.Flow{inbound}, want, hostnet.Facts{}); len(got) != 1 || got[0].Mark != hostnet.MarkDenied {
+		t.Errorf("with the route: %+v", got)
 	}
 }

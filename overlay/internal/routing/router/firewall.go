@@ -1,6 +1,7 @@
 package router
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -29,7 +30,7 @@ type firewall struct {
 	aclChanged       loop.Trigger
 	denies           atomic.Bool // the ACL has a deny rule
 	warning          sync.Mutex  // held by warnUnannounced, so that an older result is never reported last
-	last             *fw.Desired // used by apply, setFilter and addAttached only
+	last             *fw.Desired // used by the goroutine of Host.Apply only
 }
 
 const (
@@ -80,18 +81,19 @@ func (f *firewall) setFilter(filter policy.Filter) {
 	}
 }
 
-// addAttached installs the rules of new attached interfaces, before those interfaces forward.
-func (f *firewall) addAttached(list []fw.Attached, otherSites []netip.Prefix) {
-	if f.last != nil && slices.ContainsFunc(list, func(a fw.Attached) bool { return !slices.Contains(f.last.Attached, a) }) {
-		want := *f.last
-		want.Attached, want.OtherSites = slices.Clone(list), otherSites
-		for _, a := range f.last.Attached { // it forwards until Apply has removed it
-			if !slices.ContainsFunc(list, func(b fw.Attached) bool { return a.Link == b.Link }) {
-				want.Attached = append(want.Attached, a)
-			}
+// lacksAttached reports whether the table has no rules for one of the interfaces.
+func (f *firewall) lacksAttached(list []fw.Attached) bool {
+	return slices.ContainsFunc(list, func(a fw.Attached) bool { return f.last == nil || !slices.Contains(f.last.Attached, a) })
+}
+
+// addAttached is apply before the attached interfaces change. An interface that want lacks still forwards, and keeps its rules.
+func (f *firewall) addAttached(want fw.Desired) {
+	for _, a := range cmp.Or(f.last, new(fw.Desired)).Attached {
+		if !slices.ContainsFunc(want.Attached, func(b fw.Attached) bool { return a.Link == b.Link }) {
+			want.Attached = append(want.Attached, a)
 		}
-		f.apply(want)
 	}
+	f.apply(want)
 }
 
 func (f *firewall) redirectDNS(listeners []netip.AddrPort) error {

@@ -1,7 +1,6 @@
 package router
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,7 +11,6 @@ import (
 	"sync/atomic"
 
 	"github.com/planetmesh/planetmesh/internal/finding"
-	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
 	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
@@ -184,7 +182,9 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 		return err
 	}
 	attached := want.Site.Attachments
-	h.fw.addAttached(clampRules(attached), otherSites(want, h.Facts()))
+	if h.fw.lacksAttached(clampRules(attached)) {
+		h.fw.addAttached(h.firewallRules(want, h.Facts()))
+	}
 	errs := []error{h.attached.apply(ctx, attached, want.Exported, h.Facts().IPv6)}
 	if len(attached) > 0 { // announced prefixes may lie behind them
 		if err := h.refresh(); err != nil {
@@ -192,6 +192,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 		}
 	}
 	onHost, mapped := h.Facts(), h.mapped(want)
+	h.fw.apply(h.firewallRules(want, onHost)) // first: the device has its peers, and forwards as soon as it is up and routed
 	facts, inSite := withMapped(onHost, mapped), routeSite(want, onHost)
 	d := hostnet.Desired{MTU: want.MTU}
 	if facts.IPv6 {
@@ -203,8 +204,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 			Command: sysctlCommand(0, "net/ipv6/conf/all/disable_ipv6"),
 		})
 	}
-	own := overlaySource(onHost, mapped, want.Announced)
-	if own.IsValid() {
+	if own := overlaySource(onHost, mapped, want.Announced); own.IsValid() {
 		d.Addresses = append(d.Addresses, cidr.Host(own))
 	}
 	v4, v6 := ownSources(facts, want.Announced)
@@ -245,23 +245,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	d.NoGROList = h.kernelPort.Load() != nil
 	errs = append(errs, h.setUnreachable(facts, want, inSite.unreachable), h.net.Apply(ctx, d))
 	h.leaks.flushMisrouted(slices.Concat(routed, want.Announced), append(slices.Clone(want.Announced), d.Addresses...))
-	rules := fw.Desired{MTU: want.MTU, Restrict: true, Prefixes: mapped.OnHost(want.Announced), Map: mapped, Address: want.Overlay, Attached: clampRules(attached)}
-	if inner := h.kernelPort.Load(); inner != nil {
-		rules.Ports = fw.Ports{Outer: h.cfg.Port.LocalPort(), Inner: *inner}
-		rules.Expiries = want.Expiries()
-	}
-	rules.Unjoined, rules.Policy, rules.OtherSites = h.cfg.Port.FragmentedPeers(), want.Filter, otherSites(want, onHost)
-	rules.AttachedElsewhere = inSite.elsewhere
-	rules.Networks, rules.Remote, rules.Far = localNetworks(onHost, attached), want.Routes, firstIPv4(want.Routes)
-	if paired := h.updateOwnAddresses(facts, want.Site.Self); paired || !own.IsValid() {
-		rules.Source = v4
-	}
-	if !cmp.Or(own, v4).IsValid() && h.fw.table != nil {
-		translateOwnPackets(&rules, onHost, want.Announced)
-	}
-	h.cfg.Report.Set(CheckSource, missingSource(cmp.Or(own, v4, rules.Source), want.Announced)...)
 	h.applied.Store(&want)
-	h.fw.apply(rules)
 	h.aclInstalled(&want)
 	return errors.Join(errs...)
 }

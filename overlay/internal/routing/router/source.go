@@ -57,15 +57,15 @@ func ownSources(facts hostnet.Facts, announced []netip.Prefix) (v4, v6 netip.Add
 	return v4, v6
 }
 
-// overlaySource returns the IPv4 address of the overlay interface. The kernel uses it to masquerade containers into
-// the overlay, and as this host's source if it has no address in an announced prefix (inet_select_addr in
+// overlaySource returns the IPv4 address of the overlay interface. Containers are translated to it, and the kernel
+// uses it as this host's source if the host has no address in an announced prefix (inet_select_addr in
 // net/ipv4/devinet.c). Other sites accept only announced sources, so it must lie in an announced prefix.
 //
 // The first address of an announced prefix may belong to a host, because the prefix may be a part of a subnet. The
 // choices are, in this order:
 //
 //  1. The network address of a directly connected subnet, which no host has (RFC 1122, section 3.2.1.3).
-//  2. None, if this host has an address in an announced part of a subnet; fw.Desired.Source then serves containers. A
+//  2. None, if this host has an address in an announced part of a subnet; containers then use that address. A
 //     copy of that address would take the LAN's multicast groups: programs name an interface by its address, and the
 //     kernel picks the newest (__ip_dev_find).
 //  3. The network address of a prefix in which this host has no address.

@@ -74,9 +74,9 @@ func (m Member) Connected() (out []netip.Prefix) {
 	return out
 }
 
-// isRedundantWith reports whether two gateways are granted the same network, so that either may be its router, also
+// IsRedundantWith reports whether two gateways are granted the same network, so that either may be its router, also
 // while it does not announce the network.
-func (m Member) isRedundantWith(other Member) bool {
+func (m Member) IsRedundantWith(other Member) bool {
 	return m.SharesLAN(other.Placement) && slices.ContainsFunc(m.Granted, func(p netip.Prefix) bool {
 		return slices.ContainsFunc(other.Granted, p.Overlaps)
 	})

@@ -126,5 +126,5 @@ func (m *Model) Members(yield func(*Member) bool) {
 
 // Redundant returns the other gateways that are granted a network of this gateway.
 func (m *Model) Redundant() []Member {
-	return slices.DeleteFunc(slices.Clone(m.Others), func(o Member) bool { return !m.Self.isRedundantWith(o) })
+	return slices.DeleteFunc(slices.Clone(m.Others), func(o Member) bool { return !m.Self.IsRedundantWith(o) })
 }

@@ -1,0 +1,51 @@
+package router
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/fw"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+)
+
+// firewallRules derives the nftables table from a state. onHost are the facts without the mapping.
+func (h *kernel) firewallRules(want State, onHost hostnet.Facts) fw.Desired {
+	mapped, attached, granted := h.mapped(want), want.Site.Attachments, want.Site.Self.Granted
+	inSite := routeSite(want, onHost)
+	rules := fw.Desired{
+		MTU: want.MTU, Restrict: true, Address: want.Overlay, Map: mapped,
+		Prefixes: mapped.OnHost(want.Announced), Granted: h.cfg.Map.Within(granted...).OnHost(granted),
+		Networks: localNetworks(onHost, attached), Remote: want.Routes, Far: firstIPv4(want.Routes),
+		Attached: clampRules(attached), AttachedElsewhere: inSite.elsewhere,
+		Policy: want.Filter, OtherSites: otherSites(want, onHost), Unjoined: h.cfg.Port.FragmentedPeers(),
+	}
+	for _, r := range inSite.viaLAN {
+		rules.ViaLAN = append(rules.ViaLAN, r.Prefix)
+	}
+	if inner := h.kernelPort.Load(); inner != nil {
+		rules.Ports, rules.Expiries = fw.Ports{Outer: h.cfg.Port.LocalPort(), Inner: *inner}, want.Expiries()
+	}
+	rules.Source = h.sourceAddress(want, onHost)
+	if !rules.Source.IsValid() && h.fw.table != nil {
+		translateOwnPackets(&rules, onHost, want.Announced)
+	}
+	h.cfg.Report.Set(CheckSource, missingSource(rules.Source, want.Announced)...)
+	return rules
+}
+
+// sourceAddress returns the IPv4 address that the containers of this host have in the mesh. The gateways of a pair have
+// the same address on their overlay interfaces, so each of them uses its own address in the LAN.
+func (h *kernel) sourceAddress(want State, onHost hostnet.Facts) netip.Addr {
+	mapped := h.mapped(want)
+	facts := withMapped(onHost, mapped)
+	ofLink := overlaySource(onHost, mapped, want.Announced)
+	ofHost, _ := ownSources(facts, want.Announced)
+	if a := want.Address.Addr(); a.Is4() && slices.Contains(want.Announced, want.Address) {
+		ofHost = a
+	}
+	if h.updateOwnAddresses(facts, want.Site.Self) {
+		return cmp.Or(ofHost, ofLink)
+	}
+	return cmp.Or(ofLink, ofHost)
+}
