@@ -117,13 +117,13 @@ computed: tests vet lint cross newer-gvisor released tidy-check sim-ci
 ci: export GOGC ?= 400
 ci: deps build ## everything that CI runs; root
 	$(RACE) go list -race -export ./... >/dev/null # compiles like go build, and links nothing
-	.ci/beside '$(MAKE) --no-print-directory -o bin/meshd integration kernel-smoke' '$(MAKE) --no-print-directory computed'
+	.ci/beside '$(MAKE) --no-print-directory -o bin/meshd integration robustness-ci kernel-smoke' '$(MAKE) --no-print-directory computed'
 
 # The shards of test-all. A comma adds a variable to a target. SUITES and SKIP take these names; SKIP also patterns (demo-%),
 # and a target in SKIP stands for all its variants.
 SHARD_1 = demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages ci timing-tests \
 	e2e-embed e2e-released e2e-monitoring e2e-dns e2e-routing firewalls packages kernel openvpn e2e-openvpn-versions experiment-blocks e2e
-SHARD_2 = race fuzz sim sim-trust sim-trust-defects sim-idle sim-removal,MESHES=10 soak-openvpn
+SHARD_2 = race fuzz robustness sim sim-trust sim-trust-defects sim-idle sim-removal,MESHES=10 soak-openvpn
 SHARD_3 = demo-kube demo-testbed e2e-testbed e2e-kubelab $(addprefix $(KUBE_PART),$(filter-out $(KUBE_DAY_TWO),$(KUBE_PARTS)))
 SHARD_4 = demo-disaster $(addprefix $(KUBE_PART),$(KUBE_DAY_TWO))
 KUBE_PART    := e2e-kube,PART=
@@ -156,7 +156,6 @@ suites: ## list what test-all runs
 cover: ## statement coverage: the profile in cover.out, and the total
 	$(LESS_GC) go test -vet=off -coverprofile=cover.out ./... && go tool cover -func=cover.out | tail -n 1
 
-# Not in a shard of test-all while seeds still break: docs/robustness.md.
 robustness: $(if $(MESHD),,bin/meshd) bin/tools/meshd-0.3.0 ## real meshes against a model of who reaches whom, for SEEDS (50) seeds from SEED (random) on (MESHD=); root
 	.ci/deps ip nft openvpn && $(NETNS_RUN) ./internal/lab/robustness -meshd $(or $(MESHD),bin/meshd) -seeds $(SEEDS) -seed $(SEED) $(TESTFLAGS)
 
@@ -178,6 +177,9 @@ tests: test ## make test, and its short tests again with the race detector
 integration: bin/meshd ## tests in network namespaces and with outside programs (make deps); root or user namespaces
 	$(WITH_MESHD) $(RACE) .ci/tagged integration -race -parallel 8 -timeout 30m $(TESTFLAGS)
 	cd $(AGENT_MODULE) && $(RACE) $(CURDIR)/.ci/tagged integration -race $(TESTFLAGS)
+
+robustness-ci: bin/meshd ## the robustness test with the scenarios that have found faults; root
+	$(NETNS_RUN) ./internal/lab/robustness -meshd bin/meshd -shrink 0 internal/lab/robustness/testdata/*.json
 
 kernel-smoke: bin/meshd ## data paths kernel and auto forward packets, in one short QEMU boot; root
 	$(WITH_MESHD) .ci/kernel --smoke

@@ -23,7 +23,7 @@ jobs:
           - { name: lint, make: vet lint lint-workflows tidy-check released }
           - { name: build, make: build cross newer-gvisor dist DIST_PLATFORMS=linux/amd64 }
           - { name: simulators, make: sim-ci }
-          - { name: integration, make: deps integration kernel-smoke, root: true }
+          - { name: integration, make: deps integration robustness-ci kernel-smoke, root: true }
     steps:
       - uses: actions/checkout@v6
         with:

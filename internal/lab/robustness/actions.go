@@ -66,9 +66,11 @@ func (r *run) act(ctx context.Context, step scenario.Step) error {
 		return r.restart(ctx, gateway, ":")
 	case scenario.Backup:
 		// The daemon replaces its files atomically, and cp may miss a temporary file.
-		return meshlab.Await(ctx, func() error { return r.lab.Shell(ctx, gateway.name, "rm -rf backup; cp -a state backup") })
+		return meshlab.Await(ctx, func() error {
+			return r.lab.Shell(ctx, gateway.name, fmt.Sprintf("rm -rf %s.backup; cp -a %[1]s %[1]s.backup", stateDir))
+		})
 	case scenario.Restore:
-		return r.restart(ctx, gateway, "rm -r state; mv backup state")
+		return r.restart(ctx, gateway, fmt.Sprintf("rm -r %s; mv %[1]s.backup %[1]s", stateDir))
 	case scenario.Kill:
 		return r.lab.Kill(gateway.name)
 	case scenario.Start:

@@ -66,7 +66,7 @@ func main() {
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
 	scenarios, err := load(flag.Args(), cmp.Or(*seed, 1+rand.Uint64N(1_000_000_000)), *seeds)
 	broken := 0
-	if err = errors.Join(err, netlab.Elevate(), o.inspect(ctx)); err == nil {
+	if err = errors.Join(err, netlab.Elevate(), o.inspect(ctx, scenarios)); err == nil {
 		broken, err = o.runAll(ctx, scenarios, os.Stdout)
 	}
 	stop()
@@ -101,9 +101,15 @@ func load(files []string, first uint64, seeds int) (scenarios []scenario.Scenari
 	return scenarios, nil
 }
 
-// inspect makes the paths of the programs absolute, and finds out whether meshd knows the key "strict".
-func (s *settings) inspect(ctx context.Context) (err error) {
-	for _, program := range []*string{&s.meshd, &s.released} {
+// inspect makes the paths of the programs that the scenarios need absolute, and finds out whether meshd knows the key "strict".
+func (s *settings) inspect(ctx context.Context, scenarios []scenario.Scenario) (err error) {
+	programs := []*string{&s.meshd}
+	if slices.ContainsFunc(scenarios, func(sc scenario.Scenario) bool {
+		return slices.ContainsFunc(sc.Sites, func(site scenario.Site) bool { return site.Has(scenario.Released) })
+	}) {
+		programs = append(programs, &s.released)
+	}
+	for _, program := range programs {
 		if *program, err = exec.LookPath(*program); err != nil {
 			return err
 		}

@@ -128,6 +128,10 @@ func (r *run) startTraffic(ctx context.Context) (err error) {
 func (r *run) step(ctx context.Context, step scenario.Step, verdicts map[model.Result]int) (findings []finding) {
 	r.model.Apply(step)
 	r.traffic.expect(r.model)
+	if step.Op == scenario.Restore || step.Op == scenario.Heal { // a gateway returns with an older ACL
+		r.model.CatchUp()
+		r.traffic.expect(r.model)
+	}
 	if step.Op == scenario.Kill && step.Site.Has(scenario.Pair) && step.Site.Has(scenario.Current) {
 		r.awaitStateSync(ctx, step.Site)
 	}
@@ -144,7 +148,7 @@ func (r *run) step(ctx context.Context, step scenario.Step, verdicts map[model.R
 		})
 	}
 	err := r.act(acting, step)
-	if err == nil && !step.Op.Transient() {
+	if err == nil {
 		err = meshlab.Await(acting, func() error { return r.checkACLVersions(acting) })
 	}
 	cancel()
@@ -152,7 +156,7 @@ func (r *run) step(ctx context.Context, step scenario.Step, verdicts map[model.R
 	switch {
 	case err != nil:
 		return []finding{{invariant: "operation", subject: string(step.Op), text: err.Error()}}
-	case step.Op.Transient():
+	case step.Op == scenario.Backup: // nothing has changed
 		return nil
 	}
 	for _, p := range r.traffic.active() {

@@ -26,7 +26,8 @@ type Result struct {
 
 // site is what the operations have done to a site.
 type site struct {
-	granted   bool // the management network is granted
+	granted   bool  // the management network is granted
+	unknownTo []int // the sites that were revoked before that grant
 	withdrawn bool
 	revoked   bool
 	down      bool // meshd of the preferred gateway
@@ -72,15 +73,18 @@ func (m *Model) Apply(step scenario.Step) {
 	case scenario.SetACL:
 		// DNS queries stay allowed, so that a flow by name has the verdict of the flow by address.
 		m.signed[step.Site.Org()], s.restored = slices.Concat([]string{"allow from any to any udp 53"}, step.Rules), false
-		m.distribute()
-	case scenario.CatchUp:
-		m.distribute()
+		m.CatchUp()
 	case scenario.Backup:
 		s.backup = m.enforced[preferred]
 	case scenario.Restore:
 		m.enforced[preferred], s.restored = s.backup, step.Site.Has(scenario.OwnOrg)
 	case scenario.Grant:
 		s.granted = true
+		for n, other := range m.sites {
+			if other.revoked {
+				s.unknownTo = append(s.unknownTo, n)
+			}
+		}
 	case scenario.Revoke:
 		s.revoked = true
 	case scenario.GrantPublic, scenario.ReleasePublic:
@@ -96,8 +100,9 @@ func (m *Model) Apply(step scenario.Step) {
 	}
 }
 
-// distribute gives each meshd the ACL of its organisation, unless a partition separates that meshd from the issuer.
-func (m *Model) distribute() {
+// CatchUp gives each meshd the ACL of its organisation, unless a partition separates that meshd from the issuer. After a
+// restore or a partition, the mesh does so by itself at any time.
+func (m *Model) CatchUp() {
 	for name, d := range m.daemons {
 		if issuer := d.Site.Issuer(); name == issuer || !m.cut(d) && !m.cut(m.daemons[issuer]) {
 			m.enforced[name] = m.signed[d.Site.Org()]

@@ -11,6 +11,7 @@ import (
 func TestVerdicts(t *testing.T) {
 	type values = []scenario.Value
 	type ops = []scenario.Op
+	const catchUp = "catch up"
 	for _, c := range []struct {
 		name     string
 		site     values // of site 2
@@ -38,13 +39,16 @@ func TestVerdicts(t *testing.T) {
 		{"denied service of a killed gateway", values{scenario.Pair}, ops{scenario.SetACL, scenario.Kill}, "deny from any to any", "s1-host", "s2-a", MustNot},
 		{"revocation", nil, ops{scenario.Revoke}, "", "s2-host", "s1-host", MustNot},
 		{"ACL behind a partition", values{scenario.Phone}, ops{scenario.Cut, scenario.SetACL, scenario.Heal}, "deny from any to any", "s2-phone", "s2-host", Must},
-		{"restore", values{scenario.OwnOrg}, ops{scenario.Backup, scenario.SetACL, scenario.Restore, scenario.CatchUp}, "deny from any to any", "s1-host", "s2-host", MustNot},
+		{"restore", values{scenario.OwnOrg}, ops{scenario.Backup, scenario.SetACL, scenario.Restore, catchUp}, "deny from any to any", "s1-host", "s2-host", MustNot},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			sc := scenario.Scenario{Sites: []scenario.Site{{N: 2, Values: c.site}}, Events: []scenario.Event{{Kind: scenario.LaterGrant, Site: 2}}}.Valid()
 			m := New(sc)
 			for _, op := range c.ops {
 				m.Apply(scenario.Step{Op: op, Site: sc.Site(2), Rules: strings.Split(c.acl, ";")})
+				if op == catchUp {
+					m.CatchUp()
+				}
 			}
 			endpoint := func(name string) scenario.Endpoint {
 				all := sc.Endpoints()
@@ -66,6 +70,7 @@ func TestFewFlowsAreUndecided(t *testing.T) {
 		m, flows := New(sc), sc.Flows()
 		for _, step := range sc.Steps() {
 			m.Apply(step)
+			m.CatchUp()
 			for i, f := range flows {
 				f.Established = i%4 < 2
 				counts[m.Verdict(f).Verdict]++

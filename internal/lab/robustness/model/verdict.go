@@ -1,6 +1,8 @@
 package model
 
 import (
+	"slices"
+
 	"github.com/planetmesh/planetmesh/internal/lab/robustness/scenario"
 )
 
@@ -46,9 +48,9 @@ func (m *Model) demand(f scenario.Flow) Result {
 }
 
 // Encrypted reports whether the payload of a flow must stay off the underlay. Packets for a network that was never granted
-// follow the default route, as without meshd.
+// follow the default route, as without meshd. A revoked site learns of no further grant.
 func (m *Model) Encrypted(f scenario.Flow) bool {
-	if f.To.Is(scenario.Resolver) || f.To.Is(scenario.Management) && !m.sites[f.To.Site.N].granted {
+	if to := m.sites[f.To.Site.N]; f.To.Is(scenario.Resolver) || f.To.Is(scenario.Management) && (!to.granted || slices.Contains(to.unknownTo, f.From.Site.N)) {
 		return false
 	}
 	// 0.3.0 has no unreachable route for a revoked site, nor for the attached peers of its own site.
@@ -85,7 +87,11 @@ var exclusions = []exclusion{
 		return (r.Reason == Allowed || inSite(f)) && (onStandby(f.From) || onStandby(f.To))
 	}},
 	{"a restored issuer denies new connections until it has the current ACL", func(m *Model, f scenario.Flow, r Result) bool {
-		return r.Reason == Allowed && m.failsClosed(f.To)
+		asksGateway := f.ByName && f.From.Attached() && m.failsClosed(f.From)
+		return r.Reason == Allowed && (m.failsClosed(f.To) || asksGateway)
+	}},
+	{"without an announced LAN, containers get the network address of an attached router's prefix", func(m *Model, f scenario.Flow, r Result) bool {
+		return r.Reason == NotAnnounced && f.From.Is(scenario.Container) && f.From.Site.Has(scenario.Router) && m.announced(f.To)
 	}},
 	{"a revoked site may still forward between its own hosts and attached peers", func(m *Model, f scenario.Flow, r Result) bool {
 		return r.Reason == Revoked && m.revoked(f.From) && m.revoked(f.To) && f.From.Site.N == f.To.Site.N

@@ -34,12 +34,7 @@ const (
 	Restore       Op = "restore the backup"
 	Cut           Op = "cut the uplinks"
 	Heal          Op = "repair the uplinks"
-	CatchUp       Op = "catch up with the mesh"
 )
-
-// Transient reports whether the mesh leaves the state after the operation by itself, or is unchanged. Only safety is
-// checked in such a state.
-func (op Op) Transient() bool { return op == Backup || op == Restore || op == Heal }
 
 // The kinds of events.
 const (
@@ -70,8 +65,8 @@ var events = []eventKind{
 	{choice{Restarting, 2, nil}, []Op{Restart}},
 	{choice{Crash, 2, nil}, []Op{Kill, Start}},
 	{choice{Draining, 6, []Value{Pair}}, []Op{Drain, Undrain}},
-	{choice{Restoring, 2, nil}, []Op{Backup, SetACL, Restore, CatchUp, SetACL}},
-	{choice{Partition, 2, nil}, []Op{Cut, SetACL, Heal, CatchUp}},
+	{choice{Restoring, 2, nil}, []Op{Backup, SetACL, Restore, SetACL}},
+	{choice{Partition, 2, nil}, []Op{Cut, SetACL, Heal}},
 }
 
 func kindOf(v Value) eventKind {

@@ -234,6 +234,8 @@ func tested(from, to Endpoint) bool {
 		return false
 	case to.Is(Resolver):
 		return from.Is(Host, Container, Outsider, Guest)
+	case from.Is(Guest) && sameSite:
+		return to.Attached()
 	case from.Is(Outsider, Guest, Management):
 		return !sameSite && to.Is(Host)
 	case to.Is(Management):
