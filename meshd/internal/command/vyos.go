@@ -16,7 +16,6 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
-	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/vyos"
 	"github.com/planetmesh/planetmesh/overlay/openvpn"
 )
@@ -342,37 +341,7 @@ func (v *vyosCommand) meshPrefixes(ctx context.Context, r *vyos.Router) ([]netip
 	if len(v.prefixes) > 0 {
 		return v.prefixes, nil
 	}
-	return prefixesFor(ctx, &v.paths, func(prefix netip.Prefix) bool {
+	return prefixesFor(ctx, &v.paths, configuredPeers(v.config), func(prefix netip.Prefix) bool {
 		return slices.ContainsFunc(r.Tunnels, func(t vyos.Tunnel) bool { return slices.ContainsFunc(t.Prefixes, prefix.Overlaps) })
 	})
-}
-
-// prefixesFor returns the prefixes that the local daemon routes or knows of, except those for which behind is true.
-// The printed configuration is permanent, so it must cover the sites that are down now.
-func prefixesFor(ctx context.Context, p *paths, behind func(netip.Prefix) bool) ([]netip.Prefix, error) {
-	routes, err := p.client().Routes(ctx)
-	if errors.Is(err, ctl.ErrNotRunning) {
-		return nil, cli.Hint(fmt.Errorf("the prefixes of the mesh are not known: %w", err),
-			"--prefix CIDR, once for each prefix of the mesh, or start the daemon: meshd run"+p.flags()+runFlag(p))
-	}
-	if err != nil {
-		return nil, explain(err, p)
-	}
-	var out []netip.Prefix
-	for _, route := range routes.Routes {
-		if !behind(route.Prefix) {
-			out = append(out, route.Prefix)
-		}
-	}
-	for _, known := range routes.Known {
-		covered := slices.ContainsFunc(out, func(p netip.Prefix) bool { return p.Bits() <= known.Bits() && p.Overlaps(known) })
-		if !covered && !behind(known) {
-			out = append(out, known)
-		}
-	}
-	if len(out) == 0 {
-		return nil, cli.Hint(errors.New("the mesh has no prefix besides those behind the router"), "meshd routes lists the prefixes of the mesh; --prefix CIDR adds one that is not announced yet")
-	}
-	slices.SortFunc(out, netip.Prefix.Compare)
-	return out, nil
 }

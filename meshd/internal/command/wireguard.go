@@ -264,36 +264,14 @@ func (w *wireguardCommand) remote(ctx context.Context, c *conf.Config, p *conf.W
 	}
 	if o.Prefixes == nil {
 		var err error
-		o.Prefixes, err = prefixesFor(ctx, &w.paths, func(prefix netip.Prefix) bool {
+		o.Prefixes, err = prefixesFor(ctx, &w.paths, configuredPeers(c), func(prefix netip.Prefix) bool {
 			return slices.ContainsFunc(p.Prefixes, func(own netip.Prefix) bool { return overlay.TakesFrom(own, prefix) })
 		})
 		if err != nil {
 			return nil, err
 		}
-		o.Prefixes = withNeighbours(o.Prefixes, c, p)
 	}
 	return o, nil
-}
-
-// withNeighbours adds the prefixes of this gateway's other attachments: the mesh has them only
-// while those are up, but the printed configuration is permanent.
-func withNeighbours(known []netip.Prefix, c *conf.Config, p *conf.WireGuard) []netip.Prefix {
-	var behind []netip.Prefix
-	for _, o := range c.OpenVPN {
-		behind = append(behind, o.Prefixes...)
-	}
-	for _, o := range c.WireGuard {
-		if o.Name != p.Name {
-			behind = append(behind, o.Prefixes...)
-		}
-	}
-	for _, prefix := range behind {
-		if !slices.ContainsFunc(known, prefix.Overlaps) {
-			known = append(known, prefix)
-		}
-	}
-	slices.SortFunc(known, netip.Prefix.Compare)
-	return known
 }
 
 func (w *wireguardCommand) interfaceName() string {
@@ -428,7 +406,7 @@ func (w *wireguardCommand) printScript(cmd *cobra.Command) error {
 	prefixes := w.prefixes
 	if prefixes == nil {
 		var err error
-		if prefixes, err = prefixesFor(cmd.Context(), &w.paths, func(netip.Prefix) bool { return false }); err != nil {
+		if prefixes, err = prefixesFor(cmd.Context(), &w.paths, nil, func(netip.Prefix) bool { return false }); err != nil {
 			return err
 		}
 	}
