@@ -160,5 +160,9 @@ func TestIssuerThatTheRootAppointsSignsNoACLForAStrictGateway(t *testing.T) {
 		w.reopen(lab, func(c *overlay.Config) { c.PolicySigners = []overlay.GatewayID{id} })
 		w.must(w.meshes[student].Trust().SetPolicy("# listed"))
 		enforce("a listed signer is accepted", "# listed", lab)
+		w.reopen(lab, func(c *overlay.Config) { c.PolicySigners = []overlay.GatewayID{{1}} })
+		w.warns(lab, "gw-kyoto-student has signed the current policy")
+		w.reopen(student, func(c *overlay.Config) { c.PolicySigners = []overlay.GatewayID{{1}} })
+		w.warns(student, "no issuer of this organisation with the ID")
 	})
 }

@@ -34,6 +34,9 @@ type Policy struct {
 	Behind       []string  `json:"behind,omitempty"`  // gateways that have not yet confirmed this version
 	TooOld       []string  `json:"tooOld,omitempty"`  // gateways whose release does not enforce ACLs
 	Missing      string    `json:"missing,omitempty"` // why this gateway denies all new connections instead of enforcing Text
+
+	Sites map[string]string `json:"sites,omitempty"` // the organisation to which the allow rules bind the name of a site
+	Local []string          `json:"local,omitempty"` // what this gateway enforces beside Text: Config.ACL, and the default of Config.Strict
 }
 
 // Flow describes the first packet of a connection. JSON-stable.

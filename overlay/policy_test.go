@@ -75,7 +75,20 @@ func TestLocalRulesPrecedeTheSignedACLAndStrictDeniesOtherOrganisations(t *testi
 		check("10.20.1.1", true, "group:friends")
 		check("10.3.0.1", false, "local rule 1")
 		w.refuses(w.meshes[0].SetACL([]string{"permit all"}), "local rule 1")
+		if p := w.meshes[0].Trust().Policy(); len(p.Local) != 3 || p.Sites["kyoto-main"] != "kyoto-u" {
+			t.Errorf("the policy does not show the local rule, the two of strict, and the binding: %+v", p)
+		}
+		for warning, rules := range map[string][]string{
+			"local rule 1: the mesh has no site or organisation": {"deny from org:kyoto to any"},
+			"local rule 2: local rule 1 comes first":             {"allow from any to any", "deny from site:site3 to any"},
+		} {
+			w.must(w.meshes[0].SetACL(rules))
+			testwait.Within(t, time.Minute, warning, func() bool { return strings.Contains(strings.Join(w.meshes[0].Status().Warnings, " "), warning) })
+		}
 		w.must(w.meshes[0].SetACL(nil))
+		w.mustPolice(0, "allow from site:plant/site3 to any\ndeny from any to any")
+		check("10.3.0.1", false, "deny from any")
+		w.mustPolice(0, text) // without the mistyped organisation
 		check("10.3.0.1", true, "group:friends")
 		if got := w.meshes[1].Trust().Policy().Text; got != text || w.meshes[kyoto].Trust().Policy().Text != "" {
 			t.Errorf("another gateway has %q", got)

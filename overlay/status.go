@@ -214,6 +214,8 @@ type RefusedStatus struct {
 	Gateway string       `json:"gateway"`
 	Reason  string       `json:"reason"`
 	Command string       `json:"command,omitempty"` // deletes the static route of this host that it collides with
+	// Filtered says that Config.Accept, Config.Imports or Config.Strict refuses the route, and that nothing collides.
+	Filtered bool `json:"filtered,omitempty"`
 }
 
 // UnreachableStatus names a prefix of another site that has an unreachable route here, so that packets for it do not
@@ -439,7 +441,7 @@ func (m *Mesh) addRoutes(s *Status) {
 		s.Conflicts = append(s.Conflicts, ConflictStatus{Prefix: c.Prefix, Winner: c.Winner, Loser: c.Loser, Reason: c.Reason})
 	}
 	for _, r := range desired.Refused {
-		refused := RefusedStatus{Prefix: r.Prefix, Gateway: r.Name, Reason: r.Reason}
+		refused := RefusedStatus{Prefix: r.Prefix, Gateway: r.Name, Reason: r.Reason, Filtered: r.Filtered}
 		if with, collides := facts.Collision(r.Prefix); collides && with.Prefix == r.Prefix {
 			refused.Command = with.DeleteCommand()
 		}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"slices"
 	"strings"
 
@@ -140,15 +141,27 @@ func printPolicy(out, notes io.Writer, p overlay.Policy) {
 	if p.Missing != "" {
 		fmt.Fprintf(notes, "%s: %s\n", failsClosed, printable(p.Missing))
 	}
+	if len(p.Local) > 0 {
+		fmt.Fprintln(notes, "by its configuration, this gateway also enforces:")
+	}
+	for _, rule := range p.Local {
+		fmt.Fprintln(notes, " ", policyLine(rule))
+	}
+	open := when(len(p.Local) == 0, ": all connections are allowed")
 	if p.By == "" {
-		fmt.Fprint(notes, when(p.Missing == "", p.Organisation+" has no policy: all connections are allowed\n"))
+		fmt.Fprint(notes, when(p.Missing == "", p.Organisation+" has no policy"+open+"\n"))
 		return
 	}
 	for line := range strings.Lines(p.Text) {
 		fmt.Fprintln(out, policyLine(line))
 	}
 	fmt.Fprintf(notes, "policy of %s, signed by %s at %s%s\n", p.Organisation, p.By, p.Time.Local().Format(cli.TimeLayout),
-		when(p.Missing == "" && strings.TrimSpace(p.Text) == "", "; it has no rules: all connections are allowed"))
+		when(p.Missing == "" && strings.TrimSpace(p.Text) == "", "; it has no rules"+open))
+	for _, site := range slices.Sorted(maps.Keys(p.Sites)) {
+		if organisation := p.Sites[site]; organisation != p.Organisation {
+			fmt.Fprintf(notes, "allow rules for site:%s match only that site of %s\n", printable(site), printable(organisation))
+		}
+	}
 	if len(p.Behind) > 0 {
 		fmt.Fprintln(notes, "not yet at:", strings.Join(p.Behind, ", "))
 	}

@@ -48,7 +48,7 @@ func OfRoutes(conflicts []overlay.ConflictStatus, refused []overlay.RefusedStatu
 			Fix: "renumber one of the networks, or let its site announce another prefix with \"map:\" (docs/overlapping-lans.md); " +
 				"if that prefix is not needed here, leave it out of \"accept:\"",
 		}
-		f.Note = r.Reason == "not within the accept list" // on purpose
+		f.Note = r.Filtered || r.Reason == "not within the accept list" // on purpose; a daemon of 0.3.0 says only the latter
 		if f.Note {
 			f.Fix = "if it is needed here, add it to \"accept:\""
 		} else if r.Command != "" {

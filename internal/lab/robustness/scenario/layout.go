@@ -230,8 +230,10 @@ func (sc Scenario) Flows() (flows []Flow) {
 func tested(from, to Endpoint) bool {
 	sameSite := from.Site.N == to.Site.N
 	switch {
-	case from.Name == to.Name, from.Is(Resolver, Gateway), to.Is(Outsider, Guest):
+	case from.Name == to.Name, from.Is(Resolver), to.Is(Outsider, Guest):
 		return false
+	case from.Is(Gateway): // only a WireGuard interface has no address of its own
+		return sameSite && to.Is(Phone) && from.Site.Has(Current)
 	case to.Is(Resolver):
 		return from.Is(Host, Container, Outsider, Guest)
 	case from.Is(Guest) && sameSite:

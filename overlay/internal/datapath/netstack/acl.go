@@ -83,7 +83,7 @@ func (c *tcpConn) flow() flow {
 
 // checkAccepted applies the filter to a connection that may have waited in a listen queue since before that filter.
 func (s *Stack) checkAccepted(c *tcpConn) {
-	if filter := s.acl.filter.Load(); filter != nil && filter.Stops(c.flow().first(policy.TCP), false) {
+	if filter := s.acl.filter.Load(); filter != nil && !filter.Match(c.flow().first(policy.TCP)).Allow {
 		s.stopDenied()
 	}
 }

@@ -22,9 +22,9 @@ import (
 
 const (
 	filePolicy = "policy"
-	// policyTransit is how long a running gateway keeps enforcing its ACL after an issuer has signed the next, so that
+	// PolicyTransit is how long a running gateway keeps enforcing its ACL after an issuer has signed the next, so that
 	// an ordinary change refuses no connection that both allow.
-	policyTransit = 10 * time.Second
+	PolicyTransit = 10 * time.Second
 )
 
 // Policy is the verified ACL of this gateway's organisation. The zero value means that none was ever received.
@@ -136,9 +136,9 @@ func (g *Registry) PolicyMissing() error {
 	return nil
 }
 
-// inTransit reports whether an ACL was signed during this run, and less than policyTransit ago.
+// inTransit reports whether an ACL was signed during this run, and less than PolicyTransit ago.
 func (g *Registry) inTransit(s trust.PolicyStamp) bool {
-	return s.Time().After(g.policy.loaded) && g.self.Now().Sub(s.Time()).Abs() < policyTransit
+	return s.Time().After(g.policy.loaded) && g.self.Now().Sub(s.Time()).Abs() < PolicyTransit
 }
 
 // OfferPolicy verifies a signed ACL and, if it is newer, makes it the current one. A restriction does not wait for the

@@ -124,3 +124,18 @@ func (g *Registry) checkSigner(p, have *Policy) error {
 	}
 	return errors.New("the policy is signed by a key that may not sign it here; run meshd policy set on an issuer in policySigners")
 }
+
+// CheckSigners returns an error if a listed signer is not known, or if the stored ACL has another signer.
+func (g *Registry) CheckSigners() error {
+	if p := g.Policy(); p.Raw != nil && !g.maySign(p.Delegation) {
+		return fmt.Errorf("%s has signed the current policy with a key that may not sign it here; check meshd policy show, and run meshd policy set on a permitted issuer", p.By)
+	}
+	g.signers.mu.Lock()
+	defer g.signers.mu.Unlock()
+	for _, s := range g.signers.list {
+		if s.Listed != "" && len(s.Keys) == 0 {
+			return fmt.Errorf("no issuer of this organisation with the ID %s is known; compare policySigners with the id in meshd status --json at that issuer", s.Listed)
+		}
+	}
+	return nil
+}

@@ -6,8 +6,10 @@ package acl
 import (
 	"cmp"
 	"context"
+	"crypto/sha256"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -93,13 +95,19 @@ type Status struct {
 	Behind       []string
 	TooOld       []string
 	Missing      string
+	Sites        map[string]string
+	Local        []string
 }
 
 // Status returns the current ACL and the gateways of the organisation that do not enforce it.
 func (s *Service) Status() Status {
 	registry := s.cfg.Registry
 	p := registry.Policy()
-	out := Status{Text: p.Source, By: p.By, Time: p.Time}
+	out := Status{Text: p.Source, By: p.By, Time: p.Time, Sites: maps.Clone(p.Sites)}
+	for _, r := range registry.WithLocalRules(nil) {
+		out.Local = append(out.Local, r.Text)
+	}
+	out.Local = slices.Compact(out.Local)
 	if err := registry.PolicyMissing(); err != nil {
 		out.Missing = err.Error()
 	}
@@ -126,7 +134,8 @@ func (s *Service) mesh() policy.Mesh {
 	return m
 }
 
-// parse reads an ACL and binds its sites. A site stays with the organisation that it has in the current ACL.
+// parse reads an ACL and binds its sites. A site stays with the organisation that it has in the current ACL, unless the
+// operator had written that organisation and has removed it.
 func (s *Service) parse(file, text string) (*policy.File, error) {
 	f, err := policy.ParseFile(file, plaintext.Typed(text))
 	if err != nil {
@@ -136,7 +145,11 @@ func (s *Service) parse(file, text string) (*policy.File, error) {
 	for _, r := range s.cfg.Registry.Members() {
 		owners[r.Chain.Certificate.Site] = s.cfg.Registry.OrganisationOf(r)
 	}
-	bound := s.cfg.Registry.Policy().Sites
+	current := s.cfg.Registry.Policy()
+	bound := maps.Clone(current.Sites)
+	if written, err := policy.ParseFile(file, current.Source); err == nil {
+		maps.DeleteFunc(bound, func(site, _ string) bool { return written.Sites[site] != "" })
+	}
 	f.Bind(func(site string) string { return cmp.Or(bound[site], owners[site]) })
 	return f, nil
 }
@@ -171,13 +184,17 @@ func (s *Service) SetLocal(lines []string) error {
 	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
+	if !slices.Equal(s.local, rules) {
+		s.cfg.Report.Audit(telemetry.Policy, s.cfg.Self.Certificate().Gateway, "", "its %d local rules are in effect (SHA-256 %x)",
+			len(lines), sha256.Sum256([]byte(strings.Join(lines, "\n"))))
+	}
 	s.local = rules
 	s.cfg.Registry.SetLocalPolicy(rules, s.cfg.Strict)
 	s.Trigger()
 	return nil
 }
 
-// checkLocal returns an error if a local allow rule names the site of another organisation as one of this organisation.
+// checkLocal returns an error for the first local rule that has no effect in the mesh as it is now.
 func (s *Service) checkLocal() error {
 	s.mu.Lock()
 	local := s.local
@@ -185,13 +202,12 @@ func (s *Service) checkLocal() error {
 	if len(local) == 0 {
 		return nil
 	}
-	mesh := s.mesh()
-	for _, r := range local {
-		if owner := mesh.Owner(r.From.Site); owner != "" && r.From.Organisation != "" && owner != r.From.Organisation {
-			return fmt.Errorf("%s: site %s belongs to organisation %s; write site:%s/%s", r.Place(), r.From.Site, owner, owner, r.From.Site)
-		}
+	warnings := s.mesh().Warnings(local)
+	if len(warnings) == 0 {
+		return nil
 	}
-	return nil
+	first := slices.Min(slices.Collect(maps.Keys(warnings)))
+	return fmt.Errorf("%s: %s", local[first].Place(), warnings[first])
 }
 
 // Set signs a new ACL and makes it the current one. Only an issuer can.
@@ -234,17 +250,22 @@ func (s *Service) sign(next trust.Policy, accept func(raw []byte) error) error {
 
 // Run fetches the ACL from peers whose records advertise a newer one, with exponential backoff, until ctx ends.
 func (s *Service) Run(ctx context.Context) error {
-	denying := false
+	denying, triggered := false, time.Now()
 	for backoff := time.Second; ; {
 		select {
 		case <-ctx.Done():
 			return nil
 		case <-s.trigger:
-			backoff = time.Second
+			backoff, triggered = time.Second, time.Now()
 		case <-time.After(backoff):
 			backoff = min(2*backoff, loop.Upkeep)
 		}
-		s.cfg.Report.WarnIf("policy", "the policy here may not be the newest", s.update(ctx))
+		err := s.update(ctx)
+		if err != nil && time.Since(triggered) < peers.PolicyTransit { // so that the gateway fails closed on time
+			backoff = time.Second
+		}
+		s.cfg.Report.WarnIf("policy", "the policy here may not be the newest", err)
+		s.cfg.Report.WarnIf("policy signers", "the ACL does not follow the list of its signers", s.cfg.Registry.CheckSigners())
 		s.cfg.Report.WarnIf("local rules", "a rule in acl has no effect", s.checkLocal())
 		missing := s.cfg.Registry.PolicyMissing()
 		s.cfg.Report.WarnIf("policy missing", "all new connections from the mesh are denied until this gateway has the current policy "+

@@ -349,7 +349,7 @@ func (c *computation) finish() {
 
 func (c *computation) refuse(a *Announcement, p netip.Prefix, reason string) {
 	if a.ID != c.in.Self {
-		c.out.Refused = append(c.out.Refused, Refused{p, a.ID, a.Name, a.Site, reason})
+		c.out.Refused = append(c.out.Refused, Refused{p, a.ID, a.Name, a.Site, reason, reason == c.in.Imports.refusal(a.Org, p)})
 	}
 }
 

@@ -151,9 +151,10 @@ type Conflict struct {
 
 // Refused is a route that this gateway does not install. Comparable.
 type Refused struct {
-	Prefix netip.Prefix
-	Peer   trust.GatewayID
-	Name   string
-	Site   string
-	Reason string
+	Prefix   netip.Prefix
+	Peer     trust.GatewayID
+	Name     string
+	Site     string
+	Reason   string
+	Filtered bool // by Inputs.Imports
 }

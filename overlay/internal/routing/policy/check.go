@@ -60,8 +60,8 @@ func (m Mesh) Warnings(rules []Rule) map[int]string {
 		default:
 			if j := slices.IndexFunc(rules[:i], func(e Rule) bool {
 				return (e.Protocol == 0 || e.Protocol == r.Protocol) && (e.Low == 0 || e.Low <= r.Low && r.High <= e.High) && covers(e.To, r.To) && covers(e.From, r.From)
-			}); j >= 0 && rules[j].Line != r.Line {
-				warnings[i] = fmt.Sprintf("line %d comes first and decides all connections from %s to %s that this rule matches", rules[j].Line, r.From.plain(), r.To.plain())
+			}); j >= 0 && rules[j].Place() != r.Place() {
+				warnings[i] = fmt.Sprintf("%s comes first and decides all connections from %s to %s that this rule matches", rules[j].Place(), r.From.plain(), r.To.plain())
 			}
 		}
 	}

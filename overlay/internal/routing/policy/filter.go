@@ -135,16 +135,26 @@ func (f Filter) isFrom(w Who, addr netip.Addr) bool {
 // Admits reports whether the first packet of a connection may pass, and tells the Observer.
 func (f Filter) Admits(c Flow) bool {
 	r := f.Match(c)
+	f.Report(c, r)
+	return r.Allow
+}
+
+// Report tells the Observer that a rule has decided about a packet, or has stopped an established connection.
+func (f Filter) Report(c Flow, r Rule) {
 	if f.Observer != nil {
 		if f.Observer.Hit(r, 1); !r.Allow {
 			f.Observer.Denied(c, r)
 		}
 	}
-	return r.Allow
 }
 
-// Stops reports whether the filter stops an established connection. stopped is the answer of the previous filter.
+// Stops reports whether the filter stops an established connection, and tells the Observer if that is new. stopped is
+// the answer of the previous filter.
 func (f Filter) Stops(c Flow, stopped bool) bool {
 	r := f.Match(c)
-	return !r.Allow && (!r.NewOnly || stopped)
+	stops := !r.Allow && (!r.NewOnly || stopped)
+	if stops && !stopped {
+		f.Report(c, r)
+	}
+	return stops
 }

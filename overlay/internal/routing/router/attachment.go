@@ -53,15 +53,16 @@ func validateAttachments(list []site.Attachment, mesh string) error {
 }
 
 // desiredOf returns the configuration of an attached interface. The remote end gets a host route, which has the effect of a
-// point-to-point address.
-func desiredOf(a site.Attachment, exported []netip.Prefix, ipv6 bool) hostnet.Desired {
+// point-to-point address. own are this host's announced addresses, which its packets have if the interface has no address.
+func desiredOf(a site.Attachment, own []netip.Addr, exported []netip.Prefix, ipv6 bool) hostnet.Desired {
 	d := hostnet.Desired{MTU: a.MTU}
 	source := func(p netip.Prefix) netip.Addr {
-		i := slices.IndexFunc(a.Local, func(addr netip.Addr) bool { return addr.Is4() == p.Addr().Is4() })
-		if i < 0 {
-			return netip.Addr{}
+		for _, addr := range slices.Concat(a.Local, own) {
+			if addr.BitLen() == p.Addr().BitLen() {
+				return addr
+			}
 		}
-		return a.Local[i]
+		return netip.Addr{}
 	}
 	for _, addr := range a.Local {
 		if addr.Is4() || ipv6 {
@@ -138,7 +139,7 @@ func (a *attachments) open(name string) (*hostnet.Host, error) {
 }
 
 // apply configures the wanted interfaces and restores the others. It continues after errors.
-func (a *attachments) apply(ctx context.Context, want []site.Attachment, exported []netip.Prefix, ipv6 bool) error {
+func (a *attachments) apply(ctx context.Context, want []site.Attachment, own []netip.Addr, exported []netip.Prefix, ipv6 bool) error {
 	var errs []error
 	for _, name := range slices.Sorted(maps.Keys(a.hosts)) {
 		if !slices.ContainsFunc(want, func(w site.Attachment) bool { return w.Interface == name }) {
@@ -156,7 +157,7 @@ func (a *attachments) apply(ctx context.Context, want []site.Attachment, exporte
 			}
 			a.hosts[w.Interface] = h
 		}
-		if err := h.Apply(ctx, desiredOf(w, exported, ipv6)); err != nil {
+		if err := h.Apply(ctx, desiredOf(w, own, exported, ipv6)); err != nil {
 			errs = append(errs, fmt.Errorf("attachment %s: %w", w.Interface, err))
 		}
 	}

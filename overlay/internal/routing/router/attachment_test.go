@@ -64,10 +64,10 @@ func TestAttachmentBecomesAddressesAndRoutes(t *testing.T) {
 		},
 	}
 	compare := cmpopts.EquateComparable(netip.Addr{}, netip.Prefix{})
-	if diff := cmp.Diff(both, desiredOf(a, nil, true), compare); diff != "" {
+	if diff := cmp.Diff(both, desiredOf(a, nil, nil, true), compare); diff != "" {
 		t.Errorf("with IPv6 (-want +got):\n%s", diff)
 	}
-	if diff := cmp.Diff(four, desiredOf(a, nil, false), compare); diff != "" {
+	if diff := cmp.Diff(four, desiredOf(a, nil, nil, false), compare); diff != "" {
 		t.Errorf("without IPv6 (-want +got):\n%s", diff)
 	}
 }
@@ -76,7 +76,7 @@ func TestAttachmentBecomesAddressesAndRoutes(t *testing.T) {
 func TestPeerAddressAmongThePrefixesIsRoutedOnce(t *testing.T) {
 	own := netip.MustParsePrefix("192.168.1.200/32")
 	a := site.Attachment{Peers: []netip.Addr{own.Addr()}, Prefixes: []netip.Prefix{own}}
-	if got := desiredOf(a, nil, true).Routes; len(got) != 1 || !got[0].Guest {
+	if got := desiredOf(a, nil, nil, true).Routes; len(got) != 1 || !got[0].Guest {
 		t.Errorf("routes %+v", got)
 	}
 }

@@ -113,13 +113,16 @@ func reviseDenied(want State, facts hostnet.Facts) func(hostnet.Connection) host
 		default:
 			return hostnet.Keep
 		}
-		switch rule := filter.Match(flow); {
+		rule := filter.Match(flow)
+		switch {
 		case rule.Allow:
 			return hostnet.Admit
 		case rule.NewOnly, c.Mark == hostnet.MarkReply:
 			return hostnet.Keep
 		case c.Mark.Midstream(): // another gateway of the site may yet report that a local host has opened it
 			return hostnet.Recheck
+		case c.Mark != hostnet.MarkDenied:
+			filter.Report(flow, rule)
 		}
 		return hostnet.Deny
 	}
@@ -154,6 +157,7 @@ func (c Conntrack) Add(flows []hostnet.Flow) error {
 
 // judged returns the flows that Conntrack.Add adds, with their marks.
 func judged(flows []hostnet.Flow, want State, facts hostnet.Facts) (out []hostnet.Flow) {
+	want.Filter.Observer = nil // the gateway that forwards a flow has counted it
 	decide := reviseDenied(want, facts)
 	for _, f := range flows {
 		revision := decide(f.Connection())

@@ -70,3 +70,26 @@ func TestCopyOfAnInboundFlowWaitsForTheRouteOfItsSource(t *testing.T) {
 		t.Errorf("with the route: %+v", got)
 	}
 }
+
+// denials is a policy.Observer.
+type denials struct{ hits, logged int }
+
+func (d *denials) Hit(policy.Rule, uint64)         { d.hits++ }
+func (d *denials) Denied(policy.Flow, policy.Rule) { d.logged++ }
+
+func TestStoppedConnectionIsCountedAndLoggedOnce(t *testing.T) {
+	rules, err := policy.Parse("acl", "deny from any to any")
+	if err != nil {
+		t.Fatal(err)
+	}
+	var got denials
+	want := State{Filter: policy.Filter{Rules: rules, Observer: &got}, Site: new(site.Model), Routes: []netip.Prefix{netip.MustParsePrefix("10.2.0.0/24")}}
+	flow := hostnet.Flow{From: netip.MustParseAddrPort("10.2.0.9:40000"), To: netip.MustParseAddrPort("10.1.0.5:53")}
+	c, decide := flow.Connection(), reviseDenied(want, hostnet.Facts{})
+	decide(c)
+	c.Mark = hostnet.MarkDenied
+	decide(c)
+	if judged([]hostnet.Flow{flow}, want, hostnet.Facts{}); got != (denials{1, 1}) {
+		t.Errorf("got %+v, want one of each", got)
+	}
+}

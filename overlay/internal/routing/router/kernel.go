@@ -185,7 +185,7 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	if h.fw.lacksAttached(clampRules(attached)) {
 		h.fw.addAttached(h.firewallRules(want, h.Facts()))
 	}
-	errs := []error{h.attached.apply(ctx, attached, want.Exported, h.Facts().IPv6)}
+	errs := []error{h.attached.apply(ctx, attached, h.LANAddresses(want.Announced), want.Exported, h.Facts().IPv6)}
 	if len(attached) > 0 { // announced prefixes may lie behind them
 		if err := h.refresh(); err != nil {
 			return errors.Join(append(errs, err)...)
