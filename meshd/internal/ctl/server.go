@@ -252,7 +252,9 @@ func (s *Server) status() Status {
 		more := s.Warnings()
 		out.Findings, out.Warnings = slices.Concat(out.Findings, more), slices.Clone(out.Warnings) // snapshots are shared and must not be changed
 		for _, f := range more {
-			out.Warnings = append(out.Warnings, f.String())
+			if !f.Note {
+				out.Warnings = append(out.Warnings, f.String())
+			}
 		}
 	}
 	return out
