@@ -54,7 +54,10 @@ func list[T any](format string, items []T) string {
 
 // lanPrefixes returns the granted part of the LAN that has the addresses.
 func lanPrefixes(s scenario.Site, addrs scenario.Addrs) []netip.Prefix {
-	if s.Has(scenario.PartOfLAN) {
+	switch {
+	case s.Has(scenario.PartOfLAN) && s.Has(scenario.Released): // 0.3.0 takes the first address, so no host may have that address
+		return subnets(addrs, 25)
+	case s.Has(scenario.PartOfLAN):
 		return subnets(addrs, 28)
 	}
 	return subnets(addrs, 24)
