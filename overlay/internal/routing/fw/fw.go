@@ -260,7 +260,7 @@ func (d Desired) digest() string {
 		tableVersion, d.MTU, d.Restrict, d.Prefixes, d.Address, d.Attached, d.Source, d.outbound, d.Ports, d.Unjoined))
 	sum = sha256.Sum256(fmt.Append(sum[:], d.Own, d.ErrorSource, d.dns, d.logGroup, d.missing, d.AttachedElsewhere))
 	if d.Policy.Denies() {
-		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy.Rules, d.Policy.Groups, d.Policy.Within, d.Policy.OldPeer, d.OtherSites))
+		sum = sha256.Sum256(fmt.Append(sum[:], d.Policy.Rules, d.Policy.Groups, d.Policy.Within, d.Policy.Unsynced, d.OtherSites))
 	}
 	if len(d.Map) > 0 {
 		sum = sha256.Sum256(fmt.Append(sum[:], d.Map, d.ViaLAN))

@@ -30,8 +30,8 @@ func aclChains(link string, d Desired, priority nftables.ChainPriority, counted 
 	arriving := chainRules{chain: baseChain("arriving", nftables.ChainHookPrerouting, priority)}
 	leaving := chainRules{chain: baseChain("leaving", nftables.ChainHookPostrouting, priority)}
 	denies := d.Policy.Denies()
-	if denies && d.Policy.OldPeer {
-		arriving.rules, leaving.rules = oldPeerRules(link)
+	if denies && d.Policy.Unsynced {
+		arriving.rules, leaving.rules = unsyncedRules(link)
 	}
 	track := func(link string, mark hostnet.Mark, rules string) {
 		in, out := matchLink(expr.MetaKeyIIFNAME, link), matchLink(expr.MetaKeyOIFNAME, link)

@@ -140,12 +140,12 @@ func TestDeniedSiteCannotDetectHostsWithSegmentsWithoutSYN(t *testing.T) {
 		testwait.True(t, "an answer for "+to+" without an ACL", func() bool { return answered(t, far, to, 79) })
 	}
 	f, d := mustOpen(t, "pm0"), Desired{Policy: mustFilter(t, "deny from any to any")}
-	for _, d.Policy.OldPeer = range []bool{false, true} {
+	for _, d.Policy.Unsynced = range []bool{false, true} {
 		mustApply(t, f, d)
 		for _, to := range hosts {
 			for _, port := range []uint16{80, 40000} {
 				if answered(t, far, to, port) {
-					t.Errorf("a segment from port %d to %s is answered; with a gateway of 0.3.0: %v", port, to, d.Policy.OldPeer)
+					t.Errorf("a segment from port %d to %s is answered; with a gateway of 0.3.0: %v", port, to, d.Policy.Unsynced)
 				}
 			}
 		}
@@ -161,7 +161,7 @@ func TestOutboundConnectionsSurviveAFailoverFromAnOldGateway(t *testing.T) {
 	client, server := mustDial(t, lan, far, "[fd10::2]:40000", "[fd20::2]:7000")
 	deniedClient, deniedServer := mustDial(t, far, lan, "192.168.20.2:40001", "192.168.10.2:22")
 	d := Desired{Policy: mustFilter(t, "deny from any to any")}
-	d.Policy.OldPeer = true
+	d.Policy.Unsynced = true
 	mustApply(t, mustOpen(t, "pm0"), d)
 	for _, c := range [][2]net.Conn{{feed, listener}, {listener, feed}, {client, server}, {server, client}} {
 		if !passes(c[0], c[1], testwait.Deadline) {

@@ -13,7 +13,7 @@ const (
 	MarkRecheck Mark = RouteProtocol << 24
 	// MarkAssumed says that the initiator of a TCP connection is unknown, and that the rules allow it from the mesh.
 	MarkAssumed Mark = (RouteProtocol + 3) << 24
-	// MarkReply says that the entry began with a reply to a TCP connection that a gateway of 0.3.0 had let out.
+	// MarkReply says that the entry began with a reply to a TCP connection that another gateway had let out and not handed over.
 	MarkReply Mark = (RouteProtocol + 1) << 24
 	// MarkDenied stops the packets of both directions.
 	MarkDenied Mark = (RouteProtocol + 2) << 24

@@ -42,7 +42,7 @@ type Filter struct {
 	Groups   map[Who][]netip.Prefix // the sources of each From that is more than its prefix
 	Within   []Rule                 // see Inside
 	Observer Observer               // may be nil
-	OldPeer  bool                   // another gateway of the site runs 0.3.0 or older, and hands over only some conntrack entries
+	Unsynced bool                   // another gateway of the site has not handed over all conntrack entries: it has failed, or runs 0.3.0 or older
 }
 
 // At makes the filter of a member.

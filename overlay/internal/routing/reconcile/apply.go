@@ -163,13 +163,13 @@ func (c *Reconciler) updateFilter(in engine.Inputs, want engine.Desired, changes
 			c.senders = append(c.senders, sender)
 		}
 	}
-	oldPeer := slices.ContainsFunc(c.Site().Redundant(), func(m site.Member) bool {
+	unsynced := slices.ContainsFunc(c.Site().Redundant(), func(m site.Member) bool {
 		r, ok := registry.Get(m.ID)
-		return ok && r.Capabilities&record.CopiesAllFlows == 0
+		return ok && (r.Capabilities&record.CopiesAllFlows == 0 || !m.Alive && !r.Left)
 	})
 	filter := func(senders []policy.Member) policy.Filter {
 		f := policy.At(registry.PolicyMember(c.Site().Self), rules, senders)
-		f.Observer, f.OldPeer = c.cfg.Observer, oldPeer
+		f.Observer, f.Unsynced = c.cfg.Observer, unsynced
 		return f
 	}
 	if changes {

@@ -18,10 +18,11 @@ const (
 	assured = 1 << 2
 )
 
-// oldPeerRules pick up the connections that a gateway of 0.3.0 does not hand over. They come first in the chains
-// "arriving" and "leaving". A reset or an ICMP error in answer to such a segment is dropped, because it would tell a
+// unsyncedRules pick up the outbound connections that another gateway has not handed over: those of the last second
+// before its failure, or all of a gateway of 0.3.0. The rules come first in the chains "arriving" and "leaving".
+// A reset or an ICMP error in answer to such a segment is dropped, because it would tell a
 // denied site which hosts exist.
-func oldPeerRules(link string) (arriving, leaving [][]expr.Any) {
+func unsyncedRules(link string) (arriving, leaving [][]expr.Any) {
 	in, out := matchLink(expr.MetaKeyIIFNAME, link), matchLink(expr.MetaKeyOIFNAME, link)
 	pickedUp := func(client, server uint32) []expr.Any {
 		return slices.Concat(matchStatus(confirmed, false), matchTCP(), matchTCPFlags(tcpSYN|tcpACK, tcpACK),
