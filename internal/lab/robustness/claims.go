@@ -45,6 +45,7 @@ func (r *run) checkACLVersions(ctx context.Context) (err error) {
 		}
 		var policy struct{ Text, Missing string }
 		queryErr := r.query(ctx, d, "policy", "", &policy)
+		policy.Text, _, _ = strings.Cut(policy.Text, "#= sites:") // 0.3.0 prints the issuer's comment
 		if queryErr == nil && (policy.Missing != "" || strings.TrimSpace(policy.Text) != strings.Join(rules, "\n")) {
 			queryErr = fmt.Errorf("%s reports the ACL %q %s", d.name, policy.Text, policy.Missing)
 		}

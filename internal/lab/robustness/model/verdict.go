@@ -53,9 +53,9 @@ func (m *Model) Encrypted(f scenario.Flow) bool {
 	if to := m.sites[f.To.Site.N]; f.To.Is(scenario.Resolver) || f.To.Is(scenario.Management) && (!to.granted || slices.Contains(to.unknownTo, f.From.Site.N)) {
 		return false
 	}
-	// 0.3.0 has no unreachable route for a revoked site, nor for the attached peers of its own site.
+	// 0.3.0 has no unreachable route for a revoked site, nor for the attached peers and rootless members of its own site.
 	leaks := func(at, other scenario.Endpoint) bool {
-		return old(at) && (m.revoked(at) || m.revoked(other) || other.Attached() && at.Site.N == other.Site.N) || old(other) && other.Attached()
+		return old(at) && (m.revoked(at) || m.revoked(other) || (other.Attached() || other.Is(scenario.Office)) && at.Site.N == other.Site.N) || old(other) && other.Attached()
 	}
 	return !leaks(f.From, f.To) && !leaks(f.To, f.From)
 }
