@@ -28,9 +28,10 @@ func newHealth() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "health",
 		Short: "Health check for keepalived and load balancers",
-		Long: `Health prints one line. It succeeds while this gateway is not drained, has the current ACL, and at least
-one peer answers or there is no peer. With --prefix it succeeds while this is the active gateway of its site
-for that prefix; then the LAN's virtual IP address belongs here (docs/keepalived.md).
+		Long: `Health prints one line. It succeeds while this gateway is not drained, does not deny all new connections
+for lack of the current ACL, and at least one peer answers or there is no peer. With --prefix it succeeds while
+this is the active gateway of its site for that prefix; then the LAN's virtual IP address belongs here
+(docs/keepalived.md).
 
 It always fails on a gateway that was removed or replaced, has left, or whose certificate has expired.`,
 		Args: cobra.NoArgs,
