@@ -9,10 +9,10 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/robustness/scenario"
 )
 
-// allows evaluates the ACL of the destination: the first matching rule decides. Without a matching rule the flow is
+// allows evaluates the ACL that a meshd has: the first matching rule decides. Without a matching rule the flow is
 // allowed, except that a strict site denies other organisations.
-func (m *Model) allows(f scenario.Flow) bool {
-	for _, rule := range m.enforced[m.daemon(f.To)] {
+func (m *Model) allows(daemon string, f scenario.Flow) bool {
+	for _, rule := range m.enforced[daemon] {
 		w := append(strings.Fields(rule), "", "") // ACTION from SOURCE to DESTINATION [PROTOCOL [PORTS]]
 		if names(w[2], f.From, f) && names(w[4], f.To, f) && (w[5] == "" || w[5] == f.Protocol) && hasPort(w[6], f.Port) {
 			return w[0] == "allow"

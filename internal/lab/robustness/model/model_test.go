@@ -39,6 +39,8 @@ func TestVerdicts(t *testing.T) {
 		{"denied service of a killed gateway", values{scenario.Pair}, ops{scenario.SetACL, scenario.Kill}, "deny from any to any", "s1-host", "s2-a", MustNot},
 		{"revocation", nil, ops{scenario.Revoke}, "", "s2-host", "s1-host", MustNot},
 		{"ACL behind a partition", values{scenario.Phone}, ops{scenario.Cut, scenario.SetACL, scenario.Heal}, "deny from any to any", "s2-phone", "s2-host", Must},
+		{"standby behind a partition", values{scenario.Pair, scenario.OwnOrg}, ops{scenario.Cut, scenario.SetACL, scenario.Heal}, "deny from any to any", "s1-host", "s2-host", Either},
+		{"standby after a partition", values{scenario.Pair, scenario.OwnOrg}, ops{scenario.Cut, scenario.SetACL, scenario.Heal, catchUp}, "deny from any to any", "s1-host", "s2-host", MustNot},
 		{"restore", values{scenario.OwnOrg}, ops{scenario.Backup, scenario.SetACL, scenario.Restore, catchUp}, "deny from any to any", "s1-host", "s2-host", MustNot},
 	} {
 		t.Run(c.name, func(t *testing.T) {

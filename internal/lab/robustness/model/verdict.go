@@ -41,7 +41,7 @@ func (m *Model) demand(f scenario.Flow) Result {
 		return Result{MustNot, "the meshd of an end is down"}
 	case !m.announced(f.From) || !m.announced(f.To):
 		return Result{MustNot, NotAnnounced}
-	case !m.allows(f):
+	case !m.allows(m.daemon(f.To), f):
 		return Result{MustNot, Denied}
 	}
 	return Result{Must, Allowed}
@@ -86,6 +86,10 @@ var exclusions = []exclusion{
 		}
 		return (r.Reason == Allowed || inSite(f)) && (onStandby(f.From) || onStandby(f.To))
 	}},
+	{"after a partition, peers may hear first from a standby that has an older ACL", func(m *Model, f scenario.Flow, r Result) bool {
+		inLAN := f.To.Is(scenario.Host, scenario.Gateway, scenario.Container)
+		return r.Reason == Denied && inLAN && !inSite(f) && slices.ContainsFunc(f.To.Site.Gateways(), func(name string) bool { return m.allows(name, f) })
+	}},
 	{"a restored issuer denies new connections until it has the current ACL", func(m *Model, f scenario.Flow, r Result) bool {
 		asksGateway := f.ByName && f.From.Attached() && m.failsClosed(f.From)
 		return r.Reason == Allowed && (m.failsClosed(f.To) || asksGateway)
@@ -101,7 +105,8 @@ var exclusions = []exclusion{
 		return m.sites[f.From.Site.N].withdrawn && (inSite(f) && attached || f.ByName && f.From.Attached() && r.Verdict == Must)
 	}},
 	{"0.3.0 neither filters nor always routes between a site's LAN, attached peers and rootless members", func(_ *Model, f scenario.Flow, r Result) bool {
-		routed := !f.From.Site.Has(scenario.Pair) && !f.From.Is(scenario.Office) && !f.To.Is(scenario.Office)
+		// A container's connection ends with its masqueraded conntrack entry, which a restart deletes.
+		routed := !f.From.Site.Has(scenario.Pair) && !f.From.Is(scenario.Office, scenario.Container) && !f.To.Is(scenario.Office)
 		return old(f.To) && inSite(f) && !f.To.Is(scenario.Ephemeral) && (r.Reason == Denied || r.Verdict == Must && !routed)
 	}},
 	{"0.3.0 lets a guest network in, and keeps a mapped site's published ports closed", func(_ *Model, f scenario.Flow, r Result) bool {

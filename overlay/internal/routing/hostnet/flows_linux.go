@@ -80,8 +80,8 @@ func (Conntrack) Flows(each func(Flow)) error {
 }
 
 // Add makes the kernel track flows that another host has seen begin, so TCP sequence numbers are not checked. An
-// existing entry of the same direction gets the mark of the flow, and never a shorter timeout. An entry of the opposite
-// direction is replaced if it began in midstream. Add goes on after an error, and returns the first.
+// existing entry of the same direction gets the mark of the flow unless it has MarkDenied, and never a shorter timeout.
+// An entry of the opposite direction is replaced if it began in midstream. Add goes on after an error, and returns the first.
 func (Conntrack) Add(flows []Flow) (first error) {
 	missing := make(map[flowKey]Flow, len(flows))
 	for _, f := range flows {
@@ -90,7 +90,9 @@ func (Conntrack) Add(flows []Flow) (first error) {
 	outdated, reversed := make(map[flowKey][]byte), make(map[flowKey][]byte)
 	if err := listFlows(func(e flowEntry) {
 		if f, wanted := missing[e.original]; wanted {
-			delete(missing, e.original)
+			if delete(missing, e.original); e.mark == MarkDenied {
+				f.Mark = MarkDenied
+			}
 			if e.timeout < f.Timeout/2 || f.TCP && !e.liberal || e.mark != f.Mark {
 				f.Timeout = max(f.Timeout, e.timeout)
 				f.NATFrom, f.NATTo = netip.Addr{}, netip.Addr{} // the kernel refuses to change a translation

@@ -6,7 +6,9 @@ import (
 	"hash/fnv"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"net/netip"
+	"slices"
 
 	"github.com/vishvananda/netlink"
 	"github.com/vishvananda/netlink/nl"
@@ -79,20 +81,26 @@ func (g *Guard) Set(want []netip.Prefix) error {
 			}
 		}
 	}
-	var errs []error
-	for p := range missing {
-		if err := changeGuard(unix.RTM_NEWROUTE, unix.NLM_F_CREATE|unix.NLM_F_EXCL, p, guardMetric|g.name); err != nil && !errors.Is(err, fs.ErrExist) {
-			errs = append(errs, fmt.Errorf("guard %v: %w", p, err))
-			continue
-		}
-		g.log.Debug("prefix guarded", "route", p)
-	}
+	errs := []error{g.Add(slices.Collect(maps.Keys(missing)))}
 	for _, r := range stale {
 		p := prefixOf(r.Dst, r.Family)
 		if err := changeGuard(unix.RTM_DELROUTE, 0, p, uint32(r.Priority)); err != nil && !errors.Is(err, unix.ESRCH) {
 			errs = append(errs, fmt.Errorf("no longer guard %v: %w", p, err))
 		}
 		g.log.Debug("prefix no longer guarded", "route", p)
+	}
+	return errors.Join(errs...)
+}
+
+// Add guards these prefixes too, and goes on after errors.
+func (g *Guard) Add(prefixes []netip.Prefix) error {
+	var errs []error
+	for _, p := range prefixes {
+		if err := changeGuard(unix.RTM_NEWROUTE, unix.NLM_F_CREATE|unix.NLM_F_EXCL, p, guardMetric|g.name); err != nil && !errors.Is(err, fs.ErrExist) {
+			errs = append(errs, fmt.Errorf("guard %v: %w", p, err))
+			continue
+		}
+		g.log.Debug("prefix guarded", "route", p)
 	}
 	return errors.Join(errs...)
 }

@@ -16,6 +16,9 @@ func NewGuard(string, *slog.Logger) *Guard { return &Guard{} }
 // Set returns an error that matches errors.ErrUnsupported.
 func (*Guard) Set([]netip.Prefix) error { return unsupported() }
 
+// Add returns an error that matches errors.ErrUnsupported.
+func (*Guard) Add([]netip.Prefix) error { return unsupported() }
+
 // Forget returns an error that matches errors.ErrUnsupported.
 func Forget([]netip.Prefix, func(Connection) bool) (int, error) { return 0, unsupported() }
 

@@ -30,6 +30,10 @@ func (c *Reconciler) apply(ctx context.Context) error {
 	had := c.Desired()
 	changes := engine.Diff(had, want)
 	filter := c.updateFilter(in, want, len(changes) > 0)
+	held := func() []netip.Prefix { return c.held(in, want) }
+	if !slices.Equal(had.Held, want.Held) { // the reply to a packet from a new prefix must not follow a default route
+		c.cfg.Host.Hold(held)
+	}
 	c.switching.Lock()
 	if err := c.cfg.Device.Apply(ctx, changes); err != nil {
 		c.switching.Unlock()
@@ -65,7 +69,7 @@ func (c *Reconciler) apply(ctx context.Context) error {
 		LAN:       lan,
 		Filter:    filter,
 		Expiries:  func() []fw.Expiry { return c.expiries(want) },
-		Held:      func() []netip.Prefix { return c.held(in, want) },
+		Held:      held,
 	})
 	c.publishSite(model)
 	c.cfg.Discovery.CheckRoaming()

@@ -29,8 +29,15 @@ import (
 // failingHost records the state that it is given and returns err.
 type failingHost struct {
 	router.Host
-	got router.State
-	err error
+	got  router.State
+	err  error
+	hold func([]netip.Prefix) // may be nil
+}
+
+func (h *failingHost) Hold(held func() []netip.Prefix) {
+	if h.hold != nil {
+		h.hold(held())
+	}
 }
 
 func (h *failingHost) Apply(_ context.Context, want router.State) error { h.got = want; return h.err }
@@ -108,6 +115,19 @@ func TestOnlyAValidatedPeerIsConfigured(t *testing.T) {
 	}
 	if _, ok := f.c.PeerFor(netip.MustParseAddr("10.2.3.4")); ok {
 		t.Error("the lookup uses the state before")
+	}
+}
+
+// The reply to a packet from the new prefix would follow the default route.
+func TestNewPrefixIsUnreachableBeforeTheDeviceAcceptsItsPackets(t *testing.T) {
+	f, held := newFixture(t), false
+	f.host.hold = func(prefixes []netip.Prefix) {
+		held = held || slices.Contains(prefixes, netip.MustParsePrefix("10.2.0.0/16")) && len(f.c.cfg.Device.Peers()) == 0
+	}
+	f.SetPath(f.two.ID, "192.0.2.9:17946", true)
+	f.Table.KeyValidated(f.two.ID, f.two.WireGuard)
+	if f.mustApply(t); !held || !f.c.HasPeer(f.two.ID) {
+		t.Errorf("unreachable first: %v, peer configured: %v", held, f.c.HasPeer(f.two.ID))
 	}
 }
 

@@ -49,9 +49,7 @@ func (h *kernel) check() {
 	onHost.Announced = h.mapped(*want).OnHost(want.Announced)
 	c := hostChecks{link: h.cfg.Interface, facts: facts, want: onHost, sysctls: os.DirFS("/proc/sys"), routeTo: hostnet.RouteTo}
 	c.neighbours, _ = facts.Neighbours() // without them fewer sources are tried
-	if installed := h.installed.Load(); installed != nil {
-		h.endDenied(*installed, facts)
-	}
+	h.endDenied()
 	h.fw.checkForeignRules()
 	h.fw.checkPolicyRouting(onHost.Announced)
 	h.fw.checkPort(h.cfg.Port.LocalPort(), c.uplinks())

@@ -3,7 +3,6 @@
 package router
 
 import (
-	"errors"
 	"fmt"
 	"net/netip"
 	"os"
@@ -11,8 +10,6 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
-	"github.com/planetmesh/planetmesh/overlay/internal/records/peers/peerstest"
 )
 
 func TestMain(m *testing.M) {
@@ -25,29 +22,12 @@ func TestMain(m *testing.M) {
 
 // Run is not called, as when meshd doctor asks before the daemon has handled the kernel's notification.
 func TestCheckSeesARouteThatWasJustAdded(t *testing.T) {
-	gateway := netlabtest.Start(t, netlab.Topology{
-		Nets:  []netlab.Net{{Name: "lan", Prefixes: prefixes("10.1.0.0/24")}},
-		Hosts: []netlab.HostSpec{{Name: "gw", Interfaces: []netlab.Iface{{Net: "lan", Name: "lan0", Addrs: prefixes("10.1.0.1/24")}}}},
-	}).Host("gw")
-	err := gateway.Do(func() (err error) {
-		if err := exec.Command("ip", "tuntap", "add", "pm0", "mode", "tun").Run(); err != nil {
-			return err
-		}
-		h, err := Open(Config{TUN: true, Interface: "pm0", Dir: gateway.Dir(), KeepHost: true, Report: peerstest.New().Report})
-		if err != nil {
-			return err
-		}
-		defer func() { err = errors.Join(err, h.Close(false)) }()
-		if err := exec.Command("ip", "route", "add", "10.2.0.9", "via", "10.1.0.254").Run(); err != nil {
-			return err
-		}
+	onGateway(t, Config{KeepHost: true}, func(h Host, _ State) error {
+		err := exec.Command("ip", "route", "add", "10.2.0.9", "via", "10.1.0.253").Run()
 		h.Check()
 		if _, ok := h.Facts().Overrides(netip.MustParseAddr("10.2.0.9"), netip.MustParsePrefix("10.2.0.0/24")); !ok {
 			t.Error("the facts after Check lack the route")
 		}
-		return nil
+		return err
 	})
-	if err != nil {
-		t.Fatal(err)
-	}
 }

@@ -26,7 +26,15 @@ func (h *kernel) aclInstalled(want *State) {
 // sameVerdicts reports whether two states treat all connections alike.
 func sameVerdicts(a, b *State) bool {
 	return slices.Equal(a.Filter.Rules, b.Filter.Rules) && maps.EqualFunc(a.Filter.Groups, b.Filter.Groups, slices.Equal) &&
-		slices.Equal(a.Routes, b.Routes) && slices.Equal(a.attachedSources(), b.attachedSources())
+		slices.Equal(a.Routes, b.Routes) && slices.Equal(a.attachedSources(), b.attachedSources()) && slices.Equal(a.configuredPeers(), b.configuredPeers())
+}
+
+// configuredPeers returns the prefixes of this gateway's attached peers, whether they are connected or not.
+func (s *State) configuredPeers() (out []netip.Prefix) {
+	for _, a := range cmp.Or(s.Site, new(site.Model)).Self.Attached {
+		out = append(out, a.Prefix)
+	}
+	return out
 }
 
 // attachedSources returns all addresses behind the attached interfaces.
@@ -68,24 +76,27 @@ func (h *kernel) CountHits() error {
 
 // endDenied applies the ACL to the connections that conntrack has, whenever the rules or the routes have changed.
 // The nftables rules see only the first packet of those.
-func (h *kernel) endDenied(want State, facts hostnet.Facts) {
-	last := h.deniedEnded
-	if h.fw.table == nil || sameVerdicts(&last, &want) {
+func (h *kernel) endDenied() {
+	h.judging.Lock()
+	defer h.judging.Unlock()
+	last, want := h.deniedEnded, h.installed.Load()
+	if h.fw.table == nil || want == nil || sameVerdicts(&last, want) {
 		return
 	}
 	var err error
 	if want.Filter.Denies() || last.Filter.Denies() {
-		_, err = hostnet.Conntrack{}.Revise(slices.Concat(want.Routes, want.attachedSources()), reviseDenied(want, facts))
+		_, err = hostnet.Conntrack{}.Revise(slices.Concat(want.Routes, want.attachedSources(), want.configuredPeers()), reviseDenied(*want, h.Facts()))
 	}
 	h.cfg.Report.WarnIf("firewall connections", "connections that are older than the ACL rule that denies them may continue; load the module nf_conntrack_netlink", err)
 	if err == nil {
-		h.deniedEnded = want
+		h.deniedEnded = *want
 	}
 }
 
 // reviseDenied decides about conntrack entries. A denied entry is marked and not deleted, because the server's next
 // packet would make a new entry of an outbound connection.
-// The result is Keep if the state does not show where the connection comes from or leads to.
+// A state may lack the routes of some sites, as after a start. The result is therefore Admit only if the state shows
+// where the connection comes from, or that it leaves the site.
 func reviseDenied(want State, facts hostnet.Facts) func(hostnet.Connection) hostnet.Revision {
 	var remote bart.Table[bool]
 	for _, p := range want.Routes {
@@ -98,9 +109,12 @@ func reviseDenied(want State, facts hostnet.Facts) func(hostnet.Connection) host
 		route, routed, _ := remote.LookupPrefixLPM(cidr.Host(addr))
 		return routed && !facts.HasLongerRoute(addr, route) // a bypass route serves only the mesh's own packets
 	}
-	attached := want.attachedSources()
-	isAttached := func(addr netip.Addr) bool { return cidr.CoveredBy(cidr.Host(addr), attached) }
+	attached, configured := want.attachedSources(), want.configuredPeers()
+	isAttached := func(addr netip.Addr) bool {
+		return cidr.CoveredBy(cidr.Host(addr), attached) || cidr.CoveredBy(cidr.Host(addr), configured) && !isRemote(addr)
+	}
 	return func(c hostnet.Connection) hostnet.Revision {
+		allowed := hostnet.Admit
 		filter, flow := want.Filter, policy.Flow{From: c.From, To: c.To, Protocol: policy.Protocol(c.Protocol), Port: c.ToPort}
 		switch {
 		case isRemote(c.From) && !isAttached(c.From):
@@ -108,7 +122,10 @@ func reviseDenied(want State, facts hostnet.Facts) func(hostnet.Connection) host
 			filter, flow.To = filter.Inside(), want.Site.Map.ToMesh(c.To)
 		case isAttached(c.NATTo):
 			filter, flow.From, flow.To = filter.Inside(), want.Site.Map.ToMesh(c.NATFrom), c.NATTo
-		case isRemote(c.To): // while its route was missing, it may have been taken for a connection within the site
+			if !want.Site.IsLocal(flow.From) {
+				allowed = hostnet.Keep
+			}
+		case isRemote(c.To) && !want.Site.IsLocal(c.To): // while its route was missing, it may have been taken for a connection within the site
 			return hostnet.Admit
 		default:
 			return hostnet.Keep
@@ -116,7 +133,7 @@ func reviseDenied(want State, facts hostnet.Facts) func(hostnet.Connection) host
 		rule := filter.Match(flow)
 		switch {
 		case rule.Allow:
-			return hostnet.Admit
+			return allowed
 		case rule.NewOnly, c.Mark == hostnet.MarkReply:
 			return hostnet.Keep
 		case c.Mark.Midstream(): // another gateway of the site may yet report that a local host has opened it
@@ -146,13 +163,9 @@ func (c Conntrack) Denies() bool { return c.host.fw.denies.Load() }
 // Add is hostnet.Conntrack.Add, and marks the flows that the ACL denies. It leaves out the inbound flows that the ACL
 // cannot judge yet, because nftables lacks the rules for their source.
 func (c Conntrack) Add(flows []hostnet.Flow) error {
-	for {
-		want := cmp.Or(c.host.installed.Load(), &State{Site: new(site.Model)})
-		// If the ACL has changed meanwhile, endDenied may have missed these entries.
-		if err := c.Conntrack.Add(judged(flows, *want, c.host.Facts())); err != nil || sameVerdicts(want, cmp.Or(c.host.installed.Load(), want)) {
-			return err
-		}
-	}
+	c.host.judging.Lock()
+	defer c.host.judging.Unlock()
+	return c.Conntrack.Add(judged(flows, *cmp.Or(c.host.installed.Load(), &State{Site: new(site.Model)}), c.host.Facts()))
 }
 
 // judged returns the flows that Conntrack.Add adds, with their marks.

@@ -19,7 +19,10 @@ func TestOnlyDeniedInboundConnectionsAreEnded(t *testing.T) {
 	p := netip.MustParsePrefix
 	decide := reviseDenied(
 		State{Routes: []netip.Prefix{p("10.0.0.0/8"), p("fd02::/64")}, Announced: []netip.Prefix{p("10.1.0.0/24")}, Filter: policy.At(policy.Member{}, rules, nil),
-			Site: &site.Model{Attachments: []site.Attachment{{Prefixes: []netip.Prefix{p("10.66.0.7/32")}}}, Map: netmap.Table{{LAN: p("192.168.1.0/24"), Mesh: p("10.1.0.0/24")}}}},
+			Site: &site.Model{
+				Self:        site.Member{Granted: []netip.Prefix{p("10.1.0.0/24"), p("10.67.0.0/24")}},
+				Attachments: []site.Attachment{{Prefixes: []netip.Prefix{p("10.66.0.7/32")}}}, Map: netmap.Table{{LAN: p("192.168.1.0/24"), Mesh: p("10.1.0.0/24")}},
+			}},
 		hostnet.Facts{
 			Routes: hostnet.NewRouteTable(hostnet.HostRoute{Prefix: p("10.88.0.0/16"), Interface: "podman0"}),
 			Bypass: []hostnet.BypassRoute{{To: p("10.2.0.1/32"), Interface: "wan0"}},
@@ -42,6 +45,8 @@ func TestOnlyDeniedInboundConnectionsAreEnded(t *testing.T) {
 		{"phone to another site", "10.66.0.7:40000", "10.2.0.9:80", policy.TCP, 0, hostnet.Admit},
 		{"LAN to phone", "192.168.1.5:40000", "10.66.0.7:80", policy.TCP, 0, hostnet.Deny},
 		{"allowed host of a mapped LAN to phone", "192.168.1.6:40000", "10.66.0.7:80", policy.TCP, 0, hostnet.Admit},
+		{"to the phone, from a site whose route is missing", "172.16.0.9:40000", "10.66.0.7:22", policy.TCP, hostnet.MarkDenied, hostnet.Keep},
+		{"to a router that is not attached yet, from a site whose route is missing", "172.16.0.9:40000", "10.67.0.1:80", policy.TCP, hostnet.MarkDenied, hostnet.Keep},
 		{"outbound", "10.1.0.5:40000", "10.2.0.9:80", policy.TCP, 0, hostnet.Admit},
 		{"of a container", "10.88.0.2:40000", "10.2.0.9:80", policy.TCP, 0, hostnet.Admit},
 		{"from the internet", "192.0.2.1:40000", "10.1.0.5:80", policy.TCP, 0, hostnet.Keep},

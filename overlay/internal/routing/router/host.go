@@ -61,11 +61,13 @@ type Host interface {
 	SetKernelPort(port uint16)
 	// SetFilter installs an ACL ahead of Apply.
 	SetFilter(policy.Filter)
+	// Hold installs ahead of Apply the unreachable routes that State.Held adds.
+	Hold(held func() []netip.Prefix)
 	// CountHits gives the Observer of the ACL the hits that it does not have yet.
 	CountHits() error
 	// RedirectDNS delivers the queries for port 53 that no socket takes to the listener with the same address.
 	RedirectDNS(listeners []netip.AddrPort) error
-	// Apply configures the host. Calls of Apply and SetFilter must not overlap.
+	// Apply configures the host. Calls of Apply, SetFilter and Hold must not overlap.
 	Apply(ctx context.Context, want State) error
 
 	// SetBypass installs the routes that keep the gateway's own packets to endpoints and prefixes out of the overlay.

@@ -31,7 +31,8 @@ type kernel struct {
 	reading     sync.Mutex             // held by refresh, so that older facts are never stored last
 	checking    sync.Mutex             // held by check, so that an older result is never reported last
 	mapFlushed  mapFlush               // guarded by checking
-	deniedEnded State                  // what the conntrack entries were last checked against; guarded by checking
+	judging     sync.Mutex             // held while conntrack entries get their marks, so that none gets an older verdict last
+	deniedEnded State                  // what the conntrack entries were last checked against; guarded by judging
 
 	mu     sync.Mutex // guards all below
 	facts  hostnet.Facts
@@ -184,6 +185,8 @@ func (h *kernel) apply(ctx context.Context, want State) error {
 	attached := want.Site.Attachments
 	if h.fw.lacksAttached(clampRules(attached)) {
 		h.fw.addAttached(h.firewallRules(want, h.Facts()))
+		h.aclInstalled(&want)
+		h.endDenied() // before the interface is up, because the rules admit every connection that conntrack has
 	}
 	errs := []error{h.attached.apply(ctx, attached, h.LANAddresses(want.Announced), want.Exported, h.Facts().IPv6)}
 	if len(attached) > 0 { // announced prefixes may lie behind them

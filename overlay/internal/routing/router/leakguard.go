@@ -15,6 +15,7 @@ type leakGuard struct {
 	guard   *hostnet.Guard
 	log     *slog.Logger
 	owned   bool                  // the unreachable routes are those of this run
+	routes  []netip.Prefix        // the unreachable routes of the last Apply, ascending
 	flushed map[netip.Prefix]bool // prefixes without misrouted connections
 	adopted bool                  // the routes are those of the last run, and flushMisrouted has not been called yet
 }
@@ -29,13 +30,28 @@ func (h *kernel) setUnreachable(facts hostnet.Facts, want State, attached []neti
 		h.cfg.Listener.AnnouncementChanged()
 	}
 	lost = h.mapped(want).OnHost(lost)
-	for _, e := range h.mapped(want) { // no route leads there: only packets out of the overlay are translated
+	// No route leads to a mapped prefix. Conntrack still translates replies to that prefix after it is withdrawn.
+	for _, e := range h.cfg.Map.Within(want.Site.Self.Granted...) {
 		lost = append(lost, e.Mesh)
 	}
-	h.leaks.owned = true
-	return h.leaks.guard.Set(slices.DeleteFunc(slices.Concat(want.Held(), lost, attached), func(p netip.Prefix) bool {
-		return p.Addr().Is6() && !facts.IPv6
+	h.leaks.owned, h.leaks.routes = true, routable(facts, slices.Concat(want.Held(), lost, attached))
+	slices.SortFunc(h.leaks.routes, netip.Prefix.Compare)
+	return h.leaks.guard.Set(h.leaks.routes)
+}
+
+func (h *kernel) Hold(held func() []netip.Prefix) {
+	if !h.leaks.owned { // the interface has no routes yet, or has those of the last run
+		return
+	}
+	_ = h.leaks.guard.Add(slices.DeleteFunc(routable(h.Facts(), held()), func(p netip.Prefix) bool { // Apply reports the error
+		_, found := slices.BinarySearchFunc(h.leaks.routes, p, netip.Prefix.Compare)
+		return found
 	}))
+}
+
+// routable deletes the IPv6 prefixes if the host has no IPv6.
+func routable(facts hostnet.Facts, prefixes []netip.Prefix) []netip.Prefix {
+	return slices.DeleteFunc(prefixes, func(p netip.Prefix) bool { return p.Addr().Is6() && !facts.IPv6 })
 }
 
 // flushMisrouted deletes the conntrack entries of connections that took another route before their prefix was routed.

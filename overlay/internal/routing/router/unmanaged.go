@@ -57,6 +57,7 @@ func (*unmanaged) Check()                                           {}
 func (*unmanaged) WithdrawOwnAddresses()                            {}
 func (*unmanaged) SetKernelPort(uint16)                             {}
 func (*unmanaged) SetFilter(policy.Filter)                          {}
+func (*unmanaged) Hold(func() []netip.Prefix)                       {}
 func (*unmanaged) SetUplinks(map[netip.Addr]hostnet.BypassRoute)    {}
 func (*unmanaged) Apply(context.Context, State) error               { return nil }
 func (*unmanaged) Run(ctx context.Context) error                    { <-ctx.Done(); return nil }

@@ -116,6 +116,12 @@ func (m *Model) Locate(addr netip.Addr) (at Location) {
 	return at
 }
 
+// IsLocal reports whether packets from an address reach this gateway without passing through the mesh.
+func (m *Model) IsLocal(addr netip.Addr) bool {
+	owner := m.Locate(addr).Member
+	return owner == &m.Self || owner != nil && m.Self.SharesLAN(owner.Placement)
+}
+
 // Members yields this gateway and then the others.
 func (m *Model) Members(yield func(*Member) bool) {
 	more := yield(&m.Self)

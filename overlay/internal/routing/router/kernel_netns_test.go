@@ -1,0 +1,112 @@
+//go:build integration && linux
+
+package router
+
+import (
+	"errors"
+	"net/netip"
+	"os/exec"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/lab/netlab"
+	"github.com/planetmesh/planetmesh/internal/lab/netlab/netlabtest"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/peers/peerstest"
+	"github.com/planetmesh/planetmesh/overlay/internal/records/record"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/hostnet"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/policy"
+	"github.com/planetmesh/planetmesh/overlay/internal/routing/site"
+	"github.com/planetmesh/planetmesh/overlay/internal/support/netmap"
+)
+
+// alone is the Port and the Listener of a gateway without peers.
+type alone struct{}
+
+func (alone) LocalPort() uint16                    { return 17946 }
+func (alone) FragmentedPeers() []netip.AddrPort    { return nil }
+func (alone) HostChanged()                         {}
+func (alone) AnnouncementChanged()                 {}
+func (alone) Rank(netip.Addr) (shared, first bool) { return false, true }
+
+// onGateway runs test in the namespace of a gateway that has the LAN 10.1.0.0/24, a default route, and the interfaces
+// pm0 and wg0. The state announces nothing. Host.Run is not called, so only the calls of the test change the host.
+func onGateway(t *testing.T, cfg Config, test func(h Host, want State) error) {
+	t.Helper()
+	gateway := netlabtest.Start(t, netlab.Topology{
+		Nets: []netlab.Net{{Name: "lan", Prefixes: prefixes("10.1.0.0/24")}},
+		Hosts: []netlab.HostSpec{{
+			Name: "gw", Interfaces: []netlab.Iface{{Net: "lan", Name: "lan0", Addrs: prefixes("10.1.0.1/24")}}, Gateways: []netip.Addr{netip.MustParseAddr("10.1.0.254")},
+		}},
+	}).Host("gw")
+	cfg.TUN, cfg.Interface, cfg.Dir, cfg.Report = true, "pm0", gateway.Dir(), peerstest.New().Report
+	cfg.Port, cfg.Listener, cfg.LANs = alone{}, alone{}, new(LANs)
+	err := gateway.Do(func() error {
+		if err := exec.Command("sh", "-ec", "ip tuntap add pm0 mode tun; ip tuntap add wg0 mode tun").Run(); err != nil {
+			return err
+		}
+		h, err := Open(cfg)
+		if err != nil {
+			return err
+		}
+		want := State{Site: &site.Model{Map: cfg.Map}, Overlay: netip.MustParseAddr("fd00::1"), MTU: 1420, Held: func() []netip.Prefix { return nil }}
+		return errors.Join(test(h, want), h.Close(false))
+	})
+	if err != nil {
+		t.Fatal(err)
+	}
+}
+
+func followsDefaultRoute(addr string) bool {
+	out, _ := exec.Command("ip", "route", "get", addr).Output() // an unreachable route is an error
+	return strings.Contains(string(out), "via 10.1.0.254")
+}
+
+func TestMappedPrefixNeverFollowsTheDefaultRoute(t *testing.T) {
+	mapped := netmap.Entry{LAN: netip.MustParsePrefix("10.1.0.0/24"), Mesh: netip.MustParsePrefix("10.200.1.0/24")}
+	onGateway(t, Config{Map: netmap.Table{mapped}}, func(h Host, want State) (err error) {
+		want.Site.Self.Granted = []netip.Prefix{mapped.Mesh}
+		for _, want.Announced = range [][]netip.Prefix{{mapped.Mesh}, nil} {
+			if err = errors.Join(err, h.Apply(t.Context(), want)); followsDefaultRoute("10.200.1.5") {
+				t.Errorf("with %v announced, the mapped prefix follows the default route", want.Announced)
+			}
+		}
+		return err
+	})
+}
+
+func TestHoldAddsUnreachableRoutesAndKeepsTheOthers(t *testing.T) {
+	onGateway(t, Config{}, func(h Host, want State) error {
+		want.Held = func() []netip.Prefix { return prefixes("10.2.0.0/24") }
+		err := h.Apply(t.Context(), want)
+		h.Hold(func() []netip.Prefix { return prefixes("10.3.0.0/24") })
+		for addr, want := range map[string]bool{"10.2.0.5": false, "10.3.0.5": false, "10.4.0.5": true} {
+			if got := followsDefaultRoute(addr); got != want {
+				t.Errorf("%s follows the default route: %v, want %v", addr, got, want)
+			}
+		}
+		return err
+	})
+}
+
+// The conntrack entry is from the last run, or from another gateway. The phone has not connected yet.
+func TestDeniedConnectionIsStoppedBeforeItsPeerIsAttached(t *testing.T) {
+	rules, err := policy.Parse("acl", "deny from any to any")
+	if err != nil {
+		t.Fatal(err)
+	}
+	onGateway(t, Config{}, func(h Host, want State) error {
+		flows := []hostnet.Flow{{From: netip.MustParseAddrPort("10.66.0.7:40000"), To: netip.MustParseAddrPort("10.1.0.5:22"), TCP: true, Timeout: time.Hour}}
+		check := func(when string) error {
+			var marks []hostnet.Mark
+			err := hostnet.Conntrack{}.Flows(func(f hostnet.Flow) { marks = append(marks, f.Mark) })
+			if len(marks) != 1 || marks[0] != hostnet.MarkDenied {
+				t.Errorf("%s: the entries have the marks %#x, want %#x", when, marks, hostnet.MarkDenied)
+			}
+			return err
+		}
+		want.Filter, want.Site.Attachments = policy.At(policy.Member{}, rules, nil), []site.Attachment{{Interface: "wg0", MTU: 1420}}
+		want.Site.Self.Attached = []record.Attached{{Prefix: netip.MustParsePrefix("10.66.0.7/32")}}
+		return errors.Join(hostnet.Conntrack{}.Add(flows), h.Apply(t.Context(), want), check("after Apply"), hostnet.Conntrack{}.Add(flows), check("after another copy"))
+	})
+}
