@@ -54,7 +54,7 @@ bench-relay: bin/meshd ## throughput through a relay compared with its two legs;
 bench-rollover: bin/meshd ## interruption of a transfer during key rotation; root, a minute
 	$(PATHS) $@
 
-bench-policy: bin/meshd ## throughput with 1,000 ACL rules; root, a minute
+bench-policy: bin/meshd bin/tools/meshd-0.3.0 ## CPU time with 1,000 ACL rules, beside no policy and 0.3.0; root, a minute
 	$(PATHS) $@
 
 openvpn-table: deps ## make openvpn, with its results into INTEROP_LOG; root, minutes

@@ -31,6 +31,9 @@ const (
 	resend = 300 * time.Millisecond
 	// grace is how long a round lasts after its last required answer. A longer time only finds more.
 	grace = 50 * time.Millisecond
+	// maxIdle is below nf_conntrack_udp_timeout, 30 s (Documentation/networking/nf_conntrack-sysctl.rst). After that
+	// timeout, the side that sends next opens a new flow.
+	maxIdle = 20 * time.Second
 )
 
 // Each payload names its probe and its round.
@@ -43,7 +46,8 @@ type probe struct {
 	scenario.Flow
 	id   int
 	want model.Result
-	conn net.Conn // of an established flow; nil if there is none
+	conn net.Conn  // of an established flow; nil if there is none
+	used time.Time // when conn has last sent
 	// A flow that has broken an invariant is left out of the later steps.
 	broken bool
 
@@ -113,9 +117,13 @@ func (t *traffic) enforce(m *model.Model) {
 	}
 }
 
-// active returns the probes that can run.
+// active returns the probes that can run. It ends the established UDP flows that conntrack may have forgotten.
 func (t *traffic) active() (probes []*probe) {
 	for _, p := range t.probes {
+		if p.conn != nil && p.Protocol == "udp" && time.Since(p.used) > maxIdle {
+			p.conn.Close() //nolint:errcheck // nothing more is expected of it
+			p.conn = nil
+		}
 		if !p.broken && (!p.Established || p.conn != nil) {
 			probes = append(probes, p)
 		}
@@ -199,9 +207,9 @@ func (t *traffic) send(ctx context.Context, probes []*probe, keep bool) []outcom
 	outcomes, before := make([]outcome, len(probes)), make([]int, len(probes))
 	t.mu.Lock()
 	t.round++
-	round := t.round
+	round, began := t.round, time.Now()
 	for i, p := range probes {
-		before[i] = p.arrivals
+		before[i], p.used = p.arrivals, began
 	}
 	t.mu.Unlock()
 	var required, others sync.WaitGroup
@@ -225,7 +233,7 @@ func (t *traffic) send(ctx context.Context, probes []*probe, keep bool) []outcom
 			continue
 		}
 		if established := t.probes[p.id+len(t.probes)/2]; keep && established.conn == nil && outcomes[i].err == nil && p.want.Verdict == model.Must {
-			established.conn, established.push = conns[i], p.push
+			established.conn, established.push, established.used = conns[i], p.push, began
 		} else {
 			conns[i].Close() //nolint:errcheck // the outcome is known
 		}

@@ -20,11 +20,12 @@ import (
 )
 
 var (
-	doc    = flag.String("doc", "", "page to write the table into; empty means none")
-	trials = flag.Int("trials", 100, "of each fault")
-	beside = flag.Int("beside", 4, "worlds at a time")
-	etcd   = flag.String("etcd", "bin/tools/etcd", "program for bench-replay")
-	only   = flag.String("only", "", "a part of the names of the faults or places to try; empty means all")
+	doc      = flag.String("doc", "", "page to write the table into; empty means none")
+	trials   = flag.Int("trials", 100, "of each fault")
+	beside   = flag.Int("beside", 4, "worlds at a time")
+	etcd     = flag.String("etcd", "bin/tools/etcd", "program for bench-replay")
+	released = flag.String("released", "bin/tools/meshd-0.3.0", "program for bench-policy")
+	only     = flag.String("only", "", "a part of the names of the faults or places to try; empty means all")
 )
 
 // line is that of each site to the internet: 20 ms there and back between two.
