@@ -238,6 +238,7 @@ func TestKeyInUseIsNotForgottenByQuickRenegotiations(t *testing.T) {
 		for len(deviceOf(c).out) > 0 {
 			<-deviceOf(c).out
 		}
+		time.Sleep(time.Millisecond) // a handshake takes no time here, and may overtake a packet of the same instant
 		for n := range uint32(200) {
 			deviceOf(s).in <- innerPacket(n, 60)
 			time.Sleep(100 * time.Millisecond)
