@@ -164,6 +164,30 @@ func (r *run) awaitStateSync(ctx context.Context, s scenario.Site) {
 	})
 }
 
+// awaitSymmetricRoutes waits until both directions of a new flow pass the same gateway of a pair, as docs/policy.md requires
+// for deny rules. After a fault, other sites may route to the standby for some seconds. Wrong routes show in the flows.
+func (r *run) awaitSymmetricRoutes(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, r.patience/4)
+	defer cancel()
+	meshlab.Await(ctx, func() error { //nolint:errcheck // see above
+		for _, s := range r.scenario.Sites {
+			if _, connected := r.model.Reports(r.model.Active(s)); !s.Has(scenario.Pair) || !connected {
+				continue
+			}
+			for _, d := range r.daemons {
+				if _, connected := r.model.Reports(d.name); !connected || slices.Contains(s.Gateways(), d.name) {
+					continue
+				}
+				table, _ := r.routes(ctx, d) // a daemon that does not answer has no route
+				if route := table.find(meshLAN(s)[0].Addr()); route != nil && route.Carrier != r.model.Active(s) {
+					return errors.New("a route leads to the standby")
+				}
+			}
+		}
+		return nil
+	})
+}
+
 // followActive takes the place of VRRP until ctx ends: the LAN of a pair sends through the gateway that reports itself
 // as active.
 func (r *run) followActive(ctx context.Context, s scenario.Site) {

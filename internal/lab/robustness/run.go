@@ -187,6 +187,9 @@ func (r *run) settle(ctx context.Context, step scenario.Step) (findings []findin
 	for began, agreed := time.Now(), 0; ctx.Err() == nil; {
 		probes, waited := wrong, time.Since(began)
 		if wrong == nil {
+			if agreed == 1 { // the round that opens the established flows
+				r.awaitSymmetricRoutes(ctx)
+			}
 			probes = r.traffic.active()
 		}
 		var now, final []finding

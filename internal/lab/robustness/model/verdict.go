@@ -86,9 +86,9 @@ var exclusions = []exclusion{
 		}
 		return (r.Reason == Allowed || inSite(f)) && (onStandby(f.From) || onStandby(f.To))
 	}},
-	{"after a partition, peers may hear first from a standby that has an older ACL", func(m *Model, f scenario.Flow, r Result) bool {
+	{"after a partition, the standby may still have an older ACL", func(m *Model, f scenario.Flow, r Result) bool {
 		inLAN := f.To.Is(scenario.Host, scenario.Gateway, scenario.Container)
-		return r.Reason == Denied && inLAN && !inSite(f) && slices.ContainsFunc(f.To.Site.Gateways(), func(name string) bool { return m.allows(name, f) })
+		return r.Reason == Denied && inLAN && slices.ContainsFunc(f.To.Site.Gateways(), func(name string) bool { return m.allows(name, f) })
 	}},
 	{"a restored issuer denies new connections until it has the current ACL", func(m *Model, f scenario.Flow, r Result) bool {
 		asksGateway := f.ByName && f.From.Attached() && m.failsClosed(f.From)

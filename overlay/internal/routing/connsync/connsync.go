@@ -284,7 +284,9 @@ func (s *Service) HandleFlows(ctx context.Context, from trust.GatewayID, req pee
 		switch {
 		case !s.needed(f, granted):
 		case f.Unreplied:
-			if req.Copies && len(copies) < maxFlows {
+			// The other gateway may have forwarded the replies to an inbound flow. With UDP, only this entry tells it so.
+			inboundUDP := !f.TCP && f.Mark != hostnet.MarkDenied && !cidr.CoveredBy(cidr.Host(s.cfg.Map.ToMesh(f.From.Addr())), granted)
+			if (req.Copies || inboundUDP) && len(copies) < maxFlows {
 				copies = append(copies, tracked(f))
 			}
 		case seen < maxFlows:

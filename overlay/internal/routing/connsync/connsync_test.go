@@ -159,6 +159,20 @@ func TestGatewayGetsCopiesBackOnlyAfterItsStart(t *testing.T) {
 	}
 }
 
+// The other gateway may have forwarded the replies, and then takes the flow for an outbound flow.
+func TestInboundUDPFlowIsCopiedWithoutAReply(t *testing.T) {
+	_, services, tables := newPair(t)
+	inbound := flow("10.2.0.9:700", "10.7.0.5:53", false, time.Minute)
+	tables[0].flows = []hostnet.Flow{inbound, flow("10.2.0.9:701", "10.7.0.5:53", false, time.Minute), flow("10.7.0.5:702", "10.2.0.9:53", false, time.Minute)}
+	for i := range tables[0].flows {
+		tables[0].flows[i].Unreplied = true
+	}
+	tables[0].flows[1].Mark, services[1].answers = hostnet.MarkDenied, startRounds
+	if _, err := services[1].copy(t.Context()); err != nil || !slices.Equal(tables[1].flows, []hostnet.Flow{inbound}) {
+		t.Errorf("got %v, %v; want %v", tables[1].flows, err, inbound)
+	}
+}
+
 // failing is a table that cannot be listed, and counts the attempts.
 type failing struct {
 	*table

@@ -16,6 +16,8 @@ type Flow struct {
 	Mark           Mark
 	// Unreplied says that no reply has passed this host, as with an entry that Add has made. Add ignores it.
 	Unreplied bool
+	// Replaces makes Add replace an entry of the opposite direction, also if that entry did not begin in midstream.
+	Replaces bool
 	// Timeout is how long the entry stays without another packet.
 	Timeout time.Duration
 }

@@ -98,7 +98,7 @@ func (Conntrack) Add(flows []Flow) (first error) {
 				f.NATFrom, f.NATTo = netip.Addr{}, netip.Addr{} // the kernel refuses to change a translation
 				outdated[e.original] = encodeFlow(f, e.mark)
 			}
-		} else if _, wanted := missing[e.reply]; wanted && e.mark.Midstream() {
+		} else if f, wanted := missing[e.reply]; wanted && (f.Replaces || e.mark.Midstream()) {
 			reversed[e.original] = encodeTuple(nl.CTA_TUPLE_ORIG, e.original)
 		} else {
 			delete(missing, e.reply)

@@ -177,7 +177,9 @@ func judged(flows []hostnet.Flow, want State, facts hostnet.Facts) (out []hostne
 		if f.Mark = 0; revision == hostnet.Deny {
 			f.Mark = hostnet.MarkDenied
 		}
-		if revision != hostnet.Keep || !want.Filter.Denies() || cidr.CoveredBy(cidr.Host(want.Site.Map.ToMesh(f.From.Addr())), want.Site.Self.Granted) {
+		outbound := cidr.CoveredBy(cidr.Host(want.Site.Map.ToMesh(f.From.Addr())), want.Site.Self.Granted)
+		f.Replaces = !f.TCP && !outbound // if each gateway has seen one direction of a UDP flow, the flow counts as inbound
+		if revision != hostnet.Keep || !want.Filter.Denies() || outbound {
 			out = append(out, f)
 		}
 	}

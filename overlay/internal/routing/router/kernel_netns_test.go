@@ -110,3 +110,23 @@ func TestDeniedConnectionIsStoppedBeforeItsPeerIsAttached(t *testing.T) {
 		return errors.Join(hostnet.Conntrack{}.Add(flows), h.Apply(t.Context(), want), check("after Apply"), hostnet.Conntrack{}.Add(flows), check("after another copy"))
 	})
 }
+
+// Each gateway of a pair has seen one direction of the flow.
+func TestUDPFlowThatBothSidesSeemToHaveOpenedIsInbound(t *testing.T) {
+	onGateway(t, Config{}, func(h Host, want State) error {
+		local, remote := netip.MustParseAddrPort("10.1.0.5:53"), netip.MustParseAddrPort("10.2.0.9:40000")
+		inbound, outbound := hostnet.Flow{From: remote, To: local, Timeout: time.Hour}, hostnet.Flow{From: local, To: remote, Timeout: time.Hour}
+		want.Site.Self.Granted, want.Routes = prefixes("10.1.0.0/24"), prefixes("10.2.0.0/24")
+		table, _ := ConntrackOf(h)
+		err := h.Apply(t.Context(), want)
+		for _, f := range []hostnet.Flow{outbound, inbound, outbound} {
+			err = errors.Join(err, table.Add([]hostnet.Flow{f}))
+		}
+		var initiators []netip.AddrPort
+		err = errors.Join(err, table.Flows(func(f hostnet.Flow) { initiators = append(initiators, f.From) }))
+		if len(initiators) != 1 || initiators[0] != remote {
+			t.Errorf("the entries begin at %v, want %v", initiators, remote)
+		}
+		return err
+	})
+}
