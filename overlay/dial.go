@@ -275,11 +275,12 @@ func (m *Mesh) unreachable(host string, cause error) error {
 		status[p.ID] = p
 	}
 	var reasons []string
+	active := m.activeInstead(addr)
 	for _, r := range named {
 		p, name := status[r.ID.String()], r.Chain.Certificate.Gateway
 		e.Gateways = append(e.Gateways, name)
 		trouble := p.Trouble(m.self.Now())
-		switch active := m.activeInstead(addr); {
+		switch {
 		case trouble != "":
 			e.is = ErrNoPath
 		case addr.IsValid() && !m.routesVia(r.ID, addr):
