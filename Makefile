@@ -125,7 +125,7 @@ SHARD_1 = demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embe
 	e2e-embed e2e-released e2e-monitoring e2e-dns e2e-routing firewalls packages kernel openvpn e2e-openvpn-versions experiment-blocks e2e
 SHARD_2 = race fuzz robustness sim sim-trust sim-trust-defects sim-idle sim-removal,MESHES=10 soak-openvpn
 SHARD_3 = demo-kube demo-testbed e2e-testbed e2e-kubelab $(addprefix $(KUBE_PART),$(filter-out $(KUBE_DAY_TWO),$(KUBE_PARTS)))
-SHARD_4 = demo-disaster $(addprefix $(KUBE_PART),$(KUBE_DAY_TWO))
+SHARD_4 = demo-disaster e2e-second-year conformance $(addprefix $(KUBE_PART),$(KUBE_DAY_TWO))
 KUBE_PART    := e2e-kube,PART=
 KUBE_DAY_TWO := operations recovery apt upgrade
 SHARD  ?= 1 2 3 4
@@ -361,6 +361,12 @@ e2e-kube: native ## kubeinit on real clusters (PART=install, KUBE_RUN=TEST/SCENA
 	.ci/deps busybox cpio ip modprobe nft openvpn qemu-system-x86_64
 	KUBE_FAULTS=$(KUBE_FAULTS) go test -tags e2ekube -count=1 -p 1 -v -timeout 360m $(if $(KUBE_RUN),-run '$(KUBE_RUN)',$(KUBE_TESTS)) \
 		./kubeinit/internal/e2etest ./kubeinit/internal/isolation ./kubeinit/internal/podnet ./kubeinit/internal/steps
+
+conformance: bin/meshd bin/kubeinit ## Kubernetes' conformance tests on three sites (TESTFLAGS=-network: only sig-network); root, an hour
+	.ci/deps ip nft openvpn && go run ./internal/lab/demo/conformance $(TESTFLAGS)
+
+e2e-second-year: bin/meshd bin/kubeinit ## failover, renewal, backups and injected faults on the laboratory's second profile; root, half an hour
+	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64 script && go run ./internal/lab/demo/secondyear $(TESTFLAGS)
 
 include internal/lab/measurements.mk
 

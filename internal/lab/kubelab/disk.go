@@ -27,14 +27,21 @@ func Disk(ctx context.Context, image string, logf func(format string, args ...an
 	if err != nil {
 		return err
 	}
+	return c.makeDisk(ctx, image, []string{common}, prepare)
+}
+
+// makeDisk copies layers into one directory, the lowest layer first, lets prepare add to the directory, and makes an image.
+func (c cache) makeDisk(ctx context.Context, image string, layers []string, prepare func(root string) error) (err error) {
 	stage, err := os.MkdirTemp(c.dir, "disk")
 	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, os.RemoveAll(stage)) }()
 	root := filepath.Join(stage, "root")
-	if _, err := c.run(ctx, "", nil, "cp", "-a", common, root); err != nil {
-		return err
+	for _, layer := range layers {
+		if _, err := c.run(ctx, "", nil, "cp", "-a", "--remove-destination", "--no-target-directory", layer, root); err != nil {
+			return err
+		}
 	}
 	for _, unit := range masked {
 		if err := os.Remove(filepath.Join(root, "etc/systemd/system", unit)); err != nil {
@@ -49,4 +56,4 @@ func Disk(ctx context.Context, image string, logf func(format string, args ...an
 }
 
 // diskSize is that of the image. What is not written takes no space.
-const diskSize = "2G"
+const diskSize = "4G"

@@ -16,8 +16,12 @@
 // does not depend on them; the folder that KUBE_BIN_DIR names can supply prebuilt programs. Their Debian comes from the
 // archive that the machine's apt uses. Both are kept in the cache folder (PLANETMESH_CACHE, or planetmesh in the user's
 // cache folder) in folders that are named by a hash of what they were made from, and so are the images, which are made from
-// the same programs and imported once: every machine gets links to them. No machine has a way out of the world, and nothing
-// is ever pulled.
+// the same programs and imported once: every machine gets links to them. No machine has a way out of the world.
+//
+// # The second profile
+//
+// In the reference deployment each gateway is the router of its LAN, no resolver answers, and nothing is pulled.
+// [SecondProfile] differs in all these points, runs kubeinit's default version, and has a machine with cgroup v2.
 //
 // # What differs from a real machine
 //

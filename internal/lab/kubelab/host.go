@@ -6,6 +6,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"net/netip"
 	"path/filepath"
 	"strings"
@@ -18,9 +19,10 @@ import (
 type Host struct {
 	box     *box
 	lab     labName
-	root    string // what its root begins as
-	store   string // of containerd; empty means none
-	meshd   string // program to be put on it
+	root    string            // what its root begins as
+	store   string            // of containerd; empty means none
+	meshd   string            // program to be put on it
+	files   map[string]string // replace or add to the files of its root, by relative path
 	systemd bool
 	daemon  *netlab.Process // meshd on a router, once it was started
 }
@@ -121,16 +123,8 @@ func (h *Host) install(keys *keys) error {
 	if len(h.box.net.Spec().Gateways) > 0 {
 		router = h.box.net.Spec().Gateways[0]
 	}
-	files := map[string]string{
-		"etc/hostname":    h.Name() + "\n",
-		"etc/hosts":       fmt.Sprintf("127.0.0.1 localhost\n%s %s\n", h.Addr(), h.Name()),
-		"etc/resolv.conf": fmt.Sprintf("nameserver %s\n", router), // no server answers there, but CoreDNS needs an entry
-		"etc/machine-id":  hash("machine", h.Name()) + hash("id", h.Name()) + "\n",
-	}
-	for name, content := range files {
-		if err := writeFile(filepath.Join(upper, name), content, 0o644); err != nil {
-			return err
-		}
+	if err := personalise(upper, h.Name(), h.Addr(), router, h.files); err != nil {
+		return err
 	}
 	if h.meshd != "" {
 		if err := clone(h.meshd, filepath.Join(upper, "usr/local/bin/meshd")); err != nil {
@@ -138,6 +132,23 @@ func (h *Host) install(keys *keys) error {
 		}
 	}
 	return keys.install(upper, h.Name())
+}
+
+// personalise writes the files that differ between machines, and then further files.
+func personalise(root, name string, address, router netip.Addr, further map[string]string) error {
+	files := map[string]string{
+		"etc/hostname":    name + "\n",
+		"etc/hosts":       fmt.Sprintf("127.0.0.1 localhost\n%s %s\n", address, name),
+		"etc/resolv.conf": fmt.Sprintf("nameserver %s\n", router), // no server answers there, but CoreDNS needs an entry
+		"etc/machine-id":  hash("machine", name) + hash("id", name) + "\n",
+	}
+	maps.Copy(files, further)
+	for file, content := range files {
+		if err := writeFile(filepath.Join(root, file), content, 0o644); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // boot boots the host and waits until its services have been started, whether or not all of them work.

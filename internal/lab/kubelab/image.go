@@ -23,7 +23,7 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// image is a container image of one layer, made from files of the machine. Nothing is ever pulled.
+// image is a container image that is made from files of the machine.
 type image struct {
 	// ref is the name that Kubernetes asks for.
 	ref string
@@ -31,6 +31,12 @@ type image struct {
 	entry string
 	// files are the files' paths in the image and on the machine; links are symbolic links and what they say.
 	files, links map[string]string
+
+	// The following fields are only for images in a registry.
+	texts map[string]string // the content of further files, by path
+	dirs  []string          // empty directories
+	args  []string          // the default arguments of entry
+	base  *image            // supplies the lower layers; may be nil
 }
 
 // imageTime is the time of everything in an image, so that the same files make the same image: 2026-01-01.
@@ -90,11 +96,11 @@ func (i image) config(layer string) ([]byte, error) {
 func (i image) writeLayer(w io.Writer) error {
 	t := tar.NewWriter(w)
 	names := []string{"/etc/.", "/tmp/."}
-	for name := range i.files {
-		names = append(names, name)
+	for _, m := range []map[string]string{i.files, i.links, i.texts} {
+		names = slices.AppendSeq(names, maps.Keys(m))
 	}
-	for name := range i.links {
-		names = append(names, name)
+	for _, dir := range i.dirs {
+		names = append(names, dir+"/.")
 	}
 	slices.Sort(names)
 	made := map[string]bool{".": true}
@@ -108,6 +114,10 @@ func (i image) writeLayer(w io.Writer) error {
 		case path.Base(name) == ".":
 		case i.links[name] != "":
 			err = t.WriteHeader(&tar.Header{Typeflag: tar.TypeSymlink, Name: inside, Linkname: i.links[name], Mode: 0o777, ModTime: imageTime})
+		case i.texts[name] != "":
+			if err = t.WriteHeader(&tar.Header{Name: inside, Mode: 0o644, Size: int64(len(i.texts[name])), ModTime: imageTime}); err == nil {
+				_, err = io.WriteString(t, i.texts[name])
+			}
 		default:
 			err = writeOne(t, inside, i.files[name])
 		}
@@ -163,8 +173,7 @@ func (c *counter) Write(p []byte) (int, error) {
 func (a *Assets) images() ([]image, error) {
 	images := []image{{ref: WebImage, entry: "/web", files: map[string]string{"/web": filepath.Join(a.own, "web")}}}
 	for _, ref := range a.refs {
-		name := ref[strings.LastIndexByte(ref, '/')+1:]
-		name = name[:strings.IndexByte(name, ':')]
+		name := imageName(ref)
 		i := image{ref: ref, files: map[string]string{"/usr/local/bin/" + name: filepath.Join(a.bin, name)}}
 		i.links = map[string]string{"/lib": "usr/lib", "/lib64": "usr/lib64"}
 		switch name {
@@ -190,6 +199,12 @@ func (a *Assets) images() ([]image, error) {
 		images = append(images, i)
 	}
 	return images, nil
+}
+
+// imageName is the last element of a reference's repository: "etcd" for "registry.k8s.io/etcd:3.7.0-0".
+func imageName(ref string) string {
+	name, _, _ := strings.Cut(path.Base(ref), ":")
+	return name
 }
 
 // addRules adds the programs with which kube-proxy writes its rules, from the machines' root with the libraries that they need.

@@ -24,6 +24,9 @@ func (w *World) StartMesh(ctx context.Context, mesh string) error {
 	if w.options.OpenVPN != "" {
 		return w.startMeshWithOpenVPN(ctx, mesh, w.options.OpenVPN)
 	}
+	if w.options.Pair {
+		return w.startMeshWithPair(ctx, mesh)
+	}
 	if err := w.startGateways(ctx, mesh, meshlab.ReferenceGateways(w.net.Topology())); err != nil {
 		return err
 	}

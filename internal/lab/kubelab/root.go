@@ -31,6 +31,8 @@ var packages = []string{
 	"systemd", "systemd-sysv", "dbus", "kmod", "mount", "util-linux", "procps", "ca-certificates", "curl", "jq", "openssl",
 	"openssh-server", "iproute2", "iputils-ping", "iptables", "nftables", "conntrack", "ebtables", "ethtool", "socat", "tcpdump",
 	"containerd", "runc", "containernetworking-plugins", "haproxy", "openvpn", "wireguard-tools", "netbase",
+	"keepalived", "dnsmasq-base", "docker-registry", // for Options.Pair and Options.Services
+	"busybox", "bind9-dnsutils", "netcat-openbsd", "nginx", // for the images of the conformance tests
 }
 
 // masked are the units that would touch the machine below (devices, terminals, its clock), wait for what does not come, or
@@ -49,7 +51,7 @@ var masked = []string{
 }
 
 // notEnabled are the units that Debian enables when it installs them, and that a machine here starts only if it wants to.
-var notEnabled = []string{"haproxy.service", "containerd.service", "nftables.service"}
+var notEnabled = []string{"haproxy.service", "containerd.service", "nftables.service", "keepalived.service", "docker-registry.service", "nginx.service"}
 
 // rootFiles are the settings of every machine.
 var rootFiles = map[string]string{

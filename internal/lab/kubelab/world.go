@@ -27,6 +27,7 @@ type World struct {
 	net      *netlab.World
 	hosts    map[string]*Host
 	routers  map[string]*Host
+	services map[string]*Host
 	operator *Operator
 
 	closeOnce sync.Once
@@ -52,6 +53,14 @@ type Options struct {
 	// OpenVPN is the router, gw10 or gw20, that site 30 is attached to by OpenVPN: gw30 runs that and no meshd. Empty means that
 	// all three run meshd.
 	OpenVPN string
+	// Pair gives site 20 a stateful NAT router without meshd, and beside the router two gateways with keepalived. Site 30 is
+	// left out.
+	Pair bool
+	// Services gives each LAN a resolver, and site 10 a registry. The nodes have no images, and pull from the registry as
+	// their mirror.
+	Services bool
+	// VM reserves the address of a machine in QEMU, which [World.StartVM] boots.
+	VM bool
 	// Logf reports steps that take long; nil discards the messages.
 	Logf func(format string, args ...any)
 }
@@ -92,7 +101,7 @@ func Start(ctx context.Context, o Options) (*World, error) {
 			return nil, fmt.Errorf("start laboratory: no host %q in the reference deployment", name)
 		}
 	}
-	w := &World{lab: kubeLab, options: o, hosts: make(map[string]*Host), routers: make(map[string]*Host)}
+	w := &World{lab: kubeLab, options: o, hosts: make(map[string]*Host), routers: make(map[string]*Host), services: make(map[string]*Host)}
 	if err := w.start(ctx); err != nil {
 		return nil, errors.Join(fmt.Errorf("start laboratory: %w", err), w.Close())
 	}
@@ -155,14 +164,19 @@ func (w *World) build(ctx context.Context) error {
 	}
 	for _, spec := range topology.Hosts {
 		switch {
-		case spec.Name == operatorName:
-		case slices.Contains(topology.Routers(), spec.Name):
+		case spec.Name == operatorName, spec.Name == VMName:
+		case slices.Contains(topology.Routers(), spec.Name), slices.Contains(PairGateways, spec.Name):
 			w.routers[spec.Name] = w.newRouter(spec.Name)
+		case strings.HasPrefix(spec.Name, servicesPrefix):
+			w.services[spec.Name] = w.newRouter(spec.Name)
 		default:
 			w.hosts[spec.Name] = w.newHost(spec.Name, layer)
 		}
 	}
-	return bootAll(ctx, append(w.Hosts(), w.Routers()...), keys)
+	if err := bootAll(ctx, slices.Concat(w.Hosts(), w.Routers(), w.inOrder(w.services)), keys); err != nil || !w.options.Services {
+		return err
+	}
+	return w.startServices(ctx)
 }
 
 func bootAll(ctx context.Context, all []*Host, keys *keys) error {
@@ -187,12 +201,7 @@ func each(all []*Host, step func(*Host) error) error {
 	return errors.Join(errs...)
 }
 
-const (
-	operatorName = "operator"
-	operatorLAN  = "lan10"
-)
-
-var operatorAddr = netip.MustParsePrefix("192.168.10.250/24")
+const operatorName = "operator"
 
 // topology is the reference deployment with the machines that the options name, and the operator.
 func (w *World) topology() netlab.Topology {
@@ -204,12 +213,29 @@ func (w *World) topology() netlab.Topology {
 	if w.options.Routed {
 		routeDirectly(&t)
 	}
-	t.Hosts = append(t.Hosts, netlab.HostSpec{
-		Name:       operatorName,
-		Interfaces: []netlab.Iface{{Net: operatorLAN, Name: "eth0", Addrs: []netip.Prefix{operatorAddr}}},
-		Gateways:   []netip.Addr{netip.MustParseAddr("192.168.10.1")},
-	})
+	if w.options.Services {
+		addServices(&t)
+	}
+	if w.options.VM {
+		t.Hosts = append(t.Hosts, lanHost(VMName, 10, 110))
+	}
+	if w.options.Pair {
+		addPair(&t)
+	}
+	t.Hosts = append(t.Hosts, lanHost(operatorName, 10, 250))
 	return t
+}
+
+// lanAddr is an address in the LAN of a site.
+func lanAddr(site, number byte) netip.Addr { return netip.AddrFrom4([4]byte{192, 168, site, number}) }
+
+// lanHost declares a host in the LAN of a site.
+func lanHost(name string, site, number byte) netlab.HostSpec {
+	return netlab.HostSpec{
+		Name:       name,
+		Interfaces: []netlab.Iface{{Net: fmt.Sprint("lan", site), Name: "eth0", Addrs: []netip.Prefix{netip.PrefixFrom(lanAddr(site, number), 24)}}},
+		Gateways:   []netip.Addr{lanAddr(site, 1)},
+	}
 }
 
 // routeDirectly makes the routers forward, each with routes to the LANs of the others.
@@ -230,7 +256,9 @@ func routeDirectly(t *netlab.Topology) {
 func (w *World) newHost(name, layer string) *Host {
 	h := w.newBox(name)
 	h.box.spec.Lower = []string{layer, w.assets.root}
-	h.store = w.assets.store
+	if h.store = w.assets.store; w.options.Services {
+		h.store, h.files = "", serviceFiles(h.Addr())
+	}
 	if name == loadBalancer {
 		h.box.spec.Lower, h.store = []string{w.assets.root}, ""
 	}
@@ -286,14 +314,14 @@ func (w *World) Host(name string) *Host {
 }
 
 // Hosts are the machines on the LANs, in the order of the reference deployment.
-func (w *World) Hosts() []*Host { return inOrder(w.hosts) }
+func (w *World) Hosts() []*Host { return w.inOrder(w.hosts) }
 
-// Routers are the routers, in the order of the reference deployment.
-func (w *World) Routers() []*Host { return inOrder(w.routers) }
+// Routers are the routers in the order of the reference deployment, and then the gateways of [Options.Pair].
+func (w *World) Routers() []*Host { return w.inOrder(w.routers) }
 
-func inOrder(hosts map[string]*Host) []*Host {
+func (w *World) inOrder(hosts map[string]*Host) []*Host {
 	var list []*Host
-	for _, spec := range netlab.Reference().Hosts {
+	for _, spec := range w.net.Topology().Hosts {
 		if h, ok := hosts[spec.Name]; ok {
 			list = append(list, h)
 		}

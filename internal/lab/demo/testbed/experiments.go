@@ -26,11 +26,13 @@ type summary struct {
 func (l *lab) runPlanet(ctx context.Context, u user, arguments string) (s summary, err error) {
 	line := "kubectl planet run " + arguments
 	var shown bytes.Buffer
-	err = l.show(ctx, &shown, u, line)
+	shell := l.shell(u)
+	shell.Out = &shown
+	err = shell.Show(ctx, line)
 	if _, writeErr := l.out.Write(shown.Bytes()); err != nil || writeErr != nil {
 		return s, errors.Join(err, writeErr)
 	}
-	text, err := l.output(ctx, u, "", strings.Fields(line+" --json")...)
+	text, err := l.shell(u).Output(ctx, "", strings.Fields(line+" --json")...)
 	if err == nil {
 		err = json.Unmarshal([]byte(text), &s)
 	}
@@ -39,7 +41,7 @@ func (l *lab) runPlanet(ctx context.Context, u user, arguments string) (s summar
 
 // experiment has both tenants run at the same time, and then alice repeat her archive.
 func (l *lab) experiment(ctx context.Context, examples string, r *result) error {
-	watch, err := l.world.Operator().Net().StartCommand(l.command(ctx, operator, "kubectl", "get", "planets", "--all-namespaces", "--watch", "--output-watch-events",
+	watch, err := l.world.Operator().Net().StartCommand(l.shell(operator).Command(ctx, "kubectl", "get", "planets", "--all-namespaces", "--watch", "--output-watch-events",
 		"-o", `jsonpath={.object.metadata.namespace} {.type} {.object.status.state}{"\n"}`))
 	if err != nil {
 		return err
@@ -71,7 +73,7 @@ func (l *lab) experiment(ctx context.Context, examples string, r *result) error 
 	case mostActive(watch.Log()) < 2:
 		return fmt.Errorf("the two Planets were never active at the same time:\n%s", watch.Log())
 	}
-	if err := errors.Join(checkPairs(l.home(alice)), checkPairs(l.home(bob))); err != nil {
+	if err := errors.Join(checkPairs(l.shell(alice).Home()), checkPairs(l.shell(bob).Home())); err != nil {
 		return err
 	}
 	r.replayPercent = runs[2].Replay.DeviationPercent

@@ -19,10 +19,10 @@ const alice, bob user = "alice", "bob"
 
 func (l *lab) addTenants(ctx context.Context) error {
 	for _, u := range []user{alice, bob} {
-		if err := l.operate(ctx, fmt.Sprintf("kubeinit tenant add %s -f cluster.yaml --cpu 2 --memory 1Gi --ttl 30d", u)); err != nil {
+		if err := l.shell(operator).Show(ctx, fmt.Sprintf("kubeinit tenant add %s -f cluster.yaml --cpu 2 --memory 1Gi --ttl 30d", u)); err != nil {
 			return err
 		}
-		if _, err := l.output(ctx, operator, "", "sh", "-c", `mkdir "$0" && mv "$1" "$0"`, l.home(u), string(u)+".kubeconfig"); err != nil {
+		if _, err := l.shell(operator).Output(ctx, "", "sh", "-c", `mkdir "$0" && mv "$1" "$0"`, l.shell(u).Home(), string(u)+".kubeconfig"); err != nil {
 			return err
 		}
 	}
@@ -56,7 +56,7 @@ var refusals = []struct{ what, object, answer string }{
 func (l *lab) showIsolation(ctx context.Context) error {
 	fmt.Fprintln(l.out, "\nalice asks the API for:")
 	for _, r := range refusals {
-		_, err := l.output(ctx, alice, "---\n"+r.object, "kubectl", "create", "--dry-run=server", "--validate=false", "-f", "-")
+		_, err := l.shell(alice).Output(ctx, "---\n"+r.object, "kubectl", "create", "--dry-run=server", "--validate=false", "-f", "-")
 		if err == nil || !strings.Contains(err.Error(), r.answer) {
 			return errors.Join(fmt.Errorf("alice asks for %s: want a refusal with %q", r.what, r.answer), err)
 		}
@@ -65,7 +65,7 @@ func (l *lab) showIsolation(ctx context.Context) error {
 	on := func(node string) string { return "nodeSelector: {kubernetes.io/hostname: " + node + "}," }
 	service := "---\n{apiVersion: v1, kind: Service, metadata: {name: far}, spec: {selector: {app: far}, ports: [{port: 8080}]}}"
 	for _, u := range []user{alice, bob} {
-		if _, err := l.output(ctx, u, webPod("near", on(spare), "")+webPod("far", on("node01"), "")+service, "kubectl", "create", "-f", "-"); err != nil {
+		if _, err := l.shell(u).Output(ctx, webPod("near", on(spare), "")+webPod("far", on("node01"), "")+service, "kubectl", "create", "-f", "-"); err != nil {
 			return err
 		}
 	}
@@ -73,7 +73,7 @@ func (l *lab) showIsolation(ctx context.Context) error {
 		return err
 	}
 	for _, u := range []user{alice, bob} {
-		if _, err := l.output(ctx, u, "", "kubectl", "delete", "pod/near", "pod/far", "service/far"); err != nil {
+		if _, err := l.shell(u).Output(ctx, "", "kubectl", "delete", "pod/near", "pod/far", "service/far"); err != nil {
 			return err
 		}
 	}
@@ -84,7 +84,7 @@ func (l *lab) showIsolation(ctx context.Context) error {
 func (l *lab) showConnections(ctx context.Context) error {
 	pods := map[user][]string{} // addresses of far and near
 	for _, u := range []user{alice, bob} {
-		text, err := l.output(ctx, u, "", "kubectl", "wait", "pod/far", "pod/near", "--for=condition=Ready", "--timeout=3m", "-o", "jsonpath={.status.podIP} ")
+		text, err := l.shell(u).Output(ctx, "", "kubectl", "wait", "pod/far", "pod/near", "--for=condition=Ready", "--timeout=3m", "-o", "jsonpath={.status.podIP} ")
 		if pods[u] = strings.Fields(text); err != nil || len(pods[u]) != 2 {
 			return errors.Join(fmt.Errorf("the pods of %s have the addresses %q", u, text), err)
 		}
@@ -122,7 +122,7 @@ func (l *lab) showConnections(ctx context.Context) error {
 	var g errgroup.Group
 	for _, t := range targets {
 		g.Go(func() error {
-			_, err := l.output(ctx, alice, "", "kubectl", "exec", t.from, "--", "/web", "-get", "http://"+t.address+":8080/")
+			_, err := l.shell(alice).Output(ctx, "", "kubectl", "exec", t.from, "--", "/web", "-get", "http://"+t.address+":8080/")
 			if !t.open && (err == nil || !strings.Contains(strings.ToLower(err.Error()), "timeout")) {
 				return errors.Join(fmt.Errorf("alice's pod connects to %s: want a timeout", t.what), err)
 			}

@@ -9,6 +9,7 @@ import (
 	"log"
 	"net/http"
 	"os"
+	"strings"
 	"time"
 )
 
@@ -18,9 +19,13 @@ const patience = 5 * time.Second
 func main() {
 	listen := flag.String("listen", ":8080", "address to listen on")
 	url := flag.String("get", "", "fetch this URL, print what it says and end")
+	every := flag.Duration("every", 0, "repeat -get at this interval, and print the Unix time in milliseconds before each result")
 	flag.Parse()
+	if *every > 0 {
+		watch(*url, *every)
+	}
 	if *url != "" {
-		if err := get(*url); err != nil {
+		if err := get(*url, os.Stdout); err != nil {
 			log.Fatal(err)
 		}
 		return
@@ -39,14 +44,25 @@ func answer(w http.ResponseWriter, r *http.Request) {
 	fmt.Fprintf(w, "pod=%s node=%s client=%s host=%s\n", pod, os.Getenv("NODE_NAME"), r.RemoteAddr, r.Host)
 }
 
-func get(url string) error {
+// watch never returns. Its requests share one TCP connection for as long as the connection works.
+func watch(url string, every time.Duration) {
+	for range time.Tick(every) {
+		var reply strings.Builder
+		if err := get(url, &reply); err != nil {
+			fmt.Fprintln(&reply, "error:", err)
+		}
+		fmt.Print(time.Now().UnixMilli(), " ", reply.String())
+	}
+}
+
+func get(url string, out io.Writer) error {
 	client := http.Client{Timeout: patience}
 	response, err := client.Get(url)
 	if err != nil {
 		return err
 	}
 	defer response.Body.Close()
-	if _, err := io.Copy(os.Stdout, response.Body); err != nil {
+	if _, err := io.Copy(out, response.Body); err != nil {
 		return err
 	}
 	if response.StatusCode != http.StatusOK {
