@@ -5,7 +5,6 @@ package kubelab
 import (
 	"context"
 	"errors"
-	"fmt"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -13,13 +12,6 @@ import (
 
 // Conformance has the paths of the programs that run Kubernetes' end-to-end tests.
 type Conformance struct{ Ginkgo, Tests string }
-
-// conformancePrograms are built from the module of Kubernetes, beside e2e.test.
-var conformancePrograms = []program{
-	{"ginkgo", "github.com/onsi/ginkgo/v2/ginkgo"},
-	{"agnhost", "k8s.io/kubernetes/test/images/agnhost"},
-	{"sample-apiserver", "k8s.io/sample-apiserver"},
-}
 
 // PrepareConformance builds the end-to-end tests of the world's release, and pushes their images to the registry of
 // [Options.Services].
@@ -30,12 +22,12 @@ func (w *World) PrepareConformance(ctx context.Context) (Conformance, error) {
 		return Conformance{}, err
 	}
 	module := filepath.Join(source, "mod", "kubernetes"+strings.ReplaceAll(a.release.minor, ".", ""))
-	bin, err := c.entry("bin", "the end-to-end tests of Kubernetes", []string{a.bin, fmt.Sprint(conformancePrograms)}, func(dir string) error {
+	bin, err := c.entry("bin", "the end-to-end tests of Kubernetes", []string{a.bin, "e2e.test"}, func(dir string) error {
 		_, err := c.run(ctx, module, goFlags, "go", "test", "-c", "-vet=off", "-ldflags", a.release.stamp(), "-o", filepath.Join(dir, "e2e.test"), "k8s.io/kubernetes/test/e2e")
-		for _, p := range conformancePrograms {
-			err = errors.Join(err, c.build(ctx, module, p, "-s -w", dir))
-		}
-		return err
+		return errors.Join(err,
+			c.build(ctx, module, program{"ginkgo", "github.com/onsi/ginkgo/v2/ginkgo"}, "-s -w", dir),
+			c.build(ctx, module, program{"agnhost", "k8s.io/kubernetes/test/images/agnhost"}, "-s -w", dir),
+			c.build(ctx, filepath.Join(source, "mod", "sampleapiserver37"), program{"sample-apiserver", "k8s.io/sample-apiserver"}, "-s -w", dir))
 	})
 	if err != nil {
 		return Conformance{}, err

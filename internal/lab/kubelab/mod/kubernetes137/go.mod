@@ -4,11 +4,9 @@ go 1.26.0
 
 godebug default=go1.26
 
-require k8s.io/kubernetes v1.37.2
-
 require (
-	github.com/onsi/ginkgo/v2 v2.32.0 // indirect
-	k8s.io/sample-apiserver v0.0.0 // indirect
+	github.com/onsi/ginkgo/v2 v2.32.0
+	k8s.io/kubernetes v1.37.2
 )
 
 replace (
