@@ -125,10 +125,25 @@ func Merge(routes []overlay.Route, sets []Set) []overlay.Route {
 	out := slices.Clone(routes)
 	for _, p := range more {
 		if !slices.ContainsFunc(out, func(r overlay.Route) bool { return covers(r.Prefix, p) }) {
-			out = append(out, overlay.Route{Prefix: p})
+			out = append(out, overlay.Route{Prefix: p, Priority: priority(p, routes, LAN(sets))})
 		}
 	}
 	return out
+}
+
+// priority makes the gateway that is active for a LAN also active for the prefixes behind that LAN: the hosts of the LAN
+// send to only one gateway, and WireGuard accepts a prefix only from the active gateway. A prefix with a next hop gets the
+// priority of the route that contains the next hop, and any other prefix the best priority of routes.
+func priority(p netip.Prefix, routes []overlay.Route, lan []overlay.LANRoute) uint16 {
+	for _, l := range lan {
+		if at := slices.IndexFunc(routes, func(r overlay.Route) bool { return r.Prefix.Contains(l.Via) }); at >= 0 && p.Overlaps(l.Prefix) {
+			return routes[at].Priority
+		}
+	}
+	if len(routes) == 0 {
+		return 0
+	}
+	return slices.MinFunc(routes, func(a, b overlay.Route) int { return int(a.Priority) - int(b.Priority) }).Priority
 }
 
 // LAN returns the routes of all sets, each prefix once.

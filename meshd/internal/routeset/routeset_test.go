@@ -200,11 +200,19 @@ func TestMergeAnnouncesNothingTwice(t *testing.T) {
 	for _, r := range Merge(before, sets) {
 		got = append(got, fmt.Sprint(r.Prefix, " ", r.Priority))
 	}
-	if diff := cmp.Diff([]string{"10.129.0.0/16 7", "10.128.0.0/16 0", "10.130.0.0/16 0"}, got); diff != "" {
+	if diff := cmp.Diff([]string{"10.129.0.0/16 7", "10.128.0.0/16 7", "10.130.0.0/16 7"}, got); diff != "" {
 		t.Errorf("routes (-want +got):\n%s", diff)
 	}
 	if len(before) != 1 {
 		t.Error("the list of the caller was changed")
+	}
+}
+
+func TestPrefixBehindALANHasThePriorityOfThatLAN(t *testing.T) {
+	lans := []overlay.Route{{Prefix: netip.MustParsePrefix("192.168.10.0/24"), Priority: 10}, {Prefix: netip.MustParsePrefix("192.168.11.0/24"), Priority: 20}}
+	pods := Set{Announce: prefixes("10.128.0.0/18"), LAN: []overlay.LANRoute{{Prefix: netip.MustParsePrefix("10.128.1.0/24"), Via: netip.MustParseAddr("192.168.11.7")}}}
+	if got := Merge(lans, []Set{pods}); len(got) != 3 || got[2].Priority != 20 {
+		t.Errorf("got %v, want the pods with priority 20", got)
 	}
 }
 
