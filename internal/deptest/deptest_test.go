@@ -176,18 +176,31 @@ func TestPurePackagesReadNoClock(t *testing.T) {
 		if strings.HasSuffix(f.name, "_test.go") || !matchAny(pure, f.pkg) {
 			continue
 		}
-		for _, name := range f.clockReads() {
+		for _, name := range f.mentions("time", clock) {
 			t.Errorf("%s uses time.%s: pure packages are given the time", f.name, name)
 		}
 	}
 }
 
-// clockReads lists the functions in clock that the file mentions.
-func (f source) clockReads() []string {
+// The commands of all programs write their files through package outfile, which replaces only a file of the same kind.
+func TestCommandsWriteFilesThroughOutfile(t *testing.T) {
+	commands := []string{"meshd/internal/command", "kubeinit/internal/command", "kubeinit/internal/cluster", "kubeinit/internal/backup", "kubeinit/internal/kubeconfig", "internal/testbed/plugin"}
+	for _, f := range sources(t, parser.SkipObjectResolution) {
+		if strings.HasSuffix(f.name, "_test.go") || !matchAny(commands, f.pkg) {
+			continue
+		}
+		if names := f.mentions("os", []string{"Create", "OpenFile", "WriteFile"}); len(names) > 0 || slices.Contains(f.imports(), module+"/internal/atomicfile") {
+			t.Errorf("%s writes a file with package atomicfile, or with %q of package os", f.name, names)
+		}
+	}
+}
+
+// mentions lists those functions of a package of the standard library that the file mentions.
+func (f source) mentions(pkg string, functions []string) []string {
 	local := ""
 	for _, spec := range f.ast.Imports {
-		if spec.Path.Value == `"time"` {
-			local = "time"
+		if spec.Path.Value == strconv.Quote(pkg) {
+			local = pkg
 			if spec.Name != nil {
 				local = spec.Name.Name
 			}
@@ -195,7 +208,7 @@ func (f source) clockReads() []string {
 	}
 	var names []string
 	ast.Inspect(f.ast, func(n ast.Node) bool {
-		if sel, ok := n.(*ast.SelectorExpr); ok && slices.Contains(clock, sel.Sel.Name) {
+		if sel, ok := n.(*ast.SelectorExpr); ok && slices.Contains(functions, sel.Sel.Name) {
 			if x, ok := sel.X.(*ast.Ident); ok && local != "" && x.Name == local {
 				names = append(names, sel.Sel.Name)
 			}
@@ -307,7 +320,7 @@ func TestClockReadsSeesRenamedImport(t *testing.T) {
 			if err != nil {
 				t.Fatal(err)
 			}
-			if got := f.clockReads(); !slices.Equal(got, tt.want) {
+			if got := f.mentions("time", clock); !slices.Equal(got, tt.want) {
 				t.Errorf("clockReads(%q) = %q, want %q", tt.text, got, tt.want)
 			}
 		})

@@ -1,5 +1,5 @@
-// Package outfile writes the files that the --out flags name. An existing file may be the only copy of a backup or of
-// credentials, so it is replaced only by a file of the same kind and cluster.
+// Package outfile writes the output files of all programs. An existing file may be the only copy of a backup, a recording or
+// credentials, so it is replaced only by a file of the same kind and origin.
 package outfile
 
 import (
@@ -43,7 +43,7 @@ func Check(name string, guard Guard) error {
 }
 
 func refusal(name string, reason error) error {
-	return cli.Usage(cli.Hint(fmt.Errorf("%s exists, and %w; refusing to overwrite it", name, reason), "name another file with --out, or move this file away"))
+	return cli.Usage(cli.Hint(fmt.Errorf("%s exists, and %w; refusing to overwrite it", name, reason), "name another file, or move this file away"))
 }
 
 // isStream reports whether a file stores nothing, like a pipe or /dev/null.
@@ -68,6 +68,23 @@ func Write(name string, mode fs.FileMode, guard Guard, write func(io.Writer) err
 		}
 		return Check(name, guard)
 	})
+}
+
+// Create writes a new file, and returns when the file survives a crash. If the name is taken, the error matches fs.ErrExist.
+func Create(name string, data []byte, mode fs.FileMode) error {
+	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
+	if err != nil {
+		return err
+	}
+	if err := atomicfile.Stage(f, atomicfile.Bytes(data)); err != nil {
+		return err
+	}
+	return atomicfile.SyncDir(filepath.Dir(name))
+}
+
+// Replace is Write for content that is in memory.
+func Replace(name string, data []byte, mode fs.FileMode, guard Guard) error {
+	return Write(name, mode, guard, atomicfile.Bytes(data))
 }
 
 // Resolve follows symbolic links, so that Write replaces the target and keeps the link.

@@ -8,6 +8,8 @@ import (
 	"path/filepath"
 
 	"filippo.io/age"
+
+	"github.com/planetmesh/planetmesh/internal/outfile"
 )
 
 // ReadKeys reads an age identity file, as age-keygen writes it.
@@ -53,13 +55,6 @@ func generate(file string) (age.Recipient, error) {
 	if err := os.MkdirAll(filepath.Dir(file), 0o700); err != nil {
 		return nil, err
 	}
-	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return nil, err
-	}
-	_, err = fmt.Fprintf(f, "# decrypts the backups of kubeinit\n# public key: %s\n%s\n", key.Recipient(), key)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return nil, errors.Join(err, os.Remove(file))
-	}
-	return key.Recipient(), nil
+	text := fmt.Appendf(nil, "# decrypts the backups of kubeinit\n# public key: %s\n%s\n", key.Recipient(), key)
+	return key.Recipient(), outfile.Create(file, text, 0o600)
 }

@@ -12,9 +12,9 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
 )
 

@@ -6,10 +6,10 @@ import (
 	"fmt"
 	"io"
 
+	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
 )
 

@@ -22,9 +22,9 @@ import (
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/containerd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/outfile"
 )
 
 // Creator collects the files of a bundle on the workstation, and writes the bundle.

@@ -3,9 +3,7 @@ package certs
 import (
 	"bytes"
 	"context"
-	"crypto/rand"
 	"crypto/x509"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"sync"
@@ -105,11 +103,10 @@ func renewKubeletClient(ctx context.Context, planes []host.Host, h host.Host) er
 		// The kubelet rotates a certificate late in its lifetime, so NotBefore must be recent.
 		t.DNSNames, t.IPAddresses, t.NotBefore, t.NotAfter = nil, nil, time.Now().Add(-time.Hour), time.Now().Add(year)
 		t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageClientAuth}
-		der, err := x509.CreateCertificate(rand.Reader, t, ca.Leaf, old.PublicKey, ca.PrivateKey)
+		text, err := sign(ca, t, old.PublicKey)
 		if err != nil {
 			return err
 		}
-		text := pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 		_, err = h.Run(ctx, host.Command{Args: []string{"sh", "-c", replaceClientScript, "kubeinit-kubelet-client", kubeletClient}, Stdin: bytes.NewReader(text)})
 		return err
 	}

@@ -44,8 +44,14 @@ func TestTimerRenewsOnlyWhatIsDueAndSafe(t *testing.T) {
 			f := r.fakes["master02"]
 			f.OnOutput("sh -c * kubeinit-certificates *", tt.more+listed(kubetest.NewCA(t), "/etc/kubernetes/scheduler.conf", "scheduler", tt.left))
 			f.OnOutput("*flock*", "")
+			f.OnOutput("kubectl * get nodes *", `{"items":[]}`)
 			if tt.apiDown {
-				f.On("kubectl * 15s get --raw /readyz", kubetest.Exits(1, "refused"))
+				f.On("kubectl * 15s get --raw /readyz", func(ctx context.Context, c hosttest.Call) hosttest.Result {
+					if slices.Contains(r.done, "master02 kube-apiserver") {
+						return hosttest.Result{}
+					}
+					return kubetest.Exits(1, "refused")(ctx, c)
+				})
 			}
 			err := RenewOwn(t.Context(), "planet", f, r.inv.Host("master02").NodeIP, func(string) {})
 			if slices.Contains(r.done, "master02 kube-scheduler") != tt.renews || (err != nil) != (tt.apiDown && !tt.renews) {

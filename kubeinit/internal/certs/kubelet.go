@@ -2,6 +2,7 @@ package certs
 
 import (
 	"context"
+	"crypto"
 	"crypto/rand"
 	"crypto/tls"
 	"crypto/x509"
@@ -45,7 +46,7 @@ const (
 // name and addresses in the inventory. The private key stays on the node.
 //
 // serverTLSBootstrap is not used: it needs an approver that runs for ever, and without one logs
-// and exec stop working when a certificate expires.
+// and exec stop working when a certificate expires. Timers renew the certificate instead; see exchangeServing.
 type Kubelet struct {
 	API  *kube.Client
 	Node *inventory.Host
@@ -85,8 +86,7 @@ func (k Kubelet) Observe(ctx context.Context, h host.Host) ([]phase.Change, erro
 		return nil, err
 	}
 	ours := cert.CheckSignatureFrom(ca) == nil
-	expires := time.Until(cert.NotAfter) < year && cert.NotAfter.Before(ca.NotAfter)
-	if ours && (expires || slices.ContainsFunc(k.addresses(), func(a net.IP) bool { return cert.VerifyHostname(a.String()) != nil })) {
+	if ours && (servingDue(cert, ca) || slices.ContainsFunc(k.addresses(), func(a net.IP) bool { return cert.VerifyHostname(a.String()) != nil })) {
 		return change, nil
 	}
 	return nil, nil
@@ -102,11 +102,17 @@ func (k Kubelet) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 	if err != nil {
 		return err
 	}
-	der, err := x509.CreateCertificate(rand.Reader, k.template(ca.Leaf), ca.Leaf, old.PublicKey, ca.PrivateKey)
+	text, err := sign(ca, k.template(ca.Leaf), old.PublicKey)
 	if err != nil {
 		return err
 	}
-	return h.WriteFile(ctx, kubeletCertificate, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), 0o644)
+	return h.WriteFile(ctx, kubeletCertificate, text, 0o644)
+}
+
+// sign returns a certificate in PEM.
+func sign(ca tls.Certificate, template *x509.Certificate, key crypto.PublicKey) ([]byte, error) {
+	der, err := x509.CreateCertificate(rand.Reader, template, ca.Leaf, key, ca.PrivateKey)
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), err
 }
 
 // readCA reads the CA with its key from a control plane.

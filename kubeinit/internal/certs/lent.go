@@ -38,13 +38,13 @@ func newPair(ca tls.Certificate, template *x509.Certificate) (kubeadm.KeyPair, e
 	if err != nil {
 		return kubeadm.KeyPair{}, err
 	}
-	cert, err := x509.CreateCertificate(rand.Reader, template, ca.Leaf, key.Public(), ca.PrivateKey)
+	cert, err := sign(ca, template, key.Public())
 	if err != nil {
 		return kubeadm.KeyPair{}, err
 	}
 	private, err := x509.MarshalPKCS8PrivateKey(key)
 	return kubeadm.KeyPair{
-		Certificate: pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert}),
+		Certificate: cert,
 		Key:         pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}),
 	}, err
 }

@@ -12,18 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
 )
-
-// staticPod is a control-plane component with the port that it listens on.
-type staticPod struct {
-	name string
-	port int
-}
-
-// staticPods are the components with certificates, in restart order. kubeadm does not allow
-// other ports.
-var staticPods = []staticPod{{"etcd", 2379}, {"kube-apiserver", kubeadm.APIPort}, {"kube-controller-manager", 10257}, {"kube-scheduler", 10259}}
 
 // Renew has kubeadm renew the certificates of the named control planes (all if names is
 // empty), and restarts the components: one host and one pod at a time, each after the previous
@@ -94,11 +83,11 @@ func (r *renewal) renew(ctx context.Context, h *inventory.Host, m host.Host) err
 		return fmt.Errorf("%s was not renewed: it is the same as before", etcdCertificate)
 	}
 	r.log(fmt.Sprintf("%s: renewed until %s", h.Name, cert.NotAfter.Format(time.DateOnly)))
-	for _, p := range staticPods {
+	for _, p := range kube.StaticPods {
 		if err := r.restart(ctx, h, m, p, cert.SerialNumber.Text(16)); err != nil {
-			return fmt.Errorf("restart %s: %w", p.name, err)
+			return fmt.Errorf("restart %s: %w", p.Name, err)
 		}
-		r.log(fmt.Sprintf("%s: %s restarted", h.Name, p.name))
+		r.log(fmt.Sprintf("%s: %s restarted", h.Name, p.Name))
 	}
 	return m.Remove(ctx, renewingFile)
 }
@@ -121,28 +110,14 @@ done
 
 // restart runs the script as a unit, which outlives the connection. mark differs for each
 // renewal, so that the unit is not mistaken for an earlier one.
-func (r *renewal) restart(ctx context.Context, h *inventory.Host, m host.Host, p staticPod, mark string) error {
-	_, err := host.RunUnit(ctx, m, "renew-"+p.name, host.Command{Args: []string{
-		"sh", "-c", restartScript, "kubeinit-renew", "/etc/kubernetes", p.name, strconv.Itoa(p.port), strconv.Itoa(kube.StopSeconds), mark,
+func (r *renewal) restart(ctx context.Context, h *inventory.Host, m host.Host, p kube.StaticPod, mark string) error {
+	_, err := host.RunUnit(ctx, m, "renew-"+p.Name, host.Command{Args: []string{
+		"sh", "-c", restartScript, "kubeinit-renew", "/etc/kubernetes", p.Name, strconv.Itoa(p.Port), strconv.Itoa(kube.StopSeconds), mark,
 	}})
 	if err != nil || !r.up {
 		return err
 	}
-	return r.waitRestarted(ctx, h, m, p)
-}
-
-// waitRestarted waits until the pod listens again and the host's API server is ready.
-func (r *renewal) waitRestarted(ctx context.Context, h *inventory.Host, m host.Host, p staticPod) error {
-	if err := kube.Poll(ctx, kube.ReadyTimeout, func() error {
-		_, err := m.Run(ctx, host.Command{Args: []string{"sh", "-c", kube.ListensFunc + `listens "$1"`, "kubeinit-listen", strconv.Itoa(p.port)}})
-		if _, ran := errors.AsType[*host.ExitError](err); ran {
-			err = cli.Hint(fmt.Errorf("%s: nothing listens on port %d", m.Name(), p.port), "on "+m.Name()+": journalctl -u kubelet")
-		}
-		return err
-	}); err != nil {
-		return err
-	}
-	return kube.WaitReady(ctx, kube.ReadyTimeout, h, m)
+	return p.Wait(ctx, h, m)
 }
 
 // renewal is one run of Renew.

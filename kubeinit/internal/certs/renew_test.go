@@ -53,12 +53,12 @@ func newRenewing(t *testing.T) *renewing {
 			r.note(h.Name + " renew")
 			return hosttest.Result{Err: c.Host.WriteFile(ctx, etcdCertificate, a.Server(3), 0o644)}
 		})
-		for _, p := range staticPods {
-			f.On("sh -c * kubeinit-renew /etc/kubernetes "+p.name+" "+strconv.Itoa(p.port)+" *", func(context.Context, hosttest.Call) hosttest.Result {
-				r.note(h.Name + " " + p.name)
+		for _, p := range kube.StaticPods {
+			f.On("sh -c * kubeinit-renew /etc/kubernetes "+p.Name+" "+strconv.Itoa(p.Port)+" *", func(context.Context, hosttest.Call) hosttest.Result {
+				r.note(h.Name + " " + p.Name)
 				return hosttest.Result{}
 			})
-			f.OnOutput("sh -c * kubeinit-listen "+strconv.Itoa(p.port), "")
+			f.OnOutput("sh -c * kubeinit-listen "+strconv.Itoa(p.Port), "")
 		}
 		f.On("kubectl * --server https://"+h.NodeIP.String()+":6443 get --raw /readyz", func(context.Context, hosttest.Call) hosttest.Result {
 			r.note(h.Name + " ready")
@@ -81,8 +81,8 @@ func (r *renewing) renew(t *testing.T, names ...string) error {
 
 func turn(h string) []string {
 	out := []string{h + " renew"}
-	for _, p := range staticPods {
-		out = append(out, h+" "+p.name, h+" ready")
+	for _, p := range kube.StaticPods {
+		out = append(out, h+" "+p.Name, h+" ready")
 	}
 	return out
 }

@@ -4,37 +4,31 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io/fs"
 	"net/netip"
 
-	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
-// The systemd units that renew the certificates of a control plane.
-const (
-	Timer   = "kubeinit-certs.timer"
-	Service = "kubeinit-certs.service"
-)
+// Unit names the systemd service and the timer that renew certificates.
+const Unit = "kubeinit-certs"
 
-// TimerFiles returns the unit files for the control plane with an index. Each control plane has another hour of the
-// day, and its run ends within that hour, so that no two control planes restart together. For the same reason, the
-// timer does not catch up after a boot.
-func TimerFiles(program, cluster string, of *inventory.Host, index int) []action.File {
-	const header = "# written by kubeinit; changes are overwritten\n[Unit]\nDescription=Renew the certificates of this control plane\n"
-	service := fmt.Sprintf(header+"PartOf=%s\n\n[Service]\nType=oneshot\nExecStart=%s agent renew %s %s %s\nTimeoutStartSec=45min\n", Timer, program, cluster, of.Name, of.NodeIP)
-	timer := fmt.Sprintf(header+"\n[Timer]\nOnCalendar=*-*-* %02d:17 UTC\n\n[Install]\nWantedBy=timers.target\n", (index+1)%24)
-	return []action.File{
-		{Path: "/etc/systemd/system/" + Service, Content: []byte(service), Unit: Timer},
-		{Path: "/etc/systemd/system/" + Timer, Content: []byte(timer), Unit: Timer},
+// RenewOwn is one run of the timer on the node h. A control plane renews its own certificates, and signs the serving
+// certificates of kubelets.
+func RenewOwn(ctx context.Context, cluster string, h host.Host, address netip.Addr, log func(line string)) error {
+	if _, err := h.Stat(ctx, kube.AdminConf); errors.Is(err, fs.ErrNotExist) {
+		return exchangeServing(ctx, h, log)
 	}
+	inv := &inventory.Inventory{Hosts: []inventory.Host{{Name: h.Name(), NodeIP: address, Roles: []inventory.Role{inventory.ControlPlane}}}}
+	api := kube.NewClient(inv, map[string]host.Host{h.Name(): h}, "")
+	return errors.Join(renewPlane(ctx, cluster, inv, h, log), exchangeServing(ctx, h, log), signServing(ctx, api, log), exchangeServing(ctx, h, log))
 }
 
-// RenewOwn is one run of the timer on the control plane h. It renews what is due there.
-func RenewOwn(ctx context.Context, cluster string, h host.Host, address netip.Addr, log func(line string)) (err error) {
-	inv := &inventory.Inventory{Hosts: []inventory.Host{{Name: h.Name(), NodeIP: address, Roles: []inventory.Role{inventory.ControlPlane}}}}
+// renewPlane renews what is due on the control plane h, which is the only host of inv.
+func renewPlane(ctx context.Context, cluster string, inv *inventory.Inventory, h host.Host, log func(line string)) (err error) {
 	hosts := map[string]host.Host{h.Name(): h}
 	due, err := FindDue(ctx, inv, hosts)
 	if err != nil || len(due.Reasons) == 0 {
@@ -46,7 +40,7 @@ func RenewOwn(ctx context.Context, cluster string, h host.Host, address netip.Ad
 	if _, err := kube.NewClient(inv, hosts, "").Plane(ctx); err != nil && !due.Broken {
 		return fmt.Errorf("the renewal waits until the API answers, because a restore may be under way: %w", err)
 	}
-	lock, _, err := phase.Acquire(ctx, h, phase.LockOptions{Cluster: cluster, Holder: Service})
+	lock, _, err := phase.Acquire(ctx, h, phase.LockOptions{Cluster: cluster, Holder: Unit})
 	if err != nil {
 		return err
 	}

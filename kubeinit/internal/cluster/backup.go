@@ -111,7 +111,7 @@ func (s *session) saveBackup(ctx context.Context, out, identity string, to []age
 // backupFirst saves a backup before a destructive action or after an upgrade, and returns its path. The path is
 // empty if no control plane holds data.
 func (s *session) backupFirst(ctx context.Context) (string, error) {
-	name := fmt.Sprintf("backups/%s-%s.age", s.inv.Cluster.Name, time.Now().UTC().Format("20060102T150405Z"))
+	name := fmt.Sprintf("backups/%s-%s.age", s.inv.Cluster.Name, time.Now().UTC().Format(backup.TimeLayout))
 	file, err := userFile(s.console.Env, "XDG_STATE_HOME", ".local/state", name)
 	if err != nil {
 		return "", err

@@ -13,6 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeconfig"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
 // IssueKubeconfig writes an administrator's kubeconfig to the file out or, if out is empty, to the console. It returns
@@ -103,6 +104,9 @@ func (a *Apply) renewCertificates(ctx context.Context, s *session) error {
 // RotateSecrets encrypts all Secrets with a new key.
 func RotateSecrets(ctx context.Context, c Console, file string, breakLock bool) error {
 	return sessionConfig{file: file, locked: true, breakLock: breakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
+		if err := s.guard(ctx, phase.Plan{}, nil); err != nil {
+			return err
+		}
 		return encryption.Rotate(ctx, s.inv, s.hosts, rand.Reader, c.println)
 	})
 }

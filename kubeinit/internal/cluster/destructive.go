@@ -15,6 +15,31 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 )
 
+// Destructive lists the commands that remove or replace something in a cluster or on a host. Each of them passes guard.
+var Destructive = []string{
+	"kubeinit apply", "kubeinit etcd defrag", "kubeinit etcd restore", "kubeinit invite revoke", "kubeinit node join", "kubeinit node leave",
+	"kubeinit node limit", "kubeinit node upgrade", "kubeinit reset", "kubeinit restore", "kubeinit secrets rotate", "kubeinit tenant remove",
+	"kubeinit upgrade",
+}
+
+// guard is the last step before a command destroys anything. ask shows the losses and gets the user's consent; it is nil if
+// the command line is the consent. An answer can take hours, so guard then proves again that the hosts are ours. Finally
+// it saves a backup if p destroys etcd's data.
+func (s *session) guard(ctx context.Context, p phase.Plan, ask func() error) error {
+	if !slices.Contains(Destructive, s.console.Command) {
+		return fmt.Errorf("the command %q is not listed as destructive; nothing was changed", s.console.Command)
+	}
+	if ask != nil {
+		if err := ask(); err != nil {
+			return err
+		}
+	}
+	if err := refuse(s.conflicts(ctx, s.inv)); err != nil {
+		return err
+	}
+	return s.backupBefore(ctx, p)
+}
+
 // Consent lists the losses that the user accepts beyond the losses that the operation implies.
 type Consent struct {
 	Reset    []string // hosts on which kubeadm reset may run

@@ -177,6 +177,26 @@ func TestCommandsThatTolerateDeadHostsCheckOwnership(t *testing.T) {
 	}
 }
 
+func TestGuardProvesOwnershipAfterTheAnswer(t *testing.T) {
+	on := newSite(t, "1.36")
+	on.installed("m1")
+	s, _ := on.session(Consent{})
+	if err := s.guard(t.Context(), phase.Plan{}, nil); err != nil {
+		t.Errorf("our own hosts: %v", err)
+	}
+	err := s.guard(t.Context(), phase.Plan{}, func() error {
+		on.write(kube.AdminConf, "x", "m2") // another cluster is installed while the question waits
+		return nil
+	})
+	if err == nil || !strings.Contains(err.Error(), "m2 has files of another cluster") {
+		t.Errorf("a host that changed meanwhile: %v", err)
+	}
+	s.console.Command = "kubeinit shred"
+	if err := s.guard(t.Context(), phase.Plan{}, nil); err == nil || !strings.Contains(err.Error(), "not listed") {
+		t.Errorf("a command that is not listed: %v", err)
+	}
+}
+
 func TestStaleEtcdDataIsNoSecondCopy(t *testing.T) {
 	on := newSite(t, "1.36")
 	on.installed("m1")

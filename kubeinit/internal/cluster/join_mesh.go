@@ -4,13 +4,12 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"io"
 	"path/filepath"
 	"slices"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/internal/atomicfile"
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/mesh"
@@ -48,13 +47,10 @@ func meshOf(ctx context.Context, s *session, file string) (*mesh.Config, error) 
 	return m, nil
 }
 
-// saveRecoverySecret writes the secret into a file beside an inventory, for its owner alone.
+// saveRecoverySecret writes the secret into a new file beside an inventory, for its owner alone. mesh has the mesh's ID.
 func saveRecoverySecret(inventory, mesh, secret string) (string, error) {
-	kept := filepath.Join(filepath.Dir(inventory), mesh+".recovery")
-	return kept, atomicfile.WriteFunc(kept, 0o600, func(w io.Writer) error {
-		_, err := fmt.Fprintf(w, "Recovery secret of the mesh %s. It alone can replace its root CA keys if they are lost or stolen.\n\n%s\n", mesh, secret)
-		return err
-	})
+	file := filepath.Join(filepath.Dir(inventory), mesh+".recovery")
+	return file, outfile.Create(file, fmt.Appendf(nil, "Recovery secret of the mesh %s. It alone can replace its root CA keys if they are lost or stolen.\n\n%s\n", mesh, secret), 0o600)
 }
 
 // meshJoin is how hosts get into the mesh before anything is measured.

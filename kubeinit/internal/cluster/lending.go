@@ -111,13 +111,16 @@ func (l *lending) revoke(ctx context.Context, name string, yes bool) error {
 		return cli.Hint(fmt.Errorf("there is no invitation for %s", name), "kubeinit invite list -f "+l.file)
 	}
 	r, w := l.records[at], l.console.Out
-	if r.State == lent.Joined {
-		fmt.Fprintf(w, "DESTRUCTIVE: the node %s is removed from the cluster\n    will be lost: its pods and their emptyDir volumes\n", name)
-		if !yes {
-			if err := l.console.Confirm("Revoke "+name+"?", "repeat the command with --yes"); err != nil {
-				return err
-			}
+	if err := l.guard(ctx, phase.Plan{}, func() error {
+		if r.State != lent.Joined {
+			return nil
 		}
+		fmt.Fprintf(w, "DESTRUCTIVE: the node %s is removed from the cluster\n    will be lost: its pods and their emptyDir volumes\n", name)
+		return l.console.confirmUnless(yes, "Revoke "+name+"?")
+	}); err != nil {
+		return err
+	}
+	if r.State == lent.Joined {
 		if err := lent.Vacate(ctx, l.api, name, l.console.println); err != nil {
 			return err
 		}

@@ -85,7 +85,8 @@ func (o *LentServer) use(ctx context.Context, c Console, settings *lent.Settings
 	h := host.StartAgent(ctx, host.NewLocal(name, host.ClusterAddresses(&settings.Config.Inventory)), []string{w.executable, "agent", "work"})
 	defer func() { err = errors.Join(err, h.Close()) }()
 	s := &server{LentServer: o, host: h, settings: settings, session: &session{
-		console: c, hosts: map[string]host.Host{name: h}, watch: newStopwatch(), ignored: o.Ignore,
+		console: c, inv: &inventory.Inventory{Cluster: settings.Config.Inventory.Cluster, Hosts: []inventory.Host{*settings.Config.Host()}},
+		hosts: map[string]host.Host{name: h}, watch: newStopwatch(), ignored: o.Ignore,
 		view: c.NewView(&inventory.Inventory{Hosts: []inventory.Host{{Name: name}}}),
 	}}
 	defer s.view.Close()
@@ -180,9 +181,9 @@ func (s *server) execute(ctx context.Context, all []phase.Step, intro string) (b
 		if intro != "" {
 			s.view.Tell("Before you agree", intro)
 		}
-		if !s.Yes && !s.DryRun {
-			err = s.console.Confirm(fmt.Sprintf("Make these %d changes on this server?", p.Changes()), "repeat the command with --yes")
-		}
+		err = s.guard(ctx, p, func() error {
+			return s.console.confirmUnless(s.Yes || s.DryRun, fmt.Sprintf("Make these %d changes on this server?", p.Changes()))
+		})
 	}
 	if err != nil || s.DryRun {
 		return false, err

@@ -120,10 +120,8 @@ func (s *server) leave(ctx context.Context, offline bool) error {
 	if s.DryRun {
 		return nil
 	}
-	if !s.Yes {
-		if err := s.console.Confirm("Leave cluster "+cluster+"?", "repeat the command with --yes"); err != nil {
-			return err
-		}
+	if err := s.guard(ctx, p, func() error { return s.console.confirmUnless(s.Yes, "Leave cluster "+cluster+"?") }); err != nil {
+		return err
 	}
 	if !offline && !s.settings.Left && state.Has(ownership.KubeletConf) {
 		if err := s.leaveCluster(ctx); err != nil {

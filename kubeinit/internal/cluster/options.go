@@ -29,6 +29,14 @@ type Console struct {
 
 func (c Console) println(line string) { fmt.Fprintln(c.Out, line) }
 
+// confirmUnless asks a question unless the user has agreed in advance.
+func (c Console) confirmUnless(yes bool, question string) error {
+	if yes {
+		return nil
+	}
+	return c.Confirm(question, "repeat the command with --yes")
+}
+
 // Options are common to the operations that change a cluster.
 type Options struct {
 	File      string // the path of the inventory

@@ -7,8 +7,7 @@ import (
 	"fmt"
 	"io"
 
-	"github.com/planetmesh/planetmesh/internal/atomicfile"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/outfile"
+	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/plan"
 )
@@ -61,11 +60,11 @@ func savePlan(file string, p *plan.File) error {
 	if err != nil {
 		return err
 	}
-	return outfile.Write(outfile.Resolve(file), 0o600, func(r io.Reader) error {
+	return outfile.Replace(outfile.Resolve(file), text, 0o600, func(r io.Reader) error {
 		var old plan.File
 		if json.NewDecoder(io.LimitReader(r, maxPlanFile)).Decode(&old) != nil || old.Format == 0 || old.Decisions.Cluster != p.Decisions.Cluster {
 			return fmt.Errorf("is not a plan for the cluster %s", p.Decisions.Cluster)
 		}
 		return nil
-	}, atomicfile.Bytes(text))
+	})
 }

@@ -50,7 +50,7 @@ func (r *Reset) Run(ctx context.Context, c Console) error {
 		left := without(s.inv, r.Hosts)
 		var err error
 		if r.Dead {
-			if err = etcd.CheckDead(ctx, kube.NewClient(s.inv, s.hosts, ""), r.Hosts); err == nil {
+			if err = s.guard(ctx, phase.Plan{}, func() error { return etcd.CheckDead(ctx, kube.NewClient(s.inv, s.hosts, ""), r.Hosts) }); err == nil {
 				err = etcd.RemoveDead(ctx, s.inv, s.hosts, r.Hosts)
 			}
 		} else {
@@ -109,7 +109,7 @@ func (r *Reset) reset(ctx context.Context, s *session, names []string, drain boo
 		return cli.Usage(cli.Hint(errors.New("this destroys the whole cluster: no other control plane has its etcd data; nothing was changed"),
 			"kubeinit reset -f "+r.File+" "+strings.Join(names, " ")+" --yes"))
 	}
-	if err := s.backupBefore(ctx, p); err != nil {
+	if err := s.guard(ctx, p, nil); err != nil {
 		return err
 	}
 	if !survives {

@@ -185,10 +185,7 @@ func (s *session) change(ctx context.Context, e *phase.Executor, all []phase.Ste
 		err = errors.Join(s.checkSkipped(p), s.checkConsent(p))
 	}
 	if err == nil {
-		err = confirmPlan(p)
-	}
-	if err == nil {
-		err = s.backupBefore(ctx, p)
+		err = s.guard(ctx, p, func() error { return confirmPlan(p) })
 	}
 	if err != nil {
 		return r, false, err

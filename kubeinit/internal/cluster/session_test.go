@@ -34,7 +34,7 @@ func (mark) Undo(ctx context.Context, h host.Host) error { return h.Remove(ctx, 
 func TestHostsAreChangedOnlyAfterConfirmation(t *testing.T) {
 	for _, answer := range []error{errors.New("no"), nil} {
 		on := newSite(t, "1.36")
-		s := &session{inv: on.inv, hosts: on.hosts, view: ui.New(io.Discard, ui.Options{}), watch: newStopwatch()}
+		s := &session{inv: on.inv, hosts: on.hosts, console: on.console(io.Discard), view: ui.New(io.Discard, ui.Options{}), watch: newStopwatch()}
 		defer s.view.Close()
 		steps := []phase.Step{{ID: "prepare/m1/mark", Phase: phase.Prepare, Host: "m1", Action: mark{}}}
 		on.fakes["m1"].OnOutput("*", "") // of the journal

@@ -78,6 +78,7 @@ func (s *site) decide() plan.Decisions {
 // console connects an operation to the fake hosts. All output goes to w.
 func (s *site) console(w io.Writer) Console {
 	return Console{
+		Command: "kubeinit reset",
 		Env:     []string{"HOME=" + s.t.TempDir()},
 		Out:     w,
 		Warn:    func(text string) { fmt.Fprintln(w, "warning: "+text) },

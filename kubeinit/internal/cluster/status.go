@@ -5,7 +5,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/status"
 )
 
@@ -19,7 +19,12 @@ func Status(ctx context.Context, c Console, file string, show func(status.Cluste
 		if err != nil {
 			return err
 		}
-		s, err := status.Read(ctx, status.Config{File: file, Inventory: on.inv, Hosts: on.hosts, Decisions: d})
+		w, err := thisWorkstation()
+		if err != nil {
+			return err
+		}
+		own, _ := w.agents(ctx, on.inv, on.hosts) // a node without a program gets a finding
+		s, err := status.Read(ctx, status.Config{File: file, Inventory: on.inv, Hosts: on.hosts, Decisions: d, Programs: own})
 		if err != nil {
 			return err
 		}
@@ -30,6 +35,9 @@ func Status(ctx context.Context, c Console, file string, show func(status.Cluste
 // Defragment frees the unused space in etcd's databases.
 func Defragment(ctx context.Context, c Console, file string, breakLock bool) error {
 	return sessionConfig{file: file, locked: true, breakLock: breakLock}.use(ctx, c, func(ctx context.Context, s *session) error {
-		return etcd.Defragment(ctx, kube.NewClient(s.inv, s.hosts, ""), c.println)
+		if err := s.guard(ctx, phase.Plan{}, nil); err != nil {
+			return err
+		}
+		return etcd.Defragment(ctx, s.inv, s.hosts, c.println)
 	})
 }

@@ -11,12 +11,13 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeconfig"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/outfile"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/tenant"
 )
 
@@ -88,13 +89,20 @@ func ListTenants(ctx context.Context, c Console, file string, show func([]tenant
 
 // RemoveTenant deletes a tenant with its namespace, unless confirm returns an error.
 func RemoveTenant(ctx context.Context, c Console, file, name string, confirm func(tenant.Status) error) error {
-	return withTenants(ctx, c, file, func(ctx context.Context, _ *session, api *kube.Client) error {
+	return withTenants(ctx, c, file, func(ctx context.Context, s *session, api *kube.Client) error {
+		shown, err := tenant.Find(ctx, api, name, time.Now())
+		if err != nil {
+			return err
+		}
+		if err := s.guard(ctx, phase.Plan{}, func() error { return confirm(shown) }); err != nil {
+			return err
+		}
 		t, err := tenant.Find(ctx, api, name, time.Now())
 		if err != nil {
 			return err
 		}
-		if err := confirm(t); err != nil {
-			return err
+		if t.UID != shown.UID {
+			return fmt.Errorf("tenant %s was replaced by a new tenant of that name; nothing was changed", name)
 		}
 		if err := tenant.Remove(ctx, api, t); err != nil {
 			return err

@@ -3,8 +3,23 @@ package command
 import (
 	"github.com/spf13/cobra"
 
+	"github.com/planetmesh/planetmesh/kubeinit/internal/backup"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/cluster"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 )
+
+func newAgentBackup() *cobra.Command {
+	return &cobra.Command{
+		Use: "backup FILE", Short: "Save a scheduled backup of this control plane if a backup is due", Args: cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			s, err := backup.ReadSchedule(args[0])
+			if err != nil {
+				return err
+			}
+			return s.Run(cmd.Context(), host.NewLocal(s.Host, nil), backup.LastFile, cmd.OutOrStdout())
+		},
+	}
+}
 
 func newBackup() *cobra.Command {
 	var b cluster.Backup

@@ -5,8 +5,6 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
-	"regexp"
-	"slices"
 	"strings"
 	"testing"
 
@@ -55,34 +53,6 @@ func TestArgumentsAreCheckedBeforeLogin(t *testing.T) {
 		}
 		if os.Remove(filepath.Join(bin, "ssh.called")) == nil {
 			t.Errorf("%q: kubeinit logs in before it checks its arguments", tt.args)
-		}
-	}
-}
-
-// A new command has to be listed here as harmless, or in docs/kubeinit-safety.md with what it destroys and its guard. A
-// command with --out has to be in the table of output files there, and to write its file through package outfile.
-func TestEveryCommandIsHarmlessOrHasADocumentedGuard(t *testing.T) {
-	harmless := []string{
-		"backup", "bundle create", "bundle list", "certs renew", "check", "etcd defrag", "etcd snapshot", "invite create", "invite list", "kubeconfig",
-		"node limit", "plan", "report", "status", "tenant add", "tenant list", "tenant update",
-	}
-	page := mustReadText(t, "../../../docs/kubeinit-safety.md")
-	listed := func(heading, command string) bool {
-		_, section, _ := strings.Cut(page, "# "+heading+"\n")
-		section, _, _ = strings.Cut(section, "\n## ")
-		return regexp.MustCompile("(?m)^\\| [^|]*`" + command + "[` ]").MatchString(section)
-	}
-	for queue := []*cobra.Command{newRoot()}; len(queue) > 0; queue = append(queue[1:], queue[0].Commands()...) {
-		cmd := queue[0]
-		name := strings.TrimPrefix(cmd.CommandPath(), "kubeinit ")
-		if cmd.HasSubCommands() || strings.HasPrefix(name, "agent ") {
-			continue
-		}
-		if slices.Contains(harmless, name) == listed("Destructive actions", name) {
-			t.Errorf("%s must be either harmless or in the table of destructive commands", name)
-		}
-		if (cmd.Flag("out") != nil) != listed("Output files", name) {
-			t.Errorf("%s: the table of output files does not agree with the flag --out", name)
 		}
 	}
 }

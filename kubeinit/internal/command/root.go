@@ -55,6 +55,8 @@ Exit codes: 0 success, 1 failure, 2 wrong command line, 3 checks found errors.`,
 	group("Access and inspect", newKubeconfig(), newTenant(), newStatus(), newReport())
 	group("Maintain", newUpgrade(), newBackup(), newRestore(), newCerts(), newEtcd(), newSecrets(), newReset())
 	group("Lend servers", newInvite(), newNode())
-	root.AddCommand(newAgent())
+	agent := newAgent()
+	agent.AddCommand(newAgentBackup())
+	root.AddCommand(agent)
 	return root
 }

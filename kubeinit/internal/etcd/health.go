@@ -10,7 +10,9 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
 )
 
 // Member is the health of a member. Sizes are those of its database, in bytes.
@@ -58,8 +60,10 @@ func ReadMembers(ctx context.Context, a *kube.Client, plane host.Host) ([]Member
 
 // Defragment returns the free pages of each member's database to its file system, one member at a time and the leader
 // last. If etcd has reached its quota, Defragment first compacts the history, which the API server cannot do then, and
-// finally clears the alarm (etcd, Maintenance, Space quota).
-func Defragment(ctx context.Context, a *kube.Client, log func(line string)) error {
+// finally clears the alarm (etcd, Maintenance, Space quota). It also sets the inventory's quota then, because apply needs
+// an etcd that accepts writes.
+func Defragment(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Host, log func(line string)) error {
+	a := kube.NewClient(inv, hosts, "")
 	plane, err := a.Plane(ctx)
 	if err != nil {
 		return err
@@ -95,18 +99,30 @@ func Defragment(ctx context.Context, a *kube.Client, log func(line string)) erro
 			return err
 		}
 	}
-	if members, err = ReadMembers(ctx, a, plane); err != nil {
+	if full && inv.Cluster.Etcd.Quota > 0 {
+		flags := kubeadm.Cluster{EtcdQuota: inv.Cluster.Etcd.Quota}.EtcdFlags()
+		for _, of := range inv.With(inventory.ControlPlane) {
+			if err := (&etcdTimers{of: of, flags: flags}).set(ctx, hosts[of.Name]); err != nil {
+				return err
+			}
+		}
+	}
+	// The API learns of a restarted pod some seconds after the member serves again.
+	if err := kube.Poll(ctx, kube.ReadyTimeout, func() (err error) {
+		members, err = ReadMembers(ctx, a, plane)
+		return err
+	}); err != nil {
 		return err
 	}
 	var errs []error
 	for _, m := range members {
 		log(fmt.Sprintf("%s: the database has %d bytes, and a quota of %d bytes", m.Name, m.Size, m.Quota))
 		if m.Answers && m.Size >= m.Quota {
-			errs = append(errs, cli.Hint(fmt.Errorf("the data of %s still exceeds etcd's quota", m.Name), "raise --quota-backend-bytes in "+manifestFile+" there, and repeat the command"))
+			errs = append(errs, cli.Hint(fmt.Errorf("the data of %s still exceeds etcd's quota", m.Name), "raise etcd.quota in the inventory, and repeat the command"))
 		}
 	}
 	if len(errs) > 0 || !full {
 		return errors.Join(errs...)
 	}
-	return etcdctl(members[0], "alarm", "disarm")
+	return kube.Poll(ctx, kube.ReadyTimeout, func() error { return etcdctl(members[0], "alarm", "disarm") })
 }

@@ -7,7 +7,6 @@ import (
 	"testing"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube/kubetest"
 )
 
@@ -27,7 +26,8 @@ func TestDefragmentationSparesTheLeaderAndClearsOnlyNoSpace(t *testing.T) {
 			did = append(did, c.Args[slices.Index(c.Args, "exec")+1]+" "+strings.Join(c.Args[slices.Index(c.Args, "--command-timeout=10m")+1:], " "))
 			return hosttest.Result{}
 		})
-		if Defragment(t.Context(), kube.NewClient(kubetest.Planes(f)), func(string) {}) != nil {
+		inv, hosts, _ := kubetest.Planes(f)
+		if Defragment(t.Context(), inv, hosts, func(string) {}) != nil {
 			did = append(did, "failed")
 		}
 		if got := strings.Join(did, "; "); got != want {

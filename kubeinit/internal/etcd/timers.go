@@ -87,15 +87,20 @@ func (e *etcdTimers) Apply(ctx context.Context, h host.Host, log func(string)) e
 	if _, err := journal.From(ctx); err != nil {
 		return err
 	}
+	if err := e.api.CheckEtcd(ctx); err != nil {
+		return err
+	}
+	return e.set(ctx, h)
+}
+
+// set is Apply for a caller that knows that the member may restart.
+func (e *etcdTimers) set(ctx context.Context, h host.Host) error {
 	text, err := h.ReadFile(ctx, manifestFile)
 	if err != nil {
 		return err
 	}
-	manifest, _, err := e.amended(string(text))
-	if err != nil {
-		return err
-	}
-	if err := e.api.CheckEtcd(ctx); err != nil {
+	manifest, changes, err := e.amended(string(text))
+	if err != nil || len(changes) == 0 {
 		return err
 	}
 	if err := h.WriteFile(ctx, newManifest, []byte(manifest), 0o600); err != nil {

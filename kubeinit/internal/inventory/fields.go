@@ -3,7 +3,10 @@ package inventory
 import (
 	"net/netip"
 	"regexp"
+	"strings"
+	"time"
 
+	"filippo.io/age"
 	"go.yaml.in/yaml/v3"
 
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
@@ -24,6 +27,9 @@ const (
 	wantVersion = "1.34, 1.35, 1.36 or 1.37, with or without a patch, such as 1.37 or 1.37.2"
 	wantJump    = "the name of a host, or user@address:port"
 	wantTaint   = "key=value:Effect or key:Effect, where Effect is NoSchedule, PreferNoSchedule or NoExecute"
+	wantKey     = "an age public key, which begins with age1, as age-keygen -y KEYFILE prints it"
+
+	wantBackupDirectory = "an absolute path of letters, digits and \"._-\", outside the directories that reset empties, such as /mnt/backups"
 )
 
 // These values are written to unit files and source lists without quoting.
@@ -70,12 +76,14 @@ func (p *parser) cluster(n *yaml.Node, field string, c *Cluster) {
 		}),
 		yamldoc.Optional("cni", func(n *yaml.Node, f string) { p.cni(n, f, &c.CNI) }),
 		yamldoc.Optional("etcd", func(n *yaml.Node, f string) {
-			p.Mapping(n, f, "\"heartbeat:\", \"election:\" or \"acceptSlow:\" below it",
+			p.Mapping(n, f, "\"heartbeat:\", \"election:\", \"acceptSlow:\" or \"quota:\" below it",
 				yamldoc.Optional("heartbeat", p.duration(&c.Etcd.Heartbeat, "120ms")),
 				yamldoc.Optional("election", p.duration(&c.Etcd.Election, "1200ms")),
 				yamldoc.Optional("acceptSlow", p.Bool(&c.Etcd.AcceptSlow)),
+				yamldoc.Optional("quota", yamldoc.Parsed(&p.Reader, &c.Etcd.Quota, "a size from 16Mi to 100Gi, such as 8Gi", parseQuota)),
 			)
 		}),
+		yamldoc.Optional("backup", func(n *yaml.Node, f string) { c.Backup = p.backup(n, f) }),
 		yamldoc.Optional("allowCgroupV1", p.Bool(&c.AllowCgroupV1)),
 		yamldoc.Optional("kubeProxy", func(n *yaml.Node, f string) {
 			p.Mapping(n, f, "\"mode:\" or settings of conntrack below it",
@@ -92,6 +100,33 @@ func (p *parser) cluster(n *yaml.Node, field string, c *Cluster) {
 		yamldoc.Optional("kubelet", p.options(kubeletOptions, &c.Kubelet)),
 	)
 	p.optionsFit(c, field)
+}
+
+// backup fills in the defaults.
+func (p *parser) backup(n *yaml.Node, field string) *Backup {
+	b := &Backup{Every: 24 * time.Hour, Keep: 14, Directory: "/var/backups/kubeinit"}
+	p.Mapping(n, field, "\"recipients:\" below it",
+		yamldoc.Required("recipients", "a list with "+wantKey, func(n *yaml.Node, f string) {
+			p.List(n, f, "a list of age public keys", maxNames, func(n *yaml.Node, f string) {
+				key, ok := p.Scalar(n, f, wantKey)
+				if to, err := age.ParseRecipients(strings.NewReader(key)); ok && (err != nil || len(to) != 1) {
+					p.Fault(f, "not a public key", wantKey) // the text may be a private key
+				}
+				b.Recipients = append(b.Recipients, key)
+			})
+			if len(b.Recipients) == 0 && !p.Broken(f) {
+				p.Fault(f, "no recipient", wantKey)
+			}
+		}),
+		yamldoc.Optional("every", func(n *yaml.Node, f string) {
+			if p.duration(&b.Every, "6h")(n, f); b.Every%time.Hour != 0 {
+				p.Fault(f, b.Every.String()+" is not a whole number of hours", "a duration such as 6h or 168h")
+			}
+		}),
+		yamldoc.Optional("keep", yamldoc.Number(&p.Reader, &b.Keep, 1, 10000)),
+		yamldoc.Optional("directory", p.Matched(&b.Directory, wantBackupDirectory, isBackupDirectory)),
+	)
+	return b
 }
 
 // cni reads "routes", "none" or a mapping with the file of a manifest.

@@ -71,6 +71,16 @@ type Cluster struct {
 	EncryptSecrets bool
 	// Testbed installs the Planet resource and the isolation of tenants.
 	Testbed bool `json:",omitzero"`
+	// Backup is nil without scheduled backups.
+	Backup *Backup `json:",omitzero"`
+}
+
+// Backup are the settings of the backups that each control plane saves by itself.
+type Backup struct {
+	Recipients []string // age public keys
+	Every      time.Duration
+	Keep       int
+	Directory  string // on the control planes
 }
 
 // Endpoint says who serves the endpoint of the API.
@@ -135,6 +145,8 @@ type Etcd struct {
 	Heartbeat, Election time.Duration // whole milliseconds
 	// AcceptSlow accepts round trips that etcd should not be stretched over.
 	AcceptSlow bool
+	// Quota is the size in bytes at which a database refuses writes; 0 leaves the quota unchanged.
+	Quota int64 `json:",omitzero"`
 }
 
 // The modes of kube-proxy.

@@ -211,6 +211,11 @@ func TestFaultsAreNamedWithLineFieldAndFix(t *testing.T) {
 		{"conntrack", cluster("kubeProxy: {conntrackMin: -1}"), "f:3: cluster.kubeProxy.conntrackMin: -1; want a number from 0 to 1073741824"},
 		{"worker latency", cluster("workerLatency: high"), `f:3: cluster.workerLatency: "high"; want medium, low or default`},
 
+		{"quota without unit", cluster("etcd: {quota: 8000000000}"), `f:3: cluster.etcd.quota: "8000000000"; want a size from 16Mi to 100Gi, such as 8Gi`},
+		{"backup to nobody", cluster("backup: {recipients: []}"), "f:3: cluster.backup.recipients: no recipient; want " + wantKey},
+		{"backup with a private key", cluster("backup: {recipients: [AGE-SECRET-KEY-1QQ]}"), "f:3: cluster.backup.recipients[0]: not a public key; want " + wantKey},
+		{"backup too often", cluster("backup: {recipients: [" + ageKey + "], every: 90m}"), "f:3: cluster.backup.every: 1h30m0s is not a whole number of hours; want a duration such as 6h or 168h"},
+		{"backup where reset deletes", cluster("backup: {recipients: [" + ageKey + "], directory: /var/lib/etcd/b}"), `f:3: cluster.backup.directory: "/var/lib/etcd/b"; want ` + wantBackupDirectory},
 		{"heartbeat without unit", cluster("etcd: {heartbeat: 120}"), "f:3: cluster.etcd.heartbeat: 120 has no unit; want a duration with its unit, such as 120ms"},
 		{"heartbeat in microseconds", cluster("etcd: {heartbeat: 1500us}"), "f:3: cluster.etcd.heartbeat: 1500us is not a whole number of milliseconds; want a duration with its unit, such as 120ms"},
 		{"heartbeat too short", cluster("etcd: {heartbeat: 5ms}"), "f:3: cluster.etcd.heartbeat: 5ms is not a valid heartbeat interval for etcd; want 10ms to 10s, or no heartbeat: it follows the measured round trips"},
@@ -297,6 +302,17 @@ func TestEvenControlPlanesAreAWarning(t *testing.T) {
 	want := "f:6: hosts: 2 control planes tolerate the loss of 0, the same as 1 would; want an odd number"
 	if diff := cmp.Diff(want, inv.Warnings.Error()); diff != "" {
 		t.Errorf("warnings (-want +got):\n%s", diff)
+	}
+}
+
+// ageKey is the example of age's README.
+const ageKey = "age1ql3z7hjy54pw3hyww5ayyfg7zqgvc7w3j2elw8zmrj2kg5sfn9aqmcac8p"
+
+func TestBackupAndQuotaAreRead(t *testing.T) {
+	c := mustParse(t, variant(t, "  name: lab\n", "  name: lab\n  etcd: {quota: 8Gi}\n  backup: {recipients: ["+ageKey+"]}\n")).Cluster
+	want := &Backup{Recipients: []string{ageKey}, Every: 24 * time.Hour, Keep: 14, Directory: "/var/backups/kubeinit"}
+	if diff := cmp.Diff(want, c.Backup); diff != "" || c.Etcd.Quota != 8<<30 {
+		t.Errorf("quota %d, backup (-want +got):\n%s", c.Etcd.Quota, diff)
 	}
 }
 

@@ -83,6 +83,28 @@ func (p *parser) version(out *string) yamldoc.Read {
 	}
 }
 
+var (
+	quotaForm     = regexp.MustCompile(`^([1-9][0-9]{0,5})([MG])i$`)
+	directoryForm = regexp.MustCompile(`^(/[A-Za-z0-9_][A-Za-z0-9._-]*)+$`)
+	// volatileForm matches the directories that a reset or a reboot empties.
+	volatileForm = regexp.MustCompile(`^/(var/lib/(kubeinit|kubelet|etcd|containerd)|etc/kube(rnetes|init)|(var/)?run|tmp|dev|proc|sys)(/|$)`)
+)
+
+func isBackupDirectory(text string) bool {
+	return directoryForm.MatchString(text) && !volatileForm.MatchString(text)
+}
+
+// parseQuota returns bytes. A new cluster has a database of about 5 MiB.
+func parseQuota(text string) (int64, error) {
+	if m := quotaForm.FindStringSubmatch(text); m != nil {
+		n, _ := strconv.ParseInt(m[1], 10, 64) // the form has only digits
+		if n <<= map[string]int{"M": 20, "G": 30}[m[2]]; n >= 16<<20 && n <= 100<<30 {
+			return n, nil
+		}
+	}
+	return 0, strconv.ErrRange
+}
+
 // count reads a number of connections. 0 means something to kube-proxy: leave
 // the kernel's value alone.
 func (p *parser) count(out **int) yamldoc.Read {

@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"strconv"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
@@ -72,6 +74,41 @@ func Poll(ctx context.Context, timeout time.Duration, check func() error) error 
 			return ctx.Err()
 		}
 	}
+}
+
+// StaticPod is a control-plane component with the port that it listens on, and the phase of kubeadm init that writes its
+// manifest.
+type StaticPod struct {
+	Name  string
+	Port  int
+	Phase []string
+}
+
+// StaticPods are in the order of a restart. kubeadm does not allow other ports.
+var StaticPods = []StaticPod{
+	{"etcd", 2379, []string{"etcd", "local"}},
+	{"kube-apiserver", kubeadm.APIPort, []string{"control-plane", "apiserver"}},
+	{"kube-controller-manager", 10257, []string{"control-plane", "controller-manager"}},
+	{"kube-scheduler", 10259, []string{"control-plane", "scheduler"}},
+}
+
+// Wait waits until the pod listens, and the API server of its host is ready.
+func (p StaticPod) Wait(ctx context.Context, of *inventory.Host, h host.Host) error {
+	if err := WaitListening(ctx, ReadyTimeout, h, p.Port); err != nil {
+		return cli.Hint(err, "on "+h.Name()+": journalctl -u kubelet")
+	}
+	return WaitReady(ctx, ReadyTimeout, of, h)
+}
+
+// WaitListening waits until a process listens on a TCP port.
+func WaitListening(ctx context.Context, timeout time.Duration, h host.Host, port int) error {
+	return Poll(ctx, timeout, func() error {
+		_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", ListensFunc + `listens "$1"`, "kubeinit-listen", strconv.Itoa(port)}})
+		if _, ran := errors.AsType[*host.ExitError](err); ran {
+			return fmt.Errorf("%s: nothing listens on port %d", h.Name(), port)
+		}
+		return err
+	})
 }
 
 // WaitReady waits until the API server on the control plane h is ready, and with it its

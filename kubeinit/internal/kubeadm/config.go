@@ -62,6 +62,8 @@ type Cluster struct {
 	// Heartbeat and Election are the timers of etcd, in whole milliseconds; 0
 	// leaves etcd's own.
 	Heartbeat, Election time.Duration
+	// EtcdQuota is in bytes; 0 leaves the quota unchanged.
+	EtcdQuota int64
 	// EtcdSANs are further names and addresses of the etcd members.
 	EtcdSANs []string
 	// RTT is the largest median round trip between any two hosts; time-outs grow
@@ -239,7 +241,7 @@ func (c Cluster) configuration() clusterConfiguration {
 		// The ranges of the nodes come from the plan, not from the controller.
 		ControllerManager: component{ExtraArgs: []arg{{"allocate-node-cidrs", "false"}}},
 	}
-	if c.Heartbeat > 0 || c.Election > 0 || len(c.EtcdSANs) > 0 {
+	if len(c.etcdArgs()) > 0 || len(c.EtcdSANs) > 0 {
 		sans := distinct(c.EtcdSANs)
 		out.Etcd = &etcd{Local: localEtcd{ExtraArgs: c.etcdArgs(), ServerCertSANs: sans, PeerCertSANs: sans}}
 	}
@@ -260,6 +262,9 @@ func (c Cluster) etcdArgs() []arg {
 	}
 	if c.Election > 0 {
 		out = append(out, arg{"election-timeout", strconv.FormatInt(c.Election.Milliseconds(), 10)})
+	}
+	if c.EtcdQuota > 0 {
+		out = append(out, arg{"quota-backend-bytes", strconv.FormatInt(c.EtcdQuota, 10)})
 	}
 	return out
 }

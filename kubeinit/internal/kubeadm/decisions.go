@@ -31,6 +31,7 @@ func ClusterOf(inv *inventory.Inventory, d plan.Decisions) (Cluster, error) {
 		ImageRepository: c.ImageRepository,
 		Heartbeat:       d.EtcdHeartbeat,
 		Election:        d.EtcdElection,
+		EtcdQuota:       c.Etcd.Quota,
 		RTT:             d.RTT,
 		AllowCgroupV1:   c.AllowCgroupV1,
 		KubeProxy:       c.KubeProxy,

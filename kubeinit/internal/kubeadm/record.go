@@ -12,7 +12,7 @@ import (
 // Difference is a setting that a cluster's record has otherwise than is decided.
 type Difference struct{ What, From, To string }
 
-// EtcdFlags are the flags of etcd's timers, with their values.
+// EtcdFlags are the flags of etcd's timers and quota, with their values.
 func (c Cluster) EtcdFlags() map[string]string {
 	flags := map[string]string{}
 	for _, a := range c.etcdArgs() {

@@ -13,8 +13,7 @@ import (
 
 	"go.yaml.in/yaml/v3"
 
-	"github.com/planetmesh/planetmesh/internal/atomicfile"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/outfile"
+	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
 )
 
@@ -79,12 +78,12 @@ func Save(file string, issued []byte) (context string, err error) {
 	if err != nil {
 		return "", err
 	}
-	return context, outfile.Write(file, 0o600, func(old io.Reader) error {
+	return context, outfile.Replace(file, text, 0o600, func(old io.Reader) error {
 		if now, err := io.ReadAll(io.LimitReader(old, maxSize)); err != nil || !bytes.Equal(now, seen) {
 			return errors.New("another program is changing it")
 		}
 		return nil
-	}, atomicfile.Bytes(text))
+	})
 }
 
 // TenantGuard accepts only an earlier kubeconfig of one tenant. A tenant's file is handed out, so it is never merged.

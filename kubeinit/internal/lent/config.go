@@ -43,7 +43,7 @@ func NewConfig(inv *inventory.Inventory, d plan.Decisions, name string) Config {
 	labels[Label] = "true"
 
 	view := inventory.Inventory{Cluster: inv.Cluster}
-	view.Cluster.APIServer, view.Cluster.Kubelet, view.Cluster.Bundle, view.Cluster.ExternalNames = nil, nil, "", nil
+	view.Cluster.APIServer, view.Cluster.Kubelet, view.Cluster.Bundle, view.Cluster.ExternalNames, view.Cluster.Backup = nil, nil, "", nil, nil
 	blocks, ranges := maps.Clone(d.PodBlocks), map[string]netip.Prefix{name: n.Pods}
 	for _, s := range inv.Sites {
 		view.Sites = append(view.Sites, inventory.Site{Name: s.Name, Prefixes: s.Prefixes, Mesh: s.Mesh})

@@ -2,8 +2,10 @@ package status
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"fmt"
+	"io/fs"
 	"slices"
 	"strings"
 	"sync"
@@ -13,7 +15,9 @@ import (
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
@@ -43,6 +47,7 @@ type checker struct {
 // findings judges a cluster. If the API answers, it also tests the add-ons and the network.
 func findings(ctx context.Context, c Config, api *kube.Client, s *Cluster) []preflight.Finding {
 	k := &checker{Config: c, api: api, state: s, findings: []preflight.Finding{}}
+	k.hosts(ctx)
 	for _, n := range s.Nodes {
 		k.certificates(n)
 		k.node(n)
@@ -62,14 +67,19 @@ func findings(ctx context.Context, c Config, api *kube.Client, s *Cluster) []pre
 	return k.findings
 }
 
-func (k *checker) add(id string, severity preflight.Severity, host, text, fix string) {
+func (k *checker) add(id string, severity preflight.Severity, name, text, fix string) {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.findings = append(k.findings, preflight.Finding{ID: id, Severity: severity, Hosts: strings.Fields(host), Text: text, Fix: fix})
+	k.findings = append(k.findings, preflight.Finding{ID: id, Severity: severity, Hosts: strings.Fields(name), Text: text, Fix: fix})
 }
 
 // kubeinit returns a command line for this cluster.
-func (k *checker) kubeinit(command string) string { return "kubeinit " + command + " -f " + k.File }
+func (k *checker) kubeinit(command string) string {
+	return "kubeinit " + command + " -f " + host.Quote(k.File)
+}
+
+// comment precedes advice at the end of a fix, so that a shell can run the whole line.
+const comment = "   # "
 
 func (k *checker) certificates(n Node) {
 	if n.unread != nil {
@@ -102,7 +112,7 @@ func (k *checker) node(n Node) {
 	case k.state.Problem == "" && !n.Joined:
 		k.add("node-missing", fault, n.Name, n.Name+" is not a node", k.kubeinit("apply"))
 	case n.Joined && !n.Ready:
-		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready", n.Name), "on "+n.Name+": systemctl start containerd kubelet; journalctl -u kubelet -n 20")
+		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready", n.Name), "on "+n.Name+": systemctl restart containerd kubelet"+comment+"if that fails: journalctl -u kubelet -n 20")
 	}
 	if n.EndpointError != "" && n.Joined {
 		k.add("api-unreachable", fault, n.Name, "the API does not answer on "+n.Name+": "+n.EndpointError, k.kubeinit("check"))
@@ -111,13 +121,13 @@ func (k *checker) node(n Node) {
 		k.add("node-pressure", fault, n.Name, fmt.Sprintf("node %s has the condition %s, and evicts pods", n.Name, p), "free that resource on "+n.Name+": kubectl describe node "+n.Name)
 	}
 	for _, name := range n.down {
-		k.add("component-down", fault, n.Name, fmt.Sprintf("%s on %s is not healthy", name, n.Name), podLog(n.Name, name))
+		k.add("component-down", fault, n.Name, fmt.Sprintf("%s on %s is not healthy", name, n.Name), k.repairPod(n.Name, name))
 	}
 }
 
-// podLog returns the commands that show why a static pod does not run.
-func podLog(host, pod string) string {
-	return fmt.Sprintf("on %s: ls %s/manifests/%s.yaml; tail /var/log/pods/kube-system_%[3]s-*/*/*.log", host, kube.Dir, pod)
+// repairPod is the fix for a static pod that does not run.
+func (k *checker) repairPod(name, pod string) string {
+	return k.kubeinit("apply") + comment + fmt.Sprintf("restores a missing manifest and the inventory's flags; other causes are in /var/log/pods/kube-system_%s-* on %s", pod, name)
 }
 
 func (k *checker) etcd() {
@@ -129,9 +139,10 @@ func (k *checker) etcd() {
 			k.add("etcd-member", fault, m.Name, fmt.Sprintf("the etcd member %s has not finished joining", strings.TrimSpace(m.Name+" "+m.ID)), k.kubeinit("apply"))
 		case !m.Answers:
 			k.add("etcd-member", fault, m.Name, fmt.Sprintf("the etcd member %s does not answer", m.Name),
-				podLog(m.Name, "etcd")+"; if the host is lost: "+k.kubeinit("reset")+" --dead "+m.Name)
+				k.repairPod(m.Name, "etcd")+"; if the host is lost: "+k.kubeinit("reset")+" --dead "+m.Name)
 		case m.Size > m.Quota/100*quotaNotice:
-			k.add("etcd-size", warning, m.Name, fmt.Sprintf("the etcd database of %s has %d bytes, of which %d are in use, and a quota of %d", m.Name, m.Size, m.InUse, m.Quota), k.kubeinit("etcd defrag"))
+			k.add("etcd-size", warning, m.Name, fmt.Sprintf("the etcd database of %s has %d bytes, of which %d are in use, and a quota of %d", m.Name, m.Size, m.InUse, m.Quota),
+				k.kubeinit("etcd defrag")+comment+"if most of the database is in use, raise etcd.quota in the inventory")
 		}
 	}
 	slices.Sort(alarms)
@@ -176,7 +187,25 @@ func (k *checker) addons(ctx context.Context) {
 	}
 }
 
-// network runs the network tests of apply between the nodes that are ready, with the kubeinit that apply has left there.
+// provide returns the path of a program on a host. If apply has not installed the program, provide uploads a copy under a
+// name of its own, on which no concurrent apply can come to depend.
+func provide(ctx context.Context, h host.Host, p steps.Program) (string, error) {
+	if p.Open == nil {
+		return "", errors.New("this workstation has no kubeinit for the node's CPU architecture")
+	}
+	if _, err := h.Stat(ctx, p.Path()); !errors.Is(err, fs.ErrNotExist) {
+		return p.Path(), err
+	}
+	content, err := p.Open()
+	if err != nil {
+		return "", err
+	}
+	defer content.Close()
+	file := journal.Dir + "/status-" + rand.Text()
+	return file, h.Upload(ctx, file, content, p.Size, 0o700)
+}
+
+// network runs the network tests of apply between the nodes that are ready.
 func (k *checker) network(ctx context.Context) {
 	if k.Decisions == nil {
 		k.add("not-checked", warning, "", "the pod network and DNS were not tested: no control plane has "+kube.DecisionsFile, k.kubeinit("apply"))
@@ -186,10 +215,18 @@ func (k *checker) network(ctx context.Context) {
 	for _, n := range k.state.Nodes {
 		switch {
 		case !n.Ready || !n.Listed || n.EndpointError != "":
-		case n.program == "" || !k.Decisions.NodeRanges[n.Name].IsValid():
+		case !k.Decisions.NodeRanges[n.Name].IsValid():
 			k.add("not-checked", warning, n.Name, "the pod network and DNS were not tested on "+n.Name+", which apply has not finished", k.kubeinit("apply"))
 		default:
-			programs[n.Name] = n.program
+			h := k.Hosts[n.Name]
+			file, err := provide(ctx, h, k.Programs[n.Name])
+			if err != nil {
+				k.add("not-checked", warning, n.Name, fmt.Sprintf("the pod network and DNS were not tested on %s: %v", n.Name, err), k.kubeinit("apply"))
+				continue
+			}
+			if programs[n.Name] = file; file != k.Programs[n.Name].Path() {
+				defer h.Remove(context.WithoutCancel(ctx), file) //nolint:errcheck // reset removes a copy that stays
+			}
 		}
 	}
 	inv := *k.Inventory
@@ -209,7 +246,7 @@ func (k *checker) addErrors(id string, err error) {
 			k.addErrors(id, one)
 		}
 	} else if hinted, ok := errors.AsType[*cli.Error](err); ok {
-		k.add(id, fault, "", err.Error(), k.kubeinit("apply")+"; if that fails: "+hinted.Hint)
+		k.add(id, fault, "", err.Error(), k.kubeinit("apply")+comment+"if that fails: "+hinted.Hint)
 	} else if err != nil {
 		k.add(id, fault, "", err.Error(), k.kubeinit("apply"))
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube/kubetest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
 const day = 24 * time.Hour
@@ -40,12 +41,19 @@ func (s *scripted) members(fields, more string) {
 	s.on("kubectl * endpoint status *", `[{"Status":{"header":{"member_id":1}}},{"Status":{"header":{"member_id":2}`+fields+`}}`+more+`]`)
 }
 
+func (s *scripted) backedUp(output string) {
+	s.Inventory.Cluster.Backup = &inventory.Backup{Every: day}
+	s.on("sh -c * kubeinit-status*", output)
+}
+
 const third = `,{"Status":{"header":{"member_id":3}}}`
 
 func healthy(t *testing.T) *scripted {
 	in := kubetest.Reference(t, nil)
 	s := &scripted{t: t, Config: Config{File: "cluster.yaml", Inventory: in.Inventory, Hosts: in.Hosts, Decisions: &in.Decisions}}
+	s.Programs = map[string]steps.Program{}
 	for _, h := range in.Inventory.Nodes() {
+		s.Programs[h.Name] = steps.Program(kubetest.Program())
 		s.nodes = append(s.nodes, `{"metadata":{"name":"`+h.Name+`"},"status":{"conditions":[{"type":"Ready","status":"True"}]}}`)
 		if h.Is(inventory.ControlPlane) {
 			s.Hosts[h.Name] = kubetest.NewPlane(t, h.Name)
@@ -58,8 +66,8 @@ func healthy(t *testing.T) *scripted {
 	s.on("kubectl * member list -w json", `{"members":[{"ID":1,"name":"master01"},{"ID":2,"name":"master02"},{"ID":3,"name":"master03"}]}`)
 	s.members("", third)
 	s.on("sh -c * kubeinit-certificates *", "")
-	s.on("sh -c ls -t *", "/bin/kubeinit\n")
-	s.on("/bin/kubeinit agent prove", `{"version":1,"faults":[]}`)
+	s.on("sh -c * kubeinit-status*", "")
+	s.on("* agent prove", `{"version":1,"faults":[]}`)
 	return s
 }
 
@@ -81,7 +89,7 @@ func TestEachFaultIsNamedWithItsFix(t *testing.T) {
 		"etcd nearly full": {func(s *scripted) { s.members(`,"dbSize":1900000000`, third) }, "warning etcd-size", "etcd defrag"},
 		"scheduler": {func(s *scripted) {
 			s.Hosts["master03"].(*hosttest.Fake).On("kubectl *:10259 *", kubetest.Exits(1, "refused"))
-		}, "fault component-down kube-scheduler on master03", "kube-scheduler.yaml"},
+		}, "fault component-down kube-scheduler on master03", "kubeinit apply -f cluster.yaml   # "},
 		"disk": {func(s *scripted) {
 			s.nodes[3] = strings.Replace(s.nodes[3], "[", `[{"type":"DiskPressure","status":"True"},`, 1)
 		}, "fault node-pressure node node01", "describe node"},
@@ -97,7 +105,13 @@ func TestEachFaultIsNamedWithItsFix(t *testing.T) {
 		"pod network": {func(s *scripted) {
 			s.Hosts["node03"].(*hosttest.Fake).OnOutput("* agent prove", `{"version":1,"faults":[{"what":"echo","peer":"node01","text":"no reply"}]}`)
 		}, "fault pod-network node node03", "podnet check"},
-		"no program": {func(s *scripted) { s.on("sh -c ls -t *", "") }, "warning not-checked", "kubeinit apply"},
+		"no program":    {func(s *scripted) { s.Programs = nil }, "warning not-checked", "kubeinit apply"},
+		"timer":         {func(s *scripted) { s.on("sh -c * kubeinit-status*", "disabled kubeinit-certs.timer\n") }, "fault unit-down kubeinit-certs.timer on ", ": systemctl enable --now kubeinit-certs.timer"},
+		"forwarding":    {func(s *scripted) { s.on("sh -c * kubeinit-status*", "network IP forwarding is off\n") }, "fault pod-network", "kubeinit apply"},
+		"load balancer": {func(s *scripted) { delete(s.Hosts, "lb") }, "fault host-unreachable lb", "switch lb on"},
+		"recent backup": {inject: func(s *scripted) { s.backedUp("backup 90000\n") }},
+		"old backup":    {func(s *scripted) { s.backedUp("backup 100000\n") }, "fault backup-overdue the last backup of master01 is 28 hours", "systemctl start kubeinit-backup"},
+		"no backup":     {func(s *scripted) { s.backedUp("") }, "fault backup-overdue master01", "kubeinit apply"},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := healthy(t)
@@ -111,6 +125,9 @@ func TestEachFaultIsNamedWithItsFix(t *testing.T) {
 			}
 			if err != nil || !strings.HasPrefix(got, tt.want) || (got == "") != (tt.want == "") || !strings.Contains(fix, tt.fix) {
 				t.Errorf("%s: %+v, %v", name, state.Findings, err)
+			}
+			if files := fmt.Sprint(s.Hosts["node01"].(*hosttest.Fake).Files()); strings.Contains(files, "status-") {
+				t.Errorf("%s: status leaves its program: %s", name, files)
 			}
 		})
 	}

@@ -61,7 +61,6 @@ type Node struct {
 	unread    error    // why expiries are incomplete
 	down      []string // the control-plane components that are not healthy
 	pressures []string // conditions such as DiskPressure
-	program   string   // the newest kubeinit on the host; empty if there is none
 }
 
 // Config names the cluster to read.
@@ -70,9 +69,11 @@ type Config struct {
 	Inventory *inventory.Inventory
 	Hosts     map[string]host.Host // the reachable hosts
 	Decisions *plan.Decisions      // nil if the cluster has none
+	// Programs are the builds of this kubeinit for the nodes.
+	Programs map[string]steps.Program
 }
 
-// Read queries the hosts and the API, and changes nothing.
+// Read queries the hosts and the API. A node that lacks this kubeinit gets a copy for the time of the network tests.
 func Read(ctx context.Context, c Config) (s Cluster, err error) {
 	a := kube.NewClient(c.Inventory, c.Hosts, "")
 	s = Cluster{Version: Version, Nodes: []Node{}, Members: []etcd.Member{}}
@@ -139,8 +140,6 @@ func (n *Node) inspect(ctx context.Context, of *inventory.Host, h host.Host) {
 			n.Certificate = c.NotAfter
 		}
 	}
-	out, _ := h.Run(ctx, host.Command{Args: []string{"sh", "-c", "ls -t " + steps.ProgramDir + "/kubeinit-* | head -n 1"}}) // an empty result gets a finding
-	n.program = strings.TrimSpace(out.Stdout)
 	if _, err := h.Stat(ctx, kube.AdminConf); err != nil || !of.Is(inventory.ControlPlane) {
 		return
 	}

@@ -67,6 +67,7 @@ func LentNode(in Input) ([]phase.Step, error) {
 	b.steps = append(b.steps, limits...) // before the pod network, with which the node gets pods
 	b.nodeNetwork(h)
 	b.steps.Add(phase.Policy, h.Name, "node", b.nodeObject(h), joined)
+	b.timers(h)
 	return b.steps, b.Err()
 }
 

@@ -74,7 +74,7 @@ func (k *kubeletOptions) Observe(ctx context.Context, h host.Host) ([]phase.Chan
 // KubeletConfiguration.
 const (
 	kubeletWait = time.Minute
-	kubeletPort = "10248"
+	kubeletPort = 10248
 )
 
 // Apply writes the file and restarts the kubelet; pods keep running. If the kubelet does not
@@ -119,13 +119,7 @@ func restartWith(ctx context.Context, h host.Host, config []byte) error {
 	if err := kube.RestartKubelet(ctx, h, nil); err != nil {
 		return err
 	}
-	return kube.Poll(ctx, kubeletWait, func() error {
-		_, err := h.Run(ctx, host.Command{Args: []string{"sh", "-c", kube.ListensFunc + `listens "$1"`, "kubeinit-listen", kubeletPort}})
-		if _, ran := errors.AsType[*host.ExitError](err); ran {
-			return fmt.Errorf("%s: the kubelet's health port is not listening", h.Name())
-		}
-		return err
-	})
+	return kube.WaitListening(ctx, kubeletWait, h, kubeletPort)
 }
 
 // Verify observes again.

@@ -1,7 +1,6 @@
 package steps
 
 import (
-	"path"
 	"slices"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
@@ -39,7 +38,7 @@ func (b *Builder) DecisionsMap(text []byte) phase.Action {
 
 // policy sets what only an administrator can, when all control planes have joined:
 // before, it would only slow them down.
-func (b *Builder) policy() {
+func (b *Builder) policy(secrets *credentials) {
 	text := b.Decisions()
 	planes := b.controlPlanes()
 	first, last := planes[0], b.joined(planes[len(planes)-1])
@@ -51,7 +50,8 @@ func (b *Builder) policy() {
 	}
 	b.steps.Add(phase.Policy, first.Name, "kube-dns", b.ZoneLocalDNS(), last)
 	b.networkPolicy(last)
-	b.leader(b.reconfigureOptions(b.reconfigure())) // after the others, because a restarting member gives up leadership
+	b.reconfigured = b.reconfigureOptions(b.reconfigure(b.repairManifests(secrets)))
+	b.leader(b.reconfigured) // after the others, because a restarting member gives up leadership
 	// The scheduler spreads the replicas over the nodes that are ready then.
 	dns := b.CoreDNS()
 	if b.in.Inventory.Cluster.CNI.Mode != inventory.CNINone {
@@ -59,20 +59,7 @@ func (b *Builder) policy() {
 	}
 	b.steps.Add(phase.Policy, first.Name, "coredns", dns, append(nodes, string(phase.PodNet)+"/")...)
 	b.testbed(last)
-	for i, h := range planes {
-		b.renewalTimer(h, i)
+	for _, h := range b.in.Inventory.Nodes() {
+		b.timers(h)
 	}
-}
-
-// renewalTimer lets a control plane renew its certificates without the workstation.
-func (b *Builder) renewalTimer(h *inventory.Host, index int) {
-	p, last := b.in.Program(h.Name), b.joined(h)
-	if b.in.Inventory.Cluster.Endpoint == inventory.EndpointHAProxy { // otherwise the API proxy has installed the program
-		last = b.steps.Add(phase.Policy, h.Name, "program", action.Upload{Path: p.Path(), SHA256: p.SHA256, Size: p.Size, Open: p.Open, Once: true}, last)
-	}
-	files := certs.TimerFiles(p.Path(), b.cluster.Name, h, index)
-	for _, f := range files {
-		last = b.steps.Add(phase.Policy, h.Name, path.Base(f.Path), f, last)
-	}
-	b.steps.Add(phase.Policy, h.Name, "certs", action.Unit{Name: certs.Timer, Files: files, Enabled: action.Yes, Active: action.Yes}, last)
 }

@@ -75,16 +75,10 @@ func (r *kubeadmConfig) Verify(ctx context.Context, h host.Host) error {
 func (*kubeadmConfig) Undo(context.Context, host.Host) error { return nil }
 
 // reconfigure applies the current decisions to running control planes, one at a time: etcd's
-// timers and the API server's certificate names. It returns the last step.
-func (b *Builder) reconfigure() string {
-	last := ""
+// timers and quota, and the API server's certificate names. It begins after the step last, and returns its own last step.
+func (b *Builder) reconfigure(last string) string {
 	for _, h := range b.controlPlanes() {
-		needs := []string{b.joined(h)}
-		if last != "" {
-			needs = append(needs, last)
-		}
-		timers := etcd.SetTimers(b.api, h, b.cluster.EtcdFlags())
-		last = b.steps.Add(phase.Policy, h.Name, "etcd-timers", timers, needs...)
+		last = b.steps.Add(phase.Policy, h.Name, "etcd-timers", etcd.SetTimers(b.api, h, b.cluster.EtcdFlags()), b.joined(h), last)
 		b.steps.Last().Exclusive = true
 		if len(b.in.Inventory.Cluster.ExternalNames) > 0 {
 			names := certs.AddNames(b.cluster, b.node(h), b.in.Inventory.Cluster.ExternalNames)

@@ -88,6 +88,8 @@ type Builder struct {
 	backup  *backup.Backup // nil unless the cluster is restored
 	steps   phase.List
 	errs    []error
+	// reconfigured is the last step that restarts a control-plane component.
+	reconfigured string
 
 	dnsReplaced atomic.Bool // see dnsSpread
 }
@@ -106,9 +108,10 @@ func All(in Input) ([]phase.Step, error) {
 		}
 	}
 	b.decide()
-	b.join(b.initialise())
+	secrets := b.initialise()
+	b.join(secrets)
 	b.podNetwork()
-	b.policy()
+	b.policy(secrets)
 	b.steps = b.WithLentNodes(b.WithVerification(b.withoutSkipped(b.steps)))
 	if err := b.Err(); err != nil {
 		return nil, err

@@ -30,6 +30,7 @@ type Status struct {
 	Used      Amounts `json:"used"`
 	// Objects are the numbers of objects that the quota counts, by the quota's names.
 	Objects map[string]string `json:"-"`
+	UID     string            `json:"-"` // of the namespace
 }
 
 // List returns all tenants, ordered by name.
@@ -61,7 +62,7 @@ func statusOf(namespace, quota object, now time.Time) Status {
 	used := quota.Status.Used
 	s := Status{
 		Tenant:    Tenant{Name: namespace.Metadata.Labels[Label], Limits: Amounts{note("cpu"), note("memory"), note("pods"), note("storage")}},
-		Namespace: namespace.Metadata.Name, Objects: used,
+		Namespace: namespace.Metadata.Name, Objects: used, UID: namespace.Metadata.UID,
 		Used: Amounts{used["limits.cpu"], used["limits.memory"], used["pods"], used["requests.storage"]},
 	}
 	var err error

@@ -6,14 +6,13 @@ import (
 	"fmt"
 	"io"
 	"os"
-	"path/filepath"
 
 	agefile "filippo.io/age"
 	"filippo.io/age/armor"
 	"github.com/spf13/cobra"
 
-	"github.com/planetmesh/planetmesh/internal/atomicfile"
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -185,14 +184,7 @@ func checkNewFile(file string) error {
 
 // createDurably creates a new file and syncs it, so that removable media can be unplugged.
 func createDurably(file string, b []byte) error {
-	f, err := os.OpenFile(file, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
-	if err != nil {
-		return cli.Hint(err, "name a new file in an existing directory")
-	}
-	if err := atomicfile.Stage(f, atomicfile.Bytes(b)); err != nil {
-		return err
-	}
-	return atomicfile.SyncDir(filepath.Dir(file))
+	return cli.Hint(outfile.Create(file, b, 0o600), "name a new file in an existing directory")
 }
 
 func decryptRootKey(cmd *cobra.Command, file string, b []byte) (none overlay.AuthorityKey, _ error) {

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/internal/version"
 	"github.com/planetmesh/planetmesh/meshd/internal/bugreport"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
@@ -61,7 +62,7 @@ each by the same pseudonym in all files; addresses of one subnet stay in one sub
 				_, err := archive.WriteTo(cmd.OutOrStdout())
 				return err
 			}
-			if err := writeNew(result.File, archive.Bytes(), 0o600); err != nil {
+			if err := outfile.Create(result.File, archive.Bytes(), 0o600); err != nil {
 				return cli.Hint(err, "name a new file in a writable directory with -o FILE")
 			}
 			result.Contents, result.Missing = report.Contents(), report.Missing()

@@ -1,17 +1,19 @@
 package command
 
 import (
+	"bytes"
 	"cmp"
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
-	"github.com/planetmesh/planetmesh/internal/atomicfile"
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/overlay"
 )
@@ -111,6 +113,7 @@ func checkSign(cmd *cobra.Command, file, keyFile string, out io.Writer) (change,
 		return change{unchanged: "the request has all its signatures already"}, nil
 	}
 	signed := request
+	shown, _ := os.ReadFile(file) // standard input is not replaced
 	encrypted, err := readPEM(cmd, keyFile, maxTicket)
 	return change{
 		effects: []string{"\nThis request is not authenticated: verify it with its sender. A signature cannot be withdrawn."},
@@ -126,7 +129,12 @@ func checkSign(cmd *cobra.Command, file, keyFile string, out io.Writer) (change,
 				_, err := io.WriteString(out, signed.Text())
 				return err
 			}
-			return atomicfile.Write(file, []byte(signed.Text()), 0o600)
+			return outfile.Replace(file, []byte(signed.Text()), 0o600, func(old io.Reader) error {
+				if now, err := io.ReadAll(io.LimitReader(old, int64(len(shown))+1)); err != nil || !bytes.Equal(now, shown) {
+					return errors.New("has changed since its request was shown")
+				}
+				return nil
+			})
 		},
 		verify: func() (string, error) {
 			if signed.Missing == request.Missing {

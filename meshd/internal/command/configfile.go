@@ -10,6 +10,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/meshd/internal/conf"
 )
 
@@ -36,7 +37,7 @@ func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) 
 	mode := os.FileMode(0o644)
 	for _, f := range append([]newFile{{filepath.Base(output), config}}, keys...) {
 		name := filepath.Join(filepath.Dir(output), f.name)
-		if err = writeNew(name, f.data, mode); errors.Is(err, os.ErrExist) {
+		if err = outfile.Create(name, f.data, mode); errors.Is(err, os.ErrExist) {
 			return cli.Hint(fmt.Errorf("%s exists already; nothing was written", name), "use another -o FILE, in an empty directory")
 		}
 		if err != nil {
@@ -48,19 +49,6 @@ func writeConfig(notes io.Writer, output string, config []byte, keys []newFile) 
 		fmt.Fprintf(notes, "wrote %s\n", name)
 	}
 	fmt.Fprintf(notes, "next: meshd check %s\n", shellWord(output))
-	return nil
-}
-
-// writeNew creates a new file, and removes it again if writing fails.
-func writeNew(name string, data []byte, mode os.FileMode) error {
-	f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, mode)
-	if err != nil {
-		return err
-	}
-	_, err = f.Write(data)
-	if err := errors.Join(err, f.Sync(), f.Close()); err != nil {
-		return errors.Join(err, os.Remove(name))
-	}
 	return nil
 }
 

@@ -12,6 +12,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
 	"github.com/planetmesh/planetmesh/meshd/internal/dataset"
 	"github.com/planetmesh/planetmesh/planet"
@@ -70,10 +71,33 @@ func renamed(p *planet.Planet, names map[string]string) (*planet.Planet, error) 
 
 // mayWrite refuses an output file that exists, unless --force was given.
 func mayWrite(file string, force bool) error {
-	if _, err := os.Lstat(file); err == nil && !force && file != stdio {
+	if file == stdio {
+		return nil
+	}
+	if _, err := os.Lstat(file); err == nil && !force {
 		return cli.Hint(fmt.Errorf("%s exists", file), "--force replaces it")
 	}
+	return outfile.Check(file, isPlanet)
+}
+
+func isPlanet(old io.Reader) error {
+	text, err := io.ReadAll(io.LimitReader(old, planet.MaxSize+1))
+	if _, parseErr := planet.Parse("", text); err != nil || parseErr != nil {
+		return errors.New("is not a valid planet file")
+	}
 	return nil
+}
+
+// savePlanet writes a planet file that meshd can read again. With replace, it replaces another planet file.
+func savePlanet(file string, p *planet.Planet, replace bool) error {
+	text, guard := p.Text(), outfile.Never
+	if _, err := planet.Parse(file, text); err != nil {
+		return fmt.Errorf("not written: %w", err)
+	}
+	if replace {
+		guard = isPlanet
+	}
+	return outfile.Replace(outfile.Resolve(file), text, 0o644, guard)
 }
 
 func printNotes(cmd *cobra.Command, notes []string) {

@@ -101,8 +101,8 @@ func (i *planetImport) run(cmd *cobra.Command, files []string) error {
 		_, err := cmd.OutOrStdout().Write(text)
 		return err
 	}
-	if err := p.Save(i.output); err != nil {
-		if len(p.Text()) > planet.MaxSize { // Save does not know the flags that help
+	if err := savePlanet(i.output, p, i.force); err != nil {
+		if len(p.Text()) > planet.MaxSize { // savePlanet does not know the flags that help
 			return dataset.ErrTooLarge
 		}
 		return err

@@ -130,5 +130,7 @@ func (r *recording) save(cmd *cobra.Command, p *planet.Planet) error {
 		_, err := cmd.OutOrStdout().Write(p.Text())
 		return err
 	}
-	return p.Save(r.file)
+	err = savePlanet(r.file, p, r.force)
+	r.force = r.force || err == nil // the file is now this recording's
+	return err
 }

@@ -26,6 +26,12 @@ cluster:
     # heartbeat: 120ms     # default: both follow the measured round trips
     # election: 1200ms
     acceptSlow: false      # default; true builds etcd over more than 100 ms
+    # quota: 8Gi           # default: unchanged, at first 2Gi
+  # backup:                # each control plane saves encrypted backups; default: none
+  #   recipients: [age1...]
+  #   every: 24h           # default
+  #   keep: 14             # default
+  #   directory: /var/backups/kubeinit   # default
   allowCgroupV1: false     # default
   kubeProxy:
     mode: nftables         # default; iptables for kernels before 5.13

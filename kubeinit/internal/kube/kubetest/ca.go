@@ -20,8 +20,14 @@ type CA struct {
 	cert *x509.Certificate
 }
 
-// NewCA returns a CA with a new key.
+// NewCA returns a CA with a new key, which expires in an hour.
 func NewCA(t *testing.T) *CA {
+	t.Helper()
+	return NewCAFor(t, time.Hour)
+}
+
+// NewCAFor is NewCA with another lifetime.
+func NewCAFor(t *testing.T, lifetime time.Duration) *CA {
 	t.Helper()
 	a := &CA{t: t}
 	var err error
@@ -30,7 +36,7 @@ func NewCA(t *testing.T) *CA {
 	}
 	a.cert = &x509.Certificate{
 		SerialNumber: big.NewInt(1), Subject: pkix.Name{CommonName: "kubernetes"}, IsCA: true, BasicConstraintsValid: true,
-		KeyUsage: x509.KeyUsageCertSign, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(time.Hour),
+		KeyUsage: x509.KeyUsageCertSign, NotBefore: time.Now().Add(-time.Hour), NotAfter: time.Now().Add(lifetime),
 	}
 	a.cert = a.parse(a.Sign(a.cert, &a.Key.PublicKey))
 	return a

@@ -1,0 +1,120 @@
+package backup
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"filippo.io/age"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/ownership"
+)
+
+// The names of scheduled backups on a control plane.
+const (
+	// Unit names the systemd service and its timer.
+	Unit = "kubeinit-backup"
+	// ScheduleFile has a Schedule in JSON.
+	ScheduleFile = "/etc/kubeinit/backup.json"
+	// LastFile is a symbolic link to the last backup.
+	LastFile = journal.Dir + "/last-backup"
+)
+
+// TimeLayout is the time in the name of a backup.
+const TimeLayout = "20060102T150405Z"
+
+// Schedule is what a control plane needs to save backups by itself. It has no secret.
+type Schedule struct {
+	inventory.Backup
+	Cluster, Host string
+	Address       netip.Addr
+
+	changed time.Time // when the settings were written
+}
+
+// ReadSchedule reads a ScheduleFile.
+func ReadSchedule(file string) (s Schedule, err error) {
+	info, statErr := os.Stat(file)
+	text, err := os.ReadFile(file)
+	if err != nil || statErr != nil {
+		return s, errors.Join(statErr, err)
+	}
+	if err := json.Unmarshal(text, &s); err != nil || s.Keep < 1 {
+		return s, errors.Join(fmt.Errorf("%s is damaged; kubeinit apply writes it again", file), err)
+	}
+	s.changed = info.ModTime()
+	return s, nil
+}
+
+// slack keeps the random delay of the hourly timer from postponing a backup by an hour.
+const slack = 30 * time.Minute
+
+// Run saves a backup of this machine, which h is, if the backup that the link last names is old or had other settings.
+// Run then deletes the oldest backups. It needs the API, so that backups of a broken cluster never replace good backups.
+func (s Schedule) Run(ctx context.Context, h host.Host, last string, out io.Writer) error {
+	if info, err := os.Stat(last); err == nil && info.ModTime().After(s.changed) && time.Since(info.ModTime()).Abs() < s.Every-slack {
+		return nil
+	}
+	inv := &inventory.Inventory{
+		Cluster: inventory.Cluster{Name: s.Cluster},
+		Hosts:   []inventory.Host{{Name: s.Host, NodeIP: s.Address, Roles: []inventory.Role{inventory.ControlPlane}}},
+	}
+	hosts := map[string]host.Host{s.Host: h}
+	to, err := age.ParseRecipients(strings.NewReader(strings.Join(s.Recipients, "\n")))
+	if err := errors.Join(err, kube.WaitReady(ctx, time.Minute, &inv.Hosts[0], h), os.MkdirAll(s.Directory, 0o700)); err != nil {
+		return err
+	}
+	file := filepath.Join(s.Directory, fmt.Sprintf("%s-%s-%s.age", s.Cluster, s.Host, time.Now().UTC().Format(TimeLayout)))
+	info, err := Save(ctx, inv, hosts, Destination{File: file, Recipients: to})
+	if err != nil {
+		return err
+	}
+	fmt.Fprintln(out, "saved", file)
+	if err := os.Remove(last); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return errors.Join(os.Symlink(file, last), s.prune(filepath.Base(file), info.cas, out))
+}
+
+// prune keeps the backup that was just saved, and the newest of the others. It deletes only files that have this host's
+// name, and this cluster's CA in their header: the directory may be shared.
+func (s Schedule) prune(saved string, cas []string, out io.Writer) error {
+	form := regexp.MustCompile(`^` + regexp.QuoteMeta(s.Cluster+"-"+s.Host) + `-\d{8}T\d{6}Z\.age$`)
+	entries, err := os.ReadDir(s.Directory)
+	kept := 1
+	for _, e := range slices.Backward(entries) {
+		file := filepath.Join(s.Directory, e.Name())
+		if e.Name() == saved || !e.Type().IsRegular() || !form.MatchString(e.Name()) || !hasOrigin(file, cas) {
+			continue
+		}
+		if kept++; kept > s.Keep {
+			fmt.Fprintln(out, "deleting", file)
+			err = errors.Join(err, os.Remove(file))
+		}
+	}
+	return err
+}
+
+func hasOrigin(file string, cas []string) bool {
+	f, err := os.Open(file)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	found, err := readOrigin(f, nil)
+	return err == nil && ownership.SameCA(found, cas)
+}

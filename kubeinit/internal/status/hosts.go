@@ -1,0 +1,92 @@
+package status
+
+import (
+	"context"
+	"fmt"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/planetmesh/planetmesh/kubeinit/internal/backup"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/podnet"
+)
+
+// hostScript prints a line for each unit that must run and does not, for each timer whose last run failed, and for missing
+// parts of the pod network. It also prints the age of the last scheduled backup, in seconds. The arguments are further units.
+const hostScript = `[ ! -e ` + kube.KubeletConf + ` ] || set -- "$@" containerd.service kubelet.service
+for f in /etc/systemd/system/kubeinit-*.timer /etc/systemd/system/kubeinit-*.service; do
+	if grep -qs '^WantedBy=' "$f" && ! grep -q '^Type=oneshot' "$f"; then set -- "$@" "${f##*/}"; fi
+done
+for u; do
+	if ! systemctl is-active --quiet "$u"; then echo "stopped $u"; elif ! systemctl is-enabled --quiet "$u"; then echo "disabled $u"; fi
+done
+for u in kubeinit-certs.service kubeinit-backup.service; do ! systemctl is-failed --quiet $u || echo "failed $u"; done
+[ ! -e ` + kube.KubeletConf + ` ] || [ "$(cat /proc/sys/net/$family)" = 1 ] || echo "network IP forwarding is off"
+[ ! -e ` + podnet.ScriptFile + ` ] || ` + podnet.ScriptFile + ` check 2>&1 | sed 's/^podnet: /network /'
+[ ! -e ` + backup.LastFile + ` ] || echo "backup $(($(date +%s) - $(stat -L -c %Y ` + backup.LastFile + `)))"`
+
+// hosts checks the services of nodes and load balancers. The API shows a stopped kubelet only after a minute, and a stopped
+// timer only when a certificate has expired.
+func (k *checker) hosts(ctx context.Context) {
+	outputs, errs := make([]host.Output, len(k.Inventory.Hosts)), make([]error, len(k.Inventory.Hosts))
+	var wg sync.WaitGroup
+	for i, of := range k.Inventory.Hosts {
+		c := host.Command{Args: []string{"sh", "-c", hostScript, "kubeinit-status"}, Env: []string{"family=ipv4/ip_forward"}}
+		if of.NodeIP.Is6() {
+			c.Env = []string{"family=ipv6/conf/all/forwarding"}
+		}
+		if of.Is(inventory.LoadBalancer) && k.Inventory.Cluster.Endpoint == inventory.EndpointHAProxy {
+			c.Args = append(c.Args, "haproxy.service")
+		}
+		if h := k.Hosts[of.Name]; h != nil && of.InCluster() {
+			wg.Go(func() { outputs[i], errs[i] = h.Run(ctx, c) })
+		}
+	}
+	wg.Wait()
+	for i, of := range k.Inventory.Hosts {
+		switch {
+		case errs[i] != nil:
+			k.add("not-checked", warning, of.Name, fmt.Sprintf("the services of %s are unknown: %v", of.Name, errs[i]), k.kubeinit("status"))
+		case k.Hosts[of.Name] != nil:
+			k.host(&of, outputs[i].Stdout)
+		case !of.IsNode():
+			k.add("host-unreachable", fault, of.Name, of.Name+" is unreachable over SSH", "switch "+of.Name+" on, or correct its address in "+k.File)
+		}
+	}
+}
+
+// host judges the output of hostScript.
+func (k *checker) host(of *inventory.Host, output string) {
+	on, age := "on "+of.Name+": ", time.Duration(-1)
+	for line := range strings.Lines(output) {
+		switch kind, what, _ := strings.Cut(strings.TrimSpace(line), " "); kind {
+		case "stopped", "disabled":
+			k.add("unit-down", fault, of.Name, fmt.Sprintf("%s on %s is %s", what, of.Name, kind), on+"systemctl enable --now "+host.Quote(what))
+		case "failed":
+			k.add("unit-down", warning, of.Name, fmt.Sprintf("the last run of %s on %s failed", what, of.Name), on+startUnit(what))
+		case "network":
+			k.add("pod-network", fault, of.Name, fmt.Sprintf("node %s: %s", of.Name, what), k.kubeinit("apply"))
+		case "backup":
+			seconds, _ := strconv.Atoi(what) // the result of the shell's arithmetic
+			age = time.Duration(max(0, seconds)) * time.Second
+		}
+	}
+	switch b := k.Inventory.Cluster.Backup; {
+	case b == nil || !of.IsControlPlane():
+	case age < 0:
+		k.add("backup-overdue", fault, of.Name, of.Name+" has no scheduled backup", k.kubeinit("apply"))
+	case age > b.Every+backupNotice:
+		k.add("backup-overdue", fault, of.Name, fmt.Sprintf("the last backup of %s is %.0f hours old", of.Name, age.Hours()), on+startUnit(backup.Unit))
+	}
+}
+
+// backupNotice allows for two failed attempts of the hourly timer.
+const backupNotice = 3 * time.Hour
+
+func startUnit(name string) string {
+	return "systemctl start " + host.Quote(name) + comment + "if that fails: journalctl -u " + name
+}
