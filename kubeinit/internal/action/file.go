@@ -80,7 +80,7 @@ func (f File) compare(ctx context.Context, h host.Host, info host.Info) ([]phase
 // differences returns the changes of mode and owner.
 func differences(name string, info host.Info, mode fs.FileMode, uid, gid int) []phase.Change {
 	var changes []phase.Change
-	if is, shall := journal.Octal(info.Mode), journal.Octal(mode); is != shall {
+	if is, shall := host.Octal(info.Mode), host.Octal(mode); is != shall {
 		changes = append(changes, phase.Change{What: "mode of " + name, From: is, To: shall})
 	}
 	if is, shall := owner(info.UID, info.GID), owner(uid, gid); is != shall {
@@ -134,7 +134,7 @@ func (f File) write(ctx context.Context, h host.Host) error {
 	if err := run(ctx, h, nil, "chown", "--", owner(f.UID, f.GID), f.Path); err != nil {
 		return err
 	}
-	return run(ctx, h, nil, "chmod", "--", journal.Octal(f.mode()), f.Path)
+	return run(ctx, h, nil, "chmod", "--", host.Octal(f.mode()), f.Path)
 }
 
 // Verify inspects the host again.
@@ -207,7 +207,7 @@ func (d Directory) Observe(ctx context.Context, h host.Host) ([]phase.Change, er
 	info, err := h.Stat(ctx, d.Path)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
-		return []phase.Change{{What: d.String(), To: journal.Octal(d.mode()) + " " + owner(d.UID, d.GID)}}, nil
+		return []phase.Change{{What: d.String(), To: host.Octal(d.mode()) + " " + owner(d.UID, d.GID)}}, nil
 	case err != nil:
 		return nil, err
 	case !info.Mode.IsDir():
@@ -225,7 +225,7 @@ func (d Directory) Apply(ctx context.Context, h host.Host, log func(string)) err
 	if err := intent.KeepFile(ctx, d.Path); err != nil {
 		return err
 	}
-	return run(ctx, h, log, "install", "-d", "-m", journal.Octal(d.mode()), "-o", strconv.Itoa(d.UID), "-g", strconv.Itoa(d.GID), "--", d.Path)
+	return run(ctx, h, log, "install", "-d", "-m", host.Octal(d.mode()), "-o", strconv.Itoa(d.UID), "-g", strconv.Itoa(d.GID), "--", d.Path)
 }
 
 // Verify inspects the host again.

@@ -86,26 +86,19 @@ func TestWorkGoesOnWithoutTheProgram(t *testing.T) {
 	}
 }
 
-func TestAppendAddsToWhatIsThere(t *testing.T) {
+func TestFileIsWrittenAgainIfTheAgentExitsMeanwhile(t *testing.T) {
 	t.Parallel()
-	s := newSite(t)
-	h := mustStartAgent(t, open(t, s.config()))
+	// This agent answers the first request, and exits after it has read the second.
+	h := StartAgent(t.Context(), open(t, newSite(t).config()), []string{"sh", "-c", `read -r _; echo '{"id":1,"end":true}'; read -r _`})
+	if _, started := h.(*Agent); !started {
+		t.Fatal("the agent does not start")
+	}
 	name := t.TempDir() + "/f"
-	for _, text := range []string{"one\n", "two\n"} {
-		if done, err := h.Append(t.Context(), name, []byte(text)); !done || err != nil {
-			t.Fatalf("%v, %v", done, err)
-		}
+	if err := h.WriteFile(t.Context(), name, []byte("one"), 0o600); err != nil {
+		t.Fatal(err)
 	}
-	if got, err := h.ReadFile(t.Context(), name); err != nil || string(got) != "one\ntwo\n" {
+	if got, err := os.ReadFile(name); err != nil || string(got) != "one" {
 		t.Errorf("the file has %q, %v", got, err)
-	}
-	if done, err := h.Append(t.Context(), name+"/below", []byte("x")); !done || err == nil {
-		t.Errorf("below a file: %v, %v", done, err)
-	}
-	s.server.drop()
-	<-h.ended
-	if done, err := h.Append(t.Context(), name, []byte("three\n")); done || err != nil {
-		t.Errorf("without the program: %v, %v; want nothing begun", done, err)
 	}
 }
 

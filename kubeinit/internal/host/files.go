@@ -1,6 +1,7 @@
 package host
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
@@ -51,31 +52,44 @@ sync "$2" 2>/dev/null || sync`
 exec rm -f -- "$1"`
 )
 
-// runner is the part of a Host that the rest can be made of.
-type runner interface {
-	Name() string
-	Run(ctx context.Context, c Command) (Output, error)
+// files implements the file operations of Host with shell scripts.
+type files struct {
+	name string
+	run  func(context.Context, Command) (Output, error)
 }
+
+// Name implements Host.
+func (f files) Name() string { return f.name }
 
 func script(text string, args ...string) []string {
 	return append([]string{"sh", "-c", text, "kubeinit"}, args...)
 }
 
-// fileError says what was done to which file of which host.
-func fileError(r runner, op, name string, out Output, err error) error {
+// do runs a script for the operation op on a file. Its error names the host, the operation and the file.
+func (f files) do(ctx context.Context, op, name string, c Command) (stdout string, err error) {
+	if err := CheckPath(f, op, name); err != nil {
+		return "", err
+	}
+	out, err := f.run(ctx, c)
 	exit, ok := errors.AsType[*ExitError](err)
 	said := strings.TrimSpace(out.Stderr)
 	switch {
-	case ok && exit.Code == absent:
+	case err == nil:
+		return out.Stdout, nil
+	case !ok:
+		return "", fmt.Errorf("%s %s: %w", op, name, err) // names the host already
+	case exit.Code == absent:
 		err = fs.ErrNotExist
-	case ok && said != "":
+	case said != "":
 		err = errors.New(said[strings.LastIndexByte(said, '\n')+1:])
-	case ok:
-		err = fmt.Errorf("exit status %d", exit.Code)
 	default:
-		return fmt.Errorf("%s %s: %w", op, name, err) // names the host already
+		err = fmt.Errorf("exit status %d", exit.Code)
 	}
-	return fmt.Errorf("%s: %w", r.Name(), &fs.PathError{Op: op, Path: name, Err: err})
+	return "", f.pathError(op, name, err)
+}
+
+func (f files) pathError(op, name string, err error) error {
+	return fmt.Errorf("%s: %w", f.name, &fs.PathError{Op: op, Path: name, Err: err})
 }
 
 // CheckPath rejects a path that is not absolute and clean. op names the operation.
@@ -86,35 +100,27 @@ func CheckPath(h interface{ Name() string }, op, name string) error {
 	return nil
 }
 
-func readFile(ctx context.Context, r runner, name string) ([]byte, error) {
-	if err := CheckPath(r, "read", name); err != nil {
+// ReadFile implements Host.
+func (f files) ReadFile(ctx context.Context, name string) ([]byte, error) {
+	text, err := f.do(ctx, "read", name, Command{Args: script(readScript, name, strconv.Itoa(MaxFileSize+1)), Secret: true, Limit: MaxFileSize + 1})
+	if err != nil {
 		return nil, err
 	}
-	out, err := r.Run(ctx, Command{Args: script(readScript, name, strconv.Itoa(MaxFileSize+1)), Secret: true, Limit: MaxFileSize + 1})
+	if len(text) > MaxFileSize {
+		return nil, f.pathError("read", name, fmt.Errorf("larger than %d bytes", MaxFileSize))
+	}
+	return []byte(text), nil
+}
+
+// Stat implements Host.
+func (f files) Stat(ctx context.Context, name string) (Info, error) {
+	text, err := f.do(ctx, "stat", name, Command{Args: script(statScript, name)})
 	if err != nil {
-		return nil, fileError(r, "read", name, out, err)
-	}
-	if len(out.Stdout) > MaxFileSize {
-		return nil, tooBig(r, name)
-	}
-	return []byte(out.Stdout), nil
-}
-
-func tooBig(h interface{ Name() string }, name string) error {
-	return fmt.Errorf("%s: %w", h.Name(), &fs.PathError{Op: "read", Path: name, Err: fmt.Errorf("larger than %d bytes", MaxFileSize)})
-}
-
-func stat(ctx context.Context, r runner, name string) (Info, error) {
-	if err := CheckPath(r, "stat", name); err != nil {
 		return Info{}, err
 	}
-	out, err := r.Run(ctx, Command{Args: script(statScript, name)})
+	info, err := parseStat(text)
 	if err != nil {
-		return Info{}, fileError(r, "stat", name, out, err)
-	}
-	info, err := parseStat(out.Stdout)
-	if err != nil {
-		return Info{}, fmt.Errorf("%s: %w", r.Name(), &fs.PathError{Op: "stat", Path: name, Err: err})
+		return Info{}, f.pathError("stat", name, err)
 	}
 	return info, nil
 }
@@ -175,8 +181,8 @@ func fileMode(raw uint32) fs.FileMode {
 	return m
 }
 
-// octal is a mode as chmod takes it.
-func octal(m fs.FileMode) string {
+// Octal formats the permission bits of a mode as chmod takes them.
+func Octal(m fs.FileMode) string {
 	n := uint32(m.Perm())
 	for bit, mode := range map[uint32]fs.FileMode{bitSetuid: fs.ModeSetuid, bitSetgid: fs.ModeSetgid, bitSticky: fs.ModeSticky} {
 		if m&mode != 0 {
@@ -186,23 +192,19 @@ func octal(m fs.FileMode) string {
 	return fmt.Sprintf("%04o", n)
 }
 
-func writeFile(ctx context.Context, r runner, name string, data io.Reader, size int64, mode fs.FileMode) error {
-	if err := CheckPath(r, "write", name); err != nil {
-		return err
-	}
-	out, err := r.Run(ctx, Command{Args: script(writeScript, name, path.Dir(name), octal(mode), strconv.FormatInt(size, 10)), Stdin: data})
-	if err != nil {
-		return fileError(r, "write", name, out, err)
-	}
-	return nil
+// WriteFile implements Host.
+func (f files) WriteFile(ctx context.Context, name string, data []byte, mode fs.FileMode) error {
+	return f.Upload(ctx, name, bytes.NewReader(data), int64(len(data)), mode)
 }
 
-func remove(ctx context.Context, r runner, name string) error {
-	if err := CheckPath(r, "remove", name); err != nil {
-		return err
-	}
-	if out, err := r.Run(ctx, Command{Args: script(removeScript, name)}); err != nil {
-		return fileError(r, "remove", name, out, err)
-	}
-	return nil
+// Upload implements Host.
+func (f files) Upload(ctx context.Context, name string, r io.Reader, size int64, mode fs.FileMode) error {
+	_, err := f.do(ctx, "write", name, Command{Args: script(writeScript, name, path.Dir(name), Octal(mode), strconv.FormatInt(size, 10)), Stdin: r})
+	return err
+}
+
+// Remove implements Host.
+func (f files) Remove(ctx context.Context, name string) error {
+	_, err := f.do(ctx, "remove", name, Command{Args: script(removeScript, name)})
+	return err
 }

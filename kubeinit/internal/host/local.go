@@ -1,7 +1,6 @@
 package host
 
 import (
-	"bytes"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -9,6 +8,7 @@ import (
 	"io"
 	"io/fs"
 	"net"
+	"os"
 	"os/exec"
 	"syscall"
 	"time"
@@ -16,7 +16,7 @@ import (
 
 // Local is the machine that this process runs on. Commands get the same environment as over SSH.
 type Local struct {
-	name    string
+	files
 	noProxy []string
 	done    <-chan struct{}
 	close   context.CancelFunc
@@ -27,11 +27,10 @@ var _ Host = (*Local)(nil)
 // NewLocal returns this machine under a name. noProxy is as in Config.
 func NewLocal(name string, noProxy []string) *Local {
 	open, cancel := context.WithCancel(context.Background())
-	return &Local{name: name, noProxy: noProxy, done: open.Done(), close: cancel}
+	l := &Local{noProxy: noProxy, done: open.Done(), close: cancel}
+	l.files = files{name, l.Run}
+	return l
 }
-
-// Name implements Host.
-func (l *Local) Name() string { return l.name }
 
 // Run implements Host.
 func (l *Local) Run(ctx context.Context, c Command) (Output, error) {
@@ -45,32 +44,24 @@ func (l *Local) Run(ctx context.Context, c Command) (Output, error) {
 	if err = errors.Join(err, context.Cause(ctx)); err != nil {
 		return Output{}, fmt.Errorf("%s: %w", l.name, err)
 	}
-	lines := newCollector(c.Output)
-	stdout, stderr := lines.stream(mark, c.Limit), lines.stream(mark, c.Limit)
+	output := newCapture(c, mark)
 	cmd := exec.Command("/bin/sh", "-c", line) //nolint:gosec // line quotes the arguments
-	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = stdout, stderr, lateOutput
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
-	err = l.wait(ctx, cmd, c.Stdin)
-	var out Output
-	out.Stdout, _ = stdout.end()
-	out.Stderr, _ = stderr.end()
-	out.Truncated = stdout.cut || stderr.cut
+	cmd.Stdout, cmd.Stderr = output.stdout, output.stderr
+	err = runProcess(ctx, l.done, cmd, c.Stdin)
+	out, _ := output.end()
 	if err != nil {
 		return out, fmt.Errorf("%s: %s: %w", l.name, c.Args[0], err)
 	}
-	code := exitCode(cmd.ProcessState)
-	if code == 0 {
-		return out, nil
-	}
-	exit := &ExitError{Host: l.name, Args: c.Args, Code: code}
-	if !c.Secret {
-		exit.Tail = lines.tail
-	}
-	return out, exit
+	return out, output.exitError(l.name, exitCode(cmd.ProcessState))
 }
 
-// wait runs cmd. Its error says why the command's exit status means nothing.
-func (l *Local) wait(ctx context.Context, cmd *exec.Cmd, input io.Reader) error {
+// lateOutput is how long a command's children may keep its outputs open.
+const lateOutput = 3 * time.Second
+
+// runProcess runs cmd in a process group of its own, which it kills when ctx ends or closed is closed. Its error says
+// why the command's exit status means nothing.
+func runProcess(ctx context.Context, closed <-chan struct{}, cmd *exec.Cmd, input io.Reader) error {
+	cmd.SysProcAttr, cmd.WaitDelay = &syscall.SysProcAttr{Setpgid: true}, lateOutput
 	stdin, err := cmd.StdinPipe()
 	if err != nil {
 		return err
@@ -101,7 +92,7 @@ func (l *Local) wait(ctx context.Context, cmd *exec.Cmd, input io.Reader) error 
 		default:
 		}
 		return err
-	case <-l.done:
+	case <-closed:
 		err = net.ErrClosed
 	case <-ctx.Done():
 		err = context.Cause(ctx)
@@ -116,26 +107,13 @@ func (l *Local) wait(ctx context.Context, cmd *exec.Cmd, input io.Reader) error 
 	return err
 }
 
-// ReadFile implements Host.
-func (l *Local) ReadFile(ctx context.Context, name string) ([]byte, error) {
-	return readFile(ctx, l, name)
+// exitCode is ExitError.Code of a process.
+func exitCode(p *os.ProcessState) int {
+	if w, ok := p.Sys().(syscall.WaitStatus); ok && w.Signaled() {
+		return 128 + int(w.Signal())
+	}
+	return p.ExitCode()
 }
-
-// Stat implements Host.
-func (l *Local) Stat(ctx context.Context, name string) (Info, error) { return stat(ctx, l, name) }
-
-// WriteFile implements Host.
-func (l *Local) WriteFile(ctx context.Context, name string, data []byte, mode fs.FileMode) error {
-	return writeFile(ctx, l, name, bytes.NewReader(data), int64(len(data)), mode)
-}
-
-// Upload implements Host.
-func (l *Local) Upload(ctx context.Context, name string, r io.Reader, size int64, mode fs.FileMode) error {
-	return writeFile(ctx, l, name, r, size, mode)
-}
-
-// Remove implements Host.
-func (l *Local) Remove(ctx context.Context, name string) error { return remove(ctx, l, name) }
 
 // Close implements Host.
 func (l *Local) Close() error {

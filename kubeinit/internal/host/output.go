@@ -13,6 +13,40 @@ const (
 	tailLines    = 20
 )
 
+// capture makes the result of Host.Run from the outputs of a command.
+type capture struct {
+	*collector
+	c              Command
+	stdout, stderr *stream
+}
+
+// newCapture returns the capture of a command. mark is the word of its preamble; empty: it has no preamble.
+func newCapture(c Command, mark string) *capture {
+	lines := newCollector(c.Output)
+	return &capture{lines, c, lines.stream(mark, c.Limit), lines.stream(mark, c.Limit)}
+}
+
+// end returns the outputs, and whether the preamble arrived.
+func (p *capture) end() (out Output, began bool) {
+	var first, second bool
+	out.Stdout, first = p.stdout.end()
+	out.Stderr, second = p.stderr.end()
+	out.Truncated = p.stdout.cut || p.stderr.cut
+	return out, first || second
+}
+
+// exitError returns the *ExitError of an exit status, or nil for the status 0. The caller has called end.
+func (p *capture) exitError(host string, code int) error {
+	if code == 0 {
+		return nil
+	}
+	e := &ExitError{Host: host, Args: p.c.Args, Code: code}
+	if !p.c.Secret {
+		e.Tail = p.tail
+	}
+	return e
+}
+
 // collector gets both outputs of a command.
 type collector struct {
 	mu     sync.Mutex // guards all below, and the calls of output

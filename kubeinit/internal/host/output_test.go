@@ -71,8 +71,8 @@ func TestModesOfTheKernelAreUnderstood(t *testing.T) {
 		if got != want {
 			t.Errorf("mode %o is %v, want %v", raw, got, want)
 		}
-		if want.IsRegular() && octal(want) != "0"+strconv.FormatUint(uint64(raw&0o7777), 8) && octal(want) != strconv.FormatUint(uint64(raw&0o7777), 8) {
-			t.Errorf("octal(%v) = %s", want, octal(want))
+		if want.IsRegular() && Octal(want) != "0"+strconv.FormatUint(uint64(raw&0o7777), 8) && Octal(want) != strconv.FormatUint(uint64(raw&0o7777), 8) {
+			t.Errorf("Octal(%v) = %s", want, Octal(want))
 		}
 	}
 }

@@ -100,22 +100,21 @@ func (c *connection) newSession(ctx context.Context) (*ssh.Session, error) {
 
 // run is one command that runs.
 type run struct {
-	h              *SSH
-	c              Command
-	out            *collector
-	stdout, stderr *stream
-	conn           *connection
-	mark           string
-	prompts        *promptWatcher
+	h       *SSH
+	c       Command
+	out     *capture
+	conn    *connection
+	mark    string
+	prompts *promptWatcher
 
 	mu       sync.Mutex // guards inputErr
 	inputErr error      // of c.Stdin
 }
 
 func newRun(h *SSH, conn *connection, c Command) *run {
-	out, mark := newCollector(c.Output), "kubeinit-"+rand.Text()
+	mark := "kubeinit-" + rand.Text()
 	return &run{
-		h: h, c: c, conn: conn, mark: mark, out: out, stdout: out.stream(mark, c.Limit), stderr: out.stream(mark, c.Limit),
+		h: h, c: c, conn: conn, mark: mark, out: newCapture(c, mark),
 		prompts: &promptWatcher{prompt: []byte("password-" + rand.Text()), seen: make(chan struct{}, 1)},
 	}
 }
@@ -126,10 +125,10 @@ func (r *run) to(ctx context.Context, session *ssh.Session, cancelled func(*ssh.
 	if err != nil {
 		return Output{}, r.h.errorf("%w", err)
 	}
-	session.Stdout, session.Stderr = r.stdout, r.stderr
+	session.Stdout, session.Stderr = r.out.stdout, r.out.stderr
 	mayPrompt := r.h.usesSudo(r.conn) && r.h.canPrompt()
 	if mayPrompt {
-		session.Stderr = io.MultiWriter(r.stderr, r.prompts)
+		session.Stderr = io.MultiWriter(r.out.stderr, r.prompts)
 	}
 	stdin, err := session.StdinPipe()
 	if err != nil {
@@ -153,10 +152,10 @@ func (r *run) to(ctx context.Context, session *ssh.Session, cancelled func(*ssh.
 	case <-ended:
 	case <-ctx.Done():
 		cancelled(session, ended)
-		out, _ := r.collect()
+		out, _ := r.out.end()
 		return out, r.h.errorf("%s: %w", r.c.Args[0], context.Cause(ctx))
 	}
-	out, began := r.collect()
+	out, began := r.out.end()
 	return out, r.explain(err, began, out)
 }
 
@@ -183,14 +182,6 @@ func (w watched) Read(p []byte) (int, error) {
 	return n, err
 }
 
-func (r *run) collect() (out Output, began bool) {
-	var first, second bool
-	out.Stdout, first = r.stdout.end()
-	out.Stderr, second = r.stderr.end()
-	out.Truncated = r.stdout.cut || r.stderr.cut
-	return out, first || second
-}
-
 // explain turns the end of a session into the error of Run.
 func (r *run) explain(err error, began bool, out Output) error {
 	r.mu.Lock()
@@ -209,11 +200,7 @@ func (r *run) explain(err error, began bool, out Output) error {
 	if !began {
 		return r.h.notBegun(r.conn, strings.TrimSpace(strings.ReplaceAll(out.Stdout+out.Stderr, string(r.prompts.prompt), "")))
 	}
-	e := &ExitError{Host: r.h.Name(), Args: r.c.Args, Code: exit.ExitStatus()}
-	if !r.c.Secret {
-		e.Tail = r.out.tail
-	}
-	return e
+	return r.out.exitError(r.h.Name(), exit.ExitStatus())
 }
 
 // kill ends the command on the host. Closing the session would not: a server

@@ -1,13 +1,11 @@
 package host
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"net"
 	"os/exec"
 	"strconv"
@@ -74,6 +72,7 @@ const (
 // SSH is a Host that is reached over SSH. It connects when it is first used,
 // and again when it is used after the connection broke.
 type SSH struct {
+	files
 	config   Config
 	sessions chan struct{} // holds one value for each session in use
 	killing  chan struct{} // holds one while a command is being ended
@@ -104,11 +103,10 @@ func NewSSH(c Config) *SSH {
 	if c.KeepAlive <= 0 {
 		c.KeepAlive = keepAlive
 	}
-	return &SSH{config: c, sessions: make(chan struct{}, maxSessions), killing: make(chan struct{}, 1)}
+	h := &SSH{config: c, sessions: make(chan struct{}, maxSessions), killing: make(chan struct{}, 1)}
+	h.files = files{c.Name, h.Run}
+	return h
 }
-
-// Name returns the name in the inventory.
-func (h *SSH) Name() string { return h.config.Name }
 
 func (h *SSH) address() string {
 	return net.JoinHostPort(h.config.Address, strconv.Itoa(int(cmp.Or(h.config.Port, inventory.DefaultSSHPort))))
@@ -327,24 +325,3 @@ func (h *SSH) Close() error {
 	}
 	return nil
 }
-
-// ReadFile reads a file.
-func (h *SSH) ReadFile(ctx context.Context, name string) ([]byte, error) {
-	return readFile(ctx, h, name)
-}
-
-// Stat describes a file.
-func (h *SSH) Stat(ctx context.Context, name string) (Info, error) { return stat(ctx, h, name) }
-
-// WriteFile replaces a file.
-func (h *SSH) WriteFile(ctx context.Context, name string, data []byte, mode fs.FileMode) error {
-	return writeFile(ctx, h, name, bytes.NewReader(data), int64(len(data)), mode)
-}
-
-// Upload replaces a file with what r gives.
-func (h *SSH) Upload(ctx context.Context, name string, r io.Reader, size int64, mode fs.FileMode) error {
-	return writeFile(ctx, h, name, r, size, mode)
-}
-
-// Remove removes a file.
-func (h *SSH) Remove(ctx context.Context, name string) error { return remove(ctx, h, name) }

@@ -222,8 +222,7 @@ const lostLooks = 6
 
 // follow collects output until the unit has ended.
 func (u *unitRun) follow(ctx context.Context) (Output, error) {
-	all := newCollector(u.c.Output)
-	stdout := all.stream("", u.c.Limit)
+	output := newCapture(u.c, "")
 	offset, lost := 0, 0
 	for {
 		l, err := u.look(ctx, offset)
@@ -233,18 +232,20 @@ func (u *unitRun) follow(ctx context.Context) (Output, error) {
 		case ctx.Err() == nil && !isExit(err) && lost < lostLooks:
 			lost++
 		case ctx.Err() == nil:
-			return u.done(stdout), err
+			out, _ := output.end()
+			return out, err
 		}
 		offset += len(l.output)
-		_, _ = io.WriteString(stdout, l.output) // never fails
+		_, _ = io.WriteString(output.stdout, l.output) // never fails
 		switch {
 		case err == nil && len(l.output) == chunk: // there is more
 			continue
 		case err == nil && !l.running:
-			return u.ended(ctx, l, stdout, all)
+			return u.ended(ctx, l, output)
 		}
 		if err := sleep.For(ctx, u.pause<<max(lost-1, 0)); err != nil {
-			return u.done(stdout), fmt.Errorf("%s: unit kubeinit-%s is still running on the host: %w", u.h.Name(), u.name, err)
+			out, _ := output.end()
+			return out, fmt.Errorf("%s: unit kubeinit-%s is still running on the host: %w", u.h.Name(), u.name, err)
 		}
 	}
 }
@@ -254,28 +255,16 @@ func isExit(err error) bool {
 	return ok
 }
 
-func (u *unitRun) done(stdout *stream) Output {
-	text, _ := stdout.end()
-	return Output{Stdout: text, Truncated: stdout.cut}
-}
-
 // ended removes the files, so that the result is given once, and returns it.
-func (u *unitRun) ended(ctx context.Context, l look, stdout *stream, all *collector) (Output, error) {
-	out := u.done(stdout)
+func (u *unitRun) ended(ctx context.Context, l look, output *capture) (Output, error) {
+	out, _ := output.end()
 	if _, err := u.h.Run(ctx, u.script(cleanScript)); err != nil {
 		return out, fmt.Errorf("unit kubeinit-%s: %w", u.name, err)
-	}
-	if l.code == 0 {
-		return out, nil
 	}
 	if l.code < 0 {
 		return out, fmt.Errorf("%s: unit kubeinit-%s was stopped by another process: see systemctl status or journalctl", u.h.Name(), u.name)
 	}
-	e := &ExitError{Host: u.h.Name(), Args: u.c.Args, Code: l.code}
-	if !u.c.Secret {
-		e.Tail = all.tail
-	}
-	return out, e
+	return out, output.exitError(u.h.Name(), l.code)
 }
 
 func (u *unitRun) stop(ctx context.Context) error {

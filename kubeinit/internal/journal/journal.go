@@ -218,16 +218,10 @@ func (l *Log) append(ctx context.Context, entries ...Entry) error {
 	if l.size+len(data) > maxFile {
 		return cli.Hint(fmt.Errorf("%s: journal %s is full", l.h.Name(), File), "kubeinit reset "+l.h.Name())
 	}
-	done := false
-	if h, ok := l.h.(*host.Agent); ok {
-		done, err = h.Append(ctx, File, data)
-	}
-	if !done {
-		_, err = l.h.Run(ctx, host.Command{
-			Args:  []string{"sh", "-c", appendScript, "kubeinit-journal", File, strconv.Itoa(len(data))},
-			Stdin: bytes.NewReader(data),
-		})
-	}
+	_, err = l.h.Run(ctx, host.Command{
+		Args:  []string{"sh", "-c", appendScript, "kubeinit-journal", File, strconv.Itoa(len(data))},
+		Stdin: bytes.NewReader(data),
+	})
 	if err != nil {
 		l.lost = true
 		return fmt.Errorf("write journal: %w", err)

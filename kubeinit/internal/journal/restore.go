@@ -83,14 +83,14 @@ func restoreFile(ctx context.Context, h host.Host, b Before) error {
 	case b.Absent:
 		return removeWithParents(ctx, h, b)
 	case b.Mode.IsDir():
-		return errors.Join(run(ctx, h, "chown", "--", owner, b.Name), run(ctx, h, "chmod", "--", Octal(b.Mode), b.Name))
+		return errors.Join(run(ctx, h, "chown", "--", owner, b.Name), run(ctx, h, "chmod", "--", host.Octal(b.Mode), b.Name))
 	case b.Link != "":
 		return replace(ctx, h, b.Name, []string{"ln", "-s", "-f", "-T", "--", b.Link}, []string{"chown", "-h", "--", owner})
 	case b.Copy == "":
 		return fmt.Errorf("a file of mode %v cannot be restored", b.Mode)
 	}
 	return replace(ctx, h, b.Name, []string{
-		"install", "-D", "-m", Octal(b.Mode), "-o", strconv.Itoa(b.UID), "-g", strconv.Itoa(b.GID), "-T", "--", path.Join(BeforeDir, b.Copy),
+		"install", "-D", "-m", host.Octal(b.Mode), "-o", strconv.Itoa(b.UID), "-g", strconv.Itoa(b.GID), "-T", "--", path.Join(BeforeDir, b.Copy),
 	}, []string{"sync", "--"})
 }
 
@@ -177,7 +177,7 @@ func Rewrite(ctx context.Context, h host.Host, name string, data []byte) error {
 		return err
 	}
 	for _, args := range [][]string{
-		{"chown", "--", fmt.Sprintf("%d:%d", info.UID, info.GID), fresh}, {"chmod", "--", Octal(info.Mode), fresh}, {"mv", "-f", "-T", "--", fresh, name},
+		{"chown", "--", fmt.Sprintf("%d:%d", info.UID, info.GID), fresh}, {"chmod", "--", host.Octal(info.Mode), fresh}, {"mv", "-f", "-T", "--", fresh, name},
 	} {
 		if err := run(ctx, h, args...); err != nil {
 			return err
@@ -248,17 +248,6 @@ func UnitState(ctx context.Context, h host.Host, unit string) (enabled string, a
 		}
 	}
 	return enabled, active, nil
-}
-
-// Octal writes the permission bits of a mode as chmod takes them.
-func Octal(m fs.FileMode) string {
-	bits := uint32(m.Perm())
-	for flag, bit := range map[fs.FileMode]uint32{fs.ModeSetuid: 0o4000, fs.ModeSetgid: 0o2000, fs.ModeSticky: 0o1000} {
-		if m&flag != 0 {
-			bits |= bit
-		}
-	}
-	return fmt.Sprintf("%04o", bits)
 }
 
 func run(ctx context.Context, h host.Host, args ...string) error {
