@@ -2,15 +2,15 @@ package command
 
 import (
 	"fmt"
-	"github.com/spf13/cobra"
 	"net/netip"
+
+	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/apiproxy"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/smoketest"
 )
 
 // newAgent returns the hidden commands that kubeinit runs on hosts.
@@ -18,24 +18,14 @@ func newAgent() *cobra.Command {
 	agent := &cobra.Command{Use: "agent", Short: "Internal commands that kubeinit runs on hosts", Hidden: true}
 	agent.AddCommand(
 		newAgentTenants(),
-		&cobra.Command{
-			Use: "probe", Short: "Probe the paths to other hosts, as requested on standard input", Args: cobra.NoArgs,
-			RunE: func(cmd *cobra.Command, _ []string) error {
-				return probe.Serve(cmd.Context(), cmd.InOrStdin(), cli.StdOf(cmd).Out)
-			},
-		},
+		&cobra.Command{Use: "probe", Short: "Probe the paths to other hosts, as requested on standard input", Args: cobra.NoArgs, RunE: serveProbe},
 		&cobra.Command{
 			Use: "work", Short: "Run commands and write files, as requested on standard input", Args: cobra.NoArgs,
 			RunE: func(cmd *cobra.Command, _ []string) error {
 				return host.ServeAgent(cmd.InOrStdin(), cli.StdOf(cmd).Out)
 			},
 		},
-		&cobra.Command{
-			Use: "prove", Short: "Run smoke tests on this node, as requested on standard input", Args: cobra.NoArgs,
-			RunE: func(cmd *cobra.Command, _ []string) error {
-				return smoketest.Serve(cmd.Context(), cmd.InOrStdin(), cli.StdOf(cmd).Out)
-			},
-		},
+		&cobra.Command{Use: "prove", Short: "The same as probe; the verification of a cluster uses this name", Args: cobra.NoArgs, RunE: serveProbe},
 		&cobra.Command{
 			Use: "renew CLUSTER NODE ADDRESS", Short: "Renew the certificates of this control plane if they are due", Args: cobra.ExactArgs(3),
 			RunE: func(cmd *cobra.Command, args []string) error {
@@ -54,4 +44,8 @@ func newAgent() *cobra.Command {
 		},
 	)
 	return agent
+}
+
+func serveProbe(cmd *cobra.Command, _ []string) error {
+	return probe.Serve(cmd.Context(), cmd.InOrStdin(), cli.StdOf(cmd).Out)
 }

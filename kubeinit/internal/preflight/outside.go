@@ -5,7 +5,6 @@ import (
 	"net"
 	"net/netip"
 	"slices"
-	"sync"
 	"time"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
@@ -32,10 +31,11 @@ func isOutside(inv *inventory.Inventory, h *inventory.Host, f *facts.Facts) bool
 
 // measureOutside probes the UDP port of meshd between hosts that have not joined the mesh, where that port is still
 // free. It uses the SSH addresses of the hosts.
-func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.Host, work *sync.WaitGroup) {
+func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.Host) {
 	ctx, cancel := context.WithTimeout(ctx, c.options.Timeout)
 	defer cancel()
-	o := &coordinator{inv: c.inv, options: c.options, secret: c.secret, sessions: make([]*probe.Session, len(c.inv.Hosts))}
+	agents := probe.NewGroup(len(c.inv.Hosts), c.options.Timeout)
+	defer agents.Close()
 	addresses := make([]netip.Addr, len(c.inv.Hosts))
 	c.each(func(i int) {
 		h, r := &c.inv.Hosts[i], &c.report.Hosts[i]
@@ -45,41 +45,22 @@ func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.
 		if addresses[i] = reachedAt(ctx, h.SSH.Address); !addresses[i].IsValid() {
 			return
 		}
-		s := probe.StartSession(ctx, hosts[h.Name], c.options.Agent(h.Name), work)
 		wildcard := netip.IPv4Unspecified()
 		if addresses[i].Is6() {
 			wildcard = netip.IPv6Unspecified()
 		}
-		got, err := s.Call(ctx, probe.Request{Setup: &probe.Setup{Self: uint16(i), Addr: wildcard, ProbePort: firewall.MeshPort}})
-		if err != nil || got.Ready == nil || got.Ready.ProbePort != firewall.MeshPort {
-			s.Close() // another process uses the port
-			return
-		}
-		o.sessions[i] = s
+		// The start fails if another process uses the port.
+		_, _ = agents.Start(ctx, hosts[h.Name], c.options.Agent(h.Name), addresses[i], probe.Setup{Self: uint16(i), Addr: wildcard, ProbePort: firewall.MeshPort})
 	})
-	defer func() {
-		for _, s := range o.sessions {
-			if s != nil {
-				s.Close()
-			}
-		}
-	}()
 	c.each(func(i int) {
-		if o.sessions[i] == nil {
-			return
+		if agents.Started(i) {
+			_ = agents.Introduce(ctx, i) // without peers nothing is measured
 		}
-		p := &probe.Peers{}
-		for j := range o.sessions {
-			if j != i && o.sessions[j] != nil && addresses[i].Is4() == addresses[j].Is4() {
-				p.Peers = append(p.Peers, probe.Peer{Index: uint16(j), Addr: addresses[j], ProbePort: firewall.MeshPort, Key: probe.DerivePairKey(c.secret, uint16(i), uint16(j))})
-			}
-		}
-		_, _ = o.sessions[i].Call(ctx, probe.Request{Peers: p}) // without them nothing is measured
 	})
-	for i := range o.sessions {
-		for j := range o.sessions[:i] {
-			if o.sessions[i] != nil && o.sessions[j] != nil && addresses[i].Is4() == addresses[j].Is4() {
-				c.report.Outside = append(c.report.Outside, o.tryPort(ctx, i, j)...)
+	for i := range addresses {
+		for j := range i {
+			if agents.Started(i) && agents.Started(j) && addresses[i].Is4() == addresses[j].Is4() {
+				c.report.Outside = append(c.report.Outside, c.tryPort(ctx, agents, i, j)...)
 			}
 		}
 	}
@@ -87,15 +68,16 @@ func (c *coordinator) measureOutside(ctx context.Context, hosts map[string]host.
 
 // tryPort sends from the later host first: the earliest makes the tickets of a new mesh, and
 // has to be reached without having sent anything.
-func (c *coordinator) tryPort(ctx context.Context, later, earlier int) []Pair {
+func (c *coordinator) tryPort(ctx context.Context, agents *probe.Group, later, earlier int) []Pair {
 	var out []Pair
 	for n, direction := range [][2]int{{later, earlier}, {earlier, later}} {
 		run := uint64(later)<<32 | uint64(earlier)<<1 | uint64(n)
 		p := Pair{From: c.inv.Hosts[direction[0]].Name, To: c.inv.Hosts[direction[1]].Name, Hops: -1}
-		e, err := c.requestEcho(ctx, direction[0], direction[1], run, outsideProbes, outsideLinger)
+		job := c.echoJob(direction[1], run, outsideProbes, outsideLinger)
+		e, err := agents.Echo(ctx, direction[0], job)
 		if err == nil {
 			var count *probe.CountResult
-			if count, err = c.requestCount(ctx, direction[1], direction[0], run, e); err == nil {
+			if count, err = agents.Count(ctx, direction[0], job, e); err == nil {
 				p.Sent, p.Received, p.Answered, p.SendError = e.Sent, count.Received, e.Answered, short(e.SendError)
 			}
 		}

@@ -3,7 +3,6 @@ package preflight
 import (
 	"cmp"
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
 	"strings"
@@ -76,11 +75,9 @@ func Run(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Ho
 	if len(inv.Hosts) > probe.MaxPeers {
 		return Report{}, fmt.Errorf("%d hosts, at most %d can be measured", len(inv.Hosts), probe.MaxPeers)
 	}
-	c := &coordinator{inv: inv, options: o.withDefaults(), secret: make([]byte, 32)}
-	rand.Read(c.secret)
+	c := &coordinator{inv: inv, options: o.withDefaults()}
 	began := time.Now()
 	c.report = Report{Version: ReportVersion, Cluster: inv.Cluster.Name, Began: began.UTC().Round(0), Hosts: make([]HostReport, len(inv.Hosts))}
-	c.sessions = make([]*probe.Session, len(inv.Hosts))
 	for i, h := range inv.Hosts {
 		c.report.Hosts[i] = HostReport{Name: h.Name, Site: h.Site}
 	}
@@ -95,11 +92,10 @@ func Run(ctx context.Context, inv *inventory.Inventory, hosts map[string]host.Ho
 
 // coordinator works on one report.
 type coordinator struct {
-	inv      *inventory.Inventory
-	options  Options
-	secret   []byte
-	report   Report
-	sessions []*probe.Session // by index of the host; nil where there is no agent
+	inv     *inventory.Inventory
+	options Options
+	report  Report
+	agents  *probe.Group // by index of the host
 }
 
 // parallelHosts is how many hosts are prepared at once: that many SSH sessions
@@ -144,56 +140,44 @@ func (c *coordinator) gather(ctx context.Context, i int, h host.Host) {
 }
 
 func (c *coordinator) measureAll(ctx context.Context, hosts map[string]host.Host) {
-	ctx, cancel := context.WithCancel(ctx)
-	var work sync.WaitGroup
-	defer work.Wait()
-	defer cancel()
+	c.agents = probe.NewGroup(len(c.inv.Hosts), c.options.Timeout)
+	defer c.agents.Close()
 	c.each(func(i int) {
 		if c.inv.Hosts[i].InCluster() && c.report.Hosts[i].Error == "" {
-			c.startAgent(ctx, i, hosts[c.inv.Hosts[i].Name], &work)
+			c.startAgent(ctx, i, hosts[c.inv.Hosts[i].Name])
 		}
 	})
-	c.each(func(i int) { c.introduce(ctx, i) })
-	c.measureOutside(ctx, hosts, &work)
-	c.measurePairs(ctx)
-	for _, s := range c.sessions {
-		if s != nil {
-			s.Close()
+	c.each(func(i int) {
+		if !c.agents.Started(i) {
+			return
 		}
-	}
+		if err := c.agents.Introduce(ctx, i); err != nil {
+			c.report.Hosts[i].AgentError = plain(err.Error())
+		}
+	})
+	c.measureOutside(ctx, hosts)
+	c.measurePairs(ctx)
 }
 
 // startAgent starts an agent and has it open its ports.
-func (c *coordinator) startAgent(ctx context.Context, i int, h host.Host, work *sync.WaitGroup) {
+func (c *coordinator) startAgent(ctx context.Context, i int, h host.Host) {
 	r, spec := &c.report.Hosts[i], &c.inv.Hosts[i]
 	if err := c.options.NoAgent[r.Name]; err != nil {
 		r.AgentError, r.NoAgent = plain(strings.Replace(err.Error(), r.Name+": ", "", 1)), true
 		return
 	}
-	s := probe.StartSession(ctx, h, c.options.Agent(r.Name), work)
-	ctx, cancel := context.WithTimeout(ctx, c.options.Timeout)
-	defer cancel()
-	got, err := s.Call(ctx, probe.Request{Setup: &probe.Setup{
+	a, err := c.agents.Start(ctx, h, c.options.Agent(r.Name), spec.NodeIP, probe.Setup{
 		Self: uint16(i), Addr: spec.NodeIP, ProbePort: c.options.ProbePort, Ports: firewall.ListenPorts(c.inv, spec), FsyncDir: c.options.FsyncDir,
-	}})
-	if err == nil && got.Ready == nil {
-		err = errUnexpectedReply
-	}
-	if err == nil {
-		err = got.Ready.Validate()
-	}
+	})
 	if err != nil {
 		r.AgentError = plain(err.Error())
-		s.Close()
 		return
 	}
-	a := got.Ready
 	r.Agent = &AgentReport{
 		ProbePort: a.ProbePort, Listening: a.Listening, Busy: a.Busy, Failed: shorten(a.Failed), Duplicates: a.Duplicates,
 		ClockError: short(a.ClockError), Fsync: time.Duration(a.FsyncNanos), FsyncCount: a.FsyncCount, FsyncError: short(a.FsyncError),
 		ahead: time.Duration(a.ClockNanos),
 	}
-	c.sessions[i] = s
 }
 
 // short bounds text from an agent.
@@ -204,25 +188,4 @@ func shorten(list []string) []string {
 		list[i] = short(list[i])
 	}
 	return list
-}
-
-// introduce tells an agent about all the others.
-func (c *coordinator) introduce(ctx context.Context, i int) {
-	if c.sessions[i] == nil {
-		return
-	}
-	p := &probe.Peers{}
-	for j := range c.inv.Hosts {
-		if j != i && c.sessions[j] != nil {
-			p.Peers = append(p.Peers, probe.Peer{
-				Index: uint16(j), Addr: c.inv.Hosts[j].NodeIP, ProbePort: c.report.Hosts[j].Agent.ProbePort,
-				Key: probe.DerivePairKey(c.secret, uint16(i), uint16(j)),
-			})
-		}
-	}
-	ctx, cancel := context.WithTimeout(ctx, c.options.Timeout)
-	defer cancel()
-	if _, err := c.sessions[i].Call(ctx, probe.Request{Peers: p}); err != nil {
-		c.report.Hosts[i].AgentError = plain(err.Error())
-	}
 }

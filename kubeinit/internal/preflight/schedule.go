@@ -109,7 +109,7 @@ func (c *coordinator) measure(ctx context.Context, p hostPair) (out, back Pair) 
 		out: Pair{From: a.Name, To: b.Name, Hops: -1}, back: Pair{From: b.Name, To: a.Name, Hops: -1}, errs: make(map[*Pair][]error),
 	}
 	for _, i := range []int{p.a, p.b} {
-		if c.sessions[i] == nil || c.report.Hosts[i].AgentError != "" {
+		if !c.agents.Started(i) || c.report.Hosts[i].AgentError != "" {
 			m.out.Error = fmt.Sprintf("no agent runs on %s", c.inv.Hosts[i].Name)
 			m.back.Error = m.out.Error
 			return m.out, m.back
@@ -148,7 +148,7 @@ func (m *measurement) fail(p *Pair, on int, err error) {
 // connect tries the TCP ports that from needs on to.
 func (m *measurement) connect(ctx context.Context, p *Pair, from, to int) {
 	c := m.c
-	job := &probe.ConnectJob{Peer: uint16(to), Wait: int64(c.options.ConnectWait)}
+	job := probe.ConnectJob{Peer: uint16(to), Wait: int64(c.options.ConnectWait)}
 	held := c.report.Hosts[to].Agent
 	for _, port := range firewall.DialPorts(c.inv, &c.inv.Hosts[from], &c.inv.Hosts[to]) {
 		switch {
@@ -162,23 +162,10 @@ func (m *measurement) connect(ctx context.Context, p *Pair, from, to int) {
 	if len(job.Ports) == 0 {
 		return
 	}
-	got, err := c.sessions[from].Call(ctx, probe.Request{Connect: job})
-	if err == nil && len(got.Ports) != len(job.Ports) {
-		err = errors.New("the agent answers for other ports than asked")
-	}
-	for i := range got.Ports {
-		if err == nil && got.Ports[i].Port != job.Ports[i] {
-			err = errors.New("the agent answers for other ports than asked")
-		}
-		if err == nil {
-			err = got.Ports[i].Validate()
-		}
-	}
-	if err != nil {
+	var err error
+	if p.Ports, err = c.agents.Connect(ctx, from, job); err != nil {
 		m.fail(p, from, err)
-		return
 	}
-	p.Ports = got.Ports
 }
 
 // secondRun marks a run that takes the place of the first.
@@ -186,13 +173,14 @@ const secondRun = 1 << 61
 
 // probe measures the round trip from a to b, then asks b what arrived.
 func (m *measurement) probe(ctx context.Context) {
-	c, run := m.c, m.run
-	e, err := c.requestEcho(ctx, m.a, m.b, run, c.options.Probes, c.options.Linger)
+	c := m.c
+	job := c.echoJob(m.b, m.run, c.options.Probes, c.options.Linger)
+	e, err := c.agents.Echo(ctx, m.a, job)
 	// The path came up during the run. Each lost ARP request costs a second, in which datagrams are queued or dropped
 	// (retrans_time_ms and unres_qlen in arp(7)). That must not count as latency or loss.
 	if err == nil && e.Cold && e.Answered > 0 {
-		run |= secondRun
-		e, err = c.requestEcho(ctx, m.a, m.b, run, c.options.Probes, c.options.Linger)
+		job.Run |= secondRun
+		e, err = c.agents.Echo(ctx, m.a, job)
 	}
 	if err != nil {
 		m.fail(&m.out, m.a, err)
@@ -201,7 +189,7 @@ func (m *measurement) probe(ctx context.Context) {
 	}
 	m.echo = e
 	m.fillRoundTrip()
-	count, err := c.requestCount(ctx, m.b, m.a, run, e)
+	count, err := c.agents.Count(ctx, m.a, job, e)
 	if err != nil {
 		m.fail(&m.out, m.b, err)
 		m.fail(&m.back, m.b, err)
@@ -226,13 +214,14 @@ const backRun = 1 << 63
 // probeBack probes from b to a, if no datagram of a reached b.
 func (m *measurement) probeBack(ctx context.Context) {
 	c := m.c
-	e, err := c.requestEcho(ctx, m.b, m.a, m.run|backRun, min(backProbes, c.options.Probes), min(c.options.Linger, 500*time.Millisecond))
+	job := c.echoJob(m.a, m.run|backRun, min(backProbes, c.options.Probes), min(c.options.Linger, 500*time.Millisecond))
+	e, err := c.agents.Echo(ctx, m.b, job)
 	if err != nil {
 		m.fail(&m.back, m.b, err)
 		return
 	}
 	m.back.SendError = short(e.SendError)
-	count, err := c.requestCount(ctx, m.a, m.b, m.run|backRun, e)
+	count, err := c.agents.Count(ctx, m.b, job, e)
 	if err != nil {
 		m.fail(&m.back, m.a, err)
 		return
@@ -243,34 +232,9 @@ func (m *measurement) probeBack(ctx context.Context) {
 	}
 }
 
-func (c *coordinator) requestEcho(ctx context.Context, from, to int, run uint64, probes int, linger time.Duration) (*probe.EchoResult, error) {
-	got, err := c.sessions[from].Call(ctx, probe.Request{Echo: &probe.EchoJob{
-		Peer: uint16(to), Run: run, Probes: probes, Interval: int64(c.options.Interval), Linger: int64(linger),
-	}})
-	switch {
-	case err != nil:
-		return nil, err
-	case got.Echo == nil:
-		return nil, errUnexpectedReply
-	}
-	return got.Echo, got.Echo.Validate(probes)
+func (c *coordinator) echoJob(to int, run uint64, probes int, linger time.Duration) probe.EchoJob {
+	return probe.EchoJob{Peer: uint16(to), Run: run, Probes: probes, Interval: int64(c.options.Interval), Linger: int64(linger)}
 }
-
-// requestCount asks on what arrived of what from sent.
-func (c *coordinator) requestCount(ctx context.Context, on, from int, run uint64, sent *probe.EchoResult) (*probe.CountResult, error) {
-	got, err := c.sessions[on].Call(ctx, probe.Request{Count: &probe.CountJob{Peer: uint16(from), Run: run}})
-	switch {
-	case err != nil:
-		return nil, err
-	case got.Count == nil:
-		return nil, errUnexpectedReply
-	case got.Count.Received < sent.Answered:
-		return nil, errors.New("more answers came than the agent says it had requests")
-	}
-	return got.Count, got.Count.Validate(sent.Sent)
-}
-
-var errUnexpectedReply = errors.New("unexpected answer from the agent")
 
 // fillRoundTrip takes what both directions have from the echoes.
 func (m *measurement) fillRoundTrip() {
@@ -299,16 +263,10 @@ func known(a netip.Addr) netip.Addr { return a.Unmap().WithZone("") }
 
 // size searches the path MTU of one direction.
 func (m *measurement) size(ctx context.Context, p *Pair, from, to int, wait time.Duration) {
-	got, err := m.c.sessions[from].Call(ctx, probe.Request{Size: &probe.SizeJob{Peer: uint16(to), Run: m.run, Wait: int64(wait)}})
-	if err == nil && got.Size == nil {
-		err = errUnexpectedReply
-	}
-	if err == nil {
-		err = got.Size.Validate()
-	}
+	got, err := m.c.agents.Size(ctx, from, probe.SizeJob{Peer: uint16(to), Run: m.run, Wait: int64(wait)})
 	if err != nil {
 		m.fail(p, from, err)
 		return
 	}
-	p.MTU, p.Assumed, p.Link = got.Size.MTU, got.Size.Assumed, got.Size.Link
+	p.MTU, p.Assumed, p.Link = got.MTU, got.Assumed, got.Link
 }

@@ -12,6 +12,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube/kubetest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/preflighttest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
 const day = 24 * time.Hour
@@ -59,7 +61,9 @@ func healthy(t *testing.T) *scripted {
 	s.members("", third)
 	s.on("sh -c * kubeinit-certificates *", "")
 	s.on("sh -c ls -t *", "/bin/kubeinit\n")
-	s.on("/bin/kubeinit agent prove", `{"version":1,"faults":[]}`)
+	for _, h := range s.Hosts {
+		h.(*hosttest.Fake).OnLines("* agent prove", preflighttest.Agent(nil))
+	}
 	return s
 }
 
@@ -95,7 +99,7 @@ func TestEachFaultIsNamedWithItsFix(t *testing.T) {
 		"engine deleted": {func(s *scripted) { s.Inventory.Cluster.NetworkPolicy = true }, "fault policy-unenforced", "kubeinit apply"},
 		"CoreDNS":        {func(s *scripted) { s.on("kubectl * get deployment coredns -o json", `{"spec":{"replicas":2}}`) }, "fault service CoreDNS", "kube-dns"},
 		"pod network": {func(s *scripted) {
-			s.Hosts["node03"].(*hosttest.Fake).OnOutput("* agent prove", `{"version":1,"faults":[{"what":"echo","peer":"node01","text":"no reply"}]}`)
+			s.Hosts["node03"].(*hosttest.Fake).OnLines("* agent prove", preflighttest.Agent(func(_ probe.Request, r *probe.Reply) { r.Echo.Answered = 0 }))
 		}, "fault pod-network node node03", "podnet check"},
 		"no program": {func(s *scripted) { s.on("sh -c ls -t *", "") }, "warning not-checked", "kubeinit apply"},
 	} {

@@ -1,6 +1,7 @@
 package upgrade
 
 import (
+	"bufio"
 	"context"
 	"encoding/json"
 	"errors"
@@ -19,6 +20,7 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/preflighttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/steps"
 )
 
@@ -180,6 +182,13 @@ func (h *simHost) RunUnit(ctx context.Context, _ string, c host.Command) (host.O
 }
 
 func (h *simHost) Run(ctx context.Context, c host.Command) (host.Output, error) {
+	if strings.HasPrefix(c.Args[0], steps.ProgramDir) { // the probe agent, which runs until its input ends
+		_, err := through(h.c, func() (host.Output, error) { return host.Output{}, nil })
+		for lines, reply := bufio.NewScanner(c.Stdin), preflighttest.Agent(nil); err == nil && lines.Scan(); {
+			c.Output(reply(lines.Text()))
+		}
+		return host.Output{}, err
+	}
 	return through(h.c, func() (host.Output, error) {
 		out, known, code := h.command(ctx, c)
 		switch {
@@ -231,8 +240,6 @@ func (h *simHost) command(ctx context.Context, c host.Command) (out string, know
 		defer h.c.mu.Unlock()
 		h.c.happens("snapshot of %s", h.Name())
 		return "", true, 0
-	case strings.HasPrefix(args[0], steps.ProgramDir):
-		return `{"version":1,"faults":[]}`, true, 0
 	}
 	return "", false, 0
 }

@@ -1,8 +1,6 @@
 package verify
 
 import (
-	"context"
-	"encoding/json"
 	"net/netip"
 	"slices"
 	"strings"
@@ -12,26 +10,18 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host/hosttest"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube/kubetest"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/smoketest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/preflighttest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
 // onAgent scripts what kubeinit answers on a host.
-func onAgent(h *hosttest.Fake, answer func(smoketest.Request) []smoketest.Fault) {
-	h.On("/var/lib/kubeinit/bin/kubeinit-* agent prove", func(_ context.Context, c hosttest.Call) hosttest.Result {
-		var r smoketest.Request
-		if err := json.Unmarshal([]byte(c.Stdin), &r); err != nil {
-			return hosttest.Result{Stderr: err.Error(), Code: 1}
-		}
-		b, err := json.Marshal(smoketest.Answer{Version: smoketest.Version, Faults: answer(r)})
-		if err != nil {
-			return hosttest.Result{Stderr: err.Error(), Code: 1}
-		}
-		return hosttest.Result{Stdout: string(b)}
-	})
+func onAgent(h *hosttest.Fake, change func(probe.Request, *probe.Reply)) {
+	h.OnLines("/var/lib/kubeinit/bin/kubeinit-* agent prove", preflighttest.Agent(change))
 }
 
 // printed is the text that the user sees for an error.
@@ -50,15 +40,15 @@ func newServiceCheck(t *testing.T) (*serviceCheck, *hosttest.Fake) {
 
 func TestServicesAreTriedByTheirAddresses(t *testing.T) {
 	p, node := newServiceCheck(t)
-	var got smoketest.Request
-	onAgent(node, func(r smoketest.Request) []smoketest.Fault { got = r; return nil })
+	var got *probe.ServicesJob
+	onAgent(node, func(r probe.Request, _ *probe.Reply) { got = r.Services })
 	if err := p.run(t.Context(), node); err != nil {
 		t.Fatal(err)
 	}
-	want := smoketest.Request{
-		Version: smoketest.Version,
-		DNS:     &smoketest.DNS{Server: netip.MustParseAddrPort("10.96.0.10:53"), Name: "kubernetes.default.svc.cluster.local.", Want: netip.MustParseAddr("10.96.0.1")},
-		API:     &smoketest.API{Address: netip.MustParseAddrPort("10.96.0.1:443"), CA: "/etc/kubernetes/pki/ca.crt"},
+	want := &probe.ServicesJob{
+		DNS: netip.MustParseAddrPort("10.96.0.10:53"), Name: "kubernetes.default.svc.cluster.local.",
+		API: netip.MustParseAddrPort("10.96.0.1:443"), CAFile: "/etc/kubernetes/pki/ca.crt",
+		ResolvConfs: []string{"/run/systemd/resolve/resolv.conf", "/etc/resolv.conf"},
 	}
 	if d := cmp.Diff(want, got, cmp.Comparer(func(a, b netip.AddrPort) bool { return a == b }), cmp.Comparer(func(a, b netip.Addr) bool { return a == b })); d != "" {
 		t.Error(d)
@@ -70,22 +60,25 @@ func TestServicesAreTriedByTheirAddresses(t *testing.T) {
 
 func TestServiceThatDoesNotAnswerIsNamed(t *testing.T) {
 	p, node := newServiceCheck(t)
-	onAgent(node, func(smoketest.Request) []smoketest.Fault {
-		return []smoketest.Fault{{What: smoketest.WhatDNS, Text: "over TCP: i/o timeout"}, {What: smoketest.WhatAPI, Text: "unknown authority"}}
+	onAgent(node, func(_ probe.Request, r *probe.Reply) {
+		r.Services = &probe.ServicesResult{TCP: "i/o timeout", API: "unknown authority", Upstream: "SERVFAIL"}
 	})
 	err := p.run(t.Context(), node)
-	for _, want := range []string{"node node01: dns: over TCP: i/o timeout", "node node01: api: unknown authority", "endpointslices", "kube-dns"} {
+	for _, want := range []string{
+		"node node01: dns: kubernetes.default.svc.cluster.local. of 10.96.0.10:53 over TCP: i/o timeout", "kube-dns",
+		"node node01: api: the API at 10.96.0.1:443: unknown authority", "endpointslices", "node node01: upstream DNS: SERVFAIL", "a route back",
+	} {
 		if err == nil || !strings.Contains(printed(err), want) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
-	for name, script := range map[string]func(context.Context, hosttest.Call) hosttest.Result{
-		"absent": kubetest.Exits(127, "not found"), "garbage": func(context.Context, hosttest.Call) hosttest.Result { return hosttest.Result{Stdout: "{}"} },
-	} {
-		node.On("/var/lib/kubeinit/bin/kubeinit-* agent prove", script)
-		if err := p.run(t.Context(), node); err == nil || !strings.Contains(err.Error(), "node node01") || !strings.Contains(err.Error(), "agent prove") {
-			t.Errorf("%s: %v", name, err)
-		}
+	onAgent(node, func(_ probe.Request, r *probe.Reply) { r.Services = nil })
+	if err := p.run(t.Context(), node); err == nil || !strings.Contains(err.Error(), "node node01: unexpected answer") {
+		t.Errorf("a reply without a result: %v", err)
+	}
+	p.program = func(string) string { return "/no/such/kubeinit" }
+	if err := p.run(t.Context(), host.NewLocal("node01", nil)); err == nil || !strings.Contains(err.Error(), "node node01") || !strings.Contains(err.Error(), "agent prove") {
+		t.Errorf("without the program: %v", err)
 	}
 }
 
@@ -120,65 +113,65 @@ func TestNodesOfOneSiteTryTheFirst(t *testing.T) {
 }
 
 // newPodCheck is the builder's, with agents that answer.
-func newPodCheck(t *testing.T, answer func(node string, r smoketest.Request) []smoketest.Fault) *podCheck {
+func newPodCheck(t *testing.T, change func(node string, r probe.Request, reply *probe.Reply)) *podCheck {
 	t.Helper()
 	in := kubetest.Reference(t, nil)
 	b := newChecker(t, in)
 	for name, h := range in.Hosts {
-		onAgent(h.(*hosttest.Fake), func(r smoketest.Request) []smoketest.Fault { return answer(name, r) })
+		onAgent(h.(*hosttest.Fake), func(r probe.Request, reply *probe.Reply) { change(name, r, reply) })
 	}
 	return b.podCheck()
 }
 
-func TestPacketsOfFullSizeAreExchangedByAllNodesAtOnce(t *testing.T) {
+func TestEveryNodeSendsFullSizePacketsToItsPartners(t *testing.T) {
 	var mu sync.Mutex
-	asked := map[string]*smoketest.Echo{}
-	p := newPodCheck(t, func(node string, r smoketest.Request) []smoketest.Fault {
+	own, keys, peers := map[string]netip.Addr{}, map[string][]byte{}, map[string][]int{}
+	p := newPodCheck(t, func(node string, r probe.Request, _ *probe.Reply) {
 		mu.Lock()
 		defer mu.Unlock()
-		asked[node] = r.Echo
-		return nil
+		switch {
+		case r.Setup != nil && r.Setup.Pods && r.Setup.ProbePort == 7443:
+			own[node] = r.Setup.Addr
+		case r.Peers != nil:
+			keys[node] = r.Peers.Peers[0].Key
+		case r.Echo != nil && r.Echo.Size == 1420:
+			peers[node] = append(peers[node], int(r.Echo.Peer))
+		default:
+			t.Errorf("%s: request %+v", node, r)
+		}
 	})
 	if err := p.run(t.Context(), nil); err != nil {
 		t.Fatal(err)
 	}
-	if len(asked) != 7 {
-		t.Fatalf("%d nodes were asked", len(asked))
-	}
-	one := asked["master02"]
-	for node, e := range asked {
-		if e.Size != 1420 || !slices.Equal(e.Key, one.Key) || len(e.Key) != 32 {
-			t.Errorf("%s: %d bytes, key %x", node, e.Size, e.Key)
+	for node, want := range partners(p.inv) {
+		var got []string
+		for _, i := range peers[node] {
+			got = append(got, p.inv.Nodes()[i].Name)
 		}
-		for _, peer := range e.Peers { // which does the same with it
-			if other := asked[peer.Name]; other == nil || other.Own != peer.Addr || !slices.Contains(other.Peers, smoketest.Peer{Name: node, Addr: e.Own}) {
-				t.Errorf("%s: %v", node, peer)
-			}
+		slices.Sort(got)
+		if slices.Sort(want); !slices.Equal(got, want) || own[node] != p.bridges[node] || own[node].As4()[3] != 1 {
+			t.Errorf("%s sends from %v to %v, want %v", node, own[node], got, want)
 		}
 	}
-	if own := p.bridges["master02"]; one.Own != own || own.As4()[3] != 1 {
-		t.Errorf("the bridge of master02 is %v", own)
-	}
-	key := one.Key
-	if err := p.run(t.Context(), nil); err != nil || slices.Equal(asked["master02"].Key, key) {
+	key := keys["master02"]
+	if err := p.run(t.Context(), nil); err != nil || slices.Equal(keys["master02"], key) {
 		t.Errorf("%v, or the key is the same again", err)
 	}
 }
 
 func TestBlockedPodPathIsNamedWithItsGateways(t *testing.T) {
-	p := newPodCheck(t, func(node string, _ smoketest.Request) []smoketest.Fault {
+	p := newPodCheck(t, func(node string, _ probe.Request, r *probe.Reply) {
 		switch node {
 		case "node02":
-			return []smoketest.Fault{{What: smoketest.WhatEcho, Peer: "node03", Text: "packets of 128 bytes are answered, and none of 1420"}}
+			r.Echo.Answered = 0
 		case "node04":
-			return []smoketest.Fault{{What: smoketest.WhatEcho, Text: "open raw socket: operation not permitted"}}
+			r.Error = "open packet socket: operation not permitted"
 		}
-		return nil
 	})
 	err := p.run(t.Context(), nil)
 	for _, want := range []string{
-		"node node02: pod traffic to node03: packets of 128 bytes are answered, and none of 1420", "meshd routeset list on gw20 and gw30",
-		"node node04: pod traffic: open raw socket: operation not permitted",
+		"node node02: pod traffic to node03: from ", "short packets are answered, and none of 1420 bytes", "meshd routeset list on gw20 and gw30",
+		"node node04: pod traffic: open packet socket: operation not permitted",
 	} {
 		if err == nil || !strings.Contains(printed(err), want) {
 			t.Errorf("got %v, want %q", err, want)

@@ -2,10 +2,8 @@ package verify
 
 import (
 	"context"
-	"crypto/rand"
 	"errors"
 	"fmt"
-	"io"
 	"net/netip"
 	"slices"
 	"strings"
@@ -16,7 +14,8 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/smoketest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/firewall"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
 // podCheck checks that full-size packets pass between the pods of nodes: from the bridge of
@@ -28,12 +27,14 @@ type podCheck struct {
 	program func(host string) string // kubeinit on the nodes
 	bridges map[string]netip.Addr
 	mtu     int
-	random  io.Reader
 }
 
-// echoWait limits the exchange. Most of it allows for nodes that start late or are slow; a
-// working network needs a second.
-const echoWait = 10 * time.Second
+// A path works if one of podProbes packets is answered. podTimeout limits each request to an agent.
+const (
+	podProbes   = 40
+	podInterval = 200 * time.Millisecond
+	podTimeout  = time.Minute
+)
 
 // podCheck returns nil if there is no pod network of ours, or one node only.
 func (b *checker) podCheck() *podCheck {
@@ -42,7 +43,7 @@ func (b *checker) podCheck() *podCheck {
 	}
 	p := &podCheck{
 		api: b.cfg.API, inv: b.cfg.Inventory, hosts: b.cfg.Hosts, program: b.cfg.Program,
-		mtu: b.cfg.Decisions.MTU, random: rand.Reader,
+		mtu: b.cfg.Decisions.MTU,
 	}
 	return p.between(b.cfg.Decisions.NodeRanges)
 }
@@ -61,48 +62,88 @@ func (p *podCheck) run(ctx context.Context, _ host.Host) error {
 	if _, err := p.api.Plane(ctx); err != nil {
 		return fmt.Errorf("pod network: %w", err)
 	}
-	key := make([]byte, 32)
-	if _, err := io.ReadFull(p.random, key); err != nil {
-		return err
-	}
 	nodes := p.inv.Nodes()
-	partners := partners(p.inv)
+	agents := probe.NewGroup(len(nodes), podTimeout)
+	defer agents.Close()
+	// A node whose agent fails is an error of its own, and the paths between the other nodes are still tested.
 	errs := make([]error, len(nodes))
-	var wg sync.WaitGroup
-	for i, n := range nodes {
-		e := &smoketest.Echo{Own: p.bridges[n.Name], Size: p.mtu, Key: key, Wait: echoWait}
-		for _, name := range partners[n.Name] {
-			e.Peers = append(e.Peers, smoketest.Peer{Name: name, Addr: p.bridges[name]})
+	eachNode := func(f func(i int, name string) error) {
+		var wg sync.WaitGroup
+		for i, n := range nodes {
+			if errs[i] == nil {
+				wg.Go(func() { errs[i] = f(i, n.Name) })
+			}
 		}
-		wg.Go(func() { errs[i] = p.exchange(ctx, n, e) })
+		wg.Wait()
 	}
-	wg.Wait()
+	eachNode(func(i int, name string) error {
+		setup := probe.Setup{Self: uint16(i), Addr: p.bridges[name], ProbePort: firewall.ProbePort, Pods: true}
+		_, err := agents.Start(ctx, p.hosts[name], agentArgs(p.program(name)), setup.Addr, setup)
+		return p.explain(err, name)
+	})
+	eachNode(func(i int, name string) error { return p.explain(agents.Introduce(ctx, i), name) })
+	partners := partners(p.inv)
+	eachNode(func(from int, name string) error {
+		paths := make([]error, len(nodes))
+		var wg sync.WaitGroup
+		for to, peer := range nodes {
+			if agents.Started(to) && slices.Contains(partners[name], peer.Name) {
+				wg.Go(func() {
+					paths[to] = p.explain(p.echo(ctx, agents, from, to, p.bridges[name], p.bridges[peer.Name]), name, peer.Name)
+				})
+			}
+		}
+		wg.Wait()
+		return errors.Join(paths...)
+	})
 	return errors.Join(errs...)
 }
 
-// exchange has a node exchange packets with its partners.
-func (p *podCheck) exchange(ctx context.Context, n *inventory.Host, e *smoketest.Echo) error {
-	faults, err := runSmokeTest(ctx, p.hosts[n.Name], p.program(n.Name), smoketest.Request{Echo: e})
-	errs := []error{err}
-	for _, f := range faults {
-		text := "pod traffic"
-		if f.Peer != "" {
-			text += " to " + f.Peer
-		}
-		errs = append(errs, cli.Hint(fmt.Errorf("node %s: %s: %s", n.Name, text, f.Text), p.hint(n.Name, f.Peer)))
+// echo tests one path with full-size requests and replies, and describes how the path fails.
+func (p *podCheck) echo(ctx context.Context, agents *probe.Group, from, to int, source, destination netip.Addr) error {
+	job := probe.EchoJob{
+		Peer: uint16(to), Run: uint64(to), Size: uint16(p.mtu), First: true, Probes: podProbes, Interval: int64(podInterval), Linger: int64(time.Second),
 	}
-	return errors.Join(errs...)
+	fail := func(format string, args ...any) error {
+		return fmt.Errorf("from %s to %s: %s", source, destination, fmt.Sprintf(format, args...))
+	}
+	e, err := agents.Echo(ctx, from, job)
+	switch {
+	case err != nil:
+		return err
+	case e.Answered > 0 && e.SeenAs == source:
+		return nil
+	case e.Answered == 0 && e.SendError != "":
+		return fail("a packet of %d bytes cannot be sent: %s", p.mtu, e.SendError)
+	case e.Answered == 0 && !e.Cold:
+		return fail("short packets are answered, and none of %d bytes", p.mtu)
+	}
+	count, err := agents.Count(ctx, from, job, e)
+	switch {
+	case err != nil:
+		return err
+	case count.Received == 0:
+		return fail("no packet reaches the peer")
+	case count.From != source:
+		return fail("a NAT changes the source address to %s", count.From)
+	}
+	return fail("packets reach the peer, but no reply arrives")
+}
+
+// explain adds the names of a node and, if there is one, of its peer to an error, which may be nil.
+func (p *podCheck) explain(err error, names ...string) error {
+	if err == nil {
+		return nil
+	}
+	what := strings.Join(append([]string{"pod traffic"}, names[1:]...), " to ")
+	return cli.Hint(fmt.Errorf("node %s: %s: %w", names[0], what, err), p.hint(names...))
 }
 
 // hint names the commands that show the routes of both sites.
 func (p *podCheck) hint(names ...string) string {
 	var gateways []string
 	for _, name := range names {
-		h := p.inv.Host(name)
-		if h == nil {
-			continue
-		}
-		site := p.inv.Site(h.Site)
+		site := p.inv.Site(p.inv.Host(name).Site)
 		for _, g := range site.Gateways {
 			if !slices.Contains(gateways, g) && (site.Mesh != inventory.MeshNode || g == name) {
 				gateways = append(gateways, g)

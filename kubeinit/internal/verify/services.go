@@ -1,7 +1,6 @@
 package verify
 
 import (
-	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
@@ -13,23 +12,25 @@ import (
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
-	"github.com/planetmesh/planetmesh/kubeinit/internal/smoketest"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
 // serviceCheck checks that a node reaches the cluster's DNS and API by the addresses of their
-// Services, as its pods do.
+// Services, as its pods do, and that the cluster's DNS resolves external names.
 type serviceCheck struct {
 	api     *kube.Client
 	program func(host string) string // kubeinit on the node
-	request smoketest.Request
+	job     probe.ServicesJob
 }
 
 func (b *checker) serviceCheck() *serviceCheck {
 	d := b.cfg.Decisions
 	api := d.ServiceSubnet.Masked().Addr().Next() // the first one, as the API server itself has it
-	return &serviceCheck{api: b.cfg.API, program: b.cfg.Program, request: smoketest.Request{
-		DNS: &smoketest.DNS{Server: netip.AddrPortFrom(d.DNSService, 53), Name: "kubernetes.default.svc." + d.DNSDomain + ".", Want: api},
-		API: &smoketest.API{Address: netip.AddrPortFrom(api, 443), CA: "/etc/kubernetes/pki/ca.crt"},
+	return &serviceCheck{api: b.cfg.API, program: b.cfg.Program, job: probe.ServicesJob{
+		DNS: netip.AddrPortFrom(d.DNSService, 53), Name: "kubernetes.default.svc." + d.DNSDomain + ".",
+		API: netip.AddrPortFrom(api, 443), CAFile: "/etc/kubernetes/pki/ca.crt",
+		// With systemd-resolved, the kubelet gives CoreDNS the first file; the second file names only the local stub.
+		ResolvConfs: []string{"/run/systemd/resolve/resolv.conf", "/etc/resolv.conf"},
 	}}
 }
 
@@ -38,31 +39,28 @@ func (s *serviceCheck) run(ctx context.Context, h host.Host) error {
 	if _, err := s.api.Plane(ctx); err != nil {
 		return fmt.Errorf("node %s: %w", h.Name(), err)
 	}
-	faults, err := runSmokeTest(ctx, h, s.program(h.Name()), s.request)
-	errs := []error{err}
-	for _, f := range faults {
-		hint := "kubectl -n kube-system get pods -o wide -l 'k8s-app in (kube-dns, kube-proxy)'"
-		if f.What == smoketest.WhatAPI {
-			hint = "kubectl get endpointslices -l kubernetes.io/service-name=kubernetes; " + hint
+	r, err := probe.CheckServices(ctx, h, agentArgs(s.program(h.Name())), s.job)
+	if err != nil {
+		return fmt.Errorf("node %s: %w", h.Name(), err)
+	}
+	const pods = "kubectl -n kube-system get pods -o wide -l 'k8s-app in (kube-dns, kube-proxy)'"
+	dns := fmt.Sprintf("dns: %s of %s over ", s.job.Name, s.job.DNS)
+	var errs []error
+	for _, c := range []struct{ what, err, hint string }{
+		{dns + "UDP", r.UDP, pods},
+		{dns + "TCP", r.TCP, pods},
+		{"upstream DNS", r.Upstream, "the resolvers must accept queries from the pods of CoreDNS, and have a route back to them: kubectl -n kube-system logs -l k8s-app=kube-dns"},
+		{"api: the API at " + s.job.API.String(), r.API, "kubectl get endpointslices -l kubernetes.io/service-name=kubernetes; " + pods},
+	} {
+		if c.err != "" {
+			errs = append(errs, cli.Hint(fmt.Errorf("node %s: %s: %s", h.Name(), c.what, c.err), c.hint))
 		}
-		errs = append(errs, cli.Hint(fmt.Errorf("node %s: %s: %s", h.Name(), f.What, f.Text), hint))
 	}
 	return errors.Join(errs...)
 }
 
-// runSmokeTest runs a smoketest request on a host.
-func runSmokeTest(ctx context.Context, h host.Host, program string, r smoketest.Request) ([]smoketest.Fault, error) {
-	c := host.Command{Args: []string{program, "agent", "prove"}, Stdin: bytes.NewReader(r.JSON())}
-	out, err := h.Run(ctx, c)
-	if err != nil {
-		return nil, fmt.Errorf("node %s: %w", h.Name(), err)
-	}
-	a, err := smoketest.ParseAnswer([]byte(out.Stdout))
-	if err != nil {
-		return nil, fmt.Errorf("node %s: %s agent prove: %w", h.Name(), program, err)
-	}
-	return a.Faults, nil
-}
+// agentArgs returns the command that runs probe.Serve.
+func agentArgs(program string) []string { return []string{program, "agent", "prove"} }
 
 // checkCoreDNS checks that all CoreDNS replicas are up to date and available.
 func checkCoreDNS(ctx context.Context, a *kube.Client) error {

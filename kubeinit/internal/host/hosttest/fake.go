@@ -2,6 +2,7 @@
 package hosttest
 
 import (
+	"bufio"
 	"bytes"
 	"cmp"
 	"context"
@@ -43,6 +44,7 @@ type fakeFile struct {
 type fakeScript struct {
 	pattern string
 	run     func(context.Context, Call) Result
+	reply   func(line string) string // replaces run; see OnLines
 }
 
 // Call is a command that a Fake is asked to run.
@@ -76,12 +78,19 @@ func NewFake(name string) *Fake {
 func (f *Fake) On(pattern string, script func(context.Context, Call) Result) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.scripts = append(f.scripts, fakeScript{pattern, script})
+	f.scripts = append(f.scripts, fakeScript{pattern: pattern, run: script})
 }
 
 // OnOutput scripts commands that print something and succeed.
 func (f *Fake) OnOutput(pattern, stdout string) {
 	f.On(pattern, func(context.Context, Call) Result { return Result{Stdout: stdout} })
+}
+
+// OnLines scripts a host.Coprocess, which answers each line of its input with one line, until the input ends.
+func (f *Fake) OnLines(pattern string, reply func(line string) string) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.scripts = append(f.scripts, fakeScript{pattern: pattern, reply: reply})
 }
 
 // Break makes every call that begins ask whether it fails. op is "run", "read", "stat", "write" or "remove"; what
@@ -136,6 +145,13 @@ func (f *Fake) Run(ctx context.Context, c host.Command) (host.Output, error) {
 	if err := f.begin(ctx, "run", strings.Join(c.Args, " ")); err != nil {
 		return host.Output{}, err
 	}
+	script := f.script(c)
+	if script.reply != nil {
+		for lines := bufio.NewScanner(c.Stdin); lines.Scan(); {
+			c.Output(script.reply(lines.Text()))
+		}
+		return host.Output{}, nil
+	}
 	var stdin []byte
 	if c.Stdin != nil {
 		var err error
@@ -145,7 +161,7 @@ func (f *Fake) Run(ctx context.Context, c host.Command) (host.Output, error) {
 	}
 	ctx, stop := f.bounded(ctx)
 	defer stop()
-	r := f.script(c)(ctx, Call{Host: f, Args: slices.Clone(c.Args), Env: slices.Clone(c.Env), Stdin: string(stdin)})
+	r := script.run(ctx, Call{Host: f, Args: slices.Clone(c.Args), Env: slices.Clone(c.Env), Stdin: string(stdin)})
 	return f.result(ctx, c, r)
 }
 
@@ -201,19 +217,19 @@ func (f *Fake) result(ctx context.Context, c host.Command, r Result) (host.Outpu
 	return out, nil
 }
 
-func (f *Fake) script(c host.Command) func(context.Context, Call) Result {
+func (f *Fake) script(c host.Command) fakeScript {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	f.calls = append(f.calls, c)
 	text := strings.Join(c.Args, " ")
 	for _, s := range slices.Backward(f.scripts) {
 		if matches(s.pattern, text) {
-			return s.run
+			return s
 		}
 	}
-	return func(context.Context, Call) Result {
+	return fakeScript{run: func(context.Context, Call) Result {
 		return Result{Stderr: "sh: 1: exec: " + c.Args[0] + ": not found\n", Code: 127}
-	}
+	}}
 }
 
 // matches says whether text is pattern, in which "*" stands for anything.
@@ -442,7 +458,7 @@ func (f *Fake) unit(ctx context.Context, unit string, c host.Command) (*fakeUnit
 	f.mu.Lock()
 	f.units[unit] = u
 	f.mu.Unlock()
-	run := f.script(c)
+	run := f.script(c).run
 	go func() { // ends with the script, which StopUnit can end
 		defer close(u.done)
 		defer stop()

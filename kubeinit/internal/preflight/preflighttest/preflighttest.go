@@ -2,11 +2,13 @@
 package preflighttest
 
 import (
+	"encoding/json"
 	"fmt"
 	"net/netip"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight/probe"
 )
 
 // Inventory is the inventory of the reference deployment: a load balancer and three
@@ -93,3 +95,25 @@ unit	kubelet inactive enabled
 unit	systemd-timesyncd active enabled
 end	1
 `
+
+// Agent returns a script for hosttest.Fake.OnLines: a probe agent whose pod network and Services work. change, which
+// may be nil, can alter each reply.
+func Agent(change func(probe.Request, *probe.Reply)) func(line string) string {
+	var own netip.Addr
+	return func(line string) string {
+		var r probe.Request
+		_ = json.Unmarshal([]byte(line), &r) // the coordinator wrote it
+		if r.Setup != nil {
+			own = r.Setup.Addr
+		}
+		reply := probe.Reply{
+			Version: r.Version, ID: r.ID, Ready: &probe.Ready{ProbePort: 7443}, Services: &probe.ServicesResult{},
+			Echo: &probe.EchoResult{Sent: 1, Answered: 1, SeenAs: own},
+		}
+		if change != nil {
+			change(r, &reply)
+		}
+		text, _ := json.Marshal(reply) // a reply always marshals
+		return string(text)
+	}
+}

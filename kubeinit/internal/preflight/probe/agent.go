@@ -142,10 +142,7 @@ func (a *agent) own(c io.Closer) {
 // serve does one request. What out does not take is lost with the session.
 func (a *agent) serve(ctx context.Context, r Request, work *sync.WaitGroup) {
 	answer, err := a.answer(ctx, r, work)
-	answer.Version, answer.ID = protocolVersion, r.ID
-	if err != nil {
-		answer.Error = err.Error()
-	}
+	answer.Version, answer.ID, answer.Error = protocolVersion, r.ID, describe(err)
 	a.out.write(answer) //nolint:errcheck // the reader has gone, so in ends too
 }
 
@@ -153,6 +150,9 @@ func (a *agent) answer(ctx context.Context, r Request, work *sync.WaitGroup) (Re
 	if r.Setup != nil {
 		ready, err := a.setup(ctx, r.Setup, work)
 		return Reply{Ready: ready}, err
+	}
+	if r.Services != nil {
+		return Reply{Services: r.Services.run(ctx)}, nil
 	}
 	select {
 	case <-a.ready:
@@ -188,30 +188,32 @@ func (a *agent) setup(ctx context.Context, s *Setup, work *sync.WaitGroup) (*Rea
 		return nil, errors.New("setup without an address, or with too many ports")
 	}
 	a.self, a.addr = s.Self, s.Addr
-	sock, err := listenProbe(netip.AddrPortFrom(s.Addr, s.ProbePort))
+	sock, err := listenProbe(netip.AddrPortFrom(s.Addr, s.ProbePort), s.Pods)
 	if err != nil {
 		return nil, err
 	}
 	a.sock = sock
 	a.own(sock)
 	r := &Ready{ProbePort: sock.port()}
+	if !s.Pods {
+		a.inspect(ctx, s, r, work)
+	}
+	work.Go(a.receive) // ends when close closes the socket
+	close(a.ready)
+	return r, nil
+}
+
+// inspect opens the TCP ports, and checks the address, the clock and the disk of the host.
+func (a *agent) inspect(ctx context.Context, s *Setup, r *Ready, work *sync.WaitGroup) {
 	for _, port := range s.Ports {
 		a.open(ctx, port, r, work)
 	}
 	r.Duplicates = findDuplicates(ctx, s.Addr)
 	ahead, err := clockAhead(ctx)
-	if err != nil {
-		r.ClockError = err.Error()
-	}
-	r.ClockNanos = int64(ahead)
+	r.ClockNanos, r.ClockError = int64(ahead), describe(err)
 	if s.FsyncDir != "" {
-		if err := tryFsync(ctx, s.FsyncDir, r); err != nil {
-			r.FsyncError = err.Error()
-		}
+		r.FsyncError = describe(tryFsync(ctx, s.FsyncDir, r))
 	}
-	work.Go(a.receive) // ends when close closes the socket
-	close(a.ready)
-	return r, nil
 }
 
 // open listens on a port, or records why it cannot.
@@ -257,9 +259,7 @@ func (a *agent) peer(index uint16) (*peerState, error) {
 
 // key returns nil for an unknown peer.
 func (a *agent) key(index uint16) *pairKey {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if p := a.peers[index]; p != nil {
+	if p, err := a.peer(index); err == nil {
 		return p.key
 	}
 	return nil
@@ -336,7 +336,7 @@ func (a *agent) handleEcho(p packet, d datagram, out []byte) {
 	}
 	back := packet{
 		kind: kindEchoReply, ttl: d.ttl, from: a.self, to: p.from, run: p.run, seq: p.seq, count: uint32(count),
-		sent: p.sent, arrived: d.at, seen: d.from.Addr(),
+		sent: p.sent, arrived: d.at, seen: d.from.Addr(), padding: p.padding,
 	}
 	a.send(&back, d.from, out)
 }

@@ -43,7 +43,7 @@ func newTestAgent(t *testing.T, self, other netip.AddrPort, ports ...uint16) (*t
 			t.Error(err)
 		}
 	})
-	key := DerivePairKey([]byte("a secret that only the two know"), 0, 1)
+	key := derivePairKey([]byte("a secret that only the two know"), 0, 1)
 	g.ready = g.ask(Request{Setup: &Setup{Self: 0, Addr: self.Addr(), ProbePort: self.Port(), Ports: ports}}).Ready
 	if g.ready == nil {
 		t.Fatal("agent is not ready")

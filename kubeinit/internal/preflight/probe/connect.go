@@ -39,13 +39,8 @@ type PortCheck struct {
 	SeenAs netip.Addr `json:"seenAs,omitzero"`
 }
 
-// Validate rejects values that a correct agent never sends.
-func (c PortCheck) Validate() error {
-	switch c.State {
-	case PortOpen, PortRefused, PortFiltered, PortUnreachable, PortForeign, PortSilent:
-		return nil
-	}
-	return errors.New("unknown port state")
+func (s PortState) known() bool {
+	return slices.Contains([]PortState{PortOpen, PortRefused, PortFiltered, PortUnreachable, PortForeign, PortSilent}, s)
 }
 
 // connect tries all ports at once.

@@ -1,6 +1,7 @@
 // Package probe measures the paths between hosts: TCP ports, latency, loss, reordering, path MTU and clock offset.
+// In a running cluster, it also tests the paths between pod ranges, and the DNS and API Services.
 //
-// [Serve] is the agent, which runs on a host as "kubeinit agent probe". A [Session] controls one agent through its
+// [Serve] is the agent, which runs on a host as "kubeinit agent probe". A [Group] controls the agents through their
 // standard input and output, with one JSON object per line (protocol.go). The agent binds only the given address,
 // opens the requested TCP ports that are free, and answers only the other agents of the same run. Each pair of hosts
 // shares a key that no third host knows, and that key authenticates every datagram (packet.go) and every TCP hello

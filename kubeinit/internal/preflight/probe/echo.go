@@ -32,32 +32,25 @@ type echoRun struct {
 // warmRun marks the runs that come before those that are measured.
 const warmRun = 1 << 62
 
-// warm sends a few datagrams until one is answered, for a second at most: until the hardware
-// address of the next hop is known, and until a mesh has a path, datagrams are lost
-// that would not be lost later.
-func (a *agent) warm(ctx context.Context, job *EchoJob) (answered bool, err error) {
-	const tries, gap = 10, 100 * time.Millisecond
-	e, err := a.echoes(ctx, &EchoJob{Peer: job.Peer, Run: job.Run | warmRun, Probes: tries, Interval: int64(gap)}, true)
-	return err == nil && e.Answered > 0, err
-}
-
-// echo sends job.Probes datagrams, one each job.Interval, and waits for
-// the last answers.
+// echo sends job.Probes datagrams, one each job.Interval, and waits for the last answers.
+//
+// It first sends a few short datagrams until one is answered, for a second at most: until the hardware address of the
+// next hop is known, and until a mesh has a path, datagrams are lost that would not be lost later.
 func (a *agent) echo(ctx context.Context, job *EchoJob) (*EchoResult, error) {
-	warm, err := a.warm(ctx, job)
+	const tries, gap = 10, 100 * time.Millisecond
+	warm, err := a.echoes(ctx, &EchoJob{Peer: job.Peer, Run: job.Run | warmRun, Probes: tries, Interval: int64(gap), First: true})
 	if err != nil {
 		return nil, err
 	}
-	e, err := a.echoes(ctx, job, false)
+	e, err := a.echoes(ctx, job)
 	if err != nil {
 		return nil, err
 	}
-	e.Cold = !warm
+	e.Cold = warm.Answered == 0
 	return e, nil
 }
 
-// echoes ends with the first answer if first is true.
-func (a *agent) echoes(ctx context.Context, job *EchoJob, first bool) (*EchoResult, error) {
+func (a *agent) echoes(ctx context.Context, job *EchoJob) (*EchoResult, error) {
 	p, err := a.peer(job.Peer)
 	if err != nil {
 		return nil, err
@@ -67,7 +60,7 @@ func (a *agent) echoes(ctx context.Context, job *EchoJob, first bool) (*EchoResu
 		return nil, errors.New("number or times of probes are out of range")
 	}
 	run := &echoRun{peer: p, sent: make([]time.Time, job.Probes), replied: make([]bool, job.Probes), best: -1, enough: job.Probes, all: make(chan struct{})}
-	if first {
+	if job.First {
 		run.enough = 1
 	}
 	a.mu.Lock()
@@ -101,9 +94,10 @@ func (a *agent) echoes(ctx context.Context, job *EchoJob, first bool) (*EchoResu
 func (a *agent) sendEchoes(ctx context.Context, job *EchoJob, run *echoRun) (refused, err error) {
 	tick := time.NewTicker(time.Duration(job.Interval))
 	defer tick.Stop()
-	buf := make([]byte, 0, packetLen)
+	padding := max(int(job.Size)-headersFor(run.peer.addr.Addr())-packetLen, 0)
+	buf := make([]byte, 0, packetLen+padding)
 	for seq := range job.Probes {
-		p := packet{kind: kindEcho, from: a.self, to: job.Peer, run: job.Run, seq: uint32(seq)}
+		p := packet{kind: kindEcho, from: a.self, to: job.Peer, run: job.Run, seq: uint32(seq), padding: padding}
 		now := time.Now()
 		p.sent = now.UnixNano()
 		run.mu.Lock()
@@ -177,9 +171,13 @@ func roundTrip(sent, arrived, answered, back, seen int64) int64 {
 	return rtt
 }
 
-// probeTTL is the TTL of all datagrams of agents, so that what is missing on
-// arrival was taken by routers.
-const probeTTL = 64
+const (
+	// probeTTL is the TTL of datagrams between hosts, so that what is missing on arrival was taken by routers.
+	probeTTL = 64
+	// podTTL is the TTL between pod ranges. It suffices for two sites and the mesh. A node without a pod bridge routes
+	// a datagram back to its gateway, and the TTL ends that loop.
+	podTTL = 16
+)
 
 func hops(ttl uint8) int { return max(probeTTL-int(ttl), 0) }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -96,15 +97,10 @@ func tryFsync(ctx context.Context, dir string, r *Ready) error {
 
 // existing returns the nearest directory of dir and those above that exists.
 func existing(dir string) string {
-	for dir != "/" && dir != "." {
+	for ; dir != "/" && dir != "."; dir = filepath.Dir(dir) {
 		if info, err := os.Stat(dir); err == nil && info.IsDir() {
 			return dir
 		}
-		i := strings.LastIndexByte(dir, '/')
-		if i <= 0 {
-			break
-		}
-		dir = dir[:i]
 	}
 	return "/"
 }

@@ -25,9 +25,10 @@ import (
 //	36  8  clock of the answering host when the request arrived
 //	44  8  clock of the answering host when it sent the answer
 //	52 16  source address of the request (answers)
-//	68  4  zero
+//	68  2  length of the padding
+//	70  2  zero
 //	72 16  HMAC-SHA256 of all the rest with the pair's key, its first half
-//	88  …  zeros (size)
+//	88  …  padding: zeros
 //
 // Clocks are the kernels' CLOCK_REALTIME in nanoseconds. Sender, receiver and kind are authenticated, so a datagram
 // cannot be reflected to its sender as a reply, or redirected to a third host.
@@ -56,11 +57,22 @@ const (
 )
 
 const (
-	packetMagic = "kip1"
-	macOffset   = 72
-	macLen      = 16 // half of SHA-256: RFC 2104, section 5
-	packetLen   = macOffset + macLen
+	packetMagic   = "kip1"
+	paddingOffset = 68
+	macOffset     = 72
+	macLen        = 16 // half of SHA-256: RFC 2104, section 5
+	packetLen     = macOffset + macLen
 )
+
+const udpHeader = 8 // bytes
+
+// headersFor returns the length of the IP and UDP headers of a datagram for an address.
+func headersFor(addr netip.Addr) int {
+	if addr.Unmap().Is4() {
+		return 20 + udpHeader
+	}
+	return 40 + udpHeader
+}
 
 // pairKey authenticates what passes between two agents. It is safe for
 // concurrent use.
@@ -84,9 +96,9 @@ func (k *pairKey) tag(parts ...[]byte) (tag [macLen]byte) {
 	return tag
 }
 
-// DerivePairKey makes the key of two hosts out of the secret of the run, the same in
+// derivePairKey makes the key of two hosts out of the secret of the run, the same in
 // either order.
-func DerivePairKey(secret []byte, a, b uint16) []byte {
+func derivePairKey(secret []byte, a, b uint16) []byte {
 	mac := hmac.New(sha256.New, secret)
 	mac.Write([]byte("kubeinit probe pair"))
 	mac.Write(binary.BigEndian.AppendUint16(nil, min(a, b)))
@@ -113,7 +125,8 @@ func (p *packet) append(b []byte, key *pairKey) []byte {
 		seen = p.seen.As16()
 	}
 	b = append(b, seen[:]...)
-	b = append(b, 0, 0, 0, 0)
+	b = binary.BigEndian.AppendUint16(b, uint16(p.padding))
+	b = append(b, 0, 0)
 	b = append(b, make([]byte, macLen+p.padding)...)
 	own := b[start:]
 	tag := key.tag(own[:macOffset], own[packetLen:])

@@ -27,26 +27,28 @@ const (
 
 // Request is a line from the coordinator. Exactly one of the pointers is set.
 type Request struct {
-	Version int         `json:"v"`
-	ID      uint64      `json:"id"`
-	Setup   *Setup      `json:"setup,omitempty"`
-	Peers   *Peers      `json:"peers,omitempty"`
-	Connect *ConnectJob `json:"connect,omitempty"`
-	Echo    *EchoJob    `json:"echo,omitempty"`
-	Count   *CountJob   `json:"count,omitempty"`
-	Size    *SizeJob    `json:"size,omitempty"`
+	Version  int          `json:"v"`
+	ID       uint64       `json:"id"`
+	Setup    *Setup       `json:"setup,omitempty"`
+	Peers    *Peers       `json:"peers,omitempty"`
+	Connect  *ConnectJob  `json:"connect,omitempty"`
+	Echo     *EchoJob     `json:"echo,omitempty"`
+	Count    *CountJob    `json:"count,omitempty"`
+	Size     *SizeJob     `json:"size,omitempty"`
+	Services *ServicesJob `json:"services,omitempty"`
 }
 
 // Reply is a line from the agent. Error says why there is no answer.
 type Reply struct {
-	Version int          `json:"v"`
-	ID      uint64       `json:"id"`
-	Error   string       `json:"error,omitempty"`
-	Ready   *Ready       `json:"ready,omitempty"`
-	Ports   []PortCheck  `json:"ports,omitempty"`
-	Echo    *EchoResult  `json:"echo,omitempty"`
-	Count   *CountResult `json:"count,omitempty"`
-	Size    *SizeResult  `json:"size,omitempty"`
+	Version  int             `json:"v"`
+	ID       uint64          `json:"id"`
+	Error    string          `json:"error,omitempty"`
+	Ready    *Ready          `json:"ready,omitempty"`
+	Ports    []PortCheck     `json:"ports,omitempty"`
+	Echo     *EchoResult     `json:"echo,omitempty"`
+	Count    *CountResult    `json:"count,omitempty"`
+	Size     *SizeResult     `json:"size,omitempty"`
+	Services *ServicesResult `json:"services,omitempty"`
 }
 
 // Setup is the first request: who the agent is and what it opens.
@@ -57,6 +59,9 @@ type Setup struct {
 	Ports     []uint16   `json:"ports"` // TCP
 	// FsyncDir is where the disk is tried; empty: not at all.
 	FsyncDir string `json:"fsyncDir,omitempty"`
+	// Pods says that Addr is in the node's pod range instead. No interface has to have that address, so a node
+	// needs no pod bridge yet. The agent then opens only the probe port, and does not inspect the host.
+	Pods bool `json:"pods,omitempty"`
 }
 
 // Ready is the reply to Setup.
@@ -108,6 +113,10 @@ type EchoJob struct {
 	Probes   int    `json:"probes"`
 	Interval int64  `json:"intervalNanos"`
 	Linger   int64  `json:"lingerNanos"` // wait for the last answers
+	// Size is the length of the IP packets in both directions, in bytes; 0 means the shortest possible.
+	Size uint16 `json:"size,omitempty"`
+	// First ends the job at the first answer.
+	First bool `json:"first,omitempty"`
 }
 
 // EchoResult is the reply to an EchoJob.
@@ -128,7 +137,7 @@ type EchoResult struct {
 	AnsweredBy netip.Addr `json:"answeredBy,omitzero"`
 	// SendError is why the own kernel refused to send.
 	SendError string `json:"sendError,omitempty"`
-	// Cold says that the run began although nothing before it was answered.
+	// Cold says that the run began although none of the short datagrams before it was answered.
 	Cold bool `json:"cold,omitempty"`
 }
 
@@ -170,8 +179,31 @@ type SizeResult struct {
 	Link    int `json:"link"`
 }
 
-// Validate rejects values that a correct agent never sends.
+// ServicesJob tests the DNS and API Services from a node. It needs no Setup.
+type ServicesJob struct {
+	DNS netip.AddrPort `json:"dns"`
+	// API must be ready, and show a certificate for this address from the CA in CAFile.
+	API    netip.AddrPort `json:"api"`
+	CAFile string         `json:"caFile"`
+	// Name must resolve to the address of API only. It ends with a dot.
+	Name string `json:"name"`
+	// ResolvConfs are the files that may name the node's resolvers. The first file that exists counts.
+	ResolvConfs []string `json:"resolvConfs,omitempty"`
+}
+
+// ServicesResult is the reply to a ServicesJob. Each field is the error of a check, or empty.
+type ServicesResult struct {
+	API      string `json:"api,omitempty"`
+	UDP      string `json:"udp,omitempty"` // the query for Name
+	TCP      string `json:"tcp,omitempty"`
+	Upstream string `json:"upstream,omitempty"` // the query for an external name
+}
+
+// Validate rejects nil, and values that a correct agent never sends.
 func (e *EchoResult) Validate(probes int) error {
+	if e == nil {
+		return errUnexpectedReply
+	}
 	q := e.RTTs
 	ordered := 0 <= q.Min && q.Min <= q.P50 && q.P50 <= q.P90 && q.P90 <= q.P99 && q.P99 <= q.Max && q.Max <= int64(time.Minute)
 	switch {
@@ -187,16 +219,22 @@ func (e *EchoResult) Validate(probes int) error {
 	return nil
 }
 
-// Validate rejects values that a correct agent never sends.
+// Validate rejects nil, and values that a correct agent never sends.
 func (c *CountResult) Validate(sent int) error {
+	if c == nil {
+		return errUnexpectedReply
+	}
 	if c.Received < 0 || c.Received > sent || c.Reordered < 0 || c.Reordered > c.Received {
 		return errors.New("counts of received probes contradict each other")
 	}
 	return nil
 }
 
-// Validate rejects values that a correct agent never sends.
+// Validate rejects nil, and values that a correct agent never sends.
 func (s *SizeResult) Validate() error {
+	if s == nil {
+		return errUnexpectedReply
+	}
 	for _, n := range []int{s.MTU, s.Assumed, s.Link} {
 		if n < 0 || n > 65535+40 { // the payload of IPv6 is 65535
 			return errors.New("a packet length is out of range")
@@ -205,9 +243,11 @@ func (s *SizeResult) Validate() error {
 	return nil
 }
 
-// Validate rejects values that a correct agent never sends.
+// Validate rejects nil, and values that a correct agent never sends.
 func (r *Ready) Validate() error {
 	switch {
+	case r == nil:
+		return errUnexpectedReply
 	case r.ProbePort == 0:
 		return errors.New("no probe port")
 	case len(r.Listening)+len(r.Busy) > maxPorts || len(r.Failed) > maxPorts || len(r.Duplicates) > maxPorts:

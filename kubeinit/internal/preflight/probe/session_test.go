@@ -22,22 +22,21 @@ func (hungHost) Run(ctx context.Context, _ host.Command) (host.Output, error) {
 // TestSessionGivesUpOnAnAgentThatDoesNotRead does so in virtual time.
 func TestSessionGivesUpOnAnAgentThatDoesNotRead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		var work sync.WaitGroup
-		s := StartSession(t.Context(), hungHost{}, nil, &work)
+		s := startSession(t.Context(), hungHost{}, nil)
 		var calls sync.WaitGroup
 		for range 5 * maxRunning {
 			calls.Go(func() {
 				ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 				defer cancel()
-				if _, err := s.Call(ctx, Request{Count: &CountJob{}}); !errors.Is(err, errSilent) {
+				if _, err := s.call(ctx, Request{Count: &CountJob{}}); !errors.Is(err, errSilent) {
 					t.Errorf("got %v, want %v", err, errSilent)
 				}
 			})
 		}
 		calls.Wait()
-		s.Close()
-		work.Wait()
-		if _, err := s.Call(t.Context(), Request{}); err == nil {
+		s.Stop()
+		<-s.Done()
+		if _, err := s.call(t.Context(), Request{}); err == nil {
 			t.Error("a call after the end succeeds")
 		}
 	})

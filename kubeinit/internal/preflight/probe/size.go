@@ -158,10 +158,7 @@ func (s *sizeSearch) try(ctx context.Context, size int) (bool, error) {
 // probe returns an IP packet of size bytes, or the shortest there is, and a channel that its acknowledgement closes.
 func (s *sizeSearch) probe(size int) ([]byte, <-chan struct{}) {
 	s.seq++
-	header := 20 + 8 // IPv4 and UDP
-	if addr := s.peer.addr.Addr(); addr.Is6() && !addr.Is4In6() {
-		header = 40 + 8
-	}
+	header := headersFor(s.peer.addr.Addr())
 	size = max(size, header+packetLen)
 	d := packet{kind: kindSize, from: s.a.self, to: s.job.Peer, size: uint16(size), run: s.job.Run, seq: s.seq, padding: size - header - packetLen}
 	return d.append(make([]byte, 0, size), s.peer.key), s.run.expect(s.seq)

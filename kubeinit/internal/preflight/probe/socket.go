@@ -14,11 +14,12 @@ import (
 )
 
 // socket is the UDP socket of an agent. Datagrams are never fragmented, not
-// even where the kernel knows of a smaller path MTU, leave with a TTL of 64,
+// even where the kernel knows of a smaller path MTU, leave with a fixed TTL,
 // and arrive with the time at which the kernel received them.
 type socket struct {
-	conn *net.UDPConn
-	oob  []byte // of the one reader
+	conn    *net.UDPConn
+	oob     []byte   // of the one reader
+	capture *capture // receives instead of conn, in a pod range
 }
 
 // datagram is what was received.
@@ -34,10 +35,11 @@ type datagram struct {
 // peers.
 const socketBuffer = 1 << 20
 
-func listenProbe(addr netip.AddrPort) (*socket, error) {
+// listenProbe opens the probe port. pods is Setup.Pods.
+func listenProbe(addr netip.AddrPort, pods bool) (*socket, error) {
 	lc := net.ListenConfig{Control: func(_, _ string, raw syscall.RawConn) error {
 		var err error
-		control := raw.Control(func(fd uintptr) { err = setProbeOptions(int(fd), addr.Addr().Is4()) })
+		control := raw.Control(func(fd uintptr) { err = setProbeOptions(int(fd), addr.Addr().Is4(), pods) })
 		return errors.Join(control, err)
 	}}
 	c, err := lc.ListenPacket(context.Background(), "udp", addr.String())
@@ -46,14 +48,25 @@ func listenProbe(addr netip.AddrPort) (*socket, error) {
 	}
 	u := c.(*net.UDPConn)
 	u.SetReadBuffer(socketBuffer) //nolint:errcheck // the kernel gives what it may
-	return &socket{conn: u, oob: make([]byte, 256)}, nil
+	s := &socket{conn: u, oob: make([]byte, 256)}
+	if pods {
+		if s.capture, err = openCapture(addr); err != nil {
+			return nil, errors.Join(err, u.Close())
+		}
+	}
+	return s, nil
 }
 
 func (s *socket) port() uint16 {
 	return s.conn.LocalAddr().(*net.UDPAddr).AddrPort().Port()
 }
 
-func (s *socket) Close() error { return s.conn.Close() }
+func (s *socket) Close() error {
+	if s.capture != nil {
+		return errors.Join(s.capture.file.Close(), s.conn.Close())
+	}
+	return s.conn.Close()
+}
 
 func (s *socket) write(b []byte, to netip.AddrPort) error {
 	_, err := s.conn.WriteToUDPAddrPort(b, to)
@@ -62,6 +75,9 @@ func (s *socket) write(b []byte, to netip.AddrPort) error {
 
 // read is for one goroutine.
 func (s *socket) read(buf []byte) (datagram, error) {
+	if s.capture != nil {
+		return s.capture.read(buf)
+	}
 	n, oobn, _, from, err := s.conn.ReadMsgUDPAddrPort(buf, s.oob)
 	if err != nil {
 		return datagram{}, err

@@ -11,19 +11,17 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-func setProbeOptions(fd int, ipv4 bool) error {
-	options := []struct{ level, name, value int }{
-		{unix.SOL_SOCKET, unix.SO_TIMESTAMPNS, 1},
-		{unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_PMTUDISC_PROBE},
-		{unix.IPPROTO_IPV6, unix.IPV6_RECVHOPLIMIT, 1},
-		{unix.IPPROTO_IPV6, unix.IPV6_UNICAST_HOPS, probeTTL},
+func setProbeOptions(fd int, ipv4, pods bool) error {
+	type option struct{ level, name, value int }
+	level, discover, receiveTTL, ttl, transparent := unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_RECVTTL, unix.IP_TTL, unix.IP_TRANSPARENT
+	if !ipv4 {
+		level, discover, receiveTTL, ttl, transparent = unix.IPPROTO_IPV6, unix.IPV6_MTU_DISCOVER, unix.IPV6_RECVHOPLIMIT, unix.IPV6_UNICAST_HOPS, unix.IPV6_TRANSPARENT
 	}
-	if ipv4 {
-		options = append(options[:1], []struct{ level, name, value int }{
-			{unix.IPPROTO_IP, unix.IP_MTU_DISCOVER, unix.IP_PMTUDISC_PROBE},
-			{unix.IPPROTO_IP, unix.IP_RECVTTL, 1},
-			{unix.IPPROTO_IP, unix.IP_TTL, probeTTL},
-		}...)
+	// IP_PMTUDISC_PROBE has the same value as IPV6_PMTUDISC_PROBE.
+	options := []option{{unix.SOL_SOCKET, unix.SO_TIMESTAMPNS, 1}, {level, discover, unix.IP_PMTUDISC_PROBE}, {level, receiveTTL, 1}, {level, ttl, probeTTL}}
+	if pods {
+		// The source address need not be local, and the agents of two runs can share the port.
+		options = append(options, option{level, transparent, 1}, option{unix.SOL_SOCKET, unix.SO_REUSEADDR, 1}, option{level, ttl, podTTL})
 	}
 	for _, o := range options {
 		if err := unix.SetsockoptInt(fd, o.level, o.name, o.value); err != nil {
@@ -44,37 +42,24 @@ func (d *datagram) control(m unix.SocketControlMessage) {
 	}
 }
 
-// connected asks a UDP socket that is connected to addr, which sends nothing.
-func connected(addr netip.AddrPort, ask func(fd int, ipv4 bool) error) error {
-	c, err := net.Dial("udp", addr.String())
-	if err != nil {
-		return err
-	}
-	defer c.Close()
-	raw, err := c.(*net.UDPConn).SyscallConn()
-	if err != nil {
-		return err
-	}
-	control := raw.Control(func(fd uintptr) { err = ask(int(fd), addr.Addr().Is4()) })
-	return errors.Join(control, err)
-}
-
-// pathMTU is what the kernel assumes for the path, and so what TCP begins with.
-func pathMTU(addr netip.AddrPort) (int, error) {
-	mtu := 0
-	err := connected(addr, func(fd int, ipv4 bool) error {
-		var err error
-		if ipv4 {
-			mtu, err = unix.GetsockoptInt(fd, unix.IPPROTO_IP, unix.IP_MTU)
-		} else {
-			mtu, err = unix.GetsockoptInt(fd, unix.IPPROTO_IPV6, unix.IPV6_MTU)
-		}
-		return err
-	})
+// pathMTU is what the kernel assumes for the path, and so what TCP begins with. It asks a connected UDP socket, which
+// sends nothing.
+func pathMTU(addr netip.AddrPort) (mtu int, err error) {
+	c, err := net.DialUDP("udp", nil, net.UDPAddrFromAddrPort(addr))
 	if err != nil {
 		return 0, fmt.Errorf("ask for the path MTU: %w", err)
 	}
-	return mtu, nil
+	defer c.Close()
+	raw, err := c.SyscallConn()
+	if err != nil {
+		return 0, err
+	}
+	level, name := unix.IPPROTO_IP, unix.IP_MTU
+	if !addr.Addr().Is4() {
+		level, name = unix.IPPROTO_IPV6, unix.IPV6_MTU
+	}
+	control := raw.Control(func(fd uintptr) { mtu, err = unix.GetsockoptInt(int(fd), level, name) })
+	return mtu, errors.Join(control, err)
 }
 
 func fdatasync(fd int) error { return unix.Fdatasync(fd) }

@@ -12,7 +12,9 @@ import (
 
 // The agent runs on the hosts, which run Linux. A workstation only has to compile it.
 
-func setProbeOptions(int, bool) error { return errors.ErrUnsupported }
+func setProbeOptions(int, bool, bool) error { return errors.ErrUnsupported }
+
+func openCapture(netip.AddrPort) (*capture, error) { return nil, errors.ErrUnsupported }
 
 func (*datagram) control(unix.SocketControlMessage) {}
 

@@ -1,4 +1,4 @@
-package smoketest
+package probe
 
 import (
 	"crypto/ecdsa"
