@@ -70,10 +70,6 @@ func (b Block) read(ctx context.Context, h host.Host) (text string, absent bool,
 
 // Apply puts the block into the file.
 func (b Block) Apply(ctx context.Context, h host.Host, _ func(string)) error {
-	intent, err := journal.From(ctx)
-	if err != nil {
-		return err
-	}
 	text, absent, err := b.read(ctx, h)
 	if err != nil {
 		return err
@@ -90,7 +86,7 @@ func (b Block) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 			return err
 		}
 	}
-	if err := intent.Keep(ctx, before); err != nil {
+	if err := keep(ctx, before); err != nil {
 		return err
 	}
 	if absent {

@@ -535,15 +535,21 @@ func TestDiffIsShort(t *testing.T) {
 }
 
 func TestRollbackOfAReleasedJournalKeepsPackagesThatOthersNeed(t *testing.T) {
+	// Releases 0.1.0 to 0.3.0 store these commands.
+	rollBackReleased(t, "packages containerd kubelet",
+		`"apt-get","-y","-q","-o","DPkg::Lock::Timeout=300","-o","Dpkg::Options::=--force-confold","--allow-change-held-packages","purge"`)
+	rollBackReleased(t, "package files of runc conntrack containerd kubelet never-installed", `"dpkg","--purge","--","never-installed"`)
+}
+
+func rollBackReleased(t *testing.T, name, command string) {
+	t.Helper()
 	m := actiontest.New("a")
 	for name, depends := range map[string][]string{"runc": nil, "conntrack": nil, "containerd": {"runc"}, "kubelet": {"conntrack"}, "docker.io": {"containerd"}} {
 		m.Offer(name, "1", depends...)
 		m.Install(name, "1")
 	}
-	// Release 0.3.0 stores this command.
 	m.Put(journal.File, `{"seq":1,"kind":"intent","step":"prepare/a/packages"}
-{"seq":1,"kind":"before","before":{"type":"command","name":"packages containerd kubelet","commands":[["env","DEBIAN_FRONTEND=noninteractive","apt-get","-y","-q",`+
-		`"-o","DPkg::Lock::Timeout=300","-o","Dpkg::Options::=--force-confold","--allow-change-held-packages","purge","runc","conntrack","containerd","kubelet"]]}}
+{"seq":1,"kind":"before","before":{"type":"command","name":"`+name+`","commands":[["env","DEBIAN_FRONTEND=noninteractive",`+command+`,"runc","conntrack","containerd","kubelet"]]}}
 {"seq":1,"kind":"done"}
 `, 0o600, 0, 0)
 	var warnings []string

@@ -24,6 +24,15 @@ var _ = []phase.Action{
 	Fallback{}, Debs{}, RPMs{}, Verified{},
 }
 
+// keep saves states in the journal of the step.
+func keep(ctx context.Context, before ...journal.Before) error {
+	intent, err := journal.From(ctx)
+	if err != nil {
+		return err
+	}
+	return intent.Keep(ctx, before...)
+}
+
 // undo restores the state that the journal saved for the step.
 func undo(ctx context.Context) error {
 	intent, err := journal.From(ctx)

@@ -84,15 +84,11 @@ func (i Images) Apply(ctx context.Context, h host.Host, log func(string)) error 
 }
 
 func (i Images) load(ctx context.Context, h host.Host, log func(string), missing []string) error {
-	intent, err := journal.From(ctx)
-	if err != nil {
-		return err
-	}
 	if err := checkContent(i.Name, i.SHA256, i.Size, i.Open); err != nil {
 		return err
 	}
 	// The rollback tolerates that an image, or containerd, was removed in the meantime.
-	err = intent.Keep(ctx, journal.Before{
+	err := keep(ctx, journal.Before{
 		Type: journal.TypeCommand, Name: i.String(), Commands: [][]string{append(append(slices.Clip(ctr), "rm"), missing...)}, Tolerant: true,
 	})
 	if err != nil {

@@ -79,10 +79,6 @@ func words(s string) string { return strings.Join(strings.Fields(s), " ") }
 
 // Apply writes the file and sets the live values.
 func (s Sysctl) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	intent, err := journal.From(ctx)
-	if err != nil {
-		return err
-	}
 	live, err := s.live(ctx, h)
 	if err != nil {
 		return err
@@ -102,7 +98,7 @@ func (s Sysctl) Apply(ctx context.Context, h host.Host, log func(string)) error 
 		})
 		set = append(set, []string{"sysctl", "-q", "-w", "--", key + "=" + s.Values[key]})
 	}
-	if err := intent.Keep(ctx, before...); err != nil {
+	if err := keep(ctx, before...); err != nil {
 		return err
 	}
 	if err := s.file().Apply(ctx, h, log); err != nil {

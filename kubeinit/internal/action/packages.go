@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
@@ -47,8 +48,8 @@ func (p Packages) specs(in installed) []string {
 	var specs []string
 	for _, n := range p.names() {
 		switch want := p.Versions[n]; {
-		case is(in.version[n], want):
-			specs = append(specs, n+"="+in.version[n])
+		case is(in[n].version, want):
+			specs = append(specs, n+"="+in[n].version)
 		case want == "*":
 			specs = append(specs, n)
 		default:
@@ -61,87 +62,104 @@ func (p Packages) specs(in installed) []string {
 // String names the packages.
 func (p Packages) String() string { return "packages " + strings.Join(p.names(), " ") }
 
-// installed are the packages that are on a host.
-type installed struct {
-	version map[string]string
-	held    map[string]bool
+// installed are the packages that are completely installed on a host, by name.
+type installed map[string]packageState
+
+type packageState struct {
+	version string
+	held    bool
 }
 
-func inspect(ctx context.Context, h host.Host) (installed, error) {
-	in := installed{map[string]string{}, map[string]bool{}}
-	out, err := h.Run(ctx, host.Command{Args: []string{"dpkg-query", "-W", "-f", "${Package} ${Version} ${db:Status-Status}\n"}, Limit: 8 << 20})
-	if err != nil {
-		return in, err
+// inspect asks dpkg or rpm. All RPMs count as held, because their repository excludes them from upgrades.
+func inspect(ctx context.Context, h host.Host, rpm bool) (installed, error) {
+	all, err := journal.Packages(ctx, h, rpm)
+	var holds host.Output
+	if err == nil && !rpm {
+		holds, err = h.Run(ctx, host.Command{Args: []string{"apt-mark", "showhold"}})
 	}
-	for line := range strings.Lines(out.Stdout) {
-		if f := strings.Fields(line); len(f) == 3 && f[2] == "installed" {
-			in.version[f[0]] = f[1]
+	in := installed{}
+	for name := range strings.FieldsSeq(holds.Stdout) {
+		in[name] = packageState{held: true}
+	}
+	for name, p := range all {
+		if p.Complete {
+			in[name] = packageState{p.Version, rpm || in[name].held}
 		}
 	}
-	out, err = h.Run(ctx, host.Command{Args: []string{"apt-mark", "showhold"}})
-	if err != nil {
-		return in, err
-	}
-	for name := range strings.FieldsSeq(out.Stdout) {
-		in.held[name] = true
-	}
-	return in, nil
+	return in, err
 }
 
 // Observe compares versions and holds.
 func (p Packages) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	in, err := inspect(ctx, h)
+	return p.changes(ctx, h, false)
+}
+
+func (p Packages) changes(ctx context.Context, h host.Host, rpm bool) ([]phase.Change, error) {
+	in, err := inspect(ctx, h, rpm)
 	if err != nil {
 		return nil, err
 	}
-	return p.changes(h, in)
-}
-
-func (p Packages) changes(h host.Host, in installed) ([]phase.Change, error) {
 	var changes []phase.Change
 	for _, n := range p.names() {
-		if p.Upgrade && in.version[n] == "" {
+		if p.Upgrade && in[n].version == "" {
 			return nil, cli.Hint(fmt.Errorf("%s: %s is not installed as a package, and cannot be upgraded as one", h.Name(), n),
 				"set source: in the inventory to how the program was installed: bundle or preinstalled")
 		}
-		if !is(in.version[n], p.Versions[n]) || holds(n) && !in.held[n] {
+		if !is(in[n].version, p.Versions[n]) || holds(n) && !in[n].held {
 			to := p.Versions[n]
 			if holds(n) {
 				to += ", held"
 			}
-			changes = append(changes, phase.Change{What: "package " + n, From: in.version[n], To: to})
+			changes = append(changes, phase.Change{What: "package " + n, From: in[n].version, To: to})
 		}
 	}
 	return changes, nil
 }
 
-// aptGet begins every apt command. apt then does not prompt, keeps changed conffiles, and waits for the dpkg lock.
-var aptGet = []string{
-	"env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-y", "-q", "-o", "DPkg::Lock::Timeout=300", "-o", "Dpkg::Options::=--force-confold",
+// installing and purging begin the commands that install exact versions, and that remove packages.
+var (
+	installing = append(slices.Clip(journal.AptGet), "--no-install-recommends", "--allow-downgrades", "--allow-change-held-packages", "install")
+	purging    = append(slices.Clip(journal.AptGet), "--allow-change-held-packages", "purge")
+)
+
+// prepare inspects the host before an installation. It records in the journal that transientDir is absent, unless
+// the directory exists.
+func prepare(ctx context.Context, h host.Host, rpm bool) (installed, error) {
+	_, err := h.Stat(ctx, transientDir)
+	if errors.Is(err, fs.ErrNotExist) {
+		err = keep(ctx, journal.Before{Type: journal.TypeFile, Name: transientDir, Absent: true})
+	}
+	if err != nil {
+		return nil, err
+	}
+	return inspect(ctx, h, rpm)
 }
 
-// installing begins the commands that install exact versions.
-var installing = append(slices.Clip(aptGet), "--no-install-recommends", "--allow-downgrades", "--allow-change-held-packages", "install")
+// rollbackCommand is the beginning of a command, and its operands.
+type rollbackCommand struct{ args, operands []string }
+
+// keepRollback saves the commands that have operands in the journal.
+func keepRollback(ctx context.Context, a phase.Action, commands ...rollbackCommand) error {
+	before := journal.Before{Type: journal.TypeCommand, Name: a.String()}
+	for _, c := range commands {
+		if len(c.operands) > 0 {
+			before.Commands = append(before.Commands, slices.Concat(c.args, c.operands))
+		}
+	}
+	return keep(ctx, before)
+}
 
 // Apply installs and holds.
 func (p Packages) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	intent, err := journal.From(ctx)
+	in, err := prepare(ctx, h, false)
 	if err != nil {
-		return err
-	}
-	in, err := inspect(ctx, h)
-	if err != nil {
-		return err
-	}
-	if err := keepTransient(ctx, h, intent); err != nil {
 		return err
 	}
 	touched, err := p.simulate(ctx, h, log, in)
 	if err != nil {
 		return err
 	}
-	before := journal.Before{Type: journal.TypeCommand, Name: p.String(), Commands: p.rollback(in, touched)}
-	if err := intent.Keep(ctx, before); err != nil {
+	if err := keepRollback(ctx, p, p.rollback(in, touched)...); err != nil {
 		return err
 	}
 	install := append(slices.Clip(installing), p.specs(in)...)
@@ -161,16 +179,14 @@ func (p Packages) update(ctx context.Context, h host.Host, log func(string)) err
 	const pause, tries = 5 * time.Second, 60
 	for try := 1; ; try++ {
 		_, err := host.RunUnit(ctx, h, "apt-update", host.Command{
-			Args: append(slices.Clip(aptGet), "update"), Env: append([]string{"LC_ALL=C"}, p.Env...), Output: log,
+			Args: append(slices.Clip(journal.AptGet), "update"), Env: append([]string{"LC_ALL=C"}, p.Env...), Output: log,
 		})
 		exit, ran := errors.AsType[*host.ExitError](err)
 		if !ran || try == tries || !strings.Contains(strings.Join(exit.Tail, "\n"), "Could not get lock") {
 			return err
 		}
-		select {
-		case <-ctx.Done():
-			return ctx.Err()
-		case <-time.After(pause):
+		if err := sleep.For(ctx, pause); err != nil {
+			return err
 		}
 	}
 }
@@ -203,17 +219,17 @@ func (p Packages) simulate(ctx context.Context, h host.Host, log func(string), i
 }
 
 // rollback are the commands that restore former packages, versions and holds.
-func (p Packages) rollback(in installed, touched []string) [][]string {
+func (p Packages) rollback(in installed, touched []string) []rollbackCommand {
 	var unhold, purge, downgrade, hold []string
 	for _, n := range p.names() {
-		if in.held[n] {
+		if in[n].held {
 			hold = append(hold, n)
 		} else if holds(n) {
 			unhold = append(unhold, n)
 		}
 	}
 	for _, n := range touched {
-		switch v := in.version[n]; {
+		switch v := in[n].version; {
 		case p.Upgrade:
 		case v == "":
 			purge = append(purge, n)
@@ -221,18 +237,12 @@ func (p Packages) rollback(in installed, touched []string) [][]string {
 			downgrade = append(downgrade, n+"="+v)
 		}
 	}
-	var commands [][]string
-	for _, c := range []struct{ command, names []string }{
+	return []rollbackCommand{
 		{[]string{"apt-mark", "unhold"}, unhold},
-		{append(slices.Clip(aptGet), "--allow-change-held-packages", "purge"), purge},
+		{purging, purge},
 		{installing, downgrade},
 		{[]string{"apt-mark", "hold"}, hold},
-	} {
-		if len(c.names) > 0 {
-			commands = append(commands, append(slices.Clip(c.command), c.names...))
-		}
 	}
-	return commands
 }
 
 // Verify inspects the host again.
@@ -245,15 +255,6 @@ func (p Packages) Undo(ctx context.Context, _ host.Host) error { return undo(ctx
 // transientDir is where systemd writes units that live in memory, such as those of
 // long commands; it makes it for the first one (systemd.unit(5)).
 const transientDir = "/run/systemd/transient"
-
-// keepTransient records in the journal that transientDir is absent, unless the directory exists.
-func keepTransient(ctx context.Context, h host.Host, intent *journal.Intent) error {
-	_, err := h.Stat(ctx, transientDir)
-	if errors.Is(err, fs.ErrNotExist) {
-		return intent.Keep(ctx, journal.Before{Type: journal.TypeFile, Name: transientDir, Absent: true})
-	}
-	return err
-}
 
 // Debs are Debian packages out of files, for hosts that have no version of them.
 // The files are on the host only as long as that takes.
@@ -286,12 +287,12 @@ func (d Debs) String() string {
 
 // missing are the files whose package is not installed.
 func (d Debs) missing(in installed) []Upload {
-	return slices.DeleteFunc(slices.Clone(d.Files), func(f Upload) bool { return in.version[packageOf(f.Path)] != "" })
+	return slices.DeleteFunc(slices.Clone(d.Files), func(f Upload) bool { return in[packageOf(f.Path)].version != "" })
 }
 
 // Observe finds the packages that are not installed.
 func (d Debs) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) {
-	in, err := inspect(ctx, h)
+	in, err := inspect(ctx, h, false)
 	if err != nil {
 		return nil, err
 	}
@@ -310,33 +311,25 @@ func (d Debs) Observe(ctx context.Context, h host.Host) ([]phase.Change, error) 
 
 // Apply sends the files and installs them, with nothing from anywhere else.
 func (d Debs) Apply(ctx context.Context, h host.Host, log func(string)) error {
-	intent, err := journal.From(ctx)
-	if err != nil {
-		return err
-	}
-	in, err := inspect(ctx, h)
+	in, err := prepare(ctx, h, false)
 	if err != nil {
 		return err
 	}
 	if missing := d.missing(in); len(missing) > 0 {
-		if err := d.install(ctx, h, log, intent, missing); err != nil {
+		if err := d.install(ctx, h, log, missing); err != nil {
 			return err
 		}
 	}
 	return run(ctx, h, log, "rm", "-rf", "--", DebDir)
 }
 
-func (d Debs) install(ctx context.Context, h host.Host, log func(string), intent *journal.Intent, missing []Upload) error {
-	// Unlike apt-get, dpkg takes the name of a package that was not installed in the end.
-	purge := []string{"env", "DEBIAN_FRONTEND=noninteractive", "dpkg", "--purge", "--"}
+func (d Debs) install(ctx context.Context, h host.Host, log func(string), missing []Upload) error {
+	var purge []string
 	install := slices.Concat(installing, noArchives, []string{"--no-remove"})
 	for _, f := range missing {
 		purge, install = append(purge, packageOf(f.Path)), append(install, f.Path)
 	}
-	if err := intent.Keep(ctx, journal.Before{Type: journal.TypeCommand, Name: d.String(), Commands: [][]string{purge}}); err != nil {
-		return err
-	}
-	if err := keepTransient(ctx, h, intent); err != nil {
+	if err := keepRollback(ctx, d, rollbackCommand{purging, purge}); err != nil {
 		return err
 	}
 	for _, f := range missing {

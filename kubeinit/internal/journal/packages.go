@@ -12,25 +12,58 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 )
 
+// AptGet begins every apt command. apt then does not prompt, keeps changed conffiles, and waits for the dpkg lock.
+var AptGet = []string{
+	"env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-y", "-q", "-o", "DPkg::Lock::Timeout=300", "-o", "Dpkg::Options::=--force-confold",
+}
+
+// Package is a package on a host.
+type Package struct {
+	Name, Version string
+	Complete      bool // false after an interrupted installation or removal
+}
+
+// Packages lists the packages of dpkg or of rpm, by name. For rpm, Docker's package containerd.io is listed under the
+// name containerd, which it provides.
+func Packages(ctx context.Context, h host.Host, rpm bool) (map[string]Package, error) {
+	args := []string{"dpkg-query", "-W", "-f", "${Package} ${Version} ${db:Status-Status}\n"}
+	if rpm {
+		args = []string{"rpm", "-qa", "--qf", `%{NAME} %{VERSION}-%{RELEASE} installed\n`}
+	}
+	out, err := output(ctx, h, args...)
+	all := map[string]Package{}
+	for line := range strings.Lines(out) {
+		if f := strings.Fields(line); len(f) == 3 && f[2] != "config-files" && f[2] != "not-installed" {
+			name := f[0]
+			if rpm && name == "containerd.io" {
+				name = "containerd"
+			}
+			all[name] = Package{f[0], f[1], f[2] == "installed"}
+		}
+	}
+	return all, err
+}
+
 // packageCommand is a stored rollback command that removes or downgrades packages. Such a command may be months old,
 // and apt and dnf also remove every package that has come to depend on its operands. So the command is simulated
 // first, and runs only for the operands that no other package needs.
 type packageCommand struct {
-	program, verb string
-	args          []string // up to the operands
-	operands      []string // NAME, or NAME=VERSION for a downgrade
+	verb     string   // purge or install for apt, remove for dnf
+	args     []string // up to the operands
+	operands []string // NAME, or NAME=VERSION for a downgrade
 }
 
 // parsePackageCommand recognises the commands that package action stores, in all releases. "dnf install" is not among
-// them, because it removes nothing without --allowerasing.
+// them, because it removes nothing without --allowerasing. apt replaces the "dpkg --purge --" of 0.3.0 and earlier.
 func parsePackageCommand(args []string) (packageCommand, bool) {
-	for _, c := range []packageCommand{
-		{program: "apt-get", verb: "purge"}, {program: "apt-get", verb: "install"}, {program: "dpkg", verb: "--"}, {program: "dnf", verb: "remove"},
+	for _, form := range []struct{ program, last, verb string }{
+		{"apt-get", "purge", "purge"}, {"apt-get", "install", "install"}, {"dpkg", "--", "purge"}, {"dnf", "remove", "remove"},
 	} {
-		if i := slices.Index(args, c.verb); i > 0 && slices.Contains(args[:i], c.program) {
-			c.args, c.operands = slices.Clone(args[:i+1]), slices.Clone(args[i+1:])
-			if c.program == "apt-get" {
-				c.args = slices.Insert(c.args, i, "-o", noAutoRemove)
+		if i := slices.Index(args, form.last); i > 0 && slices.Contains(args[:i], form.program) {
+			c := packageCommand{form.verb, args[:i+1], args[i+1:]}
+			if form.program != "dnf" {
+				// AutomaticRemove in a host's apt.conf would make apt remove unrelated packages too.
+				c.args = slices.Concat(AptGet, []string{"-o", "APT::Get::AutomaticRemove=false", "--no-install-recommends", "--allow-downgrades", "--allow-change-held-packages", c.verb})
 			}
 			return c, true
 		}
@@ -38,43 +71,45 @@ func parsePackageCommand(args []string) (packageCommand, bool) {
 	return packageCommand{}, false
 }
 
-// noAutoRemove overrides a host's apt.conf, which could make apt remove unrelated packages too.
-const noAutoRemove = "APT::Get::AutomaticRemove=false"
-
 // run rolls back as many operands as possible, and warns of the others. title is the name of the saved state.
 func (c packageCommand) run(ctx context.Context, h host.Host, title string, warn func(string)) error {
-	kept := map[string]string{} // the reason for each operand that stays
-	installed, simulate := c.installedDebs, c.simulateApt
-	if c.program == "dnf" {
-		installed, simulate = c.installedRPMs, simulateRPM
-	}
-	operands, err := installed(ctx, h)
-	if err != nil || len(operands) == 0 {
+	installed, err := Packages(ctx, h, c.verb == "remove")
+	if err != nil {
 		return err
 	}
-	// A program can use containerd without a package that depends on containerd.
-	if i := slices.IndexFunc(operands, func(name string) bool { return strings.TrimSuffix(name, ".io") == "containerd" }); i >= 0 {
-		use, err := readContainerdUse(ctx, h)
-		if err != nil {
+	var manual string
+	requested, fromRepository := strings.CutPrefix(title, "packages ")
+	if fromRepository && c.verb == "purge" {
+		if manual, err = output(ctx, h, "apt-mark", "showmanual"); err != nil {
 			return err
-		}
-		if use.other != "" {
-			kept[operands[i]] = use.other
-			operands = slices.Delete(operands, i, i+1)
 		}
 	}
-	if requested, ok := strings.CutPrefix(title, "packages "); ok && c.verb == "purge" {
-		manual, err := output(ctx, h, "apt-mark", "showmanual")
-		if err != nil {
-			return err
+	var operands []string
+	kept := map[string]string{} // the reason for each operand that stays
+	for _, operand := range c.operands {
+		name, _, _ := strings.Cut(packageName(operand), ":") // the architecture follows the colon
+		p, found := installed[name]
+		if !found {
+			continue
 		}
-		for name := range strings.FieldsSeq(manual) {
-			if i := slices.Index(operands, name); i >= 0 && !slices.Contains(strings.Fields(requested), name) {
-				operands, kept[name] = slices.Delete(operands, i, i+1), "it is marked as manually installed"
+		operand = p.Name + operand[len(name):]
+		var use containerdUse
+		// A program can use containerd without a package that depends on containerd.
+		if strings.TrimSuffix(name, ".io") == "containerd" {
+			if use, err = readContainerdUse(ctx, h); err != nil {
+				return err
 			}
 		}
+		switch {
+		case use.other != "":
+			kept[operand] = use.other
+		case slices.Contains(strings.Fields(manual), operand) && !slices.Contains(strings.Fields(requested), operand):
+			kept[operand] = "it is marked as manually installed"
+		default:
+			operands = append(operands, operand)
+		}
 	}
-	safe, err := safeSubset(operands, kept, func(subset []string) (string, error) { return simulate(ctx, h, subset, operands) })
+	safe, err := safeSubset(operands, kept, func(subset []string) (string, error) { return c.simulate(ctx, h, subset, operands) })
 	if err != nil {
 		return err
 	}
@@ -120,28 +155,12 @@ func packageName(operand string) string {
 	return name
 }
 
-// installedDebs returns the operands whose packages are installed, also in part.
-func (c packageCommand) installedDebs(ctx context.Context, h host.Host) ([]string, error) {
-	out, err := output(ctx, h, "dpkg-query", "-W", "-f", "${Package} ${Version} ${db:Status-Status}\n")
-	installed := map[string]bool{}
-	for line := range strings.Lines(out) {
-		if f := strings.Fields(line); len(f) == 3 && f[2] != "config-files" && f[2] != "not-installed" {
-			installed[f[0]] = true
-		}
+// simulate reports a conflict if rolling back subset would change a package that is not in all.
+func (c packageCommand) simulate(ctx context.Context, h host.Host, subset, all []string) (conflict string, err error) {
+	if c.verb == "remove" {
+		return simulateRPM(ctx, h, subset)
 	}
-	return slices.DeleteFunc(c.operands, func(operand string) bool {
-		name, _, _ := strings.Cut(packageName(operand), ":") // the architecture follows the colon
-		return !installed[name]
-	}), err
-}
-
-// simulateApt reports a conflict if rolling back subset would change a package that is not in all.
-func (c packageCommand) simulateApt(ctx context.Context, h host.Host, subset, all []string) (conflict string, err error) {
-	verb := "purge"
-	if c.verb == "install" {
-		verb = c.verb
-	}
-	args := []string{"apt-get", "--simulate", "-y", "-o", noAutoRemove, "--no-install-recommends", "--allow-downgrades", "--allow-change-held-packages", verb}
+	args := append(slices.Clip(c.args), "--simulate")
 	out, err := output(ctx, h, slices.Concat(args, subset)...)
 	if exit, ran := errors.AsType[*host.ExitError](err); ran {
 		// If apt also fails without operands, the cause is the state of the host.
@@ -154,7 +173,7 @@ func (c packageCommand) simulateApt(ctx context.Context, h host.Host, subset, al
 			continue
 		}
 		ours := slices.ContainsFunc(all, func(operand string) bool { return packageName(operand) == f[1] })
-		if !ours || (f[0] == "Inst") != (verb == "install") {
+		if !ours || (f[0] == "Inst") != (c.verb == "install") {
 			others = append(others, f[1])
 		}
 	}
@@ -164,16 +183,8 @@ func (c packageCommand) simulateApt(ctx context.Context, h host.Host, subset, al
 	return conflict, err
 }
 
-// installedRPMs returns the installed packages among the operands. The operand containerd also stands for Docker's
-// package containerd.io, which provides it.
-func (c packageCommand) installedRPMs(ctx context.Context, h host.Host) ([]string, error) {
-	out, err := output(ctx, h, "rpm", "-qa", "--qf", `%{NAME}\n`)
-	names := slices.Compact(slices.Sorted(strings.FieldsSeq(out)))
-	return slices.DeleteFunc(names, func(name string) bool { return !slices.Contains(c.operands, strings.TrimSuffix(name, ".io")) }), err
-}
-
 // simulateRPM reports a conflict if a package outside subset requires a package of subset.
-func simulateRPM(ctx context.Context, h host.Host, subset, _ []string) (conflict string, err error) {
+func simulateRPM(ctx context.Context, h host.Host, subset []string) (conflict string, err error) {
 	err = run(ctx, h, append([]string{"env", "LC_ALL=C", "rpm", "--erase", "--test", "--allmatches", "--"}, subset...)...)
 	if exit, ran := errors.AsType[*host.ExitError](err); ran && strings.Contains(tail(exit), " is needed by ") {
 		return tail(exit), nil

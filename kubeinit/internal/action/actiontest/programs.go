@@ -20,7 +20,7 @@ func (m *Machine) program(name string) (Program, bool) {
 	p, found := map[string]Program{
 		"install": m.install, "sync": quiet, "sh": m.sh, "ln": m.ln, "mv": m.mv, "rm": m.rm, "rmdir": m.rmdir,
 		"chmod": m.chmod, "chown": m.chown, "sha256sum": m.sha256sum, "sysctl": m.sysctl, "modprobe": m.modprobe,
-		"systemctl": m.systemctl, "apt-get": m.aptGet, "apt-mark": m.aptMark, "dpkg-query": m.dpkgQuery, "dpkg": m.dpkg, "test": m.test,
+		"systemctl": m.systemctl, "apt-get": m.aptGet, "apt-mark": m.aptMark, "dpkg-query": m.dpkgQuery, "test": m.test,
 		"ctr": m.ctr, "true": quiet, "false": func([]string, []byte) (string, int) { return "", 1 },
 	}[name]
 	return p, found
@@ -381,18 +381,6 @@ func (m *Machine) test(args []string, _ []byte) (string, int) {
 	}
 	if !found {
 		return "", 1
-	}
-	return "", 0
-}
-
-// dpkg knows only --purge.
-func (m *Machine) dpkg(args []string, _ []byte) (string, int) {
-	flags, rest := options(args, "")
-	if _, purges := flags["--purge"]; !purges {
-		return "dpkg: unknown action", 2
-	}
-	for _, name := range rest {
-		delete(m.packages, name)
 	}
 	return "", 0
 }
