@@ -6,13 +6,11 @@ package containerd
 import (
 	"errors"
 	"fmt"
-	"path"
 	"regexp"
-	"strconv"
 	"strings"
 )
 
-// Where things are unless Config says otherwise; containerd's own defaults.
+// Where things are; containerd's own defaults.
 const (
 	File       = "/etc/containerd/config.toml"
 	CNIPlugins = "/opt/cni/bin"
@@ -28,51 +26,80 @@ type Config struct {
 	// Sandbox is the image of the container that holds a pod together, as
 	// kubeadm.PauseImage returns it.
 	Sandbox string
-	// CNIPlugins and CNIConfigs are directories; empty: the constants.
-	CNIPlugins, CNIConfigs string
-	// ExtraTOML is added: keys under a table that is in the file anyway go into
-	// it, other tables to the end. It may not set what kubeinit sets. Its tables
+	// ExtraTOML is merged into the file, without its comments. It may not set what kubeinit sets. Its tables
 	// have the names of the schema that Version has.
 	ExtraTOML string
 }
 
-// Render returns the file. The error names every fault, and lines of ExtraTOML.
+// The files of the schemas 2 and 3. Their arguments are the sandbox image and the setting for the CNI plug-ins.
+const (
+	schema2 = `version = 2
+
+[plugins."io.containerd.grpc.v1.cri"]
+sandbox_image = %q
+
+[plugins."io.containerd.grpc.v1.cri".cni]
+%s
+conf_dir = "` + CNIConfigs + `"
+
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc]
+runtime_type = "io.containerd.runc.v2"
+
+[plugins."io.containerd.grpc.v1.cri".containerd.runtimes.runc.options]
+SystemdCgroup = true
+`
+	schema3 = `version = 3
+
+[plugins."io.containerd.cri.v1.images".pinned_images]
+sandbox = %q
+
+[plugins."io.containerd.cri.v1.runtime".cni]
+%s
+conf_dir = "` + CNIConfigs + `"
+
+[plugins."io.containerd.cri.v1.runtime".containerd.runtimes.runc]
+runtime_type = "io.containerd.runc.v2"
+
+[plugins."io.containerd.cri.v1.runtime".containerd.runtimes.runc.options]
+SystemdCgroup = true
+`
+)
+
+// registry names the directory of mirrors and CAs. No version has a usable default: from 2.1 on, the CRI pulls through
+// the transfer service, which takes one directory and gets none or a list (containerd#12415, #12636). The key conflicts
+// with the older registry settings (containerd's hosts.md).
+const registry = `
+[plugins.%q.registry]
+config_path = "/etc/containerd/certs.d"
+`
+
+// registryKey matches a table or a key named registry, but no comment or value.
+var registryKey = regexp.MustCompile(`(?m)^[^#=\n]*\bregistry\b`)
+
+// Render returns the file. The error names every invalid field, or what is wrong with ExtraTOML.
 func Render(c Config) ([]byte, error) {
-	if c.CNIPlugins == "" {
-		c.CNIPlugins = CNIPlugins
-	}
-	if c.CNIConfigs == "" {
-		c.CNIConfigs = CNIConfigs
-	}
-	sections := c.sections()
-	extra, err := parse(c.ExtraTOML)
-	if err := errors.Join(c.check(), err); err != nil {
+	if err := c.check(); err != nil {
 		return nil, err
 	}
-	rest, err := merge(sections, extra)
+	schema, imagePlugin, binaries := schema2, "io.containerd.grpc.v1.cri", `bin_dir = "`+CNIPlugins+`"`
+	if c.Version.Schema() == 3 {
+		schema, imagePlugin = schema3, "io.containerd.cri.v1.images"
+		if c.Version.Minor > 0 {
+			binaries = `bin_dirs = ["` + CNIPlugins + `"]` // since 2.1, where bin_dir is deprecated
+		}
+	}
+	text := fmt.Sprintf(schema, c.Sandbox, binaries)
+	if !registryKey.MatchString(c.ExtraTOML) {
+		text += fmt.Sprintf(registry, imagePlugin)
+	}
+	if c.ExtraTOML == "" {
+		return []byte(header + text), nil
+	}
+	merged, err := merge(text, c.ExtraTOML)
 	if err != nil {
 		return nil, err
 	}
-	var b strings.Builder
-	b.WriteString(header)
-	for i, s := range sections {
-		if i > 0 {
-			fmt.Fprintf(&b, "\n[%s]\n", s.name)
-		}
-		for _, k := range s.keys {
-			fmt.Fprintf(&b, "%s = %s\n", k.name, k.value)
-		}
-		for _, e := range s.extra {
-			b.WriteString(e.text + "\n")
-		}
-	}
-	for _, e := range rest {
-		if e.kind != assignment {
-			b.WriteByte('\n')
-		}
-		b.WriteString(e.text + "\n")
-	}
-	return []byte(b.String()), nil
+	return append([]byte(header), merged...), nil
 }
 
 func (c Config) check() error {
@@ -83,63 +110,5 @@ func (c Config) check() error {
 	if c.Sandbox == "" || strings.ContainsAny(c.Sandbox, " \t\n\"\\") {
 		errs = append(errs, fmt.Errorf("sandbox image %q: want a reference to an image", c.Sandbox))
 	}
-	for _, dir := range []string{c.CNIPlugins, c.CNIConfigs} {
-		if !path.IsAbs(dir) {
-			errs = append(errs, fmt.Errorf("directory %q: want an absolute path", dir))
-		}
-	}
 	return errors.Join(errs...)
 }
-
-// section is a table of the file; the first is the root and has no name.
-type section struct {
-	name  string
-	keys  []keyValue
-	extra []statement
-}
-
-type keyValue struct{ name, value string }
-
-func (c Config) sections() []*section {
-	const runc = `"io.containerd.runc.v2"`
-	binaries := keyValue{"bin_dir", quote(c.CNIPlugins)}
-	if c.Version.Schema() < 3 {
-		const cri = `plugins."io.containerd.grpc.v1.cri"`
-		all := []*section{
-			{keys: []keyValue{{"version", "2"}}},
-			{name: cri, keys: []keyValue{{"sandbox_image", quote(c.Sandbox)}}},
-			{name: cri + ".cni", keys: []keyValue{binaries, {"conf_dir", quote(c.CNIConfigs)}}},
-			{name: cri + ".containerd.runtimes.runc", keys: []keyValue{{"runtime_type", runc}}},
-			{name: cri + ".containerd.runtimes.runc.options", keys: []keyValue{{"SystemdCgroup", "true"}}},
-		}
-		return append(all, c.registry(cri)...)
-	}
-	if c.Version != (Version{2, 0, c.Version.Patch}) {
-		binaries = keyValue{"bin_dirs", "[" + quote(c.CNIPlugins) + "]"} // since 2.1, where bin_dir is deprecated
-	}
-	const images, runtime = `plugins."io.containerd.cri.v1.images"`, `plugins."io.containerd.cri.v1.runtime"`
-	return append([]*section{
-		{keys: []keyValue{{"version", "3"}}},
-		{name: images + ".pinned_images", keys: []keyValue{{"sandbox", quote(c.Sandbox)}}},
-		{name: runtime + ".cni", keys: []keyValue{binaries, {"conf_dir", quote(c.CNIConfigs)}}},
-		{name: runtime + ".containerd.runtimes.runc", keys: []keyValue{{"runtime_type", runc}}},
-		{name: runtime + ".containerd.runtimes.runc.options", keys: []keyValue{{"SystemdCgroup", "true"}}},
-	}, c.registry(images)...)
-}
-
-// registryKey matches a table or a key named registry, but no comment or value.
-var registryKey = regexp.MustCompile(`(?m)^[^#=\n]*\bregistry\b`)
-
-// registry names the directory of mirrors and CAs. No version has a usable default: from 2.1 on, the CRI pulls through
-// the transfer service, which takes one directory and gets none or a list (containerd#12415, #12636). The key conflicts
-// with the older registry settings (containerd's hosts.md).
-func (c Config) registry(plugin string) []*section {
-	if registryKey.MatchString(c.ExtraTOML) {
-		return nil
-	}
-	return []*section{{name: plugin + ".registry", keys: []keyValue{{"config_path", `"/etc/containerd/certs.d"`}}}}
-}
-
-// quote writes a TOML basic string. Go and TOML have the same escapes except for non-text bytes, which check
-// rejects or which a path does not contain.
-func quote(s string) string { return strconv.QuoteToGraphic(s) }

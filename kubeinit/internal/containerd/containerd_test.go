@@ -1,10 +1,12 @@
 package containerd
 
 import (
+	"errors"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/pelletier/go-toml/v2"
 
 	"github.com/planetmesh/planetmesh/internal/golden"
 )
@@ -36,7 +38,7 @@ func TestConfigurationsByVersion(t *testing.T) {
 	}{
 		{"1.6.toml", Config{Version: Version{1, 6, 20}, Sandbox: pause}},
 		{"1.6-extra.toml", Config{Version: Version{1, 6, 20}, Sandbox: pause, ExtraTOML: extra2}},
-		{"1.7.toml", Config{Version: Version{1, 7, 27}, Sandbox: pause, CNIPlugins: "/usr/lib/cni", CNIConfigs: "/etc/cni/other.d"}},
+		{"1.7.toml", Config{Version: Version{1, 7, 27}, Sandbox: pause}},
 		{"2.0.toml", Config{Version: Version{2, 0, 5}, Sandbox: pause}},
 		{"2.3.toml", Config{Version: Version{2, 3, 7}, Sandbox: pause}},
 		{"2.3-extra.toml", Config{Version: Version{2, 3, 7}, Sandbox: pause, ExtraTOML: extra3}},
@@ -46,7 +48,7 @@ func TestConfigurationsByVersion(t *testing.T) {
 			t.Fatal(err)
 		}
 		golden.Check(t, tt.name, got)
-		if _, err := parse(string(got)); err != nil {
+		if err := toml.Unmarshal(got, new(table)); err != nil {
 			t.Errorf("%s: %v", tt.name, err)
 		}
 	}
@@ -58,16 +60,15 @@ func TestRenderRefuses(t *testing.T) {
 		name, extra string
 		want        []string
 	}{
-		{"our key", "\n[plugins.'io.containerd.grpc.v1.cri']\na = 1\nsandbox_image = \"x\"", []string{"extraToml:4", "sandbox_image: kubeinit sets"}},
+		{"our key", "\n[plugins.'io.containerd.grpc.v1.cri']\na = 1\nsandbox_image = \"x\"", []string{"sandbox_image: kubeinit sets"}},
 		{"our key, dotted", "plugins.\"io.containerd.grpc.v1.cri\".cni.bin_dir = \"x\"", []string{"bin_dir: kubeinit sets"}},
 		{"our key, quoted", "\"version\" = 2", []string{"version: kubeinit sets"}},
-		{"all of our tables", "plugins = {}", []string{"kubeinit sets"}},
+		{"a value where our tables are", "plugins = 1", []string{"plugins: kubeinit sets"}},
 		{"an array of our tables", "[[plugins.\"io.containerd.grpc.v1.cri\".cni]]", []string{"kubeinit sets"}},
 		{"a table where our value is", "[plugins.\"io.containerd.grpc.v1.cri\".cni.bin_dir]", []string{"kubeinit sets"}},
-		{"our table by dots", "[plugins.\"io.containerd.grpc.v1.cri\"]\ncni.max_conf_num = 2", []string{`write it below [plugins."io.containerd.grpc.v1.cri".cni]`}},
-		{"a table twice", "[a]\n[b]\n[a]", []string{"extraToml:3: a: appears twice"}},
-		{"a key twice", "[a]\nb.c = 1\n\nb.\"c\" = 2", []string{"extraToml:4", "twice"}},
-		{"several", "version = 2\n[metrics]\naddress = 1\naddress = 2", []string{"extraToml:1", "extraToml:4"}},
+		{"a table twice", "[a]\n[b]\n[a]", []string{"extraToml:3", "already"}},
+		{"a key twice", "[a]\nb.c = 1\n\nb.\"c\" = 2", []string{"extraToml:4", "already"}},
+		{"several", "version = 2\nplugins = 1", []string{"version: kubeinit sets", "plugins: kubeinit sets"}},
 		{"start of value", "a =  # b", []string{"start of value"}},
 		{"no equals", "a", []string{"'=' after key"}},
 		{"open string", "a = \"b", []string{"unterminated"}},
@@ -92,8 +93,8 @@ func TestRenderRefuses(t *testing.T) {
 			}
 		})
 	}
-	_, err := Render(Config{Version: Version{1, 5, 9}, Sandbox: "a\"\nb", CNIPlugins: "x", CNIConfigs: "./y"})
-	for _, w := range []string{"1.5.9", "sandbox image", `"x"`, `"./y"`} {
+	_, err := Render(Config{Version: Version{1, 5, 9}, Sandbox: "a\"\nb"})
+	for _, w := range []string{"1.5.9", "sandbox image"} {
 		if err == nil || !strings.Contains(err.Error(), w) {
 			t.Errorf("got %v, want %q", err, w)
 		}
@@ -106,9 +107,11 @@ func TestExtraKeepsValuesAsTheyAre(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	_, tail, _ := strings.Cut(string(got), "certs.d\"\n")
-	want := "\n[a]\nb = [ # one\n  [\"]\"], '[x]', \"\\\"\" ] # two\nc = '''\n[z]\n''''\nd = \"\"\"\n\\\"\"\"\\\\\"\"\"\ne = {f = \"}\"}\n\n[[x.y]]\nk = 1\n\n[[x.y]]\nk = 2\n"
-	if diff := cmp.Diff(want, tail); diff != "" {
+	var all, want table
+	if err := errors.Join(toml.Unmarshal(got, &all), toml.Unmarshal([]byte(extra), &want)); err != nil {
+		t.Fatal(err)
+	}
+	if diff := cmp.Diff(want, table{"a": all["a"], "x": all["x"]}); diff != "" {
 		t.Error(diff)
 	}
 }
@@ -126,18 +129,12 @@ func FuzzExtra(f *testing.F) {
 			return
 		}
 		// What was accepted stays readable and cannot touch what we set.
-		all, err := parse(string(got))
-		if err != nil {
+		var all table
+		if err := toml.Unmarshal(got, &all); err != nil {
 			t.Fatalf("%v\n%s", err, got)
 		}
-		n := 0
-		for _, s := range all {
-			if s.kind == assignment && joined(s.path) == joined([]string{"plugins", "io.containerd.grpc.v1.cri", "sandbox_image"}) {
-				n++
-			}
-		}
-		if n != 1 {
-			t.Fatalf("sandbox_image is there %d times\n%s", n, got)
+		if image := all["plugins"].(table)["io.containerd.grpc.v1.cri"].(table)["sandbox_image"]; image != pause {
+			t.Fatalf("sandbox_image is %v\n%s", image, got)
 		}
 	})
 }
@@ -195,7 +192,7 @@ func TestSupported(t *testing.T) {
 func TestEveryVersionReadsCertsD(t *testing.T) {
 	for _, v := range []Version{{1, 7, 24}, {2, 1, 9}, {2, 2, 1}, {2, 3, 7}} {
 		text, err := Render(Config{Version: v, Sandbox: "example.org/pause:3.10", ExtraTOML: "# for our registry\n"})
-		if err != nil || !strings.Contains(string(text), `config_path = "/etc/containerd/certs.d"`) {
+		if err != nil || !strings.Contains(string(text), `config_path = '/etc/containerd/certs.d'`) {
 			t.Errorf("containerd %v ignores the mirrors and CAs in certs.d: %v", v, err)
 		}
 	}
