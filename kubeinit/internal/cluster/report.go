@@ -181,7 +181,7 @@ func appendReport(ctx context.Context, controlPlanes []host.Host, run *report.Ru
 
 // run builds the report of a run. The report holds no secrets.
 func (b *build) run(ctx context.Context, o runOutcome) report.Run {
-	r := ui.Masked(o.result, nil)
+	r := ui.Masked(o.result)
 	run := report.Run{
 		Cluster: report.New(b.inv.Cluster.Name), Began: b.watch.began.UTC().Round(0), Took: time.Since(b.watch.began),
 		Who: report.New(holder()), Kubeinit: report.New(version.String()), Result: report.Done,

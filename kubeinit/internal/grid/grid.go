@@ -44,12 +44,12 @@ const Legend = "from row to column; X: unreachable; ?: unknown"
 // Grid has pairs of type P in its cells.
 type Grid[P any] struct {
 	rows  []Host // a site has no further one: it stands by itself
-	pairs map[[2]int][]P
+	pairs map[[2]int][]*P
 }
 
 // New puts pairs into their places. ends are the names of a pair's hosts.
-func New[P any](hosts []Host, pairs []P, ends func(P) (from, to string)) *Grid[P] {
-	g := &Grid[P]{pairs: map[[2]int][]P{}}
+func New[P any](hosts []Host, pairs []P, ends func(*P) (from, to string)) *Grid[P] {
+	g := &Grid[P]{pairs: map[[2]int][]*P{}}
 	place := map[string]int{}
 	for _, h := range hosts {
 		row := h
@@ -63,7 +63,8 @@ func New[P any](hosts []Host, pairs []P, ends func(P) (from, to string)) *Grid[P
 		}
 		place[h.Name] = at
 	}
-	for _, p := range pairs {
+	for i := range pairs {
+		p := &pairs[i]
 		a, b := ends(p)
 		from, known := place[a]
 		if to, too := place[b]; known && too {
@@ -77,7 +78,7 @@ func New[P any](hosts []Host, pairs []P, ends func(P) (from, to string)) *Grid[P
 func (g *Grid[P]) Size() int { return len(g.rows) }
 
 // Write draws one grid, or a line if all its cells are the same.
-func (g *Grid[P]) Write(b *strings.Builder, title string, colour bool, of func(P) Cell) {
+func (g *Grid[P]) Write(b *strings.Builder, title string, colour bool, of func(*P) Cell) {
 	cells := map[[2]int]Cell{}
 	seen := map[string]bool{}
 	width, left := 1, 0

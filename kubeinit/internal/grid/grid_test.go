@@ -15,9 +15,9 @@ type sample struct {
 }
 
 func draw(hosts []Host, samples ...sample) string {
-	g := New(hosts, samples, func(w sample) (string, string) { return w.from, w.to })
+	g := New(hosts, samples, func(w *sample) (string, string) { return w.from, w.to })
 	var b strings.Builder
-	g.Write(&b, "ms", false, func(w sample) Cell {
+	g.Write(&b, "ms", false, func(w *sample) Cell {
 		if w.ms < 0 {
 			return Nothing
 		}

@@ -75,10 +75,7 @@ func (ck *checker) host(h *inventory.Host) {
 }
 
 func sshTarget(h *inventory.Host) string {
-	target := h.SSH.Address
-	if target == "" {
-		target = h.NodeIP.String()
-	}
+	target := address(h)
 	if h.SSH.User != "" {
 		target = h.SSH.User + "@" + target
 	}

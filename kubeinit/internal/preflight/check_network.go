@@ -447,13 +447,3 @@ func (n *networkChecker) addSlow(severity Severity, bad, possible []Direction, l
 			})
 	}
 }
-
-func (n *networkChecker) controlPlaneSites() []string {
-	var sites []string
-	for _, h := range n.inv.With(inventory.ControlPlane) {
-		if !slices.Contains(sites, h.Site) {
-			sites = append(sites, h.Site)
-		}
-	}
-	return sites
-}

@@ -1,6 +1,7 @@
 package preflight
 
 import (
+	"cmp"
 	"fmt"
 	"regexp"
 	"slices"
@@ -146,12 +147,7 @@ func (ck *checker) unreachableHost(h *inventory.Host, r *HostReport) {
 }
 
 // address is where a host is looked for.
-func address(h *inventory.Host) string {
-	if h.SSH.Address != "" {
-		return h.SSH.Address
-	}
-	return h.NodeIP.String()
-}
+func address(h *inventory.Host) string { return cmp.Or(h.SSH.Address, h.NodeIP.String()) }
 
 // findingKey is a finding without the name of its host.
 type findingKey struct {

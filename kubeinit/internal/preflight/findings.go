@@ -133,17 +133,21 @@ func (ck *checker) add(id string, s Severity, hosts []string, text, fix string) 
 
 // inventory runs the checks that need no measurement.
 func (ck *checker) inventory() {
+	if sites := ck.controlPlaneSites(); len(sites) == 2 {
+		ck.add("quorum-two-sites", SeverityError, nil,
+			fmt.Sprintf("the control planes are in two sites, %s and %s: etcd loses quorum when the site with more members is lost", sites[0], sites[1]),
+			"in the inventory, give the role control-plane to a host in a third site, or only to hosts of one site")
+	}
+}
+
+func (ck *checker) controlPlaneSites() []string {
 	var sites []string
 	for _, h := range ck.inv.With(inventory.ControlPlane) {
 		if !slices.Contains(sites, h.Site) {
 			sites = append(sites, h.Site)
 		}
 	}
-	if len(sites) == 2 {
-		ck.add("quorum-two-sites", SeverityError, nil,
-			fmt.Sprintf("the control planes are in two sites, %s and %s: etcd loses quorum when the site with more members is lost", sites[0], sites[1]),
-			"in the inventory, give the role control-plane to a host in a third site, or only to hosts of one site")
-	}
+	return sites
 }
 
 // plain takes what moves the cursor, or worse, out of text that hosts have sent.

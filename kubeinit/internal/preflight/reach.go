@@ -32,12 +32,9 @@ func Reach(ctx context.Context, h host.Host) error {
 		back bool
 		c    host.Command
 	}{
-		{false, host.Command{Args: []string{"cat"}, Stdin: strings.NewReader(long), Limit: 1}},
+		{false, host.Command{Args: []string{"sh", "-c", "cat >/dev/null"}, Stdin: strings.NewReader(long), Limit: 1}}, // nothing long comes back
 		{true, host.Command{Args: []string{"printf", fmt.Sprintf("%%%ds", stallBytes), "x"}, Limit: 1}},
 	} {
-		if !try.back { // nothing long comes back
-			try.c.Args = []string{"sh", "-c", "cat >/dev/null"}
-		}
 		err := within(ctx, stallWait, h, try.c)
 		if errors.Is(err, errNoAnswer) {
 			return &StallError{Host: h.Name(), Back: try.back}

@@ -17,7 +17,7 @@ import (
 // findings. colour enables terminal colours. Render returns the error of w.
 func Render(w io.Writer, r *Report, inv *inventory.Inventory, findings []Finding, colour bool) error {
 	p := &renderer{colour: colour}
-	g := grid.New(inMatrix(inv), pointers(r.Pairs), func(p *Pair) (string, string) { return p.From, p.To })
+	g := grid.New(inMatrix(inv), r.Pairs, func(p *Pair) (string, string) { return p.From, p.To })
 	if g.Size() > 1 {
 		g.Write(&p.text, "round trip, ms", colour, cellRTT)
 		g.Write(&p.text, "packets lost, %", colour, cellLoss)
@@ -52,14 +52,6 @@ func inMatrix(inv *inventory.Inventory) (hosts []grid.Host) {
 		}
 	}
 	return hosts
-}
-
-func pointers(pairs []Pair) []*Pair {
-	out := make([]*Pair, len(pairs))
-	for i := range pairs {
-		out[i] = &pairs[i]
-	}
-	return out
 }
 
 func cellRTT(p *Pair) grid.Cell {

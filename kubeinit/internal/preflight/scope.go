@@ -3,6 +3,7 @@ package preflight
 import (
 	"cmp"
 	"fmt"
+	"maps"
 	"slices"
 )
 
@@ -51,10 +52,7 @@ func (ck *checker) scopes(affected, possible []Direction, directed bool) []scope
 	for _, d := range affected {
 		is[d] = true
 	}
-	left := make(map[Direction]bool, len(affected))
-	for _, d := range affected {
-		left[d] = true
-	}
+	left := maps.Clone(is)
 	candidates := slices.DeleteFunc(ck.candidates(possible, directed), func(s scope) bool {
 		return slices.ContainsFunc(s.directions, func(d Direction) bool { return !is[d] })
 	})

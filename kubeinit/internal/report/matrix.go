@@ -33,12 +33,10 @@ func (r *Run) writeMatrix(b *strings.Builder) {
 }
 
 // grid has the hosts between which something was measured.
-func (r *Run) grid() *grid.Grid[*Pair] {
+func (r *Run) grid() *grid.Grid[Pair] {
 	measured := map[Text]bool{}
-	pairs := make([]*Pair, len(r.Pairs))
-	for i := range r.Pairs {
-		pairs[i] = &r.Pairs[i]
-		measured[pairs[i].From], measured[pairs[i].To] = true, true
+	for _, p := range r.Pairs {
+		measured[p.From], measured[p.To] = true, true
 	}
 	var hosts []grid.Host
 	for _, h := range r.Hosts {
@@ -47,7 +45,7 @@ func (r *Run) grid() *grid.Grid[*Pair] {
 		}
 	}
 	slices.SortStableFunc(hosts, func(a, b grid.Host) int { return strings.Compare(a.Site, b.Site) })
-	return grid.New(hosts, pairs, func(p *Pair) (string, string) { return string(p.From), string(p.To) })
+	return grid.New(hosts, r.Pairs, func(p *Pair) (string, string) { return string(p.From), string(p.To) })
 }
 
 func cellRTT(p *Pair) grid.Cell {

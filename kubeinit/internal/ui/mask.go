@@ -9,15 +9,11 @@ import (
 
 // mask hides secrets in what is shown. It is for one goroutine at a time.
 type mask struct {
-	known *strings.Replacer
 	inKey map[string]bool // steps that are writing a private key, line by line
 }
 
 // masked stands for a secret.
 const masked = "(secret)"
-
-// shortest secret that is looked for.
-const shortest = 6
 
 // patterns find secrets of kubeadm wherever they come from: bootstrap tokens (6 and
 // 16 characters of the base 36), certificate keys (64 hexadecimal digits after
@@ -35,18 +31,9 @@ var (
 	keyEnd   = regexp.MustCompile(`-----END [A-Z ]*PRIVATE KEY-----`)
 )
 
-func newMask(secrets []string) *mask {
-	var pairs []string
-	for _, s := range secrets {
-		if len(s) >= shortest {
-			pairs = append(pairs, s, masked)
-		}
-	}
-	return &mask{known: strings.NewReplacer(pairs...), inKey: map[string]bool{}}
-}
+func newMask() *mask { return &mask{inKey: map[string]bool{}} }
 
 func (m *mask) text(s string) string {
-	s = m.known.Replace(s)
 	for _, p := range patterns {
 		s = p.ReplaceAllString(s, "${1}"+masked)
 	}
@@ -81,9 +68,8 @@ func (m *mask) plan(p phase.Plan) phase.Plan {
 	return phase.Plan{Steps: steps}
 }
 
-// Masked is a result without the secrets that are given, and without what looks like
-// one of kubeadm.
-func Masked(r phase.Result, secrets []string) phase.Result { return newMask(secrets).result(r) }
+// Masked is a result without what looks like a secret of kubeadm.
+func Masked(r phase.Result) phase.Result { return newMask().result(r) }
 
 func (m *mask) result(r phase.Result) phase.Result {
 	steps := make([]phase.StepResult, len(r.Steps))

@@ -17,7 +17,7 @@ func FuzzOutput(f *testing.F) {
 	f.Add("\xff\xfe")
 	f.Fuzz(func(t *testing.T, text string) {
 		e := phase.Event{Time: time.Unix(0, 0), Host: "a", Phase: phase.Join, Step: "join/a/x", Kind: phase.Line, Text: text}
-		line := logLine(newMask(nil).event(e))
+		line := logLine(newMask().event(e))
 		e.Kind, e.Changes = phase.Done, []phase.Change{{What: text, To: text}}
 		plan := planText(phase.Plan{Steps: []phase.PlanStep{{ID: "join/a/x", Host: "a", Action: text, Changes: e.Changes}}}, false)
 		result := resultText(phase.Result{Failures: []phase.Failure{{Step: text, Error: text, Tail: []string{text}, Hint: text}}}, false)

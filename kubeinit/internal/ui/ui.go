@@ -2,7 +2,7 @@
 // log of one line per event, and for programs JSON lines. All are made from the same events.
 //
 // What comes from hosts is made harmless: control characters are replaced, and
-// secrets that are known or look like secrets of kubeadm are masked.
+// text that looks like a secret of kubeadm is masked.
 package ui
 
 import (
@@ -43,9 +43,6 @@ type Options struct {
 	Steps int
 	// Size returns the terminal's width and height; nil or zeros mean 80 by 24.
 	Size func() (width, height int)
-	// Secrets are masked wherever they occur. Those of less than 6 bytes are not,
-	// because they would be found everywhere.
-	Secrets []string
 }
 
 // View shows events, a plan and a result. Its methods are safe for concurrent use.
@@ -105,7 +102,7 @@ const redraw = time.Second
 
 // New returns a view that writes to w. Close must be called.
 func New(w io.Writer, o Options) *View {
-	v := &View{w: w, o: o, mask: newMask(o.Secrets), stop: make(chan struct{}), done: make(chan struct{})}
+	v := &View{w: w, o: o, mask: newMask(), stop: make(chan struct{}), done: make(chan struct{})}
 	if o.Mode != TTY {
 		close(v.done)
 		return v

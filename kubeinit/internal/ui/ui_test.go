@@ -44,7 +44,7 @@ func story() []phase.Event {
 	add(1.2, "", phase.Prepare, "", phase.Event{Kind: phase.PhaseDone, Text: "1 done, 1 unchanged", Duration: 1200 * time.Millisecond})
 	add(1.3, "node01", phase.Join, "kubeadm", phase.Event{Kind: phase.Started, Text: "kubeadm join"})
 	add(9, "node01", phase.Join, "kubeadm", phase.Event{Kind: phase.Line, Text: "kubeadm join api.planet --token abcdef.0123456789abcdef --certificate-key " + secretKey})
-	add(12, "node01", phase.Join, "kubeadm", phase.Event{Kind: phase.Line, Text: "[preflight]\tpassword is hunter2hunter2 \x1b[2J\x07über"})
+	add(12, "node01", phase.Join, "kubeadm", phase.Event{Kind: phase.Line, Text: "[preflight]\tpassword is hunter.2hunter2hunter2x \x1b[2J\x07über"})
 	add(75, "node01", phase.Join, "kubeadm", phase.Event{Kind: phase.Failed, Text: "node01: kubeadm join: exit status 1: no route", Duration: 74 * time.Second})
 	add(76, "node01", phase.Join, "kubeadm", phase.Event{Kind: phase.Undone, Text: "kubeadm join", Duration: time.Second})
 	add(76, "node01", phase.PodNet, "routes", phase.Event{Kind: phase.Blocked, Text: "the host stopped at join/node01/kubeadm"})
@@ -67,7 +67,7 @@ func result() phase.Result {
 		},
 		Failures: []phase.Failure{{
 			Step: "join/node01/kubeadm", Host: "node01", Error: "node01: kubeadm join: exit status 1: no route", Command: "kubeadm join", Code: 1,
-			Tail: []string{"dialing with hunter2hunter2", "-----BEGIN RSA PRIVATE KEY-----", "MIIabc", "-----END RSA PRIVATE KEY-----", "no\x1b]0;route"},
+			Tail: []string{"dialing with hunter.2hunter2hunter2x", "-----BEGIN RSA PRIVATE KEY-----", "MIIabc", "-----END RSA PRIVATE KEY-----", "no\x1b]0;route"},
 			Hint: "kubeinit check", Undone: []string{"join/node01/kubeadm"}, NotUndone: []string{"prepare/node01/x: connection lost"},
 		}},
 	}
@@ -80,7 +80,7 @@ var plan = phase.Plan{Steps: []phase.PlanStep{
 }}
 
 func options(mode ui.Mode) ui.Options {
-	return ui.Options{Mode: mode, Hosts: []string{"master01", "node01", "lb"}, Steps: 4, Secrets: []string{"hunter2hunter2", "api"}}
+	return ui.Options{Mode: mode, Hosts: []string{"master01", "node01", "lb"}, Steps: 4}
 }
 
 func TestPlainLog(t *testing.T) {
@@ -120,7 +120,7 @@ func TestJSONLines(t *testing.T) {
 // wantHarmless checks that no secret and no control character is shown.
 func wantHarmless(t *testing.T, text string) {
 	t.Helper()
-	for _, s := range []string{"hunter2", "abcdef.0123456789abcdef", secretKey, "MIIabc", "\x1b", "\x07"} {
+	for _, s := range []string{"hunter", "abcdef.0123456789abcdef", secretKey, "MIIabc", "\x1b", "\x07"} {
 		if strings.Contains(text, s) {
 			t.Errorf("%q is shown", s)
 		}
@@ -223,7 +223,7 @@ func TestWarning(t *testing.T) {
 	var b bytes.Buffer
 	for _, mode := range []ui.Mode{ui.Plain, ui.JSON} {
 		v := ui.New(&b, options(mode))
-		v.Warn("the lock of hunter2hunter2\x1b[2J was taken over")
+		v.Warn("the lock of hunter.2hunter2hunter2x\x1b[2J was taken over")
 		v.Close()
 	}
 	if n := strings.Count(b.String(), "the lock of (secret)"); n != 2 || !strings.Contains(b.String(), `"kind":"warning"`) {
@@ -238,7 +238,7 @@ func TestLinesToBeTypedCanBeCopied(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			var b bytes.Buffer
 			v := ui.New(&b, options(mode))
-			v.Tell("By hand hunter2hunter2\x1b[2J:", text)
+			v.Tell("By hand hunter.2hunter2hunter2x\x1b[2J:", text)
 			v.Close()
 			got := strings.ReplaceAll(b.String(), "\\n", "\n")
 			if !strings.Contains(got, text) || !strings.Contains(got, "By hand (secret)") || strings.Contains(got, "\x1b[2J") {

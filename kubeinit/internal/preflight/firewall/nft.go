@@ -26,11 +26,9 @@ func renderNFT(inv *inventory.Inventory) string {
 func writeNFT(b *strings.Builder, rules []Rule) {
 	b.WriteString("add table inet filter\n")
 	b.WriteString("add chain inet filter input { type filter hook input priority filter; }\n")
-	if slices.ContainsFunc(rules, func(r Rule) bool { return r.Forward }) {
-		b.WriteString("add chain inet filter forward { type filter hook forward priority filter; }\n")
-	}
 	chains := []string{"input"}
 	if slices.ContainsFunc(rules, func(r Rule) bool { return r.Forward }) {
+		b.WriteString("add chain inet filter forward { type filter hook forward priority filter; }\n")
 		chains = append(chains, "forward")
 	}
 	for _, chain := range chains {

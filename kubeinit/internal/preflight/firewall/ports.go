@@ -81,22 +81,13 @@ func (s *Service) MayHold(process string) bool {
 }
 
 // ListenPorts are the ports of a host that other hosts need, ascending.
-func ListenPorts(i *inventory.Inventory, h *inventory.Host) []uint16 {
-	var ports []uint16
-	for _, s := range Services() {
-		if s.neededBy != nil && s.Serves(i, h) {
-			ports = append(ports, s.Port)
-		}
-	}
-	slices.Sort(ports)
-	return slices.Compact(ports)
-}
+func ListenPorts(i *inventory.Inventory, h *inventory.Host) []uint16 { return DialPorts(i, nil, h) }
 
-// DialPorts are the ports of to that from needs, ascending.
+// DialPorts are the ports of to that from needs, ascending. A nil from stands for all other hosts.
 func DialPorts(i *inventory.Inventory, from, to *inventory.Host) []uint16 {
 	var ports []uint16
 	for _, s := range Services() {
-		if s.neededBy != nil && s.Serves(i, to) && s.neededBy(from) {
+		if s.neededBy != nil && s.Serves(i, to) && (from == nil || s.neededBy(from)) {
 			ports = append(ports, s.Port)
 		}
 	}
