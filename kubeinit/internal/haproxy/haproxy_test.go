@@ -24,7 +24,7 @@ func reference() Config {
 // everything has what reference leaves out.
 func everything() Config {
 	c := reference()
-	c.Listen, c.Port, c.Check, c.Stats = nil, 7443, CheckTCP, 8404
+	c.Listen, c.Port = append(c.Listen, addr("2001:db8::253")), 7443
 	c.Servers[2].Address, c.Servers[2].Port = addr("2001:db8::3"), 6444
 	return c
 }
@@ -46,8 +46,6 @@ func TestConfigurationsThatCannotWork(t *testing.T) {
 		want   string
 	}{
 		{"missing", func(c *Config) { c.Servers = nil }, "no control plane"},
-		{"check", func(c *Config) { c.Check = "ping" }, "want ready or tcp"},
-		{"stats on the API's port", func(c *Config) { c.Stats = 6443 }, "port 6443"},
 		{"listen nowhere", func(c *Config) { c.Listen = []netip.Addr{{}} }, "listen address"},
 		{"a name that is a line", func(c *Config) { c.Servers[0].Name = "a 1.2.3.4:1\n\tserver b" }, "want letters"},
 		{"no address", func(c *Config) { c.Servers[0].Address = netip.Addr{} }, "want one to connect to"},
