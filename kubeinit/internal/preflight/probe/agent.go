@@ -23,7 +23,8 @@ const (
 
 // agent measures between its host and others.
 type agent struct {
-	out *lineWriter
+	out  *lineWriter
+	work sync.WaitGroup // everything that Serve waits for
 
 	ready chan struct{} // closed when setup is done
 	self  uint16
@@ -31,8 +32,6 @@ type agent struct {
 	sock  *socket
 
 	mu      sync.Mutex // guards the rest
-	closed  bool
-	closers []io.Closer // sockets
 	peers   map[uint16]*peerState
 	runs    map[uint64]*echoRun
 	sizes   map[uint64]*sizeRun
@@ -72,83 +71,58 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
 		out: &lineWriter{w: out}, ready: make(chan struct{}), peers: make(map[uint16]*peerState),
 		runs: make(map[uint64]*echoRun), sizes: make(map[uint64]*sizeRun), inbound: make(map[inboundKey]*inboundRun),
 	}
-	var work sync.WaitGroup
-	defer work.Wait()
-	defer a.close()
+	defer a.work.Wait()
 	defer cancel()
-	lines := make(chan error, 1)
-	slots := make(chan struct{}, maxRunning)
+	requests, ended := make(chan Request), make(chan error, 1)
 	// Ends with in; where in never ends, with the process.
 	go func() {
-		lines <- readLines(in, func(line []byte) error {
+		ended <- readLines(in, func(line []byte) error {
 			r, err := parseRequest(line)
 			if err != nil {
 				return err
 			}
 			select {
-			case slots <- struct{}{}:
+			case requests <- r:
+				return nil
 			case <-ctx.Done():
 				return ctx.Err()
 			}
-			return a.begin(func() {
-				work.Go(func() {
-					defer func() { <-slots }()
-					a.serve(ctx, r, &work)
-				})
-			})
 		})
 	}()
-	select {
-	case err := <-lines:
-		return err
-	case <-ctx.Done():
-		return ctx.Err()
+	for slots := make(chan struct{}, maxRunning); ; {
+		select {
+		case r := <-requests:
+			slots <- struct{}{} // a running request ends with ctx at the latest
+			a.work.Go(func() {
+				defer func() { <-slots }()
+				a.serve(ctx, r)
+			})
+		case err := <-ended:
+			return err
+		case <-ctx.Done():
+			return ctx.Err()
+		}
 	}
 }
 
-// begin calls f unless the agent has been closed: a line may come at the same moment.
-func (a *agent) begin(f func()) error {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.closed {
-		return net.ErrClosed
-	}
-	f()
-	return nil
-}
-
-// close closes all sockets, also those that are opened later.
-func (a *agent) close() {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	a.closed = true
-	for _, c := range a.closers {
+// own closes a socket when the agent ends.
+func (a *agent) own(ctx context.Context, c io.Closer) {
+	a.work.Go(func() {
+		<-ctx.Done()
 		c.Close() //nolint:errcheck // nothing is buffered
-	}
-	a.closers = nil
-}
-
-// own keeps c to be closed at the end.
-func (a *agent) own(c io.Closer) {
-	a.mu.Lock()
-	defer a.mu.Unlock()
-	if a.closed {
-		c.Close() //nolint:errcheck // nothing is buffered
-		return
-	}
-	a.closers = append(a.closers, c)
+	})
 }
 
 // serve does one request. What out does not take is lost with the session.
-func (a *agent) serve(ctx context.Context, r Request, work *sync.WaitGroup) {
-	answer, err := a.answer(ctx, r, work)
+func (a *agent) serve(ctx context.Context, r Request) {
+	answer, err := a.answer(ctx, r)
 	answer.Version, answer.ID, answer.Error = protocolVersion, r.ID, describe(err)
 	a.out.write(answer) //nolint:errcheck // the reader has gone, so in ends too
 }
 
-func (a *agent) answer(ctx context.Context, r Request, work *sync.WaitGroup) (Reply, error) {
+func (a *agent) answer(ctx context.Context, r Request) (Reply, error) {
 	if r.Setup != nil {
-		ready, err := a.setup(ctx, r.Setup, work)
+		ready, err := a.setup(ctx, r.Setup)
 		return Reply{Ready: ready}, err
 	}
 	if r.Services != nil {
@@ -178,7 +152,7 @@ func (a *agent) answer(ctx context.Context, r Request, work *sync.WaitGroup) (Re
 }
 
 // setup opens sockets and tries what concerns the host alone.
-func (a *agent) setup(ctx context.Context, s *Setup, work *sync.WaitGroup) (*Ready, error) {
+func (a *agent) setup(ctx context.Context, s *Setup) (*Ready, error) {
 	select {
 	case <-a.ready:
 		return nil, errors.New("setup comes twice")
@@ -193,20 +167,20 @@ func (a *agent) setup(ctx context.Context, s *Setup, work *sync.WaitGroup) (*Rea
 		return nil, err
 	}
 	a.sock = sock
-	a.own(sock)
+	a.own(ctx, sock)
 	r := &Ready{ProbePort: sock.port()}
 	if !s.Pods {
-		a.inspect(ctx, s, r, work)
+		a.inspect(ctx, s, r)
 	}
-	work.Go(a.receive) // ends when close closes the socket
+	a.work.Go(a.receive) // ends when own closes the socket
 	close(a.ready)
 	return r, nil
 }
 
 // inspect opens the TCP ports, and checks the address, the clock and the disk of the host.
-func (a *agent) inspect(ctx context.Context, s *Setup, r *Ready, work *sync.WaitGroup) {
+func (a *agent) inspect(ctx context.Context, s *Setup, r *Ready) {
 	for _, port := range s.Ports {
-		a.open(ctx, port, r, work)
+		a.open(ctx, port, r)
 	}
 	r.Duplicates = findDuplicates(ctx, s.Addr)
 	ahead, err := clockAhead(ctx)
@@ -217,7 +191,7 @@ func (a *agent) inspect(ctx context.Context, s *Setup, r *Ready, work *sync.Wait
 }
 
 // open listens on a port, or records why it cannot.
-func (a *agent) open(ctx context.Context, port uint16, r *Ready, work *sync.WaitGroup) {
+func (a *agent) open(ctx context.Context, port uint16, r *Ready) {
 	l, err := new(net.ListenConfig).Listen(ctx, "tcp", netip.AddrPortFrom(a.addr, port).String())
 	switch {
 	case isInUse(err):
@@ -225,9 +199,9 @@ func (a *agent) open(ctx context.Context, port uint16, r *Ready, work *sync.Wait
 	case err != nil:
 		r.Failed = append(r.Failed, fmt.Sprintf("port %d: %v", port, err))
 	default:
-		a.own(l)
+		a.own(ctx, l)
 		r.Listening = append(r.Listening, port)
-		work.Go(func() { a.accept(ctx, l, work) }) // ends when close closes l
+		a.work.Go(func() { a.accept(ctx, l) }) // ends when own closes l
 	}
 }
 

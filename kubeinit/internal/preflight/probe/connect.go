@@ -152,7 +152,7 @@ func (a *agent) answerHello(c net.Conn, port uint16) error {
 
 // accept answers hellos until l is closed. More than maxClients at once are
 // turned away.
-func (a *agent) accept(ctx context.Context, l net.Listener, work *sync.WaitGroup) {
+func (a *agent) accept(ctx context.Context, l net.Listener) {
 	port := l.Addr().(*net.TCPAddr).AddrPort().Port()
 	slots := make(chan struct{}, maxClients)
 	for {
@@ -170,7 +170,7 @@ func (a *agent) accept(ctx context.Context, l net.Listener, work *sync.WaitGroup
 			c.Close() //nolint:errcheck // one too many
 			continue
 		}
-		work.Go(func() {
+		a.work.Go(func() {
 			defer func() { <-slots }()
 			defer c.Close()
 			stop := context.AfterFunc(ctx, func() { c.Close() }) //nolint:errcheck // only to end the reading
