@@ -103,7 +103,7 @@ func (h listsLocker) RunUnit(ctx context.Context, _ string, c host.Command) (hos
 func installAndUpgrade(t *testing.T, repositories, distribution, upgradeAll, list string, installed func()) {
 	server := httptest.NewTLSServer(http.FileServer(http.Dir("/srv/repo")))
 	defer server.Close()
-	if err := (actiontest.ScratchHost{}).WriteFile(t.Context(), "/srv/ca.pem", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o644); err != nil {
+	if err := actiontest.NewScratchHost().WriteFile(t.Context(), "/srv/ca.pem", pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: server.Certificate().Raw}), 0o644); err != nil {
 		t.Fatal(err)
 	}
 	actiontest.Shell(t, "URL="+server.URL+"\n"+repositories)
@@ -117,7 +117,7 @@ func installAndUpgrade(t *testing.T, repositories, distribution, upgradeAll, lis
 	if err := syscall.FcntlFlock(lock.Fd(), syscall.F_SETLK, &syscall.Flock_t{Type: syscall.F_WRLCK}); err != nil {
 		t.Fatal(err)
 	}
-	c.Hosts["node01"] = listsLocker{lock: lock}
+	c.Hosts["node01"] = listsLocker{actiontest.NewScratchHost(), lock}
 	e := &phase.Executor{Hosts: c.Hosts}
 	for _, round := range []struct{ version, want string }{{"1.34.9", "1.34.9"}, {"1.35", "1.35.10"}} {
 		c.Inventory.Cluster.Version = round.version

@@ -29,7 +29,7 @@ echo 'deb [trusted=yes] file:/srv/r ./' >/etc/apt/sources.list; apt-get update`
 // rollBackAfter installs packages, runs the administrator's script and rolls the installation back from the journal.
 func rollBackAfter(t *testing.T, install phase.Action, script string) {
 	t.Helper()
-	e := &phase.Executor{Hosts: map[string]host.Host{"node01": actiontest.ScratchHost{}}}
+	e := &phase.Executor{Hosts: map[string]host.Host{"node01": actiontest.NewScratchHost()}}
 	if _, err := e.Apply(t.Context(), []phase.Step{{ID: "prepare/node01/packages", Phase: phase.Prepare, Host: "node01", Action: install}}); err != nil {
 		t.Fatal(err)
 	}

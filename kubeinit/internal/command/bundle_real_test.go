@@ -22,7 +22,7 @@ func TestRealRegistryImageIsImportedWithItsDigestAndPinned(t *testing.T) {
 		return
 	}
 	config, err := containerd.Render(containerd.Config{Version: containerd.Version{Major: 1, Minor: 6}, Sandbox: "127.0.0.1:5000/k8s/pause:3.10.1"})
-	if err := errors.Join(err, (actiontest.ScratchHost{}).WriteFile(t.Context(), "/tmp/config.toml", config, 0o644)); err != nil {
+	if err := errors.Join(err, actiontest.NewScratchHost().WriteFile(t.Context(), "/tmp/config.toml", config, 0o644)); err != nil {
 		t.Fatal(err)
 	}
 	// Both daemons end with the test's PID namespace.
@@ -36,7 +36,7 @@ func TestRealRegistryImageIsImportedWithItsDigestAndPinned(t *testing.T) {
 	b := must(bundle.Open(out))
 	f := b.Of(bundle.Image)[0]
 	images := action.Images{Name: f.Name(), SHA256: f.SHA256, Size: f.Size, Refs: f.Images, Open: func() (io.ReadCloser, error) { return b.Content(f) }}
-	e := &phase.Executor{Hosts: map[string]host.Host{"node01": actiontest.ScratchHost{}}}
+	e := &phase.Executor{Hosts: map[string]host.Host{"node01": actiontest.NewScratchHost()}}
 	if result, err := e.Apply(t.Context(), []phase.Step{{ID: "prepare/node01/image", Phase: phase.Prepare, Host: "node01", Action: images}}); err != nil {
 		t.Fatalf("%v\n%+v", err, result.Failures)
 	}

@@ -3,16 +3,11 @@
 package actiontest
 
 import (
-	"bytes"
 	"context"
 	"errors"
-	"io"
-	"io/fs"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
-	"strings"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
@@ -60,58 +55,12 @@ func Shell(t *testing.T, script string) string {
 }
 
 // ScratchHost is the scratch root as a host.
-type ScratchHost struct{}
+type ScratchHost struct{ *host.Local }
 
-// Name implements host.Host.
-func (ScratchHost) Name() string { return "node01" }
-
-// Close implements host.Host.
-func (ScratchHost) Close() error { return nil }
+// NewScratchHost returns the scratch root as the host node01.
+func NewScratchHost() ScratchHost { return ScratchHost{host.NewLocal("node01", nil)} }
 
 // RunUnit runs the command directly, because the scratch root has no systemd.
 func (h ScratchHost) RunUnit(ctx context.Context, _ string, c host.Command) (host.Output, error) {
 	return h.Run(ctx, c)
-}
-
-// Run implements host.Host.
-func (ScratchHost) Run(ctx context.Context, c host.Command) (host.Output, error) {
-	cmd := exec.CommandContext(ctx, "env", slices.Concat(c.Env, c.Args)...)
-	var stdout, stderr bytes.Buffer
-	cmd.Stdin, cmd.Stdout, cmd.Stderr = c.Stdin, &stdout, &stderr
-	err := cmd.Run()
-	if exit, ran := errors.AsType[*exec.ExitError](err); ran {
-		err = &host.ExitError{Host: "node01", Args: c.Args, Code: exit.ExitCode(), Tail: strings.Split(stderr.String(), "\n")}
-	}
-	return host.Output{Stdout: stdout.String(), Stderr: stderr.String()}, err
-}
-
-// ReadFile implements host.Host.
-func (ScratchHost) ReadFile(_ context.Context, name string) ([]byte, error) { return os.ReadFile(name) }
-
-// Stat implements host.Host.
-func (ScratchHost) Stat(_ context.Context, name string) (host.Info, error) {
-	info, err := os.Lstat(name)
-	if err != nil {
-		return host.Info{}, err
-	}
-	return host.Info{Mode: info.Mode(), Size: info.Size()}, nil
-}
-
-// WriteFile implements host.Host.
-func (ScratchHost) WriteFile(_ context.Context, name string, data []byte, mode fs.FileMode) error {
-	return errors.Join(os.MkdirAll(filepath.Dir(name), 0o755), os.WriteFile(name, data, mode), os.Chmod(name, mode))
-}
-
-// Upload implements host.Host.
-func (h ScratchHost) Upload(ctx context.Context, name string, r io.Reader, _ int64, mode fs.FileMode) error {
-	data, err := io.ReadAll(r)
-	return errors.Join(err, h.WriteFile(ctx, name, data, mode))
-}
-
-// Remove implements host.Host.
-func (ScratchHost) Remove(_ context.Context, name string) error {
-	if err := os.Remove(name); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
 }
