@@ -72,6 +72,12 @@ func TestServiceThatDoesNotAnswerIsNamed(t *testing.T) {
 			t.Errorf("got %v, want %q", err, want)
 		}
 	}
+	for corefile, fails := range map[string]bool{".:53 {\n    forward . /etc/resolv.conf\n}": true, ".:53 {\n    # forward . /etc/resolv.conf\n}": false} {
+		p.api.Hosts()[0].(*hosttest.Fake).OnOutput("kubectl * get configmap coredns *", corefile)
+		if got := printed(p.run(t.Context(), node)); strings.Contains(got, "upstream") != fails {
+			t.Errorf("with the Corefile %q: %s", corefile, got)
+		}
+	}
 	onAgent(node, func(_ probe.Request, r *probe.Reply) { r.Services = nil })
 	if err := p.run(t.Context(), node); err == nil || !strings.Contains(err.Error(), "node node01: unexpected answer") {
 		t.Errorf("a reply without a result: %v", err)

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"regexp"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
@@ -43,6 +44,9 @@ func (s *serviceCheck) run(ctx context.Context, h host.Host) error {
 	if err != nil {
 		return fmt.Errorf("node %s: %w", h.Name(), err)
 	}
+	if r.Upstream != "" && !s.forwards(ctx) {
+		r.Upstream = ""
+	}
 	const pods = "kubectl -n kube-system get pods -o wide -l 'k8s-app in (kube-dns, kube-proxy)'"
 	dns := fmt.Sprintf("dns: %s of %s over ", s.job.Name, s.job.DNS)
 	var errs []error
@@ -58,6 +62,14 @@ func (s *serviceCheck) run(ctx context.Context, h host.Host) error {
 	}
 	return errors.Join(errs...)
 }
+
+// forwards is false if an administrator has made CoreDNS answer only for the cluster's names.
+func (s *serviceCheck) forwards(ctx context.Context) bool {
+	corefile, err := s.api.Kubectl(ctx, "-n", "kube-system", "get", "configmap", "coredns", "-o", "jsonpath={.data.Corefile}")
+	return err != nil || forwardAll.MatchString(corefile)
+}
+
+var forwardAll = regexp.MustCompile(`(?m)^\s*forward\s+\.\s`)
 
 // agentArgs returns the command that runs probe.Serve.
 func agentArgs(program string) []string { return []string{program, "agent", "prove"} }
