@@ -56,4 +56,4 @@ func (c cache) makeDisk(ctx context.Context, image string, layers []string, prep
 }
 
 // diskSize is that of the image. What is not written takes no space.
-const diskSize = "4G"
+const diskSize = "8G"

@@ -132,7 +132,8 @@ func (s *suite) joinVM(ctx context.Context) (err error) {
 	defer func() {
 		err = errors.Join(err, s.Show(ctx, "kubeinit reset -f cluster.yaml "+name), s.WriteFile("cluster.yaml", s.inventory), qemu.Kill())
 	}()
-	if err := s.Show(ctx, "kubeinit apply -f cluster.yaml --yes"); err != nil {
+	// An emulated CPU does not keep up with the bursts of the preflight's probes.
+	if err := s.Show(ctx, "kubeinit apply -f cluster.yaml --yes --ignore loss-one-way"); err != nil {
 		return err
 	}
 	if _, err := s.startPod(ctx, "on-"+name, name); err != nil {
