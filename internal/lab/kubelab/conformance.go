@@ -43,7 +43,7 @@ func (w *World) PrepareConformance(ctx context.Context) (Conformance, error) {
 		return suite, err
 	}
 	var images []image
-	for _, ref := range strings.Fields(refs) {
+	for ref := range strings.FieldsSeq(refs) {
 		if i, known := recipes[imageName(ref)]; known && strings.HasPrefix(ref, "registry.k8s.io/") && !slices.Contains(a.refs, ref) {
 			// Tests that update an image expect another digest for another tag.
 			images = append(images, image{ref: ref, base: &i, entry: i.entry, args: i.args, texts: map[string]string{"/etc/image": ref}})
@@ -75,7 +75,7 @@ func (a *Assets) testImages(ctx context.Context, bin, upstream string) (map[stri
 		args: []string{"sh"}, dirs: []string{"/root", "/home", "/mnt", "/var/log", "/var/www", "/run"}, files: map[string]string{},
 		links: map[string]string{"/lib": "usr/lib", "/lib64": "usr/lib64"}, texts: map[string]string{"/etc/passwd": imagePasswd, "/etc/group": imageGroup},
 	}, "/usr/bin/busybox")
-	for _, applet := range strings.Fields(applets) {
+	for applet := range strings.FieldsSeq(applets) {
 		busybox.links["/bin/"+applet] = "/usr/bin/busybox"
 	}
 	tools := with(image{

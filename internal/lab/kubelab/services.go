@@ -45,7 +45,7 @@ func addServices(t *netlab.Topology) {
 	}
 }
 
-// serviceFiles make the node with an address use the resolver of its LAN, and the mirror (containerd's docs/hosts.md).
+// serviceFiles make the node with an address use the resolver of its LAN, and the mirror (containerd, Registry Configuration).
 func serviceFiles(node netip.Addr) map[string]string {
 	files := map[string]string{"etc/resolv.conf": fmt.Sprintf("nameserver %s\n", lanAddr(node.As4()[2], servicesNumber))}
 	for _, registry := range []string{"registry.k8s.io", "lab.planetmesh"} {

@@ -20,7 +20,7 @@ func TestOnlyLostManifestsAreWrittenAgain(t *testing.T) {
 		joined + "manifests/etcd.yaml": "manifest of kube-scheduler",
 	} {
 		h := hosttest.NewFake("master02")
-		for _, file := range strings.Fields(files) {
+		for file := range strings.FieldsSeq(files) {
 			if err := h.WriteFile(t.Context(), path.Join("/etc/kubernetes", file), nil, 0o600); err != nil {
 				t.Fatal(err)
 			}

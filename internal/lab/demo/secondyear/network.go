@@ -13,8 +13,8 @@ import (
 	"github.com/planetmesh/planetmesh/internal/lab/kubelab"
 )
 
-// startPod runs the web image on a node, and returns the pod's address.
-func (s *suite) startPod(ctx context.Context, name, node string, args ...string) (string, error) {
+// startPod runs the web image on a node, and waits until the pod is ready.
+func (s *suite) startPod(ctx context.Context, name, node string, args ...string) error {
 	pod := fmt.Sprintf(`# a pod
 {apiVersion: v1, kind: Pod, metadata: {name: %s}, spec: {nodeName: %s, terminationGracePeriodSeconds: 0, tolerations: [{operator: Exists}],
   containers: [{name: web, image: %q, args: [%s], resources: {limits: {memory: 64Mi}}}]}}`, name, node, kubelab.WebImage, strings.Join(args, ", "))
@@ -22,16 +22,17 @@ func (s *suite) startPod(ctx context.Context, name, node string, args ...string)
 		_, err := s.Output(ctx, pod, "kubectl", "apply", "-f", "-")
 		return err
 	}); err != nil {
-		return "", err
+		return err
 	}
-	return s.kubectl(ctx, "wait", "pod/"+name, "--for=condition=Ready", "--timeout="+patience.String(), "-o", "jsonpath={.status.podIP}")
+	_, err := s.kubectl(ctx, "wait", "pod/"+name, "--for=condition=Ready", "--timeout="+patience.String())
+	return err
 }
 
 // startWorkload runs a server in each site and on the lent node. Each pod then reaches the mirror by a name that only the
 // resolver of its LAN knows.
 func (s *suite) startWorkload(ctx context.Context) error {
 	for _, node := range []string{"master01", "node01", lent} {
-		if _, err := s.startPod(ctx, "on-"+node, node); err != nil {
+		if err := s.startPod(ctx, "on-"+node, node); err != nil {
 			return err
 		}
 		if err := await(ctx, func() error {
@@ -53,7 +54,7 @@ func (s *suite) killGateway(ctx context.Context) error {
 	for from, to := range clients {
 		address, err := s.kubectl(ctx, "get", "pod/on-"+to, "-o", "jsonpath={.status.podIP}")
 		if err == nil {
-			_, err = s.startPod(ctx, "from-"+from, from, "-every=100ms", "'-get=http://"+address+":8080/'")
+			err = s.startPod(ctx, "from-"+from, from, "-every=100ms", "'-get=http://"+address+":8080/'")
 		}
 		if err == nil {
 			_, err = s.awaitReplies(ctx, from, time.Now())
@@ -136,7 +137,7 @@ func (s *suite) joinVM(ctx context.Context) (err error) {
 	if err := s.Show(ctx, "kubeinit apply -f cluster.yaml --yes --ignore loss-one-way"); err != nil {
 		return err
 	}
-	if _, err := s.startPod(ctx, "on-"+name, name); err != nil {
+	if err := s.startPod(ctx, "on-"+name, name); err != nil {
 		return err
 	}
 	return s.Show(ctx,
