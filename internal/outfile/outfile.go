@@ -9,6 +9,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"syscall"
 
 	"github.com/planetmesh/planetmesh/internal/atomicfile"
 	"github.com/planetmesh/planetmesh/internal/cli"
@@ -53,9 +54,9 @@ func isStream(info fs.FileInfo) bool { return info.Mode()&(fs.ModeNamedPipe|fs.M
 // run can use what write has learned about the cluster.
 func Write(name string, mode fs.FileMode, guard Guard, write func(io.Writer) error) error {
 	if info, err := os.Stat(name); err == nil && isStream(info) {
-		f, err := os.OpenFile(name, os.O_WRONLY, 0)
+		f, err := os.OpenFile(name, os.O_WRONLY|syscall.O_NONBLOCK, 0) // no signal would end the wait for a pipe's reader
 		if err != nil {
-			return err
+			return cli.Usage(cli.Hint(err, "if this is a named pipe, start its reader first"))
 		}
 		return errors.Join(write(f), f.Close())
 	}

@@ -1,12 +1,12 @@
 package backup
 
 import (
+	"bytes"
 	"context"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
-	"io/fs"
 	"net/netip"
 	"os"
 	"path/filepath"
@@ -17,6 +17,7 @@ import (
 
 	"filippo.io/age"
 
+	"github.com/planetmesh/planetmesh/internal/outfile"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
@@ -30,8 +31,10 @@ const (
 	Unit = "kubeinit-backup"
 	// ScheduleFile has a Schedule in JSON.
 	ScheduleFile = "/etc/kubeinit/backup.json"
-	// LastFile is a symbolic link to the last backup.
+	// LastFile is written after each backup, and has the backup's size and path.
 	LastFile = journal.Dir + "/last-backup"
+	// LastIsIntact is a condition for a shell: the last backup exists, and has its size. The condition sets $file to the path.
+	LastIsIntact = `{ read -r size file <` + LastFile + ` && [ "$(stat -c %s "$file")" = "$size" ]; } 2>/dev/null`
 )
 
 // TimeLayout is the time in the name of a backup.
@@ -63,10 +66,10 @@ func ReadSchedule(file string) (s Schedule, err error) {
 // slack keeps the random delay of the hourly timer from postponing a backup by an hour.
 const slack = 30 * time.Minute
 
-// Run saves a backup of this machine, which h is, if the backup that the link last names is old or had other settings.
-// Run then deletes the oldest backups. It needs the API, so that backups of a broken cluster never replace good backups.
+// Run saves a backup of this machine, which h is, if the backup that the LastFile last names is old, is damaged or had
+// other settings. Run then deletes the oldest backups. It needs the API, so that backups of a broken cluster never replace good backups.
 func (s Schedule) Run(ctx context.Context, h host.Host, last string, out io.Writer) error {
-	if info, err := os.Stat(last); err == nil && info.ModTime().After(s.changed) && time.Since(info.ModTime()).Abs() < s.Every-slack {
+	if info, err := os.Stat(last); err == nil && info.ModTime().After(s.changed) && time.Since(info.ModTime()).Abs() < s.Every-slack && isIntact(last) {
 		return nil
 	}
 	inv := &inventory.Inventory{
@@ -84,10 +87,28 @@ func (s Schedule) Run(ctx context.Context, h host.Host, last string, out io.Writ
 		return err
 	}
 	fmt.Fprintln(out, "saved", file)
-	if err := os.Remove(last); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return err
+	line, err := describe(file)
+	if err == nil {
+		err = outfile.Replace(last, line, 0o600, func(io.Reader) error { return nil })
 	}
-	return errors.Join(os.Symlink(file, last), s.prune(filepath.Base(file), info.cas, out))
+	return errors.Join(err, s.prune(filepath.Base(file), info.cas, out))
+}
+
+// describe returns the content of LastFile for a backup.
+func describe(file string) ([]byte, error) {
+	info, err := os.Stat(file)
+	if err != nil {
+		return nil, err
+	}
+	return fmt.Appendln(nil, info.Size(), file), nil
+}
+
+// isIntact is LastIsIntact.
+func isIntact(last string) bool {
+	noted, _ := os.ReadFile(last) // an empty text names no file
+	_, file, _ := strings.Cut(strings.TrimSpace(string(noted)), " ")
+	now, err := describe(file)
+	return err == nil && bytes.Equal(now, noted)
 }
 
 // prune keeps the backup that was just saved, and the newest of the others. It deletes only files that have this host's

@@ -41,10 +41,10 @@ func TestScheduleSavesWhenDueAndDeletesOnlyItsOwnOldest(t *testing.T) {
 		// after lets hours pass, runs the timer, and returns the hours of the day at which the remaining backups were saved.
 		after := func(hours time.Duration) (saved []string, err error) {
 			time.Sleep(hours * time.Hour)
-			before, _ := os.Readlink(last)
+			before, _ := os.ReadFile(last)
 			err = s.Run(t.Context(), plane, last, io.Discard)
-			if now, _ := os.Readlink(last); now != before {
-				must(0, os.Chtimes(now, time.Now(), time.Now())) // the kernel does not know the virtual time
+			if now, _ := os.ReadFile(last); !bytes.Equal(now, before) {
+				must(0, os.Chtimes(last, time.Now(), time.Now())) // the kernel does not know the virtual time
 			}
 			for _, e := range must(os.ReadDir(dir)) {
 				if foreign[e.Name()] == nil {
@@ -61,15 +61,20 @@ func TestScheduleSavesWhenDueAndDeletesOnlyItsOwnOldest(t *testing.T) {
 				t.Fatalf("backups of the hours %q, %v; want %q", got, err, step.want)
 			}
 		}
-		if _, err := Open(last, key); err != nil {
+		newest := filepath.Join(dir, "planet-master02-20000101T130000Z.age")
+		if _, err := Open(newest, key); err != nil {
 			t.Errorf("the last backup: %v", err)
 		}
-		s.changed = time.Now().Add(time.Minute)
+		must(0, os.Truncate(newest, 1000))
 		if got, err := after(1); err != nil || !slices.Equal(got, []string{"13", "14"}) {
+			t.Errorf("after a truncation: %q, %v", got, err)
+		}
+		s.changed = time.Now().Add(time.Minute)
+		if got, err := after(1); err != nil || !slices.Equal(got, []string{"14", "15"}) {
 			t.Errorf("with new settings: %q, %v", got, err)
 		}
 		plane.(*hosttest.Fake).On("kubectl * /readyz", kubetest.Exits(1, "refused"))
-		if got, err := after(6); err == nil || !slices.Equal(got, []string{"13", "14"}) {
+		if got, err := after(6); err == nil || !slices.Equal(got, []string{"14", "15"}) {
 			t.Errorf("without the API: %q, %v", got, err)
 		}
 		for name, text := range foreign {

@@ -3,6 +3,7 @@ package certs
 import (
 	"context"
 	"crypto/x509"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -70,28 +71,37 @@ const listScript = `for f; do
 	echo
 done`
 
-// ReadExpiries reads the certificates of a host.
+// ErrDamaged is in the error for a file that must have a certificate, and has none.
+var ErrDamaged = errors.New("is missing or has no valid certificate")
+
+// ReadExpiries reads the certificates of a host. With ErrDamaged, the result has the other certificates.
 func ReadExpiries(ctx context.Context, h host.Host) (Expiries, error) {
 	e := Expiries{First: map[Kind]Expiry{}}
 	out, err := h.Run(ctx, host.Command{Args: append([]string{"sh", "-c", listScript, "kubeinit-certificates", renewingFile}, slices.Sorted(maps.Keys(kinds))...)})
 	if err != nil {
 		return e, err
 	}
+	texts := map[string]string{}
 	for _, part := range strings.Split("\n"+out.Stdout, "\nfile ")[1:] {
 		file, text, _ := strings.Cut(part, "\n")
-		e.Interrupted = e.Interrupted || file == renewingFile
-		if kinds[file] == "" || strings.TrimSpace(text) == "" { // a kubeconfig may have other credentials
+		texts[file] = strings.TrimSpace(text)
+	}
+	_, e.Interrupted = texts[renewingFile]
+	_, plane := texts[kube.AdminConf]
+	var errs []error
+	for _, file := range slices.Sorted(maps.Keys(kinds)) {
+		text, exists := texts[file]
+		needed := exists || plane && strings.HasPrefix(file, kube.Dir)
+		if !needed || text == "" && strings.HasSuffix(file, ".conf") { // a kubeconfig may have other credentials
 			continue
 		}
-		cert, err := parseCertificate([]byte(text))
-		if err != nil {
-			return e, fmt.Errorf("%s: %s: %w", h.Name(), file, err)
-		}
-		if first, found := e.First[kinds[file]]; !found || cert.NotAfter.Before(first.NotAfter) {
+		if cert, err := parseCertificate([]byte(text)); err != nil {
+			errs = append(errs, fmt.Errorf("%s: %s %w", h.Name(), file, ErrDamaged))
+		} else if first, found := e.First[kinds[file]]; !found || cert.NotAfter.Before(first.NotAfter) {
 			e.First[kinds[file]] = Expiry{cert, file}
 		}
 	}
-	return e, nil
+	return e, errors.Join(errs...)
 }
 
 // EndsWithin reports whether a certificate of a kind expires within d. A kubelet replaces its client certificate after at

@@ -18,6 +18,7 @@ import (
 // Check runs the preflight checks, and passes the report and further findings to show. An unreachable host is a
 // finding, and the other hosts are still checked.
 func Check(ctx context.Context, c Console, inv *inventory.Inventory, show func(*preflight.Report, []preflight.Finding) error) (err error) {
+	warnOfInventory(inv, c.Warn)
 	hosts, closeAll, err := c.Connect(inv)
 	if err != nil {
 		return err

@@ -23,6 +23,12 @@ func ReadInventory(file string) (*inventory.Inventory, error) {
 	return inv, nil
 }
 
+func warnOfInventory(inv *inventory.Inventory, warn func(string)) {
+	for _, w := range inv.Warnings {
+		warn(w.Error())
+	}
+}
+
 // without is the inventory without some hosts.
 func without(inv *inventory.Inventory, names []string) *inventory.Inventory {
 	out := *inv

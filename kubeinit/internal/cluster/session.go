@@ -73,6 +73,7 @@ func (o sessionConfig) use(ctx context.Context, c Console, work func(context.Con
 	var early []string
 	s.warn = func(text string) { early = append(early, text) }
 	if o.reach != nil {
+		warnOfInventory(s.inv, s.warn)
 		if err := o.reach(ctx, s); err != nil {
 			return err
 		}

@@ -1,9 +1,12 @@
 package cluster
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"io"
+	"os"
+	"strings"
 	"testing"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
@@ -47,5 +50,18 @@ func TestHostsAreChangedOnlyAfterConfirmation(t *testing.T) {
 		if agreed := answer == nil; asked != 1 || !errors.Is(err, answer) || began != agreed || made != agreed || r.Began.IsZero() == agreed {
 			t.Errorf("answer %v: asked about %d changes, began %t, made %t, %v", answer, asked, began, made, err)
 		}
+	}
+}
+
+func TestWarningsOfTheInventoryAreShown(t *testing.T) {
+	on := newSite(t, "1.36")
+	text, err := os.ReadFile(on.file)
+	if err := errors.Join(err, os.WriteFile(on.file, bytes.Replace(text, []byte("control-plane"), []byte("worker"), 1), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	var out strings.Builder
+	o := sessionConfig{file: on.file, reach: func(context.Context, *session) error { return nil }}
+	if err := o.use(t.Context(), on.console(&out), func(context.Context, *session) error { return nil }); err != nil || !strings.Contains(out.String(), "2 control planes") {
+		t.Errorf("%v, and the output %q", err, &out)
 	}
 }

@@ -2,15 +2,18 @@ package cluster
 
 import (
 	"context"
+	"slices"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/etcd"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/status"
 )
 
-// Status reads the state of a cluster from the hosts that are reachable, and passes it to show.
-func Status(ctx context.Context, c Console, file string, show func(status.Cluster) error) error {
+// Status reads the state of a cluster from the hosts that are reachable, and passes it to show. Errors with
+// the IDs in ignore are warnings.
+func Status(ctx context.Context, c Console, file string, ignore []string, show func(status.Cluster) error) error {
 	reach := func(ctx context.Context, s *session) error {
 		return s.require(ctx, func(*inventory.Host) bool { return false })
 	}
@@ -27,6 +30,11 @@ func Status(ctx context.Context, c Console, file string, show func(status.Cluste
 		s, err := status.Read(ctx, status.Config{File: file, Inventory: on.inv, Hosts: on.hosts, Decisions: d, Programs: own})
 		if err != nil {
 			return err
+		}
+		for i, f := range s.Findings {
+			if slices.Contains(ignore, f.ID) {
+				s.Findings[i].Severity = preflight.SeverityWarning
+			}
 		}
 		return show(s)
 	})

@@ -19,16 +19,17 @@ func newStatus() *cobra.Command {
 	var (
 		file   string
 		asJSON bool
+		ignore []string
 	)
 	cmd := &cobra.Command{
 		Use:   "status -f FILE",
 		Short: "Check the health of a cluster",
 		Long: `Status shows the nodes and the etcd members. It checks the control-plane components, etcd's alarms and size, all
-certificates, the add-ons, the pod network and DNS, and prints each finding with a fix. It changes nothing. Errors
-give exit code 3; warnings do not.`,
+certificates, the backups, the services of the hosts, the gateways, the add-ons, the pod network and DNS, and prints
+each finding with a fix. It changes nothing. Errors give exit code 3; warnings do not.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
-			return cluster.Status(cmd.Context(), console(cmd), file, func(s status.Cluster) error {
+			return cluster.Status(cmd.Context(), console(cmd), file, ignore, func(s status.Cluster) error {
 				if asJSON {
 					if err := printJSON(cmd.OutOrStdout(), s); err != nil {
 						return err
@@ -50,6 +51,7 @@ give exit code 3; warnings do not.`,
 		},
 	}
 	addInventory(cmd, &file)
+	cmd.Flags().StringSliceVar(&ignore, "ignore", nil, "treat the error `FINDING-ID` as a warning; may be repeated")
 	cmd.Flags().BoolVar(&asJSON, "json", false, "print JSON")
 	return cmd
 }

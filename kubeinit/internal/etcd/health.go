@@ -95,6 +95,7 @@ func Defragment(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 		order[at], order[len(order)-1] = order[len(order)-1], order[at]
 	}
 	for _, m := range order {
+		log(m.Name + ": defragmenting")
 		if err := etcdctl(m, "defrag"); err != nil {
 			return err
 		}
@@ -102,6 +103,7 @@ func Defragment(ctx context.Context, inv *inventory.Inventory, hosts map[string]
 	if full && inv.Cluster.Etcd.Quota > 0 {
 		flags := kubeadm.Cluster{EtcdQuota: inv.Cluster.Etcd.Quota}.EtcdFlags()
 		for _, of := range inv.With(inventory.ControlPlane) {
+			log(fmt.Sprintf("%s: restarting etcd unless it has the quota of %d MiB", of.Name, inv.Cluster.Etcd.Quota>>20))
 			if err := (&etcdTimers{of: of, flags: flags}).set(ctx, hosts[of.Name]); err != nil {
 				return err
 			}

@@ -2,6 +2,7 @@ package etcd
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"strings"
 	"testing"
@@ -32,6 +33,20 @@ func TestDefragmentationSparesTheLeaderAndClearsOnlyNoSpace(t *testing.T) {
 		}
 		if got := strings.Join(did, "; "); got != want {
 			t.Errorf("%s: got %q, want %q", fields, got, want)
+		}
+	}
+}
+
+func TestQuotaNearTheSizeOfTheDatabaseIsRefused(t *testing.T) {
+	f := kubetest.NewPlane(t, "m1")
+	if err := errors.Join(f.WriteFile(t.Context(), Database, make([]byte, 950), 0o600),
+		f.WriteFile(t.Context(), manifestFile, []byte("    - etcd\n    - --quota-backend-bytes=900\n"), 0o600)); err != nil {
+		t.Fatal(err)
+	}
+	for quota, refused := range map[string]bool{"500": true, "1000": true, "900": false, "2000": false} {
+		e := &etcdTimers{flags: map[string]string{"quota-backend-bytes": quota}}
+		if _, err := e.Observe(t.Context(), f); (err != nil) != refused || refused && e.set(t.Context(), f) == nil {
+			t.Errorf("a quota of %s: %v", quota, err)
 		}
 	}
 }

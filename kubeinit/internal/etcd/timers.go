@@ -8,12 +8,15 @@ import (
 	"maps"
 	"regexp"
 	"slices"
+	"strconv"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/action"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/journal"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/kubeadm"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/phase"
 )
 
@@ -30,7 +33,26 @@ type etcdTimers struct {
 }
 
 // String is the title of the step.
-func (*etcdTimers) String() string { return "etcd timers" }
+func (e *etcdTimers) String() string {
+	if e.flags[kubeadm.EtcdQuotaFlag] != "" {
+		return "etcd timers and quota"
+	}
+	return "etcd timers"
+}
+
+// checkQuota refuses a new quota that would leave the member's database less than a tenth to grow.
+func (e *etcdTimers) checkQuota(ctx context.Context, h host.Host, changes []phase.Change) error {
+	if !slices.ContainsFunc(changes, func(c phase.Change) bool { return c.What == "etcd "+kubeadm.EtcdQuotaFlag }) {
+		return nil
+	}
+	quota, _ := strconv.ParseInt(e.flags[kubeadm.EtcdQuotaFlag], 10, 64) // kubeadm.Cluster has formatted the number
+	info, err := h.Stat(ctx, Database)
+	if err == nil && info.Size > quota/10*9 {
+		return cli.Faults(cli.Hint(fmt.Errorf("the etcd database of %s has %d MiB, so a quota of %d MiB would make etcd refuse writes", h.Name(), info.Size>>20, quota>>20),
+			"raise etcd.quota in the inventory; or first free space with kubeinit etcd defrag"))
+	}
+	return err
+}
 
 const (
 	manifestFile = "/etc/kubernetes/manifests/etcd.yaml"
@@ -78,7 +100,7 @@ func (e *etcdTimers) Observe(ctx context.Context, h host.Host) ([]phase.Change, 
 		return nil, err
 	}
 	_, changes, err := e.amended(string(text))
-	return changes, err
+	return changes, errors.Join(err, e.checkQuota(ctx, h, changes))
 }
 
 // Apply changes the manifest, whereupon the kubelet restarts the member, and waits until
@@ -100,7 +122,7 @@ func (e *etcdTimers) set(ctx context.Context, h host.Host) error {
 		return err
 	}
 	manifest, changes, err := e.amended(string(text))
-	if err != nil || len(changes) == 0 {
+	if err := errors.Join(err, e.checkQuota(ctx, h, changes)); err != nil || len(changes) == 0 {
 		return err
 	}
 	if err := h.WriteFile(ctx, newManifest, []byte(manifest), 0o600); err != nil {

@@ -3,12 +3,14 @@ package inventory
 import (
 	"net/netip"
 	"regexp"
+	"strconv"
 	"strings"
 	"time"
 
 	"filippo.io/age"
 	"go.yaml.in/yaml/v3"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/yamldoc"
 )
 
@@ -80,7 +82,7 @@ func (p *parser) cluster(n *yaml.Node, field string, c *Cluster) {
 				yamldoc.Optional("heartbeat", p.duration(&c.Etcd.Heartbeat, "120ms")),
 				yamldoc.Optional("election", p.duration(&c.Etcd.Election, "1200ms")),
 				yamldoc.Optional("acceptSlow", p.Bool(&c.Etcd.AcceptSlow)),
-				yamldoc.Optional("quota", yamldoc.Parsed(&p.Reader, &c.Etcd.Quota, "a size from 16Mi to 100Gi, such as 8Gi", parseQuota)),
+				yamldoc.Optional("quota", yamldoc.Parsed(&p.Reader, &c.Etcd.Quota, "a whole number of Mi or Gi from 16Mi to 100Gi, such as 8Gi", parseQuota)),
 			)
 		}),
 		yamldoc.Optional("backup", func(n *yaml.Node, f string) { c.Backup = p.backup(n, f) }),
@@ -118,11 +120,13 @@ func (p *parser) backup(n *yaml.Node, field string) *Backup {
 				p.Fault(f, "no recipient", wantKey)
 			}
 		}),
-		yamldoc.Optional("every", func(n *yaml.Node, f string) {
-			if p.duration(&b.Every, "6h")(n, f); b.Every%time.Hour != 0 {
-				p.Fault(f, b.Every.String()+" is not a whole number of hours", "a duration such as 6h or 168h")
+		yamldoc.Optional("every", yamldoc.Parsed(&p.Reader, &b.Every, "a whole number of hours or days, such as 6h or 7d", func(text string) (time.Duration, error) {
+			d, err := cli.ParseDuration(text)
+			if d <= 0 || d%time.Hour != 0 {
+				err = strconv.ErrRange
 			}
-		}),
+			return d, err
+		})),
 		yamldoc.Optional("keep", yamldoc.Number(&p.Reader, &b.Keep, 1, 10000)),
 		yamldoc.Optional("directory", p.Matched(&b.Directory, wantBackupDirectory, isBackupDirectory)),
 	)

@@ -211,10 +211,10 @@ func TestFaultsAreNamedWithLineFieldAndFix(t *testing.T) {
 		{"conntrack", cluster("kubeProxy: {conntrackMin: -1}"), "f:3: cluster.kubeProxy.conntrackMin: -1; want a number from 0 to 1073741824"},
 		{"worker latency", cluster("workerLatency: high"), `f:3: cluster.workerLatency: "high"; want medium, low or default`},
 
-		{"quota without unit", cluster("etcd: {quota: 8000000000}"), `f:3: cluster.etcd.quota: "8000000000"; want a size from 16Mi to 100Gi, such as 8Gi`},
+		{"quota without unit", cluster("etcd: {quota: 8000000000}"), `f:3: cluster.etcd.quota: "8000000000"; want a whole number of Mi or Gi from 16Mi to 100Gi, such as 8Gi`},
 		{"backup to nobody", cluster("backup: {recipients: []}"), "f:3: cluster.backup.recipients: no recipient; want " + wantKey},
 		{"backup with a private key", cluster("backup: {recipients: [AGE-SECRET-KEY-1QQ]}"), "f:3: cluster.backup.recipients[0]: not a public key; want " + wantKey},
-		{"backup too often", cluster("backup: {recipients: [" + ageKey + "], every: 90m}"), "f:3: cluster.backup.every: 1h30m0s is not a whole number of hours; want a duration such as 6h or 168h"},
+		{"backup too often", cluster("backup: {recipients: [" + ageKey + "], every: 90m}"), `f:3: cluster.backup.every: "90m"; want a whole number of hours or days, such as 6h or 7d`},
 		{"backup where reset deletes", cluster("backup: {recipients: [" + ageKey + "], directory: /var/lib/etcd/b}"), `f:3: cluster.backup.directory: "/var/lib/etcd/b"; want ` + wantBackupDirectory},
 		{"heartbeat without unit", cluster("etcd: {heartbeat: 120}"), "f:3: cluster.etcd.heartbeat: 120 has no unit; want a duration with its unit, such as 120ms"},
 		{"heartbeat in microseconds", cluster("etcd: {heartbeat: 1500us}"), "f:3: cluster.etcd.heartbeat: 1500us is not a whole number of milliseconds; want a duration with its unit, such as 120ms"},

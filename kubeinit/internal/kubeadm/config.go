@@ -31,6 +31,8 @@ const (
 	APIPort = 6443
 	// Socket is where containerd listens for the kubelet.
 	Socket = "unix:///run/containerd/containerd.sock"
+	// EtcdQuotaFlag is the flag of etcd for Cluster.EtcdQuota.
+	EtcdQuotaFlag = "quota-backend-bytes"
 	// ControlPlaneTaint keeps ordinary pods away from control planes.
 	ControlPlaneTaint = "node-role.kubernetes.io/control-plane"
 )
@@ -264,7 +266,7 @@ func (c Cluster) etcdArgs() []arg {
 		out = append(out, arg{"election-timeout", strconv.FormatInt(c.Election.Milliseconds(), 10)})
 	}
 	if c.EtcdQuota > 0 {
-		out = append(out, arg{"quota-backend-bytes", strconv.FormatInt(c.EtcdQuota, 10)})
+		out = append(out, arg{EtcdQuotaFlag, strconv.FormatInt(c.EtcdQuota, 10)})
 	}
 	return out
 }

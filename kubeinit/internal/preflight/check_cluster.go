@@ -278,6 +278,7 @@ func (ck *checker) mesh() {
 	for i := range ck.inv.Sites {
 		if s := &ck.inv.Sites[i]; s.Mesh != inventory.MeshNone {
 			ck.announcement(s, announced)
+			ck.nextHop(s)
 		}
 	}
 	ck.foreignMesh()

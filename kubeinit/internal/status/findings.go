@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -48,6 +49,7 @@ type checker struct {
 func findings(ctx context.Context, c Config, api *kube.Client, s *Cluster) []preflight.Finding {
 	k := &checker{Config: c, api: api, state: s, findings: []preflight.Finding{}}
 	k.hosts(ctx)
+	k.preflight(ctx)
 	for _, n := range s.Nodes {
 		k.certificates(n)
 		k.node(n)
@@ -83,7 +85,11 @@ const comment = "   # "
 
 func (k *checker) certificates(n Node) {
 	if n.unread != nil {
-		k.add("not-checked", warning, n.Name, fmt.Sprintf("the expiry of the certificates is unknown: %v", n.unread), "repair the file, or "+k.kubeinit("certs renew"))
+		if errors.Is(n.unread, certs.ErrDamaged) {
+			k.add("certificate-damaged", fault, n.Name, n.unread.Error(), "restore the file; or, unless this is the only control plane: "+k.kubeinit("reset")+" "+n.Name+", then apply")
+		} else {
+			k.add("not-checked", warning, n.Name, fmt.Sprintf("the expiry of the certificates is unknown: %v", n.unread), k.kubeinit("status"))
+		}
 	}
 	if n.expiries.Interrupted {
 		k.add("certificate-expires", warning, n.Name, n.Name+": a renewal of certificates is unfinished", k.kubeinit("apply"))
@@ -111,11 +117,14 @@ func (k *checker) node(n Node) {
 		k.add("node-unlisted", fault, n.Name, fmt.Sprintf("node %s is not in the inventory", n.Name), "add it to "+k.File+"; to remove it then: "+k.kubeinit("reset")+" "+n.Name)
 	case k.state.Problem == "" && !n.Joined:
 		k.add("node-missing", fault, n.Name, n.Name+" is not a node", k.kubeinit("apply"))
+	case n.Joined && !n.Ready && k.Hosts[n.Name] == nil:
+		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready, and unreachable over SSH", n.Name), k.kubeinit("check"))
+		return
 	case n.Joined && !n.Ready:
 		k.add("node-not-ready", fault, n.Name, fmt.Sprintf("node %s is not ready", n.Name), "on "+n.Name+": systemctl restart containerd kubelet"+comment+"if that fails: journalctl -u kubelet -n 20")
 	}
 	if n.EndpointError != "" && n.Joined {
-		k.add("api-unreachable", fault, n.Name, "the API does not answer on "+n.Name+": "+n.EndpointError, k.kubeinit("check"))
+		k.add("api-unreachable", fault, n.Name, fmt.Sprintf("the API does not answer on %s: %.300s", n.Name, n.EndpointError), k.kubeinit("check"))
 	}
 	for _, p := range n.pressures {
 		k.add("node-pressure", fault, n.Name, fmt.Sprintf("node %s has the condition %s, and evicts pods", n.Name, p), "free that resource on "+n.Name+": kubectl describe node "+n.Name)
@@ -151,7 +160,11 @@ func (k *checker) etcd() {
 		if strings.Contains(alarm, etcd.NoSpace) {
 			fix = k.kubeinit("etcd defrag")
 		}
-		k.add("etcd-alarm", fault, "", "etcd refuses writes: "+strings.TrimSpace(alarm), fix)
+		for _, m := range k.state.Members { // etcd names a member by its decimal ID
+			id, _ := strconv.ParseUint(m.ID, 16, 64)
+			alarm = strings.Replace(alarm, fmt.Sprint("memberID:", id, " "), m.Name+" has ", 1)
+		}
+		k.add("etcd-alarm", fault, "", "etcd refuses writes: "+strings.Join(strings.Fields(alarm), " "), fix)
 	}
 	for _, h := range k.Inventory.With(inventory.ControlPlane) {
 		joined := slices.ContainsFunc(k.state.Nodes, func(n Node) bool { return n.Name == h.Name && n.Joined })

@@ -44,7 +44,7 @@ func (s *scripted) members(fields, more string) {
 }
 
 func (s *scripted) backedUp(output string) {
-	s.Inventory.Cluster.Backup = &inventory.Backup{Every: day}
+	s.Inventory.Cluster.Backup = &inventory.Backup{Every: day, Directory: "/b"}
 	s.on("sh -c * kubeinit-status*", output)
 }
 
@@ -113,9 +113,17 @@ func TestEachFaultIsNamedWithItsFix(t *testing.T) {
 		"timer":         {func(s *scripted) { s.on("sh -c * kubeinit-status*", "disabled kubeinit-certs.timer\n") }, "fault unit-down kubeinit-certs.timer on ", ": systemctl enable --now kubeinit-certs.timer"},
 		"forwarding":    {func(s *scripted) { s.on("sh -c * kubeinit-status*", "network IP forwarding is off\n") }, "fault pod-network", "kubeinit apply"},
 		"load balancer": {func(s *scripted) { delete(s.Hosts, "lb") }, "fault host-unreachable lb", "switch lb on"},
-		"recent backup": {inject: func(s *scripted) { s.backedUp("backup 90000\n") }},
-		"old backup":    {func(s *scripted) { s.backedUp("backup 100000\n") }, "fault backup-overdue the last backup of master01 is 28 hours", "systemctl start kubeinit-backup"},
-		"no backup":     {func(s *scripted) { s.backedUp("") }, "fault backup-overdue master01", "kubeinit apply"},
+		"recent backup": {inject: func(s *scripted) { s.backedUp("backup 90000 /b/x.age\n") }},
+		"old backup":    {func(s *scripted) { s.backedUp("backup 100000 /b/x.age\n") }, "fault backup-overdue the last backup of master01 is 28 hours", "systemctl start kubeinit-backup"},
+		"no backup":     {func(s *scripted) { s.backedUp("backup 5 /earlier/x.age\n") }, "fault backup-overdue the last backup of master01 in /b is missing", "kubeinit apply"},
+		"empty certificate": {func(s *scripted) {
+			s.on("sh -c * kubeinit-certificates *", "file /etc/kubernetes/pki/etcd/peer.crt\n\n")
+		}, "fault certificate-damaged", "restore the file"},
+		"program": {func(s *scripted) { s.on("sh -c * kubeinit-status*", "missing /bin/kubeinit\n") }, "fault unit-down", "kubeinit apply"},
+		"CNI plug-in": {func(s *scripted) {
+			s.Inventory.Cluster.Source = inventory.SourcePreinstalled
+			s.Hosts["node01"].(*hosttest.Fake).OnOutput("sh -s", strings.Replace(preflighttest.CleanFacts(s.Inventory.Host("node01")), "\n", "\nnoplugin\tbridge\n", 1))
+		}, "fault package-missing node01 has no bridge", "on node01: "},
 	} {
 		synctest.Test(t, func(t *testing.T) {
 			s := healthy(t)

@@ -3,6 +3,8 @@ package status
 import (
 	"context"
 	"fmt"
+	"path"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -13,13 +15,16 @@ import (
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/podnet"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/preflight"
 )
 
 // hostScript prints a line for each unit that must run and does not, for each timer whose last run failed, and for missing
-// parts of the pod network. It also prints the age of the last scheduled backup, in seconds. The arguments are further units.
+// parts of the pod network. It also prints the age in seconds and the path of the last scheduled backup. The arguments are
+// further units.
 const hostScript = `[ ! -e ` + kube.KubeletConf + ` ] || set -- "$@" containerd.service kubelet.service
 for f in /etc/systemd/system/kubeinit-*.timer /etc/systemd/system/kubeinit-*.service; do
 	if grep -qs '^WantedBy=' "$f" && ! grep -q '^Type=oneshot' "$f"; then set -- "$@" "${f##*/}"; fi
+	for p in $(sed -n 's/^ExecStart=\(\/[^ ]*\).*/\1/p' "$f" 2>/dev/null); do [ -x "$p" ] || echo "missing $p"; done
 done
 for u; do
 	if ! systemctl is-active --quiet "$u"; then echo "stopped $u"; elif ! systemctl is-enabled --quiet "$u"; then echo "disabled $u"; fi
@@ -27,7 +32,7 @@ done
 for u in kubeinit-certs.service kubeinit-backup.service; do ! systemctl is-failed --quiet $u || echo "failed $u"; done
 [ ! -e ` + kube.KubeletConf + ` ] || [ "$(cat /proc/sys/net/$family)" = 1 ] || echo "network IP forwarding is off"
 [ ! -e ` + podnet.ScriptFile + ` ] || ` + podnet.ScriptFile + ` check 2>&1 | sed 's/^podnet: /network /'
-[ ! -e ` + backup.LastFile + ` ] || echo "backup $(($(date +%s) - $(stat -L -c %Y ` + backup.LastFile + `)))"`
+if ` + backup.LastIsIntact + `; then echo "backup $(($(date +%s) - $(stat -c %Y ` + backup.LastFile + `))) $file"; fi`
 
 // hosts checks the services of nodes and load balancers. The API shows a stopped kubelet only after a minute, and a stopped
 // timer only when a certificate has expired.
@@ -62,8 +67,15 @@ func (k *checker) hosts(ctx context.Context) {
 // host judges the output of hostScript.
 func (k *checker) host(of *inventory.Host, output string) {
 	on, age := "on "+of.Name+": ", time.Duration(-1)
+	b, seen := k.Inventory.Cluster.Backup, map[string]bool{}
 	for line := range strings.Lines(output) {
+		if seen[line] { // several units run one program
+			continue
+		}
+		seen[line] = true
 		switch kind, what, _ := strings.Cut(strings.TrimSpace(line), " "); kind {
+		case "missing":
+			k.add("unit-down", fault, of.Name, fmt.Sprintf("%s lacks %s, which its units start", of.Name, what), k.kubeinit("apply"))
 		case "stopped", "disabled":
 			k.add("unit-down", fault, of.Name, fmt.Sprintf("%s on %s is %s", what, of.Name, kind), on+"systemctl enable --now "+host.Quote(what))
 		case "failed":
@@ -71,16 +83,51 @@ func (k *checker) host(of *inventory.Host, output string) {
 		case "network":
 			k.add("pod-network", fault, of.Name, fmt.Sprintf("node %s: %s", of.Name, what), k.kubeinit("apply"))
 		case "backup":
-			seconds, _ := strconv.Atoi(what) // the result of the shell's arithmetic
-			age = time.Duration(max(0, seconds)) * time.Second
+			number, file, _ := strings.Cut(what, " ")
+			if seconds, err := strconv.Atoi(number); err == nil && b != nil && path.Dir(file) == b.Directory {
+				age = time.Duration(max(0, seconds)) * time.Second
+			}
 		}
 	}
-	switch b := k.Inventory.Cluster.Backup; {
+	switch {
 	case b == nil || !of.IsControlPlane():
 	case age < 0:
-		k.add("backup-overdue", fault, of.Name, of.Name+" has no scheduled backup", k.kubeinit("apply"))
+		k.add("backup-overdue", fault, of.Name, "the last backup of "+of.Name+" in "+b.Directory+" is missing or truncated", k.kubeinit("apply"))
 	case age > b.Every+backupNotice:
 		k.add("backup-overdue", fault, of.Name, fmt.Sprintf("the last backup of %s is %.0f hours old", of.Name, age.Hours()), on+startUnit(backup.Unit))
+	}
+}
+
+// lasting are the findings of kubeinit check that concern a running cluster too, with their severity in a status.
+var lasting = map[string]preflight.Severity{
+	"address-not-announced": fault, "containerd-config": fault, "firewall-forward-drop": fault, "gateway-not-forwarding": fault, "mesh-down": fault,
+	"mesh-no-route": fault, "module-missing": fault, "next-hop": fault, "package-missing": fault, "standby-without-vrrp": fault, "swap-at-boot": warning,
+	"swap-on": fault,
+}
+
+// preflight runs the checks of kubeinit check that send no probes. They find faults that the network tests cannot see: in the
+// forwarding path of a node, on a standby gateway, and in what the next start of a pod or a host needs.
+func (k *checker) preflight(ctx context.Context) {
+	r, err := preflight.Run(ctx, k.Inventory, k.Hosts, preflight.Options{})
+	if err != nil {
+		k.add("not-checked", warning, "", fmt.Sprintf("the hosts were not inspected: %v", err), k.kubeinit("check"))
+		return
+	}
+	for _, f := range preflight.Findings(&r, k.Inventory) {
+		if f.Severity = lasting[f.ID]; f.Severity != "" {
+			k.findings = append(k.findings, f)
+		}
+	}
+	if k.Decisions == nil || k.Inventory.Cluster.CNI.Mode != inventory.CNIRoutes {
+		return
+	}
+	for _, s := range k.Inventory.Sites {
+		for _, name := range s.Gateways {
+			if h := r.Host(name); s.Mesh == inventory.MeshMeshd && k.Decisions.PodBlocks[s.Name].IsValid() && h != nil && h.Facts != nil && h.Facts.Mesh != nil &&
+				!slices.Contains(h.Facts.RouteSets, podnet.RouteSetName(k.Inventory.Cluster.Name)) {
+				k.add("pod-network", fault, name, "the gateway "+name+" has no routes to the pods of its site", k.kubeinit("apply"))
+			}
+		}
 	}
 }
 

@@ -58,8 +58,8 @@ func (b *Builder) timers(h *inventory.Host) {
 	timer(backup.Unit, "Save a backup of the cluster if the inventory has scheduled backups", conditions, hourly, "backup "+backup.ScheduleFile)
 	if settings != nil { // after the steps that restart components, and so that a backup that cannot be saved fails the run
 		b.steps.Add(phase.Policy, h.Name, "first-backup", action.Command{
-			Name:   "first scheduled backup in " + settings.Directory,
-			Unless: []string{"test", backup.LastFile, "-nt", backup.ScheduleFile},
+			Name:   "scheduled backup in " + settings.Directory,
+			Unless: []string{"sh", "-c", `[ "$0" -nt "$1" ] && ` + backup.LastIsIntact, backup.LastFile, backup.ScheduleFile},
 			Do:     [][]string{{"sh", "-c", `systemctl start "$0" || { journalctl -u "$0" -o cat -n 6; exit 1; }`, backup.Unit}},
 		}, last, b.reconfigured)
 	}

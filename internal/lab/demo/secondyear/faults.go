@@ -34,14 +34,20 @@ const fillEtcd = `for i in $(seq 200); do
 done
 grep 'space exceeded' /tmp/refusal; rm /tmp/filler /tmp/refusal`
 
+// removeFirewall takes away the firewall that a fault has added, which is not kubeinit's to remove.
+const removeFirewall = "iptables -P FORWARD ACCEPT; nft delete table ip filter"
+
 var faults = []fault{
 	{"a kubelet is stopped", script("node01", "systemctl stop kubelet"), "unit-down", "kubelet.service"},
 	{"containerd is disabled", script("node01", "systemctl disable --now containerd"), "unit-down", "containerd.service"},
 	{"an API proxy is stopped", script("master03", "systemctl stop kubeinit-apiproxy"), "unit-down", "kubeinit-apiproxy.service"},
 	{"the renewal timer is disabled", script("master02", "systemctl disable --now kubeinit-certs.timer"), "unit-down", "kubeinit-certs.timer"},
 	{"backups have stopped", script("master03", ageBackups), "backup-overdue", "master03"},
+	{"a backup is truncated", script("master01", "truncate -s 1000 "+backupDir+"/planet-*.age"), "backup-overdue", "master01"},
+	{"a firewall drops forwarded packets", script("master03", "iptables -P FORWARD DROP"), "firewall-forward-drop", "master03"},
+	{"the standby gateway does not forward", script("gw20a", "sysctl -qw net.ipv4.conf.eth0.forwarding=0"), "gateway-not-forwarding", "gw20a"},
 	{"IP forwarding is switched off", script("node01", "sysctl -qw net.ipv4.ip_forward=0"), "pod-network", "node01"},
-	{"a gateway loses the pod routes", script("gw10", `meshd routeset delete $(meshd routeset list --json | jq -r '.routeSets[0].name')`), "pod-network", "node01"},
+	{"the standby gateway loses the pod routes", script("gw20a", "meshd routeset delete kubeinit-planet"), "pod-network", "gw20a"},
 	{"a scheduler's manifest is deleted", script("master02", "rm /etc/kubernetes/manifests/kube-scheduler.yaml"), "component-down", "kube-scheduler on master02"},
 	{"an etcd manifest is deleted", script("master03", "rm /etc/kubernetes/manifests/etcd.yaml"), "etcd-member", "master03"},
 	{"etcd is full", script("master01", fillEtcd), "etcd-alarm", "NOSPACE"},

@@ -107,6 +107,9 @@ func (s *suite) run(ctx context.Context, world *kubelab.World) error {
 	if err := errors.Join(err, s.Own(ctx, lent, "kubeinit node leave --yes"), s.Show(ctx, "kubeinit reset -f cluster.yaml --yes"), s.backupsStay(ctx)); err != nil {
 		return err
 	}
+	if _, err := s.on(ctx, "master03", removeFirewall); err != nil {
+		return err
+	}
 	after, err := world.Snapshots(ctx)
 	s.leftovers = kubelab.DiffAll(before, after)
 	return err

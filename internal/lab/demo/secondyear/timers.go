@@ -118,7 +118,7 @@ func (s *suite) lifetime(ctx context.Context, host string, port uint16) (left ti
 const backupDir = "/var/backups/kubeinit"
 
 // ageBackups makes the backups of a host a week older.
-const ageBackups = "touch -d '7 days ago' " + backupDir + "/planet-*.age"
+const ageBackups = "touch -d '7 days ago' /var/lib/kubeinit/last-backup"
 
 // backups lets two more backups fall due. The oldest of the three must go, a foreign file must stay, and kubeinit restore
 // must accept the newest backup.

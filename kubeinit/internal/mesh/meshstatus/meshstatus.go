@@ -45,6 +45,7 @@ type Route struct {
 	Gateway string       `json:"gateway"`
 	Site    string       `json:"site"`
 	Local   bool         `json:"local"`
+	Carrier string       `json:"carrier"` // the active gateway of a local prefix
 }
 
 // Attachment is an OpenVPN router with the prefixes behind it.

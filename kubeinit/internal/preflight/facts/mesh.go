@@ -18,7 +18,9 @@ type Mesh struct {
 	MTU       int            `json:"mtu,omitempty"`
 	Announced []netip.Prefix `json:"announced,omitempty"`
 	Routes    []MeshRoute    `json:"routes,omitempty"`
-	Peers     []MeshPeer     `json:"peers,omitempty"`
+	// Standby are the announced prefixes for which another gateway of the site is active.
+	Standby []netip.Prefix `json:"standby,omitempty"`
+	Peers   []MeshPeer     `json:"peers,omitempty"`
 }
 
 // MeshRoute is a prefix of another site.
@@ -54,6 +56,8 @@ func parseMesh(data []byte) (*Mesh, error) {
 	for _, r := range s.Routes {
 		if !r.Local {
 			m.Routes = append(m.Routes, MeshRoute{Prefix: r.Prefix, Site: r.Site})
+		} else if r.Carrier != "" && r.Carrier != m.Gateway {
+			m.Standby = append(m.Standby, r.Prefix)
 		}
 	}
 	return m, nil
