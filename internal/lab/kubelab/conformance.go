@@ -74,14 +74,15 @@ func (a *Assets) testImages(ctx context.Context, bin, upstream string) (map[stri
 	busybox := with(image{
 		args: []string{"sh"}, dirs: []string{"/root", "/home", "/mnt", "/var/log", "/var/www", "/run"}, files: map[string]string{},
 		links: map[string]string{"/lib": "usr/lib", "/lib64": "usr/lib64"}, texts: map[string]string{"/etc/passwd": imagePasswd, "/etc/group": imageGroup},
-	}, "/usr/bin/busybox")
+	}, "/usr/bin/busybox", "/usr/bin/bash")
 	for applet := range strings.FieldsSeq(applets) {
 		busybox.links["/bin/"+applet] = "/usr/bin/busybox"
 	}
+	busybox.links["/bin/sh"] = "/usr/bin/bash" // Debian's ash drops variables with names such as data-1, which tests look for
 	tools := with(image{
 		base: &busybox, args: []string{"bash"}, files: map[string]string{"/coredns": a.Program("coredns")},
-		links: map[string]string{"/usr/bin/nc": "nc.openbsd", "/bin/bash": "/usr/bin/bash"},
-	}, "/usr/bin/bash", "/usr/bin/curl", "/usr/bin/dig", "/usr/bin/getent", "/usr/bin/ip", "/usr/bin/nc.openbsd", "/usr/bin/nslookup", "/usr/bin/socat", "/usr/bin/ss")
+		links: map[string]string{"/usr/bin/nc": "nc.openbsd", "/bin/bash": "/usr/bin/bash", "/bin/sh": "/usr/bin/busybox"},
+	}, "/usr/bin/curl", "/usr/bin/dig", "/usr/bin/getent", "/usr/bin/ip", "/usr/bin/nc.openbsd", "/usr/bin/nslookup", "/usr/bin/socat", "/usr/bin/ss")
 	agnhost := image{
 		base: &tools, entry: "/agnhost", args: []string{"pause"}, dirs: []string{"/uploads"}, links: map[string]string{"/agnhost-2": "agnhost"},
 		files: map[string]string{
