@@ -34,6 +34,6 @@ spec:
       containers:
         - name: ping
           image: $(planet.image)
-          args: [ping, --for, 13s]
+          args: [ping, --for, 13s, --series]
           resources: {requests: {cpu: 10m, memory: 16Mi}, limits: {cpu: 200m, memory: 64Mi}}
           securityContext: {allowPrivilegeEscalation: false, capabilities: {drop: [ALL]}}

@@ -157,6 +157,17 @@ func TestOverlayHasNoHeavyDependencies(t *testing.T) {
 	}
 }
 
+// gonum/plot brings fonts of several megabytes, which only the reports of experiments need.
+func TestOnlyThePluginDependsOnGonum(t *testing.T) {
+	out, err := goList(t, "-deps", "./meshd", "./kubeinit", "./internal/testbed/sidecar", "./internal/testbed/planetapi")
+	if err != nil {
+		t.Fatal(err)
+	}
+	if i := slices.IndexFunc(out, func(p string) bool { return strings.HasPrefix(p, "gonum.org/") }); i >= 0 {
+		t.Errorf("meshd, kubeinit or planet-agent depends on %s", out[i])
+	}
+}
+
 func goList(t *testing.T, args ...string) ([]string, error) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "go", append([]string{"list"}, args...)...)

@@ -38,7 +38,7 @@ var effects = []string{
 // heavy is what a program that embeds overlay must not get with it, not even indirectly.
 var heavy = []string{
 	"github.com/spf13/...", "golang.org/x/crypto/ssh/...", "go.yaml.in/yaml/...", "gopkg.in/yaml.v2/...",
-	"gopkg.in/yaml.v3/...", "sigs.k8s.io/...", "k8s.io/...", "github.com/prometheus/...", "go.opentelemetry.io/...",
+	"gopkg.in/yaml.v3/...", "sigs.k8s.io/...", "k8s.io/...", "github.com/prometheus/...", "go.opentelemetry.io/...", "gonum.org/...",
 }
 
 // The compiler already keeps meshd, kubeinit and each internal directory from being imported from outside.

@@ -28,15 +28,18 @@ type Container struct {
 
 // ContainerStatus is a part of a pod's status.
 type ContainerStatus struct {
-	Name, ImageID string
-	RestartCount  int
-	State         struct {
-		Waiting    *struct{ Reason, Message string }
-		Running    *struct{}
-		Terminated *struct {
-			ExitCode int
-			Reason   string
-		}
+	Name, ImageID    string
+	RestartCount     int
+	State, LastState ContainerState
+}
+
+// ContainerState is the state of a container. At most one field is not nil.
+type ContainerState struct {
+	Waiting    *struct{ Reason, Message string }
+	Running    *struct{}
+	Terminated *struct {
+		ExitCode int
+		Reason   string
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 	"regexp"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/planetmesh/planetmesh/planet"
@@ -172,6 +173,33 @@ func (n *Network) Step(at time.Duration) (last, next time.Duration) {
 		next = n.steps[i]
 	}
 	return n.steps[i-1], next
+}
+
+// Event is something that happened on the timeline of a run. The reports of an experiment show events of any kind.
+type Event struct {
+	AtSeconds  float64 `json:"atSeconds"`
+	ForSeconds float64 `json:"forSeconds,omitempty"`
+	Kind       string  `json:"kind"`
+	Subject    string  `json:"subject,omitempty"` // such as the sites of a partition
+}
+
+// Events returns the changes of the network up to a time of the timeline, in their order.
+func (n *Network) Events(until time.Duration) (events []Event) {
+	if n.Ended(until) {
+		until, events = n.file.Duration, []Event{{AtSeconds: n.file.Duration.Seconds(), Kind: "end of the Planet"}}
+	}
+	for _, c := range n.file.Changes {
+		if c.At > 0 && c.At < until {
+			events = append(events, Event{AtSeconds: c.At.Seconds(), Kind: "link change"})
+		}
+	}
+	for _, p := range n.partitions {
+		if p.from < until {
+			events = append(events, Event{p.from.Seconds(), (min(p.until, until) - p.from).Seconds(), "partition", strings.Join(slices.Sorted(maps.Keys(p.sites)), " ")})
+		}
+	}
+	slices.SortStableFunc(events, func(a, b Event) int { return cmp.Compare(a.AtSeconds, b.AtSeconds) })
+	return slices.Compact(events)
 }
 
 // At returns the links at a time of the timeline. Pods of one site have no link: agents leave their packets alone.

@@ -28,6 +28,14 @@ type fakeCluster struct {
 	exitCode  int
 	installed bool
 	rtt       time.Duration
+	// samples, if not nil, replaces metrics. It gets the start of the timeline.
+	samples func(start time.Time) string
+	// damage is written before the probes of each pod.
+	damage string
+	// oomKills is the number of times that each container is OOM-killed and restarted.
+	oomKills int
+	// problem is what the agent of a node reports.
+	problem string
 	// restarts is the number of times that agents restart during a run.
 	restarts int
 	// fail, if not nil, may fail a command.
@@ -141,13 +149,18 @@ func (c *fakeCluster) pods() (pods []fields) {
 	if !c.released.IsZero() && time.Since(c.released) >= 2*time.Second {
 		state = fields{"terminated": fields{"exitCode": c.exitCode}}
 	}
+	lastState := fields{}
+	if c.oomKills > 0 {
+		lastState["terminated"] = fields{"exitCode": 137, "reason": "OOMKilled"}
+	}
 	for i := range job.Parallelism {
 		annotations := fields{manifest.WorkloadAnnotation: "Job/app", "batch.kubernetes.io/job-completion-index": fmt.Sprint(i)}
 		pods = append(pods, fields{
 			"metadata": fields{"name": fmt.Sprint("app-", i), "uid": fmt.Sprint(i), "annotations": annotations}, "spec": job.Template.Spec,
 			"status": fields{"podIP": fmt.Sprint("10.0.0.", i), "containerStatuses": []fields{
 				{"name": manifest.WaitContainer, "state": fields{"running": fields{}}},
-				{"name": "app", "imageID": c.imageID, "state": state}, {"name": manifest.SidecarContainer, "state": fields{"running": fields{}}},
+				{"name": "app", "imageID": c.imageID, "state": state, "restartCount": c.oomKills, "lastState": lastState},
+				{"name": manifest.SidecarContainer, "state": fields{"running": fields{}}},
 			}},
 		})
 	}
@@ -157,6 +170,9 @@ func (c *fakeCluster) pods() (pods []fields) {
 func (c *fakeCluster) planet() (p planetapi.Planet) {
 	_ = json.Unmarshal(c.objects["Planet/test"].Spec, &p.Spec) // the test fails without sites
 	p.Status = planetapi.Status{State: planetapi.Active, Interruptions: c.restarts, StartTime: time.Now().Add(-time.Minute)}
+	if c.problem != "" {
+		p.Status.State, p.Status.Message = planetapi.Degraded, "node node01: "+c.problem
+	}
 	for i := range c.pods() {
 		p.Status.Pods = append(p.Status.Pods, planetapi.Pod{Name: fmt.Sprint("app-", i), UID: fmt.Sprint(i), Location: p.Spec.Sites[i].Name, InEffect: true})
 	}
@@ -187,8 +203,11 @@ func (c *fakeCluster) exec(out io.Writer, args []string) error {
 		}
 		return nil
 	}
-	w := tar.NewWriter(out)
-	for name, text := range map[string]string{sidecar.MetricsFile: c.metrics, sidecar.SamplesFile: probes(netip.MustParseAddr("10.0.0.0")), "deep/file.txt": "data"} {
+	w, metrics := tar.NewWriter(out), c.metrics
+	if c.samples != nil {
+		metrics = c.samples(time.Now().Add(-time.Minute))
+	}
+	for name, text := range map[string]string{sidecar.MetricsFile: metrics, sidecar.SamplesFile: c.damage + probes(netip.MustParseAddr("10.0.0.0")), "deep/file.txt": "data"} {
 		if err := w.WriteHeader(&tar.Header{Name: name, Size: int64(len(text))}); err != nil {
 			return err
 		}

@@ -206,13 +206,7 @@ func printPairs(out io.Writer, planet string, pairs []rtt.Pair, asJSON bool) (er
 		w := tabwriter.NewWriter(out, 0, 0, 3, ' ', 0)
 		fmt.Fprintln(w, "FROM\tTO\tTARGET\tRTT\tLOST\tVERDICT\tPODS")
 		for _, p := range pairs {
-			target, measured := fmt.Sprintf("%.1f ms", p.TargetMs), fmt.Sprintf("%.1f ms", p.RTTMs)
-			if p.Partitioned {
-				target = "no reply"
-			}
-			if p.Lost == p.Sent {
-				measured = "no reply"
-			}
+			target, measured := p.Describe()
 			fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%d/%d\t%s\t%s %s\n", p.FromLocation, p.ToLocation, target, measured, p.Lost, p.Sent, p.Verdict, p.From, p.To)
 		}
 		fmt.Fprintf(w, "\n%d/%d pairs within tolerance\n", within, total)

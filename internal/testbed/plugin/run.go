@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"path/filepath"
 	"slices"
 	"strings"
 	"text/tabwriter"
@@ -23,11 +24,11 @@ import (
 )
 
 type runFlags struct {
-	out            string
-	runs           int
-	set            []string
-	tolerance      float64
-	unpinned, json bool
+	out                         string
+	runs                        int
+	set                         []string
+	tolerance                   float64
+	unpinned, significant, json bool
 }
 
 func newRun(c *connection) *cobra.Command {
@@ -36,7 +37,7 @@ func newRun(c *connection) *cobra.Command {
 		Use:   "run FILE|ARCHIVE",
 		Short: "Run an experiment, or repeat one from its archive",
 		Long: `Run an experiment: for each combination of its parameters, create the Planet and the workload, wait for the pods,
-collect logs, output files and timings, and delete the objects. At the end, write CSV files, a plot and an archive.
+collect logs, output files and timings, and delete the objects. At the end, write report.html, figures, CSV files and an archive.
 After a failure or a kill, the same command resumes with the first missing run.
 
 Given an archive, repeat its experiment with the same image digests and locations, and compare the results.
@@ -51,6 +52,7 @@ An archive runs its author's containers in your namespace.`,
 	flags.IntVar(&f.runs, "runs", 0, "`N` runs for each combination, instead of spec.runs")
 	flags.StringArrayVar(&f.set, "set", nil, "replace the values of a parameter: `NAME=VALUE,...`")
 	flags.Float64Var(&f.tolerance, "tolerance", 0, "exit with 3 if a result differs from the archive's by more than `PERCENT`")
+	flags.BoolVar(&f.significant, "significant", false, "exit with 3 only if the confidence interval of a difference is beyond --tolerance (default 0)")
 	flags.BoolVar(&f.unpinned, "unpinned", false, "take the images of an archive by their names, not by their digests")
 	flags.BoolVar(&f.json, "json", false, "print the summary as JSON")
 	return cmd
@@ -86,12 +88,14 @@ func (f runFlags) apply(changed func(flag string) bool, e *manifest.Experiment, 
 	switch {
 	case replay && len(f.set) > 0:
 		return cli.Hint(errors.New("--set: a replay has the parameters of its archive"), "unpack the archive, and run its experiment.yaml")
-	case !replay && (f.unpinned || changed("tolerance")):
-		return errors.New("--unpinned and --tolerance are for archives")
+	case !replay && (f.unpinned || f.significant || changed("tolerance")):
+		return errors.New("--unpinned, --tolerance and --significant are for archives")
 	case !(f.tolerance >= 0):
 		return errors.New("--tolerance: want a percentage, such as 10")
 	case changed("runs") && (f.runs < 1 || f.runs > manifest.MaxRuns):
 		return fmt.Errorf("--runs: want 1 to %d", manifest.MaxRuns)
+	case f.significant && min(e.Runs, cmp.Or(f.runs, e.Runs)) < 2:
+		return cli.Hint(errors.New("--significant: want at least two runs in the archive and in the replay"), "--tolerance alone compares single runs")
 	}
 	e.Runs = cmp.Or(f.runs, e.Runs)
 	var parameters []manifest.Parameter
@@ -155,7 +159,7 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 	if err := d.Begin(e, state); err != nil {
 		return err
 	}
-	s := summary{Name: e.Name, Directory: out, Resumed: len(d.Records)}
+	s := summary{Name: e.Name, Directory: out, Report: filepath.Join(out, results.ReportFile), Resumed: len(d.Records)}
 	r := runner.Runner{Client: client, Image: image, Experiment: e, Directory: d, Original: original, Unpinned: f.unpinned, Progress: progress}
 	err = r.Run(cmd.Context())
 	if len(d.Records) == 0 {
@@ -175,13 +179,20 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 	if f.json {
 		err = printJSON(cmd.OutOrStdout(), s)
 	} else {
-		err = s.print(cmd.OutOrStdout())
+		err = s.print(cmd.OutOrStdout(), d.Records)
 	}
 	switch {
 	case err != nil || s.Replay == nil:
 		return err
 	case !s.Replay.SamePlacement:
 		return cli.Faults(errors.New("the pods had other locations than in the archive; compare the two files pods.csv"))
+	case f.significant:
+		for _, d := range s.Replay.All() {
+			if d.Exceeds(f.tolerance) {
+				return cli.Faults(fmt.Errorf("the %s of %s differs from the archive by %.1f %%, which is significantly more than %g %%",
+					d.Statistic, strings.TrimSpace(d.Metric+" "+d.Parameters.String()), d.DeviationPercent, f.tolerance))
+			}
+		}
 	case cmd.Flags().Changed("tolerance") && s.Replay.DeviationPercent > f.tolerance:
 		return cli.Faults(fmt.Errorf("the replay differs from the archive by %.1f %%, more than %g %%", s.Replay.DeviationPercent, f.tolerance))
 	}
@@ -193,19 +204,24 @@ type summary struct {
 	Name                 string              `json:"name"`
 	Directory            string              `json:"directory"`
 	Archive              string              `json:"archive"`
+	Report               string              `json:"report"`
 	Runs                 int                 `json:"runs"`
 	Resumed              int                 `json:"resumed"`      // of Runs, those that an earlier command made
 	DegradedRuns         int                 `json:"degradedRuns"` // of Runs, those whose Planet was not in effect all the time
 	Pairs                int                 `json:"pairs"`
 	PairsWithinTolerance int                 `json:"pairsWithinTolerance"`
 	PartitionedPairs     int                 `json:"partitionedPairs"` // of PairsWithinTolerance
-	Results              []results.Summary   `json:"results"`
+	Results              []results.Summary   `json:"results"`          // the means
+	Statistics           []results.Summary   `json:"statistics"`       // all other statistics
+	Warnings             []results.Warning   `json:"warnings"`
 	Replay               *results.Comparison `json:"replay,omitempty"`
 }
 
 func (s *summary) add(records []results.Record, original *results.Archive) {
-	s.Runs, s.Results = len(records), results.Summarise(records)
+	s.Runs, s.Results = len(records), results.Summarise(records, results.Mean)
+	s.Statistics, s.Warnings = results.Summarise(records, results.Statistics[1:]...), []results.Warning{}
 	for _, r := range records {
+		s.Warnings = append(s.Warnings, r.Warnings...)
 		if r.Degraded() {
 			s.DegradedRuns++
 		}
@@ -222,25 +238,18 @@ func (s *summary) add(records []results.Record, original *results.Archive) {
 	}
 }
 
-func (s summary) print(out io.Writer) error {
+func (s summary) print(out io.Writer, records []results.Record) error {
 	w := tabwriter.NewWriter(out, 0, 0, 3, ' ', 0)
-	if s.Replay == nil {
-		fmt.Fprintln(w, "METRIC\tPARAMETERS\tRUNS\tMEAN\tMIN\tMAX")
-		for _, r := range s.Results {
-			fmt.Fprintf(w, "%s\t%s\t%d\t%.5g\t%.5g\t%.5g\n", r.Metric, cmp.Or(r.Parameters.String(), "-"), r.Runs, r.Mean, r.Min, r.Max)
-		}
-		fmt.Fprintln(w)
-	} else {
-		fmt.Fprintln(w, "METRIC\tPARAMETERS\tARCHIVE\tREPLAY\tDEVIATION")
-		for _, r := range s.Replay.Results {
-			replay := "missing"
-			if r.Replay != nil {
-				replay = fmt.Sprintf("%.5g", *r.Replay)
-			}
-			fmt.Fprintf(w, "%s\t%s\t%.5g\t%s\t%.1f %%\n", r.Metric, cmp.Or(r.Parameters.String(), "-"), r.Archive, replay, r.DeviationPercent)
-		}
+	rows := results.Rows(results.Summarise(records, results.Statistics...), results.P50, results.P99, results.Rate)
+	if s.Replay != nil {
+		rows = s.Replay.Rows()
+	}
+	for _, row := range rows {
+		fmt.Fprintln(w, strings.Join(row, "\t"))
+	}
+	if fmt.Fprintln(w); s.Replay != nil {
 		same := map[bool]string{true: "the same", false: "other"}
-		fmt.Fprintf(w, "\nreplay:  within %.1f %% of the archive, with %s locations and %s images\n", s.Replay.DeviationPercent, same[s.Replay.SamePlacement], same[s.Replay.SameImages])
+		fmt.Fprintf(w, "replay:  within %.1f %% of the archive, with %s locations and %s images\n", s.Replay.DeviationPercent, same[s.Replay.SamePlacement], same[s.Replay.SameImages])
 	}
 	if s.Pairs > 0 {
 		fmt.Fprintf(w, "network: %d/%d pairs within tolerance\n", s.PairsWithinTolerance, s.Pairs)
@@ -248,7 +257,14 @@ func (s summary) print(out io.Writer) error {
 	if s.DegradedRuns > 0 {
 		fmt.Fprintf(w, "warning: in %d of %d runs the Planet was not in effect all the time; see planet_state in runs.csv\n", s.DegradedRuns, s.Runs)
 	}
-	fmt.Fprintf(w, "results: %s\narchive: %s\n", s.Directory, s.Archive)
+	for i, warning := range s.Warnings {
+		if i == runner.MaxWarnings {
+			fmt.Fprintf(w, "warning: %d more are in warnings.csv\n", len(s.Warnings)-i)
+			break
+		}
+		fmt.Fprintf(w, "warning: run %s: %s\n", warning.Run, cli.Plain(warning.Message))
+	}
+	fmt.Fprintf(w, "results: %s\nreport:  %s\narchive: %s\n", s.Directory, s.Report, s.Archive)
 	return w.Flush()
 }
 

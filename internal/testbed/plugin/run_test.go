@@ -228,8 +228,7 @@ func TestFailedRunKeepsItsLogsAndDoesNotCount(t *testing.T) {
 		c.exitCode = 7
 		mustExit(t.Context(), t, c, 1, "run test.yaml", "container app exited with code 7", "test-results/unfinished")
 		mustHave(t, "test-results/unfinished/pods/app-0/app.log", "hello")
-		c.exitCode, c.metrics = 0, "x,1\nx,NaN\n"
-		mustExit(t.Context(), t, c, 1, "run test.yaml", "outputs/metrics.csv: line 2")
+		c.exitCode = 0
 		c.fail = func(args []string) error { return map[string]error{"annotate": errors.New("refused")}[args[0]] }
 		mustExit(t.Context(), t, c, 1, "run test.yaml", "annotate the pods: refused", "not done after 6s: pods: 2/2 created")
 		if _, err := os.Stat("test-results/runs"); err == nil || len(c.objects) > 0 {

@@ -126,6 +126,7 @@ func newBlocks() *cobra.Command {
 func newPing() *cobra.Command {
 	const interval = 100 * time.Millisecond
 	var duration time.Duration
+	var series bool
 	cmd := &cobra.Command{
 		Use:   "ping",
 		Short: "Example workload: measure the RTT to every other pod, and how long it is unreachable",
@@ -137,15 +138,17 @@ func newPing() *cobra.Command {
 			if err != nil {
 				return err
 			}
+			var metrics []byte
 			samples := map[netip.Addr][]Sample{}
 			err = probe(ctx, startPort, rounds(int(duration/interval), without(all, self), interval), func(s Sample) error {
-				samples[s.To] = append(samples[s.To], s)
+				if samples[s.To] = append(samples[s.To], s); series && s.RTT > 0 {
+					metrics = fmt.Appendf(metrics, "reply_ms,%.3f,%.3f\n", s.RTT.Seconds()*1000, float64(s.Sent.UnixMilli())/1000)
+				}
 				return nil
 			})
 			if err != nil {
 				return err
 			}
-			var metrics []byte
 			for _, to := range without(all, self) {
 				rtt, lost := Median(samples[to])
 				outage := time.Duration(lost) * interval
@@ -159,5 +162,6 @@ func newPing() *cobra.Command {
 		},
 	}
 	cmd.Flags().DurationVar(&duration, "for", 10*time.Second, "how long to send ten probes a second to each pod")
+	cmd.Flags().BoolVar(&series, "series", false, "also write the RTT and the time of each reply, as the metric reply_ms")
 	return cmd
 }

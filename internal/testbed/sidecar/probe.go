@@ -2,6 +2,7 @@ package sidecar
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -51,7 +52,9 @@ func (s Sample) String() string {
 }
 
 // ParseSamples reads a Sample from each line. It leaves out a last line without a line end, which was still being written.
+// The error names the invalid lines, and comes with the samples of all other lines.
 func ParseSamples(text []byte) (samples []Sample, err error) {
+	invalid, first := 0, 0
 	for line := range strings.Lines(string(text[:bytes.LastIndexByte(text, '\n')+1])) {
 		address, rest, _ := strings.Cut(strings.TrimSuffix(line, "\n"), ",")
 		sentText, rttText, _ := strings.Cut(rest, ",")
@@ -59,11 +62,15 @@ func ParseSamples(text []byte) (samples []Sample, err error) {
 		sent, badSent := strconv.ParseUint(sentText, 10, 60)
 		rtt, badRTT := strconv.ParseUint(rttText, 10, 32)
 		if errors.Join(badAddress, badSent, badRTT) != nil {
-			return nil, fmt.Errorf("line %d: want ADDRESS,MICROSECONDS,MICROSECONDS", len(samples)+1)
+			invalid, first = invalid+1, cmp.Or(first, len(samples)+1)
+			continue
 		}
 		samples = append(samples, Sample{to, time.UnixMicro(int64(sent)), time.Duration(rtt) * time.Microsecond})
 	}
-	return samples, nil
+	if invalid > 0 {
+		err = fmt.Errorf("line %d is the first of %d invalid lines; want ADDRESS,MICROSECONDS,MICROSECONDS", first, invalid)
+	}
+	return samples, err
 }
 
 // socket is a UDP socket with receive timestamps.

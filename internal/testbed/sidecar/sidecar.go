@@ -31,7 +31,7 @@ const (
 
 // Files in OutputDir.
 const (
-	MetricsFile = "metrics.csv"    // lines "NAME,VALUE", written by the workload
+	MetricsFile = "metrics.csv"    // lines "NAME,VALUE" or "NAME,VALUE,UNIX_TIME", written by the workload
 	SamplesFile = "planet-rtt.csv" // a Sample on each line
 )
 

@@ -39,6 +39,7 @@ type Experiment struct {
 	Parameters []Parameter
 	Timeout    time.Duration // of one run, without Duration
 	Duration   time.Duration // how long a run goes on after its pods are ready or have finished
+	WarmUp     time.Duration // samples before this time of the timeline stay out of the statistics
 	Sidecar    bool
 	Plot       Axes
 	Text       []byte // the file
@@ -140,6 +141,7 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node) (planetPat
 			yamldoc.Optional("planetFile", r.Path(&planetPath)),
 			yamldoc.Optional("timeout", duration(&e.Timeout, time.Second)),
 			yamldoc.Optional("duration", duration(&e.Duration, 0)),
+			yamldoc.Optional("warmUp", duration(&e.WarmUp, 0)),
 			yamldoc.Optional("sidecar", r.Bool(&e.Sidecar)),
 			yamldoc.Optional("plot", mapping(
 				yamldoc.Optional("x", r.Matched(&e.Plot.X, "a parameter", IsIdentifier)),

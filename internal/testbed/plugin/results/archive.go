@@ -15,6 +15,7 @@ import (
 	"os"
 	"path"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
@@ -199,7 +200,8 @@ func (a *Archive) load(in index, files map[string][]byte) error {
 			return fmt.Errorf("%.100q has other parameters than the experiment", name)
 		}
 		for metric, value := range r.Metrics {
-			if !manifest.IsIdentifier(metric) || math.Abs(value) >= maxMetricValue {
+			overflows := slices.ContainsFunc(Statistics, func(s Statistic) bool { return math.Abs(r.Statistics[metric][s]) > maxMetricValue*1e20 }) // a rate exceeds its values
+			if !manifest.IsIdentifier(metric) || math.Abs(value) >= maxMetricValue || overflows {
 				return fmt.Errorf("%.100q: invalid metric %.64q", name, metric)
 			}
 		}

@@ -2,82 +2,128 @@ package results
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"regexp"
 	"slices"
 	"strconv"
 	"strings"
 
-	"github.com/planetmesh/planetmesh/internal/plot"
+	"gonum.org/v1/gonum/stat"
+	"gonum.org/v1/plot"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/figure"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 )
 
-// chart draws one metric over one parameter, with a line for each combination of the others. Without a parameter that
-// varies, it draws the metric over the runs. A replay's archive is dashed.
-func chart(e *manifest.Experiment, records []Record, original *Archive) plot.Plot {
-	metric := cmp.Or(e.Plot.Y, metricNames(records)[0])
-	p := plot.Plot{Title: e.Name + ": " + metric + " of each run", X: "run", Y: metric}
-	x := slices.IndexFunc(e.Parameters, func(q manifest.Parameter) bool { return q.Name == e.Plot.X || e.Plot.X == "" && len(q.Values) > 1 })
-	var positions map[string]float64
-	if x >= 0 {
-		p.Title = e.Name + ": mean and range of " + metric
-		p.X = e.Parameters[x].Name
-		positions, p.Ticks = axis(e.Parameters[x])
+// figures returns the figures of a metric by their names.
+func (r *report) figures(metric string) map[string]figure.Figure {
+	all, combinations := map[string]figure.Figure{}, byCombination(r.Records)
+	if len(combinations) > 1 {
+		all[metric+"-mean"] = r.chart(metric, true)
 	}
-	sets := [][]Record{records}
-	if original != nil {
-		sets = append(sets, original.Records)
-	}
-	colours := map[string]int{}
-	for set, records := range sets {
-		points := map[string]map[float64][]float64{} // by line and x
-		for _, r := range records {
-			value, ok := r.Metrics[metric]
-			if !ok {
-				continue
-			}
-			at, others := float64(r.Repetition), maps.Clone(r.Parameters)
-			for i, q := range e.Parameters {
-				if i == x {
-					at = positions[others[q.Name]]
-				}
-				if i == x || len(q.Values) == 1 {
-					delete(others, q.Name)
-				}
-			}
-			if tick := (plot.Tick{At: at, Label: strconv.Itoa(r.Repetition)}); x < 0 && !slices.Contains(p.Ticks, tick) {
-				p.Ticks = append(p.Ticks, tick)
-			}
-			name := others.String()
-			if _, ok := colours[name]; !ok {
-				colours[name] = len(colours)
-			}
-			if points[name] == nil {
-				points[name] = map[float64][]float64{}
-			}
-			points[name][at] = append(points[name][at], value)
+	cdfs := figure.Figure{Title: "CDF of " + metric, X: figure.Axis{Label: metric, Log: true}, Y: figure.Axis{Label: "Fraction of samples"}}
+	for i, runs := range combinations[:min(len(combinations), figure.Colours)] {
+		l := r.cdf(metric, runs)
+		l.Name, l.Colour = runs[0].Parameters.String(), i
+		if cdfs.Lines = append(cdfs.Lines, l); len(l.XYs) > 0 {
+			all[metric+"-cdf"] = cdfs
 		}
-		for _, name := range slices.SortedFunc(maps.Keys(points), func(a, b string) int { return colours[a] - colours[b] }) {
-			l := line(points[name])
-			l.Name, l.Colour, l.Dashed = name, colours[name], set == 1
-			if original != nil {
-				l.Name = strings.TrimSpace(name + " " + []string{"replay", "archive"}[set])
-			}
-			p.Lines = append(p.Lines, l)
+		if values, rates := r.timeSeries(metric, runs[:min(len(runs), figure.Colours)]); len(values.Lines) > 0 {
+			all[fmt.Sprintf("%s-time-%03d", metric, i+1)], all[fmt.Sprintf("%s-time-%03d-rate", metric, i+1)] = values, rates
 		}
 	}
-	return p
+	return all
 }
 
-func line(values map[float64][]float64) (l plot.Line) {
-	for _, at := range slices.Sorted(maps.Keys(values)) {
-		var m Metric
-		for _, v := range values[at] {
-			m = m.Add(1, v)
+// cdf draws the distribution of the samples of all runs together, from the quantiles of each run.
+func (r *report) cdf(metric string, runs []Record) (l figure.Line) {
+	var values, weights []float64
+	for _, run := range runs {
+		p := r.profiles[run.Name()][metric]
+		for _, value := range p.quantiles {
+			values, weights = append(values, value), append(weights, float64(p.count))
 		}
-		l.Points, l.Ranges = append(l.Points, [2]float64{at, m.Mean}), append(l.Ranges, [2]float64{slices.Min(values[at]), slices.Max(values[at])})
+	}
+	stat.SortWeighted(values, weights)
+	for step := 0.0; step < cdfSteps && len(values) > 0; step++ {
+		value := stat.Quantile((step+1)/cdfSteps, stat.Empirical, values, weights)
+		l.Add(value, step/cdfSteps)
+		l.Add(value, (step+1)/cdfSteps)
 	}
 	return l
+}
+
+// timeSeries draws the values and the rate of a metric in each run, with the events.
+func (r *report) timeSeries(metric string, runs []Record) (values, rates figure.Figure) {
+	values = figure.Figure{X: figure.Axis{Label: "Time on the timeline (s)"}, Y: figure.Axis{Label: metric, Log: true}}
+	if r.warmUp > 0 {
+		values.Spans = []figure.Span{{Name: "warm-up", From: -timeSlack, To: r.warmUp.Seconds()}}
+	}
+	for i, run := range runs {
+		series, name := r.profiles[run.Name()][metric].series, fmt.Sprint("run ", run.Repetition)
+		p50, p99, rate := figure.Line{Name: name, Colour: i}, figure.Line{Colour: i, Dashed: true}, figure.Line{Name: name, Colour: i}
+		for k, in := range series {
+			p50.Add(in.from+in.seconds/2, in.p50)
+			p99.Add(in.from+in.seconds/2, in.p99)
+			if k > 0 && k+1 < len(series) || len(series) < 3 { // the samples fill only a part of the first and last intervals
+				rate.Add(in.from+in.seconds/2, in.rate)
+			}
+			gap := k+1 < len(series) && series[k+1].from > in.from+1.5*in.seconds
+			if gap {
+				rate.Add(in.from+1.5*in.seconds, 0)
+				rate.Add(series[k+1].from-in.seconds/2, 0)
+			}
+			if gap || k+1 == len(series) {
+				values.Lines = append(values.Lines, p99, p50)
+				p50.XYs, p99.XYs = nil, nil
+			}
+		}
+		rates.Lines = append(rates.Lines, rate)
+		for _, e := range run.Events {
+			values.Spans = append(values.Spans, figure.Span{Name: strings.TrimSpace(e.Kind + " " + e.Subject), From: e.AtSeconds, To: e.AtSeconds + e.ForSeconds})
+		}
+	}
+	title := strings.TrimSpace(metric + " " + runs[0].Parameters.String())
+	values.Title = title + ": p50, and p99 dashed"
+	return values, figure.Figure{Title: title + ": rate", X: values.X, Y: figure.Axis{Label: "Samples per second"}, Lines: rates.Lines, Spans: values.Spans}
+}
+
+// chart draws the mean of a metric over one parameter, with a line for each combination of the other parameters. The
+// error bars are the confidence interval, or else the range. A replay's archive is dashed.
+func (r *report) chart(metric string, confidence bool) figure.Figure {
+	e, x := r.experiment, manifest.Parameter{Values: []string{""}}
+	if i := slices.IndexFunc(e.Parameters, func(p manifest.Parameter) bool { return p.Name == e.Plot.X || e.Plot.X == "" && len(p.Values) > 1 }); i >= 0 {
+		x = e.Parameters[i]
+	}
+	positions, ticks := axis(x)
+	f := figure.Figure{Title: e.Name + ": mean and " + map[bool]string{false: "range", true: "95 % CI"}[confidence] + " of " + metric,
+		X: figure.Axis{Label: x.Name, Ticks: ticks}, Y: figure.Axis{Label: metric}}
+	add := func(records []Record, suffix string) {
+		summaries, lines := slices.DeleteFunc(Summarise(records, Mean), func(s Summary) bool { return s.Metric != metric }), map[string]int{}
+		slices.SortStableFunc(summaries, func(a, b Summary) int {
+			return cmp.Compare(positions[a.Parameters[x.Name]], positions[b.Parameters[x.Name]])
+		})
+		for _, s := range summaries {
+			others := maps.Clone(s.Parameters)
+			delete(others, x.Name)
+			name := strings.TrimSpace(others.String() + " " + suffix)
+			if _, ok := lines[name]; !ok {
+				lines[name] = len(f.Lines)
+				f.Lines = append(f.Lines, figure.Line{Name: name, Colour: len(lines) - 1, Dashed: suffix != "", Markers: true})
+			}
+			l, bar := &f.Lines[lines[name]], struct{ Low, High float64 }{s.Mean - s.Min, s.Max - s.Mean}
+			if confidence && s.Margin != nil {
+				bar.Low, bar.High = *s.Margin, *s.Margin
+			}
+			l.Add(positions[s.Parameters[x.Name]], s.Mean)
+			l.YErrors = append(l.YErrors, bar)
+		}
+	}
+	if add(r.Records, ""); r.original != nil {
+		add(r.original.Records, "archive")
+	}
+	return f
 }
 
 var quantity = regexp.MustCompile(`^([0-9]{1,15}(?:\.[0-9]{1,9})?)([A-Za-z%]*)$`)
@@ -95,7 +141,7 @@ func axis(p manifest.Parameter) (positions map[string]float64, ticks []plot.Tick
 		if len(numbers) < len(p.Values) || len(units) > 1 {
 			positions[v] = float64(i + 1)
 		}
-		ticks = append(ticks, plot.Tick{At: positions[v], Label: v})
+		ticks = append(ticks, plot.Tick{Value: positions[v], Label: v})
 	}
 	return positions, ticks
 }

@@ -13,6 +13,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -47,8 +48,9 @@ type Directory struct {
 	State   State    // empty until Begin, in a new directory
 	Records []Record // by combination and repetition
 
-	root *os.Root
-	lock *os.File
+	warmUp time.Duration // of the experiment, from Begin
+	root   *os.Root
+	lock   *os.File
 }
 
 // NewID returns a random label value.
@@ -136,7 +138,7 @@ func (d *Directory) Begin(e *manifest.Experiment, s State) error {
 	if err := d.writeJSON(stateFile, s); err != nil {
 		return err
 	}
-	d.State = s
+	d.State, d.warmUp = s, e.WarmUp
 	if err := d.write(experimentFile, e.Text); err != nil || e.PlanetText == nil {
 		return err
 	}
@@ -186,16 +188,20 @@ func (d *Directory) Start() (*Files, error) {
 	return &Files{Path: filepath.Join(d.Path, unfinishedDir), root: d.root, dir: unfinishedDir, left: MaxPodSize}, nil
 }
 
-// Finish adds the run that Start began. One rename makes it count, so a kill leaves it whole or missing.
-func (d *Directory) Finish(r Record) error {
+// Finish completes the record from the files of the run that Start began, and adds the run.
+// One rename makes it count, so a kill leaves it whole or missing.
+func (d *Directory) Finish(r *Record) error {
 	name := path.Join(runsDir, r.Name())
+	if _, err := d.analyse(unfinishedDir, r, func(*Pod, sample) {}); err != nil {
+		return err
+	}
 	if err := d.writeJSON(path.Join(unfinishedDir, recordFile), r); err != nil {
 		return err
 	}
 	if err := cmp.Or(d.root.MkdirAll(runsDir, 0o755), d.root.RemoveAll(name), d.root.Rename(unfinishedDir, name)); err != nil {
 		return err
 	}
-	d.Records = append(d.Records, r)
+	d.Records = append(d.Records, *r)
 	sortRecords(d.Records)
 	return nil
 }

@@ -1,11 +1,10 @@
-// Package results holds what an experiment has produced: its directory, from which it resumes, the tables and the plot,
-// and the archive, from which it is repeated. docs/experiments.md lists the files.
+// Package results holds what an experiment has produced: its directory, from which it resumes, the statistics, the
+// reports, and the archive, from which it is repeated. docs/experiments.md lists the files.
 package results
 
 import (
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -28,13 +27,32 @@ type Record struct {
 	Repetition  int             `json:"repetition"`  // from 1
 	Parameters  manifest.Values `json:"parameters"`
 	Started     time.Time       `json:"started"`
-	// Metrics has the timings, and the mean of each metric over all values that the pods wrote.
-	Metrics  map[string]float64 `json:"metrics"`
-	Versions Versions           `json:"versions"`
-	Nodes    map[string]Node    `json:"nodes,omitempty"` // missing if the user may not list nodes
-	Pods     []Pod              `json:"pods"`
-	Planet   *planetapi.Status  `json:"planet,omitempty"` // at the end of the run
-	Network  []rtt.Pair         `json:"network,omitempty"`
+	// Metrics has the timings, and the mean of each metric over all samples after the warm-up.
+	Metrics map[string]float64 `json:"metrics"`
+	// Statistics has the other statistics of each metric. Release 0.3.0 recorded neither them, nor Events and Warnings.
+	Statistics map[string]map[Statistic]float64 `json:"statistics,omitempty"`
+	Events     []planetapi.Event                `json:"events,omitempty"`
+	Warnings   []Warning                        `json:"warnings,omitempty"`
+	Versions   Versions                         `json:"versions"`
+	Nodes      map[string]Node                  `json:"nodes,omitempty"` // missing if the user may not list nodes
+	Pods       []Pod                            `json:"pods"`
+	Planet     *planetapi.Status                `json:"planet,omitempty"` // at the end of the run
+	Network    []rtt.Pair                       `json:"network,omitempty"`
+}
+
+// Origin is the start of the run's timeline: that of its Planet, or else the creation of its workloads.
+func (r Record) Origin() time.Time {
+	if r.Planet != nil && !r.Planet.StartTime.IsZero() {
+		return r.Planet.StartTime
+	}
+	return r.Started
+}
+
+func (r Record) value(metric string, s Statistic) (value float64, ok bool) {
+	if value, ok = r.Metrics[metric]; ok && s != Mean {
+		value, ok = r.Statistics[metric][s]
+	}
+	return value, ok
 }
 
 // Versions are those of the programs that made a run.
@@ -65,6 +83,8 @@ type Pod struct {
 	Address    string            `json:"address"`
 	Containers []Container       `json:"containers"` // the user's own
 	Metrics    map[string]Metric `json:"metrics,omitempty"`
+	Running    bool              `json:"running,omitempty"` // a container had not exited when the files were collected
+	Skipped    []string          `json:"skipped,omitempty"` // what the runner could not read
 }
 
 // Container is a container of a pod.
@@ -73,6 +93,7 @@ type Container struct {
 	Image    string `json:"image"`   // as in the pod's spec
 	ImageID  string `json:"imageID"` // as the kubelet reports it
 	Restarts int    `json:"restarts"`
+	LastExit string `json:"lastExit,omitempty"` // why it ended before the last restart
 }
 
 // Pinned returns a reference to exactly the image that ran. An image that was loaded from a file has no such
@@ -97,32 +118,6 @@ type Metric struct {
 func (m Metric) Add(count int, mean float64) Metric {
 	total := m.Count + count
 	return Metric{total, m.Mean + (mean-m.Mean)*float64(count)/float64(total)}
-}
-
-// Limits of the metrics of a pod.
-const (
-	maxMetrics     = 100
-	maxMetricValue = 1e100 // so that no sum overflows
-)
-
-// ParseMetrics reads the lines "NAME,VALUE" that a pod has written.
-func ParseMetrics(text []byte) (map[string]Metric, error) {
-	metrics, number := map[string]Metric{}, 0
-	for line := range strings.Lines(string(text)) {
-		number++
-		if line = strings.TrimSpace(line); line == "" || number == 1 && line == "name,value" {
-			continue
-		}
-		name, valueText, _ := strings.Cut(line, ",")
-		value, err := strconv.ParseFloat(strings.TrimSpace(valueText), 64)
-		if err != nil || !(math.Abs(value) < maxMetricValue) || !manifest.IsIdentifier(name) || isTiming(name) {
-			return nil, fmt.Errorf("line %d: %.60q; want NAME,NUMBER with a name of letters, digits and underscores, other than %s and %s", number, line, Seconds, ReadySeconds)
-		}
-		if metrics[name] = metrics[name].Add(1, value); len(metrics) > maxMetrics {
-			return nil, fmt.Errorf("line %d: too many names; want at most %d", number, maxMetrics)
-		}
-	}
-	return metrics, nil
 }
 
 func isTiming(metric string) bool { return metric == Seconds || metric == ReadySeconds }

@@ -1,9 +1,15 @@
 package results
 
 import (
+	"bufio"
+	"bytes"
+	"cmp"
 	"encoding/csv"
+	"encoding/json"
 	"io"
 	"maps"
+	"path"
+	"regexp"
 	"slices"
 	"strconv"
 	"time"
@@ -12,15 +18,81 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
 )
 
+// report is the state of WriteReports.
+type report struct {
+	*Directory
+	experiment *manifest.Experiment
+	original   *Archive
+	profiles   map[string]map[string]profile // by run and metric
+}
+
+// WriteReports analyses all runs again, and writes the CSV files, the figures and report.html. It returns the names of
+// the files that belong into the archive. original is nil but for a replay.
+func (d *Directory) WriteReports(e *manifest.Experiment, original *Archive) ([]string, error) {
+	r := &report{d, e, original, map[string]map[string]profile{}}
+	if err := d.replace("samples.csv", r.writeSamples); err != nil {
+		return nil, err
+	}
+	for _, runs := range byCombination(d.Records) {
+		warnOfMissingMetrics(runs)
+	}
+	for _, run := range d.Records { // the warm-up may have changed, or an older release has written the record
+		name, stored := path.Join(runsDir, run.Name(), recordFile), json.RawMessage{}
+		if text, err := json.MarshalIndent(run, "", "  "); err == nil && d.readJSON(name, &stored) == nil && !bytes.Equal(text, stored) {
+			if err := d.writeJSON(name, run); err != nil {
+				return nil, err
+			}
+		}
+	}
+	names, err := r.writePage()
+	if err != nil {
+		return nil, err
+	}
+	for _, t := range slices.Concat(detailTables(e, d.Records), r.summaryTables(), []*table{runsTable(e, d.Records)}) {
+		if err := d.write(t.file, t.take()); err != nil {
+			return nil, err
+		}
+		names = append(names, t.file)
+	}
+	_, err = r.writeFigure("plot", r.chart(cmp.Or(e.Plot.Y, metricNames(d.Records)[0]), false))
+	return append(names, "plot.svg"), err
+}
+
+// writeSamples analyses one run at a time, and writes a row for each sample.
+func (r *report) writeSamples(out io.Writer) (err error) {
+	w, t := bufio.NewWriterSize(out, 1<<16), newTable("", r.experiment, "run", "pod", "location", "metric", "at_seconds", "value", "warm_up")
+	_, _ = w.Write(t.take()) // Flush reports errors
+	for i := 0; i < len(r.Records) && err == nil; i++ {
+		run := &r.Records[i]
+		var last *Pod
+		var prefix, row []byte
+		r.profiles[run.Name()], err = r.analyse(path.Join(runsDir, run.Name()), run, func(p *Pod, s sample) {
+			if p != last {
+				t.add(run.Parameters, strconv.Itoa(run.Repetition), p.Name, p.Location, "")
+				last, prefix = p, bytes.TrimSuffix(t.take(), []byte("\n"))
+			}
+			if row = append(append(append(row[:0], prefix...), s.metric...), ','); s.timed {
+				row = strconv.AppendFloat(row, s.at, 'f', -1, 64)
+			}
+			row = strconv.AppendFloat(append(row, ','), s.value, 'g', -1, 64)
+			row = append(strconv.AppendBool(append(row, ','), r.inWarmUp(s)), '\n')
+			_, _ = w.Write(row)
+		})
+	}
+	return cmp.Or(err, w.Flush())
+}
+
 // table is a CSV file whose rows begin with the values of the parameters.
 type table struct {
 	file       string
 	parameters []manifest.Parameter
-	rows       [][]string
+	text       bytes.Buffer
+	writer     *csv.Writer
 }
 
 func newTable(file string, e *manifest.Experiment, columns ...string) *table {
 	t, names := &table{file: file, parameters: e.Parameters}, manifest.Values{}
+	t.writer = csv.NewWriter(&t.text)
 	for _, p := range e.Parameters {
 		if names[p.Name] = p.Name; slices.Contains(columns, p.Name) {
 			names[p.Name] = "params." + p.Name
@@ -30,39 +102,35 @@ func newTable(file string, e *manifest.Experiment, columns ...string) *table {
 	return t
 }
 
+// A spreadsheet evaluates a cell that begins like a formula (CWE-1236). Negative numbers and options such as -O2 can
+// call nothing, and stay as they are.
+var (
+	isFormula  = regexp.MustCompile(`^\s*[-=+@]`).MatchString
+	isHarmless = regexp.MustCompile(`^(-[-\w.=%]*|[-+][0-9.]+(e[-+][0-9]+)?)$`).MatchString
+)
+
 func (t *table) add(values manifest.Values, cells ...string) {
 	var row []string
 	for _, p := range t.parameters {
 		row = append(row, values[p.Name])
 	}
-	t.rows = append(t.rows, append(row, cells...))
+	row = append(row, cells...)
+	for i, cell := range row {
+		if isFormula(cell) && !isHarmless(cell) {
+			row[i] = "'" + cell
+		}
+	}
+	_ = t.writer.Write(row) // into memory
+}
+
+// take returns the rows since the last call.
+func (t *table) take() []byte {
+	t.writer.Flush()
+	return bytes.Clone(t.text.Next(t.text.Len()))
 }
 
 // number has ten digits, which leaves out the rounding errors of a mean.
 func number(v float64) string { return strconv.FormatFloat(v, 'g', 10, 64) }
-
-// WriteReports writes the CSV files and the plot, and returns their names. original is nil but for a replay.
-func (d *Directory) WriteReports(e *manifest.Experiment, original *Archive) (names []string, err error) {
-	tables := append(detailTables(e, d.Records), runsTable(e, d.Records), summaryTable(e, d.Records))
-	if original != nil {
-		t := newTable("comparison.csv", e, "metric", "archive", "replay", "deviation_percent")
-		for _, r := range original.Compare(d.Records).Results {
-			replay := ""
-			if r.Replay != nil {
-				replay = number(*r.Replay)
-			}
-			t.add(r.Parameters, r.Metric, number(r.Archive), replay, number(r.DeviationPercent))
-		}
-		tables = append(tables, t)
-	}
-	for _, t := range tables {
-		if err := d.replace(t.file, func(w io.Writer) error { return csv.NewWriter(w).WriteAll(t.rows) }); err != nil {
-			return nil, err
-		}
-		names = append(names, t.file)
-	}
-	return append(names, "plot.svg"), d.write("plot.svg", chart(e, d.Records, original).SVG())
-}
 
 func runsTable(e *manifest.Experiment, records []Record) *table {
 	metrics := metricNames(records)
@@ -92,20 +160,54 @@ func (r Record) PlanetState() string {
 	return string(r.Planet.State)
 }
 
-func summaryTable(e *manifest.Experiment, records []Record) *table {
-	t := newTable("summary.csv", e, "metric", "runs", "mean", "min", "max")
-	for _, s := range Summarise(records) {
-		t.add(s.Parameters, s.Metric, strconv.Itoa(s.Runs), number(s.Mean), number(s.Min), number(s.Max))
+func optional(v *float64) string {
+	if v == nil {
+		return ""
 	}
-	return t
+	return number(*v)
+}
+
+func (r *report) summaryTables() []*table {
+	means := newTable("summary.csv", r.experiment, "metric", "runs", "mean", "min", "max")
+	statistics := newTable("statistics.csv", r.experiment, "metric", "statistic", "runs", "mean", "margin", "min", "max")
+	for _, s := range Summarise(r.Records, Statistics...) {
+		if s.Statistic == Mean {
+			means.add(s.Parameters, s.Metric, strconv.Itoa(s.Runs), number(s.Mean), number(s.Min), number(s.Max))
+		}
+		statistics.add(s.Parameters, s.Metric, string(s.Statistic), strconv.Itoa(s.Runs), number(s.Mean), optional(s.Margin), number(s.Min), number(s.Max))
+	}
+	if r.original == nil {
+		return []*table{means, statistics}
+	}
+	t := newTable("comparison.csv", r.experiment, "metric", "archive", "replay", "deviation_percent", "margin", "verdict")
+	for _, d := range r.original.Compare(r.Records).Results {
+		t.add(d.Parameters, d.Metric, number(d.Archive), optional(d.Replay), number(d.DeviationPercent), optional(d.Margin), d.Verdict)
+	}
+	return []*table{means, statistics, t}
 }
 
 func detailTables(e *manifest.Experiment, records []Record) []*table {
 	pods := newTable("pods.csv", e, "run", "pod", "workload", "index", "location", "node", "container", "image", "digest", "restarts")
 	metrics := newTable("metrics.csv", e, "run", "pod", "location", "metric", "count", "mean")
 	network := newTable("network.csv", e, "run", "from", "to", "from_location", "to_location", "at_seconds", "target_ms", "rtt_ms", "sent", "lost", "partitioned", "verdict")
+	statistics := newTable("run-statistics.csv", e, "run", "metric", "statistic", "value")
+	events := newTable("events.csv", e, "run", "at_seconds", "for_seconds", "kind", "subject")
+	warnings := newTable("warnings.csv", e, "run", "reason", "message")
 	for _, r := range records {
 		run := strconv.Itoa(r.Repetition)
+		for _, metric := range metricNames([]Record{r}) {
+			for _, s := range Statistics {
+				if value, ok := r.value(metric, s); ok {
+					statistics.add(r.Parameters, run, metric, string(s), number(value))
+				}
+			}
+		}
+		for _, event := range r.Events {
+			events.add(r.Parameters, run, number(event.AtSeconds), number(event.ForSeconds), event.Kind, event.Subject)
+		}
+		for _, w := range r.Warnings {
+			warnings.add(r.Parameters, run, string(w.Reason), w.Message)
+		}
 		for _, p := range r.Pods {
 			for _, c := range p.Containers {
 				pods.add(r.Parameters, run, p.Name, p.Workload, p.index(), p.Location, p.Node, c.Name, c.Image, c.Digest(), strconv.Itoa(c.Restarts))
@@ -119,5 +221,5 @@ func detailTables(e *manifest.Experiment, records []Record) []*table {
 				strconv.Itoa(p.Sent), strconv.Itoa(p.Lost), strconv.FormatBool(p.Partitioned), string(p.Verdict))
 		}
 	}
-	return []*table{pods, metrics, network}
+	return []*table{pods, metrics, network, statistics, events, warnings}
 }

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"math"
 	"math/rand/v2"
 	"os"
 	"slices"
@@ -65,34 +64,6 @@ func TestFilesOfAPodShareOneLimit(t *testing.T) {
 	}
 }
 
-func TestMetricsAreMeans(t *testing.T) {
-	random, text, sum := rand.New(rand.NewPCG(1, 2)), "name,value\r\n", 0.0
-	for range 1000 {
-		v := random.NormFloat64()
-		text, sum = text+fmt.Sprintf("x, %g\r\n\n", v), sum+v
-	}
-	if m, err := ParseMetrics([]byte(text)); err != nil || m["x"].Count != 1000 || math.Abs(m["x"].Mean-sum/1000) > 1e-12 {
-		t.Errorf("got %v, %v; want %v", m, err, sum/1000)
-	}
-	for _, line := range []string{"x", "x,1,2", "x,NaN", "x,Inf", "x,1e308", "=cmd,1", "seconds,1"} {
-		if _, err := ParseMetrics([]byte("ok,1\n" + line)); err == nil || !strings.HasPrefix(err.Error(), "line 2") {
-			t.Errorf("%q: got %v", line, err)
-		}
-	}
-}
-
-func FuzzParseMetrics(f *testing.F) {
-	f.Add([]byte("name,value\nx,1\nx,-2e99\n"))
-	f.Fuzz(func(t *testing.T, text []byte) {
-		metrics, _ := ParseMetrics(text)
-		for name, m := range metrics {
-			if m.Count < 1 || !(math.Abs(m.Mean) <= maxMetricValue) {
-				t.Errorf("%s: %v", name, m)
-			}
-		}
-	})
-}
-
 var wholeArchive = map[string]string{
 	indexFile:               `{"format": 1, "runs": 1, "parameters": [{"name": "a", "values": ["<\u0001>"]}]}`,
 	experimentFile:          "{apiVersion: planetmesh.io/v1alpha1, kind: Experiment, metadata: {name: x}, spec: {parameters: {a: 1}, plot: {x: a}, planetFile: /etc/hostname}}",
@@ -135,6 +106,7 @@ func TestInvalidArchivesAreRefused(t *testing.T) {
 		{experimentFile, strings.Repeat(" ", manifest.MaxSize+1), "too large"},
 		{"./" + planetFile, "{}", "twice"},
 		{record, "", "runs for 0 of 1 combinations"},
+		{record, strings.Replace(wholeArchive[record], `"metrics"`, `"statistics": {"m": {"p99": 1e300}}, "metrics"`, 1), "invalid metric"},
 		{record, `{"combination": 2}`, "other parameters"},
 		{record, strings.Replace(wholeArchive[record], `"m"`, `"\u001b[2J"`, 1), "invalid metric"},
 	} {
@@ -157,7 +129,9 @@ func FuzzReadArchive(f *testing.F) {
 		if err != nil {
 			return
 		}
-		must(t, xml.Unmarshal(chart(a.Experiment, a.Records, a).SVG(), new(struct{})))
+		r := report{Directory: &Directory{Records: a.Records}, experiment: a.Experiment, original: a}
+		svg, _, err := r.chart(metricNames(a.Records)[0], true).Render()
+		must(t, errors.Join(err, xml.Unmarshal(svg, new(struct{}))))
 		if c := a.Compare(a.Records); c.DeviationPercent != 0 {
 			t.Errorf("an archive differs from itself: %+v", c)
 		}

@@ -4,37 +4,81 @@ import (
 	"math"
 	"slices"
 
+	"gonum.org/v1/gonum/stat"
+	"gonum.org/v1/gonum/stat/distuv"
+
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 )
 
-// Summary is one metric over the runs of one combination of parameters.
+// alpha is the significance level: confidence intervals have a level of 95 %.
+const alpha = 0.05
+
+// Summary is one statistic of one metric over the runs of one combination of parameters.
 type Summary struct {
 	Parameters manifest.Values `json:"parameters"`
 	Metric     string          `json:"metric"`
+	Statistic  Statistic       `json:"statistic"`
 	Runs       int             `json:"runs"`
 	Mean       float64         `json:"mean"`
 	Min        float64         `json:"min"`
 	Max        float64         `json:"max"`
+	// Margin is half the width of the 95 % confidence interval of Mean, by Student's t. It is nil for a single run.
+	// Runs are the unit, because the samples of one run are not independent.
+	Margin *float64 `json:"margin"`
 
 	combination int
+	stdErr      float64
 }
 
-// Summarise sums up records that are sorted by combination.
-func Summarise(records []Record) (all []Summary) {
+// Summarise sums up records that are sorted by combination. The order is by metric, combination and statistic.
+func Summarise(records []Record, statistics ...Statistic) (all []Summary) {
+	combinations := byCombination(records)
 	for _, metric := range metricNames(records) {
-		for _, r := range records {
-			value, ok := r.Metrics[metric]
-			if !ok {
-				continue
+		for _, runs := range combinations {
+			for _, statistic := range statistics {
+				var values []float64
+				for _, r := range runs {
+					if value, ok := r.value(metric, statistic); ok {
+						values = append(values, value)
+					}
+				}
+				if len(values) > 0 {
+					s := estimate(values)
+					s.Parameters, s.Metric, s.Statistic, s.combination = runs[0].Parameters, metric, statistic, runs[0].Combination
+					all = append(all, s)
+				}
 			}
-			if n := len(all); n == 0 || all[n-1].Metric != metric || all[n-1].combination != r.Combination {
-				all = append(all, Summary{Parameters: r.Parameters, Metric: metric, Min: value, Max: value, combination: r.Combination})
-			}
-			s := &all[len(all)-1]
-			s.Runs, s.Mean, s.Min, s.Max = s.Runs+1, Metric{s.Runs, s.Mean}.Add(1, value).Mean, min(s.Min, value), max(s.Max, value)
 		}
 	}
 	return all
+}
+
+// byCombination splits records that are sorted by combination.
+func byCombination(records []Record) (all [][]Record) {
+	first := 0
+	for i, r := range records {
+		if i+1 == len(records) || records[i+1].Combination != r.Combination {
+			all, first = append(all, records[first:i+1]), i+1
+		}
+	}
+	return all
+}
+
+func estimate(values []float64) Summary {
+	s, n := Summary{Runs: len(values), Mean: values[0], Min: slices.Min(values), Max: slices.Max(values)}, float64(len(values))
+	if s.Min < s.Max {
+		mean, variance := stat.MeanVariance(values, nil)
+		s.Mean, s.stdErr = mean, math.Sqrt(max(0, variance)/n)
+	}
+	if s.Runs > 1 {
+		s.Margin = new(criticalT(alpha, n-1) * s.stdErr)
+	}
+	return s
+}
+
+// criticalT is the critical value of a two-sided t-test.
+func criticalT(level, degreesOfFreedom float64) float64 {
+	return distuv.StudentsT{Sigma: 1, Nu: degreesOfFreedom}.Quantile(1 - level/2)
 }
 
 // Comparison compares a replay with its archive.
@@ -42,16 +86,34 @@ type Comparison struct {
 	DeviationPercent float64      `json:"deviationPercent"` // the largest of Results
 	SamePlacement    bool         `json:"samePlacement"`    // each pod was at the same location
 	SameImages       bool         `json:"sameImages"`
-	Results          []Difference `json:"results"`
+	Results          []Difference `json:"results"`    // the means
+	Statistics       []Difference `json:"statistics"` // P50, P99 and Rate, if the archive has them
 }
 
-// Difference compares the means of one metric for one combination of parameters.
+// All returns Results and Statistics.
+func (c *Comparison) All() []Difference { return slices.Concat(c.Results, c.Statistics) }
+
+// Difference compares one statistic of one metric for one combination of parameters.
 type Difference struct {
 	Parameters       manifest.Values `json:"parameters"`
 	Metric           string          `json:"metric"`
+	Statistic        Statistic       `json:"statistic"`
 	Archive          float64         `json:"archive"`
 	Replay           *float64        `json:"replay"`           // nil: the replay's pods did not write it
 	DeviationPercent float64         `json:"deviationPercent"` // of Archive; 100 if that is 0 or Replay is nil
+	// Margin is half the width of the confidence interval of Replay - Archive, by Welch's t. With Bonferroni's
+	// correction, all intervals of a Comparison together have a level of 95 %. It is nil if a side has a single run.
+	Margin  *float64 `json:"margin"`
+	Verdict string   `json:"verdict"` // consistent or differs; without a Margin, missing or unknown
+}
+
+// Exceeds reports whether the whole confidence interval of the difference is beyond a tolerance, in percent.
+func (d Difference) Exceeds(tolerance float64) bool {
+	if d.Margin == nil {
+		return d.Replay == nil || d.DeviationPercent > tolerance
+	}
+	const rounding = 1e-9
+	return math.Abs(*d.Replay-d.Archive)-*d.Margin > (tolerance/100+rounding)*math.Abs(d.Archive)
 }
 
 // Compare compares the metrics that the pods wrote. Timings depend on the cluster, so they count only if there are no others.
@@ -62,20 +124,38 @@ func (a *Archive) Compare(replay []Record) *Comparison {
 		c.SamePlacement = c.SamePlacement && slices.Equal(r.placement(), original.placement())
 		c.SameImages = c.SameImages && slices.Equal(r.Digests(), original.Digests())
 	}
-	onlyTimings, now := isTiming(metricNames(a.Records)[0]), Summarise(replay)
-	for _, then := range Summarise(a.Records) {
-		if isTiming(then.Metric) && !onlyTimings {
-			continue
+	onlyTimings, now := isTiming(metricNames(a.Records)[0]), Summarise(replay, Mean, P50, P99, Rate)
+	compared := slices.DeleteFunc(Summarise(a.Records, Mean, P50, P99, Rate), func(s Summary) bool { return isTiming(s.Metric) && !onlyTimings })
+	for _, then := range compared {
+		d := Difference{Parameters: then.Parameters, Metric: then.Metric, Statistic: then.Statistic, Archive: then.Mean, DeviationPercent: 100, Verdict: "missing"}
+		if i := slices.IndexFunc(now, func(s Summary) bool {
+			return s.combination == then.combination && s.Metric == then.Metric && s.Statistic == then.Statistic
+		}); i >= 0 {
+			d.judge(then, now[i], alpha/float64(len(compared)))
 		}
-		d := Difference{Parameters: then.Parameters, Metric: then.Metric, Archive: then.Mean, DeviationPercent: 100}
-		if i := slices.IndexFunc(now, func(s Summary) bool { return s.Metric == then.Metric && s.combination == then.combination }); i >= 0 {
-			if d.Replay = &now[i].Mean; *d.Replay == d.Archive {
-				d.DeviationPercent = 0
-			} else if d.Archive != 0 {
-				d.DeviationPercent = min(100*math.Abs(*d.Replay/d.Archive-1), maxMetricValue)
-			}
+		if d.Statistic == Mean {
+			c.Results, c.DeviationPercent = append(c.Results, d), max(c.DeviationPercent, d.DeviationPercent)
+		} else {
+			c.Statistics = append(c.Statistics, d)
 		}
-		c.Results, c.DeviationPercent = append(c.Results, d), max(c.DeviationPercent, d.DeviationPercent)
 	}
 	return c
+}
+
+func (d *Difference) judge(then, now Summary, level float64) {
+	if d.Replay, d.Verdict = &now.Mean, "unknown"; now.Mean == d.Archive {
+		d.DeviationPercent = 0
+	} else if d.Archive != 0 {
+		d.DeviationPercent = min(100*math.Abs(now.Mean/d.Archive-1), maxMetricValue)
+	}
+	if min(then.Runs, now.Runs) < 2 {
+		return
+	}
+	margin := math.Hypot(then.stdErr, now.stdErr)
+	if margin > 0 { // the Welch-Satterthwaite equation
+		margin *= criticalT(level, 1/(math.Pow(then.stdErr/margin, 4)/float64(then.Runs-1)+math.Pow(now.stdErr/margin, 4)/float64(now.Runs-1)))
+	}
+	if d.Margin, d.Verdict = &margin, "consistent"; d.Exceeds(0) {
+		d.Verdict = "differs"
+	}
 }

@@ -3,6 +3,7 @@ package rtt
 
 import (
 	"cmp"
+	"fmt"
 	"maps"
 	"math"
 	"net/netip"
@@ -34,6 +35,18 @@ type Pair struct {
 	Lost         int     `json:"lost"`
 	Partitioned  bool    `json:"partitioned"` // the target is that no probe is answered
 	Verdict      Verdict `json:"verdict"`
+}
+
+// Describe returns the target and the measured RTT for people.
+func (p Pair) Describe() (target, measured string) {
+	target, measured = fmt.Sprintf("%.1f ms", p.TargetMs), fmt.Sprintf("%.1f ms", p.RTTMs)
+	if p.Partitioned {
+		target = "no reply"
+	}
+	if p.Lost == p.Sent {
+		measured = "no reply"
+	}
+	return target, measured
 }
 
 // Verdict says whether a pair meets its target.

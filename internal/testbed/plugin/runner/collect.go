@@ -40,6 +40,7 @@ func (r *Runner) collect(ctx context.Context, run *manifest.Run, pods []kubeobj.
 		}
 		timeline.Mode, timeline.Start, record.Planet = p.Spec.DelayMode, p.Status.StartTime, &p.Status
 		p.Status.Pods, p.Status.Services = nil, nil
+		record.Events = run.Network.Events(p.Status.Elapsed(time.Now()))
 	}
 	record.Pods = make([]results.Pod, len(pods))
 	probes := make([]rtt.Pod, len(pods))
@@ -63,13 +64,6 @@ func (r *Runner) collect(ctx context.Context, run *manifest.Run, pods []kubeobj.
 		return err
 	}
 	record.Network = rtt.Compare(timeline, whileListening(probes))
-	sums := map[string]results.Metric{}
-	for _, p := range record.Pods {
-		for name, m := range p.Metrics {
-			sums[name] = sums[name].Add(m.Count, m.Mean)
-			record.Metrics[name] = sums[name].Mean
-		}
-	}
 	return nil
 }
 
@@ -83,13 +77,17 @@ func describe(p kubeobj.Pod, location string) results.Pod {
 	}
 	for _, c := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers) {
 		if s := p.Container(c.Name); c.Name != manifest.WaitContainer && c.Name != manifest.SidecarContainer {
-			out.Containers = append(out.Containers, results.Container{Name: c.Name, Image: c.Image, ImageID: s.ImageID, Restarts: s.RestartCount})
+			container := results.Container{Name: c.Name, Image: c.Image, ImageID: s.ImageID, Restarts: s.RestartCount}
+			if last := s.LastState.Terminated; last != nil {
+				container.LastExit = fmt.Sprintf("%s (exit code %d)", last.Reason, last.ExitCode)
+			}
+			out.Containers, out.Running = append(out.Containers, container), out.Running || s.State.Terminated == nil
 		}
 	}
 	return out
 }
 
-// collectPod saves the files of a pod, fills in its metrics, and returns its probes.
+// collectPod saves the files of a pod, and returns its probes.
 func (r *Runner) collectPod(ctx context.Context, p kubeobj.Pod, samples int, run *results.Files, out *results.Pod) ([]sidecar.Sample, error) {
 	files, err := run.Pod(out.Name)
 	if err != nil {
@@ -107,21 +105,15 @@ func (r *Runner) collectPod(ctx context.Context, p kubeobj.Pod, samples int, run
 	if err != nil {
 		return nil, err
 	}
-	if out.Metrics, err = parseOutput(files, sidecar.MetricsFile, results.ParseMetrics); err != nil {
-		return nil, err
-	}
-	return parseOutput(files, sidecar.SamplesFile, sidecar.ParseSamples)
-}
-
-func parseOutput[T any](files *results.Files, name string, parse func([]byte) (T, error)) (parsed T, err error) {
-	text, err := files.Read("outputs/" + name)
+	var probes []sidecar.Sample
+	text, err := files.Read("outputs/" + sidecar.SamplesFile)
 	if err == nil {
-		parsed, err = parse(text)
+		probes, err = sidecar.ParseSamples(text)
 	}
 	if err != nil {
-		err = fmt.Errorf("%s/outputs/%s: %w", files.Path, name, err)
+		out.Skipped = append(out.Skipped, fmt.Sprintf("%s: %v (skipped)", sidecar.SamplesFile, err))
 	}
-	return parsed, err
+	return probes, nil
 }
 
 // whileListening drops the probes that a pod was sent before its sidecar had started, which is before its own first probe.

@@ -22,6 +22,9 @@ import (
 	"github.com/planetmesh/planetmesh/internal/version"
 )
 
+// MaxWarnings is how many warnings are printed at a time. The results have all warnings.
+const MaxWarnings = 10
+
 // Runner runs one experiment.
 type Runner struct {
 	Client     *kubectl.Client
@@ -162,7 +165,7 @@ func (r *Runner) runOne(ctx context.Context, c cluster, record results.Record) e
 	if err := r.checkImages(record); err != nil {
 		return err
 	}
-	if err := r.Directory.Finish(record); err != nil {
+	if err := r.Directory.Finish(&record); err != nil {
 		return err
 	}
 	r.printResult(record)
@@ -228,15 +231,7 @@ func (r *Runner) printResult(record results.Record) {
 		parts = append(parts, fmt.Sprintf("pairs within tolerance %d/%d", within, total))
 	}
 	r.printf("  %s", strings.Join(parts, ", "))
-	status := record.Planet
-	if status == nil {
-		return
-	}
-	if record.Degraded() {
-		r.printf("  warning: the Planet was not in effect for the whole run: %s %s", record.PlanetState(), status.Message)
-	}
-	if len(status.SlowPairs) > 0 {
-		p := status.SlowPairs[0]
-		r.printf("  warning: the real path of %d pairs is slower than the target, such as %s to %s: %.1f ms, not %.1f ms", status.SlowPairCount, p.From, p.To, p.MeasuredMs, p.TargetMs)
+	for _, w := range record.Warnings[:min(len(record.Warnings), MaxWarnings)] {
+		r.printf("  warning: %s", w.Message)
 	}
 }

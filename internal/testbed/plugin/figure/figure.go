@@ -1,0 +1,206 @@
+// Package figure draws the figures of a report as SVG and PDF, with gonum/plot.
+package figure
+
+import (
+	"bytes"
+	"cmp"
+	"image/color"
+	"math"
+	"strconv"
+
+	"gonum.org/v1/plot"
+	"gonum.org/v1/plot/font"
+	"gonum.org/v1/plot/plotter"
+	"gonum.org/v1/plot/vg"
+	"gonum.org/v1/plot/vg/draw"
+	"gonum.org/v1/plot/vg/vgpdf"
+	"gonum.org/v1/plot/vg/vgsvg"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+)
+
+// Figure is a line chart. Its texts may come from users.
+type Figure struct {
+	Title string
+	X, Y  Axis
+	Lines []Line
+	Spans []Span
+}
+
+// Axis is an axis of a Figure. A linear axis without Ticks includes zero.
+type Axis struct {
+	Label string
+	Ticks plot.ConstantTicks // none: round numbers
+	Log   bool               // the axis is logarithmic if its values are positive and span more than a factor of 30
+}
+
+// Line is a data series. Lines of one name share an entry of the legend, and a line without a name has no entry.
+type Line struct {
+	Name            string
+	Colour          int
+	Dashed, Markers bool
+	Scatter         bool // markers without a line
+	plotter.XYs
+	plotter.YErrors // none, or the error bar of each point
+}
+
+// Add appends a point.
+func (l *Line) Add(x, y float64) { l.XYs = append(l.XYs, plotter.XY{X: x, Y: y}) }
+
+// Span marks a range of the x axis. The part outside the range of the lines is not drawn.
+type Span struct {
+	Name     string
+	From, To float64
+}
+
+// palette is that of Okabe and Ito, which suits colour-blind readers.
+var palette = []color.NRGBA{{0, 114, 178, 255}, {213, 94, 0, 255}, {0, 158, 115, 255}, {204, 121, 167, 255}, {0, 0, 0, 255}, {230, 159, 0, 255}, {86, 180, 233, 255}}
+
+// Colours is the number of lines that differ in colour.
+const Colours = 7
+
+// Render returns the figure as SVG and as PDF. The legend is beside the axes, so that it covers no data.
+func (f Figure) Render() (svg, pdf []byte, err error) {
+	const width, height, margin = 360, 230, 6 // points
+	p, legend := plot.New(), plot.NewLegend()
+	sans := font.Font{Typeface: "Liberation", Variant: "Sans", Size: 10}
+	p.Title.Text, p.Title.TextStyle.Font, p.Title.Padding = label(f.Title, 75), sans, margin
+	legend.TextStyle.Font, legend.Top, legend.Left, legend.Padding = font.From(sans, 9), true, true, 2
+	named := map[string]bool{}
+	addEntry := func(name string, thumbnails ...plot.Thumbnailer) {
+		if name != "" && !named[name] {
+			named[name] = true
+			legend.Add(label(name, 60), thumbnails...)
+		}
+	}
+	colours := map[string]int{}
+	for _, s := range f.Spans {
+		colours[s.Name] = cmp.Or(colours[s.Name], len(colours)+1)
+		b := band{s, palette[(colours[s.Name]+3)%Colours]}
+		if p.Add(b); colours[s.Name] <= Colours {
+			addEntry(s.Name, b)
+		}
+	}
+	p.Add(&plotter.Grid{Horizontal: draw.LineStyle{Color: color.Gray{210}, Width: 0.3}})
+	for _, l := range f.Lines {
+		if len(l.XYs) == 0 {
+			continue
+		}
+		line, markers, err := plotter.NewLinePoints(l.XYs)
+		if err != nil {
+			return nil, nil, err
+		}
+		line.Color, line.Width = palette[l.Colour%Colours], 1.2
+		markers.Color, markers.Shape, markers.Radius = line.Color, draw.CircleGlyph{}, 2
+		if l.Dashed {
+			line.Dashes, line.Width, markers.Shape = []vg.Length{3, 2}, 0.8, draw.RingGlyph{}
+		}
+		if l.Scatter {
+			line.Width = 0
+		}
+		if p.Add(line); l.Markers || l.Scatter || len(l.XYs) == 1 {
+			p.Add(markers)
+			addEntry(l.Name, line, markers)
+		}
+		addEntry(l.Name, line)
+		if len(l.YErrors) > 0 {
+			bars, err := plotter.NewYErrorBars(l)
+			if err != nil {
+				return nil, nil, err
+			}
+			bars.Color = line.Color
+			p.Add(bars)
+		}
+	}
+	f.X.apply(&p.X, sans)
+	f.Y.apply(&p.Y, sans)
+	box := legend.Rectangle(draw.Canvas{}).Size()
+	w, h := width+1.2*box.X+3*margin, max(height, box.Y+6*margin) // a viewer may substitute a wider font
+	svgCanvas, pdfCanvas := vgsvg.New(w, h), vgpdf.New(w, h)
+	for _, canvas := range []vg.CanvasSizer{svgCanvas, latin1{pdfCanvas}} {
+		c := draw.New(canvas)
+		c.SetColor(color.White)
+		c.Fill(c.Path())
+		p.Draw(draw.Crop(c, margin, width-w, margin, -margin))
+		legend.Draw(draw.Crop(c, width+2*margin, 0, 0, -4*margin))
+	}
+	var svgText, pdfText bytes.Buffer
+	_, svgErr := svgCanvas.WriteTo(&svgText)
+	_, pdfErr := pdfCanvas.WriteTo(&pdfText)
+	// Arial and Helvetica have the metrics of Liberation Sans, which the reader may not have installed.
+	const family = `style="font-family:Liberation Sans`
+	return bytes.ReplaceAll(svgText.Bytes(), []byte(family), []byte(family+",Arial,Helvetica,sans-serif")), pdfText.Bytes(), cmp.Or(svgErr, pdfErr)
+}
+
+// apply sets the text, range and scale of an axis that has its data.
+func (a Axis) apply(to *plot.Axis, f font.Font) {
+	to.Label.Text, to.Label.TextStyle.Font, to.Tick.Label.Font = label(a.Label, 50), f, font.From(f, 9)
+	if to.Label.Padding = 4; to.Min > to.Max { // no data
+		to.Min, to.Max = 0, 1
+	}
+	var ticker plot.Ticker = plot.DefaultTicks{}
+	switch {
+	case len(a.Ticks) > 0:
+		pad := cmp.Or((to.Max-to.Min)/20, max(1, math.Abs(to.Max)/20))
+		to.Min, to.Max, ticker = to.Min-pad, to.Max+pad, a.Ticks
+	case a.Log && to.Min > 1e-9 && to.Max > 30*to.Min:
+		to.Min, to.Max, to.Scale, ticker = to.Min/1.2, to.Max*1.2, plot.LogScale{}, plot.LogTicks{}
+	default:
+		if to.Min, to.Max = min(0, to.Min*1.05), max(0, to.Max*1.05); to.Max-to.Min < 1e-12 {
+			to.Max = 1
+		}
+	}
+	var ticks plot.ConstantTicks
+	for _, t := range ticker.Ticks(to.Min, to.Max) {
+		// A logarithmic axis of a few decades needs labels at 2 and 5 too.
+		digit := strconv.FormatFloat(t.Value, 'e', 0, 64)[0]
+		if len(a.Ticks) == 0 && (!t.IsMinor() || to.Scale == plot.LogScale{} && to.Max < 1000*to.Min && (digit == '2' || digit == '5')) {
+			t.Label = strconv.FormatFloat(t.Value, 'g', 6, 64)
+		}
+		ticks = append(ticks, plot.Tick{Value: t.Value, Label: label(t.Label, 20)})
+	}
+	to.Tick.Marker = ticks
+}
+
+// label returns at most limit characters, none of which XML forbids.
+func label(text string, limit int) string {
+	runes := []rune(cli.Plain(text))
+	if len(runes) > limit {
+		return string(runes[:limit-3]) + "..."
+	}
+	return string(runes)
+}
+
+// band draws a Span: a shaded range, with a line at its beginning.
+type band struct {
+	Span
+	colour color.NRGBA
+}
+
+func (b band) Plot(c draw.Canvas, p *plot.Plot) {
+	if x, _ := p.Transforms(&c); b.To >= p.X.Min && b.From <= p.X.Max {
+		b.draw(c, x(max(b.From, p.X.Min)), x(min(b.To, p.X.Max)))
+	}
+}
+
+func (b band) Thumbnail(c *draw.Canvas) { b.draw(*c, c.Min.X, c.X(min(1, 1e9*(b.To-b.From)))) }
+
+func (b band) draw(c draw.Canvas, from, to vg.Length) {
+	tint := color.NRGBA{215 + b.colour.R/7, 215 + b.colour.G/7, 215 + b.colour.B/7, 255} // vgpdf changes transparent colours
+	c.FillPolygon(tint, []vg.Point{{X: from, Y: c.Min.Y}, {X: to, Y: c.Min.Y}, {X: to, Y: c.Max.Y}, {X: from, Y: c.Max.Y}})
+	c.StrokeLine2(draw.LineStyle{Color: b.colour, Width: 0.7}, from, c.Min.Y, from, c.Max.Y)
+}
+
+// latin1 encodes text for vgpdf, which writes the bytes of UTF-8 with a font in Windows-1252.
+type latin1 struct{ *vgpdf.Canvas }
+
+func (c latin1) FillString(f font.Face, at vg.Point, text string) {
+	var encoded []byte
+	for _, r := range text {
+		if r > 0xff {
+			r = '?'
+		}
+		encoded = append(encoded, byte(r))
+	}
+	c.Canvas.FillString(f, at, string(encoded))
+}

@@ -1,0 +1,29 @@
+package figure
+
+import (
+	"bytes"
+	"encoding/xml"
+	"testing"
+)
+
+// gonum/plot panics for an empty range, and for a logarithmic axis that includes zero.
+func FuzzRender(f *testing.F) {
+	for _, v := range [][2]float64{{0, 0}, {1, 1}, {-1e99, -1e99}, {1e-320, 2e-320}, {0, 1e120}, {1e-8, 1e120}, {-5, 5}, {1e15, 1e15 + 1}} {
+		f.Add("<a>\x00\xff\uFFFE", v[0], v[1])
+	}
+	f.Fuzz(func(t *testing.T, text string, a, b float64) {
+		if !(max(a, -a, b, -b) <= 1e125) {
+			return // package results admits no larger values
+		}
+		l := Line{Name: text}
+		l.Add(a, b)
+		l.Add(b, a)
+		svg, pdf, err := Figure{Title: text, X: Axis{Label: text, Log: true}, Lines: []Line{l, {}}, Spans: []Span{{text, a, b}}}.Render()
+		if err == nil {
+			err = xml.Unmarshal(svg, new(struct{}))
+		}
+		if err != nil || bytes.Contains(svg, []byte(`"NaN`)) || !bytes.HasPrefix(pdf, []byte("%PDF-")) {
+			t.Errorf("%v: %s", err, svg)
+		}
+	})
+}

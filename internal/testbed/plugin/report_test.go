@@ -1,0 +1,168 @@
+package plugin
+
+import (
+	"archive/tar"
+	"compress/gzip"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+)
+
+// partitioned is the experiment with a timeline, and with further keys in its spec.
+func partitioned(keys string) []byte {
+	return []byte(strings.Replace(experiment, "  runs: 2\n", "  runs: 2\n"+keys, 1) + `---
+{apiVersion: planetmesh.io/v1alpha1, kind: Planet, metadata: {name: test}, spec: {
+  partitions: [{at: 30s, for: 10s, sites: [a]}, {at: 1h, sites: [b]}], links: [{at: 45s, from: b, to: c, delay: 60ms}]}}
+`)
+}
+
+// commits are ten samples a second for 50 s: 900 ms in the first ten seconds, 321 ms in the partition, and else 121 ms.
+func commits(start time.Time) string {
+	var b strings.Builder
+	for i := range 500 {
+		value := map[int]int{0: 900, 3: 321}[i/100]
+		fmt.Fprintf(&b, "commit_ms,%d,%.3f\n", max(value, 121), float64(start.UnixMilli())/1000+float64(i/10)+0.5)
+	}
+	return b.String()
+}
+
+func TestSummaryShowsTheTail(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := newCluster()
+		c.metrics = strings.Repeat("latency_ms,10\n", 98) + "latency_ms,5000\nlatency_ms,5000\n"
+		if out := mustExit(t.Context(), t, c, 0, "run test.yaml --set pods=2"); !strings.Contains(out, "5000") || strings.Contains(out, "warning") {
+			t.Errorf("got %s", out)
+		}
+		mustHave(t, "test-results/statistics.csv", "2,latency_ms,p95,2,10,0,10,10\n2,latency_ms,p99,2,5000,0,5000,5000\n")
+	})
+}
+
+func TestSamplesWithTimesGiveRatesAndSeries(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := newCluster()
+		c.samples = commits
+		must(t, os.WriteFile("test.yaml", partitioned(""), 0o644))
+		mustRun(t, c, "test.yaml --set pods=2")
+		mustHave(t, "test-results/run-statistics.csv", "2,1,commit_ms,p99,900\n")
+		// Another warm-up needs no further run.
+		must(t, os.WriteFile("test.yaml", partitioned("  warmUp: 10s\n"), 0o644))
+		if s := mustRun(t, c, "test.yaml --set pods=2"); s.Resumed != 2 || s.Results[0].Mean != 171 {
+			t.Errorf("got %+v", s)
+		}
+		for name, wants := range map[string][]string{
+			"run-statistics.csv":                  {"2,1,commit_ms,p50,121\n", "2,1,commit_ms,p99,321\n", "2,1,commit_ms,count,800\n", "2,1,commit_ms,rate,20\n"},
+			"samples.csv":                         {"pods,run,pod,location,metric,at_seconds,value,warm_up\n2,1,app-0,a,commit_ms,0.5,900,true\n", "2,2,app-1,b,commit_ms,30.5,321,false\n"},
+			"plot.pdf":                            {"%PDF-"},
+			"events.csv":                          {"2,1,30,10,partition,a\n2,1,45,0,link change,\n2,2,30"},
+			"runs/001-001/run.json":               {`"p99": 321`},
+			"figures/commit_ms-time-001.svg":      {">partition a<", ">warm-up<", ">link change<"},
+			"figures/commit_ms-time-001-rate.pdf": {"%PDF-"},
+			"figures/commit_ms-cdf.svg":           {"<svg"},
+			"figures/network.pdf":                 {"%PDF-"},
+			"report.html":                         {">partition a<", "CDF of commit_ms", "Target RTT"},
+		} {
+			for _, want := range wants {
+				mustHave(t, "test-results/"+name, want)
+			}
+		}
+	})
+}
+
+func TestWhatIsSkippedOrSuspectIsNamed(t *testing.T) {
+	for want, change := range map[string]func(*fakeCluster){
+		`pod app-1: metrics.csv:2: "latency_ms,2" has no line end`: func(c *fakeCluster) { c.metrics = "latency_ms,20\nlatency_ms,2" },
+		`pod app-0: metrics.csv:2: "latency_ms,NaN"`:               func(c *fakeCluster) { c.metrics = "latency_ms,10\nlatency_ms,NaN\nlatency_ms,30\n" },
+		"pod app-0: planet-rtt.csv: line 1":                        func(c *fakeCluster) { c.damage = "10.0.0.1,17\n" },
+		"container app restarted 1 times, last after OOMKilled":    func(c *fakeCluster) { c.oomKills = 1 },
+		"node node01: 35231 were dropped":                          func(c *fakeCluster) { c.problem = "35231 were dropped" },
+		"1 of 1 pairs of pods":                                     func(c *fakeCluster) { c.rtt *= 2 },
+	} {
+		inDirectory(t, func(t *testing.T) {
+			c := newCluster()
+			change(c)
+			if s := mustRun(t, c, "test.yaml --set pods=2 --runs 1", want); s.Results[0].Mean != 20 || s.Pairs != 1 {
+				t.Errorf("%s: got %+v", want, s)
+			}
+			if out := mustExit(t.Context(), t, newCluster(), 0, "run test.yaml --set pods=2"); !strings.Contains(out, want) || strings.Contains(out, "001-002") {
+				t.Errorf("want %q for the first run only in %s", want, out)
+			}
+			mustHave(t, "test-results/warnings.csv", strings.ReplaceAll(want, `"`, `""`))
+			mustHave(t, "test-results/report.html", strings.ReplaceAll(want, `"`, "&#34;"))
+		})
+	}
+}
+
+func TestMissingMetricsAndFilesAreNamed(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := newCluster()
+		mustRun(t, c, "test.yaml --set pods=2 --runs 1")
+		must(t, os.RemoveAll("test-results/runs/001-001/pods/app-1"))
+		c.metrics = ""
+		if s := mustRun(t, c, "test.yaml --set pods=2"); s.Results[0].Mean != 20 {
+			t.Errorf("got %+v", s)
+		}
+		mustHave(t, "test-results/warnings.csv", "2,1,data,\"pod app-1: metrics.csv was deleted")
+		mustHave(t, "test-results/warnings.csv", "2,2,data,\"the run has no sample of latency_ms")
+	})
+}
+
+func TestConfidenceIntervalsJudgeAReplay(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		// cluster gives each run, which has two pods, the next of the values.
+		cluster := func(values ...int) *fakeCluster {
+			c, calls := newCluster(), 0
+			c.samples = func(time.Time) string {
+				calls++
+				return fmt.Sprintf("election_ms,%d\n", values[(calls-1)/2])
+			}
+			return c
+		}
+		archive, ctx := mustRun(t, cluster(70, 100, 130), "test.yaml --set pods=2 --runs 3").Archive, t.Context()
+		mustHave(t, "test-results/statistics.csv", "2,election_ms,mean,3,100,74.52413135,70,130\n")
+		mustExit(ctx, t, cluster(99, 129, 159), 3, "run --tolerance 10 "+archive, "29.0 %")
+		if out := mustExit(ctx, t, cluster(), 0, "run --significant "+archive); !strings.Contains(out, "consistent") {
+			t.Errorf("got %s", out)
+		}
+		mustExit(ctx, t, cluster(299, 300, 301), 3, "run --significant --out far "+archive, "election_ms", "significant")
+		mustHave(t, "far/comparison.csv", ",differs\n")
+		mustExit(ctx, t, cluster(), 0, "run --significant --tolerance 150 --out far "+archive)
+		mustExit(ctx, t, cluster(), 2, "run --significant --runs 1 "+archive, "at least two runs")
+		mustExit(ctx, t, cluster(), 2, "run --significant test.yaml", "for archives")
+	})
+}
+
+// Release 0.3.0 wrote testdata/0.3.0 with the fake cluster. It read the cut-off last line of "250, 250, 2" as a value.
+func TestResultsOfRelease030AreResumedAndReplayed(t *testing.T) {
+	old, err := filepath.Abs("testdata/0.3.0")
+	must(t, err)
+	inDirectory(t, func(t *testing.T) {
+		must(t, os.CopyFS("test", os.DirFS(old)))
+		f, err := os.Open("test/test.tar.gz")
+		must(t, err)
+		defer f.Close()
+		unzipped, err := gzip.NewReader(f)
+		must(t, err)
+		r := tar.NewReader(unzipped)
+		for h, err := r.Next(); err == nil; h, err = r.Next() {
+			text, err := io.ReadAll(r)
+			must(t, err)
+			must(t, os.MkdirAll(filepath.Dir(h.Name), 0o755))
+			must(t, os.WriteFile(h.Name, text, 0o644))
+		}
+		c := newCluster()
+		c.metrics = "latency_ms,250\nlatency_ms,250\nlatency_ms,2\n"
+		if s := mustRun(t, c, "test/test.tar.gz --tolerance 0.001 --significant"); len(s.Replay.Results) != 1 {
+			t.Errorf("got %+v", s.Replay)
+		}
+		c.metrics = "latency_ms,250\n"
+		if s := mustRun(t, c, "test.yaml --set pods=2 --runs 3 --out test"); s.Resumed != 2 || s.Results[0].Min != 250 {
+			t.Errorf("got %+v", s)
+		}
+		mustHave(t, "test/statistics.csv", "2,latency_ms,p50,3,250,")
+		mustHave(t, "test/warnings.csv", "has no line end")
+	})
+}

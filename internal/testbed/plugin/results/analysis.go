@@ -1,0 +1,195 @@
+package results
+
+import (
+	"errors"
+	"io/fs"
+	"maps"
+	"math"
+	"path"
+	"slices"
+	"time"
+
+	"gonum.org/v1/gonum/stat"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+// Statistic names a value that sums up the samples of one metric in one run, over all pods and after the warm-up.
+type Statistic string
+
+// The statistics. Percentiles are samples, by the nearest-rank method. Rates need samples with times.
+const (
+	Mean    Statistic = "mean"
+	P50     Statistic = "p50"
+	P95     Statistic = "p95"
+	P99     Statistic = "p99"
+	Min     Statistic = "min"
+	Max     Statistic = "max"
+	Count   Statistic = "count"
+	Rate    Statistic = "rate"     // samples per second
+	SumRate Statistic = "sum_rate" // the sum of the values per second
+)
+
+// Statistics lists all statistics, with Mean first.
+var Statistics = []Statistic{Mean, P50, P95, P99, Min, Max, Count, Rate, SumRate}
+
+const (
+	cdfSteps    = 200
+	seriesSteps = 120        // intervals of a time series, unless they would be shorter than a second
+	untimed     = 1 << 30    // the interval of samples without a time
+	maxSamples  = 50_000_000 // of one run, which are in memory together
+	timeSlack   = 3600       // seconds by which a sample may be outside its run: clocks differ, and servers run until they are collected
+)
+
+// profile is what the figures need of one metric in one run.
+type profile struct {
+	count     int
+	quantiles []float64 // at 1/cdfSteps, 2/cdfSteps and so on up to 1
+	series    []interval
+}
+
+// interval sums up the samples in a period of the timeline.
+type interval struct{ from, seconds, rate, p50, p99 float64 }
+
+// distribution holds the samples of one metric in one run.
+type distribution struct {
+	intervals   map[int][]float64 // the warm-up ends where interval 0 begins
+	first, last float64           // the times of the samples after the warm-up
+	count, sum  float64           // of the samples that count towards the rates
+}
+
+// podSamples sums up the samples that one pod wrote of one metric.
+type podSamples struct {
+	Metric
+	*distribution
+	// A pod's earliest samples only begin the time over which rates are measured.
+	earliest, earliestCount, earliestSum float64
+}
+
+func (p *podSamples) addTimed(s sample) {
+	if s.at < p.earliest {
+		p.count, p.sum = p.count+p.earliestCount, p.sum+p.earliestSum
+		p.earliest, p.earliestCount, p.earliestSum = s.at, 0, 0
+	}
+	if s.at == p.earliest {
+		p.earliestCount, p.earliestSum = p.earliestCount+1, p.earliestSum+s.value
+	} else {
+		p.count, p.sum = p.count+1, p.sum+s.value
+	}
+	p.first, p.last = min(p.first, s.at), max(p.last, s.at)
+}
+
+// analyse computes the metrics, statistics and warnings of a run from the files in its directory, and passes each
+// sample to each. If the user has deleted such a file, the record keeps its results.
+func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map[string]profile, error) {
+	file := func(p Pod) string { return path.Join(dir, "pods", p.Name, "outputs", sidecar.MetricsFile) }
+	for _, p := range r.Pods {
+		if _, err := d.root.Stat(file(p)); len(p.Metrics) > 0 && errors.Is(err, fs.ErrNotExist) {
+			r.warn(ReasonData, "pod %s: %s was deleted, so the run keeps its earlier statistics, and has no samples or figures", p.Name, sidecar.MetricsFile)
+			return nil, nil
+		}
+	}
+	r.Warnings, r.Statistics = nil, map[string]map[Statistic]float64{}
+	r.warnOfCluster()
+	maps.DeleteFunc(r.Metrics, func(name string, _ float64) bool { return !isTiming(name) })
+	unix := func(t time.Time) float64 { return float64(t.UnixMicro()) / 1e6 }
+	reader := sampleReader{origin: unix(r.Origin()), earliest: unix(r.Started) - timeSlack, latest: unix(r.Started) + r.Metrics[Seconds] + timeSlack}
+	warmUp, width := d.warmUp.Seconds(), max(1, math.Ceil(r.Metrics[Seconds]/seriesSteps))
+	all, means, total, timed := map[string]*distribution{}, map[string]Metric{}, 0, false
+	for i := range r.Pods {
+		pod, own := &r.Pods[i], map[string]*podSamples{}
+		f, err := d.root.Open(file(*pod))
+		if errors.Is(err, fs.ErrNotExist) {
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+		reader.running = pod.Running
+		skipped, err := reader.read(f, func(s sample) {
+			if total++; total > maxSamples {
+				return
+			}
+			p, index := own[s.metric], untimed
+			if p == nil {
+				if all[s.metric] == nil {
+					all[s.metric] = &distribution{intervals: map[int][]float64{}, first: math.Inf(1), last: math.Inf(-1)}
+				}
+				p = &podSamples{distribution: all[s.metric], earliest: math.Inf(1)}
+				own[s.metric] = p
+			}
+			if s.timed {
+				index, timed = int(math.Floor((s.at-warmUp)/width)), true
+			}
+			p.intervals[index] = append(p.intervals[index], s.value)
+			if each(pod, s); d.inWarmUp(s) {
+				return
+			}
+			if p.Metric = p.Add(1, s.value); s.timed {
+				p.addTimed(s)
+			}
+		})
+		if err := errors.Join(err, f.Close()); err != nil {
+			return nil, err
+		}
+		for _, message := range skipped {
+			r.warn(ReasonData, "pod %s: %s (skipped)", pod.Name, message)
+		}
+		pod.Metrics = map[string]Metric{}
+		for name, p := range own {
+			if p.Count > 0 {
+				pod.Metrics[name], means[name] = p.Metric, means[name].Add(p.Count, p.Mean)
+			}
+		}
+	}
+	if total > maxSamples {
+		r.warn(ReasonData, "the last %d samples are skipped; want at most %d in a run", total-maxSamples, maxSamples)
+	}
+	if warmUp > 0 && total > 0 && !timed {
+		r.warn(ReasonData, "spec.warmUp has no effect, because no sample has a time; write lines NAME,NUMBER,UNIX_TIME")
+	}
+	profiles := map[string]profile{}
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		p, statistics := all[name].reduce(warmUp, width, means[name].Count)
+		if profiles[name] = p; p.count == 0 {
+			r.warn(ReasonData, "all samples of %s are in the warm-up; shorten spec.warmUp", name)
+			continue
+		}
+		r.Metrics[name], r.Statistics[name] = means[name].Mean, statistics
+	}
+	return profiles, nil
+}
+
+// inWarmUp reports whether a sample stays out of the statistics. Without a warm-up, samples before the timeline count.
+func (d *Directory) inWarmUp(s sample) bool {
+	return s.timed && d.warmUp > 0 && s.at < d.warmUp.Seconds()
+}
+
+// reduce returns the profile, and the statistics other than the mean of the count samples after the warm-up.
+func (d *distribution) reduce(warmUp, width float64, count int) (profile, map[Statistic]float64) {
+	p, values := profile{count: count}, make([]float64, 0, count)
+	for _, index := range slices.Sorted(maps.Keys(d.intervals)) {
+		part := d.intervals[index]
+		if index != untimed {
+			slices.Sort(part)
+			p.series = append(p.series, interval{warmUp + float64(index)*width, width, float64(len(part)) / width,
+				stat.Quantile(0.5, stat.Empirical, part, nil), stat.Quantile(0.99, stat.Empirical, part, nil)})
+		}
+		if index >= 0 || warmUp == 0 {
+			values = append(values, part...)
+		}
+	}
+	if count == 0 {
+		return p, nil
+	}
+	slices.Sort(values)
+	// stat.Quantile takes linear time, which is too slow for so many quantiles.
+	for i := range int64(cdfSteps) {
+		p.quantiles = append(p.quantiles, values[((i+1)*int64(count)-1)/cdfSteps])
+	}
+	quantile := func(q float64) float64 { return p.quantiles[int(q*cdfSteps+0.5)-1] }
+	statistics := map[Statistic]float64{P50: quantile(0.5), P95: quantile(0.95), P99: quantile(0.99), Min: values[0], Max: values[count-1], Count: float64(count)}
+	if d.count > 0 {
+		statistics[Rate], statistics[SumRate] = d.count/(d.last-d.first), d.sum/(d.last-d.first)
+	}
+	return p, statistics
+}

@@ -1,0 +1,171 @@
+package results
+
+import (
+	"bytes"
+	"cmp"
+	_ "embed" // for the template
+	"fmt"
+	"html/template"
+	"io"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/figure"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
+)
+
+// ReportFile is the name of the report in a Directory.
+const ReportFile = "report.html"
+
+//go:embed report.html
+var pageText string
+
+// Limits of report.html, which its text repeats. The CSV files have all results.
+const (
+	maxDrawnMetrics = 12
+	maxRows         = 200
+)
+
+// section is a heading of report.html, with a table and figures.
+type section struct {
+	Title, Text string
+	Rows        [][]string // the first row has the names of the columns
+	Figures     []pageFigure
+}
+
+type pageFigure struct {
+	Name string
+	SVG  template.HTML
+}
+
+func short(v *float64) string {
+	if v == nil {
+		return "-"
+	}
+	return fmt.Sprintf("%.5g", *v)
+}
+
+// Rows returns a table for people, with a row for each mean. Each further statistic follows its mean in summaries, and
+// has a column if it is one of columns.
+func Rows(summaries []Summary, columns ...Statistic) [][]string {
+	rows := [][]string{{"METRIC", "PARAMETERS", "RUNS", "MEAN", "MIN", "MAX", "MARGIN"}}
+	for _, c := range columns {
+		rows[0] = append(rows[0], strings.ToUpper(strings.Replace(string(c), "max", "p100", 1)))
+	}
+	for _, s := range summaries {
+		if s.Statistic == Mean {
+			row := []string{s.Metric, cmp.Or(s.Parameters.String(), "-"), fmt.Sprint(s.Runs), short(&s.Mean), short(&s.Min), short(&s.Max), short(s.Margin)}
+			rows = append(rows, append(row, slices.Repeat([]string{"-"}, len(columns))...))
+		} else if i := slices.Index(columns, s.Statistic); i >= 0 {
+			cell := &rows[len(rows)-1][len(rows[0])-len(columns)+i]
+			if *cell = short(&s.Mean); s.Margin != nil {
+				*cell += fmt.Sprintf("±%.3g", *s.Margin)
+			}
+		}
+	}
+	return rows
+}
+
+// Rows returns a table of the comparison for people.
+func (c *Comparison) Rows() [][]string {
+	rows := [][]string{{"METRIC", "PARAMETERS", "ARCHIVE", "REPLAY", "DEVIATION", "MARGIN", "VERDICT"}}
+	for _, d := range c.All() {
+		rows = append(rows, []string{strings.TrimSuffix(d.Metric+" "+string(d.Statistic), " mean"), cmp.Or(d.Parameters.String(), "-"),
+			short(&d.Archive), short(d.Replay), fmt.Sprintf("%.1f %%", d.DeviationPercent), short(d.Margin), d.Verdict})
+	}
+	return rows
+}
+
+// writePage writes report.html and its figures, and returns the names of the SVG files.
+func (r *report) writePage() (names []string, err error) {
+	var sections []section
+	add := func(title, text string, rows [][]string, figures map[string]figure.Figure) {
+		if len(rows) > maxRows+1 {
+			text, rows = fmt.Sprintf("%s These are the first %d of %d rows.", text, maxRows, len(rows)-1), rows[:maxRows+1]
+		}
+		s := section{Title: title, Text: text, Rows: rows}
+		for _, name := range slices.Sorted(maps.Keys(figures)) {
+			svg, drawErr := r.writeFigure("figures/"+name, figures[name])
+			_, svg, _ = bytes.Cut(svg, []byte("-->")) // the XML declaration
+			s.Figures, names, err = append(s.Figures, pageFigure{name, template.HTML(svg)}), append(names, "figures/"+name+".svg"), cmp.Or(err, drawErr)
+		}
+		if len(rows)+len(figures) > 0 {
+			sections = append(sections, s)
+		}
+	}
+	warnings, doubtful := [][]string{{"RUN", "PARAMETERS", "REASON", "WARNING"}}, 0
+	for _, run := range r.Records {
+		doubtful += min(1, len(run.Warnings))
+		for _, w := range run.Warnings {
+			warnings = append(warnings, []string{run.Name(), run.Parameters.String(), string(w.Reason), w.Message})
+		}
+	}
+	add("Validity", fmt.Sprintf("%d of %d runs have warnings. All runs count towards the results. The state of the Planet and of its agents is that at the end of each run. "+
+		"CPU throttling and replaced pods are not recorded.", doubtful, len(r.Records)), warnings, nil)
+	if r.original != nil {
+		add("Replay", "The replay differs from the archive if the difference exceeds the margin (Welch's t, 95 % for all rows together). A margin needs two runs on each side.",
+			r.original.Compare(r.Records).Rows(), nil)
+	}
+	add("Results", fmt.Sprintf("Each statistic is computed over the samples of one run, after a warm-up of %v. The table has its mean over the runs, "+
+		"± the margin of the 95 %% confidence interval (Student's t). MIN, MAX and MARGIN belong to MEAN. RATE is samples per second.", r.warmUp),
+		Rows(Summarise(r.Records, Statistics...), P50, P95, P99, Max, Count, Rate), nil)
+	for i, metric := range metricNames(r.Records) {
+		if i < maxDrawnMetrics || metric == r.experiment.Plot.Y {
+			add(metric, "", nil, r.figures(metric))
+		}
+	}
+	if rows, f := network(r.Records); len(rows) > 1 {
+		add("Network", "Each pair of pods gives one median RTT for each setting of its link. The figure has all runs. "+
+			"The table has all pairs outside the tolerance, and then the first run of each combination.", rows, map[string]figure.Figure{"network": f})
+	}
+	if err != nil {
+		return nil, err
+	}
+	return append(names, ReportFile), r.replace(ReportFile, func(w io.Writer) error {
+		return template.Must(template.New("").Parse(pageText)).Execute(w, struct {
+			Name     string
+			Runs     []Record
+			Sections []section
+		}{r.experiment.Name, r.Records, sections})
+	})
+}
+
+// writeFigure writes NAME.svg and NAME.pdf, and returns the SVG.
+func (r *report) writeFigure(name string, f figure.Figure) ([]byte, error) {
+	svg, pdf, err := f.Render()
+	if err != nil {
+		return nil, fmt.Errorf("draw %s: %w", name, err)
+	}
+	return svg, cmp.Or(r.root.MkdirAll("figures", 0o755), r.write(name+".svg", svg), r.write(name+".pdf", pdf))
+}
+
+// network compares the achieved RTTs with their targets. The table has the pairs outside the tolerance, and then the
+// others of each combination's first run.
+func network(records []Record) ([][]string, figure.Figure) {
+	rows, drawn := map[bool][][]string{}, map[[2]int]bool{}
+	lines := []figure.Line{{Name: "target", Colour: 4, Dashed: true}, {Name: "within tolerance", Scatter: true}, {Name: "outside tolerance", Colour: 1, Scatter: true}}
+	lines[0].Add(0, 0)
+	for _, r := range records {
+		for _, p := range r.Network {
+			outside, line := p.Verdict == rtt.Outside, &lines[1]
+			if outside {
+				line = &lines[2]
+			}
+			if outside || r.Repetition == 1 {
+				target, measured := p.Describe()
+				rows[outside] = append(rows[outside], []string{r.Name(), p.From + ", " + p.To, p.FromLocation + ", " + p.ToLocation,
+					fmt.Sprint(p.AtSeconds, " s"), target, measured, fmt.Sprint(p.Lost, "/", p.Sent), string(p.Verdict)})
+			}
+			if at := [2]int{int(2 * p.TargetMs), int(2 * p.RTTMs)}; p.Verdict != rtt.None && !p.Partitioned && p.RTTMs > 0 && !drawn[at] {
+				drawn[at] = true
+				line.Add(p.TargetMs, p.RTTMs)
+				if p.TargetMs > lines[0].XYs[len(lines[0].XYs)-1].X {
+					lines[0].Add(p.TargetMs, p.TargetMs)
+				}
+			}
+		}
+	}
+	return slices.Concat([][]string{{"RUN", "PODS", "SITES", "FROM", "TARGET", "RTT", "LOST", "VERDICT"}}, rows[true], rows[false]),
+		figure.Figure{Title: "Measured and target RTT", X: figure.Axis{Label: "Target RTT (ms)"}, Y: figure.Axis{Label: "Median RTT (ms)"}, Lines: lines}
+}
