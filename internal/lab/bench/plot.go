@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/lab/generated"
-	"github.com/planetmesh/planetmesh/internal/plot"
+	"github.com/planetmesh/planetmesh/internal/lab/plot"
 )
 
 // raw is one measurement as it is kept beside the document.

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/atomicfile"
-	"github.com/planetmesh/planetmesh/internal/plot"
+	"github.com/planetmesh/planetmesh/internal/lab/plot"
 )
 
 // reference are the seconds that the hand-built cluster needed, by milliseconds and containers.

@@ -16,7 +16,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/blocks"
 	"github.com/planetmesh/planetmesh/internal/lab/meshlab"
 	"github.com/planetmesh/planetmesh/internal/lab/netlab"
-	"github.com/planetmesh/planetmesh/internal/plot"
+	"github.com/planetmesh/planetmesh/internal/lab/plot"
 	"github.com/planetmesh/planetmesh/planet"
 )
 

@@ -20,7 +20,7 @@ import (
 	"testing/synctest"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/plot"
+	"github.com/planetmesh/planetmesh/internal/lab/plot"
 )
 
 var (

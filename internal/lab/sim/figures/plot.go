@@ -3,7 +3,7 @@ package figures
 import (
 	"os"
 
-	"github.com/planetmesh/planetmesh/internal/plot"
+	"github.com/planetmesh/planetmesh/internal/lab/plot"
 )
 
 // plotted are the scenarios of the plot.

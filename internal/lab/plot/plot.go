@@ -1,19 +1,16 @@
-// Package plot draws the results of experiments as SVG.
+// Package plot draws the results of benchmarks and simulations as SVG.
 package plot
 
 import (
-	"cmp"
 	"fmt"
 	"math"
 	"os"
-	"slices"
 	"strings"
 )
 
 // Plot is a line chart whose axes include zero.
 type Plot struct {
 	Title, X, Y string
-	Ticks       []Tick // on the x axis; none: round numbers
 	Lines       []Line
 }
 
@@ -102,11 +99,8 @@ func (p Plot) draw(c *canvas) {
 	c.text(left, 20, "font-weight='bold'", p.Title)
 	c.text(left+width/2, top+height+36, middle, p.X)
 	c.text(-top-height/2, 16, middle+" transform='rotate(-90)'", p.Y)
-	xTicks, yTicks, margin := p.axis(0), p.axis(1), 0.0
-	if len(p.Ticks) > 0 {
-		xTicks, margin = slices.SortedFunc(slices.Values(p.Ticks), func(a, b Tick) int { return cmp.Compare(a.At, b.At) }), 30
-	}
-	x := func(v float64) float64 { return left + margin + share(xTicks, v)*(width-2*margin) }
+	xTicks, yTicks := p.axis(0), p.axis(1)
+	x := func(v float64) float64 { return left + share(xTicks, v)*width }
 	y := func(v float64) float64 { return top + height - share(yTicks, v)*height }
 	free := 0.0 // where the last label ends
 	for _, t := range xTicks {
