@@ -1,8 +1,33 @@
 package cli
 
+import (
+	"io"
+
+	"github.com/spf13/cobra"
+)
+
 // IsTerminal reports whether stream (a reader or writer) is a terminal, so that colours and redrawn lines make sense.
 // What is not an open file is not a terminal, and neither is /dev/null.
 func IsTerminal(stream any) bool {
 	f, ok := stream.(interface{ Fd() uintptr })
 	return ok && isTerminal(f.Fd())
+}
+
+// AwaitInput runs read on standard input, and returns early at Ctrl-C.
+func AwaitInput[T any](cmd *cobra.Command, read func(io.Reader) (T, error)) (none T, _ error) {
+	type answer struct {
+		value T
+		err   error
+	}
+	in, answered := cmd.InOrStdin(), make(chan answer, 1)
+	go func() { // ends with the input, or with the process after an interrupt
+		value, err := read(in)
+		answered <- answer{value, err}
+	}()
+	select {
+	case a := <-answered:
+		return a.value, a.err
+	case <-cmd.Context().Done():
+		return none, cmd.Context().Err()
+	}
 }

@@ -11,6 +11,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/dataset"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
 	"github.com/planetmesh/planetmesh/internal/version"
 )
@@ -41,7 +42,7 @@ Exit codes: 0 success, 1 failure, 2 wrong command line, 3 the result of rtt or o
 	flags.StringVar(&c.options.Kubeconfig, "kubeconfig", "", "the kubeconfig `FILE`, as for kubectl")
 	flags.StringVar(&c.options.Context, "context", "", "the kubeconfig's context `NAME`")
 	flags.StringVarP(&c.options.Namespace, "namespace", "n", "", "the `NAMESPACE` (default: that of the context)")
-	root.AddCommand(newRun(c), newClean(c), newRTT(c), newInstall(c), newUninstall(c))
+	root.AddCommand(newRun(c), newClean(c), newRTT(c), dataset.ImportCommand("kubectl planet"), newInstall(c), newUninstall(c))
 	return root
 }
 

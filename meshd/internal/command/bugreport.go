@@ -83,7 +83,7 @@ each by the same pseudonym in all files; addresses of one subnet stay in one sub
 func collect(cmd *cobra.Command, p *paths, log string) (*bugreport.Report, error) {
 	ctx, r := cmd.Context(), bugreport.New()
 	if log == stdio {
-		text, err := awaitInput(cmd, bugreport.ReadText)
+		text, err := cli.AwaitInput(cmd, bugreport.ReadText)
 		if err != nil {
 			return nil, err
 		}

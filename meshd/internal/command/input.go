@@ -20,7 +20,7 @@ const stdio = "-"
 // readInput reads the text of a file that the user has named, or of standard input for "-". Every error names it.
 func readInput(cmd *cobra.Command, file string, limit int) (text []byte, err error) {
 	if file == stdio {
-		text, err = awaitInput(cmd, func(in io.Reader) ([]byte, error) { return plaintext.Read(in, limit) })
+		text, err = cli.AwaitInput(cmd, func(in io.Reader) ([]byte, error) { return plaintext.Read(in, limit) })
 	} else {
 		text, err = plaintext.ReadFile(file, limit)
 	}

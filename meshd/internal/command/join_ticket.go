@@ -25,7 +25,7 @@ func readTicket(cmd *cobra.Command) (overlay.Ticket, error) {
 	if asked {
 		fmt.Fprintln(cmd.ErrOrStderr(), "paste the ticket, from pm1- to its end, and press Enter (three times to give up):")
 	}
-	return awaitInput(cmd, func(in io.Reader) (overlay.Ticket, error) {
+	return cli.AwaitInput(cmd, func(in io.Reader) (overlay.Ticket, error) {
 		return findTicket(in, asked, func(missing error) { fmt.Fprintf(cmd.ErrOrStderr(), "not yet: %v\n", missing) })
 	})
 }

@@ -5,16 +5,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"time"
 
 	"github.com/spf13/cobra"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
-	"github.com/planetmesh/planetmesh/internal/outfile"
+	"github.com/planetmesh/planetmesh/internal/dataset"
 	"github.com/planetmesh/planetmesh/meshd/internal/ctl"
-	"github.com/planetmesh/planetmesh/meshd/internal/dataset"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -25,7 +23,7 @@ func newPlanet() *cobra.Command {
 		Long: `A planet file describes the links between sites, for meshd impair. These commands need neither a
 gateway nor root.`,
 	}
-	cmd.AddCommand(newPlanetImport(), newPlanetShow(), newPlanetExport())
+	cmd.AddCommand(dataset.ImportCommand("meshd planet"), newPlanetShow(), newPlanetExport())
 	return cmd
 }
 
@@ -67,43 +65,6 @@ func renamed(p *planet.Planet, names map[string]string) (*planet.Planet, error) 
 		return nil, cli.Usage(fmt.Errorf("--rename: %w", err))
 	}
 	return p, nil
-}
-
-// mayWrite refuses an output file that exists, unless --force was given.
-func mayWrite(file string, force bool) error {
-	if file == stdio {
-		return nil
-	}
-	if _, err := os.Lstat(file); err == nil && !force {
-		return cli.Hint(fmt.Errorf("%s exists", file), "--force replaces it")
-	}
-	return outfile.Check(file, isPlanet)
-}
-
-func isPlanet(old io.Reader) error {
-	text, err := io.ReadAll(io.LimitReader(old, planet.MaxSize+1))
-	if _, parseErr := planet.Parse("", text); err != nil || parseErr != nil {
-		return errors.New("is not a valid planet file")
-	}
-	return nil
-}
-
-// savePlanet writes a planet file that meshd can read again. With replace, it replaces another planet file.
-func savePlanet(file string, p *planet.Planet, replace bool) error {
-	text, guard := p.Text(), outfile.Never
-	if _, err := planet.Parse(file, text); err != nil {
-		return fmt.Errorf("not written: %w", err)
-	}
-	if replace {
-		guard = isPlanet
-	}
-	return outfile.Replace(outfile.Resolve(file), text, 0o644, guard)
-}
-
-func printNotes(cmd *cobra.Command, notes []string) {
-	for _, note := range notes {
-		fmt.Fprintln(cmd.ErrOrStderr(), printable(note))
-	}
 }
 
 // planetSummary is the result of meshd planet show.
@@ -196,7 +157,7 @@ network.use_shortest_path to false in Shadow's configuration, or it routes aroun
 				return err
 			}
 			graph, notes := dataset.GML(p, at, rate)
-			printNotes(cmd, notes)
+			dataset.PrintNotes(cmd, notes)
 			_, err = cmd.OutOrStdout().Write(graph)
 			return err
 		},

@@ -32,7 +32,7 @@ func confirm(cmd *cobra.Command) error {
 		return cli.Hint(refused, "cannot ask for confirmation: standard input is not a terminal; add --yes")
 	}
 	fmt.Fprint(cmd.ErrOrStderr(), "Continue? [yes/no] ")
-	word, err := awaitInput(cmd, readLine)
+	word, err := cli.AwaitInput(cmd, readLine)
 	if word = strings.ToLower(word); err == nil && word != "yes" && word != "y" {
 		return refused
 	}
@@ -56,7 +56,7 @@ func readSecret(cmd *cobra.Command, prompt string) (string, error) {
 		ok = true
 	}
 	if !ok || !cli.IsTerminal(terminal) {
-		text, err := awaitInput(cmd, func(in io.Reader) (string, error) {
+		text, err := cli.AwaitInput(cmd, func(in io.Reader) (string, error) {
 			text, _ := plaintext.Read(in, maxTicket) // unreadable input counts as a wrong secret
 			return strings.TrimSpace(string(text)), nil
 		})
@@ -70,27 +70,8 @@ func readSecret(cmd *cobra.Command, prompt string) (string, error) {
 	defer func() { _ = term.Restore(fd, state) }() // after Ctrl-C
 	fmt.Fprint(cmd.ErrOrStderr(), prompt, ": ")
 	defer fmt.Fprintln(cmd.ErrOrStderr())
-	return awaitInput(cmd, func(io.Reader) (string, error) {
+	return cli.AwaitInput(cmd, func(io.Reader) (string, error) {
 		text, _ := term.ReadPassword(fd)
 		return strings.TrimSpace(string(text)), nil
 	})
-}
-
-// awaitInput runs read on standard input, and returns early at Ctrl-C.
-func awaitInput[T any](cmd *cobra.Command, read func(io.Reader) (T, error)) (none T, _ error) {
-	type answer struct {
-		value T
-		err   error
-	}
-	in, answered := cmd.InOrStdin(), make(chan answer, 1)
-	go func() { // ends with the input, or with the process after an interrupt
-		value, err := read(in)
-		answered <- answer{value, err}
-	}()
-	select {
-	case a := <-answered:
-		return a.value, a.err
-	case <-cmd.Context().Done():
-		return none, cmd.Context().Err()
-	}
 }

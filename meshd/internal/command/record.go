@@ -12,6 +12,7 @@ import (
 
 	"github.com/spf13/cobra"
 
+	"github.com/planetmesh/planetmesh/internal/dataset"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -58,7 +59,7 @@ replay. The file is saved every minute and at Ctrl-C. With "-" it is printed at 
 }
 
 func (r *recording) run(cmd *cobra.Command) error {
-	if err := mayWrite(r.file, r.force); err != nil {
+	if err := dataset.MayWrite(r.file, r.force); err != nil {
 		return err
 	}
 	p, err := r.obtain(cmd)
@@ -130,7 +131,7 @@ func (r *recording) save(cmd *cobra.Command, p *planet.Planet) error {
 		_, err := cmd.OutOrStdout().Write(p.Text())
 		return err
 	}
-	err = savePlanet(r.file, p, r.force)
+	err = dataset.Save(r.file, p, r.force)
 	r.force = r.force || err == nil // the file is now this recording's
 	return err
 }

@@ -1,5 +1,5 @@
 // Package dataset converts published latency measurements into planets, and planets into the graphs of the Shadow
-// simulator. It is the implementation of "meshd planet", and its errors name that command's flags.
+// simulator. It has the command "import" of meshd planet and kubectl planet, whose flags its errors name.
 //
 // [Dataset.Read] streams a file through the reader of its format (table.go with list.go and matrix.go, atlas.go,
 // gml.go) and keeps only the samples. [Dataset.Planet] reduces them to one delay for each direction, selects sites

@@ -40,7 +40,7 @@ func openText(r io.Reader) (*bufio.Reader, error) {
 	case strings.HasPrefix(magic, "BZh"):
 		in = bufio.NewReaderSize(bzip2.NewReader(in), headSize)
 	case strings.HasPrefix(magic, "\xfd7zXZ"):
-		return nil, errors.New("is compressed with xz: want xz -dc FILE | meshd planet import -")
+		return nil, errors.New("is compressed with xz: want the output of xz -dc FILE on standard input, as in import -")
 	case strings.HasPrefix(magic, "PK\x03\x04"):
 		return nil, errors.New("is a spreadsheet or a zip archive: want it saved as CSV, or unpacked")
 	}

@@ -330,7 +330,7 @@ func TestPickIsRepeatableAndAvoidsGaps(t *testing.T) {
 }
 
 func TestExportedGraphImportsAsTheSamePlanet(t *testing.T) {
-	p, err := planet.Load("../../../examples/planets/three-cities.json")
+	p, err := planet.Load("../../examples/planets/three-cities.json")
 	if err != nil {
 		t.Fatal(err)
 	}
