@@ -79,20 +79,21 @@ func (s Spec) Compile() (_ *Network, warnings []string, _ error) {
 const labelName = `[A-Za-z0-9]([A-Za-z0-9._-]{0,61}[A-Za-z0-9])?`
 
 var (
-	labelKey   = regexp.MustCompile(`^([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?` + labelName + `$`)
-	labelValue = regexp.MustCompile(`^(` + labelName + `)?$`)
+	labelKey = regexp.MustCompile(`^([a-z0-9]([a-z0-9.-]{0,251}[a-z0-9])?/)?` + labelName + `$`)
+	// IsLabelValue reports whether a label, and so a site, may have a name.
+	IsLabelValue = regexp.MustCompile(`^(` + labelName + `)?$`).MatchString
 )
 
 // checkLabels refuses what no label of a pod could match.
 func (s Spec) checkLabels() error {
 	const want = `want ASCII letters and digits, with "-", "_" or "." between them`
 	for i, site := range s.Sites {
-		if !labelValue.MatchString(site.Name) {
+		if !IsLabelValue(site.Name) {
 			return fmt.Errorf("spec.sites[%d]: name %q cannot be the value of the label %s: %s", i, site.Name, LocationLabel, want)
 		}
 	}
 	for _, key := range slices.Sorted(maps.Keys(s.PodSelector.MatchLabels)) {
-		if value := s.PodSelector.MatchLabels[key]; !labelKey.MatchString(key) || !labelValue.MatchString(value) {
+		if value := s.PodSelector.MatchLabels[key]; !labelKey.MatchString(key) || !IsLabelValue(value) {
 			return fmt.Errorf("spec.podSelector.matchLabels: %.70q: %.70q is not a label: %s", key, value, want)
 		}
 	}

@@ -77,8 +77,8 @@ func load(name string) (*manifest.Experiment, *results.Archive, error) {
 	if err != nil {
 		return nil, nil, cli.Hint(fmt.Errorf("%s: %w", name, err), "name an experiment file, or an archive NAME.tar.gz")
 	}
-	e, err := manifest.Parse(name, text, func(path string) ([]byte, error) {
-		return plaintext.ReadFile(cmp.Or(results.PlanetFileOf(name), path), planet.MaxSize)
+	e, err := manifest.Parse(name, text, func(path, stored string) ([]byte, error) {
+		return plaintext.ReadFile(cmp.Or(results.FileOf(name, stored), path), planet.MaxSize)
 	})
 	return e, nil, err
 }
@@ -129,7 +129,7 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 		return err
 	}
 	for _, warning := range checked.Warnings {
-		fmt.Fprintln(progress, "warning: Planet:", cli.Plain(warning))
+		fmt.Fprintln(progress, "warning:", cli.Plain(warning))
 	}
 	image, err := client.Image(cmd.Context())
 	if err != nil {

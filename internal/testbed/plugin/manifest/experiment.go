@@ -4,7 +4,7 @@ package manifest
 
 import (
 	"bytes"
-	"encoding/json"
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"go.yaml.in/yaml/v3"
+	"golang.org/x/text/unicode/norm"
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
@@ -28,6 +29,7 @@ const (
 	MaxSize         = 4 << 20 // bytes of the file
 	MaxRuns         = 1000    // for each combination
 	maxCombinations = 1000
+	maxManifests    = 100
 	maxParameters   = 32
 	maxValue        = 1024 // bytes
 )
@@ -42,12 +44,21 @@ type Experiment struct {
 	WarmUp     time.Duration // samples before this time of the timeline stay out of the statistics
 	Sidecar    bool
 	Plot       Axes
-	Text       []byte // the file
-	PlanetText []byte // its planet file, if it names one
+	Files      map[string][]byte // the experiment file and the files that it names, by their names in an archive
 
 	file       string
-	planetFile planetapi.Spec
-	documents  []*yaml.Node // all but the first
+	planetFile *planet.Planet
+	warnings   []string
+	documents  []document // all but the first, and then those of spec.manifests
+}
+
+// FileName is the name of the experiment file in an archive.
+const FileName = "experiment.yaml"
+
+// document is a YAML document and the name of its file.
+type document struct {
+	*yaml.Node
+	file string
 }
 
 // Parameter is a name and the values that the experiment tries.
@@ -71,53 +82,78 @@ func (v Values) String() string {
 }
 
 var (
-	isName = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$`).MatchString
+	isName     = regexp.MustCompile(`^[a-z0-9]([-a-z0-9]{0,61}[a-z0-9])?$`).MatchString
+	notInLabel = regexp.MustCompile(`[^-\w.]`)
 	// IsIdentifier reports whether a parameter or a metric may have a name.
 	IsIdentifier = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_]{0,62}$`).MatchString
 )
 
-// Parse reads an experiment file. readPlanet gets the path of spec.planetFile, if there is one.
+// Parse reads an experiment file. read gets the path of each file that it names, and that file's name in an archive.
 // The workload is validated by Render, once the parameters are known.
-func Parse(file string, text []byte, readPlanet func(path string) ([]byte, error)) (*Experiment, error) {
-	e := &Experiment{Runs: 1, Timeout: 10 * time.Minute, Sidecar: true, Text: text, file: file}
-	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
-		var document yaml.Node
-		if err := decoder.Decode(&document); errors.Is(err, io.EOF) {
-			break
-		} else if err != nil {
-			return nil, fmt.Errorf("%s: %w", file, err)
-		}
-		if len(document.Content) == 1 && !yamldoc.IsNull(document.Content[0]) {
-			e.documents = append(e.documents, document.Content[0])
-		}
+func Parse(file string, text []byte, read func(path, name string) ([]byte, error)) (*Experiment, error) {
+	e := &Experiment{Runs: 1, Timeout: 10 * time.Minute, Sidecar: true, Files: map[string][]byte{FileName: text}, file: file}
+	if err := e.addDocuments(file, text); err != nil {
+		return nil, err
 	}
-	if len(e.documents) == 0 || scalarOf(e.documents[0], "kind") != "Experiment" {
+	if len(e.documents) == 0 || scalarOf(e.documents[0].Node, "kind") != "Experiment" {
 		return nil, fmt.Errorf("%s: not an experiment: want a first document with \"kind: Experiment\", as in examples/experiments", file)
 	}
 	r := &yamldoc.Reader{Report: yamldoc.Report{File: file}, Meant: map[string]string{"repetitions": "runs", "params": "parameters", "planet": "planetFile"}}
-	planetPath := e.readHeader(r, e.documents[0])
-	e.documents = e.documents[1:]
-	if err := r.Err(); err != nil {
-		return nil, err
-	}
-	if planetPath != "" {
-		if err := e.loadPlanet(planetPath, readPlanet); err != nil {
-			return nil, fmt.Errorf("%s:%d: spec.planetFile: %w", file, r.Line("spec.planetFile"), err)
+	include := func(name string, parse func(path string, text []byte) error) yamldoc.Read {
+		return func(n *yaml.Node, field string) {
+			var path string
+			var err error
+			if r.Path(&path)(n, field); path == "" {
+				return
+			}
+			if e.Files[name], err = read(path, name); err == nil {
+				err = parse(path, e.Files[name])
+			}
+			if err != nil {
+				r.Fault(field, err.Error(), "")
+			}
 		}
 	}
-	return e, nil
+	manifests := 0
+	e.readHeader(r, e.documents[0].Node, include("planet.json", e.loadPlanet), func(n *yaml.Node, field string) {
+		manifests++
+		include(fmt.Sprintf("manifest-%d.yaml", manifests), e.addDocuments)(n, field)
+	})
+	e.documents = e.documents[1:]
+	return e, r.Err()
 }
 
-func scalarOf(mapping *yaml.Node, key string) string {
-	for i := 0; mapping.Kind == yaml.MappingNode && i+1 < len(mapping.Content); i += 2 {
-		if mapping.Content[i].Value == key {
-			return mapping.Content[i+1].Value
+func (e *Experiment) addDocuments(file string, text []byte) error {
+	if len(text) > MaxSize {
+		return fmt.Errorf("%s is too large; want at most %d MiB", file, MaxSize>>20)
+	}
+	for decoder := yaml.NewDecoder(bytes.NewReader(text)); ; {
+		var root yaml.Node
+		if err := decoder.Decode(&root); errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return fmt.Errorf("%s: %w", file, err)
+		}
+		if len(root.Content) == 1 && !yamldoc.IsNull(root.Content[0]) {
+			e.documents = append(e.documents, document{root.Content[0], file})
+		}
+	}
+}
+
+// scalarOf returns the value below a path of keys, or "".
+func scalarOf(n *yaml.Node, path ...string) string {
+	if len(path) == 0 {
+		return n.Value
+	}
+	for i := 0; n.Kind == yaml.MappingNode && i+1 < len(n.Content); i += 2 {
+		if n.Content[i].Value == path[0] {
+			return scalarOf(n.Content[i+1], path[1:]...)
 		}
 	}
 	return ""
 }
 
-func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node) (planetPath string) {
+func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile, manifest yamldoc.Read) {
 	mapping := func(keys ...yamldoc.Key) yamldoc.Read {
 		return func(n *yaml.Node, field string) { r.Mapping(n, field, "keys and values", keys...) }
 	}
@@ -138,7 +174,8 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node) (planetPat
 		yamldoc.Optional("spec", mapping(
 			yamldoc.Optional("runs", yamldoc.Number(r, &e.Runs, 1, MaxRuns)),
 			yamldoc.Optional("parameters", func(n *yaml.Node, field string) { e.readParameters(r, n, field) }),
-			yamldoc.Optional("planetFile", r.Path(&planetPath)),
+			yamldoc.Optional("planetFile", planetFile),
+			yamldoc.Optional("manifests", func(n *yaml.Node, field string) { r.List(n, field, "a list of files", maxManifests, manifest) }),
 			yamldoc.Optional("timeout", duration(&e.Timeout, time.Second)),
 			yamldoc.Optional("duration", duration(&e.Duration, 0)),
 			yamldoc.Optional("warmUp", duration(&e.WarmUp, 0)),
@@ -152,7 +189,6 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node) (planetPat
 	if e.Plot.X != "" && e.parameter(e.Plot.X) < 0 {
 		r.Fault("spec.plot.x", "no parameter "+e.Plot.X, "one of spec.parameters")
 	}
-	return planetPath
 }
 
 func (e *Experiment) readParameters(r *yamldoc.Reader, n *yaml.Node, field string) {
@@ -186,15 +222,25 @@ func (e *Experiment) readParameters(r *yamldoc.Reader, n *yaml.Node, field strin
 	}
 }
 
-func (e *Experiment) loadPlanet(path string, read func(string) ([]byte, error)) (err error) {
-	if e.PlanetText, err = read(path); err != nil {
-		return err
-	}
-	p, err := planet.Parse(path, e.PlanetText)
+// loadPlanet reads the planet file, and renames the sites whose names no label can have.
+func (e *Experiment) loadPlanet(path string, text []byte) error {
+	p, err := planet.Parse(path, text)
 	if err != nil {
 		return err
 	}
-	return json.Unmarshal(p.Text(), &e.planetFile)
+	names, renamed := p.Names(), map[string]string{}
+	for i, name := range names {
+		if !planetapi.IsLabelValue(name) {
+			ascii := strings.Trim(notInLabel.ReplaceAllString(norm.NFD.String(name), ""), "-_.")
+			for n, base := i+1, cmp.Or(ascii[:min(len(ascii), 56)], "site"); !planetapi.IsLabelValue(ascii) || ascii == "" || slices.Contains(names, ascii); n++ {
+				ascii = fmt.Sprint(base, "-", n)
+			}
+			names[i], renamed[name] = ascii, ascii
+			e.warnings = append(e.warnings, fmt.Sprintf("Planet: the site %s is called %s, because a label holds its name", name, ascii))
+		}
+	}
+	e.planetFile, err = p.Renamed(renamed)
+	return err
 }
 
 func (e *Experiment) parameter(name string) int {

@@ -3,11 +3,15 @@ package manifest
 import (
 	"encoding/json"
 	"errors"
+	"fmt"
 	"math/rand/v2"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 )
 
 const (
@@ -24,8 +28,94 @@ func configMap(data string) string {
 	return "---\n{apiVersion: v1, kind: ConfigMap, metadata: {name: c}, data: " + data + "}\n"
 }
 
+// chart has the forms that helm template prints.
+const chart = `---
+# Source: store/templates/empty.yaml
+---
+{apiVersion: rbac.authorization.k8s.io/v1, kind: ClusterRoleBinding, metadata: {name: admin}}
+---
+{apiVersion: v1, kind: Secret, metadata: {name: key, namespace: kube-system, labels: null}}
+---
+{apiVersion: v1, kind: Pod, metadata: {name: test, annotations: {helm.sh/hook: test}}}
+---
+{apiVersion: batch/v1, kind: Job, metadata: {name: init, annotations: {helm.sh/hook: "post-install,post-upgrade"}}, spec: {template: {spec: {containers: [{name: c}]}}}}
+---
+{apiVersion: apps/v1, kind: Deployment, metadata: {name: box}, spec: {template: {metadata: {annotations: null}, spec: {volumes: null, containers: [{name: c}]}}}}
+`
+
+func readFile(path, _ string) ([]byte, error) {
+	if text, ok := map[string]string{"chart": chart, "list": "kind: List", "values": "replicas: 3", "template": "a: b\n{{ end }}", "pod": pod}[path]; ok {
+		return []byte(text), nil
+	}
+	return nil, errors.New("no such file")
+}
+
+func TestRenderedChartIsAWorkload(t *testing.T) {
+	r := mustRender(t, header+"spec: {manifests: [chart]}\n"+world, nil)
+	if all := string(r.Lists()); len(r.Support) != 1 || r.Pods() != 2 || strings.Contains(all, "kube-system") || strings.Contains(all, "ClusterRoleBinding") {
+		t.Errorf("got %s", all)
+	}
+	for _, want := range []string{"chart:4: ClusterRoleBinding/admin is skipped", "metadata.namespace kube-system is ignored", "Secret/key goes into the archive", "chart:8: Pod/test is skipped"} {
+		if !strings.Contains(strings.Join(r.Warnings, "\n"), want) {
+			t.Errorf("got %q, want %q", r.Warnings, want)
+		}
+	}
+}
+
+func mustRenderOn(t *testing.T, sites []string, text string) *Run {
+	t.Helper()
+	e, err := Parse("f", []byte(header+"spec: {planetFile: p}\n"+text), func(_, _ string) ([]byte, error) {
+		return []byte(`{"version": 1, "sites": [{"name": "` + strings.Join(sites, `"}, {"name": "`) + `"}]}`), nil
+	})
+	if err != nil {
+		t.Fatalf("%q: %v", sites, err)
+	}
+	r, err := e.Render(Input{ID: "id"})
+	if err != nil {
+		t.Fatalf("%q: %v", sites, err)
+	}
+	return r
+}
+
+func TestEverySiteOfAPlanetFileGetsAValidName(t *testing.T) {
+	random, parts := rand.New(rand.NewPCG(1, 2)), []string{"a", "ä", "ø", "東", "-", ".", "_", "1", "site-2", strings.Repeat("x", 20)}
+	for range 300 {
+		sites := []string{"a"}
+		for len(sites) < 12 {
+			var name string
+			for range 1 + random.IntN(3) {
+				name += parts[random.IntN(len(parts))]
+			}
+			if !slices.Contains(sites, name) {
+				sites = append(sites, name)
+			}
+		}
+		got := mustRenderOn(t, sites, pod).Network.Sites()
+		for i, name := range sites {
+			if len(got) != len(sites) || planetapi.IsLabelValue(name) && got[i] != name {
+				t.Fatalf("%q became %q", sites, got)
+			}
+		}
+	}
+}
+
+func TestLargePlanetFileGivesTheSitesInUse(t *testing.T) {
+	var sites []string
+	for i := range planetapi.MaxSites + 1 {
+		sites = append(sites, fmt.Sprint("s", i))
+	}
+	text := strings.Replace(world, "sites: [{name: a}, {name: b}]", "partitions: [{sites: [s70]}], links: [{from: s0, to: s90, delay: 1ms}]", 1) +
+		workload("apps/v1", "StatefulSet", "replicas: 3, ") + strings.Replace(pod, "name: p", "name: p, labels: {planetmesh.io/location: s50}", 1)
+	if got := strings.Join(mustRenderOn(t, sites, text).Network.Sites(), " "); got != "s0 s1 s2 s50 s70 s90" {
+		t.Errorf("got %s", got)
+	}
+	if got := mustRenderOn(t, sites[:planetapi.MaxSites], text).Network.Sites(); len(got) != planetapi.MaxSites {
+		t.Errorf("a file that fits has lost sites: %v", got)
+	}
+}
+
 func check(text string) (*Experiment, Checked, error) {
-	e, err := Parse("f", []byte(text), func(string) ([]byte, error) { return nil, errors.New("no such file") })
+	e, err := Parse("f", []byte(text), readFile)
 	if err != nil {
 		return nil, Checked{}, err
 	}
@@ -104,14 +194,19 @@ func TestInvalidFilesNameLineAndCause(t *testing.T) {
 		header + pod + configMap(bomb+"}"):                                                 "too large or too deeply nested",
 		header + pod + configMap("{a: .nan}"):                                              "not a value of JSON",
 		header + pod + configMap("{}, items: [{kind: ClusterRoleBinding}]"):                "unknown key items",
-		header + pod + pod: "f:7: Pod/p is in the file twice",
+		header + pod + pod: "f:7: Pod/p is in the experiment twice",
 		header + workload("v1", "ClusterRoleBinding", ""):                                                      `f:5: kind "ClusterRoleBinding"`,
 		header + workload("example.org/v1", "Job", ""):                                                         "want batch/v1",
-		header + strings.Replace(pod, "name: p", "name: p, namespace: kube-system", 1):                         "remove metadata.namespace",
+		header + "spec: {manifests: pod}\n":                                                                    "f:4: spec.manifests",
+		header + "spec: {manifests: [pod, x]}\n":                                                               "f:4: spec.manifests[1]: no such file",
+		header + "spec: {manifests: [pod, pod]}\n":                                                             "pod:2: Pod/p is in the experiment twice",
+		header + "spec: {manifests: [list]}\n":                                                                 `list:1: kind "List"`,
+		header + "spec: {manifests: [values]}\n":                                                               `values:1: kind ""`,
+		header + "spec: {manifests: [template]}\n":                                                             "template: yaml: line",
 		header + workload("batch/v1", "Job", "completions: 3, "):                                               "spec.completions is 3 and spec.parallelism 1",
 		header + workload("apps/v1", "Deployment", `replicas: "3", `):                                          "spec.replicas",
 		header + workload("apps/v1", "StatefulSet", "podManagementPolicy: OrderedReady, "):                     "want Parallel",
-		header + world + pod + workload("apps/v1", "Deployment", ""):                                           "other locations in each run",
+		header + world + pod + workload("apps/v1", "Deployment", "replicas: 2, "):                              "other locations in each run",
 		header + strings.Replace(world, "sites", "site", 1) + pod:                                              `f:5: Planet/w: json: unknown field "site"`,
 		header + strings.Replace(world, "spec: {", "spec: {minPods: 2, ", 1) + pod:                             "selects 1 pods",
 		header + world + strings.Replace(pod, "name: p", "name: p, labels: {planetmesh.io/location: x}", 1):    `no site "x"`,
@@ -170,6 +265,7 @@ func TestRelaxLeavesNoConstraintButThePlatform(t *testing.T) {
 
 func FuzzExperiment(f *testing.F) {
 	f.Add(header + "spec: {parameters: {n: [1, 2]}}\n" + world + workload("batch/v1", "Job", "parallelism: $(params.n), ") + configMap("{<<: &a {b: c}, d: *a}"))
+	f.Add(header + "spec: {manifests: [chart]}\n" + chart)
 	f.Fuzz(func(t *testing.T, text string) {
 		e, _, err := check(text)
 		if err != nil {

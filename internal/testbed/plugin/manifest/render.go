@@ -16,6 +16,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/planet"
 )
 
 // Names on the objects of a run.
@@ -36,6 +37,8 @@ var kinds = map[string]struct{ apiVersion, resource string }{
 	"Deployment":            {"apps/v1", "deployments.apps"},
 	"Service":               {"v1", "services"},
 	"ConfigMap":             {"v1", "configmaps"},
+	"Secret":                {"v1", "secrets"},
+	"ServiceAccount":        {"v1", "serviceaccounts"},
 	"PersistentVolumeClaim": {"v1", "persistentvolumeclaims"},
 	"NetworkPolicy":         {"networking.k8s.io/v1", "networkpolicies.networking.k8s.io"},
 	planetapi.Kind:          {planetapi.APIVersion, planetsResource},
@@ -45,6 +48,7 @@ var kinds = map[string]struct{ apiVersion, resource string }{
 type Input struct {
 	ID         string // the value of IDLabel
 	Image      string // the cluster's planet-agent image
+	Namespace  string
 	Values     Values
 	Repetition int // from 1
 }
@@ -70,7 +74,7 @@ type Workload struct {
 
 	pod     Object // metadata and spec
 	indexed bool
-	line    int
+	source  string // FILE:LINE
 }
 
 // Pods is the number of pods.
@@ -83,35 +87,46 @@ func (r *Run) Pods() (n int) {
 
 // Render returns the objects of a run. Errors name file and line.
 func (e *Experiment) Render(in Input) (*Run, error) {
-	r := &Run{Resources: []string{"pods"}, used: map[string]bool{}}
-	x := &expander{e.file, map[string]string{"$(planet.image)": in.Image, "$(planet.run)": strconv.Itoa(in.Repetition)}, r.used, maxExpanded}
+	r := &Run{Resources: []string{"pods"}, Warnings: slices.Clone(e.warnings), used: map[string]bool{}}
+	x := &expander{e.file, map[string]string{"$(planet.image)": in.Image, "$(planet.namespace)": in.Namespace, "$(planet.run)": strconv.Itoa(in.Repetition)}, r.used, maxExpanded}
 	for name, value := range in.Values {
 		x.values["$(params."+name+")"] = value
 	}
-	planetLine, names := 1, map[string]bool{}
-	for _, document := range e.documents {
-		o, err := x.object(document)
+	planetSource, names := e.file+":1", map[string]bool{}
+	for _, d := range e.documents {
+		source := fmt.Sprint(d.file, ":", d.Line)
+		if reason := e.whySkipped(d); reason != "" {
+			r.warn("%s: %s/%s is skipped: %s", source, scalarOf(d.Node, "kind"), scalarOf(d.Node, "metadata", "name"), reason)
+			continue
+		}
+		x.file = d.file
+		o, err := x.object(d.Node)
 		if err != nil {
 			return nil, err
 		}
 		if names[o.String()] {
-			return nil, x.errorf(document, "%s is in the file twice", o)
+			return nil, x.errorf(d.Node, "%s is in the experiment twice", o)
 		}
 		names[o.String()] = true
-		if o.text("kind") == planetapi.Kind {
-			planetLine = document.Line
+		if namespace := o.at("metadata").text("namespace"); namespace != "" && namespace != in.Namespace {
+			r.warn("%s: metadata.namespace %s is ignored; if DNS names have it, write $(planet.namespace), also in helm template --namespace", d.file, namespace)
 		}
-		if err := r.add(o, document.Line, in.ID); err != nil {
-			return nil, x.errorf(document, "%s: %w", o, err)
+		if delete(o.at("metadata"), "namespace"); o.text("kind") == planetapi.Kind {
+			planetSource = source
+		} else if o.text("kind") == "Secret" {
+			r.warn("%s: %s goes into the archive", source, o)
+		}
+		if err := r.add(o, source, in.ID); err != nil {
+			return nil, x.errorf(d.Node, "%s: %w", o, err)
 		}
 	}
 	if n := r.Pods(); n == 0 || n > planetapi.MaxPods {
 		return nil, fmt.Errorf("%s: %d pods; want 1 to %d, in Jobs, Pods, StatefulSets or Deployments after the first document", e.file, n, planetapi.MaxPods)
 	}
 	if err := e.completePlanet(r, in.ID); err != nil {
-		return nil, fmt.Errorf("%s:%d: Planet: %w", e.file, planetLine, err)
+		return nil, fmt.Errorf("%s: Planet: %w", planetSource, err)
 	}
-	if err := r.locate(e.file); err != nil {
+	if err := r.locate(); err != nil {
 		return nil, err
 	}
 	for _, w := range r.Workloads {
@@ -122,10 +137,26 @@ func (e *Experiment) Render(in Input) (*Run, error) {
 	return r, nil
 }
 
+func (r *Run) warn(format string, args ...any) {
+	r.Warnings = append(r.Warnings, fmt.Sprintf(format, args...))
+}
+
+// whySkipped says why an object is not created, or nothing. In the experiment file itself, other kinds are errors.
+func (e *Experiment) whySkipped(d document) string {
+	kind, hook := scalarOf(d.Node, "kind"), scalarOf(d.Node, "metadata", "annotations", "helm.sh/hook")
+	if _, ok := kinds[kind]; !ok && kind != "" && !strings.HasSuffix(kind, "List") && (d.file != e.file || kind == "PodDisruptionBudget") {
+		return "an experiment does not create this kind; if the pods need the object, create it beforehand"
+	}
+	if hook != "" && !strings.Contains(hook, "install") {
+		return "helm install does not run the hook " + hook
+	}
+	return ""
+}
+
 func (x *expander) object(document *yaml.Node) (Object, error) {
 	kind := scalarOf(document, "kind")
 	if _, ok := kinds[kind]; !ok {
-		return nil, x.errorf(document, "kind %.40q; want one of %s. Create other objects, such as Secrets, before the experiment",
+		return nil, x.errorf(document, "kind %.40q; want one of %s. Create other objects before the experiment",
 			kind, strings.Join(slices.Sorted(maps.Keys(kinds)), ", "))
 	}
 	o, err := x.mapping(document, 0)
@@ -138,17 +169,15 @@ func (x *expander) object(document *yaml.Node) (Object, error) {
 		return nil, x.errorf(document, "%s: unknown key items", o)
 	case metadata.text("name") == "":
 		return nil, x.errorf(document, "%s has no metadata.name", kind)
-	case metadata["namespace"] != nil:
-		return nil, x.errorf(document, "%s: remove metadata.namespace; an experiment runs in the namespace of the kubeconfig or of --namespace", o)
 	}
 	return o, nil
 }
 
-func (r *Run) add(o Object, line int, id string) (err error) {
+func (r *Run) add(o Object, source string, id string) (err error) {
 	kind, spec := o.text("kind"), o.at("spec")
 	r.Resources = append(r.Resources, kinds[kind].resource)
 	o.ensure("metadata", "labels")[IDLabel] = id
-	w := Workload{Object: o, Name: o.String(), pod: spec.at("template"), line: line}
+	w := Workload{Object: o, Name: o.String(), pod: spec.at("template"), source: source}
 	switch kind {
 	case planetapi.Kind:
 		return r.setPlanet(o)
@@ -222,8 +251,8 @@ func (r *Run) setPlanet(o Object) error {
 }
 
 // completePlanet merges the planet file into the Planet, and restricts that to the pods of the run.
-func (e *Experiment) completePlanet(r *Run, id string) (err error) {
-	if r.Planet == nil && e.PlanetText == nil {
+func (e *Experiment) completePlanet(r *Run, id string) error {
+	if r.Planet == nil && e.planetFile == nil {
 		return nil
 	}
 	if r.Planet == nil {
@@ -231,12 +260,8 @@ func (e *Experiment) completePlanet(r *Run, id string) (err error) {
 		r.Resources = append(r.Resources, planetsResource)
 	}
 	spec := &r.Planet.Spec
-	if file := e.planetFile; e.PlanetText != nil {
-		if len(spec.Sites) > 0 {
-			return errors.New("spec.sites and the experiment's spec.planetFile both give the sites; remove one")
-		}
-		spec.Sites, spec.Links = file.Sites, slices.Concat(file.Links, spec.Links)
-		spec.Note, spec.Duration, spec.Stretch = cmp.Or(spec.Note, file.Note), cmp.Or(spec.Duration, file.Duration), cmp.Or(spec.Stretch, file.Stretch)
+	if e.planetFile != nil && len(spec.Sites) > 0 {
+		return errors.New("spec.sites and the experiment's spec.planetFile both give the sites; remove one")
 	}
 	if spec.PodSelector.MatchLabels == nil {
 		spec.PodSelector.MatchLabels = map[string]string{}
@@ -251,8 +276,50 @@ func (e *Experiment) completePlanet(r *Run, id string) (err error) {
 	if spec.MinPods = cmp.Or(spec.MinPods, selected); selected == 0 || spec.MinPods > selected {
 		return fmt.Errorf("spec.podSelector selects %d pods of the experiment; want at least %d", selected, max(1, spec.MinPods))
 	}
-	r.Network, r.Warnings, err = spec.Compile()
+	own, file := *spec, e.planetFile
+	warnings, err := r.compile(own, file)
+	if err != nil && file != nil { // the whole file may be too large for a Planet
+		warnings, err = r.compile(own, file.Only(r.sitesInUse(own, file.Names())...))
+		warnings = append(warnings, fmt.Sprintf("it gets only the %d sites in use, of %d in the planet file", len(spec.Sites), len(file.Sites)))
+	}
+	for _, w := range warnings {
+		r.warn("Planet: %s", w)
+	}
 	return err
+}
+
+// compile sets the Planet's spec and the network. file may be nil.
+func (r *Run) compile(spec planetapi.Spec, file *planet.Planet) (warnings []string, err error) {
+	if file != nil {
+		var f planetapi.Spec
+		if err := json.Unmarshal(file.Text(), &f); err != nil {
+			return nil, err
+		}
+		spec.Sites, spec.Links = f.Sites, slices.Concat(f.Links, spec.Links)
+		spec.Note, spec.Duration, spec.Stretch = cmp.Or(spec.Note, f.Note), cmp.Or(spec.Duration, f.Duration), cmp.Or(spec.Stretch, f.Stretch)
+	}
+	r.Planet.Spec = spec
+	r.Network, warnings, err = spec.Compile()
+	return warnings, err
+}
+
+// sitesInUse returns the sites that the spec or a label names, and as many of the first sites as other pods can take.
+func (r *Run) sitesInUse(spec planetapi.Spec, all []string) (sites []string) {
+	first := 0
+	for _, w := range r.Workloads {
+		if location := w.pod.at("metadata", "labels")[planetapi.LocationLabel]; location != nil {
+			sites = append(sites, fmt.Sprint(location))
+		} else if r.selects(w) {
+			first = max(first+min(1, w.Pods), w.Pods)
+		}
+	}
+	for _, l := range spec.Links {
+		sites = append(sites, l.From, l.To)
+	}
+	for _, p := range spec.Partitions {
+		sites = append(sites, p.Sites...)
+	}
+	return append(sites, all[:min(len(all), max(2, first))]...)
 }
 
 func (r *Run) selects(w Workload) bool {
@@ -269,21 +336,21 @@ func (w Workload) SelectedBy(s planetapi.Selector) bool {
 }
 
 // locate makes the location of each pod independent of the order in which pods start, so that a run can be repeated.
-func (r *Run) locate(file string) error {
+func (r *Run) locate() error {
 	selected := slices.DeleteFunc(slices.Clone(r.Workloads), func(w Workload) bool { return !r.selects(w) || w.Pods == 0 })
 	next := 0
 	for _, w := range selected {
 		sites, labels := r.Network.Sites(), w.pod.ensure("metadata", "labels")
 		switch location := labels[planetapi.LocationLabel]; {
 		case location != nil && !slices.Contains(sites, fmt.Sprint(location)):
-			return fmt.Errorf("%s:%d: %s: the Planet has no site %.64q; correct the label %s", file, w.line, w.Name, fmt.Sprint(location), planetapi.LocationLabel)
+			return fmt.Errorf("%s: %s: the Planet has no site %.64q; correct the label %s", w.source, w.Name, fmt.Sprint(location), planetapi.LocationLabel)
 		case location != nil || w.indexed:
-		case w.text("kind") == "Pod":
+		case w.text("kind") == "Pod" || w.Pods == 1 && len(selected) > 1:
 			labels[planetapi.LocationLabel] = sites[next%len(sites)]
 			next++
 		case len(selected) > 1:
-			return fmt.Errorf("%s:%d: %s: beside other workloads, its pods would get other locations in each run; give them the label %s, or use a StatefulSet",
-				file, w.line, w.Name, planetapi.LocationLabel)
+			return fmt.Errorf("%s: %s: beside other workloads, its pods would get other locations in each run; give them the label %s, or use a StatefulSet",
+				w.source, w.Name, planetapi.LocationLabel)
 		}
 	}
 	return nil
@@ -301,7 +368,7 @@ func (e *Experiment) Check() (c Checked, _ error) {
 	sum := sha256.New()
 	fmt.Fprintln(sum, e.Name, e.Duration)
 	for _, values := range e.Combinations() {
-		r, err := e.Render(Input{ID: "id", Image: "image", Values: values, Repetition: 1})
+		r, err := e.Render(Input{ID: "id", Image: "image", Namespace: "$(planet.namespace)", Values: values, Repetition: 1})
 		if err != nil {
 			if len(values) > 0 {
 				err = fmt.Errorf("%w (with %s)", err, values)

@@ -37,10 +37,7 @@ func (d *Directory) WriteArchive(e *manifest.Experiment, reports []string) (stri
 	if err := d.writeJSON(indexFile, index{format, e.Runs, e.Parameters}); err != nil {
 		return "", err
 	}
-	names := append([]string{indexFile, experimentFile}, reports...)
-	if e.PlanetText != nil {
-		names = append(names, planetFile)
-	}
+	names := slices.Concat([]string{indexFile}, slices.Sorted(maps.Keys(e.Files)), reports)
 	err := fs.WalkDir(d.root.FS(), runsDir, func(name string, entry fs.DirEntry, err error) error {
 		if err == nil && entry.Type().IsRegular() {
 			names = append(names, name)
@@ -79,14 +76,14 @@ func (d *Directory) pack(w *tar.Writer, top, name string) error {
 	return err
 }
 
-// PlanetFileOf returns the planet file that belongs to the experiment file of an unpacked archive, whose
-// spec.planetFile is a path on its author's machine. For any other file it returns "".
-func PlanetFileOf(name string) string {
+// FileOf returns the path of a file that belongs to the experiment file of an unpacked archive, whose own paths are
+// those of its author's machine. For any other experiment file it returns "".
+func FileOf(name, stored string) string {
 	dir := filepath.Dir(name)
 	if _, err := os.Stat(filepath.Join(dir, indexFile)); err != nil || filepath.Base(name) != experimentFile {
 		return ""
 	}
-	return filepath.Join(dir, planetFile)
+	return filepath.Join(dir, stored)
 }
 
 // Archive is a finished experiment.
@@ -123,11 +120,11 @@ func ReadArchive(name string, content io.Reader) (*Archive, error) {
 	if in.Format != format {
 		return nil, fmt.Errorf("%s has format %d; want %d, or a newer kubectl-planet", name, in.Format, format)
 	}
-	e, err := manifest.Parse(name+":"+experimentFile, files[experimentFile], func(string) ([]byte, error) {
-		if files[planetFile] == nil {
-			return nil, errors.New("the archive has no " + planetFile)
+	e, err := manifest.Parse(name+":"+experimentFile, files[experimentFile], func(_, stored string) ([]byte, error) {
+		if files[stored] == nil {
+			return nil, errors.New("the archive has no " + stored)
 		}
-		return files[planetFile], nil
+		return files[stored], nil
 	})
 	if err != nil {
 		return nil, err
@@ -156,7 +153,7 @@ func readNeeded(content io.Reader) (map[string][]byte, error) {
 		}
 		_, name, _ := strings.Cut(path.Clean(h.Name), "/")
 		limit := map[string]int64{indexFile: manifest.MaxSize, experimentFile: manifest.MaxSize, planetFile: planet.MaxSize}[name]
-		if isRecord(name) {
+		if isRecord(name) || strings.HasPrefix(name, "manifest-") {
 			limit = maxRecordSize
 		}
 		if limit == 0 {

@@ -26,7 +26,7 @@ import (
 const (
 	stateFile      = "state.json" // not in the archive: it has the address of the API server
 	indexFile      = "experiment.json"
-	experimentFile = "experiment.yaml"
+	experimentFile = manifest.FileName
 	planetFile     = "planet.json"
 	runsDir        = "runs"
 	recordFile     = "run.json"
@@ -139,10 +139,12 @@ func (d *Directory) Begin(e *manifest.Experiment, s State) error {
 		return err
 	}
 	d.State, d.warmUp = s, e.WarmUp
-	if err := d.write(experimentFile, e.Text); err != nil || e.PlanetText == nil {
-		return err
+	for name, text := range e.Files {
+		if err := d.write(name, text); err != nil {
+			return err
+		}
 	}
-	return d.write(planetFile, e.PlanetText)
+	return nil
 }
 
 // Has reports whether a run is finished.

@@ -191,7 +191,7 @@ func (r *Runner) checkOtherPlanets(ctx context.Context, run *manifest.Run) error
 }
 
 func (r *Runner) render(record results.Record) (*manifest.Run, error) {
-	run, err := r.Experiment.Render(manifest.Input{ID: r.Directory.State.ID, Image: r.Image, Values: record.Parameters, Repetition: record.Repetition})
+	run, err := r.Experiment.Render(manifest.Input{ID: r.Directory.State.ID, Image: r.Image, Namespace: r.Client.Namespace, Values: record.Parameters, Repetition: record.Repetition})
 	if err != nil || r.Original == nil {
 		return run, err
 	}
