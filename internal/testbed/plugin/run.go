@@ -257,12 +257,11 @@ func (s summary) print(out io.Writer, records []results.Record) error {
 	if s.DegradedRuns > 0 {
 		fmt.Fprintf(w, "warning: in %d of %d runs the Planet was not in effect all the time; see planet_state in runs.csv\n", s.DegradedRuns, s.Runs)
 	}
-	for i, warning := range s.Warnings {
-		if i == runner.MaxWarnings {
-			fmt.Fprintf(w, "warning: %d more are in warnings.csv\n", len(s.Warnings)-i)
-			break
-		}
+	for _, warning := range s.Warnings[:min(len(s.Warnings), runner.MaxWarnings)] {
 		fmt.Fprintf(w, "warning: run %s: %s\n", warning.Run, cli.Plain(warning.Message))
+	}
+	if more := len(s.Warnings) - runner.MaxWarnings; more > 0 {
+		fmt.Fprintf(w, "warning: %d more are in warnings.csv\n", more)
 	}
 	fmt.Fprintf(w, "results: %s\nreport:  %s\narchive: %s\n", s.Directory, s.Report, s.Archive)
 	return w.Flush()

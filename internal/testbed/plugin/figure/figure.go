@@ -6,8 +6,11 @@ import (
 	"cmp"
 	"image/color"
 	"math"
+	"slices"
 	"strconv"
 
+	"golang.org/x/text/encoding"
+	"golang.org/x/text/encoding/charmap"
 	"gonum.org/v1/plot"
 	"gonum.org/v1/plot/font"
 	"gonum.org/v1/plot/plotter"
@@ -53,11 +56,11 @@ type Span struct {
 	From, To float64
 }
 
-// palette is that of Okabe and Ito, which suits colour-blind readers.
-var palette = []color.NRGBA{{0, 114, 178, 255}, {213, 94, 0, 255}, {0, 158, 115, 255}, {204, 121, 167, 255}, {0, 0, 0, 255}, {230, 159, 0, 255}, {86, 180, 233, 255}}
-
 // Colours is the number of lines that differ in colour.
 const Colours = 7
+
+// palette is that of Okabe and Ito, which suits colour-blind readers.
+var palette = [Colours]color.NRGBA{{0, 114, 178, 255}, {213, 94, 0, 255}, {0, 158, 115, 255}, {204, 121, 167, 255}, {0, 0, 0, 255}, {230, 159, 0, 255}, {86, 180, 233, 255}}
 
 // Render returns the figure as SVG and as PDF. The legend is beside the axes, so that it covers no data.
 func (f Figure) Render() (svg, pdf []byte, err error) {
@@ -82,10 +85,7 @@ func (f Figure) Render() (svg, pdf []byte, err error) {
 		}
 	}
 	p.Add(&plotter.Grid{Horizontal: draw.LineStyle{Color: color.Gray{210}, Width: 0.3}})
-	for _, l := range f.Lines {
-		if len(l.XYs) == 0 {
-			continue
-		}
+	for _, l := range slices.DeleteFunc(slices.Clone(f.Lines), func(l Line) bool { return len(l.XYs) == 0 }) {
 		line, markers, err := plotter.NewLinePoints(l.XYs)
 		if err != nil {
 			return nil, nil, err
@@ -104,12 +104,7 @@ func (f Figure) Render() (svg, pdf []byte, err error) {
 		}
 		addEntry(l.Name, line)
 		if len(l.YErrors) > 0 {
-			bars, err := plotter.NewYErrorBars(l)
-			if err != nil {
-				return nil, nil, err
-			}
-			bars.Color = line.Color
-			p.Add(bars)
+			p.Add(&plotter.YErrorBars{XYs: l.XYs, YErrors: l.YErrors, LineStyle: draw.LineStyle{Color: line.Color, Width: 0.8}, CapWidth: 5})
 		}
 	}
 	f.X.apply(&p.X, sans)
@@ -117,7 +112,7 @@ func (f Figure) Render() (svg, pdf []byte, err error) {
 	box := legend.Rectangle(draw.Canvas{}).Size()
 	w, h := width+1.2*box.X+3*margin, max(height, box.Y+6*margin) // a viewer may substitute a wider font
 	svgCanvas, pdfCanvas := vgsvg.New(w, h), vgpdf.New(w, h)
-	for _, canvas := range []vg.CanvasSizer{svgCanvas, latin1{pdfCanvas}} {
+	for _, canvas := range []vg.CanvasSizer{svgCanvas, windows1252{pdfCanvas}} {
 		c := draw.New(canvas)
 		c.SetColor(color.White)
 		c.Fill(c.Path())
@@ -134,12 +129,11 @@ func (f Figure) Render() (svg, pdf []byte, err error) {
 
 // apply sets the text, range and scale of an axis that has its data.
 func (a Axis) apply(to *plot.Axis, f font.Font) {
-	to.Label.Text, to.Label.TextStyle.Font, to.Tick.Label.Font = label(a.Label, 50), f, font.From(f, 9)
-	if to.Label.Padding = 4; to.Min > to.Max { // no data
-		to.Min, to.Max = 0, 1
-	}
+	to.Label.Text, to.Label.Padding, to.Label.TextStyle.Font, to.Tick.Label.Font = label(a.Label, 50), 4, f, font.From(f, 9)
 	var ticker plot.Ticker = plot.DefaultTicks{}
 	switch {
+	case to.Min > to.Max: // no data
+		to.Min, to.Max = 0, 1
 	case len(a.Ticks) > 0:
 		pad := cmp.Or((to.Max-to.Min)/20, max(1, math.Abs(to.Max)/20))
 		to.Min, to.Max, ticker = to.Min-pad, to.Max+pad, a.Ticks
@@ -156,19 +150,25 @@ func (a Axis) apply(to *plot.Axis, f font.Font) {
 		digit := strconv.FormatFloat(t.Value, 'e', 0, 64)[0]
 		if len(a.Ticks) == 0 && (!t.IsMinor() || to.Scale == plot.LogScale{} && to.Max < 1000*to.Min && (digit == '2' || digit == '5')) {
 			t.Label = strconv.FormatFloat(t.Value, 'g', 6, 64)
+		} else if slices.ContainsFunc(ticks, func(u plot.Tick) bool { return overlap(t, u, to.Max-to.Min) }) {
+			t.Label = ""
 		}
 		ticks = append(ticks, plot.Tick{Value: t.Value, Label: label(t.Label, 20)})
 	}
 	to.Tick.Marker = ticks
 }
 
+// overlap reports whether two labels touch on an x axis, which is about 55 characters long.
+func overlap(a, b plot.Tick, length float64) bool {
+	return !b.IsMinor() && math.Abs(a.Value-b.Value)/length*55 < float64(min(len(a.Label), 20)+len(b.Label))/2+1
+}
+
 // label returns at most limit characters, none of which XML forbids.
 func label(text string, limit int) string {
-	runes := []rune(cli.Plain(text))
-	if len(runes) > limit {
-		return string(runes[:limit-3]) + "..."
+	if runes := []rune(text); len(runes) > limit {
+		text = string(runes[:limit-3]) + "..."
 	}
-	return string(runes)
+	return cli.Plain(text)
 }
 
 // band draws a Span: a shaded range, with a line at its beginning.
@@ -191,16 +191,10 @@ func (b band) draw(c draw.Canvas, from, to vg.Length) {
 	c.StrokeLine2(draw.LineStyle{Color: b.colour, Width: 0.7}, from, c.Min.Y, from, c.Max.Y)
 }
 
-// latin1 encodes text for vgpdf, which writes the bytes of UTF-8 with a font in Windows-1252.
-type latin1 struct{ *vgpdf.Canvas }
+// windows1252 encodes text for vgpdf, which writes the bytes of UTF-8 with a font in Windows-1252.
+type windows1252 struct{ *vgpdf.Canvas }
 
-func (c latin1) FillString(f font.Face, at vg.Point, text string) {
-	var encoded []byte
-	for _, r := range text {
-		if r > 0xff {
-			r = '?'
-		}
-		encoded = append(encoded, byte(r))
-	}
-	c.Canvas.FillString(f, at, string(encoded))
+func (c windows1252) FillString(f font.Face, at vg.Point, text string) {
+	text, _ = encoding.ReplaceUnsupported(charmap.Windows1252.NewEncoder()).String(text) // it replaces what would be an error
+	c.Canvas.FillString(f, at, text)
 }

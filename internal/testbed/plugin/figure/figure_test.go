@@ -3,8 +3,22 @@ package figure
 import (
 	"bytes"
 	"encoding/xml"
+	"fmt"
 	"testing"
+
+	"gonum.org/v1/plot"
 )
+
+func TestLabelsOfTicksDoNotOverlap(t *testing.T) {
+	f := Figure{Lines: []Line{{}}}
+	for _, x := range []float64{1001, 1002, 5000} {
+		f.X.Ticks = append(f.X.Ticks, plot.Tick{Value: x, Label: fmt.Sprint(x, "ms")})
+		f.Lines[0].Add(x, 1)
+	}
+	if svg, _, err := f.Render(); err != nil || !bytes.Contains(svg, []byte("1001ms")) || bytes.Contains(svg, []byte("1002ms")) || !bytes.Contains(svg, []byte("5000ms")) {
+		t.Errorf("%v: %s", err, svg)
+	}
+}
 
 // gonum/plot panics for an empty range, and for a logarithmic axis that includes zero.
 func FuzzRender(f *testing.F) {

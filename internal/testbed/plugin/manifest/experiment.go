@@ -52,9 +52,6 @@ type Experiment struct {
 	documents  []document // all but the first, and then those of spec.manifests
 }
 
-// FileName is the name of the experiment file in an archive.
-const FileName = "experiment.yaml"
-
 // document is a YAML document and the name of its file.
 type document struct {
 	*yaml.Node
@@ -91,7 +88,7 @@ var (
 // Parse reads an experiment file. read gets the path of each file that it names, and that file's name in an archive.
 // The workload is validated by Render, once the parameters are known.
 func Parse(file string, text []byte, read func(path, name string) ([]byte, error)) (*Experiment, error) {
-	e := &Experiment{Runs: 1, Timeout: 10 * time.Minute, Sidecar: true, Files: map[string][]byte{FileName: text}, file: file}
+	e := &Experiment{Runs: 1, Timeout: 10 * time.Minute, Sidecar: true, Files: map[string][]byte{"experiment.yaml": text}, file: file}
 	if err := e.addDocuments(file, text); err != nil {
 		return nil, err
 	}

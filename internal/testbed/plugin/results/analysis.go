@@ -7,7 +7,6 @@ import (
 	"math"
 	"path"
 	"slices"
-	"time"
 
 	"gonum.org/v1/gonum/stat"
 
@@ -35,10 +34,9 @@ var Statistics = []Statistic{Mean, P50, P95, P99, Min, Max, Count, Rate, SumRate
 
 const (
 	cdfSteps    = 200
-	seriesSteps = 120        // intervals of a time series, unless they would be shorter than a second
-	untimed     = 1 << 30    // the interval of samples without a time
-	maxSamples  = 50_000_000 // of one run, which are in memory together
-	timeSlack   = 3600       // seconds by which a sample may be outside its run: clocks differ, and servers run until they are collected
+	seriesSteps = 120     // intervals of a time series, unless they would be shorter than a second
+	untimed     = 1 << 30 // the interval of samples without a time
+	timeSlack   = 3600    // seconds by which a sample may be outside its run: clocks differ, and servers run until they are collected
 )
 
 // profile is what the figures need of one metric in one run.
@@ -92,10 +90,13 @@ func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map
 	r.Warnings, r.Statistics = nil, map[string]map[Statistic]float64{}
 	r.warnOfCluster()
 	maps.DeleteFunc(r.Metrics, func(name string, _ float64) bool { return !isTiming(name) })
-	unix := func(t time.Time) float64 { return float64(t.UnixMicro()) / 1e6 }
-	reader := sampleReader{origin: unix(r.Origin()), earliest: unix(r.Started) - timeSlack, latest: unix(r.Started) + r.Metrics[Seconds] + timeSlack}
+	started := float64(r.Started.UnixMicro()) / 1e6
+	reader := sampleReader{origin: started, earliest: started - timeSlack, latest: started + r.Metrics[Seconds] + timeSlack}
+	if r.Planet != nil && !r.Planet.StartTime.IsZero() {
+		reader.origin = float64(r.Planet.StartTime.UnixMicro()) / 1e6
+	}
 	warmUp, width := d.warmUp.Seconds(), max(1, math.Ceil(r.Metrics[Seconds]/seriesSteps))
-	all, means, total, timed := map[string]*distribution{}, map[string]Metric{}, 0, false
+	all, means, timed := map[string]*distribution{}, map[string]Metric{}, false
 	for i := range r.Pods {
 		pod, own := &r.Pods[i], map[string]*podSamples{}
 		f, err := d.root.Open(file(*pod))
@@ -106,9 +107,6 @@ func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map
 		}
 		reader.running = pod.Running
 		skipped, err := reader.read(f, func(s sample) {
-			if total++; total > maxSamples {
-				return
-			}
 			p, index := own[s.metric], untimed
 			if p == nil {
 				if all[s.metric] == nil {
@@ -141,10 +139,7 @@ func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map
 			}
 		}
 	}
-	if total > maxSamples {
-		r.warn(ReasonData, "the last %d samples are skipped; want at most %d in a run", total-maxSamples, maxSamples)
-	}
-	if warmUp > 0 && total > 0 && !timed {
+	if warmUp > 0 && len(all) > 0 && !timed {
 		r.warn(ReasonData, "spec.warmUp has no effect, because no sample has a time; write lines NAME,NUMBER,UNIX_TIME")
 	}
 	profiles := map[string]profile{}

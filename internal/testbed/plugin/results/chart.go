@@ -81,7 +81,10 @@ func (r *report) timeSeries(metric string, runs []Record) (values, rates figure.
 		}
 		rates.Lines = append(rates.Lines, rate)
 		for _, e := range run.Events {
-			values.Spans = append(values.Spans, figure.Span{Name: strings.TrimSpace(e.Kind + " " + e.Subject), From: e.AtSeconds, To: e.AtSeconds + e.ForSeconds})
+			s := figure.Span{Name: strings.TrimSpace(e.Kind + " " + e.Subject), From: e.AtSeconds, To: e.AtSeconds + e.ForSeconds}
+			if (len(values.Spans) < maxRows || e.ForSeconds > 0) && !slices.Contains(values.Spans, s) { // a recorded planet has thousands of changes
+				values.Spans = append(values.Spans, s)
+			}
 		}
 	}
 	title := strings.TrimSpace(metric + " " + runs[0].Parameters.String())

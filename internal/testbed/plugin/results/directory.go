@@ -26,7 +26,7 @@ import (
 const (
 	stateFile      = "state.json" // not in the archive: it has the address of the API server
 	indexFile      = "experiment.json"
-	experimentFile = manifest.FileName
+	experimentFile = "experiment.yaml"
 	planetFile     = "planet.json"
 	runsDir        = "runs"
 	recordFile     = "run.json"

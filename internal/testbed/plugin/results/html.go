@@ -22,29 +22,16 @@ const ReportFile = "report.html"
 var pageText string
 
 // Limits of report.html, which its text repeats. The CSV files have all results.
-const (
-	maxDrawnMetrics = 12
-	maxRows         = 200
-)
+const maxDrawnMetrics, maxRows = 12, 200
 
 // section is a heading of report.html, with a table and figures.
 type section struct {
 	Title, Text string
-	Rows        [][]string // the first row has the names of the columns
-	Figures     []pageFigure
+	Rows        [][]string               // the first row has the names of the columns
+	Figures     map[string]template.HTML // SVG by name
 }
 
-type pageFigure struct {
-	Name string
-	SVG  template.HTML
-}
-
-func short(v *float64) string {
-	if v == nil {
-		return "-"
-	}
-	return fmt.Sprintf("%.5g", *v)
-}
+func short(v *float64) string { return cmp.Or(optional(v, 5), "-") }
 
 // Rows returns a table for people, with a row for each mean. Each further statistic follows its mean in summaries, and
 // has a column if it is one of columns.
@@ -84,11 +71,11 @@ func (r *report) writePage() (names []string, err error) {
 		if len(rows) > maxRows+1 {
 			text, rows = fmt.Sprintf("%s These are the first %d of %d rows.", text, maxRows, len(rows)-1), rows[:maxRows+1]
 		}
-		s := section{Title: title, Text: text, Rows: rows}
+		s := section{Title: title, Text: text, Rows: rows, Figures: map[string]template.HTML{}}
 		for _, name := range slices.Sorted(maps.Keys(figures)) {
 			svg, drawErr := r.writeFigure("figures/"+name, figures[name])
 			_, svg, _ = bytes.Cut(svg, []byte("-->")) // the XML declaration
-			s.Figures, names, err = append(s.Figures, pageFigure{name, template.HTML(svg)}), append(names, "figures/"+name+".svg"), cmp.Or(err, drawErr)
+			s.Figures[name], names, err = template.HTML(svg), append(names, "figures/"+name+".svg"), cmp.Or(err, drawErr)
 		}
 		if len(rows)+len(figures) > 0 {
 			sections = append(sections, s)
@@ -143,9 +130,8 @@ func (r *report) writeFigure(name string, f figure.Figure) ([]byte, error) {
 // network compares the achieved RTTs with their targets. The table has the pairs outside the tolerance, and then the
 // others of each combination's first run.
 func network(records []Record) ([][]string, figure.Figure) {
-	rows, drawn := map[bool][][]string{}, map[[2]int]bool{}
+	rows, drawn, most := map[bool][][]string{}, map[[2]int]bool{}, 0.0
 	lines := []figure.Line{{Name: "target", Colour: 4, Dashed: true}, {Name: "within tolerance", Scatter: true}, {Name: "outside tolerance", Colour: 1, Scatter: true}}
-	lines[0].Add(0, 0)
 	for _, r := range records {
 		for _, p := range r.Network {
 			outside, line := p.Verdict == rtt.Outside, &lines[1]
@@ -158,14 +144,13 @@ func network(records []Record) ([][]string, figure.Figure) {
 					fmt.Sprint(p.AtSeconds, " s"), target, measured, fmt.Sprint(p.Lost, "/", p.Sent), string(p.Verdict)})
 			}
 			if at := [2]int{int(2 * p.TargetMs), int(2 * p.RTTMs)}; p.Verdict != rtt.None && !p.Partitioned && p.RTTMs > 0 && !drawn[at] {
-				drawn[at] = true
+				drawn[at], most = true, max(most, p.TargetMs)
 				line.Add(p.TargetMs, p.RTTMs)
-				if p.TargetMs > lines[0].XYs[len(lines[0].XYs)-1].X {
-					lines[0].Add(p.TargetMs, p.TargetMs)
-				}
 			}
 		}
 	}
+	lines[0].Add(0, 0)
+	lines[0].Add(most, most)
 	return slices.Concat([][]string{{"RUN", "PODS", "SITES", "FROM", "TARGET", "RTT", "LOST", "VERDICT"}}, rows[true], rows[false]),
 		figure.Figure{Title: "Measured and target RTT", X: figure.Axis{Label: "Target RTT (ms)"}, Y: figure.Axis{Label: "Median RTT (ms)"}, Lines: lines}
 }

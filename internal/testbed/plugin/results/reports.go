@@ -160,11 +160,11 @@ func (r Record) PlanetState() string {
 	return string(r.Planet.State)
 }
 
-func optional(v *float64) string {
+func optional(v *float64, digits int) string {
 	if v == nil {
 		return ""
 	}
-	return number(*v)
+	return strconv.FormatFloat(*v, 'g', digits, 64)
 }
 
 func (r *report) summaryTables() []*table {
@@ -174,14 +174,14 @@ func (r *report) summaryTables() []*table {
 		if s.Statistic == Mean {
 			means.add(s.Parameters, s.Metric, strconv.Itoa(s.Runs), number(s.Mean), number(s.Min), number(s.Max))
 		}
-		statistics.add(s.Parameters, s.Metric, string(s.Statistic), strconv.Itoa(s.Runs), number(s.Mean), optional(s.Margin), number(s.Min), number(s.Max))
+		statistics.add(s.Parameters, s.Metric, string(s.Statistic), strconv.Itoa(s.Runs), number(s.Mean), optional(s.Margin, 10), number(s.Min), number(s.Max))
 	}
 	if r.original == nil {
 		return []*table{means, statistics}
 	}
 	t := newTable("comparison.csv", r.experiment, "metric", "archive", "replay", "deviation_percent", "margin", "verdict")
 	for _, d := range r.original.Compare(r.Records).Results {
-		t.add(d.Parameters, d.Metric, number(d.Archive), optional(d.Replay), number(d.DeviationPercent), optional(d.Margin), d.Verdict)
+		t.add(d.Parameters, d.Metric, number(d.Archive), optional(d.Replay, 10), number(d.DeviationPercent), optional(d.Margin, 10), d.Verdict)
 	}
 	return []*table{means, statistics, t}
 }

@@ -33,8 +33,7 @@ type sampleReader struct {
 	origin           float64 // Unix time at which the timeline starts
 	earliest, latest float64 // Unix times of valid samples
 	running          bool    // the writer may not have finished
-
-	names map[string]string
+	names            map[string]string
 }
 
 // read calls add for each valid line, and returns a message for the lines that it skipped. It allocates nothing for

@@ -1,6 +1,7 @@
 package results
 
 import (
+	"fmt"
 	"math"
 	"slices"
 
@@ -26,8 +27,8 @@ type Summary struct {
 	// Runs are the unit, because the samples of one run are not independent.
 	Margin *float64 `json:"margin"`
 
-	combination int
-	stdErr      float64
+	key    string // of combination, metric and statistic
+	stdErr float64
 }
 
 // Summarise sums up records that are sorted by combination. The order is by metric, combination and statistic.
@@ -44,7 +45,7 @@ func Summarise(records []Record, statistics ...Statistic) (all []Summary) {
 				}
 				if len(values) > 0 {
 					s := estimate(values)
-					s.Parameters, s.Metric, s.Statistic, s.combination = runs[0].Parameters, metric, statistic, runs[0].Combination
+					s.Parameters, s.Metric, s.Statistic, s.key = runs[0].Parameters, metric, statistic, fmt.Sprintln(runs[0].Combination, metric, statistic)
 					all = append(all, s)
 				}
 			}
@@ -71,14 +72,9 @@ func estimate(values []float64) Summary {
 		s.Mean, s.stdErr = mean, math.Sqrt(max(0, variance)/n)
 	}
 	if s.Runs > 1 {
-		s.Margin = new(criticalT(alpha, n-1) * s.stdErr)
+		s.Margin = new(distuv.StudentsT{Sigma: 1, Nu: n - 1}.Quantile(1-alpha/2) * s.stdErr)
 	}
 	return s
-}
-
-// criticalT is the critical value of a two-sided t-test.
-func criticalT(level, degreesOfFreedom float64) float64 {
-	return distuv.StudentsT{Sigma: 1, Nu: degreesOfFreedom}.Quantile(1 - level/2)
 }
 
 // Comparison compares a replay with its archive.
@@ -128,9 +124,7 @@ func (a *Archive) Compare(replay []Record) *Comparison {
 	compared := slices.DeleteFunc(Summarise(a.Records, Mean, P50, P99, Rate), func(s Summary) bool { return isTiming(s.Metric) && !onlyTimings })
 	for _, then := range compared {
 		d := Difference{Parameters: then.Parameters, Metric: then.Metric, Statistic: then.Statistic, Archive: then.Mean, DeviationPercent: 100, Verdict: "missing"}
-		if i := slices.IndexFunc(now, func(s Summary) bool {
-			return s.combination == then.combination && s.Metric == then.Metric && s.Statistic == then.Statistic
-		}); i >= 0 {
+		if i := slices.IndexFunc(now, func(s Summary) bool { return s.key == then.key }); i >= 0 {
 			d.judge(then, now[i], alpha/float64(len(compared)))
 		}
 		if d.Statistic == Mean {
@@ -153,7 +147,8 @@ func (d *Difference) judge(then, now Summary, level float64) {
 	}
 	margin := math.Hypot(then.stdErr, now.stdErr)
 	if margin > 0 { // the Welch-Satterthwaite equation
-		margin *= criticalT(level, 1/(math.Pow(then.stdErr/margin, 4)/float64(then.Runs-1)+math.Pow(now.stdErr/margin, 4)/float64(now.Runs-1)))
+		freedom := 1 / (math.Pow(then.stdErr/margin, 4)/float64(then.Runs-1) + math.Pow(now.stdErr/margin, 4)/float64(now.Runs-1))
+		margin *= distuv.StudentsT{Sigma: 1, Nu: freedom}.Quantile(1 - level/2)
 	}
 	if d.Margin, d.Verdict = &margin, "consistent"; d.Exceeds(0) {
 		d.Verdict = "differs"
