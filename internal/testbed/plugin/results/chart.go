@@ -113,7 +113,7 @@ func (r *report) chart(metric string, confidence bool) figure.Figure {
 			name := strings.TrimSpace(others.String() + " " + suffix)
 			if _, ok := lines[name]; !ok {
 				lines[name] = len(f.Lines)
-				f.Lines = append(f.Lines, figure.Line{Name: name, Colour: len(lines) - 1, Dashed: suffix != "", Markers: true})
+				f.Lines = append(f.Lines, figure.Line{Name: name, Colour: len(lines) - 1, Dashed: suffix == "archive", Markers: true})
 			}
 			l, bar := &f.Lines[lines[name]], struct{ Low, High float64 }{s.Mean - s.Min, s.Max - s.Mean}
 			if confidence && s.Margin != nil {
@@ -123,7 +123,7 @@ func (r *report) chart(metric string, confidence bool) figure.Figure {
 			l.YErrors = append(l.YErrors, bar)
 		}
 	}
-	if add(r.Records, ""); r.original != nil {
+	if add(r.Records, map[bool]string{true: "replay"}[r.original != nil]); r.original != nil {
 		add(r.original.Records, "archive")
 	}
 	return f
