@@ -1,16 +1,16 @@
-// Package results holds what an experiment has produced: its directory, from which it resumes, the tables and the plot,
-// and the archive, from which it is repeated. docs/experiments.md lists the files.
+// Package results holds what an experiment has produced: its directory, from which it resumes, the statistics, the
+// reports, and the archive, from which it is repeated. docs/experiments.md lists the files.
 package results
 
 import (
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
@@ -28,13 +28,24 @@ type Record struct {
 	Repetition  int             `json:"repetition"`  // from 1
 	Parameters  manifest.Values `json:"parameters"`
 	Started     time.Time       `json:"started"`
-	// Metrics has the timings, and the mean of each metric over all values that the pods wrote.
-	Metrics  map[string]float64 `json:"metrics"`
-	Versions Versions           `json:"versions"`
-	Nodes    map[string]Node    `json:"nodes,omitempty"` // missing if the user may not list nodes
-	Pods     []Pod              `json:"pods"`
-	Planet   *planetapi.Status  `json:"planet,omitempty"` // at the end of the run
-	Network  []rtt.Pair         `json:"network,omitempty"`
+	// Metrics has the timings, and the mean of each metric over all samples after the warm-up.
+	Metrics map[string]float64 `json:"metrics"`
+	// Statistics has the other statistics of each metric. Release 0.3.0 recorded neither them, nor Events and Warnings.
+	Statistics map[string]map[Statistic]float64 `json:"statistics,omitempty"`
+	Events     []planetapi.Event                `json:"events,omitempty"`
+	Warnings   []Warning                        `json:"warnings,omitempty"`
+	Versions   Versions                         `json:"versions"`
+	Nodes      map[string]Node                  `json:"nodes,omitempty"` // missing if the user may not list nodes
+	Pods       []Pod                            `json:"pods"`
+	Planet     *planetapi.Status                `json:"planet,omitempty"` // at the end of the run
+	Network    []rtt.Pair                       `json:"network,omitempty"`
+}
+
+func (r Record) value(metric string, s Statistic) (value float64, ok bool) {
+	if value, ok = r.Metrics[metric]; ok && s != Mean {
+		value, ok = r.Statistics[metric][s]
+	}
+	return value, ok
 }
 
 // Versions are those of the programs that made a run.
@@ -65,6 +76,8 @@ type Pod struct {
 	Address    string            `json:"address"`
 	Containers []Container       `json:"containers"` // the user's own
 	Metrics    map[string]Metric `json:"metrics,omitempty"`
+	Running    bool              `json:"running,omitempty"` // a container had not exited when the files were collected
+	Skipped    []string          `json:"skipped,omitempty"` // what the runner could not read
 }
 
 // Container is a container of a pod.
@@ -73,6 +86,7 @@ type Container struct {
 	Image    string `json:"image"`   // as in the pod's spec
 	ImageID  string `json:"imageID"` // as the kubelet reports it
 	Restarts int    `json:"restarts"`
+	LastExit string `json:"lastExit,omitempty"` // why it ended before the last restart
 }
 
 // Pinned returns a reference to exactly the image that ran. An image that was loaded from a file has no such
@@ -99,32 +113,6 @@ func (m Metric) Add(count int, mean float64) Metric {
 	return Metric{total, m.Mean + (mean-m.Mean)*float64(count)/float64(total)}
 }
 
-// Limits of the metrics of a pod.
-const (
-	maxMetrics     = 100
-	maxMetricValue = 1e100 // so that no sum overflows
-)
-
-// ParseMetrics reads the lines "NAME,VALUE" that a pod has written.
-func ParseMetrics(text []byte) (map[string]Metric, error) {
-	metrics, number := map[string]Metric{}, 0
-	for line := range strings.Lines(string(text)) {
-		number++
-		if line = strings.TrimSpace(line); line == "" || number == 1 && line == "name,value" {
-			continue
-		}
-		name, valueText, _ := strings.Cut(line, ",")
-		value, err := strconv.ParseFloat(strings.TrimSpace(valueText), 64)
-		if err != nil || !(math.Abs(value) < maxMetricValue) || !manifest.IsIdentifier(name) || isTiming(name) {
-			return nil, fmt.Errorf("line %d: %.60q; want NAME,NUMBER with a name of letters, digits and underscores, other than %s and %s", number, line, Seconds, ReadySeconds)
-		}
-		if metrics[name] = metrics[name].Add(1, value); len(metrics) > maxMetrics {
-			return nil, fmt.Errorf("line %d: too many names; want at most %d", number, maxMetrics)
-		}
-	}
-	return metrics, nil
-}
-
 func isTiming(metric string) bool { return metric == Seconds || metric == ReadySeconds }
 
 // Name is that of the run's directory.
@@ -134,6 +122,69 @@ func (r Record) Name() string { return fmt.Sprintf("%03d-%03d", r.Combination, r
 func (r Record) Degraded() bool {
 	state := planetapi.State(r.PlanetState())
 	return r.Planet != nil && state != planetapi.Active && state != planetapi.Ended
+}
+
+// Warning is a reason to doubt a run. Warnings follow from the rest of the record, and from the run's files.
+type Warning struct {
+	Run     string `json:"run"` // Record.Name
+	Reason  Reason `json:"reason"`
+	Message string `json:"message"`
+}
+
+// Reason is the class of a Warning.
+type Reason string
+
+// The reasons.
+const (
+	ReasonNetwork  Reason = "network"  // the pods did not have the Planet's network
+	ReasonWorkload Reason = "workload" // a container did not run as planned
+	ReasonData     Reason = "data"     // results are missing or were skipped
+)
+
+func (r *Record) warn(reason Reason, format string, args ...any) {
+	if w := (Warning{r.Name(), reason, cli.Plain(fmt.Sprintf(format, args...))}); !slices.Contains(r.Warnings, w) {
+		r.Warnings = append(r.Warnings, w)
+	}
+}
+
+// warnOfCluster adds the warnings about what the runner has observed.
+func (r *Record) warnOfCluster() {
+	if status := r.Planet; status != nil {
+		if r.Degraded() {
+			r.warn(ReasonNetwork, "the Planet was not in effect for the whole run: %s %s", r.PlanetState(), status.Message)
+		}
+		if len(status.SlowPairs) > 0 {
+			p := status.SlowPairs[0]
+			r.warn(ReasonNetwork, "the real path of %d pairs is slower than the target, such as %s to %s: %.1f ms, not %.1f ms", status.SlowPairCount, p.From, p.To, p.MeasuredMs, p.TargetMs)
+		}
+	}
+	if within, total := rtt.Count(r.Network); within < total {
+		r.warn(ReasonNetwork, "the RTT of %d of %d pairs of pods is outside the tolerance; see network.csv", total-within, total)
+	}
+	for _, p := range r.Pods {
+		for _, c := range p.Containers {
+			if c.LastExit != "" {
+				c.LastExit = ", last after " + c.LastExit
+			}
+			if c.Restarts > 0 {
+				r.warn(ReasonWorkload, "pod %s: container %s restarted %d times%s; only its last log is kept", p.Name, c.Name, c.Restarts, c.LastExit)
+			}
+		}
+		for _, message := range p.Skipped {
+			r.warn(ReasonData, "pod %s: %s", p.Name, message)
+		}
+	}
+}
+
+// warnOfMissingMetrics names the metrics that some runs of a combination have and others lack.
+func warnOfMissingMetrics(runs []Record) {
+	for _, name := range metricNames(runs) {
+		for i := range runs {
+			if _, ok := runs[i].Metrics[name]; !ok {
+				runs[i].warn(ReasonData, "the run has no sample of %s, unlike other runs with these parameters", name)
+			}
+		}
+	}
 }
 
 // Image returns the pinned image of a container, or "" if the run had none of that name.
