@@ -13,6 +13,9 @@ import (
 // Conformance has the paths of the programs that run Kubernetes' end-to-end tests.
 type Conformance struct{ Ginkgo, Tests string }
 
+// testsRevision changes with the list of programs that PrepareConformance builds.
+const testsRevision = "1"
+
 // PrepareConformance builds the end-to-end tests of the world's release, and pushes their images to the registry of
 // [Options.Services].
 func (w *World) PrepareConformance(ctx context.Context) (Conformance, error) {
@@ -22,11 +25,12 @@ func (w *World) PrepareConformance(ctx context.Context) (Conformance, error) {
 		return Conformance{}, err
 	}
 	module := filepath.Join(source, "mod", "kubernetes"+strings.ReplaceAll(a.release.minor, ".", ""))
-	bin, err := c.entry("bin", "the end-to-end tests of Kubernetes", []string{a.bin, "e2e.test"}, func(dir string) error {
+	bin, err := c.entry("bin", "the end-to-end tests of Kubernetes", []string{a.bin, testsRevision}, func(dir string) error {
 		_, err := c.run(ctx, module, goFlags, "go", "test", "-c", "-vet=off", "-ldflags", a.release.stamp(), "-o", filepath.Join(dir, "e2e.test"), "k8s.io/kubernetes/test/e2e")
 		return errors.Join(err,
 			c.build(ctx, module, program{"ginkgo", "github.com/onsi/ginkgo/v2/ginkgo"}, "-s -w", dir),
 			c.build(ctx, module, program{"agnhost", "k8s.io/kubernetes/test/images/agnhost"}, "-s -w", dir),
+			c.build(ctx, module, program{"nnp", "k8s.io/kubernetes/test/images/nonewprivs"}, "-s -w", dir),
 			c.build(ctx, filepath.Join(source, "mod", "sampleapiserver37"), program{"sample-apiserver", "k8s.io/sample-apiserver"}, "-s -w", dir))
 	})
 	if err != nil {
@@ -97,6 +101,7 @@ func (a *Assets) testImages(ctx context.Context, bin, upstream string) (map[stri
 			base: &busybox, args: []string{"nginx", "-g", "daemon off;"}, dirs: []string{"/var/lib/nginx", "/var/log/nginx"}, files: map[string]string{},
 			texts: map[string]string{"/etc/nginx/nginx.conf": nginxConfig, "/usr/share/nginx/html/index.html": "Welcome to nginx!\n"},
 		}, "/usr/sbin/nginx"),
+		"nonewprivs":       {base: &busybox, args: []string{"/usr/local/bin/nnp"}, mode: 0o4000, files: map[string]string{"/usr/local/bin/nnp": filepath.Join(bin, "nnp")}},
 		"sample-apiserver": {entry: "/sample-apiserver", files: map[string]string{"/sample-apiserver": filepath.Join(bin, "sample-apiserver")}},
 	}
 	for _, animal := range []string{"kitten", "nautilus"} {

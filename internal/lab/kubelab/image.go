@@ -36,6 +36,7 @@ type image struct {
 	texts map[string]string // the content of further files, by path
 	dirs  []string          // empty directories
 	args  []string          // the default arguments of entry
+	mode  int64             // further bits of the mode of files, such as set-user-ID
 	base  *image            // supplies the lower layers; may be nil
 }
 
@@ -119,7 +120,7 @@ func (i image) writeLayer(w io.Writer) error {
 				_, err = io.WriteString(t, i.texts[name])
 			}
 		default:
-			err = writeOne(t, inside, i.files[name])
+			err = writeOne(t, inside, i.files[name], i.mode)
 		}
 		if err != nil {
 			return err
@@ -143,7 +144,7 @@ func writeFolders(t *tar.Writer, dir string, made map[string]bool) error {
 	return t.WriteHeader(&tar.Header{Typeflag: tar.TypeDir, Name: dir + "/", Mode: mode, ModTime: imageTime})
 }
 
-func writeOne(t *tar.Writer, name, source string) error {
+func writeOne(t *tar.Writer, name, source string, mode int64) error {
 	f, err := os.Open(source)
 	if err != nil {
 		return err
@@ -153,7 +154,7 @@ func writeOne(t *tar.Writer, name, source string) error {
 	if err != nil {
 		return err
 	}
-	if err := t.WriteHeader(&tar.Header{Name: name, Mode: int64(info.Mode().Perm()), Size: info.Size(), ModTime: imageTime}); err != nil {
+	if err := t.WriteHeader(&tar.Header{Name: name, Mode: mode | int64(info.Mode().Perm()), Size: info.Size(), ModTime: imageTime}); err != nil {
 		return err
 	}
 	_, err = io.Copy(t, f)
