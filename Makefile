@@ -362,7 +362,7 @@ e2e-kube: native ## kubeinit on real clusters (PART=install, KUBE_RUN=TEST/SCENA
 	KUBE_FAULTS=$(KUBE_FAULTS) go test -tags e2ekube -count=1 -p 1 -v -timeout 360m $(if $(KUBE_RUN),-run '$(KUBE_RUN)',$(KUBE_TESTS)) \
 		./kubeinit/internal/e2etest ./kubeinit/internal/isolation ./kubeinit/internal/podnet ./kubeinit/internal/steps
 
-conformance: bin/meshd bin/kubeinit ## Kubernetes' conformance tests on three sites (TESTFLAGS=-network: only sig-network); root, an hour
+conformance: bin/meshd bin/kubeinit ## Kubernetes' conformance tests on three sites (TESTFLAGS=-network: only sig-network); root, 40 minutes
 	.ci/deps ip nft openvpn && go run ./internal/lab/demo/conformance $(TESTFLAGS)
 
 e2e-second-year: bin/meshd bin/kubeinit ## failover, renewal, backups and injected faults on the laboratory's second profile; root, half an hour

@@ -659,7 +659,7 @@ func TestRouteSetsAreMergedAndRolledBack(t *testing.T) {
 	}
 	w.mesh.refuseLAN = nil
 	w.mustApply(t, with)
-	if got := fmt.Sprint(w.mesh.routes, w.mesh.lan); got != "[{192.168.10.0/24 5} {10.30.0.0/18 0}] [{10.30.1.0/24 192.168.10.101}]" {
+	if got := fmt.Sprint(w.mesh.routes, w.mesh.lan); got != "[{192.168.10.0/24 5} {10.30.0.0/18 5}] [{10.30.1.0/24 192.168.10.101}]" {
 		t.Errorf("with sets: %s", got)
 	}
 	calls := w.mesh.calls

@@ -29,6 +29,7 @@ var (
 	bin         = flag.String("bin", "bin", "directory with kubeinit")
 	onlyNetwork = flag.Bool("network", false, "run only the tests of sig-network")
 	focus       = flag.String("focus", "", "run only the tests whose names match this regular expression")
+	parallel    = flag.Bool("parallel", false, "leave out the tests that must run alone, which take most of the time")
 	procs       = flag.Int("procs", 8, "number of tests that run at the same time")
 	keep        = flag.Bool("keep", false, "only build the cluster, and keep it until SIGINT or SIGTERM")
 )
@@ -80,6 +81,9 @@ const notRun = "ImageVolume should succeed with pod and pull policy of Always"
 // runTests runs the conformance tests that also match a label filter of Ginkgo. A failed test is no error.
 func runTests(ctx context.Context, shell kubeharness.Shell, suite kubelab.Conformance, labels string) (report, error) {
 	const file = "report.json"
+	if *parallel {
+		labels += " && !Serial"
+	}
 	c := shell.Command(ctx, suite.Ginkgo, fmt.Sprint("--procs=", *procs), "--label-filter=Conformance && "+labels, "--focus="+*focus, "--skip="+notRun,
 		"--json-report="+file, "--output-dir="+shell.Home(), "--no-color", "--silence-skips", "--timeout=3h", suite.Tests, "--", "--provider=skeleton")
 	runErr := kubeharness.ShowCommand(shell.Out, shell.User, "ginkgo --label-filter='Conformance && "+labels+"' e2e.test", c)
