@@ -133,12 +133,6 @@ func (k *hostChecker) hasDefaultRoute() bool {
 
 // forwarding finds firewall chains that drop packets of pods and of other sites.
 func (k *hostChecker) forwarding() {
-	for _, a := range k.f.Addresses { // meshd has switched forwarding on at its start
-		if a.Prefix.Addr() == k.h.NodeIP && k.h.NodeIP.Is4() && k.h.Is(inventory.Gateway) && k.f.Mesh != nil && contains(k.f.Mesh.Announced, k.h.NodeIP) &&
-			slices.Contains(k.f.NotForwarding, a.Interface) && !k.h.IsNode() {
-			k.addf("gateway-not-forwarding", SeverityWarning, "sysctl -w net.ipv4.ip_forward=1", "does not forward the packets that arrive on %s", a.Interface)
-		}
-	}
 	for _, c := range k.f.ForwardDrops {
 		var rules []firewall.Rule
 		for _, prefix := range k.forwarded() {

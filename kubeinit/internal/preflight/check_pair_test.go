@@ -26,7 +26,6 @@ func TestNextHopMustLeadToTheActiveGateway(t *testing.T) {
 			active.Mesh.Standby, standby.Mesh.Standby = standby.Mesh.Standby, nil
 		}, "next-hop"},
 		"keepalived stopped": {func(_, standby, _ *facts.Facts) { standby.Keepalived = false }, "standby-without-vrrp"},
-		"no forwarding":      {func(_, standby, _ *facts.Facts) { standby.NotForwarding = []string{"eth0", "eth1"} }, "gateway-not-forwarding"},
 	} {
 		inv := preflighttest.Inventory()
 		site := inv.Site("s20")

@@ -100,7 +100,7 @@ func (k *checker) host(of *inventory.Host, output string) {
 
 // lasting are the findings of kubeinit check that concern a running cluster too, with their severity in a status.
 var lasting = map[string]preflight.Severity{
-	"address-not-announced": fault, "containerd-config": fault, "firewall-forward-drop": fault, "gateway-not-forwarding": fault, "mesh-down": fault,
+	"address-not-announced": fault, "containerd-config": fault, "firewall-forward-drop": fault, "mesh-down": fault,
 	"mesh-no-route": fault, "module-missing": fault, "next-hop": fault, "package-missing": fault, "standby-without-vrrp": fault, "swap-at-boot": warning,
 	"swap-on": fault,
 }

@@ -45,7 +45,6 @@ var faults = []fault{
 	{"backups have stopped", script("master03", ageBackups), "backup-overdue", "master03"},
 	{"a backup is truncated", script("master01", "truncate -s 1000 "+backupDir+"/planet-*.age"), "backup-overdue", "master01"},
 	{"a firewall drops forwarded packets", script("master03", "iptables -P FORWARD DROP"), "firewall-forward-drop", "master03"},
-	{"the standby gateway does not forward", script("gw20a", "sysctl -qw net.ipv4.conf.eth0.forwarding=0"), "gateway-not-forwarding", "gw20a"},
 	{"IP forwarding is switched off", script("node01", "sysctl -qw net.ipv4.ip_forward=0"), "pod-network", "node01"},
 	{"the standby gateway loses the pod routes", script("gw20a", "meshd routeset delete kubeinit-planet"), "pod-network", "gw20a"},
 	{"a scheduler's manifest is deleted", script("master02", "rm /etc/kubernetes/manifests/kube-scheduler.yaml"), "component-down", "kube-scheduler on master02"},

@@ -65,9 +65,7 @@ type Facts struct {
 	Routes      []Route           `json:"routes,omitempty"`
 	Forwarding  bool              `json:"forwarding"`
 	Nameservers []string          `json:"nameservers,omitempty"`
-	// NotForwarding are the interfaces whose IPv4 packets are not forwarded.
-	NotForwarding []string `json:"notForwarding,omitempty"`
-	Keepalived    bool     `json:"keepalived,omitempty"` // runs
+	Keepalived  bool              `json:"keepalived,omitempty"` // runs
 	// Upstreams are the name servers behind systemd-resolved.
 	Upstreams []string `json:"upstreams,omitempty"`
 
@@ -291,8 +289,6 @@ func (p *parser) line(key, value string) (err error) {
 		}
 	case "selinux":
 		f.SELinuxEnforcing = value == "1"
-	case "noforward":
-		f.NotForwarding = append(f.NotForwarding, value)
 	case "vrrp":
 		f.Keepalived = true
 	case "cloudinit":

@@ -65,7 +65,6 @@ for f in /proc/sys/net/ipv6/conf/*/accept_ra; do
 	fi
 done
 line forward /proc/sys/net/ipv4/ip_forward
-for f in $(grep -lsx 0 /proc/sys/net/ipv4/conf/*/forwarding | head -n 100); do f=${f%/*}; say noforward "${f##*/}"; done
 grep -qsx keepalived /proc/[0-9]*/comm && say vrrp keepalived
 line machineid /etc/machine-id
 line uuid /sys/class/dmi/id/product_uuid
