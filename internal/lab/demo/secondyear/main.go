@@ -104,15 +104,11 @@ func (s *suite) run(ctx context.Context, world *kubelab.World) error {
 		fmt.Fprintln(s.Out, "errors:", err)
 		return errors.Join(err, s.Keep(ctx))
 	}
-	if err := errors.Join(err, s.Own(ctx, lent, "kubeinit node leave --yes"), s.Show(ctx, "kubeinit reset -f cluster.yaml --yes"), s.backupsStay(ctx)); err != nil {
-		return err
-	}
-	if _, err := s.on(ctx, "master03", removeFirewall); err != nil {
-		return err
-	}
-	after, err := world.Snapshots(ctx)
+	err = errors.Join(err, s.Own(ctx, lent, "kubeinit node leave --yes"), s.Show(ctx, "kubeinit reset -f cluster.yaml --yes"), s.backupsStay(ctx))
+	_, firewallErr := s.on(ctx, "master03", removeFirewall)
+	after, snapshotErr := world.Snapshots(ctx)
 	s.leftovers = kubelab.DiffAll(before, after)
-	return err
+	return errors.Join(err, firewallErr, snapshotErr)
 }
 
 // part runs a part if -only selects it.
