@@ -184,7 +184,7 @@ func (h *simHost) RunUnit(ctx context.Context, _ string, c host.Command) (host.O
 func (h *simHost) Run(ctx context.Context, c host.Command) (host.Output, error) {
 	if strings.HasPrefix(c.Args[0], steps.ProgramDir) { // the probe agent, which runs until its input ends
 		_, err := through(h.c, func() (host.Output, error) { return host.Output{}, nil })
-		for lines, reply := bufio.NewScanner(c.Stdin), preflighttest.Agent(nil); err == nil && lines.Scan(); {
+		for lines, reply := bufio.NewScanner(c.Stdin), preflighttest.Agent(nil)(); err == nil && lines.Scan(); {
 			c.Output(reply(lines.Text()))
 		}
 		return host.Output{}, err

@@ -44,7 +44,7 @@ type fakeFile struct {
 type fakeScript struct {
 	pattern string
 	run     func(context.Context, Call) Result
-	reply   func(line string) string // replaces run; see OnLines
+	start   func() func(line string) string // replaces run; see OnLines
 }
 
 // Call is a command that a Fake is asked to run.
@@ -87,10 +87,11 @@ func (f *Fake) OnOutput(pattern, stdout string) {
 }
 
 // OnLines scripts a host.Coprocess, which answers each line of its input with one line, until the input ends.
-func (f *Fake) OnLines(pattern string, reply func(line string) string) {
+// start is called for each run of the command, so that runs at the same time share no state.
+func (f *Fake) OnLines(pattern string, start func() (reply func(line string) string)) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	f.scripts = append(f.scripts, fakeScript{pattern: pattern, reply: reply})
+	f.scripts = append(f.scripts, fakeScript{pattern: pattern, start: start})
 }
 
 // Break makes every call that begins ask whether it fails. op is "run", "read", "stat", "write" or "remove"; what
@@ -146,9 +147,10 @@ func (f *Fake) Run(ctx context.Context, c host.Command) (host.Output, error) {
 		return host.Output{}, err
 	}
 	script := f.script(c)
-	if script.reply != nil {
+	if script.start != nil {
+		reply := script.start()
 		for lines := bufio.NewScanner(c.Stdin); lines.Scan(); {
-			c.Output(script.reply(lines.Text()))
+			c.Output(reply(lines.Text()))
 		}
 		return host.Output{}, nil
 	}

@@ -98,7 +98,12 @@ end	1
 
 // Agent returns a script for hosttest.Fake.OnLines: a probe agent whose pod network and Services work. change, which
 // may be nil, can alter each reply.
-func Agent(change func(probe.Request, *probe.Reply)) func(line string) string {
+func Agent(change func(probe.Request, *probe.Reply)) func() func(line string) string {
+	return func() func(string) string { return agentRun(change) }
+}
+
+// agentRun answers the requests of one run of the agent.
+func agentRun(change func(probe.Request, *probe.Reply)) func(line string) string {
 	var own netip.Addr
 	return func(line string) string {
 		var r probe.Request
