@@ -112,7 +112,12 @@ func (k Kubelet) Apply(ctx context.Context, h host.Host, _ func(string)) error {
 // sign returns a certificate in PEM.
 func sign(ca tls.Certificate, template *x509.Certificate, key crypto.PublicKey) ([]byte, error) {
 	der, err := x509.CreateCertificate(rand.Reader, template, ca.Leaf, key, ca.PrivateKey)
-	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der}), err
+	return encode(der), err
+}
+
+// encode converts a certificate from DER to PEM.
+func encode(der []byte) []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: der})
 }
 
 // readCA reads the CA with its key from a control plane.

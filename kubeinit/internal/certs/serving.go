@@ -5,7 +5,6 @@ import (
 	"context"
 	"crypto/x509"
 	"encoding/base64"
-	"encoding/pem"
 	"errors"
 	"fmt"
 	"io/fs"
@@ -36,17 +35,13 @@ func isServing(cert, ca *x509.Certificate, node string) bool {
 }
 
 // annotated returns the valid serving certificate in a Node's annotation, or nil.
-func annotated(n *kubeobj.Node, ca *x509.Certificate) (*x509.Certificate, []byte) {
+func annotated(n *kubeobj.Node, ca *x509.Certificate) *x509.Certificate {
 	text, _ := base64.StdEncoding.DecodeString(n.Metadata.Annotations[servingAnnotation]) // damaged text is no certificate
 	cert, err := parseCertificate(text)
 	if err != nil || !isServing(cert, ca, n.Metadata.Name) {
-		return nil, nil
+		return nil
 	}
-	return cert, encode(cert)
-}
-
-func encode(cert *x509.Certificate) []byte {
-	return pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: cert.Raw})
+	return cert
 }
 
 func annotate(ctx context.Context, api *kube.Client, node string, certificate []byte) error {
@@ -69,15 +64,15 @@ func exchangeServing(ctx context.Context, h host.Host, log func(line string)) er
 	if node == nil {
 		return errors.Join(fmt.Errorf("cannot read the Node %s", h.Name()), err)
 	}
-	switch found, text := annotated(node, ca); {
+	switch found := annotated(node, ca); {
 	case found != nil && found.Equal(own):
 		return nil
 	case found != nil && found.NotAfter.After(own.NotAfter) && bytes.Equal(found.RawSubjectPublicKeyInfo, own.RawSubjectPublicKeyInfo):
 		log("installing the kubelet's serving certificate until " + found.NotAfter.Format(time.DateOnly))
-		return h.WriteFile(ctx, kubeletCertificate, text, 0o644)
+		return h.WriteFile(ctx, kubeletCertificate, encode(found.Raw), 0o644)
 	}
 	log("asking the control planes to renew the kubelet's serving certificate")
-	return annotate(ctx, api, h.Name(), encode(own))
+	return annotate(ctx, api, h.Name(), encode(own.Raw))
 }
 
 // signServing is the control plane's part. It grants no name or address that the CA has not granted to that node before.
@@ -92,7 +87,7 @@ func signServing(ctx context.Context, api *kube.Client, log func(line string)) e
 	}
 	var errs []error
 	for _, n := range nodes {
-		old, _ := annotated(&n, ca.Leaf)
+		old := annotated(&n, ca.Leaf)
 		if old == nil || !servingDue(old, ca.Leaf) {
 			continue
 		}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/kubeinit/internal/backup"
+	"github.com/planetmesh/planetmesh/kubeinit/internal/certs"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/host"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/inventory"
 	"github.com/planetmesh/planetmesh/kubeinit/internal/kube"
@@ -29,7 +30,7 @@ done
 for u; do
 	if ! systemctl is-active --quiet "$u"; then echo "stopped $u"; elif ! systemctl is-enabled --quiet "$u"; then echo "disabled $u"; fi
 done
-for u in kubeinit-certs.service kubeinit-backup.service; do ! systemctl is-failed --quiet $u || echo "failed $u"; done
+for u in ` + certs.Unit + `.service ` + backup.Unit + `.service; do ! systemctl is-failed --quiet $u || echo "failed $u"; done
 [ ! -e ` + kube.KubeletConf + ` ] || [ "$(cat /proc/sys/net/$family)" = 1 ] || echo "network IP forwarding is off"
 [ ! -e ` + podnet.ScriptFile + ` ] || ` + podnet.ScriptFile + ` check 2>&1 | sed 's/^podnet: /network /'
 if ` + backup.LastIsIntact + `; then echo "backup $(($(date +%s) - $(stat -c %Y ` + backup.LastFile + `))) $file"; fi`
