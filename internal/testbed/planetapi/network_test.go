@@ -157,7 +157,7 @@ func TestSchemaHasTheKeysOfSpec(t *testing.T) {
 		if typ.Kind() == reflect.Slice {
 			compare(*s.Items, typ.Elem())
 		}
-		if typ.Kind() != reflect.Struct {
+		if typ.Kind() != reflect.Struct || typ == reflect.TypeFor[time.Time]() {
 			return
 		}
 		if len(s.Properties) != typ.NumField() {

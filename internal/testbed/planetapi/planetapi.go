@@ -59,6 +59,10 @@ type Spec struct {
 	PodSelector Selector    `json:"podSelector,omitzero"`
 	DelayMode   DelayMode   `json:"delayMode,omitempty"`
 	MinPods     int         `json:"minPods,omitempty"` // the timeline starts when so many pods are in effect
+	// StartTime, if set, is time 0 of the timeline, and a change of the spec does not restart the timeline. Until that
+	// time, the links are as at time 0.
+	StartTime time.Time `json:"startTime,omitzero"`
+	Seed      int64     `json:"seed,omitempty"` // of loss and jitter; 0: random
 }
 
 // Site is a location.
@@ -66,6 +70,8 @@ type Site struct {
 	Name      string   `json:"name"`
 	Latitude  *float64 `json:"latitude,omitempty"`
 	Longitude *float64 `json:"longitude,omitempty"`
+	Upload    string   `json:"upload,omitempty"`   // the rate at which each pod of the site can send
+	Download  string   `json:"download,omitempty"` // the rate at which each pod of the site can receive
 }
 
 // Link is an entry of a planet file's links.
@@ -175,6 +181,14 @@ type Node struct {
 	Name         string    `json:"name"`
 	AgentStarted time.Time `json:"agentStarted,omitzero"`
 	Problem      string    `json:"problem,omitempty"`
+	Counters
+}
+
+// Counters count the packets of one Planet on one node, since its agent started.
+type Counters struct {
+	Packets int64 `json:"packets,omitempty"` // released
+	Late    int64 `json:"late,omitempty"`    // of Packets, those released later than the Tolerance of their delay
+	Dropped int64 `json:"dropped,omitempty"` // because the agent could not hold them; not the planned loss
 }
 
 // SlowPair is a pair of sites whose pods have a real path that is slower than the target.
