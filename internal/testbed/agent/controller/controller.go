@@ -5,7 +5,6 @@ package controller
 import (
 	"context"
 	"log/slog"
-	"reflect"
 	"slices"
 	"sync"
 	"time"
@@ -116,9 +115,13 @@ func (c *Controller) update(ctx context.Context, name string) error {
 	networks := c.compiled(name, planets)
 	var statuses []planetapi.Status
 	for _, p := range planets {
-		status := ns.status(p, networks[p.Metadata.UID])
-		if err := c.writeStatus(ctx, p, status); err != nil {
-			return err
+		n := networks[p.Metadata.UID]
+		status := ns.status(p, n)
+		if due(p.Status, status, ns.now.Sub(n.written)) {
+			if err := c.writeStatus(ctx, p, status); err != nil {
+				return err
+			}
+			n.written = ns.now
 		}
 		statuses = append(statuses, status)
 	}
@@ -164,9 +167,6 @@ type operation struct {
 
 // writeStatus fails with a conflict unless p is the current version.
 func (c *Controller) writeStatus(ctx context.Context, p *planetapi.Planet, status planetapi.Status) error {
-	if reflect.DeepEqual(p.Status, status) {
-		return nil
-	}
 	target := kube.Target{Resource: kube.Planets, Namespace: p.Metadata.Namespace, Name: p.Metadata.Name, Status: true}
 	return kube.Patch(ctx, c.client, target, types.JSONPatchType, []operation{
 		{"replace", "/metadata/resourceVersion", p.Metadata.ResourceVersion}, {"add", "/status", status},

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"fmt"
 	"maps"
+	"reflect"
 	"slices"
 	"strings"
 	"time"
@@ -29,6 +30,7 @@ type network struct {
 	generation int64
 	step       time.Duration
 	pairsDown  int
+	written    time.Time // when the status was last written
 }
 
 func compile(p *planetapi.Planet) *network {
@@ -51,12 +53,16 @@ func (n *network) advance(elapsed time.Duration) {
 // status returns the next status of a Planet. Call it for the Planets of the namespace in the order of their age.
 func (ns *namespace) status(p *planetapi.Planet, n *network) planetapi.Status {
 	old := p.Status
-	s := planetapi.Status{ObservedGeneration: p.Metadata.Generation, Revision: old.Revision}
+	s := planetapi.Status{ObservedGeneration: p.Metadata.Generation, Revision: old.Revision, Nodes: ns.knownNodes(p)}
+	continues := old.ObservedGeneration == s.ObservedGeneration || !p.Spec.StartTime.IsZero() // any other spec starts a new timeline
+	if continues {
+		s.StartTime, s.Interruptions = old.StartTime, old.Interruptions
+	}
+	if !s.StartTime.IsZero() {
+		s.StartTime = cmp.Or(p.Spec.StartTime.UTC(), s.StartTime)
+	}
 	if n.err != nil { // stored while the webhook was not installed
 		return conclude(s, old, ns.now, planetapi.Degraded, n.err.Error())
-	}
-	if old.ObservedGeneration == s.ObservedGeneration { // a new spec starts a new timeline
-		s.StartTime, s.Interruptions = old.StartTime, old.Interruptions
 	}
 	var problems []string
 	s.Pods, problems = ns.assign(p, n.Sites())
@@ -64,7 +70,7 @@ func (ns *namespace) status(p *planetapi.Planet, n *network) planetapi.Status {
 		s.Services = s.Services[:planetapi.MaxServices]
 		problems = append(problems, fmt.Sprintf("the namespace has more than %d cluster IPs", planetapi.MaxServices))
 	}
-	revise(&s, old)
+	revise(&s, old, continues)
 	n.advance(s.Elapsed(ns.now))
 	s.Step, s.PairsDown = n.step.String(), n.pairsDown
 	if n.Ended(n.step) {
@@ -80,13 +86,13 @@ func (ns *namespace) status(p *planetapi.Planet, n *network) planetapi.Status {
 	s.InEffect = fmt.Sprintf("%d/%d", inEffect, len(s.Pods))
 	needed := max(1, p.Spec.MinPods)
 	if s.StartTime.IsZero() && inEffect >= needed {
-		s.StartTime = ns.now.UTC().Truncate(time.Millisecond)
+		s.StartTime = cmp.Or(p.Spec.StartTime.UTC(), ns.now.UTC().Truncate(time.Millisecond))
 	}
 	var behind []string
 	for _, node := range s.Nodes {
 		if node.Problem != "" {
 			problems = append(problems, "node "+node.Name+": "+node.Problem)
-		} else if applied[node.Name] < s.Revision {
+		} else if revision, hasPods := applied[node.Name]; hasPods && revision < s.Revision {
 			behind = append(behind, node.Name)
 		}
 	}
@@ -101,10 +107,10 @@ func (ns *namespace) status(p *planetapi.Planet, n *network) planetapi.Status {
 	return conclude(s, old, ns.now, planetapi.Active, remarks(s))
 }
 
-// revise numbers what has changed since the old status.
-func revise(s *planetapi.Status, old planetapi.Status) {
+// revise numbers what has changed since the old status. Pods stay in effect if the timeline continues.
+func revise(s *planetapi.Status, old planetapi.Status, continues bool) {
 	previous := make(map[string]planetapi.Pod)
-	if old.ObservedGeneration == s.ObservedGeneration {
+	if continues {
 		for _, m := range old.Pods {
 			previous[m.UID] = m
 		}
@@ -123,17 +129,30 @@ func revise(s *planetapi.Status, old planetapi.Status) {
 	}
 }
 
-// addReports fills in what the agents report, and returns the revision that each node enforces; 0 is none.
+// knownNodes returns the nodes that have had pods of a Planet, with their latest counters.
+func (ns *namespace) knownNodes(p *planetapi.Planet) []planetapi.Node {
+	nodes := slices.Clone(p.Status.Nodes)
+	for i := range nodes {
+		node := &nodes[i]
+		node.Problem, node.Counters = "", cmp.Or(ns.agents[node.Name].Counters[p.Metadata.UID], node.Counters)
+		if !slices.ContainsFunc(p.Status.Pods, func(m planetapi.Pod) bool { return m.Node == node.Name }) { // a restart interrupts nothing
+			node.AgentStarted = cmp.Or(ns.agents[node.Name].Started, node.AgentStarted)
+		}
+	}
+	return nodes
+}
+
+// addReports fills in what the agents report, and returns the revision that each node with pods enforces; 0 is none.
 func (ns *namespace) addReports(s *planetapi.Status, p *planetapi.Planet) map[string]int64 {
-	applied, started, slow := make(map[string]int64), make(map[string]time.Time), make(map[planet.Pair]planetapi.SlowPair)
+	applied, nodes, slow := make(map[string]int64), make(map[string]planetapi.Node), make(map[planet.Pair]planetapi.SlowPair)
 	for _, m := range s.Pods {
 		applied[m.Node] = 0
 	}
-	for _, node := range p.Status.Nodes {
-		started[node.Name] = node.AgentStarted
+	for _, node := range s.Nodes {
+		nodes[node.Name] = node
 	}
 	for _, name := range slices.Sorted(maps.Keys(applied)) {
-		node := planetapi.Node{Name: name, AgentStarted: started[name]}
+		node := cmp.Or(nodes[name], planetapi.Node{Name: name})
 		a, running := ns.agents[name]
 		r, reported := a.Planets[p.Metadata.UID]
 		switch {
@@ -156,8 +175,9 @@ func (ns *namespace) addReports(s *planetapi.Status, p *planetapi.Planet) map[st
 				}
 			}
 		}
-		s.Nodes = append(s.Nodes, node)
+		nodes[name] = node
 	}
+	s.Nodes = slices.SortedFunc(maps.Values(nodes), func(a, b planetapi.Node) int { return cmp.Compare(a.Name, b.Name) })
 	s.SlowPairCount, s.SlowPairs = len(slow), report.Worst(slow)
 	return applied
 }
@@ -213,6 +233,18 @@ func conclude(s, old planetapi.Status, now time.Time, state planetapi.State, mes
 	}
 	s.Conditions = []planetapi.Condition{ready}
 	return s
+}
+
+// due reports whether to replace a status of some age. Every agent receives every status, so new counts of packets
+// without a drop wait for the report interval.
+func due(old, next planetapi.Status, age time.Duration) bool {
+	if age < report.Interval && len(old.Nodes) == len(next.Nodes) {
+		next.Nodes = slices.Clone(next.Nodes)
+		for i, node := range old.Nodes {
+			next.Nodes[i].Packets, next.Nodes[i].Late = node.Packets, node.Late
+		}
+	}
+	return !reflect.DeepEqual(old, next)
 }
 
 // annotations returns the value of planetapi.InEffect for each pod that is to have it, by UID. A pod keeps it while

@@ -210,3 +210,75 @@ func TestWebhook(t *testing.T) {
 		}
 	}
 }
+
+func TestStartTimeKeepsTheTimelineAcrossGenerations(t *testing.T) {
+	c := newCluster(t)
+	spec, status := &c.planet.Spec, &c.planet.Status
+	spec.MinPods, spec.StartTime = 2, time.Date(2200, 1, 1, 0, 0, 0, 0, time.UTC)
+	c.addPod("one", "n1", nil)
+	c.apply("n1")
+	c.expect(planetapi.Pending, "1 of 2", "-")
+	c.addPod("two", "n2", nil)
+	c.apply("n1", "n2")
+	c.expect(planetapi.Active, "", "ab")
+	status.Interruptions = 1
+	c.pods = c.pods[:1] // fewer than minPods
+	for _, want := range []string{"0s", "0s", "9s"} {
+		if spec.StartTime.Year() == 2200 {
+			spec.StartTime = c.now.Add(time.Second)
+		} else if c.now = c.now.Add(5 * time.Second); len(spec.Partitions) == 0 {
+			spec.Partitions = []planetapi.Partition{{At: "9s", Sites: []string{"a"}}}
+		}
+		c.planet.Metadata.Generation++
+		c.expect(planetapi.Pending, "agent on n1", "a")
+		if !status.StartTime.Equal(spec.StartTime) || status.Step != want || status.InEffect != "1/1" || status.Interruptions != 1 {
+			t.Fatalf("%+v, want step %s of the timeline from %v", status, want, spec.StartTime)
+		}
+		c.apply("n1")
+		c.expect(planetapi.Active, "", "a")
+	}
+}
+
+func TestCountersOutlivePodsAgentsAndTheTimeline(t *testing.T) {
+	c := newCluster(t)
+	c.planet.Spec.Duration = "10s"
+	c.addPod("one", "n1", nil)
+	c.addPod("two", "n2", nil)
+	c.apply("n1", "n2")
+	var want planetapi.Counters
+	count := func() {
+		want = planetapi.Counters{Packets: want.Packets + 100, Late: want.Late + 2, Dropped: want.Dropped + 1}
+		c.agents["n2"] = agent{Report: report.Report{Counters: map[string]planetapi.Counters{"p": want}}}
+	}
+	expect := func(state planetapi.State) {
+		t.Helper()
+		if c.apply("n1"); c.planet.Status.State != state || len(c.planet.Status.Nodes) != 2 || c.planet.Status.Nodes[1].Counters != want {
+			t.Fatalf("%+v, want %s with %+v on n2", c.planet.Status, state, want)
+		}
+	}
+	c.pods = c.pods[:1]
+	count()
+	expect(planetapi.Active)
+	delete(c.agents, "n2")
+	expect(planetapi.Active)
+	c.planet.Metadata.Generation++
+	expect(planetapi.Active)
+	c.now = c.now.Add(time.Minute)
+	count()
+	expect(planetapi.Ended)
+}
+
+func TestOnlyCountsWithoutDropsWaitForTheInterval(t *testing.T) {
+	old := planetapi.Status{Nodes: []planetapi.Node{{Name: "n1"}}}
+	for node, want := range map[planetapi.Node][2]bool{
+		{Name: "n1"}: {false, false},
+		{Name: "n1", Counters: planetapi.Counters{Packets: 9, Late: 1}}:    {false, true},
+		{Name: "n1", Counters: planetapi.Counters{Packets: 9, Dropped: 1}}: {true, true},
+		{Name: "n1", Problem: "down"}:                                      {true, true},
+	} {
+		next := planetapi.Status{Nodes: []planetapi.Node{node}}
+		if got := [2]bool{due(old, next, report.Interval-1), due(old, next, report.Interval)}; got != want {
+			t.Errorf("%+v is due within and after the interval: %v, want %v", node, got, want)
+		}
+	}
+}

@@ -65,7 +65,10 @@ func (a *Agent) Run(ctx context.Context) error {
 				e.updates = make(chan *planetapi.Planet, 1)
 				log := a.log.With("namespace", p.Metadata.Namespace, "planet", p.Metadata.Name)
 				wg.Go(func() {
-					newEnforcer(a.self.Node, a.namespaces, a.prober, log).run(ctx, p.Metadata.UID, e.updates, reporter)
+					enforcer := newEnforcer(a.self.Node, a.namespaces, a.prober, log)
+					reporter.add(p.Metadata.UID, func() planetapi.Counters { return count(&enforcer.load, enforcer.shapers) })
+					defer reporter.remove(p.Metadata.UID)
+					enforcer.run(ctx, p.Metadata.UID, e.updates, reporter)
 				})
 			}
 			// Until the controller has assigned the pods for a new spec, the old one stays in effect.

@@ -30,17 +30,47 @@ type reporter struct {
 
 	mu        sync.Mutex
 	planets   map[string]report.Planet
+	meters    map[string]func() planetapi.Counters
+	counters  map[string]planetapi.Counters
 	addresses map[string][]string
 }
 
 func newReporter(self Identity, client *kube.Client, log *slog.Logger) *reporter {
-	return &reporter{self: self, client: client, log: log, started: time.Now().UTC(), changed: make(chan struct{}, 1), planets: make(map[string]report.Planet)}
+	return &reporter{
+		self: self, client: client, log: log, started: time.Now().UTC(), changed: make(chan struct{}, 1),
+		planets: make(map[string]report.Planet), meters: make(map[string]func() planetapi.Counters), counters: make(map[string]planetapi.Counters),
+	}
 }
 
-// set replaces the report of a Planet; nil removes it. New figures alone wait for the next interval.
-func (r *reporter) set(uid string, p *report.Planet) {
+// add registers the counters of a Planet. Each call of set for that Planet reads them, in the caller's goroutine.
+func (r *reporter) add(uid string, meter func() planetapi.Counters) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	r.meters[uid] = meter
+}
+
+// remove forgets the counters of a deleted Planet.
+func (r *reporter) remove(uid string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	delete(r.meters, uid)
+	delete(r.counters, uid)
+}
+
+// set replaces the report of a Planet; nil removes all but its counters. New figures other than drops wait for the next interval.
+func (r *reporter) set(uid string, p *report.Planet) {
+	r.mu.Lock()
+	meter := r.meters[uid]
+	r.mu.Unlock()
+	counters := meter()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if counters.Dropped != r.counters[uid].Dropped {
+		offer(r.changed, struct{}{})
+	}
+	if counters != (planetapi.Counters{}) {
+		r.counters[uid] = counters
+	}
 	old, had := r.planets[uid]
 	if delete(r.planets, uid); p != nil {
 		r.planets[uid] = *p
@@ -63,7 +93,7 @@ func (r *reporter) setAddresses(addresses map[string][]string) {
 func (r *reporter) run(ctx context.Context) {
 	for {
 		r.mu.Lock()
-		next := report.Report{Started: r.started, Time: time.Now().UTC(), Planets: maps.Clone(r.planets), Addresses: r.addresses}
+		next := report.Report{Started: r.started, Time: time.Now().UTC(), Planets: maps.Clone(r.planets), Counters: maps.Clone(r.counters), Addresses: r.addresses}
 		r.mu.Unlock()
 		var again <-chan time.Time
 		if err := r.write(ctx, next); err != nil && ctx.Err() == nil {

@@ -26,6 +26,8 @@ type Report struct {
 	Started time.Time         `json:"started"`
 	Time    time.Time         `json:"time"`
 	Planets map[string]Planet `json:"planets,omitempty"` // by UID; those with pods on the node
+	// Counters has all Planets that exist, by UID, also those whose pods have left the node.
+	Counters map[string]planetapi.Counters `json:"counters,omitempty"`
 	// Addresses has the node's pods in namespaces with a Planet, by UID.
 	Addresses map[string][]string `json:"addresses,omitempty"`
 }
