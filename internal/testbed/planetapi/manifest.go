@@ -19,6 +19,8 @@ const (
 var (
 	//go:embed crd.yaml
 	crd []byte
+	//go:embed nodertt.yaml
+	nodeRTT []byte
 	//go:embed manifest.yaml
 	manifest []byte
 )
@@ -27,5 +29,5 @@ var (
 // The entry point of the image is planet-agent.
 func Manifest(image string) []byte {
 	quoted, _ := json.Marshal(image) // a JSON string is a YAML string
-	return bytes.ReplaceAll(slices.Concat(crd, []byte("---\n"), manifest), []byte("IMAGE"), quoted)
+	return bytes.ReplaceAll(slices.Concat(crd, []byte("---\n"), nodeRTT, []byte("---\n"), manifest), []byte("IMAGE"), quoted)
 }

@@ -4,14 +4,10 @@ import (
 	"cmp"
 	"fmt"
 	"slices"
-	"strconv"
 
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 )
-
-// indexLabels hold the index of a pod of a StatefulSet and of an indexed Job (Kubernetes: Well-Known Labels).
-var indexLabels = []string{"apps.kubernetes.io/pod-index", "batch.kubernetes.io/job-completion-index"}
 
 // byAge orders objects, the oldest first.
 func byAge(a, b kubeobj.Metadata) int {
@@ -51,7 +47,7 @@ func (ns *namespace) assign(p *planetapi.Planet, sites []string) (members []plan
 			continue
 		}
 		if !labelled {
-			location = byIndex(meta.Labels, sites)
+			location = planetapi.SiteByIndex(meta.Labels, sites)
 		}
 		if location == "" && slices.Contains(sites, previous[meta.UID]) {
 			location = previous[meta.UID]
@@ -71,14 +67,4 @@ func (ns *namespace) assign(p *planetapi.Planet, sites []string) (members []plan
 		}
 	}
 	return members, problems
-}
-
-// byIndex returns the site of a pod that has an index, so that it has the same one in every run.
-func byIndex(labels map[string]string, sites []string) string {
-	for _, label := range indexLabels {
-		if index, err := strconv.Atoi(labels[label]); err == nil && index >= 0 {
-			return sites[index%len(sites)]
-		}
-	}
-	return ""
 }

@@ -54,6 +54,8 @@ func (c *Controller) Run(ctx context.Context) error {
 			return err
 		}
 		g.Go(func() error { return serveWebhook(ctx, c.client, c.log) })
+		g.Go(func() error { return publish(ctx, c, planetapi.NodesConfigMap, nodeAddresses) })
+		g.Go(func() error { return publish(ctx, c, planetapi.RTTConfigMap, nodeRTTs) })
 		for range workers {
 			g.Go(func() error { c.work(ctx); return nil })
 		}

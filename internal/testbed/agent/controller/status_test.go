@@ -126,8 +126,8 @@ func TestOnlyItsOwnAgentMayReportAStartingPod(t *testing.T) {
 func TestLocations(t *testing.T) {
 	c := newCluster(t)
 	c.addPod("any", "n1", nil)
-	c.addPod("labelled", "n1", map[string]string{planetapi.LocationLabel: "a", indexLabels[0]: "1"})
-	c.addPod("indexed", "n1", map[string]string{indexLabels[1]: "4"})
+	c.addPod("labelled", "n1", map[string]string{planetapi.LocationLabel: "a", "apps.kubernetes.io/pod-index": "1"})
+	c.addPod("indexed", "n1", map[string]string{"batch.kubernetes.io/job-completion-index": "4"})
 	c.addPod("finished", "n1", nil).Status.Phase = "Succeeded"
 	c.apply("n1")
 	c.expect(planetapi.Active, "", "cab-")

@@ -23,11 +23,12 @@ import (
 
 // The resources that we use.
 var (
-	Planets  = schema.GroupVersionResource{Group: planetapi.Group, Version: planetapi.Version, Resource: planetapi.Resource}
-	Pods     = schema.GroupVersionResource{Version: "v1", Resource: "pods"}
-	Services = schema.GroupVersionResource{Version: "v1", Resource: "services"}
-	Leases   = schema.GroupVersionResource{Group: "coordination.k8s.io", Version: "v1", Resource: "leases"}
-	Webhooks = schema.GroupVersionResource{Group: "admissionregistration.k8s.io", Version: "v1", Resource: "validatingwebhookconfigurations"}
+	Planets    = schema.GroupVersionResource{Group: planetapi.Group, Version: planetapi.Version, Resource: planetapi.Resource}
+	Pods       = schema.GroupVersionResource{Version: "v1", Resource: "pods"}
+	Services   = schema.GroupVersionResource{Version: "v1", Resource: "services"}
+	ConfigMaps = schema.GroupVersionResource{Version: "v1", Resource: "configmaps"}
+	Leases     = schema.GroupVersionResource{Group: "coordination.k8s.io", Version: "v1", Resource: "leases"}
+	Webhooks   = schema.GroupVersionResource{Group: "admissionregistration.k8s.io", Version: "v1", Resource: "validatingwebhookconfigurations"}
 )
 
 // Client is a connection to the API server.
@@ -86,10 +87,25 @@ type entry[T any] struct {
 // Watch fills a Cache until ctx ends, and returns when it is complete. It calls changed with the namespace of each
 // object that is added, changed or deleted. An empty namespace means all.
 func Watch[T any](ctx context.Context, c *Client, resource schema.GroupVersionResource, namespace string, changed func(namespace string)) (*Cache[T], error) {
-	api := c.api.Resource(resource).Namespace(namespace)
+	return WatchTarget[T](ctx, c, Target{Resource: resource, Namespace: namespace}, changed)
+}
+
+// WatchTarget is Watch for only the object with the target's name, if the target has a name.
+func WatchTarget[T any](ctx context.Context, c *Client, target Target, changed func(namespace string)) (*Cache[T], error) {
+	api := c.api.Resource(target.Resource).Namespace(target.Namespace)
+	named := func(o metav1.ListOptions) metav1.ListOptions {
+		if target.Name != "" { // RBAC takes the resource name of a list or watch from this selector
+			o.FieldSelector = "metadata.name=" + target.Name
+		}
+		return o
+	}
 	informer := cache.NewSharedIndexInformer(&cache.ListWatch{
-		ListWithContextFunc:  func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) { return api.List(ctx, o) },
-		WatchFuncWithContext: func(ctx context.Context, o metav1.ListOptions) (watch.Interface, error) { return api.Watch(ctx, o) },
+		ListWithContextFunc: func(ctx context.Context, o metav1.ListOptions) (runtime.Object, error) {
+			return api.List(ctx, named(o))
+		},
+		WatchFuncWithContext: func(ctx context.Context, o metav1.ListOptions) (watch.Interface, error) {
+			return api.Watch(ctx, named(o))
+		},
 	}, &unstructured.Unstructured{}, 0, cache.Indexers{cache.NamespaceIndex: cache.MetaNamespaceIndexFunc})
 	err := informer.SetTransform(func(object any) (any, error) {
 		u, ok := object.(*unstructured.Unstructured)
@@ -102,7 +118,7 @@ func Watch[T any](ctx context.Context, c *Client, resource schema.GroupVersionRe
 			err = json.Unmarshal(text, e.value)
 		}
 		if err != nil { // an error would stop the cache for all namespaces
-			c.log.Error("cannot decode an object", "resource", resource.Resource, "namespace", e.Namespace, "name", e.Name, "error", err)
+			c.log.Error("cannot decode an object", "resource", target.Resource.Resource, "namespace", e.Namespace, "name", e.Name, "error", err)
 		}
 		return e, nil
 	})

@@ -2,7 +2,9 @@
 package nodeagent
 
 import (
+	"cmp"
 	"context"
+	"encoding/json"
 	"log/slog"
 	"net/netip"
 	"sync"
@@ -11,6 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/agent/cnicache"
 	"github.com/planetmesh/planetmesh/internal/testbed/agent/kube"
 	"github.com/planetmesh/planetmesh/internal/testbed/agent/podshaper"
+	"github.com/planetmesh/planetmesh/internal/testbed/agent/rtt"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 )
 
@@ -51,6 +54,9 @@ func (a *Agent) Run(ctx context.Context) error {
 	defer wg.Wait()
 	reporter := newReporter(a.self, a.client, a.log)
 	wg.Go(func() { reporter.run(ctx) })
+	nodes := make(chan []netip.Addr, 1)
+	wg.Go(func() { a.watchNodes(ctx, nodes) })
+	wg.Go(func() { rtt.Survey(ctx, nodes, reporter.setRTTs) })
 	type running struct {
 		planet  *planetapi.Planet
 		updates chan *planetapi.Planet
@@ -98,6 +104,31 @@ func (a *Agent) Run(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// watchNodes offers the addresses of the cluster's nodes whenever they change, until ctx ends.
+func (a *Agent) watchNodes(ctx context.Context, nodes chan []netip.Addr) {
+	changed := make(chan struct{}, 1)
+	target := kube.Target{Resource: kube.ConfigMaps, Namespace: planetapi.Namespace, Name: planetapi.NodesConfigMap}
+	stored, err := kube.WatchTarget[planetapi.ConfigMap](ctx, a.client, target, func(string) { offer(changed, struct{}{}) })
+	for err == nil {
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		}
+		for _, m := range stored.All() {
+			var addresses []netip.Addr
+			if err := json.Unmarshal([]byte(cmp.Or(m.Data.JSON, "[]")), &addresses); err != nil {
+				a.log.Error("cannot decode the addresses of the nodes", "error", err)
+				continue
+			}
+			offer(nodes, addresses)
+		}
+	}
+	if ctx.Err() == nil {
+		a.log.Error("cannot watch the addresses of the nodes", "error", err)
+	}
 }
 
 // offer replaces the value in a channel of capacity 1.

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"log/slog"
 	"maps"
+	"net/netip"
 	"slices"
 	"sync"
 	"time"
@@ -33,6 +34,7 @@ type reporter struct {
 	meters    map[string]func() planetapi.Counters
 	counters  map[string]planetapi.Counters
 	addresses map[string][]string
+	rtts      map[netip.Addr]time.Duration
 }
 
 func newReporter(self Identity, client *kube.Client, log *slog.Logger) *reporter {
@@ -90,10 +92,18 @@ func (r *reporter) setAddresses(addresses map[string][]string) {
 	}
 }
 
+// setRTTs replaces report.Report.RTTs.
+func (r *reporter) setRTTs(rtts map[netip.Addr]time.Duration) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.rtts = rtts
+	offer(r.changed, struct{}{})
+}
+
 func (r *reporter) run(ctx context.Context) {
 	for {
 		r.mu.Lock()
-		next := report.Report{Started: r.started, Time: time.Now().UTC(), Planets: maps.Clone(r.planets), Counters: maps.Clone(r.counters), Addresses: r.addresses}
+		next := report.Report{Started: r.started, Time: time.Now().UTC(), Planets: maps.Clone(r.planets), Counters: maps.Clone(r.counters), RTTs: r.rtts, Addresses: r.addresses}
 		r.mu.Unlock()
 		var again <-chan time.Time
 		if err := r.write(ctx, next); err != nil && ctx.Err() == nil {

@@ -5,6 +5,7 @@ package report
 import (
 	"cmp"
 	"maps"
+	"net/netip"
 	"slices"
 	"time"
 
@@ -28,6 +29,8 @@ type Report struct {
 	Planets map[string]Planet `json:"planets,omitempty"` // by UID; those with pods on the node
 	// Counters has all Planets that exist, by UID, also those whose pods have left the node.
 	Counters map[string]planetapi.Counters `json:"counters,omitempty"`
+	// RTTs has the nodes of planetapi.NodesConfigMap that have answered. It changes only when a path does.
+	RTTs map[netip.Addr]time.Duration `json:"rtts,omitempty"`
 	// Addresses has the node's pods in namespaces with a Planet, by UID.
 	Addresses map[string][]string `json:"addresses,omitempty"`
 }

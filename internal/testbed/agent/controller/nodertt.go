@@ -1,0 +1,86 @@
+package controller
+
+import (
+	"context"
+	"encoding/json"
+	"maps"
+	"net/netip"
+	"slices"
+	"time"
+
+	"k8s.io/apimachinery/pkg/types"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/agent/kube"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+)
+
+// publishPause bounds the writes of a ConfigMap while many agents start.
+const publishPause = 2 * time.Second
+
+// publish keeps a ConfigMap equal to a function of the running agents, until ctx ends. It writes only differences.
+func publish[T any](ctx context.Context, c *Controller, name string, content func(map[string]agent) T) error {
+	target := kube.Target{Resource: kube.ConfigMaps, Namespace: planetapi.Namespace, Name: name}
+	stored, err := kube.WatchTarget[planetapi.ConfigMap](ctx, c.client, target, func(string) {})
+	if err != nil {
+		return err
+	}
+	for tick := time.Tick(publishPause); ctx.Err() == nil; <-tick {
+		text, _ := json.Marshal(content(runningAgents(c.pods.In(planetapi.Namespace), c.leases.All()))) // its types cannot fail
+		var want planetapi.ConfigMap
+		want.Data.JSON = string(text)
+		if have := stored.All(); len(have) == 1 && *have[0] != want {
+			if err := kube.Patch(ctx, c.client, target, types.MergePatchType, want); err != nil && ctx.Err() == nil {
+				c.log.Error("cannot write a ConfigMap; trying again", "error", err)
+			}
+		}
+	}
+	return nil
+}
+
+// nodeAddresses returns the addresses that agents probe, sorted.
+func nodeAddresses(agents map[string]agent) (addresses []netip.Addr) {
+	for _, a := range agents {
+		if address, err := netip.ParseAddr(a.nodeAddress); err == nil {
+			addresses = append(addresses, address)
+		}
+	}
+	slices.SortFunc(addresses, netip.Addr.Compare)
+	return addresses
+}
+
+// nodeRTTs puts each node whose agent has measured an RTT into the first group whose nodes are all close to that node.
+func nodeRTTs(agents map[string]agent) (m planetapi.NodeRTTs) {
+	addresses := make(map[string]netip.Addr)
+	for name, a := range agents {
+		if address, err := netip.ParseAddr(a.nodeAddress); err == nil && len(a.RTTs) > 0 {
+			addresses[name] = address
+		}
+	}
+	// Both agents must have measured the RTT, and the higher counts, so that a lent node cannot claim to be close.
+	rtt := func(a, b string) time.Duration {
+		if there, back := agents[a].RTTs[addresses[b]], agents[b].RTTs[addresses[a]]; min(there, back) > 0 {
+			return max(there, back)
+		}
+		return 0
+	}
+	for _, name := range slices.Sorted(maps.Keys(addresses)) {
+		far := func(other string) bool { d := rtt(name, other); return d == 0 || d > planetapi.Tolerance(0) }
+		if i := slices.IndexFunc(m.Groups, func(group []string) bool { return !slices.ContainsFunc(group, far) }); i >= 0 {
+			m.Groups[i] = append(m.Groups[i], name)
+		} else if len(m.Groups) < planetapi.MaxNodeGroups {
+			m.Groups = append(m.Groups, []string{name})
+		}
+	}
+	for i, group := range m.Groups {
+		row := make([]int64, i)
+		for j := range row {
+			for _, a := range group {
+				for _, b := range m.Groups[j] {
+					row[j] = max(row[j], rtt(a, b).Microseconds())
+				}
+			}
+		}
+		m.Microseconds = append(m.Microseconds, row)
+	}
+	return m
+}
