@@ -1,0 +1,235 @@
+package placement
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"iter"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+)
+
+const (
+	// gate is the name of the scheduling gate, and of an annotation with the pod's workload.
+	gate     = planetapi.Group + "/placement"
+	hostname = "kubernetes.io/hostname" // a selector of metadata.name takes only one value
+
+	parallel = 8   // kubectl processes
+	batch    = 100 // pods for each process
+	tries    = 5   // a patch fails if its pod has just been deleted
+	pause    = time.Second
+)
+
+// Placer applies the choice of nodes to the pods of one run. Its methods are safe for concurrent use.
+type Placer struct {
+	cluster   *Cluster
+	sites     []string
+	workloads map[string]*workload // that get a gate, by "Kind/name"
+	groups    []int                // by demand
+	wake      chan struct{}
+
+	mu       sync.Mutex
+	pods     map[string]*pod // by UID
+	strays   map[string]bool // the pods outside their group, by name
+	warnings []string
+}
+
+// pod is a pod with a gate.
+type pod struct {
+	name, site string
+	workload   *workload
+	assigned   bool // the Placer has chosen the site
+	released   bool
+}
+
+func newPlacer(c *Cluster) *Placer {
+	return &Placer{cluster: c, wake: make(chan struct{}, 1), strays: make(map[string]bool)}
+}
+
+// Gate returns a List with a scheduling gate in the pods that the Placer places. The List may have any of the planned
+// workloads. Those pods are not scheduled unless Run runs and Observe gets them.
+func (p *Placer) Gate(list []byte) ([]byte, error) {
+	if len(p.workloads) == 0 || list == nil {
+		return list, nil
+	}
+	var l struct {
+		APIVersion string           `json:"apiVersion"`
+		Kind       string           `json:"kind"`
+		Items      []map[string]any `json:"items"`
+	}
+	decoder := json.NewDecoder(bytes.NewReader(list))
+	decoder.UseNumber()
+	if err := decoder.Decode(&l); err != nil {
+		return nil, err
+	}
+	for _, o := range l.Items {
+		name := fmt.Sprint(o["kind"], "/", child(o, "metadata")["name"])
+		if p.workloads[name] == nil {
+			continue
+		} else if o["kind"] != "Pod" {
+			o = child(child(o, "spec"), "template")
+		}
+		child(child(o, "metadata"), "annotations")[gate] = name
+		spec := child(o, "spec")
+		gates, _ := spec["schedulingGates"].([]any)
+		spec["schedulingGates"] = append(gates, map[string]string{"name": gate})
+		// A constraint that selects no pod turns off the scheduler's default spreading, which has the same weight as node
+		// affinity (initPreScoreState in kube-scheduler's podtopologyspread).
+		if own, _ := spec["topologySpreadConstraints"].([]any); len(own) == 0 {
+			spec["topologySpreadConstraints"] = []any{map[string]any{
+				"maxSkew": 1, "topologyKey": hostname, "whenUnsatisfiable": "ScheduleAnyway", "labelSelector": planetapi.Selector{MatchLabels: map[string]string{gate: "none"}},
+			}}
+		}
+	}
+	return json.Marshal(l)
+}
+
+// child returns the mapping at a key, and adds the mapping if it is missing.
+func child(o map[string]any, key string) map[string]any {
+	m, ok := o[key].(map[string]any)
+	if !ok {
+		m = make(map[string]any)
+		o[key] = m
+	}
+	return m
+}
+
+// Observe takes all pods of the run, whenever a pod has changed. It does not block.
+func (p *Placer) Observe(pods iter.Seq[kubeobj.Pod]) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	current, load := make(map[string]*pod), make(map[string]int)
+	var unassigned []*pod
+	for o := range pods {
+		meta := o.Metadata
+		w := p.workloads[meta.Annotations[gate]]
+		if w == nil || meta.Terminating() || o.Status.Phase == "Succeeded" || o.Status.Phase == "Failed" {
+			continue
+		}
+		known := p.pods[meta.UID]
+		if known == nil {
+			known = &pod{name: meta.Name, workload: w, site: cmp.Or(meta.Labels[planetapi.LocationLabel], planetapi.SiteByIndex(meta.Labels, p.sites))}
+			select {
+			case p.wake <- struct{}{}:
+			default:
+			}
+		}
+		current[meta.UID] = known
+		if load[known.site]++; known.site == "" {
+			unassigned = append(unassigned, known)
+		} else if nodes := p.nodes(known); o.Spec.NodeName != "" && len(nodes) > 0 &&
+			!slices.ContainsFunc(nodes, func(n *node) bool { return n.Metadata.Name == o.Spec.NodeName }) {
+			p.strays[meta.Name] = true
+		}
+	}
+	// The controller would give these pods a site only after they have a node, by the same rule.
+	for _, o := range unassigned {
+		o.site = slices.MinFunc(p.sites, func(a, b string) int { return load[a] - load[b] })
+		o.assigned = true
+		load[o.site]++
+	}
+	p.pods = current
+}
+
+// nodes returns the nodes of the pod's group, or none if the plan has no such pod.
+func (p *Placer) nodes(o *pod) (nodes []*node) {
+	demand, planned := o.workload.demands[o.site]
+	for _, n := range p.cluster.nodes {
+		if planned && n.group == p.groups[demand] {
+			nodes = append(nodes, n)
+		}
+	}
+	return nodes
+}
+
+// Run adds the node affinity to the observed pods and removes their gate. It returns nil when ctx ends, and an error
+// if pods cannot be patched.
+func (p *Placer) Run(ctx context.Context) error {
+	for failures, wake, again := 0, p.wake, (<-chan time.Time)(nil); ; {
+		select {
+		case <-ctx.Done():
+			return nil
+		case <-again:
+		case <-wake:
+		}
+		if err := p.release(ctx); err == nil || ctx.Err() != nil {
+			failures, wake, again = 0, p.wake, nil
+		} else if failures++; failures == tries {
+			return fmt.Errorf("remove the scheduling gate %s: %w", gate, err)
+		} else {
+			wake, again = nil, time.After(pause) // so that the watch can report a deleted pod
+		}
+	}
+}
+
+// release patches the pods that still have their gate. To repeat a patch changes nothing.
+func (p *Placer) release(ctx context.Context) error {
+	byPatch := make(map[string][]*pod)
+	p.mu.Lock()
+	for _, o := range p.pods {
+		if !o.released {
+			patch := p.patch(o)
+			byPatch[patch] = append(byPatch[patch], o)
+		}
+	}
+	p.mu.Unlock()
+	var g errgroup.Group
+	g.SetLimit(parallel)
+	for patch, all := range byPatch {
+		for pods := range slices.Chunk(all, batch) {
+			g.Go(func() error {
+				args := []string{"patch", "--type=strategic", "--patch=" + patch, "pods"}
+				for _, o := range pods {
+					args = append(args, o.name)
+				}
+				err := p.cluster.client.Run(ctx, nil, io.Discard, args...)
+				for _, o := range pods {
+					o.released = err == nil // only Run uses this field
+				}
+				return err
+			})
+		}
+	}
+	return g.Wait()
+}
+
+func (p *Placer) patch(o *pod) string {
+	patch := make(map[string]any)
+	spec := child(patch, "spec")
+	spec["schedulingGates"] = []any{map[string]string{"name": gate, "$patch": "delete"}}
+	if o.assigned {
+		child(child(patch, "metadata"), "labels")[planetapi.LocationLabel] = o.site
+	}
+	in := requirement{Key: hostname, Operator: "In"}
+	for _, n := range p.nodes(o) {
+		in.Values = append(in.Values, cmp.Or(n.Metadata.Labels[hostname], n.Metadata.Name))
+	}
+	if len(in.Values) > 0 { // the patch replaces this list; 100 is the highest weight
+		child(child(spec, "affinity"), "nodeAffinity")["preferredDuringSchedulingIgnoredDuringExecution"] = slices.Concat(
+			o.workload.Spec.Affinity.NodeAffinity.Preferred, []preference{{100, term{MatchExpressions: []requirement{in}}}})
+	}
+	text, _ := json.Marshal(patch) // its types cannot fail
+	return string(text)
+}
+
+// Warnings says which targets the choice misses, and which pods the scheduler has so far put on other nodes.
+func (p *Placer) Warnings() []string {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	warnings := slices.Clone(p.warnings)
+	if names := slices.Sorted(maps.Keys(p.strays)); len(names) > 0 {
+		warnings = append(warnings, fmt.Sprintf("the scheduler has put %d of the pods, such as %s, on other nodes than those whose RTTs fit; "+
+			"those nodes may be full, or the pods have constraints that spread them", len(names), names[0]))
+	}
+	return warnings
+}
