@@ -66,7 +66,7 @@ var properties = []Property{
 		func(s string) (float64, bool) { return number(s, "", 1, 10_000) }, decimal),
 	share("duplicate", "packets that arrive twice", func(l *Link) *float64 { return &l.Duplicate }),
 	share("reorder", "packets that are reordered", func(l *Link) *float64 { return &l.Reorder }),
-	property("rate", "capacity", "1kbit to 1000gbit, such as 100mbit", func(l *Link) *int64 { return &l.Rate }, ParseRate, FormatRate),
+	property("rate", "capacity", wantRate, func(l *Link) *int64 { return &l.Rate }, ParseRate, FormatRate),
 	duration("queue", "longest queueing delay at the rate", func(l *Link) *time.Duration { return &l.Queue }),
 	// The minimum is the smallest path MTU that gateways discover: 1,024 bytes in WireGuard, UDP and
 	// IPv4.
@@ -119,6 +119,8 @@ func number(s, unit string, low, high float64) (float64, bool) {
 
 func decimal(v float64) string { return strconv.FormatFloat(math.Round(v*1e9)/1e9, 'f', -1, 64) }
 
+const wantRate = "1kbit to 1000gbit, such as 100mbit"
+
 // rateUnits are those of tc(8), less "mbps" and its kind: they are bytes there, and bits elsewhere.
 var rateUnits = []struct {
 	name string
@@ -151,7 +153,7 @@ func (l *Link) Set(name, value string) error {
 		if p.Name != name {
 			continue
 		}
-		if !p.set(l, strings.ToLower(strings.Map(withoutSpace, value))) {
+		if !p.set(l, normalised(value)) {
 			return fmt.Errorf("%s %.40q: want %s", name, value, p.Want)
 		}
 		return nil
@@ -162,6 +164,8 @@ func (l *Link) Set(name, value string) error {
 	}
 	return fmt.Errorf("%.40q is unknown: want one of %s", name, strings.Join(names, ", "))
 }
+
+func normalised(value string) string { return strings.ToLower(strings.Map(withoutSpace, value)) }
 
 func withoutSpace(r rune) rune {
 	if unicode.IsSpace(r) {

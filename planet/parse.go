@@ -197,9 +197,6 @@ func (r *reader) whole() error {
 				return fmt.Errorf(`no site %.64q: want "from" and "to" out of "sites"`, name)
 			}
 		}
-		if c.From == c.To {
-			return fmt.Errorf("link from %q to itself: want two sites", c.From)
-		}
 		if r.Duration > 0 && c.At >= r.Duration {
 			return fmt.Errorf("at %v is never reached: want less than the duration, %v", c.At, r.Duration)
 		}
@@ -221,12 +218,18 @@ func (r *reader) site() error {
 		case "name":
 			s.Name = value
 			return nil
+		case "upload":
+			s.Upload, err = rate(key, value)
+			return err
+		case "download":
+			s.Download, err = rate(key, value)
+			return err
 		case "latitude":
 			place.Latitude, err = within(key, value, -90, 90)
 		case "longitude":
 			place.Longitude, err = within(key, value, -180, 180)
 		default:
-			err = fmt.Errorf("%.40q is unknown: want name, latitude or longitude", key)
+			err = fmt.Errorf("%.40q is unknown: want name, latitude, longitude, upload or download", key)
 		}
 		s.Place = &place
 		degrees++
@@ -286,6 +289,14 @@ func moment(key, value string) (time.Duration, error) {
 		return 0, fmt.Errorf("%s %.40q: want a time since the beginning, such as 90s or 1h30m", key, value)
 	}
 	return d, nil
+}
+
+func rate(key, value string) (int64, error) {
+	bits, ok := ParseRate(normalised(value))
+	if !ok {
+		return 0, fmt.Errorf("%s %.40q: want %s", key, value, wantRate)
+	}
+	return bits, nil
 }
 
 func within(key, value string, low, high float64) (float64, error) {

@@ -28,12 +28,15 @@ type Planet struct {
 type Site struct {
 	Name  string
 	Place *Place // nil: unknown
+	// Upload and Download are the rates at which each host of the site can send and receive, in bits per second;
+	// 0: unlimited. They apply to the pods of a Planet resource, and gateways do not emulate them.
+	Upload, Download int64
 }
 
 // Place is a point on the earth, in degrees north and east.
 type Place struct{ Latitude, Longitude float64 }
 
-// Pair is one direction between two sites.
+// Pair is one direction between two sites. If both are the same site, it is the link between any two of its hosts.
 type Pair struct{ From, To string }
 
 // Change replaces all properties of a link from a given time on.
@@ -68,7 +71,7 @@ func (p *Planet) Names() []string {
 	return names
 }
 
-// At returns the links at a moment.
+// At returns the links at a moment. The link within a site is in the table only once a Change has set it.
 func (p *Planet) At(moment time.Duration) Table {
 	t := make(Table, len(p.Sites)*len(p.Sites))
 	for _, a := range p.Sites {
@@ -148,6 +151,28 @@ func (p *Planet) Only(names ...string) *Planet {
 	return &out
 }
 
+// BetweenSites returns the part of the planet that gateways can emulate: it has no links within a site, and no rates
+// of hosts. It also returns the names of the sites that had any of these.
+func (p *Planet) BetweenSites() (_ *Planet, reduced []string) {
+	out, within := *p, make(map[string]bool)
+	for _, c := range p.Changes {
+		if c.From == c.To {
+			within[c.From] = true
+		}
+	}
+	if len(within) > 0 { // spares a copy of all links
+		out.Changes = slices.DeleteFunc(slices.Clone(p.Changes), func(c Change) bool { return c.From == c.To })
+	}
+	out.Sites = nil
+	for _, s := range p.Sites {
+		if within[s.Name] || s.Upload > 0 || s.Download > 0 {
+			reduced = append(reduced, s.Name)
+		}
+		out.Sites = append(out.Sites, Site{Name: s.Name, Place: s.Place})
+	}
+	return &out, reduced
+}
+
 // Renamed returns the planet with new names for some sites, by their old ones.
 func (p *Planet) Renamed(names map[string]string) (*Planet, error) {
 	known := p.Names()
@@ -188,7 +213,7 @@ func (p *Planet) renamed(names map[string]string) *Planet {
 func (p *Planet) Anonymised() *Planet {
 	names, out := make(map[string]string), &Planet{Duration: p.Duration}
 	for i, j := range rand.Perm(len(p.Sites)) {
-		out.Sites = append(out.Sites, Site{Name: fmt.Sprintf("site%d", i+1)})
+		out.Sites = append(out.Sites, Site{Name: fmt.Sprintf("site%d", i+1), Upload: p.Sites[j].Upload, Download: p.Sites[j].Download})
 		names[p.Sites[j].Name] = out.Sites[i].Name
 	}
 	// The order of changes, and which site of one stands first, would give the old names away.

@@ -118,7 +118,7 @@ func TestPlacesGiveDelays(t *testing.T) {
 		t.Errorf("%d and %d sites", a, b)
 	}
 	// From a pole to the equator it is 10,008 km, and light in glass needs 4.897 µs for each.
-	p := Planet{Stretch: 2, Sites: []Site{{"lagos", &Place{90, 0}}, {"lima", &Place{0, 77}}}}
+	p := Planet{Stretch: 2, Sites: []Site{{Name: "lagos", Place: &Place{90, 0}}, {Name: "lima", Place: &Place{0, 77}}}}
 	if got := p.At(0)[there].Delay; got != 98020*time.Microsecond {
 		t.Errorf("got %v", got)
 	}
@@ -212,5 +212,23 @@ func TestLinkThatIsReplacedAtItsOwnTimeGetsAWarning(t *testing.T) {
 		if err != nil || (warnings != nil) != tt.warns || tt.warns && !strings.HasPrefix(warnings[0], "f:2: the link from a to b has no effect: line 3") {
 			t.Errorf("%s: got %q, %v", text, warnings, err)
 		}
+	}
+}
+
+func TestHostRatesAndLinksWithinASiteAreKeptExceptForGateways(t *testing.T) {
+	p, warnings, err := ParseWithWarnings("f", []byte(`{"version": 1, "sites": [{"name": "a"}, {"name": "b", "upload": "2 Mbit/s", "download": "1gbit"}, {"name": "c"}],
+		"links": [{"from": "a", "to": "a", "delay": "15ms"}, {"from": "a", "to": "b", "delay": "1ms"}]}`))
+	if err != nil || warnings != nil {
+		t.Fatal(err, warnings)
+	}
+	if again, err := Parse("f", p.Text()); err != nil || !reflect.DeepEqual(again, p) || p.Sites[1] != (Site{Name: "b", Upload: 2e6, Download: 1e9}) {
+		t.Errorf("%s: %v", p.Text(), err)
+	}
+	if text := string(p.Anonymised().Text()); !strings.Contains(text, "2mbit") || strings.Count(text, "15ms") != 1 {
+		t.Errorf("anonymised: %s", text)
+	}
+	between, reduced := p.BetweenSites()
+	if len(p.At(0)) != 7 || len(between.At(0)) != 6 || between.Sites[1] != (Site{Name: "b"}) || !slices.Equal(reduced, []string{"a", "b"}) {
+		t.Errorf("%s became %s without %q", p.Text(), between.Text(), reduced)
 	}
 }

@@ -69,6 +69,12 @@ func (s *Site) write(b *bytes.Buffer) {
 	if s.Place != nil {
 		fmt.Fprintf(b, `, "latitude": %v, "longitude": %v`, s.Place.Latitude, s.Place.Longitude)
 	}
+	if s.Upload > 0 {
+		writeField(b, ", ", "upload", FormatRate(s.Upload))
+	}
+	if s.Download > 0 {
+		writeField(b, ", ", "download", FormatRate(s.Download))
+	}
 }
 
 func (c *Change) write(b *bytes.Buffer) {

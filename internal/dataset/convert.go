@@ -28,9 +28,11 @@ type conversion struct {
 // Planet converts the measurements. Call it once, after at least one Read.
 func (d *Dataset) Planet() (*planet.Planet, error) {
 	c := &conversion{Dataset: d}
+	loops := make([][]sample, len(d.moments))
 	for i := range d.moments {
 		d.moments[i].add(uint16(len(d.locations) - 1)) // a row for each location
 		c.counts.repeated += d.moments[i].reduce()
+		loops[i] = d.moments[i].takeLoops()
 	}
 	names := d.siteNames()
 	var err error
@@ -38,14 +40,15 @@ func (d *Dataset) Planet() (*planet.Planet, error) {
 		return nil, err
 	}
 	for _, i := range c.chosen {
-		c.planet.Sites = append(c.planet.Sites, planet.Site{Name: names[i], Place: d.locations[i].place})
+		l := d.locations[i]
+		c.planet.Sites = append(c.planet.Sites, planet.Site{Name: names[i], Place: l.place, Upload: l.upload, Download: l.download})
 	}
 	var before []sample
 	if d.o.Every == 0 { // spares the copies of a growing list
-		c.planet.Changes = make([]planet.Change, 0, len(c.chosen)*(len(c.chosen)-1))
+		c.planet.Changes = make([]planet.Change, 0, len(c.chosen)*len(c.chosen))
 	}
 	for i, g := range d.moments {
-		now, err := c.matrix(g)
+		now, err := c.matrix(g, loops[i])
 		if err != nil && d.o.Every > 0 {
 			err = inFile(d.files[i], err)
 		}
@@ -66,7 +69,7 @@ func (d *Dataset) Planet() (*planet.Planet, error) {
 }
 
 // matrix returns the links between the chosen locations, row by row.
-func (c *conversion) matrix(g graph) ([]sample, error) {
+func (c *conversion) matrix(g graph, loops []sample) ([]sample, error) {
 	n := len(c.chosen)
 	links := make([]sample, n*n)
 	for b, to := range c.chosen {
@@ -76,7 +79,9 @@ func (c *conversion) matrix(g graph) ([]sample, error) {
 			if s.mirrored {
 				c.counts.mirrored++
 			}
-			if !measured && a != b {
+			if a == b {
+				s = loops[from]
+			} else if !measured {
 				c.counts.gaps++
 				if paths == nil && c.o.Gaps != GapsDown {
 					paths = g.pathsTo(to)
@@ -108,9 +113,10 @@ func (c *conversion) pair(a, b int) string {
 func (c *conversion) addChanges(at time.Duration, before, now []sample) error {
 	p, n := &c.planet, len(c.chosen)
 	for a := range n {
-		for b := a + 1; b < n; b++ {
+		for b := a; b < n; b++ {
 			there, back := now[a*n+b], now[b*n+a]
-			if before != nil && there.link() == before[a*n+b].link() && back.link() == before[b*n+a].link() {
+			if before == nil && a == b && there == (sample{}) ||
+				before != nil && there.link() == before[a*n+b].link() && back.link() == before[b*n+a].link() {
 				continue
 			}
 			if c.o.Symmetric {

@@ -66,6 +66,8 @@ type location struct {
 	key   string // what the files call it, normalised
 	name  string // for people; not yet a valid site name
 	place *planet.Place
+
+	upload, download int64 // of its hosts, in bits per second
 }
 
 // New returns an empty Dataset.
@@ -124,16 +126,17 @@ func keyOf(name string) string { return strings.ToLower(strings.Join(strings.Fie
 // file is the state of one call of Read.
 type file struct {
 	*Dataset
-	graph     graph
-	separator byte    // of cells
-	titles    scale   // what the lines around the table say about its values
-	marks     []byte  // the decimal marks of values that can be read in one way only
-	doubts    []doubt // the first value such as 1,234, for each mark
-	sides     map[uint16]side
-	formats   []string // how the file was understood
-	remarks   []string
-	skipped   []int // the first lines that hold no measurement
-	counts    struct{ values, zeros, empty, skipped int }
+	graph      graph
+	keepsLoops bool
+	separator  byte    // of cells
+	titles     scale   // what the lines around the table say about its values
+	marks      []byte  // the decimal marks of values that can be read in one way only
+	doubts     []doubt // the first value such as 1,234, for each mark
+	sides      map[uint16]side
+	formats    []string // how the file was understood
+	remarks    []string
+	skipped    []int // the first lines that hold no measurement
+	counts     struct{ values, zeros, empty, skipped int }
 }
 
 // doubt is a value whose mark may separate decimals or thousands.
@@ -165,10 +168,14 @@ func (f *file) read(r io.Reader) error {
 	return f.resolveDoubts()
 }
 
-// add records one value. The delay within a location is left out.
+// add records one value. The delay within a location is kept only from GML: the diagonal of a table is often a host's
+// ping to itself.
 func (f *file) add(line int, from, to uint16, v value, s scale, loss float32) error {
 	switch unit := cmp.Or(v.unit, s.unit); {
-	case from == to:
+	case from == to && !f.keepsLoops:
+		if !v.gap && v.number > 0 {
+			f.remark("values from a location to itself are left out")
+		}
 	case v.gap:
 		f.counts.empty++
 	case v.number == 0:

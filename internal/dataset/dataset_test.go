@@ -173,7 +173,7 @@ var samples = []struct {
 	{"countries", Options{}, "cty1,cty2,rtt_cnt,rtt_avg,rtt_std,rtt_min,rtt_max\nNA,NA,9,5,1,1,9\nNA,TO,9,12.5,,1,9\nNA,US,9,30,1,1,9\nTO,US,9,1200,1,1,9\n", three("na", "to", "us")},
 	{"Atlas lines", Options{}, atlasJSON, three("192.0.2.1", "192.0.2.2", "192.0.2.3")},
 	{"Atlas array", Options{}, "[" + strings.ReplaceAll(atlasJSON, "\n", ",") + "]\n", three("192.0.2.1", "192.0.2.2", "192.0.2.3")},
-	{"GML", Options{}, graphGML, abc},
+	{"GML", Options{}, graphGML, strings.Replace(abc, ":", ": a=a 1ms", 1)},
 	{"names that collide", inMS, "x/y,x:y,12.5\nx/y,x-y-2,30\nx:y,x-y-2,1200\n", three("x-y", "x-y-3", "x-y-2")},
 }
 
@@ -338,13 +338,30 @@ func TestExportedGraphImportsAsTheSamePlanet(t *testing.T) {
 	for at, edges := range map[time.Duration]int{0: 6, time.Minute: 9} { // with one from each node to itself
 		text, notes := GML(p, at, 1e9)
 		again, _ := mustConvert(t, Options{}, string(text))
-		if !maps.Equal(again.At(0), p.At(at)) || *again.Sites[2].Place != *p.Sites[2].Place || bytes.Count(text, []byte("edge [")) != edges || len(notes) != 1 {
+		if again, _ = again.BetweenSites(); !maps.Equal(again.At(0), p.At(at)) || *again.Sites[2].Place != *p.Sites[2].Place || bytes.Count(text, []byte("edge [")) != edges || len(notes) != 1 {
 			t.Errorf("%s\n%q became %s", text, notes, again.Text())
 		}
 	}
 	text, notes := GML(&planet.Planet{Sites: p.Sites, Changes: []planet.Change{{Pair: p.Changes[0].Pair, Link: planet.Link{Rate: 1e6}}}}, 0, 1e9)
 	if !bytes.Contains(text, []byte("latency \"1 us\"\n    packet_loss 0.0\n")) || len(notes) != 2 {
 		t.Errorf("got %s\n%q", text, notes)
+	}
+}
+
+func TestGraphKeepsHostBandwidthsAndSelfLoops(t *testing.T) {
+	p, notes := mustConvert(t, Options{}, `graph [
+		node [ id 0 label "a" host_bandwidth_up "10 Mbit" host_bandwidth_down "125 Kibit" ] node [ id 1 label "b" bandwidth_up "fast" ]
+		edge [ source 0 target 0 latency "15 ms" packet_loss 0.01 ] edge [ source 0 target 1 latency "100 ms" ] ]`)
+	if linksOf(p) != "a b: a=a 15ms loss 1% a=b 100ms" || p.Sites[0] != (planet.Site{Name: "a", Upload: 10e6, Download: 128_000}) ||
+		p.Sites[1].Upload != 0 || !strings.Contains(notes, `bandwidth "fast" is left out`) {
+		t.Errorf("%s\n%s", p.Text(), notes)
+	}
+	text, _ := GML(p, 0, 1e9)
+	if again, _ := mustConvert(t, Options{}, string(text)); linksOf(again) != linksOf(p)+" b=b 1ms" || again.Sites[0] != p.Sites[0] || again.Sites[1].Upload != 1e9 {
+		t.Errorf("exported as %s", text)
+	}
+	if p, notes := mustConvert(t, inMS, listCSV+"a,a,3\n"); len(p.Changes) != 3 || !strings.Contains(notes, "to itself are left out") {
+		t.Errorf("a list with a ping of a host to itself: %s\n%s", p.Text(), notes)
 	}
 }
 

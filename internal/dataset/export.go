@@ -2,6 +2,7 @@ package dataset
 
 import (
 	"bytes"
+	"cmp"
 	"fmt"
 	"slices"
 	"strconv"
@@ -18,7 +19,7 @@ const (
 )
 
 // GML returns a planet at one moment as a network graph of Shadow, and notes on what the graph lacks. Shadow limits the
-// bandwidth of hosts, not of links; hostRate is that limit in bits per second.
+// bandwidth of hosts, not of links; hostRate is that limit in bits per second, for sites without their own.
 func GML(p *planet.Planet, at time.Duration, hostRate int64) (text []byte, notes []string) {
 	links, directed := p.At(at), 0
 	var zero, other bool
@@ -45,15 +46,16 @@ func GML(p *planet.Planet, at time.Duration, hostRate int64) (text []byte, notes
 		if s.Place != nil {
 			fmt.Fprintf(b, "    latitude %s\n    longitude %s\n", gmlFloat(s.Place.Latitude), gmlFloat(s.Place.Longitude))
 		}
-		fmt.Fprintf(b, "    host_bandwidth_down \"%d Kbit\"\n    host_bandwidth_up \"%[1]d Kbit\"\n  ]\n", hostRate/1000)
+		fmt.Fprintf(b, "    host_bandwidth_down \"%d Kbit\"\n    host_bandwidth_up \"%d Kbit\"\n  ]\n",
+			cmp.Or(s.Download, hostRate)/1000, cmp.Or(s.Upload, hostRate)/1000)
 	}
 	for i, from := range p.Sites {
 		for j, to := range p.Sites {
 			if j < i && directed == 0 {
 				continue
 			}
-			l := links[planet.Pair{From: from.Name, To: to.Name}]
-			if i == j {
+			l, linked := links[planet.Pair{From: from.Name, To: to.Name}]
+			if !linked { // within a site
 				l.Delay = selfLatency
 			}
 			fmt.Fprintf(b, "  edge [\n    source %d\n    target %d\n    latency \"%s\"\n    packet_loss %s\n  ]\n", i, j, gmlTime(max(l.Delay, leastLatency)), gmlFloat(l.Loss))

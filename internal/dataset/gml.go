@@ -4,8 +4,12 @@ import (
 	"cmp"
 	"fmt"
 	"html"
+	"math"
+	"regexp"
 	"strconv"
 	"strings"
+
+	"github.com/planetmesh/planetmesh/planet"
 )
 
 // gmlReader reads a network graph of Shadow ("Network Graph Specification" in its guide).
@@ -24,11 +28,13 @@ type gmlItem struct {
 	line                           int
 	id, label, latitude, longitude string
 	source, target, latency, loss  string
+	upload, download               string
 }
 
 func (f *file) readGML(in *lines) error {
 	g := &gmlReader{file: f, in: in, undirected: true, declared: make(map[uint16]bool), used: make(map[uint16]int)}
 	f.describe("GML graph of one-way delays")
+	f.keepsLoops = true
 	graphs := 0
 	err := g.pairs("", func(key, value string) error {
 		if key != "graph" || value != "[" {
@@ -151,8 +157,10 @@ func (g *gmlReader) item() (gmlItem, error) {
 			item.latency = text
 		case "packet_loss":
 			item.loss = text
-		case "host_bandwidth_up", "host_bandwidth_down", "bandwidth_up", "bandwidth_down":
-			g.remark("the bandwidth of hosts is left out: a planet has rates for links only")
+		case "host_bandwidth_up", "bandwidth_up":
+			item.upload = text
+		case "host_bandwidth_down", "bandwidth_down":
+			item.download = text
 		}
 		return g.ignore(value)
 	})
@@ -167,8 +175,30 @@ func (g *gmlReader) node(item gmlItem) error {
 	g.declared[i] = true
 	l := &g.locations[i]
 	l.name = cmp.Or(strings.TrimPrefix(html.UnescapeString(item.label), "node at "), "site"+item.id)
+	l.upload, l.download = g.bandwidth(item.upload), g.bandwidth(item.download)
 	l.place, err = placeOf(item.latitude, item.longitude)
 	return err
+}
+
+// gmlBandwidth is a number of bits with a decimal or binary prefix, such as "10 Mbit" or "81920 Kibit".
+var gmlBandwidth = regexp.MustCompile(`^([0-9.]+) *(?:([kmgt])(i?))?bits?$`)
+
+// bandwidth returns bits per second, or 0 for a value that is missing or that a planet cannot have.
+func (g *gmlReader) bandwidth(text string) int64 {
+	if m := gmlBandwidth.FindStringSubmatch(strings.ToLower(text)); m != nil {
+		number, _ := strconv.ParseFloat(m[1], 64) // 0 is refused below
+		base := 1000.0
+		if m[3] != "" {
+			base = 1024
+		}
+		if rate, ok := planet.ParseRate(fmt.Sprintf("%.0fbit", number*math.Pow(base, float64(strings.Index(" kmgt", m[2]))))); ok {
+			return rate
+		}
+	}
+	if text != "" {
+		g.remark(fmt.Sprintf(`the host bandwidth %.40q is left out: want "1 Kbit" to "1000 Gbit"`, text))
+	}
+	return 0
 }
 
 func (g *gmlReader) edge(item gmlItem) error {
@@ -187,7 +217,7 @@ func (g *gmlReader) edge(item gmlItem) error {
 	}
 	g.used[from], g.used[to] = cmp.Or(g.used[from], item.line), cmp.Or(g.used[to], item.line)
 	s := scale{unit: g.o.Unit, oneWay: true}
-	if err := g.add(item.line, from, to, v, s, float32(loss)); err != nil || !g.undirected {
+	if err := g.add(item.line, from, to, v, s, float32(loss)); err != nil || !g.undirected || from == to {
 		return err
 	}
 	return g.add(item.line, to, from, v, s, float32(loss))

@@ -65,6 +65,17 @@ func (g graph) reduce() (repeated int) {
 	return repeated
 }
 
+// takeLoops removes the sample from each location to itself from a reduced graph, and returns these by location.
+func (g graph) takeLoops() []sample {
+	loops := make([]sample, len(g))
+	for from, row := range g {
+		if loop, ok := g.find(uint16(from), uint16(from)); ok {
+			loops[from], g[from] = loop, slices.DeleteFunc(row, func(s sample) bool { return s.to == loop.to })
+		}
+	}
+	return loops
+}
+
 func mean(a, b sample) sample {
 	return sample{to: a.to, delay: (a.delay + b.delay) / 2, loss: (a.loss + b.loss) / 2}
 }

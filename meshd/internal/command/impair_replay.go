@@ -46,7 +46,7 @@ func (f *planetFlags) load(cmd *cobra.Command, p *paths) (*planet.Planet, error)
 	if err != nil {
 		return nil, err
 	}
-	part := whole.Only(sites...)
+	part, reduced := whole.Only(sites...).BetweenSites()
 	played := part.Names()
 	if len(played) < 2 {
 		return nil, cli.Hint(fmt.Errorf("%s has the sites %s, this mesh has %s", inputName(f.name), abbreviate(whole.Names()), abbreviate(sites)),
@@ -59,6 +59,9 @@ func (f *planetFlags) load(cmd *cobra.Command, p *paths) (*planet.Planet, error)
 	}
 	without("not in the mesh, and left out", whole.Names())
 	without("not in the file, and left as they are", sites)
+	if len(reduced) > 0 {
+		fmt.Fprintf(cmd.ErrOrStderr(), "upload, download and links within a site have no effect on gateways, only on the pods of a Planet: %s\n", abbreviate(reduced))
+	}
 	return part, nil
 }
 

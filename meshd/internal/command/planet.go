@@ -143,8 +143,9 @@ func newPlanetExport() *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "export FILE",
 		Short: "Print a planet as a GML network graph for the Shadow simulator",
-		Long: `Export prints delay and loss at one moment. Hosts at the same site are 1 ms apart. Set
-network.use_shortest_path to false in Shadow's configuration, or it routes around slow links.`,
+		Long: `Export prints delay and loss at one moment. Hosts at the same site are 1 ms apart, unless the site
+has a link to itself. Set network.use_shortest_path to false in Shadow's configuration, or it routes
+around slow links.`,
 		Example: "  meshd planet export planet.json > graph.gml",
 		Args:    cobra.ExactArgs(1),
 		RunE: func(cmd *cobra.Command, args []string) error {
@@ -163,6 +164,6 @@ network.use_shortest_path to false in Shadow's configuration, or it routes aroun
 		},
 	}
 	cmd.Flags().DurationVar(&at, "at", 0, "the moment to export")
-	cmd.Flags().StringVar(&bandwidth, "bandwidth", "1gbit", "`RATE` of each simulated host")
+	cmd.Flags().StringVar(&bandwidth, "bandwidth", "1gbit", "`RATE` of each simulated host whose site has no upload or download")
 	return cmd
 }
