@@ -53,7 +53,7 @@ spec:
                       download: {type: string, description: "Rate at which each pod of the site can receive, such as 100mbit."}
                 links:
                   type: array
-                  description: Each entry replaces all properties of the link between two sites.
+                  description: Each entry replaces all properties of the link between two sites. A link from a site to itself applies between its pods.
                   items:
                     type: object
                     required: [from, to]

@@ -59,6 +59,9 @@ func (s Spec) Compile() (_ *Network, warnings []string, _ error) {
 	if i := slices.IndexFunc(s.Links, func(l Link) bool { return l.Duplicate != "" || l.MTU != "" }); i >= 0 {
 		warnings = append(warnings, fmt.Sprintf("spec.links[%d]: duplicate and mtu have no effect between pods; only gateways emulate them", i))
 	}
+	if unlinked := unlinkedPairs(file); unlinked != "" {
+		warnings = append(warnings, "spec.links: pairs of sites without a link get no delay: "+unlinked+"; add their links, or set stretch")
+	}
 	n := &Network{file: file, steps: []time.Duration{0, file.Duration}}
 	for i := range file.Changes {
 		c := &file.Changes[i]
@@ -73,6 +76,36 @@ func (s Spec) Compile() (_ *Network, warnings []string, _ error) {
 	slices.Sort(n.steps)
 	n.steps = slices.DeleteFunc(slices.Compact(n.steps), func(at time.Duration) bool { return at == forever || n.Ended(at-1) })
 	return n, warnings, nil
+}
+
+// unlinkedPairs names the first pairs of different sites that no link mentions, and counts the others.
+func unlinkedPairs(file *planet.Planet) string {
+	if file.Stretch != 0 { // gives every pair a delay
+		return ""
+	}
+	const mostNamed = 3
+	n, index := len(file.Sites), make(map[string]int)
+	for i, s := range file.Sites {
+		index[s.Name] = i
+	}
+	linked := make([]bool, n*n)
+	for _, c := range file.Changes {
+		a, b := index[c.From], index[c.To]
+		linked[min(a, b)*n+max(a, b)] = true
+	}
+	var named []string
+	count := 0
+	for i, ok := range linked {
+		if a, b := i/n, i%n; a < b && !ok {
+			if count++; count <= mostNamed {
+				named = append(named, file.Sites[a].Name+" and "+file.Sites[b].Name)
+			}
+		}
+	}
+	if count > mostNamed {
+		named = append(named, fmt.Sprintf("and %d more", count-mostNamed))
+	}
+	return strings.Join(named, ", ")
 }
 
 // The syntax of labels (Kubernetes: Labels and Selectors).
@@ -164,6 +197,14 @@ func (n *Network) addPartition(p Partition) error {
 // Sites returns the names of the sites.
 func (n *Network) Sites() []string { return n.file.Names() }
 
+// Site returns a site with the rates of its pods, or the zero value if there is no such site.
+func (n *Network) Site(name string) planet.Site {
+	if i := slices.IndexFunc(n.file.Sites, func(s planet.Site) bool { return s.Name == name }); i >= 0 {
+		return n.file.Sites[i]
+	}
+	return planet.Site{}
+}
+
 // Ended reports whether the duration is over at a time of the timeline.
 func (n *Network) Ended(at time.Duration) bool { return n.file.Duration > 0 && at >= n.file.Duration }
 
@@ -203,7 +244,7 @@ func (n *Network) Events(until time.Duration) (events []Event) {
 	return slices.Compact(events)
 }
 
-// At returns the links at a time of the timeline. Pods of one site have no link: agents leave their packets alone.
+// At returns the links at a time of the timeline. It has the pair {a, a} only if site a has a link to itself by then.
 func (n *Network) At(at time.Duration) planet.Table {
 	if n.Ended(at) {
 		return nil

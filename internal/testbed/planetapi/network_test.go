@@ -36,6 +36,7 @@ func TestErrorsNameTheField(t *testing.T) {
 		`"sites": [{"name": "a", "latitude": 91, "longitude": 0}, {"name": "b"}]`:      "spec.sites[0]: latitude",
 		sites + `, "links": [{"from": "a", "to": "b"}, {"from": "a", "to": "x"}]`:      `spec.links[1]: no site "x"`,
 		sites + `, "links": [{"from": "a", "to": "b", "loss": "0.5"}]`:                 "spec.links[0]: loss",
+		`"sites": [{"name": "a"}, {"name": "b", "upload": "2mbps"}]`:                   `spec.sites[1]: upload "2mbps": want 1kbit`,
 		sites + `, "duration": "soon"`:                                                 "spec: duration",
 		sites + `, "version": 2`:                                                       "spec: version",
 		sites + `, "delayMode": "add"`:                                                 "spec.delayMode",
@@ -57,9 +58,36 @@ func TestErrorsNameTheField(t *testing.T) {
 
 func TestWarningsNameTheFields(t *testing.T) {
 	_, warnings, err := compile([]byte(`{` + sites + `, "links": [{"from": "a", "to": "b", "mtu": "1400"}, {"from": "b", "to": "a"}]}`))
-	if err != nil || len(warnings) != 2 || !strings.Contains(warnings[0], "spec.links[0]: the link from a to b has no effect: spec.links[1] replaces it") ||
+	if err != nil || len(warnings) != 3 || !strings.Contains(warnings[0], "spec.links[0]: the link from a to b has no effect: spec.links[1] replaces it") ||
 		!strings.HasPrefix(warnings[1], "spec.links[0]: duplicate and mtu") {
 		t.Errorf("%q, %v", warnings, err)
+	}
+}
+
+func TestPairsWithoutALinkAreNamed(t *testing.T) {
+	const place = `"latitude": 0, "longitude": 0`
+	for spec, want := range map[string]string{
+		sites + `, "links": [{"from": "b", "to": "a"}, {"from": "a", "to": "c", "oneWay": true}, {"from": "c", "to": "c"}]`: "no delay: b and c; add",
+		sites + `, "links": [{"from": "b", "to": "a"}, {"from": "a", "to": "c"}, {"from": "c", "to": "b", "at": "1s"}]`:     "",
+		`"sites": [{"name": "a"}, {"name": "b"}, {"name": "c"}, {"name": "d"}]`:                                             "a and b, a and c, a and d, and 3 more; add",
+		`"stretch": 2, "sites": [{"name": "a", ` + place + `}, {"name": "b", ` + place + `}]`:                               "",
+	} {
+		_, warnings, err := compile([]byte("{" + spec + "}"))
+		if err != nil || (len(warnings) == 0) != (want == "") || !strings.Contains(strings.Join(warnings, ""), want) {
+			t.Errorf("%s: %q, %v; want %q", spec, warnings, err, want)
+		}
+	}
+}
+
+func TestSiteHasHostRatesAndALinkThatOutlastsAPartition(t *testing.T) {
+	n, _, err := compile([]byte(`{"sites": [{"name": "a", "upload": "2mbit", "download": "1gbit"}, {"name": "b"}],
+		"links": [{"from": "a", "to": "a", "delay": "15ms"}], "partitions": [{"sites": ["a"]}]}`))
+	if err != nil {
+		t.Fatal(err)
+	}
+	want := planet.Table{{From: "a", To: "a"}: {Delay: 15 * time.Millisecond}, {From: "a", To: "b"}: {Loss: 1}, {From: "b", To: "a"}: {Loss: 1}}
+	if site := n.Site("a"); !reflect.DeepEqual(n.At(0), want) || site.Upload != 2e6 || site.Download != 1e9 {
+		t.Errorf("links %v, site %+v", n.At(0), site)
 	}
 }
 
