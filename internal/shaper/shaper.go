@@ -45,6 +45,8 @@ func New(seed uint64) *Shaper { return &Shaper{Memory: maxBytes, rand: rand.New(
 type Path struct {
 	// Link may be changed between calls; what is under way keeps its time. Its MTU is the caller's business.
 	Link planet.Link
+	// Rand, if set, replaces the Shaper's source for this path, whose loss and jitter then do not depend on other paths.
+	Rand *rand.Rand
 
 	Packets  uint64 // that arrived
 	Lost     uint64 // by Link.Loss
@@ -60,6 +62,9 @@ type Path struct {
 type Packet struct {
 	Data []byte
 	Send func([]byte) // is the caller's, and travels along
+	// ID and Size stand for a packet whose bytes stay with the caller. Such a packet has no Data, and takes no Memory.
+	ID   uint64
+	Size int
 
 	due    time.Duration
 	serial uint64 // breaks ties
@@ -81,22 +86,26 @@ func (s *Shaper) Arrive(p *Path, now time.Duration, packet Packet) {
 		return
 	}
 	s.enter(p, now, packet)
-	if s.happens(p.Link.Duplicate) {
+	if s.happens(p, p.Link.Duplicate) {
 		s.enter(p, now, packet)
 	}
 }
 
-func (s *Shaper) happens(share float64) bool { return share > 0 && s.rand.Float64() < share }
+func (s *Shaper) random(p *Path) *rand.Rand { return cmp.Or(p.Rand, s.rand) }
+
+func (s *Shaper) happens(p *Path, share float64) bool {
+	return share > 0 && s.random(p).Float64() < share
+}
 
 // loses follows Gilbert's two states for bursts ("Capacity of a burst-noise channel", 1960).
 func (s *Shaper) loses(p *Path) bool {
 	switch l := &p.Link; {
 	case l.Burst == 0:
-		return s.happens(l.Loss)
+		return s.happens(p, l.Loss)
 	case p.losing:
-		p.losing = !s.happens(1 / l.Burst)
+		p.losing = !s.happens(p, 1/l.Burst)
 	default:
-		p.losing = s.happens(l.Loss / (1 - l.Loss) / l.Burst)
+		p.losing = s.happens(p, l.Loss/(1-l.Loss)/l.Burst)
 	}
 	return p.losing
 }
@@ -109,11 +118,13 @@ func (s *Shaper) enter(p *Path, now time.Duration, packet Packet) {
 		return
 	}
 	if l.Rate > 0 {
-		sent = max(p.free, now) + airtime(l.Rate, len(packet.Data))
+		sent = max(p.free, now) + airtime(l.Rate, len(packet.Data)+packet.Size)
 		p.free = sent
 	}
-	packet.Data = s.keep(packet.Data)
-	if s.happens(l.Reorder) {
+	if packet.Size == 0 {
+		packet.Data = s.keep(packet.Data)
+	}
+	if s.happens(p, l.Reorder) {
 		if !slices.Contains(s.holding, p) {
 			s.holding = append(s.holding, p)
 		}
@@ -142,7 +153,7 @@ func (s *Shaper) release(p *Path, now time.Duration) {
 func (s *Shaper) push(p *Path, sent time.Duration, packet Packet) {
 	delay := float64(p.Link.Delay)
 	if p.Link.Jitter > 0 {
-		delay += s.scatter(p.Link.Distribution) * float64(p.Link.Jitter)
+		delay += scatter(s.random(p), p.Link.Distribution) * float64(p.Link.Jitter)
 	}
 	p.last = max(p.last, sent+time.Duration(min(max(0, delay), float64(2*planet.MaxDelay))))
 	s.serial++
@@ -152,14 +163,14 @@ func (s *Shaper) push(p *Path, sent time.Duration, packet Packet) {
 }
 
 // scatter draws a number whose mean is 0.
-func (s *Shaper) scatter(d planet.Distribution) float64 {
+func scatter(r *rand.Rand, d planet.Distribution) float64 {
 	switch d {
 	case planet.Normal:
-		return s.rand.NormFloat64()
+		return r.NormFloat64()
 	case planet.Pareto: // shape 3 and scale 1 have the mean 3/2 and the variance 3/4
-		return (1/math.Cbrt(1-s.rand.Float64()) - 1.5) / math.Sqrt(0.75)
+		return (1/math.Cbrt(1-r.Float64()) - 1.5) / math.Sqrt(0.75)
 	}
-	return s.rand.Float64()*2 - 1
+	return r.Float64()*2 - 1
 }
 
 // Next is when Leave has something to do.

@@ -90,9 +90,9 @@ func (e *enforcer) apply(now time.Time) (_ *report.Planet, next time.Time) {
 	if e.links == nil || step != e.step {
 		e.step, e.links = step, e.network.At(step)
 	}
-	v := view{services: parseAddresses(status.Services), links: e.links}
+	v := view{services: parseAddresses(status.Services), links: e.links, seed: e.planet.Spec.Seed}
 	for _, p := range status.Pods {
-		v.pods = append(v.pods, member{p, parseAddresses(p.Addresses)})
+		v.pods = append(v.pods, member{p, parseAddresses(p.Addresses), e.network.Site(p.Location)})
 	}
 	measured, unmeasurable := e.measure(&v)
 	slow := make(map[planet.Pair]planetapi.SlowPair)

@@ -1,6 +1,9 @@
 package nodeagent
 
 import (
+	"crypto/sha256"
+	"encoding/binary"
+	"fmt"
 	"net/netip"
 	"time"
 
@@ -14,12 +17,14 @@ type view struct {
 	pods     []member
 	services []netip.Addr
 	links    planet.Table
+	seed     int64
 	realRTT  map[string]time.Duration // to other nodes; empty if delays are added whole
 }
 
 type member struct {
 	planetapi.Pod
 	addresses []netip.Addr
+	site      planet.Site
 }
 
 // parseAddresses leaves out invalid addresses, which the API server does not accept.
@@ -32,24 +37,35 @@ func parseAddresses(texts []string) (addresses []netip.Addr) {
 	return addresses
 }
 
-// rules returns the rules for the traffic to a pod, and adds the pairs whose real path is too slow.
+// rules returns the rules for the traffic of a pod, and adds the pairs whose real path is too slow.
 func (v *view) rules(to member, slow map[planet.Pair]planetapi.SlowPair) podshaper.Rules {
-	rules := podshaper.Rules{Services: v.services}
+	rules := podshaper.Rules{Services: v.services, Upload: to.site.Upload, Download: to.site.Download}
+	_, linkedWithin := v.links[planet.Pair{From: to.Location, To: to.Location}]
+	shapedWithin := linkedWithin || rules.Upload > 0 || rules.Download > 0
 	for _, from := range v.pods {
-		if from.Location == to.Location {
+		if from.Location == to.Location && (!shapedWithin || from.UID == to.UID) {
 			continue
 		}
 		link, back := v.links[planet.Pair{From: from.Location, To: to.Location}], v.links[planet.Pair{From: to.Location, To: from.Location}]
 		target, measured := link.Delay+back.Delay, v.realRTT[from.Node]
 		// The real path is taken to be symmetric. If it exceeds the reverse target, this direction makes up for it.
 		link.Delay = max(0, min(link.Delay-measured/2, target-measured))
-		rules.Peers = append(rules.Peers, podshaper.Peer{Addresses: from.addresses, Link: link})
+		rules.Peers = append(rules.Peers, podshaper.Peer{Addresses: from.addresses, Link: link, Seed: v.seedOf(from, to)})
 		pair := planet.Pair{From: min(from.Location, to.Location), To: max(from.Location, to.Location)}
 		if target > 0 && measured > target+planetapi.Tolerance(target) && milliseconds(measured) > slow[pair].MeasuredMs {
 			slow[pair] = planetapi.SlowPair{From: pair.From, To: pair.To, TargetMs: milliseconds(target), MeasuredMs: milliseconds(measured)}
 		}
 	}
 	return rules
+}
+
+// seedOf returns the seed of one direction between two pods, or 0 if the Planet has no seed.
+func (v *view) seedOf(from, to member) uint64 {
+	if v.seed == 0 {
+		return 0
+	}
+	sum := sha256.Sum256(fmt.Appendf(nil, "%d/%s/%s", v.seed, from.Name, to.Name))
+	return binary.BigEndian.Uint64(sum[:])
 }
 
 func milliseconds(d time.Duration) float64 { return float64(d.Round(100*time.Microsecond)) / 1e6 }

@@ -44,6 +44,38 @@ func TestAgentsAddWhatTheRealPathLacks(t *testing.T) {
 	}
 }
 
+func TestPodsOfOneSiteArePeersOnlyWithALinkOrAHostRate(t *testing.T) {
+	for name, c := range map[string]struct {
+		links planet.Table
+		site  planet.Site
+		want  podshaper.Rules
+	}{
+		"neither":  {},
+		"link":     {links: planet.Table{{From: "a", To: "a"}: {Delay: 9}}, want: podshaper.Rules{Peers: []podshaper.Peer{{Link: planet.Link{Delay: 9}}}}},
+		"upload":   {site: planet.Site{Upload: 5}, want: podshaper.Rules{Peers: []podshaper.Peer{{}}, Upload: 5}},
+		"download": {site: planet.Site{Download: 7}, want: podshaper.Rules{Peers: []podshaper.Peer{{}}, Download: 7}},
+	} {
+		v := view{links: c.links}
+		for _, uid := range []string{"1", "2"} {
+			v.pods = append(v.pods, member{Pod: planetapi.Pod{UID: uid, Location: "a"}, site: c.site})
+		}
+		if diff := cmp.Diff(c.want, v.rules(v.pods[0], nil)); diff != "" {
+			t.Errorf("%s (-want +got):\n%s", name, diff)
+		}
+	}
+}
+
+func TestSeedOfAPairDependsOnTheNamesOfItsPods(t *testing.T) {
+	seed := func(planetSeed int64, from, to, uid string) uint64 {
+		v := view{seed: planetSeed, pods: []member{{Pod: planetapi.Pod{Name: from, UID: uid, Location: "a"}}}}
+		return v.rules(member{Pod: planetapi.Pod{Name: to, Location: "b"}}, nil).Peers[0].Seed
+	}
+	first := seed(1, "x", "y", "1")
+	if first == 0 || seed(1, "x", "y", "2") != first || seed(2, "x", "y", "1") == first || seed(1, "y", "x", "1") == first || seed(0, "x", "y", "1") != 0 {
+		t.Error("want the same seed for the same names, another for another seed or direction, and none without a seed")
+	}
+}
+
 func TestOverload(t *testing.T) {
 	for counters, want := range map[podshaper.Counters]bool{
 		{}: false, {Delivered: 10, Late: 10}: false, {Delivered: 1000, Late: 100}: false, {Delivered: 1000, Late: 101}: true, {Dropped: 1}: true,

@@ -25,8 +25,7 @@ type flow struct {
 // header is what the shaper reads of a packet.
 type header struct {
 	flow
-	length int
-	syn    bool
+	syn bool
 }
 
 func parseHeader(b []byte) (h header, ok bool) {
@@ -38,10 +37,10 @@ func parseHeader(b []byte) (h header, ok bool) {
 		if binary.BigEndian.Uint16(b[6:])&fragmentOffset == 0 {
 			protocol = b[9]
 		}
-		h.length, b = int(binary.BigEndian.Uint16(b[2:])), b[min(len(b), 4*int(b[0]&15)):]
+		b = b[min(len(b), 4*int(b[0]&15)):]
 	case len(b) >= 40 && b[0]>>4 == 6:
 		from, to = netip.AddrFrom16([16]byte(b[sourceOffset6:])), netip.AddrFrom16([16]byte(b[sourceOffset6+16:]))
-		h.length, protocol, b = 40+int(binary.BigEndian.Uint16(b[4:])), b[6], b[40:]
+		protocol, b = b[6], b[40:]
 		if protocol == unix.IPPROTO_FRAGMENT && len(b) >= 8 && binary.BigEndian.Uint16(b[2:])>>3 == 0 { // the first
 			protocol, b = b[0], b[8:]
 		}

@@ -10,7 +10,7 @@ var udp4 = []byte{0x45, 0, 0x05, 0xdc, 0, 0, 0x20, 0, 64, 17, 0, 0, 10, 0, 0, 1,
 
 func TestOnlyTheFirstFragmentHasPorts(t *testing.T) {
 	h, ok := parseHeader(udp4)
-	if !ok || h.length != 1500 || h.from.String() != "10.0.0.1:53" || h.to.String() != "10.0.0.2:32768" {
+	if !ok || h.from.String() != "10.0.0.1:53" || h.to.String() != "10.0.0.2:32768" {
 		t.Errorf("first fragment: %+v, %v", h, ok)
 	}
 	later := slices.Clone(udp4)
@@ -22,7 +22,7 @@ func TestOnlyTheFirstFragmentHasPorts(t *testing.T) {
 
 func message() []byte {
 	attributes := appendAttribute(appendAttribute(nil, attrPacketHeader, []byte{0, 0, 0, 7, 8, 0, 0}), attrPayload, udp4)
-	return append(appendHeaders(nil, msgPacket, 0, len(attributes)), attributes...)
+	return append(appendHeaders(nil, 3, msgPacket, 0, len(attributes)), attributes...)
 }
 
 func checkMessage(t *testing.T, b []byte) {
@@ -33,7 +33,7 @@ func checkMessage(t *testing.T, b []byte) {
 }
 
 func TestDamagedMessages(t *testing.T) {
-	if p, ok := parseMessage(message()); !ok || p.id != 7 || !slices.Equal(p.head, udp4) {
+	if p, ok := parseMessage(message()); !ok || p.id != 3<<32|7 || p.size != len(udp4) || !slices.Equal(p.head, udp4) {
 		t.Fatalf("intact message: %+v, %v", p, ok)
 	}
 	r := rand.New(rand.NewPCG(1, 2))

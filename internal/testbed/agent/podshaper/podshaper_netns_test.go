@@ -13,6 +13,7 @@ import (
 	"regexp"
 	"strconv"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -53,7 +54,7 @@ type node struct {
 
 func addresses(h *netlab.Host) []netip.Addr { return []netip.Addr{h.Addr(), h.Addr6()} }
 
-func must[T any](t *testing.T) func(T, error) T {
+func must[T any](t testing.TB) func(T, error) T {
 	return func(value T, err error) T {
 		t.Helper()
 		if err != nil {
@@ -96,7 +97,7 @@ func startNode(t *testing.T) *node {
 }
 
 // namespaceOf returns a file that is the network namespace of a host.
-func namespaceOf(t *testing.T, h *netlab.Host) string {
+func namespaceOf(t testing.TB, h *netlab.Host) string {
 	conn := must[net.PacketConn](t)(h.ListenPacket(t.Context(), "udp", ":0")).(*net.UDPConn)
 	defer conn.Close()
 	socket := must[*os.File](t)(conn.File())
@@ -117,7 +118,11 @@ func (n *node) close(t *testing.T) {
 
 // set makes b the only peer of a.
 func (n *node) set(t *testing.T, link planet.Link) {
-	if err := n.shaper.Set(Rules{Peers: []Peer{{addresses(n.b), link}}, Services: services}); err != nil {
+	n.setRules(t, Rules{Peers: []Peer{{Addresses: addresses(n.b), Link: link}}, Services: services})
+}
+
+func (n *node) setRules(t *testing.T, rules Rules) {
+	if err := n.shaper.Set(rules); err != nil {
 		t.Fatal(err)
 	}
 }
@@ -225,6 +230,68 @@ func TestRateLimitsATransfer(t *testing.T) {
 	n.set(t, planet.Link{Rate: 8_000_000})
 	if took := roundTrip(t, n.dial(t, "tcp", n.b.Addr()), 100_000); took < 100*time.Millisecond {
 		t.Errorf("100 kB at 8 Mbit/s took %v", took)
+	}
+}
+
+func TestHostRateLimitsAllPeersTogether(t *testing.T) {
+	t.Parallel()
+	n := startNode(t)
+	const rate, size = 8_000_000, 50_000
+	peers, targets := []Peer{{Addresses: addresses(n.b)}, {Addresses: addresses(n.c)}}, []netip.Addr{n.b.Addr(), n.c.Addr6(), services[1], services[2]}
+	for _, rules := range []Rules{{Upload: rate}, {Download: rate}} {
+		rules.Peers, rules.Services = peers, services
+		n.setRules(t, rules)
+		began := time.Now()
+		var conns []net.Conn
+		for _, to := range targets {
+			conns = append(conns, n.dial(t, "tcp", to))
+		}
+		for _, conn := range conns {
+			go func() { _, _ = conn.Write(make([]byte, size)) }()
+		}
+		for _, conn := range conns {
+			must[int](t)(io.ReadFull(conn, make([]byte, size)))
+		}
+		if took, least := time.Since(began), 200*time.Millisecond; took < least {
+			t.Errorf("upload %d, download %d: 200 kB took %v, want at least %v", rules.Upload, rules.Download, took, least)
+		}
+	}
+}
+
+func TestUploadRateSparesOtherDestinations(t *testing.T) {
+	t.Parallel()
+	n := startNode(t)
+	n.setRules(t, Rules{Peers: []Peer{{Addresses: addresses(n.b)}}, Upload: 1000, Download: 1000})
+	roundTrip(t, n.dial(t, "tcp", n.c.Addr()), 100_000)
+	if c := n.shaper.Counters(); c != (Counters{}) {
+		t.Errorf("counters %+v", c)
+	}
+}
+
+func TestGSOPacketStaysWholeOnlyWithDelayAlone(t *testing.T) {
+	t.Parallel()
+	n := startNode(t)
+	sink := must[net.PacketConn](t)(n.a.ListenPacket(t.Context(), "udp", ":9"))
+	defer sink.Close()
+	_ = sink.SetDeadline(time.Now().Add(testwait.Deadline))
+	const segments, size = 10, 1000
+	for _, to := range addresses(n.a) {
+		sender := must[net.Conn](t)(n.b.Dial(t.Context(), "udp", netip.AddrPortFrom(to, 9).String())).(*net.UDPConn)
+		defer sender.Close()
+		_ = must[syscall.RawConn](t)(sender.SyscallConn()).Control(func(fd uintptr) { _ = unix.SetsockoptInt(int(fd), unix.SOL_UDP, unix.UDP_SEGMENT, size) })
+		for link, want := range map[planet.Link]uint64{{Delay: delay}: 1, {Delay: delay, Jitter: 1}: segments, {Rate: 1e9}: segments} {
+			n.set(t, link)
+			before := n.shaper.Counters().Delivered
+			must[int](t)(sender.Write(make([]byte, segments*size)))
+			for range segments {
+				if got, _, err := sink.ReadFrom(make([]byte, 2*size)); got != size || err != nil {
+					t.Fatalf("%v to %s: %d bytes, %v", link, to, got, err)
+				}
+			}
+			if got := n.shaper.Counters().Delivered - before; got != want {
+				t.Errorf("%v to %s: %d packets, want %d", link, to, got, want)
+			}
+		}
 	}
 }
 

@@ -35,25 +35,41 @@ func familyOf(address netip.Addr) family {
 	return family{nftables.TableFamilyIPv6, nftables.TypeIP6Addr, sourceOffset6}
 }
 
-// table is an nftables table in a pod's namespace that sends the packets of some source addresses to the queue.
+// The address sets of a table.
+const (
+	peerSet   = iota // sources whose packets are held
+	wholeSet         // those of them whose GSO packets stay whole
+	uploadSet        // destinations whose packets count towards the upload rate
+	setCount
+)
+
+// addressSets has the content of each set.
+type addressSets [setCount]map[netip.Addr]bool
+
+// table is an nftables table in a pod's namespace that sends the packets from and to some addresses to the queues.
 // The kernel deletes it when its socket is closed, so an agent that is killed leaves nothing behind.
 type table struct {
 	family
 	conn    *nftables.Conn
-	peers   *nftables.Set
-	sources map[netip.Addr]bool
+	sets    [setCount]*nftables.Set
+	content addressSets
+}
+
+func nftQueue(first, count uint16) expr.Any {
+	return &expr.Queue{Num: first, Total: count, Flag: expr.QueueFlagBypass}
+}
+
+// xtQueue is iptables' target, which a kernel without nft_queue may have.
+func xtQueue(first, count uint16) expr.Any {
+	// This is struct xt_NFQ_info_v2 of linux/netfilter/xt_NFQUEUE.h: number, count and bypass, padded to 8 bytes.
+	info, _ := binary.Append(nil, binary.NativeEndian, [4]uint16{first, count, 1})
+	return &expr.Target{Name: "NFQUEUE", Rev: 2, Info: new(xt.Unknown(info))}
 }
 
 // openTable creates the table in the namespace of the calling thread.
 func openTable(f family) (*table, error) {
-	// A kernel without nft_queue may have iptables' target. This is struct xt_NFQ_info_v2 of
-	// linux/netfilter/xt_NFQUEUE.h: number, count and bypass, padded to 8 bytes.
-	info, _ := binary.Append(nil, binary.NativeEndian, [4]uint16{queueNumber, 1, 1})
 	var failure error
-	for _, queue := range []expr.Any{
-		&expr.Queue{Num: queueNumber, Flag: expr.QueueFlagBypass},
-		&expr.Target{Name: "NFQUEUE", Rev: 2, Info: new(xt.Unknown(info))},
-	} {
+	for _, queue := range []func(first, count uint16) expr.Any{nftQueue, xtQueue} {
 		conn, err := nftables.New(nftables.AsLasting(), nftables.WithSockOptions(f.createOwned))
 		if err != nil {
 			return nil, fmt.Errorf("create the nftables table %s (needs Linux 5.12): %w", tableName, err)
@@ -94,20 +110,25 @@ func (f family) createOwned(conn *netlink.Conn) error {
 	return nil
 }
 
-// fill adds two chains at the prerouting hook, where fragments are still apart. A packet that leaves the queue goes on with the second.
+// fill adds two chains at the prerouting hook, where fragments are still apart, and one at the postrouting hook.
+// A packet that leaves a queue of the first chain goes on with the second.
 //
-//	hold:    iif != lo ip saddr @peers queue
+//	hold:    iif != lo ip saddr @whole queue to wholeQueues
+//	         iif != lo ip saddr @peers queue to segmentQueues
 //	restamp: iif != lo ip saddr @peers meta l4proto != tcp meta pkttype host dup to ip daddr drop
+//	upload:  ip daddr @upload queue to uploadQueue
 //
 // The kernel has taken the receive timestamp, from which ping computes the RTT, before the queue. A copy that passes
 // the loopback interface gets a new one (loopback_xmit in drivers/net/loopback.c). TCP does not need that.
-// Neighbor discovery passes both chains, as ARP does.
-func (t *table) fill(queue expr.Any) error {
+// Neighbor discovery passes all chains, as ARP does.
+func (t *table) fill(queue func(first, count uint16) expr.Any) error {
 	own := &nftables.Table{Family: t.id, Name: tableName}
-	// Without an ID, the library takes the next value of a global counter that has no lock (AddSet in nftables v0.3.0).
-	t.peers = &nftables.Set{Table: own, ID: uint32(t.id), Name: "peers", KeyType: t.address}
-	if err := t.conn.AddSet(t.peers, nil); err != nil {
-		return err
+	for i, name := range [setCount]string{peerSet: "peers", wholeSet: "whole", uploadSet: "upload"} {
+		// Without an ID, the library takes the next value of a global counter that has no lock (AddSet in nftables v0.3.0).
+		t.sets[i] = &nftables.Set{Table: own, ID: uint32(i + 1), Name: name, KeyType: t.address}
+		if err := t.conn.AddSet(t.sets[i], nil); err != nil {
+			return err
+		}
 	}
 	meta := func(key expr.MetaKey, op expr.CmpOp, value ...byte) []expr.Any {
 		return []expr.Any{&expr.Meta{Key: key, Register: 1}, &expr.Cmp{Op: op, Register: 1, Data: value}}
@@ -115,51 +136,60 @@ func (t *table) fill(queue expr.Any) error {
 	address := func(offset uint32) expr.Any {
 		return &expr.Payload{DestRegister: 1, Base: expr.PayloadBaseNetworkHeader, Offset: offset, Len: t.address.Bytes}
 	}
-	fromPeer := slices.Concat(meta(expr.MetaKeyIIF, expr.CmpOpNeq, binary.NativeEndian.AppendUint32(nil, loopback)...),
-		[]expr.Any{address(t.source), &expr.Lookup{SourceRegister: 1, SetName: t.peers.Name, SetID: t.peers.ID}})
+	lookup := func(set int) expr.Any {
+		return &expr.Lookup{SourceRegister: 1, SetName: t.sets[set].Name, SetID: t.sets[set].ID}
+	}
+	from := func(set int, then ...expr.Any) []expr.Any {
+		return slices.Concat(meta(expr.MetaKeyIIF, expr.CmpOpNeq, binary.NativeEndian.AppendUint32(nil, loopback)...), []expr.Any{address(t.source), lookup(set)}, then)
+	}
+	destination := address(t.source + t.address.Bytes)
 	neighborDiscovery := slices.Concat(meta(expr.MetaKeyL4PROTO, expr.CmpOpEq, unix.IPPROTO_ICMPV6), []expr.Any{ // RFC 4861
 		&expr.Payload{DestRegister: 1, Base: expr.PayloadBaseTransportHeader, Len: 1},
 		&expr.Range{Op: expr.CmpOpEq, Register: 1, FromData: []byte{133}, ToData: []byte{137}},
 		&expr.Verdict{Kind: expr.VerdictAccept},
 	})
 	for i, c := range []struct {
-		name string
-		rule []expr.Any
+		name  string
+		hook  *nftables.ChainHook
+		rules [][]expr.Any
 	}{
-		{"hold", slices.Concat(fromPeer, []expr.Any{queue})},
-		{"restamp", slices.Concat(fromPeer, meta(expr.MetaKeyL4PROTO, expr.CmpOpNeq, unix.IPPROTO_TCP), meta(expr.MetaKeyPKTTYPE, expr.CmpOpEq, unix.PACKET_HOST),
-			[]expr.Any{address(t.source + t.address.Bytes), &expr.Dup{RegAddr: 1}, &expr.Verdict{Kind: expr.VerdictDrop}})},
+		{"hold", nftables.ChainHookPrerouting, [][]expr.Any{from(wholeSet, queue(wholeQueues, spread)), from(peerSet, queue(segmentQueues, spread))}},
+		{"restamp", nftables.ChainHookPrerouting, [][]expr.Any{slices.Concat(from(peerSet),
+			meta(expr.MetaKeyL4PROTO, expr.CmpOpNeq, unix.IPPROTO_TCP), meta(expr.MetaKeyPKTTYPE, expr.CmpOpEq, unix.PACKET_HOST),
+			[]expr.Any{destination, &expr.Dup{RegAddr: 1}, &expr.Verdict{Kind: expr.VerdictDrop}})}},
+		{"upload", nftables.ChainHookPostrouting, [][]expr.Any{{destination, lookup(uploadSet), queue(uploadQueue, 1)}}},
 	} {
 		priority := new(*nftables.ChainPriorityRaw + nftables.ChainPriority(i))
-		chain := t.conn.AddChain(&nftables.Chain{Table: own, Name: c.name, Type: nftables.ChainTypeFilter, Hooknum: nftables.ChainHookPrerouting, Priority: priority})
+		chain := t.conn.AddChain(&nftables.Chain{Table: own, Name: c.name, Type: nftables.ChainTypeFilter, Hooknum: c.hook, Priority: priority})
 		if t.id == nftables.TableFamilyIPv6 {
 			t.conn.AddRule(&nftables.Rule{Table: own, Chain: chain, Exprs: neighborDiscovery})
 		}
-		t.conn.AddRule(&nftables.Rule{Table: own, Chain: chain, Exprs: c.rule})
+		for _, rule := range c.rules {
+			t.conn.AddRule(&nftables.Rule{Table: own, Chain: chain, Exprs: rule})
+		}
 	}
 	return t.conn.Flush()
 }
 
-// set makes these the source addresses. After an error the table is of no use.
-func (t *table) set(sources map[netip.Addr]bool) error {
-	if err := t.change(t.conn.SetAddElements, sources, t.sources); err != nil {
-		return err
+// set replaces the content of the sets. After an error the table is of no use.
+func (t *table) set(content addressSets) (err error) {
+	for i, set := range t.sets {
+		err = errors.Join(err, t.change(t.conn.SetAddElements, set, content[i], t.content[i]), t.change(t.conn.SetDeleteElements, set, t.content[i], content[i]))
 	}
-	err := t.change(t.conn.SetDeleteElements, t.sources, sources)
-	t.sources = sources
+	t.content = content
 	return err
 }
 
 // change applies an operation to the addresses of the table's family that are in a and not in b.
-func (t *table) change(operation func(*nftables.Set, []nftables.SetElement) error, a, b map[netip.Addr]bool) error {
+func (t *table) change(operation func(*nftables.Set, []nftables.SetElement) error, set *nftables.Set, a, b map[netip.Addr]bool) error {
 	var elements []nftables.SetElement
-	for address := range a {
-		if !b[address] && familyOf(address).id == t.id {
+	for address, member := range a {
+		if member && !b[address] && familyOf(address).id == t.id {
 			elements = append(elements, nftables.SetElement{Key: address.AsSlice()})
 		}
 	}
 	for chunk := range slices.Chunk(elements, setChunk) {
-		if err := errors.Join(operation(t.peers, chunk), t.conn.Flush()); err != nil {
+		if err := errors.Join(operation(set, chunk), t.conn.Flush()); err != nil {
 			return fmt.Errorf("update the nftables set: %w", err)
 		}
 	}

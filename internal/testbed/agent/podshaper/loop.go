@@ -1,0 +1,165 @@
+package podshaper
+
+import (
+	"errors"
+	"math"
+	"os"
+	"runtime"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"github.com/planetmesh/planetmesh/internal/shaper"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+)
+
+const (
+	batch = 64 // packets that are read, or released, before it is the turn of the others
+	// maxBytes bounds the kernel memory of one pod's packets. It is 2.5 Gbit/s for 200 ms.
+	maxBytes = 64 << 20
+	minSize  = 1500 // a smaller packet counts as so many bytes of that
+	// maxLag bounds the burst with which the upload makes up for the time that the loop did not run.
+	maxLag = 50 * time.Millisecond
+)
+
+// heldPacket is a packet that waits for its time.
+type heldPacket struct {
+	flow
+	arrived time.Duration
+	delay   time.Duration // of the link from the peer
+}
+
+// loop waits in ppoll(2), because Go's timers wake an idle program only in whole milliseconds.
+func (s *Shaper) loop() error {
+	// By default a thread's timers expire up to 50 µs late (PR_SET_TIMERSLACK(2const)). The thread ends with the goroutine.
+	runtime.LockOSThread()
+	_ = unix.Prctl(unix.PR_SET_TIMERSLACK, 1, 0, 0, 0) // the default works too
+	fds := []unix.PollFd{{Fd: int32(s.queue.fd), Events: unix.POLLIN}, {Fd: int32(s.stop), Events: unix.POLLIN}}
+	for fds[1].Revents == 0 {
+		var timeout *unix.Timespec
+		if at, stage := s.next(); stage != nil {
+			timeout = new(unix.NsecToTimespec(int64(shaper.Nap(at - time.Since(s.began)))))
+		}
+		if _, err := unix.Ppoll(fds, timeout, nil); err != nil && !errors.Is(err, unix.EINTR) {
+			return os.NewSyscallError("ppoll", err)
+		}
+		if _, err := s.turn(time.Since(s.began)); err != nil {
+			return err
+		}
+	}
+	for range 4 * maxBytes / minSize / batch { // a busy sender would keep it going for ever
+		if packets, err := s.turn(math.MaxInt64); packets == 0 || err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// stage is a part of a packet's way: the upload, the link from a peer, or the download, which follows that link.
+type stage interface {
+	Next() (at time.Duration, ok bool)
+}
+
+// next returns the stage that a packet leaves next, or nil.
+func (s *Shaper) next() (first time.Duration, which stage) {
+	for _, stage := range [...]stage{&s.upload, &s.download, s.flight} {
+		if at, ok := stage.Next(); ok && (which == nil || at < first) {
+			first, which = at, stage
+		}
+	}
+	return first, which
+}
+
+// turn reads a batch of packets, and releases a batch of those that are due. It returns the number of both.
+func (s *Shaper) turn(due time.Duration) (packets int, _ error) {
+	for range batch {
+		p, ok, err := s.queue.read()
+		if err != nil {
+			return 0, err
+		} else if !ok {
+			break
+		}
+		s.arrive(p)
+		packets++
+	}
+	now := time.Since(s.began)
+	for range batch {
+		at, stage := s.next()
+		if stage == nil || at > max(due, now) {
+			break
+		}
+		switch stage {
+		case &s.upload:
+			s.uploadLag = min(now-at, maxLag)
+			s.deliver(s.upload.Leave(), at, now)
+		case &s.download:
+			s.deliver(s.download.Leave(), at, now)
+		default:
+			for _, p := range s.flight.Leave(at, 1) {
+				if s.download.Rate = s.rules.Load().download; s.download.Rate == 0 {
+					s.deliver(p, at, now)
+				} else if !s.download.Arrive(s.held[packetID(p.ID)].flow, at, p) {
+					s.release(p, verdictDrop)
+				}
+			}
+		}
+		packets++
+	}
+	return packets, s.queue.flush()
+}
+
+func (s *Shaper) arrive(p queued) {
+	now, rules, sent := time.Now(), s.rules.Load(), p.id.queue() == uploadQueue
+	h, _ := parseHeader(p.head)
+	peer, known := rules.sources[h.from.Addr()]
+	if sent {
+		peer = rules.sources[h.to.Addr()]
+	} else if known && peer.path == nil {
+		peer = rules.sources[s.backends.sender(h, now)]
+	}
+	if !sent && peer.path == nil {
+		s.queue.decide(p.id, verdictAccept)
+		return
+	}
+	at := now.Sub(s.began)
+	if age := now.Sub(p.arrived); age > 0 && age < time.Second { // the delay includes our own time to wake up
+		at -= age
+	}
+	packet := shaper.Packet{ID: uint64(p.id), Size: p.size}
+	s.held[p.id] = heldPacket{h.flow, at, peer.link.Delay}
+	s.heldBytes += max(p.size, minSize)
+	var queued bool
+	switch {
+	case s.heldBytes > maxBytes:
+		s.dropped.Add(1)
+	case sent:
+		// TCP sends its next packets only when the last have left (TCP Small Queues), so they are as late as the loop was.
+		s.upload.Rate = rules.upload
+		queued = s.upload.Arrive(h.flow, at-s.uploadLag, packet)
+	default:
+		path := peer.path
+		path.Link, path.Lost, path.Overflow = peer.link, 0, 0
+		path.Link.Duplicate = 0 // a packet has one verdict
+		s.flight.Arrive(path, at, packet)
+		queued = path.Lost+path.Overflow == 0
+	}
+	if !queued {
+		s.release(packet, verdictDrop)
+	}
+}
+
+// deliver releases and counts a packet that was due at a time.
+func (s *Shaper) deliver(p shaper.Packet, due, now time.Duration) {
+	held := s.held[packetID(p.ID)]
+	due = max(due, held.arrived)
+	if s.delivered.Add(1); now-due > planetapi.Tolerance(max(held.delay, due-held.arrived)) {
+		s.late.Add(1)
+	}
+	s.release(p, verdictAccept)
+}
+
+func (s *Shaper) release(p shaper.Packet, verdict uint32) {
+	delete(s.held, packetID(p.ID))
+	s.heldBytes -= max(p.Size, minSize)
+	s.queue.decide(packetID(p.ID), verdict)
+}
