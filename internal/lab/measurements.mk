@@ -23,8 +23,27 @@ bench-crowd: bin/meshd ## memory and CPU time of a meshd with 1,000 idle peers; 
 bench-monitoring: bin/meshd ## time of a scrape and CPU time of an open status page, with 1,000 peers; root, five minutes
 	.ci/deps ip nft && $(WITH_MESHD) $(NETNS_TEST) -tags crowd -run '^$$' -bench Monitoring -benchtime 1x -timeout 20m ./overlay
 
-bench-testbed: native ## accuracy of a Planet with 20 locations, time until it is in effect, effect on another namespace; root, eight minutes
+bench-testbed: native bench-shaper ## bench-shaper; then accuracy of a Planet with 20 locations, time until it is in effect, effect on another namespace; root, ten minutes
 	$(TESTBED_TEST) -run '^$$' -bench . -benchtime 1x
+
+PODSHAPER    := internal/testbed/agent/podshaper
+SHAPER_BENCH := -test.run - -test.benchtime 1x -test.bench
+bench-shaper: bin/tools/podshaper.test ## CPU time of the pod shaper beside that of 0.3.0, and accuracy of host rates (BENCH=PATTERN); root, two minutes
+	.ci/deps ip nft && .ci/netadmin $< -shapepod bin/tools/shapepod $(SHAPER_BENCH) '$(or $(BENCH),.)'
+
+bench-shaper-guest: bin/tools/podshaper.test ## cost of the pod shaper's held packets on the distribution's kernel, in QEMU; root, a minute
+	.ci/deps busybox cpio ip modprobe nft qemu-system-x86_64
+	GUEST_ACCEL=$${GUEST_ACCEL:-icount} GUEST_MEMORY=1024 .ci/guest -p ip -p nft -m nfnetlink_queue -m nft_queue -m nft_dup_ipv4 -m nft_dup_ipv6 \
+		$(foreach f,podshaper.test shapepod shapepod-0.3.0,-f bin/tools/$f:/$f) '/podshaper.test -shapepod /shapepod $(SHAPER_BENCH) HeldPackets'
+
+.PHONY: bin/tools/podshaper.test
+bin/tools/podshaper.test: bin/tools/shapepod-0.3.0
+	cd $(PODSHAPER) && $(STATIC) -o $(CURDIR)/bin/tools/ ./testdata/shapepod && CGO_ENABLED=0 go test -c -tags integration -o $(CURDIR)/$@
+
+# The release has the package in another directory.
+bin/tools/shapepod-0.3.0: $(PODSHAPER)/testdata/shapepod/main.go
+	dir=$$(mktemp -d) && trap 'rm -rf $$dir' EXIT && .ci/release source 0.3.0 $$dir/source && cd $$dir/source/kubeinit/planet-agent && mkdir shapepod && \
+		sed s,internal/testbed/agent,kubeinit/planet-agent/internal, $(CURDIR)/$< >shapepod/main.go && $(STATIC) -o $(CURDIR)/$@ ./shapepod
 
 bench-ephemeral: ## state, memory and join time of an issuer over a year of 1,000 ephemeral joins a day; four minutes
 	go test -run '^$$' -bench YearOfEphemeralJoins -benchtime 1x -timeout 60m ./overlay/internal/identity/ca
