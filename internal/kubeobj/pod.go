@@ -24,6 +24,7 @@ type Pod struct {
 type Container struct {
 	Name, Image   string
 	Command, Args []string
+	Resources     struct{ Limits map[string]string }
 }
 
 // ContainerStatus is a part of a pod's status.

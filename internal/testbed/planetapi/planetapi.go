@@ -184,6 +184,9 @@ type Node struct {
 	Counters
 }
 
+// Overload is how the Problem of a Node begins if its agent has dropped packets or released them late.
+const Overload = "the agent cannot keep up"
+
 // Counters count the packets of one Planet on one node, since its agent started.
 type Counters struct {
 	Packets int64 `json:"packets,omitempty"` // released

@@ -2,6 +2,7 @@ package plugin
 
 import (
 	"archive/tar"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -38,12 +39,25 @@ type fakeCluster struct {
 	problem string
 	// restarts is the number of times that agents restart during a run.
 	restarts int
+	// protocol is that of the cluster's planet-agent. Without it, the agent is of release 0.3.0.
+	protocol string
+	// length is how long the pods run; 0 means two seconds.
+	length time.Duration
+	// streamed, if not nil, returns what the files of a pod have at the beginning of its stream.
+	streamed func(pod string) map[string]string
+	// ready pods have the condition Ready while they run.
+	ready bool
+	// deaf pods carry out no orders.
+	deaf bool
+	// edit, if not nil, changes the Planet that is read at a time since its creation.
+	edit func(p *planetapi.Planet, age time.Duration)
 	// fail, if not nil, may fail a command.
 	fail func(args []string) error
 
 	mu       sync.Mutex // guards all below
 	objects  map[string]fakeObject
 	released time.Time
+	patches  int64
 	created  []string // the lists given to create
 }
 
@@ -62,7 +76,7 @@ func newCluster() *fakeCluster {
 	return &fakeCluster{server: "https://one", imageID: "example.org/app@sha256:1111", metrics: "latency_ms,10\nlatency_ms,30\n", rtt: 100 * time.Millisecond, objects: map[string]fakeObject{}}
 }
 
-func (c *fakeCluster) Run(ctx context.Context, stdin []byte, out io.Writer, args ...string) (string, error) {
+func (c *fakeCluster) Run(ctx context.Context, stdin io.Reader, out io.Writer, args ...string) (string, error) {
 	args = args[slices.IndexFunc(args, func(arg string) bool { return !strings.HasPrefix(arg, "--") }):]
 	if c.fail != nil {
 		if err := c.fail(args); err != nil {
@@ -73,7 +87,10 @@ func (c *fakeCluster) Run(ctx context.Context, stdin []byte, out io.Writer, args
 		return "", context.Cause(ctx)
 	}
 	if strings.Contains(args[1], "watch=true") {
-		return "", c.watch(ctx, out)
+		return "", c.watch(ctx, out, strings.Contains(args[1], "/planets"))
+	}
+	if slices.Contains(args, "record") {
+		return "", c.record(args[1], stdin, out)
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -84,7 +101,14 @@ func (c *fakeCluster) Run(ctx context.Context, stdin []byte, out io.Writer, args
 	case args[0] == "version":
 		return "", reply(fields{"serverVersion": fields{"gitVersion": "v1.34.4"}})
 	case args[0] == "create":
-		return "", c.create(stdin)
+		text, err := io.ReadAll(stdin)
+		return "", errors.Join(err, c.create(text))
+	case args[0] == "patch":
+		o, patch := c.objects["Planet/test"], planetapi.Planet{}
+		err := errors.Join(json.Unmarshal(o.Spec, &patch.Spec), json.Unmarshal([]byte(strings.TrimPrefix(args[4], "--patch=")), &patch))
+		o.Spec, _ = json.Marshal(patch.Spec)
+		c.objects["Planet/test"], c.patches = o, c.patches+1
+		return "", err
 	case args[0] == "annotate":
 	case args[0] == "delete":
 		before := len(c.objects)
@@ -101,8 +125,8 @@ func (c *fakeCluster) Run(ctx context.Context, stdin []byte, out io.Writer, args
 	case args[0] == "exec":
 		return "", c.exec(out, args[5:])
 	case strings.HasSuffix(command, "/planet-info"):
-		return "", reply(fields{"data": fields{"image": "planet-agent:1"}})
-	case strings.HasSuffix(command, "/nodes"), strings.Contains(command, "/events?"):
+		return "", reply(fields{"data": fields{"image": "planet-agent:1", "protocol": c.protocol}})
+	case strings.HasSuffix(command, "/nodes"), strings.Contains(command, "/events?"), strings.Contains(command, "/planet-rtt"), strings.Contains(command, "/resourcequotas"):
 		return "", errors.New("(Forbidden)")
 	case strings.Contains(command, "/log?"):
 		fmt.Fprintln(out, "hello")
@@ -133,7 +157,7 @@ func (c *fakeCluster) create(text []byte) error {
 			c.objects[name] = o
 		}
 		if o.Kind == planetapi.Kind {
-			c.released = time.Now()
+			c.released, c.patches = time.Now(), 0
 		}
 	}
 	return err
@@ -146,7 +170,7 @@ func (c *fakeCluster) pods() (pods []fields) {
 	}
 	_ = json.Unmarshal(c.objects["Job/app"].Spec, &job) // no Job, no pods
 	state := fields{"running": fields{}}
-	if !c.released.IsZero() && time.Since(c.released) >= 2*time.Second {
+	if !c.released.IsZero() && time.Since(c.released) >= cmp.Or(c.length, 2*time.Second) {
 		state = fields{"terminated": fields{"exitCode": c.exitCode}}
 	}
 	lastState := fields{}
@@ -157,7 +181,7 @@ func (c *fakeCluster) pods() (pods []fields) {
 		annotations := fields{manifest.WorkloadAnnotation: "Job/app", "batch.kubernetes.io/job-completion-index": fmt.Sprint(i)}
 		pods = append(pods, fields{
 			"metadata": fields{"name": fmt.Sprint("app-", i), "uid": fmt.Sprint(i), "annotations": annotations}, "spec": job.Template.Spec,
-			"status": fields{"podIP": fmt.Sprint("10.0.0.", i), "containerStatuses": []fields{
+			"status": fields{"podIP": fmt.Sprint("10.0.0.", i), "conditions": []fields{{"type": "Ready", "status": map[bool]string{true: "True"}[c.ready]}}, "containerStatuses": []fields{
 				{"name": manifest.WaitContainer, "state": fields{"running": fields{}}},
 				{"name": "app", "imageID": c.imageID, "state": state, "restartCount": c.oomKills, "lastState": lastState},
 				{"name": manifest.SidecarContainer, "state": fields{"running": fields{}}},
@@ -170,6 +194,12 @@ func (c *fakeCluster) pods() (pods []fields) {
 func (c *fakeCluster) planet() (p planetapi.Planet) {
 	_ = json.Unmarshal(c.objects["Planet/test"].Spec, &p.Spec) // the test fails without sites
 	p.Status = planetapi.Status{State: planetapi.Active, Interruptions: c.restarts, StartTime: time.Now().Add(-time.Minute)}
+	if p.Metadata.Generation, p.Status.ObservedGeneration = 1+c.patches, 1+c.patches; !p.Spec.StartTime.IsZero() {
+		p.Status.StartTime = p.Spec.StartTime
+	}
+	if c.edit != nil {
+		c.edit(&p, time.Since(c.released))
+	}
 	if c.problem != "" {
 		p.Status.State, p.Status.Message = planetapi.Degraded, "node node01: "+c.problem
 	}
@@ -179,11 +209,20 @@ func (c *fakeCluster) planet() (p planetapi.Planet) {
 	return p
 }
 
-func (c *fakeCluster) watch(ctx context.Context, out io.Writer) error {
+func (c *fakeCluster) watch(ctx context.Context, out io.Writer, planets bool) error {
 	for ; ctx.Err() == nil; time.Sleep(700 * time.Millisecond) {
 		c.mu.Lock()
 		pods := c.pods()
+		var planet planetapi.Planet
+		if _, exists := c.objects["Planet/test"]; planets && exists {
+			planet = c.planet()
+		}
 		c.mu.Unlock()
+		if planets {
+			if pods = nil; planet.Status.State != "" {
+				pods = []fields{{"metadata": planet.Metadata, "spec": planet.Spec, "status": planet.Status}}
+			}
+		}
 		for _, p := range pods {
 			if err := json.NewEncoder(out).Encode(fields{"type": "MODIFIED", "object": p}); err != nil {
 				return err
@@ -214,4 +253,34 @@ func (c *fakeCluster) exec(out io.Writer, args []string) error {
 		fmt.Fprint(w, text)
 	}
 	return w.Close()
+}
+
+// record carries out the orders of the last Control, each at its time. The tests of package sidecar cover the real command.
+func (c *fakeCluster) record(pod string, in io.Reader, out io.Writer) error {
+	files := map[string]string{}
+	if c.streamed != nil {
+		files = c.streamed(pod)
+	}
+	send := func(file string, offset int, text string) {
+		_ = json.NewEncoder(out).Encode(sidecar.Frame{Time: time.Now(), File: file, Offset: int64(offset), Size: int64(len(text))})
+		_, _ = io.WriteString(out, text)
+	}
+	send("", 0, "")
+	for name, text := range files {
+		send(name, 0, text)
+	}
+	var control sidecar.Control
+	for decoder := json.NewDecoder(in); !control.Stop; {
+		if err := decoder.Decode(&control); err != nil {
+			return err
+		}
+	}
+	var journal strings.Builder
+	for i, o := range control.Orders {
+		if !c.deaf && o.At.Before(time.Now()) {
+			_ = json.NewEncoder(&journal).Encode(sidecar.Entry{Time: o.At, Container: "app", Order: i + 1})
+		}
+	}
+	send(sidecar.JournalFile, len(files[sidecar.JournalFile]), journal.String())
+	return nil
 }

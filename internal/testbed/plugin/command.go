@@ -33,7 +33,7 @@ func newRoot(program kubectl.Program) *cobra.Command {
   kubectl planet run blocks.yaml                     # results and archive in blocks-results/
   kubectl planet run blocks-results/blocks.tar.gz    # repeat it, and compare
 
-Exit codes: 0 success, 1 failure, 2 wrong command line, 3 the result of rtt or of a replay is outside its tolerance.`,
+Exit codes: 0 success, 1 failure, 2 wrong command line, 3 a run stayed invalid, or the result of rtt or of a replay is outside its tolerance.`,
 		Version:           version.String(),
 		CompletionOptions: cobra.CompletionOptions{DisableDefaultCmd: true},
 	}

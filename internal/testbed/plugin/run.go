@@ -25,7 +25,7 @@ import (
 
 type runFlags struct {
 	out                         string
-	runs                        int
+	runs, streams               int
 	set                         []string
 	tolerance                   float64
 	unpinned, significant, json bool
@@ -36,9 +36,9 @@ func newRun(c *connection) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "run FILE|ARCHIVE",
 		Short: "Run an experiment, or repeat one from its archive",
-		Long: `Run an experiment: for each combination of its parameters, create the Planet and the workload, wait for the pods,
-collect logs, output files and timings, and delete the objects. At the end, write report.html, figures, CSV files and an archive.
-After a failure or a kill, the same command resumes with the first missing run.
+		Long: `Run an experiment: for each combination of its parameters, create the Planet and the workload, apply the events,
+record logs, samples and output files, judge the run, and delete the objects. At the end, write report.html, figures, CSV files and an archive.
+An invalid run of apiVersion v1alpha2 does not count, and is repeated. After a failure or a kill, the same command resumes with the first missing run.
 
 Given an archive, repeat its experiment with the same image digests and locations, and compare the results.
 An archive runs its author's containers in your namespace.`,
@@ -50,6 +50,7 @@ An archive runs its author's containers in your namespace.`,
 	flags := cmd.Flags()
 	flags.StringVar(&f.out, "out", "", "`DIRECTORY` for the results (default NAME-results, for an archive NAME-replay)")
 	flags.IntVar(&f.runs, "runs", 0, "`N` runs for each combination, instead of spec.runs")
+	flags.IntVar(&f.streams, "streams", 256, "record at most `N` pods while they run, each with a kubectl process, and the others at the end")
 	flags.StringArrayVar(&f.set, "set", nil, "replace the values of a parameter: `NAME=VALUE,...`")
 	flags.Float64Var(&f.tolerance, "tolerance", 0, "exit with 3 if a result differs from the archive's by more than `PERCENT`")
 	flags.BoolVar(&f.significant, "significant", false, "exit with 3 only if the confidence interval of a difference is beyond --tolerance (default 0)")
@@ -131,7 +132,7 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 	for _, warning := range checked.Warnings {
 		fmt.Fprintln(progress, "warning:", cli.Plain(warning))
 	}
-	image, err := client.Image(cmd.Context())
+	agent, err := client.Info(cmd.Context())
 	if err != nil {
 		return err
 	}
@@ -160,20 +161,22 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 		return err
 	}
 	s := summary{Name: e.Name, Directory: out, Report: filepath.Join(out, results.ReportFile), Resumed: len(d.Records)}
-	r := runner.Runner{Client: client, Image: image, Experiment: e, Directory: d, Original: original, Unpinned: f.unpinned, Progress: progress}
-	err = r.Run(cmd.Context())
-	if len(d.Records) == 0 {
-		return err
+	r := runner.Runner{Client: client, Agent: agent, Streams: f.streams, Experiment: e, Directory: d, Original: original, Unpinned: f.unpinned, Progress: progress}
+	abandoned, err := r.Run(cmd.Context())
+	if len(d.All()) == 0 {
+		return errors.Join(append(abandoned, err)...)
 	}
 	reports, reportErr := d.WriteReports(e, original)
 	if err := errors.Join(err, reportErr); err != nil {
-		return err
+		return errors.Join(append(abandoned, err)...)
 	}
-	if s.Archive, err = d.WriteArchive(e, reports); err != nil {
-		return err
+	if len(d.Records) > 0 {
+		if s.Archive, err = d.WriteArchive(e, reports); err != nil {
+			return err
+		}
 	}
-	s.add(d.Records, original)
-	if y := e.Plot.Y; y != "" && !slices.ContainsFunc(s.Results, func(s results.Summary) bool { return s.Metric == y }) {
+	s.add(d, original)
+	if y := e.Plot.Y; y != "" && s.Runs > 0 && !slices.ContainsFunc(s.Results, func(s results.Summary) bool { return s.Metric == y }) {
 		fmt.Fprintf(progress, "warning: the plot is empty: no pod wrote the metric %s of spec.plot.y\n", y)
 	}
 	if f.json {
@@ -182,8 +185,9 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 		err = s.print(cmd.OutOrStdout(), d.Records)
 	}
 	switch {
-	case err != nil || s.Replay == nil:
-		return err
+	case err != nil || len(abandoned) > 0:
+		return errors.Join(append(abandoned, err)...)
+	case s.Replay == nil:
 	case !s.Replay.SamePlacement:
 		return cli.Faults(errors.New("the pods had other locations than in the archive; compare the two files pods.csv"))
 	case f.significant:
@@ -208,6 +212,8 @@ type summary struct {
 	Runs                 int                 `json:"runs"`
 	Resumed              int                 `json:"resumed"`      // of Runs, those that an earlier command made
 	DegradedRuns         int                 `json:"degradedRuns"` // of Runs, those whose Planet was not in effect all the time
+	InvalidRuns          int                 `json:"invalidRuns"`  // of Runs; only an experiment of version v1alpha1 has any
+	RejectedRuns         int                 `json:"rejectedRuns"` // not among Runs, because they failed or are invalid
 	Pairs                int                 `json:"pairs"`
 	PairsWithinTolerance int                 `json:"pairsWithinTolerance"`
 	PartitionedPairs     int                 `json:"partitionedPairs"` // of PairsWithinTolerance
@@ -217,11 +223,15 @@ type summary struct {
 	Replay               *results.Comparison `json:"replay,omitempty"`
 }
 
-func (s *summary) add(records []results.Record, original *results.Archive) {
-	s.Runs, s.Results = len(records), results.Summarise(records, results.Mean)
+func (s *summary) add(d *results.Directory, original *results.Archive) {
+	records := d.Records
+	s.Runs, s.RejectedRuns, s.Results = len(records), len(d.Rejected), results.Summarise(records, results.Mean)
 	s.Statistics, s.Warnings = results.Summarise(records, results.Statistics[1:]...), []results.Warning{}
 	for _, r := range records {
 		s.Warnings = append(s.Warnings, r.Warnings...)
+		if r.Verdict == results.Invalid {
+			s.InvalidRuns++
+		}
 		if r.Degraded() {
 			s.DegradedRuns++
 		}
@@ -232,6 +242,9 @@ func (s *summary) add(records []results.Record, original *results.Archive) {
 				s.PartitionedPairs++
 			}
 		}
+	}
+	for _, r := range d.Rejected {
+		s.Warnings = append(s.Warnings, r.Warnings...)
 	}
 	if original != nil {
 		s.Replay = original.Compare(records)
@@ -254,6 +267,10 @@ func (s summary) print(out io.Writer, records []results.Record) error {
 	if s.Pairs > 0 {
 		fmt.Fprintf(w, "network: %d/%d pairs within tolerance\n", s.PairsWithinTolerance, s.Pairs)
 	}
+	fmt.Fprintf(w, "runs:    %d count, and %d were rejected\n", s.Runs, s.RejectedRuns)
+	if s.InvalidRuns > 0 {
+		fmt.Fprintf(w, "warning: %d invalid runs count towards the results; with apiVersion %s, such runs are repeated instead\n", s.InvalidRuns, manifest.APIVersion)
+	}
 	if s.DegradedRuns > 0 {
 		fmt.Fprintf(w, "warning: in %d of %d runs the Planet was not in effect all the time; see planet_state in runs.csv\n", s.DegradedRuns, s.Runs)
 	}
@@ -263,7 +280,7 @@ func (s summary) print(out io.Writer, records []results.Record) error {
 	if more := len(s.Warnings) - runner.MaxWarnings; more > 0 {
 		fmt.Fprintf(w, "warning: %d more are in warnings.csv\n", more)
 	}
-	fmt.Fprintf(w, "results: %s\nreport:  %s\narchive: %s\n", s.Directory, s.Report, s.Archive)
+	fmt.Fprintf(w, "results: %s\nreport:  %s\narchive: %s\n", s.Directory, s.Report, cmp.Or(s.Archive, "none"))
 	return w.Flush()
 }
 

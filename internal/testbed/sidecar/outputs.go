@@ -4,6 +4,7 @@ import (
 	"archive/tar"
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"io/fs"
@@ -27,41 +28,57 @@ func newOutputs() *cobra.Command {
 				text, _ := os.ReadFile(OutputDir + "/" + SamplesFile)
 				return bytes.Count(text, []byte("\n")) >= samples, nil
 			})
-			return writeOutputs(os.DirFS(OutputDir), cmd.OutOrStdout(), cmd.ErrOrStderr())
+			return writeOutputs(os.DirFS(OutputDir), cmd.OutOrStdout())
 		},
 	}
 	cmd.Flags().IntVar(&samples, "samples", 0, "first wait until "+SamplesFile+" has this many lines")
 	return cmd
 }
 
-// writeOutputs writes the regular files, each as long as it was when it was opened, and names the others.
-func writeOutputs(dir fs.FS, out, warnings io.Writer) error {
+// writeOutputs writes the regular files, each as long as it was when it was opened. SkippedFile names the files that
+// are missing or incomplete.
+func writeOutputs(dir fs.FS, out io.Writer) error {
 	w := tar.NewWriter(out)
-	err := fs.WalkDir(dir, ".", func(name string, d fs.DirEntry, err error) error {
-		if err != nil || d.IsDir() {
+	var skipped bytes.Buffer
+	add := func(name string, size int64, content io.Reader) error {
+		if err := w.WriteHeader(&tar.Header{Name: name, Size: size, Mode: 0o644}); err != nil {
 			return err
 		}
-		if !d.Type().IsRegular() {
-			fmt.Fprintf(warnings, "%s/%s is not collected: it is not a regular file\n", OutputDir, name)
+		n, _ := io.CopyN(w, content, size) // the next write repeats an error of out
+		if n < size {
+			fmt.Fprintf(&skipped, "%s/%s shrank while it was collected, and has zeros after byte %d\n", OutputDir, name, n)
+		}
+		for zeros := make([]byte, 4096); n < size; n += int64(len(zeros)) {
+			if _, err := w.Write(zeros[:min(size-n, int64(len(zeros)))]); err != nil {
+				return err
+			}
+		}
+		return nil
+	}
+	err := fs.WalkDir(dir, ".", func(name string, d fs.DirEntry, err error) error {
+		if err == nil && d.IsDir() {
 			return nil
 		}
-		f, err := dir.Open(name)
+		if err == nil && (!d.Type().IsRegular() || name == SkippedFile) {
+			err = errors.New("it is not a regular file, or has a reserved name")
+		}
+		var f fs.File
+		var info fs.FileInfo
+		if err == nil {
+			f, err = dir.Open(name)
+		}
+		if err == nil {
+			defer f.Close()
+			info, err = f.Stat()
+		}
 		if err != nil {
-			return err
+			fmt.Fprintf(&skipped, "%s/%s is not collected: %v\n", OutputDir, name, err)
+			return nil
 		}
-		defer f.Close()
-		info, err := f.Stat()
-		if err != nil {
-			return err
-		}
-		if err := w.WriteHeader(&tar.Header{Name: name, Size: info.Size(), Mode: 0o644}); err != nil {
-			return err
-		}
-		_, err = io.CopyN(w, f, info.Size())
-		return err
+		return add(name, info.Size(), f)
 	})
-	if err != nil {
-		return err
+	if err == nil && skipped.Len() > 0 {
+		err = add(SkippedFile, int64(skipped.Len()), &skipped)
 	}
-	return w.Close()
+	return errors.Join(err, w.Close())
 }

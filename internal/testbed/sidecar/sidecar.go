@@ -1,10 +1,11 @@
 // Package sidecar is what runs inside the pods of an experiment, from the planet-agent image: waiting for the network,
-// a UDP echo server and RTT probe, handing out output files, and the workloads of examples/experiments. It needs no
-// privileges and no access to the Kubernetes API. kubectl-planet adds it to pods.
+// a UDP echo server and RTT probe, the supervisor of the user's programs, the stream of their samples and logs, and the
+// workloads of examples/experiments. It needs no privileges and no access to the Kubernetes API. kubectl-planet adds it to pods.
 package sidecar
 
 import (
 	"context"
+	"encoding/json"
 	"fmt"
 	"net"
 	"net/netip"
@@ -31,22 +32,34 @@ const (
 
 // Files in OutputDir.
 const (
-	MetricsFile = "metrics.csv"    // lines "NAME,VALUE" or "NAME,VALUE,UNIX_TIME", written by the workload
-	SamplesFile = "planet-rtt.csv" // a Sample on each line
+	MetricsFile = "metrics.csv"        // lines "NAME,VALUE" or "NAME,VALUE,UNIX_TIME", written by the workload
+	SamplesFile = "planet-rtt.csv"     // a Sample on each line
+	SkippedFile = "planet-skipped.txt" // only in the archive of outputs: the files that it lacks
 )
 
 // Commands returns the subcommands of planet-agent that run inside the pods of an experiment.
-func Commands() []*cobra.Command {
-	return []*cobra.Command{newWait(), newEcho(), newProbe(), newOutputs(), newSource(), newDownload(), newBlocks(), newPing()}
+func Commands() []*cobra.Command { return volumes("/").commands() }
+
+func (v volumes) commands() []*cobra.Command {
+	return []*cobra.Command{
+		newWait(v), newEcho(v), newProbe(), newOutputs(), newSupervise(v), newRecord(v), newBarrier(v),
+		newSource(), newDownload(), newBlocks(), newPing(),
+	}
 }
 
-func newWait() *cobra.Command {
-	return &cobra.Command{
+func newWait(v volumes) *cobra.Command {
+	var install bool
+	cmd := &cobra.Command{
 		Use:   "wait [FILE...]",
 		Short: "In a pod: wait until files of the downward API are not empty (default " + LocationFile + ")",
 		RunE: func(cmd *cobra.Command, files []string) error {
 			if len(files) == 0 {
 				files = []string{LocationFile}
+			}
+			if install {
+				if err := v.install(); err != nil {
+					return err
+				}
 			}
 			for _, name := range files {
 				err := poll(cmd.Context(), func() (bool, error) {
@@ -60,10 +73,13 @@ func newWait() *cobra.Command {
 			return nil
 		},
 	}
+	cmd.Flags().BoolVar(&install, "install", false, "first copy this program into "+RunDir)
+	return cmd
 }
 
-func newEcho() *cobra.Command {
+func newEcho(v volumes) *cobra.Command {
 	var record bool
+	var attend string
 	cmd := &cobra.Command{
 		Use:   "echo",
 		Short: fmt.Sprintf("In a pod: answer RTT probes on UDP port %d", Port),
@@ -78,12 +94,22 @@ func newEcho() *cobra.Command {
 			if record {
 				group.Go(func() error { return recordPeers(ctx) })
 			}
+			if attend != "" {
+				group.Go(func() error {
+					var scrapes []Scrape
+					if err := json.Unmarshal([]byte(attend), &scrapes); err != nil {
+						return fmt.Errorf("--attend: %w", err)
+					}
+					return v.attend(ctx, scrapes, cli.StdOf(cmd).Getenv(AddressVariable))
+				})
+			}
 			if err := group.Wait(); cmd.Context().Err() == nil {
 				return err
 			}
 			return nil
 		},
 	}
+	cmd.Flags().StringVar(&attend, "attend", "", "also record the TCP settings, and scrape the endpoints in this `JSON` list")
 	cmd.Flags().BoolVar(&record, "record", false, "also probe the pods in "+PeersFile+", into "+OutputDir+"/"+SamplesFile)
 	return cmd
 }

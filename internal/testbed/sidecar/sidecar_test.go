@@ -42,7 +42,7 @@ func TestWaitEndsWhenEveryFileHasContent(t *testing.T) {
 	a, b := filepath.Join(t.TempDir(), "a"), filepath.Join(t.TempDir(), "b")
 	must(t, errors.Join(os.WriteFile(a, []byte("zurich"), 0o644), os.WriteFile(b, nil, 0o644)))
 	synctest.Test(t, func(t *testing.T) {
-		cmd, done := newWait(), make(chan error, 1)
+		cmd, done := newWait("/"), make(chan error, 1)
 		cmd.SetContext(t.Context())
 		go func() { done <- cmd.RunE(cmd, []string{a, b}) }()
 		if time.Sleep(time.Minute + time.Millisecond); len(done) > 0 {
@@ -144,14 +144,17 @@ func FuzzParseSamples(f *testing.F) {
 }
 
 func TestOutputsAreRegularFilesOnly(t *testing.T) {
-	var out, warnings bytes.Buffer
-	must(t, writeOutputs(fstest.MapFS{"a/b.txt": {Data: []byte("b")}, "link": {Data: []byte("a/b.txt"), Mode: fs.ModeSymlink}}, &out, &warnings))
+	var out bytes.Buffer
+	must(t, writeOutputs(fstest.MapFS{"a/b.txt": {Data: []byte("b")}, "link": {Data: []byte("a/b.txt"), Mode: fs.ModeSymlink}}, &out))
 	r := tar.NewReader(&out)
 	h, err := r.Next()
 	must(t, err)
 	text, _ := io.ReadAll(r)
-	if _, err := r.Next(); h.Name != "a/b.txt" || string(text) != "b" || !errors.Is(err, io.EOF) || !strings.Contains(warnings.String(), "/outputs/link") {
-		t.Errorf("got %s with %q, then %v; warnings %q", h.Name, text, err, &warnings)
+	last, err := r.Next()
+	must(t, err)
+	skipped, _ := io.ReadAll(r)
+	if _, err := r.Next(); h.Name != "a/b.txt" || string(text) != "b" || !errors.Is(err, io.EOF) || last.Name != SkippedFile || !strings.Contains(string(skipped), "/outputs/link") {
+		t.Errorf("got %s with %q, then %s with %q, then %v", h.Name, text, last.Name, skipped, err)
 	}
 }
 

@@ -69,6 +69,6 @@ func describeOverload(c podshaper.Counters) string {
 	if c.Dropped == 0 && (c.Late < minLate || c.Late <= c.Delivered/lateShare) {
 		return ""
 	}
-	return fmt.Sprintf("the agent cannot keep up: in %v, %d of %d packets were late and %d were dropped; set a rate, or use fewer pods on the node",
+	return fmt.Sprintf(planetapi.Overload+": in %v, %d of %d packets were late and %d were dropped; set a rate, or use fewer pods on the node",
 		report.Interval, c.Late, c.Delivered, c.Dropped)
 }

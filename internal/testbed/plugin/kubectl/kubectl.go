@@ -12,6 +12,7 @@ import (
 	"net/url"
 	"os/exec"
 	"slices"
+	"strconv"
 	"strings"
 	"time"
 
@@ -22,17 +23,26 @@ import (
 
 // Program runs kubectl. Its error has what kubectl wrote to standard error; after success that is the first result.
 type Program interface {
-	Run(ctx context.Context, stdin []byte, stdout io.Writer, args ...string) (stderr string, err error)
+	Run(ctx context.Context, stdin io.Reader, stdout io.Writer, args ...string) (stderr string, err error)
 }
 
 // InPath is the kubectl in PATH.
 type InPath struct{}
 
 // Run implements Program.
-func (InPath) Run(ctx context.Context, stdin []byte, stdout io.Writer, args ...string) (string, error) {
+func (InPath) Run(ctx context.Context, stdin io.Reader, stdout io.Writer, args ...string) (string, error) {
 	cmd, stderr := exec.CommandContext(ctx, "kubectl", args...), &head{}
-	cmd.Stdin, cmd.Stdout, cmd.Stderr, cmd.WaitDelay = bytes.NewReader(stdin), stdout, stderr, 5*time.Second
-	err := cmd.Run()
+	cmd.Stdout, cmd.Stderr, cmd.WaitDelay = stdout, stderr, 5*time.Second
+	// With cmd.Stdin, the end of kubectl would have to wait for the next read.
+	in, err := cmd.StdinPipe()
+	if err != nil {
+		return "", err
+	}
+	go func() {
+		_, _ = io.Copy(in, stdin) // kubectl reports input that is cut off
+		_ = in.Close()
+	}()
+	err = cmd.Run()
 	message := strings.TrimSpace(string(stderr.text))
 	switch {
 	case err == nil:
@@ -95,6 +105,10 @@ func Open(ctx context.Context, program Program, o Options, warnings io.Writer) (
 
 // Run runs kubectl. The error matches the kubeobj.Reason of the API server.
 func (c *Client) Run(ctx context.Context, stdin []byte, stdout io.Writer, args ...string) error {
+	return c.run(ctx, bytes.NewReader(stdin), stdout, args)
+}
+
+func (c *Client) run(ctx context.Context, stdin io.Reader, stdout io.Writer, args []string) error {
 	warnings, err := c.program.Run(ctx, stdin, stdout, slices.Concat(c.flags, args)...)
 	for line := range strings.Lines(warnings) {
 		fmt.Fprintln(c.warnings, " ", cli.Plain(strings.TrimSpace(line)))
@@ -110,12 +124,16 @@ func (c *Client) Run(ctx context.Context, stdin []byte, stdout io.Writer, args .
 
 // Stream runs kubectl, and passes its output to read. An error of read ends kubectl.
 func (c *Client) Stream(ctx context.Context, read func(io.Reader) error, args ...string) error {
+	return c.stream(ctx, bytes.NewReader(nil), read, args)
+}
+
+func (c *Client) stream(ctx context.Context, stdin io.Reader, read func(io.Reader) error, args []string) error {
 	ctx, cancel := context.WithCancel(ctx)
 	r, w := io.Pipe()
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		w.CloseWithError(c.Run(ctx, nil, w, args...))
+		w.CloseWithError(c.run(ctx, stdin, w, args))
 	}()
 	defer func() {
 		cancel()
@@ -143,14 +161,23 @@ func (c *Client) path(resource string, query url.Values) string {
 	return "/api/v1/namespaces/" + url.PathEscape(c.Namespace) + "/" + resource + "?" + query.Encode()
 }
 
+// Info describes the cluster's planet-agent.
+type Info struct{ Image, Protocol string }
+
 // Image returns the cluster's planet-agent image.
 func (c *Client) Image(ctx context.Context) (string, error) {
-	var info struct{ Data struct{ Image string } }
+	info, err := c.Info(ctx)
+	return info.Image, err
+}
+
+// Info reads planet-info.
+func (c *Client) Info(ctx context.Context) (Info, error) {
+	var info struct{ Data Info }
 	err := c.Get(ctx, "/api/v1/namespaces/"+planetapi.Namespace+"/configmaps/"+planetapi.Info, &info)
 	if errors.Is(err, kubeobj.ErrNotFound) || errors.Is(err, kubeobj.ErrForbidden) {
 		err = cli.Hint(fmt.Errorf("the test bed is not installed in this cluster: %w", err), "as an administrator: kubectl planet install --image IMAGE")
 	}
-	return info.Data.Image, err
+	return info.Data, err
 }
 
 func (c *Client) planetsPath() string {
@@ -203,7 +230,12 @@ func (c *Client) Exec(ctx context.Context, pod, container string, read func(io.R
 	return c.Stream(ctx, read, append([]string{"exec", pod, "--container=" + container, "--"}, command...)...)
 }
 
-// Log passes the log of a container to read.
-func (c *Client) Log(ctx context.Context, pod, container string, read func(io.Reader) error) error {
-	return c.Stream(ctx, read, "get", "--raw="+c.path("pods/"+pod+"/log", url.Values{"container": {container}}))
+// Attach is Exec with standard input.
+func (c *Client) Attach(ctx context.Context, pod, container string, stdin io.Reader, read func(io.Reader) error, command ...string) error {
+	return c.stream(ctx, stdin, read, append([]string{"exec", pod, "--container=" + container, "--stdin", "--"}, command...))
+}
+
+// Log passes the log of a container, or of its previous instance, to read.
+func (c *Client) Log(ctx context.Context, pod, container string, previous bool, read func(io.Reader) error) error {
+	return c.Stream(ctx, read, "get", "--raw="+c.path("pods/"+pod+"/log", url.Values{"container": {container}, "previous": {strconv.FormatBool(previous)}}))
 }

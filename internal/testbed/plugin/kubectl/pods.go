@@ -6,9 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/url"
+	"slices"
 
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 )
 
 // Pods lists the pods that a label selector selects.
@@ -18,13 +21,30 @@ func (c *Client) Pods(ctx context.Context, selector string) ([]kubeobj.Pod, erro
 	return list.Items, err
 }
 
-// WatchPods calls changed with all selected pods, by name, whenever one changes; the map is valid during the call. Pods
-// that are being deleted are left out. It returns nil after five minutes, so that kubectl ends even if this program is killed.
-func (c *Client) WatchPods(ctx context.Context, selector string, changed func(map[string]kubeobj.Pod)) error {
-	query := url.Values{"labelSelector": {selector}, "watch": {"true"}, "timeoutSeconds": {"300"}}
+// WatchPods calls changed with all selected pods whenever one changes. Pods that are being deleted are left out.
+func (c *Client) WatchPods(ctx context.Context, selector string, changed func([]kubeobj.Pod)) error {
+	pods := map[string]kubeobj.Pod{}
+	return watch(ctx, c, c.path("pods", watchQuery(selector)), func(p kubeobj.Pod, deleted bool) {
+		if pods[p.Metadata.Name] = p; deleted || p.Metadata.Terminating() {
+			delete(pods, p.Metadata.Name)
+		}
+		changed(slices.Collect(maps.Values(pods)))
+	})
+}
+
+// WatchPlanets calls changed with each state of the selected Planets.
+func (c *Client) WatchPlanets(ctx context.Context, selector string, changed func(planetapi.Planet)) error {
+	return watch(ctx, c, c.planetsPath()+"?"+watchQuery(selector).Encode(), func(p planetapi.Planet, _ bool) { changed(p) })
+}
+
+// watchQuery ends a watch after five minutes, so that kubectl ends even if this program is killed.
+func watchQuery(selector string) url.Values {
+	return url.Values{"labelSelector": {selector}, "watch": {"true"}, "timeoutSeconds": {"300"}}
+}
+
+func watch[T kubeobj.Pod | planetapi.Planet](ctx context.Context, c *Client, path string, changed func(object T, deleted bool)) error {
 	return c.Stream(ctx, func(r io.Reader) error {
-		pods := map[string]kubeobj.Pod{}
-		for decoder := json.NewDecoder(r); ; changed(pods) {
+		for decoder := json.NewDecoder(r); ; {
 			var event struct {
 				Type   string
 				Object json.RawMessage
@@ -34,15 +54,13 @@ func (c *Client) WatchPods(ctx context.Context, selector string, changed func(ma
 			} else if err != nil {
 				return err
 			}
-			var p kubeobj.Pod
-			if event.Type == "ERROR" || json.Unmarshal(event.Object, &p) != nil {
-				return fmt.Errorf("watch pods: %.200s", event.Object)
+			var object T
+			if event.Type == "ERROR" || json.Unmarshal(event.Object, &object) != nil {
+				return fmt.Errorf("watch: %.200s", event.Object)
 			}
-			if pods[p.Metadata.Name] = p; event.Type == "DELETED" || p.Metadata.Terminating() {
-				delete(pods, p.Metadata.Name)
-			}
+			changed(object, event.Type == "DELETED")
 		}
-	}, "get", "--raw="+c.path("pods", query))
+	}, "get", "--raw="+path)
 }
 
 // Event is a warning of the cluster about an object.

@@ -117,3 +117,21 @@ func (x *expander) text(n *yaml.Node) (_ any, err error) {
 	}
 	return strings.ToValidUTF8(text, "\uFFFD"), err
 }
+
+// replaced returns a copy of a node whose values have their references replaced.
+func (x *expander) replaced(n *yaml.Node) (*yaml.Node, error) {
+	out := *n
+	if n.Kind == yaml.ScalarNode && reference.MatchString(n.Value) {
+		value, err := x.text(n)
+		out.Value, out.Tag = fmt.Sprint(value), ""
+		return &out, err
+	}
+	out.Content = make([]*yaml.Node, len(n.Content))
+	for i, item := range n.Content {
+		var err error
+		if out.Content[i], err = x.replaced(item); err != nil {
+			return nil, err
+		}
+	}
+	return &out, nil
+}

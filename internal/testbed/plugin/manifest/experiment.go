@@ -34,6 +34,24 @@ const (
 	maxValue        = 1024 // bytes
 )
 
+// APIVersion is the current version of an Experiment. The first was planetapi.APIVersion.
+const APIVersion = planetapi.Group + "/v1alpha2"
+
+// Criterion is something that a valid run meets.
+type Criterion string
+
+// The criteria. docs/experiments.md has their thresholds.
+const (
+	Planet     Criterion = "planet"
+	Delay      Criterion = "delay"
+	Loss       Criterion = "loss"
+	Throttling Criterion = "throttling"
+	Exit       Criterion = "exit"
+	Image      Criterion = "image"
+	Event      Criterion = "event"
+	Data       Criterion = "data"
+)
+
 // Experiment is the content of an experiment file.
 type Experiment struct {
 	Name       string
@@ -43,13 +61,18 @@ type Experiment struct {
 	Duration   time.Duration // how long a run goes on after its pods are ready or have finished
 	WarmUp     time.Duration // samples before this time of the timeline stay out of the statistics
 	Sidecar    bool
+	Judged     bool        // it has APIVersion: the timeline waits for the workload, and invalid runs do not count
+	Retries    int         // how often an invalid run is repeated
+	Accept     []Criterion // that a run need not meet
 	Plot       Axes
 	Files      map[string][]byte // the experiment file and the files that it names, by their names in an archive
 
-	file       string
-	planetFile *planet.Planet
-	warnings   []string
-	documents  []document // all but the first, and then those of spec.manifests
+	file        string
+	planetFile  *planet.Planet
+	plan        map[string]*yaml.Node // the values of planKeys
+	entrypoints map[string][]any      // by image
+	warnings    []string
+	documents   []document // all but the first, and then those of spec.manifests
 }
 
 // document is a YAML document and the name of its file.
@@ -88,7 +111,7 @@ var (
 // Parse reads an experiment file. read gets the path of each file that it names, and that file's name in an archive.
 // The workload is validated by Render, once the parameters are known.
 func Parse(file string, text []byte, read func(path, name string) ([]byte, error)) (*Experiment, error) {
-	e := &Experiment{Runs: 1, Timeout: 10 * time.Minute, Sidecar: true, Files: map[string][]byte{"experiment.yaml": text}, file: file}
+	e := &Experiment{Runs: 1, Timeout: 10 * time.Minute, Sidecar: true, Retries: 2, plan: map[string]*yaml.Node{}, entrypoints: map[string][]any{}, Files: map[string][]byte{"experiment.yaml": text}, file: file}
 	if err := e.addDocuments(file, text); err != nil {
 		return nil, err
 	}
@@ -150,22 +173,31 @@ func scalarOf(n *yaml.Node, path ...string) string {
 	return ""
 }
 
+func duration(r *yamldoc.Reader, out *time.Duration, least time.Duration) yamldoc.Read {
+	want := "a duration, such as 90s"
+	if least > 0 {
+		want += ", of at least " + least.String()
+	}
+	return yamldoc.Parsed(r, out, want, func(text string) (time.Duration, error) {
+		d, err := cli.ParseDuration(text)
+		if err == nil && (d < least || d > 365*24*time.Hour) {
+			err = strconv.ErrRange
+		}
+		return d, err
+	})
+}
+
 func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile, manifest yamldoc.Read) {
 	mapping := func(keys ...yamldoc.Key) yamldoc.Read {
 		return func(n *yaml.Node, field string) { r.Mapping(n, field, "keys and values", keys...) }
 	}
-	duration := func(out *time.Duration, least time.Duration) yamldoc.Read {
-		return yamldoc.Parsed(r, out, "a duration, such as 90s", func(text string) (time.Duration, error) {
-			d, err := cli.ParseDuration(text)
-			if err == nil && (d < least || d > 365*24*time.Hour) {
-				err = strconv.ErrRange
-			}
-			return d, err
-		})
+	later := func(key string) yamldoc.Key {
+		return yamldoc.Optional(key, func(n *yaml.Node, _ string) { e.plan[key] = n })
 	}
+	var version string
 	const wantName = "a name of lower-case letters, digits and hyphens"
 	mapping(
-		yamldoc.Required("apiVersion", planetapi.APIVersion, yamldoc.Word(r, new(string), planetapi.APIVersion)),
+		yamldoc.Required("apiVersion", APIVersion, yamldoc.Word(r, &version, APIVersion, planetapi.APIVersion)),
 		yamldoc.Required("kind", "Experiment", yamldoc.Word(r, new(string), "Experiment")),
 		yamldoc.Required("metadata", "metadata: {name: NAME}", mapping(yamldoc.Required("name", wantName, r.Matched(&e.Name, wantName, isName)))),
 		yamldoc.Optional("spec", mapping(
@@ -173,16 +205,36 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 			yamldoc.Optional("parameters", func(n *yaml.Node, field string) { e.readParameters(r, n, field) }),
 			yamldoc.Optional("planetFile", planetFile),
 			yamldoc.Optional("manifests", func(n *yaml.Node, field string) { r.List(n, field, "a list of files", maxManifests, manifest) }),
-			yamldoc.Optional("timeout", duration(&e.Timeout, time.Second)),
-			yamldoc.Optional("duration", duration(&e.Duration, 0)),
-			yamldoc.Optional("warmUp", duration(&e.WarmUp, 0)),
+			yamldoc.Optional("timeout", duration(r, &e.Timeout, time.Second)),
+			yamldoc.Optional("duration", duration(r, &e.Duration, 0)),
+			yamldoc.Optional("warmUp", duration(r, &e.WarmUp, 0)),
 			yamldoc.Optional("sidecar", r.Bool(&e.Sidecar)),
+			later("seed"), later("barriers"), later("events"), later("scrape"),
+			yamldoc.Optional("retries", yamldoc.Number(r, &e.Retries, 0, 100)),
+			yamldoc.Optional("accept", func(n *yaml.Node, field string) {
+				r.List(n, field, "a list of criteria", maxNames, func(n *yaml.Node, field string) {
+					e.Accept = append(e.Accept, "")
+					yamldoc.Word(r, &e.Accept[len(e.Accept)-1], Planet, Delay, Loss, Throttling, Exit, Image, Event, Data)(n, field)
+				})
+			}),
+			yamldoc.Optional("entrypoints", named(r, `lines such as "nats:2.10: [nats-server]"`, func(image string) bool { return image != "" }, func(image string, n *yaml.Node, field string) {
+				r.List(n, field, "a command, as a list", maxNames, func(n *yaml.Node, field string) {
+					word, _ := r.Scalar(n, field, "a word of the command")
+					e.entrypoints[image] = append(e.entrypoints[image], word)
+				})
+			})),
 			yamldoc.Optional("plot", mapping(
 				yamldoc.Optional("x", r.Matched(&e.Plot.X, "a parameter", IsIdentifier)),
 				yamldoc.Optional("y", r.Matched(&e.Plot.Y, "a metric", IsIdentifier)),
 			)),
 		)),
 	)(header, "")
+	e.Judged = version == APIVersion
+	for _, key := range []string{"spec.seed", "spec.barriers", "spec.events", "spec.retries"} {
+		if version == planetapi.APIVersion && r.Written(key) {
+			r.Fault(key, "this key is newer than "+version, "apiVersion: "+APIVersion)
+		}
+	}
 	if e.Plot.X != "" && e.parameter(e.Plot.X) < 0 {
 		r.Fault("spec.plot.x", "no parameter "+e.Plot.X, "one of spec.parameters")
 	}

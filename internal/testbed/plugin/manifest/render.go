@@ -16,6 +16,8 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -55,12 +57,14 @@ type Input struct {
 
 // Run holds the objects of one run.
 type Run struct {
-	Planet    *planetapi.Planet // nil: the pods have the real network
-	Network   *planetapi.Network
-	Support   []Object // the objects without pods, but for the Planet
-	Workloads []Workload
-	Resources []string // as kubectl names them: every kind of object that the run causes to exist
-	Warnings  []string
+	Planet     *planetapi.Planet // nil: the pods have the real network
+	Network    *planetapi.Network
+	Support    []Object // the objects without pods, but for the Planet
+	Workloads  []Workload
+	Resources  []string // as kubectl names them: every kind of object that the run causes to exist
+	Warnings   []string
+	Plan       timeline.Plan
+	Partitions int // how many the file gives the Planet; events add more
 
 	used map[string]bool // references
 }
@@ -70,7 +74,9 @@ type Workload struct {
 	Object
 	Name     string // "Kind/name"
 	Pods     int
-	Finishes bool // its containers exit; otherwise they become ready
+	Finishes bool             // its containers exit; otherwise they become ready
+	Commands map[string][]any // of the containers that Instrument gives a supervisor, by their names
+	Scrapes  []sidecar.Scrape
 
 	pod     Object // metadata and spec
 	indexed bool
@@ -129,12 +135,13 @@ func (e *Experiment) Render(in Input) (*Run, error) {
 	if err := r.locate(); err != nil {
 		return nil, err
 	}
-	for _, w := range r.Workloads {
+	for i, w := range r.Workloads {
 		if e.Sidecar {
+			r.Workloads[i].Commands = e.commands(w, in.Image)
 			w.addSidecar(in.Image, r.selects(w))
 		}
 	}
-	return r, nil
+	return r, e.readPlan(r, x, in.Repetition)
 }
 
 func (r *Run) warn(format string, args ...any) {
@@ -263,6 +270,9 @@ func (e *Experiment) completePlanet(r *Run, id string) error {
 	if e.planetFile != nil && len(spec.Sites) > 0 {
 		return errors.New("spec.sites and the experiment's spec.planetFile both give the sites; remove one")
 	}
+	if r.Partitions = len(spec.Partitions); !spec.StartTime.IsZero() {
+		return errors.New("spec.startTime: each run has its own; remove it")
+	}
 	if spec.PodSelector.MatchLabels == nil {
 		spec.PodSelector.MatchLabels = map[string]string{}
 	}
@@ -381,6 +391,14 @@ func (e *Experiment) Check() (c Checked, _ error) {
 			}
 		}
 		fmt.Fprintf(sum, "%q%s", map[string]string(values), r.Lists())
+		if e.Judged {
+			fmt.Fprintf(sum, "%#v", r.Plan)
+		}
+		for _, w := range r.Workloads {
+			if len(w.Scrapes)+len(e.entrypoints) > 0 {
+				fmt.Fprint(sum, w.Scrapes, w.Commands)
+			}
+		}
 		c.Resources, c.Warnings = union(c.Resources, r.Resources), union(c.Warnings, r.Warnings)
 	}
 	c.Hash = fmt.Sprintf("%x", sum.Sum(nil))

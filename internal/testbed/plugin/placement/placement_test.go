@@ -47,7 +47,7 @@ func newAPI(matrix string) *api {
 
 const farApart = `{"groups": [["c1"], ["e1", "e2"], ["w1"]], "microseconds": [[], [50000], [50000, 80000]]}`
 
-func (a *api) Run(_ context.Context, _ []byte, stdout io.Writer, args ...string) (string, error) {
+func (a *api) Run(_ context.Context, _ io.Reader, stdout io.Writer, args ...string) (string, error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if i := slices.Index(args, "pods"); i >= 0 {

@@ -17,7 +17,7 @@ import (
 // api answers with the next items of each resource, and repeats the last. A resource without items is forbidden.
 type api map[string][]string
 
-func (a api) Run(_ context.Context, _ []byte, stdout io.Writer, args ...string) (string, error) {
+func (a api) Run(_ context.Context, _ io.Reader, stdout io.Writer, args ...string) (string, error) {
 	resource, answer := path.Base(args[len(args)-1]), `{"clusters": [{}], "contexts": [{}]}`
 	if items := a[resource]; len(items) > 0 {
 		answer, a[resource] = `{"items": [`+items[0]+`]}`, items[min(1, len(items)-1):]

@@ -7,6 +7,7 @@ import (
 	"math"
 	"path"
 	"slices"
+	"strings"
 
 	"gonum.org/v1/gonum/stat"
 
@@ -80,33 +81,33 @@ func (p *podSamples) addTimed(s sample) {
 // analyse computes the metrics, statistics and warnings of a run from the files in its directory, and passes each
 // sample to each. If the user has deleted such a file, the record keeps its results.
 func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map[string]profile, error) {
-	file := func(p Pod) string { return path.Join(dir, "pods", p.Name, "outputs", sidecar.MetricsFile) }
+	files := func(p Pod) []string {
+		return slices.DeleteFunc([]string{path.Join(dir, "pods", p.Name, "outputs", sidecar.MetricsFile), path.Join(dir, "pods", p.Name, sidecar.ScrapedFile)}, func(name string) bool {
+			_, err := d.root.Stat(name)
+			return errors.Is(err, fs.ErrNotExist)
+		})
+	}
 	for _, p := range r.Pods {
-		if _, err := d.root.Stat(file(p)); len(p.Metrics) > 0 && errors.Is(err, fs.ErrNotExist) {
-			r.warn(ReasonData, "pod %s: %s was deleted, so the run keeps its earlier statistics, and has no samples or figures", p.Name, sidecar.MetricsFile)
+		if len(p.Metrics) > 0 && len(files(p)) == 0 {
+			r.warn("", "pod %s: %s was deleted, so the run keeps its earlier statistics, and has no samples or figures", p.Name, sidecar.MetricsFile)
 			return nil, nil
 		}
 	}
-	r.Warnings, r.Statistics = nil, map[string]map[Statistic]float64{}
-	r.warnOfCluster()
+	r.Statistics = map[string]map[Statistic]float64{}
+	r.judge()
 	maps.DeleteFunc(r.Metrics, func(name string, _ float64) bool { return !isTiming(name) })
 	started := float64(r.Started.UnixMicro()) / 1e6
 	reader := sampleReader{origin: started, earliest: started - timeSlack, latest: started + r.Metrics[Seconds] + timeSlack}
-	if r.Planet != nil && !r.Planet.StartTime.IsZero() {
+	if !r.Start.IsZero() {
+		reader.origin = float64(r.Start.UnixMicro()) / 1e6
+	} else if r.Planet != nil && !r.Planet.StartTime.IsZero() {
 		reader.origin = float64(r.Planet.StartTime.UnixMicro()) / 1e6
 	}
 	warmUp, width := d.warmUp.Seconds(), max(1, math.Ceil(r.Metrics[Seconds]/seriesSteps))
 	all, means, timed := map[string]*distribution{}, map[string]Metric{}, false
 	for i := range r.Pods {
 		pod, own := &r.Pods[i], map[string]*podSamples{}
-		f, err := d.root.Open(file(*pod))
-		if errors.Is(err, fs.ErrNotExist) {
-			continue
-		} else if err != nil {
-			return nil, err
-		}
-		reader.running = pod.Running
-		skipped, err := reader.read(f, func(s sample) {
+		add := func(s sample) {
 			p, index := own[s.metric], untimed
 			if p == nil {
 				if all[s.metric] == nil {
@@ -125,12 +126,20 @@ func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map
 			if p.Metric = p.Add(1, s.value); s.timed {
 				p.addTimed(s)
 			}
-		})
-		if err := errors.Join(err, f.Close()); err != nil {
-			return nil, err
 		}
-		for _, message := range skipped {
-			r.warn(ReasonData, "pod %s: %s (skipped)", pod.Name, message)
+		for _, name := range files(*pod) {
+			f, err := d.root.Open(name)
+			if err != nil {
+				return nil, err
+			}
+			reader.running = pod.Running
+			skipped, err := reader.read(f, add)
+			if err := errors.Join(err, f.Close()); err != nil {
+				return nil, err
+			}
+			for _, message := range skipped {
+				r.warn("", "pod %s: %s (skipped)", pod.Name, strings.Replace(message, sidecar.MetricsFile, path.Base(name), 1))
+			}
 		}
 		pod.Metrics = map[string]Metric{}
 		for name, p := range own {
@@ -140,13 +149,13 @@ func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map
 		}
 	}
 	if warmUp > 0 && len(all) > 0 && !timed {
-		r.warn(ReasonData, "spec.warmUp has no effect, because no sample has a time; write lines NAME,NUMBER,UNIX_TIME")
+		r.warn("", "spec.warmUp has no effect, because no sample has a time; write lines NAME,NUMBER,UNIX_TIME")
 	}
 	profiles := map[string]profile{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
 		p, statistics := all[name].reduce(warmUp, width, means[name].Count)
 		if profiles[name] = p; p.count == 0 {
-			r.warn(ReasonData, "all samples of %s are in the warm-up; shorten spec.warmUp", name)
+			r.warn("", "all samples of %s are in the warm-up; shorten spec.warmUp", name)
 			continue
 		}
 		r.Metrics[name], r.Statistics[name] = means[name].Mean, statistics

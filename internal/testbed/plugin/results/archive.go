@@ -38,14 +38,16 @@ func (d *Directory) WriteArchive(e *manifest.Experiment, reports []string) (stri
 		return "", err
 	}
 	names := slices.Concat([]string{indexFile}, slices.Sorted(maps.Keys(e.Files)), reports)
-	err := fs.WalkDir(d.root.FS(), runsDir, func(name string, entry fs.DirEntry, err error) error {
-		if err == nil && entry.Type().IsRegular() {
-			names = append(names, name)
+	for _, r := range d.All() {
+		err := fs.WalkDir(d.root.FS(), r.Dir(), func(name string, entry fs.DirEntry, err error) error {
+			if err == nil && entry.Type().IsRegular() {
+				names = append(names, name)
+			}
+			return err
+		})
+		if err != nil {
+			return "", err
 		}
-		return err
-	})
-	if err != nil {
-		return "", err
 	}
 	return filepath.Join(d.Path, e.Name+".tar.gz"), d.replace(e.Name+".tar.gz", func(out io.Writer) error {
 		compressor := gzip.NewWriter(out)
@@ -89,7 +91,7 @@ func FileOf(name, stored string) string {
 // Archive is a finished experiment.
 type Archive struct {
 	Experiment *manifest.Experiment
-	Records    []Record // at least one for each combination
+	Records    []Record // at least one, and one for each combination but those whose runs were all rejected
 }
 
 // IsArchive reports whether a file begins like one of gzip (RFC 1952).
@@ -153,7 +155,7 @@ func readNeeded(content io.Reader) (map[string][]byte, error) {
 		}
 		_, name, _ := strings.Cut(path.Clean(h.Name), "/")
 		limit := map[string]int64{indexFile: manifest.MaxSize, experimentFile: manifest.MaxSize, planetFile: planet.MaxSize}[name]
-		if isRecord(name) || strings.HasPrefix(name, "manifest-") {
+		if isRecord(name, runsDir) || isRecord(name, rejectedDir) || strings.HasPrefix(name, "manifest-") {
 			limit = maxRecordSize
 		}
 		if limit == 0 {
@@ -171,8 +173,8 @@ func readNeeded(content io.Reader) (map[string][]byte, error) {
 	}
 }
 
-func isRecord(name string) bool {
-	ok, _ := path.Match(runsDir+"/*/"+recordFile, name)
+func isRecord(name, dir string) bool {
+	ok, _ := path.Match(dir+"/*/"+recordFile, name)
 	return ok
 }
 
@@ -186,7 +188,7 @@ func (a *Archive) load(in index, files map[string][]byte) error {
 	}
 	combinations, seen := e.Combinations(), map[int]bool{}
 	for name, text := range files {
-		if !isRecord(name) {
+		if !isRecord(name, runsDir) && !isRecord(name, rejectedDir) {
 			continue
 		}
 		var r Record
@@ -202,9 +204,11 @@ func (a *Archive) load(in index, files map[string][]byte) error {
 				return fmt.Errorf("%.100q: invalid metric %.64q", name, metric)
 			}
 		}
-		a.Records, seen[r.Combination] = append(a.Records, r), true
+		if seen[r.Combination] = true; isRecord(name, runsDir) {
+			a.Records = append(a.Records, r)
+		}
 	}
-	if len(seen) < len(combinations) {
+	if len(seen) < len(combinations) || len(a.Records) == 0 {
 		return fmt.Errorf("it has runs for %d of %d combinations of parameters", len(seen), len(combinations))
 	}
 	sortRecords(a.Records)
@@ -212,6 +216,7 @@ func (a *Archive) load(in index, files map[string][]byte) error {
 }
 
 // Original returns the run that a run of the replay repeats: the same repetition, or else the combination's first.
+// Its Combination is 0 if the combination has no run that counts.
 func (a *Archive) Original(combination, repetition int) (original Record) {
 	for _, r := range a.Records {
 		if r.Combination == combination && (original.Combination == 0 || r.Repetition == repetition) {

@@ -30,7 +30,8 @@ const (
 	planetFile     = "planet.json"
 	runsDir        = "runs"
 	recordFile     = "run.json"
-	unfinishedDir  = "unfinished" // the current run, or the last one if it failed
+	rejectedDir    = "rejected"   // like runsDir, for the runs that do not count
+	unfinishedDir  = "unfinished" // the current run, or a link to the last run that failed
 	temporaryFile  = ".new"
 )
 
@@ -44,9 +45,10 @@ type State struct {
 
 // Directory holds the results of one experiment. One process at a time can have it open.
 type Directory struct {
-	Path    string
-	State   State    // empty until Begin, in a new directory
-	Records []Record // by combination and repetition
+	Path     string
+	State    State    // empty until Begin, in a new directory
+	Records  []Record // the runs that count, by combination and repetition
+	Rejected []Record // failed runs, and the invalid runs of an experiment that repeats them
 
 	warmUp time.Duration // of the experiment, from Begin
 	root   *os.Root
@@ -90,20 +92,25 @@ func (d *Directory) load() error {
 	} else if err != nil || d.State.ID == "" {
 		return cmp.Or(err, errors.New(stateFile+" has no ID"))
 	}
-	names, err := fs.Glob(d.root.FS(), runsDir+"/*/"+recordFile)
+	names, err := fs.Glob(d.root.FS(), "*/*/"+recordFile)
 	for _, name := range names {
-		var r Record
-		if err := d.readJSON(name, &r); err != nil {
-			return cli.Hint(err, "delete that run's directory, and the run is repeated")
+		if list := map[string]*[]Record{runsDir: &d.Records, rejectedDir: &d.Rejected}[path.Dir(path.Dir(name))]; list != nil {
+			var r Record
+			if err := d.readJSON(name, &r); err != nil {
+				return cli.Hint(err, "delete that run's directory, and the run is repeated")
+			}
+			*list = append(*list, r)
 		}
-		d.Records = append(d.Records, r)
 	}
 	sortRecords(d.Records)
+	sortRecords(d.Rejected)
 	return err
 }
 
 func sortRecords(records []Record) {
-	slices.SortFunc(records, func(a, b Record) int { return cmp.Or(a.Combination-b.Combination, a.Repetition-b.Repetition) })
+	slices.SortFunc(records, func(a, b Record) int {
+		return cmp.Or(a.Combination-b.Combination, a.Repetition-b.Repetition, a.Attempt-b.Attempt)
+	})
 }
 
 func (d *Directory) readJSON(name string, into any) error {
@@ -133,6 +140,12 @@ func (d *Directory) Begin(e *manifest.Experiment, s State) error {
 	}
 	if len(d.Records) > 0 && d.State.Hash != s.Hash {
 		return cli.Hint(fmt.Errorf("%s has runs with another workload, Planet or parameters", d.Path), "name another directory with --out")
+	}
+	if d.State.Hash != s.Hash { // these runs belong to an earlier form of the experiment
+		if err := d.root.RemoveAll(rejectedDir); err != nil {
+			return err
+		}
+		d.Rejected = nil
 	}
 	s.ID = cmp.Or(d.State.ID, NewID())
 	if err := d.writeJSON(stateFile, s); err != nil {
@@ -190,20 +203,38 @@ func (d *Directory) Start() (*Files, error) {
 	return &Files{Path: filepath.Join(d.Path, unfinishedDir), root: d.root, dir: unfinishedDir, left: MaxPodSize}, nil
 }
 
-// Finish completes the record from the files of the run that Start began, and adds the run.
-// One rename makes it count, so a kill leaves it whole or missing.
-func (d *Directory) Finish(r *Record) error {
-	name := path.Join(runsDir, r.Name())
+// Finish completes the record from the files of the run that Start began, gives the verdict, and adds the run. A failed
+// run is rejected, and with judged an invalid run too. One rename makes a run count, so a kill leaves it whole or missing.
+func (d *Directory) Finish(r *Record, judged bool) error {
+	r.checkDigests(d.Records)
 	if _, err := d.analyse(unfinishedDir, r, func(*Pod, sample) {}); err != nil {
 		return err
+	}
+	list := &d.Records
+	if r.Verdict == Failed || r.Verdict == Invalid && judged {
+		list, r.Attempt = &d.Rejected, 1
+		for _, earlier := range d.Rejected {
+			if earlier.Combination == r.Combination && earlier.Repetition == r.Repetition {
+				r.Attempt = earlier.Attempt + 1
+			}
+		}
+		for i := range r.Warnings {
+			r.Warnings[i].Run = r.Name()
+		}
 	}
 	if err := d.writeJSON(path.Join(unfinishedDir, recordFile), r); err != nil {
 		return err
 	}
-	if err := cmp.Or(d.root.MkdirAll(runsDir, 0o755), d.root.RemoveAll(name), d.root.Rename(unfinishedDir, name)); err != nil {
+	if err := cmp.Or(d.root.MkdirAll(path.Dir(r.Dir()), 0o755), d.root.RemoveAll(r.Dir()), d.root.Rename(unfinishedDir, r.Dir())); err != nil {
 		return err
 	}
-	d.Records = append(d.Records, *r)
-	sortRecords(d.Records)
+	*list = append(*list, *r)
+	sortRecords(*list)
+	if r.Verdict == Failed { // scripts for release 0.3.0 look for its logs there
+		return d.root.Symlink(r.Dir(), unfinishedDir)
+	}
 	return nil
 }
+
+// All returns the runs that count, and then the rejected runs.
+func (d *Directory) All() []Record { return slices.Concat(d.Records, d.Rejected) }

@@ -24,9 +24,10 @@ const (
 type Files struct {
 	Path string // for messages
 
-	root *os.Root
-	dir  string
-	left int64 // bytes
+	root     *os.Root
+	dir      string
+	left     int64            // bytes
+	streamed map[string]int64 // the sizes of the files of WriteAt
 }
 
 // Pod returns the directory of a pod, which has a limit of its own. Different pods may be written to at the same time.
@@ -43,26 +44,69 @@ func validName(name string) bool {
 	return fs.ValidPath(name) && name != "." && len(name) <= 512 && !strings.ContainsFunc(name, func(r rune) bool { return r == '\\' || unicode.IsControl(r) })
 }
 
-var errTooLarge = fmt.Errorf("logs and output files exceed %d MiB for one pod", MaxPodSize>>20)
+// ErrTooLarge says that a pod has reached MaxPodSize.
+var ErrTooLarge = fmt.Errorf("logs and output files exceed %d MiB for one pod", MaxPodSize>>20)
 
-// Create writes a new file.
-func (f *Files) Create(name string, content io.Reader) error {
+func (f *Files) open(name string, flags int) (*os.File, error) {
 	if !validName(name) {
-		return fmt.Errorf("invalid name of a file: %.100q", name)
+		return nil, fmt.Errorf("invalid name of a file: %.100q", name)
 	}
 	name = path.Join(f.dir, name)
 	if err := f.root.MkdirAll(path.Dir(name), 0o755); err != nil {
-		return err
+		return nil, err
 	}
-	out, err := f.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+	return f.root.OpenFile(name, os.O_WRONLY|os.O_CREATE|flags, 0o644)
+}
+
+// Create writes a file. A file that WriteAt has written is overwritten in place, and so keeps its end after an error.
+func (f *Files) Create(name string, content io.Reader) error {
+	size, streamed := f.streamed[name]
+	out, err := f.open(name, map[bool]int{false: os.O_EXCL}[streamed])
 	if err != nil {
 		return err
 	}
-	n, err := io.Copy(out, io.LimitReader(content, f.left+1))
-	if f.left -= n; f.left < 0 {
-		err = errTooLarge
+	delete(f.streamed, name)
+	n, err := io.Copy(out, io.LimitReader(content, f.left+size+1))
+	if f.left += size - n; f.left < 0 {
+		err = ErrTooLarge
+	} else if err == nil {
+		err = out.Truncate(n)
 	}
 	return cmp.Or(err, out.Sync(), out.Close())
+}
+
+// WriteAt replaces what a file has from an offset on, which is at most its size.
+func (f *Files) WriteAt(name string, data []byte, offset int64) error {
+	size := offset + int64(len(data))
+	if size-f.streamed[name] > f.left {
+		return ErrTooLarge
+	}
+	out, err := f.open(name, map[bool]int{true: os.O_TRUNC}[offset == 0])
+	if err != nil {
+		return err
+	}
+	if f.streamed == nil {
+		f.streamed = map[string]int64{}
+	}
+	f.left, f.streamed[name] = f.left+f.streamed[name]-size, size
+	_, err = out.WriteAt(data, offset)
+	return cmp.Or(err, out.Close())
+}
+
+// Append adds to a file that WriteAt or Append has begun, or begins it.
+func (f *Files) Append(name string, data []byte) error {
+	return f.WriteAt(name, data, f.streamed[name])
+}
+
+// Sync puts the files of WriteAt on disk.
+func (f *Files) Sync() (err error) {
+	for name := range f.streamed {
+		out, openErr := f.open(name, 0)
+		if err = errors.Join(err, openErr); openErr == nil {
+			err = errors.Join(err, out.Sync(), out.Close())
+		}
+	}
+	return err
 }
 
 // Extract unpacks a tar archive of regular files into a subdirectory.
@@ -77,8 +121,8 @@ func (f *Files) Extract(dir string, archive io.Reader) error {
 			return err
 		case h.Typeflag != tar.TypeReg || !validName(h.Name):
 			return fmt.Errorf("%.100q is not a regular file with a relative name", h.Name)
-		case h.Size > f.left:
-			return errTooLarge
+		case h.Size > f.left+f.streamed[dir+"/"+h.Name]:
+			return ErrTooLarge
 		}
 		for name := h.Name; name != "."; name = path.Dir(name) {
 			entries[name] = true

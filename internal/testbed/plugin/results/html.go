@@ -81,15 +81,20 @@ func (r *report) writePage() (names []string, err error) {
 			sections = append(sections, s)
 		}
 	}
-	warnings, doubtful := [][]string{{"RUN", "PARAMETERS", "REASON", "WARNING"}}, 0
-	for _, run := range r.Records {
-		doubtful += min(1, len(run.Warnings))
+	verdicts, valid := [][]string{{"RUN", "PARAMETERS", "VERDICT", "COUNTS", "CRITERION", "WARNING"}}, 0
+	for _, run := range slices.Concat(r.Rejected, r.Records) {
+		if run.Verdict == Valid {
+			valid++
+		}
+		row := []string{run.Name(), run.Parameters.String(), string(run.Verdict), map[bool]string{false: "no", true: "yes"}[run.Attempt == 0]}
 		for _, w := range run.Warnings {
-			warnings = append(warnings, []string{run.Name(), run.Parameters.String(), string(w.Reason), w.Message})
+			verdicts, row = append(verdicts, append(row, string(w.Criterion), w.Message)), make([]string, len(row))
+		}
+		if len(run.Warnings) == 0 {
+			verdicts = append(verdicts, append(row, "", ""))
 		}
 	}
-	add("Validity", fmt.Sprintf("%d of %d runs have warnings. All runs count towards the results. The state of the Planet and of its agents is that at the end of each run. "+
-		"CPU throttling and replaced pods are not recorded.", doubtful, len(r.Records)), warnings, nil)
+	add("Verdicts", fmt.Sprintf("%d of %d runs are valid, and %d count towards the results.", valid, len(r.All()), len(r.Records)), verdicts, nil)
 	if r.original != nil {
 		add("Replay", "The replay differs from the archive if the difference exceeds the margin (Welch's t, 95 % for all rows together). A margin needs two runs on each side.",
 			r.original.Compare(r.Records).Rows(), nil)
@@ -114,7 +119,7 @@ func (r *report) writePage() (names []string, err error) {
 			Name     string
 			Runs     []Record
 			Sections []section
-		}{r.experiment.Name, r.Records, sections})
+		}{r.experiment.Name, r.All(), sections})
 	})
 }
 

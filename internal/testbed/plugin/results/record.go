@@ -10,7 +10,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
@@ -24,10 +23,18 @@ const (
 
 // Record is the result of one run: the file run.json.
 type Record struct {
-	Combination int             `json:"combination"` // from 1
-	Repetition  int             `json:"repetition"`  // from 1
-	Parameters  manifest.Values `json:"parameters"`
-	Started     time.Time       `json:"started"`
+	Combination int                  `json:"combination"` // from 1
+	Repetition  int                  `json:"repetition"`  // from 1
+	Parameters  manifest.Values      `json:"parameters"`
+	Started     time.Time            `json:"started"`
+	Start       time.Time            `json:"timelineStart,omitzero"`
+	Seed        int                  `json:"seed,omitempty"`
+	Attempt     int                  `json:"attempt,omitempty"` // from 1, of a run that does not count
+	Verdict     Verdict              `json:"verdict,omitempty"`
+	Failure     string               `json:"failure,omitempty"` // why the run did not reach its end
+	Findings    []Finding            `json:"findings,omitempty"`
+	Accepted    []manifest.Criterion `json:"accepted,omitempty"`
+	Agents      planetapi.Counters   `json:"agents,omitzero"` // of all nodes, on the timeline
 	// Metrics has the timings, and the mean of each metric over all samples after the warm-up.
 	Metrics map[string]float64 `json:"metrics"`
 	// Statistics has the other statistics of each metric. Release 0.3.0 recorded neither them, nor Events and Warnings.
@@ -77,7 +84,9 @@ type Pod struct {
 	Containers []Container       `json:"containers"` // the user's own
 	Metrics    map[string]Metric `json:"metrics,omitempty"`
 	Running    bool              `json:"running,omitempty"` // a container had not exited when the files were collected
+	Deleted    bool              `json:"deleted,omitempty"` // during the run
 	Skipped    []string          `json:"skipped,omitempty"` // what the runner could not read
+	TCP        map[string]string `json:"tcp,omitempty"`     // sysctls below net.ipv4
 }
 
 // Container is a container of a pod.
@@ -87,6 +96,10 @@ type Container struct {
 	ImageID  string `json:"imageID"` // as the kubelet reports it
 	Restarts int    `json:"restarts"`
 	LastExit string `json:"lastExit,omitempty"` // why it ended before the last restart
+
+	EarlyRestarts    int               `json:"earlyRestarts,omitempty"` // of Restarts, those before the timeline started
+	Limits           map[string]string `json:"limits,omitempty"`
+	ThrottledPeriods int               `json:"throttledPeriods,omitempty"` // after the warm-up
 }
 
 // Pinned returns a reference to exactly the image that ran. An image that was loaded from a file has no such
@@ -116,75 +129,16 @@ func (m Metric) Add(count int, mean float64) Metric {
 func isTiming(metric string) bool { return metric == Seconds || metric == ReadySeconds }
 
 // Name is that of the run's directory.
-func (r Record) Name() string { return fmt.Sprintf("%03d-%03d", r.Combination, r.Repetition) }
-
-// Degraded reports whether the run had a Planet that was not in effect all the time.
-func (r Record) Degraded() bool {
-	state := planetapi.State(r.PlanetState())
-	return r.Planet != nil && state != planetapi.Active && state != planetapi.Ended
+func (r Record) Name() string {
+	return strings.TrimSuffix(fmt.Sprintf("%03d-%03d.%d", r.Combination, r.Repetition, r.Attempt), ".0")
 }
 
-// Warning is a reason to doubt a run. Warnings follow from the rest of the record, and from the run's files.
-type Warning struct {
-	Run     string `json:"run"` // Record.Name
-	Reason  Reason `json:"reason"`
-	Message string `json:"message"`
-}
-
-// Reason is the class of a Warning.
-type Reason string
-
-// The reasons.
-const (
-	ReasonNetwork  Reason = "network"  // the pods did not have the Planet's network
-	ReasonWorkload Reason = "workload" // a container did not run as planned
-	ReasonData     Reason = "data"     // results are missing or were skipped
-)
-
-func (r *Record) warn(reason Reason, format string, args ...any) {
-	if w := (Warning{r.Name(), reason, cli.Plain(fmt.Sprintf(format, args...))}); !slices.Contains(r.Warnings, w) {
-		r.Warnings = append(r.Warnings, w)
+// Dir is the path of the run's directory in the results.
+func (r Record) Dir() string {
+	if r.Attempt > 0 {
+		return rejectedDir + "/" + r.Name()
 	}
-}
-
-// warnOfCluster adds the warnings about what the runner has observed.
-func (r *Record) warnOfCluster() {
-	if status := r.Planet; status != nil {
-		if r.Degraded() {
-			r.warn(ReasonNetwork, "the Planet was not in effect for the whole run: %s %s", r.PlanetState(), status.Message)
-		}
-		if len(status.SlowPairs) > 0 {
-			p := status.SlowPairs[0]
-			r.warn(ReasonNetwork, "the real path of %d pairs is slower than the target, such as %s to %s: %.1f ms, not %.1f ms", status.SlowPairCount, p.From, p.To, p.MeasuredMs, p.TargetMs)
-		}
-	}
-	if within, total := rtt.Count(r.Network); within < total {
-		r.warn(ReasonNetwork, "the RTT of %d of %d pairs of pods is outside the tolerance; see network.csv", total-within, total)
-	}
-	for _, p := range r.Pods {
-		for _, c := range p.Containers {
-			if c.LastExit != "" {
-				c.LastExit = ", last after " + c.LastExit
-			}
-			if c.Restarts > 0 {
-				r.warn(ReasonWorkload, "pod %s: container %s restarted %d times%s; only its last log is kept", p.Name, c.Name, c.Restarts, c.LastExit)
-			}
-		}
-		for _, message := range p.Skipped {
-			r.warn(ReasonData, "pod %s: %s", p.Name, message)
-		}
-	}
-}
-
-// warnOfMissingMetrics names the metrics that some runs of a combination have and others lack.
-func warnOfMissingMetrics(runs []Record) {
-	for _, name := range metricNames(runs) {
-		for i := range runs {
-			if _, ok := runs[i].Metrics[name]; !ok {
-				runs[i].warn(ReasonData, "the run has no sample of %s, unlike other runs with these parameters", name)
-			}
-		}
-	}
+	return runsDir + "/" + r.Name()
 }
 
 // Image returns the pinned image of a container, or "" if the run had none of that name.
@@ -212,7 +166,9 @@ func (r Record) Digests() (digests []string) {
 // placement lists the workload, index and location of each pod, sorted.
 func (r Record) placement() (pods []string) {
 	for _, p := range r.Pods {
-		pods = append(pods, p.Workload+" "+p.index()+" "+p.Location)
+		if !p.Deleted {
+			pods = append(pods, p.Workload+" "+p.index()+" "+p.Location)
+		}
 	}
 	return slices.Sorted(slices.Values(pods))
 }

@@ -48,7 +48,7 @@ func (d *Directory) WriteReports(e *manifest.Experiment, original *Archive) ([]s
 	if err != nil {
 		return nil, err
 	}
-	for _, t := range slices.Concat(detailTables(e, d.Records), r.summaryTables(), []*table{runsTable(e, d.Records)}) {
+	for _, t := range slices.Concat(detailTables(e, d.Records), r.summaryTables(), verdictTables(e, d.All()), []*table{runsTable(e, d.Records)}) {
 		if err := d.write(t.file, t.take()); err != nil {
 			return nil, err
 		}
@@ -134,7 +134,7 @@ func number(v float64) string { return strconv.FormatFloat(v, 'g', 10, 64) }
 
 func runsTable(e *manifest.Experiment, records []Record) *table {
 	metrics := metricNames(records)
-	t := newTable("runs.csv", e, slices.Concat([]string{"run"}, metrics, []string{"pairs", "pairs_within_tolerance", "planet_state", "started", "directory"})...)
+	t := newTable("runs.csv", e, slices.Concat([]string{"run"}, metrics, []string{"pairs", "pairs_within_tolerance", "planet_state", "started", "directory", "verdict"})...)
 	for _, r := range records {
 		row := []string{strconv.Itoa(r.Repetition)}
 		for _, name := range metrics {
@@ -144,20 +144,9 @@ func runsTable(e *manifest.Experiment, records []Record) *table {
 			}
 		}
 		within, total := rtt.Count(r.Network)
-		t.add(r.Parameters, append(row, strconv.Itoa(total), strconv.Itoa(within), r.PlanetState(), r.Started.UTC().Format(time.RFC3339), runsDir+"/"+r.Name())...)
+		t.add(r.Parameters, append(row, strconv.Itoa(total), strconv.Itoa(within), r.PlanetState(), r.Started.UTC().Format(time.RFC3339), r.Dir(), string(r.Verdict))...)
 	}
 	return t
-}
-
-// PlanetState is the state of the run's Planet at its end, or "Interrupted" if an agent restarted during the run.
-func (r Record) PlanetState() string {
-	switch {
-	case r.Planet == nil:
-		return ""
-	case r.Planet.Interruptions > 0:
-		return "Interrupted"
-	}
-	return string(r.Planet.State)
 }
 
 func optional(v *float64, digits int) string {
@@ -192,7 +181,6 @@ func detailTables(e *manifest.Experiment, records []Record) []*table {
 	network := newTable("network.csv", e, "run", "from", "to", "from_location", "to_location", "at_seconds", "target_ms", "rtt_ms", "sent", "lost", "partitioned", "verdict")
 	statistics := newTable("run-statistics.csv", e, "run", "metric", "statistic", "value")
 	events := newTable("events.csv", e, "run", "at_seconds", "for_seconds", "kind", "subject")
-	warnings := newTable("warnings.csv", e, "run", "reason", "message")
 	for _, r := range records {
 		run := strconv.Itoa(r.Repetition)
 		for _, metric := range metricNames([]Record{r}) {
@@ -204,9 +192,6 @@ func detailTables(e *manifest.Experiment, records []Record) []*table {
 		}
 		for _, event := range r.Events {
 			events.add(r.Parameters, run, number(event.AtSeconds), number(event.ForSeconds), event.Kind, event.Subject)
-		}
-		for _, w := range r.Warnings {
-			warnings.add(r.Parameters, run, string(w.Reason), w.Message)
 		}
 		for _, p := range r.Pods {
 			for _, c := range p.Containers {
@@ -221,5 +206,19 @@ func detailTables(e *manifest.Experiment, records []Record) []*table {
 				strconv.Itoa(p.Sent), strconv.Itoa(p.Lost), strconv.FormatBool(p.Partitioned), string(p.Verdict))
 		}
 	}
-	return []*table{pods, metrics, network, statistics, events, warnings}
+	return []*table{pods, metrics, network, statistics, events}
+}
+
+// verdictTables have the rejected runs too.
+func verdictTables(e *manifest.Experiment, records []Record) []*table {
+	verdicts := newTable("verdicts.csv", e, "run", "verdict", "counts", "criteria", "directory")
+	warnings := newTable("warnings.csv", e, "run", "reason", "message", "criterion", "invalid", "directory")
+	for _, r := range records {
+		run := strconv.Itoa(r.Repetition)
+		verdicts.add(r.Parameters, run, string(r.Verdict), strconv.FormatBool(r.Attempt == 0), r.Unmet(), r.Dir())
+		for _, w := range r.Warnings {
+			warnings.add(r.Parameters, run, string(w.Reason), w.Message, string(w.Criterion), strconv.FormatBool(w.Invalid), r.Dir())
+		}
+	}
+	return []*table{verdicts, warnings}
 }

@@ -59,7 +59,7 @@ func TestFilesOfAPodShareOneLimit(t *testing.T) {
 	if err := files.Create("a", strings.NewReader("")); !errors.Is(err, os.ErrExist) {
 		t.Errorf("a second file of one name: %v", err)
 	}
-	if err := files.Create("b", rand.NewChaCha8([32]byte{})); !errors.Is(err, errTooLarge) {
+	if err := files.Create("b", rand.NewChaCha8([32]byte{})); !errors.Is(err, ErrTooLarge) {
 		t.Errorf("an endless log: %v", err)
 	}
 }

@@ -34,7 +34,22 @@ type Pair struct {
 	Sent         int     `json:"sent"`
 	Lost         int     `json:"lost"`
 	Partitioned  bool    `json:"partitioned"` // the target is that no probe is answered
+	Deviant      int     `json:"deviant"`     // probes whose RTT was far from the target
+	Lossy        bool    `json:"lossy"`       // the loss, and not the RTT, is outside the tolerance
 	Verdict      Verdict `json:"verdict"`
+}
+
+// Explain says what is wrong with a pair that is outside the tolerance.
+func (p Pair) Explain() string {
+	target, measured := p.Describe()
+	switch pair := p.From + " and " + p.To; {
+	case p.Lossy:
+		return fmt.Sprintf("%s lost %d of %d probes", pair, p.Lost, p.Sent)
+	case p.FromLocation == p.ToLocation && p.TargetMs == 0:
+		return fmt.Sprintf("%s are in the same site, and their real path has an RTT of %s", pair, measured)
+	default:
+		return fmt.Sprintf("%s had an RTT of %s for a target of %s, and %d of %d probes were far from the target", pair, measured, target, p.Deviant, p.Sent)
+	}
 }
 
 // Describe returns the target and the measured RTT for people.
@@ -77,6 +92,7 @@ type Timeline struct {
 	Network *planetapi.Network
 	Mode    planetapi.DelayMode
 	Start   time.Time
+	End     time.Time // later probes do not count; zero: all count
 }
 
 // margin is the time before and after a change of the timeline whose probes do not count: they may have met either
@@ -94,6 +110,8 @@ type setting struct {
 	a, b        int
 	there, back planet.Link
 	hasTarget   bool
+	local       bool          // the pods share a site that has no link to itself
+	queue       time.Duration // the longest that the planned rates may hold a probe and its reply
 }
 
 type probe struct {
@@ -116,6 +134,10 @@ func Compare(t Timeline, pods []Pod) []Pair {
 			from, to := pods[p.a].Location, pods[p.b].Location
 			s := setting{a: p.a, b: p.b, back: links[planet.Pair{From: to, To: from}]}
 			s.there, s.hasTarget = links[planet.Pair{From: from, To: to}]
+			if links != nil && from != "" && to != "" {
+				s.local = from == to && s.there == planet.Link{} && t.Mode != planetapi.Add
+				s.queue, s.hasTarget = t.Network.Queue(from, to, s.there)+t.Network.Queue(to, from, s.back), s.hasTarget || s.local
+			}
 			if next != 0 && p.Sent.Sub(t.Start)+s.there.Delay+s.back.Delay+margin > next {
 				continue
 			}
@@ -150,7 +172,7 @@ func (t Timeline) byStep(pods []Pod) map[time.Duration][]probe {
 				step, _ = t.Network.Step(min(at, latest))
 				known = known && at >= step+margin && at < latest
 			}
-			if known && to != from {
+			if known && to != from && (t.End.IsZero() || !s.Sent.After(t.End)) {
 				steps[step] = append(steps[step], probe{min(from, to), max(from, to), s})
 			}
 		}
@@ -158,28 +180,61 @@ func (t Timeline) byStep(pods []Pod) map[time.Duration][]probe {
 	return steps
 }
 
+// The tolerances beside planetapi.Tolerance.
+const (
+	maxLocal   = 5 * time.Millisecond // the RTT between pods of one site
+	minDeviant = 5                    // probes; fewer are no fault
+	maxStretch = 2 * time.Second      // in which all probes are deviant, or all are lost
+)
+
 func (p *Pair) evaluate(s setting, mode planetapi.DelayMode, samples []sidecar.Sample) {
-	target := s.there.Delay + s.back.Delay
+	target, jitter := s.there.Delay+s.back.Delay, s.there.Jitter+s.back.Jitter
 	median, lost := sidecar.Median(samples)
 	loss := 1 - (1-s.there.Loss)*(1-s.back.Loss)
 	p.TargetMs, p.RTTMs, p.Sent, p.Lost, p.Partitioned = milliseconds(target), milliseconds(median), len(samples), lost, loss == 1
-	// The median of a few probes varies with the jitter.
-	tolerance := planetapi.Tolerance(target) + s.there.Jitter + s.back.Jitter
-	var ok bool
-	switch {
-	case !s.hasTarget || p.Sent < minProbes, median == 0 && !p.Partitioned && math.Pow(loss, float64(p.Sent)) > 0.01:
+	if !s.hasTarget || p.Sent < minProbes || median == 0 && !p.Partitioned && math.Pow(loss, float64(p.Sent)) > 0.01 {
 		p.Verdict = None
 		return
-	case p.Partitioned || median == 0:
-		ok = p.Partitioned && median == 0
-	case mode == planetapi.Add: // the real path comes on top, and is not known here
-		ok = median >= target-tolerance
-	default:
-		ok = (median - target).Abs() <= tolerance
 	}
-	if p.Verdict = Outside; ok {
-		p.Verdict = OK
+	// The median of a few probes varies with the jitter. With Add, the real path comes on top, and is not known here.
+	tolerance := planetapi.Tolerance(target) + jitter
+	if s.local {
+		tolerance = maxLocal
 	}
+	within := func(rtt, tolerance time.Duration) bool {
+		return rtt >= target-tolerance && (rtt <= target+tolerance+s.queue || mode == planetapi.Add)
+	}
+	slices.SortFunc(samples, func(a, b sidecar.Sample) int { return a.Sent.Compare(b.Sent) })
+	var stretch bool
+	p.Deviant, stretch = count(samples, func(x sidecar.Sample) bool {
+		// A reordered packet skips its delay.
+		return x.RTT > 0 && s.there.Reorder+s.back.Reorder == 0 && !within(x.RTT, tolerance+2*jitter+max(maxLocal, target/10))
+	})
+	delayed := !within(median, tolerance) || stretch || p.Deviant >= max(minDeviant, p.Sent/10+1)
+	// Four standard deviations of the binomial distribution, widened for loss in bursts. A full queue drops further probes.
+	_, outage := count(samples, func(x sidecar.Sample) bool { return x.RTT == 0 })
+	expected := loss * float64(p.Sent)
+	allowed := max(minDeviant-1, float64(p.Sent)/50) + 4*math.Sqrt(expected*(1-loss)*2*max(0.5, s.there.Burst, s.back.Burst))
+	p.Lossy = float64(lost) < expected-allowed || s.queue == 0 && (float64(lost) > expected+allowed || outage && loss == 0) || median == 0
+	if p.Partitioned {
+		p.Lossy, delayed = median > 0, false
+	}
+	if p.Verdict = OK; p.Lossy || delayed {
+		p.Verdict = Outside
+	}
+}
+
+// count returns how many samples are bad, and whether at least minDeviant in a row were, for maxStretch or longer.
+func count(samples []sidecar.Sample, bad func(sidecar.Sample) bool) (n int, stretch bool) {
+	first := 0
+	for i, s := range samples {
+		if !bad(s) {
+			first = i + 1
+			continue
+		}
+		n, stretch = n+1, stretch || i-first+1 >= minDeviant && s.Sent.Sub(samples[first].Sent) >= maxStretch
+	}
+	return n, stretch
 }
 
 func milliseconds(d time.Duration) float64 { return float64(d.Microseconds()) / 1000 }

@@ -17,6 +17,12 @@ func TestVerdicts(t *testing.T) {
 	constant := func(rtt time.Duration) func(time.Duration) time.Duration {
 		return func(time.Duration) time.Duration { return rtt }
 	}
+	// every gives each nth probe an RTT, and the others 200 ms.
+	every := func(n, rtt time.Duration) func(time.Duration) time.Duration {
+		return func(at time.Duration) time.Duration {
+			return map[bool]time.Duration{true: rtt, false: 200 * ms}[at/(100*ms)%n == 0]
+		}
+	}
 	link := func(l planetapi.Link) planetapi.Spec {
 		l.From, l.To = "a", "b"
 		return planetapi.Spec{Sites: []planetapi.Site{{Name: "a"}, {Name: "b"}}, Links: []planetapi.Link{l}}
@@ -30,19 +36,28 @@ func TestVerdicts(t *testing.T) {
 		rtt      func(at time.Duration) time.Duration
 		want     []string
 	}{
-		"1 ms":            {near, "b", constant(11 * ms), []string{"0 10 ok"}},
-		"over 1 ms":       {near, "b", constant(11*ms + 1000), []string{"0 10 outside"}},
-		"2 %":             {far, "b", constant(196 * ms), []string{"0 200 ok"}},
-		"over 2 %":        {far, "b", constant(195 * ms), []string{"0 200 outside"}},
-		"no reply":        {far, "b", constant(0), []string{"0 200 outside"}},
-		"one site":        {far, "a", constant(30 * ms), []string{"0 0 none"}},
-		"one way":         {link(planetapi.Link{Delay: "5ms", OneWay: true}), "b", constant(5 * ms), []string{"0 5 ok"}},
-		"jitter":          {link(planetapi.Link{Delay: "50ms", Jitter: "5ms"}), "b", constant(108 * ms), []string{"0 100 ok"}},
-		"heavy loss":      {link(planetapi.Link{Loss: "99%"}), "b", constant(0), []string{"0 0 none"}},
-		"added":           {added, "b", constant(300 * ms), []string{"0 200 ok"}},
-		"not added":       {added, "b", constant(100 * ms), []string{"0 200 outside"}},
-		"ended":           {ending, "b", constant(200 * ms), []string{"0 200 ok", "5 0 none"}},
-		"partition leaks": {cut, "b", constant(200 * ms), []string{"0 200 ok", "4 0 outside"}},
+		"1 ms":             {near, "b", constant(11 * ms), []string{"0 10 ok"}},
+		"over 1 ms":        {near, "b", constant(11*ms + 1000), []string{"0 10 outside"}},
+		"2 %":              {far, "b", constant(196 * ms), []string{"0 200 ok"}},
+		"over 2 %":         {far, "b", constant(195 * ms), []string{"0 200 outside"}},
+		"no reply":         {far, "b", constant(0), []string{"0 200 outside"}},
+		"one site":         {far, "a", constant(30 * ms), []string{"0 0 outside"}},
+		"close together":   {far, "a", constant(2 * ms), []string{"0 0 ok"}},
+		"a few late":       {far, "b", every(25, 900*ms), []string{"0 200 ok"}},
+		"many late":        {far, "b", every(5, 900*ms), []string{"0 200 outside"}},
+		"a few lost":       {far, "b", every(40, 0), []string{"0 200 ok"}},
+		"unplanned loss":   {far, "b", every(4, 0), []string{"0 200 outside"}},
+		"planned loss":     {link(planetapi.Link{Delay: "100ms", Loss: "13%"}), "b", every(4, 0), []string{"0 200 ok"}},
+		"loss is missing":  {link(planetapi.Link{Delay: "100ms", Loss: "30%"}), "b", constant(200 * ms), []string{"0 200 outside"}},
+		"planned queue":    {link(planetapi.Link{Delay: "100ms", Rate: "1mbit"}), "b", constant(290 * ms), []string{"0 200 ok"}},
+		"rate not reached": {link(planetapi.Link{Delay: "100ms", Rate: "1mbit"}), "b", constant(500 * ms), []string{"0 200 outside"}},
+		"one way":          {link(planetapi.Link{Delay: "5ms", OneWay: true}), "b", constant(5 * ms), []string{"0 5 ok"}},
+		"jitter":           {link(planetapi.Link{Delay: "50ms", Jitter: "5ms"}), "b", constant(108 * ms), []string{"0 100 ok"}},
+		"heavy loss":       {link(planetapi.Link{Loss: "99%"}), "b", constant(0), []string{"0 0 none"}},
+		"added":            {added, "b", constant(300 * ms), []string{"0 200 ok"}},
+		"not added":        {added, "b", constant(100 * ms), []string{"0 200 outside"}},
+		"ended":            {ending, "b", constant(200 * ms), []string{"0 200 ok", "5 0 none"}},
+		"partition leaks":  {cut, "b", constant(200 * ms), []string{"0 200 ok", "4 0 outside"}},
 		"partition": {cut, "b", func(at time.Duration) time.Duration {
 			if at > 4100*ms && at < 5900*ms { // the agent's clock differs a little
 				return 0
@@ -61,7 +76,7 @@ func TestVerdicts(t *testing.T) {
 		}
 		pods[1].Samples = append(pods[1].Samples, sidecar.Sample{To: pods[0].Address, Sent: start.AddDate(1000, 0, 0)})
 		var got []string
-		for _, p := range Compare(Timeline{network, tt.spec.DelayMode, start}, pods) {
+		for _, p := range Compare(Timeline{Network: network, Mode: tt.spec.DelayMode, Start: start}, pods) {
 			got = append(got, fmt.Sprint(p.AtSeconds, p.TargetMs, " ", p.Verdict))
 		}
 		if !slices.Equal(got, tt.want) {

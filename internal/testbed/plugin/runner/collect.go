@@ -1,19 +1,22 @@
 package runner
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"net/netip"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"golang.org/x/sync/errgroup"
 
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
-	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/sleep"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
@@ -21,111 +24,237 @@ import (
 )
 
 const (
-	parallel  = 4 // kubectl processes at a time
-	minRounds = 7 // of probes, before the pods of a short run are collected
+	parallel  = 4               // kubectl processes at a time
+	minRounds = 7               // of probes, before the pods of a short run are collected
+	minProbed = 4 * time.Second // of the timeline
 )
 
-// collect saves the logs and output files of the pods, and completes the record. After a failed run it saves what it can.
-func (r *Runner) collect(ctx context.Context, run *manifest.Run, pods []kubeobj.Pod, files *results.Files, record *results.Record, failed bool) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, max(r.Experiment.Timeout, 10*time.Minute), errors.New("no end within spec.timeout"))
+// collect stops the programs, saves what the streams have not saved, and completes the record. What it cannot get
+// becomes a finding, and costs nothing else.
+func (w *watcher) collect(ctx context.Context, endStreams func(), failed bool) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, max(w.Experiment.Timeout, 10*time.Minute), errors.New("no end of the collection within spec.timeout"))
 	defer cancel()
-	timeline, locations := rtt.Timeline{Network: run.Network}, map[string]string{}
-	if run.Planet != nil && !failed {
-		p, err := r.Client.Planet(ctx, run.Planet.Metadata.Name)
-		if err != nil {
-			return err
-		}
-		for _, pod := range p.Status.Pods {
-			locations[pod.Name] = pod.Location
-		}
-		timeline.Mode, timeline.Start, record.Planet = p.Spec.DelayMode, p.Status.StartTime, &p.Status
-		p.Status.Pods, p.Status.Services = nil, nil
-		record.Events = run.Network.Events(p.Status.Elapsed(time.Now()))
+	context.AfterFunc(ctx, endStreams)
+	w.end = w.now()
+	timeline := rtt.Timeline{Network: w.run.Network, Start: w.start}
+	if w.Experiment.Judged && !failed {
+		timeline.End = w.start.Add(max(minProbed, w.end.Sub(w.start)))
 	}
-	record.Pods = make([]results.Pod, len(pods))
-	probes := make([]rtt.Pod, len(pods))
+	if pods, err := w.Client.Pods(ctx, w.selector); err == nil {
+		w.update(slices.DeleteFunc(pods, func(p kubeobj.Pod) bool { return p.Metadata.Terminating() }))
+	}
+	for _, m := range w.members {
+		m.order(func(c *sidecar.Control) { c.Stop = true })
+	}
+	_ = sleep.For(ctx, timeline.End.Sub(w.now())) // the next command reports the end of ctx
+	if w.planet.created && !failed {
+		p, err := w.Client.Planet(ctx, w.run.Planet.Metadata.Name)
+		if errors.Is(err, kubeobj.ErrNotFound) {
+			w.record.Find(manifest.Planet, "the Planet was deleted during the run")
+		} else if err != nil {
+			return err
+		} else {
+			w.log("Planet", w.planet.observe(*p, w.now()))
+		}
+		for _, pod := range w.planet.status.Pods {
+			if m := w.member(pod.UID); m != nil {
+				m.place.Site = pod.Location
+			}
+		}
+		w.start = cmp.Or(w.start, w.planet.status.StartTime)
+		timeline.Mode, timeline.Start = w.run.Planet.Spec.DelayMode, w.start
+		w.planet.judge(w.end.Sub(cmp.Or(w.start, w.end)), w.Experiment.Judged)
+	}
+	probes, missing := make([]rtt.Pod, len(w.members)), make([]error, len(w.members))
+	w.record.Start, w.record.Pods = w.start, make([]results.Pod, len(w.members))
 	var group errgroup.Group
 	group.SetLimit(parallel)
-	for i, p := range pods {
-		record.Pods[i] = describe(p, locations[p.Metadata.Name])
-		probes[i] = rtt.Pod{Name: p.Metadata.Name, Location: record.Pods[i].Location, Address: p.Status.PodIP}
+	for i, m := range w.members {
 		samples := 0
-		if i < sidecar.MaxProbed && !failed {
-			samples = minRounds * (min(len(pods), sidecar.MaxProbed) - 1)
+		if at := slices.Index(w.current, m); at >= 0 && at < sidecar.MaxProbed && !failed {
+			samples = minRounds * (min(len(w.current), sidecar.MaxProbed) - 1)
 		}
-		group.Go(func() (err error) {
-			if probes[i].Samples, err = r.collectPod(ctx, p, samples, files, &record.Pods[i]); err != nil {
-				return fmt.Errorf("collect from pod %s: %w", p.Metadata.Name, err)
-			}
+		group.Go(func() error {
+			out := &w.record.Pods[i]
+			*out = describe(m)
+			missing[i] = errors.Join(w.collectPod(ctx, m, samples, out), m.files.Sync())
+			probes[i] = rtt.Pod{Name: m.name, Location: m.place.Site, Address: m.pod.Status.PodIP, Samples: readProbes(m, out)}
 			return nil
 		})
 	}
-	if err := group.Wait(); err != nil {
-		return err
+	_ = group.Wait() // the errors are in missing
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
 	}
-	record.Network = rtt.Compare(timeline, whileListening(probes))
+	for i, m := range w.members {
+		if w.judgePod(m, &w.record.Pods[i]); missing[i] != nil {
+			w.record.Find(manifest.Data, "pod %s: its files are incomplete: %v", m.name, missing[i])
+		}
+	}
+	if !failed {
+		w.record.Network = rtt.Compare(timeline, whileListening(probes))
+		w.judgeEvents()
+	}
 	return nil
 }
 
-func describe(p kubeobj.Pod, location string) results.Pod {
-	if location == "" { // a pod that has ended is no longer in the Planet's status
-		location = p.Metadata.Annotations[planetapi.InEffect]
+// collectPod saves the files of a pod.
+func (w *watcher) collectPod(ctx context.Context, m *member, samples int, out *results.Pod) (err error) {
+	if m.streamed != nil {
+		err = <-m.streamed
+	} else if w.instrumented && m.present.Load() {
+		err = m.stream(ctx, w.Client)
 	}
-	out := results.Pod{Name: p.Metadata.Name, Workload: p.Metadata.Annotations[manifest.WorkloadAnnotation], Location: location, Node: p.Spec.NodeName, Address: p.Status.PodIP.String()}
-	if i := indexOf(p); i >= 0 {
-		out.Index = &i
+	if !slices.Contains(w.current, m) {
+		return nil // judgePod names it
 	}
-	for _, c := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers) {
-		if s := p.Container(c.Name); c.Name != manifest.WaitContainer && c.Name != manifest.SidecarContainer {
-			container := results.Container{Name: c.Name, Image: c.Image, ImageID: s.ImageID, Restarts: s.RestartCount}
-			if last := s.LastState.Terminated; last != nil {
-				container.LastExit = fmt.Sprintf("%s (exit code %d)", last.Reason, last.ExitCode)
-			}
-			out.Containers, out.Running = append(out.Containers, container), out.Running || s.State.Terminated == nil
+	if m.present.Load() {
+		err = errors.Join(err, w.Client.Exec(ctx, m.podName, manifest.SidecarContainer, func(tar io.Reader) error { return m.files.Extract("outputs", tar) },
+			sidecar.Program, "outputs", "--samples="+strconv.Itoa(samples)))
+		text, _ := m.files.Read("outputs/" + sidecar.SkippedFile)
+		for line := range strings.Lines(string(text[:min(len(text), maxLine)])) {
+			out.Skipped = append(out.Skipped, strings.TrimSpace(line))
 		}
-	}
-	return out
-}
-
-// collectPod saves the files of a pod, and returns its probes.
-func (r *Runner) collectPod(ctx context.Context, p kubeobj.Pod, samples int, run *results.Files, out *results.Pod) ([]sidecar.Sample, error) {
-	files, err := run.Pod(out.Name)
-	if err != nil {
-		return nil, err
-	}
-	if r.Experiment.Sidecar {
-		err = r.Client.Exec(ctx, out.Name, manifest.SidecarContainer, func(tar io.Reader) error { return files.Extract("outputs", tar) },
-			sidecar.Program, "outputs", "--samples="+strconv.Itoa(samples))
 	}
 	for _, c := range out.Containers {
-		if s := p.Container(c.Name); s.State.Running != nil || s.State.Terminated != nil || s.RestartCount > 0 {
-			err = errors.Join(err, r.Client.Log(ctx, out.Name, c.Name, func(log io.Reader) error { return files.Create(c.Name+".log", log) }))
+		save := func(suffix string, previous bool) error {
+			return w.Client.Log(ctx, m.podName, c.Name, previous, func(log io.Reader) error { return m.files.Create(c.Name+suffix, log) })
+		}
+		// A supervisor that never ran the program has written why to the kubelet's log.
+		if s := m.pod.Container(c.Name); m.offsets[c.Name+".log"] > 0 || s.State.Running == nil && s.State.Terminated == nil && s.RestartCount == 0 {
+			continue
+		}
+		if err = errors.Join(err, save(".log", false)); c.Restarts > 0 && m.workload.Commands[c.Name] == nil {
+			if save(".previous.log", true) != nil || c.Restarts > 1 {
+				out.Skipped = append(out.Skipped, "container "+c.Name+": earlier logs are missing")
+			}
 		}
 	}
-	if err != nil {
-		return nil, err
-	}
-	var probes []sidecar.Sample
-	text, err := files.Read("outputs/" + sidecar.SamplesFile)
+	return err
+}
+
+func readProbes(m *member, out *results.Pod) (probes []sidecar.Sample) {
+	text, err := m.files.Read(probesFile)
 	if err == nil {
 		probes, err = sidecar.ParseSamples(text)
 	}
 	if err != nil {
 		out.Skipped = append(out.Skipped, fmt.Sprintf("%s: %v (skipped)", sidecar.SamplesFile, err))
 	}
-	return probes, nil
+	return probes
 }
 
-// whileListening drops the probes that a pod was sent before its sidecar had started, which is before its own first probe.
+// whileListening drops the probes that were sent to a pod before its sidecar had started, which is before its own first
+// probe, and the lost probes after its own last probe, when it may have been deleted.
 func whileListening(pods []rtt.Pod) []rtt.Pod {
-	started := map[netip.Addr]time.Time{}
+	first, last := map[netip.Addr]time.Time{}, map[netip.Addr]time.Time{}
 	for _, p := range pods {
 		if len(p.Samples) > 0 {
-			started[p.Address] = slices.MinFunc(p.Samples, func(a, b sidecar.Sample) int { return a.Sent.Compare(b.Sent) }).Sent
+			sorted := slices.SortedFunc(slices.Values(p.Samples), func(a, b sidecar.Sample) int { return a.Sent.Compare(b.Sent) })
+			first[p.Address], last[p.Address] = sorted[0].Sent, sorted[len(sorted)-1].Sent
 		}
 	}
 	for i := range pods {
-		pods[i].Samples = slices.DeleteFunc(pods[i].Samples, func(s sidecar.Sample) bool { return s.Sent.Before(started[s.To]) })
+		pods[i].Samples = slices.DeleteFunc(pods[i].Samples, func(s sidecar.Sample) bool {
+			end, probed := last[s.To]
+			return s.Sent.Before(first[s.To]) || probed && s.RTT == 0 && s.Sent.After(end)
+		})
 	}
 	return pods
+}
+
+func restarts(p kubeobj.Pod) map[string]int {
+	counts := map[string]int{}
+	for _, s := range slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses) {
+		counts[s.Name] = s.RestartCount
+	}
+	return counts
+}
+
+func describe(m *member) results.Pod {
+	p := m.pod
+	out := results.Pod{Name: m.name, Workload: m.workload.Name, Location: m.place.Site, Node: p.Spec.NodeName, Address: p.Status.PodIP.String()}
+	if i := indexOf(p); i >= 0 {
+		out.Index = &i
+	}
+	for _, c := range slices.Concat(p.Spec.InitContainers, p.Spec.Containers) {
+		if s := p.Container(c.Name); c.Name != manifest.WaitContainer && c.Name != manifest.SidecarContainer {
+			container := results.Container{Name: c.Name, Image: c.Image, ImageID: s.ImageID, Restarts: s.RestartCount, EarlyRestarts: m.earlyRestarts[c.Name], Limits: c.Resources.Limits}
+			if last := s.LastState.Terminated; last != nil {
+				container.LastExit = fmt.Sprintf("%s (exit code %d)", last.Reason, last.ExitCode)
+			}
+			out.Containers = append(out.Containers, container)
+		}
+	}
+	return out
+}
+
+// A container counts as throttled if that happened in so many CFS periods, of 100 ms each, within the window.
+const (
+	throttledPeriods = 5
+	throttledWindow  = 5 * time.Second
+)
+
+// judgePod reads the journal of a pod.
+func (w *watcher) judgePod(m *member, out *results.Pod) {
+	if out.Deleted = !slices.Contains(w.current, m); out.Deleted {
+		w.record.Find(manifest.Exit, "pod %s was deleted during the run; only its streamed logs and samples are kept", m.name)
+	}
+	if m.rewritten && (len(m.control.Orders) > 0 || slices.ContainsFunc(out.Containers, func(c results.Container) bool { return c.Restarts > 0 })) {
+		w.record.Find(manifest.Data, "pod %s: %s was overwritten, and samples from before a restart may be missing; append to the file", m.name, sidecar.MetricsFile)
+	}
+	for _, s := range m.workload.Scrapes {
+		for _, name := range slices.Sorted(maps.Keys(s.Metrics)) {
+			if _, ok := m.signals[name]; !ok {
+				out.Skipped = append(out.Skipped, fmt.Sprintf("port %d, path %s gave no sample of %s", s.Port, s.Path, s.Metrics[name]))
+			}
+		}
+	}
+	for _, e := range m.entries {
+		if e.TCP != nil {
+			out.TCP = e.TCP
+		}
+		if problem := strings.TrimPrefix("container "+e.Container+": "+e.Problem, "container : "); e.Problem != "" && len(out.Skipped) < MaxWarnings {
+			out.Skipped = append(out.Skipped, problem)
+		}
+	}
+	for i := range out.Containers {
+		c := &out.Containers[i]
+		ended := w.judgeContainer(m, c) || m.pod.Container(c.Name).State.Terminated != nil
+		out.Running = out.Running || !ended
+		if slices.ContainsFunc(m.pod.Spec.Containers, func(k kubeobj.Container) bool { return k.Name == c.Name }) && w.instrumented && m.workload.Commands[c.Name] == nil {
+			w.record.Note("container %s of %s is not supervised: its CPU throttling is unknown, it was not stopped before its files were collected, "+
+				"and its log may have been rotated; give it a command, or name the entry point of its image in spec.entrypoints", c.Name, m.workload.Name)
+		}
+	}
+}
+
+// judgeContainer reports whether the container's program was stopped and has exited with 0.
+func (w *watcher) judgeContainer(m *member, c *results.Container) (stopped bool) {
+	var window []sidecar.Entry
+	worst, sum := 0, 0
+	for _, e := range m.entries {
+		if e.Container != c.Name {
+			continue
+		}
+		stopped = stopped || e.Stopped != nil && *e.Stopped == 0
+		if e.Time.Before(w.start) || e.Time.After(w.end) {
+			continue
+		}
+		if at := e.Time.Sub(cmp.Or(w.start, w.began)).Seconds(); e.OOMKills > 0 {
+			w.record.Find(manifest.Exit, "pod %s: container %s had an OOM kill at %.0f s; raise its memory limit of %s", m.name, c.Name, at, c.Limits["memory"])
+		} else if e.Exit != nil && (*e.Exit != 0 || !m.workload.Finishes) && c.Restarts == c.EarlyRestarts && w.record.Failure == "" && slices.Contains(w.current, m) {
+			w.record.Find(manifest.Exit, "pod %s: container %s exited with code %d at %.0f s", m.name, c.Name, *e.Exit, at)
+		}
+		if e.Throttled > 0 && !e.Time.Before(w.start.Add(w.Experiment.WarmUp)) {
+			for window, sum = append(window, e), sum+e.Throttled; e.Time.Sub(window[0].Time) >= throttledWindow; window = window[1:] {
+				sum -= window[0].Throttled
+			}
+			c.ThrottledPeriods, worst = c.ThrottledPeriods+e.Throttled, max(worst, sum)
+		}
+	}
+	if worst >= throttledPeriods {
+		w.record.Find(manifest.Throttling, "pod %s: container %s was throttled in %d periods of 100 ms; raise its CPU limit of %s", m.name, c.Name, c.ThrottledPeriods, c.Limits["cpu"])
+	}
+	return stopped
 }

@@ -1,14 +1,16 @@
-// Package runner runs an experiment in a cluster: it creates the objects of each missing run, waits for the pods,
-// collects their files, and deletes the objects.
+// Package runner runs an experiment in a cluster: it creates the objects of each missing run, applies the events of the
+// timeline, records the pods, judges the run, and deletes the objects.
 package runner
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
 	"maps"
+	"path/filepath"
 	"slices"
 	"strings"
 	"time"
@@ -17,8 +19,11 @@ import (
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/placement"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/quota"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 	"github.com/planetmesh/planetmesh/internal/version"
 )
 
@@ -28,63 +33,117 @@ const MaxWarnings = 10
 // Runner runs one experiment.
 type Runner struct {
 	Client     *kubectl.Client
-	Image      string // the cluster's planet-agent image
+	Agent      kubectl.Info
+	Streams    int // how many pods are recorded while they run; the others are recorded at the end
 	Experiment *manifest.Experiment
 	Directory  *results.Directory // Begin has been called
 	Original   *results.Archive   // the archive that is repeated, or nil
 	Unpinned   bool               // a replay takes the images by their names
 	Progress   io.Writer
+
+	relaxed bool // the user has been told that a replay relaxes the scheduling constraints
 }
 
 // cluster is what stays the same for all runs.
 type cluster struct {
 	versions results.Versions
 	nodes    map[string]results.Node
+	rtts     *placement.Cluster
 }
 
 // Run makes the runs that the directory lacks. It goes through all combinations before it repeats one, so that a drift
-// of the cluster's performance affects all alike. It stops at the first failure.
-func (r *Runner) Run(ctx context.Context) error {
+// of the cluster's performance affects all alike. It abandons a combination that exceeds the quota, has a failed run, or
+// has an invalid run after all retries, and returns the causes. err ends all runs.
+func (r *Runner) Run(ctx context.Context) (causes []error, err error) {
 	var missing []results.Record
-	combinations := r.Experiment.Combinations()
+	combinations, total := r.Experiment.Combinations(), 0
 	for repetition := 1; repetition <= r.Experiment.Runs; repetition++ {
 		for i, values := range combinations {
-			if !r.Directory.Has(i+1, repetition) {
+			if r.Original != nil && r.Original.Original(i+1, repetition).Combination == 0 {
+				continue // there is nothing to compare with
+			}
+			if total++; !r.Directory.Has(i+1, repetition) {
 				missing = append(missing, results.Record{Combination: i + 1, Repetition: repetition, Parameters: values})
 			}
 		}
 	}
-	total := r.Experiment.Runs * len(combinations)
 	if done := total - len(missing); done > 0 {
 		r.printf("%s has %d of %d runs", r.Directory.Path, done, total)
 	}
 	if len(missing) == 0 {
-		return nil
+		return nil, nil
 	}
 	c, err := r.describeCluster(ctx)
-	if err != nil {
-		return err
+	if err := cmp.Or(err, r.checkAgent()); err != nil {
+		return nil, err
+	}
+	abandoned := map[int]bool{}
+	for _, record := range missing {
+		if _, checked := abandoned[record.Combination]; !checked {
+			run, err := r.render(record)
+			if err == nil {
+				err = quota.Check(ctx, r.Client, run.PlanetList(), run.SupportList(), run.WorkloadList())
+			}
+			if abandoned[record.Combination] = err != nil; err != nil {
+				causes = append(causes, fmt.Errorf("%s: %w", strings.TrimSpace("run "+record.Parameters.String()), err))
+				r.printf("refused: %v", causes[len(causes)-1])
+			}
+		}
 	}
 	began := time.Now()
 	for i, record := range missing {
+		if abandoned[record.Combination] {
+			continue
+		}
 		title := strings.TrimSpace(fmt.Sprintf("run %d/%d %s", total-len(missing)+i+1, total, record.Parameters))
 		if i == 0 {
 			r.printf("%s", title)
 		} else {
 			r.printf("%s (about %s left)", title, (time.Since(began) / time.Duration(i) * time.Duration(len(missing)-i)).Round(time.Second))
 		}
-		err := r.runOne(ctx, c, record)
-		if err != nil {
-			err = fmt.Errorf("%s: %w", title, err)
+		err := r.runAndClean(ctx, c, record)
+		for retry := 1; retry <= r.Experiment.Retries && errors.Is(err, errInvalid); retry++ {
+			r.printf("%s, retry %d/%d", title, retry, r.Experiment.Retries)
+			err = r.runAndClean(ctx, c, record)
 		}
-		if ctx.Err() != nil {
-			err = cli.Hint(errors.New("interrupted"), "the same command resumes")
-			r.printf("deleting the run's objects; press Ctrl-C again to leave them")
-		}
-		if _, cleanErr := Clean(context.WithoutCancel(ctx), r.Client, r.Directory); err != nil || cleanErr != nil {
-			return errors.Join(err, cleanErr)
+		if errors.Is(err, errInvalid) || errors.As(err, new(failure)) {
+			causes, abandoned[record.Combination] = append(causes, fmt.Errorf("%s: %w", title, err)), true
+		} else if err != nil {
+			return causes, fmt.Errorf("%s: %w", title, err)
 		}
 	}
+	return causes, nil
+}
+
+var errInvalid = errors.New("the run is invalid")
+
+func (r *Runner) runAndClean(ctx context.Context, c cluster, record results.Record) error {
+	err := r.runOne(ctx, c, record)
+	if ctx.Err() != nil {
+		err = cli.Hint(errors.New("interrupted"), "the same command resumes")
+		r.printf("deleting the run's objects; press Ctrl-C again to leave them")
+	}
+	_, cleanErr := Clean(context.WithoutCancel(ctx), r.Client, r.Directory)
+	if cleanErr != nil && (errors.Is(err, errInvalid) || errors.As(err, new(failure))) { // no further run can be made
+		return cleanErr
+	}
+	return errors.Join(err, cleanErr)
+}
+
+func (r *Runner) instruments() bool {
+	return r.Experiment.Sidecar && r.Agent.Protocol == sidecar.Protocol
+}
+
+// checkAgent refuses an experiment that the cluster's planet-agent is too old for.
+func (r *Runner) checkAgent() error {
+	const upgrade = "as an administrator: kubectl planet install --image IMAGE, or kubeinit apply"
+	if r.Agent.Protocol == sidecar.Protocol {
+		return nil
+	}
+	if r.Experiment.Judged {
+		return cli.Hint(errors.New("the cluster's test bed is of another release than kubectl-planet, and cannot run "+manifest.APIVersion), upgrade)
+	}
+	r.printf("warning: the cluster's test bed is of another release, so nothing is streamed or scraped, and CPU throttling is unknown; upgrade it %s", upgrade)
 	return nil
 }
 
@@ -112,7 +171,7 @@ func (r *Runner) describeCluster(ctx context.Context) (c cluster, _ error) {
 	if err := r.Client.JSON(ctx, &v, "version", "--output=json"); err != nil {
 		return c, err
 	}
-	c.versions = results.Versions{Plugin: version.String(), Kubectl: v.ClientVersion.GitVersion, Kubernetes: v.ServerVersion.GitVersion, PlanetAgent: r.Image}
+	c.versions = results.Versions{Plugin: version.String(), Kubectl: v.ClientVersion.GitVersion, Kubernetes: v.ServerVersion.GitVersion, PlanetAgent: r.Agent.Image}
 	var nodes struct {
 		Items []struct {
 			Metadata kubeobj.Metadata
@@ -127,7 +186,9 @@ func (r *Runner) describeCluster(ctx context.Context) (c cluster, _ error) {
 		n.Status.NodeInfo.Labels = n.Metadata.Labels
 		c.nodes[n.Metadata.Name] = n.Status.NodeInfo
 	}
-	return c, nil
+	var err error
+	c.rtts, err = placement.Read(ctx, r.Client)
+	return c, err
 }
 
 // runOne makes a run, and leaves its objects in the cluster.
@@ -139,6 +200,9 @@ func (r *Runner) runOne(ctx context.Context, c cluster, record results.Record) e
 	if err := r.checkOtherPlanets(ctx, run); err != nil {
 		return err
 	}
+	if plan := run.Plan; len(plan.Events)+len(plan.Barriers) > 0 && r.instruments() && run.Pods() > r.Streams {
+		return cli.Hint(fmt.Errorf("events and barriers need a stream to each of the %d pods", run.Pods()), "raise --streams")
+	}
 	files, err := r.Directory.Start()
 	if err != nil {
 		return err
@@ -146,29 +210,49 @@ func (r *Runner) runOne(ctx context.Context, c cluster, record results.Record) e
 	if err := files.Create("manifests.json", bytes.NewReader(run.Lists())); err != nil {
 		return err
 	}
-	w := newWatcher(r, run)
-	failure := w.createAndWait(ctx)
-	if ctx.Err() != nil {
-		return context.Cause(ctx)
+	record.Versions, record.Accepted = c.versions, r.Experiment.Accept
+	if r.Experiment.Judged {
+		record.Seed = run.Plan.Seed
 	}
-	record.Started, record.Versions = w.began, c.versions
+	w := newWatcher(r, run, &record, files)
+	if w.placer, err = c.rtts.Plan(run.Planet, run.WorkloadList()); err != nil {
+		return err
+	}
+	defer w.background.Wait()
+	streams, cancel := context.WithCancel(ctx)
+	defer cancel()
+	failed := w.createAndWait(streams)
+	if failed != nil && !errors.As(failed, new(failure)) {
+		return failed
+	} else if failed != nil {
+		record.Failure, w.ended = failed.Error(), time.Since(w.began)
+	}
+	for _, warning := range w.placer.Warnings() {
+		record.Note("%s", warning)
+	}
+	record.Started = w.began
 	record.Metrics = map[string]float64{results.ReadySeconds: w.ready.Round(time.Millisecond).Seconds(), results.Seconds: w.ended.Round(time.Millisecond).Seconds()}
-	if err := r.collect(ctx, run, w.pods, files, &record, failure != nil); failure != nil && len(w.pods) > 0 {
-		return cli.Hint(failure, "logs and output files are in "+files.Path+"; the same command tries this run again")
-	} else if failure != nil || err != nil {
-		return errors.Join(failure, err)
+	if err := w.collect(ctx, cancel, failed != nil); err != nil {
+		return err
 	}
 	record.Nodes = maps.Clone(c.nodes)
 	maps.DeleteFunc(record.Nodes, func(name string, _ results.Node) bool {
 		return !slices.ContainsFunc(record.Pods, func(p results.Pod) bool { return p.Node == name })
 	})
-	if err := r.checkImages(record); err != nil {
+	if err := r.checkImages(record); err != nil && failed == nil {
 		return err
 	}
-	if err := r.Directory.Finish(&record); err != nil {
+	if err := r.Directory.Finish(&record, r.Experiment.Judged); err != nil {
 		return err
 	}
 	r.printResult(record)
+	where := "logs and output files are in " + filepath.Join(r.Directory.Path, record.Dir())
+	if failed != nil {
+		return cli.Hint(failed, where+"; the same command tries this run again")
+	} else if record.Attempt > 0 {
+		return cli.Faults(cli.Hint(fmt.Errorf("%w: %s", errInvalid, record.Warnings[0].Message),
+			where+"; the same command repeats this run, and spec.accept: ["+strings.ReplaceAll(record.Unmet(), " ", ", ")+"] lets such a run count"))
+	}
 	return nil
 }
 
@@ -191,14 +275,18 @@ func (r *Runner) checkOtherPlanets(ctx context.Context, run *manifest.Run) error
 }
 
 func (r *Runner) render(record results.Record) (*manifest.Run, error) {
-	run, err := r.Experiment.Render(manifest.Input{ID: r.Directory.State.ID, Image: r.Image, Namespace: r.Client.Namespace, Values: record.Parameters, Repetition: record.Repetition})
+	run, err := r.Experiment.Render(manifest.Input{ID: r.Directory.State.ID, Image: r.Agent.Image, Namespace: r.Client.Namespace, Values: record.Parameters, Repetition: record.Repetition})
+	if err == nil && r.instruments() {
+		run.Instrument()
+	}
 	if err != nil || r.Original == nil {
 		return run, err
 	}
 	if !r.Unpinned {
 		run.Pin(r.Original.Original(record.Combination, record.Repetition).Image)
 	}
-	if run.Relax() && len(r.Directory.Records) == 0 {
+	if run.Relax() && !r.relaxed {
+		r.relaxed = true
 		r.printf("  node selectors, affinities and spread constraints are only preferences in a replay")
 	}
 	return run, nil
@@ -230,7 +318,7 @@ func (r *Runner) printResult(record results.Record) {
 	if within, total := rtt.Count(record.Network); total > 0 {
 		parts = append(parts, fmt.Sprintf("pairs within tolerance %d/%d", within, total))
 	}
-	r.printf("  %s", strings.Join(parts, ", "))
+	r.printf("  %s: %s", record.Verdict, strings.Join(parts, ", "))
 	for _, w := range record.Warnings[:min(len(record.Warnings), MaxWarnings)] {
 		r.printf("  warning: %s", w.Message)
 	}

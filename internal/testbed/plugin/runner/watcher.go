@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"maps"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,60 +16,121 @@ import (
 	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/placement"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
-// watcher creates the objects of one run, and follows its pods to the end.
+// watcher creates the objects of one run, and follows and records its pods to the end.
 type watcher struct {
 	*Runner
-	run      *manifest.Run
-	selector string
+	run          *manifest.Run
+	record       *results.Record
+	files        *results.Files
+	placer       *placement.Placer
+	selector     string
+	instrumented bool
 
-	pods         []kubeobj.Pod // in the order of the file, and of their indexes
+	members      []*member // all pods that the run has had
+	current      []*member // those that exist, in the order of the file and of their indexes
+	updated      time.Time // when current last changed
 	began        time.Time
 	ready, ended time.Duration // since began; 0: not yet
 	peers        string        // the pods that have been told of each other
-	hasPlanet    bool
+	refused      time.Time     // when that last failed
 	reported     map[string]bool
+	logged       map[string]string // the last line of each object in cluster.log
+	writeErr     error
+
+	planet     planetState
+	timeline   *timeline.Timeline
+	ahead      time.Duration // of the nodes' clocks
+	start, end time.Time     // of the timeline, by the nodes' clocks
+	issued     []issued
+
+	background sync.WaitGroup
 }
 
-// snapshot is the state of the pods at one time.
-type snapshot struct {
-	pods []kubeobj.Pod
-	at   time.Time
+// snapshot is the state of watched objects at one time.
+type snapshot[T []kubeobj.Pod | planetapi.Planet] struct {
+	state T
+	at    time.Time
 }
 
-func newWatcher(r *Runner, run *manifest.Run) *watcher {
-	return &watcher{Runner: r, run: run, selector: manifest.IDLabel + "=" + r.Directory.State.ID, reported: map[string]bool{}}
+// failure is why a run did not reach its end. Other runs may still succeed.
+type failure struct{ error }
+
+func (f failure) Unwrap() error { return f.error }
+
+func newWatcher(r *Runner, run *manifest.Run, record *results.Record, files *results.Files) *watcher {
+	return &watcher{
+		Runner: r, run: run, record: record, files: files, selector: manifest.IDLabel + "=" + r.Directory.State.ID, instrumented: r.instruments(),
+		reported: map[string]bool{}, logged: map[string]string{}, planet: planetState{client: r.Client, run: run, record: record}, timeline: timeline.New(run.Plan),
+	}
 }
 
-// createAndWait returns when every pod has finished or is ready, and the experiment's duration has passed after that.
-func (w *watcher) createAndWait(ctx context.Context) error {
+// createAndWait returns when the pods have been ready, all that finish have done so, and the experiment's duration has
+// passed after that. The streams of the pods go on until streams ends.
+func (w *watcher) createAndWait(streams context.Context) error {
 	timedOut := errors.New("timeout")
-	ctx, cancel := context.WithTimeoutCause(ctx, w.Experiment.Timeout+w.Experiment.Duration, timedOut)
+	ctx, cancel := context.WithTimeoutCause(streams, w.Experiment.Timeout+w.Experiment.Duration, timedOut)
 	ctx, abort := context.WithCancelCause(ctx)
 	var watching sync.WaitGroup
 	defer watching.Wait()
 	defer cancel()
-	snapshots := make(chan snapshot, 1)
-	watching.Go(func() { abort(w.watch(ctx, snapshots)) })
+	// Only the latest state of the pods matters, but every state of the Planet does.
+	pods, planets := make(chan snapshot[[]kubeobj.Pod], 1), make(chan snapshot[planetapi.Planet], 64)
+	watching.Go(func() {
+		abort(w.watch(ctx, func() error {
+			return w.Client.WatchPods(ctx, w.selector, func(all []kubeobj.Pod) {
+				w.placer.Observe(slices.Values(all))
+				select {
+				case <-pods:
+				default:
+				}
+				pods <- snapshot[[]kubeobj.Pod]{all, time.Now()}
+			})
+		}))
+	})
+	watching.Go(func() {
+		if err := w.placer.Run(ctx); err != nil {
+			abort(err)
+		}
+	})
+	if w.run.Planet != nil {
+		watching.Go(func() {
+			abort(w.watch(ctx, func() error {
+				return w.Client.WatchPlanets(ctx, w.selector, func(p planetapi.Planet) {
+					select {
+					case planets <- snapshot[planetapi.Planet]{p, time.Now()}:
+					case <-ctx.Done():
+					}
+				})
+			}))
+		})
+	}
 
 	old, _ := w.Client.Warnings(ctx) // events only explain, so a user may lack the right to list them
 	for _, e := range old {
 		w.reported[e.Metadata.UID] = true
 	}
-	err := w.Client.Create(ctx, w.run.SupportList())
+	workloads, err := w.placer.Gate(w.run.WorkloadList())
+	if err == nil {
+		err = w.Client.Create(ctx, w.run.SupportList())
+	}
 	if err == nil && !w.Experiment.Sidecar {
-		err = w.createPlanet(ctx)
+		err = w.planet.create(ctx)
+	}
+	if w.began = time.Now(); err == nil {
+		err = w.Client.Create(ctx, workloads)
 	}
 	if err == nil {
-		w.began = time.Now()
-		err = w.Client.Create(ctx, w.run.WorkloadList())
-	}
-	if err == nil {
-		err = w.wait(ctx, snapshots)
+		err = w.wait(ctx, streams, pods, planets)
 	}
 	if errors.Is(err, timedOut) {
-		return cli.Hint(fmt.Errorf("not done after %v: %s", w.Experiment.Timeout, w.count()), "if the run needs longer, raise spec.timeout")
+		progress := strings.Join(append([]string{w.count().String()}, w.timeline.Waiting(w.states())...), "; ")
+		return failure{cli.Hint(fmt.Errorf("not done after %v: %s", w.Experiment.Timeout, progress), "if the run needs longer, raise spec.timeout")}
 	}
 	return err
 }
@@ -78,24 +138,18 @@ func (w *watcher) createAndWait(ctx context.Context) error {
 // maxRefusals is how many watches in a row, a second apart, may be refused before the credentials count as invalid.
 const maxRefusals = 30
 
-// watch keeps the latest state in snapshots until ctx ends or the credentials are invalid, and returns the cause.
-// It outlasts restarts of the API server.
-func (w *watcher) watch(ctx context.Context, snapshots chan snapshot) error {
+// watch repeats a watch until ctx ends or the credentials are invalid, and returns the cause. It outlasts restarts of
+// the API server.
+func (w *watcher) watch(ctx context.Context, once func() error) error {
 	for failed, refusals := false, 0; ctx.Err() == nil; {
-		err := w.Client.WatchPods(ctx, w.selector, func(pods map[string]kubeobj.Pod) {
-			select {
-			case <-snapshots:
-			default:
-			}
-			snapshots <- snapshot{slices.Collect(maps.Values(pods)), time.Now()}
-		})
+		err := once()
 		if refusals++; !errors.Is(err, kubeobj.ErrUnauthorized) {
 			refusals = 0
 		} else if refusals > maxRefusals {
 			return err
 		}
 		if err != nil && ctx.Err() == nil && !failed {
-			w.printf("  warning: timings may be too long, because the watch of the pods failed: %v", err)
+			w.printf("  warning: timings may be too long, because a watch failed: %v", err)
 			failed = true
 		}
 		select {
@@ -106,58 +160,69 @@ func (w *watcher) watch(ctx context.Context, snapshots chan snapshot) error {
 	return context.Cause(ctx)
 }
 
-func (w *watcher) wait(ctx context.Context, snapshots <-chan snapshot) error {
-	ticker := time.NewTicker(5 * time.Second)
-	defer ticker.Stop()
+func (w *watcher) wait(ctx, streams context.Context, pods <-chan snapshot[[]kubeobj.Pod], planets <-chan snapshot[planetapi.Planet]) error {
+	progress, step := time.Tick(5*time.Second), time.Tick(map[bool]time.Duration{true: 100 * time.Millisecond}[w.Experiment.Judged])
 	var end <-chan time.Time
 	var shown count
-	// At the end, a pod may be missing that is being replaced, or that a restarted watch has not listed yet.
-	for over := false; !over || w.count().ready < w.run.Pods(); {
+	for {
+		at := time.Time{}
 		select {
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		case <-end:
-			w.ended, over = w.ended+w.Experiment.Duration, true
-		case <-ticker.C:
+			w.ended += w.Experiment.Duration
+			return w.writeErr
+		case <-step:
+		case <-progress:
 			if c := w.count(); c != shown {
 				shown = c
 				w.printf("  %s", c)
 			} else if w.ready == 0 {
 				w.explain(ctx)
 			}
-		case s := <-snapshots:
-			if err := w.update(s); err != nil {
-				return err
-			}
-			if w.ended != 0 && end == nil {
-				end = time.After(w.Experiment.Duration)
-			}
+		case s := <-planets:
+			w.log("Planet", w.planet.observe(s.state, s.at.Add(w.ahead)))
+		case s := <-pods:
+			w.update(s.state)
+			at = s.at
 		}
-		w.publishPeers(ctx)
-		if w.allWaiting() {
-			if err := w.createPlanet(ctx); err != nil {
-				return err
-			}
+		c, took := w.count(), max(time.Nanosecond, cmp.Or(at, time.Now()).Sub(w.began))
+		if c.ready >= c.want {
+			w.ready = cmp.Or(w.ready, took)
+		}
+		if err := cmp.Or(w.writeErr, w.attend(ctx, streams), w.advance(ctx)); err != nil {
+			return err
+		}
+		// Without Jobs, the duration counts from the start of the timeline.
+		if w.ready != 0 && c.finished >= c.wantFinished && end == nil && (!w.Experiment.Judged || !w.start.IsZero()) {
+			w.ended, end = took, time.After(w.Experiment.Duration+max(0, w.start.Sub(w.now())))
 		}
 	}
-	return nil
 }
 
-// allWaiting reports whether every pod has started its first container and been told its peers. The Planet is created
-// only then, so that its timeline does not run while the kubelets are still setting up the pods.
-func (w *watcher) allWaiting() bool {
-	return w.peers != "" && !slices.ContainsFunc(w.pods, func(p kubeobj.Pod) bool {
-		s := p.Container(manifest.WaitContainer).State
+// attend does what the state of the pods calls for.
+func (w *watcher) attend(ctx, streams context.Context) error {
+	for i, m := range w.current {
+		if w.instrumented && m.streamed == nil && i < w.Streams && m.present.Load() {
+			m.order(func(c *sidecar.Control) { c.Held, c.Barriers = w.run.Plan.Holds(m.place), w.barriers() })
+			m.streamed = make(chan error, 1)
+			w.background.Go(func() { m.streamed <- m.stream(streams, w.Client) })
+		}
+		if err := w.failure(m.pod); err != nil {
+			return failure{fmt.Errorf("pod %s: %w", m.podName, err)}
+		}
+	}
+	w.publishPeers(ctx)
+	// The Planet is created only when every pod has started its first container and been told its peers, so that the
+	// timeline of an experiment of version v1alpha1 does not run while the kubelets are still setting up the pods.
+	starting := slices.ContainsFunc(w.current, func(m *member) bool {
+		s := m.pod.Container(manifest.WaitContainer).State
 		return s.Running == nil && s.Terminated == nil
 	})
-}
-
-func (w *watcher) createPlanet(ctx context.Context) error {
-	if w.hasPlanet || w.run.Planet == nil {
+	if w.peers == "" || starting {
 		return nil
 	}
-	w.hasPlanet = true
-	return w.Client.Create(ctx, w.run.PlanetList())
+	return w.planet.create(ctx)
 }
 
 func (w *watcher) workload(p kubeobj.Pod) int {
@@ -173,24 +238,63 @@ func indexOf(p kubeobj.Pod) int {
 	return i
 }
 
-func (w *watcher) update(s snapshot) error {
-	w.pods = slices.DeleteFunc(s.pods, func(p kubeobj.Pod) bool { return w.workload(p) < 0 })
-	slices.SortFunc(w.pods, func(a, b kubeobj.Pod) int {
-		return cmp.Or(w.workload(a)-w.workload(b), indexOf(a)-indexOf(b), cmp.Compare(a.Metadata.Name, b.Metadata.Name))
-	})
-	for _, p := range w.pods {
-		if err := w.failure(p); err != nil {
-			return fmt.Errorf("pod %s: %w", p.Metadata.Name, err)
-		}
-	}
-	c, took := w.count(), max(time.Nanosecond, s.at.Sub(w.began))
-	if c.ready >= c.want {
-		w.ready = cmp.Or(w.ready, took)
-	}
-	if c.ready >= c.want && c.finished >= c.wantFinished {
-		w.ended = cmp.Or(w.ended, took)
+func (w *watcher) member(uid string) *member {
+	if i := slices.IndexFunc(w.members, func(m *member) bool { return m.uid == uid }); i >= 0 {
+		return w.members[i]
 	}
 	return nil
+}
+
+// update takes the list of the pods that exist.
+func (w *watcher) update(pods []kubeobj.Pod) {
+	order := func(a, b kubeobj.Pod) int {
+		return cmp.Or(w.workload(a)-w.workload(b), indexOf(a)-indexOf(b), cmp.Compare(a.Metadata.Name, b.Metadata.Name))
+	}
+	pods = slices.DeleteFunc(pods, func(p kubeobj.Pod) bool { return w.workload(p) < 0 })
+	slices.SortFunc(pods, order)
+	w.current, w.updated = nil, time.Now()
+	exists := map[*member]bool{}
+	for _, p := range pods {
+		m := w.member(p.Metadata.UID)
+		if m == nil {
+			name := p.Metadata.Name
+			for n := 2; w.logged[name] != ""; n++ {
+				name = fmt.Sprint(p.Metadata.Name, "_", n)
+			}
+			files, err := w.files.Pod(name)
+			if w.writeErr = cmp.Or(w.writeErr, err); err != nil {
+				continue
+			}
+			m = newMember(p, name, w.run, w.run.Workloads[w.workload(p)], files)
+			w.members = append(w.members, m)
+		}
+		m.observe(p)
+		w.current, exists[m] = append(w.current, m), true
+		w.log(m.name, summarise(p))
+	}
+	for _, m := range w.members {
+		m.present.Store(exists[m] && m.pod.Container(manifest.SidecarContainer).State.Running != nil)
+	}
+	slices.SortStableFunc(w.members, func(a, b *member) int { return order(a.pod, b.pod) })
+}
+
+func summarise(p kubeobj.Pod) string {
+	text := fmt.Sprintf("%s on %s, ready %t", p.Status.Phase, cmp.Or(p.Spec.NodeName, "no node"), p.Ready())
+	for _, s := range p.Status.ContainerStatuses {
+		if t := cmp.Or(s.State.Terminated, s.LastState.Terminated); t != nil {
+			text += fmt.Sprintf(", container %s: %d restarts, last exit %s (%d)", s.Name, s.RestartCount, t.Reason, t.ExitCode)
+		}
+	}
+	return text
+}
+
+// log adds a new state of an object to the run's cluster.log.
+func (w *watcher) log(object, state string) {
+	if w.logged[object] != state {
+		w.logged[object] = state
+		line := fmt.Sprintln(w.now().UTC().Format("2006-01-02T15:04:05.000Z"), object+":", cli.Plain(state))
+		w.writeErr = cmp.Or(w.writeErr, w.files.Append("cluster.log", []byte(line)))
+	}
 }
 
 // failure returns why a pod will never be done.
@@ -213,7 +317,7 @@ func (w *watcher) failure(p kubeobj.Pod) error {
 	return nil
 }
 
-// count is the progress of a run. A pod that has finished counts as ready.
+// count is the progress of a run. A pod that has finished, or that waits for a start event, counts as ready.
 type count struct{ want, created, ready, wantFinished, finished int }
 
 func (c count) String() string {
@@ -225,24 +329,19 @@ func (c count) String() string {
 }
 
 func (w *watcher) count() count {
-	c := count{want: w.run.Pods(), created: len(w.pods)}
+	c := count{want: w.run.Pods(), created: len(w.current)}
 	for _, wl := range w.run.Workloads {
 		if wl.Finishes {
 			c.wantFinished += wl.Pods
 		}
 	}
-	for _, p := range w.pods {
-		finished := w.run.Workloads[w.workload(p)].Finishes && !slices.ContainsFunc(p.Spec.Containers, func(c kubeobj.Container) bool {
-			s := p.Container(c.Name)
-			if c.Name == manifest.SidecarContainer {
-				return s.State.Running == nil
-			}
-			return s.State.Terminated == nil || s.State.Terminated.ExitCode != 0
-		})
-		if finished {
+	for _, m := range w.current {
+		idle, forGood := w.timeline.Idle(m.place, w.now())
+		finished := m.finished()
+		if finished || forGood && m.workload.Finishes {
 			c.finished++
 		}
-		if finished || p.Ready() {
+		if finished || m.pod.Ready() || idle && m.present.Load() {
 			c.ready++
 		}
 	}
@@ -252,18 +351,20 @@ func (w *watcher) count() count {
 // publishPeers tells the pods each other's addresses, once all have one. planet-wait waits for that.
 func (w *watcher) publishPeers(ctx context.Context) {
 	var peers, published strings.Builder
-	for _, p := range w.pods {
+	for _, m := range w.current {
+		p := m.pod
 		if !p.Status.PodIP.IsValid() {
 			return
 		}
 		fmt.Fprintln(&peers, p.Metadata.Name, p.Status.PodIP)
 		fmt.Fprintln(&published, p.Metadata.UID, p.Status.PodIP) // a new pod may have the name and address of the old one
 	}
-	if !w.Experiment.Sidecar || len(w.pods) < w.run.Pods() || published.String() == w.peers {
+	if !w.Experiment.Sidecar || len(w.current) < w.run.Pods() || published.String() == w.peers || time.Since(w.refused) < time.Second {
 		return
 	}
 	if err := w.Client.Run(ctx, nil, io.Discard, "annotate", "pods", "--selector="+w.selector, "--overwrite", manifest.PeersAnnotation+"="+peers.String()); err != nil {
-		w.warnOnce(ctx, "annotate the pods: "+err.Error()) // the next change or tick tries again
+		w.warnOnce(ctx, "annotate the pods: "+err.Error())
+		w.refused = time.Now() // a later change or tick tries again
 		return
 	}
 	w.peers = published.String()
@@ -282,11 +383,8 @@ func (w *watcher) explain(ctx context.Context) {
 			w.warnOnce(ctx, e.InvolvedObject.Kind+"/"+e.InvolvedObject.Name+": "+e.Message)
 		}
 	}
-	if !w.hasPlanet {
-		return
-	}
-	if p, err := w.Client.Planet(ctx, w.run.Planet.Metadata.Name); err == nil && p.Status.State != planetapi.Active {
-		w.warnOnce(ctx, "the Planet is "+cmp.Or(string(p.Status.State), "without a status; is planet-controller running?")+" "+p.Status.Message)
+	if s := w.planet.status; w.planet.created && s.State != planetapi.Active {
+		w.warnOnce(ctx, "the Planet is "+cmp.Or(string(s.State), "without a status; is planet-controller running?")+" "+s.Message)
 	}
 }
 

@@ -1,0 +1,214 @@
+package manifest
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+	"github.com/planetmesh/planetmesh/internal/yamldoc"
+)
+
+// Limits of the keys that planKeys lists.
+const (
+	maxEvents  = 1000
+	maxScrapes = 16
+	maxNames   = 100 // barriers, entry points, and the metrics of a scrape
+)
+
+// planKeys are the keys of an Experiment's spec that may have parameters. Render reads them.
+var planKeys = []string{"seed", "barriers", "events", "scrape"}
+
+// Held is the start time of a Planet whose timeline waits for the workload.
+var Held = time.Date(2200, 1, 1, 0, 0, 0, 0, time.UTC)
+
+// ID returns the name by which events know a pod: WORKLOAD-INDEX, or the pod's name if it has no index.
+func (w Workload) ID(index int, pod string) string {
+	if index < 0 {
+		return pod
+	}
+	return fmt.Sprint(w.ShortName(), "-", index)
+}
+
+// ShortName is the name without the kind.
+func (w Workload) ShortName() string { return w.at("metadata").text("name") }
+
+// Site returns the site of a pod, or "" if it has none or the controller chooses it.
+func (r *Run) Site(w Workload, index int) string {
+	switch location := w.pod.at("metadata", "labels")[planetapi.LocationLabel]; {
+	case !r.selects(w):
+	case location != nil:
+		return fmt.Sprint(location)
+	case index >= 0:
+		return r.Network.Sites()[index%len(r.Network.Sites())]
+	}
+	return ""
+}
+
+// names reports whether an event can concern a pod of a workload.
+func (r *Run) names(e timeline.Event, w Workload) bool {
+	for i := range w.Pods {
+		index := map[bool]int{false: -1, true: i}[w.indexed]
+		p := timeline.Pod{ID: w.ID(index, w.ShortName()), Workload: w.ShortName(), Site: r.Site(w, index)}
+		if p.Site == "" && r.selects(w) {
+			p.Site = e.Site
+		}
+		if e.Names(p) {
+			return true
+		}
+	}
+	return false
+}
+
+// readPlan reads the planKeys, with the values of the parameters, and checks them against the workloads.
+func (e *Experiment) readPlan(run *Run, x *expander, repetition int) error {
+	r, plan := &yamldoc.Reader{Report: yamldoc.Report{File: e.file}}, &run.Plan
+	x.file, plan.Seed, plan.Barriers = e.file, repetition, map[string]int{}
+	read := map[string]yamldoc.Read{
+		"seed": yamldoc.Number(r, &plan.Seed, 1, 1<<31-1),
+		"barriers": named(r, "lines such as \"loaded: 3\"", IsIdentifier, func(name string, n *yaml.Node, field string) {
+			var pods int
+			if yamldoc.Number(r, &pods, 1, run.Pods())(n, field); name == sidecar.StartBarrier {
+				r.Fault(field, "the start of the timeline releases this barrier", "another name")
+			}
+			plan.Barriers[name] = pods
+		}),
+		"events": func(n *yaml.Node, field string) {
+			r.List(n, field, "a list of events", maxEvents, func(n *yaml.Node, field string) {
+				if event := readEvent(r, n, field); !r.Broken(field) {
+					e.checkEvent(r, run, event, field)
+					plan.Events = append(plan.Events, event)
+				}
+			})
+		},
+		"scrape": func(n *yaml.Node, field string) {
+			r.List(n, field, "a list of endpoints", maxScrapes, func(n *yaml.Node, field string) { readScrape(r, run, n, field) })
+		},
+	}
+	for _, key := range planKeys {
+		if e.plan[key] == nil {
+			continue
+		}
+		n, err := x.replaced(e.plan[key])
+		if err != nil {
+			return err
+		}
+		r.Place("spec."+key, n.Line)
+		if read[key](n, "spec."+key); !e.Sidecar && (key == "barriers" || key == "scrape") {
+			r.Fault("spec."+key, "this key needs the sidecar", "spec.sidecar: true")
+		}
+	}
+	if run.Planet != nil && e.Judged {
+		run.Planet.Spec.StartTime, run.Planet.Spec.Seed = Held, cmp.Or(run.Planet.Spec.Seed, int64(plan.Seed))
+	}
+	return r.Err()
+}
+
+// named reads a mapping whose keys the user chooses.
+func named(r *yamldoc.Reader, want string, valid func(string) bool, read func(name string, n *yaml.Node, field string)) yamldoc.Read {
+	return func(n *yaml.Node, field string) {
+		if n.Kind != yaml.MappingNode || len(n.Content) > 2*maxNames {
+			r.Fault(field, yamldoc.Describe(n), fmt.Sprintf("at most %d %s", maxNames, want))
+			return
+		}
+		for i, seen := 0, map[string]bool{}; i+1 < len(n.Content); i += 2 {
+			name := n.Content[i].Value
+			path := yamldoc.Join(field, yamldoc.Short(name))
+			if r.Place(path, n.Content[i].Line); !valid(name) || seen[name] {
+				r.Fault(path, "invalid or repeated name", want)
+				continue
+			}
+			seen[name] = true
+			read(name, n.Content[i+1], path)
+		}
+	}
+}
+
+func readEvent(r *yamldoc.Reader, n *yaml.Node, field string) (e timeline.Event) {
+	r.Mapping(n, field, "an event, such as {at: 30s, action: kill, pods: server}",
+		yamldoc.Required("action", "kill, restart, pause, start or partition", yamldoc.Word(r, &e.Action, sidecar.Kill, sidecar.Restart, sidecar.Pause, sidecar.Start, timeline.Partition)),
+		yamldoc.Optional("for", duration(r, &e.For, time.Millisecond)),
+		yamldoc.Optional("after", r.Matched(&e.After, "a barrier", IsIdentifier)),
+		yamldoc.Optional("when", r.Matched(&e.When, "a metric", IsIdentifier)),
+		yamldoc.Optional("at", duration(r, &e.At, 0)),
+		yamldoc.Optional("every", duration(r, &e.Every, 100*time.Millisecond)),
+		yamldoc.Optional("until", duration(r, &e.Until, time.Second)),
+		yamldoc.Optional("pods", r.Matched(&e.Pods, "the name of a workload, or WORKLOAD-INDEX", planetapi.IsLabelValue)),
+		yamldoc.Optional("site", r.Matched(&e.Site, "a site", planetapi.IsLabelValue)),
+		yamldoc.Optional("metric", r.Matched(&e.Metric, "a metric", IsIdentifier)),
+		yamldoc.Optional("count", yamldoc.Number(r, &e.Count, 1, planetapi.MaxPods)),
+	)
+	if e.After == sidecar.StartBarrier {
+		e.After = ""
+	}
+	if e.Every > 0 {
+		e.Count = max(1, e.Count)
+	}
+	return e
+}
+
+func (e *Experiment) checkEvent(r *yamldoc.Reader, run *Run, event timeline.Event, field string) {
+	named := slices.DeleteFunc(slices.Clone(run.Workloads), func(w Workload) bool { return !run.names(event, w) })
+	switch {
+	case event.Pods == "" && event.Site == "" && event.Metric == "":
+		r.Fault(field, "the event names no pods", "pods, site or metric")
+	case len(named) == 0:
+		r.Fault(field, "the event concerns no pod of the experiment", "the name of a workload or WORKLOAD-INDEX in pods, and a site that has pods in site")
+	case event.After != "" && (event.When != "" || run.Plan.Barriers[event.After] == 0):
+		r.Fault(field+".after", "no such barrier, or a second trigger", "a name in spec.barriers, and no key when")
+	case event.Until > 0 && (event.Every == 0 || event.Until <= event.At):
+		r.Fault(field+".until", "no repetition ends there", "the key every, and a later time than at")
+	case event.For > 0 && (event.Action == sidecar.Start || event.Action == sidecar.Restart):
+		r.Fault(field+".for", "this action has no duration", "kill, pause or partition")
+	case event.Metric != "" && event.Action == sidecar.Start:
+		r.Fault(field+".metric", "a pod that is down has no samples", "pods or site")
+	case event.Action == timeline.Partition && run.Planet == nil:
+		r.Fault(field, "the experiment has no Planet", "a Planet, or spec.planetFile")
+	case !e.Sidecar && (event.Action != timeline.Partition || event.Metric != "" || event.When != ""):
+		r.Fault(field, "this event needs the sidecar", "spec.sidecar: true")
+	case event.Action != timeline.Partition:
+		for _, w := range named {
+			for _, c := range w.pod.at("spec").list("containers") {
+				if name := c.text("name"); name != SidecarContainer && w.Commands[name] == nil {
+					r.Fault(field, fmt.Sprintf("container %s of %s is not supervised", name, w.Name), "its command, or the entry point of its image in spec.entrypoints")
+				}
+				if c["livenessProbe"] != nil || c["startupProbe"] != nil {
+					delete(c, "livenessProbe")
+					delete(c, "startupProbe")
+					run.warn("%s: %s has no liveness and startup probes, because the kubelet would undo the events", w.source, w.Name)
+				}
+			}
+		}
+	}
+}
+
+func readScrape(r *yamldoc.Reader, run *Run, n *yaml.Node, field string) {
+	pods, s := "", sidecar.Scrape{Path: "/metrics", Interval: time.Second, Metrics: map[string]string{}}
+	const want = `lines such as "leader: etcd_server_is_leader"`
+	r.Mapping(n, field, "an endpoint, such as {pods: etcd, port: 2379, metrics: {leader: etcd_server_is_leader}}",
+		yamldoc.Required("pods", "the name of a workload", r.Matched(&pods, "the name of a workload", planetapi.IsLabelValue)),
+		yamldoc.Required("port", "a TCP port", yamldoc.Number(r, &s.Port, 1, 65535)),
+		yamldoc.Optional("path", r.Matched(&s.Path, "a path, such as /metrics", func(path string) bool { return strings.HasPrefix(path, "/") })),
+		yamldoc.Optional("interval", duration(r, &s.Interval, 100*time.Millisecond)),
+		yamldoc.Required("metrics", want, named(r, want, IsIdentifier, func(name string, n *yaml.Node, field string) {
+			var selector string
+			r.Matched(&selector, `NAME or NAME{LABEL="VALUE"}`, func(text string) bool {
+				_, err := sidecar.ParseSelector(text)
+				return err == nil
+			})(n, field)
+			s.Metrics[name] = selector
+		})),
+	)
+	i := slices.IndexFunc(run.Workloads, func(w Workload) bool { return w.ShortName() == pods })
+	if i >= 0 {
+		run.Workloads[i].Scrapes = append(run.Workloads[i].Scrapes, s)
+	} else if !r.Broken(field) {
+		r.Fault(field+".pods", "no workload "+pods, "the name of a Job, Pod, StatefulSet or Deployment of the experiment")
+	}
+}

@@ -1,0 +1,173 @@
+package runner
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+// maxLateness is how long after its time an event may take place.
+const maxLateness = time.Second
+
+// issued is a step for one subject that has been handed to the cluster, and the means to learn when it took place.
+type issued struct {
+	timeline.Step
+	took func() (at time.Time, ok bool)
+}
+
+// now returns the time on the nodes, whose clocks are synchronised with each other but maybe not with ours. The median
+// of the pods' clocks decides, and is fixed when the timeline starts.
+func (w *watcher) now() time.Time { return time.Now().Add(w.ahead) }
+
+func (w *watcher) readClocks() {
+	var all []time.Duration
+	for _, m := range w.current {
+		m.mu.Lock()
+		if m.heard {
+			all = append(all, m.ahead)
+		}
+		m.mu.Unlock()
+	}
+	if slices.Sort(all); len(all) > 0 {
+		w.ahead = all[len(all)/2]
+	}
+}
+
+// connected reports whether all streams that have been started have delivered a frame.
+func (w *watcher) connected() bool {
+	return !slices.ContainsFunc(w.current, func(m *member) bool {
+		m.mu.Lock()
+		defer m.mu.Unlock()
+		return m.streamed != nil && !m.heard
+	})
+}
+
+func (w *watcher) states() (pods []timeline.Pod) {
+	for _, m := range w.current {
+		pods = append(pods, m.state())
+	}
+	return pods
+}
+
+// advance starts the timeline once the workload is ready, and hands the steps that are due to the cluster.
+func (w *watcher) advance(ctx context.Context) error {
+	if !w.Experiment.Judged {
+		return nil
+	}
+	if w.start.IsZero() {
+		w.readClocks()
+	}
+	if w.start.IsZero() && w.ready != 0 && w.connected() && (w.run.Planet == nil || !w.planet.status.StartTime.IsZero()) {
+		w.start = w.now().Add(timeline.Lead).Truncate(time.Millisecond)
+		w.timeline.Begin(w.start)
+		for _, m := range w.current {
+			m.earlyRestarts = restarts(m.pod)
+		}
+		if err := w.planet.begin(ctx, w.start); err != nil {
+			return err
+		}
+		w.printf("  the workload is ready, and the timeline starts")
+	}
+	// A list of pods is incomplete for a moment when the watch begins again, and would change the choice.
+	if len(w.current) >= w.run.Pods() || time.Since(w.updated) > time.Second/2 {
+		for _, s := range w.timeline.Advance(w.now(), w.states()) {
+			w.issue(ctx, s)
+		}
+	}
+	barriers := w.barriers()
+	for _, m := range w.current {
+		m.order(func(c *sidecar.Control) { c.Barriers = barriers })
+	}
+	return nil
+}
+
+func (w *watcher) barriers() map[string]time.Time {
+	if !w.Experiment.Judged {
+		return nil
+	}
+	return w.timeline.Barriers()
+}
+
+func (w *watcher) issue(ctx context.Context, s timeline.Step) {
+	if len(s.Subjects) > 0 && !w.start.IsZero() {
+		w.printf("  %.1f s: %s %s", s.At.Sub(w.start).Seconds(), s.Action, strings.Join(s.Subjects, " "))
+	}
+	switch {
+	case len(s.Subjects) == 0:
+		w.record.Find(manifest.Event, "%s (%s) did not take place at %.1f s: too few pods fit it", s.Source, s.Action, s.At.Sub(w.start).Seconds())
+	case s.Action == timeline.Barrier:
+		w.issued = append(w.issued, issued{s, func() (time.Time, bool) { return s.At, true }})
+	case s.Action == timeline.Partition:
+		p := planetapi.Partition{At: s.At.Sub(w.start).Round(time.Millisecond).String(), Sites: s.Subjects}
+		if s.For > 0 {
+			p.For = s.For.String()
+		}
+		if generation, err := w.planet.partition(ctx, p); err != nil {
+			w.record.Find(manifest.Event, "%s (partition) did not take place: %v", s.Source, err)
+		} else {
+			w.issued = append(w.issued, issued{s, func() (time.Time, bool) { return w.planet.appliedAt(generation) }})
+		}
+	default:
+		for _, m := range w.current {
+			if slices.Contains(s.Subjects, m.place.ID) {
+				one, number := s, 0
+				m.order(func(c *sidecar.Control) {
+					c.Orders = append(c.Orders, sidecar.Order{At: s.At, Action: s.Action})
+					number = len(c.Orders)
+				})
+				one.Subjects = []string{m.place.ID}
+				w.issued = append(w.issued, issued{one, func() (time.Time, bool) { return m.carriedOut(number) }})
+			}
+		}
+	}
+}
+
+// carriedOut returns when the pod began an order, by its journal.
+func (m *member) carriedOut(order int) (at time.Time, ok bool) {
+	for _, e := range m.entries {
+		if e.Order == order {
+			return e.Time, true
+		}
+	}
+	return at, false
+}
+
+// judgeEvents records the events that took place, and names all others. The streams have ended.
+func (w *watcher) judgeEvents() {
+	if !w.Experiment.Judged {
+		return
+	}
+	for _, message := range append(w.timeline.Waiting(w.states()), w.timeline.Missed()...) {
+		w.record.Find(manifest.Event, "%s", message)
+	}
+	for _, s := range w.issued {
+		at, ok := s.took()
+		subject := strings.Join(s.Subjects, " ")
+		name := fmt.Sprintf("%s (%s %s at %.1f s)", s.Source, s.Action, subject, s.At.Sub(w.start).Seconds())
+		switch {
+		case s.Action == timeline.Barrier:
+		case s.At.After(w.end) || !ok && s.At.Add(maxLateness).After(w.end):
+			if !s.Optional {
+				w.record.Find(manifest.Event, "%s did not take place: the run ended before it; raise spec.duration, or let the Jobs run longer", name)
+			}
+			continue
+		case !ok:
+			w.record.Find(manifest.Event, "%s was not seen to take place", name)
+			continue
+		case at.Sub(s.At) > maxLateness:
+			w.record.Find(manifest.Event, "%s was %.1f s late", name, at.Sub(s.At).Seconds())
+		}
+		if s.Action != timeline.Partition { // the Planet's own events have the partitions
+			w.record.Events = append(w.record.Events, planetapi.Event{AtSeconds: at.Sub(w.start).Round(time.Millisecond).Seconds(), ForSeconds: s.For.Seconds(), Kind: string(s.Action), Subject: subject})
+		}
+	}
+	slices.SortStableFunc(w.record.Events, func(a, b planetapi.Event) int { return cmp.Compare(a.AtSeconds, b.AtSeconds) })
+}

@@ -1,0 +1,137 @@
+package runner
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
+)
+
+// The agents of a run may release so many packets late, or a tenth of all if that is more.
+const (
+	allowedLate = 100
+	lateShare   = 10
+)
+
+// planetState changes the Planet of a run, and follows its status. Without a Planet it does nothing.
+type planetState struct {
+	client *kubectl.Client
+	run    *manifest.Run
+	record *results.Record
+
+	created    bool
+	generation int64 // that our own changes have given it
+	status     planetapi.Status
+	applied    []time.Time                   // when each generation was first seen in effect on all nodes
+	counted    map[string]planetapi.Counters // the last counters of each node
+	total      planetapi.Counters            // on the timeline
+	degraded   bool
+}
+
+func (p *planetState) create(ctx context.Context) error {
+	if p.created || p.run.Planet == nil {
+		return nil
+	}
+	p.created, p.generation, p.counted = true, 1, map[string]planetapi.Counters{}
+	return p.client.Create(ctx, p.run.PlanetList())
+}
+
+func (p *planetState) begin(ctx context.Context, start time.Time) error {
+	if !p.created {
+		return nil
+	}
+	spec := p.run.Planet.Spec
+	spec.StartTime = start.UTC()
+	return p.change(ctx, spec)
+}
+
+// partition adds a partition, and returns the generation that has it.
+func (p *planetState) partition(ctx context.Context, added planetapi.Partition) (generation int64, err error) {
+	spec := p.run.Planet.Spec
+	spec.Partitions = append(slices.Clip(spec.Partitions), added)
+	err = p.change(ctx, spec)
+	return p.generation, err
+}
+
+func (p *planetState) change(ctx context.Context, spec planetapi.Spec) error {
+	network, _, err := spec.Compile()
+	if err != nil {
+		return err
+	}
+	patch, _ := json.Marshal(map[string]planetapi.Spec{"spec": {StartTime: spec.StartTime, Partitions: spec.Partitions}}) // only text
+	if err := p.client.Run(ctx, nil, io.Discard, "patch", planetapi.Resource+"."+planetapi.Group, p.run.Planet.Metadata.Name, "--type=merge", "--patch="+string(patch)); err != nil {
+		return err
+	}
+	p.generation, p.run.Planet.Spec, p.run.Network = p.generation+1, spec, network
+	return nil
+}
+
+func (p *planetState) appliedAt(generation int64) (at time.Time, ok bool) {
+	if int(generation) > len(p.applied) {
+		return at, false
+	}
+	return p.applied[generation-1], true
+}
+
+// observe judges a state of the Planet, and describes it. Faults count once the timeline has started.
+func (p *planetState) observe(planet planetapi.Planet, now time.Time) string {
+	s, counts := planet.Status, false
+	if planet.Metadata.Generation > p.generation {
+		p.record.Find(manifest.Planet, "the Planet was changed during the run, so the pods did not have the timeline of the experiment; use spec.events")
+	}
+	started := !s.StartTime.IsZero() && now.After(s.StartTime)
+	for _, n := range s.Nodes {
+		last := p.counted[n.Name]
+		if p.counted[n.Name], counts = n.Counters, counts || n.Counters != (planetapi.Counters{}); started {
+			p.total.Packets += max(0, n.Packets-last.Packets)
+			p.total.Late += max(0, n.Late-last.Late)
+			p.total.Dropped += max(0, n.Dropped-last.Dropped)
+		}
+	}
+	// The counters judge an overload over the whole run, unless the agents are too old to have them.
+	other := func(n planetapi.Node) bool {
+		return n.Problem != "" && !strings.Contains(n.Problem, planetapi.Overload)
+	}
+	if s.State == planetapi.Degraded && counts && strings.Contains(s.Message, planetapi.Overload) && !slices.ContainsFunc(s.Nodes, other) {
+		s.State = planetapi.Active
+	}
+	if s.State == planetapi.Degraded && started && !p.degraded {
+		p.degraded = true
+		p.record.Find(manifest.Planet, "the Planet was not in effect at %.0f s: %s", now.Sub(s.StartTime).Seconds(), s.Message)
+	}
+	for s.State == planetapi.Active && int64(len(p.applied)) < min(s.ObservedGeneration, p.generation) {
+		p.applied = append(p.applied, now)
+	}
+	p.status = s
+	return strings.TrimSpace(fmt.Sprintf("%s, generation %d, packets %d, late %d, dropped %d %s", s.State, s.ObservedGeneration, p.total.Packets, p.total.Late, p.total.Dropped, s.Message))
+}
+
+// judge completes the record at the end of the run, which is a time of the timeline.
+func (p *planetState) judge(end time.Duration, judged bool) {
+	r, status := p.record, p.status
+	status.Pods, status.Services = nil, nil
+	r.Planet, r.Agents, r.Events = &status, p.total, p.run.Network.Events(end)
+	if c := p.total; c.Dropped > 0 {
+		r.Find(manifest.Loss, "the agents dropped %d packets that they could not hold; set a rate, or use fewer pods on a node", c.Dropped)
+	}
+	if c := p.total; c.Late > max(allowedLate, c.Packets/lateShare) {
+		r.Find(manifest.Delay, "the agents released %d of %d packets late; give the nodes less load", c.Late, c.Packets)
+	}
+	for i, partition := range p.run.Planet.Spec.Partitions[:p.run.Partitions] {
+		at, _ := time.ParseDuration(partition.At) // Compile has checked it
+		if at >= end {
+			r.Find(manifest.Event, "the Planet's partitions[%d] at %v did not take place: the run ended before it; raise spec.duration", i, at)
+		} else if ready := r.Started.Add(time.Duration(r.Metrics[results.ReadySeconds] * float64(time.Second))).Sub(status.StartTime); !judged && at > 0 && at < ready {
+			r.Find(manifest.Event, "the Planet's partitions[%d] began at %v, and the pods were ready only at %v; with apiVersion %s, the timeline waits for them",
+				i, at, ready.Round(time.Second), manifest.APIVersion)
+		}
+	}
+}

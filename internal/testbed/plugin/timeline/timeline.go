@@ -1,0 +1,275 @@
+// Package timeline decides which events of an experiment happen when, and to which pods. It has no clock and no
+// cluster, so the same plan, seed and triggers give the same steps.
+package timeline
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+// The actions that concern no process.
+const (
+	Partition sidecar.Action = "partition"
+	Barrier   sidecar.Action = "barrier" // only in a Step
+)
+
+// Lead is how long before its time a step is handed to the cluster, so that pods and agents apply it together.
+const Lead = 2 * time.Second
+
+// Plan is the timeline of an experiment file.
+type Plan struct {
+	Seed     int
+	Barriers map[string]int // how many pods must wait at each
+	Events   []Event
+}
+
+// Event is an entry of spec.events.
+type Event struct {
+	Action sidecar.Action
+	For    time.Duration // 0: to the end
+
+	After string        // a barrier
+	When  string        // a metric, of which a pod writes a sample other than 0
+	At    time.Duration // after the start, or after that trigger
+	Every time.Duration // the mean time between repetitions, which are a Poisson process
+	Until time.Duration // the end of the repetitions; 0: the end of the run
+
+	Pods   string // a workload, or the ID of a pod
+	Site   string
+	Metric string // whose last sample is not 0
+	Count  int    // how many of these pods are chosen at random; 0: all
+}
+
+// Pod is the state of a pod.
+type Pod struct {
+	ID, Workload, Site string
+	Finished           bool
+	Barriers           map[string]bool   // at which it has arrived
+	Metrics            map[string]Signal // of its samples
+}
+
+// Signal sums up the samples of a metric.
+type Signal struct{ Last, Ever bool } // the last sample, or any sample, was other than 0
+
+// Names reports whether the event can concern a pod, whatever its samples are.
+func (e Event) Names(p Pod) bool {
+	return (e.Pods == "" || e.Pods == p.ID || e.Pods == p.Workload) && (e.Site == "" || e.Site == p.Site)
+}
+
+// Holds reports whether a pod begins down: the first event for its processes is a start.
+func (p Plan) Holds(pod Pod) bool {
+	i := slices.IndexFunc(p.Events, func(e Event) bool { return e.Action != Partition && e.Names(pod) })
+	return i >= 0 && p.Events[i].Action == sidecar.Start
+}
+
+// Step is one action at one time.
+type Step struct {
+	At       time.Time
+	Action   sidecar.Action
+	Subjects []string // the IDs of pods, the sites of a partition, or the name of a barrier; none if no pod fits
+	For      time.Duration
+	Source   string // such as spec.events[2]
+	Optional bool   // the run may end before it
+
+	event int
+}
+
+// Timeline is the progress of a plan in one run.
+type Timeline struct {
+	plan     Plan
+	start    time.Time
+	released map[string]time.Time // barriers
+	origin   map[int]time.Time    // of the events that have been triggered
+	random   []*rand.Rand         // for each event
+	queue    []Step               // by time; only the end of a kill or pause has its subjects already
+	last     map[string]Step      // for each pod
+}
+
+// New returns a timeline that has not started.
+func New(plan Plan) *Timeline {
+	t := &Timeline{plan: plan, released: map[string]time.Time{}, origin: map[int]time.Time{}, last: map[string]Step{}}
+	for i := range plan.Events {
+		t.random = append(t.random, rand.New(rand.NewPCG(uint64(plan.Seed), uint64(i))))
+	}
+	for name := range plan.Barriers {
+		t.released[name] = time.Time{}
+	}
+	t.released[sidecar.StartBarrier] = time.Time{}
+	return t
+}
+
+// Begin sets time 0.
+func (t *Timeline) Begin(start time.Time) { t.start, t.released[sidecar.StartBarrier] = start, start }
+
+// Barriers returns the time of release of each barrier, which is zero until it is known.
+func (t *Timeline) Barriers() map[string]time.Time { return maps.Clone(t.released) }
+
+// Advance returns the steps that are due within Lead. The pods must have the same order in every run.
+func (t *Timeline) Advance(now time.Time, pods []Pod) (steps []Step) {
+	for _, name := range slices.Sorted(maps.Keys(t.plan.Barriers)) {
+		if t.released[name].IsZero() && waiting(name, pods) >= t.plan.Barriers[name] {
+			t.released[name] = now.Add(Lead / 2)
+			steps = append(steps, Step{At: t.released[name], Action: Barrier, Subjects: []string{name}})
+		}
+	}
+	for i, e := range t.plan.Events {
+		origin := t.released[cmp.Or(e.After, sidecar.StartBarrier)]
+		if _, triggered := t.origin[i]; triggered || origin.IsZero() || t.start.IsZero() ||
+			e.When != "" && !slices.ContainsFunc(pods, func(p Pod) bool { return p.Metrics[e.When].Ever }) {
+			continue
+		}
+		if e.When != "" {
+			origin = now
+		}
+		if e.Action == Partition && (e.When != "" || e.After != "") {
+			origin = later(origin, now.Add(Lead-e.At))
+		}
+		t.origin[i] = later(origin, t.start)
+		t.schedule(i, t.origin[i].Add(e.At))
+	}
+	for len(t.queue) > 0 && !t.queue[0].At.After(now.Add(Lead)) {
+		s := t.queue[0]
+		t.queue = t.queue[1:]
+		if s.Subjects == nil {
+			s.Subjects = t.choose(s, pods)
+			if t.plan.Events[s.event].Every > 0 {
+				t.schedule(s.event, s.At)
+			}
+		}
+		t.apply(s)
+		steps = append(steps, s)
+	}
+	return steps
+}
+
+func later(a, b time.Time) time.Time { return slices.MaxFunc([]time.Time{a, b}, time.Time.Compare) }
+
+func waiting(barrier string, pods []Pod) (n int) {
+	for _, p := range pods {
+		if p.Barriers[barrier] {
+			n++
+		}
+	}
+	return n
+}
+
+// schedule queues an event at a time, or its next repetition after that time.
+func (t *Timeline) schedule(i int, at time.Time) {
+	e := t.plan.Events[i]
+	at = at.Add(time.Duration(t.random[i].ExpFloat64() * float64(e.Every)).Round(time.Millisecond))
+	if e.Until == 0 || at.Before(t.origin[i].Add(e.Until)) {
+		t.enqueue(Step{At: at, Action: e.Action, For: e.For, Source: fmt.Sprintf("spec.events[%d]", i), Optional: e.Every > 0 && e.Until == 0, event: i})
+	}
+}
+
+func (t *Timeline) enqueue(s Step) {
+	t.queue = append(t.queue, s)
+	slices.SortStableFunc(t.queue, func(a, b Step) int { return a.At.Compare(b.At) })
+}
+
+// state returns Start for a pod that runs, Kill for a pod that is down, and Pause.
+func (t *Timeline) state(p Pod) sidecar.Action {
+	switch last, ok := t.last[p.ID]; {
+	case !ok && t.plan.Holds(p):
+		return sidecar.Kill
+	case !ok || last.Action == sidecar.Restart:
+		return sidecar.Start
+	default:
+		return last.Action
+	}
+}
+
+// choose returns the subjects of a step.
+func (t *Timeline) choose(s Step, pods []Pod) (subjects []string) {
+	e := t.plan.Events[s.event]
+	for _, p := range pods {
+		runs := t.state(p) == sidecar.Start
+		switch {
+		case !e.Names(p) || e.Metric != "" && !(runs && p.Metrics[e.Metric].Last):
+		case e.Action == Partition:
+			if p.Site != "" && !slices.Contains(subjects, p.Site) {
+				subjects = append(subjects, p.Site)
+			}
+		case !p.Finished && runs != (e.Action == sidecar.Start):
+			subjects = append(subjects, p.ID)
+		}
+	}
+	if e.Count > 0 && e.Count < len(subjects) {
+		t.random[s.event].Shuffle(len(subjects), func(i, j int) { subjects[i], subjects[j] = subjects[j], subjects[i] })
+		subjects = subjects[:e.Count]
+	}
+	if len(subjects) < e.Count {
+		return nil
+	}
+	return subjects
+}
+
+// apply notes the new state of the step's pods, and queues the end of that state.
+func (t *Timeline) apply(s Step) {
+	if s.Action == Partition {
+		return
+	}
+	for _, id := range s.Subjects {
+		t.last[id] = s
+		t.queue = slices.DeleteFunc(t.queue, func(end Step) bool { return slices.Contains(end.Subjects, id) })
+		if s.For > 0 {
+			t.enqueue(Step{At: s.At.Add(s.For), Action: sidecar.Start, Subjects: []string{id}, Source: s.Source, Optional: true})
+		}
+	}
+}
+
+// Idle reports whether a pod is down or paused at a time, and whether it will stay so.
+func (t *Timeline) Idle(p Pod, now time.Time) (idle, forGood bool) {
+	if t.state(p) == sidecar.Start || now.Before(t.last[p.ID].At.Add(Lead/2)) {
+		return false, false
+	}
+	forGood = t.last[p.ID].For == 0
+	for i, e := range t.plan.Events {
+		forGood = forGood && !(e.Action == sidecar.Start && e.Names(p) && t.pending(i) != nil)
+	}
+	return true, forGood
+}
+
+// pending returns the next step of an event, which has no time if the event has not been triggered, or nil.
+func (t *Timeline) pending(event int) *Step {
+	if _, triggered := t.origin[event]; !triggered {
+		return &Step{}
+	}
+	if i := slices.IndexFunc(t.queue, func(s Step) bool { return s.event == event && s.Subjects == nil }); i >= 0 {
+		return &t.queue[i]
+	}
+	return nil
+}
+
+// Waiting describes the barriers that have not been released.
+func (t *Timeline) Waiting(pods []Pod) (all []string) {
+	for _, name := range slices.Sorted(maps.Keys(t.plan.Barriers)) {
+		if t.released[name].IsZero() {
+			all = append(all, fmt.Sprintf("%d of %d pods reached the barrier %s", waiting(name, pods), t.plan.Barriers[name], name))
+		}
+	}
+	return all
+}
+
+// Missed says at the end of a run which events were never due.
+func (t *Timeline) Missed() (all []string) {
+	for i, e := range t.plan.Events {
+		cause := "the run ended before it; raise spec.duration, or let the Jobs run longer"
+		switch s := t.pending(i); {
+		case s == nil || s.Optional:
+			continue
+		case s.At.IsZero() && e.When != "":
+			cause = "no pod wrote a sample of " + e.When + " other than 0"
+		case s.At.IsZero() && e.After != "":
+			cause = "the barrier " + e.After + " was not released"
+		}
+		all = append(all, fmt.Sprintf("spec.events[%d] (%s) did not take place: %s", i, e.Action, cause))
+	}
+	return all
+}

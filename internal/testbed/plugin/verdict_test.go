@@ -1,0 +1,199 @@
+package plugin
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+// judged writes the experiment as v1alpha2 with further keys in its spec, and returns a cluster for it.
+func judged(t *testing.T, keys string) *fakeCluster {
+	t.Helper()
+	text := strings.NewReplacer("v1alpha1", "v1alpha2", "  runs: 2\n  timeout: 6s\n", keys, "name: app, image", "name: app, command: [app], image").Replace(experiment)
+	must(t, os.WriteFile("test.yaml", []byte(text), 0o644))
+	c := newCluster()
+	c.protocol, c.length = sidecar.Protocol, 30*time.Second
+	c.ready = true
+	return c
+}
+
+// journal gives every pod an entry of the container, some seconds into the timeline.
+func journal(fields string) func(string) map[string]string {
+	return func(string) map[string]string {
+		return map[string]string{sidecar.JournalFile: fmt.Sprintf("{\"time\": %q, \"container\": \"app\", %s}\n", time.Now().Add(10*time.Second).Format(time.RFC3339), fields)}
+	}
+}
+
+// counters has the agents count packets for some seconds in the middle of the run.
+func counters(total planetapi.Counters) func(*planetapi.Planet, time.Duration) {
+	return func(p *planetapi.Planet, age time.Duration) {
+		if p.Status.Nodes = []planetapi.Node{{Name: "n"}}; age > 10*time.Second {
+			p.Status.Nodes[0].Counters = total
+		}
+		if age > 10*time.Second && age < 15*time.Second {
+			p.Status.State, p.Status.Message, p.Status.Nodes[0].Problem = planetapi.Degraded, planetapi.Overload, planetapi.Overload
+		}
+	}
+}
+
+func TestEachFaultInvalidatesARun(t *testing.T) {
+	for _, test := range []struct {
+		criterion, message, keys string
+		change                   func(*fakeCluster)
+	}{
+		{"loss", "dropped 35231 packets", "", func(c *fakeCluster) { c.edit = counters(planetapi.Counters{Packets: 1e6, Dropped: 35231}) }},
+		{"delay", "released 500 of 1000 packets late", "", func(c *fakeCluster) { c.edit = counters(planetapi.Counters{Packets: 1000, Late: 500}) }},
+		{"planet", "the agent is not running", "", func(c *fakeCluster) {
+			c.edit = func(p *planetapi.Planet, age time.Duration) {
+				if age > 10*time.Second && age < 12*time.Second {
+					p.Status.State, p.Status.Message = planetapi.Degraded, "the agent is not running"
+				}
+			}
+		}},
+		{"planet", "changed during the run", "", func(c *fakeCluster) {
+			c.edit = func(p *planetapi.Planet, age time.Duration) { p.Metadata.Generation += int64(age / (20 * time.Second)) }
+		}},
+		{"throttling", "throttled in 9 periods", "", func(c *fakeCluster) { c.streamed = journal(`"throttled": 9`) }},
+		{"exit", "OOM kill", "", func(c *fakeCluster) { c.streamed = journal(`"oomKills": 1`) }},
+		{"exit", "exited with code 2", "", func(c *fakeCluster) { c.streamed = journal(`"exit": 2`) }},
+		{"data", "invalid frame", "", func(c *fakeCluster) {
+			c.streamed = func(string) map[string]string { return map[string]string{"../../state.json": "{}"} }
+		}},
+		{"event", "the run ended before it", "  events: [{at: 1m, action: kill, pods: app-0}]\n", func(*fakeCluster) {}},
+		{"event", "no pod wrote a sample of done", "  events: [{when: done, action: kill, pods: app}]\n", func(*fakeCluster) {}},
+		{"event", "too few pods fit it", "  events: [{at: 5s, action: kill, metric: leader}]\n", func(*fakeCluster) {}},
+		{"event", "0 of 2 pods reached the barrier loaded", "  barriers: {loaded: 2}\n", func(*fakeCluster) {}},
+		{"event", "not seen to take place", "  events: [{at: 5s, action: pause, pods: app, for: 1s}]\n", func(c *fakeCluster) { c.deaf = true }},
+	} {
+		inDirectory(t, func(t *testing.T) {
+			c := judged(t, "  retries: 1\n"+test.keys)
+			test.change(c)
+			if out := mustExit(t.Context(), t, c, 3, "run test.yaml --set pods=2", test.message, "retry 1/1", "spec.accept: ["+test.criterion+"]"); strings.Contains(out, "latency_ms ") {
+				t.Errorf("%s: an invalid run is in the summary: %s", test.message, out)
+			}
+			mustHave(t, "test-results/verdicts.csv", "2,1,invalid,false,"+test.criterion+",rejected/001-001.2\n")
+			mustHave(t, "test-results/report.html", test.message)
+			judged(t, "  accept: ["+test.criterion+"]\n"+test.keys)
+			if s := mustRun(t, c, "test.yaml --set pods=2", test.message); s.Runs != 1 || s.RejectedRuns != 2 || len(c.objects) > 0 {
+				t.Errorf("%s: got %+v, and left %v", test.message, s, c.objects)
+			}
+		})
+	}
+}
+
+func TestAFewLatePacketsAndThrottledPeriodsAreValid(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := judged(t, "")
+		c.edit, c.streamed = counters(planetapi.Counters{Packets: 150, Late: 20}), journal(`"throttled": 2`)
+		if s := mustRun(t, c, "test.yaml --set pods=2"); s.Runs != 1 || len(s.Warnings) > 0 {
+			t.Errorf("got %+v", s)
+		}
+		mustHave(t, "test-results/runs/001-001/run.json", `"throttledPeriods": 2`)
+	})
+}
+
+func TestInvalidRunIsRepeatedAndStaysOutOfTheSummary(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := judged(t, "")
+		first := func() bool { return len(c.created) <= 2 } // the Job and the Planet
+		c.samples = func(time.Time) string {
+			return map[bool]string{true: "latency_ms,700\n", false: "latency_ms,100\n"}[first()]
+		}
+		c.edit = func(p *planetapi.Planet, age time.Duration) {
+			if first() {
+				counters(planetapi.Counters{Dropped: 1})(p, age)
+			}
+		}
+		s := mustRun(t, c, "test.yaml --set pods=2")
+		if s.Runs != 1 || s.RejectedRuns != 1 || s.Results[0].Max != 100 {
+			t.Errorf("got %+v", s)
+		}
+		mustRun(t, c, s.Archive+" --tolerance 0")
+	})
+}
+
+func TestEventsAreRecordedAndReplayed(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := judged(t, `  barriers: {loaded: $(params.pods)}
+  events:
+    - {at: 4s, action: partition, metric: leader, for: 2s}
+    - {after: loaded, at: 8s, action: pause, site: a, for: 1s}
+    - {at: 10s, every: 3s, until: 25s, action: kill, pods: app, for: 100ms}
+`)
+		c.streamed = func(pod string) map[string]string {
+			return map[string]string{sidecar.JournalFile: `{"barrier": "loaded"}` + "\n", "outputs/metrics.csv": fmt.Sprintf("leader,1\nleader,%d\n", strings.Count(pod, "2"))}
+		}
+		s := mustRun(t, c, "test.yaml --set pods=3")
+		for _, want := range []string{"3,1,4,2,partition,c\n", "3,1,8,1,pause,app-0\n", "3,1,9,0,start,app-0\n", ",barrier,loaded\n", ",0.1,kill,app-"} {
+			mustHave(t, "test-results/events.csv", want)
+		}
+		mustRun(t, c, s.Archive)
+		original, err := os.ReadFile("test-results/events.csv")
+		must(t, err)
+		_, timed, _ := strings.Cut(string(original), "loaded\n")
+		mustHave(t, "test-replay/events.csv", timed)
+		if job := c.created[0]; !strings.Contains(job, `"supervise"`) {
+			t.Errorf("created %s", job)
+		}
+	})
+}
+
+func TestFailedCombinationDoesNotStopTheSweep(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := newCluster()
+		c.fail = func(args []string) error {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.exitCode = 7 * strings.Count(string(c.objects["Job/app"].Spec), `"parallelism": 2`)
+			return nil
+		}
+		mustExit(t.Context(), t, c, 1, "run test.yaml", "pods=2: pod app-0: container app exited with code 7")
+		mustHave(t, "test-results/verdicts.csv", "3,1,valid,true,,runs/002-001\n3,2,valid,true,,runs/002-002\n2,1,failed,false,,rejected/001-001.1\n")
+		if s := mustRun(t, newCluster(), "test-results/test.tar.gz --tolerance 0"); s.Runs != 2 {
+			t.Errorf("the replay has %d runs", s.Runs)
+		}
+	})
+}
+
+func TestRunsOfTwoBuildsAreNotMixed(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := judged(t, "  retries: 0\n")
+		mustRun(t, c, "test.yaml --set pods=2")
+		c.imageID = "sha256:2222"
+		mustExit(t.Context(), t, c, 3, "run test.yaml --set pods=2 --runs 2", "image digest sha256:2222")
+	})
+}
+
+func TestOlderAgentIsRefusedForTheNewVersion(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		judged(t, "")
+		mustExit(t.Context(), t, newCluster(), 1, "run test.yaml", "cannot run planetmesh.io/v1alpha2", "kubectl planet install")
+	})
+}
+
+func TestMistakesInTheTimelineNameTheirLine(t *testing.T) {
+	for keys, want := range map[string]string{
+		"events: [{action: kill}]":                                    "names no pods",
+		"events: [{action: kill, pods: app-2}]":                       "concerns no pod",
+		"events: [{action: kill, site: c}]":                           "concerns no pod",
+		"events: [{action: crash, pods: app}]":                        "kill",
+		"events: [{action: kill, pods: app, after: x}]":               "no such barrier",
+		"events: [{action: kill, pods: app, until: 5s}]":              "the key every",
+		"events: [{action: start, pods: app, for: 5s}]":               "no duration",
+		"events: [{action: kill, pods: app, at: $(params.x)}]":        "unknown reference",
+		"barriers: {start: 1}":                                        "another name",
+		"barriers: {loaded: 3}":                                       "loaded",
+		"scrape: [{pods: db, port: 1, metrics: {a: b}}]":              "no workload db",
+		"scrape: [{pods: app, port: 1, metrics: {a: 'rate(b[1m])'}}]": "LABEL",
+		"accept: [all]": "throttling",
+	} {
+		inDirectory(t, func(t *testing.T) {
+			mustExit(t.Context(), t, judged(t, "  "+keys+"\n"), 1, "run test.yaml --set pods=2", "test.yaml:5", want)
+		})
+	}
+}

@@ -1,0 +1,150 @@
+package sidecar
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+)
+
+// Protocol is the value of the key "protocol" in planet-info if the cluster's planet-agent has supervise and record.
+const Protocol = "2"
+
+// RunDir is the volume that the containers of a pod share with the sidecar.
+const (
+	RunDir     = "/planet-run"
+	RunProgram = RunDir + Program // a copy, for the user's containers
+)
+
+// Files in RunDir, beside CONTAINER.log.
+const (
+	JournalFile = "journal.jsonl" // an Entry on each line
+	ScrapedFile = "scraped.csv"   // like MetricsFile
+	controlFile = "control.json"
+	lockFile    = "lock" // each supervisor holds a shared lock until its program has ended for good
+)
+
+// Action is what an event does to the processes of a pod.
+type Action string
+
+// The actions.
+const (
+	Kill    Action = "kill"    // SIGKILL; the program stays down
+	Restart Action = "restart" // SIGTERM, SIGKILL after the grace period, and a new start
+	Pause   Action = "pause"   // SIGSTOP
+	Start   Action = "start"   // starts a program that is down, and resumes a paused program
+)
+
+// Control is all that the runner wants of a pod. Each Control replaces the previous, so a lost message does no harm.
+type Control struct {
+	Held     bool                 `json:"held,omitempty"`     // the programs begin down
+	Orders   []Order              `json:"orders,omitempty"`   // only grows
+	Barriers map[string]time.Time `json:"barriers,omitempty"` // the time of release, or zero
+	Stop     bool                 `json:"stop,omitempty"`     // the run is over
+}
+
+// Order is an action at a time.
+type Order struct {
+	At     time.Time `json:"at"`
+	Action Action    `json:"action"`
+}
+
+// Entry is a line of the journal.
+type Entry struct {
+	Time      time.Time         `json:"time"`
+	Container string            `json:"container,omitempty"`
+	Order     int               `json:"order,omitempty"`     // the number of the Order that began at Time, from 1
+	Exit      *int              `json:"exit,omitempty"`      // the program exited by itself, with this code
+	Stopped   *int              `json:"stopped,omitempty"`   // the program exited at the end of the run, with this code
+	Throttled int               `json:"throttled,omitempty"` // CFS periods since the previous entry
+	OOMKills  int               `json:"oomKills,omitempty"`  // since the previous entry
+	Barrier   string            `json:"barrier,omitempty"`   // the pod waits there
+	TCP       map[string]string `json:"tcp,omitempty"`       // sysctls of the pod
+	Problem   string            `json:"problem,omitempty"`   // why something is not recorded
+}
+
+// Frame is a line of the output of record. Size bytes of the file follow it. An Offset of 0 replaces the file.
+type Frame struct {
+	Time   time.Time `json:"time"`
+	File   string    `json:"file,omitempty"` // a name in RunDir, or "outputs/NAME"; empty in the first frame
+	Offset int64     `json:"offset,omitempty"`
+	Size   int64     `json:"size,omitempty"`
+}
+
+// MaxFrame is the largest Size.
+const MaxFrame = 256 << 10
+
+// interval is how often the programs in a pod look for changes of its files.
+const interval = 200 * time.Millisecond
+
+// volumes is the directory that has RunDir and OutputDir: the root directory, except in tests.
+type volumes string
+
+func (v volumes) run(name string) string     { return filepath.Join(string(v), RunDir, name) }
+func (v volumes) outputs(name string) string { return filepath.Join(string(v), OutputDir, name) }
+
+// install fills RunDir. The containers of a pod may run as different users.
+func (v volumes) install() error {
+	self, err := os.Executable()
+	if err != nil {
+		return err
+	}
+	in, err := os.Open(self)
+	if err != nil {
+		return err
+	}
+	defer in.Close()
+	for name, mode := range map[string]fs.FileMode{Program: 0o755, JournalFile: 0o666, lockFile: 0o666} {
+		f, err := os.OpenFile(v.run(name), os.O_WRONLY|os.O_CREATE, mode)
+		if err != nil {
+			return err
+		}
+		if name == Program {
+			_, err = f.ReadFrom(in)
+		}
+		if err := errors.Join(err, f.Chmod(mode), f.Close()); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// appendTo adds text to a file in RunDir with a single write, so that the lines of several writers do not mix.
+func (v volumes) appendTo(name string, text []byte) error {
+	f, err := os.OpenFile(v.run(name), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
+	if err != nil {
+		return err
+	}
+	_, err = f.Write(text)
+	return errors.Join(err, f.Close())
+}
+
+func (v volumes) journal(e Entry) error {
+	if e.Time.IsZero() {
+		e.Time = time.Now()
+	}
+	line, _ := json.Marshal(e) // fails only for a year above 9999
+	return v.appendTo(JournalFile, append(line, '\n'))
+}
+
+// control returns the last Control, and whether there is any.
+func (v volumes) control() (c Control, ok bool) {
+	text, err := os.ReadFile(v.run(controlFile))
+	ok = err == nil && json.Unmarshal(text, &c) == nil
+	return c, ok
+}
+
+// awaitPrograms waits until all supervised programs have ended for good.
+func (v volumes) awaitPrograms(ctx context.Context) error {
+	f, err := os.Open(v.run(lockFile))
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return poll(ctx, func() (bool, error) { return unix.Flock(int(f.Fd()), unix.LOCK_EX|unix.LOCK_NB) == nil, nil })
+}

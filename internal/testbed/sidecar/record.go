@@ -1,0 +1,168 @@
+package sidecar
+
+import (
+	"bufio"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/sleep"
+)
+
+// Variables in the environment of the sidecar.
+const (
+	UIDVariable     = "PLANET_POD_UID"
+	AddressVariable = "PLANET_POD_IP"
+)
+
+// StartBarrier is released when the timeline starts.
+const StartBarrier = "start"
+
+func newRecord(v volumes) *cobra.Command {
+	var offsets map[string]int64
+	cmd := &cobra.Command{
+		Use:   "record POD-UID",
+		Short: "In a pod: take the runner's orders from standard input, and write what files gain to standard output",
+		Args:  cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if cli.StdOf(cmd).Getenv(UIDVariable) != args[0] { // kubectl exec takes a pod by its name
+				return errors.New("the pod has been replaced")
+			}
+			return v.record(cmd.Context(), offsets, cmd.InOrStdin(), cmd.OutOrStdout())
+		},
+	}
+	cmd.Flags().StringToInt64Var(&offsets, "files", nil, "`NAME=OFFSET,...`: the files, and how much of each the runner has")
+	return cmd
+}
+
+// record sends frames until its input has ended and the files are complete.
+func (v volumes) record(ctx context.Context, offsets map[string]int64, in io.Reader, out io.Writer) error {
+	ended, w := make(chan error, 1), bufio.NewWriter(out)
+	go func() { ended <- v.takeControls(ctx, in) }()
+	failure := json.NewEncoder(w).Encode(Frame{Time: time.Now()})
+	for last := false; ; {
+		for _, name := range slices.Sorted(maps.Keys(offsets)) {
+			failure = errors.Join(failure, v.send(w, name, offsets))
+		}
+		if err := errors.Join(failure, w.Flush()); err != nil || last {
+			return err
+		}
+		select {
+		case failure = <-ended:
+			last = true
+		case <-time.After(interval):
+		}
+	}
+}
+
+func (v volumes) takeControls(ctx context.Context, in io.Reader) error {
+	for decoder := json.NewDecoder(in); ; {
+		var text json.RawMessage
+		if err := decoder.Decode(&text); err != nil {
+			return fmt.Errorf("the input ended before the run: %w", err)
+		}
+		temporary := v.run(fmt.Sprint(".", os.Getpid()))
+		if err := errors.Join(os.WriteFile(temporary, text, 0o644), os.Rename(temporary, v.run(controlFile))); err != nil {
+			return err
+		}
+		if c, _ := v.control(); c.Stop {
+			return v.awaitPrograms(ctx)
+		}
+	}
+}
+
+// send writes what a file has gained. It leaves out a file that it cannot read yet.
+func (v volumes) send(w io.Writer, name string, offsets map[string]int64) error {
+	path := v.run(name)
+	if rest, ok := strings.CutPrefix(name, "outputs/"); ok {
+		path = v.outputs(rest)
+	}
+	info, err := os.Stat(path)
+	if err != nil || !info.Mode().IsRegular() || info.Size() == offsets[name] {
+		return nil
+	}
+	f, err := os.Open(path)
+	if err != nil {
+		return nil
+	}
+	defer f.Close()
+	if info.Size() < offsets[name] {
+		offsets[name] = 0
+	}
+	for buffer := make([]byte, min(MaxFrame, info.Size()-offsets[name])); ; {
+		n, _ := f.ReadAt(buffer, offsets[name]) // a short read ends the loop
+		if err := json.NewEncoder(w).Encode(Frame{time.Now(), name, offsets[name], int64(n)}); err != nil {
+			return err
+		}
+		_, err := w.Write(buffer[:n])
+		if offsets[name] += int64(n); err != nil || n == 0 || offsets[name] >= info.Size() {
+			return err
+		}
+	}
+}
+
+func newBarrier(v volumes) *cobra.Command {
+	return &cobra.Command{
+		Use:   "barrier NAME",
+		Short: "In a pod: wait until a barrier of the experiment is released, and print the Unix time of the release",
+		Args:  cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if err := v.journal(Entry{Barrier: args[0]}); err != nil {
+				return err
+			}
+			var release time.Time
+			err := poll(cmd.Context(), func() (bool, error) {
+				c, ok := v.control()
+				at, known := c.Barriers[args[0]]
+				if ok && !known {
+					return false, cli.Hint(fmt.Errorf("the experiment has no barrier %q", args[0]), "add it to spec.barriers, with apiVersion planetmesh.io/v1alpha2")
+				}
+				release = at
+				return !at.IsZero(), nil
+			})
+			if err == nil {
+				err = sleep.For(cmd.Context(), time.Until(release))
+			}
+			if err == nil {
+				_, err = fmt.Fprintf(cmd.OutOrStdout(), "%.3f\n", float64(release.UnixMilli())/1000)
+			}
+			return err
+		},
+	}
+}
+
+// tcpSettings are the sysctls below net.ipv4 that decide the rate of TCP on a long link (Linux: networking/ip-sysctl.rst).
+var tcpSettings = []string{"tcp_congestion_control", "tcp_rmem", "tcp_wmem", "tcp_slow_start_after_idle", "tcp_sack", "tcp_ecn", "tcp_timestamps"}
+
+// attend records the TCP settings, and scrapes until ctx ends. If the pod is deleted during the run, it then keeps the
+// sidecar running until record has sent the last output of the programs.
+func (v volumes) attend(ctx context.Context, scrapes []Scrape, address string) error {
+	e := Entry{TCP: map[string]string{}}
+	for _, name := range tcpSettings {
+		if text, err := os.ReadFile("/proc/sys/net/ipv4/" + name); err == nil {
+			e.TCP[name] = strings.Join(strings.Fields(string(text)), " ")
+		}
+	}
+	if err := v.journal(e); err != nil {
+		return err
+	}
+	for _, s := range scrapes {
+		go v.scrape(ctx, s, address)
+	}
+	<-ctx.Done()
+	if c, ok := v.control(); !ok || c.Stop {
+		return nil
+	}
+	defer time.Sleep(3 * interval)
+	return v.awaitPrograms(context.WithoutCancel(ctx)) // the kubelet ends the wait after the grace period
+}

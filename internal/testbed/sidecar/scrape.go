@@ -1,0 +1,144 @@
+package sidecar
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	dto "github.com/prometheus/client_model/go"
+	"github.com/prometheus/common/expfmt"
+	"github.com/prometheus/common/model"
+)
+
+// Scrape is a Prometheus endpoint of a pod, and what to keep of it.
+type Scrape struct {
+	Port     int               `json:"port"`
+	Path     string            `json:"path"`
+	Interval time.Duration     `json:"interval"`
+	Metrics  map[string]string `json:"metrics"` // selectors, such as requests_total{code="200"}, by the name of the samples
+}
+
+// maxKept limits the lines of one scrape that are parsed.
+const maxKept = 1 << 20
+
+func parseExposition(text io.Reader) (map[string]*dto.MetricFamily, error) {
+	parser := expfmt.NewTextParser(model.UTF8Validation)
+	return parser.TextToMetricFamilies(text)
+}
+
+// Selector selects the series of a metric that have certain labels.
+type Selector struct {
+	name   string
+	labels []*dto.LabelPair
+}
+
+// ParseSelector reads NAME or NAME{LABEL="VALUE",...}.
+func ParseSelector(text string) (Selector, error) {
+	families, err := parseExposition(strings.NewReader(text + " 0 0\n"))
+	for name, family := range families {
+		if err == nil && len(family.Metric) == 1 && !strings.Contains(text, "\n") {
+			return Selector{name, family.Metric[0].Label}, nil
+		}
+	}
+	return Selector{}, cmp.Or(err, errors.New("not a selector"))
+}
+
+// reading is the sum of the selected series.
+type reading struct {
+	kind         dto.MetricType
+	value, count float64
+	at           time.Time
+}
+
+func (s Selector) read(families map[string]*dto.MetricFamily, at time.Time) (r reading, found bool) {
+	r = reading{kind: families[s.name].GetType(), at: at}
+	for _, m := range families[s.name].GetMetric() {
+		lacks := func(want *dto.LabelPair) bool {
+			return !slices.ContainsFunc(m.Label, func(l *dto.LabelPair) bool { return l.GetName() == want.GetName() && l.GetValue() == want.GetValue() })
+		}
+		if !slices.ContainsFunc(s.labels, lacks) {
+			r.value += m.GetGauge().GetValue() + m.GetUntyped().GetValue() + m.GetCounter().GetValue() + m.GetHistogram().GetSampleSum() + m.GetSummary().GetSampleSum()
+			r.count, found = r.count+float64(m.GetHistogram().GetSampleCount()+m.GetSummary().GetSampleCount()), true
+		}
+	}
+	return r, found
+}
+
+// since returns the value of a gauge, the rate of a counter, or the mean of the new observations of a histogram or summary.
+func (r reading) since(last reading) (value float64, ok bool) {
+	switch r.kind {
+	case dto.MetricType_COUNTER: // it falls when its program restarts
+		return (r.value - last.value) / r.at.Sub(last.at).Seconds(), !last.at.IsZero() && r.value >= last.value
+	case dto.MetricType_HISTOGRAM, dto.MetricType_SUMMARY:
+		return (r.value - last.value) / (r.count - last.count), !last.at.IsZero() && r.count > last.count
+	}
+	return r.value, true
+}
+
+// scrape appends samples to ScrapedFile until ctx ends. The program may listen on the loopback or on the pod's address.
+func (v volumes) scrape(ctx context.Context, s Scrape, address string) {
+	hosts, selectors, last := []string{"127.0.0.1", cmp.Or(address, "127.0.0.1")}, map[string]Selector{}, map[string]reading{}
+	for name, text := range s.Metrics {
+		selectors[name], _ = ParseSelector(text) // kubectl planet has checked it
+	}
+	for tick := time.Tick(s.Interval); ctx.Err() == nil; <-tick {
+		families, err := fetch(ctx, "http://"+net.JoinHostPort(hosts[0], strconv.Itoa(s.Port))+s.Path, selectors)
+		if err != nil { // the runner names the metrics that never had a sample
+			slices.Reverse(hosts)
+			continue
+		}
+		var lines []byte
+		for _, name := range slices.Sorted(maps.Keys(selectors)) {
+			if r, found := selectors[name].read(families, time.Now()); found {
+				if value, ok := r.since(last[name]); ok {
+					lines = fmt.Appendf(lines, "%s,%g,%.3f\n", name, value, float64(r.at.UnixMilli())/1000)
+				}
+				last[name] = r
+			}
+		}
+		if err := v.appendTo(ScrapedFile, lines); err != nil {
+			_ = v.journal(Entry{Problem: "scraping has ended: " + err.Error()}) // there is no other place
+			return
+		}
+	}
+}
+
+var direct = &http.Client{Transport: &http.Transport{DisableCompression: true}, Timeout: 5 * time.Second}
+
+// fetch parses only the lines that name a selected metric, since a program may export thousands.
+func fetch(ctx context.Context, url string, selectors map[string]Selector) (map[string]*dto.MetricFamily, error) {
+	request, err := http.NewRequestWithContext(ctx, http.MethodGet, url, nil)
+	if err != nil {
+		return nil, err
+	}
+	response, err := direct.Do(request)
+	if err != nil {
+		return nil, err
+	}
+	defer response.Body.Close()
+	var kept bytes.Buffer
+	lines := bufio.NewScanner(response.Body)
+	for lines.Scan() && kept.Len() < maxKept {
+		for _, s := range selectors {
+			if bytes.Contains(lines.Bytes(), []byte(s.name)) {
+				kept.WriteString(lines.Text() + "\n")
+				break
+			}
+		}
+	}
+	if lines.Err() != nil || kept.Len() >= maxKept || response.StatusCode != http.StatusOK {
+		return nil, errors.New("no whole exposition")
+	}
+	return parseExposition(&kept)
+}
