@@ -237,9 +237,12 @@ func BenchmarkHostRate(b *testing.B) {
 					}
 				}
 				p.check(shapers[0].Set(rules))
+				before := shapers[0].Counters()
 				took := p.transfer(pairs, c.algorithm, int(seconds*goodput*float64(c.rate)/8)/c.peers)
 				b.ReportMetric(100*took[0].Seconds()/seconds, "%first")
 				b.ReportMetric(100*took[len(took)-1].Seconds()/seconds, "%last")
+				after := shapers[0].Counters()
+				b.ReportMetric(100*float64(after.Late-before.Late)/float64(after.Delivered-before.Delivered), "%late")
 			})
 		}
 	}

@@ -18,8 +18,6 @@ const (
 	// maxBytes bounds the kernel memory of one pod's packets. It is 2.5 Gbit/s for 200 ms.
 	maxBytes = 64 << 20
 	minSize  = 1500 // a smaller packet counts as so many bytes of that
-	// maxLag bounds the burst with which the upload makes up for the time that the loop did not run.
-	maxLag = 50 * time.Millisecond
 )
 
 // heldPacket is a packet that waits for its time.
@@ -27,6 +25,27 @@ type heldPacket struct {
 	flow
 	arrived time.Duration
 	delay   time.Duration // of the link from the peer
+}
+
+// lag is a time by which the loop was late with the upload. TCP sends its next packets only when the last have left
+// (TCP Small Queues), so the link would lose that time. For a short while, packets count as sent so much earlier.
+type lag struct{ length, until time.Duration }
+
+func (l *lag) note(now, length time.Duration) {
+	const (
+		longest = 50 * time.Millisecond
+		catchUp = 4 // times the length, for a sender that paces at 1.25 times the rate, as BBR does when it probes
+	)
+	if length = min(length, longest); length > l.at(now) {
+		*l = lag{length, now + catchUp*length}
+	}
+}
+
+func (l *lag) at(now time.Duration) time.Duration {
+	if now < l.until {
+		return l.length
+	}
+	return 0
 }
 
 // loop waits in ppoll(2), because Go's timers wake an idle program only in whole milliseconds.
@@ -82,7 +101,7 @@ func (s *Shaper) turn(due time.Duration) (packets int, _ error) {
 		s.arrive(p)
 		packets++
 	}
-	now := time.Since(s.began)
+	now, uploadDue := time.Since(s.began), time.Duration(0)
 	for range batch {
 		at, stage := s.next()
 		if stage == nil || at > max(due, now) {
@@ -90,8 +109,9 @@ func (s *Shaper) turn(due time.Duration) (packets int, _ error) {
 		}
 		switch stage {
 		case &s.upload:
-			s.uploadLag = min(now-at, maxLag)
-			s.deliver(s.upload.Leave(), at, now)
+			p := s.upload.Leave()
+			uploadDue = max(at, s.held[packetID(p.ID)].arrived)
+			s.deliver(p, at, now)
 		case &s.download:
 			s.deliver(s.download.Leave(), at, now)
 		default:
@@ -105,7 +125,12 @@ func (s *Shaper) turn(due time.Duration) (packets int, _ error) {
 		}
 		packets++
 	}
-	return packets, s.queue.flush()
+	err := s.queue.flush()
+	if uploadDue > 0 {
+		now = time.Since(s.began)
+		s.uploadLag.note(now, now-uploadDue)
+	}
+	return packets, err
 }
 
 func (s *Shaper) arrive(p queued) {
@@ -133,9 +158,8 @@ func (s *Shaper) arrive(p queued) {
 	case s.heldBytes > maxBytes:
 		s.dropped.Add(1)
 	case sent:
-		// TCP sends its next packets only when the last have left (TCP Small Queues), so they are as late as the loop was.
 		s.upload.Rate = rules.upload
-		queued = s.upload.Arrive(h.flow, at-s.uploadLag, packet)
+		queued = s.upload.Arrive(h.flow, at-s.uploadLag.at(at), packet)
 	default:
 		path := peer.path
 		path.Link, path.Lost, path.Overflow = peer.link, 0, 0

@@ -54,3 +54,13 @@ func TestGSOPacketsCountWithTheirSizeTowardsTheMemory(t *testing.T) {
 		t.Errorf("%d bytes held, %d packets dropped", s.heldBytes, s.dropped.Load())
 	}
 }
+
+func TestUploadMakesUpForALagOnlyBriefly(t *testing.T) {
+	const ms = time.Millisecond
+	var l lag
+	l.note(100*ms, 5*ms)
+	l.note(101*ms, ms)
+	if l.at(119*ms) != 5*ms || l.at(120*ms) != 0 {
+		t.Errorf("%+v, want 5 ms for 20 ms", l)
+	}
+}

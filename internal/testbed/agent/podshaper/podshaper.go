@@ -62,7 +62,7 @@ type Shaper struct {
 	began            time.Time
 	flight           *shaper.Shaper // the links from the peers
 	upload, download shaper.HostLink[flow]
-	uploadLag        time.Duration // by how much the last packet of upload missed its time
+	uploadLag        lag
 	held             map[packetID]heldPacket
 	heldBytes        int
 }
