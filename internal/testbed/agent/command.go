@@ -17,6 +17,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/agent/nodeagent"
 	"github.com/planetmesh/planetmesh/internal/testbed/agent/podshaper"
 	"github.com/planetmesh/planetmesh/internal/testbed/agent/rtt"
+	"github.com/planetmesh/planetmesh/internal/testbed/registry"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 	"github.com/planetmesh/planetmesh/internal/version"
 )
@@ -40,13 +41,14 @@ func Main() {
 	}
 	root.AddCommand(agentCommand(log), controllerCommand(log))
 	root.AddCommand(sidecar.Commands()...)
+	root.AddCommand(registry.Commands()...)
 	os.Exit(cli.Main(ctx, root, os.Args[1:], cli.OS()))
 }
 
 func agentCommand(log *slog.Logger) *cobra.Command {
 	return &cobra.Command{
 		Use:   "agent",
-		Short: "Shape the traffic to the pods of this node",
+		Short: "Shape the traffic to the pods of this node, and pass uploaded images to its container runtime",
 		Args:  cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			env := cli.StdOf(cmd).Getenv
@@ -58,6 +60,7 @@ func agentCommand(log *slog.Logger) *cobra.Command {
 			if err != nil {
 				return err
 			}
+			go registry.RunProxy(cmd.Context(), registry.Host, log) // ends with the command
 			return nodeagent.New(self, client, podshaper.NewNamespaces(netnsDir), cnicache.New(cniDir), rtt.NewProber(cmd.Context()), log).Run(cmd.Context())
 		},
 	}

@@ -42,7 +42,7 @@ Exit codes: 0 success, 1 failure, 2 wrong command line, 3 a run stayed invalid, 
 	flags.StringVar(&c.options.Kubeconfig, "kubeconfig", "", "the kubeconfig `FILE`, as for kubectl")
 	flags.StringVar(&c.options.Context, "context", "", "the kubeconfig's context `NAME`")
 	flags.StringVarP(&c.options.Namespace, "namespace", "n", "", "the `NAMESPACE` (default: that of the context)")
-	root.AddCommand(newRun(c), newClean(c), newRTT(c), dataset.ImportCommand("kubectl planet"), newInstall(c), newUninstall(c))
+	root.AddCommand(newRun(c), newClean(c), newRTT(c), dataset.ImportCommand("kubectl planet"), newImage(), newInstall(c), newUninstall(c))
 	return root
 }
 

@@ -7,7 +7,7 @@ import (
 )
 
 func TestExperimentsOfTheManualAreValid(t *testing.T) {
-	for _, page := range []string{"experiments.md", "first-experiment.md"} {
+	for _, page := range []string{"experiments.md", "first-experiment.md", "testbed-images.md"} {
 		text, err := os.ReadFile("../../../docs/" + page)
 		must(t, err)
 		found := false

@@ -16,6 +16,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/plaintext"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/image"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/rtt"
@@ -29,6 +30,7 @@ type runFlags struct {
 	set                         []string
 	tolerance                   float64
 	unpinned, significant, json bool
+	images                      localImages
 }
 
 func newRun(c *connection) *cobra.Command {
@@ -55,6 +57,7 @@ An archive runs its author's containers in your namespace.`,
 	flags.Float64Var(&f.tolerance, "tolerance", 0, "exit with 3 if a result differs from the archive's by more than `PERCENT`")
 	flags.BoolVar(&f.significant, "significant", false, "exit with 3 only if the confidence interval of a difference is beyond --tolerance (default 0)")
 	flags.BoolVar(&f.unpinned, "unpinned", false, "take the images of an archive by their names, not by their digests")
+	f.images.addFlags(cmd)
 	flags.BoolVar(&f.json, "json", false, "print the summary as JSON")
 	return cmd
 }
@@ -121,6 +124,10 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 	if err := f.apply(cmd.Flags().Changed, e, original != nil); err != nil {
 		return cli.Usage(err)
 	}
+	defer f.images.set.Close()
+	if err := f.images.load(file, e, original != nil); err != nil {
+		return err
+	}
 	checked, err := e.Check()
 	if err != nil {
 		return err
@@ -162,7 +169,7 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 	}
 	s := summary{Name: e.Name, Directory: out, Report: filepath.Join(out, results.ReportFile), Resumed: len(d.Records)}
 	r := runner.Runner{Client: client, Agent: agent, Streams: f.streams, Experiment: e, Directory: d, Original: original, Unpinned: f.unpinned, Progress: progress}
-	abandoned, err := r.Run(cmd.Context())
+	abandoned, err := f.images.run(cmd.Context(), &r)
 	if len(d.All()) == 0 {
 		return errors.Join(append(abandoned, err)...)
 	}
@@ -171,7 +178,11 @@ func run(cmd *cobra.Command, c *connection, file string, f runFlags) error {
 		return errors.Join(append(abandoned, err)...)
 	}
 	if len(d.Records) > 0 {
-		if s.Archive, err = d.WriteArchive(e, reports); err != nil {
+		images, err := f.images.store(d)
+		if err != nil {
+			return err
+		}
+		if s.Archive, err = d.WriteArchive(e, append(reports, images...)); err != nil {
 			return err
 		}
 	}
@@ -301,6 +312,11 @@ func newClean(c *connection) *cobra.Command {
 				return err
 			}
 			deleted, err := runner.Clean(cmd.Context(), client, d)
+			if err == nil && d.State.ID != "" {
+				var pods []string
+				pods, err = image.Remove(cmd.Context(), client, d.State.ID)
+				deleted = append(deleted, pods...)
+			}
 			for _, name := range deleted {
 				fmt.Fprintln(cmd.OutOrStdout(), name, "deleted")
 			}

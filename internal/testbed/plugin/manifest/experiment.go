@@ -65,7 +65,8 @@ type Experiment struct {
 	Retries    int         // how often an invalid run is repeated
 	Accept     []Criterion // that a run need not meet
 	Plot       Axes
-	Files      map[string][]byte // the experiment file and the files that it names, by their names in an archive
+	Files      map[string][]byte      // the experiment file and the files that it names, by their names in an archive
+	Images     map[string]*LocalImage // by name
 
 	file        string
 	planetFile  *planet.Planet
@@ -205,6 +206,7 @@ func (e *Experiment) readHeader(r *yamldoc.Reader, header *yaml.Node, planetFile
 			yamldoc.Optional("parameters", func(n *yaml.Node, field string) { e.readParameters(r, n, field) }),
 			yamldoc.Optional("planetFile", planetFile),
 			yamldoc.Optional("manifests", func(n *yaml.Node, field string) { r.List(n, field, "a list of files", maxManifests, manifest) }),
+			yamldoc.Optional("images", e.readImages(r)),
 			yamldoc.Optional("timeout", duration(r, &e.Timeout, time.Second)),
 			yamldoc.Optional("duration", duration(r, &e.Duration, 0)),
 			yamldoc.Optional("warmUp", duration(r, &e.WarmUp, 0)),

@@ -132,6 +132,7 @@ func (e *Experiment) Render(in Input) (*Run, error) {
 	if err := e.completePlanet(r, in.ID); err != nil {
 		return nil, fmt.Errorf("%s: Planet: %w", planetSource, err)
 	}
+	e.resolveImages(r)
 	if err := r.locate(); err != nil {
 		return nil, err
 	}
@@ -377,6 +378,7 @@ func (e *Experiment) Check() (c Checked, _ error) {
 	union := func(a, b []string) []string { return slices.Compact(slices.Sorted(slices.Values(append(a, b...)))) }
 	sum := sha256.New()
 	fmt.Fprintln(sum, e.Name, e.Duration)
+	used := map[string]bool{}
 	for _, values := range e.Combinations() {
 		r, err := e.Render(Input{ID: "id", Image: "image", Namespace: "$(planet.namespace)", Values: values, Repetition: 1})
 		if err != nil {
@@ -399,8 +401,10 @@ func (e *Experiment) Check() (c Checked, _ error) {
 				fmt.Fprint(sum, w.Scrapes, w.Commands)
 			}
 		}
+		maps.Copy(used, r.used)
 		c.Resources, c.Warnings = union(c.Resources, r.Resources), union(c.Warnings, r.Warnings)
 	}
+	c.Warnings = append(c.Warnings, e.unusedImages(used)...)
 	c.Hash = fmt.Sprintf("%x", sum.Sum(nil))
 	return c, nil
 }

@@ -3,13 +3,16 @@ package manifest
 import (
 	"maps"
 	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/registry"
 )
 
-// Pin replaces the images of the user's containers. image returns "" for one that stays.
+// Pin replaces the images of the user's containers. image returns "" for one that stays. An uploaded image has its digest already.
 func (r *Run) Pin(image func(workload, container string) string) {
 	for _, w := range r.Workloads {
 		for _, c := range w.containers() {
-			if pinned := image(w.Name, c.text("name")); pinned != "" {
+			if pinned := image(w.Name, c.text("name")); pinned != "" && !strings.HasPrefix(c.text("image"), registry.Host+"/") {
 				c["image"] = pinned
 			}
 		}

@@ -1,0 +1,133 @@
+package image
+
+import (
+	"archive/tar"
+	"debug/elf"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	v1 "github.com/google/go-containerregistry/pkg/v1"
+	"github.com/google/go-containerregistry/pkg/v1/types"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+)
+
+// architectures have the names of GOARCH, as images do (image-spec, config.md).
+var architectures = map[elf.Machine]string{
+	elf.EM_X86_64: "amd64", elf.EM_AARCH64: "arm64", elf.EM_ARM: "arm", elf.EM_386: "386", elf.EM_PPC64: "ppc64le", elf.EM_RISCV: "riscv64", elf.EM_S390: "s390x",
+}
+
+// searchPath is the default of container runtimes, and the root directory.
+const searchPath = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin:/"
+
+// inspect returns the architecture of a program, and whether the program needs a dynamic linker.
+func inspect(path string) (architecture string, dynamic bool, _ error) {
+	f, err := elf.Open(path)
+	if err != nil {
+		return "", false, err
+	}
+	defer f.Close()
+	if architectures[f.Machine] == "" {
+		return "", false, fmt.Errorf("a program for %s; want one for the architecture of a node", f.Machine)
+	}
+	return architectures[f.Machine], slices.ContainsFunc(f.Progs, func(p *elf.Prog) bool { return p.Type == elf.PT_INTERP }), nil
+}
+
+// fromProgram makes an image that has /tmp, and the program in the root directory as its entry point.
+func (s *Set) fromProgram(path string) (v1.Descriptor, error) {
+	architecture, dynamic, err := inspect(path)
+	if dynamic {
+		err = cli.Hint(errors.New("the program is linked dynamically"), "link it statically (Go: CGO_ENABLED=0), or name a directory that also has its libraries")
+	}
+	if err != nil {
+		return v1.Descriptor{}, err
+	}
+	name := filepath.Base(path)
+	return s.fromLayer(&architecture, []string{"/" + name}, func(w *tar.Writer) error {
+		if err := w.WriteHeader(&tar.Header{Name: "tmp/", Mode: 0o1777}); err != nil {
+			return err
+		}
+		return writeFile(w, name, path, 0o755)
+	})
+}
+
+// fromDirectory makes an image whose root file system is a directory. Owners, times and the umask do not change it.
+func (s *Set) fromDirectory(dir string) (v1.Descriptor, error) {
+	var architecture string // of the first program
+	return s.fromLayer(&architecture, nil, func(w *tar.Writer) error {
+		return fs.WalkDir(os.DirFS(dir), ".", func(name string, entry fs.DirEntry, err error) error {
+			if err != nil || name == "." {
+				return err
+			}
+			info, err := entry.Info()
+			if err != nil {
+				return err
+			}
+			switch path, mode := filepath.Join(dir, name), info.Mode(); {
+			case mode.IsDir() && mode&fs.ModeSticky != 0:
+				return w.WriteHeader(&tar.Header{Name: name + "/", Mode: 0o1777})
+			case mode.IsDir():
+				return w.WriteHeader(&tar.Header{Name: name + "/", Mode: 0o755})
+			case mode&fs.ModeSymlink != 0:
+				target, err := os.Readlink(path)
+				return errors.Join(err, w.WriteHeader(&tar.Header{Typeflag: tar.TypeSymlink, Name: name, Linkname: target, Mode: 0o777}))
+			case !mode.IsRegular():
+				return fmt.Errorf("%s is a device, socket or pipe; want only files, directories and symbolic links", name)
+			case mode&0o100 == 0:
+				return writeFile(w, name, path, 0o644)
+			default:
+				if architecture == "" {
+					architecture, _, _ = inspect(path) // a script has none
+				}
+				return writeFile(w, name, path, 0o755)
+			}
+		})
+	})
+}
+
+func writeFile(w *tar.Writer, name, path string, mode int64) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	info, err := f.Stat()
+	if err != nil {
+		return err
+	}
+	if err := w.WriteHeader(&tar.Header{Name: name, Mode: mode, Size: info.Size()}); err != nil {
+		return err
+	}
+	return copyAll(w, f)
+}
+
+// fromLayer makes an image of one layer. write may set the architecture. The layer is not compressed, because the
+// output of gzip changes between versions of Go, and the digest would change with it.
+func (s *Set) fromLayer(architecture *string, entrypoint []string, write func(*tar.Writer) error) (v1.Descriptor, error) {
+	layer, err := s.put(types.OCIUncompressedLayer, func(out io.Writer) error {
+		w := tar.NewWriter(out)
+		if err := write(w); err != nil {
+			return err
+		}
+		return w.Close()
+	})
+	if err != nil {
+		return layer, err
+	}
+	if *architecture == "" {
+		return layer, cli.Hint(errors.New("the directory has no executable Linux program"), "the directory becomes the whole root file system; if it is an OCI layout, pack it with tar")
+	}
+	config, err := s.putJSON("", map[string]any{
+		"os": "linux", "architecture": *architecture, "rootfs": map[string]any{"type": "layers", "diff_ids": []string{layer.Digest.String()}},
+		"config": map[string]any{"Entrypoint": entrypoint, "Env": []string{searchPath}},
+	})
+	if err != nil {
+		return config, err
+	}
+	return s.putManifest(config, layer)
+}

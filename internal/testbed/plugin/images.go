@@ -1,0 +1,143 @@
+package plugin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"maps"
+	"os"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"time"
+
+	"github.com/spf13/cobra"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/image"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/runner"
+)
+
+// isFullName reports whether a name has a registry and a tag. The kubelet would complete any other name, and then not
+// find the image that was loaded under it.
+var isFullName = regexp.MustCompile(`^(localhost|[-a-z0-9]+[.:][-a-z0-9.:]+)(/[a-z0-9][-a-z0-9._]*)+:\w[-\w.]*$`).MatchString
+
+func newImage() *cobra.Command {
+	var tag, out string
+	cmd := &cobra.Command{
+		Use:   "image PROGRAM|DIRECTORY|TAR --tag NAME --out FILE",
+		Short: "Write a static program or a directory as an image that a node or a registry can load",
+		Long: `Write the image that spec.images would make of a path, as a tar archive for ctr images import, kind load image-archive,
+docker load and skopeo. This needs no cluster.`,
+		Example: "  kubectl planet image ./planet-agent --tag localhost/planet-agent:1 --out planet-agent.tar",
+		Args:    cobra.ExactArgs(1),
+		RunE: func(cmd *cobra.Command, args []string) error {
+			if !isFullName(tag) || out == "" {
+				return cli.Usage(errors.New("want --tag HOST/NAME:TAG, such as localhost/planet-agent:1, and --out FILE"))
+			}
+			var set image.Set
+			defer set.Close()
+			if err := set.Load("", args[0]); err != nil {
+				return err
+			}
+			f, err := os.OpenFile(out, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o644)
+			if err != nil {
+				return cli.Hint(err, "name a new file with --out")
+			}
+			if err := errors.Join(set.Images[0].Write(f, tag), f.Close()); err != nil {
+				return errors.Join(err, os.Remove(out))
+			}
+			_, err = fmt.Fprintf(cmd.OutOrStdout(), "%s: %s@%s\n", out, tag, set.Images[0].Digest())
+			return err
+		},
+	}
+	cmd.Flags().StringVar(&tag, "tag", "", "the full `NAME` of the image")
+	cmd.Flags().StringVar(&out, "out", "", "the `FILE` to create")
+	return cmd
+}
+
+// localImages are the images of spec.images, for one command run.
+type localImages struct {
+	paths   map[string]string // of --image
+	archive bool
+	set     image.Set
+}
+
+func (l *localImages) addFlags(cmd *cobra.Command) {
+	cmd.Flags().StringToStringVar(&l.paths, "image", nil, "take an image of spec.images from another path: `NAME=PATH`")
+	cmd.Flags().BoolVar(&l.archive, "archive-images", false, "put the images of spec.images into the archive")
+}
+
+// load reads the images of an experiment file or of an archive. It follows no path that an archive names.
+func (l *localImages) load(file string, e *manifest.Experiment, replay bool) error {
+	for name := range l.paths {
+		if e.Images[name] == nil {
+			return cli.Usage(fmt.Errorf("--image: spec.images has no image %q", name))
+		}
+	}
+	if l.archive && len(e.Images) == 0 {
+		return cli.Usage(errors.New("--archive-images: the experiment has no spec.images"))
+	}
+	for _, name := range slices.Sorted(maps.Keys(e.Images)) {
+		var err error
+		local, stored := e.Images[name], results.FileOf(file, results.ImageFile(name))
+		if replay && l.paths[name] == "" {
+			err = results.ReadImage(file, name, func(r io.Reader) error { return l.set.Read(name, r) })
+		} else {
+			err = l.set.Load(name, cmp.Or(l.paths[name], stored, local.Path))
+		}
+		if errors.Is(err, fs.ErrNotExist) && l.paths[name] == "" && (replay || stored != "") {
+			return cli.Hint(fmt.Errorf("%s: the archive does not include the image %s, which its author made from %q", file, name, filepath.Base(local.Path)),
+				"add --image "+name+"=PATH, or ask the author to run the experiment's command again with --archive-images")
+		} else if err != nil {
+			return fmt.Errorf("%s: spec.images.%s: %w", file, name, err)
+		}
+		config := l.set.Images[len(l.set.Images)-1].Config
+		local.Entrypoint, local.Cmd = config.Entrypoint, config.Cmd
+	}
+	return nil
+}
+
+// run uploads the images, makes the runs, and deletes the images from the cluster.
+func (l *localImages) run(ctx context.Context, r *runner.Runner) (abandoned []error, err error) {
+	if len(l.set.Images) == 0 {
+		return r.Run(ctx)
+	}
+	id := r.Directory.State.ID
+	if _, err := image.Remove(ctx, r.Client, id); err != nil { // of a killed command
+		return nil, err
+	}
+	defer func() {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Minute)
+		defer cancel()
+		_, removeErr := image.Remove(ctx, r.Client, id)
+		err = errors.Join(err, cli.Hint(removeErr, "kubectl planet clean "+r.Directory.Path))
+	}()
+	references, err := l.set.Upload(ctx, r.Client, id, r.Agent.Image, r.Progress)
+	if err != nil {
+		return nil, err
+	}
+	for name, reference := range references {
+		r.Experiment.Images[name].Reference = reference
+	}
+	return r.Run(ctx)
+}
+
+// store writes the images into the directory if --archive-images asks for that, and returns the names of the files.
+func (l *localImages) store(d *results.Directory) (names []string, _ error) {
+	if !l.archive {
+		return nil, nil
+	}
+	for _, i := range l.set.Images {
+		if err := d.WriteImage(i.Name, i.Digest(), func(w io.Writer) error { return i.Write(w, "") }); err != nil {
+			return nil, err
+		}
+		names = append(names, results.ImageFile(i.Name))
+	}
+	return names, nil
+}

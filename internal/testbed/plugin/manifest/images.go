@@ -1,0 +1,74 @@
+package manifest
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"go.yaml.in/yaml/v3"
+
+	"github.com/planetmesh/planetmesh/internal/yamldoc"
+)
+
+// LocalImage is an entry of spec.images. Parse sets only Path.
+type LocalImage struct {
+	Path            string
+	Entrypoint, Cmd []string // of the image's configuration
+	Reference       string   // in the cluster; empty until the image is uploaded
+}
+
+func (e *Experiment) readImages(r *yamldoc.Reader) yamldoc.Read {
+	e.Images = map[string]*LocalImage{}
+	return named(r, `lines such as "server: bin/server", with names of lower-case letters, digits and hyphens`, isName, func(name string, n *yaml.Node, field string) {
+		e.Images[name] = new(LocalImage)
+		r.Path(&e.Images[name].Path)(n, field)
+	})
+}
+
+// resolveImages gives each container that names an image of spec.images the reference. It also spells out the command
+// that the runtime would take from the image, so that the container can be supervised.
+func (e *Experiment) resolveImages(r *Run) {
+	literal := func(words []string) (list []any) {
+		for _, word := range words {
+			list = append(list, strings.ReplaceAll(word, "$", "$$")) // the kubelet expands $(NAME)
+		}
+		return list
+	}
+	for _, w := range r.Workloads {
+		for _, c := range w.containers() {
+			name := c.text("image")
+			local := e.Images[name]
+			if local == nil {
+				continue
+			}
+			if r.used["image "+name] = true; local.Reference != "" {
+				c["image"], c["imagePullPolicy"] = local.Reference, "IfNotPresent"
+			}
+			entrypoint := e.entrypoints[name]
+			args, isList := c["args"].([]any)
+			if c["command"] != nil || c["args"] != nil && !isList { // the API server refuses what is no list
+				continue
+			}
+			if len(entrypoint) == 0 {
+				if entrypoint = literal(local.Entrypoint); len(args) == 0 {
+					args = literal(local.Cmd)
+				}
+			}
+			if command := slices.Concat(entrypoint, args); len(command) > 0 {
+				c["command"] = command
+				delete(c, "args")
+			}
+		}
+	}
+}
+
+// unusedImages returns a warning for each image of spec.images that used lacks.
+func (e *Experiment) unusedImages(used map[string]bool) (warnings []string) {
+	for _, name := range slices.Sorted(maps.Keys(e.Images)) {
+		if !used["image "+name] {
+			warnings = append(warnings, fmt.Sprintf("%s: no container uses spec.images.%s; write \"image: %[2]s\"", e.file, name))
+		}
+	}
+	return warnings
+}
