@@ -342,8 +342,8 @@ sim-removal: ## how fast a revocation reaches 100 simulated gateways, in MESHES 
 experiment-blocks: bin/meshd ## block gossip over recorded latencies, on a real mesh and simulated, into docs/blocks.svg; root, two minutes
 	.ci/deps ip nft && $(WITH_MESHD) $(NETNS_TEST) -tags crowd -count=1 -v -run OnTheMesh ./internal/lab/demo/blocks -args -plot $(abspath $(DOCS))/blocks.svg
 
-e2e-kubelab: bin/meshd ## the Kubernetes lab itself, with plain kubeadm (KUBE_VERSION=1.37); root
-	.ci/deps ip nft openvpn && $(WITH_MESHD) go test -tags e2ekube -count=1 -v -timeout 40m ./internal/lab/kubelab
+e2e-kubelab: bin/meshd bin/kubectl-planet bin/planet-agent ## plain kubeadm: the Kubernetes lab itself, kubectl planet install, local images, a replay (KUBE_VERSION=1.37); root
+	.ci/deps ip nft openvpn && $(WITH_MESHD) go test -tags e2ekube -count=1 -v -timeout 40m $(TESTFLAGS) ./internal/lab/kubelab
 
 # go test runs the test binary as the operator of the cluster of demo-testbed.
 TESTBED_TEST = .ci/deps ip nft && go build -o bin/lab/testbed ./internal/lab/demo/testbed && \

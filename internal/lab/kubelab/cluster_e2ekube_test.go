@@ -32,7 +32,7 @@ failCgroupV1: false
 ---
 apiVersion: kubeproxy.config.k8s.io/v1alpha1
 kind: KubeProxyConfiguration
-mode: nftables
+mode: %s
 conntrack: {maxPerCore: 0, min: 0}
 `
 
@@ -74,7 +74,9 @@ func kubeadmFlags(version string) string {
 	return "--ignore-preflight-errors=SystemVerification"
 }
 
-func TestTwoHostsBecomeAClusterByHand(t *testing.T) {
+// newCluster makes a cluster of two nodes with kubeadm alone. network is a format like conflist.
+func newCluster(t *testing.T, proxyMode, network string) *kubelab.World {
+	t.Helper()
 	w := newWorld(t, kubelab.Options{Hosts: []string{"master01", "node01"}, Routed: true})
 	start := time.Now()
 	version := w.Assets().Version()
@@ -82,14 +84,19 @@ func TestTwoHostsBecomeAClusterByHand(t *testing.T) {
 		mustSSH(t, w, h.Name(), "sysctl -w net.ipv4.ip_forward=1", "")
 	}
 	out := mustSSH(t, w, "master01", "cat > /root/kubeadm.yaml && kubeadm init --config /root/kubeadm.yaml "+kubeadmFlags(version),
-		fmt.Sprintf(initConfig, version))
+		fmt.Sprintf(initConfig, version, proxyMode))
 	t.Logf("kubeadm init: %.1f s", time.Since(start).Seconds())
 	mustSSH(t, w, "node01", joinCommand(t, out)+" "+kubeadmFlags(version), "")
 	t.Logf("kubeadm join: %.1f s", time.Since(start).Seconds())
-	connectPods(t, w, map[string]string{"master01": "gw10", "node01": "gw20"})
+	connectPods(t, w, network, map[string]string{"master01": "gw10", "node01": "gw20"})
 	mustSSH(t, w, "master01", kubectl+"wait --for=condition=Ready node --all --timeout=120s", "")
 	t.Logf("two nodes ready after %.1f s\n%s", time.Since(start).Seconds(), mustSSH(t, w, "master01", kubectl+"get nodes -o wide", ""))
+	return w
+}
 
+func TestTwoHostsBecomeAClusterByHand(t *testing.T) {
+	w := newCluster(t, "nftables", conflist)
+	start := time.Now()
 	mustSSH(t, w, "master01", kubectl+"apply -f -", fmt.Sprintf(webManifest, kubelab.WebImage))
 	mustSSH(t, w, "master01", kubectl+"rollout status ds/web --timeout=120s && "+
 		kubectl+"-n kube-system rollout status ds/kube-proxy --timeout=120s && "+
@@ -109,12 +116,12 @@ func joinCommand(t *testing.T, out string) string {
 }
 
 // connectPods configures the pod network of the nodes, given the router of each, and the routes between them.
-func connectPods(t *testing.T, w *kubelab.World, routers map[string]string) {
+func connectPods(t *testing.T, w *kubelab.World, network string, routers map[string]string) {
 	t.Helper()
 	for node, router := range routers {
 		mustSSH(t, w, "master01", kubectl+"wait --for=jsonpath={.spec.podCIDR} --timeout=60s node/"+node, "")
 		cidr := strings.TrimSpace(mustSSH(t, w, "master01", kubectl+"get node "+node+" -o jsonpath={.spec.podCIDR}", ""))
-		mustSSH(t, w, node, "mkdir -p /etc/cni/net.d && cat > /etc/cni/net.d/10-lab.conflist", fmt.Sprintf(conflist, cidr))
+		mustSSH(t, w, node, "mkdir -p /etc/cni/net.d && cat > /etc/cni/net.d/10-lab.conflist", fmt.Sprintf(network, cidr))
 		for _, r := range w.Routers() {
 			via := w.Host(node).Addr()
 			if r.Name() != router {

@@ -1,10 +1,11 @@
 package planetapi
 
 import (
-	"bytes"
 	_ "embed"
 	"encoding/json"
-	"slices"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
 )
 
 // Names of objects in the manifest.
@@ -25,9 +26,18 @@ var (
 	manifest []byte
 )
 
+// ControlPlaneLabel is on the nodes of a control plane. A managed cluster has no such nodes.
+const ControlPlaneLabel = "node-role.kubernetes.io/control-plane"
+
 // Manifest returns the objects that install the resource, its controller and its agents, as YAML documents.
-// The entry point of the image is planet-agent.
-func Manifest(image string) []byte {
+// The entry point of the image is planet-agent. The controller needs a node with ControlPlaneLabel.
+func Manifest(image string) []byte { return render(image, ControlPlaneLabel, "Exists") }
+
+// ManifestForAnyNode is Manifest with a controller that may run on any node that is not lent.
+func ManifestForAnyNode(image string) []byte { return render(image, kubeobj.LentLabel, "DoesNotExist") }
+
+func render(image, label, operator string) []byte {
 	quoted, _ := json.Marshal(image) // a JSON string is a YAML string
-	return bytes.ReplaceAll(slices.Concat(crd, []byte("---\n"), nodeRTT, []byte("---\n"), manifest), []byte("IMAGE"), quoted)
+	values := strings.NewReplacer("IMAGE", string(quoted), "CONTROLLER_NODES", "{key: "+label+", operator: "+operator+"}")
+	return []byte(values.Replace(string(crd) + "---\n" + string(nodeRTT) + "---\n" + string(manifest)))
 }

@@ -6,6 +6,16 @@ metadata:
 rules:
   - {apiGroups: [planetmesh.io], resources: [planets], verbs: [get, list, watch, create, update, patch, delete, deletecollection]}
 ---
+# GKE admits pods of these priority classes outside kube-system only under a quota (Kubernetes, "Resource Quotas: Limit
+# Priority Class consumption by default").
+apiVersion: v1
+kind: ResourceQuota
+metadata: {name: critical-pods, namespace: planet-system}
+spec:
+  hard: {pods: 100k}
+  scopeSelector:
+    matchExpressions: [{scopeName: PriorityClass, operator: In, values: [system-node-critical, system-cluster-critical]}]
+---
 apiVersion: v1
 kind: ConfigMap
 metadata: {name: planet-info, namespace: planet-system}
@@ -153,7 +163,8 @@ webhooks:
     matchConditions:
       - {name: spec-changes, expression: "oldObject == null || object.spec != oldObject.spec"}
 ---
-# It reads all pods, so it runs on a control plane and never on a lent server.
+# It reads all pods, so it never runs on a lent server. A kubelet can remove the label of a lent server, but cannot set
+# that of a control plane.
 apiVersion: apps/v1
 kind: Deployment
 metadata: {name: planet-controller, namespace: planet-system}
@@ -165,10 +176,13 @@ spec:
     spec:
       serviceAccountName: planet-controller
       priorityClassName: system-cluster-critical
+      nodeSelector: {kubernetes.io/os: linux}
       affinity:
         nodeAffinity:
           requiredDuringSchedulingIgnoredDuringExecution:
-            nodeSelectorTerms: [{matchExpressions: [{key: node-role.kubernetes.io/control-plane, operator: Exists}]}]
+            nodeSelectorTerms: [{matchExpressions: [CONTROLLER_NODES]}]
+          preferredDuringSchedulingIgnoredDuringExecution:
+            - {weight: 100, preference: {matchExpressions: [{key: node-role.kubernetes.io/control-plane, operator: Exists}]}}
       tolerations:
         - {key: node-role.kubernetes.io/control-plane, operator: Exists}
         - {key: node.kubernetes.io/unreachable, operator: Exists, effect: NoExecute, tolerationSeconds: 30}

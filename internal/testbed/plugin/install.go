@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
@@ -14,6 +15,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/cli"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/selftest"
 )
 
 // openSystem returns a client for the namespace of the agents.
@@ -25,38 +27,53 @@ func (c *connection) openSystem(cmd *cobra.Command) (*kubectl.Client, io.Writer,
 	return c.open(cmd)
 }
 
+const getAgent = `load planet-agent_*.oci.tar of a release into the nodes or a registry, or build the image:
+  git clone https://github.com/planetmesh/planetmesh && CGO_ENABLED=0 GOOS=linux go -C planetmesh/kubeinit/planet-agent build
+  kubectl planet image planetmesh/kubeinit/planet-agent/planet-agent --tag localhost/planet-agent:1 --out planet-agent.tar`
+
 func newInstall(c *connection) *cobra.Command {
 	var image string
-	var printOnly bool
+	var printOnly, anyNode bool
 	var timeout time.Duration
+	manifest := func() []byte {
+		if anyNode {
+			return planetapi.ManifestForAnyNode(image)
+		}
+		return planetapi.Manifest(image)
+	}
 	cmd := &cobra.Command{
 		Use:   "install --image IMAGE",
 		Short: "Install or upgrade the Planet resource, its controller and its agents",
-		Long: `Install or upgrade the Planet resource, its controller, and an agent on every node, and wait until they are ready.
+		Long: `Install or upgrade the Planet resource, its controller, and an agent on every node. Then measure an emulated delay
+between two pods, directly and through a Service, and delete these pods.
 This needs a cluster administrator. A cluster whose inventory enables the test bed gets them from kubeinit instead.`,
 		Args: cobra.NoArgs,
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if len(strings.Fields(image)) != 1 {
-				return cli.Usage(errors.New("--image: want the name of the planet-agent image, which every node has or can pull"))
+				return cli.Usage(cli.Hint(errors.New("--image: want the name of the planet-agent image, which every node has or can pull"), getAgent))
 			}
 			if printOnly {
-				_, err := cmd.OutOrStdout().Write(planetapi.Manifest(image))
+				_, err := cmd.OutOrStdout().Write(manifest())
 				return err
 			}
+			ctx := cmd.Context()
 			client, progress, err := c.openSystem(cmd)
 			if err != nil {
 				return err
 			}
-			if err := client.Run(cmd.Context(), planetapi.Manifest(image), progress, "apply", "--server-side", "--field-manager=kubectl-planet", "--filename=-"); err != nil {
+			var controlPlanes struct{ Items []struct{} }
+			if err := client.Get(ctx, "/api/v1/nodes?labelSelector="+url.QueryEscape(planetapi.ControlPlaneLabel), &controlPlanes); err != nil {
+				return err
+			}
+			anyNode = anyNode || len(controlPlanes.Items) == 0
+			if err := client.Run(ctx, manifest(), progress, "apply", "--server-side", "--field-manager=kubectl-planet", "--filename=-"); err != nil {
 				if strings.Contains(err.Error(), "conflict") {
 					err = cli.Hint(err, "another program manages this installation; if it is kubeinit, run kubeinit apply")
 				}
 				return err
 			}
-			for _, name := range []string{"deployment/" + planetapi.Controller, "daemonset/" + planetapi.Agent} {
-				if err := client.Run(cmd.Context(), nil, progress, "rollout", "status", name, "--timeout="+timeout.String()); err != nil {
-					return cli.Hint(fmt.Errorf("%s: %w", name, err), "kubectl -n "+planetapi.Namespace+" describe pods")
-				}
+			if err := (selftest.Test{Client: client, Image: image, Timeout: timeout, Progress: progress}).Run(ctx); err != nil {
+				return err
 			}
 			fmt.Fprintln(cmd.OutOrStdout(), "the test bed is ready in", client.Server)
 			return nil
@@ -64,6 +81,7 @@ This needs a cluster administrator. A cluster whose inventory enables the test b
 	}
 	cmd.Flags().StringVar(&image, "image", "", "the planet-agent `IMAGE`")
 	cmd.Flags().BoolVar(&printOnly, "print", false, "print the manifest, and change nothing")
+	cmd.Flags().BoolVar(&anyNode, "any-node", false, "let the controller run on any node that is not lent, as it does in a cluster without control-plane nodes")
 	cmd.Flags().DurationVar(&timeout, "timeout", 5*time.Minute, "how long to wait for the pods")
 	return cmd
 }
