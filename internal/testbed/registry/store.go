@@ -80,7 +80,7 @@ func (s Store) Add(write func(io.Writer) error) (hash string, size int64, err er
 	if err != nil {
 		return "", 0, err
 	}
-	defer os.Remove(f.Name())
+	defer func() { _ = os.Remove(f.Name()) }() // after the rename, no such file exists
 	sum := sha256.New()
 	err = write(io.MultiWriter(f, sum))
 	size, seekErr := f.Seek(0, io.SeekCurrent)
