@@ -124,7 +124,7 @@ ci: deps build ## everything that CI runs; root
 SHARD_1 = demo demo-nat demo-planet demo-campus demo-trust demo-doctor demo-embed demo-vyos demo-kernel demo-packages ci timing-tests \
 	e2e-embed e2e-released e2e-monitoring e2e-dns e2e-routing firewalls packages kernel openvpn e2e-openvpn-versions experiment-blocks e2e
 SHARD_2 = race fuzz robustness sim sim-trust sim-trust-defects sim-idle sim-removal,MESHES=10 soak-openvpn
-SHARD_3 = demo-kube demo-testbed e2e-testbed e2e-kubelab $(addprefix $(KUBE_PART),$(filter-out $(KUBE_DAY_TWO),$(KUBE_PARTS)))
+SHARD_3 = demo-kube demo-testbed e2e-testbed e2e-studies e2e-kubelab $(addprefix $(KUBE_PART),$(filter-out $(KUBE_DAY_TWO),$(KUBE_PARTS)))
 SHARD_4 = demo-disaster e2e-second-year conformance $(addprefix $(KUBE_PART),$(KUBE_DAY_TWO))
 KUBE_PART    := e2e-kube,PART=
 KUBE_DAY_TWO := operations recovery apt upgrade
@@ -350,6 +350,10 @@ TESTBED_TEST = .ci/deps ip nft && go build -o bin/lab/testbed ./internal/lab/dem
 	go test -tags e2ekube -count=1 -v -timeout 40m -exec '$(CURDIR)/bin/lab/testbed -bin $(CURDIR)/bin -exec' ./internal/lab/testbedtest
 e2e-testbed: native ## Planets on a real cluster: Services, partitions, target delays, a killed agent; root, six minutes
 	$(TESTBED_TEST)
+
+e2e-studies: native ## etcd, a file server and Serf against predictions, and verdicts on sabotaged runs (TESTFLAGS='-only REGEXP'); root, an idle machine, 20 minutes
+	.ci/deps busybox etcd ip nft serf && go build -o bin/lab/ ./internal/lab/demo/testbed ./internal/lab/demo/studies
+	bin/lab/testbed -exec $(CURDIR)/bin/lab/studies $(TESTFLAGS)
 
 # A part is the tests whose names begin with the part's name: TestInstall... for install. The part "other" is all the rest.
 # The parts apt and upgrade build further versions of Kubernetes.

@@ -215,7 +215,7 @@ func (p *Pair) evaluate(s setting, mode planetapi.DelayMode, samples []sidecar.S
 	_, outage := count(samples, func(x sidecar.Sample) bool { return x.RTT == 0 })
 	expected := loss * float64(p.Sent)
 	allowed := max(minDeviant-1, float64(p.Sent)/50) + 4*math.Sqrt(expected*(1-loss)*2*max(0.5, s.there.Burst, s.back.Burst))
-	p.Lossy = float64(lost) < expected-allowed || s.queue == 0 && (float64(lost) > expected+allowed || outage && loss == 0) || median == 0
+	p.Lossy = float64(lost) < expected-allowed || s.there.Rate+s.back.Rate == 0 && (float64(lost) > expected+allowed || outage && loss == 0) || median == 0
 	if p.Partitioned {
 		p.Lossy, delayed = median > 0, false
 	}

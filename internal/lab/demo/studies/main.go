@@ -1,0 +1,132 @@
+// Studies runs the experiments of examples/studies as a tenant, and compares each with a prediction from its planet.
+// It then sabotages runs, each in another way, and checks that their verdicts say so and that clean runs are valid.
+//
+// This is make e2e-studies. It runs as the operator of the cluster of demo-testbed, and needs an idle machine.
+package main
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+
+	"github.com/planetmesh/planetmesh/internal/lab/demo/harness"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
+)
+
+var (
+	examples = flag.String("examples", "examples/studies", "directory with the studies")
+	only     = flag.String("only", "", "run only the studies and sabotages whose names match this regular expression, and clean for the clean runs")
+	keep     = flag.String("keep", "", "a new directory for the results; by default they are deleted")
+)
+
+const tenant = "studies"
+
+func main() { harness.Main("studies", run) }
+
+// lab runs commands in a directory that has the studies and the tenant's kubeconfig.
+type lab struct {
+	out io.Writer
+	dir string
+}
+
+// score counts the checks of one kind.
+type score struct{ passed, total int }
+
+func (s score) String() string { return fmt.Sprint(s.passed, "/", s.total) }
+
+func run(ctx context.Context, out io.Writer) (err error) {
+	if os.Getenv("PLANETMESH_LAB") == "" { // kubectl would use this user's own cluster
+		return errors.New("the studies need the laboratory: run make e2e-studies")
+	}
+	selected, err := regexp.Compile(*only)
+	if err != nil {
+		return err
+	}
+	l := lab{out, *keep}
+	if l.dir == "" {
+		if l.dir, err = os.MkdirTemp("", "studies"); err != nil {
+			return err
+		}
+		defer os.RemoveAll(l.dir)
+	} else if err := os.Mkdir(l.dir, 0o755); err != nil {
+		return err
+	}
+	if err := os.CopyFS(l.dir, os.DirFS(*examples)); err != nil {
+		return err
+	}
+	inventory := " -f " + filepath.Join(os.Getenv("HOME"), "cluster.yaml")
+	if _, err := l.shell(ctx, "rm -rf root && ./root.sh && kubeinit tenant add "+tenant+inventory+" --cpu 32 --memory 8Gi --pods 40"); err != nil {
+		return err
+	}
+	var failures []error
+	var predictions, sabotaged score
+	check := func(s *score, name string, try func(context.Context, string) error) {
+		if !selected.MatchString(name) {
+			return
+		}
+		fmt.Fprintf(out, "\n== %s\n", name)
+		if s.total++; ctx.Err() != nil {
+			failures = append(failures, context.Cause(ctx))
+		} else if err := try(ctx, name); err != nil {
+			failures = append(failures, fmt.Errorf("%s: %w", name, err))
+			fmt.Fprintln(out, "FAILED:", err)
+		} else {
+			s.passed++
+		}
+	}
+	check(&predictions, "etcd", l.etcd)
+	check(&predictions, "transfer", l.transfer)
+	check(&predictions, "gossip", l.gossip)
+	for _, s := range sabotages {
+		check(&sabotaged, s.name, func(ctx context.Context, _ string) error { return l.sabotage(ctx, s) })
+	}
+	var flagged score
+	check(new(score), "clean", func(ctx context.Context, name string) (err error) {
+		flagged, err = l.clean(ctx, name)
+		return err
+	})
+	left, err := l.shell(ctx, "kubectl -n tenant-"+tenant+" get planets,pods,jobs,statefulsets,services,configmaps -l planetmesh.io/experiment -o name")
+	_, removeErr := l.shell(context.WithoutCancel(ctx), "kubeinit tenant remove "+tenant+inventory+" --yes")
+	line := fmt.Sprintf("studies: predictions %v, sabotaged runs flagged %v, clean runs flagged %v,", predictions, sabotaged, flagged)
+	return errors.Join(append(failures, err, removeErr, harness.Conclude(out, line, strings.Fields(left)))...)
+}
+
+// shell runs a script as the operator.
+func (l lab) shell(ctx context.Context, script string) (string, error) {
+	var stderr strings.Builder
+	cmd := exec.CommandContext(ctx, "sh", "-ec", script)
+	cmd.Dir, cmd.Stderr = l.dir, &stderr
+	text, err := cmd.Output()
+	if err != nil {
+		err = fmt.Errorf("%s: %w: %s", script, err, &stderr)
+	}
+	return string(text), err
+}
+
+// experiment runs NAME.yaml as the tenant, and returns all its runs, also the rejected runs, and the exit code.
+func (l lab) experiment(ctx context.Context, name string, progress io.Writer, flags ...string) (runs []results.Record, code int, _ error) {
+	cmd := exec.CommandContext(ctx, "kubectl", append([]string{"planet", "run", name + ".yaml", "--out", name + "-results"}, flags...)...)
+	cmd.Dir, cmd.Env = l.dir, append(os.Environ(), "KUBECONFIG="+filepath.Join(l.dir, tenant+".kubeconfig"))
+	cmd.Stdout, cmd.Cancel = io.MultiWriter(l.out, progress), func() error { return cmd.Process.Signal(os.Interrupt) }
+	cmd.Stderr = cmd.Stdout
+	if err := cmd.Run(); err != nil && cmd.ProcessState.ExitCode() != 3 {
+		return nil, 0, err
+	}
+	files, _ := filepath.Glob(filepath.Join(l.dir, name+"-results", "r*", "*", "run.json"))
+	runs = make([]results.Record, len(files))
+	for i, file := range files {
+		text, err := os.ReadFile(file)
+		if err := errors.Join(err, json.Unmarshal(text, &runs[i])); err != nil {
+			return nil, 0, err
+		}
+	}
+	return runs, cmd.ProcessState.ExitCode(), nil
+}

@@ -1,0 +1,127 @@
+package main
+
+import (
+	"bytes"
+	"context"
+	_ "embed"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
+)
+
+//go:embed base.yaml
+var base string
+
+// sabotage is a way to spoil a run of base.yaml.
+type sabotage struct {
+	name      string
+	criterion manifest.Criterion // that the verdict must name
+	message   string             // and a part of its warning
+	edits     []string           // pairs of old and new text
+	before    string             // a script of the operator between a clean run and the sabotaged run
+	during    string             // a script of the operator, when the timeline starts
+}
+
+const (
+	inTenant = "kubectl -n tenant-" + tenant
+	impair   = `ssh -F /dev/null -o BatchMode=yes -i $HOME/.ssh/id_ed25519 -o UserKnownHostsFile=$HOME/.ssh/known_hosts root@192.168.20.1 meshd impair set --to 30 `
+)
+
+var sabotages = []sabotage{
+	{name: "cpu-limit", criterion: manifest.Throttling, message: "throttled", edits: []string{"#server", "yes >/dev/null &", "cpu: 500m", "cpu: 200m"}},
+	{name: "oom-kill", criterion: manifest.Exit, message: "OOM", edits: []string{"#server", "sleep 2; dd if=/dev/zero of=/dev/null bs=200M count=1"}},
+	{name: "crash", criterion: manifest.Exit, message: "container main", edits: []string{"#server", "[ -e /outputs/once ] || { sleep 3; touch /outputs/once; exit 1; }"}},
+	{name: "deleted-pod", criterion: manifest.Exit, message: "was deleted", during: "sleep 8; " + inTenant + " delete pod server-0"},
+	{name: "killed-agent", criterion: manifest.Planet, message: "not in effect", during: `sleep 3
+		kubectl -n planet-system delete pod -l app.kubernetes.io/name=planet-agent --field-selector spec.nodeName=node03
+		kubectl -n planet-system rollout status daemonset/planet-agent`},
+	{name: "edited-planet", criterion: manifest.Planet, message: "was changed", during: "sleep 4; " + inTenant + ` patch planet base --type merge -p '{"spec": {"note": "edited"}}'`},
+	{name: "lossy-path", criterion: manifest.Loss, message: "probes", during: impair + "--loss 30% --for 10s; sleep 10"},
+	{name: "slow-path", criterion: manifest.Delay, message: "far from the target", during: "sleep 4; " + impair + "--delay 200ms --for 3s; sleep 3"},
+	{name: "overflow", criterion: manifest.Loss, message: "agents dropped", edits: []string{"delay: 50ms", "delay: 1400ms", "node03", "node01",
+		"#client", "for i in 1 2 3 4; do ping -q -s 60000 -i 0.002 -c 300 -w 6 $server & done"}},
+	{name: "missed-trigger", criterion: manifest.Event, message: "did not take place", edits: []string{"#event", "- {when: elected, action: kill, pods: server}"}},
+	{name: "rebuilt-image", criterion: manifest.Image, message: "digest", before: "touch root/rebuilt"},
+}
+
+// cue runs a function when a text is first written.
+type cue struct {
+	text string
+	once func()
+}
+
+func (c cue) Write(b []byte) (int, error) {
+	if bytes.Contains(b, []byte(c.text)) {
+		c.once()
+	}
+	return len(b), nil
+}
+
+func (l lab) write(name string, edits ...string) error {
+	return os.WriteFile(filepath.Join(l.dir, name+".yaml"), []byte(strings.NewReplacer(edits...).Replace(base)), 0o644)
+}
+
+// sabotage fails unless the run is rejected for the right reason, and the command exits with 3.
+func (l lab) sabotage(ctx context.Context, s sabotage) (err error) {
+	if err := l.write(s.name, s.edits...); err != nil {
+		return err
+	}
+	var flags []string
+	if s.before != "" {
+		if _, _, err := l.experiment(ctx, s.name, io.Discard); err != nil {
+			return err
+		}
+		if _, err := l.shell(ctx, s.before); err != nil {
+			return err
+		}
+		flags = []string{"--runs", "2"}
+	}
+	var saboteur sync.WaitGroup
+	var during error
+	runs, code, err := l.experiment(ctx, s.name, cue{"the timeline starts", sync.OnceFunc(func() {
+		saboteur.Go(func() { _, during = l.shell(ctx, s.during) })
+	})}, flags...)
+	if saboteur.Wait(); err != nil || during != nil {
+		return errors.Join(err, during)
+	}
+	for _, r := range runs {
+		if code == 3 && r.Attempt > 0 && slices.ContainsFunc(r.Warnings, func(w results.Warning) bool {
+			return w.Invalid && w.Criterion == s.criterion && strings.Contains(w.Message, s.message)
+		}) {
+			return nil
+		}
+	}
+	return fmt.Errorf("exit code %d; want 3, and a rejected run with the criterion %s and %q", code, s.criterion, s.message)
+}
+
+// clean makes ten runs of base.yaml, and counts the runs that are not valid. The server's samples show that the events reached it.
+func (l lab) clean(ctx context.Context, name string) (flagged score, err error) {
+	if err := l.write(name); err != nil {
+		return flagged, err
+	}
+	var runs []results.Record
+	for len(runs) < 10 { // a flagged run ends the command
+		before := len(runs)
+		counting := len(slices.DeleteFunc(runs, func(r results.Record) bool { return r.Attempt > 0 }))
+		if runs, _, err = l.experiment(ctx, name, io.Discard, "--runs", fmt.Sprint(counting+10-before)); err != nil || len(runs) == before {
+			return flagged, errors.Join(err, errors.New("no further run"))
+		}
+	}
+	for _, r := range runs {
+		if flagged.total++; r.Verdict != results.Valid || len(r.Warnings) > 0 {
+			flagged.passed, err = flagged.passed+1, errors.Join(err, fmt.Errorf("run %s is %s: %+v", r.Name(), r.Verdict, r.Warnings))
+		}
+		if starts, stops := r.Statistics["starts"][results.Count], r.Statistics["stops"][results.Count]; starts != 3 || stops != 2 || len(r.Events) != 7 {
+			err = errors.Join(err, fmt.Errorf("run %s: %v starts, %v stops and the events %+v; want 3, 2 and 7", r.Name(), starts, stops, r.Events))
+		}
+	}
+	return flagged, err
+}
