@@ -5,6 +5,7 @@ import (
 	"encoding/binary"
 	"fmt"
 	"net/netip"
+	"regexp"
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/testbed/agent/podshaper"
@@ -64,8 +65,14 @@ func (v *view) seedOf(from, to member) uint64 {
 	if v.seed == 0 {
 		return 0
 	}
-	sum := sha256.Sum256(fmt.Appendf(nil, "%d/%s/%s", v.seed, from.Name, to.Name))
+	sum := sha256.Sum256(fmt.Appendf(nil, "%d/%s/%s", v.seed, stableName(from.Name), stableName(to.Name)))
 	return binary.BigEndian.Uint64(sum[:])
 }
 
 func milliseconds(d time.Duration) float64 { return float64(d.Round(100*time.Microsecond)) / 1e6 }
+
+// jobSuffix is the index and the random end of the name of an indexed Job's pod (Kubernetes: Jobs, "Completion mode").
+var jobSuffix = regexp.MustCompile(`(-[0-9]+)-[a-z0-9]{5}$`)
+
+// stableName returns the part of a pod's name that is the same in every run.
+func stableName(pod string) string { return jobSuffix.ReplaceAllString(pod, "$1") }
