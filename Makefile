@@ -353,6 +353,7 @@ e2e-testbed: native ## Planets on a real cluster: Services, partitions, target d
 
 e2e-studies: native ## etcd, a file server and Serf against predictions, and verdicts on sabotaged runs (TESTFLAGS='-only REGEXP'); root, an idle machine, 20 minutes
 	.ci/deps busybox etcd ip nft serf && go build -o bin/lab/ ./internal/lab/demo/testbed ./internal/lab/demo/studies
+	rm -rf bin/lab/root && examples/studies/root.sh bin/lab
 	bin/lab/testbed -exec $(CURDIR)/bin/lab/studies $(TESTFLAGS)
 
 # A part is the tests whose names begin with the part's name: TestInstall... for install. The part "other" is all the rest.

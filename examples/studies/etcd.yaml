@@ -51,7 +51,7 @@ spec:
           command: [sh, -c]
           args:
             - |
-              call() { wget -qO- -T 2 --post-data "$2" http://127.0.0.1:2379/v3/$1; }
+              call() { wget -qO- --post-data "$2" http://127.0.0.1:2379/v3/$1; }
               /planet-run/planet-agent barrier start
               while true; do
                 call maintenance/status {} | grep -q '"member_id":\("[0-9]*"\).*"leader":\1' &&

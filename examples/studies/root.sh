@@ -2,7 +2,7 @@
 # Fills the directory root, which the studies use as their image, with programs of this machine and their libraries.
 # On Debian: apt-get install busybox-static etcd-server serf
 set -eu
-cd "$(dirname "$0")"
+cd "${1:-$(dirname "$0")}"
 mkdir root root/bin root/tmp
 chmod 1777 root/tmp
 for program in busybox etcd serf; do

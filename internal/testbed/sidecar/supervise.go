@@ -71,6 +71,7 @@ func (s *supervisor) main() (code int, err error) {
 	if err := errors.Join(err, unix.Flock(int(lock.Fd()), unix.LOCK_SH)); err != nil {
 		return 0, err
 	}
+	defer r.Close()
 	copied := make(chan struct{})
 	go func() {
 		defer close(copied)
@@ -83,10 +84,13 @@ func (s *supervisor) main() (code int, err error) {
 	s.output = w
 	code, stopped, err := s.supervise()
 	// A process outside the program's process group may keep the pipe open.
-	err = errors.Join(err, w.Close(), r.SetReadDeadline(time.Now().Add(5*time.Second)))
+	err = errors.Join(err, r.SetReadDeadline(time.Now().Add(5*time.Second)), w.Close())
 	<-copied
 	if s.count(); stopped || s.finishes {
 		s.shareOutputs()
+	}
+	if err != nil {
+		s.note(Entry{Problem: err.Error()})
 	}
 	if !stopped {
 		s.note(Entry{Exit: &code})
@@ -255,7 +259,6 @@ func (s *supervisor) note(e Entry) {
 
 // copyOutput passes the program's output on to the kubelet, and keeps a copy that is never rotated.
 func (s *supervisor) copyOutput(r *os.File) {
-	defer r.Close()
 	log, failure := os.OpenFile(s.run(s.container+".log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
 	defer log.Close()
 	for buffer, noted := make([]byte, 64<<10), false; ; {

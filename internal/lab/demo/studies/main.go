@@ -23,6 +23,7 @@ import (
 
 var (
 	examples = flag.String("examples", "examples/studies", "directory with the studies")
+	root     = flag.String("root", "bin/lab/root", "what root.sh has made; the operator's machine has no etcd")
 	only     = flag.String("only", "", "run only the studies and sabotages whose names match this regular expression, and clean for the clean runs")
 	keep     = flag.String("keep", "", "a new directory for the results; by default they are deleted")
 )
@@ -62,8 +63,11 @@ func run(ctx context.Context, out io.Writer) (err error) {
 	if err := os.CopyFS(l.dir, os.DirFS(*examples)); err != nil {
 		return err
 	}
+	if err := os.CopyFS(filepath.Join(l.dir, "root"), os.DirFS(*root)); err != nil {
+		return err
+	}
 	inventory := " -f " + filepath.Join(os.Getenv("HOME"), "cluster.yaml")
-	if _, err := l.shell(ctx, "rm -rf root && ./root.sh && kubeinit tenant add "+tenant+inventory+" --cpu 32 --memory 8Gi --pods 40"); err != nil {
+	if _, err := l.shell(ctx, "chmod 1777 root/tmp && kubeinit tenant add "+tenant+inventory+" --cpu 32 --memory 8Gi --pods 40"); err != nil {
 		return err
 	}
 	var failures []error

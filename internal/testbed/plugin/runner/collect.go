@@ -204,9 +204,13 @@ func (w *watcher) judgePod(m *member, out *results.Pod) {
 		w.record.Find(manifest.Data, "pod %s: %s was overwritten, and samples from before a restart may be missing; append to the file", m.name, sidecar.MetricsFile)
 	}
 	for _, s := range m.workload.Scrapes {
-		for _, name := range slices.Sorted(maps.Keys(s.Metrics)) {
-			if _, ok := m.signals[name]; !ok {
-				out.Skipped = append(out.Skipped, fmt.Sprintf("port %d, path %s gave no sample of %s", s.Port, s.Path, s.Metrics[name]))
+		names := slices.Sorted(maps.Keys(s.Metrics))
+		if !slices.ContainsFunc(names, m.hasSample) {
+			out.Skipped = append(out.Skipped, fmt.Sprintf("port %d, path %s gave no sample", s.Port, s.Path))
+		}
+		for _, name := range names {
+			if !slices.ContainsFunc(w.members, func(other *member) bool { return other.hasSample(name) }) {
+				w.record.Note("no pod exported a sample of %s; a counter or histogram needs two scrapes, and a histogram new observations", s.Metrics[name])
 			}
 		}
 	}

@@ -106,6 +106,12 @@ func (m *member) state() timeline.Pod {
 	return p
 }
 
+// hasSample reports whether the pod has a sample of a metric. The stream has ended.
+func (m *member) hasSample(metric string) bool {
+	_, ok := m.signals[metric]
+	return ok
+}
+
 // order changes the control, and has the stream send it.
 func (m *member) order(change func(*sidecar.Control)) {
 	m.mu.Lock()
