@@ -7,9 +7,10 @@ import (
 )
 
 const (
-	// SendQueue and ReceiveQueue are values of HostLink.FlowQueue. The first is Linux's default txqueuelen
+	// SendQueue is HostLink.FlowQueue for an upload. It is Linux's default txqueuelen
 	// (DEFAULT_TX_QUEUE_LEN in include/net/pkt_sched.h); local sockets wait before they fill it.
-	SendQueue    = 1000
+	SendQueue = 1000
+	// ReceiveQueue is HostLink.FlowQueue for a download.
 	ReceiveQueue = rateFrames
 
 	hostPackets = 10240 // of all flows: the default limit of tc-fq_codel(8)

@@ -98,6 +98,9 @@ func (v volumes) scrape(ctx context.Context, s Scrape, address string) {
 			slices.Reverse(hosts)
 			continue
 		}
+		if c, _ := v.control(); c.Stop { // the program's shutdown is not part of the run
+			return
+		}
 		var lines []byte
 		for _, name := range slices.Sorted(maps.Keys(selectors)) {
 			if r, found := selectors[name].read(families, time.Now()); found {

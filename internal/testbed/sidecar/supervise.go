@@ -99,7 +99,10 @@ func (s *supervisor) main() (code int, err error) {
 	s.note(Entry{Stopped: &code})
 	// The kubelet would restart the program if the container ended now.
 	err = errors.Join(err, lock.Close())
-	for !terminates(<-s.signals) {
+	for sig := range s.signals {
+		if terminates(sig) {
+			break
+		}
 	}
 	return 0, err
 }
@@ -260,7 +263,9 @@ func (s *supervisor) note(e Entry) {
 // copyOutput passes the program's output on to the kubelet, and keeps a copy that is never rotated.
 func (s *supervisor) copyOutput(r *os.File) {
 	log, failure := os.OpenFile(s.run(s.container+".log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
-	defer log.Close()
+	if failure == nil {
+		defer log.Close()
+	}
 	for buffer, noted := make([]byte, 64<<10), false; ; {
 		n, err := r.Read(buffer)
 		if err != nil {

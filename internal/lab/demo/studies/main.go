@@ -56,7 +56,7 @@ func run(ctx context.Context, out io.Writer) (err error) {
 		if l.dir, err = os.MkdirTemp("", "studies"); err != nil {
 			return err
 		}
-		defer os.RemoveAll(l.dir)
+		defer func() { err = errors.Join(err, os.RemoveAll(l.dir)) }()
 	} else if err := os.Mkdir(l.dir, 0o755); err != nil {
 		return err
 	}

@@ -145,7 +145,11 @@ func (a Axis) apply(to *plot.Axis, f font.Font) {
 		}
 	}
 	var ticks plot.ConstantTicks
-	for _, t := range ticker.Ticks(to.Min, to.Max) {
+	from := to.Min
+	if to.Scale == (plot.LogScale{}) {
+		from /= 10 // LogTicks leaves out the lowest decade if that is below 1
+	}
+	for _, t := range slices.DeleteFunc(slices.Clone(ticker.Ticks(from, to.Max)), func(t plot.Tick) bool { return t.Value < to.Min }) {
 		// A logarithmic axis of a few decades needs labels at 2 and 5 too.
 		digit := strconv.FormatFloat(t.Value, 'e', 0, 64)[0]
 		if len(a.Ticks) == 0 && (!t.IsMinor() || to.Scale == plot.LogScale{} && to.Max < 1000*to.Min && (digit == '2' || digit == '5')) {

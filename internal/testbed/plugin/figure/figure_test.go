@@ -41,3 +41,12 @@ func FuzzRender(f *testing.F) {
 		}
 	})
 }
+
+func TestLogarithmicAxisHasLabelsBelowOne(t *testing.T) {
+	var l Line
+	l.Add(0.15, 1)
+	l.Add(11, 1)
+	if svg, _, err := (Figure{X: Axis{Log: true}, Lines: []Line{l}}).Render(); err != nil || !bytes.Contains(svg, []byte(">0.2<")) {
+		t.Errorf("%v: %s", err, svg)
+	}
+}

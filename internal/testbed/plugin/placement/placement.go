@@ -127,7 +127,7 @@ func (c *Cluster) Plan(p *planetapi.Planet, list []byte) (*Placer, error) {
 		requests := amount{float64(quota.One), float64(r["requests.cpu"]), float64(r["requests.memory"])}
 		for _, n := range w.Spec.choose(c.nodes, requests) {
 			if w.allowed = append(w.allowed, n.group); !usable[n] {
-				usable[n], task.capacity[n.group] = true, task.capacity[n.group].plus(n.capacity(), 1)
+				usable[n], task.capacity[n.group] = true, task.capacity[n.group].plus(n.capacity())
 			}
 		}
 		w.allowed = slices.Compact(slices.Sorted(slices.Values(w.allowed)))
@@ -157,7 +157,7 @@ func (p *problem) add(pods demand) int {
 		p.demands = append(p.demands, pods)
 		return len(p.demands) - 1
 	}
-	p.demands[i].amount = p.demands[i].amount.plus(pods.amount, 1)
+	p.demands[i].amount = p.demands[i].amount.plus(pods.amount)
 	return i
 }
 
@@ -180,7 +180,7 @@ func (p *problem) misfits(groups []int, sites []string) (warnings []string) {
 	used := make([]amount, len(p.capacity))
 	for a, g := range groups {
 		from := p.demands[a].site
-		if used[g] = used[g].plus(p.demands[a].amount, 1); used[g].share(p.capacity[g]) > 1 {
+		if used[g] = used[g].plus(p.demands[a].amount); used[g].share(p.capacity[g]) > 1 {
 			full = fmt.Sprintf("the pods of the site %s do not fit on nodes that are close together; use fewer pods or lower requests", sites[from])
 		}
 		for b, other := range groups[:a] {

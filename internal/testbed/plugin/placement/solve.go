@@ -14,8 +14,8 @@ const maxSteps = 10_000_000
 // amount is a number of pods, of CPUs and of bytes of memory.
 type amount [3]float64
 
-func (a amount) plus(b amount, times float64) amount {
-	return amount{a[0] + times*b[0], a[1] + times*b[1], a[2] + times*b[2]}
+func (a amount) plus(b amount) amount {
+	return amount{a[0] + b[0], a[1] + b[1], a[2] + b[2]}
 }
 
 // share returns the largest share of a capacity that a needs.
@@ -114,7 +114,7 @@ func (s *search) extend(position int, before cost) {
 	i := s.order[position]
 	var options []option
 	for _, g := range s.demands[i].allowed {
-		o, after := option{group: g, cost: before}, s.used[g].plus(s.demands[i].amount, 1)
+		o, after := option{group: g, cost: before}, s.used[g].plus(s.demands[i].amount)
 		o.cost.overflow += max(1, after.share(s.capacity[g])) - max(1, s.used[g].share(s.capacity[g]))
 		for _, j := range s.order[:position] {
 			o.cost.excess += s.excess(i, g, j, s.groups[j])
@@ -130,7 +130,7 @@ func (s *search) extend(position int, before cost) {
 			return
 		}
 		used := s.used[o.group]
-		s.groups[i], s.used[o.group] = o.group, used.plus(s.demands[i].amount, 1)
+		s.groups[i], s.used[o.group] = o.group, used.plus(s.demands[i].amount)
 		s.extend(position+1, o.cost)
 		s.used[o.group] = used
 	}

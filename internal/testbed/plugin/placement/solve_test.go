@@ -24,7 +24,7 @@ func newProblem(seed uint64, sites, groups int, sitesInGroup float64) *problem {
 func (p *problem) costOf(groups []int) (c cost) {
 	used := make([]amount, len(p.capacity))
 	for a, g := range groups {
-		used[g] = used[g].plus(p.demands[a].amount, 1)
+		used[g] = used[g].plus(p.demands[a].amount)
 		for b, other := range groups[:a] {
 			c.excess += p.excess(a, g, b, other)
 		}

@@ -133,7 +133,12 @@ func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map
 				return nil, err
 			}
 			reader.running = pod.Running
-			skipped, err := reader.read(f, add)
+			scraped := path.Base(name) == sidecar.ScrapedFile
+			skipped, err := reader.read(f, func(s sample) {
+				if !scraped || s.at >= 0 { // only the events need the scrapes before the timeline
+					add(s)
+				}
+			})
 			if err := errors.Join(err, f.Close()); err != nil {
 				return nil, err
 			}

@@ -82,7 +82,10 @@ func (r *report) timeSeries(metric string, runs []Record) (values, rates figure.
 		rates.Lines = append(rates.Lines, rate)
 		for _, e := range run.Events {
 			s := figure.Span{Name: strings.TrimSpace(e.Kind + " " + e.Subject), From: e.AtSeconds, To: e.AtSeconds + e.ForSeconds}
-			if (len(values.Spans) < maxRows || e.ForSeconds > 0) && !slices.Contains(values.Spans, s) { // a recorded planet has thousands of changes
+			if len(run.Events) > figure.Colours && e.Kind != "partition" { // churn has one colour for each kind, and no ranges
+				s.Name, s.To = e.Kind, s.From
+			}
+			if (len(values.Spans) < maxRows || s.To > s.From) && !slices.Contains(values.Spans, s) { // a recorded planet has thousands of changes
 				values.Spans = append(values.Spans, s)
 			}
 		}

@@ -1,0 +1,89 @@
+package runner
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
+)
+
+// A container counts as throttled if that happened in so many CFS periods, of 100 ms each, within the window.
+const (
+	throttledPeriods = 5
+	throttledWindow  = 5 * time.Second
+)
+
+// judgePod reads the journal of a pod.
+func (w *watcher) judgePod(m *member, out *results.Pod) {
+	if out.Deleted = !slices.Contains(w.current, m); out.Deleted {
+		w.record.Find(manifest.Exit, "pod %s was deleted during the run; only its streamed logs and samples are kept", m.name)
+	}
+	if m.rewritten && (len(m.control.Orders) > 0 || slices.ContainsFunc(out.Containers, func(c results.Container) bool { return c.Restarts > 0 })) {
+		w.record.Find(manifest.Data, "pod %s: %s was overwritten, and samples from before a restart may be missing; append to the file", m.name, sidecar.MetricsFile)
+	}
+	for _, s := range m.workload.Scrapes {
+		names := slices.Sorted(maps.Keys(s.Metrics))
+		if !slices.ContainsFunc(names, m.hasSample) {
+			out.Skipped = append(out.Skipped, fmt.Sprintf("port %d, path %s gave no sample", s.Port, s.Path))
+		}
+		for _, name := range names {
+			if !slices.ContainsFunc(w.members, func(other *member) bool { return other.hasSample(name) }) {
+				w.record.Note("no pod exported a sample of %s; a counter or histogram needs two scrapes, and a histogram new observations", s.Metrics[name])
+			}
+		}
+	}
+	for _, e := range m.entries {
+		if e.TCP != nil {
+			out.TCP = e.TCP
+		}
+		if problem := strings.TrimPrefix("container "+e.Container+": "+e.Problem, "container : "); e.Problem != "" && len(out.Skipped) < MaxWarnings {
+			out.Skipped = append(out.Skipped, problem)
+		}
+	}
+	for i := range out.Containers {
+		c := &out.Containers[i]
+		ended := w.judgeContainer(m, c) || m.pod.Container(c.Name).State.Terminated != nil
+		out.Running = out.Running || !ended
+		if slices.ContainsFunc(m.pod.Spec.Containers, func(k kubeobj.Container) bool { return k.Name == c.Name }) && w.instrumented && m.workload.Commands[c.Name] == nil {
+			w.record.Note("container %s of %s is not supervised: its CPU throttling is unknown, it was not stopped before its files were collected, "+
+				"and its log may have been rotated; give it a command, or name the entry point of its image in spec.entrypoints", c.Name, m.workload.Name)
+		}
+	}
+}
+
+// judgeContainer reports whether the container's program was stopped and has exited with 0.
+func (w *watcher) judgeContainer(m *member, c *results.Container) (stopped bool) {
+	var window []sidecar.Entry
+	worst, sum := 0, 0
+	for _, e := range m.entries {
+		if e.Container != c.Name {
+			continue
+		}
+		stopped = stopped || e.Stopped != nil && *e.Stopped == 0
+		if e.Time.Before(w.start) || e.Time.After(w.end) {
+			continue
+		}
+		if at := e.Time.Sub(cmp.Or(w.start, w.began)).Seconds(); e.OOMKills > 0 {
+			w.record.Find(manifest.Exit, "pod %s: container %s had an OOM kill at %.0f s; raise its memory limit of %s", m.name, c.Name, at, c.Limits["memory"])
+		} else if e.Exit != nil && (*e.Exit != 0 || !m.workload.Finishes) && c.Restarts == c.EarlyRestarts && w.record.Failure == "" && slices.Contains(w.current, m) {
+			w.record.Find(manifest.Exit, "pod %s: container %s exited with code %d at %.0f s", m.name, c.Name, *e.Exit, at)
+		}
+		if e.Throttled > 0 && !e.Time.Before(w.start.Add(w.Experiment.WarmUp)) {
+			for window, sum = append(window, e), sum+e.Throttled; e.Time.Sub(window[0].Time) >= throttledWindow; window = window[1:] {
+				sum -= window[0].Throttled
+			}
+			c.ThrottledPeriods, worst = c.ThrottledPeriods+e.Throttled, max(worst, sum)
+		}
+	}
+	if worst >= throttledPeriods {
+		w.record.Find(manifest.Throttling, "pod %s: container %s was throttled in %d periods of 100 ms; raise its CPU limit of %s", m.name, c.Name, c.ThrottledPeriods, c.Limits["cpu"])
+	}
+	return stopped
+}

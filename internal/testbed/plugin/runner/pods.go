@@ -1,0 +1,136 @@
+package runner
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/planetmesh/planetmesh/internal/cli"
+	"github.com/planetmesh/planetmesh/internal/kubeobj"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
+)
+
+func (w *watcher) workload(p kubeobj.Pod) int {
+	return slices.IndexFunc(w.run.Workloads, func(wl manifest.Workload) bool { return wl.Name == p.Metadata.Annotations[manifest.WorkloadAnnotation] })
+}
+
+// indexOf returns a pod's index in its Job or StatefulSet, or -1.
+func indexOf(p kubeobj.Pod) int {
+	i, err := strconv.Atoi(cmp.Or(p.Metadata.Annotations["batch.kubernetes.io/job-completion-index"], p.Metadata.Labels["apps.kubernetes.io/pod-index"]))
+	if err != nil {
+		return -1
+	}
+	return i
+}
+
+func (w *watcher) member(uid string) *member {
+	if i := slices.IndexFunc(w.members, func(m *member) bool { return m.uid == uid }); i >= 0 {
+		return w.members[i]
+	}
+	return nil
+}
+
+// update takes the list of the pods that exist.
+func (w *watcher) update(pods []kubeobj.Pod) {
+	order := func(a, b kubeobj.Pod) int {
+		return cmp.Or(w.workload(a)-w.workload(b), indexOf(a)-indexOf(b), cmp.Compare(a.Metadata.Name, b.Metadata.Name))
+	}
+	pods = slices.DeleteFunc(pods, func(p kubeobj.Pod) bool { return w.workload(p) < 0 })
+	slices.SortFunc(pods, order)
+	w.current, w.updated = nil, time.Now()
+	exists := map[*member]bool{}
+	for _, p := range pods {
+		m := w.member(p.Metadata.UID)
+		if m == nil {
+			name := p.Metadata.Name
+			for n := 2; w.logged[name] != ""; n++ {
+				name = fmt.Sprint(p.Metadata.Name, "_", n)
+			}
+			files, err := w.files.Pod(name)
+			if w.writeErr = cmp.Or(w.writeErr, err); err != nil {
+				continue
+			}
+			m = newMember(p, name, w.run, w.run.Workloads[w.workload(p)], files)
+			w.members = append(w.members, m)
+		}
+		m.observe(p)
+		w.current, exists[m] = append(w.current, m), true
+		w.log(m.name, summarise(p))
+	}
+	for _, m := range w.members {
+		m.present.Store(exists[m] && m.pod.Container(manifest.SidecarContainer).State.Running != nil)
+	}
+	slices.SortStableFunc(w.members, func(a, b *member) int { return order(a.pod, b.pod) })
+}
+
+func summarise(p kubeobj.Pod) string {
+	text := fmt.Appendf(nil, "%s on %s, ready %t", p.Status.Phase, cmp.Or(p.Spec.NodeName, "no node"), p.Ready())
+	for _, s := range p.Status.ContainerStatuses {
+		if t := cmp.Or(s.State.Terminated, s.LastState.Terminated); t != nil {
+			text = fmt.Appendf(text, ", container %s: %d restarts, last exit %s (%d)", s.Name, s.RestartCount, t.Reason, t.ExitCode)
+		}
+	}
+	return string(text)
+}
+
+// log adds a new state of an object to the run's cluster.log.
+func (w *watcher) log(object, state string) {
+	if w.logged[object] != state {
+		w.logged[object] = state
+		line := fmt.Sprintln(w.now().UTC().Format("2006-01-02T15:04:05.000Z"), object+":", cli.Plain(state))
+		w.writeErr = cmp.Or(w.writeErr, w.files.Append("cluster.log", []byte(line)))
+	}
+}
+
+// failure returns why a pod will never be done.
+func (w *watcher) failure(p kubeobj.Pod) error {
+	for _, s := range slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses) {
+		if t := s.State.Terminated; t != nil && t.ExitCode != 0 && p.Spec.RestartPolicy == "Never" {
+			return fmt.Errorf("container %s exited with code %d (%s)", s.Name, t.ExitCode, t.Reason)
+		}
+		if waiting := s.State.Waiting; waiting != nil && slices.Contains([]string{"ImagePullBackOff", "ErrImageNeverPull", "InvalidImageName"}, waiting.Reason) {
+			err := fmt.Errorf("container %s: %s: %s", s.Name, waiting.Reason, waiting.Message)
+			if w.pinned() {
+				err = cli.Hint(err, unpinnedHint)
+			}
+			return err
+		}
+	}
+	if p.Status.Phase == "Failed" {
+		return fmt.Errorf("failed: %s %s", p.Status.Reason, p.Status.Message)
+	}
+	return nil
+}
+
+// count is the progress of a run. A pod that has finished, or that waits for a start event, counts as ready.
+type count struct{ want, created, ready, wantFinished, finished int }
+
+func (c count) String() string {
+	s := fmt.Sprintf("pods: %d/%d created, %d ready", c.created, c.want, c.ready)
+	if c.wantFinished > 0 {
+		s += fmt.Sprintf(", %d/%d finished", c.finished, c.wantFinished)
+	}
+	return s
+}
+
+func (w *watcher) count() count {
+	c := count{want: w.run.Pods(), created: len(w.current)}
+	for _, wl := range w.run.Workloads {
+		if wl.Finishes {
+			c.wantFinished += wl.Pods
+		}
+	}
+	for _, m := range w.current {
+		idle, forGood := w.timeline.Idle(m.place, w.now())
+		finished := m.finished()
+		if finished || forGood && m.workload.Finishes {
+			c.finished++
+		}
+		if finished || m.pod.Ready() || idle && m.present.Load() {
+			c.ready++
+		}
+	}
+	return c
+}
