@@ -167,3 +167,19 @@ func TestListOfOtherPodsIsACopy(t *testing.T) {
 		}
 	}
 }
+
+func FuzzParseSelector(f *testing.F) {
+	for _, text := range []string{"up", `up{a="x",b="y"}`, "up 1", "rate(up[1m])", "# TYPE up gauge", "up{", "a 1\nb"} {
+		f.Add(text)
+	}
+	f.Fuzz(func(t *testing.T, text string) {
+		s, err := ParseSelector(text)
+		if err != nil {
+			return
+		}
+		families, err := parseExposition(strings.NewReader(text + " 7\n"))
+		if r, found := s.read(families, time.Time{}); err != nil || !found || r.value != 7 {
+			t.Errorf("%q does not select its own series: %v", text, err)
+		}
+	})
+}

@@ -63,6 +63,7 @@ type member struct {
 	rewritten bool          // the program has shortened its metrics file
 	ahead     time.Duration // the least by which the node's clock is ahead of ours
 	heard     bool
+	broken    error // why the stream last ended
 }
 
 func newMember(p kubeobj.Pod, name string, run *manifest.Run, w manifest.Workload, files *results.Files) *member {
@@ -139,6 +140,9 @@ func (m *member) stream(ctx context.Context, client *kubectl.Client) error {
 		err := errors.New("its sidecar does not run")
 		if m.present.Load() {
 			err = m.attach(ctx, client)
+			m.mu.Lock()
+			m.broken = err
+			m.mu.Unlock()
 		} else if attempts > 0 {
 			return err
 		}

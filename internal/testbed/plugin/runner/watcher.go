@@ -173,6 +173,7 @@ func (w *watcher) wait(ctx, streams context.Context, pods <-chan snapshot[[]kube
 			return w.writeErr
 		case <-step:
 		case <-progress:
+			w.reportStreams(ctx)
 			if c := w.count(); c != shown {
 				shown = c
 				w.printf("  %s", c)
@@ -261,6 +262,19 @@ func (w *watcher) explain(ctx context.Context) {
 	}
 	if s := w.planet.status; w.planet.created && s.State != planetapi.Active {
 		w.warnOnce(ctx, "the Planet is "+cmp.Or(string(s.State), "without a status; is planet-controller running?")+" "+s.Message)
+	}
+}
+
+// reportStreams prints why a stream has broken, for the first such pod.
+func (w *watcher) reportStreams(ctx context.Context) {
+	for _, m := range w.current {
+		m.mu.Lock()
+		err := m.broken
+		m.mu.Unlock()
+		if err != nil {
+			w.warnOnce(ctx, fmt.Sprintf("the stream from pod %s broke, and is started again: %v", m.podName, err))
+			return
+		}
 	}
 }
 
