@@ -184,8 +184,11 @@ type Node struct {
 	Counters
 }
 
-// Overload is how the Problem of a Node begins if its agent has dropped packets or released them late.
-const Overload = "the agent cannot keep up"
+// Beginnings of the Problem of a Node.
+const (
+	Overload = "the agent cannot keep up" // it has dropped packets, or released them late
+	Silent   = "the agent has stopped reporting"
+)
 
 // Counters count the packets of one Planet on one node, since its agent started.
 type Counters struct {

@@ -1,14 +1,13 @@
 package planetapi
 
 import (
-	"cmp"
 	"time"
 
 	"github.com/planetmesh/planetmesh/planet"
 )
 
-// Queue returns the longest time for which the planned rates may hold the packet of a sparse flow between two sites.
-// The link has one queue for all flows. The queues of the hosts are fair between flows.
+// Queue returns the longest time for which a probe between two sites may be held beside the link's delay. Probes skip
+// the queue of the link's rate, and the queues of the hosts are fair between flows.
 func (n *Network) Queue(from, to string, link planet.Link) (d time.Duration) {
 	send := func(packets, rate int64) time.Duration {
 		if rate == 0 {
@@ -16,8 +15,8 @@ func (n *Network) Queue(from, to string, link planet.Link) (d time.Duration) {
 		}
 		return time.Duration(packets * 1500 * 8 * int64(time.Second) / rate)
 	}
-	if link.Rate > 0 {
-		d = cmp.Or(link.Queue, max(100*time.Millisecond, send(16, link.Rate))) + send(1, link.Rate)
+	if link.Reorder > 0 {
+		d = 10 * time.Millisecond // see planet.Link
 	}
 	for _, s := range n.file.Sites {
 		if s.Name == from {

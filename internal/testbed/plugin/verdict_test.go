@@ -1,6 +1,7 @@
 package plugin
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -61,6 +62,15 @@ func TestEachFaultInvalidatesARun(t *testing.T) {
 		{"throttling", "throttled in 9 periods", "", func(c *fakeCluster) { c.streamed = journal(`"throttled": 9`) }},
 		{"exit", "OOM kill", "", func(c *fakeCluster) { c.streamed = journal(`"oomKills": 1`) }},
 		{"exit", "exited with code 2", "", func(c *fakeCluster) { c.streamed = journal(`"exit": 2`) }},
+		{"data", "was overwritten", "", func(c *fakeCluster) {
+			c.streamed = func(string) map[string]string { return map[string]string{"outputs/metrics.csv": "latency_ms,99\n"} }
+		}},
+		{"throttling", "throttled in 16 periods", "  warmUp: 20s\n", func(c *fakeCluster) { // before the timeline, with samples that have no time
+			c.streamed = func(string) map[string]string {
+				return map[string]string{"outputs/metrics.csv": c.metrics, sidecar.JournalFile: fmt.Sprintf("{\"time\": %q, \"container\": \"app\", \"throttled\": 16}\n", time.Now().Format(time.RFC3339))}
+			}
+		}},
+		{"event", "separated no pods", "  events: [{at: 5s, action: partition, pods: app}]\n", func(*fakeCluster) {}},
 		{"data", "invalid frame", "", func(c *fakeCluster) {
 			c.streamed = func(string) map[string]string { return map[string]string{"../../state.json": "{}"} }
 		}},
@@ -126,7 +136,7 @@ func TestEventsAreRecordedAndReplayed(t *testing.T) {
     - {at: 10s, every: 3s, until: 25s, action: kill, pods: app, for: 100ms}
 `)
 		c.streamed = func(pod string) map[string]string {
-			return map[string]string{sidecar.JournalFile: `{"barrier": "loaded"}` + "\n", "outputs/metrics.csv": fmt.Sprintf("leader,1\nleader,%d\n", strings.Count(pod, "2"))}
+			return map[string]string{sidecar.JournalFile: `{"barrier": "loaded"}` + "\n", sidecar.ScrapedFile: fmt.Sprintf("leader,1\nleader,%d\n", strings.Count(pod, "2"))}
 		}
 		s := mustRun(t, c, "test.yaml --set pods=3")
 		for _, want := range []string{"3,1,4,2,partition,c\n", "3,1,8,1,pause,app-0\n", "3,1,9,0,start,app-0\n", ",barrier,loaded\n", ",0.1,kill,app-"} {
@@ -194,6 +204,35 @@ func TestMistakesInTheTimelineNameTheirLine(t *testing.T) {
 	} {
 		inDirectory(t, func(t *testing.T) {
 			mustExit(t.Context(), t, judged(t, "  "+keys+"\n"), 1, "run test.yaml --set pods=2", "test.yaml:5", want)
+		})
+	}
+}
+
+func TestSamplesBeforeTheTimelineDoNotCount(t *testing.T) {
+	inDirectory(t, func(t *testing.T) {
+		c := judged(t, "")
+		c.samples = func(time.Time) string {
+			start := c.planet().Spec.StartTime.Unix()
+			return fmt.Sprintf("latency_ms,1000,%d\nlatency_ms,10,%d\n", start-1, start+1)
+		}
+		if s := mustRun(t, c, "test.yaml --set pods=2"); s.Results[0].Mean != 10 {
+			t.Errorf("got %+v", s)
+		}
+	})
+}
+
+func TestPodsThatThePlanetOrTheEventsWouldMissAreRefused(t *testing.T) {
+	const pod = "---\n{apiVersion: v1, kind: Pod, metadata: {name: p, labels: {%s}}, spec: {%s containers: [{name: c, image: i, command: [c]}]}}\n"
+	for want, more := range map[string]string{
+		"container log of Pod/p is not supervised": fmt.Sprintf(pod, "", "initContainers: [{name: log, image: i, restartPolicy: Always}],"),
+		"podSelector leaves it out": fmt.Sprintf(pod, "planetmesh.io/location: a", "") + strings.Replace(fmt.Sprintf(pod, "in: x", ""), "name: p", "name: q", 1) +
+			"---\n{apiVersion: planetmesh.io/v1alpha1, kind: Planet, metadata: {name: test}, spec: {podSelector: {matchLabels: {in: x}}}}",
+	} {
+		inDirectory(t, func(t *testing.T) {
+			c := judged(t, "  events: [{action: kill, pods: p}]\n")
+			text, err := os.ReadFile("test.yaml")
+			must(t, errors.Join(err, os.WriteFile("test.yaml", append(text, more...), 0o644)))
+			mustExit(t.Context(), t, c, 1, "run test.yaml", want)
 		})
 	}
 }

@@ -33,12 +33,14 @@ const Timeout = 3 * time.Second
 // As in STAMP (RFC 8762), the sender subtracts that time, and both ends take the time of arrival from the kernel. So
 // the RTT does not include the time that either process waited for a CPU, and needs no synchronised clocks.
 const (
-	request   = "PMRT?"
-	reply     = "PMRT!"
-	seqAt     = len(request)
-	heldAt    = seqAt + 8
-	probeSize = heldAt + 8
+	request = "PMRT?"
+	reply   = "PMRT!"
+	seqAt   = len(request)
+	heldAt  = seqAt + 8
 )
+
+// ProbeSize is the length of a probe.
+const ProbeSize = heldAt + 8
 
 // Sample is the result of one probe. As text it is "ADDRESS,SENT,RTT", with Unix time and RTT in microseconds.
 type Sample struct {
@@ -76,7 +78,7 @@ func ParseSamples(text []byte) (samples []Sample, err error) {
 // socket is a UDP socket with receive timestamps.
 type socket struct {
 	*net.UDPConn
-	packet  [probeSize + 1]byte
+	packet  [ProbeSize + 1]byte
 	control [64]byte
 }
 
@@ -104,7 +106,7 @@ func (s *socket) receive(kind string) (packet []byte, from netip.AddrPort, at ti
 		if err != nil {
 			return nil, from, at, err
 		}
-		if n != probeSize || string(s.packet[:seqAt]) != kind {
+		if n != ProbeSize || string(s.packet[:seqAt]) != kind {
 			continue
 		}
 		at = time.Now() // if the kernel gives no timestamp
@@ -166,7 +168,7 @@ func probe(ctx context.Context, port uint16, next func() (round, error), report 
 	defer s.Close()
 	defer context.AfterFunc(ctx, func() { _ = s.Close() })()
 	p := prober{s, map[uint64]Sample{}, report}
-	packet, seq, due := make([]byte, probeSize), uint64(0), time.Now()
+	packet, seq, due := make([]byte, ProbeSize), uint64(0), time.Now()
 	copy(packet, request)
 	r, err := next()
 	for ; err == nil; r, err = next() {

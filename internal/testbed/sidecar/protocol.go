@@ -88,7 +88,7 @@ type volumes string
 func (v volumes) run(name string) string     { return filepath.Join(string(v), RunDir, name) }
 func (v volumes) outputs(name string) string { return filepath.Join(string(v), OutputDir, name) }
 
-// install fills RunDir. The containers of a pod may run as different users.
+// install creates the shared files. The containers of a pod may run as different users.
 func (v volumes) install() error {
 	self, err := os.Executable()
 	if err != nil {
@@ -99,12 +99,12 @@ func (v volumes) install() error {
 		return err
 	}
 	defer in.Close()
-	for name, mode := range map[string]fs.FileMode{Program: 0o755, JournalFile: 0o666, lockFile: 0o666} {
-		f, err := os.OpenFile(v.run(name), os.O_WRONLY|os.O_CREATE, mode)
+	for name, mode := range map[string]fs.FileMode{v.run(Program): 0o755, v.run(JournalFile): 0o666, v.run(lockFile): 0o666, v.outputs(MetricsFile): 0o666} {
+		f, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE, mode)
 		if err != nil {
 			return err
 		}
-		if name == Program {
+		if name == v.run(Program) {
 			_, err = f.ReadFrom(in)
 		}
 		if err := errors.Join(err, f.Chmod(mode), f.Close()); err != nil {

@@ -9,6 +9,7 @@ import (
 	"fmt"
 	"io"
 	"maps"
+	"math"
 	"net"
 	"net/http"
 	"slices"
@@ -61,15 +62,33 @@ type reading struct {
 	at           time.Time
 }
 
+// family returns the name of the histogram or summary that the selected metric may be a part of.
+func (s Selector) family() string {
+	return strings.TrimSuffix(strings.TrimSuffix(s.name, "_count"), "_sum")
+}
+
 func (s Selector) read(families map[string]*dto.MetricFamily, at time.Time) (r reading, found bool) {
-	r = reading{kind: families[s.name].GetType(), at: at}
-	for _, m := range families[s.name].GetMetric() {
-		lacks := func(want *dto.LabelPair) bool {
-			return !slices.ContainsFunc(m.Label, func(l *dto.LabelPair) bool { return l.GetName() == want.GetName() && l.GetValue() == want.GetValue() })
+	family := cmp.Or(families[s.name], families[s.family()])
+	r = reading{kind: family.GetType(), at: at}
+	for _, m := range family.GetMetric() {
+		value := m.GetGauge().GetValue() + m.GetUntyped().GetValue() + m.GetCounter().GetValue() + m.GetHistogram().GetSampleSum() + m.GetSummary().GetSampleSum()
+		count := float64(m.GetHistogram().GetSampleCount() + m.GetSummary().GetSampleCount())
+		has := func(want *dto.LabelPair) bool {
+			for _, q := range m.GetSummary().GetQuantile() {
+				if want.GetName() == model.QuantileLabel && want.GetValue() == fmt.Sprint(q.GetQuantile()) {
+					value, r.kind = q.GetValue(), dto.MetricType_GAUGE
+					return !math.IsNaN(value)
+				}
+			}
+			return slices.ContainsFunc(m.Label, func(l *dto.LabelPair) bool { return l.GetName() == want.GetName() && l.GetValue() == want.GetValue() })
 		}
-		if !slices.ContainsFunc(s.labels, lacks) {
-			r.value += m.GetGauge().GetValue() + m.GetUntyped().GetValue() + m.GetCounter().GetValue() + m.GetHistogram().GetSampleSum() + m.GetSummary().GetSampleSum()
-			r.count, found = r.count+float64(m.GetHistogram().GetSampleCount()+m.GetSummary().GetSampleCount()), true
+		if part := strings.TrimPrefix(s.name, family.GetName()); part != "" {
+			if value, r.kind = map[string]float64{"_count": count, "_sum": value}[part], dto.MetricType_COUNTER; m.Histogram == nil && m.Summary == nil {
+				continue
+			}
+		}
+		if !slices.ContainsFunc(s.labels, func(l *dto.LabelPair) bool { return !has(l) }) {
+			r.value, r.count, found = r.value+value, r.count+count, true
 		}
 	}
 	return r, found
@@ -134,7 +153,7 @@ func fetch(ctx context.Context, url string, selectors map[string]Selector) (map[
 	lines := bufio.NewScanner(response.Body)
 	for lines.Scan() && kept.Len() < maxKept {
 		for _, s := range selectors {
-			if bytes.Contains(lines.Bytes(), []byte(s.name)) {
+			if bytes.Contains(lines.Bytes(), []byte(s.family())) {
 				kept.WriteString(lines.Text() + "\n")
 				break
 			}

@@ -77,7 +77,7 @@ func TestTimeInTheEchoServerIsSubtractedAndSilenceIsLoss(t *testing.T) {
 	p := prober{s, map[uint64]Sample{1: {To: loopback, Sent: now.Add(-time.Hour - time.Minute)}, 2: {To: loopback, Sent: now.Add(time.Hour)}},
 		func(s Sample) error { got = append(got, s); return nil }}
 	packet := binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64([]byte(reply), 1), uint64(time.Hour))
-	for _, b := range [][]byte{packet[:probeSize-1], packet, packet} {
+	for _, b := range [][]byte{packet[:ProbeSize-1], packet, packet} {
 		_, err := server.WriteToUDPAddrPort(b, netip.AddrPortFrom(loopback, port))
 		must(t, err)
 	}

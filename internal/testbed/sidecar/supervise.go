@@ -5,21 +5,15 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"os"
 	"os/exec"
 	"os/signal"
-	"path/filepath"
-	"strings"
 	"syscall"
 	"time"
 
 	"github.com/spf13/cobra"
 	"golang.org/x/sys/unix"
 )
-
-// maxLog limits the copy of a container's output on the disk of its node.
-const maxLog = 256 << 20
 
 // supervisor is the first process of a user's container. It runs the container's program, carries out the orders of
 // the timeline, and records what only the container can see: its output, its exit and the counters of its cgroup.
@@ -32,21 +26,32 @@ type supervisor struct {
 	await     bool // the program may be held, so it needs the first Control
 	finishes  bool // the kubelet does not restart the container after a successful exit
 
+	preStop struct { // the container's hook, as in its spec
+		Exec    struct{ Command []string }
+		Sleep   struct{ Seconds int }
+		HTTPGet json.RawMessage
+	}
+
+	done     int // orders
+	hook     int // the process of preStop, while it runs
 	signals  chan os.Signal
-	output   *os.File
 	pid      int // 0: the program is down
 	counters counters
 }
 
 func newSupervise(v volumes) *cobra.Command {
 	s := &supervisor{volumes: v, signals: make(chan os.Signal, 32)}
+	var preStop string
 	cmd := &cobra.Command{
 		Use:   "supervise CONTAINER -- PROGRAM...",
 		Short: "In a pod: run the program of a container, record it, and apply the events of the timeline",
 		Args:  cobra.MinimumNArgs(2),
 		RunE: func(_ *cobra.Command, args []string) error {
 			s.container, s.command = args[0], args[1:]
-			signal.Notify(s.signals, unix.SIGCHLD, unix.SIGTERM, unix.SIGINT, unix.SIGQUIT, unix.SIGHUP, unix.SIGUSR1, unix.SIGUSR2, unix.SIGWINCH)
+			if err := json.Unmarshal([]byte(preStop), &s.preStop); err != nil {
+				return fmt.Errorf("--pre-stop: %w", err)
+			}
+			signal.Notify(s.signals, unix.SIGCHLD, unix.SIGALRM, unix.SIGTERM, unix.SIGINT, unix.SIGQUIT, unix.SIGHUP, unix.SIGUSR1, unix.SIGUSR2, unix.SIGWINCH)
 			code, err := s.main()
 			if err == nil {
 				os.Exit(code)
@@ -55,6 +60,7 @@ func newSupervise(v volumes) *cobra.Command {
 		},
 	}
 	cmd.Flags().DurationVar(&s.grace, "grace", 30*time.Second, "time between SIGTERM and SIGKILL")
+	cmd.Flags().StringVar(&preStop, "pre-stop", "null", "the container's preStop hook, as `JSON`")
 	cmd.Flags().BoolVar(&s.await, "await", false, "wait for the runner before the first start")
 	cmd.Flags().BoolVar(&s.finishes, "finishes", false, "the program is expected to exit")
 	return cmd
@@ -67,25 +73,19 @@ func (s *supervisor) main() (code int, err error) {
 		return 0, err
 	}
 	defer lock.Close()
-	r, w, err := os.Pipe()
-	if err := errors.Join(err, unix.Flock(int(lock.Fd()), unix.LOCK_SH)); err != nil {
+	if err := unix.Flock(int(lock.Fd()), unix.LOCK_SH); err != nil {
 		return 0, err
 	}
-	defer r.Close()
-	copied := make(chan struct{})
-	go func() {
-		defer close(copied)
-		s.copyOutput(r)
-	}()
+	flush, err := s.captureOutput()
+	if err != nil {
+		return 0, err
+	}
 	var known bool
 	if s.counters, known = readCounters(string(s.volumes)); !known {
 		s.note(Entry{Problem: "its CPU throttling is unknown, because it cannot read cpu.stat of its cgroup"})
 	}
-	s.output = w
 	code, stopped, err := s.supervise()
-	// A process outside the program's process group may keep the pipe open.
-	err = errors.Join(err, r.SetReadDeadline(time.Now().Add(5*time.Second)), w.Close())
-	<-copied
+	err = errors.Join(err, flush())
 	if s.count(); stopped || s.finishes {
 		s.shareOutputs()
 	}
@@ -109,24 +109,24 @@ func (s *supervisor) main() (code int, err error) {
 
 // supervise returns when the program has exited by itself, or has been stopped at the end of the run.
 func (s *supervisor) supervise() (code int, stopped bool, err error) {
-	done, begun, counted := s.ordersDone(), false, time.Now()
-	for {
+	s.done = s.ordersDone()
+	for begun, counted := false, time.Now(); ; {
 		c, ok := s.control()
 		if c.Stop {
 			return s.terminate(), true, nil
 		}
 		if !begun && (ok || !s.await) {
 			// After a restart of the container, the program is down if the last order left it so.
-			if begun = true; done == 0 && !c.Held || done > 0 && done <= len(c.Orders) && c.Orders[done-1].Action != Kill {
+			if begun = true; s.done == 0 && !c.Held || s.done > 0 && s.done <= len(c.Orders) && c.Orders[s.done-1].Action != Kill {
 				err = s.start()
 			}
 		}
 		wait := interval
-		if err == nil && done < len(c.Orders) {
-			if wait = min(wait, time.Until(c.Orders[done].At)); wait <= 0 {
-				done++
-				s.note(Entry{Order: done})
-				err = s.apply(c.Orders[done-1].Action)
+		if err == nil && s.done < len(c.Orders) {
+			if wait = min(wait, time.Until(c.Orders[s.done].At)); wait <= 0 {
+				s.done++
+				s.note(Entry{Order: s.done})
+				err = s.apply(c.Orders[s.done-1].Action)
 			}
 		}
 		if err != nil {
@@ -160,8 +160,9 @@ func (s *supervisor) apply(action Action) error {
 	case Pause:
 		s.signalAll(unix.SIGSTOP)
 	case Restart:
-		s.terminate()
-		return s.start()
+		if s.terminate(); !s.killDue() {
+			return s.start()
+		}
 	case Start:
 		if s.signalAll(unix.SIGCONT); s.pid == 0 {
 			return s.start()
@@ -170,17 +171,20 @@ func (s *supervisor) apply(action Action) error {
 	return nil
 }
 
-func (s *supervisor) start() error {
-	path, err := exec.LookPath(s.command[0])
-	if err != nil && !errors.Is(err, exec.ErrDot) {
-		return err
+func (s *supervisor) start() (err error) {
+	s.pid, err = spawn(s.command)
+	return err
+}
+
+func spawn(command []string) (pid int, err error) {
+	path, err := exec.LookPath(command[0])
+	if err == nil || errors.Is(err, exec.ErrDot) {
+		pid, err = syscall.ForkExec(path, command, &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, 1, 2}, Sys: &syscall.SysProcAttr{Setpgid: true}})
 	}
-	out := s.output.Fd()
-	s.pid, err = syscall.ForkExec(path, s.command, &syscall.ProcAttr{Env: os.Environ(), Files: []uintptr{0, out, out}, Sys: &syscall.SysProcAttr{Setpgid: true}})
 	if err != nil {
-		return fmt.Errorf("start %s: %w", path, err)
+		return 0, fmt.Errorf("start %s: %w", command[0], err)
 	}
-	return nil
+	return pid, nil
 }
 
 // signalAll signals all processes of the program. For process 1 of a PID namespace, these are all other processes of
@@ -214,7 +218,9 @@ func (s *supervisor) wait(d time.Duration) (code int, ended bool) {
 		}
 		var status unix.WaitStatus
 		for pid := 1; pid > 0; {
-			if pid, _ = unix.Wait4(-1, &status, unix.WNOHANG, nil); pid > 0 && pid == s.pid {
+			if pid, _ = unix.Wait4(-1, &status, unix.WNOHANG, nil); pid > 0 && pid == s.hook {
+				s.hook = 0
+			} else if pid > 0 && pid == s.pid {
 				s.signalAll(unix.SIGKILL) // as the kernel does when process 1 exits
 				if s.pid = 0; status.Signaled() {
 					return 128 + int(status.Signal()), true
@@ -236,12 +242,36 @@ func (s *supervisor) terminate() int {
 	if s.pid == 0 {
 		return 128 + int(unix.SIGKILL)
 	}
-	s.forward(unix.SIGTERM)
-	if code, ended := s.wait(s.grace); ended {
-		return code
+	s.signalAll(unix.SIGCONT)
+	var err error
+	if command := s.preStop.Exec.Command; len(command) > 0 {
+		s.hook, err = spawn(command)
+	} else if s.preStop.HTTPGet != nil {
+		err = errors.New("only exec and sleep are supported")
 	}
-	s.note(Entry{Problem: "it was killed, because it did not exit after SIGTERM within terminationGracePeriodSeconds; its last output may be missing"})
+	if err != nil {
+		s.note(Entry{Problem: "its preStop hook did not run: " + err.Error()})
+	}
+	for began, sent := time.Now(), false; !s.killDue(); {
+		if !sent && s.hook == 0 && time.Since(began) >= time.Duration(s.preStop.Sleep.Seconds)*time.Second {
+			sent = true
+			s.forward(unix.SIGTERM)
+		}
+		if code, ended := s.wait(interval); ended {
+			return code
+		}
+		if time.Since(began) >= s.grace {
+			s.note(Entry{Problem: "it was killed, because it did not exit after SIGTERM within terminationGracePeriodSeconds; its last output may be missing"})
+			break
+		}
+	}
 	return s.kill()
+}
+
+// killDue reports whether the next order is a kill whose time has come. It does not wait for a grace period.
+func (s *supervisor) killDue() bool {
+	c, _ := s.control()
+	return !c.Stop && s.done < len(c.Orders) && c.Orders[s.done].Action == Kill && time.Now().After(c.Orders[s.done].At)
 }
 
 func (s *supervisor) kill() (code int) {
@@ -258,68 +288,4 @@ func (s *supervisor) note(e Entry) {
 	if err := s.journal(e); err != nil {
 		fmt.Fprintln(os.Stderr, "planet-agent:", err)
 	}
-}
-
-// copyOutput passes the program's output on to the kubelet, and keeps a copy that is never rotated.
-func (s *supervisor) copyOutput(r *os.File) {
-	log, failure := os.OpenFile(s.run(s.container+".log"), os.O_WRONLY|os.O_CREATE|os.O_APPEND, 0o644)
-	if failure == nil {
-		defer log.Close()
-	}
-	for buffer, noted := make([]byte, 64<<10), false; ; {
-		n, err := r.Read(buffer)
-		if err != nil {
-			return
-		}
-		_, _ = os.Stdout.Write(buffer[:n]) // the copy counts
-		if failure == nil {
-			_, failure = log.Write(buffer[:n])
-		}
-		if size, _ := log.Seek(0, 1); failure == nil && size > maxLog {
-			failure = fmt.Errorf("it exceeds %d MiB", maxLog>>20)
-		}
-		if failure != nil && !noted {
-			noted = true
-			s.note(Entry{Problem: "its log is incomplete: " + failure.Error()})
-		}
-	}
-}
-
-// shareOutputs lets the sidecar, which may run as another user, read the output files. The sidecar names the files
-// for which this fails.
-func (s *supervisor) shareOutputs() {
-	_ = filepath.WalkDir(s.outputs("."), func(name string, d fs.DirEntry, err error) error {
-		if err != nil || !d.IsDir() && !d.Type().IsRegular() {
-			return nil
-		}
-		if info, err := d.Info(); err == nil {
-			_ = os.Chmod(name, info.Mode()|0o444|map[bool]fs.FileMode{true: 0o111}[d.IsDir()])
-		}
-		return nil
-	})
-}
-
-// count journals by how much the counters have grown.
-func (s *supervisor) count() {
-	if now, known := readCounters(string(s.volumes)); known && now != s.counters {
-		s.note(Entry{Throttled: now.throttled - s.counters.throttled, OOMKills: now.oomKills - s.counters.oomKills})
-		s.counters = now
-	}
-}
-
-type counters struct{ throttled, oomKills int }
-
-// readCounters reads the container's own cgroup, of version 2 or 1 (Linux: admin-guide/cgroup-v2.rst,
-// scheduler/sched-bwc.rst and admin-guide/cgroup-v1/memory.rst).
-func readCounters(root string) (c counters, known bool) {
-	for _, name := range []string{"cpu.stat", "memory.events", "cpu/cpu.stat", "memory/memory.oom_control"} {
-		text, _ := os.ReadFile(filepath.Join(root, "sys/fs/cgroup", name))
-		for line := range strings.Lines(string(text)) {
-			if _, err := fmt.Sscanf(line, "nr_throttled %d", &c.throttled); err == nil {
-				known = true
-			}
-			_, _ = fmt.Sscanf(line, "oom_kill %d", &c.oomKills)
-		}
-	}
-	return c, known
 }

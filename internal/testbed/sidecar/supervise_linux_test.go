@@ -201,7 +201,7 @@ func TestScrapeGivesGaugesRatesAndMeans(t *testing.T) {
 	endpoint := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
 		n := scrapes.Add(1)
 		fmt.Fprintf(w, "other{ 1\n# TYPE up gauge\nup{a=\"x\"} 1\nup{a=\"y\"} 4\n# TYPE sent_total counter\nsent_total 7\n"+
-			"# TYPE wait histogram\nwait_bucket{le=\"+Inf\"} %d\nwait_sum %d\nwait_count %[1]d\n", 100+2*n, 5+6*n)
+			"# TYPE wait histogram\nwait_bucket{le=\"+Inf\"} %d\nwait_sum %d\nwait_count %[1]d\n# TYPE size summary\nsize{quantile=\"0.5\"} 9\nsize_sum 1\nsize_count 1\n", 100+2*n, 5+6*n)
 	}))
 	defer endpoint.Close()
 	p := newPod(t)
@@ -209,10 +209,29 @@ func TestScrapeGivesGaugesRatesAndMeans(t *testing.T) {
 	ended := make(chan struct{})
 	go func() {
 		defer close(ended)
-		p.scrape(ctx, Scrape{endpoint.Listener.Addr().(*net.TCPAddr).Port, "/", 10 * time.Millisecond, map[string]string{"all": "up", "y": `up{a="y"}`, "rate": "sent_total", "mean": "wait"}}, "")
+		p.scrape(ctx, Scrape{endpoint.Listener.Addr().(*net.TCPAddr).Port, "/", 10 * time.Millisecond, map[string]string{"all": "up", "y": `up{a="y"}`, "rate": "sent_total", "mean": "wait", "median": `size{quantile="0.5"}`, "sizes": "size_count"}}, "")
 	}()
 	defer func() { cancel(); <-ended }()
-	for _, want := range []string{"all,5,", "y,4,", "rate,0,", "mean,3,"} {
+	for _, want := range []string{"all,5,", "y,4,", "rate,0,", "mean,3,", "median,9,", "sizes,0,"} {
 		p.await(RunDir+"/"+ScrapedFile, want, 2)
+	}
+}
+
+func TestPreStopHookRunsBeforeSIGTERM(t *testing.T) {
+	p := newPod(t)
+	p.supervise("echo direct >/proc/$PPID/fd/1; "+server, `--pre-stop={"exec": {"command": ["sh", "-c", "sleep 0.3; echo left,1 >>outputs/metrics.csv"]}}`)
+	p.await(logPath, "direct\nup", 1)
+	if out, err := p.record("uid", "outputs/metrics.csv=0"); !strings.Contains(p.read(OutputDir+"/"+MetricsFile), "left,1\ntotal,300\n") {
+		t.Errorf("got %v: %s", err, out)
+	}
+}
+
+func TestKillEndsTheGracePeriodOfARestart(t *testing.T) {
+	p := newPod(t)
+	p.supervise(`trap '' TERM; echo up; sleep 600`, "--grace=1h")
+	p.await(logPath, "up", 1)
+	p.order(Control{Orders: []Order{{time.Now(), Restart}, {time.Now().Add(time.Second), Kill}}})
+	if p.await(journalPath, `"order":2`, 1); p.read(logPath) != "up\n" {
+		t.Errorf("the program has started again: %q", p.read(logPath))
 	}
 }

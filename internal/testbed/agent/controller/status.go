@@ -160,7 +160,7 @@ func (ns *namespace) addReports(s *planetapi.Status, p *planetapi.Planet) map[st
 			node.Problem = "the agent is not running, so traffic to its pods is unshaped"
 		case !reported:
 		case ns.now.Sub(a.Time) > report.Lifetime:
-			node.Problem = "the agent has stopped reporting, so traffic to its pods may be unshaped"
+			node.Problem = planetapi.Silent + ", so traffic to its pods may be unshaped"
 		default:
 			if node.Problem = cmp.Or(r.Problem, r.Overload); r.Problem == "" {
 				applied[name] = r.Revision

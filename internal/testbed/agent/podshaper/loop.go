@@ -11,6 +11,7 @@ import (
 
 	"github.com/planetmesh/planetmesh/internal/shaper"
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
 const (
@@ -133,6 +134,9 @@ func (s *Shaper) turn(due time.Duration) (packets int, _ error) {
 	return packets, err
 }
 
+// maxProbe is the size of a probe of package sidecar, with UDP and IPv6 headers.
+const maxProbe = sidecar.ProbeSize + 8 + 40
+
 func (s *Shaper) arrive(p queued) {
 	now, rules, sent := time.Now(), s.rules.Load(), p.id.queue() == uploadQueue
 	h, _ := parseHeader(p.head)
@@ -161,7 +165,10 @@ func (s *Shaper) arrive(p queued) {
 		s.upload.Rate = rules.upload
 		queued = s.upload.Arrive(h.flow, at-s.uploadLag.at(at), packet)
 	default:
-		path := peer.path
+		path := &peer.path.workload
+		if h.protocol == unix.IPPROTO_UDP && p.size <= maxProbe && (h.from.Port() == sidecar.Port || h.to.Port() == sidecar.Port) {
+			path, peer.link.Rate = &peer.path.probes, 0
+		}
 		path.Link, path.Lost, path.Overflow = peer.link, 0, 0
 		path.Link.Duplicate = 0 // a packet has one verdict
 		s.flight.Arrive(path, at, packet)

@@ -1,6 +1,7 @@
 package podshaper
 
 import (
+	"encoding/binary"
 	"maps"
 	"net/netip"
 	"slices"
@@ -8,6 +9,7 @@ import (
 	"time"
 
 	"github.com/planetmesh/planetmesh/internal/shaper"
+	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 	"github.com/planetmesh/planetmesh/planet"
 )
 
@@ -62,5 +64,19 @@ func TestUploadMakesUpForALagOnlyBriefly(t *testing.T) {
 	l.note(101*ms, ms)
 	if l.at(119*ms) != 5*ms || l.at(120*ms) != 0 {
 		t.Errorf("%+v, want 5 ms for 20 ms", l)
+	}
+}
+
+func TestProbesPassAFullQueue(t *testing.T) {
+	s, probe := withoutKernel(planet.Link{Delay: time.Second, Rate: 1000}, 0), slices.Clone(udp4)
+	binary.BigEndian.PutUint16(probe[22:], sidecar.Port)
+	for id := range packetID(100) {
+		s.arrive(queued{id: id, size: 1500, head: udp4})
+	}
+	s.arrive(queued{id: 100, size: 1500, head: probe})
+	s.arrive(queued{id: 101, size: sidecar.ProbeSize + 28, head: probe})
+	_, large := s.held[100]
+	if due, _ := s.flight.Next(); large || due != s.held[101].arrived+time.Second {
+		t.Errorf("a large packet to the port has passed: %t; the first packet is due at %v", large, due)
 	}
 }

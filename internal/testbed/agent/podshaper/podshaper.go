@@ -77,8 +77,12 @@ type ruleSet struct {
 type source struct {
 	link planet.Link
 	seed uint64
-	path *shaper.Path // belongs to the loop, and outlives changes of link
+	path *paths // belongs to the loop, and outlives changes of link
 }
+
+// paths is the state of a link. The probes of an experiment have a path of their own, without the link's rate. So a queue
+// or an overflow that they meet is one of the real path, and they take none of the workload's random numbers.
+type paths struct{ workload, probes shaper.Path }
 
 func attach(file string, addresses []netip.Addr) (_ *Shaper, err error) {
 	s := &Shaper{file: file, done: make(chan struct{}), began: time.Now(), flight: shaper.New(rand.Uint64())}
@@ -129,7 +133,7 @@ func (s *Shaper) Set(rules Rules) error {
 		// Only a delay, or the loss of all packets, is the same for a GSO packet and for its segments.
 		staysWhole := rules.Download == 0 && (peer.Link == planet.Link{Delay: peer.Link.Delay} || peer.Link.Loss == 1)
 		allWhole = allWhole && staysWhole
-		var path *shaper.Path
+		var path *paths
 		for _, address := range peer.Addresses {
 			if path == nil {
 				path = old[address].pathFor(peer.Seed)
@@ -151,14 +155,14 @@ func (s *Shaper) Set(rules Rules) error {
 }
 
 // pathFor returns the path of a source, or a new path if it has none or another seed.
-func (from source) pathFor(seed uint64) *shaper.Path {
+func (from source) pathFor(seed uint64) *paths {
 	switch {
 	case from.path != nil && from.seed == seed:
 		return from.path
 	case seed == 0:
-		return new(shaper.Path)
+		return new(paths)
 	}
-	return &shaper.Path{Rand: rand.New(rand.NewPCG(seed, 0))}
+	return &paths{workload: shaper.Path{Rand: rand.New(rand.NewPCG(seed, 0))}}
 }
 
 func (s *Shaper) eachTable(f func(*table) error) (err error) {

@@ -174,10 +174,10 @@ func (e *Experiment) checkEvent(r *yamldoc.Reader, run *Run, event timeline.Even
 		r.Fault(field, "this event needs the sidecar", "spec.sidecar: true")
 	case event.Action != timeline.Partition:
 		for _, w := range named {
-			for _, c := range w.pod.at("spec").list("containers") {
-				if name := c.text("name"); name != SidecarContainer && w.Commands[name] == nil {
-					r.Fault(field, fmt.Sprintf("container %s of %s is not supervised", name, w.Name), "its command, or the entry point of its image in spec.entrypoints")
-				}
+			for _, name := range w.Unsupervised {
+				r.Fault(field, fmt.Sprintf("container %s of %s is not supervised", name, w.Name), ToSupervise)
+			}
+			for _, c := range w.programs() {
 				if c["livenessProbe"] != nil || c["startupProbe"] != nil {
 					delete(c, "livenessProbe")
 					delete(c, "startupProbe")

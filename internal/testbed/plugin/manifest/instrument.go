@@ -5,19 +5,35 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strings"
 
 	"github.com/planetmesh/planetmesh/internal/testbed/planetapi"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
 )
 
+// ToSupervise says what a container needs to get a supervisor.
+const ToSupervise = "a command or an entry in spec.entrypoints, and neither tty nor the annotation " + superviseAnnotation
+
 // superviseAnnotation with the value "false" leaves the commands of a pod as they are, for a program that must be process 1.
 const superviseAnnotation = planetapi.Group + "/supervise"
 
+// programs returns the containers that run for the life of the pod: all but the init containers that exit.
+func (w Workload) programs() []Object {
+	spec := w.pod.at("spec")
+	return append(slices.DeleteFunc(spec.list("initContainers"), func(c Object) bool { return c.text("restartPolicy") != "Always" }), spec.list("containers")...)
+}
+
+// argument returns a value as JSON in which the kubelet finds no $(VARIABLE) to expand.
+func argument[T []sidecar.Scrape | Object](value T) string {
+	text, _ := json.Marshal(value) // only JSON values
+	return strings.ReplaceAll(string(text), "$", `\u0024`)
+}
+
 // commands returns the command of each container that can be supervised. Kubernetes does not tell the entry point of an image.
-func (e *Experiment) commands(w Workload, image string) map[string][]any {
-	all := map[string][]any{}
-	for _, c := range w.pod.at("spec").list("containers") {
+func (e *Experiment) commands(w Workload, image string) (all map[string][]any, others []string) {
+	all = map[string][]any{}
+	for _, c := range w.programs() {
 		command, _ := c["command"].([]any)
 		if len(command) == 0 {
 			command = e.entrypoints[c.text("image")]
@@ -27,9 +43,11 @@ func (e *Experiment) commands(w Workload, image string) map[string][]any {
 		}
 		if len(command) > 0 && c["tty"] != true && w.pod.at("metadata", "annotations").text(superviseAnnotation) != "false" {
 			all[c.text("name")] = command
+		} else {
+			others = append(others, c.text("name"))
 		}
 	}
-	return all
+	return all, others
 }
 
 // Instrument puts a supervisor in front of each command, and has the sidecar record and scrape. It is no part of
@@ -50,13 +68,12 @@ func (r *Run) Instrument() {
 			case name == WaitContainer:
 				c["args"] = append(args, "--install")
 			case name == SidecarContainer:
-				scrapes, _ := json.Marshal(w.Scrapes) // only text and numbers
-				c["args"] = append(args, "--attend="+string(scrapes))
+				c["args"] = append(args, "--attend="+argument(w.Scrapes))
 				for _, v := range [][2]string{{sidecar.UIDVariable, "metadata.uid"}, {sidecar.AddressVariable, "status.podIP"}} {
 					c.add("env", Object{"name": v[0], "valueFrom": Object{"fieldRef": Object{"fieldPath": v[1]}}})
 				}
 			case w.Commands[name] != nil:
-				c["command"] = slices.Concat([]any{sidecar.RunProgram, "supervise", name}, flags, []any{"--"}, w.Commands[name])
+				c["command"] = slices.Concat([]any{sidecar.RunProgram, "supervise", name}, flags, []any{"--pre-stop=" + argument(c.at("lifecycle", "preStop")), "--"}, w.Commands[name])
 			}
 		}
 	}

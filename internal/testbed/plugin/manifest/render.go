@@ -57,14 +57,14 @@ type Input struct {
 
 // Run holds the objects of one run.
 type Run struct {
-	Planet     *planetapi.Planet // nil: the pods have the real network
-	Network    *planetapi.Network
-	Support    []Object // the objects without pods, but for the Planet
-	Workloads  []Workload
-	Resources  []string // as kubectl names them: every kind of object that the run causes to exist
-	Warnings   []string
-	Plan       timeline.Plan
-	Partitions int // how many the file gives the Planet; events add more
+	Planet    *planetapi.Planet // nil: the pods have the real network
+	Network   *planetapi.Network
+	Support   []Object // the objects without pods, but for the Planet
+	Workloads []Workload
+	Resources []string // as kubectl names them: every kind of object that the run causes to exist
+	Warnings  []string
+	Plan      timeline.Plan
+	Written   planetapi.Spec // the Planet of the experiment file, without the planet file and the events
 
 	used map[string]bool // references
 }
@@ -72,11 +72,12 @@ type Run struct {
 // Workload is an object that has pods.
 type Workload struct {
 	Object
-	Name     string // "Kind/name"
-	Pods     int
-	Finishes bool             // its containers exit; otherwise they become ready
-	Commands map[string][]any // of the containers that Instrument gives a supervisor, by their names
-	Scrapes  []sidecar.Scrape
+	Name         string // "Kind/name"
+	Pods         int
+	Finishes     bool             // its containers exit; otherwise they become ready
+	Commands     map[string][]any // of the containers that Instrument gives a supervisor, by their names
+	Unsupervised []string         // the other containers that run beside them
+	Scrapes      []sidecar.Scrape
 
 	pod     Object // metadata and spec
 	indexed bool
@@ -137,8 +138,14 @@ func (e *Experiment) Render(in Input) (*Run, error) {
 		return nil, err
 	}
 	for i, w := range r.Workloads {
+		if w.pod.at("metadata", "labels")[planetapi.LocationLabel] != nil && r.Planet != nil && !r.selects(w) {
+			message := fmt.Sprintf("%s: %s has a location, but the Planet's podSelector leaves it out, so its traffic is unshaped; remove the label or the selector", w.source, w.Name)
+			if r.warn("%s", message); e.Judged {
+				return nil, errors.New(message)
+			}
+		}
 		if e.Sidecar {
-			r.Workloads[i].Commands = e.commands(w, in.Image)
+			r.Workloads[i].Commands, r.Workloads[i].Unsupervised = e.commands(w, in.Image)
 			w.addSidecar(in.Image, r.selects(w))
 		}
 	}
@@ -271,7 +278,7 @@ func (e *Experiment) completePlanet(r *Run, id string) error {
 	if e.planetFile != nil && len(spec.Sites) > 0 {
 		return errors.New("spec.sites and the experiment's spec.planetFile both give the sites; remove one")
 	}
-	if r.Partitions = len(spec.Partitions); !spec.StartTime.IsZero() {
+	if r.Written = *spec; !spec.StartTime.IsZero() {
 		return errors.New("spec.startTime: each run has its own; remove it")
 	}
 	if spec.PodSelector.MatchLabels == nil {

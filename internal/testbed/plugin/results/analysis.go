@@ -133,12 +133,7 @@ func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map
 				return nil, err
 			}
 			reader.running = pod.Running
-			scraped := path.Base(name) == sidecar.ScrapedFile
-			skipped, err := reader.read(f, func(s sample) {
-				if !scraped || s.at >= 0 { // only the events need the scrapes before the timeline
-					add(s)
-				}
-			})
+			skipped, err := reader.read(f, add)
 			if err := errors.Join(err, f.Close()); err != nil {
 				return nil, err
 			}
@@ -153,14 +148,19 @@ func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map
 			}
 		}
 	}
+	for _, p := range r.Pods {
+		if len(p.Metrics) == 0 && r.Failure == "" && slices.ContainsFunc(r.Pods, func(o Pod) bool { return o.Workload == p.Workload && len(o.Metrics) > 0 }) {
+			r.warn("", "pod %s has no samples, unlike other pods of %s", p.Name, p.Workload)
+		}
+	}
 	if warmUp > 0 && len(all) > 0 && !timed {
 		r.warn("", "spec.warmUp has no effect, because no sample has a time; write lines NAME,NUMBER,UNIX_TIME")
 	}
 	profiles := map[string]profile{}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
-		p, statistics := all[name].reduce(warmUp, width, means[name].Count)
+		p, statistics := all[name].reduce(warmUp, width, d.cutsWarmUp(), means[name].Count)
 		if profiles[name] = p; p.count == 0 {
-			r.warn("", "all samples of %s are in the warm-up; shorten spec.warmUp", name)
+			r.warn("", "all samples of %s are in the warm-up, or before the timeline; shorten spec.warmUp, or wait for the barrier %s", name, sidecar.StartBarrier)
 			continue
 		}
 		r.Metrics[name], r.Statistics[name] = means[name].Mean, statistics
@@ -168,13 +168,16 @@ func (d *Directory) analyse(dir string, r *Record, each func(*Pod, sample)) (map
 	return profiles, nil
 }
 
-// inWarmUp reports whether a sample stays out of the statistics. Without a warm-up, samples before the timeline count.
+// cutsWarmUp is false for an experiment of version v1alpha1 without a warm-up, whose samples before the timeline count.
+func (d *Directory) cutsWarmUp() bool { return d.warmUp > 0 || d.judged }
+
+// inWarmUp reports whether a sample stays out of the statistics.
 func (d *Directory) inWarmUp(s sample) bool {
-	return s.timed && d.warmUp > 0 && s.at < d.warmUp.Seconds()
+	return s.timed && d.cutsWarmUp() && s.at < d.warmUp.Seconds()
 }
 
 // reduce returns the profile, and the statistics other than the mean of the count samples after the warm-up.
-func (d *distribution) reduce(warmUp, width float64, count int) (profile, map[Statistic]float64) {
+func (d *distribution) reduce(warmUp, width float64, cut bool, count int) (profile, map[Statistic]float64) {
 	p, values := profile{count: count}, make([]float64, 0, count)
 	for _, index := range slices.Sorted(maps.Keys(d.intervals)) {
 		part := d.intervals[index]
@@ -183,7 +186,7 @@ func (d *distribution) reduce(warmUp, width float64, count int) (profile, map[St
 			p.series = append(p.series, interval{warmUp + float64(index)*width, width, float64(len(part)) / width,
 				stat.Quantile(0.5, stat.Empirical, part, nil), stat.Quantile(0.99, stat.Empirical, part, nil)})
 		}
-		if index >= 0 || warmUp == 0 {
+		if index >= 0 || !cut {
 			values = append(values, part...)
 		}
 	}

@@ -51,6 +51,7 @@ type Directory struct {
 	Rejected []Record // failed runs, and the invalid runs of an experiment that repeats them
 
 	warmUp time.Duration // of the experiment, from Begin
+	judged bool
 	root   *os.Root
 	lock   *os.File
 }
@@ -151,7 +152,7 @@ func (d *Directory) Begin(e *manifest.Experiment, s State) error {
 	if err := d.writeJSON(stateFile, s); err != nil {
 		return err
 	}
-	d.State, d.warmUp = s, e.WarmUp
+	d.State, d.warmUp, d.judged = s, e.WarmUp, e.Judged
 	for name, text := range e.Files {
 		if err := d.write(name, text); err != nil {
 			return err
@@ -204,14 +205,14 @@ func (d *Directory) Start() (*Files, error) {
 }
 
 // Finish completes the record from the files of the run that Start began, gives the verdict, and adds the run. A failed
-// run is rejected, and with judged an invalid run too. One rename makes a run count, so a kill leaves it whole or missing.
-func (d *Directory) Finish(r *Record, judged bool) error {
+// run is rejected, and so is an invalid run of version v1alpha2. One rename makes a run count, so a kill leaves it whole or missing.
+func (d *Directory) Finish(r *Record) error {
 	r.checkDigests(d.Records)
 	if _, err := d.analyse(unfinishedDir, r, func(*Pod, sample) {}); err != nil {
 		return err
 	}
 	list := &d.Records
-	if r.Verdict == Failed || r.Verdict == Invalid && judged {
+	if r.Verdict == Failed || r.Verdict == Invalid && d.judged {
 		list, r.Attempt = &d.Rejected, 1
 		for _, earlier := range d.Rejected {
 			if earlier.Combination == r.Combination && earlier.Repetition == r.Repetition {

@@ -5,6 +5,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"io/fs"
 	"os"
@@ -96,6 +97,19 @@ func (f *Files) WriteAt(name string, data []byte, offset int64) error {
 // Append adds to a file that WriteAt or Append has begun, or begins it.
 func (f *Files) Append(name string, data []byte) error {
 	return f.WriteAt(name, data, f.streamed[name])
+}
+
+// Streamed reports whether WriteAt, and not Create, has last written a file.
+func (f *Files) Streamed(name string) bool { return f.streamed[name] > 0 }
+
+// Checksum returns the CRC of the first bytes of a file, or of as many as can be read.
+func (f *Files) Checksum(name string, size int64) uint32 {
+	sum := crc32.NewIEEE()
+	if in, err := f.root.Open(path.Join(f.dir, name)); err == nil {
+		defer in.Close()
+		_, _ = io.CopyN(sum, in, size)
+	}
+	return sum.Sum32()
 }
 
 // Sync puts the files of WriteAt on disk.

@@ -99,7 +99,7 @@ type Container struct {
 
 	EarlyRestarts    int               `json:"earlyRestarts,omitempty"` // of Restarts, those before the timeline started
 	Limits           map[string]string `json:"limits,omitempty"`
-	ThrottledPeriods int               `json:"throttledPeriods,omitempty"` // after the warm-up
+	ThrottledPeriods int               `json:"throttledPeriods,omitempty"` // while results were measured
 }
 
 // Pinned returns a reference to exactly the image that ran. An image that was loaded from a file has no such

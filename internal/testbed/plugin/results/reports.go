@@ -33,9 +33,7 @@ func (d *Directory) WriteReports(e *manifest.Experiment, original *Archive) ([]s
 	if err := d.replace("samples.csv", r.writeSamples); err != nil {
 		return nil, err
 	}
-	for _, runs := range byCombination(d.Records) {
-		warnOfMissingMetrics(runs)
-	}
+	warnOfMissingMetrics(d.Records)
 	for _, run := range d.Records { // the warm-up may have changed, or an older release has written the record
 		name, stored := path.Join(runsDir, run.Name(), recordFile), json.RawMessage{}
 		if text, err := json.MarshalIndent(run, "", "  "); err == nil && d.readJSON(name, &stored) == nil && !bytes.Equal(text, stored) {

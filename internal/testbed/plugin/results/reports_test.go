@@ -52,7 +52,7 @@ func mustFinish(t testing.TB, d *Directory, r Record, write func(w io.Writer, po
 		must(t, f.Close())
 	}
 	r.Started, r.Metrics = time.Unix(started, 0), map[string]float64{Seconds: 100, ReadySeconds: 1}
-	must(t, d.Finish(&r, false))
+	must(t, d.Finish(&r))
 	return r
 }
 

@@ -140,16 +140,20 @@ func (r *Record) judge() {
 // checkDigests compares the images of a run with each other, and with those of the runs that count. An image must keep
 // its digest, and so must a container within one combination of parameters.
 func (r *Record) checkDigests(earlier []Record) {
-	type source struct{ digest, run string }
+	type source struct{ digest, run, node string }
 	first := map[string]source{}
 	for _, run := range append(slices.Clip(earlier), *r) {
 		for _, p := range run.Pods {
 			for _, c := range p.Containers {
 				for _, key := range []string{c.Image, fmt.Sprintln(run.Combination, p.Workload, c.Name)} {
 					if was, ok := first[key]; !ok && c.Digest() != "" {
-						first[key] = source{c.Digest(), run.Name()}
+						first[key] = source{c.Digest(), run.Name(), p.Node}
 					} else if run.Name() == r.Name() && c.Digest() != "" && was.digest != c.Digest() {
-						r.Find(manifest.Image, "container %s of %s had the image digest %.19s, and %.19s in run %s; give each build its own directory with --out", c.Name, p.Workload, c.Digest(), was.digest, was.run)
+						where := "in run " + was.run + "; give each build its own directory with --out"
+						if was.run == r.Name() {
+							where = "on node " + was.node + "; load the same image into all nodes, or use spec.images"
+						}
+						r.Find(manifest.Image, "container %s of %s had the image digest %.19s on node %s, and %.19s %s", c.Name, p.Workload, c.Digest(), p.Node, was.digest, where)
 					}
 				}
 			}
@@ -157,12 +161,12 @@ func (r *Record) checkDigests(earlier []Record) {
 	}
 }
 
-// warnOfMissingMetrics names the metrics that some runs of a combination have and others lack.
+// warnOfMissingMetrics names the metrics that some runs have and others lack.
 func warnOfMissingMetrics(runs []Record) {
 	for _, name := range metricNames(runs) {
 		for i := range runs {
 			if _, ok := runs[i].Metrics[name]; !ok {
-				runs[i].warn("", "the run has no sample of %s, unlike other runs with these parameters", name)
+				runs[i].warn("", "the run has no sample of %s, unlike other runs", name)
 			}
 		}
 	}

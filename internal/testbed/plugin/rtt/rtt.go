@@ -111,7 +111,7 @@ type setting struct {
 	there, back planet.Link
 	hasTarget   bool
 	local       bool          // the pods share a site that has no link to itself
-	queue       time.Duration // the longest that the planned rates may hold a probe and its reply
+	queue       time.Duration // the longest that host rates and reordering may hold a probe and its reply
 }
 
 type probe struct {
@@ -207,15 +207,14 @@ func (p *Pair) evaluate(s setting, mode planetapi.DelayMode, samples []sidecar.S
 	slices.SortFunc(samples, func(a, b sidecar.Sample) int { return a.Sent.Compare(b.Sent) })
 	var stretch bool
 	p.Deviant, stretch = count(samples, func(x sidecar.Sample) bool {
-		// A reordered packet skips its delay.
-		return x.RTT > 0 && s.there.Reorder+s.back.Reorder == 0 && !within(x.RTT, tolerance+2*jitter+max(maxLocal, target/10))
+		return x.RTT > 0 && !within(x.RTT, tolerance+2*jitter+max(maxLocal, target/10))
 	})
 	delayed := !within(median, tolerance) || stretch || p.Deviant >= max(minDeviant, p.Sent/10+1)
-	// Four standard deviations of the binomial distribution, widened for loss in bursts. A full queue drops further probes.
+	// Four standard deviations of the binomial distribution, widened for loss in bursts.
 	_, outage := count(samples, func(x sidecar.Sample) bool { return x.RTT == 0 })
 	expected := loss * float64(p.Sent)
-	allowed := max(minDeviant-1, float64(p.Sent)/50) + 4*math.Sqrt(expected*(1-loss)*2*max(0.5, s.there.Burst, s.back.Burst))
-	p.Lossy = float64(lost) < expected-allowed || s.there.Rate+s.back.Rate == 0 && (float64(lost) > expected+allowed || outage && loss == 0) || median == 0
+	allowed := max(minDeviant-1, float64(p.Sent)/200) + 4*math.Sqrt(expected*(1-loss)*2*max(0.5, s.there.Burst, s.back.Burst))
+	p.Lossy = float64(lost) < expected-allowed || float64(lost) > expected+allowed || outage && loss == 0 || median == 0
 	if p.Partitioned {
 		p.Lossy, delayed = median > 0, false
 	}

@@ -62,7 +62,7 @@ func (w *watcher) collect(ctx context.Context, endStreams func(), failed bool) e
 		}
 		w.start = cmp.Or(w.start, w.planet.status.StartTime)
 		timeline.Mode, timeline.Start = w.run.Planet.Spec.DelayMode, w.start
-		w.planet.judge(w.end.Sub(cmp.Or(w.start, w.end)), w.Experiment.Judged)
+		w.planet.judge(w.end.Sub(cmp.Or(w.start, w.end)), w.Experiment.Judged, w.states())
 	}
 	probes, missing := make([]rtt.Pod, len(w.members)), make([]error, len(w.members))
 	w.record.Start, w.record.Pods = w.start, make([]results.Pod, len(w.members))
@@ -85,8 +85,14 @@ func (w *watcher) collect(ctx context.Context, endStreams func(), failed bool) e
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
+	counts := w.start.Add(w.Experiment.WarmUp) // from this time on, results are measured
+	for _, m := range w.members {
+		if from, ok := m.measuresFrom(w.start); ok && from.Before(counts) {
+			counts = from
+		}
+	}
 	for i, m := range w.members {
-		if w.judgePod(m, &w.record.Pods[i]); missing[i] != nil {
+		if w.judgePod(m, &w.record.Pods[i], counts, failed); missing[i] != nil {
 			w.record.Find(manifest.Data, "pod %s: its files are incomplete: %v", m.name, missing[i])
 		}
 	}
@@ -108,8 +114,12 @@ func (w *watcher) collectPod(ctx context.Context, m *member, samples int, out *r
 		return nil // judgePod names it
 	}
 	if m.present.Load() {
+		streamed := m.files.Checksum(metricsFile, m.offsets[metricsFile])
 		err = errors.Join(err, w.Client.Exec(ctx, m.podName, manifest.SidecarContainer, func(tar io.Reader) error { return m.files.Extract("outputs", tar) },
 			sidecar.Program, "outputs", "--samples="+strconv.Itoa(samples)))
+		if err == nil && m.offsets[metricsFile] > 0 && (m.files.Streamed(metricsFile) || m.files.Checksum(metricsFile, m.offsets[metricsFile]) != streamed) {
+			m.rewritten = true
+		}
 		text, _ := m.files.Read("outputs/" + sidecar.SkippedFile)
 		for line := range strings.Lines(string(text[:min(len(text), maxLine)])) {
 			out.Skipped = append(out.Skipped, strings.TrimSpace(line))
@@ -162,10 +172,13 @@ func whileListening(pods []rtt.Pod) []rtt.Pod {
 	return pods
 }
 
+// restarts returns the restarts of the containers that can be part of their start-up.
 func restarts(p kubeobj.Pod) map[string]int {
 	counts := map[string]int{}
 	for _, s := range slices.Concat(p.Status.InitContainerStatuses, p.Status.ContainerStatuses) {
-		counts[s.Name] = s.RestartCount
+		if last := s.LastState.Terminated; last == nil || last.Reason != "OOMKilled" { // nothing excuses an OOM kill
+			counts[s.Name] = s.RestartCount
+		}
 	}
 	return counts
 }

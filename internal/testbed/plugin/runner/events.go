@@ -101,8 +101,10 @@ func (w *watcher) issue(ctx context.Context, s timeline.Step) {
 		w.printf("  %.1f s: %s %s", s.At.Sub(w.start).Seconds(), s.Action, strings.Join(s.Subjects, " "))
 	}
 	switch {
+	case len(s.Subjects) == 0 && s.Repeats:
+		w.record.Note("%s (%s) was skipped at times when too few running pods fitted it", s.Source, s.Action)
 	case len(s.Subjects) == 0:
-		w.record.Find(manifest.Event, "%s (%s) did not take place at %.1f s: too few pods fit it", s.Source, s.Action, s.At.Sub(w.start).Seconds())
+		w.record.Find(manifest.Event, "%s (%s) did not take place at %.1f s: too few pods fit it; they may be down, or have finished", s.Source, s.Action, s.At.Sub(w.start).Seconds())
 	case s.Action == timeline.Barrier:
 		w.issued = append(w.issued, issued{s, func() (time.Time, bool) { return s.At, true }})
 	case s.Action == timeline.Partition:

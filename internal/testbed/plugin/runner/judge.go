@@ -8,7 +8,6 @@ import (
 	"strings"
 	"time"
 
-	"github.com/planetmesh/planetmesh/internal/kubeobj"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
 	"github.com/planetmesh/planetmesh/internal/testbed/sidecar"
@@ -20,22 +19,23 @@ const (
 	throttledWindow  = 5 * time.Second
 )
 
-// judgePod reads the journal of a pod.
-func (w *watcher) judgePod(m *member, out *results.Pod) {
+// judgePod reads the journal of a pod. counts is the time from which on the run's results were measured.
+func (w *watcher) judgePod(m *member, out *results.Pod, counts time.Time, failed bool) {
 	if out.Deleted = !slices.Contains(w.current, m); out.Deleted {
 		w.record.Find(manifest.Exit, "pod %s was deleted during the run; only its streamed logs and samples are kept", m.name)
 	}
-	if m.rewritten && (len(m.control.Orders) > 0 || slices.ContainsFunc(out.Containers, func(c results.Container) bool { return c.Restarts > 0 })) {
-		w.record.Find(manifest.Data, "pod %s: %s was overwritten, and samples from before a restart may be missing; append to the file", m.name, sidecar.MetricsFile)
+	if m.rewritten {
+		w.record.Find(manifest.Data, "pod %s: %s was overwritten or renamed, so samples are missing; only append to the file", m.name, sidecar.MetricsFile)
 	}
 	for _, s := range m.workload.Scrapes {
 		names := slices.Sorted(maps.Keys(s.Metrics))
-		if !slices.ContainsFunc(names, m.hasSample) {
-			out.Skipped = append(out.Skipped, fmt.Sprintf("port %d, path %s gave no sample", s.Port, s.Path))
+		if !failed && !slices.ContainsFunc(names, m.hasSample) {
+			out.Skipped = append(out.Skipped, fmt.Sprintf("port %d, path %s gave no sample; check both, and the names of the metrics", s.Port, s.Path))
+			continue
 		}
 		for _, name := range names {
-			if !slices.ContainsFunc(w.members, func(other *member) bool { return other.hasSample(name) }) {
-				w.record.Note("no pod exported a sample of %s; a counter or histogram needs two scrapes, and a histogram new observations", s.Metrics[name])
+			if !failed && !slices.ContainsFunc(w.members, func(other *member) bool { return other.hasSample(name) }) {
+				w.record.Note("no pod gave a sample of %s; check its name and labels. A histogram or summary also needs new observations", s.Metrics[name])
 			}
 		}
 	}
@@ -49,17 +49,17 @@ func (w *watcher) judgePod(m *member, out *results.Pod) {
 	}
 	for i := range out.Containers {
 		c := &out.Containers[i]
-		ended := w.judgeContainer(m, c) || m.pod.Container(c.Name).State.Terminated != nil
+		ended := w.judgeContainer(m, c, counts) || m.pod.Container(c.Name).State.Terminated != nil
 		out.Running = out.Running || !ended
-		if slices.ContainsFunc(m.pod.Spec.Containers, func(k kubeobj.Container) bool { return k.Name == c.Name }) && w.instrumented && m.workload.Commands[c.Name] == nil {
+		if w.instrumented && slices.Contains(m.workload.Unsupervised, c.Name) {
 			w.record.Note("container %s of %s is not supervised: its CPU throttling is unknown, it was not stopped before its files were collected, "+
-				"and its log may have been rotated; give it a command, or name the entry point of its image in spec.entrypoints", c.Name, m.workload.Name)
+				"and its log may have been rotated; a supervisor needs %s", c.Name, m.workload.Name, manifest.ToSupervise)
 		}
 	}
 }
 
 // judgeContainer reports whether the container's program was stopped and has exited with 0.
-func (w *watcher) judgeContainer(m *member, c *results.Container) (stopped bool) {
+func (w *watcher) judgeContainer(m *member, c *results.Container, counts time.Time) (stopped bool) {
 	var window []sidecar.Entry
 	worst, sum := 0, 0
 	for _, e := range m.entries {
@@ -67,15 +67,15 @@ func (w *watcher) judgeContainer(m *member, c *results.Container) (stopped bool)
 			continue
 		}
 		stopped = stopped || e.Stopped != nil && *e.Stopped == 0
-		if e.Time.Before(w.start) || e.Time.After(w.end) {
+		if e.Time.After(w.end) {
 			continue
 		}
 		if at := e.Time.Sub(cmp.Or(w.start, w.began)).Seconds(); e.OOMKills > 0 {
 			w.record.Find(manifest.Exit, "pod %s: container %s had an OOM kill at %.0f s; raise its memory limit of %s", m.name, c.Name, at, c.Limits["memory"])
-		} else if e.Exit != nil && (*e.Exit != 0 || !m.workload.Finishes) && c.Restarts == c.EarlyRestarts && w.record.Failure == "" && slices.Contains(w.current, m) {
+		} else if e.Exit != nil && !e.Time.Before(w.start) && (*e.Exit != 0 || !m.workload.Finishes) && c.Restarts == c.EarlyRestarts && w.record.Failure == "" && slices.Contains(w.current, m) {
 			w.record.Find(manifest.Exit, "pod %s: container %s exited with code %d at %.0f s", m.name, c.Name, *e.Exit, at)
 		}
-		if e.Throttled > 0 && !e.Time.Before(w.start.Add(w.Experiment.WarmUp)) {
+		if e.Throttled > 0 && !e.Time.Before(counts) {
 			for window, sum = append(window, e), sum+e.Throttled; e.Time.Sub(window[0].Time) >= throttledWindow; window = window[1:] {
 				sum -= window[0].Throttled
 			}

@@ -60,7 +60,8 @@ type member struct {
 	entries   []sidecar.Entry
 	barriers  map[string]bool
 	signals   map[string]timeline.Signal
-	rewritten bool          // the program has shortened its metrics file
+	untimed   time.Time     // when its first sample without a time arrived
+	rewritten bool          // the program has replaced or removed samples
 	ahead     time.Duration // the least by which the node's clock is ahead of ours
 	heard     bool
 	broken    error // why the stream last ended
@@ -105,6 +106,23 @@ func (m *member) state() timeline.Pod {
 	p := m.place
 	p.Finished, p.Barriers, p.Metrics = m.finished(), maps.Clone(m.barriers), maps.Clone(m.signals)
 	return p
+}
+
+// measuresFrom returns from when on the pod may have measured results that have no time, and so count whatever the
+// warm-up is: since its beginning, or since it passed a barrier. The stream has ended.
+func (m *member) measuresFrom(start time.Time) (from time.Time, measures bool) {
+	if m.untimed.IsZero() && (!m.workload.Finishes || len(m.signals) > 0) {
+		return from, false
+	}
+	for _, e := range m.entries {
+		if e.Barrier != "" && (m.untimed.IsZero() || e.Time.Before(m.untimed)) {
+			if from = e.Time; e.Barrier == sidecar.StartBarrier {
+				return start, true
+			}
+			break
+		}
+	}
+	return from, true
 }
 
 // hasSample reports whether the pod has a sample of a metric. The stream has ended.
@@ -214,31 +232,42 @@ func (m *member) receive(stream io.Reader) error {
 			m.partial[f.File], m.rewritten = nil, m.rewritten || f.File == metricsFile
 		}
 		if f.File == sidecar.JournalFile || f.File == sidecar.ScrapedFile || f.File == metricsFile {
-			m.readLines(f.File, data)
+			m.readLines(f, data)
 		}
 		m.mu.Unlock()
 	}
 }
 
 // readLines takes from whole lines what the timeline and the verdict need. The results name invalid samples.
-func (m *member) readLines(file string, data []byte) {
+func (m *member) readLines(f sidecar.Frame, data []byte) {
+	file := f.File
 	data, m.partial[file] = append(m.partial[file], data...), nil
 	for line := range bytes.Lines(data) {
 		var e sidecar.Entry
 		name, rest, _ := bytes.Cut(bytes.TrimSpace(line), []byte(","))
-		text, _, _ := bytes.Cut(rest, []byte(","))
+		text, _, timed := bytes.Cut(rest, []byte(","))
 		switch {
 		case line[len(line)-1] != '\n':
 			m.partial[file] = bytes.Clone(line[:min(len(line), maxLine)])
 		case len(line) > maxLine:
 		case file != sidecar.JournalFile:
 			s, known := m.signals[string(name)]
+			if !timed && m.untimed.IsZero() {
+				m.untimed = f.Time
+			}
 			if value, err := strconv.ParseFloat(string(bytes.TrimSpace(text)), 64); err == nil && (known && s.Last != (value != 0) || !known && len(m.signals) < maxSignals) {
 				m.signals[string(name)] = timeline.Signal{Last: value != 0, Ever: s.Ever || value != 0}
 			}
 		case len(m.entries) < maxEntries && json.Unmarshal(line, &e) == nil:
 			if m.entries = append(m.entries, e); e.Barrier != "" && len(m.barriers) < maxSignals {
 				m.barriers[e.Barrier] = true
+			}
+			// The last samples of a program say nothing about its next start.
+			if orders := m.control.Orders; e.Order > 0 && e.Order <= len(orders) &&
+				(orders[e.Order-1].Action == sidecar.Restart || e.Order > 1 && orders[e.Order-2].Action == sidecar.Kill) {
+				for name, s := range m.signals {
+					m.signals[name] = timeline.Signal{Ever: s.Ever}
+				}
 			}
 		}
 	}

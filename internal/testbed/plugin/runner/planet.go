@@ -13,6 +13,7 @@ import (
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/kubectl"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/manifest"
 	"github.com/planetmesh/planetmesh/internal/testbed/plugin/results"
+	"github.com/planetmesh/planetmesh/internal/testbed/plugin/timeline"
 )
 
 // The agents of a run may release so many packets late, or a tenth of all if that is more.
@@ -93,8 +94,8 @@ func (p *planetState) observe(planet planetapi.Planet, now time.Time) string {
 		if p.counted[n.Name], counts = n.Counters, counts || n.Counters != (planetapi.Counters{}); started {
 			p.total.Packets += max(0, n.Packets-last.Packets)
 			p.total.Late += max(0, n.Late-last.Late)
-			p.total.Dropped += max(0, n.Dropped-last.Dropped)
 		}
+		p.total.Dropped += max(0, n.Dropped-last.Dropped)
 	}
 	// The counters judge an overload over the whole run, unless the agents are too old to have them.
 	other := func(n planetapi.Node) bool {
@@ -103,7 +104,10 @@ func (p *planetState) observe(planet planetapi.Planet, now time.Time) string {
 	if s.State == planetapi.Degraded && counts && strings.Contains(s.Message, planetapi.Overload) && !slices.ContainsFunc(s.Nodes, other) {
 		s.State = planetapi.Active
 	}
-	if s.State == planetapi.Degraded && started && !p.degraded {
+	if s.State == planetapi.Degraded && strings.Contains(s.Message, planetapi.Silent) {
+		// Agents cannot report while the API server is down. Counters, probes and the last state show an agent that hung.
+		p.record.Note("an agent did not report for a time, as after an outage of the API server")
+	} else if s.State == planetapi.Degraded && started && !p.degraded {
 		p.degraded = true
 		p.record.Find(manifest.Planet, "the Planet was not in effect at %.0f s: %s", now.Sub(s.StartTime).Seconds(), s.Message)
 	}
@@ -115,7 +119,7 @@ func (p *planetState) observe(planet planetapi.Planet, now time.Time) string {
 }
 
 // judge completes the record at the end of the run, which is a time of the timeline.
-func (p *planetState) judge(end time.Duration, judged bool) {
+func (p *planetState) judge(end time.Duration, judged bool, pods []timeline.Pod) {
 	r, status := p.record, p.status
 	status.Pods, status.Services = nil, nil
 	r.Planet, r.Agents, r.Events = &status, p.total, p.run.Network.Events(end)
@@ -125,9 +129,24 @@ func (p *planetState) judge(end time.Duration, judged bool) {
 	if c := p.total; c.Late > max(allowedLate, c.Packets/lateShare) {
 		r.Find(manifest.Delay, "the agents released %d of %d packets late; give the nodes less load", c.Late, c.Packets)
 	}
-	for i, partition := range p.run.Planet.Spec.Partitions[:p.run.Partitions] {
+	if p.run.Network.Ended(end) {
+		r.Find(manifest.Delay, "the Planet's duration of %s ended during the run, and traffic was unshaped afterwards", p.run.Planet.Spec.Duration)
+	}
+	for i, link := range p.run.Written.Links { // a planet file may well be longer than a run
+		if at, _ := time.ParseDuration(link.At); at > end {
+			r.Find(manifest.Event, "the Planet's links[%d] at %v did not take place: the run ended before it; raise spec.duration", i, at)
+		}
+	}
+	for i, partition := range p.run.Planet.Spec.Partitions {
 		at, _ := time.ParseDuration(partition.At) // Compile has checked it
-		if at >= end {
+		has := func(inside bool) bool {
+			return slices.ContainsFunc(pods, func(p timeline.Pod) bool { return p.Site != "" && slices.Contains(partition.Sites, p.Site) == inside })
+		}
+		if !has(true) || !has(false) {
+			r.Find(manifest.Event, "the partition of %s at %v separated no pods; a partition cuts between sites", strings.Join(partition.Sites, " "), at)
+		} else if i >= len(p.run.Written.Partitions) {
+			continue // judgeEvents has the others
+		} else if at >= end {
 			r.Find(manifest.Event, "the Planet's partitions[%d] at %v did not take place: the run ended before it; raise spec.duration", i, at)
 		} else if ready := r.Started.Add(time.Duration(r.Metrics[results.ReadySeconds] * float64(time.Second))).Sub(status.StartTime); !judged && at > 0 && at < ready {
 			r.Find(manifest.Event, "the Planet's partitions[%d] began at %v, and the pods were ready only at %v; with apiVersion %s, the timeline waits for them",

@@ -242,7 +242,7 @@ func (r *Runner) runOne(ctx context.Context, c cluster, record results.Record) e
 	if err := r.checkImages(record); err != nil && failed == nil {
 		return err
 	}
-	if err := r.Directory.Finish(&record, r.Experiment.Judged); err != nil {
+	if err := r.Directory.Finish(&record); err != nil {
 		return err
 	}
 	r.printResult(record)

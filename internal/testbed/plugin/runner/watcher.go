@@ -129,7 +129,11 @@ func (w *watcher) createAndWait(streams context.Context) error {
 	}
 	if errors.Is(err, timedOut) {
 		progress := strings.Join(append([]string{w.count().String()}, w.timeline.Waiting(w.states())...), "; ")
-		return failure{cli.Hint(fmt.Errorf("not done after %v: %s", w.Experiment.Timeout, progress), "if the run needs longer, raise spec.timeout")}
+		hint := "if the run needs longer, raise spec.timeout"
+		if slices.ContainsFunc(w.current, func(m *member) bool { return m.pod.Spec.NodeName == "" }) {
+			hint = "some pods fit on no node; the warnings above have the scheduler's reasons"
+		}
+		return failure{cli.Hint(fmt.Errorf("not done after %v: %s", w.Experiment.Timeout, progress), hint)}
 	}
 	return err
 }

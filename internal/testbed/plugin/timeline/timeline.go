@@ -75,7 +75,8 @@ type Step struct {
 	Subjects []string // the IDs of pods, the sites of a partition, or the name of a barrier; none if no pod fits
 	For      time.Duration
 	Source   string // such as spec.events[2]
-	Optional bool   // the run may end before it
+	Repeats  bool
+	Optional bool // the run may end before it
 
 	event int
 }
@@ -86,6 +87,7 @@ type Timeline struct {
 	start    time.Time
 	released map[string]time.Time // barriers
 	origin   map[int]time.Time    // of the events that have been triggered
+	hit      map[int]bool         // the events that have been due, and whether a pod has ever fitted
 	random   []*rand.Rand         // for each event
 	queue    []Step               // by time; only the end of a kill or pause has its subjects already
 	last     map[string]Step      // for each pod
@@ -93,7 +95,7 @@ type Timeline struct {
 
 // New returns a timeline that has not started.
 func New(plan Plan) *Timeline {
-	t := &Timeline{plan: plan, released: map[string]time.Time{}, origin: map[int]time.Time{}, last: map[string]Step{}}
+	t := &Timeline{plan: plan, released: map[string]time.Time{}, origin: map[int]time.Time{}, hit: map[int]bool{}, last: map[string]Step{}}
 	for i := range plan.Events {
 		t.random = append(t.random, rand.New(rand.NewPCG(uint64(plan.Seed), uint64(i))))
 	}
@@ -138,7 +140,7 @@ func (t *Timeline) Advance(now time.Time, pods []Pod) (steps []Step) {
 		t.queue = t.queue[1:]
 		if s.Subjects == nil {
 			s.Subjects = t.choose(s, pods)
-			if t.plan.Events[s.event].Every > 0 {
+			if t.hit[s.event] = t.hit[s.event] || s.Subjects != nil; s.Repeats {
 				t.schedule(s.event, s.At)
 			}
 		}
@@ -164,7 +166,7 @@ func (t *Timeline) schedule(i int, at time.Time) {
 	e := t.plan.Events[i]
 	at = at.Add(time.Duration(t.random[i].ExpFloat64() * float64(e.Every)).Round(time.Millisecond))
 	if e.Until == 0 || at.Before(t.origin[i].Add(e.Until)) {
-		t.enqueue(Step{At: at, Action: e.Action, For: e.For, Source: fmt.Sprintf("spec.events[%d]", i), Optional: e.Every > 0 && e.Until == 0, event: i})
+		t.enqueue(Step{At: at, Action: e.Action, For: e.For, Source: fmt.Sprintf("spec.events[%d]", i), Repeats: e.Every > 0, Optional: e.Every > 0 && e.Until == 0, event: i})
 	}
 }
 
@@ -196,7 +198,9 @@ func (t *Timeline) choose(s Step, pods []Pod) (subjects []string) {
 			if p.Site != "" && !slices.Contains(subjects, p.Site) {
 				subjects = append(subjects, p.Site)
 			}
-		case !p.Finished && runs != (e.Action == sidecar.Start):
+		case p.Finished:
+		case e.Action == sidecar.Start && !runs, e.Action == sidecar.Pause && runs,
+			(e.Action == sidecar.Kill || e.Action == sidecar.Restart) && t.state(p) != sidecar.Kill:
 			subjects = append(subjects, p.ID)
 		}
 	}
@@ -261,7 +265,10 @@ func (t *Timeline) Waiting(pods []Pod) (all []string) {
 func (t *Timeline) Missed() (all []string) {
 	for i, e := range t.plan.Events {
 		cause := "the run ended before it; raise spec.duration, or let the Jobs run longer"
+		hit, due := t.hit[i]
 		switch s := t.pending(i); {
+		case due && !hit && e.Every > 0:
+			cause = "no pod ever fitted it"
 		case s == nil || s.Optional:
 			continue
 		case s.At.IsZero() && e.When != "":

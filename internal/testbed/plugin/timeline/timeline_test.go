@@ -74,3 +74,10 @@ func TestKilledLeaderIsNotTheLeader(t *testing.T) {
 		t.Errorf("got %+v", steps)
 	}
 }
+
+func TestPausedPodCanBeKilledAndThenStaysDown(t *testing.T) {
+	steps := play(Plan{Events: []Event{{Action: sidecar.Pause, Pods: "node", For: 4 * time.Second}, {Action: sidecar.Kill, Pods: "node", At: 2 * time.Second}}}, members(1), time.Minute, time.Second)
+	if len(steps) != 2 || len(steps[1].Subjects) != 1 {
+		t.Errorf("got %+v", steps)
+	}
+}
